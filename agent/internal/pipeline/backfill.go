@@ -23,8 +23,13 @@ const (
 
 // These state file keys record how far the agent has read the rotated logs at its first start.
 const (
-	backfillKey          = "past"           // one byte: 0 once it has begun, and 1 once it has finished
+	backfillKey          = "past"           // one byte: backfillBegun or backfillFinished
 	backfillPositionsKey = "past positions" // a list of oldlogs.Position until it has finished
+)
+
+const (
+	backfillBegun    = 0
+	backfillFinished = 1
 )
 
 // JournalBackfillPeriod returns how far back to read a journal that has no checkpoint. Zero means the default.
@@ -47,15 +52,17 @@ func (p *Pipeline) Backfill(ctx context.Context) {
 	}
 
 	state := p.opts.State
-	state.Put(backfillKey, []byte{0})
+	state.Put(backfillKey, []byte{backfillBegun})
 
-	// Commits continue while Read measures the logs, which can take seconds.
+	// The state writer commits nothing between BeginLines and EndLines. Read first measures the logs, which can take
+	// seconds, so BeginLines is put off until OnStart. It must be called exactly once before the final EndLines, even
+	// if Read never starts.
 	beginLines := sync.OnceFunc(state.BeginLines)
 	isInterrupted := false
 	defer func() {
 		beginLines()
 		if !isInterrupted {
-			state.Put(backfillKey, []byte{1})
+			state.Put(backfillKey, []byte{backfillFinished})
 			state.Put(backfillPositionsKey, nil)
 		}
 		state.EndLines(backfillKey, nil)
@@ -69,6 +76,7 @@ func (p *Pipeline) Backfill(ctx context.Context) {
 	_ = json.Unmarshal(p.backfillPositions, &opts.Resume) // there are none unless a backfill was interrupted
 	opts.OnStart = func([]string, int64) { beginLines() }
 	opts.OnProgress = func(positions []oldlogs.Position) {
+		// Save the positions together with the results of the lines so far, and allow a commit.
 		saved, _ := json.Marshal(positions)
 		state.Put(backfillPositionsKey, saved)
 		state.EndLines(backfillKey, nil)
@@ -94,7 +102,7 @@ func (p *Pipeline) Backfill(ctx context.Context) {
 
 // backfillOptions returns the rotated logs, with the callbacks that process their lines.
 func (p *Pipeline) backfillOptions() oldlogs.Options {
-	o := oldlogs.Options{
+	opts := oldlogs.Options{
 		Opener:     oldlogs.Opener{Programs: map[string]string{}},
 		Discovered: true,
 		MaxBytes:   maxBackfillBytes,
@@ -104,44 +112,45 @@ func (p *Pipeline) backfillOptions() oldlogs.Options {
 	for _, input := range p.opts.Inputs.ActiveInputs() {
 		files, err := reread.RotatedLogs(input, p.opts.FirstStart.Add(-inputs.BackfillPeriod))
 		p.warnAboutRotatedLog(err)
-		o.Files = append(o.Files, files...)
+		opts.Files = append(opts.Files, files...)
 		for _, name := range files {
-			o.Programs[name] = reread.ContainerProgram(input)
+			opts.Programs[name] = reread.ContainerProgram(input)
 		}
 	}
 
 	p.mu.Lock()
 	parsing := p.parserOptions
 	p.mu.Unlock()
-	parsing.MultipleLogs = len(o.Files) > 1
+	parsing.MultipleLogs = len(opts.Files) > 1
 	parser := maillog.New(parsing)
-	o.Parser = parser
+	opts.Parser = parser
 
-	at := p.driver.clock()
-	at.Backfill = true
+	// OnEvent scores each event. OnLine shows each line to the observer, with the event dated in the same way.
+	clock := p.driver.clock()
+	clock.Backfill = true
 	var ignored engine.Effects // old lines cause no blocks, queries or warnings
-	o.OnEvent = func(e *maillog.Event) {
+	opts.OnEvent = func(e *maillog.Event) {
 		if e.Time.IsZero() {
 			return
 		}
 		defer p.opts.Panics.Recover("log line", nil)
-		e.Time = at.LineTime(e.Time)
-		p.opts.MTARejects.Observe(e, at.Trusted())
-		p.opts.Engine.Step(at, engine.Event{Event: e}, &ignored)
+		e.Time = clock.LineTime(e.Time)
+		p.opts.MTARejects.Observe(e, clock.Trusted())
+		p.opts.Engine.Step(clock, engine.Event{Event: e}, &ignored)
 	}
 
 	var dated maillog.Event
-	o.OnLine = func(line *oldlogs.Line) bool {
+	opts.OnLine = func(line *oldlogs.Line) bool {
 		e := line.Event
 		if e != nil {
 			dated = *e
-			dated.Time = at.LineTime(e.Time)
+			dated.Time = clock.LineTime(e.Time)
 			e = &dated
 		}
-		p.driver.notify(func(o Observer) { o.OnLine(parser, e, at) })
+		p.driver.notify(func(observer Observer) { observer.OnLine(parser, e, clock) })
 		return true
 	}
-	return o
+	return opts
 }
 
 func (p *Pipeline) warnAboutRotatedLog(err error) {

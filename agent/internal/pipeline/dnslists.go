@@ -24,7 +24,9 @@ import (
 // backlogWarnThreshold is the number of sources waiting for DNSBL queries above which the status shows a warning.
 const backlogWarnThreshold = 5000
 
-// DNSLists queries the configured DNSBLs and DNSWLs, and looks up the PTR names of sources.
+// DNSLists connects the DNSBL query engine (package dnslist) to the agent. The engine queries the configured DNSBLs and
+// DNSWLs for each client in the log, and looks up its PTR names. DNSLists submits the listings to the decision engine,
+// passes the names to the allowlist, and reports the state of the lists and resolvers in the status.
 type DNSLists struct {
 	opts      DNSListsOptions
 	hasLists  atomic.Bool        // lists are configured; if false, only PTR names are looked up
@@ -195,6 +197,7 @@ func (l *DNSLists) Status(s *control.Status, warnings map[string]string) {
 
 	for _, zone := range queries.Zones {
 		list := listStatus(&zone)
+		// A list is suspended for each address family. If both have the same reason, one warning is enough.
 		for i, family := range []dnslist.FamilyStatus{zone.IPv4, zone.IPv6} {
 			repeatsIPv4 := i == 1 && family.Reason == zone.IPv4.Reason
 			if family.State != dnslist.Suspended || repeatsIPv4 {
@@ -228,7 +231,8 @@ func listStatus(z *dnslist.ZoneStatus) control.DNSList {
 	}
 }
 
-// Describe returns the DNSBL and PTR results for a source as text for the `why` command.
+// Describe returns the DNSBL and PTR results for a source as text for the `why` command, as in
+// "bl.example (spam source) +60 (total score +60); no PTR record". It returns "" if there is no recent result.
 func (l *DNSLists) Describe(a netip.Addr) string {
 	f, ok := l.recentFinding(a)
 	if !ok {

@@ -10,17 +10,21 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// This file is the path of each log line. Run receives batches of lines, and the parser turns some lines into events.
+// Each event is counted and then passed to the engine, which may block its client or ask for DNS queries.
+
 // Run processes batches of lines until ctx is done. The watchdog sends on the channel named probe to check that the
 // loop is running.
 func (p *Pipeline) Run(ctx context.Context, lines <-chan stream.Batch, probe <-chan struct{}) {
-	var idle <-chan time.Time // nil until the first batch
+	var idle <-chan time.Time // fires when no lines arrive, to release the events that the parser holds back
 	for ctx.Err() == nil {    // no line may be processed after an interrupted backfill
 		select {
 		case <-ctx.Done():
 			return
 		case <-probe:
 		case <-idle:
-			if p.releaseWhileIdle() {
+			hasMore := p.releaseWhileIdle()
+			if hasMore {
 				idle = time.After(heldEventInterval)
 			}
 		case b := <-lines:
@@ -41,22 +45,22 @@ func (p *Pipeline) Process(batch *stream.Batch) {
 	p.opts.State.BeginLines()
 	defer p.opts.State.EndLines(batch.Input, batch.Checkpoint)
 
-	at := p.driver.clock()
-	var last time.Time
+	clock := p.driver.clock()
+	var lastEventTime time.Time
 	for lines := range slices.Chunk(batch.Lines, linesPerLock) {
-		if t := p.processChunk(batch, lines, at); !t.IsZero() {
-			last = t
+		if t := p.processChunk(batch, lines, clock); !t.IsZero() {
+			lastEventTime = t
 		}
 	}
 
-	p.opts.Inputs.RecordBatch(batch, last)
+	p.opts.Inputs.RecordBatch(batch, lastEventTime)
 	if p.opts.DNSLists.collector != nil {
 		p.opts.DNSLists.collector.Flush()
 	}
 }
 
 // processChunk handles some lines of a batch. It returns the time of their last event, or the zero time.
-func (p *Pipeline) processChunk(batch *stream.Batch, lines [][]byte, at *engine.Clock) (last time.Time) {
+func (p *Pipeline) processChunk(batch *stream.Batch, lines [][]byte, clock *engine.Clock) (lastEventTime time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.parserUnsaved = true
@@ -66,56 +70,62 @@ func (p *Pipeline) processChunk(batch *stream.Batch, lines [][]byte, at *engine.
 	recognized := 0
 	for _, line := range lines {
 		if p.parser.HasHeldEvents() {
-			p.releaseBeforeLocked(line, batch.ReadTime, &e, at)
+			p.releaseBeforeLocked(line, batch.ReadTime, &e, clock)
 		}
-		if p.processLineLocked(line, batch.ReadTime, &e, at) {
-			last = e.Time
+		isEvent := p.processLineLocked(line, batch.ReadTime, &e, clock)
+		if isEvent {
+			lastEventTime = e.Time
 			recognized++
 		} else if p.parser.LastLineUseful() {
 			recognized++ // the line is not an event, but shows that the input is a mail log
 		}
 	}
 
-	p.releaseDueLocked(batch.ReadTime, &e, at)
+	p.releaseDueLocked(batch.ReadTime, &e, clock)
 	p.opts.SelfCheck.CountLines(batch.Input, len(lines), recognized)
-	return last
+	return lastEventTime
 }
 
-// processLineLocked handles one line and reports whether it was an event. A line that causes a panic is skipped;
-// otherwise a restarted agent would read it and crash again.
-func (p *Pipeline) processLineLocked(line []byte, read time.Time, e *maillog.Event, at *engine.Clock) bool {
+// processLineLocked handles one line and reports whether it was an event, which it then leaves in e. A line that causes
+// a panic is skipped; otherwise a restarted agent would read it and crash again.
+func (p *Pipeline) processLineLocked(line []byte, readTime time.Time, e *maillog.Event, clock *engine.Clock) bool {
 	defer p.opts.Panics.Recover("log line", line)
-	if !p.parser.Parse(line, read, e) {
-		p.driver.notify(func(o Observer) { o.OnLine(p.parser, nil, at) })
+	if !p.parser.Parse(line, readTime, e) {
+		p.driver.notify(func(o Observer) { o.OnLine(p.parser, nil, clock) })
 		return false
 	}
-	p.processEventLocked(line, e, at)
+	p.processEventLocked(line, e, clock)
 	return true
 }
 
 // processEventLocked counts and scores the event of a line, and passes it to the observers.
-func (p *Pipeline) processEventLocked(line []byte, e *maillog.Event, at *engine.Clock) {
+func (p *Pipeline) processEventLocked(line []byte, e *maillog.Event, clock *engine.Clock) {
+	// Decisions use the trusted time, which does not follow jumps of the system clock. e keeps the logged time.
 	dated := &p.datedEvent
 	*dated = *e
-	dated.Time = at.LineTime(e.Time)
+	dated.Time = clock.LineTime(e.Time)
 
-	p.countEventLocked(line, e, at.Now)
-	p.opts.MTARejects.Observe(dated, at.Trusted())
-	p.driver.step(at, engine.Event{Event: dated}, &p.effects)
+	p.countEventLocked(line, e, clock.Now)
+	p.opts.MTARejects.Observe(dated, clock.Trusted())
+	p.driver.step(clock, engine.Event{Event: dated}, &p.effects)
 
-	p.startQueriesLocked(e, at.Now)
-	p.opts.SelfCheck.ObserveSession(e, p.effects.InTrial, at.Now)
-	p.driver.notify(func(o Observer) { o.OnLine(p.parser, dated, at) })
+	// step has left the engine's requests in p.effects.
+	p.startQueriesLocked(e, clock.Now)
+	p.opts.SelfCheck.ObserveSession(e, p.effects.InTrial, clock.Now)
+	p.driver.notify(func(o Observer) { o.OnLine(p.parser, dated, clock) })
 }
 
-// startQueriesLocked asks the DNSBLs and the peers about the client of an event, as the engine has requested.
+// startQueriesLocked asks the DNSBLs and the peers about the client of an event, as requested in p.effects.
 func (p *Pipeline) startQueriesLocked(e *maillog.Event, now time.Time) {
 	lists := p.opts.DNSLists
 	if p.effects.QueryLists && lists.collector != nil {
 		lists.collector.Add(e.Source, now.Unix())
 	}
-	if p.effects.ConfirmRejection && lists.HasLists() && lists.engine.ConfirmReject(e.Source, e.Count) {
-		p.driver.Submit(engine.ConfirmedRejections{Client: e.Source, Count: e.Count})
+	if p.effects.ConfirmRejection && lists.HasLists() {
+		isConfirmed := lists.engine.ConfirmReject(e.Source, e.Count)
+		if isConfirmed {
+			p.driver.Submit(engine.ConfirmedRejections{Client: e.Source, Count: e.Count})
+		}
 	}
 	if p.effects.ShareScore {
 		p.opts.Cluster.ShareScore(e.Source, now)
@@ -129,11 +139,13 @@ func (p *Pipeline) countEventLocked(line []byte, e *maillog.Event, now time.Time
 
 	p.loginNames.Observe(e)
 	p.opts.Containers.ObserveEvent(e)
-	if p.opts.Proxies.ObserveEvent(e, now) {
+	endsExemption := p.opts.Proxies.ObserveEvent(e, now)
+	if endsExemption {
 		p.opts.RefreshExemptions()
 	}
 	p.opts.Floods.ObserveEvent(e, now)
 
+	// Keep the line of an offence as evidence for a later block.
 	if p.opts.Scoring.Weights[e.Kind] > 0 || e.Kind == maillog.NoRDNS { // no_rdns is scored without a weight
 		p.opts.History.AddSample(p.opts.Scoring.Block.SourceOf(e.Source), line)
 	}

@@ -24,9 +24,12 @@ const (
 // retryDelays holds the delay before each retry of a failed PTR lookup.
 var retryDelays = [...]time.Duration{10 * time.Second, time.Minute, 10 * time.Minute, time.Hour, 6 * time.Hour}
 
-// PTRLookups answers the engine's PTR queries. DNSLists looks up the names when a client first appears, so a verdict
-// rarely has to wait. If a lookup fails, the client is blocked and the lookup is retried later. The retry needs a
-// timer, because a blocked client produces no more log lines.
+// PTRLookups looks up the names of clients that are about to be blocked, because an allowlist entry such as
+// domain:example.org may exempt them. The engine defers its verdict until it receives an engine.PTRResult. That is
+// rarely necessary, because DNSLists has usually looked up the names when the client first appeared.
+//
+// If a lookup fails, the client is blocked and the lookup is retried later. The retry needs a timer, because a blocked
+// client produces no more log lines.
 type PTRLookups struct {
 	lists    *DNSLists
 	opts     *DNSListsOptions
@@ -65,12 +68,13 @@ func (q *PTRLookups) start(query engine.PTRQuery) bool {
 		}
 	}
 
-	if q.pending.Add(1) > MaxPendingLookups || q.opts.Resolver.Unreachable() {
+	pending := q.pending.Add(1)
+	if pending > MaxPendingLookups || q.opts.Resolver.Unreachable() {
 		q.pending.Add(-1)
 		q.Retry(query.Client)
 		return false
 	}
-	q.requests <- query
+	q.requests <- query // never blocks: the channel has room for MaxPendingLookups queries
 	return true
 }
 
@@ -98,6 +102,7 @@ func (q *PTRLookups) Run(ctx context.Context, submit func(engine.Input)) {
 	}
 }
 
+// resolve looks up the names of a client, passes them to the allowlist, and lets the engine decide the verdict.
 func (q *PTRLookups) resolve(ctx context.Context, query engine.PTRQuery, submit func(engine.Input)) {
 	defer q.pending.Add(-1)
 	ctx, cancel := context.WithTimeout(ctx, ptrLookupTimeout)
@@ -133,7 +138,8 @@ func (q *PTRLookups) hasRoomLocked(a netip.Addr) bool {
 	return isQueued || len(q.retries) < maxRetrySources
 }
 
-// dueRetries returns up to maxRetriesPerTick sources whose PTR lookup is due to be retried.
+// dueRetries returns up to maxRetriesPerTick sources whose PTR lookup is due to be retried. It forgets those that are
+// no longer blocked.
 func (q *PTRLookups) dueRetries(now time.Time) (list []netip.Addr) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -161,6 +167,7 @@ func (q *PTRLookups) dueRetries(now time.Time) (list []netip.Addr) {
 	return list
 }
 
+// retryLookup repeats the lookup for a blocked client. If an allowlist entry matches a name, it overrides the block.
 func (q *PTRLookups) retryLookup(ctx context.Context, a netip.Addr) {
 	lookupCtx, cancel := context.WithTimeout(ctx, 2*ptrLookupTimeout)
 	names := q.opts.Resolver.FCrDNS(lookupCtx, a)

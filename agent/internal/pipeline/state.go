@@ -46,29 +46,32 @@ type LoadOptions struct {
 
 // Load fills the block table from the state file, and restores the history of clients and accounts.
 func Load(o LoadOptions) (*LoadedState, error) {
-	var bad, entries int
-	var firstBad error
-	reject := func(err error) {
-		bad++
-		firstBad = cmp.Or(firstBad, err)
+	// An invalid record is skipped. All of them together cause one warning at the end.
+	var invalidCount, entries int
+	var firstInvalid error
+	skipInvalid := func(err error) {
+		invalidCount++
+		firstInvalid = cmp.Or(firstInvalid, err)
 	}
 
 	checkpoints, err := o.State.Load(store.LoadFuncs{
 		Entry: func(e block.Entry) {
-			if !o.GivesTrialsToAll { // the previous agent process may have given them
+			// A DNSBL block ends sooner without trials, which the previous config may have given.
+			if !o.GivesTrialsToAll {
 				e.Until = e.UntilWithoutTrials()
 			}
 			if _, err := o.Table.Load(e); err != nil {
-				reject(err)
+				skipInvalid(err)
 			}
 			entries++
 		},
-		BadEntry: reject,
+		BadEntry: skipInvalid,
 	})
 	if err != nil {
 		return nil, err
 	}
 
+	// Restore what the detectors know: the trials, the scores and, further down, the accounts.
 	now := time.Now()
 	scoring := engine.Scoring(o.Scoring, o.Table, o.State.Seed())
 	scoring.TrustedNow = o.Table.TrustedNow
@@ -80,10 +83,10 @@ func Load(o LoadOptions) (*LoadedState, error) {
 	}
 
 	if err := loaded.Trials.Restore(o.State.TakePersistedValue); err != nil {
-		reject(err)
+		skipInvalid(err)
 	}
 
-	scores, err := loaded.History.Load(o.State, reject, now)
+	scores, err := loaded.History.Load(o.State, skipInvalid, now)
 	if err != nil {
 		return nil, err
 	}
@@ -93,25 +96,26 @@ func Load(o LoadOptions) (*LoadedState, error) {
 		loaded.History.SetInstallTime(now)
 	}
 
+	// The backfill reads the rotated logs once. It is due on a new installation, and if it was interrupted.
 	backfill := o.State.TakePersistedValue(backfillKey)
 	isNew := backfill == nil && scores == 0
-	isInterrupted := bytes.Equal(backfill, []byte{0})
+	isInterrupted := bytes.Equal(backfill, []byte{backfillBegun})
 	if (isNew || isInterrupted) && len(checkpoints) == 0 { // an older release may have read the logs in between
 		loaded.FirstStart = now
 	}
 
 	o.Panics.Guard("state record", func() {
 		if err := loaded.Logins.Restore(o.State.TakePersistedValue, o.Table.TrustedNow(now)); err != nil {
-			reject(err)
+			skipInvalid(err)
 		}
 	})
 	o.State.RegisterMany(func(put func(string, []byte)) {
 		loaded.Logins.Save(put, o.Table.TrustedNow(time.Now()))
 	})
 
-	if bad > 0 {
-		skipped := hint.Count(bad, "invalid record in the state file", "invalid records in the state file")
-		o.Warnings.Warn("state", "skipped "+skipped, firstBad)
+	if invalidCount > 0 {
+		skipped := hint.Count(invalidCount, "invalid record in the state file", "invalid records in the state file")
+		o.Warnings.Warn("state", "skipped "+skipped, firstInvalid)
 	}
 	if newest := o.Table.Newest(); newest.After(now.Add(time.Minute)) {
 		text := fmt.Sprintf("the system clock (%s) is behind the newest stored entry (%s); "+

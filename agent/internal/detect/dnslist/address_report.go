@@ -56,6 +56,7 @@ func (e *Engine) Report(ctx context.Context, a netip.Addr) []Answer {
 	return answers
 }
 
+// report queries one list for an address and describes its answer.
 func (z *zone) report(ctx context.Context, a netip.Addr) Answer {
 	result := z.lookupSource(ctx, a)
 	answer := Answer{Zone: z.Name, Codes: result.codes}
@@ -67,7 +68,7 @@ func (z *zone) report(ctx context.Context, a netip.Addr) Answer {
 		answer.Result = NoIPv6
 	case len(result.codes) == 0:
 		answer.Result = Clean
-	case z.UsedByMTA:
+	case z.UsedByMTA: // any return code counts as a listing, and no points are reported
 		_, answer.Description = z.WithPresetCodes().Points(result.codes)
 		answer.Result = Listed
 		answer.TXT = z.lookupTXT(ctx, a)
@@ -98,9 +99,10 @@ const (
 	maxTXTLen     = 500 // in bytes
 )
 
-// lookupTXT returns the list's TXT record for an address.
+// lookupTXT returns the list's TXT record for an address, without the access key. It returns "" on any failure.
 func (z *zone) lookupTXT(ctx context.Context, a netip.Addr) string {
-	if _, ok := z.reserveQuery(familyIndex(a), ordinaryQuery); !ok {
+	_, ok := z.reserveQuery(familyIndex(a), ordinaryQuery)
+	if !ok {
 		return ""
 	}
 
@@ -121,7 +123,8 @@ func (z *zone) lookupTXT(ctx context.Context, a netip.Addr) string {
 	return text[:min(len(text), maxTXTLen)]
 }
 
-// unescape decodes the zone file escapes \" and \DDD, which package dns leaves in TXT strings.
+// unescape decodes the zone file escapes \" and \DDD (a byte in decimal), which package dns leaves in TXT strings. For
+// example, `\"a\032b\"` becomes `"a b"`.
 func unescape(s string) string {
 	b := make([]byte, 0, len(s))
 	for i := 0; i < len(s); i++ {

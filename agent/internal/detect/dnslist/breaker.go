@@ -5,8 +5,12 @@ import (
 	"time"
 )
 
-// The circuit breaker suspends a DNSBL or DNSWL in three cases: it lists nearly all sources and no other list agrees,
-// it allowlists nearly all sources, or it lists more than half of the known senders.
+// A list can pass its health check and still give harmful answers about real clients. The circuit breaker therefore
+// watches a list's recent answers, and suspends it in three cases:
+//
+//   - It lists nearly all sources, and no other list agrees.
+//   - It allowlists nearly all sources.
+//   - It lists more than half of the known senders, the sources whose mail was accepted before.
 const (
 	breakerSuspendDuration = 30 * time.Minute
 	breakerWindow          = 128 // number of a list's recent answers that the circuit breaker evaluates

@@ -24,7 +24,7 @@ type Collector struct {
 	engine *Engine
 	batch  []compactAddr
 
-	lastAddr      compactAddr
+	lastAddr      compactAddr // consecutive log lines are often about the same client
 	currentSecond int64
 	salt          uint64              // random value that changes every second
 	recentSources [recentSlots]uint64 // sources seen in this second, XORed with the salt
@@ -59,8 +59,8 @@ func (e *Engine) NewCollector() *Collector {
 	return &Collector{engine: e, batch: make([]compactAddr, 0, maxBatchSize)}
 }
 
-// Add adds a source to the batch, unless it was already added in the same second. The second argument is the current
-// Unix time.
+// Add adds a source to the batch, unless it was already added in the same second. It is on the path of each log line,
+// and allocates nothing until the batch is full. The parameter named second is the current Unix time.
 func (c *Collector) Add(a netip.Addr, second int64) {
 	addr := toCompactAddr(a)
 	if second != c.currentSecond {
@@ -73,6 +73,7 @@ func (c *Collector) Add(a netip.Addr, second int64) {
 	}
 	c.lastAddr = addr
 
+	// Skip the source if its slot still holds it. A new salt makes all slots outdated, so they need not be cleared.
 	key := addr.lo
 	if addr.hi != 0 {
 		key = addr.hi // an IPv6 /64 counts as one source
@@ -90,7 +91,7 @@ func (c *Collector) Add(a netip.Addr, second int64) {
 	c.batch = append(c.batch, addr)
 }
 
-// Flush passes the collected sources to the engine. It never blocks.
+// Flush passes the collected sources to the engine. It never blocks: if too many batches are waiting, it drops them.
 func (c *Collector) Flush() {
 	if len(c.batch) == 0 {
 		return
@@ -100,6 +101,7 @@ func (c *Collector) Flush() {
 	c.engine.batchedCount.Add(n)
 	select {
 	case c.engine.batches <- c.batch:
+		// The engine now owns the batch, so continue with another one.
 		select {
 		case c.batch = <-c.engine.freeBatches:
 		default:
@@ -112,7 +114,7 @@ func (c *Collector) Flush() {
 	c.batch = c.batch[:0]
 }
 
-// enqueueBatch queues the new sources of a batch.
+// enqueueBatch queues the new sources of a batch, and returns the batch to the Collectors for reuse.
 func (e *Engine) enqueueBatch(batch []compactAddr) {
 	now := e.opts.Now()
 	for chunk := range slices.Chunk(batch, sourcesPerLock) {

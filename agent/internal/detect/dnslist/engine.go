@@ -62,10 +62,14 @@ type Options struct {
 }
 
 // Engine queries the lists in the background. Create it with NewEngine and start it with Run.
+//
+// A source is a client's IPv4 address or IPv6 /64, and its Finding is the combined answer of all lists. The Engine
+// caches each Finding until its TTL ends. If a list turns out to be faulty, the cached findings may be wrong too. The
+// Engine then starts a new epoch, which marks all of them as outdated at once.
 type Engine struct {
 	opts      Options
-	zones     atomic.Pointer[[]*zone]
-	rdnsSlots chan struct{} // semaphore for reverse DNS lookups
+	zones     atomic.Pointer[[]*zone] // the lists with their state; the slice is replaced, never modified
+	rdnsSlots chan struct{}           // semaphore for reverse DNS lookups
 
 	batches      chan []compactAddr // batches sent by a Collector
 	freeBatches  chan []compactAddr // empty batches that a Collector can reuse
@@ -95,8 +99,8 @@ type cachedSource struct {
 	finding        *Finding // nil until there is a result
 	expiresAt      int64    // Unix time at which the cached result expires
 	epoch          uint32   // Engine.findingEpoch when the queries began
-	pendingRejects uint16
-	pending        bool // the source is queued, or is being queried
+	pendingRejects uint16   // rejections that the MTA has logged while the source was pending; see ConfirmReject
+	pending        bool     // the source is queued, or is being queried
 }
 
 // NewEngine returns an Engine, with defaults for unset options. It starts no goroutine.
@@ -150,6 +154,7 @@ func (e *Engine) SetLists(lists []dnsbl.List) {
 			z.families[i].firstCheckDone = make(chan struct{})
 		}
 
+		// A changed list starts anew, but keeps today's query counts.
 		if i := slices.IndexFunc(previous, func(o *zone) bool { return o.Zone == list.Zone }); i >= 0 {
 			if reflect.DeepEqual(previous[i].List, list) {
 				z = previous[i]
@@ -247,12 +252,13 @@ func isPrivate(a netip.Addr) bool {
 	return a.IsPrivate() || cgnat.Contains(a)
 }
 
-// enqueueLocked queues a source unless it is already queued or has a valid cached finding. It never blocks. It returns
-// nil if the source was not queued.
+// enqueueLocked queues a source unless it is already queued or has a current cached finding. It never blocks. It
+// returns the source's cache entry, or nil if the source was not queued.
 func (e *Engine) enqueueLocked(a netip.Addr, now time.Time) *cachedSource {
 	key := netkey.Of(a)
 	s := e.sources.Get(key)
 	if s != nil {
+		// After a list was suspended, only the sources that were listed need to be queried again.
 		outdated := s.epoch != e.findingEpoch && s.finding != nil && s.finding.Listed()
 		isCurrent := !outdated && s.isFresh(now)
 		if s.pending || isCurrent {
@@ -268,8 +274,8 @@ func (e *Engine) enqueueLocked(a netip.Addr, now time.Time) *cachedSource {
 
 // isFresh reports whether the cached result has not expired. Setting the clock back does not extend its lifetime.
 func (s *cachedSource) isFresh(now time.Time) bool {
-	left := s.expiresAt - now.Unix()
-	return left > 0 && left <= int64(maxTTL/time.Second)
+	secondsLeft := s.expiresAt - now.Unix()
+	return secondsLeft > 0 && secondsLeft <= int64(maxTTL/time.Second)
 }
 
 // pushLocked queues a source. If the queue is full, the oldest source is evicted and may be queued again later.
@@ -350,10 +356,10 @@ func (e *Engine) processSource(ctx context.Context, a netip.Addr, onFinding func
 	epoch := e.findingEpoch
 	e.mu.Unlock()
 
-	f := Finding{TTL: suspendedTTL}
+	finding := Finding{TTL: suspendedTTL} // for a skipped source, only this TTL is stored
 	skip := e.opts.Skip(a)
 	if !skip {
-		f = e.queryAll(ctx, a)
+		finding = e.queryAll(ctx, a)
 	}
 	if ctx.Err() != nil {
 		return
@@ -361,16 +367,16 @@ func (e *Engine) processSource(ctx context.Context, a netip.Addr, onFinding func
 
 	defer e.doneCount.Add(1) // runs after onFinding, so that a source counts as done only once its finding was handled
 
-	stale := e.storeFinding(a, &f, epoch, skip)
+	stale := e.storeFinding(a, &finding, epoch, skip)
 	if skip {
 		return
 	}
-	if stale && f.Listed() {
+	if stale && finding.Listed() {
 		// A list that lists the source may have been suspended during the queries. The source is queried again when it
 		// next appears in the log.
 		return
 	}
-	onFinding(f)
+	onFinding(finding)
 }
 
 // storeFinding caches f, whose queries began in the given epoch, and fills in f.PendingRejects. For a skipped source it
@@ -398,19 +404,9 @@ func (e *Engine) storeFinding(a netip.Addr, f *Finding, epoch uint32, skipped bo
 	return e.findingEpoch != epoch
 }
 
-// ListNumbers returns the numbers of the lists that penalize the source.
-func (f *Finding) ListNumbers() (list []uint16) {
-	for _, l := range f.Listings {
-		if l.Points > 0 {
-			list = append(list, dnsbl.ListNumber(l.Zone))
-		}
-	}
-	return list
-}
-
 // ListByNumber returns the name and the delisting URL of the engine's list with number n. Both results are empty if the
 // engine has no such list.
-func (e *Engine) ListByNumber(n uint16) (name, page string) {
+func (e *Engine) ListByNumber(n uint16) (name, delistURL string) {
 	if e == nil {
 		return "", ""
 	}

@@ -9,6 +9,11 @@ import (
 	"time"
 )
 
+// A DNSBL can fail in ways that look like valid answers. A list whose domain has expired, for example, may list every
+// address, and a list that blocks the resolver may list none. The health checks in this file detect that. They are run
+// separately for IPv4 and IPv6; a parameter named fam is ipv4 or ipv6. A failed check returns a reason for the status
+// and a hint for the operator. An empty reason means that the check has passed.
+
 // A list is tested before its first use, every 15 minutes, and after a suspension. RFC 5782 section 5 requires it to
 // list 127.0.0.2 and not to list 127.0.0.1. It must also not list a canary, a random address in 127/8 that cannot be in
 // any cache. The IPv6 tests use the IPv4-mapped forms. A list that does not list ::ffff:127.0.0.2 does not support
@@ -61,7 +66,7 @@ func (z *zone) runHealthCheck(ctx context.Context, fam int) {
 		return // the agent is shutting down
 	}
 	if reason != "" {
-		z.suspend(fam, reason, hint, 0)
+		z.suspend(fam, reason, hint, withBackoff)
 		return
 	}
 
@@ -161,14 +166,14 @@ func (z *zone) isTrustworthy(ctx context.Context, fam int) bool {
 
 	z.mu.Lock()
 	f := &z.families[fam]
-	since := z.engine.opts.Now().Sub(f.lastCanaryAt)
+	sinceCanary := z.engine.opts.Now().Sub(f.lastCanaryAt)
 	state := f.State
 	z.mu.Unlock()
 
 	if state != OK {
 		return false
 	}
-	if since >= 0 && since < canaryInterval {
+	if sinceCanary >= 0 && sinceCanary < canaryInterval {
 		return true
 	}
 
@@ -183,16 +188,17 @@ func (z *zone) isTrustworthy(ctx context.Context, fam int) bool {
 	}
 
 	if ctx.Err() == nil {
-		z.suspend(fam, reason, hint, 0)
+		z.suspend(fam, reason, hint, withBackoff)
 	}
 	return false
 }
 
-// testQuery queries a test address, bypassing the cache. A failed query is reported in the result's reason and hint.
-func (z *zone) testQuery(ctx context.Context, a netip.Addr, what string) queryResult {
+// testQuery queries a test address, bypassing the cache. A failed query is reported in the result's hint and reason,
+// which reads "<purpose> failed: <error>".
+func (z *zone) testQuery(ctx context.Context, a netip.Addr, purpose string) queryResult {
 	result := z.query(ctx, a, healthCheckQuery)
 	if result.err != nil {
-		result.reason = what + " failed: " + result.err.Redacted()
+		result.reason = purpose + " failed: " + result.err.Redacted()
 		result.hint = z.LookupErrorHint(result.err)
 	}
 	return result

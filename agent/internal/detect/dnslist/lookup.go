@@ -11,7 +11,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// This file queries the lists and reverse DNS for one source.
+// This file queries the lists and reverse DNS for one source, and combines the answers into a Finding. A list that
+// fails adds no points. It is named in Finding.FailedLists and shortens the Finding's TTL, so that the source is soon
+// queried again. A parameter named fam is the address family, ipv4 or ipv6.
 
 // queryAll queries all lists and reverse DNS for one source.
 func (e *Engine) queryAll(ctx context.Context, a netip.Addr) Finding {
@@ -46,6 +48,7 @@ func (e *Engine) queryAll(ctx context.Context, a netip.Addr) Finding {
 // addListings passes each list's answer to its circuit breaker, and adds the listings of the lists that remain in use
 // to f.
 func (e *Engine) addListings(f *Finding, zones []*zone, results []queryResult) {
+	// The circuit breaker needs to know whether other lists agree, so evaluate all answers first.
 	listings := make([]Listing, len(results))
 	penalizingLists := 0
 	for i, result := range results {
@@ -55,7 +58,7 @@ func (e *Engine) addListings(f *Finding, zones []*zone, results []queryResult) {
 		}
 	}
 
-	known := e.opts.HasAcceptedMail(f.Source)
+	isKnownSender := e.opts.HasAcceptedMail(f.Source)
 	for i, z := range zones {
 		if results[i].failure() != "" {
 			continue
@@ -65,11 +68,12 @@ func (e *Engine) addListings(f *Finding, zones []*zone, results []queryResult) {
 		sample := breakerSample{
 			listed:        listing.Points > 0,
 			allowlisted:   listing.Points < 0,
-			knownSender:   known,
+			knownSender:   isKnownSender,
 			listedByOther: penalizingLists > 1,
 		}
-		z.countAnswer(sample.listed, sample.allowlisted)
-		if reason, hint := z.recordSample(sample); reason != "" {
+		z.countAnswer(sample)
+		reason, hint := z.recordSample(sample)
+		if reason != "" {
 			z.suspend(bothFamilies, reason, hint, breakerSuspendDuration)
 			f.FailedLists = append(f.FailedLists, z.Name+": "+reason)
 			continue
@@ -113,6 +117,7 @@ func (z *zone) lookupSource(ctx context.Context, a netip.Addr) queryResult {
 
 	result := z.query(ctx, a, ordinaryQuery)
 	if result.err != nil {
+		// Running out of budget or being canceled is not the list's fault.
 		isLocalFailure := errors.Is(result.err, errOverBudget) || errors.Is(result.err, resolve.ErrBusy) ||
 			errors.Is(ctx.Err(), context.Canceled)
 		if !isLocalFailure {
@@ -120,11 +125,11 @@ func (z *zone) lookupSource(ctx context.Context, a netip.Addr) queryResult {
 		}
 		return result
 	}
-	if result.reason != "" {
+	if result.reason != "" { // the list has answered with an error code
 		z.mu.Lock()
 		z.errorCount++
 		z.mu.Unlock()
-		z.suspend(bothFamilies, result.reason, result.hint, 0)
+		z.suspend(bothFamilies, result.reason, result.hint, withBackoff)
 		return result
 	}
 
@@ -132,6 +137,7 @@ func (z *zone) lookupSource(ctx context.Context, a netip.Addr) queryResult {
 	z.consecutiveErrors = 0
 	z.mu.Unlock()
 
+	// An answer that changes the score counts only if the list does not currently list every address.
 	points, _ := z.Points(result.codes)
 	hasEffect := points != 0 || z.IsPolicyListing(result.codes)
 	if hasEffect && !z.isTrustworthy(ctx, fam) {
@@ -166,6 +172,6 @@ func (z *zone) countFailedQuery(err *resolve.Error) {
 	if keepsFailing {
 		reason := fmt.Sprintf("%d consecutive queries failed, most recently with: %s",
 			maxConsecutiveErrors, err.Redacted())
-		z.suspend(bothFamilies, reason, z.LookupErrorHint(err), 0)
+		z.suspend(bothFamilies, reason, z.LookupErrorHint(err), withBackoff)
 	}
 }

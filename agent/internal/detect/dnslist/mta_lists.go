@@ -20,9 +20,9 @@ type ListResult struct {
 }
 
 // QueryList queries a single DNSBL for a source. The query fails if the list has not passed its health check or has
-// used up its query budget. The known argument is true if mail from the source was accepted before; a list that lists
+// used up its query budget. isKnownSender is true if mail from the source was accepted before; a list that lists
 // too many such sources is suspended.
-func (e *Engine) QueryList(ctx context.Context, name string, a netip.Addr, known bool) ListResult {
+func (e *Engine) QueryList(ctx context.Context, name string, a netip.Addr, isKnownSender bool) ListResult {
 	z := e.findZone(name)
 	if z == nil {
 		return ListResult{FailureReason: "the list is not in use"}
@@ -40,9 +40,13 @@ func (e *Engine) QueryList(ctx context.Context, name string, a netip.Addr, known
 	}
 
 	listed := len(result.codes) > 0
-	z.countAnswer(listed, false)
-	if known && listed {
-		if reason, hint := z.recordSample(breakerSample{knownSender: true, listed: true}); reason != "" {
+	z.countAnswer(breakerSample{listed: listed})
+
+	// Only rejected clients are queried, so nearly all are listed. The circuit breaker therefore sees only known
+	// senders: those that are listed here, and those that RecordAccepted reports.
+	if isKnownSender && listed {
+		reason, hint := z.recordSample(breakerSample{knownSender: true, listed: true})
+		if reason != "" {
 			z.suspend(bothFamilies, reason, hint, breakerSuspendDuration)
 			return ListResult{FailureReason: reason}
 		}
@@ -110,7 +114,7 @@ func randomAddr() netip.Addr {
 		binary.BigEndian.PutUint32(b[:], rand.Uint32())
 		a := netip.AddrFrom4(b)
 
-		isReserved := b[0] == 0 || b[0] >= 224
+		isReserved := b[0] == 0 || b[0] >= 224 // 0.0.0.0/8, multicast and the former class E
 		if !isReserved && a.IsGlobalUnicast() && !isPrivate(a) {
 			return a
 		}

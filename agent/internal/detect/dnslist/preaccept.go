@@ -22,14 +22,18 @@ const preAcceptBudgetDivisor = 2
 // that are suspended or out of budget are skipped. The Finding has the shortest TTL of its listings, which may be below
 // minTTL.
 //
+// For example, with a threshold of 100, suppose that one DNSBL has answered with 120 points. If the only outstanding
+// list is a DNSWL that can subtract 50, the decision waits for it. If it is another DNSBL, the source is listed at
+// once.
+//
 // CheckBeforeAccept returns when all lists have answered, which may take up to the engine's Timeout.
 func (e *Engine) CheckBeforeAccept(
 	ctx context.Context, a netip.Addr, deadline time.Time, threshold float64, decided func(f Finding, listed bool),
 ) {
 	a = a.Unmap().WithZone("")
-	f := Finding{Source: a, TTL: maxTTL}
+	finding := Finding{Source: a, TTL: maxTTL}
 	if !e.isQueryable(a) {
-		decided(f, false)
+		decided(finding, false)
 		return
 	}
 
@@ -45,16 +49,18 @@ func (e *Engine) CheckBeforeAccept(
 	var lookups sync.WaitGroup
 	defer lookups.Wait()
 
-	var highest, lowest float64 // upper and lower bound of the points that the outstanding answers can still add
+	// The outstanding answers can still add between minToCome and maxToCome points.
+	var maxToCome, minToCome float64
 	waiting := 0
 	for _, z := range zones {
-		if !z.reservePreAccept(familyIndex(a)) {
-			f.FailedLists = append(f.FailedLists, z.Name+": not queried")
+		isReserved := z.reservePreAccept(familyIndex(a))
+		if !isReserved {
+			finding.FailedLists = append(finding.FailedLists, z.Name+": not queried")
 			continue
 		}
-		most, least := z.PointsRange()
-		highest += most
-		lowest += least
+		listHighest, listLowest := z.PointsRange()
+		maxToCome += listHighest
+		minToCome += listLowest
 		waiting++
 		lookups.Go(func() { answers <- answer{z, z.lookupSource(ctx, a)} })
 	}
@@ -62,29 +68,29 @@ func (e *Engine) CheckBeforeAccept(
 	// Collect answers while the outstanding ones can still change the decision.
 	timer := time.NewTimer(deadline.Sub(e.opts.Now()))
 	defer timer.Stop()
-	for waiting > 0 && f.TotalPoints+lowest < threshold && f.TotalPoints+highest >= threshold {
+	for waiting > 0 && finding.TotalPoints+minToCome < threshold && finding.TotalPoints+maxToCome >= threshold {
 		select {
 		case <-timer.C:
-			f.FailedLists = append(f.FailedLists, "timed out")
-			decided(f, false)
+			finding.FailedLists = append(finding.FailedLists, "timed out")
+			decided(finding, false)
 			return
 		case got := <-answers:
 			waiting--
-			most, least := got.z.PointsRange()
-			highest -= most
+			listHighest, listLowest := got.z.PointsRange()
+			maxToCome -= listHighest
 			if got.err == nil { // a list whose query failed might have allowlisted the source
-				lowest -= least
+				minToCome -= listLowest
 			}
 
 			if failure := got.failure(); failure != "" {
-				f.FailedLists = append(f.FailedLists, got.z.Name+": "+failure)
+				finding.FailedLists = append(finding.FailedLists, got.z.Name+": "+failure)
 			} else {
-				f.addListing(got.z, got.queryResult)
+				finding.addListing(got.z, got.queryResult)
 			}
 		}
 	}
 
-	decided(f, f.TotalPoints+lowest >= threshold)
+	decided(finding, finding.TotalPoints+minToCome >= threshold)
 }
 
 // PointsBeforeAccept returns the total points that the DNSBLs and DNSWLs give a source whose connection has not been
@@ -128,6 +134,7 @@ func (z *zone) reservePreAccept(fam int) bool {
 	return true
 }
 
+// hasPreAcceptBudgetLocked reports whether the list works for an address family and can spare a pre-accept query.
 func (z *zone) hasPreAcceptBudgetLocked(fam int) bool {
 	now := z.engine.opts.Now()
 	z.preAcceptUsage.advanceDay(now)
@@ -136,28 +143,33 @@ func (z *zone) hasPreAcceptBudgetLocked(fam int) bool {
 	if z.families[fam].State != OK || exhausted || z.budgetLeftLocked(now) == 0 {
 		return false
 	}
-	return z.tokensLocked(now)-1 >= z.burst()/2
+	return z.tokensLocked(now)-1 >= z.burst()/2 // half of the burst must remain after this query
 }
 
 // CanCheckBeforeAccept reports, for IPv4 and for IPv6, whether the lists that are currently usable could together give
 // a source a score of at least threshold. If they could for neither, it also returns the reason.
-func (e *Engine) CanCheckBeforeAccept(threshold float64) (v4, v6 bool, why string) {
+func (e *Engine) CanCheckBeforeAccept(threshold float64) (v4, v6 bool, reason string) {
 	var highest [2]float64
 	for _, z := range *e.zones.Load() {
-		best, _ := z.PointsRange()
+		listHighest, _ := z.PointsRange()
 
 		z.mu.Lock()
 		for fam := range highest {
 			if z.hasPreAcceptBudgetLocked(fam) {
-				highest[fam] += best
-			} else if f := &z.families[fam]; fam == ipv4 && best > 0 && why == "" {
+				highest[fam] += listHighest
+				continue
+			}
+
+			// The reason names the first DNSBL that cannot be queried for IPv4.
+			if fam == ipv4 && listHighest > 0 && reason == "" {
+				f := &z.families[fam]
 				switch f.State {
 				case Untested:
-					why = z.Name + " has not been tested yet"
+					reason = z.Name + " has not been tested yet"
 				case Suspended:
-					why = z.Name + " is suspended: " + f.Reason
+					reason = z.Name + " is suspended: " + f.Reason
 				default:
-					why = z.Name + " has used up its query budget for pre-accept lookups"
+					reason = z.Name + " has used up its query budget for pre-accept lookups"
 				}
 			}
 		}
@@ -167,9 +179,9 @@ func (e *Engine) CanCheckBeforeAccept(threshold float64) (v4, v6 bool, why strin
 	v4 = highest[ipv4] >= threshold
 	v6 = highest[ipv6] >= threshold
 	if v4 || v6 {
-		why = ""
+		reason = ""
 	}
-	return v4, v6, why
+	return v4, v6, reason
 }
 
 // IsStillValid reports whether f may still be used. It returns false if a list that penalized the source has since been

@@ -284,7 +284,7 @@ func TestPreAcceptCheckRequiresUsableLists(t *testing.T) {
 
 		// The list is suspended, for the shortest time.
 		z := (*e.zones.Load())[0]
-		z.suspend(bothFamilies, "lists every IP address", "", 0)
+		z.suspend(bothFamilies, "lists every IP address", "", withBackoff)
 		v4, v6, why := e.CanCheckBeforeAccept(testSitePoints)
 		if v4 || v6 || !strings.Contains(why, "lists every IP address") {
 			t.Errorf("CanCheckBeforeAccept() = %t, %t, %q; want neither, because of the suspension", v4, v6, why)

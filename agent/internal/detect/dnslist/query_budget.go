@@ -7,10 +7,105 @@ import (
 	"time"
 )
 
-// This file persists the daily query counts, so that frequent restarts do not exceed a list's budget.
+// Most lists limit how many queries a free user may send. This file keeps each list within two limits: a daily budget,
+// and a rate that a token bucket enforces. The daily counts are saved in the state file, so that frequent restarts do
+// not exceed the budget. A parameter named fam is the address family, ipv4 or ipv6.
+
+// ipv6BudgetDivisor limits queries about IPv6 addresses to half of a list's daily budget, because an attacker with an
+// IPv6 /32 could otherwise use up the budget with its many /64s.
+const ipv6BudgetDivisor = 2
+
+// A dailyUsage counts the queries that were sent to one list on one day. It is guarded by zone.mu.
+type dailyUsage struct {
+	day  int64  // UTC day of the counts, in days since 1970
+	used [2]int // number of queries about IPv4 and about IPv6 addresses
+}
+
+// advanceDay resets the counts if now is on another day.
+func (u *dailyUsage) advanceDay(now time.Time) {
+	if day := unixDay(now); day != u.day {
+		*u = dailyUsage{day: day}
+	}
+}
+
+// unixDay returns the UTC day of t, in days since 1970.
+func unixDay(t time.Time) int64 { return t.Unix() / (24 * 60 * 60) }
+
+// isExhausted reports whether a daily budget allows no more queries about an address family.
+func (u *dailyUsage) isExhausted(fam, budget int) bool {
+	if fam == ipv6 && u.used[ipv6] >= budget/ipv6BudgetDivisor {
+		return true
+	}
+	return u.used[ipv4]+u.used[ipv6] >= budget
+}
+
+// budgetLeftLocked returns the number of queries that remain of today's budget.
+func (z *zone) budgetLeftLocked(now time.Time) int {
+	if z.usage.day != unixDay(now) {
+		return z.DailyBudget
+	}
+	return max(0, z.DailyBudget-z.usage.used[ipv4]-z.usage.used[ipv6])
+}
+
+// burst returns the size of the rate limiter's token bucket: two seconds' worth of queries.
+func (z *zone) burst() float64 { return max(1, 2*z.Rate) }
+
+// tokensLocked returns the content of the token bucket at the given time. It is negative while queries wait.
+func (z *zone) tokensLocked(now time.Time) float64 {
+	if z.refilledAt.IsZero() {
+		return z.burst()
+	}
+	elapsed := max(0, now.Sub(z.refilledAt).Seconds())
+	return min(z.burst(), z.tokens+elapsed*z.Rate)
+}
+
+// reserveQuery takes one query from the daily budget and returns how long to wait for the rate limiter. Health check
+// queries are counted but never denied, because a list is not trusted without them.
+func (z *zone) reserveQuery(fam int, kind queryKind) (wait time.Duration, ok bool) {
+	z.mu.Lock()
+	defer z.mu.Unlock()
+
+	now := z.engine.opts.Now()
+	z.usage.advanceDay(now)
+
+	if kind == healthCheckQuery {
+		z.usage.used[fam]++
+		return 0, true
+	}
+	if z.usage.isExhausted(fam, z.DailyBudget) {
+		z.skippedCount++
+		return 0, false
+	}
+
+	// Take a token in advance, and wait until the bucket has been refilled to zero.
+	z.tokens = z.tokensLocked(now) - 1
+	z.refilledAt = now
+	if z.tokens < 0 {
+		wait = time.Duration(-z.tokens / z.Rate * float64(time.Second))
+		if wait > z.engine.opts.Timeout {
+			z.tokens++
+			z.skippedCount++
+			return 0, false
+		}
+	}
+
+	z.usage.used[fam]++
+	return wait, true
+}
+
+// releaseQuery gives an unused query back to the daily budget and the rate limiter.
+func (z *zone) releaseQuery(fam int) {
+	z.mu.Lock()
+	defer z.mu.Unlock()
+	z.tokens++
+	z.usage.used[fam] = max(0, z.usage.used[fam]-1)
+}
 
 // saveInterval is the minimum time between two saves of the query counts while the engine runs.
 const saveInterval = 10 * time.Second
+
+// maxSavedCount is a query count that only a damaged state file can contain.
+const maxSavedCount = 1 << 30
 
 // savedBudgets holds the day's query counts in the state file, indexed by zone name without the access key.
 type savedBudgets map[string]savedBudget
@@ -53,7 +148,7 @@ func (e *Engine) restoreBudgets(saved []byte) {
 		}
 
 		counts := slices.Concat(budget.Used[:], budget.PreAccept[:])
-		if slices.Min(counts) >= 0 && slices.Max(counts) < 1<<30 {
+		if slices.Min(counts) >= 0 && slices.Max(counts) < maxSavedCount {
 			z.restoreBudget(budget)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
@@ -45,6 +46,16 @@ const (
 // Listed reports whether at least one list penalizes the source.
 func (f *Finding) Listed() bool {
 	return slices.ContainsFunc(f.Listings, func(l Listing) bool { return l.Points > 0 })
+}
+
+// ListNumbers returns the numbers of the lists that penalize the source.
+func (f *Finding) ListNumbers() (list []uint16) {
+	for _, l := range f.Listings {
+		if l.Points > 0 {
+			list = append(list, dnsbl.ListNumber(l.Zone))
+		}
+	}
+	return list
 }
 
 // Describe formats the listings for display, as in "zen.spamhaus.org (SBL, XBL) +140".

@@ -76,15 +76,15 @@ func (z *zone) status() ZoneStatus {
 }
 
 // countAnswer counts a list's answer about a source.
-func (z *zone) countAnswer(listed, allowlisted bool) {
+func (z *zone) countAnswer(sample breakerSample) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 
 	z.queriedCount++
-	if listed {
+	if sample.listed {
 		z.listedCount++
 	}
-	if allowlisted {
+	if sample.allowlisted {
 		z.allowlistedCount++
 	}
 }

@@ -22,9 +22,6 @@ const (
 	maxBackoff           = time.Hour
 	maxConsecutiveErrors = 5  // number of consecutive failed queries after which a list is suspended
 	maxCodesPerAnswer    = 16 // maximum number of return codes in one answer
-	// ipv6BudgetDivisor limits queries about IPv6 addresses to half of a list's daily budget, because an attacker with
-	// an IPv6 /32 could otherwise use up the budget with its many /64s.
-	ipv6BudgetDivisor = 2
 )
 
 // State is the health of a list for one address family.
@@ -42,13 +39,18 @@ const (
 type familyState struct {
 	FamilyStatus
 
-	backoff        time.Duration
-	lastCanaryAt   time.Time // time of the last correct answer to a canary query
+	backoff        time.Duration // doubles with each consecutive suspension
+	lastCanaryAt   time.Time     // time of the last correct answer to a canary query
 	checkRunning   bool
 	firstCheckDone chan struct{} // closed after the list's first health check
 }
 
-// zone is a List with its runtime state and query budget.
+// A zone is one DNSBL or DNSWL with its runtime state. Its health is tracked separately for IPv4 and IPv6, and it is
+// queried only in the state OK:
+//
+//	any state    -> OK            a health check passes
+//	any state    -> Unsupported   a health check finds no IPv6 test entry
+//	Untested, OK -> Suspended     a health check fails, queries fail, or the circuit breaker trips
 type zone struct {
 	dnsbl.List
 	engine *Engine
@@ -58,7 +60,7 @@ type zone struct {
 	mu       sync.Mutex
 	families [2]familyState // state for IPv4 and for IPv6
 
-	tokens         float64
+	tokens         float64 // content of the rate limiter's token bucket at refilledAt
 	refilledAt     time.Time
 	usage          dailyUsage // all queries
 	preAcceptUsage dailyUsage // the queries made before a connection is accepted
@@ -114,13 +116,13 @@ func (f *familyState) signalChecked() {
 
 // queryResult is the result of one query, or the reason why there is none.
 type queryResult struct {
-	codes        []netip.Addr
+	codes        []netip.Addr // return codes, sorted
 	ttl          time.Duration
-	unlisted     bool
-	reason, hint string // why the list is faulty, and advice for the operator; empty if the list works
-	suspended    bool   // the list was skipped because it is suspended
-	unsupported  bool   // the list was skipped because it does not support IPv6
-	err          *resolve.Error
+	unlisted     bool           // the list has answered that the address is not listed
+	reason, hint string         // why the list is faulty, and advice for the operator; empty if the list works
+	suspended    bool           // the list was skipped because it is suspended
+	unsupported  bool           // the list was skipped because it does not support IPv6
+	err          *resolve.Error // the DNS query failed or was not sent
 }
 
 // failure returns the reason why there is no usable answer, or "" if there is one.
@@ -142,8 +144,8 @@ func (r *queryResult) findingTTL() time.Duration {
 	return r.ttl
 }
 
-// parseAnswer interprets a DNS answer as either unlisted or a set of return codes in 127/8. A single error code or
-// address outside 127/8 makes the whole answer an error.
+// parseAnswer interprets a DNS answer as either unlisted or a set of return codes in 127/8, such as 127.0.0.2. A single
+// error code or address outside 127/8 makes the whole answer an error.
 func parseAnswer(list *dnsbl.List, ans resolve.Answer) queryResult {
 	if len(ans.Records) > maxCodesPerAnswer {
 		return queryResult{
@@ -166,7 +168,7 @@ func parseAnswer(list *dnsbl.List, ans resolve.Answer) queryResult {
 			}
 		}
 
-		if reason, hint, bad := list.ErrorCode(a); bad {
+		if reason, hint, isError := list.ErrorCode(a); isError {
 			return queryResult{reason: reason, hint: hint}
 		}
 
@@ -180,7 +182,10 @@ func parseAnswer(list *dnsbl.List, ans resolve.Answer) queryResult {
 	return result
 }
 
-var errOverBudget = &resolve.Error{Kind: resolve.Stopped, Err: errors.New("query rate limit or daily query budget exceeded")}
+var errOverBudget = &resolve.Error{
+	Kind: resolve.Stopped,
+	Err:  errors.New("query rate limit or daily query budget exceeded"),
+}
 
 // query queries the list for an address. It waits for the rate limiter until ctx is done.
 func (z *zone) query(ctx context.Context, a netip.Addr, kind queryKind) queryResult {
@@ -227,96 +232,14 @@ func (z *zone) recordLatency(d time.Duration) {
 	if z.latencyMillis == 0 {
 		z.latencyMillis = millis
 	}
-	z.latencyMillis += (millis - z.latencyMillis) / 16
+	z.latencyMillis += (millis - z.latencyMillis) / 16 // a new value has a weight of 1/16
 }
 
-// A dailyUsage counts the queries that were sent to one list on one day. It is guarded by zone.mu.
-type dailyUsage struct {
-	day  int64  // UTC day of the counts, in days since 1970
-	used [2]int // number of queries about IPv4 and about IPv6 addresses
-}
+// withBackoff makes suspend choose a duration that doubles with each consecutive suspension.
+const withBackoff = 0
 
-// advanceDay resets the counts if now is on another day.
-func (u *dailyUsage) advanceDay(now time.Time) {
-	if day := unixDay(now); day != u.day {
-		*u = dailyUsage{day: day}
-	}
-}
-
-// unixDay returns the UTC day of t, in days since 1970.
-func unixDay(t time.Time) int64 { return t.Unix() / (24 * 60 * 60) }
-
-// isExhausted reports whether a daily budget allows no more queries about an address family.
-func (u *dailyUsage) isExhausted(fam, budget int) bool {
-	if fam == ipv6 && u.used[ipv6] >= budget/ipv6BudgetDivisor {
-		return true
-	}
-	return u.used[ipv4]+u.used[ipv6] >= budget
-}
-
-// budgetLeftLocked returns the number of queries that remain of today's budget.
-func (z *zone) budgetLeftLocked(now time.Time) int {
-	if z.usage.day != unixDay(now) {
-		return z.DailyBudget
-	}
-	return max(0, z.DailyBudget-z.usage.used[ipv4]-z.usage.used[ipv6])
-}
-
-// burst returns the size of the rate limiter's token bucket: two seconds' worth of queries.
-func (z *zone) burst() float64 { return max(1, 2*z.Rate) }
-
-// tokensLocked returns the content of the token bucket at the given time. It is negative while queries wait.
-func (z *zone) tokensLocked(now time.Time) float64 {
-	if z.refilledAt.IsZero() {
-		return z.burst()
-	}
-	elapsed := max(0, now.Sub(z.refilledAt).Seconds())
-	return min(z.burst(), z.tokens+elapsed*z.Rate)
-}
-
-// reserveQuery takes one query from the daily budget and returns how long to wait for the rate limiter. Health check
-// queries are counted but never denied, because a list is not trusted without them.
-func (z *zone) reserveQuery(fam int, kind queryKind) (wait time.Duration, ok bool) {
-	z.mu.Lock()
-	defer z.mu.Unlock()
-
-	now := z.engine.opts.Now()
-	z.usage.advanceDay(now)
-
-	if kind == healthCheckQuery {
-		z.usage.used[fam]++
-		return 0, true
-	}
-	if z.usage.isExhausted(fam, z.DailyBudget) {
-		z.skippedCount++
-		return 0, false
-	}
-
-	z.tokens = z.tokensLocked(now) - 1
-	z.refilledAt = now
-	if z.tokens < 0 {
-		wait = time.Duration(-z.tokens / z.Rate * float64(time.Second))
-		if wait > z.engine.opts.Timeout {
-			z.tokens++
-			z.skippedCount++
-			return 0, false
-		}
-	}
-
-	z.usage.used[fam]++
-	return wait, true
-}
-
-// releaseQuery gives an unused query back to the daily budget and the rate limiter.
-func (z *zone) releaseQuery(fam int) {
-	z.mu.Lock()
-	defer z.mu.Unlock()
-	z.tokens++
-	z.usage.used[fam] = max(0, z.usage.used[fam]-1)
-}
-
-// suspend stops using the list for the given duration or, if duration is 0, for a time that doubles with each
-// consecutive suspension. fam is ipv4, ipv6 or bothFamilies.
+// suspend stops using the list until it passes a health check, which is due after duration. fam is ipv4, ipv6 or
+// bothFamilies.
 func (z *zone) suspend(fam int, reason, hint string, duration time.Duration) {
 	z.mu.Lock()
 

@@ -33,6 +33,7 @@ func (s *Sources) ShardSenders(n int, now time.Time) (list []Sender, next int) {
 			continue
 		}
 
+		// Bit n of days is set if mail was accepted n days ago.
 		daysAgo := bits.TrailingZeros32(days)
 		list = append(list, Sender{
 			Source:      netkey.Addr(k),
@@ -62,18 +63,19 @@ func (s *Sources) Tracked(yield func(netip.Addr) bool) {
 
 // CountNeighbours returns the number of known senders in the IPv4 /24 or IPv6 /56 around a, excluding a itself. It
 // counts only senders that are known because their mail was accepted.
-func (s *Sources) CountNeighbours(a netip.Addr, now time.Time) (n int) {
+func (s *Sources) CountNeighbours(a netip.Addr, now time.Time) (count int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.advanceDay(now)
 
-	own := netkey.Of(a)
+	// The keys of the 256 sources in a /24 or a /56 differ only in their last byte.
+	ownKey := netkey.Of(a)
 	for i := range uint64(256) {
-		k := own&^255 | i
-		r, ok := s.find(k)
-		if ok && k != own && s.knownReasons(&r).MailDays > 0 {
-			n++
+		key := ownKey&^0xff | i
+		r, ok := s.find(key)
+		if ok && key != ownKey && s.knownReasons(&r).MailDays > 0 {
+			count++
 		}
 	}
-	return n
+	return count
 }

@@ -11,6 +11,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
+// This file holds the records of sources in shards of limited size, and reports the changes that the eBPF program
+// needs. A source is an IPv4 address or an IPv6 /64, identified by its key from netkey.Of. The program has a map of the
+// known senders. Each record remembers whether Changes has reported it for that map, so that only differences are
+// written.
+
 // MaxSources is the maximum number of sources that are tracked.
 const MaxSources = 1 << 20
 
@@ -26,10 +31,10 @@ type shard struct {
 	records   map[uint64]record
 	deleted   []uint64 // deleted sources that are still in the BPF map
 	needsSync bool     // the BPF map may be out of date for this shard
-	unsaved   bool
+	unsaved   bool     // the shard has changed since Save last wrote it
 }
 
-// hash mixes a key with the secret seed.
+// hash mixes a key with the secret seed. The result determines the shard in the state file, so it must not change.
 func (s *Sources) hash(k uint64) uint64 {
 	hi, lo := bits.Mul64(k^s.seed, 0x9e3779b97f4a7c15^bits.RotateLeft64(s.seed, 32)|1)
 	hi, lo = bits.Mul64(hi^lo, 0xd1342543de82ef95)
@@ -70,9 +75,9 @@ func (s *Sources) put(k uint64, r record) {
 	sh.unsaved = true
 }
 
-// retentionPriority ranks a source for eviction; sources with higher values are kept longer. Of two sources with the
-// same rank, the one that sent mail more recently is kept longer. A login or mail from a local user counts for more
-// than mail on one day, which anyone can send.
+// retentionPriority ranks a source for eviction; sources with higher values are kept longer. Each day with mail counts
+// 2. A login counts 3, and so does mail from a local user, because anyone can send mail on one day. Of two sources with
+// the same rank, the one that sent mail more recently is kept longer.
 func (s *Sources) retentionPriority(r *record) int {
 	reasons := s.knownReasons(r)
 	days := r.mailDaysAt(s.today)
@@ -85,7 +90,7 @@ func (s *Sources) retentionPriority(r *record) int {
 	}
 
 	recency := historyDays - min(historyDays, bits.TrailingZeros32(days))
-	return rank*32 + recency
+	return rank*32 + recency // recency is below 32, so it only breaks ties
 }
 
 // evict removes one eighth of a shard's records, starting with the lowest priority. The sources of crowded networks go
@@ -122,8 +127,9 @@ func (s *Sources) evict(sh *shard) {
 	}
 }
 
+// remove deletes a record. If the source is in the BPF map, the next call of Changes reports it as removed.
 func (s *Sources) remove(sh *shard, k uint64, r *record) {
-	if r.mailDays&flagReported != 0 {
+	if r.isReported() {
 		sh.deleted = append(sh.deleted, k)
 		sh.needsSync = true
 		s.reportedCount--
@@ -141,6 +147,7 @@ func (s *Sources) Changes(now time.Time, all bool) (known, removed []netip.Addr)
 	return known, removed
 }
 
+// appendShardChanges is Changes for one shard. It appends to known and removed, and updates the records' flagReported.
 func (s *Sources) appendShardChanges(
 	sh *shard, now time.Time, all bool, known, removed []netip.Addr,
 ) ([]netip.Addr, []netip.Addr) {
@@ -162,7 +169,7 @@ func (s *Sources) appendShardChanges(
 
 	for k, r := range sh.records {
 		isKnown := s.knownReasons(&r).Known()
-		wasKnown := r.mailDays&flagReported != 0
+		wasKnown := r.isReported()
 		if isKnown && (all || !wasKnown) {
 			known = append(known, netkey.Addr(k))
 		} else if wasKnown && !isKnown && !all {

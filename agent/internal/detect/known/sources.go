@@ -30,7 +30,7 @@ import (
 
 const (
 	historyDays    = 28 // days of history kept for each source
-	retentionDays  = 38 // days for which probation needs the last mail and login: 30 before a block, and its week
+	retentionDays  = 38 // days that a record is kept: probation looks 30 days back from a block of up to a week
 	minMailDays    = 2  // days with accepted mail that make a source known
 	newHostDays    = 7  // during this host's first days of mail, a single day with accepted mail makes a source known
 	peerReportDays = 7  // days for which a peer's report of a known sender is valid; peers resend hourly
@@ -47,8 +47,8 @@ type Sources struct {
 	shardCapacity int // maximum number of sources per shard
 
 	mu         sync.Mutex // guards the fields below
-	today      uint16
-	hostRecord record // days on which this host accepted any mail
+	today      uint16     // days since the Unix epoch; see advanceDay
+	hostRecord record     // days on which this host accepted any mail
 	shards     [numShards]shard
 
 	// These maps hold the sources from which each account logged in, by loginKey.
@@ -66,6 +66,8 @@ type Sources struct {
 func New(seed uint64) *Sources { return &Sources{seed: seed, shardCapacity: MaxSources / numShards} }
 
 // A record holds the history of one source. Days are counted from the Unix epoch, and 0 means never.
+//
+// The days with accepted mail are a bitmap. If lastMailDay is a Friday, a mailDays of 0b101 means Friday and Wednesday.
 type record struct {
 	mailDays          uint32 // bit n is set if mail was accepted n days before lastMailDay; bit 31 is flagReported
 	account           uint32 // hash of the account and the day of the last login; see loginKey
@@ -81,9 +83,11 @@ const (
 	flagReported = 1 << 31
 )
 
+func (r *record) isReported() bool { return r.mailDays&flagReported != 0 }
+
 // addMailDay records that mail was accepted on day.
 func (r *record) addMailDay(day uint16) {
-	if day > r.lastMailDay {
+	if day > r.lastMailDay { // shift the bitmap so that bit 0 is the new day
 		r.mailDays = r.mailDays&flagReported | r.mailDaysAt(day)
 		r.lastMailDay = day
 	}
@@ -144,7 +148,7 @@ func (r Reasons) KnownLocally() bool { return r.MailDays > 0 || r.Outbound || r.
 
 // knownReasons returns why the source with record r is known.
 func (s *Sources) knownReasons(r *record) (reasons Reasons) {
-	if r.lastMailDay <= s.today+1 {
+	if r.lastMailDay <= s.today+1 { // a later day comes from a wrong clock
 		reasons.MailDays = bits.OnesCount32(r.mailDaysAt(s.today))
 		if reasons.MailDays < s.requiredMailDays() {
 			reasons.MailDays = 0
@@ -177,7 +181,8 @@ func (r Reasons) String() string {
 
 // requiredMailDays returns the number of days with accepted mail that currently make a source known.
 func (s *Sources) requiredMailDays() int {
-	if bits.Len32(s.hostRecord.mailDaysAt(s.today)) <= newHostDays {
+	hostAgeDays := bits.Len32(s.hostRecord.mailDaysAt(s.today)) // from the oldest day with mail to today
+	if hostAgeDays <= newHostDays {
 		return 1
 	}
 	return minMailDays
@@ -222,7 +227,7 @@ func (s *Sources) LookupActivity(a netip.Addr, now time.Time) (reasons Reasons, 
 	return reasons, mail, login
 }
 
-func startOfDay(day uint16) time.Time { return time.Unix(int64(day)*86400, 0).UTC() }
+func startOfDay(day uint16) time.Time { return time.Unix(int64(day)*secondsPerDay, 0).UTC() }
 
 // Observe records a log event that was read at time now. The caller must pass OutboundDelivery events only for mail
 // from local users. To save time, the caller may skip an event if it has already passed an equivalent one for the same
@@ -261,6 +266,8 @@ func (s *Sources) recordEvent(k uint64, e *maillog.Event, day uint16) {
 
 	switch e.Kind {
 	case maillog.AuthSuccess:
+		// The record names one account. If that account turns out to be used from too many sources, it may be stolen,
+		// and a login to another account on the same day takes its place.
 		account := loginKey(e.User, day)
 		hasFewSources := s.addLoginSource(account, s.hash(k))
 		replacesStolen := day == r.lastLoginDay && s.hasTooManySources(r.account)
@@ -270,7 +277,7 @@ func (s *Sources) recordEvent(k uint64, e *maillog.Event, day uint16) {
 		}
 	case maillog.OutboundDelivery:
 		r.lastOutboundDay = max(r.lastOutboundDay, day)
-	default:
+	default: // accepted mail
 		r.addMailDay(day)
 		s.recordHostMailDay(day)
 	}
@@ -282,10 +289,10 @@ func (s *Sources) recordEvent(k uint64, e *maillog.Event, day uint16) {
 
 // recordHostMailDay records that this host accepted mail on day.
 func (s *Sources) recordHostMailDay(day uint16) {
-	was := s.hostRecord
+	before := s.hostRecord
 	s.hostRecord.clearDaysAfter(s.today + 1)
 	s.hostRecord.addMailDay(day)
-	if s.hostRecord != was {
+	if s.hostRecord != before {
 		s.shards[0].unsaved = true // the host's record is stored in shard 0
 	}
 }
@@ -340,7 +347,7 @@ func (s *Sources) MergeFromPeer(list []netip.Addr, now time.Time) {
 		k := netkey.Of(a)
 		sh := s.shardFor(k)
 		r, ok := sh.records[k]
-		hasRoom := ok || len(sh.records) < s.shardCapacity/8*7
+		hasRoom := ok || len(sh.records) < s.shardCapacity/8*7 // the last eighth is left for this host's own senders
 		if k != hostKey && r.lastPeerReportDay != s.today && hasRoom {
 			r.lastPeerReportDay = s.today
 			s.put(k, r)
@@ -401,4 +408,9 @@ func (s *Sources) advanceDay(now time.Time) {
 	}
 }
 
-func unixDay(t time.Time) uint16 { return uint16(min(max(t.Unix()/86400, 1), 1<<16-2*historyDays)) }
+const secondsPerDay = 24 * 60 * 60
+
+// unixDay returns the UTC day of t. It is never 0, which means "never", and leaves room for adding a number of days.
+func unixDay(t time.Time) uint16 {
+	return uint16(min(max(t.Unix()/secondsPerDay, 1), 1<<16-2*historyDays))
+}

@@ -32,6 +32,7 @@ func (s *Sources) Save(put func(name string, val []byte), now time.Time) {
 	defer s.mu.Unlock()
 	s.advanceDay(now)
 
+	// Continue where the last call stopped, so that every shard gets its turn.
 	saved := 0
 	for range numShards {
 		if saved == maxShardsPerSave && !s.saveAll {
@@ -59,13 +60,14 @@ func (s *Sources) ForceSave() {
 // had no accepted mail or login for retentionDays.
 func (s *Sources) encodeShard(n int) []byte {
 	sh := &s.shards[n]
-	b := make([]byte, 1, 1+storedRecordSize*(len(sh.records)+1))
-	b[0] = storeVersion
+	data := make([]byte, 1, 1+storedRecordSize*(len(sh.records)+1))
+	data[0] = storeVersion
 	if n == 0 && s.hostRecord.mailDays != 0 {
-		b = appendRecord(b, hostKey, &s.hostRecord)
+		data = appendRecord(data, hostKey, &s.hostRecord)
 	}
 
 	for k, r := range sh.records {
+		// The counts of login sources are not saved, so forget now a login that they have disqualified.
 		if s.hasTooManySources(r.account) && r.lastLoginDay != 0 {
 			r.lastLoginDay = 0
 			r.account = 0
@@ -77,13 +79,13 @@ func (s *Sources) encodeShard(n int) []byte {
 			s.remove(sh, k, &r)
 			continue
 		}
-		b = appendRecord(b, k, &r)
+		data = appendRecord(data, k, &r)
 	}
 
-	if len(b) == 1 {
+	if len(data) == 1 { // only the version byte
 		return nil
 	}
-	return b
+	return data
 }
 
 func appendRecord(b []byte, k uint64, r *record) []byte {
@@ -118,19 +120,19 @@ func (s *Sources) Restore(saved func(name string) []byte, now time.Time) (found 
 
 	var corrupt [numShards]bool
 	for n := range numShards {
-		b := saved(shardStateKey(n))
-		if b == nil {
+		data := saved(shardStateKey(n))
+		if data == nil {
 			continue
 		}
 
 		found = true
-		if len(b) == 0 || b[0] != storeVersion || (len(b)-1)%storedRecordSize != 0 {
+		if len(data) == 0 || data[0] != storeVersion || (len(data)-1)%storedRecordSize != 0 {
 			err = errCorruptShard
 			corrupt[n] = true
 			continue
 		}
 
-		for stored := range slices.Chunk(b[1:], storedRecordSize) {
+		for stored := range slices.Chunk(data[1:], storedRecordSize) {
 			k, r := parseRecord(stored)
 			if k == hostKey {
 				s.hostRecord = r

@@ -12,7 +12,11 @@ import (
 )
 
 // This file determines which lists can have caused a rejection. The log often does not name them: postscreen logs only
-// the sum of the weights or the list with the greatest weight, and administrators replace a name to hide its key.
+// the sum of the weights or the list with the greatest weight, and administrators replace a name to hide its key. Such
+// a replacement is called an alias. The lists are therefore read from Postfix's configuration, which has two checks:
+//
+//	postscreen_dnsbl_sites = a.example*2 b.example=127.0.0.[2..11]    rejects if the weights reach a threshold
+//	smtpd_recipient_restrictions = reject_rbl_client c.example        rejects if any one list has the client
 
 // A dnsblCheck is a test by which the MTA rejects a client: the weights of the sites that list it reach the threshold.
 type dnsblCheck struct {
@@ -28,6 +32,7 @@ type weightedSite struct {
 	filters []weightedFilter
 }
 
+// A weightedFilter gives a weight to the return codes that match a pattern, such as 127.0.0.[2..11].
 type weightedFilter struct {
 	codes  *dnsbl.Pattern // nil matches any return code
 	weight int
@@ -50,6 +55,7 @@ func (s *weightedSite) maxWeight() int {
 	return slices.MaxFunc(s.filters, func(a, b weightedFilter) int { return cmp.Compare(a.weight, b.weight) }).weight
 }
 
+// add adds an entry of the MTA's configuration to the check. A list may have several entries with different filters.
 func (c *dnsblCheck) add(list *trackedList, site *Site) {
 	filter := weightedFilter{weight: max(1, site.Weight)}
 	if pattern, err := dnsbl.ParsePattern(site.Filter); err == nil {
@@ -64,6 +70,7 @@ func (c *dnsblCheck) add(list *trackedList, site *Site) {
 	c.sites[i].filters = append(c.sites[i].filters, filter)
 }
 
+// index returns the index of a zone in c.sites, or -1.
 func (c *dnsblCheck) index(zone string) int {
 	return slices.IndexFunc(c.sites, func(s weightedSite) bool { return s.zone == zone })
 }
@@ -72,7 +79,7 @@ func (c *dnsblCheck) index(zone string) int {
 type parsedSettings struct {
 	postscreen         dnsblCheck
 	smtpd              dnsblCheck // any one of its lists causes a rejection
-	postscreenLogsOnly bool
+	postscreenLogsOnly bool       // postscreen queries its lists, but rejects no client because of them
 
 	// zones has all configured zones, even unusable ones. It is nil until the settings have been read.
 	zones map[string]bool
@@ -107,7 +114,7 @@ func (t *Tracker) readSettings(ctx context.Context) time.Duration {
 		if list == nil {
 			continue
 		}
-		if site.Weight > 0 {
+		if site.Weight > 0 { // only postscreen's lists have weights
 			parsed.postscreen.add(list, &site)
 		} else {
 			parsed.smtpd.add(list, &site)
@@ -133,13 +140,14 @@ func (t *Tracker) readSettings(ctx context.Context) time.Duration {
 	return settingsReloadInterval
 }
 
-// isAlias reports whether a logged name that is not configured stands for one of the lists of c. Otherwise it is a list
-// of its own, such as one that an access table names.
+// isAlias reports whether a logged name that is not configured stands for one of the lists of c. It does if it is not a
+// domain name, if the MTA may log any name, or if it has the same operator as a list with an access key. Otherwise it
+// is a list of its own, such as one that an access table names.
 func (c *dnsblCheck) isAlias(name string) bool {
 	operator, _ := dnsbl.Publisher(name)
 	return slices.ContainsFunc(c.sites, func(s weightedSite) bool {
-		other, _ := dnsbl.Publisher(s.zone)
-		hidesKey := s.list.HasKey() && operator == other
+		siteOperator, _ := dnsbl.Publisher(s.zone)
+		hidesKey := s.list.HasKey() && operator == siteOperator
 		return !strings.Contains(name, ".") || c.renamed || hidesKey
 	})
 }
@@ -150,27 +158,30 @@ func (p *parsedSettings) isAlias(name string) bool {
 
 // attributeLocked returns the check that caused a rejection, or one without sites if that is unknown. It starts to
 // track a list that only the log names.
-func (t *Tracker) attributeLocked(r loggedRejection) dnsblCheck {
+func (t *Tracker) attributeLocked(rejection loggedRejection) dnsblCheck {
 	settings := &t.settings
-	zone := dnsbl.ZoneWithoutKey(r.name)
+	zone := dnsbl.ZoneWithoutKey(rejection.name)
 	switch {
-	case r.kind == deferral, r.kind == postscreenIgnored, r.kind == noEvidence:
-		return dnsblCheck{}
-	case r.kind == byPostscreen && len(settings.postscreen.sites) > 0:
+	case rejection.kind == deferral, rejection.kind == postscreenIgnored, rejection.kind == noEvidence:
+		return dnsblCheck{} // these never lead to a block
+	case rejection.kind == byPostscreen && len(settings.postscreen.sites) > 0:
 		return settings.postscreen
-	case r.kind == byPostscreen, r.kind == byOtherMTA:
+	case rejection.kind == byPostscreen, rejection.kind == byOtherMTA:
 		// Only the name in the log is known.
 	case settings.smtpd.index(zone) >= 0:
+		// The log names one of smtpd's lists.
 		i := settings.smtpd.index(zone)
 		return dnsblCheck{sites: settings.smtpd.sites[i : i+1], threshold: 1}
-	case r.kind == listError && settings.isAlias(zone):
+	case rejection.kind == listError && settings.isAlias(zone):
 		return dnsblCheck{} // do not blame the lists that work; the health checks find the one that fails
 	case !settings.zones[zone] && settings.smtpd.isAlias(zone):
+		// The log has an alias, which may stand for any of smtpd's lists.
 		return settings.smtpd
 	}
 
+	// Take the name in the log for a list without a filter.
 	check := dnsblCheck{threshold: 1}
-	if list := t.findOrAddListLocked(r.name); list != nil {
+	if list := t.findOrAddListLocked(rejection.name); list != nil {
 		check.add(list, &Site{})
 	}
 	return check

@@ -8,7 +8,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
-// This file tracks the lists that the MTA uses, and decides which of them may cause blocks.
+// This file tracks the DNSBLs that the MTA uses, and decides which of them are enforced, which means that they may
+// cause blocks. A list is enforced if it is in use, has passed its health check, and the MTA makes no exceptions from
+// it.
 
 // trackedList is a DNSBL that the MTA uses, with its statistics.
 type trackedList struct {
@@ -52,6 +54,7 @@ const maxAcceptedRatio = 0.01
 // hasExceptions reports whether the MTA accepts mail from sources that it also rejects because of this list, perhaps
 // because some recipients are exempt. A block would then lose mail.
 func (l *trackedList) hasExceptions() bool {
+	// The counts decay. One acceptance stays at or above 0.5 for one to two weeks.
 	return l.acceptedCount >= 0.5 && l.acceptedCount > maxAcceptedRatio*l.rejectedCount
 }
 
@@ -100,7 +103,7 @@ func (t *Tracker) publishEnforcedLists() {
 	}
 
 	previous := t.enforcedZones
-	current := t.updateBlockingZonesLocked()
+	current := t.updateEnforcedZonesLocked()
 	t.mu.Unlock()
 
 	if !slices.Equal(current, previous) {
@@ -108,8 +111,9 @@ func (t *Tracker) publishEnforcedLists() {
 	}
 }
 
-// updateBlockingZonesLocked recomputes and returns the zones of the lists that may cause blocks.
-func (t *Tracker) updateBlockingZonesLocked() (zones []string) {
+// updateEnforcedZonesLocked recomputes and returns the zones of the lists that may cause blocks. A list's residential
+// ranges count as a zone of their own. That zone is left out if users log in on port 25, since they connect from home.
+func (t *Tracker) updateEnforcedZonesLocked() (zones []string) {
 	for _, l := range t.listsInUseLocked() {
 		if !l.healthy || l.hasExceptions() {
 			continue

@@ -6,7 +6,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// Observe records a log event.
+// Observe records a log event. A DNSBL rejection may lead to a block. The end of a session separates one rejection from
+// the next, and accepted mail or a login shows that the MTA does not reject everything from the client.
 func (t *Tracker) Observe(e *maillog.Event, now time.Time) {
 	if t == nil || !concernsPort25(e) {
 		return
@@ -52,9 +53,11 @@ type loggedRejection struct {
 type rejectionKind uint8
 
 const (
+	noRejection rejectionKind = iota
+
 	// These rejections can lead to a block.
-	byPostscreen rejectionKind = iota + 1
-	bySMTPD                    // by Postfix's smtpd
+	byPostscreen
+	bySMTPD // by Postfix's smtpd
 	byOtherMTA
 
 	listError         // the MTA took a list's error code for a listing
@@ -63,6 +66,7 @@ const (
 	noEvidence        // the rejection does not show that the MTA rejects all of the client's mail on port 25
 )
 
+// classify determines the kind of a DNSBL rejection or a DNSBL error in the log.
 func classify(e *maillog.Event) loggedRejection {
 	r := loggedRejection{name: string(e.DNSBLZone)}
 	switch {
@@ -74,7 +78,7 @@ func classify(e *maillog.Event) loggedRejection {
 		r.kind = noEvidence
 	case e.FromPostscreen:
 		r.kind = byPostscreen
-	case e.DNSBLZone == nil && !e.DNSBLUnnamed:
+	case e.DNSBLZone == nil && !e.DNSBLUnnamed: // the cause may also be a local blocklist
 		r.kind = noEvidence
 	case e.MTA == maillog.Postfix:
 		r.kind = bySMTPD

@@ -11,6 +11,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/recent"
 )
 
+// This file follows each client that the MTA rejects because of a DNSBL:
+//
+//	rejected in one session                 nothing happens, so that the sender gets its bounce
+//	rejected in a second session            the agent queries the list itself, and blocks if it confirms the listing
+//	rejected, accepted, and rejected again  the client is exempt, and counts as an exception from the list
+
 // rejectedSource is an IPv4 address or IPv6 /64 that the MTA has rejected because of a DNSBL.
 type rejectedSource struct {
 	last        loggedRejection
@@ -28,10 +34,13 @@ type rejectedSource struct {
 	exempt       bool  // the MTA accepted the source between two rejections, so a block could lose mail
 
 	// These fields ensure that the statistics count each source once.
-	countedForLists, countedAsUnattributed, acceptanceUncounted bool
+	countedForLists       bool // it is included in the rejectedCount of its lists
+	countedAsUnattributed bool // it is included in Tracker.unattributed
+	acceptanceUncounted   bool // it has become exempt, but is not yet included in the acceptedCount of its lists
 }
 
-// sourceCache remembers rejected sources for 12 to 24 hours, or less if a generation fills up.
+// sourceCache remembers rejected sources for 12 to 24 hours, or less if a generation fills up. It holds two generations
+// of records, and each rotation discards the older one.
 type sourceCache struct {
 	records   recent.Map[uint64, *rejectedSource]
 	rotatedAt int64
@@ -63,7 +72,8 @@ func (c *sourceCache) getOrCreate(a netip.Addr, at int64) *rejectedSource {
 	if source == nil {
 		source = &rejectedSource{firstRejected: at}
 	}
-	if c.records.Put(netkey.Of(a), source, maxGenerationSize) {
+	rotated := c.records.Put(netkey.Of(a), source, maxGenerationSize)
+	if rotated {
 		c.rotatedAt = at
 	}
 	return source
@@ -87,8 +97,8 @@ func (t *Tracker) recordRejection(a netip.Addr, rejection loggedRejection, logsS
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	sec := at.Unix()
-	source := t.sources.getOrCreate(a, sec)
+	loggedAt := at.Unix()
+	source := t.sources.getOrCreate(a, loggedAt)
 	if rejection.kind == byPostscreen && rejection.name == "" && t.settings.postscreenLogsOnly {
 		rejection.kind = postscreenIgnored
 	}
@@ -97,39 +107,41 @@ func (t *Tracker) recordRejection(a netip.Addr, rejection loggedRejection, logsS
 		sites = t.attributeLocked(rejection).sites
 	}
 
+	// Record the log line, without the access key. Some kinds of rejection need nothing more.
 	rejection.name = dnsbl.ZoneWithoutKey(rejection.name)
 	source.last = rejection
-	source.lastLogged = sec
+	source.lastLogged = loggedAt
 	switch rejection.kind {
 	case deferral:
-		t.lastDeferral = max(t.lastDeferral, sec)
+		t.lastDeferral = max(t.lastDeferral, loggedAt)
 		return
 	case listError:
 		for _, site := range sites {
-			site.list.lastRejected = max(site.list.lastRejected, sec)
-			site.list.stats.lastErrorAt = max(site.list.stats.lastErrorAt, sec)
+			site.list.lastRejected = max(site.list.lastRejected, loggedAt)
+			site.list.stats.lastErrorAt = max(site.list.stats.lastErrorAt, loggedAt)
 		}
 		return
 	case noEvidence, postscreenIgnored:
 		return
 	}
 
+	// The MTA both accepts and rejects this source, so a block could lose mail.
 	if source.accepted && !source.exempt {
 		source.exempt = true
 		source.acceptanceUncounted = true
 	}
 	source.accepted = false
-	t.countRejectionLocked(source, sites, rejection.name, sec)
-	source.recordSession(a, sec, logsSessionEnd)
+	t.countRejectionLocked(source, sites, rejection.name, loggedAt)
+	source.recordSession(a, loggedAt, logsSessionEnd)
 
 	// Until the MTA's settings have been read, any rejection may turn out to be by one of its lists.
 	awaitsSettings := t.settings.zones == nil && !t.opts.RecordOnly
 	isAttributable := len(sites) > 0 || awaitsSettings
-	if !isAttributable || !source.needsQuery(sec) || now.Unix()-sec > maxEventAgeSeconds {
+	if !isAttributable || !source.needsQuery(loggedAt) || now.Unix()-loggedAt > maxEventAgeSeconds {
 		return
 	}
 
-	source.nextQueryAt = sec + requeryDelaySeconds
+	source.nextQueryAt = loggedAt + requeryDelaySeconds
 	select {
 	case t.confirmRequests <- confirmRequest{a, rejection}:
 	default:
@@ -164,19 +176,21 @@ func (s *rejectedSource) needsQuery(at int64) bool {
 
 // countRejectionLocked updates the statistics of all lists that can have caused a rejection. If there is none, a later
 // line may still name one, as postscreen does after its "DNSBL rank" line.
-func (t *Tracker) countRejectionLocked(s *rejectedSource, sites []weightedSite, name string, at int64) {
+func (t *Tracker) countRejectionLocked(source *rejectedSource, sites []weightedSite, name string, at int64) {
 	if len(sites) == 0 {
-		if !strings.Contains(name, ".") && !s.countedForLists {
+		namesNoList := !strings.Contains(name, ".")
+		if namesNoList && !source.countedForLists {
 			t.unattributed.last = max(t.unattributed.last, at)
-			if !s.countedAsUnattributed {
+			if !source.countedAsUnattributed {
 				t.unattributed.sources++
 			}
-			s.countedAsUnattributed = true
+			source.countedAsUnattributed = true
 		}
 		return
 	}
 
-	if s.countedAsUnattributed {
+	// The lists are known now, so the source no longer counts as unattributed.
+	if source.countedAsUnattributed {
 		t.unattributed.sources = max(0, t.unattributed.sources-1)
 	}
 	if len(sites) == 1 {
@@ -184,17 +198,17 @@ func (t *Tracker) countRejectionLocked(s *rejectedSource, sites []weightedSite, 
 	}
 
 	for _, site := range sites {
-		if !s.countedForLists {
+		if !source.countedForLists {
 			site.list.rejectedCount++
 		}
-		if s.acceptanceUncounted {
+		if source.acceptanceUncounted {
 			site.list.acceptedCount++
 		}
 	}
 
-	s.countedForLists = true
-	s.countedAsUnattributed = false
-	s.acceptanceUncounted = false
+	source.countedForLists = true
+	source.countedAsUnattributed = false
+	source.acceptanceUncounted = false
 }
 
 // RecordSessionEnd records that a session of a source has ended.
@@ -206,9 +220,9 @@ func (t *Tracker) RecordSessionEnd(a netip.Addr) {
 	}
 }
 
-// RecordAccepted records that a client delivered mail or logged in on port 25.
-func (t *Tracker) RecordAccepted(a netip.Addr, login bool, at time.Time) {
-	if !login {
+// RecordAccepted records that a client delivered mail or, if isLogin is true, logged in on port 25.
+func (t *Tracker) RecordAccepted(a netip.Addr, isLogin bool, at time.Time) {
+	if !isLogin {
 		t.engine.RecordAccepted()
 	}
 
@@ -217,7 +231,7 @@ func (t *Tracker) RecordAccepted(a netip.Addr, login bool, at time.Time) {
 	if s := t.sources.get(a); s != nil && s.sessionCount > 0 {
 		s.accepted = true
 	}
-	if login && !a.IsPrivate() && !a.IsLoopback() {
+	if isLogin && !a.IsPrivate() && !a.IsLoopback() {
 		t.lastPort25Login = max(t.lastPort25Login, at.Unix())
 	}
 }

@@ -35,11 +35,11 @@ const (
 )
 
 // DescribeRejection describes the MTA's DNSBL rejections of a source in the last 12 to 24 hours. It returns "" if there
-// were none.
+// were none. An example is "the mail server rejected it as listed on bl.example in 3 sessions".
 func (t *Tracker) DescribeRejection(a netip.Addr) string {
 	source, name, zones := t.lastRejection(a)
 	switch source.last.kind {
-	case 0:
+	case noRejection:
 		return ""
 	case listError:
 		return "the mail server rejected it because " + source.last.name + " returned an error code; " +
@@ -59,6 +59,7 @@ func (t *Tracker) DescribeRejection(a netip.Addr) string {
 		text = "it failed postscreen's DNSBL test in " + sessions
 	}
 
+	// If a list that may have caused the rejections is faulty, explain why no block follows.
 	for _, list := range t.Status() {
 		if list.Problem == "" || !slices.Contains(zones, list.Zone) {
 			continue

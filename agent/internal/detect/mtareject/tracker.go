@@ -82,7 +82,7 @@ type Tracker struct {
 	lastDeferral     int64 // Unix time of the last temporary rejection
 	countersHalvedAt int64 // Unix time at which the lists' counters were last halved
 	droppedRequests  uint64
-	enforcedZones    []string
+	enforcedZones    []string // zones of the lists that may cause blocks; replaced, never modified
 
 	lastSavedState     string
 	savedAt            time.Time
@@ -131,7 +131,7 @@ func New(o Options) *Tracker {
 		t.countersHalvedAt = o.Now().Unix() // the first weekly halving of the counters is a week from now
 	}
 	if !o.RecordOnly {
-		t.opts.OnEnforcedChange(t.updateBlockingZonesLocked())
+		t.opts.OnEnforcedChange(t.updateEnforcedZonesLocked())
 	}
 
 	t.engine = dnslist.NewEngine(dnslist.Options{
@@ -141,9 +141,10 @@ func New(o Options) *Tracker {
 		Saved:        t.budgets,
 		Log:          o.Log,
 		Now:          o.Now,
-		Workers:      1,
-		QueueSize:    1,
-		MaxSources:   1,
+		// The Tracker queries single lists itself, and does not use the engine's queue and cache.
+		Workers:    1,
+		QueueSize:  1,
+		MaxSources: 1,
 	})
 	return t
 }
@@ -210,7 +211,7 @@ func (t *Tracker) Report(ctx context.Context, a netip.Addr) []dnslist.Answer {
 
 // ListByNumber returns the zone and the delisting URL of the MTA's list with number n. See
 // [dnslist.Engine.ListByNumber].
-func (t *Tracker) ListByNumber(n uint16) (name, page string) {
+func (t *Tracker) ListByNumber(n uint16) (name, delistURL string) {
 	if t == nil {
 		return "", ""
 	}

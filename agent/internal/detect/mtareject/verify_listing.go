@@ -12,6 +12,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
+// A log line alone causes no block. This file repeats the MTA's DNSBL check with the agent's own queries, and reports a
+// Rejection only if the answers would make the MTA reject the client again.
+
 // A Rejection is a DNSBL rejection by the MTA that the agent's own query has confirmed.
 type Rejection struct {
 	Source netip.Addr
@@ -77,13 +80,13 @@ func newRejection(a netip.Addr, s *rejectedSource, l listing) Rejection {
 // confirmRejection queries the lists for a source and calls onConfirmed if their answers justify the MTA's
 // rejection.
 func (t *Tracker) confirmRejection(ctx context.Context, request *confirmRequest, onConfirmed func(Rejection)) {
-	known := t.opts.IsKnown(request.addr)
+	isKnownSender := t.opts.IsKnown(request.addr)
 
 	t.mu.Lock()
 	check := t.attributeLocked(request.rejection)
 	t.mu.Unlock()
 
-	found, conclusive := t.queryLists(ctx, check, request.addr, known)
+	found, conclusive := t.queryLists(ctx, check, request.addr, isKnownSender)
 	if !conclusive {
 		return
 	}
@@ -102,8 +105,8 @@ func (t *Tracker) confirmRejection(ctx context.Context, request *confirmRequest,
 	}
 }
 
-// recordAnswer records what the lists answered about a source. It returns the Rejection if one of them confirmed it,
-// and the source may still be blocked.
+// recordAnswer records what the lists answered about a source; found.list is nil if they did not confirm the rejection.
+// It returns the Rejection if they did, and the source may still be blocked.
 func (t *Tracker) recordAnswer(a netip.Addr, sites []weightedSite, found listing) (r Rejection, ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -136,15 +139,15 @@ func (t *Tracker) recordAnswer(a netip.Addr, sites []weightedSite, found listing
 // those that fail. If the threshold is reached, found is the listing with the greatest weight, or a residential listing
 // if one was needed. conclusive is false if the threshold was not reached and an answer is missing.
 func (t *Tracker) queryLists(
-	ctx context.Context, check dnsblCheck, a netip.Addr, known bool,
+	ctx context.Context, check dnsblCheck, a netip.Addr, isKnownSender bool,
 ) (found listing, conclusive bool) {
-	sum, greatest := 0, 0
+	totalWeight, greatestWeight := 0, 0
 	conclusive = len(check.sites) > 0
 	for _, site := range check.sites {
 		if !t.engine.HasList(site.zone) {
 			t.updateEngineLists() // the list has just appeared, and Run may not have passed it to the engine yet
 		}
-		result := t.engine.QueryList(ctx, site.zone, a, known)
+		result := t.engine.QueryList(ctx, site.zone, a, isKnownSender)
 
 		conclusive = conclusive && result.FailureReason == ""
 		weight := site.weigh(result.Codes)
@@ -152,13 +155,13 @@ func (t *Tracker) queryLists(
 			continue
 		}
 
-		isHeaviest := weight > greatest && !found.result.Residential
+		isHeaviest := weight > greatestWeight && !found.result.Residential
 		if result.Residential || isHeaviest {
 			found = listing{site.list, result}
-			greatest = weight
+			greatestWeight = weight
 		}
-		sum += weight
-		if sum >= check.threshold {
+		totalWeight += weight
+		if totalWeight >= check.threshold {
 			return found, true
 		}
 	}

@@ -8,6 +8,16 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// This file decides the outcome of a trial, the period in which a blocked client may connect again. An accepted message
+// or a login passes the trial. Each offence costs points, and the trial fails when they reach Budget. The points also
+// lengthen the pause before the next trial.
+//
+// For example, 20 unknown recipients cost the whole budget. The trial then ends, and the pause grows from 15 to 30
+// minutes.
+//
+// A client is known if it had logged in before its block or, unless the block is for brute force, had delivered mail.
+// It is active while its log lines may come from a trial; see Schedule.IsActive.
+
 // Budget is the number of points at which a trial fails. As many points double the pause.
 const Budget = 50
 
@@ -31,7 +41,8 @@ type Offence struct {
 	IsNewLogin bool    // it is a failed login with a name that the client has not used recently
 }
 
-// newLogins returns the number of new login names that may have failed. A line for several attempts has only the last.
+// newLogins returns the number of new login names that may have failed. A log line that stands for several attempts
+// names only the last one, so each of them may have used a new name.
 func (o Offence) newLogins() float64 {
 	if !o.IsNewLogin {
 		return 0
@@ -51,19 +62,21 @@ func (r *record) cost(o Offence) float64 {
 	case o.Kind == maillog.UnknownRecipient:
 		return o.Points * recipientFactor
 	case o.mayBeGuess() && !r.HadLogin:
-		return Budget * float64(o.Count)
+		return Budget * float64(o.Count) // no user has logged in from there, so one guess ends the trial
 	case r.isKnown():
 		return max(o.Points, loginNamePoints*o.newLogins())
 	}
 	return max(o.Points, float64(o.Count)) // free repeats would allow thousands of passwords for one name
 }
 
+// recipientHash returns a hash of the recipient, if the event is about an unknown recipient and names it.
 func recipientHash(e *maillog.Event) (hash uint32, ok bool) {
 	return uint32(e.User >> 32), e.Kind == maillog.UnknownRecipient && e.User != 0
 }
 
-// IsCharged reports whether an event is the retry of an unknown recipient that a trial has charged during the client's
-// block. The scorer remembers too few names to recognize the retries of a whole queue.
+// IsCharged reports whether an event is about an unknown recipient for which a trial has already charged the client
+// during its block. Such a retry is no new offence, but the scorer remembers too few names to recognize the retries of
+// a whole mail queue.
 func (s *Schedule) IsCharged(client netip.Prefix, e *maillog.Event, now time.Time) bool {
 	hash, ok := recipientHash(e)
 	if !ok {
@@ -79,45 +92,50 @@ func (s *Schedule) IsCharged(client netip.Prefix, e *maillog.Event, now time.Tim
 // A DNSBL rejection also ends the trial of a DNSBL block. The open connections may then use the rest of the budget,
 // because postscreen logs a listing before it replies, and the mail server may accept other recipients.
 func (s *Schedule) Charge(b *Block, o Offence, now time.Time) {
-	a := s.active[b.Client]
+	clientAccess := s.active[b.Client]
 	r := s.current(b, Past{}, now)
-	s.start(b.Client, a, &r, now) // a log line can arrive before the report of its connection
+	s.start(b.Client, clientAccess, &r, now) // a log line can arrive before the report of its connection
 
 	hadBudget := r.last.Points < Budget
 	if hash, ok := recipientHash(o.Event); ok && len(r.names) < maxNames {
 		r.names = append(r.names, hash)
 	}
 
+	// The whole cost counts against this trial, but sometimes only a part of it lengthens the pause.
 	if cost := r.cost(o); cost > 0 {
 		r.last.Points += cost
 		r.last.Offence = o.Kind
 		if r.paysOnlyForNames() {
-			cost = loginNamePoints * o.newLogins()
+			r.spent += loginNamePoints * o.newLogins()
+		} else {
+			r.spent += cost
 		}
-		r.spent += cost
 		r.next = now.Add(s.pause(r.spent, b))
 	}
 
-	isSpent := hadBudget && r.last.Points >= Budget
+	exhaustsBudget := hadBudget && r.last.Points >= Budget
 	isStillListed := b.IsListing && o.Kind == maillog.DNSBLReject
-	if r.last.Outcome == Running && (isSpent || isStillListed) {
+	if r.last.Outcome == Running && (exhaustsBudget || isStillListed) {
 		r.last.Outcome = Failed
 		r.last.End = now
-		s.withdrawOffers(a)
+		s.withdrawOffers(clientAccess)
 	}
 
-	if isSpent {
-		a.linesUntil = now.Add(lateLineTime)
-		s.revokeAll(a)
+	if exhaustsBudget {
+		clientAccess.linesUntil = now.Add(lateLineTime)
+		s.revokeAll(clientAccess)
 		s.changes.Closed = append(s.changes.Closed, b.Client)
 	}
 	s.records.put(b.Client, r)
 
-	if o.mayBeGuess() && b.Prefix != b.Client && !r.isKnown() {
+	isInBlockedNetwork := b.Prefix != b.Client
+	if isInBlockedNetwork && o.mayBeGuess() && !r.isKnown() {
 		s.chargeNetwork(b, r.cost(o), now)
 	}
 }
 
+// chargeNetwork adds the cost of a guessed login to the record of the blocked network. After networkLoginNames guesses,
+// all unknown clients in the network must wait for the network's pause.
 func (s *Schedule) chargeNetwork(b *Block, cost float64, now time.Time) {
 	network := s.network(b)
 	network.until = b.Until
@@ -134,9 +152,10 @@ func (s *Schedule) WasLiftedByLogin(client netip.Prefix, now time.Time) bool {
 	return r.wasLifted && r.needsLogin && now.Before(r.until)
 }
 
-// ChargeAfterLift charges new login names that fail outside of a trial, if WasLiftedByLogin holds. An attacker with an
-// account could otherwise try a name on each of many parallel connections after every lift. relapse is the client's
-// block, or nil if it is not blocked.
+// ChargeAfterLift lengthens the next pause of a client for new login names that have failed outside of a trial. Call it
+// only if WasLiftedByLogin holds. An attacker with one valid account could otherwise lift its block by logging in, and
+// then try a name on each of many parallel connections for free. relapse is the block that the client has received
+// since the lift, or nil if it is not blocked.
 func (s *Schedule) ChargeAfterLift(client netip.Prefix, relapse *Block, names int, now time.Time) {
 	r, _ := s.records.get(client)
 	if relapse != nil {
@@ -150,11 +169,12 @@ func (s *Schedule) ChargeAfterLift(client netip.Prefix, relapse *Block, names in
 	s.records.put(client, r)
 }
 
-// Pass reports whether an event passes the trial of an active client, and if so records that.
+// Pass reports whether an event passes the trial of an active client, and if so records that. A login passes a block of
+// all ports. An accepted message passes any block that does not need a login.
 func (s *Schedule) Pass(b *Block, e *maillog.Event, now time.Time) bool {
 	isLogin := e.Kind == maillog.AuthSuccess && b.AllPorts
-	isMessage := e.Kind == maillog.Delivered || e.Kind == maillog.AuthSuccess && e.WithMessage
-	passes := isLogin || isMessage && !b.NeedsLogin
+	isMessage := e.Kind == maillog.Delivered || (e.Kind == maillog.AuthSuccess && e.WithMessage)
+	passes := isLogin || (isMessage && !b.NeedsLogin)
 	if !passes {
 		return false
 	}
@@ -162,8 +182,10 @@ func (s *Schedule) Pass(b *Block, e *maillog.Event, now time.Time) bool {
 	r := s.current(b, Past{}, now)
 	s.start(b.Client, s.active[b.Client], &r, now)
 
-	isOtherDevice := isLogin && r.HadLogin // it may have logged in while a failing device used up the budget
-	// Any accepted message disproves the reason for a DNSBL block, which is that the mail server rejects all of them.
+	// A trial that has ended can still be passed in two cases. One device of a user may have logged in while another
+	// one used up the budget. And any accepted message disproves the reason for a DNSBL block, which is that the mail
+	// server rejects all of them.
+	isOtherDevice := isLogin && r.HadLogin
 	if r.last.Outcome != Running && !isOtherDevice && !b.IsListing {
 		return false
 	}

@@ -7,9 +7,21 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// This file decides which connections of a blocked client pass the packet filter during a trial, the period in which
+// the client may show that it is legitimate. The filter works with offers and grants:
+//
+//  1. The filter drops a SYN of the client and reports the attempt. If a trial is due, Admit makes an Offer: the next
+//     few connections from that address may pass.
+//  2. The client retransmits its SYN, which takes the offer. The filter reports the open connection. Admit starts the
+//     trial and makes a Grant, which sets how long this connection may last.
+//  3. When the connection ends, Release offers the client another one.
+//  4. Expire revokes the offers and grants whose time is up.
+//
+// The methods only record what the filter must do. The caller collects it with TakeChanges.
+
 const (
-	period    = 30 * time.Minute
-	minPeriod = time.Minute // limits the speedup, which does not apply to the mail server
+	period    = 30 * time.Minute // duration of a trial
+	minPeriod = time.Minute      // tests shorten the period, but the mail server that they use does not run faster
 
 	// A connection to an MX port may last until the end of the period, but at least minMailTime.
 	minMailTime = 5 * time.Minute
@@ -81,7 +93,7 @@ type access struct {
 	attempt    Connection // the latest one
 	offeredAt  time.Time
 	isPending  bool      // a trial is offered, but has not started
-	linesUntil time.Time // zero after a restart, until the first Expire
+	linesUntil time.Time // until when log lines may come from the trial; zero after a restart, until the first Expire
 
 	offers    map[netip.Addr]int       // connections that each address has not taken yet
 	deadlines map[Connection]time.Time // granted connections
@@ -96,6 +108,7 @@ func newAccess() *access {
 	}
 }
 
+// expectLinesUntil keeps the client active for the log lines of connections that last until t.
 func (a *access) expectLinesUntil(t time.Time) {
 	a.linesUntil = later(a.linesUntil, t.Add(lateLineTime))
 }
@@ -108,6 +121,8 @@ func (s *Schedule) Admit(b *Block, past Past, c Connection, isOpen bool, now tim
 
 	a := s.active[b.Client]
 	isOffered := a != nil && (a.isPending || r.last.isRunning(now))
+
+	// Turn the client away, or make sure that it has been offered a trial.
 	status := s.status(b, &r, now)
 	switch {
 	case status.IsDenied:
@@ -151,6 +166,7 @@ func (s *Schedule) postpone(c Connection, isOpen bool, wait time.Duration) {
 	s.changes.Offers = append(s.changes.Offers, Offer{Addr: c.Peer.Addr(), Duration: wait})
 }
 
+// countRecent returns the number of clients that count toward maxRecentTrials.
 func (s *Schedule) countRecent(now time.Time) (n int) {
 	for _, a := range s.active {
 		isInUse := a.isPending || len(a.open) > 0
@@ -161,7 +177,7 @@ func (s *Schedule) countRecent(now time.Time) (n int) {
 	return n
 }
 
-// start starts the trial that has been offered to a client, if any.
+// start starts the trial that has been offered to a client, if any. It updates r and stores it.
 func (s *Schedule) start(client netip.Prefix, a *access, r *record, now time.Time) {
 	if !a.isPending {
 		return
@@ -182,7 +198,7 @@ func (s *Schedule) grant(a *access, r *record, c Connection, now time.Time) {
 		a.offers[c.Peer.Addr()]--
 	}
 
-	grant := Grant{Connection: c}
+	grant := Grant{Connection: c} // revokes c unless it gets a Duration
 	if a.open[c] || len(a.open) < r.maxConnections() {
 		grant.Duration = loginTime
 		if c.Service == maillog.ServiceMX {
@@ -206,7 +222,7 @@ func (s *Schedule) offer(a *access, r *record, addr netip.Addr) {
 		a.offers[addr] = offer.Count
 	}
 	if offer.Count == 0 {
-		offer.Duration = time.Second
+		offer.Duration = time.Second // nothing to offer now; the filter reports the next attempt after this time
 	}
 	s.changes.Offers = append(s.changes.Offers, offer)
 }
@@ -221,8 +237,8 @@ func (s *Schedule) Open() (list []Connection) {
 	return list
 }
 
-// Release lets a client open another connection in place of c. It revokes c only after minMailTime, because c only
-// seems to have ended if the mail server runs on another host.
+// Release lets a client open another connection in place of c, which seems to have ended. If the mail server runs on
+// another host, c may in fact still be open. Its grant is therefore not revoked, but limited to minMailTime.
 func (s *Schedule) Release(client netip.Prefix, c Connection, now time.Time) {
 	a := s.active[client]
 	if a == nil {
@@ -303,7 +319,8 @@ func (s *Schedule) Expire(now, trustedNow time.Time, getsTrials func(Connection)
 		clockWasAhead := a.linesUntil.Sub(now) > 2*period
 		isInUse := len(a.offers)+len(a.deadlines) > 0
 		isOver := clockWasAhead || !now.Before(a.linesUntil)
-		if isOver || isInUse && !getsTrials(a.attempt) {
+		isStopped := !isOver && isInUse && !getsTrials(a.attempt)
+		if isOver || isStopped {
 			s.cancel(client, now)
 			continue
 		}

@@ -17,7 +17,8 @@ const (
 	retention = 30 * 24 * time.Hour
 )
 
-// A recordSet holds the records in shards, so that a change does not save all of them.
+// A recordSet holds what is remembered about the trials of each blocked client or network, by prefix. It is divided
+// into shards, each of which is one entry of the state file, so that a change does not rewrite all records.
 type recordSet struct {
 	shards     [numShards]map[netip.Prefix]record
 	unsaved    [numShards]bool
@@ -52,6 +53,7 @@ func (s *recordSet) put(p netip.Prefix, r record) {
 	s.unsaved[n] = s.unsaved[n] || old.stored(p) != r.stored(p)
 }
 
+// earliest returns the prefix of the record whose block ends first.
 func earliest(shard map[netip.Prefix]record) (first netip.Prefix) {
 	var until time.Time
 	for p, r := range shard {
@@ -94,7 +96,7 @@ func (s *recordSet) removeWithin(list []netip.Prefix) {
 	}
 }
 
-// expire deletes the old records, and the names of expired blocks, once a day.
+// expire deletes the old records, and the recipient hashes in the records of expired blocks. It works once a day.
 func (s *recordSet) expire(now time.Time) {
 	if now.Sub(s.lastExpiry).Abs() < 24*time.Hour {
 		return

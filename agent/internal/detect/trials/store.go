@@ -13,7 +13,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// A stored shard is a version byte followed by its records, in little endian. Each record is followed by its names.
+// This file saves the records of a Schedule in the state file, so that a restart neither ends a trial nor shortens a
+// pause. Each shard has its own key. Its value is a version byte followed by the records, in little endian.
+
+// A storedRecord is the fixed-size part of a record. It is followed by Names hashes of four bytes each.
 type storedRecord struct {
 	Addr [16]byte // an IPv4 address is mapped
 	Bits uint8
@@ -92,8 +95,9 @@ func encodeShard(shard map[netip.Prefix]record) []byte {
 	return b
 }
 
-// Restore loads the shards that Save wrote, and continues their trials; saved returns nil for a missing shard. It
-// skips the rest of a corrupt shard, which the next Save replaces, and then returns an error.
+// Restore loads the shards that Save wrote, and continues their trials. The saved callback returns a shard by name, or
+// nil if it is missing. If a shard is corrupt, Restore skips the rest of it, loads the others and returns an error. The
+// next Save replaces corrupt and legacy shards.
 func (s *Schedule) Restore(saved func(name string) []byte) (err error) {
 	for n := range numShards {
 		legacy := saved(legacyKey(n))
@@ -109,15 +113,16 @@ func (s *Schedule) Restore(saved func(name string) []byte) (err error) {
 	return err
 }
 
-func (s *Schedule) restoreShard(b []byte, read func(io.Reader) (netip.Prefix, record, error)) error {
-	if b == nil {
+// restoreShard loads the records in one stored shard, each of which read decodes.
+func (s *Schedule) restoreShard(data []byte, read func(io.Reader) (netip.Prefix, record, error)) error {
+	if data == nil {
 		return nil
 	}
-	if len(b) == 0 || b[0] != storeVersion {
+	if len(data) == 0 || data[0] != storeVersion {
 		return errInvalidRecord
 	}
 
-	for in := bytes.NewReader(b[1:]); in.Len() > 0; {
+	for in := bytes.NewReader(data[1:]); in.Len() > 0; {
 		client, r, err := read(in)
 		if err != nil || !client.IsValid() || r.last.Offence >= maillog.NumKinds {
 			return errInvalidRecord
@@ -160,7 +165,8 @@ func readRecord(in io.Reader) (netip.Prefix, record, error) {
 	return storedPrefix(stored.Addr, stored.Bits), r, err
 }
 
-// readLegacyRecord keeps the time of the next trial, and counts each trial or name of an unknown client as one budget.
+// readLegacyRecord converts a record of release 0.5.0, which counted trials and login names instead of points. It keeps
+// the time of the next trial. For an unknown client, each trial or each name, whichever are more, counts as one Budget.
 func readLegacyRecord(in io.Reader) (netip.Prefix, record, error) {
 	var stored legacyRecord
 	err := binary.Read(in, binary.LittleEndian, &stored)
