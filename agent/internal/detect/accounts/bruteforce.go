@@ -63,7 +63,7 @@ func (tr *Tracker) countUntrustedFailure(count *failureCount, name string, s sou
 	localSources := count.sources.len(at)
 	allSources := localSources
 	if localSources >= minLocalFailingSources && localSources < attackSourceThreshold {
-		peerSources, _ := tr.peerFailures.countFailingSources(tr.hashLogin, name, at)
+		peerSources, _ := tr.countPeerFailures(name, at)
 		allSources += peerSources
 	}
 

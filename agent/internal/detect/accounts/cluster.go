@@ -1,7 +1,6 @@
 package accounts
 
 import (
-	"maps"
 	"slices"
 	"time"
 )
@@ -25,25 +24,21 @@ const (
 	peerReportTTL           = 60 // seconds for which a peer's counts are valid
 )
 
-// peerReports holds the latest failure counts of each peer, by node name.
-type peerReports map[string]peerReport
-
+// A peerReport holds the latest failure counts of one peer.
 type peerReport struct {
 	receivedAt uint32
 	failures   []LoginFailures
 }
 
-// countFailingSources returns the number of addresses that failed to log in as name on peers, and the number of peers
+// countPeerFailures returns the number of addresses that failed to log in as name on peers, and the number of peers
 // that reported such failures.
-func (m peerReports) countFailingSources(
-	hashLogin func(string) LoginHash, name string, now uint32,
-) (sources, peers int) {
-	if hashLogin == nil || len(m) == 0 {
+func (tr *Tracker) countPeerFailures(name string, now uint32) (sources, peers int) {
+	if tr.hashLogin == nil || len(tr.peerFailures) == 0 {
 		return 0, 0
 	}
 
-	hash := hashLogin(name)
-	for _, report := range m {
+	hash := tr.hashLogin(name)
+	for _, report := range tr.peerFailures {
 		if !isRecent(report.receivedAt, now, peerReportTTL) {
 			continue
 		}
@@ -56,10 +51,6 @@ func (m peerReports) countFailingSources(
 		}
 	}
 	return sources, peers
-}
-
-func (m peerReports) sweep(now uint32) {
-	maps.DeleteFunc(m, func(_ string, r peerReport) bool { return !isRecent(r.receivedAt, now, peerReportTTL) })
 }
 
 // MergeLoginFailures stores the failure counts of a peer, replacing its previous ones.

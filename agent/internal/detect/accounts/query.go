@@ -189,7 +189,7 @@ func (tr *Tracker) describeAttack(name string, now uint32) *control.AccountGuess
 		return nil
 	}
 
-	_, peers := tr.peerFailures.countFailingSources(tr.hashLogin, name, now)
+	_, peers := tr.countPeerFailures(name, now)
 	return &control.AccountGuess{
 		Since:    timeFromUnix(count.attack.StartedAt),
 		Last:     timeFromUnix(count.attack.LastFailure),

@@ -118,6 +118,7 @@ func (tr *Tracker) Restore(saved func(name string) []byte, now time.Time) (err e
 		return decodeErr != nil
 	}
 
+	at := unixSeconds(now)
 	var metadata storedMetadata
 	tr.metadataDirty = read(metadataKey, &metadata)
 	tr.firstLogin = metadata.FirstLogin
@@ -135,7 +136,7 @@ func (tr *Tracker) Restore(saved func(name string) []byte, now time.Time) (err e
 				a.EvictedNetworks.periodSeconds = tr.accounts.evictedWindowSeconds
 			}
 			tr.accounts.add(a)
-			if a.Attack != nil && a.Attack.isActive(unixSeconds(now)) {
+			if a.Attack != nil && a.Attack.isActive(at) {
 				count := tr.failures.add(a.Name, true, max(1, int(a.Attack.Failures)))
 				count.attack = *a.Attack
 			}
@@ -146,8 +147,8 @@ func (tr *Tracker) Restore(saved func(name string) []byte, now time.Time) (err e
 
 	// Delete what has expired while the agent was not running.
 	for i := range tr.accounts.shards {
-		tr.accounts.sweep(&tr.accounts.shards[i], unixSeconds(now), tr.retention)
+		tr.accounts.sweep(&tr.accounts.shards[i], at, tr.retention)
 	}
-	tr.sweepCases(unixSeconds(now))
+	tr.sweepCases(at)
 	return err
 }

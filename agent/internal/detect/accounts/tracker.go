@@ -3,6 +3,7 @@ package accounts
 import (
 	"fmt"
 	"hash/maphash"
+	"maps"
 	"net/netip"
 	"sync"
 	"time"
@@ -29,7 +30,7 @@ type Tracker struct {
 	failures     failureTable   // failing sources and ongoing attacks, by login name
 	attempts     attemptLimiter // login attempts that sources have left during an attack
 	aliases      aliasDetector
-	peerFailures peerReports
+	peerFailures map[string]peerReport // by node name
 	cases        []control.AccountCase // oldest first
 
 	nextShardToSweep int  // index of the next shard to sweep
@@ -44,7 +45,7 @@ func New(retention time.Duration) *Tracker {
 		seed:         maphash.MakeSeed(),
 		retention:    uint32(retention / time.Second),
 		attempts:     attemptLimiter{},
-		peerFailures: peerReports{},
+		peerFailures: map[string]peerReport{},
 	}
 	tr.accounts.init(tr.retention)
 	return tr
@@ -240,7 +241,9 @@ func (tr *Tracker) Tick(now time.Time) {
 
 	at := unixSeconds(now)
 	tr.failures.decay(at)
-	tr.peerFailures.sweep(at)
+	maps.DeleteFunc(tr.peerFailures, func(_ string, r peerReport) bool {
+		return !isRecent(r.receivedAt, at, peerReportTTL)
+	})
 	tr.sweepCases(at)
 
 	// Each call sweeps a part of the accounts, so that the lock is not held for long.

@@ -126,19 +126,10 @@ func (d *DNSEntries) Configure(list []config.DNSAllow) {
 
 // List returns all DNS-based allowlist entries with their lookup status and usage counts.
 func (d *DNSEntries) List() (list []control.Sender) {
-	for _, status := range d.set.Status() {
-		meta := d.registry.Get(status.Rule)
-		entry := control.Sender{
-			Rule:      status.Rule,
-			Preset:    status.Preset,
-			Ranges:    status.Ranges,
-			Refreshed: status.Refreshed,
-			Next:      status.NextRefresh,
-			Error:     status.Error,
-			Notes:     status.Warnings,
-			Used:      meta.Used,
-			LastUsed:  meta.LastUsed,
-		}
+	for _, entry := range d.set.Status() {
+		meta := d.registry.Get(entry.Rule)
+		entry.Used = meta.Used
+		entry.LastUsed = meta.LastUsed
 		if manual := meta.Manual; manual != nil {
 			entry.By = meta.By
 			entry.Reason = manual.Reason

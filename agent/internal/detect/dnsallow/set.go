@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
@@ -168,32 +169,22 @@ func (s *Set) HasRangeRules() bool {
 	return len(s.rangeRules) > 0
 }
 
-// Status describes one rule.
-type Status struct {
-	Rule        string
-	Preset      bool
-	Ranges      int // number of ranges or, for a domain: rule, of verified addresses
-	Refreshed   time.Time
-	NextRefresh time.Time
-	Error       string
-	Warnings    []string // ignored terms of the SPF record, with the reasons
-}
-
-// Status returns the status of each rule in configured order, with domain: rules last.
-func (s *Set) Status() []Status {
+// Status returns the status of each rule in configured order, with domain: rules last. It leaves the author and
+// the usage count of a rule empty.
+func (s *Set) Status() []control.Sender {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	var list []Status
+	var list []control.Sender
 	for _, rule := range s.rangeRules {
-		list = append(list, Status{
-			Rule:        rule.Rule,
-			Preset:      rule.Preset,
-			Ranges:      len(rule.ranges),
-			Refreshed:   rule.refreshedAt,
-			NextRefresh: rule.nextRefresh,
-			Error:       rule.lastError,
-			Warnings:    rule.warnings,
+		list = append(list, control.Sender{
+			Rule:      rule.Rule,
+			Preset:    rule.Preset,
+			Ranges:    len(rule.ranges),
+			Refreshed: rule.refreshedAt,
+			Next:      rule.nextRefresh,
+			Error:     rule.lastError,
+			Notes:     rule.warnings,
 		})
 	}
 
@@ -205,7 +196,7 @@ func (s *Set) Status() []Status {
 		}
 	}
 	for _, rule := range s.domainRules {
-		list = append(list, Status{Rule: rule.Rule, Preset: rule.Preset, Ranges: matchCounts[rule.Rule]})
+		list = append(list, control.Sender{Rule: rule.Rule, Preset: rule.Preset, Ranges: matchCounts[rule.Rule]})
 	}
 	return list
 }

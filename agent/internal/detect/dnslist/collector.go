@@ -55,12 +55,10 @@ func (a compactAddr) addr() netip.Addr {
 }
 
 // NewCollector returns a Collector for the engine.
-func (e *Engine) NewCollector() *Collector {
-	return &Collector{engine: e, batch: make([]compactAddr, 0, maxBatchSize)}
-}
+func (e *Engine) NewCollector() *Collector { return &Collector{engine: e} }
 
 // Add adds a source to the batch, unless it was already added in the same second. It is on the path of each log line,
-// and allocates nothing until the batch is full. The parameter named second is the current Unix time.
+// and reuses the memory of the previous batch. The parameter named second is the current Unix time.
 func (c *Collector) Add(a netip.Addr, second int64) {
 	addr := toCompactAddr(a)
 	if second != c.currentSecond {
@@ -100,13 +98,7 @@ func (c *Collector) Flush() {
 	n := int64(len(c.batch))
 	c.engine.batchedCount.Add(n)
 	select {
-	case c.engine.batches <- c.batch:
-		// The engine now owns the batch, so continue with another one.
-		select {
-		case c.batch = <-c.engine.freeBatches:
-		default:
-			c.batch = make([]compactAddr, 0, maxBatchSize) // preallocate: growing the slice would dominate the cost
-		}
+	case c.engine.batches <- slices.Clone(c.batch):
 	default:
 		c.engine.batchedCount.Add(-n)
 		c.engine.droppedCount.Add(uint64(n))
@@ -114,16 +106,11 @@ func (c *Collector) Flush() {
 	c.batch = c.batch[:0]
 }
 
-// enqueueBatch queues the new sources of a batch, and returns the batch to the Collectors for reuse.
+// enqueueBatch queues the new sources of a batch.
 func (e *Engine) enqueueBatch(batch []compactAddr) {
 	now := e.opts.Now()
 	for chunk := range slices.Chunk(batch, sourcesPerLock) {
 		e.enqueueChunk(chunk, now)
-	}
-
-	select {
-	case e.freeBatches <- batch:
-	default:
 	}
 }
 

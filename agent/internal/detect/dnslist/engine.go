@@ -72,7 +72,6 @@ type Engine struct {
 	rdnsSlots chan struct{}           // semaphore for reverse DNS lookups
 
 	batches      chan []compactAddr // batches sent by a Collector
-	freeBatches  chan []compactAddr // empty batches that a Collector can reuse
 	batchedCount atomic.Int64       // number of sources in unprocessed batches
 
 	droppedCount atomic.Uint64 // number of sources dropped because the queue was full or too many batches were waiting
@@ -125,7 +124,6 @@ func NewEngine(o Options) *Engine {
 		queue:        newSourceQueue(o.QueueSize),
 		rdnsSlots:    make(chan struct{}, maxRDNSLookups),
 		batches:      make(chan []compactAddr, maxBatches),
-		freeBatches:  make(chan []compactAddr, 16),
 		listsChanged: wake.New(),
 	}
 

@@ -102,8 +102,8 @@ func (t *Tracker) readSettings(ctx context.Context) time.Duration {
 	}
 
 	for _, l := range t.lists {
-		if l.configured && !l.healthy {
-			l.lastRejected = 0 // if the list has been removed, stop reporting its problem
+		if l.configured && !l.OK {
+			l.LastRejected = 0 // if the list has been removed, stop reporting its problem
 		}
 		l.configured = false
 	}

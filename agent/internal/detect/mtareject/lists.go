@@ -15,12 +15,19 @@ import (
 // trackedList is a DNSBL that the MTA uses, with its statistics.
 type trackedList struct {
 	dnsbl.List
-	configured    bool    // the list appears in the MTA's configuration
-	lastRejected  int64   // Unix time of the last rejection
-	rejectedCount float32 // number of sources rejected because of this list; halved weekly
-	acceptedCount float32 // number of rejected sources that later delivered mail or logged in; halved weekly
-	stats         confirmationStats
-	healthy       bool // the list passed its last health check
+	listHistory
+	configured bool // the list appears in the MTA's configuration
+
+	lastErrorAt            int64   // Unix time at which the MTA last took an error code for a listing
+	confirmed, unconfirmed float32 // numbers of answers that confirmed and that contradicted a rejection; halved weekly
+}
+
+// listHistory is the part of a trackedList that is saved in the state file.
+type listHistory struct {
+	LastRejected int64   `json:"last"`    // Unix time of the last rejection
+	Rejected     float32 `json:"refused"` // number of sources rejected because of this list; halved weekly
+	Accepted     float32 `json:"passed"`  // number of those that later delivered mail or logged in; halved weekly
+	OK           bool    `json:"ok"`      // the list passed its last health check
 }
 
 // findOrAddListLocked returns the list for a name from the MTA's configuration or log. It returns nil if the list
@@ -55,13 +62,13 @@ const maxAcceptedRatio = 0.01
 // because some recipients are exempt. A block would then lose mail.
 func (l *trackedList) hasExceptions() bool {
 	// The counts decay. One acceptance stays at or above 0.5 for one to two weeks.
-	return l.acceptedCount >= 0.5 && l.acceptedCount > maxAcceptedRatio*l.rejectedCount
+	return l.Accepted >= 0.5 && l.Accepted > maxAcceptedRatio*l.Rejected
 }
 
 // listsInUseLocked returns the lists that are configured or recently caused a rejection, sorted by name.
 func (t *Tracker) listsInUseLocked() (all []*trackedList) {
 	for _, zone := range slices.Sorted(maps.Keys(t.lists)) {
-		if l := t.lists[zone]; l.configured || t.isRecent(l.lastRejected, listInUseTTL) {
+		if l := t.lists[zone]; l.configured || t.isRecent(l.LastRejected, listInUseTTL) {
 			all = append(all, l)
 		}
 	}
@@ -98,7 +105,7 @@ func (t *Tracker) publishEnforcedLists() {
 	for _, z := range zones {
 		// A list whose last query failed keeps its previous health status.
 		if l := t.lists[z.Zone]; l != nil && z.IPv4.State != dnslist.Untested && !z.Unresponsive {
-			l.healthy = z.IPv4.State == dnslist.OK || z.IsIPv6Only()
+			l.OK = z.IPv4.State == dnslist.OK || z.IsIPv6Only()
 		}
 	}
 
@@ -115,7 +122,7 @@ func (t *Tracker) publishEnforcedLists() {
 // ranges count as a zone of their own. That zone is left out if users log in on port 25, since they connect from home.
 func (t *Tracker) updateEnforcedZonesLocked() (zones []string) {
 	for _, l := range t.listsInUseLocked() {
-		if !l.healthy || l.hasExceptions() {
+		if !l.OK || l.hasExceptions() {
 			continue
 		}
 
@@ -140,9 +147,9 @@ func (t *Tracker) decayCountersLocked() {
 	t.countersHalvedAt = t.opts.Now().Unix()
 	t.unattributed.sources /= 2
 	for _, l := range t.lists {
-		l.rejectedCount /= 2
-		l.acceptedCount /= 2
-		l.stats.confirmed /= 2
-		l.stats.unconfirmed /= 2
+		l.Rejected /= 2
+		l.Accepted /= 2
+		l.confirmed /= 2
+		l.unconfirmed /= 2
 	}
 }

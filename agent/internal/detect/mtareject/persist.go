@@ -13,17 +13,10 @@ const saveInterval = time.Minute
 
 // savedState is the format of a Tracker in the state file. It contains no access keys.
 type savedState struct {
-	Budgets   json.RawMessage      `json:"budgets,omitempty"` // daily query counts, as returned by dnslist.Engine.Save
-	LastLogin int64                `json:"login,omitzero"`
-	HalvedAt  int64                `json:"halved,omitzero"`
-	Lists     map[string]savedList `json:"lists,omitempty"`
-}
-
-type savedList struct {
-	LastRejected int64   `json:"last"`
-	Rejected     float32 `json:"refused"`
-	Accepted     float32 `json:"passed"`
-	OK           bool    `json:"ok"`
+	Budgets   json.RawMessage        `json:"budgets,omitempty"` // daily query counts, from dnslist.Engine.Save
+	LastLogin int64                  `json:"login,omitzero"`
+	HalvedAt  int64                  `json:"halved,omitzero"`
+	Lists     map[string]listHistory `json:"lists,omitempty"`
 }
 
 // Save returns the state to persist across restarts. It returns false if no save is due.
@@ -52,15 +45,10 @@ func (t *Tracker) Save() ([]byte, bool) {
 		Budgets:   t.budgets,
 		LastLogin: t.lastPort25Login,
 		HalvedAt:  t.countersHalvedAt,
-		Lists:     map[string]savedList{},
+		Lists:     map[string]listHistory{},
 	}
 	for zone, list := range t.lists {
-		state.Lists[zone] = savedList{
-			LastRejected: list.lastRejected,
-			Rejected:     list.rejectedCount,
-			Accepted:     list.acceptedCount,
-			OK:           list.healthy,
-		}
+		state.Lists[zone] = list.listHistory
 	}
 
 	data, err := json.Marshal(state)
@@ -91,12 +79,6 @@ func (t *Tracker) restore(from []byte) {
 			continue
 		}
 		list.Rate = queryRate
-		t.lists[zone] = &trackedList{
-			List:          list,
-			lastRejected:  saved.LastRejected,
-			rejectedCount: saved.Rejected,
-			acceptedCount: saved.Accepted,
-			healthy:       saved.OK,
-		}
+		t.lists[zone] = &trackedList{List: list, listHistory: saved}
 	}
 }

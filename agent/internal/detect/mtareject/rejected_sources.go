@@ -34,9 +34,9 @@ type rejectedSource struct {
 	exempt       bool  // the MTA accepted the source between two rejections, so a block could lose mail
 
 	// These fields ensure that the statistics count each source once.
-	countedForLists       bool // it is included in the rejectedCount of its lists
+	countedForLists       bool // it is included in the Rejected count of its lists
 	countedAsUnattributed bool // it is included in Tracker.unattributed
-	acceptanceUncounted   bool // it has become exempt, but is not yet included in the acceptedCount of its lists
+	acceptanceUncounted   bool // it has become exempt, but is not yet included in the Accepted count of its lists
 }
 
 // sourceCache remembers rejected sources for 12 to 24 hours, or less if a generation fills up. It holds two generations
@@ -117,8 +117,8 @@ func (t *Tracker) recordRejection(a netip.Addr, rejection loggedRejection, logsS
 		return
 	case listError:
 		for _, site := range sites {
-			site.list.lastRejected = max(site.list.lastRejected, loggedAt)
-			site.list.stats.lastErrorAt = max(site.list.stats.lastErrorAt, loggedAt)
+			site.list.LastRejected = max(site.list.LastRejected, loggedAt)
+			site.list.lastErrorAt = max(site.list.lastErrorAt, loggedAt)
 		}
 		return
 	case noEvidence, postscreenIgnored:
@@ -194,15 +194,15 @@ func (t *Tracker) countRejectionLocked(source *rejectedSource, sites []weightedS
 		t.unattributed.sources = max(0, t.unattributed.sources-1)
 	}
 	if len(sites) == 1 {
-		sites[0].list.lastRejected = max(sites[0].list.lastRejected, at)
+		sites[0].list.LastRejected = max(sites[0].list.LastRejected, at)
 	}
 
 	for _, site := range sites {
 		if !source.countedForLists {
-			site.list.rejectedCount++
+			site.list.Rejected++
 		}
 		if source.acceptanceUncounted {
-			site.list.acceptedCount++
+			site.list.Accepted++
 		}
 	}
 

@@ -11,12 +11,6 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
-// confirmationStats counts the answers of a list that confirmed or contradicted the MTA's rejections.
-type confirmationStats struct {
-	lastErrorAt            int64   // Unix time at which the MTA last took an error code for a listing
-	unconfirmed, confirmed float32 // numbers of answers that contradicted and that confirmed a rejection
-}
-
 // Status describes a DNSBL that the MTA uses to reject clients.
 type Status struct {
 	dnslist.ZoneStatus
@@ -114,7 +108,7 @@ func (t *Tracker) RejectsByUnknownLists() bool {
 	// If a list is known, the unattributed rejections matter only if they are many, and more than those of any list.
 	sources := t.unattributed.sources
 	return !slices.ContainsFunc(t.listsInUseLocked(), func(l *trackedList) bool {
-		return sources < minUnattributedSources || sources <= l.rejectedCount
+		return sources < minUnattributedSources || sources <= l.Rejected
 	})
 }
 
@@ -131,10 +125,9 @@ func (t *Tracker) Status() (all []Status) {
 		status := Status{ZoneStatus: zones[list.Zone]}
 		status.Zone = list.Name
 
-		stats := &list.stats
 		v4 := status.IPv4
 		switch {
-		case t.isRecent(stats.lastErrorAt, listErrorTTL):
+		case t.isRecent(list.lastErrorAt, listErrorTTL):
 			status.Problem = "the list returns an error code to the mail server, which then rejects every client"
 			status.Hint = "give the mail server its own resolver, and reject only on valid return codes; " +
 				"in Postfix, use reject_rbl_client " + list.Name + "=127.0.0.[2..11]"
@@ -144,16 +137,16 @@ func (t *Tracker) Status() (all []Status) {
 		case v4.State == dnslist.Suspended && !status.IsIPv6Only():
 			status.Problem = v4.Reason
 			status.Hint = v4.Hint
-		case stats.unconfirmed >= minUnconfirmedRejections && stats.unconfirmed > stats.confirmed:
+		case list.unconfirmed >= minUnconfirmedRejections && list.unconfirmed > list.confirmed:
 			status.Problem = "mxshield's own queries do not confirm the listings"
 			status.Hint = "set dns.resolvers to the resolver that the mail server uses"
 		case list.hasExceptions():
 			status.NoBlockReason = "the mail server also accepts mail from clients on this list, " +
 				"possibly for other recipients"
-		case list.rejectedCount == 0 && t.isRecent(t.lastDeferral, day):
+		case list.Rejected == 0 && t.isRecent(t.lastDeferral, day):
 			status.NoBlockReason = "the mail server defers listed clients (4xx) instead of rejecting them"
 		default:
-			status.CanBlock = list.healthy
+			status.CanBlock = list.OK
 		}
 		all = append(all, status)
 	}

@@ -119,15 +119,15 @@ func (t *Tracker) recordAnswer(a netip.Addr, sites []weightedSite, found listing
 	source.confirmedBy = found.list
 	if found.list == nil {
 		for _, site := range sites {
-			site.list.stats.unconfirmed++
+			site.list.unconfirmed++
 		}
 		return Rejection{}, false
 	}
 
 	for _, site := range sites {
-		site.list.stats.confirmed++
+		site.list.confirmed++
 	}
-	found.list.lastRejected = max(found.list.lastRejected, source.lastRejected)
+	found.list.LastRejected = max(found.list.LastRejected, source.lastRejected)
 
 	// Delay the next query, because in a dry run the source keeps connecting and the MTA keeps rejecting it.
 	source.nextQueryAt = source.lastRejected + int64(block.DNSBLTrialInterval/time.Second)/2
