@@ -157,7 +157,7 @@ func (c *inquiry) explainSenders() {
 
 		why, err := c.Blocklist.Why(s.Prefix)
 		if err != nil {
-			c.addNote("Details are unavailable for " + control.ShortPrefix(s.Prefix) + ": " + err.Error())
+			c.addNote("Details are unavailable for %s: %v", control.ShortPrefix(s.Prefix), err)
 			continue
 		}
 		s.Why = &why
@@ -165,7 +165,7 @@ func (c *inquiry) explainSenders() {
 }
 
 // isForger reports whether a host used the domain in MAIL FROM although its SPF record forbids that.
-func (c *inquiry) isForger(s *control.AskSender) bool { return s.Claimed() && c.strictSPF }
+func (c *inquiry) isForger(s *control.AskSender) bool { return s.Claimed() && c.dnsSenders.StrictSPF }
 
 // blockedSenders returns the blocked senders of the domain, except for forgers.
 func (c *inquiry) blockedSenders() (list []control.AskSender) {

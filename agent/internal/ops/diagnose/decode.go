@@ -57,9 +57,7 @@ func decodeQuotedPrintable(text string) string {
 // toUTF8 decodes a line that is not valid UTF-8 as Windows-1252, a superset of ISO 8859-1.
 func toUTF8(line string) string {
 	if !utf8.ValidString(line) {
-		if t, err := charmap.Windows1252.NewDecoder().String(line); err == nil {
-			return t
-		}
+		line, _ = charmap.Windows1252.NewDecoder().String(line) // every byte has a mapping
 	}
 	return line
 }

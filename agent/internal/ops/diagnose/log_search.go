@@ -30,10 +30,10 @@ func (c *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
 		Whole: found.Complete,
 	}
 	for _, id := range found.Unsearchable {
-		c.addNote("The log input " + id + " was not searched because it is not stored where the agent can read it.")
+		c.addNote("The log input %s was not searched because it is not stored where the agent can read it.", id)
 	}
 	for _, err := range found.ReadErrors {
-		c.addNote("A log was not searched completely: " + control.Printable(err.Error()) + ".")
+		c.addNote("A log was not searched completely: %s.", control.Printable(err.Error()))
 	}
 
 	peerSearch.Wait()
@@ -77,10 +77,10 @@ func (c *inquiry) mergePeerResults(found *logsearch.Result, peers []logsearch.Pe
 	found.Sources = found.Sources[:min(len(found.Sources), maxLoggedSources)]
 
 	if newer != nil {
-		c.addNote(fmt.Sprintf("Later, at %s, node %s %s mail from this domain sent by %s: %s. "+
+		c.addNote("Later, at %s, node %s %s mail from this domain sent by %s: %s. "+
 			"Repeat the lookup on that node to see whether it was from this sender.",
 			control.FormatClock(newer.Time, c.now), newer.Node, rejectionVerb(newer.Kind, ""), newer.Source,
-			describeLogEvent(newer)))
+			describeLogEvent(newer))
 	}
 }
 
@@ -110,7 +110,7 @@ func (c *inquiry) recordPeerCoverage(peers []logsearch.PeerResult) {
 
 	for _, reason := range reasons {
 		nodes := control.SummarizeNames(failed[reason])
-		c.addNote(fmt.Sprintf("The logs on %s were not searched: %s. Repeat the lookup there.", nodes, reason))
+		c.addNote("The logs on %s were not searched: %s. Repeat the lookup there.", nodes, reason)
 	}
 }
 

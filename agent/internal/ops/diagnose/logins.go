@@ -95,8 +95,8 @@ func (c *inquiry) dropUnrelatedSenders(f *loginFindings, onlyLogins bool) {
 	c.answer.More = 0
 
 	if len(blocked) > 0 {
-		c.addNote("Other clients that used this domain or that its DNS records cover are blocked: " +
-			control.SummarizeNames(blocked) + ". They may be attackers, or other users or hosts of the domain.")
+		c.addNote("Other clients that used this domain or that its DNS records cover are blocked: %s. "+
+			"They may be attackers, or other users or hosts of the domain.", control.SummarizeNames(blocked))
 	}
 }
 
@@ -111,27 +111,27 @@ func (c *inquiry) concludeBlockedLogin(f *loginFindings) {
 	client := control.ShortPrefix(first.Prefix)
 	c.answer.Result = control.ResultBlocked
 	c.answer.Account = true
-	text := fmt.Sprintf("%s logs in from %s, which ", c.answer.About, client)
 	if node := f.blockedOn[first.Prefix]; node != "" {
-		c.answer.Words = fmt.Sprintf("%sis BLOCKED on node %.64s, but not on this one.", text, node)
+		c.answer.Words = fmt.Sprintf("%s logs in from %s, which is BLOCKED on node %.64s, but not on this one.",
+			c.answer.About, client, node)
 		c.adviseUnblock(f.blocked)
 		return
 	}
 
 	c.answer.Passes = c.passReason(&first)
+	state := "is BLOCKED"
 	if c.answer.Passes != "" {
-		text += "would be BLOCKED"
-	} else {
-		text += "is BLOCKED"
+		state = "would be BLOCKED"
 	}
+	text := fmt.Sprintf("%s logs in from %s, which %s", c.answer.About, client, state)
 
 	if why := first.Why; why != nil {
 		if reason := why.BlockReason(); reason != "" {
 			text += " because " + reason
 		}
 		if by := why.Decision.By; by != nil && by.Cause == block.AuthBrute {
-			c.addNote(fmt.Sprintf("The failed logins may be those of another user or device at that IP address. "+
-				"`mxshieldctl why --long %s` on %.64s shows them, and the trials on that node.", client, by.Origin))
+			c.addNote("The failed logins may be those of another user or device at that IP address. "+
+				"`mxshieldctl why --long %s` on %.64s shows them, and the trials on that node.", client, by.Origin)
 		}
 		if why.Decision.Scope == block.ScopeMX {
 			text += ". Only the port for incoming mail is closed, so logins on the other ports work"
@@ -167,8 +167,8 @@ func (c *inquiry) notePeerFailures(f *loginFindings) {
 	const maxNotes = 5
 	for _, peer := range f.failures[:min(len(f.failures), maxNotes)] {
 		reason := control.Printable(fmt.Sprintf("%.100s", peer.err))
-		c.addNote(fmt.Sprintf("The logins on %.64s were not checked: %s. "+
-			"Run `mxshieldctl accounts` with the login name there.", peer.node, reason))
+		c.addNote("The logins on %.64s were not checked: %s. "+
+			"Run `mxshieldctl accounts` with the login name there.", peer.node, reason)
 	}
 }
 
@@ -202,7 +202,7 @@ func (c *inquiry) concludeLogin(login string, f *loginFindings) {
 	if len(f.blocked) > 0 {
 		c.concludeBlockedLogin(f)
 	} else {
-		c.concludeOwnSite(c.noBlockedLoginText(c.answer.About, f))
+		c.conclude(control.ResultOwn, c.noBlockedLoginText(c.answer.About, f))
 	}
 }
 

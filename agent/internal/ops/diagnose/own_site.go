@@ -61,7 +61,7 @@ func (c *inquiry) isUnresolved(name string) bool { return slices.Contains(c.unre
 func (c *inquiry) lookupAddrs(ctx context.Context, name string) []netip.Addr {
 	return dnsallow.LookupAddresses(ctx, c.Resolver, name, func(error) {
 		c.unresolvedNames = append(c.unresolvedNames, name)
-		c.addNote("DNS lookup failed for the IP addresses of " + name + ".")
+		c.addNote("DNS lookup failed for the IP addresses of %s.", name)
 	})
 }
 

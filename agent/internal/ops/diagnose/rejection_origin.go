@@ -5,6 +5,7 @@ import (
 	"context"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
@@ -62,9 +63,9 @@ func (c *inquiry) diagnoseUnattributedRejection(q *Question, r Rejection) {
 	c.answer.Refusal = &control.Rejection{Reply: r.Reply, Silent: r.NoResponse}
 
 	if len(q.Addrs) == 0 && len(q.From) == 0 && len(q.Names) == 0 {
-		c.answer.Result = control.ResultUnclear
-		c.answer.Words = "This text does not identify the sender or the server that rejected the message. " +
-			"Try the sender's email address or the complete bounce message."
+		c.conclude(control.ResultUnclear,
+			"This text does not identify the sender or the server that rejected the message. "+
+				"Try the sender's email address or the complete bounce message.")
 		return
 	}
 	c.addNote("The text does not identify the server that rejected the message.")
@@ -126,14 +127,14 @@ func (c *inquiry) diagnoseExternalRejection(q *Question, r Rejection) {
 	}
 
 	c.answer.About = by
-	c.answer.Result = control.ResultElsewhere
-	c.answer.Words = externalRejectionText(by, r)
-	if caveat := c.ownershipCaveat(r.By, q.To); caveat != "" && !c.isOwnMailRejected(r) {
-		c.answer.Result = control.ResultUnclear
-		c.answer.Words = "This message was rejected by " + by + ". " + caveat
-		if r.NoResponse {
-			c.answer.Words = "There was no response from " + by + ". " + caveat
-		}
+	caveat := c.ownershipCaveat(r.By, q.To)
+	switch {
+	case caveat == "" || c.isOwnMailRejected(r):
+		c.conclude(control.ResultElsewhere, externalRejectionText(by, r))
+	case r.NoResponse:
+		c.conclude(control.ResultUnclear, "There was no response from "+by+". "+caveat)
+	default:
+		c.conclude(control.ResultUnclear, "This message was rejected by "+by+". "+caveat)
 	}
 }
 
@@ -179,7 +180,6 @@ func (c *inquiry) checkRejectedSender(q *Question, r Rejection) {
 		}
 	}
 	c.checkSenders(hosts, nil)
-
 }
 
 // senderInText returns the Sender for a host that the pasted text mentions.
@@ -205,12 +205,7 @@ const maxCandidateDomains = 4
 // to this site.
 func (c *inquiry) pickSender(q *Question) (name, mailbox, own string) {
 	lookups := 0
-	for i, word := range slices.Concat(q.From, q.Unclassified, q.To, q.Names) {
-		address := word
-		if i >= len(q.From)+len(q.Unclassified)+len(q.To) {
-			address = ""
-		}
-
+	for _, word := range slices.Concat(q.From, q.Unclassified, q.To, q.Names) {
 		domain, ok := DomainOf(word)
 		switch {
 		case !ok:
@@ -226,6 +221,10 @@ func (c *inquiry) pickSender(q *Question) (name, mailbox, own string) {
 		ctx, stop := context.WithTimeout(c.dnsCtx, candidateDomainTimeout)
 		found := FindSenders(ctx, c.Resolver, domain)
 		stop()
+		address := ""
+		if strings.Contains(word, "@") {
+			address = word
+		}
 		if c.anyBlocked(found.All) {
 			return domain, address, own
 		}
@@ -251,24 +250,20 @@ func (c *inquiry) anyBlocked(list []Sender) bool {
 // diagnoseWithoutRejection diagnoses pasted text in which no usable SMTP rejection was found.
 func (c *inquiry) diagnoseWithoutRejection(q *Question) {
 	if q.AcceptedBy.Known() {
-		by := q.AcceptedBy.String()
+		accepted := "According to the text, " + q.AcceptedBy.String() + " accepted this message."
 		if !c.isOwnHost(q.AcceptedBy) {
-			c.answer.Result = control.ResultElsewhere
-			c.answer.Words = "According to the text, " + by + " accepted this message. " +
-				"That is not one of your servers, so contact its operator."
+			c.conclude(control.ResultElsewhere, accepted+" That is not one of your servers, so contact its operator.")
 			if caveat := c.ownershipCaveat(q.AcceptedBy, nil); caveat != "" {
-				c.answer.Result = control.ResultUnclear
-				c.answer.Words = "According to the text, " + by + " accepted this message. " + caveat
+				c.conclude(control.ResultUnclear, accepted+" "+caveat)
 			}
 			return
 		}
-		c.addNote("According to the text, " + by + " accepted this message.")
+		c.addNote("%s", accepted)
 	}
 
 	for _, hop := range q.Hops {
 		if c.isOwnHost(hop.By) && hop.From.Addr.IsValid() && !c.isOwnHost(hop.From) {
-			c.addNote("According to the headers, " + hop.By.String() + " accepted this message from " +
-				hop.From.Addr.String() + ".")
+			c.addNote("According to the headers, %s accepted this message from %s.", hop.By, hop.From.Addr)
 			c.diagnosePrefix(hostPrefix(hop.From.Addr))
 			return
 		}
@@ -287,15 +282,13 @@ func (c *inquiry) diagnoseWithoutRejection(q *Question) {
 	case len(q.Addrs) > 0:
 		c.diagnosePrefix(hostPrefix(q.Addrs[0]))
 	case own != "" && c.answer.Refusal != nil && c.answer.Refusal.Silent:
-		c.answer.Result = control.ResultUnclear
-		c.answer.Words = "A sender got no response from " + own + ", which belongs to your site. " +
-			"Look up the IP address that the sender connected from."
+		c.conclude(control.ResultUnclear, "A sender got no response from "+own+", which belongs to your site. "+
+			"Look up the IP address that the sender connected from.")
 	case own != "":
 		c.answer.About = own
-		c.concludeOwnSite(own + " belongs to your site. Look up the sender of the missing mail instead.")
+		c.conclude(control.ResultOwn, own+" belongs to your site. Look up the sender of the missing mail instead.")
 	default:
-		c.answer.Result = control.ResultUnclear
-		c.answer.Words = "No sender or rejection was found in this text. " +
-			"Try the sender's email address or the complete bounce message."
+		c.conclude(control.ResultUnclear, "No sender or rejection was found in this text. "+
+			"Try the sender's email address or the complete bounce message.")
 	}
 }

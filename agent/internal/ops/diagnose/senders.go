@@ -63,10 +63,12 @@ func FindSenders(ctx context.Context, r dnsallow.Resolver, name string) Senders 
 	return f.result
 }
 
+// A senderFinder collects the results of the concurrent lookups for one name.
 type senderFinder struct {
 	ctx      context.Context // context that was passed to FindSenders
 	resolver dnsallow.Resolver
 
+	// mu protects the lists in result. Each of its flags is written by only one goroutine.
 	mu     sync.Mutex
 	result Senders
 }
@@ -124,10 +126,7 @@ func (f *senderFinder) lookupMXHosts(name string) {
 	if err != nil {
 		f.recordError("the MX records of %s: %s", name, describeDNSError(err))
 	}
-
-	f.mu.Lock()
 	f.result.NXDomain = !exists
-	f.mu.Unlock()
 
 	var all task.Group
 	defer all.Wait()
@@ -152,12 +151,8 @@ func (f *senderFinder) lookupSPF(name string) {
 		f.addSender(p, "", BySPF)
 	}
 
-	isIncomplete := spf.Incomplete || len(spf.Missing) > 0
-	isStrict := !isIncomplete && f.isSPFStrict(name)
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.result.StrictSPF = isStrict
-	f.result.Incomplete = isIncomplete
+	f.result.Incomplete = spf.Incomplete || len(spf.Missing) > 0
+	f.result.StrictSPF = !f.result.Incomplete && f.isSPFStrict(name)
 }
 
 // isSPFStrict reports whether the SPF record of name ends with -all or ~all (RFC 7208, section 5.1), following

@@ -9,6 +9,7 @@ package diagnose
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -124,12 +125,11 @@ type inquiry struct {
 	ownershipLookupCount int      // number of names looked up to check whether they belong to this site
 	unresolvedNames      []string // names that may belong to this site but could not be resolved
 
-	sendersIncomplete   bool   // the DNS does not list all senders of the domain
-	mayBeLoginName      bool   // the queried name is not known to be a domain, so it must not be sent to the peers
-	strictSPF           bool   // the SPF record forbids all hosts that it does not list
-	loggedMailPhrase    string // how the diagnosis refers to the mail found in the logs, such as "its last mail"
-	loggedRejectionVerb string // "rejected" or "deferred", for the logged rejection
-	isOwnName           bool   // the queried name belongs to this site
+	dnsSenders          Senders // the hosts that the DNS lists for the queried domain
+	mayBeLoginName      bool    // the queried name is not known to be a domain, so it must not be sent to the peers
+	loggedMailPhrase    string  // how the diagnosis refers to the mail found in the logs, such as "its last mail"
+	loggedRejectionVerb string  // "rejected" or "deferred", for the logged rejection
+	isOwnName           bool    // the queried name belongs to this site
 
 	isOnlyInRange map[netip.Prefix]bool // see inRange
 	remedy        string                // the sentence with a command that ends the answer, if there is one
@@ -154,8 +154,10 @@ func (c *inquiry) addLockNotice() {
 	}
 }
 
-func (c *inquiry) addNote(text string) {
-	if text != "" && !slices.Contains(c.answer.Notes, text) {
+// addNote adds a remark to the answer, unless the answer has it already.
+func (c *inquiry) addNote(format string, args ...any) {
+	text := fmt.Sprintf(format, args...)
+	if !slices.Contains(c.answer.Notes, text) {
 		c.answer.Notes = append(c.answer.Notes, text)
 	}
 }
@@ -166,7 +168,7 @@ func (c *inquiry) diagnosePrefix(p netip.Prefix) {
 	c.searchLogs(logsearch.Query{Clients: []netip.Prefix{p}})
 	c.checkSenders([]Sender{{Prefix: p, FoundBy: []string{ByName}}}, nil)
 	if p.IsSingleIP() && c.Site.hasAddr(p.Addr()) {
-		c.concludeOwnSite(c.answer.About + " is one of your own mail servers. " +
+		c.conclude(control.ResultOwn, c.answer.About+" is one of your own mail servers. "+
 			"Look up the sender of the missing mail instead.")
 		return
 	}
@@ -181,7 +183,7 @@ func (c *inquiry) diagnoseName(name, mailbox string, logins loginFindings) {
 	own := c.Site.hasName(name) || c.acceptsMailFor(name)
 	c.isOwnName = own
 
-	unknown := c.checkSendersOf(name, mailbox)
+	c.checkSendersOf(name, mailbox)
 	if mailbox != "" {
 		logins = c.findBlockedLogins(mailbox, own)
 	}
@@ -202,13 +204,14 @@ func (c *inquiry) diagnoseName(name, mailbox string, logins loginFindings) {
 		return
 	case c.hasBlockedSender():
 		c.concludeFromFindings()
-	case isAccount && (own || unknown):
-		c.concludeOwnSite("It belongs to your site, so if mail to it is missing, look up the sender instead.")
+	case isAccount && (own || c.dnsSenders.NXDomain):
+		c.conclude(control.ResultOwn,
+			"It belongs to your site, so if mail to it is missing, look up the sender instead.")
 	case own:
-		c.concludeOwnSite(c.answer.About + " belongs to your site. Look up the sender of the missing mail instead.")
-	case unknown && c.answer.Passed == nil && c.answer.Refused == nil:
-		c.answer.Result = control.ResultUnclear
-		c.answer.Words = "The name " + name + " does not exist in DNS. Check the spelling."
+		c.conclude(control.ResultOwn,
+			c.answer.About+" belongs to your site. Look up the sender of the missing mail instead.")
+	case c.dnsSenders.NXDomain && c.answer.Passed == nil && c.answer.Refused == nil:
+		c.conclude(control.ResultUnclear, "The name "+name+" does not exist in DNS. Check the spelling.")
 	default:
 		c.concludeFromFindings()
 	}
@@ -225,17 +228,16 @@ func (c *inquiry) diagnoseName(name, mailbox string, logins loginFindings) {
 const maxSearchedClientAddrs = 4
 
 // checkSendersOf finds the hosts that send mail for name, in the DNS and in the logs, and checks whether they are
-// blocked. It returns true if the name does not exist in the DNS.
-func (c *inquiry) checkSendersOf(name, mailbox string) (unknown bool) {
+// blocked. mailbox is the queried email address in that domain, or "".
+func (c *inquiry) checkSendersOf(name, mailbox string) {
 	found := FindSenders(c.dnsCtx, c.Resolver, name)
-	for _, m := range found.LookupErrors {
-		c.addNote("DNS lookup failed for " + m + ".")
+	c.dnsSenders = found
+	for _, failure := range found.LookupErrors {
+		c.addNote("DNS lookup failed for %s.", failure)
 	}
 
-	c.sendersIncomplete = found.Incomplete
 	q := logsearch.Query{Domain: name, Mailbox: strings.ToLower(mailbox)}
-	c.strictSPF = found.StrictSPF
-	if c.strictSPF {
+	if found.StrictSPF {
 		q.IsAuthorized = func(a netip.Addr) bool {
 			return slices.ContainsFunc(found.All, func(s Sender) bool { return s.Prefix.Contains(a) })
 		}
@@ -250,10 +252,10 @@ func (c *inquiry) checkSendersOf(name, mailbox string) (unknown bool) {
 	c.mayBeLoginName = mailbox == "" && len(found.All) == 0 && !hasTopLevelDomain(name)
 	logged := c.searchLogs(q)
 	c.checkSenders(found.All, logged)
-	return found.NXDomain
 }
 
-func (c *inquiry) concludeOwnSite(words string) {
-	c.answer.Result = control.ResultOwn
+// conclude sets the result code and the summary of the answer.
+func (c *inquiry) conclude(result control.AskResult, words string) {
+	c.answer.Result = result
 	c.answer.Words = words
 }

@@ -115,8 +115,7 @@ func describeLogEvent(m *logsearch.Match) string {
 func (c *inquiry) concludeFromFindings() {
 	blocked := c.blockedSenders()
 	if len(blocked) > 0 {
-		c.answer.Result = control.ResultBlocked
-		c.answer.Words = c.blockedText(blocked)
+		c.conclude(control.ResultBlocked, c.blockedText(blocked))
 		c.answer.Passes = c.passReason(&blocked[0])
 		c.adviseUnblock(c.sendersToUnblock(blocked))
 		return
@@ -124,14 +123,13 @@ func (c *inquiry) concludeFromFindings() {
 
 	for _, s := range c.answer.Senders {
 		if s.Blocked {
-			c.addNote(fmt.Sprintf("%s sent mail using this domain and is blocked. "+
+			c.addNote("%s sent mail using this domain and is blocked. "+
 				"It is not in the domain's SPF record, so that mail was probably forged.",
-				control.ShortPrefix(s.Prefix)))
+				control.ShortPrefix(s.Prefix))
 		}
 	}
 
-	c.answer.Result = control.ResultFree
-	c.answer.Words = c.notBlockedText()
+	c.conclude(control.ResultFree, c.notBlockedText())
 
 	if sender, waits := c.delayedSender(); waits != "" {
 		c.answer.Result = control.ResultRefused
@@ -176,8 +174,7 @@ func (c *inquiry) concludeFromLogs(passed, rejected *control.LogMatch) {
 		c.answer.Words += fmt.Sprintf("; %s was accepted at %s.", c.loggedMailPhrase, at)
 	// No sender is known. The DNS may have failed, so a blocked sender cannot be ruled out.
 	case c.senderCount() == 0:
-		c.answer.Result = control.ResultUnclear
-		c.answer.Words = c.noSenderText()
+		c.conclude(control.ResultUnclear, c.noSenderText())
 	case c.answer.Logs != nil && !c.answer.Logs.Since.IsZero():
 		c.answer.Words += "; the logs show no mail from it since " + control.FormatClock(c.answer.Logs.Since, c.now) + "."
 	default:
@@ -185,11 +182,10 @@ func (c *inquiry) concludeFromLogs(passed, rejected *control.LogMatch) {
 	}
 
 	switch {
-	case !c.sendersIncomplete || passed != nil || rejected != nil:
+	case !c.dnsSenders.Incomplete || passed != nil || rejected != nil:
 	case len(c.answer.Senders) == 0:
-		c.answer.Result = control.ResultUnclear
-		c.answer.Words = "The mail servers for " + c.subject() + " could not be determined from DNS. " +
-			"Try again, or look up the IP address of the sending server."
+		c.conclude(control.ResultUnclear, "The mail servers for "+c.subject()+" could not be determined from DNS. "+
+			"Try again, or look up the IP address of the sending server.")
 	default:
 		c.answer.Words += " DNS does not list all of its mail servers, " +
 			"so if mail is still missing, look up the IP address of the sending server."
@@ -245,7 +241,7 @@ func (c *inquiry) liftText(client netip.Prefix, lift *block.Entry) string {
 // noteLift adds a note if a lift has ended the block of a client.
 func (c *inquiry) noteLift(client netip.Prefix) {
 	if lift := c.liftOf(client); lift != nil {
-		c.addNote(c.liftText(client, lift))
+		c.addNote("%s", c.liftText(client, lift))
 	}
 }
 
@@ -268,7 +264,7 @@ func (c *inquiry) noSenderText() string {
 	if c.answer.About == "" {
 		return "The text does not identify the sender. Try the sender's email address."
 	}
-	if c.strictSPF {
+	if c.dnsSenders.StrictSPF {
 		return "The SPF record of " + c.answer.About + " authorizes no mail servers, " +
 			"so any mail from it is probably forged."
 	}
@@ -421,7 +417,6 @@ var responderReplyPattern = regexp.MustCompile(`\b(?:has blocked|refuses) mail f
 // concludeRejection sets the result and the summary for a pasted rejection by one of this site's servers.
 func (c *inquiry) concludeRejection(r Rejection) {
 	c.concludeFromFindings()
-	hasSenders := len(c.answer.Senders) > 0
 
 	switch {
 	case c.answer.Result == control.ResultBlocked:
@@ -442,10 +437,9 @@ func (c *inquiry) concludeRejection(r Rejection) {
 		}
 		c.answer.Words = then + c.answer.Words + c.resendHint()
 	default:
-		c.answer.Result = control.ResultRefused
-		c.answer.Words = ownRejectionText(r)
+		c.conclude(control.ResultRefused, ownRejectionText(r))
 		c.remedy = ""
-		if hasSenders {
+		if len(c.answer.Senders) > 0 {
 			c.answer.Words += " None of the sender's mail servers is blocked by mxshield."
 		}
 	}
