@@ -41,7 +41,7 @@ func (c *checker) printAgentStatus(err error) {
 		c.printLine("agent", "version %s, running since %s, %s",
 			status.Version, control.LocalTime(status.Started), hint.Count(len(status.Warnings), "warning", "warnings"))
 		for _, warning := range status.Warnings {
-			c.warn("", strings.ReplaceAll(warning, "\n", " "))
+			c.warn(sameSection, strings.ReplaceAll(warning, "\n", " "))
 		}
 	}
 }

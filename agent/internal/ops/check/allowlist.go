@@ -11,32 +11,33 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
 
-// checkAllowlist prints the sources that are never blocked.
+// checkAllowlist prints the sources that are never blocked. They include the networks and proxies that the mail server
+// trusts, so it reads that server's configuration. A failure to do so is only a note.
 func (c *checker) checkAllowlist(ctx context.Context) {
-	nets, notes, err := mtaconf.MyNetworks(ctx, c.containers.MTA())
+	myNetworks, notes, err := mtaconf.MyNetworks(ctx, c.containers.MTA())
 	if err != nil && !mtaconf.IsNotInstalled(err) {
 		notes = append(notes, "cannot get mynetworks from Postfix: "+err.Error())
 	}
-	never, ruleNotes := allowlist.BaseRules(c.cfg.Allow, nets, c.cfg.DNS.Resolvers, c.cfg.Block.IncludePrivate)
+	rules, ruleNotes := allowlist.BaseRules(c.cfg.Allow, myNetworks, c.cfg.DNS.Resolvers, c.cfg.Block.IncludePrivate)
 
-	settings, err := mtaconf.QueryProxies(ctx, c.containers.MTA())
+	proxySettings, err := mtaconf.QueryProxies(ctx, c.containers.MTA())
 	if err != nil {
 		notes = append(notes, "cannot read which proxies the mail server trusts: "+err.Error())
 	}
-	never = append(never, proxies.TrustedRules(settings)...)
-	notes = append(notes, settings.Notes...)
-	if listeners := proxies.Listeners(settings); len(listeners) > 0 {
+	rules = append(rules, proxies.TrustedRules(proxySettings)...)
+	notes = append(notes, proxySettings.Notes...)
+	if listeners := proxies.Listeners(proxySettings); len(listeners) > 0 {
 		notes = append(notes, fmt.Sprintf(
 			"the PROXY protocol is required on %s, so the agent exempts the proxies that connect there", listeners))
 	}
-	for _, name := range settings.Unresolved {
+	for _, name := range proxySettings.Unresolved {
 		notes = append(notes, "cannot find the IP addresses of "+name+
 			", where the PROXY protocol is required, so its proxies can be blocked")
 	}
 
-	c.printLine("never block", "%s:", hint.Count(len(never), "entry", "entries"))
-	for _, rule := range never {
-		c.printLine("", "%-24s %s", rule.Prefix, rule.Rule)
+	c.printLine("never block", "%s:", hint.Count(len(rules), "entry", "entries"))
+	for _, rule := range rules {
+		c.printLine(sameSection, "%-24s %s", rule.Prefix, rule.Rule)
 	}
 	c.printNotes(notes...)
 	c.printNotes(ruleNotes...)
@@ -53,8 +54,8 @@ func (c *checker) checkOwnDomains(ctx context.Context) {
 		notes = append(notes, err.Error())
 	}
 
-	_, trapDomains := c.cfg.Traps.WithoutDomains(domains)
-	for _, domain := range trapDomains {
+	_, ownTrapDomains := c.cfg.Traps.WithoutDomains(domains)
+	for _, domain := range ownTrapDomains {
 		c.addError(&config.Error{
 			File: c.configPath,
 			Text: allowlist.OwnDomainTrapMessage(domain),

@@ -1,5 +1,13 @@
 // Package check implements `mxshield-agent check`. It prints what the agent would do with a config, and what is wrong
 // with it. It changes nothing.
+//
+// The output has sections with a heading on the left. The same lines are collected in a Report for `-o json`:
+//
+//	config         /etc/mxshield/mxshield.yaml
+//	interface      eth0: native XDP, falling back to tcx
+//	result         OK: the agent can start with this config
+//
+// An error makes the command fail. A warning or a note does not.
 package check
 
 import (
@@ -80,23 +88,27 @@ type checker struct {
 	cannotLoadBPF bool // this process could not load the BPF program
 }
 
-// printLine prints a line and adds it to the report. A name starts a new section.
-func (c *checker) printLine(name, format string, a ...any) {
-	line := fmt.Sprintf(format, a...)
-	c.report.add(name, line)
-	fmt.Fprintf(c.out, "%-14s %s\n", cmp.Or(sectionLabels[name], name), line)
+// sameSection is the section name of a line that continues the current section.
+const sameSection = ""
+
+// printLine prints a line and adds it to the report. It starts a section with the given name, or continues the current
+// one if the name is sameSection.
+func (c *checker) printLine(section, format string, args ...any) {
+	line := fmt.Sprintf(format, args...)
+	c.report.add(section, line)
+	fmt.Fprintf(c.out, "%-14s %s\n", cmp.Or(sectionLabels[section], section), line)
 }
 
 // warn is like printLine, and also adds the text to the warnings of the report.
-func (c *checker) warn(name, text string) {
-	c.printLine(name, "WARNING: %s", text)
+func (c *checker) warn(section, text string) {
+	c.printLine(section, "WARNING: %s", text)
 	c.report.Warnings = append(c.report.Warnings, text)
 }
 
 // printNotes adds remarks to the current section.
 func (c *checker) printNotes(notes ...string) {
 	for _, note := range notes {
-		c.printLine("", "note: %s", note)
+		c.printLine(sameSection, "note: %s", note)
 	}
 }
 

@@ -57,6 +57,8 @@ func (c *checker) printRateLimit(scope string, rate, burstFactor int) {
 // falling back to tcx".
 func describePlan(plan bpf.Plan) string {
 	xdpNames := map[bpf.Mode]string{bpf.Native: "native XDP", bpf.Generic: "generic XDP"}
+	// plan.Ways has the attach modes in the order in which they are tried. plan.Under is the parent of a VLAN, if the
+	// program is attached there.
 	var modes []string
 	if plan.Under != "" {
 		modes = append(modes, "native XDP on parent interface "+plan.Under)
@@ -73,7 +75,8 @@ func describePlan(plan bpf.Plan) string {
 		text += ", falling back to " + strings.Join(modes[1:], ", then ")
 	}
 	text += control.Parenthesize(plan.Why)
-	if plan.Under != "" || plan.Ways[0] == bpf.Native {
+	triesNative := plan.Under != "" || plan.Ways[0] == bpf.Native
+	if triesNative {
 		text += "; with some drivers, the first native attach briefly takes the link down"
 	}
 	return text
@@ -114,11 +117,11 @@ func (c *checker) printPorts() {
 }
 
 // describePorts lists the protected ports by group. explicit is true if the config sets the ports.
-func describePorts(p control.Ports, explicit bool) string {
-	text := "SMTP " + cmp.Or(hint.List(p.MX), "none") + "; submission " + cmp.Or(hint.List(p.Submission), "none")
+func describePorts(ports control.Ports, explicit bool) string {
+	text := "SMTP " + cmp.Or(hint.List(ports.MX), "none") + "; submission " + cmp.Or(hint.List(ports.Submission), "none")
 	switch {
-	case len(p.Mailbox) > 0:
-		return text + "; IMAP/POP3 " + hint.List(p.Mailbox)
+	case len(ports.Mailbox) > 0:
+		return text + "; IMAP/POP3 " + hint.List(ports.Mailbox)
 	case explicit:
 		return text + "; IMAP, POP3 and ManageSieve ports are not added, because the config sets ports"
 	}
@@ -134,13 +137,13 @@ func (c *checker) checkFloodProtection(ctx context.Context) {
 		c.printNotes("cannot read the mail server's process limit, so the agent will estimate it: " + hint.OneLine(err))
 	}
 	if err := sessions.CheckKernel(); err != nil {
-		c.warn("", "stalled sessions keep their processes until the mail server's timeout: "+hint.OneLine(err))
+		c.warn(sameSection, "stalled sessions keep their processes until the mail server's timeout: "+hint.OneLine(err))
 	}
 
-	if why := flood.UndetectableReason(c.cfg.Ports.MX, capacity, c.containers.Sessions()); why != "" {
-		c.warn("", why)
+	if reason := flood.UndetectableReason(c.cfg.Ports.MX, capacity, c.containers.Sessions()); reason != "" {
+		c.warn(sameSection, reason)
 	} else if capacity.Limit > 0 {
 		clients := hint.Count(capacity.Limit, "client", "clients")
-		c.printLine("", "%s serves up to %s at a time", capacity.Server, clients)
+		c.printLine(sameSection, "%s serves up to %s at a time", capacity.Server, clients)
 	}
 }

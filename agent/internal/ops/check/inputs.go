@@ -28,14 +28,14 @@ func (c *checker) checkInputs(ctx context.Context) {
 	}
 
 	// These are the logs that the config names.
-	var named []string
+	var configuredIDs []string
 	var opened []stream.Input
 	for _, log := range append(inputs.CustomFormatLogs(logs), logs.Inputs...) {
-		in := inputs.OpenInput(log, tail.FileOptions{}, journal.Options{}, nil, nil)
-		c.printLine("input", "%s", in.ID())
-		c.checkInput(ctx, in, log.File)
-		named = append(named, in.ID())
-		opened = append(opened, in)
+		input := inputs.OpenInput(log, tail.FileOptions{}, journal.Options{}, nil, nil)
+		c.printLine("input", "%s", input.ID())
+		c.checkInput(ctx, input, log.File)
+		configuredIDs = append(configuredIDs, input.ID())
+		opened = append(opened, input)
 	}
 
 	found, err := discover.Logs(ctx, inputs.DiscoverOptions(logs))
@@ -46,22 +46,22 @@ func (c *checker) checkInputs(ctx context.Context) {
 
 	// The discovered logs are read only if the config lists none.
 	if len(logs.Inputs) > 0 {
-		for _, log := range found.NotReadBy(named) {
-			c.printLine("", "not read: %s (%s): not listed under logs in the config", log.Name(), log.Reason)
+		for _, log := range found.NotReadBy(configuredIDs) {
+			c.printLine(sameSection, "not read: %s (%s): not listed under logs in the config", log.Name(), log.Reason)
 		}
 		c.checkContent(ctx, opened)
 		return
 	}
 
-	for i, in := range found.Open(tail.FileOptions{}, tail.GlobOptions{}, journal.Options{}) {
-		c.printLine("input", "%s (%s)", in.ID(), found.Inputs[i].Reason)
-		c.checkInput(ctx, in, found.Inputs[i].File)
-		opened = append(opened, in)
+	for i, input := range found.Open(tail.FileOptions{}, tail.GlobOptions{}, journal.Options{}) {
+		c.printLine("input", "%s (%s)", input.ID(), found.Inputs[i].Reason)
+		c.checkInput(ctx, input, found.Inputs[i].File)
+		opened = append(opened, input)
 	}
 	c.checkContent(ctx, opened)
 
 	for _, log := range found.Skipped {
-		c.printLine("", "not read: %s: %s", log.Name, log.Reason)
+		c.printLine(sameSection, "not read: %s: %s", log.Name, log.Reason)
 	}
 	c.printNotes(found.Warnings...)
 	c.printNotes(found.Notes...)
@@ -74,10 +74,10 @@ func (c *checker) checkContent(ctx context.Context, opened []stream.Input) {
 }
 
 // checkInput warns if the agent could not read a log. path is empty unless the log is a file.
-func (c *checker) checkInput(ctx context.Context, in stream.Input, path string) {
-	if checkable, ok := in.(interface{ Check() error }); ok {
+func (c *checker) checkInput(ctx context.Context, input stream.Input, path string) {
+	if checkable, ok := input.(interface{ Check() error }); ok {
 		if err := checkable.Check(); err != nil {
-			c.warn("", hint.OneLine(err)+"; the agent would wait until this log is available")
+			c.warn(sameSection, hint.OneLine(err)+"; the agent would wait until this log is available")
 		}
 	}
 

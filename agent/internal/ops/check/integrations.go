@@ -43,6 +43,7 @@ func (c *checker) checkIntegrations() {
 	}
 }
 
+// checkCluster prints the peers, checks the key file, and states whether this node's blocks reach the peers.
 func (c *checker) checkCluster(cluster *config.Cluster) {
 	key := "no key (loopback only)"
 	if cluster.KeyFile != "" {
@@ -54,7 +55,7 @@ func (c *checker) checkCluster(cluster *config.Cluster) {
 
 	switch {
 	case !cluster.SharesBlocks():
-		c.printLine("", "the automatic blocks of this node are not shared")
+		c.printLine(sameSection, "the automatic blocks of this node are not shared")
 	case c.cfg.DryRun:
 		c.printNotes("peers that are not in a dry run enforce the automatic blocks of this node; " +
 			"set cluster.share_blocks to false to prevent that")

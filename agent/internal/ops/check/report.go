@@ -42,9 +42,9 @@ var sectionLabels = map[string]string{
 	"traps":       "spamtraps",
 }
 
-// add appends a line to the report. A non-empty name starts a new section, and an empty name continues the last one.
+// add appends a line to the report. Any name but sameSection starts a new section.
 func (r *Report) add(name, line string) {
-	if name != "" || len(r.Sections) == 0 {
+	if name != sameSection || len(r.Sections) == 0 {
 		r.Sections = append(r.Sections, Section{Name: name})
 	}
 	last := &r.Sections[len(r.Sections)-1]

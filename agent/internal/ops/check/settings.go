@@ -25,7 +25,7 @@ func (c *checker) printScoring() {
 
 	c.printLine("points", "%s", settings.PointList(nil))
 	if len(settings.Changed) > 0 {
-		c.printLine("", "changed in the config: %s", settings.PointList(settings.Changed))
+		c.printLine(sameSection, "changed in the config: %s", settings.PointList(settings.Changed))
 	}
 
 	if n := c.cfg.Traps.Len(); n > 0 {
@@ -34,7 +34,8 @@ func (c *checker) printScoring() {
 	}
 }
 
-// newInstallation returns the limits of the first days after installation, or nil if those days are over.
+// newInstallation returns the limits of the first days after installation, or nil if those days are over. The running
+// agent knows them best. Otherwise the date comes from the state file, and without that file the period begins now.
 func (c *checker) newInstallation(settings *control.Settings) *control.NewInstallation {
 	if c.agentStatus != nil && c.agentStatus.Settings != nil {
 		return c.agentStatus.Settings.NewInstallation

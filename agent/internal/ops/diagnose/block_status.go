@@ -9,10 +9,17 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
 )
 
+// This file builds the answer's list of senders, which are the hosts and networks that may send mail for the queried
+// name, and checks each against the block table.
+//
+// For example, the SPF record of example.org authorizes 192.0.2.0/24, in which 192.0.2.7 is blocked, and the logs show
+// that 198.51.100.9 used the domain in MAIL FROM. All three are listed. They differ in their evidence, which decides
+// their order and which of them the answer suggests unblocking.
+
 const (
-	maxSenders          = 100
-	maxBlocksPerNetwork = 20 // maximum number of blocks listed within one network
-	foundByMailFrom     = "mail_from"
+	maxSenders          = 100         // in one answer; further senders are only counted
+	maxBlocksPerNetwork = 20          // maximum number of blocks listed within one network
+	foundByMailFrom     = "mail_from" // the host used the domain according to the logs
 )
 
 // checkSenders adds sending hosts to the diagnosis, each with its block status. The known parameter lists hosts found
@@ -33,39 +40,63 @@ func (c *inquiry) checkSenders(known []Sender, logged []logsearch.Source) {
 	slices.SortStableFunc(c.answer.Senders, func(a, b control.AskSender) int {
 		return cmp.Compare(c.senderSortRank(&a), c.senderSortRank(&b))
 	})
-	if more := len(c.answer.Senders) - maxSenders; more > 0 {
-		c.answer.More += more
+	if excess := len(c.answer.Senders) - maxSenders; excess > 0 {
+		c.answer.More += excess
 		c.answer.Senders = c.answer.Senders[:maxSenders]
 	}
 
 	c.explainSenders()
 }
 
-// addSender adds a sending host to the diagnosis, or merges the new details into its existing entry.
-func (c *inquiry) addSender(p netip.Prefix, name string, foundBy []string) {
-	i := c.senderIndex(p)
+// addSender adds a sending host to the diagnosis, or merges the new details into its existing entry. foundBy names
+// where the host was found, such as "spf" or "mx".
+func (c *inquiry) addSender(prefix netip.Prefix, name string, foundBy []string) {
+	i := c.senderIndex(prefix)
 	if i < 0 {
-		for _, s := range c.senderEntries(p, name, foundBy) {
-			if c.senderIndex(s.Prefix) < 0 {
-				c.answer.Senders = append(c.answer.Senders, s)
-				c.isOnlyInRange[s.Prefix] = s.Prefix != p
+		for _, entry := range c.senderEntries(prefix, name, foundBy) {
+			if c.senderIndex(entry.Prefix) < 0 {
+				c.answer.Senders = append(c.answer.Senders, entry)
+				c.isOnlyInRange[entry.Prefix] = entry.Prefix != prefix
 			}
 		}
 		return
 	}
 
-	delete(c.isOnlyInRange, p)
-	s := &c.answer.Senders[i]
-	s.Name = cmp.Or(s.Name, name)
+	// The prefix may have been listed as part of a network. Now it has been found by itself.
+	delete(c.isOnlyInRange, prefix)
+
+	existing := &c.answer.Senders[i]
+	existing.Name = cmp.Or(existing.Name, name)
 	for _, source := range foundBy {
-		if !slices.Contains(s.Known, source) {
-			s.Known = append(slices.Clone(s.Known), source)
+		if !slices.Contains(existing.Known, source) {
+			// The entries of one network share the slice.
+			existing.Known = append(slices.Clone(existing.Known), source)
 		}
 	}
 }
 
+// senderIndex returns the position of p in the answer's senders, or -1.
 func (c *inquiry) senderIndex(p netip.Prefix) int {
 	return slices.IndexFunc(c.answer.Senders, func(s control.AskSender) bool { return s.Prefix == p })
+}
+
+// senderEntries returns the sender p with its block status. If p is a network that is not blocked as a whole, the
+// result also lists the blocked prefixes inside it. Blocks beyond the limit are added to the count in c.answer.More.
+func (c *inquiry) senderEntries(p netip.Prefix, name string, foundBy []string) []control.AskSender {
+	decision := c.Blocklist.Decide(p)
+	entries := []control.AskSender{{Prefix: p, Name: name, Known: foundBy, Blocked: decision.Drop}}
+	if p.IsSingleIP() || decision.Drop {
+		return entries
+	}
+
+	inside, total := c.Blocklist.Inside(p, maxBlocksPerNetwork)
+	for _, entry := range inside {
+		if c.Blocklist.Decide(entry.Prefix).Drop {
+			entries = append(entries, control.AskSender{Prefix: entry.Prefix, Known: foundBy, Blocked: true})
+		}
+	}
+	c.answer.More += total - len(inside)
+	return entries
 }
 
 // evidence is what links a host to the queried sender. Lower values are stronger.
@@ -75,6 +106,7 @@ const (
 	identified evidence = iota // the DNS or the text names the host, or it used the domain and the DNS authorizes it
 	inRange                    // the host is blocked within an authorized network, which other customers may share
 	claimed                    // the host used the domain in MAIL FROM, which any client can do
+	evidenceLevels
 )
 
 func (c *inquiry) evidenceFor(s *control.AskSender) evidence {
@@ -92,75 +124,37 @@ func (c *inquiry) senderSortRank(s *control.AskSender) evidence {
 	if s.Blocked {
 		return c.evidenceFor(s)
 	}
-	return c.evidenceFor(s) + claimed + 1
-}
-
-// sendersToUnblock selects the blocked hosts that the suggested command covers: all that are identified, and otherwise
-// one for each address family, because a dual-stack sender may use either. A host that may have forged the domain is
-// selected only if no other is blocked.
-func (c *inquiry) sendersToUnblock(blocked []control.AskSender) (list []control.AskSender) {
-	if c.answer.About == "" { // the addresses in a text need not belong to one sender
-		return blocked[:1]
-	}
-
-	for _, s := range blocked {
-		hasFamily := slices.ContainsFunc(list, func(o control.AskSender) bool {
-			return o.Prefix.Addr().Is4() == s.Prefix.Addr().Is4()
-		})
-		mayBeForger := s.Claimed() && !blocked[0].Claimed()
-		representsFamily := !hasFamily && !mayBeForger
-		if c.evidenceFor(&s) == identified || representsFamily {
-			list = append(list, s)
-		}
-	}
-	return list
-}
-
-// senderEntries returns the sender p with its block status. If p is a network that is not blocked as a whole, the
-// result also lists the blocked prefixes inside it.
-func (c *inquiry) senderEntries(p netip.Prefix, name string, foundBy []string) []control.AskSender {
-	d := c.Blocklist.Decide(p)
-	list := []control.AskSender{{Prefix: p, Name: name, Known: foundBy, Blocked: d.Drop}}
-	if p.IsSingleIP() || d.Drop {
-		return list
-	}
-
-	inside, total := c.Blocklist.Inside(p, maxBlocksPerNetwork)
-	for _, e := range inside {
-		if c.Blocklist.Decide(e.Prefix).Drop {
-			list = append(list, control.AskSender{Prefix: e.Prefix, Known: foundBy, Blocked: true})
-		}
-	}
-	c.answer.More += total - len(inside)
-	return list
+	return c.evidenceFor(s) + evidenceLevels
 }
 
 // maxExplainedSenders limits how many senders get a full explanation, because the history of each is read from
 // disk.
 const maxExplainedSenders = 5
 
+// explainSenders adds the unblock command to each blocked sender, and the output of `why` to the first few senders of
+// interest: those that are blocked, those whose block was lifted, and a sender that is the only one.
 func (c *inquiry) explainSenders() {
 	explained := 0
 	for i := range c.answer.Senders {
-		s := &c.answer.Senders[i]
-		if s.Blocked {
-			s.Undo = "mxshieldctl unblock " + control.ShortPrefix(s.Prefix)
+		sender := &c.answer.Senders[i]
+		if sender.Blocked {
+			sender.Undo = "mxshieldctl unblock " + control.ShortPrefix(sender.Prefix)
 		}
 
-		if !s.Blocked && len(c.answer.Senders) > 1 && c.liftOf(s.Prefix) == nil {
+		if !sender.Blocked && len(c.answer.Senders) > 1 && c.liftOf(sender.Prefix) == nil {
 			continue
 		}
 		explained++
-		if s.Why != nil || explained > maxExplainedSenders {
+		if sender.Why != nil || explained > maxExplainedSenders {
 			continue
 		}
 
-		why, err := c.Blocklist.Why(s.Prefix)
+		why, err := c.Blocklist.Why(sender.Prefix)
 		if err != nil {
-			c.addNote("Details are unavailable for %s: %v", control.ShortPrefix(s.Prefix), err)
+			c.addNote("Details are unavailable for %s: %v", control.ShortPrefix(sender.Prefix), err)
 			continue
 		}
-		s.Why = &why
+		sender.Why = &why
 	}
 }
 
@@ -178,3 +172,24 @@ func (c *inquiry) blockedSenders() (list []control.AskSender) {
 }
 
 func (c *inquiry) hasBlockedSender() bool { return len(c.blockedSenders()) > 0 }
+
+// sendersToUnblock selects the blocked hosts that the suggested command covers: all that are identified, and otherwise
+// one for each address family, because a dual-stack sender may use either. A host that may have forged the domain is
+// selected only if no other is blocked. blocked must be sorted by evidence, and must not be empty.
+func (c *inquiry) sendersToUnblock(blocked []control.AskSender) (selected []control.AskSender) {
+	if c.answer.About == "" { // the addresses in a text need not belong to one sender
+		return blocked[:1]
+	}
+
+	for _, s := range blocked {
+		hasFamily := slices.ContainsFunc(selected, func(other control.AskSender) bool {
+			return other.Prefix.Addr().Is4() == s.Prefix.Addr().Is4()
+		})
+		mayBeForger := s.Claimed() && !blocked[0].Claimed()
+		representsFamily := !hasFamily && !mayBeForger
+		if c.evidenceFor(&s) == identified || representsFamily {
+			selected = append(selected, s)
+		}
+	}
+	return selected
+}

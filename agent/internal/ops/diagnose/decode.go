@@ -1,7 +1,6 @@
 package diagnose
 
 import (
-	"bytes"
 	"html"
 	"io"
 	"mime/quotedprintable"
@@ -35,6 +34,8 @@ func unquote(text string) string { return quotePrefix().ReplaceAllString(text, "
 // with "=", or an "=" is written as =3D.
 var quotedPrintableMarker = lazyRegexp(`(?m)[^\s=]=$|=3D`)
 
+// decodeQuotedPrintable decodes text in which only some lines may be encoded. An "=" at the end of a line is a soft
+// break, which joins the line to the next one.
 func decodeQuotedPrintable(text string) string {
 	var b strings.Builder
 	for line := range strings.Lines(text) {
@@ -46,7 +47,8 @@ func decodeQuotedPrintable(text string) string {
 			plain = []byte(strings.TrimSuffix(line, "="))
 		}
 
-		b.WriteString(toUTF8(string(bytes.TrimRight(plain, "\n"))))
+		decoded := strings.TrimRight(string(plain), "\n")
+		b.WriteString(toUTF8(decoded))
 		if !isSoftBreak {
 			b.WriteByte('\n')
 		}

@@ -10,3 +10,11 @@ import (
 func lazyRegexp(text string) func() *regexp.Regexp {
 	return sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(text) })
 }
+
+// lazyRegexpsIgnoreCase returns a case-insensitive lazyRegexp for each pattern.
+func lazyRegexpsIgnoreCase(patterns ...string) (list []func() *regexp.Regexp) {
+	for _, pattern := range patterns {
+		list = append(list, lazyRegexp(`(?i)`+pattern))
+	}
+	return list
+}

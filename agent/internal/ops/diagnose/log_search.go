@@ -9,18 +9,22 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
 )
 
-// searchLogs searches the local mail logs, and also those of the peers if q is about a domain. It returns the clients
-// that used the domain in MAIL FROM.
+// This file searches the mail logs of all nodes for the queried sender. The search yields the hosts that sent its mail,
+// its last accepted message and its last rejected message. The answer also states which logs were covered, because a
+// sender can be missed where a log was not searched.
+
+// searchLogs searches the local mail logs, and also those of the peers if q is about a domain. It records the last
+// accepted and rejected messages in the answer, and returns the clients that used the domain in MAIL FROM.
 func (c *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
 	if c.SearchLogs == nil {
 		c.addNote("The mail logs were not searched because the agent is not running.")
 		return nil
 	}
 
-	var remote []logsearch.PeerResult
+	var peerResults []logsearch.PeerResult
 	var peerSearch task.Group
 	if c.Peers != nil && q.Domain != "" && !c.mayBeLoginName {
-		peerSearch.Go(func() { remote = logsearch.SearchPeers(c.ctx, c.Peers, q) })
+		peerSearch.Go(func() { peerResults = logsearch.SearchPeers(c.ctx, c.Peers, q) })
 	}
 
 	found := c.SearchLogs(c.ctx, q)
@@ -37,8 +41,8 @@ func (c *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
 	}
 
 	peerSearch.Wait()
-	c.mergePeerResults(&found, remote, q.Mailbox != "")
-	c.recordPeerCoverage(remote)
+	c.mergePeerResults(&found, peerResults, q.Mailbox != "")
+	c.recordPeerCoverage(peerResults)
 
 	c.loggedMailPhrase = "its most recent message"
 	if found.FromOtherMailbox {
@@ -46,17 +50,20 @@ func (c *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
 	}
 	c.answer.Passed = toAPILogMatch(found.Accepted)
 	c.answer.Refused = toAPILogMatch(found.Rejected)
-	if r := found.Rejected; r != nil {
-		c.loggedRejectionVerb = rejectionVerb(r.Kind, FindReply(r.Line))
+	if rejected := found.Rejected; rejected != nil {
+		c.loggedRejectionVerb = rejectionVerb(rejected.Kind, FindReply(rejected.Line))
 	}
 	return found.Sources
 }
 
-// mergePeerResults merges the peers' log search results into the local result. Peers search only by domain, so their
-// matches do not replace a local match for the exact email address.
+// mergePeerResults merges the peers' log search results into found, the local result. isMailbox is set if the query
+// is an email address.
+//
+// Peers search only by domain. If this node has logged mail from joe@example.org, a later rejection on a peer may
+// concern ann@example.org. It therefore does not replace the local match, and is only mentioned in a note.
 func (c *inquiry) mergePeerResults(found *logsearch.Result, peers []logsearch.PeerResult, isMailbox bool) {
 	hasExactMatch := isMailbox && !found.FromOtherMailbox && (found.Accepted != nil || found.Rejected != nil)
-	var newer *logsearch.Match // a rejection on a peer that is newer than the last local match for the email address
+	var laterRejection *logsearch.Match // on a peer, after the last local match for the email address
 	for _, peer := range peers {
 		found.Sources = append(found.Sources, peer.Sources...)
 
@@ -67,40 +74,45 @@ func (c *inquiry) mergePeerResults(found *logsearch.Result, peers []logsearch.Pe
 			found.FromOtherMailbox = isMailbox
 			continue
 		}
+
 		lastLocal := laterEvent(found.Accepted, found.Rejected)
-		if laterEvent(lastLocal, peer.Rejected) == peer.Rejected {
-			newer = laterEvent(newer, peer.Rejected)
+		isPeerLater := laterEvent(lastLocal, peer.Rejected) == peer.Rejected
+		if isPeerLater {
+			laterRejection = laterEvent(laterRejection, peer.Rejected)
 		}
 	}
 
 	slices.SortStableFunc(found.Sources, func(a, b logsearch.Source) int { return b.LastSeen.Compare(a.LastSeen) })
 	found.Sources = found.Sources[:min(len(found.Sources), maxLoggedSources)]
 
-	if newer != nil {
+	if laterRejection != nil {
 		c.addNote("Later, at %s, node %s %s mail from this domain sent by %s: %s. "+
 			"Repeat the lookup on that node to see whether it was from this sender.",
-			control.FormatClock(newer.Time, c.now), newer.Node, rejectionVerb(newer.Kind, ""), newer.Source,
-			describeLogEvent(newer))
+			control.FormatClock(laterRejection.Time, c.now), laterRejection.Node,
+			rejectionVerb(laterRejection.Kind, ""), laterRejection.Source, describeLogEvent(laterRejection))
 	}
 }
 
 // recordPeerCoverage records in the answer which peers have searched their logs, and how far back.
 func (c *inquiry) recordPeerCoverage(peers []logsearch.PeerResult) {
-	failed := map[string][]string{} // node names by error message
-	var reasons []string            // the keys of failed, in the order of their first occurrence
+	// Peers that failed for the same reason share one note.
+	nodesByReason := map[string][]string{}
+	var reasons []string // the keys of the map, in the order of their first occurrence
 	for _, peer := range peers {
 		if peer.Err != nil {
 			reason := control.Printable(fmt.Sprintf("%.100s", peer.Err))
-			if failed[reason] == nil {
+			if nodesByReason[reason] == nil {
 				reasons = append(reasons, reason)
 			}
-			failed[reason] = append(failed[reason], peer.Node)
+			nodesByReason[reason] = append(nodesByReason[reason], peer.Node)
 			c.answer.PeersNotSearched = append(c.answer.PeersNotSearched, peer.Node)
 			continue
 		}
 
 		c.answer.PeersSearched = append(c.answer.PeersSearched, peer.Node)
-		if logs := c.answer.Logs; !peer.Complete {
+		if !peer.Complete {
+			// The answer names the period that every node has covered.
+			logs := c.answer.Logs
 			logs.Whole = false
 			if peer.SearchedSince.After(logs.Since) {
 				logs.Since = peer.SearchedSince
@@ -109,7 +121,7 @@ func (c *inquiry) recordPeerCoverage(peers []logsearch.PeerResult) {
 	}
 
 	for _, reason := range reasons {
-		nodes := control.SummarizeNames(failed[reason])
+		nodes := control.SummarizeNames(nodesByReason[reason])
 		c.addNote("The logs on %s were not searched: %s. Repeat the lookup there.", nodes, reason)
 	}
 }
@@ -120,7 +132,10 @@ const maxLoggedSources = 2000
 
 // laterEvent returns the later of two matches, each of which may be nil. It prefers a if their times are equal.
 func laterEvent(a, b *logsearch.Match) *logsearch.Match {
-	if a == nil || b != nil && b.Time.After(a.Time) {
+	if a == nil {
+		return b
+	}
+	if b != nil && b.Time.After(a.Time) {
 		return b
 	}
 	return a

@@ -17,12 +17,14 @@ import (
 
 const (
 	loginQueryTimeout = 4 * time.Second
+	maxLoginKeys      = 2  // hashes in one request; see accounts.LoginKeys
 	maxBlockedLogins  = 20 // blocked addresses in one response
 )
 
 type loginRequest struct {
 	Logins []accounts.LoginHash `json:"logins"`
-	// KeyCheck is the hash of the empty string. It differs between nodes for up to a minute of a key rotation.
+	// KeyCheck is the hash of the empty string. It reveals whether both nodes hash with the same cluster key, which
+	// they may not for up to a minute of a key rotation.
 	KeyCheck accounts.LoginHash `json:"key_check"`
 }
 
@@ -41,7 +43,7 @@ func (s *Service) AnswerLoginRequest(request []byte) ([]byte, bool) {
 
 	var resp loginResponse
 	switch {
-	case len(req.Logins) > 2:
+	case len(req.Logins) > maxLoginKeys:
 		resp.Error = "the request has too many names"
 	case req.KeyCheck != s.HashLogin(""):
 		resp.Error = "peer uses another cluster key"
@@ -52,8 +54,8 @@ func (s *Service) AnswerLoginRequest(request []byte) ([]byte, bool) {
 		resp.Blocked = s.blockedAmong(sources)
 	}
 
-	b, _ := json.Marshal(resp) // strings and prefixes always encode
-	return b, true
+	encoded, _ := json.Marshal(resp) // strings and prefixes always encode
+	return encoded, true
 }
 
 // blockedAmong returns the blocked ones of an account's login sources. It prefers the /64 to the address in it, because
@@ -78,6 +80,8 @@ type peerLogins struct {
 	err     error
 }
 
+// askPeersAboutLogin asks all peers at once for the blocked addresses of an account. keys are the forms of its login
+// name that accounts.LoginKeys returns. The result has one element for each peer.
 func (c *inquiry) askPeersAboutLogin(keys []string) []peerLogins {
 	if c.Peers == nil || c.HashLogin == nil {
 		return nil
@@ -94,20 +98,20 @@ func (c *inquiry) askPeersAboutLogin(keys []string) []peerLogins {
 
 	names := c.Peers.PeerNames()
 	results := make([]peerLogins, len(names))
-	var all task.Group
+	var queries task.Group
 	for i, name := range names {
-		all.Go(func() {
+		queries.Go(func() {
 			blocked, err := c.queryLogins(ctx, name, request)
 			results[i] = peerLogins{node: name, blocked: blocked, err: err}
 		})
 	}
-	all.Wait()
+	queries.Wait()
 	return results
 }
 
 // queryLogins sends an encoded loginRequest to a peer and returns the blocked addresses in its response.
 func (c *inquiry) queryLogins(ctx context.Context, peer string, request []byte) ([]netip.Prefix, error) {
-	b, err := c.Peers.Query(ctx, peer, request)
+	encoded, err := c.Peers.Query(ctx, peer, request)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return nil, errors.New("request timed out")
 	}
@@ -115,16 +119,16 @@ func (c *inquiry) queryLogins(ctx context.Context, peer string, request []byte) 
 		return nil, err
 	}
 
-	var r loginResponse
-	err = json.Unmarshal(b, &r)
+	var resp loginResponse
+	err = json.Unmarshal(encoded, &resp)
 	isInvalid := func(p netip.Prefix) bool { return !p.IsValid() || p != p.Masked() || p.Addr().Is4In6() }
 	switch {
-	case err != nil || len(r.Blocked) > maxBlockedLogins || slices.ContainsFunc(r.Blocked, isInvalid):
+	case err != nil || len(resp.Blocked) > maxBlockedLogins || slices.ContainsFunc(resp.Blocked, isInvalid):
 		return nil, errors.New("malformed response from peer")
-	case r.Error == "peer cannot parse the request": // the response of release 0.4.0, which knows only log searches
+	case resp.Error == "peer cannot parse the request": // from release 0.4.0, which knows only log searches
 		return nil, errors.New("peer runs an older release")
-	case r.Error != "":
-		return nil, errors.New(r.Error)
+	case resp.Error != "":
+		return nil, errors.New(resp.Error)
 	}
-	return r.Blocked, nil
+	return resp.Blocked, nil
 }

@@ -16,9 +16,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
 )
 
-// This file answers whether an IP address from which an account logs in is blocked.
+// This file answers whether an IP address from which an account logs in is blocked. A user who cannot reach the server
+// knows the login name, but rarely the address. Each node remembers where its accounts have logged in from, so the name
+// leads to an answer such as "joe@example.org logs in from 192.0.2.7, which is BLOCKED because ...".
 
+// foundByLogin marks a sender that was found among the login sources of an account.
 const foundByLogin = "login"
+
+// notLocal is the isLocal argument for a name that is not known to be an email address of this site.
+const notLocal = false
 
 // loginFindings is what the nodes know about the addresses of an account.
 type loginFindings struct {
@@ -37,7 +43,8 @@ func (f *loginFindings) isLoginSource(client netip.Prefix) bool {
 	return slices.ContainsFunc(f.blocked, func(s control.AskSender) bool { return s.Prefix.Overlaps(client) })
 }
 
-// findBlockedLogins looks up the account on this node and on the peers. For isLocal, see accounts.LoginKeys.
+// findBlockedLogins looks up the account on this node and on the peers. isLocal is set if login is an email address in
+// one of this site's domains; see accounts.LoginKeys.
 func (c *inquiry) findBlockedLogins(login string, isLocal bool) (findings loginFindings) {
 	keys := accounts.LoginKeys(login, isLocal)
 	if c.Logins == nil || len(keys) == 0 || isMistypedAddress(login) {
@@ -51,6 +58,7 @@ func (c *inquiry) findBlockedLogins(login string, isLocal bool) (findings loginF
 	}
 	prefixes := c.blockedAmong(sources)
 
+	// The account may log in on other nodes too, and a peer may have a block that this node has not.
 	for _, peer := range c.askPeersAboutLogin(keys) {
 		findings.askedPeers = true
 		if peer.err != nil {
@@ -67,11 +75,13 @@ func (c *inquiry) findBlockedLogins(login string, isLocal bool) (findings loginF
 		}
 	}
 
+	// Blocks that also close the login ports come first.
 	slices.SortStableFunc(prefixes, func(a, b netip.Prefix) int {
 		return cmp.Compare(c.Blocklist.Decide(b).Scope, c.Blocklist.Decide(a).Scope)
 	})
 	for _, p := range prefixes {
-		findings.blocked = append(findings.blocked, control.AskSender{Prefix: p, Known: []string{foundByLogin}, Blocked: true})
+		sender := control.AskSender{Prefix: p, Known: []string{foundByLogin}, Blocked: true}
+		findings.blocked = append(findings.blocked, sender)
 	}
 	return findings
 }
@@ -79,12 +89,12 @@ func (c *inquiry) findBlockedLogins(login string, isLocal bool) (findings loginF
 // dropUnrelatedSenders removes the senders of a domain that are no evidence about one of this site's users or domains,
 // and names the blocked ones in a note. Colleagues share a domain, and attackers forge the domain of their target more
 // often than any other. If onlyLogins is set, the servers that the DNS lists for the domain are removed too.
-func (c *inquiry) dropUnrelatedSenders(f *loginFindings, onlyLogins bool) {
+func (c *inquiry) dropUnrelatedSenders(logins *loginFindings, onlyLogins bool) {
 	var kept []control.AskSender
 	var blocked []string
 	for _, s := range c.answer.Senders {
 		switch {
-		case f.isLoginSource(s.Prefix): // concludeBlockedLogin lists it
+		case logins.isLoginSource(s.Prefix): // concludeBlockedLogin lists it
 		case !onlyLogins && c.evidenceFor(&s) == identified:
 			kept = append(kept, s)
 		case s.Blocked:
@@ -100,21 +110,22 @@ func (c *inquiry) dropUnrelatedSenders(f *loginFindings, onlyLogins bool) {
 	}
 }
 
-// concludeBlockedLogin sets the result and the summary for an account that logs in from a blocked address.
-func (c *inquiry) concludeBlockedLogin(f *loginFindings) {
-	c.answer.Senders = slices.Concat(f.blocked, c.answer.Senders)
+// concludeBlockedLogin sets the result and the summary for an account that logs in from a blocked address. The summary
+// describes the first such address, and counts the others.
+func (c *inquiry) concludeBlockedLogin(logins *loginFindings) {
+	c.answer.Senders = slices.Concat(logins.blocked, c.answer.Senders)
 	c.answer.Senders = c.answer.Senders[:min(len(c.answer.Senders), maxSenders)]
 	c.explainSenders()
-	c.notePeerFailures(f)
+	c.notePeerFailures(logins)
 
 	first := c.answer.Senders[0]
 	client := control.ShortPrefix(first.Prefix)
 	c.answer.Result = control.ResultBlocked
 	c.answer.Account = true
-	if node := f.blockedOn[first.Prefix]; node != "" {
+	if node := logins.blockedOn[first.Prefix]; node != "" {
 		c.answer.Words = fmt.Sprintf("%s logs in from %s, which is BLOCKED on node %.64s, but not on this one.",
 			c.answer.About, client, node)
-		c.adviseUnblock(f.blocked)
+		c.adviseUnblock(logins.blocked)
 		return
 	}
 
@@ -138,34 +149,36 @@ func (c *inquiry) concludeBlockedLogin(f *loginFindings) {
 		}
 	}
 
-	if more := len(f.blocked) - 1; more > 0 {
+	if more := len(logins.blocked) - 1; more > 0 {
 		text += ". " + hint.Count(more, "more of its IP addresses is", "more of its IP addresses are") + " blocked"
 	}
 	c.answer.Words = text + c.expiryText(&first)
-	c.adviseUnblock(f.blocked)
+	c.adviseUnblock(logins.blocked)
 }
 
 // noBlockedLoginText returns the sentence for an account that has no blocked address, as far as the nodes responded.
-func (c *inquiry) noBlockedLoginText(login string, f *loginFindings) string {
+// It also marks the answer as one about an account, and adds notes on what may have been missed.
+func (c *inquiry) noBlockedLoginText(login string, logins *loginFindings) string {
 	c.answer.Account = true
-	c.notePeerFailures(f)
+	c.notePeerFailures(logins)
 	c.addNote("A user at a new IP address is not found this way. " +
 		"Ask for the current public IP address, and look that up. If it is not blocked either, check the password.")
 
 	text := "No IP address from which " + login + " logs in is blocked"
-	if len(f.failures) == 0 {
+	if len(logins.failures) == 0 {
 		return text + "."
 	}
 	var nodes []string
-	for _, peer := range f.failures {
+	for _, peer := range logins.failures {
 		nodes = append(nodes, peer.node)
 	}
 	return text + ", but its logins on " + control.SummarizeNames(nodes) + " could not be checked."
 }
 
-func (c *inquiry) notePeerFailures(f *loginFindings) {
+// notePeerFailures adds a note for each of the first few peers whose logins could not be checked.
+func (c *inquiry) notePeerFailures(logins *loginFindings) {
 	const maxNotes = 5
-	for _, peer := range f.failures[:min(len(f.failures), maxNotes)] {
+	for _, peer := range logins.failures[:min(len(logins.failures), maxNotes)] {
 		reason := control.Printable(fmt.Sprintf("%.100s", peer.err))
 		c.addNote("The logins on %.64s were not checked: %s. "+
 			"Run `mxshieldctl accounts` with the login name there.", peer.node, reason)
@@ -174,18 +187,19 @@ func (c *inquiry) notePeerFailures(f *loginFindings) {
 
 // diagnoseWord diagnoses a query of one word that is no IP address, domain or email address.
 func (c *inquiry) diagnoseWord(word string) {
-	f := c.findBlockedLogins(word, false)
-	if f.isAccount() {
-		c.concludeLogin(word, &f)
+	logins := c.findBlockedLogins(word, notLocal)
+	if logins.isAccount() {
+		c.concludeLogin(word, &logins)
 		return
 	}
 
 	word = word[:min(len(word), 100)]
 	name := quoted(word)
 	c.answer.Words = name + " is not a valid IP address, domain or email address. Check the spelling."
-	if f.askedPeers {
+	if logins.askedPeers {
+		// The word may still be an account that logs in only on a peer.
 		c.answer.About = control.Printable(word)
-		c.answer.Words = c.noBlockedLoginText(name, &f) + " This node has seen no login under that name, " +
+		c.answer.Words = c.noBlockedLoginText(name, &logins) + " This node has seen no login under that name, " +
 			"and peers report only blocked addresses, so the name may also be misspelled."
 	}
 }
@@ -197,12 +211,12 @@ func isMistypedAddress(word string) bool {
 }
 
 // concludeLogin sets the result and the summary for a query that is only a login name.
-func (c *inquiry) concludeLogin(login string, f *loginFindings) {
+func (c *inquiry) concludeLogin(login string, logins *loginFindings) {
 	c.answer.About = control.Printable(login)
-	if len(f.blocked) > 0 {
-		c.concludeBlockedLogin(f)
+	if len(logins.blocked) > 0 {
+		c.concludeBlockedLogin(logins)
 	} else {
-		c.conclude(control.ResultOwn, c.noBlockedLoginText(c.answer.About, f))
+		c.conclude(control.ResultOwn, c.noBlockedLoginText(c.answer.About, logins))
 	}
 }
 

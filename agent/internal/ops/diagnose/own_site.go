@@ -9,6 +9,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 )
 
+// This file decides whether a host or domain belongs to this site, that is, to the operator of this node and its peers.
+// The answer to a bounce depends on that: a rejection by mx.example.org is explained if that server is ours, and is
+// otherwise referred to its operator. Where a failed DNS lookup leaves it open, the answer states that.
+
 // Site holds the domains, host names and addresses of this installation. All names are in lower case.
 type Site struct {
 	Domains []string     // domains for which this site accepts mail
@@ -34,16 +38,16 @@ func (s *Site) hasName(name string) bool {
 // maxOwnershipLookups limits how many names are resolved per helpdesk query to check whether they belong to this site.
 const maxOwnershipLookups = 12
 
-// isOwnHost reports whether h belongs to this site. It also resolves the host's name, because behind NAT this host may
+// isOwnHost reports whether host belongs to this site. It also resolves the host's name, because behind NAT this host may
 // not know the public address that appears in the text.
-func (c *inquiry) isOwnHost(h Host) bool {
-	if c.Site.hasAddr(h.Addr) || c.Site.hasName(h.Name) {
+func (c *inquiry) isOwnHost(host Host) bool {
+	if c.Site.hasAddr(host.Addr) || c.Site.hasName(host.Name) {
 		return true
 	}
-	if !strings.Contains(h.Name, ".") || !c.reserveOwnershipLookup(h.Name) {
+	if !strings.Contains(host.Name, ".") || !c.reserveOwnershipLookup(host.Name) {
 		return false
 	}
-	return slices.ContainsFunc(c.lookupAddrs(c.ownershipLookupCtx, h.Name), c.Site.hasAddr)
+	return slices.ContainsFunc(c.lookupAddrs(c.ownershipLookupCtx, host.Name), c.Site.hasAddr)
 }
 
 // reserveOwnershipLookup reports whether the limit allows another lookup. If not, name is recorded as unresolved.
@@ -58,6 +62,7 @@ func (c *inquiry) reserveOwnershipLookup(name string) bool {
 
 func (c *inquiry) isUnresolved(name string) bool { return slices.Contains(c.unresolvedNames, name) }
 
+// lookupAddrs returns the IP addresses of name. If a lookup fails, it records name as unresolved and adds a note.
 func (c *inquiry) lookupAddrs(ctx context.Context, name string) []netip.Addr {
 	return dnsallow.LookupAddresses(ctx, c.Resolver, name, func(error) {
 		c.unresolvedNames = append(c.unresolvedNames, name)
@@ -85,13 +90,20 @@ func (c *inquiry) acceptsMailFor(domain string) bool {
 	return false
 }
 
-// ownershipCaveat returns a sentence that explains why it is uncertain whether the rejecting host belongs to this site.
-// It returns "" if the host is certainly external.
-func (c *inquiry) ownershipCaveat(by Host, to []string) string {
-	names := []string{by.Name}
-	if !by.Known() {
+// isOwnMailbox reports whether an email address is in a domain for which this site accepts mail.
+func (c *inquiry) isOwnMailbox(mailbox string) bool {
+	domain, ok := DomainOf(mailbox)
+	return ok && c.acceptsMailFor(domain)
+}
+
+// ownershipCaveat returns a sentence that explains why it is uncertain whether a server belongs to this site. If the
+// text does not identify the server, the domains of the recipients stand for it. The result is "" if the server is
+// certainly external. Call it after isOwnHost or isOwnMailbox, which record the names that did not resolve.
+func (c *inquiry) ownershipCaveat(server Host, recipients []string) string {
+	names := []string{server.Name}
+	if !server.Known() {
 		names = nil
-		for _, mailbox := range to {
+		for _, mailbox := range recipients {
 			if domain, ok := DomainOf(mailbox); ok {
 				names = append(names, domain)
 			}
@@ -109,9 +121,3 @@ func (c *inquiry) ownershipCaveat(by Host, to []string) string {
 }
 
 func isPublicAddr(a netip.Addr) bool { return a.IsGlobalUnicast() && !a.IsPrivate() }
-
-// isOwnMailbox reports whether an email address is in a domain for which this site accepts mail.
-func (c *inquiry) isOwnMailbox(mailbox string) bool {
-	d, ok := DomainOf(mailbox)
-	return ok && c.acceptsMailFor(d)
-}

@@ -11,23 +11,35 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
+// This file takes a pasted bounce apart. A bounce has a delivery report, usually followed by the returned message:
+//
+//	This is the mail system at host out.example.net.             the reporting MTA
+//	<joe@example.org>: host mx.example.org[192.0.2.25] said:     the recipient and the rejecting server
+//	    550 5.1.1 User unknown                                   its SMTP reply
+//	Content-Type: message/rfc822                                 the start of the returned message
+//	From: ann@example.net                                        the sender
+//
+// Every MTA words the report differently, and pasting destroys the MIME structure, so the parts are found by regular
+// expressions. Those for rejections are in parse_rejections.go.
+
 // parseText parses pasted text. The delivery report and the returned message are parsed separately, because the sender
 // controls the content of the message.
 func parseText(text string) Question {
-	q, rest := parseReport(text)
+	q, message := parseReport(text)
 	for range maxForwardingDepth {
-		if len(q.Rejections) > 0 || rest == "" {
+		if len(q.Rejections) > 0 || message == "" {
 			break
 		}
 
 		// The bounce may have been forwarded. In that case, what looks like the returned message is the bounce itself.
-		_, rest, _ = strings.Cut(rest, "\n")
-		forwarded, more := parseReport(rest)
-		rest = more
+		// Its first line is a separator, such as "----- Original Message -----".
+		_, afterSeparator, _ := strings.Cut(message, "\n")
+		forwarded, innerMessage := parseReport(afterSeparator)
 		if len(forwarded.Rejections) > 0 || forwarded.AcceptedBy.Known() {
 			return forwarded
 		}
 
+		// It is no bounce, but its names and addresses may still identify the sender.
 		q.Unclassified = appendUnique(q.Unclassified, forwarded.Unclassified)
 		q.Names = appendUnique(q.Names, forwarded.Names)
 		q.To = appendUnique(q.To, forwarded.To)
@@ -36,17 +48,19 @@ func parseText(text string) Question {
 				q.Addrs = append(q.Addrs, a)
 			}
 		}
+		message = innerMessage
 	}
 	return q
 }
 
+// maxForwardingDepth is how many times a bounce may have been forwarded before it was pasted.
 const maxForwardingDepth = 3
 
 // parseReport parses the delivery report in text. It also returns the original message attached to the report.
 func parseReport(text string) (q Question, message string) {
 	report, message := splitBounce(text)
 	report = truncatePart(report)
-	flatText := strings.Join(strings.Fields(report), " ")
+	flatText := strings.Join(strings.Fields(report), " ") // one line, because phrases may be wrapped anywhere
 
 	q = Question{
 		Kind:         Text,
@@ -64,11 +78,17 @@ func parseReport(text string) (q Question, message string) {
 		q.AcceptedBy = findAcceptingHost(flatText)
 	}
 
+	// Collect the remaining email addresses and names, whose role the text does not state.
 	words := removeSMTPReplies(report)
 	q.Unclassified = slices.DeleteFunc(findMailboxes(words, anyMailboxPattern), func(m string) bool {
 		return isMailerDaemon(m) || slices.Contains(q.From, m) || slices.Contains(q.To, m)
 	})
-	q.Names = findNames(words, len(q.Rejections) == 0)
+	words = anyMailboxPattern().ReplaceAllString(words, " ")
+	if len(q.Rejections) > 0 {
+		// The URLs in a bounce point to help pages, and not to the sender.
+		words = urlPattern().ReplaceAllString(words, " ")
+	}
+	q.Names = findNames(words)
 	return q, message
 }
 
@@ -77,8 +97,8 @@ func (q *Question) findSendersAndRecipients(report, message string) {
 	q.From = findMailboxes(report, envelopeFrom)
 	q.From = appendUnique(q.From, findMailboxes(message, envelopeFrom))
 	q.From = appendUnique(q.From, findMailboxes(cmp.Or(message, report), headerFrom))
-	rejected := findMailboxes(report, rejectedSenderPattern)
-	q.From = appendUnique(q.From, rejected)
+	rejectedSenders := findMailboxes(report, rejectedSenderPattern)
+	q.From = appendUnique(q.From, rejectedSenders)
 	q.From = slices.DeleteFunc(q.From, isMailerDaemon)
 
 	q.To = appendUnique(findMailboxes(report, envelopeTo), findMailboxes(message, headerTo))
@@ -87,7 +107,8 @@ func (q *Question) findSendersAndRecipients(report, message string) {
 	if q.ReportingMTA != "" || message != "" {
 		q.To = appendUnique(q.To, findMailboxes(textBeforeSMTPReply(report), addressAtLineStart))
 	}
-	q.To = slices.DeleteFunc(q.To, func(m string) bool { return slices.Contains(rejected, m) })
+	// In "550 <ann@example.net>: Sender address rejected", the sender appears where a recipient usually does.
+	q.To = slices.DeleteFunc(q.To, func(m string) bool { return slices.Contains(rejectedSenders, m) })
 
 	// As a fallback, look for the recipient in the bounce's prose, such as "Your message to ...".
 	if len(q.To) == 0 {
@@ -114,6 +135,8 @@ func truncatePart(text string) string {
 	return strings.ToValidUTF8(text[:min(len(text), maxPartSize)], "")
 }
 
+// splitBounce splits text into the delivery report and the returned message. If there is no returned message, or
+// nothing before it, all of text is the report.
 func splitBounce(text string) (report, message string) {
 	if at := returnedMessageStart().FindStringIndex(text); at != nil && strings.TrimSpace(text[:at[0]]) != "" {
 		return text[:at[0]], text[at[0]:]
@@ -121,18 +144,20 @@ func splitBounce(text string) (report, message string) {
 	return text, ""
 }
 
+// These parts of regular expressions each have one group, which captures the name or the email address.
 const (
 	hostNameExpr = `((?:[\pL\d_-]+\.)+[\pL\d-]+)`
 	mailboxExpr  = "([\\pL\\d.!#$%&'*+/=?^_{|}~-]+@(?:[\\pL\\d_-]+\\.)+[\\pL\\d-]+)"
 )
 
 var (
+	// These patterns match the sender and the recipient in header fields, SMTP commands and log lines.
 	envelopeFrom = lazyRegexp(`(?im)(?:^return-path: *<?|^x-postfix-sender: *rfc822; *|^x-envelope-from: *<?|` +
 		`\bmail from: ?<|\b(?:from|F)=<|envelope-from <|a message sent by\s+<|<= )` + mailboxExpr)
 	headerFrom = lazyRegexp(`(?im)^(?:from|von|de|da|van): *(?:[^\n<]*<)?` + mailboxExpr)
 	headerTo   = lazyRegexp(`(?im)^to: *(?:[^\n<]*<)?` + mailboxExpr)
-	envelopeTo = lazyRegexp(`(?im)(?:^(?:final|original)-recipient: *rfc822; *|\brcpt to: ?<|\bto=<|\brejected RCPT <|` +
-		`\b[45]\d\d(?:[ -][45]\.\d{1,3}\.\d{1,3})? <|(?:=>|->|\*\*|==) |^\s*"?<)` + mailboxExpr)
+	envelopeTo = lazyRegexp(`(?im)(?:^(?:final|original)-recipient: *rfc822; *|\brcpt to: ?<|\bto=<|` +
+		`\brejected RCPT <|\b[45]\d\d(?:[ -][45]\.\d{1,3}\.\d{1,3})? <|(?:=>|->|\*\*|==) |^\s*"?<)` + mailboxExpr)
 
 	// rejectedSenderPattern matches the reply of Postfix and other MTAs to a rejected MAIL FROM address.
 	rejectedSenderPattern = lazyRegexp(`(?i)` + mailboxExpr + `>?:? sender address rejected`)
@@ -174,22 +199,17 @@ var (
 	urlPattern            = lazyRegexp(`(?i)\bhttps?://\S+`)
 )
 
-// findNames returns the host and domain names in text. Names in URLs are included only if the web parameter is true,
-// because the URLs in a bounce point to help pages and not to the sender.
-func findNames(text string, web bool) (list []string) {
-	text = anyMailboxPattern().ReplaceAllString(text, " ")
-	if !web {
-		text = urlPattern().ReplaceAllString(text, " ")
-	}
-
-	for _, s := range hostNamePattern().FindAllString(text, 4*maxMatches) {
-		if name, ok := resolve.NormalizeHostName(s); ok {
-			list = appendUnique(list, []string{strings.TrimPrefix(name, "www.")})
+// findNames returns the host and domain names in text, without a leading "www.".
+func findNames(text string) (names []string) {
+	for _, match := range hostNamePattern().FindAllString(text, 4*maxMatches) {
+		if name, ok := resolve.NormalizeHostName(match); ok {
+			names = appendUnique(names, []string{strings.TrimPrefix(name, "www.")})
 		}
 	}
-	return list
+	return names
 }
 
+// findMailboxes returns the distinct email addresses that the first group of pattern captures in text.
 func findMailboxes(text string, pattern func() *regexp.Regexp) (found []string) {
 	for _, m := range pattern().FindAllStringSubmatch(text, 4*maxMatches) {
 		found = appendUnique(found, []string{strings.Trim(m[1], ".")})
@@ -197,6 +217,7 @@ func findMailboxes(text string, pattern func() *regexp.Regexp) (found []string) 
 	return found
 }
 
+// appendUnique appends the strings that list lacks, ignoring case, until it has maxMatches elements.
 func appendUnique(list, more []string) []string {
 	for _, s := range more {
 		isListed := slices.ContainsFunc(list, func(o string) bool { return strings.EqualFold(o, s) })
@@ -225,6 +246,7 @@ var reportingMTAPatterns = lazyRegexpsIgnoreCase(
 	`from: (?:mail delivery (?:system|subsystem) )?<?mailer-daemon@`+hostNameExpr,
 )
 
+// findReportingMTA returns the name of the host that generated the bounce, or "".
 func findReportingMTA(flatText string) string {
 	for _, pattern := range reportingMTAPatterns {
 		if m := pattern().FindStringSubmatch(flatText); m != nil {
@@ -238,6 +260,7 @@ func findReportingMTA(flatText string) string {
 
 var addrPattern = lazyRegexp(`(?i)(?:\d{1,3}\.){3}\d{1,3}|[0-9a-f]{1,4}:[0-9a-f:]+:[0-9a-f:.]*`)
 
+// findAddrs returns the distinct global unicast IP addresses in text.
 func findAddrs(text string) (found []netip.Addr) {
 	for _, s := range addrPattern().FindAllString(text, 20*maxMatches) {
 		a, ok := received.ParseAddr(strings.TrimRight(s, ".:"))
@@ -256,37 +279,39 @@ var (
 )
 
 // parseReceivedHeaders returns the hops in the Received fields of pasted text.
-func parseReceivedHeaders(text string) (list []Hop) {
-	for _, m := range receivedStart().FindAllStringIndex(text, maxMatches) {
+func parseReceivedHeaders(text string) (hops []Hop) {
+	for _, match := range receivedStart().FindAllStringIndex(text, maxMatches) {
 		// The field ends at the next field name. Indentation is unreliable, because pasting may remove it.
-		rest := text[m[1]:min(len(text), m[1]+maxLineLength)]
-		if end := headerFieldStart().FindStringIndex(rest); end != nil {
-			rest = rest[:end[0]]
+		start := match[1]
+		field := text[start:min(len(text), start+maxLineLength)]
+		if end := headerFieldStart().FindStringIndex(field); end != nil {
+			field = field[:end[0]]
 		}
 
-		hop := received.Parse("from " + strings.Join(strings.Fields(rest), " "))
+		hop := received.Parse("from " + strings.Join(strings.Fields(field), " "))
 		if by := hostNamePattern().FindString(hop.By); by != "" {
-			list = append(list, Hop{From: sendingHost(&hop), By: parseHost(by)})
+			hops = append(hops, Hop{From: sendingHost(&hop), By: parseHost(by)})
 		}
 	}
-	return list
+	return hops
 }
 
 // sendingHost returns the client of a hop. A diagnosis blocks nothing, so it may guess where the field has a form
 // that package received does not trust, such as that of Exchange or qmail.
-func sendingHost(hop *received.Hop) (h Host) {
+func sendingHost(hop *received.Hop) (host Host) {
 	if hop.Client.IsGlobalUnicast() {
-		h.Addr = hop.Client
+		host.Addr = hop.Client
 	} else if addrs := findAddrs(hop.From); len(addrs) > 0 && !hop.Client.IsValid() {
-		h.Addr = addrs[len(addrs)-1]
+		host.Addr = addrs[len(addrs)-1]
 	}
 
+	// The first word is the name from HELO. The name that the server found in the DNS is more reliable.
 	name, _, _ := strings.Cut(hop.From, " ")
 	if m := reverseNamePattern().FindStringSubmatch(hop.From); m != nil {
 		name = m[1]
 	}
-	h.Name, _ = resolve.NormalizeHostName(name)
-	return h
+	host.Name, _ = resolve.NormalizeHostName(name)
+	return host
 }
 
 // parseHost parses a host name or an IP address.

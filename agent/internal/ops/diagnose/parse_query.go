@@ -83,7 +83,10 @@ type Rejection struct {
 // Hop is a parsed Received header. The From field is the sending host, and the By field is the receiving host.
 type Hop struct{ From, By Host }
 
-const maxMatches = 20
+const (
+	maxMatches       = 20  // elements in each list of a Question
+	maxMailboxLength = 320 // 64 bytes before the "@" and 255 after it (RFC 5321, section 4.5.3.1)
+)
 
 // ParseQuestion classifies text and extracts the hosts, addresses and rejections that it mentions.
 func ParseQuestion(text string) Question {
@@ -105,7 +108,7 @@ func parseSingleValue(text string) (q Question, ok bool) {
 	}
 
 	word = strings.TrimPrefix(strings.Trim(word, `<>"',;`), "mailto:")
-	if len(word) > 320 || strings.ContainsAny(word, " \t\r\n") {
+	if len(word) > maxMailboxLength || strings.ContainsAny(word, " \t\r\n") {
 		return q, false
 	}
 
@@ -113,6 +116,7 @@ func parseSingleValue(text string) (q Question, ok bool) {
 		return Question{Kind: Address, Prefix: p}, true
 	}
 
+	// The domain follows the "@". Without one, at is -1 and the whole word is the name.
 	at := strings.LastIndexByte(word, '@')
 	name, ok := resolve.NormalizeHostName(word[at+1:])
 	switch {

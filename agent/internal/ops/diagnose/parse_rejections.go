@@ -2,7 +2,7 @@ package diagnose
 
 import (
 	"cmp"
-	"regexp"
+
 	"slices"
 	"strings"
 	"time"
@@ -12,6 +12,16 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
+
+// This file finds the rejections in pasted text. The text comes from either end of the connection:
+//
+//   - The log of the rejecting server names the client and the reason. parseLoggedRejections reads it with the parser
+//     that the agent uses for its own logs.
+//   - A bounce, or the log of the sending server, names the server and quotes its reply, as in "host
+//     mx.example.org[192.0.2.25] said: 550 5.1.1 User unknown". parseReportedRejections matches the phrases that the
+//     common MTAs use for that.
+//
+// A parameter named flatText is the text on one line, with single spaces between its words.
 
 // parseLoggedRejections extracts rejections from lines of the rejecting server's own log.
 func parseLoggedRejections(text string) (list []Rejection) {
@@ -26,7 +36,8 @@ func parseLoggedRejections(text string) (list []Rejection) {
 		}
 
 		var e maillog.Event
-		if !parser.Parse([]byte(line), time.Now(), &e) || strings.Contains(line, eximPTRWarning) {
+		isEvent := parser.Parse([]byte(line), time.Now(), &e)
+		if !isEvent || strings.Contains(line, eximPTRWarning) {
 			continue
 		}
 		if !isRejection(e.Kind) && !e.DNSBLFailed {
@@ -72,11 +83,13 @@ func parseRspamdLine(line string) (r Rejection, ok bool) {
 	if m == nil {
 		return r, false
 	}
+	client, action := m[1], m[2]
+
 	r.Kind = maillog.SpamReject
-	if m[2] != "reject" {
+	if action != "reject" {
 		r.Kind = maillog.Greylisted
 	}
-	r.Client.Addr, ok = received.ParseAddr(m[1])
+	r.Client.Addr, ok = received.ParseAddr(client)
 	return r, ok
 }
 
@@ -147,25 +160,18 @@ var remoteHostPatterns = lazyRegexpsIgnoreCase(
 	`\brelay="`+addrExpr+` \(`+hostNameExpr+`\)`,
 )
 
-func lazyRegexpsIgnoreCase(forms ...string) (list []func() *regexp.Regexp) {
-	for _, f := range forms {
-		list = append(list, lazyRegexp(`(?i)`+f))
-	}
-	return list
-}
-
 // parseReportedRejections extracts the servers that rejected mail or did not respond, according to a bounce or the
 // sender's log. The reporter parameter is the host that generated the text.
-func parseReportedRejections(flatText, reporter string) (list []Rejection) {
+func parseReportedRejections(flatText, reporter string) (rejections []Rejection) {
 	for _, pattern := range remoteHostPatterns {
-		for _, m := range pattern().FindAllStringSubmatchIndex(flatText, maxMatches) {
-			start, end := m[0], m[1]
-			host := hostFromMatch(flatText, m)
+		for _, match := range pattern().FindAllStringSubmatchIndex(flatText, maxMatches) {
+			start, end := match[0], match[1]
+			host := hostFromMatch(flatText, match)
 			// In "the mail system at host ...", Postfix refers to itself, not to the destination.
 			if !host.Known() || strings.HasSuffix(flatText[:start], "system at ") {
 				continue
 			}
-			list = mergeRejection(list, Rejection{
+			rejections = mergeRejection(rejections, Rejection{
 				By:         host,
 				Reply:      FindReply(textAfter(flatText, end)),
 				NoResponse: isConnectionFailure(flatText, start, end),
@@ -174,37 +180,38 @@ func parseReportedRejections(flatText, reporter string) (list []Rejection) {
 	}
 
 	// A host without a reply of its own gets the first reply in the text.
-	reply := FindReply(flatText)
-	for i := range list {
-		if list[i].Reply == "" && !list[i].NoResponse {
-			list[i].Reply = reply
+	firstReply := FindReply(flatText)
+	for i := range rejections {
+		if rejections[i].Reply == "" && !rejections[i].NoResponse {
+			rejections[i].Reply = firstReply
 		}
 	}
 
 	// Drop hosts without an error: they accepted the mail or are mentioned for another reason.
-	list = slices.DeleteFunc(list, func(r Rejection) bool { return r.Reply == "" && !r.NoResponse })
-	if len(list) > 1 {
-		list = slices.DeleteFunc(list, func(r Rejection) bool { return exchangeExpiredPattern().MatchString(r.Reply) })
-	} else if len(list) == 1 && exchangeExpiredPattern().MatchString(list[0].Reply) {
-		list[0].By = Host{}
+	rejections = slices.DeleteFunc(rejections, func(r Rejection) bool { return r.Reply == "" && !r.NoResponse })
+	// The host that Exchange names with "message expired" is its own. Prefer any other rejection in the text.
+	if len(rejections) > 1 {
+		rejections = slices.DeleteFunc(rejections, func(r Rejection) bool { return exchangeExpiredPattern().MatchString(r.Reply) })
+	} else if len(rejections) == 1 && exchangeExpiredPattern().MatchString(rejections[0].Reply) {
+		rejections[0].By = Host{}
 	}
 
 	// The text may describe a failure without naming a remote host.
 	localError := localMailboxErrorPattern().FindString(flatText)
 	switch {
-	case len(list) > 0:
+	case len(rejections) > 0: // it names one
 	case localError != "":
-		list = []Rejection{{By: Host{Name: reporter}, Reply: cmp.Or(reply, localError)}}
-	case reply != "", connectionFailurePattern().MatchString(flatText):
-		list = []Rejection{{Reply: reply, NoResponse: reply == ""}}
+		rejections = []Rejection{{By: Host{Name: reporter}, Reply: cmp.Or(firstReply, localError)}}
+	case firstReply != "", connectionFailurePattern().MatchString(flatText):
+		rejections = []Rejection{{Reply: firstReply, NoResponse: firstReply == ""}}
 	}
 
-	for i := range list {
-		r := &list[i]
+	for i := range rejections {
+		r := &rejections[i]
 		r.ReplyAddrs = findAddrs(r.Reply)
 		r.NoResponse = r.NoResponse || noResponsePattern().MatchString(r.Reply)
 	}
-	return list
+	return rejections
 }
 
 // noResponsePattern matches the pseudo-replies that a sending MTA generates when it gets no response: the codes of RFC
@@ -237,21 +244,22 @@ func findAcceptingHost(flatText string) (h Host) {
 // delivery agents.
 var localMailboxErrorPattern = lazyRegexp(`RESOLVER\.\w+\.\w+|>: unknown user: "|>: user unknown`)
 
-// hostFromMatch returns the host in the submatches of a regular expression. They hold a name, an address, or both in
-// any order.
-func hostFromMatch(flatText string, match []int) (h Host) {
+// hostFromMatch returns the host in the groups of a regular expression. They hold a name, an address, or both in any
+// order. match has a start and an end offset for the whole expression and then for each group; they are negative for a
+// group that did not match.
+func hostFromMatch(flatText string, match []int) (host Host) {
 	for i := 2; i < len(match); i += 2 {
 		if match[i] < 0 {
 			continue
 		}
 		word := flatText[match[i]:match[i+1]]
 		if a, ok := received.ParseAddr(word); ok {
-			h.Addr = a
+			host.Addr = a
 		} else if name, ok := resolve.NormalizeHostName(word); ok {
-			h.Name = name
+			host.Name = name
 		}
 	}
-	return h
+	return host
 }
 
 // mergeRejection adds r to list, merging it with an earlier rejection by the same host.
@@ -278,8 +286,9 @@ func mergeRejection(list []Rejection, r Rejection) []Rejection {
 // maxReplyDistance is how many bytes after a host name are searched for that host's SMTP reply.
 const maxReplyDistance = 500
 
-func textAfter(flatText string, at int) string {
-	return flatText[at:min(len(flatText), at+maxReplyDistance)]
+// textAfter returns the part of flatText in which the reply of a host is expected, if its name ends at the offset.
+func textAfter(flatText string, offset int) string {
+	return flatText[offset:min(len(flatText), offset+maxReplyDistance)]
 }
 
 // connectionFailurePattern matches the phrases that MTAs use for a failed or lost connection.
@@ -288,8 +297,11 @@ var connectionFailurePattern = lazyRegexp(`(?i)timed? ?out|timeout|no route to h
 	`did not accept our requests to connect|able to establish an SMTP connection|not responding|` +
 	`antwortet nicht|zeitüberschreitung|ne répond pas|délai d'attente`)
 
-func isConnectionFailure(flatText string, from, to int) bool {
-	text := flatText[max(0, from-40):min(len(flatText), to+120)]
+// isConnectionFailure reports whether the text around the host at flatText[start:end] describes a failed connection,
+// as in "connect to mx.example.org[192.0.2.25]:25: Connection timed out", and has no SMTP reply.
+func isConnectionFailure(flatText string, start, end int) bool {
+	const bytesBefore, bytesAfter = 40, 120
+	text := flatText[max(0, start-bytesBefore):min(len(flatText), end+bytesAfter)]
 	return connectionFailurePattern().MatchString(text) && FindReply(text) == ""
 }
 
@@ -300,13 +312,15 @@ var (
 	enhancedReplyPattern = lazyRegexp(`(?:^|[\s:;'"<(])(#?[45]\.\d{1,3}\.\d{1,3}[ :]+[\pL<\[(].*)`)
 	// replyEndPattern matches the point where an SMTP reply ends and the surrounding text resumes.
 	replyEndPattern = lazyRegexp(`(?i) \(in reply to | --[\w=-]{6}| >>> | <<< |\) -+ Transcript|' |'$|` +
-		` (?:final-recipient|last-attempt-date|remote-mta|original message|generating server|reporting-mta|giving up on):?|` +
-		` #SMTP#|; from=<|##|"[.,;}\]]`)
+		` (?:final-recipient|last-attempt-date|remote-mta|original message|generating server|reporting-mta|` +
+		`giving up on):?| #SMTP#|; from=<|##|"[.,;}\]]`)
 )
 
+// These are the lengths at which FindReply truncates an ordinary reply, and one that quotes the error of a DNSBL.
 const maxReplyLength, maxDNSBLErrorLength = 200, 512
 
-// FindReply returns the first SMTP reply in text.
+// FindReply returns the first SMTP reply in text, such as "550 5.1.1 User unknown", or "" if there is none. It masks
+// the access keys of DNSBLs.
 func FindReply(text string) string {
 	text = strings.TrimSpace(text)
 	m := basicReplyPattern().FindStringSubmatch(text)

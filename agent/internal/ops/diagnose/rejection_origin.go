@@ -12,6 +12,14 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// This file diagnoses pasted text, which ParseQuestion has turned into a Question. It first decides whose server
+// rejected the mail:
+//
+//   - If it is a server of this site, the answer explains the rejection and checks whether the sender is blocked.
+//   - If it is another site's server, the answer states that, since mxshield is not the cause.
+//   - If the text has no rejection, or does not show whose it is, the most likely sender in the text is looked up as if
+//     it had been entered by itself.
+
 // diagnoseText diagnoses a helpdesk query that consists of a pasted bounce, SMTP reply, message header or log line.
 func (c *inquiry) diagnoseText(q *Question) {
 	if len(q.Rejections) == 0 {
@@ -20,37 +28,37 @@ func (c *inquiry) diagnoseText(q *Question) {
 	}
 
 	c.classifyMailboxes(q)
-	r, ours := c.pickRejection(q)
-	isUnattributed := !r.By.Known() && len(q.To) == 0
-	if !ours && isUnattributed && !c.isOwnMailRejected(r) {
-		c.diagnoseUnattributedRejection(q, r)
+	rejection, byOwnServer := c.pickRejection(q)
+	isUnattributed := !rejection.By.Known() && len(q.To) == 0
+	if !byOwnServer && isUnattributed && !c.isOwnMailRejected(rejection) {
+		c.diagnoseUnattributedRejection(q, rejection)
 		return
 	}
 
 	c.answer.Refusal = &control.Rejection{
-		By:     r.By.String(),
-		Ours:   ours,
-		Whom:   r.Client.String(),
-		Reply:  r.Reply,
-		Silent: r.NoResponse,
+		By:     rejection.By.String(),
+		Ours:   byOwnServer,
+		Whom:   rejection.Client.String(),
+		Reply:  rejection.Reply,
+		Silent: rejection.NoResponse,
 	}
-	if !ours {
-		c.diagnoseExternalRejection(q, r)
+	if !byOwnServer {
+		c.diagnoseExternalRejection(q, rejection)
 		return
 	}
-	c.checkRejectedSender(q, r)
-	c.concludeRejection(r)
+	c.checkRejectedSender(q, rejection)
+	c.concludeRejection(rejection)
 }
 
 // classifyMailboxes assigns the email addresses whose role the text does not state to the senders or the recipients. It
 // assumes that either the sender or the recipient belongs to this site.
 func (c *inquiry) classifyMailboxes(q *Question) {
-	toOthers := slices.ContainsFunc(q.To, func(mailbox string) bool { return !c.isOwnMailbox(mailbox) })
+	isOutgoing := slices.ContainsFunc(q.To, func(mailbox string) bool { return !c.isOwnMailbox(mailbox) })
 	for _, mailbox := range q.Unclassified {
-		switch ours := c.isOwnMailbox(mailbox); {
-		case ours && toOthers, !ours && !toOthers:
+		switch isOwn := c.isOwnMailbox(mailbox); {
+		case isOwn == isOutgoing: // our user in outgoing mail, or an external one in incoming mail
 			q.From = append(q.From, mailbox)
-		case ours:
+		case isOwn:
 			q.To = append(q.To, mailbox)
 		}
 	}
@@ -73,7 +81,7 @@ func (c *inquiry) diagnoseUnattributedRejection(q *Question, r Rejection) {
 }
 
 // pickRejection returns the first rejection by one of this site's servers, or else the first rejection in the text.
-func (c *inquiry) pickRejection(q *Question) (r Rejection, ours bool) {
+func (c *inquiry) pickRejection(q *Question) (r Rejection, byOwnServer bool) {
 	for _, r := range q.Rejections {
 		if c.rejectedByOwnServer(q, r) {
 			return r, true
@@ -91,19 +99,19 @@ func (c *inquiry) rejectedByOwnServer(q *Question, r Rejection) bool {
 		return true
 	}
 
-	toUs := slices.ContainsFunc(q.To, c.isOwnMailbox)
+	hasOwnRecipient := slices.ContainsFunc(q.To, c.isOwnMailbox)
 	switch {
 	// The rejection comes from a log line, whose host name may be missing or may not resolve. Decide by whether the
 	// recipients belong to this site.
 	case r.Kind != maillog.None:
-		return toUs || len(q.To) == 0 || !r.By.Known()
+		return hasOwnRecipient || len(q.To) == 0 || !r.By.Known()
 	case r.By.Known():
 		return false
 	}
 
 	// For a timeout, the addresses in the text identify the server that did not respond.
 	timedOutHere := r.NoResponse && len(q.To) == 0 && slices.ContainsFunc(q.Addrs, c.Site.hasAddr)
-	return toUs || timedOutHere
+	return hasOwnRecipient || timedOutHere
 }
 
 // isOwnMailRejected reports whether the rejection concerns outgoing mail, that is, whether one of this site's servers
@@ -118,53 +126,56 @@ func (c *inquiry) isOwnMailRejected(r Rejection) bool {
 
 // diagnoseExternalRejection writes the diagnosis for mail that another site's server rejected.
 func (c *inquiry) diagnoseExternalRejection(q *Question, r Rejection) {
-	by := r.By.String()
-	if by == "" && len(q.To) > 0 {
-		if d, ok := DomainOf(q.To[0]); ok {
-			by = "the mail server for " + d
-			c.answer.Refusal.By = d
+	server := r.By.String()
+	if server == "" && len(q.To) > 0 {
+		if domain, ok := DomainOf(q.To[0]); ok {
+			server = "the mail server for " + domain
+			c.answer.Refusal.By = domain
 		}
 	}
 
-	c.answer.About = by
+	c.answer.About = server
 	caveat := c.ownershipCaveat(r.By, q.To)
 	switch {
 	case caveat == "" || c.isOwnMailRejected(r):
-		c.conclude(control.ResultElsewhere, externalRejectionText(by, r))
+		c.conclude(control.ResultElsewhere, externalRejectionText(server, r))
 	case r.NoResponse:
-		c.conclude(control.ResultUnclear, "There was no response from "+by+". "+caveat)
+		c.conclude(control.ResultUnclear, "There was no response from "+server+". "+caveat)
 	default:
-		c.conclude(control.ResultUnclear, "This message was rejected by "+by+". "+caveat)
+		c.conclude(control.ResultUnclear, "This message was rejected by "+server+". "+caveat)
 	}
 }
 
 // checkRejectedSender identifies the sender of mail that this site rejected, and checks whether it is blocked.
 func (c *inquiry) checkRejectedSender(q *Question, r Rejection) {
 	var hosts []Sender
-	add := func(a netip.Addr, name string) {
+	addHost := func(a netip.Addr, name string) {
 		if a.IsValid() && !c.Site.hasAddr(a) {
 			hosts = append(hosts, senderInText(a, name))
 		}
 	}
-	add(r.Client.Addr, r.Client.Name)
+	addHost(r.Client.Addr, r.Client.Name)
 
+	// A bounce is usually generated by the server that tried to deliver the message.
 	isReportedBySender := q.ReportingMTA != "" && !c.Site.hasName(q.ReportingMTA)
 	if isReportedBySender {
 		c.answer.About = q.ReportingMTA
 		for _, a := range c.lookupAddrs(c.dnsCtx, q.ReportingMTA) {
-			add(a, q.ReportingMTA)
+			addHost(a, q.ReportingMTA)
 		}
 	}
 	if r.Client.Addr.IsValid() {
 		c.answer.About = r.Client.Addr.String()
 	}
 
-	from := slices.IndexFunc(q.From, func(m string) bool { return !c.isOwnMailbox(m) })
+	// Find further hosts by the best clue: the sender's email address, the client, the reporting MTA, or else any
+	// address or name in the text.
+	firstExternal := slices.IndexFunc(q.From, func(m string) bool { return !c.isOwnMailbox(m) })
 	switch {
-	case from >= 0:
-		domain, _ := DomainOf(q.From[from])
-		c.answer.About = q.From[from]
-		c.checkSendersOf(domain, q.From[from])
+	case firstExternal >= 0:
+		domain, _ := DomainOf(q.From[firstExternal])
+		c.answer.About = q.From[firstExternal]
+		c.checkSendersOf(domain, q.From[firstExternal])
 	case r.Client.Addr.IsValid():
 		c.searchLogs(logsearch.Query{Clients: []netip.Prefix{hostPrefix(r.Client.Addr)}})
 	case isReportedBySender:
@@ -201,9 +212,10 @@ func (c *inquiry) externalSenders(addrs []netip.Addr) (list []Sender) {
 const maxCandidateDomains = 4
 
 // pickSender selects the sender that a pasted text is about: the first blocked one, else the first email address, else
-// the first name that exists in the DNS. The third result is the first name or email address in the text that belongs
-// to this site.
-func (c *inquiry) pickSender(q *Question) (name, mailbox, own string) {
+// the first name that exists in the DNS. name is the sender's domain or host name, and mailbox is its email address if
+// the text has one. ownName is the first name or email address in the text that belongs to this site, and is therefore
+// no candidate. Each result may be empty.
+func (c *inquiry) pickSender(q *Question) (name, mailbox, ownName string) {
 	lookups := 0
 	for _, word := range slices.Concat(q.From, q.Unclassified, q.To, q.Names) {
 		domain, ok := DomainOf(word)
@@ -211,10 +223,10 @@ func (c *inquiry) pickSender(q *Question) (name, mailbox, own string) {
 		case !ok:
 			continue
 		case c.Site.hasName(domain), c.acceptsMailFor(domain):
-			own = cmp.Or(own, word)
+			ownName = cmp.Or(ownName, word)
 			continue
 		case lookups >= maxCandidateDomains:
-			return name, mailbox, own
+			return name, mailbox, ownName
 		}
 
 		lookups++
@@ -226,7 +238,7 @@ func (c *inquiry) pickSender(q *Question) (name, mailbox, own string) {
 			address = word
 		}
 		if c.anyBlocked(found.All) {
-			return domain, address, own
+			return domain, address, ownName
 		}
 		mayExist := len(found.All)+len(found.LookupErrors) > 0
 		if name == "" && (address != "" || mayExist) {
@@ -234,16 +246,17 @@ func (c *inquiry) pickSender(q *Question) (name, mailbox, own string) {
 			mailbox = address
 		}
 	}
-	return name, mailbox, own
+	return name, mailbox, ownName
 }
 
-func (c *inquiry) anyBlocked(list []Sender) bool {
-	return slices.ContainsFunc(list, func(s Sender) bool {
-		inside := 0
+// anyBlocked reports whether one of the senders is blocked, or is a network that contains a block.
+func (c *inquiry) anyBlocked(senders []Sender) bool {
+	return slices.ContainsFunc(senders, func(s Sender) bool {
+		blocksInside := 0
 		if !s.Prefix.IsSingleIP() {
-			_, inside = c.Blocklist.Inside(s.Prefix, 1)
+			_, blocksInside = c.Blocklist.Inside(s.Prefix, 1)
 		}
-		return inside > 0 || c.Blocklist.Decide(s.Prefix).Drop
+		return blocksInside > 0 || c.Blocklist.Decide(s.Prefix).Drop
 	})
 }
 
@@ -261,6 +274,7 @@ func (c *inquiry) diagnoseWithoutRejection(q *Question) {
 		c.addNote("%s", accepted)
 	}
 
+	// In the headers of a delivered message, the sender is the host from which this site received it.
 	for _, hop := range q.Hops {
 		if c.isOwnHost(hop.By) && hop.From.Addr.IsValid() && !c.isOwnHost(hop.From) {
 			c.addNote("According to the headers, %s accepted this message from %s.", hop.By, hop.From.Addr)
@@ -269,17 +283,24 @@ func (c *inquiry) diagnoseWithoutRejection(q *Question) {
 		}
 	}
 
+	c.diagnoseMentionedSender(q)
+}
+
+// diagnoseMentionedSender diagnoses the most likely sender among the names and addresses in a text. An email address
+// comes first. A name comes before the IP addresses, unless one of them is blocked.
+func (c *inquiry) diagnoseMentionedSender(q *Question) {
 	name, mailbox, own := c.pickSender(q)
 	senders := c.externalSenders(q.Addrs)
+
 	switch {
-	case mailbox != "", name != "" && (len(senders) == 0 || !c.anyBlocked(senders)):
+	case mailbox != "", name != "" && !c.anyBlocked(senders):
 		c.diagnoseName(name, mailbox, loginFindings{})
 	case len(senders) == 1:
 		c.diagnosePrefix(senders[0].Prefix)
 	case len(senders) > 1:
 		c.checkSenders(senders, nil)
 		c.concludeFromFindings()
-	case len(q.Addrs) > 0:
+	case len(q.Addrs) > 0: // all of them belong to this site
 		c.diagnosePrefix(hostPrefix(q.Addrs[0]))
 	case own != "" && c.answer.Refusal != nil && c.answer.Refusal.Silent:
 		c.conclude(control.ResultUnclear, "A sender got no response from "+own+", which belongs to your site. "+

@@ -32,8 +32,8 @@ const maxMXHosts = 10 // maximum number of MX records used
 // Sender is an IP address or network that sends mail for a domain.
 type Sender struct {
 	Prefix  netip.Prefix
-	Name    string // host name, if found in the DNS
-	FoundBy []string
+	Name    string   // host name, if found in the DNS
+	FoundBy []string // where it was found, such as ByMX and BySPF
 }
 
 // hostPrefix returns the prefix that contains only a.
@@ -51,11 +51,11 @@ type Senders struct {
 // FindSenders looks up the hosts that send mail for name. If ctx ends first, it returns the partial result.
 func FindSenders(ctx context.Context, r dnsallow.Resolver, name string) Senders {
 	f := senderFinder{ctx: ctx, resolver: r}
-	var all task.Group
-	all.Go(func() { f.lookupHost(name, ByName) })
-	all.Go(func() { f.lookupMXHosts(name) })
-	all.Go(func() { f.lookupSPF(name) })
-	all.Wait()
+	var lookups task.Group
+	lookups.Go(func() { f.lookupHost(name, ByName) })
+	lookups.Go(func() { f.lookupMXHosts(name) })
+	lookups.Go(func() { f.lookupSPF(name) })
+	lookups.Wait()
 
 	slices.SortFunc(f.result.All, func(a, b Sender) int { return a.Prefix.Compare(b.Prefix) })
 	slices.Sort(f.result.LookupErrors)
@@ -79,6 +79,7 @@ func (f *senderFinder) recordError(format string, args ...any) {
 	f.result.LookupErrors = append(f.result.LookupErrors, fmt.Sprintf(format, args...))
 }
 
+// addSender adds a sender to the result, or merges name and foundBy into its existing entry.
 func (f *senderFinder) addSender(p netip.Prefix, name, foundBy string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -114,13 +115,14 @@ func LookupMX(ctx context.Context, r dnsallow.Resolver, name string) (hosts []st
 	}
 
 	for _, rr := range ans.Records[:min(len(ans.Records), maxMXHosts)] {
-		if mx, ok := rr.(*dns.MX); ok && mx.Mx != "." {
+		if mx, ok := rr.(*dns.MX); ok && mx.Mx != "." { // "." means that the domain accepts no mail (RFC 7505)
 			hosts = append(hosts, strings.ToLower(strings.TrimSuffix(mx.Mx, ".")))
 		}
 	}
 	return hosts, !ans.NXDomain, nil
 }
 
+// lookupMXHosts adds the addresses of the MX hosts of name as senders.
 func (f *senderFinder) lookupMXHosts(name string) {
 	hosts, exists, err := LookupMX(f.ctx, f.resolver, name)
 	if err != nil {
@@ -128,13 +130,14 @@ func (f *senderFinder) lookupMXHosts(name string) {
 	}
 	f.result.NXDomain = !exists
 
-	var all task.Group
-	defer all.Wait()
-	for _, h := range hosts {
-		all.Go(func() { f.lookupHost(h, ByMX) })
+	var lookups task.Group
+	defer lookups.Wait()
+	for _, host := range hosts {
+		lookups.Go(func() { f.lookupHost(host, ByMX) })
 	}
 }
 
+// lookupSPF adds the networks that the SPF record of name authorizes as senders.
 func (f *senderFinder) lookupSPF(name string) {
 	spf, err := dnsallow.ExpandPartial(f.ctx, f.resolver, name)
 	if err != nil {
@@ -164,7 +167,7 @@ func (f *senderFinder) isSPFStrict(name string) bool {
 			return false
 		}
 
-		next := ""
+		redirect := ""
 		for _, rr := range ans.Records {
 			txt, ok := rr.(*dns.TXT)
 			if !ok {
@@ -179,22 +182,24 @@ func (f *senderFinder) isSPFStrict(name string) bool {
 				if strings.TrimLeft(term, "+-~?") == "all" {
 					return term[0] == '-' || term[0] == '~'
 				}
-				if to, ok := strings.CutPrefix(term, "redirect="); ok {
-					next = to
+				if target, ok := strings.CutPrefix(term, "redirect="); ok {
+					redirect = target
 				}
 			}
 		}
 
-		if next == "" {
+		if redirect == "" {
 			return false
 		}
-		name = next
+		name = redirect
 	}
 	return false
 }
 
+// maxRedirects ends a loop of SPF records that redirect to each other.
 const maxRedirects = 10
 
+// describeDNSError returns the cause of a failed lookup without the name, which the caller's message has already.
 func describeDNSError(err error) string {
 	if e, ok := errors.AsType[*resolve.Error](err); ok {
 		return e.Kind.String()

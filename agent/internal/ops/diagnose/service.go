@@ -68,7 +68,7 @@ func (s *Service) Diagnose(ctx context.Context, text string) control.Answer {
 	// A login name such as john.doe has the form of a domain. It is looked up first, so that it is not sent to the DNS.
 	var logins loginFindings
 	if q.Kind == Name {
-		logins = c.findBlockedLogins(q.Name, false)
+		logins = c.findBlockedLogins(q.Name, notLocal)
 	}
 
 	dnsCtx, cancelDNS := context.WithTimeout(ctx, dnsTimeout)
@@ -87,33 +87,21 @@ func (s *Service) Diagnose(ctx context.Context, text string) control.Answer {
 		c.diagnoseName(q.Name, q.Mailbox, logins)
 	default:
 		c.diagnoseText(&q)
+
+		// A single word that revealed nothing may be a login name.
 		word := strings.TrimSpace(text)
 		if c.answer.Result == control.ResultUnclear && !strings.ContainsAny(word, " \t\r\n") {
 			c.diagnoseWord(word)
 		}
 	}
 
-	switch c.answer.Result {
-	case control.ResultFree, control.ResultRefused, control.ResultUnclear:
-		if peers := c.answer.PeersNotSearched; len(peers) > 0 {
-			c.answer.Words += " The logs on " + control.SummarizeNames(peers) +
-				" were not searched, so a blocked server may have been missed."
-		}
-	}
-	c.addLockNotice()
-	if c.remedy != "" {
-		c.answer.Summary = c.answer.Words
-		c.answer.Words += " " + c.remedy
-	}
-
-	c.answer.Now = c.now.UTC()
-	if c.answer.Senders == nil {
-		c.answer.Senders = []control.AskSender{}
-	}
+	c.completeAnswer()
 	return c.answer
 }
 
-// inquiry holds the working state while one helpdesk query is diagnosed.
+// An inquiry holds the working state while one helpdesk query is diagnosed. Its methods fill in answer in three steps:
+// the diagnose methods choose what to look up for a kind of query, the check and search methods add their findings, and
+// the conclude methods turn the findings into a result code and a summary.
 type inquiry struct {
 	*Service
 	ctx                context.Context // context for the whole diagnosis
@@ -125,41 +113,20 @@ type inquiry struct {
 	ownershipLookupCount int      // number of names looked up to check whether they belong to this site
 	unresolvedNames      []string // names that may belong to this site but could not be resolved
 
-	dnsSenders          Senders // the hosts that the DNS lists for the queried domain
-	mayBeLoginName      bool    // the queried name is not known to be a domain, so it must not be sent to the peers
-	loggedMailPhrase    string  // how the diagnosis refers to the mail found in the logs, such as "its last mail"
-	loggedRejectionVerb string  // "rejected" or "deferred", for the logged rejection
-	isOwnName           bool    // the queried name belongs to this site
+	dnsSenders     Senders // the hosts that the DNS lists for the queried domain
+	isOwnName      bool    // the queried name belongs to this site
+	mayBeLoginName bool    // the queried name is not known to be a domain, so it must not be sent to the peers
 
-	isOnlyInRange map[netip.Prefix]bool // see inRange
-	remedy        string                // the sentence with a command that ends the answer, if there is one
-	answer        control.Answer
-}
+	// isOnlyInRange is true for a blocked prefix that is listed as a sender only because it lies inside a network of
+	// the domain.
+	isOnlyInRange map[netip.Prefix]bool
 
-// addLockNotice starts the answer with a notice if it is about a compromised account.
-func (c *inquiry) addLockNotice() {
-	if c.LockNotice == nil {
-		return
-	}
+	// searchLogs sets these parts of the sentence about logged mail.
+	loggedMailPhrase    string // such as "its most recent message"
+	loggedRejectionVerb string // "rejected" or "deferred"
 
-	isOwn := c.answer.Result == control.ResultOwn
-	notice, state := c.LockNotice(c.answer.About, isOwn || c.isOwnName)
-	c.answer.Lock = state
-	switch {
-	case notice == "":
-	case isOwn:
-		c.answer.Words = notice
-	default:
-		c.answer.Words = notice + " " + c.answer.Words
-	}
-}
-
-// addNote adds a remark to the answer, unless the answer has it already.
-func (c *inquiry) addNote(format string, args ...any) {
-	text := fmt.Sprintf(format, args...)
-	if !slices.Contains(c.answer.Notes, text) {
-		c.answer.Notes = append(c.answer.Notes, text)
-	}
+	remedy string // the sentence with a command that ends the answer, if there is one
+	answer control.Answer
 }
 
 // diagnosePrefix diagnoses a helpdesk query about an IP address or a CIDR prefix.
@@ -180,22 +147,23 @@ func (c *inquiry) diagnosePrefix(p netip.Prefix) {
 func (c *inquiry) diagnoseName(name, mailbox string, logins loginFindings) {
 	c.answer.About = cmp.Or(mailbox, name)
 	// Check first whether the name belongs to this site, because the DNS timeout may expire during the log search.
-	own := c.Site.hasName(name) || c.acceptsMailFor(name)
-	c.isOwnName = own
+	isOwn := c.Site.hasName(name) || c.acceptsMailFor(name)
+	c.isOwnName = isOwn
 
 	c.checkSendersOf(name, mailbox)
 	if mailbox != "" {
-		logins = c.findBlockedLogins(mailbox, own)
+		logins = c.findBlockedLogins(mailbox, isOwn)
 	}
 	if len(logins.blocked) > 0 && !c.hasBlockedSender() {
 		c.answer.Notes = nil // they are about the servers of the domain
 	}
-	if own || logins.isAccount() {
-		c.dropUnrelatedSenders(&logins, own && logins.isAccount())
+	if isOwn || logins.isAccount() {
+		onlyLogins := isOwn && logins.isAccount()
+		c.dropUnrelatedSenders(&logins, onlyLogins)
 	}
 
 	canLookUpLogins := c.Logins != nil
-	isOwnMailbox := own && mailbox != ""
+	isOwnMailbox := isOwn && mailbox != ""
 	isAccount := canLookUpLogins && (logins.hasAccount || isOwnMailbox)
 	mayBeLoginName := canLookUpLogins && mailbox == "" && !hasTopLevelDomain(name)
 	switch {
@@ -204,10 +172,10 @@ func (c *inquiry) diagnoseName(name, mailbox string, logins loginFindings) {
 		return
 	case c.hasBlockedSender():
 		c.concludeFromFindings()
-	case isAccount && (own || c.dnsSenders.NXDomain):
+	case isAccount && (isOwn || c.dnsSenders.NXDomain):
 		c.conclude(control.ResultOwn,
 			"It belongs to your site, so if mail to it is missing, look up the sender instead.")
-	case own:
+	case isOwn:
 		c.conclude(control.ResultOwn,
 			c.answer.About+" belongs to your site. Look up the sender of the missing mail instead.")
 	case c.dnsSenders.NXDomain && c.answer.Passed == nil && c.answer.Refused == nil:
@@ -216,6 +184,7 @@ func (c *inquiry) diagnoseName(name, mailbox string, logins loginFindings) {
 		c.concludeFromFindings()
 	}
 
+	// No login is blocked. If the query may be about an account, the answer begins with that.
 	if isAccount || mayBeLoginName {
 		c.answer.Words = c.noBlockedLoginText(c.answer.About, &logins) + " " + c.answer.Words
 	} else if mailbox != "" {
@@ -252,6 +221,53 @@ func (c *inquiry) checkSendersOf(name, mailbox string) {
 	c.mayBeLoginName = mailbox == "" && len(found.All) == 0 && !hasTopLevelDomain(name)
 	logged := c.searchLogs(q)
 	c.checkSenders(found.All, logged)
+}
+
+// completeAnswer adds the caveats and the remedy that belong to every kind of query.
+func (c *inquiry) completeAnswer() {
+	switch c.answer.Result {
+	case control.ResultFree, control.ResultRefused, control.ResultUnclear:
+		if peers := c.answer.PeersNotSearched; len(peers) > 0 {
+			c.answer.Words += " The logs on " + control.SummarizeNames(peers) +
+				" were not searched, so a blocked server may have been missed."
+		}
+	}
+	c.addLockNotice()
+	if c.remedy != "" {
+		c.answer.Summary = c.answer.Words
+		c.answer.Words += " " + c.remedy
+	}
+
+	c.answer.Now = c.now.UTC()
+	if c.answer.Senders == nil {
+		c.answer.Senders = []control.AskSender{} // [] in JSON, not null
+	}
+}
+
+// addLockNotice starts the answer with a notice if it is about a compromised account.
+func (c *inquiry) addLockNotice() {
+	if c.LockNotice == nil {
+		return
+	}
+
+	isOwn := c.answer.Result == control.ResultOwn
+	notice, state := c.LockNotice(c.answer.About, isOwn || c.isOwnName)
+	c.answer.Lock = state
+	switch {
+	case notice == "":
+	case isOwn:
+		c.answer.Words = notice
+	default:
+		c.answer.Words = notice + " " + c.answer.Words
+	}
+}
+
+// addNote adds a remark to the answer, unless the answer has it already.
+func (c *inquiry) addNote(format string, args ...any) {
+	text := fmt.Sprintf(format, args...)
+	if !slices.Contains(c.answer.Notes, text) {
+		c.answer.Notes = append(c.answer.Notes, text)
+	}
 }
 
 // conclude sets the result code and the summary of the answer.

@@ -12,103 +12,18 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/dnsblkey"
-	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file composes the sentences that the helpdesk reads to the customer. Untrusted text is always quoted.
-
-// describeKind returns the outcome of a message with an event of kind k, or "" if the kind does not determine it.
-func describeKind(k maillog.Kind) string {
-	if k == maillog.Delivered || k == maillog.Recipient {
-		return "accepted"
-	}
-	return k.Info().Rejection
-}
-
-var dnsblReplyPattern = regexp.MustCompile(`(?i)blocked using|black ?list|block ?list|listed (?:at|by|in|on) |` +
-	`\b(?:rbl|dnsbl)\b|spamhaus|blocked by [\w-]+\.[\w.-]*[a-z]{2}\b`)
-
-// replyKinds maps common phrases in SMTP replies to event kinds. The first match wins.
-var replyKinds = []struct {
-	kind  maillog.Kind
-	words *regexp.Regexp
-}{
-	{maillog.Greylisted, regexp.MustCompile(`(?i)gr[ea]y.?list`)},
-	{maillog.UnknownRecipient, regexp.MustCompile(`(?i)[45]\.1\.1\b|(?:user|recipient|mailbox|address)(?: is)? (?:unknown|not found)|` +
-		`unknown (?:user|recipient|mailbox)|no such (?:user|recipient|mailbox)|RecipNotFound`)},
-	{maillog.DNSBLReject, dnsblReplyPattern},
-	{maillog.RelayDenied, regexp.MustCompile(`(?i)relay`)},
-	{maillog.NoRDNS, regexp.MustCompile(`(?i)find your (?:reverse )?hostname|reverse (?:dns|lookup)|\bptr\b`)},
-	{maillog.SenderReject, regexp.MustCompile(`(?i)sender address rejected|\bSPF\b|\bDMARC\b`)},
-	{maillog.SpamReject, regexp.MustCompile(`(?i)\bspam\b|virus|malware`)},
-	{maillog.RateLimit, regexp.MustCompile(`(?i)too many|rate limit|too fast`)},
-}
-
-// dnsblErrorText explains a rejection that occurs when a DNSBL responds with an error code. The MTA mistakes the code
-// for a listing and rejects every client.
-const dnsblErrorText = "a DNSBL is returning an error code, which makes the mail server reject all mail. " +
-	"The sender is not at fault. Query the DNSBL through your own DNS resolver"
-
-// isDNSBLErrorReply reports whether a reply names a DNSBL and then quotes an error message of that list.
-func isDNSBLErrorReply(reply string) bool {
-	at := dnsblReplyPattern.FindStringIndex(reply)
-	return at != nil && maillog.IsDNSBLError([]byte(reply[at[0]:]))
-}
-
-// mailboxFullReply matches over-quota replies. The log parser has no event kind for them, because a full mailbox is no
-// evidence against the client.
-var mailboxFullReply = regexp.MustCompile(`(?i)[45]\.2\.2\b|quota|mailbox (?:is )?full`)
-
-// rejectionKind returns the kind of a rejection. If the parser's kind does not determine the outcome, it goes by the
-// words of the reply.
-func rejectionKind(kind maillog.Kind, reply string) maillog.Kind {
-	if describeKind(kind) != "" || mailboxFullReply.MatchString(reply) {
-		return kind
-	}
-	for _, r := range replyKinds {
-		if r.words.MatchString(reply) {
-			return r.kind
-		}
-	}
-	return kind
-}
-
-// isDNSBLFailure reports whether the MTA rejected a message because a DNSBL returned an error code.
-func isDNSBLFailure(kind maillog.Kind, reply string) bool {
-	return (kind == maillog.DNSBLReject || kind == maillog.None || kind == maillog.Other) && isDNSBLErrorReply(reply)
-}
-
-// describeRejection explains in plain words why an MTA rejected a message.
-func describeRejection(kind maillog.Kind, reply string) string {
-	switch words := describeKind(rejectionKind(kind, reply)); {
-	case isDNSBLFailure(kind, reply):
-		return dnsblErrorText
-	case words != "":
-		return words
-	case mailboxFullReply.MatchString(reply):
-		return "the mailbox is full"
-	case reply == "":
-		return "no reason given"
-	}
-	return quoted(reply)
-}
-
-// IsUnknownRecipient reports whether an MTA rejected a recipient because the mailbox does not exist.
-func IsUnknownRecipient(kind maillog.Kind, reply string) bool {
-	k := rejectionKind(kind, reply)
-	return (k == maillog.UnknownRecipient || k == maillog.Trap) && !isDNSBLFailure(kind, reply)
-}
-
-func describeLogEvent(m *logsearch.Match) string {
-	if m.DNSBLFailed { // f.Line may end before the list's explanation
-		return dnsblErrorText
-	}
-	if m.Node != "" && describeKind(m.Kind) == "" {
-		return "see the log on " + m.Node + " for the reason"
-	}
-	return describeRejection(m.Kind, FindReply(m.Line))
-}
+// This file composes the summary, which the helpdesk reads to the customer. For example:
+//
+//	Mail from example.org is BLOCKED: its server 192.0.2.7 (1 of 2) is on the blocklist because ...
+//	Mail from example.org is not blocked (2 servers checked); its most recent message was accepted at 09:14.
+//	192.0.2.7 is not blocked, but your mail server rejected its most recent message at 09:14: ...
+//
+// The functions run after the senders were checked and the logs were searched, and read those findings from c.answer.
+// Its field About is the subject of the query, or "" for a text that names no single sender. Untrusted text is always
+// quoted.
 
 // concludeFromFindings sets the diagnosis's result code and summary sentence, based on the sending hosts and log events
 // that were found.
@@ -121,6 +36,7 @@ func (c *inquiry) concludeFromFindings() {
 		return
 	}
 
+	// Any sender that is still blocked is a forger.
 	for _, s := range c.answer.Senders {
 		if s.Blocked {
 			c.addNote("%s sent mail using this domain and is blocked. "+
@@ -131,24 +47,26 @@ func (c *inquiry) concludeFromFindings() {
 
 	c.conclude(control.ResultFree, c.notBlockedText())
 
-	if sender, waits := c.delayedSender(); waits != "" {
+	// The summary so far has no final period. Each of the following cases completes or replaces it.
+	if sender, delay := c.delayedSender(); delay != "" {
 		c.answer.Result = control.ResultRefused
-		c.answer.Words += fmt.Sprintf(", but %s %s. Its mail will arrive after a delay.", sender, waits)
+		c.answer.Words += fmt.Sprintf(", but %s %s. Its mail will arrive after a delay.", sender, delay)
 		c.remedy = "To admit it immediately, run: mxshieldctl allow add " + sender + " --for 1d"
 		return
 	}
 
-	passed := c.answer.Passed
+	accepted := c.answer.Passed
 	rejected := c.answer.Refused
-	if sender, at := c.lastUnblock(rejected); !at.IsZero() {
+	// A recent unblock is the answer, unless the logs show mail since then.
+	if sender, unblockedAt := c.lastUnblock(rejected); !unblockedAt.IsZero() {
 		// Compare whole seconds, which is the resolution of both timestamps. If the rejection and the unblock fall in
 		// the same second, assume that the unblock came later.
-		if rejected != nil && !rejected.Time.Truncate(time.Second).After(at) {
+		if rejected != nil && !rejected.Time.Truncate(time.Second).After(unblockedAt) {
 			rejected = nil // a rejection before the unblock is irrelevant to new mail
 		}
-		if rejected == nil && (passed == nil || passed.Time.Before(at)) {
-			c.answer.LetIn = at.UTC()
-			c.answer.Words = c.unblockedText(sender, at)
+		if rejected == nil && (accepted == nil || accepted.Time.Before(unblockedAt)) {
+			c.answer.LetIn = unblockedAt.UTC()
+			c.answer.Words = c.unblockedText(sender, unblockedAt)
 			return
 		}
 	}
@@ -158,31 +76,33 @@ func (c *inquiry) concludeFromFindings() {
 			c.noteLift(s.Prefix)
 		}
 	}
-	c.concludeFromLogs(passed, rejected)
+	c.concludeFromLogs(accepted, rejected)
 }
 
 // concludeFromLogs completes the summary about a sender that is not blocked with its most recent accepted and rejected
 // mail, each of which may be nil.
-func (c *inquiry) concludeFromLogs(passed, rejected *control.LogMatch) {
+func (c *inquiry) concludeFromLogs(accepted, rejected *control.LogMatch) {
 	switch {
-	case rejected != nil && (passed == nil || !rejected.Time.Before(passed.Time)):
+	case rejected != nil && (accepted == nil || !rejected.Time.Before(accepted.Time)):
 		c.answer.Result = control.ResultRefused
 		c.answer.Words += fmt.Sprintf(", but your mail server %s %s at %s: %s.",
 			c.loggedRejectionVerb, c.loggedMailPhrase, control.FormatClock(rejected.Time, c.now), rejected.Words)
-	case passed != nil:
-		at := control.FormatClock(passed.Time, c.now)
+	case accepted != nil:
+		at := control.FormatClock(accepted.Time, c.now)
 		c.answer.Words += fmt.Sprintf("; %s was accepted at %s.", c.loggedMailPhrase, at)
 	// No sender is known. The DNS may have failed, so a blocked sender cannot be ruled out.
 	case c.senderCount() == 0:
 		c.conclude(control.ResultUnclear, c.noSenderText())
 	case c.answer.Logs != nil && !c.answer.Logs.Since.IsZero():
-		c.answer.Words += "; the logs show no mail from it since " + control.FormatClock(c.answer.Logs.Since, c.now) + "."
+		since := control.FormatClock(c.answer.Logs.Since, c.now)
+		c.answer.Words += "; the logs show no mail from it since " + since + "."
 	default:
 		c.answer.Words += "."
 	}
 
+	// If neither the DNS nor the logs show all servers of the domain, a blocked one may have been missed.
 	switch {
-	case !c.dnsSenders.Incomplete || passed != nil || rejected != nil:
+	case !c.dnsSenders.Incomplete || accepted != nil || rejected != nil:
 	case len(c.answer.Senders) == 0:
 		c.conclude(control.ResultUnclear, "The mail servers for "+c.subject()+" could not be determined from DNS. "+
 			"Try again, or look up the IP address of the sending server.")
@@ -199,10 +119,10 @@ func (c *inquiry) lastUnblock(rejected *control.LogMatch) (sender netip.Prefix, 
 		if rejected != nil && rejected.Source.IsValid() && !s.Prefix.Contains(rejected.Source) {
 			continue
 		}
-		d := c.Blocklist.Decide(s.Prefix)
-		if t := control.RecentUnblockTime(&d, c.now); t.After(at) {
+		decision := c.Blocklist.Decide(s.Prefix)
+		if unblockedAt := control.RecentUnblockTime(&decision, c.now); unblockedAt.After(at) {
 			sender = s.Prefix
-			at = t
+			at = unblockedAt
 		}
 	}
 	return sender, at
@@ -226,7 +146,8 @@ func (c *inquiry) unblockedText(sender netip.Prefix, at time.Time) string {
 		c.notBlockedText(), subject, action, control.FormatClock(at, c.now), control.RetryNotice)
 }
 
-// liftOf returns the lift that has ended the block of a client, or nil.
+// liftOf returns the lift that has ended the block of a client, or nil. A lift is an unblock that the blocked sender
+// itself has triggered, as opposed to an operator.
 func (c *inquiry) liftOf(client netip.Prefix) *block.Entry {
 	if e := c.Blocklist.Decide(client).Clear; e != nil && e.IsDelisting() {
 		return e
@@ -306,11 +227,11 @@ func (c *inquiry) senderCount() (n int) {
 func (c *inquiry) blockedText(blocked []control.AskSender) string {
 	first := &blocked[0]
 	sender := control.ShortPrefix(first.Prefix)
-	is := " is BLOCKED"
+	state := "is BLOCKED"
 	if c.passReason(first) != "" {
-		is = " would be BLOCKED"
+		state = "would be BLOCKED"
 	} else if c.isPartlyBlocked(blocked) {
-		is = " is partly BLOCKED"
+		state = "is partly BLOCKED"
 	}
 	because := ""
 	if first.Why != nil && first.Why.BlockReason() != "" {
@@ -320,17 +241,17 @@ func (c *inquiry) blockedText(blocked []control.AskSender) string {
 	var text string
 	switch {
 	case sender == c.answer.About:
-		text = sender + is + because
+		text = fmt.Sprintf("%s %s%s", sender, state, because)
 	case c.answer.About == "": // the helpdesk query was a text with several addresses
-		text = sender + ", which appears in the text," + is + because
+		text = fmt.Sprintf("%s, which appears in the text, %s%s", sender, state, because)
 	case isNetwork(c.answer.About):
 		contents := hint.Count(len(blocked)+c.answer.More, "block", "blocks")
-		text = fmt.Sprintf("%s is not blocked as a whole, but it contains %s: %s%s%s",
-			c.answer.About, contents, sender, is, because)
+		text = fmt.Sprintf("%s is not blocked as a whole, but it contains %s: %s %s%s",
+			c.answer.About, contents, sender, state, because)
 	default:
 		count := describeServerCount(len(blocked), c.senderCount())
-		text = fmt.Sprintf("Mail from %s%s: its server %s%s is on the blocklist%s",
-			c.answer.About, is, sender, count, because)
+		text = fmt.Sprintf("Mail from %s %s: its server %s%s is on the blocklist%s",
+			c.answer.About, state, sender, count, because)
 	}
 
 	if first.Claimed() {
@@ -430,12 +351,12 @@ func (c *inquiry) concludeRejection(r Rejection) {
 	case r.NoResponse && c.answer.Result == control.ResultUnclear:
 		c.answer.Words = "Your mail server did not respond, which is what a blocked sender would see. " + c.answer.Words
 	case r.NoResponse:
-		then := "Your mail server did not respond at the time. Current status: "
+		pastStatus := "Your mail server did not respond at the time. Current status: "
 		if sender, at := c.lastBlockedSender(); sender != "" {
-			then = fmt.Sprintf("Your mail server did not respond at the time: %s was blocked at %s. Current status: ",
+			pastStatus = fmt.Sprintf("Your mail server did not respond at the time: %s was blocked at %s. Current status: ",
 				sender, control.FormatClock(at, c.now))
 		}
-		c.answer.Words = then + c.answer.Words + c.resendHint()
+		c.answer.Words = pastStatus + c.answer.Words + c.resendHint()
 	default:
 		c.conclude(control.ResultRefused, ownRejectionText(r))
 		c.remedy = ""
@@ -495,17 +416,19 @@ func (c *inquiry) lastBlockedSender() (sender string, at time.Time) {
 	return sender, at
 }
 
-func externalRejectionText(by string, r Rejection) string {
-	by = cmp.Or(by, "another server")
+// externalRejectionText returns the summary for mail that another site's server did not accept.
+func externalRejectionText(server string, r Rejection) string {
+	server = cmp.Or(server, "another server")
 	if r.NoResponse {
-		return "There was no response from " + by + ". That is not one of your servers."
+		return "There was no response from " + server + ". That is not one of your servers."
 	}
 	if r.Reply == "" {
-		return "This message was rejected by " + by + ", not by your mail server."
+		return "This message was rejected by " + server + ", not by your mail server."
 	}
-	return "This message was rejected by " + by + ", not by your mail server: " + quoted(r.Reply)
+	return "This message was rejected by " + server + ", not by your mail server: " + quoted(r.Reply)
 }
 
+// quoted puts untrusted text in double quotes, without control characters and access keys of DNSBLs.
 func quoted(s string) string {
 	return `"` + strings.ReplaceAll(control.Printable(dnsblkey.Mask(s)), `"`, `'`) + `"`
 }
