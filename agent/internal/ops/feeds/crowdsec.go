@@ -217,14 +217,11 @@ func (p *crowdSecPoller) countMissing(s *decisionStream, now time.Time) (n int) 
 		}
 	}
 
-	if n < minMissingDecisions || n*10 < active.List.Len() {
-		p.partialSince = time.Time{}
-		return 0
-	}
 	if p.partialSince.IsZero() {
 		p.partialSince = now
 	}
-	if now.Sub(p.partialSince).Abs() >= partialSyncTimeout {
+	isPartial := n >= minMissingDecisions && n*10 >= active.List.Len()
+	if !isPartial || now.Sub(p.partialSince).Abs() >= partialSyncTimeout {
 		p.partialSince = time.Time{}
 		return 0
 	}

@@ -173,18 +173,9 @@ func (l *lapiClient) checkKey(ctx context.Context) error {
 // do sends a request to the LAPI and treats any status of 300 or above as an error. The read callback is passed to
 // [fetch.Client.Stream] and consumes the response body.
 func (l *lapiClient) do(
-	ctx context.Context, method, path string, body any, read func(io.Reader) error,
+	ctx context.Context, method, path string, body []byte, read func(io.Reader) error,
 ) (*fetch.Response, error) {
-	var text []byte
-	if body != nil {
-		var err error
-		text, err = json.Marshal(body)
-		if err != nil {
-			return nil, err
-		}
-	}
-
-	req, err := http.NewRequest(method, l.url+path, bytes.NewReader(text))
+	req, err := http.NewRequest(method, l.url+path, bytes.NewReader(body))
 	if err != nil {
 		return nil, errors.New("invalid LAPI URL") // err is not wrapped, because it contains the full URL
 	}

@@ -2,6 +2,7 @@ package feeds
 
 import (
 	"context"
+	"encoding/json"
 	"maps"
 	"net/http"
 	"net/netip"
@@ -88,7 +89,8 @@ func (u *usageReporter) send(ctx context.Context, lapi *lapiClient, f *Feeds, de
 		}},
 	}
 
-	resp, err := lapi.do(ctx, http.MethodPost, "/v1/usage-metrics", payload, nil)
+	body, _ := json.Marshal(payload) // strings and finite numbers always encode
+	resp, err := lapi.do(ctx, http.MethodPost, "/v1/usage-metrics", body, nil)
 	u.unsupported = resp != nil && resp.Status == http.StatusNotFound
 	if u.unsupported {
 		f.opts.Log.Info("usage metrics disabled: they require CrowdSec 1.6.3 or later")

@@ -73,12 +73,13 @@ func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 	// Persist the request time before sending the request, so that a crash loop cannot exceed the publisher's rate
 	// limit.
 	var before sourceRecord
-	var hasCopy bool
 	err := w.updateRecord(func(r *sourceRecord) {
 		r.LastRequest = now
 		r.NextRequest = now.Add(config.MinFeedInterval)
 		before = *r
-		hasCopy = w.hasLocalCopy(r)
+		if !w.hasLocalCopy(r) {
+			before.clearValidators() // "304 Not Modified" would be of no use
+		}
 	})
 	if err != nil {
 		_ = w.updateRecord(func(r *sourceRecord) {
@@ -87,11 +88,11 @@ func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 		return
 	}
 
-	resp, err := w.download(ctx, &before, hasCopy)
+	resp, err := w.download(ctx, &before)
 	if ctx.Err() != nil {
 		return
 	}
-	var list *block.Prefixes
+	var list *block.FeedList
 	if err == nil {
 		list, err = w.parseResponse(resp)
 	}
@@ -110,7 +111,7 @@ func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 		}
 		r.ETag = resp.Header.Get("ETag")
 		r.LastModified = resp.Header.Get("Last-Modified")
-		w.submitList(r, &block.FeedList{List: *list}, now)
+		w.submitList(r, list, now)
 	})
 }
 
@@ -124,18 +125,18 @@ func (w *feedWorker) hasLocalCopy(r *sourceRecord) bool {
 	return ok
 }
 
-// download requests the feed's list. If hasCopy is true, the request is conditional (RFC 9110, section 13.1).
-func (w *feedWorker) download(ctx context.Context, r *sourceRecord, hasCopy bool) (*fetch.Response, error) {
+// download requests the feed's list. If r has cache validators, the request is conditional (RFC 9110, section 13.1).
+func (w *feedWorker) download(ctx context.Context, r *sourceRecord) (*fetch.Response, error) {
 	req, err := http.NewRequest(http.MethodGet, w.URL, nil)
 	if err != nil {
 		return nil, errors.New("invalid URL") // err is not wrapped, because it contains the full URL
 	}
 
 	req.Close = true
-	if hasCopy && r.ETag != "" {
+	if r.ETag != "" {
 		req.Header.Set("If-None-Match", r.ETag)
 	}
-	if hasCopy && r.LastModified != "" {
+	if r.LastModified != "" {
 		req.Header.Set("If-Modified-Since", r.LastModified)
 	}
 	return w.newClient().Do(ctx, req)
@@ -152,7 +153,7 @@ func (w *feedWorker) newClient() *fetch.Client {
 }
 
 // parseResponse returns the list in an HTTP response, or nil if the list has not changed.
-func (w *feedWorker) parseResponse(resp *fetch.Response) (list *block.Prefixes, err error) {
+func (w *feedWorker) parseResponse(resp *fetch.Response) (list *block.FeedList, err error) {
 	defer w.feeds.recoverPanic(&err)
 
 	if resp.Status == http.StatusNotModified {
@@ -170,7 +171,7 @@ func (w *feedWorker) parseResponse(resp *fetch.Response) (list *block.Prefixes, 
 }
 
 // parseList parses a blocklist. It rejects HTML pages and empty lists.
-func parseList(text []byte) (*block.Prefixes, error) {
+func parseList(text []byte) (*block.FeedList, error) {
 	if bytes.HasPrefix(bytes.TrimSpace(text), []byte("<")) {
 		return nil, errors.New("got an HTML page instead of an IP list")
 	}
@@ -180,13 +181,13 @@ func parseList(text []byte) (*block.Prefixes, error) {
 		return nil, fmt.Errorf("invalid IP list: %w", err)
 	}
 
-	list := new(block.Prefixes)
+	list := new(block.FeedList)
 	for _, p := range parsed.Prefixes {
-		if err := list.Add(p); err != nil {
+		if err := list.List.Add(p); err != nil {
 			return nil, err
 		}
 	}
-	if list.Len() == 0 {
+	if list.List.Len() == 0 {
 		return nil, errors.New("the list is empty")
 	}
 	return list, nil
@@ -233,7 +234,7 @@ func (w *feedWorker) pollFile(now time.Time) {
 			return
 		}
 
-		var list *block.Prefixes
+		var list *block.FeedList
 		if err == nil {
 			list, err = w.readFile()
 		}
@@ -242,16 +243,16 @@ func (w *feedWorker) pollFile(now time.Time) {
 			return
 		}
 		r.ETag = version
-		w.submitList(r, &block.FeedList{List: *list}, now)
+		w.submitList(r, list, now)
 	})
 }
 
-func (w *feedWorker) readFile() (list *block.Prefixes, err error) {
+func (w *feedWorker) readFile() (list *block.FeedList, err error) {
 	defer w.feeds.recoverPanic(&err)
 	return readFile(w.File)
 }
 
-func readFile(path string) (*block.Prefixes, error) {
+func readFile(path string) (*block.FeedList, error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // O_NONBLOCK avoids blocking on a FIFO
 	if err != nil {
 		return nil, err

@@ -70,7 +70,7 @@ type Feeds struct {
 
 	mu      sync.Mutex // guards the fields below
 	workers []*feedWorker
-	records map[string]*sourceRecord // state of each feed, keyed by Feed.SourceHash
+	records map[string]sourceRecord // state of each feed, keyed by Feed.SourceHash
 }
 
 // feedWorker fetches one configured feed.
@@ -103,9 +103,6 @@ func (f *Feeds) Configure(list []Feed) {
 		} else {
 			f.workers = append(f.workers, &feedWorker{Feed: feed, feeds: f})
 		}
-		if f.records[feed.SourceHash()] == nil {
-			f.records[feed.SourceHash()] = &sourceRecord{}
-		}
 	}
 
 	f.configChanged.Notify()
@@ -114,7 +111,7 @@ func (f *Feeds) Configure(list []Feed) {
 func (f *Feeds) currentWorkers() []*feedWorker {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return slices.Clone(f.workers)
+	return f.workers // Configure replaces the slice and never modifies it
 }
 
 // Run fetches the lists until ctx is canceled. It may be called again after a panic.
@@ -198,7 +195,7 @@ func (f *Feeds) SyncWithConfig(now time.Time) {
 
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	maps.DeleteFunc(f.records, func(source string, r *sourceRecord) bool {
+	maps.DeleteFunc(f.records, func(source string, r sourceRecord) bool {
 		return now.Sub(r.LastRequest) > removedSourceTTL && findWorker(f.workers, source) == nil
 	})
 }
@@ -229,7 +226,7 @@ func (f *Feeds) renameList(l block.FeedList, w *feedWorker) {
 func (w *feedWorker) loadRecord() sourceRecord {
 	w.feeds.mu.Lock()
 	defer w.feeds.mu.Unlock()
-	return *w.feeds.records[w.SourceHash()]
+	return w.feeds.records[w.SourceHash()]
 }
 
 // updateRecord applies change to the record of the feed's source, and returns once the record is on disk. It holds
@@ -245,7 +242,7 @@ func (w *feedWorker) updateRecord(change func(r *sourceRecord)) error {
 	r := w.loadRecord()
 	before := r
 	change(&r)
-	encoded, err := f.setRecord(w.SourceHash(), &r)
+	encoded, err := f.setRecord(w.SourceHash(), r)
 
 	// Ignore the changes that do not justify a write.
 	before.LastConfirmed = r.LastConfirmed
@@ -262,7 +259,7 @@ func (w *feedWorker) updateRecord(change func(r *sourceRecord)) error {
 }
 
 // setRecord replaces the record of a source and returns all records encoded as JSON.
-func (f *Feeds) setRecord(source string, r *sourceRecord) ([]byte, error) {
+func (f *Feeds) setRecord(source string, r sourceRecord) ([]byte, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.records[source] = r
@@ -305,14 +302,9 @@ func (w *feedWorker) run(ctx context.Context) {
 
 	for {
 		now := time.Now()
-		wait := w.nextFetch(now).Sub(now)
-		if !notBefore.IsZero() {
-			wait = max(wait, notBefore.Sub(now))
-		}
-
+		wait := max(w.nextFetch(now).Sub(now), notBefore.Sub(now))
 		if wait <= 0 {
 			w.refresh(ctx, now)
-			notBefore = time.Time{}
 			wait = time.Second
 		}
 

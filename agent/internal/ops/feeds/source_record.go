@@ -2,7 +2,6 @@ package feeds
 
 import (
 	"encoding/json"
-	"maps"
 	"net/netip"
 	"time"
 )
@@ -66,11 +65,9 @@ func (r *sourceRecord) clearValidators() {
 const removedSourceTTL = 2 * 24 * time.Hour
 
 // decodeRecords decodes the records that setRecord encoded. Invalid data is ignored.
-func decodeRecords(saved []byte) map[string]*sourceRecord {
-	all := map[string]*sourceRecord{}
-	if json.Unmarshal(saved, &all) != nil {
-		return map[string]*sourceRecord{}
+func decodeRecords(saved []byte) (records map[string]sourceRecord) {
+	if json.Unmarshal(saved, &records) != nil || records == nil {
+		return map[string]sourceRecord{}
 	}
-	maps.DeleteFunc(all, func(_ string, r *sourceRecord) bool { return r == nil })
-	return all
+	return records
 }

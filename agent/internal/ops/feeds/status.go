@@ -11,28 +11,17 @@ import (
 // State is the current status of a configured feed.
 type State struct {
 	Feed
-	Active        bool
-	LastConfirmed time.Time // when the list was last confirmed to be current
-	NextRequest   time.Time // zero for files and CrowdSec, which are polled continuously
-	LastError     string    // error of the last attempt
-	FailingSince  time.Time // when the current run of failures began
-	Pending       *PendingList
+	sourceRecord
+	Active bool // a list of the feed is enforced
 }
 
 // States returns the status of each configured feed.
 func (f *Feeds) States() (list []State) {
 	for _, w := range f.currentWorkers() {
-		r := w.loadRecord()
-		s := State{
-			Feed:          w.Feed,
-			LastConfirmed: r.LastConfirmed,
-			LastError:     r.LastError,
-			FailingSince:  r.FailingSince,
-			Pending:       r.Pending,
-		}
+		s := State{Feed: w.Feed, sourceRecord: w.loadRecord()}
 		_, s.Active = w.activeList()
-		if w.URL != "" {
-			s.NextRequest = r.NextRequest
+		if w.URL == "" {
+			s.NextRequest = time.Time{} // files and CrowdSec are polled continuously
 		}
 		list = append(list, s)
 	}

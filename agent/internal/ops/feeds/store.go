@@ -170,23 +170,29 @@ func (s *Store) SetFeed(user string, req control.FeedRequest, list block.Prefixe
 		feed.Until = now.Add(req.For).Round(time.Second)
 	}
 
-	info, err, writeErr := s.setAndWrite(&feed, now)
-	if err != nil && info.Name == "" {
+	saved, err := s.setAndWrite(&feed, now)
+	if err != nil {
 		return done, err
 	}
-	if err != nil {
-		s.opts.Warnings.WarnUnenforced(err)
-		done.Unenforced = err.Error()
+	done.Feed = saved.info
+	if saved.enforceErr != nil {
+		s.opts.Warnings.WarnUnenforced(saved.enforceErr)
+		done.Unenforced = saved.enforceErr.Error()
 	}
-	done.Feed = info
 
 	summary := fmt.Sprintf("%s: %s, %s exempted",
-		req.Name, hint.Count(info.Prefixes, "prefix", "prefixes"), countKnownSenders(info.Known))
+		req.Name, hint.Count(done.Feed.Prefixes, "prefix", "prefixes"), countKnownSenders(done.Feed.Known))
+	return done, s.recordManualChange(user, summary, saved.writeErr)
+}
+
+// recordManualChange records an operator's command in the state file. writeErr is the error from changing the feed's
+// own file, if any. The result is nil once both are on disk.
+func (s *Store) recordManualChange(user, summary string, writeErr error) error {
 	s.opts.State.RecordManual(user, "feed", netip.Prefix{}, summary)
 	if writeErr != nil {
-		return done, s.opts.State.WrapWriteError(writeErr)
+		return s.opts.State.WrapWriteError(writeErr)
 	}
-	return done, s.opts.State.Sync()
+	return s.opts.State.Sync()
 }
 
 func countKnownSenders(n int) string {
@@ -207,23 +213,31 @@ func (s *Store) rejectIfFull(name string) error {
 	}
 }
 
-// setAndWrite puts a feed into the block table and writes the feed to its file. An error from the block table is
-// returned as err, and an error from writing the file as writeErr. If the feed was rejected, info is empty.
-func (s *Store) setAndWrite(feed *block.FeedList, now time.Time) (info block.FeedInfo, err, writeErr error) {
+// A setResult describes a feed that the block table has accepted. Either of the later steps may still have failed.
+type setResult struct {
+	info       block.FeedInfo
+	enforceErr error // from updating the BPF maps
+	writeErr   error // from writing the file
+}
+
+// setAndWrite puts a feed into the block table and writes the feed to its file. It returns an error only if the feed
+// was rejected.
+func (s *Store) setAndWrite(feed *block.FeedList, now time.Time) (result setResult, err error) {
 	s.filesMu.Lock()
 	defer s.filesMu.Unlock()
 
 	if err := s.rejectIfFull(feed.Name); err != nil {
-		return info, err, nil
+		return result, err
 	}
-	info, err = s.opts.Table.SetFeed(*feed, now)
-	if err != nil && info.Name == "" {
-		return info, err, nil
+	info, err := s.opts.Table.SetFeed(*feed, now)
+	isRejected := err != nil && info.Name == ""
+	if isRejected {
+		return result, err
 	}
 
 	s.discardSavedLocked(feed.Name)
 	feed.Since = info.Since
-	writeErr = s.writeFile(*feed)
+	writeErr := s.writeFile(*feed)
 	hasFailed := writeErr != nil && !errors.Is(writeErr, diskio.ErrStalled) // a stalled write may still succeed
 	if hasFailed && feed.Source != "" {
 		// A restart must not restore the previous version, which blocks clients that the source has since removed.
@@ -231,7 +245,7 @@ func (s *Store) setAndWrite(feed *block.FeedList, now time.Time) (info block.Fee
 		// error.
 		_ = s.removeFile(feed.Name)
 	}
-	return info, err, writeErr
+	return setResult{info: info, enforceErr: err, writeErr: writeErr}, nil
 }
 
 // removeFeedAndFile removes a feed from the block table and deletes its file. An error from the block table is returned
@@ -267,9 +281,5 @@ func (s *Store) RemoveFeed(user, name string) error {
 	}
 
 	s.opts.Warnings.WarnUnenforced(err)
-	s.opts.State.RecordManual(user, "feed", netip.Prefix{}, name+": removed")
-	if writeErr != nil {
-		return s.opts.State.WrapWriteError(writeErr)
-	}
-	return s.opts.State.Sync()
+	return s.recordManualChange(user, name+": removed", writeErr)
 }

@@ -78,17 +78,17 @@ func (s *Store) Assess(list *block.Prefixes) Impact {
 
 // Put activates a list in the block table and saves it to disk. It reports whether the list was saved.
 func (s *Store) Put(list block.FeedList) (stored bool, err error) {
-	info, err, writeErr := s.setAndWrite(&list, time.Now())
-	if err != nil && info.Name == "" {
+	result, err := s.setAndWrite(&list, time.Now())
+	if err != nil {
 		return false, err
 	}
 
-	s.opts.Warnings.WarnUnenforced(err)
-	if writeErr != nil {
+	s.opts.Warnings.WarnUnenforced(result.enforceErr)
+	if result.writeErr != nil {
 		s.opts.Log.Warn("cannot save feed; after a restart it will be inactive until it is fetched again",
-			"feed", list.Name, "error", writeErr)
+			"feed", list.Name, "error", result.writeErr)
 	}
-	return writeErr == nil, nil
+	return result.writeErr == nil, nil
 }
 
 // Remove removes a feed that is no longer configured.
@@ -179,19 +179,16 @@ func (s *Store) AcceptFeed(user, name string) (control.Done, error) {
 		return control.Done{}, &control.Error{Status: http.StatusConflict, Text: err.Error(), Hint: hint.Of(err)}
 	}
 
-	s.opts.State.RecordManual(user, "feed", netip.Prefix{}, name+": update approved")
-
-	if !next.IsZero() {
-		words := fmt.Sprintf("update of feed %s approved; it will be activated after the next download, at %s",
-			name, control.LocalTime(next))
-		return control.Done{Words: words}, s.opts.State.Sync()
-	}
-
-	words := "update of feed " + name + " approved and activated"
-	for _, feed := range s.Feeds() {
-		if feed.Name == name && feed.Known > 0 {
-			words += "; " + countKnownSenders(feed.Known) + " on the list will not be blocked"
+	words := "update of feed " + name + " approved"
+	if next.IsZero() {
+		words += " and activated"
+		for _, feed := range s.Feeds() {
+			if feed.Name == name && feed.Known > 0 {
+				words += "; " + countKnownSenders(feed.Known) + " on the list will not be blocked"
+			}
 		}
+	} else {
+		words += "; it will be activated after the next download, at " + control.LocalTime(next)
 	}
-	return control.Done{Words: words}, s.opts.State.Sync()
+	return control.Done{Words: words}, s.recordManualChange(user, name+": update approved", nil)
 }

@@ -42,8 +42,7 @@ func (s *Store) Load(now time.Time) {
 	go func() { result <- s.readFiles(names) }() // nothing waits for this goroutine, because the disk may hang
 	select {
 	case saved := <-result:
-		unreadable := s.restoreLocked(saved, now)
-		s.adopt(unreadable, now)
+		s.restoreLocked(saved, now)
 	case <-time.After(loadTimeout):
 		s.opts.Log.Info("saved feeds are loading in the background; their blocks stay in force")
 		s.adopt(names, now)
@@ -70,9 +69,7 @@ func (s *Store) FinishLoading(ctx context.Context) bool {
 		s.filesMu.Lock()
 		defer s.filesMu.Unlock()
 
-		now := time.Now()
-		unreadable := s.restoreLocked(saved, now)
-		s.adopt(unreadable, now)
+		s.restoreLocked(saved, time.Now())
 		return true
 	}
 }
@@ -90,8 +87,10 @@ func (s *Store) readFiles(feeds []block.FeedList) (saved []savedFeed) {
 	return saved
 }
 
-// restoreLocked adds the saved feeds to the block table, and returns those that could not be read.
-func (s *Store) restoreLocked(saved []savedFeed, now time.Time) (unreadable []block.FeedList) {
+// restoreLocked adds the saved feeds to the block table. For those that could not be read, the table adopts the rules
+// in the BPF maps.
+func (s *Store) restoreLocked(saved []savedFeed, now time.Time) {
+	var unreadable []block.FeedList
 	for _, feed := range saved {
 		name := feed.list.Name
 		if !s.unloaded[name] { // an operator has replaced or removed the feed meanwhile
@@ -114,7 +113,7 @@ func (s *Store) restoreLocked(saved []savedFeed, now time.Time) (unreadable []bl
 			"that are still in the eBPF filter are blocked until it is loaded again", feed.err)
 		unreadable = append(unreadable, feed.list)
 	}
-	return unreadable
+	s.adopt(unreadable, now)
 }
 
 func unloadedWarningKey(name string) string { return "feed " + name + store.FeedSuffix }
