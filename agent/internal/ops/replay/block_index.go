@@ -13,12 +13,6 @@ func (r *replay) indexBlock(b *simulatedBlock) {
 	r.recentBlock = b
 }
 
-// narrowestBlock returns the narrowest block that covers an address, or nil.
-func (r *replay) narrowestBlock(a netip.Addr) *simulatedBlock {
-	b, _ := r.latestBlocks.Lookup(a)
-	return b
-}
-
 // coveringBlocks returns the blocks whose prefix contains an address, narrowest first. For each prefix it returns the
 // latest block, even if that has expired. The slice is valid until the next call, because this runs for each event.
 func (r *replay) coveringBlocks(a netip.Addr) []*simulatedBlock {

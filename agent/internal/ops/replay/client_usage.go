@@ -63,7 +63,7 @@ func (r *replay) countUsage(e *maillog.Event, preventedBy *simulatedBlock, at ti
 		r.totalUsage.add(u)
 		key := e.Source.As16()
 		counts, isTracked := r.clientUsage[key]
-		if isTracked || len(r.clientUsage) < maxClients || r.narrowestBlock(e.Source) != nil {
+		if isTracked || len(r.clientUsage) < maxClients || r.latestBlocks.Contains(e.Source) {
 			counts.add(u)
 			r.clientUsage[key] = counts
 		}
@@ -75,7 +75,8 @@ func (r *replay) countUsage(e *maillog.Event, preventedBy *simulatedBlock, at ti
 	if b := preventedBy; b != nil {
 		b.AcceptedWhileBlocked = max(0, b.AcceptedWhileBlocked+int(u.Accepted))
 		b.LoginsWhileBlocked += int(u.Logins)
-		if r.weights[e.Kind] > 0 {
+		isUnconfirmed := e.Kind == maillog.DNSBLReject && !r.opts.trustDNSBLs
+		if r.cfg.Weights[e.Kind] > 0 && !isUnconfirmed {
 			b.LaterOffences += e.Count
 		}
 	}

@@ -164,7 +164,7 @@ func TestYearFlagHandlesLogsAcrossNewYear(t *testing.T) {
 	}
 
 	r := newReplay(config.Default(), options{files: files, year: 2020}, nil, io.Discard, io.Discard)
-	if _, err := r.processLogs(); err != nil {
+	if err := r.processLogs(); err != nil {
 		t.Fatal(err)
 	}
 

@@ -2,10 +2,10 @@ package replay
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
-	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
@@ -111,16 +111,9 @@ func compareBlockSets(current, other *blockSet) (rows []*comparisonRow) {
 		_, theirs := other.findCovering(p)
 		switch {
 		case theirs != nil:
-			rows = append(rows, rowBlockedByBoth(p, ours, theirs))
+			rows = append(rows, newComparisonRow(p, blockedByBoth, ours, theirs))
 		case !ours.hasNarrowerBlock:
-			rows = append(rows, &comparisonRow{
-				Source:                     p,
-				BlockedBy:                  blockedByCurrentOnly,
-				Accepted:                   ours.accepted,
-				AcceptedDuringCurrentBlock: ours.acceptedWhileBlocked,
-				CurrentReason:              ours.reason,
-				OtherReason:                other.describeExemption(p),
-			})
+			rows = append(rows, newComparisonRow(p, blockedByCurrentOnly, ours, other.notBlocked(p)))
 		}
 	}
 
@@ -129,16 +122,9 @@ func compareBlockSets(current, other *blockSet) (rows []*comparisonRow) {
 		switch {
 		case outer == p: // the first loop has already listed p
 		case ours != nil:
-			rows = append(rows, rowBlockedByBoth(p, ours, theirs))
+			rows = append(rows, newComparisonRow(p, blockedByBoth, ours, theirs))
 		case !theirs.hasNarrowerBlock:
-			rows = append(rows, &comparisonRow{
-				Source:                   p,
-				BlockedBy:                blockedByOtherOnly,
-				Accepted:                 theirs.accepted,
-				AcceptedDuringOtherBlock: theirs.acceptedWhileBlocked,
-				CurrentReason:            current.describeExemption(p),
-				OtherReason:              theirs.reason,
-			})
+			rows = append(rows, newComparisonRow(p, blockedByOtherOnly, current.notBlocked(p), theirs))
 		}
 	}
 
@@ -152,10 +138,11 @@ func compareBlockSets(current, other *blockSet) (rows []*comparisonRow) {
 	return rows
 }
 
-func rowBlockedByBoth(p netip.Prefix, current, other *blockedSource) *comparisonRow {
+// newComparisonRow combines what the two sides know about the source p.
+func newComparisonRow(p netip.Prefix, blockedBy string, current, other *blockedSource) *comparisonRow {
 	row := &comparisonRow{
 		Source:                     p,
-		BlockedBy:                  blockedByBoth,
+		BlockedBy:                  blockedBy,
 		Accepted:                   max(current.accepted, other.accepted),
 		AcceptedDuringCurrentBlock: current.acceptedWhileBlocked,
 		AcceptedDuringOtherBlock:   other.acceptedWhileBlocked,
@@ -174,11 +161,13 @@ func rowBlockedByBoth(p netip.Prefix, current, other *blockedSource) *comparison
 	return row
 }
 
-func (s *blockSet) describeExemption(p netip.Prefix) string {
+// notBlocked returns the entry for a source that s does not block. Its reason names the exemption, if there is one.
+func (s *blockSet) notBlocked(p netip.Prefix) *blockedSource {
+	source := &blockedSource{}
 	if exempt := s.exemptSources[p]; exempt != nil {
-		return "exempt: " + exempt.Rule
+		source.reason = "exempt: " + exempt.Rule
 	}
-	return ""
+	return source
 }
 
 // comparisonSummary holds the totals of a comparison.
@@ -206,8 +195,8 @@ func (c sourceCounts) String() string {
 	return fmt.Sprintf("%d (%d with accepted mail)", c.Sources, c.WithAcceptedMail)
 }
 
-// printComparison prints the comparison as a table or as JSON.
-func (r *replay) printComparison(took time.Duration, current, other *blockSet) error {
+// printComparison prints the comparison as a table or as JSON. It then fails if part of the logs could not be read.
+func (r *replay) printComparison(current, other *blockSet) error {
 	rows := compareBlockSets(current, other)
 	totals := &comparisonSummary{CurrentName: current.name, OtherName: other.name}
 	for _, row := range rows {
@@ -225,19 +214,18 @@ func (r *replay) printComparison(took time.Duration, current, other *blockSet) e
 		for _, row := range rows {
 			r.printJSON(row)
 		}
-		summary := r.summarize(took)
+		summary := r.summarize()
 		summary.Comparison = totals
 		r.printJSON(summary)
-		return r.stdout.Flush()
+	} else {
+		r.printComparisonTable(rows, totals)
+		r.printLinef("Clients blocked only by %s: %s; only by %s: %s; by both: %s",
+			totals.CurrentName, totals.OnlyCurrent, totals.OtherName, totals.OnlyOther, totals.Both)
+		if r.bans != nil {
+			r.printConclusion(current.name)
+		}
 	}
-
-	r.printComparisonTable(rows, totals)
-	r.printLinef("Clients blocked only by %s: %s; only by %s: %s; by both: %s",
-		totals.CurrentName, totals.OnlyCurrent, totals.OtherName, totals.OnlyOther, totals.Both)
-	if r.bans != nil {
-		r.printConclusion(current.name)
-	}
-	return r.stdout.Flush()
+	return errors.Join(r.stdout.Flush(), r.incompleteError())
 }
 
 // printComparisonTable prints the sources that are in only one of the two compared block sets. It also prints sources

@@ -45,8 +45,7 @@ func replayAgainst(ctx context.Context, cfg *config.Config, name string, o optio
 	}
 
 	r.bans = bans
-	took, err := r.processLogs()
-	if err != nil {
+	if err := r.processLogs(); err != nil {
 		return err
 	}
 	stopExit()
@@ -54,8 +53,7 @@ func replayAgainst(ctx context.Context, cfg *config.Config, name string, o optio
 
 	r.warnAboutBans(files)
 	bans.trimToPeriod(r.firstEventAt, r.now)
-	err = r.printComparison(took, blockSetOfReplay(r, "mxshield"), blockSetOfBans(bans, r.sourcePrefix))
-	return errors.Join(err, r.incompleteError())
+	return r.printComparison(blockSetOfReplay(r, "mxshield"), blockSetOfBans(bans, r.sourcePrefix))
 }
 
 // compareWithConfig replays the logs twice, with the current config and with the config to compare against, and prints
@@ -72,19 +70,20 @@ func (r *replay) compareWithConfig(
 	defer r.opts.snapshot.Close()
 	second := newReplay(other, r.opts, r.stdin, io.Discard, io.Discard)
 
-	firstTook, err := r.processLogs()
-	if err != nil {
+	if err := r.processLogs(); err != nil {
 		return err
 	}
 	r.history, r.engine = nil, nil // allow most of the first replay's memory to be collected
 
-	secondTook, err := second.processLogs()
+	err := second.processLogs()
 	if err == nil && second.lineCount != r.lineCount { // the results are not comparable
 		err = second.readErr
 	}
 	if err != nil {
 		return err
 	}
+
+	r.elapsed += second.elapsed
 
 	stopExit()
 	r.applyLateNames(ctx)
@@ -93,8 +92,7 @@ func (r *replay) compareWithConfig(
 	if name == otherName {
 		name = "--config " + name
 	}
-	err = r.printComparison(firstTook+secondTook, blockSetOfReplay(r, name), blockSetOfReplay(second, otherName))
-	return errors.Join(err, r.incompleteError())
+	return r.printComparison(blockSetOfReplay(r, name), blockSetOfReplay(second, otherName))
 }
 
 // configKeyPattern matches a config line that begins with a top-level key.
@@ -198,7 +196,7 @@ func (r *replay) warnAboutBans(files []string) {
 	bansStart, bansEnd := formatLocalTime(bans.startTime), formatLocalTime(bans.endTime)
 	mailStart, mailEnd := formatLocalTime(r.firstEventAt), formatLocalTime(r.now)
 	switch {
-	case len(bans.bansByJail) == 0:
+	case len(bans.hosts) == 0:
 		r.notef("%s contains no bans by the selected jails", name)
 	case bans.startTime.IsZero() || r.firstEventAt.IsZero(): // one of the periods is unknown
 	case bans.endTime.Before(r.firstEventAt) || bans.startTime.After(r.now):

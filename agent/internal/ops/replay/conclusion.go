@@ -90,7 +90,7 @@ func (r *replay) describeUnconfirmedDNSBLClients(hasBlocks bool) string {
 	for _, list := range slices.Sorted(maps.Keys(r.unconfirmedDNSBLClients)) {
 		countBefore := len(sources)
 		for a := range r.unconfirmedDNSBLClients[list] {
-			if r.narrowestBlock(a) == nil {
+			if !r.latestBlocks.Contains(a) {
 				sources[a] = true
 			}
 		}
@@ -116,5 +116,4 @@ func (r *replay) describeUnconfirmedDNSBLClients(hasBlocks bool) string {
 	}
 	return fmt.Sprintf(" Your mail server rejected %s as listed on %s; mxshield would block %s if %s.",
 		hint.Count(len(sources), noun, noun+"es"), hint.JoinWithAnd(lists), pronoun, condition)
-
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // This file makes the DNS lookups of a replay. Those that do not depend on the logs are made at the first verdict. The
@@ -76,20 +77,10 @@ func (r *replay) resolveAllowlist() (mxs map[string][]netip.Addr) {
 // cancelIfUnreachable cancels the lookups if all have failed and no DNS server has ever responded. This avoids a
 // ten-second wait on a host without DNS.
 func cancelIfUnreachable(ctx context.Context, dns *resolve.Resolver, cancel func()) {
-	ticker := time.NewTicker(20 * time.Millisecond)
-	defer ticker.Stop()
-
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		}
-
-		hasResponded := func(s resolve.ServerStatus) bool { return s.LatencyMillis > 0 }
+	hasResponded := func(s resolve.ServerStatus) bool { return s.LatencyMillis > 0 }
+	for task.Sleep(ctx, 20*time.Millisecond) {
 		if dns.Unreachable() && !slices.ContainsFunc(dns.Status().Servers, hasResponded) {
 			cancel()
-			return
 		}
 	}
 }

@@ -38,7 +38,6 @@ var mailJailKeywords = []string{
 // banIndex holds the bans found in fail2ban's logs, by address.
 type banIndex struct {
 	hosts         map[netip.Addr]*bannedHost
-	bansByJail    map[string]int // number of bans for each jail included in the comparison
 	ignoredByJail map[string]int // number of bans for each ignored jail
 	selectedJails []string       // jails selected with --jail
 	startTime     time.Time      // start and end of the period that the logs cover
@@ -66,7 +65,6 @@ func (b *ban) covers(at time.Time) bool {
 func newBanIndex(selectedJails []string) *banIndex {
 	return &banIndex{
 		hosts:         map[netip.Addr]*bannedHost{},
-		bansByJail:    map[string]int{},
 		ignoredByJail: map[string]int{},
 		selectedJails: selectedJails,
 	}
@@ -133,12 +131,10 @@ func (b *banIndex) addLine(line []byte, timestamp func() (time.Time, bool)) {
 	open := slices.IndexFunc(host.bans, func(earlier ban) bool { return earlier.jail == jail && earlier.until.IsZero() })
 	switch {
 	case begins && open < 0:
-		b.bansByJail[jail]++
 		host.bans = append(host.bans, ban{jail: jail, from: b.endTime})
 	case !begins && open >= 0:
 		host.bans[open].until = b.endTime
 	case !begins: // an unban without a ban: the ban began before the start of the log
-		b.bansByJail[jail]++
 		host.bans = append(host.bans, ban{jail: jail, until: b.endTime})
 	}
 }

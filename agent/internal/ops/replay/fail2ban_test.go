@@ -43,10 +43,9 @@ func indexBans(log string) *banIndex {
 	return index
 }
 
-// wantConsistentIndex checks that index holds only plain addresses and mail jails, and that its counts are correct.
+// wantConsistentIndex checks that index holds only plain addresses with bans by mail jails.
 func wantConsistentIndex(t *testing.T, index *banIndex) {
 	t.Helper()
-	bans := 0
 	for addr, host := range index.hosts {
 		if !addr.IsValid() || addr.Is4In6() || addr.Zone() != "" {
 			t.Errorf("the index has the host %s, want only plain IP addresses", addr)
@@ -54,18 +53,11 @@ func wantConsistentIndex(t *testing.T, index *banIndex) {
 		if len(host.bans) == 0 {
 			t.Errorf("the index has the host %s without a ban", addr)
 		}
-		bans += len(host.bans)
-	}
-
-	counted := 0
-	for jail, n := range index.bansByJail {
-		counted += n
-		if !IsMailJail(jail) {
-			t.Errorf("jail %q is included, want only mail jails", jail)
+		for _, b := range host.bans {
+			if !IsMailJail(b.jail) {
+				t.Errorf("jail %q is included, want only mail jails", b.jail)
+			}
 		}
-	}
-	if counted != bans {
-		t.Errorf("the counts %v add up to %d, want the number of bans, %d", index.bansByJail, counted, bans)
 	}
 }
 

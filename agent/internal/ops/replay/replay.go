@@ -75,6 +75,7 @@ type replay struct {
 
 	parser     *maillog.Parser
 	lineCount  int
+	elapsed    time.Duration          // time spent on reading and scoring the logs
 	readErr    error                  // why logs could not be read to their end
 	eventCount int                    // number of events parsed
 	skipKinds  [maillog.NumKinds]bool // event kinds that matter only for an offender
@@ -102,9 +103,8 @@ type replay struct {
 	missingLookups []string       // SPF and MX lookups that were skipped or have failed
 	waitedForNames time.Duration
 
-	weights      [maillog.NumKinds]float64 // positive for the kinds of events that are offences
-	firstEventAt time.Time                 // time of the first event
-	now          time.Time                 // latest event time so far
+	firstEventAt time.Time // time of the first event
+	now          time.Time // latest event time so far
 
 	blocks        []*simulatedBlock
 	latestBlocks  bart.Table[*simulatedBlock] // the latest block of each prefix
@@ -217,7 +217,6 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 			AbuseReportSender: cfg.Report.From,
 			Domains:           cfg.OwnDomains,
 		}),
-		weights:        cfg.Weights,
 		table:          block.New(block.Options{Origin: nodeName}),
 		exemptSources:  map[netip.Prefix]*exemptSource{},
 		withheldBlocks: map[netip.Prefix]time.Time{},
@@ -231,9 +230,6 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 	}
 	if len(ours) > 0 {
 		r.notef("%s", allowlist.TrapWarning(ours))
-	}
-	if !o.trustDNSBLs {
-		r.weights[maillog.DNSBLReject] = 0
 	}
 	r.initEngine()
 	return r
@@ -249,12 +245,12 @@ func (r *replay) run(ctx context.Context) error {
 	defer debug.SetGCPercent(debug.SetGCPercent(gcPercent))
 
 	stopExit := exitOnCancel(ctx)
-	took, err := r.processLogs()
+	err := r.processLogs()
 	stopExit()
 
 	if err == nil && !r.opts.printEvents {
 		r.applyLateNames(ctx)
-		r.printReport(took)
+		r.printReport()
 	}
 	return errors.Join(cmp.Or(err, r.incompleteError()), r.stdout.Flush())
 }
@@ -267,19 +263,21 @@ func (r *replay) incompleteError() error {
 	return fmt.Errorf("the result is incomplete: %w", r.readErr)
 }
 
-// processLogs reads and scores all lines, and returns the elapsed time.
-func (r *replay) processLogs() (took time.Duration, err error) {
+// processLogs reads and scores all lines.
+func (r *replay) processLogs() error {
 	start := time.Now()
 
-	err = r.readLogs()
+	err := r.readLogs()
 	r.sumUsage()
+	r.elapsed = time.Since(start)
+
 	if err == nil && r.lineCount > 0 && r.eventCount == 0 {
 		r.notef("no mail events found in %s; expected a mail log from syslog, the MTA, "+
 			"journalctl (default format, -o short-iso or -o json) or a single container "+
 			"(docker logs -t NAME 2>&1 | mxshield-agent replay -); for a custom log format, add --mta format",
 			hint.Count(r.lineCount, "line", "lines"))
 	}
-	return time.Since(start), err
+	return err
 }
 
 // notef prints a note on standard error.

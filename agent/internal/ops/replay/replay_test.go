@@ -398,8 +398,12 @@ func TestBlockIndexMatchesLinearSearch(t *testing.T) {
 				want = b
 			}
 		}
-		if got := r.narrowestBlock(a); got != want {
-			t.Fatalf("narrowestBlock(%v) = %+v, want %+v", a, got, want)
+		var got *simulatedBlock
+		if covering := r.coveringBlocks(a); len(covering) > 0 {
+			got = covering[0]
+		}
+		if got != want {
+			t.Fatalf("first of coveringBlocks(%v) = %+v, want %+v", a, got, want)
 		}
 		found[want] = true
 	}

@@ -56,7 +56,7 @@ func (r *replay) printJSON(v any) {
 }
 
 // summarize sorts the blocks and the exempt sources, and returns the summary.
-func (r *replay) summarize(took time.Duration) *replaySummary {
+func (r *replay) summarize() *replaySummary {
 	slices.SortStableFunc(r.blocks, func(a, b *simulatedBlock) int {
 		return cmp.Or(a.BlockedAt.Compare(b.BlockedAt), a.Prefix.Compare(b.Prefix))
 	})
@@ -71,7 +71,7 @@ func (r *replay) summarize(took time.Duration) *replaySummary {
 		SourcesWithUsage:       r.blockedSourcesWithUsage(),
 		UnconfirmedDNSBLCounts: map[string]int{},
 		Notices:                slices.Concat(r.notices, r.newInstallationNotice(), r.proxyNotices()),
-		Seconds:                took.Seconds(),
+		Seconds:                r.elapsed.Seconds(),
 	}
 	if s.Seconds > 0 {
 		s.LinesPerSecond = float64(r.lineCount) / s.Seconds
@@ -88,7 +88,7 @@ func (r *replay) summarize(took time.Duration) *replaySummary {
 
 	for list, sources := range r.unconfirmedDNSBLClients {
 		for a := range sources {
-			if r.narrowestBlock(a) == nil {
+			if !r.latestBlocks.Contains(a) {
 				s.UnconfirmedDNSBLCounts[list]++
 			}
 		}
@@ -101,8 +101,8 @@ func (r *replay) summarize(took time.Duration) *replaySummary {
 }
 
 // printReport prints the blocks, the exemptions and the totals.
-func (r *replay) printReport(took time.Duration) {
-	s := r.summarize(took)
+func (r *replay) printReport() {
+	s := r.summarize()
 	if r.opts.json {
 		for _, b := range r.blocks {
 			r.printJSON(b)

@@ -78,7 +78,7 @@ func wideReplay(t *testing.T, termWidth int) string {
 	if err := r.run(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	err := r.printComparison(0, blockSetOfReplay(r, "/etc/mxshield/mxshield.yaml"), &blockSet{name: "new.yaml"})
+	err := r.printComparison(blockSetOfReplay(r, "/etc/mxshield/mxshield.yaml"), &blockSet{name: "new.yaml"})
 	if err != nil {
 		t.Fatal(err)
 	}
