@@ -57,16 +57,14 @@ type Host struct {
 }
 
 // Known reports whether the host has a name or an address.
-func (h Host) Known() bool { return h.Name != "" || h.Addr.IsValid() }
+func (h Host) Known() bool { return h != Host{} }
 
+// String returns the name of the host, or else its address, or else "".
 func (h Host) String() string {
-	if h.Name != "" {
-		return h.Name
-	}
-	if h.Addr.IsValid() {
+	if h.Name == "" && h.Addr.IsValid() {
 		return h.Addr.String()
 	}
-	return ""
+	return h.Name
 }
 
 // Rejection is an SMTP rejection or connection failure described in a text.

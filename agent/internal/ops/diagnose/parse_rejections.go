@@ -171,9 +171,10 @@ func parseReportedRejections(flatText, reporter string) (rejections []Rejection)
 			if !host.Known() || strings.HasSuffix(flatText[:start], "system at ") {
 				continue
 			}
+			afterHost := flatText[end:min(len(flatText), end+maxReplyDistance)]
 			rejections = mergeRejection(rejections, Rejection{
 				By:         host,
-				Reply:      FindReply(textAfter(flatText, end)),
+				Reply:      FindReply(afterHost),
 				NoResponse: isConnectionFailure(flatText, start, end),
 			})
 		}
@@ -285,11 +286,6 @@ func mergeRejection(list []Rejection, r Rejection) []Rejection {
 
 // maxReplyDistance is how many bytes after a host name are searched for that host's SMTP reply.
 const maxReplyDistance = 500
-
-// textAfter returns the part of flatText in which the reply of a host is expected, if its name ends at the offset.
-func textAfter(flatText string, offset int) string {
-	return flatText[offset:min(len(flatText), offset+maxReplyDistance)]
-}
 
 // connectionFailurePattern matches the phrases that MTAs use for a failed or lost connection.
 var connectionFailurePattern = lazyRegexp(`(?i)timed? ?out|timeout|no route to host|network is unreachable|` +
