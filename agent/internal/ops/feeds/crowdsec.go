@@ -5,19 +5,24 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"strings"
+
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
-	"github.com/mxshield/mxshield/agent/listfile"
 )
 
-// This file implements a CrowdSec bouncer. CrowdSec's local API (LAPI) first returns all decisions, and then only those
-// added or deleted since the previous request. It tracks the time of that request per API key. Updates are therefore
-// missed if another client uses the same key or a response is lost. A periodic full sync repairs both cases.
+// This file implements a CrowdSec bouncer, which is CrowdSec's term for a program that enforces its decisions. A
+// decision is typically the ban of an address for some hours.
+//
+// CrowdSec's local API (LAPI) first returns all decisions (a full sync), and then only those added or deleted since the
+// previous request. It tracks the time of that request per API key. Updates are therefore missed if another client uses
+// the same key or a response is lost. A periodic full sync repairs both cases.
+//
+// A crowdSecPoller merges each response into its decisionSet, and submits the set as the feed's list when it changes.
+
 const (
 	pollInterval      = 10 * time.Second // the default of CrowdSec's own firewall bouncer
 	pollRetryInterval = 30 * time.Second // delay after a failed poll; doubles up to maxPollInterval
@@ -34,100 +39,6 @@ const (
 	// result depends on how long the response took.
 	expiryTolerance = time.Minute
 )
-
-// decision is an active CrowdSec ban.
-type decision struct {
-	origin        string // where the ban came from, as reported in CrowdSec's usage metrics
-	expiresAt     time.Time
-	reportedDrops uint64 // dropped packets already reported in the usage metrics
-}
-
-// decisionSet is the local copy of CrowdSec's active bans.
-type decisionSet struct {
-	decisions map[netip.Prefix]decision
-	// fullySynced reports whether all decisions have been fetched at least once. Until then, the enforced list may be
-	// stale.
-	fullySynced bool
-	changed     bool
-}
-
-// apply merges a response from CrowdSec's local API into the set. If full is true, the response replaces the set.
-func (ds *decisionSet) apply(stream *decisionStream, full bool, now time.Time) {
-	old := ds.decisions
-	if full {
-		ds.decisions = make(map[netip.Prefix]decision, len(stream.bans))
-	} else { // deletions come first, because the same address may have a new ban
-		for _, p := range stream.deleted {
-			ds.remove(p)
-		}
-	}
-
-	for _, ban := range stream.bans {
-		previous, found := old[ban.prefix]
-		until := now.Add(ban.duration)
-		if duplicate := ds.decisions[ban.prefix]; duplicate.expiresAt.After(until) {
-			until = duplicate.expiresAt
-		}
-		if !full || !found || until.Sub(previous.expiresAt).Abs() > expiryTolerance {
-			ds.changed = true
-		}
-		ds.decisions[ban.prefix] = decision{origin: ban.origin, expiresAt: until, reportedDrops: previous.reportedDrops}
-	}
-
-	if full {
-		ds.changed = ds.changed || !ds.fullySynced || len(old) != len(ds.decisions)
-		ds.fullySynced = true
-	}
-
-	for p, d := range ds.decisions {
-		if now.After(d.expiresAt) {
-			ds.remove(p)
-		}
-	}
-}
-
-func (ds *decisionSet) remove(p netip.Prefix) {
-	if _, found := ds.decisions[p]; found {
-		delete(ds.decisions, p)
-		ds.changed = true
-	}
-}
-
-// prefix returns the banned address or network. ok is false if the decision is not a ban or cannot apply to an SMTP
-// client.
-func (d *lapiDecision) prefix() (p netip.Prefix, ok bool) {
-	if d.Type != "ban" {
-		return p, false
-	}
-
-	var err error
-	switch strings.ToLower(d.Scope) {
-	case "ip":
-		p, err = block.ParsePrefix(d.Value)
-	case "range":
-		p, err = netip.ParsePrefix(d.Value)
-		if err == nil {
-			p, err = block.ParsePrefix(p.Masked().String())
-		}
-	default: // other scopes, such as country, AS or user name
-		return p, false
-	}
-
-	if err != nil || listfile.IsUnroutable(p) {
-		return p, false
-	}
-	isTooWide := new(block.Prefixes).Add(p) != nil
-	return p, !isTooWide
-}
-
-// originLabel returns a label for where a CrowdSec decision came from. As in CrowdSec's other bouncers, the label of a
-// subscribed blocklist includes the list's name.
-func (d *lapiDecision) originLabel() string {
-	if d.Origin == "lists" {
-		return "lists:" + d.Scenario
-	}
-	return d.Origin
-}
 
 // pollCrowdSec polls CrowdSec's local API for decisions until ctx is canceled.
 func (w *feedWorker) pollCrowdSec(ctx context.Context) {
@@ -163,20 +74,21 @@ func (p *crowdSecPoller) poll(ctx context.Context, now time.Time) (wait time.Dur
 	if now.Sub(p.lastFullSync).Abs() >= fullSyncInterval {
 		p.lastFullSync = time.Time{}
 	}
-
 	isFullSync := p.lastFullSync.IsZero()
+
 	stream, err := p.fetchDecisions(ctx, isFullSync)
 	if ctx.Err() != nil {
 		return 0
 	}
 	if err != nil {
 		p.recordFailure(err, now)
-		p.lastFullSync = time.Time{}
-		if later, ok := errors.AsType[*fetch.RetryAfterError](err); ok {
-			return time.Until(later.Until)
+		p.lastFullSync = time.Time{} // the lost response may have had changes
+		if retryAfter, ok := errors.AsType[*fetch.RetryAfterError](err); ok {
+			return time.Until(retryAfter.Until)
 		}
 		p.failures++
-		return min(pollRetryInterval<<min(p.failures-1, 8), maxPollInterval)
+		doublings := min(p.failures-1, 8) // limited to prevent an overflow
+		return min(pollRetryInterval<<doublings, maxPollInterval)
 	}
 	p.failures = 0
 
@@ -192,7 +104,6 @@ func (p *crowdSecPoller) poll(ctx context.Context, now time.Time) (wait time.Dur
 	}
 
 	p.decisionSet.apply(stream, isFullSync, now)
-
 	p.applyDecisions(now)
 	p.usageReporter.send(ctx, p.lapi, p.feeds, &p.decisionSet, now)
 
@@ -203,29 +114,31 @@ func (p *crowdSecPoller) poll(ctx context.Context, now time.Time) (wait time.Dur
 // countMissing returns how many active decisions a full sync lacks, or 0 if the response should be trusted. While its
 // database is unavailable, CrowdSec's local API returns an empty or partial list as if it were complete (CrowdSec issue
 // 4691).
-func (p *crowdSecPoller) countMissing(s *decisionStream, now time.Time) (n int) {
-	received := make(map[netip.Prefix]bool, len(s.bans))
-	for _, b := range s.bans {
-		received[b.prefix] = true
+func (p *crowdSecPoller) countMissing(stream *decisionStream, now time.Time) (missing int) {
+	received := make(map[netip.Prefix]bool, len(stream.bans))
+	for _, ban := range stream.bans {
+		received[ban.prefix] = true
 	}
 
+	// A ban that is about to expire may already have ended at CrowdSec.
 	active, _ := p.activeList()
 	soon := p.expiry(now, expiryTolerance)
 	for i, prefix := range prefixesOf(&active) {
 		if !received[prefix] && !hasExpired(&active, i, soon) {
-			n++
+			missing++
 		}
 	}
 
+	// Distrust the response only if it lacks many bans, and only for a limited time, since they may have been deleted.
 	if p.partialSince.IsZero() {
 		p.partialSince = now
 	}
-	isPartial := n >= minMissingDecisions && n*10 >= active.List.Len()
+	isPartial := missing >= minMissingDecisions && missing*10 >= active.List.Len()
 	if !isPartial || now.Sub(p.partialSince).Abs() >= partialSyncTimeout {
 		p.partialSince = time.Time{}
 		return 0
 	}
-	return n
+	return missing
 }
 
 // fetchDecisions requests all decisions if full is true, and otherwise the changes since the last poll. Before a full
@@ -245,14 +158,14 @@ func (p *crowdSecPoller) fetchDecisions(ctx context.Context, full bool) (_ *deci
 
 // applyDecisions activates the decisions after a successful poll, if they have changed.
 func (p *crowdSecPoller) applyDecisions(now time.Time) {
-	_ = p.updateRecord(func(r *sourceRecord) {
-		if !p.decisionSet.changed && p.hasLocalCopy(r) {
-			p.confirmUnchanged(r, now)
+	_ = p.updateRecord(func(record *sourceRecord) {
+		if !p.decisionSet.changed && p.hasLocalCopy(record) {
+			p.confirmUnchanged(record, now)
 			return
 		}
 
-		p.submitList(r, p.feedList(now), now)
-		if r.Pending != nil {
+		p.submitList(record, p.feedList(now), now)
+		if record.Pending != nil {
 			p.removeDeleted()
 		}
 		p.decisionSet.changed = false
@@ -266,7 +179,7 @@ func (p *crowdSecPoller) feedList(now time.Time) *block.FeedList {
 		_ = list.List.Add(prefix) // cannot fail: prefixes that are too wide were dropped during decoding
 	}
 
-	start := p.expiry(now, 0)
+	start := p.expiry(now, 0) // now, unless the system clock is behind
 	list.Expiries = make([]int64, 0, list.List.Len())
 	for prefix := range list.List.Each {
 		remaining := p.decisionSet.decisions[prefix].expiresAt.Sub(now)
@@ -288,4 +201,73 @@ func (p *crowdSecPoller) removeDeleted() {
 		_, found := p.decisionSet.decisions[prefix]
 		return !found
 	})
+}
+
+// decisionSet is the local copy of CrowdSec's active bans.
+type decisionSet struct {
+	decisions map[netip.Prefix]decision
+	// fullySynced reports whether all decisions have been fetched at least once. Until then, the enforced list may be
+	// stale.
+	fullySynced bool
+	// changed is set when the decisions change. The poller clears it once it has submitted them.
+	changed bool
+}
+
+// decision is an active CrowdSec ban.
+type decision struct {
+	origin        string // where the ban came from, as reported in CrowdSec's usage metrics
+	expiresAt     time.Time
+	reportedDrops uint64 // dropped packets already reported in the usage metrics
+}
+
+// apply merges a response from CrowdSec's local API into the set, and removes the expired decisions. The response to a
+// full sync replaces the set.
+func (set *decisionSet) apply(stream *decisionStream, isFullSync bool, now time.Time) {
+	old := set.decisions
+	if isFullSync {
+		set.decisions = make(map[netip.Prefix]decision, len(stream.bans))
+	} else { // deletions come first, because the same address may have a new ban
+		for _, p := range stream.deleted {
+			set.remove(p)
+		}
+	}
+
+	for _, ban := range stream.bans {
+		// Of several bans of one prefix, the one that expires last counts.
+		until := now.Add(ban.duration)
+		if duplicate := set.decisions[ban.prefix]; duplicate.expiresAt.After(until) {
+			until = duplicate.expiresAt
+		}
+
+		// A full sync repeats the known bans, which is no change.
+		previous, found := old[ban.prefix]
+		isRepeated := isFullSync && found && until.Sub(previous.expiresAt).Abs() <= expiryTolerance
+		if !isRepeated {
+			set.changed = true
+		}
+		set.decisions[ban.prefix] = decision{
+			origin:        ban.origin,
+			expiresAt:     until,
+			reportedDrops: previous.reportedDrops,
+		}
+	}
+
+	if isFullSync {
+		// The loop above has noticed new bans. A different size reveals those that have disappeared.
+		set.changed = set.changed || !set.fullySynced || len(old) != len(set.decisions)
+		set.fullySynced = true
+	}
+
+	for p, d := range set.decisions {
+		if now.After(d.expiresAt) {
+			set.remove(p)
+		}
+	}
+}
+
+func (set *decisionSet) remove(p netip.Prefix) {
+	if _, found := set.decisions[p]; found {
+		delete(set.decisions, p)
+		set.changed = true
+	}
 }

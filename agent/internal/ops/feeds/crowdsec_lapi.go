@@ -15,9 +15,11 @@ import (
 	"time"
 	"unique"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+	"github.com/mxshield/mxshield/agent/listfile"
 )
 
 // lapiClient is a client for the bouncer endpoints of CrowdSec's local API. See decisions.go and usagemetrics.go in
@@ -45,112 +47,14 @@ func newLAPI(url, key, userAgent string) *lapiClient {
 	return &lapiClient{url: strings.TrimSuffix(url, "/"), key: key, client: client}
 }
 
-// decisionStream holds the new and the deleted IP bans from one response of CrowdSec's local API.
-type decisionStream struct {
-	bans    []banDecision
-	deleted []netip.Prefix
-}
-
-// banDecision is a new ban from a LAPI response.
-type banDecision struct {
-	prefix   netip.Prefix
-	origin   string // where the ban came from, as reported in CrowdSec's usage metrics
-	duration time.Duration
-}
-
-// decode parses a LAPI response one decision at a time. A response may hold a million decisions, so they are not kept
-// in their JSON form.
-func (s *decisionStream) decode(r io.Reader) error {
-	d := json.NewDecoder(r)
-	if first, err := d.Token(); err != nil || first != json.Delim('{') {
-		return cmp.Or(err, errNoDecisionList)
-	}
-
-	for d.More() {
-		key, err := d.Token()
-		if err != nil {
-			return err
-		}
-		switch key {
-		case "new":
-			err = decodeDecisions(d, s.addBan)
-		case "deleted":
-			err = decodeDecisions(d, s.addDeleted)
-		default:
-			err = d.Decode(new(json.RawMessage))
-		}
-		if err != nil {
-			return err
-		}
-	}
-
-	_, err := d.Token()
-	return err
-}
-
-func (s *decisionStream) addBan(d *lapiDecision) {
-	p, ok := d.prefix()
-	if !ok || d.Simulated {
-		return
-	}
-	duration, err := time.ParseDuration(d.Duration)
-	if err != nil || duration <= 0 {
-		return
-	}
-
-	origin := unique.Make(d.originLabel()).Value() // many bans share few origins
-	s.bans = append(s.bans, banDecision{prefix: p, origin: origin, duration: duration})
-}
-
-func (s *decisionStream) addDeleted(d *lapiDecision) {
-	if p, ok := d.prefix(); ok {
-		s.deleted = append(s.deleted, p)
-	}
-}
-
-var errNoDecisionList = errors.New("no decision list found")
-
-// decodeDecisions calls visit for each decision in a JSON array. The array may be null.
-func decodeDecisions(d *json.Decoder, visit func(*lapiDecision)) error {
-	first, err := d.Token()
-	if err != nil || first == nil {
-		return err
-	}
-	if first != json.Delim('[') {
-		return errNoDecisionList
-	}
-
-	for d.More() {
-		var decision lapiDecision
-		if err := d.Decode(&decision); err != nil {
-			return err
-		}
-		visit(&decision)
-	}
-
-	_, err = d.Token()
-	return err
-}
-
-// lapiDecision is the JSON form of a decision in a LAPI response.
-type lapiDecision struct {
-	Duration  string `json:"duration"` // time remaining until expiry
-	Origin    string `json:"origin"`
-	Scenario  string `json:"scenario"`
-	Scope     string `json:"scope"`
-	Type      string `json:"type"`
-	Value     string `json:"value"`
-	Simulated bool   `json:"simulated"`
-}
-
 // fetchStream requests all decisions if full is true, and otherwise the changes since the last request. For each
 // address, the LAPI returns only the decision that expires last, and reports a deletion only when no other decision
 // remains.
-func (l *lapiClient) fetchStream(ctx context.Context, full bool) (*decisionStream, error) {
-	s := new(decisionStream)
+func (c *lapiClient) fetchStream(ctx context.Context, full bool) (*decisionStream, error) {
+	stream := new(decisionStream)
 	path := fmt.Sprintf("/v1/decisions/stream?startup=%t&scopes=ip,range", full)
-	_, err := l.do(ctx, http.MethodGet, path, nil, func(body io.Reader) error {
-		err := s.decode(body)
+	_, err := c.do(ctx, http.MethodGet, path, nil, func(body io.Reader) error {
+		err := stream.decode(body)
 		if err == io.EOF {
 			err = io.ErrUnexpectedEOF
 		}
@@ -159,30 +63,30 @@ func (l *lapiClient) fetchStream(ctx context.Context, full bool) (*decisionStrea
 		}
 		return nil
 	})
-	return s, err
+	return stream, err
 }
 
 // checkKey verifies that the LAPI accepts the API key. It avoids the stream endpoint, where any request updates the
 // key's last-used time and so makes a running agent miss updates. Since CrowdSec 1.4, a HEAD request for decisions
 // leaves that time unchanged.
-func (l *lapiClient) checkKey(ctx context.Context) error {
-	_, err := l.do(ctx, http.MethodHead, "/v1/decisions?ip=127.0.0.1", nil, nil)
+func (c *lapiClient) checkKey(ctx context.Context) error {
+	_, err := c.do(ctx, http.MethodHead, "/v1/decisions?ip=127.0.0.1", nil, nil)
 	return err
 }
 
 // do sends a request to the LAPI and treats any status of 300 or above as an error. The read callback is passed to
 // [fetch.Client.Stream] and consumes the response body.
-func (l *lapiClient) do(
+func (c *lapiClient) do(
 	ctx context.Context, method, path string, body []byte, read func(io.Reader) error,
 ) (*fetch.Response, error) {
-	req, err := http.NewRequest(method, l.url+path, bytes.NewReader(body))
+	req, err := http.NewRequest(method, c.url+path, bytes.NewReader(body))
 	if err != nil {
 		return nil, errors.New("invalid LAPI URL") // err is not wrapped, because it contains the full URL
 	}
-	req.Header.Set("X-Api-Key", l.key)
+	req.Header.Set("X-Api-Key", c.key)
 	req.Header.Set("Content-Type", "application/json")
 
-	resp, err := l.client.Stream(ctx, req, read)
+	resp, err := c.client.Stream(ctx, req, read)
 	switch {
 	case err != nil:
 		return resp, err
@@ -207,4 +111,142 @@ func readAPIKey(f Feed) (string, error) {
 	}
 	key, err := privsep.ReadKeyFile(f.KeyFile)
 	return key, hint.Add(err, newKeyHint)
+}
+
+// decisionStream holds the new and the deleted IP bans from one response of CrowdSec's local API.
+type decisionStream struct {
+	bans    []banDecision
+	deleted []netip.Prefix
+}
+
+// banDecision is a new ban from a LAPI response.
+type banDecision struct {
+	prefix   netip.Prefix
+	origin   string // where the ban came from, as reported in CrowdSec's usage metrics
+	duration time.Duration
+}
+
+// decode adds the decisions in a LAPI response to s. The response has this form, where either array may be null:
+//
+//	{"new": [{"type": "ban", "scope": "Ip", "value": "192.0.2.1", "duration": "3h59m", ...}], "deleted": [...]}
+//
+// It may hold a million decisions, so they are decoded one at a time and are not kept in their JSON form.
+func (s *decisionStream) decode(r io.Reader) error {
+	decoder := json.NewDecoder(r)
+	if first, err := decoder.Token(); err != nil || first != json.Delim('{') {
+		return cmp.Or(err, errNoDecisionList)
+	}
+
+	for decoder.More() {
+		key, err := decoder.Token()
+		if err != nil {
+			return err
+		}
+		switch key {
+		case "new":
+			err = decodeDecisions(decoder, s.addBan)
+		case "deleted":
+			err = decodeDecisions(decoder, s.addDeleted)
+		default:
+			err = decoder.Decode(new(json.RawMessage)) // skip the value
+		}
+		if err != nil {
+			return err
+		}
+	}
+
+	_, err := decoder.Token() // the closing brace
+	return err
+}
+
+// addBan adds a new decision to s, unless it is not a usable ban, is only simulated, or has expired.
+func (s *decisionStream) addBan(d *lapiDecision) {
+	p, ok := d.prefix()
+	if !ok || d.Simulated {
+		return
+	}
+	duration, err := time.ParseDuration(d.Duration)
+	if err != nil || duration <= 0 {
+		return
+	}
+
+	origin := unique.Make(d.originLabel()).Value() // many bans share few origins
+	s.bans = append(s.bans, banDecision{prefix: p, origin: origin, duration: duration})
+}
+
+func (s *decisionStream) addDeleted(d *lapiDecision) {
+	if p, ok := d.prefix(); ok {
+		s.deleted = append(s.deleted, p)
+	}
+}
+
+var errNoDecisionList = errors.New("no decision list found")
+
+// decodeDecisions calls visit for each decision in a JSON array. The array may be null.
+func decodeDecisions(decoder *json.Decoder, visit func(*lapiDecision)) error {
+	first, err := decoder.Token()
+	if err != nil || first == nil {
+		return err
+	}
+	if first != json.Delim('[') {
+		return errNoDecisionList
+	}
+
+	for decoder.More() {
+		var decision lapiDecision
+		if err := decoder.Decode(&decision); err != nil {
+			return err
+		}
+		visit(&decision)
+	}
+
+	_, err = decoder.Token() // the closing bracket
+	return err
+}
+
+// lapiDecision is the JSON form of a decision in a LAPI response.
+type lapiDecision struct {
+	Duration  string `json:"duration"` // time remaining until expiry
+	Origin    string `json:"origin"`
+	Scenario  string `json:"scenario"`
+	Scope     string `json:"scope"`
+	Type      string `json:"type"`
+	Value     string `json:"value"`
+	Simulated bool   `json:"simulated"`
+}
+
+// prefix returns the banned address or network. ok is false if the decision is not a ban or cannot apply to an SMTP
+// client.
+func (d *lapiDecision) prefix() (p netip.Prefix, ok bool) {
+	if d.Type != "ban" {
+		return p, false
+	}
+
+	var err error
+	switch strings.ToLower(d.Scope) {
+	case "ip":
+		p, err = block.ParsePrefix(d.Value)
+	case "range":
+		p, err = netip.ParsePrefix(d.Value)
+		if err == nil {
+			p, err = block.ParsePrefix(p.Masked().String())
+		}
+	default: // other scopes, such as country, AS or user name
+		return p, false
+	}
+
+	if err != nil || listfile.IsUnroutable(p) {
+		return p, false
+	}
+	isTooWide := new(block.Prefixes).Add(p) != nil
+	return p, !isTooWide
+}
+
+// originLabel returns a label for where a CrowdSec decision came from. As in CrowdSec's other bouncers, the label of a
+// subscribed blocklist includes the list's name.
+func (d *lapiDecision) originLabel() string {
+	if d.Origin == "lists" {
+		return "lists:" + d.Scenario
+	}
+	return d.Origin
 }

@@ -16,7 +16,8 @@ import (
 // Metrics" in its documentation.
 const usageReportInterval = 30 * time.Minute
 
-// usageReporter reports to CrowdSec how many packets its decisions have dropped.
+// usageReporter reports to CrowdSec how many packets its decisions have dropped, so that `cscli metrics` can show the
+// effect of each blocklist. Each report covers the time since the previous one.
 type usageReporter struct {
 	startedAt, lastSent time.Time
 	lastPacketTotal     uint64 // number of packets inspected as of the last report
@@ -43,6 +44,7 @@ type osInfo struct {
 	Version string `json:"version"`
 }
 
+// A metricsWindow holds the metrics of one period, given by its length and its end.
 type metricsWindow struct {
 	Items []metricItem `json:"items"`
 	Meta  struct {
@@ -100,36 +102,36 @@ func (u *usageReporter) send(ctx context.Context, lapi *lapiClient, f *Feeds, de
 }
 
 // usageItems returns two metrics for each combination of decision origin and IP version: the number of active
-// decisions, and the number of packets that they dropped since the last call.
-func (ds *decisionSet) usageItems(droppedPackets func(netip.Prefix) uint64) (items []metricItem) {
-	type kind struct{ origin, family string }
-	active := map[kind]int{}
-	dropped := map[kind]uint64{}
+// decisions, and the number of packets that they dropped since the last call. It marks those packets as reported.
+func (set *decisionSet) usageItems(droppedPackets func(netip.Prefix) uint64) (items []metricItem) {
+	type group struct{ origin, family string }
+	active := map[group]int{}
+	dropped := map[group]uint64{}
 
-	for p, d := range ds.decisions {
-		k := kind{d.origin, "ipv6"}
-		if p.Addr().Is4() {
-			k.family = "ipv4"
+	for prefix, d := range set.decisions {
+		key := group{d.origin, "ipv6"}
+		if prefix.Addr().Is4() {
+			key.family = "ipv4"
 		}
 
-		drops := droppedPackets(p)
+		drops := droppedPackets(prefix)
 		newDrops := drops
 		if drops >= d.reportedDrops { // a lower count means that the prefix's counter was reset by a new block
 			newDrops -= d.reportedDrops
 		}
 
-		active[k]++
-		dropped[k] += newDrops
+		active[key]++
+		dropped[key] += newDrops
 		d.reportedDrops = drops
-		ds.decisions[p] = d
+		set.decisions[prefix] = d
 	}
 
-	byName := func(a, b kind) int { return strings.Compare(a.origin+a.family, b.origin+b.family) }
-	for _, k := range slices.SortedFunc(maps.Keys(active), byName) {
-		labels := map[string]string{"origin": k.origin, "ip_type": k.family}
+	byName := func(a, b group) int { return strings.Compare(a.origin+a.family, b.origin+b.family) }
+	for _, key := range slices.SortedFunc(maps.Keys(active), byName) {
+		labels := map[string]string{"origin": key.origin, "ip_type": key.family}
 		items = append(items,
-			metricItem{Name: "active_decisions", Unit: "ip", Value: float64(active[k]), Labels: labels},
-			metricItem{Name: "dropped", Unit: "packet", Value: float64(dropped[k]), Labels: labels})
+			metricItem{Name: "active_decisions", Unit: "ip", Value: float64(active[key]), Labels: labels},
+			metricItem{Name: "dropped", Unit: "packet", Value: float64(dropped[key]), Labels: labels})
 	}
 	return items
 }

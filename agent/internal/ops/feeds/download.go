@@ -21,6 +21,12 @@ import (
 	"github.com/mxshield/mxshield/agent/listfile"
 )
 
+// This file fetches the list of a feed that has a URL or a file.
+//
+// Publishers limit how often a list may be downloaded. The times of the last and the next request are therefore kept in
+// the feed's sourceRecord, which survives restarts, and requests are conditional where possible. A file has no such
+// limit, and is polled for changes.
+
 const (
 	// maxListBytes limits the size of a list. It is enough for a million addresses. Parsing a JSON list takes ten times
 	// this much memory.
@@ -44,23 +50,24 @@ func (w *feedWorker) nextFetch(now time.Time) time.Time {
 	return w.nextFetchLocked(&r, now)
 }
 
-func (w *feedWorker) nextFetchLocked(r *sourceRecord, now time.Time) time.Time {
+// nextFetchLocked is nextFetch for a caller that holds Feeds.applyMu.
+func (w *feedWorker) nextFetchLocked(record *sourceRecord, now time.Time) time.Time {
 	if w.File != "" {
-		return r.LastRequest.Add(filePollInterval)
+		return record.LastRequest.Add(filePollInterval)
 	}
 
 	// A request time this far in the future was saved while the system clock was wrong.
-	if latest := now.Add(2 * config.MaxFeedInterval); r.NextRequest.After(latest) {
+	if latest := now.Add(2 * config.MaxFeedInterval); record.NextRequest.After(latest) {
 		return now
 	}
 
-	// Fetch as early as allowed if the list is not available locally: the feed was removed and added again, or a restart
-	// lost the list that awaited approval.
-	earliest := r.LastRequest.Add(config.MinFeedInterval)
-	if earliest.Before(r.NextRequest) && r.LastError == "" && !w.hasLocalCopy(r) {
+	// Fetch as early as allowed if the list is not available locally: the feed was removed and added again, or a
+	// restart lost the list that awaited approval.
+	earliest := record.LastRequest.Add(config.MinFeedInterval)
+	if earliest.Before(record.NextRequest) && record.LastError == "" && !w.hasLocalCopy(record) {
 		return earliest
 	}
-	return r.NextRequest
+	return record.NextRequest
 }
 
 // refresh fetches the feed's list and, if the list has changed, activates it.
@@ -72,23 +79,23 @@ func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 
 	// Persist the request time before sending the request, so that a crash loop cannot exceed the publisher's rate
 	// limit.
-	var before sourceRecord
-	err := w.updateRecord(func(r *sourceRecord) {
-		r.LastRequest = now
-		r.NextRequest = now.Add(config.MinFeedInterval)
-		before = *r
-		if !w.hasLocalCopy(r) {
-			before.clearValidators() // "304 Not Modified" would be of no use
+	var atRequest sourceRecord
+	err := w.updateRecord(func(record *sourceRecord) {
+		record.LastRequest = now
+		record.NextRequest = now.Add(config.MinFeedInterval)
+		atRequest = *record
+		if !w.hasLocalCopy(record) {
+			atRequest.clearValidators() // "304 Not Modified" would be of no use
 		}
 	})
 	if err != nil {
-		_ = w.updateRecord(func(r *sourceRecord) {
-			r.recordFailure(now, "download skipped: cannot write the state file")
+		_ = w.updateRecord(func(record *sourceRecord) {
+			record.recordFailure(now, "download skipped: cannot write the state file")
 		})
 		return
 	}
 
-	resp, err := w.download(ctx, &before)
+	resp, err := w.download(ctx, &atRequest)
 	if ctx.Err() != nil {
 		return
 	}
@@ -98,46 +105,48 @@ func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 	}
 
 	// A write error is ignored, because the component that writes the state file already warns about a full disk.
-	_ = w.updateRecord(func(r *sourceRecord) {
+	_ = w.updateRecord(func(record *sourceRecord) {
 		if err != nil {
-			w.scheduleRetry(r, err, now)
+			w.scheduleRetry(record, err, now)
 			return
 		}
 
-		r.NextRequest = now.Add(w.Interval + rand.N(w.Interval/10))
-		if list == nil {
-			w.confirmUnchanged(r, now)
+		jitter := rand.N(w.Interval / 10)
+		record.NextRequest = now.Add(w.Interval + jitter)
+		if list == nil { // not modified
+			w.confirmUnchanged(record, now)
 			return
 		}
-		r.ETag = resp.Header.Get("ETag")
-		r.LastModified = resp.Header.Get("Last-Modified")
-		w.submitList(r, list, now)
+		record.ETag = resp.Header.Get("ETag")
+		record.LastModified = resp.Header.Get("Last-Modified")
+		w.submitList(record, list, now)
 	})
 }
 
 // hasLocalCopy reports whether the agent still has the last version of the list that it fetched, either active or
 // awaiting approval.
-func (w *feedWorker) hasLocalCopy(r *sourceRecord) bool {
-	if r.Pending != nil {
+func (w *feedWorker) hasLocalCopy(record *sourceRecord) bool {
+	if record.Pending != nil {
 		return w.pendingList != nil
 	}
 	_, ok := w.activeList()
 	return ok
 }
 
-// download requests the feed's list. If r has cache validators, the request is conditional (RFC 9110, section 13.1).
-func (w *feedWorker) download(ctx context.Context, r *sourceRecord) (*fetch.Response, error) {
+// download requests the feed's list. If record has cache validators, the request is conditional (RFC 9110,
+// section 13.1).
+func (w *feedWorker) download(ctx context.Context, record *sourceRecord) (*fetch.Response, error) {
 	req, err := http.NewRequest(http.MethodGet, w.URL, nil)
 	if err != nil {
 		return nil, errors.New("invalid URL") // err is not wrapped, because it contains the full URL
 	}
 
 	req.Close = true
-	if r.ETag != "" {
-		req.Header.Set("If-None-Match", r.ETag)
+	if record.ETag != "" {
+		req.Header.Set("If-None-Match", record.ETag)
 	}
-	if r.LastModified != "" {
-		req.Header.Set("If-Modified-Since", r.LastModified)
+	if record.LastModified != "" {
+		req.Header.Set("If-Modified-Since", record.LastModified)
 	}
 	return w.newClient().Do(ctx, req)
 }
@@ -193,18 +202,21 @@ func parseList(text []byte) (*block.FeedList, error) {
 	return list, nil
 }
 
-// scheduleRetry records a failed download and sets the time of the next attempt.
-func (w *feedWorker) scheduleRetry(r *sourceRecord, err error, now time.Time) {
-	doublings := min(r.Failures, 10)
+// scheduleRetry records a failed download and sets the time of the next attempt. The delay starts at the shortest
+// refresh interval that the config allows, and doubles with each failure up to the feed's own interval. A Retry-After
+// header may extend it. If the server was not reached, the attempt did not count against its rate limit, so the delay
+// is shorter.
+func (w *feedWorker) scheduleRetry(record *sourceRecord, err error, now time.Time) {
+	doublings := min(record.Failures, 10)
 	wait := min(config.MinFeedInterval<<doublings, max(w.Interval, config.MinFeedInterval))
-	if later, ok := errors.AsType[*fetch.RetryAfterError](err); ok {
-		wait = max(wait, time.Until(later.Until))
+	if retryAfter, ok := errors.AsType[*fetch.RetryAfterError](err); ok {
+		wait = max(wait, time.Until(retryAfter.Until))
 	} else if errors.Is(err, fetch.ErrNotReached) {
 		wait = min(unreachableRetryInterval<<doublings, config.MinFeedInterval)
 	}
 
-	r.recordFailure(now, shortError(err))
-	r.NextRequest = now.Add(wait)
+	record.recordFailure(now, shortError(err))
+	record.NextRequest = now.Add(wait)
 }
 
 // shortError formats err as a single line that is short enough for the status output.
@@ -216,7 +228,8 @@ func shortError(err error) string {
 	return text
 }
 
-// pollFile reads a file feed if the file has changed.
+// pollFile reads a file feed if the file has changed. The file's modification time and size serve as its version, which
+// the record keeps in place of an ETag.
 func (w *feedWorker) pollFile(now time.Time) {
 	version := ""
 	info, err := os.Stat(w.File)
@@ -227,10 +240,10 @@ func (w *feedWorker) pollFile(now time.Time) {
 		version = fmt.Sprint(info.ModTime().UnixNano(), " ", info.Size())
 	}
 
-	_ = w.updateRecord(func(r *sourceRecord) {
-		r.LastRequest = now
-		if err == nil && version == r.ETag && w.hasLocalCopy(r) {
-			w.confirmUnchanged(r, now)
+	_ = w.updateRecord(func(record *sourceRecord) {
+		record.LastRequest = now
+		if err == nil && version == record.ETag && w.hasLocalCopy(record) {
+			w.confirmUnchanged(record, now)
 			return
 		}
 
@@ -239,19 +252,21 @@ func (w *feedWorker) pollFile(now time.Time) {
 			list, err = w.readFile()
 		}
 		if err != nil {
-			r.recordFailure(now, shortError(err))
+			record.recordFailure(now, shortError(err))
 			return
 		}
-		r.ETag = version
-		w.submitList(r, list, now)
+		record.ETag = version
+		w.submitList(record, list, now)
 	})
 }
 
+// readFile reads the feed's file, and turns a panic of the parser into an error.
 func (w *feedWorker) readFile() (list *block.FeedList, err error) {
 	defer w.feeds.recoverPanic(&err)
 	return readFile(w.File)
 }
 
+// readFile reads and parses the list in a regular file.
 func readFile(path string) (*block.FeedList, error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // O_NONBLOCK avoids blocking on a FIFO
 	if err != nil {

@@ -31,50 +31,52 @@ func (f *Feeds) removeExpired(now time.Time) {
 	f.applyMu.Lock()
 	defer f.applyMu.Unlock()
 
-	for _, l := range f.opts.Table.Lists() {
-		if len(l.Expiries) > 0 && slices.Min(l.Expiries) <= now.Unix() {
-			f.removePrefixes(&l, func(i int, _ netip.Prefix) bool { return hasExpired(&l, i, now) })
+	for _, list := range f.opts.Table.Lists() {
+		if len(list.Expiries) > 0 && slices.Min(list.Expiries) <= now.Unix() {
+			f.removePrefixes(&list, func(i int, _ netip.Prefix) bool { return hasExpired(&list, i, now) })
 		}
 	}
 }
 
-// hasExpired reports whether the prefix with index i has its own expiry and has reached it.
-func hasExpired(l *block.FeedList, i int, now time.Time) bool {
-	return l.Expiries != nil && l.Expiries[i] <= now.Unix()
+// hasExpired reports whether the prefix with index i has its own expiry and has reached it. Expiries is either nil, or
+// has a Unix time for each prefix in the order of the list.
+func hasExpired(list *block.FeedList, i int, now time.Time) bool {
+	return list.Expiries != nil && list.Expiries[i] <= now.Unix()
 }
 
-// prefixesOf yields the prefixes of a list with their indexes in l.Expiries.
-func prefixesOf(l *block.FeedList) iter.Seq2[int, netip.Prefix] {
+// prefixesOf yields the prefixes of a list with their indexes in list.Expiries.
+func prefixesOf(list *block.FeedList) iter.Seq2[int, netip.Prefix] {
 	return func(yield func(int, netip.Prefix) bool) {
 		i := -1
-		l.List.Each(func(p netip.Prefix) bool {
+		list.List.Each(func(p netip.Prefix) bool {
 			i++
 			return yield(i, p)
 		})
 	}
 }
 
-// removePrefixes replaces the active list l with a copy that lacks the prefixes for which remove returns true. That
+// removePrefixes replaces an active list with a copy that lacks the prefixes for which remove returns true. That
 // needs no approval, and does not renew the list. The caller must hold f.applyMu.
-func (f *Feeds) removePrefixes(l *block.FeedList, remove func(i int, p netip.Prefix) bool) {
-	rest := *l
-	rest.List = block.Prefixes{}
-	rest.Expiries = nil
-	for i, p := range prefixesOf(l) {
+func (f *Feeds) removePrefixes(list *block.FeedList, remove func(i int, p netip.Prefix) bool) {
+	kept := *list
+	kept.List = block.Prefixes{}
+	kept.Expiries = nil
+	for i, p := range prefixesOf(list) {
 		if remove(i, p) {
 			continue
 		}
-		_ = rest.List.Add(p) // cannot fail: p comes from a valid list
-		if l.Expiries != nil {
-			rest.Expiries = append(rest.Expiries, l.Expiries[i])
+		_ = kept.List.Add(p) // cannot fail: p comes from a valid list
+		if list.Expiries != nil {
+			kept.Expiries = append(kept.Expiries, list.Expiries[i])
 		}
 	}
 
-	if rest.List.Len() == l.List.Len() {
+	if kept.List.Len() == list.List.Len() {
 		return
 	}
 
-	if _, err := f.opts.Table.Put(rest); err != nil {
-		f.opts.Log.Warn("cannot remove ended CrowdSec decisions; they are still enforced", "feed", l.Name, "error", err)
+	if _, err := f.opts.Table.Put(kept); err != nil {
+		f.opts.Log.Warn("cannot remove ended CrowdSec decisions; they are still enforced",
+			"feed", list.Name, "error", err)
 	}
 }

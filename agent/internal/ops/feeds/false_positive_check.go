@@ -9,6 +9,16 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
+// This file protects against a bad update of a feed, such as a truncated download or a list that includes a large mail
+// provider by mistake. A new list is held for an operator's approval if it
+//
+//   - lists many known senders, which are clients whose mail was recently accepted,
+//   - covers a whole network of a provider on the allowlist,
+//   - covers a large share of all IP addresses, or many more than before, or
+//   - has many more or many fewer prefixes than before.
+//
+// An approval also covers similar later versions, so that the operator is not asked again at each download.
+
 // Impact describes the legitimate senders that appear on a blocklist.
 type Impact struct {
 	// KnownSenders holds the listed addresses from which mail was recently accepted. The blocklist is not enforced
@@ -41,12 +51,14 @@ func computeListStats(list *block.Prefixes, impact *Impact) listStats {
 // IPv6, the space counted is the five /12 networks that the regional registries received in 2006, because they contain
 // most hosts (IANA, "IPv6 Global Unicast Address Assignments").
 func addressShare(list *block.Prefixes) float64 {
+	const ipv6NetworkBits, ipv6Networks = 12, 5
+
 	var v4, v6 float64
 	for p := range list.Each {
 		if p.Addr().Is4() {
-			v4 += math.Ldexp(1, -p.Bits())
+			v4 += math.Ldexp(1, -p.Bits()) // a /8 is 2^-8 of the space
 		} else {
-			v6 += math.Ldexp(1, 12-p.Bits()) / 5
+			v6 += math.Ldexp(1, ipv6NetworkBits-p.Bits()) / ipv6Networks
 		}
 	}
 	return max(v4, v6)
@@ -101,6 +113,7 @@ func approvalReason(current listStats, impact *Impact, previous, approved listSt
 		}
 	}
 
+	// approved.Prefixes is set only between an approval and the activation of that list.
 	before := cmp.Or(approved.Prefixes, previous.Prefixes)
 	hasGrown := isMuchLarger(current.Prefixes, before, toleratedPrefixDelta)
 	hasShrunk := isMuchLarger(before, current.Prefixes, toleratedPrefixDelta)

@@ -10,7 +10,10 @@
 //
 // After any failure, the last good list stays active. It expires a week after it was last confirmed to be current, or
 // immediately when its source is removed from the config. expiry.go ends single prefixes that have their own expiry.
-// source_record.go defines the state that survives restarts.
+// worker.go runs these steps for one feed, and source_record.go defines the state that survives restarts.
+//
+// The source of a feed is its URL, file or CrowdSec API. Lists and records belong to a hash of the source, not to the
+// feed's name, so a feed can be renamed without being fetched again.
 package feeds
 
 import (
@@ -19,7 +22,6 @@ import (
 	"errors"
 	"log/slog"
 	"maps"
-	"math/rand/v2"
 	"net/netip"
 	"runtime/debug"
 	"slices"
@@ -73,15 +75,6 @@ type Feeds struct {
 	records map[string]sourceRecord // state of each feed, keyed by Feed.SourceHash
 }
 
-// feedWorker fetches one configured feed.
-type feedWorker struct {
-	Feed
-	feeds *Feeds
-
-	// pendingList is the list that awaits approval. It is nil after a restart. Feeds.applyMu guards it.
-	pendingList *block.FeedList
-}
-
 // New returns a Feeds with the saved state restored. Call Run to start fetching.
 func New(o Options) *Feeds {
 	f := &Feeds{opts: o, configChanged: wake.New(), records: decodeRecords(o.Saved)}
@@ -90,13 +83,14 @@ func New(o Options) *Feeds {
 }
 
 // Configure replaces the set of feeds after a config reload.
-func (f *Feeds) Configure(list []Feed) {
+func (f *Feeds) Configure(feeds []Feed) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 
+	// A feed whose settings are unchanged keeps its worker.
 	old := f.workers
 	f.workers = nil
-	for _, feed := range list {
+	for _, feed := range feeds {
 		i := slices.IndexFunc(old, func(w *feedWorker) bool { return w.Feed == feed })
 		if i >= 0 {
 			f.workers = append(f.workers, old[i])
@@ -119,13 +113,15 @@ func (f *Feeds) Run(ctx context.Context) {
 	g, ctx := task.WithContext(ctx)
 	defer g.Wait()
 
-	running := map[*feedWorker]func(){}
+	running := map[*feedWorker]func(){} // the function that stops each worker
 	defer func() {
 		for _, stop := range running {
 			stop()
 		}
 	}()
 
+	// After each change of the config, stop the obsolete workers before their lists are removed, and then start the new
+	// ones.
 	for {
 		workers := f.currentWorkers()
 		for w, stop := range running {
@@ -175,16 +171,14 @@ func (f *Feeds) SyncWithConfig(now time.Time) {
 	for _, list := range f.opts.Table.Lists() {
 		w := findWorker(workers, list.Source)
 		switch {
-		case list.Source == "": // a manual list
-			continue
+		case list.Source == "": // an operator has uploaded the list
 		case w == nil:
 			f.opts.Log.Info("feed removed because it is no longer in the config", "feed", list.Name)
+			f.opts.Table.Remove(list.Name)
 		case w.Name != list.Name:
 			renamed = append(renamed, list)
-		default:
-			continue
+			f.opts.Table.Remove(list.Name)
 		}
-		f.opts.Table.Remove(list.Name)
 	}
 
 	// Lists are added under their new names only after all old names were removed, because two feeds may have swapped
@@ -193,6 +187,7 @@ func (f *Feeds) SyncWithConfig(now time.Time) {
 		f.renameList(list, findWorker(workers, list.Source))
 	}
 
+	// Forget the sources that were removed long ago.
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	maps.DeleteFunc(f.records, func(source string, r sourceRecord) bool {
@@ -210,52 +205,16 @@ func findWorker(workers []*feedWorker, sourceHash string) *feedWorker {
 	return nil
 }
 
-// renameList activates l under the name that its feed now has in the config.
-func (f *Feeds) renameList(l block.FeedList, w *feedWorker) {
+// renameList activates list under the name that its feed now has in the config.
+func (f *Feeds) renameList(list block.FeedList, w *feedWorker) {
 	if _, found := w.activeList(); found { // the agent stopped halfway through an earlier rename
 		return
 	}
-	f.opts.Log.Info("feed renamed", "feed", w.Name, "before", l.Name)
-	l.Name = w.Name
-	if _, err := f.opts.Table.Put(l); err != nil {
-		f.opts.Log.Warn("cannot rename feed", "feed", l.Name, "error", err)
+	f.opts.Log.Info("feed renamed", "feed", w.Name, "before", list.Name)
+	list.Name = w.Name
+	if _, err := f.opts.Table.Put(list); err != nil {
+		f.opts.Log.Warn("cannot rename feed", "feed", list.Name, "error", err)
 	}
-}
-
-// loadRecord returns a copy of the record for the feed's source.
-func (w *feedWorker) loadRecord() sourceRecord {
-	w.feeds.mu.Lock()
-	defer w.feeds.mu.Unlock()
-	return w.feeds.records[w.SourceHash()]
-}
-
-// updateRecord applies change to the record of the feed's source, and returns once the record is on disk. It holds
-// Feeds.applyMu, so only one list is activated at a time.
-//
-// The write is skipped if only LastConfirmed has changed. For file and CrowdSec feeds, which are polled frequently, it
-// is also skipped if only request and activation times or the failure count have changed.
-func (w *feedWorker) updateRecord(change func(r *sourceRecord)) error {
-	f := w.feeds
-	f.applyMu.Lock()
-	defer f.applyMu.Unlock()
-
-	r := w.loadRecord()
-	before := r
-	change(&r)
-	encoded, err := f.setRecord(w.SourceHash(), r)
-
-	// Ignore the changes that do not justify a write.
-	before.LastConfirmed = r.LastConfirmed
-	if w.URL == "" {
-		before.LastRequest = r.LastRequest
-		before.Failures = r.Failures
-		before.LastAssessed = r.LastAssessed
-		before.LastActivated = r.LastActivated
-	}
-	if err != nil || r == before {
-		return err
-	}
-	return f.opts.Save(encoded)
 }
 
 // setRecord replaces the record of a source and returns all records encoded as JSON.
@@ -271,45 +230,5 @@ func (f *Feeds) recoverPanic(err *error) {
 	if v := recover(); v != nil {
 		f.opts.Panics.Record("feed", v, debug.Stack())
 		*err = errors.New("internal error while parsing the list")
-	}
-}
-
-// activeList returns the list that is currently enforced for this feed.
-func (w *feedWorker) activeList() (block.FeedList, bool) {
-	for _, l := range w.feeds.opts.Table.Lists() {
-		if l.Name == w.Name && l.Source == w.SourceHash() {
-			return l, true
-		}
-	}
-	return block.FeedList{}, false
-}
-
-// startupJitter is the maximum random delay before a feed's first download. It spreads the load on the publisher when
-// many hosts start at the same time.
-const startupJitter = time.Minute
-
-// run refreshes the list periodically until ctx is canceled.
-func (w *feedWorker) run(ctx context.Context) {
-	if w.LAPI != "" {
-		w.pollCrowdSec(ctx)
-		return
-	}
-
-	notBefore := time.Now()
-	if w.URL != "" {
-		notBefore = notBefore.Add(rand.N(startupJitter))
-	}
-
-	for {
-		now := time.Now()
-		wait := max(w.nextFetch(now).Sub(now), notBefore.Sub(now))
-		if wait <= 0 {
-			w.refresh(ctx, now)
-			wait = time.Second
-		}
-
-		if !task.Sleep(ctx, min(wait, time.Minute)) { // wakes each minute to notice clock changes and suspends
-			return
-		}
 	}
 }

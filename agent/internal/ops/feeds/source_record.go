@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// sourceRecord is the state of a feed source that survives restarts.
+// sourceRecord is the state of a feed source that survives restarts. It keeps the agent within the publisher's rate
+// limit, and remembers failures and approvals. The list itself is stored separately.
 type sourceRecord struct {
 	LastRequest   time.Time `json:"asked,omitzero"`   // time of the last request
 	NextRequest   time.Time `json:"next,omitzero"`    // earliest time of the next request

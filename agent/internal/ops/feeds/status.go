@@ -35,7 +35,8 @@ const (
 	maxMissedRefreshes  = 3
 )
 
-// Warning returns a warning for the operator, or "" if the feed needs no attention.
+// Warning returns a warning for the operator, or "" if the feed needs no attention. A feed needs attention if an update
+// awaits approval, or if it has been failing for some time.
 func (s *State) Warning(now time.Time) string {
 	if s.Pending != nil {
 		meanwhile := "the feed blocks nothing until then"
@@ -50,26 +51,26 @@ func (s *State) Warning(now time.Time) string {
 		return ""
 	}
 
-	what := "has failed to load"
+	problem := "has failed to load"
 	since := s.LastConfirmed
-	limit := failureWarningDelay
+	warnAfter := failureWarningDelay
 	switch {
 	case !s.Active:
-		what = "has had no list to enforce"
+		problem = "has had no list to enforce"
 		since = s.FailingSince
 	case s.URL != "":
-		what = "has not been updated"
-		limit = maxMissedRefreshes * s.Interval
+		problem = "has not been updated"
+		warnAfter = maxMissedRefreshes * s.Interval
 	}
-	if now.Sub(since) < limit {
+	if now.Sub(since) < warnAfter {
 		return ""
 	}
 
 	return fmt.Sprintf("feed %s %s since %s: %s: %s",
-		s.Name, what, since.Local().Format("2006-01-02 15:04 MST"), s.Location(), s.LastError)
+		s.Name, problem, since.Local().Format("2006-01-02 15:04 MST"), s.Location(), s.LastError)
 }
 
-// formatKnownSenders formats the known senders on a pending list for a warning.
+// formatKnownSenders formats the known senders on a pending list for a warning, as in " (192.0.2.1, 192.0.2.7, ...)".
 func formatKnownSenders(pending *PendingList) string {
 	if len(pending.Senders) == 0 {
 		return ""

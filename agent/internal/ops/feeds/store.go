@@ -24,8 +24,13 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Store keeps each feed in a file next to the state file, in the format that store.ReadFeed reads. It implements
-// control.FeedAgent.
+// Store keeps the feeds in the block table and on disk. It implements control.FeedAgent.
+//
+// A feed is either configured, so that Fetcher keeps it up to date, or manual, which means that an operator has
+// uploaded it. Each is saved in a file next to the state file, in the format that store.ReadFeed reads.
+//
+// A feed never blocks its known senders. These are the listed clients that have mail credit, because their mail was
+// recently accepted. They are determined whenever a list is activated, and are stored with it.
 type Store struct {
 	opts StoreOptions
 	dir  string
@@ -71,47 +76,8 @@ func NewStore(o StoreOptions) *Store {
 	return s
 }
 
-// rewriteAll writes all feed files again after the state directory was removed.
-func (s *Store) rewriteAll() error {
-	s.filesMu.Lock()
-	defer s.filesMu.Unlock()
-
-	for _, list := range s.opts.Table.FeedLists() {
-		if s.unloaded[list.Name] {
-			continue
-		}
-		if err := s.writeFile(list); err != nil && !errors.Is(err, diskio.ErrStalled) {
-			return err
-		}
-	}
-	return nil
-}
-
-func (s *Store) writeFile(list block.FeedList) error {
-	path := s.Path(list.Name)
-	return s.writes.Do(path, store.StallTimeout, func() error { return store.WriteFeed(path, &list) })
-}
-
-func (s *Store) removeFile(name string) error {
-	return s.writes.Do(s.Path(name), store.StallTimeout, func() error {
-		if err := os.Remove(s.Path(name)); !os.IsNotExist(err) {
-			return err
-		}
-		return nil
-	})
-}
-
 // Path returns the path of the file that holds the named feed.
 func (s *Store) Path(name string) string { return filepath.Join(s.dir, name+store.FeedSuffix) }
-
-// firstPrefixes returns up to limit prefixes of a set, as a sample for display.
-func firstPrefixes(all *block.Prefixes, limit int) (list []netip.Prefix) {
-	all.Each(func(p netip.Prefix) bool {
-		list = append(list, p)
-		return len(list) < limit
-	})
-	return list
-}
 
 // KnownSendersIn returns the sources with mail credit that list covers, wholly or in part.
 func (s *Store) KnownSendersIn(list *block.Prefixes) (known block.Prefixes) {
@@ -119,6 +85,7 @@ func (s *Store) KnownSendersIn(list *block.Prefixes) (known block.Prefixes) {
 		return known
 	}
 
+	// A source is an IPv4 address or an IPv6 network, such as a /64. First find those that the list covers wholly.
 	// Add cannot fail here, because it rejects only wide networks.
 	notCovered := map[netip.Prefix]bool{}
 	for source := range s.opts.History.WithAcceptedMail {
@@ -132,7 +99,8 @@ func (s *Store) KnownSendersIn(list *block.Prefixes) (known block.Prefixes) {
 		return known
 	}
 
-	for p := range list.Each { // a list may name single addresses of an IPv6 source
+	// The list may also name single addresses within an IPv6 source.
+	for p := range list.Each {
 		if source := s.opts.Block.SourceOf(p.Addr()); notCovered[source] {
 			_ = known.Add(source)
 			delete(notCovered, source)
@@ -160,7 +128,8 @@ func (s *Store) SetFeed(user string, req control.FeedRequest, list block.Prefixe
 		Prefixes: list.Len(),
 		Known:    known.Len(),
 	}}
-	done.Known = firstPrefixes(&known, 100)
+	const maxKnownShown = 100
+	done.Known = firstPrefixes(&known, maxKnownShown)
 	if req.DryRun {
 		return done, nil
 	}
@@ -170,19 +139,41 @@ func (s *Store) SetFeed(user string, req control.FeedRequest, list block.Prefixe
 		feed.Until = now.Add(req.For).Round(time.Second)
 	}
 
-	saved, err := s.setAndWrite(&feed, now)
+	result, err := s.setAndWrite(&feed, now)
 	if err != nil {
 		return done, err
 	}
-	done.Feed = saved.info
-	if saved.enforceErr != nil {
-		s.opts.Warnings.WarnUnenforced(saved.enforceErr)
-		done.Unenforced = saved.enforceErr.Error()
+	done.Feed = result.info
+	if result.enforceErr != nil {
+		s.opts.Warnings.WarnUnenforced(result.enforceErr)
+		done.Unenforced = result.enforceErr.Error()
 	}
 
 	summary := fmt.Sprintf("%s: %s, %s exempted",
 		req.Name, hint.Count(done.Feed.Prefixes, "prefix", "prefixes"), countKnownSenders(done.Feed.Known))
-	return done, s.recordManualChange(user, summary, saved.writeErr)
+	return done, s.recordManualChange(user, summary, result.writeErr)
+}
+
+// RemoveFeed removes a feed that an operator added manually.
+func (s *Store) RemoveFeed(user, name string) error {
+	if err := s.rejectIfConfigured(name); err != nil {
+		return err
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	found, enforceErr, writeErr := s.removeFeedAndFile(name, time.Now())
+	if !found {
+		return &control.Error{
+			Status: http.StatusNotFound,
+			Text:   fmt.Sprintf("unknown feed %.64q", name),
+			Hint:   "run `mxshieldctl feed list` to see all feeds",
+		}
+	}
+
+	s.opts.Warnings.WarnUnenforced(enforceErr)
+	return s.recordManualChange(user, name+": removed", writeErr)
 }
 
 // recordManualChange records an operator's command in the state file. writeErr is the error from changing the feed's
@@ -193,24 +184,6 @@ func (s *Store) recordManualChange(user, summary string, writeErr error) error {
 		return s.opts.State.WrapWriteError(writeErr)
 	}
 	return s.opts.State.Sync()
-}
-
-func countKnownSenders(n int) string {
-	return hint.Count(n, "client with mail credit", "clients with mail credit")
-}
-
-// rejectIfFull returns an error if a feed with this name would exceed the limit on the number of feeds.
-func (s *Store) rejectIfFull(name string) error {
-	active := s.opts.Table.Feeds()
-	isReplacement := slices.ContainsFunc(active, func(f block.FeedInfo) bool { return f.Name == name })
-	if len(active) < block.MaxFeeds || isReplacement {
-		return nil
-	}
-	return &control.Error{
-		Status: http.StatusConflict,
-		Text:   fmt.Sprintf("too many feeds (the limit is %d)", block.MaxFeeds),
-		Hint:   "remove a feed with `mxshieldctl feed remove NAME`, or merge several lists into one",
-	}
 }
 
 // A setResult describes a feed that the block table has accepted. Either of the later steps may still have failed.
@@ -248,38 +221,75 @@ func (s *Store) setAndWrite(feed *block.FeedList, now time.Time) (result setResu
 	return setResult{info: info, enforceErr: err, writeErr: writeErr}, nil
 }
 
+// rejectIfFull returns an error if a feed with this name would exceed the limit on the number of feeds.
+func (s *Store) rejectIfFull(name string) error {
+	active := s.opts.Table.Feeds()
+	isReplacement := slices.ContainsFunc(active, func(f block.FeedInfo) bool { return f.Name == name })
+	if len(active) < block.MaxFeeds || isReplacement {
+		return nil
+	}
+	return &control.Error{
+		Status: http.StatusConflict,
+		Text:   fmt.Sprintf("too many feeds (the limit is %d)", block.MaxFeeds),
+		Hint:   "remove a feed with `mxshieldctl feed remove NAME`, or merge several lists into one",
+	}
+}
+
 // removeFeedAndFile removes a feed from the block table and deletes its file. An error from the block table is returned
-// as err, and an error from deleting the file as writeErr.
-func (s *Store) removeFeedAndFile(name string, now time.Time) (found bool, err, writeErr error) {
+// as enforceErr, and an error from deleting the file as writeErr. A feed that has only a file also counts as found.
+func (s *Store) removeFeedAndFile(name string, now time.Time) (found bool, enforceErr, writeErr error) {
 	s.filesMu.Lock()
 	defer s.filesMu.Unlock()
 
-	found, err = s.opts.Table.RemoveFeed(name, now)
+	found, enforceErr = s.opts.Table.RemoveFeed(name, now)
 	if !found && !s.unloaded[name] {
-		return false, err, nil
+		return false, enforceErr, nil
 	}
 	s.discardSavedLocked(name)
-	return true, err, s.removeFile(name)
+	return true, enforceErr, s.removeFile(name)
 }
 
-// RemoveFeed removes a feed that an operator added manually.
-func (s *Store) RemoveFeed(user, name string) error {
-	if err := s.rejectIfConfigured(name); err != nil {
-		return err
-	}
+// rewriteAll writes all feed files again after the state directory was removed.
+func (s *Store) rewriteAll() error {
+	s.filesMu.Lock()
+	defer s.filesMu.Unlock()
 
-	s.mu.Lock()
-	defer s.mu.Unlock()
-
-	found, err, writeErr := s.removeFeedAndFile(name, time.Now())
-	if !found {
-		return &control.Error{
-			Status: http.StatusNotFound,
-			Text:   fmt.Sprintf("unknown feed %.64q", name),
-			Hint:   "run `mxshieldctl feed list` to see all feeds",
+	for _, list := range s.opts.Table.FeedLists() {
+		if s.unloaded[list.Name] { // the table may have only part of the list
+			continue
+		}
+		if err := s.writeFile(list); err != nil && !errors.Is(err, diskio.ErrStalled) {
+			return err
 		}
 	}
+	return nil
+}
 
-	s.opts.Warnings.WarnUnenforced(err)
-	return s.recordManualChange(user, name+": removed", writeErr)
+// writeFile saves a list. If the disk hangs, it returns diskio.ErrStalled, and the write continues in the background.
+func (s *Store) writeFile(list block.FeedList) error {
+	path := s.Path(list.Name)
+	return s.writes.Do(path, store.StallTimeout, func() error { return store.WriteFeed(path, &list) })
+}
+
+// removeFile deletes the file of the named feed, if there is one.
+func (s *Store) removeFile(name string) error {
+	return s.writes.Do(s.Path(name), store.StallTimeout, func() error {
+		if err := os.Remove(s.Path(name)); !os.IsNotExist(err) {
+			return err
+		}
+		return nil
+	})
+}
+
+// firstPrefixes returns up to limit prefixes of a set, as a sample for display.
+func firstPrefixes(all *block.Prefixes, limit int) (list []netip.Prefix) {
+	all.Each(func(p netip.Prefix) bool {
+		list = append(list, p)
+		return len(list) < limit
+	})
+	return list
+}
+
+func countKnownSenders(n int) string {
+	return hint.Count(n, "client with mail credit", "clients with mail credit")
 }

@@ -65,11 +65,13 @@ func (s *Store) Lists() []block.FeedList { return s.opts.Table.FeedLists() }
 // Assess reports which known senders and allowlisted networks a list covers.
 func (s *Store) Assess(list *block.Prefixes) Impact {
 	impact := Impact{KnownSenders: s.KnownSendersIn(list), TotalSenders: s.opts.History.SenderCount()}
-	for _, never := range s.opts.Table.Never() {
-		isProvider := never.Sender && config.IsDNSAllow(never.Rule)
-		isNetwork := never.Prefix.Bits() < block.SourceOf(never.Prefix.Addr(), block.SourceBits6).Bits()
-		if isProvider && isNetwork && list.Covers(never.Prefix) {
-			impact.AllowRule = never.Rule
+	// Look for a network of a mail provider on the allowlist, such as one from spf:example.org, that the list covers.
+	// A single listed host of a provider is not suspicious.
+	for _, allowed := range s.opts.Table.Never() {
+		isProvider := allowed.Sender && config.IsDNSAllow(allowed.Rule)
+		isNetwork := allowed.Prefix.Bits() < block.SourceOf(allowed.Prefix.Addr(), block.SourceBits6).Bits()
+		if isProvider && isNetwork && list.Covers(allowed.Prefix) {
+			impact.AllowRule = allowed.Rule
 			break
 		}
 	}
@@ -93,8 +95,8 @@ func (s *Store) Put(list block.FeedList) (stored bool, err error) {
 
 // Remove removes a feed that is no longer configured.
 func (s *Store) Remove(name string) {
-	_, err, writeErr := s.removeFeedAndFile(name, time.Now())
-	s.opts.Warnings.WarnUnenforced(err)
+	_, enforceErr, writeErr := s.removeFeedAndFile(name, time.Now())
+	s.opts.Warnings.WarnUnenforced(enforceErr)
 	if writeErr != nil {
 		s.opts.Log.Warn("cannot delete feed file", "feed", name, "error", writeErr)
 	}
@@ -119,9 +121,10 @@ func (s *Store) totalPackets() (total uint64) {
 // Feeds returns the active feeds and the configured feeds that are not active yet.
 func (s *Store) Feeds() (list []control.Feed) {
 	for _, l := range s.opts.Table.FeedLists() {
-		list = append(list, control.Feed{FeedInfo: l.Info(), Senders: firstPrefixes(&l.Known, 10)})
+		list = append(list, control.Feed{FeedInfo: l.Info(), Senders: firstPrefixes(&l.Known, maxSampleSenders)})
 	}
 
+	// Add what the fetcher knows about each configured feed.
 	for _, state := range s.Fetcher.States() {
 		i := slices.IndexFunc(list, func(f control.Feed) bool { return f.Name == state.Name })
 		if i < 0 {
@@ -161,7 +164,7 @@ func (s *Store) Status(to *control.Status, warnings map[string]string) {
 
 // rejectIfConfigured returns an error if the feed is defined in the config and so cannot be changed manually.
 func (s *Store) rejectIfConfigured(name string) error {
-	if !slices.ContainsFunc(s.Fetcher.States(), func(s State) bool { return s.Name == name }) {
+	if !slices.ContainsFunc(s.Fetcher.States(), func(feed State) bool { return feed.Name == name }) {
 		return nil
 	}
 	return &control.Error{
@@ -180,7 +183,7 @@ func (s *Store) AcceptFeed(user, name string) (control.Done, error) {
 	}
 
 	words := "update of feed " + name + " approved"
-	if next.IsZero() {
+	if next.IsZero() { // the approved list was still in memory
 		words += " and activated"
 		for _, feed := range s.Feeds() {
 			if feed.Name == name && feed.Known > 0 {

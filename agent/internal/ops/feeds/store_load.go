@@ -11,8 +11,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// This file restores the saved feeds at startup. The block table must know the feeds' rules in the pinned BPF maps
-// before it writes to them. If a file is slow or unreadable, the table therefore adopts those rules in its place.
+// This file restores the saved feeds at startup.
+//
+// The BPF maps are pinned, so they still hold the feeds' rules from before the restart. The block table must know those
+// rules before it writes to the maps, or it would remove them. Normally it learns them from the feed files. If a file
+// is slow or unreadable, the table instead adopts the rules that it finds in the maps as the feed's content, until the
+// file has been read or the feed is replaced.
 
 // loadTimeout is how long the start waits for the feed files. A million addresses take about a tenth of a second.
 const loadTimeout = time.Second
@@ -31,21 +35,22 @@ func (s *Store) Load(now time.Time) {
 
 	s.filesMu.Lock()
 	defer s.filesMu.Unlock()
-	var names []block.FeedList
+
+	var placeholders []block.FeedList
 	for _, path := range files {
 		name := strings.TrimSuffix(filepath.Base(path), store.FeedSuffix)
-		names = append(names, block.FeedList{Name: name})
+		placeholders = append(placeholders, block.FeedList{Name: name})
 		s.unloaded[name] = true
 	}
 
 	result := make(chan []savedFeed, 1)
-	go func() { result <- s.readFiles(names) }() // nothing waits for this goroutine, because the disk may hang
+	go func() { result <- s.readFiles(placeholders) }() // nothing waits for this goroutine, because the disk may hang
 	select {
 	case saved := <-result:
 		s.restoreLocked(saved, now)
 	case <-time.After(loadTimeout):
 		s.opts.Log.Info("saved feeds are loading in the background; their blocks stay in force")
-		s.adopt(names, now)
+		s.adopt(placeholders, now)
 		s.loading.Store(&result)
 	}
 }
@@ -74,12 +79,13 @@ func (s *Store) FinishLoading(ctx context.Context) bool {
 	}
 }
 
+// readFiles reads the file of each feed. It holds no lock, because it may hang.
 func (s *Store) readFiles(feeds []block.FeedList) (saved []savedFeed) {
 	for _, feed := range feeds {
-		result := savedFeed{list: feed, err: errors.New("internal error")}
+		result := savedFeed{list: feed, err: errors.New("internal error")} // the result if reading panics
 		s.opts.Panics.Guard("state record", func() {
 			result.list, result.err = s.opts.ReadFeed(s.Path(feed.Name))
-			result.list.List.Len() // sorts the list
+			result.list.List.Len() // sorts the list now, so that this is not done under a lock later
 		})
 		result.list.Name = feed.Name
 		saved = append(saved, result)
@@ -97,7 +103,8 @@ func (s *Store) restoreLocked(saved []savedFeed, now time.Time) {
 			continue
 		}
 
-		if !feed.list.Until.IsZero() && !feed.list.Until.After(s.opts.Table.TrustedNow(now)) {
+		isExpired := !feed.list.Until.IsZero() && !feed.list.Until.After(s.opts.Table.TrustedNow(now))
+		if isExpired {
 			s.opts.Log.Info("feed expired", "feed", name, "until", feed.list.Until)
 			_ = s.removeFile(name)                           // the next start tries again
 			_, feed.err = s.opts.Table.RemoveFeed(name, now) // it may have been adopted
