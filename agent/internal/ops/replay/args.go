@@ -9,7 +9,13 @@ import (
 
 // RewriteArgs adapts a command line of mxshield-agent to package flag, which has no optional values and stops at the
 // first file name. It moves the flags of replay before the files, and gives --against its default value. Only the
-// program's own flags, which all take a value, may precede the command.
+// program's own flags, which all take a value, may precede the command. For example:
+//
+//	mxshield-agent replay mail.log --against --no-dns
+//
+// becomes
+//
+//	mxshield-agent replay --against fail2ban --no-dns mail.log
 func RewriteArgs(args []string) []string {
 	command := Command(nil, nil, nil)
 
@@ -17,36 +23,36 @@ func RewriteArgs(args []string) []string {
 	i := 1
 	for ; i < len(args) && isFlag(args[i]); i++ {
 		if !strings.Contains(args[i], "=") {
-			i++
+			i++ // skip the value
 		}
 	}
 	if i >= len(args) || args[i] != command.Name {
 		return args
 	}
 
-	out := slices.Clone(args[:i+1])
+	rewritten := slices.Clone(args[:i+1])
 	var files []string
 	for rest := args[i+1:]; len(rest) > 0; rest = rest[1:] {
 		arg := rest[0]
 		name := strings.TrimLeft(arg, "-")
 
 		switch {
-		case arg == "--":
-			return slices.Concat(out, rest[:1], files, rest[1:])
+		case arg == "--": // only files follow
+			return slices.Concat(rewritten, rest[:1], files, rest[1:])
 		case !isFlag(arg):
 			files = append(files, arg)
 		case !takesValue(command, name):
-			out = append(out, arg)
+			rewritten = append(rewritten, arg)
 		case name == "against" && (len(rest) == 1 || isFlag(rest[1])):
-			out = append(out, arg, defaultAgainstValue)
+			rewritten = append(rewritten, arg, defaultAgainstValue)
 		case len(rest) == 1:
-			return append(out, arg) // package flag reports the missing value
-		default:
-			out = append(out, arg, rest[1])
+			return append(rewritten, arg) // package flag reports the missing value
+		default: // a flag and its value
+			rewritten = append(rewritten, arg, rest[1])
 			rest = rest[1:]
 		}
 	}
-	return append(out, files...)
+	return append(rewritten, files...)
 }
 
 func isFlag(arg string) bool { return len(arg) > 1 && arg[0] == '-' }

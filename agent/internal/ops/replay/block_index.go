@@ -6,7 +6,11 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// indexBlock adds a block to the index that coveringBlocks searches.
+// This file indexes the blocks of a replay by prefix. Unlike the engine's block table, the index keeps blocks that have
+// ended, because the report lists them too.
+
+// indexBlock adds a block to the index that coveringBlocks searches. An earlier block of the same prefix remains
+// reachable as b.previous.
 func (r *replay) indexBlock(b *simulatedBlock) {
 	b.previous, _ = r.latestBlocks.Get(b.Prefix)
 	r.latestBlocks.Insert(b.Prefix, b)

@@ -12,8 +12,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file counts the accepted mail and the successful logins of each client, and what a block would have stopped.
-// These figures show which blocks may be false positives.
+// This file counts the usage of each client, which is its accepted mail and its successful logins, and what a block
+// would have stopped. A blocked client with usage may be a false positive.
+//
+// While the logs are read, usage is counted by address, because it is not yet known who will be blocked. After the last
+// line, sumUsage assigns it to the blocks.
 
 // usageCounts counts the legitimate use that a client made of the server. Its fields appear in the JSON output.
 type usageCounts struct {
@@ -24,25 +27,25 @@ type usageCounts struct {
 
 // usageOf returns the accepted messages and logins that an event represents. The message count is negative if the
 // server discarded a message that it had accepted.
-func usageOf(e *maillog.Event) (u usageCounts) {
+func usageOf(e *maillog.Event) (usage usageCounts) {
 	switch {
 	case e.Kind == maillog.AuthSuccess:
-		u.Logins = int32(e.Count)
-		if e.WithMessage {
-			u.Accepted = u.Logins
-			u.Authenticated = u.Logins
+		usage.Logins = int32(e.Count)
+		if e.WithMessage { // the same line reports a login and its message
+			usage.Accepted = usage.Logins
+			usage.Authenticated = usage.Logins
 		}
-		return u
+		return usage
 	case e.Kind == maillog.Delivered:
-		u.Accepted = int32(e.Count)
+		usage.Accepted = int32(e.Count)
 	case e.RevokesDelivery:
-		u.Accepted = -1
+		usage.Accepted = -1
 	}
 
 	if e.Submission {
-		u.Authenticated = u.Accepted
+		usage.Authenticated = usage.Accepted
 	}
-	return u
+	return usage
 }
 
 func (u *usageCounts) add(other usageCounts) {
@@ -58,23 +61,25 @@ const maxClients = 1 << 16
 // countUsage adds an event to its client's counts of accepted messages and logins. If preventedBy is not nil, the
 // event is also counted for that block.
 func (r *replay) countUsage(e *maillog.Event, preventedBy *simulatedBlock, at time.Time) {
-	u := usageOf(e)
-	if u != (usageCounts{}) {
-		r.totalUsage.add(u)
+	usage := usageOf(e)
+	if usage != (usageCounts{}) {
+		r.totalUsage.add(usage)
 		key := e.Source.As16()
 		counts, isTracked := r.clientUsage[key]
-		if isTracked || len(r.clientUsage) < maxClients || r.latestBlocks.Contains(e.Source) {
-			counts.add(u)
+		hasRoom := len(r.clientUsage) < maxClients
+		if isTracked || hasRoom || r.latestBlocks.Contains(e.Source) {
+			counts.add(usage)
 			r.clientUsage[key] = counts
 		}
-		if r.bans != nil && u.Accepted != 0 {
-			r.bans.countAccepted(e.Source, at, int(u.Accepted))
+		if r.bans != nil && usage.Accepted != 0 { // for the comparison with fail2ban
+			r.bans.countAccepted(e.Source, at, int(usage.Accepted))
 		}
 	}
 
 	if b := preventedBy; b != nil {
-		b.AcceptedWhileBlocked = max(0, b.AcceptedWhileBlocked+int(u.Accepted))
-		b.LoginsWhileBlocked += int(u.Logins)
+		b.AcceptedWhileBlocked = max(0, b.AcceptedWhileBlocked+int(usage.Accepted))
+		b.LoginsWhileBlocked += int(usage.Logins)
+		// A DNSBL rejection is an offence only if the list confirms it, which --trust-lists assumes.
 		isUnconfirmed := e.Kind == maillog.DNSBLReject && !r.opts.trustDNSBLs
 		if r.cfg.Weights[e.Kind] > 0 && !isUnconfirmed {
 			b.LaterOffences += e.Count
@@ -84,56 +89,56 @@ func (r *replay) countUsage(e *maillog.Event, preventedBy *simulatedBlock, at ti
 
 // blocksService reports whether a block of the given scope drops packets to a service. If the config lists the
 // protected ports explicitly, IMAP and POP3 are affected only if their ports are listed.
-func (r *replay) blocksService(scope block.Scope, s maillog.Service) bool {
-	if s == maillog.ServiceMailbox && r.cfg.Ports.Explicit {
-		isMailbox := func(port uint16) bool { return port == 110 || port == 143 || port == 993 || port == 995 }
-		return scope == block.ScopeAll && slices.ContainsFunc(r.cfg.Ports.Submission, isMailbox)
+func (r *replay) blocksService(scope block.Scope, service maillog.Service) bool {
+	if service == maillog.ServiceMailbox && r.cfg.Ports.Explicit {
+		isMailboxPort := func(port uint16) bool { return port == 110 || port == 143 || port == 993 || port == 995 }
+		return scope == block.ScopeAll && slices.ContainsFunc(r.cfg.Ports.Submission, isMailboxPort)
 	}
-	return s == maillog.ServiceMX || scope == block.ScopeAll
+	return service == maillog.ServiceMX || scope == block.ScopeAll
 }
 
 // estimateUsage initializes a blocked client's message and login counts from the scorer's evidence. It does so only if
 // the client was not tracked because maxClients had been reached.
-func (r *replay) estimateUsage(a netip.Addr, e *score.Evidence) {
+func (r *replay) estimateUsage(a netip.Addr, evidence *score.Evidence) {
 	_, isTracked := r.clientUsage[a.As16()]
-	if !isTracked && len(r.clientUsage) >= maxClients && e.Accepted+e.Logins > 0 {
-		r.clientUsage[a.As16()] = usageCounts{Accepted: int32(e.Accepted), Logins: int32(e.Logins)}
+	if !isTracked && len(r.clientUsage) >= maxClients && evidence.Accepted+evidence.Logins > 0 {
+		r.clientUsage[a.As16()] = usageCounts{Accepted: int32(evidence.Accepted), Logins: int32(evidence.Logins)}
 	}
 }
 
 // sumUsage adds to each block the accepted messages and logins of all clients that it covers.
 func (r *replay) sumUsage() {
-	// Sum the counts by source within each blocked prefix.
-	inside := map[netip.Prefix]map[netip.Prefix]usageCounts{}
-	for a16, u := range r.clientUsage {
-		if u == (usageCounts{}) {
+	// For each blocked prefix, sum the counts by source. A source is one client: an IPv4 address or an IPv6 network.
+	usageByBlock := map[netip.Prefix]map[netip.Prefix]usageCounts{}
+	for key, usage := range r.clientUsage {
+		if usage == (usageCounts{}) {
 			continue
 		}
 
-		a := netip.AddrFrom16(a16).Unmap()
-		for _, b := range r.coveringBlocks(a) {
+		addr := netip.AddrFrom16(key).Unmap()
+		for _, b := range r.coveringBlocks(addr) {
 			source := b.Prefix
 			if b.isNetwork {
-				source = r.sourcePrefix(a)
+				source = r.sourcePrefix(addr)
 			}
 
-			if inside[b.Prefix] == nil {
-				inside[b.Prefix] = map[netip.Prefix]usageCounts{}
+			if usageByBlock[b.Prefix] == nil {
+				usageByBlock[b.Prefix] = map[netip.Prefix]usageCounts{}
 			}
-			sum := inside[b.Prefix][source]
-			sum.add(u)
-			inside[b.Prefix][source] = sum
+			sum := usageByBlock[b.Prefix][source]
+			sum.add(usage)
+			usageByBlock[b.Prefix][source] = sum
 		}
 	}
 
 	for _, b := range r.blocks {
-		b.usageBySource = inside[b.Prefix]
-		for _, u := range b.usageBySource {
-			b.add(u)
+		b.usageBySource = usageByBlock[b.Prefix]
+		for _, usage := range b.usageBySource {
+			b.add(usage)
 		}
 	}
 
-	r.clientUsage = nil
+	r.clientUsage = nil // release the memory
 }
 
 // sourceWithUsage is a blocked source that has had mail accepted or has logged in.

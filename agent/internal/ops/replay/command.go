@@ -25,7 +25,7 @@ const columnHelp = "" +
 
 // Command returns the replay subcommand of mxshield-agent.
 func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Command {
-	var o options
+	var opts options
 	return &cli.Command{
 		Name: "replay",
 		Usage: "show which clients would have been blocked, based on this host's existing logs or on FILE; " +
@@ -33,18 +33,57 @@ func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Comman
 		ArgsUsage:    "[FILE...|-]",
 		Description:  columnHelp,
 		OnUsageError: onUsage,
-		Flags:        o.flags(),
-		Action:       func(c *cli.Context) error { return runCommand(c, o, stdout, stderr) },
+		Flags:        opts.flags(),
+		Action:       func(c *cli.Context) error { return runCommand(c, opts, stdout, stderr) },
 	}
 }
 
-// flags returns the flags of the command. Those that need no validation store their values in o.
-func (o *options) flags() []cli.Flag {
+// runCommand gathers the config, the logs and the settings of the host, and runs a replay or a comparison.
+func runCommand(c *cli.Context, opts options, stdout, stderr io.Writer) error {
+	ctx := c.Context
+	opts.startTime = time.Now()
+	opts.termWidth = terminalWidth(stderr)
+	if err := opts.parseFlags(c); err != nil {
+		return err
+	}
+
+	configPath := c.String("config")
+	cfg, err := loadConfig(configPath, c.IsSet("config"), stderr)
+	if err != nil {
+		return err
+	}
+
+	if len(opts.files) == 0 {
+		if err := opts.discoverLogs(ctx, cfg, stderr); err != nil {
+			return err
+		}
+	}
+
+	// The mail server's settings and the DNS only provide exemptions from blocks, which --events does not show.
+	if !opts.printEvents {
+		opts.readMailServerSettings(ctx, cfg, stderr)
+	}
+	if !opts.printEvents && !c.Bool("no-dns") {
+		opts.resolver, err = resolve.New(resolve.Options{Servers: cfg.DNS.Resolvers})
+		if err != nil {
+			return err
+		}
+		defer opts.resolver.Close()
+	}
+
+	if len(opts.against) > 0 {
+		return replayAgainst(ctx, cfg, configName(configPath), opts, stdout, stderr)
+	}
+	return newReplay(cfg, opts, os.Stdin, stdout, stderr).run(ctx)
+}
+
+// flags returns the flags of the command. Those that need no validation store their values in opts.
+func (opts *options) flags() []cli.Flag {
 	return []cli.Flag{
 		&cli.BoolFlag{
 			Name:        "events",
 			Usage:       "print the parsed events, one per line, instead of the blocks",
-			Destination: &o.printEvents,
+			Destination: &opts.printEvents,
 		},
 		&cli.StringFlag{
 			Name:    "output",
@@ -61,12 +100,12 @@ func (o *options) flags() []cli.Flag {
 			Name:        "year",
 			Usage:       "assume that the first line is from `YEAR` if timestamps have no year",
 			DefaultText: "inferred from the file's modification time; for a pipe, the last twelve months",
-			Destination: &o.year,
+			Destination: &opts.year,
 		},
 		&cli.BoolFlag{
 			Name:        "trust-lists",
 			Usage:       "take each DNSBL rejection in the log as confirmed by the list",
-			Destination: &o.trustDNSBLs,
+			Destination: &opts.trustDNSBLs,
 		},
 		&cli.BoolFlag{
 			Name:  "no-dns",
@@ -74,13 +113,13 @@ func (o *options) flags() []cli.Flag {
 		},
 		&cli.GenericFlag{
 			Name:  "against",
-			Value: &o.against,
+			Value: &opts.against,
 			Usage: "compare the blocks with `FILE`, a fail2ban log or another config " +
 				"(repeat the flag for several logs; without FILE, use this host's fail2ban log)",
 		},
 		&cli.GenericFlag{
 			Name:  "jail",
-			Value: &o.jails,
+			Value: &opts.jails,
 			Usage: "count the bans of the fail2ban jail `NAME` (default: jails with mail-related names)",
 		},
 	}
@@ -99,24 +138,24 @@ func (l *stringList) Set(s string) error {
 
 func (l *stringList) String() string { return strings.Join(*l, " ") }
 
-// parseFlags validates the command line and stores the rest of it in o.
-func (o *options) parseFlags(c *cli.Context) error {
-	o.files = c.Args().Slice()
+// parseFlags validates the command line and stores the rest of it in opts.
+func (opts *options) parseFlags(c *cli.Context) error {
+	opts.files = c.Args().Slice()
 
 	format := c.String("output")
 	if format != "table" && format != "json" {
 		return usageErrorf("unknown output format %.20q: expected table or json", format)
 	}
-	o.json = format == "json"
+	opts.json = format == "json"
 
 	mta, ok := maillog.ParseMTA(c.String("mta"))
 	if !ok {
 		return usageErrorf("unknown --mta value %.40q: expected %s", c.String("mta"), maillog.MTAChoices())
 	}
-	o.mta = mta
+	opts.mta = mta
 
-	if o.year != 0 && (o.year < 1971 || o.year > 2100) {
-		return usageErrorf("--year %d is out of range (1971 to 2100)", o.year)
+	if opts.year != 0 && (opts.year < 1971 || opts.year > 2100) {
+		return usageErrorf("--year %d is out of range (1971 to 2100)", opts.year)
 	}
 	return nil
 }
@@ -125,47 +164,11 @@ func usageErrorf(format string, args ...any) error {
 	return cmdline.UsageError{Err: fmt.Errorf(format, args...)}
 }
 
-// runCommand gathers the config, the logs and the settings of the host, and runs a replay or a comparison.
-func runCommand(c *cli.Context, o options, stdout, stderr io.Writer) error {
-	ctx := c.Context
-	o.startTime = time.Now()
-	o.termWidth = terminalWidth(stderr)
-	if err := o.parseFlags(c); err != nil {
-		return err
-	}
-
-	configPath := c.String("config")
-	cfg, err := loadConfig(configPath, c.IsSet("config"), stderr)
-	if err != nil {
-		return err
-	}
-
-	if len(o.files) == 0 {
-		if err := o.discoverLogs(ctx, cfg, stderr); err != nil {
-			return err
-		}
-	}
-
-	if !o.printEvents {
-		o.readMailServerSettings(ctx, cfg, stderr)
-	}
-	if !o.printEvents && !c.Bool("no-dns") {
-		o.resolver, err = resolve.New(resolve.Options{Servers: cfg.DNS.Resolvers})
-		if err != nil {
-			return err
-		}
-		defer o.resolver.Close()
-	}
-
-	if len(o.against) > 0 {
-		return replayAgainst(ctx, cfg, configName(configPath), o, stdout, stderr)
-	}
-	return newReplay(cfg, o, os.Stdin, stdout, stderr).run(ctx)
-}
-
-// terminalWidth returns the width of the terminal on standard output, or 0 if that is a file or pipe. The command's
-// stdout is a filter for control characters and cannot be measured. It leads to the standard output of the process,
-// unless the caller has replaced the streams, as stderr shows.
+// terminalWidth returns the width of the terminal on standard output, or 0 if that is a file or pipe.
+//
+// The command's stdout is always wrapped in a filter for control characters, so it cannot be measured or compared with
+// os.Stdout. Its stderr is not wrapped. If that is not os.Stderr, the caller has replaced both streams, and the output
+// does not go to the terminal.
 func terminalWidth(stderr io.Writer) int {
 	if stderr != os.Stderr {
 		return 0

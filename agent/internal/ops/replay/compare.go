@@ -11,7 +11,12 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 )
 
-// This file compares the sources that the current config blocks with those that another config or fail2ban blocks.
+// This file compares the sources that the current config blocks with those that the other side blocks, which is another
+// config or fail2ban. Each source gets a row that states who blocks it and how much of its mail was accepted.
+//
+// The sides may block prefixes of different sizes. If one blocks 192.0.2.0/24 and the other only 192.0.2.7, there is
+// one row, for 192.0.2.7, which both block. The network gets a row of its own only if the other side blocks nothing
+// smaller in it.
 
 // A blockSet is one side of a comparison: the sources blocked by a config or by fail2ban.
 type blockSet struct {
@@ -26,8 +31,8 @@ type blockedSource struct {
 	accepted             int // number of messages accepted from the source in the logs
 	acceptedWhileBlocked int // number of accepted messages that arrived during a block
 	reason               string
-	// hasNarrowerBlock is true if the config or fail2ban log being compared against blocks only a smaller prefix within
-	// this one. The output then lists the smaller prefix instead.
+	// hasNarrowerBlock is true if the opposite side blocks a smaller prefix within this one. The output then lists the
+	// smaller prefix instead.
 	hasNarrowerBlock bool
 }
 
@@ -41,6 +46,7 @@ func (s *blockSet) getOrAdd(p netip.Prefix) *blockedSource {
 	return source
 }
 
+// blockSetOfReplay returns the sources that a finished replay has blocked. The name identifies its config.
 func blockSetOfReplay(r *replay, name string) *blockSet {
 	s := &blockSet{name: name, sources: map[netip.Prefix]*blockedSource{}, exemptSources: r.exemptSources}
 	for _, b := range r.blocks {
@@ -60,12 +66,14 @@ func blockSetOfBans(bans *banIndex, sourcePrefix func(netip.Addr) netip.Prefix) 
 		source := s.getOrAdd(sourcePrefix(addr))
 		source.accepted += host.accepted
 		source.acceptedWhileBlocked += host.acceptedWhileBanned
+		// Several addresses may belong to one source. The choice of a reason must not depend on the map's order.
 		source.reason = max(source.reason, host.describe())
 	}
 	return s
 }
 
-// findCovering returns the narrowest blocked prefix that covers p, and its entry.
+// findCovering returns the narrowest blocked prefix that covers p, and its entry. The entry is nil if there is
+// none.
 func (s *blockSet) findCovering(p netip.Prefix) (netip.Prefix, *blockedSource) {
 	outer, _ := s.prefixes.Covering(p)
 	return outer, s.sources[outer]
@@ -241,14 +249,15 @@ func (r *replay) printComparisonTable(rows []*comparisonRow, totals *comparisonS
 			continue
 		}
 		whileBlocked := max(row.AcceptedDuringCurrentBlock, row.AcceptedDuringOtherBlock)
-		by, reason := row.describe(totals.CurrentName, totals.OtherName)
-		t.addRow(control.ShortPrefix(row.Source), row.Accepted, whileBlocked, by, reason)
+		blockedBy, reason := row.describe(totals.CurrentName, totals.OtherName)
+		t.addRow(control.ShortPrefix(row.Source), row.Accepted, whileBlocked, blockedBy, reason)
 	}
 	t.print(r.stdout, r.opts.termWidth)
 }
 
-// describe returns the columns BLOCKED BY and REASON, given the names of the two sides.
-func (row *comparisonRow) describe(currentName, otherName string) (by, reason string) {
+// describe returns the columns BLOCKED BY and REASON, given the names of the two sides. If only one side blocks the
+// source and the other exempts it, the reason includes that exemption.
+func (row *comparisonRow) describe(currentName, otherName string) (blockedBy, reason string) {
 	switch row.BlockedBy {
 	case blockedByCurrentOnly:
 		reason = row.CurrentReason

@@ -22,8 +22,8 @@ import (
 
 // replayAgainst replays the logs and prints how the resulting blocks differ from another config's blocks or from
 // fail2ban's bans. The name identifies cfg in the output.
-func replayAgainst(ctx context.Context, cfg *config.Config, name string, o options, stdout, stderr io.Writer) error {
-	if o.printEvents {
+func replayAgainst(ctx context.Context, cfg *config.Config, name string, opts options, stdout, stderr io.Writer) error {
+	if opts.printEvents {
 		return usageErrorf("--events and --against cannot be used together")
 	}
 
@@ -31,11 +31,11 @@ func replayAgainst(ctx context.Context, cfg *config.Config, name string, o optio
 	stopExit := exitOnCancel(ctx)
 	defer stopExit()
 
-	files, err := o.expandFail2banLogs(o.against, "/etc/fail2ban")
+	files, err := opts.expandFail2banLogs(opts.against, "/etc/fail2ban")
 	if err != nil {
 		return err
 	}
-	r := newReplay(cfg, o, os.Stdin, stdout, stderr)
+	r := newReplay(cfg, opts, os.Stdin, stdout, stderr)
 	otherConfig, bans, err := r.loadComparisonInput(ctx, files)
 	if err != nil {
 		return err
@@ -44,6 +44,7 @@ func replayAgainst(ctx context.Context, cfg *config.Config, name string, o optio
 		return r.compareWithConfig(ctx, stopExit, name, otherConfig, files[0])
 	}
 
+	// The files are fail2ban logs. While the mail logs are read, the bans count the mail that they would have stopped.
 	r.bans = bans
 	if err := r.processLogs(); err != nil {
 		return err
@@ -57,7 +58,7 @@ func replayAgainst(ctx context.Context, cfg *config.Config, name string, o optio
 }
 
 // compareWithConfig replays the logs twice, with the current config and with the config to compare against, and prints
-// the differences. The replays run in sequence to limit peak memory.
+// the differences. The replays run in sequence to limit peak memory. stopExit comes from exitOnCancel.
 func (r *replay) compareWithConfig(
 	ctx context.Context, stopExit func() bool, name string, other *config.Config, otherName string,
 ) error {
@@ -66,6 +67,7 @@ func (r *replay) compareWithConfig(
 			"cannot compare two configs on standard input, because the logs must be read twice")
 	}
 
+	// The snapshot gives both replays the same lines, even if a log grows or is rotated meanwhile.
 	r.opts.snapshot = &oldlogs.Snapshot{}
 	defer r.opts.snapshot.Close()
 	second := newReplay(other, r.opts, r.stdin, io.Discard, io.Discard)
@@ -99,7 +101,7 @@ func (r *replay) compareWithConfig(
 var configKeyPattern = regexp.MustCompile(`(?m)^[a-z_]+:(\s|$)`)
 
 // loadComparisonInput reads the files given to --against. It detects from the content whether they are a config or
-// fail2ban logs.
+// fail2ban logs, and returns either the config or the bans.
 func (r *replay) loadComparisonInput(ctx context.Context, files []string) (*config.Config, *banIndex, error) {
 	opener := r.opener()
 	firstTimes := map[*oldlogs.Log]time.Time{}
@@ -122,7 +124,8 @@ func (r *replay) loadComparisonInput(ctx context.Context, files []string) (*conf
 		logs = append(logs, log)
 
 		log.DetectWrapper(r.parser, r.opts.mta)
-		if r.opts.journals[name] == nil && !isFail2banLog(name, log.Head) {
+		isJournal := r.opts.journals[name] != nil
+		if !isJournal && !isFail2banLog(name, log.Head) {
 			cfg, err := readComparisonConfig(name, log)
 			if err == nil && len(files) > 1 {
 				err = usageErrorf("--against %s is a config and cannot be combined with other --against files", name)
@@ -149,7 +152,8 @@ func isFail2banLog(name string, head []byte) bool {
 	return fail2banLinePattern.Match(head)
 }
 
-// readComparisonConfig reads and parses the config given to --against.
+// readComparisonConfig reads and parses the config given to --against. The file may also be something else that was
+// given by mistake, such as a mail log. Syntax errors are therefore reported only if the file looks like a config.
 func readComparisonConfig(name string, file *oldlogs.Log) (*config.Config, error) {
 	utf16Err := file.CheckEncoding()
 	src, err := file.Text(maxConfigSize)
@@ -192,19 +196,19 @@ func (r *replay) warnAboutBans(files []string) {
 			formatCounts(bans.ignoredByJail))
 	}
 
-	name := strings.Join(files, " ")
+	logNames := strings.Join(files, " ")
 	bansStart, bansEnd := formatLocalTime(bans.startTime), formatLocalTime(bans.endTime)
 	mailStart, mailEnd := formatLocalTime(r.firstEventAt), formatLocalTime(r.now)
 	switch {
 	case len(bans.hosts) == 0:
-		r.notef("%s contains no bans by the selected jails", name)
+		r.notef("%s contains no bans by the selected jails", logNames)
 	case bans.startTime.IsZero() || r.firstEventAt.IsZero(): // one of the periods is unknown
 	case bans.endTime.Before(r.firstEventAt) || bans.startTime.After(r.now):
 		r.notef("%s covers %s to %s, but the mail logs cover %s to %s; "+
 			"the periods do not overlap, so the comparison is meaningless",
-			name, bansStart, bansEnd, mailStart, mailEnd)
+			logNames, bansStart, bansEnd, mailStart, mailEnd)
 	case bans.startTime.Sub(r.firstEventAt) > time.Hour:
 		r.notef("%s starts at %s, but the mail logs start at %s; earlier fail2ban bans are missing from the comparison",
-			name, bansStart, mailStart)
+			logNames, bansStart, mailStart)
 	}
 }

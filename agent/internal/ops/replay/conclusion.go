@@ -14,7 +14,10 @@ import (
 )
 
 // This file summarizes a replay in plain language, to help the operator decide whether to enable blocking. The
-// distribution package prints this summary after installation.
+// distribution package prints this summary after installation. For example:
+//
+//	mxshield would have blocked 12 IP addresses and 1 network in 7 days of logs. 1 blocked client also had accepted
+//	mail or successful logins, so check whether it is legitimate: 192.0.2.7 (3 messages).
 
 // conclusion returns a text that states how many sources would have been blocked, and lists those with accepted mail or
 // logins. The text begins with subject, which is "mxshield" or the name of a config. The result is empty if the logs
@@ -32,48 +35,49 @@ func (r *replay) conclusion(subject string) string {
 		}
 		seen[b.Prefix] = true
 	}
-	all := len(seen)
+	total := len(seen)
 
 	var blocked []string
-	if n := all - networks; n > 0 {
+	if n := total - networks; n > 0 {
 		blocked = append(blocked, hint.Count(n, "IP address", "IP addresses"))
 	}
 	if networks > 0 {
 		blocked = append(blocked, hint.Count(networks, "network", "networks"))
 	}
 
-	what := cmp.Or(hint.JoinWithAnd(blocked), "no clients")
+	blockedText := cmp.Or(hint.JoinWithAnd(blocked), "no clients")
 	period := timetext.Round(r.now.Sub(r.firstEventAt))
-	text := fmt.Sprintf("%s would have blocked %s in %s of logs.", subject, what, period)
-	if all > 0 {
-		isSingleAddr := all == 1 && networks == 0
+	text := fmt.Sprintf("%s would have blocked %s in %s of logs.", subject, blockedText, period)
+	if total > 0 {
+		isSingleAddr := total == 1 && networks == 0
 		text += " " + describeSourcesWithUsage(r.blockedSourcesWithUsage(), isSingleAddr)
 	}
-	return text + r.describeUnconfirmedDNSBLClients(all > 0)
+	hasBlocks := total > 0
+	return text + r.describeUnconfirmedDNSBLClients(hasBlocks)
 }
 
-// describeSourcesWithUsage returns a sentence that lists the blocked sources with accepted mail or logins. The single
-// argument is true if only one address was blocked.
-func describeSourcesWithUsage(users []sourceWithUsage, single bool) string {
+// describeSourcesWithUsage returns a sentence that lists the blocked sources with accepted mail or logins.
+// isSingleAddr is true if only one address was blocked.
+func describeSourcesWithUsage(sources []sourceWithUsage, isSingleAddr bool) string {
 	var names []string
-	for _, u := range users {
+	for _, source := range sources {
 		var counts []string
-		if u.Accepted > 0 {
-			counts = append(counts, hint.Count(int(u.Accepted), "message", "messages"))
+		if source.Accepted > 0 {
+			counts = append(counts, hint.Count(int(source.Accepted), "message", "messages"))
 		}
-		if u.Logins > 0 {
-			counts = append(counts, hint.Count(int(u.Logins), "login", "logins"))
+		if source.Logins > 0 {
+			counts = append(counts, hint.Count(int(source.Logins), "login", "logins"))
 		}
-		names = append(names, control.ShortPrefix(u.Source)+" ("+strings.Join(counts, ", ")+")")
+		names = append(names, control.ShortPrefix(source.Source)+" ("+strings.Join(counts, ", ")+")")
 	}
 
 	const also = "also had accepted mail or successful logins, so check whether"
-	switch n := len(users); {
-	case n == 0 && single:
+	switch n := len(sources); {
+	case n == 0 && isSingleAddr:
 		return "This client had no accepted mail and no successful logins in that period."
 	case n == 0:
 		return "No blocked client had accepted mail or successful logins in that period."
-	case single:
+	case isSingleAddr:
 		return fmt.Sprintf("This client %s it is legitimate: %s.", also, names[0])
 	case n == 1:
 		return fmt.Sprintf("1 blocked client %s it is legitimate: %s.", also, names[0])
@@ -83,8 +87,11 @@ func describeSourcesWithUsage(users []sourceWithUsage, single bool) string {
 }
 
 // describeUnconfirmedDNSBLClients returns a sentence about the sources that the MTA rejected because of a DNSBL and
-// that the replay did not block. The live agent would block them if the DNSBL confirmed the listing.
+// that the replay did not block. The live agent would block them if the DNSBL confirmed the listing. The sentence
+// begins with a space, and is empty if there are no such sources. hasBlocks is true if the text before it counts
+// blocked sources.
 func (r *replay) describeUnconfirmedDNSBLClients(hasBlocks bool) string {
+	// Name only the DNSBLs that contribute a further source.
 	sources := map[netip.Addr]bool{}
 	var lists []string
 	for _, list := range slices.Sorted(maps.Keys(r.unconfirmedDNSBLClients)) {

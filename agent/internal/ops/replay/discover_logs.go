@@ -31,83 +31,8 @@ type discoveredLogs struct {
 	readGroup    string   // Unix group whose members can read the logs listed in unreadable
 }
 
-// addInputLogs adds to logs the files and journals that hold the past lines of a log input.
-func (o *options) addInputLogs(logs *discoveredLogs, in stream.Input) {
-	countBefore := len(logs.names)
-	since := o.startTime.Add(-inputs.BackfillPeriod)
-	files, journals, err := reread.RetainedLogs(in, since)
-	if err != nil {
-		o.discoveryErrors = append(o.discoveryErrors, err)
-	}
-
-	files = slices.DeleteFunc(files, func(name string) bool {
-		if err := oldlogs.CheckExtension(name); err != nil {
-			o.discoveryErrors = append(o.discoveryErrors, err)
-			return true
-		}
-		return slices.Contains(logs.names, name) || logs.recordIfUnreadable(name, name)
-	})
-	if n := len(files); n > 0 {
-		name := strings.TrimPrefix(in.ID(), "file:")
-		if n > 1 {
-			name += fmt.Sprintf(" (%d files)", n)
-		}
-		logs.names = append(logs.names, files...)
-		logs.descriptions = append(logs.descriptions, name)
-	}
-
-	for _, j := range journals {
-		if path := journal.UnreadableFile(journal.Dirs); path != "" && logs.recordIfUnreadable(path, "the journal") {
-			continue
-		}
-
-		if o.journals == nil {
-			o.journals = map[string]func() (io.ReadCloser, error){}
-		}
-		o.journals[j.ID()] = func() (io.ReadCloser, error) { return j.ReadRange(since, o.startTime) }
-		days := int(inputs.BackfillPeriod.Hours() / 24)
-		logs.names = append(logs.names, j.ID())
-		logs.descriptions = append(logs.descriptions, fmt.Sprintf("the last %d days of the journal", days))
-	}
-
-	if o.programs == nil {
-		o.programs = map[string]string{}
-	}
-	for _, name := range logs.names[countBefore:] {
-		o.programs[name] = reread.ContainerProgram(in)
-	}
-}
-
-// recordIfUnreadable reports whether the user lacks permission to read path, and records the file if so.
-func (d *discoveredLogs) recordIfUnreadable(path, description string) bool {
-	file, err := os.Open(path)
-	if err == nil {
-		file.Close()
-	}
-	if !errors.Is(err, os.ErrPermission) {
-		return false
-	}
-
-	if !slices.Contains(d.unreadable, description) {
-		d.unreadable = append(d.unreadable, description)
-	}
-	if d.readGroup == "" {
-		d.readGroup = tail.FileGroup(path)
-	}
-	return true
-}
-
-// permissionError returns the error for the case that no log is readable. Its hint suggests running command with sudo.
-func (d *discoveredLogs) permissionError(command string) error {
-	remedy := fmt.Sprintf("run `sudo %s`", command)
-	if d.readGroup != "" {
-		remedy += ", join the group " + d.readGroup
-	}
-	remedy += ", or specify a readable log: " + command + " FILE"
-	return hint.New(remedy, "cannot read %s: %w", hint.JoinWithAnd(d.unreadable), os.ErrPermission)
-}
-
-// discoverLogs selects the logs that `mxshield-agent check` would find, and prints them in one line.
+// discoverLogs sets o.files to the logs that `mxshield-agent check` would find, and prints them in one line. These are
+// the logs that the config lists, or else those of the installed mail servers.
 func (o *options) discoverLogs(ctx context.Context, cfg *config.Config, stderr io.Writer) error {
 	var logs discoveredLogs
 	for _, configured := range append(inputs.CustomFormatLogs(cfg.Logs), cfg.Logs.Inputs...) {
@@ -154,7 +79,7 @@ func (o *options) addMailServerLogs(ctx context.Context, logs *discoveredLogs, c
 			// long to search all possible MTA units.
 			in.Units = in.ActiveUnits
 		} else if in.Units != nil && journal.UnreadableFile(journal.Dirs) == "" {
-			continue // no MTA has written to the journal
+			continue // the whole journal is readable, and no MTA has written to it
 		}
 		o.addInputLogs(logs, in.Open(tail.FileOptions{}, tail.GlobOptions{}, journal.Options{}))
 	}
@@ -163,4 +88,87 @@ func (o *options) addMailServerLogs(ctx context.Context, logs *discoveredLogs, c
 		logs.recordIfUnreadable(skipped.Name, skipped.Name)
 	}
 	return nil
+}
+
+// addInputLogs adds to logs the files and journals that hold the past lines of a log input, such as mail.log,
+// mail.log.1 and mail.log.2.gz. It records in o how to read them, and why any were omitted.
+func (o *options) addInputLogs(logs *discoveredLogs, in stream.Input) {
+	countBefore := len(logs.names)
+	since := o.startTime.Add(-inputs.BackfillPeriod)
+	files, journals, err := reread.RetainedLogs(in, since)
+	if err != nil {
+		o.discoveryErrors = append(o.discoveryErrors, err)
+	}
+
+	// Keep the files that are supported, not listed yet, and readable.
+	files = slices.DeleteFunc(files, func(name string) bool {
+		if err := oldlogs.CheckExtension(name); err != nil {
+			o.discoveryErrors = append(o.discoveryErrors, err)
+			return true
+		}
+		if slices.Contains(logs.names, name) { // another input has the same file
+			return true
+		}
+		return logs.recordIfUnreadable(name, name)
+	})
+	if n := len(files); n > 0 {
+		name := strings.TrimPrefix(in.ID(), "file:")
+		if n > 1 {
+			name += fmt.Sprintf(" (%d files)", n)
+		}
+		logs.names = append(logs.names, files...)
+		logs.descriptions = append(logs.descriptions, name)
+	}
+
+	for _, j := range journals {
+		unreadablePath := journal.UnreadableFile(journal.Dirs)
+		if unreadablePath != "" && logs.recordIfUnreadable(unreadablePath, "the journal") {
+			continue
+		}
+
+		if o.journals == nil {
+			o.journals = map[string]func() (io.ReadCloser, error){}
+		}
+		o.journals[j.ID()] = func() (io.ReadCloser, error) { return j.ReadRange(since, o.startTime) }
+		days := int(inputs.BackfillPeriod.Hours() / 24)
+		logs.names = append(logs.names, j.ID())
+		logs.descriptions = append(logs.descriptions, fmt.Sprintf("the last %d days of the journal", days))
+	}
+
+	// The lines of a container may lack the name of the program that wrote them, so record it for the parser.
+	if o.programs == nil {
+		o.programs = map[string]string{}
+	}
+	for _, name := range logs.names[countBefore:] {
+		o.programs[name] = reread.ContainerProgram(in)
+	}
+}
+
+// recordIfUnreadable reports whether the user lacks permission to read path, and records the file if so.
+func (d *discoveredLogs) recordIfUnreadable(path, description string) bool {
+	file, err := os.Open(path)
+	if err == nil {
+		file.Close()
+	}
+	if !errors.Is(err, os.ErrPermission) {
+		return false
+	}
+
+	if !slices.Contains(d.unreadable, description) {
+		d.unreadable = append(d.unreadable, description)
+	}
+	if d.readGroup == "" {
+		d.readGroup = tail.FileGroup(path)
+	}
+	return true
+}
+
+// permissionError returns the error for the case that no log is readable. Its hint suggests running command with sudo.
+func (d *discoveredLogs) permissionError(command string) error {
+	remedy := fmt.Sprintf("run `sudo %s`", command)
+	if d.readGroup != "" {
+		remedy += ", join the group " + d.readGroup
+	}
+	remedy += ", or specify a readable log: " + command + " FILE"
+	return hint.New(remedy, "cannot read %s: %w", hint.JoinWithAnd(d.unreadable), os.ErrPermission)
 }

@@ -16,10 +16,16 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
-// This file makes the DNS lookups of a replay. Those that do not depend on the logs are made at the first verdict. The
-// PTR names of blocked clients are looked up concurrently after the last line, because waiting for each would take
-// minutes; the agent treats a late answer in the same way. Only the block of a network waits for its lookup, because it
-// affects later verdicts.
+// This file makes the DNS lookups that can exempt a client from a block. A verdict is the scorer's finding that a
+// client should be blocked. There are three groups of lookups:
+//
+//   - The allowlist's DNS-based entries and the MX hosts of the local domains do not depend on the logs. They are
+//     resolved once, at the first verdict.
+//   - The PTR name of a blocked client may match an allowlist entry. Waiting for each name would take minutes, so all
+//     are looked up concurrently after the last line, and blocks are withdrawn as needed. The agent treats a late
+//     answer in the same way.
+//   - Before a network is blocked, the PTR name of its client is looked up at once, because that block affects later
+//     verdicts.
 
 const (
 	dnsTimeout = 10 * time.Second // time limit for each of the three groups of lookups
@@ -46,9 +52,12 @@ type lazyAllowlist struct {
 	isResolved bool
 }
 
+// NeedsReverseDNS makes the engine query the driver before a block. Until the entries are resolved it returns true,
+// so that the first verdict reaches replay.step, which resolves them.
 func (a *lazyAllowlist) NeedsReverseDNS() bool { return !a.isResolved || a.Set.NeedsReverseDNS() }
 
 // resolveAllowlist resolves the DNS-based allowlist entries, and returns the addresses of the local domains' MX hosts.
+// It records the lookups that were skipped or have failed in r.missingLookups.
 func (r *replay) resolveAllowlist() (mxs map[string][]netip.Addr) {
 	ctx, cancel := context.WithTimeout(context.Background(), dnsTimeout)
 	defer cancel()
@@ -92,7 +101,8 @@ func (r *replay) lookUpName(ctx context.Context, client netip.Addr) bool {
 	return names.State != resolve.StateTemporary
 }
 
-// lookUpNameNow is like lookUpName, for a verdict that waits for the result.
+// lookUpNameNow is like lookUpName, for a verdict that waits for the result. It does nothing once these waits add up to
+// dnsTimeout.
 func (r *replay) lookUpNameNow(client netip.Addr) {
 	if r.opts.resolver == nil || r.opts.resolver.Unreachable() || r.waitedForNames >= dnsTimeout {
 		return
@@ -121,9 +131,10 @@ func (r *replay) lookUpBlocked(ctx context.Context) map[netip.Addr]bool {
 	byUsage := func(a, b netip.Addr) int { return cmp.Or(cmp.Compare(usage[b], usage[a]), a.Compare(b)) }
 
 	resolved := map[netip.Addr]bool{}
-	var mu sync.Mutex
+	var mu sync.Mutex // guards resolved
 	var wg sync.WaitGroup
-	defer wg.Wait()
+	defer wg.Wait() // the map is complete when the function has returned
+
 	slots := make(chan struct{}, maxConcurrentLookups)
 	for _, client := range slices.SortedFunc(maps.Keys(usage), byUsage) {
 		select {
@@ -132,12 +143,12 @@ func (r *replay) lookUpBlocked(ctx context.Context) map[netip.Addr]bool {
 			return resolved
 		}
 		wg.Go(func() {
-			ok := r.lookUpName(ctx, client)
+			isConclusive := r.lookUpName(ctx, client)
 			<-slots
 
 			mu.Lock()
 			defer mu.Unlock()
-			resolved[client] = ok
+			resolved[client] = isConclusive
 		})
 	}
 	return resolved
@@ -152,7 +163,7 @@ func (r *replay) applyLateNames(ctx context.Context) {
 		resolved = r.lookUpBlocked(ctx)
 	}
 
-	withoutName := append([]string{missingPTRLookup}, r.missingLookups...)
+	missingWithPTR := append([]string{missingPTRLookup}, r.missingLookups...)
 	r.blocks = slices.DeleteFunc(r.blocks, func(b *simulatedBlock) bool {
 		b.MissingLookups = r.missingLookups
 		if b.isNetwork || !needsNames {
@@ -160,8 +171,10 @@ func (r *replay) applyLateNames(ctx context.Context) {
 		}
 
 		if !resolved[b.source] {
-			b.MissingLookups = withoutName
+			b.MissingLookups = missingWithPTR
 		}
+
+		// The block of an allowlisted client turns into an exemption.
 		rule, isExempt := r.allowlist.Covers(b.source)
 		if isExempt && r.exemptSources[b.Prefix] == nil {
 			r.exemptSources[b.Prefix] = &exemptSource{

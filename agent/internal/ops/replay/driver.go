@@ -20,6 +20,11 @@ import (
 )
 
 // This file drives the decision engine with the events and the time of the logs.
+//
+// The engine is the same as in the live agent. It reads no clock and does no I/O. Each call of its Step method takes
+// one input, such as an event or the tick of a minute, and returns effects: blocks, exemptions, notices and DNS
+// queries. The agent carries them out. A replay records them for its report, and passes the results of queries back as
+// further inputs.
 
 // maxSources is the number of sources that the history tracks at a time, which takes 36 MB. The live agent tracks more.
 // Evicting an offender loses little, because its score has decayed by the time that many other sources have been
@@ -66,6 +71,7 @@ func (r *replay) initEngine() {
 	if r.cfg.DNS.DetectLists && r.cfg.Weights[maillog.DNSBLReject] > 0 {
 		r.dnsblRejects = mtareject.New(mtareject.Options{OnEnforcedChange: func([]string) {}})
 	}
+	// Unless the config gives them points, these frequent events matter only for clients with an offence.
 	for _, k := range []maillog.Kind{maillog.Connect, maillog.Disconnect, maillog.Other} {
 		r.skipKinds[k] = r.cfg.Weights[k] == 0
 	}
@@ -78,7 +84,8 @@ func (r *replay) initEngine() {
 	r.installExemptions(nil)
 }
 
-// installExemptions gives the engine the never-block rules that the agent would have on this host.
+// installExemptions gives the engine the never-block rules that the agent would have on this host. mxAddrs has the
+// addresses of the local domains' MX hosts, and is nil until they have been looked up.
 func (r *replay) installExemptions(mxAddrs map[string][]netip.Addr) {
 	mxRules, mxs := allowlist.MXRules(mxAddrs)
 	r.step(engine.OwnAddrs{Host: allowlist.OwnAddrs(r.baseRules), MX: mxs})
@@ -99,6 +106,8 @@ func (r *replay) scoreEvent(e *maillog.Event) {
 	}
 	r.setClock(at)
 
+	// The log also shows what a client did after it would have been blocked. Such an event would not have happened,
+	// unless the client was admitted for a trial; see trials.go.
 	preventedBy := r.blockOf(e, at)
 	if preventedBy != nil && r.isInTrial(preventedBy, e, at) {
 		preventedBy = nil
@@ -114,10 +123,13 @@ func (r *replay) scoreEvent(e *maillog.Event) {
 	} else {
 		r.step(engine.Event{Event: e})
 	}
+
+	// The engine may ask whether a configured DNSBL lists a rejected client. With --trust-lists, the answer is yes.
 	if r.effects.ConfirmRejection && r.opts.trustDNSBLs && len(r.cfg.DNS.Lists) > 0 {
 		r.step(engine.ConfirmedRejections{Client: e.Source, Count: e.Count})
 	}
 
+	// The agent also learns from the log which DNSBLs the mail server uses, and queries them about rejected clients.
 	r.dnsblRejects.Observe(e, at)
 	if e.Kind == maillog.DNSBLReject && r.dnsblRejects != nil {
 		if rejection, ok := r.dnsblRejects.NextAssumedRejection(); ok {
@@ -133,11 +145,11 @@ func (r *replay) setClock(at time.Time) {
 		r.history.SetInstallTime(at)
 	}
 	r.clock.Now = at
-	if !at.After(r.now) {
+	if !at.After(r.now) { // r.now never goes back, even if the lines are out of order
 		return
 	}
 
-	const minute, day = 60, 24 * 60 * 60
+	const minute, day = 60, 24 * 60 * 60 // in seconds
 	if at.Unix()/minute != r.now.Unix()/minute {
 		r.step(engine.Tick{})
 	}
@@ -147,29 +159,32 @@ func (r *replay) setClock(at time.Time) {
 	r.now = at
 }
 
-// step passes an input to the engine and carries out its effects.
+// step passes an input to the engine and carries out its effects. They remain in r.effects until the next step.
 func (r *replay) step(in engine.Input) {
 	r.engine.Step(&r.clock, in, &r.effects)
 	r.notices = append(r.notices, r.effects.Notices...)
 	r.recordTrialEffects()
 
 	for i := range r.effects.Decisions {
-		if d := &r.effects.Decisions[i]; d.Gate == nil {
-			r.recordBlock(d)
+		decision := &r.effects.Decisions[i]
+		if decision.Gate == nil { // Gate is the check that has exempted the source
+			r.recordBlock(decision)
 		} else {
-			r.recordExemption(d)
+			r.recordExemption(decision)
 		}
 	}
 
-	for _, q := range r.effects.PTRQueries {
+	// The engine holds a verdict until the client's name has been looked up. Except for a network, the replay releases
+	// it at once, and checks the name after the last line; see dns.go.
+	for _, query := range r.effects.PTRQueries {
 		if !r.allowlist.isResolved {
 			r.installExemptions(r.resolveAllowlist())
 		}
-		isNetwork := q.Prefix.Bits() < r.sourcePrefix(q.Client).Bits()
+		isNetwork := query.Prefix.Bits() < r.sourcePrefix(query.Client).Bits()
 		if isNetwork && r.allowlist.NeedsReverseDNS() {
-			r.lookUpNameNow(q.Client)
+			r.lookUpNameNow(query.Client)
 		}
-		r.step(engine.PTRResult(q))
+		r.step(engine.PTRResult(query))
 	}
 }
 
@@ -178,14 +193,15 @@ func (r *replay) step(in engine.Input) {
 func (r *replay) handleRejectedClient(rejection mtareject.Rejection) {
 	now := r.clock.Now
 	if r.opts.trustDNSBLs {
-		if n := dnsbl.ListNumber(rejection.List); !slices.Contains(r.trustedLists, n) {
-			r.trustedLists = append(r.trustedLists, n)
+		if listNumber := dnsbl.ListNumber(rejection.List); !slices.Contains(r.trustedLists, listNumber) {
+			r.trustedLists = append(r.trustedLists, listNumber)
 			r.table.SetRejectingLists(r.trustedLists, now)
 		}
 		r.step(engine.RejectedClient(rejection))
 		return
 	}
 
+	// The agent would not block a known or allowlisted client for a listing.
 	source := r.sourcePrefix(rejection.Source)
 	if r.history.Activity(rejection.Source, now).IsKnown() || r.table.Decide(source, now).Never != nil {
 		return
@@ -196,46 +212,49 @@ func (r *replay) handleRejectedClient(rejection mtareject.Rejection) {
 	r.unconfirmedDNSBLClients[rejection.Description][rejection.Source] = true
 }
 
-func (r *replay) recordBlock(d *engine.Decision) {
-	v := &d.Verdict
+// recordBlock adds a block that the engine has made to the results.
+func (r *replay) recordBlock(decision *engine.Decision) {
+	verdict := &decision.Verdict
 	at := r.clock.Now.UTC()
 	b := &simulatedBlock{
-		Prefix:    v.Prefix,
-		Cause:     v.Cause,
-		Scope:     v.Scope,
+		Prefix:    verdict.Prefix,
+		Cause:     verdict.Cause,
+		Scope:     verdict.Scope,
 		BlockedAt: at,
 		// With very many sources, the history may have evicted the time of the first offence.
-		FirstOffence: cmp.Or(v.Evidence.First, at).UTC(),
-		Until:        v.Until.UTC(),
-		Evidence:     v.Evidence.Describe(),
-		Rules:        v.Evidence.Reason(),
-		source:       d.Client,
-		isNetwork:    v.Prefix != v.Source,
+		FirstOffence: cmp.Or(verdict.Evidence.First, at).UTC(),
+		Until:        verdict.Until.UTC(),
+		Evidence:     verdict.Evidence.Describe(),
+		Rules:        verdict.Evidence.Reason(),
+		source:       decision.Client,
+		isNetwork:    verdict.Prefix != verdict.Source,
 	}
 	b.SecondsToBlock = max(0, at.Sub(b.FirstOffence).Seconds())
 
-	r.estimateUsage(d.Client, &v.Evidence)
+	r.estimateUsage(decision.Client, &verdict.Evidence)
 	r.blocks = append(r.blocks, b)
 	r.indexBlock(b)
 }
 
-func (r *replay) recordExemption(d *engine.Decision) {
-	v := &d.Verdict
-	exempt := r.exemptSources[v.Prefix]
+// recordExemption adds a source that an exemption has saved from a block to the results, unless it is there already.
+func (r *replay) recordExemption(decision *engine.Decision) {
+	verdict := &decision.Verdict
+	exempt := r.exemptSources[verdict.Prefix]
 	if exempt == nil {
 		exempt = &exemptSource{
-			Source:     v.Prefix,
-			Gate:       d.Gate.Name,
-			Rule:       d.Reason,
-			Cause:      v.Cause,
+			Source:     verdict.Prefix,
+			Gate:       decision.Gate.Name,
+			Rule:       decision.Reason,
+			Cause:      verdict.Cause,
 			ExemptedAt: r.clock.Now.UTC(),
-			Evidence:   v.Evidence.Describe(),
+			Evidence:   verdict.Evidence.Describe(),
 		}
-		r.exemptSources[v.Prefix] = exempt
+		r.exemptSources[verdict.Prefix] = exempt
 	}
 
-	mayBeProxy := v.Cause == block.AuthBrute && v.Prefix == v.Source && isInternal(d.Client)
+	// Start counting the failed logins of a private address, for proxyNotices.
+	mayBeProxy := verdict.Cause == block.AuthBrute && verdict.Prefix == verdict.Source && isInternal(decision.Client)
 	if mayBeProxy && exempt.failedLogins == 0 {
-		exempt.failedLogins = max(1, int(v.Evidence.Counts[maillog.AuthFailure]))
+		exempt.failedLogins = max(1, int(verdict.Evidence.Counts[maillog.AuthFailure]))
 	}
 }

@@ -51,7 +51,7 @@ type bannedHost struct {
 	acceptedWhileBanned int // number of accepted messages that arrived during a ban
 }
 
-// ban is one fail2ban ban. If until is zero, the ban lasts to the end of the log.
+// ban is one fail2ban ban. If from is zero, it began before the log. If until is zero, it lasts to the end of the log.
 type ban struct {
 	jail        string
 	from, until time.Time
@@ -71,12 +71,12 @@ func newBanIndex(selectedJails []string) *banIndex {
 }
 
 // readLog adds the bans in one fail2ban log to the index.
-func (b *banIndex) readLog(l *oldlogs.Log) error {
+func (index *banIndex) readLog(log *oldlogs.Log) error {
 	parser := maillog.New(maillog.Options{})
 	for {
-		line, err := l.Next()
+		line, err := log.Next()
 		if len(line) > 0 {
-			b.addLine(line, func() (time.Time, bool) { return parseBanTime(line, parser, l.RefTime) })
+			index.addLine(line, func() (time.Time, bool) { return parseBanTime(line, parser, log.RefTime) })
 		}
 		if err == io.EOF {
 			return nil
@@ -97,53 +97,64 @@ func parseBanTime(line []byte, parser *maillog.Parser, ref time.Time) (time.Time
 	return parser.Timestamp(line, ref)
 }
 
+// firstBanTime returns the first timestamp in head, the first bytes of a fail2ban log, or else the zero time.
+func firstBanTime(head []byte, parser *maillog.Parser, ref time.Time) time.Time {
+	for line := range bytes.Lines(head) {
+		if at, ok := parseBanTime(line, parser, ref); ok {
+			return at
+		}
+	}
+	return time.Time{}
+}
+
 // addLine records the ban or unban in a fail2ban log line. A line that has neither is used only to find the start time
-// of the log.
-func (b *banIndex) addLine(line []byte, timestamp func() (time.Time, bool)) {
+// of the log. timestamp parses the line's time, and is called only if that is needed.
+func (index *banIndex) addLine(line []byte, timestamp func() (time.Time, bool)) {
 	jail, begins, addr, isBanLine := parseBanLine(line)
-	if !isBanLine && !b.startTime.IsZero() {
+	if !isBanLine && !index.startTime.IsZero() {
 		return
 	}
 
 	if at, ok := timestamp(); ok {
-		if b.startTime.IsZero() {
-			b.startTime = at
+		if index.startTime.IsZero() {
+			index.startTime = at
 		}
-		b.endTime = at
+		index.endTime = at
 	}
 	if !isBanLine {
 		return
 	}
 
-	if !b.includesJail(jail) {
+	if !index.includesJail(jail) {
 		if begins {
-			b.ignoredByJail[jail]++
+			index.ignoredByJail[jail]++
 		}
 		return
 	}
 
-	host := b.hosts[addr]
+	host := index.hosts[addr]
 	if host == nil {
 		host = &bannedHost{}
-		b.hosts[addr] = host
+		index.hosts[addr] = host
 	}
 
-	open := slices.IndexFunc(host.bans, func(earlier ban) bool { return earlier.jail == jail && earlier.until.IsZero() })
+	// index.endTime is now the time of this line. A ban while one by the same jail is ongoing changes nothing.
+	ongoing := slices.IndexFunc(host.bans, func(b ban) bool { return b.jail == jail && b.until.IsZero() })
 	switch {
-	case begins && open < 0:
-		host.bans = append(host.bans, ban{jail: jail, from: b.endTime})
-	case !begins && open >= 0:
-		host.bans[open].until = b.endTime
+	case begins && ongoing < 0:
+		host.bans = append(host.bans, ban{jail: jail, from: index.endTime})
+	case !begins && ongoing >= 0:
+		host.bans[ongoing].until = index.endTime
 	case !begins: // an unban without a ban: the ban began before the start of the log
-		host.bans = append(host.bans, ban{jail: jail, until: b.endTime})
+		host.bans = append(host.bans, ban{jail: jail, until: index.endTime})
 	}
 }
 
 // includesJail reports whether the bans of a fail2ban jail are included in the comparison. The jail must have been
 // selected with --jail or, without that flag, have a mail-related name.
-func (b *banIndex) includesJail(jail string) bool {
-	if len(b.selectedJails) > 0 {
-		return slices.Contains(b.selectedJails, jail)
+func (index *banIndex) includesJail(jail string) bool {
+	if len(index.selectedJails) > 0 {
+		return slices.Contains(index.selectedJails, jail)
 	}
 	return IsMailJail(jail)
 }
@@ -163,21 +174,26 @@ var banActions = map[string]bool{
 	"Repeal Ban ":  false,
 }
 
-// parseBanLine parses the jail name and the action that follows it, such as "Ban 192.0.2.1". It uses the first name in
-// brackets, because the rest of the line may quote text from a client, such as a user name.
+// parseBanLine parses the jail name and the action that follows it, as in "[postfix] Ban 192.0.2.1". begins is true for
+// a ban and false for an unban. ok is false if the line has neither. It uses the first name in brackets, because the
+// rest of the line may quote text from a client, such as a user name.
 func parseBanLine(line []byte) (jail string, begins bool, addr netip.Addr, ok bool) {
 	_, line, _ = bytes.Cut(line, []byte("fail2ban"))
-	head, text, _ := bytes.Cut(line, []byte("] "))
-	if bytes.HasPrefix(bytes.TrimLeft(text, " "), []byte(":")) { // the brackets held the process ID
-		head, text, _ = bytes.Cut(text, []byte("] "))
+
+	// Split the line after the jail name. The first brackets may hold the process ID instead, as in "[415]: " or
+	// "[415] : ". Only the second form matches "] ".
+	upToJail, message, _ := bytes.Cut(line, []byte("] "))
+	if bytes.HasPrefix(bytes.TrimLeft(message, " "), []byte(":")) {
+		upToJail, message, _ = bytes.Cut(message, []byte("] "))
 	}
-	bracket := bytes.LastIndexByte(head, '[')
+	bracket := bytes.LastIndexByte(upToJail, '[')
 	if bracket < 0 {
 		return "", false, netip.Addr{}, false
 	}
+	jailName := upToJail[bracket+1:]
 
 	for action, begins := range banActions {
-		target, found := bytes.CutPrefix(text, []byte(action))
+		target, found := bytes.CutPrefix(message, []byte(action))
 		if !found {
 			continue
 		}
@@ -187,7 +203,7 @@ func parseBanLine(line []byte) (jail string, begins bool, addr netip.Addr, ok bo
 
 		// Jails can also ban identifiers that are not IP addresses.
 		if addr, err := netip.ParseAddr(string(target)); err == nil {
-			return string(head[bracket+1:]), begins, addr.Unmap().WithZone(""), true
+			return string(jailName), begins, addr.Unmap().WithZone(""), true
 		}
 	}
 	return "", false, netip.Addr{}, false
@@ -195,8 +211,8 @@ func parseBanLine(line []byte) (jail string, begins bool, addr netip.Addr, ok bo
 
 // countAccepted adds n to the number of messages accepted from a banned source. The value n is negative if the MTA
 // discarded a message after accepting it.
-func (b *banIndex) countAccepted(source netip.Addr, at time.Time, n int) {
-	host := b.hosts[source]
+func (index *banIndex) countAccepted(source netip.Addr, at time.Time, n int) {
+	host := index.hosts[source]
 	if host == nil {
 		return
 	}
@@ -209,14 +225,14 @@ func (b *banIndex) countAccepted(source netip.Addr, at time.Time, n int) {
 }
 
 // trimToPeriod removes the bans that lie entirely outside the period of the mail logs.
-func (b *banIndex) trimToPeriod(since, until time.Time) {
-	for addr, host := range b.hosts {
+func (index *banIndex) trimToPeriod(since, until time.Time) {
+	for addr, host := range index.hosts {
 		host.bans = slices.DeleteFunc(host.bans, func(b ban) bool {
 			endedBefore := !b.until.IsZero() && b.until.Before(since)
 			return endedBefore || b.from.After(until)
 		})
 		if len(host.bans) == 0 {
-			delete(b.hosts, addr)
+			delete(index.hosts, addr)
 		}
 	}
 }
@@ -232,7 +248,7 @@ func (h *bannedHost) describe() string {
 	return fmt.Sprintf("banned %dx by %s", len(h.bans), strings.Join(jails, ", "))
 }
 
-// formatCounts lists names with their counts, highest count first.
+// formatCounts lists names with their counts, highest count first, as in "sshd (12), nginx (3)".
 func formatCounts(counts map[string]int) string {
 	names := slices.SortedFunc(maps.Keys(counts), func(a, b string) int {
 		return cmp.Or(cmp.Compare(counts[b], counts[a]), cmp.Compare(a, b))
@@ -241,14 +257,4 @@ func formatCounts(counts map[string]int) string {
 		names[i] = fmt.Sprintf("%s (%d)", name, counts[name])
 	}
 	return strings.Join(names, ", ")
-}
-
-// firstBanTime returns the first timestamp in head, the first bytes of a fail2ban log, or else the zero time.
-func firstBanTime(head []byte, parser *maillog.Parser, ref time.Time) time.Time {
-	for line := range bytes.Lines(head) {
-		if at, ok := parseBanTime(line, parser, ref); ok {
-			return at
-		}
-	}
-	return time.Time{}
 }

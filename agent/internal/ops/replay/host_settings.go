@@ -17,10 +17,10 @@ import (
 
 // loadConfig returns the config for a replay. Unprivileged users may run a replay, but cannot read the host's config,
 // which is restricted because it lists the spamtraps. If the default config file is unreadable, loadConfig therefore
-// returns the built-in defaults.
-func loadConfig(path string, named bool, stderr io.Writer) (*config.Config, error) {
-	cfg, err := config.Read(path, named)
-	if !named && errors.Is(err, os.ErrPermission) {
+// returns the built-in defaults. isExplicit is true if the user has given the path with --config.
+func loadConfig(path string, isExplicit bool, stderr io.Writer) (*config.Config, error) {
+	cfg, err := config.Read(path, isExplicit)
+	if !isExplicit && errors.Is(err, os.ErrPermission) {
 		fmt.Fprintf(stderr, "note: no permission to read %s; using the defaults instead of this host's spamtraps, "+
 			"allowlist and weights (run with sudo to use them)\n", path)
 		return config.Default(), nil

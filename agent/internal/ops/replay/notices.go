@@ -63,6 +63,7 @@ func (r *replay) proxyNotices() (notices []score.Notice) {
 func isInternal(a netip.Addr) bool { return a.IsPrivate() || a.IsLoopback() || a.IsLinkLocalUnicast() }
 
 // countProxyFailures counts the failed logins of a private address that has been exempted from a block for brute force.
+// recordExemption starts the count, by setting it to a positive value.
 func (r *replay) countProxyFailures(e *maillog.Event) {
 	exempt := r.exemptSources[r.sourcePrefix(e.Source)]
 	if exempt != nil && exempt.failedLogins > 0 {

@@ -37,7 +37,8 @@ func (p *progressBar) advance(n int) {
 	if p.bar == nil {
 		return
 	}
-	if remaining := p.bar.GetMax64() - 1 - p.bar.State().CurrentNum; remaining > 0 {
+	remaining := p.bar.GetMax64() - 1 - p.bar.State().CurrentNum
+	if remaining > 0 {
 		_ = p.bar.Add64(min(int64(n), remaining))
 	}
 }

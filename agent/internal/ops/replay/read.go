@@ -14,7 +14,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file connects a replay to package oldlogs.
+// This file connects a replay to package oldlogs, which decompresses the logs, merges them by time and parses them. It
+// calls handleLine for each line, and then scoreEvent, on another goroutine, for the events that handleLine selects.
 
 // opener returns the Opener for the mail logs and for the files given to --against.
 func (r *replay) opener() oldlogs.Opener {
@@ -58,7 +59,8 @@ func (r *replay) readLogs() (err error) {
 		OnStart: func(names []string, size int64) {
 			bar.setTotal(size)
 			isReordered := !r.opts.filesDiscovered && !slices.Equal(names, r.opts.files)
-			if isReordered && bar.bar == nil {
+			hasProgressBar := bar.bar != nil
+			if isReordered && !hasProgressBar {
 				r.notef("reading the logs in chronological order: %s", strings.Join(names, " "))
 			}
 		},
@@ -77,6 +79,8 @@ func (r *replay) handleLine(line *oldlogs.Line) bool {
 	if e == nil {
 		return false
 	}
+
+	// These events only supply context for scoring, so --events omits them.
 	isAuxiliary := e.Kind == maillog.Recipient || e.Kind == maillog.OutboundDelivery
 	if isAuxiliary && r.opts.printEvents {
 		return false
@@ -91,6 +95,7 @@ func (r *replay) handleLine(line *oldlogs.Line) bool {
 		return false
 	}
 
+	// Score every offence, and remember the client's network.
 	isOffence := e.IsRejection() || r.cfg.Weights[e.Kind] > 0
 	if isOffence || e.IsFruitlessSession() {
 		r.offenders.add(e.Source)

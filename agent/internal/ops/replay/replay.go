@@ -1,8 +1,13 @@
 // Package replay runs old mail logs through the decision engine of the live agent, and reports which
 // sources would have been blocked, when and why. It changes nothing on the host.
 //
-// command.go defines the command, read.go reads the logs with package oldlogs, driver.go drives the engine, and
-// compare.go compares the result with another config or with fail2ban.
+// The files follow the data:
+//
+//	command.go   defines the command and gathers the config and the logs
+//	read.go      reads the logs with package oldlogs, and selects the events that matter
+//	driver.go    passes them to the engine, and records its blocks and exemptions (results.go)
+//	report.go    prints the results
+//	compare.go   compares them with another config or with fail2ban
 package replay
 
 import (
@@ -47,7 +52,7 @@ type options struct {
 	jails       stringList // fail2ban jails selected with --jail
 
 	// These fields are set by the discovery of logs.
-	filesDiscovered bool                                     // log rotation may remove a discovered file before it is read
+	filesDiscovered bool                                     // rotation may remove such a file before it is read
 	journals        map[string]func() (io.ReadCloser, error) // opens the journals that appear in files
 	programs        map[string]string                        // see oldlogs.Opener
 	discoveryErrors []error                                  // reasons why discovery has omitted logs
@@ -73,6 +78,7 @@ type replay struct {
 	stderr   io.Writer
 	terminal *os.File // standard error, for the progress bar
 
+	// These fields belong to the reading of the logs.
 	parser     *maillog.Parser
 	lineCount  int
 	elapsed    time.Duration          // time spent on reading and scoring the logs
@@ -93,6 +99,7 @@ type replay struct {
 	unconfirmedDNSBLClients map[string]map[netip.Addr]bool
 	trustedLists            []uint16 // DNSBLs that have caused blocks, with --trust-lists
 
+	// The engine and the state that it works on.
 	engine         *engine.Engine
 	history        *history.History
 	table          *block.Table
@@ -101,11 +108,12 @@ type replay struct {
 	clock          engine.Clock   // time of the current event
 	effects        engine.Effects // reused for each step
 	missingLookups []string       // SPF and MX lookups that were skipped or have failed
-	waitedForNames time.Duration
+	waitedForNames time.Duration  // total time that verdicts have waited for PTR lookups
 
 	firstEventAt time.Time // time of the first event
 	now          time.Time // latest event time so far
 
+	// The results so far.
 	blocks        []*simulatedBlock
 	latestBlocks  bart.Table[*simulatedBlock] // the latest block of each prefix
 	recentBlock   *simulatedBlock             // the block that was made or hit last
@@ -116,104 +124,33 @@ type replay struct {
 	// withheldBlocks maps each network whose block was suppressed to the time at which it would have been blocked. Such
 	// blocks are suppressed in the first three days of the logs, which count as a new installation.
 	withheldBlocks map[netip.Prefix]time.Time
-	clientUsage    map[[16]byte]usageCounts
+	clientUsage    map[[16]byte]usageCounts // by IP address; see client_usage.go
 	totalUsage     usageCounts
 	notices        []score.Notice
 }
 
-// simulatedBlock is a block that the agent would have made. It is written as one line of the JSON output.
-type simulatedBlock struct {
-	Prefix         netip.Prefix `json:"prefix"`
-	Cause          block.Cause  `json:"cause"`
-	Scope          block.Scope  `json:"scope"`
-	BlockedAt      time.Time    `json:"at"`            // time at which the block would have started
-	FirstOffence   time.Time    `json:"first"`         // time of the first offence that led to the block
-	SecondsToBlock float64      `json:"after_seconds"` // seconds from the first offence to the block
-	Until          time.Time    `json:"until"`
-	Evidence       string       `json:"evidence"`
-	LaterOffences  int          `json:"offences_later"`  // offences on the blocked ports during the block
-	Rules          string       `json:"rules,omitempty"` // rules that contributed the most points
-
-	// usageCounts holds the accepted messages and logins of the blocked prefix in all logs. If it is nonzero, the block
-	// may be a false positive.
-	usageCounts
-	AcceptedWhileBlocked int `json:"accepted_while_blocked"` // messages accepted on the blocked ports during the block
-	LoginsWhileBlocked   int `json:"logins_while_blocked"`
-
-	// MissingLookups lists the failed or skipped DNS lookups, whose results might have exempted the source.
-	MissingLookups []string          `json:"not_asked,omitempty"`
-	Trials         []*simulatedTrial `json:"trials,omitempty"`
-	Lifted         time.Time         `json:"lifted,omitzero"` // time at which a passed trial ended the block
-
-	source        netip.Addr                      // address whose offence triggered the block
-	isNetwork     bool                            // whether the block covers a network, not just one source
-	previous      *simulatedBlock                 // earlier block of the same prefix
-	client        blockedClient                   // unless isNetwork is set
-	clients       map[netip.Prefix]*blockedClient // if isNetwork is set
-	usageBySource map[netip.Prefix]usageCounts    // accepted messages and logins of each source within the block
-}
-
-// exemptSource is a source that would have been blocked but for an exemption.
-type exemptSource struct {
-	Source     netip.Prefix `json:"source"`
-	Gate       string       `json:"gate"` // name of the exemption check, see engine.Gate
-	Rule       string       `json:"by"`   // rule that exempted the source
-	Cause      block.Cause  `json:"cause"`
-	ExemptedAt time.Time    `json:"at"` // time at which the source would first have been blocked
-	Evidence   string       `json:"evidence"`
-
-	failedLogins int // number of failed logins; counted only for private addresses
-}
-
-// replaySummary holds the totals printed at the end of a replay.
-type replaySummary struct {
-	Lines            int `json:"lines"`
-	Events           int `json:"events"`
-	Blocks           int `json:"blocks"`
-	BlocksWithMail   int `json:"blocks_with_accepted_mail"`
-	ExemptCount      int `json:"never_blocked"` // number of exempt sources
-	Logins           int `json:"logins"`        // successful logins of all clients
-	Authenticated    int `json:"authenticated_messages"`
-	BlocksWithLogins int `json:"blocks_with_logins"`
-
-	// SourcesWithUsage lists the blocked sources with accepted mail or successful logins.
-	SourcesWithUsage []sourceWithUsage `json:"blocked_with_mail_or_logins,omitempty"`
-	// UnconfirmedDNSBLCounts holds, for each DNSBL, the number of sources that the MTA rejected as listed but the
-	// replay did not block. The live agent would block them after confirming the listing, but a replay cannot query
-	// past listings.
-	UnconfirmedDNSBLCounts map[string]int `json:"blocks_if_listed,omitempty"`
-	// Exempt lists the exempt sources in chronological order.
-	Exempt []*exemptSource `json:"spared,omitempty"`
-	// Comparison holds the totals of the comparison. It is nil without --against.
-	Comparison *comparisonSummary `json:"against,omitempty"`
-	// Notices holds warnings for the operator, for example about a source that was not blocked because it delivers most
-	// of the site's mail.
-	Notices        []score.Notice `json:"notices,omitempty"`
-	Seconds        float64        `json:"seconds"`
-	LinesPerSecond float64        `json:"lines_per_second"`
-}
-
-func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Writer) *replay {
+// newReplay returns a replay that is ready to run, and prints the notes about its settings.
+func newReplay(cfg *config.Config, opts options, stdin io.Reader, stdout, stderr io.Writer) *replay {
 	terminal, _ := stderr.(*os.File)
-	if o.startTime.IsZero() {
-		o.startTime = time.Now()
+	if opts.startTime.IsZero() {
+		opts.startTime = time.Now()
 	}
 
-	traps, ours, _ := allowlist.ValidTraps(cfg.Traps, cfg.OwnDomains, o.mailServer)
+	traps, ownDomainTraps, _ := allowlist.ValidTraps(cfg.Traps, cfg.OwnDomains, opts.mailServer)
 	r := &replay{
-		opts:     o,
+		opts:     opts,
 		cfg:      cfg,
-		stdin:    in,
+		stdin:    stdin,
 		stdout:   bufio.NewWriterSize(stdout, 1<<16),
 		stderr:   control.NewTerminalWriter(stderr),
 		terminal: terminal,
 		parser: maillog.New(maillog.Options{
-			MTA:               o.mta,
-			MultipleLogs:      len(o.files) > 1,
+			MTA:               opts.mta,
+			MultipleLogs:      len(opts.files) > 1,
 			Formats:           cfg.Logs.Formats,
 			Traps:             traps,
 			Recipients:        true,
-			HoldEvents:        !o.printEvents, // --events shows each line by itself
+			HoldEvents:        !opts.printEvents, // --events shows each line by itself
 			AbuseReportSender: cfg.Report.From,
 			Domains:           cfg.OwnDomains,
 		}),
@@ -225,11 +162,11 @@ func newReplay(cfg *config.Config, o options, in io.Reader, stdout, stderr io.Wr
 		unconfirmedDNSBLClients: map[string]map[netip.Addr]bool{},
 	}
 
-	for _, err := range o.discoveryErrors {
+	for _, err := range opts.discoveryErrors {
 		r.notef("%s", hint.Text(err))
 	}
-	if len(ours) > 0 {
-		r.notef("%s", allowlist.TrapWarning(ours))
+	if len(ownDomainTraps) > 0 {
+		r.notef("%s", allowlist.TrapWarning(ownDomainTraps))
 	}
 	r.initEngine()
 	return r

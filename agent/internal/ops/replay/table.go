@@ -10,6 +10,13 @@ import (
 
 // A table prints rows in aligned columns. If it is wider than the terminal, it folds the least important columns: their
 // cells move to indented lines below each row. Programs parse the output to a file or pipe, so that is never folded.
+//
+// With the columns PORTS and EVIDENCE folded, a row looks like this:
+//
+//	TIME                 PREFIX
+//	2026-03-02 10:00:00  192.0.2.7
+//	    12 unknown recipients
+//	    ports: 25
 type table struct {
 	headings []string // the last column holds free text
 	foldable []string // headings of the columns that may be folded, least important first; begins with the last column
@@ -38,6 +45,7 @@ func (t *table) print(w io.Writer, termWidth int) {
 	}
 
 	widths := t.columnWidths()
+	// Fold one column after another until the table fits. A width of 0 marks a folded column.
 	for _, heading := range t.foldable {
 		if termWidth > 0 && lineWidth(widths) > termWidth {
 			widths[slices.Index(t.headings, heading)] = 0
@@ -79,7 +87,7 @@ func lineWidth(widths []int) int {
 // align pads the cells of a row to their column widths, and omits those of folded columns.
 func align(row []string, widths []int) string {
 	var line strings.Builder
-	padding := 0
+	padding := 0 // written before the next cell, so that a line has no trailing spaces
 	for i, cell := range row {
 		if widths[i] > 0 {
 			line.WriteString(strings.Repeat(" ", padding) + cell)

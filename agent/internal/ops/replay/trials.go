@@ -9,8 +9,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file takes the place of the kernel in a replay. The log shows sessions that a block would have prevented. Each
-// of them is a connection attempt, which the engine may admit as a trial.
+// This file takes the place of the kernel in a replay, as far as trials are concerned.
+//
+// From time to time, the agent lets a blocked client connect, to see whether it now behaves. That is a trial. If the
+// client passes, the engine lifts its block. In the live agent, the kernel reports the connection attempts of blocked
+// clients, and the engine admits some of them.
+//
+// A replay has only the log, which shows every session because the client was not really blocked. So each session of a
+// blocked client is passed to the engine as a connection attempt. If the engine admits it, its events count as usual.
+// Otherwise they count as prevented by the block.
 
 // A simulatedTrial is a trial in the JSON output.
 type simulatedTrial struct {
@@ -23,11 +30,11 @@ type simulatedTrial struct {
 
 // A blockedClient holds what the kernel and the mail server would know about the connections of a blocked address.
 type blockedClient struct {
-	waitsUntil   time.Time // earlier connection attempts would not reach the agent
-	sessionUntil time.Time // events before this time belong to a session whose start is in the log
-	isAdmitted   bool      // that session is a trial connection that has not been revoked
-	trial        *simulatedTrial
-	isFreed      bool
+	waitsUntil   time.Time       // earlier connection attempts would not reach the agent
+	sessionUntil time.Time       // events before this time belong to a session whose start is in the log
+	isAdmitted   bool            // that session is a trial connection that has not been revoked
+	trial        *simulatedTrial // the latest trial, or nil
+	isFreed      bool            // the client has passed a trial and is exempt from the block of its network
 }
 
 const (
@@ -36,6 +43,7 @@ const (
 )
 
 // blockOf returns the block that would have dropped the packets behind an event, unless they were part of a trial.
+// It returns nil if there is none.
 func (r *replay) blockOf(e *maillog.Event, at time.Time) *simulatedBlock {
 	if e.Kind == maillog.OutboundDelivery {
 		return nil
@@ -74,77 +82,86 @@ func (r *replay) findClient(b *simulatedBlock, a netip.Addr) *blockedClient {
 	return &b.client
 }
 
+// clientOf is like findClient, but creates the state if there is none.
 func (r *replay) clientOf(b *simulatedBlock, a netip.Addr) *blockedClient {
-	c := r.findClient(b, a)
-	if c == nil {
+	client := r.findClient(b, a)
+	if client == nil {
 		if b.clients == nil {
 			b.clients = map[netip.Prefix]*blockedClient{}
 		}
-		c = &blockedClient{}
-		b.clients[r.sourcePrefix(a)] = c
+		client = &blockedClient{}
+		b.clients[r.sourcePrefix(a)] = client
 	}
-	return c
+	return client
 }
 
-// isInTrial reports whether an event of a client that b blocks would have reached the mail server in a trial.
+// isInTrial reports whether an event of a client that b blocks would have reached the mail server in a trial. It
+// also follows the client's sessions, and submits a connection attempt to the engine if the event begins one.
 func (r *replay) isInTrial(b *simulatedBlock, e *maillog.Event, at time.Time) bool {
 	if !r.cfg.GivesTrials() {
 		return false
 	}
 
-	c := r.clientOf(b, e.Source)
-	if c.trial != nil && at.Before(c.trial.From) { // the log is out of order
+	client := r.clientOf(b, e.Source)
+	if client.trial != nil && at.Before(client.trial.From) { // the log is out of order
 		return false
 	}
 
 	// The limit on parallel connections is not simulated, because the others would only open a little later.
-	isAdmitted := c.trial != nil && r.engine.IsInTrial(e.Source, at)
-	isInSession := at.Before(c.sessionUntil) && e.Service() != maillog.ServiceMailbox
+	isAdmitted := client.trial != nil && r.engine.IsInTrial(e.Source, at)
+	isInSession := at.Before(client.sessionUntil) && e.Service() != maillog.ServiceMailbox
 	switch {
 	case e.Kind == maillog.Connect:
-		isAdmitted = isAdmitted || r.attempt(b, c, e, at)
-		c.isAdmitted = isAdmitted
-		c.sessionUntil = at.Add(maxSessionTime)
+		isAdmitted = isAdmitted || r.attempt(b, client, e, at)
+		client.isAdmitted = isAdmitted
+		client.sessionUntil = at.Add(maxSessionTime)
 	case isAdmitted: // the trial is still running
 	case isInSession || e.Kind == maillog.Disconnect || e.Kind == maillog.Recipient:
-		isAdmitted = c.isAdmitted && isInSession
-	default: // the server logs no connects
-		isAdmitted = r.attempt(b, c, e, at)
+		// The event continues or ends a session, and shares the outcome of its connection attempt.
+		isAdmitted = client.isAdmitted && isInSession
+	default: // the server logs no connects, so the event itself stands for a connection attempt
+		isAdmitted = r.attempt(b, client, e, at)
 	}
 
 	if e.Kind == maillog.Disconnect && isInSession {
-		c.sessionUntil = at.Add(queueDelay)
+		client.sessionUntil = at.Add(queueDelay)
 	}
-	if !isAdmitted || c.trial == nil {
+	if !isAdmitted || client.trial == nil {
 		return false
 	}
-	if at.After(c.trial.Until) {
-		c.trial.Until = at.UTC()
+
+	// The trial lasts until its last event.
+	if at.After(client.trial.Until) {
+		client.trial.Until = at.UTC()
 	}
 	return true
 }
 
-// attempt submits a connection attempt and reports whether it is admitted.
-func (r *replay) attempt(b *simulatedBlock, c *blockedClient, e *maillog.Event, at time.Time) bool {
-	if at.Before(c.waitsUntil) {
+// attempt submits a connection attempt to the engine and reports whether it is admitted. If that starts a trial, it
+// records the trial for the client and its blocks.
+func (r *replay) attempt(b *simulatedBlock, client *blockedClient, e *maillog.Event, at time.Time) bool {
+	if at.Before(client.waitsUntil) {
 		return false
 	}
 
 	connection := trials.Connection{Peer: netip.AddrPortFrom(e.Source, 0), Service: e.Service()}
 	r.step(engine.Attempt{Connection: connection, IsOpen: true})
-	answer := r.effects.Trials
-	if answer.Grants[0].Duration == 0 {
-		c.waitsUntil = at.Add(answer.Offers[0].Duration)
+	response := r.effects.Trials
+
+	// The grant is how long the client may connect now. The offer is how long the kernel would wait before it reports
+	// another attempt.
+	if response.Grants[0].Duration == 0 {
+		client.waitsUntil = at.Add(response.Offers[0].Duration)
 		return false
 	}
 
-	if len(answer.Started) > 0 || c.trial == nil {
-		c.trial = &simulatedTrial{From: at.UTC(), Until: at.UTC()}
+	if len(response.Started) > 0 || client.trial == nil {
+		client.trial = &simulatedTrial{From: at.UTC(), Until: at.UTC()}
 		if b.isNetwork {
-			c.trial.Client = e.Source
+			client.trial.Client = e.Source
 		}
 		for _, other := range r.blocksInForce(e.Source) {
-			other.Trials = append(other.Trials, c.trial)
+			other.Trials = append(other.Trials, client.trial)
 		}
 	}
 	return true
@@ -152,6 +169,7 @@ func (r *replay) attempt(b *simulatedBlock, c *blockedClient, e *maillog.Event, 
 
 // recordTrialEffects applies the failed trials and the lifts of the last step to the blocks.
 func (r *replay) recordTrialEffects() {
+	// These clients have used up what their trial allows, so the rest of their sessions would have been dropped.
 	for _, client := range r.effects.Trials.Closed {
 		for _, b := range r.coveringBlocks(client.Addr()) {
 			if c := r.findClient(b, client.Addr()); c != nil {
@@ -165,7 +183,7 @@ func (r *replay) recordTrialEffects() {
 		for _, b := range r.blocksInForce(a) {
 			switch {
 			case lift.Err != nil: // the lift has failed
-			case b.Prefix.Bits() >= lift.Entry.Prefix.Bits():
+			case b.Prefix.Bits() >= lift.Entry.Prefix.Bits(): // the lift covers the whole block
 				b.Lifted = r.clock.Now.UTC()
 			default: // the block of the network remains for its other clients
 				c := r.clientOf(b, a)
