@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -118,7 +119,8 @@ func (c *checker) printPorts() {
 
 // describePorts lists the protected ports by group. explicit is true if the config sets the ports.
 func describePorts(ports control.Ports, explicit bool) string {
-	text := "SMTP " + cmp.Or(hint.List(ports.MX), "none") + "; submission " + cmp.Or(hint.List(ports.Submission), "none")
+	text := fmt.Sprintf("SMTP %s; submission %s",
+		cmp.Or(hint.List(ports.MX), "none"), cmp.Or(hint.List(ports.Submission), "none"))
 	switch {
 	case len(ports.Mailbox) > 0:
 		return text + "; IMAP/POP3 " + hint.List(ports.Mailbox)

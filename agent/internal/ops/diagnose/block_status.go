@@ -25,47 +25,47 @@ const (
 // checkSenders adds sending hosts to the diagnosis, each with its block status. The known parameter lists hosts found
 // in the DNS or in the helpdesk query. The logged parameter lists clients that used the queried domain in MAIL FROM
 // according to the logs.
-func (c *inquiry) checkSenders(known []Sender, logged []logsearch.Source) {
+func (inq *inquiry) checkSenders(known []Sender, logged []logsearch.Source) {
 	for _, s := range known {
-		c.addSender(s.Prefix, s.Name, s.FoundBy)
+		inq.addSender(s.Prefix, s.Name, s.FoundBy)
 	}
 	for _, s := range logged {
 		foundBy := []string{foundByMailFrom}
 		if i := slices.IndexFunc(known, func(k Sender) bool { return k.Prefix.Contains(s.Addr) }); i >= 0 {
 			foundBy = append(foundBy, known[i].FoundBy...)
 		}
-		c.addSender(hostPrefix(s.Addr), "", foundBy)
+		inq.addSender(hostPrefix(s.Addr), "", foundBy)
 	}
 
-	slices.SortStableFunc(c.answer.Senders, func(a, b control.AskSender) int {
-		return cmp.Compare(c.senderSortRank(&a), c.senderSortRank(&b))
+	slices.SortStableFunc(inq.answer.Senders, func(a, b control.AskSender) int {
+		return cmp.Compare(inq.senderSortRank(&a), inq.senderSortRank(&b))
 	})
-	if excess := len(c.answer.Senders) - maxSenders; excess > 0 {
-		c.answer.More += excess
-		c.answer.Senders = c.answer.Senders[:maxSenders]
+	if excess := len(inq.answer.Senders) - maxSenders; excess > 0 {
+		inq.answer.More += excess
+		inq.answer.Senders = inq.answer.Senders[:maxSenders]
 	}
 
-	c.explainSenders()
+	inq.explainSenders()
 }
 
 // addSender adds a sending host to the diagnosis, or merges the new details into its existing entry. foundBy names
 // where the host was found, such as "spf" or "mx".
-func (c *inquiry) addSender(prefix netip.Prefix, name string, foundBy []string) {
-	i := c.senderIndex(prefix)
+func (inq *inquiry) addSender(prefix netip.Prefix, name string, foundBy []string) {
+	i := inq.senderIndex(prefix)
 	if i < 0 {
-		for _, entry := range c.senderEntries(prefix, name, foundBy) {
-			if c.senderIndex(entry.Prefix) < 0 {
-				c.answer.Senders = append(c.answer.Senders, entry)
-				c.isOnlyInRange[entry.Prefix] = entry.Prefix != prefix
+		for _, entry := range inq.senderEntries(prefix, name, foundBy) {
+			if inq.senderIndex(entry.Prefix) < 0 {
+				inq.answer.Senders = append(inq.answer.Senders, entry)
+				inq.isOnlyInRange[entry.Prefix] = entry.Prefix != prefix
 			}
 		}
 		return
 	}
 
 	// The prefix may have been listed as part of a network. Now it has been found by itself.
-	delete(c.isOnlyInRange, prefix)
+	delete(inq.isOnlyInRange, prefix)
 
-	existing := &c.answer.Senders[i]
+	existing := &inq.answer.Senders[i]
 	existing.Name = cmp.Or(existing.Name, name)
 	for _, source := range foundBy {
 		if !slices.Contains(existing.Known, source) {
@@ -76,26 +76,26 @@ func (c *inquiry) addSender(prefix netip.Prefix, name string, foundBy []string) 
 }
 
 // senderIndex returns the position of p in the answer's senders, or -1.
-func (c *inquiry) senderIndex(p netip.Prefix) int {
-	return slices.IndexFunc(c.answer.Senders, func(s control.AskSender) bool { return s.Prefix == p })
+func (inq *inquiry) senderIndex(p netip.Prefix) int {
+	return slices.IndexFunc(inq.answer.Senders, func(s control.AskSender) bool { return s.Prefix == p })
 }
 
 // senderEntries returns the sender p with its block status. If p is a network that is not blocked as a whole, the
-// result also lists the blocked prefixes inside it. Blocks beyond the limit are added to the count in c.answer.More.
-func (c *inquiry) senderEntries(p netip.Prefix, name string, foundBy []string) []control.AskSender {
-	decision := c.Blocklist.Decide(p)
+// result also lists the blocked prefixes inside it. Blocks beyond the limit are added to the count in inq.answer.More.
+func (inq *inquiry) senderEntries(p netip.Prefix, name string, foundBy []string) []control.AskSender {
+	decision := inq.Blocklist.Decide(p)
 	entries := []control.AskSender{{Prefix: p, Name: name, Known: foundBy, Blocked: decision.Drop}}
 	if p.IsSingleIP() || decision.Drop {
 		return entries
 	}
 
-	inside, total := c.Blocklist.Inside(p, maxBlocksPerNetwork)
+	inside, total := inq.Blocklist.Inside(p, maxBlocksPerNetwork)
 	for _, entry := range inside {
-		if c.Blocklist.Decide(entry.Prefix).Drop {
+		if inq.Blocklist.Decide(entry.Prefix).Drop {
 			entries = append(entries, control.AskSender{Prefix: entry.Prefix, Known: foundBy, Blocked: true})
 		}
 	}
-	c.answer.More += total - len(inside)
+	inq.answer.More += total - len(inside)
 	return entries
 }
 
@@ -109,22 +109,22 @@ const (
 	evidenceLevels
 )
 
-func (c *inquiry) evidenceFor(s *control.AskSender) evidence {
+func (inq *inquiry) evidenceFor(s *control.AskSender) evidence {
 	switch {
 	case s.Claimed():
 		return claimed
-	case c.isOnlyInRange[s.Prefix]:
+	case inq.isOnlyInRange[s.Prefix]:
 		return inRange
 	}
 	return identified
 }
 
 // senderSortRank returns a sort key that puts blocked senders first, and orders each group by its evidence.
-func (c *inquiry) senderSortRank(s *control.AskSender) evidence {
+func (inq *inquiry) senderSortRank(s *control.AskSender) evidence {
 	if s.Blocked {
-		return c.evidenceFor(s)
+		return inq.evidenceFor(s)
 	}
-	return c.evidenceFor(s) + evidenceLevels
+	return inq.evidenceFor(s) + evidenceLevels
 }
 
 // maxExplainedSenders limits how many senders get a full explanation, because the history of each is read from
@@ -133,15 +133,15 @@ const maxExplainedSenders = 5
 
 // explainSenders adds the unblock command to each blocked sender, and the output of `why` to the first few senders of
 // interest: those that are blocked, those whose block was lifted, and a sender that is the only one.
-func (c *inquiry) explainSenders() {
+func (inq *inquiry) explainSenders() {
 	explained := 0
-	for i := range c.answer.Senders {
-		sender := &c.answer.Senders[i]
+	for i := range inq.answer.Senders {
+		sender := &inq.answer.Senders[i]
 		if sender.Blocked {
 			sender.Undo = "mxshieldctl unblock " + control.ShortPrefix(sender.Prefix)
 		}
 
-		if !sender.Blocked && len(c.answer.Senders) > 1 && c.liftOf(sender.Prefix) == nil {
+		if !sender.Blocked && len(inq.answer.Senders) > 1 && inq.liftOf(sender.Prefix) == nil {
 			continue
 		}
 		explained++
@@ -149,9 +149,9 @@ func (c *inquiry) explainSenders() {
 			continue
 		}
 
-		why, err := c.Blocklist.Why(sender.Prefix)
+		why, err := inq.Blocklist.Why(sender.Prefix)
 		if err != nil {
-			c.addNote("Details are unavailable for %s: %v", control.ShortPrefix(sender.Prefix), err)
+			inq.addNote("Details are unavailable for %s: %v", control.ShortPrefix(sender.Prefix), err)
 			continue
 		}
 		sender.Why = &why
@@ -159,25 +159,27 @@ func (c *inquiry) explainSenders() {
 }
 
 // isForger reports whether a host used the domain in MAIL FROM although its SPF record forbids that.
-func (c *inquiry) isForger(s *control.AskSender) bool { return s.Claimed() && c.dnsSenders.StrictSPF }
+func (inq *inquiry) isForger(s *control.AskSender) bool {
+	return s.Claimed() && inq.dnsSenders.StrictSPF
+}
 
 // blockedSenders returns the blocked senders of the domain, except for forgers.
-func (c *inquiry) blockedSenders() (list []control.AskSender) {
-	for _, s := range c.answer.Senders {
-		if s.Blocked && !c.isForger(&s) {
+func (inq *inquiry) blockedSenders() (list []control.AskSender) {
+	for _, s := range inq.answer.Senders {
+		if s.Blocked && !inq.isForger(&s) {
 			list = append(list, s)
 		}
 	}
 	return list
 }
 
-func (c *inquiry) hasBlockedSender() bool { return len(c.blockedSenders()) > 0 }
+func (inq *inquiry) hasBlockedSender() bool { return len(inq.blockedSenders()) > 0 }
 
 // sendersToUnblock selects the blocked hosts that the suggested command covers: all that are identified, and otherwise
 // one for each address family, because a dual-stack sender may use either. A host that may have forged the domain is
 // selected only if no other is blocked. blocked must be sorted by evidence, and must not be empty.
-func (c *inquiry) sendersToUnblock(blocked []control.AskSender) (selected []control.AskSender) {
-	if c.answer.About == "" { // the addresses in a text need not belong to one sender
+func (inq *inquiry) sendersToUnblock(blocked []control.AskSender) (selected []control.AskSender) {
+	if inq.answer.About == "" { // the addresses in a text need not belong to one sender
 		return blocked[:1]
 	}
 
@@ -187,7 +189,7 @@ func (c *inquiry) sendersToUnblock(blocked []control.AskSender) (selected []cont
 		})
 		mayBeForger := s.Claimed() && !blocked[0].Claimed()
 		representsFamily := !hasFamily && !mayBeForger
-		if c.evidenceFor(&s) == identified || representsFamily {
+		if inq.evidenceFor(&s) == identified || representsFamily {
 			selected = append(selected, s)
 		}
 	}

@@ -15,43 +15,43 @@ import (
 
 // searchLogs searches the local mail logs, and also those of the peers if q is about a domain. It records the last
 // accepted and rejected messages in the answer, and returns the clients that used the domain in MAIL FROM.
-func (c *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
-	if c.SearchLogs == nil {
-		c.addNote("The mail logs were not searched because the agent is not running.")
+func (inq *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
+	if inq.SearchLogs == nil {
+		inq.addNote("The mail logs were not searched because the agent is not running.")
 		return nil
 	}
 
 	var peerResults []logsearch.PeerResult
 	var peerSearch task.Group
-	if c.Peers != nil && q.Domain != "" && !c.mayBeLoginName {
-		peerSearch.Go(func() { peerResults = logsearch.SearchPeers(c.ctx, c.Peers, q) })
+	if inq.Peers != nil && q.Domain != "" && !inq.mayBeLoginName {
+		peerSearch.Go(func() { peerResults = logsearch.SearchPeers(inq.ctx, inq.Peers, q) })
 	}
 
-	found := c.SearchLogs(c.ctx, q)
-	c.answer.Logs = &control.LogSearchExtent{
+	found := inq.SearchLogs(inq.ctx, q)
+	inq.answer.Logs = &control.LogSearchExtent{
 		Since: found.SearchedSince,
 		Bytes: found.BytesSearched,
 		Whole: found.Complete,
 	}
 	for _, id := range found.Unsearchable {
-		c.addNote("The log input %s was not searched because it is not stored where the agent can read it.", id)
+		inq.addNote("The log input %s was not searched because it is not stored where the agent can read it.", id)
 	}
 	for _, err := range found.ReadErrors {
-		c.addNote("A log was not searched completely: %s.", control.Printable(err.Error()))
+		inq.addNote("A log was not searched completely: %s.", control.Printable(err.Error()))
 	}
 
 	peerSearch.Wait()
-	c.mergePeerResults(&found, peerResults, q.Mailbox != "")
-	c.recordPeerCoverage(peerResults)
+	inq.mergePeerResults(&found, peerResults, q.Mailbox != "")
+	inq.recordPeerCoverage(peerResults)
 
-	c.loggedMailPhrase = "its most recent message"
+	inq.loggedMailPhrase = "its most recent message"
 	if found.FromOtherMailbox {
-		c.loggedMailPhrase = "the most recent message from " + q.Domain
+		inq.loggedMailPhrase = "the most recent message from " + q.Domain
 	}
-	c.answer.Passed = toAPILogMatch(found.Accepted)
-	c.answer.Refused = toAPILogMatch(found.Rejected)
+	inq.answer.Passed = toAPILogMatch(found.Accepted)
+	inq.answer.Refused = toAPILogMatch(found.Rejected)
 	if rejected := found.Rejected; rejected != nil {
-		c.loggedRejectionVerb = rejectionVerb(rejected.Kind, FindReply(rejected.Line))
+		inq.loggedRejectionVerb = rejectionVerb(rejected.Kind, FindReply(rejected.Line))
 	}
 	return found.Sources
 }
@@ -61,7 +61,7 @@ func (c *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
 //
 // Peers search only by domain. If this node has logged mail from joe@example.org, a later rejection on a peer may
 // concern ann@example.org. It therefore does not replace the local match, and is only mentioned in a note.
-func (c *inquiry) mergePeerResults(found *logsearch.Result, peers []logsearch.PeerResult, isMailbox bool) {
+func (inq *inquiry) mergePeerResults(found *logsearch.Result, peers []logsearch.PeerResult, isMailbox bool) {
 	hasExactMatch := isMailbox && !found.FromOtherMailbox && (found.Accepted != nil || found.Rejected != nil)
 	var laterRejection *logsearch.Match // on a peer, after the last local match for the email address
 	for _, peer := range peers {
@@ -86,15 +86,15 @@ func (c *inquiry) mergePeerResults(found *logsearch.Result, peers []logsearch.Pe
 	found.Sources = found.Sources[:min(len(found.Sources), maxLoggedSources)]
 
 	if laterRejection != nil {
-		c.addNote("Later, at %s, node %s %s mail from this domain sent by %s: %s. "+
+		inq.addNote("Later, at %s, node %s %s mail from this domain sent by %s: %s. "+
 			"Repeat the lookup on that node to see whether it was from this sender.",
-			control.FormatClock(laterRejection.Time, c.now), laterRejection.Node,
+			control.FormatClock(laterRejection.Time, inq.now), laterRejection.Node,
 			rejectionVerb(laterRejection.Kind, ""), laterRejection.Source, describeLogEvent(laterRejection))
 	}
 }
 
 // recordPeerCoverage records in the answer which peers have searched their logs, and how far back.
-func (c *inquiry) recordPeerCoverage(peers []logsearch.PeerResult) {
+func (inq *inquiry) recordPeerCoverage(peers []logsearch.PeerResult) {
 	// Peers that failed for the same reason share one note.
 	nodesByReason := map[string][]string{}
 	var reasons []string // the keys of the map, in the order of their first occurrence
@@ -105,14 +105,14 @@ func (c *inquiry) recordPeerCoverage(peers []logsearch.PeerResult) {
 				reasons = append(reasons, reason)
 			}
 			nodesByReason[reason] = append(nodesByReason[reason], peer.Node)
-			c.answer.PeersNotSearched = append(c.answer.PeersNotSearched, peer.Node)
+			inq.answer.PeersNotSearched = append(inq.answer.PeersNotSearched, peer.Node)
 			continue
 		}
 
-		c.answer.PeersSearched = append(c.answer.PeersSearched, peer.Node)
+		inq.answer.PeersSearched = append(inq.answer.PeersSearched, peer.Node)
 		if !peer.Complete {
 			// The answer names the period that every node has covered.
-			logs := c.answer.Logs
+			logs := inq.answer.Logs
 			logs.Whole = false
 			if peer.SearchedSince.After(logs.Since) {
 				logs.Since = peer.SearchedSince
@@ -122,7 +122,7 @@ func (c *inquiry) recordPeerCoverage(peers []logsearch.PeerResult) {
 
 	for _, reason := range reasons {
 		nodes := control.SummarizeNames(nodesByReason[reason])
-		c.addNote("The logs on %s were not searched: %s. Repeat the lookup there.", nodes, reason)
+		inq.addNote("The logs on %s were not searched: %s. Repeat the lookup there.", nodes, reason)
 	}
 }
 

@@ -82,26 +82,26 @@ type peerLogins struct {
 
 // askPeersAboutLogin asks all peers at once for the blocked addresses of an account. keys are the forms of its login
 // name that accounts.LoginKeys returns. The result has one element for each peer.
-func (c *inquiry) askPeersAboutLogin(keys []string) []peerLogins {
-	if c.Peers == nil || c.HashLogin == nil {
+func (inq *inquiry) askPeersAboutLogin(keys []string) []peerLogins {
+	if inq.Peers == nil || inq.HashLogin == nil {
 		return nil
 	}
 
-	req := loginRequest{KeyCheck: c.HashLogin("")}
+	req := loginRequest{KeyCheck: inq.HashLogin("")}
 	for _, key := range keys {
-		req.Logins = append(req.Logins, c.HashLogin(key))
+		req.Logins = append(req.Logins, inq.HashLogin(key))
 	}
 	request, _ := json.Marshal(req) // arrays always encode
 
-	ctx, cancel := context.WithTimeout(c.ctx, loginQueryTimeout)
+	ctx, cancel := context.WithTimeout(inq.ctx, loginQueryTimeout)
 	defer cancel()
 
-	names := c.Peers.PeerNames()
+	names := inq.Peers.PeerNames()
 	results := make([]peerLogins, len(names))
 	var queries task.Group
 	for i, name := range names {
 		queries.Go(func() {
-			blocked, err := c.queryLogins(ctx, name, request)
+			blocked, err := inq.queryLogins(ctx, name, request)
 			results[i] = peerLogins{node: name, blocked: blocked, err: err}
 		})
 	}
@@ -110,8 +110,8 @@ func (c *inquiry) askPeersAboutLogin(keys []string) []peerLogins {
 }
 
 // queryLogins sends an encoded loginRequest to a peer and returns the blocked addresses in its response.
-func (c *inquiry) queryLogins(ctx context.Context, peer string, request []byte) ([]netip.Prefix, error) {
-	encoded, err := c.Peers.Query(ctx, peer, request)
+func (inq *inquiry) queryLogins(ctx context.Context, peer string, request []byte) ([]netip.Prefix, error) {
+	encoded, err := inq.Peers.Query(ctx, peer, request)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return nil, errors.New("request timed out")
 	}

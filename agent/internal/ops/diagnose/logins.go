@@ -45,21 +45,21 @@ func (f *loginFindings) isLoginSource(client netip.Prefix) bool {
 
 // findBlockedLogins looks up the account on this node and on the peers. isLocal is set if login is an email address in
 // one of this site's domains; see accounts.LoginKeys.
-func (c *inquiry) findBlockedLogins(login string, isLocal bool) (findings loginFindings) {
+func (inq *inquiry) findBlockedLogins(login string, isLocal bool) (findings loginFindings) {
 	keys := accounts.LoginKeys(login, isLocal)
-	if c.Logins == nil || len(keys) == 0 || isMistypedAddress(login) {
+	if inq.Logins == nil || len(keys) == 0 || isMistypedAddress(login) {
 		return findings
 	}
 
-	sources, hasAccount := c.Logins.LoginSources(func(key string) bool { return slices.Contains(keys, key) })
+	sources, hasAccount := inq.Logins.LoginSources(func(key string) bool { return slices.Contains(keys, key) })
 	findings = loginFindings{hasAccount: hasAccount, blockedOn: map[netip.Prefix]string{}}
 	for _, source := range sources {
-		c.noteLift(source.Address)
+		inq.noteLift(source.Address)
 	}
-	prefixes := c.blockedAmong(sources)
+	prefixes := inq.blockedAmong(sources)
 
 	// The account may log in on other nodes too, and a peer may have a block that this node has not.
-	for _, peer := range c.askPeersAboutLogin(keys) {
+	for _, peer := range inq.askPeersAboutLogin(keys) {
 		findings.askedPeers = true
 		if peer.err != nil {
 			findings.failures = append(findings.failures, peer)
@@ -69,7 +69,7 @@ func (c *inquiry) findBlockedLogins(login string, isLocal bool) (findings loginF
 				continue
 			}
 			prefixes = append(prefixes, p)
-			if !c.Blocklist.Decide(p).Drop {
+			if !inq.Blocklist.Decide(p).Drop {
 				findings.blockedOn[p] = peer.node
 			}
 		}
@@ -77,7 +77,7 @@ func (c *inquiry) findBlockedLogins(login string, isLocal bool) (findings loginF
 
 	// Blocks that also close the login ports come first.
 	slices.SortStableFunc(prefixes, func(a, b netip.Prefix) int {
-		return cmp.Compare(c.Blocklist.Decide(b).Scope, c.Blocklist.Decide(a).Scope)
+		return cmp.Compare(inq.Blocklist.Decide(b).Scope, inq.Blocklist.Decide(a).Scope)
 	})
 	for _, p := range prefixes {
 		sender := control.AskSender{Prefix: p, Known: []string{foundByLogin}, Blocked: true}
@@ -89,59 +89,59 @@ func (c *inquiry) findBlockedLogins(login string, isLocal bool) (findings loginF
 // dropUnrelatedSenders removes the senders of a domain that are no evidence about one of this site's users or domains,
 // and names the blocked ones in a note. Colleagues share a domain, and attackers forge the domain of their target more
 // often than any other. If onlyLogins is set, the servers that the DNS lists for the domain are removed too.
-func (c *inquiry) dropUnrelatedSenders(logins *loginFindings, onlyLogins bool) {
+func (inq *inquiry) dropUnrelatedSenders(logins *loginFindings, onlyLogins bool) {
 	var kept []control.AskSender
 	var blocked []string
-	for _, s := range c.answer.Senders {
+	for _, s := range inq.answer.Senders {
 		switch {
 		case logins.isLoginSource(s.Prefix): // concludeBlockedLogin lists it
-		case !onlyLogins && c.evidenceFor(&s) == identified:
+		case !onlyLogins && inq.evidenceFor(&s) == identified:
 			kept = append(kept, s)
 		case s.Blocked:
 			blocked = append(blocked, control.ShortPrefix(s.Prefix))
 		}
 	}
-	c.answer.Senders = kept
-	c.answer.More = 0
+	inq.answer.Senders = kept
+	inq.answer.More = 0
 
 	if len(blocked) > 0 {
-		c.addNote("Other clients that used this domain or that its DNS records cover are blocked: %s. "+
+		inq.addNote("Other clients that used this domain or that its DNS records cover are blocked: %s. "+
 			"They may be attackers, or other users or hosts of the domain.", control.SummarizeNames(blocked))
 	}
 }
 
 // concludeBlockedLogin sets the result and the summary for an account that logs in from a blocked address. The summary
 // describes the first such address, and counts the others.
-func (c *inquiry) concludeBlockedLogin(logins *loginFindings) {
-	c.answer.Senders = slices.Concat(logins.blocked, c.answer.Senders)
-	c.answer.Senders = c.answer.Senders[:min(len(c.answer.Senders), maxSenders)]
-	c.explainSenders()
-	c.notePeerFailures(logins)
+func (inq *inquiry) concludeBlockedLogin(logins *loginFindings) {
+	inq.answer.Senders = slices.Concat(logins.blocked, inq.answer.Senders)
+	inq.answer.Senders = inq.answer.Senders[:min(len(inq.answer.Senders), maxSenders)]
+	inq.explainSenders()
+	inq.notePeerFailures(logins)
 
-	first := c.answer.Senders[0]
+	first := inq.answer.Senders[0]
 	client := control.ShortPrefix(first.Prefix)
-	c.answer.Result = control.ResultBlocked
-	c.answer.Account = true
+	inq.answer.Result = control.ResultBlocked
+	inq.answer.Account = true
 	if node := logins.blockedOn[first.Prefix]; node != "" {
-		c.answer.Words = fmt.Sprintf("%s logs in from %s, which is BLOCKED on node %.64s, but not on this one.",
-			c.answer.About, client, node)
-		c.adviseUnblock(logins.blocked)
+		inq.answer.Words = fmt.Sprintf("%s logs in from %s, which is BLOCKED on node %.64s, but not on this one.",
+			inq.answer.About, client, node)
+		inq.adviseUnblock(logins.blocked)
 		return
 	}
 
-	c.answer.Passes = c.passReason(&first)
+	inq.answer.Passes = inq.passReason(&first)
 	state := "is BLOCKED"
-	if c.answer.Passes != "" {
+	if inq.answer.Passes != "" {
 		state = "would be BLOCKED"
 	}
-	text := fmt.Sprintf("%s logs in from %s, which %s", c.answer.About, client, state)
+	text := fmt.Sprintf("%s logs in from %s, which %s", inq.answer.About, client, state)
 
 	if why := first.Why; why != nil {
 		if reason := why.BlockReason(); reason != "" {
 			text += " because " + reason
 		}
 		if by := why.Decision.By; by != nil && by.Cause == block.AuthBrute {
-			c.addNote("The failed logins may be those of another user or device at that IP address. "+
+			inq.addNote("The failed logins may be those of another user or device at that IP address. "+
 				"`mxshieldctl why --long %s` on %.64s shows them, and the trials on that node.", client, by.Origin)
 		}
 		if why.Decision.Scope == block.ScopeMX {
@@ -152,16 +152,16 @@ func (c *inquiry) concludeBlockedLogin(logins *loginFindings) {
 	if more := len(logins.blocked) - 1; more > 0 {
 		text += ". " + hint.Count(more, "more of its IP addresses is", "more of its IP addresses are") + " blocked"
 	}
-	c.answer.Words = text + c.expiryText(&first)
-	c.adviseUnblock(logins.blocked)
+	inq.answer.Words = text + inq.expiryText(&first)
+	inq.adviseUnblock(logins.blocked)
 }
 
 // noBlockedLoginText returns the sentence for an account that has no blocked address, as far as the nodes responded.
 // It also marks the answer as one about an account, and adds notes on what may have been missed.
-func (c *inquiry) noBlockedLoginText(login string, logins *loginFindings) string {
-	c.answer.Account = true
-	c.notePeerFailures(logins)
-	c.addNote("A user at a new IP address is not found this way. " +
+func (inq *inquiry) noBlockedLoginText(login string, logins *loginFindings) string {
+	inq.answer.Account = true
+	inq.notePeerFailures(logins)
+	inq.addNote("A user at a new IP address is not found this way. " +
 		"Ask for the current public IP address, and look that up. If it is not blocked either, check the password.")
 
 	text := "No IP address from which " + login + " logs in is blocked"
@@ -176,30 +176,30 @@ func (c *inquiry) noBlockedLoginText(login string, logins *loginFindings) string
 }
 
 // notePeerFailures adds a note for each of the first few peers whose logins could not be checked.
-func (c *inquiry) notePeerFailures(logins *loginFindings) {
+func (inq *inquiry) notePeerFailures(logins *loginFindings) {
 	const maxNotes = 5
 	for _, peer := range logins.failures[:min(len(logins.failures), maxNotes)] {
 		reason := control.Printable(fmt.Sprintf("%.100s", peer.err))
-		c.addNote("The logins on %.64s were not checked: %s. "+
+		inq.addNote("The logins on %.64s were not checked: %s. "+
 			"Run `mxshieldctl accounts` with the login name there.", peer.node, reason)
 	}
 }
 
 // diagnoseWord diagnoses a query of one word that is no IP address, domain or email address.
-func (c *inquiry) diagnoseWord(word string) {
-	logins := c.findBlockedLogins(word, notLocal)
+func (inq *inquiry) diagnoseWord(word string) {
+	logins := inq.findBlockedLogins(word, notLocal)
 	if logins.isAccount() {
-		c.concludeLogin(word, &logins)
+		inq.concludeLogin(word, &logins)
 		return
 	}
 
 	word = word[:min(len(word), 100)]
 	name := quoted(word)
-	c.answer.Words = name + " is not a valid IP address, domain or email address. Check the spelling."
+	inq.answer.Words = name + " is not a valid IP address, domain or email address. Check the spelling."
 	if logins.askedPeers {
 		// The word may still be an account that logs in only on a peer.
-		c.answer.About = control.Printable(word)
-		c.answer.Words = c.noBlockedLoginText(name, &logins) + " This node has seen no login under that name, " +
+		inq.answer.About = control.Printable(word)
+		inq.answer.Words = inq.noBlockedLoginText(name, &logins) + " This node has seen no login under that name, " +
 			"and peers report only blocked addresses, so the name may also be misspelled."
 	}
 }
@@ -211,12 +211,12 @@ func isMistypedAddress(word string) bool {
 }
 
 // concludeLogin sets the result and the summary for a query that is only a login name.
-func (c *inquiry) concludeLogin(login string, logins *loginFindings) {
-	c.answer.About = control.Printable(login)
+func (inq *inquiry) concludeLogin(login string, logins *loginFindings) {
+	inq.answer.About = control.Printable(login)
 	if len(logins.blocked) > 0 {
-		c.concludeBlockedLogin(logins)
+		inq.concludeBlockedLogin(logins)
 	} else {
-		c.conclude(control.ResultOwn, c.noBlockedLoginText(c.answer.About, logins))
+		inq.conclude(control.ResultOwn, inq.noBlockedLoginText(inq.answer.About, logins))
 	}
 }
 

@@ -38,68 +38,68 @@ func (s *Site) hasName(name string) bool {
 // maxOwnershipLookups limits how many names are resolved per helpdesk query to check whether they belong to this site.
 const maxOwnershipLookups = 12
 
-// isOwnHost reports whether host belongs to this site. It also resolves the host's name, because behind NAT this host may
-// not know the public address that appears in the text.
-func (c *inquiry) isOwnHost(host Host) bool {
-	if c.Site.hasAddr(host.Addr) || c.Site.hasName(host.Name) {
+// isOwnHost reports whether a host belongs to this site. It also resolves the host's name, because behind NAT this node
+// may not know the public address that appears in the text.
+func (inq *inquiry) isOwnHost(host Host) bool {
+	if inq.Site.hasAddr(host.Addr) || inq.Site.hasName(host.Name) {
 		return true
 	}
-	if !strings.Contains(host.Name, ".") || !c.reserveOwnershipLookup(host.Name) {
+	if !strings.Contains(host.Name, ".") || !inq.reserveOwnershipLookup(host.Name) {
 		return false
 	}
-	return slices.ContainsFunc(c.lookupAddrs(c.ownershipLookupCtx, host.Name), c.Site.hasAddr)
+	return slices.ContainsFunc(inq.lookupAddrs(inq.ownershipLookupCtx, host.Name), inq.Site.hasAddr)
 }
 
 // reserveOwnershipLookup reports whether the limit allows another lookup. If not, name is recorded as unresolved.
-func (c *inquiry) reserveOwnershipLookup(name string) bool {
-	if c.ownershipLookupCount >= maxOwnershipLookups {
-		c.unresolvedNames = append(c.unresolvedNames, name)
+func (inq *inquiry) reserveOwnershipLookup(name string) bool {
+	if inq.ownershipLookupCount >= maxOwnershipLookups {
+		inq.unresolvedNames = append(inq.unresolvedNames, name)
 		return false
 	}
-	c.ownershipLookupCount++
+	inq.ownershipLookupCount++
 	return true
 }
 
-func (c *inquiry) isUnresolved(name string) bool { return slices.Contains(c.unresolvedNames, name) }
+func (inq *inquiry) isUnresolved(name string) bool { return slices.Contains(inq.unresolvedNames, name) }
 
 // lookupAddrs returns the IP addresses of name. If a lookup fails, it records name as unresolved and adds a note.
-func (c *inquiry) lookupAddrs(ctx context.Context, name string) []netip.Addr {
-	return dnsallow.LookupAddresses(ctx, c.Resolver, name, func(error) {
-		c.unresolvedNames = append(c.unresolvedNames, name)
-		c.addNote("DNS lookup failed for the IP addresses of %s.", name)
+func (inq *inquiry) lookupAddrs(ctx context.Context, name string) []netip.Addr {
+	return dnsallow.LookupAddresses(ctx, inq.Resolver, name, func(error) {
+		inq.unresolvedNames = append(inq.unresolvedNames, name)
+		inq.addNote("DNS lookup failed for the IP addresses of %s.", name)
 	})
 }
 
 // acceptsMailFor reports whether this site accepts mail for domain. The agent cannot get the domain list from every
 // MTA, so this also checks the MX records.
-func (c *inquiry) acceptsMailFor(domain string) bool {
-	if c.Site.hasDomain(domain) {
+func (inq *inquiry) acceptsMailFor(domain string) bool {
+	if inq.Site.hasDomain(domain) {
 		return true
 	}
-	if !c.reserveOwnershipLookup(domain) {
+	if !inq.reserveOwnershipLookup(domain) {
 		return false
 	}
 
-	hosts, _, err := LookupMX(c.ownershipLookupCtx, c.Resolver, domain)
-	if slices.ContainsFunc(hosts, func(h string) bool { return c.isOwnHost(Host{Name: h}) }) {
+	hosts, _, err := LookupMX(inq.ownershipLookupCtx, inq.Resolver, domain)
+	if slices.ContainsFunc(hosts, func(h string) bool { return inq.isOwnHost(Host{Name: h}) }) {
 		return true
 	}
-	if err != nil || slices.ContainsFunc(hosts, c.isUnresolved) {
-		c.unresolvedNames = append(c.unresolvedNames, domain)
+	if err != nil || slices.ContainsFunc(hosts, inq.isUnresolved) {
+		inq.unresolvedNames = append(inq.unresolvedNames, domain)
 	}
 	return false
 }
 
 // isOwnMailbox reports whether an email address is in a domain for which this site accepts mail.
-func (c *inquiry) isOwnMailbox(mailbox string) bool {
+func (inq *inquiry) isOwnMailbox(mailbox string) bool {
 	domain, ok := DomainOf(mailbox)
-	return ok && c.acceptsMailFor(domain)
+	return ok && inq.acceptsMailFor(domain)
 }
 
 // ownershipCaveat returns a sentence that explains why it is uncertain whether a server belongs to this site. If the
 // text does not identify the server, the domains of the recipients stand for it. The result is "" if the server is
 // certainly external. Call it after isOwnHost or isOwnMailbox, which record the names that did not resolve.
-func (c *inquiry) ownershipCaveat(server Host, recipients []string) string {
+func (inq *inquiry) ownershipCaveat(server Host, recipients []string) string {
 	names := []string{server.Name}
 	if !server.Known() {
 		names = nil
@@ -111,9 +111,9 @@ func (c *inquiry) ownershipCaveat(server Host, recipients []string) string {
 	}
 
 	switch {
-	case slices.ContainsFunc(names, c.isUnresolved):
+	case slices.ContainsFunc(names, inq.isUnresolved):
 		return "A DNS lookup failed, so it is unclear whether that is one of your servers. Try again in a minute."
-	case len(c.Site.Domains) == 0 && !slices.ContainsFunc(c.Site.Addrs, isPublicAddr):
+	case len(inq.Site.Domains) == 0 && !slices.ContainsFunc(inq.Site.Addrs, isPublicAddr):
 		return "It is unclear whether that is one of your servers, because this host has no public IP address. " +
 			"List your domains under own_domains in the config."
 	}

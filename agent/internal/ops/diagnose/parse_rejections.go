@@ -190,10 +190,12 @@ func parseReportedRejections(flatText, reporter string) (rejections []Rejection)
 
 	// Drop hosts without an error: they accepted the mail or are mentioned for another reason.
 	rejections = slices.DeleteFunc(rejections, func(r Rejection) bool { return r.Reply == "" && !r.NoResponse })
+
 	// The host that Exchange names with "message expired" is its own. Prefer any other rejection in the text.
+	isExpired := func(r Rejection) bool { return exchangeExpiredPattern().MatchString(r.Reply) }
 	if len(rejections) > 1 {
-		rejections = slices.DeleteFunc(rejections, func(r Rejection) bool { return exchangeExpiredPattern().MatchString(r.Reply) })
-	} else if len(rejections) == 1 && exchangeExpiredPattern().MatchString(rejections[0].Reply) {
+		rejections = slices.DeleteFunc(rejections, isExpired)
+	} else if len(rejections) == 1 && isExpired(rejections[0]) {
 		rejections[0].By = Host{}
 	}
 

@@ -63,40 +63,40 @@ type Service struct {
 // Diagnose answers one helpdesk question. It takes at most a few seconds.
 func (s *Service) Diagnose(ctx context.Context, text string) control.Answer {
 	q := ParseQuestion(control.AskText(text))
-	c := &inquiry{Service: s, ctx: ctx, now: s.Now(), isOnlyInRange: map[netip.Prefix]bool{}}
+	inq := &inquiry{Service: s, ctx: ctx, now: s.Now(), isOnlyInRange: map[netip.Prefix]bool{}}
 
 	// A login name such as john.doe has the form of a domain. It is looked up first, so that it is not sent to the DNS.
 	var logins loginFindings
 	if q.Kind == Name {
-		logins = c.findBlockedLogins(q.Name, notLocal)
+		logins = inq.findBlockedLogins(q.Name, notLocal)
 	}
 
 	dnsCtx, cancelDNS := context.WithTimeout(ctx, dnsTimeout)
 	defer cancelDNS()
 	ownershipCtx, cancelOwnership := context.WithTimeout(dnsCtx, ownershipLookupTimeout)
 	defer cancelOwnership()
-	c.dnsCtx = dnsCtx
-	c.ownershipLookupCtx = ownershipCtx
+	inq.dnsCtx = dnsCtx
+	inq.ownershipLookupCtx = ownershipCtx
 
 	switch {
 	case q.Kind == Address:
-		c.diagnosePrefix(q.Prefix)
+		inq.diagnosePrefix(q.Prefix)
 	case logins.isAccount():
-		c.concludeLogin(q.Name, &logins)
+		inq.concludeLogin(q.Name, &logins)
 	case q.Kind == Name || q.Kind == Mailbox:
-		c.diagnoseName(q.Name, q.Mailbox, logins)
+		inq.diagnoseName(q.Name, q.Mailbox, logins)
 	default:
-		c.diagnoseText(&q)
+		inq.diagnoseText(&q)
 
 		// A single word that revealed nothing may be a login name.
 		word := strings.TrimSpace(text)
-		if c.answer.Result == control.ResultUnclear && !strings.ContainsAny(word, " \t\r\n") {
-			c.diagnoseWord(word)
+		if inq.answer.Result == control.ResultUnclear && !strings.ContainsAny(word, " \t\r\n") {
+			inq.diagnoseWord(word)
 		}
 	}
 
-	c.completeAnswer()
-	return c.answer
+	inq.completeAnswer()
+	return inq.answer
 }
 
 // An inquiry holds the working state while one helpdesk query is diagnosed. Its methods fill in answer in three steps:
@@ -130,65 +130,65 @@ type inquiry struct {
 }
 
 // diagnosePrefix diagnoses a helpdesk query about an IP address or a CIDR prefix.
-func (c *inquiry) diagnosePrefix(p netip.Prefix) {
-	c.answer.About = control.ShortPrefix(p)
-	c.searchLogs(logsearch.Query{Clients: []netip.Prefix{p}})
-	c.checkSenders([]Sender{{Prefix: p, FoundBy: []string{ByName}}}, nil)
-	if p.IsSingleIP() && c.Site.hasAddr(p.Addr()) {
-		c.conclude(control.ResultOwn, c.answer.About+" is one of your own mail servers. "+
+func (inq *inquiry) diagnosePrefix(p netip.Prefix) {
+	inq.answer.About = control.ShortPrefix(p)
+	inq.searchLogs(logsearch.Query{Clients: []netip.Prefix{p}})
+	inq.checkSenders([]Sender{{Prefix: p, FoundBy: []string{ByName}}}, nil)
+	if p.IsSingleIP() && inq.Site.hasAddr(p.Addr()) {
+		inq.conclude(control.ResultOwn, inq.answer.About+" is one of your own mail servers. "+
 			"Look up the sender of the missing mail instead.")
 		return
 	}
-	c.concludeFromFindings()
+	inq.concludeFromFindings()
 }
 
 // diagnoseName diagnoses a helpdesk query about a host name, a mail domain or one email address in that domain.
 // Without a mailbox, logins has the findings for name as a login name.
-func (c *inquiry) diagnoseName(name, mailbox string, logins loginFindings) {
-	c.answer.About = cmp.Or(mailbox, name)
+func (inq *inquiry) diagnoseName(name, mailbox string, logins loginFindings) {
+	inq.answer.About = cmp.Or(mailbox, name)
 	// Check first whether the name belongs to this site, because the DNS timeout may expire during the log search.
-	isOwn := c.Site.hasName(name) || c.acceptsMailFor(name)
-	c.isOwnName = isOwn
+	isOwn := inq.Site.hasName(name) || inq.acceptsMailFor(name)
+	inq.isOwnName = isOwn
 
-	c.checkSendersOf(name, mailbox)
+	inq.checkSendersOf(name, mailbox)
 	if mailbox != "" {
-		logins = c.findBlockedLogins(mailbox, isOwn)
+		logins = inq.findBlockedLogins(mailbox, isOwn)
 	}
-	if len(logins.blocked) > 0 && !c.hasBlockedSender() {
-		c.answer.Notes = nil // they are about the servers of the domain
+	if len(logins.blocked) > 0 && !inq.hasBlockedSender() {
+		inq.answer.Notes = nil // they are about the servers of the domain
 	}
 	if isOwn || logins.isAccount() {
 		onlyLogins := isOwn && logins.isAccount()
-		c.dropUnrelatedSenders(&logins, onlyLogins)
+		inq.dropUnrelatedSenders(&logins, onlyLogins)
 	}
 
-	canLookUpLogins := c.Logins != nil
+	canLookUpLogins := inq.Logins != nil
 	isOwnMailbox := isOwn && mailbox != ""
 	isAccount := canLookUpLogins && (logins.hasAccount || isOwnMailbox)
 	mayBeLoginName := canLookUpLogins && mailbox == "" && !hasTopLevelDomain(name)
 	switch {
 	case len(logins.blocked) > 0:
-		c.concludeBlockedLogin(&logins)
+		inq.concludeBlockedLogin(&logins)
 		return
-	case c.hasBlockedSender():
-		c.concludeFromFindings()
-	case isAccount && (isOwn || c.dnsSenders.NXDomain):
-		c.conclude(control.ResultOwn,
+	case inq.hasBlockedSender():
+		inq.concludeFromFindings()
+	case isAccount && (isOwn || inq.dnsSenders.NXDomain):
+		inq.conclude(control.ResultOwn,
 			"It belongs to your site, so if mail to it is missing, look up the sender instead.")
 	case isOwn:
-		c.conclude(control.ResultOwn,
-			c.answer.About+" belongs to your site. Look up the sender of the missing mail instead.")
-	case c.dnsSenders.NXDomain && c.answer.Passed == nil && c.answer.Refused == nil:
-		c.conclude(control.ResultUnclear, "The name "+name+" does not exist in DNS. Check the spelling.")
+		inq.conclude(control.ResultOwn,
+			inq.answer.About+" belongs to your site. Look up the sender of the missing mail instead.")
+	case inq.dnsSenders.NXDomain && inq.answer.Passed == nil && inq.answer.Refused == nil:
+		inq.conclude(control.ResultUnclear, "The name "+name+" does not exist in DNS. Check the spelling.")
 	default:
-		c.concludeFromFindings()
+		inq.concludeFromFindings()
 	}
 
 	// No login is blocked. If the query may be about an account, the answer begins with that.
 	if isAccount || mayBeLoginName {
-		c.answer.Words = c.noBlockedLoginText(c.answer.About, &logins) + " " + c.answer.Words
+		inq.answer.Words = inq.noBlockedLoginText(inq.answer.About, &logins) + " " + inq.answer.Words
 	} else if mailbox != "" {
-		c.notePeerFailures(&logins) // the account may be on such a peer
+		inq.notePeerFailures(&logins) // the account may be on such a peer
 	}
 }
 
@@ -198,11 +198,11 @@ const maxSearchedClientAddrs = 4
 
 // checkSendersOf finds the hosts that send mail for name, in the DNS and in the logs, and checks whether they are
 // blocked. mailbox is the queried email address in that domain, or "".
-func (c *inquiry) checkSendersOf(name, mailbox string) {
-	found := FindSenders(c.dnsCtx, c.Resolver, name)
-	c.dnsSenders = found
+func (inq *inquiry) checkSendersOf(name, mailbox string) {
+	found := FindSenders(inq.dnsCtx, inq.Resolver, name)
+	inq.dnsSenders = found
 	for _, failure := range found.LookupErrors {
-		c.addNote("DNS lookup failed for %s.", failure)
+		inq.addNote("DNS lookup failed for %s.", failure)
 	}
 
 	q := logsearch.Query{Domain: name, Mailbox: strings.ToLower(mailbox)}
@@ -218,60 +218,60 @@ func (c *inquiry) checkSendersOf(name, mailbox string) {
 		}
 	}
 
-	c.mayBeLoginName = mailbox == "" && len(found.All) == 0 && !hasTopLevelDomain(name)
-	logged := c.searchLogs(q)
-	c.checkSenders(found.All, logged)
+	inq.mayBeLoginName = mailbox == "" && len(found.All) == 0 && !hasTopLevelDomain(name)
+	logged := inq.searchLogs(q)
+	inq.checkSenders(found.All, logged)
 }
 
 // completeAnswer adds the caveats and the remedy that belong to every kind of query.
-func (c *inquiry) completeAnswer() {
-	switch c.answer.Result {
+func (inq *inquiry) completeAnswer() {
+	switch inq.answer.Result {
 	case control.ResultFree, control.ResultRefused, control.ResultUnclear:
-		if peers := c.answer.PeersNotSearched; len(peers) > 0 {
-			c.answer.Words += " The logs on " + control.SummarizeNames(peers) +
+		if peers := inq.answer.PeersNotSearched; len(peers) > 0 {
+			inq.answer.Words += " The logs on " + control.SummarizeNames(peers) +
 				" were not searched, so a blocked server may have been missed."
 		}
 	}
-	c.addLockNotice()
-	if c.remedy != "" {
-		c.answer.Summary = c.answer.Words
-		c.answer.Words += " " + c.remedy
+	inq.addLockNotice()
+	if inq.remedy != "" {
+		inq.answer.Summary = inq.answer.Words
+		inq.answer.Words += " " + inq.remedy
 	}
 
-	c.answer.Now = c.now.UTC()
-	if c.answer.Senders == nil {
-		c.answer.Senders = []control.AskSender{} // [] in JSON, not null
+	inq.answer.Now = inq.now.UTC()
+	if inq.answer.Senders == nil {
+		inq.answer.Senders = []control.AskSender{} // [] in JSON, not null
 	}
 }
 
 // addLockNotice starts the answer with a notice if it is about a compromised account.
-func (c *inquiry) addLockNotice() {
-	if c.LockNotice == nil {
+func (inq *inquiry) addLockNotice() {
+	if inq.LockNotice == nil {
 		return
 	}
 
-	isOwn := c.answer.Result == control.ResultOwn
-	notice, state := c.LockNotice(c.answer.About, isOwn || c.isOwnName)
-	c.answer.Lock = state
+	isOwn := inq.answer.Result == control.ResultOwn
+	notice, state := inq.LockNotice(inq.answer.About, isOwn || inq.isOwnName)
+	inq.answer.Lock = state
 	switch {
 	case notice == "":
 	case isOwn:
-		c.answer.Words = notice
+		inq.answer.Words = notice
 	default:
-		c.answer.Words = notice + " " + c.answer.Words
+		inq.answer.Words = notice + " " + inq.answer.Words
 	}
 }
 
 // addNote adds a remark to the answer, unless the answer has it already.
-func (c *inquiry) addNote(format string, args ...any) {
+func (inq *inquiry) addNote(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
-	if !slices.Contains(c.answer.Notes, text) {
-		c.answer.Notes = append(c.answer.Notes, text)
+	if !slices.Contains(inq.answer.Notes, text) {
+		inq.answer.Notes = append(inq.answer.Notes, text)
 	}
 }
 
 // conclude sets the result code and the summary of the answer.
-func (c *inquiry) conclude(result control.AskResult, words string) {
-	c.answer.Result = result
-	c.answer.Words = words
+func (inq *inquiry) conclude(result control.AskResult, words string) {
+	inq.answer.Result = result
+	inq.answer.Words = words
 }

@@ -21,106 +21,106 @@ import (
 //	Mail from example.org is not blocked (2 servers checked); its most recent message was accepted at 09:14.
 //	192.0.2.7 is not blocked, but your mail server rejected its most recent message at 09:14: ...
 //
-// The functions run after the senders were checked and the logs were searched, and read those findings from c.answer.
+// The functions run after the senders were checked and the logs were searched, and read those findings from inq.answer.
 // Its field About is the subject of the query, or "" for a text that names no single sender. Untrusted text is always
 // quoted.
 
 // concludeFromFindings sets the diagnosis's result code and summary sentence, based on the sending hosts and log events
 // that were found.
-func (c *inquiry) concludeFromFindings() {
-	blocked := c.blockedSenders()
+func (inq *inquiry) concludeFromFindings() {
+	blocked := inq.blockedSenders()
 	if len(blocked) > 0 {
-		c.conclude(control.ResultBlocked, c.blockedText(blocked))
-		c.answer.Passes = c.passReason(&blocked[0])
-		c.adviseUnblock(c.sendersToUnblock(blocked))
+		inq.conclude(control.ResultBlocked, inq.blockedText(blocked))
+		inq.answer.Passes = inq.passReason(&blocked[0])
+		inq.adviseUnblock(inq.sendersToUnblock(blocked))
 		return
 	}
 
 	// Any sender that is still blocked is a forger.
-	for _, s := range c.answer.Senders {
+	for _, s := range inq.answer.Senders {
 		if s.Blocked {
-			c.addNote("%s sent mail using this domain and is blocked. "+
+			inq.addNote("%s sent mail using this domain and is blocked. "+
 				"It is not in the domain's SPF record, so that mail was probably forged.",
 				control.ShortPrefix(s.Prefix))
 		}
 	}
 
-	c.conclude(control.ResultFree, c.notBlockedText())
+	inq.conclude(control.ResultFree, inq.notBlockedText())
 
 	// The summary so far has no final period. Each of the following cases completes or replaces it.
-	if sender, delay := c.delayedSender(); delay != "" {
-		c.answer.Result = control.ResultRefused
-		c.answer.Words += fmt.Sprintf(", but %s %s. Its mail will arrive after a delay.", sender, delay)
-		c.remedy = "To admit it immediately, run: mxshieldctl allow add " + sender + " --for 1d"
+	if sender, delay := inq.delayedSender(); delay != "" {
+		inq.answer.Result = control.ResultRefused
+		inq.answer.Words += fmt.Sprintf(", but %s %s. Its mail will arrive after a delay.", sender, delay)
+		inq.remedy = "To admit it immediately, run: mxshieldctl allow add " + sender + " --for 1d"
 		return
 	}
 
-	accepted := c.answer.Passed
-	rejected := c.answer.Refused
+	accepted := inq.answer.Passed
+	rejected := inq.answer.Refused
 	// A recent unblock is the answer, unless the logs show mail since then.
-	if sender, unblockedAt := c.lastUnblock(rejected); !unblockedAt.IsZero() {
+	if sender, unblockedAt := inq.lastUnblock(rejected); !unblockedAt.IsZero() {
 		// Compare whole seconds, which is the resolution of both timestamps. If the rejection and the unblock fall in
 		// the same second, assume that the unblock came later.
 		if rejected != nil && !rejected.Time.Truncate(time.Second).After(unblockedAt) {
 			rejected = nil // a rejection before the unblock is irrelevant to new mail
 		}
 		if rejected == nil && (accepted == nil || accepted.Time.Before(unblockedAt)) {
-			c.answer.LetIn = unblockedAt.UTC()
-			c.answer.Words = c.unblockedText(sender, unblockedAt)
+			inq.answer.LetIn = unblockedAt.UTC()
+			inq.answer.Words = inq.unblockedText(sender, unblockedAt)
 			return
 		}
 	}
 
-	for _, s := range c.answer.Senders {
+	for _, s := range inq.answer.Senders {
 		if s.Why != nil {
-			c.noteLift(s.Prefix)
+			inq.noteLift(s.Prefix)
 		}
 	}
-	c.concludeFromLogs(accepted, rejected)
+	inq.concludeFromLogs(accepted, rejected)
 }
 
 // concludeFromLogs completes the summary about a sender that is not blocked with its most recent accepted and rejected
 // mail, each of which may be nil.
-func (c *inquiry) concludeFromLogs(accepted, rejected *control.LogMatch) {
+func (inq *inquiry) concludeFromLogs(accepted, rejected *control.LogMatch) {
 	switch {
 	case rejected != nil && (accepted == nil || !rejected.Time.Before(accepted.Time)):
-		c.answer.Result = control.ResultRefused
-		c.answer.Words += fmt.Sprintf(", but your mail server %s %s at %s: %s.",
-			c.loggedRejectionVerb, c.loggedMailPhrase, control.FormatClock(rejected.Time, c.now), rejected.Words)
+		inq.answer.Result = control.ResultRefused
+		inq.answer.Words += fmt.Sprintf(", but your mail server %s %s at %s: %s.",
+			inq.loggedRejectionVerb, inq.loggedMailPhrase, control.FormatClock(rejected.Time, inq.now), rejected.Words)
 	case accepted != nil:
-		at := control.FormatClock(accepted.Time, c.now)
-		c.answer.Words += fmt.Sprintf("; %s was accepted at %s.", c.loggedMailPhrase, at)
+		at := control.FormatClock(accepted.Time, inq.now)
+		inq.answer.Words += fmt.Sprintf("; %s was accepted at %s.", inq.loggedMailPhrase, at)
 	// No sender is known. The DNS may have failed, so a blocked sender cannot be ruled out.
-	case c.senderCount() == 0:
-		c.conclude(control.ResultUnclear, c.noSenderText())
-	case c.answer.Logs != nil && !c.answer.Logs.Since.IsZero():
-		since := control.FormatClock(c.answer.Logs.Since, c.now)
-		c.answer.Words += "; the logs show no mail from it since " + since + "."
+	case inq.senderCount() == 0:
+		inq.conclude(control.ResultUnclear, inq.noSenderText())
+	case inq.answer.Logs != nil && !inq.answer.Logs.Since.IsZero():
+		since := control.FormatClock(inq.answer.Logs.Since, inq.now)
+		inq.answer.Words += "; the logs show no mail from it since " + since + "."
 	default:
-		c.answer.Words += "."
+		inq.answer.Words += "."
 	}
 
 	// If neither the DNS nor the logs show all servers of the domain, a blocked one may have been missed.
 	switch {
-	case !c.dnsSenders.Incomplete || accepted != nil || rejected != nil:
-	case len(c.answer.Senders) == 0:
-		c.conclude(control.ResultUnclear, "The mail servers for "+c.subject()+" could not be determined from DNS. "+
+	case !inq.dnsSenders.Incomplete || accepted != nil || rejected != nil:
+	case len(inq.answer.Senders) == 0:
+		inq.conclude(control.ResultUnclear, "The mail servers for "+inq.subject()+" could not be determined from DNS. "+
 			"Try again, or look up the IP address of the sending server.")
 	default:
-		c.answer.Words += " DNS does not list all of its mail servers, " +
+		inq.answer.Words += " DNS does not list all of its mail servers, " +
 			"so if mail is still missing, look up the IP address of the sending server."
 	}
 }
 
 // lastUnblock returns the most recently unblocked sender and the time of the unblock. If the log has a rejection, only
 // the rejected sender is considered.
-func (c *inquiry) lastUnblock(rejected *control.LogMatch) (sender netip.Prefix, at time.Time) {
-	for _, s := range c.answer.Senders {
+func (inq *inquiry) lastUnblock(rejected *control.LogMatch) (sender netip.Prefix, at time.Time) {
+	for _, s := range inq.answer.Senders {
 		if rejected != nil && rejected.Source.IsValid() && !s.Prefix.Contains(rejected.Source) {
 			continue
 		}
-		decision := c.Blocklist.Decide(s.Prefix)
-		if unblockedAt := control.RecentUnblockTime(&decision, c.now); unblockedAt.After(at) {
+		decision := inq.Blocklist.Decide(s.Prefix)
+		if unblockedAt := control.RecentUnblockTime(&decision, inq.now); unblockedAt.After(at) {
 			sender = s.Prefix
 			at = unblockedAt
 		}
@@ -129,50 +129,51 @@ func (c *inquiry) lastUnblock(rejected *control.LogMatch) (sender netip.Prefix, 
 }
 
 // unblockedText returns the summary for a sender that was recently unblocked or allowlisted.
-func (c *inquiry) unblockedText(sender netip.Prefix, at time.Time) string {
-	if lift := c.liftOf(sender); lift != nil {
-		return fmt.Sprintf("%s. %s %s", c.notBlockedText(), c.liftText(sender, lift), control.RetryNotice)
+func (inq *inquiry) unblockedText(sender netip.Prefix, at time.Time) string {
+	if lift := inq.liftOf(sender); lift != nil {
+		return fmt.Sprintf("%s. %s %s", inq.notBlockedText(), inq.liftText(sender, lift), control.RetryNotice)
 	}
 
 	subject := control.ShortPrefix(sender)
 	action := "unblocked"
-	if subject == c.answer.About {
+	if subject == inq.answer.About {
 		subject = "it"
 	}
-	if c.Blocklist.Decide(sender).Rule == block.RuleManualAllow {
+	if inq.Blocklist.Decide(sender).Rule == block.RuleManualAllow {
 		action = "allowlisted"
 	}
 	return fmt.Sprintf("%s: %s was %s at %s. %s",
-		c.notBlockedText(), subject, action, control.FormatClock(at, c.now), control.RetryNotice)
+		inq.notBlockedText(), subject, action, control.FormatClock(at, inq.now), control.RetryNotice)
 }
 
 // liftOf returns the lift that has ended the block of a client, or nil. A lift is an unblock that the blocked sender
 // itself has triggered, as opposed to an operator.
-func (c *inquiry) liftOf(client netip.Prefix) *block.Entry {
-	if e := c.Blocklist.Decide(client).Clear; e != nil && e.IsDelisting() {
+func (inq *inquiry) liftOf(client netip.Prefix) *block.Entry {
+	if e := inq.Blocklist.Decide(client).Clear; e != nil && e.IsDelisting() {
 		return e
 	}
 	return nil
 }
 
-func (c *inquiry) liftText(client netip.Prefix, lift *block.Entry) string {
-	return fmt.Sprintf("The block of %s was lifted %s.", control.ShortPrefix(client), control.DescribeLift(lift, c.now))
+func (inq *inquiry) liftText(client netip.Prefix, lift *block.Entry) string {
+	return fmt.Sprintf("The block of %s was lifted %s.",
+		control.ShortPrefix(client), control.DescribeLift(lift, inq.now))
 }
 
 // noteLift adds a note if a lift has ended the block of a client.
-func (c *inquiry) noteLift(client netip.Prefix) {
-	if lift := c.liftOf(client); lift != nil {
-		c.addNote("%s", c.liftText(client, lift))
+func (inq *inquiry) noteLift(client netip.Prefix) {
+	if lift := inq.liftOf(client); lift != nil {
+		inq.addNote("%s", inq.liftText(client, lift))
 	}
 }
 
 // delayedSender returns a sender whose connections are being delayed by flood protection, and the reason.
-func (c *inquiry) delayedSender() (sender, reason string) {
-	for _, s := range c.answer.Senders {
-		if c.DelayReason == nil || !s.Prefix.IsSingleIP() || s.Blocked {
+func (inq *inquiry) delayedSender() (sender, reason string) {
+	for _, s := range inq.answer.Senders {
+		if inq.DelayReason == nil || !s.Prefix.IsSingleIP() || s.Blocked {
 			continue
 		}
-		reason = c.DelayReason(s.Prefix.Addr())
+		reason = inq.DelayReason(s.Prefix.Addr())
 		if reason != "" {
 			return control.ShortPrefix(s.Prefix), reason
 		}
@@ -181,56 +182,57 @@ func (c *inquiry) delayedSender() (sender, reason string) {
 }
 
 // noSenderText returns the summary sentence for a helpdesk query in which no sending host could be identified.
-func (c *inquiry) noSenderText() string {
-	if c.answer.About == "" {
+func (inq *inquiry) noSenderText() string {
+	if inq.answer.About == "" {
 		return "The text does not identify the sender. Try the sender's email address."
 	}
-	if c.dnsSenders.StrictSPF {
-		return "The SPF record of " + c.answer.About + " authorizes no mail servers, " +
+	if inq.dnsSenders.StrictSPF {
+		return "The SPF record of " + inq.answer.About + " authorizes no mail servers, " +
 			"so any mail from it is probably forged."
 	}
 
-	words := "No mail servers were found for " + c.answer.About
-	if c.answer.Logs != nil && !c.answer.Logs.Since.IsZero() {
-		words += ", and the logs show no mail from it since " + control.FormatClock(c.answer.Logs.Since, c.now)
+	words := "No mail servers were found for " + inq.answer.About
+	if inq.answer.Logs != nil && !inq.answer.Logs.Since.IsZero() {
+		words += ", and the logs show no mail from it since " + control.FormatClock(inq.answer.Logs.Since, inq.now)
 	}
 	return words + ". Look up the IP address of the sending server."
 }
 
 // notBlockedText returns the start of the summary sentence for the case that no sender is blocked.
-func (c *inquiry) notBlockedText() string {
-	switch n := c.senderCount(); {
-	case c.answer.About == "" && n > 0:
+func (inq *inquiry) notBlockedText() string {
+	switch n := inq.senderCount(); {
+	case inq.answer.About == "" && n > 0:
 		return "None of the IP addresses in this text is blocked"
-	case len(c.answer.Senders) == 1 && control.ShortPrefix(c.answer.Senders[0].Prefix) == c.answer.About:
-		return c.answer.About + " is not blocked"
+	case len(inq.answer.Senders) == 1 && control.ShortPrefix(inq.answer.Senders[0].Prefix) == inq.answer.About:
+		return inq.answer.About + " is not blocked"
 	case n == 0:
-		return "No blocked mail server was found for " + c.subject()
+		return "No blocked mail server was found for " + inq.subject()
 	default:
-		return fmt.Sprintf("Mail from %s is not blocked (%s checked)", c.subject(), hint.Count(n, "server", "servers"))
+		return fmt.Sprintf("Mail from %s is not blocked (%s checked)",
+			inq.subject(), hint.Count(n, "server", "servers"))
 	}
 }
 
-func (c *inquiry) subject() string { return cmp.Or(c.answer.About, "this text") }
+func (inq *inquiry) subject() string { return cmp.Or(inq.answer.About, "this text") }
 
 // senderCount returns the number of senders of the domain, except for forgers.
-func (c *inquiry) senderCount() (n int) {
-	for _, s := range c.answer.Senders {
-		if !c.isForger(&s) {
+func (inq *inquiry) senderCount() (n int) {
+	for _, s := range inq.answer.Senders {
+		if !inq.isForger(&s) {
 			n++
 		}
 	}
-	return n + c.answer.More
+	return n + inq.answer.More
 }
 
 // blockedText describes which senders are blocked, why, and until when.
-func (c *inquiry) blockedText(blocked []control.AskSender) string {
+func (inq *inquiry) blockedText(blocked []control.AskSender) string {
 	first := &blocked[0]
 	sender := control.ShortPrefix(first.Prefix)
 	state := "is BLOCKED"
-	if c.passReason(first) != "" {
+	if inq.passReason(first) != "" {
 		state = "would be BLOCKED"
-	} else if c.isPartlyBlocked(blocked) {
+	} else if inq.isPartlyBlocked(blocked) {
 		state = "is partly BLOCKED"
 	}
 	because := ""
@@ -240,41 +242,41 @@ func (c *inquiry) blockedText(blocked []control.AskSender) string {
 
 	var text string
 	switch {
-	case sender == c.answer.About:
+	case sender == inq.answer.About:
 		text = fmt.Sprintf("%s %s%s", sender, state, because)
-	case c.answer.About == "": // the helpdesk query was a text with several addresses
+	case inq.answer.About == "": // the helpdesk query was a text with several addresses
 		text = fmt.Sprintf("%s, which appears in the text, %s%s", sender, state, because)
-	case isNetwork(c.answer.About):
-		contents := hint.Count(len(blocked)+c.answer.More, "block", "blocks")
+	case isNetwork(inq.answer.About):
+		contents := hint.Count(len(blocked)+inq.answer.More, "block", "blocks")
 		text = fmt.Sprintf("%s is not blocked as a whole, but it contains %s: %s %s%s",
-			c.answer.About, contents, sender, state, because)
+			inq.answer.About, contents, sender, state, because)
 	default:
-		count := describeServerCount(len(blocked), c.senderCount())
+		count := describeServerCount(len(blocked), inq.senderCount())
 		text = fmt.Sprintf("Mail from %s %s: its server %s%s is on the blocklist%s",
-			c.answer.About, state, sender, count, because)
+			inq.answer.About, state, sender, count, because)
 	}
 
 	if first.Claimed() {
 		text += ". That host used the domain, but the DNS does not list it, " +
 			"so confirm with the sender that it is theirs"
 	}
-	return text + c.expiryText(first)
+	return text + inq.expiryText(first)
 }
 
 // passReason returns why no node drops the packets of a blocked sender, or "" if one does.
-func (c *inquiry) passReason(s *control.AskSender) string {
+func (inq *inquiry) passReason(s *control.AskSender) string {
 	if s.Why != nil && len(s.Why.EnforcedBy) > 0 {
 		return ""
 	}
-	return c.PassReason
+	return inq.PassReason
 }
 
 // expiryText returns the end of the summary about a blocked sender: until when and where the block applies.
-func (c *inquiry) expiryText(s *control.AskSender) (text string) {
+func (inq *inquiry) expiryText(s *control.AskSender) (text string) {
 	if why := s.Why; why != nil && why.Decision.By != nil {
 		text = ". The block does not expire"
 		if !why.Decision.Until.IsZero() {
-			text = ". The block expires at " + control.FormatClock(why.Decision.Until, c.now)
+			text = ". The block expires at " + control.FormatClock(why.Decision.Until, inq.now)
 		}
 		if len(why.EnforcedBy) > 0 {
 			text += ", and is enforced only on " + control.SummarizeNames(why.EnforcedBy)
@@ -284,21 +286,21 @@ func (c *inquiry) expiryText(s *control.AskSender) (text string) {
 		}
 	}
 
-	if pass := c.passReason(s); pass != "" {
+	if pass := inq.passReason(s); pass != "" {
 		return text + "; " + pass + "."
 	}
 	return text + "."
 }
 
 // adviseUnblock ends the answer with the command that unblocks the senders, unless blocks are not enforced.
-func (c *inquiry) adviseUnblock(senders []control.AskSender) {
-	if c.answer.Passes != "" {
+func (inq *inquiry) adviseUnblock(senders []control.AskSender) {
+	if inq.answer.Passes != "" {
 		return
 	}
 
-	c.remedy = "To unblock it, run: mxshieldctl unblock"
+	inq.remedy = "To unblock it, run: mxshieldctl unblock"
 	for _, s := range senders {
-		c.remedy += " " + control.ShortPrefix(s.Prefix)
+		inq.remedy += " " + control.ShortPrefix(s.Prefix)
 	}
 }
 
@@ -316,12 +318,12 @@ func describeServerCount(blocked, total int) string {
 
 // isPartlyBlocked reports whether only some of the domain's sending hosts are blocked, and its mail was still accepted
 // after the block began.
-func (c *inquiry) isPartlyBlocked(blocked []control.AskSender) bool {
+func (inq *inquiry) isPartlyBlocked(blocked []control.AskSender) bool {
 	why := blocked[0].Why
-	if why == nil || why.Decision.By == nil || c.answer.Passed == nil {
+	if why == nil || why.Decision.By == nil || inq.answer.Passed == nil {
 		return false
 	}
-	return len(blocked) < c.senderCount() && c.answer.Passed.Time.After(why.Decision.By.Since)
+	return len(blocked) < inq.senderCount() && inq.answer.Passed.Time.After(why.Decision.By.Since)
 }
 
 // isNetwork reports whether the subject of a helpdesk query is a CIDR prefix.
@@ -336,32 +338,33 @@ var responderReplyPattern = regexp.MustCompile(`\b(?:has blocked|refuses) mail f
 	`[\d-]+ [\d:]+ UTC because `)
 
 // concludeRejection sets the result and the summary for a pasted rejection by one of this site's servers.
-func (c *inquiry) concludeRejection(r Rejection) {
-	c.concludeFromFindings()
+func (inq *inquiry) concludeRejection(r Rejection) {
+	inq.concludeFromFindings()
 
 	switch {
-	case c.answer.Result == control.ResultBlocked:
+	case inq.answer.Result == control.ResultBlocked:
 		// The MTA itself rejected this message, so unblocking the sender is not enough.
 		if !r.NoResponse && !responderReplyPattern.MatchString(r.Reply) {
-			c.answer.Words = ownRejectionText(r) + " " + c.answer.Words
+			inq.answer.Words = ownRejectionText(r) + " " + inq.answer.Words
 		}
 	case responderReplyPattern.MatchString(r.Reply):
-		c.answer.Words = "The sender was blocked at the time and received mxshield's reject message. " +
-			"Current status: " + c.answer.Words + c.resendHint()
-	case r.NoResponse && c.answer.Result == control.ResultUnclear:
-		c.answer.Words = "Your mail server did not respond, which is what a blocked sender would see. " + c.answer.Words
+		inq.answer.Words = "The sender was blocked at the time and received mxshield's reject message. " +
+			"Current status: " + inq.answer.Words + inq.resendHint()
+	case r.NoResponse && inq.answer.Result == control.ResultUnclear:
+		inq.answer.Words = "Your mail server did not respond, which is what a blocked sender would see. " +
+			inq.answer.Words
 	case r.NoResponse:
 		pastStatus := "Your mail server did not respond at the time. Current status: "
-		if sender, at := c.lastBlockedSender(); sender != "" {
-			pastStatus = fmt.Sprintf("Your mail server did not respond at the time: %s was blocked at %s. Current status: ",
-				sender, control.FormatClock(at, c.now))
+		if sender, at := inq.lastBlockedSender(); sender != "" {
+			pastStatus = fmt.Sprintf("Your mail server did not respond at the time: %s was blocked at %s. "+
+				"Current status: ", sender, control.FormatClock(at, inq.now))
 		}
-		c.answer.Words = pastStatus + c.answer.Words + c.resendHint()
+		inq.answer.Words = pastStatus + inq.answer.Words + inq.resendHint()
 	default:
-		c.conclude(control.ResultRefused, ownRejectionText(r))
-		c.remedy = ""
-		if len(c.answer.Senders) > 0 {
-			c.answer.Words += " None of the sender's mail servers is blocked by mxshield."
+		inq.conclude(control.ResultRefused, ownRejectionText(r))
+		inq.remedy = ""
+		if len(inq.answer.Senders) > 0 {
+			inq.answer.Words += " None of the sender's mail servers is blocked by mxshield."
 		}
 	}
 }
@@ -384,8 +387,8 @@ func rejectionVerb(kind maillog.Kind, reply string) string {
 }
 
 // resendHint returns the advice to resend a bounced message, if its sender is no longer blocked.
-func (c *inquiry) resendHint() string {
-	if c.answer.Result != control.ResultFree {
+func (inq *inquiry) resendHint() string {
+	if inq.answer.Result != control.ResultFree {
 		return ""
 	}
 	return " Any message that bounced must be sent again."
@@ -395,11 +398,11 @@ func (c *inquiry) resendHint() string {
 const maxBounceDelay = 7 * 24 * time.Hour
 
 // lastBlockedSender returns the sender that was blocked last, if the block is recent enough to have caused a bounce.
-func (c *inquiry) lastBlockedSender() (sender string, at time.Time) {
-	for _, s := range c.answer.Senders[:min(len(c.answer.Senders), maxExplainedSenders)] {
+func (inq *inquiry) lastBlockedSender() (sender string, at time.Time) {
+	for _, s := range inq.answer.Senders[:min(len(inq.answer.Senders), maxExplainedSenders)] {
 		why := s.Why
 		if why == nil {
-			found, err := c.Blocklist.Why(s.Prefix)
+			found, err := inq.Blocklist.Why(s.Prefix)
 			if err != nil {
 				continue // the diagnosis is still useful without this sender's block history
 			}
@@ -407,7 +410,7 @@ func (c *inquiry) lastBlockedSender() (sender string, at time.Time) {
 		}
 
 		for _, entry := range why.History {
-			if entry.Action == "block" && entry.Time.After(at) && c.now.Sub(entry.Time) < maxBounceDelay {
+			if entry.Action == "block" && entry.Time.After(at) && inq.now.Sub(entry.Time) < maxBounceDelay {
 				sender = control.ShortPrefix(entry.Prefix)
 				at = entry.Time
 			}

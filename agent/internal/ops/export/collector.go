@@ -35,7 +35,7 @@ func (c collector) Describe(to chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (c collector) Collect(to chan<- prometheus.Metric) {
-	s := c()
+	status := c()
 	emit := func(m *metric, value float64, labels ...string) {
 		for i := range labels {
 			labels[i] = strings.ToValidUTF8(labels[i], "?")
@@ -43,38 +43,38 @@ func (c collector) Collect(to chan<- prometheus.Metric) {
 		to <- prometheus.MustNewConstMetric(m.desc, m.kind, value, labels...)
 	}
 
-	collectAgent(emit, &s)
-	collectFilter(emit, &s)
-	collectBlocks(emit, &s)
-	collectDetection(emit, &s)
-	collectInputs(emit, s.Inputs)
-	collectNotify(emit, s.Notify)
+	collectAgent(emit, &status)
+	collectFilter(emit, &status)
+	collectBlocks(emit, &status)
+	collectDetection(emit, &status)
+	collectInputs(emit, status.Inputs)
+	collectNotify(emit, status.Notify)
 
 	// The remaining metrics exist only if their feature is enabled.
-	if s.Flood != nil {
-		collectFlood(emit, s.Flood)
+	if status.Flood != nil {
+		collectFlood(emit, status.Flood)
 	}
-	if s.FloodSubmission != nil {
-		collectFloodCommon(emit, s.FloodSubmission,
+	if status.FloodSubmission != nil {
+		collectFloodCommon(emit, status.FloodSubmission,
 			submissionFloodActive, submissionFloodAdmitRatio, submissionFloodSessions)
 	}
-	if s.Told != nil {
-		collectResponder(emit, s.Told)
+	if status.Told != nil {
+		collectResponder(emit, status.Told)
 	}
-	if s.DNS != nil {
-		collectDNS(emit, s.DNS)
+	if status.DNS != nil {
+		collectDNS(emit, status.DNS)
 	}
-	if s.Hold != nil {
-		collectPreAccept(emit, s.Hold)
+	if status.Hold != nil {
+		collectPreAccept(emit, status.Hold)
 	}
-	if s.Own != nil {
-		collectOwnAddresses(emit, s.Own)
+	if status.Own != nil {
+		collectOwnAddresses(emit, status.Own)
 	}
-	if s.Publish != nil {
-		collectPublishedDNSBL(emit, s.Publish)
+	if status.Publish != nil {
+		collectPublishedDNSBL(emit, status.Publish)
 	}
-	if s.Cluster != nil {
-		collectCluster(emit, s.Cluster)
+	if status.Cluster != nil {
+		collectCluster(emit, status.Cluster)
 	}
 }
 
@@ -84,8 +84,8 @@ func collectAgent(emit emitFunc, s *control.Status) {
 	emit(warnings, float64(len(s.Warnings)))
 	emit(stateFileBytes, float64(s.State.Bytes))
 	emit(stateWriteFailed, boolToFloat(s.State.Error != ""))
-	for what, n := range s.Skipped {
-		emit(itemsSkippedAfterPanic, float64(n), what)
+	for itemType, n := range s.Skipped {
+		emit(itemsSkippedAfterPanic, float64(n), itemType)
 	}
 
 	isOff := s.Off != nil
@@ -108,11 +108,32 @@ func collectFilter(emit emitFunc, s *control.Status) {
 	}
 
 	for reason, n := range s.Packets {
-		verdict, _, _ := strings.Cut(reason, "_")
+		verdict, _, _ := strings.Cut(reason, "_") // "drop" for "drop_exact"
 		emit(packets, float64(n), verdict, reason)
 	}
 	emit(samplesLost, float64(s.SamplesLost))
 	emit(sessionsEnded, float64(s.Ended))
+}
+
+func collectBlocks(emit emitFunc, s *control.Status) {
+	// Emit a series even for a block cause that has no blocks, because alert rules need series that always exist.
+	for _, cause := range block.Causes() {
+		collectByFamily(emit, activeBlocks, s.Blocks.Causes[cause], cause.String())
+		emit(blocksCreated, float64(s.Made[cause.String()]), cause.String())
+	}
+	for _, origin := range s.Blocks.Origins {
+		collectByFamily(emit, blocklistEntriesByOrigin, origin.Families, origin.Origin)
+	}
+
+	emit(manualAllowlistEntries, float64(s.Blocks.Allows))
+	emit(unblockRecords, float64(s.Blocks.Clears))
+	emit(unenforcedPrefixes, float64(s.Blocks.Unenforced))
+}
+
+// collectByFamily emits one series for IPv4 and one for IPv6. label is the value of the metric's other label.
+func collectByFamily(emit emitFunc, m *metric, n block.Families, label string) {
+	emit(m, float64(n.IPv4), label, "ipv4")
+	emit(m, float64(n.IPv6), label, "ipv6")
 }
 
 func collectDetection(emit emitFunc, s *control.Status) {
@@ -133,26 +154,35 @@ func collectDetection(emit emitFunc, s *control.Status) {
 	emit(dnsAllowRulesFailing, float64(failing))
 }
 
-func collectResponder(emit emitFunc, r *control.ResponderStatus) {
-	emit(responderActive, boolToFloat(r.Why == ""))
-	emit(responderSourcesByStage, float64(r.Knocks), "knocked")
-	emit(responderSourcesByStage, float64(r.Invited), "invited")
-	emit(responderSourcesByStage, float64(r.Begun), "begun")
-	emit(responderSourcesByStage, float64(r.Heard), "heard")
-}
-
-func collectOwnAddresses(emit emitFunc, own *control.OwnCount) {
-	emit(ownAddresses, float64(own.Watched))
-	emit(ownAddressesListed, float64(own.Listed))
-	for zone, n := range own.Lists {
-		emit(ownListingsByDNSBL, float64(n), zone)
+// collectInputs emits one set of metrics per configured log input. The files that match a glob change over time, so
+// their counters are added to those of the glob.
+func collectInputs(emit emitFunc, inputs []control.Input) {
+	sums := map[string]*control.Input{}
+	for _, input := range inputs {
+		// Of is the ID of the glob that matched a file, and is empty for a configured input.
+		if input.Of == "" {
+			sums[input.ID] = &input
+			continue
+		}
+		if glob := sums[input.Of]; glob != nil {
+			glob.LagSeconds = max(glob.LagSeconds, input.LagSeconds)
+			glob.Truncated += input.Truncated
+			glob.Suppressed += input.Suppressed
+			glob.Untrusted += input.Untrusted
+			glob.Dropped += input.Dropped
+		}
 	}
-}
 
-func collectPublishedDNSBL(emit emitFunc, p *control.Publish) {
-	emit(publishedDNSBLQueries, float64(p.Queries))
-	emit(publishedDNSBLHits, float64(p.Listed))
-	emit(publishedDNSBLRefusedQueries, float64(p.Refused))
+	for id, input := range sums {
+		emit(inputLines, float64(input.Lines), id)
+		emit(inputLagBytes, float64(input.Lag), id)
+		emit(inputLagSeconds, input.LagSeconds, id)
+		emit(inputTruncatedLines, float64(input.Truncated), id)
+		emit(inputSuppressedMessages, float64(input.Suppressed), id)
+		emit(inputUntrustedMessages, float64(input.Untrusted), id)
+		emit(inputDroppedDatagrams, float64(input.Dropped), id)
+		emit(inputFailing, boolToFloat(input.LastError != ""), id)
+	}
 }
 
 // collectNotify emits the notification counters, summed per channel type so that no recipient address becomes a label.
@@ -173,123 +203,88 @@ func collectNotify(emit emitFunc, channels []control.NotifyChannel) {
 	}
 }
 
-func boolToFloat(yes bool) float64 {
-	if yes {
-		return 1
-	}
-	return 0
-}
-
-func collectByFamily(emit emitFunc, m *metric, n block.Families, label string) {
-	emit(m, float64(n.IPv4), label, "ipv4")
-	emit(m, float64(n.IPv6), label, "ipv6")
-}
-
-func collectBlocks(emit emitFunc, s *control.Status) {
-	// Emit a series even for a block cause that has no blocks, because alert rules need series that always exist.
-	for _, c := range block.Causes() {
-		collectByFamily(emit, activeBlocks, s.Blocks.Causes[c], c.String())
-		emit(blocksCreated, float64(s.Made[c.String()]), c.String())
-	}
-	for _, o := range s.Blocks.Origins {
-		collectByFamily(emit, blocklistEntriesByOrigin, o.Families, o.Origin)
-	}
-
-	emit(manualAllowlistEntries, float64(s.Blocks.Allows))
-	emit(unblockRecords, float64(s.Blocks.Clears))
-	emit(unenforcedPrefixes, float64(s.Blocks.Unenforced))
-}
-
-// collectInputs emits one set of metrics per configured log input. The files that match a glob change over time, so
-// their counters are added to those of the glob.
-func collectInputs(emit emitFunc, list []control.Input) {
-	sums := map[string]*control.Input{}
-	for _, in := range list {
-		if in.Of == "" {
-			sums[in.ID] = &in
-			continue
-		}
-		if parent := sums[in.Of]; parent != nil {
-			parent.LagSeconds = max(parent.LagSeconds, in.LagSeconds)
-			parent.Truncated += in.Truncated
-			parent.Suppressed += in.Suppressed
-			parent.Untrusted += in.Untrusted
-			parent.Dropped += in.Dropped
-		}
-	}
-
-	for id, in := range sums {
-		emit(inputLines, float64(in.Lines), id)
-		emit(inputLagBytes, float64(in.Lag), id)
-		emit(inputLagSeconds, in.LagSeconds, id)
-		emit(inputTruncatedLines, float64(in.Truncated), id)
-		emit(inputSuppressedMessages, float64(in.Suppressed), id)
-		emit(inputUntrustedMessages, float64(in.Untrusted), id)
-		emit(inputDroppedDatagrams, float64(in.Dropped), id)
-		emit(inputFailing, boolToFloat(in.LastError != ""), id)
-	}
-}
-
-func collectDNS(emit emitFunc, d *control.DNS) {
-	emit(dnsQueries, float64(d.Queries))
-	emit(dnsSourcesQueried, float64(d.Asked))
-	emit(dnsQueuedSources, float64(d.Waiting))
-	emit(dnsDroppedSources, float64(d.Dropped))
-
-	for _, r := range d.Resolvers {
-		emit(resolverUp, boolToFloat(!r.Down), r.Server)
-		emit(resolverFailures, float64(r.Failures), r.Server)
-		emit(resolverLatency, r.Millis/1000, r.Server)
-	}
-
-	for _, l := range d.Lists {
-		emit(dnsblQueries, float64(l.Asked), l.Zone)
-		emit(dnsblHits, float64(l.Listed), l.Zone)
-		emit(dnswlHits, float64(l.Welcomed), l.Zone)
-		emit(dnsblErrors, float64(l.Errors), l.Zone)
-		emit(dnsblSkippedLookups, float64(l.Skipped), l.Zone)
-		emit(dnsblQuotaLeft, float64(l.Left), l.Zone)
-		emit(dnsblLatency, l.Millis/1000, l.Zone)
-		emit(dnsblSuspended, boolToFloat(l.IPv4 == "suspended"), l.Zone, "ipv4")
-		emit(dnsblSuspended, boolToFloat(l.IPv6 == "suspended"), l.Zone, "ipv6")
-	}
-}
-
-func collectPreAccept(emit emitFunc, p *control.PreAcceptStatus) {
-	emit(preAcceptActive, boolToFloat(p.IPv4), "ipv4")
-	emit(preAcceptActive, boolToFloat(p.IPv6), "ipv6")
-	emit(preAcceptRateLimit, float64(p.Budget))
-	emit(preAcceptDelayedConnections, float64(p.Held))
-	emit(preAcceptResults, float64(p.Listed), "listed")
-	emit(preAcceptResults, float64(p.Clean), "clean")
-	emit(preAcceptResults, float64(p.Unanswered), "unanswered")
-	emit(preAcceptResults, float64(p.Spared), "spared")
-	emit(preAcceptResults, float64(p.Busy), "busy")
-	emit(preAcceptResults, float64(p.Untold), "untold")
-	emit(preAcceptKnownSenders, float64(p.Known))
-	emit(preAcceptLatency, p.Millis/1000)
+func collectFlood(emit emitFunc, flood *control.Flood) {
+	collectFloodCommon(emit, flood, floodActive, floodAdmitRatio, floodSessions)
+	emit(floodKnownSenders, float64(flood.Known))
+	emit(floodsDetected, float64(flood.Floods))
+	emit(floodSessionsEnded, float64(flood.Ended))
 }
 
 // collectFloodCommon emits the flood metrics that exist for both the MX ports and the submission ports.
-func collectFloodCommon(emit emitFunc, f *control.Flood, active, ratio, sessions *metric) {
-	isActive := !f.Since.IsZero()
-	share := 1.0
+func collectFloodCommon(emit emitFunc, flood *control.Flood, active, ratio, sessions *metric) {
+	isActive := !flood.Since.IsZero()
+	admitRatio := 1.0 // outside flood mode, all unknown clients are admitted
 	if isActive {
-		share = f.Share
+		admitRatio = flood.Share
 	}
 
 	emit(active, boolToFloat(isActive))
-
-	emit(ratio, share)
-	emit(sessions, float64(f.Strangers), "strangers")
-	emit(sessions, float64(f.Served+f.Waiting-f.Strangers), "known")
+	emit(ratio, admitRatio)
+	emit(sessions, float64(flood.Strangers), "strangers")
+	emit(sessions, float64(flood.Served+flood.Waiting-flood.Strangers), "known")
 }
 
-func collectFlood(emit emitFunc, f *control.Flood) {
-	collectFloodCommon(emit, f, floodActive, floodAdmitRatio, floodSessions)
-	emit(floodKnownSenders, float64(f.Known))
-	emit(floodsDetected, float64(f.Floods))
-	emit(floodSessionsEnded, float64(f.Ended))
+func collectResponder(emit emitFunc, responder *control.ResponderStatus) {
+	isActive := responder.Why == "" // Why is the reason for being inactive
+	emit(responderActive, boolToFloat(isActive))
+	emit(responderSourcesByStage, float64(responder.Knocks), "knocked")
+	emit(responderSourcesByStage, float64(responder.Invited), "invited")
+	emit(responderSourcesByStage, float64(responder.Begun), "begun")
+	emit(responderSourcesByStage, float64(responder.Heard), "heard")
+}
+
+func collectDNS(emit emitFunc, dns *control.DNS) {
+	emit(dnsQueries, float64(dns.Queries))
+	emit(dnsSourcesQueried, float64(dns.Asked))
+	emit(dnsQueuedSources, float64(dns.Waiting))
+	emit(dnsDroppedSources, float64(dns.Dropped))
+
+	for _, resolver := range dns.Resolvers {
+		emit(resolverUp, boolToFloat(!resolver.Down), resolver.Server)
+		emit(resolverFailures, float64(resolver.Failures), resolver.Server)
+		emit(resolverLatency, resolver.Millis/1000, resolver.Server)
+	}
+
+	for _, list := range dns.Lists {
+		emit(dnsblQueries, float64(list.Asked), list.Zone)
+		emit(dnsblHits, float64(list.Listed), list.Zone)
+		emit(dnswlHits, float64(list.Welcomed), list.Zone)
+		emit(dnsblErrors, float64(list.Errors), list.Zone)
+		emit(dnsblSkippedLookups, float64(list.Skipped), list.Zone)
+		emit(dnsblQuotaLeft, float64(list.Left), list.Zone)
+		emit(dnsblLatency, list.Millis/1000, list.Zone)
+		emit(dnsblSuspended, boolToFloat(list.IPv4 == "suspended"), list.Zone, "ipv4")
+		emit(dnsblSuspended, boolToFloat(list.IPv6 == "suspended"), list.Zone, "ipv6")
+	}
+}
+
+func collectPreAccept(emit emitFunc, preAccept *control.PreAcceptStatus) {
+	emit(preAcceptActive, boolToFloat(preAccept.IPv4), "ipv4")
+	emit(preAcceptActive, boolToFloat(preAccept.IPv6), "ipv6")
+	emit(preAcceptRateLimit, float64(preAccept.Budget))
+	emit(preAcceptDelayedConnections, float64(preAccept.Held))
+	emit(preAcceptResults, float64(preAccept.Listed), "listed")
+	emit(preAcceptResults, float64(preAccept.Clean), "clean")
+	emit(preAcceptResults, float64(preAccept.Unanswered), "unanswered")
+	emit(preAcceptResults, float64(preAccept.Spared), "spared")
+	emit(preAcceptResults, float64(preAccept.Busy), "busy")
+	emit(preAcceptResults, float64(preAccept.Untold), "untold")
+	emit(preAcceptKnownSenders, float64(preAccept.Known))
+	emit(preAcceptLatency, preAccept.Millis/1000)
+}
+
+func collectOwnAddresses(emit emitFunc, own *control.OwnCount) {
+	emit(ownAddresses, float64(own.Watched))
+	emit(ownAddressesListed, float64(own.Listed))
+	for zone, n := range own.Lists {
+		emit(ownListingsByDNSBL, float64(n), zone)
+	}
+}
+
+func collectPublishedDNSBL(emit emitFunc, published *control.Publish) {
+	emit(publishedDNSBLQueries, float64(published.Queries))
+	emit(publishedDNSBLHits, float64(published.Listed))
+	emit(publishedDNSBLRefusedQueries, float64(published.Refused))
 }
 
 func collectCluster(emit emitFunc, cluster *control.ClusterStatus) {
@@ -303,4 +298,11 @@ func collectCluster(emit emitFunc, cluster *control.ClusterStatus) {
 	for name, m := range clusterCounters {
 		emit(m, float64(cluster.Counters[name]))
 	}
+}
+
+func boolToFloat(yes bool) float64 {
+	if yes {
+		return 1
+	}
+	return 0
 }

@@ -2,6 +2,10 @@ package export
 
 import "github.com/prometheus/client_golang/prometheus"
 
+// This file declares the metrics, and collector.go supplies their values. A declaration gives the name, the help text
+// and the names of the labels. Each name gets the prefix "mxshield_", and that of a counter also the suffix "_total".
+// The manual's reference of metrics is generated from these declarations.
+
 // A metric holds the descriptor and the value type of a Prometheus metric.
 type metric struct {
 	desc *prometheus.Desc

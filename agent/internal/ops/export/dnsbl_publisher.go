@@ -20,7 +20,9 @@ import (
 // loopbackPrefixes are always allowed to query the published zone.
 var loopbackPrefixes = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}
 
-// DNSBLPublisher serves the blocklist as a DNSBL.
+// DNSBLPublisher serves the blocklist as a DNSBL, so that mail servers without mxshield can reject the same clients. A
+// second zone may list the known senders, as a DNSWL. Package dnszone implements the protocol, and this type
+// decides what is listed.
 type DNSBLPublisher struct {
 	node           string
 	table          *block.Table
@@ -91,13 +93,16 @@ func (p *DNSBLPublisher) Lookup(a netip.Addr) (dnszone.Listing, bool) {
 
 	now := time.Now()
 	decision := p.table.Decide(netip.PrefixFrom(a, a.BitLen()), now)
-	by := decision.By
-	if !decision.Drop || by == nil {
+	entry := decision.By
+	if !decision.Drop || entry == nil {
 		return dnszone.Listing{}, false
 	}
 
-	until := by.UntilWithoutTrials() // the servers that query the zone give no trials
-	return dnszone.Listing{Prefix: by.Prefix, Cause: by.Cause, Until: until}, until.IsZero() || until.After(now)
+	// A block that rests only on a DNSBL listing may be long, because this host admits the client for a trial from time
+	// to time. The servers that query the zone give no trials, so they get an earlier expiry for such a block.
+	until := entry.UntilWithoutTrials()
+	isListed := until.IsZero() || until.After(now)
+	return dnszone.Listing{Prefix: entry.Prefix, Cause: entry.Cause, Until: until}, isListed
 }
 
 // KnownSenderReason describes why an IP address is a known sender, or returns "" if it is not one. An address qualifies
@@ -105,8 +110,8 @@ func (p *DNSBLPublisher) Lookup(a netip.Addr) (dnszone.Listing, bool) {
 // and a blocked source never qualifies.
 func (p *DNSBLPublisher) KnownSenderReason(a netip.Addr) string {
 	now := time.Now()
-	all := p.knownSenders.Lookup(a, p.table.TrustedNow(now))
-	reasons := known.Reasons{MailDays: all.MailDays, Outbound: all.Outbound}
+	allReasons := p.knownSenders.Lookup(a, p.table.TrustedNow(now))
+	reasons := known.Reasons{MailDays: allReasons.MailDays, Outbound: allReasons.Outbound}
 
 	isKnown := reasons.MailDays >= 2 || reasons.Outbound
 	if !isKnown || p.table.Blocks(netip.PrefixFrom(a, a.BitLen()), block.ScopeMX, now) {

@@ -31,10 +31,11 @@ const (
 	shutdownTimeout = time.Second
 )
 
-// Serve handles GET /metrics and GET /healthz on l until ctx is canceled, and then closes l. Invalid requests are
-// logged at debug level.
+// Serve handles GET /metrics and GET /healthz until ctx is canceled, and then closes the listener. Invalid requests
+// are logged at debug level.
 func Serve(
-	ctx context.Context, l net.Listener, gatherer prometheus.Gatherer, status func() control.Status, log *slog.Logger,
+	ctx context.Context, listener net.Listener, gatherer prometheus.Gatherer, status func() control.Status,
+	log *slog.Logger,
 ) error {
 	srv := &http.Server{
 		Handler:           newHandler(gatherer, status),
@@ -46,17 +47,19 @@ func Serve(
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}
 
-	g, ctx := task.WithContext(ctx)
-	defer g.Wait()
+	group, ctx := task.WithContext(ctx)
+	defer group.Wait()
+
 	done := make(chan error, 1)
-	limited := door.Listen(l, door.New(maxConns), nil)
-	g.Go(func() { done <- door.Serve(srv, limited) })
+	limited := door.Listen(listener, door.New(maxConns), nil)
+	group.Go(func() { done <- door.Serve(srv, limited) })
 	select {
 	case err := <-done:
 		return err
 	case <-ctx.Done():
 	}
 
+	// Give running requests a moment to finish.
 	shutdownCtx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
 	if srv.Shutdown(shutdownCtx) != nil {
@@ -65,6 +68,7 @@ func Serve(
 	return nil
 }
 
+// newHandler returns the handler for all paths of the metrics endpoint.
 func newHandler(gatherer prometheus.Gatherer, status func() control.Status) http.Handler {
 	page := promhttp.HandlerFor(gatherer, promhttp.HandlerOpts{
 		DisableCompression: true, // compression would dominate the cost of a scrape

@@ -17,7 +17,8 @@ import (
 // listenRetryInterval is the delay before a failed server is started again.
 const listenRetryInterval = 30 * time.Second
 
-// ServeWithRetry calls serve until ctx is canceled. When serve fails, it raises a warning and retries after a delay.
+// ServeWithRetry calls serve until ctx is canceled. When serve fails, it raises the warning with the given key and
+// text, and retries after a delay. serve should clear that warning once it is listening.
 func ServeWithRetry(ctx context.Context, warnings *health.Warnings, key, text string, serve func() error) {
 	for {
 		err := serve()

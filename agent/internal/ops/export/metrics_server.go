@@ -36,11 +36,42 @@ func NewMetricsServer(
 	return &MetricsServer{addr: addr, log: log, warnings: warnings, sockets: sockets}
 }
 
-// newRegistry returns a registry with the metrics of the agent, the Go runtime and the process.
-func newRegistry(g *task.Group, status func() control.Status) (*prometheus.Registry, error) {
+// Run serves metrics until ctx is canceled. If a scrape panics, Run closes the listener and re-panics. It may then be
+// called again.
+func (s *MetricsServer) Run(ctx context.Context, status func() control.Status) error {
+	if !s.addr.IsValid() {
+		return nil
+	}
+
+	group, ctx := task.WithContext(ctx)
+	defer group.Wait()
+	reg, err := newRegistry(group, status)
+	if err != nil {
+		return err
+	}
+
+	ServeWithRetry(ctx, s.warnings, "metrics", "cannot serve Prometheus metrics (will retry)", func() error {
+		listener, err := s.sockets.ListenTCP("tcp", net.TCPAddrFromAddrPort(s.addr))
+		if err != nil {
+			return err
+		}
+
+		s.warnings.Clear("metrics")
+		s.log.Info("serving metrics", "listen", listener.Addr())
+		bound := listener.Addr().String()
+		s.boundAddr.Store(&bound)
+		defer s.boundAddr.Store(nil)
+		return Serve(ctx, listener, reg, status, s.log)
+	})
+	return nil
+}
+
+// newRegistry returns a registry with the metrics of the agent, the Go runtime and the process. A panic while the
+// agent's metrics are collected goes to group.
+func newRegistry(group *task.Group, status func() control.Status) (*prometheus.Registry, error) {
 	reg := prometheus.NewRegistry()
 	return reg, errors.Join(
-		reg.Register(guardedCollector{collector(status), g}),
+		reg.Register(guardedCollector{collector(status), group}),
 		reg.Register(collectors.NewGoCollector()),
 		reg.Register(collectors.NewProcessCollector(collectors.ProcessCollectorOpts{})),
 	)
@@ -56,36 +87,6 @@ type guardedCollector struct {
 func (c guardedCollector) Collect(to chan<- prometheus.Metric) {
 	defer c.group.Recover()
 	c.Collector.Collect(to)
-}
-
-// Run serves metrics until ctx is canceled. If a scrape panics, Run closes the listener and re-panics. It may then be
-// called again.
-func (s *MetricsServer) Run(ctx context.Context, status func() control.Status) error {
-	if !s.addr.IsValid() {
-		return nil
-	}
-
-	g, ctx := task.WithContext(ctx)
-	defer g.Wait()
-	reg, err := newRegistry(g, status)
-	if err != nil {
-		return err
-	}
-
-	ServeWithRetry(ctx, s.warnings, "metrics", "cannot serve Prometheus metrics (will retry)", func() error {
-		l, err := s.sockets.ListenTCP("tcp", net.TCPAddrFromAddrPort(s.addr))
-		if err != nil {
-			return err
-		}
-
-		s.warnings.Clear("metrics")
-		s.log.Info("serving metrics", "listen", l.Addr())
-		bound := l.Addr().String()
-		s.boundAddr.Store(&bound)
-		defer s.boundAddr.Store(nil)
-		return Serve(ctx, l, reg, status, s.log)
-	})
-	return nil
 }
 
 // Status adds the address of the metrics endpoint to the status.
@@ -104,7 +105,8 @@ func CheckMetrics(addr netip.AddrPort, isAgentRunning bool, printField func(name
 	case err == nil:
 		defer l.Close()
 		if !addr.Addr().IsLoopback() {
-			printField("", "note: the metrics endpoint has no authentication; restrict access to this port with a firewall")
+			printField("", "note: the metrics endpoint has no authentication; "+
+				"restrict access to this port with a firewall")
 		}
 	case isAgentRunning && errors.Is(err, syscall.EADDRINUSE): // the running agent probably holds the port
 	default:
