@@ -11,6 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
+	"github.com/mxshield/mxshield/agent/internal/lib/retry"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
@@ -56,8 +57,8 @@ type crowdSecPoller struct {
 	*feedWorker
 	decisionSet  decisionSet
 	lapi         *lapiClient
-	failures     int       // consecutive failed polls
-	lastFullSync time.Time // time of the last fetch of all decisions; zero forces a new one
+	backoff      retry.Backoff // delay after failed polls
+	lastFullSync time.Time     // time of the last fetch of all decisions; zero forces a new one
 	// partialSince is when CrowdSec first returned a full list that lacked many unexpired bans. It is zero while the
 	// lists are complete.
 	partialSince  time.Time
@@ -65,7 +66,11 @@ type crowdSecPoller struct {
 }
 
 func newCrowdSecPoller(w *feedWorker, now time.Time) *crowdSecPoller {
-	return &crowdSecPoller{feedWorker: w, usageReporter: usageReporter{startedAt: now, lastSent: now}}
+	return &crowdSecPoller{
+		feedWorker:    w,
+		backoff:       retry.Backoff{Min: pollRetryInterval, Max: maxPollInterval},
+		usageReporter: usageReporter{startedAt: now, lastSent: now},
+	}
 }
 
 // poll fetches and applies the decisions made since the last call. It returns the delay until the next poll.
@@ -86,11 +91,10 @@ func (p *crowdSecPoller) poll(ctx context.Context, now time.Time) (wait time.Dur
 		if retryAfter, ok := errors.AsType[*fetch.RetryAfterError](err); ok {
 			return time.Until(retryAfter.Until)
 		}
-		p.failures++
-		doublings := min(p.failures-1, 8) // limited to prevent an overflow
-		return min(pollRetryInterval<<doublings, maxPollInterval)
+		p.backoff.Fail(now)
+		return p.backoff.Remaining(now)
 	}
-	p.failures = 0
+	p.backoff.Reset()
 
 	if isFullSync {
 		if missing := p.countMissing(stream, now); missing > 0 {
@@ -186,11 +190,6 @@ func (p *crowdSecPoller) feedList(now time.Time) *block.FeedList {
 		list.Expiries = append(list.Expiries, start.Add(remaining).Unix())
 	}
 	return list
-}
-
-// recordFailure records a failed poll. The active list is not renewed, so it lasts for at most lapiListTTL.
-func (p *crowdSecPoller) recordFailure(err error, now time.Time) {
-	_ = p.updateRecord(func(r *sourceRecord) { r.recordFailure(now, shortError(err)) })
 }
 
 // removeDeleted removes from the active list the bans that CrowdSec has since deleted. It is used while a new list

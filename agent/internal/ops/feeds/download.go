@@ -89,9 +89,7 @@ func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 		}
 	})
 	if err != nil {
-		_ = w.updateRecord(func(record *sourceRecord) {
-			record.recordFailure(now, "download skipped: cannot write the state file")
-		})
+		w.recordFailure(errors.New("download skipped: cannot write the state file"), now)
 		return
 	}
 

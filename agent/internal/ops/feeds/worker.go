@@ -66,6 +66,11 @@ func (w *feedWorker) loadRecord() sourceRecord {
 	return w.feeds.records[w.SourceHash()]
 }
 
+// recordFailure records a failed attempt to fetch the list. The active list stays in force, but is not renewed.
+func (w *feedWorker) recordFailure(err error, now time.Time) {
+	_ = w.updateRecord(func(record *sourceRecord) { record.recordFailure(now, shortError(err)) })
+}
+
 // updateRecord applies change to the record of the feed's source, and returns once the record is on disk. It holds
 // Feeds.applyMu, so only one list is activated at a time.
 //

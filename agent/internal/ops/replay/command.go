@@ -173,10 +173,7 @@ func terminalWidth(stderr io.Writer) int {
 	if stderr != os.Stderr {
 		return 0
 	}
-	width, _, err := term.GetSize(int(os.Stdout.Fd()))
-	if err != nil {
-		return 0
-	}
+	width, _, _ := term.GetSize(int(os.Stdout.Fd())) // 0 after an error
 	return width
 }
 
