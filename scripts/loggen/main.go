@@ -27,37 +27,56 @@ func main() {
 }
 
 func run() error {
-	var o traffic.Options
-	flag.Uint64Var(&o.Seed, "seed", 1, "random seed; the same seed and options produce the same log")
-	flag.IntVar(&o.Lines, "lines", 100_000, "approximate number of lines, at least 20000")
-	flag.BoolVar(&o.Balancer, "balancer", false, "route all connections through one load balancer")
+	var opts traffic.Options
+	flag.Uint64Var(&opts.Seed, "seed", 1, "random seed; the same seed and options produce the same log")
+	flag.IntVar(&opts.Lines, "lines", 100_000, "approximate number of lines, at least 20000")
+	flag.BoolVar(&opts.Balancer, "balancer", false, "route all connections through one load balancer")
 	randomizedDays := flag.Int("random-days", 0,
 		"generate this many days of randomized hosts instead of the scripted day; ignores -lines and -balancer")
 	flag.IntVar(randomizedDays, "habits", 0, "alias for -random-days")
-	users := flag.Bool("month", false, "generate a month of outgoing mail from 200 users instead of the scripted day")
-	out := flag.String("o", "", "write the log to this file (default: standard output)")
-	truth := flag.String("truth", "", "write the ground truth to this file, as JSON")
+	isMonth := flag.Bool("month", false, "generate a month of outgoing mail from 200 users instead of the scripted day")
+	logPath := flag.String("o", "", "write the log to this file (default: standard output)")
+	truthPath := flag.String("truth", "", "write the ground truth to this file, as JSON")
 	flag.Parse()
 	if flag.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q", flag.Arg(0))
 	}
 
-	lines, groundTruth, err := generate(o, *randomizedDays, *users)
+	lines, groundTruth, err := generate(opts, *randomizedDays, *isMonth)
 	if err != nil {
 		return err
 	}
-	if err := writeLog(*out, lines); err != nil {
+	if err := writeLog(*logPath, lines); err != nil {
 		return err
 	}
 
-	if *truth == "" {
+	if *truthPath == "" {
 		return nil
 	}
 	text, err := json.MarshalIndent(groundTruth, "", "  ")
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(*truth, append(text, '\n'), 0o644)
+	return os.WriteFile(*truthPath, append(text, '\n'), 0o644)
+}
+
+// generate returns the log lines and their ground truth.
+func generate(o traffic.Options, randomizedDays int, isMonth bool) (lines []string, truth any, err error) {
+	if isMonth {
+		m := month.New(month.Options{Seed: o.Seed})
+		return m.Lines, m.Hacked, nil
+	}
+
+	var log *traffic.Log
+	if randomizedDays > 0 {
+		log, err = traffic.NewRandomized(traffic.RandomizedOptions{Seed: o.Seed, Days: randomizedDays})
+	} else {
+		log, err = traffic.New(o)
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	return log.Lines, log.Truth, nil
 }
 
 // writeLog writes the lines to the file at path, or to standard output if path is empty.
@@ -83,23 +102,4 @@ func writeLog(path string, lines []string) (err error) {
 		return fmt.Errorf("write the log: %w", err)
 	}
 	return nil
-}
-
-// generate returns the log lines and their ground truth.
-func generate(o traffic.Options, randomizedDays int, users bool) (lines []string, truth any, err error) {
-	if users {
-		m := month.New(month.Options{Seed: o.Seed})
-		return m.Lines, m.Hacked, nil
-	}
-
-	var log *traffic.Log
-	if randomizedDays > 0 {
-		log, err = traffic.NewRandomized(traffic.RandomizedOptions{Seed: o.Seed, Days: randomizedDays})
-	} else {
-		log, err = traffic.New(o)
-	}
-	if err != nil {
-		return nil, nil, err
-	}
-	return log.Lines, log.Truth, nil
 }

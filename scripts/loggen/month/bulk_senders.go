@@ -1,17 +1,20 @@
 package month
 
 import (
-	"fmt"
 	"slices"
 	"time"
 )
+
+// This file generates legitimate senders that resemble a compromised account, because they write to many recipients in
+// a short time, and some of their mail bounces. None of them may be detected.
 
 // addBulkMail generates legitimate mail to many recipients.
 func (g *generator) addBulkMail() {
 	g.addNewsletter()
 	g.addMailingList()
 	g.addAutomatedMail()
-	g.addChristmasMail()
+	g.addUserGreetings()
+	g.addOfficeMail()
 }
 
 // addNewsletter sends a newsletter every Thursday at 10:00, as a separate message to each of 1,200 subscribers.
@@ -20,7 +23,8 @@ func (g *generator) addNewsletter() {
 	g.month.Logins = append(g.month.Logins, login)
 	subscribers := makeRecipients(1200, g.newExternalAddress)
 
-	for day := 3; day < dayCount; day += 7 {
+	const firstThursday = 3
+	for day := firstThursday; day < dayCount; day += 7 {
 		at := dayStart(day).Add(10*time.Hour + g.randomDuration(10*time.Minute))
 		for _, subscriber := range subscribers {
 			at = at.Add(g.randomDuration(2 * time.Second))
@@ -29,14 +33,17 @@ func (g *generator) addNewsletter() {
 				login:  login,
 				from:   login,
 				client: client{"office.example.org", "192.0.2.130"},
-				to:     g.assignOutcomes([]string{subscriber}, 40, 25),
+				to:     g.assignOutcomes([]string{subscriber}, odds{bounce: 40, deferral: 25}),
 			})
 		}
 	}
 }
 
-// listUID is the user ID of the mailing list software, as on Debian.
-const listUID = 38
+// These are the user IDs of the local programs that submit mail.
+const (
+	rootUID = 0
+	listUID = 38 // the mailing list software, as on Debian
+)
 
 // addMailingList generates a mailing list with 90 members, whose posts are submitted locally by the list software.
 func (g *generator) addMailingList() {
@@ -48,7 +55,7 @@ func (g *generator) addMailingList() {
 				at:       dayStart(day).Add(8*time.Hour + g.randomDuration(12*time.Hour)),
 				localUID: listUID,
 				from:     "club-bounces@example.org",
-				to:       g.assignOutcomes(members, 80, 40),
+				to:       g.assignOutcomes(members, odds{bounce: 80, deferral: 40}),
 			})
 		}
 	}
@@ -62,21 +69,20 @@ func (g *generator) addAutomatedMail() {
 				at:     dayStart(day).Add(g.randomDuration(24 * time.Hour)),
 				from:   "shop@example.org",
 				client: client{"shop", "10.0.0.7"},
-				to:     g.assignOutcomes([]string{g.newExternalAddress()}, 30, 40),
+				to:     g.assignOutcomes([]string{g.newExternalAddress()}, odds{bounce: 30, deferral: 40}),
 			})
 		}
 		g.mta.logMessage(&message{
 			at:       dayStart(day).Add(6*time.Hour + 25*time.Minute),
-			localUID: 0,
+			localUID: rootUID,
 			from:     "root@mx1.example.org",
 			to:       []recipient{{"u000@example.org", outcomeSent}},
 		})
 	}
 }
 
-// addChristmasMail makes 40 users send Christmas greetings to all their contacts. The office account also sends
-// greetings to all customers, some of whose addresses no longer exist.
-func (g *generator) addChristmasMail() {
+// addUserGreetings makes every fifth user send Christmas greetings to all contacts, 50 in each message.
+func (g *generator) addUserGreetings() {
 	for i := range 40 {
 		user := g.users[i*5]
 		at := dayStart(14 + g.rnd.IntN(8)).Add(9*time.Hour + g.randomDuration(8*time.Hour))
@@ -85,7 +91,11 @@ func (g *generator) addChristmasMail() {
 			at = at.Add(time.Minute + g.randomDuration(5*time.Minute))
 		}
 	}
+}
 
+// addOfficeMail generates the mail of the office account. It includes Christmas greetings to all customers, some of
+// whose addresses no longer exist.
+func (g *generator) addOfficeMail() {
 	const login = "office@example.org"
 	g.month.Logins = append(g.month.Logins, login)
 	customers := makeRecipients(700, g.newExternalAddress)
@@ -98,12 +108,13 @@ func (g *generator) addChristmasMail() {
 		}
 		for range g.randomCount(20) {
 			at := dayStart(day).Add(8*time.Hour + g.randomDuration(9*time.Hour))
+			customer := customers[g.rnd.IntN(len(customers))]
 			g.mta.logMessage(&message{
 				at:     at,
 				login:  login,
 				from:   login,
 				client: officeClient,
-				to:     g.assignOutcomes([]string{customers[g.rnd.IntN(len(customers))]}, 60, 50),
+				to:     g.assignOutcomes([]string{customer}, odds{bounce: 60, deferral: 50}),
 			})
 		}
 	}
@@ -116,21 +127,17 @@ func (g *generator) addChristmasMail() {
 			login:  login,
 			from:   login,
 			client: officeClient,
-			to:     g.assignOutcomes(to, 25, 40),
+			to:     g.assignOutcomes(to, odds{bounce: 25, deferral: 40}),
 		})
 		at = at.Add(2*time.Minute + g.randomDuration(3*time.Minute))
 	}
 }
 
-func makeRecipients(n int, each func() string) []string {
+// makeRecipients returns the results of n calls of newAddress.
+func makeRecipients(n int, newAddress func() string) []string {
 	list := make([]string, n)
 	for i := range list {
-		list[i] = each()
+		list[i] = newAddress()
 	}
 	return list
-}
-
-// botClient returns a random address in the numbered network of a botnet.
-func (g *generator) botClient(n int) client {
-	return client{"unknown", fmt.Sprintf("198.19.%d.%d", 120+n, 1+g.rnd.IntN(250))}
 }

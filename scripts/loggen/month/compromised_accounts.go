@@ -1,6 +1,25 @@
 package month
 
-import "time"
+import (
+	"fmt"
+	"time"
+)
+
+// addCompromisedAccounts generates the spam from each compromised account, and records its queue IDs as the ground
+// truth. The attacker logs in to the mailbox five hours before it starts sending.
+func (g *generator) addCompromisedAccounts() {
+	for _, abuse := range accountAbuses {
+		a := &attacker{generator: g, victim: g.users[abuse.userIndex], nextSendAt: abuse.start}
+		g.mta.logLogin(abuse.start.Add(-5*time.Hour), a.victim.login, g.botClient(60), loginSucceeds)
+		abuse.run(g, a)
+		g.month.Hacked = append(g.month.Hacked, CompromisedAccount{
+			Login: a.victim.login,
+			Story: abuse.description,
+			First: abuse.start,
+			Bad:   a.spamQueueIDs,
+		})
+	}
+}
 
 // An accountAbuse describes how an attacker uses a compromised account.
 type accountAbuse struct {
@@ -17,7 +36,8 @@ var accountAbuses = []accountAbuse{
 		start:       dayStart(11).Add(3 * time.Hour),
 		run: func(g *generator, a *attacker) {
 			for range 900 {
-				a.sendSpam(g.botClient(g.rnd.IntN(25)), 1, 2)
+				const recipients, bounceOneIn = 1, 2
+				a.sendSpam(g.botClient(g.rnd.IntN(25)), recipients, bounceOneIn)
 				a.nextSendAt = a.nextSendAt.Add(g.randomDuration(8 * time.Second))
 			}
 		},
@@ -28,7 +48,8 @@ var accountAbuses = []accountAbuse{
 		start:       dayStart(17).Add(9 * time.Hour),
 		run: func(g *generator, a *attacker) {
 			for range 200 {
-				a.sendSpam(g.botClient(30), 15, 6)
+				const recipients, bounceOneIn = 15, 6
+				a.sendSpam(g.botClient(30), recipients, bounceOneIn)
 				a.nextSendAt = a.nextSendAt.Add(2*time.Minute + g.randomDuration(time.Minute))
 			}
 		},
@@ -41,7 +62,8 @@ var accountAbuses = []accountAbuse{
 		run: func(g *generator, a *attacker) {
 			for range 150 {
 				a.rejectNextMessage = g.oneIn(5)
-				a.sendSpam(g.botClient(40+g.rnd.IntN(3)), 30, 12)
+				const recipients, bounceOneIn = 30, 12
+				a.sendSpam(g.botClient(40+g.rnd.IntN(3)), recipients, bounceOneIn)
 				a.nextSendAt = a.nextSendAt.Add(3*time.Minute + g.randomDuration(4*time.Minute))
 			}
 		},
@@ -59,29 +81,19 @@ type attacker struct {
 
 // sendSpam sends a spam message to n recipients. On average, one in bounceOneIn recipients does not exist.
 func (a *attacker) sendSpam(from client, n, bounceOneIn int) {
+	to := makeRecipients(n, a.newExternalAddress)
 	id := a.mta.logMessage(&message{
 		at:             a.nextSendAt,
 		login:          a.victim.login,
 		from:           a.victim.login,
 		client:         from,
 		rejectedAsSpam: a.rejectNextMessage,
-		to:             a.assignOutcomes(makeRecipients(n, a.newExternalAddress), bounceOneIn, 10),
+		to:             a.assignOutcomes(to, odds{bounce: bounceOneIn, deferral: 10}),
 	})
 	a.spamQueueIDs = append(a.spamQueueIDs, id)
 }
 
-// addCompromisedAccounts generates the spam from each compromised account. The attacker logs in to the mailbox five
-// hours before it starts sending.
-func (g *generator) addCompromisedAccounts() {
-	for _, abuse := range accountAbuses {
-		a := &attacker{generator: g, victim: g.users[abuse.userIndex], nextSendAt: abuse.start}
-		g.mta.logLogin(abuse.start.Add(-5*time.Hour), a.victim.login, g.botClient(60), true)
-		abuse.run(g, a)
-		g.month.Hacked = append(g.month.Hacked, CompromisedAccount{
-			Login: a.victim.login,
-			Story: abuse.description,
-			First: abuse.start,
-			Bad:   a.spamQueueIDs,
-		})
-	}
+// botClient returns a random address in the numbered network of a botnet.
+func (g *generator) botClient(network int) client {
+	return client{"unknown", fmt.Sprintf("198.19.%d.%d", 120+network, 1+g.rnd.IntN(250))}
 }

@@ -7,6 +7,14 @@ import (
 )
 
 // eximLogWriter writes the main log of Exim 4.97, which does not include IMAP logins.
+//
+// A message from a user to one external recipient produces these lines, shortened here:
+//
+//	ID <= u001@example.org H=office.example.org [192.0.2.131] P=esmtpsa A=plain:u001@example.org S=4711
+//	ID => r5@d3.example R=dnslookup T=remote_smtp H=mx.d3.example [203.0.113.4] C="250 OK"
+//	ID Completed
+//
+// Instead of "=>", a deferral has "==" and a bounce has "**".
 type eximLogWriter struct{ *generator }
 
 func (e *eximLogWriter) logf(at time.Time, format string, args ...any) {
@@ -19,8 +27,8 @@ func (e *eximLogWriter) logMessage(msg *message) string {
 	host := formatEximHost(msg.client)
 
 	switch {
-	case msg.client.addr == "":
-		user := map[int]string{0: "root", listUID: "list"}[msg.localUID]
+	case msg.isLocal():
+		user := map[int]string{rootUID: "root", listUID: "list"}[msg.localUID]
 		e.logf(msg.at, "%s <= %s U=%s P=local S=%d", id, msg.from, user, 900+e.rnd.IntN(90_000))
 	case msg.rejectedAsSpam:
 		e.logf(msg.at, "%s H=%s X=TLS1.3:TLS_AES_256_GCM_SHA384:256 CV=no A=plain:%s F=<%s> rejected after DATA: spam",
@@ -51,7 +59,7 @@ func formatEximHost(c client) string {
 func (e *eximLogWriter) logDeliveries(id string, msg *message) {
 	at := msg.at
 	retryDelay := 10 * time.Minute
-	end := at
+	end := at // time of the latest attempt
 
 	for _, r := range msg.to {
 		at = at.Add(e.randomDuration(200 * time.Millisecond))
@@ -72,6 +80,7 @@ func maxTime(a, b time.Time) time.Time {
 	return b
 }
 
+// logAttempt logs one delivery attempt. Mail for the local domain is always delivered, whatever result is.
 func (e *eximLogWriter) logAttempt(id string, at time.Time, to string, result outcome) {
 	local, domain, _ := strings.Cut(to, "@")
 	if domain == "example.org" {
@@ -79,8 +88,7 @@ func (e *eximLogWriter) logAttempt(id string, at time.Time, to string, result ou
 		return
 	}
 
-	domainNumber := 0
-	fmt.Sscanf(domain, "d%d.", &domainNumber)
+	domainNumber := parseDomainNumber(domain)
 	host := fmt.Sprintf("R=dnslookup T=remote_smtp H=mx.%s [%s]", domain, mxAddr(domainNumber))
 	switch result {
 	case outcomeSent:

@@ -66,7 +66,8 @@ func New(o Options) *Month {
 	return g.month
 }
 
-// generator holds the state for generating one Month.
+// generator holds the state for generating one Month. Each add method writes its lines for the whole month, and New
+// sorts them afterwards.
 type generator struct {
 	rnd          *rand.Rand
 	mta          logWriter
@@ -89,6 +90,12 @@ type logWriter interface {
 	logLogin(at time.Time, login string, from client, ok bool)
 }
 
+// These are the values of the last argument of logLogin.
+const (
+	loginSucceeds = true
+	loginFails    = false
+)
+
 // A message is an email with the delivery outcome for each recipient.
 type message struct {
 	at             time.Time
@@ -100,6 +107,10 @@ type message struct {
 	rejectedAsSpam bool // whether the local spam filter rejects the message
 }
 
+// isLocal reports whether a program on the server submits the message, rather than an SMTP client.
+func (m *message) isLocal() bool { return m.client.addr == "" }
+
+// A client is a host that connects to the server. Its name is "unknown" if it has no PTR record.
 type client struct{ name, addr string }
 
 type recipient struct {
@@ -133,6 +144,8 @@ func (g *generator) randomDuration(d time.Duration) time.Duration {
 // randomCount returns a random integer between about 0.5*n and 1.5*n.
 func (g *generator) randomCount(n float64) int {
 	exact := n * (0.5 + g.rnd.Float64())
+
+	// Round up or down at random, so that a small n, such as 0.2, still has the right average.
 	count := int(exact)
 	if g.rnd.Float64() < exact-float64(count) {
 		count++
@@ -140,6 +153,7 @@ func (g *generator) randomCount(n float64) int {
 	return count
 }
 
+// dayStart returns the midnight at which day n begins. Day 0 is December 1.
 func dayStart(n int) time.Time { return Start.AddDate(0, 0, n) }
 
 // newExternalAddress returns a random external email address that no user has written to before.
@@ -153,4 +167,11 @@ func (g *generator) randomDomain() int {
 		return g.rnd.IntN(8)
 	}
 	return 8 + g.rnd.IntN(400)
+}
+
+// parseDomainNumber returns the number of an external domain, such as 17 for d17.example.
+func parseDomainNumber(domain string) int {
+	number := 0
+	fmt.Sscanf(domain, "d%d.", &number)
+	return number
 }

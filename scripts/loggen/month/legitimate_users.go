@@ -5,6 +5,9 @@ import (
 	"time"
 )
 
+// This file generates the everyday traffic of the month. Users send from the office, from home and from phones, so
+// their client addresses change often. A detector must not take that, or a trip abroad, for a compromised account.
+
 // A user is a simulated account holder, with the parameters that determine when and from where it sends mail.
 type user struct {
 	index          int
@@ -54,11 +57,11 @@ func (g *generator) randomContact() string {
 // continent.
 func (g *generator) newTrip(from, to int) func(time.Time) (client, bool) {
 	return func(at time.Time) (client, bool) {
-		d := int(at.Sub(Start) / (24 * time.Hour))
-		if d < from || d >= to {
+		day := int(at.Sub(Start) / (24 * time.Hour))
+		if day < from || day >= to {
 			return client{}, false
 		}
-		return client{"unknown", fmt.Sprintf("198.19.%d.%d", 100+d, 10+d%3)}, true
+		return client{"unknown", fmt.Sprintf("198.19.%d.%d", 100+day, 10+day%3)}, true
 	}
 }
 
@@ -81,24 +84,25 @@ func (g *generator) addDailyActivity() {
 				g.sendAsUser(u, g.activityTime(u, day), g.pickRecipients(u))
 			}
 
-			for range 4 {
+			const loginsPerDay = 4
+			for range loginsPerDay {
 				at := g.activityTime(u, day)
-				g.mta.logLogin(at, u.login, g.clientAt(u, at), true)
+				g.mta.logLogin(at, u.login, g.clientAt(u, at), loginSucceeds)
 			}
 		}
 	}
 }
 
-// activityTime returns a random time on day d within the user's active hours.
-func (g *generator) activityTime(u *user, d int) time.Time {
-	at := dayStart(d).Add(time.Duration(u.startHour)*time.Hour + g.randomDuration(10*time.Hour))
-	if g.oneIn(8) {
-		at = dayStart(d).Add(18*time.Hour + g.randomDuration(5*time.Hour))
+// activityTime returns a random time on the given day within the user's active hours.
+func (g *generator) activityTime(u *user, day int) time.Time {
+	at := dayStart(day).Add(time.Duration(u.startHour)*time.Hour + g.randomDuration(10*time.Hour))
+	if g.oneIn(8) { // in the evening
+		at = dayStart(day).Add(18*time.Hour + g.randomDuration(5*time.Hour))
 	}
 
 	if u.travelClient != nil {
 		if _, traveling := u.travelClient(at); traveling {
-			return at.Add(-7 * time.Hour)
+			return at.Add(-7 * time.Hour) // the user is in another time zone
 		}
 	}
 	return at
@@ -119,7 +123,7 @@ func (g *generator) clientAt(u *user, at time.Time) client {
 		return g.mobileClient(u.index % 4)
 	case isAtWork:
 		return client{"office.example.org", fmt.Sprintf("192.0.2.%d", 130+u.index%3)}
-	case u.index%6 == 0:
+	case u.index%6 == 0: // at home with IPv6, where the address changes every three days
 		return client{"unknown", fmt.Sprintf("2001:db8:%x:1::%x", 0x100+u.index, 1+day/3)}
 	}
 	// The home address changes every week.
@@ -159,18 +163,23 @@ func (g *generator) sendAsUser(u *user, at time.Time, to []string) string {
 		login:  u.login,
 		from:   u.login,
 		client: g.clientAt(u, at),
-		to:     g.assignOutcomes(to, 120, 50),
+		to:     g.assignOutcomes(to, userOdds),
 	})
 }
 
-// assignOutcomes picks a delivery outcome for each recipient. A recipient bounces with probability 1/bounceOneIn.
-// Otherwise it is deferred with probability 1/deferOneIn.
-func (g *generator) assignOutcomes(to []string, bounceOneIn, deferOneIn int) (list []recipient) {
+// odds holds the probabilities of failed deliveries, each as the N of "one in N recipients".
+type odds struct{ bounce, deferral int }
+
+// userOdds applies to the mail that users write to their contacts.
+var userOdds = odds{bounce: 120, deferral: 50}
+
+// assignOutcomes picks a random delivery outcome for each recipient. Only one that does not bounce can be deferred.
+func (g *generator) assignOutcomes(to []string, failure odds) (list []recipient) {
 	for _, address := range to {
 		result := outcomeSent
-		if g.oneIn(bounceOneIn) {
+		if g.oneIn(failure.bounce) {
 			result = outcomeBounced
-		} else if g.oneIn(deferOneIn) {
+		} else if g.oneIn(failure.deferral) {
 			result = outcomeDeferred
 		}
 		list = append(list, recipient{address, result})
@@ -182,10 +191,11 @@ func (g *generator) assignOutcomes(to []string, bounceOneIn, deferOneIn int) (li
 func (g *generator) addOneOffEvents() {
 	// A user gets a new phone with a different carrier. It logs in repeatedly to download all mail, and the user starts
 	// sending from it.
+	const newCarrier = 7
 	u := g.users[17]
 	at := dayStart(14).Add(12 * time.Hour)
 	for i := range 60 {
-		g.mta.logLogin(at.Add(time.Duration(i)*20*time.Second), u.login, g.mobileClient(7), true)
+		g.mta.logLogin(at.Add(time.Duration(i)*20*time.Second), u.login, g.mobileClient(newCarrier), loginSucceeds)
 	}
 	for day := 14; day < dayCount; day++ {
 		for i := range 3 {
@@ -194,8 +204,8 @@ func (g *generator) addOneOffEvents() {
 				at:     at,
 				login:  u.login,
 				from:   u.login,
-				client: g.mobileClient(7),
-				to:     g.assignOutcomes(g.pickRecipients(u), 120, 50),
+				client: g.mobileClient(newCarrier),
+				to:     g.assignOutcomes(g.pickRecipients(u), userOdds),
 			})
 		}
 	}
@@ -203,13 +213,14 @@ func (g *generator) addOneOffEvents() {
 	// A user changes the password, and a tablet at home keeps trying the old one for two days.
 	u = g.users[99]
 	for at := dayStart(20).Add(9 * time.Hour); at.Before(dayStart(22)); at = at.Add(15 * time.Minute) {
-		g.mta.logLogin(at, u.login, client{"home99.isp.example", "198.18.99.12"}, false)
+		g.mta.logLogin(at, u.login, client{"home99.isp.example", "198.18.99.12"}, loginFails)
 	}
 }
 
 // addInboundTraffic generates incoming mail and password guessing from external hosts.
 func (g *generator) addInboundTraffic() {
 	for day := range dayCount {
+		// Other servers deliver mail to the users.
 		for range 80 {
 			domain := g.randomDomain()
 			g.mta.logMessage(&message{
@@ -220,11 +231,12 @@ func (g *generator) addInboundTraffic() {
 			})
 		}
 
+		// Bots try one password each, without success.
 		for range 30 {
 			at := dayStart(day).Add(g.randomDuration(24 * time.Hour))
 			target := g.users[g.rnd.IntN(userCount)]
 			addr := fmt.Sprintf("198.19.%d.%d", 200+g.rnd.IntN(50), 1+g.rnd.IntN(250))
-			g.mta.logLogin(at, target.login, client{"unknown", addr}, false)
+			g.mta.logLogin(at, target.login, client{"unknown", addr}, loginFails)
 		}
 	}
 }

@@ -7,6 +7,16 @@ import (
 )
 
 // postfixLogWriter writes log lines in the format of Postfix 3.7 and Dovecot 2.3.
+//
+// A message from a user to one external recipient produces these lines, shortened here:
+//
+//	smtpd: connect from office.example.org[192.0.2.131]
+//	smtpd: ID: client=office.example.org[192.0.2.131], sasl_method=PLAIN, sasl_username=u001@example.org
+//	cleanup: ID: message-id=<1@example.org>
+//	qmgr: ID: from=<u001@example.org>, size=4711, nrcpt=1 (queue active)
+//	smtpd: disconnect from office.example.org[192.0.2.131]
+//	smtp: ID: to=<r5@d3.example>, relay=mx.d3.example[203.0.113.4]:25, status=sent (250 2.0.0 OK)
+//	qmgr: ID: removed
 type postfixLogWriter struct{ *generator }
 
 func (p *postfixLogWriter) logf(at time.Time, tag, format string, args ...any) {
@@ -26,7 +36,7 @@ func (p *postfixLogWriter) logMessage(msg *message) string {
 	}
 
 	host := msg.client.name + "[" + msg.client.addr + "]"
-	if msg.client.addr == "" {
+	if msg.isLocal() {
 		p.logf(at, "postfix/pickup[300]", "%s: uid=%d from=<%s>", id, msg.localUID, msg.from)
 	} else {
 		p.logf(at, smtpd, "connect from %s", host)
@@ -42,7 +52,7 @@ func (p *postfixLogWriter) logMessage(msg *message) string {
 		p.logf(at, "postfix/qmgr[500]", "%s: from=<%s>, size=%d, nrcpt=%d (queue active)",
 			id, msg.from, 900+p.rnd.IntN(90_000), len(msg.to))
 	}
-	if msg.client.addr != "" {
+	if !msg.isLocal() {
 		p.logf(at.Add(50*time.Millisecond), smtpd, "disconnect from %s ehlo=2 starttls=1 auth=1 mail=1 rcpt=%d data=1 "+
 			"quit=1 commands=%d", host, len(msg.to), 6+len(msg.to))
 	}
@@ -62,6 +72,7 @@ func (p *postfixLogWriter) logDeliveries(id string, at time.Time, msg *message) 
 		anyDeferred = anyDeferred || r.outcome == outcomeDeferred
 	}
 
+	// The deferred recipients are delivered in a second queue run.
 	if anyDeferred {
 		at = at.Add(10 * time.Minute)
 		p.logf(at, "postfix/qmgr[500]", "%s: from=<%s>, size=2000, nrcpt=%d (queue active)", id, msg.from, len(msg.to))
@@ -76,6 +87,7 @@ func (p *postfixLogWriter) logDeliveries(id string, at time.Time, msg *message) 
 	p.logf(at.Add(100*time.Millisecond), "postfix/qmgr[500]", "%s: removed", id)
 }
 
+// logAttempt logs one delivery attempt. Mail for the local domain is always delivered, whatever result is.
 func (p *postfixLogWriter) logAttempt(id string, at time.Time, to string, result outcome) {
 	_, domain, _ := strings.Cut(to, "@")
 	if domain == "example.org" {
@@ -84,10 +96,9 @@ func (p *postfixLogWriter) logAttempt(id string, at time.Time, to string, result
 		return
 	}
 
-	domainNumber := 0
-	fmt.Sscanf(domain, "d%d.", &domainNumber)
-	relay := fmt.Sprintf("mx.%s[%s]:25", domain, mxAddr(domainNumber))
-	host := strings.TrimSuffix(relay, ":25")
+	domainNumber := parseDomainNumber(domain)
+	host := fmt.Sprintf("mx.%s[%s]", domain, mxAddr(domainNumber))
+	relay := host + ":25"
 	switch result {
 	case outcomeSent:
 		p.logf(at, "postfix/smtp[700]", "%s: to=<%s>, relay=%s, delay=1.1, delays=0.1/0/0.5/0.5, dsn=2.0.0, "+

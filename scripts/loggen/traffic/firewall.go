@@ -8,8 +8,13 @@ import (
 	"time"
 )
 
-// This file replays a log as if a firewall were in front of the MTA. A blocked client produces no log lines. A blocked
-// legitimate MTA keeps its message queued and retries. If the retry is rejected, that can get it blocked a second time.
+// This file replays a log as if a firewall were in front of the MTA, to measure what blocks prevent and what they cost.
+//
+// A blocked client produces no log lines. A blocked legitimate MTA keeps its message queued and retries. For example,
+// if it is blocked from 10:00 to 10:08, its connection of 10:01 is tried again at 10:06 and 10:11. The lines then
+// appear at 10:11, and the message counts as ten minutes late. If the retry is rejected, that can get the MTA blocked a
+// second time.
+//
 // All other clients return at their originally scheduled times. If a connection is closed early, the MTA does not retry
 // the recipients that were permanently rejected before that.
 
@@ -37,19 +42,22 @@ type queuedMessage struct {
 	attempts []*connection
 }
 
-// enqueue records the current connection as a delivery attempt for the queued message q, and returns q. If q is nil, it
-// creates a new queued message. It does nothing for attackers, which have no mail queue.
-func (a *actor) enqueue(q *queuedMessage) *queuedMessage {
+// enqueue records the current connection as a delivery attempt for a queued message, and returns that message. If queue
+// is nil, it creates a new one. It does nothing for attackers, which have no mail queue.
+func (a *actor) enqueue(queue *queuedMessage) *queuedMessage {
 	if a.conn == nil || a.host.Attacker {
-		return q
+		return queue
 	}
-	if q == nil {
-		q = &queuedMessage{}
+	if queue == nil {
+		queue = &queuedMessage{}
 	}
-	q.attempts = append(q.attempts, a.conn)
-	a.conn.queue = q
-	return q
+	queue.attempts = append(queue.attempts, a.conn)
+	a.conn.queue = queue
+	return queue
 }
+
+// enqueueNewMessage records the current connection as the only delivery attempt for a new message.
+func (a *actor) enqueueNewMessage() { a.enqueue(nil) }
 
 // These constants model Postfix's retry schedule (minimal_backoff_time, maximal_backoff_time and maximal_queue_lifetime
 // in postconf(5)). The delay before a retry equals the message's time in the queue, clamped between minBackoff and
@@ -70,8 +78,8 @@ type Firewall interface {
 	Leave(addr netip.Addr, login bool, from, to time.Duration) (cut time.Duration, ok bool)
 }
 
-// A TrialFirewall is a Firewall that admits some connections of blocked clients as trials. If a connection fails while
-// its client is blocked, it is closed at once.
+// A TrialFirewall is a Firewall that admits some connections of blocked clients as trials, in which a client can show
+// that it sends legitimate mail. If a connection fails while its client is blocked, it is closed at once.
 type TrialFirewall interface {
 	Firewall
 	// IsBlocked reports whether a block applies at the given time, which may be later than that of the next Enter call.
@@ -81,33 +89,12 @@ type TrialFirewall interface {
 // An attempt is a connection that is scheduled for a particular time when a log is replayed behind a firewall.
 type attempt struct {
 	*connection
-	now         time.Duration
+	now         time.Duration // start of this attempt; connection.start is the time in the original log
 	timeInQueue time.Duration // time since the message was first blocked
 	seq         int           // creation order, which breaks ties between simultaneous attempts
 
 	// linesReached is the number of the connection's lines that earlier attempts reached before they were interrupted.
 	linesReached int
-}
-
-// An attemptHeap is a heap.Interface that orders attempts by time.
-type attemptHeap []attempt
-
-func (h attemptHeap) Len() int      { return len(h) }
-func (h attemptHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
-func (h *attemptHeap) Push(x any)   { *h = append(*h, x.(attempt)) }
-
-func (h attemptHeap) Less(i, j int) bool {
-	if h[i].now != h[j].now {
-		return h[i].now < h[j].now
-	}
-	return h[i].seq < h[j].seq
-}
-
-func (h *attemptHeap) Pop() any {
-	last := len(*h) - 1
-	x := (*h)[last]
-	*h = (*h)[:last]
-	return x
 }
 
 // WithFirewall returns the log that the mail server would write behind the firewall fw. It only works on logs from
@@ -116,14 +103,15 @@ func (l *Log) WithFirewall(fw Firewall) *Log {
 	g := &generator{opts: Options{Seed: l.Truth.Seed}, end: l.end, lines: make([]logEntry, 0, len(l.Lines))}
 
 	// Schedule every connection except the retries of queued messages, which depend on the firewall.
-	hosts := map[*Host]*Host{}
+	newHosts := map[*Host]*Host{} // the ground truth in the new log, by host of the original log
 	var pending attemptHeap
 	for _, conn := range l.connections {
-		if hosts[conn.host] == nil {
-			hosts[conn.host] = &Host{Prefix: conn.host.Prefix, Role: conn.host.Role, Attacker: conn.host.Attacker}
-			g.hosts = append(g.hosts, hosts[conn.host])
+		if newHosts[conn.host] == nil {
+			newHosts[conn.host] = &Host{Prefix: conn.host.Prefix, Role: conn.host.Role, Attacker: conn.host.Attacker}
+			g.hosts = append(g.hosts, newHosts[conn.host])
 		}
-		if conn.queue == nil || conn.queue.attempts[0] == conn {
+		isRetry := conn.queue != nil && conn.queue.attempts[0] != conn
+		if !isRetry {
 			pending = append(pending, attempt{connection: conn, now: conn.start, seq: len(pending)})
 		}
 	}
@@ -131,7 +119,7 @@ func (l *Log) WithFirewall(fw Firewall) *Log {
 
 	for pending.Len() > 0 {
 		current := heap.Pop(&pending).(attempt)
-		next, more := current.run(fw, g, hosts[current.host])
+		next, more := current.run(fw, g, newHosts[current.host])
 		if more {
 			heap.Push(&pending, next)
 		}
@@ -141,10 +129,11 @@ func (l *Log) WithFirewall(fw Firewall) *Log {
 
 // run simulates one connection attempt against the firewall. It returns the next delivery attempt for the same message,
 // if there is one.
-func (a attempt) run(fw Firewall, g *generator, h *Host) (next attempt, more bool) {
-	completed := fw.Enter(a.addr, a.isLoginPort, a.now)
-	shift := a.now - a.start
-	if completed {
+func (a attempt) run(fw Firewall, g *generator, host *Host) (next attempt, more bool) {
+	admitted := fw.Enter(a.addr, a.isLoginPort, a.now)
+	completed := admitted
+	shift := a.now - a.start // delay relative to the original log
+	if admitted {
 		until := a.now
 		if n := len(a.lines); n > 0 {
 			until = a.lines[n-1].at + shift
@@ -160,34 +149,35 @@ func (a attempt) run(fw Firewall, g *generator, h *Host) (next attempt, more boo
 			until = cut
 		}
 
-		a.record(g, h, shift, until)
+		a.record(g, host, shift, until)
 		for a.linesReached < len(a.lines) && a.lines[a.linesReached].at+shift <= until {
 			a.linesReached++
 		}
 		completed = completed || a.hasFinalReply(until-shift)
 	}
 
-	if a.queue == nil {
+	if a.queue == nil { // the client does not retry
 		return a, false
 	}
 
 	// After a complete session, the message's later attempts follow as in the original log.
-	left := a.queue.attempts[slices.Index(a.queue.attempts, a.connection):]
+	remaining := a.queue.attempts[slices.Index(a.queue.attempts, a.connection):]
 	if completed {
-		left = left[1:]
-		if len(left) == 0 {
+		remaining = remaining[1:]
+		if len(remaining) == 0 {
 			return a, false
 		}
-		return attempt{connection: left[0], now: left[0].start + shift, timeInQueue: a.timeInQueue, seq: a.seq}, true
+		retry := remaining[0]
+		return attempt{connection: retry, now: retry.start + shift, timeInQueue: a.timeInQueue, seq: a.seq}, true
 	}
 
 	// Otherwise the sender repeats this attempt after a pause, or gives up.
 	pause := min(max(a.timeInQueue, minBackoff), maxBackoff)
 	a.timeInQueue += pause
 	if a.timeInQueue > maxQueueLifetime {
-		for _, conn := range left {
+		for _, conn := range remaining {
 			for _, at := range conn.messageTimes {
-				h.Late = append(h.Late, Delay{int(at / time.Second), int(maxQueueLifetime / time.Second)})
+				host.Late = append(host.Late, Delay{int(at / time.Second), int(maxQueueLifetime / time.Second)})
 			}
 		}
 		return a, false
@@ -229,37 +219,58 @@ func isPermanentRejection(line logEntry) bool {
 	return strings.Contains(line.text, "reject: ") && strings.Contains(line.text, "]: 5")
 }
 
-// record adds the connection's log lines, messages, logins and offences to the new log, each delayed by the shift
-// argument. It omits events that happen after the time in the until argument.
-func (a attempt) record(g *generator, h *Host, shift, until time.Duration) {
+// record adds the connection's log lines, messages, logins and offences to the new log, each delayed by shift. It omits
+// the events that would happen after until.
+func (a attempt) record(g *generator, host *Host, shift, until time.Duration) {
 	happens := func(at time.Duration) bool { return at+shift <= until && !g.isAfterEnd(at+shift) }
 
 	for i, line := range a.lines {
 		if happens(line.at) && !a.omitsLine(i) {
 			g.lines = append(g.lines, line.delayedBy(shift))
-			h.hasLines = true
+			host.hasLines = true
 		}
 	}
 
 	for _, at := range a.messageTimes {
 		// Include deliveries after the end of the log, because their delay still counts.
 		if at+shift <= until {
-			h.Messages = append(h.Messages, int((at+shift)/time.Second))
+			host.Messages = append(host.Messages, int((at+shift)/time.Second))
 			if shift > 0 {
-				h.Late = append(h.Late, Delay{int(at / time.Second), int(shift / time.Second)})
+				host.Late = append(host.Late, Delay{int(at / time.Second), int(shift / time.Second)})
 			}
 		}
 	}
 
 	for _, at := range a.loginTimes {
 		if happens(at) {
-			h.Logins = append(h.Logins, int((at+shift)/time.Second))
+			host.Logins = append(host.Logins, int((at+shift)/time.Second))
 		}
 	}
 
 	for _, o := range a.offences {
 		if happens(o.at) {
-			h.Offences = append(h.Offences, Offence{int((o.at + shift) / time.Second), o.event})
+			host.Offences = append(host.Offences, Offence{int((o.at + shift) / time.Second), o.event})
 		}
 	}
+}
+
+// An attemptHeap is a heap.Interface that orders attempts by time.
+type attemptHeap []attempt
+
+func (h attemptHeap) Len() int      { return len(h) }
+func (h attemptHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
+func (h *attemptHeap) Push(x any)   { *h = append(*h, x.(attempt)) }
+
+func (h attemptHeap) Less(i, j int) bool {
+	if h[i].now != h[j].now {
+		return h[i].now < h[j].now
+	}
+	return h[i].seq < h[j].seq
+}
+
+func (h *attemptHeap) Pop() any {
+	last := len(*h) - 1
+	x := (*h)[last]
+	*h = (*h)[:last]
+	return x
 }

@@ -134,7 +134,7 @@ func TestTrialEndsAtRejectionAndOnlyOtherRecipientsAreRetried(t *testing.T) {
 		s.greylistDelay = 0
 		s.bouncesUnknownRecipients = false
 		s.defersUnknownRecipients = false
-		s.userDBOutage = [2]time.Duration{}
+		s.userDBOutage = period{}
 
 		a := s.newActor("198.18.0.1", "sender", false)
 		s.attemptDelivery(a, message{from: "s@example.net", to: tt.to})

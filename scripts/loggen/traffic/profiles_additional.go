@@ -5,42 +5,53 @@ import (
 	"time"
 )
 
+// Each add method below creates one sender or attacker of a randomized log, and writes its log lines for all days at
+// once. It draws the parameters at random from wide ranges, so that no two hosts behave alike. The variable a is the
+// simulated client (an actor), and a.now is its own clock, which starts at a random time in the log.
+
 // additionalProfiles describes kinds of hosts that were added after the first scoring rules had been tuned. Add new
 // profiles here, and draw their random parameters from wide ranges.
+//
+// Each row has the role under which the hosts appear in the ground truth, whether they are attackers, their approximate
+// number in a log, and the method that adds them.
 var additionalProfiles = []profile{
-	{"returns a flood of forged mail", false, 12, (*site).addBackscatterFlood},
-	{"device with a fault", false, 15, (*site).addFaultyDevice},
-	{"goes on writing to somebody who left", false, 15, (*site).addAlertsToFormerUser},
-	{"passes by", false, 2000, (*site).addOccasionalSender},
-	{"guesses one password, patiently", true, 10, (*site).addSlowBruteForce},
-	{"forges many senders, then guesses", true, 10, (*site).addSenderForger},
-	{"spammer with a list that is partly valid", true, 15, (*site).addPartlyValidSpammer},
+	{"returns a flood of forged mail", legitimate, 12, (*site).addBackscatterFlood},
+	{"device with a fault", legitimate, 15, (*site).addFaultyDevice},
+	{"goes on writing to somebody who left", legitimate, 15, (*site).addAlertsToFormerUser},
+	{"passes by", legitimate, 2000, (*site).addOccasionalSender},
+	{"guesses one password, patiently", attacker, 10, (*site).addSlowBruteForce},
+	{"forges many senders, then guesses", attacker, 10, (*site).addSenderForger},
+	{"spammer with a list that is partly valid", attacker, 15, (*site).addPartlyValidSpammer},
 }
 
 // addBackscatterFlood adds a known sender that returns a flood of bounces after spammers have forged the site's
 // addresses.
 func (s *site) addBackscatterFlood(role string) {
-	mta := s.newRemoteMTA(s.newPool(role, 1, 1), s.randInt(5, 200))
+	pool := s.newPoolOfOne(role)
+	recipientCount := s.randInt(5, 200)
+	mta := s.newRemoteMTA(pool, recipientCount)
 	mta.mailingInterval = s.randDuration(time.Hour, 8*time.Hour)
 	mta.domainCount = s.randInt(2, 50)
 	start := s.randomTime() / 8
-	s.runMailings(mta, start, 500)
+	const maxMailings = 500
+	s.runMailings(mta, start, maxMailings)
 
+	// The flood begins at a random time during the normal mail. A message without a sender is a bounce.
 	a := *mta.pool[0]
 	a.now = start + s.uniformDuration(s.end-start)
-	gap := s.randDuration(100*time.Millisecond, 5*time.Second)
+	interval := s.randDuration(100*time.Millisecond, 5*time.Second)
 	for range s.randInt(30, 1500) {
 		s.attemptDelivery(&a, message{to: []string{s.randomUnknownUser()}, retryDelay: mta.retryDelay})
-		a.waitExponential(gap)
+		a.waitExponential(interval)
 	}
 }
 
 // addFaultyDevice adds a device that sends reports and alerts, and keeps repeating the same protocol error.
 func (s *site) addFaultyDevice(role string) {
 	a := s.newHost(role)
-	a.now /= 4
-	to := s.recipientList(s.randInt(1, 4), 0)
-	gap := s.randDuration(3*time.Minute, 8*time.Hour)
+	a.now /= 4 // start in the first quarter of the log
+	to := s.recipientList(s.randInt(1, 4), noneStale)
+	interval := s.randDuration(3*time.Minute, 8*time.Hour)
 	errorRate := s.logUniform(0.05, 1)
 	faultStart := s.randomTime() // the errors start when the device or the server is updated
 
@@ -50,7 +61,7 @@ func (s *site) addFaultyDevice(role string) {
 		}
 		if a.now > faultStart && s.withProbability(errorRate) {
 			a.connect()
-			a.enqueue(nil)
+			a.enqueueNewMessage()
 			a.recordOffence("protocol_error")
 			a.logPostfix("smtpd", "improper command pipelining after DATA from %s: Subject: report", a.client())
 			a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=1 data=0/1 commands=3/4", a.client())
@@ -61,18 +72,18 @@ func (s *site) addFaultyDevice(role string) {
 				retryDelay: 5 * time.Minute,
 			})
 		}
-		a.waitExponential(gap)
+		a.waitExponential(interval)
 	}
 }
 
 // addAlertsToFormerUser adds a monitor or cron job that keeps sending to a recipient whose mailbox has been deleted.
 func (s *site) addAlertsToFormerUser(role string) {
 	a := s.newHost(role)
-	a.now /= 4
-	to := s.recipientList(s.randInt(1, 8), 0)
-	gap := s.randDuration(time.Minute, 6*time.Hour)
+	a.now /= 4 // start in the first quarter of the log
+	to := s.recipientList(s.randInt(1, 8), noneStale)
+	interval := s.randDuration(time.Minute, 6*time.Hour)
 	deletedAt := s.randomTime()
-	invalid := randomElement(s.rnd, to)
+	formerUser := randomElement(s.rnd, to)
 
 	for range 300 {
 		alerts := 1
@@ -82,8 +93,8 @@ func (s *site) addAlertsToFormerUser(role string) {
 
 		for range alerts {
 			for _, recipient := range to {
-				if recipient == invalid && a.now > deletedAt {
-					recipient = "x" + recipient
+				if recipient == formerUser && a.now > deletedAt {
+					recipient = "x" + recipient // the site has no mailbox of this name
 				}
 				s.attemptDelivery(a, message{
 					from:       "monitor@" + a.heloName(),
@@ -94,7 +105,7 @@ func (s *site) addAlertsToFormerUser(role string) {
 			a.waitExponential(5 * time.Second)
 		}
 
-		a.waitExponential(gap)
+		a.waitExponential(interval)
 		if s.isAfterEnd(a.now) {
 			return
 		}
@@ -103,19 +114,22 @@ func (s *site) addAlertsToFormerUser(role string) {
 
 // addOccasionalSender adds one of the thousands of hosts that send only a few messages.
 func (s *site) addOccasionalSender(role string) {
-	mta := s.newRemoteMTA(s.newPool(role, 1, 1), s.randInt(1, 3))
+	pool := s.newPoolOfOne(role)
+	recipientCount := s.randInt(1, 3)
+	mta := s.newRemoteMTA(pool, recipientCount)
 	s.runMailings(mta, s.randomTime(), s.randInt(1, 8))
 }
 
+// addSlowBruteForce adds an attacker that guesses the password of one user, at intervals of up to five minutes.
 func (s *site) addSlowBruteForce(role string) {
 	a := s.newHost(role)
-	a.now /= 4
+	a.now /= 4 // start in the first quarter of the log
 	user := userName(s.rnd.IntN(s.userCount))
-	gap := s.randDuration(20*time.Second, 5*time.Minute)
-	submission := s.withProbability(0.5)
+	interval := s.randDuration(20*time.Second, 5*time.Minute)
+	usesSubmission := s.withProbability(0.5)
 	for range s.randInt(200, 3000) {
-		s.attemptLogin(a, user, false, submission)
-		a.waitExponential(gap)
+		s.attemptLogin(a, user, wrongPassword, usesSubmission)
+		a.waitExponential(interval)
 	}
 }
 
@@ -123,30 +137,32 @@ func (s *site) addSlowBruteForce(role string) {
 // shared relay, and then runs a dictionary attack.
 func (s *site) addSenderForger(role string) {
 	a := s.newHost(role)
-	a.now /= 2
-	gap := s.randDuration(time.Minute, 20*time.Minute)
+	a.now /= 2 // start in the first half of the log
+	interval := s.randDuration(time.Minute, 20*time.Minute)
 	for range s.randInt(12, 80) {
 		s.attemptDelivery(a, message{
 			from:       fmt.Sprintf("s@forged%d.example", s.rnd.IntN(1e6)),
 			to:         []string{s.randomUser()},
 			retryDelay: 10 * time.Minute,
 		})
-		a.waitExponential(gap)
+		a.waitExponential(interval)
 	}
 
-	s.runDictionaryAttack(a, s.randInt(300, 3000), s.randDuration(200*time.Millisecond, 10*time.Second), 0)
+	guesses := s.randInt(300, 3000)
+	guessInterval := s.randDuration(200*time.Millisecond, 10*time.Second)
+	s.runDictionaryAttack(a, guesses, guessInterval, noneValid)
 }
 
 // addPartlyValidSpammer adds a spammer with a partly valid recipient list, whose spam passes the content filter.
 func (s *site) addPartlyValidSpammer(role string) {
 	a := s.newHost(role)
-	a.now /= 2
-	valid := 0.1 + 0.25*s.rnd.Float64()
-	gap := s.randDuration(time.Second, 2*time.Minute)
+	a.now /= 2 // start in the first half of the log
+	validFraction := 0.1 + 0.25*s.rnd.Float64()
+	interval := s.randDuration(time.Second, 2*time.Minute)
 
 	for range s.randInt(50, 2000) {
 		to := s.randomUnknownUser()
-		if s.withProbability(valid) {
+		if s.withProbability(validFraction) {
 			to = s.randomUser()
 		}
 		s.attemptDelivery(a, message{
@@ -154,6 +170,6 @@ func (s *site) addPartlyValidSpammer(role string) {
 			to:         []string{to},
 			retryDelay: 10 * time.Minute,
 		})
-		a.waitExponential(gap)
+		a.waitExponential(interval)
 	}
 }

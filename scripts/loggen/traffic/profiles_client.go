@@ -3,45 +3,58 @@ package traffic
 import (
 	"fmt"
 	"net/netip"
+	"strings"
 	"time"
 )
 
+// Each add method below creates one client of a randomized log, and writes its log lines for all days at once. It draws
+// the parameters at random from wide ranges, so that no two hosts behave alike. The variable a is the simulated client
+// (an actor), and a.now is its own clock, which starts at a random time in the log.
+
 // clientProfiles are kinds of hosts that were found in real logs: mail clients that do not behave like an MTA, and slow
 // attackers.
+//
+// Each row has the role under which the hosts appear in the ground truth, whether they are attackers, their approximate
+// number in a log, and the method that adds them.
 var clientProfiles = []profile{
-	{"office with a wrong PTR record", false, 8, (*site).addOfficeWithWrongPTR},
-	{"user who mistypes recipients", false, 10, (*site).addMistypedRecipients},
-	{"user who forgets to authenticate", false, 10, (*site).addUnauthenticatedUser},
-	{"user whose mail the spam filter rejects", false, 5, (*site).addSpamFilteredUser},
-	{"Thunderbird's account wizard", false, 10, (*site).addAccountWizard},
-	{"client that tries an unsupported mechanism", false, 5, (*site).addUnsupportedMechanismClient},
-	{"clients without TLS", false, 5, (*site).addClientsWithoutTLS},
-	{"small office with a misconfigured device", false, 10, (*site).addSmallOffice},
-	{"phone with an old password", false, 10, (*site).addPhoneWithOldPassword},
-	{"gateway that bounces to one address", false, 10, (*site).addBouncingGateway},
-	{"sender that meets the server's connection limit", false, 5, (*site).addSenderAtConnectionLimit},
-	{"known sender in a shared /64", false, 10, (*site).addSharedIPv6Network},
+	{"office with a wrong PTR record", legitimate, 8, (*site).addOfficeWithWrongPTR},
+	{"user who mistypes recipients", legitimate, 10, (*site).addMistypedRecipients},
+	{"user who forgets to authenticate", legitimate, 10, (*site).addUnauthenticatedUser},
+	{"user whose mail the spam filter rejects", legitimate, 5, (*site).addSpamFilteredUser},
+	{"Thunderbird's account wizard", legitimate, 10, (*site).addAccountWizard},
+	{"client that tries an unsupported mechanism", legitimate, 5, (*site).addUnsupportedMechanismClient},
+	{"clients without TLS", legitimate, 5, (*site).addClientsWithoutTLS},
+	{"small office with a misconfigured device", legitimate, 10, (*site).addSmallOffice},
+	{"phone with an old password", legitimate, 10, (*site).addPhoneWithOldPassword},
+	{"gateway that bounces to one address", legitimate, 10, (*site).addBouncingGateway},
+	{"sender that meets the server's connection limit", legitimate, 5, (*site).addSenderAtConnectionLimit},
+	{"known sender in a shared /64", legitimate, 10, (*site).addSharedIPv6Network},
 
-	{"tries login names slowly", true, 15, (*site).addSlowNameGuesser},
-	{"tries login names, and has mail accepted", true, 5, (*site).addNameGuesserWithMail},
-	{"tries login names after using its account for days", true, 5, (*site).addGuesserWithLoginHistory},
-	{"tries AUTH slowly where it is not offered", true, 10, (*site).addSlowAuthProber},
-	{"tries one login name from each address of a network", true, 1, (*site).addPasswordSprayer},
+	{"tries login names slowly", attacker, 15, (*site).addSlowNameGuesser},
+	{"tries login names, and has mail accepted", attacker, 5, (*site).addNameGuesserWithMail},
+	{"tries login names after using its account for days", attacker, 5, (*site).addGuesserWithLoginHistory},
+	{"tries AUTH slowly where it is not offered", attacker, 10, (*site).addSlowAuthProber},
+	{"tries one login name from each address of a network", attacker, 1, (*site).addPasswordSprayer},
 }
 
-// submitOnPort25 writes a session on port 25 in which a user logs in and sends a message. The optional callback writes
-// further lines of the session and reports whether the message is accepted.
-func (s *site) submitOnPort25(a *actor, user string, during func(queueID string) bool) {
+// submitOnPort25 writes a session on port 25 in which a user logs in and sends a message. If transaction is not nil, it
+// writes further lines of the session, and reports whether the message is accepted.
+func (s *site) submitOnPort25(a *actor, user string, transaction func(queueID string) bool) {
 	a.connect()
-	a.enqueue(nil)
+	a.enqueueNewMessage()
 	a.recordLogin()
 
-	q := a.nextQueueID()
-	a.logPostfix("smtpd", "%s: client=%s, sasl_method=PLAIN, sasl_username=%s", q, a.client(), user)
-	if during == nil || during(q) {
-		a.logPostfix("qmgr", "%s: from=<%s>, size=%d, nrcpt=1 (queue active)", q, user, s.randInt(500, 500_000))
-		a.logPostfix("qmgr", "%s: removed", q)
-		a.recordDelivery(true)
+	queueID := a.nextQueueID()
+	a.logPostfix("smtpd", "%s: client=%s, sasl_method=PLAIN, sasl_username=%s", queueID, a.client(), user)
+	accepted := true
+	if transaction != nil {
+		accepted = transaction(queueID)
+	}
+	if accepted {
+		a.logPostfix("qmgr", "%s: from=<%s>, size=%d, nrcpt=1 (queue active)", queueID, user, s.randInt(500, 500_000))
+		a.logPostfix("qmgr", "%s: removed", queueID)
+		const isWanted = true
+		a.recordDelivery(isWanted)
 	}
 
 	a.logPostfix("smtpd", "disconnect from %s ehlo=2 starttls=1 auth=1 mail=1 rcpt=1 data=1 quit=1 commands=8",
@@ -57,18 +70,20 @@ func (s *site) sendFollowUpMessages(a *actor, user string) {
 	}
 }
 
+// addOfficeWithWrongPTR adds an office whose PTR name does not resolve to its address, which causes a warning in each
+// session.
 func (s *site) addOfficeWithWrongPTR(role string) {
 	a := s.newHost(role)
-	first := s.rnd.IntN(s.userCount)
+	firstUser := s.rnd.IntN(s.userCount)
 	users := s.randInt(1, 20)
-	gap := s.randDuration(2*time.Second, 2*time.Minute)
+	interval := s.randDuration(2*time.Second, 2*time.Minute)
 
 	for range s.randInt(50, 400) {
-		s.submitOnPort25(a, userName(first+s.rnd.IntN(users)), func(string) bool {
+		s.submitOnPort25(a, userName(firstUser+s.rnd.IntN(users)), func(string) bool {
 			a.logPostfix("smtpd", "warning: hostname dsl.example.net does not resolve to address %s", a.addr)
 			return true
 		})
-		a.waitExponential(gap)
+		a.waitExponential(interval)
 	}
 }
 
@@ -81,14 +96,14 @@ func (s *site) addMistypedRecipients(role string) {
 	quoted := s.withProbability(0.5)
 
 	for range s.randInt(1, 20) {
-		s.submitOnPort25(a, user, func(q string) bool {
+		s.submitOnPort25(a, user, func(queueID string) bool {
 			for i := range recipients {
 				to := fmt.Sprintf("left%d@example.org", i)
 				if quoted {
 					a.logPostfix("smtpd", "warning: Illegal address syntax from %s in RCPT command: <'%s'>",
 						a.client(), to)
 				} else {
-					a.logRejection(q, fmt.Sprintf(replyNoSuchUser, to), user, to)
+					a.logRejection(queueID, fmt.Sprintf(replyNoSuchUser, to), user, to)
 				}
 			}
 			if recipients == hardErrorLimit {
@@ -102,11 +117,12 @@ func (s *site) addMistypedRecipients(role string) {
 	s.sendFollowUpMessages(a, user)
 }
 
+// addUnauthenticatedUser adds a user who tries to send to external recipients without a login, and later corrects that.
 func (s *site) addUnauthenticatedUser(role string) {
 	a := s.newHost(role)
 	user := s.randomUser()
 	recipients := s.randInt(1, 15)
-	gap := s.randDuration(5*time.Second, 10*time.Minute)
+	interval := s.randDuration(5*time.Second, 10*time.Minute)
 
 	for range s.randInt(1, 20) {
 		a.connect()
@@ -116,7 +132,7 @@ func (s *site) addUnauthenticatedUser(role string) {
 		}
 		a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=0/%d quit=1 commands=3/%d",
 			a.client(), recipients, 3+recipients)
-		a.waitExponential(gap)
+		a.waitExponential(interval)
 	}
 
 	s.sendFollowUpMessages(a, user)
@@ -125,14 +141,14 @@ func (s *site) addUnauthenticatedUser(role string) {
 func (s *site) addSpamFilteredUser(role string) {
 	a := s.newHost(role)
 	user := s.randomUser()
-	gap := s.randDuration(time.Second, 2*time.Minute)
+	interval := s.randDuration(time.Second, 2*time.Minute)
 
 	for range s.randInt(10, 200) {
-		s.submitOnPort25(a, user, func(q string) bool {
-			a.logSpamRejection(q, user, "a@example.net", "pc")
+		s.submitOnPort25(a, user, func(queueID string) bool {
+			a.logSpamRejection(queueID, user, "a@example.net", "pc")
 			return false
 		})
-		a.waitExponential(gap)
+		a.waitExponential(interval)
 	}
 
 	s.sendFollowUpMessages(a, user)
@@ -146,28 +162,30 @@ func (s *site) addAccountWizard(role string) {
 
 	for range s.randInt(1, 4) {
 		for port := range 2 {
-			a.beginConnection(false)
+			a.beginConnection(smtpPort)
 			a.logPostfix("postscreen", `PREGREET 33 after 0.02 from [%s]:%d: EHLO we-guess.mozilla.org\r\nQUIT\r\n`,
 				a.addr, 40000+port)
 			a.logPostfix("postscreen", `COMMAND PIPELINING from [%s]:%d after EHLO: QUIT\r\n`, a.addr, 40000+port)
 		}
-		s.attemptLogin(a, user[:len(user)-len("@example.org")], false, false)
+		localPart := strings.TrimSuffix(user, "@example.org")
+		s.attemptLogin(a, localPart, wrongPassword, viaIMAP)
 		a.waitExponential(time.Minute)
 	}
 
 	s.sendFollowUpMessages(a, user)
 }
 
+// addUnsupportedMechanismClient adds a client that tries CRAM-MD5 before each successful login.
 func (s *site) addUnsupportedMechanismClient(role string) {
 	a := s.newHost(role)
 	user := s.randomUser()
-	gap := s.randDuration(time.Second, 30*time.Second)
+	interval := s.randDuration(time.Second, 30*time.Second)
 	for range s.randInt(20, 300) {
-		a.beginConnection(true)
+		a.beginConnection(loginPort)
 		a.logPostfix("submission/smtpd", "warning: %s: SASL CRAM-MD5 authentication failed: "+
 			"Invalid authentication mechanism", a.client())
-		s.attemptLogin(a, user, true, true)
-		a.waitExponential(gap)
+		s.attemptLogin(a, user, rightPassword, viaSubmission)
+		a.waitExponential(interval)
 	}
 }
 
@@ -175,30 +193,30 @@ func (s *site) addUnsupportedMechanismClient(role string) {
 // reconfigured.
 func (s *site) addClientsWithoutTLS(role string) {
 	a := s.newHost(role)
-	first := s.rnd.IntN(s.userCount)
+	firstUser := s.rnd.IntN(s.userCount)
 	users := s.randInt(4, 30)
 
 	for range s.randInt(20, 200) {
-		a.beginConnection(true)
+		a.beginConnection(loginPort)
 		a.logLine("dovecot: imap-login: Disconnected: Connection closed (auth failed, "+
 			"1 attempts in 0 secs): user=<%s>, rip=%s, lip=192.0.2.25, session=<%08x>",
-			userName(first+s.rnd.IntN(users)), a.addr, s.rnd.Uint32())
+			userName(firstUser+s.rnd.IntN(users)), a.addr, s.rnd.Uint32())
 		a.waitExponential(30 * time.Second)
 	}
 
 	for i := range users {
-		s.attemptLogin(a, userName(first+i), true, false)
+		s.attemptLogin(a, userName(firstUser+i), rightPassword, viaIMAP)
 		a.waitExponential(10 * time.Minute)
 	}
 }
 
 // logInDaily makes the given number of users log in from the simulated host on each day of the log.
 func (s *site) logInDaily(a actor, users int) {
-	first := s.rnd.IntN(s.userCount)
+	firstUser := s.rnd.IntN(s.userCount)
 	for at := time.Duration(0); at < s.end; at += day {
 		for i := range users {
 			a.now = at + s.randDuration(time.Hour, 10*time.Hour)
-			s.attemptLogin(&a, userName(first+i), true, false)
+			s.attemptLogin(&a, userName(firstUser+i), rightPassword, viaIMAP)
 		}
 	}
 }
@@ -209,19 +227,20 @@ func (s *site) addSmallOffice(role string) {
 	users := s.randInt(2, 4)
 	s.logInDaily(*a, users)
 
+	// Either the device retries one name many times, or it tries several names once each in quick succession.
 	names := 1
 	tries := s.randInt(50, 1000)
-	gap := s.randDuration(15*time.Second, 2*time.Minute)
+	interval := s.randDuration(15*time.Second, 2*time.Minute)
 	if s.withProbability(0.5) {
 		names = s.randInt(2*users, 6*users)
-		gap = 2 * time.Second
+		interval = 2 * time.Second
 		tries = names
 	}
 
-	a.now = s.end/2 + a.now/2
+	a.now = s.end/2 + a.now/2 // in the second half of the log, when the users have a history of logins
 	for i := range tries {
-		s.attemptLogin(a, fmt.Sprintf("old%d@example.org", i%names), false, s.withProbability(0.5))
-		a.waitWithJitter(gap)
+		s.attemptLogin(a, fmt.Sprintf("old%d@example.org", i%names), wrongPassword, s.withProbability(0.5))
+		a.waitWithJitter(interval)
 	}
 }
 
@@ -230,39 +249,46 @@ func (s *site) addSmallOffice(role string) {
 func (s *site) addPhoneWithOldPassword(role string) {
 	a := s.newHost(role)
 	user := s.randomUser()
-	gap := s.randDuration(80*time.Second, time.Hour)
-	submission := s.withProbability(0.5)
+	interval := s.randDuration(80*time.Second, time.Hour)
+	usesSubmission := s.withProbability(0.5)
 	for range s.randInt(20, 600) {
-		s.attemptLogin(a, user, false, submission)
-		a.waitWithJitter(gap)
+		s.attemptLogin(a, user, wrongPassword, usesSubmission)
+		a.waitWithJitter(interval)
 	}
-	s.attemptLogin(a, user, true, submission)
+	s.attemptLogin(a, user, rightPassword, usesSubmission)
 }
 
+// addBouncingGateway adds a gateway that sends a burst of bounces to one nonexistent address, and then normal mail.
 func (s *site) addBouncingGateway(role string) {
-	mta := s.newRemoteMTA(s.newPool(role, 1, 1), s.randInt(1, 10))
+	pool := s.newPoolOfOne(role)
+	recipientCount := s.randInt(1, 10)
+	mta := s.newRemoteMTA(pool, recipientCount)
 	a := *mta.pool[0]
 	to := s.randomUnknownUser()
-	gap := s.randDuration(20*time.Millisecond, time.Second)
+	interval := s.randDuration(20*time.Millisecond, time.Second)
 	for range s.randInt(20, 300) {
 		s.attemptDelivery(&a, message{to: []string{to}})
-		a.waitExponential(gap)
+		a.waitExponential(interval)
 	}
 
-	s.runMailings(mta, a.now, 10)
+	const maxMailings = 10
+	s.runMailings(mta, a.now, maxMailings)
 }
 
 // addSenderAtConnectionLimit adds a sender that keeps retrying while other clients hold all of Exim's connections.
 func (s *site) addSenderAtConnectionLimit(role string) {
-	mta := s.newRemoteMTA(s.newPool(role, 1, 1), s.randInt(1, 10))
+	pool := s.newPoolOfOne(role)
+	recipientCount := s.randInt(1, 10)
+	mta := s.newRemoteMTA(pool, recipientCount)
 	a := *mta.pool[0]
 	for range s.randInt(100, 600) {
-		a.beginConnection(false)
+		a.beginConnection(smtpPort)
 		a.logLine("exim[%d]: Connection from [%s] refused: too many connections", a.pid, a.addr)
 		a.waitWithJitter(5 * time.Second)
 	}
 
-	s.runMailings(mta, a.now, 10)
+	const maxMailings = 10
+	s.runMailings(mta, a.now, maxMailings)
 }
 
 // addSharedIPv6Network adds a known sender and an attacker whose provider puts both into one /64.
@@ -276,29 +302,30 @@ func (s *site) addSharedIPv6Network(role string) {
 	senderAddr := address(1)
 	attackerAddr := address(2)
 
-	sender := s.newActorInPrefix(senderAddr, senderAddr.Addr(), role, false)
+	sender := s.newActorInPrefix(senderAddr, senderAddr.Addr(), role, legitimate)
 	mta := s.newRemoteMTA([]*actor{sender}, s.randInt(1, 5))
 	mta.mailingInterval = s.randDuration(2*time.Hour, 12*time.Hour)
-	s.runMailings(mta, 0, 200)
+	const maxMailings = 200
+	s.runMailings(mta, 0, maxMailings)
 
-	a := s.newActorInPrefix(attackerAddr, attackerAddr.Addr(), "tries login names from a shared /64", true)
+	a := s.newActorInPrefix(attackerAddr, attackerAddr.Addr(), "tries login names from a shared /64", attacker)
 	a.now = s.end/3 + s.randomTime()/2
 	s.tryLoginNames(a, s.randInt(20, 200), s.randDuration(time.Second, time.Minute), nil)
 }
 
 // tryLoginNames writes n failed logins, each with a new user name. If between is not nil, it is called after each
 // attempt.
-func (s *site) tryLoginNames(a *actor, n int, gap time.Duration, between func()) {
+func (s *site) tryLoginNames(a *actor, n int, interval time.Duration, between func()) {
 	for range n {
 		name := s.randomUnknownUser()
-		a.beginConnection(true)
+		a.beginConnection(loginPort)
 		a.recordOffence("auth_failure")
 		a.logPostfix("submission/smtpd", "warning: %s: SASL LOGIN authentication failed: UGFzc3dvcmQ6, "+
 			"sasl_username=%s", a.client(), name)
 		if between != nil {
 			between()
 		}
-		a.waitWithJitter(gap)
+		a.waitWithJitter(interval)
 	}
 }
 
@@ -306,19 +333,21 @@ func (s *site) tryLoginNames(a *actor, n int, gap time.Duration, between func())
 // back after a block expires.
 func (s *site) addSlowNameGuesser(role string) {
 	a := s.newHost(role)
-	gap := s.randDuration(20*time.Minute, 8*time.Hour)
-	a.now /= 2
-	s.tryLoginNames(a, int(s.end/gap), gap, nil)
+	interval := s.randDuration(20*time.Minute, 8*time.Hour)
+	a.now /= 2 // start in the first half of the log
+	s.tryLoginNames(a, int(s.end/interval), interval, nil)
 }
 
+// addNameGuesserWithMail adds an attacker that sends an acceptable message after each failed login.
 func (s *site) addNameGuesserWithMail(role string) {
 	a := s.newHost(role)
-	a.now /= 2
+	a.now /= 2 // start in the first half of the log
 	s.tryLoginNames(a, s.randInt(20, 100), s.randDuration(time.Minute, 2*time.Hour), func() {
 		s.attemptDelivery(a, message{from: "s@example.com", to: []string{s.randomUser()}, retryDelay: 10 * time.Minute})
 	})
 }
 
+// addGuesserWithLoginHistory adds an attacker that also logs in to a valid account every day.
 func (s *site) addGuesserWithLoginHistory(role string) {
 	a := s.newHost(role)
 	s.logInDaily(*a, 1)
@@ -329,10 +358,10 @@ func (s *site) addGuesserWithLoginHistory(role string) {
 // before 3.0 logs no command counters for these sessions.
 func (s *site) addSlowAuthProber(role string) {
 	a := s.newHost(role)
-	gap := s.randDuration(time.Minute, 3*time.Hour)
+	interval := s.randDuration(time.Minute, 3*time.Hour)
 	isOldPostfix := s.withProbability(0.5)
 	a.name = fmt.Sprintf("h%d.static.reverse.customers.hosting-provider.example", a.pid)
-	a.now /= 2
+	a.now /= 2 // start in the first half of the log
 
 	for range s.randInt(20, 300) {
 		a.connect()
@@ -345,7 +374,7 @@ func (s *site) addSlowAuthProber(role string) {
 		} else {
 			s.logUnofferedAuth(a)
 		}
-		a.waitWithJitter(gap)
+		a.waitWithJitter(interval)
 	}
 }
 
@@ -353,13 +382,13 @@ func (s *site) addSlowAuthProber(role string) {
 func (s *site) addPasswordSprayer(role string) {
 	start := s.randomTime() * 4 / 5
 	rounds := s.randInt(2, 6)
-	gap := s.randDuration(time.Hour, 4*time.Hour)
+	interval := s.randDuration(time.Hour, 4*time.Hour)
 
 	// Use a fixed network, because nearly every network from randomNetwork also contains a legitimate sender.
 	network := netip.MustParsePrefix("198.51.100.0/24")
 	for range s.randInt(16, 40) {
 		a := s.newHostIn(network, role)
 		a.now = start + s.randDuration(time.Second, 10*time.Minute)
-		s.tryLoginNames(a, rounds, gap, nil)
+		s.tryLoginNames(a, rounds, interval, nil)
 	}
 }

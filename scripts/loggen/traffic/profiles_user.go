@@ -5,12 +5,19 @@ import (
 	"time"
 )
 
+// This file simulates the site's own users in a randomized log. Each add method creates a network, such as a household,
+// and runs some devices in it. The devices log in periodically. Their failed logins come from typos and outdated
+// passwords, and must not be taken for an attack.
+
 // userProfiles describes the kinds of hosts from which the simulated server's own users read and send mail.
+//
+// Each row has the role under which the hosts appear in the ground truth, whether they are attackers, their approximate
+// number in a log, and the method that adds them.
 var userProfiles = []profile{
-	{"household", false, 50, (*site).addHousehold},
-	{"household with a new address each day", false, 30, (*site).addDynamicIPHousehold},
-	{"office or campus behind one address", false, 25, (*site).addOffice},
-	{"carrier's pool", false, 25, (*site).addCarrierPool},
+	{"household", legitimate, 50, (*site).addHousehold},
+	{"household with a new address each day", legitimate, 30, (*site).addDynamicIPHousehold},
+	{"office or campus behind one address", legitimate, 25, (*site).addOffice},
+	{"carrier's pool", legitimate, 25, (*site).addCarrierPool},
 }
 
 // A device is a mail client that logs in periodically. During wrongPasswordPeriod, it uses a password that has expired
@@ -20,7 +27,7 @@ type device struct {
 	usesSubmission      bool // whether the device logs in on the submission port instead of IMAP
 	loginInterval       time.Duration
 	retryInterval       time.Duration // interval between attempts while the password is wrong
-	wrongPasswordPeriod [2]time.Duration
+	wrongPasswordPeriod period
 	typoRate            float64
 	network             *userNetwork
 }
@@ -50,65 +57,71 @@ func (s *site) newDevice(network *userNetwork, expiryProbability float64) device
 
 // expirePassword makes the device's password wrong for a random period that starts at the given time.
 func (d *device) expirePassword(s *site, at time.Duration) {
-	d.wrongPasswordPeriod = [2]time.Duration{at, at + s.randDuration(2*time.Minute, 4*day)}
-}
-
-func (d *device) hasWrongPassword(at time.Duration) bool {
-	return at >= d.wrongPasswordPeriod[0] && at < d.wrongPasswordPeriod[1]
+	d.wrongPasswordPeriod = period{at, at + s.randDuration(2*time.Minute, 4*day)}
 }
 
 // runDevice generates the logins of d for the duration of the log.
 func (s *site) runDevice(d device) {
-	const maxLogins = 300 // bounds the log output of a device that retries every ten seconds for days
-	clock := actor{gen: s.generator}
+	const maxLogins = 300            // bounds the log output of a device that retries every ten seconds for days
+	clock := actor{gen: s.generator} // writes no lines; only keeps the time
 	for range maxLogins {
-		before := clock.now
-		if d.hasWrongPassword(before) {
+		// Advance to the next login.
+		previousLogin := clock.now
+		if d.wrongPasswordPeriod.contains(previousLogin) {
 			clock.waitExponential(d.retryInterval)
 		} else {
 			clock.waitExponential(d.loginInterval)
-			if before < d.wrongPasswordPeriod[0] {
+			if previousLogin < d.wrongPasswordPeriod.start {
 				// The device reconnects as soon as the password changes.
-				clock.now = min(clock.now, d.wrongPasswordPeriod[0])
+				clock.now = min(clock.now, d.wrongPasswordPeriod.start)
 			}
 		}
 		if clock.now >= s.end {
 			return
 		}
 
+		// Take the address that the network has at this time.
 		slot := int(clock.now / d.network.rotationInterval)
 		a := *d.network.pool[slot%len(d.network.pool)]
 		a.now = clock.now
 		a.rotateIPv6Addr()
 
-		wrong := d.hasWrongPassword(a.now)
-		for !wrong && s.withProbability(d.typoRate) {
+		// The user may mistype the password, or sometimes the name, before the login succeeds.
+		isOutdated := d.wrongPasswordPeriod.contains(a.now)
+		for !isOutdated && s.withProbability(d.typoRate) {
 			mistyped := randomElement(s.rnd, []string{d.user, d.user, "x" + d.user})
-			s.attemptLogin(&a, mistyped, false, d.usesSubmission)
+			s.attemptLogin(&a, mistyped, wrongPassword, d.usesSubmission)
 			a.waitExponential(10 * time.Second)
 		}
-		s.attemptLogin(&a, d.user, !wrong, d.usesSubmission)
+		s.attemptLogin(&a, d.user, !isOutdated, d.usesSubmission)
 	}
 }
 
 func (s *site) addHousehold(role string) {
-	network := &userNetwork{s.newPool(role, 1, 1), day}
+	network := &userNetwork{pool: s.newPoolOfOne(role), rotationInterval: day}
+
+	const expiryProbability = 0.2
 	for range s.randInt(1, 6) {
-		s.runDevice(s.newDevice(network, 0.2))
+		s.runDevice(s.newDevice(network, expiryProbability))
 	}
 }
 
 func (s *site) addDynamicIPHousehold(role string) {
-	network := &userNetwork{s.newPool(role, int(s.end/day), s.randInt(1, 3)), day}
+	network := &userNetwork{
+		pool:             s.newPool(role, int(s.end/day), s.randInt(1, 3)),
+		rotationInterval: day,
+	}
+
+	const expiryProbability = 0.2
 	for range s.randInt(1, 6) {
-		s.runDevice(s.newDevice(network, 0.2))
+		s.runDevice(s.newDevice(network, expiryProbability))
 	}
 }
 
 // addOffice adds an office whose many users share one IP address. Their passwords may all expire on the same day, and
 // one of the office's machines may be infected.
 func (s *site) addOffice(role string) {
-	network := &userNetwork{s.newPool(role, 1, 1), day}
+	network := &userNetwork{pool: s.newPoolOfOne(role), rotationInterval: day}
 	expiryProbability := 0.1 * s.rnd.Float64()
 	expiry := s.randomTime()
 	allExpire := s.withProbability(0.2)
@@ -124,14 +137,20 @@ func (s *site) addOffice(role string) {
 	if s.withProbability(0.15) { // a machine is infected
 		a := *network.pool[0]
 		a.now = s.randomTime()
-		s.runDictionaryAttack(&a, s.randInt(20, 300), s.randDuration(time.Second, 10*time.Minute), 0)
+		s.runDictionaryAttack(&a, s.randInt(20, 300), s.randDuration(time.Second, 10*time.Minute), noneValid)
 	}
 }
 
+// addCarrierPool adds the users of a mobile carrier, who share a pool of addresses and move among them.
 func (s *site) addCarrierPool(role string) {
-	network := &userNetwork{s.newPool(role, s.randInt(4, 30), 1), s.randDuration(10*time.Minute, day)}
+	network := &userNetwork{
+		pool:             s.newPool(role, s.randInt(4, 30), oneNetwork),
+		rotationInterval: s.randDuration(10*time.Minute, day),
+	}
+
+	const expiryProbability = 0.1
 	for range s.randInt(4, 60) {
-		s.runDevice(s.newDevice(network, 0.1))
+		s.runDevice(s.newDevice(network, expiryProbability))
 	}
 }
 

@@ -14,21 +14,6 @@ type RandomizedOptions struct {
 	Days int // length of the log in days, 1 to 28
 }
 
-// A profile describes a kind of host, such as a newsletter sender or a spammer. It defines only ranges, from which each
-// host draws its own rates, proportions and intervals.
-type profile struct {
-	role      string
-	attacker  bool
-	hostCount int // approximate number of such hosts in a log
-	// add generates one sender or attacker of this kind, which may consist of several hosts.
-	add func(s *site, role string)
-}
-
-func allProfiles() []profile {
-	return slices.Concat(senderProfiles, userProfiles, bruteForceProfiles, spammerProfiles, additionalProfiles,
-		clientProfiles)
-}
-
 // NewRandomized generates a log in which the hosts behave randomly instead of following fixed scripts. Each host's
 // volume, number of recipients, share of invalid recipients, retry interval and address sharing are drawn from wide
 // ranges, as is the configuration of the receiving server. The log serves to evaluate rules that were tuned on the
@@ -40,8 +25,9 @@ func NewRandomized(o RandomizedOptions) (*Log, error) {
 
 	s := newSite(o)
 	for _, p := range allProfiles() {
-		for first := len(s.hosts); len(s.hosts)-first < p.hostCount; {
-			s.addingAttackers = p.attacker
+		s.addingAttackers = p.attacker
+		wantedHosts := len(s.hosts) + p.hostCount
+		for len(s.hosts) < wantedHosts {
 			p.add(s, p.role)
 		}
 	}
@@ -49,6 +35,21 @@ func NewRandomized(o RandomizedOptions) (*Log, error) {
 	// Drop the hosts whose activity would only have started after the end of the log.
 	s.hosts = slices.DeleteFunc(s.hosts, func(host *Host) bool { return !host.hasLines })
 	return s.buildLog(), nil
+}
+
+// A profile describes a kind of host, such as a newsletter sender or a spammer. It defines only ranges, from which each
+// host draws its own rates, proportions and intervals.
+type profile struct {
+	role      string // describes the hosts in the ground truth
+	attacker  bool
+	hostCount int // approximate number of such hosts in a log
+	// add generates one sender or attacker of this kind, which may consist of several hosts.
+	add func(s *site, role string)
+}
+
+func allProfiles() []profile {
+	return slices.Concat(senderProfiles, userProfiles, bruteForceProfiles, spammerProfiles, additionalProfiles,
+		clientProfiles)
 }
 
 // logUniform returns a random number between low and high, with each order of magnitude equally likely.
@@ -60,6 +61,9 @@ func (g *generator) logUniform(low, high float64) float64 {
 func (g *generator) randInt(low, high int) int {
 	return min(high, int(g.logUniform(float64(low), float64(high)+1)))
 }
+
+// randomAround returns a uniformly distributed integer from about n/2 to 3n/2, and at least 1.
+func (g *generator) randomAround(n int) int { return 1 + n/2 + g.rnd.IntN(n) }
 
 // randDuration returns a log-uniformly distributed duration between low and high.
 func (g *generator) randDuration(low, high time.Duration) time.Duration {
@@ -75,7 +79,7 @@ func (g *generator) uniformDuration(limit time.Duration) time.Duration {
 func (g *generator) withProbability(p float64) bool { return g.rnd.Float64() < p }
 
 // waitExponential advances the clock by an exponentially distributed time with mean d, as between the events of a
-// Poisson process.
+// Poisson process. The time is at most ten times d.
 func (a *actor) waitExponential(d time.Duration) {
 	a.now += time.Duration(min(10, a.gen.rnd.ExpFloat64()) * float64(d))
 }

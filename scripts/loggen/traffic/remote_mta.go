@@ -8,6 +8,8 @@ import (
 )
 
 // A remoteMTA describes the sending behavior of a legitimate mail server, including the unwanted mail that it relays.
+// The server sends mailings, which are batches of messages, such as one issue of a newsletter. A caller gets a typical
+// server from newRemoteMTA, adjusts its fields, and passes it to runMailings, which writes the log lines.
 type remoteMTA struct {
 	pool             []*actor      // the sender's hosts; each delivery attempt comes from a random one
 	recipients       []string      // addresses to which the server sends
@@ -32,7 +34,8 @@ type anomalyRates struct {
 
 // newRemoteMTA returns a typical legitimate mail server, which has a few recipients that no longer exist and rarely
 // sends suspicious traffic. Callers adjust its fields to model a specific kind of sender.
-func (s *site) newRemoteMTA(pool []*actor, readers int) remoteMTA {
+func (s *site) newRemoteMTA(pool []*actor, recipientCount int) remoteMTA {
+	// Most servers never show a given anomaly. The others show it in 1% to 40% of their messages.
 	randomRate := func() float64 {
 		if s.withProbability(0.93) {
 			return 0
@@ -42,7 +45,7 @@ func (s *site) newRemoteMTA(pool []*actor, readers int) remoteMTA {
 
 	mta := remoteMTA{
 		pool:             pool,
-		recipients:       s.recipientList(readers, s.staleFraction()),
+		recipients:       s.recipientList(recipientCount, s.staleFraction()),
 		mailingInterval:  s.randDuration(2*time.Hour, 4*day),
 		messageInterval:  s.randDuration(50*time.Millisecond, time.Minute),
 		retryDelay:       s.randDuration(10*time.Second, 2*time.Hour),
@@ -57,7 +60,10 @@ func (s *site) newRemoteMTA(pool []*actor, readers int) remoteMTA {
 			errorRate:       randomRate(),
 		},
 	}
-	if s.withProbability(0.3) { // Put the oldest recipients, which no longer exist, first.
+
+	// Some senders sort their list by age, so that the deleted accounts come first. Sorting by the first letter does
+	// that, because their names begin with "gone", and those of the users with "u".
+	if s.withProbability(0.3) {
 		slices.SortStableFunc(mta.recipients, func(a, b string) int { return cmp.Compare(a[0], b[0]) })
 	}
 	return mta
@@ -68,15 +74,15 @@ func (s *site) staleFraction() float64 { return 0.15 * s.rnd.Float64() }
 
 // runMailings makes the remote MTA send mailings, which are batches of messages to one or more recipients. It begins at
 // the given time, and stops at the end of the log or after the given number of mailings.
-func (s *site) runMailings(mta remoteMTA, from time.Duration, limit int) {
+func (s *site) runMailings(mta remoteMTA, start time.Duration, maxMailings int) {
 	removed := map[string]bool{}
-	clock := actor{gen: s.generator, now: from}
-	for range limit {
+	clock := actor{gen: s.generator, now: start} // writes no lines; only keeps the time of the next mailing
+	for range maxMailings {
 		if clock.now >= s.end {
 			return
 		}
 
-		mailing := clock
+		mailingClock := clock
 		for _, to := range mta.splitIntoMessages(s.pickRecipients(mta)) {
 			to = slices.DeleteFunc(to, func(recipient string) bool { return removed[recipient] })
 			if len(to) == 0 {
@@ -84,12 +90,12 @@ func (s *site) runMailings(mta remoteMTA, from time.Duration, limit int) {
 			}
 
 			a := randomElement(s.rnd, mta.pool)
-			a.now = mailing.now
+			a.now = mailingClock.now
 			s.sendMessage(a, mta, to)
 			for _, recipient := range to {
-				removed[recipient] = mta.removesRejected && !s.mailboxExists(recipient, mailing.now)
+				removed[recipient] = mta.removesRejected && !s.mailboxExists(recipient, mailingClock.now)
 			}
-			mailing.waitWithJitter(mta.messageInterval)
+			mailingClock.waitWithJitter(mta.messageInterval)
 		}
 		clock.waitExponential(mta.mailingInterval)
 	}
@@ -166,7 +172,7 @@ func (s *site) sendCallout(a *actor, from string, forged bool) {
 // attemptRelay writes a session in which relaying to an external recipient is denied.
 func (s *site) attemptRelay(a *actor, to string) {
 	a.connect()
-	a.enqueue(nil)
+	a.enqueueNewMessage()
 	a.recordOffence("relay_denied")
 	a.logRejection("NOQUEUE", fmt.Sprintf(replyRelayDeniedTo, to), "s@"+a.heloName(), to)
 	a.quit()
@@ -211,7 +217,7 @@ func (s *site) logFailedSession(a *actor) {
 	case 4:
 		s.logPregreet(a)
 	case 5:
-		s.logUnofferedAuth(a)
+		s.logUnofferedAuth(a) // includes the disconnect
 		return
 	}
 

@@ -6,6 +6,13 @@ import (
 	"time"
 )
 
+// This file generates the attackers of the scripted log. A "dictionary" is a series of guessed recipients that do not
+// exist, and a "trap" is a spamtrap address.
+//
+// Each scenario creates its hosts with an address and a description (the role in the ground truth), and then writes
+// their log lines for the whole day. The variable a is the simulated client (an actor). Its own clock, a.now, starts at
+// midnight, and each line and each wait advances it.
+
 // An attackScript describes one kind of attacker.
 type attackScript struct {
 	role string
@@ -48,19 +55,19 @@ var attackScripts = []attackScript{
 	}},
 	{"guesses passwords of a list of names", func(a *actor) {
 		for i := range 30 {
-			a.saslLogin(1+i*7, false)
+			a.saslLogin(1+i*7, wrongPassword)
 			a.waitWithJitter(20 * time.Second)
 		}
 	}},
 	{"guesses passwords fast, names not in the log", func(a *actor) {
 		for range 40 {
-			a.saslLogin(0, false)
+			a.saslLogin(unnamedUser, wrongPassword)
 			a.wait(2 * time.Second)
 		}
 	}},
 	{"talks first", func(a *actor) {
 		for range 4 {
-			a.host.Refused++
+			a.countSuspiciousLine()
 			a.logPostfix("postscreen", "PREGREET 11 after 0.07 from [%s]:%d: EHLO User\\r\\n",
 				a.addr, 1024+a.gen.rnd.IntN(60000))
 			a.waitWithJitter(5 * time.Minute)
@@ -68,7 +75,7 @@ var attackScripts = []attackScript{
 	}},
 	{"web scanner", func(a *actor) {
 		for range 15 {
-			a.host.Refused++
+			a.countSuspiciousLine()
 			a.connect()
 			a.logPostfix("smtpd", "warning: non-SMTP command from %s: GET / HTTP/1.1", a.client())
 			a.quit()
@@ -77,7 +84,7 @@ var attackScripts = []attackScript{
 	}},
 	{"spam, refused by the filter", func(a *actor) {
 		for range 25 {
-			a.host.Refused++
+			a.countSuspiciousLine()
 			a.logSpamRejection(a.nextQueueID(), "s@example.com", "u@example.org", "x")
 			a.waitWithJitter(30 * time.Second)
 		}
@@ -90,14 +97,14 @@ var attackScripts = []attackScript{
 	}},
 	{"spam, thrown away behind the queue", func(a *actor) {
 		for range 40 {
-			a.host.Refused++
+			a.countSuspiciousLine()
 			a.runSession(func() { a.sendThroughFilter(filterReplySpam) })
 			a.waitWithJitter(40 * time.Second)
 		}
 	}},
 	{"spam, thrown away behind the queue, many at once", func(a *actor) {
 		for range 150 {
-			a.host.Refused++
+			a.countSuspiciousLine()
 			a.sendThroughFilter(filterReplySpam)
 			a.waitWithJitter(300 * time.Millisecond)
 		}
@@ -111,7 +118,7 @@ var attackScripts = []attackScript{
 	{"spammer, one valid recipient in twenty", func(a *actor) {
 		for i := range 120 {
 			if i%20 == 10 {
-				a.sendToRandomUser(true)
+				a.sendBulkMessage()
 			} else {
 				a.reject(replyUnknownUser)
 			}
@@ -120,6 +127,8 @@ var attackScripts = []attackScript{
 	}},
 }
 
+// addAttacker adds attacker number i, which runs the next of the attackScripts from its own address. Every eighth
+// attacker uses IPv6.
 func (g *generator) addAttacker(i int) {
 	script := attackScripts[i%len(attackScripts)]
 	addr := fmt.Sprintf("198.%d.%d.%d", 18+i%2, i/2%250, 1+i/500%250)
@@ -127,7 +136,7 @@ func (g *generator) addAttacker(i int) {
 		addr = fmt.Sprintf("2001:db8:bad:%x::%x", i&0xffff, 1+g.rnd.IntN(0xffff))
 	}
 
-	a := g.newActor(addr, script.role, true)
+	a := g.newAttacker(addr, script.role)
 	a.now = g.randomStart(2 * time.Hour)
 	script.run(a)
 }
@@ -146,13 +155,15 @@ func (g *generator) addOneOffAttackers() {
 	g.addIPv6AddressHopper()
 }
 
+// addOneHitSpammers adds two dictionary attacks that hit one valid recipient: one halfway through, and one at the
+// start.
 func (g *generator) addOneHitSpammers() {
-	for i, first := range []int{250, 0} {
-		a := g.newActor(fmt.Sprintf("198.51.100.%d", 1+i), "spammer, one valid recipient among 500 unknown", true)
+	for i, validIndex := range []int{250, 0} {
+		a := g.newAttacker(fmt.Sprintf("198.51.100.%d", 1+i), "spammer, one valid recipient among 500 unknown")
 		a.now = g.randomStart(4 * time.Hour)
 		for j := range 501 {
-			if j == first {
-				a.sendToRandomUser(false)
+			if j == validIndex {
+				a.sendToRandomUser()
 			} else {
 				a.reject(replyUnknownUser)
 			}
@@ -162,9 +173,9 @@ func (g *generator) addOneHitSpammers() {
 }
 
 func (g *generator) addCompromisedSender() {
-	a := g.newActor("198.51.100.3", "compromised sender: mail in the morning, a dictionary in the afternoon", true)
+	a := g.newAttacker("198.51.100.3", "compromised sender: mail in the morning, a dictionary in the afternoon")
 	for range 20 {
-		a.runSession(func() { a.sendToRandomUser(false) })
+		a.runSession(a.sendToRandomUser)
 		a.waitWithJitter(20 * time.Minute)
 	}
 	a.wait(4 * time.Hour)
@@ -174,10 +185,10 @@ func (g *generator) addCompromisedSender() {
 	}
 }
 
+// addSpammerWithOwnAccounts adds a spammer that tries to lower its score by getting mail accepted hours before the
+// attack.
 func (g *generator) addSpammerWithOwnAccounts() {
-	// This spammer and the next two try to lower their score by getting mail accepted, either hours before the attack
-	// or by sending one message to a valid address for each guessed recipient.
-	a := g.newActor("198.51.100.4", "spammer, 50 messages to accounts of its own, then a dictionary", true)
+	a := g.newAttacker("198.51.100.4", "spammer, 50 messages to accounts of its own, then a dictionary")
 	a.now = g.randomStart(6 * time.Hour)
 	for i := range 50 {
 		a.runSession(func() { a.send("s@example.com", fmt.Sprintf("own%d@example.org", i)) })
@@ -190,8 +201,9 @@ func (g *generator) addSpammerWithOwnAccounts() {
 	}
 }
 
+// addSpammerWithKnownRecipient adds a spammer that tries to lower its score with one accepted message for each guess.
 func (g *generator) addSpammerWithKnownRecipient() {
-	a := g.newActor("198.51.100.5", "spammer, a message to the one address it knows for each guess", true)
+	a := g.newAttacker("198.51.100.5", "spammer, a message to the one address it knows for each guess")
 	a.now = g.randomStart(4 * time.Hour)
 	for range 300 {
 		a.reject(replyUnknownUser)
@@ -200,8 +212,10 @@ func (g *generator) addSpammerWithKnownRecipient() {
 	}
 }
 
+// addSpammerWithTaggedRecipient is like addSpammerWithKnownRecipient, but address extensions (u7+1, u7+2, ...) make the
+// one valid mailbox look like many.
 func (g *generator) addSpammerWithTaggedRecipient() {
-	a := g.newActor("198.51.100.6", "spammer, the same with a tag of its own on each", true)
+	a := g.newAttacker("198.51.100.6", "spammer, the same with a tag of its own on each")
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 300 {
 		a.reject(replyUnknownUser)
@@ -211,39 +225,39 @@ func (g *generator) addSpammerWithTaggedRecipient() {
 }
 
 func (g *generator) addSpammerWithValidRecipientFirst() {
-	a := g.newActor("198.51.100.8", "spammer, one good recipient in front of eighteen guesses in each message", true)
+	a := g.newAttacker("198.51.100.8", "spammer, one good recipient in front of eighteen guesses in each message")
 	a.now = g.randomStart(4 * time.Hour)
 	for range 30 {
-		q := a.nextQueueID()
-		a.logPostfix("smtpd", "%s: client=%s", q, a.client())
+		queueID := a.nextQueueID()
+		a.logPostfix("smtpd", "%s: client=%s", queueID, a.client())
 		for range 18 {
 			n := g.rnd.IntN(1e6)
-			a.host.Refused++
+			a.countSuspiciousLine()
 			a.logPostfix("smtpd", "%s: reject: RCPT from %s: 550 5.1.1 <g%d@example.org>: Recipient address rejected: "+
 				"User unknown in virtual mailbox table; from=<s@example.com> to=<g%d@example.org> proto=ESMTP helo=<h>",
-				q, a.client(), n, n)
+				queueID, a.client(), n, n)
 		}
-		a.logPostfix("qmgr", "%s: from=<s@example.com>, size=2000, nrcpt=1 (queue active)", q)
-		a.logSaved(q, "u7@example.org")
-		a.logPostfix("qmgr", "%s: removed", q)
+		a.logPostfix("qmgr", "%s: from=<s@example.com>, size=2000, nrcpt=1 (queue active)", queueID)
+		a.logSaved(queueID, "u7@example.org")
+		a.logPostfix("qmgr", "%s: removed", queueID)
 		a.waitWithJitter(10 * time.Second)
 	}
 }
 
 func (g *generator) addSinglePasswordGuesser() {
-	a := g.newActor("198.51.100.9", "guesses one password, every ten seconds", true)
+	a := g.newAttacker("198.51.100.9", "guesses one password, every ten seconds")
 	a.now = g.randomStart(4 * time.Hour)
 	for range 100 {
-		a.saslLogin(9, false)
+		a.saslLogin(9, wrongPassword)
 		a.waitWithJitter(10 * time.Second)
 	}
 }
 
+// addSnowshoeAttack spreads a dictionary attack over a /24, so that no single host reaches the block threshold.
 func (g *generator) addSnowshoeAttack() {
-	// No single host reaches the block threshold.
 	start := g.randomStart(4 * time.Hour)
 	for i := range 160 {
-		a := g.newActor(fmt.Sprintf("198.18.255.%d", 1+i), "snowshoe, one of 160 hosts of a /24", true)
+		a := g.newAttacker(fmt.Sprintf("198.18.255.%d", 1+i), "snowshoe, one of 160 hosts of a /24")
 		a.now = start + g.uniformDuration(time.Hour)
 		for range 4 {
 			a.runSession(func() { a.reject(replyUnknownUser) })
@@ -255,7 +269,7 @@ func (g *generator) addSnowshoeAttack() {
 func (g *generator) addIPv6NetworkHopper() {
 	start := g.randomStart(4 * time.Hour)
 	for i := range 60 {
-		a := g.newActor(fmt.Sprintf("2001:db8:5:%x::1", i*0x401&0xffff), "hops over the /64s of a /48", true)
+		a := g.newAttacker(fmt.Sprintf("2001:db8:5:%x::1", i*0x401&0xffff), "hops over the /64s of a /48")
 		a.now = start + time.Duration(i)*30*time.Second
 		for range 4 {
 			a.runSession(func() { a.reject(replyUnknownUser) })
@@ -265,7 +279,7 @@ func (g *generator) addIPv6NetworkHopper() {
 }
 
 func (g *generator) addIPv6AddressHopper() {
-	a := g.newActor("2001:db8:6:1::1", "hops over the addresses of a /64", true)
+	a := g.newAttacker("2001:db8:6:1::1", "hops over the addresses of a /64")
 	a.now = g.randomStart(2 * time.Hour)
 	for i := range 200 {
 		b := a.addr.As16()

@@ -5,9 +5,12 @@ import (
 	"time"
 )
 
-// scaleToLogSize scales down n, the message count of a large legitimate host, if the log is to have fewer than 100,000
-// lines.
-func (g *generator) scaleToLogSize(n int) int { return min(n, n*g.opts.Lines/100_000) }
+// This file generates scripted hosts that cause many rejections, but must not be blocked, and the ordinary senders that
+// fill the rest of the log.
+//
+// Each scenario creates its hosts with an address and a description (the role in the ground truth), and then writes
+// their log lines for the whole day. The variable a is the simulated client (an actor). Its own clock, a.now, starts at
+// midnight, and each line and each wait advances it.
 
 // addSuspiciousLegitimateHosts generates legitimate hosts whose behavior resembles an attack.
 func (g *generator) addSuspiciousLegitimateHosts() {
@@ -37,49 +40,54 @@ func (g *generator) addSuspiciousLegitimateHosts() {
 	g.addSenderWithoutPTR()
 }
 
+// scaleToLogSize scales down n, the message count of a large legitimate host, if the log is to have fewer than 100,000
+// lines.
+func (g *generator) scaleToLogSize(n int) int { return min(n, n*g.opts.Lines/100_000) }
+
 func (g *generator) addStaleMailingList() {
-	a := g.newActor("192.0.2.1", "mailing-list host, 3% stale recipients", false)
-	n := g.scaleToLogSize(1500)
-	gap := day / time.Duration(n+1) * 4 / 5
-	for n > 0 {
+	a := g.newLegitimateHost("192.0.2.1", "mailing-list host, 3% stale recipients")
+	remaining := g.scaleToLogSize(1500)
+	interval := day / time.Duration(remaining+1) * 4 / 5
+	for remaining > 0 {
 		a.runSession(func() {
-			for range min(n, 5) {
-				n--
+			for range min(remaining, 5) {
+				remaining--
 				if g.withPercentChance(3) {
 					a.reject(replyUnknownUser)
 				} else {
-					a.sendToRandomUser(true)
+					a.sendBulkMessage()
 				}
-				a.wait(gap)
+				a.wait(interval)
 			}
 		})
 	}
 }
 
 func (g *generator) addSpamForwarder() {
-	a := g.newActor("192.0.2.2", "forwarder, a fifth of it spam or of dead senders", false)
+	a := g.newLegitimateHost("192.0.2.2", "forwarder, a fifth of it spam or of dead senders")
 	for range g.scaleToLogSize(500) {
 		a.runSession(func() {
 			switch {
 			case g.withPercentChance(12):
-				a.host.Refused++
+				a.countSuspiciousLine()
 				a.logSpamRejection(a.nextQueueID(), "s@example.com", "u@example.org", a.name)
 			case g.withPercentChance(8):
 				a.reject(replyUnknownSenderDomain)
 			default:
-				a.sendToRandomUser(false)
+				a.sendToRandomUser()
 			}
 		})
 		a.waitWithJitter(150 * time.Second)
 	}
 }
 
+// addAlumniForwarder adds a forwarder whose spam is accepted at first, and then discarded by a post-queue filter.
 func (g *generator) addAlumniForwarder() {
-	a := g.newActor("192.0.2.206",
-		"alumni forwarder, more than half of it spam that is thrown away behind the queue", false)
+	a := g.newLegitimateHost("192.0.2.206",
+		"alumni forwarder, more than half of it spam that is thrown away behind the queue")
 	for range g.scaleToLogSize(300) {
 		if g.withPercentChance(60) {
-			a.host.Refused++
+			a.countSuspiciousLine()
 			a.runSession(func() { a.sendThroughFilter(filterReplySpam) })
 		} else {
 			a.host.Accepted++
@@ -90,41 +98,43 @@ func (g *generator) addAlumniForwarder() {
 }
 
 func (g *generator) addMailingListWithLateBounces() {
-	a := g.newActor("192.0.2.208",
-		"mailing-list host, a tenth of whose recipients are bounced after they were accepted", false)
+	a := g.newLegitimateHost("192.0.2.208",
+		"mailing-list host, a tenth of whose recipients are bounced after they were accepted")
 	for range g.scaleToLogSize(400) {
 		a.runSession(func() {
 			if g.withPercentChance(10) {
 				a.sendAndBounce()
 			} else {
-				a.sendToRandomUser(false)
+				a.sendToRandomUser()
 			}
 		})
 		a.waitWithJitter(2 * time.Minute)
 	}
 }
 
+// addBannedAttachmentSender adds a sender whose executable attachments a post-queue filter discards.
 func (g *generator) addBannedAttachmentSender() {
-	a := g.newActor("192.0.2.207", "sends programs, all of which are thrown away behind the queue", false)
+	a := g.newLegitimateHost("192.0.2.207", "sends programs, all of which are thrown away behind the queue")
 	for range g.scaleToLogSize(60) {
-		a.host.Refused++
+		a.countSuspiciousLine()
 		a.runSession(func() { a.sendThroughFilter(filterReplyBanned) })
 		a.waitWithJitter(10 * time.Minute)
 	}
 }
 
+// addESP adds an email service provider (ESP), which sends bulk mail and sometimes exceeds the connection rate limit.
 func (g *generator) addESP() {
 	for i := range 4 {
-		a := g.newActor(fmt.Sprintf("203.0.113.%d", 10+i), "ESP, one of its four addresses", false)
+		a := g.newLegitimateHost(fmt.Sprintf("203.0.113.%d", 10+i), "ESP, one of its four addresses")
 		for range g.scaleToLogSize(300) {
 			a.runSession(func() {
 				if g.withPercentChance(2) {
 					a.reject(replyUnknownUser)
 				}
-				a.sendToRandomUser(true)
+				a.sendBulkMessage()
 			})
 			if g.withPercentChance(1) {
-				a.host.Refused++
+				a.countSuspiciousLine()
 				a.logPostfix("smtpd", "warning: Connection rate limit exceeded: 61 from %s for service smtp",
 					a.client())
 			}
@@ -134,7 +144,7 @@ func (g *generator) addESP() {
 }
 
 func (g *generator) addConnectMonitor() {
-	a := g.newActor("192.0.2.3", "monitor, connects and quits every 10 s", false)
+	a := g.newLegitimateHost("192.0.2.3", "monitor, connects and quits every 10 s")
 	for range g.scaleToLogSize(2500) {
 		a.connect()
 		a.logPostfix("smtpd", "lost connection after CONNECT from %s", a.client())
@@ -144,81 +154,85 @@ func (g *generator) addConnectMonitor() {
 }
 
 func (g *generator) addGreylistedSender() {
-	a := g.newActor("192.0.2.4", "obeys greylisting", false)
+	a := g.newLegitimateHost("192.0.2.4", "obeys greylisting")
 	for range 150 {
 		a.runSession(func() { a.rejectUncounted(replyGreylisted) })
 		a.waitWithJitter(6 * time.Minute)
-		a.runSession(func() { a.sendToRandomUser(false) })
+		a.runSession(a.sendToRandomUser)
 		a.waitWithJitter(3 * time.Minute)
 	}
 }
 
 func (g *generator) addBrokenTLSSender() {
-	a := g.newActor("192.0.2.5", "TLS fails, then it delivers in clear", false)
+	a := g.newLegitimateHost("192.0.2.5", "TLS fails, then it delivers in clear")
 	for range 120 {
 		a.connect()
 		a.logPostfix("smtpd", "SSL_accept error from %s: lost connection", a.client())
 		a.logPostfix("smtpd", "lost connection after STARTTLS from %s", a.client())
 		a.logPostfix("smtpd", "disconnect from %s ehlo=1 starttls=0/1 commands=1/2", a.client())
 		a.wait(time.Second)
-		a.runSession(func() { a.sendToRandomUser(false) })
+		a.runSession(a.sendToRandomUser)
 		a.waitWithJitter(10 * time.Minute)
 	}
 }
 
 func (g *generator) addAttackedBackupMX() {
-	a := g.newActor("192.0.2.6", "backup MX, relays others' dictionary attack", false)
+	a := g.newLegitimateHost("192.0.2.6", "backup MX, relays others' dictionary attack")
 	for i := range 500 {
 		a.runSession(func() {
 			if i >= 200 && g.withPercentChance(45) {
 				a.reject(replyUnknownUser)
 				return
 			}
-			a.sendToRandomUser(true)
+			a.sendBulkMessage()
 		})
 		a.waitWithJitter(2 * time.Minute)
 	}
 }
 
 func (g *generator) addInfectedOffice() {
-	a := g.newActor("192.0.2.7", "NAT of an office, one infected PC", false)
+	a := g.newLegitimateHost("192.0.2.7", "NAT of an office, one infected PC")
 	for i := range 400 {
-		a.saslLogin(1+i%40, true)
+		a.saslLogin(1+i%40, rightPassword)
 		a.waitWithJitter(40 * time.Second)
 	}
 	for i := range 300 {
-		a.saslLogin(1000+i, false)
+		a.saslLogin(1000+i, wrongPassword)
 		if i%4 == 0 {
-			a.saslLogin(1+i%40, true)
+			a.saslLogin(1+i%40, rightPassword)
 		}
 		a.waitWithJitter(30 * time.Second)
 	}
 }
 
+// addKnownStaleNewsletter adds a newsletter that has delivered a whole issue before its rejections begin.
 func (g *generator) addKnownStaleNewsletter() {
-	a := g.newActor("192.0.2.8", "newsletter, 40% of the second issue to dead addresses", false)
+	a := g.newLegitimateHost("192.0.2.8", "newsletter, 40% of the second issue to dead addresses")
 	a.wait(10 * time.Hour)
 	for range g.scaleToLogSize(3000) {
-		a.sendToRandomUser(true)
+		a.sendBulkMessage()
 		a.wait(time.Second)
 	}
+
+	// The second issue reaches about 2000 readers, after the addresses that no longer exist have been rejected.
 	a.wait(3 * time.Hour)
 	for i := range g.scaleToLogSize(2000) * 10 / 6 {
 		if g.withPercentChance(40) {
 			a.reject(replyUnknownUser)
 		} else {
-			a.sendToRandomUser(true)
+			a.sendBulkMessage()
 		}
 		if i%100 == 99 {
-			a.host.Refused++
+			a.countSuspiciousLine()
 			a.logPostfix("smtpd", "too many errors after RCPT from %s", a.client())
 		}
 		a.wait(time.Second)
 	}
 }
 
+// addUnknownStaleNewsletter adds a newsletter whose rejections begin before it has delivered any mail.
 func (g *generator) addUnknownStaleNewsletter() {
-	a := g.newActor("192.0.2.12", "newsletter nobody has heard of, 40% of it to dead addresses", false)
+	a := g.newLegitimateHost("192.0.2.12", "newsletter nobody has heard of, 40% of it to dead addresses")
 	a.now = g.randomStart(4 * time.Hour)
 	// The newsletter's number of readers grows with the log size, and reaches 5000 in a log of 250,000 lines.
 	readers := min(5000, g.opts.Lines/50)
@@ -234,8 +248,8 @@ func (g *generator) addUnknownStaleNewsletter() {
 }
 
 func (g *generator) addBackupMXAfterOutage() {
-	a := g.newActor("192.0.2.13",
-		"backup MX after an outage of ours: half of what it brings is others' dictionary attack", false)
+	a := g.newLegitimateHost("192.0.2.13",
+		"backup MX after an outage of ours: half of what it brings is others' dictionary attack")
 	a.now = g.randomStart(4 * time.Hour)
 	for range g.scaleToLogSize(800) {
 		if g.withPercentChance(50) {
@@ -247,8 +261,9 @@ func (g *generator) addBackupMXAfterOutage() {
 	}
 }
 
+// addMailingListWithSpamtrap adds a mailing list to which a third party has subscribed the site's spamtraps.
 func (g *generator) addMailingListWithSpamtrap() {
-	a := g.newActor("192.0.2.14", "list host whom somebody gave a trap to", false)
+	a := g.newLegitimateHost("192.0.2.14", "list host whom somebody gave a trap to")
 	for i := range 300 {
 		a.send("list@example.net", g.randomRecipient())
 		if i == 250 {
@@ -259,8 +274,9 @@ func (g *generator) addMailingListWithSpamtrap() {
 	}
 }
 
+// addBouncesToSpamtrap adds a host that bounces spam whose sender was forged as one of the site's spamtraps.
 func (g *generator) addBouncesToSpamtrap() {
-	a := g.newActor("192.0.2.15", "bounces what a trap is said to have sent", false)
+	a := g.newLegitimateHost("192.0.2.15", "bounces what a trap is said to have sent")
 	a.now = g.randomStart(2 * time.Hour)
 	for range 5 {
 		a.runSession(func() { a.send("", "honeypot@example.org") })
@@ -269,49 +285,51 @@ func (g *generator) addBouncesToSpamtrap() {
 	}
 }
 
+// addCalloutsForSpamtrap adds a host that verifies a sender address, which was forged as one of the site's spamtraps.
 func (g *generator) addCalloutsForSpamtrap() {
-	a := g.newActor("192.0.2.16", "asks whether a trap exists that wrote to it", false)
+	a := g.newLegitimateHost("192.0.2.16", "asks whether a trap exists that wrote to it")
 	a.now = g.randomStart(2 * time.Hour)
-	for _, s := range []string{"", "double-bounce@mail.example.net", "postmaster@example.net"} {
-		a.runSession(func() { a.rejectUnknownRecipient(s, "info@old.example.org") })
+	for _, from := range []string{"", "double-bounce@mail.example.net", "postmaster@example.net"} {
+		a.runSession(func() { a.rejectUnknownRecipient(from, "info@old.example.org") })
 		a.waitWithJitter(time.Minute)
 	}
 }
 
 func (g *generator) addFastGreylistRetrier() {
-	a := g.newActor("192.0.2.17", "comes back every 5 s while it is greylisted", false)
+	a := g.newLegitimateHost("192.0.2.17", "comes back every 5 s while it is greylisted")
 	a.now = g.randomStart(3 * time.Hour)
 	for range 3 {
 		for range 60 {
 			a.runSession(func() { a.rejectUncounted(replyGreylisted) })
 			a.waitWithJitter(5 * time.Second)
 		}
-		a.runSession(func() { a.sendToRandomUser(false) })
+		a.runSession(a.sendToRandomUser)
 	}
 }
 
 func (g *generator) addUserWritingToSpamtrap() {
-	a := g.newActor("100.200.1.9", "user of ours who writes to a trap", false)
+	a := g.newLegitimateHost("100.200.1.9", "user of ours who writes to a trap")
 	a.now = g.randomStart(time.Hour)
-	q := a.nextQueueID()
-	a.logPostfix("submission/smtpd", "%s: client=%s, sasl_method=PLAIN, sasl_username=alice@example.org", q, a.client())
-	a.logPostfix("qmgr", "%s: from=<alice@example.org>, size=900, nrcpt=1 (queue active)", q)
-	a.logSaved(q, "honeypot@example.org")
+	queueID := a.nextQueueID()
+	a.logPostfix("submission/smtpd", "%s: client=%s, sasl_method=PLAIN, sasl_username=alice@example.org",
+		queueID, a.client())
+	a.logPostfix("qmgr", "%s: from=<alice@example.org>, size=900, nrcpt=1 (queue active)", queueID)
+	a.logSaved(queueID, "honeypot@example.org")
 	a.host.Accepted++
 }
 
 func (g *generator) addWrongSavedPasswords() {
-	for i, user := range []int{77, 0} {
-		a := g.newActor(fmt.Sprintf("100.200.1.%d", i+1), "user with a wrong saved password", false)
+	for i, user := range []int{77, unnamedUser} {
+		a := g.newLegitimateHost(fmt.Sprintf("100.200.1.%d", i+1), "user with a wrong saved password")
 		for range 270 {
-			a.saslLogin(user, false)
+			a.saslLogin(user, wrongPassword)
 			a.waitWithJitter(5 * time.Minute)
 		}
 	}
 }
 
 func (g *generator) addTelnetSession() {
-	a := g.newActor("192.0.2.10", "postmaster with telnet", false)
+	a := g.newLegitimateHost("192.0.2.10", "postmaster with telnet")
 	a.wait(9 * time.Hour)
 	a.runSession(func() {
 		a.host.Refused += 2
@@ -329,7 +347,7 @@ func (g *generator) addTelnetSession() {
 }
 
 func (g *generator) addSenderVerifier() {
-	a := g.newActor("192.0.2.11", "verification callbacks", false)
+	a := g.newLegitimateHost("192.0.2.11", "verification callbacks")
 	for range 200 {
 		a.runSession(func() {
 			if g.withPercentChance(25) {
@@ -343,12 +361,13 @@ func (g *generator) addSenderVerifier() {
 }
 
 func (g *generator) addPartialLoadBalancer() {
-	a := g.newActor("2001:db8:600d:1::1",
-		"load balancer for a part of the mail, and of an attack from 08:00 to 09:30", false)
+	a := g.newLegitimateHost("2001:db8:600d:1::1",
+		"load balancer for a part of the mail, and of an attack from 08:00 to 09:30")
 	// The load balancer carries about a tenth of all mail, even in small logs.
-	share := max(1800, g.scaleToLogSize(3000))
-	for range share {
-		a.relayMessage(200, 100)
+	messages := max(1800, g.scaleToLogSize(3000))
+	for range messages {
+		const senderDomains, recipients = 200, 100
+		a.relayMessage(senderDomains, recipients)
 		if a.now > 8*time.Hour && a.now < 9*time.Hour+30*time.Minute {
 			a.connect()
 			for range 25 {
@@ -356,34 +375,34 @@ func (g *generator) addPartialLoadBalancer() {
 			}
 			a.quit()
 		}
-		a.waitWithJitter(day / time.Duration(share) * 9 / 10)
+		a.waitWithJitter(day / time.Duration(messages) * 9 / 10)
 	}
 }
 
 func (g *generator) addSenderWithoutPTR() {
-	a := g.newActor("2001:db8:600d:2::1", "no reverse name, delivers", false)
+	a := g.newLegitimateHost("2001:db8:600d:2::1", "no reverse name, delivers")
 	a.name = "unknown"
 	for range 60 {
 		a.logPostfix("smtpd", "warning: hostname mail.example.edu does not resolve to address %s: "+
 			"Name or service not known", a.addr)
-		a.runSession(func() { a.sendToRandomUser(false) })
+		a.runSession(a.sendToRandomUser)
 		a.waitWithJitter(20 * time.Minute)
 	}
 }
 
 // addOrdinarySender generates a typical sender, with a few messages per day and an occasional mistyped recipient.
-func (g *generator) addOrdinarySender(i int) {
-	addr := fmt.Sprintf("100.%d.%d.%d", 128+g.rnd.IntN(60), i>>8&0xff, i&0xff)
-	if i%10 == 9 {
-		n := 0x1000 + i
+func (g *generator) addOrdinarySender(index int) {
+	addr := fmt.Sprintf("100.%d.%d.%d", 128+g.rnd.IntN(60), index>>8&0xff, index&0xff)
+	if index%10 == 9 {
+		n := 0x1000 + index
 		addr = fmt.Sprintf("2001:db8:%x:%x::1", 0x600d+n>>16, n&0xffff)
 	}
 
-	a := g.newActor(addr, "ordinary sender", false)
-	n := 1 + g.rnd.IntN(8)
+	a := g.newLegitimateHost(addr, "ordinary sender")
+	sessions := 1 + g.rnd.IntN(8)
 	a.now = g.randomStart(12 * time.Hour)
 
-	for range n {
+	for range sessions {
 		a.runSession(func() {
 			if g.withPercentChance(3) {
 				a.reject(replyUnknownUser)
@@ -392,7 +411,7 @@ func (g *generator) addOrdinarySender(i int) {
 				a.rejectUncounted(replyGreylisted)
 				return
 			}
-			a.sendToRandomUser(false)
+			a.sendToRandomUser()
 		})
 		a.waitWithJitter(time.Hour)
 	}
@@ -400,10 +419,10 @@ func (g *generator) addOrdinarySender(i int) {
 
 // addLoadBalancerOnly generates a log in which all traffic comes from the address of one load balancer.
 func (g *generator) addLoadBalancerOnly() {
-	a := g.newActor("192.0.2.20", "load balancer, everything comes through it", false)
-	gap := day / time.Duration(g.opts.Lines) * 9
+	a := g.newLegitimateHost("192.0.2.20", "load balancer, everything comes through it")
+	interval := day / time.Duration(g.opts.Lines) * 9
 	for len(g.lines) < g.opts.Lines && a.now < day {
-		a.runSession(func() { a.sendToRandomUser(false) })
+		a.runSession(a.sendToRandomUser)
 		if a.now > time.Hour {
 			a.connect()
 			for range 4 {
@@ -411,6 +430,6 @@ func (g *generator) addLoadBalancerOnly() {
 			}
 			a.quit()
 		}
-		a.waitWithJitter(gap)
+		a.waitWithJitter(interval)
 	}
 }

@@ -7,38 +7,11 @@ import (
 )
 
 // This file generates scripted cases from day-to-day mail operations: server pools that retry from other addresses,
-// unattended machines, mailing lists and automated senders with stale recipients, and domains that have moved. It also
-// generates attackers that try to evade detection.
-
-// sendWithInvalidRecipientsFirst writes one message whose nonexistent recipients all come before the valid ones, so
-// that no accepted recipient precedes the rejections.
-func (a *actor) sendWithInvalidRecipientsFirst(from string, invalid, valid int) {
-	a.connect()
-	for i := range invalid {
-		a.rejectWithReply("NOQUEUE", replyNoSuchUser, from, fmt.Sprintf("a.left%d@example.org", i))
-	}
-
-	q := a.nextQueueID()
-	a.logPostfix("smtpd", "%s: client=%s", q, a.client())
-	a.logPostfix("qmgr", "%s: from=<%s>, size=4000, nrcpt=%d (queue active)", q, from, valid)
-	for i := range valid {
-		a.logSaved(q, fmt.Sprintf("b.colleague%d@example.org", i))
-	}
-	a.logPostfix("qmgr", "%s: removed", q)
-	a.host.Accepted++
-	a.quit()
-}
-
-// verifyRecipient writes a session that tests whether a recipient exists, without sending a message.
-func (a *actor) verifyRecipient(from string, valid bool) {
-	a.connect()
-	if valid {
-		a.logPostfix("smtpd", "%s: client=%s", a.nextQueueID(), a.client())
-	} else {
-		a.rejectWithReply("NOQUEUE", replyNoSuchUser, from, fmt.Sprintf("x%d@example.org", a.gen.rnd.IntN(1e6)))
-	}
-	a.quit()
-}
+// unattended machines, mailing lists and automated senders with stale recipients, and domains that have moved.
+//
+// Each scenario creates its hosts with an address and a description (the role in the ground truth), and then writes
+// their log lines for the whole day. The variable a is the simulated client (an actor). Its own clock, a.now, starts at
+// midnight, and each line and each wait advances it.
 
 // addOperationalCases generates legitimate hosts from day-to-day mail operations.
 func (g *generator) addOperationalCases() {
@@ -68,7 +41,7 @@ func (g *generator) addOperationalCases() {
 func (g *generator) addRetryingPool() {
 	for i := range 120 {
 		addr := fmt.Sprintf("100.205.%d.%d", i/30, 10+i%30*3)
-		a := g.newActor(addr, "large provider's pool: 120 addresses of four /24s, another one at each try", false)
+		a := g.newLegitimateHost(addr, "large provider's pool: 120 addresses of four /24s, another one at each try")
 		a.now = 9*time.Hour + g.uniformDuration(2*time.Hour)
 		for range 1 + g.rnd.IntN(4) {
 			a.runSession(func() {
@@ -87,8 +60,8 @@ func (g *generator) addRetryingPool() {
 }
 
 func (g *generator) addForwardToDeletedMailbox() {
-	a := g.newActor("192.0.2.60",
-		"hoster's outbound: thirty forwards, one of them to a mailbox that was deleted", false)
+	a := g.newLegitimateHost("192.0.2.60",
+		"hoster's outbound: thirty forwards, one of them to a mailbox that was deleted")
 	a.now = g.randomStart(5 * time.Hour)
 	for i := range 240 {
 		a.runSession(func() {
@@ -103,8 +76,8 @@ func (g *generator) addForwardToDeletedMailbox() {
 }
 
 func (g *generator) addNewFilteringService() {
-	a := g.newActor("192.0.2.61",
-		"filtering service, new today: asks for each recipient before it takes a message", false)
+	a := g.newLegitimateHost("192.0.2.61",
+		"filtering service, new today: asks for each recipient before it takes a message")
 	a.now = g.randomStart(8 * time.Hour)
 	for i := range 150 {
 		valid := g.withPercentChance(60)
@@ -119,9 +92,22 @@ func (g *generator) addNewFilteringService() {
 	}
 }
 
+// verifyRecipient writes a session that tests whether a recipient exists, without sending a message.
+func (a *actor) verifyRecipient(from string, valid bool) {
+	a.connect()
+	if valid {
+		a.logPostfix("smtpd", "%s: client=%s", a.nextQueueID(), a.client())
+	} else {
+		a.rejectWithReply("NOQUEUE", replyNoSuchUser, from, fmt.Sprintf("x%d@example.org", a.gen.rnd.IntN(1e6)))
+	}
+	a.quit()
+}
+
+// addHelpdesk adds a ticket system that replies to spam. Most replies go to senders that were forged in the site's
+// domain.
 func (g *generator) addHelpdesk() {
-	a := g.newActor("192.0.2.62",
-		"helpdesk, answers spam that was forged in our name, and a customer now and then", false)
+	a := g.newLegitimateHost("192.0.2.62",
+		"helpdesk, answers spam that was forged in our name, and a customer now and then")
 	for i := range 60 {
 		a.runSession(func() {
 			if i%15 == 5 {
@@ -135,7 +121,7 @@ func (g *generator) addHelpdesk() {
 }
 
 func (g *generator) addSubscriberProbes() {
-	a := g.newActor("192.0.2.63", "list host, probes those of its subscribers that bounced", false)
+	a := g.newLegitimateHost("192.0.2.63", "list host, probes those of its subscribers that bounced")
 	for i := range 300 {
 		a.runSession(func() { a.send("list-bounces@example.net", fmt.Sprintf("u%d@example.org", i%90)) })
 		a.waitWithJitter(2 * time.Minute)
@@ -150,8 +136,8 @@ func (g *generator) addSubscriberProbes() {
 }
 
 func (g *generator) addCalendarInvitations() {
-	a := g.newActor("192.0.2.64",
-		"calendar robot, a message to each of forty invited, of whom the first nine have left", false)
+	a := g.newLegitimateHost("192.0.2.64",
+		"calendar robot, a message to each of forty invited, of whom the first nine have left")
 	a.now = g.randomStart(time.Hour)
 	for i := range 40 {
 		if i < 9 {
@@ -166,14 +152,34 @@ func (g *generator) addCalendarInvitations() {
 }
 
 func (g *generator) addPartnerWithStaleRecipients() {
-	a := g.newActor("192.0.2.65", "partner, one message to forty of us, of whom the first nine have left", false)
+	a := g.newLegitimateHost("192.0.2.65", "partner, one message to forty of us, of whom the first nine have left")
 	a.now = g.randomStart(time.Hour)
-	a.sendWithInvalidRecipientsFirst("sales@partner.example", 9, 31)
+	const invalid, valid = 9, 31
+	a.sendWithInvalidRecipientsFirst("sales@partner.example", invalid, valid)
+}
+
+// sendWithInvalidRecipientsFirst writes one message whose nonexistent recipients all come before the valid ones, so
+// that no accepted recipient precedes the rejections.
+func (a *actor) sendWithInvalidRecipientsFirst(from string, invalid, valid int) {
+	a.connect()
+	for i := range invalid {
+		a.rejectWithReply("NOQUEUE", replyNoSuchUser, from, fmt.Sprintf("a.left%d@example.org", i))
+	}
+
+	queueID := a.nextQueueID()
+	a.logPostfix("smtpd", "%s: client=%s", queueID, a.client())
+	a.logPostfix("qmgr", "%s: from=<%s>, size=4000, nrcpt=%d (queue active)", queueID, from, valid)
+	for i := range valid {
+		a.logSaved(queueID, fmt.Sprintf("b.colleague%d@example.org", i))
+	}
+	a.logPostfix("qmgr", "%s: removed", queueID)
+	a.host.Accepted++
+	a.quit()
 }
 
 func (g *generator) addShopWithOldestCustomersFirst() {
-	a := g.newActor("192.0.2.66",
-		"shop, sorted by customer number: the oldest nine are gone, later every fourth", false)
+	a := g.newLegitimateHost("192.0.2.66",
+		"shop, sorted by customer number: the oldest nine are gone, later every fourth")
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 300 {
 		isDeleted := i < 9 || (i > 60 && i%4 == 0)
@@ -188,12 +194,14 @@ func (g *generator) addShopWithOldestCustomersFirst() {
 	}
 }
 
+// addCopier adds a copier that fails to log in with three mechanisms, and then sends its scan without a login.
 func (g *generator) addCopier() {
-	a := g.newActor("100.204.0.10", "copier with an old password: three mechanisms for each page, then without", false)
+	a := g.newLegitimateHost("100.204.0.10",
+		"copier with an old password: three mechanisms for each page, then without")
 	a.now = g.randomStart(10 * time.Hour)
 	for range 25 {
 		for _, mech := range []string{"PLAIN", "LOGIN", "CRAM-MD5"} {
-			a.host.Refused++
+			a.countSuspiciousLine()
 			a.logPostfix("submission/smtpd", "warning: %s: SASL %s authentication failed: UGFzc3dvcmQ6, "+
 				"sasl_username=copier@example.org", a.client(), mech)
 			a.wait(time.Second)
@@ -203,29 +211,32 @@ func (g *generator) addCopier() {
 	}
 }
 
+// addClientAutoconfiguration adds a mail client that tries two wrong login names on IMAP and submission during its
+// setup.
 func (g *generator) addClientAutoconfiguration() {
-	a := g.newActor("100.204.0.11", "mail program that looks for its settings: two names, four services", false)
+	a := g.newLegitimateHost("100.204.0.11", "mail program that looks for its settings: two names, four services")
 	a.now = g.randomStart(time.Hour)
 	for _, name := range []string{"anna", "anna@example.org"} {
 		for range 2 {
-			a.imapLoginAs(name, false)
-			a.host.Refused++
+			a.imapLoginAs(name, wrongPassword)
+			a.countSuspiciousLine()
 			a.logPostfix("submission/smtpd", "warning: %s: SASL PLAIN authentication failed: (reason unavailable), "+
 				"sasl_username=%s", a.client(), name)
 			a.wait(time.Second)
 		}
 	}
 	a.wait(time.Minute)
-	a.imapLoginAs("anna.b@example.org", true)
+	a.imapLoginAs("anna.b@example.org", rightPassword)
 }
 
 func (g *generator) addLaptopWithPrivacyAddresses() {
-	a := g.newActor("2001:db8:600d:8::1", "laptop with an old password, a new privacy address every ten minutes", false)
+	a := g.newLegitimateHost("2001:db8:600d:8::1",
+		"laptop with an old password, a new privacy address every ten minutes")
 	a.now = g.randomStart(13 * time.Hour)
 	for i := range 240 {
 		a.addr = netip.MustParseAddr(fmt.Sprintf("2001:db8:600d:8:%x:%x:%x:1", 0x1000+i/3*97, i/3, i/3*31))
-		a.imapLogin(6200, false)
-		a.saslLogin(6200, false)
+		a.imapLogin(6200, wrongPassword)
+		a.saslLogin(6200, wrongPassword)
 		a.waitWithJitter(3 * time.Minute)
 	}
 }
@@ -233,13 +244,13 @@ func (g *generator) addLaptopWithPrivacyAddresses() {
 func (g *generator) addCarrierNAT() {
 	for i := range 16 {
 		addr := fmt.Sprintf("100.206.1.%d", 1+i)
-		a := g.newActor(addr, "mobile carrier's NAT: users come and go, the phone of one has an old password", false)
+		a := g.newLegitimateHost(addr, "mobile carrier's NAT: users come and go, the phone of one has an old password")
 		a.now = time.Duration(i) * time.Minute
 		for j := range 40 {
-			a.imapLogin(6300+(i+j)%25, true)
+			a.imapLogin(6300+(i+j)%25, rightPassword)
 			if (i+j)%4 == 0 {
-				a.imapLogin(6400, false)
-				a.saslLogin(6400, false)
+				a.imapLogin(6400, wrongPassword)
+				a.saslLogin(6400, wrongPassword)
 			}
 			a.waitWithJitter(20 * time.Minute)
 		}
@@ -249,7 +260,7 @@ func (g *generator) addCarrierNAT() {
 func (g *generator) addSendersToFormerStaff() {
 	for i := range 25 {
 		addr := fmt.Sprintf("203.0.113.%d", 130+i)
-		a := g.newActor(addr, "writes to the former staff of a firm whose mail we took over", false)
+		a := g.newLegitimateHost(addr, "writes to the former staff of a firm whose mail we took over")
 		a.now = g.randomStart(12 * time.Hour)
 		for range 8 {
 			a.runSession(func() {
@@ -267,14 +278,17 @@ func (g *generator) addSendersToFormerStaff() {
 	}
 }
 
+// addSendersToMovedDomain adds senders that write to a domain whose MX record points to this site, although the domain
+// has moved away or has not been set up here yet.
 func (g *generator) addSendersToMovedDomain() {
-	// These senders write to a domain whose MX record points to this site, although the domain has moved away or has
-	// not been set up here yet.
 	for i := range 40 {
 		addr := fmt.Sprintf("203.0.113.%d", 160+i)
-		a := g.newActor(addr, "writes to a domain that has left us, whose MX record has not", false)
+		a := g.newLegitimateHost(addr, "writes to a domain that has left us, whose MX record has not")
 		a.now = g.uniformDuration(3 * time.Hour)
-		if i < 12 {
+
+		// The first twelve senders have mail accepted earlier in the day. The others are unknown, and start later.
+		isKnown := i < 12
+		if isKnown {
 			for range 4 {
 				a.runSession(func() {
 					a.send("office@customer.example", g.randomRecipient())
@@ -282,8 +296,9 @@ func (g *generator) addSendersToMovedDomain() {
 				a.waitWithJitter(time.Hour)
 			}
 		}
+
 		a.now = 9*time.Hour + g.uniformDuration(2*time.Hour)
-		if i >= 12 {
+		if !isKnown {
 			a.now += 2 * time.Hour
 		}
 		for range 8 {
@@ -297,7 +312,7 @@ func (g *generator) addSendersToMovedDomain() {
 }
 
 func (g *generator) addRelayMonitor() {
-	a := g.newActor("192.0.2.67", "monitor that asks every five minutes whether we relay", false)
+	a := g.newLegitimateHost("192.0.2.67", "monitor that asks every five minutes whether we relay")
 	for range 270 {
 		a.runSession(func() {
 			a.rejectWithReply("NOQUEUE", replyRelayDeniedTo, "monitor@diagnosis.example", "test@diagnosis.example")
@@ -307,8 +322,8 @@ func (g *generator) addRelayMonitor() {
 }
 
 func (g *generator) addBackupReports() {
-	a := g.newActor("192.0.2.68",
-		"backup server, eight reports at once to an administrator who has left, three times a day", false)
+	a := g.newLegitimateHost("192.0.2.68",
+		"backup server, eight reports at once to an administrator who has left, three times a day")
 	a.now = 2 * time.Hour
 	for range 3 {
 		for range 8 {
@@ -320,16 +335,16 @@ func (g *generator) addBackupReports() {
 }
 
 func (g *generator) addProgramWithOldPassword() {
-	a := g.newActor("100.204.0.12", "program with an old password, every minute, names not in the log", false)
+	a := g.newLegitimateHost("100.204.0.12", "program with an old password, every minute, names not in the log")
 	a.now = g.randomStart(11 * time.Hour)
 	for range 600 {
-		a.saslLogin(0, false)
+		a.saslLogin(unnamedUser, wrongPassword)
 		a.wait(time.Minute)
 	}
 }
 
 func (g *generator) addOrderConfirmations() {
-	a := g.newActor("192.0.2.69", "shop, confirms orders, every tenth address is mistyped", false)
+	a := g.newLegitimateHost("192.0.2.69", "shop, confirms orders, every tenth address is mistyped")
 	for range 200 {
 		a.runSession(func() {
 			if g.withPercentChance(10) {
@@ -343,10 +358,10 @@ func (g *generator) addOrderConfirmations() {
 }
 
 func (g *generator) addInternetScanner() {
-	a := g.newActor("192.0.2.70", "maps the Internet: EHLO, STARTTLS, HELP, a web request, four times a day", false)
+	a := g.newLegitimateHost("192.0.2.70", "maps the Internet: EHLO, STARTTLS, HELP, a web request, four times a day")
 	for range 4 {
 		a.connect()
-		a.host.Refused++
+		a.countSuspiciousLine()
 		a.logPostfix("smtpd", "warning: non-SMTP command from %s: GET / HTTP/1.1", a.client())
 		a.logPostfix("smtpd", "SSL_accept error from %s: lost connection", a.client())
 		a.logPostfix("smtpd", "lost connection after STARTTLS from %s", a.client())
@@ -358,7 +373,7 @@ func (g *generator) addInternetScanner() {
 func (g *generator) addNewTenants() {
 	for i := range 80 {
 		addr := fmt.Sprintf("2001:db8:600d:9%02x::1", i)
-		a := g.newActor(addr, "tenant of a hoster's /48, new here, with a typo", false)
+		a := g.newLegitimateHost(addr, "tenant of a hoster's /48, new here, with a typo")
 		a.now = 14*time.Hour + g.uniformDuration(30*time.Minute)
 		a.runSession(func() {
 			a.rejectUnknownRecipient("s@tenant.example", fmt.Sprintf("typo%d@example.org", g.rnd.IntN(1e6)))
@@ -368,8 +383,10 @@ func (g *generator) addNewTenants() {
 	}
 }
 
+// addCatchAllProber adds a host that verifies senders. It first tries a random address, to find out whether the site
+// accepts all recipients.
 func (g *generator) addCatchAllProber() {
-	a := g.newActor("192.0.2.71", "asks about forged senders: a name that cannot be, then the one it is about", false)
+	a := g.newLegitimateHost("192.0.2.71", "asks about forged senders: a name that cannot be, then the one it is about")
 	a.now = g.randomStart(8 * time.Hour)
 	for range 120 {
 		a.runSession(func() {
@@ -382,191 +399,5 @@ func (g *generator) addCatchAllProber() {
 			}
 		})
 		a.waitWithJitter(4 * time.Minute)
-	}
-}
-
-// addEvasiveAttackers generates attackers that try to evade common detection rules.
-func (g *generator) addEvasiveAttackers() {
-	g.addDoubleNameDictionary()
-	g.addDictionaryFromSlash48()
-	g.addDictionaryFromSlash56()
-	g.addDictionaryFromSlash24()
-	g.addNullSenderWithValidRecipient()
-	g.addHarvester()
-	g.addVRFYProber()
-	g.addGreylistedDictionary()
-	g.addNewsletterThenDictionary()
-	g.addSprayingFromSlash24()
-	g.addPipeliningClient()
-	g.addUnnamedPasswordGuesser()
-	g.addDictionaryWithValidRecipients()
-	g.addDeferredRelayProber()
-	g.addRelayProberDuringDomainMove()
-}
-
-func (g *generator) addDoubleNameDictionary() {
-	a := g.newActor("198.51.100.30", "dictionary of double names, one in ninety seconds", true)
-	a.now = g.randomStart(4 * time.Hour)
-	for i := range 150 {
-		a.runSession(func() { a.rejectUnknownRecipient("s@example.com", fmt.Sprintf("anna-%d@example.org", i)) })
-		a.waitWithJitter(90 * time.Second)
-	}
-}
-
-func (g *generator) addDictionaryFromSlash48() {
-	for i := range 150 {
-		addr := fmt.Sprintf("2001:db8:31:%x::1", i*0x183&0xffff)
-		a := g.newActor(addr, "two guesses from each of 150 /64s of a /48", true)
-		a.now = 3*time.Hour + time.Duration(i)*20*time.Second
-		for range 2 {
-			a.runSession(func() { a.reject(replyUnknownUser) })
-			a.waitWithJitter(5 * time.Second)
-		}
-	}
-}
-
-func (g *generator) addDictionaryFromSlash56() {
-	for i := range 100 {
-		a := g.newActor(fmt.Sprintf("2001:db8:32:11%02x::1", i), "one guess from each of 100 /64s of a /56", true)
-		a.now = 5*time.Hour + time.Duration(i)*30*time.Second
-		a.runSession(func() { a.reject(replyUnknownUser) })
-	}
-}
-
-func (g *generator) addDictionaryFromSlash24() {
-	for i := range 230 {
-		a := g.newActor(fmt.Sprintf("198.18.254.%d", 1+i), "two guesses from each of 230 hosts of a /24", true)
-		a.now = 6*time.Hour + g.uniformDuration(50*time.Minute)
-		for range 2 {
-			a.runSession(func() { a.reject(replyUnknownUser) })
-			a.waitWithJitter(2 * time.Minute)
-		}
-	}
-}
-
-func (g *generator) addNullSenderWithValidRecipient() {
-	a := g.newActor("198.51.100.31", "null sender, one good recipient in front of guesses, two seconds apart", true)
-	a.now = g.randomStart(4 * time.Hour)
-	q := a.nextQueueID()
-	a.logPostfix("smtpd", "%s: client=%s", q, a.client())
-	for i := range 150 {
-		a.rejectWithReply(q, replyNoSuchUser, "", fmt.Sprintf("g%d@example.org", i))
-		a.wait(2 * time.Second)
-	}
-}
-
-func (g *generator) addHarvester() {
-	a := g.newActor("198.51.100.32", "harvester: asks for one recipient in each connection, a fifth are there", true)
-	a.now = g.randomStart(4 * time.Hour)
-	for range 200 {
-		a.verifyRecipient("s@example.com", g.withPercentChance(20))
-		a.waitWithJitter(20 * time.Second)
-	}
-}
-
-func (g *generator) addVRFYProber() {
-	a := g.newActor("198.51.100.33", "asks with VRFY", true)
-	a.now = g.randomStart(4 * time.Hour)
-	a.runSession(func() {
-		for i := range 19 {
-			a.host.Refused++
-			a.logPostfix("smtpd", "NOQUEUE: reject: VRFY from %s: 550 5.1.1 <v%d>: Recipient address rejected: "+
-				"User unknown in local recipient table; to=<v%d> proto=SMTP helo=<h>", a.client(), i, i)
-			a.wait(time.Second)
-		}
-	})
-}
-
-func (g *generator) addGreylistedDictionary() {
-	a := g.newActor("198.51.100.34", "dictionary that obeys greylisting", true)
-	a.now = g.randomStart(4 * time.Hour)
-	for i := range 40 {
-		a.runSession(func() { a.rejectUncounted(replyGreylisted) })
-		a.waitWithJitter(2 * time.Minute)
-		a.runSession(func() { a.rejectUnknownRecipient("s@example.com", fmt.Sprintf("g%d@example.org", i)) })
-		a.waitWithJitter(time.Minute)
-	}
-}
-
-func (g *generator) addNewsletterThenDictionary() {
-	a := g.newActor("198.51.100.35", "newsletter to fifteen accounts of its own all morning, then a dictionary", true)
-	for i := range 180 {
-		a.runSession(func() { a.send("news@example.com", fmt.Sprintf("own%d@example.org", i%15)) })
-		a.waitWithJitter(time.Minute)
-	}
-	a.wait(time.Hour)
-	for range 1500 {
-		a.reject(replyUnknownUser)
-		a.waitWithJitter(2 * time.Second)
-	}
-}
-
-func (g *generator) addSprayingFromSlash24() {
-	for i := range 200 {
-		addr := fmt.Sprintf("198.18.253.%d", 1+i)
-		a := g.newActor(addr, "password spraying, three names from each of 200 hosts of a /24", true)
-		a.now = 8*time.Hour + g.uniformDuration(50*time.Minute)
-		for j := range 3 {
-			a.saslLogin(7000+3*i+j, false)
-			a.waitWithJitter(2 * time.Minute)
-		}
-	}
-}
-
-func (g *generator) addPipeliningClient() {
-	a := g.newActor("198.51.100.36", "pipelines its commands", true)
-	a.now = g.randomStart(4 * time.Hour)
-	for range 15 {
-		a.host.Refused++
-		a.connect()
-		a.logPostfix("smtpd", "improper command pipelining after EHLO from %s: MAIL FROM:<s@example.com>\\r\\nRCPT "+
-			"TO:<u1@example.org>\\r\\n", a.client())
-		a.quit()
-		a.waitWithJitter(time.Minute)
-	}
-}
-
-func (g *generator) addUnnamedPasswordGuesser() {
-	a := g.newActor("198.51.100.37", "passwords every thirty seconds, names not in the log", true)
-	a.now = g.randomStart(4 * time.Hour)
-	for range 300 {
-		a.saslLogin(0, false)
-		a.waitWithJitter(30 * time.Second)
-	}
-}
-
-func (g *generator) addDictionaryWithValidRecipients() {
-	a := g.newActor("198.51.100.38", "one of twenty valid recipients per eight guesses", true)
-	a.now = g.randomStart(4 * time.Hour)
-	for i := range 60 {
-		for range 8 {
-			a.runSession(func() { a.reject(replyUnknownUser) })
-			a.waitWithJitter(5 * time.Second)
-		}
-		a.runSession(func() { a.send("s@example.com", fmt.Sprintf("u%d@example.org", i%20)) })
-		a.waitWithJitter(5 * time.Second)
-	}
-}
-
-func (g *generator) addDeferredRelayProber() {
-	a := g.newActor("198.51.100.39", "relay prober, another domain each time, refused for now", true)
-	a.now = g.randomStart(4 * time.Hour)
-	for i := range 20 {
-		a.runSession(func() {
-			to := fmt.Sprintf("t%d@target%d.example", i, i)
-			a.rejectWithReply("NOQUEUE", "454 4.7.1 <%s>: Relay access denied", "s@example.com", to)
-		})
-		a.waitWithJitter(5 * time.Minute)
-	}
-}
-
-func (g *generator) addRelayProberDuringDomainMove() {
-	a := g.newActor("198.51.100.40", "relay prober, while known senders are refused for another domain", true)
-	a.now = 14 * time.Hour
-	for i := range 20 {
-		a.runSession(func() {
-			a.rejectWithReply("NOQUEUE", replyRelayDeniedTo, "s@example.com", fmt.Sprintf("t%d@elsewhere.example", i))
-		})
-		a.waitWithJitter(time.Minute)
 	}
 }

@@ -8,40 +8,10 @@ import (
 
 // This file generates scripted traffic for legitimate hosts that many users share, for hosts that are affected by a
 // third party's attack or failure, and for slow attackers.
-
-// relayMessage writes one message from a host that relays for the given numbers of sender domains and recipients.
-func (a *actor) relayMessage(senders, rcpts int) {
-	n := a.gen.rnd.IntN(1e6)
-	a.runSession(func() {
-		a.send(fmt.Sprintf("s%d@dom%d.example", n, n%senders), fmt.Sprintf("u%d@example.org", n%rcpts))
-	})
-}
-
-// relayDictionaryAttack writes a session with n unknown recipients, in which a legitimate relay forwards a third
-// party's dictionary attack.
-func (a *actor) relayDictionaryAttack(n int) {
-	a.runSession(func() {
-		for range n {
-			a.reject(replyUnknownUser)
-		}
-	})
-}
-
-// imapLogin writes a Dovecot login attempt for the numbered user.
-func (a *actor) imapLogin(user int, ok bool) {
-	name := fmt.Sprintf("user%d@example.org", user)
-	session := fmt.Sprintf("%08x", a.gen.rnd.Uint32())
-	if ok {
-		a.logLine("dovecot: imap-login: Login: user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, mpid=%d, TLS, "+
-			"session=<%s>", name, a.addr, a.pid, session)
-		return
-	}
-
-	a.host.Refused++
-	a.logLine("dovecot: auth: passwd-file(%s,%s,<%s>): Password mismatch", name, a.addr, session)
-	a.logLine("dovecot: imap-login: Disconnected (auth failed, 1 attempts in 2 secs): user=<%s>, method=PLAIN, "+
-		"rip=%s, lip=192.0.2.25, TLS, session=<%s>", name, a.addr, session)
-}
+//
+// Each scenario creates its hosts with an address and a description (the role in the ground truth), and then writes
+// their log lines for the whole day. The variable a is the simulated client (an actor). Its own clock, a.now, starts at
+// midnight, and each line and each wait advances it.
 
 // addSharedHosts generates legitimate hosts that carry the mail or the logins of many users.
 func (g *generator) addSharedHosts() {
@@ -56,52 +26,72 @@ func (g *generator) addSharedHosts() {
 }
 
 func (g *generator) addSmallLoadBalancer() {
-	a := g.newActor("2001:db8:600d:3::1",
-		"load balancer for a twentieth of the mail, and of an attack from 10:00 on", false)
-	n := max(150, g.scaleToLogSize(700))
-	for range n {
-		a.relayMessage(40, 100)
+	a := g.newLegitimateHost("2001:db8:600d:3::1",
+		"load balancer for a twentieth of the mail, and of an attack from 10:00 on")
+	messages := max(150, g.scaleToLogSize(700))
+	for range messages {
+		const senderDomains, recipients = 40, 100
+		a.relayMessage(senderDomains, recipients)
 		if a.now > 10*time.Hour {
 			a.relayDictionaryAttack(20)
 		}
-		a.waitWithJitter(day / time.Duration(n) * 9 / 10)
+		a.waitWithJitter(day / time.Duration(messages) * 9 / 10)
 	}
 }
 
 func (g *generator) addAttackedFilteringService() {
 	for i := range 4 {
 		addr := fmt.Sprintf("203.0.113.%d", 40+i)
-		a := g.newActor(addr, "filtering service, one of its four addresses, attacked from 09:00 to 15:00", false)
-		n := max(100, g.scaleToLogSize(300))
-		for range n {
-			a.relayMessage(60, 100)
+		a := g.newLegitimateHost(addr, "filtering service, one of its four addresses, attacked from 09:00 to 15:00")
+		messages := max(100, g.scaleToLogSize(300))
+		for range messages {
+			const senderDomains, recipients = 60, 100
+			a.relayMessage(senderDomains, recipients)
 			if a.now > 9*time.Hour && a.now < 15*time.Hour {
 				a.relayDictionaryAttack(5)
 			}
-			a.waitWithJitter(day / time.Duration(n) * 9 / 10)
+			a.waitWithJitter(day / time.Duration(messages) * 9 / 10)
 		}
 	}
 }
 
+// relayMessage writes one message from a host that relays for the given numbers of sender domains and recipients.
+func (a *actor) relayMessage(senderDomains, rcpts int) {
+	n := a.gen.rnd.IntN(1e6)
+	a.runSession(func() {
+		a.send(fmt.Sprintf("s%d@dom%d.example", n, n%senderDomains), fmt.Sprintf("u%d@example.org", n%rcpts))
+	})
+}
+
+// relayDictionaryAttack writes a session with n unknown recipients, in which a legitimate relay forwards a third
+// party's dictionary attack.
+func (a *actor) relayDictionaryAttack(n int) {
+	a.runSession(func() {
+		for range n {
+			a.reject(replyUnknownUser)
+		}
+	})
+}
+
 func (g *generator) addCampusInOneSlash64() {
-	a := g.newActor("2001:db8:600d:4::1", "campus, one /64: most log in, some have an old password", false)
+	a := g.newLegitimateHost("2001:db8:600d:4::1", "campus, one /64: most log in, some have an old password")
 	a.wait(8 * time.Hour)
 	for i := range 240 {
 		a.addr = netip.MustParseAddr(fmt.Sprintf("2001:db8:600d:4:%x::%x", i*7, 1+i)) // simulate IPv6 privacy addresses
 		if i%6 == 5 {
 			for range 4 {
-				a.imapLogin(1000+i, false)
+				a.imapLogin(1000+i, wrongPassword)
 				a.waitWithJitter(3 * time.Second)
 			}
 		} else {
-			a.imapLogin(i, true)
+			a.imapLogin(i, rightPassword)
 		}
 		a.waitWithJitter(15 * time.Second)
 	}
 }
 
 func (g *generator) addMailboxMigration() {
-	a := g.newActor("100.200.2.1", "moves 150 mailboxes over, every tenth password is wrong", false)
+	a := g.newLegitimateHost("100.200.2.1", "moves 150 mailboxes over, every tenth password is wrong")
 	a.wait(13 * time.Hour)
 	for i := range 150 {
 		a.imapLogin(i, i%10 != 9)
@@ -109,16 +99,17 @@ func (g *generator) addMailboxMigration() {
 	}
 }
 
+// addExternalWebmail adds a webmail service of another provider, through which users log in and sometimes mistype.
 func (g *generator) addExternalWebmail() {
-	a := g.newActor("100.200.2.2", "webmail of somebody else, users mistype", false)
+	a := g.newLegitimateHost("100.200.2.2", "webmail of somebody else, users mistype")
 	a.wait(6 * time.Hour)
 	for range 300 {
 		user := g.rnd.IntN(60)
 		for g.withPercentChance(15) {
-			a.imapLogin(user, false)
+			a.imapLogin(user, wrongPassword)
 			a.waitWithJitter(5 * time.Second)
 		}
-		a.imapLogin(user, true)
+		a.imapLogin(user, rightPassword)
 		a.waitWithJitter(2 * time.Minute)
 	}
 }
@@ -126,7 +117,7 @@ func (g *generator) addExternalWebmail() {
 func (g *generator) addCampusInManySlash64s() {
 	for i := range 90 { // each host on this campus has its own /64
 		addr := fmt.Sprintf("2001:db8:600d:5%02x::1", i)
-		a := g.newActor(addr, "campus, a /64 each: most log in, some have an old password", false)
+		a := g.newLegitimateHost(addr, "campus, a /64 each: most log in, some have an old password")
 		a.now = g.randomStart(2 * time.Hour)
 		for range 6 {
 			a.imapLogin(3000+i, i%3 != 2)
@@ -138,22 +129,22 @@ func (g *generator) addCampusInManySlash64s() {
 func (g *generator) addRoamingPhone() {
 	for i := range 60 {
 		addr := fmt.Sprintf("100.202.3.%d", 1+i)
-		a := g.newActor(addr, "phone with an old password, an address of its network every quarter of an hour", false)
+		a := g.newLegitimateHost(addr, "phone with an old password, an address of its network every quarter of an hour")
 		a.now = 5*time.Hour + time.Duration(i)*15*time.Minute
 		for range 4 {
-			a.imapLogin(4000, false)
-			a.saslLogin(4000, false)
+			a.imapLogin(4000, wrongPassword)
+			a.saslLogin(4000, wrongPassword)
 			a.waitWithJitter(3 * time.Minute)
 		}
 	}
 }
 
 func (g *generator) addOfficeWithPrinter() {
-	a := g.newActor("100.200.2.3", "office of three, its printer tries an old password every two minutes", false)
+	a := g.newLegitimateHost("100.200.2.3", "office of three, its printer tries an old password every two minutes")
 	for i := range 600 {
-		a.saslLogin(5000, false)
+		a.saslLogin(5000, wrongPassword)
 		if i%10 == 9 {
-			a.saslLogin(5001+i/10%3, true)
+			a.saslLogin(5001+i/10%3, rightPassword)
 		}
 		a.waitWithJitter(2 * time.Minute)
 	}
@@ -172,10 +163,11 @@ func (g *generator) addBystanders() {
 	g.addReportsToDeletedAccount()
 }
 
+// addBackscatterSenders adds hosts that return bounces for spam whose senders were forged in the site's domain.
 func (g *generator) addBackscatterSenders() {
 	start := g.randomStart(6 * time.Hour)
 	for i := range 60 {
-		a := g.newActor(fmt.Sprintf("100.201.%d.%d", i%7, 1+i), "returns spam that was sent in our name", false)
+		a := g.newLegitimateHost(fmt.Sprintf("100.201.%d.%d", i%7, 1+i), "returns spam that was sent in our name")
 		a.now = start + g.uniformDuration(time.Hour)
 		for range 8 + g.rnd.IntN(30) {
 			a.runSession(func() { a.rejectUnknownRecipient("", fmt.Sprintf("x%d@example.org", g.rnd.IntN(1e6))) })
@@ -184,8 +176,9 @@ func (g *generator) addBackscatterSenders() {
 	}
 }
 
+// addCalloutsForForgedSenders adds a host that checks with RCPT whether senders exist, most of which were forged.
 func (g *generator) addCalloutsForForgedSenders() {
-	a := g.newActor("192.0.2.30", "asks about senders that were forged, once a minute", false)
+	a := g.newLegitimateHost("192.0.2.30", "asks about senders that were forged, once a minute")
 	a.now = g.randomStart(7 * time.Hour)
 	for range 300 {
 		a.runSession(func() {
@@ -201,7 +194,7 @@ func (g *generator) addCalloutsForForgedSenders() {
 }
 
 func (g *generator) addListWithDeletedSubscribers() {
-	a := g.newActor("192.0.2.31", "list host, of whose subscribers 300 accounts were deleted", false)
+	a := g.newLegitimateHost("192.0.2.31", "list host, of whose subscribers 300 accounts were deleted")
 	for range 400 {
 		a.send("list-bounces@example.net", g.randomRecipient())
 		a.waitWithJitter(2 * time.Minute)
@@ -217,7 +210,7 @@ func (g *generator) addListWithDeletedSubscribers() {
 }
 
 func (g *generator) addNewProviderRelay() {
-	a := g.newActor("192.0.2.32", "relay of a provider, new today, many of its customers mistype", false)
+	a := g.newLegitimateHost("192.0.2.32", "relay of a provider, new today, many of its customers mistype")
 	a.now = g.randomStart(4 * time.Hour)
 	for range 120 {
 		if g.withPercentChance(45) {
@@ -231,8 +224,9 @@ func (g *generator) addNewProviderRelay() {
 	}
 }
 
+// addSRSForwarder adds a forwarder that uses the Sender Rewriting Scheme (SRS).
 func (g *generator) addSRSForwarder() {
-	a := g.newActor("192.0.2.33", "rewrites senders and forwards, a third to aliases that are gone", false)
+	a := g.newLegitimateHost("192.0.2.33", "rewrites senders and forwards, a third to aliases that are gone")
 	for i := range 150 {
 		from := fmt.Sprintf("SRS0=%04x=TT=dom%d.example=s@forward.example.net", i, i%40)
 		a.runSession(func() {
@@ -247,7 +241,7 @@ func (g *generator) addSRSForwarder() {
 }
 
 func (g *generator) addGreylistedBacklog() {
-	a := g.newActor("192.0.2.34", "sends what was queued for a day, all of it greylisted at first", false)
+	a := g.newLegitimateHost("192.0.2.34", "sends what was queued for a day, all of it greylisted at first")
 	a.now = g.randomStart(3 * time.Hour)
 	for range 400 {
 		a.runSession(func() { a.rejectUncounted(replyGreylisted) })
@@ -261,7 +255,7 @@ func (g *generator) addGreylistedBacklog() {
 }
 
 func (g *generator) addTLSSurvey() {
-	a := g.newActor("192.0.2.35", "surveys TLS, never says anything", false)
+	a := g.newLegitimateHost("192.0.2.35", "surveys TLS, never says anything")
 	a.now = g.randomStart(2 * time.Hour)
 	for range 200 {
 		a.connect()
@@ -274,9 +268,10 @@ func (g *generator) addTLSSurvey() {
 	}
 }
 
+// addNewESPNetwork adds an email service provider (ESP) that starts sending from a new network.
 func (g *generator) addNewESPNetwork() {
 	for i := range 80 {
-		a := g.newActor(fmt.Sprintf("100.203.7.%d", 1+i), "ESP, one of 80 addresses of a new /24", false)
+		a := g.newLegitimateHost(fmt.Sprintf("100.203.7.%d", 1+i), "ESP, one of 80 addresses of a new /24")
 		a.now = 11*time.Hour + g.uniformDuration(time.Hour)
 		for j := range 16 {
 			if j%4 == 3 {
@@ -292,7 +287,7 @@ func (g *generator) addNewESPNetwork() {
 }
 
 func (g *generator) addReportsToDeletedAccount() {
-	a := g.newActor("192.0.2.36", "reports to an account that was deleted, every ten minutes", false)
+	a := g.newLegitimateHost("192.0.2.36", "reports to an account that was deleted, every ten minutes")
 	for range 140 {
 		a.runSession(func() { a.rejectUnknownRecipient("root@host.example.net", "ops@example.org") })
 		a.waitWithJitter(10 * time.Minute)
@@ -307,7 +302,7 @@ func (g *generator) addRetryingSenders() {
 }
 
 func (g *generator) addSenderWithDNSOutage() {
-	a := g.newActor("192.0.2.40", "its DNS is down for two hours, and what it has queued is refused for now", false)
+	a := g.newLegitimateHost("192.0.2.40", "its DNS is down for two hours, and what it has queued is refused for now")
 	a.now = g.randomStart(8 * time.Hour)
 	for range 40 {
 		a.runSession(func() { a.send("s@example.net", g.randomRecipient()) })
@@ -326,8 +321,9 @@ func (g *generator) addSenderWithDNSOutage() {
 	}
 }
 
+// addRetriesOfDeferredRecipients adds a list host that keeps retrying seven unknown recipients, because they get 450.
 func (g *generator) addRetriesOfDeferredRecipients() {
-	a := g.newActor("192.0.2.41", "tries again for days what a host that is set up anew refuses for now", false)
+	a := g.newLegitimateHost("192.0.2.41", "tries again for days what a host that is set up anew refuses for now")
 	for range 70 {
 		for i := range 7 {
 			a.runSession(func() {
@@ -342,25 +338,25 @@ func (g *generator) addRetriesOfDeferredRecipients() {
 }
 
 func (g *generator) addSenderOverConcurrencyLimit() {
-	a := g.newActor("192.0.2.42", "provider that opens 150 connections at once, with a limit of 50", false)
+	a := g.newLegitimateHost("192.0.2.42", "provider that opens 150 connections at once, with a limit of 50")
 	a.now = g.randomStart(8 * time.Hour)
 	for range 6 {
-		var mail []string
+		var queueIDs []string
 		for i := range 150 {
 			if i < 50 {
-				mail = append(mail, a.nextQueueID())
+				queueIDs = append(queueIDs, a.nextQueueID())
 				a.connect()
 				continue
 			}
-			a.host.Refused++
+			a.countSuspiciousLine()
 			a.connect()
 			a.logPostfix("smtpd", "warning: Connection concurrency limit exceeded: %d from %s for service smtp",
 				i, a.client())
 			a.logPostfix("smtpd", "disconnect from %s commands=0/0", a.client())
 		}
-		for _, q := range mail {
-			a.logPostfix("smtpd", "%s: client=%s", q, a.client())
-			a.logPostfix("qmgr", "%s: from=<bounce@esp.example.net>, size=3000, nrcpt=1 (queue active)", q)
+		for _, queueID := range queueIDs {
+			a.logPostfix("smtpd", "%s: client=%s", queueID, a.client())
+			a.logPostfix("qmgr", "%s: from=<bounce@esp.example.net>, size=3000, nrcpt=1 (queue active)", queueID)
 			a.host.Accepted++
 		}
 		a.waitWithJitter(time.Hour)
@@ -380,7 +376,7 @@ func (g *generator) addSlowAttackers() {
 }
 
 func (g *generator) addAllDayDictionary() {
-	a := g.newActor("198.51.100.20", "dictionary, a guess every ten minutes all day", true)
+	a := g.newAttacker("198.51.100.20", "dictionary, a guess every ten minutes all day")
 	for range 140 {
 		a.runSession(func() { a.reject(replyUnknownUser) })
 		a.waitWithJitter(10 * time.Minute)
@@ -388,28 +384,28 @@ func (g *generator) addAllDayDictionary() {
 }
 
 func (g *generator) addAllDayPasswordGuesser() {
-	a := g.newActor("198.51.100.21", "passwords, a name every twenty minutes all day", true)
+	a := g.newAttacker("198.51.100.21", "passwords, a name every twenty minutes all day")
 	for i := range 70 {
-		a.saslLogin(1+i, false)
+		a.saslLogin(1+i, wrongPassword)
 		a.waitWithJitter(20 * time.Minute)
 	}
 }
 
 func (g *generator) addAlternatingPasswordGuesser() {
-	a := g.newActor("198.51.100.22", "passwords, over submission and IMAP in turns", true)
+	a := g.newAttacker("198.51.100.22", "passwords, over submission and IMAP in turns")
 	a.now = g.randomStart(2 * time.Hour)
 	for i := range 40 {
 		if i%2 == 0 {
-			a.saslLogin(1+i, false)
+			a.saslLogin(1+i, wrongPassword)
 		} else {
-			a.imapLogin(1+i, false)
+			a.imapLogin(1+i, wrongPassword)
 		}
 		a.waitWithJitter(30 * time.Second)
 	}
 }
 
 func (g *generator) addNullSenderSession() {
-	a := g.newActor("198.51.100.23", "dictionary in the name of the null sender", true)
+	a := g.newAttacker("198.51.100.23", "dictionary in the name of the null sender")
 	a.now = g.randomStart(2 * time.Hour)
 	a.runSession(func() {
 		for range 40 {
@@ -419,7 +415,7 @@ func (g *generator) addNullSenderSession() {
 }
 
 func (g *generator) addNullSenderConnections() {
-	a := g.newActor("198.51.100.24", "dictionary in the name of the null sender, a connection each", true)
+	a := g.newAttacker("198.51.100.24", "dictionary in the name of the null sender, a connection each")
 	a.now = g.randomStart(2 * time.Hour)
 	for range 200 {
 		a.runSession(func() { a.rejectUnknownRecipient("", fmt.Sprintf("n%d@example.org", g.rnd.IntN(1e6))) })
@@ -428,10 +424,10 @@ func (g *generator) addNullSenderConnections() {
 }
 
 func (g *generator) addPostscreenOffender() {
-	a := g.newActor("198.51.100.25", "seen by postscreen only: newlines, pipelining, web requests", true)
+	a := g.newAttacker("198.51.100.25", "seen by postscreen only: newlines, pipelining, web requests")
 	a.now = g.randomStart(2 * time.Hour)
 	for i := range 12 {
-		a.host.Refused++
+		a.countSuspiciousLine()
 		client := fmt.Sprintf("[%s]:%d", a.addr, 1024+g.rnd.IntN(60000))
 		switch i % 3 {
 		case 0:
@@ -446,8 +442,9 @@ func (g *generator) addPostscreenOffender() {
 	}
 }
 
+// addFakeRelay adds a spammer that uses many sender domains in order to resemble a shared relay.
 func (g *generator) addFakeRelay() {
-	a := g.newActor("198.51.100.26", "spammer, mail of 40 domains to the one address it knows, then a dictionary", true)
+	a := g.newAttacker("198.51.100.26", "spammer, mail of 40 domains to the one address it knows, then a dictionary")
 	a.now = g.randomStart(12 * time.Hour)
 	for i := range 80 {
 		a.runSession(func() { a.send(fmt.Sprintf("s@dom%d.example", i%40), "u7@example.org") })
@@ -462,7 +459,7 @@ func (g *generator) addFakeRelay() {
 func (g *generator) addSlowBotnet() {
 	for i := range 40 {
 		addr := fmt.Sprintf("198.51.101.%d", 1+i)
-		a := g.newActor(addr, "botnet, one of 40 hosts of a /24, a probe per connection", true)
+		a := g.newAttacker(addr, "botnet, one of 40 hosts of a /24, a probe per connection")
 		a.now = g.randomStart(3 * time.Hour)
 		for range 15 {
 			a.runSession(func() { a.reject(replyUnknownUser) })

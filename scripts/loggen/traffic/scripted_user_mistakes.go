@@ -6,6 +6,12 @@ import (
 	"time"
 )
 
+// This file generates scripted hosts that cause failed logins or rejections by mistake. None of them is an attacker.
+//
+// Each scenario creates its hosts with an address and a description (the role in the ground truth), and then writes
+// their log lines for the whole day. The variable a is the simulated client (an actor). Its own clock, a.now, starts at
+// midnight, and each line and each wait advances it.
+
 // addEverydayMistakes generates the legitimate hosts that a postmaster sees every week: mistyped and outdated
 // passwords, unattended machines, and mail to former users.
 func (g *generator) addEverydayMistakes() {
@@ -27,22 +33,22 @@ func (g *generator) addEverydayMistakes() {
 
 func (g *generator) addNewPhone() {
 	names := []string{"joe", "joe@example.org", "Joe User", "joe.user", "joe.user@example.org"}
-	a := g.newActor("100.204.0.1", "new phone, its owner tries five names before the right one", false)
+	a := g.newLegitimateHost("100.204.0.1", "new phone, its owner tries five names before the right one")
 	a.now = g.randomStart(time.Hour)
 	for _, name := range names {
-		a.imapLoginAs(name, false)
+		a.imapLoginAs(name, wrongPassword)
 		a.waitWithJitter(15 * time.Second)
 	}
-	a.imapLoginAs("juser@example.org", true)
+	a.imapLoginAs("juser@example.org", rightPassword)
 }
 
 func (g *generator) addFamilyWithOldPasswords() {
-	a := g.newActor("100.204.0.2", "family whose four phones have old passwords", false)
+	a := g.newLegitimateHost("100.204.0.2", "family whose four phones have old passwords")
 	a.now = g.randomStart(12 * time.Hour)
 	for range 100 {
 		for i := range 4 {
-			a.imapLogin(6000+i, false)
-			a.imapLogin(6000+i, false)
+			a.imapLogin(6000+i, wrongPassword)
+			a.imapLogin(6000+i, wrongPassword)
 			a.waitWithJitter(15 * time.Second)
 		}
 		a.wait(4 * time.Minute)
@@ -50,22 +56,22 @@ func (g *generator) addFamilyWithOldPasswords() {
 }
 
 func (g *generator) addMailProgramWithOldPassword() {
-	a := g.newActor("100.204.0.3", "mail program with an old password, four connections every minute", false)
+	a := g.newLegitimateHost("100.204.0.3", "mail program with an old password, four connections every minute")
 	a.now = g.randomStart(12 * time.Hour)
 	for range 300 {
 		for range 4 {
-			a.imapLogin(6010, false)
+			a.imapLogin(6010, wrongPassword)
 		}
 		a.wait(time.Minute)
 	}
 }
 
 func (g *generator) addScannerWithOldPassword() {
-	a := g.newActor("100.204.0.4", "scanner with an old password, three tries for each page", false)
+	a := g.newLegitimateHost("100.204.0.4", "scanner with an old password, three tries for each page")
 	a.now = g.randomStart(10 * time.Hour)
 	for range 60 {
 		for range 3 {
-			a.saslLogin(6020, false)
+			a.saslLogin(6020, wrongPassword)
 			a.wait(2 * time.Second)
 		}
 		a.waitWithJitter(5 * time.Minute)
@@ -73,20 +79,20 @@ func (g *generator) addScannerWithOldPassword() {
 }
 
 func (g *generator) addOfficeWithExpiredPasswords() {
-	a := g.newActor("100.204.0.5", "office on the day that passwords expire, never seen before", false)
+	a := g.newLegitimateHost("100.204.0.5", "office on the day that passwords expire, never seen before")
 	a.now = g.randomStart(6 * time.Hour)
 	for i := range 40 {
-		a.imapLogin(6100+i, false)
+		a.imapLogin(6100+i, wrongPassword)
 		a.wait(3 * time.Second)
-		a.imapLogin(6100+i, false)
+		a.imapLogin(6100+i, wrongPassword)
 		a.waitWithJitter(20 * time.Second)
-		a.imapLogin(6100+i, true)
+		a.imapLogin(6100+i, rightPassword)
 		a.waitWithJitter(20 * time.Second)
 	}
 }
 
 func (g *generator) addSTARTTLSMonitor() {
-	a := g.newActor("192.0.2.50", "monitor, says EHLO, STARTTLS and QUIT every 15 s", false)
+	a := g.newLegitimateHost("192.0.2.50", "monitor, says EHLO, STARTTLS and QUIT every 15 s")
 	for range g.scaleToLogSize(2000) {
 		a.connect()
 		a.logPostfix("smtpd", "disconnect from %s ehlo=2 starttls=1 quit=1 commands=4", a.client())
@@ -95,7 +101,7 @@ func (g *generator) addSTARTTLSMonitor() {
 }
 
 func (g *generator) addCronJobToDeletedMailbox() {
-	a := g.newActor("192.0.2.51", "cron job, every four minutes to a mailbox that was deleted", false)
+	a := g.newLegitimateHost("192.0.2.51", "cron job, every four minutes to a mailbox that was deleted")
 	for range 300 {
 		a.runSession(func() { a.rejectUnknownRecipient("root@host.example.net", "ops@example.org") })
 		a.waitWithJitter(4 * time.Minute)
@@ -103,7 +109,7 @@ func (g *generator) addCronJobToDeletedMailbox() {
 }
 
 func (g *generator) addMonitorWithDeletedMailboxes() {
-	a := g.newActor("192.0.2.52", "monitor whose three mailboxes were deleted, one every two minutes", false)
+	a := g.newLegitimateHost("192.0.2.52", "monitor whose three mailboxes were deleted, one every two minutes")
 	for i := range 600 {
 		a.runSession(func() {
 			a.rejectUnknownRecipient("mon@host.example.net", fmt.Sprintf("probe%d@example.org", i%3))
@@ -113,15 +119,37 @@ func (g *generator) addMonitorWithDeletedMailboxes() {
 }
 
 func (g *generator) addTeacher() {
-	a := g.newActor("192.0.2.53", "teacher, one message to sixty pupils, of whom fifteen have left", false)
+	a := g.newLegitimateHost("192.0.2.53", "teacher, one message to sixty pupils, of whom fifteen have left")
 	a.now = g.randomStart(2 * time.Hour)
-	a.sendWithValidRecipientFirst(15, 45)
+	const invalid, valid = 15, 45
+	a.sendWithValidRecipientFirst(invalid, valid)
 }
 
+// sendWithValidRecipientFirst writes one message from a teacher to the given numbers of nonexistent and valid
+// recipients. The first recipient is valid.
+func (a *actor) sendWithValidRecipientFirst(invalid, valid int) {
+	queueID := a.nextQueueID()
+	a.connect()
+	a.logPostfix("smtpd", "%s: client=%s", queueID, a.client())
+	for i := range invalid {
+		a.rejectWithReply(queueID, replyNoSuchUser, "t@school.example", fmt.Sprintf("left%d@example.org", i))
+	}
+
+	a.logPostfix("qmgr", "%s: from=<t@school.example>, size=2000, nrcpt=%d (queue active)", queueID, valid)
+	for i := range valid {
+		a.logSaved(queueID, fmt.Sprintf("pupil%d@example.org", i))
+	}
+	a.logPostfix("qmgr", "%s: removed", queueID)
+	a.host.Accepted++
+	a.quit()
+}
+
+// addQueueForMovedDomain adds a server that retries two messages for a domain that the site no longer hosts.
 func (g *generator) addQueueForMovedDomain() {
-	a := g.newActor("192.0.2.54", "queue with two messages for a domain that has left us", false)
+	a := g.newLegitimateHost("192.0.2.54", "queue with two messages for a domain that has left us")
 	a.now = g.randomStart(14 * time.Hour)
-	for _, wait := range []int{5, 10, 20, 40, 66, 66, 66, 66, 66} {
+	backoffMinutes := []int{5, 10, 20, 40, 66, 66, 66, 66, 66}
+	for _, minutes := range backoffMinutes {
 		for i := range 2 {
 			a.runSession(func() {
 				to := fmt.Sprintf("u%d@gone.example.com", i)
@@ -129,20 +157,21 @@ func (g *generator) addQueueForMovedDomain() {
 			})
 			a.waitWithJitter(3 * time.Second)
 		}
-		a.waitWithJitter(time.Duration(wait) * time.Minute)
+		a.waitWithJitter(time.Duration(minutes) * time.Minute)
 	}
 }
 
 func (g *generator) addBadHeloClient() {
-	a := g.newActor("192.0.2.55", "program with a bad HELO, every two minutes", false)
+	a := g.newLegitimateHost("192.0.2.55", "program with a bad HELO, every two minutes")
 	for range 600 {
 		a.runSession(func() { a.reject(replyBadHelo) })
 		a.waitWithJitter(2 * time.Minute)
 	}
 }
 
+// addBouncesToExpiredSRS adds a host that bounces forwarded mail to expired Sender Rewriting Scheme (SRS) addresses.
 func (g *generator) addBouncesToExpiredSRS() {
-	a := g.newActor("192.0.2.56", "returns mail to rewritten senders that have expired", false)
+	a := g.newLegitimateHost("192.0.2.56", "returns mail to rewritten senders that have expired")
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 60 {
 		a.runSession(func() {
@@ -155,7 +184,7 @@ func (g *generator) addBouncesToExpiredSRS() {
 func (g *generator) addDMARCReporters() {
 	for i := range 20 {
 		addr := fmt.Sprintf("203.0.113.%d", 100+i)
-		a := g.newActor(addr, "sends a DMARC report a day to an address that is gone", false)
+		a := g.newLegitimateHost(addr, "sends a DMARC report a day to an address that is gone")
 		a.now = g.randomStart(time.Hour)
 		for range 3 {
 			a.runSession(func() { a.rejectUnknownRecipient("noreply-dmarc@example.net", "dmarc@example.org") })
@@ -164,11 +193,14 @@ func (g *generator) addDMARCReporters() {
 	}
 }
 
+// addTenantsInOneSlash64 adds six customers of a hosting provider that share a /64, and so count as one client. Late in
+// the day, one of them runs a short dictionary attack.
 func (g *generator) addTenantsInOneSlash64() {
-	a := g.newActor("2001:db8:600d:7::1", "tenants of a hoster share a /64, one has an infected page", false)
+	a := g.newLegitimateHost("2001:db8:600d:7::1", "tenants of a hoster share a /64, one has an infected page")
 	for i := range 240 {
 		a.addr = netip.MustParseAddr(fmt.Sprintf("2001:db8:600d:7::%x", 1+i%6))
-		a.relayMessage(30, 60)
+		const senderDomains, recipients = 30, 60
+		a.relayMessage(senderDomains, recipients)
 		a.waitWithJitter(5 * time.Minute)
 		if i == 200 {
 			for range 40 {
@@ -177,35 +209,4 @@ func (g *generator) addTenantsInOneSlash64() {
 			}
 		}
 	}
-}
-
-// imapLoginAs is like imapLogin, but takes the login name.
-func (a *actor) imapLoginAs(name string, ok bool) {
-	if ok {
-		a.logLine("dovecot: imap-login: Login: user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, mpid=%d, TLS, "+
-			"session=<s>", name, a.addr, a.pid)
-		return
-	}
-	a.host.Refused++
-	a.logLine("dovecot: imap-login: Disconnected (auth failed, 1 attempts in 2 secs): user=<%s>, method=PLAIN, "+
-		"rip=%s, lip=192.0.2.25, TLS, session=<s>", name, a.addr)
-}
-
-// sendWithValidRecipientFirst writes one message from a teacher to the given numbers of nonexistent and valid
-// recipients. The first recipient is valid.
-func (a *actor) sendWithValidRecipientFirst(invalid, valid int) {
-	q := a.nextQueueID()
-	a.connect()
-	a.logPostfix("smtpd", "%s: client=%s", q, a.client())
-	for i := range invalid {
-		a.rejectWithReply(q, replyNoSuchUser, "t@school.example", fmt.Sprintf("left%d@example.org", i))
-	}
-
-	a.logPostfix("qmgr", "%s: from=<t@school.example>, size=2000, nrcpt=%d (queue active)", q, valid)
-	for i := range valid {
-		a.logSaved(q, fmt.Sprintf("pupil%d@example.org", i))
-	}
-	a.logPostfix("qmgr", "%s: removed", q)
-	a.host.Accepted++
-	a.quit()
 }

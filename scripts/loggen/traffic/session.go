@@ -6,11 +6,13 @@ import (
 	"time"
 )
 
-// This file simulates how the site's MTA handles messages and logins, and writes the resulting log lines.
+// This file simulates how the site's MTA handles messages and logins, and writes the resulting log lines. A message
+// passes the connection rate limit, greylisting, the recipient check and the content filter, in that order. If it is
+// deferred, the client's retries are simulated at once, on a copy of the actor whose clock is set ahead.
 
 // A message is an email that a client tries to deliver in a separate session.
 type message struct {
-	from       string
+	from       string // empty for a bounce
 	to         []string
 	spam       bool
 	retryDelay time.Duration // delay before retrying after a 4xx reply, which grows with each retry; 0 disables retries
@@ -25,6 +27,7 @@ type greylistKey struct {
 	from, to string
 }
 
+// A connectionRate counts a client's connections in one minute of the log.
 type connectionRate struct {
 	minute          time.Duration
 	connectionCount int
@@ -41,31 +44,37 @@ func (s *site) attemptDelivery(a *actor, msg message) {
 
 	a.connect()
 	msg.queue = a.enqueue(msg.queue)
-	switch {
-	case s.exceedsRateLimit(a):
+
+	// Each of these checks updates the server's state, and logs the reason if it defers the message.
+	if s.applyRateLimit(a) {
 		a.logPostfix("smtpd", "disconnect from %s commands=0/0", a.client())
 		s.retryLater(a, msg)
 		return
-	case s.applyGreylisting(a, msg):
+	}
+	if s.applyGreylisting(a, msg) {
 		a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=0/%d quit=1 commands=3/%d",
 			a.client(), len(msg.to), 3+len(msg.to))
 		s.retryLater(a, msg)
 		return
 	}
 
-	q, good, bad := s.handleRecipients(a, msg)
-	if len(good) > 0 {
-		s.handleData(a, q, good, msg)
+	queueID, accepted, rejected := s.handleRecipients(a, msg)
+	if len(accepted) > 0 {
+		s.handleData(a, queueID, accepted, msg)
 	}
-	if len(bad) == hardErrorLimit {
+	if len(rejected) == hardErrorLimit {
 		a.logPostfix("smtpd", "too many errors after RCPT from %s", a.client())
 	}
 
-	data := min(1, len(good))
+	// Postfix counts each command as successful/total. EHLO, MAIL and QUIT always succeed, and DATA is sent only if a
+	// recipient was accepted.
+	data := min(1, len(accepted))
+	rcpt := len(accepted) + len(rejected)
 	a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=%d/%d data=%d quit=1 commands=%d/%d",
-		a.client(), len(good), len(good)+len(bad), data, 3+len(good)+data, 3+len(good)+len(bad)+data)
-	if s.defersUnknownRecipients && len(bad) > 0 {
-		msg.to = bad
+		a.client(), len(accepted), rcpt, data, 3+len(accepted)+data, 3+rcpt+data)
+
+	if s.defersUnknownRecipients && len(rejected) > 0 {
+		msg.to = rejected
 		s.retryLater(a, msg)
 	}
 }
@@ -88,9 +97,9 @@ func (s *site) retryLater(a *actor, msg message) {
 	s.attemptDelivery(&later, msg)
 }
 
-// exceedsRateLimit counts a connection from the simulated client, and reports whether the client has exceeded the
+// applyRateLimit counts a connection from the simulated client, and reports whether the client has exceeded the
 // server's limit of connections per minute. If so, it logs a warning.
-func (s *site) exceedsRateLimit(a *actor) bool {
+func (s *site) applyRateLimit(a *actor) bool {
 	rate := s.connectionRates[a.addr]
 	if minute := a.now / time.Minute; rate.minute != minute {
 		rate = connectionRate{minute: minute}
@@ -125,8 +134,8 @@ func (s *site) applyGreylisting(a *actor, msg message) bool {
 	if !isRetry {
 		s.greylistedAt[key] = a.now
 	} else if a.now-first >= s.greylistDelay {
-		// Hosts are not generated in time order, so this may overwrite the time that another host in the network
-		// recorded.
+		// The hosts are simulated one after another, not in time order. Another host of the network may thus have
+		// recorded a later time, which this one replaces.
 		s.greylistPassedAt[network] = a.now
 		return false
 	}
@@ -141,39 +150,39 @@ func (s *site) applyGreylisting(a *actor, msg message) bool {
 	return true
 }
 
-// handleRecipients accepts or rejects each recipient of a message, and returns both lists. The result q is the queue
-// ID, or NOQUEUE if no recipient was accepted.
-func (s *site) handleRecipients(a *actor, msg message) (q string, good, bad []string) {
+// handleRecipients accepts or rejects each recipient of a message, and returns both lists. The queue ID is NOQUEUE if
+// no recipient was accepted.
+func (s *site) handleRecipients(a *actor, msg message) (queueID string, accepted, rejected []string) {
 	codes := "550 5.1.1"
 	if s.defersUnknownRecipients {
 		codes = "450 4.1.1"
 	}
 
-	q = "NOQUEUE"
+	queueID = "NOQUEUE"
 	for _, to := range msg.to {
 		if s.bouncesUnknownRecipients || s.mailboxExists(to, a.now) {
-			good = append(good, to)
-			if len(good) == 1 {
-				q = a.nextQueueID()
-				a.logPostfix("smtpd", "%s: client=%s", q, a.client())
+			accepted = append(accepted, to)
+			if len(accepted) == 1 {
+				queueID = a.nextQueueID()
+				a.logPostfix("smtpd", "%s: client=%s", queueID, a.client())
 			}
 			continue
 		}
 
 		a.recordOffence(rejectionEvent(to))
 		reply := codes + " <" + to + ">: Recipient address rejected: User unknown in virtual mailbox table"
-		a.logRejection(q, reply, msg.from, to)
-		bad = append(bad, to)
-		if len(bad) == hardErrorLimit {
+		a.logRejection(queueID, reply, msg.from, to)
+		rejected = append(rejected, to)
+		if len(rejected) == hardErrorLimit {
 			break
 		}
 	}
-	return q, good, bad
+	return queueID, accepted, rejected
 }
 
-func (a *actor) logRejection(q, reply, from, to string) {
+func (a *actor) logRejection(queueID, reply, from, to string) {
 	a.logPostfix("smtpd", "%s: reject: RCPT from %s: %s; from=<%s> to=<%s> proto=ESMTP helo=<%s>",
-		q, a.client(), reply, from, to, a.heloName())
+		queueID, a.client(), reply, from, to, a.heloName())
 }
 
 func (a *actor) heloName() string {
@@ -195,38 +204,38 @@ func rejectionEvent(to string) string {
 }
 
 // handleData writes the lines that follow the DATA command: the content filter's verdict and the deliveries.
-func (s *site) handleData(a *actor, q string, good []string, msg message) {
-	a.logPostfix("cleanup", "%s: message-id=<%s@%s>", q, q, a.heloName())
+func (s *site) handleData(a *actor, queueID string, recipients []string, msg message) {
+	a.logPostfix("cleanup", "%s: message-id=<%s@%s>", queueID, queueID, a.heloName())
 	if msg.spam && s.withProbability(s.spamRejectRate) {
-		what := "spam_reject"
-		if isTrap(good[0]) {
-			what = "trap"
+		event := "spam_reject"
+		if isTrap(recipients[0]) {
+			event = "trap"
 		}
-		a.recordOffence(what)
-		a.logSpamRejection(q, msg.from, good[0], a.heloName())
+		a.recordOffence(event)
+		a.logSpamRejection(queueID, msg.from, recipients[0], a.heloName())
 		return
 	}
 
 	a.logPostfix("qmgr", "%s: from=<%s>, size=%d, nrcpt=%d (queue active)",
-		q, msg.from, s.randInt(500, 500_000), len(good))
-	valid := false
-	for _, to := range good {
-		if s.deliverToMailbox(a, q, to) {
-			valid = true
+		queueID, msg.from, s.randInt(500, 500_000), len(recipients))
+	anyDelivered := false
+	for _, to := range recipients {
+		if s.deliverToMailbox(a, queueID, to) {
+			anyDelivered = true
 		}
 	}
-	a.logPostfix("qmgr", "%s: removed", q)
-	if valid {
+	a.logPostfix("qmgr", "%s: removed", queueID)
+	if anyDelivered {
 		a.recordDelivery(!msg.spam)
 	}
 }
 
 // deliverToMailbox delivers an accepted message, or bounces it if the mailbox does not exist. It reports whether the
 // message was delivered.
-func (s *site) deliverToMailbox(a *actor, q, to string) bool {
+func (s *site) deliverToMailbox(a *actor, queueID, to string) bool {
 	if !s.mailboxExists(to, a.now) {
 		a.recordOffence(rejectionEvent(to))
-		a.logBounce(q, to)
+		a.logBounce(queueID, to)
 		return false
 	}
 
@@ -234,25 +243,33 @@ func (s *site) deliverToMailbox(a *actor, q, to string) bool {
 		a.recordOffence("trap")
 	}
 	a.logPostfix("lmtp", "%s: to=<%s>, relay=mx1[private/dovecot-lmtp], delay=0.1, delays=0.1/0/0/0, dsn=2.0.0, "+
-		"status=sent (250 2.0.0 Saved)", q, to)
+		"status=sent (250 2.0.0 Saved)", queueID, to)
 	return true
 }
 
-// attemptLogin writes an IMAP login or, if submission is set, a login on the submission port to send a message.
-func (s *site) attemptLogin(a *actor, user string, right, submission bool) {
-	a.beginConnection(true)
+// These are the values of the last argument of attemptLogin.
+const (
+	viaSubmission = true
+	viaIMAP       = false
+)
+
+// attemptLogin writes a login with the right or a wrong password. It uses IMAP, or the submission port to send a
+// message.
+func (s *site) attemptLogin(a *actor, user string, succeeds, usesSubmission bool) {
+	a.beginConnection(loginPort)
 	switch {
-	case right && submission:
+	case succeeds && usesSubmission:
 		a.recordLogin()
-		q := a.nextQueueID()
-		a.logPostfix("submission/smtpd", "%s: client=%s, sasl_method=PLAIN, sasl_username=%s", q, a.client(), user)
-		a.logPostfix("qmgr", "%s: from=<%s>, size=%d, nrcpt=1 (queue active)", q, user, s.randInt(500, 500_000))
-		a.logPostfix("qmgr", "%s: removed", q)
-	case right:
+		queueID := a.nextQueueID()
+		a.logPostfix("submission/smtpd", "%s: client=%s, sasl_method=PLAIN, sasl_username=%s",
+			queueID, a.client(), user)
+		a.logPostfix("qmgr", "%s: from=<%s>, size=%d, nrcpt=1 (queue active)", queueID, user, s.randInt(500, 500_000))
+		a.logPostfix("qmgr", "%s: removed", queueID)
+	case succeeds:
 		a.recordLogin()
 		a.logLine("dovecot: imap-login: Login: user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, mpid=%d, TLS, "+
 			"session=<%08x>", user, a.addr, a.pid, s.rnd.Uint32())
-	case submission:
+	case usesSubmission:
 		a.recordOffence("auth_failure")
 		name := ", sasl_username=" + user
 		if s.omitsFailedLoginName {
@@ -272,25 +289,25 @@ func (s *site) attemptLogin(a *actor, user string, right, submission bool) {
 
 // recordOffence records a malicious or suspicious action of the host. The argument is the event name that package
 // maillog uses, such as "auth_failure".
-func (a *actor) recordOffence(what string) {
+func (a *actor) recordOffence(event string) {
 	if a.gen.isAfterEnd(a.now) {
 		return
 	}
-	a.host.Refused++
+	a.countSuspiciousLine()
 	a.conn.failureTimes = append(a.conn.failureTimes, a.now)
 	if a.host.Attacker {
-		a.host.Offences = append(a.host.Offences, Offence{int(a.now / time.Second), what})
-		a.conn.offences = append(a.conn.offences, offence{a.now, what})
+		a.host.Offences = append(a.host.Offences, Offence{int(a.now / time.Second), event})
+		a.conn.offences = append(a.conn.offences, offence{a.now, event})
 	}
 }
 
-// recordDelivery records a message that reached a mailbox.
-func (a *actor) recordDelivery(wanted bool) {
+// recordDelivery records a message that reached a mailbox. isWanted is false for spam, whose delay would do no harm.
+func (a *actor) recordDelivery(isWanted bool) {
 	if a.gen.isAfterEnd(a.now) {
 		return
 	}
 	a.host.Accepted++
-	if wanted && !a.host.Attacker {
+	if isWanted && !a.host.Attacker {
 		a.host.Messages = append(a.host.Messages, int(a.now/time.Second))
 		a.conn.messageTimes = append(a.conn.messageTimes, a.now)
 	}

@@ -8,6 +8,9 @@ import (
 )
 
 // A site is the simulated mail server that writes a randomized log. Its configuration is also random.
+//
+// The local part of a recipient shows what it is: u7@example.org is a user, gone7@example.org is a deleted account, and
+// try7@example.org has never existed. Of the two spamtraps, only honeypot@example.org has a mailbox.
 type site struct {
 	*generator
 	addingAttackers bool // whether the hosts that are currently being generated are attackers
@@ -24,13 +27,18 @@ type site struct {
 
 	spamRejectRate           float64 // fraction of spam that the content filter rejects
 	usesPostscreen           bool
-	bouncesUnknownRecipients bool             // whether unknown recipients are accepted and bounced later
-	defersUnknownRecipients  bool             // whether unknown recipients are deferred (4xx), as during a migration
-	omitsFailedLoginName     bool             // whether failed logins are logged without the user name
-	userDBOutage             [2]time.Duration // start and end of the time in which all recipients are unknown
+	bouncesUnknownRecipients bool   // whether unknown recipients are accepted and bounced later
+	defersUnknownRecipients  bool   // whether unknown recipients are deferred (4xx), as during a migration
+	omitsFailedLoginName     bool   // whether failed logins are logged without the user name
+	userDBOutage             period // the time in which all recipients are unknown
 
-	usedPrefixes map[netip.Prefix]bool
+	usedPrefixes map[netip.Prefix]bool // the source prefixes of all hosts so far
 }
+
+// A period is a part of the log's time. The zero value is empty.
+type period struct{ start, end time.Duration }
+
+func (p period) contains(at time.Duration) bool { return at >= p.start && at < p.end }
 
 func newSite(o RandomizedOptions) *site {
 	g := &generator{rnd: rand.New(rand.NewPCG(o.Seed, 0x686162697473)), hostByPrefix: map[netip.Prefix]*Host{}}
@@ -61,8 +69,8 @@ func newSite(o RandomizedOptions) *site {
 	s.defersUnknownRecipients = s.withProbability(0.1)
 	s.omitsFailedLoginName = s.withProbability(0.4)
 	if s.withProbability(0.2) { // during a user database outage, all recipients are unknown
-		s.userDBOutage[0] = s.randomTime()
-		s.userDBOutage[1] = s.userDBOutage[0] + s.randDuration(time.Minute, time.Hour)
+		s.userDBOutage.start = s.randomTime()
+		s.userDBOutage.end = s.userDBOutage.start + s.randDuration(time.Minute, time.Hour)
 	}
 	return s
 }
@@ -95,21 +103,23 @@ func (s *site) randomAddr(network netip.Prefix) netip.Addr {
 	return netip.AddrFrom16(b)
 }
 
-// newHostIn creates a host with a previously unused address in net.
-func (s *site) newHostIn(net netip.Prefix, role string) *actor {
-	addr := s.randomAddr(net)
+// newHostIn creates a host with a previously unused address in the network, and sets its clock to a random time.
+func (s *site) newHostIn(network netip.Prefix, role string) *actor {
+	addr := s.randomAddr(network)
 	for s.usedPrefixes[SourcePrefix(addr)] {
 		if s.withProbability(0.05) {
-			net = s.randomNetwork() // the network is probably full, so try another
+			network = s.randomNetwork() // the network is probably full, so try another
 		}
-		addr = s.randomAddr(net)
+		addr = s.randomAddr(network)
 	}
 	s.usedPrefixes[SourcePrefix(addr)] = true
 
 	// Nine in ten legitimate hosts have a name, but only one in ten attackers.
 	a := s.newActor(addr.String(), role, s.addingAttackers)
 	a.name = "unknown"
-	if s.withProbability(0.9) != s.addingAttackers {
+	isTypical := s.withProbability(0.9)
+	hasName := isTypical != s.addingAttackers
+	if hasName {
 		a.name = fmt.Sprintf("h%d.example.%s", len(s.hosts), randomElement(s.rnd, []string{"com", "net"}))
 	}
 
@@ -157,6 +167,12 @@ func (s *site) newPool(role string, hosts, networks int) []*actor {
 	return pool
 }
 
+// oneNetwork is the argument of newPool that puts all hosts in the same network, as far as they fit.
+const oneNetwork = 1
+
+// newPoolOfOne creates the pool of a sender that has a single host.
+func (s *site) newPoolOfOne(role string) []*actor { return s.newPool(role, 1, oneNetwork) }
+
 func (s *site) randomUser() string { return fmt.Sprintf("u%d@example.org", s.rnd.IntN(s.userCount)) }
 
 func (s *site) randomDeletedUser() string {
@@ -168,6 +184,9 @@ func (s *site) randomUnknownUser() string { return fmt.Sprintf("try%d@example.or
 func (s *site) randomSpamtrap() string {
 	return randomElement(s.rnd, []string{"honeypot@example.org", "info@old.example.org"})
 }
+
+// noneStale is the argument of recipientList for a list in which all recipients exist.
+const noneStale = 0
 
 // recipientList returns n random recipients. staleFraction is the fraction of them that are deleted accounts.
 func (s *site) recipientList(n int, staleFraction float64) []string {
@@ -184,13 +203,18 @@ func (s *site) recipientList(n int, staleFraction float64) []string {
 // mailboxExists reports whether rcpt has a mailbox at the given time. A third of the deleted accounts still exist when
 // the log begins, and are deleted later.
 func (s *site) mailboxExists(rcpt string, at time.Duration) bool {
-	if at >= s.userDBOutage[0] && at < s.userDBOutage[1] {
+	if s.userDBOutage.contains(at) {
 		return false
 	}
 
-	var n uint64
-	if _, err := fmt.Sscanf(rcpt, "gone%d@", &n); err == nil && n%3 == 0 {
-		return at < time.Duration(n*0x9e3779b97f4a7c15%uint64(s.end))
+	var account uint64
+	_, err := fmt.Sscanf(rcpt, "gone%d@", &account)
+	if err == nil && account%3 == 0 {
+		// A multiplicative hash of the account's number gives the same time on every call.
+		deletedAt := time.Duration(account * 0x9e3779b97f4a7c15 % uint64(s.end))
+		return at < deletedAt
 	}
-	return rcpt[0] == 'u' || rcpt == "honeypot@example.org"
+
+	isUser := rcpt[0] == 'u'
+	return isUser || rcpt == "honeypot@example.org"
 }
