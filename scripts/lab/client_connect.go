@@ -22,6 +22,7 @@ func ConnectTimesOut(ctx context.Context, h *Host, from netip.Addr, to netip.Add
 	if to.Addr().Is4() {
 		family = unix.AF_INET
 	}
+
 	var fd int
 	err := h.Do(func() (err error) {
 		fd, err = unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
@@ -39,13 +40,14 @@ func ConnectTimesOut(ctx context.Context, h *Host, from netip.Addr, to netip.Add
 		return false
 	}
 
+	// The socket becomes writable when the handshake succeeds or fails. Either one means that a response has arrived.
 	const step = 100 * time.Millisecond // interval between checks of ctx
 	for deadline := time.Now().Add(d); !contextEnded(ctx); {
 		wait := min(max(time.Until(deadline), 0), step)
 		timeout := unix.NsecToTimespec(wait.Nanoseconds())
 		n, err := unix.Ppoll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLOUT}}, &timeout, nil)
 		switch {
-		case err == unix.EINTR:
+		case err == unix.EINTR: // poll again
 		case err != nil || n > 0:
 			return false
 		case wait == 0: // the final poll, made after the deadline, found no response

@@ -32,69 +32,71 @@ const (
 // ProbeUntil starts a connection from a new source port at each interval until ctx ends, and closes each as soon as it
 // gets a response. The result shows to within a few milliseconds when packet drops start and stop.
 func ProbeUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort,
-	interval time.Duration) (all []Probe, err error) {
+	interval time.Duration) (probes []Probe, err error) {
 	type pendingProbe struct{ fd, index int }
-	var open []pendingProbe
+	var pending []pendingProbe
 	defer func() {
-		for _, probe := range open {
+		for _, probe := range pending {
 			unix.Close(probe.fd)
 		}
 	}()
 
 	// Only the creation of sockets has to happen inside the namespace.
 	err = h.Do(func() error {
-		next := time.Now()
-		var end time.Time
-		for end.IsZero() || (len(open) > 0 && time.Now().Before(end)) {
+		nextProbeAt := time.Now()
+		var end time.Time // zero until ctx ends; then the time at which to stop waiting for the pending probes
+		for end.IsZero() || (len(pending) > 0 && time.Now().Before(end)) {
 			// Start the next probe if it is due.
 			now := time.Now()
 			if ctx.Err() != nil {
 				if end.IsZero() {
 					end = now.Add(finalProbeTimeout)
 				}
-			} else if !now.Before(next) {
+			} else if !now.Before(nextProbeAt) {
 				fd, err := startProbe(from, to)
 				if err != nil {
 					return err
 				}
-				open = append(open, pendingProbe{fd, len(all)})
-				all = append(all, Probe{Began: now})
-				next = now.Add(interval)
+				pending = append(pending, pendingProbe{fd, len(probes)})
+				probes = append(probes, Probe{Began: now})
+				nextProbeAt = now.Add(interval)
 			}
 
-			// Wait for responses.
-			fds := make([]unix.PollFd, len(open))
-			for i, probe := range open {
+			// Wait for responses. A SYN-ACK or a reset makes a socket ready.
+			fds := make([]unix.PollFd, len(pending))
+			for i, probe := range pending {
 				fds[i] = unix.PollFd{Fd: int32(probe.fd), Events: unix.POLLOUT}
 			}
-			wait := int(max(1, min(interval, 50*time.Millisecond)/time.Millisecond))
-			if _, err := unix.Poll(fds, wait); err != nil && !errors.Is(err, unix.EINTR) {
+			waitMillis := int(max(1, min(interval, 50*time.Millisecond)/time.Millisecond))
+			if _, err := unix.Poll(fds, waitMillis); err != nil && !errors.Is(err, unix.EINTR) {
 				return fmt.Errorf("poll: %w", err)
 			}
 
 			// Close the probes that have been answered or have timed out.
 			now = time.Now()
-			left := open[:0]
-			for i, probe := range open {
+			stillPending := pending[:0]
+			for i, probe := range pending {
 				switch {
 				case fds[i].Revents != 0:
-					all[probe.index].Answered = now
-				case now.Sub(all[probe.index].Began) < probeTimeout:
-					left = append(left, probe)
+					probes[probe.index].Answered = now
+				case now.Sub(probes[probe.index].Began) < probeTimeout:
+					stillPending = append(stillPending, probe)
 					continue
 				}
 				unix.Close(probe.fd)
 			}
-			open = left
+			pending = stillPending
 		}
 		return nil
 	})
-	return all, err
+	return probes, err
 }
 
-// DroppedSince returns when the final series of unanswered connection attempts began. It returns the zero time if the
-// last attempt was answered, or if none was. The packet drops began less than one interval between attempts before the
-// returned time.
+// DroppedSince returns when the final series of unanswered connection attempts began. For example, if the attempts at 0
+// and 10 ms were answered, and those at 20 and 30 ms were not, it returns the time of the third. The packet drops then
+// began less than one interval before that.
+//
+// It returns the zero time if the last attempt was answered, or if none was.
 func DroppedSince(all []Probe) (at time.Time) {
 	for _, probe := range slices.Backward(all) {
 		if !probe.Answered.IsZero() {

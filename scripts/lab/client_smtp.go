@@ -91,7 +91,7 @@ func (s *session) readLine() (string, error) {
 // ones.
 func (s *session) startTLS() error {
 	code, text, err := s.command("STARTTLS")
-	if err != nil || code != 220 {
+	if err != nil || code != codeGreeting {
 		return errors.Join(fmt.Errorf("STARTTLS: %d %s", code, text), err)
 	}
 
@@ -108,7 +108,11 @@ func (s *session) startTLS() error {
 	return nil
 }
 
-// readReply reads one SMTP reply, which may span several lines.
+// readReply reads one SMTP reply, which may span several lines, and returns the code and the text of the last line. All
+// other lines have a hyphen after the code:
+//
+//	250-mx1.example.org
+//	250 PIPELINING
 func (s *session) readReply() (code int, text string, err error) {
 	if err := s.conn.SetReadDeadline(time.Now().Add(s.timeout)); err != nil {
 		return 0, "", err

@@ -11,11 +11,12 @@ import (
 	"strings"
 )
 
-// CrowdSec is a CrowdSec local API server that reads no logs and contacts nothing outside its host. Lab.Close stops it.
+// CrowdSec is a CrowdSec local API server, from which the agent can fetch ban decisions. It reads no logs and contacts
+// nothing outside its host, so a test adds the decisions with Cscli. Lab.Close stops it.
 type CrowdSec struct {
 	host      *Host
 	root, dir string
-	server    *DNSServer
+	server    *DNSServer // despite its name, this type runs any server program
 }
 
 // CrowdSecAddr is the address on which the CrowdSec local API listens.
@@ -62,6 +63,7 @@ func StartCrowdSec(ctx context.Context, host *Host, root, dir string) (*CrowdSec
 		}
 	}
 
+	// Register cscli as a client of the API.
 	credentials := filepath.Join(dir, "machine.yaml")
 	if _, err := c.Cscli("machines", "add", "lab", "-p", "lab", "-f", credentials, "--force"); err != nil {
 		return nil, err

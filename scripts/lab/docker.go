@@ -74,6 +74,7 @@ func StartDocker(ctx context.Context, host *Host, rootDir, postfixRoot, workDir 
 	return d, err
 }
 
+// awaitReady waits until dockerd has logged that its API is available.
 func (d *Docker) awaitReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
@@ -111,6 +112,8 @@ func (d *Docker) StartPostfix(name, network string, o Options) error {
 	settings := map[string]string{"maillog_file": "/dev/stdout", "maillog_file_prefixes": "/dev/stdout"}
 	maps.Copy(settings, o.Main)
 	o.Main = settings
+
+	// This Postfix is never started. It only writes its configuration, which the container then mounts.
 	p := Postfix{server: server{workDir: filepath.Join(d.SharedDir(), name), bindMounts: []string{"conf", "dovecot"}}}
 	if err := p.writeFiles(info, d.postfixRoot, o); err != nil {
 		return fmt.Errorf("configure Postfix: %w", err)

@@ -32,7 +32,8 @@ backend = auto
 logpath = /var/log/mail.log
 `
 
-const fail2banLabAction = `[DEFAULT]
+// fail2banLabConfig selects the ban action "lab", which fail2banLabAction defines.
+const fail2banLabConfig = `[DEFAULT]
 banaction = lab
 banaction_allports = lab
 `
@@ -43,7 +44,8 @@ banaction = nftables
 banaction_allports = nftables[type=allports]
 `
 
-const fail2banAction = `[Definition]
+// fail2banLabAction is a ban action that only appends the address to a file.
+const fail2banLabAction = `[Definition]
 actionstart =
 actionstop =
 actioncheck =
@@ -55,7 +57,7 @@ actionunban =
 // The ban action only appends the address to a file and changes no firewall rules, not even in the namespace.
 func StartFail2ban(ctx context.Context, host *Host, rootDir, workDir string) (*Fail2ban, error) {
 	f := &Fail2ban{banLog: "log/bans", banMarker: "\n", lastStartedJail: "postfix"}
-	return f, f.configureAndStart(ctx, host, rootDir, workDir, fail2banLabAction, "")
+	return f, f.configureAndStart(ctx, host, rootDir, workDir, fail2banLabConfig, "")
 }
 
 // StartFail2banWithNftables starts fail2ban-server on host in a typical production setup: it reads an MTA's log and
@@ -66,7 +68,10 @@ func StartFail2banWithNftables(ctx context.Context, host *Host, rootDir, workDir
 	return f, f.configureAndStart(ctx, host, rootDir, workDir, fail2banNftablesConfig, log)
 }
 
-func (f *Fail2ban) configureAndStart(ctx context.Context, host *Host, rootDir, workDir, action, log string) error {
+// configureAndStart starts a server with the Postfix jail. actionConfig is the part of jail.local that selects the ban
+// action. mtaLog is the log to watch. If it is empty, the server watches a new, empty file in LogDir.
+func (f *Fail2ban) configureAndStart(ctx context.Context, host *Host, rootDir, workDir,
+	actionConfig, mtaLog string) error {
 	o := Options{}.withDefaults()
 	info, err := readRootInfo(rootDir)
 	if err != nil {
@@ -87,18 +92,18 @@ func (f *Fail2ban) configureAndStart(ctx context.Context, host *Host, rootDir, w
 	}
 
 	files := map[string]string{
-		"conf/jail.local": action + fail2banJail,
-		"conf/lab.conf":   fail2banAction,
+		"conf/jail.local": actionConfig + fail2banJail,
+		"conf/lab.conf":   fail2banLabAction,
 		"log/bans":        "",
 	}
-	if log == "" {
+	if mtaLog == "" {
 		files["log/mail.log"] = ""
 	}
 	if err := f.writeWorkDir(files, o); err != nil {
 		return err
 	}
-	if log != "" {
-		if err := os.Link(log, f.path("log/mail.log")); err != nil {
+	if mtaLog != "" {
+		if err := os.Link(mtaLog, f.path("log/mail.log")); err != nil {
 			return err
 		}
 	}
@@ -107,6 +112,7 @@ func (f *Fail2ban) configureAndStart(ctx context.Context, host *Host, rootDir, w
 }
 
 // fail2banScript runs fail2ban-server. It first removes the distribution's default jail, because the lab has no sshd.
+// When the server exits, the script starts it again if Restart has created the file /etc/lab/again.
 const fail2banScript = `
 	rm -f /etc/fail2ban/jail.d/*
 	cp /etc/lab/jail.local /etc/fail2ban/

@@ -10,11 +10,11 @@ import (
 	"strings"
 )
 
-// StartJails starts a fail2ban-server with a custom configuration. The jails argument is the content of jail.local, and
-// the last argument names the jail that starts last. The arguments action and actionText are the name and definition of
-// a ban action. The directory dir is mounted at target inside the server's private root file system.
+// StartJails starts a fail2ban-server with a custom configuration. jails is the content of jail.local, and lastJail
+// names the jail that starts last, which shows that the server is ready. actionName and actionText are the name and
+// definition of a ban action. The directory dir is mounted at target inside the server's private root file system.
 func StartJails(ctx context.Context, host *Host, rootDir, workDir,
-	jails, last, action, actionText, dir, target string) (*Fail2ban, error) {
+	jails, lastJail, actionName, actionText, dir, target string) (*Fail2ban, error) {
 	info, err := readRootInfo(rootDir)
 	if err != nil {
 		return nil, err
@@ -24,7 +24,7 @@ func StartJails(ctx context.Context, host *Host, rootDir, workDir,
 		version:         info.version("fail2ban"),
 		banLog:          "log/fail2ban.log",
 		banMarker:       "] Ban ",
-		lastStartedJail: last,
+		lastStartedJail: lastJail,
 	}
 	f.server = server{
 		host:           host,
@@ -36,9 +36,9 @@ func StartJails(ctx context.Context, host *Host, rootDir, workDir,
 
 	o := Options{}.withDefaults()
 	files := map[string]string{
-		"conf/jail.local":          jails,
-		"conf/" + action + ".conf": actionText,
-		"log/auth.log":             "",
+		"conf/jail.local":              jails,
+		"conf/" + actionName + ".conf": actionText,
+		"log/auth.log":                 "",
 	}
 	if err := f.writeWorkDir(files, o); err != nil {
 		return nil, err
@@ -58,6 +58,7 @@ func (f *Fail2ban) RunClient(ctx context.Context, args ...string) (string, error
 
 // Restart stops the server as a service manager would, and makes it start again. It does not wait for the new server.
 func (f *Fail2ban) Restart(ctx context.Context) error {
+	// This file makes fail2banScript start a new server when the current one exits.
 	if err := os.WriteFile(f.path("conf/again"), nil, 0o644); err != nil {
 		return err
 	}

@@ -156,6 +156,7 @@ func RemoveOrphanedLabs() error {
 	return errors.Join(errs...)
 }
 
+// dirNames returns the names in a directory, or nil if it cannot be read.
 func dirNames(dir string) []string {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -168,6 +169,8 @@ func dirNames(dir string) []string {
 	return names
 }
 
+// labNamePattern matches the name of a lab's namespace or directory, such as mxshield-lab-4711-1-mx, and captures the
+// PID.
 var labNamePattern = regexp.MustCompile(`^` + namePrefix + `([0-9]{1,9})-[0-9]+-`)
 
 // isOrphaned reports whether name belongs to a lab whose process no longer exists.
@@ -187,10 +190,12 @@ func isAlive(pid int) bool {
 		return false
 	}
 
-	// The command name, which precedes the state, may contain spaces and parentheses.
-	rest := stat[strings.LastIndexByte(string(stat), ')')+1:]
-	fields := strings.Fields(string(rest))
-	return len(fields) > 0 && fields[0] != "Z" && fields[0] != "X"
+	// The file begins like "4711 (smtpd) S", where the letter is the state. The command name may contain spaces and
+	// parentheses.
+	afterName := stat[strings.LastIndexByte(string(stat), ')')+1:]
+	fields := strings.Fields(string(afterName))
+	const zombie, dead = "Z", "X"
+	return len(fields) > 0 && fields[0] != zombie && fields[0] != dead
 }
 
 // terminateProcesses terminates every process in the given network namespaces. Only processes that were started there
@@ -215,12 +220,12 @@ func terminateProcesses(namespaces []string) error {
 			sig = unix.SIGKILL
 		}
 
-		left := signalProcesses(ids, sig)
-		if left == 0 {
+		remaining := signalProcesses(ids, sig)
+		if remaining == 0 {
 			return nil
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("processes in the lab's namespaces did not exit (%d left)", left)
+			return fmt.Errorf("processes in the lab's namespaces did not exit (%d left)", remaining)
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
@@ -252,6 +257,7 @@ func signalProcesses(namespaces []unix.Stat_t, sig unix.Signal) (found int) {
 	return found
 }
 
+// inNamespaces reports whether a process is in one of the network namespaces, which are identified by device and inode.
 func inNamespaces(pid int, ids []unix.Stat_t) bool {
 	var st unix.Stat_t
 	if unix.Stat(fmt.Sprintf("/proc/%d/ns/net", pid), &st) != nil {
@@ -268,13 +274,14 @@ func removeTree(dir string) error {
 		return err
 	}
 
+	const mountPointField = 4 // see proc_pid_mountinfo(5)
 	var points []string
 	for line := range strings.Lines(string(info)) {
 		fields := strings.Fields(line)
-		if len(fields) < 5 {
+		if len(fields) <= mountPointField {
 			continue
 		}
-		point := unescapeMount(fields[4])
+		point := unescapeMount(fields[mountPointField])
 		if point == dir || strings.HasPrefix(point, dir+"/") {
 			points = append(points, point)
 		}

@@ -27,6 +27,10 @@ import (
 //
 // It logs connects, disconnects, unknown recipients, denied relay attempts, failed logins and accepted mail. It has no
 // postscreen, process limit or error limit.
+//
+// A connection passes through three layers. loggingListener wraps it in a loggedConn, which logs the connect and the
+// disconnect. Package go-smtp speaks the protocol, and calls a serverSession for each command. That accepts or rejects
+// the command, and logs what smtpd would.
 type Fallback struct {
 	workDir    string
 	opts       Options
@@ -194,8 +198,8 @@ func (l *loggingListener) Accept() (net.Conn, error) {
 	}
 
 	peer := "unknown[unknown]"
-	if ap, err := netip.ParseAddrPort(c.RemoteAddr().String()); err == nil {
-		peer = fmt.Sprintf("unknown[%s]", ap.Addr().Unmap())
+	if remote, err := netip.ParseAddrPort(c.RemoteAddr().String()); err == nil {
+		peer = fmt.Sprintf("unknown[%s]", remote.Addr().Unmap())
 	}
 
 	conn := &loggedConn{Conn: c, listener: l, pid: 1000 + l.server.pidCounter.Add(1), peer: peer}
@@ -203,6 +207,9 @@ func (l *loggingListener) Accept() (net.Conn, error) {
 	return conn, nil
 }
 
+// A loggedConn is a connection that logs its disconnect with the counts of its commands, as smtpd does:
+//
+//	disconnect from unknown[192.0.2.7] rcpt=1/3 commands=3/5
 type loggedConn struct {
 	net.Conn
 	listener *loggingListener
@@ -234,17 +241,17 @@ func (c *loggedConn) Close() error {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 
-		text := ""
+		counts := ""
 		if c.authCount > 0 {
-			text += " auth=" + formatCommandCount(c.authOKCount, c.authCount)
+			counts += " auth=" + formatCommandCount(c.authOKCount, c.authCount)
 		}
 		if c.rcptCount > 0 {
-			text += " rcpt=" + formatCommandCount(c.rcptOKCount, c.rcptCount)
+			counts += " rcpt=" + formatCommandCount(c.rcptOKCount, c.rcptCount)
 		}
 
 		succeeded := c.otherOKCount + c.authOKCount + c.rcptOKCount
 		total := c.otherOKCount + c.authCount + c.rcptCount
-		c.logf("disconnect from %s%s commands=%s", c.peer, text, formatCommandCount(succeeded, total))
+		c.logf("disconnect from %s%s commands=%s", c.peer, counts, formatCommandCount(succeeded, total))
 	})
 	return c.Conn.Close()
 }
@@ -257,6 +264,7 @@ func formatCommandCount(ok, all int) string {
 	return fmt.Sprintf("%d/%d", ok, all)
 }
 
+// An smtpBackend creates the sessions of one port. tag is the program name in their log lines.
 type smtpBackend struct {
 	server     *Fallback
 	tag        string
@@ -314,6 +322,7 @@ func (s *serverSession) Rcpt(to string, _ *smtp.RcptOptions) error {
 			"Recipient address rejected: User unknown in virtual mailbox table")
 	}
 
+	// The first accepted recipient creates the queue entry.
 	if s.queueID == "" {
 		s.queueID = rand.Text()[:11]
 		login := ""
@@ -337,6 +346,7 @@ func (f *Fallback) hasAccount(local string) bool {
 	return n >= 1 && n <= f.opts.Recipients && local == fmt.Sprintf("user%d", n)
 }
 
+// rejectRecipient logs a rejection, and returns the error that makes go-smtp send the reply.
 func (s *serverSession) rejectRecipient(code int, enhanced smtp.EnhancedCode, to, text string) error {
 	id := s.queueID
 	if id == "" {
@@ -353,10 +363,12 @@ func (s *serverSession) Data(r io.Reader) error {
 		return err
 	}
 
+	const qmgrPID = 999 // below the PIDs of the sessions
 	f := s.backend.server
 	f.logf("postfix/cleanup", s.conn.pid, "%s: message-id=<>", s.queueID)
-	f.logf("postfix/qmgr", 999, "%s: from=<%s>, size=%d, nrcpt=%d (queue active)", s.queueID, s.from, size, s.rcptCount)
-	f.logf("postfix/qmgr", 999, "%s: removed", s.queueID)
+	f.logf("postfix/qmgr", qmgrPID, "%s: from=<%s>, size=%d, nrcpt=%d (queue active)",
+		s.queueID, s.from, size, s.rcptCount)
+	f.logf("postfix/qmgr", qmgrPID, "%s: removed", s.queueID)
 	s.conn.increment(&s.conn.otherOKCount)
 	return nil
 }
@@ -399,7 +411,7 @@ func (s *authSession) Auth(mech string) (sasl.Server, error) {
 // attackers use it.
 type loginServer struct {
 	check func(user, password string) error
-	step  int
+	step  int // number of the current step: 1 asks for the name, 2 for the password, and 3 checks both
 	user  string
 }
 

@@ -21,6 +21,14 @@ import (
 
 // server is a program from a private root file system that runs on a Host, in its own PID, mount, UTS and IPC
 // namespaces.
+//
+// Postfix, Daemon, Docker and others embed it. They call writeWorkDir and then start. The working directory contains:
+//
+//	root         the mount point of the server's root, an overlay of the cached root file system
+//	upper, work  the writable layer of that overlay, and its scratch directory
+//	log, conf    examples of directories that are bind-mounted into the root, so that tests can reach them
+//	bin          commands for the agent, such as postconf
+//	console.log  the output of the start script
 type server struct {
 	host           *Host
 	workDir        string   // directory for the overlay file system and the bind-mounted files
@@ -169,8 +177,7 @@ func (s *server) awaitGreeting(ctx context.Context, port uint16) error {
 			case strings.HasPrefix(line, "220"):
 				sess.quit()
 				return nil
-			case strings.HasPrefix(line, "+OK"), strings.HasPrefix(line, "* OK"),
-				strings.HasPrefix(line, `"IMPLEMENTATION"`):
+			case isMailboxGreeting(line):
 				sess.close()
 				return nil
 			}
@@ -186,6 +193,12 @@ func (s *server) awaitGreeting(ctx context.Context, port uint16) error {
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
+}
+
+func isMailboxGreeting(line string) bool {
+	return strings.HasPrefix(line, "+OK") || // POP3
+		strings.HasPrefix(line, "* OK") || // IMAP
+		strings.HasPrefix(line, `"IMPLEMENTATION"`) // ManageSieve
 }
 
 // logTails returns the last lines of the server's console output and logs, for use in error messages.

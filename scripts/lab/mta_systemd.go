@@ -34,6 +34,8 @@ func MailHostOptions(rootDir string, o Options) (SystemdOptions, error) {
 		"/usr/sbin/postconf":        wrapperScript(rootDir, "/usr/sbin/postconf"),
 		"/usr/bin/doveconf":         wrapperScript(rootDir, "/usr/bin/doveconf"),
 	}
+
+	// Add the files that Postfix ships in /etc/postfix, and append the mail users to those of the machine.
 	for _, name := range []string{"postfix-files", "dynamicmaps.cf", "post-install", "postfix-script"} {
 		if text, err := os.ReadFile(filepath.Join(rootDir, "etc/postfix", name)); err == nil {
 			files["/etc/postfix/"+name] = string(text)
@@ -47,11 +49,13 @@ func MailHostOptions(rootDir string, o Options) (SystemdOptions, error) {
 		files[name] = string(existing) + filterMailUsers(rootFiles[name[1:]])
 	}
 
-	postfix := "postfix@-.service"
+	postfixUnit := "postfix@-.service"
 	if !strings.HasPrefix(info.Dovecot, "2.3") { // Dovecot 2.4 implies Debian 13 or later.
-		postfix = "postfix.service"
+		postfixUnit = "postfix.service"
 	}
-	const inRoot = `[Service]
+
+	// Each service runs inside rootDir, but shares its configuration and the journal with the booted system.
+	const unitFormat = `[Service]
 RootDirectory=%s
 MountAPIVFS=yes
 BindPaths=/etc/postfix /etc/dovecot /run/systemd/journal
@@ -62,10 +66,10 @@ ExecStart=%s
 `
 	return SystemdOptions{
 		Units: map[string]string{
-			"dovecot.service": fmt.Sprintf(inRoot, rootDir, "/usr/sbin/dovecot -F"),
-			postfix:           fmt.Sprintf(inRoot, rootDir, "/usr/sbin/postfix start-fg"),
+			"dovecot.service": fmt.Sprintf(unitFormat, rootDir, "/usr/sbin/dovecot -F"),
+			postfixUnit:       fmt.Sprintf(unitFormat, rootDir, "/usr/sbin/postfix start-fg"),
 		},
-		Wants: []string{"dovecot.service", postfix},
+		Wants: []string{"dovecot.service", postfixUnit},
 		Files: files,
 	}, nil
 }

@@ -64,12 +64,14 @@ func ProcessCPU(pid int) (time.Duration, error) {
 		return 0, err
 	}
 
-	// Parse only the fields after the command name, which may contain spaces and parentheses.
+	// Parse only the fields after the command name, which may contain spaces and parentheses. The four fields utime,
+	// stime, cutime and cstime are the user and system time of the process and of its children; see proc_pid_stat(5).
+	const utimeField, cstimeField = 11, 14
 	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
-	if len(fields) < 15 {
+	if len(fields) <= cstimeField {
 		return 0, fmt.Errorf("/proc/%d/stat has too few fields", pid)
 	}
-	return sumTicks(fields[11:15]) // user and system time of the process and of its children
+	return sumTicks(fields[utimeField : cstimeField+1])
 }
 
 // MachineCPU returns the CPU time used by all processes on the machine, excluding the kernel's network processing.

@@ -80,6 +80,8 @@ func (c *Capture) Stop() ([]Segment, error) {
 	return c.segments, c.err
 }
 
+// readPackets records packets until Stop has been called and the receive queue is empty. The socket has a receive
+// timeout, so an idle read ends with EAGAIN, which is when the loop checks for Stop.
 func (c *Capture) readPackets() {
 	defer close(c.done)
 	defer unix.Close(c.fd)
@@ -95,9 +97,9 @@ func (c *Capture) readPackets() {
 				continue
 			}
 			// The receive queue is empty, so check for drops and finish.
-			st, err := unix.GetsockoptTpacketStats(c.fd, unix.SOL_PACKET, unix.PACKET_STATISTICS)
-			if err == nil && st.Drops > 0 {
-				err = fmt.Errorf("%d packets were not captured", st.Drops)
+			stats, err := unix.GetsockoptTpacketStats(c.fd, unix.SOL_PACKET, unix.PACKET_STATISTICS)
+			if err == nil && stats.Drops > 0 {
+				err = fmt.Errorf("%d packets were not captured", stats.Drops)
 			}
 			c.err = errors.Join(c.err, err)
 			return
@@ -107,7 +109,7 @@ func (c *Capture) readPackets() {
 		}
 
 		// Skip outgoing packets, which were already recorded when they arrived.
-		if ll, ok := from.(*unix.SockaddrLinklayer); ok && ll.Pkttype == unix.PACKET_OUTGOING {
+		if link, ok := from.(*unix.SockaddrLinklayer); ok && link.Pkttype == unix.PACKET_OUTGOING {
 			continue
 		}
 		s, ok := parseSegment(buf[:n])
@@ -134,45 +136,54 @@ func (c *Capture) record(s Segment) {
 	}
 }
 
+// These are the sizes of the headers without options, in bytes.
+const (
+	ipv4HeaderLen = 20
+	ipv6HeaderLen = 40
+	udpHeaderLen  = 8
+	tcpHeaderLen  = 20
+)
+
 // parseSegment parses an IP packet. It does not handle extension headers or fragments, which do not occur in the lab.
 func parseSegment(b []byte) (s Segment, ok bool) {
 	// Strip the IP header.
 	var src, dst netip.Addr
 	switch {
-	case len(b) >= 20 && b[0]>>4 == 4:
-		headerLen := int(b[0]&15) * 4
+	case len(b) >= ipv4HeaderLen && ipVersion(b) == 4:
+		headerLen := int(b[0]&0x0f) * 4 // the field counts 32-bit words
 		total := int(binary.BigEndian.Uint16(b[2:]))
-		if headerLen < 20 || total < headerLen || total > len(b) {
+		if headerLen < ipv4HeaderLen || total < headerLen || total > len(b) {
 			return s, false
 		}
 		src = netip.AddrFrom4([4]byte(b[12:16]))
 		dst = netip.AddrFrom4([4]byte(b[16:20]))
 		s.Proto = b[9]
 		b = b[headerLen:total]
-	case len(b) >= 40 && b[0]>>4 == 6:
-		total := 40 + int(binary.BigEndian.Uint16(b[4:]))
+	case len(b) >= ipv6HeaderLen && ipVersion(b) == 6:
+		total := ipv6HeaderLen + int(binary.BigEndian.Uint16(b[4:])) // the field is the payload length
 		if total > len(b) {
 			return s, false
 		}
 		src = netip.AddrFrom16([16]byte(b[8:24]))
 		dst = netip.AddrFrom16([16]byte(b[24:40]))
 		s.Proto = b[6]
-		b = b[40:total]
+		b = b[ipv6HeaderLen:total]
 	default:
 		return s, false
 	}
 
 	// Parse the UDP or TCP header.
-	headerLen := 8
+	headerLen := udpHeaderLen
 	switch {
-	case s.Proto == unix.IPPROTO_UDP && len(b) >= 8:
-	case s.Proto == unix.IPPROTO_TCP && len(b) >= 20:
-		headerLen = int(b[12]>>4) * 4
-		if headerLen < 20 || headerLen > len(b) {
+	case s.Proto == unix.IPPROTO_UDP && len(b) >= udpHeaderLen:
+	case s.Proto == unix.IPPROTO_TCP && len(b) >= tcpHeaderLen:
+		headerLen = int(b[12]>>4) * 4 // the data offset counts 32-bit words
+		if headerLen < tcpHeaderLen || headerLen > len(b) {
 			return s, false
 		}
 		s.Seq = binary.BigEndian.Uint32(b[4:])
-		s.SYN = b[13]&2 != 0
+		const synFlag = 0x02
+		s.SYN = b[13]&synFlag != 0
 	default:
 		return s, false
 	}
@@ -182,3 +193,5 @@ func parseSegment(b []byte) (s Segment, ok bool) {
 	s.Payload = b[headerLen:]
 	return s, true
 }
+
+func ipVersion(packet []byte) byte { return packet[0] >> 4 }

@@ -101,5 +101,7 @@ func (s *Systemd) ServiceHost(name string, pid string) (*Host, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// Mount the namespace on a file in /run/netns, where the other methods of Host expect it.
 	return h, errors.Join(os.WriteFile(h.path, nil, 0o444), unix.Mount(source, h.path, "", unix.MS_BIND, ""))
 }

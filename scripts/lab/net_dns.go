@@ -101,6 +101,7 @@ func (s *DNSServer) waitReady(ctx context.Context, ready func() bool) error {
 // "ip6trie", "ip4tset", ...) to its data; see rbldnsd(8).
 func StartRBLDNSD(ctx context.Context, host *Host, root, dir string, at netip.AddrPort,
 	zones map[string]map[string]string) (*DNSServer, error) {
+	// Stay in the foreground (-n), and read the data files from dir (-w).
 	args := []string{"-n", "-q", "-u", "nobody:nogroup", "-b", fmt.Sprintf("%s/%d", at.Addr(), at.Port()), "-w", dir}
 	for zone, sets := range zones {
 		for kind, text := range sets {
@@ -122,10 +123,10 @@ func StartRBLDNSD(ctx context.Context, host *Host, root, dir string, at netip.Ad
 // Reload makes rbldnsd read the files whose modification time or size has changed. It does not wait for that.
 func (s *DNSServer) Reload() error { return s.cmd.Process.Signal(syscall.SIGHUP) }
 
-// StartUnbound starts the resolver unbound on port 53 of an address of host. The stubs argument maps zones to their
-// name servers. Queries for any other zone are forwarded to the server in the rest argument.
+// StartUnbound starts the resolver unbound on port 53 of an address of host. stubs maps zones to their name servers.
+// Queries for any other zone go to forwarder.
 func StartUnbound(ctx context.Context, host *Host, root, dir string, at netip.Addr,
-	stubs map[string]netip.AddrPort, rest netip.AddrPort) (*DNSServer, error) {
+	stubs map[string]netip.AddrPort, forwarder netip.AddrPort) (*DNSServer, error) {
 	var b strings.Builder
 	fmt.Fprintf(&b, `server:
   username: ""
@@ -150,9 +151,10 @@ remote-control:
   control-enable: no
 `, dir, at)
 	for zone, stub := range stubs {
-		fmt.Fprintf(&b, "stub-zone:\n  name: %q\n  stub-addr: %s@%d\n  stub-no-cache: yes\n", zone, stub.Addr(), stub.Port())
+		fmt.Fprintf(&b, "stub-zone:\n  name: %q\n  stub-addr: %s@%d\n  stub-no-cache: yes\n",
+			zone, stub.Addr(), stub.Port())
 	}
-	fmt.Fprintf(&b, "forward-zone:\n  name: \".\"\n  forward-addr: %s@%d\n", rest.Addr(), rest.Port())
+	fmt.Fprintf(&b, "forward-zone:\n  name: \".\"\n  forward-addr: %s@%d\n", forwarder.Addr(), forwarder.Port())
 
 	conf := filepath.Join(dir, "unbound.conf")
 	if err := os.WriteFile(conf, []byte(b.String()), 0o644); err != nil {
@@ -171,6 +173,7 @@ func (h *Host) isUDPPortBound(port uint16) bool {
 	bound := false
 	_ = h.Do(func() error {
 		sockets, err := os.ReadFile("/proc/thread-self/net/udp")
+		// The file shows a socket on port 53 without a peer as "0100007F:0035 00000000:0000".
 		bound = err == nil && strings.Contains(string(sockets), fmt.Sprintf(":%04X 00000000:0000", port))
 		return err
 	})

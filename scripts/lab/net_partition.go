@@ -18,6 +18,7 @@ var unusedMAC = net.HardwareAddr{0x02, 0, 0, 0, 0, 0x99}
 // are dropped silently, in both directions and for IPv4 and IPv6. Traffic to and from the router and the clients is not
 // affected. The Heal method undoes the partition.
 func (t *Topology) Partition(one, other []int) error {
+	// Give each host a permanent neighbor entry with a wrong hardware address for each host of the other group.
 	return t.forEachNeighbor(one, other, func(nl *netlink.Handle, n *netlink.Neigh) error {
 		n.HardwareAddr = unusedMAC
 		n.State = netlink.NUD_PERMANENT

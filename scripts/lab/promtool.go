@@ -53,6 +53,9 @@ type PromSample struct {
 
 // SimulateScrapes returns the time series that would result from scraping the metrics page from host once per minute.
 // Gauges stay constant, and counters increase.
+//
+// For ten minutes, the line "drops_total 5" of a counter becomes the series drops_total{instance="mx1"} with the values
+// "5.000000+60x10". In promtool's notation, that is 5 followed by ten steps of 60.
 func SimulateScrapes(minutes int, host string, page []byte) (list []PromSeries, err error) {
 	parser := expfmt.NewTextParser(model.UTF8Validation)
 	families, err := parser.TextToMetricFamilies(bytes.NewReader(page))
@@ -64,6 +67,7 @@ func SimulateScrapes(minutes int, host string, page []byte) (list []PromSeries, 
 				labels = append(labels, fmt.Sprintf("%s=%q", l.GetName(), l.GetValue()))
 			}
 
+			// A metric has only one of these types, and the getters of the others return 0.
 			value := metric.GetGauge().GetValue() + metric.GetCounter().GetValue() + metric.GetUntyped().GetValue()
 			increase := 0
 			if family.GetType() == dto.MetricType_COUNTER {

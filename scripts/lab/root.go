@@ -16,6 +16,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// This file manages the cache of private root file systems. Such a file system is a directory into which Debian
+// packages have been unpacked, for example those of Postfix. The lab runs servers from it, so that nothing has to be
+// installed on the machine, and conflicting servers can be tested side by side. A Kind names the set of packages.
+
 // recipeVersion is part of the cache key of a private root file system. Increment it whenever the way in which these
 // file systems are built changes their contents.
 const recipeVersion = "r3"
@@ -124,18 +128,18 @@ func buildRootLocked(ctx context.Context, cacheDir string, kind Kind, rel osRele
 // newestRoot returns the most recently built root file system of the given kind, or "" if there is none. Each one is
 // renamed into place when it is complete, so the result is never partly built.
 func newestRoot(cacheDir string, kind Kind, rel osRelease) string {
-	key := rootNamePrefix(kind, rel)
-	var best string
-	var bestTime time.Time
+	prefix := rootNamePrefix(kind, rel)
+	var newest string
+	var newestTime time.Time
 	for _, name := range dirNames(cacheDir) {
 		dir := filepath.Join(cacheDir, name)
 		st, err := os.Stat(filepath.Join(dir, "lab.json"))
-		if err == nil && strings.HasPrefix(name, key) && st.ModTime().After(bestTime) {
-			best = dir
-			bestTime = st.ModTime()
+		if err == nil && strings.HasPrefix(name, prefix) && st.ModTime().After(newestTime) {
+			newest = dir
+			newestTime = st.ModTime()
 		}
 	}
-	return best
+	return newest
 }
 
 // lockFile waits for an exclusive flock on path. The kernel releases the lock if its owner dies.
@@ -225,8 +229,8 @@ func rootNamePrefix(kind Kind, rel osRelease) string {
 	return name
 }
 
-// version returns the upstream version of a package, without the epoch and Debian revision, or "" if the root file
-// system does not contain the package.
+// version returns the upstream version of a package, without the epoch and Debian revision. For example, it returns
+// "2.3.19" for dovecot-core_1:2.3.19-2_amd64.deb. It returns "" if the root file system does not contain the package.
 func (info *rootInfo) version(name string) string {
 	for _, file := range info.Packages {
 		version, ok := strings.CutPrefix(file, name+"_")

@@ -21,6 +21,10 @@ import (
 	"time"
 )
 
+// A rootBuilder builds one private root file system, a directory from which the lab can run servers that are not
+// installed on the machine. It lets apt-get download the packages of a Kind with all their dependencies, and unpacks
+// them into rootDir. apt-get uses a configuration and an empty package database in tempDir, so it neither sees nor
+// changes what the machine has installed.
 type rootBuilder struct {
 	kind             Kind
 	tempDir, rootDir string
@@ -28,89 +32,6 @@ type rootBuilder struct {
 	listsDir         string // directory of the apt package lists, shared between builds
 	release          osRelease
 	log              func(string)
-}
-
-// packageListTTL is the age after which the apt package lists are downloaded again.
-const packageListTTL = time.Hour
-
-// updateErrors maps a directory of package lists to the error with which their download has finally failed. A process
-// without a network thus waits for the retries only once.
-var updateErrors sync.Map
-
-// download downloads the packages into b.tempDir. It makes up to three attempts and refreshes the package lists before
-// each retry, because networks fail occasionally and a mirror that is being updated returns 404 for listed packages.
-func (b *rootBuilder) download(ctx context.Context) error {
-	if err, hasFailed := updateErrors.Load(b.listsDir); hasFailed {
-		return err.(error)
-	}
-
-	const attempts = 3
-	packages := append(slices.Clone(rootPackages[b.kind]), basePackages...)
-	updatedFile := filepath.Join(b.listsDir, "read")
-	var err error
-	for try := range attempts {
-		if try > 0 {
-			b.log(fmt.Sprintf("retrying after error: %.200s", err))
-			select {
-			case <-ctx.Done():
-				return errors.Join(err, ctx.Err())
-			case <-time.After(time.Duration(try) * 3 * time.Second):
-			}
-		}
-
-		stat, statErr := os.Stat(updatedFile)
-		areListsFresh := statErr == nil && time.Since(stat.ModTime()) <= packageListTTL
-		if try > 0 || !areListsFresh {
-			b.log("updating package lists")
-			err = b.run(ctx, "apt-get", "-q", "-o", "APT::Update::Error-Mode=any", "update")
-			if err != nil {
-				if try == attempts-1 && ctx.Err() == nil {
-					updateErrors.Store(b.listsDir, err)
-				}
-				continue
-			}
-			if err := os.WriteFile(updatedFile, nil, 0o644); err != nil {
-				return err
-			}
-		}
-
-		if strings.HasPrefix(rootPackages[b.kind][0], linuxMetapackagePrefix) {
-			// Request the kernel package directly. For a release that is no longer updated, a mirror may keep the
-			// kernel but drop the empty metapackage.
-			packages[0], err = b.newestKernelPackage(ctx)
-			if err != nil {
-				return err
-			}
-		}
-
-		b.log(fmt.Sprintf("downloading %s (first run only)", b.kind))
-		args := append([]string{"-q", "-y", "--download-only", "install"}, packages...)
-		err = b.run(ctx, "apt-get", args...)
-		if err == nil {
-			return nil
-		}
-	}
-
-	return fmt.Errorf("%w\nhint: check that apt can reach the Debian mirror "+
-		"(`apt-config dump Acquire` shows its proxies), or set MXSHIELD_LAB_MIRROR to another one; "+
-		"downloaded packages are cached in %s", err, filepath.Dir(b.listsDir))
-}
-
-// newestKernelPackage returns the name of the newest kernel package.
-func (b *rootBuilder) newestKernelPackage(ctx context.Context) (string, error) {
-	linuxMetapackage := rootPackages[b.kind][0]
-	cmd := exec.CommandContext(ctx, "apt-cache", "depends", linuxMetapackage)
-	cmd.Env = append(os.Environ(), "APT_CONFIG="+filepath.Join(b.tempDir, "apt.conf"), "LC_ALL=C")
-	out, err := cmd.Output()
-	if err != nil {
-		return "", fmt.Errorf("apt-cache depends %s: %w", linuxMetapackage, err)
-	}
-
-	match := regexp.MustCompile(`Depends: (linux-image-[0-9]\S+)`).FindSubmatch(out)
-	if match == nil {
-		return "", fmt.Errorf("%s does not depend on a kernel package: %.200q", linuxMetapackage, out)
-	}
-	return string(match[1]), nil
 }
 
 // build populates b.rootDir and returns the directory name that it should have in the cache.
@@ -160,6 +81,89 @@ func (b *rootBuilder) build(ctx context.Context) (string, error) {
 	}
 
 	return b.cacheName(debs, info), nil
+}
+
+// packageListTTL is the age after which the apt package lists are downloaded again.
+const packageListTTL = time.Hour
+
+// updateErrors maps a directory of package lists to the error of the last attempt to download them. Later builds in
+// this process return that error at once. Without a network, each of them would otherwise wait for its own retries.
+var updateErrors sync.Map
+
+// download downloads the packages into b.tempDir. It makes up to three attempts and refreshes the package lists before
+// each retry, because networks fail occasionally and a mirror that is being updated returns 404 for listed packages.
+func (b *rootBuilder) download(ctx context.Context) error {
+	if err, hasFailed := updateErrors.Load(b.listsDir); hasFailed {
+		return err.(error)
+	}
+
+	const attempts = 3
+	packages := append(slices.Clone(rootPackages[b.kind]), basePackages...)
+	lastUpdateFile := filepath.Join(b.listsDir, "read") // only its modification time matters
+	var err error
+	for attempt := range attempts {
+		if attempt > 0 {
+			b.log(fmt.Sprintf("retrying after error: %.200s", err))
+			select {
+			case <-ctx.Done():
+				return errors.Join(err, ctx.Err())
+			case <-time.After(time.Duration(attempt) * 3 * time.Second):
+			}
+		}
+
+		stat, statErr := os.Stat(lastUpdateFile)
+		areListsFresh := statErr == nil && time.Since(stat.ModTime()) <= packageListTTL
+		if attempt > 0 || !areListsFresh {
+			b.log("updating package lists")
+			err = b.run(ctx, "apt-get", "-q", "-o", "APT::Update::Error-Mode=any", "update")
+			if err != nil {
+				if attempt == attempts-1 && ctx.Err() == nil {
+					updateErrors.Store(b.listsDir, err)
+				}
+				continue
+			}
+			if err := os.WriteFile(lastUpdateFile, nil, 0o644); err != nil {
+				return err
+			}
+		}
+
+		if strings.HasPrefix(rootPackages[b.kind][0], linuxMetapackagePrefix) {
+			// Request the kernel package directly. For a release that is no longer updated, a mirror may keep the
+			// kernel but drop the empty metapackage.
+			packages[0], err = b.newestKernelPackage(ctx)
+			if err != nil {
+				return err
+			}
+		}
+
+		b.log(fmt.Sprintf("downloading %s (first run only)", b.kind))
+		args := append([]string{"-q", "-y", "--download-only", "install"}, packages...)
+		err = b.run(ctx, "apt-get", args...)
+		if err == nil {
+			return nil
+		}
+	}
+
+	return fmt.Errorf("%w\nhint: check that apt can reach the Debian mirror "+
+		"(`apt-config dump Acquire` shows its proxies), or set MXSHIELD_LAB_MIRROR to another one; "+
+		"downloaded packages are cached in %s", err, filepath.Dir(b.listsDir))
+}
+
+// newestKernelPackage returns the name of the newest kernel package.
+func (b *rootBuilder) newestKernelPackage(ctx context.Context) (string, error) {
+	linuxMetapackage := rootPackages[b.kind][0]
+	cmd := exec.CommandContext(ctx, "apt-cache", "depends", linuxMetapackage)
+	cmd.Env = append(os.Environ(), "APT_CONFIG="+filepath.Join(b.tempDir, "apt.conf"), "LC_ALL=C")
+	out, err := cmd.Output()
+	if err != nil {
+		return "", fmt.Errorf("apt-cache depends %s: %w", linuxMetapackage, err)
+	}
+
+	match := regexp.MustCompile(`Depends: (linux-image-[0-9]\S+)`).FindSubmatch(out)
+	if match == nil {
+		return "", fmt.Errorf("%s does not depend on a kernel package: %.200q", linuxMetapackage, out)
+	}
+	return string(match[1]), nil
 }
 
 // cacheName returns the name of the root file system's directory in the cache. It contains the version of the main
@@ -248,6 +252,7 @@ func (b *rootBuilder) run(ctx context.Context, name string, args ...string) erro
 	return nil
 }
 
+// lastBytes returns the end of a program's output, at most n bytes, for an error message.
 func lastBytes(b []byte, n int) string {
 	b = bytes.TrimSpace(b)
 	if len(b) > n {
@@ -256,6 +261,7 @@ func lastBytes(b []byte, n int) string {
 	return string(b)
 }
 
+// extractPackages unpacks the files of the packages into b.rootDir, without running their maintainer scripts.
 func (b *rootBuilder) extractPackages(ctx context.Context, debs []string) error {
 	// Create the merged-/usr symlinks that current packages expect. tar must not replace them with directories when it
 	// extracts a package that still ships /bin.

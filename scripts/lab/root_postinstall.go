@@ -10,7 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// postInstallSteps lists, for each kind of root file system, the steps that stand in for its maintainer scripts.
+// postInstallSteps lists, for each kind of root file system, the steps that replace its maintainer scripts. The lab
+// only unpacks Debian's packages, so the directories, links and permissions that those scripts would set up are
+// missing. Each step gets the directory of the root file system.
 var postInstallSteps = map[Kind][]func(root string) error{
 	KindPostfix:   {postInstallPostfix},
 	KindDovecot:   {postInstallPostfix, mkdirStep("var/vmail", uidUser, uidUser, 0o700)},
@@ -72,6 +74,7 @@ var openSMTPDPostInstallSteps = []func(root string) error{
 	},
 }
 
+// mkdirStep returns a step that creates a directory with the given owner, group and mode.
 func mkdirStep(name string, uid, gid int, mode uint32) func(string) error {
 	return func(root string) error {
 		dir := filepath.Join(root, name)
@@ -80,6 +83,7 @@ func mkdirStep(name string, uid, gid int, mode uint32) func(string) error {
 	}
 }
 
+// symlinkStep returns a step that creates the symbolic link name, unless it exists.
 func symlinkStep(target, name string) func(string) error {
 	return func(root string) error {
 		if err := os.Symlink(target, filepath.Join(root, name)); err != nil && !errors.Is(err, os.ErrExist) {
@@ -101,6 +105,7 @@ func postInstallPostfix(root string) error {
 		return err
 	}
 
+	// Register the plugin for LMDB tables.
 	if _, err := os.Stat(filepath.Join(root, "usr/lib/postfix/postfix-lmdb.so")); err == nil {
 		line := "lmdb\tpostfix-lmdb.so\tdict_lmdb_open\tmkmap_lmdb_open\n"
 		if err := os.WriteFile(filepath.Join(root, "etc/postfix/dynamicmaps.cf"), []byte(line), 0o644); err != nil {

@@ -31,8 +31,9 @@ func RunInRoot(ctx context.Context, rootDir string, files map[string]string, scr
 		}
 	}
 
+	// The arguments of this script are rootDir, the temporary directory and the caller's script.
 	// The overlay's upper layer is on tmpfs, because a container's own file system cannot serve as an upper layer.
-	const inside = `set -e
+	const setupScript = `set -e
 		mount -t tmpfs tmpfs "$2/over"
 		mkdir "$2/over/upper" "$2/over/work" "$2/over/root"
 		mount -t overlay overlay -o "lowerdir=$1,upperdir=$2/over/upper,workdir=$2/over/work" "$2/over/root"
@@ -48,7 +49,7 @@ func RunInRoot(ctx context.Context, rootDir string, files map[string]string, scr
 	}
 
 	cmd := exec.CommandContext(ctx, "unshare", "--mount", "--net", "--pid", "--fork", "--kill-child",
-		"sh", "-c", inside, "check", rootDir, dir, script)
+		"sh", "-c", setupScript, "check", rootDir, dir, script)
 	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C.UTF-8"}
 	out, err := cmd.CombinedOutput()
 	text := strings.TrimSpace(string(out))

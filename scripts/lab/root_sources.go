@@ -44,8 +44,11 @@ func (b *rootBuilder) writeSources() error {
 	return os.WriteFile(filepath.Join(b.tempDir, "sources", "debian.sources"), []byte(text), 0o644)
 }
 
-// copySources copies the apt source files that mention this release, to avoid reading many third-party archives. If
-// none mentions it, all files are copied.
+// copySources copies the machine's apt source files that mention its release, to avoid reading many third-party
+// archives. If none mentions it, all files are copied.
+//
+// For another suite, only the files that mention the release are of use, and its name is replaced in them. For example,
+// "bookworm-security" becomes "trixie-security".
 func (b *rootBuilder) copySources() error {
 	paths, _ := filepath.Glob("/etc/apt/sources.list.d/*")
 	paths = append(paths, "/etc/apt/sources.list")

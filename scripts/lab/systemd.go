@@ -40,6 +40,8 @@ type Systemd struct {
 
 // bootScript sets up the mounts that the kernel and an initramfs would provide, and then starts systemd. It moves into
 // a new cgroup before it creates the cgroup namespace. Otherwise systemd would create its slices next to the machine's.
+//
+// The caller sets two variables: GROUP is the name of that cgroup, and FRESH lists the directories that start empty.
 const bootScript = `
 	mount -t sysfs -o ro sysfs /sys
 	mount -t bpf bpf /sys/fs/bpf
@@ -65,10 +67,10 @@ const bootScript = `
 // error.
 func StartSystemd(ctx context.Context, host *Host, workDir string, o SystemdOptions) (*Systemd, error) {
 	root := "/"
-	fresh := "run tmp var/lib var/log"
+	emptyDirs := "run tmp var/lib var/log"
 	if o.Root != "" {
 		root = o.Root
-		fresh = "run tmp"
+		emptyDirs = "run tmp"
 	}
 	if _, err := os.Stat(filepath.Join(root, systemdPath)); err != nil {
 		return nil, fmt.Errorf("systemd not found: %w", err)
@@ -97,7 +99,7 @@ func StartSystemd(ctx context.Context, host *Host, workDir string, o SystemdOpti
 	if err := s.writeUpperLayer(o); err != nil {
 		return nil, fmt.Errorf("populate root file system for systemd: %w", err)
 	}
-	script := "GROUP=" + s.cgroup + "\nFRESH='" + fresh + "'\n" + bootScript
+	script := "GROUP=" + s.cgroup + "\nFRESH='" + emptyDirs + "'\n" + bootScript
 	if err := s.start(root, script, Options{Hostname: "mx1.example.org"}); err != nil {
 		return nil, fmt.Errorf("start systemd: %w", err)
 	}
@@ -161,7 +163,7 @@ func (s *Systemd) writeUpperLayer(o SystemdOptions) error {
 	}
 	maps.Copy(files, o.Files)
 
-	put := func(name string, text []byte, mode os.FileMode) error {
+	writeFile := func(name string, text []byte, mode os.FileMode) error {
 		path := s.path("upper" + name)
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 			return err
@@ -173,7 +175,7 @@ func (s *Systemd) writeUpperLayer(o SystemdOptions) error {
 		if strings.HasPrefix(files[name], "#!") {
 			mode = 0o755
 		}
-		if err := put(name, []byte(files[name]), mode); err != nil {
+		if err := writeFile(name, []byte(files[name]), mode); err != nil {
 			return err
 		}
 	}
@@ -182,7 +184,7 @@ func (s *Systemd) writeUpperLayer(o SystemdOptions) error {
 		if err != nil {
 			return err
 		}
-		if err := put(name, program, 0o755); err != nil {
+		if err := writeFile(name, program, 0o755); err != nil {
 			return err
 		}
 	}
@@ -209,6 +211,7 @@ func removeCgroups(name string) error {
 		return err
 	}
 
+	// The line of the unified hierarchy looks like "0::/user.slice".
 	ownGroup := ""
 	for line := range strings.Lines(string(self)) {
 		if path, ok := strings.CutPrefix(strings.TrimSpace(line), "0::"); ok {
@@ -226,6 +229,7 @@ func removeCgroups(name string) error {
 	}
 	defer unix.Unmount(dir, unix.MNT_DETACH)
 
+	// A cgroup can be removed only after its children, so list the tree and remove it in reverse order.
 	var dirs []string
 	top := filepath.Join(dir, ownGroup, name)
 	_ = filepath.WalkDir(top, func(path string, d os.DirEntry, err error) error {

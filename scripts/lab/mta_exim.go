@@ -1,0 +1,125 @@
+//go:build linux
+
+package lab
+
+import (
+	"fmt"
+	"strings"
+)
+
+// eximRecipe tells StartDaemon how to run Exim in a private root file system. The generated files replace /etc/exim4.
+// Exim accepts mail for the users of example.org, and delivers it to Maildirs.
+var eximRecipe = daemonRecipe{
+	displayName: "Exim",
+	packageName: "exim4-daemon-light",
+	bindMounts:  []string{"conf:etc/exim4", "log:var/log", "mail:var/vmail"},
+	configFiles: eximFiles,
+	logFile:     "log/exim/mainlog",
+	startScript: `
+		install -d -o Debian-exim -g Debian-exim -m 755 /var/log/exim
+		install -d -o vmail -g vmail -m 700 /var/vmail
+		exec /usr/sbin/exim4 -bdf -q30m`,
+}
+
+// eximFiles returns the configuration files for Exim. o.Extra has options for the main section, optionally followed by
+// the line "begin acl" and ACLs. If it defines acl_check_rcpt, that replaces the default.
+func eximFiles(o Options) (map[string]string, error) {
+	log := "log_file_path = /var/log/exim/%slog"
+	if o.Syslog != "" {
+		log = "log_file_path = syslog"
+	}
+
+	main, acl, _ := strings.Cut(o.Extra, "\nbegin acl\n")
+	if !strings.Contains(main, "host_lookup =") { // Exim rejects an option that is set twice
+		main = "host_lookup =\n" + main
+	}
+	if !strings.Contains(acl, "acl_check_rcpt:") {
+		// These are the rules from Exim's example configuration, without those that query DNS.
+		acl += `
+acl_check_rcpt:
+  accept  hosts = :
+  deny    message = Restricted characters in address
+          domains = +local_domains
+          local_parts = ^[.] : ^.*[@%!/|]
+  accept  authenticated = *
+  require message = relay not permitted
+          domains = +local_domains
+  require verify = recipient
+  accept
+`
+	}
+	acl += `
+acl_lab_connect:
+  accept  hosts = ` + GreetDelay4.String() + `
+          delay = 1s
+  accept
+`
+
+	tls := "tls_advertise_hosts ="
+	var cert, key string
+	if o.TLS {
+		var err error
+		cert, key, err = selfSignedCert(o.Hostname)
+		if err != nil {
+			return nil, err
+		}
+		tls = "tls_certificate = /etc/exim4/mx.pem"
+	}
+
+	return map[string]string{
+		"conf/mx.pem": cert + key,
+		"conf/users":  formatLocalParts(o, "%[1]s: %[1]s\n"),
+		"conf/exim4.conf": `primary_hostname = ` + o.Hostname + `
+domainlist local_domains = example.org
+acl_smtp_rcpt = acl_check_rcpt
+acl_smtp_connect = acl_lab_connect
+daemon_smtp_ports = 25 : 587
+rfc1413_hosts =
+` + tls + `
+never_users = root
+ignore_bounce_errors_after = 0s
+` + log + "\n" + main + `
+begin acl
+` + acl + `
+begin routers
+local:
+  driver = accept
+  domains = +local_domains
+  local_parts = lsearch;/etc/exim4/users
+  transport = mailbox
+
+begin transports
+mailbox:
+  driver = appendfile
+  directory = /var/vmail/$local_part_data@example.org/Maildir
+  maildir_format
+  user = vmail
+
+begin retry
+*  *  F,2h,15m
+
+begin authenticators
+plain_server:
+  driver = plaintext
+  public_name = PLAIN
+  server_prompts = :
+  server_condition = ${if and{{eq{$auth3}{` + o.Password + `}}{match{$auth2}{\N^user[0-9]+@example\.org$\N}}}}
+  server_set_id = $auth2
+login_server:
+  driver = plaintext
+  public_name = LOGIN
+  server_prompts = Username:: : Password::
+  server_condition = ${if and{{eq{$auth2}{` + o.Password + `}}{match{$auth1}{\N^user[0-9]+@example\.org$\N}}}}
+  server_set_id = $auth1
+`}, nil
+}
+
+// formatLocalParts is like formatRecipients, but formats only the local parts: user1, user2 and so on.
+func formatLocalParts(o Options, format string) string {
+	var b strings.Builder
+	for i := range o.Recipients {
+		name, _, _ := strings.Cut(userAddress(i+1), "@")
+		fmt.Fprintf(&b, format, name)
+	}
+	return b.String()
+}
