@@ -17,6 +17,7 @@ type cpioWriter struct {
 
 func newCPIOWriter(w io.Writer) *cpioWriter { return &cpioWriter{w: w} }
 
+// These are the file types in the mode field, as in inode(7).
 const (
 	modeDir  = 0o040000
 	modeFile = 0o100000
@@ -46,7 +47,7 @@ func (c *cpioWriter) writeEntry(name string, mode int, body []byte) {
 }
 
 // pad writes the padding that aligns a header or body of n bytes to a multiple of four.
-func (c *cpioWriter) pad(n int) { c.write(make([]byte, -n&3)) }
+func (c *cpioWriter) pad(n int) { c.write(make([]byte, (4-n%4)%4)) }
 
 func (c *cpioWriter) write(b []byte) {
 	if c.err == nil {

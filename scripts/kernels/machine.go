@@ -39,6 +39,9 @@ const doneMarker = "mxshield-kernels: done"
 // initScript is the init process of the virtual machine. It mounts the file systems first, because a program that uses
 // BPF checks for them only once and caches the result. The console and the test output use separate serial ports, so
 // that kernel messages do not interleave with test results.
+//
+// It is a format string. The arguments are the serial port for the output, the timeout, the -test.run flag and
+// doneMarker.
 const initScript = `#!/bin/sh
 export PATH=/bin HOME=/ TMPDIR=/tmp MXSHIELD_TEST_CARDS=1 MXSHIELD_TEST_PROGRAMS=/tests
 export MXSHIELD_TEST_STRICT=1 MXSHIELD_TEST_SLOW=1
@@ -67,7 +70,8 @@ sleep 1
 poweroff -f
 `
 
-// buildInitramfs writes the initramfs and returns the kernel version.
+// buildInitramfs writes the initramfs for the kernel in the root file system root, and returns the kernel version. It
+// also sets m.kernelPath, so it must be called before run.
 func (m *virtualMachine) buildInitramfs(root string) (version string, err error) {
 	dirs, err := filepath.Glob(filepath.Join(root, "usr/lib/modules/*"))
 	if err != nil || len(dirs) != 1 {
@@ -90,6 +94,7 @@ func (m *virtualMachine) buildInitramfs(root string) (version string, err error)
 	}
 	defer file.Close()
 
+	// BusyBox provides the shell and all commands of initScript.
 	archive := newCPIOWriter(file)
 	for _, dir := range []string{"bin", "dev", "proc", "sys", "tmp", "run", "etc", "tests", "lib"} {
 		archive.addDir(dir)
@@ -103,6 +108,7 @@ func (m *virtualMachine) buildInitramfs(root string) (version string, err error)
 	archive.addFile("etc/passwd", 0o644, []byte("root:x:0:0:root:/:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n"))
 	archive.addFile("etc/group", 0o644, []byte("root:x:0:\nnogroup:x:65534:\n"))
 
+	// initScript loads the modules in the order in which /modules lists them.
 	modules, err := readRequiredModules(dirs[0])
 	if err != nil {
 		return version, err
@@ -127,11 +133,11 @@ func (m *virtualMachine) buildInitramfs(root string) (version string, err error)
 		archive.addFile("tests/"+binary.Name(), 0o755, body)
 	}
 
-	match := ""
+	runFlag := ""
 	if m.runPattern != "" {
-		match = "'-test.run=" + strings.ReplaceAll(m.runPattern, "'", `'\''`) + "'"
+		runFlag = "'-test.run=" + strings.ReplaceAll(m.runPattern, "'", `'\''`) + "'"
 	}
-	archive.addFile("init", 0o755, fmt.Appendf(nil, initScript, m.arch.outputTTY, m.timeout, match, doneMarker))
+	archive.addFile("init", 0o755, fmt.Appendf(nil, initScript, m.arch.outputTTY, m.timeout, runFlag, doneMarker))
 	archive.writeTrailer()
 	return version, archive.err
 }
@@ -143,7 +149,8 @@ func (m *virtualMachine) run(ctx context.Context) (results []testResult, err err
 	ctx, cancel := context.WithTimeout(ctx, m.timeout)
 	defer cancel()
 
-	for range 3 {
+	const maxBoots = 3
+	for range maxBoots {
 		var started bool
 		results, started, err = m.runOnce(ctx)
 		if err == nil || started || ctx.Err() != nil {
@@ -202,7 +209,7 @@ func (m *virtualMachine) runOnce(ctx context.Context) (results []testResult, sta
 	if err := cmd.Start(); err != nil {
 		return nil, false, err
 	}
-	pipeWriter.Close()
+	pipeWriter.Close() // so that the pipe reaches its end when QEMU exits
 
 	var output io.Writer = log
 	if m.verbose {
@@ -245,37 +252,46 @@ var resultLine = regexp.MustCompile(`^--- (PASS|FAIL|SKIP): (\S+)`)
 
 // parseTestOutput parses the machine's test output. started reports whether the tests began, and done whether all of
 // them ran to completion. A test binary that exits with an error but no failed test (a crash) counts as one failure.
+//
+// initScript frames the output of each test binary with two lines:
+//
+//	PACKAGE bpf.test
+//	=== RUN   TestA
+//	--- PASS: TestA (0.00s)
+//	EXIT 0
 func parseTestOutput(r io.Reader) (results []testResult, started, done bool) {
 	lines := bufio.NewScanner(r)
 	lines.Buffer(nil, 1<<20)
 	pkg := ""
-	running := ""
-	failures := 0
+	runningTest := ""
+	failuresInPackage := 0
 
 	for lines.Scan() {
 		line := strings.TrimRight(lines.Text(), "\r")
 		if match := resultLine.FindStringSubmatch(line); match != nil {
-			results = append(results, testResult{match[2], testStatus(match[1])})
-			if testStatus(match[1]) == failed {
-				failures++
+			result := testResult{name: match[2], status: testStatus(match[1])}
+			results = append(results, result)
+			if result.status == failed {
+				failuresInPackage++
 			}
-			running = ""
+			runningTest = ""
 		}
 
 		if name, ok := strings.CutPrefix(line, "=== RUN   "); ok && !strings.Contains(name, "/") {
-			running = name
+			runningTest = name
 		}
 		if name, ok := strings.CutPrefix(line, "PACKAGE "); ok {
 			pkg = name
-			failures = 0
+			failuresInPackage = 0
 			started = true
 		}
-		if code, ok := strings.CutPrefix(line, "EXIT "); ok && code != "0" && failures == 0 {
-			results = append(results, testResult{fmt.Sprintf("%s, exit code %s, %s", pkg, code, running), failed})
+		if code, ok := strings.CutPrefix(line, "EXIT "); ok && code != "0" && failuresInPackage == 0 {
+			crash := fmt.Sprintf("%s, exit code %s, %s", pkg, code, runningTest)
+			results = append(results, testResult{name: crash, status: failed})
 		}
 		done = done || line == doneMarker
 	}
 
-	_, _ = io.Copy(io.Discard, r)
+	_, _ = io.Copy(io.Discard, r) // if the scanner has stopped early, QEMU must not block on a full pipe
 	return results, started, done
 }

@@ -67,19 +67,19 @@ func main() {
 }
 
 func run(ctx context.Context) error {
-	var only, match, logDir string
-	var limit time.Duration
+	var kernelList, runPattern, logDir string
+	var timeout time.Duration
 	var verbose bool
-	flag.StringVar(&only, "kernels", "", "comma-separated kernels to test, such as 5.10,arm64 (default: all)")
-	flag.StringVar(&match, "run", "", "run only the tests that match this regular expression, as in go test")
+	flag.StringVar(&kernelList, "kernels", "", "comma-separated kernels to test, such as 5.10,arm64 (default: all)")
+	flag.StringVar(&runPattern, "run", "", "run only the tests that match this regular expression, as in go test")
 	flag.StringVar(&logDir, "log-dir", "bin/kernels", "directory for the logs")
-	flag.DurationVar(&limit, "timeout", time.Hour, "time limit for each kernel")
+	flag.DurationVar(&timeout, "timeout", time.Hour, "time limit for each kernel")
 	flag.BoolVar(&verbose, "v", false, "show the output of the virtual machines")
 	flag.StringVar(&logDir, "keep", logDir, "alias for -log-dir")
-	flag.DurationVar(&limit, "limit", limit, "alias for -timeout")
+	flag.DurationVar(&timeout, "limit", timeout, "alias for -timeout")
 	flag.Parse()
 
-	wanted, err := selectKernels(only)
+	selected, err := selectKernels(kernelList)
 	if err != nil {
 		return err
 	}
@@ -97,8 +97,9 @@ func run(ctx context.Context) error {
 		return err
 	}
 
+	// Build the binaries once for each architecture.
 	binDirs := map[*architecture]string{}
-	for _, k := range wanted {
+	for _, k := range selected {
 		if binDirs[k.arch] == "" {
 			logProgress("building the tests and programs for %s", k.arch.goarch)
 			binDirs[k.arch] = filepath.Join(tmp, k.arch.goarch)
@@ -108,21 +109,21 @@ func run(ctx context.Context) error {
 		}
 	}
 
-	var rows []kernelReport
-	for _, k := range wanted {
+	var reports []kernelReport
+	for _, k := range selected {
 		logProgress("%s: building the virtual machine", k.name)
 		machine := virtualMachine{
 			arch:       k.arch,
 			qemuRoot:   qemuRoot,
 			binDir:     binDirs[k.arch],
-			runPattern: match,
-			timeout:    limit,
+			runPattern: runPattern,
+			timeout:    timeout,
 			logPath:    filepath.Join(logDir, k.name+".log"),
 			initrdPath: filepath.Join(tmp, "initrd"),
 			verbose:    verbose,
 		}
 		report := machine.test(ctx, k)
-		rows = append(rows, report)
+		reports = append(reports, report)
 		if ctx.Err() != nil {
 			break
 		}
@@ -135,8 +136,8 @@ func run(ctx context.Context) error {
 		}
 	}
 
-	fmt.Print(formatSummary(rows))
-	for _, report := range rows {
+	fmt.Print(formatSummary(reports))
+	for _, report := range reports {
 		if report.err != nil || len(report.failedTests()) > 0 {
 			return fmt.Errorf("some tests failed or did not finish; see the logs in %s", logDir)
 		}
@@ -227,6 +228,7 @@ func (r kernelReport) failedTests() []string {
 	return names
 }
 
+// formatSummary returns a Markdown table with a row such as "| 6.1.0 | 120 | 0 | 3 | 24.5 |" for each kernel.
 func formatSummary(rows []kernelReport) string {
 	var b strings.Builder
 	b.WriteString("| kernel | passed | failed | skipped | minutes |\n|---|---|---|---|---|\n")

@@ -43,7 +43,8 @@ func readRequiredModules(dir string) ([]module, error) {
 		return nil, err
 	}
 
-	var all []module
+	// add appends each module after its dependencies. It removes the module from unread, so none is added twice.
+	var ordered []module
 	var add func(names []string) error
 	add = func(names []string) error {
 		for _, name := range names {
@@ -65,7 +66,7 @@ func readRequiredModules(dir string) ([]module, error) {
 			if err := add(depends); err != nil {
 				return err
 			}
-			all = append(all, module{name, body})
+			ordered = append(ordered, module{name, body})
 		}
 		return nil
 	}
@@ -73,7 +74,7 @@ func readRequiredModules(dir string) ([]module, error) {
 	if err := add(requiredModules); err != nil {
 		return nil, err
 	}
-	return all, nil
+	return ordered, nil
 }
 
 // normalizeModuleName replaces hyphens with underscores, which are equivalent in module names.

@@ -31,9 +31,9 @@ func qemuCommand(ctx context.Context, root, emulator string, args []string) (*ex
 // testedNICs lists the devices for TestRealDriversKeepDroppingAfterNICChanges, which refers to them by index.
 var testedNICs = []string{"vmxnet3", "virtio-net-pci", "virtio-net-pci,mrg_rxbuf=off,host_mtu=9000", "igb"}
 
-// nicArgs returns the arguments that add each of testedNICs, and connect it to a peer of its own. The MAC addresses end
-// with the index, and 1 for the tested NIC or 2 for its peer. The machine does not boot from a NIC, so they need no
-// ROM.
+// nicArgs returns the arguments that add each of testedNICs, and connect it through a hub to a second NIC in the same
+// machine, its peer. The MAC address tells a test which is which: for index 3, the tested NIC has 52:54:00:00:03:01 and
+// its peer 52:54:00:00:03:02. The machine does not boot from a NIC, so they need no ROM.
 func nicArgs() (args []string) {
 	for i, tested := range testedNICs {
 		for end, device := range []string{tested, "virtio-net-pci"} {

@@ -18,8 +18,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file connects a virtio NIC to a tap device with offloads, as a hosting provider does. QEMU's hubs, which connect
-// the other NICs, have no offloads.
+// This file gives the virtual machine (the guest) a virtio NIC that is connected to a tap device, as at a hosting
+// provider. A tap device supports offloads, so it can pass large, unsegmented TCP packets to the guest. QEMU's hubs,
+// which connect the other NICs, cannot. A test in the guest downloads data from an HTTP server at the other end.
 
 const (
 	tapNICMAC     = "52:54:00:00:ff:01"
@@ -48,6 +49,7 @@ type tapServer struct {
 // tapData returns an endless stream that is the same for each caller.
 func tapData() io.Reader { return rand.NewChaCha8([32]byte{}) }
 
+// startTapServer creates the namespace and the tap device, and serves requests until close is called.
 func startTapServer() (*tapServer, error) {
 	s := &tapServer{}
 	var listener net.Listener
@@ -69,7 +71,8 @@ func startTapServer() (*tapServer, error) {
 		return nil, fmt.Errorf("create a tap device: %w", err)
 	}
 
-	fd := int(s.tap.Fd()) // a later call could make the descriptor blocking while QEMU uses it
+	// Get the descriptor now, because File.Fd can switch it to blocking mode, which must not happen while QEMU uses it.
+	fd := int(s.tap.Fd())
 	routes := http.NewServeMux()
 	routes.HandleFunc("GET /data", func(w http.ResponseWriter, r *http.Request) {
 		size, _ := strconv.ParseInt(r.FormValue("size"), 10, 64)

@@ -19,6 +19,8 @@ func Commands(app *cli.App) string {
 	return b.String()
 }
 
+// writeCommands writes the sections of the commands and, recursively, of their subcommands. parent is the command line
+// that precedes their names, such as "mxshieldctl".
 func writeCommands(b *strings.Builder, parent string, commands []*cli.Command, globalFlags []cli.Flag) {
 	for _, command := range commands {
 		if command.Hidden {
@@ -62,11 +64,14 @@ func flagTable(flags, omit []cli.Flag) string {
 	return Table([]string{"Flag", "Description"}, rows)
 }
 
-// flagRow returns the synopsis and the description of a flag.
+// flagRow returns the synopsis and the description of a flag, for example:
+//
+//	`--config, -c FILE`
+//	Read the config from `FILE`. Default: `a.yaml`.
 func flagRow(f cli.DocGenerationFlag) []string {
 	var names []string
 	for _, name := range f.Names() {
-		if len(name) > 1 {
+		if len(name) > 1 { // a long name gets a second hyphen
 			name = "-" + name
 		}
 		names = append(names, "-"+name)
@@ -104,7 +109,7 @@ func sentence(s string) string {
 // escapeHTML escapes "<" outside code spans, where Markdown could take it for the start of a tag.
 func escapeHTML(s string) string {
 	parts := strings.Split(s, "`")
-	for i := 0; i < len(parts); i += 2 {
+	for i := 0; i < len(parts); i += 2 { // the parts with odd indexes are code spans
 		parts[i] = strings.ReplaceAll(parts[i], "<", `\<`)
 	}
 	return strings.Join(parts, "`")

@@ -29,6 +29,7 @@ func (h *mailHost) captureTop(ctx context.Context, image string) error {
 	}
 	defer func() { _, _ = tmux("kill-server") }()
 
+	// Let the rates settle.
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
@@ -52,16 +53,18 @@ func terminalHTML(screen string) string {
 	b.WriteString(`<meta charset="utf-8"><body style="margin:14px;background:#1d1f21;color:#ddd">`)
 	b.WriteString(`<pre style="font:14px/18px 'DejaVu Sans Mono',monospace"><span>`)
 
+	// An escape sequence such as ESC[1m sets the attributes of the text after it. Each part but the first thus begins
+	// with the attributes and an "m".
 	for i, part := range strings.Split(screen, "\x1b[") {
 		if i > 0 {
 			var attributes string
 			attributes, part, _ = strings.Cut(part, "m")
 			switch strings.TrimPrefix(attributes, "0;") {
-			case "1":
+			case "1": // bold
 				b.WriteString(`</span><span style="font-weight:bold;color:#fff">`)
-			case "7":
+			case "7": // reverse video
 				b.WriteString(`</span><span style="background:#ddd;color:#1d1f21">`)
-			case "0":
+			case "0": // normal
 				b.WriteString(`</span><span>`)
 			}
 		}
@@ -70,6 +73,7 @@ func terminalHTML(screen string) string {
 	return b.String()
 }
 
+// captureHelpdeskPage renders the page on which the helpdesk looks up the blocked client.
 func (h *mailHost) captureHelpdeskPage(ctx context.Context, image string) error {
 	base, err := h.serveWebPage(ctx, "helpdesk.sock")
 	if err != nil {
@@ -78,6 +82,7 @@ func (h *mailHost) captureHelpdeskPage(ctx context.Context, image string) error 
 	return h.screenshot(base+"?q="+featuredClient.String(), image, 900, 880)
 }
 
+// captureSelfServicePage renders the page that explains the block to the blocked sender.
 func (h *mailHost) captureSelfServicePage(ctx context.Context, image string) error {
 	base, err := h.serveWebPage(ctx, "self-service.sock", "--senders")
 	if err != nil {

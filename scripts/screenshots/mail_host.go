@@ -128,14 +128,14 @@ blocked_page: https://mx1.example.org/blocked/
 // attack gets clients blocked for several causes and returns when all are blocked. The clients keep sending SYNs until
 // ctx ends.
 func (h *mailHost) attack(ctx context.Context) error {
-	net := h.topology.Net
-	lab.SendLegitimateMail(ctx, net, lab.Legitimate4, smtpAddr, lab.LegitimateOptions{Messages: 20})
+	clients := h.topology.Net
+	lab.SendLegitimateMail(ctx, clients, lab.Legitimate4, smtpAddr, lab.LegitimateOptions{Messages: 20})
 
-	dictionary := func(a netip.Addr) { lab.RunDictionaryAttack(ctx, net, a, smtpAddr, lab.DictionaryOptions{}) }
+	dictionary := func(a netip.Addr) { lab.RunDictionaryAttack(ctx, clients, a, smtpAddr, lab.DictionaryOptions{}) }
 	bruteForce := func(a netip.Addr) {
-		lab.RunSASLBruteForce(ctx, net, a, submissionAddr, lab.SASLOptions{Attempts: 30})
+		lab.RunSASLBruteForce(ctx, clients, a, submissionAddr, lab.SASLOptions{Attempts: 30})
 	}
-	relayProbe := func(a netip.Addr) { lab.RelayProbe(ctx, net, a, smtpAddr, lab.RelayOptions{Attempts: 10}) }
+	relayProbe := func(a netip.Addr) { lab.RelayProbe(ctx, clients, a, smtpAddr, lab.RelayOptions{Attempts: 10}) }
 
 	for i, attacker := range []struct {
 		client string
@@ -148,6 +148,8 @@ func (h *mailHost) attack(ctx context.Context) error {
 		{"198.18.201.17", bruteForce},
 	} {
 		client := netip.MustParseAddr(attacker.client)
+
+		// Repeat the attack until the client is blocked, which is when it has a self-service page.
 		err := waitUntil(ctx, func() error {
 			attacker.attack(client)
 			_, err := h.selfServiceURL(ctx, client)
@@ -157,8 +159,9 @@ func (h *mailHost) attack(ctx context.Context) error {
 			return err
 		}
 
+		// Give each client a different rate of dropped packets for top to show.
 		packetsPerSecond := 1200 / (i + 1)
-		go func() { _, _ = net.SendSpoofedSYNs(ctx, netip.PrefixFrom(client, 32), smtpAddr, packetsPerSecond) }()
+		go func() { _, _ = clients.SendSpoofedSYNs(ctx, netip.PrefixFrom(client, 32), smtpAddr, packetsPerSecond) }()
 	}
 	return nil
 }

@@ -14,6 +14,7 @@ import (
 // The probes try the operations, because user namespaces, seccomp and security modules can deny them to a process that
 // has the capabilities.
 
+// probeRoot checks the Root requirement. It tries to give a file to another user.
 func probeRoot() error {
 	if os.Geteuid() != 0 {
 		return errors.New("the user is not root")
@@ -35,6 +36,7 @@ func probeRoot() error {
 	return file.Chown(nobody, nobody)
 }
 
+// probeKernel checks the Kernel requirement. It tries to create a BPF map, namespaces and mounts.
 func probeKernel() error {
 	if err := Root.probe(); err != nil {
 		return err
@@ -61,6 +63,7 @@ func probeKernel() error {
 	return onDisposableThread(probeNamespaces)
 }
 
+// probeNamespaces moves the calling thread into new namespaces for good, so call it through onDisposableThread.
 func probeNamespaces() error {
 	if err := unix.Unshare(unix.CLONE_NEWNET | unix.CLONE_NEWNS); err != nil {
 		return fmt.Errorf("create namespaces: %w", err)
@@ -78,8 +81,11 @@ func probeNamespaces() error {
 	return nil
 }
 
-// onDisposableThread calls f on a thread that exits afterwards. That excludes the main thread, which never exits, and
-// whose namespaces /proc/self shows.
+// onDisposableThread calls f on a thread that exits afterwards, so that f may change the thread's namespaces. The
+// runtime ends a thread whose goroutine exits while locked to it.
+//
+// The main thread is an exception: it never exits, and /proc/self shows its namespaces. If the goroutine happens to run
+// there, it keeps that thread occupied and tries again, which then gets another thread.
 func onDisposableThread(f func() error) error {
 	result := make(chan error)
 	go func() {
@@ -95,8 +101,9 @@ func onDisposableThread(f func() error) error {
 	return <-result
 }
 
+// checkCapabilities returns an error unless the process has all of the wanted capabilities.
 func checkCapabilities(wanted ...int) error {
-	var sets [2]unix.CapUserData
+	var sets [2]unix.CapUserData // each has the bits of 32 capabilities
 	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 	if err := unix.Capget(&header, &sets[0]); err != nil {
 		return fmt.Errorf("capget: %w", err)

@@ -16,6 +16,10 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
+// This file measures whether mxshield harms a server that is merely busy. Many legitimate senders flush their queues at
+// once, as after an outage, and some slow users submit mail meanwhile. The load can resemble a connection flood. The
+// result shows whether mail was delayed, duplicated or lost.
+
 const (
 	busyTimeout = 75 * time.Second // for the first attempts of the queues, and for all attempts of the users
 	userPause   = 15 * time.Second
@@ -110,8 +114,8 @@ func (r *rig) runUsers(ctx context.Context) int {
 	return int(firstAttempts.Load())
 }
 
-// sendAsUser submits a message on port 587 after three pauses. A user with an even number logs in at once and keeps the
-// connection open with NOOP. The others type slowly.
+// sendAsUser submits a message on port 587 as user n, in a session that has three pauses. A user with an even number
+// logs in at once, and keeps the connection open with NOOP. The others pause before each command, as if typing.
 func (r *rig) sendAsUser(ctx context.Context, n int) error {
 	source := netip.AddrFrom4([4]byte{198, 18, byte(n), 1}) // the router has this /16
 	conn, err := r.topology.Net.Dial(ctx, source, netip.AddrPortFrom(lab.MX4, 587))

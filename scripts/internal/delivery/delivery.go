@@ -3,6 +3,10 @@
 // Package delivery lets a real mail server send its queue to a site in the lab, and reports what became of each
 // recipient. Copies are counted in the mailboxes, and the state of the queue comes from the sender's log. The delivery
 // benchmark and the end-to-end tests use it.
+//
+// The question is whether a block loses or duplicates legitimate mail. In a typical Situation, a mailing list writes to
+// 20 stale (deleted) and 3 valid recipients. The rejections get the sender blocked. Later, the agent admits it for a
+// trial, a limited chance to deliver mail during the block. Each valid recipient must then get exactly one copy.
 package delivery
 
 import (
@@ -42,6 +46,7 @@ type Job struct {
 	Scale int
 }
 
+// scaled shortens a real interval by the time scale of the job, but not below one second.
 func (j Job) scaled(d time.Duration) time.Duration { return max(d/time.Duration(j.Scale), time.Second) }
 
 // An Outcome is what became of a recipient.
@@ -122,6 +127,7 @@ func (j Job) Run(ctx context.Context, l *lab.Lab) (result Result, err error) {
 
 func (r *rig) path(host, name string) string { return filepath.Join(r.lab.Dir(), host, name) }
 
+// start creates the network, and starts the DNS server, the mail servers and the agents.
 func (r *rig) start(ctx context.Context) error {
 	if err := r.createNetwork(); err != nil {
 		return err
@@ -189,7 +195,8 @@ func (r *rig) prepareAgents(ctx context.Context) error {
 		tryUnknownRecipients(ctx, r.topology.Net, lab.Legitimate4, netip.AddrPortFrom(lab.MXAddr4(1), 25), 1)
 	}
 	if r.BlockedBefore {
-		tryUnknownRecipients(ctx, r.senderHost, r.senderAddr(), r.mxAddr(0), 13)
+		const enoughForBlock = 13
+		tryUnknownRecipients(ctx, r.senderHost, r.senderAddr(), r.mxAddr(0), enoughForBlock)
 	}
 
 	return harness.Await(ctx, "the agent has the sender's history", func() error {
@@ -233,7 +240,8 @@ func (r *rig) measure(ctx context.Context) (Result, error) {
 		// The first ten seconds are for postscreen and the error delay, which are not scaled.
 		if needsFollowUp && time.Since(start) > 10*time.Second {
 			needsFollowUp = false
-			if err := r.submit(ctx, addresses("user", r.Valid+1)[r.Valid:]); err != nil {
+			nextUser := addresses("user", r.Valid+1)[r.Valid:]
+			if err := r.submit(ctx, nextUser); err != nil {
 				return result, err
 			}
 		}
@@ -249,6 +257,7 @@ func (r *rig) measure(ctx context.Context) (Result, error) {
 	return result, ctx.Err()
 }
 
+// isPending reports whether an outcome may still change. A message that appears lost may be on its way to the mailbox.
 func (r *rig) isPending(result Result) bool {
 	for recipient, outcome := range result.Outcomes {
 		isUnexpectedlyQueued := outcome == Queued && r.Expected(recipient) != Queued
@@ -271,9 +280,11 @@ func (r *rig) restartAgents(ctx context.Context) error {
 	return nil
 }
 
-// update reads the mailboxes and the logs into the result.
+// update reads the mailboxes and the logs into the result. It stops counting trials once every valid recipient has a
+// copy, because later trials delay no mail.
 func (r *rig) update(result *Result) {
-	if len(result.Delays) < len(r.submitted)-r.Stale {
+	validCount := len(r.submitted) - r.Stale
+	if len(result.Delays) < validCount {
 		result.Trials = r.countLogged(trialMessage)
 	}
 	result.Blocked = r.countLogged(blockMessage) > 0
@@ -295,7 +306,7 @@ func outcomeOf(status string, copies int) Outcome {
 	switch {
 	case copies > 1:
 		return Duplicated
-	case status == "":
+	case status == "": // the sender has not finished with this recipient
 		return Queued
 	case slices.Contains(bounceStatuses, status):
 		return Bounced

@@ -55,7 +55,10 @@ func (r *rig) createNetwork() (err error) {
 	}
 
 	router := r.topology.Net
-	route := func(p netip.Prefix) error {
+
+	// addSubnet gives the sender the address in p, and a default route through the router, which takes the address
+	// before it.
+	addSubnet := func(p netip.Prefix) error {
 		gateway := p.Addr().Prev()
 		return errors.Join(
 			router.AddAddr("sender", netip.PrefixFrom(gateway, p.Bits())),
@@ -65,8 +68,8 @@ func (r *rig) createNetwork() (err error) {
 	}
 	return errors.Join(
 		r.lab.Link(r.senderHost, "eth0", router, "sender"),
-		route(sender4),
-		route(sender6),
+		addSubnet(sender4),
+		addSubnet(sender6),
 		router.Sysctl("net/ipv4/ip_forward", "1"),
 		router.Sysctl("net/ipv6/conf/all/forwarding", "1"),
 	)
@@ -78,6 +81,13 @@ func (r *rig) serveDNS(ctx context.Context) error {
 	if r.IPv6 {
 		addrType = "AAAA"
 	}
+
+	// Write the records as a zone file, such as:
+	//
+	//	2.100.51.198.in-addr.arpa. PTR mail.example.net
+	//	mail.example.net A 198.51.100.2
+	//	example.org MX 10 mx1.example.org
+	//	mx1.example.org A 192.0.2.25
 	reverse, _ := dns.ReverseAddr(r.senderAddr().String())
 	zone := fmt.Sprintf("%s PTR %s\n%[2]s %s %s\n", reverse, senderName, addrType, r.senderAddr())
 	for i := range r.topology.MX {
@@ -98,6 +108,7 @@ func (r *rig) serveDNS(ctx context.Context) error {
 		records[name] = append(records[name], record)
 	}
 
+	// An unknown name gets NXDOMAIN. A known name without a record of the requested type gets an empty answer.
 	handler := func(w dns.ResponseWriter, query *dns.Msg) {
 		reply := new(dns.Msg).SetRcode(query, dns.RcodeNameError)
 		reply.RecursionAvailable = true

@@ -18,7 +18,11 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// eximReceiver takes the hosts that are offered CHUNKING, and harness.PolicyAddr.
+// This file starts the receiving side of a delivery test. Each MX host runs Postfix or Exim, a policy service that
+// greylists and imitates a slow content filter, and optionally the mxshield agent.
+
+// eximReceiver is the format of the extra configuration of a receiving Exim, which asks the policy service about each
+// recipient. Its arguments are the hosts that are offered CHUNKING, and harness.PolicyAddr.
 const eximReceiver = `host_lookup = *
 chunking_advertise_hosts = %s
 ` + harness.EximFilter + `
@@ -29,6 +33,7 @@ acl_check_rcpt:
   accept
 `
 
+// receiverOptions returns the configuration of the mail server on MX host i.
 func (s Situation) receiverOptions(i int) lab.Options {
 	options := lab.Options{Hostname: mxName(i), TLS: s.TLS, Postscreen: s.Postscreen}
 	if s.IsBusy() {
@@ -83,7 +88,8 @@ func (r *rig) startMX(ctx context.Context, i int, clusterKey string) error {
 	config := ""
 	keyPath := filepath.Join(agent.Dir, "cluster.key")
 	if r.TwoMX {
-		config = fmt.Sprintf("cluster: {name: %s, peers: [%s], key_file: %s}\n", host.Name(), lab.MXAddr4(1-i), keyPath)
+		otherMX := lab.MXAddr4(1 - i)
+		config = fmt.Sprintf("cluster: {name: %s, peers: [%s], key_file: %s}\n", host.Name(), otherMX, keyPath)
 	}
 	err = errors.Join(
 		agent.Configure(receiver.LogPath(), lab.Router4.String(), config),
@@ -106,7 +112,8 @@ func (r *rig) startMX(ctx context.Context, i int, clusterKey string) error {
 	})
 }
 
-// history returns a mail log of nine days, so that the rules for a new installation do not apply.
+// history returns a mail log with one message on each of the last nine days, so that the agent's rules for a new
+// installation do not apply. If the sender is to be known, the message of a week ago is from its address.
 func (s Situation) history(now time.Time) string {
 	var log strings.Builder
 	for age := 9; age > 0; age-- {
@@ -119,13 +126,15 @@ func (s Situation) history(now time.Time) string {
 	return log.String()
 }
 
-// isGreylisted reports whether Postgrey's default delay has yet to pass since the first attempt for a valid recipient.
+// isGreylisted reports whether a valid recipient must still be deferred. The first call for a recipient starts
+// Postgrey's default delay of five minutes, which is scaled like the retries.
 func (r *rig) isGreylisted(recipient string) bool {
 	first, _ := r.firstAttempts.LoadOrStore(recipient, time.Now())
 	return r.Greylisting && isValid(recipient) && time.Since(first.(time.Time)) < r.scaled(5*time.Minute)
 }
 
-// tryUnknownRecipients tries n unknown recipients in one connection. A second connection could start a trial.
+// tryUnknownRecipients tries n unknown recipients. It uses only one connection, because once the client is blocked, the
+// agent could admit a second one as a trial.
 func tryUnknownRecipients(ctx context.Context, from *lab.Host, source netip.Addr, to netip.AddrPort, n int) {
 	commands := []string{"EHLO " + senderName, "MAIL FROM:<earlier@example.net>"}
 	for _, address := range addresses("unknown", n) {

@@ -14,8 +14,12 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// eximSender has the routing and the retry rule of Exim's default configuration. The arguments are the times of the
-// rule.
+// This file runs the sending mail server of a delivery test: Postfix, Exim or OpenSMTPD. Their real retry intervals are
+// minutes to hours, so a job divides them by its Scale. Where a server has no setting for that, runQueue starts the
+// retries with commands. The server's log shows when it has finished with a recipient.
+
+// eximSender is the format of a sending Exim's configuration, with the routing and the retry rule of Exim's default.
+// The arguments are the five times in that rule, which is "F,2h,15m; G,16h,1h,1.5; F,4d,6h" without scaling.
 const eximSender = `primary_hostname = ` + senderName + `
 daemon_smtp_ports = 25 : 587
 log_file_path = /var/log/exim/%%slog
@@ -51,30 +55,6 @@ match for any action send
 // openSMTPDRetry resumes the routes that OpenSMTPD has suspended after a failure, and retries all mail.
 const openSMTPDRetry = `smtpctl show routes | while IFS=. read -r id rest; do smtpctl resume route "$id"; done
 smtpctl schedule all`
-
-// finalStatusLines matches the log line with which each sender removes a recipient from its queue.
-var finalStatusLines = map[string]*regexp.Regexp{
-	Postfix:   regexp.MustCompile(` to=<(?P<to>\S+)>.* status=(?P<status>sent|bounced)`),
-	Exim:      regexp.MustCompile(` (?P<status>=>|->|\*\*) (?P<to>[\w@.]+)`),
-	OpenSMTPD: regexp.MustCompile(` to=<(?P<to>\S+)>.* result="(?P<status>Ok|PermFail)"`),
-}
-
-var bounceStatuses = []string{"bounced", "**", "PermFail"}
-
-// readSenderLog adds the new lines of the sender's log to r.finished.
-func (r *rig) readSenderLog() {
-	log, _ := os.ReadFile(r.sender.LogPath())
-	end := bytes.LastIndexByte(log, '\n') + 1
-	if end <= r.senderLogRead {
-		return
-	}
-
-	pattern := finalStatusLines[r.Sender]
-	for _, match := range pattern.FindAllStringSubmatch(string(log[r.senderLogRead:end]), -1) {
-		r.finished[match[pattern.SubexpIndex("to")]] = match[pattern.SubexpIndex("status")]
-	}
-	r.senderLogRead = end
-}
 
 // startSender starts the sending server, with its stock retry intervals divided by the scale. It discards its bounces.
 func (r *rig) startSender(ctx context.Context) (err error) {
@@ -144,4 +124,29 @@ func (r *rig) submit(ctx context.Context, messages ...[]string) error {
 		commands = append(commands, "DATA", "From: news@example.net\r\nSubject: News\r\n\r\nHello.\r\n.")
 	}
 	return harness.Submit(ctx, r.senderHost, commands)
+}
+
+// finalStatusLines matches the log line with which each sender removes a recipient from its queue.
+var finalStatusLines = map[string]*regexp.Regexp{
+	Postfix:   regexp.MustCompile(` to=<(?P<to>\S+)>.* status=(?P<status>sent|bounced)`),
+	Exim:      regexp.MustCompile(` (?P<status>=>|->|\*\*) (?P<to>[\w@.]+)`),
+	OpenSMTPD: regexp.MustCompile(` to=<(?P<to>\S+)>.* result="(?P<status>Ok|PermFail)"`),
+}
+
+// bounceStatuses are the statuses in finalStatusLines that mean a bounce, for Postfix, Exim and OpenSMTPD.
+var bounceStatuses = []string{"bounced", "**", "PermFail"}
+
+// readSenderLog adds the new lines of the sender's log to r.finished.
+func (r *rig) readSenderLog() {
+	log, _ := os.ReadFile(r.sender.LogPath())
+	end := bytes.LastIndexByte(log, '\n') + 1 // the last line may be incomplete
+	if end <= r.senderLogRead {
+		return
+	}
+
+	pattern := finalStatusLines[r.Sender]
+	for _, match := range pattern.FindAllStringSubmatch(string(log[r.senderLogRead:end]), -1) {
+		r.finished[match[pattern.SubexpIndex("to")]] = match[pattern.SubexpIndex("status")]
+	}
+	r.senderLogRead = end
 }

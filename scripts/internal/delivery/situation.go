@@ -34,7 +34,9 @@ const (
 	StaleCc     Layout = "in messages with a stale Cc" // needs as many stale recipients as valid ones
 )
 
-// A Situation describes a sender, its mail and the receiving site.
+// A Situation describes a sender, its mail and the receiving site. The sender is legitimate, but writes to so many
+// stale (deleted) mailboxes that the site's agent may block it. The other fields vary the conditions under which the
+// mail for the valid recipients must still arrive exactly once.
 type Situation struct {
 	Sender, Receiver string
 
@@ -63,7 +65,8 @@ type Situation struct {
 	Users        int             // slow clients on port 587 during a backlog
 }
 
-// Choose returns situation n of a seed. Any six consecutive situations have all pairs of sender and receiver.
+// Choose returns situation n of a seed. Any six consecutive situations have all pairs of sender and receiver. The other
+// fields are random.
 func Choose(seed uint64, n int) Situation {
 	r := rand.New(rand.NewPCG(seed, uint64(n)))
 	oneIn := func(n int) bool { return r.IntN(n) == 0 }
@@ -92,11 +95,12 @@ func Choose(seed uint64, n int) Situation {
 		s.RestartAt = []string{blockMessage, trialMessage}[r.IntN(2)]
 	}
 
+	// Adjust the numbers of recipients, so that the sender is blocked with each layout.
 	switch s.Layout {
 	case OneMessage:
 		s.Stale = 12 + r.IntN(7-s.Valid) // Postfix disconnects after 20 errors, also without mxshield
 	case Interleaved:
-		s.Valid = s.Stale / 7 // the credit for more would prevent the block
+		s.Valid = s.Stale / 7 // accepted mail lowers the score, so more of it would prevent the block
 	case StaleCc:
 		s.Stale = s.Valid
 		s.BlockedBefore = true // such mail causes no block
@@ -104,7 +108,8 @@ func Choose(seed uint64, n int) Situation {
 	return s
 }
 
-// String describes the situation in one line.
+// String describes the situation in one line, such as "Exim to Postfix, 14 stale and 3 valid in one message,
+// greylisting, IPv6".
 func (s Situation) String() string {
 	text := fmt.Sprintf("%s to %s, %d stale and %d valid %s", s.Sender, s.Receiver, s.Stale, s.Valid, s.Layout)
 	if s.IsBusy() {
@@ -144,7 +149,7 @@ func (s Situation) messages() [][]string {
 	switch s.Layout {
 	case OneMessage:
 		perMessage = len(all)
-	case Interleaved:
+	case Interleaved: // an equal share of the stale recipients precedes each valid one
 		all = nil
 		for i, address := range valid {
 			all = append(all, stale[i*s.Stale/s.Valid:(i+1)*s.Stale/s.Valid]...)
@@ -160,6 +165,7 @@ func (s Situation) messages() [][]string {
 	return slices.Collect(slices.Chunk(all, perMessage))
 }
 
+// addresses returns n addresses, such as user1@example.org and user2@example.org for the prefix "user".
 func addresses(prefix string, n int) []string {
 	var list []string
 	for i := range n {

@@ -28,7 +28,8 @@ type Agent struct {
 	cmd *exec.Cmd
 }
 
-// Configure creates the agent's directory and a config that has the defaults, apart from paths and the arguments.
+// Configure creates the agent's directory, a private BPF file system and a config file. The config makes the agent read
+// mailLog and query the DNS server resolver. extra is appended to it as YAML, and all other keys keep their defaults.
 func (a *Agent) Configure(mailLog, resolver, extra string) error {
 	bpfDir := filepath.Join(a.Dir, "bpf")
 	if err := os.MkdirAll(bpfDir, 0o700); err != nil {
@@ -79,7 +80,8 @@ func (a *Agent) Start(ctx context.Context, check func(control.Status) error) err
 	})
 	if err != nil {
 		text, _ := os.ReadFile(a.LogPath())
-		return fmt.Errorf("%w; its log ends with %q", err, text[max(0, len(text)-500):])
+		tail := text[max(0, len(text)-500):]
+		return fmt.Errorf("%w; its log ends with %q", err, tail)
 	}
 	return nil
 }

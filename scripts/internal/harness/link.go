@@ -20,8 +20,10 @@ import (
 // linkQueueLength is the number of packets that a delayed link holds in each direction.
 const linkQueueLength = 10_000
 
-// linkWithDelay connects a host, which owns an IPv4 prefix, to a router until ctx ends. The packets pass through this
-// process, because not every kernel has netem.
+// linkWithDelay connects a host, which owns an IPv4 prefix, to a router until ctx ends. The link has the round-trip
+// time rtt. Not every kernel has netem, so each end is a TUN device, and this process delays the packets between them:
+//
+//	host -- TUN -- relayPackets -- TUN -- router
 func linkWithDelay(ctx context.Context, host, router *lab.Host, prefix netip.Prefix, rtt time.Duration) error {
 	hostEnd, hostErr := openTUN(ctx, host, "eth0")
 	routerEnd, routerErr := openTUN(ctx, router, host.Name())
@@ -65,20 +67,21 @@ func openTUN(ctx context.Context, h *lab.Host, name string) (*os.File, error) {
 // relayPackets copies each packet after a delay, until from is closed.
 func relayPackets(from, to *os.File, delay time.Duration) {
 	type packet struct {
-		data []byte
-		due  time.Time
+		data   []byte
+		sendAt time.Time
 	}
 
 	inFlight := make(chan packet, linkQueueLength)
 	defer close(inFlight)
 	go func() {
 		for p := range inFlight {
-			time.Sleep(time.Until(p.due))
+			time.Sleep(time.Until(p.sendAt))
 			_, _ = to.Write(p.data) // TCP retransmits a lost packet
 		}
 	}()
 
-	buf := make([]byte, 1500)
+	const mtu = 1500
+	buf := make([]byte, mtu)
 	for {
 		n, err := from.Read(buf)
 		if err != nil {

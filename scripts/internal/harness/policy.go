@@ -54,6 +54,12 @@ func (p Policy) Serve(ctx context.Context, host *lab.Host) error {
 	return nil
 }
 
+// answer replies to the requests on a connection. A request is a series of attributes that ends with an empty line:
+//
+//	protocol_state=RCPT
+//	recipient=user1@example.org
+//
+// The reply "action=DUNNO" lets the mail server continue with its other checks.
 func (p Policy) answer(conn net.Conn) {
 	defer conn.Close()
 
@@ -65,6 +71,7 @@ func (p Policy) answer(conn net.Conn) {
 			continue
 		}
 
+		// The request is complete.
 		action := "DUNNO"
 		if request["protocol_state"] == "END-OF-MESSAGE" {
 			time.Sleep(p.Filter)

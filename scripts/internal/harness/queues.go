@@ -15,6 +15,10 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
+// This file simulates many legitimate servers that have mail queued for the receiver, as after an outage. Backlog.Start
+// queues the mail and puts it on hold, Queues.Flush releases all of it at once, and Queues.Count reports what has
+// arrived. The senders are real Postfix SMTP clients, so they open connections and retry as real servers do.
+
 const (
 	// MaxQueues is the highest number of senders in a Backlog. Each has its own /24.
 	MaxQueues = 64
@@ -89,7 +93,8 @@ func (b Backlog) Start(ctx context.Context, l *lab.Lab, router *lab.Host, receiv
 	}
 
 	var commands []string
-	message := "Subject: News\r\n\r\n" + strings.Repeat(strings.Repeat("x", 78)+"\r\n", 125) + "."
+	body := strings.Repeat(strings.Repeat("x", 78)+"\r\n", 125) // 10 kB
+	message := "Subject: News\r\n\r\n" + body + "."
 	for n := range b.Messages() {
 		from := fmt.Sprintf("MAIL FROM:<news@%s>", QueueName(n%b.Senders))
 		commands = append(commands, from, "RCPT TO:<"+backlogRecipient(n)+">", "DATA", message)
@@ -97,6 +102,8 @@ func (b Backlog) Start(ctx context.Context, l *lab.Lab, router *lab.Host, receiv
 	return &Queues{postfix, b, receiverDir}, Submit(ctx, host, commands)
 }
 
+// options configures a Postfix that holds all new mail, and has one transport for each sender. The domain of a
+// message's sender address selects the transport, which has its own source address and HELO name.
 func (b Backlog) options() lab.Options {
 	settings := map[string]string{
 		"virtual_mailbox_domains":                 "",
@@ -132,6 +139,7 @@ type QueueCounts struct {
 	Undelivered  int // not sent according to the sender, or not in the mailbox
 }
 
+// attemptLine matches the log line of a delivery attempt, and captures the recipient and the status, such as "sent".
 var attemptLine = regexp.MustCompile(` to=<(\S+)>.* status=(\w+)`)
 
 // Count reads the senders' log and the mailboxes.
@@ -140,8 +148,9 @@ func (q *Queues) Count() QueueCounts {
 	attempts := map[string]int{}
 	sent := map[string]bool{}
 	for _, match := range attemptLine.FindAllStringSubmatch(string(log), -1) {
-		attempts[match[1]]++
-		sent[match[1]] = match[2] == "sent"
+		to, status := match[1], match[2]
+		attempts[to]++
+		sent[to] = status == "sent"
 	}
 
 	var counts QueueCounts

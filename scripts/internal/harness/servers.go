@@ -25,7 +25,8 @@ var StockPostfixSettings = map[string]string{
 	"postscreen_greet_action": "drop",
 }
 
-// WriteEximWrapper creates the exim4 command with which the agent reads the connection limit.
+// WriteEximWrapper creates an exim4 command in binDir. The agent runs that command to read Exim's connection limit, but
+// Exim is installed only in the private root file system root. The wrapper runs it there, with confDir as /etc/exim4.
 func WriteEximWrapper(binDir, root, confDir string) error {
 	script := fmt.Sprintf(`#!/bin/sh
 exec unshare -m sh -c 'mount --bind %s %s/etc/exim4 && exec chroot %[2]s /usr/sbin/exim4 "$@"' sh "$@"
@@ -33,7 +34,9 @@ exec unshare -m sh -c 'mount --bind %s %s/etc/exim4 && exec chroot %[2]s /usr/sb
 	return os.WriteFile(filepath.Join(binDir, "exim4"), []byte(script), 0o755)
 }
 
-// LoggedMessage returns the lines that Postfix or Exim logs for a delivered message. For Exim, id must be below 100.
+// LoggedMessage returns the lines that Postfix or Exim logs for a message from client that is delivered at the given
+// time. id makes the queue ID and the recipient unique. For Exim, it must be below 100, because its queue IDs have a
+// fixed length.
 func LoggedMessage(server lab.Kind, at time.Time, id int, client netip.Addr) string {
 	layout := time.Stamp
 	format := `%[1]s mx postfix/smtpd[1]: 4F000000%02[2]d: client=unknown[%[3]s]

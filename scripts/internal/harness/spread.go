@@ -8,7 +8,7 @@ import (
 	"slices"
 )
 
-// Sorted returns a value of each run, in ascending order.
+// Sorted extracts one value from each run of a benchmark, and returns the values in ascending order.
 func Sorted[Run any, V cmp.Ordered](runs []Run, value func(Run) V) []V {
 	var values []V
 	for _, run := range runs {

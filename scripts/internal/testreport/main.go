@@ -29,6 +29,7 @@ func main() {
 
 // run writes the report, and reports whether the tests have passed.
 func run(in io.Reader, out io.Writer) bool {
+	// Read in a goroutine, so that progress is printed while the tests are silent.
 	lines := make(chan string)
 	go func() {
 		defer close(lines)
@@ -72,6 +73,8 @@ type event struct {
 	Elapsed        float64
 }
 
+// A report collects the results from the events. It holds back the output of each test until the test ends, and prints
+// it only after a failure.
 type report struct {
 	out    io.Writer
 	start  time.Time
@@ -82,6 +85,7 @@ type report struct {
 	skipped map[string][]testID // by reason
 }
 
+// handleLine processes one line of input. A line that is not JSON is printed unchanged.
 func (r *report) handleLine(line string) {
 	var e event
 	if json.Unmarshal([]byte(line), &e) != nil {
@@ -93,7 +97,7 @@ func (r *report) handleLine(line string) {
 	case "build-output":
 		fmt.Fprint(r.out, e.Output)
 	case "output":
-		if !strings.HasPrefix(e.Output, "=== ") {
+		if !strings.HasPrefix(e.Output, "=== ") { // omit markers such as "=== RUN"
 			r.output[e.testID] = append(r.output[e.testID], e.Output)
 		}
 	case "pass", "fail", "skip":
@@ -105,6 +109,7 @@ func (r *report) handleLine(line string) {
 	}
 }
 
+// takeOutput returns the output that has been held back for a test or package, and forgets it.
 func (r *report) takeOutput(id testID) string {
 	defer delete(r.output, id)
 	return strings.Join(r.output[id], "")
@@ -145,9 +150,14 @@ func (r *report) endPackage(e event) {
 	}
 }
 
+// logLineRE matches a line that a test has logged, and captures the message.
 var logLineRE = regexp.MustCompile(`(?m)^ +\S+\.go:\d+: (?:skipped: )?(.*)`)
 
-// skipReason returns the last message of a skipped test, without the details after a colon.
+// skipReason returns the last message of a skipped test, without the details after a colon. For example, the line
+//
+//	lab_test.go:31: needs root (sudo make test): the user is not root
+//
+// gives "needs root (sudo make test)".
 func skipReason(output string) string {
 	reason := ""
 	for _, match := range logLineRE.FindAllStringSubmatch(output, -1) {
@@ -170,7 +180,8 @@ func (r *report) printSummary() {
 	fmt.Fprintln(r.out)
 	for _, reason := range slices.Sorted(maps.Keys(r.skipped)) {
 		tests := r.skipped[reason]
-		if !strings.HasPrefix(reason, "needs ") { // package testenv names a remedy instead
+		// A reason from package testenv says what to do. For any other, name one of the tests as an example.
+		if !strings.HasPrefix(reason, "needs ") {
 			reason += fmt.Sprintf(" (%s)", tests[0])
 		}
 		fmt.Fprintf(r.out, "%4d skipped: %s\n", len(tests), reason)

@@ -84,7 +84,8 @@ func readTree(root fs.FS) (files []file, err error) {
 		}
 
 		f := file{name: name, mode: 0o644}
-		if info.Mode()&0o100 != 0 {
+		isExecutable := info.Mode()&0o100 != 0 // also true for directories
+		if isExecutable {
 			f.mode = 0o755
 		}
 
@@ -104,6 +105,9 @@ func readTree(root fs.FS) (files []file, err error) {
 
 // buildLayout returns the files of an image with one uncompressed layer. Keep its settings in line with the
 // Containerfile.
+//
+// The parts refer to each other by SHA-256 digest, and are stored under that name in blobs/: index.json points to the
+// manifest, which points to the config and the layer.
 func buildLayout(layer []byte, version, arch string, created time.Time) []file {
 	config := encode(object{
 		"created":      created,
@@ -159,6 +163,7 @@ func digest(blob []byte) string { return fmt.Sprintf("sha256:%x", sha256.Sum256(
 
 func blobPath(blob []byte) string { return fmt.Sprintf("blobs/sha256/%x", sha256.Sum256(blob)) }
 
+// descriptor returns a reference to a blob, in the form that the OCI image specification defines.
 func descriptor(mediaType string, blob []byte) object {
 	return object{"mediaType": mediaTypePrefix + mediaType, "digest": digest(blob), "size": len(blob)}
 }

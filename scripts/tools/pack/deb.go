@@ -31,8 +31,10 @@ func (p packageSpec) buildDeb() ([]byte, error) {
 		{"control.tar.gz", control},
 		{"data.tar.gz", data},
 	} {
+		// A member has a header of fixed-width fields, and a body that is padded to an even length.
 		const uid, gid, mode = 0, 0, "100644"
-		fmt.Fprintf(out, "%-16s%-12d%-6d%-6d%-8s%-10d`\n", member.name, p.modTime.Unix(), uid, gid, mode, len(member.body))
+		fmt.Fprintf(out, "%-16s%-12d%-6d%-6d%-8s%-10d`\n",
+			member.name, p.modTime.Unix(), uid, gid, mode, len(member.body))
 		out.Write(member.body)
 		if len(member.body)%2 == 1 {
 			out.WriteByte('\n')
@@ -48,7 +50,7 @@ func (p packageSpec) debControlFiles() []file {
 	for _, f := range p.files {
 		installedKiB += (len(f.body) + 1023) / 1024
 		if !f.mode.IsDir() {
-			fmt.Fprintf(&sums, "%x  %s\n", md5.Sum(f.body), f.path[1:])
+			fmt.Fprintf(&sums, "%x  %s\n", md5.Sum(f.body), f.path[1:]) // the path has no leading slash
 		}
 	}
 
