@@ -123,7 +123,7 @@ func writeAudit(tx *bolt.Tx, list []Audit, counts [2]int, trustedNow time.Time) 
 		}
 
 		bucket := tx.Bucket(auditBuckets[which])
-		bucket.FillPercent = 0.95
+		bucket.FillPercent = appendOnlyFill
 		if err := bucket.Put(auditKey(seq, record.Prefix), value); err != nil {
 			return counts, err
 		}

@@ -253,7 +253,7 @@ func TestCommitsContinueDuringCopy(t *testing.T) {
 			if s.db.NoSync {
 				t.Error("after Purge, NoSync = true, want commits to be synced")
 			}
-			if exists(path + ".new") {
+			if _, err := os.Lstat(path + ".new"); !errors.Is(err, os.ErrNotExist) {
 				t.Error("after Purge, the copy still exists, want it removed")
 			}
 

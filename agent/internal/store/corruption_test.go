@@ -95,13 +95,13 @@ func wantSmallLoss(t *testing.T, s *Store, got, before fileContents) {
 	t.Helper()
 	const maxLost = entriesPerTransaction
 	if want := len(before.entries) - maxLost; len(got.entries) < want {
-		t.Errorf("%d entries are left (%s), want at least %d", len(got.entries), s.LossSummary(), want)
+		t.Errorf("%d entries are left (%s), want at least %d", len(got.entries), s.lossSummary, want)
 	}
 	if want := len(before.scores) - maxLost; len(got.scores) < want {
-		t.Errorf("%d scores are left (%s), want at least %d", len(got.scores), s.LossSummary(), want)
+		t.Errorf("%d scores are left (%s), want at least %d", len(got.scores), s.lossSummary, want)
 	}
 	if len(got.checkpoints) == 0 {
-		t.Errorf("no checkpoint is left (%s), want one", s.LossSummary())
+		t.Errorf("no checkpoint is left (%s), want one", s.lossSummary)
 	}
 }
 
@@ -132,7 +132,7 @@ func TestOpenRecoversFromRandomBitFlips(t *testing.T) {
 			s, got, quarantined := openAndExercise(t, damaged)
 			if quarantined != "" {
 				repaired++
-				if s.LossSummary() == "" {
+				if s.lossSummary == "" {
 					t.Error("the loss summary is empty after a repair")
 				}
 			}
@@ -255,7 +255,7 @@ func TestOpenSalvagesRecordsAroundDestroyedPages(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			s, got, quarantined := openAndExercise(t, tt.damaged)
 
-			t.Logf("%d of %d entries; lost: %s", len(got.entries), entries, s.LossSummary())
+			t.Logf("%d of %d entries; lost: %s", len(got.entries), entries, s.lossSummary)
 			if lost := entries - len(got.entries); lost > tt.maxLost {
 				t.Errorf("%d entries were lost, want at most %d", lost, tt.maxLost)
 			}

@@ -14,6 +14,8 @@ import (
 // a new node name, the value also lists the previous names, oldest first, separated by zero bytes.
 var nodeNameKey = []byte("node")
 
+const nodeNameSeparator = "\x00"
+
 // SetNode records the name of the node that owns the file and must be called before Load. Each block entry names the
 // node that created it. If this node had another name when it last ran, SetNode puts the new name into its entries, so
 // that it can still replace or withdraw them. Entries of other nodes are unchanged. Peers see the updated entries as
@@ -21,7 +23,7 @@ var nodeNameKey = []byte("node")
 //
 // A file without a node name was written by a version without cluster support, so all its entries belong to this node.
 func (s *Store) SetNode(name string) (renamed int, err error) {
-	if name == "" || len(name) > 255 || strings.Contains(name, "\x00") {
+	if name == "" || len(name) > 255 || strings.Contains(name, nodeNameSeparator) {
 		return 0, fmt.Errorf("invalid node name %.40q: must be 1 to 255 bytes without NUL", name)
 	}
 
@@ -36,7 +38,7 @@ func (s *Store) renameNode(name string) (renamed int, err error) {
 	var names []string
 	err = s.view(func(tx *bolt.Tx) error {
 		if v := tx.Bucket(bucketMeta).Get(nodeNameKey); v != nil {
-			names = strings.Split(string(v), "\x00")
+			names = strings.Split(string(v), nodeNameSeparator)
 		}
 		return nil
 	})
@@ -72,6 +74,6 @@ func (s *Store) renameNode(name string) (renamed int, err error) {
 
 func (s *Store) putNodeNames(names ...string) error {
 	return s.update(func(tx *bolt.Tx) error {
-		return tx.Bucket(bucketMeta).Put(nodeNameKey, []byte(strings.Join(names, "\x00")))
+		return tx.Bucket(bucketMeta).Put(nodeNameKey, []byte(strings.Join(names, nodeNameSeparator)))
 	})
 }

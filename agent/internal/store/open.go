@@ -19,7 +19,7 @@ import (
 // Open opens the state file, creating it with mode 0600 and its parent directory if necessary.
 //
 // If the file is corrupt, Open copies all readable records to a new file and renames the old one to path.corrupt-TIME,
-// which it returns as quarantined. LossSummary then describes what may be missing. Any other error, such as a lack of
+// which it returns as quarantined. The Store's lossSummary then describes what may be missing. Any other error, such as a lack of
 // file descriptors, memory or disk space, or an unresponsive disk, may be temporary. Open then leaves the file in place
 // and returns the error with a hint.
 func Open(path string, now time.Time) (s *Store, quarantined string, err error) {

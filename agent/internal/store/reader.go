@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -66,13 +67,9 @@ func (r *Reader) Entries(f func(block.Entry)) error {
 
 // Node returns the name of the node that owns the file, or "" if the file does not record it.
 func (r *Reader) Node() (name string, err error) {
-	err = r.forEachRecord(bucketMeta, func(k, v []byte) {
-		if string(k) == string(nodeNameKey) {
-			names := bytes.Split(v, []byte{0})
-			name = string(names[len(names)-1])
-		}
-	})
-	return name, err
+	value, err := r.get(bucketMeta, string(nodeNameKey))
+	names := strings.Split(string(value), nodeNameSeparator) // after an interrupted renaming, the last name is current
+	return names[len(names)-1], err
 }
 
 // Evidence calls f with the stored evidence of each prefix. v is valid only during the call.
@@ -113,8 +110,13 @@ func (r *Reader) History(p netip.Prefix, limit int) ([]Audit, error) {
 
 // ComponentState returns the value that a component of the agent has stored under name, or nil if there is none.
 func (r *Reader) ComponentState(name string) (value []byte, err error) {
-	err = r.forEachRecord(bucketExtra, func(k, v []byte) {
-		if string(k) == name {
+	return r.get(bucketExtra, name)
+}
+
+// get returns the value of a key in a bucket, or nil if there is none.
+func (r *Reader) get(bucket []byte, key string) (value []byte, err error) {
+	err = r.forEachRecord(bucket, func(k, v []byte) {
+		if string(k) == key {
 			value = bytes.Clone(v)
 		}
 	})

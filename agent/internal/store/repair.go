@@ -55,12 +55,8 @@ func (s *Store) wasReplaced() bool {
 	s.dbMu.RLock()
 	defer s.dbMu.RUnlock()
 
-	onDisk, err := os.Stat(s.path)
-	if err != nil {
-		return errors.Is(err, os.ErrNotExist)
-	}
-	opened, err := s.file.Stat()
-	return err == nil && !os.SameFile(onDisk, opened)
+	err := checkSameFile(s.file, s.path)
+	return errors.Is(err, os.ErrNotExist) || errors.Is(err, ErrLocked)
 }
 
 // Repair reopens the file after ErrDamaged and does nothing if the file is intact. Like Open, it keeps all readable

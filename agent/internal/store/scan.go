@@ -7,19 +7,8 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// scanBatch calls visit for up to compactBatchSize records of b, starting at the key from. It returns the key at which
-// to continue, which is nil at the end.
-func scanBatch(b *bolt.Bucket, from []byte, visit func(k, v []byte) error) (next []byte, err error) {
-	c := b.Cursor()
-	k, v := c.Seek(from)
-	for n := 0; k != nil && n < compactBatchSize && err == nil; n++ {
-		err = visit(k, v)
-		k, v = c.Next()
-	}
-	return bytes.Clone(k), err
-}
-
-// A recordEditor adds the new value of the record k to changes if the record changes. A nil value deletes it.
+// A recordEditor is called for one record, with the key k and the value v. To change the record, it stores the new
+// value in changes[string(k)]. A nil value deletes the record.
 type recordEditor func(k, v []byte, changes map[string][]byte) error
 
 // rewrite edits all records of a bucket, with one write transaction for each batch. It returns the number of changes.
@@ -27,13 +16,14 @@ func (s *Store) rewrite(bucket []byte, fillPercent float64, edit recordEditor) (
 	for from := []byte{}; from != nil && err == nil; {
 		err = s.update(func(tx *bolt.Tx) (err error) {
 			b := tx.Bucket(bucket)
-			changes := map[string][]byte{}
 			b.FillPercent = fillPercent
-			from, err = scanBatch(b, from, func(k, v []byte) error { return edit(k, v, changes) })
+
+			changes, next, err := scanBatch(b, from, edit)
 			if err != nil {
 				return err
 			}
 
+			from = next
 			changed += len(changes)
 			return putAll(b, changes)
 		})
@@ -51,9 +41,9 @@ func (s *Store) findChanges(
 			return err
 		}
 
-		changes := map[string][]byte{}
+		var changes map[string][]byte
 		err := s.view(func(tx *bolt.Tx) (err error) {
-			from, err = scanBatch(tx.Bucket(bucket), from, func(k, v []byte) error { return edit(k, v, changes) })
+			changes, from, err = scanBatch(tx.Bucket(bucket), from, edit)
 			return err
 		})
 		if err == nil && len(changes) > 0 {
@@ -64,4 +54,17 @@ func (s *Store) findChanges(
 		}
 	}
 	return nil
+}
+
+// scanBatch calls edit for up to compactBatchSize records of b, starting at the key from. It returns the changes that
+// edit has requested, and the key at which to continue, which is nil at the end of the bucket.
+func scanBatch(b *bolt.Bucket, from []byte, edit recordEditor) (changes map[string][]byte, next []byte, err error) {
+	changes = map[string][]byte{}
+	cursor := b.Cursor()
+	k, v := cursor.Seek(from)
+	for n := 0; k != nil && n < compactBatchSize && err == nil; n++ {
+		err = edit(k, v, changes)
+		k, v = cursor.Next()
+	}
+	return changes, bytes.Clone(k), err
 }

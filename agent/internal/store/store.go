@@ -91,12 +91,6 @@ type Store struct {
 // Audit is one record of the audit trail.
 type Audit = control.Audit
 
-// LossSummary describes what may be missing after Open has repaired a damaged file.
-func (s *Store) LossSummary() string { return s.lossSummary }
-
-// Path returns the path of the state file.
-func (s *Store) Path() string { return s.path }
-
 // Size returns the size of the state file in bytes, or 0 on error.
 func (s *Store) Size() int64 {
 	fi, err := os.Stat(s.path)
@@ -198,26 +192,24 @@ func (s *Store) Commit(b *Batch) error {
 	return nil
 }
 
-// typicalEntrySize is the size in bytes that most encoded entries do not exceed.
-const typicalEntrySize = 96
+// appendOnlyFill is how far bbolt fills the pages of a bucket whose keys only increase. Such pages need no space for
+// later insertions.
+const appendOnlyFill = 0.95
 
 // appendEntries encodes the entries and appends them to the bucket.
 func appendEntries(bucket *bolt.Bucket, entries []block.Entry) error {
-	var buf []byte // shared by many encoded entries; append only, as bbolt keeps references
+	bucket.FillPercent = appendOnlyFill
 	for i := range entries {
-		if cap(buf)-len(buf) < typicalEntrySize {
-			buf = make([]byte, 0, min(len(entries)-i, 1024)*typicalEntrySize)
-		}
-
-		encoded, err := entries[i].AppendBinary(buf[len(buf):])
+		encoded, err := entries[i].MarshalBinary()
 		if err != nil {
 			return err
 		}
-		if len(encoded) <= cap(buf)-len(buf) { // otherwise AppendBinary has allocated a buffer of its own
-			buf = buf[:len(buf)+len(encoded)]
-		}
 
-		if err := appendRecord(bucket, slices.Clip(encoded)); err != nil {
+		seq, err := bucket.NextSequence()
+		if err != nil {
+			return err
+		}
+		if err := bucket.Put(seqKey(seq), encoded); err != nil {
 			return err
 		}
 	}
@@ -278,23 +270,10 @@ func putOrDelete(b *bolt.Bucket, key, value []byte) error {
 
 func seqKey(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
 
-func appendRecord(b *bolt.Bucket, v []byte) error {
-	b.FillPercent = 0.95 // keys only increase, so pages need no space for insertions
-	n, err := b.NextSequence()
-	if err != nil {
-		return err
-	}
-
-	var key [8]byte // Bucket.Put copies the key
-	binary.BigEndian.PutUint64(key[:], n)
-	return b.Put(key[:], v)
-}
-
 // LoadFuncs holds the callbacks to which Load passes the stored records. Byte slices are valid only during the call.
 type LoadFuncs struct {
 	Entry       func(block.Entry)
 	BadEntry    func(error)           // called for an entry that cannot be decoded
-	LegacyScore func(key, val []byte) // optional; receives scores in the format of 0.1.0, before all other scores
 	ScoreRecord func(key, val []byte) // optional; receives scores in the current format
 	Checkpoint  func(id string, mark []byte)
 	Extra       func(name string, val []byte)
@@ -315,18 +294,13 @@ func (s *Store) Load(to LoadFuncs) error {
 			}
 		}
 
-		s.loadScores(tx, to.LegacyScore, to.ScoreRecord)
+		visitRecords(tx, bucketBalances, to.ScoreRecord)
+		s.releasePagesIn(tx)
+
 		visitRecords(tx, bucketExtra, func(k, v []byte) { to.Extra(string(k), v) })
 		visitRecords(tx, bucketCheckpoints, func(k, v []byte) { to.Checkpoint(string(k), v) })
 		return nil
 	})
-}
-
-// loadScores passes the score records to the callbacks that are not nil, those in the format of 0.1.0 first.
-func (s *Store) loadScores(tx *bolt.Tx, legacy, current func(key, val []byte)) {
-	defer s.releasePagesIn(tx)
-	visitRecords(tx, bucketScores, legacy)
-	visitRecords(tx, bucketBalances, current)
 }
 
 // visitRecords calls visit for each record of a bucket. It does nothing if visit is nil or the bucket does not exist.

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	bolt "go.etcd.io/bbolt"
 
 	"github.com/mxshield/mxshield/agent/block"
 )
@@ -54,15 +55,22 @@ func loadAll(t *testing.T, s *Store) fileContents {
 	t.Helper()
 	c := fileContents{scores: map[string]string{}, checkpoints: map[string]string{}, extra: map[string]string{}}
 	err := s.Load(LoadFuncs{
-		Entry:       func(e block.Entry) { c.entries = append(c.entries, e) },
-		BadEntry:    func(error) { c.badEntries++ },
-		LegacyScore: func(k, v []byte) { c.scores[string(k)] = string(v) },
-		Checkpoint:  func(id string, m []byte) { c.checkpoints[id] = string(m) },
-		Extra:       func(n string, v []byte) { c.extra[n] = string(v) },
+		Entry:      func(e block.Entry) { c.entries = append(c.entries, e) },
+		BadEntry:   func(error) { c.badEntries++ },
+		Checkpoint: func(id string, m []byte) { c.checkpoints[id] = string(m) },
+		Extra:      func(n string, v []byte) { c.extra[n] = string(v) },
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+	err = s.view(func(tx *bolt.Tx) error {
+		visitRecords(tx, bucketScores, func(k, v []byte) { c.scores[string(k)] = string(v) })
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
 	slices.Reverse(c.entries) // restore the order in which they were written
 	return c
 }

@@ -38,10 +38,9 @@ type Writer struct {
 	seed             uint64            // hash seed of the scorer; set by Load
 	unclaimedRecords map[string][]byte // records read by Load that no component has claimed yet
 
-	savers         map[string]func() ([]byte, bool)
-	scores         Scores
-	multiKeySavers []func(put func(string, []byte))
-	recreateHooks  []func() error
+	savers        []func(put func(name string, v []byte)) // see RegisterMany
+	scores        Scores                                  // see RegisterScores
+	recreateHooks []func() error                          // see OnRecreate
 
 	commitRequested wake.Signal // signals that a commit was requested
 	blockAdded      wake.Signal // see ScheduleBlockCommit
@@ -64,7 +63,7 @@ type Writer struct {
 	queue           []*Batch       // unwritten batches, oldest first
 	pendingManual   Batch          // manual changes that have not been written yet
 	nextSync        *diskio.Call   // the call that will write pendingManual; nil if none has been started
-	manualInFlight  []*Batch       // manual changes that are being written
+	manualInFlight  Batch          // manual changes that are being written
 	priorityEntries []block.Entry  // block entries to write ahead of the queued batches
 	scoreResets     []netip.Prefix // manually unblocked prefixes whose score reset is not yet stored
 	scoresOmitted   bool           // Batch.OmitsScores of the last queued batch
@@ -96,7 +95,13 @@ type WriterOptions struct {
 
 // Register adds a component whose state is stored under name. The save function is called for each batch, before the
 // block table's changes are collected. It returns the state and reports whether that has changed.
-func (w *Writer) Register(name string, save func() (v []byte, changed bool)) { w.savers[name] = save }
+func (w *Writer) Register(name string, save func() (v []byte, changed bool)) {
+	w.RegisterMany(func(put func(string, []byte)) {
+		if v, changed := save(); changed {
+			put(name, v)
+		}
+	})
+}
 
 // RegisterScores is like Register, for the history of clients.
 func (w *Writer) RegisterScores(s Scores) { w.scores = s }
@@ -107,7 +112,7 @@ func (w *Writer) OnRecreate(f func() error) { w.recreateHooks = append(w.recreat
 
 // RegisterMany is like Register, for a component that saves its state under several keys.
 func (w *Writer) RegisterMany(save func(put func(name string, v []byte))) {
-	w.multiKeySavers = append(w.multiKeySavers, save)
+	w.savers = append(w.savers, save)
 }
 
 // OpenWriter opens the state file. renamed reports whether this node's name has changed and its stored block entries
@@ -138,7 +143,7 @@ func OpenWriter(opts WriterOptions) (w *Writer, renamed bool, err error) {
 		opts.Log.Info("node name changed; stored entries moved to the new name", "node", opts.Node, "entries", moved)
 	}
 	if quarantined != "" {
-		text := "the state file was corrupt and has been moved to " + quarantined + "; " + file.LossSummary()
+		text := "the state file was corrupt and has been moved to " + quarantined + "; " + file.lossSummary
 		opts.Warnings.Warn("state", text, nil)
 	}
 
@@ -148,7 +153,6 @@ func OpenWriter(opts WriterOptions) (w *Writer, renamed bool, err error) {
 		warnings:         opts.Warnings,
 		file:             file,
 		unclaimedRecords: map[string][]byte{},
-		savers:           map[string]func() ([]byte, bool){},
 		commitRequested:  wake.New(),
 		blockAdded:       wake.New(),
 		queueShrank:      wake.New(),
@@ -197,11 +201,13 @@ func (w *Writer) Load(to LoadFuncs) (checkpoints map[string][]byte, err error) {
 	return checkpoints, nil
 }
 
-// LoadScores passes the stored scores to the callbacks; see LoadFuncs. It is separate from Load because the scorer
-// needs the seed first.
+// LoadScores passes the stored scores to the callbacks that are not nil: first those in the format of version 0.1.0 to
+// legacy, and then the others to current. It is separate from Load because the scorer needs the seed first.
 func (w *Writer) LoadScores(legacy, current func(key, val []byte)) error {
 	return w.file.view(func(tx *bolt.Tx) error {
-		w.file.loadScores(tx, legacy, current)
+		defer w.file.releasePagesIn(tx)
+		visitRecords(tx, bucketScores, legacy)
+		visitRecords(tx, bucketBalances, current)
 		return nil
 	})
 }
@@ -356,14 +362,14 @@ func (w *Writer) writeManual() error {
 	if w.scoreResets != nil {
 		b.Extra = map[string][]byte{scoreResetKey: FormatPrefixes(w.scoreResets)}
 	}
-	w.manualInFlight = append(w.manualInFlight, &b)
+	w.manualInFlight = b
 	w.mu.Unlock()
 
 	err := w.write(&b)
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.manualInFlight = nil
+	w.manualInFlight = Batch{}
 	if err == nil {
 		return nil
 	}
@@ -397,33 +403,28 @@ func (w *Writer) WrapWriteError(err error) error {
 
 // writeErrorHint returns advice for the operator about a state file that cannot be written.
 func (w *Writer) writeErrorHint(err error) string {
+	path := w.file.path
 	if errors.Is(err, diskio.ErrStalled) {
-		return "check the storage of " + w.file.Path() + "; saving resumes automatically when the disk responds"
+		return "check the storage of " + path + "; saving resumes automatically when the disk responds"
 	}
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-		return "free some disk space for " + w.file.Path() + ", and saving resumes automatically"
+		return "free some disk space for " + path + ", and saving resumes automatically"
 	}
 
-	if dir := filepath.Dir(w.file.Path()); !exists(dir) {
+	dir := filepath.Dir(path)
+	if _, err := os.Lstat(dir); errors.Is(err, fs.ErrNotExist) {
 		// systemd makes a recreated directory visible to the service only when the service restarts.
 		return dir + " no longer exists: run `mxshieldctl export >blocks.json`, restart the agent, " +
 			"then run `mxshieldctl import blocks.json`"
 	}
-	return "saving resumes automatically when " + w.file.Path() + " is writable again"
-}
-
-func exists(path string) bool {
-	_, err := os.Lstat(path)
-	return !errors.Is(err, fs.ErrNotExist)
+	return "saving resumes automatically when " + path + " is writable again"
 }
 
 // The methods below read both the state file and the batches that are not written yet.
 
 // unwrittenLocked returns the batches that are not on disk yet, the newest first.
 func (w *Writer) unwrittenLocked() []*Batch {
-	list := append(slices.Clone(w.queue), &w.batch)
-	list = append(list, w.manualInFlight...)
-	list = append(list, &w.pendingManual)
+	list := append(slices.Clone(w.queue), &w.batch, &w.manualInFlight, &w.pendingManual)
 	slices.Reverse(list)
 	return list
 }
@@ -504,7 +505,7 @@ func (w *Writer) Status(to *control.Status, warnings map[string]string) {
 	if err == nil {
 		w.lastSize.Store(size)
 	}
-	to.State = control.State{Path: w.file.Path(), Bytes: w.lastSize.Load()}
+	to.State = control.State{Path: w.file.path, Bytes: w.lastSize.Load()}
 
 	if err := w.writeError(); err != nil {
 		to.State.Error = err.Error()

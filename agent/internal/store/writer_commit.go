@@ -194,14 +194,7 @@ func (w *Writer) QueueBatch() {
 
 	resets := len(w.PendingScoreResets())
 	var saved Batch
-	for name, save := range w.savers {
-		w.opts.Panics.Guard(savePanicLabel, func() {
-			if v, changed := save(); changed {
-				saved.Put(name, v)
-			}
-		})
-	}
-	for _, save := range w.multiKeySavers {
+	for _, save := range w.savers {
 		w.opts.Panics.Guard(savePanicLabel, func() { save(saved.Put) })
 	}
 	if w.scores != nil {
@@ -287,14 +280,8 @@ func (w *Writer) writeQueue() error {
 		w.mu.Lock()
 		batch, merged := w.nextBatchLocked()
 		w.mu.Unlock()
-		if merged == 0 {
-			err := w.write(new(Batch)) // an empty write detects whether the file still exists
-			w.mu.Lock()
-			w.lastErr = err
-			w.mu.Unlock()
-			return err
-		}
 
+		// The last write has an empty batch. It detects whether the file still exists.
 		start := time.Now()
 		err := w.write(batch)
 		if err == nil {
@@ -308,7 +295,7 @@ func (w *Writer) writeQueue() error {
 		}
 		w.mu.Unlock()
 		w.queueShrank.Notify()
-		if err != nil {
+		if err != nil || merged == 0 {
 			return err
 		}
 	}
@@ -403,7 +390,7 @@ func (w *Writer) write(b *Batch) error {
 			"the current file has all blocks, but evidence and history may be missing"
 		if quarantined != "" {
 			text = "the state file was corrupt and has been moved to " + quarantined + "; " +
-				w.file.LossSummary() + "; no blocks were lost"
+				w.file.lossSummary + "; no blocks were lost"
 		}
 		w.warnings.Warn("state", text, nil)
 		if err := w.rewriteAll(); err != nil {

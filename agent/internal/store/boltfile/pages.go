@@ -130,8 +130,8 @@ type pageWalker struct {
 	file         io.ReaderAt
 	knownBuckets [][]byte
 
-	visited    pageSet
-	firstPages pageSet // the visited pages that were not only overflow pages
+	visited    []bool // by page ID: the page has been read, or is free
+	firstPages []bool // by page ID: like visited, but false for a page that was only read as an overflow page
 	buffers    [maxTreeDepth][]byte
 
 	onRecord   func(bucket string, k, v []byte) // optional; k and v are valid only during the call
@@ -151,13 +151,12 @@ func newPageWalker(f File, snap snapshot) (*pageWalker, error) {
 
 	// A truncated file has fewer pages than its meta page claims.
 	snap.highWater = min(snap.highWater, uint64(info.Size()/snap.pageSize)+1)
-	words := snap.highWater/64 + 1
 	return &pageWalker{
 		snapshot:     snap,
 		file:         f.File,
 		knownBuckets: f.Buckets,
-		visited:      make(pageSet, words),
-		firstPages:   make(pageSet, words),
+		visited:      make([]bool, snap.highWater),
+		firstPages:   make([]bool, snap.highWater),
 		recordCounts: map[string]int{},
 	}, nil
 }
@@ -167,7 +166,7 @@ func (w *pageWalker) walk() {
 	w.visitSubtree(nil, w.root, keyRange{}, 0)
 	w.checkFreelist()
 	for id := uint64(2); id < w.highWater; id++ {
-		if !w.visited.has(id) { // a corrupt pointer leads to another valid page
+		if !w.visited[id] { // a corrupt pointer leads to another valid page
 			w.recordError(fmt.Errorf("%w: page %d is neither in use nor free", errDamagedPage, id))
 			return
 		}
@@ -187,16 +186,11 @@ func (w *pageWalker) recordUnreadableRange(keys keyRange, err error) {
 	w.unreadableRanges = append(w.unreadableRanges, keyRange{keys.bucket, slices.Clone(keys.lo), slices.Clone(keys.hi)})
 }
 
-// A pageSet is a bitmap of page IDs.
-type pageSet []uint64
-
-func (s pageSet) has(id uint64) bool { return s[id/64]>>(id%64)&1 == 1 }
-
-// add adds a page and reports whether the set already had it.
-func (s pageSet) add(id uint64) bool {
-	was := s.has(id)
-	s[id/64] |= 1 << (id % 64)
-	return was
+// markVisited marks a page as visited, and reports whether it already was.
+func (w *pageWalker) markVisited(id uint64) (already bool) {
+	already = w.visited[id]
+	w.visited[id] = true
+	return already
 }
 
 // isDataPage reports whether the page exists and is not one of the two meta pages.
@@ -210,10 +204,12 @@ func (w *pageWalker) readPage(id uint64, depth int) ([]byte, error) {
 	if depth >= maxTreeDepth {
 		return nil, fmt.Errorf("%w: page %d is nested too deeply", errDamagedPage, id)
 	}
-	if w.firstPages.add(id) {
+	if w.firstPages[id] {
 		return nil, fmt.Errorf("%w: page %d is referenced twice", errDamagedPage, id)
 	}
-	if w.visited.add(id) { // the overflow count of an earlier page may be wrong, so this page is still used
+
+	w.firstPages[id] = true
+	if w.markVisited(id) { // the overflow count of an earlier page may be wrong, so this page is still used
 		w.recordError(fmt.Errorf("%w: page %d is also an overflow page", errDamagedPage, id))
 	}
 
@@ -235,7 +231,7 @@ func (w *pageWalker) readPage(id uint64, depth int) ([]byte, error) {
 	}
 
 	for i := range overflow {
-		if w.visited.add(id + 1 + i) {
+		if w.markVisited(id + 1 + i) {
 			w.recordError(fmt.Errorf("%w: page %d is referenced twice", errDamagedPage, id+1+i))
 			overflow = i
 			break
@@ -253,7 +249,7 @@ func (w *pageWalker) readPage(id uint64, depth int) ([]byte, error) {
 // visitSubtree visits the B+tree below the page with the given ID, whose keys should lie in the given range. bucket is
 // the bucket's name, or nil in the root tree that lists the buckets.
 func (w *pageWalker) visitSubtree(bucket *string, id uint64, in keyRange, depth int) {
-	if id < w.highWater && w.firstPages.has(id) { // the other reference may be the corrupt one, in any bucket
+	if id < w.highWater && w.firstPages[id] { // the other reference may be the corrupt one, in any bucket
 		w.unreadableRanges = append(w.unreadableRanges, keyRange{})
 	}
 
@@ -480,7 +476,7 @@ func (w *pageWalker) checkFreelist() {
 	}
 
 	for _, id := range ids {
-		if !w.isDataPage(id) || w.visited.add(id) {
+		if !w.isDataPage(id) || w.markVisited(id) {
 			w.recordError(fmt.Errorf("%w: freelist contains page %d, which is in use or out of range",
 				errDamagedPage, id))
 			return
@@ -506,10 +502,8 @@ func (w *pageWalker) readFreelist() ([]uint64, error) {
 	}
 
 	ids := make([]uint64, count)
-	for i := range ids {
-		ids[i] = nativeEndian.Uint64(page[at+8*i:])
-	}
-	return ids, nil
+	_, err = binary.Decode(page[at:], nativeEndian, ids)
+	return ids, err
 }
 
 // newestSnapshot returns the snapshot that bbolt would use.

@@ -96,8 +96,8 @@ func (w *pageWalker) excludeFreePages() bool {
 	}
 
 	for _, id := range ids {
-		w.visited.add(id)
-		w.firstPages.add(id)
+		w.visited[id] = true
+		w.firstPages[id] = true
 	}
 	return true
 }
@@ -108,7 +108,7 @@ func (w *pageWalker) visitOrphans() (allAssigned bool) {
 	gaps := w.unreadableRanges
 	allAssigned = true
 	for id := uint64(2); id < w.highWater; id++ {
-		if w.visited.has(id) {
+		if w.visited[id] {
 			continue
 		}
 
