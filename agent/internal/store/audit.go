@@ -10,14 +10,22 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// The audit trail has two buckets, so that a flood of automatic blocks cannot evict the records of manual changes. Both
-// share one sequence counter, so the History method can sort records regardless of clock changes. A record's key
-// contains its IP prefix, so a search by address only scans the keys (200,000 take a few milliseconds). That avoids an
-// index, which would cost another random write per block. The key layout is:
+// The audit trail records who blocked, unblocked or allowed which addresses, and when.
+//
+// It has two buckets, so that a flood of automatic blocks cannot evict the records of manual changes. Both share one
+// sequence counter, so History can merge them in order even if the clock has changed.
+//
+// A record's key contains its IP prefix, so a search by address only scans the keys (200,000 take a few milliseconds).
+// That avoids an index, which would cost another random write per block. The key layout is:
 //
 //	sequence number (8 bytes, big-endian) | prefix length in IPv6 space (1) | address as IPv6 (16)
 //
 // Records without a prefix, and records from older files, have only the sequence number as their key.
+const (
+	seqSize        = 8
+	auditKeySize   = seqSize + 1 + 16
+	mappedIPv4Bits = 96 // length of the prefix ::ffff:0:0/96, under which IPv4 addresses are stored
+)
 
 // maxAuditRecords is the number of records retained in each of the two audit buckets.
 const maxAuditRecords = 100_000
@@ -29,6 +37,7 @@ const agentName = "agent"
 // Those records are stored with the automatic actions, so that they cannot evict the records of local manual changes.
 const auditPeerNamePrefix = "node "
 
+// These are the indexes of the two buckets in auditBuckets.
 const (
 	manualAudit = iota
 	automaticAudit
@@ -39,8 +48,9 @@ var auditBuckets = [...][]byte{manualAudit: []byte("audit"), automaticAudit: []b
 // A storedAudit is an audit record in the state file.
 type storedAudit struct {
 	Audit
-	// Written is the trusted time at which the record was written. It is set only if Time is more than an hour away,
-	// because Time may then come from a wrong clock.
+	// Written is the time at which the record was written, by the block table's clock, which is protected against
+	// jumps (see block.Table.TrustedNow). It is set only if Time is more than an hour away, because Time may then come
+	// from a wrong clock.
 	Written time.Time `json:"written,omitzero"`
 }
 
@@ -69,7 +79,7 @@ func auditKey(seq uint64, p netip.Prefix) []byte {
 	addr := p.Addr().As16()
 	bits := p.Bits()
 	if p.Addr().Is4() {
-		bits += 96
+		bits += mappedIPv4Bits
 	}
 	key = append(key, byte(bits))
 	return append(key, addr[:]...)
@@ -77,19 +87,20 @@ func auditKey(seq uint64, p netip.Prefix) []byte {
 
 // auditPrefix decodes the IP prefix in the key of an audit record. known is false if the key does not contain one.
 func auditPrefix(key []byte) (p netip.Prefix, known bool) {
-	if len(key) != 8+1+16 {
+	if len(key) != auditKeySize {
 		return p, false
 	}
 
-	addr := netip.AddrFrom16([16]byte(key[9:]))
-	bits := int(key[8])
-	if addr.Is4In6() && bits >= 96 {
+	addr := netip.AddrFrom16([16]byte(key[seqSize+1:]))
+	bits := int(key[seqSize])
+	if addr.Is4In6() && bits >= mappedIPv4Bits {
 		addr = addr.Unmap()
-		bits -= 96
+		bits -= mappedIPv4Bits
 	}
 	return netip.PrefixFrom(addr, bits), true
 }
 
+// auditBucketIndex returns the index of the bucket in which a record belongs.
 func auditBucketIndex(a *Audit) int {
 	if a.Who == agentName || strings.HasPrefix(a.Who, auditPeerNamePrefix) {
 		return automaticAudit
@@ -99,17 +110,17 @@ func auditBucketIndex(a *Audit) int {
 
 // writeAudit appends the records and removes the oldest ones beyond maxAuditRecords. counts is the number of records in
 // each bucket, and writeAudit returns the updated numbers.
-func writeAudit(tx *bolt.Tx, list []Audit, counts [2]int, trustedNow time.Time) ([2]int, error) {
-	var remaining [2]int
-	for i := range list {
-		remaining[auditBucketIndex(&list[i])]++
+func writeAudit(tx *bolt.Tx, records []Audit, counts [2]int, trustedNow time.Time) ([2]int, error) {
+	var remaining [2]int // records in the list that are still to be written, by bucket
+	for i := range records {
+		remaining[auditBucketIndex(&records[i])]++
 	}
 
-	for i := range list {
-		record := &list[i]
-		which := auditBucketIndex(record)
-		remaining[which]--
-		if remaining[which] >= maxAuditRecords {
+	for i := range records {
+		record := &records[i]
+		bucketIndex := auditBucketIndex(record)
+		remaining[bucketIndex]--
+		if remaining[bucketIndex] >= maxAuditRecords {
 			continue // newer records in this batch would evict it immediately
 		}
 
@@ -117,28 +128,28 @@ func writeAudit(tx *bolt.Tx, list []Audit, counts [2]int, trustedNow time.Time) 
 		if err != nil {
 			return counts, err
 		}
-		seq, err := tx.Bucket(auditBuckets[manualAudit]).NextSequence()
+		seq, err := tx.Bucket(auditBuckets[manualAudit]).NextSequence() // the counter of both buckets
 		if err != nil {
 			return counts, err
 		}
 
-		bucket := tx.Bucket(auditBuckets[which])
+		bucket := tx.Bucket(auditBuckets[bucketIndex])
 		bucket.FillPercent = appendOnlyFill
 		if err := bucket.Put(auditKey(seq, record.Prefix), value); err != nil {
 			return counts, err
 		}
-		counts[which]++
+		counts[bucketIndex]++
 	}
 
-	for which, name := range auditBuckets {
-		if counts[which] <= maxAuditRecords {
+	for bucketIndex, name := range auditBuckets {
+		if counts[bucketIndex] <= maxAuditRecords {
 			continue
 		}
-		evicted, err := evictOldest(tx.Bucket(name), counts[which]-maxAuditRecords)
+		evicted, err := evictOldest(tx.Bucket(name), counts[bucketIndex]-maxAuditRecords)
 		if err != nil {
 			return counts, err
 		}
-		counts[which] -= evicted
+		counts[bucketIndex] -= evicted
 	}
 	return counts, nil
 }
@@ -154,8 +165,9 @@ func evictOldest(bucket *bolt.Bucket, n int) (int, error) {
 }
 
 // History returns up to limit audit records whose prefix overlaps p, newest first. If p is invalid, all records match.
-func (s *Store) History(p netip.Prefix, limit int) (list []Audit, err error) {
+func (s *Store) History(p netip.Prefix, limit int) (records []Audit, err error) {
 	err = s.view(func(tx *bolt.Tx) error {
+		// keys and vals hold the newest record of each bucket that has not been looked at yet.
 		var cursors [2]*bolt.Cursor
 		var keys, vals [2][]byte
 		for i, name := range auditBuckets {
@@ -164,7 +176,7 @@ func (s *Store) History(p netip.Prefix, limit int) (list []Audit, err error) {
 		}
 
 		// Merge the two buckets by their common sequence numbers.
-		for len(list) < limit {
+		for len(records) < limit {
 			manual, automatic := keys[manualAudit], keys[automaticAudit]
 			if manual == nil && automatic == nil {
 				break
@@ -175,13 +187,13 @@ func (s *Store) History(p netip.Prefix, limit int) (list []Audit, err error) {
 			}
 
 			if record, ok := decodeMatchingAudit(keys[newest], vals[newest], p); ok {
-				list = append(list, record)
+				records = append(records, record)
 			}
 			keys[newest], vals[newest] = cursors[newest].Prev()
 		}
 		return nil
 	})
-	return list, err
+	return records, err
 }
 
 // decodeMatchingAudit decodes an audit record if its prefix overlaps p, or if p is invalid. ok is false for other
@@ -201,7 +213,7 @@ func decodeMatchingAudit(key, value []byte, p netip.Prefix) (_ Audit, ok bool) {
 
 // keySeq returns the sequence number at the start of a key, or 0 if the key is too short.
 func keySeq(k []byte) uint64 {
-	if len(k) < 8 {
+	if len(k) < seqSize {
 		return 0
 	}
 	return binary.BigEndian.Uint64(k)

@@ -13,6 +13,9 @@ import (
 )
 
 // This file removes obsolete records from the state file.
+//
+// Block entries are only ever appended. If 192.0.2.1 is blocked for an hour, and the block is then extended to a day,
+// the file has two records of the same entry. The first is superseded at once, and the second expires after the day.
 
 // compactBatchSize is the number of records per compaction transaction, which bounds how long other writers wait.
 const compactBatchSize = 5000
@@ -21,7 +24,8 @@ const compactBatchSize = 5000
 // each.
 const maxKeysPerPass = 1 << 18
 
-// isCompactionDue reports whether there may be as many obsolete records as live ones.
+// isCompactionDue reports whether there may be as many obsolete records as live ones. obsoleteCount includes the live
+// records, because a commit does not know whether its entries replace others.
 func (s *Store) isCompactionDue(liveEntries int) bool {
 	return s.obsoleteCount.Load() >= int64(2*liveEntries+10_000)
 }
@@ -32,14 +36,17 @@ func (s *Store) isCompactionDue(liveEntries int) bool {
 //     exists only in memory does not count, because it may never reach the disk.
 //   - Expired entries for which inTable returns false.
 //   - The evidence of prefixes for which keepEvidence returns false.
+//
+// liveEntries is the number of entries in the block table.
 func (s *Store) Compact(
 	liveEntries int, inTable func(*block.Entry) bool, keepEvidence func(netip.Prefix) bool,
 ) (removed int, err error) {
 	s.compactMu.Lock()
 	defer s.compactMu.Unlock()
-	before := s.obsoleteCount.Load()
+	countAtStart := s.obsoleteCount.Load()
 
-	superseded, err := s.removeSuperseded(uint64(max(before, 0))/s.maxCompactKeys + 1)
+	partitions := uint64(max(countAtStart, 0))/s.maxCompactKeys + 1
+	superseded, err := s.removeSuperseded(partitions)
 	if err != nil {
 		return superseded, err
 	}
@@ -63,8 +70,8 @@ func (s *Store) Compact(
 		prefix, err := netip.ParsePrefix(string(k))
 		return err != nil || !keepEvidence(prefix)
 	})
-	if err == nil {
-		s.obsoleteCount.Add(int64(liveEntries) - before)
+	if err == nil { // count the live entries, and those that were committed during the compaction
+		s.obsoleteCount.Add(int64(liveEntries) - countAtStart)
 	}
 	return superseded + expired + evidence, err
 }
@@ -74,6 +81,7 @@ func (s *Store) Compact(
 func (s *Store) removeSuperseded(partitions uint64) (removed int, err error) {
 	seed := maphash.MakeSeed()
 	for partition := range partitions {
+		// Find the newest version of each entry in this partition.
 		newest := map[entryKey]recordVersion{}
 		err := s.view(func(tx *bolt.Tx) error {
 			visitRecords(tx, bucketEntries, func(k, v []byte) {
@@ -128,24 +136,28 @@ func decodeVersion(k, v []byte) (key entryKey, version recordVersion, ok bool) {
 
 // An entryKey is equal for the records that are versions of the same block entry.
 type entryKey struct {
-	origin     unique.Handle[string]
+	origin     unique.Handle[string] // the node that created the entry
 	prefix     netip.Prefix
 	kind       block.Kind
 	automatic  bool
-	unshared   bool                  // see block.Options.Unshared
+	unshared   bool                  // the entry is not replicated to peers; see block.Options.Unshared
 	listNumber uint16                // number of the DNSBL that caused the block; see block.Entry.List
 	target     unique.Handle[string] // for a command that withdraws all of one node's entries, that node
-	liftCause  block.Cause
-	liftScope  block.Scope
+
+	// An unblock that the blocked sender has triggered applies only to one class of blocks, so each class has its own
+	// entry; see block.Entry.IsDelisting.
+	liftCause block.Cause
+	liftScope block.Scope
 }
 
 func entryKeyOf(e *block.Entry) entryKey {
+	isReplicated := e.Seq != 0
 	k := entryKey{
 		origin:     unique.Make(e.Origin),
 		prefix:     e.Prefix,
 		kind:       e.Kind,
 		automatic:  e.Automatic(),
-		unshared:   e.Seq == 0 && e.Cause != block.Feed,
+		unshared:   !isReplicated && e.Cause != block.Feed,
 		listNumber: e.List,
 		target:     unique.Make(e.Target),
 	}
@@ -156,7 +168,8 @@ func entryKeyOf(e *block.Entry) entryKey {
 	return k
 }
 
-// recordVersion determines which of several stored versions of the same block entry is the newest.
+// recordVersion determines which of several stored versions of the same block entry is the newest. The first three
+// fields are those of block.Entry.
 type recordVersion struct {
 	timestamp block.Stamp
 	epoch     uint64

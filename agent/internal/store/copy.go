@@ -15,8 +15,13 @@ import (
 
 // This file replaces the state file with a copy of its records, which has neither free pages nor deleted data.
 //
-// Commits continue during the copy. It reads in short transactions, because bbolt cannot enlarge its memory mapping
-// while a transaction is open, and afterwards catches up with the commits. Only the last step excludes them.
+// Commits continue during the copy, which therefore has three steps:
+//
+//  1. Copy all buckets. This takes many short transactions, because bbolt cannot enlarge its memory mapping while a
+//     transaction is open.
+//  2. Catch up with the commits that happened meanwhile. New block entries and audit records are found at the end of
+//     their buckets. For the other buckets, each commit records the keys that it changes.
+//  3. Exclude commits, catch up once more, and rename the copy.
 
 const (
 	copyChunkSize = 1 << 20 // bytes of records per transaction
@@ -54,45 +59,45 @@ func (s *Store) Shrink(ctx context.Context) error {
 // renamed, so one complete file exists whenever the process is killed. If the copy fails, for example on a full disk,
 // the old file stays in use. The caller must hold compactMu, so that only Commit changes the database.
 func (s *Store) replaceWithCopy(ctx context.Context) (err error) {
-	tmp := s.path + ".new"
+	tempPath := s.path + ".new"
 	defer func() {
 		if err != nil {
-			os.Remove(tmp)
+			os.Remove(tempPath)
 			err = fmt.Errorf("cannot copy the state file: %w", err)
 		}
 	}()
 
-	if err := os.Remove(tmp); err != nil && !os.IsNotExist(err) { // a killed agent may have left the file
+	if err := os.Remove(tempPath); err != nil && !os.IsNotExist(err) { // a killed agent may have left the file
 		return err
 	}
-	dst, err := open(tmp)
+	dst, err := open(tempPath)
 	if err != nil {
 		return err
 	}
 	defer dst.Close() // on success this closes the old file, which is slow because it frees the disk space
 	dst.db.NoSync = true
 
-	c := fileCopy{src: s, dst: dst, lastKeys: map[string][]byte{}}
+	copier := fileCopy{src: s, dst: dst, lastKeys: map[string][]byte{}}
 	s.trackChanges(changedKeys{})
 	defer s.trackChanges(nil)
-	if err := c.copyAllBuckets(ctx); err != nil {
+	if err := copier.copyAllBuckets(ctx); err != nil {
 		return err
 	}
 
 	// Catch up with the commits that happened meanwhile, until little is left for the last step.
 	for range maxCatchUpPasses {
-		before := c.copiedBytes
+		before := copier.copiedBytes
 		changed := s.trackChanges(changedKeys{})
-		if err := c.catchUpAndSync(ctx, changed); err != nil {
+		if err := copier.catchUpAndSync(ctx, changed); err != nil {
 			return err
 		}
-		if c.copiedBytes-before < copyChunkSize {
+		if copier.copiedBytes-before < copyChunkSize {
 			break
 		}
 	}
 
 	dst.releasePages()
-	return c.finish(ctx)
+	return copier.finish(ctx)
 }
 
 // changedKeys holds the keys that commits have written or deleted, by bucket. It omits the buckets that are only
@@ -128,7 +133,7 @@ type fileCopy struct {
 	src, dst    *Store
 	lastKeys    map[string][]byte // last key that copyTail has copied, by bucket
 	copiedBytes int
-	syncedBytes int
+	syncedBytes int // copiedBytes at the last sync in write
 }
 
 // A copiedRecord is a key and its value, which is nil if the key was deleted.
@@ -187,6 +192,7 @@ func (c *fileCopy) catchUpAndSync(ctx context.Context, changed changedKeys) erro
 		}
 	}
 
+	// These buckets are only appended to.
 	for _, bucket := range [][]byte{bucketEntries, auditBuckets[manualAudit], auditBuckets[automaticAudit]} {
 		if err := errors.Join(c.copyTail(ctx, bucket), c.trimHead(bucket)); err != nil {
 			return err
@@ -231,9 +237,9 @@ func (c *fileCopy) copyRecords(ctx context.Context, bucket []byte, read chunkRea
 		}
 
 		records = records[:0]
-		end := c.copiedBytes + copyChunkSize
+		chunkEnd := c.copiedBytes + copyChunkSize
 		add := func(k, v []byte) bool {
-			if c.copiedBytes >= end {
+			if c.copiedBytes >= chunkEnd {
 				return false
 			}
 			records = append(records, copiedRecord{bytes.Clone(k), bytes.Clone(v)})
@@ -263,6 +269,7 @@ func (c *fileCopy) copyRecords(ctx context.Context, bucket []byte, read chunkRea
 	return nil
 }
 
+// write stores records and the bucket's sequence number in the copy, and syncs the copy every copySyncSize bytes.
 func (c *fileCopy) write(bucket []byte, sequence uint64, records []copiedRecord) error {
 	err := c.dst.update(func(tx *bolt.Tx) error {
 		b, err := tx.CreateBucketIfNotExists(bucket)
@@ -270,7 +277,7 @@ func (c *fileCopy) write(bucket []byte, sequence uint64, records []copiedRecord)
 			return err
 		}
 
-		b.FillPercent = 1
+		b.FillPercent = 1 // pack the pages
 		for _, r := range records {
 			if err := putOrDelete(b, r.key, r.value); err != nil {
 				return err
@@ -278,7 +285,6 @@ func (c *fileCopy) write(bucket []byte, sequence uint64, records []copiedRecord)
 		}
 		return b.SetSequence(sequence)
 	})
-
 	if err != nil || c.copiedBytes-c.syncedBytes < copySyncSize {
 		return err
 	}
@@ -291,29 +297,30 @@ func (c *fileCopy) write(bucket []byte, sequence uint64, records []copiedRecord)
 
 // finish copies the last changes and exchanges the files of the two Stores.
 func (c *fileCopy) finish(ctx context.Context) error {
-	s := c.src
-	defer s.lockCommits()()
-	if err := c.catchUpAndSync(ctx, s.changed); err != nil {
+	src := c.src
+	defer src.lockCommits()()
+	if err := c.catchUpAndSync(ctx, src.changed); err != nil {
 		return err
 	}
 
-	if s.wasReplaced() {
+	if src.wasReplaced() {
 		return errors.New("the file was removed or replaced")
 	}
 
 	// Rename while the old file is still locked, so that a process waiting for that lock finds a different file at the
 	// path.
-	if err := os.Rename(c.dst.path, s.path); err != nil {
+	if err := os.Rename(c.dst.path, src.path); err != nil {
 		return err
 	}
-	syncParentDir(s.path) // before the next commit, which a power loss would otherwise undo
+	syncParentDir(src.path) // before the next commit, which a power loss would otherwise undo
 
+	// The source continues with the new file. The destination gets the old one, which the caller closes.
 	c.dst.db.NoSync = false
-	s.dbMu.Lock()
-	defer s.dbMu.Unlock()
-	s.db, c.dst.db = c.dst.db, s.db
-	s.file, c.dst.file = c.dst.file, s.file
-	c.dst.broken.Store(s.broken.Swap(false)) // a reader may have found damage in the old file meanwhile
+	src.dbMu.Lock()
+	defer src.dbMu.Unlock()
+	src.db, c.dst.db = c.dst.db, src.db
+	src.file, c.dst.file = c.dst.file, src.file
+	c.dst.broken.Store(src.broken.Swap(false)) // a reader may have found damage in the old file meanwhile
 	return nil
 }
 

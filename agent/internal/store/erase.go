@@ -8,9 +8,9 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// Erase removes data by passing the Detail field of each audit record, and each log line in the evidence, through the
-// edit function. It then copies the database to a new file, because bbolt leaves deleted data in free pages until it
-// reuses them. Commits and reads continue meanwhile.
+// Erase removes personal data, such as an account name. It replaces the Detail field of each audit record, and each log
+// line in the evidence, with the result of edit. It then copies the database to a new file, because bbolt leaves
+// deleted data in free pages until it reuses them. Commits and reads continue meanwhile.
 func (s *Store) Erase(ctx context.Context, edit func(text string) string) error {
 	if err := s.editEvidence(ctx, edit); err != nil {
 		return err
@@ -38,18 +38,18 @@ func (s *Store) editAuditAndCopyFile(ctx context.Context, edit func(*storedAudit
 			return nil
 		}
 
-		detail := record.Detail
+		oldDetail := record.Detail
 		keep := edit(&record)
 		if !keep {
 			changes[string(k)] = nil
-		} else if record.Detail != detail {
+		} else if record.Detail != oldDetail {
 			changes[string(k)], err = json.Marshal(record)
 		}
 		return err
 	}
 
-	for which, bucket := range auditBuckets {
-		write := func(changes map[string][]byte) error { return s.writeAuditChanges(which, changes) }
+	for bucketIndex, bucket := range auditBuckets {
+		write := func(changes map[string][]byte) error { return s.writeAuditChanges(bucketIndex, changes) }
 		if err := s.findChanges(ctx, bucket, editRecord, write); err != nil {
 			return err
 		}
@@ -57,23 +57,24 @@ func (s *Store) editAuditAndCopyFile(ctx context.Context, edit func(*storedAudit
 	return s.replaceWithCopy(ctx)
 }
 
-func (s *Store) writeAuditChanges(which int, changes map[string][]byte) error {
+// writeAuditChanges applies changes to the audit bucket with the given index, and updates its record count.
+func (s *Store) writeAuditChanges(bucketIndex int, changes map[string][]byte) error {
 	defer s.lockCommits()()
 
 	deleted := 0
 	err := s.update(func(tx *bolt.Tx) error {
-		b := tx.Bucket(auditBuckets[which])
+		bucket := tx.Bucket(auditBuckets[bucketIndex])
 		for k, v := range changes {
-			if b.Get([]byte(k)) == nil { // a commit has evicted the record meanwhile
+			if bucket.Get([]byte(k)) == nil { // a commit has evicted the record meanwhile
 				delete(changes, k)
 			} else if v == nil {
 				deleted++
 			}
 		}
-		return putAll(b, changes)
+		return putAll(bucket, changes)
 	})
 	if err == nil {
-		s.auditCounts[which] -= deleted
+		s.auditCounts[bucketIndex] -= deleted
 	}
 	return err
 }

@@ -12,7 +12,8 @@ import (
 // evidenceLinesKey is the JSON key of the log lines in an evidence record; see control.Evidence.
 const evidenceLinesKey = "samples"
 
-// editEvidence passes the log lines in all evidence records through edit.
+// editEvidence passes the log lines in all evidence records through edit. It finds the affected records without
+// delaying commits, and then edits only those in write transactions.
 func (s *Store) editEvidence(ctx context.Context, edit func(line string) string) error {
 	s.compactMu.Lock()
 	defer s.compactMu.Unlock()
@@ -27,7 +28,8 @@ func (s *Store) editEvidence(ctx context.Context, edit func(line string) string)
 	return s.findChanges(ctx, bucketEvidence, editRecord, write)
 }
 
-// writeEvidenceChanges reads the records again, because a commit may have replaced them meanwhile.
+// writeEvidenceChanges edits the evidence records with the given keys. It reads them again, because a commit may have
+// replaced them since they were found.
 func (s *Store) writeEvidenceChanges(keys iter.Seq[string], edit func(string) string) error {
 	defer s.lockCommits()()
 	return s.update(func(tx *bolt.Tx) error {
@@ -44,6 +46,7 @@ func (s *Store) writeEvidenceChanges(keys iter.Seq[string], edit func(string) st
 
 // editEvidenceRecord returns the record with its log lines edited, or nil if nothing changes or it cannot be decoded.
 func editEvidenceRecord(record []byte, edit func(string) string) []byte {
+	// Leave the other fields encoded, so that they are preserved.
 	var fields map[string]json.RawMessage
 	var lines []string
 	if json.Unmarshal(record, &fields) != nil || json.Unmarshal(fields[evidenceLinesKey], &lines) != nil {

@@ -29,6 +29,7 @@ func isCorruption(err error, path string) bool {
 	return err == nil && info.Mode().IsRegular()
 }
 
+// errorHints has advice for the causes for which opening the state file is known to fail.
 var errorHints = []struct {
 	err  error
 	hint string

@@ -23,7 +23,10 @@ const (
 	FeedSuffix = ".list"
 )
 
-const feedHeader = "#mxshield-feed 1 "
+const (
+	feedHeader      = "#mxshield-feed 1 "
+	knownSenderMark = "!"
+)
 
 // feedMetadata is the JSON object on the first line of a feed file.
 type feedMetadata struct {
@@ -42,35 +45,36 @@ type feedMetadata struct {
 //	198.51.100.0/24
 //	!198.51.100.7/32
 //
-// A leading "!" marks a known sender, which the feed does not block.
-func ReadFeed(path string) (list block.FeedList, err error) {
+// A leading "!" marks a known sender: a client with a record of legitimate mail, which the feed does not block.
+func ReadFeed(path string) (feed block.FeedList, err error) {
 	file, err := os.Open(path)
 	if err != nil {
-		return list, err
+		return feed, err
 	}
 	defer file.Close()
 
 	in := bufio.NewReaderSize(file, 1<<16)
-	first, err := in.ReadString('\n')
-	var head feedMetadata
-	text, ok := strings.CutPrefix(first, feedHeader)
-	if err != nil || !ok || json.Unmarshal([]byte(text), &head) != nil {
-		return list, fmt.Errorf("cannot read %s: not a feed file that this version supports", path)
+	firstLine, err := in.ReadString('\n')
+	metadataJSON, hasHeader := strings.CutPrefix(firstLine, feedHeader)
+	var metadata feedMetadata
+	if err != nil || !hasHeader || json.Unmarshal([]byte(metadataJSON), &metadata) != nil {
+		return feed, fmt.Errorf("cannot read %s: not a feed file that this version supports", path)
 	}
-	list = block.FeedList{
+
+	feed = block.FeedList{
 		Name:   strings.TrimSuffix(filepath.Base(path), FeedSuffix),
-		Since:  head.Since,
-		Until:  head.Until,
-		Reason: head.Reason,
-		Source: head.Source,
+		Since:  metadata.Since,
+		Until:  metadata.Until,
+		Reason: metadata.Reason,
+		Source: metadata.Source,
 	}
 
 	lines := bufio.NewScanner(in)
 	for lines.Scan() {
-		section := &list.List
-		line, known := strings.CutPrefix(lines.Text(), "!")
+		section := &feed.List
+		line, known := strings.CutPrefix(lines.Text(), knownSenderMark)
 		if known {
-			section = &list.Known
+			section = &feed.Known
 		}
 
 		prefix, err := netip.ParsePrefix(line)
@@ -78,44 +82,40 @@ func ReadFeed(path string) (list block.FeedList, err error) {
 			err = section.Add(prefix)
 		}
 		if err != nil {
-			return list, fmt.Errorf("cannot read %s: %w", path, err)
+			return feed, fmt.Errorf("cannot read %s: %w", path, err)
 		}
 	}
 	if err := lines.Err(); err != nil {
-		return list, err
+		return feed, err
 	}
 
-	if len(head.Expiries) == list.List.Len() { // they differ if someone has edited the file
-		list.Expiries = head.Expiries
+	if len(metadata.Expiries) == feed.List.Len() { // they differ if someone has edited the file
+		feed.Expiries = metadata.Expiries
 	}
-	return list, nil
-}
-
-// tempPatterns match the temporary files of WriteAtomically: ".NAME.SUFFIX" followed by a random number, or ".new-*" in
-// versions up to 0.3.0.
-var tempPatterns = []string{".*.*[0-9]", ".new-*"}
-
-// RemoveTempFiles removes the temporary files that remain in dir if an agent was killed while writing a feed.
-func RemoveTempFiles(dir string) {
-	for _, pattern := range tempPatterns {
-		left, _ := filepath.Glob(filepath.Join(dir, pattern))
-		for _, path := range left {
-			_ = os.Remove(path) // a leftover file only wastes space
-		}
-	}
+	return feed, nil
 }
 
 // WriteFeed atomically writes a feed to path, replacing any previous version.
-func WriteFeed(path string, list *block.FeedList) error {
-	head, err := json.Marshal(feedMetadata{list.Since, list.Until, list.Reason, list.Source, list.Expiries})
+func WriteFeed(path string, feed *block.FeedList) error {
+	metadata, err := json.Marshal(feedMetadata{feed.Since, feed.Until, feed.Reason, feed.Source, feed.Expiries})
 	if err != nil {
 		return err
 	}
 
 	return WriteAtomically(path, func(out io.Writer) {
-		fmt.Fprintf(out, "%s%s\n", feedHeader, head)
-		writePrefixLines(out, "", &list.List)
-		writePrefixLines(out, "!", &list.Known)
+		fmt.Fprintf(out, "%s%s\n", feedHeader, metadata)
+		writePrefixLines(out, "", &feed.List)
+		writePrefixLines(out, knownSenderMark, &feed.Known)
+	})
+}
+
+func writePrefixLines(to io.Writer, linePrefix string, list *block.Prefixes) {
+	var line []byte
+	list.Each(func(p netip.Prefix) bool {
+		line = append(line[:0], linePrefix...)
+		line = append(p.AppendTo(line), '\n')
+		_, err := to.Write(line)
+		return err == nil // Flush in WriteAtomically reports the error
 	})
 }
 
@@ -141,12 +141,16 @@ func WriteAtomically(path string, write func(io.Writer)) error {
 	return file.CloseAtomicallyReplace()
 }
 
-func writePrefixLines(to io.Writer, linePrefix string, list *block.Prefixes) {
-	var line []byte
-	list.Each(func(p netip.Prefix) bool {
-		line = append(line[:0], linePrefix...)
-		line = append(p.AppendTo(line), '\n')
-		_, err := to.Write(line)
-		return err == nil // Flush in WriteAtomically reports the error
-	})
+// tempPatterns match the temporary files of WriteAtomically: ".NAME.SUFFIX" followed by a random number, or ".new-*" in
+// versions up to 0.3.0.
+var tempPatterns = []string{".*.*[0-9]", ".new-*"}
+
+// RemoveTempFiles removes the temporary files that remain in dir if an agent was killed while writing a feed.
+func RemoveTempFiles(dir string) {
+	for _, pattern := range tempPatterns {
+		left, _ := filepath.Glob(filepath.Join(dir, pattern))
+		for _, path := range left {
+			_ = os.Remove(path) // a leftover file only wastes space
+		}
+	}
 }

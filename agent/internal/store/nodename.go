@@ -34,33 +34,36 @@ func (s *Store) SetNode(name string) (renamed int, err error) {
 	return renamed, nil
 }
 
+// renameNode implements SetNode. It returns the number of entries that it has changed.
 func (s *Store) renameNode(name string) (renamed int, err error) {
-	var names []string
+	var storedNames []string
 	err = s.view(func(tx *bolt.Tx) error {
 		if v := tx.Bucket(bucketMeta).Get(nodeNameKey); v != nil {
-			names = strings.Split(string(v), nodeNameSeparator)
+			storedNames = strings.Split(string(v), nodeNameSeparator)
 		}
 		return nil
 	})
-	if err != nil || slices.Equal(names, []string{name}) {
+	if err != nil || slices.Equal(storedNames, []string{name}) {
 		return 0, err
 	}
 
 	// Store the new node name next to the old one before updating any entry. If the process is killed halfway and the
 	// node is renamed again, the entries under both earlier names can still be found.
-	if names != nil && !slices.Contains(names, name) {
-		names = append(names, name)
-		if err := s.putNodeNames(names...); err != nil {
+	if storedNames != nil && !slices.Contains(storedNames, name) {
+		storedNames = append(storedNames, name)
+		if err := s.putNodeNames(storedNames...); err != nil {
 			return 0, err
 		}
 	}
 
-	renamed, err = s.rewrite(bucketEntries, 1, func(k, v []byte, changes map[string][]byte) (err error) {
+	const fullPages = 1
+	renamed, err = s.rewrite(bucketEntries, fullPages, func(k, v []byte, changes map[string][]byte) (err error) {
 		var e block.Entry
 		if e.UnmarshalBinary(v) != nil || e.Origin == name {
 			return nil
 		}
-		if names == nil || slices.Contains(names, e.Origin) {
+		isOwnEntry := storedNames == nil || slices.Contains(storedNames, e.Origin)
+		if isOwnEntry {
 			e.Origin = name
 			changes[string(k)], err = e.MarshalBinary()
 		}

@@ -19,9 +19,10 @@ import (
 // Open opens the state file, creating it with mode 0600 and its parent directory if necessary.
 //
 // If the file is corrupt, Open copies all readable records to a new file and renames the old one to path.corrupt-TIME,
-// which it returns as quarantined. The Store's lossSummary then describes what may be missing. Any other error, such as a lack of
-// file descriptors, memory or disk space, or an unresponsive disk, may be temporary. Open then leaves the file in place
-// and returns the error with a hint.
+// which it returns as quarantined. The Store's lossSummary then describes what may be missing.
+//
+// Any other error, such as a lack of file descriptors, memory or disk space, or an unresponsive disk, may be temporary.
+// Open then leaves the file in place and returns the error with a hint.
 func Open(path string, now time.Time) (s *Store, quarantined string, err error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o750); err != nil {
 		return nil, "", withHint(fmt.Errorf("cannot create the state directory: %w", err))
@@ -79,7 +80,8 @@ func OpenCopy(path string) (*Store, error) {
 	return s, nil
 }
 
-// repairFile replaces a damaged file with a new one that contains all readable data.
+// repairFile replaces a damaged file with a new one that contains all readable data. It returns a description of what
+// may be missing, and the new path of the damaged file. If nothing can be salvaged, it leaves no file at path.
 func repairFile(path string, now time.Time) (lost, quarantined string, err error) {
 	file, err := lockFile(path) // keeps other processes out until the new file is in place
 	if err != nil {
@@ -87,10 +89,10 @@ func repairFile(path string, now time.Time) (lost, quarantined string, err error
 	}
 	defer file.Close()
 
-	fresh := path + ".new"
-	lost, salvageErr := salvage(file, fresh)
+	repairedPath := path + ".new"
+	lost, salvageErr := salvage(file, repairedPath)
 	if salvageErr != nil {
-		os.Remove(fresh)
+		os.Remove(repairedPath)
 		// Salvaging failed with an I/O error. The file may become readable again, so leave it in place.
 		if errors.Is(salvageErr, syscall.EIO) {
 			return "", "", fmt.Errorf("cannot read state file %s: %w", path, salvageErr)
@@ -98,7 +100,7 @@ func repairFile(path string, now time.Time) (lost, quarantined string, err error
 	}
 
 	if quarantined, err = quarantine(path, now); err != nil {
-		os.Remove(fresh)
+		os.Remove(repairedPath)
 		return "", "", fmt.Errorf("cannot rename corrupt state file %s: %w", path, err)
 	}
 	if salvageErr != nil {
@@ -107,11 +109,114 @@ func repairFile(path string, now time.Time) (lost, quarantined string, err error
 		return lost, quarantined, nil
 	}
 
-	if err := os.Rename(fresh, path); err != nil {
+	if err := os.Rename(repairedPath, path); err != nil {
 		return "", quarantined, fmt.Errorf("cannot move the repaired state file into place: %w", err)
 	}
 	syncParentDir(path)
 	return lost, quarantined, nil
+}
+
+// open locks, verifies and opens the file. Unlike Open, it does not repair a damaged file.
+func open(path string) (*Store, error) {
+	f, err := lockFile(path)
+	if err != nil {
+		return nil, err
+	}
+
+	recordCounts, err := pagesOf(f).Verify()
+	if err != nil {
+		f.Close()
+		return nil, fmt.Errorf("state file %s: %w", path, err)
+	}
+
+	s := &Store{
+		path:           path,
+		file:           f,
+		maxCompactKeys: maxKeysPerPass,
+		now:            time.Now,
+	}
+	for i, name := range auditBuckets {
+		s.auditCounts[i] = recordCounts[string(name)]
+	}
+
+	err = catchFaults(func() (err error) {
+		// The freelist is stored in the file, because bbolt would otherwise scan all pages at startup.
+		s.db, err = bolt.Open(path, 0o600, &bolt.Options{
+			Timeout:      lockTimeout,
+			FreelistType: bolt.FreelistMapType,
+			OpenFile:     func(string, int, os.FileMode) (*os.File, error) { return f, nil }, // reuse the locked file
+		})
+		return err
+	})
+	if err != nil {
+		f.Close()
+		return nil, fmt.Errorf("cannot open state file %s: %w", path, err)
+	}
+
+	if err := s.initBuckets(); err != nil {
+		s.db.Close()
+		return nil, err
+	}
+	return s, nil
+}
+
+// initBuckets creates missing buckets and repairs bucket sequence numbers that a bit flip has lowered. It does not
+// write to an intact file, because the agent must be able to start when the disk is full.
+func (s *Store) initBuckets() error {
+	isComplete := false
+	err := s.view(func(tx *bolt.Tx) error {
+		var storedVersion []byte
+		if meta := tx.Bucket(bucketMeta); meta != nil {
+			storedVersion = meta.Get(formatVersionKey)
+		}
+		// A version with one flipped bit is damage, not a newer format, and is corrected below.
+		isCurrent := string(storedVersion) == version
+		if len(storedVersion) > 0 && !isCurrent && !boltfile.IsOneBitOff(storedVersion, version) {
+			return fmt.Errorf("cannot open %s: %w (found %.20q, expected %q)", s.path, ErrVersion, storedVersion, version)
+		}
+
+		lacksBucket := slices.ContainsFunc(buckets, func(name []byte) bool { return tx.Bucket(name) == nil })
+		isComplete = isCurrent && !lacksBucket && len(loweredSequences(tx)) == 0
+		return nil
+	})
+	if err != nil || isComplete {
+		return err
+	}
+
+	err = s.update(func(tx *bolt.Tx) error {
+		for _, name := range buckets {
+			if _, err := tx.CreateBucketIfNotExists(name); err != nil {
+				return err
+			}
+		}
+		for bucket, highest := range loweredSequences(tx) {
+			if err := bucket.SetSequence(highest); err != nil {
+				return err
+			}
+		}
+		return tx.Bucket(bucketMeta).Put(formatVersionKey, []byte(version))
+	})
+	if err != nil {
+		return fmt.Errorf("cannot write state file %s: %w", s.path, err)
+	}
+	return nil
+}
+
+// loweredSequences returns the buckets whose sequence number is below the highest one in use, together with that
+// number. New records would overwrite old ones there.
+func loweredSequences(tx *bolt.Tx) map[*bolt.Bucket]uint64 {
+	lastSeq := func(name []byte) uint64 {
+		k, _ := tx.Bucket(name).Cursor().Last()
+		return keySeq(k)
+	}
+	// The two audit buckets share the sequence number of the first.
+	highest := map[*bolt.Bucket]uint64{
+		tx.Bucket(bucketEntries):             lastSeq(bucketEntries),
+		tx.Bucket(auditBuckets[manualAudit]): max(lastSeq(auditBuckets[manualAudit]), lastSeq(auditBuckets[automaticAudit])),
+	}
+
+	maps.DeleteFunc(highest, func(b *bolt.Bucket, seq uint64) bool { return b.Sequence() >= seq })
+	return highest
 }
 
 // openFile is os.OpenFile. Tests replace it to inject errors.
@@ -162,7 +267,7 @@ func waitForLock(f *os.File, path string) error {
 	}
 }
 
-// checkSameFile returns ErrLocked if path no longer refers to f.
+// checkSameFile returns ErrLocked if path refers to another file than f, and the error of os.Stat if it refers to none.
 func checkSameFile(f *os.File, path string) error {
 	onDisk, err := os.Stat(path)
 	if err != nil {
@@ -173,106 +278,6 @@ func checkSameFile(f *os.File, path string) error {
 		return ErrLocked
 	}
 	return err
-}
-
-func open(path string) (*Store, error) {
-	f, err := lockFile(path)
-	if err != nil {
-		return nil, err
-	}
-
-	records, err := pagesOf(f).Verify()
-	if err != nil {
-		f.Close()
-		return nil, fmt.Errorf("state file %s: %w", path, err)
-	}
-
-	s := &Store{
-		path:           path,
-		file:           f,
-		maxCompactKeys: maxKeysPerPass,
-		now:            time.Now,
-	}
-	for which, name := range auditBuckets {
-		s.auditCounts[which] = records[string(name)]
-	}
-
-	err = catchFaults(func() (err error) {
-		// The freelist is stored in the file, because bbolt would otherwise scan all pages at startup.
-		s.db, err = bolt.Open(path, 0o600, &bolt.Options{
-			Timeout:      lockTimeout,
-			FreelistType: bolt.FreelistMapType,
-			OpenFile:     func(string, int, os.FileMode) (*os.File, error) { return f, nil }, // reuse the locked file
-		})
-		return err
-	})
-	if err != nil {
-		f.Close()
-		return nil, fmt.Errorf("cannot open state file %s: %w", path, err)
-	}
-
-	if err := s.initBuckets(); err != nil {
-		s.db.Close()
-		return nil, err
-	}
-	return s, nil
-}
-
-// initBuckets creates missing buckets and repairs bucket sequence numbers that a bit flip has lowered. It does not
-// write to an intact file, because the agent must be able to start when the disk is full.
-func (s *Store) initBuckets() error {
-	isComplete := false
-	err := s.view(func(tx *bolt.Tx) error {
-		var stored []byte
-		if meta := tx.Bucket(bucketMeta); meta != nil {
-			stored = meta.Get(formatVersionKey)
-		}
-		isCurrent := string(stored) == version
-		if len(stored) > 0 && !isCurrent && !boltfile.IsOneBitOff(stored, version) {
-			return fmt.Errorf("cannot open %s: %w (found %.20q, expected %q)", s.path, ErrVersion, stored, version)
-		}
-
-		lacksBucket := slices.ContainsFunc(buckets, func(name []byte) bool { return tx.Bucket(name) == nil })
-		isComplete = isCurrent && !lacksBucket && len(loweredSequences(tx)) == 0
-		return nil
-	})
-	if err != nil || isComplete {
-		return err
-	}
-
-	err = s.update(func(tx *bolt.Tx) error {
-		for _, name := range buckets {
-			if _, err := tx.CreateBucketIfNotExists(name); err != nil {
-				return err
-			}
-		}
-		for bucket, highest := range loweredSequences(tx) {
-			if err := bucket.SetSequence(highest); err != nil {
-				return err
-			}
-		}
-		return tx.Bucket(bucketMeta).Put(formatVersionKey, []byte(version))
-	})
-	if err != nil {
-		return fmt.Errorf("cannot write state file %s: %w", s.path, err)
-	}
-	return nil
-}
-
-// loweredSequences returns the buckets whose sequence number is below the highest one in use, together with that
-// number. New records would overwrite old ones there.
-func loweredSequences(tx *bolt.Tx) map[*bolt.Bucket]uint64 {
-	last := func(name []byte) uint64 {
-		k, _ := tx.Bucket(name).Cursor().Last()
-		return keySeq(k)
-	}
-	highest := map[*bolt.Bucket]uint64{
-		tx.Bucket(bucketEntries):             last(bucketEntries),
-		tx.Bucket(auditBuckets[manualAudit]): max(last(auditBuckets[manualAudit]), last(auditBuckets[automaticAudit])),
-	}
-
-	maps.DeleteFunc(highest, func(b *bolt.Bucket, seq uint64) bool { return b.Sequence() >= seq })
-	return highest
 }
 
 // pagesOf returns a state file for reading without bbolt.

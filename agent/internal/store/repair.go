@@ -11,7 +11,10 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// This file handles a state file that becomes corrupt while the agent is running.
+// This file handles a state file that becomes corrupt, or is removed or replaced, while the agent is running.
+//
+// All access goes through view and update. After the first sign of damage, they mark the Store as broken and return
+// ErrDamaged, until the caller reopens the file with Repair.
 
 // catchFaults runs f, which reads the memory-mapped file, and converts panics to ErrDamaged. bbolt panics on an invalid
 // page, and a page that is unreadable or truncated causes a memory fault (SIGBUS, see mmap(2)).
@@ -25,10 +28,12 @@ func catchFaults(f func() error) (err error) {
 	return f()
 }
 
+// view runs f in a read transaction.
 func (s *Store) view(f func(*bolt.Tx) error) error {
 	return s.withDB(func() error { return s.db.View(f) })
 }
 
+// update runs f in a write transaction.
 func (s *Store) update(f func(*bolt.Tx) error) error {
 	return s.withDB(func() error { return s.db.Update(f) })
 }
@@ -72,7 +77,7 @@ func (s *Store) Repair(now time.Time) (repaired bool, quarantined string, err er
 	defer s.lockCommits()()
 	s.dbMu.Lock()
 	defer s.dbMu.Unlock()
-	if !s.broken.Load() {
+	if !s.broken.Load() { // another goroutine has repaired the file meanwhile
 		return false, "", nil
 	}
 

@@ -46,6 +46,9 @@ var bucketDescriptions = map[string]string{
 	"audit_agent": "history",
 }
 
+// describeLoss summarizes the result of a salvage, given the buckets that may be incomplete. For example:
+//
+//	recovered 900 records; possibly incomplete: scores, history
 func describeLoss(incomplete []string, recovered int) string {
 	if len(incomplete) == 0 {
 		return fmt.Sprintf("recovered all records (%d)", recovered)
@@ -54,18 +57,18 @@ func describeLoss(incomplete []string, recovered int) string {
 		return "no records could be recovered, so the agent started without blocks, scores and log positions"
 	}
 
-	var what []string
+	var descriptions []string
 	for _, bucket := range incomplete {
-		word := bucketDescriptions[bucket]
-		if bucket == "" {
-			word = "records of any kind"
+		description := bucketDescriptions[bucket]
+		if bucket == "" { // the damage may be in any bucket
+			description = "records of any kind"
 		}
-		if word != "" && !slices.Contains(what, word) {
-			what = append(what, word)
+		if description != "" && !slices.Contains(descriptions, description) {
+			descriptions = append(descriptions, description)
 		}
 	}
 
-	summary := cmp.Or(strings.Join(what, ", "), "internal state")
+	summary := cmp.Or(strings.Join(descriptions, ", "), "internal state")
 	return fmt.Sprintf("recovered %s; possibly incomplete: %s", hint.Count(recovered, "record", "records"), summary)
 }
 

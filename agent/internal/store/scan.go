@@ -11,7 +11,8 @@ import (
 // value in changes[string(k)]. A nil value deletes the record.
 type recordEditor func(k, v []byte, changes map[string][]byte) error
 
-// rewrite edits all records of a bucket, with one write transaction for each batch. It returns the number of changes.
+// rewrite edits all records of a bucket, and returns the number of changes. It uses one write transaction for each
+// compactBatchSize records, so that commits can run in between. fillPercent is as in bolt.Bucket.
 func (s *Store) rewrite(bucket []byte, fillPercent float64, edit recordEditor) (changed int, err error) {
 	for from := []byte{}; from != nil && err == nil; {
 		err = s.update(func(tx *bolt.Tx) (err error) {

@@ -1,9 +1,13 @@
-// Package store implements the agent's state file, a bbolt database that holds the entries of the block table, the
-// scores of the sources, the log checkpoints, the evidence for blocks, and the audit trail.
+// Package store implements the agent's state file, a bbolt database from which the agent continues after a restart. It
+// holds the entries of the block table, the scores of the sources (client addresses and networks), the log checkpoints
+// (how far each log has been read), the evidence for blocks, and the audit trail. Most values are opaque bytes here.
+//
+// A [Store] is the open file. The agent uses it through a [Writer], which collects changes and commits them in the
+// background. A [Reader] reads the file from another process.
 //
 // Each Commit is one transaction. A log checkpoint is written together with all effects of the lines before it, so no
-// line is lost or counted twice after a crash. Only if the disk cannot keep up, some scores are written later than the
-// checkpoint. The package stores most values as opaque bytes.
+// line is lost or counted twice after a crash. The exception is a disk that cannot keep up: some scores are then
+// written later than the checkpoint.
 //
 // The buckets are:
 //
@@ -58,6 +62,7 @@ var (
 	formatVersionKey = []byte("version")
 )
 
+// version is the version of the file format.
 const version = "1"
 
 // ErrLocked indicates that another process has the state file open.
@@ -69,13 +74,13 @@ var ErrVersion = errors.New("unsupported state file version")
 // Store is an open state file. It is safe for concurrent use.
 type Store struct {
 	path        string
-	lossSummary string
+	lossSummary string           // what may be missing after Open has repaired a damaged file
 	now         func() time.Time // the trusted clock if a Writer owns the Store, or else time.Now
 
 	dbMu   sync.RWMutex // read-locked while db, file or broken is in use
 	db     *bolt.DB
-	file   *os.File // the locked file that underlies db
-	broken atomic.Bool
+	file   *os.File    // the locked file that underlies db
+	broken atomic.Bool // the file is damaged or was replaced, and must not be used until Repair
 
 	commitMu        sync.Mutex                // taken with lockCommits
 	commitStart     atomic.Pointer[time.Time] // when commitMu was locked; nil while it is unlocked
@@ -116,8 +121,9 @@ type Batch struct {
 	moreEntries func(limit int) []block.Entry
 }
 
-// AddEntries adds the entries that next returns; see block.Table.DrainInParts. If there are many, most stay in their
-// compact form until the Writer is about to write them.
+// AddEntries adds the entries that next returns; see block.Table.DrainInParts. It takes only the first part. If that
+// part is full, the batch keeps next, and the Writer fetches the remaining entries when it is about to write them.
+// They need less memory until then.
 func (b *Batch) AddEntries(next func(limit int) []block.Entry) {
 	part := next(2 * batchSize)
 	b.Entries = append(b.Entries, part...)
@@ -133,6 +139,46 @@ func (b *Batch) Put(name string, v []byte) {
 
 // Empty reports whether the batch contains no changes.
 func (b *Batch) Empty() bool { return countRecords(b) == 0 }
+
+// Commit writes the batch in one transaction, which is durable when Commit returns. An empty batch writes nothing.
+// Commit returns ErrDamaged if the file was removed or replaced.
+func (s *Store) Commit(batch *Batch) error {
+	defer s.lockCommits()()
+
+	if s.wasReplaced() {
+		s.broken.Store(true)
+	}
+	if batch.Empty() { // there is nothing to write, but the caller still learns whether the file is damaged
+		return s.withDB(func() error { return nil })
+	}
+
+	var auditCounts [2]int
+	now := s.now()
+	err := s.update(func(tx *bolt.Tx) (err error) {
+		if err := appendEntries(tx.Bucket(bucketEntries), batch.Entries); err != nil {
+			return err
+		}
+		if err := s.putKeyedRecords(tx, batch); err != nil {
+			return err
+		}
+		auditCounts, err = writeAudit(tx, batch.Audit, s.auditCounts, now)
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("cannot write state file %s: %w", s.path, err)
+	}
+
+	s.auditCounts = auditCounts
+	s.obsoleteCount.Add(int64(len(batch.Entries)))
+
+	// The pages that commits touch stay resident. Release them after a large batch, and otherwise periodically.
+	isLarge := countRecords(batch) >= MaxTransactionRecords/2
+	if isLarge || now.Sub(s.lastPageRelease).Abs() > pageReleaseInterval {
+		s.lastPageRelease = now
+		s.releasePages()
+	}
+	return nil
+}
 
 // lockCommits excludes other commits until unlock is called.
 func (s *Store) lockCommits() (unlock func()) {
@@ -151,45 +197,6 @@ func (s *Store) commitDuration() time.Duration {
 		return time.Since(*start)
 	}
 	return 0
-}
-
-// Commit writes the batch in one transaction, which is durable when Commit returns. An empty batch writes nothing.
-// Commit returns ErrDamaged if the file was removed or replaced.
-func (s *Store) Commit(b *Batch) error {
-	defer s.lockCommits()()
-
-	if s.wasReplaced() {
-		s.broken.Store(true)
-	}
-	if b.Empty() {
-		return s.withDB(func() error { return nil })
-	}
-
-	var auditCounts [2]int
-	now := s.now()
-	err := s.update(func(tx *bolt.Tx) (err error) {
-		if err := appendEntries(tx.Bucket(bucketEntries), b.Entries); err != nil {
-			return err
-		}
-		if err := s.putKeyedRecords(tx, b); err != nil {
-			return err
-		}
-		auditCounts, err = writeAudit(tx, b.Audit, s.auditCounts, now)
-		return err
-	})
-	if err != nil {
-		return fmt.Errorf("cannot write state file %s: %w", s.path, err)
-	}
-
-	s.auditCounts = auditCounts
-	s.obsoleteCount.Add(int64(len(b.Entries)))
-
-	isLarge := countRecords(b) >= MaxTransactionRecords/2
-	if isLarge || now.Sub(s.lastPageRelease).Abs() > pageReleaseInterval {
-		s.lastPageRelease = now
-		s.releasePages()
-	}
-	return nil
 }
 
 // appendOnlyFill is how far bbolt fills the pages of a bucket whose keys only increase. Such pages need no space for
@@ -217,9 +224,9 @@ func appendEntries(bucket *bolt.Bucket, entries []block.Entry) error {
 }
 
 // putKeyedRecords writes the parts of the batch whose records replace earlier ones with the same key.
-func (s *Store) putKeyedRecords(tx *bolt.Tx, b *Batch) error {
-	evidence := make(map[string][]byte, len(b.Evidence))
-	for prefix, v := range b.Evidence {
+func (s *Store) putKeyedRecords(tx *bolt.Tx, batch *Batch) error {
+	evidence := make(map[string][]byte, len(batch.Evidence))
+	for prefix, v := range batch.Evidence {
 		evidence[prefix.String()] = v
 	}
 
@@ -227,10 +234,10 @@ func (s *Store) putKeyedRecords(tx *bolt.Tx, b *Batch) error {
 		bucket  []byte
 		records map[string][]byte
 	}{
-		{bucketBalances, b.ScoreRecords},
-		{bucketScores, b.LegacyScores},
-		{bucketCheckpoints, b.Checkpoints},
-		{bucketExtra, b.Extra},
+		{bucketBalances, batch.ScoreRecords},
+		{bucketScores, batch.LegacyScores},
+		{bucketCheckpoints, batch.Checkpoints},
+		{bucketExtra, batch.Extra},
 		{bucketEvidence, evidence},
 	} {
 		if len(part.records) == 0 {
@@ -268,6 +275,7 @@ func putOrDelete(b *bolt.Bucket, key, value []byte) error {
 	return b.Put(key, value)
 }
 
+// seqKey encodes a sequence number as a key. The keys sort in numerical order.
 func seqKey(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
 
 // LoadFuncs holds the callbacks to which Load passes the stored records. Byte slices are valid only during the call.
@@ -285,7 +293,7 @@ func (s *Store) Load(to LoadFuncs) error {
 	return s.view(func(tx *bolt.Tx) error {
 		entries := tx.Bucket(bucketEntries).Cursor()
 		for k, v := entries.Last(); k != nil; k, v = entries.Prev() {
-			s.obsoleteCount.Add(1)
+			s.obsoleteCount.Add(1) // until the first Compact, any record may be obsolete
 			var e block.Entry
 			if err := e.UnmarshalBinary(v); err != nil {
 				to.BadEntry(err)

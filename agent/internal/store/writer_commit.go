@@ -12,11 +12,16 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
-// This file commits batches to the state file. The effects of log lines are collected in queued batches, and each batch
-// is one short transaction. bbolt allows only one writer at a time, and a manual change must not have to wait for
-// 100,000 blocks to be written. Log reading pauses while the queue is full, unless the disk hangs or fails. Changes
-// then stay in the scorer and the block table, whose size is limited, and are collected in parts. A score may then
-// be older than the saved checkpoint, but never newer, so a crash cannot make a line count twice.
+// This file commits batches to the state file.
+//
+// QueueBatch collects the effects of log lines in a batch and appends it to a queue, and writeQueue writes the queue in
+// short transactions. They must be short because bbolt allows only one writer at a time, and an operator's command must
+// not have to wait for 100,000 blocks to be written.
+//
+// If the disk is slow, the queue fills up and log reading pauses; see WaitForDisk. If the disk hangs or fails, reading
+// continues. The changes then stay in the scorer and the block table, whose size is limited, and are later collected in
+// parts. A stored score may then be older than the stored log checkpoint, but never newer, so a crash cannot make a
+// line count twice.
 
 const (
 	// These constants set how often commits happen. A commit has a high fixed cost, so during a flood many blocks share
@@ -35,7 +40,7 @@ const (
 	// a transaction changes in memory, which is up to 10 kB for each score.
 	MaxTransactionRecords = 10_000
 
-	// maxCatchUpTime is how long Commit keeps collecting omitted scores.
+	// maxCatchUpTime is how long Commit keeps writing scores that did not fit into the previous batch.
 	maxCatchUpTime = 30 * time.Second
 
 	// targetCommitTime is the longest time that a transaction should take. It is short, because a manual change may
@@ -54,6 +59,55 @@ const (
 	maxPendingRecords  = maxAuditRecords
 	maxPendingEvidence = 20_000
 )
+
+// Run commits changes to the state file until ctx is canceled.
+func (w *Writer) Run(ctx context.Context) {
+	var lastCommit time.Time
+	for w.waitForCommit(ctx, lastCommit) {
+		done, err := w.commitOnce()
+		if err == nil && !done {
+			w.ScheduleCommit()
+		}
+		if err != nil && w.warnings.ShouldLog("commit", time.Minute, time.Now()) {
+			w.log.Error("cannot write the state file; blocks are still enforced, "+
+				"but a restart would lose recent changes", "error", err)
+		}
+		lastCommit = time.Now()
+	}
+}
+
+// waitForCommit blocks until the commit after the one at lastCommit is due. It returns false if ctx is canceled first.
+func (w *Writer) waitForCommit(ctx context.Context, lastCommit time.Time) bool {
+	deadline := task.TickAfter(time.Now(), idleCommitInterval)
+	timer := time.NewTimer(time.Until(deadline))
+	defer timer.Stop()
+
+	// A nil channel is never ready.
+	// The first signal of each kind may bring the commit forward. Later ones are left for the next commit.
+	requested := w.commitRequested
+	blockAdded := w.blockAdded
+	for {
+		var interval time.Duration
+		select {
+		case <-ctx.Done():
+			return false
+		case <-timer.C:
+			return true
+		case <-requested:
+			requested = nil
+			interval = minCommitInterval
+		case <-blockAdded:
+			blockAdded = nil
+			interval = blockCommitInterval
+		}
+
+		delay := max(commitDelay, interval-time.Since(lastCommit))
+		if delay < time.Until(deadline) {
+			deadline = time.Now().Add(delay)
+			timer.Reset(delay)
+		}
+	}
+}
 
 // ScheduleCommit requests a commit without waiting for it. Several requests may be served by one commit.
 func (w *Writer) ScheduleCommit() { w.commitRequested.Notify() }
@@ -76,64 +130,16 @@ func (w *Writer) WritePriority(e block.Entry) {
 // error, the next call retries them.
 func (w *Writer) commitPriority() {
 	w.mu.Lock()
-	list := w.priorityEntries
+	entries := w.priorityEntries
 	w.mu.Unlock()
 
-	if len(list) == 0 || w.write(&Batch{Entries: list}) != nil {
+	if len(entries) == 0 || w.write(&Batch{Entries: entries}) != nil {
 		return // the next batch also contains the entries and reports the error
 	}
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.priorityEntries = w.priorityEntries[len(list):]
-}
-
-// Run commits changes to the state file until ctx is canceled.
-func (w *Writer) Run(ctx context.Context) {
-	var last time.Time
-	for w.waitForCommit(ctx, last) {
-		done, err := w.commitOnce()
-		if err == nil && !done {
-			w.ScheduleCommit()
-		}
-		if err != nil && w.warnings.ShouldLog("commit", time.Minute, time.Now()) {
-			w.log.Error("cannot write the state file; blocks are still enforced, "+
-				"but a restart would lose recent changes", "error", err)
-		}
-		last = time.Now()
-	}
-}
-
-// waitForCommit blocks until the commit after the one at time last is due. It returns false if ctx is canceled first.
-func (w *Writer) waitForCommit(ctx context.Context, last time.Time) bool {
-	due := task.TickAfter(time.Now(), idleCommitInterval)
-	timer := time.NewTimer(time.Until(due))
-	defer timer.Stop()
-
-	// The first signal of each kind may bring the commit forward. Later ones are left for the next commit.
-	requested := w.commitRequested
-	blockAdded := w.blockAdded
-	for {
-		var interval time.Duration
-		select {
-		case <-ctx.Done():
-			return false
-		case <-timer.C:
-			return true
-		case <-requested:
-			requested = nil
-			interval = minCommitInterval
-		case <-blockAdded:
-			blockAdded = nil
-			interval = blockCommitInterval
-		}
-
-		delay := max(commitDelay, interval-time.Since(last))
-		if delay < time.Until(due) {
-			due = time.Now().Add(delay)
-			timer.Reset(delay)
-		}
-	}
+	w.priorityEntries = w.priorityEntries[len(entries):]
 }
 
 // WaitForDisk applies backpressure to the log reader. If many changes have accumulated, it queues them as a batch and
@@ -162,6 +168,8 @@ func (w *Writer) WaitForDisk(ctx context.Context) {
 	}
 }
 
+// isQueueFull reports whether the queue has reached its limit in batches or in scores. Entries that are still to be
+// fetched (see Batch.AddEntries) count as a full queue, because their number is unknown.
 func (w *Writer) isQueueFull() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -192,6 +200,7 @@ func (w *Writer) QueueBatch() {
 	w.changesMu.Lock()
 	defer w.changesMu.Unlock()
 
+	// Count the resets before collecting the scores, so that enqueue can tell whether the scores reflect all of them.
 	resets := len(w.PendingScoreResets())
 	var saved Batch
 	for _, save := range w.savers {
@@ -222,6 +231,7 @@ func (w *Writer) enqueue(saved *Batch, resets int) {
 	batch.OmitsScores = saved.OmitsScores
 	w.scoresOmitted = batch.OmitsScores
 
+	// Once the reset scores are saved, the next agent need not repeat the resets.
 	savesAllResets := resets > 0 && resets == len(w.scoreResets) && !batch.OmitsScores
 	if savesAllResets {
 		batch.Put(scoreResetKey, nil)
@@ -232,8 +242,9 @@ func (w *Writer) enqueue(saved *Batch, resets int) {
 	}
 
 	batch.Put(clockKey, encodeTime(w.opts.Table.TrustedNow(time.Now())))
-	// Peers can send 100,000 entries at once, so they take several transactions. These come first, because the log
-	// checkpoints and the replication state must not be ahead of the entries.
+
+	// Peers can send 100,000 entries at once, which take several transactions. Queue the entries ahead of the rest of
+	// the batch, because the log checkpoints and the replication state must not be ahead of them.
 	if batch.moreEntries != nil {
 		w.queue = append(w.queue, &Batch{Entries: batch.Entries}, &Batch{moreEntries: batch.moreEntries})
 		batch.Entries = nil
@@ -278,7 +289,7 @@ func (w *Writer) commitOnce() (done bool, err error) {
 func (w *Writer) writeQueue() error {
 	for {
 		w.mu.Lock()
-		batch, merged := w.nextBatchLocked()
+		batch, batchCount := w.nextBatchLocked()
 		w.mu.Unlock()
 
 		// The last write has an empty batch. It detects whether the file still exists.
@@ -291,11 +302,11 @@ func (w *Writer) writeQueue() error {
 		w.mu.Lock()
 		w.lastErr = err
 		if err == nil {
-			w.queue = slices.Delete(w.queue, 0, merged)
+			w.queue = slices.Delete(w.queue, 0, batchCount)
 		}
 		w.mu.Unlock()
 		w.queueShrank.Notify()
-		if err != nil || merged == 0 {
+		if err != nil || batchCount == 0 {
 			return err
 		}
 	}
@@ -306,8 +317,9 @@ func (w *Writer) recordCommitTime(records int, took time.Duration) {
 	if records == 0 {
 		return
 	}
-	w.timePerRecord = (3*w.timePerRecord + took/time.Duration(records)) / 4
-	if records <= 3*batchSize {
+	w.timePerRecord = (3*w.timePerRecord + took/time.Duration(records)) / 4 // moving average
+
+	if records <= 3*batchSize { // at most about one full batch
 		w.smallCommitTime = took
 	}
 }
@@ -316,33 +328,34 @@ func (w *Writer) recordCommitTime(records int, took time.Duration) {
 // the merged batch and the number of batches in it. They stay queued, because readers search the queue for unwritten
 // data.
 func (w *Writer) nextBatchLocked() (*Batch, int) {
-	// On a disk on which even a small transaction misses the target, most of the time does not depend on the size.
+	// On a disk on which even a small transaction misses the target, most of the time does not depend on the size, so
+	// smaller transactions would gain nothing.
 	target := max(targetCommitTime, 2*w.smallCommitTime)
-	n, records := 0, 0
+	batchCount, records := 0, 0
 
-	for n < len(w.queue) {
-		// Expand the next part of the entries that are still in their compact form.
-		if more := w.queue[n].moreEntries; more != nil {
-			part := more(batchSize)
+	for batchCount < len(w.queue) {
+		// Fetch the next part of a large set of entries, and queue it ahead of the remainder; see Batch.AddEntries.
+		if moreEntries := w.queue[batchCount].moreEntries; moreEntries != nil {
+			part := moreEntries(batchSize)
 			if len(part) == 0 {
-				w.queue = slices.Delete(w.queue, n, n+1)
+				w.queue = slices.Delete(w.queue, batchCount, batchCount+1)
 				continue
 			}
-			w.queue = slices.Insert(w.queue, n, &Batch{Entries: part})
+			w.queue = slices.Insert(w.queue, batchCount, &Batch{Entries: part})
 		}
 
-		records += countRecords(w.queue[n])
+		records += countRecords(w.queue[batchCount])
 		isTooLarge := time.Duration(records)*w.timePerRecord > target || records > MaxTransactionRecords
-		if n > 0 && isTooLarge {
+		if batchCount > 0 && isTooLarge {
 			break
 		}
-		n++
+		batchCount++
 	}
 
-	if n == 1 {
+	if batchCount == 1 {
 		return w.queue[0], 1
 	}
-	return mergeBatches(w.queue[:n]), n
+	return mergeBatches(w.queue[:batchCount]), batchCount
 }
 
 func countRecords(b *Batch) int {
@@ -375,8 +388,8 @@ func mergeMaps[K comparable](older, newer map[K][]byte) map[K][]byte {
 }
 
 // write commits a batch. If the file has been damaged, write first repairs it and stores all entries again.
-func (w *Writer) write(b *Batch) error {
-	err := w.file.Commit(b)
+func (w *Writer) write(batch *Batch) error {
+	err := w.file.Commit(batch)
 	if !errors.Is(err, ErrDamaged) {
 		return err
 	}
@@ -397,7 +410,7 @@ func (w *Writer) write(b *Batch) error {
 			return err
 		}
 	}
-	return w.file.Commit(b)
+	return w.file.Commit(batch)
 }
 
 // rewriteAll fills a recreated state file with the records that are normally written only at startup and with all
@@ -408,21 +421,21 @@ func (w *Writer) rewriteAll() error {
 		return err
 	}
 
-	for _, write := range w.recreateHooks {
+	for _, hook := range w.recreateHooks {
 		var err error
-		w.opts.Panics.Guard(savePanicLabel, func() { err = write() })
+		w.opts.Panics.Guard(savePanicLabel, func() { err = hook() })
 		if err != nil {
 			return err
 		}
 	}
 
 	for from := uint32(0); ; {
-		var b Batch
-		b.Entries, from = w.opts.Table.Entries(from, 10*batchSize)
-		if len(b.Entries) == 0 {
+		var batch Batch
+		batch.Entries, from = w.opts.Table.Entries(from, 10*batchSize)
+		if len(batch.Entries) == 0 {
 			return nil
 		}
-		if err := w.file.Commit(&b); err != nil {
+		if err := w.file.Commit(&batch); err != nil {
 			return err
 		}
 	}

@@ -12,13 +12,12 @@ import (
 const (
 	compactInterval = 10 * time.Minute // how often the state file is compacted
 
-	// purgeInterval is how often the state file is copied to a new file, so that no deleted data remains in it.
-	// lastPurgeKey is the key for the time of the last copy, in Unix seconds. auditRetention is how long audit records
-	// are retained.
+	// Once in purgeInterval, the state file is copied to a new file, so that no deleted data remains in it.
 	purgeInterval      = 7 * 24 * time.Hour
 	purgeRetryInterval = 24 * time.Hour // delay after a failed purge
-	lastPurgeKey       = "renewed"
-	auditRetention     = 365 * 24 * time.Hour
+	lastPurgeKey       = "renewed"      // state file key for the time of the last purge, in Unix seconds
+
+	auditRetention = 365 * 24 * time.Hour // a purge deletes older audit records
 )
 
 // RunHousekeeping shrinks the state file if necessary, and then compacts and purges it periodically until ctx is done.
@@ -58,10 +57,11 @@ func (w *Writer) compact() {
 
 // PurgeIfDue copies the state file once a week to purge deleted data.
 func (w *Writer) PurgeIfDue(ctx context.Context, now time.Time) {
-	if left := w.nextPurge.Sub(now); left > 0 && left <= purgeInterval { // a longer wait comes from a wrong clock
+	wait := w.nextPurge.Sub(now)
+	if wait > 0 && wait <= purgeInterval { // a longer wait comes from a wrong clock
 		return
 	}
-	w.nextPurge = now.Add(purgeRetryInterval)
+	w.nextPurge = now.Add(purgeRetryInterval) // in case this attempt fails
 
 	err := w.Commit()
 	if err == nil {

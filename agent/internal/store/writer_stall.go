@@ -16,8 +16,8 @@ const (
 	readTimeout = time.Second
 )
 
-// await returns the result of call. It waits as long as commits make progress, and returns diskio.ErrStalled once one of
-// them has taken StallTimeout.
+// await returns the result of call. It waits as long as commits make progress, and returns diskio.ErrStalled once one
+// of them has taken StallTimeout.
 func (w *Writer) await(call *diskio.Call) error {
 	for !call.Done() {
 		err := call.Wait(StallTimeout - w.file.commitDuration())
@@ -50,7 +50,7 @@ func readFile[T any](w *Writer, read func() (T, error)) (result T, err error) {
 		return result, diskio.ErrStalled
 	}
 
-	var value T
+	var value T // not result, because a read that has timed out may still write to it
 	call := diskio.Go(func() (err error) {
 		value, err = read()
 		return err

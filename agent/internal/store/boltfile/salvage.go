@@ -62,8 +62,11 @@ func (f File) copyRecords(snapshots []snapshot, out *salvageWriter) (gaps []keyR
 
 	// Fill the gaps from unreachable pages, and then from the previous snapshot.
 	out.ranges = gaps
-	if isFreelistIntact && !newest.visitOrphans() {
-		gaps = append(gaps, wholeFile)
+	if isFreelistIntact { // otherwise a free page with stale records could be mistaken for an unreachable one
+		allAssigned := newest.visitOrphans()
+		if !allAssigned {
+			gaps = append(gaps, wholeFile)
+		}
 	}
 	if len(gaps) > 0 && len(snapshots) > 1 {
 		out.ranges = gaps
@@ -107,7 +110,7 @@ func (w *pageWalker) excludeFreePages() bool {
 func (w *pageWalker) visitOrphans() (allAssigned bool) {
 	gaps := w.unreadableRanges
 	allAssigned = true
-	for id := uint64(2); id < w.highWater; id++ {
+	for id := uint64(firstDataPage); id < w.highWater; id++ {
 		if w.visited[id] {
 			continue
 		}
@@ -117,8 +120,9 @@ func (w *pageWalker) visitOrphans() (allAssigned bool) {
 			continue
 		}
 		count := elementCount(page)
-		first, hasFirst := elementAt(page, 0, true)
-		last, hasLast := elementAt(page, count-1, true)
+		const isLeaf = true
+		first, hasFirst := elementAt(page, 0, isLeaf)
+		last, hasLast := elementAt(page, count-1, isLeaf)
 		if count == 0 || !hasFirst || !hasLast {
 			continue
 		}
@@ -138,11 +142,11 @@ func (w *pageWalker) visitOrphans() (allAssigned bool) {
 // salvageWriter writes salvaged records to the new file in batches.
 type salvageWriter struct {
 	db          *bolt.DB
-	ranges      []keyRange // key ranges to copy; nil means all
-	sequences   map[string]uint64
+	ranges      []keyRange        // key ranges to copy; nil means all
+	sequences   map[string]uint64 // highest sequence number found, by bucket
 	pending     []salvagedRecord
 	copiedCount int
-	err         error
+	err         error // errors of the flushes that addRecord has started
 }
 
 type salvagedRecord struct {
@@ -154,9 +158,10 @@ func (w *salvageWriter) addBucket(bucket string, sequence uint64) {
 	w.sequences[bucket] = max(w.sequences[bucket], sequence)
 }
 
+// addRecord queues a record for writing if it lies in one of w.ranges.
 func (w *salvageWriter) addRecord(bucket string, k, v []byte) {
 	isInRange := func(r keyRange) bool {
-		if r.bucket == "" {
+		if r.bucket == "" { // the whole file
 			return true
 		}
 		return r.bucket == bucket && r.contains(k)

@@ -1,0 +1,107 @@
+package store
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// This file answers queries about the stored state. A record may still be waiting to be written, so Evidence and
+// History search the batches in memory first, and then the state file.
+
+// Evidence returns the stored or pending evidence for the block of p, or nil if there is none.
+func (w *Writer) Evidence(p netip.Prefix) []byte {
+	w.mu.Lock()
+	for _, batch := range w.unwrittenLocked() {
+		if evidence := batch.Evidence[p]; evidence != nil {
+			w.mu.Unlock()
+			return evidence
+		}
+	}
+	w.mu.Unlock()
+
+	evidence, err := readFile(w, func() ([]byte, error) { return w.file.Evidence(p) })
+	if err != nil {
+		return nil // callers fall back to the summary in the block entry
+	}
+	return evidence
+}
+
+// History returns the audit records about p, the newest first, including those that are not on disk yet.
+func (w *Writer) History(p netip.Prefix, limit int) ([]Audit, error) {
+	// Start with the records that are still in memory.
+	var records []Audit
+	w.mu.Lock()
+	for _, b := range w.unwrittenLocked() {
+		for _, a := range slices.Backward(b.Audit) {
+			if a.Prefix.Overlaps(p) && len(records) < limit {
+				records = append(records, a)
+			}
+		}
+	}
+	w.mu.Unlock()
+
+	if len(records) == limit {
+		return records, nil
+	}
+
+	// Add older records from the file.
+	missing := limit - len(records)
+	stored, err := readFile(w, func() ([]Audit, error) { return w.file.History(p, missing) })
+
+	pending := records
+	for _, a := range stored {
+		// Skip records that were written to disk since the pending ones were listed.
+		isSame := func(b Audit) bool {
+			return a.Time.Equal(b.Time) && a.Who == b.Who && a.Action == b.Action && a.Prefix == b.Prefix
+		}
+		if !slices.ContainsFunc(pending, isSame) {
+			records = append(records, a)
+		}
+	}
+	fixAuditOrder(records)
+	return records, err
+}
+
+// unwrittenLocked returns the batches that are not on disk yet, the newest first.
+func (w *Writer) unwrittenLocked() []*Batch {
+	list := append(slices.Clone(w.queue), &w.batch, &w.manualInFlight, &w.pendingManual)
+	slices.Reverse(list)
+	return list
+}
+
+// maxAuditReorder is the largest time difference between two audit records that are swapped to restore chronological
+// order. Records can be stored out of order because manual changes are written ahead of queued automatic ones.
+const maxAuditReorder = time.Minute
+
+// fixAuditOrder restores the newest-first order of audit records that were written ahead of slightly older ones.
+// Records further apart than maxAuditReorder keep their write order, because the clock may have been set back.
+func fixAuditOrder(records []Audit) {
+	// This is an insertion sort, in which a record stops moving at a gap of more than maxAuditReorder.
+	for i := range records {
+		for ; i > 0; i-- {
+			ahead := records[i].Time.Sub(records[i-1].Time)
+			if ahead <= 0 || ahead > maxAuditReorder {
+				break
+			}
+			records[i], records[i-1] = records[i-1], records[i]
+		}
+	}
+}
+
+// Status adds the path, size and last write error of the state file to the status.
+func (w *Writer) Status(status *control.Status, warnings map[string]string) {
+	size, err := readFile(w, func() (int64, error) { return w.file.Size(), nil })
+	if err == nil {
+		w.lastSize.Store(size)
+	}
+	status.State = control.State{Path: w.file.path, Bytes: w.lastSize.Load()}
+
+	if err := w.writeError(); err != nil {
+		status.State.Error = err.Error()
+		warnings["unsaved"] = "blocks and allowlist entries are not being saved, " +
+			"so a restart would lose recent changes: " + status.State.Error + "; " + w.writeErrorHint(err)
+	}
+}
