@@ -62,10 +62,6 @@ func Mask(text string) string {
 		}
 		start = end
 	}
-
-	if copied == 0 {
-		return text
-	}
 	return out.String() + text[copied:]
 }
 

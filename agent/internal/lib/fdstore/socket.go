@@ -46,17 +46,13 @@ func (s *heldSocket) matchesAddr(a net.Addr) bool {
 	return err == nil && s.matches(a.Network(), at)
 }
 
-// duplicate returns a new file descriptor for the same socket.
-func duplicate(held *heldSocket) (socket, error) {
-	f, err := held.File()
+// duplicate opens a new file descriptor for the same socket.
+func duplicate(s socket) (*heldSocket, error) {
+	f, err := s.File()
 	if err != nil {
 		return nil, err
 	}
-	copied, err := socketFromFile(f)
-	if err != nil {
-		return nil, err
-	}
-	return copied.socket, nil
+	return socketFromFile(f)
 }
 
 // socketFromFile checks that f is a listening TCP socket or an unconnected UDP socket, and returns it with its address.

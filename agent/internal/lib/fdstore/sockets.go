@@ -94,9 +94,14 @@ func (s *Sockets) listen(network string, at netip.AddrPort, open func() (socket,
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, held := range s.heldSockets {
-		if held.matches(network, at) {
-			return duplicate(held)
+		if !held.matches(network, at) {
+			continue
 		}
+		copied, err := duplicate(held)
+		if err != nil {
+			return nil, err
+		}
+		return copied.socket, nil
 	}
 
 	opened, err := open()
@@ -119,11 +124,7 @@ func (s *Sockets) listen(network string, at netip.AddrPort, open func() (socket,
 // storeLocked passes a duplicate of a socket to systemd. It retains another duplicate in case this process opens the
 // port again.
 func (s *Sockets) storeLocked(opened socket) error {
-	f, err := opened.File()
-	if err != nil {
-		return err
-	}
-	held, err := socketFromFile(f)
+	held, err := duplicate(opened)
 	if err != nil {
 		return err
 	}

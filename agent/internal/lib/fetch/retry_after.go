@@ -51,13 +51,12 @@ func parseRetryDelay(header http.Header, now time.Time) (time.Duration, bool) {
 		serverNow = t // the server's clock may differ from the local one
 	}
 
-	if text := strings.TrimSpace(header.Get("Retry-After")); text != "" {
-		if wait, ok := parseSeconds(text); ok {
-			return wait, true
-		}
-		if t, err := http.ParseTime(text); err == nil {
-			return t.Sub(serverNow), true
-		}
+	retryAfter := strings.TrimSpace(header.Get("Retry-After"))
+	if wait, ok := parseSeconds(retryAfter); ok {
+		return wait, true
+	}
+	if t, err := http.ParseTime(retryAfter); err == nil {
+		return t.Sub(serverNow), true
 	}
 
 	const unixTime = 1_000_000_000 // header values from this number on are Unix times, not delays in seconds

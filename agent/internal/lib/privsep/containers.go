@@ -20,7 +20,7 @@ const maxPassedFiles = 253 // SCM_MAX_FD
 // helper's report into the argument, and returns the files that the helper has opened.
 func InspectContainers(ctx context.Context, report any) ([]*os.File, error) {
 	call := HookCall{InspectContainers: true}
-	response, files, err := call.roundTrip(ctx, HookSocket)
+	response, files, err := call.roundTrip(ctx)
 	if err != nil {
 		return files, err
 	}

@@ -67,7 +67,7 @@ func (c *HookCall) Output(ctx context.Context) (string, error) {
 		return c.run(ctx, 0)
 	}
 
-	response, _, err := c.roundTrip(ctx, HookSocket)
+	response, _, err := c.roundTrip(ctx)
 	if errors.Is(err, errNoHelper) {
 		return c.run(ctx, os.Geteuid())
 	}
@@ -79,16 +79,16 @@ var errNoHelper = errors.New(HookSocket + " does not exist")
 // SaveClusterKeys makes the root helper write text to the configured cluster key file.
 func SaveClusterKeys(ctx context.Context, text []byte) error {
 	call := HookCall{ClusterKeys: string(text)}
-	if _, _, err := call.roundTrip(ctx, HookSocket); err != nil {
+	if _, _, err := call.roundTrip(ctx); err != nil {
 		return hint.New("start mxshield-hook.socket, or make the agent's user the owner of the key file",
 			"cannot write the cluster key file as root: %w", err)
 	}
 	return nil
 }
 
-// roundTrip passes the call to the helper at a socket. The caller must close the returned files, also after an error.
-func (c *HookCall) roundTrip(ctx context.Context, socket string) (response hookResponse, files []*os.File, err error) {
-	conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: socket})
+// roundTrip passes the call to the root helper. The caller must close the returned files, also after an error.
+func (c *HookCall) roundTrip(ctx context.Context) (response hookResponse, files []*os.File, err error) {
+	conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: HookSocket})
 	if errors.Is(err, os.ErrNotExist) {
 		return response, nil, errNoHelper
 	}

@@ -57,10 +57,8 @@ func (b *TailBuffer) Write(p []byte) (int, error) {
 	defer b.mu.Unlock()
 
 	const limit = 2 << 10
-	b.buf = append(b.buf, p[max(0, len(p)-limit):]...)
-	if cut := len(b.buf) - limit; cut > 0 {
-		b.buf = append(b.buf[:0], b.buf[cut:]...)
-	}
+	b.buf = append(b.buf, p...)
+	b.buf = b.buf[max(0, len(b.buf)-limit):]
 	return len(p), nil
 }
 

@@ -47,20 +47,21 @@ func (c *cache) get(q question, now time.Time) *cacheEntry {
 	return entry
 }
 
-func (c *cache) put(q question, answer Answer, err *Error, now time.Time, ttl time.Duration) {
+// put caches the answer or error of a finished query, and evicts entries until the cache fits into maxBytes.
+func (c *cache) put(q question, res *result, now time.Time, ttl time.Duration) {
 	if element := c.entries[q]; element != nil {
 		c.remove(element)
 	}
 
 	entry := &cacheEntry{
 		question: q,
-		answer:   answer,
-		err:      err,
+		answer:   res.answer,
+		err:      res.err,
 		expires:  now.Add(ttl),
 		ttl:      ttl,
 		bytes:    entryOverhead + len(q.name),
 	}
-	for _, rr := range answer.Records {
+	for _, rr := range res.answer.Records {
 		entry.bytes += 2*dns.Len(rr) + 64
 	}
 	if entry.bytes > c.maxBytes {

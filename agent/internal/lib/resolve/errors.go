@@ -26,7 +26,6 @@ const (
 	Lame                          // the server returned a referral instead of recursing
 	BadName                       // the name is not a valid domain name
 	Stopped                       // the caller canceled the lookup, or the resolver was closed
-	NoServer                      // no server is configured
 )
 
 var kindMessages = [...]string{
@@ -43,15 +42,9 @@ var kindMessages = [...]string{
 	Lame:          "server is not recursive (returned a referral)",
 	BadName:       "invalid domain name",
 	Stopped:       "query canceled",
-	NoServer:      "no DNS server configured",
 }
 
-func (k Kind) String() string {
-	if int(k) < len(kindMessages) && k > 0 {
-		return kindMessages[k]
-	}
-	return fmt.Sprintf("kind %d", uint8(k))
-}
+func (k Kind) String() string { return kindMessages[k] }
 
 // Error describes a failed lookup.
 type Error struct {
@@ -80,13 +73,10 @@ func (e *Error) Error() string {
 
 func (e *Error) Unwrap() error { return e.Err }
 
-// Temporary reports whether a later lookup may succeed. A temporary error implies nothing about the name.
-func (e *Error) Temporary() bool { return e.Kind != BadName }
-
 // HintText returns troubleshooting advice for the operator, or "".
 func (e *Error) HintText() string {
 	switch e.Kind {
-	case Timeout, Network, NoServer:
+	case Timeout, Network:
 		return "check that the resolver in dns.resolvers (or /etc/resolv.conf) is running and reachable"
 	case Refused, Lame:
 		return "allow recursive queries from this host on the resolver (allow-recursion, access-control)"
@@ -99,8 +89,9 @@ func (e *Error) HintText() string {
 // ErrBusy is wrapped in an Error of kind Stopped if the query was never sent because too many were in flight.
 var ErrBusy = errors.New("too many queries in flight")
 
-// Temporary reports whether err is a temporary lookup error.
+// Temporary reports whether err is a lookup error after which a later lookup may succeed. Such an error implies nothing
+// about the name.
 func Temporary(err error) bool {
 	e, ok := errors.AsType[*Error](err)
-	return ok && e.Temporary()
+	return ok && e.Kind != BadName
 }

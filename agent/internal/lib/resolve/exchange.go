@@ -18,11 +18,8 @@ import (
 
 // queryServers tries the servers in order until one answers. If none does, and one of them timed out or sent an invalid
 // response, it tries each once more.
-func (r *Resolver) queryServers(ctx context.Context, q question, order []*server) (Answer, error) {
-	last := &Error{Kind: NoServer, Name: q.name, Type: q.qtype}
-	if len(order) > 0 {
-		last.Kind = Timeout // this error is returned if ctx is done before any server is queried
-	}
+func (r *Resolver) queryServers(ctx context.Context, q question, order []*server) (Answer, *Error) {
+	last := &Error{Kind: Timeout, Name: q.name, Type: q.qtype} // in case ctx is done before any server is queried
 
 	for range 2 {
 		worthRetrying := false
@@ -46,7 +43,7 @@ func (r *Resolver) queryServers(ctx context.Context, q question, order []*server
 				r.recordResult(srv, err, 0)
 			}
 
-			if err.Kind != Timeout || !isInformative(last.Kind) { // a timeout is the least informative error
+			if err.Kind != Timeout || last.Kind == Timeout { // a timeout is the least informative error
 				last = err
 			}
 			worthRetrying = worthRetrying || err.Kind == Timeout || err.Kind == Mismatch || err.Kind == Malformed
@@ -58,11 +55,8 @@ func (r *Resolver) queryServers(ctx context.Context, q question, order []*server
 	return Answer{}, r.finalError(q, last)
 }
 
-// isInformative reports whether an error of kind k is more specific than a timeout or a missing server.
-func isInformative(k Kind) bool { return k != NoServer && k != Timeout }
-
 // finalError returns the error of a failed lookup: the last error, or Stopped if the resolver was closed.
-func (r *Resolver) finalError(q question, last *Error) error {
+func (r *Resolver) finalError(q question, last *Error) *Error {
 	if r.ctx.Err() != nil {
 		return &Error{Kind: Stopped, Name: q.name, Type: q.qtype}
 	}

@@ -25,7 +25,6 @@ package resolve
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"math"
 	"net"
@@ -88,16 +87,12 @@ type Resolver struct {
 	wg     sync.WaitGroup
 
 	mu           sync.Mutex
-	closed       bool
 	servers      []*server
 	lastResponse time.Time // time of the last response from any server, initially the creation time
 	conf         confState
 	inflight     map[question]*result
 	cache        cache
-
-	cacheHits uint64
-	queries   uint64
-	failures  [NoServer + 1]uint64
+	queries      uint64 // number of queries sent, including retries
 }
 
 type question struct {
@@ -109,17 +104,17 @@ type question struct {
 type result struct {
 	done   chan struct{} // closed when the other fields are set; nil if they were set from the start
 	answer Answer
-	err    error
+	err    *Error
 }
 
 // New returns a Resolver. If o has no servers, it uses those in resolv.conf. If that file does not exist, it uses
 // 127.0.0.1, as resolv.conf(5) specifies.
 func New(o Options) (*Resolver, error) {
-	o.Timeout = cmp.Or(max(o.Timeout, 0), 2*time.Second)
-	o.TotalTimeout = cmp.Or(max(o.TotalTimeout, 0), 8*time.Second)
-	o.MinTTL = cmp.Or(max(o.MinTTL, 0), time.Minute)
-	o.Concurrency = cmp.Or(max(o.Concurrency, 0), 128)
-	o.CacheBytes = cmp.Or(max(o.CacheBytes, 0), 16<<20)
+	o.Timeout = cmp.Or(o.Timeout, 2*time.Second)
+	o.TotalTimeout = cmp.Or(o.TotalTimeout, 8*time.Second)
+	o.MinTTL = cmp.Or(o.MinTTL, time.Minute)
+	o.Concurrency = cmp.Or(o.Concurrency, 128)
+	o.CacheBytes = cmp.Or(o.CacheBytes, 16<<20)
 	o.ResolvConf = cmp.Or(o.ResolvConf, ConfPath)
 
 	if o.Dial == nil {
@@ -153,10 +148,9 @@ func New(o Options) (*Resolver, error) {
 
 // Close cancels all queries and waits for them to finish. Later lookups fail with Stopped.
 func (r *Resolver) Close() {
-	r.mu.Lock()
-	r.closed = true
-	r.mu.Unlock()
+	r.mu.Lock() // startQuery must not add a goroutine once Wait has begun
 	r.cancel()
+	r.mu.Unlock()
 	r.wg.Wait()
 }
 
@@ -200,7 +194,11 @@ func (r *Resolver) lookup(ctx context.Context, name string, qtype uint16, fresh 
 			return Answer{}, stopped(ctx.Err())
 		}
 	}
-	return res.answer, res.err
+
+	if res.err != nil {
+		return Answer{}, res.err
+	}
+	return res.answer, nil
 }
 
 // isValidName reports whether a fully qualified name can be queried.
@@ -218,7 +216,7 @@ func isValidName(name string) bool {
 // findResultLocked returns the query in flight or, unless fresh is true, the cached result. It returns nil if a new
 // query is needed.
 func (r *Resolver) findResultLocked(q question, fresh bool) *result {
-	if r.closed {
+	if r.ctx.Err() != nil {
 		return &result{err: &Error{Kind: Stopped, Name: q.name, Type: q.qtype}}
 	}
 	if res := r.inflight[q]; res != nil || fresh {
@@ -230,16 +228,12 @@ func (r *Resolver) findResultLocked(q question, fresh bool) *result {
 	if entry == nil {
 		return nil
 	}
-	r.cacheHits++
-	if entry.err != nil {
-		return &result{err: entry.err}
-	}
 
 	answer := entry.answer
 	answer.TTL = entry.expires.Sub(now)
 	answer.Cached = true
 	answer.QueryDuration = 0
-	return &result{answer: answer}
+	return &result{answer: answer, err: entry.err}
 }
 
 // startQuery starts a query. The caller must have acquired the r.slots semaphore, which startQuery releases.
@@ -270,12 +264,11 @@ func (r *Resolver) startQuery(q question, fresh bool) *result {
 }
 
 // queryWithRecover calls queryServers and converts a panic to an error.
-func (r *Resolver) queryWithRecover(ctx context.Context, q question, order []*server) (ans Answer, err error) {
+func (r *Resolver) queryWithRecover(ctx context.Context, q question, order []*server) (ans Answer, err *Error) {
 	if r.opts.OnPanic != nil {
 		defer func() {
 			if v := recover(); v != nil {
 				r.opts.OnPanic(v, debug.Stack())
-				ans = Answer{}
 				err = &Error{Kind: Malformed, Name: q.name, Type: q.qtype}
 			}
 		}()
@@ -290,15 +283,10 @@ func (r *Resolver) finishQuery(q question, res *result) {
 	delete(r.inflight, q)
 
 	now := r.opts.Now()
-	var lookupErr *Error
-	switch {
-	case res.err == nil:
-		r.cache.put(q, res.answer, nil, now, res.answer.TTL)
-	case errors.As(res.err, &lookupErr):
-		r.failures[lookupErr.Kind]++
-		if lookupErr.Kind != Stopped {
-			r.cache.put(q, Answer{}, lookupErr, now, failureTTL)
-		}
+	if res.err == nil {
+		r.cache.put(q, res, now, res.answer.TTL)
+	} else if res.err.Kind != Stopped {
+		r.cache.put(q, res, now, failureTTL)
 	}
 
 	close(res.done)

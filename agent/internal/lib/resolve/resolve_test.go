@@ -670,12 +670,16 @@ func TestCacheSizeIsBounded(t *testing.T) {
 		}
 	}
 
-	s := r.Status()
-	if s.CacheBytes > limit {
-		t.Errorf("the cache has %d bytes, want at most %d", s.CacheBytes, limit)
+	r.mu.Lock()
+	size := r.cache.bytes
+	names := len(r.cache.entries)
+	r.mu.Unlock()
+
+	if size > limit {
+		t.Errorf("the cache has %d bytes, want at most %d", size, limit)
 	}
-	if s.Cached < 100 || s.Cached > limit/entryOverhead {
-		t.Errorf("the cache has %d names, want 100 to %d", s.Cached, limit/entryOverhead)
+	if names < 100 || names > limit/entryOverhead {
+		t.Errorf("the cache has %d names, want 100 to %d", names, limit/entryOverhead)
 	}
 }
 

@@ -1,6 +1,7 @@
 package resolve
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -56,11 +57,8 @@ func rcodeError(rcode int) *Error {
 		return &Error{Kind: Refused}
 	}
 
-	word := dns.RcodeToString[rcode]
-	if word == "" {
-		word = fmt.Sprintf("rcode %d", rcode)
-	}
-	return &Error{Kind: Rcode, Err: errors.New(word)}
+	name := cmp.Or(dns.RcodeToString[rcode], fmt.Sprintf("rcode %d", rcode))
+	return &Error{Kind: Rcode, Err: errors.New(name)}
 }
 
 // followCNAMEs returns the name at the end of the CNAME chain and the lowest TTL in the chain.

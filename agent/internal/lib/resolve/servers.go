@@ -17,11 +17,9 @@ import (
 // server holds the address and health of one DNS server. The resolver's lock guards it.
 type server struct {
 	addr                netip.AddrPort
-	queries             uint64
 	failures            uint64
 	consecutiveFailures int       // number of consecutive failures
 	downUntil           time.Time // until this time, the server is tried after all others
-	lastFailure         time.Time
 	failureReason       string
 	rtt                 float64 // smoothed round-trip time in milliseconds
 }
@@ -44,7 +42,6 @@ func (r *Resolver) recordResult(s *server, err *Error, took time.Duration) {
 	defer r.mu.Unlock()
 
 	now := r.opts.Now()
-	s.queries++
 	if err == nil {
 		millis := float64(took) / float64(time.Millisecond)
 		s.rtt = cmp.Or(s.rtt, millis)
@@ -52,7 +49,6 @@ func (r *Resolver) recordResult(s *server, err *Error, took time.Duration) {
 	} else {
 		s.failures++
 		s.failureReason = err.Kind.String()
-		s.lastFailure = now
 	}
 
 	if err != nil && err.indicatesServerDown() {

@@ -8,57 +8,33 @@ import (
 
 // Status holds the resolver's statistics for display.
 type Status struct {
-	Servers    []ServerStatus    `json:"servers"`
-	Queries    uint64            `json:"queries"` // queries sent, including retries
-	Hits       uint64            `json:"hits"`    // lookups answered from the cache
-	InFlight   int               `json:"in_flight"`
-	Cached     int               `json:"cached"` // number of cache entries
-	CacheBytes int               `json:"cache_bytes"`
-	Failures   map[string]uint64 `json:"failures"` // failed lookups, indexed by Kind.String
-	Problem    string            `json:"problem,omitempty"`
+	Servers []ServerStatus `json:"servers"`
+	Queries uint64         `json:"queries"` // queries sent, including retries
+	Problem string         `json:"problem,omitempty"`
 }
 
 // ServerStatus holds the statistics of one DNS server.
 type ServerStatus struct {
 	Server        netip.AddrPort `json:"server"`
-	Queries       uint64         `json:"queries"`
 	Failures      uint64         `json:"failures"`
-	Down          bool           `json:"down"`            // the server failed recently and is tried after all others
-	FailureReason string         `json:"why,omitempty"`   // reason for the last failure
-	LatencyMillis float64        `json:"ms"`              // smoothed response time
-	LastFailure   time.Time      `json:"since,omitempty"` // time of the last failure
+	Down          bool           `json:"down"`          // the server failed recently and is tried after all others
+	FailureReason string         `json:"why,omitempty"` // reason for the last failure
+	LatencyMillis float64        `json:"ms"`            // smoothed response time
 }
 
-// Status returns the statistics of the servers and the cache.
+// Status returns the statistics of the resolver and its servers.
 func (r *Resolver) Status() Status {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
 	now := r.opts.Now()
-	status := Status{
-		Queries:    r.queries,
-		Hits:       r.cacheHits,
-		InFlight:   len(r.inflight),
-		Cached:     len(r.cache.entries),
-		CacheBytes: r.cache.bytes,
-		Failures:   map[string]uint64{},
-		Problem:    r.conf.problem,
-	}
-
-	for kind, n := range r.failures {
-		if n > 0 {
-			status.Failures[Kind(kind).String()] = n
-		}
-	}
-
+	status := Status{Queries: r.queries, Problem: r.conf.problem}
 	for _, srv := range r.servers {
 		status.Servers = append(status.Servers, ServerStatus{
 			Server:        srv.addr,
-			Queries:       srv.queries,
 			Failures:      srv.failures,
 			Down:          srv.isDown(now),
 			FailureReason: srv.failureReason,
-			LastFailure:   srv.lastFailure,
 			LatencyMillis: srv.rtt,
 		})
 	}

@@ -29,11 +29,8 @@ func (s *DistinctCounter) Union(o *DistinctCounter) (union DistinctCounter) {
 
 // MarshalText returns the set as base64.
 func (s DistinctCounter) MarshalText() ([]byte, error) {
-	b := make([]byte, 0, 8*len(s))
-	for _, word := range s {
-		b = binary.BigEndian.AppendUint64(b, word)
-	}
-	return base64.StdEncoding.AppendEncode(nil, b), nil
+	b, err := binary.Append(nil, binary.BigEndian, s[:])
+	return base64.StdEncoding.AppendEncode(nil, b), err
 }
 
 // UnmarshalText decodes the output of MarshalText.
@@ -43,10 +40,8 @@ func (s *DistinctCounter) UnmarshalText(text []byte) error {
 		return errors.New("invalid encoding of a distinct counter")
 	}
 
-	for i := range s {
-		s[i] = binary.BigEndian.Uint64(b[8*i:])
-	}
-	return nil
+	_, err = binary.Decode(b, binary.BigEndian, s[:])
+	return err
 }
 
 // Len returns the estimated number of distinct hashes.

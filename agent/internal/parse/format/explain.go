@@ -57,6 +57,7 @@ func (a *attempt) finishLiteral() (missing []byte) {
 }
 
 func (a *attempt) describeFailure(missing []byte) string {
+	want := "the end of the line"
 	switch a.failure {
 	case failedLength:
 		return fmt.Sprintf("is matched from the end of the line, "+
@@ -64,10 +65,6 @@ func (a *attempt) describeFailure(missing []byte) string {
 	case failedBackslash:
 		return "cannot find the end of a quoted value, " +
 			"because the format does not say that the program escapes backslashes; " + backslashHint
-	}
-
-	want := "the end of the line"
-	switch a.failure {
 	case failedLiteral:
 		want = quoteHead(missing)
 	case failedValue:

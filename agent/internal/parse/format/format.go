@@ -235,7 +235,8 @@ func (f *Format) addPattern(number int, kind uint8, text string) error {
 	return nil
 }
 
-// addLog parses the argument of a `read` directive.
+// addLog parses the argument of a `read` directive. It adds a Log even if that is invalid, so that the format is not
+// also reported to lack a `read` line.
 func (f *Format) addLog(arg string) error {
 	log, err := parseLogLocation(arg)
 	f.Logs = append(f.Logs, log)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -81,12 +82,9 @@ func (a *arrival) covers(t time.Time) bool {
 // NewZoneDetector returns a detector for one log. Without parseTimestamp, all lines are in the host's zone, which is
 // time.Local if host is nil.
 func NewZoneDetector(parseTimestamp TimestampFunc, host *time.Location) *ZoneDetector {
-	if host == nil {
-		host = time.Local
-	}
 	return &ZoneDetector{
 		parseTimestamp: parseTimestamp,
-		hostLocation:   host,
+		hostLocation:   cmp.Or(host, time.Local),
 		wholeLog:       zoneState{known: true, zone: hostZone},
 		byProgram:      map[string]*zoneState{},
 	}
@@ -201,7 +199,7 @@ func (z *ZoneDetector) measureOffset(line []byte, preferred int) (offset int, is
 	ahead := func(t time.Time) int { return int(at.Sub(t) / time.Second) }
 	low := ahead(z.arrival.readAt.Add(time.Second))
 	high := ahead(z.arrival.writtenAfter.Add(-MaxLogDelay))
-	offset = floorToMultiple(low+zoneGranularity-1, zoneGranularity)
+	offset = int(math.Ceil(float64(low)/zoneGranularity)) * zoneGranularity
 	if offset > high || offset < minOffset || offset > maxOffset {
 		return 0, false, false
 	}
@@ -211,14 +209,6 @@ func (z *ZoneDetector) measureOffset(line []byte, preferred int) (offset int, is
 		offset = preferred
 	}
 	return offset, offset <= ahead(z.arrival.writtenAfter.Add(-maxEvidenceDelay)), true
-}
-
-// floorToMultiple returns the largest multiple of step that does not exceed n.
-func floorToMultiple(n, step int) int {
-	if n < 0 {
-		n -= step - 1
-	}
-	return n / step * step
 }
 
 // lacksZone reports whether the line's timestamp has no time zone, in which case the parsed time depends on the
