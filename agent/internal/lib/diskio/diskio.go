@@ -26,16 +26,6 @@ func Go(f func() error) *Call {
 	return c
 }
 
-func (c *Call) run(f func() error) {
-	defer close(c.done)
-	defer func() {
-		if v := recover(); v != nil {
-			c.err = fmt.Errorf("internal error: %v", v)
-		}
-	}()
-	c.err = f()
-}
-
 // Done reports whether the call has completed.
 func (c *Call) Done() bool {
 	select {
@@ -56,6 +46,16 @@ func (c *Call) Wait(timeout time.Duration) error {
 		return ErrStalled
 	}
 	return c.err
+}
+
+func (c *Call) run(f func() error) {
+	defer close(c.done)
+	defer func() {
+		if v := recover(); v != nil {
+			c.err = fmt.Errorf("internal error: %v", v)
+		}
+	}()
+	c.err = f()
 }
 
 // A Queue replaces and removes files, one at a time. The zero value is ready to use.
@@ -87,7 +87,7 @@ func (q *Queue) Do(path string, timeout time.Duration, f func() error) error {
 	call.f = f
 
 	if q.runningSince.IsZero() {
-		q.runningSince = time.Now()
+		q.runningSince = time.Now() // the queue was idle, so no goroutine is draining it
 		go q.drain()
 	}
 	timeout -= time.Since(q.runningSince)
@@ -103,13 +103,14 @@ func (q *Queue) Busy() bool {
 	return !q.runningSince.IsZero()
 }
 
+// drain runs the queued operations until there are none left.
 func (q *Queue) drain() {
 	for c := q.next(); c != nil; c = q.next() {
 		c.run(c.f)
 	}
 }
 
-// next removes the oldest operation from the queue. It returns nil if the queue is empty.
+// next removes the oldest operation from the queue. It returns nil, and marks the queue as idle, if it is empty.
 func (q *Queue) next() *queuedCall {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -45,11 +45,12 @@ var zoneIntroducers = []string{
 // reversedAddr matches the IPv4 or IPv6 address at the start of a query name.
 var reversedAddr = regexp.MustCompile(`^(?:(?:[0-9a-f]\.){32}|(?:\d{1,3}\.){4})`)
 
-// Mask replaces each key in a log line or an SMTP reply with "***".
+// Mask replaces each key in a log line or an SMTP reply with "***", as in "blocked using ***.zen.dq.spamhaus.net".
 func Mask(text string) string {
 	var out strings.Builder
-	copied := 0
+	copied := 0 // length of the start of text that out has
 	for start := 0; start < len(text); start++ {
+		// Find the end of the domain name that may start here.
 		end := start
 		for end < len(text) && isNameByte(text[end]) {
 			end++
@@ -65,15 +66,16 @@ func Mask(text string) string {
 	return out.String() + text[copied:]
 }
 
-// findKey returns the position of the key in a domain name that follows the text before. The name may be that of a
-// query, which has the reversed address in front of the key.
+// findKey returns the position of the key in a domain name, as name[from:to], which is empty if there is no key. before
+// is the text that precedes the name. The name may be that of a query, which has the reversed address in front of the
+// key: 1.2.0.192.KEY.zen.dq.spamhaus.net.
 func findKey(before, name string) (from, to int) {
 	if strings.Count(name, ".") < 2 {
 		return 0, 0
 	}
 	name = strings.ToLower(name)
 
-	// A name under one of the keyedDomains has the key in a fixed place.
+	// In a name under one of the keyedDomains, the key is the second label before that domain.
 	for _, domain := range keyedDomains {
 		if i := strings.Index(name, domain); i >= 0 {
 			to = max(0, strings.LastIndexByte(name[:i], '.'))
@@ -82,14 +84,16 @@ func findKey(before, name string) (from, to int) {
 	}
 
 	// Any other name may have a key only if it is a query, or is introduced as a DNSBL.
-	if strings.Count(name, ".") > 5 {
+	const minQueryDots = 6 // four after the octets, one after the key, and one in the zone
+	if strings.Count(name, ".") >= minQueryDots {
 		if address := reversedAddr.FindString(name); address != "" {
 			key, _ := Cut(name[len(address):])
 			return len(address), len(address) + len(key)
 		}
 	}
 
-	before = strings.ToLower(before[max(0, len(before)-16):])
+	const maxIntroducerLen = 16
+	before = strings.ToLower(before[max(0, len(before)-maxIntroducerLen):])
 	if slices.ContainsFunc(zoneIntroducers, func(words string) bool { return strings.HasSuffix(before, words) }) {
 		key, _ := Cut(name)
 		return 0, len(key)
@@ -98,7 +102,7 @@ func findKey(before, name string) (from, to int) {
 }
 
 func isNameByte(c byte) bool {
-	isLetter := 'a' <= c|0x20 && c|0x20 <= 'z'
+	isLetter := 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z'
 	isDigit := '0' <= c && c <= '9'
 	return isLetter || isDigit || c == '.' || c == '-' || c == '_'
 }

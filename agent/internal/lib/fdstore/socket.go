@@ -27,7 +27,8 @@ type heldSocket struct {
 	name      string // name of the socket in systemd
 }
 
-// matches reports whether s can be used in place of a new socket for the given network and address.
+// matches reports whether s can be used in place of a new socket for the given address and network, such as "tcp" or
+// "udp4".
 func (s *heldSocket) matches(network string, at netip.AddrPort) bool {
 	if network[:len("tcp")] != s.network || at.Port() != s.addr.Port() {
 		return false

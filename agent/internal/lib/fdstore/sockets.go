@@ -40,8 +40,9 @@ func Receive(log *slog.Logger, wanted ...net.Addr) *Sockets {
 	return receive(log, notifySocket(os.Getenv("NOTIFY_SOCKET")), inheritedFiles(), wanted)
 }
 
-func receive(log *slog.Logger, from notifySocket, files []*os.File, wanted []net.Addr) *Sockets {
-	s := &Sockets{log: log, systemd: from}
+// receive implements Receive for the given files, each of which is named like its socket in systemd.
+func receive(log *slog.Logger, systemd notifySocket, files []*os.File, wanted []net.Addr) *Sockets {
+	s := &Sockets{log: log, systemd: systemd}
 	var unused []string
 	for _, f := range files {
 		name := f.Name()
@@ -86,6 +87,7 @@ func (s *Sockets) ListenUDP(network string, at *net.UDPAddr) (*net.UDPConn, erro
 	return got.(*net.UDPConn), nil
 }
 
+// listen returns a duplicate of a held socket that matches. If there is none, it calls open and stores the new socket.
 func (s *Sockets) listen(network string, at netip.AddrPort, open func() (socket, error)) (socket, error) {
 	if s == nil {
 		return open()
@@ -112,7 +114,8 @@ func (s *Sockets) listen(network string, at netip.AddrPort, open func() (socket,
 		return nil, err
 	}
 
-	if s.systemd != "" && at.Port() != 0 {
+	hasFixedPort := at.Port() != 0
+	if s.systemd != "" && hasFixedPort {
 		if err := s.storeLocked(opened); err != nil {
 			s.log.Warn("cannot store the socket in systemd; "+
 				"another process could take its port while the agent restarts", "listen", at, "error", err)

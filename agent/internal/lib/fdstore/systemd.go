@@ -12,6 +12,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// This file talks to systemd. The agent sends a socket to systemd in a datagram with the text
+// "FDSTORE=1" and a name. systemd passes the stored sockets to the next process as the file descriptors from 3 on, and
+// describes them in the LISTEN_* environment variables.
+
 const (
 	firstPassedFD    = 3               // SD_LISTEN_FDS_START
 	barrierTimeout   = 5 * time.Second // systemd replies almost at once; versions before 246 never reply
@@ -76,27 +80,28 @@ func (n notifySocket) remove(names []string) error {
 
 	// Wait for systemd with a BARRIER message: it closes its end of the pipe when it has processed all earlier
 	// messages.
-	r, w, err := os.Pipe()
+	readEnd, writeEnd, err := os.Pipe()
 	if err != nil {
 		return err
 	}
-	defer r.Close()
+	defer readEnd.Close()
 
-	err = n.send([]int{int(w.Fd())}, "BARRIER=1")
-	w.Close()
+	err = n.send([]int{int(writeEnd.Fd())}, "BARRIER=1")
+	writeEnd.Close()
 	if err != nil {
 		return err
 	}
 
-	if err := r.SetReadDeadline(time.Now().Add(barrierTimeout)); err != nil {
+	if err := readEnd.SetReadDeadline(time.Now().Add(barrierTimeout)); err != nil {
 		return err
 	}
-	if _, err := r.Read(make([]byte, 1)); errors.Is(err, os.ErrDeadlineExceeded) {
+	if _, err := readEnd.Read(make([]byte, 1)); errors.Is(err, os.ErrDeadlineExceeded) {
 		return fmt.Errorf("no response from systemd: %w", err)
 	}
 	return nil
 }
 
+// send sends one datagram with the given VARIABLE=value lines, and attaches the file descriptors to it.
 func (n notifySocket) send(fds []int, lines ...string) error {
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

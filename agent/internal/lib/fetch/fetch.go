@@ -70,6 +70,47 @@ func New(o Options) *Client {
 	return c
 }
 
+// Do sends a request. If the status line was received, Do returns a response even when it also returns an error. That
+// response may lack the body.
+func (c *Client) Do(ctx context.Context, r *http.Request) (*Response, error) {
+	return c.Stream(ctx, r, nil)
+}
+
+// Stream is like Do for responses that are too large to buffer. It passes the body of a 200 response to the read
+// callback as it arrives.
+func (c *Client) Stream(ctx context.Context, request *http.Request, read func(io.Reader) error) (*Response, error) {
+	if request.Header.Get("User-Agent") == "" {
+		request.Header.Set("User-Agent", c.opts.UserAgent)
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, c.opts.Timeout)
+	defer cancel()
+	httpResponse, err := c.http.Do(request.WithContext(ctx))
+	if err != nil {
+		return nil, c.redactError(ctx, err)
+	}
+	defer httpResponse.Body.Close()
+
+	response := &Response{Status: httpResponse.StatusCode, Header: httpResponse.Header}
+	var body []byte
+	// Allow one byte more than the limit, to tell a body of exactly that size from a larger one.
+	limited := &io.LimitedReader{R: httpResponse.Body, N: c.opts.MaxBytes + 1}
+	if read != nil && response.Status == http.StatusOK {
+		err = read(limited)
+	} else {
+		body, err = io.ReadAll(limited)
+	}
+
+	if limited.N <= 0 {
+		return response, fmt.Errorf("the response is larger than %d bytes", c.opts.MaxBytes)
+	}
+	if err != nil {
+		return response, c.redactError(ctx, err)
+	}
+	response.Body = body
+	return response, checkRetryAfter(response, time.Now())
+}
+
 // checkRedirect returns nil if a redirect may be followed. A request with a secret in a header must stay on its host,
 // because net/http strips only the standard credential headers on a redirect to another host.
 func (c *Client) checkRedirect(r *http.Request, via []*http.Request) error {
@@ -88,6 +129,7 @@ func (c *Client) checkRedirect(r *http.Request, via []*http.Request) error {
 	return nil
 }
 
+// containsSecret reports whether a header value contains one of Options.Secrets.
 func (c *Client) containsSecret(h http.Header) bool {
 	for _, values := range h {
 		for _, v := range values {
@@ -97,44 +139,4 @@ func (c *Client) containsSecret(h http.Header) bool {
 		}
 	}
 	return false
-}
-
-// Do sends a request. If the status line was received, Do returns a response even when it also returns an error. That
-// response may lack the body.
-func (c *Client) Do(ctx context.Context, r *http.Request) (*Response, error) {
-	return c.Stream(ctx, r, nil)
-}
-
-// Stream is like Do for responses that are too large to buffer. It passes the body of a 200 response to the read
-// callback as it arrives.
-func (c *Client) Stream(ctx context.Context, r *http.Request, read func(io.Reader) error) (*Response, error) {
-	if r.Header.Get("User-Agent") == "" {
-		r.Header.Set("User-Agent", c.opts.UserAgent)
-	}
-
-	ctx, cancel := context.WithTimeout(ctx, c.opts.Timeout)
-	defer cancel()
-	resp, err := c.http.Do(r.WithContext(ctx))
-	if err != nil {
-		return nil, c.redactError(ctx, err)
-	}
-	defer resp.Body.Close()
-
-	response := &Response{Status: resp.StatusCode, Header: resp.Header}
-	var body []byte
-	limited := &io.LimitedReader{R: resp.Body, N: c.opts.MaxBytes + 1}
-	if read != nil && response.Status == http.StatusOK {
-		err = read(limited)
-	} else {
-		body, err = io.ReadAll(limited)
-	}
-
-	if limited.N <= 0 {
-		return response, fmt.Errorf("the response is larger than %d bytes", c.opts.MaxBytes)
-	}
-	if err != nil {
-		return response, c.redactError(ctx, err)
-	}
-	response.Body = body
-	return response, checkRetryAfter(response, time.Now())
 }

@@ -34,7 +34,7 @@ func checkRetryAfter(response *Response, now time.Time) error {
 	switch {
 	case specified:
 		wait = min(max(wait, minRetryDelay), maxRetryDelay)
-	case response.Status == http.StatusServiceUnavailable:
+	case response.Status == http.StatusServiceUnavailable: // without a retry time, 503 is an ordinary failure
 		return nil
 	default:
 		wait = defaultRetryDelay

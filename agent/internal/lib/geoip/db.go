@@ -29,19 +29,6 @@ type dbFile struct {
 	loadErr              error       // reason why the file on disk is not in use
 }
 
-// fileVersion holds the attributes that are used to detect a changed file.
-type fileVersion struct {
-	modTime time.Time
-	size    int64
-}
-
-func statVersion(path string) (s fileVersion) {
-	if info, err := os.Stat(path); err == nil {
-		s = fileVersion{info.ModTime(), info.Size()}
-	}
-	return s
-}
-
 // New returns a DB for the databases at paths. Call Refresh to load them.
 func New(paths []string) *DB {
 	db := &DB{files: make([]dbFile, len(paths))}
@@ -59,27 +46,41 @@ func (db *DB) Empty() bool { return len(db.files) == 0 }
 // so it is loaded by the next call. If a file cannot be loaded, its previous version stays in use.
 func (db *DB) Refresh() {
 	for i := range db.files {
-		f := &db.files[i] // no lock needed: only Refresh writes the file versions
-		version := statVersion(f.path)
-		settled := version == f.polledVersion
-		f.polledVersion = version
+		file := &db.files[i] // no lock needed: only Refresh writes the file versions
+		version := statVersion(file.path)
+		settled := version == file.polledVersion
+		file.polledVersion = version
 
-		isMissing := version == fileVersion{}
-		wasAttempted := version == f.lastAttemptedVersion && !isMissing
+		isMissing := version == fileVersion{} // it is attempted each time, so that loadErr says why
+		wasAttempted := version == file.lastAttemptedVersion && !isMissing
 		if !settled || wasAttempted {
 			continue
 		}
 
-		next, err := readDatabase(f.path)
-		f.lastAttemptedVersion = version
+		loaded, err := readDatabase(file.path)
+		file.lastAttemptedVersion = version
 
 		db.mu.Lock()
-		f.loadErr = err
+		file.loadErr = err
 		if err == nil {
-			f.loaded = next
+			file.loaded = loaded
 		}
 		db.mu.Unlock()
 	}
+}
+
+// fileVersion holds the attributes that are used to detect a changed file.
+type fileVersion struct {
+	modTime time.Time
+	size    int64
+}
+
+// statVersion returns the version of a file, or the zero value if the file is not accessible.
+func statVersion(path string) (version fileVersion) {
+	if info, err := os.Stat(path); err == nil {
+		version = fileVersion{info.ModTime(), info.Size()}
+	}
+	return version
 }
 
 // Problems returns a description of each unusable or outdated database, indexed by path.
@@ -106,6 +107,7 @@ func (db *DB) Problems(now time.Time) map[string]string {
 
 func formatDate(t time.Time) string { return t.UTC().Format(time.DateOnly) }
 
+// databases returns the databases that are loaded, in the configured order.
 func (db *DB) databases() (list []*database) {
 	db.mu.Lock()
 	defer db.mu.Unlock()
@@ -151,6 +153,7 @@ type Reader struct {
 	readers []cachingReader
 }
 
+// A cachingReader reads one database. Many networks share a record, which it decodes only once.
 type cachingReader struct {
 	reader  *maxminddb.Reader
 	decoded map[uintptr]Network // decoded records, indexed by offset
@@ -166,19 +169,19 @@ func (db *DB) Reader() *Reader {
 }
 
 // Lookup returns the AS and country of an address, as far as they are known.
-func (r *Reader) Lookup(a netip.Addr) (n Network) {
+func (r *Reader) Lookup(a netip.Addr) (merged Network) {
 	for _, cached := range r.readers {
-		found := cached.reader.Lookup(a)
-		if !found.Found() {
+		result := cached.reader.Lookup(a)
+		if !result.Found() {
 			continue
 		}
 
-		network, known := cached.decoded[found.Offset()]
-		if !known {
-			network, _ = decodeNetwork(found) // every record was decoded when the database was loaded
-			cached.decoded[found.Offset()] = network
+		network, isCached := cached.decoded[result.Offset()]
+		if !isCached {
+			network, _ = decodeNetwork(result) // every record was decoded when the database was loaded
+			cached.decoded[result.Offset()] = network
 		}
-		n.fillMissing(network)
+		merged.fillMissing(network)
 	}
-	return n
+	return merged
 }

@@ -84,16 +84,16 @@ func decodeNetwork(r maxminddb.Result) (Network, error) {
 
 // visitPrefixes calls visit for each prefix of an AS and returns the name of the AS.
 func (d *database) visitPrefixes(as uint32, visit func(netip.Prefix)) (name string) {
-	known := map[uintptr]bool{} // whether a record belongs to the AS, by record offset; many networks share a record
+	belongsToAS := map[uintptr]bool{} // by record offset; many networks share a record
 	for result := range d.reader.Networks() {
-		matches, seen := known[result.Offset()]
+		matches, seen := belongsToAS[result.Offset()]
 		if !seen {
 			network, _ := decodeNetwork(result) // every record was decoded when the database was loaded
 			matches = network.AS == as
 			if matches {
 				name = network.Name
 			}
-			known[result.Offset()] = matches
+			belongsToAS[result.Offset()] = matches
 		}
 		if matches {
 			visit(result.Prefix())

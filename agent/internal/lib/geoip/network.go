@@ -5,6 +5,7 @@ package geoip
 
 import (
 	"cmp"
+	"math"
 	"strconv"
 	"strings"
 	"unicode"
@@ -17,13 +18,13 @@ type Network struct {
 	Country string // two-letter ISO 3166-1 code
 }
 
-// fillMissing copies from o the fields that are empty in n.
-func (n *Network) fillMissing(o Network) {
+// fillMissing copies from other the fields that are empty in n.
+func (n *Network) fillMissing(other Network) {
 	if n.AS == 0 {
-		n.AS = o.AS
-		n.Name = o.Name
+		n.AS = other.AS
+		n.Name = other.Name
 	}
-	n.Country = cmp.Or(n.Country, o.Country)
+	n.Country = cmp.Or(n.Country, other.Country)
 }
 
 // parseRecord extracts a Network from a database record. Field names vary by vendor. MaxMind and DB-IP use
@@ -46,6 +47,7 @@ func parseRecord(record map[string]any) Network {
 	return n
 }
 
+// stringField returns the value of the first key that has a nonempty string, shortened and made safe for display.
 func stringField(record map[string]any, keys ...string) string {
 	for _, k := range keys {
 		if s, ok := record[k].(string); ok && s != "" {
@@ -68,11 +70,12 @@ func stripUnprintable(s string) string {
 	}, s)
 }
 
+// asNumberField returns the AS number under the first key that has one, or 0.
 func asNumberField(record map[string]any, keys ...string) uint32 {
 	for _, k := range keys {
 		switch v := record[k].(type) {
 		case uint64:
-			return uint32(min(v, 1<<32-1))
+			return uint32(min(v, math.MaxUint32))
 		case string:
 			if n, err := ParseAS(v); err == nil {
 				return n

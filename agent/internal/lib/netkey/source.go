@@ -1,4 +1,10 @@
 // Package netkey converts IP addresses to map keys, and finds the prefixes that cover them.
+//
+// A key is a uint64 that identifies a client. An IPv6 client can choose any address in its /64, so its key is that
+// network:
+//
+//	192.0.2.1        0x0000ffff_c0000201
+//	2001:db8:1:2::7  0x20010db8_00010002
 package netkey
 
 import (

@@ -41,7 +41,8 @@ func (c *Cmd) Start() error {
 		return os.NewSyscallError("prctl", err)
 	}
 
-	if filepath.Base(c.Path) == "journalctl" && os.Geteuid() != 0 && hasReadCapability() {
+	needsToReadJournal := filepath.Base(c.Path) == "journalctl" && os.Geteuid() != 0
+	if needsToReadJournal && hasReadCapability() {
 		c.SysProcAttr.AmbientCaps = []uintptr{unix.CAP_DAC_READ_SEARCH}
 	}
 	return c.Cmd.Start()

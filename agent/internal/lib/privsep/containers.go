@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file passes open files from the root helper to the agent. They are attached to a space that precedes the JSON
-// response (see SCM_RIGHTS in unix(7)).
+// This file passes open files from the root helper (see hook.go) to the agent. A file descriptor can only be sent with
+// some data (see SCM_RIGHTS in unix(7)), so the files are attached to a space that precedes the JSON response.
 
 const maxPassedFiles = 253 // SCM_MAX_FD
 
@@ -49,7 +49,7 @@ func sendFiles(conn io.Writer, files []*os.File) error {
 // receiveFiles reads the first byte of a response and the files that are attached to it.
 func receiveFiles(conn *net.UnixConn) (first []byte, files []*os.File, err error) {
 	first = make([]byte, 1)
-	control := make([]byte, unix.CmsgSpace(4*maxPassedFiles))
+	control := make([]byte, unix.CmsgSpace(4*maxPassedFiles)) // a descriptor takes four bytes
 	n, controlLen, _, _, err := conn.ReadMsgUnix(first, control)
 	if err != nil {
 		return nil, nil, err

@@ -18,13 +18,13 @@ import (
 // agent's user may modify the contents concurrently, so ChownTree follows no symbolic link below path. It also skips
 // files with several hard links, which may belong to another user.
 //
-// The last argument is an optional filter that selects, by name, which direct entries of the directory are changed. If
-// any entry is not selected, the directory keeps its owner and ChownTree returns an error, because the owner of a
-// directory can replace every entry.
-func ChownTree(path string, uid, gid int, only func(name string) bool) error {
-	resolved, err := resolvePath(path, 0)
+// If isSelected is not nil, it selects by name which direct entries of the directory are changed. If any entry is not
+// selected, the directory keeps its owner and ChownTree returns an error, because the owner of a directory can replace
+// every entry.
+func ChownTree(path string, uid, gid int, isSelected func(name string) bool) error {
+	resolved, err := resolvePath(path, rootUID)
 	if err == nil {
-		err = chownAt(unix.AT_FDCWD, resolved, uid, gid, only)
+		err = chownAt(unix.AT_FDCWD, resolved, uid, gid, isSelected)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -32,29 +32,34 @@ func ChownTree(path string, uid, gid int, only func(name string) bool) error {
 	return err
 }
 
-func chownAt(parent int, name string, uid, gid int, only func(string) bool) error {
+// chownAt implements ChownTree for the entry name of the open directory parent.
+func chownAt(parent int, name string, uid, gid int, isSelected func(string) bool) error {
 	fail := func(err error) error { return &os.PathError{Op: "chown", Path: name, Err: err} }
 
+	// Work on a descriptor, so that the entry cannot be exchanged between the check and the change.
 	fd, err := unix.Openat(parent, name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return fail(err)
 	}
 	defer unix.Close(fd)
-	var st unix.Stat_t
-	if err := unix.Fstat(fd, &st); err != nil {
+
+	var stat unix.Stat_t
+	if err := unix.Fstat(fd, &stat); err != nil {
 		return fail(err)
 	}
 
-	foreign := ""
+	// Change the contents first.
+	foreign := "" // an entry that is not selected
 	switch {
-	case st.Mode&unix.S_IFMT == unix.S_IFDIR:
-		foreign, err = chownEntries(fd, name, uid, gid, only)
-	case st.Nlink > 1:
+	case stat.Mode&unix.S_IFMT == unix.S_IFDIR:
+		foreign, err = chownEntries(fd, name, uid, gid, isSelected)
+	case stat.Nlink > 1:
 		return nil
 	}
 
+	// Change the file or directory itself.
 	switch {
-	case int(st.Uid) == uid:
+	case int(stat.Uid) == uid: // it already has the right owner
 	case foreign != "":
 		err = errors.Join(err, fmt.Errorf("cannot change the owner of %s because it also contains %s; "+
 			"use a dedicated directory for the agent", name, foreign))
@@ -68,7 +73,7 @@ func chownAt(parent int, name string, uid, gid int, only func(string) bool) erro
 
 // chownEntries changes the owner of the directory entries that the filter function selects. It returns the name of an
 // unselected entry, if there is one.
-func chownEntries(dir int, name string, uid, gid int, only func(string) bool) (foreign string, err error) {
+func chownEntries(dir int, name string, uid, gid int, isSelected func(string) bool) (foreign string, err error) {
 	fd, err := unix.Openat(dir, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return "unreadable entries", &os.PathError{Op: "chown", Path: name, Err: err}
@@ -79,7 +84,7 @@ func chownEntries(dir int, name string, uid, gid int, only func(string) bool) (f
 	names, err := file.Readdirnames(-1)
 	slices.Sort(names)
 	for _, entry := range names {
-		if only != nil && !only(entry) {
+		if isSelected != nil && !isSelected(entry) {
 			if foreign == "" && entry != "lost+found" {
 				foreign = entry
 			}
@@ -100,15 +105,16 @@ func MkdirAll(path string, perm fs.FileMode) error {
 	return err
 }
 
+// mkdirAll implements MkdirAll, and returns the path without symbolic links.
 func mkdirAll(path string, perm fs.FileMode) (resolved string, err error) {
-	resolved, err = resolvePath(path, 0)
+	resolved, err = resolvePath(path, rootUID)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return resolved, err
 	}
 
 	parent, err := mkdirAll(filepath.Dir(path), 0o755)
 	if err == nil {
-		parent, err = ResolveTrusted(parent, 0)
+		parent, err = ResolveTrusted(parent, rootUID)
 	}
 	if err != nil {
 		return "", err
@@ -121,7 +127,7 @@ func mkdirAll(path string, perm fs.FileMode) (resolved string, err error) {
 // MakeGroupDir creates or updates a set-group-ID directory owned by uid and gid. It is safe even if the parent
 // directory belongs to that user.
 func MakeGroupDir(path string, uid, gid int) error {
-	dir, err := resolvePath(filepath.Dir(path), 0)
+	dir, err := resolvePath(filepath.Dir(path), rootUID)
 	if err != nil {
 		return err
 	}
@@ -134,6 +140,7 @@ func MakeGroupDir(path string, uid, gid int) error {
 	}
 	defer unix.Close(parent)
 
+	// The directory may already exist. O_NOFOLLOW rejects a symbolic link in its place.
 	err = unix.Mkdirat(parent, filepath.Base(path), 0o700)
 	if err != nil && !errors.Is(err, unix.EEXIST) {
 		return fail(err)

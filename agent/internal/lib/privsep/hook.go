@@ -63,8 +63,8 @@ func (c *HookCall) Do(ctx context.Context) error {
 
 // Output is like Do, but also returns the last 2 KiB of the hook's standard output and standard error.
 func (c *HookCall) Output(ctx context.Context) (string, error) {
-	if os.Geteuid() == 0 {
-		return c.run(ctx, 0)
+	if os.Geteuid() == rootUID {
+		return c.run(ctx, rootUID)
 	}
 
 	response, _, err := c.roundTrip(ctx)
@@ -102,13 +102,14 @@ func (c *HookCall) roundTrip(ctx context.Context) (response hookResponse, files 
 	// Allow extra time for systemd to start the helper on a busy host.
 	_ = conn.SetDeadline(time.Now().Add(hookTimeout + 5*time.Second))
 
-	var first []byte
+	// Send the call. The first byte of the response is read separately, because files may be attached to it.
+	var firstByte []byte
 	err = json.NewEncoder(conn).Encode(c)
 	if err == nil {
-		first, files, err = receiveFiles(conn)
+		firstByte, files, err = receiveFiles(conn)
 	}
 	if err == nil {
-		body := io.MultiReader(bytes.NewReader(first), io.LimitReader(conn, maxResponseSize))
+		body := io.MultiReader(bytes.NewReader(firstByte), io.LimitReader(conn, maxResponseSize))
 		err = json.NewDecoder(body).Decode(&response)
 	}
 
@@ -141,7 +142,7 @@ func ServeHook(ctx context.Context, conn io.ReadWriter, permissions func() (Hook
 	var response hookResponse
 	allowed, err := permissions()
 	switch {
-	case err != nil:
+	case err != nil: // reported below
 	case call.InspectContainers:
 		response.Report, err = serveInspection(conn, allowed)
 	case call.ClusterKeys != "" && allowed.SaveKeys == nil:
@@ -151,7 +152,7 @@ func ServeHook(ctx context.Context, conn io.ReadWriter, permissions func() (Hook
 	case call.Program == "" || !slices.Contains(allowed.Programs, call.Program):
 		err = fmt.Errorf("%.200q is not a configured hook", call.Program)
 	default:
-		response.Output, err = call.run(ctx, 0)
+		response.Output, err = call.run(ctx, rootUID)
 	}
 
 	if err != nil {
@@ -171,7 +172,8 @@ func serveInspection(conn io.Writer, allowed HookPermissions) ([]byte, error) {
 	return encoded, errors.Join(err, sendFiles(conn, files))
 }
 
-// run executes the hook without a shell and kills it after hookTimeout.
+// run executes the hook without a shell and kills it after hookTimeout. Only root and uid may be able to modify the
+// program. run returns the end of the output, or an error that quotes its start.
 func (c *HookCall) run(ctx context.Context, uid int) (output string, err error) {
 	path, err := ResolveHookProgram(c.Program, uid)
 	if err != nil || c.CheckOnly {

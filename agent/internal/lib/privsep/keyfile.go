@@ -31,9 +31,10 @@ func ReadKeyFile(path string) (string, error) {
 		return "", err
 	}
 
-	first, _, _ := strings.Cut(string(text), "\n")
-	key := strings.TrimSpace(first)
-	if key == "" || strings.ContainsFunc(key, func(r rune) bool { return r <= ' ' || r > '~' }) {
+	firstLine, _, _ := strings.Cut(string(text), "\n")
+	key := strings.TrimSpace(firstLine)
+	isNotVisibleASCII := func(r rune) bool { return r <= ' ' || r > '~' }
+	if key == "" || strings.ContainsFunc(key, isNotVisibleASCII) {
 		return "", hint.New("put the key, and nothing else, on the first line",
 			"the first line of %s is not a valid key", path)
 	}

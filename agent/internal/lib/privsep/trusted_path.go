@@ -9,6 +9,11 @@ import (
 	"syscall"
 )
 
+// This file checks that a path is safe for root to run or to change. Checking the file itself is not enough: a user who
+// can write to /opt/hooks can replace /opt/hooks/lock-account, whoever owns that file.
+
+const rootUID = 0
+
 // maxSymlinks is the kernel's limit on symbolic links in one path (path_resolution(7)).
 const maxSymlinks = 40
 
@@ -40,10 +45,10 @@ func resolvePath(path string, uid int) (string, error) {
 	}
 
 	resolved := "/"
-	rest := path
-	for links := 0; rest != ""; {
+	unresolved := path
+	for links := 0; unresolved != ""; {
 		var name string
-		name, rest, _ = strings.Cut(rest, "/")
+		name, unresolved, _ = strings.Cut(unresolved, "/")
 		if name == "" {
 			continue
 		}
@@ -67,7 +72,7 @@ func resolvePath(path string, uid int) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		rest = target + "/" + rest
+		unresolved = target + "/" + unresolved
 		if filepath.IsAbs(target) {
 			resolved = "/"
 		}
@@ -97,7 +102,7 @@ func lstatChecked(dir, path string, uid int) (fs.FileInfo, error) {
 // as /tmp, in which users can replace only their own entries.
 func checkOwner(path string, info fs.FileInfo, uid int) error {
 	stat := info.Sys().(*syscall.Stat_t)
-	if stat.Uid != 0 && int(stat.Uid) != uid {
+	if stat.Uid != rootUID && int(stat.Uid) != uid {
 		return fmt.Errorf("%s is owned by UID %d, which is not trusted; run chown root on it", path, stat.Uid)
 	}
 
@@ -108,7 +113,7 @@ func checkOwner(path string, info fs.FileInfo, uid int) error {
 	}
 
 	othersCanWrite := mode&0o002 != 0
-	groupCanWrite := mode&0o020 != 0 && stat.Gid != 0
+	groupCanWrite := mode&0o020 != 0 && stat.Gid != 0 // root's group is trusted
 	if othersCanWrite || groupCanWrite {
 		return fmt.Errorf("%s is writable by users other than its owner; run chmod go-w on it", path)
 	}

@@ -35,39 +35,42 @@ func (h *Hop) IsAuthenticated() bool {
 	return strings.HasSuffix(protocol, "SMTPA") || strings.HasSuffix(protocol, "SMTPSA")
 }
 
-// Parse parses the value of a Received field.
-func Parse(text string) (h Hop) {
+// Parse parses the value of a Received field, such as:
+//
+//	from mail.example.org (mail.example.org [192.0.2.1]) by mx.example.net (Postfix)
+//		with ESMTP id 4F2A81C0D3 for <bob@example.net>; Thu, 10 Dec 2026 08:00:00 +0000
+func Parse(text string) (hop Hop) {
 	words := splitWords(text)
-	by := slices.IndexFunc(words, func(word string) bool { return strings.EqualFold(word, "by") })
-	if by < 0 {
-		by = len(words)
+	byIndex := slices.IndexFunc(words, func(word string) bool { return strings.EqualFold(word, "by") })
+	if byIndex < 0 {
+		byIndex = len(words)
 	}
 
-	if by > 1 && strings.EqualFold(words[0], "from") {
-		h.From = strings.Join(words[1:by], " ")
-		h.Client = parseClient(words[1:by])
+	if byIndex > 1 && strings.EqualFold(words[0], "from") {
+		hop.From = strings.Join(words[1:byIndex], " ")
+		hop.Client = parseClient(words[1:byIndex])
 	}
 
 	// The rest consists of keywords, each followed by its value. The first valid value of a keyword counts.
-	for i := by; i+1 < len(words); i++ {
+	for i := byIndex; i+1 < len(words); i++ {
 		keyword := words[i]
 		value := words[i+1]
 		switch {
-		case i == by:
-			h.By = value
-		case h.Protocol == "" && strings.EqualFold(keyword, "with"):
-			h.Protocol = value
-		case h.QueueID == "" && strings.EqualFold(keyword, "id") && isQueueID(value):
-			h.QueueID = value
-		case h.Recipient == "" && strings.EqualFold(keyword, "for"):
-			h.Recipient = value
+		case i == byIndex:
+			hop.By = value
+		case hop.Protocol == "" && strings.EqualFold(keyword, "with"):
+			hop.Protocol = value
+		case hop.QueueID == "" && strings.EqualFold(keyword, "id") && isQueueID(value):
+			hop.QueueID = value
+		case hop.Recipient == "" && strings.EqualFold(keyword, "for"):
+			hop.Recipient = value
 		}
 	}
 
 	if i := strings.LastIndexByte(text, ';'); i >= 0 {
-		h.Time = ParseDate(text[i+1:])
+		hop.Time = ParseDate(text[i+1:])
 	}
-	return h
+	return hop
 }
 
 // maxDateLen limits the length of a date string, including parenthesized comments, because mail.ParseDate takes
@@ -102,7 +105,7 @@ func splitWords(text string) (words []string) {
 
 // wordLen returns the length of the first word of text.
 func wordLen(text string) int {
-	depth := 0
+	depth := 0 // number of open parentheses
 	for i := 0; i < len(text); i++ {
 		switch c := text[i]; {
 		case c == '\\':

@@ -18,18 +18,6 @@ type entry[K comparable, V any] struct {
 	value      V
 }
 
-func (e *entry[K, V]) unlink() {
-	e.prev.next = e.next
-	e.next.prev = e.prev
-}
-
-func (e *entry[K, V]) linkBefore(next *entry[K, V]) {
-	e.prev = next.prev
-	e.next = next
-	e.prev.next = e
-	e.next.prev = e
-}
-
 // Get returns the value of k, or nil. It does not change the order.
 func (m *LRU[K, V]) Get(k K) *V {
 	if e := m.byKey[k]; e != nil {
@@ -62,6 +50,7 @@ func (m *LRU[K, V]) Touch(k K, limit int) *V {
 	return &e.value
 }
 
+// newEntry returns an unlinked entry with the zero value. It reuses a deleted entry if there is one.
 func (m *LRU[K, V]) newEntry(k K) *entry[K, V] {
 	last := len(m.free) - 1
 	if last < 0 {
@@ -98,4 +87,16 @@ func (m *LRU[K, V]) All() iter.Seq2[K, *V] {
 			}
 		}
 	}
+}
+
+func (e *entry[K, V]) unlink() {
+	e.prev.next = e.next
+	e.next.prev = e.prev
+}
+
+func (e *entry[K, V]) linkBefore(next *entry[K, V]) {
+	e.prev = next.prev
+	e.next = next
+	e.prev.next = e
+	e.next.prev = e
 }

@@ -62,7 +62,7 @@ func (c *cache) put(q question, res *result, now time.Time, ttl time.Duration) {
 		bytes:    entryOverhead + len(q.name),
 	}
 	for _, rr := range res.answer.Records {
-		entry.bytes += 2*dns.Len(rr) + 64
+		entry.bytes += 2*dns.Len(rr) + 64 // rough size of a decoded record
 	}
 	if entry.bytes > c.maxBytes {
 		return

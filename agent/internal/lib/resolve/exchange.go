@@ -16,16 +16,20 @@ import (
 	"github.com/miekg/dns"
 )
 
+// This file sends the queries of a lookup. queryServers goes through the servers, queryServer makes up to three
+// attempts with one of them (with EDNS, without EDNS, and over TCP), and exchange sends one message.
+
 // queryServers tries the servers in order until one answers. If none does, and one of them timed out or sent an invalid
 // response, it tries each once more.
 func (r *Resolver) queryServers(ctx context.Context, q question, order []*server) (Answer, *Error) {
-	last := &Error{Kind: Timeout, Name: q.name, Type: q.qtype} // in case ctx is done before any server is queried
+	lastErr := &Error{Kind: Timeout, Name: q.name, Type: q.qtype} // in case ctx is done before any server is queried
 
-	for range 2 {
+	const rounds = 2
+	for range rounds {
 		worthRetrying := false
 		for _, srv := range order {
 			if ctx.Err() != nil {
-				return Answer{}, r.finalError(q, last)
+				return Answer{}, r.finalError(q, lastErr)
 			}
 
 			start := r.opts.Now()
@@ -39,12 +43,12 @@ func (r *Resolver) queryServers(ctx context.Context, q question, order []*server
 			err.Name = q.name
 			err.Type = q.qtype
 			err.Server = srv.addr
-			if ctx.Err() == nil {
+			if ctx.Err() == nil { // otherwise the server did not get its full time
 				r.recordResult(srv, err, 0)
 			}
 
-			if err.Kind != Timeout || last.Kind == Timeout { // a timeout is the least informative error
-				last = err
+			if err.Kind != Timeout || lastErr.Kind == Timeout { // a timeout is the least informative error
+				lastErr = err
 			}
 			worthRetrying = worthRetrying || err.Kind == Timeout || err.Kind == Mismatch || err.Kind == Malformed
 		}
@@ -52,7 +56,7 @@ func (r *Resolver) queryServers(ctx context.Context, q question, order []*server
 			break
 		}
 	}
-	return Answer{}, r.finalError(q, last)
+	return Answer{}, r.finalError(q, lastErr)
 }
 
 // finalError returns the error of a failed lookup: the last error, or Stopped if the resolver was closed.
@@ -65,8 +69,8 @@ func (r *Resolver) finalError(q question, last *Error) *Error {
 
 // queryServer queries one server. It uses EDNS if the server supports it, and retries over TCP if the answer was
 // truncated.
-func (r *Resolver) queryServer(total context.Context, q question, addr netip.AddrPort) (Answer, *Error) {
-	ctx, cancel := context.WithTimeout(total, r.opts.Timeout)
+func (r *Resolver) queryServer(lookupCtx context.Context, q question, addr netip.AddrPort) (Answer, *Error) {
+	ctx, cancel := context.WithTimeout(lookupCtx, r.opts.Timeout)
 	defer cancel()
 
 	response, err := r.exchange(ctx, q, addr, "udp", withEDNS)
@@ -76,7 +80,7 @@ func (r *Resolver) queryServer(total context.Context, q question, addr netip.Add
 
 	if err == nil && response.Truncated {
 		// The TCP query gets a new timeout, because the UDP query may have used up most of the first one.
-		ctx, cancel := context.WithTimeout(total, r.opts.Timeout)
+		ctx, cancel := context.WithTimeout(lookupCtx, r.opts.Timeout)
 		response, err = r.exchange(ctx, q, addr, "tcp", withEDNS)
 		cancel()
 		switch {
@@ -127,7 +131,8 @@ func (r *Resolver) exchange(
 		return nil, netError(err)
 	}
 	defer conn.Close()
-	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
+	longAgo := time.Unix(1, 0) // as a deadline, it interrupts a read or write in progress
+	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(longAgo) })
 	defer stop()
 
 	if network == "tcp" {
@@ -143,7 +148,7 @@ func exchangeUDP(conn net.Conn, packed []byte, query *dns.Msg) (*dns.Msg, *Error
 	}
 
 	buf := make([]byte, 4096)
-	var strayErr *Error
+	var strayErr *Error // why the last datagram was skipped; it explains more than the timeout that may follow
 	for range maxStrayDatagrams {
 		n, err := conn.Read(buf)
 		if err != nil {
@@ -243,6 +248,7 @@ func echoesQuestion(b []byte, query *dns.Msg) bool {
 	return qtype == q.Qtype && qclass == q.Qclass && strings.EqualFold(name, q.Name)
 }
 
+// netError classifies a socket error. It reduces a system call's error to its errno, without the addresses.
 func netError(err error) *Error {
 	netErr, ok := errors.AsType[net.Error](err)
 	isTimeout := ok && netErr.Timeout()

@@ -7,11 +7,19 @@ import (
 	"golang.org/x/net/idna"
 )
 
+// These are the limits of RFC 1035, section 2.3.4, for a name in text form.
+const (
+	maxNameLen  = 253
+	maxLabelLen = 63
+)
+
+const labelChars = "abcdefghijklmnopqrstuvwxyz0123456789-_"
+
 // NormalizeHostName returns the canonical form of a host or domain name: lower case, no trailing dot, and
 // internationalized labels in Punycode. It reports whether s is a valid name with at least two labels.
 func NormalizeHostName(s string) (string, bool) {
 	s = strings.TrimSuffix(s, ".")
-	if len(s) > 253 || !strings.Contains(s, ".") {
+	if len(s) > maxNameLen || !strings.Contains(s, ".") {
 		return "", false
 	}
 
@@ -26,7 +34,7 @@ func NormalizeHostName(s string) (string, bool) {
 
 	labels := strings.Split(s, ".")
 	for _, label := range labels {
-		if label == "" || len(label) > 63 || strings.Trim(label, "abcdefghijklmnopqrstuvwxyz0123456789-_") != "" {
+		if label == "" || len(label) > maxLabelLen || strings.Trim(label, labelChars) != "" {
 			return "", false
 		}
 	}

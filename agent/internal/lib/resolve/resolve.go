@@ -83,7 +83,7 @@ type Resolver struct {
 	opts   Options
 	ctx    context.Context // canceled by Close, which aborts all queries in flight
 	cancel context.CancelFunc
-	slots  chan struct{}
+	slots  chan struct{} // semaphore with one element for each query in flight
 	wg     sync.WaitGroup
 
 	mu           sync.Mutex
@@ -95,6 +95,7 @@ type Resolver struct {
 	queries      uint64 // number of queries sent, including retries
 }
 
+// A question identifies a lookup in the cache and among the queries in flight.
 type question struct {
 	name  string // query name in lower case, with the trailing dot
 	qtype uint16
@@ -157,13 +158,19 @@ func (r *Resolver) Close() {
 // Lookup returns the records of the given name and type. The trailing dot is optional, and no search list is applied.
 // If ctx is done first, Lookup returns, but the query continues and its answer is cached.
 func (r *Resolver) Lookup(ctx context.Context, name string, qtype uint16) (Answer, error) {
-	return r.lookup(ctx, name, qtype, false)
+	return r.lookup(ctx, name, qtype, useCache)
 }
 
 // Fresh is like Lookup but ignores cached answers. It caches the new answer.
 func (r *Resolver) Fresh(ctx context.Context, name string, qtype uint16) (Answer, error) {
-	return r.lookup(ctx, name, qtype, true)
+	return r.lookup(ctx, name, qtype, ignoreCache)
 }
+
+// Values of the fresh parameter.
+const (
+	useCache    = false
+	ignoreCache = true
+)
 
 func (r *Resolver) lookup(ctx context.Context, name string, qtype uint16, fresh bool) (Answer, error) {
 	q := question{strings.ToLower(dns.Fqdn(name)), qtype}
@@ -172,10 +179,12 @@ func (r *Resolver) lookup(ctx context.Context, name string, qtype uint16, fresh 
 	}
 	stopped := func(err error) error { return &Error{Kind: Stopped, Name: name, Type: qtype, Err: err} }
 
+	// Use a cached result, or join a query in flight.
 	r.mu.Lock()
 	res := r.findResultLocked(q, fresh)
 	r.mu.Unlock()
 
+	// Otherwise start a query as soon as there is a free slot.
 	if res == nil {
 		select {
 		case r.slots <- struct{}{}:

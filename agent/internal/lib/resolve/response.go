@@ -11,7 +11,9 @@ import (
 	"github.com/miekg/dns"
 )
 
-// parseResponse converts a response to q into an Answer.
+// parseResponse converts a response to q into an Answer. After following the CNAME records, there are four cases: the
+// name does not exist (NXDomain), it has records of the type, it has none (NoData), or the server has only named other
+// servers to ask (Lame).
 func (r *Resolver) parseResponse(q question, response *dns.Msg) (Answer, *Error) {
 	if err := rcodeError(response.Rcode); err != nil {
 		return Answer{}, err
@@ -22,8 +24,8 @@ func (r *Resolver) parseResponse(q question, response *dns.Msg) (Answer, *Error)
 	}
 
 	if response.Rcode == dns.RcodeNameError { // RFC 6604: NXDOMAIN refers to the name at the end of the CNAME chain
-		negative, _ := negativeTTL(name, response.Ns)
-		return Answer{NXDomain: true, TTL: r.clampTTL(min(negative, ttl))}, nil
+		soaTTL, _ := negativeTTL(name, response.Ns)
+		return Answer{NXDomain: true, TTL: r.clampTTL(min(soaTTL, ttl))}, nil
 	}
 
 	var answer Answer
@@ -39,11 +41,11 @@ func (r *Resolver) parseResponse(q question, response *dns.Msg) (Answer, *Error)
 		return answer, nil
 	}
 
-	negative, referral := negativeTTL(name, response.Ns)
-	if referral && !response.Authoritative && len(response.Answer) == 0 {
+	soaTTL, isReferral := negativeTTL(name, response.Ns)
+	if isReferral && !response.Authoritative && len(response.Answer) == 0 {
 		return Answer{}, &Error{Kind: Lame}
 	}
-	return Answer{NoData: true, TTL: r.clampTTL(min(negative, ttl))}, nil
+	return Answer{NoData: true, TTL: r.clampTTL(min(soaTTL, ttl))}, nil
 }
 
 // rcodeError returns the error for a response code, or nil for NOERROR and NXDOMAIN.

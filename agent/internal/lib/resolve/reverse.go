@@ -55,11 +55,11 @@ type Names struct {
 func (r *Resolver) LookupPTR(
 	ctx context.Context, a netip.Addr, limit int,
 ) (names []string, total int, ttl time.Duration, err error) {
-	rev, err := dns.ReverseAddr(netkey.Untranslate(a).WithZone("").String())
+	reverseName, err := dns.ReverseAddr(netkey.Untranslate(a).WithZone("").String())
 	if err != nil {
 		return nil, 0, 0, &Error{Kind: BadName, Type: dns.TypePTR}
 	}
-	ans, err := r.Lookup(ctx, rev, dns.TypePTR)
+	ans, err := r.Lookup(ctx, reverseName, dns.TypePTR)
 	if err != nil {
 		return nil, 0, 0, err
 	}
@@ -82,16 +82,17 @@ func (r *Resolver) LookupPTR(
 	return names, total, ans.TTL, nil
 }
 
-// FCrDNS looks up the PTR names of an address and checks which of them resolve to it. It treats IPv4-mapped and NAT64
-// addresses as IPv4.
-func (r *Resolver) FCrDNS(ctx context.Context, a netip.Addr) Names {
-	a = netkey.Untranslate(a).WithZone("")
+// FCrDNS looks up the PTR names of an address and checks which of them resolve to it. The owner of 192.0.2.1 can claim
+// any name, such as mail.example.org. The name is verified only if example.org confirms it with an A record for
+// 192.0.2.1. FCrDNS treats IPv4-mapped and NAT64 addresses as IPv4.
+func (r *Resolver) FCrDNS(ctx context.Context, addr netip.Addr) Names {
+	addr = netkey.Untranslate(addr).WithZone("")
 	qtype := dns.TypeA
-	if a.Is6() {
+	if addr.Is6() {
 		qtype = dns.TypeAAAA
 	}
 
-	claimed, total, ttl, err := r.LookupPTR(ctx, a, maxPTRNames)
+	claimed, total, ttl, err := r.LookupPTR(ctx, addr, maxPTRNames)
 	names := Names{Claimed: claimed, TTL: ttl}
 	if err != nil {
 		names.State = StateTemporary
@@ -104,6 +105,7 @@ func (r *Resolver) FCrDNS(ctx context.Context, a netip.Addr) Names {
 		return names
 	}
 
+	// Look up the addresses of each name.
 	for _, name := range claimed {
 		ans, err := r.Lookup(ctx, name, qtype)
 		if err != nil {
@@ -115,13 +117,14 @@ func (r *Resolver) FCrDNS(ctx context.Context, a netip.Addr) Names {
 
 		names.TTL = min(names.TTL, ans.TTL)
 		for _, rr := range ans.Records {
-			if got, ok := RecordAddr(rr); ok && got == a {
+			if got, ok := RecordAddr(rr); ok && got == addr {
 				names.Verified = append(names.Verified, name)
 				break
 			}
 		}
 	}
 
+	// One verified name is enough. A mismatch is certain only if every name could be checked.
 	switch {
 	case len(names.Verified) > 0:
 		names.State = StateVerified

@@ -14,11 +14,13 @@ import (
 	"github.com/mxshield/mxshield/agent/bounded"
 )
 
+// This file keeps the list of DNS servers: it tracks which of them respond, and follows changes to resolv.conf.
+
 // server holds the address and health of one DNS server. The resolver's lock guards it.
 type server struct {
 	addr                netip.AddrPort
 	failures            uint64
-	consecutiveFailures int       // number of consecutive failures
+	consecutiveFailures int       // counts only the errors that indicate that the server is down
 	downUntil           time.Time // until this time, the server is tried after all others
 	failureReason       string
 	rtt                 float64 // smoothed round-trip time in milliseconds
@@ -45,14 +47,14 @@ func (r *Resolver) recordResult(s *server, err *Error, took time.Duration) {
 	if err == nil {
 		millis := float64(took) / float64(time.Millisecond)
 		s.rtt = cmp.Or(s.rtt, millis)
-		s.rtt += (millis - s.rtt) / 8
+		s.rtt += (millis - s.rtt) / 8 // moving average
 	} else {
 		s.failures++
 		s.failureReason = err.Kind.String()
 	}
 
 	if err != nil && err.indicatesServerDown() {
-		backoff := min(maxBackoff, minBackoff<<min(s.consecutiveFailures, 6))
+		backoff := min(maxBackoff, minBackoff<<min(s.consecutiveFailures, 6)) // the shift must not overflow
 		s.downUntil = now.Add(backoff)
 		s.consecutiveFailures++
 		return
@@ -83,20 +85,20 @@ func (r *Resolver) serverOrderLocked(now time.Time) []*server {
 }
 
 // setServersLocked replaces the servers. Those that remain keep their statistics.
-func (r *Resolver) setServersLocked(list []netip.AddrPort) {
+func (r *Resolver) setServersLocked(addrs []netip.AddrPort) {
 	old := r.servers
 	r.servers = nil
-	for _, a := range list {
+	for _, a := range addrs {
 		hasAddr := func(s *server) bool { return s.addr == a }
 		if len(r.servers) == maxServers || slices.ContainsFunc(r.servers, hasAddr) {
 			continue
 		}
 
-		next := &server{addr: a}
+		srv := &server{addr: a}
 		if i := slices.IndexFunc(old, hasAddr); i >= 0 {
-			next = old[i]
+			srv = old[i]
 		}
-		r.servers = append(r.servers, next)
+		r.servers = append(r.servers, srv)
 	}
 }
 
@@ -105,7 +107,7 @@ type confState struct {
 	checkedAt time.Time
 	modTime   time.Time
 	size      int64
-	problem   string
+	problem   string // why the file cannot be read; empty if it can
 }
 
 // ConfPath is the standard location of resolv.conf(5).
@@ -119,7 +121,8 @@ func (r *Resolver) reloadConfLocked(now time.Time) {
 		return
 	}
 	sinceCheck := now.Sub(r.conf.checkedAt)
-	if !r.conf.checkedAt.IsZero() && sinceCheck >= 0 && sinceCheck < confCheckInterval {
+	wasCheckedRecently := sinceCheck >= 0 && sinceCheck < confCheckInterval // negative if the clock was set back
+	if !r.conf.checkedAt.IsZero() && wasCheckedRecently {
 		return
 	}
 	r.conf.checkedAt = now

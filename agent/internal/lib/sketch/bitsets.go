@@ -18,7 +18,8 @@ func (s Hashes64) Has(hash uint64) bool { return s>>(hash>>58)&1 == 1 }
 // Len returns a lower bound on the number of distinct hashes.
 func (s Hashes64) Len() int { return bits.OnesCount64(uint64(s)) }
 
-// Hashes128 is like Hashes64, but has a 128-bit bitmap that is indexed by the upper seven bits of a hash.
+// Hashes128 is like Hashes64, but has a 128-bit bitmap that is indexed by the upper seven bits of a hash. The first of
+// these selects the word (hash>>63), and the other six select the bit in it (hash>>57&63).
 type Hashes128 [2]uint64
 
 // Add adds a hash.
@@ -33,7 +34,7 @@ func (s *Hashes128) Has(hash uint64) bool { return s[hash>>63]>>(hash>>57&63)&1 
 // Len returns a lower bound on the number of distinct hashes.
 func (s *Hashes128) Len() int { return bits.OnesCount64(s[0]) + bits.OnesCount64(s[1]) }
 
-// ByteSet is an exact set of bytes.
+// ByteSet is an exact set of bytes. The upper two bits of a byte select the word, and the lower six the bit in it.
 type ByteSet [4]uint64
 
 // Add adds a byte.

@@ -5,9 +5,10 @@ import (
 	"slices"
 )
 
-// A Bloom is a scalable Bloom filter of 32-bit keys. When its last layer is full, it adds a layer of twice the size. A
-// key sets four bits in one 64-bit word, so each Add changes at most one word. The fields are exported for callers that
-// store the filter. The zero value is empty.
+// A Bloom is a scalable Bloom filter of 32-bit keys: a set that needs only a few bits for each key, and in return
+// sometimes reports a key that was never added. It consists of layers. Keys are added to the last layer, and when that
+// is full, a layer of twice the size follows. A key sets four bits in one 64-bit word, so each Add changes at most one
+// word. The fields are exported for callers that store the filter. The zero value is empty.
 type Bloom struct {
 	Layers [][]uint64
 	Keys   int // number of keys in the last layer
@@ -19,22 +20,9 @@ type BloomParams struct {
 	MaxLayers  int
 	KeyBits    int // number of filter bits reserved for each key
 
+	// These are the shifts and multipliers of the two mixing steps in locate.
 	WordShift, MaskShift uint
 	WordMul, MaskMul     uint64
-}
-
-// goldenRatio is the multiplier of Knuth's multiplicative hashing for 64 bits.
-const goldenRatio = 0x9e3779b97f4a7c15
-
-// locate returns the index of the word that holds a key in a layer, and the mask of the key's bits.
-func (p *BloomParams) locate(key uint32, words int) (word int, mask uint64) {
-	h := (uint64(key) + 1) * goldenRatio
-	h = (h ^ h>>p.WordShift) * p.WordMul
-
-	// The upper half of the product selects the word, and the lower half yields four bit positions of six bits each.
-	hi, lo := bits.Mul64(h, uint64(words))
-	lo = (lo ^ lo>>p.MaskShift) * p.MaskMul
-	return int(hi), 1<<(lo>>58) | 1<<(lo>>52&63) | 1<<(lo>>46&63) | 1<<(lo>>40&63)
 }
 
 // Has reports whether the key was added. It may return a false positive.
@@ -71,4 +59,18 @@ func (b *Bloom) Full(p *BloomParams) bool { return len(b.Layers) == p.MaxLayers 
 
 func (b *Bloom) lastLayerFull(p *BloomParams) bool {
 	return b.Keys >= len(b.Layers[len(b.Layers)-1])*64/p.KeyBits
+}
+
+// goldenRatio is the multiplier of Knuth's multiplicative hashing for 64 bits.
+const goldenRatio = 0x9e3779b97f4a7c15
+
+// locate returns the index of the word that holds a key in a layer, and the mask of the key's bits.
+func (p *BloomParams) locate(key uint32, words int) (word int, mask uint64) {
+	h := (uint64(key) + 1) * goldenRatio
+	h = (h ^ h>>p.WordShift) * p.WordMul
+
+	// The upper half of the product selects the word, and the lower half yields four bit positions of six bits each.
+	hi, lo := bits.Mul64(h, uint64(words))
+	lo = (lo ^ lo>>p.MaskShift) * p.MaskMul
+	return int(hi), 1<<(lo>>58) | 1<<(lo>>52&63) | 1<<(lo>>46&63) | 1<<(lo>>40&63)
 }

@@ -9,8 +9,10 @@ import (
 )
 
 // DistinctCounter estimates the number of distinct hashes by linear counting (Whang, Vander-Zanden and Taylor, 1990).
-// It uses 256 bytes. The error is about 2% for 60 hashes and about 4% for 5,000. The estimate saturates at about
-// 15,000.
+// Each hash sets one of 2,048 bits, and the share of the bits that are still zero yields the estimate. The upper five
+// bits of a hash select the word, and the next six the bit in it.
+//
+// The error is about 2% for 60 hashes and about 4% for 5,000. The estimate saturates at about 15,000.
 type DistinctCounter [32]uint64
 
 // Add adds a hash.

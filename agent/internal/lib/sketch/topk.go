@@ -6,6 +6,8 @@ package sketch
 // Agrawal and El Abbadi, 2005). If no slot is free, a new key evicts the lightest key and inherits its weight. A
 // tracked key's weight is therefore never underestimated, and a key with more than 1/slots of the total weight is
 // always tracked. A nil TopK has no keys.
+//
+// For example, with two slots, the keys a, a, b, c leave a with the weight 2, and c with the weight 2 and the error 1.
 type TopK[K comparable, V any] struct {
 	heap  []*Counter[K, V] // min-heap by weight; the slice's spare capacity holds the unused counters
 	index map[K]*Counter[K, V]
@@ -39,7 +41,7 @@ func (t *TopK[K, V]) Add(key K, weight float64) (c *Counter[K, V], fresh bool) {
 	if fresh {
 		c = t.claimCounter()
 		c.Key = key
-		c.Error = c.Weight
+		c.Error = c.Weight // inherited from the evicted key, if there was one
 		t.index[key] = c
 	}
 
@@ -92,6 +94,23 @@ func (t *TopK[K, V]) Remove(key K, weight float64) (ok bool) {
 	return true
 }
 
+// Get returns the counter of a key, or nil if the key is not tracked.
+func (t *TopK[K, V]) Get(key K) *Counter[K, V] {
+	if t == nil {
+		return nil
+	}
+	return t.index[key]
+}
+
+// Counters returns the counters in use, in no particular order. Callers may modify each Value and may scale all weights
+// by the same factor.
+func (t *TopK[K, V]) Counters() []*Counter[K, V] {
+	if t == nil {
+		return nil
+	}
+	return t.heap
+}
+
 // siftUp restores the heap order after the weight of c has decreased.
 func (t *TopK[K, V]) siftUp(c *Counter[K, V]) {
 	i := c.heapIndex
@@ -126,21 +145,4 @@ func (t *TopK[K, V]) siftDown(c *Counter[K, V]) {
 func (t *TopK[K, V]) setHeapEntry(c *Counter[K, V], i int) {
 	t.heap[i] = c
 	c.heapIndex = i
-}
-
-// Get returns the counter of a key, or nil if the key is not tracked.
-func (t *TopK[K, V]) Get(key K) *Counter[K, V] {
-	if t == nil {
-		return nil
-	}
-	return t.index[key]
-}
-
-// Counters returns the counters in use, in no particular order. Callers may modify each Value and may scale all weights
-// by the same factor.
-func (t *TopK[K, V]) Counters() []*Counter[K, V] {
-	if t == nil {
-		return nil
-	}
-	return t.heap
 }

@@ -2,6 +2,9 @@ package format
 
 import "bytes"
 
+// Some programs write ANSI color codes into their logs, and lines that were copied from a web page may have no-break
+// spaces. This file removes both, so that patterns need not mention them.
+
 // HasColor reports whether line may contain a color code.
 func HasColor(line []byte) bool { return bytes.IndexByte(line, '\x1b') >= 0 }
 
@@ -11,8 +14,8 @@ func HasColor(line []byte) bool { return bytes.IndexByte(line, '\x1b') >= 0 }
 // A line that is long enough to have been truncated is padded with spaces to its original length. Otherwise a client
 // could send color codes to make a truncated line, which ends in its own text, look complete.
 func AppendWithoutColor(dst, line []byte) []byte {
-	end := len(dst) + len(line)
-	long := len(line) > maxUntruncatedLen
+	paddedLen := len(dst) + len(line)
+	mayBeTruncated := len(line) > maxUntruncatedLen
 
 	for len(line) > 0 {
 		if n := colorCodeLen(line); n > 0 {
@@ -23,7 +26,7 @@ func AppendWithoutColor(dst, line []byte) []byte {
 		line = line[1:]
 	}
 
-	for long && len(dst) < end {
+	for mayBeTruncated && len(dst) < paddedLen {
 		dst = append(dst, ' ')
 	}
 	return dst
@@ -51,6 +54,7 @@ var colorCodeStarts = []string{"\x1b", "#033", "^[", "?"}
 // none.
 func findColorCode(b []byte) (start, end int) {
 	for at := 0; ; {
+		// Look for "[", parameters and "m", and then check what precedes them.
 		i := bytes.IndexByte(b[at:], '[')
 		if i < 0 {
 			return -1, -1

@@ -9,10 +9,12 @@ import (
 const excerptLen = 40
 
 // Explain returns the reason for the result of matching b: which pattern matches it, or else how far the closest
-// pattern matches.
-func (l Patterns) Explain(b []byte) string {
+// pattern matches. For example:
+//
+//	the pattern on line 3 matches up to `login failed for bob from ` and then expects {ip}, but finds `localhost`
+func (patterns Patterns) Explain(b []byte) string {
 	var m Match
-	if l.Match(b, &m) {
+	if patterns.Match(b, &m) {
 		return fmt.Sprintf("it matches the pattern on line %d", m.pattern.lineNumber)
 	}
 	if m.conflict != nil {
@@ -21,22 +23,22 @@ func (l Patterns) Explain(b []byte) string {
 	}
 
 	// The closest pattern is the one that leaves the least text unmatched.
-	var best attempt
+	var closest attempt
 	var missing []byte
-	for _, p := range l {
-		a := attempt{pattern: p, line: appendPlain(nil, b), long: len(b) > maxUntruncatedLen}
+	for _, p := range patterns {
+		a := attempt{pattern: p, line: appendPlain(nil, b), mayBeTruncated: len(b) > maxUntruncatedLen}
 		a.run()
 		literal := a.finishLiteral()
-		if best.pattern == nil || len(a.rest()) < len(best.rest()) {
-			best = a
+		if closest.pattern == nil || len(a.rest()) < len(closest.rest()) {
+			closest = a
 			missing = literal
 		}
 	}
 
-	if best.pattern == nil {
+	if closest.pattern == nil {
 		return "no pattern applies to it"
 	}
-	return fmt.Sprintf("the pattern on line %d %s", best.pattern.lineNumber, best.describeFailure(missing))
+	return fmt.Sprintf("the pattern on line %d %s", closest.pattern.lineNumber, closest.describeFailure(missing))
 }
 
 // finishLiteral extends the matched part of the line into the literal at which the attempt failed, if any. It returns
@@ -56,6 +58,8 @@ func (a *attempt) finishLiteral() (missing []byte) {
 	return literal[n:]
 }
 
+// describeFailure completes the sentence "the pattern on line N ..." for a failed attempt. missing is the result of
+// finishLiteral.
 func (a *attempt) describeFailure(missing []byte) string {
 	want := "the end of the line"
 	switch a.failure {

@@ -106,7 +106,8 @@ func Read(name, text string, kinds KindLookup) (*Format, []*LineError) {
 		if i+1 < len(lines) {
 			want = expectedResult(lines[i+1])
 		}
-		if r.readLine(i+1, lines[i], want) {
+		usedNext := r.readLine(i+1, lines[i], want) // line numbers start at 1
+		if usedNext {
 			i++
 		}
 	}
@@ -130,41 +131,42 @@ func (r *reader) report(number int, err error) {
 	}
 }
 
-// readLine parses the line with the given number. want is the expected result on the next line, if it has one. The
-// result reports whether that next line has been used too.
+// readLine parses the line with the given number. want is the expected result on the next line, if it has one. usedNext
+// reports that the line is a sample with such a result, so that the caller must skip the next line.
 func (r *reader) readLine(number int, text, want string) (usedNext bool) {
 	line := strings.TrimLeft(text, " \t")
 	sample := Sample{Number: number, Line: line, Want: want, Indented: len(line) < len(text)}
 
-	word := strings.TrimSpace(line)
-	rest := ""
-	if i := strings.IndexAny(word, " \t"); i >= 0 {
-		word, rest = word[:i], strings.TrimSpace(word[i:])
+	firstWord := strings.TrimSpace(line)
+	argument := ""
+	if i := strings.IndexAny(firstWord, " \t"); i >= 0 {
+		firstWord, argument = firstWord[:i], strings.TrimSpace(firstWord[i:])
 	}
-	kind, isKind := r.kinds(word)
+	kind, isKind := r.kinds(firstWord)
 
 	var err error
 	switch {
-	case word == "" || word[0] == '#':
+	case firstWord == "" || firstWord[0] == '#': // an empty line or a comment
 	case len(line) > maxLineLen:
 		err = fmt.Errorf("line too long (%d bytes, the limit is %d)", len(line), maxLineLen)
 	case want != "":
 		r.format.Samples = append(r.format.Samples, sample)
 		return true
-	case word == "read":
-		err = r.format.addLog(rest)
-	case word == "missing":
-		err = r.format.addMissingHint(rest, r.kinds)
-	case word == "escapes":
-		err = r.format.setEscaping(rest)
+	case firstWord == "read":
+		err = r.format.addLog(argument)
+	case firstWord == "missing":
+		err = r.format.addMissingHint(argument, r.kinds)
+	case firstWord == "escapes":
+		err = r.format.setEscaping(argument)
 		r.escapesLine = number
-	case word == "=":
+	case firstWord == "=":
 		err = hint.New("put the sample log line directly above this line", "expected result without a sample line")
-	case word == "session" || isKind:
-		err = r.format.addPattern(number, kind, rest)
-	case strings.Contains(rest, "{ip}") || strings.Contains(rest, "{session}"):
-		err = hint.New("see `mxshieldctl manual log-formats` for the event kinds", "unknown event kind %.40q", word)
-	default:
+	case firstWord == "session" || isKind: // the kind of a `session` pattern is sessionLinkKind
+		err = r.format.addPattern(number, kind, argument)
+	case strings.Contains(argument, "{ip}") || strings.Contains(argument, "{session}"):
+		err = hint.New("see `mxshieldctl manual log-formats` for the event kinds",
+			"unknown event kind %.40q", firstWord)
+	default: // a sample without an expected result
 		r.format.Samples = append(r.format.Samples, sample)
 	}
 
@@ -200,6 +202,40 @@ func (r *reader) checkFormat() {
 	}
 }
 
+// expectedResult parses the "= RESULT" line that follows a sample. It returns "" for any other line.
+func expectedResult(line string) string {
+	result, ok := strings.CutPrefix(strings.TrimSpace(line), "= ")
+	if !ok {
+		return ""
+	}
+	return strings.Join(strings.Fields(result), " ")
+}
+
+// addLog parses the argument of a `read` directive. It adds a Log even if that is invalid, so that the format is not
+// also reported to lack a `read` line.
+func (f *Format) addLog(arg string) error {
+	log, err := parseLogLocation(arg)
+	f.Logs = append(f.Logs, log)
+	return err
+}
+
+// parseLogLocation parses "/var/log/gateway/*.log" or "journal UNIT USER".
+func parseLogLocation(s string) (Log, error) {
+	words := strings.Fields(s)
+	isJournal := len(words) == 3 && words[0] == "journal"
+	if isJournal && unitNameRE.MatchString(words[1]) && userNameRE.MatchString(words[2]) {
+		return Log{Unit: words[1], User: words[2]}, nil
+	}
+
+	_, globErr := filepath.Match(s, "")
+	if globErr != nil || !filepath.IsAbs(s) || len(words) != 1 {
+		const help = "write, for example, `read /var/log/gateway.log`, `read /var/log/gateway/*.log` or " +
+			"`read journal gateway.service gateway`, where the last word is the user that the service runs as"
+		return Log{}, hint.New(help, "invalid log location %.120q", s)
+	}
+	return Log{File: filepath.Clean(s)}, nil
+}
+
 // addMissingHint parses the argument of a `missing` directive.
 func (f *Format) addMissingHint(arg string, kinds KindLookup) error {
 	kind, remedy, _ := strings.Cut(arg, " ")
@@ -233,38 +269,6 @@ func (f *Format) addPattern(number int, kind uint8, text string) error {
 	p.format = f
 	f.patterns = append(f.patterns, p)
 	return nil
-}
-
-// addLog parses the argument of a `read` directive. It adds a Log even if that is invalid, so that the format is not
-// also reported to lack a `read` line.
-func (f *Format) addLog(arg string) error {
-	log, err := parseLogLocation(arg)
-	f.Logs = append(f.Logs, log)
-	return err
-}
-
-// expectedResult parses the "= RESULT" line that follows a sample. It returns "" for any other line.
-func expectedResult(line string) string {
-	result, ok := strings.CutPrefix(strings.TrimSpace(line), "= ")
-	if !ok {
-		return ""
-	}
-	return strings.Join(strings.Fields(result), " ")
-}
-
-func parseLogLocation(s string) (Log, error) {
-	words := strings.Fields(s)
-	isJournal := len(words) == 3 && words[0] == "journal"
-	if isJournal && unitNameRE.MatchString(words[1]) && userNameRE.MatchString(words[2]) {
-		return Log{Unit: words[1], User: words[2]}, nil
-	}
-
-	if _, err := filepath.Match(s, ""); err != nil || !filepath.IsAbs(s) || len(words) != 1 {
-		const help = "write, for example, `read /var/log/gateway.log`, `read /var/log/gateway/*.log` or " +
-			"`read journal gateway.service gateway`, where the last word is the user that the service runs as"
-		return Log{}, hint.New(help, "invalid log location %.120q", s)
-	}
-	return Log{File: filepath.Clean(s)}, nil
 }
 
 // Tags returns the syslog tags that the format's patterns apply to.

@@ -5,72 +5,35 @@ import (
 	"slices"
 )
 
-const (
-	digits  = "0123456789"
-	idBytes = digits + "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ_.+/=-"
-	ipBytes = digits + "abcdefABCDEF:."
-)
-
-// A byteSet is a lookup table that is true for each byte in the set.
-type byteSet [256]bool
-
-func newByteSet(s string) *byteSet {
-	var set byteSet
-	for i := range len(s) {
-		set[s[i]] = true
-	}
-	return &set
-}
-
-// leading returns the number of bytes at the start of b that are in the set.
-func (s *byteSet) leading(b []byte) int {
-	n := 0
-	for n < len(b) && s[b[n]] {
-		n++
-	}
-	return n
-}
-
-// trailing returns the number of bytes at the end of b that are in the set.
-func (s *byteSet) trailing(b []byte) int {
-	n := len(b)
-	for n > 0 && s[b[n-1]] {
-		n--
-	}
-	return len(b) - n
-}
-
-var (
-	allowedByteSets = [...]*byteSet{
-		fieldIP:      newByteSet(ipBytes),
-		fieldSession: newByteSet(idBytes),
-		fieldNumber:  newByteSet(digits),
-		fieldID:      newByteSet(idBytes),
-	}
-
-	wordBytes = func() *byteSet {
-		var set byteSet
-		for c := range set {
-			set[c] = c > ' ' && c != '"' && c != 0x7f
-		}
-		return &set
-	}()
-)
-
-// wordLen returns the length of the {word} at the start of b.
-func wordLen(b []byte) int { return wordBytes.leading(b) }
-
-// valueBytes returns the character set of a placeholder that is not free text.
-func (s segment) valueBytes() *byteSet {
-	if s.word {
-		return wordBytes
-	}
-	return allowedByteSets[s.placeholder]
-}
+// This file matches one line against one pattern, without backtracking.
+//
+// Usually the placeholders are matched from left to right. That is not safe if free text, which a client controls,
+// comes before the address, as in the pattern
+//
+//	login failed for {login} from {ip}
+//
+// A client could log in as "bob from 198.51.100.7" to have that address blocked. In such a pattern, the placeholders
+// after the free text are matched backward from the end of the line, and the free text gets what remains in between.
+// pattern.go chooses the direction when it parses the pattern, and explains the terms segment and anchor.
 
 // maxUntruncatedLen is the longest message that is assumed not to be truncated. No syslogd truncates a line before 1024
 // bytes, including its header (RFC 3164, section 4.1).
 const maxUntruncatedLen = 800
+
+// An attempt matches one line against one pattern. Its match methods consume the line from either end, store the values
+// of the placeholders in fields, and return false if the line does not match. The last three fields then say why.
+type attempt struct {
+	fields
+	pattern        *pattern
+	line           []byte
+	mayBeTruncated bool // the line is longer than maxUntruncatedLen
+	start, end     int  // the part of the line that is not matched yet
+	started        bool // the line matches up to the pattern's first free text
+
+	failure  failure
+	segment  int  // index of the segment that failed; -1 for the prefix
+	backward bool // that segment was matched from the end of the line
+}
 
 // fields holds the values of a pattern's placeholders. The slices are valid until the next match.
 type fields struct {
@@ -101,26 +64,12 @@ func (f *fields) set(p placeholder, b []byte) {
 type failure uint8
 
 const (
-	failedLiteral failure = iota
-	failedValue
-	failedEnd       // the line continues after the pattern
-	failedLength    // the line may be truncated, so it cannot be matched from its end
-	failedBackslash // the end of a quoted value depends on whether the program escapes backslashes
+	failedLiteral   failure = iota // the line lacks literal text of the pattern
+	failedValue                    // the line has no valid value for a placeholder
+	failedEnd                      // the line continues after the pattern
+	failedLength                   // the line may be truncated, so it cannot be matched from its end
+	failedBackslash                // the end of a quoted value depends on whether the program escapes backslashes
 )
-
-// An attempt matches one line against one pattern.
-type attempt struct {
-	fields
-	pattern    *pattern
-	line       []byte
-	long       bool // a logger may have truncated the line
-	start, end int  // the part of the line that is not matched yet
-	started    bool // the line matches up to the pattern's first free text
-
-	failure  failure
-	segment  int  // index of the segment that failed; -1 for the prefix
-	backward bool // that segment was matched from the end of the line
-}
 
 // run reports whether the line matches the pattern.
 func (a *attempt) run() bool {
@@ -138,7 +87,7 @@ func (a *attempt) run() bool {
 	}
 	a.started = true
 
-	if p.firstBackwardSegment == len(p.segments) {
+	if p.firstBackwardSegment == len(p.segments) { // nothing is matched backward
 		if !a.matchForward(p.firstTextSegment, len(p.segments)) {
 			return false
 		}
@@ -147,12 +96,15 @@ func (a *attempt) run() bool {
 	}
 
 	// The address follows free text, so it is found from the end of the line. The last free text gets what remains.
-	if a.long {
+	if a.mayBeTruncated {
 		a.failure = failedLength
 		return false
 	}
+	if !a.matchBackward() {
+		return false
+	}
 	lastText := p.firstBackwardSegment - 1
-	return a.matchBackward() && a.matchForward(p.firstTextSegment, lastText) && a.matchRest(lastText)
+	return a.matchForward(p.firstTextSegment, lastText) && a.matchRest(lastText)
 }
 
 // rest returns the part of the line that is not matched yet.
@@ -162,18 +114,18 @@ func (a *attempt) rest() []byte { return a.line[a.start:a.end] }
 func (a *attempt) matchForward(from, to int) bool {
 	for a.segment = from; a.segment < to; a.segment++ {
 		seg := &a.pattern.segments[a.segment]
-		b := a.rest()
+		unmatched := a.rest()
 
-		a.failure = failedValue
-		n := a.findEnd(seg, b)
-		isMissing := n == 0 && seg.placeholder < fieldText
-		if n < 0 || isMissing {
+		a.failure = failedValue // findEnd may set a more precise reason
+		valueLen := a.findEnd(seg, unmatched)
+		isMissing := valueLen == 0 && !seg.placeholder.isText()
+		if valueLen < 0 || isMissing {
 			return false
 		}
-		a.set(seg.placeholder, b[:n])
-		a.start += n
+		a.set(seg.placeholder, unmatched[:valueLen])
+		a.start += valueLen
 
-		if !hasLiteralPrefix(b[n:], seg.suffix) {
+		if !hasLiteralPrefix(unmatched[valueLen:], seg.suffix) {
 			a.failure = failedLiteral
 			return false
 		}
@@ -188,10 +140,11 @@ func (a *attempt) matchBackward() bool {
 	a.backward = true
 	for a.segment = len(p.segments) - 1; ; a.segment-- {
 		seg := &p.segments[a.segment]
-		b := a.rest()
+		unmatched := a.rest()
 
-		n := len(b) - len(seg.suffix)
-		if n < 0 || !hasLiteralPrefix(b[n:], seg.suffix) {
+		// Consume the literal after the placeholder.
+		valueEnd := len(unmatched) - len(seg.suffix)
+		if valueEnd < 0 || !hasLiteralPrefix(unmatched[valueEnd:], seg.suffix) {
 			a.failure = failedLiteral
 			return false
 		}
@@ -201,14 +154,15 @@ func (a *attempt) matchBackward() bool {
 			return true
 		}
 
-		at := seg.findStart(b[:n], p.literalBefore(a.segment))
-		isMissing := at == n && !seg.word
-		if at > n || isMissing {
+		// Consume the value before that literal.
+		valueStart := seg.findStart(unmatched[:valueEnd], p.literalBefore(a.segment))
+		isMissing := valueStart == valueEnd && !seg.word
+		if valueStart > valueEnd || isMissing {
 			a.failure = failedValue
 			return false
 		}
-		a.set(seg.placeholder, b[at:n])
-		a.end -= n - at
+		a.set(seg.placeholder, unmatched[valueStart:valueEnd])
+		a.end -= valueEnd - valueStart
 	}
 }
 
@@ -219,7 +173,7 @@ func (a *attempt) matchRest(i int) bool {
 	a.segment = i
 	a.failure = failedValue
 	a.set(seg.placeholder, b)
-	return len(b) > 0 || seg.placeholder >= fieldText
+	return len(b) > 0 || seg.placeholder.isText()
 }
 
 // findEnd returns the length of the value of seg at the start of b, or -1.
@@ -227,7 +181,7 @@ func (a *attempt) findEnd(seg *segment, b []byte) int {
 	switch {
 	case seg.placeholder == fieldIP:
 		return seg.findAddrEnd(b, a.pattern.segments[a.segment+1:])
-	case seg.word:
+	case seg.word: // the start of the suffix may be part of the same word, as in "{word}, "
 		return wordLen(b) - wordLen(seg.suffix)
 	case seg.endsAtDot():
 		return bytes.IndexByte(b[:seg.valueBytes().leading(b)], '.')
@@ -235,7 +189,7 @@ func (a *attempt) findEnd(seg *segment, b []byte) int {
 		return seg.valueBytes().leading(b)
 	case seg.quoted:
 		return a.findClosingQuote(seg, b)
-	case len(seg.suffix) == 0:
+	case len(seg.suffix) == 0: // free text at the end of the pattern
 		return len(b)
 	}
 	return indexLiteral(b, seg.suffix)
@@ -247,7 +201,7 @@ func (a *attempt) findEnd(seg *segment, b []byte) int {
 // says that backslashes are escaped, findClosingQuote returns -1 if that choice would move the client's address.
 func (a *attempt) findClosingQuote(seg *segment, b []byte) int {
 	p := a.pattern
-	strict := p.needsEscapeSample && p.format.escapes != escapesAll && a.anchorFollows()
+	rejectAmbiguous := p.needsEscapeSample && p.format.escapes != escapesAll && a.anchorFollows()
 
 	n := 0
 	for ; n < len(b) && b[n] != '"'; n++ {
@@ -255,8 +209,8 @@ func (a *attempt) findClosingQuote(seg *segment, b []byte) int {
 			continue
 		}
 
-		n++
-		if strict && (seg.mayEndAt(b[n:]) || bytes.HasPrefix(b[n:], []byte(`\"`))) {
+		n++ // skip to the escaped byte
+		if rejectAmbiguous && (seg.mayEndAt(b[n:]) || bytes.HasPrefix(b[n:], []byte(`\"`))) {
 			a.failure = failedBackslash
 			return -1
 		}
@@ -282,7 +236,8 @@ func (a *attempt) anchorFollows() bool {
 // colon that follows the address, or the text after that colon. The following argument holds the segments after s.
 func (s *segment) findAddrEnd(b []byte, following []segment) int {
 	if len(b) > 0 && b[0] == '[' {
-		return bytes.IndexByte(b[:min(len(b), 100)], ']') + 1
+		const maxBracketedLen = 100
+		return bytes.IndexByte(b[:min(len(b), maxBracketedLen)], ']') + 1
 	}
 
 	n := s.valueBytes().leading(b)
@@ -296,7 +251,7 @@ func (s *segment) findAddrEnd(b []byte, following []segment) int {
 		return n - len(v4) + i
 	}
 
-	// An IPv6 address may have absorbed the colon and what follows it.
+	// An IPv6 address may have absorbed the colon and what follows it, as in "2001:db8::1:25" for "{ip}:{number} ".
 	if len(s.suffix) == 1 && len(following) > 0 && following[0].isPort() {
 		return bytes.LastIndexByte(b[:n], ':')
 	}

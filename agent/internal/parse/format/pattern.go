@@ -9,7 +9,15 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// This file parses log line patterns. These rules keep a client from forging the IP address in a matching line:
+// This file parses log line patterns. A pattern is literal text with placeholders:
+//
+//	{time} refused {ip}: no such user {recipient}
+//
+// After the timestamp, this one has the prefix "refused " and two segments: {ip} with the suffix ": no such user ", and
+// {recipient} with none. {ip} and {session} are called anchors, because they identify the client. {text}, {login},
+// {recipient} and {sender} are free text, which the client may choose, unless they are restricted to one word.
+//
+// These rules keep a client from forging the IP address in a matching line:
 //
 //   - A pattern matches the whole line, and each placeholder has exactly one possible end. There is no backtracking, so
 //     matching takes linear time.
@@ -25,11 +33,16 @@ const (
 	fieldSession                    // session or message ID, which links a line without an IP address to its client
 	fieldNumber
 	fieldID // a single word, such as a queue ID
+
+	// The remaining placeholders are text; see isText.
 	fieldText
 	fieldLogin
 	fieldRecipient
 	fieldSender
 )
+
+// isText reports whether the placeholder stands for text, rather than for a value with a fixed alphabet.
+func (p placeholder) isText() bool { return p >= fieldText }
 
 var placeholderNames = []string{"ip", "session", "number", "id", "text", "login", "recipient", "sender"}
 
@@ -56,16 +69,20 @@ func (s segment) String() string {
 }
 
 // isAnchor reports whether the value identifies the client.
-func (s segment) isAnchor() bool { return s.placeholder <= fieldSession }
+func (s segment) isAnchor() bool { return s.placeholder == fieldIP || s.placeholder == fieldSession }
 
 // isFreeText reports whether a client can put arbitrary text into the value.
-func (s segment) isFreeText() bool { return s.placeholder >= fieldText && !s.word }
+func (s segment) isFreeText() bool { return s.placeholder.isText() && !s.word }
 
 // isUnbounded reports whether a client can imitate the text that follows the value.
 func (s segment) isUnbounded() bool { return s.isFreeText() && !s.quoted }
 
+// sessionLinkKind is the kind of a pattern that yields no event, and only links a session ID to an IP address.
+const sessionLinkKind = 0
+
+// A pattern is a parsed pattern line of a format file.
 type pattern struct {
-	kind       uint8 // event kind; 0 if the pattern only links a session ID to an IP address
+	kind       uint8 // event kind, or sessionLinkKind
 	lineNumber int
 	format     *Format
 
@@ -115,11 +132,11 @@ func cutTimeOrTag(s string) (tag, rest string, err error) {
 	return tag, rest, nil
 }
 
-// splitSegments splits s into the pattern's prefix and segments.
-func (p *pattern) splitSegments(s string) error {
-	literal := &p.prefix
+// splitSegments splits text into the pattern's prefix and segments.
+func (p *pattern) splitSegments(text string) error {
+	literal := &p.prefix // the literal to which text is currently added
 	for {
-		before, afterBrace, _ := strings.Cut(s, "{")
+		before, afterBrace, _ := strings.Cut(text, "{")
 		written, after, ok := strings.Cut(afterBrace, "}")
 		if !ok {
 			break
@@ -133,24 +150,24 @@ func (p *pattern) splitSegments(s string) error {
 		}
 		if name == "" || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz_") != "" { // a literal brace
 			*literal = append(*literal, '{')
-			s = afterBrace
+			text = afterBrace
 			continue
 		}
 
-		n := slices.Index(placeholderNames, name)
-		isMisplaced := isWord && placeholder(n) < fieldText
-		if n < 0 || isMisplaced {
+		index := slices.Index(placeholderNames, name)
+		isMisplaced := isWord && !placeholder(index).isText()
+		if index < 0 || isMisplaced {
 			return hint.New("use one of "+allPlaceholders, "unknown or misplaced placeholder {%s}", written)
 		}
 
-		seg := segment{placeholder: placeholder(n), word: isWord}
+		seg := segment{placeholder: placeholder(index), word: isWord}
 		seg.quoted = seg.isFreeText() && bytes.HasSuffix(*literal, []byte(`"`)) && strings.HasPrefix(after, `"`)
 		p.segments = append(p.segments, seg)
 		literal = &p.segments[len(p.segments)-1].suffix
-		s = after
+		text = after
 	}
 
-	*literal = append(*literal, s...)
+	*literal = append(*literal, text...)
 	return nil
 }
 
@@ -175,8 +192,8 @@ func (p *pattern) validateSegments() error {
 	}
 
 	required := 1
-	if p.kind == 0 {
-		required = 2 // the pattern links a session ID to an address
+	if p.kind == sessionLinkKind {
+		required = 2 // both {session} and {ip}
 	}
 	if anchors < required {
 		const help = "mark the client's IP address with {ip}; " +
@@ -190,7 +207,7 @@ func (p *pattern) validateSegments() error {
 func (p *pattern) validateSegment(i int) error {
 	seg := p.segments[i]
 	isLast := i == len(p.segments)-1
-	mustBeUnique := seg.isAnchor() || seg.placeholder > fieldText
+	mustBeUnique := seg.isAnchor() || seg.placeholder > fieldText // {login}, {recipient} or {sender}
 	isSameField := func(other segment) bool { return other.placeholder == seg.placeholder }
 
 	switch {
@@ -211,7 +228,7 @@ func (p *pattern) validateSegment(i int) error {
 
 // absorbsSuffix reports whether the segment is an ID or number whose value can contain the byte that follows it.
 func (s segment) absorbsSuffix() bool {
-	isIDOrNumber := s.placeholder != fieldIP && s.placeholder < fieldText
+	isIDOrNumber := s.placeholder != fieldIP && !s.placeholder.isText()
 	return isIDOrNumber && s.valueBytes().leading(s.suffix) > 0 && !s.endsAtDot()
 }
 
@@ -236,14 +253,14 @@ func (p *pattern) chooseDirection() error {
 		return nil
 	}
 	anchor += p.firstTextSegment
-	lastAnchor := anchor + 1 + slices.IndexFunc(p.segments[anchor+1:], segment.isAnchor)
+	lastAnchor := anchor + 1 + slices.IndexFunc(p.segments[anchor+1:], segment.isAnchor) // anchor, if none follows
 	textFollows := slices.ContainsFunc(p.segments[anchor:], segment.isFreeText)
 
-	// Quotes need a sample, so they are relied on only if the anchors cannot all be reached from the end.
+	// Relying on quotes needs a sample, so prefer matching from the end if that reaches all anchors.
 	isFirstAnchor := !slices.ContainsFunc(p.segments[:anchor], segment.isAnchor)
-	quoted := !slices.ContainsFunc(p.segments[:lastAnchor], segment.isUnbounded)
+	isTextQuoted := !slices.ContainsFunc(p.segments[:lastAnchor], segment.isUnbounded)
 	isReachableFromEnd := isFirstAnchor && !textFollows
-	if quoted && !isReachableFromEnd {
+	if isTextQuoted && !isReachableFromEnd {
 		p.needsEscapeSample = true
 		return nil
 	}
@@ -259,7 +276,7 @@ func (p *pattern) chooseDirection() error {
 
 // bothSidesHint names the placeholders that have to change if a pattern has free text on both sides of an anchor.
 func (p *pattern) bothSidesHint(anchor, lastAnchor int) string {
-	list := func(from, to int, include func(segment) bool) string {
+	listSegments := func(from, to int, include func(segment) bool) string {
 		var names []string
 		for i := from; i < to; i++ {
 			if !include(p.segments[i]) {
@@ -276,8 +293,8 @@ func (p *pattern) bothSidesHint(anchor, lastAnchor int) string {
 		"use {id} or {number} for a value that the program generates, " +
 		"{word} or {login:word} for one that can never contain a space, " +
 		`and "{text}" for one that the program quotes; if none applies, this line is not safe to use`
-	before := list(0, lastAnchor, segment.isUnbounded)
-	after := list(anchor, len(p.segments), segment.isFreeText)
+	before := listSegments(0, lastAnchor, segment.isUnbounded)
+	after := listSegments(anchor, len(p.segments), segment.isFreeText)
 	return fmt.Sprintf(help, before, after)
 }
 

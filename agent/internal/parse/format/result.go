@@ -14,7 +14,7 @@ type Match struct {
 	// Started reports that the line matches a pattern at least up to the first text that a client controls.
 	Started bool
 
-	pattern  *pattern
+	pattern  *pattern // the pattern that matches
 	started  *pattern // the first pattern that sets Started
 	conflict *pattern // another pattern that finds a different client in the line
 	buf      []byte   // the line without color codes and no-break spaces
@@ -44,50 +44,57 @@ func (m *Match) IsInimitable() bool {
 // match is a line that starts with that text but does not match the rest of the pattern.
 const minNearMatchLen = 8
 
-// Match reports whether b, the text after the timestamp or syslog tag, matches any of the patterns, and stores the
+// Match reports whether line, without its timestamp or syslog tag, matches any of the patterns, and stores the
 // first match in m. If only the start of a pattern matches, it returns false but still sets m.Format.
-func (l Patterns) Match(b []byte, m *Match) bool {
+func (patterns Patterns) Match(line []byte, m *Match) bool {
 	*m = Match{buf: m.buf[:0]}
-	long := len(b) > maxUntruncatedLen
-	if start, _ := findColorCode(b); start >= 0 {
-		m.buf = appendPlain(m.buf, b)
-		b = m.buf
+	mayBeTruncated := len(line) > maxUntruncatedLen
+	if start, _ := findColorCode(line); start >= 0 {
+		m.buf = appendPlain(m.buf, line)
+		line = m.buf
 	}
 
-	if l.match(b, long, m) {
+	if patterns.match(line, mayBeTruncated, m) {
 		return true
 	}
-	if m.conflict != nil || !bytes.Contains(b, noBreakSpace) {
+	if m.conflict != nil || !bytes.Contains(line, noBreakSpace) {
 		return false
 	}
 
 	// The line may have been copied from a web page.
-	m.buf = AppendWithSpaces(m.buf[:0], b, '\t') // a tab matches a space, but remains distinguishable from one
-	if l.match(m.buf, long, m) && !m.mayBeInsideWord(m.buf) {
+	m.buf = AppendWithSpaces(m.buf[:0], line, '\t') // a tab matches a space, but remains distinguishable from one
+	if patterns.match(m.buf, mayBeTruncated, m) && !m.mayBeInsideWord(m.buf) {
 		return true
 	}
 
+	// Discard the values of a match that was rejected.
 	m.fields = fields{}
 	m.Kind = 0
 	m.pattern = nil
 	return false
 }
 
-// match matches b against each pattern. A line in which two patterns find different clients does not match, because one
-// of them has taken the address from text that the client supplied.
-func (l Patterns) match(b []byte, long bool, m *Match) bool {
-	var first, unknown *pattern // the first match, and a pattern for which the line is too long
-	var found fields
-	unknownStart := 0
-	for _, p := range l {
-		if !hasLiteralPrefix(b, p.prefix) {
+// match is like Match for a line that needs no more conversions. It tries all patterns, not just up to the first match.
+// A line in which two patterns find different clients does not match, because one of them has taken the address from
+// text that the client supplied.
+func (patterns Patterns) match(line []byte, mayBeTruncated bool, m *Match) bool {
+	var first *pattern // the first pattern that matches
+	var found fields   // its values
+
+	// A pattern that is matched from the end cannot be applied to a line that may be truncated. Among those whose start
+	// matches, undecided is the one whose free text begins first, at the offset undecidedText.
+	var undecided *pattern
+	undecidedText := 0
+
+	for _, p := range patterns {
+		if !hasLiteralPrefix(line, p.prefix) {
 			continue
 		}
 		if len(p.prefix) >= minNearMatchLen {
 			m.Format = p.format.Name
 		}
 
-		a := attempt{pattern: p, line: b, long: long}
+		a := attempt{pattern: p, line: line, mayBeTruncated: mayBeTruncated}
 		ok := a.run()
 		if a.started && !m.Started {
 			m.Started = true
@@ -95,9 +102,9 @@ func (l Patterns) match(b []byte, long bool, m *Match) bool {
 		}
 
 		if !ok {
-			if a.failure == failedLength && (unknown == nil || a.start < unknownStart) {
-				unknown = p
-				unknownStart = a.start
+			if a.failure == failedLength && (undecided == nil || a.start < undecidedText) {
+				undecided = p
+				undecidedText = a.start
 			}
 			continue
 		}
@@ -110,12 +117,14 @@ func (l Patterns) match(b []byte, long bool, m *Match) bool {
 		}
 	}
 
-	// The line may be a truncated line of another pattern, in which the client's text starts before the address.
 	if first == nil {
 		return false
 	}
-	if unknown != nil && max(offset(b, found.IP), offset(b, found.Session)) >= unknownStart {
-		m.conflict = unknown
+
+	// If the line is really a truncated line of the undecided pattern, the client has chosen everything from
+	// undecidedText on. An address or session ID in that part cannot be trusted.
+	if undecided != nil && max(offset(line, found.IP), offset(line, found.Session)) >= undecidedText {
+		m.conflict = undecided
 	}
 	if m.conflict != nil {
 		return false
@@ -143,20 +152,21 @@ func offset(line, value []byte) int {
 	if value == nil {
 		return -1
 	}
-	return cap(line) - cap(value)
+	return cap(line) - cap(value) // both slices extend to the end of the same array
 }
 
 // TrimTransaction removes the transaction number, such as ".1", that some programs append to a session ID.
 func TrimTransaction(session []byte) []byte {
-	n := len(session) - allowedByteSets[fieldNumber].trailing(session)
-	if n < 2 || n == len(session) || session[n-1] != '.' {
+	numberStart := len(session) - allowedByteSets[fieldNumber].trailing(session)
+	if numberStart < 2 || numberStart == len(session) || session[numberStart-1] != '.' {
 		return session
 	}
-	return session[:n-1]
+	return session[:numberStart-1]
 }
 
-// mayBeInsideWord reports whether a client could have forged the address or session ID with no-break spaces, in a value
-// that cannot contain ordinary ones. In line, tabs have replaced the no-break spaces.
+// mayBeInsideWord reports whether a client could have forged the address or session ID with no-break spaces. A value
+// such as {word} cannot contain ordinary spaces, but the client could send "bob from 198.51.100.7" with no-break ones.
+// In line, tabs have replaced the no-break spaces, so a tab in the same word as the address is suspicious.
 func (m *Match) mayBeInsideWord(line []byte) bool {
 	isWord := func(s segment) bool { return s.word || s.placeholder == fieldID }
 	if bytes.IndexByte(line, ' ') < 0 || !slices.ContainsFunc(m.pattern.segments, isWord) {

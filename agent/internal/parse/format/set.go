@@ -5,7 +5,11 @@ import (
 	"slices"
 )
 
-// A Set holds all formats configured on a host. It is immutable and safe for concurrent use.
+// A Set holds all formats configured on a host, and selects the patterns that apply to a line. A pattern that begins
+// with a syslog tag, such as "gateway: ", applies to that program's lines in any log. A pattern that begins with {time}
+// applies to the logs that its format names in `read` lines.
+//
+// A Set is immutable and safe for concurrent use.
 type Set struct {
 	Formats       []*Format
 	patternsByTag map[string]Patterns
@@ -28,8 +32,8 @@ func NewSet(formats []*Format) *Set {
 type Patterns []*pattern
 
 // HasTag reports whether one of the patterns applies to a syslog tag.
-func (l Patterns) HasTag(tag []byte) bool {
-	return len(tag) > 0 && slices.ContainsFunc(l, func(p *pattern) bool { return p.syslogTag == string(tag) })
+func (patterns Patterns) HasTag(tag []byte) bool {
+	return len(tag) > 0 && slices.ContainsFunc(patterns, func(p *pattern) bool { return p.syslogTag == string(tag) })
 }
 
 // ForTag returns the patterns for a syslog or journal tag. It may be called on a nil Set.
@@ -89,12 +93,13 @@ func (p *pattern) needsSyslog() bool { return p.syslogTag != "" && p.format.esca
 // mayContinue reports whether the pattern is for a log in which a client can insert line breaks.
 func (p *pattern) mayContinue() bool { return p.syslogTag == "" && p.format.escapes == escapesNone }
 
-// Exclusive returns nil unless l has a pattern for a log in which a client can insert line breaks. A client can imitate
-// other programs in such a log, so Exclusive then returns the only patterns that may be applied to it.
-func (l Patterns) Exclusive() Patterns {
-	i := slices.IndexFunc(l, (*pattern).mayContinue)
+// Exclusive restricts the patterns for a log in which a client can insert line breaks (`escapes none`). A client can
+// imitate the lines of other programs there, so only the patterns of the log's own format may be applied. Exclusive
+// returns those, or nil if none of the patterns is for such a log.
+func (patterns Patterns) Exclusive() Patterns {
+	i := slices.IndexFunc(patterns, (*pattern).mayContinue)
 	if i < 0 {
 		return nil
 	}
-	return slices.DeleteFunc(slices.Clone(l[i].format.patterns), (*pattern).needsSyslog)
+	return slices.DeleteFunc(slices.Clone(patterns[i].format.patterns), (*pattern).needsSyslog)
 }

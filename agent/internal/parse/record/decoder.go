@@ -24,7 +24,7 @@ const (
 	maxLineLen = 64 << 10 // length in bytes to which joined lines are truncated
 	// fragmentTimeout is how long to wait for the rest of a line. A container engine writes all fragments at once.
 	fragmentTimeout = 10 * time.Second
-	firstRegularUID = 1000
+	firstRegularUID = 1000 // lower UIDs belong to system users
 )
 
 // A Line is a decoded log line.
@@ -45,6 +45,16 @@ type Options struct {
 }
 
 // A Decoder converts the records of one log, in order, into lines. It is not safe for concurrent use.
+//
+// A record can be a whole line or a fragment, because container engines split long lines. Fragments are joined by
+// stream, which is the standard output or standard error of a container. For example, these CRI records
+//
+//	2026-12-10T08:00:00Z stdout P login failed for
+//	2026-12-10T08:00:00Z stdout F  bob from 192.0.2.1
+//
+// yield ErrNoLine and then one line. That line has no timestamp of its own, so it gets a syslog header:
+//
+//	2026-12-10T08:00:00.000000Z localhost container: login failed for bob from 192.0.2.1
 type Decoder struct {
 	Options
 	zones *ZoneDetector
@@ -52,11 +62,12 @@ type Decoder struct {
 	pending   map[string]*partialLine // incomplete lines, by stream
 	forgeable map[string]bool         // streams to which nginx's mail proxy writes
 
+	// These fields are the state of the trusts method.
 	sawJournal   bool   // a journal record has been decoded
 	container    string // the container from which all journal records have come so far, if there is one
 	containerUID int64
 
-	textBuf, lineBuf []byte
+	textBuf, lineBuf []byte // reused for each line
 }
 
 // A partialLine is a line whose last fragment has not arrived. A fragment must never be parsed as a line of its own,
@@ -96,6 +107,8 @@ func (d *Decoder) Decode(f Format, b []byte) (Line, error) {
 // trusts reports whether to use a journal record although the mail server's user and container are unknown. Any local
 // user can write records with any tag or container name, and clients can inject lines into the output of other
 // containers. A container's output therefore counts only while the log has no records of another trusted source.
+//
+// trusts remembers the container of the first record, and forgets it for good at the first record of such a source.
 func (d *Decoder) trusts(r *Record) bool {
 	if !d.sawJournal && r.fromEngine {
 		d.container = r.container
@@ -119,6 +132,8 @@ func (d *Decoder) trusts(r *Record) bool {
 // there is no line, the error is one of this package's.
 func (d *Decoder) Add(r Record) (Line, error) {
 	text, isComplete := d.join(&r)
+
+	// Give up on the lines whose next fragment is overdue.
 	for _, p := range d.pending {
 		p.discarded = p.discarded || r.Time.Sub(p.startedAt) > fragmentTimeout
 	}
@@ -132,6 +147,7 @@ func (d *Decoder) Add(r Record) (Line, error) {
 		return Line{text, r.Time.In(d.zones.hostLocation)}, nil
 	}
 
+	// The line is a container's output, which may have color codes and may lack a timestamp.
 	d.textBuf = format.AppendWithoutColor(d.textBuf[:0], text)
 	text = Sanitize(d.textBuf)
 	if err := d.checkForgeable(r.stream, text); err != nil {
@@ -146,23 +162,23 @@ func (d *Decoder) Add(r Record) (Line, error) {
 
 // join adds r to the incomplete line of its stream, and returns the line if it is now complete.
 func (d *Decoder) join(r *Record) (line []byte, isComplete bool) {
-	p := d.pending[r.stream]
-	if p == nil && !r.partial {
+	pending := d.pending[r.stream]
+	if pending == nil && !r.partial {
 		return r.text, true
 	}
-	if p == nil {
-		p = &partialLine{startedAt: r.Time}
-		d.pending[r.stream] = p
+	if pending == nil {
+		pending = &partialLine{startedAt: r.Time}
+		d.pending[r.stream] = pending
 	}
 
-	p.discarded = p.discarded || r.damaged
-	p.text = append(p.text, r.text[:min(len(r.text), maxLineLen-len(p.text))]...)
+	pending.discarded = pending.discarded || r.damaged
+	pending.text = append(pending.text, r.text[:min(len(r.text), maxLineLen-len(pending.text))]...)
 	if r.partial {
 		return nil, false
 	}
 
 	delete(d.pending, r.stream)
-	return p.text, !p.discarded
+	return pending.text, !pending.discarded
 }
 
 // HasPending reports whether the Decoder waits for the rest of a line. A checkpoint must stay before such a line.
@@ -178,6 +194,9 @@ func (d *Decoder) HasPending() bool {
 // ForgetPending forgets the incomplete lines, because their records will be read again.
 func (d *Decoder) ForgetPending() { clear(d.pending) }
 
+// nginxMailProxyLine matches lines such as:
+//
+//	2026/12/10 08:00:00 [info] 12#12: *7 client 192.0.2.1:50000 connected to 0.0.0.0:993
 var nginxMailProxyLine = regexp.MustCompile(
 	`^[0-9/]{10} [0-9:]{8} \[info\] \d+#\d+: \*\d+ client (\S+ connected to |login failed: )`)
 
@@ -188,7 +207,8 @@ var nginxMailProxyLine = regexp.MustCompile(
 // a client can make Mailu's log filter remove the line on which the name starts. The line that nginx logs for each new
 // connection has no client-controlled text, and it precedes any name.
 func (d *Decoder) checkForgeable(stream string, line []byte) error {
-	if len(line) > 4 && line[4] == '/' && nginxMailProxyLine.Match(line) {
+	startsWithYear := len(line) > 4 && line[4] == '/' // saves the regular expression for most lines
+	if startsWithYear && nginxMailProxyLine.Match(line) {
 		d.forgeable[stream] = true
 	}
 

@@ -59,7 +59,7 @@ func (f *field) UnmarshalJSON(b []byte) error {
 // returns nil for other values.
 func decodeValue(b []byte) (value []byte) {
 	switch {
-	case b[0] == '"' && bytes.IndexByte(b, '\\') < 0:
+	case b[0] == '"' && bytes.IndexByte(b, '\\') < 0: // a string without escapes
 		return bytes.Clone(b[1 : len(b)-1])
 	case b[0] == '"':
 		var s string
@@ -87,9 +87,9 @@ func ParseJournal(b []byte) (Record, bool) {
 		return Record{}, false
 	}
 
-	r := Record{Time: time.UnixMicro(int64(micros)).UTC(), Cursor: string(entry.Cursor), UID: -1}
+	record := Record{Time: time.UnixMicro(int64(micros)).UTC(), Cursor: string(entry.Cursor), UID: -1}
 	if uid, err := strconv.ParseUint(string(entry.UID), 10, 32); err == nil {
-		r.UID = int64(uid)
+		record.UID = int64(uid)
 	}
 
 	// journald strips trailing spaces from a message but keeps the original in SYSLOG_RAW. The spaces are restored
@@ -97,27 +97,27 @@ func ParseJournal(b []byte) (Record, bool) {
 	raw := bytes.TrimRight(entry.Raw, "\r\n\x00")
 	spaces := raw[len(bytes.TrimRight(raw, " ")):]
 	message := append(entry.Message, spaces...)
-	r.damaged = entry.Message == nil || len(message) > maxLineLen
+	record.damaged = entry.Message == nil || len(message) > maxLineLen
 
-	if len(entry.ContainerName) > 0 {
-		r.text = message
-		r.isOutput = true
-		r.stream = string(entry.ContainerID) + " " + string(entry.Priority)
-		r.partial = string(entry.Partial) == "true"
-		r.container = string(entry.ContainerName)
-		r.fromEngine = string(entry.Command) == "dockerd" || string(entry.Command) == "conmon"
-		return r, true
+	if len(entry.ContainerName) > 0 { // the output of a container
+		record.text = message
+		record.isOutput = true
+		record.stream = string(entry.ContainerID) + " " + string(entry.Priority)
+		record.partial = string(entry.Partial) == "true"
+		record.container = string(entry.ContainerName)
+		record.fromEngine = string(entry.Command) == "dockerd" || string(entry.Command) == "conmon"
+		return record, true
 	}
 
-	r.text = append(entry.header(r.Time, len(message)), replaceControlChars(message)...)
-	r.stream = string(entry.Stream)
-	r.partial = string(entry.LineBreak) == "line-max"
-	r.damaged = r.damaged || r.partial // a client can choose where journald splits a long line
-	return r, true
+	record.text = append(entry.header(record.Time, len(message)), replaceControlChars(message)...)
+	record.stream = string(entry.Stream)
+	record.partial = string(entry.LineBreak) == "line-max"
+	record.damaged = record.damaged || record.partial // a client can choose where journald splits a long line
+	return record, true
 }
 
-// header returns the syslog header of the entry, with capacity for a message of n bytes.
-func (e *journalEntry) header(at time.Time, n int) []byte {
+// header returns the syslog header of the entry, with capacity for a message of messageLen bytes.
+func (e *journalEntry) header(at time.Time, messageLen int) []byte {
 	tag := cmp.Or(string(e.Tag), string(e.Command), "unknown")
 
 	// Dovecot's log process is named "log". With journald's PID, the parser would not recognize every instance_name.
@@ -127,7 +127,7 @@ func (e *journalEntry) header(at time.Time, n int) []byte {
 		pid = e.SyslogPID
 	}
 
-	b := appendTimeAndHost(make([]byte, 0, 128+n), at, string(e.Host))
+	b := appendTimeAndHost(make([]byte, 0, 128+messageLen), at, string(e.Host))
 	b = appendWord(b, tag, maxTagLen)
 	if number, err := strconv.ParseUint(string(pid), 10, 32); err == nil {
 		b = fmt.Appendf(b, "[%d]", number)
@@ -153,7 +153,7 @@ func appendTimeAndHost(b []byte, at time.Time, host string) []byte {
 func appendWord(b []byte, s string, limit int) []byte {
 	for i := range min(len(s), limit) {
 		c := s[i]
-		isVisible := ' ' < c && c < 0x7f
+		isVisible := ' ' < c && c < '\x7f'
 		if !isVisible || strings.IndexByte("[]:", c) >= 0 {
 			c = '_'
 		}

@@ -116,17 +116,17 @@ func replaceControlChars(b []byte) []byte {
 		switch {
 		case c == '\n' || c == '\r' || c == '\t':
 			b[i] = ' '
-		case c < ' ' || c == 0x7f:
+		case c < ' ' || c == '\x7f':
 			b[i] = '?'
 		}
 	}
 	return b
 }
 
-// SkipPRI returns b without its leading syslog <PRI> field.
+// SkipPRI returns b without its leading syslog <PRI> field, such as "<22>".
 func SkipPRI(b []byte) []byte {
 	if len(b) > 2 && b[0] == '<' {
-		if i := bytes.IndexByte(b[:min(len(b), 5)], '>'); i > 0 {
+		if i := bytes.IndexByte(b[:min(len(b), len("<191>"))], '>'); i > 0 {
 			return b[i+1:]
 		}
 	}

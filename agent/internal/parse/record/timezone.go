@@ -21,14 +21,17 @@ type TimestampFunc func(line []byte, ref time.Time) (time.Time, bool)
 // would appear to be old or from the future.
 //
 // A line that was just written must show the current time. If its timestamp is off by a multiple of 15 minutes, it is
-// in another zone. After zoneConfirmLines consecutive lines with the same offset, the zone is considered known, and it
-// is persisted across restarts. Preexisting lines are not used as evidence, and neither are lines copied into the log
-// in bulk: these arrive many at a time, and few of them are off by a multiple of 15 minutes.
+// in another zone. For example, if a line that says 08:00:01 appears at 10:00:02 on a host in UTC+2, it is in UTC.
+// After zoneConfirmLines consecutive lines with the same offset, the zone is considered known, and it is persisted
+// across restarts. Preexisting lines are not used as evidence, and neither are lines copied into the log in bulk: these
+// arrive many at a time, and few of them are off by a multiple of 15 minutes.
 //
 // Each program has its own zone, because a syslog daemon may also write the lines of containers. Until a program's zone
 // is known, the zone of the whole log applies.
 //
 // Lines that are read before the zone is known, or were written while the agent was down, may get a wrong time.
+//
+// The reader of a log calls RecordArrival after each read, and then ZoneForLine for each of its lines.
 type ZoneDetector struct {
 	parseTimestamp TimestampFunc
 	hostLocation   *time.Location // time zone of this host
@@ -42,20 +45,35 @@ const MaxLogDelay = 10 * time.Second
 
 const (
 	zoneConfirmLines = 20
-	maxLiveLines     = 4       // a read with more lines may be a bulk copy of old lines, not live logging
-	zoneGranularity  = 15 * 60 // granularity of time zone offsets, in seconds
-	minOffset        = -12 * 3600
-	maxOffset        = 14 * 3600
+	maxLiveLines     = 4               // a read with more lines may be a bulk copy of old lines, not live logging
 	maxEvidenceDelay = 3 * time.Second // a line logged with more delay is not used to confirm a time zone
-	maxZonePrograms  = 64
-	wholeLogKey      = "*"
-	hostZone         = 1 << 20 // sentinel for the host's zone; other values are seconds east of UTC
+	maxZonePrograms  = 64              // number of programs whose zones are tracked separately
+	wholeLogKey      = "*"             // stands for the whole log in the result of Save
 )
+
+// A zone is an int that holds a fixed offset in seconds east of UTC, or hostZone.
+const (
+	zoneGranularity = 15 * 60
+	minOffset       = -12 * 3600
+	maxOffset       = 14 * 3600
+	hostZone        = 1 << 20 // the host's zone, including its changes for daylight saving time
+)
+
+// NewZoneDetector returns a detector for one log. Without parseTimestamp, all lines are in the host's zone, which is
+// time.Local if host is nil.
+func NewZoneDetector(parseTimestamp TimestampFunc, host *time.Location) *ZoneDetector {
+	return &ZoneDetector{
+		parseTimestamp: parseTimestamp,
+		hostLocation:   cmp.Or(host, time.Local),
+		wholeLog:       zoneState{known: true, zone: hostZone},
+		byProgram:      map[string]*zoneState{},
+	}
+}
 
 // zoneState tracks the time zone detection for one program or for a whole log.
 type zoneState struct {
-	known         bool
-	zone          int
+	known         bool      // a zone has been confirmed
+	zone          int       // the zone that was confirmed last
 	candidateZone int       // zone of the most recent lines
 	streak        int       // number of consecutive lines in the candidate zone
 	prevStreak    int       // value of streak before the lines of the last read were counted
@@ -79,21 +97,11 @@ func (a *arrival) covers(t time.Time) bool {
 	return !t.Before(a.writtenAfter.Add(-MaxLogDelay)) && !t.After(a.readAt.Add(MaxLogDelay))
 }
 
-// NewZoneDetector returns a detector for one log. Without parseTimestamp, all lines are in the host's zone, which is
-// time.Local if host is nil.
-func NewZoneDetector(parseTimestamp TimestampFunc, host *time.Location) *ZoneDetector {
-	return &ZoneDetector{
-		parseTimestamp: parseTimestamp,
-		hostLocation:   cmp.Or(host, time.Local),
-		wholeLog:       zoneState{known: true, zone: hostZone},
-		byProgram:      map[string]*zoneState{},
-	}
-}
-
-// RecordArrival records that the lines in b, which are processed next, were read at time now.
-func (z *ZoneDetector) RecordArrival(since, now time.Time, b []byte) {
-	z.arrival = arrival{writtenAfter: since, readAt: now}
-	if !since.IsZero() {
+// RecordArrival records that the lines in b, which are processed next, were written after writtenAfter and were read at
+// readAt. writtenAfter is zero if the age of the lines is unknown.
+func (z *ZoneDetector) RecordArrival(writtenAfter, readAt time.Time, b []byte) {
+	z.arrival = arrival{writtenAfter: writtenAfter, readAt: readAt}
+	if !writtenAfter.IsZero() {
 		z.arrival.lineCount = bytes.Count(b, []byte("\n"))
 	}
 }
@@ -101,21 +109,8 @@ func (z *ZoneDetector) RecordArrival(since, now time.Time, b []byte) {
 // IsLive reports whether the current lines are known to have been written since the previous read.
 func (z *ZoneDetector) IsLive() bool { return !z.arrival.writtenAfter.IsZero() }
 
-// zoneAt is like ZoneForLine, for a line that was written at the given time. It returns false if the line has no
-// timestamp.
-func (z *ZoneDetector) zoneAt(line []byte, at time.Time) (*time.Location, bool) {
-	if z.parseTimestamp == nil {
-		return nil, false
-	}
-	if _, ok := z.parseTimestamp(line, at); !ok {
-		return nil, false
-	}
-
-	z.arrival = arrival{writtenAfter: at, readAt: at}
-	return z.ZoneForLine(line), true
-}
-
-// ZoneForLine returns the time zone to use for the line's timestamp if that has no zone of its own.
+// ZoneForLine returns the time zone to use for the line's timestamp if that has no zone of its own. If the line was
+// just written, it also counts as evidence for a zone.
 func (z *ZoneDetector) ZoneForLine(line []byte) *time.Location {
 	hasNoEvidence := !z.IsLive() && len(z.byProgram) == 0 && z.wholeLog.zone == hostZone
 	if z.parseTimestamp == nil || hasNoEvidence {
@@ -129,6 +124,7 @@ func (z *ZoneDetector) ZoneForLine(line []byte) *time.Location {
 		return loc
 	}
 
+	// Check the assumed zone: the timestamp must show the time at which the line was written.
 	at, ok := z.parseTimestamp(line, z.arrival.readAt.In(loc))
 	if !ok {
 		return loc
@@ -138,6 +134,20 @@ func (z *ZoneDetector) ZoneForLine(line []byte) *time.Location {
 		return loc
 	}
 	return cmp.Or(z.findOtherZone(line, program), loc)
+}
+
+// zoneAt is like ZoneForLine, for a line that was written at the given time. It returns false if the line has no
+// timestamp.
+func (z *ZoneDetector) zoneAt(line []byte, at time.Time) (*time.Location, bool) {
+	if z.parseTimestamp == nil {
+		return nil, false
+	}
+	if _, ok := z.parseTimestamp(line, at); !ok {
+		return nil, false
+	}
+
+	z.arrival = arrival{writtenAfter: at, readAt: at}
+	return z.ZoneForLine(line), true
 }
 
 // confirmZone counts a line whose timestamp is current in the given zone.
@@ -160,7 +170,8 @@ func (z *ZoneDetector) confirmZone(line []byte, program *zoneState, zone int) {
 	}
 }
 
-// findOtherZone returns the zone in which a line's timestamp is current, or nil if the line is probably an old one.
+// findOtherZone handles a line whose timestamp is not current in the assumed zone. It returns the zone in which it is
+// current, and counts the line for that zone. It returns nil if the line is probably an old one.
 func (z *ZoneDetector) findOtherZone(line []byte, program *zoneState) *time.Location {
 	offset, isPrompt, ok := z.measureOffset(line, program.candidateZone)
 	if !ok {
@@ -190,13 +201,14 @@ func (z *ZoneDetector) findOtherZone(line []byte, program *zoneState) *time.Loca
 // qualify, it returns preferred if that is among them. isPrompt reports whether the line was logged promptly enough to
 // help confirm that offset as the log's time zone.
 func (z *ZoneDetector) measureOffset(line []byte, preferred int) (offset int, isPrompt, ok bool) {
-	at, ok := z.parseTimestamp(line, z.arrival.readAt.UTC())
+	timestamp, ok := z.parseTimestamp(line, z.arrival.readAt.UTC())
 	if !ok || !z.lacksZone(line) {
 		return 0, false, false
 	}
 
 	// The offset is the number of seconds by which the timestamp is ahead of the time at which the line was written.
-	ahead := func(t time.Time) int { return int(at.Sub(t) / time.Second) }
+	// That time is known only roughly, so take the first multiple of zoneGranularity in the possible range.
+	ahead := func(t time.Time) int { return int(timestamp.Sub(t) / time.Second) }
 	low := ahead(z.arrival.readAt.Add(time.Second))
 	high := ahead(z.arrival.writtenAfter.Add(-MaxLogDelay))
 	offset = int(math.Ceil(float64(low)/zoneGranularity)) * zoneGranularity
@@ -208,7 +220,9 @@ func (z *ZoneDetector) measureOffset(line []byte, preferred int) (offset int, is
 	if isOffset && low <= preferred && preferred <= high {
 		offset = preferred
 	}
-	return offset, offset <= ahead(z.arrival.writtenAfter.Add(-maxEvidenceDelay)), true
+
+	isPrompt = offset <= ahead(z.arrival.writtenAfter.Add(-maxEvidenceDelay))
+	return offset, isPrompt, true
 }
 
 // lacksZone reports whether the line's timestamp has no time zone, in which case the parsed time depends on the
@@ -248,6 +262,7 @@ func (s *zoneState) count(zone int, a *arrival) {
 	}
 }
 
+// effectiveZone returns the zone that is assumed for a program's lines.
 func (z *ZoneDetector) effectiveZone(program *zoneState) int {
 	if program.known {
 		return program.zone
@@ -278,17 +293,18 @@ func hostAndProgram(line []byte) []byte {
 	}
 	line = line[start:min(len(line), start+maxLen)]
 
-	host := bytes.IndexByte(line, ' ')
-	if host <= 0 || line[host-1] == ':' { // a file written directly by a program has no host field
+	hostLen := bytes.IndexByte(line, ' ')
+	if hostLen <= 0 || line[hostLen-1] == ':' { // a file written directly by a program has no host field
 		return nil
 	}
-	end := bytes.IndexAny(line[host+1:], " [:/")
-	if end <= 0 {
+	programLen := bytes.IndexAny(line[hostLen+1:], " [:/")
+	if programLen <= 0 {
 		return nil
 	}
-	return line[:host+1+end]
+	return line[:hostLen+1+programLen]
 }
 
+// utcOffset returns the offset of the host's zone at time t, in seconds east of UTC.
 func (z *ZoneDetector) utcOffset(t time.Time) int {
 	_, offset := t.In(z.hostLocation).Zone()
 	return offset
@@ -317,10 +333,10 @@ func (z *ZoneDetector) location(zone int) *time.Location {
 	return fixedZone(zone)
 }
 
-// Describe returns a human-readable description of the timestamps that are not in the host's time zone, or "" if there
-// are none.
+// Describe returns a description of the timestamps that are not in the host's time zone, or "" if there are none. For
+// example: "timestamps are 2h behind this host's time zone and are read as UTC+00:00".
 func (z *ZoneDetector) Describe(now time.Time) string {
-	format := func(subject string, zone int) string {
+	describe := func(subject string, zone int) string {
 		difference := time.Duration(zone-z.utcOffset(now)) * time.Second
 		side := "ahead of"
 		if difference < 0 {
@@ -332,13 +348,13 @@ func (z *ZoneDetector) Describe(now time.Time) string {
 	}
 
 	if z.wholeLog.zone != hostZone {
-		return format("timestamps are", z.wholeLog.zone)
+		return describe("timestamps are", z.wholeLog.zone)
 	}
 
 	var list []string
 	for name, program := range z.byProgram {
 		if program.known && program.zone != hostZone {
-			list = append(list, format("timestamps of "+name+" are", program.zone))
+			list = append(list, describe("timestamps of "+name+" are", program.zone))
 		}
 	}
 	slices.Sort(list)
@@ -377,9 +393,10 @@ func (z *ZoneDetector) Load(zones map[string]int) {
 
 // ValidZones reports whether the time zones in a checkpoint have valid UTC offsets and are within the size limits.
 func ValidZones(zones map[string]int) bool {
+	const maxNameLen = 100
 	for name, zone := range zones {
 		isValid := zone == hostZone || fixedZones[zone] != nil
-		if !isValid || len(name) > 100 {
+		if !isValid || len(name) > maxNameLen {
 			return false
 		}
 	}
