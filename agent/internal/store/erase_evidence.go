@@ -3,8 +3,6 @@ package store
 import (
 	"context"
 	"encoding/json"
-	"iter"
-	"maps"
 
 	bolt "go.etcd.io/bbolt"
 )
@@ -24,18 +22,18 @@ func (s *Store) editEvidence(ctx context.Context, edit func(line string) string)
 		}
 		return nil
 	}
-	write := func(changes map[string][]byte) error { return s.writeEvidenceChanges(maps.Keys(changes), edit) }
+	write := func(changes map[string][]byte) error { return s.writeEvidenceChanges(changes, edit) }
 	return s.findChanges(ctx, bucketEvidence, editRecord, write)
 }
 
-// writeEvidenceChanges edits the evidence records with the given keys. It reads them again, because a commit may have
-// replaced them since they were found.
-func (s *Store) writeEvidenceChanges(keys iter.Seq[string], edit func(string) string) error {
+// writeEvidenceChanges edits the evidence records whose keys are in found. It reads them again, because a commit may
+// have replaced them since they were found.
+func (s *Store) writeEvidenceChanges(found map[string][]byte, edit func(string) string) error {
 	defer s.lockCommits()()
 	return s.update(func(tx *bolt.Tx) error {
 		b := tx.Bucket(bucketEvidence)
 		changes := map[string][]byte{}
-		for k := range keys {
+		for k := range found {
 			if v := editEvidenceRecord(b.Get([]byte(k)), edit); v != nil {
 				changes[k] = v
 			}

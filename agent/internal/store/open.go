@@ -47,8 +47,8 @@ func Open(path string, now time.Time) (s *Store, quarantined string, err error) 
 	return s, quarantined, nil
 }
 
-// IsReadOnly reports whether an error from Open means that the file or its directory is not writable.
-func IsReadOnly(err error) bool {
+// isReadOnly reports whether an error from Open means that the file or its directory is not writable.
+func isReadOnly(err error) bool {
 	return errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.EACCES) || errors.Is(err, syscall.EPERM)
 }
 
@@ -172,7 +172,8 @@ func (s *Store) initBuckets() error {
 		// A version with one flipped bit is damage, not a newer format, and is corrected below.
 		isCurrent := string(storedVersion) == version
 		if len(storedVersion) > 0 && !isCurrent && !boltfile.IsOneBitOff(storedVersion, version) {
-			return fmt.Errorf("cannot open %s: %w (found %.20q, expected %q)", s.path, ErrVersion, storedVersion, version)
+			return fmt.Errorf("cannot open %s: %w (found %.20q, expected %q)",
+				s.path, ErrVersion, storedVersion, version)
 		}
 
 		lacksBucket := slices.ContainsFunc(buckets, func(name []byte) bool { return tx.Bucket(name) == nil })
@@ -209,10 +210,12 @@ func loweredSequences(tx *bolt.Tx) map[*bolt.Bucket]uint64 {
 		k, _ := tx.Bucket(name).Cursor().Last()
 		return keySeq(k)
 	}
+
 	// The two audit buckets share the sequence number of the first.
+	lastAuditSeq := max(lastSeq(auditBuckets[manualAudit]), lastSeq(auditBuckets[automaticAudit]))
 	highest := map[*bolt.Bucket]uint64{
 		tx.Bucket(bucketEntries):             lastSeq(bucketEntries),
-		tx.Bucket(auditBuckets[manualAudit]): max(lastSeq(auditBuckets[manualAudit]), lastSeq(auditBuckets[automaticAudit])),
+		tx.Bucket(auditBuckets[manualAudit]): lastAuditSeq,
 	}
 
 	maps.DeleteFunc(highest, func(b *bolt.Bucket, seq uint64) bool { return b.Sequence() >= seq })

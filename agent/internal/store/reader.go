@@ -18,7 +18,6 @@ import (
 // and it does not prevent an agent from starting. It parses the pages directly, because bbolt requires the lock.
 type Reader struct {
 	file *os.File
-	path string
 }
 
 // OpenReader opens a state file for reading. It returns the errors of [os.Open].
@@ -27,7 +26,7 @@ func OpenReader(path string) (*Reader, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot open the state file: %w", err)
 	}
-	return &Reader{f, path}, nil
+	return &Reader{f}, nil
 }
 
 // Close closes the state file.
@@ -47,7 +46,7 @@ func (r *Reader) ModTime() time.Time {
 // in which case a retry may succeed.
 func (r *Reader) forEachRecord(bucket []byte, f func(k, v []byte)) error {
 	if err := pagesOf(r.file).ForEach(bucket, f); err != nil {
-		return fmt.Errorf("cannot read state file %s: %w", r.path, err)
+		return fmt.Errorf("cannot read state file %s: %w", r.file.Name(), err)
 	}
 	return nil
 }

@@ -97,7 +97,7 @@ type WriterOptions struct {
 // were updated to the new name.
 func OpenWriter(opts WriterOptions) (w *Writer, renamed bool, err error) {
 	file, quarantined, err := Open(opts.Path, time.Now())
-	if IsReadOnly(err) {
+	if isReadOnly(err) {
 		opts.Log.Error("state file is not writable; starting anyway, but changes will be lost when the agent stops",
 			"error", err)
 		// Run on a temporary copy. The first failed write raises a status warning.
@@ -118,7 +118,8 @@ func OpenWriter(opts WriterOptions) (w *Writer, renamed bool, err error) {
 	}
 
 	if renamedEntries > 0 {
-		opts.Log.Info("node name changed; stored entries moved to the new name", "node", opts.Node, "entries", renamedEntries)
+		opts.Log.Info("node name changed; stored entries moved to the new name",
+			"node", opts.Node, "entries", renamedEntries)
 	}
 	if quarantined != "" {
 		text := "the state file was corrupt and has been moved to " + quarantined + "; " + file.lossSummary

@@ -54,7 +54,7 @@ func (f File) ForEach(bucket []byte, visit func(k, v []byte)) error {
 	}
 	walker.onlyBucket = string(bucket)
 	walker.onRecord = func(_ string, k, v []byte) { visit(k, v) }
-	walker.visitSubtree(nil, walker.root, keyRange{}, 0)
+	walker.visitSubtree(walker.root, keyRange{}, 0)
 
 	// bbolt leaves the pages just read intact during the next write transaction, but the one after that may overwrite
 	// them.

@@ -85,7 +85,7 @@ func (f File) copySnapshot(snap snapshot, out *salvageWriter) (w *pageWalker, is
 	w.onRecord = out.addRecord
 
 	isFreelistIntact = w.excludeFreePages()
-	w.visitSubtree(nil, w.root, keyRange{}, 0)
+	w.visitSubtree(w.root, keyRange{}, 0)
 	return w, isFreelistIntact, nil
 }
 
@@ -134,7 +134,7 @@ func (w *pageWalker) visitOrphans() (allAssigned bool) {
 			allAssigned = false
 			continue
 		}
-		w.visitElements(&gaps[i].bucket, page, keyRange{bucket: gaps[i].bucket}, 0)
+		w.visitElements(page, keyRange{bucket: gaps[i].bucket}, 0)
 	}
 	return allAssigned
 }

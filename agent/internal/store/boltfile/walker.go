@@ -17,7 +17,7 @@ type pageWalker struct {
 	knownBuckets [][]byte // see File.Buckets
 
 	visited    []bool               // by page ID: the page has been read, or is free
-	firstPages []bool               // by page ID: like visited, but false for a page that was only read as an overflow page
+	firstPages []bool               // like visited, but false for a page that was only read as an overflow page
 	buffers    [maxTreeDepth][]byte // the current page at each depth of the tree
 
 	onRecord   func(bucket string, k, v []byte)     // optional; k and v are valid only during the call
@@ -49,7 +49,7 @@ func newPageWalker(f File, snap snapshot) (*pageWalker, error) {
 
 // walk visits all records, and then checks that the freelist holds exactly the other pages.
 func (w *pageWalker) walk() {
-	w.visitSubtree(nil, w.root, keyRange{}, 0)
+	w.visitSubtree(w.root, keyRange{}, 0)
 	w.checkFreelist()
 	for id := uint64(firstDataPage); id < w.highWater; id++ {
 		if !w.visited[id] { // a corrupt pointer leads to another valid page
@@ -59,9 +59,9 @@ func (w *pageWalker) walk() {
 	}
 }
 
-// visitSubtree visits the B+tree below the page with the given ID, whose keys should lie in the given range. bucket is
-// the bucket's name, or nil in the root tree that lists the buckets.
-func (w *pageWalker) visitSubtree(bucket *string, id uint64, bounds keyRange, depth int) {
+// visitSubtree visits the B+tree below the page with the given ID, whose keys should lie within bounds.
+// bounds.bucket names the tree. It is empty for the root tree, which lists the buckets.
+func (w *pageWalker) visitSubtree(id uint64, bounds keyRange, depth int) {
 	if id < w.highWater && w.firstPages[id] { // the other reference may be the corrupt one, in any bucket
 		w.unreadableRanges = append(w.unreadableRanges, keyRange{})
 	}
@@ -71,7 +71,7 @@ func (w *pageWalker) visitSubtree(bucket *string, id uint64, bounds keyRange, de
 		w.recordUnreadableRange(bounds, err)
 		return
 	}
-	w.visitElements(bucket, page, bounds, depth)
+	w.visitElements(page, bounds, depth)
 }
 
 // readPage reads a page and its overflow pages into the buffer for the given tree depth.
@@ -104,11 +104,8 @@ func (w *pageWalker) readPage(id uint64, depth int) ([]byte, error) {
 			errDamagedPage, id, pageID(page), overflow))
 		return page, nil
 	}
-	if overflow == 0 {
-		return page, nil
-	}
 
-	// Read the overflow pages, up to the first one that belongs to something else.
+	// Read any overflow pages, up to the first one that belongs to something else.
 	for i := range overflow {
 		if w.markVisited(id + 1 + i) {
 			w.recordError(fmt.Errorf("%w: page %d is referenced twice", errDamagedPage, id+1+i))
@@ -127,7 +124,7 @@ func (w *pageWalker) readPage(id uint64, depth int) ([]byte, error) {
 
 // visitElements visits the records in a leaf page, or the subtrees below a branch page. The arguments are as for
 // visitSubtree.
-func (w *pageWalker) visitElements(bucket *string, page []byte, bounds keyRange, depth int) {
+func (w *pageWalker) visitElements(page []byte, bounds keyRange, depth int) {
 	count, isLeaf := w.parseHeader(page, bounds)
 	prevEnd := pageHeaderSize + count*elementSize // offset at which the previous element's data ends
 	prevKey := bounds.lo
@@ -167,10 +164,10 @@ func (w *pageWalker) visitElements(bucket *string, page []byte, bounds keyRange,
 		}
 
 		if isLeaf {
-			w.visitLeafElement(bucket, &elem, elemRange, pageID(page), depth)
+			w.visitLeafElement(&elem, elemRange, pageID(page), depth)
 		} else {
 			elemRange.lo = elem.key
-			w.visitSubtree(bucket, elem.page, elemRange, depth+1)
+			w.visitSubtree(elem.page, elemRange, depth+1)
 		}
 	}
 }
@@ -198,17 +195,17 @@ func (w *pageWalker) parseHeader(page []byte, bounds keyRange) (count int, isLea
 }
 
 // visitLeafElement visits one element of a leaf page: a bucket in the root tree, and a record in any other tree.
-func (w *pageWalker) visitLeafElement(bucket *string, e *element, part keyRange, page uint64, depth int) {
-	switch {
-	case bucket == nil:
+func (w *pageWalker) visitLeafElement(e *element, elemRange keyRange, page uint64, depth int) {
+	switch bucket := elemRange.bucket; {
+	case bucket == "":
 		w.visitRootElement(e, depth)
 	case e.flags != 0:
-		err := fmt.Errorf("%w %d: unexpected nested bucket in %.20q", errDamagedPage, page, *bucket)
-		w.recordUnreadableRange(part, err)
+		err := fmt.Errorf("%w %d: unexpected nested bucket in %.20q", errDamagedPage, page, bucket)
+		w.recordUnreadableRange(elemRange, err)
 	default:
-		w.recordCounts[*bucket]++
+		w.recordCounts[bucket]++
 		if w.onRecord != nil {
-			w.onRecord(*bucket, e.key, e.value)
+			w.onRecord(bucket, e.key, e.value)
 		}
 	}
 }
@@ -255,11 +252,11 @@ func (w *pageWalker) visitBucket(name string, e *element, depth int) {
 	inline := e.value[bucketHeaderSize:] // a small bucket stores its only page here
 	switch {
 	case root != 0:
-		w.visitSubtree(&name, root, bounds, depth+1)
+		w.visitSubtree(root, bounds, depth+1)
 	case len(inline) < pageHeaderSize || pageFlags(inline) != leafPage:
 		w.recordUnreadableRange(bounds, fmt.Errorf("%w: invalid inline bucket %.20q", errDamagedPage, name))
 	default:
-		w.visitElements(&name, inline, bounds, depth+1)
+		w.visitElements(inline, bounds, depth+1)
 	}
 }
 
