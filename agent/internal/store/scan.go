@@ -15,7 +15,7 @@ type recordEditor func(k, v []byte, changes map[string][]byte) error
 // compactBatchSize records, so that commits can run in between. fillPercent is as in bolt.Bucket.
 func (s *Store) rewrite(bucket []byte, fillPercent float64, edit recordEditor) (changed int, err error) {
 	for from := []byte{}; from != nil && err == nil; {
-		err = s.update(func(tx *bolt.Tx) (err error) {
+		err = s.update(func(tx *bolt.Tx) error {
 			b := tx.Bucket(bucket)
 			b.FillPercent = fillPercent
 

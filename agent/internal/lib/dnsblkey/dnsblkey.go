@@ -102,7 +102,8 @@ func findKey(before, name string) (from, to int) {
 }
 
 func isNameByte(c byte) bool {
-	isLetter := 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z'
+	lower := c | ('a' - 'A') // an ASCII letter in lower case
+	isLetter := 'a' <= lower && lower <= 'z'
 	isDigit := '0' <= c && c <= '9'
 	return isLetter || isDigit || c == '.' || c == '-' || c == '_'
 }
