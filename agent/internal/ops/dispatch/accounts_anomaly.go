@@ -44,16 +44,13 @@ func (m *AccountMonitor) detectAnomaly(p *maillog.Parser, e *maillog.Event, at *
 
 // webServerUsers lists the users under which distributions run web servers and PHP. All sites on a host may share one
 // of them.
-var webServerUsers = map[string]bool{
-	"www-data": true, "apache": true, "nginx": true, "http": true, "www": true,
-	"wwwrun": true, "nobody": true, "lighttpd": true, "caddy": true,
-}
+var webServerUsers = []string{"www-data", "apache", "nginx", "http", "www", "wwwrun", "nobody", "lighttpd", "caddy"}
 
 // webSiteDir returns the directory of the web site that contains a script run by a web server user, such as
 // /var/www/shop for /var/www/shop/html/contact.php. Each site gets its own baseline. The result is empty for other
 // users, and if the log has no absolute path.
 func webSiteDir(user, path []byte) string {
-	if !webServerUsers[string(user)] || !bytes.HasPrefix(path, []byte("/")) {
+	if !slices.Contains(webServerUsers, string(user)) || !bytes.HasPrefix(path, []byte("/")) {
 		return ""
 	}
 

@@ -15,7 +15,6 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
-	"github.com/mxshield/mxshield/agent/internal/ops/notify"
 )
 
 // The tests in this file are not parallel: a fork while a hook is being written would make it fail with ETXTBSY.
@@ -73,7 +72,7 @@ func (r *lockRig) runHooks() {
 	stop := agenttest.Go(r.t, r.Alerts.Notifier.Run)
 	defer stop()
 
-	isWaiting := func(s notify.ChannelState) bool { return s.Waiting > 0 }
+	isWaiting := func(s control.NotifyChannel) bool { return s.Waiting > 0 }
 	agenttest.Eventually(r.t, "the hooks have run", func() bool {
 		return !slices.ContainsFunc(r.Alerts.Notifier.States(), isWaiting)
 	})

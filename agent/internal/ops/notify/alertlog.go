@@ -49,8 +49,8 @@ const (
 // alertLog tracks alerts and the notifications sent for them. Alerts of one topic that fire at the same time share one
 // message, and so do alerts that resolve at the same time.
 type alertLog struct {
-	Records  map[string]*alertRecord  `json:"records,omitempty"`
-	Backoffs map[string]*topicBackoff `json:"pauses,omitempty"` // rate limit for messages, keyed by topic name
+	Records  map[string]*alertRecord `json:"records,omitempty"`
+	Backoffs map[string]topicBackoff `json:"pauses,omitempty"` // rate limit for messages, keyed by topic name
 }
 
 // alertRecord is the state of an alert that is active or was resolved within the last day.
@@ -245,30 +245,27 @@ func (r *alertRecord) resolveDelay() time.Duration {
 // and lengthens the interval until the next one.
 func (l *alertLog) allowNotification(now time.Time, topic string) bool {
 	backoff := l.Backoffs[topic]
-	if backoff == nil {
-		if l.Backoffs == nil {
-			l.Backoffs = map[string]*topicBackoff{}
-		}
-		backoff = &topicBackoff{}
-		l.Backoffs[topic] = backoff
-	}
-
-	since := now.Sub(backoff.LastSent)
+	elapsed := now.Sub(backoff.LastSent) // negative if the clock was set back
 	switch {
-	case since >= 0 && since < backoff.Interval:
+	case elapsed >= 0 && elapsed < backoff.Interval:
 		return false
-	case since < 0 || since >= 2*day:
+	case elapsed < 0 || elapsed >= 2*day:
 		backoff.Interval = minNotifyInterval
 	default:
 		backoff.Interval = min(2*backoff.Interval, day)
 	}
 	backoff.LastSent = now
+
+	if l.Backoffs == nil {
+		l.Backoffs = map[string]topicBackoff{}
+	}
+	l.Backoffs[topic] = backoff
 	return true
 }
 
 func firingMessage(now time.Time, topic *Topic, list []*alertRecord) Message {
 	m := Message{
-		ID:          newID(),
+		ID:          NewID(),
 		Time:        now,
 		Event:       topic.Name,
 		State:       StateBegins,
@@ -299,16 +296,11 @@ func firingMessage(now time.Time, topic *Topic, list []*alertRecord) Message {
 
 func resolvedMessage(now time.Time, topic *Topic, list []*alertRecord) Message {
 	first := list[0].Since
-	last := list[0].ResolvedAt
-	for _, r := range list {
-		if r.ResolvedAt.After(last) {
-			last = r.ResolvedAt
-		}
-	}
+	last := slices.MaxFunc(list, func(a, b *alertRecord) int { return a.ResolvedAt.Compare(b.ResolvedAt) }).ResolvedAt
 	lasted := control.FormatDuration(max(last.Sub(first).Round(time.Minute), time.Minute))
 
 	m := Message{
-		ID:        newID(),
+		ID:        NewID(),
 		Time:      now,
 		Event:     topic.Name,
 		State:     StateEnds,

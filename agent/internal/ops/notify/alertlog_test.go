@@ -37,6 +37,15 @@ var (
 
 const updateInterval = 30 * time.Second
 
+// newTestNotifier returns a Notifier that trusts the system clock and whose callbacks do nothing.
+func newTestNotifier(o Options) *Notifier {
+	o.TrustedNow = func(now time.Time) time.Time { return now }
+	o.ScheduleSave = func() {}
+	o.OnSent = func() {}
+	o.OnHookEnded = func(string, []string, string, error) {}
+	return New(o)
+}
+
 // notifierFixture is a Notifier with a fake clock. Tests read its queue instead of delivering the messages.
 type notifierFixture struct {
 	*Notifier
@@ -53,7 +62,7 @@ func newNotifierFixture(t *testing.T) *notifierFixture {
 }
 
 func (f *notifierFixture) start(saved []byte) {
-	f.Notifier = New(Options{
+	f.Notifier = newTestNotifier(Options{
 		Node:     "mx1",
 		Topics:   []*Topic{testListedTopic, testLogsTopic, testSenderTopic, testAttackTopic},
 		Saved:    saved,
@@ -82,7 +91,7 @@ func (f *notifierFixture) advance(span time.Duration, alerts ...Alert) (subjects
 func (f *notifierFixture) advanceWithPeers(span time.Duration, peers PeerState, alerts ...Alert) (subjects []string) {
 	for end := f.now.Add(span); f.now.Before(end); {
 		f.now = f.now.Add(updateInterval)
-		f.Update(f.now, Snapshot{Alerts: alerts, AttackTopic: testAttackTopic, DroppedPackets: f.packets, Peers: peers})
+		f.Update(f.now, Snapshot{Alerts: alerts, DroppedPackets: f.packets, Peers: peers})
 		for _, m := range f.outboxes[0].queue {
 			if len(m.Lines) > 10 {
 				f.t.Errorf("the message has %d lines, want at most 10:\n%s", len(m.Lines), m.Text())
@@ -212,7 +221,7 @@ func TestAttackIsComparedWithUsualRate(t *testing.T) {
 
 	f.wantSubjects(slices.Concat(during, after),
 		"under attack: 120 times the usual rate, from 2 networks; mitigated, no action needed")
-	if text := f.alertLog.Records["attack "].Text; !strings.Contains(text, " 2,000 clients blocked") {
+	if text := f.AlertLog.Records["attack "].Text; !strings.Contains(text, " 2,000 clients blocked") {
 		t.Errorf("alert text = %q, want it to count 2,000 clients", text)
 	}
 }
@@ -231,8 +240,8 @@ func TestDropCountSurvivesRestartAndCounterReset(t *testing.T) {
 	f.packets = 500 // the maps were recreated
 	f.wantSilence(time.Hour)
 	const want = 1000 + 30_000_000 + 500
-	if f.weeklySummary.Dropped != want {
-		t.Errorf("the summary counts %d dropped packets, want %d", f.weeklySummary.Dropped, want)
+	if f.Week.Dropped != want {
+		t.Errorf("the summary counts %d dropped packets, want %d", f.Week.Dropped, want)
 	}
 
 	f.packets += 1_000_000
@@ -324,7 +333,7 @@ func TestUndeliveredAlertDoesNotSuppressPeerNotifications(t *testing.T) {
 	f := newNotifierFixture(t)
 	f.opts.Topics = []*Topic{shared}
 
-	f.Update(f.now, Snapshot{Alerts: []Alert{{Topic: shared}}, AttackTopic: testAttackTopic})
+	f.Update(f.now, Snapshot{Alerts: []Alert{{Topic: shared}}})
 	if queued := len(f.outboxes[0].queue); queued != 1 {
 		t.Fatalf("%d messages are queued, want 1", queued)
 	}
@@ -405,7 +414,7 @@ func TestResolvedAlertIsRemovedFromQueue(t *testing.T) {
 	// advance returns the subjects of all queued messages, and leaves them in the queue.
 	advance := func(span time.Duration, list ...Alert) (subjects []string) {
 		for end := f.now.Add(span); f.now.Before(end); f.now = f.now.Add(30 * time.Second) {
-			f.Update(f.now, Snapshot{Alerts: list, AttackTopic: testAttackTopic})
+			f.Update(f.now, Snapshot{Alerts: list})
 		}
 		for _, m := range f.outboxes[0].queue {
 			subjects = append(subjects, m.Subject)

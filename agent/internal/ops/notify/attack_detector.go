@@ -48,9 +48,7 @@ func (m *rateMeter) advanceMinute() {
 	}
 
 	m.HourlyTotals = append(m.HourlyTotals, m.CurrentHourTotal)
-	if n := len(m.HourlyTotals) - hoursPerWeek; n > 0 {
-		m.HourlyTotals = slices.Delete(m.HourlyTotals, 0, n)
-	}
+	m.HourlyTotals = m.HourlyTotals[max(0, len(m.HourlyTotals)-hoursPerWeek):]
 	m.CurrentHourTotal = 0
 	m.ElapsedMinutes = 0
 }
@@ -139,9 +137,8 @@ func (a *attackDetector) recordDrops(packets uint64) {
 	a.DroppedCount += packets
 }
 
-// evaluate advances the rate meters to now and returns a description of the ongoing attack. The text is empty if there
-// is no attack.
-func (a *attackDetector) evaluate(now time.Time) (text, subject string, since time.Time) {
+// evaluate advances the rate meters to now, starts or ends an attack, and reports whether one is in progress.
+func (a *attackDetector) evaluate(now time.Time) (isUnderAttack bool) {
 	passed := now.Sub(a.minuteStart)
 	if passed < 0 || passed > windowMinutes*time.Minute { // first call, clock change or system suspend
 		a.minuteStart = now
@@ -153,7 +150,7 @@ func (a *attackDetector) evaluate(now time.Time) (text, subject string, since ti
 	}
 
 	if !a.isOngoing(now) {
-		return "", "", time.Time{}
+		return false
 	}
 
 	a.LastActive = now
@@ -163,25 +160,28 @@ func (a *attackDetector) evaluate(now time.Time) (text, subject string, since ti
 	if a.hasElevatedDrops() {
 		a.PeakFactor = max(a.PeakFactor, a.DropRate.peakFactor())
 	}
-
-	text, subject = a.describe()
-	return text, subject, a.StartedAt
+	return true
 }
 
-// describe returns the text and the subject of the alert about the ongoing attack.
-func (a *attackDetector) describe() (text, subject string) {
+// alert returns the alert about the ongoing attack. passReason explains why the packets of blocked sources are not
+// dropped, and is empty if they are. A typical subject and text are:
+//
+//	under attack: 40 times the usual rate, from 3 networks; mitigated, no action needed
+//	Under attack: 600 clients blocked, 40 times the usual rate. Mail from other clients is not blocked.
+func (a *attackDetector) alert(passReason string) Alert {
 	blocked := formatQuantity(a.BlockedCount, "client", "clients") + " blocked"
 	dropped := formatQuantity(a.DroppedCount, "packet", "packets") + " dropped"
 
-	subject = blocked
+	subject := blocked
 	if a.BlockedCount < minAttackBlocks/2 {
 		subject = dropped
 	}
-	text = "Under attack: " + blocked
+	text := "Under attack: " + blocked
 	if a.DroppedCount > 0 {
 		text += ", " + dropped
 	}
 
+	// Compare the attack with the usual rate. If that is possible, the subject gives the factor instead of a count.
 	switch {
 	case a.PeakFactor > 0:
 		subject = formatCount(roundToTwoDigits(a.PeakFactor)) + " times the usual rate"
@@ -195,7 +195,13 @@ func (a *attackDetector) describe() (text, subject string) {
 	if n := len(a.lastBlockByNetwork); n > 1 {
 		subject += ", from " + formatCount(uint64(n)) + " networks"
 	}
-	return text, "under attack: " + subject
+	if passReason == "" {
+		subject += "; mitigated, no action needed"
+		text += " Mail from other clients is not blocked."
+	} else {
+		text += " However, " + passReason + "."
+	}
+	return Alert{Topic: attackTopic, Text: text, Subject: "under attack: " + subject, Since: a.StartedAt}
 }
 
 // hasElevatedBlocks reports whether the rate of blocks is high enough for an attack to continue.

@@ -211,7 +211,6 @@ func (c *Collector) Summary(from Sources, now time.Time) control.Summary {
 func (c *Collector) snapshot(from Sources, now time.Time) Snapshot {
 	status, warnings := from.Status()
 	snapshot := Snapshot{
-		AttackTopic:    attackTopic,
 		DryRun:         status.DryRun,
 		DroppedPackets: totalDropped(status.Packets),
 		PassReason:     control.PassReason(status.Off != nil, status.DryRun),
@@ -420,28 +419,18 @@ func (c *Collector) CallListingHook(now time.Time, args ...string) {
 
 // Report adds the notification channels to the agent's status report, with a warning for each channel that is failing.
 func (c *Collector) Report(to *control.Status, warnings map[string]string) {
-	for _, s := range c.Notifier.States() {
-		to.Notify = append(to.Notify, control.NotifyChannel{
-			Way:     s.Kind,
-			To:      s.To,
-			Sent:    s.Sent,
-			Failed:  s.Failed,
-			Waiting: s.Waiting,
-			Problem: s.LastError,
-			Since:   s.FailingSince,
-			Next:    s.NextAttempt,
-		})
-
-		if s.LastError == "" {
+	for _, channel := range c.Notifier.States() {
+		to.Notify = append(to.Notify, channel)
+		if channel.Problem == "" {
 			continue
 		}
 
 		text := fmt.Sprintf("%s: delivery has been failing since %s: %s",
-			describeChannel(s.Kind, s.To), control.LocalTime(s.FailingSince), s.LastError)
-		if s.Waiting > 0 {
-			text += fmt.Sprintf("; %d queued, next attempt at %s", s.Waiting, control.LocalTime(s.NextAttempt))
+			describeChannel(channel.Way, channel.To), control.LocalTime(channel.Since), channel.Problem)
+		if channel.Waiting > 0 {
+			text += fmt.Sprintf("; %d queued, next attempt at %s", channel.Waiting, control.LocalTime(channel.Next))
 		}
-		warnings["messages "+s.Kind+" "+s.To] = text
+		warnings["messages "+channel.Way+" "+channel.To] = text
 	}
 }
 
@@ -465,12 +454,6 @@ func (c *Collector) SendTest(ctx context.Context) (test control.NotifyTest, err 
 		}
 	}
 
-	for _, result := range c.Notifier.SendTest(ctx, time.Now()) {
-		answer := control.NotifyAnswer{Way: result.Kind, To: result.To, Says: result.Response, Shows: result.DisplayHint}
-		if result.Err != nil {
-			answer.Error = result.Err.Error()
-		}
-		test.Answers = append(test.Answers, answer)
-	}
+	test.Answers = c.Notifier.SendTest(ctx, time.Now())
 	return test, nil
 }

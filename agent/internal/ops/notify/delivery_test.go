@@ -119,7 +119,7 @@ const withTLS, withoutTLS = true, false
 
 // raiseAlert makes n send a message about a DNSBL listing, unless it has sent one already.
 func raiseAlert(n *Notifier) {
-	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic}}, AttackTopic: testAttackTopic})
+	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic}}})
 }
 
 // sendAndWantTLS sends a message, and checks that the sink receives exactly one, with or without TLS.
@@ -206,15 +206,15 @@ func TestMailUsesSTARTTLSExceptOnLoopback(t *testing.T) {
 	defer web.Close()
 	sink, server := serveMail(t, web.TLS.Certificates...)
 	sender := &mailSender{
-		server:         server,
-		node:           "mx1",
-		from:           "a@example.org",
-		to:             "b@example.org",
-		allowPlaintext: func(net.Addr) bool { return false },
+		server:     server,
+		node:       "mx1",
+		from:       "a@example.org",
+		to:         "b@example.org",
+		prefersTLS: func(net.Addr) bool { return true },
 	}
 	sendAndWantTLS(t, sender, sink, withTLS)
 
-	sender.allowPlaintext = isLoopback
+	sender.prefersTLS = isRemote
 	sendAndWantTLS(t, sender, sink, withoutTLS)
 }
 
@@ -228,7 +228,7 @@ func TestRejectedMailIsDroppedAndDeferredMailIsRetried(t *testing.T) {
 		accepting: MailChannel(server, "mx1", fixed("a@example.org"), "yes@example.org"),
 	}
 	start := func(saved []byte) (*Notifier, func()) {
-		n := New(Options{
+		n := newTestNotifier(Options{
 			Node:     "mx1",
 			Channels: channels,
 			Topics:   []*Topic{testListedTopic},
@@ -242,13 +242,13 @@ func TestRejectedMailIsDroppedAndDeferredMailIsRetried(t *testing.T) {
 	raiseAlert(n)
 	await(t, "each channel has made an attempt", func() bool {
 		s := n.States()
-		return s[rejecting].Failed == 1 && s[deferring].LastError != "" && s[accepting].Sent == 1
+		return s[rejecting].Failed == 1 && s[deferring].Problem != "" && s[accepting].Sent == 1
 	})
 	const wantError = "the mail server replied: 550 User unknown 5.0.0 in [2J table"
-	if s := n.States()[rejecting]; s.Waiting != 0 || s.LastError != wantError {
+	if s := n.States()[rejecting]; s.Waiting != 0 || s.Problem != wantError {
 		t.Errorf("rejecting channel = %+v, want an empty queue and the error %q", s, wantError)
 	}
-	if s := n.States()[deferring]; s.Waiting != 1 || s.Failed != 0 || s.NextAttempt.IsZero() {
+	if s := n.States()[deferring]; s.Waiting != 1 || s.Failed != 0 || s.Next.IsZero() {
 		t.Errorf("deferring channel = %+v, want one message that waits for a retry", s)
 	}
 
@@ -257,7 +257,7 @@ func TestRejectedMailIsDroppedAndDeferredMailIsRetried(t *testing.T) {
 	saved, _ := n.Save()
 	n, _ = start(saved)
 	raiseAlert(n)
-	await(t, "the deferred message is retried", func() bool { return n.States()[deferring].LastError != "" })
+	await(t, "the deferred message is retried", func() bool { return n.States()[deferring].Problem != "" })
 	if got := n.States()[deferring].Waiting; got != 1 {
 		t.Errorf("after a restart, the deferring channel has %d messages queued, want 1", got)
 	}
@@ -286,7 +286,7 @@ func await(t *testing.T, what string, ok func() bool) {
 // A command fails until a file exists. Once a test message gets through, the queued one is sent without delay.
 func TestSuccessfulTestMessageFlushesQueue(t *testing.T) {
 	flagFile := filepath.Join(t.TempDir(), "works")
-	n := New(Options{
+	n := newTestNotifier(Options{
 		Node:     "mx1",
 		Topics:   []*Topic{testListedTopic},
 		Log:      slog.New(slog.DiscardHandler),
@@ -295,17 +295,17 @@ func TestSuccessfulTestMessageFlushesQueue(t *testing.T) {
 	startNotifier(t, n)
 
 	raiseAlert(n)
-	await(t, "the command has failed", func() bool { return n.States()[0].LastError != "" })
+	await(t, "the command has failed", func() bool { return n.States()[0].Problem != "" })
 
 	if err := os.WriteFile(flagFile, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if results := n.SendTest(t.Context(), time.Now()); results[0].Err != nil {
-		t.Fatalf("SendTest: %v", results[0].Err)
+	if results := n.SendTest(t.Context(), time.Now()); results[0].Error != "" {
+		t.Fatalf("SendTest: %v", results[0].Error)
 	}
 	await(t, "the queued message is sent", func() bool {
 		s := n.States()[0]
-		return s.Sent == 1 && s.Waiting == 0 && s.LastError == ""
+		return s.Sent == 1 && s.Waiting == 0 && s.Problem == ""
 	})
 }
 
@@ -400,7 +400,7 @@ func writeScript(t *testing.T, text string) string {
 func TestCommandAndHookReceiveTheirOwnArguments(t *testing.T) {
 	output := filepath.Join(t.TempDir(), "told")
 	write := `printf '%s|' "$MXSHIELD_NODE" "$@" >>` + output
-	n := New(Options{
+	n := newTestNotifier(Options{
 		Node:   "mx1",
 		Topics: []*Topic{testListedTopic},
 		Log:    slog.New(slog.DiscardHandler),
@@ -412,7 +412,7 @@ func TestCommandAndHookReceiveTheirOwnArguments(t *testing.T) {
 	startNotifier(t, n)
 
 	alert := Alert{Topic: testListedTopic, Text: "$(touch x); \"listed\""}
-	n.Update(time.Now(), Snapshot{Alerts: []Alert{alert}, AttackTopic: testAttackTopic})
+	n.Update(time.Now(), Snapshot{Alerts: []Alert{alert}})
 	await(t, "the command has run", func() bool { return n.States()[0].Sent == 1 })
 	n.CallHook("own_hook", time.Now(), "delisted", "192.0.2.1", "")
 	await(t, "the hook has failed", func() bool { return n.States()[1].Failed == 1 })
@@ -429,22 +429,21 @@ func TestCommandAndHookReceiveTheirOwnArguments(t *testing.T) {
 	if !strings.HasPrefix(string(args), wantStart) || !strings.HasSuffix(string(args), wantEnd) {
 		t.Errorf("arguments = %q, want %q ... %q", args, wantStart, wantEnd)
 	}
-	if s := n.States(); s[1].LastError != "exit status 3" || s[1].Waiting != 0 {
+	if s := n.States(); s[1].Problem != "exit status 3" || s[1].Waiting != 0 {
 		t.Errorf("state of the hook = %+v, want exit status 3 and no retry", s[1])
 	}
 
 	results := n.SendTest(t.Context(), time.Now())
-	if len(results) != 1 || results[0].Err != nil || results[0].Response != "exit status 0" {
+	if len(results) != 1 || results[0].Error != "" || results[0].Says != "exit status 0" {
 		t.Errorf("SendTest = %+v, want only the command's exit status 0", results)
 	}
 }
 
 // If a thousand accounts are compromised at once, no hook call is discarded.
 func TestHookQueueHoldsThousandCalls(t *testing.T) {
-	n := New(Options{
-		Log:          slog.New(slog.DiscardHandler),
-		ScheduleSave: func() {},
-		Channels:     []Channel{HookChannel("own_hook", "/nowhere", "mx1")},
+	n := newTestNotifier(Options{
+		Log:      slog.New(slog.DiscardHandler),
+		Channels: []Channel{HookChannel("own_hook", "/nowhere", "mx1")},
 	})
 	for i := range 1000 {
 		n.CallHook("own_hook", time.Now(), "user"+strconv.Itoa(i)+"@example.org", "why")
@@ -456,12 +455,10 @@ func TestHookQueueHoldsThousandCalls(t *testing.T) {
 
 // A redacted name appears nowhere in the saved state. A message that is being sent is unchanged and is sent only once.
 func TestRedactRemovesNameFromSavedState(t *testing.T) {
-	n := New(Options{
-		Node:         "mx1",
-		Topics:       []*Topic{testListedTopic},
-		Log:          slog.New(slog.DiscardHandler),
-		ScheduleSave: func() {},
-		OnSent:       func() {},
+	n := newTestNotifier(Options{
+		Node:   "mx1",
+		Topics: []*Topic{testListedTopic},
+		Log:    slog.New(slog.DiscardHandler),
 		Channels: []Channel{
 			CommandChannel("/bin/true", "mx1"), HookChannel("account_hook", "/bin/true", "mx1"),
 		},
@@ -469,7 +466,7 @@ func TestRedactRemovesNameFromSavedState(t *testing.T) {
 
 	now := time.Now()
 	alert := Alert{Topic: testListedTopic, Key: "anna", Text: "anna is under attack", Hint: "ask anna", Subject: "anna"}
-	n.Update(now, Snapshot{Alerts: []Alert{alert}, AttackTopic: testAttackTopic})
+	n.Update(now, Snapshot{Alerts: []Alert{alert}})
 	n.CallHook("account_hook", now, "anna", "reason")
 	n.CallHook("account_hook", now, "berta", "reason")
 
@@ -517,7 +514,7 @@ func TestMailTimeoutIsAtLeastTenMinutes(t *testing.T) {
 		return "", nil
 	}
 
-	n := New(Options{
+	n := newTestNotifier(Options{
 		Node:     "mx1",
 		Channels: []Channel{channel},
 		Topics:   []*Topic{testListedTopic},
@@ -585,16 +582,16 @@ func TestMailHandlesMandatoryAndBrokenTLS(t *testing.T) {
 
 	// The first server requires TLS, even on loopback.
 	sender := &mailSender{
-		server:         l.Addr().String(),
-		node:           "mx1",
-		from:           "a@example.org",
-		to:             "b@example.org",
-		allowPlaintext: isLoopback,
+		server:     l.Addr().String(),
+		node:       "mx1",
+		from:       "a@example.org",
+		to:         "b@example.org",
+		prefersTLS: isRemote,
 	}
 	sendAndWantTLS(t, sender, sink, withTLS)
 
 	// The second server has an empty certificate, which makes every handshake fail.
 	sink, sender.server = serveMail(t, tls.Certificate{})
-	sender.allowPlaintext = func(net.Addr) bool { return false }
+	sender.prefersTLS = func(net.Addr) bool { return true }
 	sendAndWantTLS(t, sender, sink, withoutTLS)
 }

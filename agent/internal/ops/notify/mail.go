@@ -19,17 +19,17 @@ import (
 // FROM:<>), which RFC 5321, section 4.5.5, reserves for messages whose standard requires it. RFC 3834 calls for a null
 // sender only in automatic replies.
 type mailSender struct {
-	server         string // SMTP server as host:port
-	node           string
-	from, to       string
-	allowPlaintext func(net.Addr) bool // reports whether a server address needs no TLS
+	server     string // SMTP server as host:port
+	node       string
+	from, to   string
+	prefersTLS tlsPolicy // applies to the first attempt; see withSession
 }
 
 // MailChannel returns a channel that sends email to one recipient. The server, given as host:port, must accept mail for
 // that recipient without authentication. Each attempt calls from for the sender address, which a reload may change.
 func MailChannel(server, node string, from func() string, to string) Channel {
 	sender := func() *mailSender {
-		return &mailSender{server: server, node: node, from: from(), to: to, allowPlaintext: isLoopback}
+		return &mailSender{server: server, node: node, from: from(), to: to, prefersTLS: isRemote}
 	}
 	return Channel{
 		Kind:    "mail",
@@ -59,7 +59,7 @@ func (s *mailSender) send(ctx context.Context, m *Message) (reply string, err er
 // Deliver makes one attempt to submit a complete message over SMTP. The server, given as host:port, must accept the
 // message without authentication. Deliver does not send this host's name in EHLO.
 func Deliver(ctx context.Context, server, from, to string, raw []byte) (reply string, err error) {
-	s := &mailSender{server: server, from: from, to: to, allowPlaintext: isLoopback}
+	s := &mailSender{server: server, from: from, to: to, prefersTLS: isRemote}
 	return s.deliver(ctx, raw)
 }
 
@@ -90,7 +90,7 @@ func (s *mailSender) check(ctx context.Context) error {
 // withSession opens an SMTP session, sends MAIL and RCPT, and calls f. TLS is opportunistic, as between MTAs: if the
 // handshake fails, the message is sent in plaintext. On a loopback address, TLS is used only if the server requires it.
 func (s *mailSender) withSession(ctx context.Context, f func(*smtp.Client) error) error {
-	err := s.runSession(ctx, func(to net.Addr) bool { return !s.allowPlaintext(to) }, f)
+	err := s.runSession(ctx, s.prefersTLS, f)
 
 	// Try again if the first choice about TLS was wrong.
 	_, handshakeFailed := errors.AsType[tlsError](err)
@@ -114,7 +114,7 @@ type tlsError struct{ error }
 func (e tlsError) Unwrap() error { return e.error }
 
 // runSession makes one attempt for withSession. It uses STARTTLS if the server offers it and encrypt returns true.
-func (s *mailSender) runSession(ctx context.Context, encrypt func(net.Addr) bool, f func(*smtp.Client) error) error {
+func (s *mailSender) runSession(ctx context.Context, encrypt tlsPolicy, f func(*smtp.Client) error) error {
 	conn, err := s.dial(ctx)
 	if err != nil {
 		return err
@@ -180,9 +180,13 @@ func (s *mailSender) heloName(conn net.Conn) string {
 	return "[" + host + "]"
 }
 
-func isLoopback(a net.Addr) bool {
-	t, ok := a.(*net.TCPAddr)
-	return ok && t.IP.IsLoopback()
+// A tlsPolicy reports whether to use STARTTLS with a server that offers it.
+type tlsPolicy = func(server net.Addr) bool
+
+// isRemote is the usual tlsPolicy, which uses TLS except on a loopback address.
+func isRemote(server net.Addr) bool {
+	tcp, ok := server.(*net.TCPAddr)
+	return !ok || !tcp.IP.IsLoopback()
 }
 
 // classifySMTPError marks a 5xx reply as permanent, and wraps any other SMTP error reply in deferredError.

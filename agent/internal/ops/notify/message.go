@@ -30,7 +30,8 @@ type Message struct {
 // Text returns the message body.
 func (m *Message) Text() string { return strings.Join(m.Lines, "\n") + "\n" }
 
-func newID() string { return strings.ToLower(rand.Text()) }
+// NewID returns a random identifier, such as that of a message.
+func NewID() string { return strings.ToLower(rand.Text()) }
 
 // These length limits are in characters.
 const (

@@ -1,7 +1,7 @@
 // Package notify sends notifications to operators: one message when an alert fires, one when it resolves, and a weekly
 // summary. The notification history is persisted, so a restart causes no duplicates.
 //
-//	n := notify.New(notify.Options{Node: "mx1", Channels: channels, Topics: topics, Saved: saved, Log: log})
+//	n := notify.New(notify.Options{Node: "mx1", Channels: channels, Topics: topics, Saved: saved, ...})
 //	go n.Run(ctx)                        // delivers queued messages
 //	n.Update(now, notify.Snapshot{...})  // called periodically with all current alerts
 //
@@ -56,19 +56,20 @@ func (c *Channel) Check(ctx context.Context) error {
 	return c.check(ctx)
 }
 
-// Options configure a Notifier.
+// Options configure a Notifier. All callbacks must be set.
 type Options struct {
 	Node         string
 	Channels     []Channel
 	Topics       []*Topic // topics of all alerts that may be passed to Update
 	Saved        []byte   // data that Save returned before the restart
 	ScheduleSave func()   // requests that Save be called soon
-	// TrustedNow is block.Table.TrustedNow. If it is nil, the system clock is always trusted.
+	// TrustedNow returns the time by which undelivered messages and the weekly counts are aged. It differs from now
+	// only while the system clock appears to be wrong; see block.Table.TrustedNow.
 	TrustedNow func(now time.Time) time.Time
 	// OnSent is called after each successful delivery, so that the caller can announce the reported alerts to the
 	// cluster.
 	OnSent func()
-	// OnHookEnded, if set, receives the result of each hook call before the call is removed from its queue.
+	// OnHookEnded receives the result of each hook call before the call is removed from its queue.
 	OnHookEnded func(kind string, args []string, output string, err error)
 	Log         *slog.Logger
 }
@@ -78,12 +79,8 @@ type Notifier struct {
 	opts     Options
 	outboxes []*outbox
 
-	mu             sync.Mutex // guards the fields below and the contents of the outboxes
-	alertLog       alertLog
-	attackDetector attackDetector
-	weeklySummary  weeklySummary
-	// lastDropTotal is the kernel's count of dropped packets at the last Update, which may have been before a restart.
-	lastDropTotal   *uint64
+	mu sync.Mutex // guards the fields below and the contents of the outboxes
+	notificationHistory
 	hasUpdated      bool // Update has been called since the agent started
 	dirty           bool
 	lastSaveRequest time.Time // when Update last marked the state as needing a save
@@ -92,12 +89,18 @@ type Notifier struct {
 // saveInterval is how often the counters are saved when nothing else changes.
 const saveInterval = 5 * time.Minute
 
+// notificationHistory is what a Notifier remembers across a restart, apart from its queues.
+type notificationHistory struct {
+	AlertLog alertLog       `json:"diary"`
+	Attacks  attackDetector `json:"attacks"`
+	Week     weeklySummary  `json:"week"`
+	// LastDropTotal is the kernel's count of dropped packets at the last Update, or nil before the very first one.
+	LastDropTotal *uint64 `json:"packets,omitempty"`
+}
+
 // savedState is the part of a Notifier that is persisted.
 type savedState struct {
-	AlertLog      alertLog       `json:"diary"`
-	Attacks       attackDetector `json:"attacks"`
-	Week          weeklySummary  `json:"week"`
-	LastDropTotal *uint64        `json:"packets,omitempty"`
+	notificationHistory
 	// Queued holds the undelivered messages by the key of their channel.
 	Queued map[string][]*Message `json:"waiting,omitempty"`
 }
@@ -110,20 +113,7 @@ func New(o Options) *Notifier {
 		saved = savedState{}
 	}
 
-	if o.ScheduleSave == nil {
-		o.ScheduleSave = func() {}
-	}
-	if o.OnSent == nil {
-		o.OnSent = func() {}
-	}
-
-	n := &Notifier{
-		opts:           o,
-		alertLog:       saved.AlertLog,
-		attackDetector: saved.Attacks,
-		weeklySummary:  saved.Week,
-		lastDropTotal:  saved.LastDropTotal,
-	}
+	n := &Notifier{opts: o, notificationHistory: saved.notificationHistory}
 	for i := range o.Channels {
 		channel := &o.Channels[i]
 		n.outboxes = append(n.outboxes, &outbox{
@@ -148,9 +138,9 @@ func (n *Notifier) RecordBlock(p netip.Prefix, now time.Time, fresh bool) {
 	defer n.mu.Unlock()
 
 	if fresh {
-		n.attackDetector.recordBlock(p, now)
+		n.Attacks.recordBlock(p, now)
 	}
-	n.weeklySummary.Blocked++
+	n.Week.Blocked++
 	n.dirty = true
 }
 
@@ -158,7 +148,7 @@ func (n *Notifier) RecordBlock(p netip.Prefix, now time.Time, fresh bool) {
 func (n *Notifier) AddCounts(c WeeklyCounts) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.weeklySummary.add(c)
+	n.Week.add(c)
 	n.dirty = true
 }
 
@@ -167,10 +157,10 @@ func (n *Notifier) Summary(now time.Time, snapshot Snapshot) control.Summary {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	week := &n.weeklySummary
-	week.advance(n.trustedNow(now))
+	week := &n.Week
+	week.advance(n.opts.TrustedNow(now))
 	today := week.period
-	if last := n.lastDropTotal; last != nil && snapshot.DroppedPackets > *last {
+	if last := n.LastDropTotal; last != nil && snapshot.DroppedPackets > *last {
 		today.Dropped += snapshot.DroppedPackets - *last
 	}
 
@@ -183,7 +173,6 @@ func (n *Notifier) Summary(now time.Time, snapshot Snapshot) control.Summary {
 type Snapshot struct {
 	Alerts         []Alert // all currently active alerts
 	DroppedPackets uint64  // packets dropped since the BPF maps were created
-	AttackTopic    *Topic  // topic for the attacks that Update detects
 	PassReason     string  // why blocked sources' packets are not dropped; empty if they are
 	NextStep       string  // recommended action for the weekly summary
 	DryRun         bool
@@ -195,33 +184,28 @@ func (n *Notifier) Update(now time.Time, snapshot Snapshot) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	hasNewDrops := n.lastDropTotal == nil || *n.lastDropTotal != snapshot.DroppedPackets
+	hasNewDrops := n.LastDropTotal == nil || *n.LastDropTotal != snapshot.DroppedPackets
 	n.countDropsLocked(snapshot.DroppedPackets)
 
 	if !n.HasRecipients() { // record no alerts, so that a recipient added later gets no stale ones
-		week := &n.weeklySummary
-		week.advance(n.trustedNow(now))
+		week := &n.Week
+		week.advance(n.opts.TrustedNow(now))
 		week.NextDue = time.Time{}
 		n.dirty = n.dirty || hasNewDrops // an idle host writes nothing
 		return
 	}
 
-	if text, subject, since := n.attackDetector.evaluate(now); text != "" {
-		if snapshot.PassReason == "" {
-			subject += "; mitigated, no action needed"
-			text += " Mail from other clients is not blocked."
-		} else {
-			text += " However, " + snapshot.PassReason + "."
-		}
-		snapshot.Alerts = append(snapshot.Alerts, Alert{Topic: snapshot.AttackTopic, Text: text, Subject: subject, Since: since})
+	isUnderAttack := n.Attacks.evaluate(now)
+	if isUnderAttack {
+		snapshot.Alerts = append(snapshot.Alerts, n.Attacks.alert(snapshot.PassReason))
 	}
 
-	known := len(n.alertLog.Records)
-	messages := n.alertLog.update(now, n.opts.Topics, snapshot.Alerts, snapshot.Peers)
-	if m, due := n.weeklySummary.summaryIfDue(n.trustedNow(now), snapshot.NextStep, snapshot.DryRun); due {
+	known := len(n.AlertLog.Records)
+	messages := n.AlertLog.update(now, n.opts.Topics, snapshot.Alerts, snapshot.Peers)
+	if m, due := n.Week.summaryIfDue(n.opts.TrustedNow(now), snapshot.NextStep, snapshot.DryRun); due {
 		messages = append(messages, m)
 	}
-	if len(messages) > 0 || len(n.alertLog.Records) != known || now.Sub(n.lastSaveRequest).Abs() >= saveInterval {
+	if len(messages) > 0 || len(n.AlertLog.Records) != known || now.Sub(n.lastSaveRequest).Abs() >= saveInterval {
 		n.dirty = true
 		n.lastSaveRequest = now
 	}
@@ -243,7 +227,7 @@ func (n *Notifier) enqueueLocked(m *Message) {
 			continue
 		}
 		if m.State == StateEnds {
-			box.dropResolvedLocked(m.Event, &n.alertLog)
+			box.dropResolvedLocked(m.Event, &n.AlertLog)
 		}
 		box.addLocked(m)
 	}
@@ -255,7 +239,7 @@ func (n *Notifier) NotifiedHashes() (hashes []uint32) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	for _, r := range n.alertLog.Records {
+	for _, r := range n.AlertLog.Records {
 		sentHere := r.MessageID != "" && r.MessageID != sentByPeer
 		if r.Hash != 0 && sentHere && r.ResolvedAt.IsZero() && n.wasDeliveredLocked(r.MessageID) {
 			hashes = append(hashes, r.Hash)
@@ -276,20 +260,20 @@ func (n *Notifier) wasDeliveredLocked(id string) bool {
 // countDropsLocked adds the packets dropped since the last call to the weekly summary and the attack detector. The
 // total argument is the kernel's counter, which resets when the BPF maps are recreated.
 func (n *Notifier) countDropsLocked(total uint64) {
-	if n.lastDropTotal != nil {
+	if n.LastDropTotal != nil {
 		more := total
-		if total >= *n.lastDropTotal {
-			more -= *n.lastDropTotal
+		if total >= *n.LastDropTotal {
+			more -= *n.LastDropTotal
 		}
-		n.weeklySummary.Dropped += more
+		n.Week.Dropped += more
 		// Drops from before the first Update are excluded from attack detection, because it is unknown over what period
 		// they occurred.
 		if n.hasUpdated && n.HasRecipients() {
-			n.attackDetector.recordDrops(more)
+			n.Attacks.recordDrops(more)
 		}
 	}
 
-	n.lastDropTotal = &total
+	n.LastDropTotal = &total
 	n.hasUpdated = true
 }
 
@@ -298,7 +282,7 @@ func (n *Notifier) countDropsLocked(total uint64) {
 func (n *Notifier) AddOneShot(now time.Time, alert Alert) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.alertLog.add(now, &alert)
+	n.AlertLog.add(now, &alert)
 	n.dirty = true
 }
 
@@ -307,14 +291,14 @@ func (n *Notifier) Redact(edit func(string) string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	records := make(map[string]*alertRecord, len(n.alertLog.Records))
-	for key, r := range n.alertLog.Records {
+	records := make(map[string]*alertRecord, len(n.AlertLog.Records))
+	for key, r := range n.AlertLog.Records {
 		r.Text = edit(r.Text)
 		r.Hint = edit(r.Hint)
 		r.Subject = edit(r.Subject)
 		records[edit(key)] = r
 	}
-	n.alertLog.Records = records
+	n.AlertLog.Records = records
 
 	for _, box := range n.outboxes {
 		box.redact(edit)
@@ -329,7 +313,7 @@ func (n *Notifier) CallHook(kind string, now time.Time, args ...string) {
 
 	for _, box := range n.outboxes {
 		if box.channel.isHook && box.channel.Kind == kind {
-			box.addLocked(&Message{ID: newID(), Time: now, Args: args})
+			box.addLocked(&Message{ID: NewID(), Time: now, Args: args})
 			n.dirty = true
 			n.opts.ScheduleSave()
 		}
@@ -345,13 +329,7 @@ func (n *Notifier) Save() ([]byte, bool) {
 		return nil, false
 	}
 
-	state := savedState{
-		AlertLog:      n.alertLog,
-		Attacks:       n.attackDetector,
-		Week:          n.weeklySummary,
-		LastDropTotal: n.lastDropTotal,
-		Queued:        map[string][]*Message{},
-	}
+	state := savedState{notificationHistory: n.notificationHistory, Queued: map[string][]*Message{}}
 	for _, box := range n.outboxes {
 		if len(box.queue) > 0 {
 			state.Queued[box.channel.key()] = box.queue
@@ -384,18 +362,11 @@ func (n *Notifier) Run(ctx context.Context) {
 	all.Wait()
 }
 
-// TestResult is the outcome of sending a test message on one channel.
-type TestResult struct {
-	Kind, To, Response string
-	DisplayHint        string // what the operator should now see in the chat, if any
-	Err                error
-}
-
 // SendTest sends a test message on all channels concurrently and returns the results. A channel that succeeds also
 // retries its queued messages immediately.
-func (n *Notifier) SendTest(ctx context.Context, now time.Time) []TestResult {
+func (n *Notifier) SendTest(ctx context.Context, now time.Time) []control.NotifyAnswer {
 	m := &Message{
-		ID:      newID(),
+		ID:      NewID(),
 		Time:    now,
 		Event:   "test",
 		State:   StateReport,
@@ -405,7 +376,7 @@ func (n *Notifier) SendTest(ctx context.Context, now time.Time) []TestResult {
 	}
 
 	outboxes := slices.DeleteFunc(slices.Clone(n.outboxes), func(box *outbox) bool { return box.channel.isHook })
-	results := make([]TestResult, len(outboxes))
+	results := make([]control.NotifyAnswer, len(outboxes))
 	var all task.Group
 	for i, box := range outboxes {
 		all.Go(func() { results[i] = n.sendTestTo(ctx, box, m) })
@@ -414,30 +385,23 @@ func (n *Notifier) SendTest(ctx context.Context, now time.Time) []TestResult {
 	return results
 }
 
-func (n *Notifier) sendTestTo(ctx context.Context, box *outbox, m *Message) TestResult {
+func (n *Notifier) sendTestTo(ctx context.Context, box *outbox, m *Message) control.NotifyAnswer {
 	ctx, cancel := context.WithTimeout(ctx, sendTimeout)
 	defer cancel()
 
 	channel := box.channel
 	response, err := channel.send(ctx, m)
-	result := TestResult{Kind: channel.Kind, To: channel.To, Response: Sanitize(response, 200), Err: err}
+	result := control.NotifyAnswer{Way: channel.Kind, To: channel.To, Says: Sanitize(response, 200)}
 	if err != nil {
+		result.Error = err.Error()
 		return result
 	}
 	if channel.displayHint != nil {
-		result.DisplayHint = channel.displayHint(m)
+		result.Shows = channel.displayHint(m)
 	}
 
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	box.resetBackoffLocked()
 	return result
-}
-
-// trustedNow returns the time by which undelivered messages and the weekly counts are aged.
-func (n *Notifier) trustedNow(now time.Time) time.Time {
-	if n.opts.TrustedNow == nil {
-		return now
-	}
-	return n.opts.TrustedNow(now)
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/lib/retry"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
@@ -41,30 +42,21 @@ type outbox struct {
 	failingSince              time.Time
 }
 
-// ChannelState is the delivery status of a channel.
-type ChannelState struct {
-	Kind, To                  string
-	Sent, Failed              uint64 // numbers of messages delivered and discarded since startup
-	Waiting                   int
-	LastError                 string // error of the last attempt; empty after a success
-	FailingSince, NextAttempt time.Time
-}
-
 // States returns the delivery status of each channel.
-func (n *Notifier) States() (list []ChannelState) {
+func (n *Notifier) States() (list []control.NotifyChannel) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
 	for _, box := range n.outboxes {
-		list = append(list, ChannelState{
-			Kind:         box.channel.Kind,
-			To:           box.channel.To,
-			Sent:         box.sentCount,
-			Failed:       box.discardedCount,
-			Waiting:      len(box.queue),
-			LastError:    box.lastError,
-			FailingSince: box.failingSince,
-			NextAttempt:  box.backoff.Next,
+		list = append(list, control.NotifyChannel{
+			Way:     box.channel.Kind,
+			To:      box.channel.To,
+			Sent:    box.sentCount,
+			Failed:  box.discardedCount,
+			Waiting: len(box.queue),
+			Problem: box.lastError,
+			Since:   box.failingSince,
+			Next:    box.backoff.Next,
 		})
 	}
 	return list
@@ -112,7 +104,7 @@ func (n *Notifier) deliverLoop(ctx context.Context, box *outbox) {
 			return // the message stays queued and is retried after the restart
 		}
 
-		if box.channel.isHook && n.opts.OnHookEnded != nil {
+		if box.channel.isHook {
 			n.opts.OnHookEnded(box.channel.Kind, m.Args, response, err)
 		}
 		n.recordAttempt(box, m, err, time.Now())
@@ -200,7 +192,7 @@ func (n *Notifier) recordAttempt(box *outbox, m *Message, err error, now time.Ti
 	box.lastError = Sanitize(err.Error(), maxErrorLength)
 
 	// The message may be dated by either clock, so it must be too old by both.
-	isTooOld := min(now.Sub(m.Time), n.trustedNow(now).Sub(m.Time)) >= maxMessageAge
+	isTooOld := min(now.Sub(m.Time), n.opts.TrustedNow(now).Sub(m.Time)) >= maxMessageAge
 	givenUp := box.channel.isHook || retry.IsPermanent(err) || isTooOld
 	if givenUp {
 		box.discardedCount++

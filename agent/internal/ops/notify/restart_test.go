@@ -74,7 +74,7 @@ func TestMessageThatPanicsDoesNotBlockQueue(t *testing.T) {
 		var fault tasktest.Fault
 		channel, sent := recordingChannel(&fault)
 		idle, _ := recordingChannel(new(tasktest.Fault))
-		n := New(Options{Channels: []Channel{channel, idle}, Log: slog.New(slog.DiscardHandler)})
+		n := newTestNotifier(Options{Channels: []Channel{channel, idle}, Log: slog.New(slog.DiscardHandler)})
 		for _, id := range []string{"first", "second"} {
 			n.outboxes[0].addLocked(&Message{ID: id, Time: time.Now()})
 		}

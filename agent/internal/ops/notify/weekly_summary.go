@@ -128,7 +128,7 @@ func (w *weeklySummary) summaryIfDue(now time.Time, next string, dryRun bool) (m
 
 	s := sum(w.Earlier, now, next, dryRun)
 	return Message{
-		ID:          newID(),
+		ID:          NewID(),
 		Time:        now,
 		Event:       "week",
 		State:       StateReport,

@@ -39,7 +39,7 @@ func TestWeeklySummaryListsSelfDelistedSenders(t *testing.T) {
 // packets and a restart.
 func TestSummaryCoversLastWeekWithoutRecipients(t *testing.T) {
 	start := time.Date(2026, 12, 2, weeklySummaryHour, 0, 0, 0, time.Local)
-	n := New(Options{Node: "mx1", Log: slog.New(slog.DiscardHandler)})
+	n := newTestNotifier(Options{Node: "mx1", Log: slog.New(slog.DiscardHandler)})
 	for days := range 20 {
 		now := start.AddDate(0, 0, days)
 		n.Update(now, Snapshot{DroppedPackets: uint64(1000 * days)})
@@ -60,7 +60,7 @@ func TestSummaryCoversLastWeekWithoutRecipients(t *testing.T) {
 		if !changed {
 			t.Fatalf("day %d: the counts were not saved", days)
 		}
-		n = New(Options{Node: "mx1", Saved: saved, Log: slog.New(slog.DiscardHandler)})
+		n = newTestNotifier(Options{Node: "mx1", Saved: saved, Log: slog.New(slog.DiscardHandler)})
 	}
 }
 
@@ -86,7 +86,7 @@ func TestSummaryIncludesCountsOfEarlierRelease(t *testing.T) {
 	monday := time.Date(2026, 12, 21, 7, 0, 30, 0, time.Local)
 	saved := fmt.Sprintf(`{"week": {"dropped": 9, "blocked": 4, "let_in": 1, "spared": 2, "since": %q, "next": %q}}`,
 		monday.Format(time.RFC3339), nextMonday(monday).Format(time.RFC3339))
-	n := New(Options{Saved: []byte(saved), Log: slog.New(slog.DiscardHandler)})
+	n := newTestNotifier(Options{Saved: []byte(saved), Log: slog.New(slog.DiscardHandler)})
 
 	n.AddCounts(WeeklyCounts{Blocked: 1})
 	s := n.Summary(monday.AddDate(0, 0, 3), Snapshot{})
@@ -97,7 +97,7 @@ func TestSummaryIncludesCountsOfEarlierRelease(t *testing.T) {
 		t.Errorf("the summary starts at %v, want %v", s.Since, monday)
 	}
 
-	m, due := n.weeklySummary.summaryIfDue(monday.AddDate(0, 0, 7), noNextStep, noDryRun)
+	m, due := n.Week.summaryIfDue(monday.AddDate(0, 0, 7), noNextStep, noDryRun)
 	if want := "weekly summary: 5 blocked, 1 manually unblocked"; !due || m.Subject != want {
 		t.Errorf("summaryIfDue = %q, %t, want %q, true", m.Subject, due, want)
 	}
