@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"net/netip"
 	"net/url"
@@ -56,13 +57,8 @@ func (d *AbuseIPDB) Check(ctx context.Context, a netip.Addr) (s Score, err error
 		return s, rateLimitErr
 	}
 
-	q := url.Values{"ipAddress": {a.String()}, "maxAgeInDays": {"90"}}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, d.baseURL+"/check?"+q.Encode(), nil)
-	if err != nil {
-		return s, err
-	}
-
-	err = d.do(ctx, req, &s)
+	query := url.Values{"ipAddress": {a.String()}, "maxAgeInDays": {"90"}}
+	err = d.call(ctx, http.MethodGet, "/check?"+query.Encode(), nil, &s)
 	if rateLimit, ok := errors.AsType[*fetch.RetryAfterError](err); ok {
 		d.lastRateLimitErr.Store(rateLimit)
 	}
@@ -80,27 +76,25 @@ func (d *AbuseIPDB) Report(ctx context.Context, report *IPReport) error {
 		"comment":    {report.Comment},
 		"timestamp":  {report.Time.UTC().Format(time.RFC3339)},
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, d.baseURL+"/report", strings.NewReader(form.Encode()))
-	if err != nil {
-		return err
-	}
-
-	req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-	return d.do(ctx, req, new(struct{}))
+	return d.call(ctx, http.MethodPost, "/report", strings.NewReader(form.Encode()), new(struct{}))
 }
 
 // Withdraw deletes this account's reports about an IP address.
 func (d *AbuseIPDB) Withdraw(ctx context.Context, a netip.Addr) error {
-	q := url.Values{"ipAddress": {a.String()}}
-	req, err := http.NewRequestWithContext(ctx, http.MethodDelete, d.baseURL+"/clear-address?"+q.Encode(), nil)
+	query := url.Values{"ipAddress": {a.String()}}
+	return d.call(ctx, http.MethodDelete, "/clear-address?"+query.Encode(), nil, new(struct{}))
+}
+
+// call sends a request and decodes the "data" field of the response into data. form is the URL-encoded request body,
+// or nil.
+func (d *AbuseIPDB) call(ctx context.Context, method, path string, form io.Reader, data any) error {
+	req, err := http.NewRequestWithContext(ctx, method, d.baseURL+path, form)
 	if err != nil {
 		return err
 	}
-	return d.do(ctx, req, new(struct{}))
-}
-
-// do sends a request and decodes the "data" field of the response into v.
-func (d *AbuseIPDB) do(ctx context.Context, req *http.Request, v any) error {
+	if form != nil {
+		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	}
 	req.Header.Set("Key", d.apiKey)
 	req.Header.Set("Accept", "application/json")
 
@@ -129,7 +123,7 @@ func (d *AbuseIPDB) do(ctx context.Context, req *http.Request, v any) error {
 		return retry.Permanent(errors.New("AbuseIPDB rejected the report"))
 	case resp.Status != http.StatusOK:
 		return fmt.Errorf("AbuseIPDB returned %s", resp.StatusText())
-	case decodeErr != nil || len(body.Data) == 0 || json.Unmarshal(body.Data, v) != nil:
+	case decodeErr != nil || len(body.Data) == 0 || json.Unmarshal(body.Data, data) != nil:
 		return errors.New("invalid response from AbuseIPDB")
 	}
 	return nil

@@ -56,12 +56,7 @@ func (r *Reporter) unblockedSince(a netip.Addr, since time.Time) bool {
 
 // reportableCauses lists the block causes that are reported to third parties. Blocks based on DNSBLs and feeds are not
 // first-hand evidence, and the evidence for the remaining causes is too weak.
-var reportableCauses = map[block.Cause]bool{
-	block.Dictionary: true,
-	block.RelayProbe: true,
-	block.AuthBrute:  true,
-	block.Trap:       true,
-}
+var reportableCauses = []block.Cause{block.Dictionary, block.RelayProbe, block.AuthBrute, block.Trap}
 
 // ReportBlock queues a report about a source that this host has just blocked, unless the block was only renewed or is
 // based on old log lines.
@@ -69,7 +64,7 @@ func (r *Reporter) ReportBlock(v *score.Verdict, source netip.Addr, res *block.R
 	if r == nil || r.Outbox == nil || r.opts.IsFilteringOff() {
 		return
 	}
-	if res.Already || !reportableCauses[v.Cause] {
+	if res.Already || !slices.Contains(reportableCauses, v.Cause) {
 		return
 	}
 	isRecent := now.Sub(v.Evidence.Last) < notify.MaxAttackEventAge
@@ -106,10 +101,10 @@ func (r *Reporter) Status(to *control.Status, warnings map[string]string) {
 	}
 
 	s := r.Outbox.Status(r.opts.Table.TrustedNow(time.Now()))
-	to.AbuseIPDB = &control.AbuseIPDBStatus{Sent: s.Sent, Waiting: s.Waiting, Problem: s.Problem, Next: s.NextAttempt}
+	to.AbuseIPDB = &s.AbuseIPDBStatus
 	if s.Problem != "" && !s.RateLimited {
 		warnings["abuseipdb reports"] = fmt.Sprintf("cannot send reports to AbuseIPDB (%s queued, next attempt at %s): %s",
-			hint.Count(s.Waiting, "report", "reports"), control.LocalTime(s.NextAttempt), s.Problem)
+			hint.Count(s.Waiting, "report", "reports"), control.LocalTime(s.Next), s.Problem)
 	}
 }
 

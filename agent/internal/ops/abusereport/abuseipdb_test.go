@@ -260,7 +260,7 @@ func TestOutboxSendsOneReportPerAddressPerDay(t *testing.T) {
 	if s.Waiting != 1 || !s.RateLimited {
 		t.Errorf("status at the daily limit = %+v, want a rate limit and one report waiting", s)
 	}
-	if wait := s.NextAttempt.Sub(o.now); wait < 5*time.Hour {
+	if wait := s.Next.Sub(o.now); wait < 5*time.Hour {
 		t.Errorf("at the daily limit, the next attempt is in %s, want at least 5 hours", wait)
 	}
 
@@ -303,7 +303,7 @@ func TestOutboxBacksOffOnServiceErrors(t *testing.T) {
 		if len(fake.requests) > 10 {
 			t.Errorf("%s: %d requests in 12 hours, want at most 10", want, len(fake.requests))
 		}
-		if s.Waiting != 50 || s.RateLimited || !s.NextAttempt.After(o.now) {
+		if s.Waiting != 50 || s.RateLimited || !s.Next.After(o.now) {
 			t.Errorf("%s: status = %+v, want 50 reports that wait for a retry, without a rate limit", want, s)
 		}
 		if !strings.Contains(s.Problem, want) || strings.Contains(s.Problem, testKey) {

@@ -200,12 +200,7 @@ func (c *ContactFinder) addToCache(p netip.Prefix, cached cachedContact, now tim
 func (c *ContactFinder) Save() ([]byte, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.dirty {
-		return nil, false
-	}
-	c.dirty = false
-	b, err := json.Marshal(c.cache)
-	return b, err == nil
+	return encodeIfDirty(c.cache, &c.dirty)
 }
 
 // queryRegistry looks up an IP address by RDAP. It returns the contact and the prefix for which the contact may be
@@ -340,14 +335,10 @@ func (t *rdapTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	}
 
 	return &http.Response{
-		Status:        resp.StatusText(),
-		StatusCode:    resp.Status,
-		Proto:         "HTTP/1.1",
-		ProtoMajor:    1,
-		ProtoMinor:    1,
-		Request:       req,
-		Header:        resp.Header,
-		Body:          io.NopCloser(bytes.NewReader(resp.Body)),
-		ContentLength: int64(len(resp.Body)),
+		Status:     resp.StatusText(),
+		StatusCode: resp.Status,
+		Request:    req,
+		Header:     resp.Header,
+		Body:       io.NopCloser(bytes.NewReader(resp.Body)),
 	}, nil
 }

@@ -22,6 +22,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -56,9 +57,9 @@ const (
 
 // An offenceCount is one line of a report: a type of offence and the number of times it occurred.
 type offenceCount struct {
-	count       uint32
-	description string
-	category    string
+	count    uint32
+	text     string // such as "6 failed logins"
+	category string
 }
 
 // offences returns the source's offences, the most frequent first.
@@ -74,11 +75,8 @@ func (e *Evidence) offences() (list []offenceCount) {
 			continue
 		}
 		wording := offenceTypes[abuse]
-		description := wording.plural
-		if count == 1 {
-			description = wording.singular
-		}
-		list = append(list, offenceCount{count: count, description: description, category: wording.category})
+		text := hint.Count(count, wording.singular, wording.plural)
+		list = append(list, offenceCount{count: count, text: text, category: wording.category})
 	}
 
 	slices.SortStableFunc(list, func(a, b offenceCount) int { return cmp.Compare(b.count, a.count) })
@@ -103,7 +101,7 @@ func (e *Evidence) IsSufficient() bool {
 func (e *Evidence) describeOffences() string {
 	var list []string
 	for _, offence := range e.offences() {
-		list = append(list, fmt.Sprintf("%d %s", offence.count, offence.description))
+		list = append(list, offence.text)
 	}
 	return strings.Join(list, ", ") + ", " + e.timeRange()
 }

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
 )
 
 // SentMail records a report that was mailed to an abuse contact.
@@ -41,47 +43,51 @@ func NewMailLimiter(saved []byte) *MailLimiter {
 	return l
 }
 
-// MailUsage counts the report mails sent in the last day. It shows which limit prevents another mail.
-type MailUsage struct {
-	// NetworkMail is the report that was mailed about the same network in the last 24 hours, if any.
-	NetworkMail  SentMail
-	ContactCount int // number of mails to the same abuse contact
-	TotalCount   int // number of mails to all contacts
-}
-
-// Check returns nil if the mail s may be sent now. Otherwise it returns the counts that show which limit was reached.
-func (l *MailLimiter) Check(s SentMail) *MailUsage {
+// Check returns an error that explains which limit prevents the planned mail, or nil if it may be sent.
+func (l *MailLimiter) Check(planned SentMail) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.checkLocked(s)
+	return l.checkLocked(planned)
 }
 
-func (l *MailLimiter) checkLocked(s SentMail) *MailUsage {
-	l.expireLocked(s.Time)
+func (l *MailLimiter) checkLocked(planned SentMail) error {
+	l.expireLocked(planned.Time)
 
-	usage := &MailUsage{NetworkMail: l.sentByNetwork[Network(s.Source)], TotalCount: len(l.sentByNetwork)}
+	network := Network(planned.Source)
+	if earlier, ok := l.sentByNetwork[network]; ok {
+		return conflictError("try again later; the limit is one report per network in 24 hours",
+			"a report for network %s was already sent at %s (about %s)",
+			network, control.LocalTime(earlier.Time), earlier.Source)
+	}
+
+	sentToContact := 0
 	for _, sent := range l.sentByNetwork {
-		if strings.EqualFold(sent.To, s.To) {
-			usage.ContactCount++
+		if strings.EqualFold(sent.To, planned.To) {
+			sentToContact++
 		}
 	}
-
-	if usage.NetworkMail.Time.IsZero() && usage.ContactCount < MaxMailsPerContact && usage.TotalCount < MaxMailsPerDay {
-		return nil
+	if sentToContact >= MaxMailsPerContact {
+		return conflictError("try again tomorrow",
+			"daily limit reached: %s was sent %d reports in the last 24 hours", planned.To, sentToContact)
 	}
-	return usage
+
+	if total := len(l.sentByNetwork); total >= MaxMailsPerDay {
+		return conflictError("try again tomorrow",
+			"daily limit reached: %d reports were sent in the last 24 hours", total)
+	}
+	return nil
 }
 
 // Reserve records a mail before it is sent, so that two concurrent requests cannot both send one. If a limit is
-// reached, it records nothing and returns the usage.
-func (l *MailLimiter) Reserve(s SentMail) *MailUsage {
+// reached, it records nothing and returns the same error as Check.
+func (l *MailLimiter) Reserve(planned SentMail) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	if usage := l.checkLocked(s); usage != nil {
-		return usage
+	if err := l.checkLocked(planned); err != nil {
+		return err
 	}
-	l.sentByNetwork[Network(s.Source)] = s
+	l.sentByNetwork[Network(planned.Source)] = planned
 	l.dirty = true
 	return nil
 }
@@ -112,10 +118,5 @@ func (l *MailLimiter) expireLocked(now time.Time) {
 func (l *MailLimiter) Save() ([]byte, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.dirty {
-		return nil, false
-	}
-	l.dirty = false
-	b, err := json.Marshal(l.sentByNetwork)
-	return b, err == nil
+	return encodeIfDirty(l.sentByNetwork, &l.dirty)
 }

@@ -16,8 +16,8 @@ func TestMailLimiterLimitsMailsPerContact(t *testing.T) {
 	for i := range 100 {
 		to := []string{"victim@example.net", "Victim@Example.net"}[i%2]
 		source := netip.MustParseAddr(fmt.Sprintf("198.18.%d.1", i))
-		exceeded := limiter.Reserve(SentMail{Source: source, To: to, Time: now})
-		if exceeded == nil {
+		err := limiter.Reserve(SentMail{Source: source, To: to, Time: now})
+		if err == nil {
 			got++
 		}
 	}
@@ -25,9 +25,9 @@ func TestMailLimiterLimitsMailsPerContact(t *testing.T) {
 		t.Errorf("the contact got %d mails, want %d", got, MaxMailsPerContact)
 	}
 
-	usage := limiter.Reserve(SentMail{Source: netip.MustParseAddr("198.19.0.1"), To: "desk@example.net", Time: now})
-	if usage != nil {
-		t.Errorf("Reserve for another contact = %+v, want nil", usage)
+	err := limiter.Reserve(SentMail{Source: netip.MustParseAddr("198.19.0.1"), To: "desk@example.net", Time: now})
+	if err != nil {
+		t.Errorf("Reserve for another contact = %v, want nil", err)
 	}
 }
 
@@ -46,8 +46,8 @@ func TestFutureTimestampsExpireWithinADay(t *testing.T) {
 		if limiter.Check(SentMail{Source: source, Time: now}) == nil {
 			t.Error("Check on the same day = nil, want the earlier mail")
 		}
-		if usage := limiter.Check(SentMail{Source: source, Time: now.Add(networkMailInterval)}); usage != nil {
-			t.Errorf("Check after a day = %+v, want nil", usage)
+		if err := limiter.Check(SentMail{Source: source, Time: now.Add(networkMailInterval)}); err != nil {
+			t.Errorf("Check after a day = %v, want nil", err)
 		}
 	})
 

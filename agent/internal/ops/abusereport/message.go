@@ -1,7 +1,6 @@
 package abusereport
 
 import (
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"mime/multipart"
@@ -49,62 +48,62 @@ func ComposeReport(e *Evidence, others []*Evidence, from Sender, to string, now 
 		From:    from,
 		To:      to,
 		Time:    now,
-		Subject: fmt.Sprintf("Abuse report: %s, %d %s", e.Source, offences[0].count, offences[0].description),
+		Subject: fmt.Sprintf("Abuse report: %s, %s", e.Source, offences[0].text),
 		Text:    reportText(e, others, from),
 		XARF:    encodeXARF(e, from),
 	}, nil
 }
 
-// reportText returns the body of the mail that ComposeReport composes.
+// These texts open and close the report about an attack. Their arguments are the source and the signature.
+const (
+	reportOpeningFormat = `Hello,
+
+%[1]s is attacking our mail server. You are listed as the abuse
+contact for its network. Please investigate and stop the attack.
+
+Source:  %[1]s
+`
+	reportClosingFormat = "\nAll evidence comes from our own logs. Replies are read by a person.\n\n-- \n%s\n"
+)
+
+// reportText returns the body of the report about an attack. The facts follow the opening in this form:
+//
+//	Source:  192.0.2.7
+//	Port:    50412 at 2026-03-02 12:00:00 UTC
+//	Time:    2026-03-02 11:59:00 UTC to 2026-03-02 12:00:00 UTC
+//	Events:  6 failed logins
+//	         2 delivery attempts to unknown recipients
 func reportText(e *Evidence, others []*Evidence, from Sender) string {
-
-	var b strings.Builder
-	writeLine := func(format string, a ...any) { fmt.Fprintf(&b, format+"\n", a...) }
-
-	writeLine("Hello,")
-	writeLine("")
-	writeLine("%s is attacking our mail server. You are listed as the abuse", e.Source)
-	writeLine("contact for its network. Please investigate and stop the attack.")
-	writeLine("")
-
-	writeLine("Source:  %s", e.Source)
+	text := new(strings.Builder)
+	fmt.Fprintf(text, reportOpeningFormat, e.Source)
 	if line := e.lastLineWithPort(); line != nil {
-		writeLine("Port:    %d at %s", line.Port, formatUTC(line.Time))
+		fmt.Fprintf(text, "Port:    %d at %s\n", line.Port, formatUTC(line.Time))
 	}
-	writeLine("Time:    %s", e.timeRange())
+	fmt.Fprintf(text, "Time:    %s\n", e.timeRange())
 	label := "Events:"
 	for _, offence := range e.offences() {
-		writeLine("%-8s %d %s", label, offence.count, offence.description)
+		fmt.Fprintf(text, "%-8s %s\n", label, offence.text)
 		label = ""
 	}
 
 	if e.Source.Is6() {
-		writeLine("")
-		writeLine("These counts cover the whole /64 network.")
+		text.WriteString("\nThese counts cover the whole /64 network.\n")
 	}
 	if len(e.Lines) > 0 {
-		writeLine("")
-		writeLine("Log excerpts (user and host names removed):")
-		writeLine("")
+		text.WriteString("\nLog excerpts (user and host names removed):\n\n")
 		for _, line := range e.Lines {
-			writeLine("%s %s", formatUTC(line.Time), line.Text)
+			fmt.Fprintln(text, formatUTC(line.Time), line.Text)
 		}
 	}
 	if len(others) > 0 {
-		writeLine("")
-		writeLine("Other attacking IP addresses in %s:", Network(e.Source))
-		writeLine("")
-		for _, o := range others {
-			writeLine("%s: %s", o.Source, o.describeOffences())
+		fmt.Fprintf(text, "\nOther attacking IP addresses in %s:\n\n", Network(e.Source))
+		for _, other := range others {
+			fmt.Fprintf(text, "%s: %s\n", other.Source, other.describeOffences())
 		}
 	}
 
-	writeLine("")
-	writeLine("All evidence comes from our own logs. Replies are read by a person.")
-	writeLine("")
-	writeLine("-- ")
-	writeLine("%s", from.signatureText())
-	return b.String()
+	fmt.Fprintf(text, reportClosingFormat, from.signatureText())
+	return text.String()
 }
 
 // spamReportFormat is the body of a report about spam. Its arguments are the source, the time, the header lines and
@@ -166,7 +165,7 @@ func (e *Evidence) lastLineWithPort() (last *maillog.Excerpt) {
 // Encode returns the message in the format of RFC 5322 and RFC 2045.
 func (m *Message) Encode() []byte {
 	from := mail.Address{Name: m.From.Name, Address: m.From.Address}
-	composer := notify.NewComposer(m.Time.UTC(), from, m.To, m.Subject, NewRandomID())
+	composer := notify.NewComposer(m.Time.UTC(), from, m.To, m.Subject, notify.NewID())
 	if len(m.XARF) == 0 {
 		return composer.Text(m.Text)
 	}
@@ -176,24 +175,22 @@ func (m *Message) Encode() []byte {
 	composer.Header("Content-Type", "multipart/mixed; boundary="+parts.Boundary())
 	composer.WriteString("\r\n")
 
-	for _, part := range []struct{ kind, name, text string }{
-		{notify.TextContentType, "", m.Text},
-		{"application/json", "xarf.json", string(m.XARF)},
-	} {
-		h := textproto.MIMEHeader{"Content-Type": {part.kind}, "Content-Transfer-Encoding": {"quoted-printable"}}
-		if part.name != "" {
-			h.Set("Content-Disposition", "attachment; filename="+part.name)
-		}
-		w, _ := parts.CreatePart(h) // writes to a bytes.Buffer cannot fail
-		notify.WriteQuotedPrintable(w, part.text)
+	// The composer writes to memory, so these calls cannot fail.
+	header := textproto.MIMEHeader{
+		"Content-Type":              {notify.TextContentType},
+		"Content-Transfer-Encoding": {"quoted-printable"},
 	}
+	body, _ := parts.CreatePart(header)
+	notify.WriteQuotedPrintable(body, m.Text)
+
+	header.Set("Content-Type", "application/json")
+	header.Set("Content-Disposition", "attachment; filename=xarf.json")
+	attachment, _ := parts.CreatePart(header)
+	notify.WriteQuotedPrintable(attachment, string(m.XARF))
 
 	_ = parts.Close()
 	return composer.Bytes()
 }
-
-// NewRandomID returns a random identifier for a message or a draft.
-func NewRandomID() string { return strings.ToLower(rand.Text()) }
 
 // IsMailAddress reports whether s is a plain email address that cannot inject header fields or SMTP commands.
 func IsMailAddress(s string) bool {

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
 	"github.com/mxshield/mxshield/agent/internal/lib/retry"
@@ -78,6 +79,9 @@ type Policy struct {
 	UnblockedSince func(a netip.Addr, reported time.Time) bool
 }
 
+// errNoLongerReportable is the result of a report that Policy.MayReport has rejected.
+var errNoLongerReportable = retry.Permanent(errors.New("the source may no longer be reported"))
+
 // Outbox queues reports for AbuseIPDB and records which addresses were reported in the last day. It is safe for
 // concurrent use.
 type Outbox struct {
@@ -142,7 +146,7 @@ func (o *Outbox) ProcessNext(ctx context.Context, now time.Time) bool {
 		return false
 	}
 	if !o.policy.MayReport(report.Source) {
-		o.dropReport(report)
+		o.recordResult(report, errNoLongerReportable, now)
 		return true
 	}
 
@@ -232,12 +236,6 @@ func (o *Outbox) expireLocked(now time.Time) {
 	}
 }
 
-func (o *Outbox) dropReport(report *IPReport) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.dropLocked(report)
-}
-
 // dropLocked removes a report from the queue. Only ProcessNext removes reports, so it is still at the head.
 func (o *Outbox) dropLocked(report *IPReport) {
 	if len(o.state.Queue) > 0 && o.state.Queue[0] == report {
@@ -270,26 +268,24 @@ func (o *Outbox) recordResult(report *IPReport, err error, now time.Time) {
 
 // OutboxStatus summarizes the delivery of reports to AbuseIPDB.
 type OutboxStatus struct {
-	Sent, Waiting int       // reports sent in the last day, and reports queued
-	Problem       string    // reason why sending is paused
-	NextAttempt   time.Time // time of the next attempt
-	RateLimited   bool      // sending is paused by AbuseIPDB's daily rate limit, not by an error
+	control.AbuseIPDBStatus
+	RateLimited bool // sending is paused by AbuseIPDB's daily rate limit, not by an error
 }
 
 // Status returns the counters of the outbox and the reason for any pause.
-func (o *Outbox) Status(now time.Time) OutboxStatus {
+func (o *Outbox) Status(now time.Time) (s OutboxStatus) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
-	s := OutboxStatus{Waiting: len(o.state.Queue)}
+	s.Waiting = len(o.state.Queue)
 	switch limitEnd := o.state.RateLimitedUntil; {
 	case now.Before(limitEnd) && !limitEnd.Before(o.backoff.Next):
 		s.Problem = "daily rate limit reached"
-		s.NextAttempt = limitEnd
+		s.Next = limitEnd
 		s.RateLimited = true
 	case now.Before(o.backoff.Next):
 		s.Problem = o.lastError
-		s.NextAttempt = o.backoff.Next
+		s.Next = o.backoff.Next
 	}
 
 	for _, t := range o.state.ReportedAt {
@@ -304,10 +300,5 @@ func (o *Outbox) Status(now time.Time) OutboxStatus {
 func (o *Outbox) Save() ([]byte, bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if !o.dirty {
-		return nil, false
-	}
-	o.dirty = false
-	b, err := json.Marshal(o.state)
-	return b, err == nil
+	return encodeIfDirty(o.state, &o.dirty)
 }

@@ -3,6 +3,7 @@ package abusereport
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"net/netip"
@@ -93,6 +94,17 @@ func New(o Options) (*Reporter, error) {
 	o.State.Register(contactsKey, r.contacts.Save)
 	r.openAbuseIPDB()
 	return r, nil
+}
+
+// encodeIfDirty implements the Save methods that New registers. If *dirty is true, it clears the flag and returns state
+// as JSON. Otherwise it reports that there is nothing to save.
+func encodeIfDirty(state any, dirty *bool) (data []byte, changed bool) {
+	if !*dirty {
+		return nil, false
+	}
+	*dirty = false
+	data, err := json.Marshal(state)
+	return data, err == nil
 }
 
 // lookupTXT returns the TXT records of a DNS name.
@@ -224,11 +236,8 @@ func redactEvidence(a netip.Addr, e *control.Evidence) *Evidence {
 func (r *Reporter) DraftReport(
 	ctx context.Context, a netip.Addr, to string, now time.Time,
 ) (report control.AbuseReport, err error) {
-
-	if err := r.checkSenderConfigured(); err != nil {
-		return report, err
-	}
-	if err := cmp.Or(r.checkReportable(a, now), r.checkResponsibleNode(a, now)); err != nil {
+	err = cmp.Or(r.checkSenderConfigured(), r.checkReportable(a, now), r.checkResponsibleNode(a, now))
+	if err != nil {
 		return report, err
 	}
 
@@ -289,8 +298,8 @@ func (r *Reporter) previewDraft(d draft, contact Contact, now time.Time) control
 	report.Draft = r.addDraft(d)
 
 	planned := SentMail{Source: d.source, To: d.message.To, Time: r.opts.Table.TrustedNow(now)}
-	if usage := r.limiter.Check(planned); usage != nil {
-		report.Earlier = mailLimitError(planned, usage).Error()
+	if err := r.limiter.Check(planned); err != nil {
+		report.Earlier = err.Error()
 	}
 	return report
 }
@@ -359,30 +368,15 @@ func (d *draft) toAPIReport() control.AbuseReport {
 	}
 }
 
-// mailLimitError returns an error that explains which daily limit prevents the planned mail.
-func mailLimitError(planned SentMail, usage *MailUsage) error {
-	if earlier := usage.NetworkMail; !earlier.Time.IsZero() {
-		return conflictError("try again later; the limit is one report per network in 24 hours",
-			"a report for network %s was already sent at %s (about %s)",
-			Network(planned.Source), control.LocalTime(earlier.Time), earlier.Source)
-	}
-	if usage.ContactCount >= MaxMailsPerContact {
-		return conflictError("try again tomorrow",
-			"daily limit reached: %s was sent %d reports in the last 24 hours", planned.To, usage.ContactCount)
-	}
-	return conflictError("try again tomorrow",
-		"daily limit reached: %d reports were sent in the last 24 hours", usage.TotalCount)
-}
-
 // addDraft stores a draft until it expires, and returns the name that it gives to the draft.
 func (r *Reporter) addDraft(d draft) string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
 	if len(r.drafts) >= maxDrafts {
-		r.drafts = slices.Delete(r.drafts, 0, 1)
+		r.drafts = r.drafts[1:]
 	}
-	d.id = NewRandomID()
+	d.id = notify.NewID()
 	r.drafts = append(r.drafts, d)
 	return d.id
 }
@@ -418,8 +412,8 @@ func (r *Reporter) Send(
 	}
 
 	planned := SentMail{Source: d.source, To: d.message.To, Time: r.opts.Table.TrustedNow(now)}
-	if usage := r.limiter.Reserve(planned); usage != nil {
-		return report, mailLimitError(planned, usage)
+	if err := r.limiter.Reserve(planned); err != nil {
+		return report, err
 	}
 
 	reply, err := notify.Deliver(ctx, r.opts.MailServer, d.message.From.Address, d.message.To, d.message.Encode())
