@@ -2,6 +2,7 @@ package anomaly
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 )
 
@@ -62,25 +63,20 @@ func (set *accountSet) remove(key uint64) {
 
 // evict removes an eighth of the shard's accounts: first those that never sent mail, then the least recently seen.
 func (s *shard) evict() {
-	type candidate struct {
-		key   uint64
-		sends int
-		seen  uint32
-	}
-
-	list := make([]candidate, 0, len(s.accounts))
-	for key, a := range s.accounts {
-		c := candidate{key: key, seen: a.lastSeen}
-		if a.sender != nil {
-			c.sends = 1
-		}
-		list = append(list, c)
-	}
-
-	slices.SortFunc(list, func(a, b candidate) int {
-		return cmp.Or(cmp.Compare(a.sends, b.sends), cmp.Compare(a.seen, b.seen), cmp.Compare(a.key, b.key))
+	keys := slices.SortedFunc(maps.Keys(s.accounts), func(keyA, keyB uint64) int {
+		a, b := s.accounts[keyA], s.accounts[keyB]
+		return cmp.Or(cmp.Compare(a.priority(), b.priority()), cmp.Compare(a.lastSeen, b.lastSeen),
+			cmp.Compare(keyA, keyB))
 	})
-	for _, c := range list[:len(list)/8+1] {
-		delete(s.accounts, c.key)
+	for _, key := range keys[:len(keys)/8+1] {
+		delete(s.accounts, key)
 	}
+}
+
+// priority ranks an account for eviction. An account that sends mail ranks higher, because it has a baseline to lose.
+func (a *account) priority() int {
+	if a.sender != nil {
+		return 1
+	}
+	return 0
 }

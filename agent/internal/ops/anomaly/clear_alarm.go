@@ -1,6 +1,7 @@
 package anomaly
 
 import (
+	"cmp"
 	"math"
 	"time"
 )
@@ -37,11 +38,7 @@ func (d *Detector) ClearAlarm(at time.Time, owner bool, names ...string) (cleare
 
 // adoptActivity adds the activity that raised an alarm to the sender's baseline, and makes its recipients known.
 func (d *Detector) adoptActivity(key uint64, s *sender, now uint32) {
-	details := d.suspects[key]
-	if details == nil {
-		details = &suspect{}
-	}
-
+	details := cmp.Or(d.suspects[key], &suspect{}) // a restart loses the details
 	s.History[now/d.periodSeconds%numPeriods].add(details.currentProfile(s.Today))
 	for _, to := range details.alarmRecipients {
 		d.recipients.add(to, uint16(now/day))

@@ -59,16 +59,16 @@ func New(o Options) *Detector {
 		periodSeconds: uint32(keep / time.Second / numPeriods),
 		accounts:      accountSet{shardCapacity: MaxAccounts / numShards},
 		siteBaseline:  newSiteBaseline(),
+		rejections:    domainRejections{},
 		suspects:      map[uint64]*suspect{},
 	}
 }
 
 // accountKey returns the seeded hash that identifies an account.
 func (d *Detector) accountKey(kind maillog.SenderKind, name string) uint64 {
-	h := sha256.New()
-	_, _ = h.Write(binary.LittleEndian.AppendUint64([]byte{byte(kind)}, d.seed))
-	_, _ = h.Write([]byte(strings.ToLower(name)))
-	return binary.LittleEndian.Uint64(h.Sum(nil))
+	prefix := binary.LittleEndian.AppendUint64([]byte{byte(kind)}, d.seed)
+	sum := sha256.Sum256(append(prefix, strings.ToLower(name)...))
+	return binary.LittleEndian.Uint64(sum[:])
 }
 
 // ObserveLogin records a successful login.

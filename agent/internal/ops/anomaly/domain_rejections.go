@@ -18,17 +18,17 @@ const (
 )
 
 // record counts a delivery result for a known recipient in domain.
-func (r *domainRejections) record(domain uint64, fails bool, now uint32) {
-	counts := (*r)[domain]
+func (r domainRejections) record(domain uint64, fails bool, now uint32) {
+	counts := r[domain]
 	if counts == nil {
 		if !fails {
 			return
 		}
-		if *r == nil || len(*r) >= maxRejectingDomains {
-			*r = domainRejections{}
+		if len(r) >= maxRejectingDomains {
+			clear(r)
 		}
 		counts = &deliveryCounts{startedAt: now}
-		(*r)[domain] = counts
+		r[domain] = counts
 	}
 
 	if now-counts.startedAt > rejectionWindow {

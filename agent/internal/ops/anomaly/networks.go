@@ -1,8 +1,10 @@
 package anomaly
 
 import (
+	"cmp"
 	"hash/crc32"
 	"net/netip"
+	"slices"
 )
 
 // usualNetworks lists the networks from which an account is used.
@@ -68,9 +70,8 @@ func (u *usualNetworks) record(net network, day uint16) (first bool, novelty net
 		}
 	}
 
-	if *u == (usualNetworks{}) {
-		novelty = knownNetwork // the account's first network does not count as new
-	} else {
+	novelty = knownNetwork // the account's first network does not count as new
+	if *u != (usualNetworks{}) {
 		novelty = u.classify(net, day+1)
 	}
 	*u.slotFor(net, day) = networkUse{Net: net, FirstDay: day, LastDay: day}
@@ -90,40 +91,30 @@ func (u *usualNetworks) classify(net network, before uint16) networkNovelty {
 // slotFor returns the slot in which to store a new network. If no slot is free, it returns that of the network to
 // evict.
 func (u *usualNetworks) slotFor(net network, day uint16) *networkUse {
-	var all, sameRegion, addedToday struct {
-		n      int
-		oldest *networkUse
-	}
+	var all, sameRegion, addedToday []*networkUse
 	for i := range u {
 		use := &u[i]
 		if use.LastDay == 0 {
 			return use
 		}
 
-		if all.oldest == nil || use.LastDay < all.oldest.LastDay {
-			all.oldest = use
-		}
+		all = append(all, use)
 		if use.Net.region() == net.region() {
-			sameRegion.n++
-			if sameRegion.oldest == nil || use.LastDay < sameRegion.oldest.LastDay {
-				sameRegion.oldest = use
-			}
+			sameRegion = append(sameRegion, use)
 		}
 		if use.FirstDay >= day {
-			addedToday.n++
-			if addedToday.oldest == nil {
-				addedToday.oldest = use
-			}
+			addedToday = append(addedToday, use)
 		}
 	}
 
+	byLastUse := func(a, b *networkUse) int { return cmp.Compare(a.LastDay, b.LastDay) }
 	switch {
-	case addedToday.n >= maxNewNetworksPerDay:
-		return addedToday.oldest
-	case sameRegion.n >= maxNetworksPerRegion:
-		return sameRegion.oldest
+	case len(addedToday) >= maxNewNetworksPerDay:
+		return addedToday[0]
+	case len(sameRegion) >= maxNetworksPerRegion:
+		return slices.MinFunc(sameRegion, byLastUse)
 	}
-	return all.oldest
+	return slices.MinFunc(all, byLastUse)
 }
 
 // classifyTodaysNetworks returns, for each network that the account first used today, whether its provider is new too.

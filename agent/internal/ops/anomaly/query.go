@@ -29,9 +29,8 @@ func (d *Detector) MailStats(at time.Time, names ...string) *control.AccountMail
 
 	now := uint32(at.Unix())
 	for _, key := range d.accountKeys(names) {
-		if a := d.accounts.find(key); a != nil && a.sender != nil {
-			d.advanceAccount(a, now)
-			return a.sender.mailStats(now)
+		if s := d.currentSender(key, now); s != nil {
+			return s.mailStats(now)
 		}
 	}
 	return nil
@@ -62,17 +61,22 @@ func (d *Detector) IsCompromised(at time.Time, names ...string) bool {
 	})
 }
 
-// alarmedSender returns the sender with the given key if it has an active alarm, and nil otherwise.
+// alarmedSender is like currentSender, but returns nil unless the sender has an active alarm.
 func (d *Detector) alarmedSender(key uint64, now uint32) *sender {
+	if s := d.currentSender(key, now); s != nil && s.AlarmedAt != 0 {
+		return s
+	}
+	return nil
+}
+
+// currentSender advances an account to now, which may end its alarm, and returns its sending state. It returns nil if
+// the account is unknown or has sent no mail.
+func (d *Detector) currentSender(key uint64, now uint32) *sender {
 	a := d.accounts.find(key)
 	if a == nil || a.sender == nil {
 		return nil
 	}
-
 	d.advanceAccount(a, now)
-	if a.sender.AlarmedAt == 0 {
-		return nil
-	}
 	return a.sender
 }
 

@@ -67,7 +67,7 @@ func (r *recipientSet) markKnown(hash uint32) {
 	i := r.period % numPeriods
 	r.filters[i].period = r.period
 	if layer, word, ok := r.filters[i].Add(&recipientFilterParams, hash); ok {
-		r.markChanged(filterChunk(int(i), layer, word/wordsPerChunk))
+		r.markChanged(chunk{int(i), layer, word / wordsPerChunk})
 	}
 }
 
@@ -101,7 +101,7 @@ func (r *recipientSet) advance(now, span uint32) {
 func (r *recipientSet) clearPeriod(i int) {
 	for layer := range r.filters[i].Layers {
 		for n := range 1 << layer {
-			r.markChanged(filterChunk(i, layer, n))
+			r.markChanged(chunk{i, layer, n})
 		}
 	}
 	r.filters[i] = periodFilter{}

@@ -18,18 +18,11 @@ const (
 
 // A chunk identifies a 4 kB piece of the stored recipient data: a Bloom filter (slot), a layer of that filter, and a
 // position in the layer. For today's list of recipients, slot is todaySlot.
-type chunk struct {
-	slot, layer uint8
-	index       uint16
-}
+type chunk struct{ slot, layer, index int }
 
 const todaySlot = numPeriods
 
-func filterChunk(slot, layer, index int) chunk {
-	return chunk{slot: uint8(slot), layer: uint8(layer), index: uint16(index)}
-}
-
-func todayChunk(index int) chunk { return chunk{slot: todaySlot, index: uint16(index)} }
+func todayChunk(index int) chunk { return chunk{slot: todaySlot, index: index} }
 
 func (c chunk) name() string {
 	if c.slot == todaySlot {
@@ -62,7 +55,7 @@ func (r *recipientSet) save(put func(name string, val []byte), all bool) {
 // encodeChunk returns the content of a chunk, or nil if the chunk no longer exists.
 func (r *recipientSet) encodeChunk(c chunk) []byte {
 	if c.slot == todaySlot {
-		from := int(c.index) * hashesPerChunk
+		from := c.index * hashesPerChunk
 		if from >= len(r.todaysRecipients) {
 			return nil
 		}
@@ -71,7 +64,7 @@ func (r *recipientSet) encodeChunk(c chunk) []byte {
 	}
 
 	filter := &r.filters[c.slot]
-	if int(c.layer) >= len(filter.Layers) {
+	if c.layer >= len(filter.Layers) {
 		return nil
 	}
 	return appendBinary(byteOrder.AppendUint32(nil, filter.period), filter.words(c))
@@ -79,7 +72,7 @@ func (r *recipientSet) encodeChunk(c chunk) []byte {
 
 // words returns the part of the filter that is stored in c.
 func (f *periodFilter) words(c chunk) []uint64 {
-	return f.Layers[c.layer][int(c.index)*wordsPerChunk:][:wordsPerChunk]
+	return f.Layers[c.layer][c.index*wordsPerChunk:][:wordsPerChunk]
 }
 
 // restore loads the chunks that save wrote, skips expired ones, and reports whether all were valid. It resumes at the
@@ -90,7 +83,7 @@ func (r *recipientSet) restore(saved func(name string) []byte, now, span uint32)
 	for i := range r.filters {
 		for layer := range maxFilterLayers {
 			for n := range 1 << layer {
-				c := filterChunk(i, layer, n)
+				c := chunk{i, layer, n}
 				if data := saved(c.name()); data != nil && !r.loadChunk(c, data, now/span) {
 					r.markChanged(c) // the next save deletes the chunk
 					valid = valid && len(data) == filterChunkSize
@@ -127,8 +120,6 @@ func (r *recipientSet) restore(saved func(name string) []byte, now, span uint32)
 	return valid
 }
 
-func decodeAll(b []byte, to any) bool { return decodeNext(&b, to) && len(b) == 0 }
-
 // loadChunk loads a chunk and returns false if it is expired or damaged. The present parameter is the number of the
 // current period.
 func (r *recipientSet) loadChunk(c chunk, data []byte, present uint32) bool {
@@ -143,7 +134,7 @@ func (r *recipientSet) loadChunk(c chunk, data []byte, present uint32) bool {
 	r.period = max(r.period, period)
 	filter := &r.filters[c.slot]
 	filter.period = period
-	for len(filter.Layers) <= int(c.layer) {
+	for len(filter.Layers) <= c.layer {
 		filter.Layers = append(filter.Layers, make([]uint64, firstFilterLayerWords<<len(filter.Layers)))
 		filter.Keys = 0
 	}
@@ -153,7 +144,7 @@ func (r *recipientSet) loadChunk(c chunk, data []byte, present uint32) bool {
 		return false
 	}
 
-	if int(c.layer) == len(filter.Layers)-1 {
+	if c.layer == len(filter.Layers)-1 {
 		for _, word := range words {
 			filter.Keys += bits.OnesCount64(word) / 4 // each recipient sets four bits
 		}

@@ -1,6 +1,7 @@
 package anomaly
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -106,36 +107,34 @@ func (s *shard) encode() []byte {
 	return data
 }
 
-// decodeNext decodes v from the start of *b, advances *b, and reports whether it succeeded.
-func decodeNext(b *[]byte, v any) bool {
-	n, err := binary.Decode(*b, byteOrder, v)
-	if err != nil {
-		return false
-	}
-	*b = (*b)[n:]
-	return true
+// decodeAll decodes data into v, and reports whether v has exactly the size of data.
+func decodeAll(data []byte, v any) bool {
+	n, err := binary.Decode(data, byteOrder, v)
+	return err == nil && n == len(data)
 }
 
-func (s *shard) decode(b []byte) bool {
-	if len(b) == 0 || b[0] == 0 || b[0] > shardVersion {
+// decode replaces the accounts of the shard by those in the output of encode, and reports whether that was valid.
+func (s *shard) decode(data []byte) bool {
+	r := bytes.NewReader(data)
+	version, _ := r.ReadByte() // 0 if data is empty
+	if version == 0 || version > shardVersion {
 		return false
 	}
 
-	version := b[0]
 	s.accounts = map[uint64]*account{}
-	for b = b[1:]; len(b) > 0; {
+	for r.Len() > 0 {
 		var stored storedAccount
-		if !decodeNext(&b, &stored) {
+		if binary.Read(r, byteOrder, &stored) != nil {
 			return false
 		}
 
 		a := &account{networks: stored.Networks, firstSeen: stored.FirstSeen, lastSeen: stored.LastSeen}
 		if stored.HasSender {
 			a.sender = new(sender)
-			if !decodeNext(&b, a.sender) || !a.sender.isValid() {
+			if binary.Read(r, byteOrder, a.sender) != nil || !a.sender.isValid() {
 				return false
 			}
-			if version > 1 && !decodeNext(&b, &a.clients) {
+			if version > 1 && binary.Read(r, byteOrder, &a.clients) != nil { // version 1 has no mail clients
 				return false
 			}
 		}

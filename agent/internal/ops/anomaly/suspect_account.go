@@ -141,7 +141,7 @@ func (sus *suspect) addQueueID(id string, isQueued bool) {
 	}
 
 	if len(sus.queueIDs) >= maxQueueIDs {
-		sus.queueIDs = slices.Delete(sus.queueIDs, 0, 1)
+		sus.queueIDs = sus.queueIDs[1:]
 	}
 	sus.queueIDs = append(sus.queueIDs, id)
 }
@@ -196,7 +196,7 @@ func (sus *suspect) describe(s *sender) string {
 	if s.Points[sigNewRecipient] > 0 && sus.recipientCount > 0 {
 		list = append(list, fmt.Sprintf("%d%% new recipients", 100*sus.newRecipients/sus.recipientCount))
 	}
-	if sus.failures > 0 && sus.finalResultCount > 0 {
+	if sus.failures > 0 { // each failure is also a final result
 		list = append(list, fmt.Sprintf("%d%% bounced or rejected", 100*sus.failures/sus.finalResultCount))
 	}
 	if sus.newNetworks > 0 {
