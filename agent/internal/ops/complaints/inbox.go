@@ -121,6 +121,7 @@ func (in *Inbox) trustedNow() time.Time { return in.opts.Table.TrustedNow(time.N
 // Complain serves `mxshieldctl complain`, which submits a spam complaint.
 func (in *Inbox) Complain(ctx context.Context, caller string, r control.Complaint) (control.ComplaintResult, error) {
 	response, err := in.submit(ctx, caller, r)
+	err = in.recordRejection(err)
 
 	// Report success for an asynchronous complaint. The script that submitted it cannot act on an error, and the MTA
 	// that runs the script might bounce the mail.
@@ -130,10 +131,14 @@ func (in *Inbox) Complain(ctx context.Context, caller string, r control.Complain
 	return response, err
 }
 
-func (in *Inbox) submit(ctx context.Context, caller string, r control.Complaint) (control.ComplaintResult, error) {
+// submit queues a complaint and, unless r.Later is set, waits for the result of its verification. A complaint that
+// marks a message as not spam is not queued, but withdraws the user's earlier complaint.
+func (in *Inbox) submit(
+	ctx context.Context, caller string, r control.Complaint,
+) (result control.ComplaintResult, err error) {
 	pending, err := in.parseRequest(caller, r)
 	if err != nil {
-		return control.ComplaintResult{}, in.recordRejection(err)
+		return result, err
 	}
 
 	now := in.trustedNow()
@@ -142,13 +147,13 @@ func (in *Inbox) submit(ctx context.Context, caller string, r control.Complaint)
 		if r.NotSpam || pending.NotSpam {
 			return in.withdraw(source, pending.reporter, now), nil
 		}
-		if err := in.opts.Counter.Check(source, pending.reporter, now); err != nil {
-			return control.ComplaintResult{}, in.recordRejection(err)
+		if rejection := in.opts.Counter.Check(source, pending.reporter, now); rejection != nil {
+			return result, rejection
 		}
 	}
 
 	if err := in.enqueue(pending); err != nil {
-		return control.ComplaintResult{}, in.recordRejection(err)
+		return result, err
 	}
 
 	const later = "complaint queued; it will be counted if the message is found in the mail log"
@@ -182,7 +187,7 @@ func (in *Inbox) parseRequest(caller string, r control.Complaint) (*pendingCompl
 		return nil, err
 	}
 	pending.Complaint = complaint
-	pending.query = logQueryFor(pending.Complaint)
+	pending.query = logQueryFor(complaint)
 	return pending, nil
 }
 
@@ -219,19 +224,17 @@ func (in *Inbox) isInternal(a netip.Addr) bool {
 // withdraw retracts a reporter's complaint about a source.
 func (in *Inbox) withdraw(source netip.Prefix, reporter uint64, now time.Time) control.ComplaintResult {
 	wasPending := in.withdrawPending(source, reporter)
-	sum, wasCounted := in.opts.Counter.Withdraw(source, reporter, now)
+	totals, wasCounted := in.opts.Counter.Withdraw(source, reporter, now)
+	name := control.ShortPrefix(source)
 	if !wasPending && !wasCounted {
-		return control.ComplaintResult{
-			Source: source,
-			Words:  "this user has no complaint about " + control.ShortPrefix(source) + " to withdraw",
-		}
+		return control.ComplaintResult{Source: source, Words: "this user has no complaint about " + name + " to withdraw"}
 	}
 
-	in.opts.Submit(in.input(source.Addr(), &sum, now))
+	in.opts.Submit(in.input(source.Addr(), &totals, now))
 	return control.ComplaintResult{
 		Source:    source,
-		Reporters: sum.Reporters,
-		Words:     "complaint about " + control.ShortPrefix(source) + " withdrawn",
+		Reporters: totals.Reporters,
+		Words:     "complaint about " + name + " withdrawn",
 	}
 }
 
@@ -275,7 +278,8 @@ func (in *Inbox) enqueue(pending *pendingComplaint) error {
 	return nil
 }
 
-// recordRejection counts a rejected complaint and returns the error for the API client.
+// recordRejection counts and logs a *RejectError, and converts it to the error for the API client. It returns any other
+// error, and nil, unchanged.
 func (in *Inbox) recordRejection(err error) error {
 	rejection, ok := errors.AsType[*RejectError](err)
 	if !ok {
@@ -390,9 +394,7 @@ func (in *Inbox) verifyBatch(ctx context.Context, list []*pendingComplaint) {
 			pending.response, err = in.countVerifiedComplaint(pending)
 		}
 
-		if err != nil {
-			pending.err = in.recordRejection(err)
-		}
+		pending.err = in.recordRejection(err)
 		close(pending.done)
 		handled++
 	}
@@ -450,15 +452,14 @@ func (in *Inbox) countVerifiedComplaint(pending *pendingComplaint) (control.Comp
 	trustedNow := in.opts.Table.TrustedNow(now)
 	sum, withdrawn, rejection := in.addUnlessWithdrawn(pending, source, trustedNow)
 
-	switch {
-	case rejection != nil:
+	if rejection != nil {
 		return control.ComplaintResult{}, rejection
-	case withdrawn:
-		return control.ComplaintResult{
-			Source:    source,
-			Reporters: sum.Reporters,
-			Words:     "the complaint was withdrawn",
-		}, nil
+	}
+
+	response := control.ComplaintResult{Source: source, Reporters: sum.Reporters}
+	if withdrawn {
+		response.Words = "the complaint was withdrawn"
+		return response, nil
 	}
 
 	complaints := in.input(pending.Client, &sum, now)
@@ -468,11 +469,7 @@ func (in *Inbox) countVerifiedComplaint(pending *pendingComplaint) (control.Comp
 	in.stats.Counted++
 	in.mu.Unlock()
 
-	response := control.ComplaintResult{
-		Source:    source,
-		Reporters: sum.Reporters,
-		Blocked:   in.opts.Table.Decide(source, now).Drop,
-	}
+	response.Blocked = in.opts.Table.Decide(source, now).Drop
 	users := hint.Count(sum.Reporters, "user has", "users have")
 	response.Words = fmt.Sprintf("%s complained about %s in the last 24 hours", users, control.ShortPrefix(source))
 	switch {

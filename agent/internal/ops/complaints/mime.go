@@ -170,13 +170,11 @@ func decodeBody(h header, body io.Reader) []byte {
 	return b
 }
 
+// typicalFields lists the fields by which the header of a message is recognized. Prose such as "Headers:" is not
+// mistaken for one of them.
+var typicalFields = []string{"received", "from", "message-id", "return-path", "delivered-to"}
+
 // isMail reports whether h looks like the header of an email message.
 func isMail(h header) bool {
-	for _, f := range h {
-		switch f.name {
-		case "received", "from", "message-id", "return-path", "delivered-to":
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(h, func(f field) bool { return slices.Contains(typicalFields, f.name) })
 }

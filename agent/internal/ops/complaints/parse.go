@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -304,8 +305,7 @@ func findClient(h header, isInternal func(netip.Addr) bool) (*Complaint, *Reject
 		}
 		c.Client = hop.Client
 		c.ReceivedBy = strings.Clone(hop.By[:min(len(hop.By), maxHostNameLen)])
-		c.EarliestArrival = hop.Time
-		c.LatestArrival = hop.Time
+		c.addTime(hop.Time)
 		return c, nil
 	}
 
@@ -328,19 +328,13 @@ func (c *Complaint) addID(id string) {
 // sender on arrival, with the envelope sender at final delivery. The complaint about a resent message concerns the
 // list: the original client sent mail to the list, not to its subscribers.
 func (c *Complaint) WasResent(cameFrom string) bool {
-	canCompare := isPlainAddress(cameFrom) && isPlainAddress(c.Sender) && !isSRSAddress(c.Sender)
+	canCompare := isPlainAddress(cameFrom) && isPlainAddress(c.Sender) && !srsAddress.MatchString(c.Sender)
 	return canCompare && !strings.EqualFold(cameFrom, c.Sender)
 }
 
-// isSRSAddress reports whether an email address was produced by the Sender Rewriting Scheme. Some hosts rewrite the
-// sender of all mail.
-func isSRSAddress(a string) bool {
-	if len(a) <= len("SRS0=") {
-		return false
-	}
-	hasTag := strings.EqualFold(a[:4], "SRS0") || strings.EqualFold(a[:4], "SRS1")
-	return hasTag && strings.IndexByte("=+-", a[4]) >= 0
-}
+// srsAddress matches an email address that the Sender Rewriting Scheme has produced, such as
+// SRS0=Hx7a=TT=example.net=joe@example.org. Some hosts rewrite the sender of all mail in this way.
+var srsAddress = regexp.MustCompile(`(?i)^SRS[01][=+-].`)
 
 // isPlainAddress reports whether the email address a contains only characters that look the same in a log and in a
 // header. With other characters, a spammer could make the two forms differ, so that the message appears to have been

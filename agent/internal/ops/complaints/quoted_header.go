@@ -108,5 +108,5 @@ func startsField(line []byte) bool {
 // startsHeader reports whether the field in line is one that prose such as "Headers:" cannot be mistaken for.
 func startsHeader(line []byte) bool {
 	name, _, _ := bytes.Cut(line, []byte(":"))
-	return isMail(header{{name: strings.ToLower(string(name))}})
+	return slices.Contains(typicalFields, strings.ToLower(string(name)))
 }

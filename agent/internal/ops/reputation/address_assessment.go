@@ -230,9 +230,8 @@ func intersectPeriods(a, b []Period, until time.Time) (common []Period) {
 // the monitoring periods in list.
 func unmonitoredDuration(list []Period, since time.Time) (d time.Duration) {
 	for i := 1; i < len(list); i++ {
-		if from := maxTime(since, list[i-1].Until); list[i].From.After(from) {
-			d += list[i].From.Sub(from)
-		}
+		gapStart := maxTime(since, list[i-1].Until)
+		d += max(0, list[i].From.Sub(gapStart))
 	}
 	return d
 }

@@ -94,8 +94,8 @@ func TestListingOfOwnAddressIsReported(t *testing.T) {
 	if len(warnings) != 1 || !strings.Contains(fmt.Sprint(warnings), wantWarning) {
 		t.Errorf("got the warnings %v, want one that contains %q", warnings, wantWarning)
 	}
-	monitored, _, listed := monitor.Checker.Listed()
-	if monitored != 2 || len(listed) != 1 {
+	counts, listed := monitor.Checker.Listed()
+	if monitored := counts.Watched; monitored != 2 || len(listed) != 1 {
 		t.Errorf("Listed() returned %d monitored addresses and %+v, want 2 and one listed", monitored, listed)
 	}
 

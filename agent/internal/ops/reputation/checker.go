@@ -6,7 +6,7 @@
 // A failed query changes nothing: an address counts as delisted only when the DNSBL reports that or has not responded
 // for a month. In an IPv6 network, one address per /64 is monitored, because DNSBLs list whole /64s.
 //
-//	c, err := reputation.NewChecker(reputation.Options{Own: own, Lists: engine, Log: log})
+//	c, err := reputation.NewChecker(reputation.Options{Own: own, Lists: engine, ...})
 //	c.Run(ctx)
 //
 // A [Monitor] (monitor.go) passes the events to the audit trail, the log, the status and the hook. inspect_address.go
@@ -77,11 +77,11 @@ type OwnAddress struct {
 	Lists     []ListStatus `json:"lists"`
 }
 
-// Options configure a Checker. Own and Lists must be set.
+// Options configure a Checker. Only Saved and SavedHistory are optional.
 type Options struct {
 	Own        []netip.Prefix
 	Lists      ListQuerier
-	DailyLimit int // address checks per day; MaxDailyChecks is the default and the maximum
+	DailyLimit int // address checks per day, from 1 to MaxDailyChecks
 
 	Saved        []byte // data that Save returned before the restart
 	SavedHistory []byte // data that SaveHistory returned before the restart
@@ -112,13 +112,6 @@ type Checker struct {
 
 // NewChecker returns a Checker with the saved state restored. Call Run to start the queries.
 func NewChecker(o Options) (*Checker, error) {
-	if o.Now == nil {
-		o.Now = time.Now
-	}
-	if o.OnEvent == nil {
-		o.OnEvent = func(Event) {}
-	}
-
 	addrs, err := config.OwnAddresses(o.Own)
 	if err != nil {
 		return nil, err
@@ -137,9 +130,6 @@ func NewChecker(o Options) (*Checker, error) {
 // checkInterval returns the time between checks of one address. It is long enough that all addresses together need at
 // most dailyLimit checks per day.
 func checkInterval(addresses, dailyLimit int) time.Duration {
-	if dailyLimit <= 0 || dailyLimit > MaxDailyChecks {
-		dailyLimit = MaxDailyChecks
-	}
 	return max(minCheckInterval, time.Duration(addresses)*24*time.Hour/time.Duration(dailyLimit))
 }
 
@@ -150,9 +140,7 @@ func randomJitter(d time.Duration) time.Duration { return d - d/20 + rand.N(d/10
 // also enforces maxEvents.
 func (c *Checker) pruneEventsLocked(now time.Time) {
 	c.events = slices.DeleteFunc(c.events, func(e Event) bool { return now.Sub(e.Time).Abs() > eventRetention })
-	if n := len(c.events) - maxEvents; n > 0 {
-		c.events = slices.Delete(c.events, 0, n)
-	}
+	c.events = lastN(c.events, maxEvents)
 }
 
 // Run checks the addresses until ctx is canceled.

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
@@ -24,26 +25,32 @@ func (c *Checker) Addresses() []OwnAddress {
 	return list
 }
 
-// Listed returns the number of monitored addresses, the number of listings per DNSBL, and the listed addresses.
-func (c *Checker) Listed() (monitored int, byZone map[string]int, listed []OwnAddress) {
+// Listed returns the counts for the status report, and the addresses that are listed on at least one DNSBL.
+func (c *Checker) Listed() (counts *control.OwnCount, listed []OwnAddress) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	byZone = map[string]int{}
+	now := c.opts.Now()
+	isUnresponsive := func(s ListStatus) bool { return c.history.isUnresponsive(s, now) }
+	counts = &control.OwnCount{Watched: len(c.addresses), Lists: map[string]int{}}
 	for _, own := range c.addresses {
 		for _, s := range own.Lists {
-			byZone[s.List] += 0 // a DNSBL without listings has an entry too
+			counts.Lists[s.List] += 0 // a DNSBL without listings has an entry too
 			if s.Result == dnslist.Listed {
-				byZone[s.List]++
+				counts.Lists[s.List]++
 			}
 		}
+		if len(own.Lists) == 0 || slices.ContainsFunc(own.Lists, isUnresponsive) {
+			counts.Unknown++
+		}
 		if own.listingCount() > 0 {
+			counts.Listed++
 			listed = append(listed, own.clone())
 		}
 	}
 
 	slices.SortStableFunc(listed, mostListedFirst)
-	return len(c.addresses), byZone, listed
+	return counts, listed
 }
 
 func (o OwnAddress) clone() OwnAddress {
@@ -52,21 +59,6 @@ func (o OwnAddress) clone() OwnAddress {
 }
 
 func mostListedFirst(a, b OwnAddress) int { return cmp.Compare(b.listingCount(), a.listingCount()) }
-
-// CountUnknownStatus returns the number of addresses for which at least one DNSBL has no recent result.
-func (c *Checker) CountUnknownStatus() (n int) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-
-	now := c.opts.Now()
-	isUnresponsive := func(s ListStatus) bool { return c.history.isUnresponsive(s, now) }
-	for _, own := range c.addresses {
-		if len(own.Lists) == 0 || slices.ContainsFunc(own.Lists, isUnresponsive) {
-			n++
-		}
-	}
-	return n
-}
 
 func (o *OwnAddress) listingCount() (n int) {
 	for i := range o.Lists {
@@ -114,7 +106,7 @@ func (c *Checker) History(addrs ...netip.Addr) []AddressHistory {
 
 // Listings returns up to limit DNSBL listings of the address a, newest first. If a is the zero Addr, it returns the
 // listings of all addresses.
-func (c *Checker) Listings(a netip.Addr, limit int) (list []OwnListing) {
+func (c *Checker) Listings(a netip.Addr, limit int) (list []Listing) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -123,11 +115,12 @@ func (c *Checker) Listings(a netip.Addr, limit int) (list []OwnListing) {
 			continue
 		}
 		for _, l := range r.Listings {
-			list = append(list, OwnListing{Address: addr, Listing: l})
+			l.Address = addr
+			list = append(list, l)
 		}
 	}
 
-	slices.SortFunc(list, func(a, b OwnListing) int {
+	slices.SortFunc(list, func(a, b Listing) int {
 		return cmp.Or(b.From.Compare(a.From), a.Address.Compare(b.Address), cmp.Compare(a.List, b.List))
 	})
 	return list[:min(len(list), limit)]

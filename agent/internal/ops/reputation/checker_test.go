@@ -67,10 +67,20 @@ func prefixes(list ...string) (out []netip.Prefix) {
 	return out
 }
 
-// newTestChecker returns a Checker that discards its log.
+// newTestChecker returns a Checker that discards its log. It fills in the options that the test has left out.
 func newTestChecker(t testing.TB, o Options) *Checker {
 	t.Helper()
 	o.Log = slog.New(slog.DiscardHandler)
+	if o.DailyLimit == 0 {
+		o.DailyLimit = MaxDailyChecks
+	}
+	if o.Now == nil {
+		o.Now = time.Now
+	}
+	if o.OnEvent == nil {
+		o.OnEvent = func(Event) {}
+	}
+
 	c, err := NewChecker(o)
 	if err != nil {
 		t.Fatalf("NewChecker: %v", err)

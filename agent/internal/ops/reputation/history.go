@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
@@ -42,32 +43,17 @@ const (
 
 // A Period is a time span in which an address was monitored or a DNSBL responded. A zero Until means that it has not
 // ended.
-type Period struct {
-	From  time.Time `json:"from"`
-	Until time.Time `json:"until,omitzero"`
-}
+type Period = control.Period
 
-// A Listing is a period in which an address was listed on a DNSBL.
-type Listing struct {
-	List  string       `json:"list"`
-	From  time.Time    `json:"from"`
-	Until time.Time    `json:"until"`          // when the listing was last confirmed, or when it ended
-	Open  bool         `json:"open,omitempty"` // no delisting has been seen yet
-	Codes []netip.Addr `json:"codes,omitempty"`
-	Words string       `json:"words,omitempty"`
-}
+// A Listing is a period in which an address was listed on a DNSBL. While it is Open, no delisting has been seen, and
+// Until is the time of the last confirmation. The history is indexed by address, so it leaves the Address field empty.
+type Listing = control.OwnListing
 
 // addressRecord is the stored history of one address.
 type addressRecord struct {
 	MonitoredPeriods []Period    // monitoring periods; the last is open while the address is configured
 	Listings         []Listing   // DNSBL listings, oldest first
 	MessagesByYear   map[int]int // messages accepted from the address, by year
-}
-
-// An OwnListing is a DNSBL listing of one of the site's own addresses.
-type OwnListing struct {
-	Address netip.Addr
-	Listing
 }
 
 // openListing returns the listing on a DNSBL that has not ended, or nil.
@@ -118,43 +104,38 @@ func (h *historyStore) recordResult(a netip.Addr, answer dnslist.Answer, since, 
 	h.extendResponsePeriod(answer.Zone, now)
 
 	r := h.monitoredRecord(a, now)
-	open := r.openListing(answer.Zone)
-	// After a gap in the monitoring, it is unknown how long the open listing lasted.
-	isContinuous := open != nil && now.Sub(open.Until) <= h.maxGap
+	isListed := answer.Result == dnslist.Listed
+	if isListed && now.Sub(since) < confirmationDelay {
+		return // the listing is not confirmed yet
+	}
 
-	if answer.Result != dnslist.Listed {
+	// Extend or end the open listing. After a gap in the monitoring, it is unknown how long that listing lasted, so it
+	// ends at its last confirmation, and a new one starts now.
+	if open := r.openListing(answer.Zone); open != nil {
+		isContinuous := now.Sub(open.Until) <= h.maxGap
 		if isContinuous {
 			open.Until = maxTime(open.Until, now)
 		}
-		if open != nil {
-			open.Open = false
-			h.changed = true
+		if isContinuous && isListed {
+			open.Codes = answer.Codes
+			open.Words = truncateDescription(answer.Description)
+			return
 		}
-		return
-	}
-	if now.Sub(since) < confirmationDelay {
-		return
-	}
-
-	if isContinuous {
-		open.Until = maxTime(open.Until, now)
-		open.Codes = answer.Codes
-		open.Words = truncateDescription(answer.Description)
-		return
-	}
-
-	if open != nil {
 		open.Open = false
+		h.changed = true
 		since = now
 	}
-	h.addListing(r, Listing{
-		List:  answer.Zone,
-		From:  since,
-		Until: now,
-		Open:  true,
-		Codes: answer.Codes,
-		Words: truncateDescription(answer.Description),
-	})
+
+	if isListed {
+		h.addListing(r, Listing{
+			List:  answer.Zone,
+			From:  since,
+			Until: now,
+			Open:  true,
+			Codes: answer.Codes,
+			Words: truncateDescription(answer.Description),
+		})
+	}
 }
 
 func truncateDescription(s string) string { return s[:min(len(s), maxDescriptionBytes)] }

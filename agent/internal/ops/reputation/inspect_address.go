@@ -59,11 +59,8 @@ func (m *Monitor) InspectAddress(ctx context.Context, a netip.Addr) (control.Own
 		Address: known,
 		Fit:     string(history.Suitability),
 		Words:   history.Summary,
-		Watched: []control.Period{},
+		Watched: append([]Period{}, history.Watched...), // never nil, so that the JSON has a list
 		Sends:   m.Host.sendsFrom(a),
-	}
-	for _, p := range history.Watched {
-		details.Watched = append(details.Watched, control.Period(p))
 	}
 	for year, n := range history.Mail {
 		details.Mail = append(details.Mail, control.YearMail{Year: year, Messages: n})

@@ -177,17 +177,7 @@ func (m *Monitor) Report(a netip.Addr, limit int) (control.Reputation, error) {
 	}
 
 	report.Events = append(report.Events, checker.Events(a, limit)...)
-	for _, l := range checker.Listings(a, limit) {
-		report.Listings = append(report.Listings, control.OwnListing{
-			Address: l.Address,
-			List:    l.List,
-			From:    l.From,
-			Until:   l.Until,
-			Open:    l.Open,
-			Codes:   l.Codes,
-			Words:   l.Words,
-		})
-	}
+	report.Listings = append(report.Listings, checker.Listings(a, limit)...)
 	return report, nil
 }
 
@@ -219,13 +209,8 @@ func (m *Monitor) Status(s *control.Status, warnings map[string]string) {
 		return
 	}
 
-	monitored, byZone, listed := m.Checker.Listed()
-	s.Own = &control.OwnCount{
-		Watched: monitored,
-		Unknown: m.Checker.CountUnknownStatus(),
-		Listed:  len(listed),
-		Lists:   byZone,
-	}
+	counts, listed := m.Checker.Listed()
+	s.Own = counts
 
 	listings := 0
 	for _, own := range listed {
@@ -252,6 +237,6 @@ func (m *Monitor) ListedAddresses() []OwnAddress {
 	if m.Checker == nil {
 		return nil
 	}
-	_, _, listed := m.Checker.Listed()
+	_, listed := m.Checker.Listed()
 	return listed
 }

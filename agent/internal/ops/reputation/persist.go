@@ -94,7 +94,7 @@ func (h *historyStore) migrateResponses(saved *savedState, now time.Time) {
 			r.MonitoredPeriods[0].From = minTime(r.MonitoredPeriods[0].From, s.Since)
 
 			if periods := h.responsePeriodsByZone[s.List]; len(periods) == 0 {
-				h.responsePeriodsByZone[s.List] = []Period{{s.Since, s.Checked}}
+				h.responsePeriodsByZone[s.List] = []Period{{From: s.Since, Until: s.Checked}}
 			} else if s.Since.Before(periods[0].From) {
 				periods[0].From = s.Since
 			} else {

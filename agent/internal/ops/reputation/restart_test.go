@@ -35,7 +35,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 
 		tasktest.Start(t, c.Run)
 		time.Sleep(2 * time.Minute)
-		if _, _, listed := c.Listed(); len(listed) != 1 {
+		if _, listed := c.Listed(); len(listed) != 1 {
 			t.Errorf("after the restart, the listed addresses are %v, want one", listed)
 		}
 	})
