@@ -21,21 +21,22 @@ import (
 // AbuseIPDBURL is the base URL of the AbuseIPDB API (https://docs.abuseipdb.com/api/v2). Tests replace it.
 var AbuseIPDBURL = "https://api.abuseipdb.com/api/v2"
 
-// AbuseIPDB is a client for the AbuseIPDB API. It is safe for concurrent use.
+// AbuseIPDB is a client for abuseipdb.com, a public database to which operators report the IP addresses that attack
+// them. It looks up addresses, submits reports and withdraws them. It is safe for concurrent use.
 type AbuseIPDB struct {
 	baseURL, apiKey  string
 	client           *fetch.Client
 	lastRateLimitErr atomic.Pointer[fetch.RetryAfterError] // last rate limit error of Check
 }
 
-// NewAbuseIPDB returns an AbuseIPDB client. The api parameter is the base URL, usually [AbuseIPDBURL].
-func NewAbuseIPDB(api, key, agent string) *AbuseIPDB {
+// NewAbuseIPDB returns an AbuseIPDB client. baseURL is usually [AbuseIPDBURL].
+func NewAbuseIPDB(baseURL, apiKey, userAgent string) *AbuseIPDB {
 	return &AbuseIPDB{
-		baseURL: api,
-		apiKey:  key,
+		baseURL: baseURL,
+		apiKey:  apiKey,
 		client: fetch.New(fetch.Options{
-			UserAgent: agent,
-			Secrets:   []string{key},
+			UserAgent: userAgent,
+			Secrets:   []string{apiKey},
 			MaxBytes:  64 << 10,
 			Timeout:   10 * time.Second,
 		}),
@@ -52,57 +53,58 @@ type Score struct {
 
 // Check looks up an IP address. After reaching the daily rate limit, it sends no request until the retry time that
 // AbuseIPDB specified.
-func (d *AbuseIPDB) Check(ctx context.Context, a netip.Addr) (s Score, err error) {
-	if rateLimitErr := d.lastRateLimitErr.Load(); rateLimitErr != nil && time.Now().Before(rateLimitErr.Until) {
-		return s, rateLimitErr
+func (db *AbuseIPDB) Check(ctx context.Context, addr netip.Addr) (score Score, err error) {
+	if rateLimitErr := db.lastRateLimitErr.Load(); rateLimitErr != nil && time.Now().Before(rateLimitErr.Until) {
+		return score, rateLimitErr
 	}
 
-	query := url.Values{"ipAddress": {a.String()}, "maxAgeInDays": {"90"}}
-	err = d.call(ctx, http.MethodGet, "/check?"+query.Encode(), nil, &s)
+	query := url.Values{"ipAddress": {addr.String()}, "maxAgeInDays": {"90"}}
+	err = db.call(ctx, http.MethodGet, "/check?"+query.Encode(), nil, &score)
 	if rateLimit, ok := errors.AsType[*fetch.RetryAfterError](err); ok {
-		d.lastRateLimitErr.Store(rateLimit)
+		db.lastRateLimitErr.Store(rateLimit)
 	}
-	return s, err
+	return score, err
 }
 
 // ErrDuplicateReport means that this account has already reported the address to AbuseIPDB in the last 15 minutes.
 var ErrDuplicateReport = errors.New("the IP address was already reported in the last 15 minutes")
 
 // Report submits a report to AbuseIPDB.
-func (d *AbuseIPDB) Report(ctx context.Context, report *IPReport) error {
+func (db *AbuseIPDB) Report(ctx context.Context, report *IPReport) error {
 	form := url.Values{
 		"ip":         {report.Source.String()},
 		"categories": {report.Categories},
 		"comment":    {report.Comment},
 		"timestamp":  {report.Time.UTC().Format(time.RFC3339)},
 	}
-	return d.call(ctx, http.MethodPost, "/report", strings.NewReader(form.Encode()), new(struct{}))
+	return db.call(ctx, http.MethodPost, "/report", strings.NewReader(form.Encode()), new(struct{}))
 }
 
 // Withdraw deletes this account's reports about an IP address.
-func (d *AbuseIPDB) Withdraw(ctx context.Context, a netip.Addr) error {
-	query := url.Values{"ipAddress": {a.String()}}
-	return d.call(ctx, http.MethodDelete, "/clear-address?"+query.Encode(), nil, new(struct{}))
+func (db *AbuseIPDB) Withdraw(ctx context.Context, addr netip.Addr) error {
+	query := url.Values{"ipAddress": {addr.String()}}
+	return db.call(ctx, http.MethodDelete, "/clear-address?"+query.Encode(), nil, new(struct{}))
 }
 
 // call sends a request and decodes the "data" field of the response into data. form is the URL-encoded request body,
 // or nil.
-func (d *AbuseIPDB) call(ctx context.Context, method, path string, form io.Reader, data any) error {
-	req, err := http.NewRequestWithContext(ctx, method, d.baseURL+path, form)
+func (db *AbuseIPDB) call(ctx context.Context, method, path string, form io.Reader, data any) error {
+	req, err := http.NewRequestWithContext(ctx, method, db.baseURL+path, form)
 	if err != nil {
 		return err
 	}
 	if form != nil {
 		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	}
-	req.Header.Set("Key", d.apiKey)
+	req.Header.Set("Key", db.apiKey)
 	req.Header.Set("Accept", "application/json")
 
-	resp, err := d.client.Do(ctx, req)
+	resp, err := db.client.Do(ctx, req)
 	if resp == nil {
 		return err
 	}
 
+	// A response has the form {"data": {...}}, or {"errors": [{"source": {"parameter": "ip"}, ...}]}.
 	var body struct {
 		Data   json.RawMessage
 		Errors []struct {
@@ -111,13 +113,17 @@ func (d *AbuseIPDB) call(ctx context.Context, method, path string, form io.Reade
 	}
 	decodeErr := json.Unmarshal(resp.Body, &body) // error pages are not JSON
 
+	// Status 429 has two meanings. For a duplicate report, the error names the "ip" parameter. At the daily rate limit
+	// it names none, and err holds the time to retry.
+	blamesAddress := len(body.Errors) > 0 && body.Errors[0].Source.Parameter == "ip"
 	switch {
-	case resp.Status == http.StatusTooManyRequests && len(body.Errors) > 0 && body.Errors[0].Source.Parameter == "ip":
-		return ErrDuplicateReport // a 429 response caused by the daily rate limit would not name a parameter
+	case resp.Status == http.StatusTooManyRequests && blamesAddress:
+		return ErrDuplicateReport
 	case err != nil:
 		return err
 	case resp.Status == http.StatusUnauthorized || resp.Status == http.StatusForbidden:
-		return hint.New("check the file set in abuseipdb.key_file; your API keys are at https://www.abuseipdb.com/account/api",
+		return hint.New(
+			"check the file set in abuseipdb.key_file; your API keys are at https://www.abuseipdb.com/account/api",
 			"AbuseIPDB rejected the API key")
 	case resp.Status == http.StatusUnprocessableEntity:
 		return retry.Permanent(errors.New("AbuseIPDB rejected the report"))

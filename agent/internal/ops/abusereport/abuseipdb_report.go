@@ -17,25 +17,28 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/ops/notify"
 )
 
-// This file reports locally blocked sources to AbuseIPDB and queries AbuseIPDB for the lookup command.
+// This file connects the Reporter to AbuseIPDB, a public database of abusive IP addresses. When this host blocks a
+// source for an attack, ReportBlock puts a report into the Outbox, and Run sends it a few minutes later. LookupScore
+// fetches what others have reported about an address.
 
 // openAbuseIPDB reads the API key and sets up the client. If there is no key, abuse reports by mail still work.
 func (r *Reporter) openAbuseIPDB() {
-	c := r.opts.AbuseIPDB
-	if c.KeyFile == "" {
+	cfg := r.opts.AbuseIPDB
+	if cfg.KeyFile == "" {
 		return
 	}
 
-	key, err := privsep.ReadKeyFile(c.KeyFile)
+	key, err := privsep.ReadKeyFile(cfg.KeyFile)
 	if err != nil {
 		r.opts.Warnings.Warn("abuseipdb", "AbuseIPDB lookups and reports are disabled", err)
 		return
 	}
 	r.abuseIPDB = NewAbuseIPDB(AbuseIPDBURL, key, control.AgentName())
 
-	if !c.Report || r.opts.DryRun {
+	if !cfg.Report || r.opts.DryRun {
 		return
 	}
+
 	policy := Policy{
 		MayReport: func(a netip.Addr) bool {
 			return !r.opts.IsFilteringOff() && r.checkReportable(a, time.Now()) == nil
@@ -46,10 +49,11 @@ func (r *Reporter) openAbuseIPDB() {
 	r.opts.State.Register(outboxKey, r.Outbox.Save)
 }
 
-// unblockedSince reports whether an operator has unblocked or allowlisted the address a since the given time.
-// Self-service delisting does not count, because an attacker can use it too.
-func (r *Reporter) unblockedSince(a netip.Addr, since time.Time) bool {
-	return slices.ContainsFunc(r.opts.Table.CoveringEntries(netip.PrefixFrom(a, a.BitLen())), func(e block.Entry) bool {
+// unblockedSince reports whether an operator has unblocked or allowlisted addr since the given time. It ignores
+// delistings, which are the unblocks that a sender obtains without an operator, because an attacker can obtain one too.
+func (r *Reporter) unblockedSince(addr netip.Addr, since time.Time) bool {
+	entries := r.opts.Table.CoveringEntries(netip.PrefixFrom(addr, addr.BitLen()))
+	return slices.ContainsFunc(entries, func(e block.Entry) bool {
 		return e.CanUnblock() && !e.IsDelisting() && e.Stamp >= block.StampAt(since)
 	})
 }
@@ -60,21 +64,23 @@ var reportableCauses = []block.Cause{block.Dictionary, block.RelayProbe, block.A
 
 // ReportBlock queues a report about a source that this host has just blocked, unless the block was only renewed or is
 // based on old log lines.
-func (r *Reporter) ReportBlock(v *score.Verdict, source netip.Addr, res *block.Result, now time.Time) {
+func (r *Reporter) ReportBlock(verdict *score.Verdict, client netip.Addr, result *block.Result, now time.Time) {
 	if r == nil || r.Outbox == nil || r.opts.IsFilteringOff() {
 		return
 	}
-	if res.Already || !slices.Contains(reportableCauses, v.Cause) {
+	if result.Already || !slices.Contains(reportableCauses, verdict.Cause) {
 		return
 	}
-	isRecent := now.Sub(v.Evidence.Last) < notify.MaxAttackEventAge
-	isSingleClient := v.Prefix == v.Source && v.Source.Contains(source)
-	if !isRecent || !isSingleClient || source.IsPrivate() {
+
+	isRecent := now.Sub(verdict.Evidence.Last) < notify.MaxAttackEventAge
+	// The verdict may block a whole network, but a report names one client.
+	isSingleClient := verdict.Prefix == verdict.Source && verdict.Source.Contains(client)
+	if !isRecent || !isSingleClient || client.IsPrivate() {
 		return
 	}
 
 	trustedNow := r.opts.Table.TrustedNow(now)
-	observed := redactEvidence(source, evidence.ForAPI(v.Prefix, &v.Evidence, nil))
+	observed := redactEvidence(client, evidence.ForAPI(verdict.Prefix, &verdict.Evidence, nil))
 	if report := NewIPReport(observed, trustedNow); report != nil {
 		r.Outbox.Add(report, trustedNow)
 	}
@@ -95,33 +101,34 @@ func (r *Reporter) Run(ctx context.Context) {
 }
 
 // Status adds the state of the AbuseIPDB outbox to the agent's status and warnings.
-func (r *Reporter) Status(to *control.Status, warnings map[string]string) {
+func (r *Reporter) Status(status *control.Status, warnings map[string]string) {
 	if r.Outbox == nil {
 		return
 	}
 
-	s := r.Outbox.Status(r.opts.Table.TrustedNow(time.Now()))
-	to.AbuseIPDB = &s.AbuseIPDBStatus
-	if s.Problem != "" && !s.RateLimited {
-		warnings["abuseipdb reports"] = fmt.Sprintf("cannot send reports to AbuseIPDB (%s queued, next attempt at %s): %s",
-			hint.Count(s.Waiting, "report", "reports"), control.LocalTime(s.Next), s.Problem)
+	outbox := r.Outbox.Status(r.opts.Table.TrustedNow(time.Now()))
+	status.AbuseIPDB = &outbox.AbuseIPDBStatus
+	if outbox.Problem != "" && !outbox.RateLimited {
+		warnings["abuseipdb reports"] = fmt.Sprintf(
+			"cannot send reports to AbuseIPDB (%s queued, next attempt at %s): %s",
+			hint.Count(outbox.Waiting, "report", "reports"), control.LocalTime(outbox.Next), outbox.Problem)
 	}
 }
 
 // LookupScore queries AbuseIPDB about an IP address for the lookup command. It returns nil if there is no API key.
-func (r *Reporter) LookupScore(ctx context.Context, a netip.Addr) *control.AbuseIPDB {
-	if r == nil || r.abuseIPDB == nil || a.IsPrivate() || !a.IsGlobalUnicast() {
+func (r *Reporter) LookupScore(ctx context.Context, addr netip.Addr) *control.AbuseIPDB {
+	if r == nil || r.abuseIPDB == nil || addr.IsPrivate() || !addr.IsGlobalUnicast() {
 		return nil
 	}
 
-	s, err := r.abuseIPDB.Check(ctx, a)
+	found, err := r.abuseIPDB.Check(ctx, addr)
 	if err != nil {
 		return &control.AbuseIPDB{Problem: hint.Text(err)}
 	}
 	return &control.AbuseIPDB{
-		Confidence: s.Confidence,
-		Reports:    s.Reports,
-		Reporters:  s.Reporters,
-		Last:       s.LastReported,
+		Confidence: found.Confidence,
+		Reports:    found.Reports,
+		Reporters:  found.Reporters,
+		Last:       found.LastReported,
 	}
 }

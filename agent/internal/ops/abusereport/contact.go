@@ -27,20 +27,23 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
 )
 
-// Contact is the abuse contact of a network.
+// Contact is the abuse contact of a network: the mailbox at which its operator accepts complaints.
 type Contact struct {
 	Address  string `json:"address"`
 	Provider string `json:"by"` // service that supplied the address
 }
 
 // ContactZone is a DNS zone that publishes the abuse contacts of most networks as TXT records (https://docs.abusix.com,
-// "Abuse Contact DB").
+// "Abuse Contact DB"). For 192.0.2.7, the record looks like this:
+//
+//	7.2.0.192.abuse-contacts.abusix.zone. TXT "abuse@example.net,noc@example.net"
 const ContactZone = "abuse-contacts.abusix.zone"
 
 // A TXTLookup returns the TXT records of a DNS name. NXDOMAIN is not an error.
 type TXTLookup func(ctx context.Context, name string) ([]string, error)
 
-// ContactFinder looks up abuse contacts, first in the DNS and then at the registry by RDAP (RFC 9082 to 9084).
+// ContactFinder looks up the abuse contact for an IP address. It tries the DNS first. If that has no contact, it asks
+// the regional Internet registry that allocated the address, by RDAP, the successor of WHOIS (RFC 9082 to 9084).
 // Registries rate-limit their clients, so RDAP results are cached for weeks. It is safe for concurrent use.
 type ContactFinder struct {
 	lookupTXT TXTLookup
@@ -55,6 +58,7 @@ type ContactFinder struct {
 	dirty bool
 }
 
+// A cachedContact is the result of an RDAP query. The lack of a contact is cached too, but for a shorter time.
 type cachedContact struct {
 	// Address is the email address of the abuse contact, or empty if the registry lists none
 	Address   string    `json:"address,omitempty"`
@@ -96,21 +100,21 @@ const manualContactHint = "find the abuse contact yourself and pass its email ad
 var errNoContact = hint.New(manualContactHint, "no abuse contact is published for this network")
 
 // Find returns the abuse contact for an IP address.
-func (c *ContactFinder) Find(ctx context.Context, a netip.Addr, now time.Time) (Contact, error) {
-	if address := c.lookupDNS(ctx, a); address != "" {
+func (c *ContactFinder) Find(ctx context.Context, addr netip.Addr, now time.Time) (Contact, error) {
+	if address := c.lookupDNS(ctx, addr); address != "" {
 		return Contact{address, ContactZone}, nil
 	}
-	if cached, ok := c.lookupCache(a, now); ok {
+	if cached, ok := c.lookupCache(addr, now); ok {
 		return cached.toContact()
 	}
 
 	c.rdapMu.Lock()
 	defer c.rdapMu.Unlock()
-	if cached, ok := c.lookupCache(a, now); ok { // another goroutine may have cached the result meanwhile
+	if cached, ok := c.lookupCache(addr, now); ok { // another goroutine may have cached the result meanwhile
 		return cached.toContact()
 	}
 
-	network, cached, err := c.queryRegistry(ctx, a, now)
+	network, cached, err := c.queryRegistry(ctx, addr, now)
 	if err != nil {
 		return Contact{}, err
 	}
@@ -118,33 +122,27 @@ func (c *ContactFinder) Find(ctx context.Context, a netip.Addr, now time.Time) (
 	return cached.toContact()
 }
 
-// isFresh reports whether the cache entry is still valid. An entry that expires more than contactTTL from now was
-// created while the clock was wrong, and is invalid.
-func (c cachedContact) isFresh(now time.Time) bool {
-	return now.Before(c.ExpiresAt) && c.ExpiresAt.Sub(now) <= contactTTL
-}
-
-// HasContact reports whether contact is the abuse contact for the address a. It does not query a registry, and returns
+// HasContact reports whether contact is the abuse contact for addr. It does not query a registry, and returns
 // false if neither the DNS nor the cache has a contact.
-func (c *ContactFinder) HasContact(ctx context.Context, contact string, a netip.Addr, now time.Time) bool {
-	published := c.lookupDNS(ctx, a)
+func (c *ContactFinder) HasContact(ctx context.Context, contact string, addr netip.Addr, now time.Time) bool {
+	published := c.lookupDNS(ctx, addr)
 	if published == "" {
-		cached, _ := c.lookupCache(a, now)
+		cached, _ := c.lookupCache(addr, now)
 		published = cached.Address
 	}
 	return strings.EqualFold(published, contact)
 }
 
 // lookupDNS returns the abuse contact that the DNS publishes for an IP address, or "" if there is none.
-func (c *ContactFinder) lookupDNS(ctx context.Context, a netip.Addr) string {
-	texts, _ := c.lookupTXT(ctx, reverseLabels(a)+"."+ContactZone)
+func (c *ContactFinder) lookupDNS(ctx context.Context, addr netip.Addr) string {
+	texts, _ := c.lookupTXT(ctx, reverseLabels(addr)+"."+ContactZone) // a failure counts as no record
 	for _, text := range texts {
-		list := strings.Split(text, ",")
-		if slices.ContainsFunc(list, func(s string) bool { return !IsMailAddress(s) }) {
-			continue
+		mailboxes := strings.Split(text, ",")
+		if slices.ContainsFunc(mailboxes, func(s string) bool { return !IsMailAddress(s) }) {
+			continue // the record is not a list of email addresses
 		}
-		if i := slices.IndexFunc(list, isUsableContact); i >= 0 {
-			return list[i]
+		if i := slices.IndexFunc(mailboxes, isUsableContact); i >= 0 {
+			return mailboxes[i]
 		}
 	}
 	return ""
@@ -163,6 +161,12 @@ func isUsableContact(address string) bool {
 	return !slices.Contains(placeholderLocalParts, name) && !slices.Contains(registryDomains, domain)
 }
 
+// isFresh reports whether the cache entry is still valid. An entry that expires more than contactTTL from now was
+// created while the clock was wrong, and is invalid.
+func (c cachedContact) isFresh(now time.Time) bool {
+	return now.Before(c.ExpiresAt) && c.ExpiresAt.Sub(now) <= contactTTL
+}
+
 func (c cachedContact) toContact() (Contact, error) {
 	if c.Address == "" {
 		return Contact{}, errNoContact
@@ -170,20 +174,22 @@ func (c cachedContact) toContact() (Contact, error) {
 	return Contact{c.Address, "RDAP"}, nil
 }
 
-// lookupCache returns the cached RDAP result for the network that contains the address a.
-func (c *ContactFinder) lookupCache(a netip.Addr, now time.Time) (cachedContact, bool) {
+// lookupCache returns the cached RDAP result for a network that contains addr. A cached network is at most as wide as
+// Network(addr), so it tries each prefix length from there.
+func (c *ContactFinder) lookupCache(addr netip.Addr, now time.Time) (cachedContact, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for bits := Network(a).Bits(); bits <= a.BitLen(); bits++ {
-		p, _ := a.Prefix(bits)
-		if cached, ok := c.cache[p]; ok && cached.isFresh(now) {
+	for bits := Network(addr).Bits(); bits <= addr.BitLen(); bits++ {
+		network, _ := addr.Prefix(bits)
+		if cached, ok := c.cache[network]; ok && cached.isFresh(now) {
 			return cached, true
 		}
 	}
 	return cachedContact{}, false
 }
 
-func (c *ContactFinder) addToCache(p netip.Prefix, cached cachedContact, now time.Time) {
+// addToCache stores an RDAP result and removes the expired ones. If the cache is still full, it is emptied first.
+func (c *ContactFinder) addToCache(network netip.Prefix, cached cachedContact, now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -192,7 +198,7 @@ func (c *ContactFinder) addToCache(p netip.Prefix, cached cachedContact, now tim
 		clear(c.cache)
 	}
 
-	c.cache[p] = cached
+	c.cache[network] = cached
 	c.dirty = true
 }
 
@@ -204,38 +210,41 @@ func (c *ContactFinder) Save() ([]byte, bool) {
 }
 
 // queryRegistry looks up an IP address by RDAP. It returns the contact and the prefix for which the contact may be
-// cached.
+// cached. The caller must hold rdapMu.
 func (c *ContactFinder) queryRegistry(
-	ctx context.Context, a netip.Addr, now time.Time,
-) (p netip.Prefix, contact cachedContact, err error) {
-	if left := c.transport.retryAt.Sub(now); left > 0 && left <= maxRateLimitWait {
+	ctx context.Context, addr netip.Addr, now time.Time,
+) (prefix netip.Prefix, contact cachedContact, err error) {
+	// Respect the registry's rate limit. An implausibly long wait results from a wrong clock, and is ignored.
+	if wait := c.transport.retryAt.Sub(now); wait > 0 && wait <= maxRateLimitWait {
 		retryAt := formatUTC(c.transport.retryAt)
-		return p, contact, hint.New(manualContactHint, "the registry's rate limit is reached; retry after %s", retryAt)
+		return prefix, contact, hint.New(manualContactHint,
+			"the registry's rate limit is reached; retry after %s", retryAt)
 	}
 
+	// The RDAP library does not pass on HTTP errors, so the transport records them during the query.
 	c.transport.lastErr = nil
-	req := &rdap.Request{Type: rdap.IPRequest, Query: a.String()}
+	req := &rdap.Request{Type: rdap.IPRequest, Query: addr.String()}
 	resp, err := c.rdap.Do(req.WithContext(ctx))
 	if isUnregistered(err) {
-		return Network(a), cachedContact{ExpiresAt: now.Add(noContactTTL)}, nil
+		return Network(addr), cachedContact{ExpiresAt: now.Add(noContactTTL)}, nil
 	}
 	if err != nil {
 		err = cmp.Or(c.transport.lastErr, err) // the transport's error is more specific and contains no URL
 		if rateLimit, ok := errors.AsType[*fetch.RetryAfterError](c.transport.lastErr); ok {
 			c.transport.retryAt = rateLimit.Until
 		}
-		return p, contact, hint.New(manualContactHint, "cannot look up the abuse contact: %w", err)
+		return prefix, contact, hint.New(manualContactHint, "cannot look up the abuse contact: %w", err)
 	}
 
 	network, ok := resp.Object.(*rdap.IPNetwork)
 	if !ok {
-		return p, contact, hint.New(manualContactHint, "the registry's RDAP response does not describe a network")
+		return prefix, contact, hint.New(manualContactHint, "the registry's RDAP response does not describe a network")
 	}
 	contact = cachedContact{Address: findAbuseAddress(network.Entities, 0), ExpiresAt: now.Add(contactTTL)}
 	if contact.Address == "" {
 		contact.ExpiresAt = now.Add(noContactTTL)
 	}
-	return cachePrefix(network, a), contact, nil
+	return cachePrefix(network, addr), contact, nil
 }
 
 // isUnregistered reports whether an RDAP query failed because no registry has a network for the address.
@@ -246,18 +255,18 @@ func isUnregistered(err error) bool {
 
 // findAbuseAddress returns the email address of the first entity with the abuse role. It searches nested entities too,
 // because ARIN puts the contact inside the network's registrant.
-func findAbuseAddress(list []rdap.Entity, depth int) string {
+func findAbuseAddress(entities []rdap.Entity, depth int) string {
 	const maxDepth = 4
-	for i := range list {
-		e := &list[i]
-		if slices.Contains(e.Roles, "abuse") && e.VCard != nil {
-			if s := preferredAddress(e.VCard.Get("email")); s != "" {
-				return s
+	for i := range entities {
+		entity := &entities[i]
+		if slices.Contains(entity.Roles, "abuse") && entity.VCard != nil {
+			if address := preferredAddress(entity.VCard.Get("email")); address != "" {
+				return address
 			}
 		}
 		if depth < maxDepth {
-			if s := findAbuseAddress(e.Entities, depth+1); s != "" {
-				return s
+			if address := findAbuseAddress(entity.Entities, depth+1); address != "" {
+				return address
 			}
 		}
 	}
@@ -268,15 +277,15 @@ func findAbuseAddress(list []rdap.Entity, depth int) string {
 // APNIC lists its helpdesk before its abuse contact.
 func preferredAddress(emails []*rdap.VCardProperty) (best string) {
 	minPref := math.MaxInt
-	for _, e := range emails {
-		pref := 101 // addresses without a pref value sort last
-		if p := e.Parameters["pref"]; len(p) > 0 {
-			if n, err := strconv.Atoi(p[0]); err == nil {
+	for _, email := range emails {
+		pref := 101 // valid values range from 1 to 100, so an address without one sorts last
+		if values := email.Parameters["pref"]; len(values) > 0 {
+			if n, err := strconv.Atoi(values[0]); err == nil {
 				pref = n
 			}
 		}
 
-		address := strings.TrimSpace(strings.Join(e.Values(), ""))
+		address := strings.TrimSpace(strings.Join(email.Values(), ""))
 		if pref < minPref && IsMailAddress(address) && isUsableContact(address) {
 			best = address
 			minPref = pref
@@ -285,34 +294,34 @@ func preferredAddress(emails []*rdap.VCardProperty) (best string) {
 	return best
 }
 
-// cachePrefix returns the prefix under which the abuse contact of network n is cached. The prefix contains the address
-// a and is no wider than a /24 or /48, because a large network may contain customer networks with their own abuse
+// cachePrefix returns the prefix under which the abuse contact of a registered network is cached. The prefix contains
+// addr and is no wider than a /24 or /48, because a large network may contain customer networks with their own abuse
 // contacts.
-func cachePrefix(n *rdap.IPNetwork, a netip.Addr) netip.Prefix {
+func cachePrefix(network *rdap.IPNetwork, addr netip.Addr) netip.Prefix {
 	// A malformed range has no prefixes.
-	first, _ := netip.ParseAddr(n.StartAddress)
-	last, _ := netip.ParseAddr(n.EndAddress)
+	first, _ := netip.ParseAddr(network.StartAddress)
+	last, _ := netip.ParseAddr(network.EndAddress)
 	for _, p := range netipx.IPRangeFrom(first, last).Prefixes() {
-		if p.Contains(a) {
-			return netip.PrefixFrom(a, max(p.Bits(), Network(a).Bits())).Masked()
+		if p.Contains(addr) {
+			return netip.PrefixFrom(addr, max(p.Bits(), Network(addr).Bits())).Masked()
 		}
 	}
-	return netip.PrefixFrom(a, a.BitLen())
+	return netip.PrefixFrom(addr, addr.BitLen())
 }
 
-// Network returns the /24 or /48 that contains the address a. At most one report a day is mailed for each such network.
-func Network(a netip.Addr) netip.Prefix {
+// Network returns the /24 or /48 that contains addr. At most one report a day is mailed for each such network.
+func Network(addr netip.Addr) netip.Prefix {
 	bits := 24
-	if a.Is6() {
+	if addr.Is6() {
 		bits = 48
 	}
-	p, _ := a.Prefix(bits)
+	p, _ := addr.Prefix(bits)
 	return p
 }
 
-// reverseLabels returns an IP address in the reversed notation of DNSBL queries.
-func reverseLabels(a netip.Addr) string {
-	name, _ := dns.ReverseAddr(a.String())
+// reverseLabels returns an IP address in the reversed notation of DNSBL queries, such as 7.2.0.192 for 192.0.2.7.
+func reverseLabels(addr netip.Addr) string {
+	name, _ := dns.ReverseAddr(addr.String())
 	return strings.TrimSuffix(strings.TrimSuffix(name, ".in-addr.arpa."), ".ip6.arpa.")
 }
 

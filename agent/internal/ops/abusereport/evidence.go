@@ -26,15 +26,17 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// Evidence holds this host's own observations of a source. It excludes information from DNSBLs, feeds and peers.
+// Evidence holds this host's own observations of a source, which is the IP address of a client. It excludes information
+// from DNSBLs, feeds and peers.
 type Evidence struct {
 	Source      netip.Addr
-	Counts      map[maillog.Kind]uint32
-	First, Last time.Time
-	Lines       []maillog.Excerpt
+	Counts      map[maillog.Kind]uint32 // number of log events of each kind
+	First, Last time.Time               // times of the first and the last event
+	Lines       []maillog.Excerpt       // sample log lines, without user and host names
 }
 
-// offenceTypes holds the wording for each type of abuse that appears in reports.
+// offenceTypes holds the wording for each type of abuse that appears in reports. An offence is a log event of one of
+// these types. Several kinds of event share a type, and the other kinds, such as a DNSBL rejection, are not reported.
 var offenceTypes = [maillog.NumAbuses]struct {
 	singular, plural string
 	category         string // AbuseIPDB category (https://www.abuseipdb.com/categories)
@@ -50,6 +52,7 @@ var offenceTypes = [maillog.NumAbuses]struct {
 	maillog.AbuseProtocol: {"SMTP protocol violation", "SMTP protocol violations", categoryEmailSpam},
 }
 
+// These are AbuseIPDB's numbers for the categories.
 const (
 	categoryEmailSpam  = "11"
 	categoryBruteForce = "18"
@@ -90,14 +93,16 @@ const minOffences = 5
 // IsSufficient reports whether the evidence justifies a report. A single spamtrap hit suffices, because there is no
 // legitimate reason to send mail to a spamtrap.
 func (e *Evidence) IsSufficient() bool {
-	var n uint32
+	var total uint32
 	for _, offence := range e.offences() {
-		n += offence.count
+		total += offence.count
 	}
-	return n >= minOffences || e.Counts[maillog.Trap] > 0
+	return total >= minOffences || e.Counts[maillog.Trap] > 0
 }
 
-// describeOffences returns a one-line description of the offences and their time range.
+// describeOffences returns a one-line description of the offences and their time range, such as
+//
+//	6 failed logins, 1 unauthorized relay attempt, 2026-03-02 11:59:00 UTC to 2026-03-02 12:00:00 UTC
 func (e *Evidence) describeOffences() string {
 	var list []string
 	for _, offence := range e.offences() {
@@ -106,9 +111,6 @@ func (e *Evidence) describeOffences() string {
 	return strings.Join(list, ", ") + ", " + e.timeRange()
 }
 
-// formatUTC formats t in UTC, for recipients in other time zones.
-func formatUTC(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
-
 // timeRange formats the period from the first to the last offence.
 func (e *Evidence) timeRange() string {
 	if !e.Last.After(e.First) {
@@ -116,3 +118,6 @@ func (e *Evidence) timeRange() string {
 	}
 	return fmt.Sprintf("%s to %s", formatUTC(e.First), formatUTC(e.Last))
 }
+
+// formatUTC formats t in UTC, for recipients in other time zones.
+func formatUTC(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }

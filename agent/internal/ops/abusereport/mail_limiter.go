@@ -26,12 +26,12 @@ const (
 	MaxMailsPerContact = 10
 )
 
-// MailLimiter enforces the daily limits on report mails by recording which networks were reported in the last day. It
-// is safe for concurrent use.
+// MailLimiter limits the abuse reports that are mailed within 24 hours: one about each network (a /24 or /48),
+// MaxMailsPerContact to each recipient, and MaxMailsPerDay in all. It is safe for concurrent use.
 type MailLimiter struct {
 	mu            sync.Mutex
 	sentByNetwork map[netip.Prefix]SentMail
-	dirty         bool
+	dirty         bool // sentByNetwork has changed since the last Save
 }
 
 // NewMailLimiter returns a MailLimiter. saved is the result of Save before the last restart.
@@ -93,23 +93,23 @@ func (l *MailLimiter) Reserve(planned SentMail) error {
 }
 
 // Release cancels the reservation for a mail that the MTA did not accept.
-func (l *MailLimiter) Release(a netip.Addr) {
+func (l *MailLimiter) Release(addr netip.Addr) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	delete(l.sentByNetwork, Network(a))
+	delete(l.sentByNetwork, Network(addr))
 	l.dirty = true
 }
 
 // expireLocked removes records after a day. A record with a future time was made while the clock was wrong, and is
 // reset to now.
 func (l *MailLimiter) expireLocked(now time.Time) {
-	for p, s := range l.sentByNetwork {
-		if s.Time.After(now) {
-			s.Time = now
-			l.sentByNetwork[p] = s
+	for network, sent := range l.sentByNetwork {
+		if sent.Time.After(now) {
+			sent.Time = now
+			l.sentByNetwork[network] = sent
 			l.dirty = true
-		} else if now.Sub(s.Time) >= networkMailInterval {
-			delete(l.sentByNetwork, p)
+		} else if now.Sub(sent.Time) >= networkMailInterval {
+			delete(l.sentByNetwork, network)
 		}
 	}
 }

@@ -33,8 +33,9 @@ type Message struct {
 
 var errInvalidAddress = errors.New("invalid sender or recipient email address")
 
-// ComposeReport returns the report mail about a source. The others parameter lists further attackers in the same
-// network, which are included because only one mail a day is sent per network.
+// ComposeReport returns the mail that reports the attack in e to the abuse contact of the source's network. others
+// holds the evidence against further attackers in that network. They are included because only one mail a day is sent
+// about each network.
 func ComposeReport(e *Evidence, others []*Evidence, from Sender, to string, now time.Time) (*Message, error) {
 	offences := e.offences()
 	if len(offences) == 0 {
@@ -51,6 +52,25 @@ func ComposeReport(e *Evidence, others []*Evidence, from Sender, to string, now 
 		Subject: fmt.Sprintf("Abuse report: %s, %s", e.Source, offences[0].text),
 		Text:    reportText(e, others, from),
 		XARF:    encodeXARF(e, from),
+	}, nil
+}
+
+// ComposeSpamReport returns the report mail about a spam message that source delivered to a local user. headerLines are
+// taken from the spam, and must already be redacted.
+func ComposeSpamReport(
+	source netip.Addr, receivedAt time.Time, headerLines []string, from Sender, to string, now time.Time,
+) (*Message, error) {
+	if !IsMailAddress(to) || !IsMailAddress(from.Address) {
+		return nil, errInvalidAddress
+	}
+
+	header := strings.Join(headerLines, "\n")
+	return &Message{
+		From:    from,
+		To:      to,
+		Time:    now,
+		Subject: fmt.Sprintf("Abuse report: %s sent spam", source),
+		Text:    fmt.Sprintf(spamReportFormat, source, formatUTC(receivedAt), header, from.signatureText()),
 	}, nil
 }
 
@@ -124,34 +144,16 @@ Our mail server received the message directly from this IP address.
 Replies are read by a person.
 ` + "\n-- \n%[4]s\n"
 
-// ComposeSpamReport returns the report mail about a spam message that a local user received. lines are its redacted
-// header lines.
-func ComposeSpamReport(
-	source netip.Addr, at time.Time, lines []string, from Sender, to string, now time.Time,
-) (*Message, error) {
-	if !IsMailAddress(to) || !IsMailAddress(from.Address) {
-		return nil, errInvalidAddress
-	}
-
-	return &Message{
-		From:    from,
-		To:      to,
-		Time:    now,
-		Subject: fmt.Sprintf("Abuse report: %s sent spam", source),
-		Text:    fmt.Sprintf(spamReportFormat, source, formatUTC(at), strings.Join(lines, "\n"), from.signatureText()),
-	}, nil
-
-}
-
 // signatureText returns the configured signature, or else the sender's name and address.
 func (s Sender) signatureText() string {
-	if sign := strings.TrimSpace(s.Signature); sign != "" {
-		return sign
+	if signature := strings.TrimSpace(s.Signature); signature != "" {
+		return signature
 	}
 	return strings.TrimSpace(s.Name + "\n" + s.Address)
 }
 
-// lastLineWithPort returns the newest log excerpt that includes the source port.
+// lastLineWithPort returns the newest log excerpt that includes the source port, or nil. A provider needs the port and
+// its time to identify the customer behind a shared address.
 func (e *Evidence) lastLineWithPort() (last *maillog.Excerpt) {
 	for i := range e.Lines {
 		line := &e.Lines[i]
@@ -194,10 +196,11 @@ func (m *Message) Encode() []byte {
 
 // IsMailAddress reports whether s is a plain email address that cannot inject header fields or SMTP commands.
 func IsMailAddress(s string) bool {
+	const maxLength = 254 // RFC 5321, section 4.5.3.1.3, without the angle brackets
 	isUnsafe := func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune(`<>"(),:;\[]`, r) }
-	if len(s) > 254 || strings.ContainsFunc(s, isUnsafe) {
+	if len(s) > maxLength || strings.ContainsFunc(s, isUnsafe) {
 		return false
 	}
-	a, err := mail.ParseAddress(s)
-	return err == nil && a.Address == s
+	parsed, err := mail.ParseAddress(s)
+	return err == nil && parsed.Address == s
 }

@@ -52,8 +52,8 @@ func NewIPReport(e *Evidence, now time.Time) *IPReport {
 const (
 	MaxReportsPerDay  = 500
 	maxQueuedReports  = 1000
-	minReportInterval = 24 * time.Hour
-	maxReportAge      = 24 * time.Hour
+	minReportInterval = 24 * time.Hour // between two reports about the same address
+	maxReportAge      = 24 * time.Hour // a report that is overdue by this much is dropped
 
 	// reportDelay is how long a report waits before it is sent. The delay lets the nodes of a cluster agree on which of
 	// them blocked the source first, and gives an operator time to undo a mistaken block.
@@ -82,8 +82,11 @@ type Policy struct {
 // errNoLongerReportable is the result of a report that Policy.MayReport has rejected.
 var errNoLongerReportable = retry.Permanent(errors.New("the source may no longer be reported"))
 
-// Outbox queues reports for AbuseIPDB and records which addresses were reported in the last day. It is safe for
-// concurrent use.
+// Outbox queues reports for AbuseIPDB, a public database of abusive IP addresses. It is safe for concurrent use.
+//
+// A report waits in the queue for reportDelay. ProcessNext then sends it, unless the Policy no longer allows that. The
+// Outbox remembers each reported address for a day, so that it reports the address only once, and so that it can
+// withdraw the report if an operator unblocks the address. After a failure, the whole queue waits for the retry.
 type Outbox struct {
 	service ReportService
 	policy  Policy
@@ -91,9 +94,9 @@ type Outbox struct {
 	mu               sync.Mutex // guards the fields below
 	state            outboxState
 	backoff          retry.Backoff // not persisted, because the problem may have been fixed before a restart
-	lastError        string
-	nextWithdrawalAt time.Time // earliest time for the next withdrawal
-	dirty            bool
+	lastError        string        // the failure that started the current backoff delay
+	nextWithdrawalAt time.Time     // earliest time for the next withdrawal
+	dirty            bool          // state has changed since the last Save
 }
 
 // outboxState is the persistent part of an Outbox.
@@ -123,7 +126,7 @@ func (o *Outbox) Add(report *IPReport, now time.Time) {
 	if at, ok := o.state.ReportedAt[report.Source]; ok && now.Sub(at) < minReportInterval {
 		return
 	}
-	isQueued := slices.ContainsFunc(o.state.Queue, func(queued *IPReport) bool { return queued.Source == report.Source })
+	isQueued := slices.ContainsFunc(o.state.Queue, func(r *IPReport) bool { return r.Source == report.Source })
 	if isQueued || len(o.state.Queue) >= maxQueuedReports {
 		return
 	}
@@ -132,12 +135,12 @@ func (o *Outbox) Add(report *IPReport, now time.Time) {
 	o.dirty = true
 }
 
-// ProcessNext withdraws the report about a source that an operator has since unblocked, or else sends the next report
-// that is due. It returns false if there is nothing to do now.
+// ProcessNext makes at most one request. It withdraws the report about a source that an operator has since unblocked,
+// or else processes the next report that is due. It returns true if the state may have changed and should be saved.
 func (o *Outbox) ProcessNext(ctx context.Context, now time.Time) bool {
-	if a, ok := o.nextWithdrawal(now); ok {
-		err := o.service.Withdraw(ctx, a)
-		o.recordWithdrawal(a, err, now)
+	if source, ok := o.nextWithdrawal(now); ok {
+		err := o.service.Withdraw(ctx, source)
+		o.recordWithdrawal(source, err, now)
 		return err == nil
 	}
 
@@ -161,29 +164,31 @@ func (o *Outbox) ProcessNext(ctx context.Context, now time.Time) bool {
 // nextWithdrawal returns a source that was reported in the last day and that an operator has since unblocked.
 func (o *Outbox) nextWithdrawal(now time.Time) (netip.Addr, bool) {
 	o.mu.Lock()
-	reported := maps.Clone(o.state.ReportedAt)
-	if left := o.nextWithdrawalAt.Sub(now); left > 0 && left <= maxRateLimitWait {
-		reported = nil
-	}
+	reported := maps.Clone(o.state.ReportedAt) // a copy, so that the policy is called without the lock
+	wait := o.nextWithdrawalAt.Sub(now)
 	o.mu.Unlock()
 
-	for a, at := range reported {
-		if o.policy.UnblockedSince(a, at) {
-			return a, true
+	// An implausibly long wait results from a wrong clock, and is ignored.
+	if wait > 0 && wait <= maxRateLimitWait {
+		return netip.Addr{}, false
+	}
+	for source, reportedAt := range reported {
+		if o.policy.UnblockedSince(source, reportedAt) {
+			return source, true
 		}
 	}
 	return netip.Addr{}, false
 }
 
 // recordWithdrawal records the result of a withdrawal request. AbuseIPDB allows only a few of them a day.
-func (o *Outbox) recordWithdrawal(a netip.Addr, err error, now time.Time) {
+func (o *Outbox) recordWithdrawal(addr netip.Addr, err error, now time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
 	rateLimit, isRateLimited := errors.AsType[*fetch.RetryAfterError](err)
 	switch {
 	case err == nil:
-		delete(o.state.ReportedAt, a)
+		delete(o.state.ReportedAt, addr)
 		o.dirty = true
 	case isRateLimited:
 		o.nextWithdrawalAt = rateLimit.Until
@@ -192,6 +197,8 @@ func (o *Outbox) recordWithdrawal(a netip.Addr, err error, now time.Time) {
 	}
 }
 
+// nextDueReport drops the reports that are too old. It then returns the head of the queue without removing it, or nil
+// if no report may be sent now.
 func (o *Outbox) nextDueReport(now time.Time) *IPReport {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -215,12 +222,12 @@ func (o *Outbox) nextDueReport(now time.Time) *IPReport {
 // expireLocked removes the records of sent reports after a day. It also clamps times that are too far in the future,
 // which were recorded while the clock was wrong.
 func (o *Outbox) expireLocked(now time.Time) {
-	for a, at := range o.state.ReportedAt {
-		if at.After(now) {
-			o.state.ReportedAt[a] = now
+	for source, reportedAt := range o.state.ReportedAt {
+		if reportedAt.After(now) {
+			o.state.ReportedAt[source] = now
 			o.dirty = true
-		} else if now.Sub(at) >= minReportInterval {
-			delete(o.state.ReportedAt, a)
+		} else if now.Sub(reportedAt) >= minReportInterval {
+			delete(o.state.ReportedAt, source)
 		}
 	}
 
@@ -232,14 +239,6 @@ func (o *Outbox) expireLocked(now time.Time) {
 	}
 	if o.state.RateLimitedUntil.Sub(now) > maxRateLimitWait {
 		o.state.RateLimitedUntil = now.Add(maxRateLimitWait)
-		o.dirty = true
-	}
-}
-
-// dropLocked removes a report from the queue. Only ProcessNext removes reports, so it is still at the head.
-func (o *Outbox) dropLocked(report *IPReport) {
-	if len(o.state.Queue) > 0 && o.state.Queue[0] == report {
-		o.state.Queue = o.state.Queue[1:]
 		o.dirty = true
 	}
 }
@@ -266,6 +265,14 @@ func (o *Outbox) recordResult(report *IPReport, err error, now time.Time) {
 	}
 }
 
+// dropLocked removes a report from the queue. Only ProcessNext removes reports, so it is still at the head.
+func (o *Outbox) dropLocked(report *IPReport) {
+	if len(o.state.Queue) > 0 && o.state.Queue[0] == report {
+		o.state.Queue = o.state.Queue[1:]
+		o.dirty = true
+	}
+}
+
 // OutboxStatus summarizes the delivery of reports to AbuseIPDB.
 type OutboxStatus struct {
 	control.AbuseIPDBStatus
@@ -278,6 +285,8 @@ func (o *Outbox) Status(now time.Time) (s OutboxStatus) {
 	defer o.mu.Unlock()
 
 	s.Waiting = len(o.state.Queue)
+
+	// If both the rate limit and the backoff delay the next attempt, report the one that ends later.
 	switch limitEnd := o.state.RateLimitedUntil; {
 	case now.Before(limitEnd) && !limitEnd.Before(o.backoff.Next):
 		s.Problem = "daily rate limit reached"
@@ -288,8 +297,8 @@ func (o *Outbox) Status(now time.Time) (s OutboxStatus) {
 		s.Next = o.backoff.Next
 	}
 
-	for _, t := range o.state.ReportedAt {
-		if now.Sub(t) < minReportInterval {
+	for _, reportedAt := range o.state.ReportedAt {
+		if now.Sub(reportedAt) < minReportInterval {
 			s.Sent++
 		}
 	}

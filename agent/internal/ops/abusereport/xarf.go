@@ -8,7 +8,12 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
+
+// XARF, the Extended Abuse Reporting Format, describes an incident in JSON. It is attached to a report mail so that the
+// recipient's abuse desk can process the report automatically.
 
 // xarfVersion is the version of the XARF schemas xarf-core.json and types/connection-login-attack.json at
 // https://github.com/xarf/xarf-spec/tree/main/schemas/v4.
@@ -43,22 +48,23 @@ type xarfReport struct {
 	Evidence       []xarfEvidence `json:"evidence"`
 }
 
-// encodeXARF returns the machine-readable report, or nil if required data is missing. Spam is never reported in XARF,
-// because the schema requires the spam's sender address, which reports do not disclose. For a login attack the schema
+// encodeXARF returns the XARF report about the failed logins in e, or nil if required data is missing. The schema
 // requires the source port, which a provider needs to identify the customer behind a shared address.
+//
+// Spam is never reported in XARF, because its schema requires the sender address, which reports do not disclose.
 func encodeXARF(e *Evidence, from Sender) []byte {
-	at := -1 // index of the last failed login with a source port
 	var lines []string
-	for i, line := range e.Lines {
+	var lastWithPort *maillog.Excerpt
+	for _, line := range e.Lines {
 		if !line.Login {
 			continue
 		}
 		lines = append(lines, formatUTC(line.Time)+" "+line.Text)
 		if line.Port != 0 {
-			at = i
+			lastWithPort = &line
 		}
 	}
-	if at < 0 {
+	if lastWithPort == nil {
 		return nil
 	}
 
@@ -70,14 +76,14 @@ func encodeXARF(e *Evidence, from Sender) []byte {
 		Payload:     base64.StdEncoding.EncodeToString([]byte(strings.Join(lines, "\n") + "\n")),
 	}
 
-	b, err := json.MarshalIndent(xarfReport{
+	data, err := json.MarshalIndent(xarfReport{
 		Version:        xarfVersion,
 		ID:             newUUID(),
-		Time:           e.Lines[at].Time.UTC(),
+		Time:           lastWithPort.Time.UTC(),
 		Reporter:       reporter,
 		Sender:         reporter,
 		Source:         e.Source.String(),
-		Port:           e.Lines[at].Port,
+		Port:           lastWithPort.Port,
 		Category:       "connection",
 		Type:           "login_attack",
 		Protocol:       "tcp",
@@ -89,7 +95,7 @@ func encodeXARF(e *Evidence, from Sender) []byte {
 	if err != nil {
 		return nil // encoding fails only if a year is out of range; the mail is then sent without XARF
 	}
-	return append(b, '\n')
+	return append(data, '\n')
 }
 
 // newUUID returns a random UUID (RFC 9562, version 4).
