@@ -6,13 +6,20 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
+// This file holds what is known about one account. The package looks for signals, which are signs that an account is
+// compromised, such as mail to a recipient that nobody here has written to before. A profile counts how often each
+// signal occurred. The profiles of earlier days form the account's baseline, its normal behaviour. A signal earns more
+// points the rarer it is in the baseline. The points decay over time, and enough of them raise an alarm.
+//
+// There may be hundreds of thousands of accounts, so times are kept as Unix seconds, hours or days in small integers.
+
 // An account is a login, a machine that sends mail without authentication, or the local user of a program on this host.
 type account struct {
 	networks  usualNetworks
 	clients   mailClients
-	firstSeen uint32 // Unix time when the account was first seen
-	lastSeen  uint32 // Unix time of the last message or login
-	sender    *sender
+	firstSeen uint32  // Unix time when the account was first seen
+	lastSeen  uint32  // Unix time of the last message or login
+	sender    *sender // nil until the account sends mail
 }
 
 // isLearning reports whether the account is so new that its usual networks are still being learned.
@@ -23,6 +30,7 @@ const numPeriods = 6 // an account's history is divided into this many periods, 
 // A signalRate counts how often a sign of compromise was checked for (Total) and how often it was present (Hits).
 type signalRate struct{ Total, Hits uint8 }
 
+// halve halves both counts, rounding up. That keeps the rate, and makes room in the 8-bit counters.
 func (r *signalRate) halve() {
 	r.Total -= r.Total / 2
 	r.Hits -= r.Hits / 2
@@ -49,22 +57,23 @@ type profile struct {
 func (p *profile) add(other profile) {
 	for i := range p.Rates {
 		sum := &p.Rates[i]
-		more := other.Rates[i]
-		for int(sum.Total)+int(more.Total) > math.MaxUint8 {
+		addend := other.Rates[i]
+		for int(sum.Total)+int(addend.Total) > math.MaxUint8 {
 			sum.halve()
-			more.halve()
+			addend.halve()
 		}
-		sum.Total += more.Total
-		sum.Hits += more.Hits
+		sum.Total += addend.Total
+		sum.Hits += addend.Hits
 	}
 
 	p.PeakPerHour = max(p.PeakPerHour, other.PeakPerHour)
 	p.ActiveHours |= other.ActiveHours
 }
 
-// A sender holds the baseline and the anomaly score of an account that sends mail.
+// A sender holds the baseline and the anomaly score of an account that sends mail. It is written to the state file in
+// its binary layout, so its fields must be exported and keep their order and size.
 type sender struct {
-	History [numPeriods]profile // profiles of the days before today, by period
+	History [numPeriods]profile // profiles of the days before today; period n is at index n%numPeriods
 	Period  uint32              // number of the newest period since the Unix epoch
 
 	Day             uint16 // current day since the Unix epoch
@@ -80,6 +89,8 @@ type sender struct {
 	AlarmedAt uint32              // Unix time when the alarm was raised, or 0 if there is none
 }
 
+func (s *sender) hasAlarm() bool { return s.AlarmedAt != 0 }
+
 // baseline returns the combined profile of all retained periods.
 func (s *sender) baseline() (all profile) {
 	for _, p := range s.History {
@@ -89,14 +100,14 @@ func (s *sender) baseline() (all profile) {
 }
 
 // totalPoints returns the sum of the positive scores of all signals.
-func (s *sender) totalPoints() (n float64) {
-	for _, p := range s.Points {
-		n += max(float64(p), 0)
+func (s *sender) totalPoints() (total float64) {
+	for _, points := range s.Points {
+		total += max(float64(points), 0)
 	}
-	return n
+	return total
 }
 
-// addPoints adds to the score of a signal, within the signal's bounds.
+// addPoints adds to the score of a signal, within the signal's bounds. The absence of a signal adds negative points.
 func (s *sender) addPoints(sig signal, points float64) {
 	model := &signalModel[sig]
 	sum := float64(s.Points[sig]) + points
@@ -107,7 +118,7 @@ const minDecayInterval = 600 // in seconds
 
 // decay reduces the scores according to their half-life, and ends the alarm when the total is low enough.
 func (s *sender) decay(now uint32) {
-	if s.DecayedAt == 0 || now < s.DecayedAt {
+	if s.DecayedAt == 0 || now < s.DecayedAt { // the first call, or an event from the past
 		s.DecayedAt = now
 		return
 	}
@@ -115,9 +126,9 @@ func (s *sender) decay(now uint32) {
 		return
 	}
 
-	left := float32(math.Exp2(-float64(now-s.DecayedAt) / (halfLifeHours * 3600)))
+	remainingShare := float32(math.Exp2(-float64(now-s.DecayedAt) / (halfLifeHours * 3600)))
 	for i := range s.Points {
-		s.Points[i] *= left
+		s.Points[i] *= remainingShare
 	}
 	s.DecayedAt = now
 
@@ -134,7 +145,8 @@ func (s *sender) networkPoints() float64 {
 	return max(float64(s.Points[sigNewProvider]), 0) + max(float64(s.Points[sigNewNetwork]), 0)
 }
 
-// scoreVolume scores the ratio of the current hourly recipient count to the account's previous peak.
+// scoreVolume scores the ratio of the current hourly recipient count to the account's previous peak. Unlike the other
+// signals, it does not add points, but keeps the highest score so far.
 func (s *sender) scoreVolume(ratio float64) {
 	if ratio <= 1 {
 		return
@@ -146,15 +158,17 @@ func (s *sender) scoreVolume(ratio float64) {
 
 // countRecipient counts a recipient. It returns the approximate number of recipients in the last 60 minutes, and
 // whether this is the first recipient in the current clock hour.
-func (s *sender) countRecipient(now uint32) (lastHour uint32, first bool) {
+func (s *sender) countRecipient(now uint32) (lastHour uint32, isFirstInHour bool) {
 	hour := now / 3600
-	first = hour > s.Hour || s.RecipientsThisHour == 0
+	isFirstInHour = hour > s.Hour || s.RecipientsThisHour == 0
+
+	// Start a new hour if necessary. A late event from the previous hour counts toward the current one.
 	switch {
 	case hour == s.Hour+1:
 		s.RecipientsPrevHour = s.RecipientsThisHour
 		s.RecipientsThisHour = 0
 		s.Hour = hour
-	case hour > s.Hour, hour+1 < s.Hour:
+	case hour > s.Hour, hour+1 < s.Hour: // a pause in sending, or a jump back in time
 		s.RecipientsPrevHour = 0
 		s.RecipientsThisHour = 0
 		s.Hour = hour
@@ -165,17 +179,18 @@ func (s *sender) countRecipient(now uint32) (lastHour uint32, first bool) {
 
 	// The previous hour counts in proportion to its overlap with the last 60 minutes.
 	overlap := uint64(3600 - now%3600)
-	return s.RecipientsThisHour + uint32(uint64(s.RecipientsPrevHour)*overlap/3600), first
+	return s.RecipientsThisHour + uint32(uint64(s.RecipientsPrevHour)*overlap/3600), isFirstInHour
 }
 
-// isUnusualHour reports whether the account has never sent mail at this time of day. It checks the bitmap of active
-// hours for the current hour and both adjacent hours. The now parameter is in hours since the Unix epoch.
-func isUnusualHour(hours, now uint32) bool {
-	near := uint32(1)<<(now%24) | 1<<((now+1)%24) | 1<<((now+23)%24)
-	return hours&near == 0
+// isUnusualHour reports whether the account has sent no mail at this time of day, nor in the hour before or after it.
+// hour counts from the Unix epoch, and activeHours is a profile's ActiveHours.
+func isUnusualHour(activeHours, hour uint32) bool {
+	nearbyHours := uint32(1)<<(hour%24) | 1<<((hour+1)%24) | 1<<((hour+23)%24)
+	return activeHours&nearbyHours == 0
 }
 
-// expire clears the profiles of periods older than the retention time.
+// expire advances the history to the given period. Each period that has begun since the last call reuses the slot of
+// one that is now too old, so that slot is cleared.
 func (s *sender) expire(period uint32) {
 	for n := min(int(period)-int(s.Period), numPeriods); n > 0; n-- {
 		s.History[(int(period)-n+1)%numPeriods] = profile{}

@@ -12,7 +12,8 @@ const MaxAccounts = 1 << 18
 
 const numShards = 1 << 10
 
-// An accountSet holds all accounts by the hash of their name. Operations on all accounts proceed shard by shard.
+// An accountSet holds all accounts by the hash of their name, their key. It is divided into shards, each of which is
+// one record in the state file. Saving and expiry handle a few shards at a time, so that neither takes long.
 type accountSet struct {
 	shardCapacity    int // maximum number of accounts per shard
 	shards           [numShards]shard
@@ -22,7 +23,7 @@ type accountSet struct {
 
 type shard struct {
 	accounts    map[uint64]*account
-	dirty       bool
+	dirty       bool // the shard has changed since it was last saved
 	mustSaveNow bool // the next Save must include the shard, so that a restart does not repeat an alarm
 }
 
@@ -49,6 +50,7 @@ func (set *accountSet) getOrCreate(key uint64, now uint32) *account {
 // find returns the account with the given key, or nil.
 func (set *accountSet) find(key uint64) *account { return set.shards[key%numShards].accounts[key] }
 
+// markUrgent makes the next Save include the account with the given key, if its shard has changed.
 func (set *accountSet) markUrgent(key uint64) { set.shards[key%numShards].mustSaveNow = true }
 
 // remove deletes an account, if it exists.

@@ -6,10 +6,13 @@ import (
 	"time"
 )
 
-// ClearAlarm ends the alarm about an account after an operator has reviewed it, and reports whether there was one. If
-// owner is true, the legitimate user sent the mail, and the activity is added to the baseline immediately. Otherwise
-// the networks first used since the alarm are discarded.
-func (d *Detector) ClearAlarm(at time.Time, owner bool, names ...string) (cleared bool) {
+// ClearAlarm ends the alarm that an account appears to be compromised, after an operator has reviewed it. names are all
+// the names of the account. It reports whether there was an alarm.
+//
+// If wasOwner is true, the alarm was false. The activity then joins the account's baseline, its record of normal
+// behaviour, so that the same activity raises no alarm again. Otherwise an attacker used the account, and the networks
+// and mail clients that are new since the alarm are forgotten, so that they do not count as the owner's.
+func (d *Detector) ClearAlarm(at time.Time, wasOwner bool, names ...string) (cleared bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
@@ -21,12 +24,13 @@ func (d *Detector) ClearAlarm(at time.Time, owner bool, names ...string) (cleare
 		}
 		cleared = true
 
-		if owner {
+		if wasOwner {
 			d.adoptActivity(key, s, now)
 		} else {
 			d.accounts.find(key).forgetSinceAlarm()
 		}
 
+		// Start again from a score of zero.
 		s.Today = profile{}
 		s.Points = [numSignals]float32{}
 		s.AlarmedAt = 0
@@ -39,9 +43,10 @@ func (d *Detector) ClearAlarm(at time.Time, owner bool, names ...string) (cleare
 // adoptActivity adds the activity that raised an alarm to the sender's baseline, and makes its recipients known.
 func (d *Detector) adoptActivity(key uint64, s *sender, now uint32) {
 	details := cmp.Or(d.suspects[key], &suspect{}) // a restart loses the details
-	s.History[now/d.periodSeconds%numPeriods].add(details.currentProfile(s.Today))
-	for _, to := range details.alarmRecipients {
-		d.recipients.add(to, uint16(now/day))
+	currentPeriod := now / d.periodSeconds
+	s.History[currentPeriod%numPeriods].add(details.currentProfile(s.Today))
+	for _, recipient := range details.alarmRecipients {
+		d.recipients.add(recipient, uint16(now/day))
 	}
 }
 
@@ -49,11 +54,11 @@ func (d *Detector) adoptActivity(key uint64, s *sender, now uint32) {
 func (a *account) forgetSinceAlarm() {
 	alarmDay := uint16(a.sender.AlarmedAt / day)
 	a.networks.forgetSince(alarmDay)
-	a.clients.forget(0, alarmDay)
+	a.clients.forgetSince(alarmDay)
 }
 
-// currentProfile returns the account's sending behaviour since its anomaly score became elevated. After a restart, only
-// today's behaviour is available.
+// currentProfile returns the account's sending behaviour since its anomaly score became elevated, which may have been
+// before today. It returns today unchanged if no details were collected, as after a restart.
 func (sus *suspect) currentProfile(today profile) profile {
 	if sus.recipientCount == 0 {
 		return today
@@ -64,7 +69,8 @@ func (sus *suspect) currentProfile(today profile) profile {
 	return today
 }
 
-// scaledRate returns a signalRate for the given counts, scaling them down if they do not fit in a uint8.
+// scaledRate returns a signalRate for the given counts, scaling them down if they do not fit in a uint8. It rounds up,
+// so that a few hits do not become none.
 func scaledRate(hits, total int) signalRate {
 	if total > math.MaxUint8 {
 		hits = (hits*math.MaxUint8 + total - 1) / total

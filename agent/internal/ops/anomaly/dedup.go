@@ -5,6 +5,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// The Detector scores an account by the delivery results of its mail, as the MTA logs them. This file keeps it from
+// counting the same recipient again and again. In a maillog.Outgoing, the fields Message and To are hashes of the
+// message and of the recipient.
+
 // A recentSet is a bounded set of hashes.
 type recentSet = recent.Map[uint64, struct{}]
 
@@ -13,26 +17,26 @@ const maxRecentHashes = 1 << 16 // hashes per generation
 // hashMultiplier spreads the bits of a hash. It is 2^64 divided by the golden ratio.
 const hashMultiplier = 0x9e3779b97f4a7c15
 
-// isFirstDeliveryResult reports whether o is the first delivery result for its message and recipient. A deferred
-// delivery has several results but must be counted once.
-func (d *Detector) isFirstDeliveryResult(o *maillog.Outgoing) bool {
-	key := o.Message ^ o.To*hashMultiplier
-	_, known := d.deferredDeliveries.Get(key)
-	if o.Result == maillog.Deferred {
+// isFirstDeliveryResult reports whether out is the first delivery result for its message and recipient. A deferred
+// delivery has a result for each attempt but must be counted once, so this function also records deferrals.
+func (d *Detector) isFirstDeliveryResult(out *maillog.Outgoing) bool {
+	key := out.Message ^ out.To*hashMultiplier
+	_, wasDeferred := d.deferredDeliveries.Get(key)
+	if out.Result == maillog.Deferred {
 		d.deferredDeliveries.Put(key, struct{}{}, maxRecentHashes)
 	}
-	return !known
+	return !wasDeferred
 }
 
 // isRepeatedFailure records a delivery failure and reports whether the account's mail to this recipient has failed
 // before. This way, a program that mails a nonexistent mailbox every minute is charged with only one failure.
-func (d *Detector) isRepeatedFailure(account uint64, o *maillog.Outgoing) bool {
-	to := o.To
+func (d *Detector) isRepeatedFailure(accountKey uint64, out *maillog.Outgoing) bool {
+	to := out.To
 	if to == 0 { // the whole message was rejected
-		to = o.Message
+		to = out.Message
 	}
-	key := account ^ to*hashMultiplier
-	_, known := d.failedRecipients.Get(key)
+	key := accountKey ^ to*hashMultiplier
+	_, hasFailedBefore := d.failedRecipients.Get(key)
 	d.failedRecipients.Put(key, struct{}{}, maxRecentHashes)
-	return known
+	return hasFailedBefore
 }

@@ -8,7 +8,8 @@
 //	d.Tick(now)                                            // every minute
 //
 // An account is a login, a machine that sends without authentication, such as a web server, or the local user of a
-// program on this host. The scoring model is in signals.go.
+// program on this host. Each sign of compromise (signal) adds points to the account's score, and a score above a
+// threshold raises an alarm. The scoring model is in signals.go.
 //
 // An account's data is deleted after Options.Retention. Its activity joins the baseline only on the next day, and not
 // during an alarm.
@@ -17,7 +18,6 @@ package anomaly
 import (
 	"crypto/sha256"
 	"encoding/binary"
-	"math"
 	"net/netip"
 	"strings"
 	"sync"
@@ -42,33 +42,26 @@ type Detector struct {
 
 	mu                 sync.Mutex
 	accounts           accountSet
-	siteBaseline       siteBaseline
-	recipients         recipientSet
-	rejections         domainRejections
-	deferredDeliveries recentSet // hashes of message and recipient, for deliveries that were deferred
-	failedRecipients   recentSet // hashes of account and recipient, for deliveries that failed
-	suspects           map[uint64]*suspect
-	forceSave          bool // Save must write every change
+	siteBaseline       siteBaseline        // average of all accounts, which stands in for the baseline of a new one
+	recipients         recipientSet        // the known recipients: those that any account has mailed before today
+	rejections         domainRejections    // domains that reject the mail of all accounts
+	deferredDeliveries recentSet           // hashes of message and recipient, for deliveries that were deferred
+	failedRecipients   recentSet           // hashes of account and recipient, for deliveries that failed
+	suspects           map[uint64]*suspect // details for an alarm about accounts with an elevated score, by account key
+	forceSave          bool                // Save must write every change
 }
 
 // New returns an empty Detector.
 func New(o Options) *Detector {
-	keep := max(o.Retention, numPeriods*time.Hour)
+	retention := max(o.Retention, numPeriods*time.Hour)
 	return &Detector{
 		seed:          o.Seed,
-		periodSeconds: uint32(keep / time.Second / numPeriods),
+		periodSeconds: uint32(retention / time.Second / numPeriods),
 		accounts:      accountSet{shardCapacity: MaxAccounts / numShards},
 		siteBaseline:  newSiteBaseline(),
 		rejections:    domainRejections{},
 		suspects:      map[uint64]*suspect{},
 	}
-}
-
-// accountKey returns the seeded hash that identifies an account.
-func (d *Detector) accountKey(kind maillog.SenderKind, name string) uint64 {
-	prefix := binary.LittleEndian.AppendUint64([]byte{byte(kind)}, d.seed)
-	sum := sha256.Sum256(append(prefix, strings.ToLower(name)...))
-	return binary.LittleEndian.Uint64(sum[:])
 }
 
 // ObserveLogin records a successful login.
@@ -98,13 +91,16 @@ func (d *Detector) ObserveDelivery(out *maillog.Outgoing) (alarm Alarm, ok bool)
 
 	now := uint32(out.Time.Unix())
 	d.recipients.advance(now, d.periodSeconds)
-	first := d.isFirstDeliveryResult(out)
 	key := d.accountKey(out.SenderKind, name)
-	if !first && out.Result == maillog.Deferred {
+
+	// A recipient that is deferred again has been scored already. The result only shows that the mail is still queued.
+	isFirstResult := d.isFirstDeliveryResult(out)
+	if !isFirstResult && out.Result == maillog.Deferred {
 		d.recordDeferred(key, out)
 		return alarm, false
 	}
 
+	// Update the score.
 	a := d.activeAccount(key, now)
 	if a.sender == nil {
 		d.initSender(a, now)
@@ -112,41 +108,47 @@ func (d *Detector) ObserveDelivery(out *maillog.Outgoing) (alarm Alarm, ok bool)
 	if out.SenderKind == maillog.ByLogin && out.Client.IsValid() {
 		d.recordNetwork(a, out.Client, now)
 	}
-
-	today := uint16(now / day)
-	isFirstClient := out.MUAHash != 0 && now-a.firstSeen > day && a.clients.noneUsedBefore(today)
-	knownClient := a.clients.record(out.MUAHash, today)
-
+	isOwnersClient := a.recordMailClient(out, now)
 	d.scoreDeliveryResult(key, a, out, now)
-	if first {
+	if isFirstResult {
 		d.scoreRecipient(a, out, now)
 	}
 
-	// If no mail client was recorded on an earlier day, treat this one as known, provided that the account is used from
-	// its usual networks.
+	// Collect the details that an alarm would report.
 	s := a.sender
-	if isFirstClient && s.networkPoints() <= 0 {
-		knownClient = true
-	}
-	if isInternal(out.Client) { // via webmail, attackers and owners use the same mail client
-		knownClient = false
-	}
-
 	details := d.suspectFor(key, s, out, name)
-	details.record(out, s, first, !d.recipients.isKnown(recipientHash(out)))
+	isNewRecipient := !d.recipients.isKnown(recipientHash(out))
+	details.record(out, s, isFirstResult, isNewRecipient)
 
-	limit := d.alarmThreshold(a, out, now)
-	if knownClient && out.SenderKind == maillog.ByLogin && details.newRecipients <= maxMailingSize {
-		limit += knownClientMargin
+	// Owners send mailings to many new recipients too, so their own mail client needs more evidence for an alarm.
+	threshold := d.alarmThreshold(a, out, now)
+	if isOwnersClient && out.SenderKind == maillog.ByLogin && details.newRecipients <= maxMailingSize {
+		threshold += knownClientMargin
 	}
-	mayBeBccMailing := knownClient && len(details.queueIDs) <= maxBccMessages
-	if s.AlarmedAt != 0 || s.totalPoints() < limit || mayBeBccMailing {
+	mayBeBccMailing := isOwnersClient && len(details.queueIDs) <= maxBccMessages
+	if s.hasAlarm() || s.totalPoints() < threshold || mayBeBccMailing {
 		return alarm, false
 	}
 
 	s.AlarmedAt = now
 	d.accounts.markUrgent(key)
 	return details.buildAlarm(s), true
+}
+
+// recordMailClient records the mail client that sent a message, and reports whether it is presumably the owner's. The
+// network of the message must have been scored already.
+func (a *account) recordMailClient(out *maillog.Outgoing, now uint32) (isOwners bool) {
+	today := uint16(now / day)
+	isFirstClient := out.MUAHash != 0 && now-a.firstSeen > day && a.clients.noneUsedBefore(today)
+	wasUsedBefore := a.clients.record(out.MUAHash, today)
+	if isInternal(out.Client) { // via webmail, attackers and owners use the same mail client
+		return false
+	}
+
+	// An established account may have no earlier client to compare with. Its first one is trusted, provided that the
+	// account is used from its usual networks.
+	isTrustedFirst := isFirstClient && a.sender.networkPoints() <= 0
+	return wasUsedBefore || isTrustedFirst
 }
 
 // activeAccount returns the account with the given key, which it creates or advances to now, and marks it as seen.
@@ -157,15 +159,23 @@ func (d *Detector) activeAccount(key uint64, now uint32) *account {
 	return a
 }
 
-// senderName returns the name of the account that sent a message.
-func senderName(o *maillog.Outgoing) string {
+// accountKey returns the seeded hash that identifies an account.
+func (d *Detector) accountKey(kind maillog.SenderKind, name string) uint64 {
+	prefix := binary.LittleEndian.AppendUint64([]byte{byte(kind)}, d.seed)
+	sum := sha256.Sum256(append(prefix, strings.ToLower(name)...))
+	return binary.LittleEndian.Uint64(sum[:])
+}
+
+// senderName returns the name of the account that sent a message, or "" if the message came from outside or the log
+// does not name the account.
+func senderName(out *maillog.Outgoing) string {
 	switch {
-	case o.SenderKind == maillog.ExternalSender:
+	case out.SenderKind == maillog.ExternalSender:
 		return ""
-	case o.SenderKind == maillog.ByAddress && o.Client.IsValid():
-		return o.Client.String()
+	case out.SenderKind == maillog.ByAddress && out.Client.IsValid():
+		return out.Client.String()
 	}
-	return string(o.Name)
+	return string(out.Name)
 }
 
 // initSender sets up the sending state of an account when it sends its first message. It also scores the networks of
@@ -183,19 +193,19 @@ func (d *Detector) initSender(a *account, now uint32) {
 // recordNetwork records the network from which an account is used. Internal networks never count as new, because a
 // webmail server or an office changes its address for all users at once.
 func (d *Detector) recordNetwork(a *account, client netip.Addr, now uint32) {
-	first, novelty := a.networks.record(networkOf(client), uint16(now/day))
+	isFirstToday, novelty := a.networks.record(networkOf(client), uint16(now/day))
 	if isInternal(client) {
 		novelty = knownNetwork
 	}
-	if first && a.sender != nil {
+	if isFirstToday && a.sender != nil {
 		d.scoreNetwork(a, now, novelty)
 	}
 }
 
-// isInternal reports whether a is a loopback or private address.
-func isInternal(a netip.Addr) bool {
-	a = a.Unmap()
-	return a.IsLoopback() || a.IsPrivate()
+// isInternal reports whether addr is a loopback or private address.
+func isInternal(addr netip.Addr) bool {
+	addr = addr.Unmap()
+	return addr.IsLoopback() || addr.IsPrivate()
 }
 
 // scoreNetwork updates the anomaly score when an account uses a network for the first time today. A new account, whose
@@ -217,58 +227,65 @@ func (d *Detector) scoreNetwork(a *account, now uint32, novelty networkNovelty) 
 	}
 }
 
-// scoreDeliveryResult updates the account's delivery failure score with the result for one recipient.
-func (d *Detector) scoreDeliveryResult(key uint64, a *account, o *maillog.Outgoing, now uint32) {
-	if o.Result == maillog.Deferred || o.Result == maillog.HostRejected {
+// scoreDeliveryResult updates the account's delivery failure score with the result for one recipient. Only mail to new
+// recipients is scored. Mail to known recipients serves to find the domains that reject everybody's mail.
+func (d *Detector) scoreDeliveryResult(key uint64, a *account, out *maillog.Outgoing, now uint32) {
+	if out.Result == maillog.Deferred || out.Result == maillog.HostRejected {
 		return // neither result indicates whether the recipient exists
 	}
 
-	fails := isDeliveryFailure(o)
-	if d.recipients.isKnown(recipientHash(o)) {
-		d.rejections.record(o.Domain, fails, now)
+	failed := isDeliveryFailure(out)
+	if d.recipients.isKnown(recipientHash(out)) {
+		d.rejections.record(out.Domain, failed, now)
 		return
 	}
-	isExplained := fails && (d.rejections.rejectsAll(o.Domain, now) || d.isRepeatedFailure(key, o))
+
+	// A failure is no evidence against the account if it has another explanation. isRepeatedFailure records it.
+	isExplained := failed && (d.rejections.rejectsAll(out.Domain, now) || d.isRepeatedFailure(key, out))
 	if !isExplained {
-		d.scoreSignal(a.sender, sigDeliveryFailure, fails)
+		d.scoreSignal(a.sender, sigDeliveryFailure, failed)
 	}
 }
 
-func isDeliveryFailure(o *maillog.Outgoing) bool {
-	return o.Result == maillog.Bounced || o.Result == maillog.Rejected
+func isDeliveryFailure(out *maillog.Outgoing) bool {
+	return out.Result == maillog.Bounced || out.Result == maillog.Rejected
 }
 
 // scoreRecipient updates the account's anomaly score for one more recipient, based on the time of day, the hourly
 // volume and whether the recipient is new.
-func (d *Detector) scoreRecipient(a *account, o *maillog.Outgoing, now uint32) {
+func (d *Detector) scoreRecipient(a *account, out *maillog.Outgoing, now uint32) {
 	s := a.sender
 	usual := s.baseline()
-	lastHour, first := s.countRecipient(now)
+	lastHour, isFirstInHour := s.countRecipient(now)
 
-	if first {
-		if usual.ActiveHours != 0 {
+	if isFirstInHour {
+		if usual.ActiveHours != 0 { // without a history, no hour is unusual
 			d.scoreSignal(s, sigUnusualHour, isUnusualHour(usual.ActiveHours, now/3600))
 		}
 		s.Today.ActiveHours |= 1 << (now / 3600 % 24)
 	}
 
 	s.scoreVolume(float64(lastHour) / d.usualPeakPerHour(&usual))
-	to := recipientHash(o)
-	if bit := uint64(to) << 32; !s.RecipientsToday.Has(bit) { // each recipient counts once a day
-		s.RecipientsToday.Add(bit)
-		isNew := !d.recipients.isKnown(to)
+
+	// Each recipient is scored once a day.
+	recipient := recipientHash(out)
+	wideHash := uint64(recipient) << 32 // the set looks at the top bits
+	if !s.RecipientsToday.Has(wideHash) {
+		s.RecipientsToday.Add(wideHash)
+		isNew := !d.recipients.isKnown(recipient)
 		d.scoreSignal(s, sigNewRecipient, isNew)
 		if s.isRoaming() && !a.isLearning(now) {
 			d.scoreSignal(s, sigRoamingRecipient, isNew)
 		}
 	}
 
-	if s.AlarmedAt == 0 {
-		d.recipients.add(to, uint16(now/day))
+	// The recipients of probable spam must not become known recipients.
+	if !s.hasAlarm() {
+		d.recipients.add(recipient, uint16(now/day))
 	}
 }
 
-// scoreSignal records whether the sign of compromise sig is present, and adjusts the sender's anomaly score accordingly.
+// scoreSignal records whether a signal is present, and adjusts the sender's anomaly score accordingly.
 func (d *Detector) scoreSignal(s *sender, sig signal, present bool) {
 	s.Today.Rates[sig].recordObservation(present)
 
@@ -284,19 +301,19 @@ func (d *Detector) scoreSignal(s *sender, sig signal, present bool) {
 }
 
 // alarmThreshold returns the score at which the account raises an alarm.
-func (d *Detector) alarmThreshold(a *account, o *maillog.Outgoing, now uint32) float64 {
-	limit := float64(alarmThresholdPoints)
+func (d *Detector) alarmThreshold(a *account, out *maillog.Outgoing, now uint32) float64 {
+	threshold := float64(alarmThresholdPoints)
 	switch {
-	case o.SenderKind != maillog.ByLogin:
-		limit -= programThresholdReduction
-	case !a.isLearning(now):
-		limit += usualNetworkMargin * max(0, 1-a.sender.networkPoints()/fullRoamingPoints)
+	case out.SenderKind != maillog.ByLogin:
+		threshold -= programThresholdReduction
+	case !a.isLearning(now): // the margin shrinks to zero as the account scores points for new networks
+		threshold += usualNetworkMargin * max(0, 1-a.sender.networkPoints()/fullRoamingPoints)
 	}
 
 	if now-d.siteBaseline.FirstMailAt < warmupDays*day {
-		limit += warmupMargin
+		threshold += warmupMargin
 	}
-	return limit
+	return threshold
 }
 
 // usualPeakPerHour returns the number of recipients per hour that is normal for an account with the given baseline.
@@ -322,11 +339,11 @@ func (d *Detector) advanceAccount(a *account, now uint32) {
 		return
 	}
 
-	period := uint32(s.Day) * day / d.periodSeconds
+	period := uint32(s.Day) * day / d.periodSeconds // the period of the day that has ended
 	switch {
-	case s.AlarmedAt != 0 && now-s.AlarmedAt < ignoredAlarmTimeout:
+	case s.hasAlarm() && now-s.AlarmedAt < ignoredAlarmTimeout:
 		a.forgetSinceAlarm()
-	case now/d.periodSeconds-period < numPeriods:
+	case now/d.periodSeconds-period < numPeriods: // that period is still within the retention time
 		s.History[period%numPeriods].add(s.Today)
 		d.siteBaseline.addDailyProfile(&s.Today)
 	}
@@ -338,11 +355,11 @@ func (d *Detector) advanceAccount(a *account, now uint32) {
 
 // expire deletes the account's data that is older than the retention time.
 func (d *Detector) expire(a *account, now uint32) {
-	if keep := numPeriods * d.periodSeconds; now > keep {
-		oldest := uint16((now - keep + day - 1) / day)
-		a.networks.expire(oldest)
-		a.clients.forget(oldest, math.MaxUint16)
-		a.firstSeen = max(a.firstSeen, now-keep)
+	if retention := numPeriods * d.periodSeconds; now > retention {
+		oldestDay := uint16((now - retention + day - 1) / day) // rounded up
+		a.networks.expire(oldestDay)
+		a.clients.expire(oldestDay)
+		a.firstSeen = max(a.firstSeen, now-retention)
 	}
 	if a.sender != nil {
 		a.sender.expire(now / d.periodSeconds)
@@ -350,4 +367,4 @@ func (d *Detector) expire(a *account, now uint32) {
 }
 
 // recipientHash returns a 32-bit hash of the recipient.
-func recipientHash(o *maillog.Outgoing) uint32 { return uint32(o.To * hashMultiplier >> 32) }
+func recipientHash(out *maillog.Outgoing) uint32 { return uint32(out.To * hashMultiplier >> 32) }

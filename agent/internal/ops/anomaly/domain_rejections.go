@@ -1,8 +1,10 @@
 package anomaly
 
-// domainRejections detects domains that reject the mail of all accounts, for example because this host is listed on a
-// DNSBL. Such a rejection is no evidence against an account. Only mail to previously seen recipients is counted,
-// because spam rarely goes to them and so cannot distort the counts.
+// domainRejections detects recipient domains that reject the mail of all accounts, for example because this host is
+// listed on a DNSBL. Many rejections usually suggest that an account sends spam, but those from such a domain do not.
+//
+// It counts only mail to known recipients, whom some account has mailed before. Spam rarely goes to them, so it cannot
+// distort the counts. The key is a hash of the domain.
 type domainRejections map[uint64]*deliveryCounts
 
 type deliveryCounts struct {
@@ -13,15 +15,17 @@ type deliveryCounts struct {
 const (
 	rejectionWindow     = 6 * 3600 // how long a domain's rejections are counted, in seconds
 	maxRejectingDomains = 1 << 12
-	minRejections       = 3
-	minRejectionRate    = 0.2
+
+	// A domain appears to reject all mail if its rejections reach this number and exceed this share.
+	minRejections    = 3
+	minRejectionRate = 0.2
 )
 
-// record counts a delivery result for a known recipient in domain.
-func (r domainRejections) record(domain uint64, fails bool, now uint32) {
+// record counts a delivery result for a known recipient in domain. Counting starts with the domain's first rejection.
+func (r domainRejections) record(domain uint64, failed bool, now uint32) {
 	counts := r[domain]
 	if counts == nil {
-		if !fails {
+		if !failed {
 			return
 		}
 		if len(r) >= maxRejectingDomains {
@@ -34,7 +38,7 @@ func (r domainRejections) record(domain uint64, fails bool, now uint32) {
 	if now-counts.startedAt > rejectionWindow {
 		*counts = deliveryCounts{startedAt: now}
 	}
-	if fails {
+	if failed {
 		counts.rejected++
 	} else {
 		counts.accepted++

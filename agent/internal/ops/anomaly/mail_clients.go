@@ -1,13 +1,18 @@
 package anomaly
 
-// mailClients lists fingerprints of the mail clients and sender names that an account uses. An attacker with a stolen
-// password uses a different client. See maillog.Outgoing.MUAHash.
+import "slices"
+
+// mailClients lists fingerprints of the mail clients and sender names that an account uses; see
+// maillog.Outgoing.MUAHash. An attacker with a stolen password uses a different client, so mail from a client that was
+// used on an earlier day needs more evidence to raise an alarm.
 type mailClients [maxMailClients]clientUse
 
 type clientUse struct {
 	Fingerprint       uint16
 	FirstDay, LastDay uint16 // days since the Unix epoch; 0 marks a free slot
 }
+
+func (use clientUse) isFree() bool { return use.LastDay == 0 }
 
 const maxMailClients = 6
 
@@ -17,40 +22,45 @@ func (m *mailClients) record(fingerprint, day uint16) (known bool) {
 		return false // the log does not identify the client
 	}
 
-	oldest := &m[0]
+	toReplace := &m[0]
 	for i := range m {
 		use := &m[i]
-		if use.LastDay != 0 && use.Fingerprint == fingerprint {
+		if !use.isFree() && use.Fingerprint == fingerprint {
 			use.LastDay = max(use.LastDay, day)
 			return use.FirstDay < day
 		}
 
-		// Evict the least recently used mail client, or on a tie the one that was added later.
-		winsTie := use.LastDay == oldest.LastDay && use.FirstDay > oldest.FirstDay
-		if use.LastDay < oldest.LastDay || winsTie {
-			oldest = use
+		// A new client replaces the least recently used one, or on a tie the one that was added later. A free slot
+		// counts as least recently used.
+		winsTie := use.LastDay == toReplace.LastDay && use.FirstDay > toReplace.FirstDay
+		if use.LastDay < toReplace.LastDay || winsTie {
+			toReplace = use
 		}
 	}
 
-	*oldest = clientUse{Fingerprint: fingerprint, FirstDay: day, LastDay: day}
+	*toReplace = clientUse{Fingerprint: fingerprint, FirstDay: day, LastDay: day}
 	return false
 }
 
 // noneUsedBefore reports whether no mail client was recorded before the given day. In that case, a new client does not
 // indicate a compromised account.
 func (m *mailClients) noneUsedBefore(day uint16) bool {
-	for i := range m {
-		if m[i].LastDay != 0 && m[i].FirstDay < day {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(m[:], func(use clientUse) bool { return !use.isFree() && use.FirstDay < day })
 }
 
-// forget removes the mail clients last used before the day "before", and those first used on or after the day "since".
-func (m *mailClients) forget(before, since uint16) {
+// expire removes the mail clients that were last used before the given day.
+func (m *mailClients) expire(before uint16) {
 	for i := range m {
-		if m[i].LastDay < before || m[i].FirstDay >= since {
+		if m[i].LastDay < before {
+			m[i] = clientUse{}
+		}
+	}
+}
+
+// forgetSince removes the mail clients that were first used on or after the given day.
+func (m *mailClients) forgetSince(day uint16) {
+	for i := range m {
+		if m[i].FirstDay >= day {
 			m[i] = clientUse{}
 		}
 	}

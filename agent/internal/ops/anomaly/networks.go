@@ -7,13 +7,21 @@ import (
 	"slices"
 )
 
-// usualNetworks lists the networks from which an account is used.
+// usualNetworks lists the networks from which an account is used. The owner logs in from the same few networks again
+// and again, so a new one hints at an attacker, and more so if it belongs to a new provider. For an account that was
+// used from 198.18.1.7:
+//
+//	198.18.1.99  is in a known network
+//	198.18.2.7   is in a new network of a known provider
+//	203.0.113.7  is in the network of a new provider
 type usualNetworks [maxNetworks]networkUse
 
 type networkUse struct {
 	Net               network
 	FirstDay, LastDay uint16 // days since the Unix epoch; 0 marks a free slot
 }
+
+func (use networkUse) isFree() bool { return use.LastDay == 0 }
 
 const (
 	maxNetworks = 12
@@ -24,22 +32,24 @@ const (
 )
 
 // A network identifies an IPv4 /24 or an IPv6 /48. Its region, the IPv4 /16 or IPv6 /32, roughly corresponds to a
-// provider.
+// provider. From the highest bit down, it consists of:
+//
+//	IPv4  8 zero bits, then the first three bytes of the address
+//	IPv6  ipv6Flag, a 15-bit hash of the /32, and a 16-bit hash of the /48
 type network uint32
 
-// ipv6Flag marks an IPv6 network, whose other bits are hashes of its /32 and its /48.
 const ipv6Flag network = 1 << 31
 
-func networkOf(a netip.Addr) network {
-	a = a.Unmap()
-	if a.Is4() {
-		b := a.As4()
-		return network(b[0])<<16 | network(b[1])<<8 | network(b[2])
+func networkOf(addr netip.Addr) network {
+	addr = addr.Unmap()
+	if addr.Is4() {
+		octets := addr.As4()
+		return network(octets[0])<<16 | network(octets[1])<<8 | network(octets[2])
 	}
 
-	b := a.As16()
-	region := network(crc32.ChecksumIEEE(b[:4]) >> 17)
-	site := network(crc32.ChecksumIEEE(b[:6]) >> 16)
+	octets := addr.As16()
+	region := network(crc32.ChecksumIEEE(octets[:4]) >> 17)
+	site := network(crc32.ChecksumIEEE(octets[:6]) >> 16)
 	return ipv6Flag | region<<16 | site
 }
 
@@ -55,33 +65,33 @@ type networkNovelty uint8
 
 const (
 	knownNetwork              networkNovelty = iota
-	newNetworkOfKnownProvider                // a new network of a known provider
-	networkOfNewProvider                     // a network of a new provider
+	newNetworkOfKnownProvider                // the network is new, but another in its region is known
+	networkOfNewProvider                     // the region is new too
 )
 
 // record records that the account is used from a network. It returns whether this is the network's first use today, and
 // how new the network is to the account.
-func (u *usualNetworks) record(net network, day uint16) (first bool, novelty networkNovelty) {
+func (u *usualNetworks) record(net network, day uint16) (isFirstToday bool, novelty networkNovelty) {
 	for i := range u {
-		if use := &u[i]; use.LastDay != 0 && use.Net == net {
-			first = use.LastDay < day
+		if use := &u[i]; !use.isFree() && use.Net == net {
+			isFirstToday = use.LastDay < day
 			use.LastDay = max(use.LastDay, day)
-			return first, knownNetwork
+			return isFirstToday, knownNetwork
 		}
 	}
 
 	novelty = knownNetwork // the account's first network does not count as new
 	if *u != (usualNetworks{}) {
-		novelty = u.classify(net, day+1)
+		novelty = u.classify(net, day+1) // today's other networks count as known
 	}
 	*u.slotFor(net, day) = networkUse{Net: net, FirstDay: day, LastDay: day}
 	return true, novelty
 }
 
-// classify returns the novelty of a network compared with those that were known before the given day.
+// classify returns the novelty of a new network, compared with the networks that were known before the given day.
 func (u *usualNetworks) classify(net network, before uint16) networkNovelty {
 	for _, use := range u {
-		if use.LastDay != 0 && use.FirstDay < before && use.Net.region() == net.region() {
+		if !use.isFree() && use.FirstDay < before && use.Net.region() == net.region() {
 			return newNetworkOfKnownProvider
 		}
 	}
@@ -89,12 +99,12 @@ func (u *usualNetworks) classify(net network, before uint16) networkNovelty {
 }
 
 // slotFor returns the slot in which to store a new network. If no slot is free, it returns that of the network to
-// evict.
+// evict. That is the least recently used one, unless too many networks are from today or from the same region.
 func (u *usualNetworks) slotFor(net network, day uint16) *networkUse {
 	var all, sameRegion, addedToday []*networkUse
 	for i := range u {
 		use := &u[i]
-		if use.LastDay == 0 {
+		if use.isFree() {
 			return use
 		}
 
@@ -119,25 +129,25 @@ func (u *usualNetworks) slotFor(net network, day uint16) *networkUse {
 
 // classifyTodaysNetworks returns, for each network that the account first used today, whether its provider is new too.
 // It omits the account's very first network.
-func (u *usualNetworks) classifyTodaysNetworks(day uint16) (list []networkNovelty) {
+func (u *usualNetworks) classifyTodaysNetworks(day uint16) (novelties []networkNovelty) {
 	hasOlder := false
 	for _, use := range u {
 		switch {
-		case use.LastDay == 0:
+		case use.isFree():
 		case use.FirstDay < day:
 			hasOlder = true
 		default:
-			list = append(list, u.classify(use.Net, day))
+			novelties = append(novelties, u.classify(use.Net, day))
 		}
 	}
 
-	if !hasOlder && len(list) > 0 {
-		return list[1:]
+	if !hasOlder && len(novelties) > 0 {
+		return novelties[1:]
 	}
-	return list
+	return novelties
 }
 
-// expire removes the networks that were last used before the given day.
+// expire removes the networks that were last used before the given day. For the others, it forgets any earlier use.
 func (u *usualNetworks) expire(before uint16) {
 	for i := range u {
 		if u[i].LastDay < before {

@@ -8,18 +8,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// senderKinds lists the kinds of account that a name can refer to.
-var senderKinds = [...]maillog.SenderKind{maillog.ByLogin, maillog.ByAddress, maillog.ByProgram}
-
-// accountKeys returns the keys of all accounts that could have one of the given names.
-func (d *Detector) accountKeys(names []string) (list []uint64) {
-	for _, name := range names {
-		for _, kind := range senderKinds {
-			list = append(list, d.accountKey(kind, name))
-		}
-	}
-	return list
-}
+// This file holds the Detector's methods other than those that observe the log: queries, deletion and periodic expiry.
+// An account has an alarm while it appears to be compromised, because its anomaly score has exceeded a threshold.
+// Scores decay lazily, so each query first advances the account to the current time.
 
 // MailStats returns the sending statistics of an account, or nil if it has sent no mail. Each name is a login, an IP
 // address or a local user name.
@@ -38,8 +29,12 @@ func (d *Detector) MailStats(at time.Time, names ...string) *control.AccountMail
 
 func (s *sender) mailStats(now uint32) *control.AccountMail {
 	usual := s.baseline()
-	stats := &control.AccountMail{Usual: int(usual.PeakPerHour), Points: int(s.totalPoints()), Limit: alarmThresholdPoints}
-	if now/3600 == s.Hour {
+	stats := &control.AccountMail{
+		Usual:  int(usual.PeakPerHour),
+		Points: int(s.totalPoints()),
+		Limit:  alarmThresholdPoints,
+	}
+	if now/3600 == s.Hour { // otherwise the count is from an earlier hour
 		stats.Hour = int(s.RecipientsThisHour)
 	}
 
@@ -63,7 +58,7 @@ func (d *Detector) IsCompromised(at time.Time, names ...string) bool {
 
 // alarmedSender is like currentSender, but returns nil unless the sender has an active alarm.
 func (d *Detector) alarmedSender(key uint64, now uint32) *sender {
-	if s := d.currentSender(key, now); s != nil && s.AlarmedAt != 0 {
+	if s := d.currentSender(key, now); s != nil && s.hasAlarm() {
 		return s
 	}
 	return nil
@@ -92,7 +87,7 @@ func (d *Detector) Forget(names ...string) {
 
 // UpdatedAlarms returns the active alarms that have changed since the last call. An alarm that was raised before a
 // restart has an empty text.
-func (d *Detector) UpdatedAlarms(at time.Time) (list []Alarm) {
+func (d *Detector) UpdatedAlarms(at time.Time) (alarms []Alarm) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
@@ -102,10 +97,10 @@ func (d *Detector) UpdatedAlarms(at time.Time) (list []Alarm) {
 		}
 		if s := d.alarmedSender(key, uint32(at.Unix())); s != nil {
 			details.updated = false
-			list = append(list, details.buildAlarm(s))
+			alarms = append(alarms, details.buildAlarm(s))
 		}
 	}
-	return list
+	return alarms
 }
 
 // shardsPerTick is the number of shards that Tick sweeps, chosen to cover all of them in about a quarter of an hour.
@@ -123,6 +118,8 @@ func (d *Detector) Tick(at time.Time) {
 		s := &d.accounts.shards[d.accounts.nextShardToSweep]
 		d.accounts.nextShardToSweep = (d.accounts.nextShardToSweep + 1) % numShards
 
+		// Delete the accounts that were idle for the whole retention time. Other idle accounts are advanced here,
+		// because no event of their own expires their data.
 		for key, a := range s.accounts {
 			if now > a.lastSeen && now-a.lastSeen >= numPeriods*d.periodSeconds {
 				delete(s.accounts, key)
@@ -137,12 +134,25 @@ func (d *Detector) Tick(at time.Time) {
 
 // advanceIdleAccount advances an idle account to now and reports whether that changed it.
 func (d *Detector) advanceIdleAccount(a *account, now uint32) bool {
-	was := *a
+	before := *a
 	if a.sender != nil {
-		s := *a.sender
-		was.sender = &s
+		senderCopy := *a.sender
+		before.sender = &senderCopy
 	}
 	d.advanceAccount(a, now)
-	senderChanged := a.sender != nil && *a.sender != *was.sender
-	return senderChanged || a.networks != was.networks
+	senderChanged := a.sender != nil && *a.sender != *before.sender
+	return senderChanged || a.networks != before.networks
+}
+
+// senderKinds lists the kinds of account that a name can refer to.
+var senderKinds = [...]maillog.SenderKind{maillog.ByLogin, maillog.ByAddress, maillog.ByProgram}
+
+// accountKeys returns the keys of all accounts that could have one of the given names.
+func (d *Detector) accountKeys(names []string) (keys []uint64) {
+	for _, name := range names {
+		for _, kind := range senderKinds {
+			keys = append(keys, d.accountKey(kind, name))
+		}
+	}
+	return keys
 }

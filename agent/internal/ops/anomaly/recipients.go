@@ -2,15 +2,20 @@ package anomaly
 
 import "github.com/mxshield/mxshield/agent/internal/lib/sketch"
 
-// A recipientSet records the recipients of outgoing mail in one Bloom filter per period. About one new recipient in
-// twenty is mistaken for a known one. A recipient becomes known only on the next day. Otherwise, spam from one
-// compromised account would make the recipients look familiar when another account mails them on the same day.
+// A recipientSet holds the hashes of the known recipients, which are those that some local account has sent mail to.
+// Spam goes mostly to new recipients. About one new recipient in twenty is mistaken for a known one.
+//
+// The retention time is divided into periods, and each has its own Bloom filter. A Bloom filter cannot remove single
+// entries, so recipients expire when the whole filter of the oldest period is cleared.
+//
+// A recipient becomes known only on the next day. Otherwise, spam from one compromised account would make the
+// recipients look familiar when another account mails them on the same day.
 type recipientSet struct {
-	filters          [numPeriods]periodFilter
-	period           uint32 // number of the current period
-	day              uint16
-	todaysRecipients []uint32
-	changedChunks    map[chunk]struct{} // parts of the filters that changed since the last save
+	filters          [numPeriods]periodFilter // period n is at index n%numPeriods
+	period           uint32                   // number of the current period since the Unix epoch
+	day              uint16                   // current day since the Unix epoch
+	todaysRecipients []uint32                 // added to the filter when the day ends
+	changedChunks    map[chunk]struct{}       // parts of the filters that changed since the last save
 }
 
 // A periodFilter holds the recipients of one period in a layered Bloom filter. When a layer is full, another of twice
@@ -27,6 +32,7 @@ const (
 	maxRecipientsPerDay   = 1 << 21
 )
 
+// recipientFilterParams determines which bits a recipient sets. The filters are persisted, so it must not change.
 var recipientFilterParams = sketch.BloomParams{
 	FirstWords: firstFilterLayerWords,
 	MaxLayers:  maxFilterLayers,
@@ -49,8 +55,8 @@ func (r *recipientSet) isKnown(hash uint32) bool {
 
 // add records that mail was sent to a recipient on the given day. If that day is in the past, the recipient counts as
 // known immediately. That happens on the first start, when Tick may run while old logs are still being read.
-func (r *recipientSet) add(hash uint32, on uint16) {
-	if on < r.day {
+func (r *recipientSet) add(hash uint32, sentOn uint16) {
+	if sentOn < r.day {
 		r.markKnown(hash)
 		return
 	}
@@ -64,21 +70,23 @@ func (r *recipientSet) add(hash uint32, on uint16) {
 
 // markKnown adds a recipient to the current period's filter.
 func (r *recipientSet) markKnown(hash uint32) {
-	i := r.period % numPeriods
-	r.filters[i].period = r.period
-	if layer, word, ok := r.filters[i].Add(&recipientFilterParams, hash); ok {
-		r.markChanged(chunk{int(i), layer, word / wordsPerChunk})
+	slot := r.period % numPeriods
+	r.filters[slot].period = r.period
+	if layer, word, ok := r.filters[slot].Add(&recipientFilterParams, hash); ok {
+		r.markChanged(chunk{int(slot), layer, word / wordsPerChunk})
 	}
 }
 
-// advance starts a new day if necessary and clears expired periods. span is the length of a period in seconds.
-func (r *recipientSet) advance(now, span uint32) {
+// advance does nothing until a new day has begun. It then makes the previous day's recipients known, and clears the
+// filters of expired periods.
+func (r *recipientSet) advance(now, periodSeconds uint32) {
 	today := uint16(now / day)
-	period := now / span
+	period := now / periodSeconds
 	if today <= r.day {
 		return
 	}
 
+	// Move the day's recipients to the filter. The next save deletes the chunks in which they were stored.
 	for i := 0; i < len(r.todaysRecipients); i += hashesPerChunk {
 		r.markChanged(todayChunk(i / hashesPerChunk))
 	}
@@ -91,18 +99,22 @@ func (r *recipientSet) advance(now, span uint32) {
 	if period <= r.period {
 		return
 	}
-	for p := max(r.period+1, period-min(period, numPeriods-1)); p <= period; p++ {
+
+	// Each period that has begun reuses the slot of an expired one.
+	oldestRetained := period - min(period, numPeriods-1)
+	for p := max(r.period+1, oldestRetained); p <= period; p++ {
 		r.clearPeriod(int(p % numPeriods))
 	}
 	r.period = period
 }
 
-// clearPeriod empties the filter in slot i.
-func (r *recipientSet) clearPeriod(i int) {
-	for layer := range r.filters[i].Layers {
-		for n := range 1 << layer {
-			r.markChanged(chunk{i, layer, n})
+// clearPeriod empties a filter, and marks its chunks as changed, so that the next save deletes them. Layer n has 2^n
+// chunks.
+func (r *recipientSet) clearPeriod(slot int) {
+	for layer := range r.filters[slot].Layers {
+		for index := range 1 << layer {
+			r.markChanged(chunk{slot, layer, index})
 		}
 	}
-	r.filters[i] = periodFilter{}
+	r.filters[slot] = periodFilter{}
 }

@@ -5,7 +5,12 @@ import (
 	"math/bits"
 )
 
-// Each filter is stored in chunks of 4 kB, so that only changed chunks are written:
+// This file saves and restores a recipientSet, the recipients that local accounts have sent mail to. The set consists
+// of a list of today's recipients and one Bloom filter for each period of the retention time. A filter grows by adding
+// layers, each twice as large as the one before, and may reach several megabytes.
+//
+// The set is therefore stored in chunks of 4 kB, and only changed chunks are written. Layer n has 2^n chunks. Their
+// keys in the state file and their contents are:
 //
 //	habits/to/SLOT/LAYER/CHUNK  period number (4 bytes), then the filter words
 //	habits/to/today/CHUNK       day number (4 bytes), then the day's recipient hashes
@@ -20,10 +25,12 @@ const (
 // position in the layer. For today's list of recipients, slot is todaySlot.
 type chunk struct{ slot, layer, index int }
 
+// todaySlot follows the slots of the filters.
 const todaySlot = numPeriods
 
 func todayChunk(index int) chunk { return chunk{slot: todaySlot, index: index} }
 
+// name returns the key of the chunk in the state file.
 func (c chunk) name() string {
 	if c.slot == todaySlot {
 		return fmt.Sprintf("habits/to/today/%03x", c.index)
@@ -41,10 +48,10 @@ func (r *recipientSet) markChanged(c chunk) {
 
 // save calls put for up to maxChunksPerSave changed chunks. If the all parameter is true, it saves every changed chunk.
 func (r *recipientSet) save(put func(name string, val []byte), all bool) {
-	n := 0
+	count := 0
 	for c := range r.changedChunks {
-		n++
-		if n > maxChunksPerSave && !all {
+		count++
+		if count > maxChunksPerSave && !all {
 			return
 		}
 		delete(r.changedChunks, c)
@@ -75,23 +82,32 @@ func (f *periodFilter) words(c chunk) []uint64 {
 	return f.Layers[c.layer][c.index*wordsPerChunk:][:wordsPerChunk]
 }
 
-// restore loads the chunks that save wrote, skips expired ones, and reports whether all were valid. It resumes at the
-// saved day instead of today, because the next log lines may be old: on its first start, the agent reads the last two
-// weeks of logs.
-func (r *recipientSet) restore(saved func(name string) []byte, now, span uint32) (valid bool) {
+// restore loads the chunks that save wrote, skips expired ones, and reports whether none was damaged. saved returns a
+// chunk by its name, or nil.
+//
+// The set resumes at the saved day instead of today, because the next log lines may be old: on its first start, the
+// agent reads the last two weeks of logs.
+func (r *recipientSet) restore(saved func(name string) []byte, now, periodSeconds uint32) (valid bool) {
 	valid = true
-	for i := range r.filters {
+
+	// Load the filters.
+	for slot := range r.filters {
 		for layer := range maxFilterLayers {
-			for n := range 1 << layer {
-				c := chunk{i, layer, n}
-				if data := saved(c.name()); data != nil && !r.loadChunk(c, data, now/span) {
-					r.markChanged(c) // the next save deletes the chunk
-					valid = valid && len(data) == filterChunkSize
+			for index := range 1 << layer {
+				c := chunk{slot, layer, index}
+				data := saved(c.name())
+				if data == nil || r.loadChunk(c, data, now/periodSeconds) {
+					continue
 				}
+
+				// The chunk has expired or, if its size is wrong, is damaged. The next save deletes it.
+				r.markChanged(c)
+				valid = valid && len(data) == filterChunkSize
 			}
 		}
 	}
 
+	// Load the recipients of the day on which the set was saved.
 	for n := range maxRecipientsPerDay / hashesPerChunk {
 		c := todayChunk(n)
 		data := saved(c.name())
@@ -99,35 +115,35 @@ func (r *recipientSet) restore(saved func(name string) []byte, now, span uint32)
 			continue
 		}
 
-		list := make([]uint32, max(len(data)-chunkHeaderSize, 0)/4)
-		if len(data) < chunkHeaderSize || !decodeAll(data[chunkHeaderSize:], list) {
+		hashes := make([]uint32, max(len(data)-chunkHeaderSize, 0)/4) // a hash takes 4 bytes
+		if len(data) < chunkHeaderSize || !decodeAll(data[chunkHeaderSize:], hashes) {
 			valid = false
 			r.markChanged(c)
 			continue
 		}
 
 		savedDay := min(byteOrder.Uint32(data), now/day)
-		r.advance(savedDay*day, span)
+		r.advance(savedDay*day, periodSeconds)
 		if savedDay < uint32(r.day) { // the agent exited before deleting this chunk of an earlier day
 			r.markChanged(c)
-			for _, hash := range list {
+			for _, hash := range hashes {
 				r.markKnown(hash)
 			}
 			continue
 		}
-		r.todaysRecipients = append(r.todaysRecipients, list...)
+		r.todaysRecipients = append(r.todaysRecipients, hashes...)
 	}
 	return valid
 }
 
-// loadChunk loads a chunk and returns false if it is expired or damaged. The present parameter is the number of the
-// current period.
-func (r *recipientSet) loadChunk(c chunk, data []byte, present uint32) bool {
+// loadChunk copies a chunk into its filter, adding layers as needed. It returns false if the chunk is expired or
+// damaged.
+func (r *recipientSet) loadChunk(c chunk, data []byte, currentPeriod uint32) bool {
 	if len(data) != filterChunkSize {
 		return false
 	}
 	period := byteOrder.Uint32(data)
-	if period > present || present-period >= numPeriods || period%numPeriods != uint32(c.slot) {
+	if period > currentPeriod || currentPeriod-period >= numPeriods || period%numPeriods != uint32(c.slot) {
 		return false
 	}
 
@@ -144,6 +160,8 @@ func (r *recipientSet) loadChunk(c chunk, data []byte, present uint32) bool {
 		return false
 	}
 
+	// The filter needs the number of recipients in its last layer to know when that is full. The number is not stored,
+	// so estimate it.
 	if c.layer == len(filter.Layers)-1 {
 		for _, word := range words {
 			filter.Keys += bits.OnesCount64(word) / 4 // each recipient sets four bits

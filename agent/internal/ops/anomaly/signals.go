@@ -23,8 +23,12 @@ const (
 //
 //	(rate for a compromised account) / (rate in the account's own baseline)
 //
-// The logarithm of this ratio is the evidence in bits. An alarm requires alarmThresholdPoints from all signals
-// together.
+// The logarithm of this ratio is the evidence in bits. The baseline is the account's behaviour on earlier days. An
+// alarm requires alarmThresholdPoints from all signals together.
+//
+// For example, suppose that 3% of an account's mail to new recipients usually fails, against 20% of spam. Each failure
+// is then log2(0.2/0.03) = 2.7 bits of evidence and adds 14 points. Each success is log2(0.8/0.97) = -0.28 bits and
+// takes 1.4 points away.
 var signalModel = [numSignals]struct {
 	name            string  // value of "sign" in JSON, which must not change
 	compromisedRate float64 // probability of the signal for a compromised account
@@ -116,13 +120,15 @@ const (
 	ignoredAlarmTimeout = 7 * day
 )
 
-// points returns the score for one observation of the signal. The own parameter is the rate of the signal in the
-// account's baseline.
-func (s signal) points(present bool, own float64) float64 {
+// points returns the score for one observation of the signal, which is negative or zero if the signal is absent.
+// usualRate is the rate of the signal in the account's baseline.
+func (s signal) points(present bool, usualRate float64) float64 {
 	model := &signalModel[s]
-	own = min(max(own, model.minRate), model.compromisedRate) // behaviour that is normal for the account scores no points
+
+	// If the account's usual rate is as high as that of a compromised one, the ratio is 1 and scores no points.
+	usualRate = min(max(usualRate, model.minRate), model.compromisedRate)
 	if present {
-		return model.pointsPerBit * math.Log2(model.compromisedRate/own)
+		return model.pointsPerBit * math.Log2(model.compromisedRate/usualRate)
 	}
-	return model.pointsPerBit * math.Log2((1-model.compromisedRate)/(1-own))
+	return model.pointsPerBit * math.Log2((1-model.compromisedRate)/(1-usualRate))
 }

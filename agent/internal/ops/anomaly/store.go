@@ -11,7 +11,9 @@ import (
 	"time"
 )
 
-// A Detector is stored in little-endian byte order under these keys:
+// This file saves a Detector in the agent's state file, a key-value store, and restores it. The accounts are divided
+// into shards, and each shard is one record, so that a change rewrites only a few accounts. The records use
+// little-endian byte order and have these keys:
 //
 //	habits/NNN     version (2), then a storedAccount for each account of a shard, followed by its sender
 //	               and mail clients if it sends mail; version 1 had no mail clients
@@ -41,29 +43,30 @@ type storedAccount struct {
 func shardKey(n int) string { return fmt.Sprintf("habits/%03x", n) }
 
 // Save passes changed records to put, in the format that Restore loads. A nil val means that the record is to be
-// deleted. Each call saves only some of the changes, unless ForceSave was called.
+// deleted. Each call saves only some of the changes, unless ForceSave was called. It continues with the shard at which
+// the previous call stopped, so that all shards get their turn.
 func (d *Detector) Save(put func(name string, val []byte)) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
-	saved := 0
+	savedShards := 0
 	first := d.accounts.nextShardToSave
 	for i := range numShards {
-		n := (first + i) % numShards
-		s := &d.accounts.shards[n]
-		isDue := saved < maxShardsPerSave || s.mustSaveNow || d.forceSave
+		index := (first + i) % numShards
+		s := &d.accounts.shards[index]
+		isDue := savedShards < maxShardsPerSave || s.mustSaveNow || d.forceSave
 		if !s.dirty || !isDue {
 			continue
 		}
 
 		s.dirty = false
 		s.mustSaveNow = false
-		put(shardKey(n), s.encode())
-		d.accounts.nextShardToSave = n + 1
-		saved++
+		put(shardKey(index), s.encode())
+		d.accounts.nextShardToSave = index + 1
+		savedShards++
 	}
 
-	if saved > 0 {
+	if savedShards > 0 {
 		put(siteKey, appendBinary([]byte{siteVersion}, &d.siteBaseline))
 	}
 	d.recipients.save(put, d.forceSave)
@@ -76,14 +79,36 @@ func (d *Detector) ForceSave() {
 	d.forceSave = true
 }
 
-func appendBinary(to []byte, v any) []byte {
-	to, err := binary.Append(to, byteOrder, v)
-	if err != nil {
-		panic(err) // only a type without a fixed size causes an error
+// Restore loads the records that Save wrote. The saved callback returns a record by name, or nil if there is none. If a
+// record is damaged, Restore loads the others and returns an error.
+func (d *Detector) Restore(saved func(name string) []byte, at time.Time) (err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+
+	for n := range numShards {
+		if !d.accounts.shards[n].restore(saved(shardKey(n))) {
+			err = errCorruptState
+		}
 	}
-	return to
+
+	if data := saved(siteKey); data != nil {
+		site := newSiteBaseline()
+		fields, hasKnownVersion := bytes.CutPrefix(data, []byte{siteVersion})
+		if hasKnownVersion && decodeAll(fields, &site) && site.isValid() {
+			d.siteBaseline = site
+		} else {
+			err = errCorruptState
+			d.accounts.shards[0].dirty = true // saving any shard also saves the site baseline
+		}
+	}
+
+	if !d.recipients.restore(saved, uint32(at.Unix()), d.periodSeconds) {
+		err = errCorruptState
+	}
+	return err
 }
 
+// encode returns the record of the shard, or nil if the shard is empty.
 func (s *shard) encode() []byte {
 	if len(s.accounts) == 0 {
 		return nil
@@ -107,10 +132,15 @@ func (s *shard) encode() []byte {
 	return data
 }
 
-// decodeAll decodes data into v, and reports whether v has exactly the size of data.
-func decodeAll(data []byte, v any) bool {
-	n, err := binary.Decode(data, byteOrder, v)
-	return err == nil && n == len(data)
+// restore loads the output of encode, which may be nil, and reports whether it was valid. A damaged shard is emptied
+// and overwritten by the next Save, so that the error is not reported again on every start.
+func (s *shard) restore(data []byte) bool {
+	if data == nil || s.decode(data) {
+		return true
+	}
+	s.accounts = nil
+	s.dirty = true
+	return false
 }
 
 // decode replaces the accounts of the shard by those in the output of encode, and reports whether that was valid.
@@ -143,17 +173,6 @@ func (s *shard) decode(data []byte) bool {
 	return true
 }
 
-// restore loads the output of encode and reports whether it was valid. A damaged shard is emptied and overwritten by
-// the next Save, so that the error is not reported again on every start.
-func (s *shard) restore(b []byte) bool {
-	if b == nil || s.decode(b) {
-		return true
-	}
-	s.accounts = nil
-	s.dirty = true
-	return false
-}
-
 // isValid reports whether all scores of a restored sender are finite.
 func (s *sender) isValid() bool {
 	return !slices.ContainsFunc(s.Points[:], func(p float32) bool {
@@ -161,30 +180,16 @@ func (s *sender) isValid() bool {
 	})
 }
 
-// Restore loads the records that Save wrote. The saved callback returns a record by name, or nil if there is none. If a
-// record is damaged, Restore loads the others and returns an error.
-func (d *Detector) Restore(saved func(name string) []byte, at time.Time) (err error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-
-	for n := range numShards {
-		if !d.accounts.shards[n].restore(saved(shardKey(n))) {
-			err = errCorruptState
-		}
+func appendBinary(to []byte, v any) []byte {
+	to, err := binary.Append(to, byteOrder, v)
+	if err != nil {
+		panic(err) // only a type without a fixed size causes an error
 	}
+	return to
+}
 
-	if v := saved(siteKey); v != nil {
-		s := newSiteBaseline()
-		if len(v) > 0 && v[0] == siteVersion && decodeAll(v[1:], &s) && s.isValid() {
-			d.siteBaseline = s
-		} else {
-			err = errCorruptState
-			d.accounts.shards[0].dirty = true // saving any shard also saves the site baseline
-		}
-	}
-
-	if !d.recipients.restore(saved, uint32(at.Unix()), d.periodSeconds) {
-		err = errCorruptState
-	}
-	return err
+// decodeAll decodes data into v, and reports whether v has exactly the size of data.
+func decodeAll(data []byte, v any) bool {
+	n, err := binary.Decode(data, byteOrder, v)
+	return err == nil && n == len(data)
 }

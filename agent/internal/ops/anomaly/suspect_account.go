@@ -10,8 +10,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// A suspect collects the details for an alarm about an account with an elevated score. Collection starts early, because
-// an alarm must list the messages that preceded it.
+// A suspect collects the details for an alarm, the report that an account appears to be compromised. The anomaly score
+// alone does not tell the operator what happened, or which queued messages to delete. An alarm must also cover the
+// messages that led up to it, so collection starts as soon as the score is slightly elevated. Suspects are not saved.
 type suspect struct {
 	kind       maillog.SenderKind
 	name       string
@@ -54,23 +55,24 @@ type Alarm struct {
 	QueueIDs []string // MTA queue IDs of the messages, oldest first
 }
 
-// suspectFor returns the record in which details for a possible alarm about a sender are collected. The record is
-// retained only if the sender has an alarm or a score of at least minSuspectPoints.
-func (d *Detector) suspectFor(key uint64, s *sender, o *maillog.Outgoing, name string) *suspect {
+// suspectFor returns the record in which details for a possible alarm about a sender are collected. If the sender has
+// no alarm and fewer than minSuspectPoints, it deletes any record and returns a blank one that is not retained.
+func (d *Detector) suspectFor(key uint64, s *sender, out *maillog.Outgoing, name string) *suspect {
 	sus := d.suspects[key]
-	if s.AlarmedAt == 0 && s.totalPoints() < minSuspectPoints {
+	if !s.hasAlarm() && s.totalPoints() < minSuspectPoints {
 		delete(d.suspects, key)
 		return &suspect{}
 	}
-	if sus != nil && (s.AlarmedAt != 0 || o.Time.Sub(sus.lastActive) < suspectIdleTimeout) {
-		sus.lastActive = o.Time
+	if sus != nil && (s.hasAlarm() || out.Time.Sub(sus.lastActive) < suspectIdleTimeout) {
+		sus.lastActive = out.Time
 		return sus
 	}
 
+	// Start a new record. If the account has an alarm already, the record that led to it was lost.
 	if len(d.suspects) >= maxSuspects {
 		d.evictSuspect()
 	}
-	sus = &suspect{kind: o.SenderKind, name: name, lastActive: o.Time, predatesRestart: s.AlarmedAt != 0}
+	sus = &suspect{kind: out.SenderKind, name: name, lastActive: out.Time, predatesRestart: s.hasAlarm()}
 	d.suspects[key] = sus
 	return sus
 }
@@ -78,44 +80,47 @@ func (d *Detector) suspectFor(key uint64, s *sender, o *maillog.Outgoing, name s
 // evictSuspect makes room by removing the record of one account that has no alarm. If every account has an alarm, it
 // removes all records.
 func (d *Detector) evictSuspect() {
-	for k := range d.suspects {
-		if a := d.accounts.find(k); a == nil || a.sender == nil || a.sender.AlarmedAt == 0 {
-			delete(d.suspects, k)
+	for key := range d.suspects {
+		if a := d.accounts.find(key); a == nil || a.sender == nil || !a.sender.hasAlarm() {
+			delete(d.suspects, key)
 			return
 		}
 	}
 	clear(d.suspects)
 }
 
-// record adds a delivery result to the suspect's details.
-func (sus *suspect) record(o *maillog.Outgoing, s *sender, first, isNew bool) {
+// record adds a delivery result to the suspect's details. isFirstResult is false if the recipient was counted at an
+// earlier attempt. isNewRecipient is true if no local account has mailed the recipient before today.
+func (sus *suspect) record(out *maillog.Outgoing, s *sender, isFirstResult, isNewRecipient bool) {
 	sus.updated = true
-	if first {
+	if isFirstResult {
 		sus.recipientCount++
-		if s.AlarmedAt != 0 && len(sus.alarmRecipients) < maxQueueIDs {
-			sus.alarmRecipients = append(sus.alarmRecipients, recipientHash(o))
+		if s.hasAlarm() && len(sus.alarmRecipients) < maxQueueIDs {
+			sus.alarmRecipients = append(sus.alarmRecipients, recipientHash(out))
 		}
-		sus.countPath(string(o.Path))
-		if isNew {
+		sus.countPath(string(out.Path))
+		if isNewRecipient {
 			sus.newRecipients++
 		}
 	}
 
-	if o.Result != maillog.Deferred && o.Result != maillog.HostRejected {
+	if out.Result != maillog.Deferred && out.Result != maillog.HostRejected {
 		sus.finalResultCount++
 	}
-	if isDeliveryFailure(o) {
+	if isDeliveryFailure(out) {
 		sus.failures++
 	}
 
-	sus.newNetworks = max(sus.newNetworks, int(s.Today.Rates[sigNewProvider].Hits+s.Today.Rates[sigNewNetwork].Hits))
+	newNetworksToday := s.Today.Rates[sigNewProvider].Hits + s.Today.Rates[sigNewNetwork].Hits
+	sus.newNetworks = max(sus.newNetworks, int(newNetworksToday))
 	sus.peakPerHour = max(sus.peakPerHour, s.RecipientsThisHour)
 	usual := s.baseline()
 	sus.baselinePeak = usual.PeakPerHour
 	sus.sentAtUnusualHour = s.Points[sigUnusualHour] > 0
 
-	if isNew {
-		sus.addQueueID(string(o.QueueID), s.AlarmedAt != 0 && o.Result == maillog.Deferred)
+	if isNewRecipient {
+		isQueued := s.hasAlarm() && out.Result == maillog.Deferred
+		sus.addQueueID(string(out.QueueID), isQueued)
 	}
 }
 
@@ -147,13 +152,14 @@ func (sus *suspect) addQueueID(id string, isQueued bool) {
 }
 
 // recordDeferred records that a message is still queued, if its account has an active alarm.
-func (d *Detector) recordDeferred(key uint64, o *maillog.Outgoing) {
+func (d *Detector) recordDeferred(key uint64, out *maillog.Outgoing) {
 	sus := d.suspects[key]
-	if sus == nil || d.alarmedSender(key, uint32(o.Time.Unix())) == nil {
+	if sus == nil || d.alarmedSender(key, uint32(out.Time.Unix())) == nil {
 		return
 	}
-	if !d.recipients.isKnown(recipientHash(o)) {
-		sus.addQueueID(string(o.QueueID), true)
+	if !d.recipients.isKnown(recipientHash(out)) {
+		const isQueued = true
+		sus.addQueueID(string(out.QueueID), isQueued)
 		sus.updated = true
 	}
 }
@@ -180,30 +186,32 @@ func (sus *suspect) dominantProgramPath() string {
 	return ""
 }
 
-// describe summarizes how the account's behaviour differs from its baseline.
+// describe summarizes how the account's behaviour differs from its baseline, or returns "" if the details are lost. For
+// example:
+//
+//	240 recipients in one hour, usually at most 12; 97% new recipients; 21% bounced or rejected; sent at an unusual hour
 func (sus *suspect) describe(s *sender) string {
 	if sus.predatesRestart {
 		return ""
 	}
 
-	list := []string{hint.Count(int(sus.peakPerHour), "recipient", "recipients") + " in one hour"}
+	comparison := ", with no sending history"
 	if sus.baselinePeak > 0 {
-		list[0] += fmt.Sprintf(", usually at most %d", sus.baselinePeak)
-	} else {
-		list[0] += ", with no sending history"
+		comparison = fmt.Sprintf(", usually at most %d", sus.baselinePeak)
 	}
+	findings := []string{hint.Count(sus.peakPerHour, "recipient", "recipients") + " in one hour" + comparison}
 
 	if s.Points[sigNewRecipient] > 0 && sus.recipientCount > 0 {
-		list = append(list, fmt.Sprintf("%d%% new recipients", 100*sus.newRecipients/sus.recipientCount))
+		findings = append(findings, fmt.Sprintf("%d%% new recipients", 100*sus.newRecipients/sus.recipientCount))
 	}
 	if sus.failures > 0 { // each failure is also a final result
-		list = append(list, fmt.Sprintf("%d%% bounced or rejected", 100*sus.failures/sus.finalResultCount))
+		findings = append(findings, fmt.Sprintf("%d%% bounced or rejected", 100*sus.failures/sus.finalResultCount))
 	}
 	if sus.newNetworks > 0 {
-		list = append(list, "logins from "+hint.Count(sus.newNetworks, "new network", "new networks"))
+		findings = append(findings, "logins from "+hint.Count(sus.newNetworks, "new network", "new networks"))
 	}
 	if sus.sentAtUnusualHour {
-		list = append(list, "sent at an unusual hour")
+		findings = append(findings, "sent at an unusual hour")
 	}
-	return strings.Join(list, "; ")
+	return strings.Join(findings, "; ")
 }
