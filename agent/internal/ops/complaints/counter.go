@@ -12,14 +12,20 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 )
 
-// A Counter records for one day which users (reporters) complained about spam from which sources. A reporter is
-// identified only by a hash of its name. A Counter is safe for concurrent use.
+// A Counter records for one day which users (reporters) complained about spam from which sources. A source is the IP
+// address of a client, or its IPv6 network. A reporter is identified only by a hash of its name.
+//
+// A user who marks everything as spam must not get many sources blocked. Each user therefore counts once per source,
+// and has less weight with each further source: the first three complaints of a day weigh 1, the fourth 3/4, and the
+// tenth 3/10.
+//
+// A Counter is safe for concurrent use.
 type Counter struct {
 	mu         sync.Mutex
-	sources    map[netip.Prefix][]complaintRecord
+	sources    map[netip.Prefix][]complaintRecord // oldest complaint first
 	reporters  map[uint64]reporterActivity
-	entryCount int
-	changed    bool
+	entryCount int  // number of complaints about all sources
+	changed    bool // sources has changed since the last Save
 }
 
 // A complaintRecord is one user's spam complaint about a source.
@@ -47,7 +53,8 @@ const (
 	maxFullWeightComplaints = 3   // complaints per user and day that count fully; further ones count less
 	maxComplaintsPerDay     = 100 // maximum number of sources that one user can complain about in a day
 	maxReportersPerSource   = 200
-	maxEntries              = 50_000
+	maxEntries              = 50_000 // complaints about all sources
+	entriesAfterEviction    = maxEntries * 9 / 10
 )
 
 // NewCounter returns an empty Counter.
@@ -63,8 +70,8 @@ func (c *Counter) Check(source netip.Prefix, reporter uint64, now time.Time) *Re
 }
 
 func (c *Counter) checkLocked(source netip.Prefix, reporter uint64, now time.Time) *RejectError {
-	for _, e := range c.sources[source] {
-		if e.Reporter == reporter && isRecent(e.At, now) {
+	for _, complaint := range c.sources[source] {
+		if complaint.Reporter == reporter && isRecent(complaint.At, now) {
 			return rejectf(CauseDuplicate, "", "this user already complained about %s in the last 24 hours", source)
 		}
 	}
@@ -79,6 +86,8 @@ func (c *Counter) checkLocked(source netip.Prefix, reporter uint64, now time.Tim
 // and are not considered recent.
 func isRecent(at, now time.Time) bool { return now.Sub(at) < day && at.Sub(now) < day }
 
+// recentActivity returns the activity of a reporter in its current 24-hour window, which starts now if the last one has
+// ended.
 func (c *Counter) recentActivity(reporter uint64, now time.Time) reporterActivity {
 	if a := c.reporters[reporter]; isRecent(a.windowStart, now) {
 		return a
@@ -86,7 +95,8 @@ func (c *Counter) recentActivity(reporter uint64, now time.Time) reporterActivit
 	return reporterActivity{windowStart: now}
 }
 
-// Add records a complaint and returns the source's new total.
+// Add records a complaint and returns the source's new totals. If Check would reject the complaint, Add returns the
+// reason with the unchanged totals.
 func (c *Counter) Add(source netip.Prefix, reporter uint64, now time.Time) (Totals, *RejectError) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -117,13 +127,13 @@ func (c *Counter) Add(source netip.Prefix, reporter uint64, now time.Time) (Tota
 func (c *Counter) Withdraw(source netip.Prefix, reporter uint64, now time.Time) (Totals, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	was := c.entryCount
-	c.deleteFunc(source, func(e complaintRecord) bool { return e.Reporter == reporter })
-	return c.totalsLocked(source, now), c.entryCount < was
+	countBefore := c.entryCount
+	c.deleteFunc(source, func(complaint complaintRecord) bool { return complaint.Reporter == reporter })
+	return c.totalsLocked(source, now), c.entryCount < countBefore
 }
 
 // Forget removes all complaints about sources inside the given prefixes. It is called on an unblock.
-func (c *Counter) Forget(list []netip.Prefix) {
+func (c *Counter) Forget(prefixes []netip.Prefix) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.sources) == 0 {
@@ -131,7 +141,7 @@ func (c *Counter) Forget(list []netip.Prefix) {
 	}
 
 	var unblocked netkey.PrefixSet
-	for _, p := range list {
+	for _, p := range prefixes {
 		unblocked.Add(p)
 	}
 	for source := range c.sources {
@@ -149,11 +159,11 @@ func (c *Counter) Totals(source netip.Prefix, now time.Time) Totals {
 }
 
 func (c *Counter) totalsLocked(source netip.Prefix, now time.Time) (totals Totals) {
-	for _, e := range c.sources[source] {
-		if isRecent(e.At, now) {
+	for _, complaint := range c.sources[source] {
+		if isRecent(complaint.At, now) {
 			totals.Reporters++
-			totals.Weight += e.Weight
-			totals.LastComplaintAt = e.At
+			totals.Weight += complaint.Weight
+			totals.LastComplaintAt = complaint.At
 		}
 	}
 	return totals
@@ -182,7 +192,7 @@ func (c *Counter) Expire(now time.Time) {
 
 func (c *Counter) expireLocked(now time.Time) {
 	for source := range c.sources {
-		c.deleteFunc(source, func(e complaintRecord) bool { return !isRecent(e.At, now) })
+		c.deleteFunc(source, func(complaint complaintRecord) bool { return !isRecent(complaint.At, now) })
 	}
 	maps.DeleteFunc(c.reporters, func(_ uint64, a reporterActivity) bool { return !isRecent(a.windowStart, now) })
 }
@@ -193,16 +203,16 @@ func (c *Counter) deleteSource(source netip.Prefix) {
 
 // deleteFunc removes those complaints about a source for which del returns true.
 func (c *Counter) deleteFunc(source netip.Prefix, del func(complaintRecord) bool) {
-	list := c.sources[source]
-	left := slices.DeleteFunc(list, del)
-	if len(left) == len(list) {
+	before := c.sources[source]
+	remaining := slices.DeleteFunc(before, del)
+	if len(remaining) == len(before) {
 		return
 	}
 
-	c.entryCount += len(left) - len(list)
+	c.entryCount -= len(before) - len(remaining)
 	c.changed = true
-	c.sources[source] = left
-	if len(left) == 0 {
+	c.sources[source] = remaining
+	if len(remaining) == 0 {
 		delete(c.sources, source)
 	}
 }
@@ -216,7 +226,7 @@ func (c *Counter) evict(now time.Time) {
 	}
 
 	for source, list := range c.sources {
-		if c.entryCount < maxEntries*9/10 {
+		if c.entryCount < entriesAfterEviction {
 			return
 		}
 		if len(list) == 1 {
@@ -225,7 +235,7 @@ func (c *Counter) evict(now time.Time) {
 	}
 
 	for source := range c.sources {
-		if c.entryCount < maxEntries*9/10 {
+		if c.entryCount < entriesAfterEviction {
 			return
 		}
 		c.deleteSource(source)
@@ -240,31 +250,32 @@ func (c *Counter) Save() ([]byte, bool) {
 		return nil, false
 	}
 
-	text, err := json.Marshal(c.sources)
+	data, err := json.Marshal(c.sources)
 	c.changed = err != nil
-	return text, err == nil
+	return data, err == nil
 }
 
 // Load fills an empty Counter from the output of Save.
-func (c *Counter) Load(text []byte, now time.Time) error {
+func (c *Counter) Load(data []byte, now time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
 	sources := map[netip.Prefix][]complaintRecord{}
-	if err := json.Unmarshal(text, &sources); err != nil {
+	if err := json.Unmarshal(data, &sources); err != nil {
 		return fmt.Errorf("cannot decode saved complaints: %w", err)
 	}
 
+	// The activity of the reporters is not saved, so derive it from their complaints.
 	c.sources = sources
 	for _, list := range sources {
 		c.entryCount += len(list)
-		for _, e := range list {
-			activity := c.recentActivity(e.Reporter, now)
-			if e.At.Before(activity.windowStart) {
-				activity.windowStart = e.At
+		for _, complaint := range list {
+			activity := c.recentActivity(complaint.Reporter, now)
+			if complaint.At.Before(activity.windowStart) {
+				activity.windowStart = complaint.At
 			}
 			activity.sourceCount++
-			c.reporters[e.Reporter] = activity
+			c.reporters[complaint.Reporter] = activity
 		}
 	}
 	c.expireLocked(now)

@@ -31,8 +31,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// An Inbox receives users' complaints and counts those whose message appears in the mail log. Searching the log is
-// slow, so queued complaints are verified in batches.
+// An Inbox receives users' complaints about spam, and passes those that it can verify to the engine that scores and
+// blocks clients. A complaint is usually the spam itself, for example a message that a user has moved to Junk.
+//
+// Headers can be forged, so a complaint counts only if the mail log shows that the client really delivered the message.
+// Searching the log is slow. Complain therefore only parses and queues a complaint, and Run verifies the queue in
+// batches.
+//
+// The Inbox also accepts feedback loop reports, in which another provider complains about mail from this host. Such a
+// report blocks no client, but opens an incident about the local account that sent the mail.
 type Inbox struct {
 	opts   InboxOptions
 	wakeup wake.Signal
@@ -46,10 +53,10 @@ type Inbox struct {
 // A pendingComplaint is a complaint that awaits verification against the log.
 type pendingComplaint struct {
 	*Complaint
-	query     logsearch.Message
-	reporter  uint64
-	withdrawn bool          // the user has retracted the complaint; guarded by Inbox.mu
-	done      chan struct{} // closed when response and err are set
+	query     logsearch.Message // finds the message in the log
+	reporter  uint64            // identifies the complaining user; see reporterID
+	withdrawn bool              // the user has retracted the complaint; guarded by Inbox.mu
+	done      chan struct{}     // closed when response and err are set
 	response  control.ComplaintResult
 	err       error
 }
@@ -87,7 +94,8 @@ type InboxOptions struct {
 	Logs func() []stream.Input
 	// UserName resolves the logged name or UID of a local user whose programs send mail.
 	UserName func(logged string) string
-	Submit   func(engine.Input)
+	// Submit passes the current totals of a client to the engine.
+	Submit func(engine.Input)
 }
 
 // NewInbox returns an Inbox and restores the complaints from the state file.
@@ -96,47 +104,50 @@ func NewInbox(o InboxOptions) *Inbox {
 	in.stats.Refused = map[string]uint64{}
 	now := in.trustedNow()
 
-	if b := o.State.TakePersistedValue(complaintsKey); b != nil {
-		if err := o.Counter.Load(b, now); err != nil {
+	if saved := o.State.TakePersistedValue(complaintsKey); saved != nil {
+		if err := o.Counter.Load(saved, now); err != nil {
 			o.Log.Warn("cannot restore spam complaints from the state file; discarding them", "error", err)
 		}
 	}
-	if b := o.State.TakePersistedValue(userEstimatorKey); b != nil {
-		if err := o.UserEstimator.Load(b); err != nil {
+	if saved := o.State.TakePersistedValue(userEstimatorKey); saved != nil {
+		if err := o.UserEstimator.Load(saved); err != nil {
 			o.Log.Warn("cannot restore the count of active users from the state file; starting a new count",
 				"error", err)
 		}
 	}
 
+	// Tell the engine about the restored complaints.
 	for _, source := range o.Counter.Sources() {
-		sum := o.Counter.Totals(source, now)
-		o.Submit(in.input(source.Addr(), &sum, sum.LastComplaintAt))
+		totals := o.Counter.Totals(source, now)
+		o.Submit(in.engineInput(source.Addr(), &totals, totals.LastComplaintAt))
 	}
 	return in
 }
 
-// trustedNow returns the time by which complaints are dated and aged.
+// trustedNow returns the time by which complaints are dated and aged. It differs from the system clock only while that
+// appears to be wrong.
 func (in *Inbox) trustedNow() time.Time { return in.opts.Table.TrustedNow(time.Now()) }
 
-// Complain serves `mxshieldctl complain`, which submits a spam complaint.
-func (in *Inbox) Complain(ctx context.Context, caller string, r control.Complaint) (control.ComplaintResult, error) {
-	response, err := in.submit(ctx, caller, r)
+// Complain serves `mxshieldctl complain`, which submits a spam complaint. caller stands in for the complaining user if
+// the request names none.
+func (in *Inbox) Complain(ctx context.Context, caller string, req control.Complaint) (control.ComplaintResult, error) {
+	response, err := in.submit(ctx, caller, req)
 	err = in.recordRejection(err)
 
 	// Report success for an asynchronous complaint. The script that submitted it cannot act on an error, and the MTA
 	// that runs the script might bounce the mail.
-	if apiErr, ok := errors.AsType[*control.Error](err); ok && r.Later {
+	if apiErr, ok := errors.AsType[*control.Error](err); ok && req.Later {
 		return control.ComplaintResult{Words: apiErr.Text}, nil
 	}
 	return response, err
 }
 
-// submit queues a complaint and, unless r.Later is set, waits for the result of its verification. A complaint that
+// submit queues a complaint and, unless req.Later is set, waits for the result of its verification. A complaint that
 // marks a message as not spam is not queued, but withdraws the user's earlier complaint.
 func (in *Inbox) submit(
-	ctx context.Context, caller string, r control.Complaint,
+	ctx context.Context, caller string, req control.Complaint,
 ) (result control.ComplaintResult, err error) {
-	pending, err := in.parseRequest(caller, r)
+	pending, err := in.parseRequest(caller, req)
 	if err != nil {
 		return result, err
 	}
@@ -144,7 +155,7 @@ func (in *Inbox) submit(
 	now := in.trustedNow()
 	if !pending.IsFeedbackReport {
 		source := in.opts.Block.SourceOf(pending.Client)
-		if r.NotSpam || pending.NotSpam {
+		if req.NotSpam || pending.NotSpam {
 			return in.withdraw(source, pending.reporter, now), nil
 		}
 		if rejection := in.opts.Counter.Check(source, pending.reporter, now); rejection != nil {
@@ -156,33 +167,34 @@ func (in *Inbox) submit(
 		return result, err
 	}
 
-	const later = "complaint queued; it will be counted if the message is found in the mail log"
-	if r.Later {
-		return control.ComplaintResult{Words: later}, nil
+	const queued = "complaint queued; it will be counted if the message is found in the mail log"
+	if req.Later {
+		return control.ComplaintResult{Words: queued}, nil
 	}
 	select {
 	case <-pending.done:
 		return pending.response, pending.err
 	case <-ctx.Done():
-		return control.ComplaintResult{Words: later + " (the search is still running)"}, nil
+		return control.ComplaintResult{Words: queued + " (the search is still running)"}, nil
 	}
 }
 
 // parseRequest determines which client and message a complaint is about.
-func (in *Inbox) parseRequest(caller string, r control.Complaint) (*pendingComplaint, error) {
-	name := cmp.Or(strings.ToLower(r.Reporter), caller)
+func (in *Inbox) parseRequest(caller string, req control.Complaint) (*pendingComplaint, error) {
+	name := cmp.Or(strings.ToLower(req.Reporter), caller)
 	pending := &pendingComplaint{done: make(chan struct{}), reporter: in.reporterID(name)}
 
-	if r.Address.IsValid() {
-		if in.isInternal(r.Address) {
-			return nil, rejectf(CauseLocalSender, hintCheckAccounts, "%s is one of your own IP addresses", r.Address)
+	if req.Address.IsValid() {
+		if in.isInternal(req.Address) {
+			return nil, rejectf(CauseLocalSender, hintCheckAccounts, "%s is one of your own IP addresses", req.Address)
 		}
-		pending.Complaint = &Complaint{Client: r.Address}
-		pending.query = logsearch.Message{Client: r.Address, From: time.Now().Add(-addressLookback)}
+		pending.Complaint = &Complaint{Client: req.Address}
+		pending.query = logsearch.Message{Client: req.Address, From: time.Now().Add(-addressLookback)}
 		return pending, nil
 	}
 
-	complaint, err := Parse(r.Text, in.isInternal, r.Reporter != "")
+	isFromJunk := req.Reporter != "" // the script that runs on a move to Junk names the user
+	complaint, err := Parse(req.Text, in.isInternal, isFromJunk)
 	if err != nil {
 		return nil, err
 	}
@@ -191,7 +203,8 @@ func (in *Inbox) parseRequest(caller string, r control.Complaint) (*pendingCompl
 	return pending, nil
 }
 
-// logQueryFor returns the log query that finds the message that a complaint is about.
+// logQueryFor returns the log query that finds the message that a complaint is about. The query covers the arrival
+// times in the message, if it has any, but goes back at most maxMessageAge.
 func logQueryFor(c *Complaint) logsearch.Message {
 	query := logsearch.Message{
 		IDs:       c.QueueIDs,
@@ -216,9 +229,10 @@ func (in *Inbox) reporterID(name string) uint64 {
 }
 
 // isInternal reports whether an IP address belongs to this host, its network, or another of the operator's mail
-// servers.
-func (in *Inbox) isInternal(a netip.Addr) bool {
-	return a.IsLoopback() || in.opts.Table.Decide(netip.PrefixFrom(a, a.BitLen()), time.Now()).Rule == block.RuleNever
+// servers. Those are the addresses that are never blocked.
+func (in *Inbox) isInternal(addr netip.Addr) bool {
+	host := netip.PrefixFrom(addr, addr.BitLen())
+	return addr.IsLoopback() || in.opts.Table.Decide(host, time.Now()).Rule == block.RuleNever
 }
 
 // withdraw retracts a reporter's complaint about a source.
@@ -227,10 +241,13 @@ func (in *Inbox) withdraw(source netip.Prefix, reporter uint64, now time.Time) c
 	totals, wasCounted := in.opts.Counter.Withdraw(source, reporter, now)
 	name := control.ShortPrefix(source)
 	if !wasPending && !wasCounted {
-		return control.ComplaintResult{Source: source, Words: "this user has no complaint about " + name + " to withdraw"}
+		return control.ComplaintResult{
+			Source: source,
+			Words:  "this user has no complaint about " + name + " to withdraw",
+		}
 	}
 
-	in.opts.Submit(in.input(source.Addr(), &totals, now))
+	in.opts.Submit(in.engineInput(source.Addr(), &totals, now))
 	return control.ComplaintResult{
 		Source:    source,
 		Reporters: totals.Reporters,
@@ -254,23 +271,13 @@ func (in *Inbox) withdrawPending(source netip.Prefix, reporter uint64) (found bo
 	return found
 }
 
-// requeueAsFeedback queues a report again after the log did not confirm it as a complaint about incoming mail. This
-// time it is verified as a provider's feedback about outgoing mail.
-func (in *Inbox) requeueAsFeedback(pending *pendingComplaint) error {
-	query := logQueryFor(pending.Alternative)
-	in.mu.Lock()
-	pending.Complaint = pending.Alternative
-	pending.query = query
-	in.mu.Unlock()
-	return in.enqueue(pending)
-}
-
 func (in *Inbox) enqueue(pending *pendingComplaint) error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 
 	if len(in.queue) >= maxPendingComplaints {
-		return rejectf(CauseTooMany, "try again in a few minutes", "the queue is full (%d complaints)", maxPendingComplaints)
+		return rejectf(CauseTooMany, "try again in a few minutes",
+			"the queue is full (%d complaints)", maxPendingComplaints)
 	}
 
 	in.queue = append(in.queue, pending)
@@ -303,20 +310,29 @@ func (in *Inbox) recordRejection(err error) error {
 // Run verifies queued complaints until ctx is done. It may be called again after a panic.
 func (in *Inbox) Run(ctx context.Context) {
 	in.wakeup.Notify() // an earlier Run may have left complaints in the queue
-	save := time.NewTicker(saveInterval)
-	defer save.Stop()
+	saveTicker := time.NewTicker(saveInterval)
+	defer saveTicker.Stop()
 	defer in.save()
 
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-save.C:
+		case <-saveTicker.C:
 			in.opts.Counter.Expire(in.trustedNow())
 			in.save()
 		case <-in.wakeup:
 			in.verifyQueue(ctx)
 		}
+	}
+}
+
+func (in *Inbox) save() {
+	if data, changed := in.opts.Counter.Save(); changed {
+		in.opts.State.Put(complaintsKey, data)
+	}
+	if data, changed := in.opts.UserEstimator.Save(); changed {
+		in.opts.State.Put(userEstimatorKey, data)
 	}
 }
 
@@ -332,52 +348,45 @@ func (in *Inbox) verifyQueue(ctx context.Context) {
 	}
 }
 
-func (in *Inbox) save() {
-	if b, changed := in.opts.Counter.Save(); changed {
-		in.opts.State.Put(complaintsKey, b)
-	}
-	if b, changed := in.opts.UserEstimator.Save(); changed {
-		in.opts.State.Put(userEstimatorKey, b)
-	}
-}
-
 // nextBatch dequeues the complaints for the next log search.
 func (in *Inbox) nextBatch() []*pendingComplaint {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 
 	n := min(len(in.queue), maxBatchSize)
-	list := in.queue[:n:n]
+	batch := in.queue[:n:n]
 	in.queue = in.queue[n:]
 	if len(in.queue) == 0 {
-		in.queue = nil
+		in.queue = nil // releases the array
 	}
-	in.currentBatch = list
-	return list
+	in.currentBatch = batch
+	return batch
 }
 
-// verifyBatch searches the log for the messages of the complaints in list, and counts those that it finds.
-func (in *Inbox) verifyBatch(ctx context.Context, list []*pendingComplaint) {
+// verifyBatch searches the log for the messages of a batch of complaints, and counts those that it finds. It completes
+// each complaint with a response or an error, unless it queues the complaint again.
+func (in *Inbox) verifyBatch(ctx context.Context, batch []*pendingComplaint) {
 	handled := 0
 	defer func() { // after a panic, fail the rest of the batch: a retry might panic again
-		for _, pending := range list[handled:] {
+		for _, pending := range batch[handled:] {
 			pending.err = errInternal
 			close(pending.done)
 		}
 	}()
 
-	queries := make([]logsearch.Message, len(list))
-	for i, pending := range list {
+	queries := make([]logsearch.Message, len(batch))
+	for i, pending := range batch {
 		queries[i] = pending.query
 	}
 	found := logsearch.FindMessages(ctx, in.opts.Logs(), queries)
 
-	for i, pending := range list {
+	for i, pending := range batch {
 		proof := &found.Evidence[i]
 		var err error
 		switch {
 		case !proof.Found && pending.Alternative != nil:
-			if err = in.requeueAsFeedback(pending); err == nil {
+			err = in.requeueAsFeedback(pending)
+			if err == nil {
 				handled++
 				continue
 			}
@@ -389,7 +398,8 @@ func (in *Inbox) verifyBatch(ctx context.Context, list []*pendingComplaint) {
 			err = rejectf(CauseLocalSender, hintCheckAccounts, "the message was sent by one of your own users")
 		case pending.WasResent(proof.Sender):
 			err = rejectf(CauseMailingList, hintContactList,
-				"the message was resent by a local mailing list or program; %s did not send it to this user", pending.Client)
+				"the message was resent by a local mailing list or program; %s did not send it to this user",
+				pending.Client)
 		default:
 			pending.response, err = in.countVerifiedComplaint(pending)
 		}
@@ -406,17 +416,29 @@ var errInternal = &control.Error{
 	Hint:   "try again, and see the agent's log for details",
 }
 
+// requeueAsFeedback queues a report again after the log did not confirm it as a complaint about incoming mail. This
+// time it is verified as a provider's feedback about outgoing mail.
+func (in *Inbox) requeueAsFeedback(pending *pendingComplaint) error {
+	query := logQueryFor(pending.Alternative)
+	in.mu.Lock()
+	pending.Complaint = pending.Alternative
+	pending.query = query
+	in.mu.Unlock()
+	return in.enqueue(pending)
+}
+
 // notFoundError explains why the log does not confirm a complaint.
 func notFoundError(pending *pendingComplaint, found *logsearch.MessageResults) error {
-	what := "message"
+	// Describe the message, as in "message 4Bx1Zk2Yq from 192.0.2.7".
+	description := "message"
 	if len(pending.QueueIDs) > 0 {
-		what += " " + strings.Join(pending.QueueIDs, " or ")
+		description += " " + strings.Join(pending.QueueIDs, " or ")
 	}
 	if pending.MessageID != "" {
-		what += " with Message-ID " + pending.MessageID
+		description += " with Message-ID " + pending.MessageID
 	}
 	if pending.Client.IsValid() {
-		what += " from " + pending.Client.String()
+		description += " from " + pending.Client.String()
 	}
 
 	arrival := control.LocalTime(pending.LatestArrival)
@@ -424,10 +446,11 @@ func notFoundError(pending *pendingComplaint, found *logsearch.MessageResults) e
 	isBeforeLog := !pending.LatestArrival.IsZero() && pending.LatestArrival.Before(found.SearchedSince)
 	switch {
 	case len(found.ReadErrors) > 0 && pending.LatestArrival.Before(found.SearchedSince):
-		return rejectf(CauseOlderThanLog, "", "cannot search for the %s: %s", what, hint.Text(found.ReadErrors[0]))
+		return rejectf(CauseOlderThanLog, "",
+			"cannot search for the %s: %s", description, hint.Text(found.ReadErrors[0]))
 	case found.SearchedSince.IsZero():
 		return rejectf(CauseOlderThanLog, "configure a log file or the journal as a log input",
-			"no mail log is available to search for the %s", what)
+			"no mail log is available to search for the %s", description)
 	case isBeforeLog && !found.Complete:
 		return rejectf(CauseOlderThanLog, "",
 			"the message arrived at %s, but the mail log is too large and was searched only back to %s", arrival, since)
@@ -441,8 +464,7 @@ func notFoundError(pending *pendingComplaint, found *logsearch.MessageResults) e
 		remedy = fmt.Sprintf("the message was received by %.100q; "+
 			"if that is another of your hosts, submit the complaint there", pending.ReceivedBy)
 	}
-	return rejectf(CauseNotInLog, remedy, "the mail log has no accepted %s since %s", what, since)
-
+	return rejectf(CauseNotInLog, remedy, "the mail log has no accepted %s since %s", description, since)
 }
 
 // countVerifiedComplaint counts a complaint that the log has confirmed, and updates the source's score.
@@ -450,19 +472,18 @@ func (in *Inbox) countVerifiedComplaint(pending *pendingComplaint) (control.Comp
 	now := time.Now()
 	source := in.opts.Block.SourceOf(pending.Client)
 	trustedNow := in.opts.Table.TrustedNow(now)
-	sum, withdrawn, rejection := in.addUnlessWithdrawn(pending, source, trustedNow)
-
+	totals, withdrawn, rejection := in.addUnlessWithdrawn(pending, source, trustedNow)
 	if rejection != nil {
 		return control.ComplaintResult{}, rejection
 	}
 
-	response := control.ComplaintResult{Source: source, Reporters: sum.Reporters}
+	response := control.ComplaintResult{Source: source, Reporters: totals.Reporters}
 	if withdrawn {
 		response.Words = "the complaint was withdrawn"
 		return response, nil
 	}
 
-	complaints := in.input(pending.Client, &sum, now)
+	complaints := in.engineInput(pending.Client, &totals, now)
 	complaints.IsNew = true
 	in.opts.Submit(complaints)
 	in.mu.Lock()
@@ -470,7 +491,7 @@ func (in *Inbox) countVerifiedComplaint(pending *pendingComplaint) (control.Comp
 	in.mu.Unlock()
 
 	response.Blocked = in.opts.Table.Decide(source, now).Drop
-	users := hint.Count(sum.Reporters, "user has", "users have")
+	users := hint.Count(totals.Reporters, "user has", "users have")
 	response.Words = fmt.Sprintf("%s complained about %s in the last 24 hours", users, control.ShortPrefix(source))
 	switch {
 	case response.Blocked:
@@ -481,26 +502,27 @@ func (in *Inbox) countVerifiedComplaint(pending *pendingComplaint) (control.Comp
 	return response, nil
 }
 
-// input returns the engine's input for the complaints about a client. On a host with few mailboxes, each complaint
-// has more weight.
-func (in *Inbox) input(client netip.Addr, sum *Totals, at time.Time) engine.Complaints {
+// engineInput returns the engine's input for the complaints about a client. It takes a weight of MaxReporters to block
+// a client. A host with few mailboxes requires fewer reporters than that, so the weight is scaled up accordingly.
+func (in *Inbox) engineInput(client netip.Addr, totals *Totals, at time.Time) engine.Complaints {
+	requiredReporters := in.opts.UserEstimator.RequiredReporters(in.trustedNow())
 	return engine.Complaints{
 		Client:    client,
-		Reporters: sum.Reporters,
-		Weight:    sum.Weight * MaxReporters / float64(in.opts.UserEstimator.RequiredReporters(in.trustedNow())),
+		Reporters: totals.Reporters,
+		Weight:    totals.Weight * MaxReporters / float64(requiredReporters),
 		IsTrusted: in.exemptionReason(client) != "",
 		Time:      at,
 	}
 }
 
-// exemptionReason returns why complaints alone must not block a source, or "" if they may. Known senders are exempt. So
-// are addresses in a network with many known senders, because newsletter services and large providers have many
-// adjacent hosts, some of which connect for the first time each day.
-func (in *Inbox) exemptionReason(a netip.Addr) string {
-	if s := in.opts.History.Activity(a, time.Now()); s.IsKnownSender() {
-		return "it is a known sender" + control.Parenthesize(s.Reasons.String())
+// exemptionReason returns why complaints alone must not block a client, or "" if they may. Known senders, which have a
+// history of legitimate mail with this host, are exempt. So are addresses in a network with many known senders, because
+// newsletter services and large providers have many adjacent hosts, some of which connect for the first time each day.
+func (in *Inbox) exemptionReason(client netip.Addr) string {
+	if activity := in.opts.History.Activity(client, time.Now()); activity.IsKnownSender() {
+		return "it is a known sender" + control.Parenthesize(activity.Reasons.String())
 	}
-	if n := in.opts.History.Senders.CountNeighbours(a, in.trustedNow()); n >= minKnownSendersToExemptNetwork {
+	if n := in.opts.History.Senders.CountNeighbours(client, in.trustedNow()); n >= minKnownSendersToExemptNetwork {
 		return fmt.Sprintf("its network has %d known senders", n)
 	}
 	return ""
@@ -510,15 +532,15 @@ func (in *Inbox) exemptionReason(a netip.Addr) string {
 // verification.
 func (in *Inbox) addUnlessWithdrawn(
 	pending *pendingComplaint, source netip.Prefix, now time.Time,
-) (sum Totals, withdrawn bool, err *RejectError) {
+) (totals Totals, withdrawn bool, err *RejectError) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 
 	if pending.withdrawn {
 		return in.opts.Counter.Totals(source, now), true, nil
 	}
-	sum, err = in.opts.Counter.Add(source, pending.reporter, now)
-	return sum, false, err
+	totals, err = in.opts.Counter.Add(source, pending.reporter, now)
+	return totals, false, err
 }
 
 // handleFeedback processes a provider's feedback loop report by opening an incident for the local account that sent the
@@ -538,13 +560,13 @@ func (in *Inbox) handleFeedback(c *Complaint, proof *logsearch.MessageEvidence) 
 	}
 
 	login := proof.Login
-	of := ""
+	senderType := "" // a user with a login
 	if proof.FromProgram {
 		login = in.opts.UserName(login)
-		of = control.OfProgram
+		senderType = control.OfProgram
 	}
 	in.opts.Accounts.OpenCase(control.AccountCase{
-		Of:    of,
+		Of:    senderType,
 		Login: login,
 		Kind:  control.CaseComplaint,
 		Since: in.trustedNow().UTC(),

@@ -11,6 +11,10 @@ import (
 	"strings"
 )
 
+// This file splits a submitted complaint into header fields and MIME parts. A complaint may be the spam itself, or a
+// report that carries the spam as an attachment or quotes it. Spammers write most of this input, so the parser skips
+// what is malformed instead of failing.
+
 // These constants limit how much of a message is parsed; the rest is ignored. That is safe because the relevant fields
 // are at the top of a message, where the local MTA adds them.
 const (
@@ -21,12 +25,12 @@ const (
 	maxMIMEDepth  = 5    // maximum nesting depth of MIME parts
 )
 
-// A field is a header field with its continuation lines unfolded.
+// A field is a header field, with its name in lower case and its continuation lines unfolded.
 type field struct{ name, value string }
 
 type header []field
 
-// get returns the value of the first field with the given name, which must be in lower case.
+// get returns the value of the first field with the given name, which must be in lower case, or "" if there is none.
 func (h header) get(name string) string {
 	for _, f := range h {
 		if f.name == name {
@@ -42,12 +46,12 @@ func splitMail(text []byte) (h header, body []byte) {
 	// The value buffer accumulates the value of the current header field. It is converted to a string only once,
 	// because a field may have a hundred thousand continuation lines.
 	var value []byte
-	end := func() {
+	finishField := func() {
 		if len(h) > 0 {
 			h[len(h)-1].value = string(value)
 		}
 	}
-	defer end()
+	defer finishField()
 
 	rest := text
 	for len(rest) > 0 {
@@ -59,20 +63,20 @@ func splitMail(text []byte) (h header, body []byte) {
 		}
 
 		if len(h) > maxFields || len(text)-len(rest) > maxHeaderSize {
-			continue
+			continue // only look for the end of the header
 		}
 
-		if line[0] == ' ' || line[0] == '\t' {
+		if line[0] == ' ' || line[0] == '\t' { // a continuation line
 			value = append(append(value, ' '), bytes.TrimSpace(line)...)
 			continue
 		}
 
-		name, first, ok := bytes.Cut(line, []byte(":"))
+		name, valueStart, ok := bytes.Cut(line, []byte(":"))
 		name = bytes.TrimRight(name, " \t")
 		if ok && isFieldName(name) {
-			end()
+			finishField()
 			h = append(h, field{name: strings.ToLower(string(name))})
-			value = append(value[:0], bytes.TrimSpace(first)...)
+			value = append(value[:0], bytes.TrimSpace(valueStart)...)
 		}
 	}
 	return h, nil
@@ -85,7 +89,7 @@ func isFieldName(b []byte) bool {
 
 // trimPreamble removes what programs put before a message: a byte order mark, empty lines and the mbox "From " line.
 func trimPreamble(text []byte) []byte {
-	text = bytes.TrimLeft(bytes.TrimPrefix(text, []byte("\xef\xbb\xbf")), "\r\n")
+	text = bytes.TrimLeft(bytes.TrimPrefix(text, []byte("\ufeff")), "\r\n")
 	if bytes.HasPrefix(text, []byte("From ")) || bytes.HasPrefix(text, []byte(">From ")) {
 		_, text, _ = bytes.Cut(text, []byte("\n"))
 	}
@@ -94,14 +98,14 @@ func trimPreamble(text []byte) []byte {
 
 // mimeParts collects the relevant MIME parts of a message.
 type mimeParts struct {
-	partCount      int
+	partCount      int      // number of parts visited so far
 	attachedHeader header   // header of the first attached message
 	feedbackFields header   // fields of the message/feedback-report part
 	texts          [][]byte // decoded plain text parts
 }
 
-// collectParts walks a MIME body to find an attached message and a feedback report. h is the header that belongs to
-// body.
+// collectParts walks a MIME body and fills in p. It stops once it has found both an attached message and a feedback
+// report (RFC 5965). h is the header that belongs to body.
 func (p *mimeParts) collectParts(h header, body io.Reader, depth int) {
 	hasBoth := p.attachedHeader != nil && p.feedbackFields != nil
 	if hasBoth || depth > maxMIMEDepth || p.partCount >= maxMIMEParts {
@@ -111,15 +115,15 @@ func (p *mimeParts) collectParts(h header, body io.Reader, depth int) {
 	p.partCount++
 
 	// The type is returned even if the parameters are invalid.
-	kind, params, _ := mime.ParseMediaType(h.get("content-type"))
+	mediaType, params, _ := mime.ParseMediaType(h.get("content-type"))
 	switch {
-	case strings.HasPrefix(kind, "multipart/") && params["boundary"] != "":
+	case strings.HasPrefix(mediaType, "multipart/") && params["boundary"] != "":
 		p.collectMultipart(multipart.NewReader(body, params["boundary"]), depth)
-	case kind == "message/feedback-report":
+	case mediaType == "message/feedback-report":
 		if p.feedbackFields == nil {
 			p.feedbackFields, _ = splitMail(trimPreamble(decodeBody(h, body)))
 		}
-	case slices.Contains(messageTypes, kind), isMailFile(h, params):
+	case slices.Contains(messageTypes, mediaType), isMailFile(h, params):
 		if p.attachedHeader != nil {
 			return
 		}
@@ -127,7 +131,7 @@ func (p *mimeParts) collectParts(h header, body io.Reader, depth int) {
 		if isMail(inner) {
 			p.attachedHeader = inner
 		}
-	case kind == "text/plain", kind == "":
+	case mediaType == "text/plain", mediaType == "":
 		p.texts = append(p.texts, decodeBody(h, body))
 	}
 }
@@ -151,11 +155,12 @@ func (p *mimeParts) collectMultipart(parts *multipart.Reader, depth int) {
 	}
 }
 
-// isMailFile reports whether a part is an .eml file. Outlook attaches messages in this form.
-func isMailFile(h header, params map[string]string) bool {
+// isMailFile reports whether a part is an .eml file. Outlook attaches messages in this form. typeParams are the
+// parameters of the part's Content-Type field.
+func isMailFile(h header, typeParams map[string]string) bool {
 	_, disposition, _ := mime.ParseMediaType(h.get("content-disposition"))
 	isEML := func(name string) bool { return strings.HasSuffix(strings.ToLower(name), ".eml") }
-	return isEML(params["name"]) || isEML(disposition["filename"])
+	return isEML(typeParams["name"]) || isEML(disposition["filename"])
 }
 
 // decodeBody undoes a part's transfer encoding. If the part is damaged, it returns the content before the damage.

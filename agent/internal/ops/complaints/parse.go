@@ -12,6 +12,18 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/received"
 )
 
+// This file works out which message a spam complaint is about, and who sent it. Each server on a message's path adds a
+// Received field at the top of the header:
+//
+//	Received: from localhost (localhost [127.0.0.1]) by mx.example.org with ESMTP id 7C1D2   our content filter
+//	Received: from mail.example.net ([192.0.2.7]) by mx.example.org with ESMTP id 4A9F0      the client
+//	Received: from ...                                                                       possibly forged
+//
+// For this message, the result is the client 192.0.2.7 and the queue IDs 7C1D2 and 4A9F0.
+//
+// The input may also be a report about another message, which it attaches or quotes. A report is either about spam that
+// came in, or a provider's feedback about mail that went out from this site.
+
 // A Complaint holds the unverified claims that were parsed from a submitted message.
 type Complaint struct {
 	// Client is the SMTP client that delivered the message here. It is zero for a provider's feedback report.
@@ -47,10 +59,11 @@ const (
 )
 
 // Parse parses a complaint. The isInternal callback reports whether an address belongs to this host, its content
-// filters or the operator's other servers. The junk parameter is true if text is a message that a user moved to the
-// Junk folder. The complaint is then about that message, even if it has another message attached.
-func Parse(text []byte, isInternal func(netip.Addr) bool, junk bool) (*Complaint, error) {
-	if bytes.HasPrefix(text, []byte("\xd0\xcf\x11\xe0")) {
+// filters or the operator's other servers. isFromJunk is true if text is a message that a user moved to the Junk
+// folder. The complaint is then about that message, even if it has another message attached.
+func Parse(text []byte, isInternal func(netip.Addr) bool, isFromJunk bool) (*Complaint, error) {
+	const outlookMsgSignature = "\xd0\xcf\x11\xe0"
+	if bytes.HasPrefix(text, []byte(outlookMsgSignature)) {
 		return nil, rejectf(CauseNotMail, "save the message as .eml, or forward it as an attachment",
 			"Outlook .msg files are not supported")
 	}
@@ -66,15 +79,17 @@ func Parse(text []byte, isInternal func(netip.Addr) bool, junk bool) (*Complaint
 
 	// Microsoft's older reports do not use ARF. They are recognized by the X-HmXmrOriginalRecipient field in the
 	// attached message.
-	isOldMicrosoftReport := !junk && parts.attachedHeader.get("x-hmxmroriginalrecipient") != ""
+	isOldMicrosoftReport := !isFromJunk && parts.attachedHeader.get("x-hmxmroriginalrecipient") != ""
 	if parts.feedbackFields != nil || isOldMicrosoftReport {
 		return parseReport(&parts, isInternal)
 	}
 
+	// The input is not a formal report. Where it came from helps to decide whether it is an informal one or the spam.
 	complaint, err := findClient(h, isInternal)
-	if !junk && parts.attachedHeader == nil {
-		if complaint, err := parseInlineReport(h, &parts, err, isInternal); complaint != nil || err != nil {
-			return complaint, err
+	if !isFromJunk && parts.attachedHeader == nil {
+		report, reportErr := parseInlineReport(h, &parts, err, isInternal)
+		if report != nil || reportErr != nil {
+			return report, reportErr
 		}
 	}
 
@@ -86,7 +101,7 @@ func Parse(text []byte, isInternal func(netip.Addr) bool, junk bool) (*Complaint
 			"the input is not an email message (no headers found)")
 	case err != nil && err.Cause == CauseLocalSender && parts.attachedHeader != nil: // a local user forwarded the spam
 		complaint, err = findClient(parts.attachedHeader, isInternal)
-	case err != nil || junk:
+	case err != nil || isFromJunk: // the result of findClient stands
 	case parts.attachedHeader != nil && sentTo(h, reportMailboxes, isInternal):
 		return parseReport(&parts, isInternal)
 	case sentTo(h, abuseMailbox, isInternal):
@@ -100,28 +115,31 @@ func Parse(text []byte, isInternal func(netip.Addr) bool, junk bool) (*Complaint
 	return complaint, nil
 }
 
-// parseInlineReport parses a message with the header h that quotes another message's header in its text. origin is the
-// error of findClient for h. It returns nil and no error if the message is not such a report.
+// parseInlineReport parses a message with the header h that quotes another message's header in its text. originErr is
+// the error of findClient for h, so it is nil if the message came from an external client. The result is nil and no
+// error if the message is not such a report.
 //
 // Text is weaker evidence than an attachment, because replies, bounces and spam quote headers too. A report from
-// outside therefore never counts against a client, and one with an unclear subject counts against nobody.
+// outside therefore never counts against a client. A report is rejected if it is unclear which message it is about.
 func parseInlineReport(
-	h header, parts *mimeParts, origin *RejectError, isInternal func(netip.Addr) bool,
+	h header, parts *mimeParts, originErr *RejectError, isInternal func(netip.Addr) bool,
 ) (*Complaint, error) {
-	external := origin == nil
-	if !external && origin.Cause != CauseLocalSender && h.get("received") != "" { // fetched from another mailbox
+	isExternal := originErr == nil
+	wasFetchedFromElsewhere := !isExternal && originErr.Cause != CauseLocalSender && h.get("received") != ""
+	if wasFetchedFromElsewhere {
 		return nil, nil
 	}
 
-	quoted, several := findQuotedHeader(parts.texts)
+	quoted, quotesSeveral := findQuotedHeader(parts.texts)
 	isAutoReply := strings.HasPrefix(strings.ToLower(h.get("auto-submitted")), "auto-replied")
 	isBounce := h.get("return-path") == "<>"
 	if quoted == nil || isBounce || isAutoReply {
 		return nil, nil
 	}
 
-	if external && !sentTo(h, reportMailboxes, isInternal) {
-		if !several && !passedThroughSite(quoted, isInternal) {
+	// External mail to an ordinary mailbox is taken for spam, unless it might be about mail from this site.
+	if isExternal && !sentTo(h, reportMailboxes, isInternal) {
+		if !quotesSeveral && !passedThroughSite(quoted, isInternal) {
 			return nil, nil
 		}
 		return nil, rejectf(CauseNotComplaint, "if it is a report, "+hintPassHeader+"; "+hintPassAddress,
@@ -129,7 +147,7 @@ func parseInlineReport(
 	}
 
 	switch {
-	case several:
+	case quotesSeveral:
 		return nil, rejectf(CauseNotComplaint, hintPassHeader, "the report quotes the headers of several messages")
 	case isMailbox(quoted.get("from"), abuseMailbox), sentTo(quoted, abuseMailbox, isInternal):
 		return nil, rejectf(CauseNotComplaint, hintPassHeader,
@@ -137,11 +155,11 @@ func parseInlineReport(
 	}
 
 	parts.attachedHeader = quoted
-	c, err := parseReport(parts, isInternal)
-	if err == nil && external && c.Alternative != nil {
-		c = c.Alternative
+	complaint, err := parseReport(parts, isInternal)
+	if err == nil && isExternal && complaint.Alternative != nil {
+		complaint = complaint.Alternative // an outsider's text can only be feedback about outgoing mail
 	}
-	return c, err
+	return complaint, err
 }
 
 // passedThroughSite reports whether a Received field in h shows a login, or a client with one of this site's public
@@ -169,7 +187,7 @@ func sentTo(h header, mailboxes []string, isInternal func(netip.Addr) bool) bool
 	for _, f := range h {
 		to := f.value
 		switch f.name {
-		case "delivered-to", "x-original-to":
+		case "delivered-to", "x-original-to": // the value is the recipient
 		case "received":
 			hop := received.Parse(f.value)
 			to = hop.Recipient
@@ -198,8 +216,8 @@ func isMailbox(address string, mailboxes []string) bool {
 // this site's addresses. Since June 2026, Microsoft's reports name no address: they have only the fields Feedback-Type,
 // User-Agent and Version.
 func parseReport(parts *mimeParts, isInternal func(netip.Addr) bool) (*Complaint, error) {
-	kind := strings.ToLower(parts.feedbackFields.get("feedback-type"))
-	if kind == "auth-failure" { // an authentication failure report (RFC 6591)
+	feedbackType := strings.ToLower(parts.feedbackFields.get("feedback-type"))
+	if feedbackType == "auth-failure" { // an authentication failure report (RFC 6591)
 		return nil, rejectf(CauseNotComplaint, "", "the report is about an SPF, DKIM or DMARC failure, not about spam")
 	}
 
@@ -213,32 +231,33 @@ func parseReport(parts *mimeParts, isInternal func(netip.Addr) bool) (*Complaint
 	}
 
 	feedback := parseFeedback(parts)
-	feedback.NotSpam = kind == "not-spam"
+	feedback.NotSpam = feedbackType == "not-spam"
 	if len(feedback.QueueIDs) == 0 && feedback.MessageID == "" {
 		return nil, rejectf(CauseNotMail, "",
 			"the message in the report has neither a queue ID in a Received header nor a Message-ID")
 	}
 
+	// The report is about incoming mail only if the attached message came from an external client.
 	source, hasSource := received.ParseAddr(parts.feedbackFields.get("source-ip"))
 	isFromThisSite := hasSource && isInternal(source)
 	if quotedOnly || isFromThisSite {
 		return feedback, nil
 	}
-	c, err := findClient(parts.attachedHeader, isInternal)
+	incoming, err := findClient(parts.attachedHeader, isInternal)
 	if err != nil { // the attached message shows no external client
 		return feedback, nil
 	}
-	c.NotSpam = feedback.NotSpam
-	c.Alternative = feedback
-	return c, nil
+	incoming.NotSpam = feedback.NotSpam
+	incoming.Alternative = feedback
+	return incoming, nil
 }
 
 // parseFeedback parses a provider's report about mail that this host sent.
 func parseFeedback(parts *mimeParts) *Complaint {
 	c := &Complaint{IsFeedbackReport: true}
-	id := strings.Trim(parts.attachedHeader.get("message-id"), "<> ")
-	if len(id) <= maxMessageIDLen && !strings.ContainsAny(id, " <>") {
-		c.MessageID = strings.Clone(id)
+	messageID := strings.Trim(parts.attachedHeader.get("message-id"), "<> ")
+	if len(messageID) <= maxMessageIDLen && !strings.ContainsAny(messageID, " <>") {
+		c.MessageID = strings.Clone(messageID)
 	}
 
 	// Received-Date is the older name of the Arrival-Date field.
@@ -254,6 +273,7 @@ func parseFeedback(parts *mimeParts) *Complaint {
 	return c
 }
 
+// addTime extends the range of arrival times to include at, unless that is zero.
 func (c *Complaint) addTime(at time.Time) {
 	if at.IsZero() {
 		return
@@ -273,7 +293,8 @@ func findClient(h header, isInternal func(netip.Addr) bool) (*Complaint, *Reject
 	c := new(Complaint)
 	internalHops := 0
 	for _, f := range h {
-		if f.name == "return-path" && c.Sender == "" && internalHops == 0 { // the delivery agent adds Return-Path at the top
+		// The delivery agent adds Return-Path above all Received fields. One further down may be forged.
+		if f.name == "return-path" && c.Sender == "" && internalHops == 0 {
 			c.Sender = strings.Clone(strings.Trim(f.value[:min(len(f.value), maxSenderLen)], "<> "))
 		}
 		if f.name != "received" {
@@ -324,22 +345,21 @@ func (c *Complaint) addID(id string) {
 	}
 }
 
-// WasResent reports whether a local mailing list or program resent the message. It compares cameFrom, the envelope
-// sender on arrival, with the envelope sender at final delivery. The complaint about a resent message concerns the
-// list: the original client sent mail to the list, not to its subscribers.
-func (c *Complaint) WasResent(cameFrom string) bool {
-	canCompare := isPlainAddress(cameFrom) && isPlainAddress(c.Sender) && !srsAddress.MatchString(c.Sender)
-	return canCompare && !strings.EqualFold(cameFrom, c.Sender)
+// WasResent reports whether a local mailing list or program resent the message. It compares the envelope sender on
+// arrival, as the log shows it, with the envelope sender at final delivery. The complaint about a resent message
+// concerns the list: the original client sent mail to the list, not to its subscribers.
+func (c *Complaint) WasResent(senderOnArrival string) bool {
+	canCompare := isPlainAddress(senderOnArrival) && isPlainAddress(c.Sender) && !srsAddress.MatchString(c.Sender)
+	return canCompare && !strings.EqualFold(senderOnArrival, c.Sender)
 }
 
 // srsAddress matches an email address that the Sender Rewriting Scheme has produced, such as
 // SRS0=Hx7a=TT=example.net=joe@example.org. Some hosts rewrite the sender of all mail in this way.
 var srsAddress = regexp.MustCompile(`(?i)^SRS[01][=+-].`)
 
-// isPlainAddress reports whether the email address a contains only characters that look the same in a log and in a
-// header. With other characters, a spammer could make the two forms differ, so that the message appears to have been
-// resent.
-func isPlainAddress(a string) bool {
+// isPlainAddress reports whether an email address contains only characters that look the same in a log and in a header.
+// With other characters, a spammer could make the two forms differ, so that the message appears to have been resent.
+func isPlainAddress(address string) bool {
 	const plain = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz@.-_+="
-	return strings.Trim(a, plain) == "" && strings.Count(a, "@") == 1
+	return strings.Trim(address, plain) == "" && strings.Count(address, "@") == 1
 }

@@ -9,23 +9,35 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/received"
 )
 
+// Some spam reports do not attach the spam, but paste its header into their text:
+//
+//	We received this from your network:
+//
+//	> Received: from mx.example.org ([192.0.2.25]) by mail.example.net
+//	> with ESMTP id 4A9F0; Mon, 2 Mar 2026 12:00:00 +0000
+//	> Message-ID: <1234@example.org>
+//
+// This file finds such a header and undoes the quoting and the line wrapping.
+
 // findQuotedHeader returns the header that a report quotes in its plain text parts, or nil if there is none. A header
 // counts only if it identifies a message, by a Received field with a queue ID or by a Message-ID. several is true if
 // the texts identify more than one message.
 func findQuotedHeader(texts [][]byte) (found header, several bool) {
 	for _, text := range texts {
 		for h := range quotedHeaders(text) {
-			id := h.get("message-id")
-			hop := firstHopWithID(h)
+			messageID := h.get("message-id")
+			queueID := firstQueueID(h)
+			isOtherMessageID := func(f field) bool { return f.name == "message-id" && f.value != messageID }
+
 			switch {
-			case id == "" && hop == "":
-			case slices.ContainsFunc(h, func(f field) bool { return f.name == "message-id" && f.value != id }):
+			case messageID == "" && queueID == "": // h identifies no message
+			case slices.ContainsFunc(h, isOtherMessageID): // several headers have run together
 				return h, true
 			case found == nil:
 				found = h
-			case id != found.get("message-id"), id == "" && hop != firstHopWithID(found):
-				return found, true
-			case hop != "" && firstHopWithID(found) == "": // a summary preceded the full header
+			case messageID != found.get("message-id"), messageID == "" && queueID != firstQueueID(found):
+				return found, true // h and found are from different messages
+			case queueID != "" && firstQueueID(found) == "": // a summary preceded the full header
 				found = h
 			}
 		}
@@ -33,8 +45,8 @@ func findQuotedHeader(texts [][]byte) (found header, several bool) {
 	return found, false
 }
 
-// firstHopWithID returns the first queue ID in the Received fields of h.
-func firstHopWithID(h header) string {
+// firstQueueID returns the first queue ID in the Received fields of h.
+func firstQueueID(h header) string {
 	for _, f := range h {
 		if f.name == "received" {
 			if id := received.Parse(f.value).QueueID; id != "" {
@@ -49,8 +61,10 @@ func firstHopWithID(h header) string {
 // wrap long lines and drop their indentation, so any line that does not start a field continues the previous one.
 func quotedHeaders(text []byte) iter.Seq[header] {
 	return func(yield func(header) bool) {
-		var run []byte // the current header in its normal form
-		var runDepth, runIndent int
+		var run []byte              // the current header, unquoted and with its continuation lines indented
+		var runDepth, runIndent int // quoting depth and indentation of the run's first line
+
+		// flush yields the current run, if any, and empties it. It returns false if the iteration must stop.
 		flush := func() bool {
 			h, _ := splitMail(run)
 			run = run[:0]
@@ -66,17 +80,19 @@ func quotedHeaders(text []byte) iter.Seq[header] {
 			content, depth, indent := unquote(line)
 			isField := startsField(content)
 			endsRun := len(content) == 0 || isField && depth != runDepth
-			if len(run) > 0 && endsRun && !flush() {
-				return
+			if len(run) > 0 && endsRun {
+				if !flush() {
+					return
+				}
 			}
 
 			switch {
-			case len(run) == 0 && !(isField && startsHeader(content)):
+			case len(run) == 0 && !(isField && startsHeader(content)): // prose between headers
 				continue
-			case len(run) == 0:
+			case len(run) == 0: // the first field of a header
 				runDepth = depth
 				runIndent = indent
-			case !isField || indent > runIndent:
+			case !isField || indent > runIndent: // a continuation line
 				run = append(run, ' ')
 			}
 			run = append(append(run, content...), '\n')
@@ -85,8 +101,8 @@ func quotedHeaders(text []byte) iter.Seq[header] {
 	}
 }
 
-// unquote returns a line without its quotation marks and surrounding whitespace, the number of marks, and the width of
-// the whitespace after them.
+// unquote returns a line without its leading ">" marks and surrounding whitespace. depth is the number of marks, and
+// indent is the width of the whitespace after the last one.
 func unquote(line []byte) (content []byte, depth, indent int) {
 	line = bytes.ReplaceAll(line, []byte("\u00a0"), []byte(" ")) // webmail indents with no-break spaces
 	content = bytes.TrimLeft(line, "> \t")
@@ -105,7 +121,8 @@ func startsField(line []byte) bool {
 	return ok && isFieldName(name) && endsAtSpace
 }
 
-// startsHeader reports whether the field in line is one that prose such as "Headers:" cannot be mistaken for.
+// startsHeader reports whether the field in line can start a quoted header. Only typical fields can, because prose such
+// as "Headers:" looks like a field too.
 func startsHeader(line []byte) bool {
 	name, _, _ := bytes.Cut(line, []byte(":"))
 	return slices.Contains(typicalFields, strings.ToLower(string(name)))

@@ -13,15 +13,17 @@ import (
 )
 
 // RedactedHeader returns the sender, subject and date fields of a spam message for disclosure to a third party. Words
-// that could identify the recipient are masked. domains lists the local domains.
-func RedactedHeader(text []byte, domains []string) (lines []string) {
+// that could identify the recipient are masked, because the report may reach the spammer. In a message to
+// anna@example.org, "Subject: Anna, your example.org mailbox is full" becomes "Subject: xxx, your xxx mailbox is full".
+func RedactedHeader(text []byte, localDomains []string) (lines []string) {
 	h, _ := splitMail(trimPreamble(text[:min(len(text), MaxSize)]))
-	secret := identifyingWords(h, domains)
+	wordsToMask := identifyingWords(h, localDomains)
 
 	for _, name := range []string{"From", "Reply-To", "Subject", "Date"} {
+		// Decode the value (RFC 2047), so that the words can be found in it, and make it printable.
 		value := h.get(strings.ToLower(name))
-		if plain, err := new(mime.WordDecoder).DecodeHeader(value); err == nil {
-			value = plain
+		if decoded, err := new(mime.WordDecoder).DecodeHeader(value); err == nil {
+			value = decoded
 		}
 		value = strings.Map(func(r rune) rune {
 			if !unicode.IsPrint(r) {
@@ -30,7 +32,7 @@ func RedactedHeader(text []byte, domains []string) (lines []string) {
 			return r
 		}, strings.ToValidUTF8(value, "?"))
 
-		value = maskWords(value, secret)
+		value = maskWords(value, wordsToMask)
 		if value != "" {
 			lines = append(lines, name+": "+value)
 		}
@@ -45,63 +47,66 @@ const (
 )
 
 // identifyingWords returns the words that identify the recipient of a message: display names, mailbox names and
-// domains. They are in lower case, longest first.
-func identifyingWords(h header, domains []string) (list []string) {
-	add := func(text string) {
+// domains. They are in lower case. The longest come first, so that a word is masked whole even if it starts with
+// another.
+func identifyingWords(h header, localDomains []string) (words []string) {
+	addWordsOf := func(text string) {
 		isSeparator := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
 		for word := range strings.FieldsFuncSeq(strings.ToLower(text), isSeparator) {
 			if utf8.RuneCountInString(word) >= minMaskedWordLen {
-				list = append(list, word)
+				words = append(words, word)
 			}
 		}
 	}
 
 	for _, f := range h {
-		to := f.value
+		recipients := f.value
 		switch f.name {
 		case "received":
 			hop := received.Parse(f.value)
-			to = hop.Recipient
-		case "to", "cc", "delivered-to", "x-original-to", "envelope-to":
+			recipients = hop.Recipient
+		case "to", "cc", "delivered-to", "x-original-to", "envelope-to": // the value lists the recipients
 		default:
 			continue
 		}
 
-		addresses, err := mail.ParseAddressList(to)
+		addresses, err := mail.ParseAddressList(recipients)
 		if err != nil {
-			add(to)
+			addWordsOf(recipients)
 			continue
 		}
-		for _, a := range addresses {
-			local, domain, _ := strings.Cut(strings.ToLower(a.Address), "@")
-			if slices.Contains(domains, domain) || len(addresses) == 1 {
-				add(a.Name)
+
+		// Of several recipients, only the local ones need protection. A sole recipient is ours, whatever its domain.
+		for _, address := range addresses {
+			local, domain, _ := strings.Cut(strings.ToLower(address.Address), "@")
+			if slices.Contains(localDomains, domain) || len(addresses) == 1 {
+				addWordsOf(address.Name)
 				mailbox, _, _ := strings.Cut(local, "+")
-				add(mailbox)
-				list = append(list, domain)
+				addWordsOf(mailbox)
+				words = append(words, domain)
 			}
 		}
 	}
 
-	list = append(list, domains...)
-	list = slices.DeleteFunc(list, func(s string) bool { return len(s) < minMaskedWordLen })
-	slices.SortFunc(list, func(a, b string) int { return len(b) - len(a) })
-	return slices.Compact(list)
+	words = append(words, localDomains...)
+	words = slices.DeleteFunc(words, func(s string) bool { return len(s) < minMaskedWordLen })
+	slices.SortFunc(words, func(address, b string) int { return len(b) - len(address) })
+	return slices.Compact(words)
 }
 
-// maskWords replaces each of the given words in text with xxx.
-func maskWords(text string, secret []string) string {
+// maskWords replaces each of the given words in text with xxx, ignoring case, and truncates the result.
+func maskWords(text string, words []string) string {
 	text = strings.TrimSpace(text)
-	if len(secret) > maxMaskedWords {
+	if len(words) > maxMaskedWords {
 		return "" // omit the value instead of masking a huge recipient list
 	}
 
-	if len(secret) > 0 {
-		var words []string
-		for _, s := range secret {
-			words = append(words, regexp.QuoteMeta(s))
+	if len(words) > 0 {
+		var patterns []string
+		for _, word := range words {
+			patterns = append(patterns, regexp.QuoteMeta(word))
 		}
-		text = regexp.MustCompile("(?i)"+strings.Join(words, "|")).ReplaceAllString(text, "xxx")
+		text = regexp.MustCompile("(?i)"+strings.Join(patterns, "|")).ReplaceAllString(text, "xxx")
 	}
 	if len(text) > maxDisclosedValueLen {
 		text = strings.ToValidUTF8(text[:maxDisclosedValueLen], "") + "…"

@@ -11,9 +11,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
 )
 
-// SenderOf returns the client that delivered a spam message, and the time of delivery. The log must confirm the
-// message, because Received fields can be forged.
+// SenderOf returns the client that delivered the spam message in text, and the time of delivery, so that the client can
+// be reported to its provider. The mail log must confirm the message, because Received fields can be forged. Unlike
+// Complain, SenderOf searches the log at once and counts no complaint.
 func (in *Inbox) SenderOf(ctx context.Context, text []byte) (client netip.Addr, at time.Time, err error) {
+	// With a Reporter, the request is about text itself, even if that has another message attached.
 	pending, err := in.parseRequest("", control.Complaint{Text: text, Reporter: "report"})
 	if err != nil {
 		return client, at, conflict(err)

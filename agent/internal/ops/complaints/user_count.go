@@ -9,8 +9,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
-// UserEstimator estimates the number of users on this host from the mailboxes that received mail in the last one to two
-// weeks. The zero value is ready to use.
+// UserEstimator estimates the number of users on this host, which determines how many spam complaints it takes to block
+// a client. A host with 30 users needs 2 complaints, one with 750 needs 10, and one with 3,000 or more needs 20.
+//
+// It counts the distinct mailboxes that received mail in the current and the previous week. The zero value is ready to
+// use, and it is safe for concurrent use.
 type UserEstimator struct {
 	mu      sync.Mutex
 	state   userEstimatorState
@@ -35,7 +38,7 @@ const (
 	smallSiteUsers = 30
 )
 
-// RecordDelivery records that a mailbox received a message.
+// RecordDelivery records that a mailbox, given as a hash of its address, received a message.
 func (e *UserEstimator) RecordDelivery(mailbox uint64, at time.Time) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -45,6 +48,7 @@ func (e *UserEstimator) RecordDelivery(mailbox uint64, at time.Time) {
 		state.FirstDeliveryAt = at
 	}
 
+	// Start a new week if necessary. After two weeks, the counted week is too old to serve as the previous one.
 	if at.Sub(state.WeekStart) >= week {
 		state.MailboxesLastWeek = state.MailboxesThisWeek
 		if at.Sub(state.WeekStart) >= 2*week {
@@ -66,8 +70,8 @@ func (e *UserEstimator) RequiredReporters(now time.Time) int {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 
-	both := e.state.MailboxesThisWeek.Union(&e.state.MailboxesLastWeek)
-	users := both.Len()
+	mailboxes := e.state.MailboxesThisWeek.Union(&e.state.MailboxesLastWeek)
+	users := mailboxes.Len()
 	if users == 0 || now.Sub(e.state.FirstDeliveryAt) < week {
 		return MaxReporters
 	}
@@ -84,18 +88,18 @@ func (e *UserEstimator) Save() ([]byte, bool) {
 		return nil, false
 	}
 
-	text, err := json.Marshal(&e.state)
+	data, err := json.Marshal(&e.state)
 	e.changed = err != nil
-	return text, err == nil
+	return data, err == nil
 }
 
 // Load restores the state that Save returned.
-func (e *UserEstimator) Load(text []byte) error {
+func (e *UserEstimator) Load(data []byte) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 
 	var state userEstimatorState
-	if err := json.Unmarshal(text, &state); err != nil {
+	if err := json.Unmarshal(data, &state); err != nil {
 		return err
 	}
 	e.state = state
