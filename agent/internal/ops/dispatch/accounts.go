@@ -20,18 +20,20 @@ import (
 
 // AccountOptions holds the dependencies of an AccountMonitor.
 type AccountOptions struct {
-	HasUnlockHook bool
+	HasUnlockHook bool // the operator has configured a program that unlocks accounts
 
 	Table     *block.Table
 	State     *store.Writer
 	Log       *slog.Logger
-	Logins    *accounts.Tracker
-	Anomalies *anomaly.Detector
-	Alerts    *notify.Collector
+	Logins    *accounts.Tracker // tracks logins and holds the incidents
+	Anomalies *anomaly.Detector // detects compromised accounts by the mail that they send
+	Alerts    *notify.Collector // runs the programs that lock and unlock accounts
 	Users     *LocalUsers
 }
 
-// An AccountMonitor watches the accounts of local users for brute-force attacks and for abuse.
+// An AccountMonitor watches the accounts of local users for brute-force attacks and for abuse. When the anomaly
+// detector finds that an account appears to send spam, the monitor opens an incident (control.AccountCase) for the
+// operator to review, and runs the program that the operator has configured to lock the account.
 type AccountMonitor struct {
 	opts        AccountOptions
 	outgoingMTA atomic.Uint32 // the MTA that sent the last outgoing message, as a maillog.MTA value
@@ -81,15 +83,16 @@ func (m *AccountMonitor) Status(_ *control.Status, warnings map[string]string) {
 			hint.JoinFirst(descriptions, maxNamesInWarning), accountsCommand(attacked))
 	}
 
-	var entered []string
+	// A login from a new network during an attack may mean that the attacker has guessed the password.
+	var withSuspiciousLogin []string
 	for _, incident := range m.opts.Logins.OpenCases(control.CaseNewNetwork, now.Add(-newNetworkWarningTTL)) {
-		entered = append(entered, incident.Login)
+		withSuspiciousLogin = append(withSuspiciousLogin, incident.Login)
 	}
-	if len(entered) > 0 {
+	if len(withSuspiciousLogin) > 0 {
 		warnings["accounts entered"] = fmt.Sprintf(
 			"successful login from a new network during a brute-force attack on %s; "+
 				"confirm the login with the account owner, and run `%s` to see the network",
-			hint.JoinFirst(entered, maxNamesInWarning), accountsCommand(entered))
+			hint.JoinFirst(withSuspiciousLogin, maxNamesInWarning), accountsCommand(withSuspiciousLogin))
 	}
 }
 

@@ -3,6 +3,7 @@ package dispatch
 import (
 	"bytes"
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -15,23 +16,53 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// detectAnomaly passes the log line that p has just parsed to the anomaly detector and returns any resulting alarm. The
-// parameter e is the event parsed from that line, or nil.
-func (m *AccountMonitor) detectAnomaly(p *maillog.Parser, e *maillog.Event, at *engine.Clock) (anomaly.Alarm, bool) {
-	if e != nil && e.Kind == maillog.AuthSuccess {
-		m.opts.Anomalies.ObserveLogin(string(e.Login), e.Source, e.Time)
+// This file handles accounts that appear to be compromised. An account is a login, a machine that sends mail without
+// one, or a local program. Each log line about outgoing mail goes to the anomaly detector, which raises an alarm when
+// an account starts to behave like a spammer.
+//
+// An alarm opens an incident (control.AccountCase), which the operator sees. For a login, it also runs account_hook,
+// the operator's program that locks the account. The incident ends when the operator closes it, or when the alarm has
+// ended and no lock needs to be undone.
+
+// observeLine checks a log line for signs of a compromised account and reports any alarm. An alarm caused by an old log
+// line is left to Tick, which reports it if it is still active.
+func (m *AccountMonitor) observeLine(parser *maillog.Parser, event *maillog.Event, clock *engine.Clock) {
+	alarm, ok := m.detectAnomaly(parser, event, clock)
+	if !ok || clock.IsStale(alarm.RaisedAt) {
+		return
+	}
+
+	now := clock.Trusted()
+	isNew := m.reportCompromised(&alarm, now)
+
+	// The incident may still be open from an earlier alarm. If the account is not known to be locked, try again.
+	if !isNew && alarm.Kind == maillog.ByLogin && m.hasUncertainLock(alarm.Name, now) {
+		m.lock(alarm.Name, alarm.Text, now)
+	}
+}
+
+// detectAnomaly passes the log line that parser has just parsed to the anomaly detector and returns any resulting
+// alarm. event is the event parsed from that line, or nil.
+func (m *AccountMonitor) detectAnomaly(
+	parser *maillog.Parser, event *maillog.Event, clock *engine.Clock,
+) (anomaly.Alarm, bool) {
+	if event != nil && event.Kind == maillog.AuthSuccess {
+		m.opts.Anomalies.ObserveLogin(string(event.Login), event.Source, event.Time)
 	}
 
 	var mail maillog.Outgoing
-	if !p.Outgoing(&mail) || mail.LocalDomain {
-		return anomaly.Alarm{}, false
-	}
-	// Lines far in the future of both clocks would all count as written now, which looks like a burst of mail.
-	if min(mail.Time.Sub(at.Now), mail.Time.Sub(at.Trusted())) >= time.Hour {
+	isOutgoing := parser.Outgoing(&mail)
+	if !isOutgoing || mail.LocalDomain {
 		return anomaly.Alarm{}, false
 	}
 
-	mail.Time = at.LineTime(mail.Time)
+	// LineTime would date all lines from the future to now, which looks like a burst of mail. Skip a line that is far
+	// ahead of both the system clock and the trusted time, which differs while that clock appears to be wrong.
+	if min(mail.Time.Sub(clock.Now), mail.Time.Sub(clock.Trusted())) >= time.Hour {
+		return anomaly.Alarm{}, false
+	}
+
+	mail.Time = clock.LineTime(mail.Time)
 	m.outgoingMTA.Store(uint32(mail.MTA))
 	if mail.SenderKind == maillog.ByProgram {
 		mail.Name = m.opts.Users.Name(mail.Name)
@@ -40,56 +71,6 @@ func (m *AccountMonitor) detectAnomaly(p *maillog.Parser, e *maillog.Event, at *
 		}
 	}
 	return m.opts.Anomalies.ObserveDelivery(&mail)
-}
-
-// webServerUsers lists the users under which distributions run web servers and PHP. All sites on a host may share one
-// of them.
-var webServerUsers = []string{"www-data", "apache", "nginx", "http", "www", "wwwrun", "nobody", "lighttpd", "caddy"}
-
-// webSiteDir returns the directory of the web site that contains a script run by a web server user, such as
-// /var/www/shop for /var/www/shop/html/contact.php. Each site gets its own baseline. The result is empty for other
-// users, and if the log has no absolute path.
-func webSiteDir(user, path []byte) string {
-	if !slices.Contains(webServerUsers, string(user)) || !bytes.HasPrefix(path, []byte("/")) {
-		return ""
-	}
-
-	// Split the path into parts such as "/", "var/", "www/", "shop/" and "html/contact.php".
-	parts := strings.SplitAfterN(control.Printable(string(path)), "/", 5)
-	if last := len(parts) - 1; last < 4 && strings.Contains(parts[last], ".php") {
-		parts = parts[:last] // drop the script's file name
-	}
-	return strings.TrimSuffix(strings.Join(parts[:min(len(parts), 4)], ""), "/")
-}
-
-// LocalUsers resolves and caches the names of local users whose programs send mail. Postfix logs only their UIDs.
-type LocalUsers struct{ cache sync.Map }
-
-// Name returns the user name for a logged UID, or the logged value if it cannot be resolved.
-func (u *LocalUsers) Name(logged []byte) []byte {
-	if name, ok := u.cache.Load(string(logged)); ok {
-		return name.([]byte)
-	}
-
-	name := []byte(cmp.Or(control.UserName(string(logged)), string(logged)))
-	u.cache.Store(string(logged), name)
-	return name
-}
-
-// observeLine checks a log line for signs of a compromised account and reports any alarm. An alarm caused by an old log
-// line is left to Tick, which reports it if it is still active.
-func (m *AccountMonitor) observeLine(parser *maillog.Parser, e *maillog.Event, at *engine.Clock) {
-	alarm, ok := m.detectAnomaly(parser, e, at)
-	if !ok || at.IsStale(alarm.RaisedAt) {
-		return
-	}
-
-	// An incident that awaits an unlock outlasts its alarm, so a new alarm may need a new lock.
-	now := at.Trusted()
-	isNew := m.reportCompromised(&alarm, now)
-	if !isNew && alarm.Kind == maillog.ByLogin && m.hasUncertainLock(alarm.Name, now) {
-		m.lock(alarm.Name, alarm.Text, now)
-	}
 }
 
 // reportCompromised opens or updates the incident about a compromised account. If the incident is new and the account
@@ -107,6 +88,7 @@ func (m *AccountMonitor) reportCompromised(alarm *anomaly.Alarm, now time.Time) 
 	return true
 }
 
+// caseFromAlarm returns the incident for an alarm. If the sender is not a login, the text also says what it is.
 func caseFromAlarm(alarm *anomaly.Alarm) control.AccountCase {
 	incident := control.AccountCase{
 		Login: alarm.Name,
@@ -127,7 +109,7 @@ func caseFromAlarm(alarm *anomaly.Alarm) control.AccountCase {
 		switch {
 		case incident.Place != "":
 			incident.Text += "; mostly sent from " + incident.Place
-		case strings.HasPrefix(alarm.Name, "/"):
+		case strings.HasPrefix(alarm.Name, "/"): // the name is the result of webSiteDir
 			incident.Text += "; sent by a website on this host"
 		default:
 			incident.Text += "; sent by a local program, such as a web application"
@@ -143,8 +125,8 @@ func (m *AccountMonitor) UpdateCompromisedCases(now time.Time) {
 	}
 }
 
-// Tick updates the incidents about compromised accounts and closes those whose alarm has ended. It is
-// called once a minute.
+// Tick updates the incidents about compromised accounts, and closes those whose alarm has ended, unless they await an
+// unlock. It is called once a minute.
 func (m *AccountMonitor) Tick(now time.Time) {
 	m.opts.Anomalies.Tick(now)
 	m.UpdateCompromisedCases(now)
@@ -159,22 +141,25 @@ func (m *AccountMonitor) Tick(now time.Time) {
 	}
 }
 
-// CloseIncident closes an incident after an operator has reviewed it. If it concerns a compromised login, which the
-// configured account_hook may have locked, CloseIncident runs unlock_hook.
-func (m *AccountMonitor) CloseIncident(c *control.AccountCase, wasOwner bool, now time.Time) {
-	m.opts.Anomalies.ClearAlarm(now, wasOwner, m.accountNames(c.Login, now)...)
-	m.opts.Logins.CloseCase(c.Login, c.Kind)
-	if c.Kind == control.CaseHacked && c.Of == "" {
-		m.unlock(c, wasOwner, now)
+// CloseIncident closes an incident after an operator has reviewed it. wasOwner is true if the activity turned out to be
+// the owner's. If the incident concerns a compromised login, which account_hook may have locked, CloseIncident runs
+// unlock_hook.
+func (m *AccountMonitor) CloseIncident(incident *control.AccountCase, wasOwner bool, now time.Time) {
+	m.opts.Anomalies.ClearAlarm(now, wasOwner, m.accountNames(incident.Login, now)...)
+	m.opts.Logins.CloseCase(incident.Login, incident.Kind)
+
+	isLogin := incident.Of == "" // neither a machine nor a program
+	if incident.Kind == control.CaseHacked && isLogin {
+		m.unlock(incident, wasOwner, now)
 	}
 }
 
 // findAccount returns the account that has exactly this login as its name or alias, or else an account without records.
 func (m *AccountMonitor) findAccount(login string, now time.Time) control.Account {
 	name := strings.ToLower(login)
-	for _, a := range m.opts.Logins.QueryAccounts(login, now).Accounts {
-		if a.Login == name || slices.Contains(a.Also, name) {
-			return a
+	for _, account := range m.opts.Logins.QueryAccounts(login, now).Accounts {
+		if account.Login == name || slices.Contains(account.Also, name) {
+			return account
 		}
 	}
 	return control.Account{Login: login}
@@ -182,8 +167,8 @@ func (m *AccountMonitor) findAccount(login string, now time.Time) control.Accoun
 
 // accountNames returns all names of a login's account. Some users read mail under a different name than they send it.
 func (m *AccountMonitor) accountNames(login string, now time.Time) []string {
-	a := m.findAccount(login, now)
-	return append([]string{a.Login}, a.Also...)
+	account := m.findAccount(login, now)
+	return append([]string{account.Login}, account.Also...)
 }
 
 // warnCompromised adds a status warning about the compromised accounts that are locked, and one about the others.
@@ -216,8 +201,8 @@ func describeIncidents(incidents []control.AccountCase) string {
 		descriptions = append(descriptions, incident.Login+" ("+incident.Text+")")
 		logins = append(logins, incident.Login)
 	}
-	return hint.JoinFirst(descriptions, maxNamesInWarning) + "; run `" + accountsCommand(logins) + "` for the next steps"
-
+	return fmt.Sprintf("%s; run `%s` for the next steps",
+		hint.JoinFirst(descriptions, maxNamesInWarning), accountsCommand(logins))
 }
 
 // AddMailStats adds each account's sending statistics to the API response, and the name of the MTA that queues the
@@ -246,4 +231,40 @@ func (m *AccountMonitor) Forget(login string) (names []string) {
 // operator's attention.
 func (m *AccountMonitor) QueryAccounts(login string, now time.Time) control.Accounts {
 	return m.opts.Logins.QueryAccounts(login, now)
+}
+
+// webServerUsers lists the users under which distributions run web servers and PHP. All sites on a host may share one
+// of them.
+var webServerUsers = []string{"www-data", "apache", "nginx", "http", "www", "wwwrun", "nobody", "lighttpd", "caddy"}
+
+// webSiteDir returns the directory of the web site that contains a script run by a web server user, such as
+// /var/www/shop for /var/www/shop/html/contact.php. Each site gets its own baseline. The result is empty for other
+// users, and if the log has no absolute path.
+func webSiteDir(user, path []byte) string {
+	if !slices.Contains(webServerUsers, string(user)) || !bytes.HasPrefix(path, []byte("/")) {
+		return ""
+	}
+
+	// Split the path into parts such as "/", "var/", "www/", "shop/" and "html/contact.php". The first four name the
+	// site.
+	const siteParts = 4
+	parts := strings.SplitAfterN(control.Printable(string(path)), "/", siteParts+1)
+	if last := len(parts) - 1; last < siteParts && strings.Contains(parts[last], ".php") {
+		parts = parts[:last] // the path is so short that they would include the script's file name
+	}
+	return strings.TrimSuffix(strings.Join(parts[:min(len(parts), siteParts)], ""), "/")
+}
+
+// LocalUsers resolves and caches the names of local users whose programs send mail. Postfix logs only their UIDs.
+type LocalUsers struct{ cache sync.Map }
+
+// Name returns the user name for a logged UID, or the logged value if it cannot be resolved.
+func (u *LocalUsers) Name(logged []byte) []byte {
+	if name, ok := u.cache.Load(string(logged)); ok {
+		return name.([]byte)
+	}
+
+	name := []byte(cmp.Or(control.UserName(string(logged)), string(logged)))
+	u.cache.Store(string(logged), name)
+	return name
 }

@@ -9,6 +9,11 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
+// The agent does not lock accounts itself. The operator can configure two programs for that: account_hook runs when an
+// account appears to be compromised, and unlock_hook runs when the operator closes the incident. An account may have
+// several login names, such as anna and anna@example.org, so a hook runs once for each. The incident records the result
+// of each call of account_hook in its Locks field.
+
 // These are the possible values of the second argument of unlock_hook. Hooks may compare them, so they must not change.
 const (
 	unlockReasonFixed         = "somebody else has used it, and cannot any more"
@@ -22,26 +27,29 @@ func (m *AccountMonitor) lock(login, reason string, now time.Time) {
 	}
 }
 
-// unlock runs unlock_hook for each name of the account, spelled as it was for account_hook.
-func (m *AccountMonitor) unlock(c *control.AccountCase, wasOwner bool, now time.Time) {
+// unlock runs unlock_hook for each name of the account, spelled as it was for account_hook. wasOwner is true if the
+// alarm was false.
+func (m *AccountMonitor) unlock(incident *control.AccountCase, wasOwner bool, now time.Time) {
 	reason := unlockReasonFixed
 	if wasOwner {
 		reason = unlockReasonFalsePositive
 	}
 
 	var names []string
-	for _, lock := range c.Locks {
+	for _, lock := range incident.Locks {
 		names = append(names, lock.Login)
 	}
-	for _, name := range m.withOtherNames(names, c.Login, now) {
+	for _, name := range m.withOtherNames(names, incident.Login, now) {
+		// The hook may have failed earlier and been removed from the config since. Discard the record of that failure.
 		if !m.opts.HasUnlockHook {
-			m.opts.Logins.RecordUnlock(name, true, now) // discards the failure of a hook that has since been removed
+			const succeeded = true
+			m.opts.Logins.RecordUnlock(name, succeeded, now)
 		}
 		m.opts.Alerts.CallUnlockHook(now, name, reason)
 	}
 }
 
-// withOtherNames appends the names of login's account that names does not contain in any spelling.
+// withOtherNames returns names followed by the other names of login's account. It ignores case when it compares them.
 func (m *AccountMonitor) withOtherNames(names []string, login string, now time.Time) []string {
 	for _, name := range m.accountNames(login, now) {
 		if !slices.ContainsFunc(names, func(n string) bool { return strings.EqualFold(n, name) }) {
@@ -52,11 +60,11 @@ func (m *AccountMonitor) withOtherNames(names []string, login string, now time.T
 }
 
 // awaitsUnlock reports whether an incident must stay open until an operator closes it. A locked account sends no mail,
-// so its alarm ends by itself, and nothing would then show the lock or run unlock_hook.
-func (m *AccountMonitor) awaitsUnlock(c *control.AccountCase) bool {
-	hookHasRun := len(c.Locks) > 0
+// so its alarm ends by itself. If the incident ended with the alarm, nothing would show the lock or run unlock_hook.
+func (m *AccountMonitor) awaitsUnlock(incident *control.AccountCase) bool {
+	hookHasRun := len(incident.Locks) > 0
 	willRunUnlockHook := hookHasRun && m.opts.HasUnlockHook
-	return willRunUnlockHook || c.LockState() == control.LockConfirmed
+	return willRunUnlockHook || incident.LockState() == control.LockConfirmed
 }
 
 // hasUncertainLock reports whether account_hook has run for the account, but the account is not known to be locked.
@@ -67,8 +75,8 @@ func (m *AccountMonitor) hasUncertainLock(login string, now time.Time) bool {
 }
 
 // LockNotice returns a sentence for the helpdesk if the account with the given email address is or may be locked, and
-// the state of the lock. If isLocal is true, the address is in a local domain, and its local part is also tried as a
-// login name.
+// the state of the lock. Both are empty if account_hook has not run. If isLocal is true, the address is in a local
+// domain, and its local part is also tried as a login name.
 func (m *AccountMonitor) LockNotice(address string, isLocal bool, now time.Time) (notice, state string) {
 	local, _, ok := strings.Cut(address, "@")
 	if !ok {

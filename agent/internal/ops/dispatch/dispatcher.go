@@ -34,23 +34,25 @@ type Dispatcher struct{ opts Options }
 // New returns a Dispatcher that forwards events to the components in o.
 func New(o Options) *Dispatcher { return &Dispatcher{o} }
 
-// OnLine counts local recipients and outgoing mail, and checks for compromised accounts.
-func (d *Dispatcher) OnLine(parser *maillog.Parser, e *maillog.Event, at *engine.Clock) {
-	if e != nil && e.Kind == maillog.Recipient {
-		d.opts.UserEstimator.RecordDelivery(e.User, e.Time)
+// OnLine counts local recipients and the mail from the site's own addresses, and checks for compromised accounts. It is
+// called for each log line that parser has parsed. event is nil if the line yields no event.
+func (d *Dispatcher) OnLine(parser *maillog.Parser, event *maillog.Event, clock *engine.Clock) {
+	if event != nil && event.Kind == maillog.Recipient {
+		d.opts.UserEstimator.RecordDelivery(event.User, event.Time)
 	}
-	d.opts.Accounts.observeLine(parser, e, at)
-	if e != nil && !at.Backfill && d.opts.CountOwnMail != nil {
-		d.opts.CountOwnMail(e)
+	d.opts.Accounts.observeLine(parser, event, clock)
+	if event != nil && !clock.Backfill && d.opts.CountOwnMail != nil {
+		d.opts.CountOwnMail(event)
 	}
 }
 
 // OnCase forwards an incident about an account to the alert collector.
-func (d *Dispatcher) OnCase(c *control.AccountCase, now time.Time) {
-	d.opts.Alerts.ReportAccountCase(c, now)
+func (d *Dispatcher) OnCase(incident *control.AccountCase, now time.Time) {
+	d.opts.Alerts.ReportAccountCase(incident, now)
 }
 
-// OnBlock forwards a block to the alert collector and the abuse reporter.
+// OnBlock forwards a block to the alert collector, unless the client was blocked already. It forwards the block to the
+// abuse reporter too, unless the client may be legitimate.
 func (d *Dispatcher) OnBlock(decision *engine.Decision, now time.Time) {
 	if !decision.Result.Already {
 		d.opts.Alerts.RecordBlock(&decision.Verdict, &decision.Result.Entry, decision.MayBeLegitimate, now)
@@ -67,7 +69,8 @@ func (d *Dispatcher) OnExempt() { d.opts.Alerts.RecordExemption() }
 func (d *Dispatcher) OnLift() { d.opts.Alerts.RecordLift() }
 
 // OnReset discards the spam complaints about sources that were unblocked.
-func (d *Dispatcher) OnReset(list []netip.Prefix) { d.opts.Complaints.Forget(list) }
+func (d *Dispatcher) OnReset(unblocked []netip.Prefix) { d.opts.Complaints.Forget(unblocked) }
 
-// OnPeerDelisting counts a peer's self-service delisting against the limits of this node's page.
+// OnPeerDelisting is called when a sender has unblocked itself on the self-service page of another host in the cluster.
+// That counts against the limits of this host's page too.
 func (d *Dispatcher) OnPeerDelisting(e *block.Entry) { d.opts.Page.RecordRemoteDelisting(e) }
