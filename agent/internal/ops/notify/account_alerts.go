@@ -1,20 +1,26 @@
 package notify
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// ReportAccountCase raises an alert for a suspicious login that needs immediate attention. Ongoing brute force attacks
-// are reported by BruteForceAlerts instead.
-func (c *Collector) ReportAccountCase(ac *control.AccountCase, now time.Time) {
-	if ac.Kind == control.CaseNewNetwork && c.Notifier.HasRecipients() {
+// This file turns incidents about the accounts of local users into alerts for the operator. An incident
+// (control.AccountCase) is a finding about one account, such as that it appears to be compromised and is sending spam.
+// For a compromised account, the agent may run account_hook, a program of the operator's that can lock the account.
+
+// ReportAccountCase raises an alert if the incident is a successful login from a new network during a brute-force
+// attack. It ignores other incidents, because they last, and BruteForceAlerts and CompromisedAlerts find them by
+// polling.
+func (c *Collector) ReportAccountCase(incident *control.AccountCase, now time.Time) {
+	if incident.Kind == control.CaseNewNetwork && c.Notifier.HasRecipients() {
 		c.Notifier.AddOneShot(now, Alert{
 			Topic: suspiciousLoginTopic,
-			Key:   ac.Login,
-			Text:  "Account " + ac.Login + ": " + ac.Text + ".",
+			Key:   incident.Login,
+			Text:  "Account " + incident.Login + ": " + incident.Text + ".",
 			Hint:  "If the owner does not recognize this login, reset the account's password and close its sessions.",
 		})
 	}
@@ -29,12 +35,12 @@ func (c *Collector) BruteForceAlerts(now time.Time) (list []Alert) {
 	attacked := c.opts.Accounts.AccountsUnderAttack(c.opts.Table.TrustedNow(now))
 	slices.SortStableFunc(attacked, func(a, b control.Account) int { return a.Guessed.Since.Compare(b.Guessed.Since) })
 
-	for _, a := range attacked[:min(len(attacked), maxBruteForceAlerts)] {
+	for _, account := range attacked[:min(len(attacked), maxBruteForceAlerts)] {
 		list = append(list, Alert{
 			Topic: bruteForceTopic,
-			Key:   a.Login,
-			Text:  "Account " + a.Login + " is under a distributed brute-force attack.",
-			Since: a.Guessed.Since,
+			Key:   account.Login,
+			Text:  "Account " + account.Login + " is under a distributed brute-force attack.",
+			Since: account.Guessed.Since,
 		})
 	}
 	return list
@@ -42,9 +48,10 @@ func (c *Collector) BruteForceAlerts(now time.Time) (list []Alert) {
 
 // CompromisedAlerts returns an alert for each account that appears to be compromised.
 func (c *Collector) CompromisedAlerts() (list []Alert) {
-	for _, ac := range c.opts.Accounts.OpenCases(control.CaseHacked, time.Time{}) {
-		text := "Account " + ac.Login + " may be compromised: " + ac.Text + ". " + describeContainment(&ac)
-		list = append(list, Alert{Topic: compromisedTopic, Key: ac.Login, Text: text, Since: ac.Since})
+	for _, incident := range c.opts.Accounts.OpenCases(control.CaseHacked, time.Time{}) {
+		containment := describeContainment(&incident)
+		text := fmt.Sprintf("Account %s may be compromised: %s. %s", incident.Login, incident.Text, containment)
+		list = append(list, Alert{Topic: compromisedTopic, Key: incident.Login, Text: text, Since: incident.Since})
 	}
 	return list
 }
@@ -52,26 +59,28 @@ func (c *Collector) CompromisedAlerts() (list []Alert) {
 // settledCompromisedAlerts is like CompromisedAlerts, but omits the accounts for which account_hook is still running.
 // An alert is sent only once, so it must wait for the result.
 func (c *Collector) settledCompromisedAlerts(now time.Time) []Alert {
-	var locking []string // determined first, because a call may end at any time
-	for _, ac := range c.opts.Accounts.OpenCases(control.CaseHacked, time.Time{}) {
-		if c.Notifier.isLocking(ac.Login, now) {
-			locking = append(locking, ac.Login)
+	// Check the hook calls before composing the alerts. In the other order, a call could end in between, and its alert
+	// would be sent without the result.
+	var locking []string
+	for _, incident := range c.opts.Accounts.OpenCases(control.CaseHacked, time.Time{}) {
+		if c.Notifier.isLocking(incident.Login, now) {
+			locking = append(locking, incident.Login)
 		}
 	}
 	return slices.DeleteFunc(c.CompromisedAlerts(), func(a Alert) bool { return slices.Contains(locking, a.Key) })
 }
 
 // describeContainment returns a sentence that states whether a compromised account can still send mail.
-func describeContainment(ac *control.AccountCase) string {
-	switch state := ac.LockState(); {
-	case ac.Of != "":
+func describeContainment(incident *control.AccountCase) string {
+	switch state := incident.LockState(); {
+	case incident.Of != "": // the sender is a machine or a program, which has no login to lock
 		return "It can keep sending mail until you stop it."
-	case state == "":
+	case state == "": // account_hook has not run
 		return "It can keep sending mail until you lock it."
 	case state == control.LockConfirmed:
-		return "It was " + ac.DescribeLock() + "."
+		return "It was " + incident.DescribeLock() + "."
 	case state == control.LockFailed:
 		return "It can keep sending mail until you lock it, because account_hook failed."
 	}
-	return "Check whether it is locked (" + ac.DescribeLock() + ")."
+	return "Check whether it is locked (" + incident.DescribeLock() + ")."
 }

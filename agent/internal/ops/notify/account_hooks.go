@@ -8,6 +8,10 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
+// The operator can configure two programs that act on a compromised account. account_hook should lock the account, and
+// unlock_hook should unlock it after the operator has reviewed the incident. Both take the login and a reason as their
+// arguments. Each hook has its own queue of calls (an outbox), and the result of each call is recorded in the incident.
+
 // lockReport is the line of output by which account_hook reports that it has locked the account. The exit status does
 // not show that, because a hook may only open a ticket, for example.
 const lockReport = "locked"
@@ -18,30 +22,32 @@ const (
 )
 
 // CallAccountHook runs the program configured as account_hook when an account appears to be compromised.
-func (c *Collector) CallAccountHook(now time.Time, login, text string) {
-	c.Notifier.CallHook(accountHook, now, login, text)
+func (c *Collector) CallAccountHook(now time.Time, login, reason string) {
+	c.Notifier.CallHook(accountHook, now, login, reason)
 }
 
 // CallUnlockHook runs the program configured as unlock_hook after an operator has marked a compromised account as safe.
-func (c *Collector) CallUnlockHook(now time.Time, login, text string) {
-	c.Notifier.CallHook(unlockHook, now, login, text)
+func (c *Collector) CallUnlockHook(now time.Time, login, reason string) {
+	c.Notifier.CallHook(unlockHook, now, login, reason)
 }
 
-// recordHookResult records the result of account_hook or unlock_hook in the account's incident.
+// recordHookResult records the result of account_hook or unlock_hook in the account's incident. It ignores other hooks.
 func (c *Collector) recordHookResult(kind string, args []string, output string, err error) {
 	if len(args) == 0 {
 		return
 	}
 
+	login := args[0]
 	now := c.opts.Table.TrustedNow(time.Now())
 	switch kind {
 	case accountHook:
-		c.opts.Accounts.RecordLock(args[0], lockStateFrom(output, err), now)
+		c.opts.Accounts.RecordLock(login, lockStateFrom(output, err), now)
 	case unlockHook:
-		c.opts.Accounts.RecordUnlock(args[0], err == nil, now)
+		c.opts.Accounts.RecordUnlock(login, err == nil, now)
 	}
 }
 
+// lockStateFrom interprets the output and the error of a call of account_hook.
 func lockStateFrom(output string, err error) string {
 	if err != nil {
 		return control.LockFailed
@@ -54,7 +60,8 @@ func lockStateFrom(output string, err error) string {
 	return control.LockUnconfirmed
 }
 
-// isLocking reports whether a recent call of account_hook for login has not ended yet.
+// isLocking reports whether a recent call of account_hook for login has not ended yet. A call stays in its queue until
+// it has ended.
 func (n *Notifier) isLocking(login string, now time.Time) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -67,8 +74,9 @@ func (n *Notifier) isLocking(login string, now time.Time) bool {
 	})
 }
 
-// hasEarlierAccountCallLocked reports whether the next message in box must wait for the other account hook. An unlock
-// that overtook a lock would leave the account locked without an incident, and the reverse would undo a new lock.
+// hasEarlierAccountCallLocked reports whether the next call in box, which must not be empty, has to wait for an earlier
+// call of the other account hook. The two queues run concurrently, but their calls must keep their order. If an unlock
+// overtook a lock, the account would stay locked without an incident. If a lock overtook an unlock, it would be undone.
 func (n *Notifier) hasEarlierAccountCallLocked(box *outbox) bool {
 	isAccountHook := func(o *outbox) bool { return o.channel.Kind == accountHook || o.channel.Kind == unlockHook }
 	if !isAccountHook(box) {

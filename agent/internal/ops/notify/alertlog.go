@@ -12,12 +12,12 @@ import (
 
 // Topic is a category of alerts. Each message covers one topic.
 type Topic struct {
-	Name        string // one-word identifier for scripts and webhooks
-	Subject     string // short phrase for the subject line, such as "own address on a DNSBL"
-	NeedsAction bool   // an operator has to take action
-	Delay       time.Duration
-	OneShot     bool // alerts are single events, so no "resolved" message follows
-	ClusterWide bool // all nodes see the same problem, so only one sends a message
+	Name        string        // one-word identifier for scripts and webhooks
+	Subject     string        // short phrase for the subject line, such as "own address on a DNSBL"
+	NeedsAction bool          // an operator has to take action
+	Delay       time.Duration // how long an alert must last before it is reported
+	OneShot     bool          // alerts are single events, so no "resolved" message follows
+	ClusterWide bool          // all nodes see the same problem, so only one sends a message
 
 	// Impact describes the consequences of the problem and what mxshield does until it is fixed.
 	Impact  string
@@ -46,8 +46,18 @@ const (
 	maxAlertsPerMessage = 3 // alerts listed in one message; further alerts are only counted
 )
 
-// alertLog tracks alerts and the notifications sent for them. Alerts of one topic that fire at the same time share one
-// message, and so do alerts that resolve at the same time.
+// alertLog decides when the operator gets a message about an alert. It is given the list of all current alerts again
+// and again, and keeps a record of each. For an alert whose topic has a Delay of two minutes:
+//
+//	10:00  the alert appears in the list
+//	10:02  it has lasted for the delay, so it fires: a message reports it
+//	10:20  it disappears from the list
+//	10:50  it has been absent for resolveTimeout, so it is resolved: a second message says so
+//
+// Alerts of one topic that fire at the same time share one message, and so do alerts that resolve at the same time.
+//
+// All hosts (nodes) of a cluster see a cluster-wide alert, but only one should report it. Each node announces to the
+// others, its peers, which alerts it has reported, and they then stay silent; see deferToPeers.
 type alertLog struct {
 	Records  map[string]*alertRecord `json:"records,omitempty"`
 	Backoffs map[string]topicBackoff `json:"pauses,omitempty"` // rate limit for messages, keyed by topic name
@@ -74,34 +84,19 @@ type alertRecord struct {
 	absentSince time.Time
 }
 
+// These values of alertRecord.MessageID are not the ID of a message.
+const (
+	notSent    = ""      // no node has reported the alert yet
+	sentByPeer = "other" // another node has reported the alert
+)
+
+func (r *alertRecord) isClusterWide() bool { return r.Hash != 0 }
+
+// topicBackoff is the rate limit of a topic: no alert fires until Interval has passed since LastSent.
 type topicBackoff struct {
 	LastSent time.Time     `json:"told"`
 	Interval time.Duration `json:"for"`
 }
-
-// takeoverDelay is how long this node waits before it notifies the operator of an alert that another node had reported
-// but no longer announces. The delay is an hour because this node may need that long to notice that a DNSBL listing has
-// ended.
-const takeoverDelay = time.Hour
-
-// deferToPeers suppresses this node's notification for an alert if a peer has already sent one and still considers the
-// alert active.
-func (r *alertRecord) deferToPeers(now time.Time, peers PeerState) {
-	notified := r.Hash != 0 && peers.Notified[r.Hash]
-	switch {
-	case notified && r.MessageID == "":
-		r.MessageID = sentByPeer
-	case notified || r.MessageID != sentByPeer || !r.ResolvedAt.IsZero():
-		r.peerStoppedAt = time.Time{}
-	case r.peerStoppedAt.IsZero() || r.peerStoppedAt.After(now):
-		r.peerStoppedAt = now
-	case now.Sub(r.peerStoppedAt) >= takeoverDelay+peers.Delay:
-		r.MessageID = ""
-	}
-}
-
-// sentByPeer is the placeholder message ID for an alert that another node has reported.
-const sentByPeer = "other"
 
 // PeerState describes the notifications that other cluster nodes have sent.
 type PeerState struct {
@@ -110,87 +105,56 @@ type PeerState struct {
 }
 
 // update compares the current alerts with the recorded ones and returns the messages to send.
-func (l *alertLog) update(now time.Time, topics []*Topic, alerts []Alert, peers PeerState) (list []Message) {
+func (l *alertLog) update(now time.Time, topics []*Topic, alerts []Alert, peers PeerState) (messages []Message) {
 	l.observe(now, alerts)
-	for _, r := range l.Records {
-		r.deferToPeers(now, peers)
+	for _, record := range l.Records {
+		record.deferToPeers(now, peers)
 	}
 
 	for _, topic := range topics {
 		firing, resolved := l.transitions(now, topic, peers)
 		if len(resolved) > 0 {
-			list = append(list, resolvedMessage(now, topic, resolved))
+			messages = append(messages, resolvedMessage(now, topic, resolved))
 		}
 		if len(firing) > 0 && l.allowNotification(now, topic.Name) {
-			m := firingMessage(now, topic, firing)
-			for _, r := range firing {
-				r.MessageID = m.ID
+			message := firingMessage(now, topic, firing)
+			for _, record := range firing {
+				record.MessageID = message.ID
 			}
-			list = append(list, m)
+			messages = append(messages, message)
 		}
 	}
-	return list
-}
-
-// transitions marks the alerts of a topic that have been absent for long enough as resolved. It returns the alerts
-// whose start or end this node has to report, oldest first.
-func (l *alertLog) transitions(now time.Time, topic *Topic, peers PeerState) (firing, resolved []*alertRecord) {
-	delay := topic.Delay
-	if topic.ClusterWide {
-		delay += peers.Delay
-	}
-
-	for _, r := range l.Records {
-		if r.Topic != topic.Name {
-			continue
-		}
-		isPresent := r.absentSince.IsZero()
-		if r.MessageID == "" {
-			if (isPresent || r.OneShot) && now.Sub(r.Since) >= delay {
-				firing = append(firing, r)
-			}
-			continue
-		}
-
-		if r.ResolvedAt.IsZero() && !isPresent && now.Sub(r.absentSince) >= r.resolveDelay() {
-			r.ResolvedAt = r.absentSince
-			if !topic.OneShot && r.MessageID != sentByPeer {
-				resolved = append(resolved, r)
-			}
-		}
-	}
-
-	byAge := func(a, b *alertRecord) int { return cmp.Or(a.Since.Compare(b.Since), cmp.Compare(a.Text, b.Text)) }
-	slices.SortFunc(firing, byAge)
-	slices.SortFunc(resolved, byAge)
-	return firing, resolved
+	return messages
 }
 
 // observe records which alerts are present and which are absent, and deletes expired records.
 func (l *alertLog) observe(now time.Time, alerts []Alert) {
-	seen := map[string]bool{}
+	isPresent := map[string]bool{}
 	for i := range alerts {
-		seen[l.add(now, &alerts[i])] = true
+		isPresent[l.add(now, &alerts[i])] = true
 	}
 
-	for id, r := range l.Records {
-		if seen[id] {
+	for id, record := range l.Records {
+		if isPresent[id] {
 			continue
 		}
 
-		if r.absentSince.IsZero() || r.absentSince.After(now) {
-			r.absentSince = now
+		if record.absentSince.IsZero() || record.absentSince.After(now) {
+			record.absentSince = now
 		}
 
-		endedUnreported := r.MessageID == "" && !r.OneShot && now.Sub(r.absentSince) >= resolveTimeout
-		resolvedLongAgo := !r.ResolvedAt.IsZero() && now.Sub(r.ResolvedAt) >= day
+		// A one-shot alert is never in the list, and must be kept until it has been reported.
+		absentFor := now.Sub(record.absentSince)
+		endedUnreported := record.MessageID == notSent && !record.OneShot && absentFor >= resolveTimeout
+		resolvedLongAgo := !record.ResolvedAt.IsZero() && now.Sub(record.ResolvedAt) >= day
 		if endedUnreported || resolvedLongAgo {
 			delete(l.Records, id)
 		}
 	}
 }
 
-// add creates or updates the record of an alert and returns its key.
+// add creates or updates the record of an alert that is present, and returns its key in Records. If the log is full, a
+// new alert gets no record.
 func (l *alertLog) add(now time.Time, alert *Alert) (id string) {
 	if l.Records == nil {
 		l.Records = map[string]*alertRecord{}
@@ -202,47 +166,102 @@ func (l *alertLog) add(now time.Time, alert *Alert) (id string) {
 		since = now
 	}
 
-	r := l.Records[id]
+	record := l.Records[id]
 	switch {
-	case r == nil && len(l.Records) >= maxAlertRecords:
+	case record == nil && len(l.Records) >= maxAlertRecords:
 		return id
-	case r == nil:
-		r = &alertRecord{Topic: alert.Topic.Name, Since: since, OneShot: alert.Topic.OneShot}
-		l.Records[id] = r
-	case !r.ResolvedAt.IsZero():
-		*r = alertRecord{Topic: r.Topic, Since: since, OneShot: r.OneShot, Recurrences: r.Recurrences + 1}
+	case record == nil:
+		record = &alertRecord{Topic: alert.Topic.Name, Since: since, OneShot: alert.Topic.OneShot}
+		l.Records[id] = record
+	case !record.ResolvedAt.IsZero(): // a resolved alert has recurred, and must be reported again
+		*record = alertRecord{
+			Topic:       record.Topic,
+			Since:       since,
+			OneShot:     record.OneShot,
+			Recurrences: record.Recurrences + 1,
+		}
 	}
 
 	if alert.Topic.ClusterWide {
-		r.Hash = alertHash(id)
+		record.Hash = alertHash(id)
 	}
-	r.absentSince = time.Time{}
-	r.Text = Sanitize(alert.Text, maxLineLength)
-	r.Hint = Sanitize(alert.Hint, maxLineLength)
-	r.Subject = Sanitize(alert.Subject, maxSubjectLength)
+	record.absentSince = time.Time{}
+	record.Text = Sanitize(alert.Text, maxLineLength)
+	record.Hint = Sanitize(alert.Hint, maxLineLength)
+	record.Subject = Sanitize(alert.Subject, maxSubjectLength)
 	return id
-}
-
-// hasActiveAlerts reports whether any alert in the message with the given ID is still unresolved.
-func (l *alertLog) hasActiveAlerts(message string) bool {
-	for _, r := range l.Records {
-		if r.MessageID == message && r.ResolvedAt.IsZero() {
-			return true
-		}
-	}
-	return false
 }
 
 // alertHash returns the hash by which nodes identify a cluster-wide alert. It is never 0.
 func alertHash(id string) uint32 { return max(crc32.ChecksumIEEE([]byte(id)), 1) }
 
+// takeoverDelay is how long this node waits before it notifies the operator of an alert that another node had reported
+// but no longer announces. The delay is an hour because this node may need that long to notice that a DNSBL listing has
+// ended.
+const takeoverDelay = time.Hour
+
+// deferToPeers suppresses this node's notification for an alert if a peer has already sent one and still announces it.
+// If the peer stops announcing the alert although it persists here, this node takes it over after takeoverDelay.
+func (r *alertRecord) deferToPeers(now time.Time, peers PeerState) {
+	isAnnounced := r.isClusterWide() && peers.Notified[r.Hash]
+	isLeftToPeer := r.MessageID == sentByPeer && r.ResolvedAt.IsZero()
+	switch {
+	case isAnnounced && r.MessageID == notSent:
+		r.MessageID = sentByPeer
+	case isAnnounced || !isLeftToPeer: // there is nothing to take over
+		r.peerStoppedAt = time.Time{}
+	case r.peerStoppedAt.IsZero() || r.peerStoppedAt.After(now): // start to wait, or restart after a clock change
+		r.peerStoppedAt = now
+	case now.Sub(r.peerStoppedAt) >= takeoverDelay+peers.Delay:
+		r.MessageID = notSent
+	}
+}
+
+// transitions marks the alerts of a topic that have been absent for long enough as resolved. It returns the alerts
+// whose start or end this node has to report, oldest first.
+func (l *alertLog) transitions(now time.Time, topic *Topic, peers PeerState) (firing, resolved []*alertRecord) {
+	delay := topic.Delay
+	if topic.ClusterWide {
+		delay += peers.Delay
+	}
+
+	for _, record := range l.Records {
+		if record.Topic != topic.Name {
+			continue
+		}
+
+		// An unreported alert fires once it has lasted for the delay.
+		isPresent := record.absentSince.IsZero()
+		if record.MessageID == notSent {
+			if (isPresent || record.OneShot) && now.Sub(record.Since) >= delay {
+				firing = append(firing, record)
+			}
+			continue
+		}
+
+		// A reported alert resolves once it has been absent for long enough. Only the node that reported it says so.
+		if record.ResolvedAt.IsZero() && !isPresent && now.Sub(record.absentSince) >= record.resolveDelay() {
+			record.ResolvedAt = record.absentSince
+			if !topic.OneShot && record.MessageID != sentByPeer {
+				resolved = append(resolved, record)
+			}
+		}
+	}
+
+	byAge := func(a, b *alertRecord) int { return cmp.Or(a.Since.Compare(b.Since), cmp.Compare(a.Text, b.Text)) }
+	slices.SortFunc(firing, byAge)
+	slices.SortFunc(resolved, byAge)
+	return firing, resolved
+}
+
 // resolveDelay returns how long the alert must be absent to count as resolved. The delay doubles with each recurrence.
 func (r *alertRecord) resolveDelay() time.Duration {
-	return min(resolveTimeout<<min(r.Recurrences, 10), day)
+	doublings := min(r.Recurrences, 10) // more could overflow
+	return min(resolveTimeout<<doublings, day)
 }
 
 // allowNotification reports whether the topic's rate limit allows a message now. If so, it counts the message as sent
-// and lengthens the interval until the next one.
+// and doubles the interval until the next one. After two days without a message, the interval starts over.
 func (l *alertLog) allowNotification(now time.Time, topic string) bool {
 	backoff := l.Backoffs[topic]
 	elapsed := now.Sub(backoff.LastSent) // negative if the clock was set back
@@ -263,24 +282,43 @@ func (l *alertLog) allowNotification(now time.Time, topic string) bool {
 	return true
 }
 
-func firingMessage(now time.Time, topic *Topic, list []*alertRecord) Message {
+// hasActiveAlerts reports whether any alert in the message with the given ID is still unresolved.
+func (l *alertLog) hasActiveAlerts(messageID string) bool {
+	for _, r := range l.Records {
+		if r.MessageID == messageID && r.ResolvedAt.IsZero() {
+			return true
+		}
+	}
+	return false
+}
+
+// firingMessage returns the message that reports the given alerts, which are sorted oldest first. It has this form:
+//
+//	Subject: action required: SUBJECT (2)
+//
+//	TEXT OF THE FIRST ALERT. ITS HINT.
+//	TEXT OF THE SECOND ALERT. ITS HINT.
+//	Started: Wed 23 Dec 12:00 UTC.
+//	IMPACT OF THE TOPIC.
+//	To investigate or fix this, run COMMAND.
+func firingMessage(now time.Time, topic *Topic, records []*alertRecord) Message {
 	m := Message{
 		ID:          NewID(),
 		Time:        now,
 		Event:       topic.Name,
 		State:       StateBegins,
 		NeedsAction: topic.NeedsAction,
-		Subject:     cmp.Or(list[0].Subject, topic.Subject),
+		Subject:     cmp.Or(records[0].Subject, topic.Subject),
 	}
 
-	if len(list) > 1 && list[0].Subject == "" {
-		m.Subject += fmt.Sprintf(" (%d)", len(list))
+	if len(records) > 1 && records[0].Subject == "" {
+		m.Subject += fmt.Sprintf(" (%d)", len(records))
 	}
 	if topic.NeedsAction {
 		m.Subject = "action required: " + m.Subject
 	}
 
-	m.Lines = append(alertLines(list, true), "Started: "+formatTime(list[0].Since)+".")
+	m.Lines = append(alertLines(records, withHints), "Started: "+formatTime(records[0].Since)+".")
 	if topic.Impact != "" {
 		m.Lines = append(m.Lines, topic.Impact)
 	}
@@ -294,36 +332,41 @@ func firingMessage(now time.Time, topic *Topic, list []*alertRecord) Message {
 	return m
 }
 
-func resolvedMessage(now time.Time, topic *Topic, list []*alertRecord) Message {
-	first := list[0].Since
-	last := slices.MaxFunc(list, func(a, b *alertRecord) int { return a.ResolvedAt.Compare(b.ResolvedAt) }).ResolvedAt
-	lasted := control.FormatDuration(max(last.Sub(first).Round(time.Minute), time.Minute))
+// resolvedMessage returns the message that reports the end of the given alerts, which are sorted oldest first.
+func resolvedMessage(now time.Time, topic *Topic, records []*alertRecord) Message {
+	start := records[0].Since
+	byEnd := func(a, b *alertRecord) int { return a.ResolvedAt.Compare(b.ResolvedAt) }
+	end := slices.MaxFunc(records, byEnd).ResolvedAt
+	lasted := control.FormatDuration(max(end.Sub(start).Round(time.Minute), time.Minute))
 
 	m := Message{
 		ID:        NewID(),
 		Time:      now,
 		Event:     topic.Name,
 		State:     StateEnds,
-		InReplyTo: list[0].MessageID,
+		InReplyTo: records[0].MessageID,
 		Subject:   fmt.Sprintf("resolved after %s: %s", lasted, topic.Subject),
 	}
 
 	summary := fmt.Sprintf("Resolved. This lasted %s, from %s to %s. No action is needed.",
-		lasted, formatTime(first), formatTime(last))
-	m.Lines = append([]string{summary, "Original alert:"}, alertLines(list, false)...)
+		lasted, formatTime(start), formatTime(end))
+	m.Lines = append([]string{summary, "Original alert:"}, alertLines(records, withoutHints)...)
 	return m
 }
 
+// These are the values of the second argument of alertLines.
+const withHints, withoutHints = true, false
+
 // alertLines formats the first few alerts, optionally with their hints, and adds a count of the rest.
-func alertLines(list []*alertRecord, withHints bool) (lines []string) {
-	for _, r := range list[:min(len(list), maxAlertsPerMessage)] {
+func alertLines(records []*alertRecord, addHints bool) (lines []string) {
+	for _, r := range records[:min(len(records), maxAlertsPerMessage)] {
 		lines = append(lines, r.Text)
-		if withHints && r.Hint != "" {
+		if addHints && r.Hint != "" {
 			lines[len(lines)-1] += " " + r.Hint
 		}
 	}
-	if n := len(list) - maxAlertsPerMessage; n > 0 {
-		lines = append(lines, fmt.Sprintf("And %d more.", n))
+	if omitted := len(records) - maxAlertsPerMessage; omitted > 0 {
+		lines = append(lines, fmt.Sprintf("And %d more.", omitted))
 	}
 	return lines
 }

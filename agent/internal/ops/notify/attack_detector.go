@@ -7,101 +7,32 @@ import (
 	"time"
 )
 
-// These constants tune attack detection. An attack begins when the hourly rate of blocks or dropped packets is at least
-// ten times the median of the past week, and at least twice the 95th percentile.
+// This file notices when the host is under an unusually large attack, so that the operator can be told. It does not
+// decide what is blocked.
+//
+// Every mail host blocks some clients all the time, so the last ten minutes are compared with the hourly totals of the
+// past week, the baseline. An attack starts when the rate of blocks or of dropped packets is at least ten times the
+// median, and at least twice the 95th percentile. For example, if a host usually blocks 60 clients an hour, 100 blocks
+// in ten minutes start an attack. The attack continues while the rate is at least three times the median.
+
 const (
-	minAttackFactor = 10
-	windowMinutes   = 10 // length of the recent period that is compared with the usual rate
-	// minAttackBlocks is the minimum number of blocks within ten minutes that counts as an attack. Until the usual
-	// block rate is known, four times as many are required.
+	windowMinutes       = 10 // length of the recent period that is compared with the baseline
+	minAttackFactor     = 10 // multiple of the median at which an attack starts
+	ongoingAttackFactor = 3  // multiple of the median at which an attack continues
+
+	// An attack also needs these numbers of events in the window to start, and half of them to continue. Until the
+	// baseline is known, it needs noBaselineFactor times as many.
 	minAttackBlocks         = 50
 	minAttackDroppedPackets = 100_000
 	noBaselineFactor        = 4
-	minBaselineHours        = 24 // hours of data needed before the usual rate is known
-	hoursPerWeek            = 7 * 24
-	maxAttackNetworks       = 50_000
-	// ongoingAttackFactor determines when an attack is over: it continues while the rate of blocks or dropped packets
-	// is at least this many times the usual rate.
-	ongoingAttackFactor = 3
+
+	minBaselineHours  = 24 // hours of data needed before the baseline is known
+	hoursPerWeek      = 7 * 24
+	maxAttackNetworks = 50_000 // limits the memory for counting the attacking networks
 )
 
-// rateMeter counts events and learns their usual hourly rate.
-type rateMeter struct {
-	HourlyTotals     []uint64 `json:"hours,omitempty"` // hourly totals for the last week of agent uptime
-	CurrentHourTotal uint64   `json:"part,omitempty"`  // total for the current, incomplete hour
-	ElapsedMinutes   int      `json:"passed,omitempty"`
-
-	minuteTotals       [windowMinutes]uint64 // per-minute totals, newest first
-	currentMinuteTotal uint64
-}
-
-// advanceMinute closes the current minute and, after 60 minutes, the current hour.
-func (m *rateMeter) advanceMinute() {
-	copy(m.minuteTotals[1:], m.minuteTotals[:])
-	m.minuteTotals[0] = m.currentMinuteTotal
-	m.CurrentHourTotal += m.currentMinuteTotal
-	m.currentMinuteTotal = 0
-
-	m.ElapsedMinutes++
-	if m.ElapsedMinutes < 60 {
-		return
-	}
-
-	m.HourlyTotals = append(m.HourlyTotals, m.CurrentHourTotal)
-	m.HourlyTotals = m.HourlyTotals[max(0, len(m.HourlyTotals)-hoursPerWeek):]
-	m.CurrentHourTotal = 0
-	m.ElapsedMinutes = 0
-}
-
-// recentTotal returns the number of events in the current minute and the ten minutes before it.
-func (m *rateMeter) recentTotal() uint64 {
-	n := m.currentMinuteTotal
-	for _, count := range m.minuteTotals {
-		n += count
-	}
-	return n
-}
-
-// baseline returns the median and the 95th percentile of the hourly totals. It returns known = false until there is
-// enough data.
-func (m *rateMeter) baseline() (median, busy uint64, known bool) {
-	if len(m.HourlyTotals) < minBaselineHours {
-		return 0, 0, false
-	}
-	totals := slices.Sorted(slices.Values(m.HourlyTotals))
-	return totals[len(totals)/2], totals[len(totals)*19/20], true
-}
-
-// exceedsBaseline reports whether the last ten minutes had at least minCount events, at an hourly rate of at least
-// factor times the median and twice the 95th percentile.
-func (m *rateMeter) exceedsBaseline(factor, minCount uint64) bool {
-	median, busy, known := m.baseline()
-	if !known {
-		return m.recentTotal() >= noBaselineFactor*minCount
-	}
-	hourly := m.recentTotal() * 60 / windowMinutes
-	return m.recentTotal() >= minCount && hourly >= factor*median && hourly >= 2*busy
-}
-
-// peakFactor returns how many times higher the recent rate is than the median rate, or 0 if the median is unknown. It
-// examines each period of three or more minutes that ends now, and uses the highest rate. The result is a lower bound.
-func (m *rateMeter) peakFactor() (factor uint64) {
-	median, _, known := m.baseline()
-	if !known || median == 0 {
-		return 0
-	}
-
-	sum := m.currentMinuteTotal
-	for i, count := range m.minuteTotals {
-		sum += count
-		if i >= 2 {
-			factor = max(factor, sum*60/uint64(i+2)/median)
-		}
-	}
-	return factor
-}
-
-// attackDetector detects attacks by comparing the rates of blocks and dropped packets with their baselines.
+// attackDetector detects attacks by comparing the rates of blocks and dropped packets with their baselines. StartedAt
+// is zero if there is no attack.
 type attackDetector struct {
 	BlockRate    rateMeter `json:"blocks"` // sources blocked by this host
 	DropRate     rateMeter `json:"drops"`  // dropped packets
@@ -115,20 +46,21 @@ type attackDetector struct {
 	lastBlockByNetwork map[netip.Prefix]time.Time // time of the last block in each source network
 }
 
-// recordBlock counts a newly blocked source.
-func (a *attackDetector) recordBlock(p netip.Prefix, now time.Time) {
+// recordBlock counts a newly blocked source, and records the /24 or /48 that it belongs to.
+func (a *attackDetector) recordBlock(source netip.Prefix, now time.Time) {
 	a.BlockRate.currentMinuteTotal++
 	a.BlockedCount++
 
-	bits := min(p.Bits(), 24)
-	if p.Addr().Is6() {
-		bits = min(p.Bits(), 48)
+	bits := min(source.Bits(), 24)
+	if source.Addr().Is6() {
+		bits = min(source.Bits(), 48)
 	}
 	if a.lastBlockByNetwork == nil {
 		a.lastBlockByNetwork = map[netip.Prefix]time.Time{}
 	}
-	if n, err := p.Addr().Prefix(bits); err == nil && len(a.lastBlockByNetwork) < maxAttackNetworks {
-		a.lastBlockByNetwork[n] = now
+	network, err := source.Addr().Prefix(bits)
+	if err == nil && len(a.lastBlockByNetwork) < maxAttackNetworks {
+		a.lastBlockByNetwork[network] = now
 	}
 }
 
@@ -139,8 +71,8 @@ func (a *attackDetector) recordDrops(packets uint64) {
 
 // evaluate advances the rate meters to now, starts or ends an attack, and reports whether one is in progress.
 func (a *attackDetector) evaluate(now time.Time) (isUnderAttack bool) {
-	passed := now.Sub(a.minuteStart)
-	if passed < 0 || passed > windowMinutes*time.Minute { // first call, clock change or system suspend
+	elapsed := now.Sub(a.minuteStart)
+	if elapsed < 0 || elapsed > windowMinutes*time.Minute { // first call, clock change or system suspend
 		a.minuteStart = now
 	}
 	for now.Sub(a.minuteStart) >= time.Minute {
@@ -149,7 +81,7 @@ func (a *attackDetector) evaluate(now time.Time) (isUnderAttack bool) {
 		a.minuteStart = a.minuteStart.Add(time.Minute)
 	}
 
-	if !a.isOngoing(now) {
+	if !a.startOrContinueAttack(now) {
 		return false
 	}
 
@@ -161,6 +93,42 @@ func (a *attackDetector) evaluate(now time.Time) (isUnderAttack bool) {
 		a.PeakFactor = max(a.PeakFactor, a.DropRate.peakFactor())
 	}
 	return true
+}
+
+// startOrContinueAttack reports whether an attack is in progress. Activity after a pause shorter than resolveTimeout
+// belongs to the previous attack. After a longer pause it forgets that attack, and starts a new one if a rate is high
+// enough.
+func (a *attackDetector) startOrContinueAttack(now time.Time) bool {
+	if !a.StartedAt.IsZero() && now.Sub(a.LastActive) < resolveTimeout {
+		return a.hasElevatedBlocks() || a.hasElevatedDrops()
+	}
+
+	maps.DeleteFunc(a.lastBlockByNetwork, func(_ netip.Prefix, last time.Time) bool {
+		return now.Sub(last) > windowMinutes*time.Minute
+	})
+	a.StartedAt = time.Time{}
+
+	isStarting := a.BlockRate.exceedsBaseline(minAttackFactor, minAttackBlocks) ||
+		a.DropRate.exceedsBaseline(minAttackFactor, minAttackDroppedPackets)
+	if !isStarting {
+		return false
+	}
+
+	a.StartedAt = now
+	a.PeakFactor = 0
+	a.BlockedCount = a.BlockRate.recentTotal()
+	a.DroppedCount = a.DropRate.recentTotal()
+	return true
+}
+
+// hasElevatedBlocks reports whether the rate of blocks is high enough for an attack to continue.
+func (a *attackDetector) hasElevatedBlocks() bool {
+	return a.BlockRate.exceedsBaseline(ongoingAttackFactor, minAttackBlocks/2)
+}
+
+// hasElevatedDrops reports whether the rate of dropped packets is high enough for an attack to continue.
+func (a *attackDetector) hasElevatedDrops() bool {
+	return a.DropRate.exceedsBaseline(ongoingAttackFactor, minAttackDroppedPackets/2)
 }
 
 // alert returns the alert about the ongoing attack. passReason explains why the packets of blocked sources are not
@@ -204,36 +172,80 @@ func (a *attackDetector) alert(passReason string) Alert {
 	return Alert{Topic: attackTopic, Text: text, Subject: "under attack: " + subject, Since: a.StartedAt}
 }
 
-// hasElevatedBlocks reports whether the rate of blocks is high enough for an attack to continue.
-func (a *attackDetector) hasElevatedBlocks() bool {
-	return a.BlockRate.exceedsBaseline(ongoingAttackFactor, minAttackBlocks/2)
+// rateMeter counts events and learns their usual hourly rate.
+type rateMeter struct {
+	HourlyTotals     []uint64 `json:"hours,omitempty"` // hourly totals for the last week of agent uptime
+	CurrentHourTotal uint64   `json:"part,omitempty"`  // total for the current, incomplete hour
+	ElapsedMinutes   int      `json:"passed,omitempty"`
+
+	minuteTotals       [windowMinutes]uint64 // per-minute totals, newest first
+	currentMinuteTotal uint64
 }
 
-// hasElevatedDrops reports whether the rate of dropped packets is high enough for an attack to continue.
-func (a *attackDetector) hasElevatedDrops() bool {
-	return a.DropRate.exceedsBaseline(ongoingAttackFactor, minAttackDroppedPackets/2)
+// advanceMinute closes the current minute and, after 60 minutes, the current hour.
+func (m *rateMeter) advanceMinute() {
+	copy(m.minuteTotals[1:], m.minuteTotals[:])
+	m.minuteTotals[0] = m.currentMinuteTotal
+	m.CurrentHourTotal += m.currentMinuteTotal
+	m.currentMinuteTotal = 0
+
+	m.ElapsedMinutes++
+	if m.ElapsedMinutes < 60 {
+		return
+	}
+
+	m.HourlyTotals = append(m.HourlyTotals, m.CurrentHourTotal)
+	m.HourlyTotals = m.HourlyTotals[max(0, len(m.HourlyTotals)-hoursPerWeek):]
+	m.CurrentHourTotal = 0
+	m.ElapsedMinutes = 0
 }
 
-// isOngoing reports whether an attack is in progress. Activity after a short pause belongs to the same attack.
-func (a *attackDetector) isOngoing(now time.Time) bool {
-	if !a.StartedAt.IsZero() && now.Sub(a.LastActive) < resolveTimeout {
-		return a.hasElevatedBlocks() || a.hasElevatedDrops()
+// recentTotal returns the number of events in the current minute and the ten minutes before it.
+func (m *rateMeter) recentTotal() uint64 {
+	n := m.currentMinuteTotal
+	for _, count := range m.minuteTotals {
+		n += count
+	}
+	return n
+}
+
+// baseline returns the median and the 95th percentile of the hourly totals. It returns known = false until there is
+// enough data.
+func (m *rateMeter) baseline() (median, percentile95 uint64, known bool) {
+	if len(m.HourlyTotals) < minBaselineHours {
+		return 0, 0, false
+	}
+	totals := slices.Sorted(slices.Values(m.HourlyTotals))
+	return totals[len(totals)/2], totals[len(totals)*95/100], true
+}
+
+// exceedsBaseline reports whether the last ten minutes had at least minCount events, at an hourly rate of at least
+// factor times the median and twice the 95th percentile.
+func (m *rateMeter) exceedsBaseline(factor, minCount uint64) bool {
+	median, percentile95, known := m.baseline()
+	if !known {
+		return m.recentTotal() >= noBaselineFactor*minCount
+	}
+	hourlyRate := m.recentTotal() * 60 / windowMinutes
+	return m.recentTotal() >= minCount && hourlyRate >= factor*median && hourlyRate >= 2*percentile95
+}
+
+// peakFactor returns how many times higher the recent rate is than the median rate, or 0 if the median is unknown or
+// zero. An attack may be shorter than the window, so it examines each period that ends now and has at least three whole
+// minutes, and uses the highest rate. The current minute counts as a whole one, so the result is a lower bound.
+func (m *rateMeter) peakFactor() (factor uint64) {
+	median, _, known := m.baseline()
+	if !known || median == 0 {
+		return 0
 	}
 
-	maps.DeleteFunc(a.lastBlockByNetwork, func(_ netip.Prefix, last time.Time) bool {
-		return now.Sub(last) > windowMinutes*time.Minute
-	})
-	a.StartedAt = time.Time{}
-
-	isStarting := a.BlockRate.exceedsBaseline(minAttackFactor, minAttackBlocks) ||
-		a.DropRate.exceedsBaseline(minAttackFactor, minAttackDroppedPackets)
-	if !isStarting {
-		return false
+	sum := m.currentMinuteTotal
+	for i, count := range m.minuteTotals {
+		sum += count
+		if wholeMinutes := uint64(i + 1); wholeMinutes >= 3 {
+			hourlyRate := sum * 60 / (wholeMinutes + 1)
+			factor = max(factor, hourlyRate/median)
+		}
 	}
-
-	a.StartedAt = now
-	a.PeakFactor = 0
-	a.BlockedCount = a.BlockRate.recentTotal()
-	a.DroppedCount = a.DropRate.recentTotal()
-	return true
+	return factor
 }

@@ -23,11 +23,11 @@ var errDiscordNeedsSlackSuffix = errors.New("a Discord webhook URL must end in /
 
 func detectChatService(u *url.URL) chatService {
 	host := "." + strings.ToLower(u.Hostname())
-	in := func(domain string) bool { return strings.HasSuffix(host, "."+domain) }
-	isDiscord := in("discord.com") || in("discordapp.com")
+	isInDomain := func(domain string) bool { return strings.HasSuffix(host, "."+domain) }
+	isDiscord := isInDomain("discord.com") || isInDomain("discordapp.com")
 
 	switch {
-	case in("logic.azure.com"), in("powerplatform.com"), in("webhook.office.com"):
+	case isInDomain("logic.azure.com"), isInDomain("powerplatform.com"), isInDomain("webhook.office.com"):
 		return teamsChat
 	case isDiscord && !strings.HasSuffix(u.Path, "/slack"):
 		return discordNativeChat
@@ -36,7 +36,8 @@ func detectChatService(u *url.URL) chatService {
 }
 
 // adaptiveCard returns the attachment that Teams displays; see "Send Adaptive Cards using an Incoming Webhook" in its
-// documentation. Each line is a separate block, because Teams versions handle line breaks differently.
+// documentation. The first line is the subject, which is shown in bold. Each line is a separate block, because Teams
+// versions handle line breaks differently.
 func adaptiveCard(lines []string) any {
 	type object = map[string]any
 	var blocks []object

@@ -9,18 +9,20 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
-// Check prints the notification recipients and verifies that each is reachable, without sending a message. The path
-// argument names the config file.
-func Check(ctx context.Context, cfg Destinations, path string, print func(name, format string, a ...any)) []error {
+// Check verifies that each notification channel and hook is usable, without sending a message. It calls print for each
+// one that is, and returns the problems of the others. configPath is the path of the config file.
+func Check(
+	ctx context.Context, cfg Destinations, configPath string, print func(name, format string, a ...any),
+) []error {
 	channels := configuredChannels(func() *Destinations { return &cfg }, "localhost")
 
 	// The checks run concurrently, because each may run into its timeout.
 	errs := make([]error, len(channels))
-	var all task.Group
+	var checks task.Group
 	for i := range channels {
-		all.Go(func() { errs[i] = channels[i].Check(ctx) })
+		checks.Go(func() { errs[i] = channels[i].Check(ctx) })
 	}
-	all.Wait()
+	checks.Wait()
 
 	var problems []error
 	for i, channel := range channels {
@@ -35,12 +37,14 @@ func Check(ctx context.Context, cfg Destinations, path string, print func(name, 
 		}
 	}
 
-	// The agent runs the configured programs only if no user but root can change the config file.
+	// If a helper with more privileges runs the configured programs, its socket exists. It runs them only if no user
+	// but root can change the config file.
 	hasPrograms := cfg.Notify.Command+cfg.Hooks.Listing+cfg.Hooks.Account+cfg.Hooks.Unlock != ""
 	if _, err := os.Stat(privsep.HookSocket); err != nil || !hasPrograms {
 		return problems
 	}
-	if _, err := privsep.ResolveTrusted(path, 0); err != nil {
+	const rootUID = 0
+	if _, err := privsep.ResolveTrusted(configPath, rootUID); err != nil {
 		err = fmt.Errorf("hooks will not run because the config file is writable by users other than root: %w", err)
 		problems = append(problems, err)
 	}

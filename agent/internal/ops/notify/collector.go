@@ -31,15 +31,21 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// This file collects alerts: status warnings that need an operator's attention, and a few conditions that have no
-// warning. The Notifier deduplicates and delivers them.
+// This file collects alerts, which are the problems that an operator should hear about without asking. Twice a minute,
+// the Collector reads the agent's status and turns certain warnings and conditions into a list of all current alerts.
+// The Notifier compares that list with the previous one, and sends a message when an alert begins or ends.
+//
+// The Collector also counts blocks and unblocks for the weekly summary, and queues the calls of hooks, which are
+// programs that the operator has configured to run on certain events.
 
 const (
 	stateFileKey = "messages" // key under which the notification history is saved in the state file
 	pollInterval = 30 * time.Second
-	listingHook  = "own_hook"
-	accountHook  = "account_hook"
-	unlockHook   = "unlock_hook"
+
+	// These are the names of the hooks.
+	listingHook = "own_hook"     // runs when the DNSBL listing of one of the site's own addresses changes
+	accountHook = "account_hook" // runs when an account appears to be compromised
+	unlockHook  = "unlock_hook"  // runs when the operator has reviewed such an account
 
 	// MaxAttackEventAge is the maximum age of a log event that counts toward attack detection. Older events come from a
 	// log backlog, which is read in a burst and would look like an attack.
@@ -60,7 +66,7 @@ type CollectorOptions struct {
 
 // Sources holds the components that a Collector polls.
 type Sources struct {
-	Status          func() (control.Status, map[string]string)
+	Status          func() (status control.Status, warningsByKey map[string]string)
 	ListedAddresses func() []reputation.OwnAddress // returns the site's own addresses that are listed on a DNSBL
 }
 
@@ -105,38 +111,39 @@ type Destinations struct {
 	OwnDomains []string // domains for the default sender address
 }
 
-// configuredChannels returns the notification channels and hooks that the current settings define. Later changes
-// of the settings affect only the sender address.
-func configuredChannels(current func() *Destinations, node string) (list []Channel) {
+// configuredChannels returns the notification channels and hooks that the settings define. The function current returns
+// those settings. Each mail calls it again for its sender address, which is the only thing that a reload changes.
+func configuredChannels(current func() *Destinations, node string) (channels []Channel) {
 	cfg := current()
 	settings := cfg.Notify
 	host, _ := os.Hostname() // if this fails, the recipient's address may be used as the sender
 	for _, to := range settings.Mail {
 		from := func() string { return senderAddress(*current(), host, to) }
-		list = append(list, MailChannel(settings.SMTP, node, from, to))
+		channels = append(channels, MailChannel(settings.SMTP, node, from, to))
 	}
 	if u, err := url.Parse(settings.Webhook); err == nil && settings.Webhook != "" {
-		list = append(list, WebhookChannel(u, node))
+		channels = append(channels, WebhookChannel(u, node))
 	}
 	if settings.Command != "" {
-		list = append(list, CommandChannel(settings.Command, node))
+		channels = append(channels, CommandChannel(settings.Command, node))
 	}
 
 	if cfg.Hooks.Listing != "" {
-		list = append(list, HookChannel(listingHook, cfg.Hooks.Listing, node))
+		channels = append(channels, HookChannel(listingHook, cfg.Hooks.Listing, node))
 	}
 	if cfg.Hooks.Account != "" {
-		list = append(list, HookChannel(accountHook, cfg.Hooks.Account, node))
+		channels = append(channels, HookChannel(accountHook, cfg.Hooks.Account, node))
 	}
 	if cfg.Hooks.Unlock != "" {
-		list = append(list, HookChannel(unlockHook, cfg.Hooks.Unlock, node))
+		channels = append(channels, HookChannel(unlockHook, cfg.Hooks.Unlock, node))
 	}
-	return list
+	return channels
 }
 
-// senderAddress returns the From address for notifications to the given recipient. The recipient's own address is used
-// if it is in a local domain. An address at another provider is avoided, because that provider would reject the mail as
-// forged (RFC 7208, RFC 7489).
+// senderAddress returns the From address for notifications from host to the given recipient. Unless the operator has
+// configured one, it is the recipient's own address if that is in a local domain, and otherwise a local postmaster
+// address. An address at another provider is the last resort, because that provider may reject the mail as forged
+// (RFC 7208, RFC 7489).
 func senderAddress(cfg Destinations, host, to string) string {
 	_, domain, _ := strings.Cut(strings.ToLower(to), "@")
 	host = strings.ToLower(strings.TrimSuffix(host, "."))
@@ -159,19 +166,19 @@ func senderAddress(cfg Destinations, host, to string) string {
 var timeScale = "1"
 
 // Run collects alerts and delivers notifications until ctx is canceled. It may be called again after a panic.
-func (c *Collector) Run(ctx context.Context, from Sources) {
-	all, ctx := task.WithContext(ctx)
-	all.Go(func() { c.Notifier.Run(ctx) })
-	all.Go(func() { c.pollLoop(ctx, from) })
-	all.Wait()
+func (c *Collector) Run(ctx context.Context, sources Sources) {
+	tasks, ctx := task.WithContext(ctx)
+	tasks.Go(func() { c.Notifier.Run(ctx) })
+	tasks.Go(func() { c.pollLoop(ctx, sources) })
+	tasks.Wait()
 }
 
 // pollLoop calls Collect periodically until ctx is canceled.
-func (c *Collector) pollLoop(ctx context.Context, from Sources) {
+func (c *Collector) pollLoop(ctx context.Context, sources Sources) {
 	if !c.Notifier.HasRecipients() {
-		// Only the weekly counts are kept.
-		c.Collect(from, time.Now())
-		task.Every(ctx, saveInterval, func(now time.Time) { c.Collect(from, now) })
+		// No alert can be sent, so poll only as often as the weekly counts are saved.
+		c.Collect(sources, time.Now())
+		task.Every(ctx, saveInterval, func(now time.Time) { c.Collect(sources, now) })
 		return
 	}
 
@@ -181,35 +188,38 @@ func (c *Collector) pollLoop(ctx context.Context, from Sources) {
 	}
 
 	start := time.Now()
-	first := true
+	isFirstTick := true
 	task.Every(ctx, pollInterval/time.Duration(scale), func(now time.Time) {
-		// The first tick sends no notifications, and only announces to the peers that this node can send them.
-		// Otherwise, after a restart of the whole cluster, every node would assume that no other node sends
-		// notifications.
-		if first {
-			first = false
+		// The first tick only tells the other nodes of the cluster that this node can send notifications. After a
+		// restart of the whole cluster, each node would otherwise assume that it is the only one that can, and all
+		// would report the same alerts.
+		if isFirstTick {
+			isFirstTick = false
 			c.announceToPeers()
 			return
 		}
-		// Add the test speed-up to the current time. Adding it to the start time would ignore clock changes and system
-		// suspends.
-		c.Collect(from, now.Add(now.Sub(start)*time.Duration(scale-1)))
+
+		// The speed-up is zero except in tests. It is added to the current time, because a time that is computed from
+		// start alone would ignore clock changes and system suspends.
+		speedUp := now.Sub(start) * time.Duration(scale-1)
+		c.Collect(sources, now.Add(speedUp))
 	})
 }
 
 // Collect gathers the current alerts and passes them to the Notifier.
-func (c *Collector) Collect(from Sources, now time.Time) {
-	c.Notifier.Update(now, c.snapshot(from, now))
+func (c *Collector) Collect(sources Sources, now time.Time) {
+	c.Notifier.Update(now, c.snapshot(sources, now))
 	c.announceToPeers()
 }
 
 // Summary returns the weekly summary up to now.
-func (c *Collector) Summary(from Sources, now time.Time) control.Summary {
-	return c.Notifier.Summary(now, c.snapshot(from, now))
+func (c *Collector) Summary(sources Sources, now time.Time) control.Summary {
+	return c.Notifier.Summary(now, c.snapshot(sources, now))
 }
 
-func (c *Collector) snapshot(from Sources, now time.Time) Snapshot {
-	status, warnings := from.Status()
+// snapshot polls the sources, and returns all current alerts and the other facts that the Notifier needs.
+func (c *Collector) snapshot(sources Sources, now time.Time) Snapshot {
+	status, warnings := sources.Status()
 	snapshot := Snapshot{
 		DryRun:         status.DryRun,
 		DroppedPackets: totalDropped(status.Packets),
@@ -217,11 +227,12 @@ func (c *Collector) snapshot(from Sources, now time.Time) Snapshot {
 	}
 	snapshot.Alerts = slices.Concat(
 		alertsFromStatus(&status, warnings),
-		listingAlerts(from.ListedAddresses()),
+		listingAlerts(sources.ListedAddresses()),
 		c.BruteForceAlerts(now),
 		c.settledCompromisedAlerts(now),
 	)
 
+	// An alert about an attack must not claim that the attack is mitigated while blocks are not enforced.
 	isUnenforced := slices.ContainsFunc(snapshot.Alerts, func(a Alert) bool { return a.Topic == unenforcedTopic })
 	if snapshot.PassReason == "" && isUnenforced {
 		snapshot.PassReason = "some packets from blocked clients are not being dropped"
@@ -244,59 +255,67 @@ func (c *Collector) announceToPeers() {
 // maxPeerDelay limits how long a node waits for a peer to send the notification for a cluster-wide alert.
 const maxPeerDelay = 10 * time.Minute
 
-// peerStateFrom returns the alerts that peers have reported, and how long this node should wait for a peer to report a
-// new one. The wait grows with the number of peers whose names sort before this node's. Suspended peers are ignored,
-// because they could otherwise suppress the alert about their own suspension.
+// peerStateFrom returns the alerts that the other nodes of the cluster have reported, and how long this node should
+// wait for one of them to report a new alert. The nodes take turns in the order of their names, so the wait grows with
+// the number of peers whose names sort before this node's.
+//
+// A suspended peer, whose blocks this node no longer trusts, is ignored. It could otherwise suppress the alert about
+// its own suspension.
 func peerStateFrom(members []gossip.Member, suspended []string) PeerState {
 	state := PeerState{Notified: map[uint32]bool{}}
-	self := slices.IndexFunc(members, func(m gossip.Member) bool { return m.Self })
+	selfIndex := slices.IndexFunc(members, func(member gossip.Member) bool { return member.Self })
 
 	for i := range members {
-		m := &members[i]
-		if m.Self || m.Told == nil || m.State != gossip.Alive || slices.Contains(suspended, m.Name) {
+		member := &members[i]
+		sendsNotifications := member.Told != nil // Told lists the alerts that the member has reported
+		isLivePeer := !member.Self && member.State == gossip.Alive
+		if !isLivePeer || !sendsNotifications || slices.Contains(suspended, member.Name) {
 			continue
 		}
 
-		for _, hash := range m.Told {
+		for _, hash := range member.Told {
 			state.Notified[hash] = true
 		}
-		if self >= 0 && m.Name < members[self].Name {
+		if selfIndex >= 0 && member.Name < members[selfIndex].Name {
 			state.Delay = min(state.Delay+2*pollInterval, maxPeerDelay)
 		}
 	}
 	return state
 }
 
-func totalDropped(packets map[string]uint64) (n uint64) {
+// totalDropped sums those of the kernel's packet counters that count dropped packets. Their names start with "drop".
+func totalDropped(packets map[string]uint64) (total uint64) {
 	for reason, count := range packets {
 		if strings.HasPrefix(reason, "drop") {
-			n += count
+			total += count
 		}
 	}
-	return n
+	return total
 }
 
 // alertsFromStatus returns alerts for the conditions in the status that need an operator's attention.
-func alertsFromStatus(s *control.Status, warnings map[string]string) (list []Alert) {
+func alertsFromStatus(status *control.Status, warnings map[string]string) (alerts []Alert) {
+	// A warning becomes an alert if the catalog of warnings assigns it a topic.
 	for _, key := range slices.Sorted(maps.Keys(warnings)) {
 		if topic := topicNamed(health.TopicOf(key)); topic != nil {
-			list = append(list, Alert{Topic: topic, Key: key, Text: warnings[key]})
+			alerts = append(alerts, Alert{Topic: topic, Key: key, Text: warnings[key]})
 		}
 	}
-	list = append(list, floodAlerts(s.Flood, "the mail server")...)
-	list = append(list, floodAlerts(s.FloodSubmission, "the submission ports")...)
+	alerts = append(alerts, floodAlerts(status.Flood, "the mail server")...)
+	alerts = append(alerts, floodAlerts(status.FloodSubmission, "the submission ports")...)
 
-	if off := s.Off; off != nil {
+	if off := status.Off; off != nil {
 		text := fmt.Sprintf("Filtering was turned off at %s by %s", control.LocalTime(off.Since), off.By)
 		if off.Reason != "" {
 			text += ": " + off.Reason
 		}
-		list = append(list, Alert{Topic: shieldOffTopic, Text: strings.TrimSuffix(text, ".") + ".", Since: off.Since})
+		text = strings.TrimSuffix(text, ".") + "."
+		alerts = append(alerts, Alert{Topic: shieldOffTopic, Text: text, Since: off.Since})
 	}
 
-	if cluster := s.Cluster; cluster != nil {
+	if cluster := status.Cluster; cluster != nil {
 		for _, name := range cluster.Suspended {
-			list = append(list, Alert{
+			alerts = append(alerts, Alert{
 				Topic: suspendedPeerTopic,
 				Key:   name,
 				Text: "Peer " + name + " was suspended, " +
@@ -304,32 +323,34 @@ func alertsFromStatus(s *control.Status, warnings map[string]string) (list []Ale
 				Hint: "To trust it again, run `mxshieldctl origin resume " + name + "`.",
 			})
 		}
-		if unreachable := cluster.Peers - cluster.Alive - cluster.States["left"]; unreachable > cluster.Alive {
+
+		unreachable := cluster.Peers - cluster.Alive - cluster.States["left"] // a peer that left did so on purpose
+		if unreachable > cluster.Alive {
 			peers := hint.Count(cluster.Alive+unreachable, "peer", "peers")
 			text := fmt.Sprintf("This node can reach %d of %s.", cluster.Alive, peers)
-			list = append(list, Alert{Topic: clusterSplitTopic, Text: text})
+			alerts = append(alerts, Alert{Topic: clusterSplitTopic, Text: text})
 		}
 	}
-	return list
+	return alerts
 }
 
 // floodAlerts returns an alert if service is being flooded by unknown clients.
-func floodAlerts(f *control.Flood, service string) []Alert {
-	if f == nil || f.Since.IsZero() {
+func floodAlerts(flood *control.Flood, service string) []Alert {
+	if flood == nil || flood.Since.IsZero() {
 		return nil
 	}
 	return []Alert{{
 		Topic:   floodTopic,
 		Key:     service,
 		Text:    "Unknown clients are saturating " + service + ".",
-		Since:   f.Since,
+		Since:   flood.Since,
 		Subject: floodTopic.Subject + "; known senders unaffected, no action needed",
 	}}
 }
 
 // listingAlerts returns an alert for each DNSBL listing of the site's own addresses. These alerts are not derived from
 // the status warnings, because only the first few listings get a warning.
-func listingAlerts(listed []reputation.OwnAddress) (list []Alert) {
+func listingAlerts(listed []reputation.OwnAddress) (alerts []Alert) {
 	for _, own := range listed {
 		for _, listing := range own.Lists {
 			if listing.Result != dnslist.Listed {
@@ -337,7 +358,7 @@ func listingAlerts(listed []reputation.OwnAddress) (list []Alert) {
 			}
 
 			description := control.Parenthesize(listing.Answer.Description)
-			list = append(list, Alert{
+			alerts = append(alerts, Alert{
 				Topic: ownAddressListedTopic,
 				Key:   own.Address.String() + " " + listing.List,
 				Text:  fmt.Sprintf("Your IP address %s is listed on %s%s.", own.Address, listing.List, description),
@@ -346,39 +367,42 @@ func listingAlerts(listed []reputation.OwnAddress) (list []Alert) {
 			})
 		}
 	}
-	return list
+	return alerts
 }
 
 // recommendedAction returns the next step that the weekly summary suggests to the operator, or "" if there is none.
-func recommendedAction(s *control.Status, alerts []Alert) string {
-	act := slices.IndexFunc(alerts, func(a Alert) bool { return a.Topic.NeedsAction })
+func recommendedAction(status *control.Status, alerts []Alert) string {
+	urgent := slices.IndexFunc(alerts, func(a Alert) bool { return a.Topic.NeedsAction })
 	switch {
-	case act >= 0:
-		a := alerts[act]
+	case urgent >= 0:
+		a := alerts[urgent]
 		return strings.TrimSuffix(a.Text, ".") + ". " + cmp.Or(a.Hint, "Run "+a.Topic.Command+".")
-	case s.DryRun:
+	case status.DryRun:
 		return "This is a dry run. Review `mxshieldctl list --known`, " +
 			"then remove dry_run from the config to start dropping packets."
-	case len(s.Warnings) > 0:
-		return s.Warnings[0]
+	case len(status.Warnings) > 0:
+		return status.Warnings[0]
 	}
 	return ""
 }
 
-// RecordBlock counts a new block, and raises an alert if its client has accepted mail or logins.
-func (c *Collector) RecordBlock(v *score.Verdict, e *block.Entry, mayBeLegitimate bool, now time.Time) {
+// RecordBlock counts a new block. mayBeLegitimate is true if the blocked client has had mail or logins accepted before.
+// The block may then be a mistake, so RecordBlock raises an alert.
+func (c *Collector) RecordBlock(verdict *score.Verdict, entry *block.Entry, mayBeLegitimate bool, now time.Time) {
 	// Without recipients, the block is only counted, so that a recipient added later gets no stale alerts.
 	raisesAlerts := c.Notifier.HasRecipients()
-	c.Notifier.RecordBlock(v.Prefix, now, raisesAlerts && now.Sub(v.Evidence.Last) < MaxAttackEventAge)
+	countsAsAttack := raisesAlerts && now.Sub(verdict.Evidence.Last) < MaxAttackEventAge
+	c.Notifier.RecordBlock(verdict.Prefix, now, countsAsAttack)
 
 	if mayBeLegitimate && raisesAlerts {
-		who := control.ShortPrefix(v.Prefix)
+		source := control.ShortPrefix(verdict.Prefix)
 		c.Notifier.AddOneShot(now, Alert{
 			Topic: blockedSenderTopic,
-			Key:   v.Prefix.String(),
-			Text:  fmt.Sprintf("%s is blocked until %s: %s.", who, control.LocalTime(e.Until), v.Evidence.Describe()),
+			Key:   verdict.Prefix.String(),
+			Text: fmt.Sprintf("%s is blocked until %s: %s.",
+				source, control.LocalTime(entry.Until), verdict.Evidence.Describe()),
 			Hint: fmt.Sprintf("Run `mxshieldctl why %s` for details, or `mxshieldctl unblock %s` to unblock it.",
-				who, who),
+				source, source),
 		})
 	}
 }
@@ -386,19 +410,20 @@ func (c *Collector) RecordBlock(v *score.Verdict, e *block.Entry, mayBeLegitimat
 // RecordExemption counts a source that would have been blocked but is exempt.
 func (c *Collector) RecordExemption() { c.Notifier.AddCounts(WeeklyCounts{Exempted: 1}) }
 
-// RecordLift counts a block that the engine has lifted.
+// RecordLift counts a block that has ended early and automatically, because the client proved legitimate.
 func (c *Collector) RecordLift() { c.Notifier.AddCounts(WeeklyCounts{Lifted: 1}) }
 
-// RecordUnblock updates the weekly summary after an unblock. Automatic blocks that an operator removed are counted as
-// false positives. For a self-service delisting, the sender's address is recorded instead.
-func (c *Collector) RecordUnblock(r *block.Result) {
-	if r.Entry.IsDelisting() {
-		c.Notifier.AddCounts(WeeklyCounts{SelfDelisted: []string{control.ShortPrefix(r.Entry.Prefix)}})
+// RecordUnblock updates the weekly summary after an unblock. If the sender has unblocked itself through the
+// self-service page, the summary lists its address. If an operator has removed automatic blocks, each of their prefixes
+// counts as one false positive.
+func (c *Collector) RecordUnblock(result *block.Result) {
+	if result.Entry.IsDelisting() {
+		c.Notifier.AddCounts(WeeklyCounts{SelfDelisted: []string{control.ShortPrefix(result.Entry.Prefix)}})
 		return
 	}
 
 	automatic := map[netip.Prefix]bool{}
-	for _, e := range slices.Concat(r.Cancelled, r.Overridden) {
+	for _, e := range slices.Concat(result.Cancelled, result.Overridden) {
 		if e.Automatic() {
 			automatic[e.Prefix] = true
 		}
@@ -418,9 +443,9 @@ func (c *Collector) CallListingHook(now time.Time, args ...string) {
 }
 
 // Report adds the notification channels to the agent's status report, with a warning for each channel that is failing.
-func (c *Collector) Report(to *control.Status, warnings map[string]string) {
+func (c *Collector) Report(status *control.Status, warnings map[string]string) {
 	for _, channel := range c.Notifier.States() {
-		to.Notify = append(to.Notify, channel)
+		status.Notify = append(status.Notify, channel)
 		if channel.Problem == "" {
 			continue
 		}

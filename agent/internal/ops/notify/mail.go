@@ -20,7 +20,7 @@ import (
 // sender only in automatic replies.
 type mailSender struct {
 	server     string // SMTP server as host:port
-	node       string
+	node       string // name of this host, for the header and EHLO; may be empty
 	from, to   string
 	prefersTLS tlsPolicy // applies to the first attempt; see withSession
 }
@@ -42,7 +42,7 @@ func MailChannel(server, node string, from func() string, to string) Channel {
 
 // compose formats m as an email (RFC 5322, RFC 2045). All variable text in the header is sanitized.
 func (s *mailSender) compose(m *Message) []byte {
-	from := mail.Address{Name: "mxshield on " + Sanitize(s.node, 64), Address: s.from}
+	from := mail.Address{Name: "mxshield on " + Sanitize(s.node, maxNodeLength), Address: s.from}
 	c := NewComposer(m.Time.Local(), from, s.to, subjectWithNode(s.node, m), m.ID)
 	if m.InReplyTo != "" {
 		c.Header("In-Reply-To", c.messageID(m.InReplyTo))
@@ -63,19 +63,20 @@ func Deliver(ctx context.Context, server, from, to string, raw []byte) (reply st
 	return s.deliver(ctx, raw)
 }
 
+// deliver submits a complete message and returns the server's final reply.
 func (s *mailSender) deliver(ctx context.Context, raw []byte) (reply string, err error) {
 	err = s.withSession(ctx, func(c *smtp.Client) error {
-		w, err := c.Data()
+		data, err := c.Data()
 		if err != nil {
 			return err
 		}
-		if _, err := w.Write(raw); err != nil {
+		if _, err := data.Write(raw); err != nil {
 			return err
 		}
 
-		r, err := w.CloseWithResponse()
+		response, err := data.CloseWithResponse()
 		if err == nil {
-			reply = "250 " + r.StatusText
+			reply = "250 " + response.StatusText
 		}
 		return err
 	})
@@ -87,19 +88,21 @@ func (s *mailSender) check(ctx context.Context) error {
 	return s.withSession(ctx, func(c *smtp.Client) error { return c.Reset() })
 }
 
-// withSession opens an SMTP session, sends MAIL and RCPT, and calls f. TLS is opportunistic, as between MTAs: if the
-// handshake fails, the message is sent in plaintext. On a loopback address, TLS is used only if the server requires it.
-func (s *mailSender) withSession(ctx context.Context, f func(*smtp.Client) error) error {
-	err := s.runSession(ctx, s.prefersTLS, f)
+// withSession opens an SMTP session, sends MAIL and RCPT, and calls transact to finish the transaction.
+//
+// TLS is opportunistic, as between MTAs, so the certificate is not verified. The first attempt follows s.prefersTLS. If
+// the handshake fails, a second attempt is made in plaintext. If the server insists on TLS, one is made with TLS.
+func (s *mailSender) withSession(ctx context.Context, transact func(*smtp.Client) error) error {
+	err := s.runSession(ctx, s.prefersTLS, transact)
 
 	// Try again if the first choice about TLS was wrong.
 	_, handshakeFailed := errors.AsType[tlsError](err)
 	reply, hasReply := errors.AsType[*smtp.SMTPError](err)
 	switch {
 	case handshakeFailed:
-		err = s.runSession(ctx, func(net.Addr) bool { return false }, f)
+		err = s.runSession(ctx, func(net.Addr) bool { return false }, transact)
 	case hasReply && reply.Code == 530: // the server requires STARTTLS (RFC 3207, section 4)
-		err = s.runSession(ctx, func(net.Addr) bool { return true }, f)
+		err = s.runSession(ctx, func(net.Addr) bool { return true }, transact)
 	}
 
 	if err != nil && (ctx.Err() != nil || errors.Is(err, os.ErrDeadlineExceeded)) {
@@ -113,51 +116,51 @@ type tlsError struct{ error }
 
 func (e tlsError) Unwrap() error { return e.error }
 
-// runSession makes one attempt for withSession. It uses STARTTLS if the server offers it and encrypt returns true.
-func (s *mailSender) runSession(ctx context.Context, encrypt tlsPolicy, f func(*smtp.Client) error) error {
+// runSession makes one attempt for withSession. It uses STARTTLS if the server offers it and useTLS returns true.
+func (s *mailSender) runSession(ctx context.Context, useTLS tlsPolicy, transact func(*smtp.Client) error) error {
 	conn, err := s.dial(ctx)
 	if err != nil {
 		return err
 	}
-	c := smtp.NewClient(conn)
-	defer func() { c.Close() }()
+	client := smtp.NewClient(conn)
+	defer func() { client.Close() }() // a closure, because STARTTLS replaces client
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 
-	if err := c.Hello(s.heloName(conn)); err != nil {
+	if err := client.Hello(s.heloName(conn)); err != nil {
 		return err
 	}
 
-	if offered, _ := c.Extension("STARTTLS"); offered && encrypt(conn.RemoteAddr()) {
-		// go-smtp starts TLS only on a new connection.
+	if offered, _ := client.Extension("STARTTLS"); offered && useTLS(conn.RemoteAddr()) {
+		// go-smtp starts TLS only on a new connection. The first one has shown that STARTTLS is offered, and is closed.
 		tlsConn, err := s.dial(ctx)
 		if err != nil {
 			return err
 		}
 
-		_ = c.Quit()
+		_ = client.Quit()
 		defer context.AfterFunc(ctx, func() { tlsConn.Close() })()
 
 		host, _, _ := net.SplitHostPort(s.server)
-		c, err = smtp.NewClientStartTLS(tlsConn, &tls.Config{ServerName: host, InsecureSkipVerify: true})
+		client, err = smtp.NewClientStartTLS(tlsConn, &tls.Config{ServerName: host, InsecureSkipVerify: true})
 		if err != nil {
-			c = smtp.NewClient(tlsConn) // the deferred Close needs a non-nil client
+			client = smtp.NewClient(tlsConn) // the deferred Close needs a non-nil client
 			return tlsError{err}
 		}
-		if err := c.Hello(s.heloName(tlsConn)); err != nil { // this call performs the TLS handshake
+		if err := client.Hello(s.heloName(tlsConn)); err != nil { // this call performs the TLS handshake
 			return tlsError{err}
 		}
 	}
 
-	if err := c.Mail(s.from, nil); err != nil {
+	if err := client.Mail(s.from, nil); err != nil {
 		return err
 	}
-	if err := c.Rcpt(s.to, nil); err != nil {
+	if err := client.Rcpt(s.to, nil); err != nil {
 		return err
 	}
-	if err := f(c); err != nil {
+	if err := transact(client); err != nil {
 		return err
 	}
-	_ = c.Quit() // the message is already accepted, so the reply does not matter
+	_ = client.Quit() // the message is already accepted, so the reply does not matter
 	return nil
 }
 
@@ -166,7 +169,8 @@ func (s *mailSender) dial(ctx context.Context) (net.Conn, error) {
 	return d.DialContext(ctx, "tcp", s.server)
 }
 
-// heloName returns the EHLO argument. RFC 5321, section 4.1.1.1, requires an address literal if the host has no FQDN.
+// heloName returns the EHLO argument. If the node name is not an FQDN, RFC 5321, section 4.1.1.1, requires an address
+// literal, such as [192.0.2.25] or [IPv6:2001:db8::25].
 func (s *mailSender) heloName(conn net.Conn) string {
 	const hostNameChars = "-.0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 	if strings.Contains(s.node, ".") && strings.Trim(s.node, hostNameChars) == "" {
@@ -196,7 +200,7 @@ func classifySMTPError(err error) error {
 		return err
 	}
 
-	err = fmt.Errorf("the mail server replied: %d %s", reply.Code, Sanitize(reply.Message, 200))
+	err = fmt.Errorf("the mail server replied: %d %s", reply.Code, Sanitize(reply.Message, maxReplyLength))
 	if reply.Code >= 500 {
 		return retry.Permanent(err)
 	}

@@ -9,8 +9,8 @@ import (
 
 // The values of Message.State.
 const (
-	StateBegins = "begins"
-	StateEnds   = "ends"
+	StateBegins = "begins" // the message reports new alerts
+	StateEnds   = "ends"   // the message reports that alerts are resolved
 	StateReport = "report" // an informational message: the weekly summary or a test
 )
 
@@ -35,31 +35,34 @@ func NewID() string { return strings.ToLower(rand.Text()) }
 
 // These length limits are in characters.
 const (
-	maxLineLength    = 400
-	maxSubjectLength = 120
+	maxLineLength        = 400
+	maxSubjectLength     = 120 // of an alert's own subject
+	maxFullSubjectLength = 200 // of a message's subject, which adds to that of the alert
+	maxNodeLength        = 64  // of the name of this host
+	maxReplyLength       = 200 // of a reply from a server or program
 )
 
 // Sanitize converts s, which may be untrusted, to one line of plain text. It removes control and invisible characters
-// and truncates the result to max characters.
-func Sanitize(s string, max int) string {
+// and truncates the result to maxLength characters.
+func Sanitize(s string, maxLength int) string {
 	s = strings.Map(func(r rune) rune {
 		switch {
 		case unicode.IsSpace(r), unicode.IsControl(r):
 			return ' '
 		case r == unicode.ReplacementChar, !unicode.IsPrint(r):
-			return -1
+			return -1 // drops the character
 		}
 		return r
 	}, strings.ToValidUTF8(s, ""))
 	s = strings.Join(strings.Fields(s), " ")
 
-	if r := []rune(s); len(r) > max {
-		return strings.TrimSpace(string(r[:max-1])) + "…"
+	if runes := []rune(s); len(runes) > maxLength {
+		return strings.TrimSpace(string(runes[:maxLength-1])) + "…"
 	}
 	return s
 }
 
-// subjectWithNode returns the subject of m, prefixed with the node name.
+// subjectWithNode returns the subject of m after the name of this host, as in "mx1: filtering turned off".
 func subjectWithNode(node string, m *Message) string {
-	return Sanitize(node, 64) + ": " + Sanitize(m.Subject, 200)
+	return Sanitize(node, maxNodeLength) + ": " + Sanitize(m.Subject, maxFullSubjectLength)
 }

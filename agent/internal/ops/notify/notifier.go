@@ -30,8 +30,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 )
 
-// Channel is a destination for notifications. Create one with [MailChannel], [WebhookChannel], [CommandChannel] or
-// [HookChannel].
+// Channel is a destination for notifications, or a hook: a program of the operator's that is run for one kind of event.
+// Create one with [MailChannel], [WebhookChannel], [CommandChannel] or [HookChannel].
 type Channel struct {
 	Kind string // "mail", "webhook", "command" or the name of a hook
 	To   string // destination for display, without credentials
@@ -58,7 +58,7 @@ func (c *Channel) Check(ctx context.Context) error {
 
 // Options configure a Notifier. All callbacks must be set.
 type Options struct {
-	Node         string
+	Node         string // name of this host
 	Channels     []Channel
 	Topics       []*Topic // topics of all alerts that may be passed to Update
 	Saved        []byte   // data that Save returned before the restart
@@ -74,15 +74,17 @@ type Options struct {
 	Log         *slog.Logger
 }
 
-// Notifier turns alerts into messages and delivers them. It is safe for concurrent use.
+// Notifier turns alerts into messages and delivers them. An alert is a problem that currently exists, such as a mail
+// log that cannot be read. Update compares the current alerts with the earlier ones, and puts the resulting messages
+// into one queue (outbox) per channel. Run empties the queues. A Notifier is safe for concurrent use.
 type Notifier struct {
 	opts     Options
 	outboxes []*outbox
 
 	mu sync.Mutex // guards the fields below and the contents of the outboxes
 	notificationHistory
-	hasUpdated      bool // Update has been called since the agent started
-	dirty           bool
+	hasUpdated      bool      // Update has been called since the agent started
+	dirty           bool      // the next Save must return the state
 	lastSaveRequest time.Time // when Update last marked the state as needing a save
 }
 
@@ -131,24 +133,24 @@ func (n *Notifier) HasRecipients() bool {
 	return slices.ContainsFunc(n.outboxes, func(b *outbox) bool { return !b.channel.isHook })
 }
 
-// RecordBlock counts a source that this host has blocked. The block counts toward attack detection only if fresh is
-// true, meaning that the log event that caused the block is recent.
-func (n *Notifier) RecordBlock(p netip.Prefix, now time.Time, fresh bool) {
+// RecordBlock counts a source that this host has blocked for the weekly summary. If countsAsAttack is true, the block
+// also counts toward attack detection. It should be false for a block that results from old log lines.
+func (n *Notifier) RecordBlock(source netip.Prefix, now time.Time, countsAsAttack bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	if fresh {
-		n.Attacks.recordBlock(p, now)
+	if countsAsAttack {
+		n.Attacks.recordBlock(source, now)
 	}
 	n.Week.Blocked++
 	n.dirty = true
 }
 
-// AddCounts adds the unblocks, exemptions and delistings in c to the weekly summary.
-func (n *Notifier) AddCounts(c WeeklyCounts) {
+// AddCounts adds the unblocks, exemptions and delistings in counts to the weekly summary.
+func (n *Notifier) AddCounts(counts WeeklyCounts) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.Week.add(c)
+	n.Week.add(counts)
 	n.dirty = true
 }
 
@@ -159,14 +161,17 @@ func (n *Notifier) Summary(now time.Time, snapshot Snapshot) control.Summary {
 
 	week := &n.Week
 	week.advance(n.opts.TrustedNow(now))
+
+	// Include the packets that were dropped since the last Update.
 	today := week.period
 	if last := n.LastDropTotal; last != nil && snapshot.DroppedPackets > *last {
 		today.Dropped += snapshot.DroppedPackets - *last
 	}
 
-	s := sum(append(slices.Clone(week.Earlier), today), now, snapshot.NextStep, snapshot.DryRun)
-	s.Node = n.opts.Node
-	return s
+	days := append(slices.Clone(week.Earlier), today)
+	summary := summarize(days, now, snapshot.NextStep, snapshot.DryRun)
+	summary.Node = n.opts.Node
+	return summary
 }
 
 // Snapshot is the state of the agent that Update evaluates.
@@ -187,7 +192,9 @@ func (n *Notifier) Update(now time.Time, snapshot Snapshot) {
 	hasNewDrops := n.LastDropTotal == nil || *n.LastDropTotal != snapshot.DroppedPackets
 	n.countDropsLocked(snapshot.DroppedPackets)
 
-	if !n.HasRecipients() { // record no alerts, so that a recipient added later gets no stale ones
+	// Without recipients, keep only the weekly counts. A recipient that is added later must get neither stale alerts
+	// nor an overdue summary.
+	if !n.HasRecipients() {
 		week := &n.Week
 		week.advance(n.opts.TrustedNow(now))
 		week.NextDue = time.Time{}
@@ -200,12 +207,15 @@ func (n *Notifier) Update(now time.Time, snapshot Snapshot) {
 		snapshot.Alerts = append(snapshot.Alerts, n.Attacks.alert(snapshot.PassReason))
 	}
 
-	known := len(n.AlertLog.Records)
+	recordsBefore := len(n.AlertLog.Records)
 	messages := n.AlertLog.update(now, n.opts.Topics, snapshot.Alerts, snapshot.Peers)
 	if m, due := n.Week.summaryIfDue(n.opts.TrustedNow(now), snapshot.NextStep, snapshot.DryRun); due {
 		messages = append(messages, m)
 	}
-	if len(messages) > 0 || len(n.AlertLog.Records) != known || now.Sub(n.lastSaveRequest).Abs() >= saveInterval {
+
+	// Save changes to the alerts with the next commit, and the counters only now and then.
+	alertsChanged := len(messages) > 0 || len(n.AlertLog.Records) != recordsBefore
+	if alertsChanged || now.Sub(n.lastSaveRequest).Abs() >= saveInterval {
 		n.dirty = true
 		n.lastSaveRequest = now
 	}
@@ -233,15 +243,15 @@ func (n *Notifier) enqueueLocked(m *Message) {
 	}
 }
 
-// NotifiedHashes returns the hashes of the active cluster-wide alerts of which this node has notified the operator. An
-// alert whose message is still undelivered is left out.
+// NotifiedHashes identifies the active cluster-wide alerts of which this host has notified the operator. The other
+// hosts of the cluster then do not report them too. An alert whose message is still undelivered is left out.
 func (n *Notifier) NotifiedHashes() (hashes []uint32) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
 	for _, r := range n.AlertLog.Records {
-		sentHere := r.MessageID != "" && r.MessageID != sentByPeer
-		if r.Hash != 0 && sentHere && r.ResolvedAt.IsZero() && n.wasDeliveredLocked(r.MessageID) {
+		sentHere := r.MessageID != notSent && r.MessageID != sentByPeer
+		if r.isClusterWide() && sentHere && r.ResolvedAt.IsZero() && n.wasDeliveredLocked(r.MessageID) {
 			hashes = append(hashes, r.Hash)
 		}
 	}
@@ -249,7 +259,8 @@ func (n *Notifier) NotifiedHashes() (hashes []uint32) {
 	return hashes
 }
 
-// wasDeliveredLocked reports whether the message with the given ID was delivered on at least one channel.
+// wasDeliveredLocked reports whether the message with the given ID was delivered on at least one channel. Deliveries
+// are not recorded, so that is assumed if the message has left the queue of a channel that is working.
 func (n *Notifier) wasDeliveredLocked(id string) bool {
 	return slices.ContainsFunc(n.outboxes, func(box *outbox) bool {
 		isQueued := slices.ContainsFunc(box.queue, func(m *Message) bool { return m.ID == id })
@@ -261,15 +272,15 @@ func (n *Notifier) wasDeliveredLocked(id string) bool {
 // total argument is the kernel's counter, which resets when the BPF maps are recreated.
 func (n *Notifier) countDropsLocked(total uint64) {
 	if n.LastDropTotal != nil {
-		more := total
+		newDrops := total // right if the counter was reset
 		if total >= *n.LastDropTotal {
-			more -= *n.LastDropTotal
+			newDrops -= *n.LastDropTotal
 		}
-		n.Week.Dropped += more
+		n.Week.Dropped += newDrops
 		// Drops from before the first Update are excluded from attack detection, because it is unknown over what period
 		// they occurred.
 		if n.hasUpdated && n.HasRecipients() {
-			n.Attacks.recordDrops(more)
+			n.Attacks.recordDrops(newDrops)
 		}
 	}
 
@@ -286,7 +297,8 @@ func (n *Notifier) AddOneShot(now time.Time, alert Alert) {
 	n.dirty = true
 }
 
-// Redact applies edit to the texts of all alert records and queued messages.
+// Redact erases personal data by applying edit to the texts of all alert records and queued messages. It edits the keys
+// of the records too, because they may contain a login.
 func (n *Notifier) Redact(edit func(string) string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -343,7 +355,6 @@ func (n *Notifier) Save() ([]byte, bool) {
 	}
 	n.dirty = false
 	return data, true
-
 }
 
 // Run delivers messages until ctx is canceled. It may be called again after a panic.
@@ -354,12 +365,12 @@ func (n *Notifier) Run(ctx context.Context) {
 		n.dirty = true // makes the next Save persist the final counts
 	}()
 
-	all, ctx := task.WithContext(ctx)
+	loops, ctx := task.WithContext(ctx)
 	for _, box := range n.outboxes {
-		all.Go(func() { n.deliverLoop(ctx, box) })
+		loops.Go(func() { n.deliverLoop(ctx, box) })
 	}
-	<-ctx.Done()
-	all.Wait()
+	<-ctx.Done() // there may be no outbox to wait for
+	loops.Wait()
 }
 
 // SendTest sends a test message on all channels concurrently and returns the results. A channel that succeeds also
@@ -371,17 +382,17 @@ func (n *Notifier) SendTest(ctx context.Context, now time.Time) []control.Notify
 		Event:   "test",
 		State:   StateReport,
 		Subject: "test notification; no action needed",
-		Lines: []string{"This is a test notification from mxshield on " + Sanitize(n.opts.Node, 64) +
+		Lines: []string{"This is a test notification from mxshield on " + Sanitize(n.opts.Node, maxNodeLength) +
 			". Alerts will be delivered the same way."},
 	}
 
 	outboxes := slices.DeleteFunc(slices.Clone(n.outboxes), func(box *outbox) bool { return box.channel.isHook })
 	results := make([]control.NotifyAnswer, len(outboxes))
-	var all task.Group
+	var sends task.Group
 	for i, box := range outboxes {
-		all.Go(func() { results[i] = n.sendTestTo(ctx, box, m) })
+		sends.Go(func() { results[i] = n.sendTestTo(ctx, box, m) })
 	}
-	all.Wait()
+	sends.Wait()
 	return results
 }
 
@@ -391,7 +402,7 @@ func (n *Notifier) sendTestTo(ctx context.Context, box *outbox, m *Message) cont
 
 	channel := box.channel
 	response, err := channel.send(ctx, m)
-	result := control.NotifyAnswer{Way: channel.Kind, To: channel.To, Says: Sanitize(response, 200)}
+	result := control.NotifyAnswer{Way: channel.Kind, To: channel.To, Says: Sanitize(response, maxReplyLength)}
 	if err != nil {
 		result.Error = err.Error()
 		return result

@@ -30,7 +30,12 @@ const (
 	maxErrorLength     = 300 // length limit for error texts, in characters
 )
 
-// outbox is the message queue of one channel. Notifier.mu guards its fields.
+// outbox is the message queue of one channel, such as one mail recipient. Notifier.mu guards its fields.
+//
+// Messages are delivered in order, by one deliverLoop per outbox. A message stays at the head of the queue while it is
+// being sent. If the attempt fails, the whole queue waits for the retry. A message is discarded if the failure is
+// permanent or the message is too old. If the channel is a hook, a message is one call of its program, and is never
+// retried.
 type outbox struct {
 	channel *Channel
 	queue   []*Message // undelivered messages, oldest first
@@ -40,26 +45,6 @@ type outbox struct {
 	sentCount, discardedCount uint64
 	lastError                 string // error of the last attempt; empty after a success
 	failingSince              time.Time
-}
-
-// States returns the delivery status of each channel.
-func (n *Notifier) States() (list []control.NotifyChannel) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-
-	for _, box := range n.outboxes {
-		list = append(list, control.NotifyChannel{
-			Way:     box.channel.Kind,
-			To:      box.channel.To,
-			Sent:    box.sentCount,
-			Failed:  box.discardedCount,
-			Waiting: len(box.queue),
-			Problem: box.lastError,
-			Since:   box.failingSince,
-			Next:    box.backoff.Next,
-		})
-	}
-	return list
 }
 
 // addLocked queues a message. If the queue is full, the oldest message is discarded.
@@ -77,11 +62,11 @@ func (b *outbox) addLocked(m *Message) {
 	b.wakeup.Notify()
 }
 
-// dropResolvedLocked removes undelivered messages whose alerts have all resolved, because the message that reports the
-// resolution replaces them.
-func (b *outbox) dropResolvedLocked(event string, alerts *alertLog) {
+// dropResolvedLocked removes the undelivered messages on a topic whose alerts have all resolved. The message that
+// reports the resolution quotes the alerts, and replaces them.
+func (b *outbox) dropResolvedLocked(topic string, alerts *alertLog) {
 	b.queue = slices.DeleteFunc(b.queue, func(m *Message) bool {
-		return m.State == StateBegins && m.Event == event && !alerts.hasActiveAlerts(m.ID)
+		return m.State == StateBegins && m.Event == topic && !alerts.hasActiveAlerts(m.ID)
 	})
 }
 
@@ -114,23 +99,6 @@ func (n *Notifier) deliverLoop(ctx context.Context, box *outbox) {
 	}
 }
 
-// send makes one delivery attempt. If that panics, the message is discarded, so that it cannot cause another panic when
-// the delivery loop restarts.
-func (n *Notifier) send(ctx context.Context, box *outbox, m *Message) (response string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(box.channel.timeout, sendTimeout))
-	defer cancel()
-
-	returned := false
-	defer func() {
-		if !returned {
-			n.recordAttempt(box, m, retry.Permanent(errors.New("internal error")), time.Now())
-		}
-	}()
-	response, err = box.channel.send(ctx, m)
-	returned = true
-	return response, err
-}
-
 // nextMessage returns the oldest queued message and the time until it is due. If no message can be sent, it returns nil
 // and the time to sleep before checking again.
 func (n *Notifier) nextMessage(box *outbox, now time.Time) (*Message, time.Duration) {
@@ -146,29 +114,22 @@ func (n *Notifier) nextMessage(box *outbox, now time.Time) (*Message, time.Durat
 	return box.queue[0], box.backoff.Remaining(now)
 }
 
-// redact applies edit to the queued messages. A hook call whose arguments would change is discarded, so that the hook
-// never runs with altered arguments.
-func (b *outbox) redact(edit func(string) string) {
-	changes := func(arg string) bool { return edit(arg) != arg }
-	b.queue = slices.DeleteFunc(b.queue, func(m *Message) bool { return slices.ContainsFunc(m.Args, changes) })
+// send makes one delivery attempt. If that panics, the message is discarded, so that it cannot cause another panic when
+// the delivery loop restarts.
+func (n *Notifier) send(ctx context.Context, box *outbox, m *Message) (response string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(box.channel.timeout, sendTimeout))
+	defer cancel()
 
-	for i, m := range b.queue {
-		changed := *m // copy m, because another goroutine may be sending it
-		changed.Subject = edit(m.Subject)
-		changed.Lines = make([]string, len(m.Lines))
-		for j, line := range m.Lines {
-			changed.Lines[j] = edit(line)
+	// The panic is not recovered here. It shows in that the call never returns.
+	returned := false
+	defer func() {
+		if !returned {
+			n.recordAttempt(box, m, retry.Permanent(errors.New("internal error")), time.Now())
 		}
-		b.queue[i] = &changed
-	}
-}
-
-// resetBackoffLocked clears the error state of the channel, so that queued messages are sent immediately.
-func (b *outbox) resetBackoffLocked() {
-	b.backoff.Reset()
-	b.lastError = ""
-	b.failingSince = time.Time{}
-	b.wakeup.Notify()
+	}()
+	response, err = box.channel.send(ctx, m)
+	returned = true
+	return response, err
 }
 
 // recordAttempt updates the outbox with the result of a delivery attempt.
@@ -191,7 +152,8 @@ func (n *Notifier) recordAttempt(box *outbox, m *Message, err error, now time.Ti
 	}
 	box.lastError = Sanitize(err.Error(), maxErrorLength)
 
-	// The message may be dated by either clock, so it must be too old by both.
+	// While the system clock appears to be wrong, TrustedNow differs from it. The message may have been dated by either
+	// of the two, so it must be too old by both.
 	isTooOld := min(now.Sub(m.Time), n.opts.TrustedNow(now).Sub(m.Time)) >= maxMessageAge
 	givenUp := box.channel.isHook || retry.IsPermanent(err) || isTooOld
 	if givenUp {
@@ -205,9 +167,55 @@ func (n *Notifier) recordAttempt(box *outbox, m *Message, err error, now time.Ti
 		"channel", box.channel.Kind, "to", box.channel.To, "given_up", givenUp, "error", box.lastError)
 }
 
-// removeLocked removes m from the head of the queue, unless a full queue has already evicted it.
+// removeLocked removes m from the head of the queue. It does nothing if m was removed while it was being sent, for
+// example because the queue overflowed.
 func (b *outbox) removeLocked(m *Message) {
 	if len(b.queue) > 0 && b.queue[0].ID == m.ID {
 		b.queue = b.queue[1:]
 	}
+}
+
+// resetBackoffLocked clears the error state of the channel, so that queued messages are sent immediately.
+func (b *outbox) resetBackoffLocked() {
+	b.backoff.Reset()
+	b.lastError = ""
+	b.failingSince = time.Time{}
+	b.wakeup.Notify()
+}
+
+// redact applies edit to the queued messages. A hook call whose arguments would change is discarded, so that the hook
+// never runs with altered arguments.
+func (b *outbox) redact(edit func(string) string) {
+	wouldChange := func(arg string) bool { return edit(arg) != arg }
+	b.queue = slices.DeleteFunc(b.queue, func(m *Message) bool { return slices.ContainsFunc(m.Args, wouldChange) })
+
+	for i, m := range b.queue {
+		redacted := *m // copy m, because another goroutine may be sending it
+		redacted.Subject = edit(m.Subject)
+		redacted.Lines = make([]string, len(m.Lines))
+		for j, line := range m.Lines {
+			redacted.Lines[j] = edit(line)
+		}
+		b.queue[i] = &redacted
+	}
+}
+
+// States returns the delivery status of each channel.
+func (n *Notifier) States() (list []control.NotifyChannel) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	for _, box := range n.outboxes {
+		list = append(list, control.NotifyChannel{
+			Way:     box.channel.Kind,
+			To:      box.channel.To,
+			Sent:    box.sentCount,
+			Failed:  box.discardedCount,
+			Waiting: len(box.queue),
+			Problem: box.lastError,
+			Since:   box.failingSince,
+			Next:    box.backoff.Next,
+		})
+	}
+	return list
 }

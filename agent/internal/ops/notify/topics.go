@@ -2,8 +2,10 @@ package notify
 
 import "time"
 
-// These variables define the topics (categories) of all alerts that the Collector raises. The file health/catalog.txt
-// assigns warnings to topics by name.
+// These variables define the topics (categories) of all alerts that the Collector raises. A topic supplies the fixed
+// parts of the message that tells the operator about an alert, and the time for which the problem must last before that
+// message is sent. Some topics appear only in the list at the end: the file health/catalog.txt assigns status warnings
+// to them by name.
 var (
 	attackTopic = &Topic{
 		Name:        "attack",
@@ -134,6 +136,8 @@ var (
 		Impact:      "mxshield keeps running, but some functions may be impaired.",
 		Command:     "`mxshieldctl status` and `mxshield-agent check`",
 	}
+
+	// topics lists all topics, in the order in which simultaneous messages are sent.
 	topics = []*Topic{
 		attackTopic,
 		ownAddressListedTopic,

@@ -17,7 +17,7 @@ import (
 // webhook posts messages to a URL. The URL is a credential, so only its host is ever displayed.
 type webhook struct {
 	url    *url.URL
-	node   string
+	node   string // name of this host
 	client *fetch.Client
 	chat   chatService
 }
@@ -51,15 +51,7 @@ type webhookPayload struct {
 	Attachments []any  `json:"attachments,omitempty"`
 }
 
-// chatLines returns the lines of m, escaped so that Markdown or Slack markup cannot mention users or disguise a link.
-func chatLines(node string, m *Message) []string {
-	lines := append([]string{subjectWithNode(node, m)}, m.Lines...)
-	for i, line := range lines {
-		lines[i] = strings.NewReplacer("<", "‹", ">", "›", "](", "] (", " @", " @\u200b").Replace(line)
-	}
-	return lines
-}
-
+// send posts m and returns the HTTP status. Redirects and most 4xx statuses are permanent failures.
 func (w *webhook) send(ctx context.Context, m *Message) (string, error) {
 	lines := chatLines(w.node, m)
 	payload := webhookPayload{
@@ -93,17 +85,27 @@ func (w *webhook) send(ctx context.Context, m *Message) (string, error) {
 		return "", err
 	}
 
-	reply := resp.StatusText() // the body is ignored, because it may echo the URL
+	status := resp.StatusText() // the body is ignored, because it may echo the URL
 	switch code := resp.Status; {
 	case code < 300:
-		return reply, nil
+		return status, nil
 	case code < 500 && code != http.StatusTooManyRequests && code != http.StatusRequestTimeout:
 		if w.chat == discordNativeChat {
-			reply += "; " + errDiscordNeedsSlackSuffix.Error()
+			status += "; " + errDiscordNeedsSlackSuffix.Error()
 		}
-		return "", retry.Permanent(errors.New("the webhook returned " + reply))
+		return "", retry.Permanent(errors.New("the webhook returned " + status))
 	}
-	return "", errors.New("the webhook returned " + reply)
+	return "", errors.New("the webhook returned " + status)
+}
+
+// chatLines returns the subject and the lines of m. They may quote an attacker, so they are altered in ways that keep
+// Markdown or Slack markup from mentioning users or disguising a link. U+200B is a zero-width space.
+func chatLines(node string, m *Message) []string {
+	lines := append([]string{subjectWithNode(node, m)}, m.Lines...)
+	for i, line := range lines {
+		lines[i] = strings.NewReplacer("<", "‹", ">", "›", "](", "] (", " @", " @\u200b").Replace(line)
+	}
+	return lines
 }
 
 // check verifies that the server is reachable, without posting a message.

@@ -13,7 +13,7 @@ import (
 // start at this hour.
 const weeklySummaryHour = 7
 
-// WeeklyCounts holds the totals of a period.
+// WeeklyCounts holds the totals that the weekly summary reports, for one day or for several.
 type WeeklyCounts struct {
 	Dropped   uint64 `json:"dropped"`          // packets dropped
 	Blocked   uint64 `json:"blocked"`          // sources blocked by this host
@@ -32,7 +32,9 @@ func (c *WeeklyCounts) add(more WeeklyCounts) {
 	c.Unblocked += more.Unblocked
 	c.Lifted += more.Lifted
 	c.Exempted += more.Exempted
-	c.SelfDelisted = slices.Compact(append(c.SelfDelisted, more.SelfDelisted...)) // one request can make two lifts
+
+	// One request on the self-service page can make two unblocks of the same sender, which is then listed only once.
+	c.SelfDelisted = slices.Compact(append(c.SelfDelisted, more.SelfDelisted...))
 }
 
 // A period holds the counts of one day. In a state file of a release up to 0.4.0, it covers up to a week.
@@ -41,6 +43,8 @@ type period struct {
 	Since time.Time `json:"since,omitzero"`
 }
 
+// weeklySummary keeps the counts from which the operator gets a summary every Monday morning. It keeps them by day, so
+// that a summary of the last seven days can also be requested at any other time.
 type weeklySummary struct {
 	period            // the current day
 	Earlier []period  `json:"earlier,omitempty"` // the days of the last week, oldest first
@@ -66,55 +70,11 @@ func (w *weeklySummary) advance(now time.Time) {
 	})
 }
 
-// sum returns the summary of the given periods. next is the action to recommend to the operator, or "".
-func sum(periods []period, now time.Time, next string, dryRun bool) control.Summary {
-	var total WeeklyCounts
-	for _, p := range periods {
-		total.add(p.WeeklyCounts)
-	}
-
-	summary := control.Summary{
-		Since:        periods[0].Since.UTC(),
-		Now:          now.UTC(),
-		DryRun:       dryRun,
-		NextStep:     Sanitize(next, maxLineLength),
-		Dropped:      total.Dropped,
-		Blocked:      total.Blocked,
-		Unblocked:    total.Unblocked,
-		Lifted:       total.Lifted,
-		Exempted:     total.Exempted,
-		SelfDelisted: append([]string{}, total.SelfDelisted...),
-	}
-
-	blocked := "blocked"
-	if dryRun {
-		blocked = "blocked (dry run: not enforced on this host)"
-	}
-	summary.Lines = []string{
-		"Since " + formatTime(summary.Since) + ":",
-		formatQuantity(total.Dropped, "packet", "packets") + " dropped",
-		formatQuantity(total.Blocked, "client", "clients") + " " + blocked,
-		formatCount(total.Unblocked) + " manually unblocked (false positives)",
-		formatQuantity(total.Lifted, "block", "blocks") + " lifted automatically (the client proved legitimate)",
-		formatCount(total.Exempted) + " exempted (reached the threshold, but were not blocked)",
-	}
-
-	if len(total.SelfDelisted) > 0 {
-		summary.Lines = append(summary.Lines, formatCount(uint64(len(total.SelfDelisted)))+" unblocked through the self-service page:")
-		for list := range slices.Chunk(total.SelfDelisted, 5) {
-			summary.Lines = append(summary.Lines, strings.Join(list, ", "))
-		}
-	}
-	if next != "" {
-		summary.Lines = append(summary.Lines, "Next step: "+summary.NextStep)
-	}
-	return summary
-}
-
-// summaryIfDue returns the message with the summary of the last seven whole days if it is due.
-func (w *weeklySummary) summaryIfDue(now time.Time, next string, dryRun bool) (m Message, due bool) {
+// summaryIfDue advances w to now. If the weekly summary is due, it schedules the next one and returns the message with
+// the summary of the last seven whole days.
+func (w *weeklySummary) summaryIfDue(now time.Time, nextStep string, dryRun bool) (m Message, due bool) {
 	w.advance(now)
-	if w.NextDue.IsZero() || w.NextDue.Sub(now) > 8*day {
+	if w.NextDue.IsZero() || w.NextDue.Sub(now) > 8*day { // not scheduled yet, or the clock was set back
 		w.NextDue = nextMonday(now)
 	}
 	if now.Before(w.NextDue) {
@@ -126,17 +86,70 @@ func (w *weeklySummary) summaryIfDue(now time.Time, next string, dryRun bool) (m
 		return m, false
 	}
 
-	s := sum(w.Earlier, now, next, dryRun)
+	summary := summarize(w.Earlier, now, nextStep, dryRun)
 	return Message{
 		ID:          NewID(),
 		Time:        now,
 		Event:       "week",
 		State:       StateReport,
-		NeedsAction: next != "",
-		Lines:       s.Lines,
+		NeedsAction: nextStep != "",
+		Lines:       summary.Lines,
 		Subject: fmt.Sprintf("weekly summary: %s blocked, %s manually unblocked",
-			formatCount(s.Blocked), formatCount(s.Unblocked)),
+			formatCount(summary.Blocked), formatCount(summary.Unblocked)),
 	}, true
+}
+
+// summarize adds up the given periods, of which there must be at least one. nextStep is the action to recommend to the
+// operator, or "". The text of the summary starts like this:
+//
+//	Since Mon 21 Dec 07:00 UTC:
+//	1.2 million packets dropped
+//	3,456 clients blocked
+//	2 manually unblocked (false positives)
+func summarize(periods []period, now time.Time, nextStep string, dryRun bool) control.Summary {
+	var total WeeklyCounts
+	for _, p := range periods {
+		total.add(p.WeeklyCounts)
+	}
+
+	summary := control.Summary{
+		Since:        periods[0].Since.UTC(),
+		Now:          now.UTC(),
+		DryRun:       dryRun,
+		NextStep:     Sanitize(nextStep, maxLineLength),
+		Dropped:      total.Dropped,
+		Blocked:      total.Blocked,
+		Unblocked:    total.Unblocked,
+		Lifted:       total.Lifted,
+		Exempted:     total.Exempted,
+		SelfDelisted: append([]string{}, total.SelfDelisted...),
+	}
+
+	blockedLabel := "blocked"
+	if dryRun {
+		blockedLabel = "blocked (dry run: not enforced on this host)"
+	}
+	summary.Lines = []string{
+		"Since " + formatTime(summary.Since) + ":",
+		formatQuantity(total.Dropped, "packet", "packets") + " dropped",
+		formatQuantity(total.Blocked, "client", "clients") + " " + blockedLabel,
+		formatCount(total.Unblocked) + " manually unblocked (false positives)",
+		formatQuantity(total.Lifted, "block", "blocks") + " lifted automatically (the client proved legitimate)",
+		formatCount(total.Exempted) + " exempted (reached the threshold, but were not blocked)",
+	}
+
+	if len(total.SelfDelisted) > 0 {
+		const sendersPerLine = 5
+		count := formatCount(uint64(len(total.SelfDelisted)))
+		summary.Lines = append(summary.Lines, count+" unblocked through the self-service page:")
+		for senders := range slices.Chunk(total.SelfDelisted, sendersPerLine) {
+			summary.Lines = append(summary.Lines, strings.Join(senders, ", "))
+		}
+	}
+	if nextStep != "" {
+		summary.Lines = append(summary.Lines, "Next step: "+summary.NextStep)
+	}
+	return summary
 }
 
 // startOfDay returns the last time, not after now, at which the local hour became weeklySummaryHour.

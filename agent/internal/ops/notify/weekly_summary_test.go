@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// These are arguments of summaryIfDue and sum.
+// These are arguments of summaryIfDue and summarize.
 const (
 	noNextStep = ""
 	noDryRun   = false
@@ -105,7 +105,7 @@ func TestSummaryIncludesCountsOfEarlierRelease(t *testing.T) {
 
 func TestSummaryCountsLifts(t *testing.T) {
 	day := period{WeeklyCounts: WeeklyCounts{Lifted: 2}}
-	got := sum([]period{day, day}, time.Time{}, noNextStep, noDryRun)
+	got := summarize([]period{day, day}, time.Time{}, noNextStep, noDryRun)
 	if got.Lifted != 4 || !strings.Contains(strings.Join(got.Lines, "\n"), "4 blocks lifted") {
 		t.Errorf("summary = %+v, want 4 lifted blocks in its field and its text", got)
 	}
