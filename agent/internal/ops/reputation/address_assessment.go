@@ -14,6 +14,16 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/timetext"
 )
 
+// A provider that assigns one of its IP addresses to a customer wants to know whether mail from it will be accepted.
+// This file answers that from the DNSBL history of the address, with a Suitability and a sentence such as:
+//
+//	192.0.2.25 is suitable for sending mail: clean since 2026-01-08, with a monitoring gap of 5 days
+//	192.0.2.26 should not be used until 2026-02-07: clean only since 2026-01-08; previously listed on ...
+//	192.0.2.27 is not suitable for sending mail: listed on bl.example.net since 2026-01-20
+//
+// An address is clean while no DNSBL lists it. That is known only for the times at which the address was monitored and
+// a DNSBL responded. A result that is older than historyStore.maxGap says nothing about the present.
+
 // Suitability indicates whether an address can be assigned to a customer that will send mail.
 type Suitability string
 
@@ -40,33 +50,33 @@ type AddressHistory struct {
 	Mail        map[int]int // messages accepted from the address, by year
 }
 
-// summarize returns the DNSBL history of the address a, and whether it is suitable for a customer. The lists argument
-// is its current status on each DNSBL, and responsePeriods holds the periods in which at least one DNSBL responded.
+// summarize returns the DNSBL history of addr, and whether it is suitable for a customer. statuses holds its current
+// status on each DNSBL, and responsePeriods holds the periods in which at least one DNSBL responded.
 func (h *historyStore) summarize(
-	a netip.Addr, lists []ListStatus, responsePeriods []Period, now time.Time,
+	addr netip.Addr, statuses []ListStatus, responsePeriods []Period, now time.Time,
 ) AddressHistory {
-	result := AddressHistory{Address: a, Suitability: SuitabilityUnknown}
-	if r := h.addresses[a]; r != nil {
-		result.Listings = slices.Clone(r.Listings)
+	result := AddressHistory{Address: addr, Suitability: SuitabilityUnknown}
+	if record := h.addresses[addr]; record != nil {
+		result.Listings = slices.Clone(record.Listings)
 		slices.SortStableFunc(result.Listings, func(a, b Listing) int { return b.From.Compare(a.From) })
-		result.Watched = intersectPeriods(r.MonitoredPeriods, responsePeriods, lastChecked(lists))
-		result.Mail = maps.Clone(r.MessagesByYear)
+		result.Watched = intersectPeriods(record.MonitoredPeriods, responsePeriods, lastChecked(statuses))
+		result.Mail = maps.Clone(record.MessagesByYear)
 	}
 
 	// Find the current listings. Stale ones, such as from a defunct DNSBL, are ignored.
-	var zones, descriptions []string
-	for _, s := range lists {
+	var listedOn, descriptions []string
+	for _, s := range statuses {
 		if s.Result == dnslist.Listed && now.Sub(s.Checked) <= h.maxGap {
-			zones = append(zones, s.List)
+			listedOn = append(listedOn, s.List)
 			description := s.List + control.Parenthesize(s.Answer.Description) + " since " + formatDate(s.Since)
 			descriptions = append(descriptions, description)
 		}
 	}
 
-	name := displayName(a)
+	name := displayName(addr)
 	lastResponse := lastPeriodEnd(result.Watched)
 	switch {
-	case len(zones) > 0:
+	case len(listedOn) > 0:
 		result.Suitability = Unsuitable
 		result.Summary = name + " is not suitable for sending mail: listed on " + strings.Join(descriptions, ", on ")
 	case len(result.Watched) == 0:
@@ -74,10 +84,10 @@ func (h *historyStore) summarize(
 	case now.Sub(lastResponse) > h.maxGap:
 		result.Summary = "no recent data for " + name + ": no DNSBL has responded since " + formatDate(lastResponse)
 	default:
-		result.assessUnlisted(h.unresponsiveLists(lists, now), now)
+		result.assessUnlisted(h.unresponsiveLists(statuses, now), now)
 	}
 
-	isCurrent := func(l Listing) bool { return l.Open && slices.Contains(zones, l.List) }
+	isCurrent := func(l Listing) bool { return l.Open && slices.Contains(listedOn, l.List) }
 	if ended := slices.DeleteFunc(slices.Clone(result.Listings), isCurrent); len(ended) > 0 {
 		result.Summary += "; " + describeEndedListings(ended)
 	}
@@ -85,7 +95,7 @@ func (h *historyStore) summarize(
 }
 
 // assessUnlisted sets the suitability and the summary of a monitored address that no DNSBL is known to list. The text
-// unresponsive names the DNSBLs without a recent result.
+// unresponsive names the DNSBLs without a recent result. If it is not empty, the address cannot be called suitable.
 func (h *AddressHistory) assessUnlisted(unresponsive string, now time.Time) {
 	var delistedAt time.Time
 	for _, l := range h.Listings {
@@ -117,18 +127,18 @@ func (h *AddressHistory) assessUnlisted(unresponsive string, now time.Time) {
 }
 
 // displayName formats a monitored address. The first address of an IPv6 /64 stands for the /64.
-func displayName(a netip.Addr) string {
-	if network, _ := a.Prefix(64); a.Is6() && network.Addr() == a {
+func displayName(addr netip.Addr) string {
+	if network, _ := addr.Prefix(64); addr.Is6() && network.Addr() == addr {
 		return network.String()
 	}
-	return a.String()
+	return addr.String()
 }
 
-// unresponsiveLists returns a comma-separated list of the DNSBLs that have no recent result for an address, and so
-// might be listing it unnoticed.
-func (h *historyStore) unresponsiveLists(lists []ListStatus, now time.Time) string {
+// unresponsiveLists names the DNSBLs that have no recent result for an address, and so might be listing it unnoticed.
+// The result completes the phrase "no response from", as in "a.example.net yet, b.example.net since 2026-01-08".
+func (h *historyStore) unresponsiveLists(statuses []ListStatus, now time.Time) string {
 	var names []string
-	for _, s := range lists {
+	for _, s := range statuses {
 		switch {
 		case !h.isUnresponsive(s, now):
 		case s.Checked.IsZero():
@@ -150,15 +160,18 @@ func (h *historyStore) isUnresponsive(s ListStatus, now time.Time) bool {
 
 func formatDate(t time.Time) string { return t.UTC().Format(time.DateOnly) }
 
-// describeEndedListings summarizes past listings, with their durations summed by DNSBL and year.
-func describeEndedListings(all []Listing) string {
+// describeEndedListings summarizes past listings, with their durations summed by DNSBL and year. For example:
+//
+//	previously listed on a.example.net for 2 days in 2026, on b.example.net for 5 hours in 2025
+func describeEndedListings(listings []Listing) string {
 	type sum struct {
 		list     string
 		year     int
 		duration time.Duration
 	}
 	var sums []sum
-	for _, l := range all {
+
+	for _, l := range listings {
 		year := l.From.UTC().Year()
 		i := slices.IndexFunc(sums, func(s sum) bool { return s.list == l.List && s.year == year })
 		if i < 0 {
@@ -171,17 +184,18 @@ func describeEndedListings(all []Listing) string {
 		return cmp.Or(cmp.Compare(b.year, a.year), cmp.Compare(b.duration, a.duration))
 	})
 
-	var words []string
+	var phrases []string
 	for _, s := range sums[:min(len(sums), maxSummaryListings)] {
-		words = append(words, fmt.Sprintf("on %s for %s in %d", s.list, timetext.RoundHours(s.duration), s.year))
+		phrases = append(phrases, fmt.Sprintf("on %s for %s in %d", s.list, timetext.RoundHours(s.duration), s.year))
 	}
-	if n := len(sums) - len(words); n > 0 {
-		words = append(words, fmt.Sprintf("and %d more", n))
+	if omitted := len(sums) - len(phrases); omitted > 0 {
+		phrases = append(phrases, fmt.Sprintf("and %d more", omitted))
 	}
-	return "previously listed " + strings.Join(words, ", ")
+	return "previously listed " + strings.Join(phrases, ", ")
 }
 
-// responsePeriods returns the periods in which at least one DNSBL responded.
+// responsePeriods returns the periods in which at least one DNSBL responded, oldest first. It merges periods that
+// overlap or are at most maxGap apart.
 func (h *historyStore) responsePeriods() (all []Period) {
 	for _, list := range h.responsePeriodsByZone {
 		all = append(all, list...)
@@ -200,21 +214,21 @@ func (h *historyStore) responsePeriods() (all []Period) {
 }
 
 // lastChecked returns the time of the most recent DNSBL result for an address.
-func lastChecked(lists []ListStatus) (t time.Time) {
-	for _, s := range lists {
+func lastChecked(statuses []ListStatus) (last time.Time) {
+	for _, s := range statuses {
 		if s.Result != dnslist.NoIPv6 {
-			t = maxTime(t, s.Checked)
+			last = maxTime(last, s.Checked)
 		}
 	}
-	return t
+	return last
 }
 
-// intersectPeriods returns the periods that are covered by both a and b. A period in a that has no end is treated as
-// ending at the time until.
-func intersectPeriods(a, b []Period, until time.Time) (common []Period) {
+// intersectPeriods returns the periods that are covered by both a and b. A period in a that has not ended is treated as
+// ending at openEnd.
+func intersectPeriods(a, b []Period, openEnd time.Time) (common []Period) {
 	for _, first := range a {
 		if first.Until.IsZero() {
-			first.Until = until
+			first.Until = openEnd
 		}
 		for _, second := range b {
 			overlap := Period{From: maxTime(first.From, second.From), Until: minTime(first.Until, second.Until)}
@@ -227,11 +241,11 @@ func intersectPeriods(a, b []Period, until time.Time) (common []Period) {
 }
 
 // unmonitoredDuration returns for how long an address was not monitored after the time since. It sums the gaps between
-// the monitoring periods in list.
-func unmonitoredDuration(list []Period, since time.Time) (d time.Duration) {
-	for i := 1; i < len(list); i++ {
-		gapStart := maxTime(since, list[i-1].Until)
-		d += max(0, list[i].From.Sub(gapStart))
+// the monitoring periods.
+func unmonitoredDuration(periods []Period, since time.Time) (total time.Duration) {
+	for i := 1; i < len(periods); i++ {
+		gapStart := maxTime(since, periods[i-1].Until)
+		total += max(0, periods[i].From.Sub(gapStart))
 	}
-	return d
+	return total
 }

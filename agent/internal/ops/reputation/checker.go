@@ -79,7 +79,7 @@ type OwnAddress struct {
 
 // Options configure a Checker. Only Saved and SavedHistory are optional.
 type Options struct {
-	Own        []netip.Prefix
+	Own        []netip.Prefix // the site's own addresses and networks
 	Lists      ListQuerier
 	DailyLimit int // address checks per day, from 1 to MaxDailyChecks
 
@@ -136,13 +136,6 @@ func checkInterval(addresses, dailyLimit int) time.Duration {
 // randomJitter returns d, changed at random by up to 5% in either direction.
 func randomJitter(d time.Duration) time.Duration { return d - d/20 + rand.N(d/10) }
 
-// pruneEventsLocked drops events that are over a year old or, because of a wrong clock, over a year in the future. It
-// also enforces maxEvents.
-func (c *Checker) pruneEventsLocked(now time.Time) {
-	c.events = slices.DeleteFunc(c.events, func(e Event) bool { return now.Sub(e.Time).Abs() > eventRetention })
-	c.events = lastN(c.events, maxEvents)
-}
-
 // Run checks the addresses until ctx is canceled.
 func (c *Checker) Run(ctx context.Context) {
 	defer c.allowImmediateSave()
@@ -153,14 +146,15 @@ func (c *Checker) Run(ctx context.Context) {
 	}
 
 	for {
-		// Wake each minute to notice clock changes.
+		// Sleep until the next check is due, but wake each minute to notice clock changes.
 		own, dueAt := c.nextDue()
 		wait := max(c.queryDelay(), min(dueAt.Sub(c.opts.Now()), time.Minute))
 		if !task.Sleep(ctx, wait) {
 			return
 		}
 
-		// A check that is more than two intervals ahead was scheduled before the clock was set back.
+		// Sleep again if the check is not due yet. A check that is more than two intervals ahead was scheduled before
+		// the clock was set back, and is made now.
 		if remaining := dueAt.Sub(c.opts.Now()); remaining > 0 && remaining <= 2*c.checkInterval {
 			continue
 		}
@@ -178,7 +172,8 @@ func (c *Checker) Run(ctx context.Context) {
 	}
 }
 
-// allowImmediateSave lets the save at shutdown bypass the rate limit.
+// allowImmediateSave forgets when the state was last saved. Saves are rate-limited, and the one at shutdown must not be
+// skipped.
 func (c *Checker) allowImmediateSave() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -217,15 +212,16 @@ func (c *Checker) applyResults(own *OwnAddress, answers []dnslist.Answer) (event
 	lists := make([]ListStatus, 0, len(answers))
 	for _, answer := range answers {
 		status := own.statusOn(answer.Zone)
-		if e := status.update(answer, now); e.What != "" {
-			e.Address = own.Address
-			c.addEventLocked(e)
-			events = append(events, e)
+		event, hasChanged := status.update(answer, now)
+		if hasChanged {
+			event.Address = own.Address
+			c.addEventLocked(event)
+			events = append(events, event)
 		}
 		c.history.recordResult(own.Address, answer, status.Since, status.Checked)
 		lists = append(lists, status)
 
-		// A new listing is checked again as soon as it can be confirmed.
+		// A listing enters the history only if a later check confirms it, so make that check as early as possible.
 		confirmAt := status.Since.Add(confirmationDelay + time.Second)
 		if answer.Result == dnslist.Listed && now.Before(confirmAt) {
 			own.NextQuery = minTime(own.NextQuery, confirmAt)
@@ -235,7 +231,7 @@ func (c *Checker) applyResults(own *OwnAddress, answers []dnslist.Answer) (event
 	return events
 }
 
-// statusOn returns the status of the address on a DNSBL.
+// statusOn returns a copy of the status of the address on a DNSBL. The result is Unknown before the first check.
 func (o *OwnAddress) statusOn(zone string) ListStatus {
 	for _, s := range o.Lists {
 		if s.List == zone {
@@ -245,31 +241,32 @@ func (o *OwnAddress) statusOn(zone string) ListStatus {
 	return ListStatus{List: zone, Result: dnslist.Unknown}
 }
 
-// update applies a DNSBL's answer to the status. It returns the resulting event, without the address. If the listing
-// has not changed, the field What is empty.
-func (s *ListStatus) update(answer dnslist.Answer, now time.Time) Event {
+// update applies a DNSBL's answer to the status. If a listing has started, ended or changed, it returns the event,
+// without the address, and true.
+func (s *ListStatus) update(answer dnslist.Answer, now time.Time) (event Event, hasChanged bool) {
 	at := now.UTC().Truncate(time.Second)
 	delisting := Event{Time: at, List: s.List, What: Delisted, Codes: s.Answer.Codes, Words: s.Answer.Description}
 
+	// A failed query keeps the previous result, unless that is a listing that has gone unconfirmed for too long.
 	if answer.Result == dnslist.Unknown {
 		s.LastError = answer.Reason
 		if !s.isStaleListing(now) {
-			return Event{}
+			return event, false
 		}
 		*s = ListStatus{List: s.List, Result: dnslist.Unknown, Checked: s.Checked, LastError: s.LastError}
-		return delisting
+		return delisting, true
 	}
 
-	e := Event{Time: at, List: s.List, Codes: answer.Codes, Words: answer.Description, TXT: answer.TXT}
+	event = Event{Time: at, List: s.List, Codes: answer.Codes, Words: answer.Description, TXT: answer.TXT}
 	wasListed := s.Result == dnslist.Listed
 	isListed := answer.Result == dnslist.Listed
 	switch {
 	case isListed && !wasListed:
-		e.What = Listed
+		event.What = Listed
 	case wasListed && !isListed:
-		e = delisting
+		event = delisting
 	case isListed && !slices.Equal(s.Answer.Codes, answer.Codes):
-		e.What = Changed
+		event.What = Changed
 	}
 
 	if s.Result != answer.Result {
@@ -279,7 +276,7 @@ func (s *ListStatus) update(answer dnslist.Answer, now time.Time) Event {
 	s.Checked = at
 	s.LastError = ""
 	s.Answer = answer
-	return e
+	return event, event.What != ""
 }
 
 // isStaleListing reports whether a listing should be ended because its DNSBL has stopped responding. A listing that no
@@ -294,10 +291,10 @@ func (s *ListStatus) isStaleListing(now time.Time) bool {
 
 // addEventLocked appends an event. It limits the number of events kept per address and DNSBL, so that one flapping
 // listing cannot evict the events of all others.
-func (c *Checker) addEventLocked(e Event) {
-	var samePair []int
+func (c *Checker) addEventLocked(event Event) {
+	var samePair []int // indexes of the events with the same address and DNSBL, oldest first
 	for i := range c.events {
-		if other := &c.events[i]; other.Address == e.Address && other.List == e.List {
+		if other := &c.events[i]; other.Address == event.Address && other.List == event.List {
 			samePair = append(samePair, i)
 		}
 	}
@@ -305,7 +302,14 @@ func (c *Checker) addEventLocked(e Event) {
 		c.events = slices.Delete(c.events, samePair[0], samePair[0]+1)
 	}
 
-	c.events = append(c.events, e)
+	c.events = append(c.events, event)
 	c.dirty = true
 	c.pruneEventsLocked(c.opts.Now())
+}
+
+// pruneEventsLocked drops events that are over a year old or, because of a wrong clock, over a year in the future. It
+// also enforces maxEvents.
+func (c *Checker) pruneEventsLocked(now time.Time) {
+	c.events = slices.DeleteFunc(c.events, func(e Event) bool { return now.Sub(e.Time).Abs() > eventRetention })
+	c.events = lastN(c.events, maxEvents)
 }

@@ -10,7 +10,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
-// This file contains the methods that read the Checker's results and history.
+// A Checker periodically looks up the site's own IP addresses on DNSBLs. This file contains the methods that read its
+// results: the current status of each address, the events at which a listing began or ended, and the long-term history.
+// They return copies.
 
 // Addresses returns the monitored addresses with their DNSBL status, those with the most listings first.
 func (c *Checker) Addresses() []OwnAddress {
@@ -69,21 +71,22 @@ func (o *OwnAddress) listingCount() (n int) {
 	return n
 }
 
-// CanonicalAddr returns the address under which the history of a is stored. For IPv6 that may be the base address of
-// the /64. The ok result is false if a has never been monitored.
-func (c *Checker) CanonicalAddr(a netip.Addr) (known netip.Addr, ok bool) {
+// CanonicalAddr returns the address under which the history of addr is stored, and whether there is one. That is addr
+// itself if it has been monitored. An IPv6 address may also be covered by the first address of its /64, because DNSBLs
+// list whole /64s.
+func (c *Checker) CanonicalAddr(addr netip.Addr) (known netip.Addr, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.canonicalAddrLocked(a)
+	return c.canonicalAddrLocked(addr)
 }
 
-func (c *Checker) canonicalAddrLocked(a netip.Addr) (known netip.Addr, ok bool) {
-	isKnown := func(a netip.Addr) bool { return c.byAddress[a] != nil || c.history.addresses[a] != nil }
-	if a.Is6() && !isKnown(a) {
-		network, _ := a.Prefix(64)
-		a = network.Addr()
+func (c *Checker) canonicalAddrLocked(addr netip.Addr) (known netip.Addr, ok bool) {
+	isKnown := func(addr netip.Addr) bool { return c.byAddress[addr] != nil || c.history.addresses[addr] != nil }
+	if addr.Is6() && !isKnown(addr) {
+		network, _ := addr.Prefix(64)
+		addr = network.Addr()
 	}
-	return a, isKnown(a)
+	return addr, isKnown(addr)
 }
 
 // History returns the DNSBL history of each given address, even if the address has been removed from the config.
@@ -94,27 +97,27 @@ func (c *Checker) History(addrs ...netip.Addr) []AddressHistory {
 	now := c.opts.Now()
 	responsePeriods := c.history.responsePeriods()
 	histories := make([]AddressHistory, len(addrs))
-	for i, a := range addrs {
+	for i, addr := range addrs {
 		var statuses []ListStatus
-		if own := c.byAddress[a]; own != nil {
+		if own := c.byAddress[addr]; own != nil {
 			statuses = own.Lists
 		}
-		histories[i] = c.history.summarize(a, statuses, responsePeriods, now)
+		histories[i] = c.history.summarize(addr, statuses, responsePeriods, now)
 	}
 	return histories
 }
 
-// Listings returns up to limit DNSBL listings of the address a, newest first. If a is the zero Addr, it returns the
-// listings of all addresses.
-func (c *Checker) Listings(a netip.Addr, limit int) (list []Listing) {
+// Listings returns up to limit DNSBL listings, newest first. If only is a valid address, it selects the listings of
+// that address.
+func (c *Checker) Listings(only netip.Addr, limit int) (list []Listing) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	for addr, r := range c.history.addresses {
-		if a.IsValid() && addr != a {
+	for addr, record := range c.history.addresses {
+		if only.IsValid() && addr != only {
 			continue
 		}
-		for _, l := range r.Listings {
+		for _, l := range record.Listings {
 			l.Address = addr
 			list = append(list, l)
 		}
@@ -127,26 +130,27 @@ func (c *Checker) Listings(a netip.Addr, limit int) (list []Listing) {
 }
 
 // CountMail adds n to the number of messages accepted from a monitored address. A negative n undoes an earlier count.
-func (c *Checker) CountMail(a netip.Addr, at time.Time, n int) {
+func (c *Checker) CountMail(addr netip.Addr, at time.Time, n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
 	if at.IsZero() {
 		at = c.opts.Now()
 	}
-	if a, _ := c.canonicalAddrLocked(a); c.byAddress[a] != nil {
-		c.history.ensureRecord(a).countMail(at.UTC().Year(), n)
+	canonical, _ := c.canonicalAddrLocked(addr)
+	if c.byAddress[canonical] != nil {
+		c.history.ensureRecord(canonical).countMail(at.UTC().Year(), n)
 	}
 }
 
-// Events returns up to limit listing events for the address a, newest first. If a is the zero Addr, it returns the
-// events of all addresses.
-func (c *Checker) Events(a netip.Addr, limit int) (list []Event) {
+// Events returns up to limit listing events, newest first. If only is a valid address, it selects the events of that
+// address.
+func (c *Checker) Events(only netip.Addr, limit int) (list []Event) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
 	for _, e := range slices.Backward(c.events) {
-		isSelected := !a.IsValid() || e.Address == a
+		isSelected := !only.IsValid() || e.Address == only
 		if isSelected && len(list) < limit {
 			list = append(list, e)
 		}

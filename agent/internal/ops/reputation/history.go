@@ -66,6 +66,7 @@ func (r *addressRecord) openListing(zone string) *Listing {
 	return nil
 }
 
+// countMail adds n, which may be negative, to the messages of a year. If there are too many years, it drops the oldest.
 func (r *addressRecord) countMail(year, n int) {
 	if r.MessagesByYear == nil {
 		r.MessagesByYear = map[int]int{}
@@ -95,15 +96,14 @@ func newHistoryStore(interval time.Duration) *historyStore {
 	}
 }
 
-// recordResult adds a DNSBL's result for the address a to the history. The since argument is when the DNSBL began to
-// return this result.
-func (h *historyStore) recordResult(a netip.Addr, answer dnslist.Answer, since, now time.Time) {
+// recordResult adds a DNSBL's result for addr to the history. since is when the DNSBL began to return this result.
+func (h *historyStore) recordResult(addr netip.Addr, answer dnslist.Answer, since, now time.Time) {
 	if answer.Result == dnslist.NoIPv6 || answer.Result == dnslist.Unknown {
-		return
+		return // the DNSBL does not support the address, or did not respond
 	}
 	h.extendResponsePeriod(answer.Zone, now)
 
-	r := h.monitoredRecord(a, now)
+	record := h.monitoredRecord(addr, now)
 	isListed := answer.Result == dnslist.Listed
 	if isListed && now.Sub(since) < confirmationDelay {
 		return // the listing is not confirmed yet
@@ -111,7 +111,7 @@ func (h *historyStore) recordResult(a netip.Addr, answer dnslist.Answer, since, 
 
 	// Extend or end the open listing. After a gap in the monitoring, it is unknown how long that listing lasted, so it
 	// ends at its last confirmation, and a new one starts now.
-	if open := r.openListing(answer.Zone); open != nil {
+	if open := record.openListing(answer.Zone); open != nil {
 		isContinuous := now.Sub(open.Until) <= h.maxGap
 		if isContinuous {
 			open.Until = maxTime(open.Until, now)
@@ -127,7 +127,7 @@ func (h *historyStore) recordResult(a netip.Addr, answer dnslist.Answer, since, 
 	}
 
 	if isListed {
-		h.addListing(r, Listing{
+		h.addListing(record, Listing{
 			List:  answer.Zone,
 			From:  since,
 			Until: now,
@@ -138,23 +138,7 @@ func (h *historyStore) recordResult(a netip.Addr, answer dnslist.Answer, since, 
 	}
 }
 
-func truncateDescription(s string) string { return s[:min(len(s), maxDescriptionBytes)] }
-
-func maxTime(a, b time.Time) time.Time {
-	if a.After(b) {
-		return a
-	}
-	return b
-}
-
-func minTime(a, b time.Time) time.Time {
-	if a.Before(b) {
-		return a
-	}
-	return b
-}
-
-// extendResponsePeriod records that a DNSBL responded at the given time.
+// extendResponsePeriod records that a DNSBL responded at the given time. After a long pause, it starts a new period.
 func (h *historyStore) extendResponsePeriod(zone string, now time.Time) {
 	byZone := h.responsePeriodsByZone
 	periods := byZone[zone]
@@ -173,29 +157,20 @@ func (h *historyStore) extendResponsePeriod(zone string, now time.Time) {
 	}
 }
 
-func lastN[T any](list []T, n int) []T { return list[max(0, len(list)-n):] }
-
-func lastPeriodEnd(list []Period) time.Time {
-	if len(list) == 0 {
-		return time.Time{}
-	}
-	return list[len(list)-1].Until
-}
-
 // addListing appends a listing. If the address has too many listings on that DNSBL, the two closest in time are merged.
-func (h *historyStore) addListing(r *addressRecord, l Listing) {
+func (h *historyStore) addListing(record *addressRecord, listing Listing) {
 	h.changed = true
-	r.Listings = append(r.Listings, l)
+	record.Listings = append(record.Listings, listing)
 	h.listingCount++
 
-	var sameList []int
-	for i, other := range r.Listings {
-		if other.List == l.List {
+	var sameList []int // indexes of the listings on the same DNSBL
+	for i, other := range record.Listings {
+		if other.List == listing.List {
 			sameList = append(sameList, i)
 		}
 	}
 	if len(sameList) > maxListingsPerPair {
-		r.mergeClosest(sameList)
+		record.mergeClosest(sameList)
 		h.listingCount--
 	}
 
@@ -207,18 +182,19 @@ func (h *historyStore) addListing(r *addressRecord, l Listing) {
 // mergeClosest merges the two consecutive listings with the shortest gap, among those with the given indexes.
 func (r *addressRecord) mergeClosest(indexes []int) {
 	gapBefore := func(i int) time.Duration { return r.Listings[indexes[i]].From.Sub(r.Listings[indexes[i-1]].Until) }
-	best := 1
+	closest := 1
 	for i := 2; i < len(indexes); i++ {
-		if gapBefore(i) < gapBefore(best) {
-			best = i
+		if gapBefore(i) < gapBefore(closest) {
+			closest = i
 		}
 	}
 
-	first := &r.Listings[indexes[best-1]]
-	merged := r.Listings[indexes[best]]
-	merged.From = first.From
-	*first = merged
-	r.Listings = slices.Delete(r.Listings, indexes[best], indexes[best]+1)
+	// The later listing takes over the start and the position of the earlier one.
+	earlier := &r.Listings[indexes[closest-1]]
+	merged := r.Listings[indexes[closest]]
+	merged.From = earlier.From
+	*earlier = merged
+	r.Listings = slices.Delete(r.Listings, indexes[closest], indexes[closest]+1)
 }
 
 // deleteListings deletes the listings of an address for which del returns true.
@@ -246,47 +222,47 @@ func (h *historyStore) dropOldest() {
 
 // updateMonitored runs at startup. It ends the monitoring period of each address that was removed from the config, and
 // starts a new one for each address that was added back. Removed addresses keep their history.
-func (h *historyStore) updateMonitored(own map[netip.Addr]*OwnAddress, now time.Time) {
-	stopped := h.lastResponseTime()
-	for a, r := range h.addresses {
-		n := len(r.MonitoredPeriods)
+func (h *historyStore) updateMonitored(configured map[netip.Addr]*OwnAddress, now time.Time) {
+	agentStoppedAt := h.lastResponseTime() // an estimate, because the time of the shutdown is not recorded
+	for addr, record := range h.addresses {
+		n := len(record.MonitoredPeriods)
 		if n == 0 {
 			continue
 		}
 
-		last := &r.MonitoredPeriods[n-1]
+		last := &record.MonitoredPeriods[n-1]
 		wasMonitored := last.Until.IsZero()
-		isMonitored := own[a] != nil
+		isMonitored := configured[addr] != nil
 		if wasMonitored && !isMonitored {
-			last.Until = maxTime(last.From, stopped)
+			last.Until = maxTime(last.From, agentStoppedAt)
 			h.changed = true
 		} else if isMonitored && !wasMonitored {
-			r.MonitoredPeriods = lastN(append(r.MonitoredPeriods, Period{From: now}), maxHistoryPeriods)
+			record.MonitoredPeriods = lastN(append(record.MonitoredPeriods, Period{From: now}), maxHistoryPeriods)
 			h.changed = true
 		}
 	}
 
-	h.evictRemoved(own)
+	h.evictRemoved(configured)
 }
 
 // lastResponseTime returns the time of the most recent response from any DNSBL.
-func (h *historyStore) lastResponseTime() (t time.Time) {
-	for _, list := range h.responsePeriodsByZone {
-		t = maxTime(t, lastPeriodEnd(list))
+func (h *historyStore) lastResponseTime() (last time.Time) {
+	for _, periods := range h.responsePeriodsByZone {
+		last = maxTime(last, lastPeriodEnd(periods))
 	}
-	return t
+	return last
 }
 
 // evictRemoved keeps the history within its address limit by deleting the addresses that were removed from the config
 // longest ago.
-func (h *historyStore) evictRemoved(own map[netip.Addr]*OwnAddress) {
+func (h *historyStore) evictRemoved(configured map[netip.Addr]*OwnAddress) {
 	excess := len(h.addresses) - maxAddresses
 	if excess <= 0 {
 		return
 	}
 
 	removed := slices.Collect(maps.Keys(h.addresses))
-	removed = slices.DeleteFunc(removed, func(a netip.Addr) bool { return own[a] != nil })
+	removed = slices.DeleteFunc(removed, func(a netip.Addr) bool { return configured[a] != nil })
 	removedAt := func(a netip.Addr) time.Time { return lastPeriodEnd(h.addresses[a].MonitoredPeriods) }
 	slices.SortFunc(removed, func(a, b netip.Addr) int {
 		return cmp.Or(removedAt(a).Compare(removedAt(b)), a.Compare(b))
@@ -299,22 +275,49 @@ func (h *historyStore) evictRemoved(own map[netip.Addr]*OwnAddress) {
 }
 
 // ensureRecord returns the history record of an address, creating an empty one if necessary.
-func (h *historyStore) ensureRecord(a netip.Addr) *addressRecord {
-	r := h.addresses[a]
+func (h *historyStore) ensureRecord(addr netip.Addr) *addressRecord {
+	r := h.addresses[addr]
 	if r == nil {
 		r = &addressRecord{}
 		h.changed = true
-		h.addresses[a] = r
+		h.addresses[addr] = r
 	}
 	return r
 }
 
 // monitoredRecord returns the history record of an address. If the address has no monitoring period yet, it starts one
 // at the given time.
-func (h *historyStore) monitoredRecord(a netip.Addr, now time.Time) *addressRecord {
-	r := h.ensureRecord(a)
+func (h *historyStore) monitoredRecord(addr netip.Addr, now time.Time) *addressRecord {
+	r := h.ensureRecord(addr)
 	if len(r.MonitoredPeriods) == 0 {
 		r.MonitoredPeriods = []Period{{From: now}}
 	}
 	return r
+}
+
+func truncateDescription(s string) string { return s[:min(len(s), maxDescriptionBytes)] }
+
+func maxTime(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}
+
+func minTime(a, b time.Time) time.Time {
+	if a.Before(b) {
+		return a
+	}
+	return b
+}
+
+// lastN returns the last n elements of list, or all of them if there are fewer.
+func lastN[T any](list []T, n int) []T { return list[max(0, len(list)-n):] }
+
+// lastPeriodEnd returns the end of the last period, or the zero Time if there is no period or it has not ended.
+func lastPeriodEnd(list []Period) time.Time {
+	if len(list) == 0 {
+		return time.Time{}
+	}
+	return list[len(list)-1].Until
 }

@@ -9,15 +9,19 @@ import (
 	"time"
 )
 
-// The history is stored as JSON Lines. Each line is self-contained, so a corrupt line loses only its own data:
+// This file encodes the history of the site's own IP addresses: when each DNSBL responded, when each address was
+// monitored, and when it was listed. The format is JSON Lines. Each line is self-contained, so a corrupt line loses
+// only its own data. After the version comes one line per DNSBL, and then one per address (the last is wrapped here):
 //
 //	{"format":1}
 //	{"answers":"bl.example.net","times":[[1767225600,1798761600]]}
 //	{"address":"198.51.100.25","watched":[[1767225600,0]]}
-//	{"address":"198.51.100.26","watched":[[1767225600,0]],"listed":[{"list":"bl.example.net","from":1769904000,"until":1770940800,"words":"XBL"}],"mail":{"2026":1200}}
+//	{"address":"198.51.100.26","watched":[[1767225600,0]],
+//	 "listed":[{"list":"bl.example.net","from":1769904000,"until":1770940800,"words":"XBL"}],"mail":{"2026":1200}}
 //
 // Times are in Unix seconds. An end time of 0 marks an open period. Readers skip unknown lines and fields.
 
+// A historyLine is any one of these lines, so most of its fields are empty.
 type historyLine struct {
 	FormatVersion    int            `json:"format,omitempty"`
 	Zone             string         `json:"answers,omitempty"`
@@ -40,18 +44,18 @@ type savedListing struct {
 // toLines returns the history in its storage format. Later changes to the history do not affect the result.
 func (h *historyStore) toLines() []historyLine {
 	lines := []historyLine{{FormatVersion: 1}}
-	for _, name := range slices.Sorted(maps.Keys(h.responsePeriodsByZone)) {
-		lines = append(lines, historyLine{Zone: name, ResponsePeriods: periodsToUnix(h.responsePeriodsByZone[name])})
+	for _, zone := range slices.Sorted(maps.Keys(h.responsePeriodsByZone)) {
+		lines = append(lines, historyLine{Zone: zone, ResponsePeriods: periodsToUnix(h.responsePeriodsByZone[zone])})
 	}
 
-	for _, a := range slices.SortedFunc(maps.Keys(h.addresses), netip.Addr.Compare) {
-		r := h.addresses[a]
+	for _, addr := range slices.SortedFunc(maps.Keys(h.addresses), netip.Addr.Compare) {
+		record := h.addresses[addr]
 		line := historyLine{
-			Address:          a,
-			MonitoredPeriods: periodsToUnix(r.MonitoredPeriods),
-			MessagesByYear:   maps.Clone(r.MessagesByYear),
+			Address:          addr,
+			MonitoredPeriods: periodsToUnix(record.MonitoredPeriods),
+			MessagesByYear:   maps.Clone(record.MessagesByYear),
 		}
-		for _, l := range r.Listings {
+		for _, l := range record.Listings {
 			line.Listings = append(line.Listings, savedListing{
 				List:        l.List,
 				From:        l.From.Unix(),
@@ -77,15 +81,16 @@ func encodeHistory(lines []historyLine) ([]byte, error) {
 	return b.Bytes(), nil
 }
 
-func periodsToUnix(list []Period) (out [][2]int64) {
-	for _, p := range list {
-		pair := [2]int64{p.From.Unix(), 0}
+// periodsToUnix returns the start and the end of each period in Unix seconds.
+func periodsToUnix(periods []Period) (pairs [][2]int64) {
+	for _, p := range periods {
+		var until int64 // stays 0 if the period is open
 		if !p.Until.IsZero() {
-			pair[1] = p.Until.Unix()
+			until = p.Until.Unix()
 		}
-		out = append(out, pair)
+		pairs = append(pairs, [2]int64{p.From.Unix(), until})
 	}
-	return out
+	return pairs
 }
 
 // load restores the history from the output of encodeHistory. It returns the number of corrupt lines.
@@ -98,12 +103,13 @@ func (h *historyStore) load(saved []byte, now time.Time) (damaged int) {
 		}
 
 		if line.Zone != "" && len(h.responsePeriodsByZone) < maxZones {
-			h.responsePeriodsByZone[line.Zone] = periodsFromUnix(line.ResponsePeriods, false, now)
+			h.responsePeriodsByZone[line.Zone] = periodsFromUnix(line.ResponsePeriods, allClosed, now)
 		}
+		// There may be more than maxAddresses here, because old addresses are evicted only after loading.
 		if line.Address.IsValid() && len(h.addresses) < 2*maxAddresses && h.addresses[line.Address] == nil {
-			r := line.toRecord(now)
-			h.addresses[line.Address] = r
-			h.listingCount += len(r.Listings)
+			record := line.toRecord(now)
+			h.addresses[line.Address] = record
+			h.listingCount += len(record.Listings)
 		}
 	}
 	return damaged
@@ -111,7 +117,7 @@ func (h *historyStore) load(saved []byte, now time.Time) (damaged int) {
 
 // toRecord returns the history of the address in a line, without any implausible periods.
 func (line *historyLine) toRecord(now time.Time) *addressRecord {
-	r := &addressRecord{MonitoredPeriods: periodsFromUnix(line.MonitoredPeriods, true, now)}
+	record := &addressRecord{MonitoredPeriods: periodsFromUnix(line.MonitoredPeriods, lastMayBeOpen, now)}
 
 	for _, saved := range line.Listings {
 		l := Listing{
@@ -122,15 +128,16 @@ func (line *historyLine) toRecord(now time.Time) *addressRecord {
 			Codes: saved.Codes,
 			Words: truncateDescription(saved.Description),
 		}
-		if l.List != "" && isPlausiblePeriod(l.From, l.Until, now) && len(r.Listings) < maxZones*maxListingsPerPair {
-			r.Listings = append(r.Listings, l)
+		isValid := l.List != "" && isPlausiblePeriod(l.From, l.Until, now)
+		if isValid && len(record.Listings) < maxZones*maxListingsPerPair {
+			record.Listings = append(record.Listings, l)
 		}
 	}
 
 	for year, n := range line.MessagesByYear {
-		r.countMail(year, max(n, 0))
+		record.countMail(year, max(n, 0))
 	}
-	return r
+	return record
 }
 
 // isPlausiblePeriod reports whether the two times form a valid period that does not end in the future. Future
@@ -138,6 +145,9 @@ func (line *historyLine) toRecord(now time.Time) *addressRecord {
 func isPlausiblePeriod(from, until, now time.Time) bool {
 	return from.Unix() > 0 && !until.Before(from) && until.Sub(now) < time.Hour
 }
+
+// These are the values of the argument mayBeOpen of periodsFromUnix.
+const lastMayBeOpen, allClosed = true, false
 
 // periodsFromUnix is the inverse of periodsToUnix, but omits implausible periods. Only the last period may lack an end,
 // and only if mayBeOpen is true.

@@ -28,95 +28,98 @@ type MailHost struct {
 	Helo        func(context.Context) (string, error) // returns the MTA's HELO name
 }
 
-// sendsFrom reports whether the local MTA sends mail from the address a. That is assumed if a is on a local interface,
-// or if the dns.own setting lists it as a single address, as for a host behind NAT. It is not assumed for addresses in
-// a listed network, because most of those belong to customers.
-func (h *MailHost) sendsFrom(a netip.Addr) bool {
-	if slices.Contains(h.OwnPrefixes, netip.PrefixFrom(a, a.BitLen())) {
-		return true
-	}
-
-	local, _ := net.InterfaceAddrs()
-	return slices.ContainsFunc(local, func(addr net.Addr) bool {
-		p, err := netip.ParsePrefix(addr.String())
-		return err == nil && p.Addr().Unmap() == a
-	})
-}
-
-// InspectAddress returns the DNSBL history of an address and the results of live DNS checks, for `mxshieldctl
-// reputation ADDR`.
-func (m *Monitor) InspectAddress(ctx context.Context, a netip.Addr) (control.OwnAddressDetails, error) {
+// InspectAddress returns the DNSBL history of an address and the results of live DNS checks. It implements
+// `mxshieldctl reputation ADDR`.
+func (m *Monitor) InspectAddress(ctx context.Context, addr netip.Addr) (control.OwnAddressDetails, error) {
 	if m.Checker == nil {
 		return control.OwnAddressDetails{}, errNoOwnAddresses
 	}
-	known, ok := m.Checker.CanonicalAddr(a)
+	monitored, ok := m.Checker.CanonicalAddr(addr) // for IPv6, this may be the first address of the /64
 	if !ok {
-		return control.OwnAddressDetails{}, errNeverMonitored(a)
+		return control.OwnAddressDetails{}, errNeverMonitored(addr)
 	}
 
-	history := m.Checker.History(known)[0]
+	history := m.Checker.History(monitored)[0]
 	details := control.OwnAddressDetails{
-		Address: known,
+		Address: monitored,
 		Fit:     string(history.Suitability),
 		Words:   history.Summary,
 		Watched: append([]Period{}, history.Watched...), // never nil, so that the JSON has a list
-		Sends:   m.Host.sendsFrom(a),
+		Sends:   m.Host.sendsFrom(addr),
 	}
 	for year, n := range history.Mail {
 		details.Mail = append(details.Mail, control.YearMail{Year: year, Messages: n})
 	}
 	slices.SortFunc(details.Mail, func(a, b control.YearMail) int { return b.Year - a.Year })
 
-	var g task.Group
-	g.Go(func() {
-		names := m.Host.Resolver.FCrDNS(ctx, a)
+	// Run the DNS checks concurrently. Each sets its own fields.
+	var checks task.Group
+	checks.Go(func() {
+		// A name in a PTR record is verified if it resolves back to the address (forward-confirmed reverse DNS).
+		names := m.Host.Resolver.FCrDNS(ctx, addr)
 		details.RDNS = names.State.String()
-		for _, n := range names.Claimed {
-			details.Names = append(details.Names, control.Name{Name: n, Verified: slices.Contains(names.Verified, n)})
+		for _, name := range names.Claimed {
+			isVerified := slices.Contains(names.Verified, name)
+			details.Names = append(details.Names, control.Name{Name: name, Verified: isVerified})
 		}
 	})
 	if details.Sends {
-		g.Go(func() { details.Helo = m.Host.checkHelo(ctx, a) })
-		g.Go(func() { details.SPF = m.Host.checkSPF(ctx, a) })
+		checks.Go(func() { details.Helo = m.Host.checkHelo(ctx, addr) })
+		checks.Go(func() { details.SPF = m.Host.checkSPF(ctx, addr) })
 	}
-	g.Wait()
+	checks.Wait()
 	return details, nil
 }
 
-// checkHelo checks whether the MTA's HELO name resolves to the address a, which many receiving servers require.
-func (h *MailHost) checkHelo(ctx context.Context, a netip.Addr) *control.OwnHelo {
+// sendsFrom reports whether the local MTA sends mail from addr. That is assumed if a is on a local interface,
+// or if the dns.own setting lists it as a single address, as for a host behind NAT. It is not assumed for addresses in
+// a listed network, because most of those belong to customers.
+func (h *MailHost) sendsFrom(addr netip.Addr) bool {
+	if slices.Contains(h.OwnPrefixes, netip.PrefixFrom(addr, addr.BitLen())) {
+		return true
+	}
+
+	local, _ := net.InterfaceAddrs()
+	return slices.ContainsFunc(local, func(interfaceAddr net.Addr) bool {
+		p, err := netip.ParsePrefix(interfaceAddr.String())
+		return err == nil && p.Addr().Unmap() == addr
+	})
+}
+
+// checkHelo checks whether the MTA's HELO name resolves to addr, which many receiving servers require.
+func (h *MailHost) checkHelo(ctx context.Context, addr netip.Addr) *control.OwnHelo {
 	name, err := h.Helo(ctx)
 	if err != nil || name == "" {
 		return nil // the HELO name is available only for Postfix
 	}
 
-	failed := false
-	addrs := dnsallow.LookupAddresses(ctx, h.Resolver, name, func(error) { failed = true })
+	lookupFailed := false
+	heloAddrs := dnsallow.LookupAddresses(ctx, h.Resolver, name, func(error) { lookupFailed = true })
 	matches := "no"
-	if slices.Contains(addrs, a) {
+	if slices.Contains(heloAddrs, addr) {
 		matches = "yes"
-	} else if failed {
+	} else if lookupFailed {
 		matches = "unknown"
 	}
 	return &control.OwnHelo{Name: name, Fits: matches}
 }
 
-// checkSPF evaluates whether the SPF record of each local domain authorizes the address a.
-func (h *MailHost) checkSPF(ctx context.Context, a netip.Addr) []control.OwnSPF {
+// checkSPF evaluates whether the SPF record of each local domain authorizes addr.
+func (h *MailHost) checkSPF(ctx context.Context, addr netip.Addr) []control.OwnSPF {
 	domains := h.Domains()
 	results := make([]control.OwnSPF, min(len(domains), maxSPFDomains))
 
-	var g task.Group
-	slots := make(chan struct{}, maxConcurrentSPFChecks)
+	var checks task.Group
+	semaphore := make(chan struct{}, maxConcurrentSPFChecks)
 	for i := range results {
-		slots <- struct{}{}
-		g.Go(func() {
-			defer func() { <-slots }()
+		semaphore <- struct{}{}
+		checks.Go(func() {
+			defer func() { <-semaphore }()
 			results[i].Domain = domains[i]
-			results[i].Result, results[i].Why = CheckSPF(ctx, h.Resolver, a, domains[i])
+			results[i].Result, results[i].Why = CheckSPF(ctx, h.Resolver, addr, domains[i])
 		})
 	}
-	g.Wait()
+	checks.Wait()
 	return results
 }
 
@@ -129,7 +132,7 @@ func (m *Monitor) MailCounter() func(*maillog.Event) {
 	return func(e *maillog.Event) {
 		if e.Kind == maillog.Delivered {
 			m.Checker.CountMail(e.Source, e.Time, e.Count)
-		} else if e.RevokesDelivery {
+		} else if e.RevokesDelivery { // a message that was counted turned out not to be accepted
 			m.Checker.CountMail(e.Source, e.Time, -1)
 		}
 	}

@@ -31,8 +31,9 @@ const (
 	dailyBudgetDivisor = 4 // monitoring uses at most a quarter of a DNSBL's daily query budget
 )
 
-// Monitor runs a Checker within the agent. It persists the Checker's state, adds the DNSBL listings to the status
-// report, and runs the dns.own_hook program when they change.
+// Monitor runs a Checker within the agent. The Checker periodically looks up the site's own IP addresses on DNSBLs. The
+// Monitor persists its state, adds the listings to the status report, and runs the dns.own_hook program when they
+// change.
 type Monitor struct {
 	Checker *Checker // nil if dns.own is not set
 	Host    MailHost
@@ -41,14 +42,14 @@ type Monitor struct {
 	log     *slog.Logger
 }
 
-// NewMonitor returns a Monitor whose state is restored from the state file. The mxs argument supplies the local mail
-// domains.
+// NewMonitor returns a Monitor whose state is restored from the state file. mxs supplies the local mail domains and the
+// HELO name. If lists is nil or no own addresses are configured, the Monitor has no Checker and does nothing.
 func NewMonitor(
-	cfg *config.DNS, lists *dnslist.Engine, dns Resolver, mxs *allowlist.OwnMXs, state *store.Writer,
+	cfg *config.DNS, lists *dnslist.Engine, resolver Resolver, mxs *allowlist.OwnMXs, state *store.Writer,
 	now func() time.Time, hook func(now time.Time, args ...string), log *slog.Logger,
 ) (*Monitor, error) {
 	m := &Monitor{
-		Host:  MailHost{Resolver: dns, OwnPrefixes: cfg.OwnPrefixes, Domains: mxs.Domains, Helo: mxs.HeloName},
+		Host:  MailHost{Resolver: resolver, OwnPrefixes: cfg.OwnPrefixes, Domains: mxs.Domains, Helo: mxs.HeloName},
 		state: state,
 		hook:  hook,
 		log:   log,
@@ -82,13 +83,13 @@ func NewMonitor(
 // dailyCheckLimit returns how many of the site's own addresses may be checked per day. The limit leaves most of each
 // DNSBL's daily query budget for looking up SMTP clients.
 func dailyCheckLimit(lists []dnsbl.List) int {
-	n := MaxDailyChecks
-	for _, l := range lists {
-		if l.DailyBudget > 0 {
-			n = min(n, max(1, l.DailyBudget/dailyBudgetDivisor))
+	limit := MaxDailyChecks
+	for _, list := range lists {
+		if list.DailyBudget > 0 {
+			limit = min(limit, max(1, list.DailyBudget/dailyBudgetDivisor))
 		}
 	}
-	return n
+	return limit
 }
 
 // eventLogMessages holds the log message for each kind of listing event.
@@ -99,29 +100,31 @@ var eventLogMessages = map[string]string{
 }
 
 // handleEvent writes a DNSBL listing event to the log and the audit trail, and passes it to the dns.own_hook program.
-func (m *Monitor) handleEvent(e Event) {
+func (m *Monitor) handleEvent(event Event) {
 	log := m.log.Warn
-	if e.What == Delisted {
+	if event.What == Delisted {
 		log = m.log.Info
 	}
-	log(eventLogMessages[e.What],
-		"address", e.Address, "list", e.List, "codes", hint.List(e.Codes), "description", e.Words, "text", e.TXT)
+	log(eventLogMessages[event.What],
+		"address", event.Address, "list", event.List, "codes", hint.List(event.Codes),
+		"description", event.Words, "text", event.TXT)
 
-	detail := e.List
-	if e.Words != "" {
-		detail += ": " + e.Words
+	detail := event.List
+	if event.Words != "" {
+		detail += ": " + event.Words
 	}
 	m.state.Audit(store.Audit{
-		Time:   e.Time,
+		Time:   event.Time,
 		Who:    "agent",
-		Action: e.What,
-		Prefix: netip.PrefixFrom(e.Address, e.Address.BitLen()),
+		Action: event.What,
+		Prefix: netip.PrefixFrom(event.Address, event.Address.BitLen()),
 		Detail: detail,
 	})
 	m.state.ScheduleCommit()
 
-	codes := strings.ReplaceAll(hint.List(e.Codes), " ", "")
-	m.hook(e.Time, e.What, e.Address.String(), e.List, codes, e.Words)
+	// The hook's arguments are, for example: listed 192.0.2.25 bl.example.net 127.0.0.2,127.0.0.4 DESCRIPTION
+	codes := strings.ReplaceAll(hint.List(event.Codes), " ", "")
+	m.hook(event.Time, event.What, event.Address.String(), event.List, codes, event.Words)
 }
 
 // Run monitors the addresses until ctx is canceled.
@@ -137,37 +140,40 @@ var errNoOwnAddresses = &control.Error{
 	Hint:   "set `dns: {lists: [...], own: [192.0.2.25]}` in the config",
 }
 
-func errNeverMonitored(a netip.Addr) error {
+func errNeverMonitored(addr netip.Addr) error {
 	return &control.Error{
 		Status: http.StatusNotFound,
-		Text:   a.String() + " has never been monitored",
+		Text:   addr.String() + " has never been monitored",
 		Hint: "add your IP addresses and networks to dns.own in the config, " +
 			"or run `mxshieldctl lookup` to check any IP address",
 	}
 }
 
-// Report implements `mxshieldctl reputation` for the address a, or for all addresses if a is the zero Addr.
-func (m *Monitor) Report(a netip.Addr, limit int) (control.Reputation, error) {
+// Report implements `mxshieldctl reputation`. If only is a valid address, the report covers just that address. limit
+// applies to the number of events, and to that of past listings.
+func (m *Monitor) Report(only netip.Addr, limit int) (control.Reputation, error) {
 	checker := m.Checker
 	if checker == nil {
 		return control.Reputation{}, errNoOwnAddresses
 	}
 
+	// The lists are not nil, so that they are never null in JSON.
 	report := control.Reputation{
 		Now:      time.Now().UTC(),
 		Own:      []control.OwnAddress{},
 		Events:   []control.ReputationEvent{},
 		Listings: []control.OwnListing{},
 	}
-	if a.IsValid() {
-		known, ok := checker.CanonicalAddr(a)
+	if only.IsValid() {
+		canonical, ok := checker.CanonicalAddr(only)
 		if !ok {
-			return report, errNeverMonitored(a)
+			return report, errNeverMonitored(only)
 		}
-		a = known
+		only = canonical
 	}
 
-	own := slices.DeleteFunc(checker.Addresses(), func(o OwnAddress) bool { return a.IsValid() && o.Address != a })
+	isExcluded := func(o OwnAddress) bool { return only.IsValid() && o.Address != only }
+	own := slices.DeleteFunc(checker.Addresses(), isExcluded)
 	addrs := make([]netip.Addr, len(own))
 	for i := range own {
 		addrs[i] = own[i].Address
@@ -176,8 +182,8 @@ func (m *Monitor) Report(a netip.Addr, limit int) (control.Reputation, error) {
 		report.Own = append(report.Own, reportAddress(own[i], history))
 	}
 
-	report.Events = append(report.Events, checker.Events(a, limit)...)
-	report.Listings = append(report.Listings, checker.Listings(a, limit)...)
+	report.Events = append(report.Events, checker.Events(only, limit)...)
+	report.Listings = append(report.Listings, checker.Listings(only, limit)...)
 	return report, nil
 }
 
@@ -204,13 +210,13 @@ func reportAddress(own OwnAddress, history AddressHistory) control.OwnAddress {
 
 // Status adds the DNSBL status of the site's own addresses to the agent's status report, with a warning for each
 // listing.
-func (m *Monitor) Status(s *control.Status, warnings map[string]string) {
+func (m *Monitor) Status(status *control.Status, warnings map[string]string) {
 	if m.Checker == nil {
 		return
 	}
 
 	counts, listed := m.Checker.Listed()
-	s.Own = counts
+	status.Own = counts
 
 	listings := 0
 	for _, own := range listed {

@@ -10,8 +10,14 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 )
 
-// A Checker has two entries in the state file. One holds the current DNSBL status and a year of events, in the format
-// of version 0.1.0. The other holds the history (history_encoding.go).
+// This file saves and restores a Checker, which watches the site's own IP addresses on DNSBLs. It has two entries in
+// the state file:
+//
+//   - The state holds the current status of each address on each DNSBL, and a year of events, such as the start of a
+//     listing. Its format is that of version 0.1.0.
+//   - The history holds the periods in which addresses were monitored or listed, for many years (history_encoding.go).
+//
+// Version 0.1.0 kept no history, so the migrate functions reconstruct one from its state.
 
 const stateVersion = 1
 
@@ -21,7 +27,7 @@ type savedState struct {
 	Events    []Event      `json:"events"`
 }
 
-// load restores the saved status and history of the given addresses.
+// load restores the state and the history from the options, and makes addrs the monitored addresses.
 func (c *Checker) load(addrs []netip.Addr, now time.Time) {
 	c.history = newHistoryStore(c.checkInterval)
 	if n := c.history.load(c.opts.SavedHistory, now); n > 0 {
@@ -29,27 +35,28 @@ func (c *Checker) load(addrs []netip.Addr, now time.Time) {
 	}
 	saved := c.decodeState()
 
-	// Version 0.1.0 records only events. They are imported if there is no history, and also if they are newer than the
-	// history, because the agent may have been downgraded meanwhile.
+	// Import the events that the history does not cover. After an upgrade from version 0.1.0, that is all of them. If
+	// the agent was downgraded for a while, it is those since then.
 	completeUntil := c.history.lastResponseTime()
 	if len(c.opts.SavedHistory) == 0 {
 		c.history.migrateResponses(&saved, now)
 	}
 	c.history.migrateListings(&saved, completeUntil, now)
 
+	// Restore the status of each address. One without a plausible last query is checked at once.
 	savedAddresses := map[netip.Addr]OwnAddress{}
 	for _, own := range saved.Addresses {
 		savedAddresses[own.Address] = own
 	}
-	for _, a := range addrs {
-		before := savedAddresses[a]
-		own := &OwnAddress{Address: a, Lists: before.Lists[:min(len(before.Lists), maxZones)]}
-		if at := before.LastQuery; !at.IsZero() && !at.After(now) {
-			own.LastQuery = at
-			own.NextQuery = at.Add(c.checkInterval)
-			own.Lists = c.history.restoreCleanStatuses(a, own.Lists, at)
+	for _, addr := range addrs {
+		previous := savedAddresses[addr]
+		own := &OwnAddress{Address: addr, Lists: previous.Lists[:min(len(previous.Lists), maxZones)]}
+		if lastQuery := previous.LastQuery; !lastQuery.IsZero() && !lastQuery.After(now) {
+			own.LastQuery = lastQuery
+			own.NextQuery = lastQuery.Add(c.checkInterval)
+			own.Lists = c.history.restoreCleanStatuses(addr, own.Lists, lastQuery)
 		}
-		c.byAddress[a] = own
+		c.byAddress[addr] = own
 		c.addresses = append(c.addresses, own)
 	}
 	c.history.updateMonitored(c.byAddress, now)
@@ -61,7 +68,9 @@ func (c *Checker) load(addrs []netip.Addr, now time.Time) {
 	}
 	c.pruneEventsLocked(now)
 
-	c.opts.Saved, c.opts.SavedHistory = nil, nil
+	// Release the encoded data, which may be large.
+	c.opts.Saved = nil
+	c.opts.SavedHistory = nil
 }
 
 // decodeState returns the saved status and events. The result is empty if there are none or if they are corrupt.
@@ -84,21 +93,22 @@ func (c *Checker) decodeState() (saved savedState) {
 // version 0.1.0. That version did not record its downtime, so the periods have no gaps.
 func (h *historyStore) migrateResponses(saved *savedState, now time.Time) {
 	for _, own := range saved.Addresses {
-		for _, s := range own.Lists {
-			isConclusive := s.Result != dnslist.Unknown && s.Result != dnslist.NoIPv6
-			if !isConclusive || !own.Address.IsValid() || !isPlausiblePeriod(s.Since, s.Checked, now) {
+		for _, status := range own.Lists {
+			isConclusive := status.Result != dnslist.Unknown && status.Result != dnslist.NoIPv6
+			if !isConclusive || !own.Address.IsValid() || !isPlausiblePeriod(status.Since, status.Checked, now) {
 				continue
 			}
 
-			r := h.monitoredRecord(own.Address, s.Since)
-			r.MonitoredPeriods[0].From = minTime(r.MonitoredPeriods[0].From, s.Since)
+			record := h.monitoredRecord(own.Address, status.Since)
+			record.MonitoredPeriods[0].From = minTime(record.MonitoredPeriods[0].From, status.Since)
 
-			if periods := h.responsePeriodsByZone[s.List]; len(periods) == 0 {
-				h.responsePeriodsByZone[s.List] = []Period{{From: s.Since, Until: s.Checked}}
-			} else if s.Since.Before(periods[0].From) {
-				periods[0].From = s.Since
+			// Each DNSBL gets a single period, which each of its results widens.
+			if periods := h.responsePeriodsByZone[status.List]; len(periods) == 0 {
+				h.responsePeriodsByZone[status.List] = []Period{{From: status.Since, Until: status.Checked}}
+			} else if status.Since.Before(periods[0].From) {
+				periods[0].From = status.Since
 			} else {
-				periods[0].Until = maxTime(periods[0].Until, s.Checked)
+				periods[0].Until = maxTime(periods[0].Until, status.Checked)
 			}
 		}
 	}
@@ -107,75 +117,79 @@ func (h *historyStore) migrateResponses(saved *savedState, now time.Time) {
 // migrateListings imports DNSBL listings from saved events into the history. It skips events that are not newer than
 // completeUntil, the time up to which the history is complete.
 func (h *historyStore) migrateListings(saved *savedState, completeUntil, now time.Time) {
-	added := map[*addressRecord]bool{}
-	for _, e := range saved.Events { // events are ordered oldest first
-		if !e.Address.IsValid() || !isPlausiblePeriod(e.Time, e.Time, now) || !e.Time.After(completeUntil) {
+	// Replay the events, which are ordered oldest first.
+	withNewListings := map[*addressRecord]bool{}
+	for _, event := range saved.Events {
+		isValid := event.Address.IsValid() && isPlausiblePeriod(event.Time, event.Time, now)
+		if !isValid || !event.Time.After(completeUntil) {
 			continue
 		}
 
-		r := h.monitoredRecord(e.Address, e.Time)
-		if open := r.openListing(e.List); open != nil {
-			open.Until = maxTime(open.From, e.Time)
-			open.Open = e.What != Delisted
-		} else if e.What == Listed {
-			added[r] = true
-			h.addListing(r, Listing{
-				List:  e.List,
-				From:  e.Time,
-				Until: e.Time,
+		record := h.monitoredRecord(event.Address, event.Time)
+		if open := record.openListing(event.List); open != nil {
+			open.Until = maxTime(open.From, event.Time)
+			open.Open = event.What != Delisted
+		} else if event.What == Listed {
+			withNewListings[record] = true
+			h.addListing(record, Listing{
+				List:  event.List,
+				From:  event.Time,
+				Until: event.Time,
 				Open:  true,
-				Codes: e.Codes,
-				Words: truncateDescription(e.Words),
+				Codes: event.Codes,
+				Words: truncateDescription(event.Words),
 			})
 		}
 	}
 
 	// A listing that has not ended lasts until its last confirmation.
 	for _, own := range saved.Addresses {
-		r := h.addresses[own.Address]
-		if r == nil {
+		record := h.addresses[own.Address]
+		if record == nil {
 			continue
 		}
-		for _, s := range own.Lists {
-			open := r.openListing(s.List)
-			if open != nil && s.Result == dnslist.Listed && isPlausiblePeriod(s.Since, s.Checked, now) {
-				open.Until = maxTime(open.Until, s.Checked)
+		for _, status := range own.Lists {
+			open := record.openListing(status.List)
+			if open != nil && status.Result == dnslist.Listed && isPlausiblePeriod(status.Since, status.Checked, now) {
+				open.Until = maxTime(open.Until, status.Checked)
 			}
 		}
 	}
 
 	// Discard the imported listings that were never confirmed.
-	for r := range added {
-		h.deleteListings(r, func(l Listing) bool {
+	for record := range withNewListings {
+		h.deleteListings(record, func(l Listing) bool {
 			return l.From.After(completeUntil) && l.Until.Sub(l.From) < confirmationDelay
 		})
 	}
 }
 
-// restoreCleanStatuses appends a clean status for each DNSBL that did not list the address a at its last check. Clean
-// results are not saved, so they are derived from the history.
-func (h *historyStore) restoreCleanStatuses(a netip.Addr, lists []ListStatus, checkedAt time.Time) []ListStatus {
-	r := h.addresses[a]
-	if r == nil || len(r.MonitoredPeriods) == 0 {
-		return lists
+// restoreCleanStatuses completes the saved statuses of addr, which was last checked at checkedAt. Clean statuses are
+// not saved. If the history shows that a DNSBL was responding at that time and it has no saved status, it must have
+// found the address clean.
+func (h *historyStore) restoreCleanStatuses(addr netip.Addr, statuses []ListStatus, checkedAt time.Time) []ListStatus {
+	record := h.addresses[addr]
+	if record == nil || len(record.MonitoredPeriods) == 0 {
+		return statuses
 	}
-	monitoredSince := r.MonitoredPeriods[len(r.MonitoredPeriods)-1].From
+	monitoredSince := record.MonitoredPeriods[len(record.MonitoredPeriods)-1].From
 
 	for _, zone := range slices.Sorted(maps.Keys(h.responsePeriodsByZone)) {
 		periods := h.responsePeriodsByZone[zone]
 		wasResponding := len(periods) > 0 && checkedAt.Sub(lastPeriodEnd(periods)) <= h.maxGap
-		hasStatus := slices.ContainsFunc(lists, func(s ListStatus) bool { return s.List == zone })
-		if !wasResponding || hasStatus || len(lists) >= maxZones {
+		hasStatus := slices.ContainsFunc(statuses, func(s ListStatus) bool { return s.List == zone })
+		if !wasResponding || hasStatus || len(statuses) >= maxZones {
 			continue
 		}
 
+		// The address is known to be clean since the last gap in the observations, or since its last listing.
 		since := maxTime(periods[len(periods)-1].From, monitoredSince)
-		for _, l := range r.Listings {
+		for _, l := range record.Listings {
 			if l.List == zone {
 				since = maxTime(since, l.Until)
 			}
 		}
-		lists = append(lists, ListStatus{
+		statuses = append(statuses, ListStatus{
 			List:    zone,
 			Result:  dnslist.Clean,
 			Since:   since,
@@ -183,7 +197,7 @@ func (h *historyStore) restoreCleanStatuses(a netip.Addr, lists []ListStatus, ch
 			Answer:  dnslist.Answer{Zone: zone, Result: dnslist.Clean},
 		})
 	}
-	return lists
+	return statuses
 }
 
 // Save returns the status and events to persist. It returns false if no save is due.
@@ -196,13 +210,15 @@ func (c *Checker) Save() ([]byte, bool) {
 	return b, err == nil
 }
 
-// stateToSave returns a copy of the state if a save is due. Encoding thousands of addresses is slow, so Save does that
-// without the lock.
+// stateToSave returns a copy of the state if a save is due, and counts it as saved. Encoding thousands of addresses is
+// slow, so Save does that without the lock.
 func (c *Checker) stateToSave() (savedState, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
 	now := c.opts.Now()
+
+	// A new event makes a save due at once. Query times alone are saved at most twelve times per round of checks.
 	areQueryTimesDue := c.queriedSinceSave && !isRecent(c.savedAt, now, max(saveInterval, c.checkInterval/12))
 	isDue := c.dirty || areQueryTimesDue
 	if !isDue || c.isSaveThrottled(c.savedAt, now) {
@@ -232,7 +248,7 @@ func isRecent(t, now time.Time, d time.Duration) bool {
 
 // isSaveThrottled reports whether the previous save is too recent for another one, even if a listing has changed. Each
 // save writes all addresses, so saving after every event would be too costly when a DNSBL lists thousands of them one
-// after another.
+// after another. This applies only to sites with so many addresses that the check interval exceeds its minimum.
 func (c *Checker) isSaveThrottled(savedAt, now time.Time) bool {
 	return c.checkInterval > minCheckInterval && isRecent(savedAt, now, saveInterval)
 }
@@ -247,7 +263,7 @@ func (c *Checker) SaveHistory() ([]byte, bool) {
 	return b, err == nil
 }
 
-// historyToSave returns a copy of the history if a save is due.
+// historyToSave returns a copy of the history if a save is due, and counts it as saved.
 func (c *Checker) historyToSave() ([]historyLine, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

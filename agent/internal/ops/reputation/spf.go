@@ -18,31 +18,33 @@ type Resolver interface {
 	FCrDNS(ctx context.Context, a netip.Addr) resolve.Names
 }
 
-// CheckSPF evaluates the SPF record of domain for the address a as a receiving server would (RFC 7208), including the
-// limits of ten lookups and two void lookups. The result is a value from section 2.6, such as pass or permerror. For an
-// error result, the second return value gives the reason.
-func CheckSPF(ctx context.Context, r Resolver, a netip.Addr, domain string) (result, why string) {
-	res, err := spf.CheckHostWithSender(a.AsSlice(), domain, "postmaster@"+domain,
-		spf.WithContext(ctx), spf.WithResolver(spfResolver{r}))
-	if err != nil && (res == spf.PermError || res == spf.TempError) {
-		why = err.Error()
+// CheckSPF evaluates the SPF record of domain for addr as a receiving server would (RFC 7208), including the limits of
+// ten lookups and two void lookups. The result is a value from section 2.6, such as pass or permerror. For an error
+// result, reason explains the error.
+func CheckSPF(ctx context.Context, resolver Resolver, addr netip.Addr, domain string) (result, reason string) {
+	outcome, err := spf.CheckHostWithSender(addr.AsSlice(), domain, "postmaster@"+domain,
+		spf.WithContext(ctx), spf.WithResolver(spfResolver{resolver}))
+	if err != nil && (outcome == spf.PermError || outcome == spf.TempError) {
+		reason = err.Error()
 	}
-	return string(res), why
+	return string(outcome), reason
 }
 
 // spfResolver adapts a Resolver to package spf, which requires each error to be a plain *net.DNSError, not a wrapped
 // one.
 type spfResolver struct{ resolver Resolver }
 
+// lookup returns the records of one type. Package spf must tell a temporary failure from missing records, so the error
+// says which it is.
 func (s spfResolver) lookup(ctx context.Context, name string, qtype uint16) ([]dns.RR, error) {
-	ans, err := s.resolver.Lookup(ctx, dns.Fqdn(name), qtype)
+	answer, err := s.resolver.Lookup(ctx, dns.Fqdn(name), qtype)
 	switch {
 	case resolve.Temporary(err):
 		return nil, &net.DNSError{Err: "temporary DNS failure", Name: name, IsTemporary: true}
-	case err != nil || len(ans.Records) == 0:
+	case err != nil || len(answer.Records) == 0:
 		return nil, &net.DNSError{Err: "no such name or record", Name: name, IsNotFound: true}
 	}
-	return ans.Records, nil
+	return answer.Records, nil
 }
 
 func (s spfResolver) LookupTXT(ctx context.Context, name string) (list []string, err error) {
@@ -65,6 +67,7 @@ func (s spfResolver) LookupMX(ctx context.Context, name string) (list []*net.MX,
 	return list, err
 }
 
+// LookupIPAddr returns the IPv4 and IPv6 addresses of name. A temporary failure of either query fails the lookup.
 func (s spfResolver) LookupIPAddr(ctx context.Context, name string) (list []net.IPAddr, err error) {
 	for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
 		records, lookupErr := s.lookup(ctx, name, qtype)
@@ -80,11 +83,12 @@ func (s spfResolver) LookupIPAddr(ctx context.Context, name string) (list []net.
 	}
 
 	if len(list) > 0 {
-		err = nil
+		err = nil // the name may lack addresses of one family
 	}
 	return list, err
 }
 
+// LookupAddr returns all names in the PTR records of addr. Package spf verifies them itself.
 func (s spfResolver) LookupAddr(ctx context.Context, addr string) ([]string, error) {
 	ip, err := netip.ParseAddr(addr)
 	if err != nil {
