@@ -53,8 +53,8 @@ func (d *Detector) adoptActivity(key uint64, s *sender, now uint32) {
 // forgetSinceAlarm removes the networks and mail clients that the account first used on or after the day of its alarm.
 func (a *account) forgetSinceAlarm() {
 	alarmDay := uint16(a.sender.AlarmedAt / day)
-	a.networks.forgetSince(alarmDay)
-	a.clients.forgetSince(alarmDay)
+	forgetSince(a.networks[:], alarmDay)
+	forgetSince(a.clients[:], alarmDay)
 }
 
 // currentProfile returns the account's sending behaviour since its anomaly score became elevated, which may have been

@@ -7,12 +7,8 @@ import "slices"
 // used on an earlier day needs more evidence to raise an alarm.
 type mailClients [maxMailClients]clientUse
 
-type clientUse struct {
-	Fingerprint       uint16
-	FirstDay, LastDay uint16 // days since the Unix epoch; 0 marks a free slot
-}
-
-func (use clientUse) isFree() bool { return use.LastDay == 0 }
+// A clientUse holds a fingerprint, and the first and the last day on which it was seen, in days since the Unix epoch.
+type clientUse = usage[uint16]
 
 const maxMailClients = 6
 
@@ -25,7 +21,7 @@ func (m *mailClients) record(fingerprint, day uint16) (known bool) {
 	toReplace := &m[0]
 	for i := range m {
 		use := &m[i]
-		if !use.isFree() && use.Fingerprint == fingerprint {
+		if !use.isFree() && use.ID == fingerprint {
 			use.LastDay = max(use.LastDay, day)
 			return use.FirstDay < day
 		}
@@ -38,7 +34,7 @@ func (m *mailClients) record(fingerprint, day uint16) (known bool) {
 		}
 	}
 
-	*toReplace = clientUse{Fingerprint: fingerprint, FirstDay: day, LastDay: day}
+	*toReplace = clientUse{ID: fingerprint, FirstDay: day, LastDay: day}
 	return false
 }
 
@@ -52,15 +48,6 @@ func (m *mailClients) noneUsedBefore(day uint16) bool {
 func (m *mailClients) expire(before uint16) {
 	for i := range m {
 		if m[i].LastDay < before {
-			m[i] = clientUse{}
-		}
-	}
-}
-
-// forgetSince removes the mail clients that were first used on or after the given day.
-func (m *mailClients) forgetSince(day uint16) {
-	for i := range m {
-		if m[i].FirstDay >= day {
 			m[i] = clientUse{}
 		}
 	}

@@ -16,12 +16,8 @@ import (
 //	203.0.113.7  is in the network of a new provider
 type usualNetworks [maxNetworks]networkUse
 
-type networkUse struct {
-	Net               network
-	FirstDay, LastDay uint16 // days since the Unix epoch; 0 marks a free slot
-}
-
-func (use networkUse) isFree() bool { return use.LastDay == 0 }
+// A networkUse holds a network, and the first and the last day on which it was used, in days since the Unix epoch.
+type networkUse = usage[network]
 
 const (
 	maxNetworks = 12
@@ -73,7 +69,7 @@ const (
 // how new the network is to the account.
 func (u *usualNetworks) record(net network, day uint16) (isFirstToday bool, novelty networkNovelty) {
 	for i := range u {
-		if use := &u[i]; !use.isFree() && use.Net == net {
+		if use := &u[i]; !use.isFree() && use.ID == net {
 			isFirstToday = use.LastDay < day
 			use.LastDay = max(use.LastDay, day)
 			return isFirstToday, knownNetwork
@@ -84,14 +80,14 @@ func (u *usualNetworks) record(net network, day uint16) (isFirstToday bool, nove
 	if *u != (usualNetworks{}) {
 		novelty = u.classify(net, day+1) // today's other networks count as known
 	}
-	*u.slotFor(net, day) = networkUse{Net: net, FirstDay: day, LastDay: day}
+	*u.slotFor(net, day) = networkUse{ID: net, FirstDay: day, LastDay: day}
 	return true, novelty
 }
 
 // classify returns the novelty of a new network, compared with the networks that were known before the given day.
 func (u *usualNetworks) classify(net network, before uint16) networkNovelty {
 	for _, use := range u {
-		if !use.isFree() && use.FirstDay < before && use.Net.region() == net.region() {
+		if !use.isFree() && use.FirstDay < before && use.ID.region() == net.region() {
 			return newNetworkOfKnownProvider
 		}
 	}
@@ -109,7 +105,7 @@ func (u *usualNetworks) slotFor(net network, day uint16) *networkUse {
 		}
 
 		all = append(all, use)
-		if use.Net.region() == net.region() {
+		if use.ID.region() == net.region() {
 			sameRegion = append(sameRegion, use)
 		}
 		if use.FirstDay >= day {
@@ -137,7 +133,7 @@ func (u *usualNetworks) classifyTodaysNetworks(day uint16) (novelties []networkN
 		case use.FirstDay < day:
 			hasOlder = true
 		default:
-			novelties = append(novelties, u.classify(use.Net, day))
+			novelties = append(novelties, u.classify(use.ID, day))
 		}
 	}
 
@@ -154,15 +150,6 @@ func (u *usualNetworks) expire(before uint16) {
 			u[i] = networkUse{}
 		} else {
 			u[i].FirstDay = max(u[i].FirstDay, before)
-		}
-	}
-}
-
-// forgetSince removes the networks that were first used on or after the given day.
-func (u *usualNetworks) forgetSince(day uint16) {
-	for i := range u {
-		if u[i].FirstDay >= day {
-			u[i] = networkUse{}
 		}
 	}
 }
