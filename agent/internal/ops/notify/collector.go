@@ -128,15 +128,14 @@ func configuredChannels(current func() *Destinations, node string) (channels []C
 		channels = append(channels, CommandChannel(settings.Command, node))
 	}
 
-	if cfg.Hooks.Listing != "" {
-		channels = append(channels, HookChannel(listingHook, cfg.Hooks.Listing, node))
+	addHook := func(name, path string) {
+		if path != "" {
+			channels = append(channels, HookChannel(name, path, node))
+		}
 	}
-	if cfg.Hooks.Account != "" {
-		channels = append(channels, HookChannel(accountHook, cfg.Hooks.Account, node))
-	}
-	if cfg.Hooks.Unlock != "" {
-		channels = append(channels, HookChannel(unlockHook, cfg.Hooks.Unlock, node))
-	}
+	addHook(listingHook, cfg.Hooks.Listing)
+	addHook(accountHook, cfg.Hooks.Account)
+	addHook(unlockHook, cfg.Hooks.Unlock)
 	return channels
 }
 
@@ -182,11 +181,7 @@ func (c *Collector) pollLoop(ctx context.Context, sources Sources) {
 		return
 	}
 
-	scale, err := strconv.Atoi(timeScale)
-	if err != nil {
-		scale = 1
-	}
-
+	scale, _ := strconv.Atoi(timeScale) // it is set at build time, always to a number
 	start := time.Now()
 	isFirstTick := true
 	task.Every(ctx, pollInterval/time.Duration(scale), func(now time.Time) {

@@ -50,10 +50,10 @@ func Sanitize(s string, maxLength int) string {
 		case unicode.IsSpace(r), unicode.IsControl(r):
 			return ' '
 		case r == unicode.ReplacementChar, !unicode.IsPrint(r):
-			return -1 // drops the character
+			return -1 // drops the character; Map passes an invalid byte as ReplacementChar
 		}
 		return r
-	}, strings.ToValidUTF8(s, ""))
+	}, s)
 	s = strings.Join(strings.Fields(s), " ")
 
 	if runes := []rune(s); len(runes) > maxLength {

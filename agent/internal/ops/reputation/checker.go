@@ -117,20 +117,16 @@ func NewChecker(o Options) (*Checker, error) {
 		return nil, err
 	}
 
+	// With many addresses, one round of checks must take longer to stay within the daily limit.
+	intervalAtLimit := time.Duration(len(addrs)) * 24 * time.Hour / time.Duration(o.DailyLimit)
 	c := &Checker{
 		opts:          o,
-		checkInterval: checkInterval(len(addrs), o.DailyLimit),
+		checkInterval: max(minCheckInterval, intervalAtLimit),
 		jitter:        randomJitter,
 		byAddress:     map[netip.Addr]*OwnAddress{},
 	}
 	c.load(addrs, o.Now())
 	return c, nil
-}
-
-// checkInterval returns the time between checks of one address. It is long enough that all addresses together need at
-// most dailyLimit checks per day.
-func checkInterval(addresses, dailyLimit int) time.Duration {
-	return max(minCheckInterval, time.Duration(addresses)*24*time.Hour/time.Duration(dailyLimit))
 }
 
 // randomJitter returns d, changed at random by up to 5% in either direction.
