@@ -26,18 +26,13 @@ type visitor struct {
 // IsAdmin reports whether the visitor has the admin role. An admin's changes are sent to the agent's control socket.
 func (v visitor) IsAdmin() bool { return v.Role == "admin" }
 
-type peerCredKey struct{}
+// peerUIDKey is the context key under which runHTTPServer stores the user ID of a Unix socket's peer.
+type peerUIDKey struct{}
 
-// peerCred identifies the user at the other end of a Unix socket.
-type peerCred struct {
-	uid   uint32
-	known bool
-}
-
-// peerCredOf returns the credentials of the connection on which r arrived. They are unknown for a TCP connection.
-func peerCredOf(r *http.Request) peerCred {
-	cred, _ := r.Context().Value(peerCredKey{}).(peerCred)
-	return cred
+// peerUID returns the user at the other end of the Unix socket on which r arrived. For TCP, isUnixSocket is false.
+func peerUID(r *http.Request) (uid uint32, isUnixSocket bool) {
+	uid, isUnixSocket = r.Context().Value(peerUIDKey{}).(uint32)
+	return uid, isUnixSocket
 }
 
 // authenticate returns the user that sent a request.
@@ -48,18 +43,19 @@ func (s *Server) authenticate(r *http.Request) (visitor, error) {
 
 	// On a loopback port, a request from a local browser is indistinguishable from one forwarded by an open reverse
 	// proxy, so the access key is required.
-	peer := peerCredOf(r)
-	if !peer.known {
-		if !s.hasAccessKey(r) {
+	uid, isUnixSocket := peerUID(r)
+	if !isUnixSocket {
+		cookie, err := r.Cookie(keyCookieName(r))
+		if err != nil || !s.isValidKey(cookie.Value) {
 			return visitor{}, errNoAccessKey
 		}
 		return visitor{Role: "helpdesk"}, nil
 	}
 
 	// On a Unix socket, only the reverse proxy may say who the user is.
-	if !slices.Contains(s.ProxyUIDs, peer.uid) {
+	if !slices.Contains(s.ProxyUIDs, uid) {
 		return reject("set the reverse proxy's user with `mxshieldctl web --proxy-user`",
-			"%s is not a trusted reverse proxy user", control.DescribeUser(peer.uid))
+			"%s is not a trusted reverse proxy user", control.DescribeUser(uid))
 	}
 
 	const headerHelp = "see `mxshieldctl manual web` for the headers that the reverse proxy must send"
@@ -104,12 +100,6 @@ func (s *Server) serveLogin(w http.ResponseWriter, r *http.Request) {
 	redirect(w, "../")
 }
 
-// hasAccessKey reports whether the request has a cookie with the valid access key.
-func (s *Server) hasAccessKey(r *http.Request) bool {
-	c, err := r.Cookie(keyCookieName(r))
-	return err == nil && s.isValidKey(c.Value)
-}
-
 func (s *Server) isValidKey(key string) bool {
 	return subtle.ConstantTimeCompare([]byte(key), []byte(s.accessKey)) == 1
 }
@@ -128,13 +118,4 @@ var errNoAccessKey = &control.Error{
 	Hint: "Open the URL that `mxshieldctl web` printed when it last started. " +
 		"If you already did and then followed a link to this page, click the address bar and press Enter. " +
 		"A reverse proxy must use the Unix socket; see `mxshieldctl manual web`",
-}
-
-// clientFor returns the client for the agent socket that matches the visitor's role, admin or helpdesk. The agent
-// enforces the permissions of each socket.
-func (s *Server) clientFor(v visitor) *control.Client {
-	if v.IsAdmin() {
-		return s.adminClient
-	}
-	return s.helpdeskClient
 }

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"html/template"
-	"strconv"
+	"regexp"
 	"strings"
 	"time"
 
@@ -61,23 +61,12 @@ func HasPenalty(sum control.Sum) bool {
 	return sum.Points >= minPoints || sum.Points-sum.Before >= minPoints
 }
 
-// backticksToHTML escapes s for HTML and wraps text in `backticks` in code elements.
+var backtickedText = regexp.MustCompile("`([^`]*)`")
+
+// backticksToHTML escapes s for HTML and wraps text in `backticks` in code elements. An unmatched backtick stays.
 func backticksToHTML(s string) template.HTML {
 	escaped := template.HTMLEscapeString(control.Printable(s))
-	parts := strings.Split(escaped, "`")
-
-	var b strings.Builder
-	for i, part := range parts {
-		switch {
-		case i%2 == 0:
-			b.WriteString(part)
-		case i == len(parts)-1: // the last backtick is unmatched
-			b.WriteString("`" + part)
-		default:
-			b.WriteString("<code>" + part + "</code>")
-		}
-	}
-	return template.HTML(b.String())
+	return template.HTML(backtickedText.ReplaceAllString(escaped, "<code>${1}</code>"))
 }
 
 // unblockAdvice maps the cause of a block to advice on what the helpdesk should do before unblocking. The entry for
@@ -108,9 +97,6 @@ func formatTime(t time.Time) string {
 // formatDate formats a date for display in the host's time zone.
 func formatDate(t time.Time) string { return t.Local().Format("2 January 2006") }
 
-// formatTimeSpan formats the approximate duration between two times.
-func formatTimeSpan(from, to time.Time) string { return formatDuration(to.Sub(from)) }
-
 // formatDuration formats d approximately, in one unit.
 func formatDuration(d time.Duration) string {
 	switch {
@@ -128,10 +114,6 @@ func formatDuration(d time.Duration) string {
 // formatCount formats a non-negative integer of any type with commas as thousands separators.
 func formatCount(n any) string {
 	text := fmt.Sprint(n)
-	if _, err := strconv.ParseUint(text, 10, 64); err != nil {
-		return text
-	}
-
 	for i := len(text) - 3; i > 0; i -= 3 {
 		text = text[:i] + "," + text[i:]
 	}

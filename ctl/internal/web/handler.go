@@ -25,9 +25,9 @@ var templates = template.Must(template.New("").Funcs(template.FuncMap{
 	"action":     lookupIn(actionWords),
 	"count":      formatCount,
 	"date":       formatDate,
+	"duration":   formatDuration,
 	"dnsblState": lookupIn(dnsblStateWords),
 	"hasPenalty": HasPenalty,
-	"left":       formatTimeSpan,
 	"marked":     backticksToHTML,
 	"offence":    describeOffence,
 	"peerState":  lookupIn(peerStateWords),
@@ -91,7 +91,7 @@ func (s *Server) Handler() http.Handler {
 	}
 	mux.HandleFunc("/", s.errorHandler(errPageNotFound))
 
-	return protect(mux, s.errorHandler(errCrossOrigin))
+	return protect(mux.ServeHTTP, s.errorHandler(errCrossOrigin))
 }
 
 // errorHandler returns a handler that always shows err.
@@ -134,36 +134,26 @@ func (s *Server) render(w http.ResponseWriter, status int, page pageData) {
 			http.StatusInternalServerError)
 		return
 	}
-
-	w.Header().Set("Content-Type", "text/html; charset=utf-8")
-	w.Header().Set("Cache-Control", "no-store")
-	w.WriteHeader(status)
-	if _, err := w.Write(body.Bytes()); err != nil {
-		s.Log.Debug("cannot send page", "error", err)
-	}
+	writePage(w, s.Log, status, contentTypeHTML, &body)
 }
 
 // renderError shows an error page. If the agent is unreachable, the page also explains how mail is filtered while it is
 // down.
 func (s *Server) renderError(w http.ResponseWriter, page pageData, err error) {
-	page.Problem = s.newErrorView(err)
-	s.render(w, httpStatus(err), page)
-}
-
-func (s *Server) newErrorView(err error) *errorView {
 	switch {
 	case errors.Is(err, fs.ErrPermission):
-		return &errorView{
+		page.Problem = &errorView{
 			Text: "this page does not have permission to send that request to the agent",
 			Hint: "ask the server administrator to add the page's user to the required group; " +
 				"see `mxshieldctl manual web`",
 		}
-	case !errors.Is(err, control.ErrUnreachable):
-		return &errorView{Text: err.Error(), Hint: hint.Of(err)}
+	case errors.Is(err, control.ErrUnreachable):
+		_, _ = s.status.get() // refresh the status only so that the failure is logged
+		page.Problem = &errorView{Text: "The mxshield agent is not responding", OutageText: s.status.outageText()}
+	default:
+		page.Problem = &errorView{Text: err.Error(), Hint: hint.Of(err)}
 	}
-
-	_, _ = s.status.get() // refresh the status only so that the failure is logged
-	return &errorView{Text: "The mxshield agent is not responding", OutageText: s.status.outageText()}
+	s.render(w, httpStatus(err), page)
 }
 
 // serveHome shows the result of the lookup given in the URL, or the status overview if the URL has none.
@@ -247,9 +237,15 @@ func (s *Server) serveBlock(w http.ResponseWriter, r *http.Request, page pageDat
 
 // submitChange sends a change to the agent in the visitor's role, and then shows the new state of the form's prefix.
 func (s *Server) submitChange(w http.ResponseWriter, r *http.Request, page pageData, path string, req any) {
+	// The agent grants permissions by socket, so the choice of the client enforces the role.
+	client := s.helpdeskClient
+	if page.Visitor.IsAdmin() {
+		client = s.adminClient
+	}
+
 	var done control.Done
 	err := s.callAgent(r.Context(), func(ctx context.Context) error {
-		return s.clientFor(page.Visitor).Post(ctx, path, req, &done)
+		return client.Post(ctx, path, req, &done)
 	})
 
 	page.Text = r.PostForm.Get("prefix")

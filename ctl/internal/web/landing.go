@@ -27,7 +27,6 @@ type landingPage struct {
 	Banner         *landingBanner // result for the visitor's address or for the pasted bounce
 	IsBounceResult bool           // true if Banner explains a pasted bounce; hides the rest of the page
 	ContactText    string
-	CurlCommand    string
 	VisitorStatus  string
 	Policy         *control.Policy
 	DurationText   string
@@ -55,7 +54,7 @@ type policyCache struct {
 // policy returns the blocking policy, or nil if the agent offers no landing page. It fails if the agent is unreachable
 // and has never reported a policy. Failures are not cached.
 func (s *SenderServer) policy(ctx context.Context) (*control.Policy, error) {
-	cached, expired := s.policyCache.get(time.Now())
+	cached, expired := s.policyCache.get()
 	if !expired {
 		return cached, nil
 	}
@@ -65,7 +64,7 @@ func (s *SenderServer) policy(ctx context.Context) (*control.Policy, error) {
 	var policy control.Policy
 	err := s.agent.Get(ctx, "/v1/policy", nil, &policy)
 	if err == nil {
-		s.policyCache.set(&policy, time.Now())
+		s.policyCache.set(&policy)
 		return &policy, nil
 	}
 
@@ -79,21 +78,21 @@ func (s *SenderServer) policy(ctx context.Context) (*control.Policy, error) {
 
 // get returns the cached policy, and whether the caller must fetch a new one. Other callers use an expired policy in
 // the meantime.
-func (c *policyCache) get(now time.Time) (p *control.Policy, expired bool) {
+func (c *policyCache) get() (p *control.Policy, expired bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	expired = c.policy == nil || now.Sub(c.fetchedAt) >= policyTTL
+	expired = c.policy == nil || time.Since(c.fetchedAt) >= policyTTL
 	if expired {
-		c.fetchedAt = now
+		c.fetchedAt = time.Now()
 	}
 	return c.policy, expired
 }
 
-func (c *policyCache) set(p *control.Policy, now time.Time) {
+func (c *policyCache) set(p *control.Policy) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.policy = p
-	c.fetchedAt = now
+	c.fetchedAt = time.Now()
 }
 
 // isLandingPath reports whether name, the last segment of the request path, selects the landing page. Only the last
@@ -127,7 +126,7 @@ func (s *SenderServer) serveLanding(w http.ResponseWriter, r *http.Request, lang
 
 	w.Header().Del("X-Robots-Tag") // search engines may index the landing page
 	if kind == pastedBounce {
-		s.servePastedBounce(w, r, lang, policy, s.slotsFor(decision))
+		s.servePastedBounce(w, r, lang, policy, decision)
 		return
 	}
 
@@ -136,7 +135,7 @@ func (s *SenderServer) serveLanding(w http.ResponseWriter, r *http.Request, lang
 	if from.trusted && from.addr.IsValid() {
 		page.VisitorStatus = lang.landing.visitorUnchecked
 		if decision == admitted {
-			err := s.post(r.Context(), s.requestSlots, "/v1/policy/visitor", control.Visitor{Address: from.addr}, &own)
+			err := s.post(r.Context(), decision, "/v1/policy/visitor", control.Visitor{Address: from.addr}, &own)
 			if err == nil {
 				lang.setVisitorStatus(&page, &own)
 			}
@@ -147,17 +146,17 @@ func (s *SenderServer) serveLanding(w http.ResponseWriter, r *http.Request, lang
 		s.servePlainText(w, r, lang, &page, &own)
 		return
 	}
-	s.renderTemplate(w, http.StatusOK, "landing.html", lang.code, page)
+	s.renderTemplate(w, http.StatusOK, "landing.html", lang, page)
 }
 
 // servePastedBounce responds to an error message that the visitor pasted.
 func (s *SenderServer) servePastedBounce(
-	w http.ResponseWriter, r *http.Request, lang *language, policy *control.Policy, slots chan struct{},
+	w http.ResponseWriter, r *http.Request, lang *language, policy *control.Policy, decision admission,
 ) {
 	r.Body = http.MaxBytesReader(w, r.Body, maxFormSize)
 	message := control.Message{Text: truncate(r.PostFormValue("message"), maxPastedSize)}
 	var answer control.MessageAnswer
-	if err := s.post(r.Context(), slots, "/v1/policy/message", message, &answer); err != nil {
+	if err := s.post(r.Context(), decision, "/v1/policy/message", message, &answer); err != nil {
 		s.renderAgentError(w, lang, err)
 		return
 	}
@@ -176,7 +175,7 @@ func (s *SenderServer) servePastedBounce(
 	page.Banner = lang.bounceBanner(&answer, policy)
 	page.IsBounceResult = true
 	page.Title = page.Banner.Headline
-	s.renderTemplate(w, http.StatusOK, "landing.html", lang.code, page)
+	s.renderTemplate(w, http.StatusOK, "landing.html", lang, page)
 }
 
 // servePlainText writes a plain-text report on the client's own address, for use with curl on a mail server.
@@ -214,7 +213,8 @@ func (s *SenderServer) servePlainText(
 	}
 	fmt.Fprintf(&body, "\n%s\n", lang.landing.curlTip)
 
-	s.writeResponse(w, http.StatusOK, "text/plain; charset=utf-8", lang.code, body.Bytes())
+	setLanguageHeaders(w, lang)
+	writePage(w, s.Log, http.StatusOK, contentTypeText, &body)
 }
 
 // newLandingPage returns the landing page without a result banner.
@@ -225,7 +225,6 @@ func (l *language) newLandingPage(policy *control.Policy) landingPage {
 		Title:       texts.Title,
 		Texts:       texts,
 		Policy:      policy,
-		CurlCommand: "curl " + policy.Page,
 		ContactText: texts.noContactHint,
 	}
 

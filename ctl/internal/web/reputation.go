@@ -23,7 +23,6 @@ type reputationView struct {
 	banner
 
 	// These fields describe all addresses.
-	MonitoredCount  int
 	Listed          []control.OwnAddress
 	OmittedCount    int // listed addresses left out to keep the page short
 	MonthlyListings *monthlyListings
@@ -77,7 +76,7 @@ func (s *Server) serveReputation(w http.ResponseWriter, r *http.Request, page pa
 
 // summarizeReputation builds the template data for the DNSBL status of all of the site's own addresses.
 func summarizeReputation(r *control.Reputation) *reputationView {
-	view := &reputationView{MonitoredCount: len(r.Own), MonthlyListings: countMonthlyListings(r.Listings, r.Now)}
+	view := &reputationView{MonthlyListings: countMonthlyListings(r.Listings, r.Now)}
 	unknown := 0
 	for _, own := range r.Own {
 		own.Lists = slices.DeleteFunc(own.Lists, func(l control.OwnListStatus) bool { return l.Says != "listed" })
@@ -120,12 +119,12 @@ func addressReputation(r *control.Reputation, address string) *reputationView {
 		banner:         banner{"info", "?", "No result yet", "The blocklists are checked every few hours."},
 	}
 
-	if r.About != nil {
-		view.banner = cmp.Or(suitabilityBanners[r.About.Fit], view.banner)
-		view.Timeline = newTimeline(r)
-	}
 	for _, own := range r.Own {
 		view.Lists = append(view.Lists, own.Lists...)
+	}
+	if r.About != nil {
+		view.banner = cmp.Or(suitabilityBanners[r.About.Fit], view.banner)
+		view.Timeline = newTimeline(r, view.Lists)
 	}
 	return view
 }
@@ -148,15 +147,18 @@ const (
 	listedTop     = 10 // upper edge of the tall bar
 )
 
-func newTimeline(r *control.Reputation) *timeline {
+// newTimeline draws the history of the one address that r describes. results holds the latest result of each DNSBL.
+func newTimeline(r *control.Reputation, results []control.OwnListStatus) *timeline {
 	// The timeline covers everything that is known, and at least a month.
-	t := &timeline{From: r.Now.AddDate(0, -1, 0)}
+	starts := []time.Time{r.Now.AddDate(0, -1, 0)}
 	for _, period := range r.About.Watched {
-		t.From = minTime(t.From, period.From)
+		starts = append(starts, period.From)
 	}
 	for _, l := range r.Listings {
-		t.From = minTime(t.From, l.From)
+		starts = append(starts, l.From)
 	}
+	t := &timeline{From: slices.MinFunc(starts, time.Time.Compare)}
+
 	position := func(at time.Time) float64 {
 		x := timelineWidth * float64(at.Sub(t.From)) / float64(r.Now.Sub(t.From))
 		return min(timelineWidth, max(0, x))
@@ -172,7 +174,20 @@ func newTimeline(r *control.Reputation) *timeline {
 		monitored += periodPath(position(period.From), position(period.Until), monitoredTop)
 	}
 
-	for _, zone := range dnsblZones(r) {
+	// A DNSBL gets a row if it is currently queried, or has listed the address in the past.
+	var zones []string
+	resultByZone := map[string]string{}
+	for _, result := range results {
+		zones = append(zones, result.Zone)
+		resultByZone[result.Zone] = result.Says
+	}
+	for _, l := range r.Listings {
+		if !slices.Contains(zones, l.List) {
+			zones = append(zones, l.List)
+		}
+	}
+
+	for _, zone := range zones {
 		row := timelineRow{List: zone, MonitoredPath: monitored}
 		var count int
 		var total time.Duration
@@ -183,7 +198,7 @@ func newTimeline(r *control.Reputation) *timeline {
 				total += l.Until.Sub(l.From)
 			}
 		}
-		row.Caption = timelineCaption(count, total, currentResult(r, zone))
+		row.Caption = timelineCaption(count, total, resultByZone[zone])
 		t.Rows = append(t.Rows, row)
 	}
 	return t
@@ -204,44 +219,10 @@ func timelineCaption(count int, total time.Duration, current string) string {
 	return "never listed"
 }
 
-// currentResult returns the latest result of a DNSBL for the single address that r describes, or "" if there is none.
-func currentResult(r *control.Reputation, zone string) string {
-	for _, own := range r.Own {
-		for _, l := range own.Lists {
-			if l.Zone == zone {
-				return l.Says
-			}
-		}
-	}
-	return ""
-}
-
 // periodPath returns the SVG path of a timeline bar for a time span. A short bar is widened to stay visible.
 func periodPath(from, until, top float64) string {
 	from = min(from, timelineWidth-minBarWidth)
 	return fmt.Sprintf("M%.1f %gH%.1fV100H%.1fz", from, top, max(from+minBarWidth, until), from)
-}
-
-func minTime(a, b time.Time) time.Time {
-	if b.Before(a) {
-		return b
-	}
-	return a
-}
-
-// dnsblZones returns the DNSBLs that are currently queried or have listed the address in the past.
-func dnsblZones(r *control.Reputation) (zones []string) {
-	for _, own := range r.Own {
-		for _, l := range own.Lists {
-			zones = append(zones, l.Zone)
-		}
-	}
-	for _, l := range r.Listings {
-		if !slices.Contains(zones, l.List) {
-			zones = append(zones, l.List)
-		}
-	}
-	return zones
 }
 
 // monthlyListings counts how many of the site's own addresses were listed in each month of the last five years.
@@ -280,11 +261,11 @@ func countMonthlyListings(listings []control.OwnListing, now time.Time) *monthly
 		bars[i] = float64(len(listed))
 		if len(listed) > 0 {
 			monthly.Rows = append(monthly.Rows, monthCount{begin, len(listed)})
-			monthly.MaxCount = max(monthly.MaxCount, len(listed))
 		}
 	}
 
 	slices.Reverse(monthly.Rows)
+	monthly.MaxCount = int(slices.Max(bars))
 	monthly.Path = barsPath(bars)
 	return monthly
 }

@@ -16,9 +16,6 @@ import (
 func (s *SenderServer) checkSender(
 	ctx context.Context, lang *language, token, domain string, own *control.OwnBlock,
 ) (rows []senderCheckRow, ended bool) {
-	ctx, cancel := context.WithTimeout(ctx, senderAgentTimeout)
-	defer cancel()
-
 	req := control.CheckRequest{Token: token, Domain: domain}
 	var check control.SenderCheck
 	if err := s.agent.Post(ctx, "/v1/own-block/check", req, &check); err != nil {

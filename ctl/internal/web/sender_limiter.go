@@ -24,8 +24,8 @@ type publicVisitor struct {
 
 // visitorOf returns the origin of r. It logs a warning if the reverse proxy has not set X-Forwarded-For.
 func (s *SenderServer) visitorOf(r *http.Request) publicVisitor {
-	peer := peerCredOf(r)
-	v := publicVisitor{addr: forwardedFor(r), trusted: peer.known && slices.Contains(s.ProxyUIDs, peer.uid)}
+	uid, isUnixSocket := peerUID(r)
+	v := publicVisitor{addr: forwardedFor(r), trusted: isUnixSocket && slices.Contains(s.ProxyUIDs, uid)}
 
 	if v.trusted && !v.addr.IsValid() {
 		hour := s.now().Unix() / 3600

@@ -109,7 +109,7 @@ func TestRateLimiterCountsNetworksTogether(t *testing.T) {
 
 // viaProxy returns the response to a request from the trusted user 0. from is its X-Forwarded-For header, if any.
 func viaProxy(s *SenderServer, method, path, from string) *httptest.ResponseRecorder {
-	ctx := context.WithValue(context.Background(), peerCredKey{}, peerCred{uid: 0, known: true})
+	ctx := context.WithValue(context.Background(), peerUIDKey{}, uint32(0))
 	r := httptest.NewRequestWithContext(ctx, method, path, strings.NewReader("message=nobody"))
 	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	if from != "" {
@@ -197,7 +197,7 @@ func TestRequestsWithoutAddressWaitForEachOther(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var log strings.Builder
 			s := NewSenderServer(Options{Socket: t.TempDir() + "/none", Log: slog.New(slog.NewTextHandler(&log, nil))})
-			s.policyCache.set(&control.Policy{Page: "https://mx.example.org/blocked/"}, time.Now())
+			s.policyCache.set(&control.Policy{Page: "https://mx.example.org/blocked/"})
 			s.overflowSlot <- struct{}{} // another request holds the slot
 
 			viaProxy(s, http.MethodPost, path, "")

@@ -14,7 +14,7 @@ import (
 
 // This file builds the page that explains a block to the affected sender.
 
-// senderPage holds the block status or notice that sender.html shows.
+// senderPage is the template data for sender.html, which shows the status of a block or a notice.
 type senderPage struct {
 	Lang                  string
 	CSSClass, Icon        string
@@ -25,12 +25,6 @@ type senderPage struct {
 	DelistText   string // explains how the block can be lifted
 	DelistButton string // label of the delisting button; empty if self-service delisting is not allowed
 	Contact      string // contact details of this site; empty if unknown
-}
-
-// blockDetailsPage is the template data for sender.html. For a blocked server, it adds the check results and a
-// delisting request to the block status.
-type blockDetailsPage struct {
-	senderPage
 
 	ChecksTitle string
 	Checks      []senderCheckRow
@@ -45,15 +39,15 @@ type blockDetailsPage struct {
 // landing page, and then the page has only the block status.
 func (s *SenderServer) buildBlockDetailsPage(
 	r *http.Request, lang *language, policy *control.Policy, token string, own *control.OwnBlock,
-) blockDetailsPage {
-	page := blockDetailsPage{senderPage: lang.newBlockPage(own)}
+) senderPage {
+	page := lang.newBlockPage(own)
 	if policy == nil || !own.Blocked || own.Passes {
 		return page
 	}
 
 	checks, ended := s.checkSender(r.Context(), lang, token, r.URL.Query().Get("from"), own)
 	if ended {
-		return blockDetailsPage{senderPage: lang.blockLiftedPage(own)}
+		return lang.blockLiftedPage(own)
 	}
 	page.ChecksTitle = lang.landing.checksTitle
 	page.Checks = checks
@@ -75,11 +69,6 @@ func (s *SenderServer) buildBlockDetailsPage(
 func isEmailAddress(contact string) bool {
 	local, domain, _ := strings.Cut(contact, "@")
 	return local != "" && strings.Contains(domain, ".") && !strings.ContainsAny(contact, " /<>?&")
-}
-
-func (l *language) noticePage(kind noticeKind) senderPage {
-	n := l.notices[kind]
-	return senderPage{Lang: l.code, CSSClass: "warn", Icon: "!", Headline: n.headline, Text: n.text}
 }
 
 // newBlockPage describes a block to the affected sender.

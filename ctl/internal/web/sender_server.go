@@ -61,13 +61,14 @@ func (s *SenderServer) Run(ctx context.Context) error {
 // proxy may mount it under any path.
 func (s *SenderServer) Handler() http.Handler {
 	deny := func(w http.ResponseWriter, r *http.Request) {
-		s.renderNotice(w, http.StatusForbidden, negotiateLanguage(r), noticeCrossSite)
+		lang := negotiateLanguage(r)
+		s.renderNotice(w, http.StatusForbidden, lang, lang.crossSite)
 	}
-	protected := protect(http.HandlerFunc(s.serveRequest), http.HandlerFunc(deny))
+	protected := protect(s.serveRequest, deny)
 
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("X-Robots-Tag", "noindex")
-		protected.ServeHTTP(w, r)
+		protected(w, r)
 	})
 }
 
@@ -114,11 +115,11 @@ func (s *SenderServer) serveLink(
 	from := s.visitorOf(r)
 	decision := s.limiter.admit(tokenLookup, from, s.now())
 	var own control.OwnBlock
-	err := s.post(r.Context(), s.slotsFor(decision), route, control.TokenRequest{Token: token}, &own)
+	err := s.post(r.Context(), decision, route, control.TokenRequest{Token: token}, &own)
 
 	switch {
 	case isNotFound(err):
-		s.renderNotice(w, http.StatusNotFound, lang, noticeInvalidLink)
+		s.renderNotice(w, http.StatusNotFound, lang, lang.invalidLink)
 	case err != nil:
 		s.renderAgentError(w, lang, err)
 	case r.Method == http.MethodPost:
@@ -127,20 +128,18 @@ func (s *SenderServer) serveLink(
 		s.renderRateLimited(w, lang)
 	default:
 		page := s.buildBlockDetailsPage(r, lang, policy, token, &own)
-		s.renderTemplate(w, http.StatusOK, "sender.html", lang.code, page)
+		s.renderTemplate(w, http.StatusOK, "sender.html", lang, page)
 	}
 }
 
-// slotsFor returns the slots in which a request waits for the agent, given the limiter's decision.
-func (s *SenderServer) slotsFor(decision admission) chan struct{} {
+// post sends a request to the agent as soon as a slot is free. All requests that the limiter has not admitted share
+// one slot, so that they cannot delay the admitted ones.
+func (s *SenderServer) post(ctx context.Context, decision admission, route string, request, response any) error {
+	slots := s.overflowSlot
 	if decision == admitted {
-		return s.requestSlots
+		slots = s.requestSlots
 	}
-	return s.overflowSlot
-}
 
-// post sends a request to the agent as soon as one of slots is free.
-func (s *SenderServer) post(ctx context.Context, slots chan struct{}, route string, request, response any) error {
 	ctx, cancel := context.WithTimeout(ctx, senderAgentTimeout)
 	defer cancel()
 
@@ -160,37 +159,32 @@ func (s *SenderServer) renderAgentError(w http.ResponseWriter, lang *language, e
 	if minute := time.Now().Unix() / 60; s.lastWarnMinute.Swap(minute) != minute {
 		s.Log.Warn("cannot query the agent; the self-service page is unavailable", "error", err)
 	}
-	s.renderNotice(w, http.StatusServiceUnavailable, lang, noticeAgentDown)
+	s.renderNotice(w, http.StatusServiceUnavailable, lang, lang.agentDown)
 }
 
 func (s *SenderServer) renderRateLimited(w http.ResponseWriter, lang *language) {
 	w.Header().Set("Retry-After", "60")
-	s.renderNotice(w, http.StatusTooManyRequests, lang, noticeRateLimited)
+	s.renderNotice(w, http.StatusTooManyRequests, lang, lang.rateLimited)
 }
 
-func (s *SenderServer) renderNotice(w http.ResponseWriter, status int, lang *language, kind noticeKind) {
-	s.renderTemplate(w, status, "sender.html", lang.code, blockDetailsPage{senderPage: lang.noticePage(kind)})
+func (s *SenderServer) renderNotice(w http.ResponseWriter, status int, lang *language, n notice) {
+	page := senderPage{Lang: lang.code, CSSClass: "warn", Icon: "!", Headline: n.headline, Text: n.text}
+	s.renderTemplate(w, status, "sender.html", lang, page)
 }
 
-func (s *SenderServer) renderTemplate(w http.ResponseWriter, status int, name, lang string, data any) {
+func (s *SenderServer) renderTemplate(w http.ResponseWriter, status int, name string, lang *language, data any) {
 	var body bytes.Buffer
 	if err := templates.ExecuteTemplate(&body, name, data); err != nil {
 		s.Log.Error("cannot render page", "error", err)
 		http.Error(w, "Internal server error", http.StatusInternalServerError)
 		return
 	}
-	s.writeResponse(w, status, "text/html; charset=utf-8", lang, body.Bytes())
+	setLanguageHeaders(w, lang)
+	writePage(w, s.Log, status, contentTypeHTML, &body)
 }
 
-func (s *SenderServer) writeResponse(w http.ResponseWriter, status int, contentType, lang string, body []byte) {
-	h := w.Header()
-	h.Set("Content-Type", contentType)
-	h.Set("Content-Language", lang)
-	h.Set("Vary", "Accept-Language, Accept")
-	h.Set("Cache-Control", "no-store")
-
-	w.WriteHeader(status)
-	if _, err := w.Write(body); err != nil {
-		s.Log.Debug("cannot send page", "error", err)
-	}
+// setLanguageHeaders states the language of a response, and the request headers on which the response depends.
+func setLanguageHeaders(w http.ResponseWriter, lang *language) {
+	w.Header().Set("Content-Language", lang.code)
+	w.Header().Set("Vary", "Accept-Language, Accept")
 }

@@ -265,14 +265,14 @@ func TestSenderTranslationsAreComplete(t *testing.T) {
 			}
 		}
 
-		if slices.Contains(l.notices[:], notice{}) {
+		if slices.Contains([]notice{l.invalidLink, l.agentDown, l.rateLimited, l.crossSite}, notice{}) {
 			t.Errorf("%s has no text for a notice", l.code)
 		}
 
 		for _, d := range []time.Duration{0, time.Minute, 50 * time.Minute, 3 * time.Hour, 60 * time.Hour} {
 			own := newSenderAgent().cases["known"]
 			own.Until = own.Now.Add(d)
-			text := fmt.Sprint(l.newBlockPage(&own), l.noticePage(noticeInvalidLink))
+			text := fmt.Sprint(l.newBlockPage(&own), l.invalidLink)
 			wantLacks(t, fmt.Sprintf("%s page for a block of %v", l.code, d), text, "%!")
 		}
 	}

@@ -19,15 +19,6 @@ type blockReason struct{ explanation, advice string }
 // notice is the text of a page that shows no block, such as an error page.
 type notice struct{ headline, text string }
 
-type noticeKind int
-
-const (
-	noticeInvalidLink noticeKind = iota
-	noticeAgentDown
-	noticeRateLimited
-	noticeCrossSite
-)
-
 // unit holds the texts for a number of minutes, hours or days.
 type unit struct {
 	one  string
@@ -64,7 +55,8 @@ type language struct {
 	contactFormat string // format string that takes the contact address
 
 	notBlocked notice // the headline is a format string that takes the IP address
-	notices    [4]notice
+
+	invalidLink, agentDown, rateLimited, crossSite notice
 }
 
 var english = language{
@@ -156,24 +148,22 @@ var english = language{
 		advice:      "Check for a compromised account or an infected computer.",
 	},
 
-	notices: [4]notice{
-		noticeInvalidLink: {
-			headline: "This link is not valid",
-			text:     "It has expired or is incomplete. Copy the full link from the most recent error message.",
-		},
-		noticeAgentDown: {
-			headline: "This service is temporarily unavailable",
-			text:     "Please try again in a few minutes.",
-		},
-		noticeRateLimited: {
-			headline: "Too many requests",
-			text:     "Please try again in a minute.",
-		},
-		noticeCrossSite: {
-			headline: "Nothing was changed",
-			text: "This request came from another website. " +
-				"Open the link in your error message and use the button on that page.",
-		},
+	invalidLink: notice{
+		headline: "This link is not valid",
+		text:     "It has expired or is incomplete. Copy the full link from the most recent error message.",
+	},
+	agentDown: notice{
+		headline: "This service is temporarily unavailable",
+		text:     "Please try again in a few minutes.",
+	},
+	rateLimited: notice{
+		headline: "Too many requests",
+		text:     "Please try again in a minute.",
+	},
+	crossSite: notice{
+		headline: "Nothing was changed",
+		text: "This request came from another website. " +
+			"Open the link in your error message and use the button on that page.",
 	},
 }
 
@@ -274,25 +264,23 @@ var german = language{
 		advice:      "Suchen Sie nach einem kompromittierten Konto oder einem infizierten Rechner.",
 	},
 
-	notices: [4]notice{
-		noticeInvalidLink: {
-			headline: "Dieser Link ist ungültig",
-			text: "Er ist abgelaufen oder unvollständig. " +
-				"Kopieren Sie den vollständigen Link aus der neuesten Fehlermeldung.",
-		},
-		noticeAgentDown: {
-			headline: "Dieser Dienst ist vorübergehend nicht verfügbar",
-			text:     "Bitte versuchen Sie es in einigen Minuten erneut.",
-		},
-		noticeRateLimited: {
-			headline: "Zu viele Anfragen",
-			text:     "Bitte versuchen Sie es in einer Minute erneut.",
-		},
-		noticeCrossSite: {
-			headline: "Es wurde nichts geändert",
-			text: "Diese Anfrage kam von einer anderen Website. " +
-				"Öffnen Sie den Link in Ihrer Fehlermeldung und nutzen Sie die Schaltfläche auf dieser Seite.",
-		},
+	invalidLink: notice{
+		headline: "Dieser Link ist ungültig",
+		text: "Er ist abgelaufen oder unvollständig. " +
+			"Kopieren Sie den vollständigen Link aus der neuesten Fehlermeldung.",
+	},
+	agentDown: notice{
+		headline: "Dieser Dienst ist vorübergehend nicht verfügbar",
+		text:     "Bitte versuchen Sie es in einigen Minuten erneut.",
+	},
+	rateLimited: notice{
+		headline: "Zu viele Anfragen",
+		text:     "Bitte versuchen Sie es in einer Minute erneut.",
+	},
+	crossSite: notice{
+		headline: "Es wurde nichts geändert",
+		text: "Diese Anfrage kam von einer anderen Website. " +
+			"Öffnen Sie den Link in Ihrer Fehlermeldung und nutzen Sie die Schaltfläche auf dieser Seite.",
 	},
 }
 
@@ -391,25 +379,23 @@ var french = language{
 		advice:      "Recherchez un compte piraté ou un ordinateur infecté.",
 	},
 
-	notices: [4]notice{
-		noticeInvalidLink: {
-			headline: "Ce lien n’est pas valide",
-			text: "Il a expiré ou il est incomplet. " +
-				"Copiez le lien complet figurant dans le message d’erreur le plus récent.",
-		},
-		noticeAgentDown: {
-			headline: "Ce service est temporairement indisponible",
-			text:     "Réessayez dans quelques minutes.",
-		},
-		noticeRateLimited: {
-			headline: "Trop de requêtes",
-			text:     "Réessayez dans une minute.",
-		},
-		noticeCrossSite: {
-			headline: "Aucune modification n’a été effectuée",
-			text: "Cette requête provient d’un autre site. " +
-				"Ouvrez le lien de votre message d’erreur et utilisez le bouton de cette page.",
-		},
+	invalidLink: notice{
+		headline: "Ce lien n’est pas valide",
+		text: "Il a expiré ou il est incomplet. " +
+			"Copiez le lien complet figurant dans le message d’erreur le plus récent.",
+	},
+	agentDown: notice{
+		headline: "Ce service est temporairement indisponible",
+		text:     "Réessayez dans quelques minutes.",
+	},
+	rateLimited: notice{
+		headline: "Trop de requêtes",
+		text:     "Réessayez dans une minute.",
+	},
+	crossSite: notice{
+		headline: "Aucune modification n’a été effectuée",
+		text: "Cette requête provient d’un autre site. " +
+			"Ouvrez le lien de votre message d’erreur et utilisez le bouton de cette page.",
 	},
 }
 

@@ -17,6 +17,7 @@
 package web
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -109,8 +110,10 @@ func runHTTPServer(ctx context.Context, l net.Listener, log *slog.Logger, h http
 		MaxHeaderBytes:    16 << 10,
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
-			uid, known := door.PeerUID(c.(*door.Conn).Conn)
-			return context.WithValue(ctx, peerCredKey{}, peerCred{uid, known})
+			if uid, known := door.PeerUID(c.(*door.Conn).Conn); known {
+				return context.WithValue(ctx, peerUIDKey{}, uid)
+			}
+			return ctx
 		},
 	}
 
@@ -144,17 +147,32 @@ var securityHeaders = map[string]string{
 }
 
 // protect wraps h so that every response has the securityHeaders, and cross-origin form submissions go to deny.
-func protect(h, deny http.Handler) http.Handler {
+func protect(h, deny http.HandlerFunc) http.HandlerFunc {
 	protection := http.NewCrossOriginProtection()
 	protection.SetDenyHandler(deny)
-	h = protection.Handler(h)
+	protected := protection.Handler(h)
 
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	return func(w http.ResponseWriter, r *http.Request) {
 		for name, value := range securityHeaders {
 			w.Header().Set(name, value)
 		}
-		h.ServeHTTP(w, r)
-	})
+		protected.ServeHTTP(w, r)
+	}
+}
+
+const (
+	contentTypeHTML = "text/html; charset=utf-8"
+	contentTypeText = "text/plain; charset=utf-8"
+)
+
+// writePage sends a generated page, which browsers and proxies must not cache.
+func writePage(w http.ResponseWriter, log *slog.Logger, status int, contentType string, body *bytes.Buffer) {
+	w.Header().Set("Content-Type", contentType)
+	w.Header().Set("Cache-Control", "no-store")
+	w.WriteHeader(status)
+	if _, err := body.WriteTo(w); err != nil {
+		log.Debug("cannot send page", "error", err)
+	}
 }
 
 // serveAsset serves a static file from the directory page.

@@ -419,15 +419,14 @@ func TestTemplateFormattingFunctions(t *testing.T) {
 		}
 	}
 
-	now := time.Now()
 	for d, want := range map[time.Duration]string{
 		time.Second:     "a minute",
 		5 * time.Minute: "5 minutes",
 		26 * time.Hour:  "26 hours",
 		71 * time.Hour:  "3 days",
 	} {
-		if got := formatTimeSpan(now, now.Add(d)); got != want {
-			t.Errorf("formatTimeSpan for %s = %q, want %q", d, got, want)
+		if got := formatDuration(d); got != want {
+			t.Errorf("formatDuration(%s) = %q, want %q", d, got, want)
 		}
 	}
 
