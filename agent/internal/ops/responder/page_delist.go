@@ -53,11 +53,9 @@ func (p *Page) FindToken(text string) string {
 			return ""
 		}
 		for _, n := range TokenLengths { // with whitespace removed, other text may directly follow the token
-			if len(rest) < n {
-				continue
-			}
-			if _, ok := ParseToken(keys, rest[:n]); ok {
-				return rest[:n]
+			candidate := rest[:min(n, len(rest))]
+			if _, ok := ParseToken(keys, candidate); ok {
+				return candidate
 			}
 		}
 		plain = rest

@@ -1,9 +1,9 @@
 package responder
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
-	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -47,17 +47,11 @@ func buildRejection(
 // helpText tells a blocked sender where to get help. link and contact are optional. Without them, the text refers to
 // the postmaster of domain.
 func helpText(link, contact, domain string) string {
-	var options []string
-	if link != "" {
-		options = append(options, link)
-	}
-	if contact != "" {
-		options = append(options, contact)
-	}
-
 	switch {
-	case len(options) > 0:
-		return "for help: " + strings.Join(options, " or ")
+	case link != "" && contact != "":
+		return "for help: " + link + " or " + contact
+	case link != "" || contact != "":
+		return "for help: " + cmp.Or(link, contact)
 	case domain != "":
 		return "for help, write to postmaster@" + domain + " from another server"
 	}

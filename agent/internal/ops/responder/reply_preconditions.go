@@ -44,8 +44,7 @@ func (r *Responder) monitorSafety(ctx context.Context) {
 		r.mu.Lock()
 		r.unsafeReason = risk
 		if mx.name != "" && r.server == nil {
-			r.name = mx.name
-			r.domain = mx.domain
+			r.mx = mx
 		}
 		r.mu.Unlock()
 
@@ -123,9 +122,14 @@ func checkConfig(ctx context.Context, cfg *config.Config) (mx localMX, risk stri
 func (m *mxClassifier) checkSafety(
 	ctx context.Context, r allowlist.Resolver, ports []uint16, configuredDomains []string,
 ) (mx localMX, risk string) {
-	if why := detectContainer(ports); why != "" {
-		return localMX{}, why
+	if found, err := new(sessions.Set).HasListener(ports); err == nil && !found {
+		return localMX{}, "no mail server is listening in the agent's network namespace " +
+			"(it is stopped or runs in a container)"
 	}
+	if forwarded, err := sessions.ForwardedClients(ports); err == nil && len(forwarded) > 0 {
+		return localMX{}, "connections to the mail server are forwarded to a container"
+	}
+
 	domains, _, err := allowlist.LocalDomains(ctx, nil, configuredDomains)
 	if err != nil {
 		return localMX{}, fmt.Sprintf("cannot get the list of domains from Postfix: %v", err)
@@ -133,39 +137,24 @@ func (m *mxClassifier) checkSafety(
 	return m.checkDomains(ctx, r, domains)
 }
 
-// detectContainer returns an explanation if the MTA appears to run in a container, and otherwise "".
-func detectContainer(ports []uint16) string {
-	if found, err := new(sessions.Set).HasListener(ports); err == nil && !found {
-		return "no mail server is listening in the agent's network namespace (it is stopped or runs in a container)"
-	}
-	if list, err := sessions.ForwardedClients(ports); err == nil && len(list) > 0 {
-		return "connections to the mail server are forwarded to a container"
-	}
-	return ""
-}
-
 // mxClassifier decides whether an MX is this host, a cluster peer or an unrelated server.
 type mxClassifier struct {
-	host       string         // name of this host
-	localAddrs []netip.Prefix // addresses of this host, including public ones behind NAT
-	peers      []block.Never
+	host        string         // name of this host, in lower case
+	ownAddrs    []netip.Addr   // addresses of this host
+	ownPrefixes []netip.Prefix // the operator's addresses from the config, such as public ones behind NAT
+	peers       []block.Never
 }
 
-func newMXClassifier(ownPrefixes []netip.Prefix, own []netip.Addr, peers []block.Never) *mxClassifier {
-	m := &mxClassifier{localAddrs: slices.Clone(ownPrefixes), peers: peers}
-	if name, err := os.Hostname(); err == nil {
-		m.host = strings.ToLower(name)
-	}
-	for _, a := range own {
-		m.localAddrs = append(m.localAddrs, netip.PrefixFrom(a, a.BitLen()))
-	}
-	return m
+func newMXClassifier(ownPrefixes []netip.Prefix, ownAddrs []netip.Addr, peers []block.Never) *mxClassifier {
+	host, _ := os.Hostname() // without the name, the addresses decide
+	return &mxClassifier{host: strings.ToLower(host), ownAddrs: ownAddrs, ownPrefixes: ownPrefixes, peers: peers}
 }
 
 // isLocal reports whether an MX is this host, because its name or all of its addresses match.
 func (m *mxClassifier) isLocal(name string, addrs []netip.Addr) bool {
 	isRemote := func(a netip.Addr) bool {
-		return !slices.ContainsFunc(m.localAddrs, func(p netip.Prefix) bool { return p.Contains(a) })
+		containsAddr := func(p netip.Prefix) bool { return p.Contains(a) }
+		return !slices.Contains(m.ownAddrs, a) && !slices.ContainsFunc(m.ownPrefixes, containsAddr)
 	}
 	hasOnlyLocalAddrs := len(addrs) > 0 && !slices.ContainsFunc(addrs, isRemote)
 	return name == m.host || hasOnlyLocalAddrs
@@ -258,10 +247,7 @@ func lookupMXHosts(ctx context.Context, r allowlist.Resolver, domain string) (ho
 
 	for _, rr := range ans.Records {
 		mx, ok := rr.(*dns.MX)
-		if !ok || mx.Mx == "." { // "." is a null MX (RFC 7505)
-			continue
-		}
-		if len(hosts) < allowlist.MaxMXHosts {
+		if ok && mx.Mx != "." && len(hosts) < allowlist.MaxMXHosts { // "." is a null MX (RFC 7505)
 			hosts = append(hosts, strings.ToLower(strings.TrimSuffix(mx.Mx, ".")))
 		}
 	}

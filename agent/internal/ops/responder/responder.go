@@ -51,8 +51,7 @@ type Responder struct {
 	shield kernelShield // nil in a dry run
 
 	mu            sync.Mutex // guards the fields below
-	name          string     // MX name of this host
-	domain        string     // a domain whose MX is this host, for the postmaster address
+	mx            localMX    // the name under which this host replies, and a domain for the postmaster address
 	unsafeReason  string     // why replying to blocked senders is unsafe; empty if it is safe
 	failureReason string     // why the server failed; empty if it works
 	server        *Server
@@ -116,7 +115,7 @@ func New(o Options) *Responder {
 	}
 	r := &Responder{
 		opts:         o,
-		name:         o.Node,
+		mx:           localMX{name: o.Node},
 		unsafeReason: initialReason,
 		stats:        control.ResponderStatus{Why: initialReason},
 	}
@@ -267,7 +266,7 @@ func (r *Responder) recordFailure(err error) {
 // the kernel redirects.
 func (r *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err error) {
 	server, err := NewServer(ServerOptions{
-		Name:        r.name,
+		Name:        r.mx.name,
 		MaxSessions: maxSessions,
 		Timeouts:    sessionTimeouts,
 		Sessions:    r.opts.Sessions,
@@ -302,9 +301,7 @@ func (r *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err er
 
 	if err := r.shield.AnswerAt(v4, v6); err != nil {
 		v4.Close()
-		if v6 != nil {
-			v6.Close()
-		}
+		v6.Close() // does nothing if v6 is nil
 		return nil, nil, err
 	}
 
@@ -385,10 +382,9 @@ func (r *Responder) rejectionFor(peer netip.AddrPort) Rejection {
 	d, _ := r.lookupBlock(peer.Addr())
 
 	r.mu.Lock()
-	name := r.name
-	domain := r.domain
+	mx := r.mx
 	r.mu.Unlock()
-	help := helpText(r.opts.Link(peer.Addr(), d.Until), r.opts.TellBlocked.Contact, domain)
+	help := helpText(r.opts.Link(peer.Addr(), d.Until), r.opts.TellBlocked.Contact, mx.domain)
 
 	rules := ""
 	if d.Drop && d.By != nil {
@@ -396,7 +392,7 @@ func (r *Responder) rejectionFor(peer netip.AddrPort) Rejection {
 			rules = grounds.Reason
 		}
 	}
-	return buildRejection(&d, rules, peer.Addr(), name, help, !r.mayBeLegitimate(peer.Addr()))
+	return buildRejection(&d, rules, peer.Addr(), mx.name, help, !r.mayBeLegitimate(peer.Addr()))
 }
 
 // mayBeLegitimate reports whether this node or a peer may have accepted mail from a client before it was blocked.

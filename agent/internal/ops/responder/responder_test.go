@@ -61,9 +61,9 @@ func TestSafetyCheckDetectsExternalMXAndCertVerification(t *testing.T) {
 
 	// This host has the address 198.18.0.1 and the name nat.example.org. Its peer is mx2.
 	classifier := &mxClassifier{
-		host:       "nat.example.org",
-		localAddrs: []netip.Prefix{netip.MustParsePrefix("198.18.0.1/32")},
-		peers:      []block.Never{allowlist.PeerRule(netip.MustParseAddr("10.0.0.2"), "mx2")},
+		host:        "nat.example.org",
+		ownPrefixes: []netip.Prefix{netip.MustParsePrefix("198.18.0.1/32")},
+		peers:       []block.Never{allowlist.PeerRule(netip.MustParseAddr("10.0.0.2"), "mx2")},
 	}
 
 	t.Run("safe", func(t *testing.T) {

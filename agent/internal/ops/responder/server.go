@@ -38,9 +38,9 @@ type ServerOptions struct {
 
 // Server is an SMTP server that rejects all mail. It is safe for concurrent use.
 type Server struct {
-	options ServerOptions
-	config  sessionConfig
-	slots   *door.Limiter
+	options   ServerOptions
+	tlsConfig *tls.Config
+	slots     *door.Limiter
 }
 
 // NewServer returns a Server with a self-signed certificate. Call Serve to accept connections.
@@ -57,11 +57,7 @@ func NewServer(o ServerOptions) (*Server, error) {
 		MinVersion:             tls.VersionTLS10,
 		SessionTicketsDisabled: true,
 	}
-	return &Server{
-		options: o,
-		config:  sessionConfig{name: o.Name, timeouts: o.Timeouts, tls: tlsConfig},
-		slots:   door.New(o.MaxSessions),
-	}, nil
+	return &Server{options: o, tlsConfig: tlsConfig, slots: door.New(o.MaxSessions)}, nil
 }
 
 // selfSignedCert returns a certificate for name. Clients that use opportunistic TLS do not verify it (RFC 7435).
@@ -92,19 +88,16 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 
 	for {
 		conn, err := l.Accept()
-		if ctx.Err() != nil {
+		switch {
+		case ctx.Err() != nil:
 			return nil
-		}
-
-		// A network error means that file descriptors have run out, or that the client has aborted.
-		if _, isNetError := errors.AsType[net.Error](err); isNetError && !errors.Is(err, net.ErrClosed) {
-			time.Sleep(10 * time.Millisecond)
-			continue
-		}
-		if err != nil {
+		case errors.Is(err, net.ErrClosed):
 			return fmt.Errorf("cannot accept redirected connections: %w", err)
+		case err != nil: // file descriptors have run out, or the client has aborted
+			time.Sleep(10 * time.Millisecond)
+		default:
+			g.Go(func() { s.serveConn(ctx, conn) })
 		}
-		g.Go(func() { s.serveConn(ctx, conn) })
 	}
 }
 
@@ -117,11 +110,8 @@ func (s *Server) serveConn(ctx context.Context, conn net.Conn) {
 		}
 	}()
 
-	addr, ok := conn.RemoteAddr().(*net.TCPAddr)
-	if !ok {
-		return
-	}
-	peer := netip.AddrPortFrom(addr.AddrPort().Addr().Unmap(), addr.AddrPort().Port())
+	remote := conn.RemoteAddr().(*net.TCPAddr).AddrPort()
+	peer := netip.AddrPortFrom(remote.Addr().Unmap(), remote.Port())
 
 	slot := s.slots.Acquire(door.ClientAt(peer.Addr()), func() { conn.Close() })
 	if slot == nil {
@@ -136,5 +126,5 @@ func (s *Server) serveConn(ctx context.Context, conn net.Conn) {
 	defer s.options.Sessions.Add(peer.Addr(), -1)
 	rejected := false
 	defer func() { s.options.OnClose(peer, rejected) }() // deferred so that it also runs after a panic
-	rejected, _ = s.config.runSession(conn, func() Rejection { return s.options.Reject(peer) })
+	rejected = s.runSession(conn, peer)
 }

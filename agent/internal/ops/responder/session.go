@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"net"
+	"net/netip"
 	"strings"
 	"time"
 )
@@ -22,21 +23,14 @@ type Timeouts struct {
 	Session time.Duration // time limit for the whole session
 }
 
-// sessionConfig holds the settings that all SMTP sessions share.
-type sessionConfig struct {
-	name     string
-	tls      *tls.Config
-	timeouts Timeouts
-}
-
 // session is the state of one SMTP connection.
 type session struct {
-	*sessionConfig
-	conn      net.Conn
-	in        *bufio.Reader
-	out       *bufio.Writer
-	deadline  time.Time
-	rejection func() Rejection
+	*Server
+	conn     net.Conn
+	in       *bufio.Reader
+	out      *bufio.Writer
+	deadline time.Time
+	peer     netip.AddrPort
 
 	isTLS          bool
 	greeted        bool
@@ -45,21 +39,16 @@ type session struct {
 	protocolErrors int
 }
 
-var (
-	errSessionDone   = errors.New("session ended")
-	errLimitExceeded = errors.New("client exceeded a session limit")
-)
+// errSessionEnded stops the command loop after the server has sent its last reply.
+var errSessionEnded = errors.New("session ended")
 
-// runSession conducts an SMTP session until the client quits or exceeds a time or command limit. It gets the reply for
-// each recipient from the rejection callback, and reports whether it sent one. The caller closes conn.
-func (cfg *sessionConfig) runSession(conn net.Conn, rejection func() Rejection) (rejected bool, err error) {
-	s := &session{sessionConfig: cfg, deadline: time.Now().Add(cfg.timeouts.Session), rejection: rejection}
-	s.setConn(conn)
-	err = s.run()
-	if errors.Is(err, errSessionDone) {
-		err = nil
-	}
-	return s.rejected, err
+// runSession conducts an SMTP session until the client quits or exceeds a time or command limit. It reports whether the
+// client was sent a rejection. The caller closes conn.
+func (s *Server) runSession(conn net.Conn, peer netip.AddrPort) (rejected bool) {
+	sess := &session{Server: s, peer: peer, deadline: time.Now().Add(s.options.Timeouts.Session)}
+	sess.setConn(conn)
+	_ = sess.run() // it does not matter how the session ended
+	return sess.rejected
 }
 
 func (s *session) setConn(conn net.Conn) {
@@ -69,7 +58,7 @@ func (s *session) setConn(conn net.Conn) {
 }
 
 func (s *session) run() error {
-	if err := s.reply("220 " + s.name + " ESMTP"); err != nil {
+	if err := s.reply("220 " + s.options.Name + " ESMTP"); err != nil {
 		return err
 	}
 
@@ -85,7 +74,7 @@ func (s *session) run() error {
 			break
 		}
 	}
-	return s.endSession("421 4.7.0 Too many commands", errLimitExceeded)
+	return s.endSession("421 4.7.0 Too many commands")
 }
 
 // readCommand returns the next command without its line ending. It flushes replies only before it blocks, so pipelined
@@ -102,14 +91,14 @@ func (s *session) readCommand() (string, error) {
 	}
 	line, err := s.in.ReadSlice('\n')
 	if errors.Is(err, bufio.ErrBufferFull) {
-		return "", s.endSession("500 5.5.2 Line too long", errLimitExceeded)
+		return "", s.endSession("500 5.5.2 Line too long")
 	}
 	return strings.TrimRight(string(line), "\r\n"), err
 }
 
 // setDeadline sets the deadline for the next read or write, capped by the session deadline.
 func (s *session) setDeadline() error {
-	deadline := time.Now().Add(s.timeouts.Command)
+	deadline := time.Now().Add(s.options.Timeouts.Command)
 	if s.deadline.Before(deadline) {
 		deadline = s.deadline
 	}
@@ -125,17 +114,13 @@ func (s *session) flush() error {
 
 // reply buffers the lines of an SMTP reply.
 func (s *session) reply(lines ...string) error {
-	for _, l := range lines {
-		if _, err := s.out.WriteString(l + "\r\n"); err != nil {
-			return err
-		}
-	}
-	return nil
+	_, err := s.out.WriteString(strings.Join(lines, "\r\n") + "\r\n")
+	return err
 }
 
-// endSession sends a last reply. It returns the reason for the end, joined with any write error.
-func (s *session) endSession(reply string, reason error) error {
-	return errors.Join(s.reply(reply), s.flush(), reason)
+// endSession sends a last reply. It returns errSessionEnded, joined with any write error.
+func (s *session) endSession(reply string) error {
+	return errors.Join(s.reply(reply), s.flush(), errSessionEnded)
 }
 
 // handleCommand replies to one SMTP command. It ignores the command's arguments.
@@ -149,7 +134,7 @@ func (s *session) handleCommand(line string) error {
 	case "HELO":
 		s.greeted = true
 		s.hasSender = false
-		return s.reply("250 " + s.name)
+		return s.reply("250 " + s.options.Name)
 	case "STARTTLS":
 		return s.startTLS()
 	case "MAIL":
@@ -171,7 +156,7 @@ func (s *session) handleCommand(line string) error {
 	case "NOOP":
 		return s.reply("250 2.0.0 Ok")
 	case "QUIT":
-		return s.endSession("221 2.0.0 Bye", errSessionDone)
+		return s.endSession("221 2.0.0 Bye")
 	}
 	return s.protocolError("502 5.5.1 Command not implemented")
 }
@@ -182,13 +167,13 @@ func (s *session) protocolError(reply string) error {
 }
 
 func (s *session) reject() error {
-	r := s.rejection()
+	r := s.options.Reject(s.peer)
 	if err := errors.Join(s.reply(r.lines()...), s.flush()); err != nil {
 		return err
 	}
 
 	if r.Unblocked {
-		return errSessionDone
+		return errSessionEnded
 	}
 	s.rejected = true
 	return nil
@@ -197,7 +182,7 @@ func (s *session) reject() error {
 // ehloReply returns the reply to EHLO. It advertises common extensions although no mail is accepted, because a sender
 // bounces a message immediately if the server lacks an extension that the message needs.
 func (s *session) ehloReply() []string {
-	list := []string{"250-" + s.name, "250-PIPELINING", "250-8BITMIME", "250-SMTPUTF8"}
+	list := []string{"250-" + s.options.Name, "250-PIPELINING", "250-8BITMIME", "250-SMTPUTF8"}
 	if !s.isTLS {
 		list = append(list, "250-STARTTLS")
 	}
@@ -210,13 +195,13 @@ func (s *session) startTLS() error {
 	}
 	// Input that was pipelined after STARTTLS may be plaintext injected by an attacker (RFC 3207, section 6).
 	if s.in.Buffered() > 0 {
-		return s.endSession("501 5.5.4 Improper command pipelining after STARTTLS", errLimitExceeded)
+		return s.endSession("501 5.5.4 Improper command pipelining after STARTTLS")
 	}
 
 	if err := errors.Join(s.reply("220 2.0.0 Ready to start TLS"), s.flush(), s.setDeadline()); err != nil {
 		return err
 	}
-	conn := tls.Server(s.conn, s.tls)
+	conn := tls.Server(s.conn, s.tlsConfig)
 	if err := conn.Handshake(); err != nil {
 		return err
 	}

@@ -3,10 +3,10 @@ package responder
 import (
 	"bytes"
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"regexp"
 	"strings"
 	"testing"
@@ -28,26 +28,28 @@ func (s *scriptedConn) SetDeadline(time.Time) error      { return nil }
 func (s *scriptedConn) SetReadDeadline(time.Time) error  { return nil }
 func (s *scriptedConn) SetWriteDeadline(time.Time) error { return nil }
 
-var testSessionConfig = sessionConfig{
-	name:     "mx.example.org",
-	tls:      &tls.Config{},
-	timeouts: Timeouts{Command: time.Minute, Session: time.Minute},
-}
-
 func blockedRejection() Rejection { return Rejection{Text: "you are blocked"} }
 
 // A transcript is the outcome of a session.
 type transcript struct {
 	text     string // all that the server sent
 	rejected bool
-	err      error
 }
 
 // runScript runs a session with the given client input.
 func runScript(in string, rejection func() Rejection) transcript {
+	server := &Server{
+		options: ServerOptions{
+			Name:     "mx.example.org",
+			Timeouts: Timeouts{Command: time.Minute, Session: time.Minute},
+			Reject:   func(netip.AddrPort) Rejection { return rejection() },
+		},
+		tlsConfig: &tls.Config{},
+	}
+
 	conn := &scriptedConn{Reader: strings.NewReader(in)}
-	rejected, err := testSessionConfig.runSession(conn, rejection)
-	return transcript{conn.Buffer.String(), rejected, err}
+	rejected := server.runSession(conn, netip.MustParseAddrPort("192.0.2.7:40000"))
+	return transcript{conn.Buffer.String(), rejected}
 }
 
 // codes returns the code of each reply, separated by spaces.
@@ -92,8 +94,8 @@ func TestSessionReplyCodes(t *testing.T) {
 
 func TestSessionLimitsCommands(t *testing.T) {
 	got := runScript(strings.Repeat("NOOP\r\n", 1000), blockedRejection)
-	if !errors.Is(got.err, errLimitExceeded) {
-		t.Errorf("a session with 1000 commands ended with %v, want %v", got.err, errLimitExceeded)
+	if want := "220" + strings.Repeat(" 250", maxCommands) + " 421"; got.codes() != want {
+		t.Errorf("a session with 1000 commands got the replies %s, want %s", got.codes(), want)
 	}
 }
 

@@ -69,13 +69,12 @@ func ParseToken(keys [][]byte, token string) (t Token, ok bool) {
 	// Each of TokenLengths yields an address of 4, 8 or 16 bytes.
 	payload, signature := b[:len(b)-signatureSize], b[len(b)-signatureSize:]
 	addr, expiry := payload[:len(payload)-expirySize], payload[len(payload)-expirySize:]
-	if len(addr) == 4 {
-		t.Source = netip.PrefixFrom(netip.AddrFrom4([4]byte(addr)), 32)
-	} else {
-		var padded [16]byte
-		copy(padded[:], addr)
-		t.Source = netip.PrefixFrom(netip.AddrFrom16(padded), 8*len(addr))
+	bits := 8 * len(addr)
+	if bits == 64 { // a /64, whose host part is not encoded
+		addr = slices.Concat(addr, make([]byte, 8))
 	}
+	ip, _ := netip.AddrFromSlice(addr)
+	t.Source = netip.PrefixFrom(ip, bits)
 	if seconds := binary.BigEndian.Uint32(expiry); seconds != 0 {
 		t.Until = time.Unix(int64(seconds), 0).UTC()
 	}
