@@ -10,7 +10,12 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// answerView is the template data for the result of a helpdesk lookup, which shows whether a sender is blocked.
+// This file prepares the result page of a helpdesk lookup. A caller has reported that mail from, say, example.net does
+// not arrive. The agent has found the senders, which are the hosts that send mail for that name, and has decided on an
+// overall result. The page shows a banner with that result, a section with an unblock button for each blocked sender,
+// and a table of the other senders.
+
+// answerView is the template data for answer.html.
 type answerView struct {
 	*control.Answer
 	banner
@@ -24,97 +29,19 @@ type answerView struct {
 	BlockablePrefix string // prefix that an admin may block from this page
 }
 
-// banner is the colored summary at the top of a result page. Icon conveys the status without relying on color.
-type banner struct{ CSSClass, Icon, Headline, NextStep string }
-
-var resultBanners = map[control.AskResult]banner{
-	control.ResultBlocked: {"bad", "✕", "Yes, we are blocking this sender", ""},
-	control.ResultRefused: {
-		"warn", "!", "Yes, our mail server did not accept this message",
-		"Tell the caller the reason. If it looks like a mistake, contact the mail server administrator.",
-	},
-	control.ResultFree: {
-		"good", "✓", "No, we are not blocking this sender",
-		"If mail is still missing, ask the caller for the complete error message and paste it above. " +
-			"It shows which server rejected the mail.",
-	},
-	control.ResultElsewhere: {
-		"info", "→", "No, the problem is at another mail server",
-		"The caller needs to contact the operator of that server.",
-	},
-	control.ResultOwn: {"info", "i", "This belongs to our own site", "We never block our own servers."},
-	control.ResultUnclear: {
-		"info", "?", "We need more information",
-		"Ask the caller for the complete error message and paste it above. " +
-			"The sender's email address or domain also works.",
-	},
-}
-
-// These banners replace the one for the result in special cases.
-var (
-	notEnforcedBanner = banner{
-		"warn", "!", "No, but this sender would be blocked if blocking were on",
-		"Blocking is not in effect, so its mail is arriving normally.",
-	}
-	delayedBanner = banner{
-		"warn", "!", "No, but mail from this sender is delayed",
-		"Our mail server is flooded with connections from unknown senders. " +
-			"The sender's server will retry, and the mail will arrive later.",
-	}
-	ownUserBanner = banner{
-		"info", "i", "This address or login belongs to our site",
-		"If the user cannot log in, ask for their public IP address and look it up, or check the password.",
-	}
-
-	blockedUserBanner        = banner{"bad", "✕", "Yes, we are blocking an IP address of this user", ""}
-	lockedAccountBanner      = banner{"bad", "✕", "This account is locked", accountAdvice}
-	compromisedAccountBanner = banner{"warn", "!", "This account was reported as compromised", accountAdvice}
-
-	// unblockedBanner has no next step, because the agent's response already states when mail will arrive.
-	unblockedBanner = banner{"good", "✓", "This sender has been unblocked", ""}
-	liftedBanner    = banner{"good", "✓", "The block of this sender has been lifted", ""}
-)
-
-const accountAdvice = "Contact the mail server administrator."
-
-// newestErrorAdvice is the advice shown if the helpdesk has pasted a bounce but the sender is not blocked.
-const newestErrorAdvice = "If new mail does not arrive either, " +
-	"ask the caller for the most recent error message and paste it above."
-
-// blockedSender is the template data for one blocked sender.
-type blockedSender struct {
-	control.AskSender
-	unblockForm
-	Since, Until time.Time
-	Reason       string
-	Effect       string
-	Advice       string
-}
-
-// unblockForm is the template data for the form that unblocks a sender.
-type unblockForm struct {
-	// UnblockPrefix is the address or network to unblock. It is empty if the sender is a whole network and the user is
-	// not an admin.
-	UnblockPrefix string
-	Visitor       visitor
-}
-
-func newUnblockForm(source netip.Prefix, v visitor) unblockForm {
-	if v.IsAdmin() || isSingleSource(source) {
-		return unblockForm{control.ShortPrefix(source), v}
-	}
-	return unblockForm{Visitor: v}
-}
-
+// newAnswerView arranges the agent's answer for the given user. It may shorten a.Words.
 func newAnswerView(a *control.Answer, v visitor) *answerView {
 	view := &answerView{Answer: a, banner: cmp.Or(resultBanners[a.Result], resultBanners[control.ResultUnclear])}
 	view.addSenders(v)
 	view.handleSpecialCases(v)
 
-	if len(view.Blocked) > 0 || view.DelayedForm != nil { // a button replaces the command
+	// The agent's text may end with the command that unblocks the sender. If the page has a button for that, it shows
+	// the summary, which is the same text without the command.
+	if len(view.Blocked) > 0 || view.DelayedForm != nil {
 		a.Words = cmp.Or(a.Summary, a.Words)
 	}
 
+	// An admin may block the subject of the lookup if it is an address or a network.
 	prefix, err := block.ParsePrefix(a.About)
 	if err == nil && v.IsAdmin() && a.Result == control.ResultFree {
 		view.BlockablePrefix = control.ShortPrefix(prefix)
@@ -124,14 +51,15 @@ func newAnswerView(a *control.Answer, v visitor) *answerView {
 
 // addSenders distributes the senders of the answer over the sections of the page.
 func (view *answerView) addSenders(v visitor) {
-	// A host that has only claimed the domain is offered for unblocking only if no verified sender is blocked.
-	hasVerified := slices.ContainsFunc(view.Senders, func(s control.AskSender) bool {
+	// A sender is "claimed" if it has merely used the domain in MAIL FROM, which a forger can do too. Such a sender is
+	// offered for unblocking only if no verified sender is blocked.
+	isVerifiedSenderBlocked := slices.ContainsFunc(view.Senders, func(s control.AskSender) bool {
 		return s.Blocked && !s.Claimed()
 	})
 
 	for _, s := range view.Senders {
 		isDropped := s.Blocked && s.Why != nil && s.Why.Decision.Drop
-		mayBeForged := hasVerified && s.Claimed()
+		mayBeForged := isVerifiedSenderBlocked && s.Claimed()
 		switch {
 		case view.Result == control.ResultBlocked && isDropped && !mayBeForged:
 			view.Blocked = append(view.Blocked, newBlockedSender(&s, v))
@@ -143,7 +71,63 @@ func (view *answerView) addSenders(v visitor) {
 	}
 }
 
-// handleSpecialCases replaces the banner, and what depends on it, if the result alone would be misleading.
+// resultBanners answer the question "Are we blocking this sender?" for each result of a lookup.
+var resultBanners = map[control.AskResult]banner{
+	control.ResultBlocked: {styleBad, "Yes, we are blocking this sender", ""},
+	control.ResultRefused: {
+		styleWarning, "Yes, our mail server did not accept this message",
+		"Tell the caller the reason. If it looks like a mistake, contact the mail server administrator.",
+	},
+	control.ResultFree: {
+		styleGood, "No, we are not blocking this sender",
+		"If mail is still missing, ask the caller for the complete error message and paste it above. " +
+			"It shows which server rejected the mail.",
+	},
+	control.ResultElsewhere: {
+		styleElsewhere, "No, the problem is at another mail server",
+		"The caller needs to contact the operator of that server.",
+	},
+	control.ResultOwn: {styleInfo, "This belongs to our own site", "We never block our own servers."},
+	control.ResultUnclear: {
+		styleUnknown, "We need more information",
+		"Ask the caller for the complete error message and paste it above. " +
+			"The sender's email address or domain also works.",
+	},
+}
+
+// These banners replace the one for the result in special cases.
+var (
+	notEnforcedBanner = banner{
+		styleWarning, "No, but this sender would be blocked if blocking were on",
+		"Blocking is not in effect, so its mail is arriving normally.",
+	}
+	delayedBanner = banner{
+		styleWarning, "No, but mail from this sender is delayed",
+		"Our mail server is flooded with connections from unknown senders. " +
+			"The sender's server will retry, and the mail will arrive later.",
+	}
+	ownUserBanner = banner{
+		styleInfo, "This address or login belongs to our site",
+		"If the user cannot log in, ask for their public IP address and look it up, or check the password.",
+	}
+
+	blockedUserBanner        = banner{styleBad, "Yes, we are blocking an IP address of this user", ""}
+	lockedAccountBanner      = banner{styleBad, "This account is locked", accountAdvice}
+	compromisedAccountBanner = banner{styleWarning, "This account was reported as compromised", accountAdvice}
+
+	// unblockedBanner has no next step, because the agent's response already states when mail will arrive.
+	unblockedBanner = banner{styleGood, "This sender has been unblocked", ""}
+	liftedBanner    = banner{styleGood, "The block of this sender has been lifted", ""}
+)
+
+const accountAdvice = "Contact the mail server administrator."
+
+// newestErrorAdvice is the advice shown if the helpdesk has pasted a bounce but the sender is not blocked.
+const newestErrorAdvice = "If new mail does not arrive either, " +
+	"ask the caller for the most recent error message and paste it above."
+
+// handleSpecialCases replaces the banner, and what depends on it, if the result alone would be misleading. It reads the
+// sections that addSenders has filled.
 func (view *answerView) handleSpecialCases(v visitor) {
 	isUser := len(view.Senders) > 0 && slices.Contains(view.Senders[0].Known, "login")
 	wasUnblocked := !view.LetIn.IsZero()
@@ -151,9 +135,9 @@ func (view *answerView) handleSpecialCases(v visitor) {
 	switch {
 	case view.Lock == control.LockConfirmed:
 		view.banner = lockedAccountBanner
-	case view.Lock != "":
+	case view.Lock != "": // the account is compromised, but its lock has failed or is unconfirmed
 		view.banner = compromisedAccountBanner
-	case view.Passes != "":
+	case view.Passes != "": // this is a dry run, or filtering is off
 		view.banner = notEnforcedBanner
 		for i := range view.Blocked {
 			view.Blocked[i].Effect = "None for now. Once blocking is on, it cannot deliver mail."
@@ -162,7 +146,7 @@ func (view *answerView) handleSpecialCases(v visitor) {
 		view.banner = blockedUserBanner
 	case view.Result == control.ResultOwn && view.Account:
 		view.banner = ownUserBanner
-	case view.NotBlocked != nil && view.NotBlocked.Waits != "":
+	case view.NotBlocked != nil && view.NotBlocked.Waits != "": // flood protection delays the sender
 		view.banner = delayedBanner
 		if form := newUnblockForm(view.NotBlocked.Prefix, v); form.UnblockPrefix != "" {
 			view.DelayedForm = &form
@@ -176,10 +160,22 @@ func (view *answerView) handleSpecialCases(v visitor) {
 	}
 }
 
+// isLifted reports whether the sender's block ended automatically or by self-service, rather than by an operator.
 func isLifted(s control.AskSender) bool {
 	return s.Why != nil && s.Why.Decision.Clear != nil && s.Why.Decision.Clear.IsDelisting()
 }
 
+// blockedSender is the template data for one blocked sender.
+type blockedSender struct {
+	control.AskSender
+	unblockForm
+	Since, Until time.Time
+	Reason       string
+	Effect       string
+	Advice       string
+}
+
+// newBlockedSender describes the block of a sender, whose Why must not be nil.
 func newBlockedSender(sender *control.AskSender, v visitor) blockedSender {
 	why := sender.Why
 	view := blockedSender{
@@ -198,14 +194,15 @@ func newBlockedSender(sender *control.AskSender, v visitor) blockedSender {
 	}
 
 	source := sender.Prefix
-	if by := why.Decision.By; by != nil {
-		view.Since = by.Since
-		view.Advice = cmp.Or(unblockAdvice[by.Cause], view.Advice)
+	if entry := why.Decision.By; entry != nil {
+		view.Since = entry.Since
+		view.Advice = cmp.Or(unblockAdvice[entry.Cause], view.Advice)
 
-		// Offer to unblock the whole /64, because IPv6 hosts change their addresses frequently.
-		client := block.SourceOf(source.Addr(), block.SourceBits6)
-		if by.Prefix.Bits() <= client.Bits() && client.Bits() < source.Bits() {
-			source = client
+		// IPv6 hosts change their addresses frequently. If the sender is part of a /64 that is blocked as a whole,
+		// offer to unblock that /64.
+		network := block.SourceOf(source.Addr(), block.SourceBits6)
+		if entry.Prefix.Bits() <= network.Bits() && network.Bits() < source.Bits() {
+			source = network
 		}
 	}
 	view.unblockForm = newUnblockForm(source, v)
@@ -223,7 +220,35 @@ func newBlockedSender(sender *control.AskSender, v visitor) blockedSender {
 	return view
 }
 
+// unblockForm is the template data for the form that unblocks a sender.
+type unblockForm struct {
+	// UnblockPrefix is the address or network to unblock. It is empty if the sender is a whole network and the user is
+	// not an admin.
+	UnblockPrefix string
+	Visitor       visitor
+}
+
+func newUnblockForm(source netip.Prefix, v visitor) unblockForm {
+	if v.IsAdmin() || isSingleSource(source) {
+		return unblockForm{control.ShortPrefix(source), v}
+	}
+	return unblockForm{Visitor: v}
+}
+
 // isSingleSource reports whether p is narrow enough to count as one sender: an IPv4 address, or at most an IPv6 /64.
 func isSingleSource(p netip.Prefix) bool {
 	return p.Bits() >= block.SourceOf(p.Addr(), block.SourceBits6).Bits()
+}
+
+// unblockAdvice maps the cause of a block to advice on what the helpdesk should do before unblocking. The entry for
+// block.NoCause is the default.
+var unblockAdvice = map[block.Cause]string{
+	block.NoCause: "If you know this sender, unblock it.",
+	block.DNSBL: "If you know this sender, unblock it. " +
+		"The sender should also request removal from these blocklists, because other mail servers reject its mail too.",
+	block.AuthBrute: "The usual cause is a phone or computer with an old password. " +
+		"Have the user update the password on that device, then unblock it.",
+	block.Feed:   "Many attacks come from this IP address or its network. Unblock it only if you know the sender well.",
+	block.Trap:   "Do not give the sender any more details. If you know the sender well, unblock it.",
+	block.Manual: "Check with the colleague who blocked it before you unblock it. Their name is in the history below.",
 }

@@ -11,20 +11,32 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
+// This file finds out who is using the helpdesk UI. The method depends on the listener:
+//
+//   - On a Unix socket, a reverse proxy has authenticated the user and names the user and the role in headers. The
+//     kernel reports which local user has connected, so no other process can pose as the proxy.
+//   - On a loopback port, the user opens a URL with a random access key, which the server prints at startup. The key is
+//     then kept in a cookie, and grants the helpdesk role.
+
 // The reverse proxy sets these headers after it has authenticated the user.
 const (
-	roleHeader = "Mxshield-Role" // "helpdesk" or "admin"
+	roleHeader = "Mxshield-Role" // roleHelpdesk or roleAdmin
 	userHeader = "Mxshield-User" // user name for the audit log
+)
+
+const (
+	roleHelpdesk = "helpdesk"
+	roleAdmin    = "admin"
 )
 
 // visitor is an authenticated user of the helpdesk UI.
 type visitor struct {
-	Role string // "helpdesk" or "admin"; empty before authentication
+	Role string // roleHelpdesk or roleAdmin; empty before authentication
 	Name string // login name from the reverse proxy; empty if there is no proxy
 }
 
 // IsAdmin reports whether the visitor has the admin role. An admin's changes are sent to the agent's control socket.
-func (v visitor) IsAdmin() bool { return v.Role == "admin" }
+func (v visitor) IsAdmin() bool { return v.Role == roleAdmin }
 
 // peerUIDKey is the context key under which runHTTPServer stores the user ID of a Unix socket's peer.
 type peerUIDKey struct{}
@@ -33,6 +45,14 @@ type peerUIDKey struct{}
 func peerUID(r *http.Request) (uid uint32, isUnixSocket bool) {
 	uid, isUnixSocket = r.Context().Value(peerUIDKey{}).(uint32)
 	return uid, isUnixSocket
+}
+
+var errNoAccessKey = &control.Error{
+	Status: http.StatusForbidden,
+	Text:   "the access key is missing or out of date",
+	Hint: "Open the URL that `mxshieldctl web` printed when it last started. " +
+		"If you already did and then followed a link to this page, click the address bar and press Enter. " +
+		"A reverse proxy must use the Unix socket; see `mxshieldctl manual web`",
 }
 
 // authenticate returns the user that sent a request.
@@ -49,7 +69,7 @@ func (s *Server) authenticate(r *http.Request) (visitor, error) {
 		if err != nil || !s.isValidKey(cookie.Value) {
 			return visitor{}, errNoAccessKey
 		}
-		return visitor{Role: "helpdesk"}, nil
+		return visitor{Role: roleHelpdesk}, nil
 	}
 
 	// On a Unix socket, only the reverse proxy may say who the user is.
@@ -63,7 +83,7 @@ func (s *Server) authenticate(r *http.Request) (visitor, error) {
 	switch {
 	case len(r.Header.Values(roleHeader)) != 1 || len(r.Header.Values(userHeader)) > 1:
 		return reject(headerHelp, "the reverse proxy must send exactly one %s header", roleHeader)
-	case v.Role != "admin" && v.Role != "helpdesk":
+	case v.Role != roleAdmin && v.Role != roleHelpdesk:
 		return reject(headerHelp, "unknown role %.40q (must be helpdesk or admin)", v.Role)
 	case v.Name == "": // $remote_user is empty if the reverse proxy does not require a login
 		const help = "configure it to require a login and to send the user name in the header " + userHeader +
@@ -76,6 +96,7 @@ func (s *Server) authenticate(r *http.Request) (visitor, error) {
 // maxUserNameLength is the longest user name that the agent accepts, in bytes.
 const maxUserNameLength = 100
 
+// sanitizeUserName escapes the control characters in a user name, and shortens it without splitting a character.
 func sanitizeUserName(header string) string {
 	name := control.Printable(strings.TrimSpace(header))
 	return strings.ToValidUTF8(name[:min(len(name), maxUserNameLength)], "")
@@ -110,12 +131,4 @@ func (s *Server) isValidKey(key string) bool {
 func keyCookieName(r *http.Request) string {
 	_, port, _ := net.SplitHostPort(r.Host)
 	return "mxshield-" + port
-}
-
-var errNoAccessKey = &control.Error{
-	Status: http.StatusForbidden,
-	Text:   "the access key is missing or out of date",
-	Hint: "Open the URL that `mxshieldctl web` printed when it last started. " +
-		"If you already did and then followed a link to this page, click the address bar and press Enter. " +
-		"A reverse proxy must use the Unix socket; see `mxshieldctl manual web`",
 }

@@ -8,10 +8,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 )
+
+// This file turns values from the agent into text for the helpdesk. The templates call most of these functions.
 
 // toSentence capitalizes a clause and appends a period.
 func toSentence(clause string) string {
@@ -54,8 +55,9 @@ func lookupIn(words map[string]string) func(id string) string {
 	return func(id string) string { return cmp.Or(words[id], id) }
 }
 
-// HasPenalty reports whether a score category has points, or penalties that the client's credit offsets. The other
-// categories hold only credit or have decayed completely, so the helpdesk page and the why command omit them.
+// HasPenalty reports whether a category of a client's score is worth showing. A client gets penalty points for abuse
+// and credit for legitimate mail, and both decay. A category is shown if it has points, or penalties that credit
+// offsets. The helpdesk page and the why command omit those that hold only credit or have decayed completely.
 func HasPenalty(sum control.Sum) bool {
 	const minPoints = 0.5 // Smaller totals are displayed as 0.
 	return sum.Points >= minPoints || sum.Points-sum.Before >= minPoints
@@ -69,20 +71,8 @@ func backticksToHTML(s string) template.HTML {
 	return template.HTML(backtickedText.ReplaceAllString(escaped, "<code>${1}</code>"))
 }
 
-// unblockAdvice maps the cause of a block to advice on what the helpdesk should do before unblocking. The entry for
-// block.NoCause is the default.
-var unblockAdvice = map[block.Cause]string{
-	block.NoCause: "If you know this sender, unblock it.",
-	block.DNSBL: "If you know this sender, unblock it. " +
-		"The sender should also request removal from these blocklists, because other mail servers reject its mail too.",
-	block.AuthBrute: "The usual cause is a phone or computer with an old password. " +
-		"Have the user update the password on that device, then unblock it.",
-	block.Feed:   "Many attacks come from this IP address or its network. Unblock it only if you know the sender well.",
-	block.Trap:   "Do not give the sender any more details. If you know the sender well, unblock it.",
-	block.Manual: "Check with the colleague who blocked it before you unblock it. Their name is in the history below.",
-}
-
-// formatTime formats a time for display in the host's time zone.
+// formatTime formats a time in the host's time zone, with the year only if it is not the current one. The zero time is
+// the expiry of a permanent block, and completes the phrase "until further notice".
 func formatTime(t time.Time) string {
 	if t.IsZero() {
 		return "further notice"
@@ -97,7 +87,7 @@ func formatTime(t time.Time) string {
 // formatDate formats a date for display in the host's time zone.
 func formatDate(t time.Time) string { return t.Local().Format("2 January 2006") }
 
-// formatDuration formats d approximately, in one unit.
+// formatDuration formats d approximately, in one unit: "5 minutes", "26 hours" or "3 days".
 func formatDuration(d time.Duration) string {
 	switch {
 	case d < 2*time.Minute:

@@ -18,6 +18,10 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
+// This file has the routes of the helpdesk UI. All of them render page.html, which has a lookup form at the top, and
+// below it one of these: the status overview, the result of a lookup, the reputation of our own addresses, or an error.
+// A form that succeeds redirects to a result page, so that a reload does not submit it again.
+
 //go:embed page
 var assets embed.FS
 
@@ -39,11 +43,12 @@ var templates = template.Must(template.New("").Funcs(template.FuncMap{
 // pageData is the template data for page.html.
 type pageData struct {
 	Visitor     visitor
-	Node        string
+	Node        string // name of the agent's host; shown only with the overview
 	TimeZone    string // time zone of all displayed times
 	Text        string // text that the user entered in the lookup form
 	MaxTextSize int    // size limit for the lookup text, in bytes
 
+	// The page shows the sections that are not nil.
 	Problem    *errorView
 	Answer     *answerView
 	Overview   *overview
@@ -121,42 +126,8 @@ func (s *Server) withAuth(serve func(http.ResponseWriter, *http.Request, pageDat
 	}
 }
 
-// render sends a page. It executes the template into a buffer first, so that a slow client ties up only that buffer and
-// not the page data.
-func (s *Server) render(w http.ResponseWriter, status int, page pageData) {
-	page.MaxTextSize = maxTextSize
-	page.TimeZone = time.Now().Format("MST")
-
-	var body bytes.Buffer
-	if err := templates.ExecuteTemplate(&body, "page.html", page); err != nil {
-		s.Log.Error("cannot render page", "error", err)
-		http.Error(w, "The page cannot be displayed. See the mxshield-web log for details.",
-			http.StatusInternalServerError)
-		return
-	}
-	writePage(w, s.Log, status, contentTypeHTML, &body)
-}
-
-// renderError shows an error page. If the agent is unreachable, the page also explains how mail is filtered while it is
-// down.
-func (s *Server) renderError(w http.ResponseWriter, page pageData, err error) {
-	switch {
-	case errors.Is(err, fs.ErrPermission):
-		page.Problem = &errorView{
-			Text: "this page does not have permission to send that request to the agent",
-			Hint: "ask the server administrator to add the page's user to the required group; " +
-				"see `mxshieldctl manual web`",
-		}
-	case errors.Is(err, control.ErrUnreachable):
-		_, _ = s.status.get() // refresh the status only so that the failure is logged
-		page.Problem = &errorView{Text: "The mxshield agent is not responding", OutageText: s.status.outageText()}
-	default:
-		page.Problem = &errorView{Text: err.Error(), Hint: hint.Of(err)}
-	}
-	s.render(w, httpStatus(err), page)
-}
-
-// serveHome shows the result of the lookup given in the URL, or the status overview if the URL has none.
+// serveHome shows the result of the lookup given in the URL, or the status overview if the URL has none. The URL has
+// either the text itself (?q=192.0.2.7) or the ID under which serveLookup has stored it (?asked=ID).
 func (s *Server) serveHome(w http.ResponseWriter, r *http.Request, page pageData) {
 	page.Text = strings.TrimSpace(r.Form.Get("q"))
 	if id := r.Form.Get("asked"); id != "" {
@@ -183,10 +154,13 @@ func (s *Server) serveHome(w http.ResponseWriter, r *http.Request, page pageData
 }
 
 // serveLookup handles the lookup form by redirecting the browser to the result page. An IP address or host name goes
-// into the URL, so that the link can be shared with a colleague.
+// into the URL, so that the link can be shared with a colleague. Any other text may be personal data, so it is stored
+// and the URL gets only its ID.
 func (s *Server) serveLookup(w http.ResponseWriter, r *http.Request, _ pageData) {
 	text := strings.TrimSpace(r.PostForm.Get("text"))
-	if isShareable := len(text) < 256 && !strings.ContainsAny(text, "@ \t\r\n"); isShareable {
+	const maxHostNameLength = 255
+	isShareable := len(text) <= maxHostNameLength && !strings.ContainsAny(text, "@ \t\r\n")
+	if isShareable {
 		redirect(w, "./?q="+url.QueryEscape(text))
 		return
 	}
@@ -195,6 +169,7 @@ func (s *Server) serveLookup(w http.ResponseWriter, r *http.Request, _ pageData)
 	redirect(w, "./?asked="+id)
 }
 
+// serveAnswer asks the agent about page.Text and shows the result.
 func (s *Server) serveAnswer(w http.ResponseWriter, r *http.Request, page pageData) {
 	page.Text = truncate(page.Text, maxTextSize)
 	var answer control.Answer
@@ -252,10 +227,45 @@ func (s *Server) submitChange(w http.ResponseWriter, r *http.Request, page pageD
 	switch {
 	case err != nil:
 		s.renderError(w, page, err)
-	case done.Cluster != nil && len(done.Cluster.Unconfirmed) > 0:
+	case done.Cluster != nil && len(done.Cluster.Unconfirmed) > 0: // some peers have not confirmed the change
 		page.Problem = &errorView{Text: page.Text + " is unblocked on this server", Hint: done.Cluster.String()}
 		s.render(w, http.StatusOK, page)
 	default:
 		redirect(w, "./?q="+url.QueryEscape(page.Text))
 	}
+}
+
+// render sends a page. It executes the template into a buffer first, so that a slow client ties up only that buffer and
+// not the page data.
+func (s *Server) render(w http.ResponseWriter, status int, page pageData) {
+	page.MaxTextSize = maxTextSize
+	page.TimeZone = time.Now().Format("MST")
+
+	var body bytes.Buffer
+	if err := templates.ExecuteTemplate(&body, "page.html", page); err != nil {
+		s.Log.Error("cannot render page", "error", err)
+		http.Error(w, "The page cannot be displayed. See the mxshield-web log for details.",
+			http.StatusInternalServerError)
+		return
+	}
+	writePage(w, s.Log, status, contentTypeHTML, &body)
+}
+
+// renderError shows an error page. If the agent is unreachable, the page also explains how mail is filtered while it is
+// down.
+func (s *Server) renderError(w http.ResponseWriter, page pageData, err error) {
+	switch {
+	case errors.Is(err, fs.ErrPermission):
+		page.Problem = &errorView{
+			Text: "this page does not have permission to send that request to the agent",
+			Hint: "ask the server administrator to add the page's user to the required group; " +
+				"see `mxshieldctl manual web`",
+		}
+	case errors.Is(err, control.ErrUnreachable):
+		_, _ = s.status.get() // refresh the status only so that the failure is logged
+		page.Problem = &errorView{Text: "The mxshield agent is not responding", OutageText: s.status.outageText()}
+	default:
+		page.Problem = &errorView{Text: err.Error(), Hint: hint.Of(err)}
+	}
+	s.render(w, httpStatus(err), page)
 }

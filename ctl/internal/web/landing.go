@@ -3,14 +3,11 @@ package web
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"fmt"
 	"net/http"
 	"net/url"
 	"strings"
-	"sync"
 	"text/tabwriter"
-	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
 )
@@ -18,6 +15,9 @@ import (
 // This file serves the public landing page for senders whose mail was rejected. A visitor pastes a bounce and learns
 // which server rejected the mail and what to do. The page also describes the blocking policy of the running config.
 // Clients such as curl get a plain-text report on their own IP address.
+//
+// A blocked sender's own page (sender_page.go) has a URL that ends with a signed token. The landing page needs no
+// token, and leads to that page if the bounce contains such a link or the visitor's address is blocked.
 
 // landingPage is the template data for landing.html.
 type landingPage struct {
@@ -27,7 +27,7 @@ type landingPage struct {
 	Banner         *landingBanner // result for the visitor's address or for the pasted bounce
 	IsBounceResult bool           // true if Banner explains a pasted bounce; hides the rest of the page
 	ContactText    string
-	VisitorStatus  string
+	VisitorStatus  string // sentence about the visitor's own address, if there is no banner for it
 	Policy         *control.Policy
 	DurationText   string
 	AbuseText      string
@@ -35,82 +35,18 @@ type landingPage struct {
 
 // landingBanner is the prominent result box at the top of the landing page.
 type landingBanner struct {
-	CSSClass, Icon, Headline, Text string
-	Code                           string // text for the visitor to copy
-	NextStep                       string
-	Link                           string // token that serves as the relative URL of the block details page
+	bannerStyle
+	Headline, Text string
+	Code           string // text for the visitor to copy
+	NextStep       string
+	Link           string // token that serves as the relative URL of the block details page
 }
-
-// policyTTL is how long the agent's policy is cached. If the agent is unreachable, the cached policy remains in use.
-const policyTTL = time.Minute
-
-// policyCache caches the blocking policy that the agent reported.
-type policyCache struct {
-	mu        sync.Mutex
-	fetchedAt time.Time
-	policy    *control.Policy // nil if no policy has been received
-}
-
-// policy returns the blocking policy, or nil if the agent offers no landing page. It fails if the agent is unreachable
-// and has never reported a policy. Failures are not cached.
-func (s *SenderServer) policy(ctx context.Context) (*control.Policy, error) {
-	cached, expired := s.policyCache.get()
-	if !expired {
-		return cached, nil
-	}
-
-	ctx, cancel := context.WithTimeout(ctx, senderAgentTimeout)
-	defer cancel()
-	var policy control.Policy
-	err := s.agent.Get(ctx, "/v1/policy", nil, &policy)
-	if err == nil {
-		s.policyCache.set(&policy)
-		return &policy, nil
-	}
-
-	// An agent without the route denies the request.
-	hasNoLandingPage := isNotFound(err) || httpStatus(err) == http.StatusForbidden
-	if cached != nil || hasNoLandingPage {
-		return cached, nil
-	}
-	return nil, err
-}
-
-// get returns the cached policy, and whether the caller must fetch a new one. Other callers use an expired policy in
-// the meantime.
-func (c *policyCache) get() (p *control.Policy, expired bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	expired = c.policy == nil || time.Since(c.fetchedAt) >= policyTTL
-	if expired {
-		c.fetchedAt = time.Now()
-	}
-	return c.policy, expired
-}
-
-func (c *policyCache) set(p *control.Policy) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.policy = p
-	c.fetchedAt = time.Now()
-}
-
-// isLandingPath reports whether name, the last segment of the request path, selects the landing page. Only the last
-// segment is compared, because a reverse proxy may mount the page under any path and may or may not strip that path.
-func isLandingPath(name string, p *control.Policy) bool {
-	if p == nil {
-		return false
-	}
-	return name == "" || name == lastSegment(strings.TrimSuffix(p.Page, "/"))
-}
-
-// lastSegment returns the part of a path or URL after the last slash.
-func lastSegment(path string) string { return path[strings.LastIndexByte(path, '/')+1:] }
 
 const maxPastedSize = 16 << 10 // size limit of a pasted bounce, in bytes
 
-// serveLanding handles GET and POST requests for the landing page. With reduced service, it does not look up the
-// visitor's address, and analyzes one pasted bounce at a time.
+// serveLanding handles GET and POST requests for the landing page. A visitor whom the rate limiter neither admits nor
+// rejects gets reduced service: its address is not looked up, and its pasted bounce waits for those of other such
+// visitors.
 func (s *SenderServer) serveLanding(w http.ResponseWriter, r *http.Request, lang *language, policy *control.Policy) {
 	kind := landingView
 	if r.Method == http.MethodPost {
@@ -131,6 +67,8 @@ func (s *SenderServer) serveLanding(w http.ResponseWriter, r *http.Request, lang
 	}
 
 	page := lang.newLandingPage(policy)
+
+	// Look up the visitor's address only if the reverse proxy has reported it, because anyone else could forge it.
 	var own control.VisitorAnswer
 	if from.trusted && from.addr.IsValid() {
 		page.VisitorStatus = lang.landing.visitorUnchecked
@@ -178,15 +116,17 @@ func (s *SenderServer) servePastedBounce(
 	s.renderTemplate(w, http.StatusOK, "landing.html", lang, page)
 }
 
-// servePlainText writes a plain-text report on the client's own address, for use with curl on a mail server.
+// servePlainText writes a plain-text report on the client's own address, for use with curl on a mail server. For a
+// blocked address, it has the text of the banner, a table of DNS checks and the link to the details.
 func (s *SenderServer) servePlainText(
 	w http.ResponseWriter, r *http.Request, lang *language, page *landingPage, own *control.VisitorAnswer,
 ) {
+	// The checks need the token of a block. They may lift that block, which makes the banner obsolete.
 	var checks []senderCheckRow
 	if own.Link != "" {
-		var ended bool
-		checks, ended = s.checkSender(r.Context(), lang, own.Link, "", &own.OwnBlock)
-		if ended {
+		var isLifted bool
+		checks, isLifted = s.checkSender(r.Context(), lang, own.Link, "", &own.OwnBlock)
+		if isLifted {
 			lifted := lang.blockLiftedPage(&own.OwnBlock)
 			page.Banner = nil
 			page.VisitorStatus = lifted.Headline + "\n" + lifted.Text
@@ -199,11 +139,11 @@ func (s *SenderServer) servePlainText(
 		fmt.Fprintf(&body, "%s\n%s\n%s\n", banner.Headline, banner.Text, banner.NextStep)
 		if own.Link != "" {
 			fmt.Fprintln(&body)
-			rows := tabwriter.NewWriter(&body, 0, 0, 3, ' ', 0)
+			table := tabwriter.NewWriter(&body, 0, 0, 3, ' ', 0)
 			for _, row := range checks {
-				fmt.Fprintf(rows, "%s\t%s\n", row.Name, row.plainText())
+				fmt.Fprintf(table, "%s\t%s\n", row.Name, row.plainText())
 			}
-			rows.Flush()
+			table.Flush()
 			fmt.Fprintf(&body, "\n%s:\n%s%s\n", lang.landing.DetailsLink, page.Policy.Page, own.Link)
 		}
 	case page.VisitorStatus != "":
@@ -236,7 +176,7 @@ func (l *language) newLandingPage(policy *control.Policy) landingPage {
 	}
 
 	note := texts.manualBlockNote
-	if policy.Longer {
+	if policy.Longer { // a feed or a DNSBL can block beyond the longest duration
 		note = texts.manualOrListedBlockNote
 	}
 	first, longest := l.formatBlockDuration(policy.First), l.formatBlockDuration(policy.Longest)
@@ -254,7 +194,7 @@ func (l *language) formatBlockDuration(hours int) string {
 
 // setVisitorStatus makes page say whether the visitor's own address is blocked.
 func (l *language) setVisitorStatus(page *landingPage, own *control.VisitorAnswer) {
-	if !own.Blocked || own.Passes {
+	if !isEnforced(&own.OwnBlock) {
 		page.VisitorStatus = fmt.Sprintf(l.landing.visitorNotBlocked, control.ShortPrefix(own.Source))
 		return
 	}
@@ -262,12 +202,11 @@ func (l *language) setVisitorStatus(page *landingPage, own *control.VisitorAnswe
 	blockPage := l.newBlockPage(&own.OwnBlock)
 	page.VisitorStatus = ""
 	page.Banner = &landingBanner{
-		CSSClass: blockPage.CSSClass,
-		Icon:     blockPage.Icon,
-		Headline: blockPage.Headline,
-		Text:     l.landing.visitorBlocked + " " + blockPage.Text,
-		NextStep: blockPage.ExpiryText,
-		Link:     own.Link,
+		bannerStyle: blockPage.bannerStyle,
+		Headline:    blockPage.Headline,
+		Text:        l.landing.visitorBlocked + " " + blockPage.Text,
+		NextStep:    blockPage.ExpiryText,
+		Link:        own.Link,
 	}
 	page.Title = blockPage.Headline
 }
@@ -275,21 +214,22 @@ func (l *language) setVisitorStatus(page *landingPage, own *control.VisitorAnswe
 // bounceBanner returns the banner that explains which server rejected a message.
 func (l *language) bounceBanner(answer *control.MessageAnswer, policy *control.Policy) *landingBanner {
 	texts := l.landing
+
+	// Use the most specific text that exists.
 	bounce := cmp.Or(
 		texts.dnsblBounceTexts[answer.DNSBL],
 		texts.bounceTexts[answer.Verdict],
 		texts.bounceTexts[control.VerdictUnclear],
 	)
 	banner := &landingBanner{
-		CSSClass: "warn",
-		Icon:     "!",
-		Headline: bounce.headline,
-		Text:     bounce.text,
-		NextStep: bounce.nextStep,
+		bannerStyle: styleWarning,
+		Headline:    bounce.headline,
+		Text:        bounce.text,
+		NextStep:    bounce.nextStep,
 	}
 
 	switch answer.Verdict {
-	case control.VerdictSilent:
+	case control.VerdictSilent: // our server did not respond, which is what a blocked sender sees
 		host := policy.Page
 		if u, err := url.Parse(policy.Page); err == nil {
 			host = u.Hostname()
@@ -298,11 +238,10 @@ func (l *language) bounceBanner(answer *control.MessageAnswer, policy *control.P
 		if policy.Contact != "" {
 			banner.NextStep = fmt.Sprintf(texts.urgentContact, policy.Contact)
 		}
-	case control.VerdictElsewhere:
-		banner.CSSClass = "info"
-		banner.Icon = "→"
+	case control.VerdictElsewhere: // another server rejected the message
+		banner.bannerStyle = styleElsewhere
 		banner.Text = fmt.Sprintf(bounce.text, answer.By)
-	case control.VerdictReply:
+	case control.VerdictReply: // our server rejected the message and gave a reason
 		banner.Code = answer.Reply
 		if policy.Contact != "" {
 			urgent := fmt.Sprintf(texts.urgentContact, policy.Contact)
@@ -311,3 +250,15 @@ func (l *language) bounceBanner(answer *control.MessageAnswer, policy *control.P
 	}
 	return banner
 }
+
+// isLandingPath reports whether name, the last segment of the request path, selects the landing page. Only the last
+// segment is compared, because a reverse proxy may mount the page under any path and may or may not strip that path.
+func isLandingPath(name string, p *control.Policy) bool {
+	if p == nil {
+		return false
+	}
+	return name == "" || name == lastSegment(strings.TrimSuffix(p.Page, "/"))
+}
+
+// lastSegment returns the part of a path or URL after the last slash.
+func lastSegment(path string) string { return path[strings.LastIndexByte(path, '/')+1:] }

@@ -3,7 +3,8 @@ package web
 import "github.com/mxshield/mxshield/agent/control"
 
 // landingTexts holds the translated texts of the public landing page and of the DNS checks shown to a blocked sender.
-// The texts for block reasons, advice and time units are in [language].
+// The texts for block reasons, advice and time units are in [language]. The template landing.html shows the exported
+// fields as they are, and Go code selects or formats the others.
 type landingTexts struct {
 	Title         string
 	PastePrompt   string
@@ -37,7 +38,7 @@ type landingTexts struct {
 	RetentionPolicy string
 
 	bounceTexts      map[control.Verdict]bounceText
-	dnsblBounceTexts map[control.DNSBLOutcome]bounceText // replace the text for VerdictReply
+	dnsblBounceTexts map[control.DNSBLOutcome]bounceText // take precedence if a DNSBL caused the rejection
 
 	noteForAdmin  string // format string that takes this site's host name and the page URL
 	urgentContact string // format string that takes the contact address
@@ -63,6 +64,8 @@ type landingTexts struct {
 	curlTip string // last line of the plain-text report
 }
 
+// A bounceText explains one kind of pasted bounce. The text for VerdictElsewhere is a format string that takes the name
+// of the rejecting server.
 type bounceText struct{ headline, text, nextStep string }
 
 var landingEnglish = landingTexts{

@@ -14,10 +14,14 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
+// This file builds the status overview on the helpdesk's home page: a headline that says whether blocking is on, charts
+// of the last day and month, the recent blocks and the cluster's nodes. The data comes from the agent through a cache,
+// which also remembers the last status for the error page that is shown while the agent is down.
+
 const (
 	statusTTL       = 5 * time.Second // how long the agent's status is cached for all users
-	statusTimeout   = 5 * time.Second
-	maxRecentBlocks = 10 // number of recent blocks listed
+	statusTimeout   = 5 * time.Second // time limit for fetching it
+	maxRecentBlocks = 10              // number of recent blocks listed
 )
 
 // statusSnapshot is the agent's status at one point in time.
@@ -41,6 +45,8 @@ type statusCache struct {
 	lastRefresh  time.Time
 }
 
+// get returns the status, and refreshes it first if it is older than statusTTL. After a failed refresh, it returns the
+// error together with the previous snapshot, which may be nil.
 func (c *statusCache) get() (*statusSnapshot, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -110,8 +116,8 @@ func (c *statusCache) outageText() string {
 // overview is the template data for the status section of the home page.
 type overview struct {
 	control.Status
-	CSSClass, Headline string // CSS class and headline that show whether packets are dropped
-	LastHour           control.HistorySample
+	CSSClass, Headline string                // CSS class and headline that show whether packets are dropped
+	LastHour           control.HistorySample // only the counts of dropped packets and new blocks are set
 	Charts             []chart
 	Peers              control.Peers
 	RecentBlocks       []control.Listed
@@ -178,15 +184,16 @@ var (
 	lastMonth = chartPeriod{"31 days", 31 * 24 * time.Hour, 6 * time.Hour, "on 2 Jan"}
 )
 
-// newChart aggregates samples into bars of equal duration. Bars for which the agent did not run stay empty.
+// newChart aggregates samples into bars of equal duration. A bar of the first graph is the sum of the dropped packets,
+// and a bar of the second is the highest number of blocks. Bars for which the agent did not run stay empty.
 func newChart(period chartPeriod, samples []control.HistorySample, now time.Time) chart {
 	from := now.Add(-period.span)
 	c := chart{Title: "Last " + period.name, StartLabel: period.name + " ago", BarCount: int(period.span / period.bar)}
 
 	drops := make([]float64, c.BarCount)
 	blocks := make([]float64, c.BarCount)
-	var sum uint64
-	var last, busiest, fullest control.HistorySample
+	var totalDrops uint64
+	var newest, mostDrops, mostBlocks control.HistorySample
 	for _, sample := range samples {
 		i := int(sample.Time.Sub(from) / period.bar)
 		if sample.Time.Before(from) || i >= c.BarCount {
@@ -194,27 +201,29 @@ func newChart(period chartPeriod, samples []control.HistorySample, now time.Time
 		}
 		drops[i] += float64(sample.Drops)
 		blocks[i] = max(blocks[i], float64(sample.Blocks))
-		sum += sample.Drops
-		last = sample
-		if sample.Drops > busiest.Drops {
-			busiest = sample
+		totalDrops += sample.Drops
+		newest = sample
+		if sample.Drops > mostDrops.Drops {
+			mostDrops = sample
 		}
-		if sample.Blocks > fullest.Blocks {
-			fullest = sample
+		if sample.Blocks > mostBlocks.Blocks {
+			mostBlocks = sample
 		}
 	}
 
-	dropped, blocked := "none", "none"
-	if sum > 0 {
-		dropped = fmt.Sprintf("%s, peaking %s", formatCount(sum), busiest.Time.Local().Format(period.layout))
+	// The captions read "1,200, peaking at 14:05" and "17 now, peaking at 52 on 3 Jan".
+	dropsCaption, blocksCaption := "none", "none"
+	if totalDrops > 0 {
+		dropsCaption = fmt.Sprintf("%s, peaking %s",
+			formatCount(totalDrops), mostDrops.Time.Local().Format(period.layout))
 	}
-	if fullest.Blocks > 0 {
-		blocked = fmt.Sprintf("%s now, peaking at %s %s",
-			formatCount(last.Blocks), formatCount(fullest.Blocks), fullest.Time.Local().Format(period.layout))
+	if mostBlocks.Blocks > 0 {
+		blocksCaption = fmt.Sprintf("%s now, peaking at %s %s",
+			formatCount(newest.Blocks), formatCount(mostBlocks.Blocks), mostBlocks.Time.Local().Format(period.layout))
 	}
 	c.Graphs = []barGraph{
-		{"drops", "Dropped packets", dropped, barsPath(drops)},
-		{"blocks", "Blocked senders", blocked, barsPath(blocks)},
+		{"drops", "Dropped packets", dropsCaption, barsPath(drops)},
+		{"blocks", "Blocked senders", blocksCaption, barsPath(blocks)},
 	}
 	return c
 }
@@ -228,6 +237,7 @@ func barsPath(bars []float64) string {
 	for i, value := range bars {
 		if value > 0 {
 			height := max(minHeight, fullHeight*value/largest)
+			// Start at the bottom (y is 100 there), go up, 0.8 units to the right, and down again.
 			fmt.Fprintf(&b, "M%d 100V%.1fh.8V100z", i, fullHeight-height)
 		}
 	}

@@ -27,7 +27,7 @@ var errQuestionExpired = &control.Error{
 	Hint:   "enter the text again",
 }
 
-// add stores text, and returns its ID, which needs no escaping in a URL.
+// add stores text, and returns its ID, which needs no escaping in a URL. A full store drops the oldest text.
 func (s *questionStore) add(text string) (id string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -40,6 +40,7 @@ func (s *questionStore) add(text string) (id string) {
 	return id
 }
 
+// get returns the text with the given ID, or errQuestionExpired.
 func (s *questionStore) get(id string) (string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

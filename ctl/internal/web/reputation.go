@@ -14,6 +14,11 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
+// This file builds the reputation page, which shows whether DNSBLs list the site's own addresses, from which it sends
+// mail. The agent checks these addresses regularly and records each listing with its start and end. Without a query,
+// the page summarizes all addresses. For one address, it says whether that is suitable for sending mail, and draws its
+// history.
+
 // maxOwnListings limits the number of DNSBL listings summarized on the reputation page.
 const maxOwnListings = 20_000
 
@@ -35,16 +40,23 @@ type reputationView struct {
 	Timeline       *timeline
 }
 
-const maxListedRows = 200
+const maxListedRows = 200 // limit on the length of reputationView.Listed
 
+// These are the results of a DNSBL query, in the field Says of [control.OwnListStatus], that the page distinguishes.
+const (
+	resultListed  = "listed"
+	resultUnknown = "unknown" // the DNSBL did not respond
+)
+
+// suitabilityBanners answer the question "Is this address suitable for sending mail?"
 var suitabilityBanners = map[string]banner{
-	control.FitYes: {"good", "✓", "Yes, this IP address is suitable for sending mail", ""},
+	control.FitYes: {styleGood, "Yes, this IP address is suitable for sending mail", ""},
 	control.FitWait: {
-		"warn", "!", "Not yet: this IP address was listed recently",
+		styleWarning, "Not yet: this IP address was listed recently",
 		"Other mail servers remember a listing for several weeks, and the IP address may be listed again.",
 	},
 	control.FitNo: {
-		"bad", "✕", "No, this IP address is on a spam blocklist",
+		styleBad, "No, this IP address is on a spam blocklist",
 		"Request removal from the blocklist, and send mail from a different IP address in the meantime.",
 	},
 }
@@ -74,12 +86,13 @@ func (s *Server) serveReputation(w http.ResponseWriter, r *http.Request, page pa
 	s.render(w, http.StatusOK, page)
 }
 
-// summarizeReputation builds the template data for the DNSBL status of all of the site's own addresses.
+// summarizeReputation builds the template data for the DNSBL status of all of the site's own addresses. It removes
+// the results that are not listings from r.
 func summarizeReputation(r *control.Reputation) *reputationView {
 	view := &reputationView{MonthlyListings: countMonthlyListings(r.Listings, r.Now)}
 	unknown := 0
 	for _, own := range r.Own {
-		own.Lists = slices.DeleteFunc(own.Lists, func(l control.OwnListStatus) bool { return l.Says != "listed" })
+		own.Lists = slices.DeleteFunc(own.Lists, func(l control.OwnListStatus) bool { return l.Says != resultListed })
 		if len(own.Lists) > 0 {
 			view.Listed = append(view.Listed, own)
 		}
@@ -93,16 +106,16 @@ func summarizeReputation(r *control.Reputation) *reputationView {
 	switch {
 	case listed > 0:
 		view.banner = banner{
-			"warn", "!", "Our own IP addresses on spam blocklists: " + share(listed),
+			styleWarning, "Our own IP addresses on spam blocklists: " + share(listed),
 			"Other mail servers may reject our mail. Select an IP address to see where to request removal.",
 		}
 	case unknown > 0:
 		view.banner = banner{
-			"info", "?", "No listings found for our own IP addresses",
+			styleUnknown, "No listings found for our own IP addresses",
 			"However, recent results are missing for " + share(unknown) + ".",
 		}
 	default:
-		view.banner = banner{"good", "✓", "None of our own IP addresses is on a spam blocklist", ""}
+		view.banner = banner{styleGood, "None of our own IP addresses is on a spam blocklist", ""}
 	}
 
 	view.Listed = view.Listed[:min(listed, maxListedRows)]
@@ -116,7 +129,7 @@ func addressReputation(r *control.Reputation, address string) *reputationView {
 		QueryAddress:   address,
 		AddressDetails: r.About,
 		PastListings:   r.Listings,
-		banner:         banner{"info", "?", "No result yet", "The blocklists are checked every few hours."},
+		banner:         banner{styleUnknown, "No result yet", "The blocklists are checked every few hours."},
 	}
 
 	for _, own := range r.Own {
@@ -159,11 +172,13 @@ func newTimeline(r *control.Reputation, results []control.OwnListStatus) *timeli
 	}
 	t := &timeline{From: slices.MinFunc(starts, time.Time.Compare)}
 
+	// position maps a time to an x coordinate.
 	position := func(at time.Time) float64 {
 		x := timelineWidth * float64(at.Sub(t.From)) / float64(r.Now.Sub(t.From))
 		return min(timelineWidth, max(0, x))
 	}
 
+	// Each tick is a rectangle of full height and one unit wide.
 	for year := t.From.Local().Year() + 1; year <= r.Now.Local().Year(); year++ {
 		newYear := time.Date(year, 1, 1, 0, 0, 0, 0, time.Local)
 		t.YearTicks += fmt.Sprintf("M%.1f 0v100h1v-100z", position(newYear))
@@ -211,15 +226,16 @@ func timelineCaption(count int, total time.Duration, current string) string {
 		return fmt.Sprintf("listed %d times, for %s in total", count, formatDuration(total))
 	case count == 1:
 		return "listed once, for " + formatDuration(total)
-	case current == "listed":
+	case current == resultListed:
 		return "just listed"
-	case current == "unknown":
+	case current == resultUnknown:
 		return "not responding"
 	}
 	return "never listed"
 }
 
-// periodPath returns the SVG path of a timeline bar for a time span. A short bar is widened to stay visible.
+// periodPath returns the SVG path of a rectangle between two x coordinates, from top down to the bottom of the row. A
+// narrow one is widened to stay visible.
 func periodPath(from, until, top float64) string {
 	from = min(from, timelineWidth-minBarWidth)
 	return fmt.Sprintf("M%.1f %gH%.1fV100H%.1fz", from, top, max(from+minBarWidth, until), from)
@@ -228,7 +244,7 @@ func periodPath(from, until, top float64) string {
 // monthlyListings counts how many of the site's own addresses were listed in each month of the last five years.
 type monthlyListings struct {
 	BarCount int
-	Path     string
+	Path     string       // SVG path of the bar graph
 	Rows     []monthCount // months with listings, newest first
 	MaxCount int
 }
@@ -240,17 +256,18 @@ type monthCount struct {
 
 const historyMonths = 60
 
+// countMonthlyListings returns nil if there are no listings. A listing counts in each month that it overlaps.
 func countMonthlyListings(listings []control.OwnListing, now time.Time) *monthlyListings {
 	if len(listings) == 0 {
 		return nil
 	}
 
 	monthly := &monthlyListings{BarCount: historyMonths}
-	first := time.Date(now.Year(), now.Month()-historyMonths+1, 1, 0, 0, 0, 0, time.UTC)
+	firstMonth := time.Date(now.Year(), now.Month()-historyMonths+1, 1, 0, 0, 0, 0, time.UTC)
 	bars := make([]float64, historyMonths)
 	for i := range bars {
-		begin := first.AddDate(0, i, 0)
-		end := first.AddDate(0, i+1, 0)
+		begin := firstMonth.AddDate(0, i, 0)
+		end := firstMonth.AddDate(0, i+1, 0)
 		listed := map[netip.Addr]bool{}
 		for _, l := range listings {
 			if l.From.Before(end) && !l.Until.Before(begin) {

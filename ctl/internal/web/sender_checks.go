@@ -9,13 +9,19 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// This file presents the DNSBL, PTR, HELO and SPF checks of a blocked mail server.
+// This file presents the DNS checks of a blocked mail server, so that its operator can see what to fix. The agent runs
+// the checks, and each result becomes a table row in the visitor's language, for example:
+//
+//	Reverse DNS   mail.example.net
+//	HELO name     localhost (should be mail.example.net)
+//	SPF           not authorized to send for example.net
 
-// checkSender requests the checks for a block from the agent, which has its own limits for them. ended is true if
-// the agent has lifted the block as a result.
+// checkSender asks the agent to check the sender that token identifies, with domain for the SPF check. It takes no
+// request slot, because the agent has its own limits for checks. If the checks show that the DNSBL listing that caused
+// the block has ended, the agent lifts the block, and isLifted is true.
 func (s *SenderServer) checkSender(
 	ctx context.Context, lang *language, token, domain string, own *control.OwnBlock,
-) (rows []senderCheckRow, ended bool) {
+) (rows []senderCheckRow, isLifted bool) {
 	req := control.CheckRequest{Token: token, Domain: domain}
 	var check control.SenderCheck
 	if err := s.agent.Post(ctx, "/v1/own-block/check", req, &check); err != nil {
@@ -24,19 +30,13 @@ func (s *SenderServer) checkSender(
 	return lang.senderCheckRows(&check, own.Cause), check.Ended
 }
 
-// blockLiftedPage tells a sender that its block was lifted because its DNSBL listing has ended.
-func (l *language) blockLiftedPage(own *control.OwnBlock) senderPage {
-	page := l.newBlockPage(&control.OwnBlock{Source: own.Source})
-	page.Text = fmt.Sprintf(l.landing.blockEnded, control.ShortPrefix(own.Source)) + " " + page.Text
-	return page
-}
-
 // senderCheckRow is one row in the table of a mail server's public reputation and DNS setup.
 type senderCheckRow struct {
 	Name, Text string
-	Lists      []control.PublicList
+	Lists      []control.PublicList // DNSBLs that are shown as links after Text
 }
 
+// plainText returns the second column for a terminal, with the URL of each DNSBL in parentheses.
 func (r *senderCheckRow) plainText() string {
 	text := r.Text
 	for i, l := range r.Lists {
@@ -59,6 +59,7 @@ func (l *language) senderCheckRows(check *control.SenderCheck, cause block.Cause
 		add(texts.addressLabel, check.Address.String())
 	}
 
+	// Lists holds only the DNSBLs whose publisher is known. OtherList stands for any others, which are not named.
 	switch {
 	case len(check.Lists) > 0 && check.OtherList:
 		add(texts.dnsblLabel, texts.listedUnnamed+", ", check.Lists...)
@@ -68,8 +69,10 @@ func (l *language) senderCheckRows(check *control.SenderCheck, cause block.Cause
 		add(texts.dnsblLabel, texts.listedUnnamed)
 	case check.Incomplete:
 		add(texts.dnsblLabel, texts.listingUnknown)
-	case !check.Asked || cause == block.Feed: // the checks do not cover the feed that lists the server
-	case cause == block.DNSBL: // the listing may have ended, or be that of another address or of a peer's DNSBL
+	case !check.Asked || cause == block.Feed:
+		// There is no row, because "not listed" could be wrong: no DNSBL was queried, or a feed lists the server.
+	case cause == block.DNSBL:
+		// The listing behind the block may have ended, belong to another address, or be on a DNSBL of a peer.
 		add(texts.dnsblLabel, texts.noCurrentListing)
 	default:
 		add(texts.dnsblLabel, texts.notListed)
@@ -84,6 +87,7 @@ func (l *language) senderCheckRows(check *control.SenderCheck, cause block.Cause
 		add(texts.ptrLabel, fmt.Sprintf(texts.ptrMismatch, check.Name))
 	}
 
+	// The HELO name should match the reverse DNS name, if there is a verified one.
 	if check.Helo != "" && check.RDNS == "verified" && !strings.EqualFold(check.Helo, check.Name) {
 		add(texts.heloLabel, fmt.Sprintf(texts.heloMismatch, check.Helo, check.Name))
 	} else if check.Helo != "" {
@@ -97,8 +101,15 @@ func (l *language) senderCheckRows(check *control.SenderCheck, cause block.Cause
 		add(texts.spfLabel, fmt.Sprintf(texts.spfFail, check.Domain))
 	}
 
-	if check.Tries {
+	if check.Tries { // the server has retried since it was blocked
 		add(texts.retryLabel, texts.retriesDeliveryText)
 	}
 	return rows
+}
+
+// blockLiftedPage tells a sender that its block was lifted because its DNSBL listing has ended.
+func (l *language) blockLiftedPage(own *control.OwnBlock) senderPage {
+	page := l.newBlockPage(&control.OwnBlock{Source: own.Source})
+	page.Text = fmt.Sprintf(l.landing.blockEnded, control.ShortPrefix(own.Source)) + " " + page.Text
+	return page
 }

@@ -11,10 +11,13 @@ import (
 
 // This file identifies and rate-limits the visitors of the page for blocked senders.
 //
-// If the reverse proxy does not set X-Forwarded-For, a visitor can claim any address, and legitimate visitors have
-// none. Therefore a request is rejected only for the address or the small network that it claims. The limits for
-// larger networks and for all visitors together only reduce the service, and requests without an address get the same
-// reduced service.
+// A visitor is identified by the address in X-Forwarded-For. If the reverse proxy is misconfigured and does not set
+// that header, an attacker can claim any address, and legitimate visitors have none. The limits must not let such an
+// attacker lock everyone out, so there are two consequences:
+//
+//   - A request is rejected only if the limit of its own address or small network is reached.
+//   - If the limit of a larger network or of all visitors is reached, or the request has no address, it gets reduced
+//     service: it waits for its turn to query the agent, and the visitor's address is not looked up.
 
 // A publicVisitor is the origin of a request.
 type publicVisitor struct {
@@ -28,6 +31,7 @@ func (s *SenderServer) visitorOf(r *http.Request) publicVisitor {
 	v := publicVisitor{addr: forwardedFor(r), trusted: isUnixSocket && slices.Contains(s.ProxyUIDs, uid)}
 
 	if v.trusted && !v.addr.IsValid() {
+		// Warn once in each hour.
 		hour := s.now().Unix() / 3600
 		if s.lastHeaderWarnHour.Swap(hour) != hour {
 			s.Log.Warn("the reverse proxy does not set X-Forwarded-For, so visitors can forge their IP address",
@@ -50,10 +54,10 @@ func forwardedFor(r *http.Request) netip.Addr {
 type requestKind uint8
 
 const (
-	landingView requestKind = iota
-	pastedBounce
-	tokenLookup // a request with a valid or invalid token
-	linkView    // a view of the page for a valid token
+	landingView  requestKind = iota // a view of the landing page
+	pastedBounce                    // a bounce that a visitor submits there
+	tokenLookup                     // a request for the link to a block, whose token may be valid or not
+	linkView                        // a view of the page for a valid token
 )
 
 // maxRequests is the number of requests of each kind that one client may send in a minute.
@@ -68,23 +72,24 @@ const (
 	overLimit           // the visitor's own limit, or that of its /24 or /48, is reached
 )
 
-// limitLevels lists the prefixes whose requests are counted together.
+// limitLevels lists the prefixes whose requests are counted together, from the narrowest to the widest. For example,
+// one IPv4 address may paste 5 bounces in a minute, and its /24 may paste 20.
 var limitLevels = [...]struct {
-	bits4, bits6 int
-	factor       int // the limit as a multiple of maxRequests
-	exceeded     admission
+	bits4, bits6 int       // prefix lengths for IPv4 and IPv6
+	factor       int       // the limit as a multiple of maxRequests
+	exceeded     admission // the decision once the limit is reached
 }{
 	{32, 64, 1, overLimit},
 	{24, 48, 4, overLimit},
 	{16, 32, 10, reduced},
-	{-1, -1, 40, reduced}, // all visitors, as the zero Prefix
+	{-1, -1, 40, reduced}, // all visitors: an invalid length yields the zero Prefix for every address
 }
 
 // rateLimiter counts the admitted requests of the current minute. The limit for all visitors bounds its size, so it
 // never has to evict or share a counter.
 type rateLimiter struct {
 	mu     sync.Mutex // guards the fields below
-	minute int64
+	minute int64      // Unix time, in minutes, to which the counts belong
 	counts map[limitKey]int
 }
 

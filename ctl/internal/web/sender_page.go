@@ -12,12 +12,14 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// This file builds the page that explains a block to the affected sender.
+// This file builds the page that explains a block to the affected sender, in the visitor's language. It says why and
+// until when the sender is blocked, and what to check. A sender whose mail was accepted before may get a button that
+// lifts the block (self-service delisting). Any other sender gets our contact address and a prepared email.
 
 // senderPage is the template data for sender.html, which shows the status of a block or a notice.
 type senderPage struct {
-	Lang                  string
-	CSSClass, Icon        string
+	Lang string
+	bannerStyle
 	Headline, Text        string
 	ExpiryText            string
 	AdviceHeading, Advice string
@@ -26,9 +28,11 @@ type senderPage struct {
 	DelistButton string // label of the delisting button; empty if self-service delisting is not allowed
 	Contact      string // contact details of this site; empty if unknown
 
+	// These are the results of the DNS checks of a blocked server.
 	ChecksTitle string
 	Checks      []senderCheckRow
 
+	// This is the email with which the sender can ask us to lift the block.
 	RequestIntro string
 	Subject      string
 	MailTo       string // mailto URL of the delisting request; empty without a contact email
@@ -41,17 +45,18 @@ func (s *SenderServer) buildBlockDetailsPage(
 	r *http.Request, lang *language, policy *control.Policy, token string, own *control.OwnBlock,
 ) senderPage {
 	page := lang.newBlockPage(own)
-	if policy == nil || !own.Blocked || own.Passes {
+	if policy == nil || !isEnforced(own) {
 		return page
 	}
 
-	checks, ended := s.checkSender(r.Context(), lang, token, r.URL.Query().Get("from"), own)
-	if ended {
+	senderDomain := r.URL.Query().Get("from") // set if the visitor has pasted a bounce
+	checks, isLifted := s.checkSender(r.Context(), lang, token, senderDomain, own)
+	if isLifted {
 		return lang.blockLiftedPage(own)
 	}
 	page.ChecksTitle = lang.landing.checksTitle
 	page.Checks = checks
-	if page.Contact == "" {
+	if page.Contact == "" { // the sender has the button, or no contact is configured
 		return page
 	}
 
@@ -65,6 +70,10 @@ func (s *SenderServer) buildBlockDetailsPage(
 	return page
 }
 
+// isEnforced reports whether the sender is blocked and its packets are dropped. In a dry run, and while filtering is
+// off, they pass in spite of a block.
+func isEnforced(own *control.OwnBlock) bool { return own.Blocked && !own.Passes }
+
 // isEmailAddress reports whether contact is a bare email address that can be used in a mailto URL as it is.
 func isEmailAddress(contact string) bool {
 	local, domain, _ := strings.Cut(contact, "@")
@@ -74,13 +83,12 @@ func isEmailAddress(contact string) bool {
 // newBlockPage describes a block to the affected sender.
 func (l *language) newBlockPage(own *control.OwnBlock) senderPage {
 	source := control.ShortPrefix(own.Source)
-	if !own.Blocked || own.Passes {
+	if !isEnforced(own) {
 		return senderPage{
-			Lang:     l.code,
-			CSSClass: "good",
-			Icon:     "✓",
-			Headline: fmt.Sprintf(l.notBlocked.headline, source),
-			Text:     l.notBlocked.text,
+			Lang:        l.code,
+			bannerStyle: styleGood,
+			Headline:    fmt.Sprintf(l.notBlocked.headline, source),
+			Text:        l.notBlocked.text,
 		}
 	}
 
@@ -92,8 +100,7 @@ func (l *language) newBlockPage(own *control.OwnBlock) senderPage {
 
 	page := senderPage{
 		Lang:          l.code,
-		CSSClass:      "bad",
-		Icon:          "✕",
+		bannerStyle:   styleBad,
 		Headline:      fmt.Sprintf(l.blockedHeadline, source),
 		Text:          reason.explanation,
 		ExpiryText:    l.noExpiryText,
@@ -108,7 +115,7 @@ func (l *language) newBlockPage(own *control.OwnBlock) senderPage {
 		page.ExpiryText = fmt.Sprintf(l.expiryFormat, own.Until.UTC().Format(l.dateLayout), remaining)
 	}
 
-	// Offer the delisting button, or say why there is none and whom to ask.
+	// Stays is the reason why the sender may not lift the block. Without one, offer the button.
 	if own.Stays == "" {
 		page.DelistText = l.delistOffer
 		page.DelistButton = fmt.Sprintf(l.delistButton, source)
@@ -133,8 +140,8 @@ func (l *language) formatRemaining(d time.Duration) string {
 }
 
 // delistingRequest returns an email that a blocked sender can send from another host. It contains everything that the
-// helpdesk needs.
-func (l *language) delistingRequest(own *control.OwnBlock, link, why string) (subject, body string) {
+// helpdesk needs: the blocked address, the start of the block, the explanation that the page gave, and the page's link.
+func (l *language) delistingRequest(own *control.OwnBlock, link, explanation string) (subject, body string) {
 	texts := l.landing
 	source := control.ShortPrefix(own.Source)
 	subject = fmt.Sprintf(texts.delistRequestSubject, source)
@@ -143,6 +150,6 @@ func (l *language) delistingRequest(own *control.OwnBlock, link, why string) (su
 	if !own.Since.IsZero() {
 		body += fmt.Sprintf(texts.delistRequestSinceLine, own.Since.UTC().Format(l.dateLayout)) + "\n"
 	}
-	body += fmt.Sprintf("\"%s\"\n%s\n\n%s\n", why, link, texts.delistRequestQuestion)
-	return subject, strings.ReplaceAll(body, "\u00a0", " ")
+	body += fmt.Sprintf("\"%s\"\n%s\n\n%s\n", explanation, link, texts.delistRequestQuestion)
+	return subject, strings.ReplaceAll(body, "\u00a0", " ") // the date layouts have no-break spaces
 }

@@ -20,8 +20,8 @@ import (
 type SenderServer struct {
 	Options
 	agent        *control.Client
-	requestSlots chan struct{}
-	overflowSlot chan struct{} // serializes the requests that the limiter has neither admitted nor rejected
+	requestSlots chan struct{} // semaphore for the admitted requests to the agent
+	overflowSlot chan struct{} // semaphore of size one for all other requests
 
 	limiter     rateLimiter
 	now         func() time.Time // clock of the limiter
@@ -72,6 +72,11 @@ func (s *SenderServer) Handler() http.Handler {
 	})
 }
 
+// serveRequest dispatches on the last path segment. If the page is at https://mx.example.org/blocked/:
+//
+//	/blocked/           is the landing page
+//	/blocked/style.css  is a static file
+//	/blocked/TOKEN      is the page about one block
 func (s *SenderServer) serveRequest(w http.ResponseWriter, r *http.Request) {
 	path := strings.TrimRight(r.URL.Path, "/")
 	name := lastSegment(path)
@@ -111,7 +116,8 @@ func (s *SenderServer) serveLink(
 		route += "/end"
 	}
 
-	// A visitor over the limit is only delayed, because it may share its address with a client that guesses tokens.
+	// This limit only delays a request, because the visitor may share its address with a client that guesses tokens.
+	// A request is rejected further down, if there are too many views with valid tokens.
 	from := s.visitorOf(r)
 	decision := s.limiter.admit(tokenLookup, from, s.now())
 	var own control.OwnBlock
@@ -155,6 +161,7 @@ func (s *SenderServer) post(ctx context.Context, decision admission, route strin
 // isNotFound reports whether the agent responded with status 404, as it does for an invalid token.
 func isNotFound(err error) bool { return httpStatus(err) == http.StatusNotFound }
 
+// renderAgentError shows that the service is unavailable. It logs err at most once in each minute.
 func (s *SenderServer) renderAgentError(w http.ResponseWriter, lang *language, err error) {
 	if minute := time.Now().Unix() / 60; s.lastWarnMinute.Swap(minute) != minute {
 		s.Log.Warn("cannot query the agent; the self-service page is unavailable", "error", err)
@@ -168,7 +175,7 @@ func (s *SenderServer) renderRateLimited(w http.ResponseWriter, lang *language) 
 }
 
 func (s *SenderServer) renderNotice(w http.ResponseWriter, status int, lang *language, n notice) {
-	page := senderPage{Lang: lang.code, CSSClass: "warn", Icon: "!", Headline: n.headline, Text: n.text}
+	page := senderPage{Lang: lang.code, bannerStyle: styleWarning, Headline: n.headline, Text: n.text}
 	s.renderTemplate(w, status, "sender.html", lang, page)
 }
 

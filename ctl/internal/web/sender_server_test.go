@@ -213,7 +213,7 @@ func TestSenderPageHidesSpamtrap(t *testing.T) {
 		own.Cause = block.Complaint
 		complaint := l.newBlockPage(&own)
 
-		if diff := cmp.Diff(complaint, trap); diff != "" {
+		if diff := cmp.Diff(complaint, trap, cmp.AllowUnexported(senderPage{})); diff != "" {
 			t.Errorf("%s page reveals the spamtrap (-complaint +trap):\n%s", l.code, diff)
 		}
 		if want := ": " + own.Contact; !strings.HasSuffix(trap.Contact, want) {

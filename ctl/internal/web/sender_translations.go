@@ -25,7 +25,7 @@ type unit struct {
 	many string // format string that takes the number
 }
 
-// format returns the text for n units, and for one if n is less.
+// format returns the text for n units. A number below one counts as one.
 func (u unit) format(n int) string {
 	if n <= 1 {
 		return u.one
@@ -41,7 +41,7 @@ type language struct {
 	blockedHeadline      string // format string that takes the IP address
 	networkBlockedFormat string // format string that takes the IP address and the blocked network
 	reasons              map[block.Cause]blockReason
-	defaultReason        blockReason
+	defaultReason        blockReason // for a cause that is not in reasons
 	adviceHeading        string
 
 	dateLayout                 string // layout for time.Format
@@ -49,14 +49,42 @@ type language struct {
 	noExpiryText               string
 	inMinutes, inHours, inDays unit
 
+	// Delisting means that senders lift their own block with a button on the page.
 	delistOffer   string
-	delistButton  string // format string that takes the IP address
-	delistDenied  map[control.DelistDenial]string
-	contactFormat string // format string that takes the contact address
+	delistButton  string                          // format string that takes the IP address
+	delistDenied  map[control.DelistDenial]string // replaces the offer, by the reason why there is no button
+	contactFormat string                          // format string that takes the contact address
 
 	notBlocked notice // the headline is a format string that takes the IP address
 
 	invalidLink, agentDown, rateLimited, crossSite notice
+}
+
+// languages lists the supported languages. The first one is the default.
+var languages = []*language{&english, &german, &french}
+
+// negotiateLanguage returns the supported language that the Accept-Language header prefers (RFC 9110, section 12.5.4).
+// It ignores regions, so "es, de-CH;q=0.8, en;q=0.5" selects German.
+func negotiateLanguage(r *http.Request) *language {
+	best := languages[0]
+	bestWeight := 0.0
+	for item := range strings.SplitSeq(r.Header.Get("Accept-Language"), ",") {
+		tag, parameter, hasWeight := strings.Cut(item, ";")
+		code, _, _ := strings.Cut(strings.ToLower(strings.TrimSpace(tag)), "-")
+		weight := 1.0
+		if hasWeight {
+			number := strings.TrimPrefix(strings.TrimSpace(parameter), "q=")
+			weight, _ = strconv.ParseFloat(number, 64)
+		}
+
+		for _, l := range languages {
+			if l.code == code && weight > bestWeight {
+				best = l
+				bestWeight = weight
+			}
+		}
+	}
+	return best
 }
 
 var english = language{
@@ -397,30 +425,4 @@ var french = language{
 		text: "Cette requête provient d’un autre site. " +
 			"Ouvrez le lien de votre message d’erreur et utilisez le bouton de cette page.",
 	},
-}
-
-// languages lists the supported languages. The first one is the default.
-var languages = []*language{&english, &german, &french}
-
-// negotiateLanguage returns the supported language that the Accept-Language header prefers (RFC 9110, section 12.5.4).
-func negotiateLanguage(r *http.Request) *language {
-	best := languages[0]
-	bestWeight := 0.0
-	for item := range strings.SplitSeq(r.Header.Get("Accept-Language"), ",") {
-		tag, parameter, hasWeight := strings.Cut(item, ";")
-		code, _, _ := strings.Cut(strings.ToLower(strings.TrimSpace(tag)), "-")
-		weight := 1.0
-		if hasWeight {
-			number := strings.TrimPrefix(strings.TrimSpace(parameter), "q=")
-			weight, _ = strconv.ParseFloat(number, 64)
-		}
-
-		for _, l := range languages {
-			if l.code == code && weight > bestWeight {
-				best = l
-				bestWeight = weight
-			}
-		}
-	}
-	return best
 }

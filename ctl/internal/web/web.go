@@ -1,8 +1,8 @@
 // Package web serves the UI in which the helpdesk checks whether a sender is blocked, and unblocks it.
 //
-// The UI does not enforce permissions itself. It queries the agent on the helpdesk socket and sends an admin's changes
-// to the control socket. The agent rejects what a role may not do, and this process needs no privileges beyond access
-// to these sockets.
+// The UI is a client of the agent, the daemon that holds the blocks, and does not enforce permissions itself. It
+// queries the agent on the helpdesk socket and sends an admin's changes to the control socket. The agent rejects what
+// a role may not do, and this process needs no privileges beyond access to these sockets.
 //
 // Users are authenticated in one of two ways (auth.go):
 //
@@ -40,7 +40,8 @@ import (
 const DefaultListen = "/run/mxshield-web/web.sock"
 
 const (
-	maxConns = 64
+	maxConns = 64 // concurrent HTTP connections of one server
+
 	// maxTextSize is the size in bytes to which the text entered in the lookup form is truncated.
 	maxTextSize      = 64 << 10
 	maxFormSize      = 3*maxTextSize + 4096 // URL encoding may triple the size of the lookup text
@@ -66,8 +67,8 @@ type Server struct {
 	helpdeskClient, adminClient *control.Client
 	status                      *statusCache
 	questions                   questionStore
-	requestSlots                chan struct{}
-	accessKey                   string // secret that authenticates users on a loopback port
+	requestSlots                chan struct{} // semaphore for requests to the agent
+	accessKey                   string        // secret that authenticates users on a loopback port
 }
 
 // New returns a server for the helpdesk UI. Call Run to start it.
@@ -99,7 +100,36 @@ func (s *Server) Run(ctx context.Context) error {
 	return runHTTPServer(ctx, l, s.Log, s.Handler())
 }
 
-// runHTTPServer serves h on l until ctx ends.
+// listen opens a loopback port or a Unix socket. The socket is world-writable, because clients are identified by their
+// peer credentials.
+func listen(address string) (net.Listener, error) {
+	if !strings.HasPrefix(address, "/") {
+		addrPort, err := netip.ParseAddrPort(address)
+		if err != nil || !addrPort.Addr().IsLoopback() {
+			const help = "use a value such as 127.0.0.1:8025 or the path of a Unix socket; " +
+				"for remote access, use a reverse proxy (see `mxshieldctl manual web`)"
+			return nil, hint.New(help, "invalid listen address %.80q: must be a loopback IP address and port", address)
+		}
+		return net.Listen("tcp", address)
+	}
+
+	// Remove the stale socket of a killed server. If that fails, Listen reports an error.
+	info, err := os.Lstat(address)
+	if err == nil && info.Mode()&os.ModeSocket != 0 && !control.IsListening(address) {
+		_ = os.Remove(address)
+	}
+
+	l, err := net.Listen("unix", address)
+	if err != nil {
+		return nil, err
+	}
+	if err := os.Chmod(address, 0o666); err != nil {
+		return nil, errors.Join(err, l.Close())
+	}
+	return l, nil
+}
+
+// runHTTPServer serves h on l until ctx ends, and then gives the open requests two seconds to finish.
 func runHTTPServer(ctx context.Context, l net.Listener, log *slog.Logger, h http.Handler) error {
 	server := &http.Server{
 		Handler:           h,
@@ -110,6 +140,7 @@ func runHTTPServer(ctx context.Context, l net.Listener, log *slog.Logger, h http
 		MaxHeaderBytes:    16 << 10,
 		ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		ConnContext: func(ctx context.Context, c net.Conn) context.Context {
+			// The listener of package door, which limits the number of connections, wraps each one.
 			if uid, known := door.PeerUID(c.(*door.Conn).Conn); known {
 				return context.WithValue(ctx, peerUIDKey{}, uid)
 			}
@@ -188,37 +219,9 @@ func redirect(w http.ResponseWriter, location string) {
 	w.WriteHeader(http.StatusSeeOther)
 }
 
-// listen opens a loopback port or a Unix socket. The socket is world-writable, because clients are identified by their
-// peer credentials.
-func listen(address string) (net.Listener, error) {
-	if !strings.HasPrefix(address, "/") {
-		addrPort, err := netip.ParseAddrPort(address)
-		if err != nil || !addrPort.Addr().IsLoopback() {
-			const help = "use a value such as 127.0.0.1:8025 or the path of a Unix socket; " +
-				"for remote access, use a reverse proxy (see `mxshieldctl manual web`)"
-			return nil, hint.New(help, "invalid listen address %.80q: must be a loopback IP address and port", address)
-		}
-		return net.Listen("tcp", address)
-	}
-
-	// Remove the stale socket of a killed server. If that fails, Listen reports an error.
-	info, err := os.Lstat(address)
-	if err == nil && info.Mode()&os.ModeSocket != 0 && !control.IsListening(address) {
-		_ = os.Remove(address)
-	}
-
-	l, err := net.Listen("unix", address)
-	if err != nil {
-		return nil, err
-	}
-	if err := os.Chmod(address, 0o666); err != nil {
-		return nil, errors.Join(err, l.Close())
-	}
-	return l, nil
-}
-
-// callAgent runs f, which makes a request to the agent, subject to the concurrency limit and the timeout.
-func (s *Server) callAgent(ctx context.Context, f func(ctx context.Context) error) error {
+// callAgent waits for a free slot and calls request, which must query the agent. An agent that does not respond within
+// agentTimeout counts as unreachable.
+func (s *Server) callAgent(ctx context.Context, request func(ctx context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
 
@@ -233,14 +236,14 @@ func (s *Server) callAgent(ctx context.Context, f func(ctx context.Context) erro
 		}
 	}
 
-	err := f(ctx)
+	err := request(ctx)
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return fmt.Errorf("%w in time: %w", control.ErrUnreachable, err)
 	}
 	return err
 }
 
-// httpStatus returns the HTTP status code for an error.
+// httpStatus returns the HTTP status code that err carries, or 503 if it has none.
 func httpStatus(err error) int {
 	if e, ok := errors.AsType[*control.Error](err); ok {
 		return cmp.Or(e.Status, http.StatusServiceUnavailable)

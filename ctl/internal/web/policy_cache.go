@@ -1,0 +1,67 @@
+package web
+
+import (
+	"context"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// This file caches the blocking policy: the URL of the public page, the contact address, the DNSBLs in use and the
+// durations of blocks. Every request for a public page needs it, and it rarely changes.
+
+// policyTTL is how long the agent's policy is cached. If the agent is unreachable, the cached policy remains in use.
+const policyTTL = time.Minute
+
+// policyCache caches the blocking policy that the agent reported.
+type policyCache struct {
+	mu        sync.Mutex
+	fetchedAt time.Time
+	policy    *control.Policy // nil if no policy has been received
+}
+
+// policy returns the blocking policy, or nil if the agent offers no landing page. It fails if the agent is unreachable
+// and has never reported a policy. Failures are not cached.
+func (s *SenderServer) policy(ctx context.Context) (*control.Policy, error) {
+	cached, expired := s.policyCache.get()
+	if !expired {
+		return cached, nil
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, senderAgentTimeout)
+	defer cancel()
+	var policy control.Policy
+	err := s.agent.Get(ctx, "/v1/policy", nil, &policy)
+	if err == nil {
+		s.policyCache.set(&policy)
+		return &policy, nil
+	}
+
+	// An agent that does not have this route responds with 404, or denies the request on the public socket.
+	hasNoLandingPage := isNotFound(err) || httpStatus(err) == http.StatusForbidden
+	if cached != nil || hasNoLandingPage {
+		return cached, nil
+	}
+	return nil, err
+}
+
+// get returns the cached policy, and whether the caller must fetch a new one. Other callers use an expired policy in
+// the meantime.
+func (c *policyCache) get() (p *control.Policy, expired bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	expired = c.policy == nil || time.Since(c.fetchedAt) >= policyTTL
+	if expired {
+		c.fetchedAt = time.Now()
+	}
+	return c.policy, expired
+}
+
+func (c *policyCache) set(p *control.Policy) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.policy = p
+	c.fetchedAt = time.Now()
+}
