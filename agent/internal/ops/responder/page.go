@@ -15,17 +15,22 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// Page is the backend of the web page that explains a block to the blocked sender. The HTML is served by mxshieldctl. A
-// nil *Page means that the blocked_page setting is empty.
+// Page is the backend of the web page that explains a block to the blocked sender. The HTML is served by mxshieldctl.
+//
+// A blocked sender gets a link such as https://mx.example.org/blocked/TOKEN. The token is signed and names the sender
+// (token.go), so the page needs no login. There, the sender can have its DNS setup checked (page_checks.go), and may be
+// allowed to lift its own block, which is called delisting (page_delist.go).
+//
+// A nil *Page means that the blocked_page setting is empty.
 type Page struct {
 	opts PageOptions
 
 	mu    sync.Mutex // guards the fields below
 	saved pageState
-	dirty bool
+	dirty bool // whether saved has changed since the last call of Save
 
-	// Links that were issued to visitors have their own limits, so that a forged visitor address cannot use up the
-	// checks for the links in reject messages.
+	// Some links are given to visitors of the web page, whose addresses may be forged. They have their own limiter, so
+	// that they cannot use up the checks for the links in SMTP replies.
 	checks, visitorChecks checkLimiter
 }
 
@@ -64,6 +69,7 @@ func NewPage(o PageOptions) *Page {
 	p := &Page{opts: o}
 	err := json.Unmarshal(o.State.TakePersistedValue(pageStateKey), &p.saved)
 	if err != nil || len(p.saved.SigningKey) == 0 {
+		// There is no usable saved state, as at the first start.
 		p.saved = pageState{SigningKey: make([]byte, 32)}
 		p.dirty = true
 		_, _ = rand.Read(p.saved.SigningKey) // crypto/rand.Read never fails
@@ -104,14 +110,15 @@ func (p *Page) linkKeys() [][]byte {
 }
 
 // Link returns the URL of the page for a sender that is blocked until the given time, or "" if the page is disabled.
-// The first address of a blocked IPv6 /64 stands for the /64.
+// If a is the first address of a blocked IPv6 /64, the link is for that /64.
 func (p *Page) Link(a netip.Addr, until time.Time) string {
 	if p == nil {
 		return ""
 	}
 
-	t := Token{Source: block.SourceOf(a, 128), Until: until}
-	if network := block.SourceOf(a, block.SourceBits6); network.Addr() == a && p.opts.Table.Decide(network, time.Now()).Drop {
+	t := Token{Source: block.SourceOf(a, 128), Until: until} // the single address, also for IPv6
+	network := block.SourceOf(a, block.SourceBits6)
+	if network.Addr() == a && p.opts.Table.Decide(network, time.Now()).Drop {
 		t.Source = network
 	}
 	if token := p.Sign(t); token != "" {

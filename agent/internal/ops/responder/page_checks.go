@@ -10,15 +10,18 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// This file caches and rate-limits the DNS checks that blocked senders request for themselves.
+// A blocked sender can open a web page that checks its DNSBL listings, reverse DNS and SPF record. Each check makes the
+// agent send DNS queries on behalf of an untrusted client, so this file caches the results and limits the rate. One
+// list of recent checks serves both purposes.
 
 const (
 	checkCacheTTL       = 10 * time.Minute // how long the result of a check is cached
 	failedCheckCacheTTL = time.Minute      // replaces checkCacheTTL if a DNSBL did not respond
 )
 
-// checkLimits limits the checks of the senders in a prefix. No prefix can use more than part of the next wider one's
-// checks.
+// checkLimits limits the checks of all senders in a prefix, whose length is bits4 for IPv4 and bits6 for IPv6. A check
+// must be within all limits. Each is well below that of the next wider prefix, so that a single sender or network
+// cannot use up the checks of its neighbors.
 var checkLimits = []struct{ bits4, bits6, concurrent, perMinute, perDay int }{
 	{bits4: 32, bits6: 64, concurrent: 2, perMinute: 4, perDay: 20},
 	{bits4: 24, bits6: 48, concurrent: 3, perMinute: 6, perDay: 40},
@@ -32,17 +35,22 @@ type checkLimiter struct {
 	checks []*senderCheck
 }
 
+// A senderCheck is one running or finished check.
 type senderCheck struct {
 	sender    netip.Prefix
-	domain    string
+	domain    string // for the SPF check; may be empty
 	startedAt time.Time
 	done      bool
 	result    control.SenderCheck
 }
 
-// CheckSender returns the result of the DNS checks for the sender in a link. It calls check unless it has a cached
-// result for domain that is not older than blockedAt. If a rate limit is reached, it returns the cached result for
-// another domain without the SPF fields, or else an error.
+// CheckSender returns the result of the DNS checks for the sender that t names. It uses the first of these:
+//
+//   - a cached result for the same domain (for any, if domain is empty) that is not older than blockedAt
+//   - the result of calling check, if the rate limits allow that
+//   - a cached result for another domain, without its SPF fields
+//
+// If there is none, it returns an error with status 429.
 func (p *Page) CheckSender(
 	t Token, domain string, blockedAt, now time.Time, check func() control.SenderCheck,
 ) (result control.SenderCheck, err error) {
@@ -55,7 +63,7 @@ func (p *Page) CheckSender(
 	cached, started := limiter.start(c, blockedAt)
 	switch {
 	case started:
-		defer func() { limiter.finish(c, result) }()
+		defer func() { limiter.finish(c, result) }() // deferred so that a panic does not leave the check running
 		return check(), nil
 	case cached == nil:
 		return result, &control.Error{
@@ -74,7 +82,7 @@ func (p *Page) CheckSender(
 }
 
 // start records c as started, unless a cached result makes it unnecessary or a limit forbids it. It also returns the
-// sender's last valid check, if any, whose result is immutable.
+// sender's newest reusable check for any domain, or nil. That check has finished, so it can be read without the lock.
 func (l *checkLimiter) start(c *senderCheck, blockedAt time.Time) (cached *senderCheck, started bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -104,6 +112,7 @@ func (c *senderCheck) isCached(now time.Time) bool {
 	return c.done && now.Sub(c.startedAt) < ttl
 }
 
+// finish records the result of a check that start has started.
 func (l *checkLimiter) finish(c *senderCheck, result control.SenderCheck) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -122,6 +131,7 @@ func (l *checkLimiter) isLimitedLocked(a netip.Addr, now time.Time) bool {
 
 		var running, lastMinute, lastDay int
 		for _, c := range l.checks {
+			// Length 0 is a special case, because even a /0 contains no address of the other family.
 			if bits > 0 && !prefix.Contains(c.sender.Addr()) {
 				continue
 			}

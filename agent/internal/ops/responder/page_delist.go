@@ -11,8 +11,15 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// This file describes a block to the affected sender, and implements self-service delisting for senders whose mail was
-// accepted recently.
+// This file implements self-service delisting, with which a blocked sender lifts its own block on a web page. The link
+// to that page ends with a signed token that names the sender. Delisting is allowed only if all of these hold:
+//
+//   - The block is automatic, and closes only the ports for incoming mail (the MX ports).
+//   - Mail from the sender was accepted recently.
+//   - No sender in the same /24 or /48 has delisted itself within MinDelistInterval.
+//   - There have been fewer than MaxDelistsPerDay delistings in the last 24 hours.
+//
+// The last two limits include the delistings on the other nodes of the cluster.
 
 const (
 	Day               = 24 * time.Hour
@@ -38,6 +45,7 @@ func (p *Page) CheckEnabled() error {
 // link's token or "". It allows for mail clients that wrap long lines, quote them and encode = as =3D (RFC 2045,
 // section 6.7).
 func (p *Page) FindToken(text string) string {
+	// Undo the encoding, the wrapping and the quoting, so that the link is in one piece again.
 	plain := quotedPrintableUnfolder.Replace(text)
 	plain = strings.Map(func(r rune) rune {
 		if r <= ' ' || r == '>' {
@@ -85,7 +93,8 @@ func (p *Page) VerifyToken(token string, now time.Time) (t Token, err error) {
 	return t, nil
 }
 
-// BlockInfo returns the details of a block that may be disclosed to the blocked sender. It does not set Passes.
+// BlockInfo returns the details of a block that may be disclosed to the blocked sender. The caller sets Passes,
+// which says that the block is not enforced.
 func (p *Page) BlockInfo(sender netip.Prefix, now time.Time) control.OwnBlock {
 	source := p.SourceOf(sender, now)
 	info := control.OwnBlock{Source: source, Now: now.UTC()}
@@ -103,12 +112,13 @@ func (p *Page) BlockInfo(sender netip.Prefix, now time.Time) control.OwnBlock {
 		info.Network = d.By.Prefix
 	}
 
-	// Find out what, if anything, prevents the sender from unblocking itself.
+	// Stays is the reason why the sender may not lift the block, or empty if it may.
 	switch {
 	case p.opts.Table.OverlapsManual(source, now) || d.By.Cause == block.Feed:
 		info.Stays = control.StaysByHand
-	// Use the scope of the block entry, because d.Scope omits the ports that a DNS-based allowlist entry keeps open.
 	case d.By.Scope != block.ScopeMX || p.containsLoginBlock(source, now):
+		// The block also closes the login ports. d.Scope may not show that, because it omits the ports that a DNS-based
+		// allowlist entry keeps open.
 		info.Stays = control.StaysLogins
 	case !p.opts.History.Activity(source.Addr(), now).MayDelistItself():
 		info.Stays = control.StaysUnknown
@@ -120,13 +130,14 @@ func (p *Page) BlockInfo(sender netip.Prefix, now time.Time) control.OwnBlock {
 	return info
 }
 
-// containsLoginBlock reports whether an address in source has its own block that closes the login ports. A lift of
+// containsLoginBlock reports whether an address in source has its own block that closes the login ports. Delisting
 // source could cancel that block too.
 func (p *Page) containsLoginBlock(source netip.Prefix, now time.Time) bool {
 	if source.IsSingleIP() {
 		return false
 	}
-	inside, _ := p.opts.Table.Inside(source, 0, now)
+	const noLimit = 0
+	inside, _ := p.opts.Table.Inside(source, noLimit, now)
 	return slices.ContainsFunc(inside, func(e block.Entry) bool { return e.Scope != block.ScopeMX })
 }
 
@@ -143,17 +154,17 @@ func delistNetwork(source netip.Prefix) netip.Prefix {
 // delistLimitLocked returns which rate limit, if any, currently prevents a sender in network from delisting itself. It
 // returns "" if none does.
 func (p *Page) delistLimitLocked(network netip.Prefix, now time.Time) control.DelistDenial {
-	today := 0
+	inLastDay := 0
 	for _, d := range p.saved.Delistings {
 		switch ago := now.Sub(d.Time); {
 		case d.Network == network && ago < MinDelistInterval:
 			return control.StaysMonth
 		case ago < Day:
-			today++
+			inLastDay++
 		}
 	}
 
-	if today >= MaxDelistsPerDay {
+	if inLastDay >= MaxDelistsPerDay {
 		return control.StaysToday
 	}
 	return ""
@@ -166,6 +177,7 @@ func (p *Page) recordDelistLocked(network netip.Prefix, at time.Time) {
 		return
 	}
 
+	// Drop the previous record of this network, and those that are too old to matter.
 	p.saved.Delistings = slices.DeleteFunc(p.saved.Delistings, func(d delisting) bool {
 		return d.Network == network || at.Sub(d.Time) >= MinDelistInterval
 	})
@@ -188,7 +200,7 @@ func (p *Page) RecordRemoteDelisting(e *block.Entry) {
 // ReserveDelist atomically checks the rate limits and records a delisting for source. It returns the limit that
 // prevents the delisting, or "" on success.
 func (p *Page) ReserveDelist(source netip.Prefix, now time.Time) control.DelistDenial {
-	now = p.opts.Table.TrustedNow(now)
+	now = p.opts.Table.TrustedNow(now) // so that a jump of the clock does not reset the limits
 	p.mu.Lock()
 	defer p.mu.Unlock()
 

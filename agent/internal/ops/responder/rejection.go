@@ -18,8 +18,11 @@ type Rejection struct {
 // maxReplyLength is the maximum length of a reply line, including CRLF (RFC 5321, section 4.5.3.1.5).
 const maxReplyLength = 512
 
-// lines formats the reply. Long text is wrapped into a multiline reply, which the sender reassembles.
-func (r *Rejection) lines() (out []string) {
+// lines formats the reply. Long text is wrapped into a multiline reply, which the sender reassembles:
+//
+//	450-4.7.1 mx.example.org has blocked mail from ...
+//	450 4.7.1 for help: ...
+func (r *Rejection) lines() (lines []string) {
 	code := 450
 	status := "4.7.1"
 	switch {
@@ -34,14 +37,15 @@ func (r *Rejection) lines() (out []string) {
 	const maxText = maxReplyLength - len("450-4.7.1 \r\n")
 	rest := toPrintableASCII(r.Text)
 	for len(rest) > maxText {
-		at := strings.LastIndexByte(rest[:maxText+1], ' ')
-		if at <= 0 {
-			at = maxText
+		// Break at the last space that fits, or else within the word.
+		end := strings.LastIndexByte(rest[:maxText+1], ' ')
+		if end <= 0 {
+			end = maxText
 		}
-		out = append(out, fmt.Sprintf("%d-%s %s", code, status, rest[:at]))
-		rest = strings.TrimPrefix(rest[at:], " ")
+		lines = append(lines, fmt.Sprintf("%d-%s %s", code, status, rest[:end]))
+		rest = strings.TrimPrefix(rest[end:], " ")
 	}
-	return append(out, fmt.Sprintf("%d %s %s", code, status, rest))
+	return append(lines, fmt.Sprintf("%d %s %s", code, status, rest))
 }
 
 func toPrintableASCII(s string) string {

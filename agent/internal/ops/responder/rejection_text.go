@@ -11,36 +11,39 @@ import (
 )
 
 // buildRejection returns the SMTP reply for a blocked sender. The reply states which host rejects the mail, why, since
-// and until when, and whom to contact. The rules argument names the scoring rules that caused the block, and help
-// is the result of helpText.
+// and until when, and whom to contact:
+//
+//	mx.example.org has blocked mail from 192.0.2.7 since 2026-12-23 12:00 UTC because it tried to send mail to
+//	nonexistent recipients; the block expires at 2026-12-26 12:00 UTC; for help: help@example.org
+//
+// d is the block table's decision for source, rules names the scoring rules that caused the block, and help is the
+// result of helpText. An unknown client is one from which no mail has been accepted.
 //
 // The rejection is permanent only for an unknown client whose single address was blocked manually. All other senders
 // are deferred, so their mail arrives after the block expires. That includes senders that hit a spamtrap, because a
 // different reply would reveal the trap.
 func buildRejection(
-	d *block.Decision, rules string, source netip.Addr, name, help string, unknownClient bool,
+	d *block.Decision, rules string, source netip.Addr, mxName, help string, isUnknownClient bool,
 ) Rejection {
 	if !d.Drop || d.By == nil {
-		return Rejection{
-			Unblocked: true,
-			Text:      fmt.Sprintf("%s no longer blocks mail from %s; please try again in a few minutes", name, source),
-		}
+		text := fmt.Sprintf("%s no longer blocks mail from %s; please try again in a few minutes", mxName, source)
+		return Rejection{Unblocked: true, Text: text}
 	}
 
-	by := d.By
-	who := source.String()
-	if !by.Prefix.IsSingleIP() { // another host in the network may have caused the block
-		who = fmt.Sprintf("%s (the network of %s)", by.Prefix, who)
+	entry := d.By
+	blocked := source.String()
+	if !entry.Prefix.IsSingleIP() { // another host in the network may have caused the block
+		blocked = fmt.Sprintf("%s (the network of %s)", entry.Prefix, blocked)
 	}
-	end := "the block does not expire"
+	expiry := "the block does not expire"
 	if !d.Until.IsZero() {
-		end = "the block expires at " + formatUTC(d.Until)
+		expiry = "the block expires at " + formatUTC(d.Until)
 	}
 
 	return Rejection{
-		Permanent: unknownClient && by.Prefix.IsSingleIP() && by.Cause == block.Manual,
+		Permanent: isUnknownClient && entry.Prefix.IsSingleIP() && entry.Cause == block.Manual,
 		Text: fmt.Sprintf("%s has blocked mail from %s since %s because %s; %s; %s",
-			name, who, formatUTC(by.Since), control.Offence(by.Cause, rules), end, help),
+			mxName, blocked, formatUTC(entry.Since), control.Offence(entry.Cause, rules), expiry, help),
 	}
 }
 

@@ -21,13 +21,16 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// This file checks whether it is safe to reply to blocked senders. In these cases it is not, and their packets are
-// dropped as they are without tell_blocked:
+// With the setting tell_blocked, the agent answers the connections of blocked senders in place of the MTA, and rejects
+// their mail with an explanation. This file checks whether that is safe. In the following cases it is not, and the
+// packets of blocked senders are simply dropped:
 //
 //   - Senders verify our certificate through DANE (RFC 7672) or MTA-STS (RFC 8461). The agent's certificate differs
 //     from the MTA's, so they would suspect interception.
 //   - The domain has another MX, which would have accepted mail that a permanent rejection bounces.
 //   - The MTA is behind a container's NAT, so connections never reach the responder.
+//
+// The checks return a risk, which is a sentence for the operator that says why replying is unsafe, or "" if it is safe.
 
 const (
 	safetyCheckInterval   = time.Hour
@@ -35,7 +38,8 @@ const (
 	peerPollInterval      = 5 * time.Second // how often to check for added or removed peers, which may be MX hosts
 )
 
-// monitorSafety periodically checks whether it is safe to reply to blocked senders, until ctx is canceled.
+// monitorSafety periodically checks whether it is safe to reply to blocked senders, and records the result in r, until
+// ctx is canceled.
 func (r *Responder) monitorSafety(ctx context.Context) {
 	for {
 		peers := r.opts.Peers()
@@ -43,7 +47,7 @@ func (r *Responder) monitorSafety(ctx context.Context) {
 
 		r.mu.Lock()
 		r.unsafeReason = risk
-		if mx.name != "" && r.server == nil {
+		if mx.name != "" && r.server == nil { // a running server keeps the name that is in its certificate
 			r.mx = mx
 		}
 		r.mu.Unlock()
@@ -63,13 +67,14 @@ func (r *Responder) monitorSafety(ctx context.Context) {
 func waitForPeerChange(
 	ctx context.Context, wait time.Duration, previous []block.Never, peers func() []block.Never,
 ) bool {
-	same := func(list []block.Never) bool { // the comparison ignores order
+	isUnchanged := func(list []block.Never) bool { // the comparison ignores order
 		return len(list) == len(previous) && !slices.ContainsFunc(list, func(n block.Never) bool {
 			return !slices.Contains(previous, n)
 		})
 	}
 
-	for end := time.Now().Add(wait); time.Now().Before(end) && same(peers()); {
+	end := time.Now().Add(wait)
+	for time.Now().Before(end) && isUnchanged(peers()) {
 		if !task.Sleep(ctx, peerPollInterval) {
 			return false
 		}
@@ -80,8 +85,7 @@ func waitForPeerChange(
 // localMX identifies this host as the MX of a domain.
 type localMX struct{ name, domain string }
 
-// checkSafety returns this host's MX name if it is safe to reply to blocked senders, and otherwise the reason why it is
-// not.
+// checkSafety runs the checks with the current state of the agent.
 func (r *Responder) checkSafety(ctx context.Context) (mx localMX, risk string) {
 	classifier := newMXClassifier(r.opts.OwnPrefixes, r.opts.OwnAddrs(), r.opts.Peers())
 	return classifier.checkSafety(ctx, r.opts.Resolver, r.opts.MXPorts, r.opts.MXs.ConfiguredDomains())
@@ -112,15 +116,29 @@ func checkConfig(ctx context.Context, cfg *config.Config) (mx localMX, risk stri
 	}
 	defer resolver.Close()
 
-	never, _ := allowlist.BaseRules(cfg.Allow, nil, cfg.DNS.Resolvers, cfg.Block.IncludePrivate)
-	classifier := newMXClassifier(cfg.DNS.OwnPrefixes, allowlist.OwnAddrs(never), allowlist.PeerRules(cfg.Cluster))
+	// The host's own addresses are among the rules for what is never blocked.
+	rules, _ := allowlist.BaseRules(cfg.Allow, nil, cfg.DNS.Resolvers, cfg.Block.IncludePrivate)
+	classifier := newMXClassifier(cfg.DNS.OwnPrefixes, allowlist.OwnAddrs(rules), allowlist.PeerRules(cfg.Cluster))
 	return classifier.checkSafety(ctx, resolver, cfg.Ports.MX, cfg.OwnDomains)
 }
 
-// checkSafety returns this host's MX name if it is safe to reply to blocked senders, and otherwise the reason why it is
-// not.
+// mxClassifier decides whether an MX is this host, a cluster peer or an unrelated server.
+type mxClassifier struct {
+	host        string         // name of this host, in lower case
+	ownAddrs    []netip.Addr   // addresses of this host
+	ownPrefixes []netip.Prefix // the operator's addresses from the config, such as public ones behind NAT
+	peers       []block.Never  // names and addresses of the other cluster nodes, as never-block rules
+}
+
+func newMXClassifier(ownPrefixes []netip.Prefix, ownAddrs []netip.Addr, peers []block.Never) *mxClassifier {
+	host, _ := os.Hostname() // without the name, the addresses decide
+	return &mxClassifier{host: strings.ToLower(host), ownAddrs: ownAddrs, ownPrefixes: ownPrefixes, peers: peers}
+}
+
+// checkSafety checks that the MTA listens on the given ports outside a container, and then checks the configured
+// domains and those that Postfix reports. It returns either this host's MX name or a risk.
 func (m *mxClassifier) checkSafety(
-	ctx context.Context, r allowlist.Resolver, ports []uint16, configuredDomains []string,
+	ctx context.Context, resolver allowlist.Resolver, ports []uint16, configuredDomains []string,
 ) (mx localMX, risk string) {
 	if found, err := new(sessions.Set).HasListener(ports); err == nil && !found {
 		return localMX{}, "no mail server is listening in the agent's network namespace " +
@@ -134,20 +152,7 @@ func (m *mxClassifier) checkSafety(
 	if err != nil {
 		return localMX{}, fmt.Sprintf("cannot get the list of domains from Postfix: %v", err)
 	}
-	return m.checkDomains(ctx, r, domains)
-}
-
-// mxClassifier decides whether an MX is this host, a cluster peer or an unrelated server.
-type mxClassifier struct {
-	host        string         // name of this host, in lower case
-	ownAddrs    []netip.Addr   // addresses of this host
-	ownPrefixes []netip.Prefix // the operator's addresses from the config, such as public ones behind NAT
-	peers       []block.Never
-}
-
-func newMXClassifier(ownPrefixes []netip.Prefix, ownAddrs []netip.Addr, peers []block.Never) *mxClassifier {
-	host, _ := os.Hostname() // without the name, the addresses decide
-	return &mxClassifier{host: strings.ToLower(host), ownAddrs: ownAddrs, ownPrefixes: ownPrefixes, peers: peers}
+	return m.checkDomains(ctx, resolver, domains)
 }
 
 // isLocal reports whether an MX is this host, because its name or all of its addresses match.
@@ -160,28 +165,29 @@ func (m *mxClassifier) isLocal(name string, addrs []netip.Addr) bool {
 	return name == m.host || hasOnlyLocalAddrs
 }
 
-// isPeer reports whether an MX is another cluster node, because its name or one of its addresses matches.
+// isPeer reports whether an MX is another cluster node, because its name or one of its addresses matches. The node
+// mx2 matches the MX mx2.example.org.
 func (m *mxClassifier) isPeer(name string, addrs []netip.Addr) bool {
-	return slices.ContainsFunc(m.peers, func(n block.Never) bool {
-		member := strings.ToLower(n.Peer)
-		return member == name || strings.HasPrefix(name, member+".") || slices.ContainsFunc(addrs, n.Prefix.Contains)
+	return slices.ContainsFunc(m.peers, func(peer block.Never) bool {
+		node := strings.ToLower(peer.Peer)
+		return node == name || strings.HasPrefix(name, node+".") || slices.ContainsFunc(addrs, peer.Prefix.Contains)
 	})
 }
 
 // checkDomains inspects the MX records of each domain. It returns this host's MX name if it is safe to reply to blocked
 // senders, and otherwise the first reason why it is not.
 func (m *mxClassifier) checkDomains(
-	ctx context.Context, r allowlist.Resolver, domains []string,
+	ctx context.Context, resolver allowlist.Resolver, domains []string,
 ) (mx localMX, risk string) {
 	for _, domain := range domains {
-		hosts, err := lookupMXHosts(ctx, r, domain)
+		hosts, err := lookupMXHosts(ctx, resolver, domain)
 		if err != nil {
 			return localMX{}, fmt.Sprintf("cannot look up the MX records of %s: %v", domain, err)
 		}
 
 		var local, unrelated []string
 		for _, host := range hosts {
-			addrs, err := lookupAddrs(ctx, r, host)
+			addrs, err := lookupAddrs(ctx, resolver, host)
 			switch {
 			case err != nil:
 				return localMX{}, fmt.Sprintf("cannot resolve %s, an MX of %s: %v", host, domain, err)
@@ -198,7 +204,7 @@ func (m *mxClassifier) checkDomains(
 		if len(unrelated) > 0 {
 			return localMX{}, fmt.Sprintf("%s has another MX that is not a cluster node: %s", domain, unrelated[0])
 		}
-		if risk := detectCertVerification(ctx, r, domain, local); risk != "" {
+		if risk := detectCertVerification(ctx, resolver, domain, local); risk != "" {
 			return localMX{}, risk
 		}
 		if mx.name == "" {
@@ -214,9 +220,9 @@ func (m *mxClassifier) checkDomains(
 
 // detectCertVerification returns an explanation if senders verify the certificates of the domain's MXs, and otherwise
 // "". The agent does not fetch MTA-STS policies, so it assumes that each one is enforced.
-func detectCertVerification(ctx context.Context, r allowlist.Resolver, domain string, hosts []string) string {
+func detectCertVerification(ctx context.Context, resolver allowlist.Resolver, domain string, hosts []string) string {
 	for _, h := range hosts {
-		ans, err := r.Lookup(ctx, "_25._tcp."+h, dns.TypeTLSA)
+		ans, err := resolver.Lookup(ctx, "_25._tcp."+h, dns.TypeTLSA)
 		if err != nil {
 			return fmt.Sprintf("cannot look up the TLSA records of %s: %v", h, err)
 		}
@@ -225,7 +231,7 @@ func detectCertVerification(ctx context.Context, r allowlist.Resolver, domain st
 		}
 	}
 
-	ans, err := r.Lookup(ctx, "_mta-sts."+domain, dns.TypeTXT)
+	ans, err := resolver.Lookup(ctx, "_mta-sts."+domain, dns.TypeTXT)
 	if err != nil {
 		return fmt.Sprintf("cannot look up the MTA-STS record of %s: %v", domain, err)
 	}
@@ -239,8 +245,8 @@ func detectCertVerification(ctx context.Context, r allowlist.Resolver, domain st
 
 // lookupMXHosts returns the MX host names of a domain. A domain without MX records is its own MX (RFC 5321, section
 // 5.1).
-func lookupMXHosts(ctx context.Context, r allowlist.Resolver, domain string) (hosts []string, err error) {
-	ans, err := r.Lookup(ctx, domain, dns.TypeMX)
+func lookupMXHosts(ctx context.Context, resolver allowlist.Resolver, domain string) (hosts []string, err error) {
+	ans, err := resolver.Lookup(ctx, domain, dns.TypeMX)
 	if err != nil {
 		return nil, err
 	}
@@ -257,9 +263,10 @@ func lookupMXHosts(ctx context.Context, r allowlist.Resolver, domain string) (ho
 	return hosts, nil
 }
 
-func lookupAddrs(ctx context.Context, r allowlist.Resolver, host string) (list []netip.Addr, err error) {
+// lookupAddrs returns the IPv4 and IPv6 addresses of a host. It fails if either query does.
+func lookupAddrs(ctx context.Context, resolver allowlist.Resolver, host string) (list []netip.Addr, err error) {
 	for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
-		ans, err := r.Lookup(ctx, host, qtype)
+		ans, err := resolver.Lookup(ctx, host, qtype)
 		if err != nil {
 			return nil, err
 		}

@@ -27,15 +27,16 @@ import (
 
 const (
 	heartbeatInterval     = time.Second
-	redirectLeaseDuration = 3 * time.Second // the kernel stops redirecting this long after the last heartbeat
-	inviteTTL             = 10 * time.Second
+	redirectLeaseDuration = 3 * time.Second  // the kernel stops redirecting this long after the last heartbeat
+	inviteTTL             = 10 * time.Second // how long an invited client has to open its connection
 	// minReplyInterval is the minimum time between two SMTP sessions with the same blocked source.
 	minReplyInterval = time.Hour
 	closeGracePeriod = 3 * time.Second // how long a client's packets still pass after its session ends
 
 	dryRunReason = "no clients are blocked in a dry run"
 
-	maxSessions = 200
+	maxSessions = 200 // concurrent SMTP sessions
+
 	// maxLostPackets is how many packets the kernel may let through for the responder while the responder receives no
 	// connection. Beyond that, the agent suspects that the packets are routed elsewhere.
 	maxLostPackets = 20
@@ -44,8 +45,18 @@ const (
 // sessionTimeouts allow for senders with a slow DNS resolver, which may pause for several seconds.
 var sessionTimeouts = Timeouts{Command: 15 * time.Second, Session: time.Minute}
 
-// Responder explains blocks to blocked senders in an SMTP reply. A nil *Responder means that the tell_blocked setting
-// is off.
+// Responder explains blocks to blocked senders in an SMTP reply. Without it, the BPF filter in the kernel (the shield)
+// drops their packets, and they see only timeouts. One explanation takes these steps:
+//
+//  1. The shield drops a SYN from a blocked source and reports it (handleBlockedSYN).
+//  2. The Responder invites that address and port. The shield then passes the retransmitted SYN, and redirects the
+//     connection to the Responder's own SMTP server on loopback.
+//  3. The server rejects each recipient with the reason for the block (acceptSession, rejectionFor).
+//  4. After the session, the shield drops the source's packets again, and does not report it for an hour (endSession).
+//
+// The shield does this only while the Responder sends heartbeats, so it stops by itself if the agent dies.
+//
+// A nil *Responder means that the tell_blocked setting is off.
 type Responder struct {
 	opts   Options
 	shield kernelShield // nil in a dry run
@@ -54,11 +65,14 @@ type Responder struct {
 	mx            localMX    // the name under which this host replies, and a domain for the postmaster address
 	unsafeReason  string     // why replying to blocked senders is unsafe; empty if it is safe
 	failureReason string     // why the server failed; empty if it works
-	server        *Server
-	// passedBaseline is the kernel's count of packets let through for the responder (PassAnswered) at the start of the
-	// current check for misrouted connections.
+	server        *Server    // nil until the listeners are open
+
+	// passedBaseline is an earlier value of the kernel's count of packets that it let through for the responder
+	// (PassAnswered). isMisroutedLocked considers only the packets since then.
 	passedBaseline uint64
-	stats          control.ResponderStatus
+
+	// stats counts the reported SYNs (Knocks), the invitations, the sessions (Begun) and the rejections (Heard).
+	stats control.ResponderStatus
 }
 
 // kernelShield is the part of [bpf.Shield] that a Responder uses.
@@ -94,11 +108,14 @@ type Options struct {
 	Panics   *health.Panics
 	Log      *slog.Logger
 
-	IsShieldOff func() bool                      // reports whether packet filtering is switched off
-	IsFlooded   func() bool                      // reports whether admission control is delaying unknown clients
-	IsTrialDue  func(netip.Addr, time.Time) bool // if so, the connection must go to the mail server
-	OwnAddrs    func() []netip.Addr              // returns the addresses of this host
-	Peers       func() []block.Never             // returns the other nodes of the cluster
+	IsShieldOff func() bool          // reports whether packet filtering is switched off
+	IsFlooded   func() bool          // reports whether admission control is delaying unknown clients
+	OwnAddrs    func() []netip.Addr  // returns the addresses of this host
+	Peers       func() []block.Never // returns the other nodes of the cluster
+
+	// IsTrialDue reports whether a blocked client's next connection is a trial. A trial goes to the real mail server,
+	// and gives the client a chance to end its block.
+	IsTrialDue func(netip.Addr, time.Time) bool
 	// Link returns the URL of the page for blocked senders, or "" if there is none.
 	Link func(source netip.Addr, until time.Time) string
 }
@@ -119,7 +136,7 @@ func New(o Options) *Responder {
 		unsafeReason: initialReason,
 		stats:        control.ResponderStatus{Why: initialReason},
 	}
-	if o.Shield != nil {
+	if o.Shield != nil { // a nil pointer would make a non-nil interface
 		r.shield = o.Shield
 	}
 	return r
@@ -152,36 +169,38 @@ func (r *Responder) reset() {
 }
 
 // heartbeat renews, for a few seconds, the kernel's reporting of SYNs from blocked sources and its redirection of their
-// connections to the responder. If the responder is disabled, heartbeat stops the reporting and the redirection.
+// connections to the responder. If the responder is disabled, heartbeat stops the reporting and the redirection. The
+// first time that it is enabled, heartbeat starts the server in g.
 func (r *Responder) heartbeat(ctx context.Context, g *task.Group) {
-	why := r.disabledReason()
-	if why == "" {
-		why = r.ensureListening(ctx, g)
+	reason := r.disabledReason()
+	if reason == "" {
+		reason = r.ensureListening(ctx, g)
 	}
 
-	until := time.Time{}
-	if why == "" {
+	var until time.Time // the zero time ends the lease at once
+	if reason == "" {
 		until = time.Now().Add(redirectLeaseDuration)
 	}
 	if err := r.shield.Answering(until); err != nil {
-		why = cmp.Or(why, err.Error())
+		reason = cmp.Or(reason, err.Error())
 	}
 
 	r.mu.Lock()
 	previous := r.stats.Why
-	r.stats.Why = why
+	r.stats.Why = reason
 	r.mu.Unlock()
 
-	if previous != why && r.opts.Warnings.ShouldLog("answers", time.Minute, time.Now()) {
-		if why == "" {
+	if previous != reason && r.opts.Warnings.ShouldLog("answers", time.Minute, time.Now()) {
+		if reason == "" {
 			r.opts.Log.Info("reject message enabled")
 		} else {
-			r.opts.Log.Info("reject message disabled", "reason", why)
+			r.opts.Log.Info("reject message disabled", "reason", reason)
 		}
 	}
 }
 
-// disabledReason returns why the responder is currently inactive, or "" if it is active.
+// disabledReason returns why the responder is currently inactive, or "" if it is active. Until the first session, it
+// also checks for misrouted connections, and records them as a reason why replying is unsafe.
 func (r *Responder) disabledReason() string {
 	if r.opts.IsShieldOff() {
 		return "filtering is off"
@@ -201,7 +220,8 @@ func (r *Responder) disabledReason() string {
 }
 
 // isMisroutedLocked reports whether connections that the kernel lets through for the responder end up somewhere else,
-// such as in a container.
+// such as in a container. That is the case if many packets have passed and none was redirected. If some were,
+// isMisroutedLocked starts a new count.
 func (r *Responder) isMisroutedLocked() bool {
 	if r.stats.Invited == 0 {
 		return false
@@ -211,8 +231,8 @@ func (r *Responder) isMisroutedLocked() bool {
 		return false
 	}
 
-	// A port scanner also sends packets without completing a connection. The routing is at fault only if the kernel has
-	// not redirected any packet to the responder.
+	// Packets without a session may also come from a port scanner, which never completes a connection. Its packets are
+	// redirected, though.
 	hasRedirected, err := r.shield.HasRedirected()
 	if hasRedirected {
 		r.passedBaseline = counters[bpf.PassAnswered]
@@ -221,7 +241,7 @@ func (r *Responder) isMisroutedLocked() bool {
 }
 
 // ensureListening starts the server unless it is running. It returns the reason for a failure, or "".
-func (r *Responder) ensureListening(ctx context.Context, g *task.Group) (why string) {
+func (r *Responder) ensureListening(ctx context.Context, g *task.Group) (reason string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -229,7 +249,7 @@ func (r *Responder) ensureListening(ctx context.Context, g *task.Group) (why str
 		return ""
 	}
 
-	v4, v6, err := r.listen(ctx)
+	v4, v6, err := r.listenLocked(ctx)
 	if err != nil {
 		r.failureReason = hint.Text(err)
 		r.opts.Warnings.Warn("answers",
@@ -262,9 +282,9 @@ func (r *Responder) recordFailure(err error) {
 		"the tell_blocked responder has stopped, so blocked senders get no reject message", err)
 }
 
-// listen creates the SMTP server and its listeners, and registers the listeners as the target of the connections that
-// the kernel redirects.
-func (r *Responder) listen(ctx context.Context) (v4, v6 *net.TCPListener, err error) {
+// listenLocked sets r.server and opens its listeners, which it registers as the target of the connections that the
+// kernel redirects. v6 is nil if the host has no IPv6.
+func (r *Responder) listenLocked(ctx context.Context) (v4, v6 *net.TCPListener, err error) {
 	server, err := NewServer(ServerOptions{
 		Name:        r.mx.name,
 		MaxSessions: maxSessions,
@@ -338,11 +358,12 @@ func (r *Responder) handleBlockedSYN(peer netip.AddrPort) {
 	var err error
 	invited := false
 	switch {
-	case mayReply && r.opts.IsTrialDue(peer.Addr(), time.Now()): // the connection is left to the trial
+	case mayReply && r.opts.IsTrialDue(peer.Addr(), time.Now()):
+		// The connection must reach the mail server, so it is not redirected.
 	case mayReply:
 		invited = true
 		err = r.shield.Invite(peer, inviteTTL)
-	case d.Drop:
+	case d.Drop: // the source gets no reply, so the kernel need not report it again
 		err = r.shield.Ignore(peer.Addr(), minReplyInterval)
 	}
 	if err != nil && r.opts.Warnings.ShouldLog("invite", time.Minute, time.Now()) {
@@ -374,6 +395,8 @@ func (r *Responder) acceptSession(peer netip.AddrPort) bool {
 		_ = r.shield.Ignore(peer.Addr(), minReplyInterval) // on error, the redirection expires in a few seconds anyway
 		return false
 	}
+
+	// Extend the short invitation to the longest possible session.
 	return r.shield.Prolong(peer, sessionTimeouts.Session+closeGracePeriod, minReplyInterval) == nil
 }
 
@@ -386,16 +409,18 @@ func (r *Responder) rejectionFor(peer netip.AddrPort) Rejection {
 	r.mu.Unlock()
 	help := helpText(r.opts.Link(peer.Addr(), d.Until), r.opts.TellBlocked.Contact, mx.domain)
 
-	rules := ""
+	rules := "" // the scoring rules that caused the block
 	if d.Drop && d.By != nil {
-		if grounds := r.opts.Evidence.ExplainBlock(d.By, peer.Addr()); grounds != nil {
-			rules = grounds.Reason
+		if summary := r.opts.Evidence.ExplainBlock(d.By, peer.Addr()); summary != nil {
+			rules = summary.Reason
 		}
 	}
-	return buildRejection(&d, rules, peer.Addr(), mx.name, help, !r.mayBeLegitimate(peer.Addr()))
+	isUnknownClient := !r.mayBeLegitimate(peer.Addr())
+	return buildRejection(&d, rules, peer.Addr(), mx.name, help, isUnknownClient)
 }
 
-// mayBeLegitimate reports whether this node or a peer may have accepted mail from a client before it was blocked.
+// mayBeLegitimate reports whether this node or a peer may have accepted mail from a client before it was blocked. In
+// a cluster, it assumes that a peer has.
 func (r *Responder) mayBeLegitimate(a netip.Addr) bool {
 	if r.opts.Clustered || r.opts.History.Activity(a, time.Now()).IsKnown() {
 		return true

@@ -25,7 +25,8 @@ type ServerOptions struct {
 	Name        string // MX name of this host
 	MaxSessions int    // session limit; beyond it, a new client evicts an existing one
 	Timeouts    Timeouts
-	Sessions    *sessions.Redirected
+	Sessions    *sessions.Redirected // counts the open sessions of each client
+
 	// Accept is called for each new connection. If it returns false, the connection is closed without a greeting.
 	Accept func(peer netip.AddrPort) bool
 	// Reject is called for each recipient and returns the reply to send.
@@ -36,11 +37,12 @@ type ServerOptions struct {
 	OnPanic func(v any, stack []byte)
 }
 
-// Server is an SMTP server that rejects all mail. It is safe for concurrent use.
+// Server is an SMTP server that rejects all mail. Blocked senders are redirected to it, so that they learn why they are
+// blocked. It manages the connections, and session.go has the protocol. A Server is safe for concurrent use.
 type Server struct {
 	options   ServerOptions
 	tlsConfig *tls.Config
-	slots     *door.Limiter
+	slots     *door.Limiter // enforces MaxSessions
 }
 
 // NewServer returns a Server with a self-signed certificate. Call Serve to accept connections.
@@ -101,6 +103,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	}
 }
 
+// serveConn runs a session on conn, if there is a slot for it and Accept agrees, and closes conn.
 func (s *Server) serveConn(ctx context.Context, conn net.Conn) {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
@@ -113,6 +116,7 @@ func (s *Server) serveConn(ctx context.Context, conn net.Conn) {
 	remote := conn.RemoteAddr().(*net.TCPAddr).AddrPort()
 	peer := netip.AddrPortFrom(remote.Addr().Unmap(), remote.Port())
 
+	// The limiter calls the function if it evicts this session in favor of a later one.
 	slot := s.slots.Acquire(door.ClientAt(peer.Addr()), func() { conn.Close() })
 	if slot == nil {
 		return

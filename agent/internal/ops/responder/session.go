@@ -10,10 +10,19 @@ import (
 	"time"
 )
 
+// This file implements just enough of SMTP to take a sender as far as its recipients, and to reject each of them:
+//
+//	220 mx.example.org ESMTP
+//	EHLO mail.example.net         250 ...
+//	MAIL FROM:<a@example.net>     250 2.1.0 Ok
+//	RCPT TO:<b@example.org>       450 4.7.1 mx.example.org has blocked mail from ...
+//
+// The clients are blocked hosts, so most are hostile. Only the verb of a command is read, and nothing is echoed.
+
 const (
 	maxCommandLength  = 2048 // line length limit in bytes; RFC 5321 allows 512, plus more for extensions
 	maxCommands       = 300  // commands per session; a message to 100 recipients needs about 100
-	maxProtocolErrors = 10
+	maxProtocolErrors = 10   // unknown or misplaced commands per session
 )
 
 // Timeouts limit how long a client may take. RFC 5321, section 4.5.3.2, allows minutes, but legitimate MTAs respond at
@@ -29,11 +38,11 @@ type session struct {
 	conn     net.Conn
 	in       *bufio.Reader
 	out      *bufio.Writer
-	deadline time.Time
+	deadline time.Time // when the whole session times out
 	peer     netip.AddrPort
 
 	isTLS          bool
-	greeted        bool
+	greeted        bool // the client has sent HELO or EHLO
 	hasSender      bool // a MAIL command was accepted
 	rejected       bool // a rejection was sent to the client
 	protocolErrors int
@@ -51,12 +60,14 @@ func (s *Server) runSession(conn net.Conn, peer netip.AddrPort) (rejected bool) 
 	return sess.rejected
 }
 
+// setConn makes the session use conn, with empty buffers.
 func (s *session) setConn(conn net.Conn) {
 	s.conn = conn
 	s.in = bufio.NewReaderSize(conn, maxCommandLength)
 	s.out = bufio.NewWriterSize(conn, maxCommandLength)
 }
 
+// run greets the client and handles its commands. It always returns an error, which says why the session ended.
 func (s *session) run() error {
 	if err := s.reply("220 " + s.options.Name + " ESMTP"); err != nil {
 		return err
@@ -94,33 +105,6 @@ func (s *session) readCommand() (string, error) {
 		return "", s.endSession("500 5.5.2 Line too long")
 	}
 	return strings.TrimRight(string(line), "\r\n"), err
-}
-
-// setDeadline sets the deadline for the next read or write, capped by the session deadline.
-func (s *session) setDeadline() error {
-	deadline := time.Now().Add(s.options.Timeouts.Command)
-	if s.deadline.Before(deadline) {
-		deadline = s.deadline
-	}
-	return s.conn.SetDeadline(deadline)
-}
-
-func (s *session) flush() error {
-	if err := s.setDeadline(); err != nil {
-		return err
-	}
-	return s.out.Flush()
-}
-
-// reply buffers the lines of an SMTP reply.
-func (s *session) reply(lines ...string) error {
-	_, err := s.out.WriteString(strings.Join(lines, "\r\n") + "\r\n")
-	return err
-}
-
-// endSession sends a last reply. It returns errSessionEnded, joined with any write error.
-func (s *session) endSession(reply string) error {
-	return errors.Join(s.reply(reply), s.flush(), errSessionEnded)
 }
 
 // handleCommand replies to one SMTP command. It ignores the command's arguments.
@@ -166,13 +150,14 @@ func (s *session) protocolError(reply string) error {
 	return s.reply(reply)
 }
 
+// reject sends the explanation of the block. If the client is no longer blocked, it ends the session.
 func (s *session) reject() error {
-	r := s.options.Reject(s.peer)
-	if err := errors.Join(s.reply(r.lines()...), s.flush()); err != nil {
+	rejection := s.options.Reject(s.peer)
+	if err := errors.Join(s.reply(rejection.lines()...), s.flush()); err != nil {
 		return err
 	}
 
-	if r.Unblocked {
+	if rejection.Unblocked {
 		return errSessionEnded
 	}
 	s.rejected = true
@@ -189,6 +174,7 @@ func (s *session) ehloReply() []string {
 	return append(list, "250 ENHANCEDSTATUSCODES")
 }
 
+// startTLS switches the session to TLS, after which the client must start again with EHLO.
 func (s *session) startTLS() error {
 	if s.isTLS {
 		return s.protocolError("503 5.5.1 TLS not available or already active")
@@ -211,4 +197,31 @@ func (s *session) startTLS() error {
 	s.greeted = false
 	s.hasSender = false
 	return nil
+}
+
+// setDeadline sets the deadline for the next read or write, capped by the session deadline.
+func (s *session) setDeadline() error {
+	deadline := time.Now().Add(s.options.Timeouts.Command)
+	if s.deadline.Before(deadline) {
+		deadline = s.deadline
+	}
+	return s.conn.SetDeadline(deadline)
+}
+
+func (s *session) flush() error {
+	if err := s.setDeadline(); err != nil {
+		return err
+	}
+	return s.out.Flush()
+}
+
+// reply buffers the lines of an SMTP reply.
+func (s *session) reply(lines ...string) error {
+	_, err := s.out.WriteString(strings.Join(lines, "\r\n") + "\r\n")
+	return err
+}
+
+// endSession sends a last reply. It returns errSessionEnded, joined with any write error.
+func (s *session) endSession(reply string) error {
+	return errors.Join(s.reply(reply), s.flush(), errSessionEnded)
 }

@@ -26,8 +26,9 @@ import (
 type Token struct {
 	Source netip.Prefix // the sender's address, or its IPv6 /64 if the address is unknown
 	Until  time.Time    // expiry of the block, in whole seconds; zero if it is permanent
-	// ForVisitor is true if the link was issued to a visitor of the page, whose address is only as reliable as the
-	// reverse proxy. It is not encoded, but changes the signature.
+	// ForVisitor is true if the link was given to a visitor of the web page, rather than sent in an SMTP reply. The
+	// source then comes from a reverse proxy's header and is less reliable. The field is not encoded, but changes the
+	// signature.
 	ForVisitor bool
 }
 
@@ -37,14 +38,14 @@ const (
 	signatureSize = 10
 )
 
-// TokenLengths lists the possible lengths of an encoded token.
+// TokenLengths lists the possible lengths of an encoded token, longest first.
 var TokenLengths = []int{40, 30, 24}
 
 var tokenEncoding = base64.RawURLEncoding
 
 // MakeToken encodes and signs t. Its source must be an IPv4 address, an IPv6 /64 or an IPv6 address.
 func MakeToken(key []byte, t Token) string {
-	var expiry uint32
+	var expiry uint32 // 0 means that the block is permanent
 	if !t.Until.IsZero() {
 		expiry = uint32(min(max(t.Until.Unix(), 1), math.MaxUint32))
 	}
@@ -79,6 +80,7 @@ func ParseToken(keys [][]byte, token string) (t Token, ok bool) {
 		t.Until = time.Unix(int64(seconds), 0).UTC()
 	}
 
+	// The token says neither which key signed it nor whether it is for a visitor, so try all combinations.
 	for _, key := range keys {
 		for _, forVisitor := range []bool{false, true} {
 			if hmac.Equal(sign(key, payload, forVisitor), signature) {
@@ -90,11 +92,13 @@ func ParseToken(keys [][]byte, token string) (t Token, ok bool) {
 	return Token{}, false
 }
 
+// sign returns the truncated HMAC of payload.
 func sign(key, payload []byte, forVisitor bool) []byte {
 	h := hmac.New(sha256.New, key)
 	h.Write(payload)
 	if forVisitor {
-		h.Write([]byte{1}) // unambiguous, because the length of a payload is always even
+		// A payload always has an even length, so no other payload can equal this one with the extra byte.
+		h.Write([]byte{1})
 	}
 	return h.Sum(nil)[:signatureSize]
 }
