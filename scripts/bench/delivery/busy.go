@@ -15,13 +15,17 @@ import (
 	"github.com/mxshield/mxshield/scripts/internal/harness"
 )
 
-// maxFirstAttemptLoss is the number of percentage points of first attempts that mxshield may cost a busy server.
+// This file runs the busy situations, in which there is no attack but legitimate mail fills the server. mxshield must
+// not block any sender there, and must let about as many messages through on their first attempt as the server alone.
+
+// maxFirstAttemptLoss is by how many percentage points mxshield may lower the share of the messages that are delivered
+// on the first attempt.
 const maxFirstAttemptLoss = 2
 
 // A busyComparison is one of delivery.BusySituations with the results of all its runs.
 type busyComparison struct {
 	name          string
-	with, without []delivery.BusyResult
+	with, without []delivery.BusyResult // one for each run, with and without mxshield
 	err           error
 }
 
@@ -87,6 +91,7 @@ func reportBusy(w io.Writer, busy []*busyComparison) error {
 	return errors.Join(errs...)
 }
 
+// printRow prints the median and range of each column. side is "with" or "without".
 func (b *busyComparison) printRow(w io.Writer, side string, results []delivery.BusyResult) {
 	fmt.Fprintf(w, "| %s, %s mxshield |", b.name, side)
 	for _, value := range []func(delivery.BusyResult) int{

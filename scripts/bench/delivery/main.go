@@ -1,8 +1,13 @@
 //go:build linux
 
 // Command delivery sends the same mail from real queues to a site with and without mxshield, and prints a Markdown
-// table of what became of the recipients. It fails if any recipient ends differently. It needs root, and runs in the
-// top directory of the checkout. See ctl/manual/testing.md.
+// table of what became of the recipients. It fails if any recipient ends differently.
+//
+// Each comparison is for a situation, which describes a sender, its mail and the receiving site. Most situations are
+// chosen at random from a seed, and have numbers. The busy situations have names: in them, legitimate mail alone fills
+// the server, which mxshield must not mistake for an attack.
+//
+// The command needs root, and runs in the top directory of the checkout. See ctl/manual/testing.md.
 package main
 
 import (
@@ -58,7 +63,7 @@ func main() {
 }
 
 func run(ctx context.Context) error {
-	if harness.IsChild() {
+	if harness.IsChild() { // runIsolated has started this process for one run
 		return harness.Serve(ctx, runInNewLab)
 	}
 
@@ -79,7 +84,7 @@ func run(ctx context.Context) error {
 	if os.Geteuid() != 0 {
 		return lab.ErrNotRoot
 	}
-	for _, kind := range delivery.RootKinds { // an isolated process cannot download them
+	for _, kind := range delivery.RootKinds { // fetch the packages now, because the runs have no network
 		if _, err := lab.Root(ctx, lab.CacheDir(), kind, func(s string) { fmt.Fprintln(os.Stderr, s) }); err != nil {
 			return err
 		}
@@ -113,7 +118,7 @@ func run(ctx context.Context) error {
 	return err
 }
 
-// parseFlags returns the selected situations.
+// parseFlags returns the selected situations. It also sets the default of -timeout, which depends on -scale.
 func parseFlags() (seeded []*comparison, busy []*busyComparison, err error) {
 	flag.Parse()
 	if flag.NArg() > 0 {
@@ -152,7 +157,8 @@ func parseFlags() (seeded []*comparison, busy []*busyComparison, err error) {
 	return seeded, busy, nil
 }
 
-// buildAgent returns the binary for a value of -agent. It builds in dir.
+// buildAgent returns the path of the agent for source, which is a binary, a source directory or a git revision. It
+// builds the latter two in dir, with the agent's pauses divided by -scale.
 func buildAgent(ctx context.Context, source, dir string) (string, error) {
 	info, err := os.Stat(source)
 	if err == nil && !info.IsDir() {
@@ -160,7 +166,7 @@ func buildAgent(ctx context.Context, source, dir string) (string, error) {
 	}
 
 	var steps [][]string
-	if err != nil {
+	if err != nil { // not a file or directory, so export the revision first
 		archive := filepath.Join(dir, "source.tar")
 		steps = [][]string{{"git", "archive", "-o", archive, source}, {"tar", "-xf", archive, "-C", dir}}
 		source = dir
@@ -204,17 +210,20 @@ func runAll(ctx context.Context, comparisons []*comparison, agentPath string) {
 			fmt.Fprintln(os.Stderr, c)
 			<-slots
 		})
-		harness.Sleep(ctx, 5*time.Second/time.Duration(runtime.NumCPU())) // the start takes most of the CPU time
+
+		// Stagger the situations, because their start takes most of the CPU time.
+		harness.Sleep(ctx, 5*time.Second/time.Duration(runtime.NumCPU()))
 	}
 }
 
-func (c *comparison) runIsolated(ctx context.Context, name, agentPath string) (delivery.Result, error) {
+// runIsolated runs the situation once in a process of its own. If agentPath is empty, the site has no mxshield.
+func (c *comparison) runIsolated(ctx context.Context, side, agentPath string) (delivery.Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, *timeout+5*time.Minute)
 	defer cancel()
 
 	job := delivery.Job{Situation: c.situation, AgentPath: agentPath, Scale: *scale, Timeout: *timeout}
 	if *logDir != "" {
-		job.LogDir = filepath.Join(*logDir, c.name, name)
+		job.LogDir = filepath.Join(*logDir, c.name, side)
 	}
 	return harness.RunIsolated[delivery.Result](ctx, job)
 }

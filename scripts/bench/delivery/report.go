@@ -14,15 +14,17 @@ import (
 	"github.com/mxshield/mxshield/scripts/internal/delivery"
 )
 
-// A comparison is a situation with the results of its two runs.
+// A comparison is a situation (a sender, its mail and the receiving site) with the results of its two runs: one with
+// mxshield on the receiving site, and one without. A block may delay mail, but each recipient must have the same
+// outcome in both runs.
 type comparison struct {
 	name          string
 	situation     delivery.Situation
 	with, without delivery.Result
-	err           error
+	err           error // why a run could not be completed
 }
 
-// failure describes what is wrong with the results, or returns "".
+// failure describes what is wrong with the results, or returns "". It counts the recipients of each kind of difference.
 func (c *comparison) failure() string {
 	if c.err != nil {
 		return "error: " + c.err.Error()
@@ -31,7 +33,8 @@ func (c *comparison) failure() string {
 	counts := map[string]int{}
 	for recipient, want := range c.without.Outcomes {
 		got := c.with.Outcomes[recipient]
-		if want != c.situation.Expected(recipient) { // two runs that deliver nothing must not pass as equal
+		// The run without mxshield must also be as expected, or two runs that deliver nothing would pass as equal.
+		if want != c.situation.Expected(recipient) {
 			counts[fmt.Sprintf("%s without mxshield", want)]++
 		} else if got != want {
 			counts[fmt.Sprintf("%s instead of %s", got, want)]++
@@ -45,6 +48,8 @@ func (c *comparison) failure() string {
 	return strings.Join(differences, ", ")
 }
 
+// String returns a line such as "7: same; trials 2; delay 12 / 40 s (...)". A trial is a connection that a blocked
+// sender is allowed to make, as a chance to end its block.
 func (c *comparison) String() string {
 	if c.err != nil {
 		return fmt.Sprintf("%s: %s (%s)", c.name, c.failure(), c.situation)
@@ -63,7 +68,7 @@ func (c *comparison) String() string {
 
 // report prints the table and the situations that failed. It returns an error if there are any.
 func report(w io.Writer, comparisons []*comparison) error {
-	byPair := map[string][]delivery.Result{}
+	bySoftware := map[string][]delivery.Result{}
 	var with, without []delivery.Result
 	var failures []string
 	for _, c := range comparisons {
@@ -71,8 +76,8 @@ func report(w io.Writer, comparisons []*comparison) error {
 			failures = append(failures, fmt.Sprintln("-", c))
 		}
 		if c.err == nil {
-			pair := c.situation.Sender + " to " + c.situation.Receiver
-			byPair[pair] = append(byPair[pair], c.with)
+			software := c.situation.Sender + " to " + c.situation.Receiver
+			bySoftware[software] = append(bySoftware[software], c.with)
 			with = append(with, c.with)
 			without = append(without, c.without)
 		}
@@ -81,8 +86,8 @@ func report(w io.Writer, comparisons []*comparison) error {
 	fmt.Fprintln(w, "| | Situations | Blocked | Delivered once | Duplicated | Bounced | Still queued | Lost | "+
 		"Delay, median / max | Trials, max |")
 	fmt.Fprintln(w, "|---|"+strings.Repeat("--:|", 9))
-	for _, pair := range slices.Sorted(maps.Keys(byPair)) {
-		printRow(w, pair, byPair[pair])
+	for _, software := range slices.Sorted(maps.Keys(bySoftware)) {
+		printRow(w, software, bySoftware[software])
 	}
 	printRow(w, "all, with mxshield", with)
 	printRow(w, "all, without mxshield", without)
@@ -94,15 +99,16 @@ func report(w io.Writer, comparisons []*comparison) error {
 	return nil
 }
 
+// printRow prints the totals of several runs as one row of the table.
 func printRow(w io.Writer, name string, results []delivery.Result) {
-	var blocked, trials int
+	var blocked, maxTrials int
 	var delays []time.Duration
 	counts := map[delivery.Outcome]int{}
 	for _, r := range results {
 		if r.Blocked {
 			blocked++
 		}
-		trials = max(trials, r.Trials)
+		maxTrials = max(maxTrials, r.Trials)
 		delays = append(delays, r.Delays...)
 		for _, outcome := range r.Outcomes {
 			counts[outcome]++
@@ -111,7 +117,7 @@ func printRow(w io.Writer, name string, results []delivery.Result) {
 
 	fmt.Fprintf(w, "| %s | %d | %d | %d | %d | %d | %d | %d | %s | %d |\n", name, len(results), blocked,
 		counts[delivery.Once], counts[delivery.Duplicated], counts[delivery.Bounced], counts[delivery.Queued],
-		counts[delivery.Lost], formatDelays(delays), trials)
+		counts[delivery.Lost], formatDelays(delays), maxTrials)
 }
 
 // formatDelays returns the median and the maximum.

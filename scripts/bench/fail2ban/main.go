@@ -5,6 +5,9 @@
 //
 //	go run ./scripts/bench/fail2ban [-lines 500000] [-sources 1000]
 //
+// There are two comparisons. In the replay, each program reads a complete log file as fast as it can. In the live
+// comparison, both follow a log to which an attack is written, until they have blocked all attackers.
+//
 // The distribution's fail2ban runs in a private root file system and network namespace (see package lab), with the
 // distribution's Postfix filter in aggressive mode. Its ban action appends to a file, so the host is not modified. The
 // command needs root. If it is not run as root or the packages are unavailable, it prints a note and exits with status
@@ -46,13 +49,16 @@ func main() {
 // benchmarkTimeout limits the whole benchmark, excluding downloads.
 const benchmarkTimeout = 170 * time.Second
 
+// A bench holds the settings of the benchmark and the programs that it compares.
 type bench struct {
-	lines, sources int
-	agentPath      string
-	lab            *lab.Lab
-	host           *lab.Host
-	fail2ban       *lab.Fail2ban
-	table          *tabwriter.Writer
+	lines   int // length of the logs in the replay
+	sources int // number of attackers in the live comparison
+
+	agentPath string
+	lab       *lab.Lab
+	host      *lab.Host // network namespace in which both programs run
+	fail2ban  *lab.Fail2ban
+	table     *tabwriter.Writer // the Markdown output
 }
 
 func run() error {
@@ -135,7 +141,7 @@ func (b *bench) compareReplay(ctx context.Context) error {
 
 	dir := b.fail2ban.LogDir()
 	for name, text := range map[string][]byte{
-		"small.log": day[:len(log.Lines[0])+1],
+		"small.log": day[:len(log.Lines[0])+1], // the first line
 		"day.log":   day,
 		"storm.log": attackLog.Bytes(),
 	} {
@@ -157,7 +163,7 @@ func (b *bench) compareReplay(ctx context.Context) error {
 }
 
 // compareReplayOf adds the rows for one file in fail2ban's log directory, which has the given number of lines.
-func (b *bench) compareReplayOf(ctx context.Context, what, file string, lines int) error {
+func (b *bench) compareReplayOf(ctx context.Context, description, file string, lines int) error {
 	start := time.Now()
 	fail2banTime, out, err := b.fail2ban.RunRegex(ctx, file)
 	fail2banWall := time.Since(start)
@@ -177,7 +183,7 @@ func (b *bench) compareReplayOf(ctx context.Context, what, file string, lines in
 		agentRate := float64(lines) / agent.Seconds()
 		fail2banRate := float64(lines) / fail2ban.Seconds()
 		fmt.Fprintf(b.table, "| replay of %s, %d lines: lines per %s\t| %.0f\t| %.0f\t| %.0fx\t|\n",
-			what, lines, unit, agentRate, fail2banRate, agentRate/fail2banRate)
+			description, lines, unit, agentRate, fail2banRate, agentRate/fail2banRate)
 	}
 	addRow("CPU second", agentTime, fail2banTime)
 	addRow("second", agentWall, fail2banWall)
@@ -210,10 +216,13 @@ func (b *bench) timeAgentReplay(ctx context.Context, path string) (minCPU, minWa
 
 // progress is how far one program has come in the live comparison.
 type progress struct {
-	blocked int
+	blocked int           // number of sources that it has blocked
 	elapsed time.Duration // time until all sources were blocked; 0 if they are not
 	cpu     time.Duration // total CPU time of the program at that point
 }
+
+// isDone reports whether the program has blocked all sources.
+func (p progress) isDone() bool { return p.elapsed != 0 }
 
 // compareLive has both programs tail the same log file while an attack is written to it.
 func (b *bench) compareLive(ctx context.Context) error {
@@ -248,13 +257,13 @@ func (b *bench) compareLive(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if agent.elapsed == 0 {
+	if !agent.isDone() {
 		return fmt.Errorf("the agent blocked only %d of %d attackers", agent.blocked, b.sources)
 	}
 
 	// If fail2ban did not finish before the timeout, the elapsed time is a lower bound.
 	suffix := ""
-	if fail2ban.elapsed == 0 {
+	if !fail2ban.isDone() {
 		fail2ban.elapsed = time.Since(start)
 		suffix = fmt.Sprintf(" or more (%d of %d banned)", fail2ban.blocked, b.sources)
 		fail2ban.cpu, err = b.fail2ban.CPUTime()
@@ -269,6 +278,7 @@ func (b *bench) compareLive(ctx context.Context) error {
 		b.sources, linesPerSource*b.sources, writeTime.Seconds())
 	fmt.Fprintf(b.table, "| %.2f s\t| %.2f s%s\t| %.1fx\t|\n", agentTime, fail2banTime, suffix, fail2banTime/agentTime)
 
+	// The CPU time is measured in ticks of 10 ms. Count at least one for the agent, so that the ratio is finite.
 	agentCPU := max(agent.cpu-agentBefore, 10*time.Millisecond).Seconds()
 	fail2banCPU := (fail2ban.cpu - fail2banBefore).Seconds()
 	fmt.Fprintf(b.table, "| CPU seconds until all are blocked\t| %.2f\t| %.2f\t| %.1fx\t|\n",
@@ -279,8 +289,8 @@ func (b *bench) compareLive(ctx context.Context) error {
 // awaitBlocks polls both programs at the same rate until each has blocked all sources, or until ctx ends.
 func (b *bench) awaitBlocks(ctx context.Context, client *control.Client, agentPID int,
 	start time.Time) (agent, fail2ban progress, err error) {
-	for agent.elapsed == 0 || fail2ban.elapsed == 0 {
-		if agent.elapsed == 0 {
+	for !agent.isDone() || !fail2ban.isDone() {
+		if !agent.isDone() {
 			var status control.Status
 			err = client.Get(ctx, "/v1/status", nil, &status)
 			if ctx.Err() != nil {
@@ -300,7 +310,7 @@ func (b *bench) awaitBlocks(ctx context.Context, client *control.Client, agentPI
 			}
 		}
 
-		if fail2ban.elapsed == 0 {
+		if !fail2ban.isDone() {
 			fail2ban.blocked = b.fail2ban.BanCount()
 			if fail2ban.blocked >= b.sources {
 				fail2ban.elapsed = time.Since(start)
@@ -319,8 +329,11 @@ func (b *bench) awaitBlocks(ctx context.Context, client *control.Client, agentPI
 	return agent, fail2ban, nil
 }
 
-// Ten unknown recipients are worth a block, but the agent misses a few whose hashes collide.
-const recipientsPerSource, linesPerSource = 20, 22
+const (
+	// The agent blocks a source after ten unknown recipients. It misses a few whose hashes collide, so send more.
+	recipientsPerSource = 20
+	linesPerSource      = recipientsPerSource + 2 // with the connect and disconnect lines
+)
 
 // writeAttack writes one session for each source. It uses current timestamps and writes as fast as log accepts the
 // data.
@@ -328,7 +341,7 @@ func writeAttack(ctx context.Context, log io.Writer, sources int) error {
 	w := bufio.NewWriter(log)
 	for i := range sources {
 		// Spread the sources over 198.18.0.0/15, because the agent would block a /24 with many attackers as a whole.
-		ip := fmt.Sprintf("198.%d.%d.%d", 18+i&1, i>>1&255, 1+i>>9&127)
+		ip := fmt.Sprintf("198.%d.%d.%d", 18+i%2, i/2%256, 1+i/512%128)
 		line := func(format string, args ...any) {
 			timestamp := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z07:00")
 			fmt.Fprintf(w, "%s mx1 postfix/smtpd[%d]: %s\n", timestamp, 1000+i%100, fmt.Sprintf(format, args...))
@@ -353,7 +366,8 @@ func writeAttack(ctx context.Context, log io.Writer, sources int) error {
 	return nil
 }
 
-// startAgent starts the agent in the network namespace and returns its PID and a control API client.
+// startAgent starts the agent in the network namespace, and waits until it follows the log. It returns the agent's PID,
+// a client for its control API, and a function that kills it.
 func (b *bench) startAgent(ctx context.Context, log string) (pid int, client *control.Client, stop func(), err error) {
 	dir := filepath.Join(b.lab.Dir(), "agent")
 	bpfDir := filepath.Join(dir, "bpf")
@@ -362,7 +376,7 @@ func (b *bench) startAgent(ctx context.Context, log string) (pid int, client *co
 	}
 
 	conf := filepath.Join(dir, "conf.yaml")
-	quoted, err := json.Marshal(log)
+	quoted, err := json.Marshal(log) // a JSON string is also a valid YAML string
 	if err != nil {
 		return 0, nil, nil, err
 	}

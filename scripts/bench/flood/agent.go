@@ -19,7 +19,8 @@ import (
 // floodModeTimeout is how long after the attack the agent is watched for the end of flood mode.
 const floodModeTimeout = 45 * time.Second
 
-// An agent is the mxshield-agent of a cell.
+// An agent is the mxshield-agent that defends the mail server in one cell of the benchmark. When a flood saturates the
+// server, the agent enters flood mode, in which it gives priority to known senders. It learns those from the mail log.
 type agent struct {
 	*harness.Agent
 	cell cell
@@ -50,6 +51,7 @@ func startAgent(ctx context.Context, h *lab.Host, dir string, c cell, server *ma
 	return a, a.Start(ctx, a.verifyProtecting)
 }
 
+// verifyProtecting returns an error that says what is missing, unless the status shows that the agent is ready.
 func (a *agent) verifyProtecting(s control.Status) error {
 	floodStatus := a.floodStatus(s)
 	switch {
@@ -80,7 +82,7 @@ func (a *agent) floodStatus(s control.Status) control.Flood {
 // blockedPrefixes returns the blocks that are in effect.
 func (a *agent) blockedPrefixes(ctx context.Context) (*bart.Lite, error) {
 	blocked := new(bart.Lite)
-	query := url.Values{"kind": {"block"}, "limit": {"0"}}
+	query := url.Values{"kind": {"block"}, "limit": {"0"}} // 0 means no limit
 	for {
 		var page control.List
 		if err := a.Client.Get(ctx, "/v1/list", query, &page); err != nil {

@@ -14,6 +14,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
+// This file simulates the attackers. A fixed number of bots each connect, behave as the kind of flood prescribes, and
+// connect again when the session ends. Every attempt comes from the next of the flood's source addresses.
+
 const (
 	botConnectTimeout = 30 * time.Second
 	// A server whose accept queue overflows can drop the last packet of the handshake, and then never greets.
@@ -23,11 +26,12 @@ const (
 
 // An attack is the behavior of the bots in a kind of flood.
 type attack struct {
-	description string                           // GAP stands for the option gap
+	description string                           // for the report, which replaces GAP with the option's value
 	pregreet    bool                             // whether EHLO is sent before the greeting
-	session     func(s *session, f flood, n int) // continues the n-th attempt after the greeting
+	session     func(s *session, f flood, n int) // the n-th attempt after the greeting; nil if there are no bots
 }
 
+// attacks holds the kinds of flood by name. A pause of an hour lasts until the server or the benchmark disconnects.
 var attacks = map[string]attack{
 	"none": {description: "no bots"},
 	"idle": {description: "idle", session: func(s *session, _ flood, _ int) {
@@ -35,7 +39,7 @@ var attacks = map[string]attack{
 	}},
 	"partial": {description: "half a command", session: func(s *session, _ flood, _ int) {
 		s.pause(s.rtt)
-		s.write(botHello[:8])
+		s.write("EHLO cli")
 		s.pause(time.Hour)
 	}},
 	// Under stress, Postfix limits the number of NOOP commands, but not that of valid recipients.
@@ -57,7 +61,7 @@ var attacks = map[string]attack{
 		tryUnknownRecipients(s, "", n, 1)
 	}},
 	"pregreet": {description: "pregreeting bots", pregreet: true, session: func(s *session, _ flood, n int) {
-		s.expect("250")
+		s.expect("250") // the reply to the early EHLO
 		tryUnknownRecipients(s, "bot@client.invalid", n, 5)
 	}},
 	"password": {description: "password guessing", session: func(s *session, _ flood, n int) {
@@ -69,6 +73,7 @@ var attacks = map[string]attack{
 	}},
 }
 
+// repeatCommand sends line once in each gap, until the session fails.
 func repeatCommand(s *session, line string, gap time.Duration) {
 	for s.err == nil {
 		s.command(line, "250")
@@ -76,6 +81,7 @@ func repeatCommand(s *session, line string, gap time.Duration) {
 	}
 }
 
+// tryUnknownRecipients sends count recipients that are unique to the n-th attempt, expects a 5xx for each, and quits.
 func tryUnknownRecipients(s *session, sender string, n, count int) {
 	s.command("MAIL FROM:<"+sender+">", "250")
 	for i := range count {
@@ -91,7 +97,7 @@ type botCounts struct {
 }
 
 // runBots attacks the mail host until ctx ends, and then closes all connections.
-func runBots(ctx context.Context, h *lab.Host, f flood) botCounts {
+func runBots(ctx context.Context, host *lab.Host, f flood) botCounts {
 	if !f.hasBots() {
 		return botCounts{}
 	}
@@ -99,7 +105,7 @@ func runBots(ctx context.Context, h *lab.Host, f flood) botCounts {
 	var attempts, connected, greeted atomic.Int64
 	attempt := func() (wasGreeted bool) {
 		n := int(attempts.Add(1)) - 1
-		conn, err := dial(ctx, h, f.botAddr(n), f.target(), botConnectTimeout)
+		conn, err := dial(ctx, host, f.botAddr(n), f.target(), botConnectTimeout)
 		if err != nil {
 			return false
 		}
@@ -125,6 +131,7 @@ func runBots(ctx context.Context, h *lab.Host, f flood) botCounts {
 	var bots sync.WaitGroup
 	for range f.Concurrent {
 		bots.Go(func() {
+			// Spread the first connections over three seconds.
 			harness.Sleep(ctx, rand.N(3*time.Second))
 			for ctx.Err() == nil {
 				// If rejected bots retried at once, the result would depend mostly on the speed of the machine.

@@ -18,10 +18,16 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// flushTime is the time of a flood at which the real queues start to send.
+// flushTime is how long after the start of a flood the real Postfix queues, if any, start to send.
 const flushTime = 15 * time.Second
 
-// A cell is one flood against one server with one defense.
+// A cell is one flood against one server with one defense, and yields one row of the report. Running a cell takes these
+// steps, in network namespaces of its own:
+//
+//  1. Start the mail server, and let a few senders deliver mail, which makes them known senders.
+//  2. Start the defense, such as fail2ban or the mxshield agent, and check that it works.
+//  3. Let bots attack the server while known and first-time senders try to deliver mail.
+//  4. Count the deliveries and the blocks, and check that the attack was strong enough.
 type cell struct {
 	Flood    flood
 	Server   string
@@ -67,15 +73,15 @@ type result struct {
 
 	ServerVersion  string
 	Deliveries     []delivery
-	Queues         harness.QueueCounts
+	Queues         harness.QueueCounts // outcome of the real queues' mail
 	Drained        harness.QueueCounts // after the retries that follow the attack
 	Bots           botCounts
 	SpoofedRate    int // SYNs per second that were sent
 	BlockedBots    int
 	AllBlocked     time.Duration // when all bots were first blocked at once; 0 if they never were
-	BlockedSenders int
-	KeptOut        int // clients and networks that flood protection does not admit
-	FloodMode      []period
+	BlockedSenders int           // legitimate clients that were blocked
+	KeptOut        int           // clients and networks that flood protection does not admit
+	FloodMode      []period      // when the agent's flood protection was active
 	MTAQueries     queryCounts
 	AgentQueries   queryCounts
 	MachineLoad    float64 // fraction of the machine's CPU time that all processes used during the attack
@@ -84,7 +90,7 @@ type result struct {
 // A rig holds the running parts of a cell. None needs to be stopped, because they end with the cell's process.
 type rig struct {
 	cell         cell
-	messages     []message
+	messages     []message // what the legitimate clients will send
 	network      *network
 	server       *mailServer
 	fail2ban     *lab.Fail2ban   // nil unless the defense uses it
@@ -133,7 +139,8 @@ func (r *rig) startMailHost(ctx context.Context, l *lab.Lab) (err error) {
 	}
 
 	names := newResolver(f, countSenders(r.messages))
-	r.mtaQueries, err = names.serve(ctx, serverHost, mtaResolverAddr, false)
+	const mtaResolverDown = false // the option resolver=down affects only the agent
+	r.mtaQueries, err = names.serve(ctx, serverHost, mtaResolverAddr, mtaResolverDown)
 	if err != nil {
 		return err
 	}
@@ -160,7 +167,8 @@ func (r *rig) startMailHost(ctx context.Context, l *lab.Lab) (err error) {
 		return err
 	}
 
-	// The first sender always has a name, which the MTA logs only if it is forward-confirmed.
+	// Check that the MTA uses the resolver. The first sender always has a name, which Postfix (client=) and Exim (H=)
+	// log only if it is forward-confirmed.
 	err = harness.Await(ctx, "the MTA logs a client's name", func() error {
 		return r.server.verifyLogged("client="+f.senderName(0).host, "H="+f.senderName(0).host)
 	})
@@ -172,7 +180,7 @@ func (r *rig) startMailHost(ctx context.Context, l *lab.Lab) (err error) {
 			return err
 		}
 	}
-	if r.cell.Server == serverExim { // it forks for each connection
+	if r.cell.Server == serverExim { // Exim forks for each connection, so it has no processes to start in advance
 		return nil
 	}
 	return r.server.prefork(ctx, f.target().Port())
@@ -180,17 +188,17 @@ func (r *rig) startMailHost(ctx context.Context, l *lab.Lab) (err error) {
 
 // startDefense starts the parts of the defense and checks that they are active.
 func (r *rig) startDefense(ctx context.Context, dir string) (err error) {
-	d := r.cell.Defense
-	if d.Postscreen {
+	defense := r.cell.Defense
+	if defense.Postscreen {
 		if err := r.server.verifyPostscreen(ctx, r.network, r.cell.Flood); err != nil {
 			return err
 		}
 	}
 
 	switch {
-	case d.Fail2ban:
+	case defense.Fail2ban:
 		r.fail2ban, err = startFail2ban(ctx, r.network, filepath.Join(dir, "fail2ban"), r.server.LogPath())
-	case d.AgentPath != "":
+	case defense.AgentPath != "":
 		r.agent, err = startAgent(ctx, r.network.mx, filepath.Join(dir, "agent"), r.cell, r.server)
 		harness.Sleep(ctx, 3*time.Second) // the agent samples the idle server first, as it would in production
 	}
@@ -206,6 +214,7 @@ func (r *rig) measure(ctx context.Context) (result, error) {
 		return res, err
 	}
 
+	// Discard the DNS queries of the setup.
 	r.mtaQueries.take()
 	r.agentQueries.take()
 	start := time.Now()
@@ -234,6 +243,7 @@ func (r *rig) measure(ctx context.Context) (result, error) {
 	res.Deliveries = sendMessages(sendCtx, r.network.senders, f, r.messages)
 	<-sendCtx.Done()
 
+	// Take the measurements while the attack is still running.
 	if r.queues != nil {
 		res.Queues = r.queues.Count()
 	}
@@ -245,6 +255,7 @@ func (r *rig) measure(ctx context.Context) (result, error) {
 	stopAttack()
 	background.Wait()
 
+	// Count the blocked addresses among those that the bots have used.
 	sources := res.Bots.Attempts
 	if !f.IPv6 {
 		sources = min(sources, f.Sources)
@@ -269,7 +280,7 @@ func (r *rig) awaitAllBlocked(ctx context.Context, start time.Time) time.Duratio
 
 	for ctx.Err() == nil {
 		harness.Sleep(ctx, interval)
-		blocked, _, _ := r.blocks(ctx) // measure reports an error that lasts
+		blocked, _, _ := r.blocks(ctx) // if an error persists, measure reports it
 		if countCovered(blocked, f.Sources, f.botAddr) == f.Sources {
 			return time.Since(start)
 		}

@@ -22,6 +22,8 @@ func dial(ctx context.Context, h *lab.Host, from netip.Addr, to netip.AddrPort,
 	if from.Is4() {
 		family = unix.AF_INET
 	}
+
+	// Only the socket must be created in the host's network namespace. It stays there, whichever thread uses it.
 	var fd int
 	err := h.Do(func() (err error) {
 		fd, err = unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
@@ -41,11 +43,13 @@ func dial(ctx context.Context, h *lab.Host, from netip.Addr, to netip.AddrPort,
 		return nil, err
 	}
 
+	// When ctx ends, a write deadline in the past interrupts the wait for the handshake.
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	context.AfterFunc(ctx, func() { _ = file.SetWriteDeadline(time.Now()) })
 
-	// The first call of connect starts the handshake. A later call returns its result, or EALREADY.
+	// The first call of connect starts the handshake. raw.Write calls the function again when the socket is writable,
+	// and connect then returns the result, or EALREADY if there is none yet.
 	var connectErr error
 	err = raw.Write(func(fd uintptr) (done bool) {
 		connectErr = unix.Connect(int(fd), sockaddr(to))

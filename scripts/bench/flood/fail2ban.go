@@ -17,13 +17,14 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// startFail2ban starts fail2ban, and returns once it has banned a dictionary attacker in the firewall.
+// startFail2ban starts fail2ban on the mail host. To prove that it works, startFail2ban runs a dictionary attack from
+// probeAddr, and returns once the firewall drops that address's connections.
 func startFail2ban(ctx context.Context, n *network, dir, mailLog string) (*lab.Fail2ban, error) {
 	root, err := lab.Root(ctx, lab.CacheDir(), lab.KindFail2ban, nil)
 	if err != nil {
 		return nil, err
 	}
-	f, err := lab.StartFail2banWithNftables(ctx, n.mx, root, dir, mailLog)
+	fail2ban, err := lab.StartFail2banWithNftables(ctx, n.mx, root, dir, mailLog)
 	if err != nil {
 		return nil, err
 	}
@@ -37,19 +38,20 @@ func startFail2ban(ctx context.Context, n *network, dir, mailLog string) (*lab.F
 	talk := lab.Talk{Connect: 10 * time.Second, Reply: 10 * time.Second}
 	lab.SendCommands(ctx, n.bots, probeAddr, to, talk, []string{botHello, "MAIL FROM:<>", guesses + "QUIT"})
 
-	return f, harness.Await(ctx, "fail2ban bans a dictionary attacker", func() error {
-		if f.BanCount() == 0 {
+	return fail2ban, harness.Await(ctx, "fail2ban bans a dictionary attacker", func() error {
+		if fail2ban.BanCount() == 0 {
 			return errors.New("it has logged no ban")
 		}
 		conn, err := dial(ctx, n.bots, probeAddr, to, 2*time.Second)
 		if err != nil {
-			return nil
+			return nil // the ban is in effect
 		}
 		conn.Close()
 		return errors.New("the attacker can still connect")
 	})
 }
 
+// banPattern matches the end of a log line such as "... NOTICE  [postfix] Ban 192.0.2.7".
 var banPattern = regexp.MustCompile(`\] (Ban|Unban) (\S+)`)
 
 // bannedPrefixes returns the bans that are in effect according to fail2ban's log.
@@ -61,13 +63,14 @@ func bannedPrefixes(f *lab.Fail2ban) (*bart.Lite, error) {
 
 	banned := new(bart.Lite)
 	for _, match := range banPattern.FindAllStringSubmatch(string(log), -1) {
-		addr, err := netip.ParseAddr(match[2])
+		action, addrText := match[1], match[2]
+		addr, err := netip.ParseAddr(addrText)
 		if err != nil {
 			continue
 		}
 
 		prefix := netip.PrefixFrom(addr, addr.BitLen())
-		if match[1] == "Ban" {
+		if action == "Ban" {
 			banned.Insert(prefix)
 		} else {
 			banned.Delete(prefix)

@@ -13,11 +13,15 @@ import (
 	"github.com/mxshield/mxshield/scripts/internal/harness"
 )
 
+// This file parses the flag -floods. A flood is written as a kind, which is what each bot does (attack.go), followed by
+// options. For example, rcpt/sources=4/gap=2s is a flood from four addresses whose connections send a valid RCPT every
+// two seconds. floodsUsage lists all kinds and options.
+
 const (
 	botnetFloods = "idle/concurrent=3000,rcpt,partial,dictionary,backscatter,pregreet,idle/concurrent=3000/named=40"
 	backlogFlood = "none/queues=25x12/filter=3s"
 
-	// The number of addresses completes these floods.
+	// These floods come from few addresses. Append the number of addresses to complete them.
 	fewAgainstExim    = "idle/server=exim/history=9/concurrent=25/sources="
 	fewAgainstPostfix = "rcpt/server=postfix/history=9/concurrent=120/sources="
 
@@ -51,23 +55,23 @@ Options:
   queues=          NxM: N real Postfix senders flush M messages each, 15 s into the flood
   filter=          time that a content filter takes for each message, such as 3s`
 
-// A flood describes the attack in a cell, and the DNS conditions under which it takes place.
+// A flood describes the attack in a cell (one row of the report), and the conditions under which it takes place.
 type flood struct {
-	Name         string // as the user wrote it
-	Kind         string // a key of attacks
-	Sources      int    // number of IPv4 addresses; unused if IPv6 is set
-	IPv6         bool   // whether every attempt comes from a new IPv6 /64
-	Concurrent   int
-	Gap          time.Duration
-	NamedPercent int
-	OneDomain    bool
+	Name         string        // as the user wrote it
+	Kind         string        // a key of attacks
+	Sources      int           // number of IPv4 addresses; unused if IPv6 is set
+	IPv6         bool          // whether every attempt comes from a new IPv6 /64
+	Concurrent   int           // number of attempts in progress at any time
+	Gap          time.Duration // time between the commands of rcpt and noop
+	NamedPercent int           // percentage of bots that have a mail server's name
+	OneDomain    bool          // whether all named bots are in one registered domain
 	Port         int
-	ResolverDown bool
-	SpoofedRate  int    // SYNs per second
-	Server       string // if not empty, the flood is measured only with this server
-	HistoryDays  int
-	Backlog      harness.Backlog
-	Filter       time.Duration
+	ResolverDown bool            // whether the agent's DNS queries get no response
+	SpoofedRate  int             // SYNs per second
+	Server       string          // if not empty, the flood is measured only with this server
+	HistoryDays  int             // days of earlier mail from the known senders in the log
+	Backlog      harness.Backlog // real Postfix senders that flush their queues during the flood
+	Filter       time.Duration   // time that a content filter takes for each message
 }
 
 // floodAliases maps the names of lists, and names that earlier releases used, to floods.
@@ -84,6 +88,7 @@ var floodAliases = map[string]string{
 	"forged":  "none/spoofed=5000",
 }
 
+// parseFloods parses a comma-separated list of floods and aliases. An empty list selects the default floods.
 func parseFloods(list string) ([]flood, error) {
 	var floods []flood
 	for item := range strings.SplitSeq(list, ",") {
@@ -107,6 +112,7 @@ func parseFloods(list string) ([]flood, error) {
 	return floods, nil
 }
 
+// parseFlood parses KIND[/OPTION=VALUE]...
 func parseFlood(text string) (flood, error) {
 	parts := strings.Split(text, "/")
 	options := parts[1:]
@@ -193,6 +199,7 @@ func parsePositiveDuration(text string) (time.Duration, error) {
 	return d, nil
 }
 
+// parseBacklog parses NxM, which stands for N senders with M queued messages each.
 func parseBacklog(text string) (b harness.Backlog, err error) {
 	senders, messages, ok := strings.Cut(text, "x")
 	if !ok {
@@ -225,7 +232,7 @@ func (f flood) hasBots() bool      { return attacks[f.Kind].session != nil }
 func (f flood) hasQueues() bool    { return f.Backlog.Senders > 0 }
 func (f flood) isSubmission() bool { return f.Port == 587 }
 
-// description returns the text for the first column of the table.
+// description returns the text for the first column of the table, such as "idle, 4,000 sources, 300 concurrent".
 func (f flood) description() string {
 	parts := []string{strings.Replace(attacks[f.Kind].description, "GAP", fmt.Sprintf("%g s", f.Gap.Seconds()), 1)}
 	add := func(applies bool, text string) {

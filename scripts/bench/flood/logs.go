@@ -19,6 +19,7 @@ var logFiles = map[string]string{
 	"queues.log":   "queues/log/mail.log",
 }
 
+// nameSeparators matches the parts of a cell's name that become a hyphen in the name of its directory.
 var nameSeparators = regexp.MustCompile(`[^\w.=]+`)
 
 // saveLogs writes the logs and the result of a cell to a subdirectory of its LogDir, if it has one.

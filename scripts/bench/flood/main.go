@@ -36,7 +36,7 @@ func main() {
 	defer stop()
 
 	var err error
-	if harness.IsChild() {
+	if harness.IsChild() { // runIsolated has started this process to run one cell
 		err = harness.Serve(ctx, func(ctx context.Context, c cell) (result, error) { return c.run(ctx) })
 	} else {
 		err = run(ctx, os.Args[1:], os.Stdout, os.Stderr)
@@ -48,16 +48,17 @@ func main() {
 }
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	var s selection
+	var selected selection
 	flags := flag.NewFlagSet("flood", flag.ContinueOnError)
 	flags.SetOutput(stderr)
-	flags.StringVar(&s.floods, "floods", "", floodsUsage)
-	flags.StringVar(&s.defenses, "defenses", "", defensesUsage)
-	flags.StringVar(&s.servers, "servers", "", serversUsage)
-	flags.StringVar(&s.agents, "agents", "", agentsUsage)
-	flags.DurationVar(&s.duration, "duration", 150*time.Second, "duration of each flood, from 1m to 1h")
-	flags.StringVar(&s.logDir, "logs", "", "`directory` in which to keep the logs and the deliveries of each cell")
-	flags.DurationVar(&s.skip, "skip", 0,
+	flags.StringVar(&selected.floods, "floods", "", floodsUsage)
+	flags.StringVar(&selected.defenses, "defenses", "", defensesUsage)
+	flags.StringVar(&selected.servers, "servers", "", serversUsage)
+	flags.StringVar(&selected.agents, "agents", "", agentsUsage)
+	flags.DurationVar(&selected.duration, "duration", 150*time.Second, "duration of each flood, from 1m to 1h")
+	flags.StringVar(&selected.logDir, "logs", "",
+		"`directory` in which to keep the logs and the deliveries of each cell")
+	flags.DurationVar(&selected.skip, "skip", 0,
 		"leave messages that start before this time of a flood out of the sender columns")
 	runs := flags.Int("runs", 1, "number of runs of each cell; the table shows their median and range")
 	parallel := flags.Int("parallel", 5*runtime.NumCPU(), "number of cells that run at once")
@@ -72,7 +73,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return errors.New("-parallel and -runs must be at least 1")
 	}
 
-	cells, skipped, err := s.cells()
+	cells, skipped, err := selected.cells()
 	if err != nil {
 		return err
 	}
@@ -93,6 +94,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return errors.New("interrupted")
 	}
 
+	// The runs of each cell are consecutive, and form one row.
 	rows := slices.Collect(slices.Chunk(row(results), *runs))
 	fmt.Fprint(stdout, formatReport(rows))
 
@@ -153,9 +155,10 @@ func runCells(ctx context.Context, cells []cell, parallel int, progress io.Write
 
 	results := make([]result, len(cells))
 	var workers sync.WaitGroup
-	for n := range min(parallel, len(cells)) {
+	for worker := range min(parallel, len(cells)) {
 		workers.Go(func() {
-			harness.Sleep(ctx, time.Duration(n)*2*time.Second) // the setup of a cell takes more CPU time than its flood
+			// Start the workers two seconds apart, because the setup of a cell takes more CPU time than its flood.
+			harness.Sleep(ctx, time.Duration(worker)*2*time.Second)
 			for i := range queue {
 				if ctx.Err() != nil {
 					return

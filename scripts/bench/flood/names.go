@@ -10,6 +10,13 @@ import (
 	"strings"
 )
 
+// This file decides which reverse DNS name each simulated client has, because a defense may favor clients that look
+// like mail servers. There are three classes:
+//
+//   - a mail server's name, such as mx1.sender1.example
+//   - a generic name from an access provider, such as ip-192-0-2-7.customers.provider.example
+//   - no name, because there is no PTR record or the query times out
+
 const (
 	// These are the shares of addresses that have a mail server's name in real logs.
 	namedSenderPercent = 92 // half of the others are assumed to have a generic name
@@ -26,12 +33,14 @@ type reverseName struct {
 	lame bool   // whether the PTR query gets no response
 }
 
-// isNamedSender reports whether the n-th legitimate client has a mail server's name. A user's address never has.
+// isNamedSender reports whether the n-th legitimate client has a mail server's name. The clients of the submission port
+// are users, and never have one.
 func (f flood) isNamedSender(n int) bool {
 	const step = 100 - namedSenderPercent // spreads the exceptions evenly
 	return !f.isSubmission() && n*step%100 < namedSenderPercent
 }
 
+// senderName returns the name of the n-th legitimate client.
 func (f flood) senderName(n int) reverseName {
 	switch {
 	case f.isNamedSender(n):
@@ -45,6 +54,7 @@ func (f flood) senderName(n int) reverseName {
 
 // botName returns the name of a bot or a spoofed source. It depends only on the address.
 func (f flood) botName(a netip.Addr) reverseName {
+	// Three parts of the address's hash serve as independent random numbers.
 	sum := sha256.Sum256(a.AsSlice())
 	id := binary.BigEndian.Uint32(sum[0:])
 	isNamed := int(binary.BigEndian.Uint32(sum[4:])%100) < f.NamedPercent

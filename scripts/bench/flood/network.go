@@ -12,6 +12,12 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
+// This file assigns the addresses of the simulated clients, and builds the network, in which each host is a namespace:
+//
+//	senders (legitimate clients) --- bots (also the router) --- mx (mail server and defense)
+//
+// The two client hosts each use whole prefixes as local addresses, so that they can connect from thousands of sources.
+
 // All addresses are in reserved ranges that are not private, because mxshield never blocks private addresses.
 var (
 	bots4    = lab.Attack4
@@ -30,6 +36,7 @@ const maxSources = 60_000
 // botAddr returns the source of the n-th attempt. Consecutive attempts come from different /24s or /48s.
 func (f flood) botAddr(n int) netip.Addr {
 	if f.IPv6 {
+		// The low 14 bits of n select the /48 within the /34, and the others select the /64.
 		b := bots6.Addr().As16()
 		b[4] |= byte(n>>8) & 0x3f
 		b[5] = byte(n)
@@ -39,6 +46,7 @@ func (f flood) botAddr(n int) netip.Addr {
 		return netip.AddrFrom16(b)
 	}
 
+	// The third byte changes fastest: x.x.0.1, x.x.1.1, ..., x.x.255.1, x.x.0.2.
 	n %= f.Sources
 	b := bots4.Addr().As4()
 	b[2] = byte(n)
@@ -63,6 +71,7 @@ func (f flood) senderAddr(n int) netip.Addr {
 	return netip.AddrFrom4(b)
 }
 
+// target returns the address and port under attack.
 func (f flood) target() netip.AddrPort {
 	if f.IPv6 {
 		return netip.AddrPortFrom(lab.MX6, uint16(f.Port))
@@ -143,7 +152,7 @@ func (n *network) verifySpoofing(ctx context.Context, f flood) error {
 	var syns, others int
 	for _, s := range segments {
 		switch {
-		case !f.spoofedPrefix().Contains(s.From.Addr()):
+		case !f.spoofedPrefix().Contains(s.From.Addr()): // not from a spoofed source
 		case s.SYN:
 			syns++
 		default:

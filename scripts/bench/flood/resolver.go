@@ -23,7 +23,9 @@ const (
 	agentResolverAddr = "127.0.0.2"
 )
 
-// A resolver serves the names of all clients. Like a resolver with a cold cache, it takes 30 to 200 ms for each query.
+// A resolver is the DNS server of the benchmark. It serves the reverse names of all legitimate clients and bots. Once
+// it has returned a name in a PTR record, it also resolves that name back to the address. Like a resolver with a cold
+// cache, it takes 30 to 200 ms for each query.
 type resolver struct {
 	flood   flood
 	senders map[netip.Addr]reverseName
@@ -71,6 +73,7 @@ func (r *resolver) reply(query *dns.Msg) *dns.Msg {
 	reply := new(dns.Msg).SetReply(query)
 	reply.RecursionAvailable = true
 
+	// Confirm a name that an earlier PTR query has returned.
 	if value, ok := r.forward.Load(name); ok {
 		addr := value.(netip.Addr)
 		switch {
@@ -82,10 +85,11 @@ func (r *resolver) reply(query *dns.Msg) *dns.Msg {
 		return reply
 	}
 
+	// Any other name exists only if it is the reverse name of a client with a PTR record.
 	addr := addrOfPTRName(name)
 	found := r.nameOf(addr)
 	switch {
-	case found.lame:
+	case found.lame: // the client's reverse zone does not respond
 		return nil
 	case found.host == "":
 		reply.Rcode = dns.RcodeNameError
@@ -96,6 +100,7 @@ func (r *resolver) reply(query *dns.Msg) *dns.Msg {
 	return reply
 }
 
+// nameOf returns the reverse name of a bot or a legitimate client. It is zero for any other address.
 func (r *resolver) nameOf(a netip.Addr) reverseName {
 	for _, p := range []netip.Prefix{bots4, bots6, spoofed4, spoofed6} {
 		if p.Contains(a) {
@@ -133,7 +138,7 @@ type queryCounter struct {
 	mu       sync.Mutex
 	counts   queryCounts
 	second   int64 // Unix time of the last query
-	inSecond int
+	inSecond int   // number of queries in that second
 }
 
 func (c *queryCounter) add(now time.Time) {

@@ -12,6 +12,9 @@ import (
 	"time"
 )
 
+// This file turns the flags into the list of cells to run. A cell is one combination of a flood, a server and a
+// defense, so -floods idle,rcpt -defenses none,mxshield selects four cells.
+
 const (
 	defaultAgentPath = "bin/mxshield-agent"
 	defaultDefenses  = "none,fail2ban,postscreen,mxshield,postscreen+mxshield"
@@ -76,7 +79,8 @@ func (s selection) cells() (cells []cell, skipped []string, err error) {
 			}
 			for _, d := range defenses {
 				switch {
-				case d.Server != "" && i > 0: // added with the first server
+				case d.Server != "" && i > 0:
+					// This defense has its own server, so its one cell was added in the first iteration.
 				case d.Server != "" && f.Server == serverExim:
 					skipped = append(skipped, "container with exim: the container runs Postfix")
 				case d.Postscreen && server == serverExim:
@@ -104,6 +108,7 @@ func (s selection) cells() (cells []cell, skipped []string, err error) {
 
 // parseDefenses parses the values of the flags -defenses and -agents. The default list includes every agent.
 func parseDefenses(list, agents string) ([]defense, error) {
+	// paths maps the name of each agent to its binary.
 	paths := map[string]string{"mxshield": defaultAgentPath}
 	defaults := defaultDefenses
 	for _, item := range strings.FieldsFunc(agents, func(r rune) bool { return r == ',' }) {
@@ -135,8 +140,9 @@ func parseDefenses(list, agents string) ([]defense, error) {
 	return defenses, nil
 }
 
+// parseDefense returns the defense with the given name, which is one of those in defensesUsage.
 func parseDefense(name string, agentPaths map[string]string) (d defense, err error) {
-	agent := "mxshield"
+	agentName := "mxshield"
 	switch name {
 	case "none":
 		return defense{Name: name}, nil
@@ -145,19 +151,19 @@ func parseDefense(name string, agentPaths map[string]string) (d defense, err err
 	case "postscreen":
 		return defense{Name: name, Postscreen: true}, nil
 	case "auto": // the name that earlier releases used
-		d = defense{Name: agent}
+		d = defense{Name: agentName}
 	case "off":
 		d = defense{Name: "mxshield, flood: off", FloodOff: true}
 	case "container":
-		d = defense{Name: agent, Server: serverContainer}
-	default:
-		agent, d.Postscreen = strings.CutPrefix(name, "postscreen+")
+		d = defense{Name: agentName, Server: serverContainer}
+	default: // NAME or postscreen+NAME, where NAME is an agent
+		agentName, d.Postscreen = strings.CutPrefix(name, "postscreen+")
 		d.Name = strings.Replace(name, "+", " + ", 1)
 	}
 
-	if agentPaths[agent] == "" {
+	if agentPaths[agentName] == "" {
 		return d, fmt.Errorf("unknown defense %q (-h lists the defenses)", name)
 	}
-	d.AgentPath, err = filepath.Abs(agentPaths[agent])
+	d.AgentPath, err = filepath.Abs(agentPaths[agentName])
 	return d, err
 }

@@ -16,17 +16,22 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
+// This file simulates the legitimate clients, whose deliveries the benchmark measures. One of them connects three times a
+// second throughout the flood, and makes a single attempt. The clients differ in their timeouts and in their speed, as
+// real mail servers do.
+
 const (
 	// The legitimate clients are numbered. The first knownSenders have delivered mail before the flood, and each of the
 	// others sends one message.
 	knownSenders = 10
 
-	messageInterval = time.Second / 3 // every third message is from a known sender
+	messageInterval = time.Second / 3
 
 	// No message starts in the last settleTime of a flood, so that the usual connect timeout expires during the flood.
 	settleTime = 35 * time.Second
 )
 
+// timeouts holds how long a sending program waits for the connection and for the greeting.
 type timeouts struct{ connect, greeting time.Duration }
 
 var (
@@ -45,10 +50,10 @@ var (
 
 // A message is one delivery attempt of a legitimate client.
 type message struct {
-	sender   int
+	sender   int           // number of the client
 	start    time.Duration // since the start of the flood
 	timeouts timeouts
-	rtt      time.Duration
+	rtt      time.Duration // simulated round-trip time
 	pause    time.Duration // before RCPT
 	chunks   int           // number of 10 kB parts, which are sent half a second apart
 }
@@ -65,6 +70,8 @@ func planMessages(f flood, duration time.Duration) []message {
 			rtt:      time.Duration(20+random.IntN(180)) * time.Millisecond,
 			chunks:   1,
 		}
+
+		// Every third message is from a known sender, in turn. Each of the rest is from a new one.
 		if i%3 == 0 {
 			m.sender = i / 3 % knownSenders
 		} else {
@@ -75,7 +82,7 @@ func planMessages(f flood, duration time.Duration) []message {
 			m.timeouts = userTimeouts
 		}
 
-		// Some legitimate sessions are slow, which a defense must tolerate.
+		// Some legitimate sessions are slow, which a defense must tolerate: 10% pause, and 5% send a large message.
 		switch random.IntN(20) {
 		case 0, 1:
 			m.pause = time.Duration(3000+random.IntN(2000)) * time.Millisecond
@@ -87,6 +94,7 @@ func planMessages(f flood, duration time.Duration) []message {
 	return messages
 }
 
+// countSenders returns the number of distinct clients, including all known senders.
 func countSenders(messages []message) int {
 	count := knownSenders
 	for _, m := range messages {
@@ -95,12 +103,13 @@ func countSenders(messages []message) int {
 	return count
 }
 
+// bodyChunk is 10 kB of a message body.
 var bodyChunk = strings.Repeat(strings.Repeat("x", 78)+"\r\n", 125)
 
 // deliver sends a message, and returns the time from the first SYN until the server accepted it.
-func deliver(ctx context.Context, h *lab.Host, f flood, m message) (time.Duration, error) {
+func deliver(ctx context.Context, host *lab.Host, f flood, msg message) (time.Duration, error) {
 	start := time.Now()
-	conn, err := dial(ctx, h, f.senderAddr(m.sender), f.target(), m.timeouts.connect)
+	conn, err := dial(ctx, host, f.senderAddr(msg.sender), f.target(), msg.timeouts.connect)
 	if err != nil {
 		return 0, fmt.Errorf("no connection: %w", err)
 	}
@@ -108,27 +117,27 @@ func deliver(ctx context.Context, h *lab.Host, f flood, m message) (time.Duratio
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
 
-	s := newSession(conn, m.rtt)
-	s.awaitGreeting(m.timeouts.greeting)
+	s := newSession(conn, msg.rtt)
+	s.awaitGreeting(msg.timeouts.greeting)
 	if s.err != nil {
 		return 0, fmt.Errorf("no greeting: %w", s.err)
 	}
 
-	domain := fmt.Sprintf("sender%d.example", m.sender)
+	domain := fmt.Sprintf("sender%d.example", msg.sender)
 	from := "sender@" + domain
-	s.command("EHLO "+cmp.Or(f.senderName(m.sender).host, domain), "250")
+	s.command("EHLO "+cmp.Or(f.senderName(msg.sender).host, domain), "250")
 	if f.isSubmission() {
-		from = account(m.sender)
+		from = account(msg.sender)
 		s.command(authCommand(from, "secret"), "235")
 	}
 	s.command("MAIL FROM:<"+from+">", "250")
-	s.pause(m.pause)
-	s.command("RCPT TO:<"+account(m.sender+1)+">", "250")
+	s.pause(msg.pause)
+	s.command("RCPT TO:<"+account(msg.sender+1)+">", "250")
 	s.command("DATA", "354")
 
-	s.pause(m.rtt)
+	s.pause(msg.rtt)
 	s.write("Subject: benchmark\r\n\r\n")
-	for range m.chunks - 1 {
+	for range msg.chunks - 1 {
 		s.write(bodyChunk)
 		s.pause(500 * time.Millisecond)
 	}
@@ -165,11 +174,11 @@ func warmUp(ctx context.Context, h *lab.Host, f flood) error {
 
 // A delivery is the outcome of a message.
 type delivery struct {
-	Known bool
-	Named bool // whether the sender has a mail server's name
-	Start time.Duration
-	Delay time.Duration
-	Error string `json:",omitempty"`
+	Known bool          // whether the sender has delivered mail before the flood
+	Named bool          // whether the sender has a mail server's name
+	Start time.Duration // since the start of the flood
+	Delay time.Duration // from the first SYN until the message was accepted
+	Error string        `json:",omitempty"`
 }
 
 var errFloodEnded = errors.New("still in progress when the flood ended")

@@ -16,7 +16,7 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// A mailServer is the MTA of a cell.
+// A mailServer is the MTA under attack: a real Postfix or Exim with stock limits, in a private root file system.
 type mailServer struct {
 	lab.MTA
 	host *lab.Host // the mail host or its container
@@ -36,7 +36,7 @@ func newServerHost(ctx context.Context, l *lab.Lab, mx *lab.Host, server string)
 		return nil, err
 	}
 
-	root, err := lab.Root(ctx, lab.CacheDir(), lab.KindFail2ban, nil) // for its nft
+	root, err := lab.Root(ctx, lab.CacheDir(), lab.KindFail2ban, nil) // this root file system has the nft command
 	if err != nil {
 		return nil, err
 	}
@@ -53,11 +53,14 @@ func newServerHost(ctx context.Context, l *lab.Lab, mx *lab.Host, server string)
 	return container, nil
 }
 
+// startServer starts the cell's MTA on h, with its files in dir.
 func startServer(ctx context.Context, h *lab.Host, dir string, c cell) (*mailServer, error) {
 	root, err := lab.Root(ctx, lab.CacheDir(), c.serverKind(), nil)
 	if err != nil {
 		return nil, err
 	}
+
+	// The policy service simulates a slow content filter, if the flood has one.
 	policy := harness.Policy{Filter: c.Flood.Filter}
 	if err := policy.Serve(ctx, h); err != nil {
 		return nil, err
@@ -89,7 +92,8 @@ func startServer(ctx context.Context, h *lab.Host, dir string, c cell) (*mailSer
 	return &mailServer{postfix, h}, nil
 }
 
-// writeHistory replaces the log with one that has a message from each known sender on each day of the history.
+// writeHistory replaces the mail log with one that has a message from each known sender on each of the last HistoryDays
+// days, so that a defense finds earlier mail from them.
 func (m *mailServer) writeHistory(c cell) error {
 	if c.Flood.HistoryDays == 0 {
 		return nil
@@ -109,6 +113,7 @@ func (m *mailServer) writeHistory(c cell) error {
 // the machine starts programs. Idle processes exit after 100 s.
 func (m *mailServer) prefork(ctx context.Context, port uint16) error {
 	loopback := netip.AddrFrom4([4]byte{127, 0, 0, 1})
+	// Postfix needs a process for each open session, so all sessions stay open until prefork returns.
 	for range 90 {
 		conn, err := dial(ctx, m.host, loopback, netip.AddrPortFrom(loopback, port), harness.SetupTimeout)
 		if err != nil {

@@ -41,7 +41,7 @@ func (s *session) expect(code string) {
 	for s.err == nil {
 		var line string
 		line, s.err = s.in.ReadString('\n')
-		isContinued := len(line) > 3 && line[3] == '-'
+		isContinued := len(line) > 3 && line[3] == '-' // as in "250-PIPELINING"
 		if s.err != nil || isContinued {
 			continue
 		}
@@ -83,6 +83,7 @@ func (s *session) pause(d time.Duration) {
 	}
 }
 
+// account returns the address of one of the mail server's users. Any n is valid.
 func account(n int) string { return fmt.Sprintf("user%d@example.org", 1+n%harness.OtherAccounts) }
 
 func authCommand(user, password string) string {

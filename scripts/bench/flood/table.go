@@ -14,6 +14,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/internal/harness"
 )
 
+// This file formats the results as a Markdown table. Each row is a cell, which is one flood against one server with one
+// defense. If a cell ran several times, each figure is the median of the runs, followed by their range.
+
 // maxMachineLoad is the CPU usage above which the report warns that the cells may have slowed each other down.
 const maxMachineLoad = 0.8
 
@@ -25,11 +28,14 @@ const never = time.Duration(math.MaxInt64)
 // A row holds the results of the runs of one cell. It is not empty.
 type row []result
 
+// A column computes one field of a row, from those of its runs that have no error.
 type column struct {
 	title string
 	value func(runs row) string
 }
 
+// columns are always shown. The first four describe legitimate senders: those that have delivered mail before the
+// flood, those that have not, and the latter split by whether their reverse DNS name is that of a mail server.
 var columns = []column{
 	{"Known", deliveredColumn(func(d delivery) bool { return d.Known })},
 	{"First-time", deliveredColumn(func(d delivery) bool { return !d.Known })},
@@ -44,6 +50,7 @@ var columns = []column{
 
 var spoofedColumn = column{"Spoofed SYNs/s", countColumn(func(r result) int { return r.SpoofedRate })}
 
+// queueColumns describe the mail of real Postfix senders, which only some floods have.
 var queueColumns = []column{
 	{"Queues, first attempt", queueColumn(formatPercent, func(r result) int {
 		return 100 * r.Queues.FirstAttempt / r.Cell.Flood.Backlog.Messages()
@@ -83,26 +90,27 @@ func formatTable(rows []row) string {
 	fmt.Fprintf(&b, "| %s |\n|%s\n", strings.Join(titles, " | "), strings.Repeat("---|", len(titles)))
 	for i, runs := range rows {
 		cell := runs[0].Cell
-		fields := make([]string, len(titles))
+		floodText := "" // shown only in the first row of each flood
 		if i == 0 || cell.Flood != rows[i-1][0].Cell.Flood {
-			fields[0] = cell.Flood.description()
+			floodText = cell.Flood.description()
 		}
-		fields[1] = cell.Defense.Name + serverSuffixes[cell.Server]
+		defenseText := cell.Defense.Name + serverSuffixes[cell.Server]
 
+		values := make([]string, len(shown))
 		measured := slices.DeleteFunc(slices.Clone(runs), func(r result) bool { return r.Error != "" })
 		if len(measured) == 0 {
-			fields[2] = "error"
+			values[0] = "error"
 		} else {
 			for j, c := range shown {
-				fields[2+j] = c.value(measured)
+				values[j] = c.value(measured)
 			}
 			if len(measured) < len(runs) {
-				fields[1] += fmt.Sprintf(", %d of %d runs", len(measured), len(runs))
+				defenseText += fmt.Sprintf(", %d of %d runs", len(measured), len(runs))
 			}
 		}
 
-		line := "| " + strings.Join(fields, " | ") + " |\n"
-		b.WriteString(strings.ReplaceAll(line, "  ", " "))
+		line := fmt.Sprintf("| %s | %s | %s |\n", floodText, defenseText, strings.Join(values, " | "))
+		b.WriteString(strings.ReplaceAll(line, "  ", " ")) // an empty field gets one space
 	}
 	return b.String()
 }
@@ -144,11 +152,12 @@ Processes used up to %.0f%% of the machine's CPU time during a flood.
 	return notes
 }
 
+// count summarizes a number over the runs.
 func (runs row) count(value func(result) int) string {
 	return harness.FormatSpread(runs, value, formatCount)
 }
 
-// seconds summarizes a time, without the unit. It writes never as the given text.
+// seconds summarizes a time over the runs, without the unit. It writes the value never as neverText.
 func (runs row) seconds(neverText string, value func(result) time.Duration) string {
 	return harness.FormatSpread(runs, value, func(d time.Duration) string {
 		if d == never {
@@ -171,7 +180,8 @@ func queueColumn(format func(int) string, value func(result) int) func(row) stri
 	}
 }
 
-// deliveredColumn returns a function that summarizes the deliveries for which include reports true.
+// deliveredColumn returns a function that summarizes the deliveries for which include reports true. The text
+// "97% (0.9 / 4.2)" has the share that was delivered, and the median and 90th percentile of the delay in seconds.
 func deliveredColumn(include func(delivery) bool) func(row) string {
 	return func(runs row) string {
 		delays, total := runs.delays(include)
@@ -230,6 +240,7 @@ func formatAllBlocked(runs row) string {
 	return runs.seconds("never", func(r result) time.Duration { return cmp.Or(r.AllBlocked, never) })
 }
 
+// formatFloodMode says when the agent's flood protection was active, as in "2 to 160 s, in 3 periods, in 4 of 5 runs".
 func formatFloodMode(runs row) string {
 	c := runs[0].Cell
 	if c.Defense.AgentPath == "" || c.Defense.FloodOff {
@@ -240,9 +251,9 @@ func formatFloodMode(runs row) string {
 		return "never"
 	}
 
-	late := fmt.Sprintf("over %.0f", (c.Duration + floodModeTimeout).Seconds())
-	start := flooded.seconds(late, func(r result) time.Duration { return r.FloodMode[0].Start })
-	end := flooded.seconds(late, func(r result) time.Duration {
+	afterWatchEnded := fmt.Sprintf("over %.0f", (c.Duration + floodModeTimeout).Seconds())
+	start := flooded.seconds(afterWatchEnded, func(r result) time.Duration { return r.FloodMode[0].Start })
+	end := flooded.seconds(afterWatchEnded, func(r result) time.Duration {
 		return cmp.Or(r.FloodMode[len(r.FloodMode)-1].End, never)
 	})
 	periods := flooded.count(func(r result) int { return len(r.FloodMode) })

@@ -19,7 +19,8 @@ type replayBlock struct {
 	Lifted   time.Time     `json:"lifted"` // zero unless a trial ended the block
 }
 
-// replayTrial is a period in which a blocked client reaches the mail server.
+// replayTrial is a period in which a blocked client may reach the mail server. If the client behaves well, it passes
+// the trial, and the block is lifted.
 type replayTrial struct {
 	From  time.Time `json:"from"`
 	Until time.Time `json:"until"` // time of its last log line
@@ -45,9 +46,9 @@ func (b replayBlock) covers(a netip.Addr, login bool) bool {
 // forClient returns the block as it applies to one source prefix. The trials of other clients in a blocked network are
 // removed, and the block counts as lifted when this client passes a trial.
 func (b replayBlock) forClient(source netip.Prefix) replayBlock {
-	all := b.Trials
-	b.Trials = nil
-	for _, t := range all {
+	allTrials := b.Trials
+	b.Trials = nil // b is a copy, so the caller's block does not change
+	for _, t := range allTrials {
 		if t.Client.IsValid() && !source.Contains(t.Client) {
 			continue
 		}

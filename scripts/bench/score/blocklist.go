@@ -8,9 +8,12 @@ import (
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
 
-// A blocklist implements traffic.TrialFirewall. It admits the connections that no block covers, and those that begin
-// during a trial. The output of replay does not identify connections, so a trial also admits parallel ones that the
-// agent would drop.
+// A blocklist plays the part of the agent's packet filter while a synthetic log is regenerated. It is built from the
+// blocks that the agent's replay command reported in the previous round, and implements traffic.TrialFirewall.
+//
+// It admits the connections that no block covers, and those that begin during a trial, which is a period in which the
+// agent lets a blocked client connect. The output of replay does not identify connections, so a trial also admits
+// parallel ones that the agent would drop.
 type blocklist struct {
 	blocks   map[netip.Prefix][]replayBlock // by source prefix (see traffic.SourcePrefix)
 	attempts []blockedAttempt               // in chronological order
@@ -24,7 +27,7 @@ type blockedAttempt struct {
 	addr    netip.Addr
 	login   bool // whether it is to an IMAP or submission port
 	at      time.Time
-	isTrial bool
+	isTrial bool // whether a trial admitted it
 }
 
 func newBlocklist(hosts []traffic.Host, blocks []replayBlock) *blocklist {
@@ -45,7 +48,8 @@ func loggedTime(offset time.Duration) time.Time {
 	return traffic.Start.Add(offset).Truncate(time.Microsecond)
 }
 
-// lastOffset returns the latest offset from the start of the log that has the timestamp t.
+// lastOffset returns the latest offset from the start of the log that has the timestamp t. Offsets have nanoseconds,
+// but timestamps only microseconds.
 func lastOffset(t time.Time) time.Duration {
 	return t.Sub(traffic.Start) + time.Microsecond - 1
 }
@@ -67,7 +71,7 @@ func (l *blocklist) IsBlocked(a netip.Addr, login bool, at time.Duration) bool {
 	return len(l.blocksAt(a, login, loggedTime(at))) > 0
 }
 
-// Enter implements traffic.Firewall. It records the attempts of blocked clients.
+// Enter reports whether a connection that begins at the offset now is admitted. It records those of blocked clients.
 func (l *blocklist) Enter(a netip.Addr, login bool, now time.Duration) bool {
 	at := loggedTime(now)
 	blocks := l.blocksAt(a, login, at)
@@ -84,18 +88,21 @@ func (l *blocklist) Enter(a netip.Addr, login bool, now time.Duration) bool {
 	return isTrial
 }
 
-// trialAdmits reports whether a trial of b admits a connection that begins at the given time. last is the start of the
-// client's previous trial connection. The attempt for which replay gave a trial may no longer exist, because an earlier
-// trial has removed its message from the queue. The next attempt then takes its place, which saves a round for each
-// trial.
-func trialAdmits(b replayBlock, at, last time.Time) bool {
+// trialAdmits reports whether a trial of b admits a connection that begins at the given time. lastAdmitted is the start
+// of the client's previous trial connection.
+//
+// A trial admits the connections within its period. If it has admitted none, it also admits the first one after it. The
+// reason is that the attempt for which replay gave the trial may no longer exist, because an earlier trial has
+// delivered its message. Letting the next attempt take its place saves a round of the simulation.
+func trialAdmits(b replayBlock, at, lastAdmitted time.Time) bool {
 	return slices.ContainsFunc(b.Trials, func(t replayTrial) bool {
-		isUnused := last.Before(t.From)
+		isUnused := lastAdmitted.Before(t.From)
 		return !at.Before(t.From) && (isUnused || !at.After(t.Until))
 	})
 }
 
-// Leave implements traffic.Firewall.
+// Leave returns the offset at which a new block interrupts a connection that is open between from and to. ok is false
+// if no block does.
 func (l *blocklist) Leave(a netip.Addr, login bool, from, to time.Duration) (cut time.Duration, ok bool) {
 	cut = to
 	for _, b := range l.blocks[traffic.SourcePrefix(a)] {

@@ -15,7 +15,10 @@ import (
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
 
-// These are the indexes of the two builds.
+// This file prepares the two builds of mxshield-agent that the benchmark compares. Each is given as a binary, a source
+// directory or a git revision, and gets a config file of its own.
+
+// These are the indexes of the two builds in the arrays of this package.
 const (
 	oldBuild = 0
 	newBuild = 1
@@ -30,25 +33,28 @@ type buildPair struct {
 	noDNSFlags  [2][]string // flags that stop each build's replay command from querying DNS
 }
 
+// prepareBuilds finds or builds both agents, using dir for temporary files. writeConfigs must be called for each log.
 func prepareBuilds(ctx context.Context, dir string, o options) (*buildPair, error) {
 	b := &buildPair{dir: dir}
-	for i, spec := range []string{o.oldBuild, o.newBuild} {
+	for build, spec := range []string{o.oldBuild, o.newBuild} {
 		var err error
-		b.agentPaths[i], err = resolveAgent(ctx, dir, spec)
+		b.agentPaths[build], err = resolveAgent(ctx, dir, spec)
 		if err != nil {
 			return nil, err
 		}
 
+		// These are the spamtraps that the synthetic logs use.
 		text := "traps: [honeypot@example.org, \"@old.example.org\"]\n"
-		if i == newBuild {
+		if build == newBuild {
 			text += o.extraConfig + "\n"
 		}
-		b.configPaths[i] = filepath.Join(dir, fmt.Sprintf("mxshield%d.yaml", i))
-		b.baseConfigs[i] = text
+		b.configPaths[build] = filepath.Join(dir, fmt.Sprintf("mxshield%d.yaml", build))
+		b.baseConfigs[build] = text
 
-		help, _ := exec.CommandContext(ctx, b.agentPaths[i], "replay", "--help").Output()
+		// Older builds do not have the flag --no-dns.
+		help, _ := exec.CommandContext(ctx, b.agentPaths[build], "replay", "--help").Output()
 		if strings.Contains(string(help), "--no-dns") {
-			b.noDNSFlags[i] = []string{"--no-dns"}
+			b.noDNSFlags[build] = []string{"--no-dns"}
 		}
 	}
 	return b, nil
@@ -97,7 +103,7 @@ func resolveAgent(ctx context.Context, dir, spec string) (string, error) {
 	return buildRevision(ctx, dir, strings.TrimSpace(string(id)))
 }
 
-// buildRevision builds the agent at the given commit and caches the binary.
+// buildRevision builds the agent at the commit id, unless an earlier run has left the binary in bin/judge.
 func buildRevision(ctx context.Context, dir, id string) (string, error) {
 	path, err := filepath.Abs(filepath.Join("bin", "judge", "agent-"+id))
 	if err != nil {
@@ -133,6 +139,7 @@ func exportCommit(ctx context.Context, id, dir string) error {
 	return errors.Join(err, cmd.Wait())
 }
 
+// extractTar writes the regular files of a tar archive to dir.
 func extractTar(from io.Reader, dir string) error {
 	archive := tar.NewReader(from)
 	for {

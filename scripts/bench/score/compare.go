@@ -11,13 +11,18 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// comparison holds the statistics of the old and the new build, for each log and each host role.
+// This file compares an old and a new build of the agent. Both replay the same synthetic logs, in which it is known
+// which hosts are attackers. For each metric, such as the number of legitimate hosts that were blocked, the report
+// shows the mean of both builds, and whether the difference is larger than the variation between the logs explains.
+
+// comparison holds the statistics of both builds. Its arrays are indexed by oldBuild and newBuild.
 type comparison struct {
-	statsByLog     [2][]map[string]stats
-	falsePositives []string // legitimate hosts that the new build blocked, with the reasons
-	unsettled      [2]int   // number of prefixes whose blocks had not settled, over all logs
+	statsByLog     [2][]map[string]stats // for each log, by host role
+	falsePositives []string              // legitimate hosts that the new build blocked, with the reasons
+	unsettled      [2]int                // number of prefixes whose blocks had not settled, over all logs
 }
 
+// compare generates the logs, and simulates both builds on each. It prints a dot to progress for each log.
 func (b *buildPair) compare(ctx context.Context, o options, progress io.Writer) (*comparison, error) {
 	var c comparison
 	for i := range o.seedCount {
@@ -70,19 +75,19 @@ var metrics = []metric{
 		name:       "legitimate messages delayed 4 h or more",
 		gating:     true,
 		needsTimes: true,
-		value:      func(s stats) float64 { return float64(s.delayedMessages[1]) },
+		value:      func(s stats) float64 { return float64(s.delayedMessages[delayedFourHours]) },
 	},
 	{
 		name:       "legitimate messages delayed a day or bounced",
 		gating:     true,
 		needsTimes: true,
-		value:      func(s stats) float64 { return float64(s.delayedMessages[2]) },
+		value:      func(s stats) float64 { return float64(s.delayedMessages[delayedOneDay]) },
 	},
 	{
 		name:       "legitimate messages delayed at all",
 		gating:     true,
 		needsTimes: true,
-		value:      func(s stats) float64 { return float64(s.delayedMessages[0]) },
+		value:      func(s stats) float64 { return float64(s.delayedMessages[delayedAtAll]) },
 	},
 	{
 		name:   "legitimate hosts blocked",
@@ -122,16 +127,22 @@ func (c *comparison) report(out io.Writer, scripted bool) (worse []string) {
 		}
 
 		var values [2][]float64
-		for i, logs := range c.statsByLog {
+		for build, logs := range c.statsByLog {
 			for _, byRole := range logs {
-				values[i] = append(values[i], m.value(sumRoles(byRole)))
+				values[build] = append(values[build], m.value(sumRoles(byRole)))
 			}
 		}
 
 		diff := pairedDifference(values[oldBuild], values[newBuild])
-		verdict := [...]string{"better", "same", "WORSE"}[diff.sign()+1]
-		if m.gating && diff.sign() > 0 {
-			worse = append(worse, m.name)
+		verdict := "same"
+		switch diff.sign() {
+		case -1:
+			verdict = "better"
+		case +1:
+			verdict = "WORSE"
+			if m.gating {
+				worse = append(worse, m.name)
+			}
 		}
 		fmt.Fprintf(w, "%s\t%.1f\t%.1f\t%+.2f\t%.2f\t%s\t\n",
 			m.name, mean(values[oldBuild]), mean(values[newBuild]), diff.mean, diff.standardError, verdict)
@@ -213,7 +224,7 @@ func (c *comparison) printByRole(out io.Writer) {
 		fmt.Fprintf(w, "%s\t%d\t", role, before.legitimateHosts)
 		fmt.Fprintf(w, "%d -> %d\t", before.falsePositives, after.falsePositives)
 		fmt.Fprintf(w, "%.0f -> %.0f\t", before.lockedOut.Hours(), after.lockedOut.Hours())
-		fmt.Fprintf(w, "%d -> %d\t", before.delayedMessages[1], after.delayedMessages[1])
+		fmt.Fprintf(w, "%d -> %d\t", before.delayedMessages[delayedFourHours], after.delayedMessages[delayedFourHours])
 		fmt.Fprintf(w, "%d -> %d\n", before.lostLogins, after.lostLogins)
 	}
 

@@ -14,11 +14,14 @@ import (
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
 
+// This file implements the flags -host and -role, which show how the two builds of the agent treated particular hosts
+// of a synthetic log. A host's role, such as newsletter, is the behavior that the log generator gave it.
+
 // firstLogResult holds the hosts in the synthetic log of the first seed, and the result of replaying that log with each
 // build.
 type firstLogResult struct {
 	hosts    []traffic.Host
-	outcomes [2]*replayOutcome
+	outcomes [2]*replayOutcome // indexed by oldBuild and newBuild
 }
 
 func (b *buildPair) simulateFirstLog(ctx context.Context, o options) (*firstLogResult, error) {
@@ -53,9 +56,9 @@ func (b *buildPair) explainHost(ctx context.Context, o options, out io.Writer) e
 
 	h := result.hosts[i]
 	fmt.Fprintf(out, "\n%s: %s (%s)\n", h.Prefix, h.Role, describeHost(h))
-	for i, outcome := range result.outcomes {
+	for build, outcome := range result.outcomes {
 		for _, block := range blocksAffecting(h, outcome.blocks) {
-			fmt.Fprintf(out, "%s: %s until %s\n", buildNames[i], block, block.end().Format(time.DateTime))
+			fmt.Fprintf(out, "%s: %s until %s\n", buildNames[build], block, block.end().Format(time.DateTime))
 			for _, trial := range block.Trials {
 				fmt.Fprintf(out, "  trial at %s\n", trial.From.Format(time.DateTime))
 			}
@@ -79,12 +82,12 @@ func (b *buildPair) explainRole(ctx context.Context, o options, out io.Writer) e
 			continue
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t", h.Prefix, h.Role, describeHost(h))
-		for i, outcome := range result.outcomes {
+		for build, outcome := range result.outcomes {
 			status := "not blocked"
 			if hostBlocks := blocksAffecting(h, outcome.blocks); len(hostBlocks) > 0 {
 				status = hostBlocks[0].String()
 			}
-			fmt.Fprintf(w, "%s: %s\t", buildNames[i], status)
+			fmt.Fprintf(w, "%s: %s\t", buildNames[build], status)
 		}
 		fmt.Fprintln(w)
 	}
@@ -119,24 +122,28 @@ func (b replayBlock) String() string {
 	return fmt.Sprintf("%s %s (%s) at %s: %s", b.Prefix, b.Cause, b.Scope, b.At.Format(time.DateTime), b.Evidence)
 }
 
-// printHostLines prints the log lines that contain addr, and all lines about the messages that addr sent.
+// printHostLines prints the log lines that contain addr, and all lines about the messages that addr sent. It finds
+// those by their queue ID, which it learns from a line such as
+//
+//	... postfix/smtpd[1]: 4A1B2C: client=mail.example.net[192.0.2.7]
 func printHostLines(l *traffic.Log, addr netip.Addr, out io.Writer) {
-	queued := map[string]bool{}
+	sentByHost := map[string]bool{} // by queue ID
 	for _, line := range l.Lines {
-		_, text, _ := strings.Cut(line, ": ")
-		id, text, _ := strings.Cut(text, ": ")
+		_, message, _ := strings.Cut(line, ": ")
+		queueID, details, _ := strings.Cut(message, ": ")
 
-		named := mentionsAddr(line, addr)
-		if named && strings.HasPrefix(text, "client=") {
-			queued[id] = true
+		hasAddr := mentionsAddr(line, addr)
+		if hasAddr && strings.HasPrefix(details, "client=") {
+			sentByHost[queueID] = true
 		}
-		if named || queued[id] {
+		if hasAddr || sentByHost[queueID] {
 			fmt.Fprintln(out, line)
 		}
 	}
 }
 
 // mentionsAddr reports whether line contains exactly addr, as opposed to a longer address with the same beginning.
+// Postfix writes an address in brackets, and Dovecot after rip=.
 func mentionsAddr(line string, addr netip.Addr) bool {
 	a := addr.String()
 	return strings.Contains(line, "["+a+"]") || strings.Contains(line, "rip="+a+",")

@@ -8,7 +8,7 @@ import (
 )
 
 // lockedOutTime returns the time between begin and end during which at least one of a host's blocks is in force. The
-// blocks must be in chronological order. Failed trials do not interrupt a lockout.
+// blocks must be in chronological order. A block counts in full even if it let single connections through as trials.
 func lockedOutTime(blocks []replayBlock, begin, end time.Time) time.Duration {
 	var total time.Duration
 	for _, b := range blocks {
@@ -16,15 +16,18 @@ func lockedOutTime(blocks []replayBlock, begin, end time.Time) time.Duration {
 		until := slices.MinFunc([]time.Time{b.end(), end}, time.Time.Compare)
 		if until.After(from) {
 			total += until.Sub(from)
-			begin = until
+			begin = until // so that overlapping blocks are not counted twice
 		}
 	}
 	return total
 }
 
-// withoutOldProbation returns those blocks of h for which the agent of release 0.4.0 gives no trials. It gives them for
-// a port 25 block of a single client whose mail was accepted on two earlier days, unless the cause is a spamtrap. Its
-// replay command does not show these trials.
+// withoutOldProbation returns the blocks of h, except those for which release 0.4.0 gives trials (probation). A trial
+// lets a blocked client connect and may end its block, but that release's replay command does not show it, so these
+// blocks would seem longer than they are.
+//
+// That release gives trials for a port 25 block of a single client whose mail was accepted on two earlier days, unless
+// the cause is a spamtrap.
 func withoutOldProbation(h traffic.Host, blocks []replayBlock) []replayBlock {
 	source := traffic.SourcePrefix(h.Prefix.Addr())
 	return slices.DeleteFunc(slices.Clone(blocks), func(b replayBlock) bool {

@@ -11,8 +11,9 @@
 // logs, a comparison of equally good builds sometimes fails by chance. In that case, repeat it with more logs.
 //
 // Blocks affect the simulated clients (see simulate.go). A blocked attacker's lines disappear from the log. A
-// legitimate MTA retries for five days, and is rejected again if its message would have been rejected. A blocked
-// host reaches the MTA in the trials that the build's replay command reports (see probes.go).
+// legitimate MTA retries for five days, and is rejected again if its message would have been rejected. From time to
+// time, the agent lets a blocked host connect, as a chance to end its block. The build's replay command reports these
+// trials, and the simulation admits them (see probes.go).
 package main
 
 import (
@@ -33,6 +34,7 @@ var errNewBuildWorse = errors.New("the new build is worse")
 // baselineCommit is the commit of release 0.4.0.
 const baselineCommit = "78334caf"
 
+// options holds the flags, which parseOptions describes.
 type options struct {
 	oldBuild, newBuild string
 	extraConfig        string
@@ -123,29 +125,29 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	b, err := prepareBuilds(ctx, dir, o)
+	builds, err := prepareBuilds(ctx, dir, o)
 	if err != nil {
 		return err
 	}
 
 	switch {
 	case o.host != "":
-		return b.explainHost(ctx, o, stdout)
+		return builds.explainHost(ctx, o, stdout)
 	case o.role != "":
-		return b.explainRole(ctx, o, stdout)
+		return builds.explainRole(ctx, o, stdout)
 	}
 
 	lastSeed := o.seed + uint64(o.seedCount) - 1
 	fmt.Fprintf(stdout, "old %s, new %s, seeds %d to %d\n", o.oldBuild, o.newBuild, o.seed, lastSeed)
-	c, err := b.compare(ctx, o, stderr)
+	comparison, err := builds.compare(ctx, o, stderr)
 	if err != nil {
 		return err
 	}
 
 	if o.verbose {
-		c.printByRole(stdout)
+		comparison.printByRole(stdout)
 	}
-	worse := c.report(stdout, o.useScriptedHosts)
+	worse := comparison.report(stdout, o.useScriptedHosts)
 	if len(worse) > 0 {
 		return fmt.Errorf("%w: %s", errNewBuildWorse, strings.Join(worse, ", "))
 	}

@@ -8,6 +8,10 @@ import (
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
 
+// This file measures what a build's blocks did to the hosts of a synthetic log. The generator knows which hosts are
+// attackers, and records their offences, which are malicious actions such as guessing a password. Times of type int are
+// in seconds since the start of the log.
+
 // stats describes how a build's blocks affected a set of hosts in one log: either all hosts, or those with one role,
 // such as newsletter senders.
 type stats struct {
@@ -16,7 +20,7 @@ type stats struct {
 	falsePositives int // number of legitimate hosts that were blocked
 	lostLogins     int // number of legitimate logins that a block prevented
 	// lockedOut is the total time for which legitimate hosts were blocked. lockedOutWithoutOldProbation omits the
-	// blocks for which release 0.4.0 gives trials.
+	// blocks that release 0.4.0 could have ended early without its replay showing it (see withoutOldProbation).
 	lockedOut, lockedOutWithoutOldProbation time.Duration
 	// delayedMessages[i] is the number of legitimate messages that were delayed by at least delayHours[i] hours.
 	delayedMessages [3]int
@@ -28,7 +32,14 @@ type stats struct {
 
 const secondsPerDay = 86400
 
-var delayHours = [3]int{0, 4, 24}
+// These are the indexes of stats.delayedMessages and delayHours.
+const (
+	delayedAtAll = iota
+	delayedFourHours
+	delayedOneDay
+)
+
+var delayHours = [3]int{delayedAtAll: 0, delayedFourHours: 4, delayedOneDay: 24}
 
 func (s *stats) add(other stats) {
 	s.legitimateHosts += other.legitimateHosts
@@ -59,50 +70,50 @@ func (s stats) medianOffencesBeforeBlock() float64 {
 }
 
 // measureByRole compares a build's blocks with what the hosts really are (attackers or legitimate), and returns
-// statistics by host role. Days before the day number from are ignored, and the log has the given number of days.
-func measureByRole(hosts []traffic.Host, out *replayOutcome, from, days int) map[string]stats {
-	after := map[netip.Prefix]traffic.Host{}
-	for _, h := range out.log.Truth.Hosts {
-		after[h.Prefix] = h
+// statistics by host role. The log has the given number of days, and those before firstDay are ignored.
+func measureByRole(hosts []traffic.Host, outcome *replayOutcome, firstDay, days int) map[string]stats {
+	filtered := map[netip.Prefix]traffic.Host{}
+	for _, h := range outcome.log.Truth.Hosts {
+		filtered[h.Prefix] = h
 	}
 
 	byRole := map[string]stats{}
 	for _, h := range hosts {
 		total := byRole[h.Role]
-		total.add(evaluateHost(h, after[h.Prefix], out.blocks, from, days))
+		total.add(evaluateHost(h, filtered[h.Prefix], outcome.blocks, firstDay, days))
 		byRole[h.Role] = total
 	}
 	return byRole
 }
 
-// evaluateHost returns the statistics for one host. It compares the host's activity without blocks (parameter h) with
-// its activity when the blocks are in force (parameter after).
-func evaluateHost(h, after traffic.Host, blocks []replayBlock, from, days int) stats {
-	hostBlocks := blocksAffecting(h, blocks)
-	begin := from * secondsPerDay
-	include := func(at int) bool { return at >= begin }
+// evaluateHost returns the statistics for one host. unblocked is the host's activity if nothing is ever blocked, and
+// filtered is its activity with the blocks in force.
+func evaluateHost(unblocked, filtered traffic.Host, blocks []replayBlock, firstDay, days int) stats {
+	hostBlocks := blocksAffecting(unblocked, blocks)
+	begin := firstDay * secondsPerDay
+	isMeasured := func(at int) bool { return at >= begin }
 
-	if h.Attacker {
+	if unblocked.Attacker {
 		return stats{
 			attackers:           1,
-			missedAttackers:     1 - min(1, len(hostBlocks)),
-			offences:            countFunc(after.Offences, func(o traffic.Offence) bool { return include(o.At) }),
-			offencesBeforeBlock: []int{countOffencesBeforeBlock(after.Offences, hostBlocks)},
+			missedAttackers:     1 - min(1, len(hostBlocks)), // 1 if it has no block
+			offences:            countFunc(filtered.Offences, func(o traffic.Offence) bool { return isMeasured(o.At) }),
+			offencesBeforeBlock: []int{countOffencesBeforeBlock(filtered.Offences, hostBlocks)},
 		}
 	}
 
 	s := stats{
 		legitimateHosts: 1,
-		falsePositives:  min(1, len(blocksSince(hostBlocks, from))),
-		lostLogins:      countFunc(h.Logins, include) - countFunc(after.Logins, include),
+		falsePositives:  min(1, len(blocksSince(hostBlocks, firstDay))), // 1 if it has any
+		lostLogins:      countFunc(unblocked.Logins, isMeasured) - countFunc(filtered.Logins, isMeasured),
 	}
 	end := logTime(days * secondsPerDay)
 	s.lockedOut = lockedOutTime(hostBlocks, logTime(begin), end)
-	s.lockedOutWithoutOldProbation = lockedOutTime(withoutOldProbation(after, hostBlocks), logTime(begin), end)
+	s.lockedOutWithoutOldProbation = lockedOutTime(withoutOldProbation(filtered, hostBlocks), logTime(begin), end)
 
-	for _, delay := range after.Late {
+	for _, delay := range filtered.Late {
 		for i, hours := range delayHours {
-			if delay.By >= hours*3600 && include(delay.At) {
+			if delay.By >= hours*3600 && isMeasured(delay.At) {
 				s.delayedMessages[i]++
 			}
 		}
@@ -139,6 +150,7 @@ func blocksAffecting(h traffic.Host, blocks []replayBlock) []replayBlock {
 	return hostBlocks
 }
 
+// onlyLogsIn reports whether h uses only the IMAP and submission ports, and never port 25.
 func onlyLogsIn(h traffic.Host) bool {
 	if h.Attacker {
 		return len(h.Offences) > 0 && !h.UsesMX

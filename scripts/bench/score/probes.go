@@ -7,13 +7,17 @@ import (
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
 
-// The agent learns of a blocked client's connection attempts from the kernel, but replay sees only those in the log.
-// The log therefore gets a probe for each dropped connection: a connect and three DNSBL rejections with the same
-// timestamp. If replay reports a trial at that time, the next round admits the real session in place of the probe. When
-// the simulation has settled, no probe is a trial.
+// From time to time, the agent lets one connection of a blocked client through, as a chance to end its block. This is
+// called a trial. A running agent learns of the client's attempts from the kernel, but its replay command sees only the
+// log, in which dropped connections leave no trace.
 //
-// The real session cannot serve as the probe, because replay also scores the lines that a block would have prevented. A
-// DNSBL rejection is not scored. Three fail a trial, so one round predicts all trials of a client that keeps failing.
+// So the simulated log gets a probe for each dropped connection: a connect line and three DNSBL rejections, all with
+// the same timestamp. If replay reports a trial at that time, the next round of the simulation admits the real session
+// in place of the probe. When the simulation has settled, no probe is a trial.
+//
+// The real session cannot serve as the probe, because replay would score its lines although the block prevents them. A
+// DNSBL rejection is not scored. Three of them make a trial fail, so the block continues, and a single round finds all
+// trials of a client that keeps failing.
 
 const probeRejection = "postfix/smtpd[1]: NOQUEUE: reject: RCPT from unknown[%s]: 554 5.7.1 Service unavailable; " +
 	"Client host [%[1]s] blocked using probe.example.net; " +
@@ -29,7 +33,8 @@ func withProbes(lines []string, attempts []blockedAttempt) []string {
 			lines = lines[1:]
 		}
 
-		// A trial must begin at the same time as its probe did, but some sessions have no connect line.
+		// If the attempt is a trial, the real session follows. It must begin at the same time as its probe did, so it
+		// needs a connect line, which some sessions lack.
 		hasConnect := attempt.isTrial && len(lines) > 0 && strings.Contains(lines[0], ": connect from ")
 		if !hasConnect {
 			merged = append(merged, header+connectLine(attempt))

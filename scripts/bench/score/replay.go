@@ -15,6 +15,8 @@ import (
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
 
+// This file runs `mxshield-agent replay`, which reads a mail log and prints the blocks that the agent would have made.
+
 // generateLog generates a synthetic log and writes the matching config files for both builds.
 func (b *buildPair) generateLog(o options, seed uint64) (l *traffic.Log, err error) {
 	if o.useScriptedHosts {
@@ -45,10 +47,10 @@ func (b *buildPair) writeLog(lines []string, build int) (path string, err error)
 }
 
 // replay runs the replay command of the old or the new build, and returns the blocks that it would have made.
-func (b *buildPair) replay(ctx context.Context, build int, log string) ([]replayBlock, error) {
+func (b *buildPair) replay(ctx context.Context, build int, logPath string) ([]replayBlock, error) {
 	args := []string{"--config", b.configPaths[build], "replay", "-o", "json"}
 	args = append(args, b.noDNSFlags[build]...)
-	args = append(args, log)
+	args = append(args, logPath)
 
 	var stdout, stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, b.agentPaths[build], args...)
@@ -62,18 +64,18 @@ func (b *buildPair) replay(ctx context.Context, build int, log string) ([]replay
 
 // parseReplayOutput parses the output of the replay command: one JSON object per block, followed by one with totals.
 func parseReplayOutput(r io.Reader) ([]replayBlock, error) {
-	var all []replayBlock
+	var blocks []replayBlock
 	decoder := json.NewDecoder(r)
 	for {
 		var b replayBlock
 		err := decoder.Decode(&b)
 		switch {
 		case errors.Is(err, io.EOF):
-			return all, nil
+			return blocks, nil
 		case err != nil:
 			return nil, fmt.Errorf("parse replay output: %w", err)
-		case b.Prefix.IsValid():
-			all = append(all, b)
+		case b.Prefix.IsValid(): // the object with the totals has no prefix
+			blocks = append(blocks, b)
 		}
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
 
-// replayOutcome is the result of replaying a log with one build.
+// replayOutcome is the result of replaying a synthetic mail log with one build of the agent.
 type replayOutcome struct {
 	blocks []replayBlock
 	log    *traffic.Log // the log as the MTA would write it with these blocks in force
@@ -18,31 +18,35 @@ type replayOutcome struct {
 	unsettled []netip.Prefix
 }
 
-// simulateBoth runs simulate for the old and the new build concurrently.
-func (b *buildPair) simulateBoth(ctx context.Context, l *traffic.Log,
-	scripted bool) (outs [2]*replayOutcome, err error) {
+// simulateBoth runs simulate for both builds concurrently. The outcomes are indexed by oldBuild and newBuild.
+func (b *buildPair) simulateBoth(ctx context.Context, log *traffic.Log,
+	scripted bool) (outcomes [2]*replayOutcome, err error) {
 	var errs [2]error
 	var all sync.WaitGroup
-	for i := range outs {
-		all.Go(func() { outs[i], errs[i] = b.simulate(ctx, i, l, scripted) })
+	for build := range outcomes {
+		all.Go(func() { outcomes[build], errs[build] = b.simulate(ctx, build, log, scripted) })
 	}
 	all.Wait()
-	return outs, errors.Join(errs[:]...)
+	return outcomes, errors.Join(errs[:]...)
 }
 
-// maxSimulationRounds limits how many times the simulate method regenerates and replays a log. Each block changes the
-// host's later log lines and needs one round. A block that a trial lifts needs about three. A few hosts
-// never settle, so the report counts them.
+// maxSimulationRounds limits how many times simulate regenerates and replays a log. A block changes the host's later
+// log lines, so each successive block of a host needs another round, or about three if a trial lifts it. The blocks of
+// a few hosts never settle, and the report counts those.
 const maxSimulationRounds = 24
 
-// simulate returns the blocks that a build makes when the blocks affect the clients. The replay command reads the whole
-// log, including the lines of hosts that it would have blocked. simulate therefore regenerates the log as the MTA would
-// have written it with those blocks in force, and repeats until the blocks and their trials no longer change. If the
-// build gives trials, the replayed log also has probes for the dropped connections (see probes.go).
+// simulate returns the blocks that a build makes when the blocks affect the clients.
+//
+// The agent's replay command reads a whole log, including the lines of hosts that it would already have blocked. So
+// simulate works in rounds: it replays the log, regenerates the log as the MTA would have written it with the resulting
+// blocks in force, and repeats until the blocks no longer change.
+//
+// A build may give trials, which are connections that a blocked host is allowed to make. The replay can report a trial
+// only where the log shows an attempt, so the log then gets extra lines for the dropped connections (see probes.go).
 //
 // Logs of scripted hosts do not record which host produced each line, so they are replayed only once.
 func (b *buildPair) simulate(ctx context.Context, build int, log *traffic.Log, scripted bool) (*replayOutcome, error) {
-	out := &replayOutcome{log: log}
+	outcome := &replayOutcome{log: log}
 	lines := log.Lines
 	givesTrials := false
 	for range maxSimulationRounds {
@@ -56,40 +60,44 @@ func (b *buildPair) simulate(ctx context.Context, build int, log *traffic.Log, s
 		}
 
 		if scripted {
-			out.blocks = blocks
+			outcome.blocks = blocks
 			break
 		}
-		out.unsettled = changedPrefixes(out.blocks, blocks)
-		out.blocks = blocks
-		if len(out.unsettled) == 0 {
+		outcome.unsettled = changedPrefixes(outcome.blocks, blocks)
+		outcome.blocks = blocks
+		if len(outcome.unsettled) == 0 {
 			break
 		}
 
 		firewall := newBlocklist(log.Truth.Hosts, blocks)
-		out.log = log.WithFirewall(firewall)
-		lines = out.log.Lines
+		outcome.log = log.WithFirewall(firewall)
+		lines = outcome.log.Lines
 		givesTrials = givesTrials || slices.ContainsFunc(blocks, func(b replayBlock) bool { return len(b.Trials) > 0 })
 		if givesTrials {
 			lines = withProbes(lines, firewall.attempts)
 		}
 	}
-	return out, nil
+	return outcome, nil
 }
 
 // changedPrefixes returns the prefixes that have different blocks or trials in two rounds.
 func changedPrefixes(previous, current []replayBlock) []netip.Prefix {
-	byPrefix := map[netip.Prefix][2][]replayBlock{}
-	for i, blocks := range [2][]replayBlock{previous, current} {
-		for _, b := range blocks {
-			pair := byPrefix[b.Prefix]
-			pair[i] = append(pair[i], b)
-			byPrefix[b.Prefix] = pair
-		}
+	type history struct{ previous, current []replayBlock }
+	byPrefix := map[netip.Prefix]history{}
+	for _, b := range previous {
+		h := byPrefix[b.Prefix]
+		h.previous = append(h.previous, b)
+		byPrefix[b.Prefix] = h
+	}
+	for _, b := range current {
+		h := byPrefix[b.Prefix]
+		h.current = append(h.current, b)
+		byPrefix[b.Prefix] = h
 	}
 
 	var changed []netip.Prefix
-	for prefix, pair := range byPrefix {
-		if !slices.EqualFunc(pair[0], pair[1], replayBlock.hasSameEffect) {
+	for prefix, h := range byPrefix {
+		if !slices.EqualFunc(h.previous, h.current, replayBlock.hasSameEffect) {
 			changed = append(changed, prefix)
 		}
 	}

@@ -7,6 +7,8 @@ type difference struct {
 	mean, standardError float64
 }
 
+// pairedDifference compares the values of a metric for the same logs: old[i] and new[i] belong to log i. Taking the
+// difference for each log cancels the variation between the logs, which is the same for both builds.
 func pairedDifference(old, new []float64) difference {
 	n := float64(len(old))
 	sum := 0.0

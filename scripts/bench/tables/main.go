@@ -27,9 +27,10 @@ func main() {
 	}
 }
 
+// run reads the benchmark output from in, copies it to progress, and writes the tables to out.
 func run(in io.Reader, out, progress io.Writer) error {
 	var cells []cell
-	failed := ""
+	failureLine := ""
 	lines := bufio.NewScanner(in)
 	lines.Buffer(nil, 1<<20)
 	for lines.Scan() {
@@ -39,14 +40,14 @@ func run(in io.Reader, out, progress io.Writer) error {
 			cells = append(cells, c)
 		}
 		if strings.HasPrefix(line, "FAIL") || strings.HasPrefix(line, "--- FAIL") {
-			failed = line
+			failureLine = line
 		}
 	}
 	if err := lines.Err(); err != nil {
 		return fmt.Errorf("read benchmark output: %w", err)
 	}
-	if failed != "" {
-		return fmt.Errorf("a benchmark failed: %q", failed)
+	if failureLine != "" {
+		return fmt.Errorf("a benchmark failed: %q", failureLine)
 	}
 
 	text := ""

@@ -11,11 +11,17 @@ import (
 	"strings"
 )
 
+// This file turns benchmark results into Markdown tables. For example, the line
+//
+//	BenchmarkTable/size=1000/table=hash/op=insert-8   100   250 ns/entry
+//
+// provides the value 250 for the row "1000 | hash" and the column "insert" of the table "BPF map update cost".
+
 // cell is one parsed benchmark result, which supplies the value of a table cell.
 type cell struct {
-	name    string            // benchmark name without the Benchmark prefix
-	keys    map[string]string // the key=value pairs in the sub-benchmark name
-	metrics map[string]float64
+	name    string             // benchmark name without the Benchmark prefix
+	keys    map[string]string  // the key=value pairs in the sub-benchmark name
+	metrics map[string]float64 // the values by unit, such as "ns/op"
 }
 
 // procsSuffix matches the GOMAXPROCS suffix of a benchmark name, such as "-8", with the character before it.
@@ -52,7 +58,7 @@ func parseLine(line string) (cell, bool) {
 // Rows and columns appear in the order in which the benchmark ran. For repeated runs, the median is shown.
 type table struct {
 	title     string
-	benchmark string
+	benchmark string // name without the Benchmark prefix
 
 	// metric is the benchmark unit to show, such as "ns/op". If it is empty, the table has one column per unit:
 	// columnKey is "metric", and columns lists the units.
@@ -176,7 +182,8 @@ var tables = []table{
 	},
 }
 
-// splitByMetric splits each benchmark result into several results that hold one metric each.
+// splitByMetric splits each benchmark result into several results that hold one value each. The unit moves into the key
+// "metric" and the value is stored under the empty unit, so that a table without a metric can treat units as columns.
 func splitByMetric(cells []cell) (list []cell) {
 	for _, c := range cells {
 		for name, v := range c.metrics {
@@ -188,6 +195,7 @@ func splitByMetric(cells []cell) (list []cell) {
 	return list
 }
 
+// A position identifies a field of a table by its labels.
 type position struct{ row, column string }
 
 // A grid holds the measurements of a table.
@@ -261,6 +269,7 @@ func (t table) renderMarkdown(cells []cell) string {
 				continue
 			}
 
+			// The baseline may fix the column as well as the row.
 			baseColumn := cmp.Or(t.baseline[t.columnKey], column)
 			base, hasBase := median(g.values[position{g.baselineRows[row], baseColumn}])
 			fmt.Fprintf(&b, " %s |", formatNumber(value/base, ok && hasBase && base > 0))
@@ -274,6 +283,7 @@ func (t table) renderMarkdown(cells []cell) string {
 	return b.String()
 }
 
+// includesCell reports whether the table's row filter and list of columns admit a result.
 func (t table) includesCell(c cell, column string) bool {
 	for key, values := range t.rowFilter {
 		if !slices.Contains(strings.Fields(values), c.keys[key]) {
@@ -293,6 +303,7 @@ func (t table) rowLabel(keys, overrides map[string]string) string {
 	return strings.Join(labels, " | ")
 }
 
+// median returns the middle value, or the upper of the two. It returns false if there are no values.
 func median(values []float64) (float64, bool) {
 	if len(values) == 0 {
 		return 0, false
@@ -301,10 +312,11 @@ func median(values []float64) (float64, bool) {
 	return values[len(values)/2], true
 }
 
-// formatNumber formats v with about two significant digits, but keeps all digits before the decimal point.
-func formatNumber(v float64, ok bool) string {
+// formatNumber formats v with about two significant digits, but keeps all digits before the decimal point. It returns
+// "" if the value is not known.
+func formatNumber(v float64, isKnown bool) string {
 	switch {
-	case !ok:
+	case !isKnown:
 		return ""
 	case math.Abs(v) >= 10:
 		return strconv.FormatFloat(v, 'f', 0, 64)
