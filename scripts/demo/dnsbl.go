@@ -20,6 +20,7 @@ var listedAddr = netip.MustParseAddr("198.18.250.7")
 func serveDNS(pc net.PacketConn) {
 	listedNames := map[string]bool{}
 	for _, a := range []netip.Addr{listedAddr, netip.MustParseAddr("127.0.0.2")} {
+		// The entry for 198.18.250.7 is 7.250.18.198.bl.example.net.
 		reversed, _ := dns.ReverseAddr(a.String())
 		listedNames[strings.TrimSuffix(reversed, "in-addr.arpa.")+dnsblZone+"."] = true
 	}

@@ -24,7 +24,8 @@ import (
 
 var hostNames = []string{"mx1", "mx2", "mx3"}
 
-// mailHost is a demo host that runs an MTA and an agent.
+// A mailHost is one of the demo's three hosts. It runs an mxshield agent, which follows the host's mail log and shares
+// its blocks with the other two. The log comes from a real MTA in a network namespace or, without root, from the demo.
 type mailHost struct {
 	name        string
 	dir         string                                         // the host's working directory
@@ -38,9 +39,9 @@ type mailHost struct {
 	sessionsWritten     int    // number of sessions that writeSession has added to the log
 	simulatesRejections bool   // whether the demo itself writes DNSBL rejections to the log, because the MTA cannot
 
-	client      *control.Client
+	client      *control.Client // for the agent's control socket
 	agent       *exec.Cmd
-	agentExited chan struct{} // closed when the agent has exited
+	agentExited chan struct{} // nil until the agent is started; closed when it has exited
 }
 
 func newMailHost(dir, name string) (*mailHost, error) {
@@ -103,6 +104,7 @@ cluster: {name: %s, bind: %q, peers: [%s], key_file: %s}
 	return os.WriteFile(h.filePath("mxshield.yaml"), []byte(config), 0o600)
 }
 
+// startAgent starts the agent with the config that writeConfig has written. Its output goes to agent.log.
 func (h *mailHost) startAgent() error {
 	log, err := os.Create(h.filePath("agent.log"))
 	if err != nil {
@@ -154,7 +156,7 @@ func (h *mailHost) waitReady(ctx context.Context) error {
 	})
 }
 
-// stopAgents sends a signal to the agents of hosts and waits for them to exit.
+// stopAgents sends a signal to the agents of hosts and waits for them to exit. It kills any that takes ten seconds.
 func stopAgents(sig os.Signal, hosts ...*mailHost) {
 	for _, h := range hosts {
 		if h.agentExited != nil {
@@ -182,10 +184,10 @@ func (h *mailHost) droppedPackets(ctx context.Context) (uint64, error) {
 	return s.Packets[bpf.DropExact.String()], err
 }
 
-// checkBlocked verifies that this host blocks all of the sources if want is true, and otherwise none of them.
-func (h *mailHost) checkBlocked(ctx context.Context, want bool, sources []netip.Addr) error {
+// checkBlocked verifies that this host blocks all of the sources or, if wantBlocked is false, none of them.
+func (h *mailHost) checkBlocked(ctx context.Context, wantBlocked bool, sources []netip.Addr) error {
 	var list control.List
-	if err := h.client.Get(ctx, "/v1/list", url.Values{"limit": {"0"}}, &list); err != nil {
+	if err := h.client.Get(ctx, "/v1/list", url.Values{"limit": {"0"}}, &list); err != nil { // 0 is no limit
 		return err
 	}
 
@@ -194,9 +196,9 @@ func (h *mailHost) checkBlocked(ctx context.Context, want bool, sources []netip.
 			return e.Effective && e.Prefix.Contains(a)
 		})
 		switch {
-		case want && !blocked:
+		case wantBlocked && !blocked:
 			return fmt.Errorf("%s does not block %s", h.name, a)
-		case !want && blocked:
+		case !wantBlocked && blocked:
 			return fmt.Errorf("%s still blocks %s", h.name, a)
 		}
 	}

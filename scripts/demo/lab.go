@@ -21,6 +21,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
+// This file has the parts of the demo that need root: the network namespaces (package lab), the mail servers in them,
+// and the attackers and legitimate clients that connect to those servers.
+
 // newLab creates network namespaces for the mail hosts and their clients. It fails if the process lacks the privileges
 // to create namespaces or to load BPF programs.
 func newLab() (l *lab.Lab, topology *lab.Topology, err error) {
@@ -47,15 +50,16 @@ func newLab() (l *lab.Lab, topology *lab.Topology, err error) {
 	return l, topology, nil
 }
 
-// startServers starts an MTA on each host.
+// startServers starts a DNS server for the demo's DNSBL, and an MTA on each mail host. The MTA is Postfix if it can run
+// here, and otherwise a minimal SMTP server that does not query DNSBLs.
 func startServers(ctx context.Context, l *lab.Lab, topology *lab.Topology) ([]*mailHost, error) {
 	root, rootErr := lab.PostfixRoot(ctx, lab.CacheDir(), func(s string) { fmt.Println("Postfix:", s) })
 
-	pc, err := topology.Net.ListenPacket(ctx, netip.AddrPortFrom(lab.Router4, 53).String())
+	dnsConn, err := topology.Net.ListenPacket(ctx, netip.AddrPortFrom(lab.Router4, 53).String())
 	if err != nil {
 		return nil, err
 	}
-	serveDNS(pc)
+	serveDNS(dnsConn)
 
 	var explainOnce sync.Once
 	startMTA := func(h *mailHost, host *lab.Host) (lab.MTA, error) {
@@ -111,6 +115,7 @@ func startServers(ctx context.Context, l *lab.Lab, topology *lab.Topology) ([]*m
 	return hosts, errors.Join(errs...)
 }
 
+// smtpAddr returns port 25 of the mail host with the given index.
 func smtpAddr(host int) netip.AddrPort { return netip.AddrPortFrom(lab.MXAddr4(host), 25) }
 
 // countAnsweredConnects connects from each client to each mail host and returns how many attempts got a response.
@@ -131,25 +136,29 @@ func countAnsweredConnects(ctx context.Context, clientHost *lab.Host, clients []
 	return int(answered.Load())
 }
 
-// runDictionaryAttack makes the attackers guess recipients at the host mx1 until ctx ends, even after timeouts. Each
-// session pipelines 20 recipients, which is enough for a block. If a block took two sessions, the flood protection
-// might drop the second connection, and the attacker would stay unblocked until the flood ended.
+// recipientsPerSession is how many recipients an attacker guesses in one session, which is enough for a block. If a
+// block took two sessions, the flood protection might drop the second connection, and the attacker would stay unblocked
+// until the flood ended.
+const recipientsPerSession = 20
+
+// runDictionaryAttack makes the attackers guess recipients at the host mx1 until ctx ends, even after timeouts.
 func runDictionaryAttack(ctx context.Context, clientHost *lab.Host, attackers []netip.Addr) {
 	var names []string
-	for i := range 20 {
+	for i := range recipientsPerSession {
 		names = append(names, fmt.Sprintf("<guess%d@example.org>", i))
 	}
 
+	// The lab sends an element of Rcpt verbatim, so joining the guesses into one element pipelines them.
 	opts := lab.DictionaryOptions{
 		Talk:       lab.Talk{Connect: 4 * time.Second, Reply: 20 * time.Second, Persist: true},
-		Recipients: 1e6,
+		Recipients: 1e6, // more than the demo has time for
 		PerSession: 1,
 		Rcpt:       []string{strings.Join(names, "\r\nRCPT TO:")},
 		Pause:      100 * time.Millisecond,
 	}
 
 	lab.RunClients(ctx, attackers, len(attackers), func(ctx context.Context, a netip.Addr) lab.Result {
-		return lab.RunDictionaryAttack(ctx, clientHost, a, smtpAddr(0), opts)
+		return lab.RunDictionaryAttack(ctx, clientHost, a, smtpAddr(mx1), opts)
 	})
 }
 
@@ -159,7 +168,7 @@ func sendLegitimateMail(ctx context.Context, clientHost *lab.Host, stop <-chan s
 	for {
 		start := time.Now()
 		for {
-			result := lab.SendLegitimateMail(ctx, clientHost, lab.Legitimate4, smtpAddr(0), lab.LegitimateOptions{})
+			result := lab.SendLegitimateMail(ctx, clientHost, lab.Legitimate4, smtpAddr(mx1), lab.LegitimateOptions{})
 			if result.Accepted > 0 {
 				break
 			}

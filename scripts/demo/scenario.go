@@ -18,6 +18,24 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
+// This file has the steps of the demo, each of which prints what happens and verifies the result. Three mail hosts run
+// the mxshield agent and share their blocks. The attacks go to mx1, and the commands are run on mx3.
+//
+// Without the privileges for network namespaces, the demo runs in log-only mode: there are no mail servers and no
+// connections, the demo writes the mail logs itself, and the steps that need real packets are skipped.
+
+// These are the indexes of the hosts that have a part in the demo.
+const (
+	mx1 = 0
+	mx3 = 2
+)
+
+// These are the states for which waitForBlockState waits.
+const (
+	wantBlocked   = true
+	wantUnblocked = false
+)
+
 // demoTimeout limits the whole scenario. Only a very busy machine needs this long.
 const demoTimeout = 3 * time.Minute
 
@@ -26,8 +44,10 @@ var attackers = lab.Sources(lab.Attack4, 100)
 // scenario holds the state of a running demo.
 type scenario struct {
 	hosts      []*mailHost
-	clientHost *lab.Host // network namespace of all clients; nil if the demo only writes logs
+	clientHost *lab.Host // network namespace of all clients; nil in log-only mode
 }
+
+func (s *scenario) isLogOnly() bool { return s.clientHost == nil }
 
 // runDemo creates the mail hosts, runs the scenario and cleans up.
 func runDemo(ctx context.Context) (err error) {
@@ -62,7 +82,9 @@ func runDemo(ctx context.Context) (err error) {
 		return err
 	}
 
-	parts := []func(context.Context) error{s.showAttack, s.showPacketFlood, s.showDNSBL, s.showUnblock, s.showAgentCrash}
+	parts := []func(context.Context) error{
+		s.showAttack, s.showPacketFlood, s.showDNSBL, s.showUnblock, s.showAgentCrash,
+	}
 	for _, part := range parts {
 		if err := part(ctx); err != nil {
 			return err
@@ -76,12 +98,13 @@ func runDemo(ctx context.Context) (err error) {
 // startAgents starts the agents with native XDP, which they would choose on a NIC but avoid on a veth. If the kernel
 // does not allow that, the agents choose the attach mode.
 func (s *scenario) startAgents(ctx context.Context) error {
-	if s.clientHost != nil {
+	if !s.isLogOnly() {
 		if err := startAgents(ctx, s.hosts, "native"); err == nil {
 			return nil
 		}
 	}
 
+	// Stop any agents that the first attempt has left running.
 	stopAgents(syscall.SIGTERM, s.hosts...)
 	return startAgents(ctx, s.hosts, "auto")
 }
@@ -89,19 +112,20 @@ func (s *scenario) startAgents(ctx context.Context) error {
 // printOK prints a result that the demo has verified.
 func printOK(format string, args ...any) { fmt.Printf("  ok  "+format+"\n", args...) }
 
+// printIntro says in which mode the demo runs. labErr is the reason for log-only mode, or nil.
 func (s *scenario) printIntro(ctx context.Context, labErr error) error {
 	const dryRunIntro = "This demo runs a cluster of three mxshield agents (mx1, mx2, mx3) " +
 		"in dry-run mode on synthetic logs"
 
 	switch {
 	case labErr == nil:
-		status, err := s.hosts[0].status(ctx)
+		status, err := s.hosts[mx1].status(ctx)
 		if err != nil || len(status.Interfaces) == 0 {
 			return errors.Join(errors.New("the eBPF filter is not attached to any interface"), err)
 		}
 		mode := strings.Replace(status.Interfaces[0].Mode, "native", "native XDP", 1)
 		fmt.Println("This demo runs a cluster of three mail servers (mx1, mx2, mx3) in private network namespaces.")
-		fmt.Printf("Each runs %s and mxshield, with the eBPF filter attached via %s.\n", s.hosts[0].mtaName, mode)
+		fmt.Printf("Each runs %s and mxshield, with the eBPF filter attached via %s.\n", s.hosts[mx1].mtaName, mode)
 	case os.Getuid() != 0:
 		fmt.Println(dryRunIntro + ".")
 		fmt.Println("To run it with real mail servers and packet drops, use: sudo make demo")
@@ -117,28 +141,28 @@ func (s *scenario) printIntro(ctx context.Context, labErr error) error {
 func (s *scenario) showAttack(ctx context.Context) error {
 	fmt.Printf("\n%d attackers start a dictionary attack on mx1.\n", len(attackers))
 
-	if s.clientHost == nil {
+	if s.isLogOnly() {
 		return s.showLoggedAttack(ctx)
 	}
 
 	// Attack, and send legitimate mail, until all attackers are blocked.
 	start := time.Now()
-	attack, end := context.WithCancel(ctx)
-	defer end()
+	attackCtx, stopAttack := context.WithCancel(ctx)
+	defer stopAttack()
 	attackDone := make(chan struct{})
 	stopMail := make(chan struct{})
 	mail := make(chan []time.Duration, 1)
 	go func() {
-		runDictionaryAttack(attack, s.clientHost, attackers)
+		runDictionaryAttack(attackCtx, s.clientHost, attackers)
 		close(attackDone)
 	}()
 	go func() { mail <- sendLegitimateMail(ctx, s.clientHost, stopMail) }()
-	if err := s.waitForBlockState(ctx, true, attackers...); err != nil {
+	if err := s.waitForBlockState(ctx, wantBlocked, attackers...); err != nil {
 		return err
 	}
 	took := time.Since(start)
 
-	end()
+	stopAttack()
 	<-attackDone
 	close(stopMail)
 	times := <-mail
@@ -149,52 +173,51 @@ func (s *scenario) showAttack(ctx context.Context) error {
 	printOK("After %.1f seconds, every attacker is blocked on mx1, mx2 and mx3 and can no longer connect.",
 		took.Seconds())
 	printOK("Legitimate mail was delivered during the attack (%s).", describeDeliveries(times))
-	return s.hosts[2].runCtl(ctx, 3, "list")
+	return s.hosts[mx3].runCtl(ctx, 3, "list")
 }
 
 // showLoggedAttack is the variant of showAttack that only writes the attack to the log.
 func (s *scenario) showLoggedAttack(ctx context.Context) error {
 	start := time.Now()
 	for _, a := range attackers {
-		if err := s.hosts[0].writeSession(a, 20, replyUnknownUser); err != nil {
+		if err := s.hosts[mx1].writeSession(a, recipientsPerSession, replyUnknownUser); err != nil {
 			return err
 		}
 	}
 
-	if err := s.waitForBlockState(ctx, true, attackers...); err != nil {
+	if err := s.waitForBlockState(ctx, wantBlocked, attackers...); err != nil {
 		return err
 	}
 	printOK("After %.1f seconds, all three nodes block every attacker (dry run).", time.Since(start).Seconds())
-	return s.hosts[2].runCtl(ctx, 3, "list")
+	return s.hosts[mx3].runCtl(ctx, 3, "list")
 }
 
-// showPacketFlood floods mx1 with SYNs from a blocked address, and checks that mail still arrives. It does nothing if
-// the demo only writes logs.
+// showPacketFlood floods mx1 with SYNs from a blocked address, and checks that mail still arrives.
 func (s *scenario) showPacketFlood(ctx context.Context) error {
-	if s.clientHost == nil {
+	if s.isLogOnly() {
 		return nil
 	}
 
 	const duration, packetsPerSecond = 3 * time.Second, 100_000
 	source := attackers[len(attackers)-1]
 	fmt.Printf("The blocked address %s floods mx1 with packets for %s.\n", source, hint.Duration(duration))
-	before, err := s.hosts[0].droppedPackets(ctx)
+	before, err := s.hosts[mx1].droppedPackets(ctx)
 	if err != nil {
 		return err
 	}
 
-	flood, end := context.WithTimeout(ctx, duration)
-	defer end()
+	floodCtx, cancel := context.WithTimeout(ctx, duration)
+	defer cancel()
 	mail := make(chan []time.Duration, 1)
-	go func() { mail <- sendLegitimateMail(ctx, s.clientHost, flood.Done()) }()
+	go func() { mail <- sendLegitimateMail(ctx, s.clientHost, floodCtx.Done()) }()
 	sourcePrefix := netip.PrefixFrom(source, source.BitLen())
-	sent, err := s.clientHost.SendSpoofedSYNs(flood, sourcePrefix, smtpAddr(0), packetsPerSecond)
+	sent, err := s.clientHost.SendSpoofedSYNs(floodCtx, sourcePrefix, smtpAddr(mx1), packetsPerSecond)
 	if err != nil {
 		return err
 	}
 	times := <-mail
 
-	after, err := s.hosts[0].droppedPackets(ctx)
+	after, err := s.hosts[mx1].droppedPackets(ctx)
 	if err != nil {
 		return err
 	}
@@ -228,7 +251,7 @@ func (s *scenario) showDNSBL(ctx context.Context) error {
 
 	// Wait until the agent has health-checked the DNSBL, because it ignores the DNSBL's results until then.
 	err := waitUntil(ctx, func() error {
-		status, err := s.hosts[0].status(ctx)
+		status, err := s.hosts[mx1].status(ctx)
 		if err != nil {
 			return err
 		}
@@ -242,10 +265,11 @@ func (s *scenario) showDNSBL(ctx context.Context) error {
 		return err
 	}
 
+	// Now a rejection by mx1 leads to a block.
 	err = waitUntil(ctx, func() error {
-		err := s.hosts[0].checkBlocked(ctx, true, []netip.Addr{listedAddr})
+		err := s.hosts[mx1].checkBlocked(ctx, wantBlocked, []netip.Addr{listedAddr})
 		if err != nil {
-			_ = s.triggerDNSBLReject(ctx, 0) // retry, because the DNSBL may respond too late on a busy machine
+			_ = s.triggerDNSBLReject(ctx, mx1) // retry, because the DNSBL may respond too late on a busy machine
 		}
 		return err
 	})
@@ -253,11 +277,11 @@ func (s *scenario) showDNSBL(ctx context.Context) error {
 		return err
 	}
 
-	if err := s.waitForBlockState(ctx, true, listedAddr); err != nil {
+	if err := s.waitForBlockState(ctx, wantBlocked, listedAddr); err != nil {
 		return err
 	}
 	printOK("All three nodes now block it. mxshield detected the DNSBL without any configuration.")
-	return s.hosts[2].runCtl(ctx, 1, "why", listedAddr.String())
+	return s.hosts[mx3].runCtl(ctx, 1, "why", listedAddr.String())
 }
 
 // triggerDNSBLReject makes listedAddr try to send mail to host i, which rejects it.
@@ -279,11 +303,11 @@ func (s *scenario) showUnblock(ctx context.Context) error {
 	client := attackers[0]
 	fmt.Printf("A user at %s reports a false positive, so you unblock that IP address on mx3.\n", client)
 
-	if err := s.hosts[2].runCtl(ctx, 1, "unblock", client.String()); err != nil {
+	if err := s.hosts[mx3].runCtl(ctx, 1, "unblock", client.String()); err != nil {
 		return err
 	}
 
-	stateErr := s.waitForBlockState(ctx, false, client)
+	stateErr := s.waitForBlockState(ctx, wantUnblocked, client)
 	connectErr := s.waitForAnsweredConnects(ctx, len(s.hosts), client)
 	if err := errors.Join(stateErr, connectErr); err != nil {
 		return err
@@ -292,16 +316,15 @@ func (s *scenario) showUnblock(ctx context.Context) error {
 	return nil
 }
 
-// showAgentCrash kills an agent and checks that its blocks stay in force. It does nothing if the demo runs without
-// network namespaces and only writes logs.
+// showAgentCrash kills an agent and checks that its blocks stay in force.
 func (s *scenario) showAgentCrash(ctx context.Context) error {
-	if s.clientHost == nil {
+	if s.isLogOnly() {
 		return nil
 	}
 
 	fmt.Println("\nThe agent on mx1 is killed with SIGKILL to simulate a crash.")
-	stopAgents(syscall.SIGKILL, s.hosts[0])
-	if err := s.waitForAnsweredConnects(ctx, 0, attackers[1:]...); err != nil {
+	stopAgents(syscall.SIGKILL, s.hosts[mx1])
+	if err := s.waitForAnsweredConnects(ctx, 0, attackers[1:]...); err != nil { // showUnblock has unblocked the first
 		return err
 	}
 	printOK("The eBPF filter keeps dropping packets from the remaining attackers.")
@@ -321,9 +344,9 @@ func (s *scenario) waitForBlockState(ctx context.Context, blocked bool, sources 
 }
 
 // waitForAnsweredConnects repeatedly connects from each source to each host until the number of attempts that get a
-// response equals want. It does nothing if the demo runs without network namespaces and only writes logs.
+// response equals want. It does nothing in log-only mode.
 func (s *scenario) waitForAnsweredConnects(ctx context.Context, want int, sources ...netip.Addr) error {
-	if s.clientHost == nil {
+	if s.isLogOnly() {
 		return nil
 	}
 	return waitUntil(ctx, func() error {
