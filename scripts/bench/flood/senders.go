@@ -16,9 +16,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// This file simulates the legitimate clients, whose deliveries the benchmark measures. One of them connects three times a
-// second throughout the flood, and makes a single attempt. The clients differ in their timeouts and in their speed, as
-// real mail servers do.
+// This file simulates the legitimate clients, whose deliveries the benchmark measures. One of them connects three times
+// a second throughout the flood, and makes a single attempt. The clients differ in their timeouts and in their speed,
+// as real mail servers do.
 
 const (
 	// The legitimate clients are numbered. The first knownSenders have delivered mail before the flood, and each of the
