@@ -46,7 +46,7 @@ type admission struct {
 	mmapped []byte
 	// kernelState points into mmapped, the memory-mapped BPF map that the programs read concurrently.
 	kernelState     *shieldAdmissionValue
-	allowedPrefixes map[netip.Prefix]struct{}
+	allowedPrefixes map[netip.Prefix]bool
 	knownSenders    *ebpf.Map // BPF map of known legitimate senders, or nil
 }
 
@@ -62,7 +62,7 @@ func newAdmission(o Options, jiffies *jiffyClock, maps map[string]*ebpf.Map) (*a
 		maps:            maps,
 		mmapped:         mem,
 		kernelState:     (*shieldAdmissionValue)(unsafe.Pointer(&mem[0])),
-		allowedPrefixes: map[netip.Prefix]struct{}{},
+		allowedPrefixes: map[netip.Prefix]bool{},
 	}
 	a.storeHoldBudget(o.HoldBudget)
 	return a, nil
@@ -95,15 +95,15 @@ func (s *Shield) SetAllowed(list []netip.Prefix) error {
 
 	trie := a.maps[shieldMapAllowed]
 	var errs []error
-	wanted := make(map[netip.Prefix]struct{}, len(list))
+	wanted := make(map[netip.Prefix]bool, len(list))
 	for _, p := range list {
-		wanted[p] = struct{}{}
+		wanted[p] = true
 	}
 
 	// Delete obsolete prefixes before adding new ones, to free capacity. Prefixes that remain on the allowlist stay in
 	// the map throughout.
 	for p := range a.allowedPrefixes {
-		if _, ok := wanted[p]; ok {
+		if wanted[p] {
 			continue
 		}
 		if err := deleteMapEntry(trie, allowedKey(p)); err != nil {
@@ -114,7 +114,7 @@ func (s *Shield) SetAllowed(list []netip.Prefix) error {
 	}
 
 	for p := range wanted {
-		if _, ok := a.allowedPrefixes[p]; ok {
+		if a.allowedPrefixes[p] {
 			continue
 		}
 
@@ -130,7 +130,7 @@ func (s *Shield) SetAllowed(list []netip.Prefix) error {
 			}
 			continue
 		}
-		a.allowedPrefixes[p] = struct{}{}
+		a.allowedPrefixes[p] = true
 	}
 
 	errs = append(errs, a.storeAllowedRegions())
@@ -226,12 +226,8 @@ func (s *Shield) HoldAlive(v4, v6 time.Time) error {
 		}
 
 		for i, until := range []time.Time{v4, v6} {
-			left := min(time.Until(until), maxHoldLease)
-			if left <= 0 {
-				atomic.StoreUint64(&a.kernelState.Alive[i], 0)
-				continue
-			}
-			atomic.StoreUint64(&a.kernelState.Alive[i], now+s.toJiffies(left))
+			lease := min(time.Until(until), maxHoldLease)
+			atomic.StoreUint64(&a.kernelState.Alive[i], s.expiryAfter(now, lease))
 		}
 		return nil
 	})

@@ -64,25 +64,24 @@ type interfaceManager struct {
 	namePatterns []string // names, globs or "auto", from Options.Interfaces
 	mode         Mode     // attach mode, from Options.Attach
 	routes       route.Finder
-
-	nativeUnsupported map[int]bool // indexes of the VLAN parent devices that lack native XDP
 }
 
 func newInterfaceManager(o Options, program func(pin string) (*ebpf.Program, error)) *interfaceManager {
 	return &interfaceManager{
-		attacher: attacher{
-			pinDir:       o.Pins,
-			log:          o.Log,
-			program:      program,
-			linkIDs:      map[int]uint32{},
-			drawbacks:    map[int]string{},
-			nativeBroken: map[int]bool{},
-		},
-		namePatterns:      o.Interfaces,
-		mode:              o.Attach,
-		nativeUnsupported: map[int]bool{},
+		attacher:     attacher{pinDir: o.Pins, log: o.Log, program: program, states: map[int]*interfaceState{}},
+		namePatterns: o.Interfaces,
+		mode:         o.Attach,
 	}
 }
+
+// A selection is the set of interfaces that one call of attachAll protects.
+type selection struct {
+	links      iface.List // all interfaces, whether they are selected or not
+	names      []string   // the selected interfaces
+	isComplete bool       // false if an error may have left an interface out of names
+}
+
+func (s selection) has(name string) bool { return slices.Contains(s.names, name) }
 
 // attachAll attaches the BPF programs to the configured interfaces and detaches them from interfaces that should not be
 // protected; see [Shield.Attach].
@@ -95,31 +94,35 @@ func (m *interfaceManager) attachAll() error {
 	errs := []error{m.followRenames()}
 	names, auto, selectErrs := links.Select(m.namePatterns, &m.routes)
 	errs = append(errs, joinInterfaceErrors(selectErrs))
+	selected := selection{links, names, len(selectErrs) == 0}
 
 	for _, link := range links {
 		// An XDP program on a member interface of a bond prevents native XDP on the bond itself, so detach from the
 		// member. This leaves no gap in protection, because an interface must be down to join a bond.
-		if bond := links.BondOf(link); bond != nil && slices.Contains(names, bond.Attrs().Name) {
-			errs = append(errs, m.detachBondPort(names, link.Attrs().Name, bond.Attrs().Name))
+		name := link.Attrs().Name
+		if bond := links.BondOf(link); bond != nil && selected.has(bond.Attrs().Name) && !selected.has(name) {
+			errs = append(errs, m.detachBondPort(name, bond.Attrs().Name))
 		}
 	}
 
 	for i, name := range names {
 		if parent := m.tryVLANParent(links, name, auto[name]); parent != "" {
-			names[i] = parent
+			selected.names[i] = parent
 			continue
 		}
 		at, err := m.attach(name, m.mode)
 		if err == nil {
-			m.linkIDs[at.Index] = at.LinkID
+			m.state(at.Index).linkID = at.LinkID
 		} else if isGone(links.ByName(name), name) {
 			continue // the next Attach protects a replacement, or reports a configured interface as missing
 		}
 		errs = append(errs, err)
 	}
 
-	errs = append(errs, m.detachUnwanted(links, names, len(selectErrs) == 0))
-	m.pruneRemovedInterfaces(links)
+	errs = append(errs, m.detachUnwanted(selected))
+
+	// Forget the interfaces that no longer exist, because the kernel eventually reuses their indexes.
+	maps.DeleteFunc(m.states, func(index int, _ *interfaceState) bool { return links.ByIndex(index) == nil })
 	return errors.Join(errs...)
 }
 
@@ -127,20 +130,12 @@ func (m *interfaceManager) attachAll() error {
 func isGone(listed netlink.Link, name string) bool {
 	current, err := netlink.LinkByName(name)
 	if err != nil {
-		return errors.As(err, &netlink.LinkNotFoundError{})
+		return isLinkNotFound(err)
 	}
 	return listed != nil && listed.Attrs().Index != current.Attrs().Index
 }
 
-// pruneRemovedInterfaces deletes the state of interfaces that no longer exist, because the kernel eventually reuses
-// their indexes.
-func (m *interfaceManager) pruneRemovedInterfaces(links iface.List) {
-	maps.DeleteFunc(m.linkIDs, func(index int, _ uint32) bool { return links.ByIndex(index) == nil })
-	maps.DeleteFunc(m.drawbacks, func(index int, _ string) bool { return links.ByIndex(index) == nil })
-	isRemoved := func(index int, _ bool) bool { return links.ByIndex(index) == nil }
-	maps.DeleteFunc(m.nativeUnsupported, isRemoved)
-	maps.DeleteFunc(m.nativeBroken, isRemoved)
-}
+func isLinkNotFound(err error) bool { return errors.As(err, &netlink.LinkNotFoundError{}) }
 
 // tryVLANParent attaches native XDP to the parent of a VLAN device, if the VLAN device was selected by `interfaces:
 // auto` and the rules in package iface allow it. It returns the parent's name, or "" if it did not attach to the
@@ -155,37 +150,37 @@ func (m *interfaceManager) tryVLANParent(links iface.List, name string, auto boo
 		return ""
 	}
 
-	index, parentName := parent.Attrs().Index, parent.Attrs().Name
-	isAbandoned := m.mode == Auto && m.nativeBroken[index]
-	if m.nativeUnsupported[index] || isAbandoned {
+	state := m.state(parent.Attrs().Index)
+	isAbandoned := m.mode == Auto && state.isNativeBroken
+	if state.isNativeRejected || isAbandoned {
 		return ""
 	}
 
+	parentName := parent.Attrs().Name
 	at, err := m.attach(parentName, Native)
 	if err != nil {
 		// Do not try native XDP on this device again, because some drivers take the link down on each attempt.
-		m.nativeUnsupported[index] = true
+		state.isNativeRejected = true
 		m.log.Info("native XDP unavailable on the VLAN's parent interface; attaching to the VLAN interface",
 			"interface", name, "under", parentName, "err", err)
 		return ""
 	}
 
-	if m.linkIDs[at.Index] != at.LinkID {
+	if m.state(at.Index).linkID != at.LinkID {
 		m.log.Info("attached to the VLAN's parent interface; all of its VLANs are protected",
 			"interface", name, "under", at.Interface)
 	}
-	m.linkIDs[at.Index] = at.LinkID
+	m.state(at.Index).linkID = at.LinkID
 	return at.Interface
 }
 
-// detachUnwanted detaches the programs from interfaces that should not be protected. The names parameter lists the
-// interfaces to protect, and the complete parameter is false if an error may have cut that list short.
-func (m *interfaceManager) detachUnwanted(links iface.List, names []string, complete bool) error {
+// detachUnwanted removes the BPF links and clsact filters from the interfaces that should not be protected.
+func (m *interfaceManager) detachUnwanted(selected selection) error {
 	pinned, err := pinnedInterfaces(m.pinDir)
 	errs := []error{err}
 	for _, name := range pinned {
-		if !slices.Contains(names, name) {
-			errs = append(errs, m.detachIfUnwanted(links, names, name, complete))
+		if !selected.has(name) {
+			errs = append(errs, m.detachIfUnwanted(selected, name))
 		}
 	}
 
@@ -193,19 +188,19 @@ func (m *interfaceManager) detachUnwanted(links iface.List, names []string, comp
 	errs = append(errs, err)
 	for _, f := range filters {
 		at, ok := f.attachment()
-		if !ok || !complete || slices.Contains(names, at.Interface) || m.staysProtected(links, names, at) {
+		if !ok || !selected.isComplete || selected.has(at.Interface) || m.staysProtected(selected, at) {
 			continue
 		}
 
 		m.log.Info("detaching from interface that is no longer selected", "interface", at.Interface)
 		errs = append(errs, f.remove())
-		delete(m.linkIDs, at.Index)
+		m.state(at.Index).linkID = 0
 	}
 	return errors.Join(errs...)
 }
 
 // detachIfUnwanted removes the pinned link of one interface if the interface is gone or should not be protected.
-func (m *interfaceManager) detachIfUnwanted(links iface.List, names []string, name string, complete bool) error {
+func (m *interfaceManager) detachIfUnwanted(selected selection, name string) error {
 	l, err := openLink(linkPinPath(m.pinDir, name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -219,9 +214,9 @@ func (m *interfaceManager) detachIfUnwanted(links iface.List, names []string, na
 	switch {
 	case !live && l.isInterfaceRemoved():
 		m.log.Info("interface removed", "interface", name)
-	case !live || !complete:
+	case !live || !selected.isComplete:
 		return nil // if in doubt stay attached: protecting an extra interface is harmless
-	case m.staysProtected(links, names, at):
+	case m.staysProtected(selected, at):
 		return nil
 	default:
 		m.log.Info("detaching from interface that is no longer selected", "interface", name)
@@ -230,42 +225,30 @@ func (m *interfaceManager) detachIfUnwanted(links iface.List, names []string, na
 	if err := l.remove(); err != nil {
 		return err
 	}
-	delete(m.linkIDs, at.Index)
+	m.state(at.Index).linkID = 0
 	return nil
 }
 
 // staysProtected reports whether an interface keeps its program although the config no longer selects it. That is the
 // case if this Shield attached to it, unless it is a VLAN device whose parent is now protected, or native XDP has
 // become harmful on it.
-func (m *interfaceManager) staysProtected(links iface.List, names []string, at Attachment) bool {
-	dev := links.ByIndex(at.Index)
-	if dev != nil && m.mode == Auto && at.Mode == Native {
-		if why := nic.Read(dev).Drawback(); why != "" && why != nic.UnreadableDriver {
+func (m *interfaceManager) staysProtected(selected selection, at Attachment) bool {
+	if dev := selected.links.ByIndex(at.Index); dev != nil {
+		if m.mode == Auto && at.Mode == Native {
+			drawback := nic.Read(dev).Drawback()
+			if drawback != "" && drawback != nic.UnreadableDriver {
+				return false
+			}
+		}
+		if parent := selected.links.VLANParent(dev); parent != nil && selected.has(parent.Attrs().Name) {
 			return false
 		}
 	}
-
-	id, known := m.linkIDs[at.Index]
-	return known && id == at.LinkID && !isParentProtected(links, names, at.Index)
+	return m.state(at.Index).linkID == at.LinkID
 }
 
-// isParentProtected reports whether the parent of a VLAN device is among the named protected interfaces.
-func isParentProtected(links iface.List, names []string, index int) bool {
-	dev := links.ByIndex(index)
-	if dev == nil {
-		return false
-	}
-	parent := links.VLANParent(dev)
-	return parent != nil && slices.Contains(names, parent.Attrs().Name)
-}
-
-// detachBondPort detaches the programs from a member interface of a protected bond, unless the config names that
-// member.
-func (m *interfaceManager) detachBondPort(names []string, port, bond string) error {
-	if slices.Contains(names, port) {
-		return nil
-	}
-
+// detachBondPort detaches the programs from a member interface of a protected bond.
+func (m *interfaceManager) detachBondPort(port, bond string) error {
 	detached := false
 	err := m.detachMatching(func(name string) bool {
 		detached = detached || name == port
@@ -285,7 +268,7 @@ func (m *interfaceManager) detachMatching(isChosen func(name string) bool) error
 		if !ok || !isChosen(at.Interface) {
 			return nil
 		}
-		delete(m.linkIDs, at.Index)
+		m.state(at.Index).linkID = 0
 		return h.remove()
 	})
 }
@@ -331,15 +314,18 @@ func (m *interfaceManager) followRenames() error {
 func (m *interfaceManager) markNativeBroken(names []string) {
 	for _, name := range names {
 		if dev, err := netlink.LinkByName(name); err == nil { // an error means that the interface no longer exists
-			m.nativeBroken[dev.Attrs().Index] = true
-			delete(m.linkIDs, dev.Attrs().Index)
+			state := m.state(dev.Attrs().Index)
+			state.isNativeBroken = true
+			state.linkID = 0 // makes the next Attach choose a mode again
 		}
 	}
 }
 
 // detach removes the BPF programs from all interfaces.
 func (m *interfaceManager) detach() error {
-	clear(m.nativeUnsupported) // lets the next Attach try native XDP again
+	for _, state := range m.states {
+		state.isNativeRejected = false // lets the next Attach try native XDP again
+	}
 	_, err := removeHooks(m.pinDir)
 	return err
 }

@@ -49,14 +49,19 @@ func filterName(pins string) string {
 // listOwnFilters returns the tc filters whose name contains the given pin directory, from all interfaces in this
 // network namespace.
 func listOwnFilters(pins string) ([]*tcFilter, error) {
-	indexes, err := rtnl.Retry(clsactInterfaces)
+	qdiscs, err := rtnl.List(unix.RTM_GETQDISC, make([]byte, nl.SizeofTcMsg))
 	if err != nil {
 		return nil, fmt.Errorf("list qdiscs: %w", err)
 	}
 
 	var own []*tcFilter
-	for _, index := range indexes {
-		all, err := listFilters(index)
+	for _, body := range qdiscs {
+		qdisc := parseFilter(body)
+		if qdisc.kind != "clsact" && qdisc.kind != "ingress" {
+			continue
+		}
+
+		all, err := listFilters(qdisc.ifindex)
 		if err != nil {
 			return nil, err
 		}
@@ -69,41 +74,13 @@ func listOwnFilters(pins string) ([]*tcFilter, error) {
 	return own, nil
 }
 
-// clsactInterfaces returns the indexes of interfaces with a clsact or ingress qdisc.
-func clsactInterfaces() (indexes []int, err error) {
-	err = rtnl.Dump(unix.RTM_GETQDISC, make([]byte, nl.SizeofTcMsg), func(body []byte) bool {
-		if len(body) < nl.SizeofTcMsg {
-			return true
-		}
-
-		rtnl.ForEachAttr(body[nl.SizeofTcMsg:], func(kind uint16, value []byte) {
-			name := unix.ByteSliceToString(value)
-			isIngressQdisc := name == "clsact" || name == "ingress"
-			if kind == nl.TCA_KIND && isIngressQdisc {
-				indexes = append(indexes, int(int32(binary.NativeEndian.Uint32(body[4:]))))
-			}
-		})
-		return true
-	})
-	return indexes, err
-}
-
 // listFilters returns all ingress filters of an interface, including those of other software.
 func listFilters(index int) ([]*tcFilter, error) {
-	all, err := rtnl.Retry(func() (all []*tcFilter, err error) {
-		// The request is a struct tcmsg: address family, padding, interface index, handle, parent, info.
-		request := make([]byte, nl.SizeofTcMsg)
-		binary.NativeEndian.PutUint32(request[4:], uint32(index))
-		binary.NativeEndian.PutUint32(request[12:], netlink.HANDLE_MIN_INGRESS)
-
-		err = rtnl.Dump(unix.RTM_GETTFILTER, request, func(body []byte) bool {
-			if len(body) >= nl.SizeofTcMsg {
-				all = append(all, parseFilter(body))
-			}
-			return true
-		})
-		return all, err
-	})
+	// The request is a struct tcmsg: address family, padding, interface index, handle, parent, info.
+	request := make([]byte, nl.SizeofTcMsg)
+	binary.NativeEndian.PutUint32(request[4:], uint32(index))
+	binary.NativeEndian.PutUint32(request[12:], netlink.HANDLE_MIN_INGRESS)
+	messages, err := rtnl.List(unix.RTM_GETTFILTER, request)
 
 	// These errors mean that the interface or its qdisc has just been removed.
 	if errors.Is(err, unix.ENODEV) || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) {
@@ -112,34 +89,40 @@ func listFilters(index int) ([]*tcFilter, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list tc filters: %w", err)
 	}
+
+	var all []*tcFilter
+	for _, body := range messages {
+		all = append(all, parseFilter(body))
+	}
 	return all, nil
 }
 
-// parseFilter parses a netlink message that consists of a struct tcmsg and attributes.
+// parseFilter parses a netlink message that consists of a struct tcmsg and attributes. The message for a qdisc has the
+// same format, but only ifindex and kind are meaningful for it.
 func parseFilter(body []byte) *tcFilter {
-	info := binary.NativeEndian.Uint32(body[16:])
+	header := nl.DeserializeTcMsg(body)
 	f := &tcFilter{
-		ifindex:  int(int32(binary.NativeEndian.Uint32(body[4:]))),
-		handle:   binary.NativeEndian.Uint32(body[8:]),
-		priority: uint16(info >> 16),
-		protocol: uint16(info),
+		ifindex:  int(header.Ifindex),
+		handle:   header.Handle,
+		priority: uint16(header.Info >> 16),
+		protocol: uint16(header.Info),
 	}
 
-	rtnl.ForEachAttr(body[nl.SizeofTcMsg:], func(kind uint16, value []byte) {
+	for kind, value := range rtnl.Attrs(body[nl.SizeofTcMsg:]) {
 		switch {
 		case kind == nl.TCA_KIND:
 			f.kind = unix.ByteSliceToString(value)
 		case kind == nl.TCA_OPTIONS && f.kind == "bpf":
-			rtnl.ForEachAttr(value, func(kind uint16, value []byte) {
+			for kind, value := range rtnl.Attrs(value) {
 				switch {
 				case kind == nl.TCA_BPF_NAME:
 					f.name = unix.ByteSliceToString(value)
 				case kind == nl.TCA_BPF_ID && len(value) == 4:
 					f.program = ebpf.ProgramID(binary.NativeEndian.Uint32(value))
 				}
-			})
+			}
 		}
-	})
+	}
 	return f
 }
 

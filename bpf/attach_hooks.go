@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -30,9 +29,9 @@ type hook interface {
 // forEachHook calls f for each BPF link and clsact filter that belongs to a pin directory, including temporary links
 // that are about to replace existing ones.
 func forEachHook(pins string, f func(h hook) error) error {
-	entries, err := os.ReadDir(pins)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("read pin directory: %w", err)
+	entries, err := readPinDir(pins)
+	if err != nil {
+		return err
 	}
 
 	for _, entry := range entries {
@@ -167,7 +166,7 @@ func (b *generationBuilder) switchHooks(g *generation) error {
 			return nil
 		}
 		dev, err := netlink.LinkByIndex(at.Index)
-		if errors.As(err, &netlink.LinkNotFoundError{}) {
+		if isLinkNotFound(err) {
 			return nil
 		}
 		if err != nil {

@@ -17,47 +17,50 @@ import (
 	"github.com/mxshield/mxshield/bpf/internal/nic"
 )
 
-// attachNotes holds, by interface index, the text in the status report that explains why native XDP is not used or not
-// advisable.
-type attachNotes struct {
-	mu      sync.Mutex
-	byIndex map[int]string
-}
-
-func (n *attachNotes) get(index int) string {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.byIndex[index]
-}
-
-func (n *attachNotes) set(index int, text string) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-
-	if text == "" {
-		delete(n.byIndex, index)
-		return
-	}
-	if n.byIndex == nil {
-		n.byIndex = map[int]string{}
-	}
-	n.byIndex[index] = text
-}
-
 // attacher attaches the BPF programs to a single interface. It is used by Shield and by the function On.
 type attacher struct {
 	pinDir  string
 	log     *slog.Logger
-	program func(pin string) (*ebpf.Program, error)
-	notes   attachNotes
+	program func(pin string) (*ebpf.Program, error) // returns the current program with the given pin name
+	states  map[int]*interfaceState                 // by interface index
 
-	// linkIDs maps an interface index to the ID of its existing BPF link. In mode Auto, such a link keeps its attach
-	// mode until its entry in drawbacks is outdated, because some drivers take the link down on each attempt to attach.
-	linkIDs map[int]uint32
-	// drawbacks maps an interface index to the reason against native XDP that applied when its mode was chosen.
-	drawbacks map[int]string
-	// nativeBroken holds the indexes of interfaces on which mode Auto skips native XDP; see Shield.LeaveNative.
-	nativeBroken map[int]bool
+	// notes maps an interface index to the text in the status report that explains why native XDP is not used or not
+	// advisable. Unlike the other fields, it may be read while an attach is in progress.
+	notes sync.Map
+}
+
+// interfaceState is what an attacher remembers about an interface. Some drivers take the link down on each attempt to
+// attach, so an attacher avoids repeating an attempt.
+type interfaceState struct {
+	linkID uint32 // Attachment.LinkID from the last attach by this process, or 0
+	// drawback is the reason against native XDP that applied when mode Auto chose the attach mode. Auto keeps its
+	// choice until the reason changes.
+	drawback string
+
+	isNativeBroken   bool // the driver accepts native XDP but does not run it; see Shield.LeaveNative
+	isNativeRejected bool // the interface is the parent of a VLAN device, and attaching native XDP to it has failed
+}
+
+// state returns the state of the interface with the given index, which it creates on first use.
+func (a *attacher) state(index int) *interfaceState {
+	if a.states[index] == nil {
+		a.states[index] = &interfaceState{}
+	}
+	return a.states[index]
+}
+
+// note returns the note for the interface with the given index, or "".
+func (a *attacher) note(index int) string {
+	value, _ := a.notes.Load(index)
+	text, _ := value.(string)
+	return text
+}
+
+// An existingHook is mxshield's hook on an interface, with its attachment at the time when it was found. If the
+// interface has none, hook is nil and Mode is empty.
+type existingHook struct {
+	hook
+	Attachment
 }
 
 // errNativeBroken explains in the status report that native XDP was abandoned because the driver did not run the
@@ -71,7 +74,7 @@ func (a *attacher) attach(name string, want Mode) (Attachment, error) {
 	if err != nil {
 		return at, attachError(name, err)
 	}
-	at.Note = a.notes.get(at.Index)
+	at.Note = a.note(at.Index)
 	return at, nil
 }
 
@@ -81,81 +84,70 @@ func attachError(name string, err error) error {
 
 func (a *attacher) attachByName(name string, want Mode) (Attachment, error) {
 	dev, err := netlink.LinkByName(name)
-	if errors.As(err, &netlink.LinkNotFoundError{}) {
+	if isLinkNotFound(err) {
 		return Attachment{}, explainInterfaceError(iface.NotFoundError(name))
 	}
 	if err != nil {
 		return Attachment{}, err
 	}
 
-	modes, why, err := candidateModes(dev, want)
+	modes, drawback, err := candidateModes(dev, want)
 	if err != nil {
 		return Attachment{}, err
 	}
 
-	old, at, err := a.currentHook(dev)
+	old, err := a.currentHook(dev)
 	if err != nil {
 		return Attachment{}, err
 	}
-	if old != nil {
+	if old.hook != nil {
 		defer old.Close()
 	}
 
 	if want != Auto {
-		return a.attachInMode(dev, want, why, old, at)
+		return a.attachInMode(dev, want, drawback, old)
 	}
 
-	id, known := a.linkIDs[at.Index]
-	isOwnChoice := old != nil && known && id == at.LinkID
-	isUnchanged := a.drawbacks[at.Index] == why || why == nic.UnreadableDriver
+	// Keep the mode that this process has chosen before, unless the drawback of native XDP has changed since.
+	state := a.state(dev.Attrs().Index)
+	isOwnChoice := old.hook != nil && state.linkID == old.LinkID
+	isUnchanged := state.drawback == drawback || drawback == nic.UnreadableDriver
 	if isOwnChoice && isUnchanged {
-		return a.updateProgram(dev, old, at)
+		return a.updateProgram(dev, old)
 	}
 
-	at, err = a.attachAuto(dev, modes, why, old, at)
-	if err == nil && a.drawbacks != nil {
-		a.drawbacks[at.Index] = why
+	at, err := a.attachAuto(dev, modes, drawback, old)
+	if err == nil {
+		a.state(at.Index).drawback = drawback
 	}
 	return at, err
 }
 
-// attachInMode attaches in the specific mode that the config requests.
-func (a *attacher) attachInMode(dev netlink.Link, want Mode, why string, old hook, was Attachment) (Attachment, error) {
-	var at Attachment
-	var err error
-	switch {
-	case old == nil:
-		at, err = a.createHook(dev, want, nil)
-	case was.Mode == want:
-		at, err = a.updateProgram(dev, old, was)
-	case isXDP(was.Mode) && isXDP(want):
-		at, err = a.switchXDPMode(dev, want, old, was)
-	default:
-		// The old and the new attach mode can coexist, so the old program is detached only after the new one is
-		// attached.
-		at, err = a.createHook(dev, want, old)
+// attachInMode attaches in the specific mode that the config requests, and shows note in the status report.
+func (a *attacher) attachInMode(dev netlink.Link, want Mode, note string, old existingHook) (Attachment, error) {
+	attach := a.updateOrReplaceHook
+	if old.Mode != want && isXDP(old.Mode) && isXDP(want) {
+		attach = a.switchXDPMode
 	}
+	at, err := attach(dev, want, old)
 	if err != nil {
 		return at, err
 	}
 
 	if want == Generic {
-		why = "generic XDP slows down all incoming traffic; set `attach: auto` in the config to use a faster mode"
+		note = "generic XDP slows down all incoming traffic; set `attach: auto` in the config to use a faster mode"
 	}
-	a.notes.set(at.Index, why)
-	a.logModeChange(dev, was, at)
+	a.reportAttached(dev, old.Mode, at, note)
 	return at, nil
 }
 
-// attachAuto tries the attach modes in order and uses the first that works. It detaches the old program only after the
-// new one is attached. The why parameter is the reason for which modes lacks native XDP.
-func (a *attacher) attachAuto(
-	dev netlink.Link, modes []Mode, why string, old hook, was Attachment,
-) (Attachment, error) {
-	if old != nil && was.Mode == Generic && modes[0] == Native {
+// attachAuto tries the attach modes in order and uses the first that works. If modes lacks native XDP, drawback is the
+// reason.
+func (a *attacher) attachAuto(dev netlink.Link, modes []Mode, drawback string, old existingHook) (Attachment, error) {
+	if old.Mode == Generic && modes[0] == Native {
 		// The kernel rejects native XDP while generic XDP is attached. Switch to tcx or clsact first, which can coexist
 		// with native XDP, and then try native XDP.
-		at, err := a.attachAuto(dev, modes[1:], why, old, was)
+		at, err := a.attachAuto(dev, modes[1:], drawback, old)
 		if err != nil || at.Mode == Generic {
 			return at, err
 		}
@@ -163,7 +155,7 @@ func (a *attacher) attachAuto(
 	}
 
 	var errs []error
-	if modes[0] == Native && a.nativeBroken[dev.Attrs().Index] {
+	if modes[0] == Native && a.state(dev.Attrs().Index).isNativeBroken {
 		modes = modes[1:]
 		const hint = "set `attach: %s` in the config to keep this mode after a restart; " +
 			"a newer kernel may fix the driver"
@@ -171,17 +163,9 @@ func (a *attacher) attachAuto(
 	}
 
 	for _, mode := range modes {
-		var at Attachment
-		var err error
-		if old != nil && was.Mode == mode {
-			at, err = a.updateProgram(dev, old, was)
-		} else {
-			at, err = a.createHook(dev, mode, old)
-		}
-
+		at, err := a.updateOrReplaceHook(dev, mode, old)
 		if err == nil {
-			a.notes.set(at.Index, cmp.Or(why, fallbackNote(errs)))
-			a.logModeChange(dev, was, at)
+			a.reportAttached(dev, old.Mode, at, cmp.Or(drawback, fallbackNote(errs)))
 			return at, nil
 		}
 		if errors.Is(err, errOtherAgent) {
@@ -189,49 +173,60 @@ func (a *attacher) attachAuto(
 		}
 		errs = append(errs, err)
 	}
-	if old == nil {
+	if old.hook == nil {
 		return Attachment{}, errors.Join(errs...)
 	}
 
 	// Keep the existing mode rather than leave the interface unprotected.
 	a.log.Warn("no preferred attach mode is available; keeping the current mode",
-		"interface", was.Interface, "mode", was.Mode, "err", errors.Join(errs...))
-	a.notes.set(was.Index, fallbackNote(errs))
-	return a.updateProgram(dev, old, was)
+		"interface", old.Interface, "mode", old.Mode, "err", errors.Join(errs...))
+	a.notes.Store(old.Index, fallbackNote(errs))
+	return a.updateProgram(dev, old)
 }
 
-func (a *attacher) logModeChange(dev netlink.Link, was, now Attachment) {
-	if was.Mode == now.Mode {
+// reportAttached stores the note for the status report, and logs the attachment if its mode has changed. oldMode is
+// empty if the interface was not protected before.
+func (a *attacher) reportAttached(dev netlink.Link, oldMode Mode, at Attachment, note string) {
+	a.notes.Store(at.Index, note)
+	if at.Mode == oldMode {
 		return
 	}
 
-	args := []any{"interface", dev.Attrs().Name, "mode", now.Mode}
-	if was.Mode != "" {
-		args = append(args, "before", was.Mode)
+	args := []any{"interface", dev.Attrs().Name, "mode", at.Mode}
+	if oldMode != "" {
+		args = append(args, "before", oldMode)
 	}
-	if note := a.notes.get(now.Index); note != "" {
+	if note != "" {
 		args = append(args, "note", note)
 	}
 	a.log.Info("attached", args...)
 }
 
+// updateOrReplaceHook attaches the current program in the given mode. It reuses the old hook if that has this mode.
+func (a *attacher) updateOrReplaceHook(dev netlink.Link, mode Mode, old existingHook) (Attachment, error) {
+	if old.Mode == mode {
+		return a.updateProgram(dev, old)
+	}
+	return a.createHook(dev, mode, old.hook)
+}
+
 func isXDP(m Mode) bool { return m == Native || m == Generic }
 
 // updateProgram replaces the program of an existing hook with the current one.
-func (a *attacher) updateProgram(dev netlink.Link, old hook, at Attachment) (Attachment, error) {
-	prog, err := a.program(programPin(dev, at.Mode))
+func (a *attacher) updateProgram(dev netlink.Link, old existingHook) (Attachment, error) {
+	prog, err := a.program(programPin(dev, old.Mode))
 	if err != nil {
 		return Attachment{}, err
 	}
 
 	if info, err := prog.Info(); err == nil {
-		if id, ok := info.ID(); ok && uint32(id) == at.ProgramID {
-			return at, nil
+		if id, ok := info.ID(); ok && uint32(id) == old.ProgramID {
+			return old.Attachment, nil // the hook already runs this program
 		}
 	}
 
 	if err := old.Update(prog); err != nil {
-		return Attachment{}, explainAttachError(dev, at.Mode, err)
+		return Attachment{}, explainAttachError(dev, old.Mode, err)
 	}
 	return liveAttachment(old)
 }
@@ -249,9 +244,9 @@ func liveAttachment(h hook) (Attachment, error) {
 
 // switchXDPMode switches between native and generic XDP. The kernel does not allow both at once, so the interface is
 // briefly unprotected. If the new mode fails, the old one is restored.
-func (a *attacher) switchXDPMode(dev netlink.Link, want Mode, old hook, was Attachment) (Attachment, error) {
+func (a *attacher) switchXDPMode(dev netlink.Link, want Mode, old existingHook) (Attachment, error) {
 	a.log.Warn("interface is briefly unprotected while switching between native and generic XDP",
-		"interface", was.Interface)
+		"interface", old.Interface)
 	if err := old.remove(); err != nil {
 		return Attachment{}, err
 	}
@@ -260,69 +255,56 @@ func (a *attacher) switchXDPMode(dev netlink.Link, want Mode, old hook, was Atta
 	if err == nil {
 		return at, nil
 	}
-	if _, backErr := a.createHook(dev, was.Mode, nil); backErr != nil {
-		return Attachment{}, errors.Join(err, fmt.Errorf("cannot restore attach mode %s: %w", was.Mode, backErr))
+	if _, restoreErr := a.createHook(dev, old.Mode, nil); restoreErr != nil {
+		return Attachment{}, errors.Join(err, fmt.Errorf("cannot restore attach mode %s: %w", old.Mode, restoreErr))
 	}
 	return Attachment{}, err
 }
 
-// currentHook returns mxshield's BPF link or clsact filter on the interface, or nil. It removes defunct links, and any
-// duplicate attachment that a killed process left behind.
-func (a *attacher) currentHook(dev netlink.Link) (hook, Attachment, error) {
-	pinned, at, err := a.currentLink(dev)
+// currentHook returns mxshield's BPF link or clsact filter on the interface, if any. A process that was killed while it
+// changed the attach mode may have left both. In that case the filter is removed.
+func (a *attacher) currentHook(dev netlink.Link) (existingHook, error) {
+	pinned, err := a.currentLink(dev)
 	if err != nil {
-		return nil, at, err
+		return existingHook{}, err
 	}
 
 	filters, err := listFilters(dev.Attrs().Index)
 	if err != nil {
-		return nil, at, err
+		return existingHook{}, err
 	}
 	for _, filter := range filters {
 		if filter.name != filterName(a.pinDir) {
 			continue
 		}
-		if pinned == nil {
-			at, ok := filter.attachment()
-			if !ok {
-				return nil, at, errInterfaceRemoved
-			}
-			return filter, at, nil
+		if pinned.hook == nil {
+			at, err := liveAttachment(filter)
+			return existingHook{filter, at}, err
 		}
 		if err := filter.remove(); err != nil {
-			return nil, at, err
+			return existingHook{}, err
 		}
 	}
-
-	if pinned == nil {
-		return nil, at, nil
-	}
-	return pinned, at, nil
+	return pinned, nil
 }
 
-// currentLink returns mxshield's BPF link on the interface, or nil. It completes or reverts a replacement of the link
-// that a killed process has begun.
-func (a *attacher) currentLink(dev netlink.Link) (*pinnedLink, Attachment, error) {
+// currentLink returns mxshield's BPF link on the interface, if any. It removes a stale link, and completes or reverts a
+// replacement of the link that a killed process has begun; see pinLink.
+func (a *attacher) currentLink(dev netlink.Link) (existingHook, error) {
 	name := dev.Attrs().Name
 	path := linkPinPath(a.pinDir, name)
 	tmp := tempLinkPinPath(a.pinDir, name)
 
 	old, err := openLink(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		old, err = nil, nil
-	}
-	if err != nil {
-		return nil, Attachment{}, err
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return existingHook{}, err
 	}
 
 	if old != nil {
 		if at, ok := old.attachment(); ok && at.Index == dev.Attrs().Index {
 			// If a temporary link also exists, a process was killed while it replaced the link. Keep the old link and
 			// remove the temporary one.
-			if err := removeLink(tmp); err != nil {
-				return nil, at, err
-			}
-			return old, at, nil
+			return existingHook{old, at}, removeLink(tmp)
 		}
 
 		a.log.Info("removing stale BPF link; its interface was removed or recreated", "interface", name, "pin", path)
@@ -330,7 +312,7 @@ func (a *attacher) currentLink(dev netlink.Link) (*pinnedLink, Attachment, error
 		_ = old.Detach()
 		old.Close()
 		if err := os.Remove(path); err != nil {
-			return nil, Attachment{}, fmt.Errorf("remove stale BPF link: %w", err)
+			return existingHook{}, fmt.Errorf("remove stale BPF link: %w", err)
 		}
 	}
 
@@ -339,7 +321,7 @@ func (a *attacher) currentLink(dev netlink.Link) (*pinnedLink, Attachment, error
 	if err := os.Rename(tmp, path); err == nil {
 		return a.currentLink(dev)
 	}
-	return nil, Attachment{}, nil
+	return existingHook{}, nil
 }
 
 // createHook attaches the program in the given mode and then removes the old hook, if any.
@@ -354,11 +336,7 @@ func (a *attacher) createHook(dev netlink.Link, mode Mode, old hook) (Attachment
 		if err != nil {
 			return Attachment{}, err
 		}
-		if old != nil {
-			if err := old.remove(); err != nil {
-				a.log.Warn("cannot detach the old BPF program", "interface", dev.Attrs().Name, "err", err)
-			}
-		}
+		a.removeReplacedHook(old, dev.Attrs().Name)
 		return liveAttachment(f)
 	}
 
@@ -369,6 +347,18 @@ func (a *attacher) createHook(dev netlink.Link, mode Mode, old hook) (Attachment
 	return a.pinLink(l, old, dev.Attrs().Name)
 }
 
+// removeReplacedHook removes the old hook of the named interface, if any. The new hook already protects the interface,
+// so an error is only logged.
+func (a *attacher) removeReplacedHook(old hook, name string) {
+	if old == nil {
+		return
+	}
+	if err := old.remove(); err != nil {
+		a.log.Warn("cannot detach the old BPF program", "interface", name, "err", err)
+	}
+}
+
+// createLink attaches the program with a tcx or XDP link.
 func (a *attacher) createLink(dev netlink.Link, mode Mode, prog *ebpf.Program) (link.Link, error) {
 	index := dev.Attrs().Index
 	if mode == TCX {
@@ -406,11 +396,7 @@ func (a *attacher) pinLink(l link.Link, old hook, name string) (Attachment, erro
 		return Attachment{}, fmt.Errorf("pin BPF link: %w", err)
 	}
 
-	if old != nil {
-		if err := old.remove(); err != nil {
-			a.log.Warn("cannot detach the old BPF program", "interface", name, "err", err)
-		}
-	}
+	a.removeReplacedHook(old, name)
 	if err := os.Rename(tmp, path); err != nil {
 		os.Remove(tmp)
 		return Attachment{}, fmt.Errorf("pin BPF link: %w", err)

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -13,7 +12,6 @@ import (
 	"github.com/cilium/ebpf/link"
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
-	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/bpf/internal/nic"
 )
@@ -38,9 +36,9 @@ func tempLinkPinPath(pins, name string) string {
 
 // pinnedInterfaces returns the names of the interfaces that have a pinned link.
 func pinnedInterfaces(pins string) ([]string, error) {
-	entries, err := os.ReadDir(pins)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("read pin directory: %w", err)
+	entries, err := readPinDir(pins)
+	if err != nil {
+		return nil, err
 	}
 
 	var names []string
@@ -61,7 +59,7 @@ type pinnedLink struct {
 // openLink opens a pinned link and checks that it belongs to mxshield.
 func openLink(path string) (*pinnedLink, error) {
 	l, err := link.LoadPinnedLink(path, nil)
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.EPERM) || errors.Is(err, unix.EACCES) {
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
 		return nil, fmt.Errorf("open pinned link %s: %w", path, err)
 	}
 	if err != nil {
@@ -150,7 +148,7 @@ func (l *pinnedLink) isInterfaceRemoved() bool {
 		return true
 	}
 	_, err = netlink.LinkByIndex(index)
-	return errors.As(err, &netlink.LinkNotFoundError{})
+	return isLinkNotFound(err)
 }
 
 // programID returns the ID of the program that the link runs.
@@ -175,7 +173,7 @@ func (l *pinnedLink) remove() error {
 		return fmt.Errorf("cannot detach from %s: %w", at.Interface, err)
 	}
 
-	if err := os.Remove(l.path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := removeIfExists(l.path); err != nil {
 		return fmt.Errorf("remove pin: %w", err)
 	}
 	return nil

@@ -55,8 +55,6 @@ type programs map[string]*ebpf.Program
 
 func (p programs) close() {
 	for _, prog := range p {
-		if prog != nil {
-			prog.Close()
-		}
+		prog.Close()
 	}
 }

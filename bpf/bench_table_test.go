@@ -161,8 +161,12 @@ func measureShield(b *testing.B, size int, v6 bool, timed func(op string, f func
 		b.Fatalf("%d entries, want %d", n, size)
 	}
 
-	timed("filter", s.tables.gen.exactTableFor(!v6).rebuildBloom)
-	timed("rebuild", func() { must(b, s.growTable(!v6, 0)) })
+	family := familyV4
+	if v6 {
+		family = familyV6
+	}
+	timed("filter", s.tables.gen.exact[family].rebuildBloom)
+	timed("rebuild", func() { must(b, s.growTable(family, 0)) })
 
 	timed("restart", func() {
 		s.Close()

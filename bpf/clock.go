@@ -241,6 +241,15 @@ func (t *blockTables) updateClockOffset(clock int64) (stepped bool) {
 	return true
 }
 
+// expiryAfter returns the time in jiffies that is d after now. If d is not positive it returns 0, which the programs
+// treat as expired.
+func (s *Shield) expiryAfter(now uint64, d time.Duration) uint64 {
+	if d <= 0 {
+		return 0
+	}
+	return now + s.toJiffies(d)
+}
+
 // toJiffies converts a duration to jiffies, adding one so that a lease does not end early.
 func (s *Shield) toJiffies(d time.Duration) uint64 {
 	return mulDiv(uint64(d), s.jiffies.hz, uint64(time.Second)) + 1

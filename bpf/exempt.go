@@ -18,9 +18,8 @@ const maxExemptPrefixes = 16
 func CheckExempt(list []netip.Prefix) error {
 	v4, v6 := 0, 0
 	for _, p := range list {
-		isCanonical := p.IsValid() && p == p.Masked() && !p.Addr().Is4In6() && p.Addr().Zone() == ""
 		switch {
-		case !isCanonical:
+		case checkPrefix(p) != nil:
 			return fmt.Errorf("exempt: %v is not a canonical CIDR range", p)
 		case p.Bits() == 0:
 			return withHint(fmt.Errorf("exempt: %s covers every IP address", p),

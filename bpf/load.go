@@ -65,22 +65,13 @@ func (b *generationBuilder) configuredSpec() (*ebpf.CollectionSpec, error) {
 		spec.Maps[name].MaxEntries = uint32(b.opts.MaxCIDRs) + 1
 	}
 
-	if err := setPortConstants(spec, b.opts, b.unfiltered...); err != nil {
-		return nil, err
-	}
-	if err := setExemptConstants(spec, b.opts.Exempt, b.unfiltered...); err != nil {
-		return nil, err
-	}
-	if err := spec.Variables[shieldVarClock].Set(b.jiffies.constants()); err != nil {
-		return nil, fmt.Errorf("set clock constants: %w", err)
-	}
-	if err := setAdmissionConstants(spec, b.opts, b.jiffies.hz); err != nil {
-		return nil, err
-	}
-	if err := setResponderConstants(spec, b.opts, b.jiffies.hz); err != nil {
-		return nil, fmt.Errorf("set reject message constants: %w", err)
-	}
-	return spec, nil
+	return spec, errors.Join(
+		setPortConstants(spec, b.opts, b.unfiltered...),
+		setExemptConstants(spec, b.opts.Exempt, b.unfiltered...),
+		spec.Variables[shieldVarClock].Set(b.jiffies.constants()),
+		setAdmissionConstants(spec, b.opts, b.jiffies.hz),
+		setResponderConstants(spec, b.opts, b.jiffies.hz),
+	)
 }
 
 // programSpec returns the configured ELF object with only the named program, for the maps in g.
@@ -176,7 +167,10 @@ func (b *generationBuilder) newGeneration(n int) *generation {
 
 // tableSizes holds the capacities of the hash tables to create. A table with capacity 0 is shared with the previous
 // generation.
-type tableSizes struct{ v4, v6, cidrIndex int }
+type tableSizes struct {
+	exact     [familyCount]int
+	cidrIndex int
+}
 
 // create builds the maps of the generation after old, which is empty at the first start. The new hash tables are empty
 // and get random seeds, and a new CIDR index also gets new regions. All other maps except "state" are shared with old.
@@ -197,11 +191,10 @@ func (b *generationBuilder) create(old *generation, sizes tableSizes) (_ *genera
 			spec.Maps[name].MaxEntries = uint32(entries)
 		}
 	}
-	if sizes.v4 > 0 {
-		replace(linesFor(sizes.v4, slotsV4), shieldMapExactV4, shieldMapBloomV4)
-	}
-	if sizes.v6 > 0 {
-		replace(linesFor(sizes.v6, slotsV6), shieldMapExactV6, shieldMapBloomV6)
+	for i, family := range families {
+		if sizes.exact[i] > 0 {
+			replace(linesFor(sizes.exact[i], family.slotsPerLine), family.exactMap, family.bloomMap)
+		}
 	}
 	sharedIndex := old.cidrIndex
 	if sizes.cidrIndex > 0 {
@@ -244,21 +237,16 @@ func (g *generation) initState(old *generation, sizes tableSizes) {
 		*g.state = *old.state
 	}
 
-	if sizes.v4 > 0 {
-		g.state.V4 = newSeeds()
-		g.state.LinesV4 = uint32(g.v4.lineCount())
-	} else {
-		g.v4.tableCounts = old.v4.tableCounts
+	for family, table := range g.exact {
+		seeds, lines := g.exactParams(family)
+		if sizes.exact[family] > 0 {
+			*seeds = newSeeds()
+			*lines = uint32(table.lineCount())
+		} else {
+			table.tableCounts = old.exact[family].tableCounts
+		}
+		table.seeds = *seeds
 	}
-	if sizes.v6 > 0 {
-		g.state.V6 = newSeeds()
-		g.state.LinesV6 = uint32(g.v6.lineCount())
-	} else {
-		g.v6.tableCounts = old.v6.tableCounts
-	}
-
-	g.v4.seeds = g.state.V4
-	g.v6.seeds = g.state.V6
 }
 
 // open opens the maps that are pinned in the directory gen-N, where N is n, without loading any program.
@@ -306,24 +294,17 @@ func (b *generationBuilder) open(n int) (_ *generation, err error) {
 // repairExactTables validates the exact-match hash tables that an earlier process pinned, and repairs them if that
 // process was killed during a write.
 func (b *generationBuilder) repairExactTables(g *generation) error {
-	for _, family := range []struct {
-		table        *exactTable
-		seeds        shieldSeeds
-		lines        uint32
-		exact, bloom string
-	}{
-		{g.v4, g.state.V4, g.state.LinesV4, shieldMapExactV4, shieldMapBloomV4},
-		{g.v6, g.state.V6, g.state.LinesV6, shieldMapExactV6, shieldMapBloomV6},
-	} {
-		buckets, words := g.maps[family.exact].MaxEntries(), g.maps[family.bloom].MaxEntries()
-		if buckets != family.lines || words != family.lines {
+	for i, family := range families {
+		_, lines := g.exactParams(i)
+		buckets := g.maps[family.exactMap].MaxEntries()
+		words := g.maps[family.bloomMap].MaxEntries()
+		if buckets != *lines || words != *lines {
 			return withHint(fmt.Errorf("open pinned map %s: has %d buckets and %d Bloom filter words, want %d of each",
-				g.pinPath(pinName(family.exact)), buckets, words, family.lines), resetPinsHint)
+				g.pinPath(pinName(family.exactMap)), buckets, words, *lines), resetPinsHint)
 		}
 
-		family.table.seeds = family.seeds
-		if repaired := family.table.recountAndRepair(); repaired > 0 {
-			b.log.Info("repaired BPF map after an unclean shutdown", "table", family.exact, "entries", repaired)
+		if repaired := g.exact[i].recountAndRepair(); repaired > 0 {
+			b.log.Info("repaired BPF map after an unclean shutdown", "table", family.exactMap, "entries", repaired)
 		}
 	}
 	return nil
@@ -381,7 +362,7 @@ func openOrCreateMap(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
 			return m, nil
 		case err == nil:
 			m.Close()
-		case errors.Is(err, unix.EPERM) || errors.Is(err, unix.EACCES):
+		case errors.Is(err, fs.ErrPermission):
 			return nil, err
 		}
 	}
@@ -397,7 +378,7 @@ func openOrCreateMap(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
 // missing.
 func openMap(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
 	m, err := ebpf.LoadPinnedMap(path, nil)
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.EPERM) || errors.Is(err, unix.EACCES) {
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
 		return nil, fmt.Errorf("open pinned map %s: %w", path, err)
 	}
 	if err != nil {

@@ -33,7 +33,6 @@ var must = nettest.Must
 // These name positional arguments of the package's functions.
 const (
 	withPurge, withoutPurge = true, false // for Off
-	ipv4Table, ipv6Table    = true, false // for growTable
 	scopeException          = 0           // for Set: the prefix is an exception to wider blocks
 	ownNamespace            = -1          // for SetListenerNamespace and ProcessProbe.State
 )
@@ -161,7 +160,7 @@ func setPermanent(t testing.TB, s *Shield, prefix string, scope uint8) {
 // forceNewGeneration makes a shield replace its maps and programs, as it does when a table grows.
 func forceNewGeneration(t testing.TB, s *Shield) {
 	t.Helper()
-	must(t, s.growTable(ipv4Table, 0))
+	must(t, s.growTable(familyV4, 0))
 }
 
 // runMaintenance makes a shield collect large drop counts and resize its tables, which are side effects of

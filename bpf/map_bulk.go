@@ -28,7 +28,6 @@ type bulkWriter struct {
 
 	failures    []bulkFailure
 	locations   [bulkChunkSize]keyLocation
-	keys        [bulkChunkSize]uint64
 	prefetchSum uint64
 }
 
@@ -63,7 +62,7 @@ func (b *bulkWriter) flush() {
 		case grownFor != done:
 			// The table has no room for this entry. Grow it in one step to fit all remaining entries.
 			grownFor = done
-			err = b.shield.growTable(e.prefix.Addr().Is4(), needed)
+			err = b.shield.growTable(familyOf(e.prefix), needed)
 			if err == nil {
 				continue
 			}
@@ -91,7 +90,6 @@ func (b *bulkWriter) writePending(t *blockTables, from int) (done int, err error
 	for i := from; i < len(b.pending); i++ {
 		if p := b.pending[i].prefix; p.IsValid() && isExactSize(p) {
 			table, key := t.gen.exactTable(p)
-			b.keys[i] = key
 			b.locations[i] = table.locate(key)
 			b.prefetchSum += table.prefetch(&b.locations[i])
 		}
@@ -103,9 +101,8 @@ func (b *bulkWriter) writePending(t *blockTables, from int) (done int, err error
 		switch {
 		case err != nil:
 		case t.belongsInExact(e.prefix, e.scope):
-			table, _ := t.gen.exactTable(e.prefix)
 			value := entry{expiryAndScope: t.packExpiryAndScope(e.scope, e.until)}
-			err = t.putExactAt(e.prefix, value, table, b.keys[i], b.locations[i])
+			err = t.putExactAt(e.prefix, value, b.locations[i])
 		default:
 			err = t.set(e.prefix, t.packExpiryAndScope(e.scope, e.until))
 		}

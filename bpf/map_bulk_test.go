@@ -114,7 +114,7 @@ func TestSetManyGrowsTableOnce(t *testing.T) {
 	if got := s.tables.gen.number - gen; got != 1 {
 		t.Errorf("%d new generations for %d entries, want 1", got, len(rules))
 	}
-	s.tables.gen.v4.wantContents(t, want)
+	s.tables.gen.exact[familyV4].wantContents(t, want)
 
 	s.Close()
 	late := rules[:300]

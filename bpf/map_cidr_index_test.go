@@ -173,8 +173,8 @@ func TestExactEntriesAreFoundBesideCIDRs(t *testing.T) {
 
 	filter.restart(t)
 	check("after a restart")
-	must(t, filter.shield.growTable(ipv4Table, 2*initialCapacity))
-	must(t, filter.shield.growTable(ipv6Table, 2*initialCapacity))
+	must(t, filter.shield.growTable(familyV4, 2*initialCapacity))
+	must(t, filter.shield.growTable(familyV6, 2*initialCapacity))
 	check("after the exact tables have grown")
 
 	blockSources(t, filter.shield, 4*minCIDRIndexCapacity, func(i uint32) netip.Prefix {
@@ -188,8 +188,8 @@ func TestExactEntriesAreFoundBesideCIDRs(t *testing.T) {
 	marked := markedBits(filter.shield)
 	must(t, errors.Join(filter.shield.Remove(clients[0]), filter.shield.Remove(clients[1])))
 	clients = clients[2:]
-	filter.shield.tables.gen.v4.rebuildBloom()
-	filter.shield.tables.gen.v6.rebuildBloom()
+	filter.shield.tables.gen.exact[familyV4].rebuildBloom()
+	filter.shield.tables.gen.exact[familyV6].rebuildBloom()
 	if got := markedBits(filter.shield); got != marked-2 {
 		t.Errorf("%d bits are set after two of %d became stale, want %d", got, marked, marked-2)
 	}

@@ -62,10 +62,7 @@ func regionV6(upper uint32) uint32 { return upper >> 3 * 0x9e3779b1 }
 
 // addClass adds the bit of a class to the regions that p overlaps.
 func (r cidrRegions) addClass(p netip.Prefix, class uint8) {
-	start := classesV4Start
-	if p.Addr().Is6() {
-		start = classesV6Start
-	}
+	start := families[familyOf(p)].classesStart
 	forEachRegionRange(p, classesBits, func(first, n int) {
 		r.fill(start, 8*first, 8*n, 0x0101010101010101*uint64(class))
 	})
@@ -73,10 +70,7 @@ func (r cidrRegions) addClass(p netip.Prefix, class uint8) {
 
 // setBits sets REGION_HAS_CIDR for the regions that p overlaps.
 func (r cidrRegions) setBits(p netip.Prefix) {
-	start := bitmapV4Start
-	if p.Addr().Is6() {
-		start = bitmapV6Start
-	}
+	start := families[familyOf(p)].bitmapStart
 	forEachRegionRange(p, 32-int(r.header().shift), func(first, n int) { r.fill(start, 2*first, 2*n, hasCIDRBits) })
 }
 
@@ -96,9 +90,9 @@ func (r cidrRegions) fill(start, first, n int, pattern uint64) {
 func (r cidrRegions) withoutCIDRs() cidrRegions {
 	fresh := make(cidrRegions, len(r))
 	*fresh.header() = *r.header()
-	for _, v6 := range []bool{false, true} {
-		to := fresh.exactRegions(v6).bitmap
-		for i, w := range r.exactRegions(v6).bitmap {
+	for family := range familyCount {
+		to := fresh.exactRegions(family).bitmap
+		for i, w := range r.exactRegions(family).bitmap {
 			to[i] = w & hasExactBits
 		}
 	}
@@ -110,22 +104,19 @@ func (r cidrRegions) withoutCIDRs() cidrRegions {
 type exactRegions struct {
 	bitmap []uint64
 	shift  uint32
-	v6     bool
+	family addrFamily
 }
 
-func (r cidrRegions) exactRegions(v6 bool) exactRegions {
-	start := bitmapV4Start
+func (r cidrRegions) exactRegions(family addrFamily) exactRegions {
 	shift := r.header().shift
-	if v6 {
-		start = bitmapV6Start
-	}
-	return exactRegions{bitmap: r[start:][:1<<(32-shift)/32], shift: shift, v6: v6}
+	words := 1 << (32 - shift) / 32 // a word holds 32 regions
+	return exactRegions{bitmap: r[families[family].bitmapStart:][:words], shift: shift, family: family}
 }
 
 // locate returns the word and the bit for the region of a key of the exactTable.
 func (e exactRegions) locate(key uint64) (word uint32, bit uint64) {
 	region := bits.ReverseBytes32(uint32(key))
-	if e.v6 {
+	if e.family == familyV6 {
 		region = regionV6(region)
 	}
 	n := region >> e.shift

@@ -5,7 +5,7 @@ import "net/netip"
 // cidrSet mirrors the contents of the CIDR tables, because an LPM trie supports neither counting nor exact lookups.
 type cidrSet struct {
 	prefixes      map[netip.Prefix]uint32 // packed expiry and scope of each prefix
-	countV4       int                     // number of IPv4 prefixes
+	counts        [familyCount]int        // number of prefixes
 	countInside64 map[netip.Prefix]int    // for each IPv6 /64, the number of longer prefixes inside it
 }
 
@@ -18,14 +18,6 @@ func (c *cidrSet) has(p netip.Prefix) bool {
 	return ok
 }
 
-// count returns the number of prefixes of one address family.
-func (c *cidrSet) count(v4 bool) int {
-	if v4 {
-		return c.countV4
-	}
-	return len(c.prefixes) - c.countV4
-}
-
 // put records a prefix with its packed expiry and scope.
 func (c *cidrSet) put(p netip.Prefix, word uint32) {
 	isNew := !c.has(p)
@@ -34,9 +26,7 @@ func (c *cidrSet) put(p netip.Prefix, word uint32) {
 		return
 	}
 
-	if p.Addr().Is4() {
-		c.countV4++
-	}
+	c.counts[familyOf(p)]++
 	if isLongerThan64(p) {
 		c.countInside64[enclosing64(p)]++
 	}
@@ -45,9 +35,7 @@ func (c *cidrSet) put(p netip.Prefix, word uint32) {
 // remove deletes a prefix that is in the set.
 func (c *cidrSet) remove(p netip.Prefix) {
 	delete(c.prefixes, p)
-	if p.Addr().Is4() {
-		c.countV4--
-	}
+	c.counts[familyOf(p)]--
 	if isLongerThan64(p) {
 		around := enclosing64(p)
 		c.countInside64[around]--

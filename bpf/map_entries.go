@@ -16,7 +16,7 @@ import (
 
 // exactTable returns the exact-match hash table and the key for an IPv4 /32 or IPv6 /64.
 func (g *generation) exactTable(p netip.Prefix) (*exactTable, uint64) {
-	return g.exactTableFor(p.Addr().Is4()), exactKey(p)
+	return g.exact[familyOf(p)], exactKey(p)
 }
 
 // cidrTable returns the trie and the key for a prefix.
@@ -27,21 +27,22 @@ func (g *generation) cidrTable(p netip.Prefix) (m *ebpf.Map, key any) {
 	return g.maps[shieldMapCidrV6], cidrV6Key(p)
 }
 
+// getExact reads the entry of an IPv4 /32 or IPv6 /64 from the exact-match table.
 func (t *blockTables) getExact(p netip.Prefix) (entry, bool) {
 	table, key := t.gen.exactTable(p)
-	line, slot, ok := table.find(key)
-	if !ok {
-		return entry{}, false
+	e, found := table.lookup(key)
+	if found {
+		e.drops += t.overflowDrops[p]
 	}
-
-	_, word := table.get(line, slot)
-	drops := uint64(atomic.LoadUint32(table.dropCounter(line, slot))) + t.overflowDrops[p]
-	return entry{word, drops}, true
+	return e, found
 }
 
-// getCIDR reads the entry of a prefix from the LPM trie. The prefix must be in t.cidrs, because otherwise the trie
-// would return the entry of a wider prefix.
+// getCIDR reads the entry for exactly p from the LPM trie, and adds the drops that the CIDR index has counted.
 func (t *blockTables) getCIDR(p netip.Prefix) (entry, bool, error) {
+	if !t.cidrs.has(p) {
+		return entry{}, false, nil // the trie would return the entry of a wider prefix
+	}
+
 	trie, key := t.gen.cidrTable(p)
 	var value shieldCidrValue
 	err := trie.Lookup(key, &value)
@@ -58,10 +59,12 @@ func (t *blockTables) getCIDR(p netip.Prefix) (entry, bool, error) {
 // putExact writes an entry to the exact-match table. If the entry exists, e.drops is added to its drop count.
 func (t *blockTables) putExact(p netip.Prefix, e entry) error {
 	table, key := t.gen.exactTable(p)
-	return t.putExactAt(p, e, table, key, table.locate(key))
+	return t.putExactAt(p, e, table.locate(key))
 }
 
-func (t *blockTables) putExactAt(p netip.Prefix, e entry, table *exactTable, key uint64, at keyLocation) error {
+// putExactAt is putExact for a prefix whose location in the table is already known.
+func (t *blockTables) putExactAt(p netip.Prefix, e entry, at keyLocation) error {
+	table, key := t.gen.exactTable(p)
 	line, slot, ok := table.findAt(at, key)
 	if ok {
 		table.set(line, slot, key, e.expiryAndScope)
@@ -111,11 +114,11 @@ func (t *blockTables) collectDrops(now time.Time) {
 	}
 	t.dropsCollectedAt = now
 
-	for _, table := range []*exactTable{t.gen.v4, t.gen.v6} {
+	for family, table := range t.gen.exact {
 		table.forEach(func(line, slot int, key uint64, _ uint32) {
 			if counter := table.dropCounter(line, slot); atomic.LoadUint32(counter) >= maxKernelDrops {
 				atomic.AddUint32(counter, ^uint32(maxKernelDrops-1))
-				t.overflowDrops[table.prefixOf(key)] += maxKernelDrops
+				t.overflowDrops[exactPrefix(family, key)] += maxKernelDrops
 			}
 		})
 	}
@@ -142,7 +145,7 @@ func (t *blockTables) putCIDR(p netip.Prefix, e entry) error {
 	isNew := !t.cidrs.has(p)
 
 	// Keep one slot free, because kernels before 6.13 cannot update an entry of a full trie.
-	if limit := int(trie.MaxEntries()) - 1; isNew && t.cidrs.count(p.Addr().Is4()) >= limit {
+	if limit := int(trie.MaxEntries()) - 1; isNew && t.cidrs.counts[familyOf(p)] >= limit {
 		return tableFullError(limit, shortenBlocksHint)
 	}
 
@@ -172,8 +175,8 @@ func (t *blockTables) deleteCIDR(p netip.Prefix) error {
 // storeCIDRCounts writes the number of IPv4 and IPv6 CIDR entries to the BPF map "state", so that the BPF programs can
 // skip an empty trie.
 func (t *blockTables) storeCIDRCounts() {
-	atomic.StoreUint32(&t.gen.state.CidrsV4, uint32(t.cidrs.count(true)))
-	atomic.StoreUint32(&t.gen.state.CidrsV6, uint32(t.cidrs.count(false)))
+	atomic.StoreUint32(&t.gen.state.CidrsV4, uint32(t.cidrs.counts[familyV4]))
+	atomic.StoreUint32(&t.gen.state.CidrsV6, uint32(t.cidrs.counts[familyV6]))
 }
 
 // shortenBlocksHint is the hint for a full blocklist map.

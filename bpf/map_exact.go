@@ -94,11 +94,6 @@ func (t *exactTable) locate(key uint64) keyLocation {
 	}
 }
 
-func (t *exactTable) candidateLines(key uint64) (first, second int) {
-	at := t.locate(key)
-	return at.firstLine, at.secondLine
-}
-
 // get returns the key in a slot and its packed expiry and scope, which is 0 if the slot is empty.
 func (t *exactTable) get(line, slot int) (key uint64, word uint32) {
 	if t.v6 != nil {
@@ -142,16 +137,6 @@ func (t *exactTable) dropCounter(line, slot int) *uint32 {
 
 // findFreeSlot returns the index of an empty slot in a line (hash bucket), or -1 if the line is full.
 func (t *exactTable) findFreeSlot(line int) int {
-	if t.v6 == nil {
-		bucket := &t.v4[line]
-		for i := range bucket.Slot {
-			if atomic.LoadUint64(&bucket.Slot[i])>>32 == 0 {
-				return i
-			}
-		}
-		return -1
-	}
-
 	for i := range t.slotsPerLine() {
 		if _, word := t.get(line, i); word == 0 {
 			return i
@@ -182,6 +167,16 @@ func (t *exactTable) prefetch(at *keyLocation) uint64 {
 // mayContain reports whether the Bloom filter has the bits of a key.
 func (t *exactTable) mayContain(at keyLocation) bool {
 	return t.bloom[at.bloomWord]&at.bloomMask == at.bloomMask
+}
+
+// lookup returns the entry for a key.
+func (t *exactTable) lookup(key uint64) (entry, bool) {
+	line, slot, ok := t.find(key)
+	if !ok {
+		return entry{}, false
+	}
+	_, word := t.get(line, slot)
+	return entry{word, uint64(atomic.LoadUint32(t.dropCounter(line, slot)))}, true
 }
 
 // find returns the line (hash bucket) and the slot that hold a key.
@@ -271,9 +266,10 @@ func (t *exactTable) makeRoom(first, second int) (line, slot int, ok bool) {
 
 		for i := range t.slotsPerLine() {
 			key, _ := t.get(here, i)
-			alternate, other := t.candidateLines(key)
+			location := t.locate(key)
+			alternate := location.firstLine
 			if alternate == here {
-				alternate = other
+				alternate = location.secondLine
 			}
 			if !isOnPath(at, alternate) {
 				path = append(path, step{alternate, at, i})

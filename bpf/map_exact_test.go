@@ -225,3 +225,9 @@ func TestTableGrowthStaysWithinMemoryLimits(t *testing.T) {
 		t.Errorf("an empty shield takes %d bytes, want at most 3 MB", n)
 	}
 }
+
+// candidateLines returns the two hash buckets that may contain a key.
+func (t *exactTable) candidateLines(key uint64) (first, second int) {
+	at := t.locate(key)
+	return at.firstLine, at.secondLine
+}

@@ -35,7 +35,7 @@ type generation struct {
 	progs  programs // BPF programs loaded so far; always includes the XDP program
 
 	// These fields point into memory-mapped maps, which the BPF programs read concurrently.
-	v4, v6    *exactTable
+	exact     [familyCount]*exactTable
 	cidrIndex *cidrIndex // nil in a generation that an earlier process pinned
 	state     *shieldStateValue
 	mappings  [][]byte
@@ -88,9 +88,9 @@ func parseGenerationDirName(name string) (int, bool) {
 
 // listGenerations returns the sorted numbers of the pinned generations.
 func listGenerations(pins string) ([]int, error) {
-	entries, err := os.ReadDir(pins)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("read pin directory: %w", err)
+	entries, err := readPinDir(pins)
+	if err != nil {
+		return nil, err
 	}
 
 	var all []int
@@ -137,10 +137,7 @@ func stateMapID(dir string) ebpf.MapID {
 		return 0
 	}
 	defer m.Close()
-	id, err := mapID(m)
-	if err != nil {
-		return 0
-	}
+	id, _ := mapID(m)
 	return id
 }
 
@@ -226,17 +223,8 @@ func (g *generation) pinAll() (err error) {
 	}()
 
 	testHookStep()
-	for _, name := range pinnedMaps {
-		if err := pinMap(g.maps[name], filepath.Join(tmp, pinName(name))); err != nil {
-			return err
-		}
-		testHookStep()
-	}
-	for pin, prog := range g.progs {
-		if err := replaceProgramPin(prog, filepath.Join(tmp, pin)); err != nil {
-			return err
-		}
-		testHookStep()
+	if err := g.pinEach(tmp, func(string) bool { return true }); err != nil {
+		return err
 	}
 
 	if err := os.Rename(tmp, g.dir); err != nil {
@@ -252,10 +240,6 @@ func (g *generation) restoreMissingPins() error {
 		return fmt.Errorf("create pin directory: %w", err)
 	}
 
-	isMissing := func(path string) bool {
-		_, err := os.Lstat(path)
-		return errors.Is(err, fs.ErrNotExist)
-	}
 	if isMissing(filepath.Join(filepath.Dir(g.dir), cidrHashPin)) {
 		if err := g.pinCIDRHash(); err != nil {
 			return err
@@ -264,30 +248,37 @@ func (g *generation) restoreMissingPins() error {
 	if isMissing(g.dir) {
 		return g.pinAll()
 	}
+	return g.pinEach(g.dir, isMissing)
+}
 
+// pinEach pins those of the generation's maps and programs in dir for whose path needsPin returns true.
+func (g *generation) pinEach(dir string, needsPin func(path string) bool) error {
 	for _, name := range pinnedMaps {
-		if path := g.pinPath(pinName(name)); isMissing(path) {
+		if path := filepath.Join(dir, pinName(name)); needsPin(path) {
 			if err := pinMap(g.maps[name], path); err != nil {
 				return err
 			}
+			testHookStep()
 		}
 	}
+
 	for pin, prog := range g.progs {
-		if path := g.pinPath(pin); isMissing(path) {
+		if path := filepath.Join(dir, pin); needsPin(path) {
 			if err := replaceProgramPin(prog, path); err != nil {
 				return err
 			}
+			testHookStep()
 		}
 	}
 	return nil
 }
 
-// exactTableFor returns the exact-match table for IPv4 if v4 is true, and otherwise the one for IPv6.
-func (g *generation) exactTableFor(v4 bool) *exactTable {
-	if v4 {
-		return g.v4
+// exactParams returns the fields of the map "state" that hold the hash seeds and the size of an exact-match table.
+func (g *generation) exactParams(family addrFamily) (seeds *shieldSeeds, lines *uint32) {
+	if family == familyV4 {
+		return &g.state.V4, &g.state.LinesV4
 	}
-	return g.v6
+	return &g.state.V6, &g.state.LinesV6
 }
 
 // mmapArray maps an array map into this process's memory. Stores are immediately visible to the BPF programs.
@@ -325,14 +316,16 @@ func (g *generation) mmapTables() error {
 	g.state = (*shieldStateValue)(at[stateMap])
 	lines4 := g.maps[shieldMapExactV4].MaxEntries()
 	lines6 := g.maps[shieldMapExactV6].MaxEntries()
-	g.v4 = &exactTable{
+	g.exact[familyV4] = &exactTable{
 		v4:          unsafe.Slice((*shieldLineV4)(at[shieldMapExactV4]), lines4),
 		bloom:       unsafe.Slice((*uint64)(at[shieldMapBloomV4]), lines4),
+		seeds:       g.state.V4,
 		moveCounter: &g.state.Moves,
 	}
-	g.v6 = &exactTable{
+	g.exact[familyV6] = &exactTable{
 		v6:          unsafe.Slice((*shieldLineV6)(at[shieldMapExactV6]), lines6),
 		bloom:       unsafe.Slice((*uint64)(at[shieldMapBloomV6]), lines6),
+		seeds:       g.state.V6,
 		moveCounter: &g.state.Moves,
 	}
 	return nil
@@ -358,8 +351,9 @@ func (g *generation) mmapCIDRIndex(shared *cidrIndex) error {
 		g.cidrIndex.staleWeight = shared.staleWeight
 	}
 
-	g.v4.regions = g.cidrIndex.regions.exactRegions(false)
-	g.v6.regions = g.cidrIndex.regions.exactRegions(true)
+	for family, table := range g.exact {
+		table.regions = g.cidrIndex.regions.exactRegions(family)
+	}
 	return nil
 }
 
@@ -374,8 +368,7 @@ func (g *generation) close(keep map[string]*ebpf.Map) {
 	}
 
 	g.mappings = nil
-	g.v4 = nil
-	g.v6 = nil
+	clear(g.exact[:])
 	g.cidrIndex = nil
 	g.state = nil
 

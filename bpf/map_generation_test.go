@@ -136,8 +136,8 @@ func TestMostlyEmptyTableShrinks(t *testing.T) {
 	const others = ipv6Blocks + 1 // with the attacker
 	blockSources(t, s, wave, generatedPrefix)
 	blockSources(t, s, ipv6Blocks, generatedPrefixV6)
-	large := s.tables.gen.v4.capacity()
-	capacityV6 := s.tables.gen.v6.capacity()
+	large := s.tables.gen.exact[familyV4].capacity()
+	capacityV6 := s.tables.gen.exact[familyV6].capacity()
 	link := singleAttachment(t, s).LinkID
 
 	// checkShrink runs the maintenance at the given time after the start, and checks the IPv4 capacity.
@@ -147,10 +147,10 @@ func TestMostlyEmptyTableShrinks(t *testing.T) {
 		gen := s.tables.gen.number
 		s.shrinkTables(start.Add(after))
 
-		if got := s.tables.gen.v4.capacity(); got < want || got > want+100 {
+		if got := s.tables.gen.exact[familyV4].capacity(); got < want || got > want+100 {
 			t.Fatalf("after %s the IPv4 capacity is %d, want about %d", after, got, want)
 		}
-		if got := s.tables.gen.v6.capacity(); got != capacityV6 {
+		if got := s.tables.gen.exact[familyV6].capacity(); got != capacityV6 {
 			t.Fatalf("after %s the IPv6 capacity is %d, want %d", after, got, capacityV6)
 		}
 		if got, wantNew := s.tables.gen.number != gen, want != large; got != wantNew {
@@ -219,8 +219,8 @@ func TestDropCountExceeds32Bits(t *testing.T) {
 	const burst = 5 << 28
 	want := uint64(0)
 	for range 5 {
-		line, slot, _ := s.tables.gen.v4.find(exactKey(p))
-		*s.tables.gen.v4.dropCounter(line, slot) += burst
+		line, slot, _ := s.tables.gen.exact[familyV4].find(exactKey(p))
+		*s.tables.gen.exact[familyV4].dropCounter(line, slot) += burst
 		want += burst
 		s.tables.dropsCollectedAt = time.Time{} // makes the next collection due
 		runMaintenance(s)

@@ -22,7 +22,7 @@ func (s *Shield) updateGrowingIfFull(p netip.Prefix, change func(t *blockTables)
 			s.resizeCIDRIndex(false)
 			return err
 		}
-		if err := s.growTable(p.Addr().Is4(), 0); err != nil {
+		if err := s.growTable(familyOf(p), 0); err != nil {
 			return growError(err)
 		}
 	}
@@ -35,35 +35,33 @@ func growError(err error) error {
 // growTable makes room in an exact-match table after an insert has failed. It enlarges the table if it is full or too
 // small for the given number of entries. Otherwise the cause was hash collisions, and the table is rebuilt at the same
 // size with new seeds.
-func (s *Shield) growTable(v4 bool, entries int) error {
-	return s.rebuildTable(v4, func(table *exactTable) int {
+func (s *Shield) growTable(family addrFamily, entries int) error {
+	return s.rebuildTable(family, func(table *exactTable) int {
 		return grownCapacity(table, entries, s.tables.maxExactEntries)
 	})
 }
 
 // rebuildTable replaces an exact-match table with a copy that has new hash seeds. The callback runs with the tables
 // locked and returns the new capacity, or 0 to leave the table unchanged.
-func (s *Shield) rebuildTable(v4 bool, next func(*exactTable) int) error {
+func (s *Shield) rebuildTable(family addrFamily, next func(*exactTable) int) error {
 	s.attachMu.Lock()
 	defer s.attachMu.Unlock()
 
 	return s.withTables(func(t *blockTables) error {
 		old := t.gen
-		capacity := next(old.exactTableFor(v4))
+		capacity := next(old.exact[family])
 		if capacity == 0 {
 			return nil
 		}
 
-		sizes := tableSizes{v6: capacity}
-		if v4 {
-			sizes = tableSizes{v4: capacity}
-		}
+		var sizes tableSizes
+		sizes.exact[family] = capacity
 		g, err := s.builder.create(old, sizes)
 		if err != nil {
 			return err
 		}
 
-		err = g.exactTableFor(v4).copyFrom(old.exactTableFor(v4))
+		err = g.exact[family].copyFrom(old.exact[family])
 		if err == nil {
 			err = s.builder.switchGeneration(old, g)
 		}
@@ -73,7 +71,7 @@ func (s *Shield) rebuildTable(v4 bool, next func(*exactTable) int) error {
 		}
 
 		t.gen = g
-		g.exactTableFor(v4).mergeDrops(old.exactTableFor(v4))
+		g.exact[family].mergeDrops(old.exact[family])
 		old.close(g.maps)
 		return nil
 	})
@@ -149,8 +147,9 @@ func (t *blockTables) cidrIndexCapacity() int {
 
 // fillCIDRIndex writes all CIDR entries, and the regions of all exact entries, to the new index of g.
 func (t *blockTables) fillCIDRIndex(g *generation) {
-	g.v4.regions.rebuild(g.v4)
-	g.v6.regions.rebuild(g.v6)
+	for _, table := range g.exact {
+		table.regions.rebuild(table)
+	}
 	for p, word := range t.cidrs.prefixes {
 		g.cidrIndex.put(p, word)
 	}
@@ -186,16 +185,16 @@ const shrinkDelay = 10 * time.Minute
 // memory, and the Bloom filter occupies fewer cache lines.
 func (s *Shield) shrinkTables(now time.Time) {
 	s.resizeCIDRIndex(true)
-	for i, v4 := range []bool{true, false} {
+	for family := range familyCount {
 		isDue := false
 		_ = s.withTables(func(t *blockTables) error {
 			switch {
-			case shrunkCapacity(t.gen.exactTableFor(v4), t.maxExactEntries) == 0:
-				t.sparseSince[i] = time.Time{}
-			case t.sparseSince[i].IsZero():
-				t.sparseSince[i] = now
+			case shrunkCapacity(t.gen.exact[family], t.maxExactEntries) == 0:
+				t.sparseSince[family] = time.Time{}
+			case t.sparseSince[family].IsZero():
+				t.sparseSince[family] = now
 			default:
-				isDue = now.Sub(t.sparseSince[i]) >= shrinkDelay
+				isDue = now.Sub(t.sparseSince[family]) >= shrinkDelay
 			}
 			return nil
 		})
@@ -204,10 +203,10 @@ func (s *Shield) shrinkTables(now time.Time) {
 		}
 
 		was, smaller := 0, 0
-		err := s.rebuildTable(v4, func(table *exactTable) int {
+		err := s.rebuildTable(family, func(table *exactTable) int {
 			was = table.capacity()
 			smaller = shrunkCapacity(table, s.tables.maxExactEntries)
-			s.tables.sparseSince[i] = time.Time{} // after a failure, wait shrinkDelay before retrying
+			s.tables.sparseSince[family] = time.Time{} // after a failure, wait shrinkDelay before retrying
 			return smaller
 		})
 		switch {

@@ -9,6 +9,32 @@ import (
 
 // This file converts between prefixes and map keys. Keys are in network order, as in the packet.
 
+// An addrFamily is familyV4 or familyV6. It is the index of the arrays that have an element for each address family.
+type addrFamily = int
+
+const (
+	familyV4 addrFamily = iota
+	familyV6
+	familyCount
+)
+
+// families holds the maps and the layout of the block tables of each address family.
+var families = [familyCount]struct {
+	exactMap, bloomMap, cidrMap string
+	slotsPerLine                int // of the exact-match table
+	bitmapStart, classesStart   int // positions in cidrRegions
+}{
+	familyV4: {shieldMapExactV4, shieldMapBloomV4, shieldMapCidrV4, slotsV4, bitmapV4Start, classesV4Start},
+	familyV6: {shieldMapExactV6, shieldMapBloomV6, shieldMapCidrV6, slotsV6, bitmapV6Start, classesV6Start},
+}
+
+func familyOf(p netip.Prefix) addrFamily {
+	if p.Addr().Is4() {
+		return familyV4
+	}
+	return familyV6
+}
+
 // isExactSize reports whether p is an IPv4 /32 or an IPv6 /64, the prefix lengths that the exact-match tables hold.
 func isExactSize(p netip.Prefix) bool {
 	if p.Addr().Is4() {
@@ -25,8 +51,6 @@ func enclosing64(p netip.Prefix) netip.Prefix { return netip.PrefixFrom(p.Addr()
 // checkPrefix returns an error if p is not in canonical form.
 func checkPrefix(p netip.Prefix) error {
 	switch {
-	case p.Addr().Is4() && p.Bits() == 32:
-		return nil // fast path: nearly all entries are single IPv4 addresses
 	case !p.IsValid():
 		return withHint(errors.New("invalid prefix"),
 			"use an IP address and a prefix length, such as 192.0.2.7/32 or 2001:db8::/64")
@@ -82,9 +106,9 @@ func cidrV6Prefix(k shieldCidrV6Key) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom16(a), int(k.Bits))
 }
 
-// prefixOf is the inverse of exactKey for the address family of the table.
-func (t *exactTable) prefixOf(key uint64) netip.Prefix {
-	if t.v6 != nil {
+// exactPrefix is the inverse of exactKey.
+func exactPrefix(family addrFamily, key uint64) netip.Prefix {
+	if family == familyV6 {
 		return exactV6Prefix(key)
 	}
 	return exactV4Prefix(uint32(key))

@@ -59,7 +59,7 @@ type blockTables struct {
 	// expiry times to the clock of the BPF programs.
 	clockOffset int64
 	// sparseSince holds the times since which the IPv4 and the IPv6 exact-match table have been mostly empty, or zero.
-	sparseSince [2]time.Time
+	sparseSince [familyCount]time.Time
 }
 
 func newBlockTables(o Options, jiffies *jiffyClock) blockTables {
@@ -108,19 +108,16 @@ func (c *jiffyClock) toRule(p netip.Prefix, e entry, offset int64) Rule {
 
 // set writes an entry to the exact-match table or the CIDR trie, and removes it from the other if it was stored there.
 func (t *blockTables) set(p netip.Prefix, word uint32) error {
-	e := entry{expiryAndScope: word}
-	inCIDRs := t.cidrs.has(p)
-	if inCIDRs {
-		old, _, err := t.getCIDR(p)
-		if err != nil {
-			return err
-		}
-		e.drops = old.drops
+	old, _, err := t.getCIDR(p)
+	if err != nil {
+		return err
 	}
+	e := entry{word, old.drops}
+	inCIDRs := t.cidrs.has(p)
 
 	if !isExactSize(p) {
 		isNewBlock := e.scope() != 0 && !inCIDRs
-		if limit := t.maxBlockedCIDRs(p); isNewBlock && t.cidrs.count(p.Addr().Is4()) >= limit {
+		if limit := t.maxBlockedCIDRs(p); isNewBlock && t.cidrs.counts[familyOf(p)] >= limit {
 			return tableFullError(limit, shortenBlocksHint)
 		}
 		if isLongerThan64(p) && !inCIDRs {
@@ -130,14 +127,12 @@ func (t *blockTables) set(p netip.Prefix, word uint32) error {
 	}
 
 	if e.scope() == 0 || t.cidrs.countInside64[p] > 0 {
-		old, inExact := t.getExact(p)
-		e.drops += old.drops
+		oldExact, _ := t.getExact(p)
+		e.drops += oldExact.drops
 		if err := t.putCIDR(p, e); err != nil {
 			return err
 		}
-		if inExact {
-			t.deleteExact(p)
-		}
+		t.deleteExact(p)
 		return nil
 	}
 
@@ -178,9 +173,7 @@ func (t *blockTables) setInside64(p netip.Prefix, e entry) error {
 		return err
 	}
 
-	if inExact {
-		t.deleteExact(around)
-	}
+	t.deleteExact(around)
 	return nil
 }
 
@@ -203,11 +196,8 @@ func (t *blockTables) remove(p netip.Prefix) error {
 // moveToExact moves a blocked /64 from the trie back to the exact-match table, after the last longer prefix inside the
 // /64 was removed.
 func (t *blockTables) moveToExact(p netip.Prefix) error {
-	if !t.cidrs.has(p) {
-		return nil
-	}
-	e, _, err := t.getCIDR(p)
-	if err != nil || e.scope() == 0 {
+	e, found, err := t.getCIDR(p)
+	if !found || e.scope() == 0 {
 		return err
 	}
 
@@ -229,24 +219,17 @@ func (t *blockTables) incrementMoveCounter() { atomic.AddUint64(&t.gen.state.Mov
 // get returns the entry for exactly the prefix p, from the exact-match table or the CIDR trie.
 func (t *blockTables) get(p netip.Prefix) (e entry, found bool, err error) {
 	if isExactSize(p) {
-		e, found = t.getExact(p)
+		if e, found := t.getExact(p); found {
+			return e, true, nil
+		}
 	}
-	if !found && t.cidrs.has(p) {
-		return t.getCIDR(p)
-	}
-	return e, found, nil
+	return t.getCIDR(p)
 }
 
 // belongsInExact reports whether p can be written directly to the exact-match table. This requires that p is a blocked
 // IPv4 /32 or IPv6 /64, and that the tries contain neither p nor a longer prefix inside p.
 func (t *blockTables) belongsInExact(p netip.Prefix, scope uint8) bool {
-	if !isExactSize(p) || scope == 0 {
-		return false
-	}
-	if len(t.cidrs.prefixes) == 0 {
-		return true // avoids the map lookups
-	}
-	return !t.cidrs.has(p) && t.cidrs.countInside64[p] == 0
+	return isExactSize(p) && scope != 0 && !t.cidrs.has(p) && t.cidrs.countInside64[p] == 0
 }
 
 // restore rebuilds the in-memory state from the pinned maps of an earlier process. If that process was killed while it
@@ -343,43 +326,37 @@ type exactEntrySnapshot struct {
 // tableSnapshot is a copy of the block tables that can be iterated without the lock. Iterating over the live cuckoo
 // hash tables would miss entries that move. The copy takes 16 bytes per entry of those tables.
 type tableSnapshot struct {
-	v4, v6        []exactEntrySnapshot
+	exact         [familyCount][]exactEntrySnapshot
 	overflowDrops map[netip.Prefix]uint64
 	cidrs         []netip.Prefix
 	clockOffset   int64
 }
 
 func (t *blockTables) snapshot() tableSnapshot {
-	entries := func(table *exactTable) []exactEntrySnapshot {
-		all := make([]exactEntrySnapshot, 0, table.entryCount)
-		table.forEach(func(line, slot int, key uint64, word uint32) {
-			all = append(all, exactEntrySnapshot{key, word, atomic.LoadUint32(table.dropCounter(line, slot))})
-		})
-		return all
-	}
-
-	return tableSnapshot{
-		v4:            entries(t.gen.v4),
-		v6:            entries(t.gen.v6),
+	s := tableSnapshot{
 		overflowDrops: maps.Clone(t.overflowDrops),
 		cidrs:         slices.Collect(maps.Keys(t.cidrs.prefixes)),
 		clockOffset:   t.clockOffset,
 	}
+	for family, table := range t.gen.exact {
+		all := make([]exactEntrySnapshot, 0, table.entryCount)
+		table.forEach(func(line, slot int, key uint64, word uint32) {
+			all = append(all, exactEntrySnapshot{key, word, atomic.LoadUint32(table.dropCounter(line, slot))})
+		})
+		s.exact[family] = all
+	}
+	return s
 }
 
 // forEachExact calls f for each IPv4 /32 and IPv6 /64 copied from the exact-match tables. It stops and returns false if
 // f returns false.
 func (s *tableSnapshot) forEachExact(f func(p netip.Prefix, e entry) bool) bool {
-	for _, e := range s.v4 {
-		p := exactV4Prefix(uint32(e.key))
-		if !f(p, entry{e.expiryAndScope, uint64(e.drops) + s.overflowDrops[p]}) {
-			return false
-		}
-	}
-	for _, e := range s.v6 {
-		p := exactV6Prefix(e.key)
-		if !f(p, entry{e.expiryAndScope, uint64(e.drops) + s.overflowDrops[p]}) {
-			return false
+	for family, entries := range s.exact {
+		for _, e := range entries {
+			p := exactPrefix(family, e.key)
+			if !f(p, entry{e.expiryAndScope, uint64(e.drops) + s.overflowDrops[p]}) {
+				return false
+			}
 		}
 	}
 	return true

@@ -8,14 +8,18 @@ type Fill struct {
 	Entries, Capacity int
 }
 
-func (t *blockTables) usage() []Fill {
-	cidr := func(name string, v4 bool) Fill {
-		return Fill{name, t.cidrs.count(v4), int(t.gen.maps[name].MaxEntries())}
-	}
-	return []Fill{
-		{shieldMapExactV4, t.gen.v4.entryCount, t.gen.v4.capacity()},
-		{shieldMapExactV6, t.gen.v6.entryCount, t.gen.v6.capacity()},
-		cidr(shieldMapCidrV4, true),
-		cidr(shieldMapCidrV6, false),
-	}
+// Fills returns the number of entries and the capacity of each block table. Expired entries count until they are
+// removed.
+func (s *Shield) Fills() (fills []Fill, err error) {
+	err = s.withTables(func(t *blockTables) error {
+		for family, table := range t.gen.exact {
+			fills = append(fills, Fill{families[family].exactMap, table.entryCount, table.capacity()})
+		}
+		for family, count := range t.cidrs.counts {
+			name := families[family].cidrMap
+			fills = append(fills, Fill{name, count, int(t.gen.maps[name].MaxEntries())})
+		}
+		return nil
+	})
+	return fills, err
 }

@@ -19,8 +19,7 @@ import (
 // Objects that do not belong to mxshield are left in place.
 func Off(pins string, purge bool) ([]Attachment, error) {
 	pins = pinDir(pins)
-	_, statErr := os.Lstat(pins)
-	hasNoPins := errors.Is(statErr, fs.ErrNotExist)
+	hasNoPins := isMissing(pins)
 	if hasNoPins {
 		// Even without a pin directory there may be clsact filters, which need no pins.
 		if filters, err := listOwnFilters(pins); err != nil || filters == nil {
@@ -116,7 +115,7 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 	}
 
 	// Discard the attacher's log, because the caller can see the outcome in the returned attachments.
-	a := &attacher{pinDir: pins, log: slog.New(slog.DiscardHandler), program: program}
+	a := &attacher{pinDir: pins, log: slog.New(slog.DiscardHandler), program: program, states: map[int]*interfaceState{}}
 	var now []Attachment
 	var errs []error
 	for _, w := range want {

@@ -90,8 +90,8 @@ func (s *Shield) openTables() error {
 			return fmt.Errorf("restore blocks from pinned BPF maps: %w", err)
 		}
 	} else {
-		sizes.v4 = min(initialCapacity, s.builder.opts.MaxExact)
-		sizes.v6 = sizes.v4
+		sizes.exact[familyV4] = min(initialCapacity, s.builder.opts.MaxExact)
+		sizes.exact[familyV6] = sizes.exact[familyV4]
 	}
 
 	sizes.cidrIndex = s.tables.cidrIndexCapacity()

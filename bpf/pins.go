@@ -42,6 +42,28 @@ func pinName(mapName string) string {
 	return strings.ReplaceAll(strings.TrimPrefix(mapName, variableMapPrefix), "_", "-")
 }
 
+// readPinDir lists the pin directory. A directory that does not exist counts as empty.
+func readPinDir(pins string) ([]os.DirEntry, error) {
+	entries, err := os.ReadDir(pins)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("read pin directory: %w", err)
+	}
+	return entries, nil
+}
+
+// isMissing reports whether path is known not to exist.
+func isMissing(path string) bool {
+	_, err := os.Lstat(path)
+	return errors.Is(err, fs.ErrNotExist)
+}
+
+func removeIfExists(path string) error {
+	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
 // lockPins creates the pin directory if necessary, locks it, and removes the temporary pins of a killed process. The
 // lock is held until the file is closed. Two agents on one directory would corrupt each other's bookkeeping.
 func lockPins(pins string, log *slog.Logger) (_ *os.File, err error) {
@@ -122,7 +144,7 @@ func pinMap(m *ebpf.Map, path string) error {
 
 // replaceMapPin pins a map, replacing any existing pin at path.
 func replaceMapPin(m *ebpf.Map, path string) error {
-	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := removeIfExists(path); err != nil {
 		return fmt.Errorf("pin map %s: %w", path, err)
 	}
 	return pinMap(m, path)
@@ -138,7 +160,7 @@ func replaceProgramPin(prog *ebpf.Program, path string) error {
 
 	dir, name := filepath.Split(path)
 	tmp := filepath.Join(dir, tempPinPrefix+name)
-	if err := os.Remove(tmp); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := removeIfExists(tmp); err != nil {
 		return fmt.Errorf("pin %s: %w", path, err)
 	}
 	if err := clone.Pin(tmp); err != nil {

@@ -63,7 +63,7 @@ func OpenPinned(pins string) (_ *Pinned, err error) {
 	}
 	for _, n := range all {
 		dir := filepath.Join(p.pinDir, generationDirName(n))
-		if _, err := os.Lstat(filepath.Join(dir, pinName(stateMap))); errors.Is(err, fs.ErrNotExist) {
+		if isMissing(filepath.Join(dir, pinName(stateMap))) {
 			// Skip a partly removed directory. The map "state" is always unpinned first.
 			continue
 		}
@@ -106,18 +106,16 @@ func (t *pinnedTables) open(dir string, object *ebpf.CollectionSpec) error {
 		t.maps[name] = m
 	}
 
-	tableOf := map[string]string{shieldMapBloomV4: shieldMapExactV4, shieldMapBloomV6: shieldMapExactV6}
-	for bloom, table := range tableOf {
-		if t.maps[bloom].MaxEntries() != t.maps[table].MaxEntries() {
-			return withHint(fmt.Errorf("open pinned map %s: size does not match its hash table", bloom), resetPinsHint)
+	for _, family := range families {
+		if t.maps[family.bloomMap].MaxEntries() != t.maps[family.exactMap].MaxEntries() {
+			err := fmt.Errorf("open pinned map %s: size does not match its hash table", family.bloomMap)
+			return withHint(err, resetPinsHint)
 		}
 	}
 
 	if err := t.mmapTables(); err != nil {
 		return err
 	}
-	t.v4.seeds = t.state.V4
-	t.v6.seeds = t.state.V6
 	if err := t.openRegions(dir, object); err != nil {
 		return err
 	}
@@ -149,11 +147,11 @@ func (p *Pinned) Attachments() ([]Attachment, error) { return Attachments(p.pinD
 func (p *Pinned) Each(f func(Rule) bool) error {
 	t := p.generations[len(p.generations)-1]
 	more := true
-	for _, table := range []*exactTable{t.v4, t.v6} {
+	for family, table := range t.exact {
 		table.forEach(func(line, slot int, key uint64, word uint32) {
 			if more {
 				drops := atomic.LoadUint32(table.dropCounter(line, slot))
-				more = f(p.toRule(t, table.prefixOf(key), word, uint64(drops)))
+				more = f(p.toRule(t, exactPrefix(family, key), entry{word, uint64(drops)}))
 			}
 		})
 	}
@@ -173,13 +171,13 @@ func (p *Pinned) Each(f func(Rule) bool) error {
 	return nil
 }
 
-func (p *Pinned) toRule(t *pinnedTables, prefix netip.Prefix, word uint32, drops uint64) Rule {
-	return p.jiffies.toRule(prefix, entry{word, drops}, atomic.LoadInt64(&t.state.Clock))
+func (p *Pinned) toRule(t *pinnedTables, prefix netip.Prefix, e entry) Rule {
+	return p.jiffies.toRule(prefix, e, atomic.LoadInt64(&t.state.Clock))
 }
 
 func (p *Pinned) cidrRule(t *pinnedTables, prefix netip.Prefix, v shieldCidrValue) Rule {
 	key, _ := cidrKey(prefix)
-	return p.toRule(t, prefix, v.Until, v.Drops+uint64(p.indexDrops[key]))
+	return p.toRule(t, prefix, entry{v.Until, v.Drops + uint64(p.indexDrops[key])})
 }
 
 // Lookup returns the rule for exactly this prefix, if there is one.
@@ -191,10 +189,8 @@ func (p *Pinned) Lookup(prefix netip.Prefix) (r Rule, found bool, err error) {
 	t := p.generations[len(p.generations)-1]
 	if isExactSize(prefix) {
 		table, key := t.exactTable(prefix)
-		if line, slot, ok := table.find(key); ok {
-			_, word := table.get(line, slot)
-			drops := atomic.LoadUint32(table.dropCounter(line, slot))
-			return p.toRule(t, prefix, word, uint64(drops)), true, nil
+		if e, ok := table.lookup(key); ok {
+			return p.toRule(t, prefix, e), true, nil
 		}
 	}
 

@@ -31,21 +31,17 @@ func checkCapabilities() error {
 	}
 	has := func(c int) bool { return data[c/32].Effective&(1<<(c%32)) != 0 }
 
-	var missing []string
 	// CAP_SYS_ADMIN implies CAP_BPF and CAP_PERFMON, but not CAP_NET_ADMIN.
-	for _, c := range []struct {
-		name     string
-		bit      int
-		sysAdmin bool
-	}{
-		{"CAP_BPF", unix.CAP_BPF, true},
-		{"CAP_NET_ADMIN", unix.CAP_NET_ADMIN, false},
-		{"CAP_PERFMON", unix.CAP_PERFMON, true},
-	} {
-		isImplied := c.sysAdmin && has(unix.CAP_SYS_ADMIN)
-		if !has(c.bit) && !isImplied {
-			missing = append(missing, c.name)
-		}
+	isSysAdmin := has(unix.CAP_SYS_ADMIN)
+	var missing []string
+	if !has(unix.CAP_BPF) && !isSysAdmin {
+		missing = append(missing, "CAP_BPF")
+	}
+	if !has(unix.CAP_NET_ADMIN) {
+		missing = append(missing, "CAP_NET_ADMIN")
+	}
+	if !has(unix.CAP_PERFMON) && !isSysAdmin {
+		missing = append(missing, "CAP_PERFMON")
 	}
 	if missing == nil {
 		return nil

@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"math/bits"
 	"net"
@@ -184,7 +183,7 @@ func (s *Shield) attachResponder(prog *ebpf.Program) error {
 // detachResponder detaches the sk_lookup program of an earlier process. This is safe because, by the time it is called,
 // the packet filter no longer passes the connections that the earlier process permitted.
 func detachResponder(pins string) error {
-	if err := os.Remove(filepath.Join(pins, responderLinkPin)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := removeIfExists(filepath.Join(pins, responderLinkPin)); err != nil {
 		return fmt.Errorf("cannot detach the BPF program for reject messages: %w", err)
 	}
 	return nil
@@ -196,11 +195,8 @@ func detachResponder(pins string) error {
 // past takes effect immediately.
 func (s *Shield) Answering(until time.Time) error {
 	return s.withResponder(func(_ *generation, now uint64) error {
-		word := uint64(0)
-		if left := min(time.Until(until), maxResponderLease); left > 0 {
-			word = now + s.toJiffies(left)
-		}
-		atomic.StoreUint64(&s.admission.kernelState.ResponderUntil, word)
+		lease := min(time.Until(until), maxResponderLease)
+		atomic.StoreUint64(&s.admission.kernelState.ResponderUntil, s.expiryAfter(now, lease))
 		return nil
 	})
 }
@@ -262,12 +258,13 @@ func (s *Shield) HasRedirected() (found bool, err error) {
 func (s *Shield) putRedirectEntry(peer netip.AddrPort, isRedirected bool, d, quiet time.Duration) error {
 	return s.withResponder(func(g *generation, now uint64) error {
 		key := sourceKey(peer.Addr())
-		visit := shieldVisit{Port: bits.ReverseBytes16(peer.Port()), Quiet: now + s.toJiffies(quiet)}
+		visit := shieldVisit{
+			Port:  bits.ReverseBytes16(peer.Port()),
+			Until: s.expiryAfter(now, d),
+			Quiet: now + s.toJiffies(quiet),
+		}
 		if isRedirected {
 			visit.Steered = visit.Port
-		}
-		if d > 0 {
-			visit.Until = now + s.toJiffies(d)
 		}
 		return g.maps[shieldMapVisits].Put(&key, &visit)
 	})

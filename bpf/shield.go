@@ -60,9 +60,7 @@ func (s *Shield) Close() {
 	if s.jiffies != nil {
 		s.jiffies.prog.Close()
 	}
-	if s.lockedPinDir != nil {
-		s.lockedPinDir.Close()
-	}
+	s.lockedPinDir.Close()
 }
 
 // Set blocks a prefix: packets from p to the ports of scope are dropped until the given time. The zero time means no
@@ -127,11 +125,11 @@ func (s *Shield) Lookup(p netip.Prefix) (r Rule, found bool, err error) {
 		return Rule{}, false, fmt.Errorf("look up entry: %w", err)
 	}
 
-	err = s.withTables(func(t *blockTables) error {
-		e, ok, err := t.get(p)
-		if ok && err == nil {
+	err = s.withTables(func(t *blockTables) (err error) {
+		var e entry
+		e, found, err = t.get(p)
+		if found {
 			r = s.jiffies.toRule(p, e, t.clockOffset)
-			found = true
 		}
 		return err
 	})
@@ -162,9 +160,7 @@ func (s *Shield) Each(f func(Rule) bool) error {
 		var e entry
 		found := false
 		err := s.withTables(func(t *blockTables) (err error) {
-			if t.cidrs.has(p) {
-				e, found, err = t.getCIDR(p)
-			}
+			e, found, err = t.getCIDR(p)
 			return err
 		})
 		if errors.Is(err, os.ErrClosed) {
@@ -179,16 +175,6 @@ func (s *Shield) Each(f func(Rule) bool) error {
 		}
 	}
 	return nil
-}
-
-// Fills returns the number of entries and the capacity of each block table. Expired entries count until they are
-// removed.
-func (s *Shield) Fills() (fills []Fill, err error) {
-	err = s.withTables(func(t *blockTables) error {
-		fills = t.usage()
-		return nil
-	})
-	return fills, err
 }
 
 // ClockStepped reports whether the wall clock was stepped, or the machine was suspended, by more than a second since
@@ -244,7 +230,7 @@ func (s *Shield) SetUnfilteredPorts(ports []uint16) error {
 func replacePorts[T comparable](s *Shield, list *[]T, ports []T) error {
 	var was []T
 	changed := false
-	err := s.rebuildTable(true, func(table *exactTable) int {
+	err := s.rebuildTable(familyV4, func(table *exactTable) int {
 		was = *list
 		if slices.Equal(was, ports) {
 			return 0
@@ -338,7 +324,7 @@ func (s *Shield) LeaveNative(interfaces []string) {
 func (s *Shield) Attachments() ([]Attachment, error) {
 	all, err := Attachments(s.interfaces.pinDir)
 	for i := range all {
-		all[i].Note = s.interfaces.notes.get(all[i].Index)
+		all[i].Note = s.interfaces.note(all[i].Index)
 	}
 	return all, err
 }

@@ -149,14 +149,14 @@ func runStress(t *testing.T, load specLoader, opts stressOptions) (missed, false
 			isSet[i] = false
 		case percent < 95 || writes%rebuildEvery != 0:
 			s.mu.Lock()
-			s.tables.gen.v4.moveToAlternateLine(generatedKey(r.IntN(stay)))
+			s.tables.gen.exact[familyV4].moveToAlternateLine(generatedKey(r.IntN(stay)))
 			s.mu.Unlock()
 		case percent < 97:
 			s.mu.Lock()
-			s.tables.gen.v4.rebuildBloom()
+			s.tables.gen.exact[familyV4].rebuildBloom()
 			s.mu.Unlock()
 		default:
-			err = s.growTable(ipv4Table, 0)
+			err = s.growTable(familyV4, 0)
 			rebuilds++
 		}
 
@@ -198,7 +198,7 @@ func runStress(t *testing.T, load specLoader, opts stressOptions) (missed, false
 			want[generatedKey(stay+i)] = permanentBlock
 		}
 	}
-	s.tables.gen.v4.wantContents(t, want)
+	s.tables.gen.exact[familyV4].wantContents(t, want)
 	return missed, falseDrops
 }
 
@@ -218,13 +218,13 @@ func TestLookupRetryFindsMovingEntry(t *testing.T) {
 	s := openTestShield(t, Options{})
 	key := generatedKey(0)
 	must(t, s.Set(generatedPrefix(0), ScopeAll, noExpiry))
-	for !s.tables.gen.v4.moveToAlternateLine(key) {
+	for !s.tables.gen.exact[familyV4].moveToAlternateLine(key) {
 		forceNewGeneration(t, s) // both lines of the key are the same, so reseed the table
 	}
 
 	stop := repeatInBackground(func() error {
 		for range 1000 {
-			s.tables.gen.v4.moveToAlternateLine(key)
+			s.tables.gen.exact[familyV4].moveToAlternateLine(key)
 		}
 		return nil
 	})
@@ -286,7 +286,7 @@ func TestIPv6VerdictsStayCorrectDuringWrites(t *testing.T) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		for range 10 {
-			s.tables.gen.v6.moveToAlternateLine(key)
+			s.tables.gen.exact[familyV6].moveToAlternateLine(key)
 		}
 		return err
 	})

@@ -10,7 +10,7 @@ import (
 func TestVerdictFindsIPv4EntryInEverySlot(t *testing.T) {
 	for _, src := range []string{"0.0.0.0", "192.0.2.1", "255.255.255.255"} {
 		filter := newVerdictFixture(t, []Rule{rule(src+"/32", ScopeAll, noExpiry)})
-		table := filter.shield.tables.gen.v4
+		table := filter.shield.tables.gen.exact[familyV4]
 		pkt := synPacket(src)
 		key := exactKey(netip.MustParsePrefix(src + "/32"))
 		first, second := table.candidateLines(key)

@@ -68,7 +68,7 @@ func (r *routeSummary) add(body []byte) {
 
 // addAttrs parses the attributes of a route or of one of its next hops.
 func (r *routeSummary) addAttrs(attrs []byte, isDefault bool) {
-	rtnl.ForEachAttr(attrs, func(kind uint16, value []byte) {
+	for kind, value := range rtnl.Attrs(attrs) {
 		switch {
 		case kind == unix.RTA_OIF && len(value) == 4:
 			r.addUplink(value, isDefault)
@@ -81,7 +81,7 @@ func (r *routeSummary) addAttrs(attrs []byte, isDefault bool) {
 		case kind == unix.RTA_MULTIPATH:
 			r.addNextHops(value, isDefault)
 		}
-	})
+	}
 }
 
 // addNextHops parses a list of struct rtnexthop: length, flags, weight, interface index and attributes.
@@ -141,33 +141,26 @@ func isBelowRouteLimit(r *routeSummary, _ []byte) bool { return r.routeCount < m
 
 // referencedTables returns the routing tables that routing rules or VRF devices refer to.
 func referencedTables(family uint8, links []netlink.Link) ([]uint32, error) {
-	tables, err := rtnl.Retry(func() (tables []uint32, err error) {
-		filter := make([]byte, unix.SizeofRtMsg) // struct fib_rule_hdr has the same size as struct rtmsg
-		filter[0] = family
-
-		err = rtnl.Dump(unix.RTM_GETRULE, filter, func(body []byte) bool {
-			if len(body) < unix.SizeofRtMsg {
-				return true
-			}
-			rtnl.ForEachAttr(body[unix.SizeofRtMsg:], func(kind uint16, value []byte) {
-				if kind == unix.FRA_TABLE && len(value) == 4 {
-					tables = append(tables, binary.NativeEndian.Uint32(value))
-				}
-			})
-			return true
-		})
-		return tables, err
-	})
+	filter := make([]byte, unix.SizeofRtMsg) // struct fib_rule_hdr has the same size as struct rtmsg
+	filter[0] = family
+	rules, err := rtnl.List(unix.RTM_GETRULE, filter)
 	if err != nil && !isFamilyUnsupported(err) { // a kernel without policy routing has only one table
 		return nil, err
 	}
 
+	tables := []uint32{unix.RT_TABLE_MAIN}
+	for _, rule := range rules {
+		for kind, value := range rtnl.Attrs(rule[unix.SizeofRtMsg:]) {
+			if kind == unix.FRA_TABLE && len(value) == 4 {
+				tables = append(tables, binary.NativeEndian.Uint32(value))
+			}
+		}
+	}
 	for _, l := range links {
 		if vrf, ok := l.(*netlink.Vrf); ok {
 			tables = append(tables, vrf.Table)
 		}
 	}
-	tables = append(tables, unix.RT_TABLE_MAIN)
 
 	// Skip the local table, which holds only this host's own addresses.
 	tables = slices.DeleteFunc(tables, func(t uint32) bool { return t == 0 || t == unix.RT_TABLE_LOCAL })
@@ -224,13 +217,12 @@ func (f *Finder) findInLargeTables(family uint8, links []netlink.Link) ([]int, e
 
 // hasZeroDestination reports whether a route's prefix starts at 0.0.0.0, as that of a default route does.
 func hasZeroDestination(body []byte) bool {
-	zero := true
-	rtnl.ForEachAttr(body[min(unix.SizeofRtMsg, len(body)):], func(kind uint16, value []byte) {
+	for kind, value := range rtnl.Attrs(body[min(unix.SizeofRtMsg, len(body)):]) {
 		if kind == unix.RTA_DST {
-			zero = !slices.ContainsFunc(value, func(b byte) bool { return b != 0 })
+			return !slices.ContainsFunc(value, func(b byte) bool { return b != 0 })
 		}
-	})
-	return zero
+	}
+	return true // a route to 0.0.0.0/0 has no RTA_DST
 }
 
 // Gateways returns the gateways of all routing tables in this network namespace. On a router with more than a thousand

@@ -6,7 +6,9 @@ import (
 	"cmp"
 	"encoding/binary"
 	"errors"
+	"iter"
 	"os"
+	"slices"
 	"syscall"
 
 	"github.com/vishvananda/netlink"
@@ -25,6 +27,20 @@ func Retry[T any](dump func() (T, error)) (T, error) {
 		}
 	}
 	return dump()
+}
+
+// List returns the message bodies of a short dump, which it repeats until it is consistent. The request and each reply
+// start with the same kind of header, so replies that are shorter than the filter are skipped.
+func List(kind int, filter []byte) ([][]byte, error) {
+	return Retry(func() (bodies [][]byte, err error) {
+		err = Dump(kind, filter, func(body []byte) bool {
+			if len(body) >= len(filter) {
+				bodies = append(bodies, slices.Clone(body))
+			}
+			return true
+		})
+		return bodies, err
+	})
 }
 
 // dumpTimeout limits the wait for each part of a netlink dump.
@@ -96,16 +112,22 @@ func parseErrno(body []byte) error {
 	return nil
 }
 
-// ForEachAttr calls f for each netlink attribute in b, with the flag bits removed from the attribute type.
-func ForEachAttr(b []byte, f func(kind uint16, value []byte)) {
-	for len(b) >= unix.SizeofRtAttr {
-		size := int(binary.NativeEndian.Uint16(b))
-		if size < unix.SizeofRtAttr || size > len(b) {
-			return
-		}
+// Attrs yields the type, without its flag bits, and the value of each netlink attribute in attrs. An attribute consists
+// of a 16-bit length, a 16-bit type, the value, and padding to a multiple of four bytes.
+func Attrs(attrs []byte) iter.Seq2[uint16, []byte] {
+	return func(yield func(uint16, []byte) bool) {
+		b := attrs
+		for len(b) >= unix.SizeofRtAttr {
+			size := int(binary.NativeEndian.Uint16(b))
+			if size < unix.SizeofRtAttr || size > len(b) {
+				return
+			}
 
-		kind := binary.NativeEndian.Uint16(b[2:]) &^ (unix.NLA_F_NESTED | unix.NLA_F_NET_BYTEORDER)
-		f(kind, b[unix.SizeofRtAttr:size])
-		b = b[min((size+3)&^3, len(b)):]
+			kind := binary.NativeEndian.Uint16(b[2:]) &^ (unix.NLA_F_NESTED | unix.NLA_F_NET_BYTEORDER)
+			if !yield(kind, b[unix.SizeofRtAttr:size]) {
+				return
+			}
+			b = b[min((size+3)&^3, len(b)):]
+		}
 	}
 }
