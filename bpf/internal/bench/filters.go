@@ -21,6 +21,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
+// This file sets up the filters that the benchmarks compare mxshield with: a program that drops everything, xdp-filter,
+// and nftables.
+
 // Attach attaches a program to an interface with native XDP or tcx, until the benchmark ends.
 func Attach(b *testing.B, dev string, prog *ebpf.Program) (err error) {
 	index := nettest.Link(b, dev).Attrs().Index
@@ -39,11 +42,12 @@ func Attach(b *testing.B, dev string, prog *ebpf.Program) (err error) {
 
 // DropAll attaches a program that drops every packet, which is the upper limit for any filter.
 func DropAll(b *testing.B, dev string) (*ebpf.Program, error) {
+	const xdpDrop = 1
 	prog, err := ebpf.NewProgram(&ebpf.ProgramSpec{
 		Type:         ebpf.XDP,
 		AttachType:   ebpf.AttachXDP,
 		License:      "GPL",
-		Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, 1), asm.Return()},
+		Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, xdpDrop), asm.Return()},
 	})
 	nettest.Must(b, err)
 	b.Cleanup(func() { prog.Close() })
@@ -84,11 +88,12 @@ func XDPFilter(b *testing.B, dev string, blocked []netip.Prefix) (*ebpf.Program,
 	b.Cleanup(coll.Close)
 
 	const flagSource = 1 // MAP_FLAG_SRC in xdp-filter
-	cpus := slices.Repeat([]uint64{flagSource}, ebpf.MustPossibleCPU())
+	perCPUValue := slices.Repeat([]uint64{flagSource}, ebpf.MustPossibleCPU())
 	for _, p := range blocked {
-		nettest.Must(b, coll.Maps[table].Put(p.Addr().AsSlice(), cpus))
+		nettest.Must(b, coll.Maps[table].Put(p.Addr().AsSlice(), perCPUValue))
 	}
 
+	// The object has a single program.
 	for _, prog := range coll.Programs {
 		return prog, Attach(b, dev, prog)
 	}

@@ -81,13 +81,17 @@ func (l List) Uplinks(routes *route.Finder) ([]string, error) {
 	return names, nil
 }
 
-// Select expands names, globs and "auto" into a sorted list of interface names without duplicates. A glob matches
-// neither loopback interfaces nor the ports of a bond that is in the result. The set auto holds the interfaces that
-// only "auto" has selected.
+// Select expands names, globs and "auto" into a sorted list of interface names without duplicates. "auto" stands for
+// the interfaces with a default route. A glob matches neither loopback interfaces nor the ports of a bond that is in
+// the result. The set auto holds the interfaces that only "auto" has selected.
+//
+// For example, if eth0 has the default route, the specs "auto" and "wg*" may give the names eth0, wg0 and wg1, of which
+// eth0 is in auto.
 //
 // There is an error for each name or "auto" that matches nothing. A glob that matches nothing is an error only if the
 // whole result is empty.
 func (l List) Select(specs []string, routes *route.Finder) (names []string, auto map[string]bool, errs []error) {
+	// Each of these sets holds the interfaces that one kind of spec has selected.
 	auto = map[string]bool{}
 	named := map[string]bool{}
 	globbed := map[string]bool{}
@@ -109,7 +113,7 @@ func (l List) Select(specs []string, routes *route.Finder) (names []string, auto
 		switch {
 		case err != nil:
 			return nil, nil, []error{err}
-		case found:
+		case found: // match has recorded the interfaces
 		case isGlob(spec):
 			globErrs = append(globErrs, NotFoundError(spec))
 		default:
@@ -117,7 +121,7 @@ func (l List) Select(specs []string, routes *route.Finder) (names []string, auto
 		}
 	}
 
-	// The program on a bond sees the packets of all its ports.
+	// The program on a bond sees the packets of all its ports, so globs need not select the ports of a selected bond.
 	for _, link := range l {
 		bond := l.BondOf(link)
 		if bond == nil || auto[link.Attrs().Name] {
@@ -128,14 +132,15 @@ func (l List) Select(specs []string, routes *route.Finder) (names []string, auto
 		}
 	}
 
-	// Merge the three sets.
-	maps.Copy(named, globbed)
-	maps.DeleteFunc(auto, func(name string, _ bool) bool { return named[name] })
-	maps.Copy(named, auto)
-	if len(named) == 0 {
+	// Merge the three sets, and leave in auto only what no name or glob has selected.
+	maps.DeleteFunc(auto, func(name string, _ bool) bool { return named[name] || globbed[name] })
+	selected := maps.Clone(named)
+	maps.Copy(selected, globbed)
+	maps.Copy(selected, auto)
+	if len(selected) == 0 {
 		errs = append(errs, globErrs...)
 	}
-	return slices.Sorted(maps.Keys(named)), auto, errs
+	return slices.Sorted(maps.Keys(selected)), auto, errs
 }
 
 func isGlob(spec string) bool { return strings.ContainsAny(spec, "*?[") }
@@ -155,7 +160,8 @@ func (l List) match(spec string, named, globbed map[string]bool) (found bool, er
 		if err != nil {
 			return false, fmt.Errorf("invalid interface pattern %q", spec)
 		}
-		if ok && isGlob(spec) && link.Attrs().RawFlags&unix.IFF_LOOPBACK == 0 {
+		isLoopback := link.Attrs().RawFlags&unix.IFF_LOOPBACK != 0
+		if ok && isGlob(spec) && !isLoopback {
 			globbed[name] = true
 			found = true
 		}

@@ -51,6 +51,8 @@ func (l List) VLANParent(dev netlink.Link) netlink.Link {
 // isLocalVLAN reports whether dev is a VLAN device that is not a port of a bridge or a bond.
 func isLocalVLAN(dev netlink.Link) bool { return dev.Type() == "vlan" && dev.Attrs().MasterIndex == 0 }
 
+// carriesOnlyLocalVLANs reports whether all packets that arrive at parent are for this host. It must not be a port of a
+// bridge or a bond, and every device that is stacked on it must be a local VLAN device.
 func (l List) carriesOnlyLocalVLANs(parent netlink.Link) bool {
 	if parent.Attrs().MasterIndex != 0 {
 		return false

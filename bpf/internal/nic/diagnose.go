@@ -10,12 +10,21 @@ import (
 	"github.com/mxshield/mxshield/bpf/internal/kernel"
 )
 
+// A driver rejects native XDP with a bare error number. This file repeats the drivers' checks to find the setting that
+// is responsible, and the command that changes it. For example:
+//
+//	cause:    4 of 4 channels are in use, but XDP requires half of them to be free
+//	commands: run `ethtool -L eth0 combined 2`
+//
+// A channel is an interrupt with its RX and TX queues. LRO, large receive offload, merges received packets in the NIC.
+
 // A diagnosis collects the settings that make a driver reject native XDP, and the commands that change them.
 type diagnosis struct{ causes, commands []string }
 
-func (d *diagnosis) add(cause, command string, args ...any) {
+// add records a cause, and the command that fixes it, as a format and its arguments.
+func (d *diagnosis) add(cause, commandFormat string, args ...any) {
 	d.causes = append(d.causes, cause)
-	d.commands = append(d.commands, fmt.Sprintf(command, args...))
+	d.commands = append(d.commands, fmt.Sprintf(commandFormat, args...))
 }
 
 const lroCause = "LRO is enabled, which is incompatible with XDP"
@@ -58,6 +67,7 @@ func (s Settings) Diagnose(err error) (cause, commands string) {
 		}
 	}
 
+	// If no known limit explains the error, an MTU above the standard one is the most likely cause.
 	if d.causes == nil && s.mtu > 1500 && mayBeMTUError(err) {
 		d.add(fmt.Sprintf("MTU %d may be too large for XDP", s.mtu), "ip link set dev %s mtu 1500", s.name)
 		if s.Driver == "veth" {
@@ -74,7 +84,7 @@ func (s Settings) Diagnose(err error) (cause, commands string) {
 // diagnoseENA checks the limits of ena_xdp_allowed in drivers/net/ethernet/amazon/ena/ena_xdp.h.
 func (s Settings) diagnoseENA(d *diagnosis) {
 	switch {
-	case s.amazonENARelease() >= 17:
+	case s.amazonENARelease() >= 17: // this release has no limit on the channels
 	case s.maxChannels == 1:
 		d.causes = append(d.causes, "XDP requires a second channel, which this instance type does not have")
 	case s.maxChannels > 1 && 2*s.channels > s.maxChannels:

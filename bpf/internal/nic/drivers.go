@@ -132,16 +132,16 @@ const UnreadableDriver = "native XDP is not known to be safe with the driver of 
 
 // Drawback returns why native XDP should not be used even if the kernel accepts it, or "" if there is no reason.
 func (s Settings) Drawback() string {
-	known, ok := Drivers[s.Driver]
-	isFixed := known.FixedIn != nil && known.FixedIn.isReached()
+	driver, isListed := Drivers[s.Driver]
+	isFixed := driver.FixedIn != nil && driver.FixedIn.isReached()
 
 	switch {
 	case s.Driver == "":
 		return UnreadableDriver
-	case !ok:
+	case !isListed:
 		return "native XDP is not known to be safe with the driver " + s.Driver
-	case known.Drawback != "" && !isFixed:
-		return known.Drawback
+	case driver.Drawback != "" && !isFixed:
+		return driver.Drawback
 	case s.lacksMergeableBuffers:
 		// receive_big in drivers/net/virtio_net.c does not run the program.
 		return "virtio_net may not run native XDP without mergeable buffers " +
@@ -155,14 +155,15 @@ func (s Settings) Drawback() string {
 
 // mtuLimit returns the largest MTU at which native XDP works, or 0 if no limit is known.
 func (s Settings) mtuLimit() int {
-	known := Drivers[s.Driver]
+	driver := Drivers[s.Driver]
 	if s.amazonENARelease() >= 14 {
-		known.JumboIn = &kernelVersion{5, 18}
+		// Amazon's driver supports jumbo frames if the kernel has XDP for packets with several buffers.
+		driver.JumboIn = &kernelVersion{5, 18}
 	}
-	if known.JumboIn != nil && known.JumboIn.isReached() {
+	if driver.JumboIn != nil && driver.JumboIn.isReached() {
 		return 0
 	}
-	return known.MTU
+	return driver.MTU
 }
 
 func (s Settings) exceedsMTULimit() bool { return s.mtuLimit() > 0 && s.mtu > s.mtuLimit() }
@@ -185,6 +186,7 @@ func WithDetachableMTU(index int, detach func() error) error {
 		return detach()
 	}
 
+	// If the MTU is too large, lower it for the duration of the detach.
 	s := Read(dev)
 	if !s.exceedsMTULimit() {
 		return detach()

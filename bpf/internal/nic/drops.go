@@ -19,13 +19,14 @@ func XDPDrops(name string) (uint64, error) {
 	return sumXDPDrops(stats), nil
 }
 
-// sumXDPDrops adds counters such as rx_queue_0_xdp_drops. Drivers have one for each queue, one for all, or both.
+// sumXDPDrops adds counters such as rx_queue_0_xdp_drops and rx_xdp_drop. Drivers have one for each queue, one for all
+// queues, or both, so the result is the larger of the two sums.
 func sumXDPDrops(stats map[string]uint64) uint64 {
 	var ofQueues, total uint64
 	for name, n := range stats {
 		switch {
-		case !strings.Contains(name, "xdp_drop"):
-		case strings.ContainsAny(name, "0123456789"):
+		case !strings.Contains(name, "xdp_drop"): // an unrelated counter
+		case strings.ContainsAny(name, "0123456789"): // the name has the number of a queue
 			ofQueues += n
 		default:
 			total += n
@@ -41,9 +42,15 @@ func readDriverStats(name string) (map[string]uint64, error) {
 		return nil, err
 	}
 
-	// The buffers mirror struct ethtool_gstrings and struct ethtool_stats of <linux/ethtool.h>. The kernel writes as
-	// many entries as the driver has at that moment, so they have room for the queues that may have just been added.
-	const nameSize, statsSet, namesHeader, valuesHeader = 32, 1, 12, 8
+	// One request returns the names and another the values. Their buffers mirror these structs of <linux/ethtool.h>:
+	//
+	//	ethtool_gstrings  32-bit command, string set and count, followed by the names
+	//	ethtool_stats     32-bit command and count, followed by the 64-bit values
+	const nameSize, namesHeader, valuesHeader = 32, 12, 8
+	const statsSet = 1 // ETH_SS_STATS
+
+	// The kernel writes as many entries as the driver has at that moment, whatever the size of the buffer. Leave room
+	// for the counters of queues that may have just been added.
 	room := int(info.N_stats) + 1<<15
 	names := make([]byte, namesHeader+room*nameSize)
 	values := make([]byte, valuesHeader+room*8)
@@ -60,7 +67,7 @@ func readDriverStats(name string) (map[string]uint64, error) {
 
 	count := int(order.Uint32(values[4:]))
 	if count != int(order.Uint32(names[8:])) {
-		return nil, unix.EAGAIN
+		return nil, unix.EAGAIN // the counters have changed between the two requests
 	}
 
 	stats := make(map[string]uint64, count)

@@ -15,11 +15,11 @@ import (
 
 // Settings holds the settings that drivers check before they accept a native XDP program.
 type Settings struct {
-	name    string
+	name    string // of the interface
 	Driver  string // empty if it cannot be determined
 	version string // of the driver; an in-tree driver reports the kernel release
 	mtu     int
-	lro     bool
+	lro     bool // large receive offload is on
 
 	lacksMergeableBuffers bool // set only for virtio_net
 
@@ -90,7 +90,8 @@ func Ethtool(name string, cmd unsafe.Pointer) error {
 	return nil
 }
 
-// lacksMergeableBuffers reports whether a virtio_net interface is known not to have mergeable buffers.
+// lacksMergeableBuffers reports whether a virtio_net interface is known not to have mergeable buffers, which let a
+// packet span several receive buffers. Without them, the driver may not run an XDP program.
 func lacksMergeableBuffers(name string) bool {
 	queue := filepath.Join("/sys/class/net", name, "queues/rx-0")
 	if _, err := os.Stat(queue); err != nil {

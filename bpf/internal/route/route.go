@@ -30,6 +30,8 @@ import (
 const (
 	maxDumpedRoutes = 1024
 	routeCacheTTL   = time.Minute
+
+	allTables = 0 // in place of the number of a routing table
 )
 
 // IsDefault reports whether a route with this prefix length acts as a default route. VPNs add two /1 routes, which
@@ -48,82 +50,83 @@ type Finder struct {
 	cachedIndexes []int     // cached indexes of the interfaces with an IPv6 default route
 }
 
-// routeSummary accumulates the uplinks and gateways found in a route dump.
-type routeSummary struct {
-	routeCount int
-	uplinks    []int // indexes of interfaces with a default route
-	gateways   []netip.Addr
-}
-
-// add parses one route message, which is a struct rtmsg followed by attributes.
-func (r *routeSummary) add(body []byte) {
-	r.routeCount++
-
-	// The fields of struct rtmsg are address family, dst_len, src_len, tos, table, protocol, scope, type and flags.
-	if len(body) < unix.SizeofRtMsg || body[7] != unix.RTN_UNICAST {
-		return // skip unreachable, blackhole and local routes
-	}
-	r.addAttrs(body[unix.SizeofRtMsg:], IsDefault(body[0], body[1]))
-}
-
-// addAttrs parses the attributes of a route or of one of its next hops.
-func (r *routeSummary) addAttrs(attrs []byte, isDefault bool) {
-	for kind, value := range rtnl.Attrs(attrs) {
-		switch {
-		case kind == unix.RTA_OIF && len(value) == 4:
-			r.addUplink(value, isDefault)
-		case kind == unix.RTA_GATEWAY:
-			r.addGateway(value)
-		case kind == unix.RTA_VIA && len(value) > 2:
-			// The value is a 2-byte address family and a gateway of that family, such as an IPv6 gateway for an IPv4
-			// route (RFC 5549).
-			r.addGateway(value[2:])
-		case kind == unix.RTA_MULTIPATH:
-			r.addNextHops(value, isDefault)
+// Uplinks returns the sorted indexes of the interfaces with a default route. links lists all interfaces, and is needed
+// to find the routing tables of VRF devices.
+func (f *Finder) Uplinks(links []netlink.Link) ([]int, error) {
+	var found []int
+	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
+		r, err := readRoutes(family, allTables, isBelowRouteLimit)
+		if err == nil && r.routeCount >= maxDumpedRoutes {
+			r.uplinks, err = f.findInLargeTables(family, links)
 		}
-	}
-}
-
-// addNextHops parses a list of struct rtnexthop: length, flags, weight, interface index and attributes.
-func (r *routeSummary) addNextHops(hops []byte, isDefault bool) {
-	for len(hops) >= unix.SizeofRtNexthop {
-		size := int(binary.NativeEndian.Uint16(hops))
-		if size < unix.SizeofRtNexthop || size > len(hops) {
-			return
+		if err != nil {
+			return nil, fmt.Errorf("list routes: %w", err)
 		}
-
-		r.addUplink(hops[4:], isDefault)
-		r.addAttrs(hops[unix.SizeofRtNexthop:size], isDefault)
-		hops = hops[min((size+3)&^3, len(hops)):]
+		found = append(found, r.uplinks...)
 	}
+
+	slices.Sort(found)
+	return slices.Compact(found), nil
 }
 
-func (r *routeSummary) addUplink(rawIndex []byte, isDefault bool) {
-	index := int(int32(binary.NativeEndian.Uint32(rawIndex)))
-	if isDefault && index > 0 && !slices.Contains(r.uplinks, index) {
-		r.uplinks = append(r.uplinks, index)
+// findInLargeTables returns the uplinks of a host that has too many routes for one dump. It reads the tables one by
+// one: for IPv4 only up to the last possible default route, and for IPv6 in full, but at most once a minute.
+func (f *Finder) findInLargeTables(family uint8, links []netlink.Link) ([]int, error) {
+	var wantsMore func(*routeSummary, []byte) bool
+	if family == unix.AF_INET {
+		wantsMore = func(_ *routeSummary, body []byte) bool { return hasZeroDestination(body) }
+	} else if !f.cachedAt.IsZero() && time.Since(f.cachedAt) < routeCacheTTL {
+		return f.cachedIndexes, nil
 	}
+
+	tables, err := referencedTables(family, links)
+	if err != nil {
+		return nil, err
+	}
+	var found []int
+	for _, table := range tables {
+		r, err := readRoutes(family, table, wantsMore)
+		if err != nil {
+			return nil, err
+		}
+		found = append(found, r.uplinks...)
+	}
+
+	if family == unix.AF_INET6 {
+		f.cachedAt = time.Now()
+		f.cachedIndexes = found
+	}
+	return found, nil
 }
 
-func (r *routeSummary) addGateway(rawAddr []byte) {
-	if gateway, ok := netip.AddrFromSlice(rawAddr); ok && !slices.Contains(r.gateways, gateway) {
-		r.gateways = append(r.gateways, gateway)
+// Gateways returns the gateways of all routing tables in this network namespace. On a router with more than a thousand
+// routes it returns those of the first thousand.
+func Gateways() ([]netip.Addr, error) {
+	var all []netip.Addr
+	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
+		r, err := readRoutes(family, allTables, isBelowRouteLimit)
+		if err != nil {
+			return nil, fmt.Errorf("list routes: %w", err)
+		}
+		all = append(all, r.gateways...)
 	}
+	return all, nil
 }
 
-// readRoutes reads a routing table, or all tables if table is 0. It stops early if the callback returns false.
-func readRoutes(family uint8, table uint32, more func(r *routeSummary, body []byte) bool) (routeSummary, error) {
+// readRoutes reads one routing table, or allTables. After each route, it stops if wantsMore returns false. A nil
+// wantsMore reads all routes.
+func readRoutes(family uint8, table uint32, wantsMore func(r *routeSummary, body []byte) bool) (routeSummary, error) {
 	return rtnl.Retry(func() (routeSummary, error) {
 		filter := make([]byte, unix.SizeofRtMsg)
 		filter[0] = family
-		if table != 0 {
+		if table != allTables {
 			filter = append(filter, nl.NewRtAttr(unix.RTA_TABLE, nl.Uint32Attr(table)).Serialize()...)
 		}
 
 		var r routeSummary
 		err := rtnl.Dump(unix.RTM_GETROUTE, filter, func(body []byte) bool {
 			r.add(body)
-			return more == nil || more(&r, body)
+			return wantsMore == nil || wantsMore(&r, body)
 		})
 		if errors.Is(err, unix.ENOENT) || isFamilyUnsupported(err) { // the table is empty, or IPv6 is disabled
 			err = nil
@@ -132,12 +135,17 @@ func readRoutes(family uint8, table uint32, more func(r *routeSummary, body []by
 	})
 }
 
-// isFamilyUnsupported reports whether err means that the kernel was built or booted without IPv6.
-func isFamilyUnsupported(err error) bool {
-	return errors.Is(err, unix.EAFNOSUPPORT) || errors.Is(err, unix.EOPNOTSUPP)
-}
-
 func isBelowRouteLimit(r *routeSummary, _ []byte) bool { return r.routeCount < maxDumpedRoutes }
+
+// hasZeroDestination reports whether a route's prefix starts at 0.0.0.0, as that of a default route does.
+func hasZeroDestination(body []byte) bool {
+	for kind, value := range rtnl.Attrs(body[min(unix.SizeofRtMsg, len(body)):]) {
+		if kind == unix.RTA_DST {
+			return !slices.ContainsFunc(value, func(b byte) bool { return b != 0 })
+		}
+	}
+	return true // a route to 0.0.0.0/0 has no RTA_DST
+}
 
 // referencedTables returns the routing tables that routing rules or VRF devices refer to.
 func referencedTables(family uint8, links []netlink.Link) ([]uint32, error) {
@@ -168,73 +176,73 @@ func referencedTables(family uint8, links []netlink.Link) ([]uint32, error) {
 	return slices.Compact(tables), nil
 }
 
-// Uplinks returns the indexes of the interfaces with a default route, sorted.
-func (f *Finder) Uplinks(links []netlink.Link) ([]int, error) {
-	var found []int
-	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
-		r, err := readRoutes(family, 0, isBelowRouteLimit)
-		if err == nil && r.routeCount >= maxDumpedRoutes {
-			r.uplinks, err = f.findInLargeTables(family, links)
-		}
-		if err != nil {
-			return nil, fmt.Errorf("list routes: %w", err)
-		}
-		found = append(found, r.uplinks...)
-	}
-
-	slices.Sort(found)
-	return slices.Compact(found), nil
+// isFamilyUnsupported reports whether err means that the kernel was built or booted without IPv6.
+func isFamilyUnsupported(err error) bool {
+	return errors.Is(err, unix.EAFNOSUPPORT) || errors.Is(err, unix.EOPNOTSUPP)
 }
 
-// findInLargeTables reads the tables one by one, and only as far as necessary.
-func (f *Finder) findInLargeTables(family uint8, links []netlink.Link) ([]int, error) {
-	var more func(*routeSummary, []byte) bool
-	if family == unix.AF_INET {
-		more = func(_ *routeSummary, body []byte) bool { return hasZeroDestination(body) }
-	} else if !f.cachedAt.IsZero() && time.Since(f.cachedAt) < routeCacheTTL {
-		return f.cachedIndexes, nil
-	}
-
-	tables, err := referencedTables(family, links)
-	if err != nil {
-		return nil, err
-	}
-	var found []int
-	for _, table := range tables {
-		r, err := readRoutes(family, table, more)
-		if err != nil {
-			return nil, err
-		}
-		found = append(found, r.uplinks...)
-	}
-
-	if family == unix.AF_INET6 {
-		f.cachedAt = time.Now()
-		f.cachedIndexes = found
-	}
-	return found, nil
+// routeSummary accumulates the uplinks and gateways found in a route dump.
+type routeSummary struct {
+	routeCount int
+	uplinks    []int // indexes of interfaces with a default route
+	gateways   []netip.Addr
 }
 
-// hasZeroDestination reports whether a route's prefix starts at 0.0.0.0, as that of a default route does.
-func hasZeroDestination(body []byte) bool {
-	for kind, value := range rtnl.Attrs(body[min(unix.SizeofRtMsg, len(body)):]) {
-		if kind == unix.RTA_DST {
-			return !slices.ContainsFunc(value, func(b byte) bool { return b != 0 })
-		}
+// add parses one route message, which is a struct rtmsg followed by attributes.
+func (r *routeSummary) add(body []byte) {
+	r.routeCount++
+	if len(body) < unix.SizeofRtMsg {
+		return
 	}
-	return true // a route to 0.0.0.0/0 has no RTA_DST
+
+	// Skip unreachable, blackhole and local routes.
+	if header := nl.DeserializeRtMsg(body); header.Type == unix.RTN_UNICAST {
+		r.addAttrs(body[unix.SizeofRtMsg:], IsDefault(header.Family, header.Dst_len))
+	}
 }
 
-// Gateways returns the gateways of all routing tables in this network namespace. On a router with more than a thousand
-// routes it returns those of the first thousand.
-func Gateways() ([]netip.Addr, error) {
-	var all []netip.Addr
-	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
-		r, err := readRoutes(family, 0, isBelowRouteLimit)
-		if err != nil {
-			return nil, fmt.Errorf("list routes: %w", err)
+// addAttrs parses the attributes of a route or of one of its next hops.
+func (r *routeSummary) addAttrs(attrs []byte, isDefault bool) {
+	for kind, value := range rtnl.Attrs(attrs) {
+		switch {
+		case kind == unix.RTA_OIF && len(value) == 4:
+			r.addUplink(value, isDefault)
+		case kind == unix.RTA_GATEWAY:
+			r.addGateway(value)
+		case kind == unix.RTA_VIA && len(value) > 2:
+			// The value is a 2-byte address family and a gateway of that family, such as an IPv6 gateway for an IPv4
+			// route (RFC 5549).
+			r.addGateway(value[2:])
+		case kind == unix.RTA_MULTIPATH:
+			r.addNextHops(value, isDefault)
 		}
-		all = append(all, r.gateways...)
 	}
-	return all, nil
+}
+
+// addNextHops parses a list of struct rtnexthop: length, flags, weight, interface index and attributes.
+func (r *routeSummary) addNextHops(hops []byte, isDefault bool) {
+	for len(hops) >= unix.SizeofRtNexthop {
+		size := int(binary.NativeEndian.Uint16(hops))
+		if size < unix.SizeofRtNexthop || size > len(hops) {
+			return
+		}
+
+		r.addUplink(hops[4:], isDefault)
+		r.addAttrs(hops[unix.SizeofRtNexthop:size], isDefault)
+		hops = hops[min((size+3)&^3, len(hops)):] // each hop is padded to a multiple of four bytes
+	}
+}
+
+// addUplink records the outgoing interface of a route, if that is a default route.
+func (r *routeSummary) addUplink(rawIndex []byte, isDefault bool) {
+	index := int(int32(binary.NativeEndian.Uint32(rawIndex)))
+	if isDefault && index > 0 && !slices.Contains(r.uplinks, index) {
+		r.uplinks = append(r.uplinks, index)
+	}
+}
+
+func (r *routeSummary) addGateway(rawAddr []byte) {
+	if gateway, ok := netip.AddrFromSlice(rawAddr); ok && !slices.Contains(r.gateways, gateway) {
+		r.gateways = append(r.gateways, gateway)
+	}
 }

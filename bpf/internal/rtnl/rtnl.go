@@ -1,5 +1,6 @@
-// Package rtnl reads rtnetlink dumps that may be very long, such as the routing table of a router. Unlike package
-// netlink, it can stop early and does not decode the messages.
+// Package rtnl reads rtnetlink dumps that may be very long, such as the routing table of a router. A dump is the
+// kernel's reply to a request for all objects of a kind, with one message per object. Unlike package netlink, this
+// package can stop early and does not decode the messages.
 package rtnl
 
 import (
@@ -46,8 +47,9 @@ func List(kind int, filter []byte) ([][]byte, error) {
 // dumpTimeout limits the wait for each part of a netlink dump.
 var dumpTimeout = unix.Timeval{Sec: 10}
 
-// Dump requests a dump and calls f with the body of each message until f returns false. The filter is the body of the
-// request. Dump returns netlink.ErrDumpInterrupted if the dump is inconsistent; see [Retry].
+// Dump requests a dump of the given kind, such as unix.RTM_GETROUTE, and calls f with the body of each message until f
+// returns false. The filter is the body of the request. Dump returns netlink.ErrDumpInterrupted if the dump is
+// inconsistent; see [Retry].
 func Dump(kind int, filter []byte, f func(body []byte) bool) error {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_ROUTE)
 	if err != nil {
@@ -101,7 +103,8 @@ func receive(fd int, f func(body []byte) bool) error {
 	}
 }
 
-// parseErrno returns the error that the last message of a dump reports, if any.
+// parseErrno returns the error that the last message of a dump reports, if any. Its body starts with 0 or a negative
+// error number.
 func parseErrno(body []byte) error {
 	if len(body) < 4 {
 		return nil
