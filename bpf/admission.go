@@ -18,9 +18,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// This file manages the allowlist for new connections, and the first-SYN delay, which the API calls a hold. The delay
+// gives the agent time to look up a new source in the DNSBLs before the source reaches the MTA:
+//
+//  1. 192.0.2.7 sends its first SYN in a day. The BPF program drops it, and FirstSeen reports it.
+//  2. The agent looks up the address, and blocks it if it is listed.
+//  3. A second later, TCP retransmits the SYN. It passes unless the address is now blocked.
+//
+// The delay applies only while the agent calls HoldAlive, so a crashed agent delays no mail. c/syn_delay.h describes
+// the kernel side.
+
 const (
-	heldSYNEventSize = 24 // size of struct held_syn_event in c/syn_delay.h
-	maxHoldLease     = 10 * time.Second
+	heldSYNEventSize = 24               // size of struct held_syn_event in c/syn_delay.h
+	maxHoldLease     = 10 * time.Second // longest time for which one call of HoldAlive enables the delay
 )
 
 var errHoldDisabled = errors.New("filter was opened without Options.Hold")
@@ -38,7 +48,7 @@ type HeldSYN struct {
 // pinned, so that no client is delayed again after the agent restarts.
 type admission struct {
 	jiffies     *jiffyClock
-	holdEnabled bool
+	holdEnabled bool // Options.Hold
 
 	mu      sync.Mutex // guards the fields below
 	closed  bool
@@ -46,8 +56,8 @@ type admission struct {
 	mmapped []byte
 	// kernelState points into mmapped, the memory-mapped BPF map that the programs read concurrently.
 	kernelState     *shieldAdmissionValue
-	allowedPrefixes map[netip.Prefix]bool
-	knownSenders    *ebpf.Map // BPF map of known legitimate senders, or nil
+	allowedPrefixes map[netip.Prefix]bool // the prefixes that are in the BPF map of the allowlist
+	knownSenders    *ebpf.Map             // BPF map of known legitimate senders, or nil
 }
 
 func newAdmission(o Options, jiffies *jiffyClock, maps map[string]*ebpf.Map) (*admission, error) {
@@ -137,17 +147,21 @@ func (s *Shield) SetAllowed(list []netip.Prefix) error {
 	return errors.Join(errs...)
 }
 
-// storeAllowedRegions writes allowed_regions in c/admission.h. The programs may read it meanwhile, because the bits of
-// the prefixes that stay on the allowlist are set in both the old and the new value.
+// storeAllowedRegions writes allowed_regions in c/admission.h, a bitmap with one bit for each IPv4 /16 (a region). The
+// bit is set if the region overlaps the allowlist, and otherwise the programs skip the search of the allowlist.
+//
+// The programs may read the bitmap during the write, because the bits of the prefixes that stay on the allowlist are
+// set in both the old and the new value.
 func (a *admission) storeAllowedRegions() error {
-	var bitmap [(1 << 16) / 64]uint64
+	const regionBits = 16
+	var bitmap [(1 << regionBits) / 64]uint64
 	for p := range a.allowedPrefixes {
 		if !p.Addr().Is4() {
 			continue
 		}
 
 		first := int(binary.BigEndian.Uint16(p.Addr().AsSlice()))
-		count := 1 << max(0, 16-p.Bits())
+		count := 1 << max(0, regionBits-p.Bits())
 		for region := first; region < first+count; region++ {
 			bitmap[region/64] |= 1 << (region % 64)
 		}
@@ -159,36 +173,14 @@ func (a *admission) storeAllowedRegions() error {
 	return nil
 }
 
+// allowedKey returns the key of p in the allowlist. One trie holds both address families, so the key starts with 32
+// bits for the family, which count towards the prefix length.
 func allowedKey(p netip.Prefix) *shieldAllowedKey {
 	key := &shieldAllowedKey{Bits: 32 + uint32(p.Bits()), Addr: networkOrderWords(p.Addr().AsSlice())}
 	if p.Addr().Is6() {
 		key.Ipv6 = 1
 	}
 	return key
-}
-
-// withSYNDelay calls f with a.mu held. It fails if the shield is closed or the first-SYN delay (Options.Hold) is
-// disabled.
-func (a *admission) withSYNDelay(f func() error) error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	switch {
-	case a.closed:
-		return os.ErrClosed
-	case !a.holdEnabled:
-		return errHoldDisabled
-	}
-	return f()
-}
-
-// nowJiffies returns the current time in jiffies, as the admission code in the kernel sees it. Tests can freeze this
-// clock.
-func (a *admission) nowJiffies() (uint64, error) {
-	if f := atomic.LoadUint64(&a.kernelState.Frozen); f != 0 {
-		return f, nil
-	}
-	j, _, err := a.jiffies.read()
-	return j, err
 }
 
 // SetHoldBudget sets how many first SYNs of new sources may be delayed per second. Zero selects the default.
@@ -207,10 +199,10 @@ func (s *Shield) SetHoldBudget(perSecond int) error {
 // storeHoldBudget sets how many first SYNs may be delayed per second. The two token bucket parameters are written one
 // after the other, so the BPF programs may briefly delay one SYN too many or too few.
 func (a *admission) storeHoldBudget(perSecond int) {
-	r := tokenBucketParams(perSecond, perSecond, a.jiffies.hz)
-	b := &a.kernelState.Budget
-	atomic.StoreUint64(&b.Each, r.Each)
-	atomic.StoreUint64(&b.Ahead, r.Ahead)
+	params := tokenBucketParams(perSecond, perSecond, a.jiffies.hz)
+	budget := &a.kernelState.Budget
+	atomic.StoreUint64(&budget.Each, params.Each)
+	atomic.StoreUint64(&budget.Ahead, params.Ahead)
 }
 
 // HoldAlive is a heartbeat that keeps the BPF programs delaying the first SYN of new sources. The delay stays enabled
@@ -270,17 +262,17 @@ func (s *Shield) MarkSeen(list []netip.Addr) error {
 	a := s.admission
 
 	// Work in chunks, so that the lock is not held for long.
-	for part := range slices.Chunk(list, 256) {
+	for chunk := range slices.Chunk(list, 256) {
 		err := a.withSYNDelay(func() error {
 			now, err := a.nowJiffies()
 			if err != nil {
 				return err
 			}
 
-			v := shieldSeenValue{Last: now}
-			for _, addr := range part {
+			value := shieldSeenValue{Last: now}
+			for _, addr := range chunk {
 				key := sourceKey(addr)
-				if err := a.maps[shieldMapSeen].Update(&key, &v, ebpf.UpdateAny); err != nil {
+				if err := a.maps[shieldMapSeen].Update(&key, &value, ebpf.UpdateAny); err != nil {
 					return fmt.Errorf("mark %s as recently seen: %w", addr, err)
 				}
 			}
@@ -291,18 +283,6 @@ func (s *Shield) MarkSeen(list []netip.Addr) error {
 		}
 	}
 	return nil
-}
-
-// sourceKey returns the map key of the IPv4 address, or of the IPv6 /64 that contains a.
-func sourceKey(a netip.Addr) (k shieldSource) {
-	a = a.Unmap()
-	b := a.AsSlice()
-	k.Net[0] = binary.NativeEndian.Uint32(b)
-	if a.Is6() {
-		k.Net[1] = binary.NativeEndian.Uint32(b[4:])
-		k.Ipv6 = 1
-	}
-	return k
 }
 
 // FirstSeen calls f for each delayed SYN until ctx is done. A SYN is delayed if its source (an IPv4 address or IPv6
@@ -319,10 +299,12 @@ func (s *Shield) FirstSeen(ctx context.Context, f func(HeldSYN)) error {
 		return err
 	}
 
-	return r.forEach(ctx, "delayed SYN events", heldSYNEventSize, func(b []byte) error {
-		until, err := a.heldUntil(binary.NativeEndian.Uint32(b[20:]))
+	// An event is a struct held_syn_event: the source, and at offset 20 the time of the drop.
+	return r.forEach(ctx, "delayed SYN events", heldSYNEventSize, func(event []byte) error {
+		droppedAt := binary.NativeEndian.Uint32(event[20:])
+		until, err := a.heldUntil(droppedAt)
 		if err == nil {
-			f(HeldSYN{decodeAddr(b, b[16] != 0), until})
+			f(HeldSYN{eventSource(event), until})
 		}
 		return err
 	})
@@ -330,14 +312,15 @@ func (s *Shield) FirstSeen(ctx context.Context, f func(HeldSYN)) error {
 
 // heldUntil returns when the delay ends for a source whose first SYN was dropped at the given time. The argument is the
 // low 32 bits of jiffies, which suffice because the drop is recent.
-func (a *admission) heldUntil(at uint32) (until time.Time, err error) {
+func (a *admission) heldUntil(droppedAt uint32) (until time.Time, err error) {
 	err = a.withSYNDelay(func() error {
 		now, err := a.nowJiffies()
 		if err != nil {
 			return err
 		}
 
-		ago := time.Duration(int32(uint32(now)-at)) * time.Second / time.Duration(a.jiffies.hz)
+		jiffiesAgo := int32(uint32(now) - droppedAt)
+		ago := time.Duration(jiffiesAgo) * time.Second / time.Duration(a.jiffies.hz)
 		until = time.Now().Add(firstSYNDelay - max(0, ago))
 		return nil
 	})
@@ -354,4 +337,40 @@ func (s *Shield) UnreportedSYNs() uint64 {
 		return 0
 	}
 	return atomic.LoadUint64(&a.kernelState.Untold)
+}
+
+// withSYNDelay calls f with a.mu held. It fails if the shield is closed or the first-SYN delay (Options.Hold) is
+// disabled.
+func (a *admission) withSYNDelay(f func() error) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	switch {
+	case a.closed:
+		return os.ErrClosed
+	case !a.holdEnabled:
+		return errHoldDisabled
+	}
+	return f()
+}
+
+// nowJiffies returns the current time in jiffies (ticks of the kernel's timer), which is the clock of the programs that
+// check new connections. Tests can freeze this clock.
+func (a *admission) nowJiffies() (uint64, error) {
+	if frozen := atomic.LoadUint64(&a.kernelState.Frozen); frozen != 0 {
+		return frozen, nil
+	}
+	now, _, err := a.jiffies.read()
+	return now, err
+}
+
+// sourceKey returns the map key of a source, which is an IPv4 address or the IPv6 /64 that contains addr.
+func sourceKey(addr netip.Addr) (key shieldSource) {
+	addr = addr.Unmap()
+	b := addr.AsSlice()
+	key.Net[0] = binary.NativeEndian.Uint32(b)
+	if addr.Is6() {
+		key.Net[1] = binary.NativeEndian.Uint32(b[4:])
+		key.Ipv6 = 1
+	}
+	return key
 }

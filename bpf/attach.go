@@ -17,6 +17,14 @@ import (
 	"github.com/mxshield/mxshield/bpf/internal/route"
 )
 
+// This file decides which interfaces run the filter. Each Attach compares the config with what the kernel reports,
+// attaches to the interfaces that lack the current program, and detaches from those that are no longer wanted.
+// attach_interface.go does the work for one interface.
+//
+// A program is attached either by a BPF link, which is pinned under the name of its interface, or by a clsact filter.
+// Both outlive the agent, and the code calls either one a hook. Package netlink and the kernel also use the word "link"
+// for an interface.
+
 // Mode is the mechanism by which a program is attached to an interface.
 type Mode string
 
@@ -46,7 +54,8 @@ type Attachment struct {
 func Attachments(pins string) ([]Attachment, error) {
 	var all []Attachment
 	err := forEachHook(pinDir(pins), func(h hook) error {
-		if l, isLink := h.(*pinnedLink); isLink && strings.HasPrefix(filepath.Base(l.path), tempPinPrefix) {
+		l, isLink := h.(*pinnedLink)
+		if isLink && strings.HasPrefix(filepath.Base(l.path), tempPinPrefix) {
 			return nil // skip a temporary link that is about to replace another
 		}
 		if at, ok := h.attachment(); ok {
@@ -76,7 +85,7 @@ func newInterfaceManager(o Options, program func(pin string) (*ebpf.Program, err
 
 // A selection is the set of interfaces that one call of attachAll protects.
 type selection struct {
-	links      iface.List // all interfaces, whether they are selected or not
+	devices    iface.List // all interfaces, whether they are selected or not
 	names      []string   // the selected interfaces
 	isComplete bool       // false if an error may have left an interface out of names
 }
@@ -86,34 +95,36 @@ func (s selection) has(name string) bool { return slices.Contains(s.names, name)
 // attachAll attaches the BPF programs to the configured interfaces and detaches them from interfaces that should not be
 // protected; see [Shield.Attach].
 func (m *interfaceManager) attachAll() error {
-	links, err := iface.All()
+	devices, err := iface.All()
 	if err != nil {
 		return err
 	}
 
 	errs := []error{m.followRenames()}
-	names, auto, selectErrs := links.Select(m.namePatterns, &m.routes)
+	names, isAutoSelected, selectErrs := devices.Select(m.namePatterns, &m.routes)
 	errs = append(errs, joinInterfaceErrors(selectErrs))
-	selected := selection{links, names, len(selectErrs) == 0}
+	selected := selection{devices, names, len(selectErrs) == 0}
 
-	for _, link := range links {
-		// An XDP program on a member interface of a bond prevents native XDP on the bond itself, so detach from the
-		// member. This leaves no gap in protection, because an interface must be down to join a bond.
-		name := link.Attrs().Name
-		if bond := links.BondOf(link); bond != nil && selected.has(bond.Attrs().Name) && !selected.has(name) {
-			errs = append(errs, m.detachBondPort(name, bond.Attrs().Name))
+	// An XDP program on a member interface of a bond prevents native XDP on the bond itself, so detach from the member
+	// unless it is selected too. This leaves no gap in protection, because an interface must be down to join a bond.
+	for _, dev := range devices {
+		name := dev.Attrs().Name
+		bond := devices.BondOf(dev)
+		if bond != nil && selected.has(bond.Attrs().Name) && !selected.has(name) {
+			errs = append(errs, m.detachBondMember(name, bond.Attrs().Name))
 		}
 	}
 
 	for i, name := range names {
-		if parent := m.tryVLANParent(links, name, auto[name]); parent != "" {
-			selected.names[i] = parent
+		if parent := m.tryVLANParent(devices, name, isAutoSelected[name]); parent != "" {
+			selected.names[i] = parent // the parent is protected instead of the VLAN device
 			continue
 		}
+
 		at, err := m.attach(name, m.mode)
 		if err == nil {
 			m.state(at.Index).linkID = at.LinkID
-		} else if isGone(links.ByName(name), name) {
+		} else if isGone(devices.ByName(name), name) {
 			continue // the next Attach protects a replacement, or reports a configured interface as missing
 		}
 		errs = append(errs, err)
@@ -122,158 +133,12 @@ func (m *interfaceManager) attachAll() error {
 	errs = append(errs, m.detachUnwanted(selected))
 
 	// Forget the interfaces that no longer exist, because the kernel eventually reuses their indexes.
-	maps.DeleteFunc(m.states, func(index int, _ *interfaceState) bool { return links.ByIndex(index) == nil })
+	maps.DeleteFunc(m.states, func(index int, _ *interfaceState) bool { return devices.ByIndex(index) == nil })
 	return errors.Join(errs...)
 }
 
-// isGone reports whether an interface has been removed, or replaced by another of the same name, since it was listed.
-func isGone(listed netlink.Link, name string) bool {
-	current, err := netlink.LinkByName(name)
-	if err != nil {
-		return isLinkNotFound(err)
-	}
-	return listed != nil && listed.Attrs().Index != current.Attrs().Index
-}
-
-func isLinkNotFound(err error) bool { return errors.As(err, &netlink.LinkNotFoundError{}) }
-
-// tryVLANParent attaches native XDP to the parent of a VLAN device, if the VLAN device was selected by `interfaces:
-// auto` and the rules in package iface allow it. It returns the parent's name, or "" if it did not attach to the
-// parent.
-func (m *interfaceManager) tryVLANParent(links iface.List, name string, auto bool) string {
-	dev := links.ByName(name)
-	if dev == nil {
-		return ""
-	}
-	parent := nativeVLANParent(links, dev, auto, m.mode)
-	if parent == nil {
-		return ""
-	}
-
-	state := m.state(parent.Attrs().Index)
-	isAbandoned := m.mode == Auto && state.isNativeBroken
-	if state.isNativeRejected || isAbandoned {
-		return ""
-	}
-
-	parentName := parent.Attrs().Name
-	at, err := m.attach(parentName, Native)
-	if err != nil {
-		// Do not try native XDP on this device again, because some drivers take the link down on each attempt.
-		state.isNativeRejected = true
-		m.log.Info("native XDP unavailable on the VLAN's parent interface; attaching to the VLAN interface",
-			"interface", name, "under", parentName, "err", err)
-		return ""
-	}
-
-	if m.state(at.Index).linkID != at.LinkID {
-		m.log.Info("attached to the VLAN's parent interface; all of its VLANs are protected",
-			"interface", name, "under", at.Interface)
-	}
-	m.state(at.Index).linkID = at.LinkID
-	return at.Interface
-}
-
-// detachUnwanted removes the BPF links and clsact filters from the interfaces that should not be protected.
-func (m *interfaceManager) detachUnwanted(selected selection) error {
-	pinned, err := pinnedInterfaces(m.pinDir)
-	errs := []error{err}
-	for _, name := range pinned {
-		if !selected.has(name) {
-			errs = append(errs, m.detachIfUnwanted(selected, name))
-		}
-	}
-
-	filters, err := listOwnFilters(m.pinDir)
-	errs = append(errs, err)
-	for _, f := range filters {
-		at, ok := f.attachment()
-		if !ok || !selected.isComplete || selected.has(at.Interface) || m.staysProtected(selected, at) {
-			continue
-		}
-
-		m.log.Info("detaching from interface that is no longer selected", "interface", at.Interface)
-		errs = append(errs, f.remove())
-		m.state(at.Index).linkID = 0
-	}
-	return errors.Join(errs...)
-}
-
-// detachIfUnwanted removes the pinned link of one interface if the interface is gone or should not be protected.
-func (m *interfaceManager) detachIfUnwanted(selected selection, name string) error {
-	l, err := openLink(linkPinPath(m.pinDir, name))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	defer l.Close()
-
-	at, live := l.attachment()
-	switch {
-	case !live && l.isInterfaceRemoved():
-		m.log.Info("interface removed", "interface", name)
-	case !live || !selected.isComplete:
-		return nil // if in doubt stay attached: protecting an extra interface is harmless
-	case m.staysProtected(selected, at):
-		return nil
-	default:
-		m.log.Info("detaching from interface that is no longer selected", "interface", name)
-	}
-
-	if err := l.remove(); err != nil {
-		return err
-	}
-	m.state(at.Index).linkID = 0
-	return nil
-}
-
-// staysProtected reports whether an interface keeps its program although the config no longer selects it. That is the
-// case if this Shield attached to it, unless it is a VLAN device whose parent is now protected, or native XDP has
-// become harmful on it.
-func (m *interfaceManager) staysProtected(selected selection, at Attachment) bool {
-	if dev := selected.links.ByIndex(at.Index); dev != nil {
-		if m.mode == Auto && at.Mode == Native {
-			drawback := nic.Read(dev).Drawback()
-			if drawback != "" && drawback != nic.UnreadableDriver {
-				return false
-			}
-		}
-		if parent := selected.links.VLANParent(dev); parent != nil && selected.has(parent.Attrs().Name) {
-			return false
-		}
-	}
-	return m.state(at.Index).linkID == at.LinkID
-}
-
-// detachBondPort detaches the programs from a member interface of a protected bond.
-func (m *interfaceManager) detachBondPort(port, bond string) error {
-	detached := false
-	err := m.detachMatching(func(name string) bool {
-		detached = detached || name == port
-		return name == port
-	})
-
-	if detached {
-		m.log.Info("detached from bond member; the bond itself is protected", "interface", port, "bond", bond)
-	}
-	return err
-}
-
-// detachMatching detaches the programs from each interface whose name satisfies isChosen.
-func (m *interfaceManager) detachMatching(isChosen func(name string) bool) error {
-	return forEachHook(m.pinDir, func(h hook) error {
-		at, ok := h.attachment()
-		if !ok || !isChosen(at.Interface) {
-			return nil
-		}
-		m.state(at.Index).linkID = 0
-		return h.remove()
-	})
-}
-
-// followRenames renames the link pins of interfaces that have been renamed.
+// followRenames renames the link pins of interfaces that have been renamed. If eth0 has become wan0, the pin link-eth0
+// becomes link-wan0.
 func (m *interfaceManager) followRenames() error {
 	names, err := pinnedInterfaces(m.pinDir)
 	if err != nil {
@@ -308,6 +173,153 @@ func (m *interfaceManager) followRenames() error {
 		m.log.Info("interface renamed; filter remains attached", "old", rename.from, "interface", rename.to)
 	}
 	return errors.Join(errs...)
+}
+
+// detachBondMember detaches the programs from a member interface of a protected bond.
+func (m *interfaceManager) detachBondMember(member, bond string) error {
+	detached := false
+	err := m.detachMatching(func(name string) bool {
+		detached = detached || name == member
+		return name == member
+	})
+
+	if detached {
+		m.log.Info("detached from bond member; the bond itself is protected", "interface", member, "bond", bond)
+	}
+	return err
+}
+
+// tryVLANParent attaches native XDP to the parent of a VLAN device, such as eth0 for eth0.100, because a VLAN device
+// has no native XDP itself. It does so only if `interfaces: auto` has selected the device and the rules in package
+// iface allow it. It returns the parent's name, or "" if it did not attach to the parent.
+func (m *interfaceManager) tryVLANParent(devices iface.List, name string, isAutoSelected bool) string {
+	dev := devices.ByName(name)
+	if dev == nil {
+		return ""
+	}
+	parent := nativeVLANParent(devices, dev, isAutoSelected, m.mode)
+	if parent == nil {
+		return ""
+	}
+
+	state := m.state(parent.Attrs().Index)
+	isAbandoned := m.mode == Auto && state.isNativeBroken
+	if state.isNativeRejected || isAbandoned {
+		return ""
+	}
+
+	parentName := parent.Attrs().Name
+	at, err := m.attach(parentName, Native)
+	if err != nil {
+		// Do not try native XDP on this device again, because some drivers take the link down on each attempt.
+		state.isNativeRejected = true
+		m.log.Info("native XDP unavailable on the VLAN's parent interface; attaching to the VLAN interface",
+			"interface", name, "under", parentName, "err", err)
+		return ""
+	}
+
+	if m.state(at.Index).linkID != at.LinkID {
+		m.log.Info("attached to the VLAN's parent interface; all of its VLANs are protected",
+			"interface", name, "under", at.Interface)
+	}
+	m.state(at.Index).linkID = at.LinkID
+	return at.Interface
+}
+
+// isGone reports whether an interface has been removed, or replaced by another of the same name, since it was listed.
+func isGone(listed netlink.Link, name string) bool {
+	current, err := netlink.LinkByName(name)
+	if err != nil {
+		return isLinkNotFound(err)
+	}
+	return listed != nil && listed.Attrs().Index != current.Attrs().Index
+}
+
+func isLinkNotFound(err error) bool { return errors.As(err, &netlink.LinkNotFoundError{}) }
+
+// detachUnwanted removes the BPF links and clsact filters from the interfaces that should not be protected.
+func (m *interfaceManager) detachUnwanted(selected selection) error {
+	pinned, err := pinnedInterfaces(m.pinDir)
+	errs := []error{err}
+	for _, name := range pinned {
+		if !selected.has(name) {
+			errs = append(errs, m.detachIfUnwanted(selected, name))
+		}
+	}
+
+	filters, err := listOwnFilters(m.pinDir)
+	errs = append(errs, err)
+	for _, f := range filters {
+		at, ok := f.attachment()
+		if !ok || !selected.isComplete || selected.has(at.Interface) || m.staysProtected(selected, at) {
+			continue
+		}
+
+		m.log.Info("detaching from interface that is no longer selected", "interface", at.Interface)
+		errs = append(errs, f.remove())
+		m.state(at.Index).linkID = 0
+	}
+	return errors.Join(errs...)
+}
+
+// detachIfUnwanted removes the pinned link of one interface if the interface is gone or should not be protected.
+func (m *interfaceManager) detachIfUnwanted(selected selection, name string) error {
+	pinned, err := openLink(linkPinPath(m.pinDir, name))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	defer pinned.Close()
+
+	at, isAttached := pinned.attachment()
+	switch {
+	case !isAttached && pinned.isInterfaceRemoved():
+		m.log.Info("interface removed", "interface", name)
+	case !isAttached || !selected.isComplete:
+		return nil // if in doubt stay attached: protecting an extra interface is harmless
+	case m.staysProtected(selected, at):
+		return nil
+	default:
+		m.log.Info("detaching from interface that is no longer selected", "interface", name)
+	}
+
+	if err := pinned.remove(); err != nil {
+		return err
+	}
+	m.state(at.Index).linkID = 0
+	return nil
+}
+
+// staysProtected reports whether an interface keeps its program although the config no longer selects it, for example
+// because it has lost its default route. It keeps the program if this Shield has attached it, with two exceptions:
+// native XDP has become harmful on the interface, or it is a VLAN device whose parent is now protected.
+func (m *interfaceManager) staysProtected(selected selection, at Attachment) bool {
+	if dev := selected.devices.ByIndex(at.Index); dev != nil {
+		if m.mode == Auto && at.Mode == Native {
+			drawback := nic.Read(dev).Drawback()
+			if drawback != "" && drawback != nic.UnreadableDriver {
+				return false
+			}
+		}
+		if parent := selected.devices.VLANParent(dev); parent != nil && selected.has(parent.Attrs().Name) {
+			return false
+		}
+	}
+	return m.state(at.Index).linkID == at.LinkID
+}
+
+// detachMatching detaches the programs from each interface whose name satisfies isChosen.
+func (m *interfaceManager) detachMatching(isChosen func(name string) bool) error {
+	return forEachHook(m.pinDir, func(h hook) error {
+		at, ok := h.attachment()
+		if !ok || !isChosen(at.Interface) {
+			return nil
+		}
+		m.state(at.Index).linkID = 0
+		return h.remove()
+	})
 }
 
 // markNativeBroken records that native XDP does not work on the named interfaces; see [Shield.LeaveNative].

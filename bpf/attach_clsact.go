@@ -29,14 +29,14 @@ const (
 	maxFilterNameLen = 255 // CLS_BPF_NAME_LEN in net/sched/cls_bpf.c, less the terminating NUL
 )
 
-// tcFilter is an ingress filter of a clsact or ingress qdisc.
+// tcFilter is an ingress filter of a clsact or ingress qdisc. It implements hook.
 type tcFilter struct {
-	ifindex  int // interface index
-	priority uint16
+	ifindex  int    // interface index
+	priority uint16 // filters with lower numbers run first
 	protocol uint16 // EtherType, in network order
 	handle   uint32 // 0 if the netlink message describes a priority rather than a filter
-	kind     string
-	name     string
+	kind     string // classifier, such as "bpf" or "u32"
+	name     string // set only for a BPF filter, as is program
 	program  ebpf.ProgramID
 }
 
@@ -104,7 +104,7 @@ func parseFilter(body []byte) *tcFilter {
 	f := &tcFilter{
 		ifindex:  int(header.Ifindex),
 		handle:   header.Handle,
-		priority: uint16(header.Info >> 16),
+		priority: uint16(header.Info >> 16), // Info holds both the priority and the protocol
 		protocol: uint16(header.Info),
 	}
 
@@ -134,7 +134,7 @@ func addFilter(dev netlink.Link, pins string, prog *ebpf.Program) (*tcFilter, er
 	index := dev.Attrs().Index
 	err := netlink.QdiscAdd(&netlink.Clsact{QdiscAttrs: netlink.QdiscAttrs{
 		LinkIndex: index,
-		Handle:    netlink.MakeHandle(0xffff, 0),
+		Handle:    netlink.MakeHandle(0xffff, 0), // the fixed handle of an ingress qdisc
 		Parent:    netlink.HANDLE_CLSACT,
 	}})
 	if err != nil && !errors.Is(err, unix.EEXIST) { // an existing clsact or ingress qdisc is sufficient
@@ -146,6 +146,7 @@ func addFilter(dev netlink.Link, pins string, prog *ebpf.Program) (*tcFilter, er
 		return nil, err
 	}
 
+	// A filter of mxshield with another pin directory belongs to another agent.
 	f := &tcFilter{ifindex: index, handle: filterHandle, protocol: ethPAllNetOrder, name: filterName(pins)}
 	for _, other := range others {
 		if strings.HasPrefix(other.name, filterPrefix) && other.name != f.name {
@@ -165,16 +166,17 @@ func addFilter(dev netlink.Link, pins string, prog *ebpf.Program) (*tcFilter, er
 // (cls_bpf_change in net/sched/cls_bpf.c).
 func lowestUsablePriority(others []*tcFilter) uint16 {
 	for priority := uint16(1); ; priority++ {
-		taken := func(other *tcFilter) bool {
+		occupiesPriority := func(other *tcFilter) bool {
 			canShare := other.kind == "bpf" && other.protocol == ethPAllNetOrder
 			return other.priority == priority && !canShare
 		}
-		if !slices.ContainsFunc(others, taken) {
+		if !slices.ContainsFunc(others, occupiesPriority) {
 			return priority
 		}
 	}
 }
 
+// clsactError adds a hint to an error from adding the qdisc or the filter.
 func clsactError(dev netlink.Link, err error) error {
 	err = fmt.Errorf("clsact: %w", err)
 	switch {
@@ -189,7 +191,9 @@ func clsactError(dev netlink.Link, err error) error {
 	return withHint(err, fmt.Sprintf(hint, dev.Attrs().Name))
 }
 
-func (f *tcFilter) toNetlink(fd int) *netlink.BpfFilter {
+// toNetlink returns the filter as package netlink needs it. progFD is the file descriptor of the program, or -1 for a
+// request that needs none.
+func (f *tcFilter) toNetlink(progFD int) *netlink.BpfFilter {
 	return &netlink.BpfFilter{
 		FilterAttrs: netlink.FilterAttrs{
 			LinkIndex: f.ifindex,
@@ -198,7 +202,7 @@ func (f *tcFilter) toNetlink(fd int) *netlink.BpfFilter {
 			Priority:  f.priority,
 			Protocol:  unix.ETH_P_ALL,
 		},
-		Fd:           fd,
+		Fd:           progFD,
 		Name:         f.name,
 		DirectAction: true,
 	}
@@ -240,13 +244,14 @@ func (f *tcFilter) remove() error {
 
 	// The filter may have been removed along with its interface or qdisc. The kernel reports that with several
 	// different errors, so check whether the filter still exists.
-	left, listErr := listFilters(f.ifindex)
+	remaining, listErr := listFilters(f.ifindex)
 	isSame := func(other *tcFilter) bool { return other.name == f.name && other.handle == f.handle }
-	if listErr == nil && !slices.ContainsFunc(left, isSame) {
+	if listErr == nil && !slices.ContainsFunc(remaining, isSame) {
 		return nil
 	}
 	return withHint(fmt.Errorf("cannot remove the clsact filter: %w", err),
 		fmt.Sprintf("run `tc filter del dev INTERFACE ingress pref %d handle %#x bpf`", f.priority, f.handle))
 }
 
+// Close does nothing, because a tcFilter holds no file descriptor.
 func (f *tcFilter) Close() error { return nil }

@@ -13,6 +13,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// This file finds the hooks of a pin directory, also those that an earlier process created, and switches them from one
+// generation to the next. A generation is a set of BPF maps with the programs that use them; the agent builds a new one
+// at each start and whenever it resizes a table.
+//
+// A hook does not record its generation. The code therefore asks the kernel which maps the hook's program uses, and
+// looks for the map "state", of which each generation has its own.
+
 // hook attaches a program to an interface. It is a pinned link (attach_links.go) or a clsact filter (attach_clsact.go).
 type hook interface {
 	// attachment queries the kernel for the interface to which the hook is attached. It returns false if the program is
@@ -35,7 +42,8 @@ func forEachHook(pins string, f func(h hook) error) error {
 	}
 
 	for _, entry := range entries {
-		if !strings.HasPrefix(strings.TrimPrefix(entry.Name(), tempPinPrefix), linkPinPrefix) {
+		finalName := strings.TrimPrefix(entry.Name(), tempPinPrefix)
+		if !strings.HasPrefix(finalName, linkPinPrefix) {
 			continue
 		}
 
@@ -64,8 +72,67 @@ func forEachHook(pins string, f func(h hook) error) error {
 	return nil
 }
 
-// countHooksByMap returns, for each BPF map, the number of attached programs that use it. Callers use the count to find
-// out which set of pinned maps (generation) is in use, because each set has its own state map.
+// switchHooks installs the programs of g on all hooks that still run a program of another generation. It stops at the
+// first error.
+func (b *generationBuilder) switchHooks(g *generation) error {
+	stateID, err := mapID(g.maps[stateMap])
+	if err != nil {
+		return err
+	}
+
+	return forEachHook(b.opts.Pins, func(h hook) error {
+		ids, err := mapIDs(h, b.opts.Pins)
+		if err != nil {
+			return err
+		}
+		if slices.Contains(ids, stateID) {
+			return nil // the hook already belongs to g
+		}
+
+		at, ok := h.attachment()
+		if !ok {
+			b.log.Debug("BPF link is no longer attached")
+			return nil
+		}
+		dev, err := netlink.LinkByIndex(at.Index)
+		if isLinkNotFound(err) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+
+		prog, err := b.program(g, programPin(dev, at.Mode))
+		if err != nil {
+			return err
+		}
+		err = h.Update(prog)
+		if errors.Is(err, unix.ENOLINK) {
+			return nil // the interface has just been removed
+		}
+		if err != nil {
+			return fmt.Errorf("replace the BPF program on %s: %w", at.Interface, err)
+		}
+		testHookStep()
+		return nil
+	})
+}
+
+// removeHooks detaches all programs of a pin directory and returns their former attachments.
+func removeHooks(pins string) ([]Attachment, error) {
+	var detached []Attachment
+	var errs []error
+	err := forEachHook(pins, func(h hook) error {
+		if at, ok := h.attachment(); ok {
+			detached = append(detached, at)
+		}
+		errs = append(errs, h.remove())
+		return nil
+	})
+	return detached, errors.Join(append(errs, err)...)
+}
+
+// countHooksByMap returns, for each BPF map, the number of hooks whose program uses it.
 func countHooksByMap(pins string) (map[ebpf.MapID]int, error) {
 	counts := map[ebpf.MapID]int{}
 	err := forEachHook(pins, func(h hook) error {
@@ -144,61 +211,4 @@ func mapID(m *ebpf.Map) (ebpf.MapID, error) {
 	}
 	id, _ := info.ID()
 	return id, nil
-}
-
-// switchHooks installs the programs of g, a set of maps and programs, on all interfaces whose program still uses other
-// maps. It stops at the first error.
-func (b *generationBuilder) switchHooks(g *generation) error {
-	id, err := mapID(g.maps[stateMap])
-	if err != nil {
-		return err
-	}
-
-	return forEachHook(b.opts.Pins, func(h hook) error {
-		ids, err := mapIDs(h, b.opts.Pins)
-		if err != nil || slices.Contains(ids, id) {
-			return err
-		}
-
-		at, ok := h.attachment()
-		if !ok {
-			b.log.Debug("BPF link is no longer attached")
-			return nil
-		}
-		dev, err := netlink.LinkByIndex(at.Index)
-		if isLinkNotFound(err) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-
-		prog, err := b.program(g, programPin(dev, at.Mode))
-		if err != nil {
-			return err
-		}
-		err = h.Update(prog)
-		if errors.Is(err, unix.ENOLINK) {
-			return nil // the interface has just been removed
-		}
-		if err != nil {
-			return fmt.Errorf("replace the BPF program on %s: %w", at.Interface, err)
-		}
-		testHookStep()
-		return nil
-	})
-}
-
-// removeHooks detaches all programs of a pin directory and returns their former attachments.
-func removeHooks(pins string) ([]Attachment, error) {
-	var detached []Attachment
-	var errs []error
-	err := forEachHook(pins, func(h hook) error {
-		if at, ok := h.attachment(); ok {
-			detached = append(detached, at)
-		}
-		errs = append(errs, h.remove())
-		return nil
-	})
-	return detached, errors.Join(append(errs, err)...)
 }

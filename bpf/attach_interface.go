@@ -17,6 +17,15 @@ import (
 	"github.com/mxshield/mxshield/bpf/internal/nic"
 )
 
+// This file attaches the filter to one interface. The program runs on a hook, which is a pinned BPF link for XDP and
+// tcx, or a clsact filter. The interface may already have a hook, from this process or an earlier one:
+//
+//   - If that hook has the right attach mode, only its program is replaced, which is atomic.
+//   - Otherwise a new hook is created before the old one is removed, so that the interface stays protected.
+//
+// Mode Auto tries native XDP, tcx and clsact, in this order. It skips native XDP if that has a drawback, which is a
+// known reason to avoid it with the interface's driver or settings.
+
 // attacher attaches the BPF programs to a single interface. It is used by Shield and by the function On.
 type attacher struct {
 	pinDir  string
@@ -41,21 +50,6 @@ type interfaceState struct {
 	isNativeRejected bool // the interface is the parent of a VLAN device, and attaching native XDP to it has failed
 }
 
-// state returns the state of the interface with the given index, which it creates on first use.
-func (a *attacher) state(index int) *interfaceState {
-	if a.states[index] == nil {
-		a.states[index] = &interfaceState{}
-	}
-	return a.states[index]
-}
-
-// note returns the note for the interface with the given index, or "".
-func (a *attacher) note(index int) string {
-	value, _ := a.notes.Load(index)
-	text, _ := value.(string)
-	return text
-}
-
 // An existingHook is mxshield's hook on an interface, with its attachment at the time when it was found. If the
 // interface has none, hook is nil and Mode is empty.
 type existingHook struct {
@@ -78,10 +72,7 @@ func (a *attacher) attach(name string, want Mode) (Attachment, error) {
 	return at, nil
 }
 
-func attachError(name string, err error) error {
-	return explainEPERM(fmt.Errorf("cannot attach to %s: %w", name, err))
-}
-
+// attachByName does the work of attach, which adds the name of the interface to its errors.
 func (a *attacher) attachByName(name string, want Mode) (Attachment, error) {
 	dev, err := netlink.LinkByName(name)
 	if isLinkNotFound(err) {
@@ -184,24 +175,6 @@ func (a *attacher) attachAuto(dev netlink.Link, modes []Mode, drawback string, o
 	return a.updateProgram(dev, old)
 }
 
-// reportAttached stores the note for the status report, and logs the attachment if its mode has changed. oldMode is
-// empty if the interface was not protected before.
-func (a *attacher) reportAttached(dev netlink.Link, oldMode Mode, at Attachment, note string) {
-	a.notes.Store(at.Index, note)
-	if at.Mode == oldMode {
-		return
-	}
-
-	args := []any{"interface", dev.Attrs().Name, "mode", at.Mode}
-	if oldMode != "" {
-		args = append(args, "before", oldMode)
-	}
-	if note != "" {
-		args = append(args, "note", note)
-	}
-	a.log.Info("attached", args...)
-}
-
 // updateOrReplaceHook attaches the current program in the given mode. It reuses the old hook if that has this mode.
 func (a *attacher) updateOrReplaceHook(dev netlink.Link, mode Mode, old existingHook) (Attachment, error) {
 	if old.Mode == mode {
@@ -209,8 +182,6 @@ func (a *attacher) updateOrReplaceHook(dev netlink.Link, mode Mode, old existing
 	}
 	return a.createHook(dev, mode, old.hook)
 }
-
-func isXDP(m Mode) bool { return m == Native || m == Generic }
 
 // updateProgram replaces the program of an existing hook with the current one.
 func (a *attacher) updateProgram(dev netlink.Link, old existingHook) (Attachment, error) {
@@ -259,6 +230,24 @@ func (a *attacher) switchXDPMode(dev netlink.Link, want Mode, old existingHook) 
 		return Attachment{}, errors.Join(err, fmt.Errorf("cannot restore attach mode %s: %w", old.Mode, restoreErr))
 	}
 	return Attachment{}, err
+}
+
+// reportAttached stores the note for the status report, and logs the attachment if its mode has changed. oldMode is
+// empty if the interface was not protected before.
+func (a *attacher) reportAttached(dev netlink.Link, oldMode Mode, at Attachment, note string) {
+	a.notes.Store(at.Index, note)
+	if at.Mode == oldMode {
+		return
+	}
+
+	args := []any{"interface", dev.Attrs().Name, "mode", at.Mode}
+	if oldMode != "" {
+		args = append(args, "before", oldMode)
+	}
+	if note != "" {
+		args = append(args, "note", note)
+	}
+	a.log.Info("attached", args...)
 }
 
 // currentHook returns mxshield's BPF link or clsact filter on the interface, if any. A process that was killed while it
@@ -324,7 +313,7 @@ func (a *attacher) currentLink(dev netlink.Link) (existingHook, error) {
 	return existingHook{}, nil
 }
 
-// createHook attaches the program in the given mode and then removes the old hook, if any.
+// createHook attaches the program in the given mode and then removes the old hook, which may be nil.
 func (a *attacher) createHook(dev netlink.Link, mode Mode, old hook) (Attachment, error) {
 	prog, err := a.program(programPin(dev, mode))
 	if err != nil {
@@ -332,19 +321,19 @@ func (a *attacher) createHook(dev netlink.Link, mode Mode, old hook) (Attachment
 	}
 
 	if mode == Clsact {
-		f, err := addFilter(dev, a.pinDir, prog)
+		filter, err := addFilter(dev, a.pinDir, prog)
 		if err != nil {
 			return Attachment{}, err
 		}
 		a.removeReplacedHook(old, dev.Attrs().Name)
-		return liveAttachment(f)
+		return liveAttachment(filter)
 	}
 
-	l, err := a.createLink(dev, mode, prog)
+	newLink, err := a.createLink(dev, mode, prog)
 	if err != nil {
 		return Attachment{}, err
 	}
-	return a.pinLink(l, old, dev.Attrs().Name)
+	return a.pinLink(newLink, old, dev.Attrs().Name)
 }
 
 // removeReplacedHook removes the old hook of the named interface, if any. The new hook already protects the interface,
@@ -386,13 +375,15 @@ func (a *attacher) createLink(dev netlink.Link, mode Mode, prog *ebpf.Program) (
 	return l, nil
 }
 
-// pinLink pins a new BPF link and removes the link or filter that it replaces, if any.
-func (a *attacher) pinLink(l link.Link, old hook, name string) (Attachment, error) {
+// pinLink pins the new BPF link of the named interface, and removes the hook that it replaces, if any. The link gets a
+// temporary pin first, because the old link may still occupy the final path. If the process is killed between these
+// steps, currentLink cleans up at the next start.
+func (a *attacher) pinLink(newLink link.Link, old hook, name string) (Attachment, error) {
 	path := linkPinPath(a.pinDir, name)
 	tmp := tempLinkPinPath(a.pinDir, name)
-	defer l.Close() // the pin keeps the link alive
+	defer newLink.Close() // the pin keeps the link alive
 
-	if err := l.Pin(tmp); err != nil {
+	if err := newLink.Pin(tmp); err != nil {
 		return Attachment{}, fmt.Errorf("pin BPF link: %w", err)
 	}
 
@@ -408,4 +399,25 @@ func (a *attacher) pinLink(l link.Link, old hook, name string) (Attachment, erro
 	}
 	defer pinned.Close()
 	return liveAttachment(pinned)
+}
+
+func attachError(name string, err error) error {
+	return explainEPERM(fmt.Errorf("cannot attach to %s: %w", name, err))
+}
+
+func isXDP(m Mode) bool { return m == Native || m == Generic }
+
+// state returns the state of the interface with the given index, which it creates on first use.
+func (a *attacher) state(index int) *interfaceState {
+	if a.states[index] == nil {
+		a.states[index] = &interfaceState{}
+	}
+	return a.states[index]
+}
+
+// note returns the note for the interface with the given index, or "".
+func (a *attacher) note(index int) string {
+	value, _ := a.notes.Load(index)
+	text, _ := value.(string)
+	return text
 }

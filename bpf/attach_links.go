@@ -16,8 +16,11 @@ import (
 	"github.com/mxshield/mxshield/bpf/internal/nic"
 )
 
+// A BPF link attaches a program to an interface with XDP or tcx. The kernel detaches it when its last user closes it,
+// so the agent pins each link as a file in the pin directory. The filter then keeps running without the agent.
+//
 // A link is pinned under the name of its interface. The name is escaped, because bpffs does not allow dots, which VLAN
-// interface names contain.
+// interface names contain. The link of eth0.100 is therefore pinned as link-eth0%2E100.
 
 var (
 	escapeName   = strings.NewReplacer("%", "%25", ".", "%2E")
@@ -50,7 +53,7 @@ func pinnedInterfaces(pins string) ([]string, error) {
 	return names, nil
 }
 
-// pinnedLink is an mxshield BPF link that was opened from its pin.
+// pinnedLink is an mxshield BPF link that was opened from its pin. It implements hook.
 type pinnedLink struct {
 	link.Link
 	path string
@@ -114,6 +117,8 @@ func (l *pinnedLink) attachment() (Attachment, bool) {
 	}
 	at.Interface = dev.Attrs().Name
 
+	// The link may belong to another network namespace, in which the index denotes a different interface. Check that
+	// this interface really runs the link's program.
 	if info.TCX() != nil {
 		at.Mode = TCX
 		query, err := link.QueryPrograms(link.QueryOptions{Target: at.Index, Attach: ebpf.AttachTCXIngress})
@@ -121,8 +126,6 @@ func (l *pinnedLink) attachment() (Attachment, bool) {
 		return at, err == nil && slices.ContainsFunc(query.Programs, isOurs)
 	}
 
-	// The link may belong to another network namespace, in which the index denotes a different interface. Check that
-	// this interface really runs the link's program.
 	xdp := dev.Attrs().Xdp
 	if xdp == nil || xdp.ProgId != at.ProgramID {
 		return Attachment{}, false
@@ -145,7 +148,7 @@ func (l *pinnedLink) isInterfaceRemoved() bool {
 
 	index := interfaceIndex(info)
 	if index == 0 {
-		return true
+		return true // the kernel detaches a link when it removes the interface
 	}
 	_, err = netlink.LinkByIndex(index)
 	return isLinkNotFound(err)
@@ -162,14 +165,15 @@ func (l *pinnedLink) programID() (ebpf.ProgramID, error) {
 
 // remove detaches the link and removes its pin.
 func (l *pinnedLink) remove() error {
-	at, ok := l.attachment()
+	at, isAttached := l.attachment()
 
 	// Detach explicitly, because an unpinned link stays attached while another process, such as an agent, has it open.
 	detach := l.Detach
-	if ok && at.Mode == Native {
+	if isAttached && at.Mode == Native {
+		// Some drivers reject the detach if the MTU has been raised since the attach.
 		detach = func() error { return nic.WithDetachableMTU(at.Index, l.Detach) }
 	}
-	if err := detach(); err != nil && ok {
+	if err := detach(); err != nil && isAttached {
 		return fmt.Errorf("cannot detach from %s: %w", at.Interface, err)
 	}
 

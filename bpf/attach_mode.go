@@ -13,9 +13,10 @@ import (
 	"github.com/mxshield/mxshield/bpf/internal/route"
 )
 
-// This file selects the attach mode for a device. Native XDP is the fastest, but is harmful with some drivers; see
-// package nic. Auto never uses generic XDP, which copies every packet that the host receives and costs up to three
-// quarters of the throughput.
+// This file selects the attach mode for a device. Native XDP is the fastest, because it runs in the driver, but it is
+// harmful with some drivers or settings. Package nic describes each such case as a drawback. Mode Auto then uses tcx or
+// clsact, which run later, on socket buffers. It never uses generic XDP, which copies every packet that the host
+// receives and costs up to three quarters of the throughput.
 
 // Plan describes how an interface would be protected, as far as that can be determined without attaching.
 type Plan struct {
@@ -29,36 +30,37 @@ type Plan struct {
 // nothing and needs no privileges. If some interfaces cannot be protected, the error names them, and plans are returned
 // for the rest.
 func Plans(interfaces []string, attach Mode) ([]Plan, error) {
-	links, err := iface.All()
+	devices, err := iface.All()
 	if err != nil {
 		return nil, err
 	}
 
-	names, auto, selectErrs := links.Select(interfaces, new(route.Finder))
+	names, isAutoSelected, selectErrs := devices.Select(interfaces, new(route.Finder))
 	errs := []error{joinInterfaceErrors(selectErrs)}
 
 	var plans []Plan
 	for _, name := range names {
-		dev := links.ByName(name)
+		dev := devices.ByName(name)
 		if dev == nil {
 			continue
 		}
 
-		modes, why, err := candidateModes(dev, attach)
+		modes, drawback, err := candidateModes(dev, attach)
 		if err != nil {
 			errs = append(errs, attachError(name, err))
 			continue
 		}
 
-		if why == "" && modes[0] == Native {
-			why = predictNativeRejection(dev)
-			if why != "" && attach == Auto {
+		// Attach would simply try native XDP. A plan must not attach, so it predicts the result.
+		if drawback == "" && modes[0] == Native {
+			drawback = predictNativeRejection(dev)
+			if drawback != "" && attach == Auto {
 				modes = modes[1:]
 			}
 		}
 
-		plan := Plan{Interface: name, Ways: modes, Why: why}
-		if parent := nativeVLANParent(links, dev, auto[name], attach); parent != nil {
+		plan := Plan{Interface: name, Ways: modes, Why: drawback}
+		if parent := nativeVLANParent(devices, dev, isAutoSelected[name], attach); parent != nil {
 			plan.Under = parent.Attrs().Name
 		}
 		plans = append(plans, plan)
@@ -85,33 +87,35 @@ func predictNativeRejection(dev netlink.Link) string {
 	return "the driver would reject native XDP: " + cause
 }
 
-// candidateModes returns the attach modes to try on a device, in order, and any reason to avoid native XDP on it. It
+// candidateModes returns the attach modes to try on a device, in order. For Auto that is native XDP, tcx and clsact, or
+// only the last two if native XDP has a drawback. The drawback is returned only for Auto and Native. candidateModes
 // returns an error if the requested mode is impossible.
-func candidateModes(dev netlink.Link, want Mode) (modes []Mode, why string, err error) {
+func candidateModes(dev netlink.Link, want Mode) (modes []Mode, drawback string, err error) {
 	if hasEthernet(dev) {
-		why = nic.Read(dev).Drawback()
+		drawback = nic.Read(dev).Drawback()
 	} else {
-		why = "the interface has no Ethernet header"
+		drawback = "the interface has no Ethernet header"
 		if isXDP(want) {
-			return nil, why, withAutoHint(errNoEthernet, "to use "+string(skbModes()[0]))
+			return nil, drawback, withAutoHint(errNoEthernet, "to use "+string(skbModes()[0]))
 		}
 	}
 
 	switch {
 	case want == Native:
-		return []Mode{want}, why, nil
+		return []Mode{want}, drawback, nil
 	case want != Auto:
 		return []Mode{want}, "", nil
-	case why != "":
-		return skbModes(), why, nil
+	case drawback != "":
+		return skbModes(), drawback, nil
 	}
 	return append([]Mode{Native}, skbModes()...), "", nil
 }
 
-// nativeVLANParent returns the parent of a VLAN device if native XDP should be tried on it, or nil.
-func nativeVLANParent(links iface.List, dev netlink.Link, auto bool, mode Mode) netlink.Link {
-	parent := links.VLANParent(dev)
-	if !auto || parent == nil {
+// nativeVLANParent returns the parent of a VLAN device if native XDP should be tried on it, or nil. A device that the
+// config names, instead of leaving the choice to `interfaces: auto`, is never replaced by its parent.
+func nativeVLANParent(devices iface.List, dev netlink.Link, isAutoSelected bool, mode Mode) netlink.Link {
+	parent := devices.VLANParent(dev)
+	if !isAutoSelected || parent == nil {
 		return nil
 	}
 
@@ -132,8 +136,8 @@ func skbModes() []Mode {
 
 // hasEthernet reports whether a device's packets have an Ethernet header. WireGuard, PPP, tun, GRE and 6in4 have none.
 func hasEthernet(dev netlink.Link) bool {
-	t := dev.Attrs().EncapType
-	return t == "ether" || t == "loopback"
+	encapsulation := dev.Attrs().EncapType
+	return encapsulation == "ether" || encapsulation == "loopback"
 }
 
 // programPin returns the pin name of the program to use for a device and an attach mode.

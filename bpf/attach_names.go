@@ -14,6 +14,9 @@ import (
 	"github.com/mxshield/mxshield/bpf/internal/rtnl"
 )
 
+// This file answers questions about the host's interfaces and routes, and adds hints to the errors of package iface.
+// Nothing in it needs an open Shield.
+
 // DefaultInterfaces returns the names of all interfaces with an IPv4 or IPv6 default route in any routing table. These
 // are the interfaces that "auto" selects.
 func DefaultInterfaces() ([]string, error) {
@@ -81,7 +84,7 @@ func explainInterfaceError(err error) error {
 	for _, link := range links {
 		attrs := link.Attrs()
 		all = append(all, attrs.Name)
-		if attrs.RawFlags&(unix.IFF_UP|unix.IFF_LOOPBACK) == unix.IFF_UP {
+		if attrs.RawFlags&(unix.IFF_UP|unix.IFF_LOOPBACK) == unix.IFF_UP { // up, and not a loopback interface
 			candidates = append(candidates, attrs.Name)
 		}
 	}
@@ -98,8 +101,9 @@ func explainInterfaceError(err error) error {
 
 // joinFirstNames joins the first ten names. A host with containers can have hundreds of interfaces.
 func joinFirstNames(names []string) string {
-	if len(names) > 10 {
-		return strings.Join(names[:10], ", ") + ", ..."
+	const limit = 10
+	if len(names) > limit {
+		return strings.Join(names[:limit], ", ") + ", ..."
 	}
 	return strings.Join(names, ", ")
 }

@@ -7,14 +7,18 @@ import (
 	"github.com/cilium/ebpf"
 )
 
+// The filter is compiled into three programs, one for each kind of packet that a hook can pass to it. The code
+// identifies a program by the name of its pin.
+
 // These are the pin names of the programs.
 const (
-	xdpProgramPin   = "prog-xdp"
-	tcProgramPin    = "prog-tc" // program for tcx and clsact
-	rawIPProgramPin = "prog-ip" // program for tcx and clsact on interfaces without an Ethernet header
+	xdpProgramPin   = "prog-xdp" // program for native and generic XDP
+	tcProgramPin    = "prog-tc"  // program for tcx and clsact
+	rawIPProgramPin = "prog-ip"  // program for tcx and clsact on interfaces without an Ethernet header
 )
 
-const flagXDPFrags = 1 << 5 // BPF_F_XDP_HAS_FRAGS in <linux/bpf.h>
+// flagXDPFrags marks a program that can read packets with several buffers; BPF_F_XDP_HAS_FRAGS in <linux/bpf.h>.
+const flagXDPFrags = 1 << 5
 
 // programNames maps the pin name of each program to its name in the ELF object and in the kernel.
 var programNames = map[string]string{

@@ -67,9 +67,11 @@ func (w *linkWatcher) run(ctx context.Context) {
 			warned = false
 			// Report a change now, because any changes made before the socket was opened were missed.
 			w.onChange()
-			stop := context.AfterFunc(ctx, func() { socket.Close() })
+
+			// Closing the socket interrupts read when ctx is done.
+			stopCloseOnCancel := context.AfterFunc(ctx, func() { socket.Close() })
 			err = w.read(socket)
-			if stop() {
+			if stopCloseOnCancel() {
 				socket.Close()
 			}
 		}
@@ -77,6 +79,7 @@ func (w *linkWatcher) run(ctx context.Context) {
 			return
 		}
 
+		// Notifications were lost. The next iteration subscribes again and reports a change.
 		if errors.Is(err, unix.ENOBUFS) {
 			w.log.Debug("netlink socket overflowed; rescanning all interfaces")
 			continue
@@ -97,6 +100,7 @@ func (w *linkWatcher) run(ctx context.Context) {
 func (w *linkWatcher) read(socket *os.File) error {
 	buf := make([]byte, 64<<10) // larger than any netlink message from the kernel
 	for {
+		// Wait for the first change without the deadline that awaitEndOfBurst has set.
 		if err := socket.SetReadDeadline(time.Time{}); err != nil {
 			return err
 		}
@@ -116,15 +120,15 @@ func (w *linkWatcher) read(socket *os.File) error {
 }
 
 // awaitEndOfBurst discards notifications until none has arrived for w.debounce, or w.maxDelay has passed.
-func (w *linkWatcher) awaitEndOfBurst(f *os.File, buf []byte) error {
-	end := time.Now().Add(w.maxDelay)
+func (w *linkWatcher) awaitEndOfBurst(socket *os.File, buf []byte) error {
+	deadline := time.Now().Add(w.maxDelay)
 	for {
-		wait := min(w.debounce, time.Until(end))
-		if err := f.SetReadDeadline(time.Now().Add(wait)); err != nil {
+		wait := min(w.debounce, time.Until(deadline))
+		if err := socket.SetReadDeadline(time.Now().Add(wait)); err != nil {
 			return err
 		}
 
-		_, err := f.Read(buf)
+		_, err := socket.Read(buf)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			return nil
 		}
@@ -136,8 +140,8 @@ func (w *linkWatcher) awaitEndOfBurst(f *os.File, buf []byte) error {
 
 // isRelevantChange reports whether a datagram concerns a link or a default route. A router adds and removes thousands
 // of other routes. A datagram that cannot be parsed counts as relevant.
-func isRelevantChange(b []byte) bool {
-	msgs, err := syscall.ParseNetlinkMessage(b)
+func isRelevantChange(datagram []byte) bool {
+	msgs, err := syscall.ParseNetlinkMessage(datagram)
 	if err != nil {
 		return true
 	}

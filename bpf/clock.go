@@ -13,9 +13,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The BPF programs have no wall clock. They count time since boot in units of half a second to a second, derived from
-// jiffies; see c/clock.h. The offset between wall time and jiffies is measured once and stored in the pinned maps. Both
-// writes and reads use it, so an expiry reads back as it was written, even in the next agent process.
+// The BPF programs have no wall clock. They read jiffies, the kernel's count of timer ticks, which advances HZ times
+// per second. A block's expiry must fit into 29 bits, so it is stored in a coarser unit, counted from boot; see
+// c/clock.h. With an HZ of 250, for example, a unit is 128 jiffies, or 0.512 seconds.
+//
+// Converting wall time to units needs the offset between the two clocks, which is in effect the wall time of the boot.
+// It is measured once and stored in the pinned maps. Both writes and reads use it, so an expiry reads back as it was
+// written, even in the next agent process.
 //
 // The offset changes when the wall clock is stepped, and during suspend, when jiffies stop. Blocks would then expire
 // too early or too late. Shield.ClockStepped detects this.
@@ -36,13 +40,59 @@ type jiffyClock struct {
 	prog  *ebpf.Program // mxshield_clock, the program that reads jiffies
 }
 
-// bootJiffies returns the value of jiffies at boot (INITIAL_JIFFIES in <linux/jiffies.h>). Its low 32 bits wrap five
-// minutes later.
+// bootJiffies returns the value of jiffies at boot (INITIAL_JIFFIES in <linux/jiffies.h>). The kernel chooses it so
+// that the low 32 bits wrap 300 seconds later.
 func bootJiffies(hz uint64) uint64 { return 1<<32 - 300*hz }
 
 // unitShift returns the base-2 logarithm of the number of jiffies in one unit of the BPF clock. It is chosen so that a
 // unit lasts at least half a second and less than a second.
 func unitShift(hz uint64) uint32 { return uint32(bits.Len64((hz+1)/2 - 1)) }
+
+// These are the limits of time.Time.UnixNano.
+var (
+	minWallTime = time.Unix(0, math.MinInt64)
+	maxWallTime = time.Unix(0, math.MaxInt64)
+)
+
+// toClockUnits converts wall time to units of the BPF clock, rounding up. The zero time means no expiry. The clock's
+// range ends 8.5 to 14 years after boot, and later times are clamped to its last unit.
+func (c *jiffyClock) toClockUnits(t time.Time, offset int64) uint32 {
+	switch {
+	case t.IsZero():
+		return timeNoExpiry
+	case t.Before(minWallTime):
+		return 0
+	case t.After(maxWallTime):
+		t = maxWallTime
+	}
+
+	ns := t.UnixNano()
+	if ns <= offset { // t is before the current boot
+		return 0
+	}
+
+	// Compute (ns - offset) * hz / (1e9 << shift), with a 128-bit product.
+	hi, lo := bits.Mul64(uint64(ns)-uint64(offset), c.hz)
+	divisor := uint64(1e9) << c.shift
+	if hi >= divisor {
+		return timeNoExpiry - 1
+	}
+
+	units, remainder := bits.Div64(hi, lo, divisor)
+	if remainder > 0 {
+		units++
+	}
+	return uint32(min(units, timeNoExpiry-1))
+}
+
+// toWallTime converts units of the BPF clock to wall time.
+func (c *jiffyClock) toWallTime(units uint32, offset int64) time.Time {
+	if units == timeNoExpiry {
+		return time.Time{}
+	}
+	ns := mulDiv(uint64(units), 1e9<<c.shift, c.hz)
+	return time.Unix(0, offset).Add(time.Duration(ns))
+}
 
 // kernelHZ caches the kernel's HZ, which is constant and can take more than a second to measure.
 var kernelHZ atomic.Uint64
@@ -74,11 +124,11 @@ const maxHZError = 0.02
 // measureHZ derives the kernel's tick rate from the jiffies value and the uptime. That fails around five minutes after
 // boot, when jiffies has the same value for every HZ. In that case it counts jiffies over a short interval instead.
 func (c *jiffyClock) measureHZ() (uint64, error) {
-	j, mono, err := c.read()
+	jiffies, uptime, err := c.read()
 	if err != nil {
 		return 0, err
 	}
-	if hz, relErr := hzFromUptime(j, mono); relErr <= maxHZError {
+	if hz, relErr := hzFromUptime(jiffies, uptime); relErr <= maxHZError {
 		return roundHZ(hz, relErr), nil
 	}
 
@@ -94,9 +144,9 @@ func (c *jiffyClock) measureHZ() (uint64, error) {
 			return 0, err
 		}
 
-		hz = roundHZ(float64(endJiffies-startJiffies)*1e9/float64(end-start), maxHZError)
-
-		if hz%50 == 0 {
+		measured := float64(endJiffies-startJiffies) * 1e9 / float64(end-start)
+		hz = roundHZ(measured, maxHZError)
+		if hz%50 == 0 { // true for all known kernels
 			break
 		}
 	}
@@ -114,6 +164,7 @@ func (c *jiffyClock) waitForNextJiffy() (jiffies, mono uint64, err error) {
 
 // read returns simultaneous readings of jiffies and of CLOCK_MONOTONIC in nanoseconds.
 func (c *jiffyClock) read() (jiffies, mono uint64, err error) {
+	// The program runs on a dummy packet, and writes the two readings into it.
 	out := make([]byte, 64)
 	if _, err := c.prog.Run(&ebpf.RunOptions{Data: make([]byte, 64), DataOut: out}); err != nil {
 		return 0, 0, fmt.Errorf("read BPF clock: %w", err)
@@ -121,14 +172,15 @@ func (c *jiffyClock) read() (jiffies, mono uint64, err error) {
 	return binary.NativeEndian.Uint64(out), binary.NativeEndian.Uint64(out[8:]), nil
 }
 
-// hzFromUptime solves jiffies = 2^32 - 300*HZ + HZ*uptime for HZ. It also returns the possible relative error, which
-// arises because jiffies start counting at some point in the first seconds of the boot.
-func hzFromUptime(jiffies, mono uint64) (hz, relErr float64) {
-	since := float64(mono)/1e9 - 300
-	if since == 0 {
+// hzFromUptime solves jiffies = 2^32 - 300*HZ + HZ*uptime for HZ; see bootJiffies. It also returns the possible
+// relative error. The error arises because jiffies start counting at an unknown point in the first five seconds of the
+// boot.
+func hzFromUptime(jiffies, uptimeNanos uint64) (hz, relErr float64) {
+	secondsSinceWrap := float64(uptimeNanos)/1e9 - 300
+	if secondsSinceWrap == 0 {
 		return 0, math.Inf(1)
 	}
-	return float64(int64(jiffies-1<<32)) / since, 5 / math.Abs(since)
+	return float64(int64(jiffies-1<<32)) / secondsSinceWrap, 5 / math.Abs(secondsSinceWrap)
 }
 
 // roundHZ rounds a measured HZ to the most plausible kernel setting: a multiple of 100, 50 or 10.
@@ -141,6 +193,7 @@ func roundHZ(hz, relErr float64) uint64 {
 	return uint64(max(1, math.Round(hz)))
 }
 
+// constants returns the values from which the programs compute their clock.
 func (c *jiffyClock) constants() shieldClock {
 	return shieldClock{Base: bootJiffies(c.hz), Shift: c.shift}
 }
@@ -150,7 +203,7 @@ func (c *jiffyClock) constants() shieldClock {
 // to the next jiffy, so that no block expires early.
 func (c *jiffyClock) measureOffset() (int64, error) {
 	var offset int64
-	best := int64(math.MaxInt64)
+	shortest := int64(math.MaxInt64)
 	for range 3 {
 		var before, after unix.Timespec
 		errBefore := unix.ClockGettime(unix.CLOCK_REALTIME, &before)
@@ -160,14 +213,14 @@ func (c *jiffyClock) measureOffset() (int64, error) {
 			return 0, fmt.Errorf("compare BPF clock with system clock: %w", err)
 		}
 
-		if width := after.Nano() - before.Nano(); width >= 0 && width < best {
-			best = width
+		if elapsed := after.Nano() - before.Nano(); elapsed >= 0 && elapsed < shortest {
+			shortest = elapsed
 			sinceBoot := mulDiv(jiffies+1-bootJiffies(c.hz), 1e9, c.hz)
 			offset = before.Nano() - int64(sinceBoot)
 		}
 	}
 
-	if best == math.MaxInt64 {
+	if shortest == math.MaxInt64 {
 		return 0, errors.New("compare BPF clock with system clock: system clock went backward")
 	}
 	return offset, nil
@@ -183,61 +236,17 @@ func mulDiv(x, mul, div uint64) uint64 {
 	return q
 }
 
-var (
-	minWallTime = time.Unix(0, math.MinInt64)
-	maxWallTime = time.Unix(0, math.MaxInt64)
-)
-
-// toClockUnits converts wall time to units of the BPF clock, rounding up. The zero time means no expiry. The clock's
-// range ends 8.5 to 14 years after boot, and later times are clamped to its last unit.
-func (c *jiffyClock) toClockUnits(t time.Time, offset int64) uint32 {
-	switch {
-	case t.IsZero():
-		return timeNoExpiry
-	case t.Before(minWallTime):
-		return 0
-	case t.After(maxWallTime):
-		t = maxWallTime
-	}
-
-	ns := t.UnixNano()
-	if ns <= offset { // t is before the current boot
-		return 0
-	}
-
-	hi, lo := bits.Mul64(uint64(ns)-uint64(offset), c.hz)
-	unit := uint64(1e9) << c.shift
-	if hi >= unit {
-		return timeNoExpiry - 1
-	}
-
-	units, rest := bits.Div64(hi, lo, unit)
-	if rest > 0 {
-		units++
-	}
-	return uint32(min(units, timeNoExpiry-1))
-}
-
-// toWallTime converts units of the BPF clock to wall time.
-func (c *jiffyClock) toWallTime(units uint32, offset int64) time.Time {
-	if units == timeNoExpiry {
-		return time.Time{}
-	}
-	ns := mulDiv(uint64(units), 1e9<<c.shift, c.hz)
-	return time.Unix(0, offset).Add(time.Duration(ns))
-}
-
 // updateClockOffset reports whether the offset between wall time and jiffies has changed by more than maxClockStep
 // since the entries were written. If so, it stores the new offset for future writes.
-func (t *blockTables) updateClockOffset(clock int64) (stepped bool) {
-	step := time.Duration(clock - t.clockOffset)
+func (t *blockTables) updateClockOffset(offset int64) (stepped bool) {
+	step := time.Duration(offset - t.clockOffset)
 	if step.Abs() <= maxClockStep {
 		return false
 	}
 
 	t.log.Warn("system clock was stepped or the host was suspended; rewriting block expiry times", "step", step)
-	t.clockOffset = clock
-	atomic.StoreInt64(&t.gen.state.Clock, clock)
+	t.clockOffset = offset
+	atomic.StoreInt64(&t.gen.state.Clock, offset)
 	return true
 }
 

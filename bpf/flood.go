@@ -14,12 +14,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// Admission control protects an MTA that a flood overloads before its sources can be blocked. The programs then admit
+// only a random share of the new connections from unknown clients. Known senders, which the agent regards as
+// legitimate, and allowlisted sources always connect. A client that is not admitted retransmits its SYN, and gets
+// another draw.
+//
+// The agent sets the share about once per second, and each setting expires within seconds. A crashed agent therefore
+// leaves no limit in place. c/flood_admission.h describes the kernel side.
+
 const (
 	// KnownSenders is the maximum number of legitimate sender addresses that can be passed to [Shield.SetKnownSenders].
 	KnownSenders = 1_100_000
 
-	minSenderMapSize  = 1 << 12 // smallest capacity of the map of known senders
-	maxAdmissionLease = 10 * time.Second
+	minSenderMapSize  = 1 << 12          // smallest capacity of the map of known senders
+	maxAdmissionLease = 10 * time.Second // longest time for which one setting applies
 )
 
 var errFloodDisabled = errors.New("filter was opened without Options.Flood")
@@ -43,11 +51,12 @@ func (s *Shield) AdmitMX(share float64, until time.Time) error {
 func (s *Shield) Admit(scope uint8, share float64, waiting int, until time.Time) error {
 	limit := AdmissionLimit{Share: share, Queue: waiting}
 	if waiting > 0 {
-		limit.Retries = math.MaxInt32
+		limit.Retries = math.MaxInt32 // favors clients that have waited; the queue limits their number
 	} else if share == 1 {
-		until = time.Time{}
+		until = time.Time{} // nothing is limited
 	}
 
+	// PriorityLow keeps the zero limit, which admits no client.
 	limits := [Priorities]AdmissionLimit{PriorityHighest: limit, PriorityHigh: limit, PriorityNormal: limit}
 	return s.AdmitByPriority(scope, limits, until)
 }
@@ -89,16 +98,17 @@ func (s *Shield) AdmitByPriority(scope uint8, limits [Priorities]AdmissionLimit,
 	}
 
 	return s.withTables(func(t *blockTables) error {
+		// Each scope has an expiry, which every packet checks, and limits, which are in another map.
 		control := &t.gen.state.Strangers
 		expiry := &control.Mx.Until
-		group := &s.admission.kernelState.Mx
+		settings := &s.admission.kernelState.Mx
 		if scope == ScopeSubmission {
 			expiry = &control.Submission.Until
-			group = &s.admission.kernelState.Submission
+			settings = &s.admission.kernelState.Submission
 		}
 
-		left := min(time.Until(until), maxAdmissionLease)
-		if left <= 0 {
+		lease := min(time.Until(until), maxAdmissionLease)
+		if lease <= 0 {
 			atomic.StoreUint64(expiry, 0)
 			return nil
 		}
@@ -113,14 +123,15 @@ func (s *Shield) AdmitByPriority(scope uint8, limits [Priorities]AdmissionLimit,
 			atomic.StoreUint64(&control.Secret, rand.Uint64())
 		}
 
+		// Write the expiry last, because it enables the limits.
 		for i, limit := range limits {
-			to := &group.Limits[i]
-			atomic.StoreUint32(&to.Share, uint32(limit.Share*math.MaxUint32))
-			atomic.StoreUint32(&to.Queue, uint32(min(limit.Queue, math.MaxInt32)))
-			atomic.StoreUint32(&to.Retries, uint32(min(limit.Retries, math.MaxInt32)))
+			stored := &settings.Limits[i]
+			atomic.StoreUint32(&stored.Share, uint32(limit.Share*math.MaxUint32))
+			atomic.StoreUint32(&stored.Queue, uint32(min(limit.Queue, math.MaxInt32)))
+			atomic.StoreUint32(&stored.Retries, uint32(min(limit.Retries, math.MaxInt32)))
 		}
-		atomic.StoreUint32(&group.Favored, 0)
-		atomic.StoreUint64(expiry, now+s.toJiffies(left))
+		atomic.StoreUint32(&settings.Favored, 0) // counts admitted retransmissions towards Retries
+		atomic.StoreUint64(expiry, now+s.toJiffies(lease))
 		return nil
 	})
 }
@@ -132,6 +143,7 @@ func (s *Shield) SetListenerNamespace(id int) error {
 		return errFloodDisabled
 	}
 	return s.withTables(func(*blockTables) error {
+		// The programs expect the ID plus one, so that 0 means their own namespace.
 		atomic.StoreUint64(&s.admission.kernelState.ListenerNetns, uint64(max(id, -1)+1))
 		return nil
 	})
@@ -142,6 +154,8 @@ func (s *Shield) SetListenerNamespace(id int) error {
 // unknown clients.
 func (s *Shield) SetKnownSenders(list []netip.Addr) error {
 	return s.withFloodMap(shieldMapKnownSenders, func(outer *ebpf.Map) error {
+		// Fill a new map, and then make it the only element of the outer map. The programs see either the old or the
+		// new list.
 		senders, err := newSenderMap(len(list))
 		if err != nil {
 			return fmt.Errorf("create known senders map: %w", err)
@@ -201,6 +215,7 @@ func newSenderMap(n int) (*ebpf.Map, error) {
 	})
 }
 
+// addSenders adds addresses to a map of known senders. It stops with ErrFull at the first one that does not fit.
 func addSenders(m *ebpf.Map, list []netip.Addr) error {
 	const ifFull = "the remaining known senders are treated as unknown clients during a flood"
 	for _, addr := range list {

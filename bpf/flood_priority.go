@@ -9,6 +9,9 @@ import (
 	"github.com/cilium/ebpf"
 )
 
+// During a flood, admission control (flood.go) admits only a share of the unknown clients. Priorities let the agent
+// give some of them a larger or smaller share, once it has looked them up.
+
 // A Priority selects the [AdmissionLimit] that applies to an unknown client.
 type Priority uint8
 
@@ -47,9 +50,9 @@ func (s *Shield) SetPriority(prefix netip.Prefix, priority Priority, until time.
 			return err
 		}
 
-		left := max(0, time.Until(until))
+		remaining := max(0, time.Until(until))
 		value := shieldPriorityValue{
-			Until:    now + mulDiv(uint64(left), s.jiffies.hz, uint64(time.Second)),
+			Until:    now + mulDiv(uint64(remaining), s.jiffies.hz, uint64(time.Second)),
 			Priority: uint32(priority),
 		}
 		const ifFull = "the remaining clients are admitted at the same rate as other unknown clients"
@@ -82,15 +85,15 @@ func (s *Shield) RemovePenalties(list []netip.Prefix) error {
 // priorityKey returns the map key of a source or network; see c/flood_admission.h.
 func priorityKey(p netip.Prefix) (key shieldSource, err error) {
 	key = sourceKey(p.Masked().Addr())
-	source, network := 32, 24
+	sourceBits, networkBits := 32, 24
 	if p.Addr().Is6() {
-		source, network = 64, 48
+		sourceBits, networkBits = 64, 48
 	}
 
 	switch p.Bits() {
-	case source:
-	case network:
-		key.Ipv6 |= keyIsNetwork
+	case sourceBits:
+	case networkBits:
+		key.Ipv6 |= keyIsNetwork // the field holds flags besides the address family
 	default:
 		return key, fmt.Errorf("admission priority of %s: prefix must be an IPv4 /32 or /24, or an IPv6 /64 or /48", p)
 	}

@@ -10,10 +10,10 @@ import (
 )
 
 const (
-	waitSets          = 1 << 18 // WAIT_SETS in c/waiting.h; the table takes 4 MB
+	waitSets          = 1 << 18 // size of the table of waiting times (4 MB); WAIT_SETS in c/waiting.h
 	waitingEventSize  = 20      // size of struct waiting_event
 	waitingReportRate = 4000    // maximum number of dropped SYNs that are reported per second
-	waitingRingSize   = 1 << 17 // each event takes 32 bytes, so this holds those of a second
+	waitingRingSize   = 1 << 17 // bytes in the ring buffer: one second of events, at 32 bytes each
 )
 
 // A WaitingClient is an unknown client whose SYN admission control has dropped. The address may be spoofed, so the
@@ -36,11 +36,12 @@ func (s *Shield) WaitingClients(ctx context.Context, f func(WaitingClient)) erro
 		return err
 	}
 
-	return r.forEach(ctx, "waiting clients", waitingEventSize, func(b []byte) error {
+	// An event is a struct waiting_event: the source, the scope at offset 17, and the seconds waited at offset 18.
+	return r.forEach(ctx, "waiting clients", waitingEventSize, func(event []byte) error {
 		f(WaitingClient{
-			Source: decodeAddr(b, b[16] != 0),
-			Scope:  b[17],
-			Waited: time.Duration(binary.NativeEndian.Uint16(b[18:])) * time.Second,
+			Source: eventSource(event),
+			Scope:  event[17],
+			Waited: time.Duration(binary.NativeEndian.Uint16(event[18:])) * time.Second,
 		})
 		return nil
 	})

@@ -6,6 +6,9 @@ import (
 	"github.com/cilium/ebpf/btf"
 )
 
+// Two features read fields of kernel structs whose layout differs between kernels: the limit on the MTA's accept queue,
+// and ProcessProbe. This file looks up the positions of those fields in BTF, the kernel's description of its own types.
+
 // fieldOffsets holds the positions of the kernel's fields that the programs read.
 type fieldOffsets struct {
 	// acceptBacklog is the offset of sk_ack_backlog, the accept queue length, in struct sock. If it is 0, the queue
@@ -21,7 +24,8 @@ var kernelOffsets = sync.OnceValue(func() (offsets fieldOffsets) {
 		return offsets
 	}
 
-	complete := true
+	// offsetOf clears foundAll if the kernel lacks the field.
+	foundAll := true
 	offsetOf := func(structName, field string) int64 {
 		var s *btf.Struct
 		if spec.TypeByName(structName, &s) == nil {
@@ -29,12 +33,14 @@ var kernelOffsets = sync.OnceValue(func() (offsets fieldOffsets) {
 				return offset
 			}
 		}
-		complete = false
+		foundAll = false
 		return 0
 	}
 
 	offsets.acceptBacklog = uint32(offsetOf("sock", "sk_ack_backlog"))
 
+	// The program reaches an entry of a socket's wait queue through the entry's list node, so the last three offsets
+	// are relative to that node.
 	node := offsetOf("wait_queue_entry", "entry")
 	pollNode := offsetOf("poll_table_entry", "wait") + node
 	waitQueue := &processOffsets{
@@ -45,7 +51,9 @@ var kernelOffsets = sync.OnceValue(func() (offsets fieldOffsets) {
 		Address: offsetOf("poll_table_entry", "wait_address") - pollNode,
 	}
 
-	if offsetOf("socket_wq", "wait") == 0 && complete {
+	// The program also assumes that struct socket_wq starts with its wait queue.
+	startsWithQueue := offsetOf("socket_wq", "wait") == 0
+	if startsWithQueue && foundAll {
 		offsets.waitQueue = waitQueue
 	}
 	return offsets

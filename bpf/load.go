@@ -17,6 +17,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// This file creates the BPF maps and loads the programs from the embedded ELF object.
+//
+// The maps and the programs that use them form a generation, which is pinned in a directory gen-N. A map cannot be
+// resized, and a loaded program cannot be given other maps or constants. To grow a table or change the ports, the agent
+// therefore builds the next generation, which shares the unchanged maps, and switches the interfaces to it.
+// map_generation.go explains why this is safe even if the agent is killed.
+
 // initialCapacity is the number of addresses that the IPv4 and the IPv6 hash table can each hold before they first
 // grow. It is small so that the Bloom filter of a short blocklist fits into the CPU's first-level cache.
 const initialCapacity = 1 << 12
@@ -39,6 +46,7 @@ func parseELF() (*ebpf.CollectionSpec, error) {
 		return nil, err
 	}
 
+	// These maps hold global variables, and may be mapped into the agent's memory.
 	for _, name := range []string{cidrRegionsMap, stateMap, admissionMap, allowedRegionsMap} {
 		m := spec.Maps[name]
 		m.Flags = unix.BPF_F_MMAPABLE
@@ -87,6 +95,8 @@ func (b *generationBuilder) programSpec(name string, g *generation) (*ebpf.Colle
 		spec.Maps[name].MaxEntries = m.MaxEntries()
 	}
 
+	// The ELF object declares that the XDP program reads packets with several buffers, which older kernels do not
+	// support.
 	if prog.Type == ebpf.XDP && hasMultiBufferXDP() {
 		return spec, spec.Variables[shieldVarMultiBuffer].Set(uint32(1))
 	}
@@ -110,6 +120,8 @@ func (b *generationBuilder) loadProgram(pin string, g *generation) (*ebpf.Progra
 
 	opts := ebpf.CollectionOptions{MapReplacements: g.maps}
 	coll, err := ebpf.NewCollectionWithOptions(spec, opts)
+
+	// If the kernel rejects the program, try again without the limit on the accept queue, which reads kernel memory.
 	if err != nil && b.opts.Flood && spec.Variables[shieldVarBacklogAt].Set(uint32(0)) == nil {
 		b.log.Debug("loading BPF program without the accept queue check", "program", name, "err", err)
 		coll, err = ebpf.NewCollectionWithOptions(spec, opts)
@@ -141,11 +153,12 @@ func (b *generationBuilder) program(g *generation, pin string) (*ebpf.Program, e
 	return prog, nil
 }
 
-// reloadPrograms loads the XDP program for g, and each tc program that an earlier process pinned in the directory
-// previous. Without them, `mxshieldctl on` could not attach to the same interfaces again.
-func (b *generationBuilder) reloadPrograms(g *generation, previous string) (err error) {
+// reloadPrograms loads the XDP program for g, and each tc program that an earlier process has pinned in previousDir.
+// Without them, `mxshieldctl on` could not attach to the same interfaces again.
+func (b *generationBuilder) reloadPrograms(g *generation, previousDir string) (err error) {
 	for pin := range programNames {
-		if _, err := os.Lstat(filepath.Join(previous, pin)); err != nil && pin != xdpProgramPin {
+		_, statErr := os.Lstat(filepath.Join(previousDir, pin))
+		if statErr != nil && pin != xdpProgramPin {
 			continue
 		}
 		g.progs[pin], err = b.loadProgram(pin, g)
@@ -172,19 +185,21 @@ type tableSizes struct {
 	cidrIndex int
 }
 
-// create builds the maps of the generation after old, which is empty at the first start. The new hash tables are empty
-// and get random seeds, and a new CIDR index also gets new regions. All other maps except "state" are shared with old.
+// create builds the maps of the generation that follows old. At the first start, old has no maps.
+//
+// Each table that has a capacity in sizes is new: it is empty and has new random hash seeds. The map "state", which
+// holds the seeds, is a copy of the old one. All other maps are shared with old.
 func (b *generationBuilder) create(old *generation, sizes tableSizes) (_ *generation, err error) {
 	spec, err := b.configuredSpec()
 	if err != nil {
 		return nil, err
 	}
 
+	// Start with the maps of old, and delete those that g does not share.
 	g := b.newGeneration(old.number + 1)
 	maps.Copy(g.maps, old.maps)
 	delete(g.maps, stateMap)
 
-	// The maps that are deleted from g here are created below.
 	replace := func(entries int, names ...string) {
 		for _, name := range names {
 			delete(g.maps, name)
@@ -209,6 +224,7 @@ func (b *generationBuilder) create(old *generation, sizes tableSizes) (_ *genera
 		}
 	}()
 
+	// Create the maps that g now lacks.
 	for _, name := range mapNames {
 		if g.maps[name] != nil {
 			continue
@@ -249,7 +265,7 @@ func (g *generation) initState(old *generation, sizes tableSizes) {
 	}
 }
 
-// open opens the maps that are pinned in the directory gen-N, where N is n, without loading any program.
+// open opens the maps of generation n, which an earlier process has pinned. It loads no program.
 func (b *generationBuilder) open(n int) (_ *generation, err error) {
 	spec, err := b.configuredSpec()
 	if err != nil {
@@ -350,21 +366,21 @@ func (b *generationBuilder) switchGeneration(old, g *generation) (err error) {
 // openOrCreateMap opens a pinned map, or creates the map if it is of a kind that is never pinned. The map of recently
 // seen sources is also recreated if it is missing, as in older versions, or if a config change has altered its size.
 func openOrCreateMap(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
-	if isPinned(name) {
+	if name == shieldMapSeen {
 		m, err := openMap(path, name, want)
-		switch {
-		case name != shieldMapSeen:
-			if errors.Is(err, fs.ErrNotExist) {
-				err = withHint(fmt.Errorf("open pinned map %s: pin is missing", path), resetPinsHint)
-			}
-			return m, err
-		case err == nil && m.MaxEntries() == want.MaxEntries:
-			return m, nil
-		case err == nil:
-			m.Close()
-		case errors.Is(err, fs.ErrPermission):
+		if errors.Is(err, fs.ErrPermission) {
 			return nil, err
 		}
+		if err == nil && m.MaxEntries() == want.MaxEntries {
+			return m, nil
+		}
+		m.Close() // m may be nil
+	} else if isPinned(name) {
+		m, err := openMap(path, name, want)
+		if errors.Is(err, fs.ErrNotExist) {
+			err = withHint(fmt.Errorf("open pinned map %s: pin is missing", path), resetPinsHint)
+		}
+		return m, err
 	}
 
 	m, err := ebpf.NewMap(want)

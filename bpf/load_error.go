@@ -12,7 +12,11 @@ import (
 	"github.com/mxshield/mxshield/bpf/internal/nic"
 )
 
-// This file explains why the kernel rejected a program, and how the operator can fix it.
+// The kernel rejects a program with a bare error number, such as EINVAL. This file finds the likely cause and adds a
+// hint on how to fix it. An example for the driver ena:
+//
+//	error: native XDP: invalid argument: MTU 9001 exceeds the XDP limit of 3498
+//	hint:  run `ip link set dev eth0 mtu 3498`
 
 var (
 	errOtherProgram = errors.New("another XDP program is attached")
@@ -25,14 +29,15 @@ var (
 const otherAgentHint = "the other agent uses a different pin directory; " +
 	"run `mxshieldctl off` for that agent, or stop it"
 
-// A modeError is an error that automatic mode selection avoids.
+// A modeError is an error whose hint recommends `attach: auto`. fallbackNote omits that hint, because it is used when
+// the mode is already Auto.
 type modeError struct{ error }
 
 func (e modeError) Unwrap() error { return e.error }
 
-// withAutoHint returns a modeError with a hint that recommends automatic mode selection. The hint continues with rest.
-func withAutoHint(err error, rest string) error {
-	return withHint(modeError{err}, "set `attach: auto` in the config "+rest)
+// withAutoHint returns a modeError whose hint is "set `attach: auto` in the config", followed by purpose.
+func withAutoHint(err error, purpose string) error {
+	return withHint(modeError{err}, "set `attach: auto` in the config "+purpose)
 }
 
 const useAnotherMode = "to use another attach mode"
@@ -63,6 +68,7 @@ func explainAttachError(dev netlink.Link, mode Mode, err error) error {
 		return withHint(err, commands)
 	}
 
+	// The text of err starts with "native XDP", which completes the sentences below.
 	if !nic.IsUnsupported(err) {
 		return err
 	}
@@ -77,12 +83,12 @@ var modeLabels = map[Mode]string{Native: "native XDP", Generic: "generic XDP", T
 
 // otherProgramError names the XDP program that occupies an interface. It returns err if there is none.
 func otherProgramError(dev netlink.Link, err error) error {
-	now, nowErr := netlink.LinkByIndex(dev.Attrs().Index)
-	if nowErr != nil || now.Attrs().Xdp == nil || now.Attrs().Xdp.ProgId == 0 {
+	current, lookupErr := netlink.LinkByIndex(dev.Attrs().Index)
+	if lookupErr != nil || current.Attrs().Xdp == nil || current.Attrs().Xdp.ProgId == 0 {
 		return err
 	}
 
-	id := now.Attrs().Xdp.ProgId
+	id := current.Attrs().Xdp.ProgId
 	progName := programName(ebpf.ProgramID(id))
 	if isOwnProgram(progName) {
 		return withHint(fmt.Errorf("%w: %q (id %d): %w", errOtherAgent, progName, id, err), otherAgentHint)
@@ -94,6 +100,7 @@ func otherProgramError(dev netlink.Link, err error) error {
 		fmt.Sprintf(advice, dev.Attrs().Name))
 }
 
+// tcxError adds a hint to an error from attaching with tcx, if the kernel is too old for tcx.
 func tcxError(err error) error {
 	err = fmt.Errorf("tcx: %w", err)
 	if !kernel.AtLeast(6, 6) {
@@ -102,7 +109,8 @@ func tcxError(err error) error {
 	return err
 }
 
-// fallbackNote returns the text that explains why automatic selection could not use the preferred attach mode.
+// fallbackNote returns the text for the status report that explains why mode Auto could not use its first choice. errs
+// holds the error of each mode that has failed, in order.
 func fallbackNote(errs []error) string {
 	if len(errs) == 0 {
 		return ""

@@ -8,6 +8,11 @@ import (
 	"time"
 )
 
+// This file implements SetMany, which loads millions of blocks at once. Most of them go to an exact-match table, a hash
+// table that is far larger than the CPU's cache, so a single insert mostly waits for memory. SetMany therefore works in
+// chunks. It first touches the hash buckets of all entries of a chunk, which lets the CPU load them in parallel, and
+// then writes the entries.
+
 // bulkChunkSize is the number of entries that SetMany prefetches and writes per lock acquisition. It is large enough to
 // keep many memory loads in flight on any CPU, and small enough for the prefetched data to fit into the L1 cache.
 const bulkChunkSize = 128
@@ -24,30 +29,32 @@ type bulkWriter struct {
 	shield    *Shield
 	remaining int // estimated number of entries that remain to be written
 	onError   func(netip.Prefix, error)
-	pending   []bulkEntry
+	pending   []bulkEntry // the current chunk
 
-	failures    []bulkFailure
-	locations   [bulkChunkSize]keyLocation
-	prefetchSum uint64
+	failures    []bulkFailure              // errors in the current chunk
+	locations   [bulkChunkSize]keyLocation // hash buckets of the pending entries
+	prefetchSum uint64                     // never read; keeps the compiler from removing the loads
 }
 
 type bulkFailure struct {
-	index int
+	index int // in bulkWriter.pending
 	err   error
 }
 
-// flush writes the pending entries.
+// flush writes the pending entries, and reports those that fail. If a table has no room for an entry, flush releases
+// the lock, grows the table, and continues with that entry.
 func (b *bulkWriter) flush() {
 	b.failures = b.failures[:0]
 
 	grownFor := -1 // index of the entry for which the table has last grown
-	for done := 0; done < len(b.pending); {
-		needed := 0
+	for next := 0; next < len(b.pending); {
+		neededCapacity := 0
 		err := b.shield.withTables(func(t *blockTables) (err error) {
-			done, err = b.writePending(t, done)
+			next, err = b.writePending(t, next)
 			if err != nil {
-				table, _ := t.gen.exactTable(b.pending[done].prefix)
-				needed = table.entryCount + max(1, min(b.remaining-done, t.maxExactEntries-table.entryCount))
+				table, _ := t.gen.exactTable(b.pending[next].prefix)
+				toAdd := min(b.remaining-next, t.maxExactEntries-table.entryCount)
+				neededCapacity = table.entryCount + max(1, toAdd)
 			}
 			return err
 		})
@@ -55,14 +62,14 @@ func (b *bulkWriter) flush() {
 			break
 		}
 
-		e := b.pending[done]
+		e := b.pending[next]
 		switch {
 		case errors.Is(err, os.ErrClosed):
 			err = fmt.Errorf("set %s: %w", e.prefix, err)
-		case grownFor != done:
+		case grownFor != next:
 			// The table has no room for this entry. Grow it in one step to fit all remaining entries.
-			grownFor = done
-			err = b.shield.growTable(familyOf(e.prefix), needed)
+			grownFor = next
+			err = b.shield.growTable(familyOf(e.prefix), neededCapacity)
 			if err == nil {
 				continue
 			}
@@ -72,21 +79,25 @@ func (b *bulkWriter) flush() {
 			err = b.shield.Set(e.prefix, e.scope, e.until)
 		}
 		if err != nil {
-			b.failures = append(b.failures, bulkFailure{done, err})
+			b.failures = append(b.failures, bulkFailure{next, err})
 		}
-		done++
+		next++
 	}
 
 	b.remaining = max(0, b.remaining-len(b.pending))
+
+	// Report the errors only now, without the lock, because onError may call methods of the Shield.
 	for _, failure := range b.failures {
 		b.onError(b.pending[failure.index].prefix, failure.err)
 	}
 	b.pending = b.pending[:0]
 }
 
-// writePending writes the pending entries, starting at the given index. If the exact-match table must grow for an
-// entry, it returns the index of that entry and errNoRoom.
-func (b *bulkWriter) writePending(t *blockTables, from int) (done int, err error) {
+// writePending writes the pending entries from the given index on, and returns the index of the first one that it has
+// not handled. If an exact-match table must grow for an entry, it stops there with errNoRoom. It adds all other errors
+// to b.failures.
+func (b *bulkWriter) writePending(t *blockTables, from int) (next int, err error) {
+	// Load the hash buckets into the cache.
 	for i := from; i < len(b.pending); i++ {
 		if p := b.pending[i].prefix; p.IsValid() && isExactSize(p) {
 			table, key := t.gen.exactTable(p)
@@ -99,11 +110,11 @@ func (b *bulkWriter) writePending(t *blockTables, from int) (done int, err error
 		e := &b.pending[i]
 		err := checkEntry(e.prefix, e.scope)
 		switch {
-		case err != nil:
+		case err != nil: // recorded below
 		case t.belongsInExact(e.prefix, e.scope):
 			value := entry{expiryAndScope: t.packExpiryAndScope(e.scope, e.until)}
 			err = t.putExactAt(e.prefix, value, b.locations[i])
-		default:
+		default: // the entry involves the CIDR tries
 			err = t.set(e.prefix, t.packExpiryAndScope(e.scope, e.until))
 		}
 

@@ -10,12 +10,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// The CIDR index is the hash table in which the programs look up blocked networks, and in which they count the packets
+// that each network drops. This file lets the next agent process, and mxshieldctl, read those counts.
+
 // cidrHashPin is the pin of the CIDR index's hash table. The index is rebuilt at each start, so the pin serves only to
-// pass on the drop counts. It is outside the generation directories and has the name of a temporary pin, so that
-// releases up to 0.3.0, which do not know it, remove it after a downgrade.
+// pass on the drop counts.
+//
+// Releases up to 0.3.0 do not know this pin. It has the name of a temporary pin and is outside the generation
+// directories, so that they remove it after a downgrade.
 const cidrHashPin = tempPinPrefix + "cidr-hash"
 
-// readPinnedCIDRDrops returns the drop counts in the pinned hash table of the CIDR index, by key; see cidrKey.
+// readPinnedCIDRDrops returns the drop counts in the pinned hash table of the CIDR index, by key; see cidrKey. It
+// returns nil if there is no such pin.
 func readPinnedCIDRDrops(pins string, object *ebpf.CollectionSpec) (map[uint64]uint32, error) {
 	m, err := openMap(filepath.Join(pins, cidrHashPin), shieldMapCidrHash, object.Maps[shieldMapCidrHash])
 	if errors.Is(err, fs.ErrNotExist) {

@@ -2,11 +2,14 @@ package bpf
 
 import "net/netip"
 
-// cidrSet mirrors the contents of the CIDR tables, because an LPM trie supports neither counting nor exact lookups.
+// cidrSet lists the prefixes that are in the kernel's CIDR tables. Those are LPM tries, which can neither count their
+// entries nor look up exactly one prefix: they return the longest prefix that matches.
 type cidrSet struct {
-	prefixes      map[netip.Prefix]uint32 // packed expiry and scope of each prefix
-	counts        [familyCount]int        // number of prefixes
-	countInside64 map[netip.Prefix]int    // for each IPv6 /64, the number of longer prefixes inside it
+	prefixes map[netip.Prefix]uint32 // packed expiry and scope of each prefix
+	counts   [familyCount]int        // number of prefixes
+	// countInside64 holds, for each IPv6 /64, the number of longer prefixes inside it. While there are any, the /64
+	// itself must be in the trie too; see blockTables.
+	countInside64 map[netip.Prefix]int
 }
 
 func newCIDRSet() cidrSet {
@@ -37,10 +40,10 @@ func (c *cidrSet) remove(p netip.Prefix) {
 	delete(c.prefixes, p)
 	c.counts[familyOf(p)]--
 	if isLongerThan64(p) {
-		around := enclosing64(p)
-		c.countInside64[around]--
-		if c.countInside64[around] == 0 {
-			delete(c.countInside64, around)
+		enclosing := enclosing64(p)
+		c.countInside64[enclosing]--
+		if c.countInside64[enclosing] == 0 {
+			delete(c.countInside64, enclosing)
 		}
 	}
 }

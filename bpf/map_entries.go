@@ -13,6 +13,10 @@ import (
 
 // This file reads, writes and deletes single blocklist entries. No other methods of blockTables modify the BPF maps or
 // the in-memory state that mirrors them.
+//
+// An entry is either in an exact-match table, a hash table for IPv4 /32s or IPv6 /64s, or in an LPM trie, with a copy
+// in the CIDR index. map_tables.go decides which. The programs count the packets that each entry drops, but the hash
+// tables have only 32 bits for that. Large counts are therefore moved elsewhere; see collectDrops.
 
 // exactTable returns the exact-match hash table and the key for an IPv4 /32 or IPv6 /64.
 func (g *generation) exactTable(p netip.Prefix) (*exactTable, uint64) {
@@ -56,7 +60,8 @@ func (t *blockTables) getCIDR(p netip.Prefix) (entry, bool, error) {
 	return entry{value.Until, value.Drops}, err == nil, err
 }
 
-// putExact writes an entry to the exact-match table. If the entry exists, e.drops is added to its drop count.
+// putExact writes an entry to the exact-match table. If the entry exists, e.drops is added to its drop count. It
+// returns errNoRoom if the table must grow first, and ErrFull if it may not grow any further.
 func (t *blockTables) putExact(p netip.Prefix, e entry) error {
 	table, key := t.gen.exactTable(p)
 	return t.putExactAt(p, e, table.locate(key))
@@ -79,6 +84,7 @@ func (t *blockTables) putExactAt(p netip.Prefix, e entry, at keyLocation) error 
 		return errNoRoom
 	}
 
+	// A count that is too large for the kernel's counter starts in overflowDrops.
 	kernelDrops := e.drops
 	if kernelDrops > maxKernelDrops {
 		kernelDrops = 0
@@ -90,46 +96,6 @@ func (t *blockTables) putExactAt(p netip.Prefix, e entry, at keyLocation) error 
 		t.overflowDrops[p] += e.drops
 	}
 	return nil
-}
-
-// maxKernelDrops is the threshold at which collectDrops moves the value of a 32-bit drop counter from the kernel to
-// user space. It is half of the counter's range, so that the counter does not overflow before it is collected.
-const maxKernelDrops = 1 << 31
-
-func (t *blockTables) addDrops(p netip.Prefix, counter *uint32, n uint64) {
-	if n >= maxKernelDrops {
-		t.overflowDrops[p] += n
-		return
-	}
-	if n > 0 {
-		atomic.AddUint32(counter, uint32(n))
-	}
-}
-
-// collectDrops moves large drop counts from the kernel's 32-bit counters to overflowDrops, once a minute. That is often
-// enough, because one source would have to send 35 million packets per second to overflow a counter in between.
-func (t *blockTables) collectDrops(now time.Time) {
-	if now.Sub(t.dropsCollectedAt) <= time.Minute {
-		return
-	}
-	t.dropsCollectedAt = now
-
-	for family, table := range t.gen.exact {
-		table.forEach(func(line, slot int, key uint64, _ uint32) {
-			if counter := table.dropCounter(line, slot); atomic.LoadUint32(counter) >= maxKernelDrops {
-				atomic.AddUint32(counter, ^uint32(maxKernelDrops-1))
-				t.overflowDrops[exactPrefix(family, key)] += maxKernelDrops
-			}
-		})
-	}
-
-	for p, word := range t.cidrs.prefixes {
-		if counter := t.gen.cidrIndex.dropCounter(p); counter != nil && atomic.LoadUint32(counter) >= maxKernelDrops {
-			if e, found, _ := t.getCIDR(p); found {
-				_ = t.putCIDR(p, entry{word, e.drops}) // after an error, the count stays in the index
-			}
-		}
-	}
 }
 
 func (t *blockTables) deleteExact(p netip.Prefix) {
@@ -179,14 +145,57 @@ func (t *blockTables) storeCIDRCounts() {
 	atomic.StoreUint32(&t.gen.state.CidrsV6, uint32(t.cidrs.counts[familyV6]))
 }
 
+// maxKernelDrops is the threshold at which collectDrops moves the value of a 32-bit drop counter from the kernel to
+// user space. It is half of the counter's range, so that the counter does not overflow before it is collected.
+const maxKernelDrops = 1 << 31
+
+// addDrops adds n to the drop count of p, which has the given counter in an exact-match table.
+func (t *blockTables) addDrops(p netip.Prefix, counter *uint32, n uint64) {
+	if n >= maxKernelDrops {
+		t.overflowDrops[p] += n
+		return
+	}
+	if n > 0 {
+		atomic.AddUint32(counter, uint32(n))
+	}
+}
+
+// collectDrops empties the kernel's 32-bit drop counters before they overflow. It does so once a minute, which is often
+// enough, because one source would have to send 35 million packets per second to overflow a counter in between.
+func (t *blockTables) collectDrops(now time.Time) {
+	if now.Sub(t.dropsCollectedAt) <= time.Minute {
+		return
+	}
+	t.dropsCollectedAt = now
+
+	// The counts of exact-match entries move to overflowDrops.
+	for family, table := range t.gen.exact {
+		table.forEach(func(line, slot int, key uint64, _ uint32) {
+			if counter := table.dropCounter(line, slot); atomic.LoadUint32(counter) >= maxKernelDrops {
+				atomic.AddUint32(counter, ^uint32(maxKernelDrops-1)) // subtracts maxKernelDrops
+				t.overflowDrops[exactPrefix(family, key)] += maxKernelDrops
+			}
+		})
+	}
+
+	// Rewriting a CIDR entry moves its count from the index to the 64-bit counter in the trie.
+	for p, word := range t.cidrs.prefixes {
+		if counter := t.gen.cidrIndex.dropCounter(p); counter != nil && atomic.LoadUint32(counter) >= maxKernelDrops {
+			if e, found, _ := t.getCIDR(p); found {
+				_ = t.putCIDR(p, entry{word, e.drops}) // after an error, the count stays in the index
+			}
+		}
+	}
+}
+
 // shortenBlocksHint is the hint for a full blocklist map.
 const shortenBlocksHint = "remove some blocks, or use shorter block durations"
 
-func tableFullError(size int, text string) error {
-	return withHint(fmt.Errorf("%w (capacity %d)", ErrFull, size), text)
+func tableFullError(capacity int, hint string) error {
+	return withHint(fmt.Errorf("%w (capacity %d)", ErrFull, capacity), hint)
 }
 
-// putMapEntry writes an entry to a BPF map. If the map is full, it returns ErrFull with the given hint text.
+// putMapEntry writes an entry to a BPF map. If the map is full, it returns ErrFull with the hint ifFull.
 func putMapEntry(m *ebpf.Map, key, value any, ifFull string) error {
 	wait := 100 * time.Microsecond
 	for {

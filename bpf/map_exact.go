@@ -9,19 +9,25 @@ import (
 	"sync/atomic"
 )
 
-// exactTable is a cuckoo hash table with a Bloom filter; c/exact_table.h describes both. The BPF programs read this
-// memory while it is written, so every store is a single atomic word, and the order of the stores matters. The only
-// writer holds the lock of the Shield.
+// exactTable holds the blocked IPv4 addresses or IPv6 /64s. It is a cuckoo hash table with a Bloom filter, in memory
+// that is shared with the BPF programs; c/exact_table.h describes their side.
+//
+// The table consists of lines, which are hash buckets of one cache line with a few slots. A key's hash selects two
+// lines, and the key is in one of them. If both are full, an insert moves other keys to their alternate lines. The
+// Bloom filter rules out most absent keys without reading any line.
 //
 // A key is an IPv4 address or the upper half of an IPv6 address, in network order. A value is a 32-bit word that packs
-// the entry's expiry and scope (see c/maps.h), and is 0 only in an empty slot.
+// the entry's expiry and scope (see c/maps.h), and is emptyWord only in an empty slot.
+//
+// The programs read the table while it is written, so every store is a single atomic word, and the order of the stores
+// matters. The only writer holds the lock of the Shield.
 type exactTable struct {
-	v4          []shieldLineV4 // hash buckets of an IPv4 table; nil if v6 is set
-	v6          []shieldLineV6
-	bloom       []uint64     // Bloom filter, with one 64-bit word per hash bucket
-	regions     exactRegions // bitmap of the CIDR index, which is checked before the Bloom filter
+	v4          []shieldLineV4 // lines of an IPv4 table; a slot has the word in its upper half and the key below
+	v6          []shieldLineV6 // lines of an IPv6 table; only one of v4 and v6 is set
+	bloom       []uint64       // Bloom filter, with one 64-bit word per hash bucket
+	regions     exactRegions   // bitmap of the CIDR index, which is checked before the Bloom filter
 	seeds       shieldSeeds
-	moveCounter *uint64
+	moveCounter *uint64 // a lookup in the kernel retries if this changes meanwhile
 
 	tableCounts
 }
@@ -35,6 +41,8 @@ type tableCounts struct {
 const (
 	slotsV4 = len(shieldLineV4{}.Slot)
 	slotsV6 = len(shieldLineV6{}.Key)
+
+	emptyWord = 0 // no entry has this value, because each has a scope
 
 	// maxCuckooSearch is the maximum number of hash buckets that makeRoom searches for an empty slot. A dozen suffice
 	// at a load factor of three quarters.
@@ -63,8 +71,10 @@ func (t *exactTable) capacity() int { return capacity(t.lineCount(), t.slotsPerL
 func newSeeds() shieldSeeds {
 	var b [24]byte
 	_, _ = rand.Read(b[:]) // crypto/rand.Read never fails
-	le := binary.LittleEndian
-	return shieldSeeds{AddLow: le.Uint64(b[:]), Mul: le.Uint64(b[8:]) | 1, Odd: le.Uint64(b[16:]) | 1}
+	order := binary.LittleEndian
+
+	// Mul and Odd must be odd.
+	return shieldSeeds{AddLow: order.Uint64(b[:]), Mul: order.Uint64(b[8:]) | 1, Odd: order.Uint64(b[16:]) | 1}
 }
 
 // hashKey is the hash function of the exact-match tables. It must match hash_key() in c/exact_table.h.
@@ -82,26 +92,29 @@ type keyLocation struct {
 	bloomMask             uint64
 }
 
+// locate hashes a key. It must compute the same location as c/exact_table.h.
 func (t *exactTable) locate(key uint64) keyLocation {
-	h := hashKey(&t.seeds, key)
-	n := uint64(t.lineCount())
-	g := h * 0x9e3779b97f4a7c15
+	hash := hashKey(&t.seeds, key)
+	bloomHash := hash * 0x9e3779b97f4a7c15
+	lines := uint64(t.lineCount())
+
+	// For a 32-bit x, x*lines>>32 is an index below lines. Four groups of six bits select the Bloom filter's bits.
 	return keyLocation{
-		firstLine:  int(h >> 32 * n >> 32),
-		secondLine: int(h & 0xffffffff * n >> 32),
-		bloomWord:  int(g >> 32 * n >> 32),
-		bloomMask:  1<<(g&63) | 1<<(g>>6&63) | 1<<(g>>12&63) | 1<<(g>>18&63),
+		firstLine:  int((hash >> 32) * lines >> 32),
+		secondLine: int((hash & 0xffffffff) * lines >> 32),
+		bloomWord:  int((bloomHash >> 32) * lines >> 32),
+		bloomMask:  1<<(bloomHash&63) | 1<<(bloomHash>>6&63) | 1<<(bloomHash>>12&63) | 1<<(bloomHash>>18&63),
 	}
 }
 
-// get returns the key in a slot and its packed expiry and scope, which is 0 if the slot is empty.
+// get returns the key in a slot and its packed expiry and scope, which is emptyWord if the slot is empty.
 func (t *exactTable) get(line, slot int) (key uint64, word uint32) {
 	if t.v6 != nil {
 		bucket := &t.v6[line]
 		return atomic.LoadUint64(&bucket.Key[slot]), atomic.LoadUint32(&bucket.Until[slot])
 	}
-	both := atomic.LoadUint64(&t.v4[line].Slot[slot])
-	return both & 0xffffffff, uint32(both >> 32)
+	packed := atomic.LoadUint64(&t.v4[line].Slot[slot])
+	return packed & 0xffffffff, uint32(packed >> 32)
 }
 
 // set writes an entry into a slot that is empty or already holds this key.
@@ -111,9 +124,11 @@ func (t *exactTable) set(line, slot int, key uint64, word uint32) {
 		return
 	}
 
+	// An IPv6 slot takes two stores. It stays empty while its key changes, so that no lookup pairs a key with the word
+	// of another.
 	bucket := &t.v6[line]
 	if atomic.LoadUint64(&bucket.Key[slot]) != key {
-		atomic.StoreUint32(&bucket.Until[slot], 0)
+		atomic.StoreUint32(&bucket.Until[slot], emptyWord)
 		atomic.StoreUint64(&bucket.Key[slot], key)
 	}
 	atomic.StoreUint32(&bucket.Until[slot], word)
@@ -121,7 +136,7 @@ func (t *exactTable) set(line, slot int, key uint64, word uint32) {
 
 func (t *exactTable) erase(line, slot int) {
 	if t.v6 != nil {
-		atomic.StoreUint32(&t.v6[line].Until[slot], 0)
+		atomic.StoreUint32(&t.v6[line].Until[slot], emptyWord)
 		return
 	}
 	atomic.StoreUint64(&t.v4[line].Slot[slot], 0)
@@ -138,7 +153,7 @@ func (t *exactTable) dropCounter(line, slot int) *uint32 {
 // findFreeSlot returns the index of an empty slot in a line (hash bucket), or -1 if the line is full.
 func (t *exactTable) findFreeSlot(line int) int {
 	for i := range t.slotsPerLine() {
-		if _, word := t.get(line, i); word == 0 {
+		if _, word := t.get(line, i); word == emptyWord {
 			return i
 		}
 	}
@@ -148,7 +163,7 @@ func (t *exactTable) findFreeSlot(line int) int {
 // findInLine returns the slot of a key in a line (hash bucket), or -1 if the key is not in it.
 func (t *exactTable) findInLine(line int, key uint64) int {
 	for i := range t.slotsPerLine() {
-		if k, word := t.get(line, i); k == key && word != 0 {
+		if k, word := t.get(line, i); k == key && word != emptyWord {
 			return i
 		}
 	}
@@ -182,6 +197,7 @@ func (t *exactTable) lookup(key uint64) (entry, bool) {
 // find returns the line (hash bucket) and the slot that hold a key.
 func (t *exactTable) find(key uint64) (line, slot int, ok bool) { return t.findAt(t.locate(key), key) }
 
+// findAt is find for a key whose location is already known.
 func (t *exactTable) findAt(at keyLocation, key uint64) (line, slot int, ok bool) {
 	if !t.mayContain(at) {
 		return 0, -1, false
@@ -189,6 +205,7 @@ func (t *exactTable) findAt(at keyLocation, key uint64) (line, slot int, ok bool
 	return t.findInLines(at, key)
 }
 
+// findInLines is findAt without the check of the Bloom filter.
 func (t *exactTable) findInLines(at keyLocation, key uint64) (line, slot int, ok bool) {
 	if i := t.findInLine(at.firstLine, key); i >= 0 {
 		return at.firstLine, i, true
@@ -202,6 +219,7 @@ func (t *exactTable) add(key uint64, word, drops uint32) bool {
 	return t.addAt(t.locate(key), key, word, drops)
 }
 
+// addAt is add for a key whose location is already known.
 func (t *exactTable) addAt(at keyLocation, key uint64, word, drops uint32) bool {
 	line := at.firstLine
 	slot := t.findFreeSlot(at.firstLine)
@@ -237,42 +255,48 @@ func (t *exactTable) addToBloom(at keyLocation) {
 // shortest such path and applies the moves from the end of the path backwards, so that every entry is in the table at
 // all times.
 func (t *exactTable) makeRoom(first, second int) (line, slot int, ok bool) {
+	// The search is breadth-first. Its steps form a tree, in which each step points to its parent.
+	const noParent = -1
 	type step struct {
-		line int
-		from int // index of the previous step in path; -1 for the two starting buckets
-		slot int // slot in the previous step's bucket whose entry would move here
+		line       int
+		parent     int // index in steps
+		parentSlot int // slot in the parent's line whose entry would move to this line
 	}
-	path := append(make([]step, 0, maxCuckooSearch+slotsV4), step{first, -1, 0}, step{second, -1, 0})
+	steps := append(make([]step, 0, maxCuckooSearch+slotsV4), step{first, noParent, 0}, step{second, noParent, 0})
 
-	isOnPath := func(at, line int) bool {
-		for ; at >= 0; at = path[at].from {
-			if path[at].line == line {
+	// isOnPath reports whether a line is that of step i or of one of its ancestors.
+	isOnPath := func(i, line int) bool {
+		for ; i != noParent; i = steps[i].parent {
+			if steps[i].line == line {
 				return true
 			}
 		}
 		return false
 	}
 
-	for at := 0; at < len(path) && len(path) < maxCuckooSearch; at++ {
-		here := path[at].line
-		if empty := t.findFreeSlot(here); empty >= 0 {
-			for ; path[at].from >= 0; at = path[at].from {
-				from := path[path[at].from].line
-				t.move(from, path[at].slot, path[at].line, empty)
-				empty = path[at].slot
+	for i := 0; i < len(steps) && len(steps) < maxCuckooSearch; i++ {
+		current := steps[i]
+		if freeSlot := t.findFreeSlot(current.line); freeSlot >= 0 {
+			// Each move frees a slot in the parent's line, up to one of the two starting lines.
+			for current.parent != noParent {
+				parent := steps[current.parent]
+				t.move(parent.line, current.parentSlot, current.line, freeSlot)
+				freeSlot = current.parentSlot
+				current = parent
 			}
-			return path[at].line, empty, true
+			return current.line, freeSlot, true
 		}
 
-		for i := range t.slotsPerLine() {
-			key, _ := t.get(here, i)
+		// This line is full too. Add a step for the alternate line of each of its entries.
+		for slot := range t.slotsPerLine() {
+			key, _ := t.get(current.line, slot)
 			location := t.locate(key)
 			alternate := location.firstLine
-			if alternate == here {
+			if alternate == current.line {
 				alternate = location.secondLine
 			}
-			if !isOnPath(at, alternate) {
-				path = append(path, step{alternate, at, i})
+			if !isOnPath(i, alternate) {
+				steps = append(steps, step{alternate, i, slot})
 			}
 		}
 	}
@@ -283,16 +307,16 @@ func (t *exactTable) makeRoom(first, second int) (line, slot int, ok bool) {
 // lookups retry, and erases the old copy.
 func (t *exactTable) move(fromLine, fromSlot, toLine, toSlot int) {
 	key, word := t.get(fromLine, fromSlot)
-	was := atomic.LoadUint32(t.dropCounter(fromLine, fromSlot))
-	atomic.StoreUint32(t.dropCounter(toLine, toSlot), was)
+	copiedDrops := atomic.LoadUint32(t.dropCounter(fromLine, fromSlot))
+	atomic.StoreUint32(t.dropCounter(toLine, toSlot), copiedDrops)
 
 	t.set(toLine, toSlot, key, word)
 	atomic.AddUint64(t.moveCounter, 1)
 	t.erase(fromLine, fromSlot)
 
 	// Add the drops that were counted in the old slot during the move. Later increments of that slot are lost.
-	if more := atomic.LoadUint32(t.dropCounter(fromLine, fromSlot)) - was; more > 0 {
-		atomic.AddUint32(t.dropCounter(toLine, toSlot), more)
+	if lateDrops := atomic.LoadUint32(t.dropCounter(fromLine, fromSlot)) - copiedDrops; lateDrops > 0 {
+		atomic.AddUint32(t.dropCounter(toLine, toSlot), lateDrops)
 	}
 }
 
@@ -314,6 +338,7 @@ func (t *exactTable) remove(key uint64) bool {
 		return false
 	}
 
+	// The key's bits stay in the Bloom filter, because other keys may share them. Rebuild it after many deletions.
 	t.entryCount--
 	t.deletedSinceRebuild++
 	if t.deletedSinceRebuild > 4096 && t.deletedSinceRebuild > t.capacity()/4 {
@@ -357,8 +382,8 @@ func (t *exactTable) copyFrom(from *exactTable) error {
 func (t *exactTable) mergeDrops(from *exactTable) {
 	from.forEach(func(line, slot int, key uint64, _ uint32) {
 		if n := atomic.LoadUint32(from.dropCounter(line, slot)); n > 0 {
-			if at, i, ok := t.find(key); ok {
-				atomic.AddUint32(t.dropCounter(at, i), n)
+			if toLine, toSlot, ok := t.find(key); ok {
+				atomic.AddUint32(t.dropCounter(toLine, toSlot), n)
 			}
 		}
 	})
@@ -368,7 +393,7 @@ func (t *exactTable) mergeDrops(from *exactTable) {
 func (t *exactTable) forEach(f func(line, slot int, key uint64, word uint32)) {
 	for line := range t.lineCount() {
 		for i := range t.slotsPerLine() {
-			if key, word := t.get(line, i); word != 0 {
+			if key, word := t.get(line, i); word != emptyWord {
 				f(line, i, key, word)
 			}
 		}
@@ -392,6 +417,7 @@ func (t *exactTable) recountAndRepair() (repaired int) {
 			// The entry is in the wrong hash bucket, where no lookup can find it, so it is erased. An interrupted write
 			// cannot cause this.
 		case foundLine == line && foundSlot == slot:
+			// Lookups find this copy, so it stays. Its bits in the Bloom filter are restored if they are missing.
 			t.entryCount++
 			if t.mayContain(location) {
 				return
@@ -410,6 +436,7 @@ func (t *exactTable) recountAndRepair() (repaired int) {
 
 	// Deleted entries leave bits set in the Bloom filter, and the number of deletions is unknown after a restart.
 	// Rebuild the filter if clearly more bits are set than expected for the number of entries.
+	// Each entry sets 4 of the 64 bits in one word.
 	expected := 1 - math.Exp(-4*float64(t.entryCount)/float64(64*t.lineCount()))
 	if t.bloomFillRatio() > 1.25*expected+0.01 {
 		t.rebuildBloom()

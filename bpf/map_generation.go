@@ -15,10 +15,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A generation is a set of maps together with the programs that use them. A hash table cannot be resized or reseeded
-// in place, so a second generation exists briefly during such a change, and while each start rebuilds the CIDR index.
-// The new generation is filled and pinned while the old one keeps filtering, and then each link is switched to its
-// program. All other maps except "state" are shared.
+// A generation is a set of BPF maps together with the programs that use them. It is pinned in a directory gen-N.
+//
+// A hash table cannot be resized or reseeded in place, and a loaded program cannot be given other maps. To change a
+// table, and at each start, the agent therefore builds a second generation. It has new maps for that table and for
+// "state", which holds the sizes and seeds, and shares all other maps with the first. The new generation is filled and
+// pinned while the old one keeps filtering. Then each link, which attaches a program to an interface, is switched to
+// the new program, and the old generation is removed.
 //
 // The tables are not written during the change, so both generations have the same contents. A process that is killed at
 // any point leaves at most two generations, and either is correct. These rules ensure that:
@@ -35,10 +38,10 @@ type generation struct {
 	progs  programs // BPF programs loaded so far; always includes the XDP program
 
 	// These fields point into memory-mapped maps, which the BPF programs read concurrently.
-	exact     [familyCount]*exactTable
-	cidrIndex *cidrIndex // nil in a generation that an earlier process pinned
+	exact     [familyCount]*exactTable // blocked IPv4 addresses and IPv6 /64s
+	cidrIndex *cidrIndex               // other prefixes; nil in a generation that an earlier process pinned
 	state     *shieldStateValue
-	mappings  [][]byte
+	mappings  [][]byte // the mapped memory, which close unmaps
 }
 
 const generationDirPrefix = "gen-"
@@ -83,7 +86,7 @@ func parseGenerationDirName(name string) (int, bool) {
 	if !ok || err != nil {
 		return n, false
 	}
-	return n, n > 0 && generationDirName(n) == name
+	return n, n > 0 && generationDirName(n) == name // rejects forms such as gen-01
 }
 
 // listGenerations returns the sorted numbers of the pinned generations.
@@ -107,22 +110,22 @@ func listGenerations(pins string) ([]int, error) {
 // programs are attached to an interface, or the newest of all if none is attached. It returns 0 if there is no such
 // directory.
 func currentGeneration(pins string) (int, error) {
-	all, err := listGenerations(pins)
-	if err != nil || len(all) == 0 {
+	numbers, err := listGenerations(pins)
+	if err != nil || len(numbers) == 0 {
 		return 0, err
 	}
-	newest := all[len(all)-1]
-	if len(all) == 1 {
+	newest := numbers[len(numbers)-1]
+	if len(numbers) == 1 {
 		return newest, nil
 	}
 
-	links, err := countHooksByMap(pins)
+	hookCounts, err := countHooksByMap(pins)
 	if err != nil {
 		return 0, err
 	}
-	for _, n := range slices.Backward(all) {
+	for _, n := range slices.Backward(numbers) {
 		dir := filepath.Join(pins, generationDirName(n))
-		if links[stateMapID(dir)] > 0 {
+		if hookCounts[stateMapID(dir)] > 0 {
 			return n, nil
 		}
 	}
@@ -171,7 +174,8 @@ func removeGeneration(dir string) error {
 	}
 
 	// Unpin the map "state" first. Its absence marks the directory as incomplete, so the remaining pins are not used.
-	if i := slices.IndexFunc(entries, func(e os.DirEntry) bool { return e.Name() == pinName(stateMap) }); i > 0 {
+	i := slices.IndexFunc(entries, func(e os.DirEntry) bool { return e.Name() == pinName(stateMap) })
+	if i > 0 {
 		entries[0], entries[i] = entries[i], entries[0]
 	}
 
@@ -304,27 +308,27 @@ func (g *generation) mmap(name string) (unsafe.Pointer, error) {
 
 // mmapTables memory-maps the tables that the agent writes directly.
 func (g *generation) mmapTables() error {
-	at := map[string]unsafe.Pointer{}
+	memory := map[string]unsafe.Pointer{}
 	for _, name := range []string{stateMap, shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6} {
 		p, err := g.mmap(name)
 		if err != nil {
 			return err
 		}
-		at[name] = p
+		memory[name] = p
 	}
 
-	g.state = (*shieldStateValue)(at[stateMap])
+	g.state = (*shieldStateValue)(memory[stateMap])
 	lines4 := g.maps[shieldMapExactV4].MaxEntries()
 	lines6 := g.maps[shieldMapExactV6].MaxEntries()
 	g.exact[familyV4] = &exactTable{
-		v4:          unsafe.Slice((*shieldLineV4)(at[shieldMapExactV4]), lines4),
-		bloom:       unsafe.Slice((*uint64)(at[shieldMapBloomV4]), lines4),
+		v4:          unsafe.Slice((*shieldLineV4)(memory[shieldMapExactV4]), lines4),
+		bloom:       unsafe.Slice((*uint64)(memory[shieldMapBloomV4]), lines4),
 		seeds:       g.state.V4,
 		moveCounter: &g.state.Moves,
 	}
 	g.exact[familyV6] = &exactTable{
-		v6:          unsafe.Slice((*shieldLineV6)(at[shieldMapExactV6]), lines6),
-		bloom:       unsafe.Slice((*uint64)(at[shieldMapBloomV6]), lines6),
+		v6:          unsafe.Slice((*shieldLineV6)(memory[shieldMapExactV6]), lines6),
+		bloom:       unsafe.Slice((*uint64)(memory[shieldMapBloomV6]), lines6),
 		seeds:       g.state.V6,
 		moveCounter: &g.state.Moves,
 	}
@@ -334,17 +338,17 @@ func (g *generation) mmapTables() error {
 // mmapCIDRIndex memory-maps the CIDR index. shared is the index of another generation that has the same maps, or nil if
 // the maps are new.
 func (g *generation) mmapCIDRIndex(shared *cidrIndex) error {
-	var at [2]unsafe.Pointer
-	for i, name := range []string{cidrRegionsMap, shieldMapCidrHash} {
-		p, err := g.mmap(name)
-		if err != nil {
-			return err
-		}
-		at[i] = p
+	regionsMemory, err := g.mmap(cidrRegionsMap)
+	if err != nil {
+		return err
+	}
+	hashMemory, err := g.mmap(shieldMapCidrHash)
+	if err != nil {
+		return err
 	}
 
-	regions := unsafe.Slice((*uint64)(at[0]), regionsEnd)
-	lines := unsafe.Slice((*shieldLineV6)(at[1]), g.maps[shieldMapCidrHash].MaxEntries())
+	regions := unsafe.Slice((*uint64)(regionsMemory), regionsEnd)
+	lines := unsafe.Slice((*shieldLineV6)(hashMemory), g.maps[shieldMapCidrHash].MaxEntries())
 	g.cidrIndex = openCIDRIndex(regions, lines)
 	if shared != nil {
 		g.cidrIndex.usedSlots = shared.usedSlots
@@ -357,7 +361,8 @@ func (g *generation) mmapCIDRIndex(shared *cidrIndex) error {
 	return nil
 }
 
-// close unmaps the memory and closes the programs and maps. Maps that are in the keep argument stay open.
+// close unmaps the memory and closes the programs and maps, but leaves the pins. The maps in keep, which another
+// generation shares, stay open.
 func (g *generation) close(keep map[string]*ebpf.Map) {
 	if g == nil {
 		return

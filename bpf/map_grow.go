@@ -8,18 +8,29 @@ import (
 	"time"
 )
 
-// This file resizes the hash tables. Resizing creates a new set of maps and programs; see map_generation.go.
+// This file resizes the hash tables of the blocklist: the two exact-match tables, which hold IPv4 /32s and IPv6 /64s,
+// and the CIDR index, which holds other prefixes. They start small, grow when they are full, and shrink when they are
+// mostly empty.
+//
+// A BPF map has a fixed size. Each resize therefore builds a new generation of maps and programs, copies the entries,
+// and switches the interfaces to it; see map_generation.go. The old programs keep filtering meanwhile.
 
 // maxGrowAttempts limits how often a table is rebuilt for one entry.
 const maxGrowAttempts = 8
 
+// skipRebuild is returned instead of a capacity if a table should stay as it is.
+const skipRebuild = 0
+
+// These are the arguments of resizeCIDRIndex.
+const growOnly, growOrShrink = false, true
+
 // updateGrowingIfFull applies a change to the block tables. If the exact-match table has no room for p, it grows that
-// table and retries.
+// table and retries. Afterwards it grows the CIDR index if the change has filled it.
 func (s *Shield) updateGrowingIfFull(p netip.Prefix, change func(t *blockTables) error) error {
-	for try := 0; ; try++ {
+	for attempt := 0; ; attempt++ {
 		err := s.withTables(change)
-		if !errors.Is(err, errNoRoom) || try == maxGrowAttempts {
-			s.resizeCIDRIndex(false)
+		if !errors.Is(err, errNoRoom) || attempt == maxGrowAttempts {
+			s.resizeCIDRIndex(growOnly)
 			return err
 		}
 		if err := s.growTable(familyOf(p), 0); err != nil {
@@ -41,16 +52,41 @@ func (s *Shield) growTable(family addrFamily, entries int) error {
 	})
 }
 
-// rebuildTable replaces an exact-match table with a copy that has new hash seeds. The callback runs with the tables
-// locked and returns the new capacity, or 0 to leave the table unchanged.
-func (s *Shield) rebuildTable(family addrFamily, next func(*exactTable) int) error {
+// grownCapacity returns the next capacity of a table that must hold the given number of entries, and at least one more
+// than now. That is the current capacity if it suffices. Otherwise the table grows by at least one step, but not beyond
+// limit.
+func grownCapacity(table *exactTable, entries, limit int) int {
+	current := table.capacity()
+	if max(table.entryCount+1, entries) <= current {
+		return current
+	}
+	wanted := max(nextCapacity(current), entries)
+	return max(current, min(wanted, limit))
+}
+
+// nextCapacity returns the capacity after one growth step. Small tables use little memory, so they grow in large steps,
+// which reduces program loads and copying. Large tables grow in small steps, so that 10 million IPv4 entries fit into
+// 200 MB.
+func nextCapacity(current int) int {
+	switch {
+	case current < 1<<19:
+		return 4 * current
+	case current < 1<<22:
+		return 2 * current
+	}
+	return current + current/4
+}
+
+// rebuildTable replaces an exact-match table with a copy that has new hash seeds. chooseCapacity runs with the tables
+// locked, and returns the capacity of the copy or skipRebuild.
+func (s *Shield) rebuildTable(family addrFamily, chooseCapacity func(*exactTable) int) error {
 	s.attachMu.Lock()
 	defer s.attachMu.Unlock()
 
 	return s.withTables(func(t *blockTables) error {
 		old := t.gen
-		capacity := next(old.exact[family])
-		if capacity == 0 {
+		capacity := chooseCapacity(old.exact[family])
+		if capacity == skipRebuild {
 			return nil
 		}
 
@@ -70,6 +106,7 @@ func (s *Shield) rebuildTable(family addrFamily, next func(*exactTable) int) err
 			return err
 		}
 
+		// Copy the drop counts only now, when no program adds to the old ones any longer.
 		t.gen = g
 		g.exact[family].mergeDrops(old.exact[family])
 		old.close(g.maps)
@@ -77,12 +114,12 @@ func (s *Shield) rebuildTable(family addrFamily, next func(*exactTable) int) err
 	})
 }
 
-// resizeCIDRIndex replaces the CIDR index if it is full, or if it is mostly empty and shrink is true.
-// A failure only slows down lookups, because the tries decide where the index has no room.
-func (s *Shield) resizeCIDRIndex(shrink bool) {
+// resizeCIDRIndex replaces the CIDR index if it is full, or if it is mostly empty and mayShrink is true. A failure only
+// slows down lookups, because the programs search the LPM tries for prefixes that the index has no room for.
+func (s *Shield) resizeCIDRIndex(mayShrink bool) {
 	isDue := false
 	_ = s.withTables(func(t *blockTables) error {
-		isDue = t.isCIDRResizeDue(shrink)
+		isDue = t.isCIDRResizeDue(mayShrink)
 		return nil
 	})
 	if !isDue {
@@ -92,7 +129,7 @@ func (s *Shield) resizeCIDRIndex(shrink bool) {
 	s.attachMu.Lock()
 	defer s.attachMu.Unlock()
 	err := s.withTables(func(t *blockTables) error {
-		if !t.isCIDRResizeDue(shrink) {
+		if !t.isCIDRResizeDue(mayShrink) {
 			return nil
 		}
 		return s.replaceCIDRIndexLocked()
@@ -102,9 +139,11 @@ func (s *Shield) resizeCIDRIndex(shrink bool) {
 	}
 }
 
-func (t *blockTables) isCIDRResizeDue(shrink bool) bool {
+// isCIDRResizeDue reports whether the CIDR index should be replaced. Only the periodic maintenance sets mayShrink. It
+// is also the only caller that retries after a failure, because otherwise each write would.
+func (t *blockTables) isCIDRResizeDue(mayShrink bool) bool {
 	index := t.gen.cidrIndex
-	if shrink {
+	if mayShrink {
 		return index.isFull() || 4*t.cidrIndexCapacity() <= index.capacity()
 	}
 	return index.isFull() && !t.cidrIndexFailed
@@ -113,7 +152,7 @@ func (t *blockTables) isCIDRResizeDue(shrink bool) bool {
 // replaceCIDRIndexLocked switches to a generation with a new CIDR index. The caller must hold attachMu and mu.
 func (s *Shield) replaceCIDRIndexLocked() error {
 	t := &s.tables
-	t.cidrIndexFailed = true
+	t.cidrIndexFailed = true // cleared below, after the steps that can fail
 
 	old := t.gen
 	g, err := s.builder.create(old, tableSizes{cidrIndex: t.cidrIndexCapacity()})
@@ -155,28 +194,6 @@ func (t *blockTables) fillCIDRIndex(g *generation) {
 	}
 }
 
-// grownCapacity returns the next capacity of a table that must hold the given number of entries.
-func grownCapacity(table *exactTable, entries, limit int) int {
-	current := table.capacity()
-	if max(table.entryCount+1, entries) <= current {
-		return current
-	}
-	return max(current, min(max(nextCapacity(current), entries), limit))
-}
-
-// nextCapacity returns the capacity after one growth step. Small tables use little memory, so they grow in large steps,
-// which reduces program loads and copying. Large tables grow in small steps, so that 10 million IPv4 entries fit into
-// 200 MB.
-func nextCapacity(c int) int {
-	switch {
-	case c < 1<<19:
-		return 4 * c
-	case c < 1<<22:
-		return 2 * c
-	}
-	return c + c/4
-}
-
 // shrinkDelay is how long a table must be mostly empty before it shrinks. The delay avoids shrinking a table that is
 // about to be refilled, by a reloaded blocklist or by an agent that started without its state file.
 const shrinkDelay = 10 * time.Minute
@@ -184,12 +201,13 @@ const shrinkDelay = 10 * time.Minute
 // shrinkTables shrinks the exact-match tables that are mostly empty after many blocks have been removed. This frees
 // memory, and the Bloom filter occupies fewer cache lines.
 func (s *Shield) shrinkTables(now time.Time) {
-	s.resizeCIDRIndex(true)
+	s.resizeCIDRIndex(growOrShrink)
 	for family := range familyCount {
+		// Track how long the table has been mostly empty.
 		isDue := false
 		_ = s.withTables(func(t *blockTables) error {
 			switch {
-			case shrunkCapacity(t.gen.exact[family], t.maxExactEntries) == 0:
+			case shrunkCapacity(t.gen.exact[family], t.maxExactEntries) == skipRebuild:
 				t.sparseSince[family] = time.Time{}
 			case t.sparseSince[family].IsZero():
 				t.sparseSince[family] = now
@@ -202,9 +220,9 @@ func (s *Shield) shrinkTables(now time.Time) {
 			continue
 		}
 
-		was, smaller := 0, 0
+		var previous, smaller int
 		err := s.rebuildTable(family, func(table *exactTable) int {
-			was = table.capacity()
+			previous = table.capacity()
 			smaller = shrunkCapacity(table, s.tables.maxExactEntries)
 			s.tables.sparseSince[family] = time.Time{} // after a failure, wait shrinkDelay before retrying
 			return smaller
@@ -213,19 +231,19 @@ func (s *Shield) shrinkTables(now time.Time) {
 		case errors.Is(err, os.ErrClosed):
 		case err != nil:
 			s.log.Warn("cannot shrink BPF map", "err", err)
-		case smaller > 0:
-			s.log.Info("shrank mostly empty BPF map", "entries", was, "now", smaller)
+		case smaller != skipRebuild:
+			s.log.Info("shrank mostly empty BPF map", "entries", previous, "now", smaller)
 		}
 	}
 }
 
-// shrunkCapacity returns the new capacity for a mostly empty table, or 0 if the table should not shrink. The result is
-// twice the number of entries and at most a quarter of the current capacity. A table that has shrunk therefore grows
-// only after its entries have doubled, and shrinks again only after three quarters of them are removed.
+// shrunkCapacity returns the new capacity for a mostly empty table, or skipRebuild. The result is twice the number of
+// entries and at most a quarter of the current capacity. A table that has shrunk therefore grows only after its entries
+// have doubled, and shrinks again only after three quarters of them are removed.
 func shrunkCapacity(table *exactTable, limit int) int {
 	smaller := max(2*table.entryCount, min(initialCapacity, limit))
 	if 4*smaller > table.capacity() {
-		return 0
+		return skipRebuild
 	}
 	return smaller
 }

@@ -7,7 +7,11 @@ import (
 	"net/netip"
 )
 
-// This file converts between prefixes and map keys. Keys are in network order, as in the packet.
+// This file converts between prefixes and the keys of the block tables. IPv4 /32s and IPv6 /64s are stored in
+// exact-match tables, and other prefixes in CIDR tables.
+//
+// A key has the bytes of the address in network order, as in the packet, so that the programs need not convert them.
+// That is why the conversions use binary.NativeEndian, which leaves the bytes in place.
 
 // An addrFamily is familyV4 or familyV6. It is the index of the arrays that have an element for each address family.
 type addrFamily = int

@@ -35,9 +35,12 @@ type Rule struct {
 // blockTables writes the blocklist to the BPF maps and keeps the necessary bookkeeping. Its methods are called with
 // Shield.mu held.
 //
-// Nearly all blocks are IPv4 /32s or IPv6 /64s, which are stored in the exact tables. All other blocks and all
-// exceptions are stored in the CIDR tables, which are LPM tries. The programs check the exact table first, where a /64
-// would hide longer prefixes inside it. A /64 is therefore kept in the trie while it contains a longer prefix.
+// Nearly all blocks are IPv4 /32s or IPv6 /64s, which are stored in the exact-match tables. All other blocks and all
+// exceptions are stored in the CIDR tables, which are longest-prefix-match (LPM) tries.
+//
+// The programs check the exact-match table first, where a /64 would hide longer prefixes inside it. A /64 is therefore
+// kept in the trie while it contains a longer prefix. For example, a block of 2001:db8::/64 moves to the trie when an
+// exception for 2001:db8::25/128 is added, and moves back when that is removed.
 //
 // An entry that moves between tables is written to the new table before it is deleted from the old one, so a blocked
 // source stays blocked. Its drop count is copied, and drops in the microseconds between the read and the write are
@@ -81,6 +84,9 @@ type entry struct {
 
 func (e entry) scope() uint8 { return uint8(e.expiryAndScope) & ScopeAll }
 
+// isException reports whether the entry lets its addresses pass although a wider prefix is blocked.
+func (e entry) isException() bool { return e.scope() == 0 }
+
 // errNoRoom means that the exact-match table must be rebuilt before the entry can be inserted.
 var errNoRoom = errors.New("no free slot in the exact-match table")
 
@@ -106,27 +112,28 @@ func (c *jiffyClock) toRule(p netip.Prefix, e entry, offset int64) Rule {
 	}
 }
 
-// set writes an entry to the exact-match table or the CIDR trie, and removes it from the other if it was stored there.
+// set writes the packed expiry and scope of p to the exact-match table or the trie, and removes p from the other if it
+// was stored there. The drop count is kept.
 func (t *blockTables) set(p netip.Prefix, word uint32) error {
 	old, _, err := t.getCIDR(p)
 	if err != nil {
 		return err
 	}
 	e := entry{word, old.drops}
-	inCIDRs := t.cidrs.has(p)
+	inTrie := t.cidrs.has(p)
 
 	if !isExactSize(p) {
-		isNewBlock := e.scope() != 0 && !inCIDRs
+		isNewBlock := !e.isException() && !inTrie
 		if limit := t.maxBlockedCIDRs(p); isNewBlock && t.cidrs.counts[familyOf(p)] >= limit {
 			return tableFullError(limit, shortenBlocksHint)
 		}
-		if isLongerThan64(p) && !inCIDRs {
+		if isLongerThan64(p) && !inTrie {
 			return t.setInside64(p, e)
 		}
 		return t.putCIDR(p, e)
 	}
 
-	if e.scope() == 0 || t.cidrs.countInside64[p] > 0 {
+	if t.needsTrie(p, e) {
 		oldExact, _ := t.getExact(p)
 		e.drops += oldExact.drops
 		if err := t.putCIDR(p, e); err != nil {
@@ -136,18 +143,25 @@ func (t *blockTables) set(p netip.Prefix, word uint32) error {
 		return nil
 	}
 
+	// This is the usual case: a block of an IPv4 /32 or an IPv6 /64.
 	if err := t.putExact(p, e); err != nil {
 		return err
 	}
-	if inCIDRs {
+	if inTrie {
 		t.incrementMoveCounter()
 		return t.deleteCIDR(p)
 	}
 	return nil
 }
 
-// maxBlockedCIDRs returns the number of entries from which the trie for p accepts only exceptions. It reserves 1,024 of
-// every 65,536 entries for them.
+// needsTrie reports whether an entry must be stored in the trie although p is an IPv4 /32 or an IPv6 /64. That is the
+// case for an exception, and for a /64 that contains a longer prefix.
+func (t *blockTables) needsTrie(p netip.Prefix, e entry) bool {
+	return e.isException() || t.cidrs.countInside64[p] > 0
+}
+
+// maxBlockedCIDRs returns the number of entries at which the trie for p stops accepting blocks. The rest, 1,024 of
+// every 65,536 entries, is reserved for exceptions, so that an address can still be allowed when the trie is full.
 func (t *blockTables) maxBlockedCIDRs(p netip.Prefix) int {
 	m, _ := t.gen.cidrTable(p)
 	capacity := int(m.MaxEntries()) - 1 // see putCIDR
@@ -157,10 +171,10 @@ func (t *blockTables) maxBlockedCIDRs(p netip.Prefix) int {
 // setInside64 adds an IPv6 prefix longer than /64. If the enclosing /64 is in the exact-match table, where it would
 // hide the longer prefix, it is moved to the trie first.
 func (t *blockTables) setInside64(p netip.Prefix, e entry) error {
-	around := enclosing64(p)
-	old, inExact := t.getExact(around)
+	enclosing := enclosing64(p)
+	old, inExact := t.getExact(enclosing)
 	if inExact {
-		if err := t.putCIDR(around, old); err != nil {
+		if err := t.putCIDR(enclosing, old); err != nil {
 			return err
 		}
 	}
@@ -168,15 +182,17 @@ func (t *blockTables) setInside64(p netip.Prefix, e entry) error {
 	if err := t.putCIDR(p, e); err != nil {
 		// Undo the copy of the /64 to the trie. The original is still in the exact-match table.
 		if inExact {
-			return errors.Join(err, t.deleteCIDR(around))
+			return errors.Join(err, t.deleteCIDR(enclosing))
 		}
 		return err
 	}
 
-	t.deleteExact(around)
+	t.deleteExact(enclosing)
 	return nil
 }
 
+// remove deletes the entry for p, if there is one. It returns errNoRoom if that makes the enclosing /64 move to an
+// exact-match table that must grow first.
 func (t *blockTables) remove(p netip.Prefix) error {
 	if isExactSize(p) {
 		t.deleteExact(p)
@@ -197,7 +213,7 @@ func (t *blockTables) remove(p netip.Prefix) error {
 // /64 was removed.
 func (t *blockTables) moveToExact(p netip.Prefix) error {
 	e, found, err := t.getCIDR(p)
-	if !found || e.scope() == 0 {
+	if !found || e.isException() {
 		return err
 	}
 
@@ -266,7 +282,7 @@ func (t *blockTables) restore() error {
 // restoreClock adopts the clock offset with which the pinned entries were written, or measures it at the first start.
 func (t *blockTables) restoreClock() (err error) {
 	t.clockOffset = t.gen.state.Clock
-	if t.clockOffset == 0 {
+	if t.clockOffset == 0 { // the maps are new
 		t.clockOffset, err = t.jiffies.measureOffset()
 		atomic.StoreInt64(&t.gen.state.Clock, t.clockOffset)
 	}
@@ -295,24 +311,25 @@ func (g *generation) forEachCIDR(f func(p netip.Prefix, word uint32)) error {
 }
 
 // repairDuplicate ensures that a /32 or /64 found in a trie is not also in the exact-match table. It is unknown which
-// copy is newer, but the agent rewrites all entries after it starts. The copy in the trie is kept in two cases: it is
-// an exception to a block, so keeping it avoids false positives, or it is a /64 that contains a longer prefix.
+// copy is newer, but either will do, because the agent rewrites all entries after it starts. The copy in the trie is
+// kept if it needs the trie. For an exception, that choice also avoids a false positive.
 func (t *blockTables) repairDuplicate(p netip.Prefix) error {
 	e, _, err := t.getCIDR(p)
 	if err != nil {
 		return err
 	}
 
-	if e.scope() == 0 || t.cidrs.countInside64[p] > 0 {
+	if t.needsTrie(p, e) {
 		t.deleteExact(p)
 		return nil
 	}
-	if _, both := t.getExact(p); both {
+	if _, inExact := t.getExact(p); inExact {
 		t.incrementMoveCounter()
 		return t.deleteCIDR(p)
 	}
-	// The entry stays in the trie until the agent rewrites it. The program that is still attached would not find it in
-	// the exact table, because this process does not update that program's CIDR index.
+
+	// The entry is only in the trie, and stays there until the agent rewrites it. Moving it now would hide it from the
+	// program of the earlier process, which is still attached and whose CIDR index this process does not update.
 	return nil
 }
 

@@ -12,6 +12,9 @@ import (
 	"github.com/cilium/ebpf"
 )
 
+// Off and On let an operator stop and resume filtering when the agent is dead or hung. They work directly on the pin
+// directory, in which the agent has pinned its BPF links, programs and maps.
+
 // Off detaches all programs of a pin directory and returns their former attachments. It works with or without a running
 // agent, and succeeds if nothing is attached.
 //
@@ -48,15 +51,15 @@ func purgePins(pins string) error {
 		return fmt.Errorf("read pin directory: %w", err)
 	}
 
-	left := 0
-	for _, e := range entries {
-		if !IsPin(e.Name()) {
-			left++
+	foreignPins := 0
+	for _, entry := range entries {
+		if !IsPin(entry.Name()) {
+			foreignPins++
 			continue
 		}
 
-		path := filepath.Join(pins, e.Name())
-		if !e.IsDir() {
+		path := filepath.Join(pins, entry.Name())
+		if !entry.IsDir() {
 			if err := os.Remove(path); err != nil {
 				return fmt.Errorf("remove pin: %w", err)
 			}
@@ -66,11 +69,11 @@ func purgePins(pins string) error {
 			return err
 		}
 		if _, err := os.Lstat(path); err == nil {
-			left++ // the directory remains because it has pins of other software
+			foreignPins++ // the directory remains because it has pins of other software
 		}
 	}
 
-	if left > 0 {
+	if foreignPins > 0 {
 		return nil
 	}
 	if err := os.Remove(pins); err != nil {
@@ -88,13 +91,15 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 		return nil, err
 	}
 
-	n, err := currentGeneration(pins)
+	current, err := currentGeneration(pins)
 	if err != nil {
 		return nil, err
 	}
 
-	// If nothing is pinned (n is 0), use the directory gen-1 anyway, so that openProgram fails with a helpful hint.
-	dir := filepath.Join(pins, generationDirName(max(n, 1)))
+	// If nothing is pinned, use the directory gen-1 anyway, so that openProgram fails with a helpful hint.
+	dir := filepath.Join(pins, generationDirName(max(current, 1)))
+
+	// program opens each pinned program on first use.
 	loaded := programs{}
 	defer loaded.close()
 	program := func(pin string) (*ebpf.Program, error) {
@@ -115,18 +120,24 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 	}
 
 	// Discard the attacher's log, because the caller can see the outcome in the returned attachments.
-	a := &attacher{pinDir: pins, log: slog.New(slog.DiscardHandler), program: program, states: map[int]*interfaceState{}}
-	var now []Attachment
+	a := &attacher{
+		pinDir:  pins,
+		log:     slog.New(slog.DiscardHandler),
+		program: program,
+		states:  map[int]*interfaceState{},
+	}
+
+	var attached []Attachment
 	var errs []error
-	for _, w := range want {
-		at, err := a.attach(w.Interface, cmp.Or(w.Mode, Auto))
+	for _, wanted := range want {
+		at, err := a.attach(wanted.Interface, cmp.Or(wanted.Mode, Auto))
 		if err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		now = append(now, at)
+		attached = append(attached, at)
 	}
-	return now, errors.Join(errs...)
+	return attached, errors.Join(errs...)
 }
 
 // openProgram opens a pinned program and checks its type.

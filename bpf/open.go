@@ -66,20 +66,21 @@ func (s *Shield) program(pin string) (*ebpf.Program, error) {
 	return s.builder.program(s.tables.gen, pin)
 }
 
-// openTables opens the pinned BPF maps, or creates them on the first start. It then loads the programs and installs
-// them on all interfaces that are already attached.
+// openTables builds this process's generation, which is its set of BPF maps and programs, and pins it in a directory
+// gen-N. If an earlier process has pinned a generation, the new one shares its block tables, so the blocks and counters
+// survive. The earlier programs keep filtering until the interfaces are switched to the new ones.
 func (s *Shield) openTables() error {
 	pins := s.builder.opts.Pins
-	n, err := currentGeneration(pins)
+	pinnedNumber, err := currentGeneration(pins)
 	if err != nil {
 		return err
 	}
 
-	// Until the new generation is complete, the tables are those of the earlier process.
+	// Take over the tables of the earlier process. At the first start, old is empty and the tables are new.
 	old := s.builder.newGeneration(0)
 	sizes := tableSizes{}
-	if n > 0 {
-		old, err = s.builder.open(n)
+	if pinnedNumber > 0 {
+		old, err = s.builder.open(pinnedNumber)
 		if err != nil {
 			return err
 		}
@@ -94,6 +95,7 @@ func (s *Shield) openTables() error {
 		sizes.exact[familyV6] = sizes.exact[familyV4]
 	}
 
+	// The CIDR index is always new, and is filled from the tries.
 	sizes.cidrIndex = s.tables.cidrIndexCapacity()
 	g, err := s.builder.create(old, sizes)
 	if err != nil {
@@ -111,6 +113,7 @@ func (s *Shield) openTables() error {
 		return err
 	}
 
+	// Load and pin the programs, and switch the interfaces to them.
 	if err := s.builder.reloadPrograms(g, old.dir); err != nil {
 		return err
 	}
@@ -132,6 +135,7 @@ func (s *Shield) openTables() error {
 }
 
 // takeOverCIDRDrops copies the drop counts from the CIDR index of an earlier process, and pins the new index instead.
+// The earlier programs must no longer run, because they would still count in the old index.
 func (s *Shield) takeOverCIDRDrops() error {
 	drops, err := readPinnedCIDRDrops(s.builder.opts.Pins, s.builder.elfSpec)
 	if err != nil {

@@ -86,18 +86,19 @@ func (o *Options) checksNewConnections() bool { return o.Hold || o.SYNPerSource 
 // usesAllowlist reports whether the programs consult the allowlist of [Shield.SetAllowed].
 func (o *Options) usesAllowlist() bool { return o.checksNewConnections() || o.Flood }
 
-// portTable returns the protected ports in the layout that the programs expect.
+// portTable returns the protected ports in the layout that the programs expect. Each element has a port in network
+// order, and the lowest scope of a block that applies to it. The unused elements at the end have scope 0.
 func portTable(opts Options) (table [maxPorts]shieldPort, err error) {
-	n := len(opts.MXPorts) + len(opts.SubmissionPorts) + len(opts.MailboxPorts)
-	if n > maxPorts {
-		return table, fmt.Errorf("too many protected ports (%d); the limit is %d", n, maxPorts)
+	total := len(opts.MXPorts) + len(opts.SubmissionPorts) + len(opts.MailboxPorts)
+	if total > maxPorts {
+		return table, fmt.Errorf("too many protected ports (%d); the limit is %d", total, maxPorts)
 	}
-	if n == 0 {
+	if total == 0 {
 		return table, withHint(errors.New("no protected ports are configured"), "set ports: {mx: [25]} in the config")
 	}
 
 	seen := map[uint16]bool{}
-	i := 0
+	used := 0
 	for _, group := range []struct {
 		ports []uint16
 		scope uint8
@@ -116,8 +117,8 @@ func portTable(opts Options) (table [maxPorts]shieldPort, err error) {
 			}
 
 			seen[port] = true
-			table[i] = shieldPort{Port: bits.ReverseBytes16(port), Scope: group.scope}
-			i++
+			table[used] = shieldPort{Port: bits.ReverseBytes16(port), Scope: group.scope}
+			used++
 		}
 	}
 	return table, nil
@@ -133,13 +134,16 @@ func setPortConstants(spec *ebpf.CollectionSpec, opts Options, unfiltered ...net
 
 	// DeleteFunc moves the remaining ports to the front and zeroes the rest, which ends the list.
 	_ = slices.DeleteFunc(ports[:], func(p shieldPort) bool {
-		return slices.Contains(unfiltered, netip.AddrPortFrom(netip.Addr{}, bits.ReverseBytes16(p.Port)))
+		onAllAddresses := netip.AddrPortFrom(netip.Addr{}, bits.ReverseBytes16(p.Port))
+		return slices.Contains(unfiltered, onAllAddresses)
 	})
 
-	var mask uint64 // bitmask for a quick port check; see maybe_protected() in c/ports.h
+	// The programs rule out most other ports with one bit test: bit n of the mask is set if a protected port is n
+	// modulo 64. See maybe_protected() in c/ports.h.
+	var mask uint64
 	for _, p := range ports {
 		if p.Scope != 0 {
-			mask |= 1 << (p.Port >> 8 & 63)
+			mask |= 1 << (bits.ReverseBytes16(p.Port) % 64)
 		}
 	}
 

@@ -13,6 +13,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// A pin is a file on a bpf file system that keeps a BPF map, program or link alive after the agent exits. All pins of
+// an agent are in its pin directory, which the package comment describes in full. For example:
+//
+//	/sys/fs/bpf/mxshield/link-eth0        the link that attaches the filter to eth0
+//	/sys/fs/bpf/mxshield/gen-3/exact-v4   a map of generation 3, the current set of maps and programs
+//	/sys/fs/bpf/mxshield/new-gen-4/       the next generation, while it is being pinned
+
 const (
 	// DefaultPins is the default pin directory.
 	DefaultPins = "/sys/fs/bpf/mxshield"
@@ -33,35 +40,13 @@ func pinDir(pins string) string {
 	return filepath.Clean(pins)
 }
 
-// pinName returns the name under which a map is pinned.
+// pinName returns the name under which a map is pinned, such as "exact-v4" for exact_v4, and "state" for .data.state.
 func pinName(mapName string) string {
 	if mapName == cidrRegionsMap {
 		// Releases up to 0.3.0 take this name for a temporary pin of their own, and remove it with the generation.
 		return tempPinPrefix + pinName(shieldMapCidrNear)
 	}
 	return strings.ReplaceAll(strings.TrimPrefix(mapName, variableMapPrefix), "_", "-")
-}
-
-// readPinDir lists the pin directory. A directory that does not exist counts as empty.
-func readPinDir(pins string) ([]os.DirEntry, error) {
-	entries, err := os.ReadDir(pins)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("read pin directory: %w", err)
-	}
-	return entries, nil
-}
-
-// isMissing reports whether path is known not to exist.
-func isMissing(path string) bool {
-	_, err := os.Lstat(path)
-	return errors.Is(err, fs.ErrNotExist)
-}
-
-func removeIfExists(path string) error {
-	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
 }
 
 // lockPins creates the pin directory if necessary, locks it, and removes the temporary pins of a killed process. The
@@ -99,6 +84,7 @@ func lockPins(pins string, log *slog.Logger) (_ *os.File, err error) {
 			// Keep the temporary pin of a link. Attach later determines whether the temporary or the original link is
 			// in use.
 		case name == cidrHashPin:
+			// This pin only has the name of a temporary one. Open reads the drop counts from it.
 		case strings.HasPrefix(name, tempPinPrefix):
 			log.Info("removing leftover pin", "pin", path)
 			if err := removeLeftoverPin(path); err != nil {
@@ -170,6 +156,28 @@ func replaceProgramPin(prog *ebpf.Program, path string) error {
 	if err := os.Rename(tmp, path); err != nil {
 		os.Remove(tmp)
 		return fmt.Errorf("pin %s: %w", path, err)
+	}
+	return nil
+}
+
+// readPinDir lists the pin directory. A directory that does not exist counts as empty.
+func readPinDir(pins string) ([]os.DirEntry, error) {
+	entries, err := os.ReadDir(pins)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("read pin directory: %w", err)
+	}
+	return entries, nil
+}
+
+// isMissing reports whether path is known not to exist.
+func isMissing(path string) bool {
+	_, err := os.Lstat(path)
+	return errors.Is(err, fs.ErrNotExist)
+}
+
+func removeIfExists(path string) error {
+	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
 	}
 	return nil
 }

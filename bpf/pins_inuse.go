@@ -13,7 +13,8 @@ import (
 // ErrInUse means that a running agent has locked the pin directory.
 var ErrInUse = errors.New("pin directory is in use by a running agent")
 
-// lockDir takes the agent's lock on the pin directory. It waits briefly, because InUse also takes the lock.
+// lockDir takes the agent's lock on the pin directory. It retries for 200 ms, because another process may hold the lock
+// for a moment in InUse.
 func lockDir(dir *os.File) (err error) {
 	for range 20 {
 		err = unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB)

@@ -16,6 +16,13 @@ import (
 	"github.com/gaissmai/bart"
 )
 
+// This file opens the maps that the agent has pinned, so that an operator can list blocks and unblock an address
+// without the agent.
+//
+// IPv4 /32s and IPv6 /64s are in the exact-match tables, which are hash tables in shared memory. Other prefixes are in
+// LPM tries, and in the CIDR index, a faster copy that the programs search first. An entry's value is a 32-bit word
+// that packs its expiry and scope.
+
 // Pinned gives access to the pinned block tables while the agent is not responding. The agent is normally their only
 // writer and may merely be hung, so Pinned makes only minimal changes: it expires entries, using compare-and-swap, and
 // adds exceptions to CIDRs. It is not safe for concurrent use.
@@ -57,20 +64,20 @@ func OpenPinned(pins string) (_ *Pinned, err error) {
 	if err != nil {
 		return nil, err
 	}
-	all, err := listGenerations(p.pinDir)
+	numbers, err := listGenerations(p.pinDir)
 	if err != nil {
 		return nil, err
 	}
-	for _, n := range all {
+	for _, n := range numbers {
 		dir := filepath.Join(p.pinDir, generationDirName(n))
 		if isMissing(filepath.Join(dir, pinName(stateMap))) {
 			// Skip a partly removed directory. The map "state" is always unpinned first.
 			continue
 		}
 
-		t := &pinnedTables{generation: generation{maps: map[string]*ebpf.Map{}}}
-		p.generations = append(p.generations, t)
-		if err := t.open(dir, object); err != nil {
+		tables := &pinnedTables{generation: generation{maps: map[string]*ebpf.Map{}}}
+		p.generations = append(p.generations, tables)
+		if err := tables.open(dir, object); err != nil {
 			return nil, err
 		}
 	}
@@ -94,6 +101,7 @@ func (p *Pinned) Close() {
 	}
 }
 
+// open opens the block tables that are pinned in dir, and checks them against the ELF object.
 func (t *pinnedTables) open(dir string, object *ebpf.CollectionSpec) error {
 	for _, name := range []string{
 		shieldMapExactV4, shieldMapExactV6, shieldMapBloomV4, shieldMapBloomV6,
@@ -122,7 +130,8 @@ func (t *pinnedTables) open(dir string, object *ebpf.CollectionSpec) error {
 	return t.forEachCIDR(func(p netip.Prefix, _ uint32) { t.cidrs.Insert(p) })
 }
 
-// openRegions opens the regions of the CIDR index. Generations of releases up to 0.3.0 have none.
+// openRegions opens the part of the CIDR index in which End can mark an address range, so that the programs search the
+// trie for it. Generations of releases up to 0.3.0 have no such index.
 func (t *pinnedTables) openRegions(dir string, object *ebpf.CollectionSpec) error {
 	m, err := openMap(filepath.Join(dir, pinName(cidrRegionsMap)), cidrRegionsMap, object.Maps[cidrRegionsMap])
 	if errors.Is(err, fs.ErrNotExist) {
@@ -145,13 +154,13 @@ func (p *Pinned) Attachments() ([]Attachment, error) { return Attachments(p.pinD
 
 // Each calls f for each rule, including expired ones, until f returns false.
 func (p *Pinned) Each(f func(Rule) bool) error {
-	t := p.generations[len(p.generations)-1]
-	more := true
+	t := p.newest()
+	wantsMore := true
 	for family, table := range t.exact {
 		table.forEach(func(line, slot int, key uint64, word uint32) {
-			if more {
+			if wantsMore {
 				drops := atomic.LoadUint32(table.dropCounter(line, slot))
-				more = f(p.toRule(t, exactPrefix(family, key), entry{word, uint64(drops)}))
+				wantsMore = f(p.toRule(t, exactPrefix(family, key), entry{word, uint64(drops)}))
 			}
 		})
 	}
@@ -161,20 +170,23 @@ func (p *Pinned) Each(f func(Rule) bool) error {
 		if err != nil {
 			return err
 		}
-		if more && found {
-			more = f(p.cidrRule(t, prefix, value))
+		if wantsMore && found {
+			wantsMore = f(p.cidrRule(t, prefix, value))
 		}
-		if !more {
+		if !wantsMore {
 			return nil
 		}
 	}
 	return nil
 }
 
+func (p *Pinned) newest() *pinnedTables { return p.generations[len(p.generations)-1] }
+
 func (p *Pinned) toRule(t *pinnedTables, prefix netip.Prefix, e entry) Rule {
 	return p.jiffies.toRule(prefix, e, atomic.LoadInt64(&t.state.Clock))
 }
 
+// cidrRule converts an entry of a trie to a Rule, and adds the drops that the CIDR index has counted.
 func (p *Pinned) cidrRule(t *pinnedTables, prefix netip.Prefix, v shieldCidrValue) Rule {
 	key, _ := cidrKey(prefix)
 	return p.toRule(t, prefix, entry{v.Until, v.Drops + uint64(p.indexDrops[key])})
@@ -186,7 +198,7 @@ func (p *Pinned) Lookup(prefix netip.Prefix) (r Rule, found bool, err error) {
 		return r, false, fmt.Errorf("look up entry: %w", err)
 	}
 
-	t := p.generations[len(p.generations)-1]
+	t := p.newest()
 	if isExactSize(prefix) {
 		table, key := t.exactTable(prefix)
 		if e, ok := table.lookup(key); ok {
@@ -229,9 +241,10 @@ func (p *Pinned) End(prefix netip.Prefix) error {
 			table.expire(key, now)
 		}
 
-		// Only the agent can update the CIDR index, so make the trie decide. That also covers an entry that a killed
-		// agent has deleted only from the trie. A running agent may clear the mark, but then applies the queued
-		// command.
+		// The programs search the CIDR index before the trie, but only the agent can update the index. Mark the prefix,
+		// so that they search the trie instead. This is needed even if the trie lacks the prefix, because a killed
+		// agent may have deleted it only there. A running agent may clear the mark, but it then applies the unblock
+		// that mxshieldctl has queued.
 		if t.regions != nil {
 			t.regions.addClass(prefix, searchTrie)
 		}
@@ -263,6 +276,7 @@ func (p *Pinned) Pass(prefix netip.Prefix, until time.Time) error {
 		}
 	}
 
+	// An exception is needed only if the tries have a wider prefix. It is an entry with scope 0.
 	wider := netip.PrefixFrom(prefix.Addr(), prefix.Bits()-1).Masked()
 	for _, t := range p.generations {
 		if !t.cidrs.LookupPrefix(wider) {
@@ -294,6 +308,7 @@ func (t *exactTable) expire(key uint64, now uint32) {
 	at := t.locate(key)
 	for _, line := range []int{at.firstLine, at.secondLine} {
 		for slot := range t.slotsPerLine() {
+			// Repeat until the entry has expired, or the slot holds something else.
 			for {
 				stored, word := t.get(line, slot)
 				isLive := stored == key && word != 0 && word>>timeShift > now
@@ -309,9 +324,9 @@ func (t *exactTable) expire(key uint64, now uint32) {
 func withExpiry(word, expiry uint32) uint32 { return expiry<<timeShift | word&(1<<timeShift-1) }
 
 // compareAndSwap replaces the packed expiry and scope in a slot if they still have the given old value.
-func (t *exactTable) compareAndSwap(line, slot int, key uint64, was, word uint32) bool {
+func (t *exactTable) compareAndSwap(line, slot int, key uint64, oldWord, newWord uint32) bool {
 	if t.v6 != nil {
-		return atomic.CompareAndSwapUint32(&t.v6[line].Until[slot], was, word)
+		return atomic.CompareAndSwapUint32(&t.v6[line].Until[slot], oldWord, newWord)
 	}
-	return atomic.CompareAndSwapUint64(&t.v4[line].Slot[slot], uint64(was)<<32|key, uint64(word)<<32|key)
+	return atomic.CompareAndSwapUint64(&t.v4[line].Slot[slot], uint64(oldWord)<<32|key, uint64(newWord)<<32|key)
 }

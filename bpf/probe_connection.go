@@ -8,6 +8,9 @@ import (
 	"github.com/cilium/ebpf"
 )
 
+// A probe connection lets a blocked source reach the MTA once, so that the caller can see how it behaves now. The
+// permission is a shieldVisit with Chance set, in the map that the SMTP responder also uses; see c/responder.h.
+
 // maxProbeSources is the number of blocked sources that [Shield.AllowProbe] can permit to connect at the same time. An
 // LRU map needs several thousand slots, however few entries it holds.
 const maxProbeSources = 1 << 14
@@ -31,6 +34,8 @@ func (s *Shield) ProbeUsed(source netip.Addr) (used bool, err error) {
 		if err := g.maps[shieldMapVisits].Lookup(&key, &visit); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
 			return err
 		}
+
+		// The BPF program stores the source port when the connection opens.
 		used = visit.Chance != 0 && visit.Port != 0
 		return nil
 	})

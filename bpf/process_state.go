@@ -9,6 +9,10 @@ import (
 	"github.com/cilium/ebpf"
 )
 
+// The statistics of a TCP connection look the same whether the MTA is busy with a command or is waiting for a slow
+// client. A ProcessProbe tells these apart. It runs a BPF program, c/process_state.c, that checks whether a process is
+// blocked on the connection's socket.
+
 // A ProcessState describes what the process that serves a TCP connection is doing.
 type ProcessState uint8
 
@@ -55,10 +59,12 @@ func (p *ProcessProbe) State(netnsID int, local, peer netip.AddrPort) ProcessSta
 	tuple = binary.BigEndian.AppendUint16(tuple, peer.Port())
 	tuple = binary.BigEndian.AppendUint16(tuple, local.Port())
 
-	var request [64]byte // struct request
-	binary.NativeEndian.PutUint64(request[16:], uint64(netnsID))
-	binary.NativeEndian.PutUint32(request[24:], uint32(len(tuple)))
-	copy(request[28:], tuple)
+	// The program is not attached anywhere. It runs once, on a struct request in place of a packet.
+	const netnsOffset, tupleSizeOffset, tupleOffset = 16, 24, 28
+	var request [64]byte
+	binary.NativeEndian.PutUint64(request[netnsOffset:], uint64(netnsID))
+	binary.NativeEndian.PutUint32(request[tupleSizeOffset:], uint32(len(tuple)))
+	copy(request[tupleOffset:], tuple)
 
 	state, err := p.prog.Run(&ebpf.RunOptions{Data: request[:]})
 	if err != nil {

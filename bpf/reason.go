@@ -11,27 +11,27 @@ import (
 type Reason uint32
 
 const (
-	PassNotIP      = Reason(shieldReasonPASS_NOT_IP)
-	PassMalformed  = Reason(shieldReasonPASS_MALFORMED)
-	PassTruncated  = Reason(shieldReasonPASS_TRUNCATED)
-	PassNotTCP     = Reason(shieldReasonPASS_NOT_TCP)
-	PassFragment   = Reason(shieldReasonPASS_FRAGMENT)
-	PassOtherPort  = Reason(shieldReasonPASS_OTHER_PORT)
-	PassNotBlocked = Reason(shieldReasonPASS_NOT_BLOCKED)
-	PassExpired    = Reason(shieldReasonPASS_EXPIRED)
-	PassOutOfScope = Reason(shieldReasonPASS_OUT_OF_SCOPE)
-	PassHole       = Reason(shieldReasonPASS_HOLE)
-	PassExtHeaders = Reason(shieldReasonPASS_EXT_HEADERS)
-	DropExact      = Reason(shieldReasonDROP_EXACT)
-	DropCIDR       = Reason(shieldReasonDROP_CIDR)
-	DropExtHeaders = Reason(shieldReasonDROP_EXT_HEADERS)
-	PassExempt     = Reason(shieldReasonPASS_EXEMPT)
+	PassNotIP      = Reason(shieldReasonPASS_NOT_IP)       // ARP, LLDP, a third VLAN tag, and so on
+	PassMalformed  = Reason(shieldReasonPASS_MALFORMED)    // invalid IP version or header length
+	PassTruncated  = Reason(shieldReasonPASS_TRUNCATED)    // the packet ends before the TCP ports
+	PassNotTCP     = Reason(shieldReasonPASS_NOT_TCP)      // another IP protocol
+	PassFragment   = Reason(shieldReasonPASS_FRAGMENT)     // an IP fragment other than the first
+	PassOtherPort  = Reason(shieldReasonPASS_OTHER_PORT)   // the port is not protected
+	PassNotBlocked = Reason(shieldReasonPASS_NOT_BLOCKED)  // the source is in no table
+	PassExpired    = Reason(shieldReasonPASS_EXPIRED)      // the block has expired
+	PassOutOfScope = Reason(shieldReasonPASS_OUT_OF_SCOPE) // the block does not cover this port
+	PassHole       = Reason(shieldReasonPASS_HOLE)         // an exception to a block, or a trial connection
+	PassExtHeaders = Reason(shieldReasonPASS_EXT_HEADERS)  // IPv6 headers hide the ports; source not blocked
+	DropExact      = Reason(shieldReasonDROP_EXACT)        // blocked IPv4 address or IPv6 /64
+	DropCIDR       = Reason(shieldReasonDROP_CIDR)         // the source is in a blocked CIDR
+	DropExtHeaders = Reason(shieldReasonDROP_EXT_HEADERS)  // IPv6 headers hide the ports; source blocked
+	PassExempt     = Reason(shieldReasonPASS_EXEMPT)       // the destination address is exempt
 
-	DropLimitedSource = Reason(shieldReasonDROP_LIMITED_SOURCE)
-	DropLimitedTotal  = Reason(shieldReasonDROP_LIMITED_TOTAL)
-	DropHeld          = Reason(shieldReasonDROP_HELD)
-	DropStranger      = Reason(shieldReasonDROP_STRANGER)
-	PassAnswered      = Reason(shieldReasonPASS_ANSWERED)
+	DropLimitedSource = Reason(shieldReasonDROP_LIMITED_SOURCE) // SYN above the rate limit per source
+	DropLimitedTotal  = Reason(shieldReasonDROP_LIMITED_TOTAL)  // SYN above the total rate limit
+	DropHeld          = Reason(shieldReasonDROP_HELD)           // delayed first SYN of a new source
+	DropStranger      = Reason(shieldReasonDROP_STRANGER)       // rejected by admission control in a flood
+	PassAnswered      = Reason(shieldReasonPASS_ANSWERED)       // redirected to the SMTP responder
 
 	reasonCount = int(shieldReasonREASONS)
 )

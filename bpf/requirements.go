@@ -12,6 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// This file checks what Open needs from the host: a 64-bit kernel, the capabilities to load and attach BPF programs,
+// and a bpf file system for the pins. Each error has a hint that tells the operator what to change.
+
 // ErrPermission is wrapped by errors that result from missing privileges.
 var ErrPermission = errors.New("permission denied")
 
@@ -25,11 +28,11 @@ func CheckHost(pins string) []error {
 // checkCapabilities returns an error that names the capabilities this process lacks to load and attach programs.
 func checkCapabilities() error {
 	hdr := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
-	var data [2]unix.CapUserData
+	var data [2]unix.CapUserData // each element holds 32 capabilities
 	if err := unix.Capget(&hdr, &data[0]); err != nil {
 		return fmt.Errorf("read process capabilities: %w", err)
 	}
-	has := func(c int) bool { return data[c/32].Effective&(1<<(c%32)) != 0 }
+	has := func(capability int) bool { return data[capability/32].Effective&(1<<(capability%32)) != 0 }
 
 	// CAP_SYS_ADMIN implies CAP_BPF and CAP_PERFMON, but not CAP_NET_ADMIN.
 	isSysAdmin := has(unix.CAP_SYS_ADMIN)
@@ -47,13 +50,13 @@ func checkCapabilities() error {
 		return nil
 	}
 
-	self, err := os.Executable()
+	executable, err := os.Executable()
 	if err != nil {
-		self = "PROGRAM"
+		executable = "PROGRAM"
 	}
 	return withHint(fmt.Errorf("cannot load BPF programs: %w: missing %s", ErrPermission, strings.Join(missing, ", ")),
 		fmt.Sprintf("run as root, set AmbientCapabilities=CAP_BPF CAP_NET_ADMIN CAP_PERFMON in the systemd unit, "+
-			"or run `setcap cap_bpf,cap_net_admin,cap_perfmon+ep %s`", self))
+			"or run `setcap cap_bpf,cap_net_admin,cap_perfmon+ep %s`", executable))
 }
 
 // check64BitKernel rejects 32-bit kernels. On them the programs would read the address and the expiry of an entry in
@@ -69,8 +72,9 @@ func check64BitKernel() error {
 func checkMachineIs64Bit(machine string) error {
 	// 32-bit kernels report i386 to i686, armv5tel to armv7l, mips or mipsel. A 64-bit kernel reports armv8l to a
 	// 32-bit process.
-	if ok, err := regexp.MatchString(`^(i[3-6]86|armv[1-7].*|mips|mipsel)$`, machine); !ok {
-		return err
+	names32Bit := regexp.MustCompile(`^(i[3-6]86|armv[1-7].*|mips|mipsel)$`)
+	if !names32Bit.MatchString(machine) {
+		return nil
 	}
 
 	const message = "cannot load BPF programs: a 64-bit kernel is required, but this kernel is 32-bit (%s)"
@@ -85,23 +89,24 @@ func checkBPFFS(dir string) error {
 		return fmt.Errorf("pin directory %q is not an absolute path", dir)
 	}
 
-	at := dir
+	ancestor := dir
 	for {
-		var st unix.Statfs_t
-		err := unix.Statfs(at, &st)
-		if errors.Is(err, unix.ENOENT) && at != "/" {
-			at = filepath.Dir(at)
+		var stat unix.Statfs_t
+		err := unix.Statfs(ancestor, &stat)
+		if errors.Is(err, unix.ENOENT) && ancestor != "/" {
+			ancestor = filepath.Dir(ancestor)
 			continue
 		}
 		if err != nil {
-			return fmt.Errorf("cannot use pin directory %s: %w", dir, &os.PathError{Op: "statfs", Path: at, Err: err})
+			return fmt.Errorf("cannot use pin directory %s: %w", dir,
+				&os.PathError{Op: "statfs", Path: ancestor, Err: err})
 		}
 
 		// Statfs_t.Type is signed on 32-bit hosts, so it is converted for the comparison.
-		if uint32(st.Type) == unix.BPF_FS_MAGIC {
+		if uint32(stat.Type) == unix.BPF_FS_MAGIC {
 			return nil
 		}
-		return withHint(fmt.Errorf("cannot use pin directory %s: %s is not on a BPF file system", dir, at),
+		return withHint(fmt.Errorf("cannot use pin directory %s: %s is not on a BPF file system", dir, ancestor),
 			"run `mount -t bpf bpf /sys/fs/bpf`, or set RequiresMountsFor=/sys/fs/bpf in the systemd unit")
 	}
 }

@@ -19,8 +19,15 @@ import (
 	"github.com/cilium/ebpf/link"
 )
 
-// This file redirects blocked sources to the SMTP responder, the agent's own SMTP server for blocked clients.
-// c/responder.h describes the kernel side.
+// This file redirects blocked sources to the SMTP responder, the agent's own SMTP server, which tells a client why it
+// is blocked. Such a connection never reaches the MTA:
+//
+//  1. A blocked source sends a SYN to an MX port. The filter drops it, and BlockedSYNs reports it.
+//  2. The agent calls Invite to permit this one connection, or Ignore to stop the reports for a while.
+//  3. The retransmitted SYN passes. A second BPF program, of type sk_lookup, redirects it to a listener of AnswerAt.
+//  4. The agent accepts the connection, and calls Prolong to keep it open for the SMTP dialog.
+//
+// The map "visits" holds one entry per source, with the permitted connection. c/responder.h describes the kernel side.
 
 const (
 	// AnswersPerSecond limits how often the SMTP responder can answer blocked sources: [Shield.BlockedSYNs] reports at
@@ -31,8 +38,8 @@ const (
 	// maxResponderSources is the capacity of the map that tracks which blocked sources are redirected to the SMTP
 	// responder. It exceeds the number of blocked sources that connect in an hour.
 	maxResponderSources = 1 << 17
-	blockedSYNEventSize = 24 // size of struct blocked_syn_event
-	maxResponderLease   = time.Minute
+	blockedSYNEventSize = 24          // size of struct blocked_syn_event
+	maxResponderLease   = time.Minute // longest time for which one call of Answering applies
 )
 
 // These are the bits of the variable "answers" in c/responder.h.
@@ -46,10 +53,11 @@ var errResponderDisabled = errors.New("filter was opened without Options.Answers
 
 // setResponderConstants writes the constants of c/responder.h and sizes its maps.
 func setResponderConstants(spec *ebpf.CollectionSpec, o Options, hz uint64) error {
-	spec.Maps[shieldMapKnocks].MaxEntries = uint32(os.Getpagesize()) // minimum size of a ring buffer
+	// The ring buffer for BlockedSYNs has the minimum size.
+	spec.Maps[shieldMapKnocks].MaxEntries = uint32(os.Getpagesize())
 
 	var enabled uint32
-	if o.Chances {
+	if o.Chances { // probe connections share the map of the responder
 		enabled |= probesEnabled
 		spec.Maps[shieldMapVisits].MaxEntries = maxProbeSources
 	}
@@ -146,14 +154,15 @@ func (s *Shield) loadResponder() (prog *ebpf.Program, sockets *ebpf.Map, err err
 	return coll.DetachProgram(answerProgMxshieldAnswer), coll.DetachMap(answerMapSockets), nil
 }
 
-func putSocket(sockets *ebpf.Map, at uint32, l *net.TCPListener) error {
-	raw, err := l.SyscallConn()
+// putSocket stores a listener in the socket map. Index 0 is for IPv4, and 1 for IPv6.
+func putSocket(sockets *ebpf.Map, index uint32, listener *net.TCPListener) error {
+	raw, err := listener.SyscallConn()
 	if err != nil {
 		return err
 	}
-	var failed error
-	err = raw.Control(func(fd uintptr) { failed = sockets.Put(at, uint64(fd)) })
-	return errors.Join(err, failed)
+	var putErr error
+	err = raw.Control(func(fd uintptr) { putErr = sockets.Put(index, uint64(fd)) })
+	return errors.Join(err, putErr)
 }
 
 // attachResponder attaches the sk_lookup program and pins its link.
@@ -214,8 +223,9 @@ func (s *Shield) BlockedSYNs(ctx context.Context, f func(peer netip.AddrPort)) e
 		return err
 	}
 
-	return r.forEach(ctx, "blocked SYN events", blockedSYNEventSize, func(b []byte) error {
-		f(netip.AddrPortFrom(decodeAddr(b, b[16] != 0), binary.BigEndian.Uint16(b[20:])))
+	// An event is a struct blocked_syn_event: the source, and its port at offset 20.
+	return r.forEach(ctx, "blocked SYN events", blockedSYNEventSize, func(event []byte) error {
+		f(netip.AddrPortFrom(eventSource(event), binary.BigEndian.Uint16(event[20:])))
 		return nil
 	})
 }
@@ -224,19 +234,19 @@ func (s *Shield) BlockedSYNs(ctx context.Context, f func(peer netip.AddrPort)) e
 // redirected to the listeners of [Shield.AnswerAt]. If it is not opened within d, [Shield.BlockedSYNs] reports SYNs
 // from the address again.
 func (s *Shield) Invite(peer netip.AddrPort, d time.Duration) error {
-	return s.putRedirectEntry(peer, false, d, d)
+	return s.putRedirectEntry(peer, notRedirected, d, d)
 }
 
 // Prolong lets an open connection to the SMTP responder continue for d. For the duration given as the last argument,
 // [Shield.BlockedSYNs] does not report further SYNs from the same source.
 func (s *Shield) Prolong(peer netip.AddrPort, d, quiet time.Duration) error {
-	return s.putRedirectEntry(peer, true, d, quiet)
+	return s.putRedirectEntry(peer, alreadyRedirected, d, quiet)
 }
 
 // Ignore revokes any permitted connection of a blocked source. [Shield.BlockedSYNs] does not report the source's SYNs
 // for the given duration.
 func (s *Shield) Ignore(source netip.Addr, quiet time.Duration) error {
-	return s.putRedirectEntry(netip.AddrPortFrom(source, 0), false, 0, quiet)
+	return s.putRedirectEntry(netip.AddrPortFrom(source, 0), notRedirected, 0, quiet)
 }
 
 // HasRedirected reports whether the kernel has a record of redirecting any connection to the listeners of
@@ -245,14 +255,18 @@ func (s *Shield) HasRedirected() (found bool, err error) {
 	err = s.withResponder(func(g *generation, _ uint64) error {
 		var key shieldSource
 		var visit shieldVisit
-		all := g.maps[shieldMapVisits].Iterate()
-		for !found && all.Next(&key, &visit) {
-			found = visit.Steered != 0
+		entries := g.maps[shieldMapVisits].Iterate()
+		for !found && entries.Next(&key, &visit) {
+			found = visit.Steered != 0 // set by the sk_lookup program
 		}
-		return all.Err()
+		return entries.Err()
 	})
 	return found, err
 }
+
+// These are the values of putRedirectEntry's parameter isRedirected. The programs pass only the SYN of a connection
+// until it has been redirected, and only its other packets afterwards.
+const notRedirected, alreadyRedirected = false, true
 
 // putRedirectEntry permits the connection from peer for d, and suppresses the reports of its source for quiet.
 func (s *Shield) putRedirectEntry(peer netip.AddrPort, isRedirected bool, d, quiet time.Duration) error {
@@ -264,7 +278,7 @@ func (s *Shield) putRedirectEntry(peer netip.AddrPort, isRedirected bool, d, qui
 			Quiet: now + s.toJiffies(quiet),
 		}
 		if isRedirected {
-			visit.Steered = visit.Port
+			visit.Steered = visit.Port // the mark that the sk_lookup program sets
 		}
 		return g.maps[shieldMapVisits].Put(&key, &visit)
 	})

@@ -12,6 +12,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// The programs write about one in 1,024 dropped packets to a ring buffer, so that operators can see which sources are
+// being dropped. They do not wake the agent, because a flood would do that thousands of times per second. The agent
+// polls instead.
+
 // SampleEvery is the average number of dropped packets per [Sample].
 const SampleEvery = 1 << 10
 
@@ -35,9 +39,9 @@ const (
 // pollSamples calls f for each sample until ctx is done. It polls four times per second while samples arrive.
 func (r *ringReader) pollSamples(ctx context.Context, f func(Sample)) error {
 	for {
-		next := idlePollInterval
+		interval := idlePollInterval
 		err := r.readSamples(ctx, func(s Sample) {
-			next = samplePollInterval
+			interval = samplePollInterval
 			f(s)
 		})
 		if err != nil || ctx.Err() != nil {
@@ -45,7 +49,7 @@ func (r *ringReader) pollSamples(ctx context.Context, f func(Sample)) error {
 		}
 
 		// Wake at a multiple of the interval, together with other periodic jobs.
-		wait := next - time.Duration(time.Now().UnixNano())%next
+		wait := interval - time.Duration(time.Now().UnixNano())%interval
 		select {
 		case <-ctx.Done():
 			return nil
@@ -56,6 +60,7 @@ func (r *ringReader) pollSamples(ctx context.Context, f func(Sample)) error {
 
 // readSamples drains the ring buffer without waiting for more samples.
 func (r *ringReader) readSamples(ctx context.Context, f func(Sample)) error {
+	// A sample's time is from CLOCK_MONOTONIC. Read both clocks now, to convert it to wall time.
 	var mono unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &mono); err != nil {
 		return fmt.Errorf("read samples: %w", err)
@@ -64,22 +69,25 @@ func (r *ringReader) readSamples(ctx context.Context, f func(Sample)) error {
 
 	r.SetDeadline(wall)
 	for {
-		b, err := r.next()
+		event, err := r.next()
 		switch {
 		case ctx.Err() != nil, errors.Is(err, os.ErrDeadlineExceeded):
 			return nil
 		case err != nil:
 			return fmt.Errorf("read samples: %w", err)
-		case len(b) < sampleSize:
-			return fmt.Errorf("read samples: got %d bytes, want %d", len(b), sampleSize)
+		case len(event) < sampleSize:
+			return fmt.Errorf("read samples: got %d bytes, want %d", len(event), sampleSize)
 		}
 
+		// The offsets are those of struct drop_event.
+		age := time.Duration(mono.Nano() - int64(binary.NativeEndian.Uint64(event)))
+		isIPv6 := event[34] != 0
 		f(Sample{
-			Time:      wall.Add(time.Duration(int64(binary.NativeEndian.Uint64(b)) - mono.Nano())),
-			Source:    decodeAddr(b[8:], b[34] != 0),
-			Reason:    Reason(binary.NativeEndian.Uint32(b[24:])),
-			Interface: int(binary.NativeEndian.Uint32(b[28:])),
-			Port:      binary.BigEndian.Uint16(b[32:]),
+			Time:      wall.Add(-age),
+			Source:    decodeAddr(event[8:], isIPv6),
+			Reason:    Reason(binary.NativeEndian.Uint32(event[24:])),
+			Interface: int(binary.NativeEndian.Uint32(event[28:])),
+			Port:      binary.BigEndian.Uint16(event[32:]),
 		})
 	}
 }

@@ -13,9 +13,9 @@ import (
 // is rebuilt, so a rebuild does not affect the reader.
 type ringReader struct {
 	*ringbuf.Reader
-	ringMap           *ebpf.Map
+	ringMap           *ebpf.Map // a clone, which stays valid after the Shield is closed
 	stopCloseOnCancel func() bool
-	record            ringbuf.Record
+	record            ringbuf.Record // reused for each event
 }
 
 // openRing opens a reader for a ring buffer. Reads fail once ctx is done.
@@ -50,29 +50,33 @@ func (r *ringReader) next() ([]byte, error) {
 	return r.record.RawSample, err
 }
 
-// forEach calls f with the bytes of each event until ctx is done, and then closes the reader. The slice has at least
-// the given size and is valid only during the call. The string argument describes the events in error messages.
-func (r *ringReader) forEach(ctx context.Context, what string, size int, f func([]byte) error) error {
+// forEach calls f with the bytes of each event until ctx is done or f fails, and then closes the reader. An event has
+// at least minSize bytes and is valid only during the call. The description names the events in error messages.
+func (r *ringReader) forEach(ctx context.Context, description string, minSize int, f func([]byte) error) error {
 	defer r.close()
 	for {
-		b, err := r.next()
+		event, err := r.next()
 		if ctx.Err() != nil {
 			return nil
 		}
 
-		if err == nil && len(b) < size {
-			err = fmt.Errorf("got %d bytes, want %d", len(b), size)
+		if err == nil && len(event) < minSize {
+			err = fmt.Errorf("got %d bytes, want %d", len(event), minSize)
 		}
 		if err == nil {
-			err = f(b)
+			err = f(event)
 		}
 		if err != nil {
-			return fmt.Errorf("read %s: %w", what, err)
+			return fmt.Errorf("read %s: %w", description, err)
 		}
 	}
 }
 
-// decodeAddr decodes an address that the BPF programs wrote as four 32-bit words.
+// eventSource returns the source address of an event about a SYN. All such events start with 16 bytes for the address,
+// followed by a flag that is set for IPv6.
+func eventSource(event []byte) netip.Addr { return decodeAddr(event, event[16] != 0) }
+
+// decodeAddr decodes a 16-byte address field, of which an IPv4 address uses the first four bytes.
 func decodeAddr(b []byte, ipv6 bool) netip.Addr {
 	if ipv6 {
 		return netip.AddrFrom16([16]byte(b[:16]))

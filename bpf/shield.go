@@ -13,32 +13,26 @@ import (
 )
 
 // Shield is a handle to the loaded BPF programs and their maps. Its methods are safe for concurrent use.
+//
+// [Open] creates a Shield. [Shield.Set] and [Shield.Remove] edit the blocklist in the kernel, and [Shield.Attach] makes
+// the programs filter the packets of the network interfaces. An entry of the blocklist has a prefix, an expiry, and a
+// scope, which selects the ports that it blocks.
 type Shield struct {
 	log          *slog.Logger
-	lockedPinDir *os.File // pin directory, held open for its lock
-	jiffies      *jiffyClock
+	lockedPinDir *os.File    // pin directory, held open for its lock
+	jiffies      *jiffyClock // the clock of the programs
 
 	// attachMu is held while programs are attached or detached, and while the set of maps and programs is replaced.
 	// Acquire it before mu.
 	attachMu   sync.Mutex
-	builder    generationBuilder
-	interfaces *interfaceManager
+	builder    generationBuilder // creates maps and loads programs
+	interfaces *interfaceManager // attaches the programs
 
 	mu     sync.Mutex // guards the next two fields
 	closed bool
-	tables blockTables
+	tables blockTables // the blocklist
 
-	admission *admission // guarded by its own lock
-}
-
-// withTables calls f with s.mu held. It returns os.ErrClosed if the shield is closed.
-func (s *Shield) withTables(f func(t *blockTables) error) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.closed {
-		return os.ErrClosed
-	}
-	return f(&s.tables)
+	admission *admission // restricts new connections; guarded by its own lock
 }
 
 // Close releases the programs and maps. The pins remain, so the programs keep dropping packets.
@@ -94,17 +88,17 @@ func (s *Shield) SetMany(
 	entries func(yield func(p netip.Prefix, scope uint8, until time.Time) bool),
 	failed func(p netip.Prefix, err error),
 ) {
-	b := bulkWriter{shield: s, remaining: expected, onError: failed, pending: make([]bulkEntry, 0, bulkChunkSize)}
+	writer := bulkWriter{shield: s, remaining: expected, onError: failed, pending: make([]bulkEntry, 0, bulkChunkSize)}
 	entries(func(p netip.Prefix, scope uint8, until time.Time) bool {
-		b.pending = append(b.pending, bulkEntry{p, scope, until})
-		if len(b.pending) == bulkChunkSize {
-			b.flush()
+		writer.pending = append(writer.pending, bulkEntry{p, scope, until})
+		if len(writer.pending) == bulkChunkSize {
+			writer.flush()
 		}
 		return true
 	})
 
-	b.flush()
-	s.resizeCIDRIndex(false)
+	writer.flush()
+	s.resizeCIDRIndex(growOnly)
 }
 
 // Remove deletes the entry for p. It succeeds if there is no such entry.
@@ -112,6 +106,7 @@ func (s *Shield) Remove(p netip.Prefix) error {
 	if err := checkPrefix(p); err != nil {
 		return fmt.Errorf("remove entry: %w", err)
 	}
+	// Even a removal may need room: removing the last prefix inside an IPv6 /64 moves that /64 to another table.
 	if err := s.updateGrowingIfFull(p, func(t *blockTables) error { return t.remove(p) }); err != nil {
 		return fmt.Errorf("remove %s: %w", p, err)
 	}
@@ -156,6 +151,7 @@ func (s *Shield) Each(f func(Rule) bool) error {
 		return nil
 	}
 
+	// The snapshot has only the prefixes of the other entries. Read each under the lock, but call f without it.
 	for _, p := range snapshot.cidrs {
 		var e entry
 		found := false
@@ -184,10 +180,10 @@ func (s *Shield) Each(f func(Rule) bool) error {
 // Call it about once a minute. It also performs maintenance: it drains the drop counters of busy entries before they
 // overflow, and shrinks tables that have been mostly empty for some time.
 func (s *Shield) ClockStepped() bool {
-	var clock int64
+	var offset int64
 	err := s.withTables(func(t *blockTables) (err error) {
 		t.collectDrops(time.Now())
-		clock, err = t.jiffies.measureOffset()
+		offset, err = t.jiffies.measureOffset()
 		return err
 	})
 	s.shrinkTables(time.Now())
@@ -197,7 +193,7 @@ func (s *Shield) ClockStepped() bool {
 
 	stepped := false
 	_ = s.withTables(func(t *blockTables) error {
-		stepped = t.updateClockOffset(clock)
+		stepped = t.updateClockOffset(offset)
 		return nil
 	})
 	return stepped
@@ -226,14 +222,17 @@ func (s *Shield) SetUnfilteredPorts(ports []uint16) error {
 	return s.SetUnfilteredListeners(listeners)
 }
 
-// replacePorts sets one of the builder's lists of ports, and rebuilds the programs if it has changed.
+// replacePorts sets *list, one of the builder's lists of ports, and reloads the programs if it has changed. After an
+// error, *list is restored.
 func replacePorts[T comparable](s *Shield, list *[]T, ports []T) error {
-	var was []T
+	var previous []T
 	changed := false
+	// The ports are constants of the programs. Rebuilding a table at its current size loads new programs, and switches
+	// the interfaces to them.
 	err := s.rebuildTable(familyV4, func(table *exactTable) int {
-		was = *list
-		if slices.Equal(was, ports) {
-			return 0
+		previous = *list
+		if slices.Equal(previous, ports) {
+			return skipRebuild
 		}
 		*list = slices.Clone(ports)
 		changed = true
@@ -243,7 +242,7 @@ func replacePorts[T comparable](s *Shield, list *[]T, ports []T) error {
 	if err != nil && changed {
 		s.attachMu.Lock()
 		defer s.attachMu.Unlock()
-		*list = was
+		*list = previous
 	}
 	return err
 }
@@ -327,4 +326,14 @@ func (s *Shield) Attachments() ([]Attachment, error) {
 		all[i].Note = s.interfaces.note(all[i].Index)
 	}
 	return all, err
+}
+
+// withTables calls f with s.mu held. It returns os.ErrClosed if the shield is closed.
+func (s *Shield) withTables(f func(t *blockTables) error) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed {
+		return os.ErrClosed
+	}
+	return f(&s.tables)
 }
