@@ -2,6 +2,7 @@ package bpf
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"path/filepath"
 	"unsafe"
@@ -44,5 +45,9 @@ func readPinnedCIDRDrops(pins string, object *ebpf.CollectionSpec) (map[uint64]u
 
 // pinCIDRHash pins the hash table of g's CIDR index in place of the previous one.
 func (g *generation) pinCIDRHash() error {
-	return replaceMapPin(g.maps[shieldMapCidrHash], filepath.Join(filepath.Dir(g.dir), cidrHashPin))
+	path := filepath.Join(filepath.Dir(g.dir), cidrHashPin)
+	if err := removeIfExists(path); err != nil {
+		return fmt.Errorf("pin map %s: %w", path, err)
+	}
+	return pinMap(g.maps[shieldMapCidrHash], path)
 }

@@ -81,12 +81,8 @@ func generationDirName(n int) string { return generationDirPrefix + strconv.Itoa
 
 // parseGenerationDirName parses a directory name of the form gen-N and returns N. It returns false for any other name.
 func parseGenerationDirName(name string) (int, bool) {
-	digits, ok := strings.CutPrefix(name, generationDirPrefix)
-	n, err := strconv.Atoi(digits)
-	if !ok || err != nil {
-		return n, false
-	}
-	return n, n > 0 && generationDirName(n) == name // rejects forms such as gen-01
+	n, err := strconv.Atoi(strings.TrimPrefix(name, generationDirPrefix))
+	return n, err == nil && n > 0 && generationDirName(n) == name // rejects forms such as 1 and gen-01
 }
 
 // listGenerations returns the sorted numbers of the pinned generations.

@@ -128,14 +128,6 @@ func pinMap(m *ebpf.Map, path string) error {
 	return nil
 }
 
-// replaceMapPin pins a map, replacing any existing pin at path.
-func replaceMapPin(m *ebpf.Map, path string) error {
-	if err := removeIfExists(path); err != nil {
-		return fmt.Errorf("pin map %s: %w", path, err)
-	}
-	return pinMap(m, path)
-}
-
 // replaceProgramPin pins a program, atomically replacing any existing pin at path.
 func replaceProgramPin(prog *ebpf.Program, path string) error {
 	clone, err := prog.Clone()
