@@ -85,7 +85,7 @@ var routes = []route{
 // Handler returns the API as a handler, for use without the socket.
 func (s *Server) Handler() http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle("/", plain(handleNotFound)(s))
+	mux.HandleFunc("/", s.replyNotFound)
 
 	roles := map[string]role{} // by pattern
 	for _, route := range routes {
@@ -109,13 +109,15 @@ func (s *Server) Handler() http.Handler {
 	})
 }
 
-func handleNotFound(_ Agent, r *request) (any, error) {
-	return nil, &Error{
+// replyNotFound serves the requests that match no route. Unlike the adapters, it also works with a nil agent.
+func (s *Server) replyNotFound(w http.ResponseWriter, r *http.Request) {
+	req := &request{Request: r, server: s, writer: w}
+	req.reply(nil, &Error{
 		Status: http.StatusNotFound,
 		// mxshieldctl matches the start of this text to detect an agent that is too old for a request.
 		Text: fmt.Sprintf("no such request: %.20s %.100q", r.Method, r.URL.Path),
 		Hint: sameVersionHint,
-	}
+	})
 }
 
 // A handler returns the function that serves a route on s, or nil if the agent of s does not support the route.
