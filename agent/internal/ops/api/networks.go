@@ -83,16 +83,12 @@ func (n *Networks) Groups(q block.Query, by, order string, limit int) (control.G
 		return control.Groups{}, err
 	}
 
-	groups := groupTotals{}
 	n.opts.Table.Walk(q, now, func(batch []block.Blocked) {
 		for _, blocked := range batch {
-			drops := datapath.DropCount(n.opts.Shield, blocked.Prefix)
-			groups.add(grouper.groupOfBlock(blocked), groupCounts{blocks: 1, drops: drops})
+			grouper.addBlock(blocked, datapath.DropCount(n.opts.Shield, blocked.Prefix))
 		}
 	})
-	if networks, ok := grouper.(*networkGrouper); ok {
-		networks.mergeSparse(groups)
-	}
+	groups := grouper.totals()
 
 	// Count known senders only in the groups that have blocks.
 	n.forEachKnownSender(now, func(sender *known.Sender) {
@@ -118,13 +114,19 @@ func (n *Networks) newBlockGrouper(by string) (blockGrouper, error) {
 	case by == "country" && !hasCountries:
 		return nil, n.missingDatabaseError("country")
 	case by == "as", by == "country":
-		return ownerGrouper{geo: geo, byCountry: by == "country", owners: map[groupKey]control.Owner{}}, nil
+		return ownerGrouper{
+			groups:    groupTotals{},
+			geo:       geo,
+			byCountry: by == "country",
+			owners:    map[groupKey]control.Owner{},
+		}, nil
 	case by == "net":
-		return &networkGrouper{geo: geo, splitSlash16s: map[groupKey]bool{}}, nil
+		blocks := make([]groupedBlock, 0, n.opts.Table.Count(time.Now()).Blocks)
+		return &networkGrouper{geo: geo, blocks: blocks, groups: groupTotals{}, splitSlash16s: map[groupKey]bool{}}, nil
 	}
 
 	decide := func(a netip.Addr) block.Decision { return n.opts.Table.Decide(n.opts.Block.SourceOf(a), time.Now()) }
-	return causeGrouper{decide}, nil
+	return causeGrouper{groups: groupTotals{}, decide: decide}, nil
 }
 
 // forEachKnownSender calls visit for each source whose mail was accepted in the last four weeks.

@@ -18,9 +18,11 @@ import (
 // million groups, of which only the few in the result need a description.
 type groupKey uint64
 
-// A blockGrouper assigns blocks and known senders to groups.
+// A blockGrouper assigns blocks and known senders to groups, and counts the blocks. Call addBlock for each block, then
+// totals once, and then the other methods.
 type blockGrouper interface {
-	groupOfBlock(block.Blocked) groupKey
+	addBlock(b block.Blocked, drops uint64)
+	totals() groupTotals
 	groupOfSender(netip.Addr) (group groupKey, ok bool)
 	describe(groupKey) control.Group
 }
@@ -31,14 +33,18 @@ type groupCounts struct {
 	drops                uint64
 }
 
+func (c *groupCounts) add(more groupCounts) {
+	c.blocks += more.blocks
+	c.knownSenders += more.knownSenders
+	c.drops += more.drops
+}
+
 // groupTotals holds the counters of all groups.
 type groupTotals map[groupKey]groupCounts
 
 func (t groupTotals) add(group groupKey, more groupCounts) {
 	counts := t[group]
-	counts.blocks += more.blocks
-	counts.knownSenders += more.knownSenders
-	counts.drops += more.drops
+	counts.add(more)
 	t[group] = counts
 }
 
@@ -87,10 +93,15 @@ func compareCounts(a, b groupCounts, order string) int {
 
 // causeGrouper groups blocks by cause. A known sender counts toward the cause of the block that affects it.
 type causeGrouper struct {
+	groups groupTotals
 	decide func(netip.Addr) block.Decision
 }
 
-func (causeGrouper) groupOfBlock(b block.Blocked) groupKey { return groupKey(b.Cause) }
+func (g causeGrouper) addBlock(b block.Blocked, drops uint64) {
+	g.groups.add(groupKey(b.Cause), groupCounts{blocks: 1, drops: drops})
+}
+
+func (g causeGrouper) totals() groupTotals { return g.groups }
 
 func (g causeGrouper) groupOfSender(addr netip.Addr) (groupKey, bool) {
 	decision := g.decide(addr)
@@ -107,6 +118,7 @@ func (causeGrouper) describe(group groupKey) control.Group {
 // ownerGrouper groups blocks by AS or by country. The key is the AS number or the two letters of the country code, and
 // 0 if the database has no data.
 type ownerGrouper struct {
+	groups    groupTotals
 	geo       *geoip.Reader
 	byCountry bool
 	owners    map[groupKey]control.Owner // description of each group
@@ -130,7 +142,11 @@ func (g ownerGrouper) groupOf(addr netip.Addr) (key groupKey) {
 	return key
 }
 
-func (g ownerGrouper) groupOfBlock(b block.Blocked) groupKey { return g.groupOf(b.Prefix.Addr()) }
+func (g ownerGrouper) addBlock(b block.Blocked, drops uint64) {
+	g.groups.add(g.groupOf(b.Prefix.Addr()), groupCounts{blocks: 1, drops: drops})
+}
+
+func (g ownerGrouper) totals() groupTotals { return g.groups }
 
 func (g ownerGrouper) groupOfSender(addr netip.Addr) (groupKey, bool) { return g.groupOf(addr), true }
 
@@ -138,15 +154,31 @@ func (g ownerGrouper) describe(group groupKey) control.Group {
 	return control.Group{Owner: g.owners[group]}
 }
 
-// networkGrouper groups blocks by network: /24 for IPv4, and /48 for IPv6. A wider block forms its own group. Once all
-// blocks are counted, mergeSparse must be called, which combines /24s with few blocks into their /16.
+// networkGrouper groups blocks by network: /24 for IPv4, and /48 for IPv6. A wider block forms its own group, and /24s
+// with few blocks are combined into their /16.
+//
+// It counts the blocks by sorting them, because building a map of a million networks takes three times as long.
 type networkGrouper struct {
-	geo *geoip.Reader
+	geo    *geoip.Reader
+	blocks []groupedBlock
 
-	// These are set by mergeSparse.
+	// These are filled in by totals.
 	groups        groupTotals
-	prefixLengths [maxGroupBits6 + 1]bool // prefix lengths that groups may have
+	prefixLengths [maxGroupBits6 + 1]bool // prefix lengths that occur among the groups
 	splitSlash16s map[groupKey]bool       // /16s in which some /24s have enough blocks for their own groups
+}
+
+// groupedBlock is a block, reduced to its network and its number of dropped packets.
+type groupedBlock struct {
+	group groupKey
+	drops uint64
+}
+
+// sparseSlash24s holds the /24s of one /16 that have too few blocks for a group each.
+type sparseSlash24s struct {
+	slash16 groupKey
+	group   groupKey // the /24 if there is only one, and otherwise the /16
+	counts  groupCounts
 }
 
 const (
@@ -163,42 +195,56 @@ func maxGroupBits(addr netip.Addr) int {
 	return maxGroupBits6
 }
 
-func (g *networkGrouper) groupOfBlock(b block.Blocked) groupKey {
+func (g *networkGrouper) addBlock(b block.Blocked, drops uint64) {
 	addr := b.Prefix.Addr()
-	return encodeNetwork(addr, min(maxGroupBits(addr), b.Prefix.Bits()))
+	group := encodeNetwork(addr, min(maxGroupBits(addr), b.Prefix.Bits()))
+	g.blocks = append(g.blocks, groupedBlock{group: group, drops: drops})
 }
 
-// mergeSparse replaces the sparse /24s of each /16 by one group for the /16. If a /16 has only one sparse /24, that
-// keeps its own group.
-func (g *networkGrouper) mergeSparse(groups groupTotals) {
-	g.groups = groups
-	g.prefixLengths[16] = true
+// totals builds the groups. It replaces the sparse /24s of each /16 by one group for the /16. If a /16 has only one
+// sparse /24, that keeps its own group.
+func (g *networkGrouper) totals() groupTotals {
+	// Sorting makes the blocks of a network adjacent, and also the /24s of a /16.
+	slices.SortFunc(g.blocks, func(a, b groupedBlock) int { return cmp.Compare(a.group, b.group) })
 
-	sparse := map[groupKey][]groupKey{} // by /16
-	for group, counts := range groups {
+	var sparse sparseSlash24s // of the current /16
+	for i := 0; i < len(g.blocks); {
+		group := g.blocks[i].group
+		var counts groupCounts
+		for ; i < len(g.blocks) && g.blocks[i].group == group; i++ {
+			counts.add(groupCounts{blocks: 1, drops: g.blocks[i].drops})
+		}
+
 		network := decodeNetwork(group)
-		g.prefixLengths[network.Bits()] = true
-		if !network.Addr().Is4() || network.Bits() != maxGroupBits4 {
-			continue
-		}
-
+		isSlash24 := network.Addr().Is4() && network.Bits() == maxGroupBits4
 		slash16 := encodeNetwork(network.Addr(), 16)
-		if counts.blocks < minBlocksPerSlash24 {
-			sparse[slash16] = append(sparse[slash16], group)
-		} else {
+		switch {
+		case !isSlash24:
+			g.addToGroup(group, counts)
+		case counts.blocks >= minBlocksPerSlash24:
 			g.splitSlash16s[slash16] = true
+			g.addToGroup(group, counts)
+		case slash16 == sparse.slash16:
+			sparse.group = slash16
+			sparse.counts.add(counts)
+		default: // the first sparse /24 of the next /16
+			g.addToGroup(sparse.group, sparse.counts)
+			sparse = sparseSlash24s{slash16: slash16, group: group, counts: counts}
 		}
 	}
+	g.addToGroup(sparse.group, sparse.counts)
 
-	for slash16, slash24s := range sparse {
-		if len(slash24s) == 1 {
-			continue
-		}
-		for _, slash24 := range slash24s {
-			groups.add(slash16, groups[slash24])
-			delete(groups, slash24)
-		}
+	g.blocks = nil
+	return g.groups
+}
+
+// addToGroup adds counts to a group, unless they contain no blocks.
+func (g *networkGrouper) addToGroup(group groupKey, counts groupCounts) {
+	if counts.blocks == 0 {
+		return
 	}
+	g.prefixLengths[decodeNetwork(group).Bits()] = true
+	g.groups.add(group, counts)
 }
 
 // groupOfSender returns the most specific group that contains the address.
