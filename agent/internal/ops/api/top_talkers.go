@@ -107,7 +107,7 @@ func (t *Talkers) addWeight(p netip.Prefix, reason string, weight float64, at ti
 	counter, isNew := t.sources.Add(p, weight)
 	details := &counter.Value
 	if isNew {
-		*details = talkerDetails{reasons: map[string]float64{}} // replaces those of the evicted source
+		details.reset()
 	}
 
 	details.reasons[reason] += weight
@@ -115,6 +115,17 @@ func (t *Talkers) addWeight(p netip.Prefix, reason string, weight float64, at ti
 		details.lastSeen = at
 	}
 	return details
+}
+
+// reset clears the details for a new source. It keeps the memory of the evicted source, if there is one, because nearly
+// every sample of a spoofed flood evicts a source.
+func (d *talkerDetails) reset() {
+	if d.reasons == nil {
+		d.reasons = map[string]float64{}
+	}
+	clear(d.reasons)
+	d.ports = d.ports[:0]
+	d.lastSeen = time.Time{}
 }
 
 // rescale scales all weights so that a sample at time now has weight 1.
