@@ -13,7 +13,7 @@ import (
 // DescribeDecision returns the decision and its consequences as text that helpdesk staff can read to a customer, such
 // as:
 //
-//	192.0.2.7 is BLOCKED on port 25 until 10:30 (2h left) because it repeatedly failed to log in
+//	192.0.2.7 is BLOCKED on port 25 until 10:30 (2h left) because it tried to send mail to nonexistent recipients
 //	192.0.2.7 is not blocked: it was unblocked at 09:15. Queued mail will arrive when the sending server retries, ...
 //	192.0.2.7 is not blocked: there is no evidence against it. If its mail is being rejected, check the mail ...
 //

@@ -41,13 +41,13 @@ type StatusOptions struct {
 	Sections   []StatusSection
 }
 
+// A StatusSection adds one component's data and warnings to the status. It is called without any lock held.
+type StatusSection = func(s *control.Status, warnings map[string]string)
+
 // StatusHandler collects the status of all components.
 //
 // The status also lists the current problems as warnings. While it is collected, they are kept in a map by a stable ID,
 // such as "counters", by which notifications recognize a problem whose text has changed.
-// A StatusSection adds one component's data and warnings to the status. It is called without any lock held.
-type StatusSection = func(s *control.Status, warnings map[string]string)
-
 type StatusHandler struct{ opts StatusOptions }
 
 // NewStatusHandler returns a new StatusHandler that uses the dependencies in o.

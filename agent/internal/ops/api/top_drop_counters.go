@@ -11,7 +11,7 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Only one in several thousand dropped packets is sampled, so a small host may see no sample for minutes. However, the
+// Only one in bpf.SampleEvery dropped packets is sampled, so a small host may see no sample for minutes. However, the
 // kernel keeps a drop counter for each block. This file derives the current drop rates from the increase of those
 // counters between two polls. Reading all of them is costly, so a poll first checks whether the totals have changed.
 
