@@ -166,7 +166,7 @@ func continuesAddress(field string) bool {
 	next, _ := cutWord(rest)
 
 	switch {
-	case looksLikeAddress(strings.TrimLeft(strings.TrimPrefix(word, "s="), ":-–—")): // "192.0.2.1 -192.0.2.9"
+	case looksLikeAddress(strings.TrimLeft(strings.TrimPrefix(word, "s="), ":-–—")): // "192.0.2.1|192.0.2.9"
 		return true
 	case word == "/": // "192.0.2.0 / 24"
 		return isNumber(next) || looksLikeAddress(next)
