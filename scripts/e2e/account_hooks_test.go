@@ -44,6 +44,7 @@ type accountHookHost struct {
 	postfix *lab.Postfix
 }
 
+// sh runs a shell script with the given arguments in the mail server's root file system, and returns its output.
 func (h accountHookHost) sh(script string, args ...string) string {
 	h.t.Helper()
 	out, err := h.postfix.Run(append([]string{"sh", "-ec", script, "sh"}, args...)...)
@@ -53,13 +54,16 @@ func (h accountHookHost) sh(script string, args ...string) string {
 	return string(out)
 }
 
+// lock runs lock-account with a restrictive umask, and checks that it reports success.
 func (h accountHookHost) lock(login string) {
 	h.t.Helper()
-	if out := h.sh(`umask 077; /lock-account "$1" spam`, login); out != "locked\n" {
-		h.t.Fatalf("lock-account %s printed %q", login, out)
+	out := h.sh(`umask 077; /lock-account "$1" spam`, login)
+	if want := "locked\n"; out != want {
+		h.t.Fatalf("lock-account %s printed %q, want %q", login, out, want)
 	}
 }
 
+// expectLockToFail checks that lock-account fails with a message that contains want.
 func (h accountHookHost) expectLockToFail(login, want string) {
 	h.t.Helper()
 	out, err := h.postfix.Run("/lock-account", login)
@@ -71,6 +75,7 @@ func (h accountHookHost) expectLockToFail(login, want string) {
 	expectLacks(h.t, what, string(out), "\nlocked")
 }
 
+// expectList checks the lines of the list of locked accounts, in sorted order.
 func (h accountHookHost) expectList(want string) {
 	h.t.Helper()
 	if got := h.sh("sort /etc/dovecot/locked"); got != want {
@@ -78,6 +83,7 @@ func (h accountHookHost) expectList(want string) {
 	}
 }
 
+// canSend reports whether the account can log in and submit a message.
 func (h accountHookHost) canSend(login string) bool {
 	o := lab.LegitimateOptions{Talk: longTimeouts, User: login, Password: "secret", To: []string{"user3@example.org"}}
 	return h.sendMail(lab.Legitimate4, submissionAddr, o).Accepted == 1
@@ -117,7 +123,7 @@ func TestShippedHooksLockAndUnlockAccount(t *testing.T) {
 	tests := []struct {
 		version string
 		kind    lab.Kind
-		extra   string
+		extra   string // Dovecot settings that convert a login to lowercase only for the lookup of its password
 	}{
 		{
 			version: "2.3",
@@ -134,6 +140,7 @@ func TestShippedHooksLockAndUnlockAccount(t *testing.T) {
 	}
 	for _, tt := range tests {
 		t.Run("Dovecot "+tt.version, func(t *testing.T) {
+			// Enable the authentication cache, and let Dovecot accept any character in a login.
 			d := daemon{
 				kind:    tt.kind,
 				logPath: syslogLog,
@@ -152,21 +159,32 @@ func TestShippedHooksLockAndUnlockAccount(t *testing.T) {
 	}
 }
 
+// installHookScript creates the executable file /$1 with the contents $2.
+const installHookScript = `printf %s "$2" >"/$1"; chmod 755 "/$1"`
+
+// addLockedPassdbScript moves the passdb of the users to conf.d/10-auth.conf, and writes $1, the passdb of locked
+// accounts, to a file that Dovecot reads after that one. It also adds a user with an apostrophe in its name.
+const addLockedPassdbScript = `cd /etc/dovecot
+mkdir conf.d
+sed -n '/^passdb/,/^}/p' dovecot.conf >conf.d/10-auth.conf
+sed -i '/^passdb/,/^}/d' dovecot.conf
+echo '!include conf.d/*.conf' >>dovecot.conf
+printf %s "$1" >conf.d/99-locked.conf
+echo "o'brien@example.org:{PLAIN}secret" >>users`
+
 // installHooks installs both hooks, and configures Dovecot with the examples in lock-account.
 func (h accountHookHost) installHooks(dovecotVersion string) {
 	for _, name := range []string{"unlock-account", "lock-account"} {
-		h.sh(`printf %s "$2" >"/$1"; chmod 755 "/$1"`, name, readFile(h.t, "../package/hooks/"+name))
+		contents := readFile(h.t, "../package/hooks/"+name)
+		h.sh(installHookScript, name, contents)
 	}
 
+	// Follow the instructions at the top of lock-account.
 	hook := h.sh("cat /lock-account")
-	h.sh("umask 077\n" + hookExample(h.t, hook, "First create the list"))
-	h.sh(`cd /etc/dovecot
-		mkdir conf.d
-		sed -n '/^passdb/,/^}/p' dovecot.conf >conf.d/10-auth.conf
-		sed -i '/^passdb/,/^}/d' dovecot.conf
-		echo '!include conf.d/*.conf' >>dovecot.conf
-		printf %s "$1" >conf.d/99-locked.conf
-		echo "o'brien@example.org:{PLAIN}secret" >>users`, hookExample(h.t, hook, "For Dovecot "+dovecotVersion))
+	createListScript := hookExample(h.t, hook, "First create the list")
+	h.sh("umask 077\n" + createListScript)
+	lockedPassdb := hookExample(h.t, hook, "For Dovecot "+dovecotVersion)
+	h.sh(addLockedPassdbScript, lockedPassdb)
 
 	// The hook fails until the passdb of locked accounts is the first.
 	h.expectLockToFail("user9@example.org", "first passdb")
@@ -177,25 +195,29 @@ func (h accountHookHost) installHooks(dovecotVersion string) {
 	})
 }
 
+// editListByHandScript locks user4 and user5 as a text editor might: with a byte order mark, a comment, CRLF line
+// endings, spaces around a name, and no final newline.
+const editListByHandScript = `
+printf '\357\273\277# comment\r\n  user4@example.org \r\nuser5@example.org' >/etc/dovecot/locked
+chown root:dovecot /etc/dovecot/locked
+chmod 640 /etc/dovecot/locked`
+
 // testLockAndUnlock locks and unlocks an account, using a list that was edited by hand.
 func (h accountHookHost) testLockAndUnlock() {
 	t := h.t
 
 	// A lock closes the open sessions of the account, and applies to its name in any case.
 	awaitClose := h.openIMAPSession("user1@example.org")
-	h.sh(`printf '\357\273\277# comment\r\n  user4@example.org \r\nuser5@example.org' >/etc/dovecot/locked
-		chown root:dovecot /etc/dovecot/locked; chmod 640 /etc/dovecot/locked`)
+	h.sh(editListByHandScript)
 	h.lock("User1@example.org")
 	awaitClose()
 
 	h.eventually("no smtpd uses the old passdbs", func() bool { return !h.canSend("user5@example.org") })
-	if err := h.postfix.Reload(t.Context()); err != nil { // waits for the remaining smtpd processes to exit
-		t.Fatal(err)
-	}
+	mustSucceed(t, h.postfix.Reload(t.Context())) // waits for the remaining smtpd processes to exit
 	for login, want := range map[string]bool{
 		"user1@example.org": false,
 		"USER1@example.org": false,
-		"user4@example.org": false,
+		"user4@example.org": false, // locked by hand
 		"user2@example.org": true,
 	} {
 		if got := h.canSend(login); got != want {
@@ -207,10 +229,27 @@ func (h accountHookHost) testLockAndUnlock() {
 	h.sh("/unlock-account uSer1@example.org")
 	h.expectList("# comment\nuser4@example.org\nuser5@example.org\n")
 	h.eventually("the account is unlocked", func() bool { return h.canSend("user1@example.org") })
-	if got, want := h.sh("stat -c '%a %G' /etc/dovecot/locked"), "640 dovecot\n"; got != want {
-		t.Errorf("mode and group of the list are %q, want %q", got, want)
+	modeAndGroup := h.sh("stat -c '%a %G' /etc/dovecot/locked")
+	if want := "640 dovecot\n"; modeAndGroup != want {
+		t.Errorf("mode and group of the list are %q, want %q", modeAndGroup, want)
 	}
 }
+
+// missingListScript deletes the list and runs unlock-account without it. It then leaves the lock file of a killed hook,
+// which is a link to the ID of a process that does not exist.
+const missingListScript = `rm /etc/dovecot/locked
+/unlock-account user4@example.org
+ln -s 999999999 /run/mxshield-account-hook.lock`
+
+// concurrentHooksScript starts with a list of old0 to old4. It then unlocks each of those and locks each of -new0 to
+// -new4 twice, all at the same time.
+const concurrentHooksScript = `seq -f old%g 0 4 >/etc/dovecot/locked
+for i in 0 1 2 3 4; do
+	/lock-account -new$i &
+	/unlock-account old$i &
+	/lock-account -new$i &
+done
+wait`
 
 // testUnusualInput runs the hooks with invalid logins, without a list, concurrently, and with an unreadable list.
 func (h accountHookHost) testUnusualInput() {
@@ -219,23 +258,36 @@ func (h accountHookHost) testUnusualInput() {
 	}
 
 	// The list is missing, and a killed hook has left its lock file.
-	h.sh("rm /etc/dovecot/locked; /unlock-account user4@example.org; ln -s 999999999 /run/mxshield-account-hook.lock")
+	h.sh(missingListScript)
 	h.lock("o'brien@example.org")
 	h.expectList("o'brien@example.org\n")
 
-	// Each lock coincides with an unlock and with a second lock of the same account.
-	var want strings.Builder
-	for i := range 5 {
-		fmt.Fprintf(&want, "-new%d\n", i)
-	}
-	h.sh(`seq -f old%g 0 4 >/etc/dovecot/locked
-		for i in 0 1 2 3 4; do /lock-account -new$i & /unlock-account old$i & /lock-account -new$i & done; wait`)
-	h.expectList(want.String())
+	// Concurrent hooks neither lose a change nor add a duplicate.
+	h.sh(concurrentHooksScript)
+	h.expectList("-new0\n-new1\n-new2\n-new3\n-new4\n")
 
 	// Dovecot cannot read the list.
 	h.sh("chmod 600 /etc/dovecot/locked")
 	h.expectLockToFail("user2@example.org", "can read")
 }
+
+// checkUpdateHooksScript installs copies of the hooks in /old, edits one copy, and runs update_hooks with the hooks in
+// /new. It fails unless exactly the unedited copies are replaced.
+const checkUpdateHooksScript = `set -ex
+. /common.sh
+install -D -m 750 -t /etc/mxshield/hooks /old/*
+install -D -t /usr/local/bin /old/*-account
+echo '# edited' >>/usr/local/bin/unlock-account
+
+update_hooks /new
+
+# The unedited copies are replaced, and keep their mode.
+diff -r /new /etc/mxshield/hooks
+[ "$(stat -c %a /etc/mxshield/hooks/lock-account)" = 750 ]
+cmp /new/lock-account /usr/local/bin/lock-account
+
+# The edited copy is kept.
+grep edited /usr/local/bin/unlock-account`
 
 // TestUpgradeUpdatesUneditedHookCopies runs the packages' update_hooks on copies of the hooks of release 0.3.0.
 func TestUpgradeUpdatesUneditedHookCopies(t *testing.T) {
@@ -244,7 +296,7 @@ func TestUpgradeUpdatesUneditedHookCopies(t *testing.T) {
 
 	files := map[string]string{"common.sh": readFile(t, "../package/common.sh")}
 	for _, name := range []string{"lock-account", "unlock-account", "nft.sh", "database.sh", "syslog.sh"} {
-		old, err := exec.Command("git", "show", "3087e3ec:scripts/hooks/"+name).Output()
+		old, err := exec.Command("git", "show", release030+":scripts/hooks/"+name).Output()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -252,17 +304,7 @@ func TestUpgradeUpdatesUneditedHookCopies(t *testing.T) {
 		files["new/"+name] = "new " + name
 	}
 
-	const script = `set -ex
-		. /common.sh
-		install -D -m 750 -t /etc/mxshield/hooks /old/*
-		install -D -t /usr/local/bin /old/*-account
-		echo '# edited' >>/usr/local/bin/unlock-account
-		update_hooks /new
-		diff -r /new /etc/mxshield/hooks
-		[ "$(stat -c %a /etc/mxshield/hooks/lock-account)" = 750 ]
-		cmp /new/lock-account /usr/local/bin/lock-account
-		grep edited /usr/local/bin/unlock-account`
-	if _, err := lab.RunInRoot(t.Context(), postfixRoot, files, script); err != nil {
+	if _, err := lab.RunInRoot(t.Context(), postfixRoot, files, checkUpdateHooksScript); err != nil {
 		t.Errorf("update_hooks must replace exactly the unedited copies: %v", err)
 	}
 }

@@ -25,6 +25,10 @@ import (
 // noLogConfig is a config for agents that need no mail log.
 const noLogConfig = "logs: [{file: /nonexistent/mail.log}]\n"
 
+// rejectsForBlock is a number of logged unknown recipients that is sure to cause a block. Each adds 10 points, and the
+// threshold is 100.
+const rejectsForBlock = 20
+
 // expectStartFailure starts the agent and checks that it exits with code and prints all of messages, an error and a
 // hint.
 func (r *rig) expectStartFailure(what string, code int, messages ...string) {
@@ -51,39 +55,39 @@ func (r *rig) expectErrorExit(what string, code int, messages ...string) {
 	expectContains(r.t, what, string(b), append(messages, "error: ", "hint: ")...)
 }
 
+// TestInvalidConfigFailsWithLineNumber starts the agent with several invalid configs. Each begins on line 4 of the
+// file, because the rig writes three lines before it.
 func TestInvalidConfigFailsWithLineNumber(t *testing.T) {
 	r := newRigWithoutMTA(t, "")
 
 	r.writeConfig("interfaces: [\n")
-	r.expectStartFailure("invalid YAML", 2, "conf.yaml, line 4")
+	r.expectStartFailure("invalid YAML", agentExitUsage, "conf.yaml, line 4")
 
 	r.writeConfig("wieghts: {}\n")
-	r.expectStartFailure("unknown key", 2, "conf.yaml, line 4", "wieghts")
+	r.expectStartFailure("unknown key", agentExitUsage, "conf.yaml, line 4", "wieghts")
 
 	r.writeConfig("dns: {own: [192.0.2.25]}\nattach: quickly\n")
-	r.expectStartFailure("two errors", 2,
+	r.expectStartFailure("two errors", agentExitUsage,
 		"conf.yaml, line 4: dns.own: no DNSBL to query", "conf.yaml, line 5: attach")
 
 	r.writeConfig("interfaces: [nope0]\n")
-	r.expectStartFailure("no such interface", 1, "nope0", "eth0")
+	r.expectStartFailure("no such interface", agentExitFailed, "nope0", "eth0")
 
-	r.agent = r.host.Command(filepath.Join(binDir, "mxshield-agent"), "--config", "/nonexistent.yaml", "check")
-	out, err := r.agent.CombinedOutput()
-	r.agent = nil
+	check := r.host.Command(filepath.Join(binDir, "mxshield-agent"), "--config", "/nonexistent.yaml", "check")
+	out, err := check.CombinedOutput()
 	if err == nil {
 		t.Error("check of a nonexistent config file succeeded, want an error")
 	}
 	expectContains(t, "check of a nonexistent config file", string(out), "/nonexistent.yaml")
 }
 
+// TestMissingCapabilitiesAreReported starts the agent as the user nobody. Its error must name the missing capabilities.
 func TestMissingCapabilitiesAreReported(t *testing.T) {
 	r := newRigWithoutMTA(t, noLogConfig)
-	if err := os.Chmod(r.dir, 0o777); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Chmod(binDir, 0o755); err != nil {
-		t.Fatal(err)
-	}
+
+	// Give the user access to the files, so that only the capabilities are missing.
+	mustSucceed(t, os.Chmod(r.dir, 0o777))
+	mustSucceed(t, os.Chmod(binDir, 0o755))
 
 	f, err := os.Create(r.agentLogPath)
 	if err != nil {
@@ -97,7 +101,7 @@ func TestMissingCapabilitiesAreReported(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	r.expectErrorExit("no capabilities", 4, "CAP_BPF", "CAP_NET_ADMIN", "CAP_PERFMON")
+	r.expectErrorExit("no capabilities", agentExitPermission, "CAP_BPF", "CAP_NET_ADMIN", "CAP_PERFMON")
 }
 
 func TestSecondAgentFailsToStart(t *testing.T) {
@@ -106,8 +110,8 @@ func TestSecondAgentFailsToStart(t *testing.T) {
 
 	first := r.agent
 	r.launch()
-	if got := r.wait(); got != 3 {
-		t.Errorf("exit code %d of the second agent, want 3", got)
+	if got := r.wait(); got != agentExitRunning {
+		t.Errorf("the second agent exited with code %d, want %d", got, agentExitRunning)
 	}
 
 	r.agent = first
@@ -131,7 +135,7 @@ func TestLogCreatedAfterStartIsRead(t *testing.T) {
 
 	// The log appears.
 	source := netip.MustParseAddr("198.18.1.1")
-	writeRejects(t, path, source, 20)
+	writeRejects(t, path, source, rejectsForBlock)
 	r.awaitBlock(source)
 
 	// Lines with old timestamps must not cause a new block.
@@ -140,14 +144,14 @@ func TestLogCreatedAfterStartIsRead(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for range 20 {
+	for range rejectsForBlock {
 		fmt.Fprintln(f, rejectLine(time.Now().Add(-3*time.Hour), old))
 	}
 	f.Close()
 
 	// A later block shows that the agent has read the old lines.
 	last := netip.MustParseAddr("198.18.1.3")
-	writeRejects(t, path, last, 20)
+	writeRejects(t, path, last, rejectsForBlock)
 	r.awaitBlock(last)
 	if w := r.why(old); w.Decision.Drop {
 		t.Errorf("lines from three hours ago caused a block, want none: %s", w.Words)
@@ -156,6 +160,8 @@ func TestLogCreatedAfterStartIsRead(t *testing.T) {
 	expectContains(t, "list", out, source.String())
 }
 
+// TestRecreatedLogWithSameInodeIsReadFromStart replaces the log while the agent is stopped. The new log has the same
+// inode number and is longer than the stored position, but the agent must not skip any of its lines.
 func TestRecreatedLogWithSameInodeIsReadFromStart(t *testing.T) {
 	r := newRigWithoutMTA(t, "")
 	path := filepath.Join(r.dir, "mail.log")
@@ -163,7 +169,7 @@ func TestRecreatedLogWithSameInodeIsReadFromStart(t *testing.T) {
 
 	first := netip.MustParseAddr("198.18.1.1")
 	second := netip.MustParseAddr("198.18.1.2")
-	writeRejects(t, path, first, 20)
+	writeRejects(t, path, first, rejectsForBlock)
 	r.start()
 	r.awaitBlock(first)
 	r.eventually("the position is stored", func() bool { return r.stop() == 0 })
@@ -172,11 +178,12 @@ func TestRecreatedLogWithSameInodeIsReadFromStart(t *testing.T) {
 	if err := os.Truncate(path, 0); err != nil {
 		t.Fatal(err)
 	}
-	writeRejects(t, path, second, 30)
+	const newLines = rejectsForBlock + 10
+	writeRejects(t, path, second, newLines)
 	r.start()
 	r.awaitBlock(second)
-	if got := eventCount(r.why(second), "unknown_recipient"); got != 30 {
-		t.Errorf("the new log gave %d unknown recipients, want 30", got)
+	if got := eventCount(r.why(second), "unknown_recipient"); got != newLines {
+		t.Errorf("the new log gave %d unknown recipients, want %d", got, newLines)
 	}
 }
 
@@ -216,13 +223,18 @@ func TestStateFileCannotBlockExemptAddresses(t *testing.T) {
 	forgeStoredBlocks(t, filepath.Join(r.dir, "state.db"), exempt)
 	r.start()
 
+	// Only the operator's block is in effect.
 	list := ctlJSON[control.List](r, "list")
 	if list.Total != 1 || list.Entries[0].Prefix.String() != "198.18.1.1/32" {
 		t.Errorf("list = %+v, want only 198.18.1.1/32", list)
 	}
 	for _, a := range exempt {
-		if w := r.why(a); w.Decision.Drop || w.Decision.Never == nil {
-			t.Errorf("why %s = %q, want it to be exempt from blocking", a, w.Words)
+		w := r.why(a)
+		if w.Decision.Drop {
+			t.Errorf("%s is blocked, want no block: %s", a, w.Words)
+		}
+		if w.Decision.Never == nil {
+			t.Errorf("%s is not exempt from blocking, want it to be: %s", a, w.Words)
 		}
 	}
 	expectContains(t, "warnings", r.warnings(), "skipped 1 invalid record in the state file")
@@ -235,6 +247,10 @@ func forgeStoredBlocks(t *testing.T, path string, addrs []netip.Addr) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
+	// The keys are record numbers, far above those that the agent has used.
+	const firstForgedKey, invalidKey = 1000, 2000
+	encodeKey := func(n int) []byte { return binary.BigEndian.AppendUint64(nil, uint64(n)) }
 
 	err = db.Update(func(tx *bolt.Tx) error {
 		bucket := tx.Bucket([]byte("entries"))
@@ -253,13 +269,13 @@ func forgeStoredBlocks(t *testing.T, path string, addrs []netip.Addr) {
 			if err != nil {
 				return err
 			}
-			if err := bucket.Put(binary.BigEndian.AppendUint64(nil, uint64(1000+i)), value); err != nil {
+			if err := bucket.Put(encodeKey(firstForgedKey+i), value); err != nil {
 				return err
 			}
 		}
 
 		// Add a block of half of the IPv4 address space, in a record that cannot be decoded.
-		return bucket.Put(binary.BigEndian.AppendUint64(nil, 2000), []byte("\x01\x01\x0a\x03\x01\x04junk"))
+		return bucket.Put(encodeKey(invalidKey), []byte("\x01\x01\x0a\x03\x01\x04junk"))
 	})
 	mustSucceed(t, errors.Join(err, db.Close()))
 }
@@ -272,26 +288,21 @@ func TestForeignPinnedMapFailsStartWithHint(t *testing.T) {
 	r.mustCtl("block", "198.18.1.1")
 	r.kill()
 
-	// Replace one of the maps.
+	// Replace the map of blocked IPv4 addresses.
 	pins, err := filepath.Glob(filepath.Join(r.pinDir, "gen-*", "exact-v4"))
 	mustSucceed(t, err)
 	if len(pins) != 1 {
 		t.Fatalf("pins of exact-v4 are %q, want one", pins)
 	}
 	pin := pins[0]
-	if err := os.Remove(pin); err != nil {
-		t.Fatal(err)
-	}
-	m, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Array, KeySize: 4, ValueSize: 8, MaxEntries: 1})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer m.Close()
-	if err := m.Pin(pin); err != nil {
-		t.Fatal(err)
-	}
+	mustSucceed(t, os.Remove(pin))
 
-	r.expectStartFailure("foreign pin", 1, pin, "mxshieldctl off --purge")
+	foreign, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Array, KeySize: 4, ValueSize: 8, MaxEntries: 1})
+	mustSucceed(t, err)
+	defer foreign.Close()
+	mustSucceed(t, foreign.Pin(pin))
+
+	r.expectStartFailure("foreign pin", agentExitFailed, pin, "mxshieldctl off --purge")
 
 	// The command in the hint fixes the problem, and the block survives.
 	r.mustCtlWithPaths("off", "--purge")
@@ -307,14 +318,14 @@ func TestForeignPinnedMapFailsStartWithHint(t *testing.T) {
 func TestPacketCountersAreExactAcrossRestarts(t *testing.T) {
 	r := newRigWithoutMTA(t, noLogConfig)
 	r.start()
-	bad := netip.MustParseAddr("198.18.1.1")
-	good := netip.MustParseAddr("198.18.1.2")
-	r.mustCtl("block", bad.String())
+	blocked := netip.MustParseAddr("198.18.1.1")
+	unblocked := netip.MustParseAddr("198.18.1.2")
+	r.mustCtl("block", blocked.String())
 	before := r.status().Packets
 
-	const n = 20_000
+	const packetsPerSource = 20_000
 	done := make(chan error, 1)
-	go func() { done <- sendSYNs(r.topology.Net, n, bad, good) }()
+	go func() { done <- sendSYNs(r.topology.Net, packetsPerSource, blocked, unblocked) }()
 	for range 3 {
 		r.kill()
 		r.start()
@@ -327,24 +338,26 @@ func TestPacketCountersAreExactAcrossRestarts(t *testing.T) {
 	growth := func(reason string) uint64 { return after[reason] - before[reason] }
 	r.eventually("all packets are counted", func() bool {
 		after = r.status().Packets
-		return growth("drop_exact") >= n && growth("pass_not_blocked") >= n
+		return growth("drop_exact") >= packetsPerSource && growth("pass_not_blocked") >= packetsPerSource
 	})
 	for _, reason := range []string{"drop_exact", "pass_not_blocked"} {
-		if got := growth(reason); got != n {
-			t.Errorf("%s grew by %d, want %d", reason, got, n)
+		if got := growth(reason); got != packetsPerSource {
+			t.Errorf("%s grew by %d, want %d", reason, got, packetsPerSource)
 		}
 	}
 
-	if w := r.why(bad); w.Drops < n*99/100 || w.Drops > n {
-		t.Errorf("the entry has %d drops, want %d within 1%%", w.Drops, n)
+	if w := r.why(blocked); w.Drops < packetsPerSource*99/100 || w.Drops > packetsPerSource {
+		t.Errorf("the entry has %d drops, want %d within 1%%", w.Drops, packetsPerSource)
 	}
 }
 
 // sendSYNs sends exactly n SYNs from each source to port 25 of the mail host.
 func sendSYNs(h *lab.Host, n int, from ...netip.Addr) error {
 	return sendRawPackets(h, n*len(from), func(i int) []byte {
+		source := from[i%len(from)]
 		round := i / len(from)
-		return newSYN(from[i%len(from)], uint16(1024+round%60000), 0)
+		port := uint16(1024 + round%60000) // an unprivileged port that differs from round to round
+		return newSYN(source, port, 0)
 	})
 }
 
@@ -364,14 +377,21 @@ func TestDryRunRecordsBlocksWithoutDropping(t *testing.T) {
 
 	// A dry run makes the block, but attaches nothing.
 	attacker := netip.MustParseAddr("198.18.1.1")
-	writeRejects(t, path, attacker, 20)
+	writeRejects(t, path, attacker, rejectsForBlock)
 	w := r.awaitBlock(attacker)
 	if r.connectTimesOut(attacker, mxAddr) {
 		t.Error("the dry run drops packets")
 	}
 	expectContains(t, "warnings of why", strings.Join(w.Warnings, " "), "dry run")
-	if s := r.status(); !s.DryRun || s.Blocks.Blocks != 1 || len(s.Interfaces) != 0 {
-		t.Errorf("status = %+v, want a dry run with one block and no interface", s)
+	status := r.status()
+	if !status.DryRun {
+		t.Error("the status does not report the dry run")
+	}
+	if got := status.Blocks.Blocks; got != 1 {
+		t.Errorf("the status reports %d blocks, want 1", got)
+	}
+	if len(status.Interfaces) != 0 {
+		t.Errorf("the dry run is attached to %+v, want no interface", status.Interfaces)
 	}
 
 	// Live mode enforces the block.
@@ -401,15 +421,12 @@ func TestDryRunDoesNotDetachRunningAgent(t *testing.T) {
 
 	// The second agent has its own state and socket, but the same pins.
 	trial := filepath.Join(r.dir, "trial")
-	if err := os.Mkdir(trial, 0o755); err != nil {
-		t.Fatal(err)
-	}
+	mustSucceed(t, os.Mkdir(trial, 0o755))
 	conf := fmt.Sprintf("state: %s/state.db\nsocket: %s/sock\npins: %s\ndry_run: true\n%s",
 		trial, trial, r.pinDir, noLogConfig)
-	if err := os.WriteFile(filepath.Join(trial, "conf.yaml"), []byte(conf), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	mustSucceed(t, os.WriteFile(filepath.Join(trial, "conf.yaml"), []byte(conf), 0o644))
 
+	// It exits without touching the filter.
 	f, err := os.Create(filepath.Join(trial, "log"))
 	if err != nil {
 		t.Fatal(err)
@@ -420,8 +437,8 @@ func TestDryRunDoesNotDetachRunningAgent(t *testing.T) {
 	if err := r.agent.Start(); err != nil {
 		t.Fatal(err)
 	}
-	if code := r.wait(); code != 3 {
-		t.Errorf("the dry run exited with code %d, want 3", code)
+	if code := r.wait(); code != agentExitRunning {
+		t.Errorf("the dry run exited with code %d, want %d", code, agentExitRunning)
 	}
 
 	r.agent = live
@@ -438,9 +455,9 @@ func TestAgentWorksWithSystemdUnitCapabilities(t *testing.T) {
 	r.mustCtl("block", "198.18.1.1")
 	source := netip.MustParseAddr("198.18.1.1")
 
-	for round := range 2 {
+	for restarts := range 2 {
 		if !r.connectTimesOut(source, mxAddr) {
-			t.Errorf("round %d: the block is not enforced", round)
+			t.Errorf("after %d restarts, the block is not enforced", restarts)
 		}
 		r.kill()
 		r.start()
@@ -495,8 +512,10 @@ func TestSourceIsReevaluatedAfterManualEntryEnds(t *testing.T) {
 
 	// A manual block expires.
 	r.mustCtl("block", short.String())
-	writeRejects(t, path, short, 20)
-	r.eventually("the events are counted", func() bool { return eventCount(r.why(short), "unknown_recipient") == 20 })
+	writeRejects(t, path, short, rejectsForBlock)
+	r.eventually("the events are counted", func() bool {
+		return eventCount(r.why(short), "unknown_recipient") == rejectsForBlock
+	})
 	r.mustCtl("block", short.String(), "--for", "1s") // a newer manual block replaces the older one
 	r.eventually("the short block is over", func() bool { return !r.why(short).Decision.Drop })
 	writeRejects(t, path, short, 1)

@@ -43,7 +43,8 @@ func TestWarnsWhenBlockedSourcesBypassFilter(t *testing.T) {
 	r.writeConfig(fmt.Sprintf("logs: [{file: %s}]\ntraps: [trap@example.org]\n", path))
 	r.start()
 
-	write := func(ahead time.Duration, format string, a netip.Addr) {
+	// logMessage appends a message of smtpd about a client, with a timestamp that is ahead of the clock.
+	logMessage := func(ahead time.Duration, format string, a netip.Addr) {
 		stamp := time.Now().Add(ahead).UTC().Format("2006-01-02T15:04:05.000000+00:00")
 		line := stamp + " mx1 postfix/smtpd[9]: " + fmt.Sprintf(format, a) + "\n"
 		if _, err := log.WriteString(line); err != nil {
@@ -61,21 +62,22 @@ func TestWarnsWhenBlockedSourcesBypassFilter(t *testing.T) {
 		netip.MustParseAddr("198.18.3.3"),
 	}
 	for _, a := range sources {
-		write(0, trapHit, a)
+		logMessage(0, trapHit, a)
 		r.awaitBlock(a)
 	}
 
 	// They still reach the mail server.
 	for _, a := range sources {
-		write(time.Second, "connect from unknown[%s]", a) // connection already in flight when the block was made
+		logMessage(time.Second, "connect from unknown[%s]", a) // connection already in flight when the block was made
 	}
 	for _, a := range sources {
-		write(20*time.Second, "connect from unknown[%s]", a)
+		logMessage(20*time.Second, "connect from unknown[%s]", a)
 	}
 	r.awaitWarning("3 blocked clients reached the mail server", "is protected, so they probably arrive through a proxy")
 }
 
-// TestWarnsAboutLogWithoutMailEvents checks that the agent distinguishes a log that is not a mail log from an idle one.
+// TestWarnsAboutLogWithoutMailEvents gives the agent a log that has only lines of cron. It must report that the log is
+// not a mail log, instead of treating it as an idle one.
 func TestWarnsAboutLogWithoutMailEvents(t *testing.T) {
 	r := newRigWithoutMTA(t, noLogConfig)
 	path := filepath.Join(r.dir, "syslog")
@@ -98,12 +100,12 @@ func TestReattachesWhenForeignProgramBypassesFilter(t *testing.T) {
 	path := filepath.Join(r.dir, "mail.log")
 	attacker := netip.MustParseAddr("198.18.1.1")
 	legitimate := netip.MustParseAddr("198.18.1.2")
-	writeRejects(t, path, attacker, 20)
+	writeRejects(t, path, attacker, rejectsForBlock)
 	r.writeConfig(fmt.Sprintf("attach: auto\nlogs: [{file: %s}]\n", path))
 	r.start()
 	r.awaitBlock(attacker)
 
-	for _, text := range []string{
+	for _, remedy := range []string{
 		"the filter is being reattached",
 		"reattaching did not help, so tcx or clsact is being tried",
 	} {
@@ -115,27 +117,36 @@ func TestReattachesWhenForeignProgramBypassesFilter(t *testing.T) {
 			t.Fatal("invalid test setup: the other program does not pass all packets")
 		}
 
-		// Generate traffic until the agent warns. The status is checked after every 20th connection.
-		const bypassed = "eth0: the eBPF filter sees none of the incoming packets"
-		warned := func() bool {
-			return slices.ContainsFunc(r.status().Warnings, func(w string) bool {
-				return strings.HasPrefix(w, bypassed) && strings.Contains(w, text)
-			})
-		}
-		end := time.Now().Add(4 * time.Minute)
-		for i := 1; i%20 > 0 || !warned(); i++ {
-			time.Sleep(100 * time.Millisecond)
-			if time.Now().After(end) {
-				t.Fatalf("status does not contain %q", text)
-			}
-			if r.connectTimesOut(legitimate, mxAddr) {
-				t.Error("a legitimate client is dropped")
-			}
-		}
+		r.connectUntilWarning(legitimate, "eth0: the eBPF filter sees none of the incoming packets", remedy)
 	}
 
 	if !r.connectTimesOut(attacker, mxAddr) {
 		t.Error("the attacker is not dropped")
+	}
+}
+
+// connectUntilWarning generates traffic from a legitimate client until the status has a warning that begins with prefix
+// and contains text. It also checks that the client is never dropped.
+func (r *rig) connectUntilWarning(from netip.Addr, prefix, text string) {
+	r.t.Helper()
+	const connectionsPerPoll = 20
+	isWanted := func(warning string) bool {
+		return strings.HasPrefix(warning, prefix) && strings.Contains(warning, text)
+	}
+
+	end := time.Now().Add(4 * time.Minute)
+	for i := 1; ; i++ {
+		if i%connectionsPerPoll == 0 && slices.ContainsFunc(r.status().Warnings, isWanted) {
+			return
+		}
+
+		time.Sleep(100 * time.Millisecond)
+		if time.Now().After(end) {
+			r.t.Fatalf("the warnings are %q, want one that contains %q", r.status().Warnings, text)
+		}
+		if r.connectTimesOut(from, mxAddr) {
+			r.t.Errorf("the legitimate client %s is dropped", from)
+		}
 	}
 }
 

@@ -15,6 +15,21 @@ import (
 
 // This file has the checks that many scenarios share.
 
+// Exit codes of mxshield-agent.
+const (
+	agentExitFailed     = 1
+	agentExitUsage      = 2 // also for an invalid config
+	agentExitRunning    = 3 // another agent is running
+	agentExitPermission = 4
+)
+
+// Exit codes of mxshieldctl.
+const (
+	ctlExitFailed   = 1
+	ctlExitUsage    = 2
+	ctlExitRejected = 4
+)
+
 // mustSucceed ends the test if a setup step has failed.
 func mustSucceed(t *testing.T, err error) {
 	t.Helper()
@@ -98,8 +113,10 @@ func (r *rig) expectNoBlockEntry(when string, sources ...netip.Addr) {
 func (r *rig) expectNotBlocked(when string, sources ...netip.Addr) {
 	r.t.Helper()
 	for _, a := range sources {
-		if r.why(a).Decision.Drop || r.connectTimesOut(a, mxAddr) {
-			r.t.Errorf("%s: %s is blocked or dropped, want neither:\n%s", when, a, r.mustCtl("why", a.String()))
+		if r.why(a).Decision.Drop {
+			r.t.Errorf("%s: %s is blocked, want no block:\n%s", when, a, r.mustCtl("why", a.String()))
+		} else if r.connectTimesOut(a, mxAddr) {
+			r.t.Errorf("%s: %s is dropped on port 25, want it to connect:\n%s", when, a, r.mustCtl("why", a.String()))
 		}
 	}
 }

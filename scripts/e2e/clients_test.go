@@ -6,10 +6,15 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
 // This file runs the lab's SMTP clients on the network of a rig.
+
+// guessesForBlock is a number of nonexistent recipients that is sure to cause a block. Each adds 10 points, and the
+// threshold is 100.
+const guessesForBlock = 40
 
 // shortTimeouts is for clients that may get blocked and should not wait long for a dropped reply.
 var shortTimeouts = lab.Talk{Reply: 3 * time.Second}
@@ -32,6 +37,13 @@ func (r *rig) runDictionaryAttack(from netip.Addr, to netip.AddrPort, o lab.Dict
 // gives up soon after it is blocked.
 func (r *rig) guessRecipients(from netip.Addr, n int) lab.Result {
 	return r.runDictionaryAttack(from, r.smtpAddr(from), lab.DictionaryOptions{Talk: shortTimeouts, Recipients: n})
+}
+
+// blockByDictionaryAttack has a source try nonexistent recipients, and waits for the resulting block.
+func (r *rig) blockByDictionaryAttack(from netip.Addr) control.Why {
+	r.t.Helper()
+	r.guessRecipients(from, guessesForBlock)
+	return r.awaitBlock(from)
 }
 
 // expectDelivery sends mail as a legitimate client, and checks that the server accepts all of the messages. It reports

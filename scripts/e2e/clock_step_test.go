@@ -18,6 +18,13 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
+// acceptedMessageLines is the format of Postfix's log lines for an accepted message. Its arguments are the timestamp,
+// the queue ID and the client's address.
+const acceptedMessageLines = "%[1]s mx1 postfix/smtpd[7]: %[2]s: client=mail.example.net[%[3]s]\n" +
+	"%[1]s mx1 postfix/qmgr[8]: %[2]s: from=<a@example.net>, size=900, nrcpt=1 (queue active)\n" +
+	"%[1]s mx1 postfix/smtpd[7]: disconnect from mail.example.net[%[3]s] " +
+	"ehlo=1 mail=1 rcpt=1 data=1 quit=1 commands=5\n"
+
 // TestClockStepLosesNothing steps the clock of a running agent by 90 days, corrects it, and restarts the agent.
 func TestClockStepLosesNothing(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
@@ -28,12 +35,13 @@ func TestClockStepLosesNothing(t *testing.T) {
 	}
 }
 
+// testClockStep steps the agent's clock by step, and expects a warning that contains the given text.
 func testClockStep(t *testing.T, step time.Duration, warning string) {
 	var (
 		attacker = netip.MustParseAddr("198.18.1.1")
 		manual   = netip.MustParseAddr("198.18.2.1")
 		inFeed   = netip.MustParseAddr("198.18.3.1")
-		allowed  = netip.MustParseAddr("198.18.3.2")
+		allowed  = netip.MustParseAddr("198.18.3.2") // in the feed's network too
 		sender   = netip.MustParseAddr("198.18.4.1")
 	)
 
@@ -44,17 +52,16 @@ func testClockStep(t *testing.T, step time.Duration, warning string) {
 	r.writeConfig("logs: [{file: " + log.Name() + "}]\n")
 	r.start()
 
+	// acceptMessage logs a message from sender that Postfix accepted at the given time.
 	messages := uint32(0)
 	acceptMessage := func(at time.Time) {
 		t.Helper()
 		messages++
-		const lines = "%[1]s mx1 postfix/smtpd[7]: 4ABC%[2]d: client=mail.example.net[%[3]s]\n" +
-			"%[1]s mx1 postfix/qmgr[8]: 4ABC%[2]d: from=<a@example.net>, size=900, nrcpt=1 (queue active)\n" +
-			"%[1]s mx1 postfix/smtpd[7]: disconnect from mail.example.net[%[3]s] " +
-			"ehlo=1 mail=1 rcpt=1 data=1 quit=1 commands=5\n"
-		_, err := fmt.Fprintf(log, lines, at.Format(time.RFC3339Nano), 1000+messages, sender)
+		queueID := fmt.Sprintf("4ABC%d", 1000+messages)
+		_, err := fmt.Fprintf(log, acceptedMessageLines, at.Format(time.RFC3339Nano), queueID, sender)
 		mustSucceed(t, err)
 	}
+
 	awaitCredit := func(when string) {
 		t.Helper()
 		r.eventually(fmt.Sprintf("the sender has credit for %d messages %s", messages, when), func() bool {
@@ -62,6 +69,8 @@ func testClockStep(t *testing.T, step time.Duration, warning string) {
 			return known != nil && known.Accepted == messages
 		})
 	}
+
+	// awaitState waits until the credit, the blocks and the allowlist entry are all in effect.
 	awaitState := func(when string) {
 		t.Helper()
 		awaitCredit(when)
@@ -76,7 +85,7 @@ func testClockStep(t *testing.T, step time.Duration, warning string) {
 	for range 3 {
 		acceptMessage(time.Now())
 	}
-	writeRejects(t, log.Name(), attacker, 40)
+	writeRejects(t, log.Name(), attacker, guessesForBlock)
 	mustSucceed(t, os.WriteFile(r.dir+"/feed.txt", []byte("198.18.3.0/24\n"), 0o644))
 	r.mustCtl("feed", "set", "test", "--file", r.dir+"/feed.txt", "--for", "7d")
 	r.mustCtl("block", manual.String(), "--for", "2d")
@@ -114,7 +123,8 @@ func (r *rig) setClockOffset(offset time.Duration) {
 	testenv.Require(r.t, testenv.Feature("access to the agent's memory", err))
 	defer memory.Close()
 
-	constant := binary.LittleEndian.AppendUint32(nil, uint32(epochSeconds+offset/time.Second))
+	epoch := uint32(epochSeconds + offset/time.Second)
+	constant := binary.LittleEndian.AppendUint32(nil, epoch)
 	r.freeze()
 	_, err = memory.WriteAt(constant, address)
 	r.resume()
@@ -131,6 +141,7 @@ func findEpochConstant(t *testing.T, program string) int64 {
 		t.Skip("skipped: stepping the clock needs an x86-64 program with fixed addresses")
 	}
 
+	// Read the machine code of time.Now.
 	symbols, err := f.Symbols()
 	mustSucceed(t, err)
 	i := slices.IndexFunc(symbols, func(s elf.Symbol) bool { return s.Name == "time.Now" })
@@ -144,6 +155,7 @@ func findEpochConstant(t *testing.T, program string) int64 {
 	_, err = text.ReadAt(code, int64(now.Value-text.Addr))
 	mustSucceed(t, err)
 
+	// The constant is an operand of one of its instructions.
 	constant := binary.LittleEndian.AppendUint32(nil, epochSeconds)
 	if n := bytes.Count(code, constant); n != 1 {
 		t.Fatalf("time.Now of this Go version contains its epoch %d times, not once", n)

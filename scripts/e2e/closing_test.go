@@ -47,11 +47,12 @@ func unknownRecipients(from netip.Addr, n int) string {
 	return commands
 }
 
-// startPipeliningBots starts a new bot at each interval until the test ends. A bot sends 20 names at once.
+// startPipeliningBots starts a new bot at each interval until the test ends. A bot sends 20 unknown recipients at once,
+// which is enough for a block.
 func (r *rig) startPipeliningBots(interval time.Duration) {
 	var all sync.WaitGroup
 	r.t.Cleanup(all.Wait)
-	run := func(from netip.Addr) {
+	runBot := func(from netip.Addr) {
 		ctx, cancel := context.WithTimeout(r.t.Context(), 30*time.Second)
 		defer cancel()
 		if session, err := r.greet(ctx, from, mxAddr); err == nil {
@@ -63,7 +64,10 @@ func (r *rig) startPipeliningBots(interval time.Duration) {
 	all.Go(func() {
 		ticks := time.Tick(interval)
 		for i := 0; r.t.Context().Err() == nil; i++ {
-			all.Go(func() { run(netip.AddrFrom4([4]byte{198, 18, byte(i % 200), byte(1 + i/200)})) })
+			// Consecutive bots are in different /24 networks, from 198.18.0.0 to 198.18.199.0.
+			const networks = 200
+			bot := netip.AddrFrom4([4]byte{198, 18, byte(i % networks), byte(1 + i/networks)})
+			all.Go(func() { runBot(bot) })
 			<-ticks
 		}
 	})
@@ -75,7 +79,7 @@ func (r *rig) serveSlowFilter(addr string, release <-chan struct{}) *atomic.Int6
 	r.serveTCP(addr, func(conn net.Conn) {
 		defer conn.Close()
 		for lines := bufio.NewScanner(conn); lines.Scan(); {
-			if lines.Text() == "" {
+			if lines.Text() == "" { // an empty line ends a request
 				requests.Add(1)
 				<-release
 				fmt.Fprint(conn, "action=DUNNO\n\n")
@@ -85,8 +89,8 @@ func (r *rig) serveSlowFilter(addr string, release <-chan struct{}) *atomic.Int6
 	return &requests
 }
 
-// TestMessageInASlowFilterGetsItsReply blocks clients while their messages are in a filter, and lets bots take all
-// places of the connections that wait to be closed.
+// TestMessageInASlowFilterGetsItsReply blocks clients while their messages are in a filter. The agent must not close
+// their connections before the reply, even if blocked bots fill its list of connections that wait to be closed.
 func TestMessageInASlowFilterGetsItsReply(t *testing.T) {
 	runFirst(t)
 	filter := netip.AddrPortFrom(lab.MX4, 10023).String()
@@ -96,7 +100,10 @@ func TestMessageInASlowFilterGetsItsReply(t *testing.T) {
 	}
 	const config = "block: {probation: off}\n"
 
-	t.Run("host", func(t *testing.T) { newRig(t, options, config).testSlowFilter(filter) })
+	t.Run("host", func(t *testing.T) {
+		r := newRig(t, options, config)
+		r.testSlowFilter(filter)
+	})
 	t.Run("container", func(t *testing.T) {
 		r, l := newContainerRig(t, config)
 		r.startPostfixInContainer(l, "postfix1", options)
@@ -105,6 +112,7 @@ func TestMessageInASlowFilterGetsItsReply(t *testing.T) {
 	})
 }
 
+// testSlowFilter runs the scenario on a Postfix that consults the policy service at the address filter.
 func (r *rig) testSlowFilter(filter string) {
 	t := r.t
 	ctx, cancel := context.WithTimeout(t.Context(), 4*waitTimeout)
@@ -120,8 +128,9 @@ func (r *rig) testSlowFilter(filter string) {
 	for from, to := range map[netip.Addr]netip.AddrPort{lab.Legitimate4: mxAddr, lab.Legitimate6: mxAddr6} {
 		session, err := r.greet(ctx, from, to)
 		mustSucceed(t, err)
-		fmt.Fprintf(session.W, "%sRCPT TO:<user1@example.org>\r\nBDAT %d LAST\r\n%s",
-			unknownRecipients(from, 1), len(message), message)
+		fmt.Fprint(session.W, unknownRecipients(from, 1))
+		fmt.Fprint(session.W, "RCPT TO:<user1@example.org>\r\n")
+		fmt.Fprintf(session.W, "BDAT %d LAST\r\n%s", len(message), message)
 		mustSucceed(t, session.W.Flush())
 		senders[from] = session
 	}
@@ -131,8 +140,8 @@ func (r *rig) testSlowFilter(filter string) {
 	// Both clients are blocked, and so are many bots.
 	r.mustCtl("block", lab.Legitimate4.String(), lab.Legitimate6.String(), "--yes")
 	r.startPipeliningBots(400 * time.Millisecond)
-	r.eventually("bots without a place are closed", func() bool { return r.status().Ended >= 3 })
-	if testenv.Long.IsMet() {
+	r.eventually("bots that do not fit into the list are disconnected", func() bool { return r.status().Ended >= 3 })
+	if testenv.Long.IsMet() { // keep the messages in the filter for 90 seconds
 		time.Sleep(90*time.Second - time.Since(start))
 	}
 
@@ -145,22 +154,25 @@ func (r *rig) testSlowFilter(filter string) {
 	for from, session := range senders {
 		replies, err := io.ReadAll(session.R)
 		lines := strings.Split(strings.TrimSpace(string(replies)), "\n")
-		if len(lines) != 4 || !strings.Contains(lines[3], "queued as") || ctx.Err() != nil {
-			t.Errorf("%s got %q and then %v, want four replies up to that for its message, and then a reset",
-				from, lines, err)
+		if ctx.Err() != nil {
+			t.Errorf("%s got %q and then %v at the test's timeout, want a reset before that", from, lines, err)
+		}
+		// The replies are those to MAIL, two RCPT commands and BDAT.
+		if len(lines) != 4 || !strings.Contains(lines[3], "queued as") {
+			t.Errorf("%s got %q and then %v, want four replies, the last with \"queued as\"", from, lines, err)
 		}
 	}
 }
 
-// TestBlockedBotsDoNotFillTheServer counts the first-time senders that are greeted within two seconds while 20 new bots
-// arrive each second.
+// TestBlockedBotsDoNotFillTheServer has 100 first-time senders connect while 20 new bots arrive each second. At least
+// 95 of the senders must be greeted within two seconds.
 func TestBlockedBotsDoNotFillTheServer(t *testing.T) {
 	testenv.Require(t, testenv.Long)
 	runAlone(t)
 
 	for server, start := range map[string]func(*testing.T) *rig{
 		"postfix": func(t *testing.T) *rig { return newRig(t, lab.Options{Main: harness.StockPostfixSettings}, "") },
-		"exim":    func(t *testing.T) *rig { return serversWithoutBacklog[0].start(t, "auto") },
+		"exim":    func(t *testing.T) *rig { return newEximRig(t, autoFloodConfig) },
 	} {
 		t.Run(server, func(t *testing.T) {
 			r := start(t)
@@ -174,7 +186,7 @@ func TestBlockedBotsDoNotFillTheServer(t *testing.T) {
 				senders.Go(func() {
 					ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 					defer cancel()
-					sender := netip.AddrFrom4([4]byte{198, 18, 250, byte(1 + i)})
+					sender := netip.AddrFrom4([4]byte{198, 18, 250, byte(1 + i)}) // a network without bots
 					if _, err := r.greet(ctx, sender, mxAddr); err == nil {
 						greeted.Add(1)
 					}

@@ -18,21 +18,26 @@ import (
 // rejoins with the new one. The node that has the old address in its config reports that until the address returns.
 func TestClusterFollowsAddressChange(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	c := newCluster(t, 3, 0, 1, "")
+
+	// The third and fourth node will move to the addresses of two hosts that do not exist.
+	oldDetected, newDetected := lab.MXAddr4(2), lab.MXAddr4(4)
+	oldConfigured, newConfigured := lab.MXAddr4(3), lab.MXAddr4(5)
+
+	c := startCluster(t, clusterOptions{nodes: 3, unusedHosts: 1})
 	first := c.nodes[0]
 	detected := c.nodes[2]
-	configured := c.addNode(c.key, "  advertise: "+lab.MXAddr4(3).String()+"\n", noLogConfig)
+	configured := c.addNode(c.key, "  advertise: "+oldConfigured.String()+"\n", noLogConfig)
 	c.startAll(configured)
 	c.awaitMembership(c.nodes...)
 
 	// The node that detects its address rejoins, and replicates in both directions.
-	detected.replaceAddr(lab.MXAddr4(2), lab.MXAddr4(4))
-	configured.replaceAddr(lab.MXAddr4(3), lab.MXAddr4(5))
-	first.mustCtl("block", c.nextSources(1)[0].String())
-	detected.mustCtl("block", c.nextSources(1)[0].String())
+	detected.replaceAddr(oldDetected, newDetected)
+	configured.replaceAddr(oldConfigured, newConfigured)
+	first.mustCtl("block", c.nextSource().String())
+	detected.mustCtl("block", c.nextSource().String())
 	c.eventually("the node advertises its new address", func() bool {
 		status := detected.tryStatus().Cluster
-		return status != nil && status.Addr == lab.MXAddr4(4).String()+":7946"
+		return status != nil && status.Addr == newDetected.String()+":7946"
 	})
 	if got := c.awaitConvergence(c.nodes[:3]...); len(got) != 2 {
 		t.Errorf("after the address change, the nodes have %d entries, want 2", len(got))
@@ -41,11 +46,11 @@ func TestClusterFollowsAddressChange(t *testing.T) {
 	// The other node warns until it has its configured address again.
 	warns := func() bool {
 		return slices.ContainsFunc(configured.status().Warnings, func(w string) bool {
-			return strings.Contains(w, lab.MXAddr4(3).String()+" is no longer an address of this host")
+			return strings.Contains(w, oldConfigured.String()+" is no longer an address of this host")
 		})
 	}
 	c.eventually("the node reports that its configured address is gone", warns)
-	configured.replaceAddr(lab.MXAddr4(5), lab.MXAddr4(3))
+	configured.replaceAddr(newConfigured, oldConfigured)
 	c.eventually("the warning is cleared", func() bool { return !warns() })
 }
 

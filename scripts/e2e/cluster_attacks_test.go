@@ -34,18 +34,21 @@ const spamtrapAddr = "apotheker@example.org"
 // change nothing, and that one command undoes the blocks of a malicious node.
 func TestClusterResistsAttacks(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	noise, flood := 20_000, 20_000
+	garbagePackets := 20_000
+	bogusBlocks := 20_000
 	if testenv.Long.IsMet() {
-		noise = 1_000_000
-		flood = 300_000
+		garbagePackets = 1_000_000
+		bogusBlocks = 300_000
 	}
 
-	c := newCluster(t, 3, 2, 1, "traps: ["+spamtrapAddr+"]\n")
+	const config = "traps: [" + spamtrapAddr + "]\n"
+	c := startCluster(t, clusterOptions{nodes: 3, withPostfix: 2, unusedHosts: 1, config: config})
 
+	// The traffic that the first subtest captures is the source of the garbage that the second sends.
 	var recorded wireCapture
 	c.runSubtest("no personal data is sent", func() { recorded = c.testNoPersonalDataOnWire() })
-	c.runSubtest("garbage", func() { c.testGarbageTraffic(noise, recorded) })
-	c.runSubtest("flood", func() { c.testBogusBlockFlood(flood) })
+	c.runSubtest("garbage", func() { c.testGarbageTraffic(garbagePackets, recorded) })
+	c.runSubtest("flood", func() { c.testBogusBlockFlood(bogusBlocks) })
 	if testenv.Long.IsMet() {
 		c.runSubtest("idle", c.testIdleCost)
 	}
@@ -53,7 +56,7 @@ func TestClusterResistsAttacks(t *testing.T) {
 
 // testIdleCost measures the traffic and CPU time of each node during one minute without new entries.
 func (c *cluster) testIdleCost() {
-	const minute = time.Minute
+	const idlePeriod, maxBytesPerSecond = time.Minute, 3000
 	t := c.t
 
 	capture, err := c.topology.Net.Capture(gossipPort)
@@ -61,13 +64,14 @@ func (c *cluster) testIdleCost() {
 		t.Fatal(err)
 	}
 
-	cpu := map[*rig]time.Duration{}
+	cpuBefore := map[*rig]time.Duration{}
 	for _, r := range c.nodes {
-		cpu[r] = -r.agentCPUTime()
+		cpuBefore[r] = r.agentCPUTime()
 	}
-	time.Sleep(minute)
+	time.Sleep(idlePeriod)
+	cpuUsed := map[*rig]time.Duration{}
 	for _, r := range c.nodes {
-		cpu[r] += r.agentCPUTime()
+		cpuUsed[r] = r.agentCPUTime() - cpuBefore[r]
 	}
 	segments, err := capture.Stop()
 	if err != nil {
@@ -78,17 +82,19 @@ func (c *cluster) testIdleCost() {
 	for _, s := range segments {
 		headers := 14 + 20 + 8 // Ethernet, IPv4 and UDP
 		if s.Proto == unix.IPPROTO_TCP {
-			headers += 12
+			headers += 20 - 8 // TCP instead of UDP
 		}
 		sent[s.From.Addr()] += headers + len(s.Payload)
 	}
 
 	for _, r := range c.nodes {
-		rate := sent[r.smtpAddr(lab.Legitimate4).Addr()] / int(minute.Seconds())
+		addr := r.smtpAddr(lab.Legitimate4).Addr()
+		rate := sent[addr] / int(idlePeriod.Seconds())
+		cpuPercent := 100 * cpuUsed[r].Seconds() / idlePeriod.Seconds()
 		t.Logf("%s, idle with %d entries: it sends %d bytes/s, headers included, and takes %.2f%% of a core",
-			r.host.Name(), r.tryStatus().Blocks.Entries, rate, 100*cpu[r].Seconds()/minute.Seconds())
-		if rate > 3000 {
-			t.Errorf("%s sends %d bytes/s when idle, want at most 3000", r.host.Name(), rate)
+			r.host.Name(), r.tryStatus().Blocks.Entries, rate, cpuPercent)
+		if rate > maxBytesPerSecond {
+			t.Errorf("%s sends %d bytes/s when idle, want at most %d", r.host.Name(), rate, maxBytesPerSecond)
 		}
 	}
 }
@@ -101,10 +107,13 @@ func (r *rig) agentCPUTime() time.Duration {
 		r.t.Fatal(err)
 	}
 
-	fields := strings.Fields(string(b[bytes.LastIndexByte(b, ')')+1:]))
+	// Of the fields after the command name, the 12th and 13th are utime and stime, in clock ticks.
+	const clockTick = 10 * time.Millisecond
+	nameEnd := bytes.LastIndexByte(b, ')')
+	fields := strings.Fields(string(b[nameEnd+1:]))
 	user, _ := strconv.Atoi(fields[11])
 	system, _ := strconv.Atoi(fields[12])
-	return time.Duration(user+system) * 10 * time.Millisecond
+	return time.Duration(user+system) * clockTick
 }
 
 // fetchPeers queries the agent's peers over the control socket, without starting mxshieldctl.
@@ -149,12 +158,12 @@ func (r *rig) resourceUsage() (now, peak, files int) {
 		if len(fields) < 2 {
 			continue
 		}
-		n, _ := strconv.Atoi(fields[1])
+		kilobytes, _ := strconv.Atoi(fields[1])
 		switch fields[0] {
 		case "VmRSS:":
-			now = n << 10
+			now = kilobytes * 1024
 		case "VmHWM:":
-			peak = n << 10
+			peak = kilobytes * 1024
 		}
 	}
 
@@ -168,9 +177,9 @@ func (r *rig) resourceUsage() (now, peak, files int) {
 // resetPeakMemory resets the peak resident memory (VmHWM) of the agent's process.
 func (r *rig) resetPeakMemory() {
 	r.t.Helper()
-	if err := os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", r.agent.Process.Pid), []byte("5"), 0); err != nil {
-		r.t.Fatal(err)
-	}
+	const resetPeak = "5" // see proc(5)
+	path := fmt.Sprintf("/proc/%d/clear_refs", r.agent.Process.Pid)
+	mustSucceed(r.t, os.WriteFile(path, []byte(resetPeak), 0))
 }
 
 // gossipPacketsSeen returns the number of packets that the node has processed on its gossip port, valid or not.
@@ -201,7 +210,12 @@ func (c *cluster) testGarbageTraffic(total int, recorded wireCapture) {
 	for _, r := range c.nodes {
 		r.resetPeakMemory()
 		memory, _, files := r.resourceUsage()
-		snapshots[r] = nodeSnapshot{fmt.Sprint(r.membershipSnapshot()), memory, files, r.gossipPacketsSeen()}
+		snapshots[r] = nodeSnapshot{
+			members:     fmt.Sprint(r.membershipSnapshot()),
+			memory:      memory,
+			files:       files,
+			packetsSeen: r.gossipPacketsSeen(),
+		}
 	}
 
 	// Make blocks and unblocks for as long as the garbage arrives.
@@ -216,7 +230,8 @@ func (c *cluster) testGarbageTraffic(total int, recorded wireCapture) {
 
 	// The nodes have the earlier entries and the new ones, and no others.
 	after := c.awaitConvergence(c.nodes...)
-	if want := len(before) + 3*rounds; len(after) != want {
+	const entriesPerRound = 3 // two blocks and one unblock
+	if want := len(before) + entriesPerRound*rounds; len(after) != want {
 		t.Errorf("the nodes have %d entries after %d rounds, want %d", len(after), rounds, want)
 	}
 	for _, e := range before {
@@ -243,15 +258,16 @@ func (c *cluster) testGarbageTraffic(total int, recorded wireCapture) {
 func (c *cluster) replicateUntil(done <-chan struct{}) (rounds int) {
 	for {
 		src := c.nextSources(2)
+		kept, unblocked := src[0], src[1]
 		blocker := c.nodes[rounds%len(c.nodes)]
-		blocker.mustCtl("block", src[0].String())
-		blocker.mustCtl("block", src[1].String())
-		c.awaitDropping(c.nodes, true, src...)
+		blocker.mustCtl("block", kept.String())
+		blocker.mustCtl("block", unblocked.String())
+		c.awaitDropped(c.nodes, kept, unblocked)
 
 		unblocker := c.nodes[(rounds+1)%len(c.nodes)]
-		unblocker.mustCtl("unblock", src[1].String())
-		c.awaitDropping(c.nodes, false, src[1])
-		c.awaitDropping(c.nodes, true, src[0])
+		unblocker.mustCtl("unblock", unblocked.String())
+		c.awaitNotDropped(c.nodes, unblocked)
+		c.awaitDropped(c.nodes, kept)
 		rounds++
 
 		for _, r := range c.nodes {
@@ -269,7 +285,11 @@ func (c *cluster) replicateUntil(done <-chan struct{}) (rounds int) {
 
 // expectUnchangedSince checks that the node has the same members as before, no warnings, and about the same resources.
 func (r *rig) expectUnchangedSince(before nodeSnapshot) {
-	t, name := r.t, r.host.Name()
+	const megabyte = 1 << 20
+	const maxExtraFiles, maxExtraMB = 5, 64
+	t := r.t
+	name := r.host.Name()
+
 	if members := fmt.Sprint(r.membershipSnapshot()); members != before.members {
 		t.Errorf("%s has the members\n%s\nwant them unchanged:\n%s", name, members, before.members)
 	}
@@ -283,21 +303,23 @@ func (r *rig) expectUnchangedSince(before nodeSnapshot) {
 
 	r.eventually("the agent has closed the streams", func() bool {
 		_, _, files := r.resourceUsage()
-		return files <= before.files+5
+		return files <= before.files+maxExtraFiles
 	})
 	_, peak, _ := r.resourceUsage()
 	t.Logf("%s: %d MB before, %d MB at most; %d packets rejected, %d malformed, %d streams over the limit",
-		name, before.memory>>20, peak>>20,
+		name, before.memory/megabyte, peak/megabyte,
 		peers.Counters["refused"], peers.Counters["malformed"], peers.Counters["busy"])
-	if peak > before.memory+64<<20 {
-		t.Errorf("the memory of %s grew from %d to %d MB, want at most 64 MB more", name, before.memory>>20, peak>>20)
+	if peak > before.memory+maxExtraMB*megabyte {
+		t.Errorf("the memory of %s grew from %d to %d MB, want at most %d MB more",
+			name, before.memory/megabyte, peak/megabyte, maxExtraMB)
 	}
 }
 
 // corruptMessage picks one of the captured messages and usually damages it. If broken is true, no node may accept or
 // answer the result.
 func corruptMessage(random *rand.Rand, messages [][]byte) (b []byte, broken bool) {
-	const longest = 1400
+	const longest = 1400 // bytes, so that the result fits into one datagram
+	const labelSize = len(gossipLabelHeader)
 	noise := func(n int) []byte {
 		b := make([]byte, n)
 		for i := range b {
@@ -311,13 +333,15 @@ func corruptMessage(random *rand.Rand, messages [][]byte) (b []byte, broken bool
 	at := random.IntN(len(b))
 
 	switch random.IntN(8) {
-	case 0:
+	case 0: // only random bytes
 		return noise(1 + random.IntN(longest)), true
 	case 1: // random bytes after a valid label
-		return append(b[:min(len(b), 10)], noise(1+random.IntN(longest-10))...), true
-	case 2:
+		label := b[:min(len(b), labelSize)]
+		rest := noise(1 + random.IntN(longest-labelSize))
+		return append(label, rest...), true
+	case 2: // a truncated message
 		return b[:at], true
-	case 3:
+	case 3: // one flipped bit
 		b[at] ^= 1 << random.IntN(8)
 		return b, true
 	case 4: // the start of one message spliced to the end of another
@@ -325,7 +349,7 @@ func corruptMessage(random *rand.Rand, messages [][]byte) (b []byte, broken bool
 		b = append(b[:at], other[min(at, len(other)):]...)
 		b = b[:min(len(b), longest)]
 		return b, !bytes.HasPrefix(b, original) && !bytes.HasPrefix(b, other)
-	case 5:
+	case 5: // one extra byte
 		b = append(b[:min(len(b), longest-1)], byte(random.Uint32()))
 		return b, !bytes.HasPrefix(b, original) // receivers ignore bytes after a complete frame
 	}
@@ -373,7 +397,7 @@ func (c *cluster) sendGarbage(random *rand.Rand, total int, recorded wireCapture
 
 	var requests sync.WaitGroup
 	defer requests.Wait()
-	slots := make(chan struct{}, 8)
+	slots := make(chan struct{}, 8) // limits the concurrent streams
 	seenBefore := map[*rig]uint64{}
 	for _, node := range c.nodes {
 		seenBefore[node] = node.gossipPacketsSeen()
@@ -384,7 +408,8 @@ func (c *cluster) sendGarbage(random *rand.Rand, total int, recorded wireCapture
 			for i := range c.nodes {
 				b, _ := corruptMessage(random, recorded.packets)
 				// Never spoof the target's own address, because the kernel would drop the packet.
-				from := addrs[(i+1+random.IntN(len(addrs)-1))%len(addrs)]
+				offset := 1 + random.IntN(len(addrs)-1)
+				from := addrs[(i+offset)%len(addrs)]
 				if err := spoofer.Send(from, addrs[i], b); err != nil {
 					t.Errorf("send %d bytes from %s to %s: %v", len(b), from, addrs[i], err)
 					return sent, streams
@@ -423,10 +448,11 @@ func (c *cluster) testBogusBlockFlood(total int) {
 	t := c.t
 	mailNodes := c.nodes[:2]
 	all := slices.Clone(c.nodes)
-	var hosts []netip.Addr
+	var senders []netip.Addr
 	for i := range 15 {
-		hosts = append(hosts, netip.AddrFrom4([4]byte{203, 0, 113, byte(50 + i)}))
+		senders = append(senders, netip.AddrFrom4([4]byte{203, 0, 113, byte(50 + i)}))
 	}
+
 	deliver := func(r *rig, a netip.Addr) {
 		t.Helper()
 		if got := r.sendMail(a, r.smtpAddr(a), lab.LegitimateOptions{Messages: 3}); got.Accepted != 3 {
@@ -434,14 +460,14 @@ func (c *cluster) testBogusBlockFlood(total int) {
 		}
 	}
 	deliverAll := func(r *rig) {
-		var senders sync.WaitGroup
-		for _, a := range hosts {
-			senders.Go(func() { deliver(r, a) })
+		var deliveries sync.WaitGroup
+		for _, a := range senders {
+			deliveries.Go(func() { deliver(r, a) })
 		}
-		senders.Wait()
+		deliveries.Wait()
 	}
 
-	// The hosts become known senders on the nodes that receive mail.
+	// The senders become known on the nodes that receive mail.
 	for _, r := range mailNodes {
 		deliverAll(r)
 		r.awaitLogRead()
@@ -456,7 +482,7 @@ func (c *cluster) testBogusBlockFlood(total int) {
 
 	// Those nodes suspend the malicious node when it blocks their known senders.
 	start := time.Now()
-	malicious := c.startMaliciousNode(total, hosts)
+	malicious := c.startMaliciousNode(total, senders)
 	c.awaitMaliciousPeer(all...)
 	malicious.sendLine("flood")
 	for _, r := range mailNodes {
@@ -466,14 +492,15 @@ func (c *cluster) testBogusBlockFlood(total int) {
 	}
 
 	// Keep delivering mail until all bogus blocks are replicated. None of them takes effect on those nodes.
+	isBehind := func(r *rig) bool {
+		peer := findPeer(r, malicious.name)
+		return peer.Entries < total || peer.Lag > 0
+	}
 	rounds := 0
 	for replicated := false; !replicated; rounds++ {
-		replicated = !slices.ContainsFunc(all, func(r *rig) bool {
-			p := findPeer(r, malicious.name)
-			return p.Entries < total || p.Lag > 0
-		})
+		replicated = !slices.ContainsFunc(all, isBehind)
 		for _, r := range mailNodes {
-			deliver(r, hosts[rounds%len(hosts)])
+			deliver(r, senders[rounds%len(senders)])
 		}
 	}
 	malicious.expectLine("flooded")
@@ -488,10 +515,11 @@ func (c *cluster) testBogusBlockFlood(total int) {
 	// The node without mail traffic has no reason to suspend the malicious node, but it limits the number of its
 	// blocks.
 	idle := all[2]
-	c.awaitDropping([]*rig{idle}, true, bogusAddr(0))
+	c.awaitDropped([]*rig{idle}, bogusAddr(0))
 	enforced := blocks(idle) - before[idle]
-	elapsed := time.Since(start) + time.Second      // the table rounds the time up
-	limit := int(100_000 * (1 + elapsed.Minutes())) // the initial burst, and the rate since
+	const budgetPerMinute = 100_000            // for each peer; it is also the size of the initial burst
+	elapsed := time.Since(start) + time.Second // the table rounds the time up
+	limit := int(budgetPerMinute * (1 + elapsed.Minutes()))
 	least := min(total, 50_000) / 2
 	if enforced < least || enforced > limit {
 		t.Errorf("%s enforces %d of the malicious node's %d blocks, want %d to %d",
@@ -501,23 +529,22 @@ func (c *cluster) testBogusBlockFlood(total int) {
 		total, blocks(idle)-before[idle], rounds)
 
 	// Blocks from the other nodes still replicate.
-	a := c.nextSources(1)[0]
-	mailNodes[0].guessRecipients(a, 40)
-
-	c.awaitDropping(all, true, a)
+	attacker := c.nextSource()
+	mailNodes[0].guessRecipients(attacker, guessesForBlock)
+	c.awaitDropped(all, attacker)
 
 	// One command removes the bogus blocks from all nodes.
 	idle.mustCtl("origin", "clear", malicious.name)
 	for _, r := range all {
 		c.eventually(r.host.Name()+" enforces no block of the malicious node, resumed or not", func() bool {
 			r.mustCtl("origin", "resume", malicious.name)
-			return blocks(r) == before[r]+1
+			return blocks(r) == before[r]+1 // the attacker's block remains
 		})
 	}
 
-	c.awaitDropping(all, false, append(hosts, bogusAddr(0), bogusAddr(100))...)
+	c.awaitNotDropped(all, append(senders, bogusAddr(0), bogusAddr(100))...)
 	for _, r := range mailNodes {
-		deliver(r, hosts[0])
+		deliver(r, senders[0])
 	}
 
 	malicious.stop()
@@ -556,6 +583,8 @@ type maliciousProcess struct {
 	stop func()
 }
 
+// startMaliciousNode starts a node that joins the cluster. In each flood, it blocks blockCount bogus addresses and the
+// victims.
 func (c *cluster) startMaliciousNode(blockCount int, victims []netip.Addr) *maliciousProcess {
 	c.t.Helper()
 	i := len(c.nodes)
@@ -601,6 +630,7 @@ func (c *cluster) startMaliciousNode(blockCount int, victims []netip.Addr) *mali
 	return p
 }
 
+// sendLine writes a line to the node's standard input.
 func (p *maliciousProcess) sendLine(word string) {
 	p.c.t.Helper()
 	if _, err := fmt.Fprintln(p.in, word); err != nil {
@@ -608,6 +638,7 @@ func (p *maliciousProcess) sendLine(word string) {
 	}
 }
 
+// expectLine waits for the node's next line of output, which must be word.
 func (p *maliciousProcess) expectLine(word string) {
 	p.c.t.Helper()
 	if !p.out.Scan() || p.out.Text() != word {

@@ -18,10 +18,11 @@ import (
 // listedReason returns the REASON column that the list command shows for a.
 func (r *rig) listedReason(a netip.Addr) string {
 	r.t.Helper()
-	for _, e := range ctlJSON[control.List](r, "list", a.String()).Entries {
-		return e.Reason
+	entries := ctlJSON[control.List](r, "list", a.String()).Entries
+	if len(entries) == 0 {
+		return ""
 	}
-	return ""
+	return entries[0].Reason
 }
 
 // hasSkippedMessages reports whether the node warns that it skipped data from a peer because it could not interpret it.
@@ -35,23 +36,25 @@ func (r *rig) hasSkippedMessages() bool {
 // after they restart.
 func TestBlockReasonsSurviveOriginFailure(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	c := newCluster(t, 0, 0, 3, "")
+	c := startCluster(t, clusterOptions{unusedHosts: 3})
 	src := lab.Sources(lab.Attack4, 2)
-	first := c.addNode(c.key, "", "dns: {resolvers: [127.0.0.1], lists: [zen.spamhaus.org]}\n")
+	guesser, listed := src[0], src[1]
+
+	first := c.addMember("dns: {resolvers: [127.0.0.1], lists: [zen.spamhaus.org]}\n")
 	first.startPostfix(lab.Options{Hostname: "mx1.example.org"})
 	first.serveDNSBLs(func(_ string, a netip.Addr) string {
-		if a == src[1] {
+		if a == listed {
 			return "127.0.0.9"
 		}
 		return ""
 	})
-	others := []*rig{c.addNode(c.key, "", noLogConfig), c.addNode(c.key, "", noLogConfig)}
+	others := []*rig{c.addMember(noLogConfig), c.addMember(noLogConfig)}
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
 
 	// The first node blocks one source for its behavior and one for a DNSBL listing.
-	first.guessRecipients(src[0], 40)
-	first.guessRecipients(src[1], 3)
+	first.guessRecipients(guesser, guessesForBlock)
+	first.guessRecipients(listed, 3) // too few for a block without the listing
 	var made [2]control.Why
 	var reasons [2]string
 	for i, a := range src {
@@ -74,17 +77,19 @@ func TestBlockReasonsSurviveOriginFailure(t *testing.T) {
 			if got, want := w.BlockReason(), made[i].BlockReason(); got != want {
 				t.Errorf("%s explains the block of %s with %q, want %q", r.host.Name(), a, got, want)
 			}
-			if got := r.listedReason(a); got != reasons[i] || got == "" {
-				t.Errorf("%s lists %s with reason %q, the origin node with %q", r.host.Name(), a, got, reasons[i])
+			if got := r.listedReason(a); got == "" {
+				t.Errorf("%s lists %s without a reason, want one", r.host.Name(), a)
+			} else if got != reasons[i] {
+				t.Errorf("%s lists %s with the reason %q, want %q", r.host.Name(), a, got, reasons[i])
 			}
 		}
 
-		out := r.mustCtl("why", "--long", src[0].String())
+		out := r.mustCtl("why", "--long", guesser.String())
 		expectContains(t, "why --long", out, "dictionary attack, ", " unknown recipients [unknown-recipient] ")
-		out = r.mustCtl("why", "--long", src[1].String())
+		out = r.mustCtl("why", "--long", listed.String())
 		expectContains(t, "why --long", out,
 			" spam, 100 points: DNSBL listing [listed] +100",
-			"https://check.spamhaus.org/results/?query="+src[1].String())
+			"https://check.spamhaus.org/results/?query="+listed.String())
 
 		t.Log(out)
 	}
@@ -95,37 +100,30 @@ func TestBlockReasonsSurviveOriginFailure(t *testing.T) {
 // node that does not.
 func TestBlockReasonsReplicateInMixedVersionCluster(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	programs := []string{requireRelease(t, release010), requireRelease(t, release020), binDir, binDir}
-	c := newCluster(t, 0, 0, len(programs), "")
+	programs := []string{requireRelease(t, release010), requireRelease(t, release020), binDir}
 
-	for i, dir := range programs {
-		if i == 3 {
-			c.addNode(c.key, "", noLogConfig)
-			continue
-		}
-		r := c.addNode(c.key, "", "")
+	// One node of each version runs Postfix. A fourth node, of the current version, receives no mail.
+	c := startCluster(t, clusterOptions{unusedHosts: len(programs) + 1})
+	for _, dir := range programs {
+		r := c.addMember("")
 		r.binDir = dir
 		r.startPostfix(lab.Options{Hostname: r.host.Name() + ".example.org"})
 	}
+	late := c.addMember(noLogConfig)
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
 
+	older := c.nodes[:2]
 	origin := c.nodes[2]
-	late := c.nodes[3]
-	src := lab.Sources(lab.Attack4, 4)
-	attack := func(r *rig, a netip.Addr) {
-		t.Helper()
-		r.guessRecipients(a, 40)
-		r.awaitBlock(a)
-	}
+	src := lab.Sources(lab.Attack4, 4) // src[i] attacks node i, and src[3] later attacks the origin node
 
 	// The blocks of all versions reach all nodes, but only those of the current version have a reason.
 	for i, r := range c.nodes[:3] {
-		attack(r, src[i])
+		r.blockByDictionaryAttack(src[i])
 	}
-	c.awaitDropping(c.nodes, true, src[:3]...)
+	c.awaitDropped(c.nodes, src[:3]...)
 
-	for i, r := range c.nodes[:2] {
+	for i, r := range older {
 		w := late.why(src[i])
 		if w.Grounds != nil {
 			t.Errorf("the block from %s has the grounds %+v, want none", r.host.Name(), w.Grounds)
@@ -140,11 +138,11 @@ func TestBlockReasonsReplicateInMixedVersionCluster(t *testing.T) {
 
 	// The late node first receives this block only from the older nodes. Then the origin node comes back.
 	late.stop()
-	attack(origin, src[3])
-	c.awaitDropping(c.nodes[:2], true, src[3])
+	origin.blockByDictionaryAttack(src[3])
+	c.awaitDropped(older, src[3])
 	origin.stop()
 	late.start()
-	c.awaitDropping([]*rig{late}, true, src[3])
+	c.awaitDropped([]*rig{late}, src[3])
 	w := late.why(src[3])
 	if w.Grounds != nil {
 		t.Errorf("the forwarded block has the grounds %+v, want none", w.Grounds)
@@ -166,27 +164,28 @@ func TestBlockReasonsReplicateInMixedVersionCluster(t *testing.T) {
 func TestDNSBLBlockAppliesOnlyOnNodesUsingThatDNSBL(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	old := requireRelease(t, release020)
-	c := newCluster(t, 0, 0, 5, "")
+	c := startCluster(t, clusterOptions{unusedHosts: 5})
 	src := lab.Sources(lab.Attack4, 3)
 	lists := listings{mtaDNSBL: listedAs("127.0.0.4", src...)}
 
+	// The first two nodes run a Postfix that rejects by the DNSBL. The other three have no MTA.
 	for range 2 {
-		r := c.addNode(c.key, "", resolverOnlyConfig)
-		o := postfixWithDNSBL(mtaDNSBL)
-		o.Hostname = r.host.Name() + ".example.org"
-		r.startPostfix(o)
-		r.serveSplitDNSBLs(lists.code, lists.code)
+		r := c.addMember(resolverOnlyConfig)
+		options := postfixWithDNSBL(mtaDNSBL)
+		options.Hostname = r.host.Name() + ".example.org"
+		r.startPostfix(options)
+		r.serveListings(lists)
 	}
 	for range 3 {
-		c.addNode(c.key, "", noLogConfig)
+		c.addMember(noLogConfig)
 	}
 
 	origin := c.nodes[0]
-	same := c.nodes[1]
-	without := c.nodes[2]
-	released := c.nodes[3]
+	sameDNSBL := c.nodes[1]
+	noDNSBL := c.nodes[2]
+	oldRelease := c.nodes[3]
 	late := c.nodes[4]
-	released.binDir = old
+	oldRelease.binDir = old
 	c.startAll(c.nodes[:4]...)
 	c.awaitMembership(c.nodes[:4]...)
 
@@ -202,13 +201,13 @@ func TestDNSBLBlockAppliesOnlyOnNodesUsingThatDNSBL(t *testing.T) {
 			return r.countDNSBLRejections(mtaDNSBL, a) > before
 		})
 	}
-	for i, r := range []*rig{origin, same} {
-		for range 2 {
+	for i, r := range []*rig{origin, sameDNSBL} {
+		for range 2 { // the second rejected session causes the block
 			getRejected(r, src[i])
 		}
 		r.awaitBlock(src[i])
 	}
-	c.awaitDropping([]*rig{origin, same}, true, src[:2]...)
+	c.awaitDropped([]*rig{origin, sameDNSBL}, src[:2]...)
 
 	// A node that joins later receives the entries, even when their origin is down.
 	late.start()
@@ -225,10 +224,12 @@ func TestDNSBLBlockAppliesOnlyOnNodesUsingThatDNSBL(t *testing.T) {
 	c.eventually("the late node has the entry again", func() bool { return len(late.why(src[0]).Entries) > 0 })
 
 	// Nodes without the DNSBL have the entry but do not enforce it.
-	for _, r := range []*rig{without, late} {
+	for _, r := range []*rig{noDNSBL, late} {
 		w := r.why(src[0])
-		if w.Decision.Drop || r.isDropping(src[0]) {
-			t.Errorf("%s enforces the block although its MTA uses no DNSBL: %s", r.host.Name(), w.Words)
+		if w.Decision.Drop {
+			t.Errorf("%s has a block in effect although it uses no DNSBL: %s", r.host.Name(), w.Words)
+		} else if r.isDropping(src[0]) {
+			t.Errorf("%s drops %s although it has no block in effect: %s", r.host.Name(), src[0], w.Words)
 		}
 		if len(w.Entries) == 0 {
 			t.Errorf("%s has no entry for %s, want one: %s", r.host.Name(), src[0], w.Words)
@@ -236,12 +237,12 @@ func TestDNSBLBlockAppliesOnlyOnNodesUsingThatDNSBL(t *testing.T) {
 	}
 
 	// The older release is not sent the entry.
-	if w := released.why(src[0]); len(w.Entries) > 0 {
+	if w := oldRelease.why(src[0]); len(w.Entries) > 0 {
 		t.Errorf("0.2.0 has an entry for %s, want none: %s", src[0], w.Words)
 	}
-	if released.hasSkippedMessages() {
-		t.Errorf("0.2.0 warns %q, want no skipped messages", released.tryStatus().Warnings)
+	if oldRelease.hasSkippedMessages() {
+		t.Errorf("0.2.0 warns %q, want no skipped messages", oldRelease.tryStatus().Warnings)
 	}
 
-	expectContains(t, "why", same.mustCtl("why", src[0].String()), "it is listed on "+mtaDNSBL)
+	expectContains(t, "why", sameDNSBL.mustCtl("why", src[0].String()), "it is listed on "+mtaDNSBL)
 }

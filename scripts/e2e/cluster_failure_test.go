@@ -16,7 +16,6 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/scripts/lab"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
@@ -25,7 +24,7 @@ import (
 // receive those that they missed.
 func TestClusterRecoversFromKillOfAnyTwoNodes(t *testing.T) {
 	testenv.Require(t, testenv.Long)
-	c := newCluster(t, 5, 0, 0, "")
+	c := startCluster(t, clusterOptions{nodes: 5})
 	for i := range c.nodes {
 		for j := range i {
 			c.runSubtest(fmt.Sprintf("mx%d and mx%d", j+1, i+1), func() { c.testKillTwoNodes(j, i) })
@@ -33,17 +32,7 @@ func TestClusterRecoversFromKillOfAnyTwoNodes(t *testing.T) {
 	}
 }
 
-var sourcePool = lab.Sources(lab.Attack4, 60_000)[1000:] // addresses that nextSources hands out
-
-// nextSources returns n addresses that the test has not used yet, each in a different network.
-func (c *cluster) nextSources(n int) (list []netip.Addr) {
-	for range n {
-		list = append(list, sourcePool[c.sourcesUsed*311%len(sourcePool)])
-		c.sourcesUsed++
-	}
-	return list
-}
-
+// testKillTwoNodes kills the nodes with the indexes i and j, changes blocks on the others, and restarts the two.
 func (c *cluster) testKillTwoNodes(i, j int) {
 	dead := []*rig{c.nodes[i], c.nodes[j]}
 	var alive []*rig
@@ -54,17 +43,17 @@ func (c *cluster) testKillTwoNodes(i, j int) {
 	}
 
 	src := c.nextSources(5)
-	known := src[0]
-	unblocked := src[1]
-	lastBlock := src[2]
-	missed := src[3]
-	kept := src[4]
+	known := src[0]     // blocked by the first of the killed nodes
+	unblocked := src[1] // likewise, and unblocked while that node is down
+	lastBlock := src[2] // blocked by that node just before it is killed
+	missed := src[3]    // blocked while both nodes are down
+	kept := src[4]      // blocked by the second of the killed nodes
 
 	for _, a := range []netip.Addr{known, unblocked} {
 		dead[0].mustCtl("block", a.String())
 	}
 	dead[1].mustCtl("block", kept.String())
-	c.awaitDropping(c.nodes, true, known, unblocked, kept)
+	c.awaitDropped(c.nodes, known, unblocked, kept)
 
 	// This block is acknowledged, so it must not be lost, but it may not have reached the peers before the kill.
 	dead[0].mustCtl("block", lastBlock.String())
@@ -76,7 +65,7 @@ func (c *cluster) testKillTwoNodes(i, j int) {
 	alive[0].mustCtl("unblock", unblocked.String())
 	alive[1].mustCtl("block", missed.String())
 	c.awaitDropStates(dead, map[netip.Addr]bool{known: true, unblocked: true, kept: true, missed: false})
-	c.awaitDropping(dead[:1], true, lastBlock)
+	c.awaitDropped(dead[:1], lastBlock)
 
 	// After a restart, all nodes have all changes.
 	c.startAll(dead...)
@@ -91,11 +80,11 @@ func (c *cluster) testKillTwoNodes(i, j int) {
 // and no message rejected, and afterwards a node with only the old key cannot join.
 func TestClusterKeyRotationLosesNoBlocks(t *testing.T) {
 	testenv.Require(t, testenv.Long)
-	c := newCluster(t, 5, 0, 0, "")
-	for _, r := range c.nodes { // there is no root helper to write the files
-		if err := os.Chown(filepath.Join(r.dir, "cluster.key"), agentUID, agentUID); err != nil {
-			t.Fatal(err)
-		}
+	c := startCluster(t, clusterOptions{nodes: 5})
+
+	// The agents must be able to write their key files, because there is no root helper.
+	for _, r := range c.nodes {
+		mustSucceed(t, os.Chown(filepath.Join(r.dir, "cluster.key"), agentUID, agentUID))
 	}
 
 	// Each node makes blocks continuously during the rotation.
@@ -104,23 +93,11 @@ func TestClusterKeyRotationLosesNoBlocks(t *testing.T) {
 	blocked := make([][]netip.Addr, len(c.nodes))
 	var writers sync.WaitGroup
 	for i, r := range c.nodes {
-		writers.Go(func() {
-			for n := 0; ctx.Err() == nil; n++ {
-				a := netip.AddrFrom4([4]byte{20, byte(i), byte(n >> 8), byte(n)})
-				var done control.Done
-				err := r.client().Post(t.Context(), "/v1/block", control.BlockRequest{Prefix: a.String()}, &done)
-				if err != nil {
-					t.Errorf("%s: block %s: %v", r.host.Name(), a, err)
-					return
-				}
-				blocked[i] = append(blocked[i], a)
-				time.Sleep(20 * time.Millisecond)
-			}
-		})
+		writers.Go(func() { blocked[i] = r.blockContinuously(ctx, byte(i)) })
 	}
 
 	rejectedBefore := c.rejectedMessageCounts()
-	fresh := c.rotateKey()
+	newID := c.rotateKey()
 	stop()
 	writers.Wait()
 
@@ -147,8 +124,8 @@ func TestClusterKeyRotationLosesNoBlocks(t *testing.T) {
 	// All nodes use only the new key.
 	for _, r := range c.nodes {
 		keys := r.listKeys().Keys
-		if len(keys) != 1 || keys[0].ID != fresh {
-			t.Errorf("%s has the keys %+v, want only %s", r.host.Name(), keys, fresh)
+		if len(keys) != 1 || keys[0].ID != newID {
+			t.Errorf("%s has the keys %+v, want only %s", r.host.Name(), keys, newID)
 		} else if !keys[0].Used || len(keys[0].UsedBy) != len(c.nodes) {
 			t.Errorf("%s has the key %+v, want it to be used by all nodes", r.host.Name(), keys[0])
 		}
@@ -166,11 +143,28 @@ func TestClusterKeyRotationLosesNoBlocks(t *testing.T) {
 	}
 	c.nodes[4].start()
 	c.eventually("the node with the old key no longer counts as alive", func() bool {
-		return c.nodes[0].tryStatus().Cluster.Alive == 3
+		const remainingPeers = 3 // five nodes, less this one and the one with the old key
+		return c.nodes[0].tryStatus().Cluster.Alive == remainingPeers
 	})
 	if status := c.nodes[4].tryStatus().Cluster; status == nil || status.Alive != 0 {
 		t.Errorf("the node with the old key has the cluster status %+v, want no live peer", status)
 	}
+}
+
+// blockContinuously blocks a new address in 20.network.0.0/16 every 20 ms until ctx is canceled. It returns the
+// addresses whose blocks the agent has acknowledged.
+func (r *rig) blockContinuously(ctx context.Context, network byte) (blocked []netip.Addr) {
+	for n := 0; ctx.Err() == nil; n++ {
+		a := netip.AddrFrom4([4]byte{20, network, byte(n >> 8), byte(n)})
+		request := control.BlockRequest{Prefix: a.String()}
+		if err := r.client().Post(r.t.Context(), "/v1/block", request, new(control.Done)); err != nil {
+			r.t.Errorf("%s: block %s: %v", r.host.Name(), a, err)
+			return blocked
+		}
+		blocked = append(blocked, a)
+		time.Sleep(20 * time.Millisecond)
+	}
+	return blocked
 }
 
 func (r *rig) listKeys() control.Keys {
@@ -179,26 +173,27 @@ func (r *rig) listKeys() control.Keys {
 }
 
 // rotateKey replaces the key of a five-node cluster, and returns the ID of the new key.
-func (c *cluster) rotateKey() (fresh string) {
+func (c *cluster) rotateKey() (newID string) {
 	t, first := c.t, c.nodes[0]
-	old := first.listKeys().Keys[0].ID
+	oldID := first.listKeys().Keys[0].ID
 	file := filepath.Join(c.dir, "new.key")
 	if err := os.WriteFile(file, []byte(newKey(t)), 0o600); err != nil {
 		t.Fatal(err)
 	}
 
+	// Add the key on one node, and find its ID.
 	first.mustCtl("cluster", "key", "add", file)
 	for _, k := range first.listKeys().Keys {
-		if k.ID != old {
-			fresh = k.ID
+		if k.ID != oldID {
+			newID = k.ID
 		}
 	}
-	if fresh == "" {
+	if newID == "" {
 		t.Fatal("the added key is not listed")
 	}
 
 	// The key cannot be used until all peers have it.
-	out, code := first.ctl("cluster", "key", "use", fresh)
+	out, code := first.ctl("cluster", "key", "use", newID)
 	if code == 0 {
 		t.Error("cluster key use succeeded with a key that no peer has, want an error")
 	}
@@ -207,6 +202,7 @@ func (c *cluster) rotateKey() (fresh string) {
 		r.mustCtl("cluster", "key", "add", file)
 	}
 
+	// A node rejects a step that is not safe yet, so each is retried.
 	runOnAll := func(command, id string) {
 		for _, r := range c.nodes {
 			c.eventually(fmt.Sprintf("%s may %s %s", r.host.Name(), command, id), func() bool {
@@ -215,9 +211,9 @@ func (c *cluster) rotateKey() (fresh string) {
 			})
 		}
 	}
-	runOnAll("use", fresh)
-	runOnAll("remove", old)
-	return fresh
+	runOnAll("use", newID)
+	runOnAll("remove", oldID)
+	return newID
 }
 
 // rejectedMessageCount returns the number of messages that none of the node's keys could decrypt.
@@ -241,6 +237,9 @@ func (c *cluster) testUnauthorizedHosts() {
 	t := c.t
 	members := slices.Clone(c.nodes)
 	src := c.nextSources(4)
+	byWrongKey, byNoKey := src[0], src[1] // the addresses that the unauthorized hosts block
+	byMembers := src[2:]
+
 	wrongKey := c.addNode(newKey(t), "", noLogConfig)
 	noKey := c.addNode("", "  bind: 127.0.0.1:7946\n", noLogConfig)
 	defer func() {
@@ -253,16 +252,16 @@ func (c *cluster) testUnauthorizedHosts() {
 	// The unauthorized hosts and the members make blocks.
 	before := c.awaitConvergence(members...)
 	c.startAll(wrongKey, noKey)
-	wrongKey.mustCtl("block", src[0].String())
-	noKey.mustCtl("block", src[1].String())
-	members[len(members)-1].mustCtl("block", src[2].String())
-	c.awaitDropping(members, true, src[2])
+	wrongKey.mustCtl("block", byWrongKey.String())
+	noKey.mustCtl("block", byNoKey.String())
+	members[len(members)-1].mustCtl("block", byMembers[0].String())
+	c.awaitDropped(members, byMembers[0])
 	c.eventually("both seed nodes have rejected the host with the wrong key", func() bool {
 		return members[0].rejectedMessageCount() > 0 && members[1].rejectedMessageCount() > 0
 	})
 
-	members[0].mustCtl("block", src[3].String())
-	c.awaitDropping(members, true, src[3])
+	members[0].mustCtl("block", byMembers[1].String())
+	c.awaitDropped(members, byMembers[1])
 
 	// The members have only their own two new entries.
 	isUnauthorized := func(name string) bool { return name == wrongKey.host.Name() || name == noKey.host.Name() }
@@ -277,7 +276,7 @@ func (c *cluster) testUnauthorizedHosts() {
 	}
 
 	// Each unauthorized host has only its own entry.
-	for i, r := range []*rig{wrongKey, noKey} {
+	for _, r := range []*rig{wrongKey, noKey} {
 		if entries := r.replicatedEntries(); len(entries) != 1 || entries[0].Origin != r.host.Name() {
 			t.Errorf("%s has the entries %+v, want only its own", r.host.Name(), entries)
 		}
@@ -285,11 +284,16 @@ func (c *cluster) testUnauthorizedHosts() {
 			t.Errorf("%s has the cluster status %+v, want no peer and nothing learned", r.host.Name(), status)
 		}
 
-		c.awaitDropStates([]*rig{r}, map[netip.Addr]bool{src[i]: true, src[1-i]: false, src[2]: false, src[3]: false})
+		c.awaitDropStates([]*rig{r}, map[netip.Addr]bool{
+			byWrongKey:   r == wrongKey,
+			byNoKey:      r == noKey,
+			byMembers[0]: false,
+			byMembers[1]: false,
+		})
 	}
 
 	// The members neither enforce the blocks of those hosts nor list them as peers.
-	c.awaitDropping(members, false, src[0], src[1])
+	c.awaitNotDropped(members, byWrongKey, byNoKey)
 	for _, r := range members {
 		for _, m := range ctlJSON[control.Peers](r, "peers").Members {
 			if isUnauthorized(m.Name) {
@@ -312,5 +316,5 @@ func (c *cluster) testUnauthorizedHosts() {
 	if len(status.Interfaces) == 0 {
 		t.Error("the agent without a key protects no interface")
 	}
-	c.awaitDropping([]*rig{noKey}, true, src[1])
+	c.awaitDropped([]*rig{noKey}, byNoKey)
 }

@@ -31,20 +31,33 @@ type cluster struct {
 	topology    *lab.Topology
 	dir         string
 	key         string // initial cluster key of all nodes
-	sourcesUsed int    // number of addresses that nextSources has returned
+	sourcesUsed int    // number of addresses that nextSource has returned
 	nodes       []*rig
 }
 
-// newCluster starts a cluster of n nodes and waits until they all see each other. The first withPostfix nodes run
-// Postfix. The lab has unusedHosts more mail hosts for addNode.
-func newCluster(t *testing.T, n, withPostfix, unusedHosts int, config string) *cluster {
+// clusterOptions describes the cluster that startCluster creates.
+type clusterOptions struct {
+	nodes       int    // number of nodes to start
+	withPostfix int    // how many of the first nodes run Postfix
+	unusedHosts int    // number of further mail hosts, for addNode
+	config      string // added to the config of each node that is started
+}
+
+// newCluster is like startCluster, with the options as arguments.
+func newCluster(t *testing.T, nodes, withPostfix, unusedHosts int, config string) *cluster {
 	t.Helper()
-	if withPostfix > 0 {
+	return startCluster(t, clusterOptions{nodes, withPostfix, unusedHosts, config})
+}
+
+// startCluster starts a cluster and waits until all of its nodes see each other.
+func startCluster(t *testing.T, options clusterOptions) *cluster {
+	t.Helper()
+	if options.withPostfix > 0 {
 		requireRootFS(t, lab.KindPostfix)
 	}
 
 	l := newLab(t)
-	top, err := l.Cluster(n + unusedHosts)
+	top, err := l.Cluster(options.nodes + options.unusedHosts)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,14 +65,14 @@ func newCluster(t *testing.T, n, withPostfix, unusedHosts int, config string) *c
 		t.Fatal(err)
 	}
 
-	config += fmt.Sprintf("dns: {resolvers: [%s]}\n", lab.Router4)
+	config := options.config + fmt.Sprintf("dns: {resolvers: [%s]}\n", lab.Router4)
 	c := &cluster{t: t, topology: top, dir: l.Dir(), key: newKey(t)}
-	for i := range n {
-		if i < withPostfix {
-			node := c.addNode(c.key, "", config)
+	for i := range options.nodes {
+		if i < options.withPostfix {
+			node := c.addMember(config)
 			node.startPostfix(lab.Options{Hostname: fmt.Sprintf("mx%d.example.org", i+1)})
 		} else {
-			c.addNode(c.key, "", noLogConfig+config)
+			c.addMember(noLogConfig + config)
 		}
 	}
 
@@ -89,6 +102,12 @@ func newKey(t *testing.T) string {
 	return string(out)
 }
 
+// addMember creates a node that has the cluster's key, without starting its agent.
+func (c *cluster) addMember(config string) *rig {
+	c.t.Helper()
+	return c.addNode(c.key, "", config)
+}
+
 // addNode creates a rig on the next unused mail host without starting its agent. It writes a key file unless key is
 // empty, and appends clusterKeys to the cluster section of the config.
 func (c *cluster) addNode(key, clusterKeys, config string) *rig {
@@ -113,6 +132,25 @@ func (c *cluster) addNode(key, clusterKeys, config string) *rig {
 	r := newRigOnHost(c.t, c.topology, i, dir, section+config)
 	c.nodes = append(c.nodes, r)
 	return r
+}
+
+// sourcePool has the addresses that nextSource hands out. It omits the first 1,000, which tests use directly.
+var sourcePool = lab.Sources(lab.Attack4, 60_000)[1000:]
+
+// nextSource returns an address that the test has not used yet, in another /24 than the previous one.
+func (c *cluster) nextSource() netip.Addr {
+	const stride = 311 // has no common factor with the size of the pool, so no address is repeated
+	a := sourcePool[c.sourcesUsed*stride%len(sourcePool)]
+	c.sourcesUsed++
+	return a
+}
+
+// nextSources returns n addresses from nextSource.
+func (c *cluster) nextSources(n int) (list []netip.Addr) {
+	for range n {
+		list = append(list, c.nextSource())
+	}
+	return list
 }
 
 // runSubtest runs part as a subtest. Failures that the cluster or its nodes report meanwhile belong to that subtest.
@@ -173,7 +211,7 @@ func (r *rig) replicatedEntries() (all []block.Entry) {
 		}
 
 		for _, e := range list.Entries {
-			if e.Entry.Seq == 0 {
+			if e.Entry.Seq == 0 { // only replicated entries have a sequence number
 				continue
 			}
 			e.Entry.Reason = ""
@@ -239,6 +277,18 @@ func (r *rig) smtpAddr(from netip.Addr) netip.AddrPort {
 // out without even a reset.
 func (r *rig) isDropping(from netip.Addr) bool { return r.connectTimesOut(from, r.smtpAddr(from)) }
 
+// awaitDropped waits until every node drops all of the sources.
+func (c *cluster) awaitDropped(nodes []*rig, sources ...netip.Addr) {
+	c.t.Helper()
+	c.awaitDropping(nodes, true, sources...)
+}
+
+// awaitNotDropped waits until no node drops any of the sources.
+func (c *cluster) awaitNotDropped(nodes []*rig, sources ...netip.Addr) {
+	c.t.Helper()
+	c.awaitDropping(nodes, false, sources...)
+}
+
 // awaitDropping waits until every node drops all of the listed addresses if drop is true, or none of them if it is
 // false.
 func (c *cluster) awaitDropping(nodes []*rig, drop bool, list ...netip.Addr) {
@@ -298,15 +348,15 @@ func (c *cluster) startProbing(from netip.Addr, nodes ...*rig) (stop func() [][]
 	ctx, cancel := context.WithCancel(c.t.Context())
 
 	type result struct {
-		i   int
-		all []lab.Probe
-		err error
+		node   int // index in nodes
+		probes []lab.Probe
+		err    error
 	}
 	results := make(chan result, len(nodes))
 	for i, r := range nodes {
 		go func() {
-			all, err := lab.ProbeUntil(ctx, c.topology.Net, from, r.smtpAddr(from), 5*time.Millisecond)
-			results <- result{i, all, err}
+			probes, err := lab.ProbeUntil(ctx, c.topology.Net, from, r.smtpAddr(from), 5*time.Millisecond)
+			results <- result{node: i, probes: probes, err: err}
 		}()
 	}
 
@@ -320,7 +370,7 @@ func (c *cluster) startProbing(from netip.Addr, nodes ...*rig) (stop func() [][]
 			if r.err != nil {
 				c.t.Fatal(r.err)
 			}
-			out[r.i] = r.all
+			out[r.node] = r.probes
 		}
 		return out
 	}

@@ -14,18 +14,21 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// TestClusterRecoversFromStarvedNodes suspends both seed nodes until the others have declared them failed.
+// TestClusterRecoversFromStarvedNodes suspends both seed nodes until the others have declared them failed. After they
+// resume, all nodes must have the same entries again.
 func TestClusterRecoversFromStarvedNodes(t *testing.T) {
 	testenv.Require(t, testenv.Long)
-	c := newCluster(t, 5, 0, 0, "")
-	c.runSubtest("briefly", func() { c.testStarvation(2, 0) })
-	c.runSubtest("until gossip to them has ended", func() { c.testStarvation(2, time.Minute) })
+	c := startCluster(t, clusterOptions{nodes: 5})
+
+	seeds := c.nodes[:2]
+	others := c.nodes[2:]
+	c.runSubtest("briefly", func() { c.testStarvation(seeds, others, 0) })
+	c.runSubtest("until gossip to them has ended", func() { c.testStarvation(seeds, others, time.Minute) })
 }
 
-// testStarvation suspends the first n nodes until the others have declared them failed, and then for the extra time.
-func (c *cluster) testStarvation(n int, extra time.Duration) {
-	starved := c.nodes[:n]
-	running := c.nodes[n:]
+// testStarvation suspends the starved nodes until the running ones have declared them failed, and then for the extra
+// time.
+func (c *cluster) testStarvation(starved, running []*rig, extra time.Duration) {
 	src := c.nextSources(3)
 	unblocked := src[0]
 	lastBlock := src[1]
@@ -81,18 +84,19 @@ func TestIdleTrafficOfFiftyNodes(t *testing.T) {
 	)
 	runAlone(t)
 
-	c := newCluster(t, 0, 0, nodes, "")
+	c := startCluster(t, clusterOptions{unusedHosts: nodes})
 	for range nodes {
-		c.addNode(c.key, "", noLogConfig)
+		c.addMember(noLogConfig)
 	}
 	c.addPermanentNeighbors()
 	for _, r := range c.nodes {
 		r.start()
-		r.mustCtl("block", c.nextSources(1)[0].String())
+		r.mustCtl("block", c.nextSource().String())
 	}
 	c.awaitInSync()
 	time.Sleep(30 * time.Second) // the broadcasts about the joins end
 
+	// Measure the rate of each node.
 	var before, rates []uint64
 	for _, r := range c.nodes {
 		before = append(before, r.uplink().Statistics.TxBytes)
@@ -106,12 +110,13 @@ func TestIdleTrafficOfFiftyNodes(t *testing.T) {
 		rates = append(rates, sent/uint64(time.Since(start).Seconds()))
 		sum += rates[i]
 	}
-	t.Logf("a node sends %d bytes per second on average (%d to %d)", sum/nodes, slices.Min(rates), slices.Max(rates))
-	if sum/nodes > maxBytesPerSecond {
-		t.Errorf("an idle node sends %d bytes per second, want at most %d", sum/nodes, maxBytesPerSecond)
+	average := sum / nodes
+	t.Logf("a node sends %d bytes per second on average (%d to %d)", average, slices.Min(rates), slices.Max(rates))
+	if average > maxBytesPerSecond {
+		t.Errorf("an idle node sends %d bytes per second, want at most %d", average, maxBytesPerSecond)
 	}
 
-	c.runSubtest("ten starved nodes", func() { c.testStarvation(10, 0) })
+	c.runSubtest("ten starved nodes", func() { c.testStarvation(c.nodes[:10], c.nodes[10:], 0) })
 }
 
 // addPermanentNeighbors gives each node the MAC addresses of all nodes. By default, the kernel keeps only 1,024 dynamic
@@ -139,9 +144,10 @@ func (c *cluster) addPermanentNeighbors() {
 func (r *rig) uplink() *netlink.LinkAttrs {
 	r.t.Helper()
 	var link netlink.Link
-	mustSucceed(r.t, r.host.Do(func() (err error) {
+	err := r.host.Do(func() (err error) {
 		link, err = netlink.LinkByName("eth0")
 		return err
-	}))
+	})
+	mustSucceed(r.t, err)
 	return link.Attrs()
 }

@@ -11,7 +11,6 @@ import (
 	"net/netip"
 	"os"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -19,11 +18,11 @@ import (
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
+// This file implements a malicious cluster node. TestClusterResistsAttacks runs it as a child process.
+
 // maliciousNodeEnv is the environment variable that makes the test binary run as a malicious node. Its value is a
 // maliciousConfig in JSON.
 const maliciousNodeEnv = "MXSHIELD_TEST_LIAR"
-
-const nullSignal = syscall.Signal(0) // signal 0 only checks whether a process exists
 
 // maliciousConfig configures a malicious node, which has the cluster key and follows the protocol, but blocks arbitrary
 // addresses. Each line on the node's standard input starts a flood of blocks.
@@ -40,9 +39,10 @@ func (c *maliciousConfig) String() string {
 }
 
 // bogusAddr returns the i-th address that the malicious node blocks. Tests can connect from the first 200, which are in
-// lab.Attack4 but outside the range of nextSources.
+// lab.Attack4. The others are consecutive addresses in 102.0.0.0/8.
 func bogusAddr(i int) netip.Addr {
-	if i < 200 {
+	const reachable = 200
+	if i < reachable {
 		return netip.AddrFrom4([4]byte{198, 18, 250, byte(i + 1)})
 	}
 	return netip.AddrFrom4([4]byte{102, byte(i >> 16), byte(i >> 8), byte(i)})
@@ -83,6 +83,7 @@ func runMaliciousNode(config string) error {
 		return err
 	}
 
+	// Use the same block table, replication and gossip as an agent, so that the peers accept the node.
 	var transport deferredTransport
 	table := block.New(block.Options{Origin: cfg.Name})
 	node, err := replica.New(replica.Options{
@@ -117,6 +118,7 @@ func runMaliciousNode(config string) error {
 		time.Sleep(10 * time.Millisecond)
 	}
 
+	// Run the replica's periodic work in the background.
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 	go func() {
@@ -126,6 +128,7 @@ func runMaliciousNode(config string) error {
 		}
 	}()
 
+	// Start a flood for each line of input.
 	fmt.Println("met")
 	in := bufio.NewScanner(os.Stdin)
 	for in.Scan() {

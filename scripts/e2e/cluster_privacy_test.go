@@ -45,7 +45,7 @@ type wireCapture struct {
 // Framing of memberlist's encrypted messages.
 const (
 	gossipLabel       = "mxshield"
-	gossipLabelHeader = "\xf4\x08" + gossipLabel // begins each datagram and each request
+	gossipLabelHeader = "\xf4\x08" + gossipLabel // type, length and label; begins each datagram and each request
 	frameHeaderSize   = 5                        // the message type, and the length in four bytes
 )
 
@@ -78,8 +78,9 @@ func (c *cluster) decryptCapture(segments []lab.Segment) (w wireCapture) {
 	// A message consists of a version byte, the nonce and the ciphertext. The label and, on a stream, the frame header
 	// are authenticated as additional data.
 	decrypt := func(message []byte, additional string) bool {
+		const encryptionVersion = 1
 		nonceEnd := 1 + gcm.NonceSize()
-		if len(message) < nonceEnd || message[0] != 1 {
+		if len(message) < nonceEnd || message[0] != encryptionVersion {
 			return false
 		}
 		plain, err := gcm.Open(nil, message[1:nonceEnd], message[nonceEnd:], []byte(additional))
@@ -96,6 +97,7 @@ func (c *cluster) decryptCapture(segments []lab.Segment) (w wireCapture) {
 		return true
 	}
 
+	// Each datagram holds one message.
 	for _, s := range segments {
 		if s.Proto != unix.IPPROTO_UDP {
 			continue
@@ -107,6 +109,7 @@ func (c *cluster) decryptCapture(segments []lab.Segment) (w wireCapture) {
 		}
 	}
 
+	// So does each direction of a TCP connection.
 	truncated := 0
 	for _, stream := range reassembleStreams(segments) {
 		if len(stream) == 0 {
@@ -123,8 +126,11 @@ func (c *cluster) decryptCapture(segments []lab.Segment) (w wireCapture) {
 			continue
 		}
 		header, message := frame[:frameHeaderSize], frame[frameHeaderSize:size]
-		if !decrypt(message, string(header)+gossipLabel) || size != len(frame) {
-			c.t.Errorf("a stream cannot be decrypted or has more than one frame: %.40x", stream)
+		if !decrypt(message, string(header)+gossipLabel) {
+			c.t.Errorf("cannot decrypt a stream: %.40x", stream)
+		}
+		if size != len(frame) {
+			c.t.Errorf("a stream has %d bytes after its first frame, want none: %.40x", len(frame)-size, stream)
 		}
 	}
 
@@ -146,20 +152,23 @@ func frameSize(b []byte) (size int, ok bool) {
 
 // isCompressed reports whether a memberlist message, or any part of a compound message, is compressed.
 func isCompressed(b []byte) bool {
-	if len(b) > 5 && b[0] == checksumMessage {
-		b = b[5:]
+	const checksumHeaderSize = 1 + 4
+	if len(b) > checksumHeaderSize && b[0] == checksumMessage {
+		b = b[checksumHeaderSize:]
 	}
 	if len(b) < 2 || b[0] != compoundMessage {
 		return len(b) > 0 && b[0] == compressedMessage
 	}
 
+	// The type and the count take one byte each, and each length takes two.
 	parts := int(b[1])
+	lengths := b[2:]
 	at := 2 + 2*parts
 	for i := range parts {
 		if at >= len(b) || b[at] == compressedMessage {
 			return true
 		}
-		at += int(binary.BigEndian.Uint16(b[2+2*i:]))
+		at += int(binary.BigEndian.Uint16(lengths[2*i:]))
 	}
 	return false
 }
@@ -168,10 +177,11 @@ func isCompressed(b []byte) bool {
 func reassembleStreams(all []lab.Segment) (list [][]byte) {
 	type flow struct{ from, to netip.AddrPort }
 	type stream struct {
-		first  uint32
+		first  uint32 // sequence number of the first byte of data
 		pieces []lab.Segment
 	}
 
+	// Assign the segments to streams. A SYN starts a new stream unless it is a retransmission.
 	open := map[flow]*stream{}
 	var streams []*stream
 	for _, s := range all {
@@ -188,6 +198,7 @@ func reassembleStreams(all []lab.Segment) (list [][]byte) {
 		}
 	}
 
+	// Join the segments of each stream in order, without the bytes that were sent twice.
 	for _, s := range streams {
 		slices.SortStableFunc(s.pieces, func(a, b lab.Segment) int { return cmp.Compare(a.Seq-s.first, b.Seq-s.first) })
 		var b []byte
@@ -196,7 +207,8 @@ func reassembleStreams(all []lab.Segment) (list [][]byte) {
 			if at > len(b) {
 				break
 			}
-			b = append(b, p.Payload[min(len(p.Payload), len(b)-at):]...)
+			overlap := min(len(p.Payload), len(b)-at)
+			b = append(b, p.Payload[overlap:]...)
 		}
 		list = append(list, b)
 	}
@@ -220,10 +232,9 @@ func encodingsOf(word string) map[string][]byte {
 		list[how+"backwards"] = reversed
 
 		for name, encoding := range base64s {
-			// Omit the base64 characters that share bits with neighboring bytes.
-			for skip := range 3 {
-				s := encoding.EncodeToString(append(make([]byte, skip), b...))
-				list[fmt.Sprintf("%s%s at %d", how, name, skip)] = []byte(s[(skip*8+5)/6 : (skip+len(b))*8/6])
+			// The encoding depends on the word's offset in a group of three bytes.
+			for offset := range 3 {
+				list[fmt.Sprintf("%s%s at %d", how, name, offset)] = base64AtOffset(encoding, b, offset)
 			}
 		}
 
@@ -236,6 +247,8 @@ func encodingsOf(word string) map[string][]byte {
 		md5Sum := md5.Sum(b)
 		sha1Sum := sha1.Sum(b)
 		sha256Sum := sha256.Sum256(b)
+
+		// The first eight bytes of a hash also find one that is truncated.
 		for name, sum := range map[string][]byte{"md5": md5Sum[:], "sha1": sha1Sum[:], "sha256": sha256Sum[:]} {
 			list[how+name] = sum[:8]
 			list[how+name+" in hex"] = []byte(hex.EncodeToString(sum[:8]))
@@ -244,14 +257,29 @@ func encodingsOf(word string) map[string][]byte {
 	return list
 }
 
+// base64AtOffset returns the base64 characters that encode b if offset other bytes precede it. It omits the characters
+// that share bits with neighboring bytes.
+func base64AtOffset(encoding *base64.Encoding, b []byte, offset int) []byte {
+	const bitsPerChar = 6
+	padded := append(make([]byte, offset), b...)
+	encoded := encoding.EncodeToString(padded)
+
+	first := (offset*8 + bitsPerChar - 1) / bitsPerChar // rounded up
+	end := len(padded) * 8 / bitsPerChar                // rounded down
+	return []byte(encoded[first:end])
+}
+
 // findLeakedWords describes each occurrence in text of one of words, in any of its encodings. Encodings shorter than
 // five bytes are ignored because they can match by chance.
 func findLeakedWords(text []byte, words []string) (list []string) {
 	for _, w := range words {
 		for how, b := range encodingsOf(w) {
-			if i := bytes.Index(text, b); len(b) >= 5 && i >= 0 {
-				list = append(list, fmt.Sprintf("%q, %s: %q", w, how, text[max(0, i-30):min(len(text), i+30)]))
+			i := bytes.Index(text, b)
+			if len(b) < 5 || i < 0 {
+				continue
 			}
+			excerpt := text[max(0, i-30):min(len(text), i+30)]
+			list = append(list, fmt.Sprintf("%q, %s: %q", w, how, excerpt))
 		}
 	}
 	return list
@@ -265,7 +293,8 @@ var (
 // extractNames returns the email addresses, login names and host names in a mail log, along with the local part and the
 // domain of each address.
 func extractNames(log string) (list []string) {
-	for _, m := range slices.Concat(logAddress.FindAllStringSubmatch(log, -1), logName.FindAllStringSubmatch(log, -1)) {
+	matches := slices.Concat(logAddress.FindAllStringSubmatch(log, -1), logName.FindAllStringSubmatch(log, -1))
+	for _, m := range matches {
 		if w := m[1]; w != "unknown" {
 			local, domain, _ := strings.Cut(w, "@")
 			list = append(list, w, local, domain)
@@ -277,6 +306,7 @@ func extractNames(log string) (list []string) {
 	return slices.DeleteFunc(slices.Compact(list), func(w string) bool { return len(w) < 5 })
 }
 
+// TestLeakSearchFindsEncodedWords tests the search on which testNoPersonalDataOnWire relies.
 func TestLeakSearchFindsEncodedWords(t *testing.T) {
 	const log = "postfix/smtpd[7]: NOQUEUE: reject: RCPT from evil.helo.example.net[198.18.0.1]: " +
 		"550 <John.Doe@example.org>: no; helo=<dialup.example.com>\n" +
@@ -289,28 +319,33 @@ func TestLeakSearchFindsEncodedWords(t *testing.T) {
 		t.Fatalf("extractNames() = %q, want %q", words, want)
 	}
 
+	// The noise resembles a legitimate message, with a node name and an IP address.
 	noise := bytes.Repeat([]byte("\x00mx1\xc6\x12\x00\x01"), 50)
 	if got := findLeakedWords(noise, words); len(got) > 0 {
 		t.Errorf("found %q in noise, want nothing", got)
 	}
 
+	isFoundInNoise := func(word string, text []byte) bool {
+		message := slices.Concat(noise, text, noise)
+		return len(findLeakedWords(message, []string{word})) > 0
+	}
 	for _, w := range words {
-		for _, skip := range []int{0, 1, 2} {
-			in := []byte(strings.Repeat("#", skip) + w + "!")
+		for offset := range 3 { // in a base64 group
+			in := []byte(strings.Repeat("#", offset) + w + "!")
 			for _, text := range []string{
 				string(in),
 				hex.EncodeToString(in),
 				base64.StdEncoding.EncodeToString(in),
 				base64.URLEncoding.EncodeToString(in),
 			} {
-				if len(findLeakedWords(slices.Concat(noise, []byte(text), noise), []string{w})) == 0 {
+				if !isFoundInNoise(w, []byte(text)) {
 					t.Errorf("%q is not found in %q", w, text)
 				}
 			}
 		}
 
 		sum := sha256.Sum256([]byte(strings.ToLower(w)))
-		if len(findLeakedWords(slices.Concat(noise, sum[:], noise), []string{w})) == 0 {
+		if !isFoundInNoise(w, sum[:]) {
 			t.Errorf("the hash of %q is not found", w)
 		}
 	}
@@ -329,7 +364,7 @@ func (c *cluster) testNoPersonalDataOnWire() wireCapture {
 	first := c.nodes[0]
 	second := c.nodes[1]
 	last := c.nodes[len(c.nodes)-1]
-	src := c.nextSources(6)
+	src := c.nextSources(6) // five attackers, and an address for a manual block
 
 	// Attacks and deliveries put distinctive names into the logs.
 	c.runAttacksWithNames(src[:5])
@@ -344,10 +379,12 @@ func (c *cluster) testNoPersonalDataOnWire() wireCapture {
 			t.Fatalf("%s accepted %d legitimate messages, want 3: %+v", r.host.Name(), got.Accepted, got.Result)
 		}
 	}
+
+	// Each attacker is blocked by the node that it attacked last.
 	for i, attacked := range []*rig{first, second, first, second, second} {
 		attacked.awaitBlock(src[i])
 	}
-	c.awaitDropping(c.nodes, true, src[0], src[1], src[3], src[4])
+	c.awaitDropped(c.nodes, src[0], src[1], src[3], src[4])
 
 	// Operators give free-text reasons, which must not be replicated.
 	first.mustCtl("block", "--reason", "the chairwoman insisted", src[5].String())
@@ -364,7 +401,7 @@ func (c *cluster) testNoPersonalDataOnWire() wireCapture {
 	last.start()
 	c.awaitMembership(c.nodes...)
 	c.awaitConvergence(c.nodes...)
-	c.awaitDropping(c.nodes, true, src[5])
+	c.awaitDropped(c.nodes, src[5])
 
 	// The capture has the entries, but none of the words.
 	segments, err := capture.Stop()
@@ -373,9 +410,15 @@ func (c *cluster) testNoPersonalDataOnWire() wireCapture {
 	}
 	wire := c.decryptCapture(segments)
 	words := c.personalWords()
-	if !bytes.Contains(wire.plaintext, []byte("mx3")) || !bytes.Contains(wire.plaintext, src[5].AsSlice()) {
-		t.Fatalf("the capture is incomplete: its %d bytes lack the expected block", len(wire.plaintext))
+
+	// The name of a node and a blocked address show that the search would find what the messages contain.
+	if !bytes.Contains(wire.plaintext, []byte("mx3")) {
+		t.Fatalf("the capture is incomplete: its %d bytes lack the node name mx3", len(wire.plaintext))
 	}
+	if !bytes.Contains(wire.plaintext, src[5].AsSlice()) {
+		t.Fatalf("the capture is incomplete: its %d bytes lack the block of %s", len(wire.plaintext), src[5])
+	}
+
 	for _, found := range findLeakedWords(wire.plaintext, words) {
 		t.Errorf("leaked in a decrypted message: %s", found)
 	}
@@ -405,7 +448,11 @@ func (c *cluster) runAttacksWithNames(src []netip.Addr) {
 	}
 
 	var attacks sync.WaitGroup
-	attacks.Go(func() { guess(first, src[0], 40) })
+
+	// A dictionary attack on one node.
+	attacks.Go(func() { guess(first, src[0], guessesForBlock) })
+
+	// A dictionary attack that is split between both nodes.
 	attacks.Go(func() {
 		names := []string{"heinrich", "magdalena", "siegfried", "walburga"}
 		for i, n := range []int{5, 8} { // too few on either node alone to cause a block
@@ -416,6 +463,8 @@ func (c *cluster) runAttacksWithNames(src []netip.Addr) {
 			guess(c.nodes[i], src[1], n, guesses...)
 		}
 	})
+
+	// Password guessing.
 	attacks.Go(func() {
 		names := []string{"postbote", "hausmeister", "sekretariat", "buchhaltung", "geschaeftsleitung"}
 		var users []string
@@ -426,10 +475,14 @@ func (c *cluster) runAttacksWithNames(src []netip.Addr) {
 		o := lab.SASLOptions{Talk: harvester, Attempts: len(users), Users: users}
 		lab.RunSASLBruteForce(ctx, c.topology.Net, src[2], submission, o)
 	})
+
+	// Relay attempts.
 	attacks.Go(func() {
 		o := lab.RelayOptions{Talk: harvester, Attempts: 10, Rcpt: "<victim@elsewhere.example.com>"}
 		lab.RelayProbe(ctx, c.topology.Net, src[3], second.smtpAddr(src[3]), o)
 	})
+
+	// A spamtrap hit.
 	guess(second, src[4], 1, "<"+spamtrapAddr+">")
 	attacks.Wait()
 }

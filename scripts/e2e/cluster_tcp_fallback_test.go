@@ -46,21 +46,31 @@ func (c *cluster) runAndAwaitReplication(from *rig, command string, a netip.Addr
 	return output
 }
 
+// dropGossipUDPRules returns nft commands that drop UDP packets to the gossip port at the hook input or output, if they
+// also match condition. The rules are in the table inet test.
+func dropGossipUDPRules(hook, condition string) string {
+	const rules = "add table inet test; " +
+		"add chain inet test %[1]s { type filter hook %[1]s priority 0; }; " +
+		"add rule inet test %[1]s udp dport 7946 %[2]s drop;"
+	return fmt.Sprintf(rules, hook, condition)
+}
+
 // TestClusterFallsBackToTCPWithoutUDP checks that blocks and unblocks replicate over TCP when a firewall drops UDP, and
 // that status names the affected peer and port.
 func TestClusterFallsBackToTCPWithoutUDP(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runFirst(t)
 
-	const chain = "add table inet test; add chain inet test %[1]s { type filter hook %[1]s priority 0; }; " +
-		"add rule inet test %[1]s udp dport 7946 %[2]s drop;"
+	dropInbound := dropGossipUDPRules("input", "")
+	dropOutbound := dropGossipUDPRules("output", "")
+	dropLarge := dropGossipUDPRules("input", "udp length > 500")
 	for _, tt := range []struct{ name, rules, warning string }{
-		{"inbound", fmt.Sprintf(chain, "input", ""), "open UDP port 7946"},
-		{"both directions", fmt.Sprintf(chain, "input", "") + fmt.Sprintf(chain, "output", ""), "open UDP port 7946"},
-		{"large packets", fmt.Sprintf(chain, "input", "udp length > 500"), "large UDP packets"},
+		{"inbound", dropInbound, "open UDP port 7946"},
+		{"both directions", dropInbound + dropOutbound, "open UDP port 7946"},
+		{"large packets", dropLarge, "large UDP packets"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			c := newCluster(t, 3, 0, 0, "")
+			c := startCluster(t, clusterOptions{nodes: 3})
 			first := c.nodes[0]
 			firewalled := c.nodes[2]
 			nft := firewalled.nftRunner()
@@ -87,9 +97,10 @@ func TestClusterFallsBackToTCPWithoutUDP(t *testing.T) {
 			c.eventually("status warns", warns)
 			t.Logf("the warning appears after %s", time.Since(start).Round(time.Second))
 			expectContains(t, "peers", first.mustCtl("peers"), "alive, TCP only", "mx3 (192.0.2.27:7946)")
-			first.expectCtl(1, tt.warning, "status", "--check")
+			first.expectCtl(ctlExitFailed, tt.warning, "status", "--check")
 			c.eventually("an unblock is confirmed over TCP", func() bool {
-				return strings.Contains(c.runAndAwaitReplication(first, "unblock", src[2]), "confirmed by 2 of 2 peers")
+				out := c.runAndAwaitReplication(first, "unblock", src[2])
+				return strings.Contains(out, "confirmed by 2 of 2 peers")
 			})
 
 			// The node notices when UDP works again.
@@ -104,24 +115,27 @@ func TestClusterFallsBackToTCPWithoutUDP(t *testing.T) {
 func TestClusterInteroperatesWithRelease030(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	programs := requireRelease(t, release030)
-	c := newCluster(t, 0, 0, 2, "")
-	old := c.addNode(c.key, "", noLogConfig)
-	current := c.addNode(c.key, "", noLogConfig)
+	c := startCluster(t, clusterOptions{unusedHosts: 2})
+	old := c.addMember(noLogConfig)
+	current := c.addMember(noLogConfig)
 	old.binDir = programs
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
 
+	// Blocks and unblocks replicate in both directions.
 	src := lab.Sources(lab.Attack4, 2)
 	c.runAndAwaitReplication(old, "block", src[0])
 	c.runAndAwaitReplication(current, "block", src[1])
 	c.runAndAwaitReplication(old, "unblock", src[1])
 	c.eventually("the old node confirms", func() bool {
-		return strings.Contains(c.runAndAwaitReplication(current, "unblock", src[0]), "confirmed by 1 of 1 peer")
+		out := c.runAndAwaitReplication(current, "unblock", src[0])
+		return strings.Contains(out, "confirmed by 1 of 1 peer")
 	})
 
 	out, _ := current.ctl("why", "joe@partner.example")
 	expectContains(t, "why", out, "The logs on mx1 were not searched: peer runs an older release")
 
+	// Neither node has received a message that it cannot interpret.
 	for _, r := range c.nodes {
 		peers := ctlJSON[control.Peers](r, "peers")
 		if len(peers.Warnings) > 0 {

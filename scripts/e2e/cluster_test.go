@@ -17,7 +17,7 @@ import (
 // partition, killed nodes and unauthorized hosts. Other tests run their long variants.
 func TestClusterReplicatesBlocksDespiteFailures(t *testing.T) {
 	runFirst(t)
-	c := newCluster(t, 5, 2, 2, "")
+	c := startCluster(t, clusterOptions{nodes: 5, withPostfix: 2, unusedHosts: 2})
 
 	c.runSubtest("attacked on one, dropped on all", c.testBlockPropagation)
 	c.runSubtest("partition", func() {
@@ -46,19 +46,22 @@ func (c *cluster) testBlockPropagation() {
 
 		// Probe the last node during the attack, to measure the delay.
 		stop := c.startProbing(a, last)
-		first.guessRecipients(a, 40)
-		w := first.awaitBlock(a)
-		c.awaitDropping(c.nodes, true, a)
+		w := first.blockByDictionaryAttack(a)
+		c.awaitDropped(c.nodes, a)
 
 		probes := stop()[0]
 		droppedSince := lab.DroppedSince(probes)
-		if droppedSince.IsZero() || w.Decision.By == nil {
-			t.Fatalf("%s never started dropping (%d probes), or there is no block: %s",
-				last.host.Name(), len(probes), w.Words)
+		if droppedSince.IsZero() {
+			t.Fatalf("%s never started dropping %s in %d probes", last.host.Name(), a, len(probes))
 		}
-		t.Logf("%s: %s dropped the first packet %s after the block was made on %s", a, last.host.Name(),
-			droppedSince.Sub(w.Decision.By.Stamp.Time()).Round(time.Millisecond), first.host.Name())
+		if w.Decision.By == nil {
+			t.Fatalf("%s has no block entry for %s: %s", first.host.Name(), a, w.Words)
+		}
+		delay := droppedSince.Sub(w.Decision.By.Stamp.Time())
+		t.Logf("%s: %s dropped the first packet %s after the block was made on %s",
+			a, last.host.Name(), delay.Round(time.Millisecond), first.host.Name())
 
+		// Every node knows the origin and the cause of the block, but only the first has its log lines.
 		for _, r := range c.nodes {
 			w := r.why(a)
 			by := w.Decision.By
@@ -78,7 +81,7 @@ func (c *cluster) testBlockPropagation() {
 	for i, a := range src {
 		out := c.nodes[2+i].mustCtl("unblock", a.String())
 		expectContains(t, "unblock", out, "confirmed by 4 of 4 peers")
-		c.awaitDropping(c.nodes, false, a)
+		c.awaitNotDropped(c.nodes, a)
 
 		// The unblock also discards the evidence on the attacked node, so a few more events do not block the source
 		// again.
@@ -97,62 +100,81 @@ func (c *cluster) testBlockPropagation() {
 // over every automatic or earlier block.
 func (c *cluster) testPartition(apart time.Duration) {
 	t := c.t
-	src := lab.Sources(lab.Attack4, 20)[4:]
 	left := c.nodes[:2]
 	right := c.nodes[2:]
 	leftIndexes := []int{0, 1}
 	rightIndexes := []int{2, 3, 4}
 
+	src := lab.Sources(lab.Attack4, 20)[4:]
+	var (
+		// These addresses are blocked before the partition.
+		unblockedLeft  = src[0]
+		unblockedRight = src[1]
+		untouched      = src[2:4]
+
+		// One group blocks these during the partition.
+		attackerLeft = src[4]
+		blockedLeft  = src[5]
+		blockedRight = src[6:8]
+
+		// The groups make conflicting entries for these.
+		unblockThenAttack = src[8]
+		unblockThenBlock  = src[9]
+		blockThenUnblock  = src[10]
+		allowThenAttack   = src[11]
+	)
+
 	// These blocks reach all nodes before the partition.
-	for _, a := range src[:4] {
+	early := []netip.Addr{unblockedLeft, unblockedRight, untouched[0], untouched[1]}
+	for _, a := range early {
 		c.nodes[3].mustCtl("block", a.String())
 	}
-	c.awaitDropping(c.nodes, true, src[:4]...)
+	c.awaitDropped(c.nodes, early...)
 
 	if err := c.topology.Partition(leftIndexes, rightIndexes); err != nil {
 		t.Fatal(err)
 	}
 	partitioned := time.Now()
-	dictionary := func(r *rig, a netip.Addr) {
-		t.Helper()
-		r.guessRecipients(a, 40)
-		r.awaitBlock(a)
-	}
 
 	// Make automatic and manual blocks in both groups.
-	dictionary(left[0], src[4])
-	left[1].mustCtl("block", src[5].String())
-	right[0].mustCtl("block", src[6].String())
-	right[1].mustCtl("block", src[7].String())
+	left[0].blockByDictionaryAttack(attackerLeft)
+	left[1].mustCtl("block", blockedLeft.String())
+	right[0].mustCtl("block", blockedRight[0].String())
+	right[1].mustCtl("block", blockedRight[1].String())
 
 	// Unblock one address in each group.
-	left[0].mustCtl("unblock", src[0].String())
-	right[2].mustCtl("unblock", src[1].String())
+	left[0].mustCtl("unblock", unblockedLeft.String())
+	right[2].mustCtl("unblock", unblockedRight.String())
 
 	// An unblock wins over a later automatic block in the other group.
-	right[0].mustCtl("unblock", src[8].String())
-	dictionary(left[1], src[8])
+	right[0].mustCtl("unblock", unblockThenAttack.String())
+	left[1].blockByDictionaryAttack(unblockThenAttack)
 
 	// A manual block wins over an earlier unblock in the other group.
-	right[1].mustCtl("unblock", src[9].String())
-	left[0].mustCtl("block", src[9].String())
+	right[1].mustCtl("unblock", unblockThenBlock.String())
+	left[0].mustCtl("block", unblockThenBlock.String())
 
 	// An unblock wins over an earlier manual block in the other group.
-	left[1].mustCtl("block", src[10].String())
-	right[2].mustCtl("unblock", src[10].String())
+	left[1].mustCtl("block", blockThenUnblock.String())
+	right[2].mustCtl("unblock", blockThenUnblock.String())
 
 	// An allowlist entry wins over an automatic block in the other group.
-	right[0].mustCtl("allow", "add", src[11].String())
-	dictionary(left[0], src[11])
-
-	wantDrop := map[netip.Addr]bool{}
-	for i, want := range []bool{false, false, true, true, true, true, true, true, false, true, false, false} {
-		wantDrop[src[i]] = want
-	}
+	right[0].mustCtl("allow", "add", allowThenAttack.String())
+	left[0].blockByDictionaryAttack(allowThenAttack)
 
 	// During the partition, each group enforces only its own entries.
-	c.awaitDropStates(left, map[netip.Addr]bool{src[8]: true, src[11]: true, src[0]: false, src[6]: false})
-	c.awaitDropStates(right, map[netip.Addr]bool{src[8]: false, src[4]: false, src[0]: true, src[6]: true})
+	c.awaitDropStates(left, map[netip.Addr]bool{
+		unblockThenAttack: true,
+		allowThenAttack:   true,
+		unblockedLeft:     false,
+		blockedRight[0]:   false,
+	})
+	c.awaitDropStates(right, map[netip.Addr]bool{
+		unblockThenAttack: false,
+		attackerLeft:      false,
+		unblockedLeft:     true,
+		blockedRight[0]:   true,
+	})
 	for time.Since(partitioned) < apart {
 		time.Sleep(100 * time.Millisecond)
 	}
@@ -179,6 +201,20 @@ func (c *cluster) testPartition(apart time.Duration) {
 	}
 
 	// All nodes resolve the conflicts in the same way.
+	wantDrop := map[netip.Addr]bool{
+		unblockedLeft:     false,
+		unblockedRight:    false,
+		untouched[0]:      true,
+		untouched[1]:      true,
+		attackerLeft:      true,
+		blockedLeft:       true,
+		blockedRight[0]:   true,
+		blockedRight[1]:   true,
+		unblockThenAttack: false,
+		unblockThenBlock:  true,
+		blockThenUnblock:  false,
+		allowThenAttack:   false,
+	}
 	c.awaitDropStates(c.nodes, wantDrop)
 	for a, want := range wantDrop {
 		for _, r := range c.nodes {

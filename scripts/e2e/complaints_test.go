@@ -47,14 +47,17 @@ func complaintsExample(t *testing.T, title string) string {
 func TestMovingMailToJunkFilesComplaint(t *testing.T) {
 	t.Parallel()
 	tests := []struct {
-		title string
+		title string // start of the line in the manual that precedes the Dovecot config
 		kind  lab.Kind
 	}{
 		{"This is `/etc/dovecot/conf.d/99-complain.conf` for Dovecot 2.3", lab.KindSieve},
 		{"The same for Dovecot 2.4", lab.KindSieve24},
 	}
 	for _, tt := range tests {
-		t.Run(string(tt.kind), func(t *testing.T) { testJunkFolder(t, tt.kind, complaintsExample(t, tt.title)) })
+		t.Run(string(tt.kind), func(t *testing.T) {
+			config := complaintsExample(t, tt.title)
+			testJunkFolder(t, tt.kind, config)
+		})
 	}
 }
 
@@ -89,6 +92,7 @@ func (r *rig) receiveSpam(sender netip.Addr) {
 	r.awaitLogRead()
 }
 
+// testJunkFolder moves a message to Junk and back, on a Dovecot with the given config.
 func testJunkFolder(t *testing.T, kind lab.Kind, config string) {
 	// The mail server's chroot has neither /usr/bin/mxshieldctl nor /run/mxshield.
 	config = strings.Replace(config, "/usr/bin/mxshieldctl",
@@ -149,6 +153,7 @@ type imapClient struct {
 	lastTag int
 }
 
+// openMailbox logs in over IMAP as user1.
 func openMailbox(t *testing.T, r *rig) *imapClient {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
@@ -204,7 +209,9 @@ func TestComplainAboutDeliveredMessage(t *testing.T) {
 		return strings.Contains(reader.command("SELECT INBOX"), "* 1 EXISTS")
 	})
 
-	_, mail, _ := strings.Cut(reader.command("FETCH 1 BODY.PEEK[]"), "}\r\n")
+	// The message follows its length, which IMAP sends in braces.
+	response := reader.command("FETCH 1 BODY.PEEK[]")
+	_, mail, _ := strings.Cut(response, "}\r\n")
 	file := filepath.Join(r.dir, "spam.eml")
 	if err := os.WriteFile(file, []byte(mail), 0o600); err != nil {
 		t.Fatal(err)
@@ -213,12 +220,13 @@ func TestComplainAboutDeliveredMessage(t *testing.T) {
 	// Each user can complain once, about the message or about its sender's address.
 	out := r.mustCtl("complain", file, "--reporter", "user1@example.org")
 	expectPrefix(t, "complaint about the message\n"+mail, out, "1 user has complained about 198.18.7.7 ")
-	r.expectCtl(4, "already complained about 198.18.7.7", "complain", file, "--reporter", "user1@example.org")
+	r.expectCtl(ctlExitRejected, "already complained about 198.18.7.7",
+		"complain", file, "--reporter", "user1@example.org")
 	out = r.mustCtl("complain", sender.String(), "--reporter", "user2@example.org")
 	expectPrefix(t, "complaint of a second user", out, "2 users have complained")
 
 	// A complaint about an unknown client is rejected.
-	r.expectCtl(4, "the mail log has no accepted message from 198.18.7.8", "complain", "198.18.7.8")
+	r.expectCtl(ctlExitRejected, "the mail log has no accepted message from 198.18.7.8", "complain", "198.18.7.8")
 
 	t.Logf("%s\n%s", r.mustCtl("status"), r.mustCtl("why", sender.String()))
 }

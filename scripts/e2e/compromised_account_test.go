@@ -14,6 +14,12 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
+// recordArgsHookScript is the format of a hook that appends its arguments to a file, each followed by "|". The format's
+// argument is the path of that file.
+const recordArgsHookScript = `#!/bin/sh
+printf '%%s|' "$@" >>%s
+`
+
 // TestCompromisedAccountIsReportedAndQueuePurged has a botnet send spam through Postfix with a stolen password. The
 // operator must be warned, the hook must run once, and the queue IDs that `accounts queue` prints must cover all of the
 // spam and no other mail.
@@ -22,18 +28,18 @@ func TestCompromisedAccountIsReportedAndQueuePurged(t *testing.T) {
 		"default_transport": "virtual:",                                        // bounces all recipients
 		"transport_maps":    "inline:{ { example.com = smtp:[127.0.0.1]:1 } }", // defers: no listener
 	}}, "")
-	hookOutput := filepath.Join(r.dir, "told")
+
+	hookOutput := filepath.Join(r.dir, "hook-arguments")
 	hook := filepath.Join(r.dir, "hook")
-	if err := os.WriteFile(hook, []byte("#!/bin/sh\nprintf '%s|' \"$@\" >>"+hookOutput+"\n"), 0o755); err != nil {
-		t.Fatal(err)
-	}
+	script := fmt.Sprintf(recordArgsHookScript, hookOutput)
+	mustSucceed(t, os.WriteFile(hook, []byte(script), 0o755))
 	r.writeConfig("account_hook: " + hook + "\nunlock_hook: " + hook + "\n")
 	r.start()
 
-	send := func(user int, from netip.Addr, to string) {
+	send := func(user string, from netip.Addr, to string) {
 		o := lab.LegitimateOptions{
 			Talk:     longTimeouts,
-			User:     fmt.Sprintf("user%d@example.org", user),
+			User:     user,
 			Password: "secret",
 			To:       []string{to},
 		}
@@ -42,10 +48,13 @@ func TestCompromisedAccountIsReportedAndQueuePurged(t *testing.T) {
 		}
 	}
 
-	// One user sends a legitimate message, and the botnet sends spam as another.
-	send(2, lab.Legitimate4, "friend@example.com") // stays in the queue too
+	// One user sends a legitimate message, and the botnet sends spam as another. Mail to example.net bounces, and mail
+	// to example.com stays in the queue.
+	send("user2@example.org", lab.Legitimate4, "friend@example.com")
+	domains := []string{"example.net", "example.com"}
 	for i, from := range lab.Sources(lab.Attack4, 50) {
-		send(1, from, fmt.Sprintf("victim%d@example.%s", i, [...]string{"net", "com"}[i%2]))
+		recipient := fmt.Sprintf("victim%d@%s", i, domains[i%len(domains)])
+		send("user1@example.org", from, recipient)
 	}
 	r.awaitLogRead()
 
@@ -57,6 +66,7 @@ func TestCompromisedAccountIsReportedAndQueuePurged(t *testing.T) {
 	warnings := r.warnings()
 	expectContains(t, "warnings", warnings, "possibly compromised account is sending mail: user1@example.org (")
 	expectLacks(t, "warnings", warnings, "user2")
+
 	instructions := r.mustCtl("accounts", "user1@example.org")
 	t.Log(instructions)
 	expectContains(t, "accounts user1@example.org", instructions, "postsuper -d -")
@@ -68,7 +78,8 @@ func TestCompromisedAccountIsReportedAndQueuePurged(t *testing.T) {
 	// Following the instructions removes only the spam from the queue.
 	ids := r.mustCtl("accounts", "queue", "user1@example.org")
 	postfix := r.mta.(*lab.Postfix)
-	if out, err := postfix.Run("sh", "-c", "printf '%s' '"+ids+"' | postsuper -d -"); err != nil {
+	deleteByID := "printf '%s' '" + ids + "' | postsuper -d -"
+	if out, err := postfix.Run("sh", "-c", deleteByID); err != nil {
 		t.Fatalf("postsuper: %v: %s", err, out)
 	}
 	out, err := postfix.Run("postqueue", "-p")
@@ -77,13 +88,15 @@ func TestCompromisedAccountIsReportedAndQueuePurged(t *testing.T) {
 	}
 	expectContains(t, "the queue", string(out), "friend@example.com")
 	expectLacks(t, "the queue", string(out), "victim")
+
+	// The hook has run once, with two arguments.
 	args := readFile(t, hookOutput)
 	if !strings.HasPrefix(args, "user1@example.org|") || strings.Count(args, "|") != 2 {
 		t.Errorf("the hook received %q, want one call with user1@example.org and a reason", args)
 	}
 
 	// Closing the case requires its outcome, and unlocks the account.
-	r.expectCtl(2, "--false-positive", "accounts", "clear", "user1@example.org")
+	r.expectCtl(ctlExitUsage, "--false-positive", "accounts", "clear", "user1@example.org")
 	r.mustCtl("accounts", "clear", "user1@example.org", "--fixed")
 	r.eventually("the hook is called to unlock it", func() bool {
 		b, _ := os.ReadFile(hookOutput)

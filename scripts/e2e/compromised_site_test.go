@@ -11,7 +11,8 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// createSitesScript creates two PHP web sites, one of which has a spam mailer planted in its image directory.
+// createSitesScript creates two PHP web sites, one of which has a spam mailer planted in its image directory. All three
+// PHP files are the same program, whose arguments are a recipient's name and a number of messages.
 const createSitesScript = `set -e
 mkdir -p /var/www/shop/html /var/www/shop/img /var/www/blog
 cat >/var/www/shop/img/x.php <<'END'
@@ -19,6 +20,11 @@ cat >/var/www/shop/img/x.php <<'END'
 END
 cp /var/www/shop/img/x.php /var/www/shop/html/order.php
 cp /var/www/shop/img/x.php /var/www/blog/note.php`
+
+// runPHPScript runs PHP as the user nobody in the directory $1, with the remaining arguments. The name of the
+// interpreter contains its version.
+const runPHPScript = `cd "$1" && shift &&
+exec chroot --userspec=nobody:nogroup --skip-chdir / $(ls /usr/bin/php[0-9]* | head -1) "$@"`
 
 // TestCompromisedWebSiteIsIdentified has PHP scripts of two web sites send mail as the same user through a real Exim.
 // Within 50 messages, the agent must report the directory of the spam mailer, and it must not report the other site.
@@ -34,22 +40,21 @@ func TestCompromisedWebSiteIsIdentified(t *testing.T) {
 	r.writeConfig("logs: [{file: " + exim.LogPath() + "}]\n")
 	r.start()
 
-	run := func(script string) {
+	runScript := func(script string, args ...string) {
 		t.Helper()
-		if out, err := exim.Run("sh", "-c", script); err != nil {
-			t.Fatalf("run %q: %v\n%s", script, err, out)
+		command := append([]string{"sh", "-c", script, "sh"}, args...)
+		if out, err := exim.Run(command...); err != nil {
+			t.Fatalf("run %q with %q: %v\n%s", script, args, err, out)
 		}
 	}
-	run(createSitesScript)
-	php := func(subdir, script, to, times string) {
-		run("cd " + subdir + " && exec chroot --userspec=nobody:nogroup --skip-chdir / " +
-			"$(ls /usr/bin/php[0-9]* | head -1) " + script + " " + to + " " + times)
-	}
+	runScript(createSitesScript)
 
-	php("/var/www/blog", "note.php", "reader", "3")
-	php("/var/www/shop/html", "order.php", "customer", "3")
-	php("/var/www/shop/img", "x.php", "victim", "50")
+	// Both sites send three legitimate messages, and the spam mailer sends 50.
+	runScript(runPHPScript, "/var/www/blog", "note.php", "reader", "3")
+	runScript(runPHPScript, "/var/www/shop/html", "order.php", "customer", "3")
+	runScript(runPHPScript, "/var/www/shop/img", "x.php", "victim", "50")
 
+	// Only the shop is reported, with the directory of the spam mailer.
 	r.eventually("the compromised site is reported", func() bool {
 		return strings.Contains(r.warnings(), "possibly compromised account is sending mail: /var/www/shop (")
 	})

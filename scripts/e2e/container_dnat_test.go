@@ -5,7 +5,6 @@ package e2e
 import (
 	"bufio"
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -31,7 +30,8 @@ func newContainerRig(t *testing.T, config string) (*rig, *lab.Lab) {
 		t.Fatal(err)
 	}
 
-	r := newRigOnHost(t, top, 0, l.Dir(), config+"logs: [{file: "+l.Dir()+"/postfix*/log/mail.log}]\n")
+	logs := "logs: [{file: " + l.Dir() + "/postfix*/log/mail.log}]\n"
+	r := newRigOnHost(t, top, 0, l.Dir(), config+logs)
 	r.serveHookSocket(config)
 	return r, l
 }
@@ -62,17 +62,34 @@ func (r *rig) attackAndLinger(from netip.Addr, to netip.AddrPort) {
 	}
 }
 
-// awaitSessionsEnded waits until the attackers are blocked and Postfix has ended all sessions of their network.
+// attackInBatches runs attackAndLinger from each attacker, and waits for a block after each batch. The batches are so
+// small that they do not start flood mode.
+func (r *rig) attackInBatches(attackers []netip.Addr) {
+	r.t.Helper()
+	for batch := range slices.Chunk(attackers, 5) {
+		var all sync.WaitGroup
+		for _, a := range batch {
+			all.Go(func() { r.attackAndLinger(a, mxAddr) })
+		}
+		r.t.Cleanup(all.Wait)
+		r.awaitBlock(batch[len(batch)-1])
+	}
+}
+
+// awaitSessionsEnded waits until the attackers are blocked and Postfix has ended all sessions of their network,
+// which is given as the text with which their addresses begin.
 func (r *rig) awaitSessionsEnded(network string, attackers ...netip.Addr) {
 	r.t.Helper()
 	r.awaitBlock(attackers[len(attackers)-1])
 	r.eventually("Postfix has no session of "+network+" left", func() bool {
 		log := readFile(r.t, r.mta.LogPath())
-		began := strings.Count(log, ": connect from unknown["+network)
-		return began >= len(attackers) && began == strings.Count(log, "disconnect from unknown["+network)
+		begun := strings.Count(log, ": connect from unknown["+network)
+		ended := strings.Count(log, "disconnect from unknown["+network)
+		return begun >= len(attackers) && ended == begun
 	})
 }
 
+// isNeverBlocked reports whether a is exempt from blocking, as the addresses in Postfix's mynetworks are.
 func (r *rig) isNeverBlocked(a netip.Addr) bool { return r.why(a).Decision.Rule == block.RuleNever }
 
 // TestPostfixBehindDNATIsProtected attacks a Postfix with 100 processes from 110 clients, which would otherwise keep
@@ -80,6 +97,7 @@ func (r *rig) isNeverBlocked(a netip.Addr) bool { return r.why(a).Decision.Rule 
 func TestPostfixBehindDNATIsProtected(t *testing.T) {
 	r, l := newContainerRig(t, "")
 	trusted := netip.MustParsePrefix("203.0.113.128/25")
+	trustedClient := trusted.Addr().Next()
 	postfix := r.startPostfixInContainer(l, "postfix1", lab.Options{
 		HardErrorLimit: 100,
 		MyNetworks:     []netip.Prefix{trusted},
@@ -93,14 +111,17 @@ func TestPostfixBehindDNATIsProtected(t *testing.T) {
 
 	// The agent finds the container and reads its settings.
 	s := r.status()
-	if len(s.Containers) != 1 || s.Containers[0].Address != lab.ContainerAddr4(0) || !s.Containers[0].Settings {
-		t.Fatalf("containers are %+v, want %s with its settings; notes: %q",
-			s.Containers, lab.ContainerAddr4(0), s.Notes)
+	if len(s.Containers) != 1 {
+		t.Fatalf("containers are %+v, want one; notes: %q", s.Containers, s.Notes)
+	}
+	if got := s.Containers[0]; got.Address != lab.ContainerAddr4(0) || !got.Settings {
+		t.Fatalf("the container is %+v, want %s with its settings; notes: %q", got, lab.ContainerAddr4(0), s.Notes)
 	}
 	expectLacks(t, "notes", strings.Join(s.Notes, "\n"), "container")
-	if !r.isNeverBlocked(trusted.Addr().Next()) {
+	if !r.isNeverBlocked(trustedClient) {
 		t.Error("the container's mynetworks is not exempt")
 	}
+
 	config := filepath.Join(r.dir, "conf.yaml")
 	report, _ := r.host.Command(filepath.Join(binDir, "mxshield-agent"), "--config", config, "check").CombinedOutput()
 	expectContains(t, "check", string(report), "Postfix serves up to 100 clients",
@@ -108,29 +129,21 @@ func TestPostfixBehindDNATIsProtected(t *testing.T) {
 
 	// The sessions of blocked clients are closed, so processes remain for legitimate mail.
 	attackers := lab.Sources(lab.Attack4, 110)
-	for batch := range slices.Chunk(attackers, 5) { // small batches do not start flood mode
-		var all sync.WaitGroup
-		for _, a := range batch {
-			all.Go(func() { r.attackAndLinger(a, mxAddr) })
-		}
-		r.awaitBlock(batch[len(batch)-1])
-		t.Cleanup(all.Wait)
-	}
+	r.attackInBatches(attackers)
 	r.awaitSessionsEnded("198.18.", attackers...)
 	r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{})
 
 	// The settings of the container outlast it, and a restart of the agent.
-	if err := errors.Join(postfix.Stop(), r.host.DetachContainer(0)); err != nil {
-		t.Fatal(err)
-	}
+	mustSucceed(t, postfix.Stop())
+	mustSucceed(t, r.host.DetachContainer(0))
 	r.eventually("the container is released", func() bool { return len(r.status().Containers) == 0 })
-	if !r.isNeverBlocked(trusted.Addr().Next()) {
+	if !r.isNeverBlocked(trustedClient) {
 		t.Error("mynetworks is forgotten while the container is down")
 	}
 
 	r.kill()
 	r.start()
-	if !r.isNeverBlocked(trusted.Addr().Next()) {
+	if !r.isNeverBlocked(trustedClient) {
 		t.Error("mynetworks is forgotten if the agent starts before the container")
 	}
 
@@ -143,11 +156,12 @@ func TestPostfixBehindDNATIsProtected(t *testing.T) {
 	r.attackAndLinger(attacker6, mxAddr6)
 	r.awaitSessionsEnded("2001:db8:bad:", attacker6)
 	r.eventually("the new mynetworks applies", func() bool {
-		return r.isNeverBlocked(netip.MustParseAddr("203.0.113.65")) && !r.isNeverBlocked(trusted.Addr().Next())
+		return r.isNeverBlocked(netip.MustParseAddr("203.0.113.65")) && !r.isNeverBlocked(trustedClient)
 	})
 }
 
-// TestFloodBehindDNATIsDetected fills a Postfix in a container with idle connections.
+// TestFloodBehindDNATIsDetected fills a Postfix in a container with idle connections. Flood mode must start and close
+// some of them.
 func TestFloodBehindDNATIsDetected(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	r, l := newContainerRig(t, "")
@@ -155,12 +169,15 @@ func TestFloodBehindDNATIsDetected(t *testing.T) {
 	r.publishPort(25, 0, 25)
 	r.start()
 
+	// Each poll opens idle connections from the next 20 sources, twice as many as Postfix has processes.
+	const perPoll = 20
 	sources := lab.Sources(lab.Attack4, 4000)
 	r.eventually("flood mode closes idle connections", func() bool {
-		for _, a := range sources[:20] {
+		for _, a := range sources[:perPoll] {
 			go r.connectAndIdle(a, mxAddr)
 		}
-		sources = append(sources[20:], sources[:20]...)
+		sources = append(sources[perPoll:], sources[:perPoll]...)
+
 		flood := r.status().Flood
 		return flood.Floods > 0 && flood.Ended > 0
 	})
@@ -203,7 +220,7 @@ func (r *rig) serveInContainer(container *lab.Host, port uint16) (isOpen func(ne
 			open.Store(client, true)
 			go func() {
 				defer c.Close()
-				_, _ = c.Read(make([]byte, 1))
+				_, _ = c.Read(make([]byte, 1)) // returns when the connection is closed, since clients send nothing
 				open.Delete(client)
 			}()
 		}
@@ -224,11 +241,13 @@ func TestSeparateContainersAndTranslatedPorts(t *testing.T) {
 	if err := r.host.AddAddr("eth0", netip.PrefixFrom(exemptAddr, 32)); err != nil {
 		t.Fatal(err)
 	}
-	smtpOpen := r.serveInContainer(r.newContainer(l, "smtp", 1), 2525)
-	imapOpen := r.serveInContainer(r.newContainer(l, "imap", 2), 143)
+
+	const smtpContainer, imapContainer = 1, 2 // the unpublished Postfix has the number 0
+	smtpOpen := r.serveInContainer(r.newContainer(l, "smtp", smtpContainer), 2525)
+	imapOpen := r.serveInContainer(r.newContainer(l, "imap", imapContainer), 143)
 	r.startPostfixInContainer(l, "postfix", lab.Options{MyNetworks: []netip.Prefix{lab.Attack4}})
-	r.publishPort(25, 1, 2525)
-	r.publishPort(143, 2, 143)
+	r.publishPort(25, smtpContainer, 2525)
+	r.publishPort(143, imapContainer, 143)
 
 	// The connections exist before the agent starts.
 	attacker := netip.MustParseAddr("198.18.0.1")
@@ -254,42 +273,40 @@ func TestSeparateContainersAndTranslatedPorts(t *testing.T) {
 	}
 }
 
+// isolatePostfixScript gives Postfix a mynetworks setting that the test can recognize, and restarts it in a network
+// namespace of its own.
+const isolatePostfixScript = `postconf mynetworks=203.0.113.128/25
+mkdir /etc/systemd/system/postfix@.service.d
+printf '[Service]\nPrivateNetwork=yes\n' >/etc/systemd/system/postfix@.service.d/network.conf
+systemctl daemon-reload
+systemctl restart postfix@-`
+
 // TestSandboxedAgentProtectsContainer checks that the shipped units permit the inspection. Debian's Postfix runs in a
 // private network namespace.
 func TestSandboxedAgentProtectsContainer(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	m := bootDebian(t, lab.KindDebian12, nil)
-	m.apt("install", "/root/package.deb")
+	machine := bootDebian(t, lab.KindDebian12, nil)
+	machine.apt("install", "/root/package.deb")
 
-	m.run("sh", "-ec", `postconf mynetworks=203.0.113.128/25
-		mkdir /etc/systemd/system/postfix@.service.d
-		printf '[Service]\nPrivateNetwork=yes\n' >/etc/systemd/system/postfix@.service.d/network.conf
-		systemctl daemon-reload
-		systemctl restart postfix@-`)
-	container, err := m.systemd.ServiceHost("postfix", m.run("cat", "/var/spool/postfix/pid/master.pid"))
-	if err == nil {
-		err = m.host.AttachContainer(container, 0)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	m.publishPort(25, 0, 25)
+	// Connect Postfix's namespace to the host like that of a container.
+	machine.run("sh", "-ec", isolatePostfixScript)
+	masterPID := machine.run("cat", "/var/spool/postfix/pid/master.pid")
+	container, err := machine.systemd.ServiceHost("postfix", masterPID)
+	mustSucceed(t, err)
+	mustSucceed(t, machine.host.AttachContainer(container, 0))
+	machine.publishPort(25, 0, 25)
 
 	// The host has a postconf of its own, so only a forwarded connection shows that the container is the mail server.
 	attacker := netip.MustParseAddr("198.18.0.1")
-	m.connectAndIdle(attacker, mxAddr)
-	m.eventually("the agent uses the container's settings", func() bool {
-		return strings.Contains(m.run("mxshieldctl", "why", "203.0.113.129"), "mynetworks") &&
-			strings.Contains(m.run("mxshieldctl", "status"), "Postfix settings in use")
+	machine.connectAndIdle(attacker, mxAddr)
+	machine.eventually("the agent uses the container's settings", func() bool {
+		return strings.Contains(machine.run("mxshieldctl", "why", "203.0.113.129"), "mynetworks") &&
+			strings.Contains(machine.run("mxshieldctl", "status"), "Postfix settings in use")
 	})
 
 	// A block closes the session.
-	logged := func(what string) func() bool {
-		return func() bool {
-			return strings.Contains(m.run("journalctl", "--no-pager"), what+" from unknown[198.18.0.1]")
-		}
-	}
-	m.eventually("Postfix has a session", logged(" connect"))
-	m.run("mxshieldctl", "block", attacker.String())
-	m.eventually("the session is closed", logged("disconnect"))
+	isLogged := func(text string) bool { return strings.Contains(machine.run("journalctl", "--no-pager"), text) }
+	machine.eventually("Postfix has a session", func() bool { return isLogged(" connect from unknown[198.18.0.1]") })
+	machine.run("mxshieldctl", "block", attacker.String())
+	machine.eventually("the session is closed", func() bool { return isLogged("disconnect from unknown[198.18.0.1]") })
 }

@@ -57,7 +57,8 @@ func (r *rig) mustQueue(from netip.Addr, user, body string) {
 	replies := r.sendCommands(from, mxAddr, lab.Talk{},
 		"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<"+user+"@example.org>",
 		"DATA", "Subject: x\r\n\r\n"+body+"\r\n.", "QUIT")
-	if len(replies) < 5 || !strings.HasPrefix(replies[4], "250 2.0.0 Ok: queued") {
+	const messageReply = 4 // the index of the reply after those to EHLO, MAIL, RCPT and DATA
+	if len(replies) <= messageReply || !strings.HasPrefix(replies[messageReply], "250 2.0.0 Ok: queued") {
 		r.t.Fatalf("%s got the replies %q, want its message to be queued", from, replies)
 	}
 }
@@ -77,22 +78,23 @@ func TestSpamDiscardedByContentFilterLeadsToBlock(t *testing.T) {
 	mailingList := src[1]
 	banned := src[2]
 	sent := 0
-	message := func(from netip.Addr, text string) {
+	send := func(from netip.Addr, text string) {
 		t.Helper()
 		r.mustQueue(from, "user2", text)
 		sent++
 	}
 
-	// Eight spam messages are too few for a block. Mostly clean mail and banned attachments cause none either.
+	// Each spam message adds 10 points and the threshold is 100, so the spammer's eight are too few for a block. The
+	// mailing list, a third of whose mail is spam, and the sender of banned attachments are not blocked either.
 	for i := range 12 {
 		text := "hello"
 		if i%3 == 2 {
 			text = "buy-this now"
 		}
-		message(mailingList, text)
-		message(banned, "an-exe")
+		send(mailingList, text)
+		send(banned, "an-exe")
 		if i < 8 {
-			message(spammer, "buy-this now")
+			send(spammer, "buy-this now")
 		}
 	}
 	r.eventually("the filter has processed all messages", func() bool {
@@ -104,8 +106,8 @@ func TestSpamDiscardedByContentFilterLeadsToBlock(t *testing.T) {
 	r.expectNoBlockEntry("after eight spam messages", src...)
 
 	// Ten are enough.
-	message(spammer, "buy-this now")
-	message(spammer, "buy-this now") // tenth spam message; the filter's verdict is logged after Postfix accepts it
+	send(spammer, "buy-this now")
+	send(spammer, "buy-this now") // tenth spam message; the filter's verdict is logged after Postfix accepts it
 	expectCause(t, r.awaitBlock(spammer), block.ProtocolAbuse)
 	r.expectNoBlockEntry("after the spammer was blocked", mailingList, banned)
 }
@@ -125,16 +127,18 @@ func TestBouncedRecipientsCountAsDictionaryAttack(t *testing.T) {
 	guesser := src[0]
 	mailingList := src[1]
 	sent := 0
-	message := func(from netip.Addr, to string) {
+	send := func(from netip.Addr, to string) {
 		t.Helper()
 		r.mustQueue(from, to, "hello")
 		sent++
 	}
 
-	for i := range 8 {
-		message(guesser, fmt.Sprintf("x%d", i))
-		message(mailingList, fmt.Sprintf("user%d", i))
-		message(mailingList, fmt.Sprintf("x%d", i))
+	// The mail store rejects the recipients that start with x.
+	const firstGuesses, maxGuesses = 8, 30
+	for i := range firstGuesses {
+		send(guesser, fmt.Sprintf("x%d", i))
+		send(mailingList, fmt.Sprintf("user%d", i))
+		send(mailingList, fmt.Sprintf("x%d", i))
 	}
 	r.eventually("all messages are delivered or bounced", func() bool {
 		b, err := os.ReadFile(r.mta.LogPath())
@@ -142,8 +146,8 @@ func TestBouncedRecipientsCountAsDictionaryAttack(t *testing.T) {
 	})
 
 	// The attacker continues, one bounce at a time, until it is blocked.
-	for i := 8; i < 30 && !r.why(guesser).Decision.Drop; i++ {
-		message(guesser, fmt.Sprintf("x%d", i))
+	for i := firstGuesses; i < maxGuesses && !r.why(guesser).Decision.Drop; i++ {
+		send(guesser, fmt.Sprintf("x%d", i))
 		isCounted := func() bool { return eventCount(r.why(guesser), "unknown_recipient") > uint32(i) }
 		r.eventually("the agent has counted the bounce", isCounted)
 	}

@@ -19,6 +19,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
+// This file has the log inputs and the resource measurements of TestCPUFootprintComparedWithRelease030.
+
+// footprintTrap is the spamtrap of the agents. One message to it causes a block.
 const footprintTrap = "trap@example.org"
 
 // A footprintInput is one kind of log input, and two agents that receive the same lines through it.
@@ -36,7 +39,7 @@ type footprintInput struct {
 func newFootprintInput(t *testing.T, name, old string) *footprintInput {
 	in := &footprintInput{name: name, format: syslogLine, attackPeriod: 140 * time.Millisecond}
 
-	// A rig runs the agent as root unless its directory is spelled like binDir.
+	// The trailing slash makes the current build run as root, like the release: see prepareAgentUser.
 	for i, programs := range []string{old, binDir + "/"} {
 		l, err := lab.New()
 		mustSucceed(t, err)
@@ -53,11 +56,13 @@ func newFootprintInput(t *testing.T, name, old string) *footprintInput {
 	return in
 }
 
+// syslogLine returns a message of smtpd as a line with the current time.
 func syslogLine(message string) []byte {
 	stamp := time.Now().Format("2006-01-02T15:04:05.000000-07:00")
 	return fmt.Appendf(nil, "%s mx1 postfix/smtpd[1000]: %s\n", stamp, message)
 }
 
+// write sends a message of smtpd to both agents.
 func (in *footprintInput) write(message string) {
 	b := in.format(message)
 	for _, w := range in.writers {
@@ -86,6 +91,7 @@ func (r *rig) startWithLog(log string) {
 	r.start()
 }
 
+// startFileInput starts two agents that each follow a log file.
 func startFileInput(t *testing.T, old string) *footprintInput {
 	in := newFootprintInput(t, "file", old)
 	for _, r := range in.rigs {
@@ -101,6 +107,7 @@ func startFileInput(t *testing.T, old string) *footprintInput {
 	return in
 }
 
+// startSyslogInput starts two agents that each listen on a syslog socket.
 func startSyslogInput(t *testing.T, old string) *footprintInput {
 	in := newFootprintInput(t, "syslog", old)
 	for _, r := range in.rigs {
@@ -111,9 +118,9 @@ func startSyslogInput(t *testing.T, old string) *footprintInput {
 	return in
 }
 
-// privateJournald runs systemd-journald with empty directories and without rate limiting. It needs its own mount
-// namespace.
-const privateJournald = `set -e
+// privateJournaldScript runs systemd-journald with empty directories and without rate limiting. It needs its own mount
+// namespace, and prints "ready" when it has set that up.
+const privateJournaldScript = `set -e
 mount -t tmpfs run /run
 mount -t tmpfs log /var/log
 mkdir -p /run/systemd/journal /run/systemd/journald.conf.d
@@ -124,11 +131,12 @@ mount --bind /run/machine-id /etc/machine-id
 echo ready
 exec /lib/systemd/systemd-journald`
 
+// startJournalInput starts a systemd-journald, and two agents that follow its journal.
 func startJournalInput(t *testing.T, old string) *footprintInput {
 	in := newFootprintInput(t, "journal", old)
 	in.attackPeriod = 600 * time.Millisecond // journald announces new records up to 500 ms late
 
-	journald := exec.Command("unshare", "--mount", "--propagation=private", "sh", "-c", privateJournald)
+	journald := exec.Command("unshare", "--mount", "--propagation=private", "sh", "-c", privateJournaldScript)
 	out, err := journald.StdoutPipe()
 	mustSucceed(t, err)
 	mustSucceed(t, journald.Start())
@@ -164,17 +172,19 @@ type processUsage struct {
 	residentKB int
 }
 
+// readUsage returns what a process and its descendants have used since they started.
 func readUsage(pid int) (u processUsage) {
 	dir := fmt.Sprintf("/proc/%d/", pid)
 	u.residentKB = procNumber(dir+"status", "VmRSS:", 0)
 
 	// The fields cutime and cstime cover the children that have exited, in units of 10 ms.
-	ticks := procNumber(dir+"stat", ") ", 13) + procNumber(dir+"stat", ") ", 14)
+	const cutime, cstime = 13, 14 // indexes among the fields after the command name
+	ticks := procNumber(dir+"stat", ") ", cutime) + procNumber(dir+"stat", ") ", cstime)
 	u.cpu = time.Duration(ticks) * 10 * time.Millisecond
 
 	threads, _ := filepath.Glob(dir + "task/*")
 	for _, thread := range threads {
-		u.cpu += time.Duration(procNumber(thread+"/schedstat", "", 0))
+		u.cpu += time.Duration(procNumber(thread+"/schedstat", "", 0)) // nanoseconds on a CPU
 		u.wakeups += procNumber(thread+"/status", "\nvoluntary_ctxt_switches:", 0)
 
 		children, _ := os.ReadFile(thread + "/children")

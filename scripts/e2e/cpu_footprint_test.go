@@ -24,6 +24,12 @@ const (
 	attackPhase = 10 * time.Second
 )
 
+// Indexes of the two agents in footprintInput.rigs, and in the arrays of their results.
+const (
+	releaseBuild = 0
+	currentBuild = 1
+)
+
 // TestCPUFootprintComparedWithRelease030 runs the current agent and release 0.3.0 side by side on identical logs, with
 // each kind of input. It prints their resource usage and the time that they take to block an attacker.
 func TestCPUFootprintComparedWithRelease030(t *testing.T) {
@@ -71,8 +77,8 @@ func TestCPUFootprintComparedWithRelease030(t *testing.T) {
 func measureUsage(inputs []*footprintInput, rate int) (rows []string) {
 	read := func() (all [][2]processUsage) {
 		for _, in := range inputs {
-			old := readUsage(in.rigs[0].agent.Process.Pid)
-			current := readUsage(in.rigs[1].agent.Process.Pid)
+			old := readUsage(in.rigs[releaseBuild].agent.Process.Pid)
+			current := readUsage(in.rigs[currentBuild].agent.Process.Pid)
 			all = append(all, [2]processUsage{old, current})
 		}
 		return all
@@ -84,18 +90,24 @@ func measureUsage(inputs []*footprintInput, rate int) (rows []string) {
 
 	for i, in := range inputs {
 		var cpu, wakeups [2]float64
+		var residentMB [2]int
 		for build := range in.rigs {
-			cpu[build] = (after[i][build].cpu - before[i][build].cpu).Seconds()
-			wakeups[build] = float64(after[i][build].wakeups-before[i][build].wakeups) / usagePeriod.Seconds()
+			start, end := before[i][build], after[i][build]
+			cpu[build] = (end.cpu - start.cpu).Seconds()
+			wakeups[build] = float64(end.wakeups-start.wakeups) / usagePeriod.Seconds()
+			residentMB[build] = end.residentKB / 1024
 		}
-		perLine := "-"
+
+		microsPerLine := "-"
 		if lines := float64(rate) * usagePeriod.Seconds(); lines > 0 {
-			perLine = fmt.Sprintf("%.0f / %.0f", cpu[0]*1e6/lines, cpu[1]*1e6/lines)
+			microsPerLine = fmt.Sprintf("%.0f / %.0f", cpu[releaseBuild]*1e6/lines, cpu[currentBuild]*1e6/lines)
 		}
 
 		row := fmt.Sprintf("| %s | %s | %.3f / %.3f | %.2f | %s | %.0f / %.0f | %d / %d |\n",
-			in.name, formatThousands(rate), cpu[0], cpu[1], cpu[1]/cpu[0], perLine,
-			wakeups[0], wakeups[1], after[i][0].residentKB>>10, after[i][1].residentKB>>10)
+			in.name, formatThousands(rate),
+			cpu[releaseBuild], cpu[currentBuild], cpu[currentBuild]/cpu[releaseBuild], microsPerLine,
+			wakeups[releaseBuild], wakeups[currentBuild],
+			residentMB[releaseBuild], residentMB[currentBuild])
 		rows = append(rows, row)
 	}
 	return rows
@@ -114,20 +126,28 @@ func measureTimeToBlock(t *testing.T, inputs []*footprintInput, rate int) []stri
 					ms[build] = append(ms[build], delay.Seconds()*1000)
 				}
 			}
-
-			n := len(ms[0])
-			rows[i] = fmt.Sprintf("| %s | %s | %d | %.1f / %.1f |",
-				in.name, formatThousands(rate), n, ms[0][0], ms[1][0])
-			slices.Sort(ms[0])
-			slices.Sort(ms[1])
-			for _, rank := range []int{n / 2, (n - 1) * 9 / 10, n - 1} {
-				rows[i] += fmt.Sprintf(" %.1f / %.1f |", ms[0][rank], ms[1][rank])
-			}
-			rows[i] += "\n"
+			rows[i] = formatDelayRow(in.name, rate, ms[releaseBuild], ms[currentBuild])
 		})
 	}
 	all.Wait()
 	return rows
+}
+
+// formatDelayRow returns a table row with the first, median, 90th percentile and longest delay of both builds, in
+// milliseconds. It sorts the delays.
+func formatDelayRow(input string, rate int, old, current []float64) string {
+	n := len(old)
+	row := fmt.Sprintf("| %s | %s | %d | %.1f / %.1f |", input, formatThousands(rate), n, old[0], current[0])
+
+	slices.Sort(old)
+	slices.Sort(current)
+	median := n / 2
+	p90 := (n - 1) * 9 / 10
+	longest := n - 1
+	for _, rank := range []int{median, p90, longest} {
+		row += fmt.Sprintf(" %.1f / %.1f |", old[rank], current[rank])
+	}
+	return row + "\n"
 }
 
 // timeToBlock logs a spamtrap hit while the attacker sends a SYN every millisecond to each agent's host. It returns the
@@ -170,12 +190,16 @@ const activeClients, linesPerClient = 10, 60
 
 // next returns the next message. Each session logs a connect, a rejection and a disconnect.
 func (l *attackLog) next() string {
+	// The active clients take turns, and each logs one line in a round.
 	slot := l.lines % activeClients
 	round := l.lines / activeClients
 	l.lines++
-	round += slot * linesPerClient / activeClients // replace the clients one at a time
-	n := round/linesPerClient*activeClients + slot
-	client := netip.AddrFrom4([4]byte{100, byte(128 + n>>8), byte(n), 1})
+
+	// Stagger the slots, so that their clients are replaced one at a time.
+	round += slot * linesPerClient / activeClients
+	generation := round / linesPerClient
+	n := generation*activeClients + slot
+	client := netip.AddrFrom4([4]byte{100, byte(128 + n>>8), byte(n), 1}) // in the n-th /24 from 100.128.0.0
 
 	switch round % 3 {
 	case 0:
@@ -195,6 +219,7 @@ func (in *footprintInput) newAttacker() netip.Addr {
 	return netip.AddrFrom4(a)
 }
 
+// rejection returns the message that Postfix logs when a client tries a nonexistent recipient.
 func rejection(client netip.Addr, recipient string) string {
 	return fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s>: "+
 		"Recipient address rejected: User unknown in local recipient table; "+

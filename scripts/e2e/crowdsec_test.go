@@ -28,6 +28,7 @@ func TestCrowdSecBansAreEnforced(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	// Register the agent as a bouncer.
 	cscli := func(args ...string) string {
 		t.Helper()
 		out, err := crowdSec.Cscli(args...)
@@ -41,24 +42,25 @@ func TestCrowdSecBansAreEnforced(t *testing.T) {
 	if err := os.WriteFile(keyFile, []byte(key), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r.serveTCP(mxAddr.String(), func(crowdSec net.Conn) { crowdSec.Close() })
+	r.serveTCP(mxAddr.String(), func(conn net.Conn) { conn.Close() })
 
 	// A ban exists before the agent starts.
-	src := lab.Sources(lab.Attack4, 3)
-	cscli("decisions", "add", "--ip", src[0].String(), "--duration", "1h")
+	src := lab.Sources(lab.Attack4, 2)
+	bannedFirst, bannedLater := src[0], src[1]
+	cscli("decisions", "add", "--ip", bannedFirst.String(), "--duration", "1h")
 	r.writeConfig(fmt.Sprintf("logs: none\nfeeds: [{crowdsec: \"http://%s\", key_file: %s}]\n",
 		lab.CrowdSecAddr, keyFile))
 	r.start()
-	r.eventually("the existing ban is enforced", func() bool { return r.connectTimesOut(src[0], mxAddr) })
-	if r.connectTimesOut(src[1], mxAddr) {
+	r.eventually("the existing ban is enforced", func() bool { return r.connectTimesOut(bannedFirst, mxAddr) })
+	if r.connectTimesOut(bannedLater, mxAddr) {
 		t.Error("an address without a ban is blocked")
 	}
 
 	// The agent follows changes.
-	cscli("decisions", "add", "--ip", src[1].String(), "--duration", "1h")
-	cscli("decisions", "delete", "--ip", src[0].String())
+	cscli("decisions", "add", "--ip", bannedLater.String(), "--duration", "1h")
+	cscli("decisions", "delete", "--ip", bannedFirst.String())
 	r.eventually("the new ban is enforced, and the old one is not", func() bool {
-		return r.connectTimesOut(src[1], mxAddr) && !r.connectTimesOut(src[0], mxAddr)
+		return r.connectTimesOut(bannedLater, mxAddr) && !r.connectTimesOut(bannedFirst, mxAddr)
 	})
 	expectContains(t, "CrowdSec's bouncers", cscli("bouncers", "list", "-o", "json"), `"type": "mxshield"`)
 
@@ -73,15 +75,16 @@ func TestCrowdSecBansAreEnforced(t *testing.T) {
 		return strings.Contains(feed().Problem, "refused")
 	})
 	r.eventually("the saved bans are loaded", func() bool { return feed().Prefixes > 0 })
-	if r.connectTimesOut(src[0], mxAddr) {
+	if r.connectTimesOut(bannedFirst, mxAddr) {
 		t.Error("the deleted ban is enforced again after the restart, want it to stay deleted")
 	}
-	if !r.connectTimesOut(src[1], mxAddr) {
+	if !r.connectTimesOut(bannedLater, mxAddr) {
 		t.Error("the remaining ban is not enforced while CrowdSec is down")
 	}
 	if got := feed(); got.Prefixes != 1 {
 		t.Errorf("the feed has %d prefixes, want 1: %+v", got.Prefixes, got)
 	}
 
+	// The bouncer's key is a secret.
 	expectLacks(t, "the agent's log", readFile(t, r.agentLogPath), key)
 }

@@ -56,7 +56,7 @@ func (d *daemon) runCyrusScenario(t *testing.T) {
 	s := &cyrusScenario{rig: r, slots: make(chan struct{}, 6)}
 
 	// A few attempts from each source are counted exactly, and text from the client is never attributed to the victim.
-	light := lab.Sources(lab.Attack4, 30)
+	light := lab.Sources(lab.Attack4, 30) // ten for each kind of login in tryEachMechanism; the last one is left over
 	s.tryEachMechanism(light)
 	forgedNames := s.tryForgedNames()
 	s.logins.Wait()
@@ -65,6 +65,7 @@ func (d *daemon) runCyrusScenario(t *testing.T) {
 	s.logins.Wait()
 	s.tryForgedDialogues()
 
+	// The last dialogues ask for made-up mechanisms. The log must name the victim, or the forgeries would test nothing.
 	r.eventually("the last line is logged", func() bool {
 		return countLines(t, r.mta.LogPath(), "no mechanism available") > 1
 	})
@@ -76,7 +77,7 @@ func (d *daemon) runCyrusScenario(t *testing.T) {
 	// Finally, attack until the sources are blocked.
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	heavy := lab.Sources(netip.MustParsePrefix("198.18.9.0/24"), len(cyrusLogins)-1)
+	heavy := lab.Sources(netip.MustParsePrefix("198.18.9.0/24"), len(cyrusLogins)-1) // one for each IPv4 login
 	for i, from := range heavy {
 		login := cyrusLogins[i]
 		s.logins.Go(func() {
@@ -123,24 +124,26 @@ func (s *cyrusScenario) nextSource() netip.Addr {
 	return netip.AddrFrom4([4]byte{198, 18, byte(100 + s.sources), 7})
 }
 
-// tryEachMechanism tries each of cyrusLogins with unknown names, with a wrong password and with the right one.
+// tryEachMechanism tries each of cyrusLogins with unknown names, with a wrong password and with the right one. These
+// three kinds of login take their sources from the first, second and third ten addresses of ipv4.
 func (s *cyrusScenario) tryEachMechanism(ipv4 []netip.Addr) {
 	ipv6 := lab.Sources(lab.Attack6, 3)
 	for i, login := range cyrusLogins {
-		from := []netip.Addr{ipv4[i], ipv4[10+i], ipv4[20+i]}
+		unknownName, wrongPassword, rightPassword := ipv4[i], ipv4[10+i], ipv4[20+i]
 		if login.to == imap6 {
-			from = ipv6
+			unknownName, wrongPassword, rightPassword = ipv6[0], ipv6[1], ipv6[2]
 		}
+
 		// Each login has its own user, because POP3 locks the mailbox. The first login creates the mailbox, except over
 		// ManageSieve, which requires an existing one.
 		user := []string{fmt.Sprintf("user%d", i+1)}
 
-		s.try(login.what, from[0], login.to, "auth_failure",
+		s.try(login.what, unknownName, login.to, "auth_failure",
 			lab.MailboxOptions{Attempts: 3, PerSession: 2, Mechanism: login.mechanism})
-		s.try(login.what+", a name that exists", from[1], login.to, "auth_failure",
+		s.try(login.what+", a name that exists", wrongPassword, login.to, "auth_failure",
 			lab.MailboxOptions{Attempts: 2, Users: user, Mechanism: login.mechanism})
 		if login.to != manageSieve {
-			s.try(login.what+" that works", from[2], login.to, "auth_success",
+			s.try(login.what+" that works", rightPassword, login.to, "auth_success",
 				lab.MailboxOptions{Attempts: 1, Users: user, Password: "secret", Mechanism: login.mechanism})
 		}
 	}
@@ -163,8 +166,9 @@ func (s *cyrusScenario) tryForgedNames() int {
 		strings.Repeat("B", 8080) + "badlogin: x [" + v + "] plaintext", // splits at the line limit of rsyslog
 	}
 
+	ipv4Logins := cyrusLogins[:len(cyrusLogins)-1]
 	for _, name := range names {
-		for _, login := range cyrusLogins[:len(cyrusLogins)-1] {
+		for _, login := range ipv4Logins {
 			if login.what == "POP3 PASS" && strings.Contains(name, "\n") {
 				continue // POP3 would read the newline as a second command
 			}
@@ -188,7 +192,7 @@ func (s *cyrusScenario) tryForgedDialogues() {
 	dialogues := []struct {
 		what  string
 		to    netip.AddrPort
-		event string
+		event string // that the agent must count, if any
 		lines []string
 	}{
 		{

@@ -32,12 +32,14 @@ type sprayAttack struct {
 // attacker has an address in it or above it.
 const firstRoamingSubnet = 156
 
+// newSprayAttack prepares an attack from 200 addresses, or from 2,000 in the long variant.
 func newSprayAttack(t *testing.T, top *lab.Topology, hosts ...netip.AddrPort) *sprayAttack {
 	n := 200
 	if testenv.Long.IsMet() {
 		n = 2000
 	}
 
+	// Take twice as many, so that enough remain without those in the roaming networks.
 	sources := slices.DeleteFunc(lab.Sources(lab.Attack4, 2*n), func(a netip.Addr) bool {
 		return a.As4()[2] >= firstRoamingSubnet
 	})
@@ -52,7 +54,7 @@ func newSprayAttack(t *testing.T, top *lab.Topology, hosts ...netip.AddrPort) *s
 }
 
 // runRound makes one login attempt from each address. In each round, an address targets a different host.
-func (s *sprayAttack) runRound(n int) {
+func (s *sprayAttack) runRound(round int) {
 	var all sync.WaitGroup
 	// Use fewer connections than the server has processes, so that the attack does not count as a flood.
 	slots := make(chan struct{}, 60)
@@ -67,7 +69,7 @@ func (s *sprayAttack) runRound(n int) {
 				PerSession: 1,
 				Users:      []string{"user1@example.org"},
 			}
-			host := s.hosts[(i+n)%len(s.hosts)]
+			host := s.hosts[(i+round)%len(s.hosts)]
 			result := lab.RunSASLBruteForce(s.t.Context(), s.topology.Net, a, host, o)
 
 			if result.Rejected > 0 {
@@ -84,16 +86,19 @@ func (s *sprayAttack) runRound(n int) {
 // variant, the deadline is the start of the third round.
 func (s *sprayAttack) run() {
 	s.t.Helper()
-	deadline := time.Minute
+	const minRounds = 3
 	isLong := testenv.Long.IsMet()
 	needsMoreTime := func() bool { return isLong && time.Since(s.start) < 3*time.Minute }
-	for n := 0; n < 3 || needsMoreTime(); n++ {
-		if n == 2 && !isLong {
+
+	deadline := time.Minute
+	for round := 0; round < minRounds || needsMoreTime(); round++ {
+		if round == minRounds-1 && !isLong {
 			deadline = time.Since(s.start)
 		}
-		s.runRound(n)
+		s.runRound(round)
 	}
 
+	// Find the latest guess of any address that had more than one.
 	repeaters := 0
 	last := time.Duration(0)
 	total := 0
@@ -134,7 +139,8 @@ func (s *sprayAttack) startOwnerLogins(ctx context.Context) (done func()) {
 	all.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
 			logIn(lab.Legitimate4, i)
-			logIn(netip.AddrFrom4([4]byte{198, 18, byte(firstRoamingSubnet + i%100), 200}), i)
+			roaming := netip.AddrFrom4([4]byte{198, 18, byte(firstRoamingSubnet + i%100), 200})
+			logIn(roaming, i)
 			select {
 			case <-ctx.Done():
 			case <-time.After(500 * time.Millisecond):
@@ -151,18 +157,21 @@ func TestDistributedBruteForceIsBlocked(t *testing.T) {
 	r := newRig(t, lab.Options{}, "")
 	r.start()
 
-	if r.submitAsUser(1, lab.Legitimate4, waitTimeout) == 0 || r.submitAsUser(2, lab.Legitimate4, waitTimeout) == 0 {
-		t.Fatal("the users cannot log in")
+	// Earlier logins make lab.Legitimate4 the usual address of two users.
+	for _, user := range []string{"user1@example.org", "user2@example.org"} {
+		if !r.canSubmit(user, lab.Legitimate4) {
+			t.Fatalf("%s cannot log in", user)
+		}
 	}
 	r.awaitLogRead()
 
 	// The owner keeps logging in during the attack.
 	attack := newSprayAttack(t, r.topology, submissionAddr)
 	ctx, cancel := context.WithCancel(t.Context())
-	done := attack.startOwnerLogins(ctx)
+	awaitOwner := attack.startOwnerLogins(ctx)
 	attack.run()
 	cancel()
-	done()
+	awaitOwner()
 
 	// One typo from the usual address does not block the owner.
 	typo := lab.SASLOptions{Talk: longTimeouts, Attempts: 1, Users: []string{"user1@example.org"}}
@@ -171,7 +180,7 @@ func TestDistributedBruteForceIsBlocked(t *testing.T) {
 		t.Errorf("a wrong password from the usual address gave %+v, want one rejection", got)
 	}
 	r.awaitLogRead()
-	if r.submitAsUser(1, lab.Legitimate4, waitTimeout) == 0 {
+	if !r.canSubmit("user1@example.org", lab.Legitimate4) {
 		t.Error("the owner cannot log in after one typo from the usual address")
 	}
 
@@ -185,6 +194,7 @@ func TestDistributedBruteForceIsBlocked(t *testing.T) {
 	}
 	expectContains(t, "warnings", r.warnings(),
 		"distributed brute-force attack on user1@example.org", "successful login from a new network")
+
 	w := r.why(attack.sources[0])
 	if !w.Decision.Drop {
 		t.Errorf("the attacker %s is not blocked", attack.sources[0])
@@ -199,10 +209,10 @@ func TestDistributedBruteForceIsBlocked(t *testing.T) {
 }
 
 // TestDistributedBruteForceAcrossCluster runs a distributed brute-force attack in which each address moves on to the
-// next node of a three-node cluster after each guess.
+// next node of a three-node cluster after each guess. Each node must detect the attack.
 func TestDistributedBruteForceAcrossCluster(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	c := newCluster(t, 3, 3, 0, "")
+	c := startCluster(t, clusterOptions{nodes: 3, withPostfix: 3})
 	var hosts []netip.AddrPort
 	for i, r := range c.nodes {
 		hosts = append(hosts, netip.AddrPortFrom(lab.MXAddr4(i), 587))
@@ -213,10 +223,10 @@ func TestDistributedBruteForceAcrossCluster(t *testing.T) {
 
 	attack := newSprayAttack(t, c.topology, hosts...)
 	ctx, cancel := context.WithCancel(t.Context())
-	done := attack.startOwnerLogins(ctx)
+	awaitOwner := attack.startOwnerLogins(ctx)
 	attack.run()
 	cancel()
-	done()
+	awaitOwner()
 
 	// A node consults its peers' counts when a login fails. The peers may have blocked all attackers before that, so
 	// one more address guesses on each node.

@@ -41,6 +41,12 @@ func (r *rig) serveDNSRecords(text ...string) {
 	}))
 }
 
+// providerAllowlistConfig allowlists one provider by its SPF record and one by its domain.
+const providerAllowlistConfig = `big_senders: false
+allow: ["spf:google.example", "domain:yahoo.example"]
+dns: {resolvers: [127.0.0.1]}
+`
+
 // TestLargeProvidersAreAllowlistedBySPFAndDomain has three hosts try many unknown recipients. Two belong to large
 // providers, one allowlisted by its SPF record (like Google) and one by forward-confirmed reverse DNS (like Yahoo).
 // They are not blocked automatically, the why command explains this, and an operator can still block them. The third
@@ -60,10 +66,7 @@ func TestLargeProvidersAreAllowlistedBySPFAndDomain(t *testing.T) {
 
 	// With the error delay, the 500 unknown recipients of each provider would take four minutes.
 	options := lab.Options{Resolver: "127.0.0.1", Main: map[string]string{"smtpd_error_sleep_time": "0"}}
-	r := newRig(t, options, `big_senders: false
-allow: ["spf:google.example", "domain:yahoo.example"]
-dns: {resolvers: [127.0.0.1]}
-`)
+	r := newRig(t, options, providerAllowlistConfig)
 	r.serveDNSRecords(
 		`google.example. 300 IN TXT "v=spf1 include:_netblocks.google.example ~all"`,
 		`_netblocks.google.example. 300 IN TXT "v=spf1 ip4:`+google.String()+`/32 ip6:2001:db8:60::/48 ~all"`,
@@ -81,8 +84,11 @@ dns: {resolvers: [127.0.0.1]}
 	for _, a := range []netip.Addr{google, yahoo} {
 		o := lab.DictionaryOptions{Talk: longTimeouts, Recipients: 500, PerSession: 50}
 		got := r.runDictionaryAttack(a, mxAddr, o)
-		if got.Rejected < 500 || got.Blocked() {
-			t.Fatalf("the session of %s gave %+v, want 500 rejections and no block", a, got)
+		if got.Rejected < 500 {
+			t.Fatalf("%s had %d recipients rejected, want 500: %+v", a, got.Rejected, got)
+		}
+		if got.Blocked() {
+			t.Fatalf("%s was blocked during its sessions, want no block: %+v", a, got)
 		}
 	}
 	r.runDictionaryAttack(impostor, mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30, PerSession: 15})

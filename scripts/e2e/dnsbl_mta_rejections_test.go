@@ -4,7 +4,6 @@ package e2e
 
 import (
 	"fmt"
-	"maps"
 	"net"
 	"net/netip"
 	"os"
@@ -92,6 +91,12 @@ func (r *rig) serveSplitDNSBLs(server, agent func(zone string, a netip.Addr) str
 	return q
 }
 
+// serveListings gives the MTA and the agent the same answers. It returns the counter of the agent's queries.
+func (r *rig) serveListings(lists listings) *queryCounter {
+	r.t.Helper()
+	return r.serveSplitDNSBLs(lists.code, lists.code)
+}
+
 // openResolverCode is the error code that a DNSBL returns for every address when queried through an open resolver. If a
 // TXT record explains it, as at Spamhaus, the mail log shows that it is an error.
 const openResolverCode = "127.255.255.254"
@@ -174,12 +179,12 @@ func (r *rig) expectDNSBLBlock(zone string, a netip.Addr) {
 func TestRepeatedDNSBLRejectionLeadsToBlock(t *testing.T) {
 	r := newRig(t, postfixWithDNSBL(mtaDNSBL), resolverOnlyConfig)
 	src := lab.Sources(lab.Attack4, 3)
-	twice := src[0]
-	once := src[1]
-	guesser := src[2]
+	twice := src[0]   // is listed, and is the first to have a second session
+	once := src[1]    // is listed, and has only one session at first
+	guesser := src[2] // is not listed
 	ipv6 := lab.Sources(lab.Attack6, 1)[0]
 	lists := listings{mtaDNSBL: listedAs("127.0.0.4", twice, once, ipv6)}
-	queries := r.serveSplitDNSBLs(lists.code, lists.code)
+	queries := r.serveListings(lists)
 	r.start()
 
 	// Two clients are not listed: a legitimate one, and one that is rejected for another reason.
@@ -252,17 +257,48 @@ func TestBrokenDNSBLCausesNoBlocks(t *testing.T) {
 		mtaCode, agentCode string // the DNSBL's answers for every address
 		hint               string
 	}{
-		{"error", mtaDNSBL, openResolverCode, openResolverCode, "resolver"},
-		{"error with a TXT record", "spoken.example.net", openResolverCode, openResolverCode, "resolver"},
-		{"parked domain", mtaDNSBL, "127.0.0.2", "127.0.0.2", "remove the list from the mail server's config"},
-		{"no response", mtaDNSBL, "127.0.0.2", noResponse, "dns.resolvers"},
-		{"empty responses to the agent", mtaDNSBL, "127.0.0.2", "", "dns.resolvers"},
+		{
+			name:      "error",
+			zone:      mtaDNSBL,
+			mtaCode:   openResolverCode,
+			agentCode: openResolverCode,
+			hint:      "resolver",
+		},
+		{
+			name:      "error with a TXT record",
+			zone:      "spoken.example.net", // see withErrorTXT
+			mtaCode:   openResolverCode,
+			agentCode: openResolverCode,
+			hint:      "resolver",
+		},
+		{
+			name:      "parked domain",
+			zone:      mtaDNSBL,
+			mtaCode:   "127.0.0.2",
+			agentCode: "127.0.0.2",
+			hint:      "remove the list from the mail server's config",
+		},
+		{
+			name:      "no response",
+			zone:      mtaDNSBL,
+			mtaCode:   "127.0.0.2",
+			agentCode: noResponse,
+			hint:      "dns.resolvers",
+		},
+		{
+			name:      "empty responses to the agent",
+			zone:      mtaDNSBL,
+			mtaCode:   "127.0.0.2",
+			agentCode: "",
+			hint:      "dns.resolvers",
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			r := newRig(t, postfixWithDNSBL(tt.zone), resolverOnlyConfig)
 			r.serveSplitDNSBLs(always(tt.mtaCode), always(tt.agentCode))
 			r.start()
 
+			// Each client has two rejected sessions, which would cause a block if the DNSBL worked.
 			src := lab.Sources(lab.Attack4, 12)
 			for range 2 {
 				for _, a := range src {
@@ -285,50 +321,64 @@ func TestBrokenDNSBLCausesNoBlocks(t *testing.T) {
 func TestPostscreenDNSBLBlocksOnlyWhenEnforced(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()
-	for _, action := range []string{"enforce", "drop", "ignore"} {
-		t.Run(action, func(t *testing.T) {
-			o := postfixWithDNSBL(controlDNSBL)
-			o.Postscreen = true
-			maps.Copy(o.Main, map[string]string{
-				"postscreen_dnsbl_sites":     mtaDNSBL + "*2",
-				"postscreen_dnsbl_threshold": "2",
-				"postscreen_dnsbl_action":    action,
-			})
-			r := newRig(t, o, resolverOnlyConfig)
-			src := lab.Sources(lab.Attack4, 3)
-			lists := listings{
-				mtaDNSBL:     listedAs("127.0.0.4", src[0], src[1]),
-				controlDNSBL: listedAs("127.0.0.2", src[2]),
-			}
-			r.serveSplitDNSBLs(lists.code, lists.code)
-			r.start()
 
-			if action == "ignore" {
-				for _, a := range src[:2] {
-					r.expectDelivery(a, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 2})
-				}
-				r.eventually("postscreen has logged the listing", func() bool {
-					return countLines(t, r.mta.LogPath(), "DNSBL rank 2 for ["+src[0].String()) > 0
-				})
-				r.awaitLogEvaluated(src[2])
-				r.expectNotBlocked("postscreen only logs the listing", src[:2]...)
-				return
-			}
+	src := lab.Sources(lab.Attack4, 3)
+	returning, once, last := src[0], src[1], src[2]
+	lists := listings{
+		mtaDNSBL:     listedAs("127.0.0.4", returning, once),
+		controlDNSBL: listedAs("127.0.0.2", last),
+	}
+
+	for _, action := range []string{"enforce", "drop"} {
+		t.Run(action, func(t *testing.T) {
+			r := newRig(t, postscreenWithDNSBL(action), resolverOnlyConfig)
+			r.serveListings(lists)
+			r.start()
 
 			// postscreen does not log the DNSBL when it drops a client. The zone appears only in its settings, which
 			// the agent reads at startup.
 			r.eventually("status names the DNSBL", func() bool {
 				return strings.Contains(r.mustCtl("status"), mtaDNSBL)
 			})
-			r.runRejectedSession(mtaDNSBL, src[0])
-			r.runRejectedSession(mtaDNSBL, src[1])
+
+			r.runRejectedSession(mtaDNSBL, returning)
+			r.runRejectedSession(mtaDNSBL, once)
 			r.awaitLogRead()
-			r.expectNotBlocked("after one session", src[:2]...)
-			r.runRejectedSession(mtaDNSBL, src[0])
-			r.expectDNSBLBlock(mtaDNSBL, src[0])
-			r.expectNotBlocked("after one session", src[1])
+			r.expectNotBlocked("after one session", returning, once)
+
+			r.runRejectedSession(mtaDNSBL, returning)
+			r.expectDNSBLBlock(mtaDNSBL, returning)
+			r.expectNotBlocked("after one session", once)
 		})
 	}
+
+	t.Run("ignore", func(t *testing.T) {
+		r := newRig(t, postscreenWithDNSBL("ignore"), resolverOnlyConfig)
+		r.serveListings(lists)
+		r.start()
+
+		listed := src[:2]
+		for _, a := range listed {
+			r.expectDelivery(a, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 2})
+		}
+		r.eventually("postscreen has logged the listing", func() bool {
+			return countLines(t, r.mta.LogPath(), "DNSBL rank 2 for ["+listed[0].String()) > 0
+		})
+
+		r.awaitLogEvaluated(last)
+		r.expectNotBlocked("postscreen only logs the listing", listed...)
+	})
+}
+
+// postscreenWithDNSBL returns the options for a Postfix whose postscreen applies action to the clients that mtaDNSBL
+// lists. Behind it, smtpd rejects those that controlDNSBL lists.
+func postscreenWithDNSBL(action string) lab.Options {
+	options := postfixWithDNSBL(controlDNSBL)
+	options.Postscreen = true
+	options.Main["postscreen_dnsbl_sites"] = mtaDNSBL + "*2"
+	options.Main["postscreen_dnsbl_threshold"] = "2"
+	options.Main["postscreen_dnsbl_action"] = action
+	return options
 }
 
 // eximDNSBLConfig is the ACL from Exim's example configuration, with the commented-out DNSBL check enabled.
@@ -367,18 +417,19 @@ func TestEximAndSendmailDNSBLRejectionsLeadToBlock(t *testing.T) {
 			d.agentConfig = resolverOnlyConfig
 			r := d.newRig(t)
 			src := lab.Sources(lab.Attack4, 2)
+			returning, once := src[0], src[1]
 			lists := listings{mtaDNSBL: listedAs("127.0.0.4", src...)}
-			r.serveSplitDNSBLs(lists.code, lists.code)
+			r.serveListings(lists)
 			r.start()
 
-			r.runRejectedSession(mtaDNSBL, src[1])
-			r.runRejectedSession(mtaDNSBL, src[0])
+			r.runRejectedSession(mtaDNSBL, once)
+			r.runRejectedSession(mtaDNSBL, returning)
 			r.awaitLogRead()
 			// Do not connect to check this: Sendmail rejects at connect time, so that would be a second session.
 			r.expectNoBlockEntry("after one session", src...)
 
 			// The client reconnects every few seconds until it is dropped.
-			again := r.runDictionaryAttack(src[0], mxAddr, lab.DictionaryOptions{
+			again := r.runDictionaryAttack(returning, mxAddr, lab.DictionaryOptions{
 				Talk:       shortTimeouts,
 				Recipients: 10,
 				PerSession: 1,
@@ -388,8 +439,8 @@ func TestEximAndSendmailDNSBLRejectionsLeadToBlock(t *testing.T) {
 				t.Errorf("the returning client had %+v, want a session and no accepted recipient", again)
 			}
 
-			r.expectDNSBLBlock(mtaDNSBL, src[0])
-			r.expectNotBlocked("after one session", src[1])
+			r.expectDNSBLBlock(mtaDNSBL, returning)
+			r.expectNotBlocked("after one session", once)
 			r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
 		})
 	}
@@ -417,7 +468,7 @@ func TestPerRecipientDNSBLCausesNoBlocks(t *testing.T) {
 		mtaDNSBL:     listedAs("127.0.0.4", both, alternating, other),
 		controlDNSBL: listedAs("127.0.0.2", last),
 	}
-	r.serveSplitDNSBLs(lists.code, lists.code)
+	r.serveListings(lists)
 	r.start()
 
 	deliver := func(a netip.Addr, to ...string) {
@@ -432,8 +483,8 @@ func TestPerRecipientDNSBLCausesNoBlocks(t *testing.T) {
 		r.runRejectedSession(mtaDNSBL, alternating)
 		deliver(alternating, "postmaster@example.org")
 	}
-	if r.countDNSBLRejections(mtaDNSBL, both) < 4 {
-		t.Error("invalid test setup: the other recipient accepted the mail")
+	if got := r.countDNSBLRejections(mtaDNSBL, both); got < 4 {
+		t.Errorf("invalid test setup: the DNSBL caused %d rejections of user2, want one in each of 4 messages", got)
 	}
 
 	// Now even a client that is always rejected is not blocked.
@@ -476,9 +527,11 @@ func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 		}
 	}
 
+	// The host becomes a known sender.
 	deliver()
 	r.awaitLogRead()
 
+	// It is listed and rejected repeatedly, but not blocked.
 	setListed(true)
 	for range 4 {
 		r.runRejectedSession(mtaDNSBL, lab.Legitimate4)
@@ -486,6 +539,7 @@ func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 	r.awaitLogEvaluated(last)
 	r.expectNotBlocked("its mail was accepted before", lab.Legitimate4)
 
+	// Its mail is accepted as soon as it is delisted.
 	setListed(false)
 	deliver()
 }
@@ -510,7 +564,7 @@ func TestResidentialListingCausesNoBlocks(t *testing.T) {
 	other := src[1]
 	last := src[2]
 	lists := listings{residentialDNSBL: listedAs("127.0.0.10", home, other), controlDNSBL: listedAs("127.0.0.2", last)}
-	r.serveSplitDNSBLs(lists.code, lists.code)
+	r.serveListings(lists)
 	r.start()
 
 	for range 3 {
@@ -555,6 +609,7 @@ func TestDNSBLDiscoveryCanBeDisabled(t *testing.T) {
 			})
 			r.start()
 
+			// Two of these sessions would be enough for a block.
 			for range 4 {
 				r.runRejectedSession(mtaDNSBL, listed)
 			}
@@ -587,11 +642,11 @@ func TestAgentStaysResponsiveInFloodOfListedSources(t *testing.T) {
 	r.writeConfig(fmt.Sprintf("logs: [{file: %q}]\n", path) + resolverOnlyConfig + "limits: {flood: off}\n")
 
 	// Spread the sources like a botnet, with one in each /24. No packet leaves the lab.
-	wide := netip.MustParsePrefix("11.0.0.0/10")
-	mustSucceed(t, r.topology.Net.AddLocalRoute(wide))
-	src := lab.Sources(wide, sources)
+	botnet := netip.MustParsePrefix("11.0.0.0/10")
+	mustSucceed(t, r.topology.Net.AddLocalRoute(botnet))
+	src := lab.Sources(botnet, sources)
 	lists := listings{mtaDNSBL: listedAs("127.0.0.4", src...)}
-	queries := r.serveSplitDNSBLs(lists.code, lists.code)
+	queries := r.serveListings(lists)
 	r.start()
 
 	// Connect at an even rate, and time commands meanwhile.
@@ -642,6 +697,8 @@ func TestAgentStaysResponsiveInFloodOfListedSources(t *testing.T) {
 	if backlog > 5*time.Second {
 		t.Errorf("clearing the backlog took %s, want at most 5s", backlog)
 	}
+
+	// Each source is blocked in its second session, so about two of its four visits reach the MTA.
 	switch n := sessions.Load(); {
 	case n < 2*sources*9/10:
 		t.Skip("skipped: this machine is too busy: the sources could not connect twice")
@@ -667,7 +724,8 @@ func (r *rig) serveRejectingMTA(logPath string) *atomic.Int64 {
 	r.serveTCP(mxAddr.String(), func(c net.Conn) {
 		defer c.Close()
 		from := c.RemoteAddr().(*net.TCPAddr).AddrPort().Addr()
-		header := fmt.Sprintf("%s mx postfix/smtpd[%d]: ", time.Now().Format(time.Stamp), 1000+pid.Add(1)%30000)
+		smtpdPID := 1000 + pid.Add(1)%30000 // differs between concurrent sessions
+		header := fmt.Sprintf("%s mx postfix/smtpd[%d]: ", time.Now().Format(time.Stamp), smtpdPID)
 		_, _ = fmt.Fprintf(log, lines, header, from, mtaDNSBL)
 		sessions.Add(1)
 	})

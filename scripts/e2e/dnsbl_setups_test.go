@@ -60,19 +60,27 @@ const (
 	barracudaZone = "b.barracudacentral.org"
 
 	// rejectsResolver is the data of a zone that answers every query with openResolverCode.
-	rejectsResolver    = ":" + openResolverCode + ":Error: open resolver\n0.0.0.0/1\n128.0.0.0/1\n"
+	rejectsResolver = ":" + openResolverCode + ":Error: open resolver\n0.0.0.0/1\n128.0.0.0/1\n"
+
+	// sameResolverConfig makes the agent use the MTA's resolver.
 	sameResolverConfig = "dns: {resolvers: [" + mtaResolver + "]}\n"
 )
 
-// TestPostscreenWithWeightedLists uses the DNSBL settings of iRedMail, with which postscreen logs no list.
+// TestPostscreenWithWeightedLists uses the DNSBL settings of iRedMail, with which postscreen logs no list. The agent
+// must attribute each block to the working list with the highest weight that lists the client.
 func TestPostscreenWithWeightedLists(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 
 	src := lab.Sources(lab.Attack4, 2)
-	for name, tt := range map[string]struct{ zen, first string }{
-		"both lists work":        {ip4set("127.0.0.4", src[0]), zenZone},
-		"the heavier list fails": {rejectsResolver, barracudaZone},
+	onBoth, onBarracuda := src[0], src[1]
+	for name, tt := range map[string]struct {
+		zenData        string
+		wantZone       string // to which the block of onBoth is attributed
+		wantZenWarning bool
+	}{
+		"both lists work":        {zenData: ip4set("127.0.0.4", onBoth), wantZone: zenZone},
+		"the heavier list fails": {zenData: rejectsResolver, wantZone: barracudaZone, wantZenWarning: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t, lab.Options{
@@ -83,17 +91,17 @@ func TestPostscreenWithWeightedLists(t *testing.T) {
 					"postscreen_dnsbl_action":    "drop",
 				},
 			}, sameResolverConfig)
-			r.serveRBLDNSD(map[string]string{zenZone: tt.zen, barracudaZone: ip4set("127.0.0.2", src...)})
+			r.serveRBLDNSD(map[string]string{zenZone: tt.zenData, barracudaZone: ip4set("127.0.0.2", src...)})
 			r.start()
 
 			for range 2 {
-				r.runRejectedSession(zenZone, src[0])
-				r.runRejectedSession(zenZone, src[1])
+				r.runRejectedSession(zenZone, onBoth)
+				r.runRejectedSession(zenZone, onBarracuda)
 			}
 
-			r.expectDNSBLBlock(tt.first, src[0])
-			r.expectDNSBLBlock(barracudaZone, src[1])
-			if tt.zen == rejectsResolver {
+			r.expectDNSBLBlock(tt.wantZone, onBoth)
+			r.expectDNSBLBlock(barracudaZone, onBarracuda)
+			if tt.wantZenWarning {
 				r.awaitWarning(zenZone, "resolver")
 			}
 		})
@@ -101,15 +109,19 @@ func TestPostscreenWithWeightedLists(t *testing.T) {
 }
 
 // TestSpamhausDQS has Postfix query a zone with an access key, which it hides in one of the documented ways or logs.
+// The agent must block by that zone under its public name, and must never reveal the key.
 func TestSpamhausDQS(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()
 
-	const key = "abcdefgh0123456789abcdefgh"
-	const zone, site = key + ".zen.dq.spamhaus.net", key + ".zen.dq.spamhaus.net=127.0.0.[2..11]"
+	const (
+		key  = "abcdefgh0123456789abcdefgh"
+		zone = key + ".zen.dq.spamhaus.net"
+		site = zone + "=127.0.0.[2..11]"
+	)
 	for name, tt := range map[string]struct {
 		options lab.Options
-		logged  string
+		logged  string // name of the DNSBL in Postfix's log
 	}{
 		"postscreen_dnsbl_reply_map": {
 			options: lab.Options{Postscreen: true, Main: map[string]string{
@@ -137,8 +149,8 @@ func TestSpamhausDQS(t *testing.T) {
 			client := lab.Sources(lab.Attack4, 1)[0]
 			r.serveRBLDNSD(map[string]string{
 				zone:          ip4set("127.0.0.4", client),
-				zenZone:       rejectsResolver,
-				barracudaZone: ip4set("127.0.0.2"),
+				zenZone:       rejectsResolver,     // the public zone cannot confirm the listing
+				barracudaZone: ip4set("127.0.0.2"), // lists no client
 			})
 			r.start()
 

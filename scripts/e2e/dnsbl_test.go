@@ -31,7 +31,7 @@ func dnsblHandler(code func(zone string, a netip.Addr) string) dns.Handler {
 		answer := ""
 		if a, n := parseReversedAddr(labels); n > 0 && q.Question[0].Qtype == dns.TypeA {
 			answer = code(strings.Join(labels[n:], "."), a)
-			if answer == "" && a.Unmap() == netip.MustParseAddr("127.0.0.2") {
+			if answer == "" && a.Unmap() == netip.MustParseAddr("127.0.0.2") { // the test entry
 				answer = "127.0.0.2"
 			}
 		}
@@ -88,6 +88,7 @@ func (r *rig) serveDNS(at string, h dns.Handler) {
 // parseReversedAddr parses the IP address at the start of a DNSBL query name. It also returns the number of labels that
 // the address takes up, or 0 if there is none.
 func parseReversedAddr(labels []string) (a netip.Addr, n int) {
+	// An IPv6 address has a label for each of its 32 hexadecimal digits.
 	if len(labels) > 32 {
 		var b strings.Builder
 		for i := range 32 {
@@ -100,6 +101,7 @@ func parseReversedAddr(labels []string) (a netip.Addr, n int) {
 		return a, 32
 	}
 
+	// An IPv4 address has one for each of its four bytes.
 	if len(labels) > 4 {
 		var err error
 		if a, err = netip.ParseAddr(labels[3] + "." + labels[2] + "." + labels[1] + "." + labels[0]); err == nil {
@@ -109,11 +111,13 @@ func parseReversedAddr(labels []string) (a netip.Addr, n int) {
 	return a, 0
 }
 
+// dnsblConfig makes the agent query bl.example.net, and add 60 points for a listing.
 const dnsblConfig = `dns:
   resolvers: [127.0.0.1]
   lists: [{zone: bl.example.net, codes: {"127.0.0.[2..254]": 60}}]
 `
 
+// postfixWithDNSBL returns the options for a Postfix that rejects the clients that zone lists, with any return code.
 func postfixWithDNSBL(zone string) lab.Options {
 	return lab.Options{
 		Resolver: "127.0.0.1",
@@ -129,11 +133,13 @@ func TestDNSBLReturningErrorCodeIsSuspended(t *testing.T) {
 	r.serveDNSBLs(func(string, netip.Addr) string { return "127.255.255.254" })
 	r.start()
 
-	src := lab.Sources(lab.Attack4, 5)
+	const clients, recipientsPerClient = 5, 30
+	src := lab.Sources(lab.Attack4, clients)
 	for _, a := range src {
-		got := r.runDictionaryAttack(a, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 30})
-		if got.Rejected < 30 {
-			t.Fatalf("Postfix rejected %d recipients, want 30: %+v", got.Rejected, got)
+		options := lab.DictionaryOptions{Talk: longTimeouts, Recipients: recipientsPerClient}
+		got := r.runDictionaryAttack(a, mxAddr, options)
+		if got.Rejected < recipientsPerClient {
+			t.Fatalf("Postfix rejected %d recipients of %s, want %d: %+v", got.Rejected, a, recipientsPerClient, got)
 		}
 	}
 	r.eventually("the DNSBL is suspended and all sources are processed", func() bool {
@@ -141,17 +147,17 @@ func TestDNSBLReturningErrorCodeIsSuspended(t *testing.T) {
 		if status == nil || status.Waiting != 0 {
 			return false
 		}
-		return status.Asked >= 5 && status.Lists[0].IPv4 == "suspended"
+		return status.Asked >= clients && status.Lists[0].IPv4 == "suspended"
 	})
 	r.awaitLogRead()
 
 	// No client is blocked.
 	s := r.status()
-	if s.Events["dnsbl_reject"] < 150 {
-		t.Fatalf("invalid test setup: only %d rejections in the log", s.Events["dnsbl_reject"])
+	if got, want := s.Events["dnsbl_reject"], clients*recipientsPerClient; int(got) < want {
+		t.Fatalf("invalid test setup: the log has %d rejections, want at least %d", got, want)
 	}
 	if s.Blocks.Blocks != 0 {
-		t.Errorf("blocked because of a DNSBL error:\n%s", r.mustCtl("list"))
+		t.Errorf("%d clients are blocked, want none:\n%s", s.Blocks.Blocks, r.mustCtl("list"))
 	}
 
 	r.expectNotBlocked("after DNSBL errors", src...)
@@ -171,41 +177,46 @@ func TestDNSBLReturningErrorCodeIsSuspended(t *testing.T) {
 // connection.
 func TestConfirmedDNSBLListingLeadsToBlock(t *testing.T) {
 	src := lab.Sources(lab.Attack4, 3)
+	persistent := src[0]    // has 60 points for its listing, and tries five recipients
+	brief := src[1]         // has the same listing, and tries one recipient
+	heavilyListed := src[2] // has 100 points for its listing
+
 	const heavyList = `{zone: heavy.example.net, codes: {"127.0.0.9": 100}}`
 	config := strings.Replace(dnsblConfig, "lists: [", "lists: ["+heavyList+", ", 1)
 	r := newRig(t, postfixWithDNSBL("bl.example.net"), config)
 	r.serveDNSBLs(func(zone string, a netip.Addr) string {
 		switch {
-		case zone == "bl.example.net" && (a == src[0] || a == src[1]):
+		case zone == "bl.example.net" && (a == persistent || a == brief):
 			return "127.0.0.4"
-		case zone == "heavy.example.net" && a == src[2]:
+		case zone == "heavy.example.net" && a == heavilyListed:
 			return "127.0.0.9"
 		}
 		return ""
 	})
 	r.start()
 
-	// A 60-point listing and five rejections.
-	r.guessRecipients(src[0], 5)
-	w := r.awaitBlock(src[0])
+	// A 60-point listing and five rejections of 20 points each exceed the threshold of 100.
+	r.guessRecipients(persistent, 5)
+	w := r.awaitBlock(persistent)
 	expectCause(t, w, block.DNSBL)
 	expectScope(t, w, block.ScopeMX)
 	expectContains(t, "why", w.Lists+w.Evidence.Words, "bl.example.net")
-	r.expectDroppedOnlyOnMX(src[0])
+	r.expectDroppedOnlyOnMX(persistent)
 
 	// A 100-point listing alone.
-	r.sendMail(src[2], mxAddr, lab.LegitimateOptions{Messages: 1})
-	w = r.awaitBlock(src[2])
+	r.sendMail(heavilyListed, mxAddr, lab.LegitimateOptions{Messages: 1})
+	w = r.awaitBlock(heavilyListed)
 	expectCause(t, w, block.DNSBL)
 	expectContains(t, "evidence", w.Evidence.Words, "heavy.example.net +100")
 
 	// A 60-point listing and one rejection score 80 points, below the threshold of 100.
-	r.guessRecipients(src[1], 1)
+	r.guessRecipients(brief, 1)
 	r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
 	r.awaitLogRead()
 	r.eventually("all DNSBL lookups have finished", func() bool {
 		s := r.status()
-		return s.DNS.Waiting == 0 && s.DNS.Lists[1].Asked >= 4
+		const clients = 4 // the three listed ones and the legitimate one
+		return s.DNS.Waiting == 0 && s.DNS.Lists[1].Asked >= clients
 	})
-	r.expectNoBlockEntry("below the threshold", src[1], lab.Legitimate4)
+	r.expectNoBlockEntry("below the threshold", brief, lab.Legitimate4)
 }

@@ -17,11 +17,28 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// TestListedSenderIsFreeAtFirstTrialAfterDelisting has Postfix at both ends, and rbldnsd as the DNSBL server.
+// startBounceDiscardingPostfix starts a Postfix that sends mail to the mail host from the given address. It discards
+// its own bounces, and treats a 521 greeting from postscreen as a permanent failure instead of deferring the mail.
+func (r *rig) startBounceDiscardingPostfix(from netip.Addr) *sendingMTA {
+	r.t.Helper()
+	stock := mailers[0] // Postfix
+	custom := stock
+	custom.options = func(from netip.Addr) lab.Options {
+		options := stock.options(from)
+		options.Main["transport_maps"] = "inline:{example.net=discard:}"
+		options.Main["smtp_skip_5xx_greeting"] = "no"
+		return options
+	}
+	return custom.start(r, from)
+}
+
+// TestListedSenderIsFreeAtFirstTrialAfterDelisting has Postfix at both ends, and rbldnsd as the DNSBL server. A sender
+// that is blocked for its listing gets periodic trials, in which it may connect. A trial fails while the sender is
+// listed, and the first one after its delisting must lift the block.
 func TestListedSenderIsFreeAtFirstTrialAfterDelisting(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runFirst(t)
-	fast := buildWithTimeScale(t, 1800) // three hours take six seconds
+	fastAgentDir := buildWithTimeScale(t, 1800) // three hours take six seconds
 
 	for name, settings := range map[string]map[string]string{
 		"smtpd":              {"smtpd_client_restrictions": "reject_rbl_client " + mtaDNSBL},
@@ -31,7 +48,7 @@ func TestListedSenderIsFreeAtFirstTrialAfterDelisting(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			receiver := lab.Options{Resolver: mtaResolver, Postscreen: name != "smtpd", Main: settings}
 			r := newRig(t, receiver, sameResolverConfig)
-			r.binDir = fast
+			r.binDir = fastAgentDir
 			from := lab.Sources(lab.Attack4, 1)[0]
 			updateDNSBL := r.serveRBLDNSD(map[string]string{mtaDNSBL: ip4set("127.0.0.2", from)})
 			r.start()
@@ -39,15 +56,7 @@ func TestListedSenderIsFreeAtFirstTrialAfterDelisting(t *testing.T) {
 				return strings.Contains(r.mustCtl("status"), mtaDNSBL)
 			})
 
-			postfix := mailers[0]
-			postfix.options = func(from netip.Addr) lab.Options {
-				options := mailers[0].options(from)
-				// Discard the bounces, and do not let postscreen's 521 defer the mail.
-				options.Main["transport_maps"] = "inline:{example.net=discard:}"
-				options.Main["smtp_skip_5xx_greeting"] = "no"
-				return options
-			}
-			sender := postfix.start(r, from)
+			sender := r.startBounceDiscardingPostfix(from)
 			sendAndAwaitBounce := func() {
 				t.Helper()
 				countBounces := func() int { return strings.Count(sender.logAndQueue(), "status=bounced") }
@@ -56,7 +65,7 @@ func TestListedSenderIsFreeAtFirstTrialAfterDelisting(t *testing.T) {
 				r.eventually("the sender gets its bounce", func() bool { return countBounces() > before })
 			}
 
-			// The listed sender is blocked.
+			// The listed sender is blocked in its second rejected session.
 			sendAndAwaitBounce()
 			r.runRejectedSession(mtaDNSBL, from)
 			until := r.awaitBlock(from).Decision.Until
@@ -75,7 +84,7 @@ func TestListedSenderIsFreeAtFirstTrialAfterDelisting(t *testing.T) {
 			}
 
 			// The DNSBL delists the sender.
-			updateDNSBL(mtaDNSBL, ip4set("127.0.0.2"))
+			updateDNSBL(mtaDNSBL, ip4set("127.0.0.2")) // lists no client
 			reversed, _ := dns.ReverseAddr(from.String())
 			query := strings.Replace(reversed, "in-addr.arpa", mtaDNSBL, 1)
 			r.eventually("the DNSBL has delisted the sender", func() bool {
@@ -97,8 +106,9 @@ func TestListedSenderIsFreeAtFirstTrialAfterDelisting(t *testing.T) {
 				isDelivered := countLines(t, r.mta.LogPath(), "status=sent") > 0
 				return isDelivered && strings.Contains(sender.logAndQueue(), "Mail queue is empty")
 			})
-			if got := len(harness.Mailbox(filepath.Join(r.dir, "mta"), "user1@example.org")); got != 1 {
-				t.Errorf("the mailbox has %d messages, want 1", got)
+			mailbox := harness.Mailbox(filepath.Join(r.dir, "mta"), "user1@example.org")
+			if len(mailbox) != 1 {
+				t.Errorf("the mailbox has %d messages, want 1", len(mailbox))
 			}
 			if log := sender.logAndQueue(); strings.Contains(log, "status=deferred") {
 				t.Errorf("the sender has deferred a message, want each one handled in its first trial:\n%s", log)

@@ -9,7 +9,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 
 	"github.com/mxshield/mxshield/scripts/lab"
@@ -20,6 +19,39 @@ import (
 
 // mailContainer is the name that docker-mailserver gives its container.
 const mailContainer = "mailserver"
+
+// The scripts of the tests in this file.
+const (
+	// printContainerLogsScript prints the end of the log of each container.
+	printContainerLogsScript = "for name in $(docker ps -aq); do docker logs --tail 30 $name; done"
+
+	// mountDockerDataScript makes the directory $0 appear as /var/lib/docker, and then runs the command in its
+	// arguments. It needs its own mount namespace.
+	mountDockerDataScript = `mount -t tmpfs tmpfs /var/lib
+mkdir /var/lib/docker
+mount --bind "$0" /var/lib/docker
+exec "$@"`
+
+	// exportImageScript runs in the repository. It builds the image into $0/image, and copies the Compose example and
+	// the inputs of the Containerfile to $0.
+	exportImageScript = `make -s -o pages image PACKAGES="$0/image"
+cp --parents scripts/package/Containerfile LICENSE bin/mxshield-agent bin/mxshieldctl "$0"
+cp scripts/package/compose.yaml "$0"`
+
+	// startComposeScript loads the image, creates a cluster key and a config that uses it, and starts the Compose
+	// example.
+	startComposeScript = `docker load -i image/*.tar
+docker compose run --rm mxshield mxshieldctl cluster key new /etc/mxshield/cluster.key
+echo 'cluster: {key_file: /etc/mxshield/cluster.key}' >mxshield/config/mxshield.yaml
+docker compose up -d`
+
+	// switchToContainerfileScript replaces the image with one that is built from the Containerfile, turns the filter
+	// on, and starts the Compose example again.
+	switchToContainerfileScript = `docker rmi localhost/mxshield
+docker build -f scripts/package/Containerfile -t localhost/mxshield .
+docker compose run --rm mxshield mxshieldctl on
+docker compose up -d`
+)
 
 // A dockerRig is a mail host on which Docker runs.
 type dockerRig struct {
@@ -42,7 +74,7 @@ func newDockerRig(t *testing.T) *dockerRig {
 
 	t.Cleanup(func() {
 		if t.Failed() {
-			out, _ := r.docker.Run("sh", "-c", "for name in $(docker ps -aq); do docker logs --tail 30 $name; done")
+			out, _ := r.docker.Run("sh", "-c", printContainerLogsScript)
 			t.Logf("the logs of the containers:\n%s", out)
 		}
 	})
@@ -59,6 +91,7 @@ func (r *dockerRig) shell(script string) string {
 	return string(out)
 }
 
+// runPostfix starts Postfix in a container on a Docker network, with trusted as mynetworks, and waits until it works.
 func (r *dockerRig) runPostfix(network string, trusted netip.Prefix) {
 	r.t.Helper()
 	options := lab.Options{MyNetworks: []netip.Prefix{trusted}}
@@ -82,9 +115,12 @@ func (r *dockerRig) awaitNoSessions(clients ...netip.Addr) {
 	r.t.Helper()
 	r.eventually("Postfix has no session of an attacker left", func() bool {
 		log := r.shell("docker logs " + mailContainer)
-		return !slices.ContainsFunc(clients, func(a netip.Addr) bool {
-			return !strings.Contains(log, "disconnect from unknown["+a.String()+"]")
-		})
+		for _, a := range clients {
+			if !strings.Contains(log, "disconnect from unknown["+a.String()+"]") {
+				return false
+			}
+		}
+		return true
 	})
 }
 
@@ -98,40 +134,17 @@ func TestAgentProtectsPostfixInDocker(t *testing.T) {
 
 	// The agent sees Docker's data directory at its usual path.
 	r.serveHookSocket("")
-	r.commandPrefix = append(r.commandPrefix, "sh", "-ec",
-		`mount -t tmpfs tmpfs /var/lib; mkdir /var/lib/docker; mount --bind "$0" /var/lib/docker; exec "$@"`,
-		r.docker.DataDir())
+	r.commandPrefix = append(r.commandPrefix, "sh", "-ec", mountDockerDataScript, r.docker.DataDir())
 	r.start()
 
-	const perRound = 110
-	unused := lab.Sources(lab.Attack4, 3*perRound)
-	attack := func(round string, trusted netip.Prefix) {
-		t.Log("attacking " + round)
-		attackers := unused[:perRound]
-		unused = unused[perRound:]
-		for batch := range slices.Chunk(attackers, 5) { // small batches do not start flood mode
-			var all sync.WaitGroup
-			for _, a := range batch {
-				all.Go(func() { r.attackAndLinger(a, mxAddr) })
-			}
-			t.Cleanup(all.Wait)
-			r.awaitBlock(batch[len(batch)-1])
-		}
-
-		r.awaitNoSessions(attackers...)
-		if !r.deliversMail() {
-			t.Error("legitimate mail is not accepted")
-		}
-		r.eventually("mynetworks is exempt", func() bool { return r.isNeverBlocked(trusted.Addr().Next()) })
-		if s := r.status(); len(s.Containers) != 1 || !s.Containers[0].Settings {
-			t.Errorf("containers are %+v, want one with its settings; notes: %q", s.Containers, s.Notes)
-		}
-	}
-	attack("the first container", trusted)
+	const perRound = 110 // Postfix has 100 processes
+	attackers := lab.Sources(lab.Attack4, 3*perRound)
+	rounds := slices.Collect(slices.Chunk(attackers, perRound))
+	r.expectProtection("the first container", rounds[0], trusted)
 
 	r.shell("docker restart " + mailContainer)
 	r.awaitDelivery()
-	attack("the restarted container", trusted)
+	r.expectProtection("the restarted container", rounds[1], trusted)
 
 	// The default network has no IPv6, so docker-proxy forwards IPv6 connections from the gateway's address.
 	const hidden = "hidden behind the container network's gateway"
@@ -144,12 +157,29 @@ func TestAgentProtectsPostfixInDocker(t *testing.T) {
 	r.shell("docker rm --force " + mailContainer)
 	r.shell("docker network create --ipv6 --subnet fd00:25::/64 dual-stack")
 	r.runPostfix("dual-stack", trustedLater)
-	attack("the recreated container", trustedLater)
+	r.expectProtection("the recreated container", rounds[2], trustedLater)
 	r.attackAndLinger(attacker6, mxAddr6)
 	r.awaitBlock(attacker6)
 	expectLacks(t, "warnings on a network with IPv6", r.warnings(), hidden)
 	if r.isNeverBlocked(trusted.Addr().Next()) {
 		t.Error("mynetworks of the removed container is still exempt")
+	}
+}
+
+// expectProtection attacks Postfix, and checks that the attackers' sessions are closed, that legitimate mail is
+// accepted, and that the agent uses the container's settings, in which trusted is mynetworks.
+func (r *dockerRig) expectProtection(container string, attackers []netip.Addr, trusted netip.Prefix) {
+	r.t.Helper()
+	r.t.Log("attacking " + container)
+	r.attackInBatches(attackers)
+
+	r.awaitNoSessions(attackers...)
+	if !r.deliversMail() {
+		r.t.Errorf("%s does not accept legitimate mail", container)
+	}
+	r.eventually("mynetworks is exempt", func() bool { return r.isNeverBlocked(trusted.Addr().Next()) })
+	if s := r.status(); len(s.Containers) != 1 || !s.Containers[0].Settings {
+		r.t.Errorf("containers are %+v, want only %s with its settings; notes: %q", s.Containers, container, s.Notes)
 	}
 }
 
@@ -162,9 +192,7 @@ func TestImageProtectsPostfixInDocker(t *testing.T) {
 	if _, err := buildPackages(); err != nil {
 		t.Fatal(err)
 	}
-	build := exec.Command("sh", "-ec", `make -s -o pages image PACKAGES="$0/image"
-		cp --parents scripts/package/Containerfile LICENSE bin/mxshield-agent bin/mxshieldctl "$0"
-		cp scripts/package/compose.yaml "$0"`, r.docker.SharedDir())
+	build := exec.Command("sh", "-ec", exportImageScript, r.docker.SharedDir())
 	build.Dir = "../.."
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("make image: %v\n%s", err, lastBytes(out, 2000))
@@ -172,10 +200,7 @@ func TestImageProtectsPostfixInDocker(t *testing.T) {
 
 	// The Compose example starts beside Postfix.
 	r.runPostfix("bridge", netip.MustParsePrefix("203.0.113.128/25"))
-	r.shell(`docker load -i image/*.tar
-		docker compose run --rm mxshield mxshieldctl cluster key new /etc/mxshield/cluster.key
-		echo 'cluster: {key_file: /etc/mxshield/cluster.key}' >mxshield/config/mxshield.yaml
-		docker compose up -d`)
+	r.shell(startComposeScript)
 	r.eventually("the agent uses Postfix's settings", func() bool {
 		out, _ := r.docker.Run("docker", "exec", "mxshield", "mxshieldctl", "why", "203.0.113.129")
 		return strings.Contains(string(out), "mynetworks")
@@ -194,7 +219,7 @@ func TestImageProtectsPostfixInDocker(t *testing.T) {
 	r.shell("docker exec mxshield mxshield-agent check")
 	r.rotateKeyInImage()
 
-	// The agent starts with an invalid config, and can still be turned off.
+	// The agent starts with a misspelled key in its config, and can still be turned off.
 	r.shell("echo 'dry_rnu: true' >>mxshield/config/mxshield.yaml; docker restart mxshield")
 	r.awaitImageStatus("using the last valid config")
 	r.shell("docker exec mxshield mxshieldctl off")
@@ -223,12 +248,11 @@ func TestImageProtectsPostfixInDocker(t *testing.T) {
 	expectLacks(t, "pins after off --purge", r.shell("ls /sys/fs/bpf"), "mxshield")
 
 	// The image from the Containerfile takes over the state, and with it the block.
-	r.shell(`docker rmi localhost/mxshield
-		docker build -f scripts/package/Containerfile -t localhost/mxshield .
-		docker compose run --rm mxshield mxshieldctl on
-		docker compose up -d`)
+	r.shell(switchToContainerfileScript)
 	r.eventually("the attacker is dropped again", func() bool { return r.connectTimesOut(attacker, mxAddr) })
 	r.awaitImageStatus("using the last valid config")
+
+	// The hint for a setting that needs a restart names Docker's command.
 	r.shell("echo 'dry_run: true' >mxshield/config/mxshield.yaml")
 	r.awaitImageStatus("run `docker restart mxshield`")
 }
@@ -245,18 +269,19 @@ func (r *dockerRig) awaitImageStatus(text string) {
 // rotateKeyInImage replaces the cluster key of the agent in the image, and checks the key file on the host.
 func (r *dockerRig) rotateKeyInImage() {
 	r.t.Helper()
-	const key = "docker exec mxshield mxshieldctl cluster key "
-	r.shell(key + "new /etc/mxshield/new.key")
-	r.shell(key + "add /etc/mxshield/new.key")
+	const keyCommand = "docker exec mxshield mxshieldctl cluster key "
+	r.shell(keyCommand + "new /etc/mxshield/new.key")
+	r.shell(keyCommand + "add /etc/mxshield/new.key")
 
-	list := r.shell(key + "list -o json")
+	list := r.shell(keyCommand + "list -o json")
 	ids := regexp.MustCompile(`"id": *"(\w+)"`).FindAllStringSubmatch(list, -1) // the active key comes first
 	if len(ids) != 2 {
 		r.t.Fatalf("got %d keys, want 2:\n%s", len(ids), list)
 	}
 
-	r.shell(key + "use " + ids[1][1])
-	r.shell(key + "remove --force " + ids[0][1]) // --force skips the wait of 30 seconds
+	oldID, newID := ids[0][1], ids[1][1]
+	r.shell(keyCommand + "use " + newID)
+	r.shell(keyCommand + "remove --force " + oldID) // --force skips the wait of 30 seconds
 	if r.shell("cat mxshield/config/cluster.key") != r.shell("cat mxshield/config/new.key") {
 		r.t.Error("after the rotation, cluster.key differs from new.key")
 	}

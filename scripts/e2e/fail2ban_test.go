@@ -39,18 +39,22 @@ action = ` + fail2banAction + `
 func TestFail2banActionBlocksAndUnblocks(t *testing.T) {
 	r := newRigWithoutMTA(t, "allow: [198.18.7.7]\n")
 	root := requireRootFS(t, lab.KindFail2ban)
+
+	// fail2ban's chroot has the rig's directory at /run/mxshield, so mxshieldctl must be in it.
 	if err := os.Link(filepath.Join(r.binDir, "mxshieldctl"), filepath.Join(r.dir, "mxshieldctl")); err != nil {
 		t.Fatal(err)
 	}
 	action := readFile(t, "../package/fail2ban/mxshield.conf")
 	r.start()
+
+	const lastJail = "nginx-http-auth" // fail2ban is ready when this jail has started
 	fail2ban, err := lab.StartJails(t.Context(), r.host, root, filepath.Join(r.dir, "fail2ban"), fail2banJails,
-		"nginx-http-auth", "mxshield", action, r.dir, "run/mxshield")
+		lastJail, "mxshield", action, r.dir, "run/mxshield")
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	client := func(args ...string) {
+	fail2banClient := func(args ...string) {
 		t.Helper()
 		if _, err := fail2ban.RunClient(t.Context(), args...); err != nil {
 			t.Errorf("fail2ban-client %s: %v", args, err)
@@ -63,26 +67,27 @@ func TestFail2banActionBlocksAndUnblocks(t *testing.T) {
 			return strings.Contains(string(b), words)
 		})
 	}
-	drops := func(a string) bool { return r.why(netip.MustParseAddr(a)).Decision.Drop }
+	isBlocked := func(a string) bool { return r.why(netip.MustParseAddr(a)).Decision.Drop }
 
 	// Bans become blocks, except for an allowlisted address and a jail whose port is not protected.
-	client("set", "nginx-http-auth", "banip", "198.18.1.1", "2001:db8:5::7", "198.18.7.7")
-	client("set", "postfix", "banip", "198.18.1.2")
-	client("set", "sshd", "banip", "198.18.1.3")
+	fail2banClient("set", "nginx-http-auth", "banip", "198.18.1.1", "2001:db8:5::7", "198.18.7.7")
+	fail2banClient("set", "postfix", "banip", "198.18.1.2")
+	fail2banClient("set", "sshd", "banip", "198.18.1.3")
 	r.eventually("the banned addresses are blocked", func() bool {
-		return drops("198.18.1.1") && drops("2001:db8:5::8") && drops("198.18.1.2")
+		// The block of an IPv6 address covers its neighbors in the same network.
+		return isBlocked("198.18.1.1") && isBlocked("2001:db8:5::8") && isBlocked("198.18.1.2")
 	})
 	awaitLog("was not banned because it is exempt from blocking")
 	awaitLog("of jail sshd is not a protected port")
-	if drops("198.18.1.3") {
-		t.Error("a jail that mxshield cannot serve has blocks")
+	if isBlocked("198.18.1.3") {
+		t.Error("198.18.1.3 is blocked, want the ban of the jail sshd to be ignored")
 	}
 	if by := r.why(netip.MustParseAddr("198.18.1.1")).Decision.By; by.Reason != "fail2ban nginx-http-auth" {
 		t.Errorf("the reason is %q, want the jail's name, nginx-http-auth", by.Reason)
 	}
 
-	client("set", "nginx-http-auth", "unbanip", "198.18.1.1")
-	r.eventually("the unbanned address is unblocked", func() bool { return !drops("198.18.1.1") })
+	fail2banClient("set", "nginx-http-auth", "unbanip", "198.18.1.1")
+	r.eventually("the unbanned address is unblocked", func() bool { return !isBlocked("198.18.1.1") })
 
 	// A restart of fail2ban changes nothing.
 	before := r.mustCtl("list", "-o", "json")
@@ -95,17 +100,17 @@ func TestFail2banActionBlocksAndUnblocks(t *testing.T) {
 	}
 	r.eventually("an unban after the restart unblocks the address", func() bool {
 		_, err := fail2ban.RunClient(t.Context(), "unban", "198.18.1.2")
-		return err == nil && !drops("198.18.1.2")
+		return err == nil && !isBlocked("198.18.1.2")
 	})
 
 	// A ban made while the agent is down applies when it starts.
 	r.kill()
-	client("set", "postfix", "banip", "198.18.1.9")
+	fail2banClient("set", "postfix", "banip", "198.18.1.9")
 	awaitLog("[postfix] Ban 198.18.1.9")
 	r.eventually("the ban waits for the agent", func() bool {
 		out, _ := r.ctl("--state-dir", r.dir, "--pins", r.pinDir, "list")
 		return strings.Contains(out, "198.18.1.9")
 	})
 	r.start()
-	r.eventually("the ban is not lost", func() bool { return drops("198.18.1.9") })
+	r.eventually("the ban is not lost", func() bool { return isBlocked("198.18.1.9") })
 }

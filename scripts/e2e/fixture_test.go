@@ -32,6 +32,9 @@ import (
 // waitTimeout limits every wait. It is long because the machine may be busy, and a passing test never waits this long.
 const waitTimeout = time.Minute
 
+// nullSignal only checks whether a process exists.
+const nullSignal = syscall.Signal(0)
+
 var (
 	binDir         string // directory in which TestMain built mxshield-agent and mxshieldctl
 	mxAddr         = netip.AddrPortFrom(lab.MX4, 25)
@@ -103,19 +106,19 @@ type rig struct {
 }
 
 // newRig creates the network namespaces and starts Postfix. The caller starts the agent with start.
-func newRig(t *testing.T, o lab.Options, config string) *rig {
+func newRig(t *testing.T, options lab.Options, config string) *rig {
 	t.Helper()
 	requireRootFS(t, lab.KindPostfix)
 	r := newRigWithoutMTA(t, config)
-	r.startPostfix(o)
+	r.startPostfix(options)
 	return r
 }
 
 // startPostfix starts Postfix on the mail host, and adds its programs to the agent's PATH.
-func (r *rig) startPostfix(o lab.Options) {
+func (r *rig) startPostfix(options lab.Options) {
 	r.t.Helper()
 	root := requireRootFS(r.t, lab.KindPostfix)
-	postfix, err := lab.StartPostfix(r.t.Context(), r.host, root, filepath.Join(r.dir, "mta"), o)
+	postfix, err := lab.StartPostfix(r.t.Context(), r.host, root, filepath.Join(r.dir, "mta"), options)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -160,9 +163,8 @@ func newRigOnHost(t *testing.T, top *lab.Topology, i int, dir, config string) *r
 
 	// Mount a private BPF file system, because the machine may have none and tests must not modify the machine's own.
 	fs := filepath.Join(r.dir, "bpf")
-	if err := errors.Join(os.Mkdir(fs, 0o700), unix.Mount("bpf", fs, "bpf", 0, "")); err != nil {
-		t.Fatal(err)
-	}
+	mustSucceed(t, os.Mkdir(fs, 0o700))
+	mustSucceed(t, unix.Mount("bpf", fs, "bpf", 0, ""))
 
 	r.pinDir = filepath.Join(fs, "mxshield")
 	r.agentLogPath = filepath.Join(r.dir, "agent.log")
@@ -176,7 +178,7 @@ func newRigOnHost(t *testing.T, top *lab.Topology, i int, dir, config string) *r
 
 		r.ctl("off", "--purge", "--pins", r.pinDir, "--state-dir", r.dir)
 		if _, err := os.Stat(r.pinDir); err == nil {
-			t.Errorf("pins are left after off --purge")
+			t.Errorf("%s exists after off --purge, want it removed", r.pinDir)
 		}
 		if err := unmount(fs); err != nil {
 			t.Error(err)
@@ -199,7 +201,8 @@ func (r *rig) printLogs() {
 // inherit open files until exec, and copy the mount when they create a mount namespace.
 func unmount(path string) error {
 	for start := time.Now(); ; time.Sleep(pollInterval(start)) {
-		if err := unix.Unmount(path, 0); err != unix.EBUSY || time.Since(start) > waitTimeout {
+		err := unix.Unmount(path, 0)
+		if err != unix.EBUSY || time.Since(start) > waitTimeout {
 			return err
 		}
 	}
@@ -232,6 +235,7 @@ func (r *rig) start() {
 	r.awaitReady()
 }
 
+// awaitReady waits until the agent responds on its control socket.
 func (r *rig) awaitReady() {
 	r.t.Helper()
 	r.eventually("the agent responds", func() bool {
@@ -264,7 +268,7 @@ func (r *rig) launch() {
 const agentUID = 950
 
 // prepareAgentUser makes agentUID the owner of the agent's files. It returns the command prefix that runs a program as
-// that user with the capabilities of the systemd unit. Binaries other than those in the default binDir run as root.
+// that user with the capabilities of the systemd unit. An agent from a directory other than binDir runs as root.
 func (r *rig) prepareAgentUser() []string {
 	r.t.Helper()
 	if r.binDir != binDir {
@@ -319,6 +323,7 @@ func (r *rig) freeze() {
 		r.t.Fatal(err)
 	}
 
+	// In a stat file, the state follows the command name in parentheses. T means stopped.
 	isRunning := func(statPath string) bool {
 		b, err := os.ReadFile(statPath)
 		_, state, _ := strings.Cut(string(b), ") ")
@@ -462,7 +467,7 @@ func (r *rig) eventually(what string, ok func() bool) {
 		if time.Since(start) > waitTimeout {
 			r.t.Fatalf("timed out after %s waiting until %s", waitTimeout, what)
 		}
-		if r.agent != nil && r.agent.Process.Signal(syscall.Signal(0)) != nil {
+		if r.agent != nil && r.agent.Process.Signal(nullSignal) != nil {
 			r.t.Fatalf("the agent exited while the test was waiting until %s", what)
 		}
 	}
@@ -485,16 +490,17 @@ func (r *rig) awaitLogRead() {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	last := fi.Size()
+	lastSize := fi.Size()
 
+	// The agent's lag is meaningful only if the log has not grown since the previous poll.
 	r.eventually("all lines are read", func() bool {
 		s := r.status()
 		fi, err := os.Stat(r.mta.LogPath())
 		if err != nil {
 			return false
 		}
-		if fi.Size() != last {
-			last = fi.Size()
+		if fi.Size() != lastSize {
+			lastSize = fi.Size()
 			return false
 		}
 		return len(s.Inputs) == 1 && s.Inputs[0].State == "following" && s.Inputs[0].Lag == 0

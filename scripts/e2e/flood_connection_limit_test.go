@@ -18,36 +18,45 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
+// chrootWrapperScript is the format of a script that runs a program of an MTA's package with the test MTA's config. Its
+// arguments are the config directory, the root file system, the path of the config in it, and the program.
+const chrootWrapperScript = `#!/bin/sh
+exec unshare -m sh -c 'mount --bind %s %s%s && exec chroot %[2]s /usr/sbin/%s "$@"' x "$@"
+`
+
 // installMTAProgram puts a wrapper on the agent's PATH that runs a program from the MTA's package with the test MTA's
 // configuration.
 func (r *rig) installMTAProgram(t *testing.T, kind lab.Kind, program, conf, target string) {
 	t.Helper()
 	root := requireRootFS(t, kind)
-	const wrapper = `#!/bin/sh
-exec unshare -m sh -c 'mount --bind %s %s%s && exec chroot %[2]s /usr/sbin/%s "$@"' x "$@"
-`
-	script := fmt.Sprintf(wrapper, filepath.Join(r.dir, "mta", conf), root, target, program)
-	if err := os.WriteFile(filepath.Join(r.mta.Bin(), program), []byte(script), 0o755); err != nil {
-		t.Fatal(err)
-	}
+	script := fmt.Sprintf(chrootWrapperScript, filepath.Join(r.dir, "mta", conf), root, target, program)
+	mustSucceed(t, os.WriteFile(filepath.Join(r.mta.Bin(), program), []byte(script), 0o755))
+}
+
+// newEximRig returns a rig with an Exim whose settings the agent can read. Its connection limit is 20.
+func newEximRig(t *testing.T, config string) *rig {
+	t.Helper()
+	d := daemon{name: "exim", kind: lab.KindExim, logPath: eximLog, agentConfig: config}
+	r := d.newRig(t)
+	r.installMTAProgram(t, lab.KindExim, "exim4", "conf/exim4", "/etc/exim4")
+	return r
+}
+
+// newPostscreenRig returns a rig with a postscreen that has a connection limit of 20 and a greet wait of one second.
+func newPostscreenRig(t *testing.T, config string) *rig {
+	t.Helper()
+	options := lab.Options{Postscreen: true, ProcessLimit: 20, Main: map[string]string{"postscreen_greet_wait": "1s"}}
+	return newRig(t, options, config)
 }
 
 // serversWithoutBacklog are mail servers that accept every connection immediately and reply 421 when they are at their
 // connection limit.
 var serversWithoutBacklog = []struct {
 	name  string
-	start func(t *testing.T, flood string) *rig
+	start func(t *testing.T, config string) *rig
 }{
-	{"exim", func(t *testing.T, flood string) *rig {
-		d := daemon{name: "exim", kind: lab.KindExim, logPath: eximLog, agentConfig: "limits: {flood: " + flood + "}\n"}
-		r := d.newRig(t)
-		r.installMTAProgram(t, lab.KindExim, "exim4", "conf/exim4", "/etc/exim4")
-		return r
-	}},
-	{"postscreen", func(t *testing.T, flood string) *rig {
-		o := lab.Options{Postscreen: true, ProcessLimit: 20, Main: map[string]string{"postscreen_greet_wait": "1s"}}
-		return newRig(t, o, "limits: {flood: "+flood+"}\n")
-	}},
+	{"exim", newEximRig},
+	{"postscreen", newPostscreenRig},
 }
 
 // TestKnownSenderIsServedAtMTAConnectionLimit checks that a known sender gets a connection while unknown clients try to
@@ -56,9 +65,11 @@ var serversWithoutBacklog = []struct {
 func TestKnownSenderIsServedAtMTAConnectionLimit(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runAlone(t)
+
+	const connectionLimit = 20
 	for _, server := range serversWithoutBacklog {
 		t.Run(server.name, func(t *testing.T) {
-			r := server.start(t, "auto")
+			r := server.start(t, autoFloodConfig)
 			r.startWithKnownSender()
 
 			// Unknown clients try to hold all connections.
@@ -81,17 +92,26 @@ func TestKnownSenderIsServedAtMTAConnectionLimit(t *testing.T) {
 				s := r.status()
 				return !s.Flood.Since.IsZero() && s.Packets["drop_stranger"] > 0
 			})
-			r.eventually("the MTA has free connection slots", func() bool {
+			r.eventually("unknown clients hold at most 85% of the connections", func() bool {
 				s := r.status()
-				return s.Flood.Strangers+s.FloodSubmission.Strangers <= 17
+				return s.Flood.Strangers+s.FloodSubmission.Strangers <= connectionLimit*85/100
 			})
 
+			// send returns the number of accepted messages, which is 0 or 1.
 			send := func() int {
 				return r.sendMail(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts}).Accepted
 			}
-			// The known sender may still be deferred during the first seconds.
-			r.eventually("the sender is served", func() bool { return send()+send()+send()+send()+send() == 5 })
 
+			// The known sender may still be deferred during the first seconds.
+			r.eventually("five messages of the sender in a row are accepted", func() bool {
+				accepted := 0
+				for range 5 {
+					accepted += send()
+				}
+				return accepted == 5
+			})
+
+			// From then on, at least 80% of its messages are accepted.
 			accepted := 0
 			for range 30 {
 				accepted += send()
@@ -101,8 +121,8 @@ func TestKnownSenderIsServedAtMTAConnectionLimit(t *testing.T) {
 				t.Errorf("%d of 30 messages of a known sender were accepted, want at least 24", accepted)
 			}
 
-			if s := r.status().Flood; s.Room > 20 {
-				t.Errorf("the agent did not detect the connection limit of 20: %+v", s)
+			if got := r.status().Flood.Room; got > connectionLimit {
+				t.Errorf("the agent sees room for %d sessions, want at most the limit of %d", got, connectionLimit)
 			}
 		})
 	}
@@ -114,10 +134,10 @@ func TestKnownSenderIsServedAtMTAConnectionLimit(t *testing.T) {
 func TestFloodDoesNotDisconnectClientInGreetWait(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runAlone(t)
-	options := lab.Options{Postscreen: true, ProcessLimit: 20, Main: map[string]string{"postscreen_greet_wait": "1s"}}
-	r := newRig(t, options, "limits: {flood: auto}\n")
+	r := newPostscreenRig(t, autoFloodConfig)
 	r.startWithKnownSender() // the agent reads the greet wait before the known senders
 
+	// Raise the greet wait from one second to six.
 	for _, command := range [][]string{{"postconf", "-e", "postscreen_greet_wait=6s"}, {"postfix", "reload"}} {
 		_, err := r.mta.(*lab.Postfix).Run(command...)
 		mustSucceed(t, err)
@@ -134,7 +154,7 @@ func TestFloodDoesNotDisconnectClientInGreetWait(t *testing.T) {
 	defer cancel()
 
 	// The client connects.
-	sources := lab.Sources(lab.Attack4, 41)
+	sources := lab.Sources(lab.Attack4, 1+40) // the attackers are twice as many as postscreen's limit
 	client := sources[0]
 	attackers := sources[1:]
 	isLogged := func(event string) bool { return countLines(t, r.mta.LogPath(), event+" ["+client.String()+"]") > 0 }
@@ -152,6 +172,7 @@ func TestFloodDoesNotDisconnectClientInGreetWait(t *testing.T) {
 	}
 	r.eventually("the flood is detected", func() bool { return r.status().Flood.Floods > 0 })
 
+	// postscreen logs PASS NEW at the end of the greet wait.
 	tooLate := isLogged("PASS NEW")
 	if got := <-result; got.Accepted != 1 {
 		t.Errorf("the message was not accepted: %+v", got)
@@ -163,7 +184,7 @@ func TestFloodDoesNotDisconnectClientInGreetWait(t *testing.T) {
 // TestMissingListenerYieldsNoteNotWarning checks the case that nothing listens on a protected port. A note, not a
 // warning, must explain that a flood on an MTA in a container would not be detected.
 func TestMissingListenerYieldsNoteNotWarning(t *testing.T) {
-	r := newRigWithoutMTA(t, "limits: {flood: auto}\n")
+	r := newRigWithoutMTA(t, autoFloodConfig)
 	r.start()
 
 	const words = "no process is listening on a protected port"

@@ -24,18 +24,29 @@ import (
 func TestProxyIsNotBlockedForIdleFlood(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()
-	for name, header := range map[string]string{"PROXY protocol": "send-proxy", "old log": ""} {
-		t.Run(name, func(t *testing.T) {
+	for _, tt := range []struct {
+		name          string
+		proxyProtocol bool // whether Postfix's settings are the evidence, instead of the old log
+	}{
+		{name: "PROXY protocol", proxyProtocol: true},
+		{name: "old log"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
 			proxy := netip.MustParseAddr("203.0.113.200")
-			r := newRig(t, lab.Options{ProcessLimit: 20}, "limits: {flood: auto}\n")
+			r := newRig(t, lab.Options{ProcessLimit: 20}, autoFloodConfig)
+
+			// Five clients deliver mail directly. Without the PROXY protocol, most logged mail is from the proxy.
 			clients := lab.Sources(lab.Senders4, 5)
-			if header == "" {
-				clients = append(clients, slices.Repeat([]netip.Addr{proxy}, 40)...)
-			} else {
+			serverOption := ""
+			if tt.proxyProtocol {
 				r.enableSmtpdProxyProtocol()
+				serverOption = "send-proxy"
+			} else {
+				clients = append(clients, slices.Repeat([]netip.Addr{proxy}, 40)...)
 			}
 			r.writeDailyMail(clients)
-			front := r.startPlainHAProxy(proxy, header)
+
+			front := r.startPlainHAProxy(proxy, serverOption)
 			r.start()
 			r.awaitLogRead()
 
@@ -68,6 +79,7 @@ func TestProxyIsNotBlockedForIdleFlood(t *testing.T) {
 	}
 }
 
+// enableSmtpdProxyProtocol makes smtpd expect a PROXY protocol header on each connection.
 func (r *rig) enableSmtpdProxyProtocol() {
 	r.t.Helper()
 	postfix := r.mta.(*lab.Postfix)
@@ -79,13 +91,14 @@ func (r *rig) enableSmtpdProxyProtocol() {
 	}
 }
 
-// startPlainHAProxy starts HAProxy without health checks, and returns the address for its clients.
-func (r *rig) startPlainHAProxy(source netip.Addr, header string) netip.AddrPort {
+// startPlainHAProxy starts HAProxy without health checks, and returns the address for its clients. It connects to the
+// mail host from source, and has serverOption in the server line of its config.
+func (r *rig) startPlainHAProxy(source netip.Addr, serverOption string) netip.AddrPort {
 	r.t.Helper()
 	root := requireRootFS(r.t, lab.KindHAProxy)
 
 	front := netip.AddrPortFrom(lab.Router4, 2525)
-	config := fmt.Sprintf(haproxyConfig, front, mxAddr, header, source)
+	config := fmt.Sprintf(haproxyConfig, front, mxAddr, serverOption, source)
 	config = strings.Replace(config, " check inter ", " no-check inter ", 1)
 	if err := lab.StartHAProxy(r.t.Context(), r.topology.Net, root, r.dir, config); err != nil {
 		r.t.Fatal(err)
@@ -99,8 +112,11 @@ func (r *rig) writeDailyMail(clients []netip.Addr) {
 	var log strings.Builder
 	for age := 9; age > 0; age-- {
 		for i, client := range clients {
-			at := time.Now().AddDate(0, 0, -age).Add(time.Duration(i) * 24 * time.Hour / time.Duration(len(clients)))
-			log.WriteString(harness.LoggedMessage(lab.KindPostfix, at, age*len(clients)+i, client))
+			// The messages are spread evenly over the day.
+			offset := time.Duration(i) * 24 * time.Hour / time.Duration(len(clients))
+			at := time.Now().AddDate(0, 0, -age).Add(offset)
+			id := age*len(clients) + i
+			log.WriteString(harness.LoggedMessage(lab.KindPostfix, at, id, client))
 		}
 	}
 	if err := os.WriteFile(r.mta.LogPath(), []byte(log.String()), 0o644); err != nil {

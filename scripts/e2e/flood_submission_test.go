@@ -4,30 +4,18 @@ package e2e
 
 import (
 	"context"
-	"fmt"
 	"net/netip"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/mxshield/mxshield/scripts/lab"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// submitAsUser logs in as the n-th user from the given address and submits a message. It returns the time that this
-// took, or 0 if the message was not accepted.
-func (r *rig) submitAsUser(n int, from netip.Addr, connect time.Duration) time.Duration {
-	o := lab.LegitimateOptions{
-		Talk:     lab.Talk{Connect: connect, Reply: waitTimeout},
-		User:     fmt.Sprintf("user%d@example.org", n),
-		Password: "secret",
-	}
-
-	startTime := time.Now()
-	if r.sendMail(from, submissionAddr, o).Accepted == 0 {
-		return 0
-	}
-	return time.Since(startTime)
+// canSubmit reports whether a user can log in from the given address and submit a message.
+func (r *rig) canSubmit(user string, from netip.Addr) bool {
+	options := lab.LegitimateOptions{Talk: longTimeouts, User: user, Password: "secret"}
+	return r.sendMail(from, submissionAddr, options).Accepted > 0
 }
 
 // TestRecentUsersAreAdmittedDuringSubmissionFlood fills the submission service with unknown clients. Admission control
@@ -40,13 +28,13 @@ func TestRecentUsersAreAdmittedDuringSubmissionFlood(t *testing.T) {
 		kind:        lab.KindDovecot,
 		logPath:     syslogLog,
 		options:     lab.Options{Syslog: "traditional", Mailboxes: true, ProcessLimit: 20},
-		agentConfig: "limits: {flood: auto}\n",
+		agentConfig: autoFloodConfig,
 	}
 	r := d.newRig(t)
 	r.start()
 
 	// A login makes the user's address known.
-	if r.submitAsUser(1, lab.Legitimate4, waitTimeout) == 0 {
+	if !r.canSubmit("user1@example.org", lab.Legitimate4) {
 		t.Fatal("user1 cannot log in")
 	}
 	r.awaitLogRead()
@@ -71,22 +59,23 @@ func TestRecentUsersAreAdmittedDuringSubmissionFlood(t *testing.T) {
 		return !s.FloodSubmission.Since.IsZero() && s.Packets["drop_stranger"] > 0
 	})
 
-	for range 5 {
-		if r.submitAsUser(1, lab.Legitimate4, waitTimeout) == 0 {
-			t.Error("the known user cannot send")
+	for i := range 5 {
+		if !r.canSubmit("user1@example.org", lab.Legitimate4) {
+			t.Errorf("user1 cannot send message %d from its known address", i+1)
 		}
 	}
 
 	// A new address is delayed until it logs in over IMAP.
-	roaming := lab.Sources(lab.Senders4, 2)
-	expectPrefix(t, "why for an unknown client", r.why(roaming[0]).Waits,
+	src := lab.Sources(lab.Senders4, 2)
+	roaming, unknownSender := src[0], src[1]
+	expectPrefix(t, "why for an unknown client", r.why(roaming).Waits,
 		"may be delayed: the submission service has been flooded by unknown clients")
-	o := lab.MailboxOptions{Attempts: 1, Users: []string{"user2@example.org"}, Password: "secret"}
-	if got := lab.RunMailboxBruteForce(ctx, r.topology.Net, roaming[0], imap, o); got.Accepted != 1 {
+	login := lab.MailboxOptions{Attempts: 1, Users: []string{"user2@example.org"}, Password: "secret"}
+	if got := lab.RunMailboxBruteForce(ctx, r.topology.Net, roaming, imap, login); got.Accepted != 1 {
 		t.Fatalf("user2 cannot log in over IMAP: %+v", got)
 	}
-	r.eventually("user2 is known", func() bool { return r.why(roaming[0]).NoWait != "" })
-	if r.submitAsUser(2, roaming[0], waitTimeout) == 0 {
+	r.eventually("user2 is known", func() bool { return r.why(roaming).NoWait != "" })
+	if !r.canSubmit("user2@example.org", roaming) {
 		t.Error("user2 cannot send")
 	}
 
@@ -94,5 +83,5 @@ func TestRecentUsersAreAdmittedDuringSubmissionFlood(t *testing.T) {
 	if s := r.status(); !s.Flood.Since.IsZero() {
 		t.Errorf("admission control is also active on the MX port: %+v", s.Flood)
 	}
-	r.expectDelivery(roaming[1], mxAddr, lab.LegitimateOptions{Talk: longTimeouts})
+	r.expectDelivery(unknownSender, mxAddr, lab.LegitimateOptions{Talk: longTimeouts})
 }

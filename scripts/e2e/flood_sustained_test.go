@@ -26,8 +26,10 @@ import (
 // A botBehavior is what a bot does after it has connected. It returns when the connection is closed.
 type botBehavior func(c net.Conn)
 
+// stayIdle never sends anything.
 func stayIdle(c net.Conn) { _, _ = io.Copy(io.Discard, c) }
 
+// sendHalfCommand waits for the greeting, and sends a command without its line ending.
 func sendHalfCommand(c net.Conn) {
 	if _, _, err := textproto.NewReader(bufio.NewReader(c)).ReadResponse(220); err == nil {
 		fmt.Fprint(c, "EHLO bot")
@@ -35,6 +37,7 @@ func sendHalfCommand(c net.Conn) {
 	}
 }
 
+// dripCommands sends a NOOP command every second.
 func dripCommands(c net.Conn) {
 	text := textproto.NewConn(c)
 	_, _, err := text.ReadResponse(220)
@@ -83,15 +86,18 @@ func TestMailServersAreAdmittedFirstInFlood(t *testing.T) {
 	senders := lab.Sources(lab.Senders4, 5)
 	listed := senders[3]
 	allowlisted := senders[4]
+
+	// The first two records are the test entries of the lists.
 	records := []string{"2.0.0.127.bl.example.net. A 127.0.0.2", "2.0.0.127.wl.example.net. A 127.0.0.2"}
 	for i, a := range senders {
 		reverse, err := dns.ReverseAddr(a.String())
 		mustSucceed(t, err)
-		switch octets := strings.TrimSuffix(reverse, "in-addr.arpa."); a {
-		case allowlisted:
+		octets := strings.TrimSuffix(reverse, "in-addr.arpa.")
+		if a == allowlisted {
 			records = append(records, octets+"wl.example.net. A 127.0.0.2")
 			continue
-		case listed:
+		}
+		if a == listed {
 			records = append(records, octets+"bl.example.net. A 127.0.0.2")
 		}
 		name := fmt.Sprintf("mail.sender%d.example.", i)
@@ -103,7 +109,7 @@ func TestMailServersAreAdmittedFirstInFlood(t *testing.T) {
 	r.startBots(lab.Sources(lab.Attack4, 400), mxAddr, dripCommands)
 	r.eventually("hardly any unknown client is admitted", func() bool {
 		flood := r.status().Flood
-		return !flood.Since.IsZero() && flood.Share < 0.005 && flood.Waiting < 5
+		return !flood.Since.IsZero() && flood.Share < 0.005 && flood.Waiting < 5 // Share is the fraction admitted
 	})
 
 	for _, a := range senders {
@@ -115,7 +121,7 @@ func TestMailServersAreAdmittedFirstInFlood(t *testing.T) {
 			want = "admitted before most of them, because it is listed on a DNSWL"
 		}
 		r.eventually(fmt.Sprintf("why says that %s is %s", a, want), func() bool {
-			r.connectTimesOut(a, mxAddr)
+			r.connectTimesOut(a, mxAddr) // a connection attempt makes the agent look up the sender
 			return strings.Contains(r.why(a).Waits, want)
 		})
 		if a == listed {
@@ -160,8 +166,9 @@ func (r *rig) sendSlowly(
 		command("RCPT TO:<"+recipient+">", 250)
 		command("DATA", 354)
 		fmt.Fprint(conn, "Subject: test\r\n\r\n")
+		twoKilobytes := strings.Repeat(strings.Repeat("x", 78)+"\r\n", 25)
 		for range duration / time.Second {
-			fmt.Fprint(conn, strings.Repeat(strings.Repeat("x", 78)+"\r\n", 25))
+			fmt.Fprint(conn, twoKilobytes)
 			time.Sleep(time.Second)
 		}
 		command(".", 250)
@@ -176,6 +183,8 @@ func TestOnlySessionsWithoutProgressAreClosed(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runFirst(t)
 	const config = "weights: {stalled: 100, stalled-no-name: 100}\n"
+
+	// Postfix takes 15 seconds to reply to the recipient user2.
 	postfix := lab.Options{
 		ProcessLimit: 20,
 		Main: map[string]string{
@@ -201,12 +210,7 @@ func TestOnlySessionsWithoutProgressAreClosed(t *testing.T) {
 			r.publishPort(25, 0, 25)
 			return r
 		}},
-		"exim": {start: func(t *testing.T) *rig {
-			d := daemon{name: "exim", kind: lab.KindExim, logPath: eximLog, agentConfig: config}
-			r := d.newRig(t)
-			r.installMTAProgram(t, lab.KindExim, "exim4", "conf/exim4", "/etc/exim4")
-			return r
-		}},
+		"exim": {start: func(t *testing.T) *rig { return newEximRig(t, config) }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := tt.start(t)
@@ -225,18 +229,15 @@ func TestOnlySessionsWithoutProgressAreClosed(t *testing.T) {
 			waiting := r.sendSlowly(senders[1], to, "user2@example.org", 0)
 			go func() { results <- waiting() }()
 
+			// The bots take turns in their behavior. At least one bot with each behavior must be blocked.
 			behaviors := []botBehavior{stayIdle, sendHalfCommand, dripCommands}
 			r.startBots(bots, to, behaviors...)
-			for kind := range behaviors {
-				r.eventually(fmt.Sprintf("a bot of kind %d is blocked for stalling", kind), func() bool {
-					list := r.mustCtl("list", "--limit", "0", "--cause", "flood", "-o", "json")
-					for i := kind; i < len(bots); i += len(behaviors) {
-						if strings.Contains(list, `"`+block.SourceOf(bots[i], 64).String()+`"`) {
-							return true
-						}
-					}
-					return false
-				})
+			for kind, name := range []string{"is idle", "sends half a command", "drips commands"} {
+				var ofKind []netip.Addr
+				for i := kind; i < len(bots); i += len(behaviors) {
+					ofKind = append(ofKind, bots[i])
+				}
+				r.eventually("a bot that "+name+" is blocked", func() bool { return r.hasFloodBlock(ofKind) })
 			}
 
 			for range senders {
@@ -248,7 +249,18 @@ func TestOnlySessionsWithoutProgressAreClosed(t *testing.T) {
 	}
 }
 
-// TestFloodEndsWhenAttackersAreBlocked floods a port with idle clients that keep returning.
+// hasFloodBlock reports whether any of the sources is blocked for flooding. An IPv6 source is blocked with its /64.
+func (r *rig) hasFloodBlock(sources []netip.Addr) bool {
+	r.t.Helper()
+	list := r.mustCtl("list", "--limit", "0", "--cause", "flood", "-o", "json")
+	return slices.ContainsFunc(sources, func(a netip.Addr) bool {
+		prefix := block.SourceOf(a, 64)
+		return strings.Contains(list, `"`+prefix.String()+`"`)
+	})
+}
+
+// TestFloodEndsWhenAttackersAreBlocked floods a port with idle clients that keep returning. Each must be blocked for
+// stalling, and flood mode must then end.
 func TestFloodEndsWhenAttackersAreBlocked(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runFirst(t)
@@ -263,7 +275,7 @@ func TestFloodEndsWhenAttackersAreBlocked(t *testing.T) {
 		t.Run(fmt.Sprint(tt.to.Port()), func(t *testing.T) {
 			// With fewer than ten processes, no session may exceed its allowance, which keeps the test short.
 			r := newRig(t, lab.Options{ProcessLimit: 9}, "")
-			r.serveDNSRecords()
+			r.serveDNSRecords() // no bot has a PTR record
 			r.start()
 			bots := lab.Sources(lab.Attack4, 12)
 			r.startBots(bots, tt.to, stayIdle)
@@ -304,11 +316,11 @@ func TestOneAddressWithIdleConnectionsIsBlocked(t *testing.T) {
 		"postfix": func(t *testing.T) *rig {
 			return newRig(t, lab.Options{ProcessLimit: 20, Main: limit}, "weights: {over-limit: 0}\n")
 		},
-		"exim": func(t *testing.T) *rig { return serversWithoutBacklog[0].start(t, "auto") },
+		"exim": func(t *testing.T) *rig { return newEximRig(t, autoFloodConfig) },
 	} {
 		t.Run(server, func(t *testing.T) {
 			r := start(t)
-			r.serveDNSRecords()
+			r.serveDNSRecords() // the bot has no PTR record
 			r.startWithKnownSender()
 
 			bot := lab.Sources(lab.Attack4, 1)

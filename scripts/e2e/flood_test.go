@@ -12,6 +12,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
+// autoFloodConfig is an agent config that enables flood protection.
+const autoFloodConfig = "limits: {flood: auto}\n"
+
 // idleOnMX connects to the MX port and holds the connection open without sending anything.
 func idleOnMX(ctx context.Context, h *lab.Host, from netip.Addr) lab.Result {
 	return idleOnPort(ctx, h, from, mxAddr)
@@ -54,7 +57,7 @@ func (r *rig) startWithKnownSender() {
 // unknown clients but not a known sender, and must end when the agent is killed.
 func TestFloodDelaysOnlyUnknownClients(t *testing.T) {
 	runAlone(t)
-	r := newRig(t, lab.Options{ProcessLimit: 20}, "limits: {flood: auto}\n")
+	r := newRig(t, lab.Options{ProcessLimit: 20}, autoFloodConfig)
 	r.startWithKnownSender()
 
 	// Idle clients fill all processes.
@@ -63,7 +66,9 @@ func TestFloodDelaysOnlyUnknownClients(t *testing.T) {
 	defer bots.Wait()
 	defer cancel()
 	sources := lab.Sources(lab.Attack4, 300)
-	for _, a := range sources[:150] {
+	idleClients := sources[:150]
+	unknown := sources[200] // takes no part in the flood
+	for _, a := range idleClients {
 		bots.Go(func() {
 			for ctx.Err() == nil {
 				idleOnMX(ctx, r.topology.Net, a)
@@ -76,7 +81,6 @@ func TestFloodDelaysOnlyUnknownClients(t *testing.T) {
 	})
 
 	// The commands explain who is delayed.
-	unknown := sources[200]
 	w := r.why(unknown)
 	expectPrefix(t, "why for an unknown client", w.Waits,
 		"may be delayed: the mail server has been flooded by unknown clients")

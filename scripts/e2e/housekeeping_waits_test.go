@@ -72,7 +72,8 @@ type largeAgent struct {
 
 // newLargeAgent fills the state directory and the pinned BPF maps, and stops the agent.
 func newLargeAgent(t *testing.T, programs string) *largeAgent {
-	a := &largeAgent{disk: newLoopDisk(t, 2<<30)}
+	const diskSize = 2 << 30 // 2 GiB
+	a := &largeAgent{disk: newLoopDisk(t, diskSize)}
 	l, err := lab.New()
 	mustSucceed(t, err)
 	t.Cleanup(func() { l.Close() })
@@ -90,6 +91,7 @@ func newLargeAgent(t *testing.T, programs string) *largeAgent {
 
 	a.start()
 
+	// One unknown recipient gives a source a score, and a spamtrap hit blocks it.
 	a.logSources(housekeepingSources*9/10, "unknown")
 	last := a.logSources(housekeepingSources/10, "trap")
 	a.eventually("the log is read", func() bool { return a.isBlocked(last) })
@@ -105,13 +107,17 @@ func newLargeAgent(t *testing.T, programs string) *largeAgent {
 	return a
 }
 
-// These addresses appear only in files. Each source is in a /24 of its own, so that no network is blocked.
+// sourceAddr returns the i-th source of the log, with a first byte from 20 to 79. Each is in a /24 of its own, so that
+// no network is blocked. These addresses appear only in files.
 func sourceAddr(i uint32) netip.Addr {
-	return netip.AddrFrom4([4]byte{byte(20 + i%60), byte(i / 60), byte(i / 60 >> 8), 1})
+	first, rest := 20+i%60, i/60
+	return netip.AddrFrom4([4]byte{byte(first), byte(rest), byte(rest >> 8), 1})
 }
 
+// feedAddr is like sourceAddr for the addresses of the feed, whose first byte is from 130 to 159.
 func feedAddr(i uint32) netip.Addr {
-	return netip.AddrFrom4([4]byte{byte(130 + i%30), byte(i / 30), byte(i / 30 >> 8), 2})
+	first, rest := 130+i%30, i/30
+	return netip.AddrFrom4([4]byte{byte(first), byte(rest), byte(rest >> 8), 2})
 }
 
 // logSources logs that n new sources were each rejected for one recipient, and returns the last source.
@@ -149,7 +155,8 @@ func (a *largeAgent) probeUnblock() (served func() bool) {
 	request := control.UnblockRequest{Prefixes: []string{feedAddr(a.sources.Add(1)).String()}}
 	return func() bool {
 		err := a.api.Post(a.t.Context(), "/v1/unblock", request, new(control.Done))
-		if e := new(control.Error); errors.As(err, &e) && strings.Contains(e.Text, "was applied but") {
+		var apiErr *control.Error
+		if errors.As(err, &apiErr) && strings.Contains(apiErr.Text, "was applied but") {
 			a.unsaved.Store(true)
 			return true
 		}
@@ -203,7 +210,8 @@ func (a *largeAgent) longestWaits(situation func(*largeAgent)) string {
 	if a.unsaved.Load() {
 		note = " (applied, not yet saved)"
 	}
-	return fmt.Sprintf("%.2f s | %.2f s%s | %.2f s", waits[0].Seconds(), waits[1].Seconds(), note, waits[2].Seconds())
+	block, unblock, why := waits[0].Seconds(), waits[1].Seconds(), waits[2].Seconds()
+	return fmt.Sprintf("%.2f s | %.2f s%s | %.2f s", block, unblock, note, why)
 }
 
 // startAndSettle starts the agent and waits until it has also removed stale entries from the BPF maps.
@@ -222,9 +230,10 @@ func (a *largeAgent) copyStateFile() {
 
 // hangDisk freezes the file system during an attack, and lets the agent catch up afterwards.
 func (a *largeAgent) hangDisk() {
+	const sourcesPerInterval = int(newSourcesPerSecond * probeInterval / time.Second)
 	thaw := a.disk.freeze()
 	for end := time.Now().Add(diskHangDuration); time.Now().Before(end); time.Sleep(probeInterval) {
-		a.logSources(int(newSourcesPerSecond*probeInterval/time.Second), "unknown")
+		a.logSources(sourcesPerInterval, "unknown")
 	}
 	thaw()
 	time.Sleep(3 * time.Second)

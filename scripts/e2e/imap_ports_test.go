@@ -22,37 +22,41 @@ func TestDetectedIMAPPortAppliesToNewBlocks(t *testing.T) {
 	blockedAfter := netip.MustParseAddr("198.18.2.2")
 	notBlocked := netip.MustParseAddr("198.18.3.3")
 	r.mustCtl("block", blockedBefore.String())
-	imap := netip.AddrPortFrom(mxAddr.Addr(), 143)
-	r.serveTCP("0.0.0.0:143", func(tt net.Conn) { tt.Close() })
-	found := func() bool { return slices.Equal(r.status().Ports.Mailbox, []uint16{143}) }
-	r.eventually("the IMAP server is found", found)
+
+	// An IMAP server starts between the two blocks.
+	r.serveTCP("0.0.0.0:143", func(conn net.Conn) { conn.Close() })
+	isIMAPFound := func() bool { return slices.Equal(r.status().Ports.Mailbox, []uint16{143}) }
+	r.eventually("the IMAP server is found", isIMAPFound)
 	r.mustCtl("block", blockedAfter.String())
 
-	check := func() {
+	imap := netip.AddrPortFrom(mxAddr.Addr(), 143)
+	connections := []struct {
+		from        netip.Addr
+		to          netip.AddrPort
+		wantDropped bool
+	}{
+		{from: blockedBefore, to: mxAddr, wantDropped: true},
+		{from: blockedBefore, to: imap, wantDropped: false},
+		{from: blockedAfter, to: mxAddr, wantDropped: true},
+		{from: blockedAfter, to: imap, wantDropped: true},
+		{from: notBlocked, to: imap, wantDropped: false},
+	}
+	checkConnections := func(when string) {
 		t.Helper()
-		for _, tt := range []struct {
-			from   netip.Addr
-			to     netip.AddrPort
-			closed bool
-		}{
-			{blockedBefore, mxAddr, true},
-			{blockedBefore, imap, false},
-			{blockedAfter, mxAddr, true},
-			{blockedAfter, imap, true},
-			{notBlocked, imap, false},
-		} {
-			if got := r.connectTimesOut(tt.from, tt.to); got != tt.closed {
-				t.Errorf("%s to %s is closed: %v, want %v", tt.from, tt.to, got, tt.closed)
+		for _, tt := range connections {
+			if got := r.connectTimesOut(tt.from, tt.to); got != tt.wantDropped {
+				t.Errorf("%s: %s to %s is dropped: %t, want %t", when, tt.from, tt.to, got, tt.wantDropped)
 			}
 		}
 	}
+	checkConnections("with the agent running")
 
-	check()
 	r.stop()
-	check()
+	checkConnections("with the agent stopped")
+
 	r.start()
-	if !found() {
+	if !isIMAPFound() {
 		t.Errorf("after a restart, the protected ports are %+v, want the mailbox port 143", r.status().Ports)
 	}
-	check()
+	checkConnections("after a restart")
 }

@@ -29,9 +29,29 @@ func TestMakeInstallSetsConfigPermissions(t *testing.T) {
 		wantNotice                bool // that access was restricted
 		wantConfigPrefix          string
 	}{
-		{"new", 0, 0, 0o750, 0o640, false, "#"},
-		{"over 0.1.0", 0o755, 0o644, 0o750, 0o640, true, oldConfig},
-		{"over custom permissions", 0o700, 0o664, 0o700, 0o664, false, oldConfig},
+		{
+			name:             "new",
+			wantDirMode:      0o750,
+			wantFileMode:     0o640,
+			wantConfigPrefix: "#", // the shipped config begins with a comment
+		},
+		{
+			name:             "over 0.1.0",
+			dirMode:          0o755,
+			fileMode:         0o644,
+			wantDirMode:      0o750,
+			wantFileMode:     0o640,
+			wantNotice:       true,
+			wantConfigPrefix: oldConfig,
+		},
+		{
+			name:             "over custom permissions",
+			dirMode:          0o700,
+			fileMode:         0o664,
+			wantDirMode:      0o700,
+			wantFileMode:     0o664,
+			wantConfigPrefix: oldConfig,
+		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			root := t.TempDir()
@@ -56,6 +76,7 @@ func TestMakeInstallSetsConfigPermissions(t *testing.T) {
 				}
 			}
 			expectPrefix(t, "the config", readFile(t, config), tt.wantConfigPrefix)
+
 			for _, path := range []string{
 				"etc/fail2ban/action.d/mxshield.conf",
 				"usr/local/sbin/mxshield-agent",
@@ -94,6 +115,7 @@ func makeWithDestDir(t *testing.T, target, destDir string) string {
 func TestPackageVersionsSortInCommitOrder(t *testing.T) {
 	testenv.Require(t, testenv.Program("dpkg"), testenv.Program("git"))
 
+	// Create a repository that has only version.sh and a changelog.
 	const changelog = "# Changelog\n\n## 0.2.0 (unreleased)\n\n## 0.1.0\n"
 	dir := t.TempDir()
 	subdir := filepath.Join(dir, "scripts/package")
@@ -102,6 +124,7 @@ func TestPackageVersionsSortInCommitOrder(t *testing.T) {
 	mustSucceed(t, os.WriteFile(filepath.Join(subdir, "version.sh"), []byte(script), 0o755))
 	mustSucceed(t, os.WriteFile(filepath.Join(dir, "CHANGELOG.md"), []byte(changelog), 0o644))
 
+	// git runs a command with the given commit date, which may be empty.
 	git := func(date string, args ...string) {
 		t.Helper()
 		options := []string{"-C", dir, "-c", "user.name=test", "-c", "user.email=test@example.org"}
@@ -129,16 +152,20 @@ func TestPackageVersionsSortInCommitOrder(t *testing.T) {
 		versions = append(versions, version())
 	}
 	git("", "tag", "v0.2.0")
-	versions = append(versions, version())
+	release := version()
+	versions = append(versions, release)
 	git("2027-01-03T08:00:00Z", "commit", "-q", "--allow-empty", "-m", "after the release")
 	versions = append(versions, version(), "0.2.1")
 
-	if versions[4] != "0.2.0" {
-		t.Errorf("the release has the version %s, want 0.2.0", versions[4])
+	if release != "0.2.0" {
+		t.Errorf("the release has the version %s, want 0.2.0", release)
 	}
-	for i, v := range versions[1:] {
-		if err := exec.Command("dpkg", "--compare-versions", versions[i]+"-1", "lt", v+"-1").Run(); err != nil {
-			t.Errorf("%s does not sort below %s", versions[i], v)
+	for i := 1; i < len(versions); i++ {
+		const revision = "-1" // of the Debian package
+		earlier, later := versions[i-1]+revision, versions[i]+revision
+		compare := exec.Command("dpkg", "--compare-versions", earlier, "lt", later)
+		if err := compare.Run(); err != nil {
+			t.Errorf("dpkg does not sort %s before %s: %v", earlier, later, err)
 		}
 	}
 }
