@@ -53,7 +53,7 @@ const (
 type Expansion struct {
 	Ranges     []netip.Prefix // authorized ranges, sorted and without overlaps; at most 5,000
 	Warnings   []string       // ignored terms with the reasons; at most 20
-	Lookups    int            // number of DNS queries made
+	Lookups    int            // number of DNS queries made for an SPF record; 0 for a host: rule
 	Missing    []string       // terms that ExpandPartial could not resolve, with the reasons
 	Incomplete bool           // the record may authorize addresses outside Ranges, for example through macros
 
