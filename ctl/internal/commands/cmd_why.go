@@ -75,6 +75,7 @@ func (c *ctl) explainSender(ctx context.Context, sender string) (blocked bool, e
 
 	// The argument is a mistyped address or a login name. Try it as an address first, to get the agent's explanation of
 	// what is wrong with it. That error is returned if the argument is no login name either.
+	blocked, err = c.explainAddress(ctx, sender, nil)
 	rejection, ok := errors.AsType[*control.Error](err)
 	if !ok {
 		return blocked, err

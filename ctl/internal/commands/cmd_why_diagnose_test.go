@@ -68,6 +68,15 @@ func TestWhyEscapesUntrustedDiagnosis(t *testing.T) {
 	}
 }
 
+func TestWhyRejectsWordThatIsNeitherAddressNorLogin(t *testing.T) {
+	got := runCommandLine(t, serveAgent(t, newFakeAgent()), "why 192.0.2.777")
+
+	if got.code != exitUsage {
+		t.Errorf("why with a mistyped address: exit %d, want %d", got.code, exitUsage)
+	}
+	wantContains(t, "why with a mistyped address", got.stderr, "a name that has logged in")
+}
+
 // TestReadPastedTextHandlesEncodings covers UTF-16 from Notepad, Windows-1252 from old mail clients, and a bounce that
 // an attachment makes too long.
 func TestReadPastedTextHandlesEncodings(t *testing.T) {
