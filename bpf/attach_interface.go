@@ -252,11 +252,16 @@ func (a *attacher) reportAttached(dev netlink.Link, oldMode Mode, at Attachment,
 
 // currentHook returns mxshield's BPF link or clsact filter on the interface, if any. A process that was killed while it
 // changed the attach mode may have left both. In that case the filter is removed.
-func (a *attacher) currentHook(dev netlink.Link) (existingHook, error) {
+func (a *attacher) currentHook(dev netlink.Link) (_ existingHook, err error) {
 	pinned, err := a.currentLink(dev)
 	if err != nil {
 		return existingHook{}, err
 	}
+	defer func() {
+		if err != nil && pinned.hook != nil {
+			pinned.Close()
+		}
+	}()
 
 	filters, err := listFilters(dev.Attrs().Index)
 	if err != nil {
@@ -293,7 +298,11 @@ func (a *attacher) currentLink(dev netlink.Link) (existingHook, error) {
 		if at, ok := old.attachment(); ok && at.Index == dev.Attrs().Index {
 			// If a temporary link also exists, a process was killed while it replaced the link. Keep the old link and
 			// remove the temporary one.
-			return existingHook{old, at}, removeLink(tmp)
+			if err := removeLink(tmp); err != nil {
+				old.Close()
+				return existingHook{}, err
+			}
+			return existingHook{old, at}, nil
 		}
 
 		a.log.Info("removing stale BPF link; its interface was removed or recreated", "interface", name, "pin", path)
