@@ -35,19 +35,19 @@ func (c *checker) checkReport(raw *Report) {
 		return
 	}
 
-	if raw.From != "" && c.checkMailAddress("$.report.from", raw.From) {
+	if raw.From != "" && c.checkMailAddress("report.from", raw.From) {
 		report.From = raw.From
 	}
 
 	report.Name = strings.TrimSpace(raw.Name)
 	if len(report.Name) > maxSenderNameLength || strings.ContainsFunc(report.Name, unicode.IsControl) {
-		c.errorf("$.report.name", "use the name of your organization or its abuse desk",
+		c.errorf("report.name", "use the name of your organization or its abuse desk",
 			"the name is longer than %d bytes or contains control characters", maxSenderNameLength)
 	}
 
 	report.Signature = strings.TrimSpace(raw.Signature)
 	if len(report.Signature) > maxSignatureLength {
-		c.errorf("$.report.signature", "shorten it to a few lines of contact details",
+		c.errorf("report.signature", "shorten it to a few lines of contact details",
 			"the signature is longer than %d bytes", maxSignatureLength)
 	}
 }
@@ -61,12 +61,12 @@ func (c *checker) checkAbuseIPDB(raw *AbuseIPDB) {
 
 	switch {
 	case raw.KeyFile == "":
-		c.errorf("$.abuseipdb",
+		c.errorf("abuseipdb",
 			"set key_file to a file that contains your API key, such as /etc/mxshield/abuseipdb.key",
 			"key_file is missing")
 	case !filepath.IsAbs(raw.KeyFile):
 		// The error omits the value, which may be the API key itself.
-		c.errorf("$.abuseipdb.key_file",
+		c.errorf("abuseipdb.key_file",
 			"use the absolute path of a file that contains the API key, not the key itself",
 			"not an absolute path")
 	}

@@ -17,7 +17,7 @@ const maxDNSAllows = 100
 func (c *checker) checkAllow(raw *rawConfig) {
 	c.cfg.DNSAllows = nil
 	for i, entry := range raw.Allow {
-		at := fmt.Sprintf("$.allow[%d]", i)
+		at := fmt.Sprintf("allow[%d]", i)
 		words := strings.Fields(entry)
 		switch {
 		case len(words) > 1 && isAllowEntry(words[0]): // as in fail2ban's ignoreip

@@ -44,3 +44,14 @@ func TestWideAllowEntryMustBeInBuiltinRange(t *testing.T) {
 		}
 	}
 }
+
+func TestBuiltinDNSAllowsAreValidAndNormalized(t *testing.T) {
+	for _, builtin := range BuiltinDNSAllows() {
+		parsed, err := ParseDNSAllow(builtin.Rule)
+		if err != nil {
+			t.Errorf("ParseDNSAllow(%q): %v", builtin.Rule, err)
+		} else if parsed.Rule != builtin.Rule {
+			t.Errorf("ParseDNSAllow(%q) = %q, want it unchanged", builtin.Rule, parsed.Rule)
+		}
+	}
+}

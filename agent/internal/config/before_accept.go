@@ -26,7 +26,7 @@ func (c *checker) checkBeforeAccept(v any) {
 		dns.BeforeAccept = true
 		dns.BeforeAcceptPoints = points
 	default:
-		c.errorf("$.dns.before_accept", beforeAcceptHint,
+		c.errorf("dns.before_accept", beforeAcceptHint,
 			"expected true, false or a score from 1 to %d, got %s", dnsbl.MaxPoints, describeValue(v))
 		return
 	}
@@ -36,10 +36,10 @@ func (c *checker) checkBeforeAccept(v any) {
 	need := dns.BeforeAcceptThreshold(c.cfg.Block.Threshold)
 	switch {
 	case len(dns.Lists) == 0:
-		c.errorf("$.dns.before_accept", "add DNSBLs to dns.lists, or remove before_accept",
+		c.errorf("dns.before_accept", "add DNSBLs to dns.lists, or remove before_accept",
 			"no DNSBL to query: dns.lists is empty")
 	case maxPoints < need:
-		c.errorf("$.dns.before_accept",
+		c.errorf("dns.before_accept",
 			"add DNSBLs, give their return codes more points, or set a lower score such as before_accept: 60",
 			"the DNSBLs add up to a score of at most %g, but blocking a client requires %g", maxPoints, need)
 	}

@@ -21,19 +21,19 @@ func (c *checker) checkBlock(raw *rawConfig) {
 	settings := &c.cfg.Block
 	settings.IncludePrivate = raw.Block.Private
 
-	c.checkDuration("$.block.for", raw.Block.For, block.MaxAutomatic, &settings.Duration)
-	c.checkDuration("$.block.max", raw.Block.Max, block.MaxAutomatic, &settings.MaxDuration)
-	c.checkDuration("$.block.half_life", raw.Block.HalfLife, maxHalfLife, &settings.HalfLife)
+	c.checkDuration("block.for", raw.Block.For, block.MaxAutomatic, &settings.Duration)
+	c.checkDuration("block.max", raw.Block.Max, block.MaxAutomatic, &settings.MaxDuration)
+	c.checkDuration("block.half_life", raw.Block.HalfLife, maxHalfLife, &settings.HalfLife)
 	if raw.Block.Max != "" && settings.MaxDuration < settings.Duration {
 		first := cmp.Or(raw.Block.For, hint.Duration(settings.Duration))
-		c.errorf("$.block.max", "raise block.max, the longest block for repeat offenders, or lower block.for",
+		c.errorf("block.max", "raise block.max, the longest block for repeat offenders, or lower block.for",
 			"%s is shorter than block.for (%s)", raw.Block.Max, first)
 	}
 	settings.MaxDuration = max(settings.MaxDuration, settings.Duration)
 
 	if t := raw.Block.Threshold; t != nil {
 		if math.IsNaN(*t) || *t < 1 || *t > 1e6 {
-			c.errorf("$.block.threshold", "use a number from 1 to 1000000; the default is 100",
+			c.errorf("block.threshold", "use a number from 1 to 1000000; the default is 100",
 				"%s is out of range", describeValue(*t))
 		}
 		settings.Threshold = *t
@@ -41,7 +41,7 @@ func (c *checker) checkBlock(raw *rawConfig) {
 
 	if bits := raw.Block.IPv6Prefix; bits != nil {
 		if *bits != 64 && *bits != 56 && *bits != 48 {
-			c.errorf("$.block.ipv6_prefix", "use 64, 56 or 48", "%d is out of range", *bits)
+			c.errorf("block.ipv6_prefix", "use 64, 56 or 48", "%d is out of range", *bits)
 		}
 		settings.IPv6Prefix = *bits
 	}
@@ -53,7 +53,7 @@ func (c *checker) checkBlock(raw *rawConfig) {
 	case false:
 		settings.Probation = ProbationOff
 	default:
-		c.errorf("$.block.probation", "write probation: all, known or off",
+		c.errorf("block.probation", "write probation: all, known or off",
 			"expected all, known or off, got %s", describeValue(raw.Block.Probation))
 	}
 }
@@ -86,7 +86,7 @@ func (c *Config) GivesTrialsToAll() bool { return c.GivesTrials() && c.Block.Pro
 // checkWeights validates the weights key, which assigns points to event kinds and scoring rules.
 func (c *checker) checkWeights(weights map[string]float64) {
 	for _, name := range slices.Sorted(maps.Keys(weights)) {
-		at := "$.weights." + name
+		at := "weights." + name
 		points := weights[name]
 		kind, isKind := maillog.ParseKind(name)
 		isKind = isKind && kind != maillog.None
@@ -96,7 +96,7 @@ func (c *checker) checkWeights(weights map[string]float64) {
 		case !isKind && !isRule:
 			advice := fmt.Sprintf("use an event kind (%s) or a rule (%s)",
 				strings.Join(weightNames(), ", "), strings.Join(rules.Names(), ", "))
-			c.errorf("$.weights", advice, "unknown event kind or rule %q", name)
+			c.errorf("weights", advice, "unknown event kind or rule %q", name)
 		case isKind && !kind.Has(maillog.Weighted):
 			c.errorf(at, "remove the entry", "events of kind %s have no weight", name)
 		case math.IsNaN(points) || points < 0 || points > 10000:
@@ -129,7 +129,7 @@ func (c *checker) checkTraps(traps []string) {
 
 	for i, trap := range traps {
 		if err := c.cfg.Traps.Add(trap); err != nil {
-			c.errorf(fmt.Sprintf("$.traps[%d]", i), advice, "%v", err)
+			c.errorf(fmt.Sprintf("traps[%d]", i), advice, "%v", err)
 		}
 	}
 }

@@ -23,9 +23,9 @@ func (c *checker) checkBlockedPage(s string) {
 
 	switch {
 	case !isWebURL || hasUnsafeChar || u.User != nil || u.RawQuery+u.Fragment != "":
-		c.errorf("$.blocked_page", example, "invalid URL %.80q", s)
+		c.errorf("blocked_page", example, "invalid URL %.80q", s)
 	case len(s) > maxPageURLLength:
-		c.errorf("$.blocked_page", example,
+		c.errorf("blocked_page", example,
 			"the URL is too long for an SMTP reply: %d characters (maximum %d)", len(s), maxPageURLLength)
 	default:
 		c.cfg.BlockedPage = strings.TrimSuffix(s, "/") + "/"

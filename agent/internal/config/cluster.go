@@ -38,36 +38,36 @@ func (c *checker) checkCluster(raw *Cluster) {
 	if cluster.Name == "" {
 		cluster.Name, _ = os.Hostname()
 	}
-	c.addGossipError("$.cluster.name", gossip.CheckName(cluster.Name))
+	c.addGossipError("cluster.name", gossip.CheckName(cluster.Name))
 	if cluster.Label != "" {
-		c.addGossipError("$.cluster.label", gossip.CheckLabel(cluster.Label))
+		c.addGossipError("cluster.label", gossip.CheckLabel(cluster.Label))
 	}
 
 	isLoopback := false
 	if cluster.Bind != "" {
 		bind, err := gossip.ParseBind(cluster.Bind)
-		c.addGossipError("$.cluster.bind", err)
+		c.addGossipError("cluster.bind", err)
 		isLoopback = bind.Addr().IsLoopback()
 		if err == nil && bind.Port() == 0 {
 			advice := fmt.Sprintf("use the same fixed port on every node; the default is %d", gossip.DefaultPort)
-			c.errorf("$.cluster.bind", advice, "port 0 is not allowed, because peers need a fixed port")
+			c.errorf("cluster.bind", advice, "port 0 is not allowed, because peers need a fixed port")
 		}
 	}
 	if cluster.Advertise != "" {
 		_, err := gossip.ParseAdvertise(cluster.Advertise)
-		c.addGossipError("$.cluster.advertise", err)
+		c.addGossipError("cluster.advertise", err)
 	}
 
 	switch {
 	case filepath.IsAbs(cluster.KeyFile):
 		cluster.KeyFile = filepath.Clean(cluster.KeyFile)
 	case cluster.KeyFile != "":
-		c.errorf("$.cluster.key_file", absolutePathHint, "%q is not an absolute path", cluster.KeyFile)
+		c.errorf("cluster.key_file", absolutePathHint, "%q is not an absolute path", cluster.KeyFile)
 	case !isLoopback:
 		const advice = "copy the key file from an existing node " +
 			"(on the first node, run `mxshieldctl cluster key new /etc/mxshield/cluster.key`) " +
 			"and set key_file to its path; without a key, bind must be a loopback address"
-		c.errorf("$.cluster", advice, "key_file is missing")
+		c.errorf("cluster", advice, "key_file is missing")
 	}
 
 	c.checkPeers(cluster.Peers)
@@ -76,13 +76,13 @@ func (c *checker) checkCluster(raw *Cluster) {
 
 func (c *checker) checkPeers(peers []string) {
 	if len(peers) > maxPeers {
-		c.errorf("$.cluster.peers", "list only a few stable peers; the other nodes are discovered automatically",
+		c.errorf("cluster.peers", "list only a few stable peers; the other nodes are discovered automatically",
 			"too many peers: %d (maximum %d)", len(peers), maxPeers)
 		return
 	}
 
 	for i, peer := range peers {
-		at := fmt.Sprintf("$.cluster.peers[%d]", i)
+		at := fmt.Sprintf("cluster.peers[%d]", i)
 		c.addGossipError(at, gossip.CheckPeer(peer))
 		if slices.Contains(peers[:i], peer) {
 			c.errorf(at, duplicateHint, "duplicate peer %.100q", peer)

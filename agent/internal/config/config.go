@@ -129,6 +129,11 @@ type Error struct {
 	err  error // underlying system error, if any
 }
 
+// errorAtLine returns an Error for a line of the config file. Parse fills in the name of the file.
+func errorAtLine(line int, hint, format string, args ...any) *Error {
+	return &Error{Line: line, Text: fmt.Sprintf(format, args...), Hint: hint}
+}
+
 // Unwrap returns the underlying system error if the file could not be read.
 func (e *Error) Unwrap() error { return e.err }
 
@@ -219,7 +224,7 @@ func Default() *Config {
 		DNS:        DNS{DetectLists: true},
 		Limits:     Limits{Flood: true},
 		Privacy:    Privacy{Retention: defaultRetention},
-		DNSAllows:  withBuiltinAllows(nil),
+		DNSAllows:  BuiltinDNSAllows(),
 		Logs:       Logs{Formats: shippedFormats()},
 		StatePath:  "/var/lib/mxshield/state.db",
 		Socket:     "/run/mxshield/control.sock",
@@ -259,8 +264,7 @@ func newReadError(path string, err error) error {
 		err:  err,
 	}
 
-	var pathErr *fs.PathError
-	if errors.As(err, &pathErr) {
+	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
 		e.Text = pathErr.Err.Error() // omit the path, which e.File already holds
 	}
 	if errors.Is(err, fs.ErrPermission) {
@@ -271,15 +275,16 @@ func newReadError(path string, err error) error {
 
 // Parse validates the config text src. The file name is used only in error messages.
 func Parse(name string, src []byte) (*Config, error) {
-	doc, err := readYAML(name, src)
-	if err != nil {
-		return nil, err
+	doc, syntaxErr := readYAML(src)
+	if syntaxErr != nil {
+		syntaxErr.File = name
+		return nil, syntaxErr
 	}
 
-	c := &checker{fileName: name, doc: doc, cfg: Default(), errs: doc.typeErrs}
+	c := &checker{doc: doc, cfg: Default(), errs: doc.typeErrs}
 	c.checkAll(&doc.raw)
 	if len(c.errs) > 0 {
-		return nil, c.joinErrors()
+		return nil, c.joinErrors(name)
 	}
 	return c.cfg, nil
 }

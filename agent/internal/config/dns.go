@@ -60,14 +60,14 @@ func (c *checker) checkDNS(raw *rawDNS) {
 	}
 
 	if len(raw.Resolvers) > maxResolvers {
-		c.errorf("$.dns.resolvers", "list only two or three resolvers",
+		c.errorf("dns.resolvers", "list only two or three resolvers",
 			"too many resolvers: %d (maximum %d)", len(raw.Resolvers), maxResolvers)
 		return
 	}
 	c.checkResolvers(raw.Resolvers)
 
 	if len(raw.Lists) > maxDNSBLs {
-		c.errorf("$.dns.lists", "keep only a few reliable DNSBLs",
+		c.errorf("dns.lists", "keep only a few reliable DNSBLs",
 			"too many DNSBLs: %d (maximum %d)", len(raw.Lists), maxDNSBLs)
 		return
 	}
@@ -82,7 +82,7 @@ func (c *checker) checkDNS(raw *rawDNS) {
 func (c *checker) checkResolvers(resolvers []string) {
 	dns := &c.cfg.DNS
 	for i, text := range resolvers {
-		at := fmt.Sprintf("$.dns.resolvers[%d]", i)
+		at := fmt.Sprintf("dns.resolvers[%d]", i)
 		resolver, _ := netip.ParseAddrPort(text) // an invalid address has port 0
 		if addr, err := netip.ParseAddr(text); err == nil {
 			resolver = netip.AddrPortFrom(addr, 53)
@@ -104,7 +104,7 @@ func (c *checker) checkResolvers(resolvers []string) {
 func (c *checker) checkOwnAddresses(raw *rawDNS) {
 	dns := &c.cfg.DNS
 	for i, text := range raw.Own {
-		at := fmt.Sprintf("$.dns.own[%d]", i)
+		at := fmt.Sprintf("dns.own[%d]", i)
 		prefix, err := block.ParsePrefix(text)
 		addr := prefix.Addr()
 		isExemptAsPrivate := addr.IsPrivate() && !c.cfg.Block.IncludePrivate
@@ -126,21 +126,15 @@ func (c *checker) checkOwnAddresses(raw *rawDNS) {
 	}
 
 	if _, err := OwnAddresses(dns.OwnPrefixes); err != nil {
-		c.errorf("$.dns.own", "list only the networks from which you send mail", "%v", err)
+		c.errorf("dns.own", "list only the networks from which you send mail", "%v", err)
 	}
 	if len(raw.Own) > 0 && len(raw.Lists) == 0 {
-		c.errorf("$.dns.own", "add DNSBLs to dns.lists", "no DNSBL to query: dns.lists is empty")
+		c.errorf("dns.own", "add DNSBLs to dns.lists", "no DNSBL to query: dns.lists is empty")
 	}
 
-	if hook := raw.OwnHook; hook != "" {
-		switch {
-		case !filepath.IsAbs(hook):
-			c.errorf("$.dns.own_hook", hookPathHint, "%.100q is not an absolute path", hook)
-		case len(raw.Own) == 0:
-			c.errorf("$.dns.own_hook", "add your own IP addresses to dns.own",
-				"the hook would never run: dns.own is empty")
-		}
-		c.cfg.Hooks.Listing = hook
+	c.cfg.Hooks.Listing = c.checkHook("dns.own_hook", raw.OwnHook)
+	if filepath.IsAbs(raw.OwnHook) && len(raw.Own) == 0 {
+		c.errorf("dns.own_hook", "add your own IP addresses to dns.own", "the hook would never run: dns.own is empty")
 	}
 }
 

@@ -64,15 +64,9 @@ var builtinDNSAllows = []string{
 }
 
 // BuiltinDNSAllows returns the built-in rules for large mailbox providers.
-func BuiltinDNSAllows() []DNSAllow {
-	list := make([]DNSAllow, 0, len(builtinDNSAllows))
+func BuiltinDNSAllows() (list []DNSAllow) {
 	for _, rule := range builtinDNSAllows {
-		allow, err := ParseDNSAllow(rule)
-		if err != nil {
-			panic(err) // unreachable: a test parses every preset
-		}
-		allow.Preset = true
-		list = append(list, allow)
+		list = append(list, DNSAllow{Rule: rule, Preset: true})
 	}
 	return list
 }

@@ -22,7 +22,7 @@ func (c *checker) checkDNSBLs(items []any) {
 	dns.DetectLists = items == nil
 
 	for i, item := range items {
-		at := fmt.Sprintf("$.dns.lists[%d]", i)
+		at := fmt.Sprintf("dns.lists[%d]", i)
 		var list dnsbl.List
 		ok := false
 		switch item := item.(type) {
@@ -61,7 +61,7 @@ func (c *checker) checkZENOverlap() {
 	for i, list := range lists {
 		label, _, _ := strings.Cut(list.Zone, ".")
 		if i != zen && strings.Contains(list.Zone, "spamhaus.") && slices.Contains(zenParts, label) {
-			c.errorf(fmt.Sprintf("$.dns.lists[%d]", i), "remove this entry",
+			c.errorf(fmt.Sprintf("dns.lists[%d]", i), "remove this entry",
 				"%s is included in %s, so a listed client would be scored twice", list.Name, lists[zen].Name)
 		}
 	}
@@ -75,7 +75,7 @@ func (c *checker) parseDNSBLString(at, s string) (dnsbl.List, bool) {
 	case err != nil:
 		c.errorf(at, dnsblHint, "%v", err)
 		return list, false
-	case list.NeedsKey():
+	case list.NeedsKey:
 		c.errorf(at, "write {zone: "+list.Zone+", key_file: /etc/mxshield/dqs.key}", "%s requires key_file", list.Name)
 		return list, false
 	}
@@ -119,7 +119,7 @@ func (c *checker) parseDNSBLMapping(at string, mapping map[string]any) (list dns
 		}
 		list.KeyFile = path
 	}
-	if list.NeedsKey() && list.KeyFile == "" {
+	if list.NeedsKey && list.KeyFile == "" {
 		c.errorf(at, "add key_file: /etc/mxshield/dqs.key", "%s requires key_file", list.Name)
 	}
 

@@ -21,7 +21,7 @@ func (c *checker) checkPublish(raw *rawDNS) {
 		return
 	}
 
-	const at = "$.dns.publish"
+	const at = "dns.publish"
 	const defaultListen = "127.0.0.1:5353"
 	publish := &Publish{
 		Listen:           netip.MustParseAddrPort(defaultListen),
@@ -49,7 +49,7 @@ func (c *checker) checkPublish(raw *rawDNS) {
 
 	for i, list := range c.cfg.DNS.Lists {
 		if list.Zone == publish.Zone || list.Zone == publish.KnownSendersZone {
-			c.errorf(fmt.Sprintf("$.dns.lists[%d]", i), "remove this entry; otherwise every block would confirm itself",
+			c.errorf(fmt.Sprintf("dns.lists[%d]", i), "remove this entry; otherwise every block would confirm itself",
 				"%s is the zone that dns.publish serves", list.Name)
 		}
 	}
@@ -78,7 +78,7 @@ func (c *checker) checkPublishedZones(at, blocked, known string) {
 
 func (c *checker) parsePublishClients(clients []string) (prefixes []netip.Prefix) {
 	for i, text := range clients {
-		at := fmt.Sprintf("$.dns.publish.clients[%d]", i)
+		at := fmt.Sprintf("dns.publish.clients[%d]", i)
 		prefix, err := block.ParsePrefix(text)
 		minBits := 8
 		if prefix.Addr().Is6() {

@@ -1,7 +1,6 @@
 package config
 
 import (
-	"bytes"
 	"encoding/binary"
 	"strings"
 	"unicode"
@@ -11,27 +10,28 @@ import (
 // This file normalizes the encodings and line endings that editors produce. YAML requires UTF-8, and lines may end in
 // LF, CRLF or CR.
 
-// These are the byte order marks of UTF-8 (RFC 3629) and UTF-16 (RFC 2781).
-var (
-	bomUTF8  = []byte{0xef, 0xbb, 0xbf}
-	bomUTF16 = map[string]binary.ByteOrder{"\xff\xfe": binary.LittleEndian, "\xfe\xff": binary.BigEndian}
-)
+// utf16ByteOrders maps the byte order marks of UTF-16 to the byte order that they announce (RFC 2781).
+var utf16ByteOrders = map[string]binary.ByteOrder{"\xff\xfe": binary.LittleEndian, "\xfe\xff": binary.BigEndian}
+
+// byteOrderMark is the invisible character with which some editors start a UTF-8 file.
+const byteOrderMark = "\ufeff"
 
 // normalizeText converts src to UTF-8 with no byte order mark and with LF line endings, so that line numbers match
 // those in any editor. Invalid bytes become U+FFFD. That character is rejected later unless it is in a comment, so a
 // Latin-1 character in a comment is harmless.
 func normalizeText(src []byte) string {
-	text := ""
-	if order := bomUTF16[string(src[:min(2, len(src))])]; order != nil {
-		units := make([]uint16, 0, len(src)/2)
-		for b := src[2:]; len(b) > 1; b = b[2:] {
-			units = append(units, order.Uint16(b))
+	text := strings.TrimPrefix(string(src), byteOrderMark)
+
+	firstTwoBytes := string(src[:min(2, len(src))])
+	if order, isUTF16 := utf16ByteOrders[firstTwoBytes]; isUTF16 {
+		var units []uint16
+		for rest := src[2:]; len(rest) >= 2; rest = rest[2:] {
+			units = append(units, order.Uint16(rest))
 		}
 		text = string(utf16.Decode(units))
-	} else {
-		text = strings.ToValidUTF8(string(bytes.TrimPrefix(src, bomUTF8)), "\ufffd")
 	}
 
+	text = strings.ToValidUTF8(text, "\ufffd")
 	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
 }
 

@@ -17,7 +17,7 @@ type Fallback struct {
 	Allow     []netip.Prefix // may contain duplicates
 	DNSAllows []DNSAllow     // spf:, domain: and host: allowlist entries
 
-	statePath, socketPath, pinDir string // paths of the state file, the control socket and the BPF pins
+	paths map[string]string // the top-level keys whose values are absolute paths, such as state and socket
 }
 
 // ReadFallback extracts `dry_run: true` and the `allow` list from an invalid config file. It reads line by line,
@@ -28,9 +28,10 @@ func ReadFallback(path string) (fallback Fallback) {
 	if err != nil {
 		return fallback
 	}
-	text := strings.TrimPrefix(string(src), "\ufeff")
+	text := strings.TrimPrefix(string(src), byteOrderMark)
 	text = strings.ReplaceAll(text, "\r", "\n")
 
+	fallback.paths = map[string]string{}
 	inAllow := false
 	for line := range strings.SplitSeq(text, "\n") {
 		line, _, _ = strings.Cut(line, " #")
@@ -46,7 +47,9 @@ func ReadFallback(path string) (fallback Fallback) {
 			if key == "dry_run" {
 				fallback.DryRun = containsFold(trueWords, value)
 			}
-			fallback.setPath(key, value)
+			if filepath.IsAbs(value) {
+				fallback.paths[key] = filepath.Clean(value)
+			}
 
 			inAllow = key == "allow"
 			line = rest
@@ -58,30 +61,15 @@ func ReadFallback(path string) (fallback Fallback) {
 	return fallback
 }
 
-func (f *Fallback) setPath(key, path string) {
-	if !filepath.IsAbs(path) {
-		return
-	}
-
-	switch key {
-	case "state":
-		f.statePath = filepath.Clean(path)
-	case "socket":
-		f.socketPath = filepath.Clean(path)
-	case "pins":
-		f.pinDir = filepath.Clean(path)
-	}
-}
-
 // FrozenConfig returns the config with which the agent runs if its config file is invalid. Such an agent keeps its
 // existing blocks and adds no new ones.
 func (f *Fallback) FrozenConfig() *Config {
 	cfg := Default()
 	cfg.Frozen = true
 	cfg.Logs.None = true
-	cfg.StatePath = cmp.Or(f.statePath, cfg.StatePath)
-	cfg.Socket = cmp.Or(f.socketPath, cfg.Socket)
-	cfg.Pins = cmp.Or(f.pinDir, cfg.Pins)
+	cfg.StatePath = cmp.Or(f.paths["state"], cfg.StatePath)
+	cfg.Socket = cmp.Or(f.paths["socket"], cfg.Socket)
+	cfg.Pins = cmp.Or(f.paths["pins"], cfg.Pins)
 	return cfg
 }
 

@@ -3,7 +3,6 @@ package config
 import (
 	"crypto/sha256"
 	"encoding/hex"
-	"maps"
 	"net/url"
 	"slices"
 	"time"
@@ -42,9 +41,6 @@ var feedPresets = map[string][]Feed{
 
 // FeedPreset returns the feeds of the named preset, or nil if there is no such preset.
 func FeedPreset(name string) []Feed { return slices.Clone(feedPresets[name]) }
-
-// FeedPresets returns the names of the presets.
-func FeedPresets() []string { return slices.Sorted(maps.Keys(feedPresets)) }
 
 // FeedPublisher returns the name and website of the publisher of a preset feed. Both are empty for other feeds.
 func FeedPublisher(f Feed) (name, site string) {

@@ -22,18 +22,19 @@ const feedHint = `use spamhaus-drop, {name: bad, url: "https://lists.example.org
 // checkFeeds validates the feeds key. Its errors never quote a URL, which may contain an API key.
 func (c *checker) checkFeeds(list []any) {
 	if len(list) > maxFeeds {
-		c.errorf("$.feeds", "merge some of the feeds into one file",
+		c.errorf("feeds", "merge some of the feeds into one file",
 			"too many feeds: %d (maximum %d)", len(list), maxFeeds)
 		return
 	}
 
 	for i, item := range list {
-		at := fmt.Sprintf("$.feeds[%d]", i)
+		at := fmt.Sprintf("feeds[%d]", i)
 		switch item := item.(type) {
 		case string:
 			preset := FeedPreset(item)
 			if preset == nil {
-				c.errorf(at, feedHint, "unknown feed preset (available: %s)", strings.Join(FeedPresets(), ", "))
+				available := strings.Join(slices.Sorted(maps.Keys(feedPresets)), ", ")
+				c.errorf(at, feedHint, "unknown feed preset (available: %s)", available)
 			}
 			for _, feed := range preset {
 				c.addFeed(at, feed)
@@ -97,14 +98,14 @@ func (c *checker) parseFeed(at string, mapping map[string]any) (feed Feed, ok bo
 		return feed, false
 	}
 
-	for key, s := range map[string]string{"url": feed.URL, "crowdsec": feed.LAPI} {
-		if s != "" && !isWebURL(s) {
+	for _, key := range []string{"url", "crowdsec"} {
+		if url := texts[key]; url != "" && !isWebURL(url) {
 			c.errorf(at, "use a URL that starts with https:// or http://", "%s is not a valid URL", key)
 		}
 	}
-	for key, s := range map[string]string{"file": feed.File, "key_file": feed.KeyFile} {
-		if s != "" && !filepath.IsAbs(s) {
-			c.errorf(at, absolutePathHint, "%s: %.100q is not an absolute path", key, s)
+	for _, key := range []string{"file", "key_file"} {
+		if path := texts[key]; path != "" && !filepath.IsAbs(path) {
+			c.errorf(at, absolutePathHint, "%s: %.100q is not an absolute path", key, path)
 		}
 	}
 

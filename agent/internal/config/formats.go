@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -44,11 +45,8 @@ var shippedFormats = sync.OnceValue(func() *format.Set {
 // withFormats loads the log formats into c. They are read from the "formats" directory next to the config file at path,
 // unless the config specifies another directory.
 func (c *Config) withFormats(path string) (*Config, error) {
-	dir := c.formatsDir
+	dir := cmp.Or(c.formatsDir, filepath.Join(filepath.Dir(path), "formats"))
 	explicit := c.formatsDir != ""
-	if !explicit {
-		dir = filepath.Join(filepath.Dir(path), "formats")
-	}
 
 	var err error
 	if c.Logs.Formats, err = readFormats(dir, explicit); err != nil {

@@ -10,12 +10,12 @@ const maxGeoIPDatabases = 4
 func (c *checker) checkGeoIP(paths []string) {
 	const example = "use a list of absolute paths, such as [/var/lib/GeoIP/GeoLite2-ASN.mmdb]"
 	if len(paths) > maxGeoIPDatabases {
-		c.errorf("$.geoip", example, "too many databases: %d (maximum %d)", len(paths), maxGeoIPDatabases)
+		c.errorf("geoip", example, "too many databases: %d (maximum %d)", len(paths), maxGeoIPDatabases)
 	}
 
 	for _, p := range paths {
 		if !filepath.IsAbs(p) {
-			c.errorf("$.geoip", example, "%.80q is not an absolute path", p)
+			c.errorf("geoip", example, "%.80q is not an absolute path", p)
 		}
 	}
 	c.cfg.GeoIP = paths

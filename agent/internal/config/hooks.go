@@ -9,13 +9,11 @@ type Hooks struct {
 	Unlock  string // runs when an operator clears a compromised account
 }
 
-// checkAccountHooks validates the account_hook and unlock_hook keys.
-func (c *checker) checkAccountHooks(lock, unlock string) {
-	for key, path := range map[string]string{"account_hook": lock, "unlock_hook": unlock} {
-		if path != "" && !filepath.IsAbs(path) {
-			c.errorf("$."+key, hookPathHint, "%.100q is not an absolute path", path)
-		}
+// checkHook returns path, which is the value of the key at. It records an error if the path is relative.
+func (c *checker) checkHook(at, path string) string {
+	if path != "" && !filepath.IsAbs(path) {
+		c.errorf(at, "use the absolute path of a program, without arguments; the agent supplies them",
+			"%.100q is not an absolute path", path)
 	}
-	c.cfg.Hooks.Account = lock
-	c.cfg.Hooks.Unlock = unlock
+	return path
 }

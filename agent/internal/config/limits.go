@@ -10,10 +10,10 @@ func (c *checker) checkLimits(raw *rawConfig) {
 		Flood:        raw.Limits.Flood != false,
 	}
 
-	c.checkSYNRate("$.limits.syn_per_source", limits.SYNPerSource)
-	c.checkSYNRate("$.limits.syn_total", limits.SYNTotal)
+	c.checkSYNRate("limits.syn_per_source", limits.SYNPerSource)
+	c.checkSYNRate("limits.syn_total", limits.SYNTotal)
 	if limits.SYNTotal > 0 && limits.SYNPerSource > limits.SYNTotal {
-		c.errorf("$.limits.syn_per_source",
+		c.errorf("limits.syn_per_source",
 			"raise syn_total or lower syn_per_source, so that one client cannot use up the total limit",
 			"%d is greater than syn_total (%d)", limits.SYNPerSource, limits.SYNTotal)
 	}
@@ -21,7 +21,7 @@ func (c *checker) checkLimits(raw *rawConfig) {
 	switch raw.Limits.Flood {
 	case nil, true, false, "auto":
 	default:
-		c.errorf("$.limits.flood", "write flood: auto or flood: off",
+		c.errorf("limits.flood", "write flood: auto or flood: off",
 			"expected auto or off, got %s", describeValue(raw.Limits.Flood))
 	}
 	c.cfg.Limits = limits

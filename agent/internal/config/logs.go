@@ -23,7 +23,7 @@ func (c *checker) checkLogs(raw *rawConfig) {
 
 	seen := map[string]bool{}
 	for i := range raw.Logs {
-		at := fmt.Sprintf("$.logs[%d]", i)
+		at := fmt.Sprintf("logs[%d]", i)
 		input, ok := c.parseLog(at, &raw.Logs[i])
 		if !ok {
 			continue
@@ -60,7 +60,7 @@ func (c *checker) checkOverlappingLogs() {
 		}
 		for _, pattern := range patterns {
 			if ok, _ := filepath.Match(pattern.File, input.File); ok {
-				c.errorf("$.logs", "remove one of the two entries; otherwise the lines would be counted twice",
+				c.errorf("logs", "remove one of the two entries; otherwise the lines would be counted twice",
 					"%s is also matched by %s", input.File, pattern.File)
 			}
 		}
@@ -88,7 +88,7 @@ func (c *checker) parseLog(at string, raw *rawLog) (input Log, ok bool) {
 	switch {
 	case raw.File != "":
 		input.File = filepath.Clean(raw.File)
-		return input, c.checkFilePattern(at, raw.File)
+		return input, c.checkFilePattern(at+".file", raw.File)
 	case strings.HasPrefix(raw.Journal, "-"):
 		c.errorf(at+".journal",
 			"use a unit name such as postfix@-.service, or \"mail\" for the units of all mail servers",
@@ -99,7 +99,7 @@ func (c *checker) parseLog(at string, raw *rawLog) (input Log, ok bool) {
 			"invalid container name %.120q", raw.Docker)
 		return input, false
 	case raw.Syslog != "":
-		input.Network, input.Syslog, ok = c.parseSyslogAddr(at, raw.Syslog)
+		input.Network, input.Syslog, ok = c.parseSyslogAddr(at+".syslog", raw.Syslog)
 		namesOK := c.checkUserNames(at, append([]string{raw.Group}, raw.Users...))
 		return input, ok && namesOK
 	}
@@ -122,54 +122,56 @@ func isGlob(path string) bool { return strings.ContainsAny(path, "*?[") }
 
 func (c *checker) checkFilePattern(at, path string) bool {
 	if !filepath.IsAbs(path) {
-		c.errorf(at+".file", "write logs: [/var/log/mail.log] for a file, or logs: [{journal: mail}] for the journal",
+		c.errorf(at, "write logs: [/var/log/mail.log] for a file, or logs: [{journal: mail}] for the journal",
 			"%q is not an absolute path", path)
 		return false
 	}
 	if _, err := filepath.Match(path, ""); err != nil {
-		c.errorf(at+".file", "use *, ? and [a-z] as in the shell, and escape a literal one with \\",
+		c.errorf(at, "use *, ? and [a-z] as in the shell, and escape a literal one with \\",
 			"invalid file pattern %q", path)
 		return false
 	}
 	return true
 }
 
-// parseSyslogAddr splits "unixgram:/path" or "udp:127.0.0.1:5514" into network and address.
-func (c *checker) parseSyslogAddr(at, s string) (network, address string, ok bool) {
-	network, address, _ = strings.Cut(s, ":")
+// parseSyslogAddr splits "unixgram:/path" or "udp:127.0.0.1:5514" into the network and a normalized address.
+func (c *checker) parseSyslogAddr(at, text string) (network, address string, ok bool) {
+	network, address, _ = strings.Cut(text, ":")
 	switch network {
 	case "unixgram":
+		path := filepath.Clean(address)
 		switch {
-		case !filepath.IsAbs(address):
-			c.errorf(at+".syslog", "use an address such as unixgram:/run/mxshield/log",
-				"%.120q is not an absolute path", address)
-		case len(filepath.Clean(address)) > maxSocketPathLength:
-			c.errorf(at+".syslog", socketPathHint, "the path is too long: %d bytes", len(address))
-		case filepath.Clean(address) == "/dev/log":
-			c.errorf(at+".syslog",
+		case !filepath.IsAbs(path):
+			c.errorf(at, "use an address such as unixgram:/run/mxshield/log", "%.120q is not an absolute path", address)
+		case len(path) > maxSocketPathLength:
+			c.errorf(at, socketPathHint, "the path is too long: %d bytes", len(address))
+		case path == "/dev/log":
+			c.errorf(at,
 				"have the syslog daemon forward the mail log to unixgram:/run/mxshield/log; "+
 					"see `mxshieldctl manual logs` for rsyslog and syslog-ng",
 				"/dev/log belongs to the syslog daemon or journald")
 		default:
-			return network, filepath.Clean(address), true
+			return network, path, true
 		}
+
 	case "udp":
 		addrPort, err := netip.ParseAddrPort(address)
 		switch {
 		case err != nil || addrPort.Port() == 0 || addrPort.Addr().Zone() != "":
-			c.errorf(at+".syslog", "use an address such as udp:127.0.0.1:5514 or udp:[::1]:5514",
+			c.errorf(at, "use an address such as udp:127.0.0.1:5514 or udp:[::1]:5514",
 				"invalid IP address and port %.120q", address)
 		case !addrPort.Addr().IsLoopback():
-			c.errorf(at+".syslog",
+			c.errorf(at,
 				"use udp:127.0.0.1:5514 and have a local syslog daemon forward remote logs to it, "+
 					"because syslog packets from the network can be spoofed",
 				"%s is not a loopback address", addrPort.Addr())
 		default:
 			return network, addrPort.String(), true
 		}
+
 	default:
-		c.errorf(at+".syslog", "use an address such as unixgram:/run/mxshield/log",
-			"%.120q must start with unixgram: or udp:", s)
+		c.errorf(at, "use an address such as unixgram:/run/mxshield/log",
+			"%.120q must start with unixgram: or udp:", text)
 	}
 	return "", "", false
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"net/mail"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -36,12 +35,12 @@ func (c *checker) checkNotify(raw *Notify) {
 
 	notify := &c.cfg.Notify
 	if len(raw.Mail) > maxNotifyRecipients {
-		c.errorf("$.notify.mail", "use a mailing list",
+		c.errorf("notify.mail", "use a mailing list",
 			"too many recipients: %d (maximum %d)", len(raw.Mail), maxNotifyRecipients)
 		return
 	}
 	for i, recipient := range raw.Mail {
-		at := fmt.Sprintf("$.notify.mail[%d]", i)
+		at := fmt.Sprintf("notify.mail[%d]", i)
 		if slices.Contains(notify.Mail, recipient) {
 			c.errorf(at, duplicateHint, "duplicate recipient %s", recipient)
 		} else if c.checkMailAddress(at, recipient) {
@@ -49,35 +48,32 @@ func (c *checker) checkNotify(raw *Notify) {
 		}
 	}
 
-	if raw.From != "" && c.checkMailAddress("$.notify.from", raw.From) {
+	if raw.From != "" && c.checkMailAddress("notify.from", raw.From) {
 		notify.From = raw.From
 	}
 
 	// notify.smtp is valid without notification recipients if abuse reports use it.
 	isSMTPUnused := raw.SMTP != "" && c.cfg.Report.From == ""
 	if len(raw.Mail) == 0 && (raw.From != "" || isSMTPUnused) {
-		c.errorf("$.notify", "add recipients, as in mail: [postmaster@example.org]",
+		c.errorf("notify", "add recipients, as in mail: [postmaster@example.org]",
 			"from and smtp have no effect without recipients in notify.mail")
 	}
 
 	notify.SMTP = cmp.Or(raw.SMTP, defaultSMTPAddr)
 	if !isHostPort(notify.SMTP) {
-		c.errorf("$.notify.smtp", "use a host and port such as mail.example.org:25",
+		c.errorf("notify.smtp", "use a host and port such as mail.example.org:25",
 			"invalid mail server address %.80q", raw.SMTP)
 	}
 
 	notify.Webhook = raw.Webhook
 	if raw.Webhook != "" && !isWebURL(raw.Webhook) {
 		// The error omits the URL, because the output of the check command may be shared.
-		c.errorf("$.notify.webhook",
+		c.errorf("notify.webhook",
 			"copy the URL from the webhook settings of your chat service; it starts with https://",
 			"invalid webhook URL")
 	}
 
-	if raw.Command != "" && !filepath.IsAbs(raw.Command) {
-		c.errorf("$.notify.command", hookPathHint, "%.100q is not an absolute path", raw.Command)
-	}
-	notify.Command = raw.Command
+	notify.Command = c.checkHook("notify.command", raw.Command)
 }
 
 // isHostPort reports whether s consists of a host and a nonzero port number.

@@ -45,14 +45,14 @@ func (c *checker) checkInterfaces(raw *rawConfig) {
 	cfg := c.cfg
 	if raw.Interfaces != nil {
 		if len(raw.Interfaces) == 0 {
-			c.errorf("$.interfaces", "remove the key to protect the interfaces that have a default route",
+			c.errorf("interfaces", "remove the key to protect the interfaces that have a default route",
 				"the list is empty, so no interface would be protected")
 		}
 		for i, name := range raw.Interfaces {
 			_, err := filepath.Match(name, "eth0")
 			isPlausible := name != "" && len(name) <= 64 && !strings.ContainsAny(name, "/ \t")
 			if err != nil || !isPlausible {
-				c.errorf(fmt.Sprintf("$.interfaces[%d]", i), "use a name such as eth0, or a pattern such as ens*",
+				c.errorf(fmt.Sprintf("interfaces[%d]", i), "use a name such as eth0, or a pattern such as ens*",
 					"invalid interface name %q", name)
 			}
 		}
@@ -61,7 +61,7 @@ func (c *checker) checkInterfaces(raw *rawConfig) {
 
 	if raw.Attach != "" {
 		if !slices.Contains([]string{"auto", "native", "tcx", "clsact", "generic"}, raw.Attach) {
-			c.errorf("$.attach", "use auto, native, tcx, clsact or generic", "unknown attach mode %q", raw.Attach)
+			c.errorf("attach", "use auto, native, tcx, clsact or generic", "unknown attach mode %q", raw.Attach)
 		}
 		cfg.Attach = raw.Attach
 	}
@@ -76,23 +76,23 @@ func (c *checker) checkPorts(raw *rawConfig) {
 	cfg := c.cfg
 	cfg.Ports.Explicit = true
 	if raw.Ports.MX != nil {
-		cfg.Ports.MX = c.parsePortList("$.ports.mx", raw.Ports.MX)
+		cfg.Ports.MX = c.parsePortList("ports.mx", raw.Ports.MX)
 	}
 	if raw.Ports.Submission != nil {
-		cfg.Ports.Submission = c.parsePortList("$.ports.submission", raw.Ports.Submission)
+		cfg.Ports.Submission = c.parsePortList("ports.submission", raw.Ports.Submission)
 	}
 
 	switch count := len(cfg.Ports.MX) + len(cfg.Ports.Submission); {
 	case count == 0:
-		c.errorf("$.ports", "remove the key to protect ports 25, 465 and 587", "no port would be protected")
+		c.errorf("ports", "remove the key to protect ports 25, 465 and 587", "no port would be protected")
 	case count > 16:
-		c.errorf("$.ports", "list at most 16 ports, which is the limit of the eBPF filter", "too many ports: %d", count)
+		c.errorf("ports", "list at most 16 ports, which is the limit of the eBPF filter", "too many ports: %d", count)
 		return
 	}
 
 	for _, port := range cfg.Ports.Submission {
 		if slices.Contains(cfg.Ports.MX, port) {
-			c.errorf("$.ports.submission", "list each port in one group only; DNSBL blocks apply only to the mx ports",
+			c.errorf("ports.submission", "list each port in one group only; DNSBL blocks apply only to the mx ports",
 				"port %d is also in ports.mx", port)
 		}
 	}
@@ -121,7 +121,7 @@ func (c *checker) checkExempt(list []string) {
 	var families [2]int // prefix counts for IPv4 and IPv6
 	seen := map[netip.Prefix]bool{}
 	for i, text := range list {
-		at := fmt.Sprintf("$.exempt[%d]", i)
+		at := fmt.Sprintf("exempt[%d]", i)
 		prefix, err := block.ParsePrefix(text)
 		switch {
 		case err != nil:
@@ -140,7 +140,7 @@ func (c *checker) checkExempt(list []string) {
 
 	for i, name := range []string{"IPv4", "IPv6"} {
 		if families[i] > maxExemptPrefixes {
-			c.errorf("$.exempt", "use CIDR ranges instead of single IP addresses",
+			c.errorf("exempt", "use CIDR ranges instead of single IP addresses",
 				"too many %s entries: %d (maximum %d)", name, families[i], maxExemptPrefixes)
 		}
 	}

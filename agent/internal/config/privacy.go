@@ -30,9 +30,9 @@ func (c *checker) checkPrivacy(raw rawPrivacy) {
 	keep, err := block.ParseDuration(raw.Keep)
 	switch {
 	case err != nil:
-		c.errorf("$.privacy.keep", "use a duration such as 30d", "%v", err)
+		c.errorf("privacy.keep", "use a duration such as 30d", "%v", err)
 	case keep < minRetention || keep > maxRetention:
-		c.errorf("$.privacy.keep", "use a duration from 1d to 366d", "%s is out of range", raw.Keep)
+		c.errorf("privacy.keep", "use a duration from 1d to 366d", "%s is out of range", raw.Keep)
 	default:
 		c.cfg.Privacy.Retention = keep
 	}

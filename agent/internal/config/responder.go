@@ -19,10 +19,10 @@ func (c *checker) checkTellBlocked(raw *rawConfig) {
 	invalidAt := strings.IndexFunc(contact, func(r rune) bool { return r != ' ' && !isVisibleASCII(r) })
 	switch {
 	case invalidAt >= 0:
-		c.errorf("$.contact", "use only printable ASCII, because the text is sent in an SMTP reply",
+		c.errorf("contact", "use only printable ASCII, because the text is sent in an SMTP reply",
 			"invalid character %.1q", contact[invalidAt:])
 	case len(contact) > maxContactLength:
-		c.errorf("$.contact", "shorten the text, or use the URL of a web page with the details",
+		c.errorf("contact", "shorten the text, or use the URL of a web page with the details",
 			"the text is too long: %d characters (maximum %d)", len(contact), maxContactLength)
 	}
 }

@@ -15,7 +15,6 @@ import (
 
 // A checker validates a decoded config file, fills in cfg and collects the errors.
 type checker struct {
-	fileName        string
 	doc             *document
 	cfg             *Config
 	errs            []*Error
@@ -30,37 +29,33 @@ const maxErrors = 100
 const (
 	absolutePathHint  = "use a path that starts with /"
 	duplicateHint     = "remove the duplicate"
-	hookPathHint      = "use the absolute path of a program, without arguments; the agent supplies them"
 	longAllowlistHint = "add long allowlists with `mxshieldctl allow add` instead"
 	socketPathHint    = "use a path of at most 107 bytes, which is the limit for Unix sockets"
 )
 
-// errorf records an error for the value at a path such as "$.block.for".
+// errorf records an error for the value at a path such as "block.for".
 func (c *checker) errorf(path, advice, format string, args ...any) {
 	if len(c.errs) >= maxErrors {
 		c.omittedErrCount++
 		return
 	}
 
-	c.errs = append(c.errs, &Error{
-		File: c.fileName,
-		Line: c.doc.lineForPath(path),
-		Text: strings.TrimPrefix(path, "$.") + ": " + dnsblkey.Mask(fmt.Sprintf(format, args...)),
-		Hint: advice,
-	})
+	problem := dnsblkey.Mask(fmt.Sprintf(format, args...)) // a quoted value may contain the access key of a DNSBL
+	c.errs = append(c.errs, errorAtLine(c.doc.lineForPath(path), advice, "%s: %s", path, problem))
 }
 
 // joinErrors returns the recorded errors in the order of their lines.
-func (c *checker) joinErrors() error {
+func (c *checker) joinErrors(fileName string) error {
 	slices.SortStableFunc(c.errs, func(a, b *Error) int { return a.Line - b.Line })
 	var all []error
 	for _, err := range c.errs {
+		err.File = fileName
 		all = append(all, err)
 	}
 
 	if c.omittedErrCount > 0 {
 		all = append(all, &Error{
-			File: c.fileName,
+			File: fileName,
 			Text: hint.Count(c.omittedErrCount, "more error", "more errors"),
 			Hint: "fix the errors above first; the rest may have the same cause",
 		})
@@ -87,7 +82,7 @@ func (c *checker) checkAll(raw *rawConfig) {
 	c.checkLimits(raw)
 	c.checkTellBlocked(raw)
 	if raw.Metrics != "" {
-		c.cfg.Metrics = c.parseListenAddr("$.metrics", raw.Metrics, "127.0.0.1:9725")
+		c.cfg.Metrics = c.parseListenAddr("metrics", raw.Metrics, "127.0.0.1:9725")
 	}
 
 	c.checkCluster(raw.Cluster)
@@ -99,11 +94,12 @@ func (c *checker) checkAll(raw *rawConfig) {
 	c.checkBlockedPage(raw.BlockedPage)
 	c.checkGeoIP(raw.GeoIP)
 	c.checkPrivacy(raw.Privacy)
-	c.checkAccountHooks(raw.AccountHook, raw.UnlockHook)
+	c.cfg.Hooks.Account = c.checkHook("account_hook", raw.AccountHook)
+	c.cfg.Hooks.Unlock = c.checkHook("unlock_hook", raw.UnlockHook)
 
 	c.cfg.formatsDir = raw.Formats
 	if raw.Formats != "" && !filepath.IsAbs(raw.Formats) {
-		c.errorf("$.formats", absolutePathHint, "%.80q is not an absolute path", raw.Formats)
+		c.errorf("formats", absolutePathHint, "%.80q is not an absolute path", raw.Formats)
 	}
 }
 
@@ -112,11 +108,11 @@ const maxSocketPathLength = 107
 
 // checkPaths validates the paths of the state file, the control socket and the BPF pins.
 func (c *checker) checkPaths(raw *rawConfig) {
-	c.checkPath("$.state", raw.State, &c.cfg.StatePath)
-	c.checkPath("$.socket", raw.Socket, &c.cfg.Socket)
-	c.checkPath("$.pins", raw.Pins, &c.cfg.Pins)
+	c.checkPath("state", raw.State, &c.cfg.StatePath)
+	c.checkPath("socket", raw.Socket, &c.cfg.Socket)
+	c.checkPath("pins", raw.Pins, &c.cfg.Pins)
 	if len(c.cfg.Socket) > maxSocketPathLength {
-		c.errorf("$.socket", socketPathHint, "the path is too long: %d bytes", len(c.cfg.Socket))
+		c.errorf("socket", socketPathHint, "the path is too long: %d bytes", len(c.cfg.Socket))
 	}
 }
 
@@ -150,13 +146,13 @@ const maxOwnDomains = 1000
 
 func (c *checker) checkOwnDomains(list []string) {
 	if len(list) > maxOwnDomains {
-		c.errorf("$.own_domains", "list only one domain for each set of MX hosts",
+		c.errorf("own_domains", "list only one domain for each set of MX hosts",
 			"too many domains: %d (maximum %d)", len(list), maxOwnDomains)
 		return
 	}
 
 	for i, s := range list {
-		at := fmt.Sprintf("$.own_domains[%d]", i)
+		at := fmt.Sprintf("own_domains[%d]", i)
 		name := normalizeZone(s)
 		switch err := CheckZoneName(name); {
 		case err != nil:

@@ -22,37 +22,29 @@ const (
 )
 
 // readYAML decodes src without validating the values.
-func readYAML(name string, src []byte) (*document, error) {
+func readYAML(src []byte) (*document, *Error) {
 	text := normalizeText(src)
 	doc, err := decodeYAML(text)
 	if p, ok := errors.AsType[*panicError](err); ok {
-		return nil, locatePanic(name, text, p)
+		return nil, locatePanic(text, p)
 	}
 	if err != nil {
-		return nil, yamlError(name, err)
-	}
-
-	for _, e := range doc.typeErrs {
-		e.File = name
+		return nil, explainYAMLError(err)
 	}
 	return doc, nil
 }
 
 // locatePanic converts a panic in the YAML library to an *Error. A panic carries no line number, so locatePanic
 // searches for the shortest prefix of the text that causes one. Its last line is the offending one.
-func locatePanic(name, text string, p *panicError) *Error {
+func locatePanic(text string, p *panicError) *Error {
 	lines := strings.SplitAfter(text, "\n")
 	last := sort.Search(len(lines)-1, func(n int) bool {
 		_, err := decodeYAML(strings.Join(lines[:n+1], ""))
-		return errors.As(err, &p)
+		return errors.As(err, &p) // p ends up as the panic of the shortest prefix
 	})
 
-	return &Error{
-		File: name,
-		Line: last + 1,
-		Text: fmt.Sprintf("cannot parse this line as YAML (%.100v)", p.value),
-		Hint: "quote the values on this line; " + keysHint,
-	}
+	return errorAtLine(last+1, "quote the values on this line; "+keysHint,
+		"cannot parse this line as YAML (%.100v)", p.value)
 }
 
 // A panicError wraps a panic in the YAML library. Version 1.19.2 panics, for example, on a tag without a value in a
@@ -71,7 +63,7 @@ func decodeYAML(text string) (doc *document, err error) {
 	}()
 
 	tokens := lexer.Tokenize(text)
-	if err := newTokenChecker(text).check(tokens); err != nil {
+	if err := checkTokens(text, tokens); err != nil {
 		return nil, err
 	}
 	file, err := parser.Parse(tokens, 0)
@@ -89,14 +81,14 @@ func decodeYAML(text string) (doc *document, err error) {
 	return doc, yaml.NodeToValue(root, &doc.raw, yaml.Strict())
 }
 
-// yamlError converts an error from the YAML library to an *Error with a clearer message and a hint.
-func yamlError(name string, err error) error {
+// explainYAMLError converts an error of decodeYAML to an *Error. It rewords the messages of the YAML library that name
+// Go types or YAML jargon, and adds a hint.
+func explainYAMLError(err error) *Error {
 	if configErr, ok := errors.AsType[*Error](err); ok {
-		configErr.File = name
 		return configErr
 	}
 
-	result := &Error{File: name, Hint: yamlHint}
+	result := &Error{Hint: yamlHint}
 	libErr, ok := errors.AsType[yaml.Error](err)
 	if !ok {
 		result.Text, _, _ = strings.Cut(err.Error(), "\n")
@@ -164,18 +156,15 @@ func describeType(t reflect.Type) string {
 // describeValue returns a description of v that is short enough for an error message. Aliases can make a value very
 // long even in a short file.
 func describeValue(v any) string {
-	switch t := reflect.TypeOf(v); describeType(t) {
-	case "a list", "a mapping (key: value)", "nothing":
-		return describeType(t)
-	}
-
-	switch v := v.(type) {
+	switch v.(type) {
 	case string:
 		return fmt.Sprintf("%.40q", v)
 	case float64:
 		return fmt.Sprintf("%.15g", v)
+	case bool, int, int64, uint64:
+		return fmt.Sprint(v)
 	}
-	return fmt.Sprint(v)
+	return describeType(reflect.TypeOf(v))
 }
 
 // A document is a decoded config file together with its syntax tree, which provides line numbers.
@@ -211,58 +200,61 @@ func newDocument(file *ast.File) (*document, error) {
 	return doc, err
 }
 
-// countValues returns the number of values in n, with aliases expanded.
-func (d *document) countValues(n ast.Node) (size int, err error) {
-	add := func(list ...ast.Node) {
-		for _, n := range list {
-			if err == nil && n != nil {
-				var more int
-				more, err = d.countValues(n)
-				size += more
-			}
-		}
-	}
-
+// countValues returns the number of values in n, with aliases expanded. It records the anchors on its way, and fails if
+// an alias is recursive or the aliases insert too many values.
+func (d *document) countValues(n ast.Node) (int, error) {
+	var children []ast.Node
 	switch n := n.(type) {
+	case nil:
+		return 0, nil
+	case *ast.AliasNode:
+		return d.countAliasedValues(n)
+	case *ast.AnchorNode:
+		anchor := &yamlAnchor{value: n.Value}
+		d.anchors[n.Name.GetToken().Value] = anchor
+		size, err := d.countValues(n.Value)
+		anchor.size = size + 1
+		return anchor.size, err
 	case *ast.MappingNode:
-		for _, v := range n.Values {
-			add(v)
+		for _, entry := range n.Values {
+			children = append(children, entry)
 		}
 	case *ast.MappingValueNode:
-		add(n.Key, n.Value)
+		children = []ast.Node{n.Key, n.Value}
 	case *ast.SequenceNode:
-		add(n.Values...)
+		children = n.Values
 	case *ast.TagNode:
-		add(n.Value)
-	case *ast.AnchorNode:
-		a := &yamlAnchor{value: n.Value}
-		d.anchors[n.Name.GetToken().Value] = a
-		add(n.Value)
-		a.size = size + 1
-	case *ast.AliasNode:
-		a := d.anchors[n.Value.GetToken().Value]
-		switch {
-		case a == nil: // the library reports the undefined alias
-		case a.size == 0:
-			return 0, &Error{
-				Line: lineOf(n),
-				Text: fmt.Sprintf("the anchor &%.40s refers to itself", n.Value.GetToken().Value),
-				Hint: "replace the alias with its value",
-			}
-		default:
-			size = a.size
-			d.aliasedValueCount += size
-		}
-
-		if d.aliasedValueCount > maxAliasedValues {
-			return 0, &Error{
-				Line: lineOf(n),
-				Text: fmt.Sprintf("the aliases (*NAME) in this file expand to more than %d values", maxAliasedValues),
-				Hint: "replace the aliases with their values; " + longAllowlistHint,
-			}
-		}
+		children = []ast.Node{n.Value}
 	}
-	return size + 1, err
+
+	total := 1 // n itself
+	for _, child := range children {
+		size, err := d.countValues(child)
+		if err != nil {
+			return 0, err
+		}
+		total += size
+	}
+	return total, nil
+}
+
+// countAliasedValues is countValues for an alias. It adds the values that the alias inserts to d.aliasedValueCount.
+func (d *document) countAliasedValues(alias *ast.AliasNode) (int, error) {
+	name := alias.Value.GetToken().Value
+	anchor, isDefined := d.anchors[name]
+	if !isDefined {
+		return 1, nil // the library reports the undefined alias
+	}
+	if anchor.size == 0 { // the alias is inside the value that is being counted
+		return 0, errorAtLine(lineOf(alias), "replace the alias with its value", "the anchor &%.40s refers to itself", name)
+	}
+
+	d.aliasedValueCount += anchor.size
+	if d.aliasedValueCount > maxAliasedValues {
+		return 0, errorAtLine(lineOf(alias), "replace the aliases with their values; "+longAllowlistHint,
+			"the aliases (*NAME) in this file expand to more than %d values", maxAliasedValues)
+	}
+	return anchor.size + 1, nil
 }
 
 func lineOf(n ast.Node) int {
@@ -272,13 +264,13 @@ func lineOf(n ast.Node) int {
 	return n.GetToken().Position.Line
 }
 
-// lineForPath returns the line number of the value at a path such as "$.block.for" or "$.dns.lists[2]". If the value is
+// lineForPath returns the line number of the value at a path such as "block.for" or "dns.lists[2]". If the value is
 // absent, it returns the line of the nearest enclosing one.
 func (d *document) lineForPath(path string) (line int) {
 	defer func() { _ = recover() }() // if the library left a node incomplete, keep the line of its parent
 
 	n := d.root
-	for _, part := range strings.FieldsFunc(path, func(r rune) bool { return strings.ContainsRune("$.[]", r) }) {
+	for _, part := range strings.FieldsFunc(path, func(r rune) bool { return strings.ContainsRune(".[]", r) }) {
 		n = d.child(n, part)
 		childLine := lineOf(n)
 		if childLine == 0 {

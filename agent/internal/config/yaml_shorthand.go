@@ -145,7 +145,7 @@ func (d *document) coerceMapping(key string, n, value ast.Node, to reflect.Type)
 // rejectValue records a type error for n and returns a null node, which leaves the key unset.
 func (d *document) rejectValue(n ast.Node, hint, format string, args ...any) ast.Node {
 	if len(d.typeErrs) < maxErrors {
-		d.typeErrs = append(d.typeErrs, &Error{Line: lineOf(n), Text: fmt.Sprintf(format, args...), Hint: hint})
+		d.typeErrs = append(d.typeErrs, errorAtLine(lineOf(n), hint, format, args...))
 	}
 	return ast.Null(token.New("null", "null", n.GetToken().Position))
 }

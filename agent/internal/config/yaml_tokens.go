@@ -38,23 +38,18 @@ type tokenChecker struct {
 // An indentLevel is a block-style list or mapping, identified by the column of its items or keys.
 type indentLevel struct{ column, keys int }
 
-func newTokenChecker(text string) *tokenChecker {
-	return &tokenChecker{lines: strings.Split(text, "\n"), anchors: map[string]bool{}}
-}
+// checkTokens returns an *Error for the first token of text that the parser would misread or could not afford to read.
+func checkTokens(text string, tokens token.Tokens) error {
+	tc := &tokenChecker{lines: strings.Split(text, "\n"), anchors: map[string]bool{}}
+	checks := []func(*token.Token) error{
+		tc.checkCharacters, tc.checkSpecialFirstChar, tc.checkSingleDocument, tc.checkNesting,
+	}
 
-func (tc *tokenChecker) check(tokens token.Tokens) error {
 	for _, t := range tokens {
-		if err := tc.checkCharacters(t); err != nil {
-			return err
-		}
-		if err := tc.checkSpecialFirstChar(t); err != nil {
-			return err
-		}
-		if err := tc.checkSingleDocument(t); err != nil {
-			return err
-		}
-		if err := tc.checkNesting(t); err != nil {
-			return err
+		for _, check := range checks {
+			if err := check(t); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
@@ -69,11 +64,8 @@ func (tc *tokenChecker) checkSingleDocument(t *token.Token) error {
 	case t.Type == token.DocumentHeaderType || t.Type == token.DocumentEndType:
 		tc.documentEnded = tc.hasContent
 	case tc.documentEnded:
-		return &Error{
-			Line: t.Position.Line,
-			Text: "a second YAML document starts here and would be ignored",
-			Hint: "remove the line with --- or ... that ends the first document",
-		}
+		return errorAtLine(t.Position.Line, "remove the line with --- or ... that ends the first document",
+			"a second YAML document starts here and would be ignored")
 	case t.Position.Line != tc.directiveLine:
 		tc.hasContent = true
 	}
@@ -103,7 +95,7 @@ func (tc *tokenChecker) checkCharacters(t *token.Token) error {
 			break
 		}
 	}
-	return &Error{Line: line, Text: fmt.Sprintf("this line %s (%U)", what, r), Hint: invisibleCharHint(r)}
+	return errorAtLine(line, invisibleCharHint(r), "this line %s (%U)", what, r)
 }
 
 // checkSpecialFirstChar rejects an unquoted value that starts with a character that has a special meaning in YAML, such
@@ -137,15 +129,13 @@ func (tc *tokenChecker) checkSpecialFirstChar(t *token.Token) error {
 	}
 
 	word := tc.wordAt(t.Position)
+	first := indicator[0]
 	hint := fmt.Sprintf("quote the value if you mean it literally: \"%s\"", word)
-	if indicator[0] == '!' {
+	if first == '!' {
 		hint += "; negation is not supported"
 	}
-	return &Error{
-		Line: t.Position.Line,
-		Text: fmt.Sprintf("%.60s starts with %c, which %s in YAML", word, indicator[0], yamlIndicators[indicator[0]]),
-		Hint: hint,
-	}
+	return errorAtLine(t.Position.Line, hint,
+		"%.60s starts with %c, which %s in YAML", word, first, yamlIndicators[first])
 }
 
 // wordAt returns the text from the given position up to the next space, comma or closing bracket.
@@ -183,20 +173,14 @@ func (tc *tokenChecker) checkNesting(t *token.Token) error {
 		level := tc.levelAt(column)
 		level.keys++
 		if level.keys > maxMappingKeys {
-			return &Error{
-				Line: t.Position.Line,
-				Text: fmt.Sprintf("a mapping has more than %d keys", maxMappingKeys),
-				Hint: "start each list item with a hyphen; " + keysHint,
-			}
+			return errorAtLine(t.Position.Line, "start each list item with a hyphen; "+keysHint,
+				"a mapping has more than %d keys", maxMappingKeys)
 		}
 	}
 
 	if tc.flowDepth+len(tc.levels) > maxNestingDepth {
-		return &Error{
-			Line: t.Position.Line,
-			Text: fmt.Sprintf("lists and mappings are nested more than %d levels deep", maxNestingDepth),
-			Hint: "check for unclosed brackets; " + keysHint,
-		}
+		return errorAtLine(t.Position.Line, "check for unclosed brackets; "+keysHint,
+			"lists and mappings are nested more than %d levels deep", maxNestingDepth)
 	}
 	return nil
 }

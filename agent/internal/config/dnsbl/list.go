@@ -13,8 +13,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/miekg/dns"
-
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/dnsblkey"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
@@ -26,6 +24,7 @@ type List struct {
 	Name        string // display name; never includes the access key
 	Zone        string // DNS zone without the access key
 	KeyFile     string // file whose first line is the access key, a secret label in front of the zone
+	NeedsKey    bool   // the list answers only queries with an access key
 	Codes       []Code
 	Rate        float64 // maximum number of queries per second
 	DailyBudget int     // maximum number of queries per day (UTC)
@@ -35,8 +34,7 @@ type List struct {
 	LacksListedTestEntry   bool   // the list has no listed test entry
 	DelistURL              string // URL of the lookup and delisting page; {} stands for the address
 
-	key      string
-	needsKey bool
+	key string // the access key; empty if there is none, and until LoadKey has read KeyFile
 
 	presetCodes   []Code // built-in return codes for this zone; only set if UsedByMTA is true
 	errorCodes    []errorCode
@@ -71,13 +69,13 @@ const MaxPoints = 1000
 
 // NewList returns the built-in List for a zone or, for any other zone, a List without return codes.
 func NewList(zone string) (List, error) {
-	name, err := normalizeZone(zone)
-	switch {
-	case strings.HasSuffix(name, ".dq.spamhaus.net") && strings.Count(name, ".") > 3:
+	name := canonicalName(zone)
+	if !isValidZone(name) {
+		return List{}, fmt.Errorf("%.100q is not a valid domain name", zone)
+	}
+	if strings.HasSuffix(name, ".dq.spamhaus.net") && strings.Count(name, ".") > 3 { // KEY.zen.dq.spamhaus.net
 		return List{}, errors.New("the Spamhaus DQS zone name contains the secret access key; " +
 			"move the key to a file and set key_file")
-	case err != nil:
-		return List{}, fmt.Errorf("%.100q %w", zone, err)
 	}
 
 	// Abusix users put the key in the zone name, as in the MTA's configuration.
@@ -86,13 +84,10 @@ func NewList(zone string) (List, error) {
 		key, name = dnsblkey.Cut(name)
 	}
 
-	list := List{Name: name, Zone: name}
-	if i := slices.IndexFunc(presets, func(p List) bool { return p.Zone == name }); i >= 0 {
-		list = presets[i]
-		list.Name = name
-		list.Codes = slices.Clone(list.Codes)
-	}
-
+	list := presetFor(name)
+	list.Name = name
+	list.Zone = name
+	list.Codes = slices.Clone(list.Codes)
 	list.key = key
 	list.Rate = DefaultRate
 	list.DailyBudget = cmp.Or(list.DailyBudget, DefaultDailyBudget)
@@ -146,23 +141,18 @@ func ParseSite(s string) (List, error) {
 	return list, nil
 }
 
-var errInvalidZone = errors.New("is not a valid domain name")
+// maxZoneLength leaves room in front of the zone for a reversed IPv6 address (64 octets) and an access key.
+const maxZoneLength = 150
 
-// normalizeZone validates the zone name of a list and returns it in lower case without a trailing dot.
-func normalizeZone(s string) (string, error) {
-	zone := canonicalName(s)
-	labels := dns.SplitDomainName(zone)
-	// Leave room in front of the zone for a reversed IPv6 address (64 octets) and an access key.
-	if len(labels) < 2 || len(zone) > 150 || strings.HasSuffix(zone, ".") {
-		return "", errInvalidZone
-	}
-
+// isValidZone reports whether the result of canonicalName can be the zone of a list.
+func isValidZone(zone string) bool {
+	labels := strings.Split(zone, ".")
 	for _, label := range labels {
 		if !isLabel(label) {
-			return "", errInvalidZone
+			return false
 		}
 	}
-	return zone, nil
+	return len(labels) >= 2 && len(zone) <= maxZoneLength
 }
 
 // isLabel reports whether s is a DNS label of lower-case letters, digits, hyphens and underscores.
@@ -205,17 +195,14 @@ func (l *List) LookupErrorHint(err *resolve.Error) string {
 	return err.HintText()
 }
 
-// NeedsKey reports whether the list requires a KeyFile.
-func (l *List) NeedsKey() bool { return l.needsKey }
-
 // ErrorCode reports whether a is an error code of this list. If so, it returns the code's meaning and a hint.
 func (l *List) ErrorCode(a netip.Addr) (reason, hint string, ok bool) {
 	if l.nonErrorCodes.Match(a) {
 		return "", "", false
 	}
-	for i := range l.errorCodes {
-		if e := &l.errorCodes[i]; e.pattern.Match(a) {
-			return e.reason, cmp.Or(l.hint, e.hint), true
+	for _, code := range l.errorCodes {
+		if code.pattern.Match(a) {
+			return code.reason, cmp.Or(l.hint, code.hint), true
 		}
 	}
 	return "", "", false
@@ -228,7 +215,7 @@ func (l *List) LoadKey() error {
 		return hint.New("remove the list from dns.lists", "%s: %s", l.Name, why)
 	}
 	if l.KeyFile == "" {
-		if l.needsKey {
+		if l.NeedsKey {
 			return fmt.Errorf("%s requires a key_file", l.Name)
 		}
 		return nil
@@ -272,32 +259,22 @@ func (l *List) Redact(s string) string {
 // QueryName returns the DNSBL query name: the octets or nibbles of the address in reverse order, followed by the zone
 // (RFC 5782 2.1, 2.4). It treats ::ffff:127.0.0.2 as an IPv6 address.
 func QueryName(a netip.Addr, zone string) string {
-	var b strings.Builder
-	if a.Is4() {
-		octets := a.As4()
-		fmt.Fprintf(&b, "%d.%d.%d.%d.", octets[3], octets[2], octets[1], octets[0])
-	} else {
-		const hex = "0123456789abcdef"
-		octets := a.As16()
-		for i := 15; i >= 0; i-- {
-			b.WriteByte(hex[octets[i]&15])
-			b.WriteByte('.')
-			b.WriteByte(hex[octets[i]>>4])
-			b.WriteByte('.')
+	var name []byte
+	for _, octet := range slices.Backward(a.AsSlice()) {
+		if a.Is4() {
+			name = fmt.Appendf(name, "%d.", octet)
+		} else {
+			name = fmt.Appendf(name, "%x.%x.", octet&0xf, octet>>4)
 		}
 	}
-
-	b.WriteString(zone)
-	b.WriteByte('.')
-	return b.String()
+	return string(name) + zone + "."
 }
 
 // Points returns the total points of the return codes and their description. Codes that match no pattern have no
 // points.
 func (l *List) Points(codes []netip.Addr) (points float64, description string) {
 	var descriptions []string
-	for i := range l.Codes {
-		code := &l.Codes[i]
+	for _, code := range l.Codes {
 		if slices.ContainsFunc(codes, code.Pattern.Match) {
 			points += code.Points
 			if code.Description != "" {

@@ -32,7 +32,7 @@ func NewMTAList(name string) (List, error) {
 	if list.Zone == "pbl.dq.spamhaus.net" {
 		list.Codes = pblCodes
 	}
-	list.needsKey = dnsblkey.Required(list.Zone)
+	list.NeedsKey = dnsblkey.Required(list.Zone)
 	list.key = key
 	list.UsedByMTA = true
 	list.presetCodes = list.Codes
@@ -55,6 +55,9 @@ func ZoneWithoutKey(name string) string {
 // canonicalName returns a DNS name in lower case and without a trailing dot.
 func canonicalName(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) }
 
+// isInZone reports whether name is zone or a name below it.
+func isInZone(name, zone string) bool { return strings.HasSuffix("."+name, "."+zone) }
+
 // HasPresetCodes reports whether a list from NewMTAList is built in.
 func (l *List) HasPresetCodes() bool { return l.presetCodes != nil }
 
@@ -68,7 +71,7 @@ func (l *List) IsOtherKey(name string) bool {
 }
 
 // IsMissingKey reports whether the list cannot be queried because only the MTA has its access key.
-func (l *List) IsMissingKey() bool { return l.needsKey && l.key == "" }
+func (l *List) IsMissingKey() bool { return l.NeedsKey && l.key == "" }
 
 // WithPresetCodes returns a List with the built-in return codes for l's zone, which have points and descriptions. It is
 // needed for lists from NewMTAList, whose Codes field has only one pattern that matches every answer.

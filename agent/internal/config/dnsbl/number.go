@@ -41,7 +41,7 @@ func ListNumber(zone string) uint16 {
 	}
 
 	for n, preset := range zonesByNumber {
-		if n > 0 && strings.HasSuffix("."+zone, "."+preset) {
+		if n > 0 && isInZone(zone, preset) {
 			return uint16(n)
 		}
 	}
@@ -57,11 +57,6 @@ func ListByNumber(n uint16) (name, page string, ok bool) {
 	if n == 0 || int(n) >= len(zonesByNumber) {
 		return "", "", false
 	}
-
-	for i := range presets {
-		if presets[i].Zone == zonesByNumber[n] {
-			page = presets[i].DelistURL
-		}
-	}
-	return zonesByNumber[n], page, true
+	zone := zonesByNumber[n]
+	return zone, presetFor(zone).DelistURL, true
 }

@@ -3,6 +3,7 @@ package dnsbl
 import (
 	"math"
 	"slices"
+	"strings"
 	"testing"
 )
 
@@ -47,6 +48,17 @@ func TestOtherNumbersNameNoList(t *testing.T) {
 	for _, n := range []uint16{0, afterLastPreset, 255, firstHashedNumber, math.MaxUint16} {
 		if name, page, ok := ListByNumber(n); name != "" || page != "" || ok {
 			t.Errorf("ListByNumber(%d) = %q, %q, %t, want no list", n, name, page, ok)
+		}
+	}
+}
+
+func TestPublisherSiteHasTheDelistingPage(t *testing.T) {
+	for _, list := range presets {
+		if list.DelistURL == "" {
+			continue
+		}
+		if _, site := Publisher(list.Zone); site == "" || !strings.HasPrefix(list.DelistURL, site) {
+			t.Errorf("Publisher(%q) has the site %q, want that of %s", list.Zone, site, list.DelistURL)
 		}
 	}
 }

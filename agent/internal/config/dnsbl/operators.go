@@ -1,44 +1,27 @@
 package dnsbl
 
-import (
-	"net/url"
-	"strings"
-)
-
-// operatorNames maps the domains of the preset lists to the common names of the organizations that operate them. An
-// entry also covers the subdomains of its domain.
-var operatorNames = []struct{ zone, name string }{
-	{"spamhaus.org", "Spamhaus"},
-	{"spamhaus.net", "Spamhaus"},
-	{"spamcop.net", "SpamCop"},
-	{"psbl.surriel.com", "PSBL"},
-	{"barracudacentral.org", "Barracuda"},
-	{"blocklist.de", "blocklist.de"},
-	{"uceprotect.net", "UCEPROTECT"},
-	{"mailspike.net", "Mailspike"},
-	{"dronebl.org", "DroneBL"},
-	{"junkemailfilter.com", "Hostkarma"},
-	{"senderscore.com", "Sender Score"},
+// operators lists the organizations that operate the built-in DNSBLs. An entry covers all zones in its domain. The site
+// is the one that has the delisting page.
+var operators = []struct{ domain, name, site string }{
+	{"spamhaus.org", "Spamhaus", "https://check.spamhaus.org/"},
+	{"spamhaus.net", "Spamhaus", "https://check.spamhaus.org/"},
+	{"spamcop.net", "SpamCop", "https://www.spamcop.net/"},
+	{"psbl.surriel.com", "PSBL", "https://psbl.org/"},
+	{"barracudacentral.org", "Barracuda", "https://www.barracudacentral.org/"},
+	{"blocklist.de", "blocklist.de", "https://www.blocklist.de/"},
+	{"uceprotect.net", "UCEPROTECT", "https://www.uceprotect.net/"},
+	{"mailspike.net", "Mailspike", "https://mailspike.org/"},
+	{"dronebl.org", "DroneBL", "https://dronebl.org/"},
+	{"junkemailfilter.com", "Hostkarma", "https://ipadmin.junkemailfilter.com/"},
+	{"senderscore.com", "Sender Score", "https://senderscore.org/"},
 }
 
 // Publisher returns the name and web site of the organization that operates a DNSBL. Both are empty unless the DNSBL is
 // built in. The zone may start with an access key, which appears in neither result.
 func Publisher(zone string) (name, site string) {
-	for _, operator := range operatorNames {
-		if zone != operator.zone && !strings.HasSuffix(zone, "."+operator.zone) {
-			continue
-		}
-
-		// The web site is the one that has the delisting page of the operator's lists.
-		for i := range presets {
-			list := &presets[i]
-			if list.DelistURL == "" || !strings.HasSuffix(list.Zone, operator.zone) {
-				continue
-			}
-			page, err := url.Parse(strings.ReplaceAll(list.DelistURL, "{}", ""))
-			if err == nil {
-				return operator.name, page.Scheme + "://" + page.Host + "/"
-			}
+	for _, operator := range operators {
+		if isInZone(zone, operator.domain) {
+			return operator.name, operator.site
 		}
 	}
 	return "", ""

@@ -1,7 +1,5 @@
 package dnsbl
 
-import "strings"
-
 const publicResolverHint = "use your own non-forwarding resolver (Unbound, BIND), or a registered access key"
 
 // commonErrors are the error codes that most lists use. Spamhaus documents them under "return codes" on
@@ -91,7 +89,7 @@ var presets = []List{
 		Zone:      "zen.dq.spamhaus.net",
 		DelistURL: spamhausDelistURL,
 		Codes:     zenCodes,
-		needsKey:  true,
+		NeedsKey:  true,
 	},
 	{
 		Zone:      pblZone,
@@ -103,7 +101,7 @@ var presets = []List{
 		Zone:      "authbl.dq.spamhaus.net",
 		DelistURL: spamhausDelistURL,
 		Codes:     []Code{newCode("127.0.0.20", 60, "AuthBL")},
-		needsKey:  true,
+		NeedsKey:  true,
 	},
 	{
 		Zone:      "bl.spamcop.net",
@@ -253,11 +251,21 @@ const shutDownMessage = "this list was shut down"
 // DefunctReason returns an explanation if the list was shut down, and "" otherwise.
 func (l *List) DefunctReason() string {
 	for dead, why := range defunctLists {
-		if strings.HasSuffix("."+l.Zone, "."+dead) {
+		if isInZone(l.Zone, dead) {
 			return why
 		}
 	}
 	return ""
+}
+
+// presetFor returns the built-in list with the given zone, or the zero List if there is none.
+func presetFor(zone string) List {
+	for _, preset := range presets {
+		if preset.Zone == zone {
+			return preset
+		}
+	}
+	return List{}
 }
 
 // Presets returns the zones of the built-in DNSBLs and DNSWLs.
