@@ -31,7 +31,11 @@ func (c *checker) checkAllow(raw *rawConfig) {
 	}
 
 	if raw.BigSenders == nil || *raw.BigSenders {
-		c.cfg.DNSAllows = withBuiltinAllows(c.cfg.DNSAllows)
+		for _, builtin := range BuiltinDNSAllows() {
+			if !slices.ContainsFunc(c.cfg.DNSAllows, builtin.hasSameRule) {
+				c.cfg.DNSAllows = append(c.cfg.DNSAllows, builtin)
+			}
+		}
 	}
 }
 
@@ -72,16 +76,6 @@ func isAllowEntry(s string) bool {
 	_, addrErr := netip.ParseAddr(addr)
 	_, ruleErr := ParseDNSAllow(s)
 	return addrErr == nil || ruleErr == nil
-}
-
-// withBuiltinAllows appends the built-in allowlist entries that list does not already contain.
-func withBuiltinAllows(list []DNSAllow) []DNSAllow {
-	for _, builtin := range BuiltinDNSAllows() {
-		if !slices.ContainsFunc(list, builtin.hasSameRule) {
-			list = append(list, builtin)
-		}
-	}
-	return list
 }
 
 // isTooWideToAllow reports whether p is so wide that it is probably a typo. Private and other built-in ranges may have

@@ -17,21 +17,21 @@ import (
 
 // This file validates the keys that determine when a source is blocked and for how long.
 
-func (c *checker) checkBlock(raw *rawConfig) {
+func (c *checker) checkBlock(raw rawBlock) {
 	settings := &c.cfg.Block
-	settings.IncludePrivate = raw.Block.Private
+	settings.IncludePrivate = raw.Private
 
-	c.checkDuration("block.for", raw.Block.For, block.MaxAutomatic, &settings.Duration)
-	c.checkDuration("block.max", raw.Block.Max, block.MaxAutomatic, &settings.MaxDuration)
-	c.checkDuration("block.half_life", raw.Block.HalfLife, maxHalfLife, &settings.HalfLife)
-	if raw.Block.Max != "" && settings.MaxDuration < settings.Duration {
-		first := cmp.Or(raw.Block.For, hint.Duration(settings.Duration))
+	c.checkDuration("block.for", raw.For, block.MaxAutomatic, &settings.Duration)
+	c.checkDuration("block.max", raw.Max, block.MaxAutomatic, &settings.MaxDuration)
+	c.checkDuration("block.half_life", raw.HalfLife, maxHalfLife, &settings.HalfLife)
+	if raw.Max != "" && settings.MaxDuration < settings.Duration {
+		first := cmp.Or(raw.For, hint.Duration(settings.Duration))
 		c.errorf("block.max", "raise block.max, the longest block for repeat offenders, or lower block.for",
-			"%s is shorter than block.for (%s)", raw.Block.Max, first)
+			"%s is shorter than block.for (%s)", raw.Max, first)
 	}
 	settings.MaxDuration = max(settings.MaxDuration, settings.Duration)
 
-	if t := raw.Block.Threshold; t != nil {
+	if t := raw.Threshold; t != nil {
 		if math.IsNaN(*t) || *t < 1 || *t > 1e6 {
 			c.errorf("block.threshold", "use a number from 1 to 1000000; the default is 100",
 				"%s is out of range", describeValue(*t))
@@ -39,14 +39,14 @@ func (c *checker) checkBlock(raw *rawConfig) {
 		settings.Threshold = *t
 	}
 
-	if bits := raw.Block.IPv6Prefix; bits != nil {
+	if bits := raw.IPv6Prefix; bits != nil {
 		if *bits != 64 && *bits != 56 && *bits != 48 {
 			c.errorf("block.ipv6_prefix", "use 64, 56 or 48", "%d is out of range", *bits)
 		}
 		settings.IPv6Prefix = *bits
 	}
 
-	switch raw.Block.Probation {
+	switch raw.Probation {
 	case nil, true, "all":
 	case "known":
 		settings.Probation = ProbationKnown
@@ -54,7 +54,7 @@ func (c *checker) checkBlock(raw *rawConfig) {
 		settings.Probation = ProbationOff
 	default:
 		c.errorf("block.probation", "write probation: all, known or off",
-			"expected all, known or off, got %s", describeValue(raw.Block.Probation))
+			"expected all, known or off, got %s", describeValue(raw.Probation))
 	}
 }
 
@@ -135,7 +135,7 @@ func (c *checker) checkTraps(traps []string) {
 }
 
 func weightNames() (list []string) {
-	for k := maillog.None; k < maillog.NumKinds; k++ {
+	for k := range maillog.NumKinds {
 		if k.Has(maillog.Weighted) {
 			list = append(list, k.String())
 		}

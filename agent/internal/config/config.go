@@ -150,46 +150,31 @@ func (e *Error) HintText() string { return e.Hint }
 // rawConfig mirrors the structure of the YAML file. Durations and addresses are strings here, so that parse errors can
 // be reported with a line number.
 type rawConfig struct {
-	Interfaces []string `yaml:"interfaces"`
-	Attach     string   `yaml:"attach"`
-	Ports      *struct {
-		MX         []int `yaml:"mx"`
-		Submission []int `yaml:"submission"`
-	} `yaml:"ports"`
-	Exempt []string `yaml:"exempt"`
-	Logs   []rawLog `yaml:"logs"`
-	Block  struct {
-		For        string   `yaml:"for"`
-		Max        string   `yaml:"max"`
-		Threshold  *float64 `yaml:"threshold"`
-		HalfLife   string   `yaml:"half_life"`
-		IPv6Prefix *int     `yaml:"ipv6_prefix"`
-		Private    bool     `yaml:"private"`
-		Probation  any      `yaml:"probation"`
-	} `yaml:"block"`
-	Weights    map[string]float64 `yaml:"weights"`
-	Traps      []string           `yaml:"traps"`
-	Allow      []string           `yaml:"allow"`
-	BigSenders *bool              `yaml:"big_senders"`
-	State      string             `yaml:"state"`
-	Socket     string             `yaml:"socket"`
-	Pins       string             `yaml:"pins"`
-	DNS        *rawDNS            `yaml:"dns"`
-	OwnDomains []string           `yaml:"own_domains"`
-	Cluster    *Cluster           `yaml:"cluster"`
-	DryRun     bool               `yaml:"dry_run"`
-	Limits     struct {
-		SYNPerSource int `yaml:"syn_per_source"`
-		SYNTotal     int `yaml:"syn_total"`
-		Flood        any `yaml:"flood"` // a boolean or "auto"
-	} `yaml:"limits"`
-	TellBlocked bool     `yaml:"tell_blocked"`
-	Contact     string   `yaml:"contact"`
-	Metrics     string   `yaml:"metrics"`
-	Notify      *Notify  `yaml:"notify"`
-	Feeds       []any    `yaml:"feeds"`
-	BlockedPage string   `yaml:"blocked_page"`
-	GeoIP       []string `yaml:"geoip"`
+	Interfaces  []string           `yaml:"interfaces"`
+	Attach      string             `yaml:"attach"`
+	Ports       *rawPorts          `yaml:"ports"`
+	Exempt      []string           `yaml:"exempt"`
+	Logs        []rawLog           `yaml:"logs"`
+	Block       rawBlock           `yaml:"block"`
+	Weights     map[string]float64 `yaml:"weights"`
+	Traps       []string           `yaml:"traps"`
+	Allow       []string           `yaml:"allow"`
+	BigSenders  *bool              `yaml:"big_senders"`
+	State       string             `yaml:"state"`
+	Socket      string             `yaml:"socket"`
+	Pins        string             `yaml:"pins"`
+	DNS         *rawDNS            `yaml:"dns"`
+	OwnDomains  []string           `yaml:"own_domains"`
+	Cluster     *Cluster           `yaml:"cluster"`
+	DryRun      bool               `yaml:"dry_run"`
+	Limits      rawLimits          `yaml:"limits"`
+	TellBlocked bool               `yaml:"tell_blocked"`
+	Contact     string             `yaml:"contact"`
+	Metrics     string             `yaml:"metrics"`
+	Notify      *Notify            `yaml:"notify"`
+	Feeds       []any              `yaml:"feeds"`
+	BlockedPage string             `yaml:"blocked_page"`
+	GeoIP       []string           `yaml:"geoip"`
 
 	Report      *Report    `yaml:"report"`
 	AbuseIPDB   *AbuseIPDB `yaml:"abuseipdb"`
@@ -199,6 +184,28 @@ type rawConfig struct {
 	Formats     string     `yaml:"formats"`
 }
 
+type rawPorts struct {
+	MX         []int `yaml:"mx"`
+	Submission []int `yaml:"submission"`
+}
+
+type rawBlock struct {
+	For        string   `yaml:"for"`
+	Max        string   `yaml:"max"`
+	Threshold  *float64 `yaml:"threshold"`
+	HalfLife   string   `yaml:"half_life"`
+	IPv6Prefix *int     `yaml:"ipv6_prefix"`
+	Private    bool     `yaml:"private"`
+	Probation  any      `yaml:"probation"`
+}
+
+type rawLimits struct {
+	SYNPerSource int `yaml:"syn_per_source"`
+	SYNTotal     int `yaml:"syn_total"`
+	Flood        any `yaml:"flood"` // a boolean or "auto"
+}
+
+// rawLog is an item of logs. The tag "alone" lets a bare path stand for {file: PATH}; see yaml_shorthand.go.
 type rawLog struct {
 	File    string   `yaml:"file" alone:"yes"`
 	Journal string   `yaml:"journal"`

@@ -33,18 +33,20 @@ type Publish struct {
 
 // rawDNS mirrors the dns section of the YAML file.
 type rawDNS struct {
-	Resolvers []string `yaml:"resolvers"`
-	Lists     []any    `yaml:"lists"`
-	Publish   *struct {
-		Listen  string   `yaml:"listen"`
-		Zone    string   `yaml:"zone"`
-		Known   string   `yaml:"known"`
-		Clients []string `yaml:"clients"`
-	} `yaml:"publish"`
-	Own     []string `yaml:"own"`
-	OwnHook string   `yaml:"own_hook"`
+	Resolvers []string    `yaml:"resolvers"`
+	Lists     []any       `yaml:"lists"`
+	Publish   *rawPublish `yaml:"publish"`
+	Own       []string    `yaml:"own"`
+	OwnHook   string      `yaml:"own_hook"`
 
 	BeforeAccept any `yaml:"before_accept"`
+}
+
+type rawPublish struct {
+	Listen  string   `yaml:"listen"`
+	Zone    string   `yaml:"zone"`
+	Known   string   `yaml:"known"`
+	Clients []string `yaml:"clients"`
 }
 
 // These constants limit the lengths of the lists in the dns section.
@@ -75,7 +77,7 @@ func (c *checker) checkDNS(raw *rawDNS) {
 	c.checkZENOverlap()
 
 	c.checkBeforeAccept(raw.BeforeAccept)
-	c.checkPublish(raw)
+	c.checkPublish(raw.Publish)
 	c.checkOwnAddresses(raw)
 }
 

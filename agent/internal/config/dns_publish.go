@@ -16,32 +16,29 @@ const maxPublishClients = 256
 
 // checkPublish validates dns.publish. The zone reveals which sources are blocked, so the permitted clients must be
 // listed unless the listen address is loopback.
-func (c *checker) checkPublish(raw *rawDNS) {
-	if raw.Publish == nil {
+func (c *checker) checkPublish(raw *rawPublish) {
+	if raw == nil {
 		return
 	}
 
 	const at = "dns.publish"
 	const defaultListen = "127.0.0.1:5353"
 	publish := &Publish{
-		Listen:           netip.MustParseAddrPort(defaultListen),
-		Zone:             normalizeZone(raw.Publish.Zone),
-		KnownSendersZone: normalizeZone(raw.Publish.Known),
-	}
-	if raw.Publish.Listen != "" {
-		listen := c.parseListenAddr(at+".listen", raw.Publish.Listen, defaultListen)
-		publish.Listen = cmp.Or(listen, publish.Listen)
+		Listen:           c.parseListenAddr(at+".listen", cmp.Or(raw.Listen, defaultListen), defaultListen),
+		Zone:             normalizeZone(raw.Zone),
+		KnownSendersZone: normalizeZone(raw.Known),
 	}
 	c.checkPublishedZones(at, publish.Zone, publish.KnownSendersZone)
 
-	clients := raw.Publish.Clients
+	clients := raw.Clients
 	if len(clients) > maxPublishClients {
 		c.errorf(at+".clients", "use CIDR ranges instead of single IP addresses",
 			"too many entries: %d (maximum %d)", len(clients), maxPublishClients)
 		return
 	}
 	publish.Clients = c.parsePublishClients(clients)
-	if !publish.Listen.Addr().IsLoopback() && len(publish.Clients) == 0 {
+	isReachableByOthers := publish.Listen.IsValid() && !publish.Listen.Addr().IsLoopback()
+	if isReachableByOthers && len(publish.Clients) == 0 {
 		c.errorf(at,
 			"set clients to the networks that may query the zone, such as [192.0.2.0/24], or listen on 127.0.0.1",
 			"clients is required because %s is not a loopback address", publish.Listen)

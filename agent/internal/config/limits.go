@@ -3,11 +3,11 @@ package config
 // maxSYNRate is the highest SYN rate limit that the eBPF program supports.
 const maxSYNRate = 1_000_000
 
-func (c *checker) checkLimits(raw *rawConfig) {
+func (c *checker) checkLimits(raw rawLimits) {
 	limits := Limits{
-		SYNPerSource: raw.Limits.SYNPerSource,
-		SYNTotal:     raw.Limits.SYNTotal,
-		Flood:        raw.Limits.Flood != false,
+		SYNPerSource: raw.SYNPerSource,
+		SYNTotal:     raw.SYNTotal,
+		Flood:        raw.Flood != false,
 	}
 
 	c.checkSYNRate("limits.syn_per_source", limits.SYNPerSource)
@@ -18,11 +18,11 @@ func (c *checker) checkLimits(raw *rawConfig) {
 			"%d is greater than syn_total (%d)", limits.SYNPerSource, limits.SYNTotal)
 	}
 
-	switch raw.Limits.Flood {
+	switch raw.Flood {
 	case nil, true, false, "auto":
 	default:
 		c.errorf("limits.flood", "write flood: auto or flood: off",
-			"expected auto or off, got %s", describeValue(raw.Limits.Flood))
+			"expected auto or off, got %s", describeValue(raw.Flood))
 	}
 	c.cfg.Limits = limits
 }

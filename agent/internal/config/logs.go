@@ -18,13 +18,13 @@ var userNamePattern = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_-]{0,31}$`)
 var containerNamePattern = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}$`)
 
 // checkLogs validates the logs key, which lists the log inputs.
-func (c *checker) checkLogs(raw *rawConfig) {
+func (c *checker) checkLogs(items []rawLog) {
 	c.cfg.Logs.None = c.doc.keysSetToNone["logs"]
 
 	seen := map[string]bool{}
-	for i := range raw.Logs {
+	for i, raw := range items {
 		at := fmt.Sprintf("logs[%d]", i)
-		input, ok := c.parseLog(at, &raw.Logs[i])
+		input, ok := c.parseLog(at, raw)
 		if !ok {
 			continue
 		}
@@ -35,9 +35,10 @@ func (c *checker) checkLogs(raw *rawConfig) {
 		}
 		seen[input.sourceKey()] = true
 
-		if mta := raw.Logs[i].MTA; mta != "" {
-			if input.MTA, ok = maillog.ParseMTA(mta); !ok {
-				c.errorf(at+".mta", "use "+maillog.MTAChoices(), "unknown mail server %.40q", mta)
+		if raw.MTA != "" {
+			input.MTA, ok = maillog.ParseMTA(raw.MTA)
+			if !ok {
+				c.errorf(at+".mta", "use "+maillog.MTAChoices(), "unknown mail server %.40q", raw.MTA)
 			}
 		}
 		c.cfg.Logs.Inputs = append(c.cfg.Logs.Inputs, input)
@@ -68,7 +69,7 @@ func (c *checker) checkOverlappingLogs() {
 }
 
 // parseLog validates one log input, except for its mta key.
-func (c *checker) parseLog(at string, raw *rawLog) (input Log, ok bool) {
+func (c *checker) parseLog(at string, raw rawLog) (input Log, ok bool) {
 	if countTrue(raw.File != "", raw.Journal != "", raw.Docker != "", raw.Syslog != "", raw.Stdin) != 1 {
 		const hint = "use an entry such as {file: /var/log/mail.log}, {file: /var/log/exim4/*log}, {journal: mail}, " +
 			`{journal: "postfix@-.service"}, {docker: mailserver}, {syslog: "unixgram:/run/mxshield/log"} ` +

@@ -67,31 +67,33 @@ func (c *checker) checkInterfaces(raw *rawConfig) {
 	}
 }
 
+const maxPorts = 16 // limit of the eBPF program
+
 // checkPorts validates the MX and submission port groups.
-func (c *checker) checkPorts(raw *rawConfig) {
-	if raw.Ports == nil {
+func (c *checker) checkPorts(raw *rawPorts) {
+	if raw == nil {
 		return
 	}
 
-	cfg := c.cfg
-	cfg.Ports.Explicit = true
-	if raw.Ports.MX != nil {
-		cfg.Ports.MX = c.parsePortList("ports.mx", raw.Ports.MX)
+	ports := &c.cfg.Ports
+	ports.Explicit = true
+	if raw.MX != nil {
+		ports.MX = c.parsePortList("ports.mx", raw.MX)
 	}
-	if raw.Ports.Submission != nil {
-		cfg.Ports.Submission = c.parsePortList("ports.submission", raw.Ports.Submission)
+	if raw.Submission != nil {
+		ports.Submission = c.parsePortList("ports.submission", raw.Submission)
 	}
 
-	switch count := len(cfg.Ports.MX) + len(cfg.Ports.Submission); {
+	switch count := len(ports.Configured()); {
 	case count == 0:
 		c.errorf("ports", "remove the key to protect ports 25, 465 and 587", "no port would be protected")
-	case count > 16:
+	case count > maxPorts:
 		c.errorf("ports", "list at most 16 ports, which is the limit of the eBPF filter", "too many ports: %d", count)
 		return
 	}
 
-	for _, port := range cfg.Ports.Submission {
-		if slices.Contains(cfg.Ports.MX, port) {
+	for _, port := range ports.Submission {
+		if slices.Contains(ports.MX, port) {
 			c.errorf("ports.submission", "list each port in one group only; DNSBL blocks apply only to the mx ports",
 				"port %d is also in ports.mx", port)
 		}

@@ -66,11 +66,11 @@ func (c *checker) joinErrors(fileName string) error {
 // checkAll validates every key of the file.
 func (c *checker) checkAll(raw *rawConfig) {
 	c.checkInterfaces(raw)
-	c.checkPorts(raw)
+	c.checkPorts(raw.Ports)
 	c.checkExempt(raw.Exempt)
-	c.checkLogs(raw)
+	c.checkLogs(raw.Logs)
 
-	c.checkBlock(raw)
+	c.checkBlock(raw.Block)
 	c.checkDNS(raw.DNS)
 	c.checkWeights(raw.Weights)
 	c.checkTraps(raw.Traps)
@@ -79,7 +79,7 @@ func (c *checker) checkAll(raw *rawConfig) {
 	c.checkPaths(raw)
 	c.cfg.DryRun = raw.DryRun
 
-	c.checkLimits(raw)
+	c.checkLimits(raw.Limits)
 	c.checkTellBlocked(raw)
 	if raw.Metrics != "" {
 		c.cfg.Metrics = c.parseListenAddr("metrics", raw.Metrics, "127.0.0.1:9725")

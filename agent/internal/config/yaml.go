@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"reflect"
 	"sort"
+	"strconv"
 	"strings"
 
 	"github.com/goccy/go-yaml"
@@ -291,8 +292,7 @@ func (d *document) child(n ast.Node, part string) ast.Node {
 	case *ast.TagNode:
 		return d.child(n.Value, part)
 	case *ast.SequenceNode:
-		var i int
-		if _, err := fmt.Sscan(part, &i); err == nil && i < len(n.Values) {
+		if i, err := strconv.Atoi(part); err == nil && i < len(n.Values) {
 			return n.Values[i]
 		}
 	case *ast.MappingNode:

@@ -539,7 +539,7 @@ var ForKind = func() (byKind [maillog.NumKinds]Rule) {
 
 // Names returns the names of the rules whose points can be set in the config.
 func Names() (list []string) {
-	for _, r := range Defaults[1:] {
+	for _, r := range Defaults {
 		if r.Points != [NumCategories]float32{} {
 			list = append(list, r.Name)
 		}
