@@ -62,6 +62,7 @@ func isShellSafe(word string) bool {
 // A commandLine is a command line that is being read word by word.
 type commandLine struct {
 	Request
+	valuesFor func(*Request) []Value // asks the program for the candidates of a flag value or argument
 
 	flags    []cli.Flag     // flags that the current command accepts
 	commands []*cli.Command // its subcommands
@@ -71,17 +72,19 @@ type commandLine struct {
 	onlyArgs    bool                  // whether "--" has ended the flags
 }
 
+// completionCandidates returns the completions of the last of words.
 func completionCandidates(app *cli.App, words []string, values func(*Request) []Value) []Value {
 	last := len(words) - 1
 	line := commandLine{
-		Request:  Request{Flags: map[string]string{}, Typed: words[last]},
-		flags:    app.Flags,
-		commands: app.Commands,
+		Request:   Request{Flags: map[string]string{}, Typed: words[last]},
+		valuesFor: values,
+		flags:     app.Flags,
+		commands:  app.Commands,
 	}
 	for _, word := range words[:last] {
 		line.addWord(word)
 	}
-	return line.candidates(values)
+	return line.candidates()
 }
 
 // addWord reads a complete word.
@@ -127,9 +130,9 @@ func (l *commandLine) addCommandOrArg(word string) {
 }
 
 // candidates returns the completions of the last word.
-func (l *commandLine) candidates(values func(*Request) []Value) []Value {
+func (l *commandLine) candidates() []Value {
 	if l.pendingFlag != nil {
-		return l.candidatesFor(flagPlaceholder(l.pendingFlag), values)
+		return l.candidatesFor(flagPlaceholder(l.pendingFlag))
 	}
 
 	if !l.onlyArgs && strings.HasPrefix(l.Typed, "-") {
@@ -137,7 +140,7 @@ func (l *commandLine) candidates(values func(*Request) []Value) []Value {
 		flag := findFlag(l.flags, strings.TrimLeft(name, "-"))
 		if joined && flag != nil && flag.TakesValue() {
 			l.Typed = value
-			return addPrefix(name+"=", l.candidatesFor(flagPlaceholder(flag), values))
+			return addPrefix(name+"=", l.candidatesFor(flagPlaceholder(flag)))
 		}
 		return l.keepMatchingCandidates(flagCandidates(l.flags))
 	}
@@ -146,14 +149,15 @@ func (l *commandLine) candidates(values func(*Request) []Value) []Value {
 		return l.keepMatchingCandidates(commandCandidates(l.commands))
 	}
 	if placeholder := argPlaceholder(l.usage, len(l.Args)); placeholder != "" {
-		return l.candidatesFor(placeholder, values)
+		return l.candidatesFor(placeholder)
 	}
 	return nil
 }
 
-func (r *Request) candidatesFor(placeholder string, values func(*Request) []Value) []Value {
-	r.Wants = placeholder
-	return r.keepMatchingCandidates(values(r))
+// candidatesFor returns the program's candidates for a placeholder such as FILE.
+func (l *commandLine) candidatesFor(placeholder string) []Value {
+	l.Wants = placeholder
+	return l.keepMatchingCandidates(l.valuesFor(&l.Request))
 }
 
 // keepMatchingCandidates removes the candidates that do not start with the typed text. The shells filter again by their

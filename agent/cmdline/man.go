@@ -12,7 +12,7 @@ func NewProgramPage(app *cli.App, section int) *Page {
 	p := NewPage(app.Name, section, app.Version, app.Usage)
 
 	p.Section("SYNOPSIS")
-	p.buf.WriteString(formatSynopsis(app.Name+" [OPTION...] [COMMAND [OPTION...] [ARGUMENT...]]") + "\n")
+	p.writeLine(formatSynopsis(app.Name + " [OPTION...] [COMMAND [OPTION...] [ARGUMENT...]]"))
 
 	if app.Description != "" {
 		p.Section("DESCRIPTION")

@@ -39,25 +39,19 @@ func pageDate() string {
 
 func (p *Page) String() string { return p.buf.String() }
 
-// writeMacro writes a roff macro line, and quotes the plain-text arguments.
-func (p *Page) writeMacro(name string, args ...string) {
-	p.buf.WriteString(name)
-	for _, a := range args {
-		p.buf.WriteString(" " + quote(a))
-	}
-	p.buf.WriteByte('\n')
-}
+// writeLine writes one line of roff source, whose text must already be escaped.
+func (p *Page) writeLine(line string) { p.buf.WriteString(line + "\n") }
 
 func quote(s string) string { return `"` + escape(s) + `"` }
 
 // Section starts a section with the given title.
-func (p *Page) Section(title string) { p.writeMacro(".SH", title) }
+func (p *Page) Section(title string) { p.writeLine(".SH " + quote(title)) }
 
 // Text writes s as paragraphs, which are separated by blank lines in s.
 func (p *Page) Text(s string) {
 	for i, part := range strings.Split(strings.TrimSpace(s), "\n\n") {
 		if i > 0 {
-			p.writeMacro(".PP")
+			p.writeLine(".PP")
 		}
 		p.writeWrappedText(part)
 	}
@@ -65,51 +59,48 @@ func (p *Page) Text(s string) {
 
 // Item writes a term and its description. The term is set in bold, except for upper-case placeholders.
 func (p *Page) Item(term, text string) {
-	p.writeMacro(".TP")
-	p.buf.WriteString(formatSynopsis(term) + "\n")
+	p.writeLine(".TP")
+	p.writeLine(formatSynopsis(term))
 	p.writeWrappedText(text)
 }
 
 // Indent calls f and nests the items that f writes under the previous item.
 func (p *Page) Indent(f func()) {
-	p.writeMacro(".RS")
+	p.writeLine(".RS")
 	f()
-	p.writeMacro(".RE")
+	p.writeLine(".RE")
 }
 
 // Example writes lines verbatim, without rewrapping them.
 func (p *Page) Example(lines ...string) {
-	p.writeMacro(".PP")
-	p.writeMacro(".nf")
+	p.writeLine(".PP")
+	p.writeLine(".nf")
 	for _, line := range lines {
-		p.buf.WriteString(escapeLeadingDot(escape(line)) + "\n")
+		p.writeLine(escapeLeadingDot(escape(line)))
 	}
-	p.writeMacro(".fi")
+	p.writeLine(".fi")
 }
 
 // maxLineLength is the maximum length of a line of generated roff source.
 const maxLineLength = 78
 
+// writeWrappedText writes text in lines of at most maxLineLength bytes. Only a single longer word exceeds that.
 func (p *Page) writeWrappedText(text string) {
-	column := 0
+	line := ""
 	for _, word := range strings.Fields(markupBackticks(text)) {
-		if column > 0 && column+1+len(word) > maxLineLength {
-			p.buf.WriteByte('\n')
-			column = 0
+		switch {
+		case line == "":
+			line = escapeLeadingDot(word)
+		case len(line+" "+word) <= maxLineLength:
+			line += " " + word
+		default:
+			p.writeLine(line)
+			line = escapeLeadingDot(word)
 		}
-
-		if column == 0 {
-			word = escapeLeadingDot(word)
-		} else {
-			p.buf.WriteByte(' ')
-			column++
-		}
-		p.buf.WriteString(word)
-		column += len(word)
 	}
 
-	if column > 0 {
-		p.buf.WriteByte('\n')
+	if line != "" {
+		p.writeLine(line)
 	}
 }
 
