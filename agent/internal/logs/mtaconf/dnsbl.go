@@ -14,6 +14,9 @@ type DNSBL struct {
 	Weight int    // weight in postscreen_dnsbl_sites; 0 if smtpd uses the list
 }
 
+// noWeight is the Weight of a list that smtpd uses. A single listing on it rejects a client.
+const noWeight = 0
+
 // DNSBLSettings describes how Postfix uses DNSBLs on port 25.
 type DNSBLSettings struct {
 	Sites []DNSBL // lists by which it rejects clients
@@ -126,25 +129,34 @@ func (p *postfixSettings) smtpdDNSBLs(values []string) (lists []DNSBL) {
 		return nil // without an smtpd service, no restriction class is evaluated either
 	}
 
-	warns := func(list []string, i int) bool { return i > 0 && strings.EqualFold(list[i-1], "warn_if_reject") }
+	// Add the definitions of the classes, except those that a list uses only after warn_if_reject.
 	classes := slices.Clone(p.restrictionClasses)
 	for _, value := range values {
-		list := splitList(value)
-		classes = slices.DeleteFunc(classes, func(class string) bool { return warns(list, slices.Index(list, class)) })
+		words := splitList(value)
+		classes = slices.DeleteFunc(classes, func(class string) bool {
+			return onlyWarns(words, slices.Index(words, class))
+		})
 	}
 	for _, class := range classes {
 		values = append(values, p.mainParams[class])
 	}
 
 	for _, value := range values {
-		list := splitList(value)
-		for i, word := range list[:max(0, len(list)-1)] {
-			if strings.EqualFold(word, "reject_rbl_client") && !warns(list, i) {
-				lists = appendDNSBL(lists, list[i+1], 0)
+		words := splitList(value)
+		for i, word := range words {
+			hasArgument := i+1 < len(words)
+			if strings.EqualFold(word, "reject_rbl_client") && hasArgument && !onlyWarns(words, i) {
+				lists = appendDNSBL(lists, words[i+1], noWeight)
 			}
 		}
 	}
 	return lists
+}
+
+// onlyWarns reports whether the restriction words[i] follows warn_if_reject, so that Postfix only logs its result. It
+// is false if i is negative.
+func onlyWarns(words []string, i int) bool {
+	return i > 0 && strings.EqualFold(words[i-1], "warn_if_reject")
 }
 
 // appendDNSBL parses "ZONE[=FILTER]" and appends it to lists if ZONE is a valid domain.

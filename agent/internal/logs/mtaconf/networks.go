@@ -59,24 +59,14 @@ func parseNetwork(word string) (netip.Prefix, bool) {
 		word = inside + after
 	}
 
-	addrText, bitsText, hasBits := strings.Cut(word, "/")
-	addr, err := netip.ParseAddr(addrText)
-	if err != nil || addr.Zone() != "" {
-		return netip.Prefix{}, false
+	if addr, err := netip.ParseAddr(word); err == nil {
+		word = fmt.Sprintf("%s/%d", word, addr.BitLen())
 	}
-	p := netip.PrefixFrom(addr, addr.BitLen())
-	if hasBits {
-		p, err = netip.ParsePrefix(addr.String() + "/" + bitsText)
-		if err != nil {
-			return netip.Prefix{}, false
-		}
-	}
+	p, _ := netip.ParsePrefix(word) // an error leaves p invalid
 
 	if p.Addr().Is4In6() {
-		if p.Bits() < 96 {
-			return netip.Prefix{}, false
-		}
-		p = netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)
+		const mappedBits = 96 // length of the prefix ::ffff:0:0/96; a wider network becomes invalid
+		p = netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-mappedBits)
 	}
-	return p.Masked(), true
+	return p.Masked(), p.IsValid()
 }

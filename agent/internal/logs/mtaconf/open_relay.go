@@ -62,7 +62,7 @@ func checkPostfixRelay(networks, relay, recipient string) string {
 func mayRejectRelaying(list string, trustsAll bool) bool {
 	words := splitList(strings.ToLower(list))
 	for i, word := range words {
-		if i > 0 && words[i-1] == "warn_if_reject" {
+		if onlyWarns(words, i) {
 			continue
 		}
 
