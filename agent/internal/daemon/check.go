@@ -10,7 +10,7 @@ import (
 )
 
 // checkCommand returns the definition of the check command.
-func checkCommand(stdout io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Command {
+func checkCommand(stdout io.Writer) *cli.Command {
 	return &cli.Command{
 		Name:  "check",
 		Usage: "validate the config and show the effective settings, without changing anything",
@@ -26,7 +26,7 @@ func checkCommand(stdout io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Command {
 				Usage:   "print the result as `FORMAT`: table or json",
 			},
 		},
-		OnUsageError: onUsage,
+		OnUsageError: onUsageError,
 		Action:       func(c *cli.Context) error { return runCheck(c, stdout) },
 	}
 }

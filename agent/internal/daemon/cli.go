@@ -69,7 +69,6 @@ func exitCodeOf(err error) int {
 
 // newApp defines the commands and flags. The terminal argument is stderr without the escaping of control characters.
 func newApp(stdout, stderr, terminal io.Writer) *cli.App {
-	onUsage := func(_ *cli.Context, err error, _ bool) error { return cmdline.UsageError{Err: err} }
 	start := func(c *cli.Context) error { return runAgent(c, stderr) }
 	runCommand := &cli.Command{
 		Name:  "run",
@@ -77,7 +76,7 @@ func newApp(stdout, stderr, terminal io.Writer) *cli.App {
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "stdin", Usage: "read the log from standard input instead of the configured logs"},
 		},
-		OnUsageError: onUsage,
+		OnUsageError: onUsageError,
 		Action:       start,
 	}
 
@@ -95,12 +94,12 @@ func newApp(stdout, stderr, terminal io.Writer) *cli.App {
 			},
 		},
 		Commands: slices.Concat(
-			[]*cli.Command{runCommand, checkCommand(stdout, onUsage), replay.Command(stdout, terminal, onUsage)},
+			[]*cli.Command{runCommand, checkCommand(stdout), replay.Command(stdout, terminal, onUsageError)},
 			privilegedCommands(),
 			packagingCommands(stdout),
 		),
 		Action:         start,
-		OnUsageError:   onUsage,
+		OnUsageError:   onUsageError,
 		ExitErrHandler: func(*cli.Context, error) {},
 		Writer:         stdout,
 		ErrWriter:      stderr,
@@ -158,6 +157,9 @@ func moveGlobalFlagsFirst(args []string) []string {
 	}
 	return append(first, rest...)
 }
+
+// onUsageError marks an error of the flag parser, so that the program exits with exitUsage.
+func onUsageError(_ *cli.Context, err error, _ bool) error { return cmdline.UsageError{Err: err} }
 
 func unknownCommandError(c *cli.Context) error {
 	const choices = "use run, check, replay or help; status and the other commands are in mxshieldctl"

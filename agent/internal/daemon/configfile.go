@@ -191,17 +191,16 @@ func (f *configFile) warnIfOutdated(warnings *health.Warnings) {
 		return
 	}
 
-	const format = "the config file has changes that are not in effect: %s; run %s"
-	reload, restart := f.runningConfig.SplitChanges(cfg)
-	switch {
-	case len(restart) > 0:
-		keys := hint.List(f.runningConfig.ChangedKeys(cfg))
-		const command = "`systemctl restart mxshield-agent` (blocks stay in force)"
-		warnings.Warn("config on disk", fmt.Sprintf(format, keys, command), nil)
-	case len(reload) > 0:
-		const command = "`systemctl reload mxshield-agent`"
-		warnings.Warn("config on disk", fmt.Sprintf(format, hint.List(reload), command), nil)
-	default:
+	changed := f.runningConfig.ChangedKeys(cfg)
+	if len(changed) == 0 {
 		warnings.Clear("config on disk")
+		return
 	}
+
+	command := "`systemctl reload mxshield-agent`"
+	if _, needRestart := f.runningConfig.SplitChanges(cfg); len(needRestart) > 0 {
+		command = "`systemctl restart mxshield-agent` (blocks stay in force)"
+	}
+	const format = "the config file has changes that are not in effect: %s; run %s"
+	warnings.Warn("config on disk", fmt.Sprintf(format, hint.List(changed), command), nil)
 }

@@ -105,7 +105,7 @@ func (m *maintenance) expire(now time.Time) {
 // isTableComplete reports whether the log lines from before a crash have been reread and the peers have resent their
 // blocks. BPF map entries that are missing from the block table can then be removed.
 func (m *maintenance) isTableComplete(now time.Time) bool {
-	if m.cfg.Frozen || m.ops.IsLoadingFeeds() {
+	if m.cfg.Frozen || m.ops.Feeds.IsLoading() {
 		return false
 	}
 	hasCaughtUp := m.core.Inputs.AllCaughtUp() && m.cfg.Cluster == nil

@@ -63,8 +63,8 @@ func chownAgentFiles(path string, explicit bool) error {
 		return hint.New("do not run this command manually; the systemd unit runs it",
 			"cannot determine the agent's user: %w", err)
 	}
-	uid := int(info.Sys().(*syscall.Stat_t).Uid)
-	gid := int(info.Sys().(*syscall.Stat_t).Gid)
+	owner := info.Sys().(*syscall.Stat_t)
+	uid, gid := int(owner.Uid), int(owner.Gid)
 
 	cfg, valid, err := readTrustedConfig(path, explicit)
 	if valid != nil {

@@ -47,8 +47,8 @@ func serve(ctx context.Context, cfg *config.Config, conf *configFile, log *slog.
 	sockets := fdstore.Receive(log, listenAddrs(cfg)...)
 	var previous *config.Config
 	for {
-		inst := instance{sighup: hup, sockets: sockets}
-		err := inst.run(ctx, cfg, conf, log)
+		inst := instance{log: log, configFile: conf, sighup: hup, sockets: sockets}
+		err := inst.run(ctx, cfg)
 		switch {
 		case ctx.Err() != nil:
 			return err
@@ -92,83 +92,63 @@ func listenAddrs(cfg *config.Config) (list []net.Addr) {
 
 // An instance is one run of the agent within the process, from startup until it stops or restarts.
 type instance struct {
+	log        *slog.Logger
+	configFile *configFile // nil if the agent cannot reload
 	sighup     <-chan os.Signal
 	sockets    *fdstore.Sockets
+
+	// The run method sets these fields, from which serve decides what to do next.
 	started    bool           // startup succeeded
 	nextConfig *config.Config // config for the restart; nil if the agent is stopping
 }
 
-// acquireExclusiveResources opens the resources that only one agent can hold: the control socket and the BPF objects.
-// The caller must close the listener, and the Shield if it is not nil.
-func acquireExclusiveResources(
-	cfg *config.Config, sockets *fdstore.Sockets, log *slog.Logger,
-) (opts wiring.Options, admin net.Listener, err error) {
-	opts = wiring.Options{
-		Config:   cfg,
-		Log:      log,
-		Warnings: health.NewWarnings(log),
-		Panics:   health.NewPanics(log),
-		Sockets:  sockets,
-	}
-
-	hostname, _ := os.Hostname()
-	opts.Node = cmp.Or(hostname, "localhost")
-	if cfg.Cluster != nil {
-		opts.Node = cfg.Cluster.Name
-	}
-
-	// The control socket is opened first, because a second agent fails to open it and thus exits before changing
-	// anything.
-	admin, err = control.Listen(cfg.Socket)
-	if err != nil {
-		return opts, nil, err
-	}
-
-	opts.OffMarker, err = control.ReadMarker(filepath.Dir(cfg.StatePath))
-	if err == nil {
-		filter := filterOptions(cfg)
-		filter.Log = log
-		filter.HoldBudget = preaccept.HoldBudget(cfg.DNS.Lists)
-		opts.Shield, err = datapath.OpenShield(filter, cfg.DryRun, opts.Warnings)
-	}
-	if err != nil {
-		admin.Close()
-		return opts, nil, err
-	}
-	return opts, admin, nil
-}
-
 // run constructs the components, restores the state that the previous agent saved, and starts the tasks. It returns
 // when ctx is done or a reload requires a restart.
-func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configFile, log *slog.Logger) (err error) {
-	o, admin, err := acquireExclusiveResources(cfg, inst.sockets, log)
+func (inst *instance) run(ctx context.Context, cfg *config.Config) error {
+	// The control socket is opened first, because a second agent fails to open it and thus exits before changing
+	// anything.
+	controlSocket, err := control.Listen(cfg.Socket)
 	if err != nil {
 		return err
 	}
-	defer admin.Close()
-	if o.Shield != nil {
-		defer o.Shield.Close()
+	defer controlSocket.Close()
+
+	opts := inst.newOptions(cfg)
+	opts.OffMarker, err = control.ReadMarker(filepath.Dir(cfg.StatePath))
+	if err != nil {
+		return err
+	}
+
+	// Load the eBPF filter. It is attached to the interfaces below.
+	filter := filterOptions(cfg)
+	filter.Log = opts.Log
+	filter.HoldBudget = preaccept.HoldBudget(cfg.DNS.Lists)
+	opts.Shield, err = datapath.OpenShield(filter, cfg.DryRun, opts.Warnings)
+	if err != nil {
+		return err
+	}
+	if opts.Shield != nil { // a dry run has no filter
+		defer opts.Shield.Close()
 	}
 
 	// Construct the components.
-	panics := o.Panics
-	o.Resolver, err = resolve.New(resolve.Options{
+	opts.Resolver, err = resolve.New(resolve.Options{
 		Servers: cfg.DNS.Resolvers,
-		OnPanic: func(v any, stack []byte) { panics.Record("DNS answer", v, stack) },
+		OnPanic: func(v any, stack []byte) { opts.Panics.Record("DNS answer", v, stack) },
 	})
 	if err != nil {
 		return err
 	}
-	o.Querier = o.Resolver
-	o.Containers = containers.Start(ctx, containers.Options{
+	opts.Querier = opts.Resolver
+	opts.Containers = containers.Start(ctx, containers.Options{
 		Ports:         cfg.Ports,
 		Interfaces:    cfg.Interfaces,
 		OwnDomains:    cfg.OwnDomains,
 		DiscoversLogs: cfg.Logs.AreDiscovered(),
 	})
-	defer o.Containers.Close()
+	defer opts.Containers.Close()
 
-	base, err := wiring.NewBase(o)
+	base, err := wiring.NewBase(opts)
 	if err != nil {
 		return err
 	}
@@ -188,69 +168,86 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config, conf *configF
 		return err
 	}
 
-	return inst.runTasks(ctx, core, ops, admin, &o, conf)
+	return inst.runTasks(ctx, core, ops, controlSocket)
+}
+
+// newOptions returns those dependencies of the components that need not be opened or closed.
+func (inst *instance) newOptions(cfg *config.Config) wiring.Options {
+	node, _ := os.Hostname()
+	if cfg.Cluster != nil {
+		node = cfg.Cluster.Name
+	}
+
+	return wiring.Options{
+		Config:   cfg,
+		Node:     cmp.Or(node, "localhost"),
+		Log:      inst.log,
+		Warnings: health.NewWarnings(inst.log),
+		Panics:   health.NewPanics(inst.log),
+		Sockets:  inst.sockets,
+	}
 }
 
 // runTasks runs the goroutines of the constructed agent until it must stop or restart, and then saves its state.
 func (inst *instance) runTasks(
-	ctx context.Context, core *wiring.Core, ops *wiring.Ops, admin net.Listener, o *wiring.Options, conf *configFile,
+	ctx context.Context, core *wiring.Core, ops *wiring.Ops, controlSocket net.Listener,
 ) (err error) {
-	cfg := o.Config
-	log := o.Log
+	cfg := core.Config
+	log := inst.log
 	watchdog := newWatchdog(os.Getenv, func() { sdNotify(log, "WATCHDOG=1") })
 	maint := &maintenance{
 		core:            core,
 		ops:             ops,
 		cfg:             cfg,
-		configFile:      conf,
-		shield:          o.Shield,
+		configFile:      inst.configFile,
+		shield:          core.Shield,
 		log:             log,
-		warnings:        o.Warnings,
+		warnings:        core.Warnings,
 		watchdogProbe:   watchdog.maintenanceProbe,
 		restartRequests: make(chan *config.Config, 1),
 	}
 
-	// A panic in an operator feature restarts only that feature.
-	all := core.Tasks(watchdog.pipelineProbe, ops.RespondToPeer)
-	supervisor := health.NewSupervisor(o.Warnings, log)
-	for _, t := range ops.Tasks(admin) {
-		all = append(all, wiring.Task{Run: func(ctx context.Context) error {
-			return supervisor.Run(ctx, t.Name, t.Run)
-		}})
+	// A panic in a core task ends the process. One in an operator feature, such as metrics, restarts only that task.
+	tasks := core.Tasks(watchdog.pipelineProbe, ops.RespondToPeer)
+	for _, t := range ops.Tasks(controlSocket) {
+		supervised := func(ctx context.Context) error { return health.Supervise(ctx, core.Warnings, t.Name, t.Run) }
+		tasks = append(tasks, wiring.Task{Run: supervised})
 	}
 
-	running, stop := context.WithCancel(ctx)
-	var tasks sync.WaitGroup
-	failed := make(chan error, len(all))
-	for _, t := range all {
-		tasks.Go(func() {
-			if err := t.Run(running); err != nil && running.Err() == nil {
+	// Start the tasks, and tell systemd that the agent is ready.
+	tasksCtx, stopTasks := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	failed := make(chan error, len(tasks))
+	for _, t := range tasks {
+		wg.Go(func() {
+			if err := t.Run(tasksCtx); err != nil && tasksCtx.Err() == nil {
 				failed <- err
 			}
 		})
 	}
-	tasks.Go(func() { maint.run(running, inst.sighup) })
-	tasks.Go(func() { watchdog.run(running) })
+	wg.Go(func() { maint.run(tasksCtx, inst.sighup) })
+	wg.Go(func() { watchdog.run(tasksCtx) })
 
 	sdNotify(log, sdnotify.Ready)
-	if conf != nil {
-		conf.onStarted(o.Warnings, log)
+	if inst.configFile != nil {
+		inst.configFile.onStarted(core.Warnings, log)
 	}
 	blocks := core.Table.Count(time.Now()).Blocks
-	log.Info("agent started", "node", o.Node, "version", control.Version(), "blocks", blocks, "dry_run", cfg.DryRun)
+	log.Info("agent started", "node", core.Node, "version", control.Version(), "blocks", blocks, "dry_run", cfg.DryRun)
 	inst.started = true
 
+	// Wait for a reason to stop.
 	select {
 	case <-ctx.Done():
 	case inst.nextConfig = <-maint.restartRequests:
 	case err = <-failed:
 	}
 
-	if inst.nextConfig == nil {
+	if inst.nextConfig == nil { // systemd must not see a restart within the process as a stop
 		sdNotify(log, sdnotify.Stopping)
 	}
-	stop()
-	tasks.Wait()
+	stopTasks()
+	wg.Wait()
 	select {
 	case inst.nextConfig = <-maint.restartRequests: // a second reload arrived during shutdown
 	default:

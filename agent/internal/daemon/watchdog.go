@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/mdlayher/sdnotify"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // A watchdog sends keep-alive notifications to systemd if the unit sets WatchdogSec=. Before each one, it waits for
@@ -40,15 +42,7 @@ func (w *watchdog) run(ctx context.Context) {
 		return
 	}
 
-	tick := time.NewTicker(w.interval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
-
+	for task.Sleep(ctx, w.interval) {
 		for _, loop := range []chan struct{}{w.pipelineProbe, w.maintenanceProbe} {
 			select {
 			case <-ctx.Done():

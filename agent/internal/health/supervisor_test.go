@@ -34,10 +34,10 @@ func TestSupervisorRestartsWithBackoff(t *testing.T) {
 			panic("injected")
 		}
 
-		err := NewSupervisor(warnings, discard).Run(t.Context(), "feeds", task)
+		err := Supervise(t.Context(), warnings, "feeds", task)
 
 		if err != done {
-			t.Errorf("Run returned %v, want the task's error", err)
+			t.Errorf("Supervise returned %v, want the task's error", err)
 		}
 		if want := []int{0, 1, 2, 4, 8, 16, 32, 60, 60, 1}; !slices.Equal(delays, want) {
 			t.Errorf("delays in seconds: %v, want %v", delays, want)
@@ -54,7 +54,7 @@ func TestSupervisorStopsDuringBackoff(t *testing.T) {
 		defer cancel()
 
 		var taskCtx context.Context
-		err := NewSupervisor(NewWarnings(discard), discard).Run(ctx, "feeds", func(ctx context.Context) error {
+		err := Supervise(ctx, NewWarnings(discard), "feeds", func(ctx context.Context) error {
 			if taskCtx != nil {
 				t.Error("the task was restarted after the agent had stopped")
 			}
@@ -63,7 +63,7 @@ func TestSupervisorStopsDuringBackoff(t *testing.T) {
 		})
 
 		if err != nil {
-			t.Errorf("Run = %v, want nil", err)
+			t.Errorf("Supervise = %v, want nil", err)
 		}
 		if got := taskCtx.Err(); got != context.Canceled {
 			t.Errorf("the failed task's context has the error %v, want %v", got, context.Canceled)
@@ -73,9 +73,9 @@ func TestSupervisorStopsDuringBackoff(t *testing.T) {
 
 func TestSupervisorDoesNotWarnAboutNormalReturn(t *testing.T) {
 	warnings := NewWarnings(discard)
-	err := NewSupervisor(warnings, discard).Run(t.Context(), "feeds", func(context.Context) error { return nil })
+	err := Supervise(t.Context(), warnings, "feeds", func(context.Context) error { return nil })
 	if err != nil {
-		t.Errorf("Run = %v, want nil", err)
+		t.Errorf("Supervise = %v, want nil", err)
 	}
 	if got := warnings.All(); len(got) != 0 {
 		t.Errorf("warnings = %v, want none", got)

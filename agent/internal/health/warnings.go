@@ -94,20 +94,14 @@ func (w *Warnings) Clear(key string) { w.Set(key, "", nil) }
 // WarnAll replaces all warnings whose keys start with prefix by the warnings in the given map. WarnAll prepends prefix
 // to the map's keys.
 func (w *Warnings) WarnAll(prefix string, all map[string]string) {
-	var stale []string
-	w.mu.Lock()
-	for key := range w.warnings {
-		if k, ok := strings.CutPrefix(key, prefix); ok && all[k] == "" {
-			stale = append(stale, key)
-		}
+	for suffix, text := range all {
+		w.Warn(prefix+suffix, text, nil)
 	}
-	w.mu.Unlock()
 
-	for key, text := range all {
-		w.Warn(prefix+key, text, nil)
-	}
-	for _, key := range stale {
-		w.Clear(key)
+	for key := range w.All() {
+		if suffix, ok := strings.CutPrefix(key, prefix); ok && all[suffix] == "" {
+			w.Clear(key)
+		}
 	}
 }
 

@@ -48,13 +48,6 @@ func New(t testing.TB, options ...Option) *Agent {
 // Open is like New, with state as the content of the state file.
 func Open(t testing.TB, state []byte, options ...Option) *Agent {
 	t.Helper()
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-
 	dir := t.TempDir()
 	log := slog.New(slog.DiscardHandler)
 	cfg := config.Default()
@@ -62,7 +55,7 @@ func Open(t testing.TB, state []byte, options ...Option) *Agent {
 	cfg.StatePath = filepath.Join(dir, "state.db")
 	cfg.Socket = filepath.Join(dir, "sock")
 	cfg.Logs.Inputs = []config.Log{{File: filepath.Join(dir, "mail.log")}}
-	must(os.WriteFile(cfg.Logs.Inputs[0].File, nil, 0o600))
+	must(t, os.WriteFile(cfg.Logs.Inputs[0].File, nil, 0o600))
 
 	opts := wiring.Options{
 		Config:   cfg,
@@ -76,14 +69,14 @@ func Open(t testing.TB, state []byte, options ...Option) *Agent {
 	}
 
 	if state != nil {
-		must(os.WriteFile(opts.Config.StatePath, state, 0o600))
+		must(t, os.WriteFile(opts.Config.StatePath, state, 0o600))
 	}
 
 	var err error
 	if opts.Resolver == nil {
 		unreachable := netip.MustParseAddrPort("127.0.0.1:1")
 		opts.Resolver, err = resolve.New(resolve.Options{Servers: []netip.AddrPort{unreachable}})
-		must(err)
+		must(t, err)
 		t.Cleanup(opts.Resolver.Close)
 	}
 	if opts.Querier == nil {
@@ -92,10 +85,10 @@ func Open(t testing.TB, state []byte, options ...Option) *Agent {
 
 	a := &Agent{Options: opts, options: options}
 	base, err := wiring.NewBase(opts)
-	must(err)
+	must(t, err)
 	t.Cleanup(func() { base.State.Close() })
 	a.Core, a.Ops, err = wiring.NewWithOps(t.Context(), base)
-	must(err)
+	must(t, err)
 	a.Driver.Resume()
 	return a
 }
@@ -103,9 +96,7 @@ func Open(t testing.TB, state []byte, options ...Option) *Agent {
 // Commit writes all changes to the state file.
 func (a *Agent) Commit(t testing.TB) {
 	t.Helper()
-	if err := a.State.Commit(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, a.State.Commit())
 }
 
 // Restart returns a new agent with a copy of the current state file, as after SIGKILL. It applies the original agent's
@@ -113,9 +104,7 @@ func (a *Agent) Commit(t testing.TB) {
 func (a *Agent) Restart(t testing.TB, more ...Option) *Agent {
 	t.Helper()
 	state, err := os.ReadFile(a.Config.StatePath)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return Open(t, state, slices.Concat(a.options, more)...)
 }
 
@@ -156,6 +145,14 @@ func Go(t testing.TB, tasks ...func(context.Context)) (stop func()) {
 	})
 	t.Cleanup(stop)
 	return stop
+}
+
+// must fails the test if a setup step has returned an error.
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }
 
 // Eventually waits until ok reports true, and fails the test after a minute. what describes the condition.

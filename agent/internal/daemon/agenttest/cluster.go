@@ -3,6 +3,7 @@ package agenttest
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -70,9 +71,7 @@ var (
 func NewCluster(t *testing.T, serve ServeFunc) *Cluster {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "mxs") // a short path, because a Unix socket path is limited to 107 bytes
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 
 	i := firstNetwork + networkCount.Add(1)
 	network := netip.PrefixFrom(netip.AddrFrom4([4]byte{127, 64 + byte(i>>8)%128, byte(i), 0}), 24)
@@ -117,9 +116,7 @@ func (c *Cluster) NewNode(extraConfig string) *Node {
 		key:         c.Key,
 	}
 
-	if err := os.MkdirAll(n.Path(""), 0o755); err != nil {
-		c.t.Fatal(err)
-	}
+	must(c.t, os.MkdirAll(n.Path(""), 0o755))
 	n.AppendLog("")
 	c.Nodes = append(c.Nodes, n)
 	return n
@@ -197,15 +194,9 @@ func (l *LogBuffer) String() string {
 func (n *Node) AppendLog(lines string) {
 	n.t.Helper()
 	f, err := os.OpenFile(n.Path("mail.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err == nil {
-		_, err = f.WriteString(lines)
-	}
-	if err == nil {
-		err = f.Close()
-	}
-	if err != nil {
-		n.t.Fatal(err)
-	}
+	must(n.t, err)
+	_, err = f.WriteString(lines)
+	must(n.t, errors.Join(err, f.Close()))
 }
 
 // LogDictionaryAttack appends a dictionary attack from source, with count unknown recipients, to the node's mail log.
@@ -250,17 +241,13 @@ dns: {resolvers: [%[2]q]}
 `
 	text := fmt.Sprintf(format, n.Path(""), n.cluster.resolver, n.extraConfig)
 	cfg, err := config.Parse("test", []byte(text))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 
 	cfg.Cluster = &config.Cluster{Name: n.Name, Bind: n.Bind, ShareBlocks: n.ShareBlocks}
 	if n.key != "" {
 		cfg.Cluster.KeyFile = n.Path("cluster.key")
-		if _, err := os.Stat(cfg.Cluster.KeyFile); err != nil {
-			if err := os.WriteFile(cfg.Cluster.KeyFile, []byte(n.key+"\n"), 0o600); err != nil {
-				t.Fatal(err)
-			}
+		if _, err := os.Stat(cfg.Cluster.KeyFile); err != nil { // the agent may have changed the keys in it
+			must(t, os.WriteFile(cfg.Cluster.KeyFile, []byte(n.key+"\n"), 0o600))
 		}
 	}
 

@@ -30,12 +30,8 @@ func NewNetns(t *testing.T) {
 func LinkUp(t *testing.T, name string) netlink.Link {
 	t.Helper()
 	link, err := netlink.LinkByName(name)
-	if err == nil {
-		err = netlink.LinkSetUp(link)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
+	must(t, netlink.LinkSetUp(link))
 	return link
 }
 
@@ -59,15 +55,11 @@ func MountBPFFS(t *testing.T) string {
 // Veth creates a veth interface, and returns a function that sends a frame to it.
 func Veth(t *testing.T, name string) (send func([]byte) error) {
 	t.Helper()
-	if err := netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}, PeerName: "peer0"}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}, PeerName: "peer0"}))
 	peer := LinkUp(t, "peer0").Attrs().Index
 
 	wire, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { unix.Close(wire) })
 	return func(frame []byte) error { return unix.Sendto(wire, frame, 0, &unix.SockaddrLinklayer{Ifindex: peer}) }
 }

@@ -32,9 +32,7 @@ func (c *Cluster) AddReplica(name string, wire gossip.Wire, peer string) *Replic
 	r := &Replica{t: c.t, Table: block.New(block.Options{Origin: name})}
 	key := filepath.Join(c.dir, name+".key")
 	err := os.WriteFile(key, []byte(ClusterKey+"\n"), 0o600)
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	must(c.t, err)
 
 	r.Node, err = replica.New(replica.Options{
 		Node:  name,
@@ -44,9 +42,7 @@ func (c *Cluster) AddReplica(name string, wire gossip.Wire, peer string) *Replic
 		Table: r.Table,
 		Wire:  wire.Max,
 	})
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	must(c.t, err)
 
 	r.Gossip, err = gossip.Open(gossip.Options{
 		Name:    name,
@@ -59,9 +55,7 @@ func (c *Cluster) AddReplica(name string, wire gossip.Wire, peer string) *Replic
 		Digest:  r.Node.Digest,
 		Merge:   r.Node.Receive,
 	})
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	must(c.t, err)
 	r.net.Gossip.Store(r.Gossip)
 	c.t.Cleanup(func() { r.Gossip.Close() })
 
@@ -77,8 +71,8 @@ func (c *Cluster) AddReplica(name string, wire gossip.Wire, peer string) *Replic
 // Block adds a manual block of the prefix p.
 func (r *Replica) Block(p string) {
 	r.t.Helper()
-	entry := block.Entry{Prefix: netip.MustParsePrefix(p), Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll}
-	if _, err := r.Table.Apply(entry, time.Now()); err != nil {
-		r.t.Fatal(err)
-	}
+	prefix := netip.MustParsePrefix(p)
+	entry := block.Entry{Prefix: prefix, Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll}
+	_, err := r.Table.Apply(entry, time.Now())
+	must(r.t, err)
 }

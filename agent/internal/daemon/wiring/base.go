@@ -60,6 +60,8 @@ type Options struct {
 
 // Base holds the components that do not depend on the engine's driver.
 type Base struct {
+	Options
+
 	Table *block.Table
 	State *store.Writer
 	*pipeline.LoadedState
@@ -79,7 +81,6 @@ type Base struct {
 	StartTime    time.Time
 	RulesChanged wake.Signal // signals that the allowlist needs a refresh
 
-	opts          Options
 	newEntries    wake.Signal                           // signals that this node has entries for its peers
 	blocksChanged wake.Signal                           // signals that the rules in the kernel have changed
 	loginHasher   *cluster.LoginHasher                  // nil without a cluster
@@ -92,7 +93,7 @@ type Base struct {
 func NewBase(o Options) (*Base, error) {
 	cfg := o.Config
 	b := &Base{
-		opts:          o,
+		Options:       o,
 		StartTime:     time.Now(),
 		RulesChanged:  wake.New(),
 		newEntries:    wake.New(),
@@ -103,19 +104,19 @@ func NewBase(o Options) (*Base, error) {
 	}
 
 	// Construct what exempts clients from blocks.
-	b.AllowlistRegistry = allowlist.NewRegistry(o.Node, b.Table, b.State, o.Warnings)
+	b.AllowlistRegistry = allowlist.NewRegistry(b.Node, b.Table, b.State, b.Warnings)
 	b.AllowlistRegistry.Load()
-	b.DNSAllowlist = allowlist.NewDNSEntries(cfg.DNSAllows, b.AllowlistRegistry, o.Resolver, b.State,
-		b.RulesChanged.Notify, o.Log)
-	b.OwnMXs = allowlist.NewOwnMXs(cfg.OwnDomains, o.Containers.MTA, o.Resolver, b.State, b.RulesChanged.Notify, o.Log)
+	b.DNSAllowlist = allowlist.NewDNSEntries(cfg.DNSAllows, b.AllowlistRegistry, b.Resolver, b.State,
+		b.RulesChanged.Notify, b.Log)
+	b.OwnMXs = allowlist.NewOwnMXs(cfg.OwnDomains, b.Containers.MTA, b.Resolver, b.State, b.RulesChanged.Notify, b.Log)
 	b.Proxies = proxies.New(proxies.Options{
 		Ports:      cfg.Ports,
 		Block:      cfg.Block,
-		MTA:        o.Containers.MTA,
-		Sessions:   o.Containers.Sessions(),
+		MTA:        b.Containers.MTA,
+		Sessions:   b.Containers.Sessions(),
 		State:      b.State,
-		Warnings:   o.Warnings,
-		Log:        o.Log,
+		Warnings:   b.Warnings,
+		Log:        b.Log,
 		Table:      b.Table,
 		History:    b.History,
 		TrustedNow: b.Table.TrustedNow,
@@ -127,11 +128,11 @@ func NewBase(o Options) (*Base, error) {
 	b.DNSLists = pipeline.NewDNSLists(pipeline.DNSListsOptions{
 		Lists:          cfg.DNS.Lists,
 		IncludePrivate: cfg.Block.IncludePrivate,
-		Log:            o.Log,
-		Warnings:       o.Warnings,
-		Panics:         o.Panics,
-		Resolver:       o.Resolver,
-		Querier:        o.Querier,
+		Log:            b.Log,
+		Warnings:       b.Warnings,
+		Panics:         b.Panics,
+		Resolver:       b.Resolver,
+		Querier:        b.Querier,
 		State:          b.State,
 		Table:          b.Table,
 		History:        b.History,
@@ -140,7 +141,7 @@ func NewBase(o Options) (*Base, error) {
 	})
 	b.PTRLookups = pipeline.NewPTRLookups(b.DNSLists)
 	b.Evidence = &evidence.Reader{
-		Node:     o.Node,
+		Node:     b.Node,
 		SourceOf: cfg.Block.SourceOf,
 		State:    b.State,
 		History:  b.History,
@@ -151,7 +152,7 @@ func NewBase(o Options) (*Base, error) {
 		Scoring:     cfg.Scoring,
 		GivesTrials: cfg.GivesTrials(),
 		Clustered:   cfg.Cluster != nil,
-		Node:        o.Node,
+		Node:        b.Node,
 		Table:       b.Table,
 		History:     b.History,
 		Logins:      b.Logins,
@@ -166,36 +167,35 @@ func NewBase(o Options) (*Base, error) {
 		NoLogs:        cfg.Logs.None,
 		StateDir:      filepath.Dir(cfg.StatePath),
 		Socket:        cfg.Socket,
-		Shield:        o.Shield,
-		OffMarker:     o.OffMarker,
+		Shield:        b.Shield,
+		OffMarker:     b.OffMarker,
 		Table:         b.Table,
 		State:         b.State,
-		Warnings:      o.Warnings,
-		Log:           o.Log,
+		Warnings:      b.Warnings,
+		Log:           b.Log,
 		IsResponding:  b.redirected.Has,
-		Sessions:      o.Containers.Sessions(),
-		Unprotected:   o.Containers.Unprotected,
+		Sessions:      b.Containers.Sessions(),
+		Unprotected:   b.Containers.Unprotected,
 		BlocksChanged: b.blocksChanged,
-		Resync:        func() error { return datapath.Resync(o.Shield, b.Table, false, o.Log) },
+		Resync:        func() error { return datapath.Resync(b.Shield, b.Table, false, b.Log) },
 	})
 	return b, nil
 }
 
 func (b *Base) loadState() error {
-	o := &b.opts
-	cfg := o.Config
-	table := block.Options{Origin: o.Node, Sink: o.Sink, Unshared: !cfg.Cluster.SharesBlocks()}
-	if o.Shield != nil {
-		table.Sink = datapath.Sink{Shield: o.Shield, Changed: b.blocksChanged}
+	cfg := b.Config
+	table := block.Options{Origin: b.Node, Sink: b.Sink, Unshared: !cfg.Cluster.SharesBlocks()}
+	if b.Shield != nil {
+		table.Sink = datapath.Sink{Shield: b.Shield, Changed: b.blocksChanged}
 	}
 	b.Table = block.New(table)
 
 	state, renamed, err := store.OpenWriter(store.WriterOptions{
 		Path:     cfg.StatePath,
-		Node:     o.Node,
-		Log:      o.Log,
-		Warnings: o.Warnings,
-		Panics:   o.Panics,
+		Node:     b.Node,
+		Log:      b.Log,
+		Warnings: b.Warnings,
+		Panics:   b.Panics,
 		Table:    b.Table,
 		Publish:  b.newEntries.Notify,
 	})
@@ -211,9 +211,9 @@ func (b *Base) loadState() error {
 		Retention:        cfg.Privacy.Retention,
 		State:            state,
 		Table:            b.Table,
-		Warnings:         o.Warnings,
-		Panics:           o.Panics,
-		Log:              o.Log,
+		Warnings:         b.Warnings,
+		Panics:           b.Panics,
+		Log:              b.Log,
 	}
 	if cfg.Cluster != nil {
 		b.loginHasher = cluster.NewLoginHasher(cfg.Cluster.KeyFile)
@@ -237,8 +237,7 @@ func (b *Base) loadState() error {
 const MTARejectsKey = "refusals"
 
 func (b *Base) newMTARejects() *mtareject.Tracker {
-	o := &b.opts
-	cfg := b.opts.Config
+	cfg := b.Config
 	if !cfg.DNS.DetectLists || cfg.Weights[maillog.DNSBLReject] == 0 {
 		b.Table.SetRejectingLists(nil, time.Now())
 		return mtareject.New(mtareject.Options{RecordOnly: true})
@@ -249,15 +248,15 @@ func (b *Base) newMTARejects() *mtareject.Tracker {
 		ownZone = cfg.DNS.Publish.Zone
 	}
 	tracker := mtareject.New(mtareject.Options{
-		Resolver:     o.Querier,
+		Resolver:     b.Querier,
 		QueryPrivate: cfg.Block.IncludePrivate,
 		PublishedTXT: dnszone.TestEntryTXT,
 		OwnZone:      ownZone,
 		Saved:        b.State.TakePersistedValue(MTARejectsKey),
-		Log:          o.Log,
+		Log:          b.Log,
 		Now:          b.trustedNow,
 		ReadSettings: func(ctx context.Context) (mtareject.Settings, error) {
-			return mtareject.ReadPostfixSettings(ctx, o.Containers.MTA)
+			return mtareject.ReadPostfixSettings(ctx, b.Containers.MTA)
 		},
 		IsKnown: func(a netip.Addr) bool { return b.History.Activity(a, time.Now()).IsKnown() },
 		OnEnforcedChange: func(zones []string) {

@@ -60,8 +60,8 @@ func (c *Core) RefreshExemptions(ctx context.Context, postfix bool) {
 
 // Resync updates the BPF maps to match the blocklist, and raises a warning if that fails; see datapath.Resync.
 func (c *Core) Resync(orphans bool) {
-	err := datapath.Resync(c.opts.Shield, c.Table, orphans, c.opts.Log)
-	c.opts.Warnings.WarnUnenforced(err)
+	err := datapath.Resync(c.Shield, c.Table, orphans, c.Log)
+	c.Warnings.WarnUnenforced(err)
 }
 
 // fillTimeout is how long the start waits for the BPF maps to be filled. It is enough unless the blocklist is large.
@@ -95,18 +95,18 @@ func (c *Core) Tasks(probe <-chan struct{}, respond cluster.QueryHandler) (tasks
 	}
 
 	// Add the tasks that only some configurations need.
-	if c.opts.Shield != nil {
+	if c.Shield != nil {
 		tasks = append(tasks,
 			Task{"ports", c.Ports.Closer().Run},
-			NewTask("interfaces", func(ctx context.Context) { bpf.Watch(ctx, c.opts.Log, c.Attachment.Rescan) }),
+			NewTask("interfaces", func(ctx context.Context) { bpf.Watch(ctx, c.Log, c.Attachment.Rescan) }),
 		)
 	}
-	if c.opts.Shield != nil && c.FloodControl == nil {
+	if c.Shield != nil && c.FloodControl == nil {
 		tasks = append(tasks, NewTask("process limit", c.followProcessLimit))
 	}
-	if c.opts.Containers != nil {
+	if c.Containers != nil {
 		tasks = append(tasks, NewTask("containers", func(ctx context.Context) {
-			c.opts.Containers.Run(ctx, c.opts.Log, c.ContainersChanged.Notify)
+			c.Containers.Run(ctx, c.Log, c.ContainersChanged.Notify)
 		}))
 	}
 	if c.MTARejects.Confirms() {
@@ -118,7 +118,7 @@ func (c *Core) Tasks(probe <-chan struct{}, respond cluster.QueryHandler) (tasks
 
 	return append(tasks,
 		NewTask("pipeline", func(ctx context.Context) {
-			c.opts.Panics.Guard("log line", func() { c.Pipeline.Backfill(ctx) })
+			c.Panics.Guard("log line", func() { c.Pipeline.Backfill(ctx) })
 			close(c.backfillDone)
 			c.Pipeline.Run(ctx, lines, probe)
 		}),
@@ -126,7 +126,7 @@ func (c *Core) Tasks(probe <-chan struct{}, respond cluster.QueryHandler) (tasks
 		NewTask("state file", c.State.Run),
 		NewTask("state file housekeeping", c.State.RunHousekeeping),
 		Task{"DNSBL queries", func(ctx context.Context) error {
-			defer c.opts.Resolver.Close()
+			defer c.Resolver.Close()
 			return c.DNSLists.Run(ctx, c.Driver.Submit)
 		}},
 		Task{"cluster membership", func(ctx context.Context) error { return c.Cluster.RunMembership(ctx, respond) }},
@@ -145,7 +145,7 @@ func (c *Core) Tasks(probe <-chan struct{}, respond cluster.QueryHandler) (tasks
 // followProcessLimit passes the mail server's process limit to the Closer, in place of flood control.
 func (c *Core) followProcessLimit(ctx context.Context) {
 	for {
-		processes, err := mtaconf.QueryProcessLimit(ctx, c.opts.Config.Ports.MX, c.Containers.MTA())
+		processes, err := mtaconf.QueryProcessLimit(ctx, c.Config.Ports.MX, c.Containers.MTA())
 		if err == nil {
 			c.Ports.Closer().SetProcessLimit(processes.Limit)
 		}
@@ -182,7 +182,7 @@ func (c *Core) statusSections() []func(*control.Status, map[string]string) {
 	return []func(*control.Status, map[string]string){
 		c.State.Status,
 		c.Ports.Status,
-		c.opts.Containers.Status,
+		c.Containers.Status,
 		c.Inputs.AddStatus,
 		c.Cluster.Status,
 		c.DNSAllowlist.Status,

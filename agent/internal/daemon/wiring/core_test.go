@@ -94,7 +94,7 @@ const attackLines = 30
 
 // logDictionaryAttack appends a dictionary attack from addr to the log of c.
 func logDictionaryAttack(t *testing.T, c *Core, addr string) {
-	f, err := os.OpenFile(c.opts.Config.Logs.Inputs[0].File, os.O_APPEND|os.O_WRONLY, 0)
+	f, err := os.OpenFile(c.Config.Logs.Inputs[0].File, os.O_APPEND|os.O_WRONLY, 0)
 	must(t, err)
 	for i := range attackLines {
 		fmt.Fprintf(f, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x%d@example.org>: "+
@@ -107,7 +107,7 @@ func logDictionaryAttack(t *testing.T, c *Core, addr string) {
 
 func awaitBlock(t *testing.T, c *Core, addr string) {
 	t.Helper()
-	eventually(t, c.opts.Node+" blocks "+addr, func() bool {
+	eventually(t, c.Node+" blocks "+addr, func() bool {
 		return c.Table.Decide(netip.MustParsePrefix(addr+"/32"), time.Now()).Drop
 	})
 }
@@ -166,14 +166,14 @@ func TestPanickingCallbacksDoNotStopTheCore(t *testing.T) {
 
 	// A new node loads both blocks from a copy of the state file.
 	must(t, c.State.Commit())
-	state, err := os.ReadFile(c.opts.Config.StatePath)
+	state, err := os.ReadFile(c.Config.StatePath)
 	must(t, err)
 	next := newCore(t, "mx1", func(cfg *config.Config) { must(t, os.WriteFile(cfg.StatePath, state, 0o600)) })
 	if n := next.Table.Count(time.Now()).Blocks; n != 2 {
 		t.Errorf("the state file has %d blocks, want 2", n)
 	}
 
-	panics := c.opts.Panics.Counts()
+	panics := c.Panics.Counts()
 	if got := panics["notification"]; got < attackLines {
 		t.Errorf("%d panics of the observer were recovered, want at least %d", got, attackLines)
 	}

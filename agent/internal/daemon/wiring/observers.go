@@ -25,17 +25,16 @@ type Observers struct {
 }
 
 func newObservers(b *Base) (obs *Observers, err error) {
-	o := &b.opts
-	cfg := o.Config
+	cfg := b.Config
 	obs = &Observers{complaints: complaints.NewCounter()}
 
 	obs.Alerts = notify.NewCollector(notify.CollectorOptions{
 		Destinations: notify.Destinations{Notify: cfg.Notify, Hooks: cfg.Hooks, OwnDomains: cfg.OwnDomains},
-		Node:         o.Node,
+		Node:         b.Node,
 		State:        b.State,
 		Table:        b.Table,
 		Accounts:     b.Logins,
-		Log:          o.Log,
+		Log:          b.Log,
 		Cluster:      b.transport.Gossip.Load,
 	})
 
@@ -43,15 +42,15 @@ func newObservers(b *Base) (obs *Observers, err error) {
 		HasUnlockHook: cfg.Hooks.Unlock != "",
 		Table:         b.Table,
 		State:         b.State,
-		Log:           o.Log,
+		Log:           b.Log,
 		Logins:        b.Logins,
 		Alerts:        obs.Alerts,
 		Users:         &obs.users,
 		Anomalies:     anomaly.New(anomaly.Options{Seed: b.State.Seed(), Retention: cfg.Privacy.Retention}),
 	})
-	o.Panics.Guard("state record", func() {
+	b.Panics.Guard("state record", func() {
 		if err := obs.Accounts.Restore(); err != nil {
-			o.Warnings.Warn("state", "skipped 1 invalid record in the state file", err)
+			b.Warnings.Warn("state", "skipped 1 invalid record in the state file", err)
 		}
 	})
 
@@ -62,11 +61,11 @@ func newObservers(b *Base) (obs *Observers, err error) {
 		OwnPrefixes:    cfg.DNS.OwnPrefixes,
 		MailServer:     cfg.Notify.MailServer(),
 		DryRun:         cfg.DryRun,
-		Node:           o.Node,
-		Resolver:       o.Resolver,
+		Node:           b.Node,
+		Resolver:       b.Resolver,
 		Table:          b.Table,
 		State:          b.State,
-		Warnings:       o.Warnings,
+		Warnings:       b.Warnings,
 		History:        b.History,
 		Evidence:       b.Evidence.ForAddr,
 		IsFilteringOff: b.isSwitchedOff,
@@ -76,7 +75,7 @@ func newObservers(b *Base) (obs *Observers, err error) {
 	}
 
 	obs.Reputation, err = reputation.NewMonitor(
-		&cfg.DNS, b.DNSLists.Engine(), o.Resolver, b.OwnMXs, b.State, b.trustedNow, obs.Alerts.CallListingHook, o.Log)
+		&cfg.DNS, b.DNSLists.Engine(), b.Resolver, b.OwnMXs, b.State, b.trustedNow, obs.Alerts.CallListingHook, b.Log)
 	if err != nil {
 		return nil, err
 	}
@@ -88,7 +87,7 @@ func newObservers(b *Base) (obs *Observers, err error) {
 		Table:    b.Table,
 		State:    b.State,
 		History:  b.History,
-		Warnings: o.Warnings,
+		Warnings: b.Warnings,
 	})
 
 	obs.dispatcher = dispatch.New(dispatch.Options{

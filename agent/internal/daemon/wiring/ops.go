@@ -46,8 +46,7 @@ func NewWithOps(ctx context.Context, b *Base) (*Core, *Ops, error) {
 		return nil, nil, err
 	}
 
-	opts := &core.opts
-	cfg := opts.Config
+	cfg := core.Config
 	x := &Ops{Observers: observers, core: core, GeoIP: geoip.New(cfg.GeoIP)}
 
 	x.Responder = responder.New(responder.Options{
@@ -57,12 +56,12 @@ func NewWithOps(ctx context.Context, b *Base) (*Core, *Ops, error) {
 		OwnPrefixes: cfg.DNS.OwnPrefixes,
 		Clustered:   cfg.Cluster != nil,
 		DryRun:      cfg.DryRun,
-		Node:        opts.Node,
-		Shield:      opts.Shield,
-		Resolver:    opts.Resolver,
-		Warnings:    opts.Warnings,
-		Panics:      opts.Panics,
-		Log:         opts.Log,
+		Node:        core.Node,
+		Shield:      core.Shield,
+		Resolver:    core.Resolver,
+		Warnings:    core.Warnings,
+		Panics:      core.Panics,
+		Log:         core.Log,
 		Table:       core.Table,
 		History:     core.History,
 		Evidence:    core.Evidence,
@@ -84,8 +83,8 @@ func NewWithOps(ctx context.Context, b *Base) (*Core, *Ops, error) {
 		Accounts:      core.Logins,
 		Counter:       x.complaints,
 		UserEstimator: &x.readers,
-		Warnings:      opts.Warnings,
-		Log:           opts.Log,
+		Warnings:      core.Warnings,
+		Log:           core.Log,
 		Logs:          core.Inputs.ActiveInputs,
 		Submit:        core.Driver.Submit,
 		UserName:      func(logged string) string { return string(x.users.Name([]byte(logged))) },
@@ -98,29 +97,29 @@ func NewWithOps(ctx context.Context, b *Base) (*Core, *Ops, error) {
 		Frozen:      cfg.Frozen,
 		Table:       core.Table,
 		State:       core.State,
-		Warnings:    opts.Warnings,
-		Panics:      opts.Panics,
-		Log:         opts.Log,
-		Shield:      opts.Shield,
+		Warnings:    core.Warnings,
+		Panics:      core.Panics,
+		Log:         core.Log,
+		Shield:      core.Shield,
 		History:     core.History,
-		KernelRules: datapath.KernelRules(opts.Shield),
+		KernelRules: datapath.KernelRules(core.Shield),
 		ReadFeed:    store.ReadFeed,
 	})
 
 	dropsNothing := func() bool { return cfg.DryRun || core.isSwitchedOff() }
 	x.DNSBLPublisher = export.NewDNSBLPublisher(
-		cfg.DNS.Publish, opts.Node, core.Table, core.History.Senders, dropsNothing, opts.Sockets, opts.Log, opts.Warnings)
-	x.Metrics = export.NewMetricsServer(cfg.Metrics, opts.Sockets, opts.Log, opts.Warnings)
+		cfg.DNS.Publish, core.Node, core.Table, core.History.Senders, dropsNothing, core.Sockets, core.Log, core.Warnings)
+	x.Metrics = export.NewMetricsServer(cfg.Metrics, core.Sockets, core.Log, core.Warnings)
 
 	// The control API comes last, because it uses all other components.
 	x.initServer()
-	x.OfflineCommands = api.NewOfflineCommands(x.Server.Editor, filepath.Dir(cfg.StatePath), opts.Warnings, opts.Log)
+	x.OfflineCommands = api.NewOfflineCommands(x.Server.Editor, filepath.Dir(cfg.StatePath), core.Warnings, core.Log)
 	return core, x, nil
 }
 
 // RespondToPeer is the cluster.QueryHandler for Core.Tasks.
 func (x *Ops) RespondToPeer(ctx context.Context, peer string, request []byte) []byte {
-	defer x.core.opts.Panics.Recover("request", nil)
+	defer x.core.Panics.Recover("request", nil)
 	return x.Server.RespondToPeer(ctx, peer, request)
 }
 
@@ -132,22 +131,18 @@ func (x *Ops) AlertSources() notify.Sources {
 // LoadFeeds restores the saved feeds. It must be called before Core.Resume, which would otherwise remove the exceptions
 // for allowlisted addresses inside the feeds' networks from the BPF maps.
 func (x *Ops) LoadFeeds() {
-	x.core.opts.Panics.Guard("state record", func() { x.Feeds.Load(time.Now()) })
+	x.core.Panics.Guard("state record", func() { x.Feeds.Load(time.Now()) })
 }
 
-// IsLoadingFeeds reports whether the saved feeds are still being read in the background.
-func (x *Ops) IsLoadingFeeds() bool { return x.Feeds.IsLoading() }
-
 // Resume applies the commands that were issued while no agent was running. It must be called after Core.Resume.
-func (x *Ops) Resume() { x.core.opts.Panics.Guard("state record", x.OfflineCommands.ApplyPending) }
+func (x *Ops) Resume() { x.core.Panics.Guard("state record", x.OfflineCommands.ApplyPending) }
 
-// Tasks returns the goroutines of the operator features, which must run under a health.Supervisor. admin is the
+// Tasks returns the goroutines of the operator features, which must run under health.Supervise. admin is the
 // listener of the control socket.
 func (x *Ops) Tasks(admin net.Listener) []Task {
-	o := &x.core.opts
-	cfg := o.Config
+	cfg := x.core.Config
 
-	sockets := api.NewSockets(x.Server, o.Warnings, o.Panics, o.Log)
+	sockets := api.NewSockets(x.Server, x.core.Warnings, x.core.Panics, x.core.Log)
 	serveSocket := func(key, name string, s control.Socket) Task {
 		return NewTask(key+" socket", func(ctx context.Context) { sockets.ServeWithRetry(ctx, key, name, s) })
 	}
@@ -176,7 +171,7 @@ func (x *Ops) Tasks(admin net.Listener) []Task {
 		socket := control.SenderSocket(cfg.Socket)
 		tasks = append(tasks, serveSocket("sender", "the socket of the self-service page", socket))
 	}
-	if o.Shield != nil {
+	if x.core.Shield != nil {
 		tasks = append(tasks,
 			NewTask("drop samples", x.Server.RunSamples),
 			NewTask("drop counters", x.Server.RunCounters),
@@ -201,9 +196,9 @@ func (x *Ops) runFeeds(ctx context.Context) {
 // Reload applies a reloaded config.
 func (x *Ops) Reload(cfg *config.Config) {
 	x.Alerts.SetOwnDomains(cfg.OwnDomains)
-	x.core.opts.Panics.Guard("reload of the feeds", func() { x.Feeds.Fetcher.Configure(cfg.Feeds) })
+	x.core.Panics.Guard("reload of the feeds", func() { x.Feeds.Fetcher.Configure(cfg.Feeds) })
 	x.Server.PublicHandler.Configure(publicSettings(cfg))
 }
 
 // Flush forces the mail account data, which is normally saved with a delay, into the next commit of the state file.
-func (x *Ops) Flush() { x.core.opts.Panics.Guard("state record", x.Accounts.ForceSave) }
+func (x *Ops) Flush() { x.core.Panics.Guard("state record", x.Accounts.ForceSave) }

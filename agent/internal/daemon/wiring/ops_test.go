@@ -16,7 +16,7 @@ import (
 )
 
 // panicOnce returns a supervised task that panics on its first start. On a restart, it counts that and runs task.
-func panicOnce(task Task, supervisor *health.Supervisor, restarts *atomic.Int32) Task {
+func panicOnce(task Task, warnings *health.Warnings, restarts *atomic.Int32) Task {
 	hasPanicked := false
 	faulty := func(ctx context.Context) error {
 		if !hasPanicked {
@@ -27,7 +27,7 @@ func panicOnce(task Task, supervisor *health.Supervisor, restarts *atomic.Int32)
 		return task.Run(ctx)
 	}
 
-	supervised := func(ctx context.Context) error { return supervisor.Run(ctx, task.Name, faulty) }
+	supervised := func(ctx context.Context) error { return health.Supervise(ctx, warnings, task.Name, faulty) }
 	return Task{Name: task.Name, Run: supervised}
 }
 
@@ -44,18 +44,17 @@ func TestAgentSurvivesPanicInEachOpsTask(t *testing.T) {
 	b := newBase(t, "mx1", func(cfg *config.Config) { cfg.BlockedPage = "https://mx.example.org/blocked/" })
 	core, ops, err := NewWithOps(t.Context(), b)
 	must(t, err)
-	admin, err := control.Listen(core.opts.Config.Socket)
+	admin, err := control.Listen(core.Config.Socket)
 	must(t, err)
 	core.Resume(t.Context())
 	ops.Resume()
 	startTasks(t, core.Tasks(nil, nil))
 
 	// After each panic, the agent warns and still blocks a new attacker.
-	supervisor := health.NewSupervisor(core.opts.Warnings, core.opts.Log)
 	tasks := ops.Tasks(admin)
 	var restarted atomic.Int32
 	for i, task := range tasks {
-		startTasks(t, []Task{panicOnce(task, supervisor, &restarted)})
+		startTasks(t, []Task{panicOnce(task, core.Warnings, &restarted)})
 		eventually(t, "status warns about "+task.Name, func() bool { return warnsAboutTask(ops, task.Name) })
 
 		attacker := fmt.Sprintf("198.18.%d.1", i)
@@ -66,7 +65,7 @@ func TestAgentSurvivesPanicInEachOpsTask(t *testing.T) {
 
 	// The restarted tasks serve their sockets.
 	var status control.Status
-	client := control.NewClient(core.opts.Config.Socket, time.Minute)
+	client := control.NewClient(core.Config.Socket, time.Minute)
 	must(t, client.Get(t.Context(), "/v1/status", nil, &status))
 	if status.Blocks.Blocks != len(tasks) {
 		t.Errorf("the control socket reports %d blocks, want %d", status.Blocks.Blocks, len(tasks))
@@ -74,7 +73,7 @@ func TestAgentSurvivesPanicInEachOpsTask(t *testing.T) {
 	for _, socket := range []func(string) control.Socket{
 		control.HelpdeskSocket, control.ComplainSocket, control.WatchSocket, control.SenderSocket,
 	} {
-		path := socket(core.opts.Config.Socket).Path
+		path := socket(core.Config.Socket).Path
 		eventually(t, path+" accepts connections", func() bool {
 			conn, err := net.Dial("unix", path)
 			return err == nil && conn.Close() == nil
