@@ -6,6 +6,12 @@ import (
 	"unicode"
 )
 
+// This file validates the two sections that set up reports about attackers: mail to the abuse contact of the attacker's
+// network, and submissions to the AbuseIPDB service.
+//
+//	report: {from: abuse@example.org, name: Example Hosting}
+//	abuseipdb: {key_file: /etc/mxshield/abuseipdb.key, report: true}
+
 // Report holds the sender identity for abuse reports.
 type Report struct {
 	From      string `yaml:"from"` // address for replies and bounces; no reports are sent if empty
@@ -25,7 +31,8 @@ const (
 	maxSignatureLength  = 1000
 )
 
-// checkReport validates the report section. report.from defaults to contact if that is an email address.
+// checkReport validates the report section, which is nil if the file has none. report.from defaults to the contact key
+// if that is an email address, so checkTellBlocked must have run.
 func (c *checker) checkReport(raw *Report) {
 	report := &c.cfg.Report
 	if isMailAddress(c.cfg.TellBlocked.Contact) {

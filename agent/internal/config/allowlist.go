@@ -9,13 +9,20 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
+// This file validates the allow key, which lists the clients that are never blocked automatically. An entry is an IP
+// address, a CIDR range, or a name whose addresses are looked up in the DNS (see DNSAllow):
+//
+//	allow: [192.0.2.0/24, 198.51.100.7, "spf:example.org"]
+//
+// Unless big_senders is false, built-in entries for large mailbox providers are added to the list.
+
 // maxDNSAllows limits the number of DNS-based allowlist entries, because each one is either resolved daily or compared
 // with every client hostname.
 const maxDNSAllows = 100
 
-// checkAllow validates the allow key, which lists the prefixes and DNS names that are never blocked automatically.
+// checkAllow validates allow and big_senders, and sets c.cfg.Allow and c.cfg.DNSAllows.
 func (c *checker) checkAllow(raw *rawConfig) {
-	c.cfg.DNSAllows = nil
+	c.cfg.DNSAllows = nil // the default holds the built-in entries, which must come last
 	for i, entry := range raw.Allow {
 		at := fmt.Sprintf("allow[%d]", i)
 		words := strings.Fields(entry)
@@ -39,6 +46,7 @@ func (c *checker) checkAllow(raw *rawConfig) {
 	}
 }
 
+// checkDNSAllow adds an entry such as "spf:example.org" to the config. at is the entry's place, such as "allow[2]".
 func (c *checker) checkDNSAllow(at, entry string) {
 	allow, err := ParseDNSAllow(entry)
 	switch {
@@ -57,6 +65,7 @@ func (c *checker) checkDNSAllow(at, entry string) {
 	}
 }
 
+// checkAllowedPrefix adds an IP address or CIDR range to the config.
 func (c *checker) checkAllowedPrefix(at, entry string) {
 	prefix, err := block.ParsePrefix(entry)
 	switch {
@@ -78,13 +87,17 @@ func isAllowEntry(s string) bool {
 	return addrErr == nil || ruleErr == nil
 }
 
-// isTooWideToAllow reports whether p is so wide that it is probably a typo. Private and other built-in ranges may have
-// any width, because they contain no clients on the Internet.
+// isTooWideToAllow reports whether p is so wide that it is probably a typo. A prefix within a range that is exempt from
+// blocks by default, such as 10.0.0.0/8, may have any width, because it contains no clients on the Internet.
 func isTooWideToAllow(p netip.Prefix) bool {
-	contains := func(n block.Never) bool { return n.Prefix.Bits() <= p.Bits() && n.Prefix.Contains(p.Addr()) }
-	return p.Bits() < minAllowBits(p) && !slices.ContainsFunc(block.BuiltinNever(false), contains)
+	const blocksPrivate = false
+	containsP := func(exempt block.Never) bool {
+		return exempt.Prefix.Bits() <= p.Bits() && exempt.Prefix.Contains(p.Addr())
+	}
+	return p.Bits() < minAllowBits(p) && !slices.ContainsFunc(block.BuiltinNever(blocksPrivate), containsP)
 }
 
+// minAllowBits returns the shortest prefix length that an entry in p's address family may have.
 func minAllowBits(p netip.Prefix) int {
 	if p.Addr().Is4() {
 		return block.MinBits4

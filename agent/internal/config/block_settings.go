@@ -15,8 +15,14 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file validates the keys that determine when a source is blocked and for how long.
+// This file validates the keys that determine when a client is blocked and for how long. Each offence in the mail log
+// adds points to the client's score, which decays with a half-life. A score that reaches the threshold causes a block.
+//
+//	block: {threshold: 100, half_life: 90m, for: 72h, max: 7d}
+//	weights: {unknown_recipient: 5}
+//	traps: [honeypot@example.org]
 
+// checkBlock validates the block section. Keys that are unset keep the defaults that c.cfg already holds.
 func (c *checker) checkBlock(raw rawBlock) {
 	settings := &c.cfg.Block
 	settings.IncludePrivate = raw.Private
@@ -25,18 +31,18 @@ func (c *checker) checkBlock(raw rawBlock) {
 	c.checkDuration("block.max", raw.Max, block.MaxAutomatic, &settings.MaxDuration)
 	c.checkDuration("block.half_life", raw.HalfLife, maxHalfLife, &settings.HalfLife)
 	if raw.Max != "" && settings.MaxDuration < settings.Duration {
-		first := cmp.Or(raw.For, hint.Duration(settings.Duration))
+		firstBlock := cmp.Or(raw.For, hint.Duration(settings.Duration))
 		c.errorf("block.max", "raise block.max, the longest block for repeat offenders, or lower block.for",
-			"%s is shorter than block.for (%s)", raw.Max, first)
+			"%s is shorter than block.for (%s)", raw.Max, firstBlock)
 	}
-	settings.MaxDuration = max(settings.MaxDuration, settings.Duration)
+	settings.MaxDuration = max(settings.MaxDuration, settings.Duration) // block.for may exceed the default maximum
 
-	if t := raw.Threshold; t != nil {
-		if math.IsNaN(*t) || *t < 1 || *t > 1e6 {
+	if threshold := raw.Threshold; threshold != nil {
+		if math.IsNaN(*threshold) || *threshold < 1 || *threshold > 1e6 {
 			c.errorf("block.threshold", "use a number from 1 to 1000000; the default is 100",
-				"%s is out of range", describeValue(*t))
+				"%s is out of range", describeValue(*threshold))
 		}
-		settings.Threshold = *t
+		settings.Threshold = *threshold
 	}
 
 	if bits := raw.IPv6Prefix; bits != nil {
@@ -47,10 +53,10 @@ func (c *checker) checkBlock(raw rawBlock) {
 	}
 
 	switch raw.Probation {
-	case nil, true, "all":
+	case nil, true, "all": // the default
 	case "known":
 		settings.Probation = ProbationKnown
-	case false:
+	case false: // also written as "off"
 		settings.Probation = ProbationOff
 	default:
 		c.errorf("block.probation", "write probation: all, known or off",
@@ -77,13 +83,17 @@ func (c *checker) checkDuration(at, text string, longest time.Duration, dst *tim
 	}
 }
 
-// GivesTrials reports whether this node gives trial connections. Without logs, it could not see their outcome.
+// GivesTrials reports whether this node gives trials. In a trial, a blocked client may connect for a while, and is
+// unblocked if it behaves legitimately. A node without logs gives none, because it could not see the outcome.
 func (c *Config) GivesTrials() bool { return c.Block.Probation != ProbationOff && !c.Logs.None }
 
-// GivesTrialsToAll reports whether unknown clients get trial connections too.
+// GivesTrialsToAll reports whether trials are also given to clients that have never had mail accepted or logged in.
 func (c *Config) GivesTrialsToAll() bool { return c.GivesTrials() && c.Block.Probation == ProbationAll }
 
-// checkWeights validates the weights key, which assigns points to event kinds and scoring rules.
+// checkWeights validates the weights key, which changes points. Each name in it is one of two things:
+//
+//   - a kind of log event, such as unknown_recipient. The weight scales all rules that score such events.
+//   - a single scoring rule, such as unknown-to-bounce. The weight replaces the points of that rule.
 func (c *checker) checkWeights(weights map[string]float64) {
 	for _, name := range slices.Sorted(maps.Keys(weights)) {
 		at := "weights." + name
@@ -95,7 +105,7 @@ func (c *checker) checkWeights(weights map[string]float64) {
 		switch {
 		case !isKind && !isRule:
 			advice := fmt.Sprintf("use an event kind (%s) or a rule (%s)",
-				strings.Join(weightNames(), ", "), strings.Join(rules.Names(), ", "))
+				strings.Join(weightedKindNames(), ", "), strings.Join(rules.Names(), ", "))
 			c.errorf("weights", advice, "unknown event kind or rule %q", name)
 		case isKind && !kind.Has(maillog.Weighted):
 			c.errorf(at, "remove the entry", "events of kind %s have no weight", name)
@@ -106,8 +116,11 @@ func (c *checker) checkWeights(weights map[string]float64) {
 			c.cfg.setRulePoints(name, points)
 		default:
 			c.cfg.Weights[kind] = points
-			if _, explicit := weights[rules.PTRRejectedName]; kind == maillog.NoRDNS && !explicit {
-				c.cfg.setRulePoints(rules.PTRRejectedName, points) // the rule has 1 point, which the weight scales
+
+			// The rule for no_rdns events is not scaled by their weight, so the weight becomes the rule's points.
+			_, hasOwnPoints := weights[rules.PTRRejectedName]
+			if kind == maillog.NoRDNS && !hasOwnPoints {
+				c.cfg.setRulePoints(rules.PTRRejectedName, points)
 			}
 		}
 	}
@@ -120,6 +133,17 @@ func (c *Config) setRulePoints(rule string, points float64) {
 	c.RulePoints[rule] = points
 }
 
+// weightedKindNames returns the names of the event kinds that can have a weight.
+func weightedKindNames() (names []string) {
+	for kind := range maillog.NumKinds {
+		if kind.Has(maillog.Weighted) {
+			names = append(names, kind.String())
+		}
+	}
+	return names
+}
+
+// checkTraps validates the spamtraps: addresses that no legitimate sender writes to.
 func (c *checker) checkTraps(traps []string) {
 	const advice = "use an email address such as honeypot@example.org or honeypot-*@example.org, " +
 		`or a whole domain such as "@old.example.org"`
@@ -132,13 +156,4 @@ func (c *checker) checkTraps(traps []string) {
 			c.errorf(fmt.Sprintf("traps[%d]", i), advice, "%v", err)
 		}
 	}
-}
-
-func weightNames() (list []string) {
-	for k := range maillog.NumKinds {
-		if k.Has(maillog.Weighted) {
-			list = append(list, k.String())
-		}
-	}
-	return list
 }

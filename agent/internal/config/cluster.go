@@ -10,6 +10,13 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
+// In a cluster, the agents of several mail hosts (nodes) send each other their blocks by gossip. This file validates
+// the section that makes a host such a node:
+//
+//	cluster:
+//	  peers: [mx2.example.org, "192.0.2.26:7946"]
+//	  key_file: /etc/mxshield/cluster.key
+
 // maxPeers limits the length of cluster.peers. A cluster is designed for up to 200 nodes, and one hostname may resolve
 // to many of them.
 const maxPeers = 200
@@ -29,6 +36,7 @@ type Cluster struct {
 // SharesBlocks reports whether the automatic blocks and scores of this node are replicated. c may be nil.
 func (c *Cluster) SharesBlocks() bool { return c == nil || c.ShareBlocks == nil || *c.ShareBlocks }
 
+// checkCluster validates the cluster section, which is nil for a standalone host.
 func (c *checker) checkCluster(raw *Cluster) {
 	if raw == nil {
 		return
@@ -43,11 +51,11 @@ func (c *checker) checkCluster(raw *Cluster) {
 		c.addGossipError("cluster.label", gossip.CheckLabel(cluster.Label))
 	}
 
-	isLoopback := false
+	bindsToLoopback := false
 	if cluster.Bind != "" {
 		bind, err := gossip.ParseBind(cluster.Bind)
 		c.addGossipError("cluster.bind", err)
-		isLoopback = bind.Addr().IsLoopback()
+		bindsToLoopback = bind.Addr().IsLoopback()
 		if err == nil && bind.Port() == 0 {
 			advice := fmt.Sprintf("use the same fixed port on every node; the default is %d", gossip.DefaultPort)
 			c.errorf("cluster.bind", advice, "port 0 is not allowed, because peers need a fixed port")
@@ -58,12 +66,13 @@ func (c *checker) checkCluster(raw *Cluster) {
 		c.addGossipError("cluster.advertise", err)
 	}
 
+	// The key encrypts the gossip. Only a node that other hosts cannot reach may run without one.
 	switch {
 	case filepath.IsAbs(cluster.KeyFile):
 		cluster.KeyFile = filepath.Clean(cluster.KeyFile)
 	case cluster.KeyFile != "":
 		c.errorf("cluster.key_file", absolutePathHint, "%q is not an absolute path", cluster.KeyFile)
-	case !isLoopback:
+	case !bindsToLoopback:
 		const advice = "copy the key file from an existing node " +
 			"(on the first node, run `mxshieldctl cluster key new /etc/mxshield/cluster.key`) " +
 			"and set key_file to its path; without a key, bind must be a loopback address"

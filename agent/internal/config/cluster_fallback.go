@@ -11,10 +11,11 @@ import (
 // clusterSectionPattern matches the key `cluster` and all following lines that are indented, empty or comments.
 var clusterSectionPattern = regexp.MustCompile(`(?m)^["']?cluster["']?[ \t]*:.*(?:\n(?:[ \t#\-\]}].*)?$)*`)
 
-var (
-	commentPattern = regexp.MustCompile(`(?m)#.*$`)
-	addressPattern = regexp.MustCompile(`\[[0-9A-Fa-f:]+\]:\d+|[\w.:-]+`)
-)
+// commentPattern matches a comment up to the end of its line.
+var commentPattern = regexp.MustCompile(`(?m)#.*$`)
+
+// addressPattern matches the words that may be an address, such as 192.0.2.26, 192.0.2.26:7946 or [2001:db8::26]:7946.
+var addressPattern = regexp.MustCompile(`\[[0-9A-Fa-f:]+\]:\d+|[\w.:-]+`)
 
 // ReadStandalone reads a config file without its cluster section, so that an error in that section does not disable
 // local protection. The section is removed textually, because it may not be valid YAML. The IP addresses in it are
@@ -25,18 +26,19 @@ func ReadStandalone(path string) (cfg *Config, ok bool) {
 		return nil, false
 	}
 
+	// Replace the section with empty lines, and collect its addresses.
 	var peers Fallback
-	rest := clusterSectionPattern.ReplaceAllStringFunc(normalizeText(src), func(section string) string {
+	withoutCluster := clusterSectionPattern.ReplaceAllStringFunc(normalizeText(src), func(section string) string {
 		withoutComments := commentPattern.ReplaceAllString(section, "")
 		for _, word := range addressPattern.FindAllString(withoutComments, -1) {
-			if a, ok := gossip.PeerAddr(word); ok {
-				peers.addAllowEntries(a.String())
+			if addr, ok := gossip.PeerAddr(word); ok {
+				peers.addAllowEntries(addr.String())
 			}
 		}
 		return strings.Repeat("\n", strings.Count(section, "\n")) // preserve line numbers
 	})
 
-	cfg, err = Parse(path, []byte(rest))
+	cfg, err = Parse(path, []byte(withoutCluster))
 	if err != nil {
 		return nil, false
 	}

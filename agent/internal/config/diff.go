@@ -5,7 +5,11 @@ import (
 	"slices"
 )
 
-// comparedValues returns, for each config key, a value that is deeply equal in two configs if the key is unchanged.
+// This file compares the running config with a newly read one, to tell the operator which changes a reload applies and
+// which need a restart. For example, if allow and ports have changed, SplitChanges returns ["allow"] and ["ports"].
+
+// comparedValues returns, for each config key, a value that is deeply equal in two configs if the key is unchanged. The
+// keys are always in the same order, and are named as the operator sees them in messages.
 func (c *Config) comparedValues() []keyValue {
 	return []keyValue{
 		{"interfaces", c.Interfaces},
@@ -63,33 +67,33 @@ func (c *Config) ChangedKeys(other *Config) (keys []string) {
 	return keys
 }
 
-// Reloaded returns a copy of the running config c in which the settings that a reload can change are taken from cfg.
+// Reloaded returns a copy of the running config c in which the settings that a reload can change are taken from onDisk.
 // It is the only definition of what a reload applies: messages and the manual are derived from it.
-func (c *Config) Reloaded(cfg *Config) *Config {
+func (c *Config) Reloaded(onDisk *Config) *Config {
 	next := *c
-	next.Allow = cfg.Allow
-	next.DNSAllows = cfg.DNSAllows
-	next.Traps = cfg.Traps
-	next.OwnDomains = cfg.OwnDomains
-	next.Limits = cfg.Limits
-	next.DryRun = cfg.DryRun
-	next.Feeds = cfg.Feeds
-	next.Logs.Formats = cfg.Logs.Formats
-	next.DNS.Lists = cfg.DNS.Lists
-	next.DNS.DetectLists = cfg.DNS.DetectLists
+	next.Allow = onDisk.Allow
+	next.DNSAllows = onDisk.DNSAllows
+	next.Traps = onDisk.Traps
+	next.OwnDomains = onDisk.OwnDomains
+	next.Limits = onDisk.Limits
+	next.DryRun = onDisk.DryRun
+	next.Feeds = onDisk.Feeds
+	next.Logs.Formats = onDisk.Logs.Formats
+	next.DNS.Lists = onDisk.DNS.Lists
+	next.DNS.DetectLists = onDisk.DNS.DetectLists
 
 	// Turning the pre-accept lookup on or off needs a restart, but its threshold can change.
-	if cfg.DNS.BeforeAccept == c.DNS.BeforeAccept {
-		next.DNS.BeforeAcceptPoints = cfg.DNS.BeforeAcceptPoints
+	if onDisk.DNS.BeforeAccept == c.DNS.BeforeAccept {
+		next.DNS.BeforeAcceptPoints = onDisk.DNS.BeforeAcceptPoints
 	}
 	return &next
 }
 
-// SplitChanges divides the keys that differ between the running config c and cfg into those that a reload applies and
-// those that need a restart.
-func (c *Config) SplitChanges(cfg *Config) (reload, restart []string) {
-	restart = c.Reloaded(cfg).ChangedKeys(cfg)
-	reload = slices.DeleteFunc(c.ChangedKeys(cfg), func(key string) bool { return slices.Contains(restart, key) })
+// SplitChanges divides the keys that differ between the running config c and onDisk into those that a reload applies
+// and those that need a restart.
+func (c *Config) SplitChanges(onDisk *Config) (reload, restart []string) {
+	restart = c.Reloaded(onDisk).ChangedKeys(onDisk) // what still differs after a reload
+	reload = slices.DeleteFunc(c.ChangedKeys(onDisk), func(key string) bool { return slices.Contains(restart, key) })
 	return reload, restart
 }
 

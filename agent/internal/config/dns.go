@@ -11,6 +11,13 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 )
 
+// This file validates the dns section. The keys lists, before_accept and publish have files of their own.
+//
+//	dns:
+//	  resolvers: [127.0.0.1]
+//	  lists: [zen.spamhaus.org]
+//	  own: [198.51.100.25]  # warn if a DNSBL lists this address
+
 // DNS holds the settings for resolvers, DNSBLs and the published zones.
 type DNS struct {
 	Resolvers   []netip.AddrPort // if empty, the resolvers in /etc/resolv.conf are used
@@ -56,6 +63,7 @@ const (
 	maxDNSBLCodes = 256
 )
 
+// checkDNS validates the dns section, which is nil if the file has none. It must run after checkBlock.
 func (c *checker) checkDNS(raw *rawDNS) {
 	if raw == nil {
 		return
@@ -76,18 +84,22 @@ func (c *checker) checkDNS(raw *rawDNS) {
 	c.checkDNSBLs(raw.Lists)
 	c.checkZENOverlap()
 
+	// These keys refer to the lists.
 	c.checkBeforeAccept(raw.BeforeAccept)
 	c.checkPublish(raw.Publish)
 	c.checkOwnAddresses(raw)
 }
 
+// checkResolvers validates dns.resolvers, whose items are IP addresses with an optional port.
 func (c *checker) checkResolvers(resolvers []string) {
+	const dnsPort = 53
+
 	dns := &c.cfg.DNS
 	for i, text := range resolvers {
 		at := fmt.Sprintf("dns.resolvers[%d]", i)
 		resolver, _ := netip.ParseAddrPort(text) // an invalid address has port 0
 		if addr, err := netip.ParseAddr(text); err == nil {
-			resolver = netip.AddrPortFrom(addr, 53)
+			resolver = netip.AddrPortFrom(addr, dnsPort)
 		}
 
 		switch {
@@ -102,7 +114,8 @@ func (c *checker) checkResolvers(resolvers []string) {
 	}
 }
 
-// checkOwnAddresses validates dns.own and dns.own_hook.
+// checkOwnAddresses validates dns.own, the operator's addresses that the agent looks up in the DNSBLs, and
+// dns.own_hook, the program that it runs when one of them is listed or delisted.
 func (c *checker) checkOwnAddresses(raw *rawDNS) {
 	dns := &c.cfg.DNS
 	for i, text := range raw.Own {
@@ -122,7 +135,7 @@ func (c *checker) checkOwnAddresses(raw *rawDNS) {
 			dns.OwnPrefixes = append(dns.OwnPrefixes, prefix)
 		}
 
-		if len(dns.OwnPrefixes) > MaxOwnAddresses { // reported below
+		if len(dns.OwnPrefixes) > MaxOwnAddresses { // OwnAddresses fails below, so skip the remaining overlap checks
 			break
 		}
 	}
@@ -140,4 +153,5 @@ func (c *checker) checkOwnAddresses(raw *rawDNS) {
 	}
 }
 
+// normalizeZone returns a DNS name in lower case and without a trailing dot.
 func normalizeZone(s string) string { return strings.ToLower(strings.TrimSuffix(s, ".")) }

@@ -7,7 +7,11 @@ import (
 	"github.com/miekg/dns"
 )
 
-// DNSAllow is an allowlist rule that identifies a sender by SPF record, domain or host name.
+// A DNSAllow is an allowlist entry that names a sender instead of its IP addresses. It has one of three forms:
+//
+//	spf:example.org        the networks in that domain's SPF record
+//	domain:example.org     clients with a verified hostname in that domain
+//	host:mx.example.org    the IP addresses of that host
 type DNSAllow struct {
 	Rule   string // for example spf:google.com, domain:yahoo.com or host:home.example.net
 	Preset bool   // whether the rule is built in
@@ -27,13 +31,13 @@ func ParseDNSAllow(s string) (DNSAllow, error) {
 
 	kind, name, _ := strings.Cut(s, ":")
 	name = normalizeZone(name)
-	labels, ok := dns.IsDomainName(name)
+	labelCount, isName := dns.IsDomainName(name)
 	hasInvalidChar := strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-_.") != ""
 
 	switch {
-	case !ok || name == "" || strings.HasSuffix(name, ".") || hasInvalidChar:
+	case !isName || name == "" || strings.HasSuffix(name, ".") || hasInvalidChar:
 		return DNSAllow{}, fmt.Errorf("invalid DNS name %.80q", name)
-	case labels < 2:
+	case labelCount < 2:
 		return DNSAllow{}, fmt.Errorf("%q is a top-level domain", name)
 	}
 	return DNSAllow{Rule: kind + ":" + name}, nil
@@ -58,7 +62,8 @@ var builtinDNSAllows = []string{
 	"spf:orange.fr",
 	"spf:comcast.net",
 	"domain:yahoo.com", // Yahoo and AOL: the SPF record lists no addresses, but the PTR names are in this domain
-	// These cover the pools for forwarded mail and bounces that forwardingRanges lacks, such as those added later.
+	// Microsoft and Google send forwarded mail and bounces from ranges that their SPF records omit. Package dnsallow
+	// has a list of those ranges, and these entries cover the ones that are added later.
 	"domain:outbound.protection.outlook.com",
 	"domain:unverified-forwarding.1e100.net",
 }

@@ -11,7 +11,16 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 )
 
-// This file validates dns.lists.
+// This file validates dns.lists, the DNSBLs that the agent queries. A listing adds points to a client's score. An item
+// is the zone of a preset (a list whose return codes are built in), a string in the syntax of Postfix's
+// postscreen_dnsbl_sites, or a mapping:
+//
+//	lists:
+//	  - zen.spamhaus.org
+//	  - "bl.example.net=127.0.0.[2..11]*2"
+//	  - {zone: bl.example.org, codes: {"127.0.0.2": 60}, rate: 10}
+//
+// The parse methods record their errors in the checker, and report whether the item is valid.
 
 const dnsblHint = `use an entry such as {zone: zen.spamhaus.org}, {zone: bl.example.net, codes: {"127.0.0.2": 60}} ` +
 	`or "bl.example.net=127.0.0.[2..11]*2"`
@@ -19,7 +28,7 @@ const dnsblHint = `use an entry such as {zone: zen.spamhaus.org}, {zone: bl.exam
 // checkDNSBLs validates dns.lists.
 func (c *checker) checkDNSBLs(items []any) {
 	dns := &c.cfg.DNS
-	dns.DetectLists = items == nil
+	dns.DetectLists = items == nil // an empty list, unlike a missing key, turns detection off
 
 	for i, item := range items {
 		at := fmt.Sprintf("dns.lists[%d]", i)
@@ -85,11 +94,12 @@ func (c *checker) parseDNSBLString(at, s string) (dnsbl.List, bool) {
 // dnsblKeys holds the keys of a dns.lists item.
 var dnsblKeys = []string{"zone", "codes", "key_file", "rate", "daily"}
 
+// parseDNSBLMapping parses a dns.lists item that is a mapping with the keys in dnsblKeys.
 func (c *checker) parseDNSBLMapping(at string, mapping map[string]any) (list dnsbl.List, ok bool) {
 	errsBefore := len(c.errs)
-	for _, k := range slices.Sorted(maps.Keys(mapping)) {
-		if !slices.Contains(dnsblKeys, k) {
-			c.errorf(at, "use one of these keys: "+strings.Join(dnsblKeys, ", "), "unknown key %.40q", k)
+	for _, key := range slices.Sorted(maps.Keys(mapping)) {
+		if !slices.Contains(dnsblKeys, key) {
+			c.errorf(at, "use one of these keys: "+strings.Join(dnsblKeys, ", "), "unknown key %.40q", key)
 		}
 	}
 
@@ -104,16 +114,18 @@ func (c *checker) parseDNSBLMapping(at string, mapping map[string]any) (list dns
 		return list, false
 	}
 
-	if v, has := mapping["codes"]; has {
-		list.Codes = c.parseDNSBLCodes(at, v)
+	// A list needs codes unless it is a preset. One that was shut down is accepted here, and is reported when the agent
+	// loads it.
+	if value, isSet := mapping["codes"]; isSet {
+		list.Codes = c.parseDNSBLCodes(at, value)
 	} else if len(list.Codes) == 0 && list.DefunctReason() == "" {
 		advice := `assign points to its return codes, as in codes: {"127.0.0.2": 60}, or use a preset: ` +
 			strings.Join(dnsbl.Presets(), ", ")
 		c.errorf(at, advice, "codes is required because %s is not a preset", list.Name)
 	}
 
-	if v, has := mapping["key_file"]; has {
-		path, isText := v.(string)
+	if value, isSet := mapping["key_file"]; isSet {
+		path, isText := value.(string)
 		if !isText || !filepath.IsAbs(path) {
 			c.errorf(at+".key_file", absolutePathHint, "not an absolute path")
 		}
@@ -123,11 +135,11 @@ func (c *checker) parseDNSBLMapping(at string, mapping map[string]any) (list dns
 		c.errorf(at, "add key_file: /etc/mxshield/dqs.key", "%s requires key_file", list.Name)
 	}
 
-	if v, has := mapping["rate"]; has {
-		list.Rate = c.parseQueryLimit(at+".rate", v, 10_000)
+	if value, isSet := mapping["rate"]; isSet {
+		list.Rate = c.parseQueryLimit(at+".rate", value, 10_000) // queries per second
 	}
-	if v, has := mapping["daily"]; has {
-		list.DailyBudget = int(c.parseQueryLimit(at+".daily", v, 1e9))
+	if value, isSet := mapping["daily"]; isSet {
+		list.DailyBudget = int(c.parseQueryLimit(at+".daily", value, 1e9))
 	}
 
 	return list, len(c.errs) == errsBefore
@@ -143,6 +155,7 @@ func (c *checker) parseQueryLimit(at string, v any, upper float64) float64 {
 	return 0
 }
 
+// parseDNSBLCodes parses the value of a list's codes key, which maps patterns of return codes to points.
 func (c *checker) parseDNSBLCodes(at string, v any) (codes []dnsbl.Code) {
 	at += ".codes"
 	mapping, ok := v.(map[string]any)
@@ -171,6 +184,7 @@ func (c *checker) parseDNSBLCodes(at string, v any) (codes []dnsbl.Code) {
 	return codes
 }
 
+// asNumber converts a number of any type that the YAML library produces, and reports whether v is one.
 func asNumber(v any) (float64, bool) {
 	switch n := v.(type) {
 	case int:

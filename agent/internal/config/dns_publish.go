@@ -9,13 +9,19 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// This file validates dns.publish.
+// This file validates dns.publish, with which the agent serves its blocklist as a DNSBL, so that other mail servers can
+// query it. A second zone can list the known senders: the clients that regularly deliver legitimate mail here.
+//
+//	publish:
+//	  listen: "192.0.2.25:5353"
+//	  zone: bl.example.org
+//	  known: known.example.org
+//	  clients: [192.0.2.0/24]
 
 // maxPublishClients limits the number of prefixes in dns.publish.clients, because every query is compared with them.
 const maxPublishClients = 256
 
-// checkPublish validates dns.publish. The zone reveals which sources are blocked, so the permitted clients must be
-// listed unless the listen address is loopback.
+// checkPublish validates dns.publish, which is nil if the file has none. It must run after checkDNSBLs.
 func (c *checker) checkPublish(raw *rawPublish) {
 	if raw == nil {
 		return
@@ -30,6 +36,7 @@ func (c *checker) checkPublish(raw *rawPublish) {
 	}
 	c.checkPublishedZones(at, publish.Zone, publish.KnownSendersZone)
 
+	// The zone reveals which clients are blocked, so the hosts that may query it must be listed.
 	clients := raw.Clients
 	if len(clients) > maxPublishClients {
 		c.errorf(at+".clients", "use CIDR ranges instead of single IP addresses",
@@ -44,6 +51,7 @@ func (c *checker) checkPublish(raw *rawPublish) {
 			"clients is required because %s is not a loopback address", publish.Listen)
 	}
 
+	// The agent must not query its own zones.
 	for i, list := range c.cfg.DNS.Lists {
 		if list.Zone == publish.Zone || list.Zone == publish.KnownSendersZone {
 			c.errorf(fmt.Sprintf("dns.lists[%d]", i), "remove this entry; otherwise every block would confirm itself",
@@ -54,25 +62,28 @@ func (c *checker) checkPublish(raw *rawPublish) {
 }
 
 // checkPublishedZones validates the zones of blocked clients and of known senders. At least one is required.
-func (c *checker) checkPublishedZones(at, blocked, known string) {
-	onlyKnown := blocked == "" && known != ""
-	if err := CheckZoneName(blocked); err != nil && !onlyKnown {
+func (c *checker) checkPublishedZones(at, blockedZone, knownZone string) {
+	onlyKnown := blockedZone == "" && knownZone != ""
+	if err := CheckZoneName(blockedZone); err != nil && !onlyKnown {
 		c.errorf(at, "set zone to a subdomain of one of your domains, such as bl.example.org", "zone: %v", err)
 	}
-	if known == "" {
+	if knownZone == "" {
 		return
 	}
 
-	if err := CheckZoneName(known); err != nil {
+	if err := CheckZoneName(knownZone); err != nil {
 		c.errorf(at+".known", "use a subdomain of one of your domains, such as known.example.org", "%v", err)
 	}
-	overlap := strings.HasSuffix("."+blocked, "."+known) || strings.HasSuffix("."+known, "."+blocked)
-	if blocked != "" && overlap {
+
+	// Neither zone may be within the other.
+	overlap := strings.HasSuffix("."+blockedZone, "."+knownZone) || strings.HasSuffix("."+knownZone, "."+blockedZone)
+	if blockedZone != "" && overlap {
 		c.errorf(at+".known", "use separate zones, such as bl.example.org and known.example.org",
-			"the zones %s and %s overlap", known, blocked)
+			"the zones %s and %s overlap", knownZone, blockedZone)
 	}
 }
 
+// parsePublishClients returns the valid networks in dns.publish.clients, and records an error for each other entry.
 func (c *checker) parsePublishClients(clients []string) (prefixes []netip.Prefix) {
 	for i, text := range clients {
 		at := fmt.Sprintf("dns.publish.clients[%d]", i)

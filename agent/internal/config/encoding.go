@@ -35,10 +35,10 @@ func normalizeText(src []byte) string {
 	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
 }
 
-// findInvisibleChar returns the first invisible or misleading character in s, with a description. For example, YAML
-// does not treat a no-break space as a space. Such characters usually come from text copied from a web page or a word
-// processor.
-func findInvisibleChar(s string) (r rune, what string) {
+// findInvisibleChar returns the first invisible or misleading character in s, and a phrase that completes "this line
+// ...". The phrase is empty if there is no such character. For example, YAML does not treat a no-break space as a
+// space. Such characters usually come from text copied from a web page or a word processor.
+func findInvisibleChar(s string) (r rune, problem string) {
 	for _, r := range s {
 		switch {
 		case r == unicode.ReplacementChar:
@@ -47,7 +47,8 @@ func findInvisibleChar(s string) (r rune, what string) {
 			return r, "contains a NUL byte"
 		case r > unicode.MaxASCII && unicode.IsSpace(r):
 			return r, "contains a non-ASCII space"
-		case unicode.Is(unicode.Cf, r), unicode.IsControl(r) && r != '\n' && r != '\t':
+		case unicode.Is(unicode.Cf, r), // format characters, such as the zero-width space
+			unicode.IsControl(r) && r != '\n' && r != '\t':
 			return r, "contains an invisible character"
 		}
 	}

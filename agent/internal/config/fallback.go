@@ -12,6 +12,10 @@ import (
 )
 
 // Fallback holds the settings that still apply when the config file is invalid, chiefly those that prevent blocks.
+//
+// An agent that systemd starts with an invalid file does not exit, but runs with a substitute, such as an older copy of
+// the config. If the operator has just allowlisted a client or turned on dry_run, the substitute lacks that change. So
+// these settings are salvaged from the invalid file and added to the substitute.
 type Fallback struct {
 	DryRun    bool
 	Allow     []netip.Prefix // may contain duplicates
@@ -20,9 +24,13 @@ type Fallback struct {
 	paths map[string]string // the top-level keys whose values are absolute paths, such as state and socket
 }
 
-// ReadFallback extracts `dry_run: true` and the `allow` list from an invalid config file. It reads line by line,
-// because the file may not be valid YAML. It accepts the common list notations, and never allowlists an address that a
-// corrected file would not.
+// ReadFallback extracts dry_run, the allow list and the agent's paths from an invalid config file. It reads line by
+// line, because the file may not be valid YAML. It never allowlists an address that a corrected file would not, and
+// accepts the common notations of a list:
+//
+//	allow: [192.0.2.0/24, 198.51.100.7]
+//	allow:
+//	  - 192.0.2.0/24
 func ReadFallback(path string) (fallback Fallback) {
 	src, err := bounded.ReadFile(path, maxFileSize)
 	if err != nil {
@@ -39,6 +47,7 @@ func ReadFallback(path string) (fallback Fallback) {
 			continue
 		}
 
+		// A line that starts with a space, a hyphen or a closing bracket continues the value of the previous key.
 		isTopLevelKey := !strings.ContainsAny(line[:1], " \t-]")
 		if isTopLevelKey {
 			key, rest, _ := strings.Cut(line, ":")
@@ -52,7 +61,7 @@ func ReadFallback(path string) (fallback Fallback) {
 			}
 
 			inAllow = key == "allow"
-			line = rest
+			line = rest // entries may follow the colon
 		}
 		if inAllow {
 			fallback.addAllowEntries(line)
@@ -73,6 +82,7 @@ func (f *Fallback) FrozenConfig() *Config {
 	return cfg
 }
 
+// addAllowEntries adds each word of line that is a valid allowlist entry, and ignores the other words.
 func (f *Fallback) addAllowEntries(line string) {
 	isSeparator := func(r rune) bool { return strings.ContainsRune(" \t,[]\"'", r) }
 	for _, word := range strings.FieldsFunc(line, isSeparator) {
@@ -105,7 +115,7 @@ func (c *Config) ApplyFallback(fallback Fallback) {
 
 	for _, allow := range fallback.DNSAllows {
 		if !slices.ContainsFunc(c.DNSAllows, allow.hasSameRule) {
-			c.DNSAllows = append([]DNSAllow{allow}, c.DNSAllows...)
+			c.DNSAllows = append([]DNSAllow{allow}, c.DNSAllows...) // the built-in entries stay last
 		}
 	}
 }

@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// This file describes the sources of external blocklists. Package feeds fetches them.
+// A feed is a list of addresses to block that somebody else maintains. It comes from a URL, a local file, or the Local
+// API (LAPI) of CrowdSec. This file describes the feeds in the config, and package feeds fetches them.
 
 // Feed describes an external blocklist in the config. Exactly one of URL, File and LAPI is set. Feed values are
 // comparable.

@@ -11,6 +11,15 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
+// This file validates the feeds key. A feed is a list of addresses to block that somebody else maintains. An item is
+// the name of a built-in preset, or a mapping with exactly one source:
+//
+//	feeds:
+//	  - spamhaus-drop
+//	  - {name: bad, url: "https://lists.example.org/bad.txt", every: 12h}
+//	  - {name: own, file: /etc/mxshield/bad.txt}
+//	  - {crowdsec: "http://127.0.0.1:8080", key_file: /etc/mxshield/crowdsec.key}
+
 // maxFeeds is the maximum number of feeds in the config. It is half of block.MaxFeeds, which leaves room for feeds that
 // operators upload manually.
 const maxFeeds = block.MaxFeeds / 2
@@ -64,19 +73,22 @@ func (c *checker) addFeed(at string, feed Feed) {
 // feedKeys holds the keys of a feeds item.
 var feedKeys = []string{"name", "url", "file", "crowdsec", "every", "key_file", "key_env"}
 
+// parseFeed parses a feeds item that is a mapping. It records all errors, and reports whether there were none.
 func (c *checker) parseFeed(at string, mapping map[string]any) (feed Feed, ok bool) {
 	errsBefore := len(c.errs)
+
+	// Every key has a string as its value.
 	texts := map[string]string{}
-	for _, k := range slices.Sorted(maps.Keys(mapping)) {
-		if !slices.Contains(feedKeys, k) {
-			c.errorf(at, "use one of these keys: "+strings.Join(feedKeys, ", "), "unknown key %.40q", k)
+	for _, key := range slices.Sorted(maps.Keys(mapping)) {
+		if !slices.Contains(feedKeys, key) {
+			c.errorf(at, "use one of these keys: "+strings.Join(feedKeys, ", "), "unknown key %.40q", key)
 			continue
 		}
-		text, isText := mapping[k].(string)
+		text, isText := mapping[key].(string)
 		if !isText || text == "" {
-			c.errorf(at, feedHint, "%s must be a non-empty string", k)
+			c.errorf(at, feedHint, "%s must be a non-empty string", key)
 		}
-		texts[k] = text
+		texts[key] = text
 	}
 
 	feed = Feed{
@@ -109,13 +121,15 @@ func (c *checker) parseFeed(at string, mapping map[string]any) (feed Feed, ok bo
 		}
 	}
 
-	if feed.LAPI != "" && (feed.KeyFile == "") == (feed.KeyEnv == "") {
+	// Only CrowdSec needs an API key.
+	keySources := countTrue(feed.KeyFile != "", feed.KeyEnv != "")
+	if feed.LAPI != "" && keySources != 1 {
 		c.errorf(at,
 			"run `cscli bouncers add mxshield`, save the key in /etc/mxshield/crowdsec.key, "+
 				"and set key_file to that path",
 			"exactly one of key_file and key_env is required")
 	}
-	if feed.LAPI == "" && feed.KeyFile+feed.KeyEnv != "" {
+	if feed.LAPI == "" && keySources > 0 {
 		c.errorf(at, "remove key_file and key_env", "key_file and key_env apply only to a crowdsec feed")
 	}
 

@@ -24,15 +24,15 @@ func readFileOrPipe(path string) ([]byte, error) {
 	}
 	defer f.Close()
 
-	ready := waitReadable(f, writerTimeout)
+	hadWriter := waitReadable(f, writerTimeout)
 	src, err := io.ReadAll(bounded.NewReader(f, maxFileSize))
-	if err == nil && len(src) == 0 && !ready {
+	if err == nil && len(src) == 0 && !hadWriter {
 		return nil, errors.New("no process has written to this FIFO")
 	}
 	return src, err
 }
 
-// waitReadable reports whether f has data, or reaches its end, within the timeout.
+// waitReadable reports whether f has data, or reaches its end, within the timeout. It retries after a signal.
 func waitReadable(f *os.File, timeout time.Duration) bool {
 	fds := []unix.PollFd{{Fd: int32(f.Fd()), Events: unix.POLLIN}}
 	deadline := time.Now().Add(timeout)

@@ -17,6 +17,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// A log format teaches the agent to read the log of a program for which it has no parser (see package format). Some
+// formats are embedded in the agent. The operator can add or replace formats, one per file, in a directory that is
+// /etc/mxshield/formats by default. This file loads them.
+
 // maxFormats limits the number of format files in a directory.
 const maxFormats = 100
 
@@ -42,21 +46,22 @@ var shippedFormats = sync.OnceValue(func() *format.Set {
 	return format.NewSet(list)
 })
 
-// withFormats loads the log formats into c. They are read from the "formats" directory next to the config file at path,
-// unless the config specifies another directory.
-func (c *Config) withFormats(path string) (*Config, error) {
-	dir := cmp.Or(c.formatsDir, filepath.Join(filepath.Dir(path), "formats"))
+// withFormats loads the log formats into c and returns c. They are read from the "formats" directory next to the config
+// file at configPath, unless the config specifies another directory.
+func (c *Config) withFormats(configPath string) (*Config, error) {
+	dir := cmp.Or(c.formatsDir, filepath.Join(filepath.Dir(configPath), "formats"))
 	explicit := c.formatsDir != ""
 
-	var err error
-	if c.Logs.Formats, err = readFormats(dir, explicit); err != nil {
+	formats, err := readFormats(dir, explicit)
+	if err != nil {
 		return nil, err
 	}
+	c.Logs.Formats = formats
 	return c, nil
 }
 
 // readFormats returns the formats in dir together with the embedded ones. A file overrides the embedded format of the
-// same name.
+// same name. A missing directory is an error only if the config names it explicitly.
 func readFormats(dir string, explicit bool) (*format.Set, error) {
 	files, err := os.ReadDir(dir)
 	isOptionalAndMissing := !explicit && errors.Is(err, fs.ErrNotExist)
@@ -68,7 +73,7 @@ func readFormats(dir string, explicit bool) (*format.Set, error) {
 		return nil, newReadError(dir, err)
 	}
 
-	var list []*format.Format
+	var formats []*format.Format
 	var errs []error
 	for _, file := range files {
 		path := filepath.Join(dir, file.Name())
@@ -77,7 +82,7 @@ func readFormats(dir string, explicit bool) (*format.Set, error) {
 		if isDir || !formatNamePattern.MatchString(file.Name()) {
 			continue
 		}
-		if len(list)+len(errs) >= maxFormats {
+		if len(formats)+len(errs) >= maxFormats {
 			advice := fmt.Sprintf("keep at most %d format files in this directory", maxFormats)
 			errs = append(errs, &Error{File: dir, Text: "too many log formats", Hint: advice})
 			break
@@ -88,17 +93,19 @@ func readFormats(dir string, explicit bool) (*format.Set, error) {
 			errs = append(errs, err)
 			continue
 		}
-		list = append(list, f)
+		formats = append(formats, f)
 	}
 
+	// Add the embedded formats that no file overrides.
 	for _, f := range shippedFormats().Formats {
-		if !slices.ContainsFunc(list, func(o *format.Format) bool { return o.Name == f.Name }) {
-			list = append(list, f)
+		if !slices.ContainsFunc(formats, func(own *format.Format) bool { return own.Name == f.Name }) {
+			formats = append(formats, f)
 		}
 	}
-	return format.NewSet(list), errors.Join(errs...)
+	return format.NewSet(formats), errors.Join(errs...)
 }
 
+// readFormat reads one format file. The name of the format is that of the file without its extension.
 func readFormat(path string) (*format.Format, error) {
 	src, err := bounded.ReadFile(path, maxFileSize)
 	switch {

@@ -3,11 +3,15 @@ package config
 // maxSYNRate is the highest SYN rate limit that the eBPF program supports.
 const maxSYNRate = 1_000_000
 
+// checkLimits validates the limits section. The two rates count new connections (SYN packets) per second, and flood
+// switches the protection of an overloaded mail server on or off:
+//
+//	limits: {syn_per_source: 20, syn_total: 2000, flood: auto}
 func (c *checker) checkLimits(raw rawLimits) {
 	limits := Limits{
 		SYNPerSource: raw.SYNPerSource,
 		SYNTotal:     raw.SYNTotal,
-		Flood:        raw.Flood != false,
+		Flood:        raw.Flood != false, // on unless it is false or "off", which is decoded as false
 	}
 
 	c.checkSYNRate("limits.syn_per_source", limits.SYNPerSource)

@@ -11,13 +11,25 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
+// This file validates the logs key, which lists the inputs from which the agent reads log lines:
+//
+//	logs:
+//	  - /var/log/mail.log
+//	  - {file: /var/log/exim4/*log, mta: exim}
+//	  - {journal: "postfix@-.service"}
+//	  - {docker: mailserver}
+//	  - {syslog: "unixgram:/run/mxshield/log", users: [syslog]}
+//
+// Without the key, the agent finds the logs itself. With "logs: none", it reads none. No line may arrive through two
+// inputs, because its offence would be counted twice.
+
 // userNamePattern matches valid user and group names as defined by useradd(8), but also permits upper case.
 var userNamePattern = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_-]{0,31}$`)
 
 // containerNamePattern matches the container names that Docker and Podman accept.
 var containerNamePattern = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}$`)
 
-// checkLogs validates the logs key, which lists the log inputs.
+// checkLogs validates the items of the logs key, and adds them to c.cfg.Logs.
 func (c *checker) checkLogs(items []rawLog) {
 	c.cfg.Logs.None = c.doc.keysSetToNone["logs"]
 
@@ -60,7 +72,7 @@ func (c *checker) checkOverlappingLogs() {
 			continue
 		}
 		for _, pattern := range patterns {
-			if ok, _ := filepath.Match(pattern.File, input.File); ok {
+			if matches, _ := filepath.Match(pattern.File, input.File); matches {
 				c.errorf("logs", "remove one of the two entries; otherwise the lines would be counted twice",
 					"%s is also matched by %s", input.File, pattern.File)
 			}
@@ -68,7 +80,8 @@ func (c *checker) checkOverlappingLogs() {
 	}
 }
 
-// parseLog validates one log input, except for its mta key.
+// parseLog validates one log input, except for its mta key. at is the input's place, such as "logs[0]". ok is false if
+// it has recorded an error.
 func (c *checker) parseLog(at string, raw rawLog) (input Log, ok bool) {
 	if countTrue(raw.File != "", raw.Journal != "", raw.Docker != "", raw.Syslog != "", raw.Stdin) != 1 {
 		const hint = "use an entry such as {file: /var/log/mail.log}, {file: /var/log/exim4/*log}, {journal: mail}, " +
@@ -121,6 +134,7 @@ func (c *checker) checkUserNames(at string, names []string) (ok bool) {
 
 func isGlob(path string) bool { return strings.ContainsAny(path, "*?[") }
 
+// checkFilePattern reports whether path is absolute and a valid pattern, and records an error if it is not.
 func (c *checker) checkFilePattern(at, path string) bool {
 	if !filepath.IsAbs(path) {
 		c.errorf(at, "write logs: [/var/log/mail.log] for a file, or logs: [{journal: mail}] for the journal",

@@ -10,6 +10,14 @@ import (
 	"strings"
 )
 
+// The agent notifies the operator of events that need attention, such as a compromised account. This file validates the
+// section that says where the notifications go:
+//
+//	notify:
+//	  mail: [postmaster@example.org]
+//	  webhook: https://chat.example.org/hooks/SECRET
+//	  command: /usr/local/bin/page-admin
+
 // Notify holds the destinations of notifications. None are sent unless Mail, Webhook or Command is set.
 type Notify struct {
 	Mail    []string `yaml:"mail" alone:"yes"` // recipient email addresses
@@ -27,7 +35,7 @@ const (
 // MailServer returns the host:port of the SMTP relay for the agent's outgoing mail.
 func (n *Notify) MailServer() string { return cmp.Or(n.SMTP, defaultSMTPAddr) }
 
-// checkNotify validates the notify section.
+// checkNotify validates the notify section, which is nil if the file has none. It must run after checkReport.
 func (c *checker) checkNotify(raw *Notify) {
 	if raw == nil {
 		return

@@ -8,10 +8,11 @@ import (
 // MaxOwnAddresses is the maximum number of the operator's own addresses that are monitored for DNSBL listings.
 const MaxOwnAddresses = 8192
 
-// OwnAddresses expands the given networks into the addresses to monitor, one per /64 for IPv6. It returns an error if
-// there are more than MaxOwnAddresses.
+// OwnAddresses expands the operator's networks into the addresses to look up in DNSBLs. An IPv6 /64 counts as one
+// address, its first. For example, 192.0.2.0/31 and 2001:db8::/63 expand to 192.0.2.0, 192.0.2.1, 2001:db8:: and
+// 2001:db8:0:1::. It returns an error if there are more than MaxOwnAddresses.
 func OwnAddresses(own []netip.Prefix) ([]netip.Addr, error) {
-	var list []netip.Addr
+	var addrs []netip.Addr
 	seen := map[netip.Addr]bool{}
 	for _, network := range own {
 		unitBits := network.Addr().BitLen() // prefix length of what counts as one address
@@ -19,7 +20,7 @@ func OwnAddresses(own []netip.Prefix) ([]netip.Addr, error) {
 			unitBits = max(64, network.Bits())
 		}
 		count := 1 << min(unitBits-network.Bits(), 30) // the limit prevents an overflow
-		if len(list)+count > MaxOwnAddresses {
+		if len(addrs)+count > MaxOwnAddresses {
 			return nil, fmt.Errorf("more than %d IP addresses to monitor (an IPv6 /64 counts as one)", MaxOwnAddresses)
 		}
 
@@ -27,12 +28,12 @@ func OwnAddresses(own []netip.Prefix) ([]netip.Addr, error) {
 		for range count {
 			if !seen[addr] {
 				seen[addr] = true
-				list = append(list, addr)
+				addrs = append(addrs, addr)
 			}
 			addr = firstAddrAfter(netip.PrefixFrom(addr, unitBits))
 		}
 	}
-	return list, nil
+	return addrs, nil
 }
 
 // firstAddrAfter returns the first address after the end of p.

@@ -10,7 +10,15 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// This file validates the keys that select which packets are filtered: interfaces, ports and exempt local addresses.
+// This file validates the keys that select which packets are filtered:
+//
+//	interfaces: [eth0, "ens*"]
+//	attach: native
+//	ports: {mx: [25], submission: [465, 587]}
+//	exempt: [192.0.2.26]
+//
+// Other mail servers deliver to the MX ports, and users log in on the submission ports. The groups are separate because
+// most blocks apply only to the MX ports.
 
 // Ports holds the settings that determine which local ports are protected.
 type Ports struct {
@@ -41,6 +49,7 @@ func (p *Ports) IsExempt(local netip.Addr) bool {
 	return slices.ContainsFunc(p.Exempt, func(exempt netip.Prefix) bool { return exempt.Contains(local) })
 }
 
+// checkInterfaces validates interfaces, and attach, which selects how the eBPF program is attached to them.
 func (c *checker) checkInterfaces(raw *rawConfig) {
 	cfg := c.cfg
 	if raw.Interfaces != nil {
@@ -49,7 +58,7 @@ func (c *checker) checkInterfaces(raw *rawConfig) {
 				"the list is empty, so no interface would be protected")
 		}
 		for i, name := range raw.Interfaces {
-			_, err := filepath.Match(name, "eth0")
+			_, err := filepath.Match(name, "eth0") // only to check the syntax of the pattern
 			isPlausible := name != "" && len(name) <= 64 && !strings.ContainsAny(name, "/ \t")
 			if err != nil || !isPlausible {
 				c.errorf(fmt.Sprintf("interfaces[%d]", i), "use a name such as eth0, or a pattern such as ens*",
@@ -100,8 +109,9 @@ func (c *checker) checkPorts(raw *rawPorts) {
 	}
 }
 
+// parsePortList returns the valid ports in list, and records an error for each other one.
 func (c *checker) parsePortList(path string, list []int) (ports []uint16) {
-	ports = []uint16{}
+	ports = []uint16{} // not nil, even if the list is empty
 	for i, port := range list {
 		at := fmt.Sprintf("%s[%d]", path, i)
 		switch {
@@ -119,8 +129,9 @@ func (c *checker) parsePortList(path string, list []int) (ports []uint16) {
 // maxExemptPrefixes is the maximum number of exempt prefixes per address family that the eBPF program supports.
 const maxExemptPrefixes = 16
 
+// checkExempt validates the local addresses whose ports are not protected.
 func (c *checker) checkExempt(list []string) {
-	var families [2]int // prefix counts for IPv4 and IPv6
+	countByFamily := map[string]int{}
 	seen := map[netip.Prefix]bool{}
 	for i, text := range list {
 		at := fmt.Sprintf("exempt[%d]", i)
@@ -136,14 +147,18 @@ func (c *checker) checkExempt(list []string) {
 		default:
 			seen[prefix] = true
 			c.cfg.Ports.Exempt = append(c.cfg.Ports.Exempt, prefix)
-			families[prefix.Addr().BitLen()/128]++
+			if prefix.Addr().Is4() {
+				countByFamily["IPv4"]++
+			} else {
+				countByFamily["IPv6"]++
+			}
 		}
 	}
 
-	for i, name := range []string{"IPv4", "IPv6"} {
-		if families[i] > maxExemptPrefixes {
+	for _, family := range []string{"IPv4", "IPv6"} {
+		if count := countByFamily[family]; count > maxExemptPrefixes {
 			c.errorf("exempt", "use CIDR ranges instead of single IP addresses",
-				"too many %s entries: %d (maximum %d)", name, families[i], maxExemptPrefixes)
+				"too many %s entries: %d (maximum %d)", family, count, maxExemptPrefixes)
 		}
 	}
 }

@@ -16,6 +16,7 @@ type rawPrivacy struct {
 }
 
 const (
+	// These constants set the default and the range of privacy.keep.
 	defaultRetention = 30 * 24 * time.Hour
 	minRetention     = 24 * time.Hour
 	maxRetention     = 366 * 24 * time.Hour

@@ -2,7 +2,8 @@ package config
 
 import "strings"
 
-// TellBlocked holds the settings of the SMTP responder, which explains the block to blocked senders.
+// TellBlocked holds the settings of the SMTP responder. By default, the packets of a blocked client are dropped. With
+// tell_blocked, the responder answers the client in place of the mail server, and explains the block.
 type TellBlocked struct {
 	Enabled bool
 	Contact string // contact shown to blocked senders; defaults to the postmaster
@@ -12,6 +13,7 @@ type TellBlocked struct {
 // one SMTP reply line.
 const maxContactLength = 150
 
+// checkTellBlocked validates the tell_blocked and contact keys.
 func (c *checker) checkTellBlocked(raw *rawConfig) {
 	contact := strings.TrimSpace(raw.Contact)
 	c.cfg.TellBlocked = TellBlocked{Enabled: raw.TellBlocked, Contact: contact}

@@ -12,7 +12,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// Scoring holds the settings that determine which clients are blocked, and for how long.
+// Scoring holds the settings that determine which clients are blocked, and for how long. Each offence in the mail log
+// adds points to the client's score, and the client is blocked when that reaches Block.Threshold. Package rules has the
+// default points, which Weights and RulePoints change.
 type Scoring struct {
 	Block      Block
 	Weights    [maillog.NumKinds]float64 // points by kind of log event
@@ -30,16 +32,16 @@ func DefaultBlock() Block {
 	}
 }
 
-// Settings returns the effective scoring settings.
-func (c *Scoring) Settings() control.Settings {
-	b := c.Block
+// Settings returns the effective settings as the status shows them, with the names whose points differ from the
+// defaults.
+func (s *Scoring) Settings() control.Settings {
 	settings := control.Settings{
-		Threshold:       b.Threshold,
-		HalfLifeSeconds: b.HalfLife.Seconds(),
-		ForSeconds:      b.Duration.Seconds(),
-		MaxSeconds:      b.MaxDuration.Seconds(),
-		IPv6Prefix:      b.IPv6Prefix,
-		Points:          rules.EffectivePoints(c.Weights, c.RulePoints),
+		Threshold:       s.Block.Threshold,
+		HalfLifeSeconds: s.Block.HalfLife.Seconds(),
+		ForSeconds:      s.Block.Duration.Seconds(),
+		MaxSeconds:      s.Block.MaxDuration.Seconds(),
+		IPv6Prefix:      s.Block.IPv6Prefix,
+		Points:          rules.EffectivePoints(s.Weights, s.RulePoints),
 	}
 
 	// List every name that has default points, also if the config has disabled it.
@@ -58,10 +60,15 @@ func (c *Scoring) Settings() control.Settings {
 	return settings
 }
 
+// confirmedRejectWeight is the weight of an MTA's DNSBL rejection once the agent's own query has confirmed the listing.
+// Unconfirmed rejections score nothing, because MTAs log DNSBL error codes as listings.
+const confirmedRejectWeight = 20
+
+// defaultWeights returns the weight of each kind of log event in an empty config.
 func defaultWeights() [maillog.NumKinds]float64 {
-	w := rules.DefaultWeights()
-	w[maillog.DNSBLReject] = confirmedRejectWeight
-	return w
+	weights := rules.DefaultWeights()
+	weights[maillog.DNSBLReject] = confirmedRejectWeight
+	return weights
 }
 
 // SourceOf returns the prefix that is scored and blocked for a: the address itself, or its IPv6 network.

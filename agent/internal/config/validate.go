@@ -13,9 +13,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/dnsblkey"
 )
 
-// A checker validates a decoded config file, fills in cfg and collects the errors.
+// A checker validates a decoded config file. Its cfg starts out as the defaults. Each check method handles some keys:
+// it stores their values in cfg, or records an error and carries on, so that the operator sees all errors at once. If
+// there is any error, cfg is discarded.
 type checker struct {
-	doc             *document
+	doc             *document // the decoded file, which knows the line of each value
 	cfg             *Config
 	errs            []*Error
 	omittedErrCount int // number of errors beyond maxErrors
@@ -33,7 +35,8 @@ const (
 	socketPathHint    = "use a path of at most 107 bytes, which is the limit for Unix sockets"
 )
 
-// errorf records an error for the value at a path such as "block.for".
+// errorf records an error for the value at a path such as "block.for" or "allow[2]". advice tells the operator how to
+// correct it. The text of the error starts with the path, as in "block.for: 5s is out of range".
 func (c *checker) errorf(path, advice, format string, args ...any) {
 	if len(c.errs) >= maxErrors {
 		c.omittedErrCount++
@@ -63,7 +66,8 @@ func (c *checker) joinErrors(fileName string) error {
 	return errors.Join(all...)
 }
 
-// checkAll validates every key of the file.
+// checkAll validates every key of the file. The order matters where a check reads what an earlier one has stored: dns
+// needs block, report needs contact, and notify needs report.
 func (c *checker) checkAll(raw *rawConfig) {
 	c.checkInterfaces(raw)
 	c.checkPorts(raw.Ports)
@@ -127,7 +131,8 @@ func (c *checker) checkPath(at, path string, dst *string) {
 	*dst = filepath.Clean(path)
 }
 
-// parseListenAddr parses a listen address. ":PORT" means all local addresses.
+// parseListenAddr parses a listen address, in which ":PORT" means all local addresses. If s is invalid, it records an
+// error whose advice shows example, and returns the zero AddrPort.
 func (c *checker) parseListenAddr(at, s, example string) netip.AddrPort {
 	listen, err := netip.ParseAddrPort(s)
 	if strings.HasPrefix(s, ":") && err != nil {
@@ -144,6 +149,7 @@ func (c *checker) parseListenAddr(at, s, example string) netip.AddrPort {
 // maxOwnDomains limits the number of domains whose MX records are looked up.
 const maxOwnDomains = 1000
 
+// checkOwnDomains validates own_domains, the local mail domains. Their MX hosts are never blocked.
 func (c *checker) checkOwnDomains(list []string) {
 	if len(list) > maxOwnDomains {
 		c.errorf("own_domains", "list only one domain for each set of MX hosts",
@@ -154,7 +160,8 @@ func (c *checker) checkOwnDomains(list []string) {
 	for i, s := range list {
 		at := fmt.Sprintf("own_domains[%d]", i)
 		name := normalizeZone(s)
-		switch err := CheckZoneName(name); {
+		err := CheckZoneName(name)
+		switch {
 		case err != nil:
 			c.errorf(at, "use a domain that this host accepts mail for, such as example.org", "%v", err)
 		case slices.Contains(c.cfg.OwnDomains, name):

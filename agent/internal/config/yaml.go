@@ -14,7 +14,15 @@ import (
 	"github.com/goccy/go-yaml/parser"
 )
 
-// This file wraps the YAML library so that any input yields either the decoded keys or an *Error.
+// This file wraps the YAML library so that any input yields either the decoded keys or an *Error with a line number. It
+// takes these steps:
+//
+//  1. Split the text into tokens, and reject those that the parser would mishandle (yaml_tokens.go).
+//  2. Parse the tokens into a syntax tree, and limit how much its aliases expand to.
+//  3. Rewrite shorthand in the tree, such as a single value in place of a list (yaml_shorthand.go).
+//  4. Decode the tree into a rawConfig.
+//
+// The tree is kept, so that an invalid value that is found later can be traced to its line.
 
 const (
 	keysHint = "see `mxshieldctl manual config` for all keys; " +
@@ -36,7 +44,7 @@ func readYAML(src []byte) (*document, *Error) {
 }
 
 // locatePanic converts a panic in the YAML library to an *Error. A panic carries no line number, so locatePanic
-// searches for the shortest prefix of the text that causes one. Its last line is the offending one.
+// searches for the shortest prefix of the text that also causes one. The last line of that prefix is the offending one.
 func locatePanic(text string, p *panicError) *Error {
 	lines := strings.SplitAfter(text, "\n")
 	last := sort.Search(len(lines)-1, func(n int) bool {
@@ -72,13 +80,15 @@ func decodeYAML(text string) (doc *document, err error) {
 		return nil, err
 	}
 
-	if doc, err = newDocument(file); err != nil {
+	doc, err = newDocument(file)
+	if err != nil {
 		return nil, err
 	}
-	if doc.root == nil {
+	if doc.root == nil { // the file is empty or has only comments
 		return doc, nil
 	}
-	root := doc.coerce("", doc.root, reflect.TypeFor[rawConfig]())
+	const topLevel = "" // the key of the root
+	root := doc.coerce(topLevel, doc.root, reflect.TypeFor[rawConfig]())
 	return doc, yaml.NodeToValue(root, &doc.raw, yaml.Strict())
 }
 
@@ -101,26 +111,26 @@ func explainYAMLError(err error) *Error {
 	result.Text = libErr.GetMessage()
 
 	var typeErr *yaml.TypeError
-	var node *yaml.UnexpectedNodeTypeError
-	var unknown *yaml.UnknownFieldError
+	var nodeErr *yaml.UnexpectedNodeTypeError
+	var unknownErr *yaml.UnknownFieldError
 	switch {
 	case errors.As(err, &typeErr):
-		key := keyPrefixForError(libErr)
+		keyPrefix := keyPrefixForError(libErr)
 		want := describeType(typeErr.DstType)
-		result.Text = key + fmt.Sprintf("expected %s, got %s", want, describeType(typeErr.SrcType))
+		result.Text = fmt.Sprintf("%sexpected %s, got %s", keyPrefix, want, describeType(typeErr.SrcType))
 		result.Hint = keysHint
 		switch want {
 		case "a number":
-			result.Hint = "use a number, as in " + key + "10"
+			result.Hint = "use a number, as in " + keyPrefix + "10"
 		case "a string":
-			result.Hint = "use a single value, as in " + key + "VALUE, without brackets or braces"
+			result.Hint = "use a single value, as in " + keyPrefix + "VALUE, without brackets or braces"
 		}
-	case errors.As(err, &node):
+	case errors.As(err, &nodeErr):
 		result.Hint = keysHint
 		result.Text = keyPrefixForError(libErr) + strings.ReplaceAll(result.Text, "sequence", "list")
-	case errors.As(err, &unknown) && unknown.Token != nil:
-		result.Text = fmt.Sprintf("unknown key %.40q", unknown.Token.Value)
-		result.Hint = unknownKeyHint(unknown.Token.Value)
+	case errors.As(err, &unknownErr) && unknownErr.Token != nil:
+		result.Text = fmt.Sprintf("unknown key %.40q", unknownErr.Token.Value)
+		result.Hint = unknownKeyHint(unknownErr.Token.Value)
 	}
 	return result
 }
@@ -189,13 +199,15 @@ type yamlAnchor struct {
 // about a billion.
 const maxAliasedValues = 100_000
 
+// newDocument returns a document for the syntax tree of a file, without decoding it. checkTokens has ensured that at
+// most one YAML document in the file has content.
 func newDocument(file *ast.File) (*document, error) {
 	doc := &document{anchors: map[string]*yamlAnchor{}, keysSetToNone: map[string]bool{}}
-	for _, d := range file.Docs {
-		if _, directive := d.Body.(*ast.DirectiveNode); directive || d.Body == nil {
-			continue
+	for _, part := range file.Docs {
+		_, isDirective := part.Body.(*ast.DirectiveNode) // such as %YAML 1.2
+		if part.Body != nil && !isDirective {
+			doc.root = part.Body
 		}
-		doc.root = d.Body
 	}
 	_, err := doc.countValues(doc.root)
 	return doc, err
@@ -247,7 +259,8 @@ func (d *document) countAliasedValues(alias *ast.AliasNode) (int, error) {
 		return 1, nil // the library reports the undefined alias
 	}
 	if anchor.size == 0 { // the alias is inside the value that is being counted
-		return 0, errorAtLine(lineOf(alias), "replace the alias with its value", "the anchor &%.40s refers to itself", name)
+		return 0, errorAtLine(lineOf(alias), "replace the alias with its value",
+			"the anchor &%.40s refers to itself", name)
 	}
 
 	d.aliasedValueCount += anchor.size
@@ -258,6 +271,7 @@ func (d *document) countAliasedValues(alias *ast.AliasNode) (int, error) {
 	return anchor.size + 1, nil
 }
 
+// lineOf returns the line number of n, or 0 if it is unknown.
 func lineOf(n ast.Node) int {
 	if n == nil || n.GetToken() == nil || n.GetToken().Position == nil {
 		return 0
@@ -282,23 +296,24 @@ func (d *document) lineForPath(path string) (line int) {
 	return line
 }
 
-// child returns the element of n with the given key or index.
-func (d *document) child(n ast.Node, part string) ast.Node {
+// child returns the element of n with the given key or index, or nil if there is none. It looks through anchors,
+// aliases and tags.
+func (d *document) child(n ast.Node, keyOrIndex string) ast.Node {
 	switch n := n.(type) {
 	case *ast.AnchorNode:
-		return d.child(n.Value, part)
+		return d.child(n.Value, keyOrIndex)
 	case *ast.AliasNode:
-		return d.child(d.anchors[n.Value.GetToken().Value].value, part)
+		return d.child(d.anchors[n.Value.GetToken().Value].value, keyOrIndex)
 	case *ast.TagNode:
-		return d.child(n.Value, part)
+		return d.child(n.Value, keyOrIndex)
 	case *ast.SequenceNode:
-		if i, err := strconv.Atoi(part); err == nil && i < len(n.Values) {
+		if i, err := strconv.Atoi(keyOrIndex); err == nil && i < len(n.Values) {
 			return n.Values[i]
 		}
 	case *ast.MappingNode:
-		for _, v := range n.Values {
-			if v.Key.GetToken().Value == part {
-				return v.Value
+		for _, entry := range n.Values {
+			if entry.Key.GetToken().Value == keyOrIndex {
+				return entry.Value
 			}
 		}
 	}

@@ -10,14 +10,17 @@ import (
 	"github.com/goccy/go-yaml/token"
 )
 
-// This file coerces common shorthand to the type that a key expects, such as a single value in place of a list, or
-// "yes" in place of true. Coercion depends on the type of the key's field in rawConfig, so individual keys need no code
-// for it:
+// This file rewrites common shorthand in the syntax tree to the form that a key expects, before the tree is decoded.
+// For example, "logs: /var/log/mail.log" becomes "logs: [{file: /var/log/mail.log}]". This coercion depends on the type
+// of the key's field in rawConfig, so individual keys need no code for it:
 //
 //	bool       true, yes, on, false, no and off are accepted, ignoring case
 //	any        the same words become a bool; other values are unchanged
 //	list       a scalar is split at commas and newlines; none, off, no and false are an empty list
 //	mapping    a value that is not a mapping is assigned to the field tagged `alone:"yes"`, if there is one
+//
+// The coerce methods take the same arguments. key is the dotted path of the value, for error messages. written is the
+// node as it stands in the file. value is the same node or, if written is an alias (*NAME), the node that it refers to.
 
 var (
 	trueWords      = []string{"true", "yes", "on"}
@@ -30,62 +33,66 @@ func containsFold(words []string, value string) bool {
 	return slices.ContainsFunc(words, func(word string) bool { return strings.EqualFold(word, value) })
 }
 
-// coerce converts n, the value of key, to the form that the target type requires. If that is impossible, it records an
-// error and returns a null node.
-func (d *document) coerce(key string, n ast.Node, to reflect.Type) ast.Node {
-	if a, ok := n.(*ast.AnchorNode); ok {
-		a.Value = d.coerce(key, a.Value, to)
-		return a
+// coerce returns the node that replaces written, in the form that the target type requires. If there is no such form,
+// it records an error and returns a null node.
+func (d *document) coerce(key string, written ast.Node, target reflect.Type) ast.Node {
+	if anchor, ok := written.(*ast.AnchorNode); ok {
+		anchor.Value = d.coerce(key, anchor.Value, target)
+		return anchor
 	}
 
-	value := n // n with any alias resolved
-	if a, ok := n.(*ast.AliasNode); ok && d.anchors[a.Value.GetToken().Value] != nil {
-		value = d.anchors[a.Value.GetToken().Value].value
+	value := written
+	if alias, ok := written.(*ast.AliasNode); ok {
+		if anchor, isDefined := d.anchors[alias.Value.GetToken().Value]; isDefined {
+			value = anchor.value
+		}
 	}
-	if to.Kind() == reflect.Pointer {
-		to = to.Elem()
+	if target.Kind() == reflect.Pointer {
+		target = target.Elem()
 	}
 
-	switch to.Kind() {
+	switch target.Kind() {
 	case reflect.Bool, reflect.Interface:
-		return d.coerceBool(key, n, value, to)
+		return d.coerceBool(key, written, value, target)
 	case reflect.Slice:
-		return d.coerceList(key, n, value, to.Elem())
+		return d.coerceList(key, written, value, target.Elem())
 	case reflect.Struct:
-		return d.coerceMapping(key, n, value, to)
+		return d.coerceMapping(key, written, value, target)
 	}
-	return n
+	return written
 }
 
-func (d *document) coerceBool(key string, n, value ast.Node, to reflect.Type) ast.Node {
+// coerceBool coerces the value of a field of type bool or any.
+func (d *document) coerceBool(key string, written, value ast.Node, target reflect.Type) ast.Node {
 	text, isText := scalarText(value)
 	switch {
 	case isText && containsFold(trueWords, text):
 		return ast.Bool(token.New("true", "true", value.GetToken().Position))
 	case isText && containsFold(falseWords, text):
 		return ast.Bool(token.New("false", "false", value.GetToken().Position))
-	case to.Kind() == reflect.Interface || skipsCoercion(value):
-		return n
+	case target.Kind() == reflect.Interface || skipsCoercion(value):
+		return written
 	}
 
 	hint := fmt.Sprintf("write %s: true or %[1]s: false", lastKeyPart(key))
-	return d.rejectValue(n, hint, "%s: expected true or false, got %s", key, quoteNode(value))
+	return d.rejectValue(written, hint, "%s: expected true or false, got %s", key, describeNode(value))
 }
 
-func (d *document) coerceList(key string, n, value ast.Node, item reflect.Type) ast.Node {
+// coerceList coerces the value of a slice field, and each of its items.
+func (d *document) coerceList(key string, written, value ast.Node, itemType reflect.Type) ast.Node {
 	if list, ok := value.(*ast.SequenceNode); ok {
-		if value == n { // an aliased list was already coerced at its anchor
-			for i, v := range list.Values {
-				list.Values[i] = d.coerce(key, v, item)
+		if value == written { // an aliased list was already coerced at its anchor
+			for i, item := range list.Values {
+				list.Values[i] = d.coerce(key, item, itemType)
 			}
 		}
-		return n
+		return written
 	}
 
 	text, isText := scalarText(value)
 	isCoercible := isText || isMapping(value)
 	if !isCoercible {
-		return n
+		return written
 	}
 
 	list := ast.Sequence(value.GetToken(), true)
@@ -93,53 +100,57 @@ func (d *document) coerceList(key string, n, value ast.Node, item reflect.Type) 
 	case isText && containsFold(emptyListWords, text):
 		d.keysSetToNone[key] = true
 	case isText:
-		for _, v := range splitScalar(value) {
-			list.Values = append(list.Values, d.coerce(key, v, item))
+		for _, item := range splitScalar(value) {
+			list.Values = append(list.Values, d.coerce(key, item, itemType))
 		}
-	case item.Kind() == reflect.Struct || item.Kind() == reflect.Interface:
-		list.Values = append(list.Values, d.coerce(key, n, item))
+	case itemType.Kind() == reflect.Struct || itemType.Kind() == reflect.Interface: // the mapping is the only item
+		list.Values = append(list.Values, d.coerce(key, written, itemType))
 	default: // the list items lack hyphens and end in colons, so they parsed as a mapping
 		hint := fmt.Sprintf("write %s: [%s]", lastKeyPart(key), strings.Join(firstKeys(value), ", "))
-		return d.rejectValue(n, hint, "%s: expected a list, got a mapping", key)
+		return d.rejectValue(written, hint, "%s: expected a list, got a mapping", key)
 	}
 	return list
 }
 
-func (d *document) coerceMapping(key string, n, value ast.Node, to reflect.Type) ast.Node {
+// coerceMapping coerces the value of a struct field, and the value of each key in it.
+func (d *document) coerceMapping(key string, written, value ast.Node, target reflect.Type) ast.Node {
 	if mapping, ok := value.(*ast.MappingNode); ok {
-		for _, v := range mapping.Values {
-			if field, ok := fieldForKey(to, v.Key.GetToken().Value); ok && value == n {
+		for _, entry := range mapping.Values {
+			field, isKnown := fieldForKey(target, entry.Key.GetToken().Value)
+			if isKnown && value == written { // an aliased mapping was already coerced at its anchor
 				fieldKey := strings.TrimPrefix(key+"."+field.Tag.Get("yaml"), ".")
-				v.Value = d.coerce(fieldKey, v.Value, field.Type)
+				entry.Value = d.coerce(fieldKey, entry.Value, field.Type)
 			}
 		}
-		return n
+		return written
 	}
 
-	if skipsCoercion(value) || key == "" {
-		return n
+	isWholeFile := key == ""
+	if skipsCoercion(value) || isWholeFile {
+		return written
 	}
 
 	// The value is not a mapping. Wrap it in one if a field may stand alone.
 	var keys []string
-	for field := range to.Fields() {
+	for field := range target.Fields() {
 		name := field.Tag.Get("yaml")
 		if field.Tag.Get("alone") != "" {
-			at := value.GetToken()
-			keyNode := ast.String(token.New(name, name, at.Position))
-			mapping := ast.Mapping(at, true, ast.MappingValue(at, keyNode, n))
-			return d.coerce(key, mapping, to)
+			valueToken := value.GetToken()
+			keyNode := ast.String(token.New(name, name, valueToken.Position))
+			mapping := ast.Mapping(valueToken, true, ast.MappingValue(valueToken, keyNode, written))
+			return d.coerce(key, mapping, target)
 		}
 		keys = append(keys, name)
 	}
 
+	// No field may stand alone, so show the operator how to write the mapping.
 	example := "..."
 	if text, ok := scalarText(value); ok {
 		example = fmt.Sprintf("%.60s", text)
 	}
 	hint := fmt.Sprintf("write %s: {KEY: %s}, where KEY is one of %s",
 		lastKeyPart(key), example, strings.Join(keys, ", "))
-	return d.rejectValue(n, hint, "%s: expected a mapping, got %s", key, quoteNode(value))
+	return d.rejectValue(written, hint, "%s: expected a mapping, got %s", key, describeNode(value))
 }
 
 // rejectValue records a type error for n and returns a null node, which leaves the key unset.
@@ -159,7 +170,8 @@ func scalarText(n ast.Node) (text string, ok bool) {
 	return "", false
 }
 
-func quoteNode(n ast.Node) string {
+// describeNode returns the quoted text of a scalar, or else the kind of n, for an error message.
+func describeNode(n ast.Node) string {
 	if text, ok := scalarText(n); ok {
 		return fmt.Sprintf("%.40q", text)
 	}
@@ -184,6 +196,7 @@ func isMapping(n ast.Node) bool {
 	return ok
 }
 
+// firstKeys returns up to three keys of the mapping n, followed by "..." if it has more.
 func firstKeys(n ast.Node) (keys []string) {
 	for _, v := range n.(*ast.MappingNode).Values {
 		if len(keys) == 3 {
@@ -194,18 +207,22 @@ func firstKeys(n ast.Node) (keys []string) {
 	return keys
 }
 
-// splitScalar splits a scalar into list items at commas and newlines. A quoted scalar is not split.
+// splitScalar splits a scalar such as `192.0.2.1, 192.0.2.2` into list items at commas and newlines. Each item gets the
+// number of its own line, so that an error points to it. A quoted scalar is not split.
 func splitScalar(n ast.Node) (list []ast.Node) {
-	at := n.GetToken()
-	if at.Type != token.StringType || !strings.ContainsAny(at.Value, ", ") {
+	scalar := n.GetToken()
+	if scalar.Type != token.StringType || !strings.ContainsAny(scalar.Value, ", ") {
 		return []ast.Node{n}
 	}
 
-	text := strings.TrimLeft(at.Origin, " \t\n") // at.Value has its newlines folded into spaces
-	line := at.Position.Line
-	if at.Prev != nil && at.Prev.Type == token.MappingValueType {
-		// The library may give the position of the last line if a line starts with a hyphen.
-		line = at.Prev.Position.Line + strings.Count(strings.TrimSuffix(at.Origin, text), "\n")
+	// Origin is the text as written, with the white space before it. Value has its newlines folded into spaces.
+	text := strings.TrimLeft(scalar.Origin, " \t\n")
+	line := scalar.Position.Line
+	if scalar.Prev != nil && scalar.Prev.Type == token.MappingValueType {
+		// If a line of the scalar starts with a hyphen, the library may give the position of the last line. So count
+		// the lines from the colon after the key instead.
+		leadingSpace := strings.TrimSuffix(scalar.Origin, text)
+		line = scalar.Prev.Position.Line + strings.Count(leadingSpace, "\n")
 	}
 
 	for lineText := range strings.Lines(text) {
@@ -215,11 +232,11 @@ func splitScalar(n ast.Node) (list []ast.Node) {
 				continue
 			}
 
-			tk := token.New(item, item, &token.Position{Line: line, Column: at.Position.Column})
-			if tk.Type == token.IntegerType {
-				list = append(list, ast.Integer(tk))
+			itemToken := token.New(item, item, &token.Position{Line: line, Column: scalar.Position.Column})
+			if itemToken.Type == token.IntegerType {
+				list = append(list, ast.Integer(itemToken))
 			} else {
-				list = append(list, ast.String(tk))
+				list = append(list, ast.String(itemToken))
 			}
 		}
 		line++

@@ -7,6 +7,11 @@ import (
 	"github.com/goccy/go-yaml/token"
 )
 
+// This file checks the tokens of a YAML file before they are parsed. It rejects input that the parser would silently
+// misread, such as a second document or a no-break space, and input that is too expensive to parse.
+//
+// YAML has two styles: flow style nests with brackets and braces, and block style nests by indentation.
+
 // The YAML library tokenizes in linear time, but parsing the tokens can take hours and exhaust memory: in version
 // 1.19.2, 200 kB of "[" took 18 seconds and 4.6 GB. The tokens are therefore checked first, against limits that no real
 // config reaches.
@@ -24,12 +29,15 @@ var yamlIndicators = map[byte]string{
 	'%': "introduces a directive",
 }
 
-// A tokenChecker validates YAML tokens before they are parsed.
+// A tokenChecker validates the YAML tokens of a file. It sees each token once, in order, and remembers what it needs
+// from the earlier ones.
 type tokenChecker struct {
-	lines         []string
-	flowDepth     int           // number of open brackets and braces
-	levels        []indentLevel // open block-style lists and mappings
-	anchors       map[string]bool
+	lines   []string        // the text of the file
+	anchors map[string]bool // names that have been defined with &NAME
+
+	flowDepth int           // number of open brackets and braces
+	levels    []indentLevel // open block-style lists and mappings, outermost first
+
 	directiveLine int  // line number of the last YAML directive
 	hasContent    bool // the first document has content
 	documentEnded bool // a "---" or "..." line has ended the first document
@@ -58,15 +66,15 @@ func checkTokens(text string, tokens token.Tokens) error {
 // checkSingleDocument rejects a second YAML document. YAML allows several per file, but only the first would be read.
 func (tc *tokenChecker) checkSingleDocument(t *token.Token) error {
 	switch {
-	case t.Type == token.CommentType:
+	case t.Type == token.CommentType: // not content
 	case t.Type == token.DirectiveType:
 		tc.directiveLine = t.Position.Line
 	case t.Type == token.DocumentHeaderType || t.Type == token.DocumentEndType:
-		tc.documentEnded = tc.hasContent
+		tc.documentEnded = tc.hasContent // a "---" before any content starts the first document
 	case tc.documentEnded:
 		return errorAtLine(t.Position.Line, "remove the line with --- or ... that ends the first document",
 			"a second YAML document starts here and would be ignored")
-	case t.Position.Line != tc.directiveLine:
+	case t.Position.Line != tc.directiveLine: // the arguments of a directive are not content either
 		tc.hasContent = true
 	}
 	return nil
@@ -79,12 +87,13 @@ func (tc *tokenChecker) checkCharacters(t *token.Token) error {
 	case token.CommentType:
 		return nil
 	case token.SingleQuoteType, token.DoubleQuoteType:
+		// Drop all characters but NUL and the replacement for invalid UTF-8, which are errors even in quotes.
 		isAllowedInQuotes := func(r rune) bool { return r != 0 && r != '\ufffd' }
 		text = strings.Join(strings.FieldsFunc(t.Origin, isAllowedInQuotes), "")
 	}
 
-	r, what := findInvisibleChar(text)
-	if what == "" {
+	r, problem := findInvisibleChar(text)
+	if problem == "" {
 		return nil
 	}
 
@@ -95,13 +104,16 @@ func (tc *tokenChecker) checkCharacters(t *token.Token) error {
 			break
 		}
 	}
-	return errorAtLine(line, invisibleCharHint(r), "this line %s (%U)", what, r)
+	return errorAtLine(line, invisibleCharHint(r), "this line %s (%U)", problem, r)
 }
 
 // checkSpecialFirstChar rejects an unquoted value that starts with a character that has a special meaning in YAML, such
 // as ! or *. For example, the library would silently read !192.0.2.7 as an empty value.
 func (tc *tokenChecker) checkSpecialFirstChar(t *token.Token) error {
 	indicator := strings.TrimSpace(t.Origin)
+
+	// Accept the token if it is a deliberate use of YAML: an anchor, an alias of an anchor, a standard tag such as
+	// !!str, or a directive at the start of a line.
 	switch t.Type {
 	case token.AnchorType:
 		if t.Next != nil {
@@ -159,9 +171,9 @@ func (tc *tokenChecker) checkNesting(t *token.Token) error {
 		tc.flowDepth++
 	case token.SequenceEndType, token.MappingEndType:
 		tc.flowDepth--
-	case token.SequenceEntryType, token.MappingKeyType:
+	case token.SequenceEntryType, token.MappingKeyType: // "-" or "?"
 		tc.levelAt(t.Position.Column)
-	case token.MappingValueType:
+	case token.MappingValueType: // the colon after a key
 		if tc.flowDepth > 0 {
 			return nil
 		}

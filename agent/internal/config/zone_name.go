@@ -13,13 +13,13 @@ const maxZoneNameLen = 253 - 64
 
 // CheckZoneName returns an error if name is not usable as a zone name.
 func CheckZoneName(name string) error {
-	labels, ok := dns.IsDomainName(name)
+	labelCount, isName := dns.IsDomainName(name)
 	hasInvalidChar := strings.ContainsFunc(name, func(r rune) bool { return !isVisibleASCII(r) || r == '\\' })
 
 	switch {
-	case !ok || name == "" || hasInvalidChar:
+	case !isName || name == "" || hasInvalidChar:
 		return fmt.Errorf("invalid DNS name %.80q", name)
-	case labels < 2:
+	case labelCount < 2:
 		return fmt.Errorf("%.80q is a top-level domain", name)
 	case len(name) > maxZoneNameLen:
 		return fmt.Errorf("zone name %.80q... is too long (%d bytes) to leave room for a reversed IPv6 address",

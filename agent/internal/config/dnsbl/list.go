@@ -20,25 +20,30 @@ import (
 )
 
 // A List describes a DNSBL or DNSWL and the meaning of its return codes.
+//
+// To ask the list bl.example.net about 192.0.2.7, a client looks up the A records of 7.2.0.192.bl.example.net. No
+// answer means that the address is not listed. Otherwise each record is a return code such as 127.0.0.2, which says why
+// it is listed, or an error code such as 127.255.255.254, which says that the list rejects the query. Some lists
+// identify a subscriber by an access key, a secret label in front of the zone.
 type List struct {
 	Name        string // display name; never includes the access key
 	Zone        string // DNS zone without the access key
-	KeyFile     string // file whose first line is the access key, a secret label in front of the zone
+	KeyFile     string // file whose first line is the access key
 	NeedsKey    bool   // the list answers only queries with an access key
 	Codes       []Code
 	Rate        float64 // maximum number of queries per second
 	DailyBudget int     // maximum number of queries per day (UTC)
 
 	UsedByMTA              bool   // the MTA uses this list to reject clients; see NewMTAList
-	LacksUnlistedTestEntry bool   // the list has no address that is guaranteed to be unlisted
-	LacksListedTestEntry   bool   // the list has no listed test entry
+	LacksUnlistedTestEntry bool   // no address is guaranteed to be unlisted, as 127.0.0.1 is by RFC 5782
+	LacksListedTestEntry   bool   // no address is guaranteed to be listed, as 127.0.0.2 is by RFC 5782
 	DelistURL              string // URL of the lookup and delisting page; {} stands for the address
 
 	key string // the access key; empty if there is none, and until LoadKey has read KeyFile
 
-	presetCodes   []Code // built-in return codes for this zone; only set if UsedByMTA is true
-	errorCodes    []errorCode
-	nonErrorCodes Pattern // codes that are valid answers here but errors on other lists
+	presetCodes   []Code      // built-in return codes for this zone; only set if UsedByMTA is true
+	errorCodes    []errorCode // answers that are not listings; the first match applies
+	nonErrorCodes Pattern     // codes that are valid answers here but errors on other lists
 
 	hint              string // advice shown when the list returns an error code
 	needsRegistration bool   // the list ignores unregistered resolvers, so the hint is also shown after a timeout
@@ -53,6 +58,7 @@ type Code struct {
 	isPolicy    bool // the code marks a policy listing such as the PBL, not abuse
 }
 
+// An errorCode is an answer with which a list reports a problem with the query.
 type errorCode struct {
 	pattern      Pattern
 	reason, hint string
@@ -100,25 +106,26 @@ func NewList(zone string) (List, error) {
 // --trust-lists` uses the same value.
 const PointsPerWeight = 35
 
-// ParseSite parses an item of Postfix's postscreen_dnsbl_sites: zone[=filter][*weight]. The weight is an integer and
-// defaults to 1; see PointsPerWeight. A built-in zone with neither a filter nor a weight uses its built-in return codes
-// and points. Otherwise, if there is no filter, every return code except error codes counts as a listing.
+// ParseSite parses an item of Postfix's postscreen_dnsbl_sites, zone[=filter][*weight], such as
+// "bl.example.net=127.0.0.[2..11]*2". The weight is an integer and defaults to 1; see PointsPerWeight. A built-in zone
+// with neither a filter nor a weight uses its built-in return codes and points. Otherwise, if there is no filter, every
+// return code except error codes counts as a listing.
 func ParseSite(s string) (List, error) {
 	if len(s) > 1024 {
 		return List{}, errors.New("the entry is longer than 1024 bytes")
 	}
-	rest, weight, hasWeight := strings.Cut(s, "*")
-	zone, filter, hasFilter := strings.Cut(rest, "=")
+	zoneAndFilter, weightText, hasWeight := strings.Cut(s, "*")
+	zone, filter, hasFilter := strings.Cut(zoneAndFilter, "=")
 
 	points := float64(PointsPerWeight)
 	if hasWeight {
-		n, err := strconv.Atoi(weight)
-		if err != nil || n == 0 {
-			return List{}, fmt.Errorf("invalid weight %q: expected a nonzero integer such as 2 or -1", weight)
+		weight, err := strconv.Atoi(weightText)
+		if err != nil || weight == 0 {
+			return List{}, fmt.Errorf("invalid weight %q: expected a nonzero integer such as 2 or -1", weightText)
 		}
-		points *= float64(n)
+		points *= float64(weight)
 		if math.Abs(points) > MaxPoints {
-			return List{}, fmt.Errorf("weight %d is out of range (the limit is %d)", n, MaxPoints/PointsPerWeight)
+			return List{}, fmt.Errorf("weight %d is out of range (the limit is %d)", weight, MaxPoints/PointsPerWeight)
 		}
 	}
 
@@ -126,7 +133,8 @@ func ParseSite(s string) (List, error) {
 	if err != nil {
 		return List{}, err
 	}
-	if !hasFilter && !hasWeight && len(list.Codes) > 0 {
+	isBuiltIn := len(list.Codes) > 0
+	if isBuiltIn && !hasFilter && !hasWeight {
 		return list, nil
 	}
 
@@ -181,8 +189,8 @@ func (l *List) PointsRange() (highest, lowest float64) {
 // MaxTotalPoints returns the highest score that the lists together can give a source.
 func MaxTotalPoints(lists []List) (points float64) {
 	for i := range lists {
-		best, _ := lists[i].PointsRange()
-		points += best
+		highest, _ := lists[i].PointsRange()
+		points += highest
 	}
 	return points
 }
@@ -241,7 +249,7 @@ func (l *List) QuerySuffix() string {
 	return l.Zone
 }
 
-// Redact removes the access key from untrusted text.
+// Redact replaces the access key with "***" in text from the list, such as a TXT record, ignoring case.
 func (l *List) Redact(s string) string {
 	if l.key == "" {
 		return s

@@ -8,8 +8,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/dnsblkey"
 )
 
+// This file handles the DNSBLs that the mail server (MTA) itself uses. When the MTA logs that it has rejected a client
+// because of a list, the agent queries the same list to confirm that the client is listed. The operator has not
+// configured such a list in the agent, so its return codes may be unknown, and only the MTA may have its access key.
+
 // NewMTAList returns the List for a DNSBL name from the MTA's configuration or log. The name may start with a secret
-// access key.
+// access key. Every answer of the list that is not an error code counts as a listing.
+//
+// It returns an error for a list that cannot confirm a rejection: one that was shut down, a DNSWL, or a list of
+// domains.
 func NewMTAList(name string) (List, error) {
 	key, zone := dnsblkey.Cut(canonicalName(name))
 	list, err := NewList(zone)
@@ -17,11 +24,11 @@ func NewMTAList(name string) (List, error) {
 		return list, err
 	}
 
-	if why := list.DefunctReason(); why != "" {
-		return list, fmt.Errorf("%s: %s", list.Name, why)
+	if reason := list.DefunctReason(); reason != "" {
+		return list, fmt.Errorf("%s: %s", list.Name, reason)
 	}
-	listsSenders := slices.ContainsFunc(list.Codes, func(c Code) bool { return c.Points > 0 || c.isPolicy })
-	if len(list.Codes) > 0 && !listsSenders {
+	listsBadClients := slices.ContainsFunc(list.Codes, func(c Code) bool { return c.Points > 0 || c.isPolicy })
+	if len(list.Codes) > 0 && !listsBadClients {
 		return list, fmt.Errorf("%s is a DNSWL, not a DNSBL", list.Name)
 	}
 	isDomainListLabel := func(label string) bool { return slices.Contains(domainListLabels, label) }
@@ -29,12 +36,14 @@ func NewMTAList(name string) (List, error) {
 		return list, fmt.Errorf("%s lists domains, not IP addresses", list.Name)
 	}
 
-	if list.Zone == "pbl.dq.spamhaus.net" {
+	if list.Zone == "pbl.dq.spamhaus.net" { // the PBL for subscribers, which is not a preset
 		list.Codes = pblCodes
 	}
 	list.NeedsKey = dnsblkey.Required(list.Zone)
 	list.key = key
 	list.UsedByMTA = true
+
+	// Keep the built-in codes, if any, for their descriptions.
 	list.presetCodes = list.Codes
 	list.Codes = []Code{{Pattern: anyLoopbackCode, Points: 1}}
 	return list, nil

@@ -40,15 +40,15 @@ func ListNumber(zone string) uint16 {
 		zone = "zen.spamhaus.org"
 	}
 
-	for n, preset := range zonesByNumber {
-		if n > 0 && isInZone(zone, preset) {
-			return uint16(n)
+	for number, presetZone := range zonesByNumber {
+		if number > 0 && isInZone(zone, presetZone) { // the number 0 is unused
+			return uint16(number)
 		}
 	}
 
-	h := fnv.New32a()
-	_, _ = h.Write([]byte(zone))
-	return uint16(firstHashedNumber + h.Sum32()%(1<<16-firstHashedNumber))
+	hash := fnv.New32a()
+	_, _ = hash.Write([]byte(zone))
+	return uint16(firstHashedNumber + hash.Sum32()%(1<<16-firstHashedNumber))
 }
 
 // ListByNumber returns the zone and the delisting URL of the built-in list with number n. In the URL, {} stands for the

@@ -10,7 +10,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
-// Pattern matches DNSBL return codes. It holds a set of values for each of the four octets.
+// A Pattern matches the return codes of a DNSBL, which are IPv4 addresses in 127.0.0.0/8. It holds a set of values for
+// each of the four octets. For example, 127.0.0.[2..4;9] matches 127.0.0.2, 127.0.0.3, 127.0.0.4 and 127.0.0.9. The
+// zero Pattern matches nothing.
 type Pattern struct {
 	text   string
 	octets [4]sketch.ByteSet
@@ -42,6 +44,7 @@ func ParsePattern(s string) (Pattern, error) {
 		return p, fmt.Errorf("the return code filter is longer than %d bytes", maxPatternLen)
 	}
 
+	// Parse four parts with dots between them.
 	rest := s
 	for i := range p.octets {
 		if i > 0 {
@@ -62,8 +65,8 @@ func ParsePattern(s string) (Pattern, error) {
 		return p, fmt.Errorf("%q: unexpected %q at the end", s, rest)
 	}
 
-	for b := range 256 {
-		if b != 127 && p.octets[0].Has(byte(b)) {
+	for first := range 256 {
+		if first != 127 && p.octets[0].Has(byte(first)) {
 			return p, fmt.Errorf("%q: DNSBL return codes must start with 127 (RFC 5782)", s)
 		}
 	}
@@ -74,7 +77,7 @@ func ParsePattern(s string) (Pattern, error) {
 func (p *Pattern) parsePart(i int, s string) (rest string, err error) {
 	if !strings.HasPrefix(s, "[") {
 		number, _, _ := strings.Cut(s, ".")
-		return s[len(number):], p.addRange(i, number, number)
+		return s[len(number):], p.addRange(i, number, number) // a number is a range of one
 	}
 
 	list, rest, closed := strings.Cut(s[1:], "]")
@@ -93,6 +96,7 @@ func (p *Pattern) parsePart(i int, s string) (rest string, err error) {
 	return rest, nil
 }
 
+// addRange adds the values from lo to hi, inclusive, to octet i.
 func (p *Pattern) addRange(i int, lo, hi string) error {
 	first, err := parseOctet(lo)
 	if err != nil {
@@ -123,6 +127,7 @@ func parseOctet(s string) (int, error) {
 // anyNonErrorCode matches all answers except error codes and addresses outside 127/8.
 var anyNonErrorCode = mustPattern("127.[0..254].[0..255].[2..254]")
 
+// mustPattern is like ParsePattern, but panics on an error. It is for the built-in patterns.
 func mustPattern(s string) Pattern {
 	p, err := ParsePattern(s)
 	if err != nil {

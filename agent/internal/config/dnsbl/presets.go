@@ -1,5 +1,8 @@
 package dnsbl
 
+// This file holds what the agent knows about well-known lists: the meaning of their return codes, the points that each
+// code adds to a client's score, the answers that are errors, and the lists that no longer exist.
+
 const publicResolverHint = "use your own non-forwarding resolver (Unbound, BIND), or a registered access key"
 
 // commonErrors are the error codes that most lists use. Spamhaus documents them under "return codes" on
@@ -58,6 +61,7 @@ var commonErrors = []errorCode{
 	},
 }
 
+// newCode returns a Code. Negative points are a credit for the client.
 func newCode(pattern string, points float64, description string) Code {
 	return Code{Pattern: mustPattern(pattern), Points: points, Description: description}
 }
@@ -65,6 +69,7 @@ func newCode(pattern string, points float64, description string) Code {
 // The PBL lists end-user ranges by policy. A listing is not evidence of abuse.
 var pblCodes = []Code{{Pattern: mustPattern("127.0.0.[10..11]"), Description: "PBL", isPolicy: true}}
 
+// zenCodes are the return codes of Spamhaus ZEN, which combines several of its lists.
 var zenCodes = []Code{
 	newCode("127.0.0.2", 80, "SBL"),
 	newCode("127.0.0.3", 60, "CSS"),
@@ -250,9 +255,9 @@ const shutDownMessage = "this list was shut down"
 
 // DefunctReason returns an explanation if the list was shut down, and "" otherwise.
 func (l *List) DefunctReason() string {
-	for dead, why := range defunctLists {
-		if isInZone(l.Zone, dead) {
-			return why
+	for defunctZone, reason := range defunctLists {
+		if isInZone(l.Zone, defunctZone) {
+			return reason
 		}
 	}
 	return ""

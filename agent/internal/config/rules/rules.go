@@ -1,5 +1,9 @@
 // Package rules defines the scoring rules: their names, their default points, and how the weights in the config change
 // those points. Package score decides which rule applies to an event.
+//
+// Each client has a score in every Category, and is blocked when one reaches the threshold, 100 by default. A rule for
+// an offence adds points, and a rule for legitimate behavior gives credit, which is negative points. For example, ten
+// unknown recipients in a row add 100 points for a dictionary attack, but each accepted message takes 24 off.
 package rules
 
 import (
@@ -100,17 +104,17 @@ const (
 	StormSubmission
 	GreylistedRecipient
 	OffsetRecipient
-	Count
+	Count // the number of rules
 )
 
-// PTRRejectedName is the name of the rule for no_rdns events. That kind is absent from DefaultWeights, because a weight
-// also makes its events fail a probation and be shared with peers. The config therefore applies a no_rdns weight as the
-// points of this rule.
+// PTRRejectedName is the name of the rule for no_rdns events. It is a special case: giving that kind a default weight
+// would also make its events fail a blocked client's trial, and be shared with peers. So the kind has none to scale by,
+// and the config applies a no_rdns weight as the points of this rule.
 const PTRRejectedName = "name-refused"
 
 // A Def defines a rule.
 type Def struct {
-	Name string
+	Name string // as in the weights key of the config
 	// Points holds what the rule adds to each category. The scale is logarithmic: every ten points double the odds that
 	// the source is an attacker.
 	Points [NumCategories]float32
@@ -481,8 +485,8 @@ func (r Rule) String() string {
 }
 
 // Configure returns the scoring rules with the config applied. If the weight of an event kind differs from
-// DefaultWeights, the points of that kind's rules are scaled by the same ratio. Points that are configured under a
-// rule's name replace that rule's points.
+// DefaultWeights, the points of that kind's rules are scaled by the same ratio. A value in points, which is keyed by
+// rule name, replaces that rule's points in each category that it affects; a credit stays a credit.
 func Configure(weights [maillog.NumKinds]float64, points map[string]float64) [Count]Def {
 	defs := Defaults
 	defaultWeights := DefaultWeights()
@@ -501,8 +505,9 @@ func Configure(weights [maillog.NumKinds]float64, points map[string]float64) [Co
 
 	// Never cancel more credit than was given, or accepted mail would be penalized.
 	for canceling, credit := range canceledCredits {
-		for category, given := range defs[credit].Points {
-			defs[canceling].Points[category] = min(defs[canceling].Points[category], max(0, -given))
+		for category, creditPoints := range defs[credit].Points { // a credit has negative points
+			given := max(0, -creditPoints)
+			defs[canceling].Points[category] = min(defs[canceling].Points[category], given)
 		}
 	}
 	return defs
@@ -518,11 +523,11 @@ var canceledCredits = map[Rule]Rule{
 
 // DefaultWeights returns the default weight of each event kind. A configured weight scales the rules for its kind by
 // its ratio to this default.
-func DefaultWeights() (w [maillog.NumKinds]float64) {
-	for k := range maillog.NumKinds {
-		w[k] = k.Info().Weight
+func DefaultWeights() (weights [maillog.NumKinds]float64) {
+	for kind := range maillog.NumKinds {
+		weights[kind] = kind.Info().Weight
 	}
-	return w
+	return weights
 }
 
 // ForKind maps an event kind to the scoring rule that applies unless the scorer selects a more specific one.
@@ -537,33 +542,36 @@ var ForKind = func() (byKind [maillog.NumKinds]Rule) {
 	return byKind
 }()
 
+// noPoints are the points of a rule that only explains why an event was not counted.
+var noPoints [NumCategories]float32
+
 // Names returns the names of the rules whose points can be set in the config.
-func Names() (list []string) {
-	for _, r := range Defaults {
-		if r.Points != [NumCategories]float32{} {
-			list = append(list, r.Name)
+func Names() (names []string) {
+	for _, def := range Defaults {
+		if def.Points != noPoints {
+			names = append(names, def.Name)
 		}
 	}
-	return list
+	return names
 }
 
 // EffectivePoints returns the points of each rule under a config. For a rule that affects several categories, it
 // returns the largest change. Event kinds that have a weight but no rule are included under their own name.
 func EffectivePoints(weights [maillog.NumKinds]float64, points map[string]float64) map[string]float64 {
-	all := map[string]float64{}
-	for i, r := range Configure(weights, points) {
-		if Defaults[i].Points == [NumCategories]float32{} {
+	byName := map[string]float64{}
+	for rule, def := range Configure(weights, points) {
+		if Defaults[rule].Points == noPoints {
 			continue
 		}
-		largest := slices.MaxFunc(r.Points[:], func(a, b float32) int { return cmp.Compare(max(a, -a), max(b, -b)) })
+		largest := slices.MaxFunc(def.Points[:], func(a, b float32) int { return cmp.Compare(max(a, -a), max(b, -b)) })
 		// Remove float32 rounding errors and negative zero.
-		all[r.Name] = float64(int64(math.Round(float64(largest)*1e4))) / 1e4
+		byName[def.Name] = float64(int64(math.Round(float64(largest)*1e4))) / 1e4
 	}
 
-	for k, w := range weights {
-		if ForKind[k] == None && w > 0 {
-			all[maillog.Kind(k).String()] = w
+	for kind, weight := range weights {
+		if ForKind[kind] == None && weight > 0 {
+			byName[maillog.Kind(kind).String()] = weight
 		}
 	}
-	return all
+	return byName
 }
