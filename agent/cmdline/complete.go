@@ -9,6 +9,15 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// This file computes shell completions. When the user presses Tab, the completion script runs the program itself, which
+// prints the candidates. For example, "mxshield-agent check --o" leads to:
+//
+//	$ mxshield-agent __complete check --o
+//	--output	print the result as FORMAT: table or json
+//
+// Commands and flags come from the program's cli.App. For a value, the program is asked by the value's placeholder: the
+// upper-case word, such as FILE, that stands for it in the help.
+
 // CompleteWord is the first argument with which a completion script runs a program to request completions. The
 // remaining arguments are the words typed so far; the last one may be incomplete.
 const CompleteWord = "__complete"
@@ -31,6 +40,9 @@ var (
 	Files       = []Value{{Word: ":files"}}
 	Directories = []Value{{Word: ":folders"}}
 )
+
+// isFileRequest reports whether v is that of Files or Directories.
+func (v Value) isFileRequest() bool { return strings.HasPrefix(v.Word, ":") }
 
 // Words returns completion candidates that have no description.
 func Words(list ...string) (values []Value) {
@@ -61,12 +73,12 @@ func isShellSafe(word string) bool {
 
 // A commandLine is a command line that is being read word by word.
 type commandLine struct {
-	Request
+	Request                          // what has been read so far
 	valuesFor func(*Request) []Value // asks the program for the candidates of a flag value or argument
 
-	flags    []cli.Flag     // flags that the current command accepts
-	commands []*cli.Command // its subcommands
-	usage    string         // its positional arguments
+	flags     []cli.Flag     // flags that the current command accepts
+	commands  []*cli.Command // its subcommands
+	argsUsage string         // its positional arguments, such as "KEY [PLACE]"
 
 	pendingFlag cli.DocGenerationFlag // flag whose value is the next word
 	onlyArgs    bool                  // whether "--" has ended the flags
@@ -102,19 +114,21 @@ func (l *commandLine) addWord(word string) {
 	}
 }
 
+// addFlag reads "--NAME" or "--NAME=VALUE". It ignores an unknown flag.
 func (l *commandLine) addFlag(word string) {
-	name, value, joined := strings.Cut(strings.TrimLeft(word, "-"), "=")
+	name, value, hasValue := strings.Cut(strings.TrimLeft(word, "-"), "=")
 	flag := findFlag(l.flags, name)
 	if flag == nil {
 		return
 	}
 
 	l.Flags[flag.Names()[0]] = value
-	if flag.TakesValue() && !joined {
+	if flag.TakesValue() && !hasValue {
 		l.pendingFlag = flag
 	}
 }
 
+// addCommandOrArg descends into the subcommand that word names, or else records word as a positional argument.
 func (l *commandLine) addCommandOrArg(word string) {
 	i := slices.IndexFunc(l.commands, func(c *cli.Command) bool { return c.HasName(word) })
 	if i < 0 || len(l.Args) > 0 {
@@ -126,7 +140,7 @@ func (l *commandLine) addCommandOrArg(word string) {
 	l.Command = strings.TrimSpace(l.Command + " " + command.Name)
 	l.flags = slices.Concat(command.Flags, l.flags)
 	l.commands = command.Subcommands
-	l.usage = command.ArgsUsage
+	l.argsUsage = command.ArgsUsage
 }
 
 // candidates returns the completions of the last word.
@@ -135,20 +149,22 @@ func (l *commandLine) candidates() []Value {
 		return l.candidatesFor(flagPlaceholder(l.pendingFlag))
 	}
 
+	// Complete the name of a flag, or the value in "--NAME=VALUE".
 	if !l.onlyArgs && strings.HasPrefix(l.Typed, "-") {
-		name, value, joined := strings.Cut(l.Typed, "=")
+		name, value, hasValue := strings.Cut(l.Typed, "=")
 		flag := findFlag(l.flags, strings.TrimLeft(name, "-"))
-		if joined && flag != nil && flag.TakesValue() {
+		if hasValue && flag != nil && flag.TakesValue() {
 			l.Typed = value
 			return addPrefix(name+"=", l.candidatesFor(flagPlaceholder(flag)))
 		}
 		return l.keepMatchingCandidates(flagCandidates(l.flags))
 	}
 
+	// Complete a subcommand, or else a positional argument.
 	if len(l.commands) > 0 && len(l.Args) == 0 {
 		return l.keepMatchingCandidates(commandCandidates(l.commands))
 	}
-	if placeholder := argPlaceholder(l.usage, len(l.Args)); placeholder != "" {
+	if placeholder := argPlaceholder(l.argsUsage, len(l.Args)); placeholder != "" {
 		return l.candidatesFor(placeholder)
 	}
 	return nil
@@ -164,7 +180,7 @@ func (l *commandLine) candidatesFor(placeholder string) []Value {
 // own rules.
 func (r *Request) keepMatchingCandidates(list []Value) []Value {
 	return slices.DeleteFunc(list, func(v Value) bool {
-		return !strings.HasPrefix(v.Word, r.Typed) && !strings.HasPrefix(v.Word, ":")
+		return !strings.HasPrefix(v.Word, r.Typed) && !v.isFileRequest()
 	})
 }
 
@@ -172,7 +188,7 @@ func (r *Request) keepMatchingCandidates(list []Value) []Value {
 func addPrefix(prefix string, list []Value) []Value {
 	list = slices.Clone(list)
 	for i := range list {
-		if !strings.HasPrefix(list[i].Word, ":") {
+		if !list[i].isFileRequest() {
 			list[i].Word = prefix + list[i].Word
 		}
 	}
@@ -181,13 +197,14 @@ func addPrefix(prefix string, list []Value) []Value {
 
 // flagPlaceholder returns the placeholder for the value of f, or the name of f if its usage text has no placeholder.
 func flagPlaceholder(f cli.DocGenerationFlag) string {
-	if value, _ := parseFlagUsage(f); value != "VALUE" {
-		return value
+	if placeholder, _ := parseFlagUsage(f); placeholder != defaultPlaceholder {
+		return placeholder
 	}
 	return f.Names()[0]
 }
 
-// argPlaceholder returns the placeholder for the nth positional argument in a command's usage string.
+// argPlaceholder returns the placeholder for the positional argument with index n, or "" if the command takes no such
+// argument. With the usage "KEY [FILE...]", it returns KEY for 0 and FILE for all others.
 func argPlaceholder(usage string, n int) string {
 	fields := strings.Fields(usage)
 	if len(fields) == 0 {
@@ -205,6 +222,7 @@ func argPlaceholder(usage string, n int) string {
 	return placeholder
 }
 
+// findFlag returns the flag that has the given name or alias, or nil if there is none.
 func findFlag(list []cli.Flag, name string) cli.DocGenerationFlag {
 	for _, f := range list {
 		if slices.Contains(f.Names(), name) {
@@ -231,7 +249,7 @@ func visibleFlags(list []cli.Flag) (visible []cli.DocGenerationFlag) {
 func flagCandidates(list []cli.Flag) (values []Value) {
 	for _, f := range visibleFlags(list) {
 		v := Value{"--" + f.Names()[0], f.GetUsage()}
-		if !slices.Contains(values, v) {
+		if !slices.Contains(values, v) { // a command may repeat a flag of its parent
 			values = append(values, v)
 		}
 	}

@@ -5,6 +5,9 @@ import (
 	"strings"
 )
 
+// scripts holds a template for each shell, in which PROGRAM and FUNCTION stand for the names of the program and of its
+// completion function.
+//
 //go:embed shell
 var scripts embed.FS
 

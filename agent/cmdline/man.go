@@ -27,6 +27,8 @@ func NewProgramPage(app *cli.App, section int) *Page {
 	return p
 }
 
+// writeCommands writes an item for each visible command and its subcommands. parentPath holds the names of the
+// enclosing commands, as in "cluster key ". The globalFlags are not repeated under each command.
 func (p *Page) writeCommands(list []*cli.Command, parentPath string, globalFlags []cli.Flag) {
 	for _, command := range list {
 		if command.Hidden {
@@ -54,10 +56,14 @@ func excludeFlags(flags, others []cli.Flag) []cli.Flag {
 	})
 }
 
+// writeFlags writes an item for each visible flag, such as:
+//
+//	--config, -c FILE
+//	    Read the config from FILE (default: /etc/example.yaml).
 func (p *Page) writeFlags(list []cli.Flag) {
 	for _, f := range visibleFlags(list) {
-		value, text := parseFlagUsage(f)
-		text = strings.TrimPrefix(text, value+": ")
+		placeholder, text := parseFlagUsage(f)
+		text = strings.TrimPrefix(text, placeholder+": ") // the term already shows it
 
 		defaultValue := strings.Trim(f.GetDefaultText(), `"`)
 		if f.TakesValue() && defaultValue != "" && defaultValue != "0" {
@@ -76,14 +82,17 @@ func (p *Page) writeFlags(list []cli.Flag) {
 			}
 		}
 
-		term := strings.TrimSpace(strings.Join(names, ", ") + " " + value)
+		term := strings.TrimSpace(strings.Join(names, ", ") + " " + placeholder)
 		p.Item(term, capitalize(ensurePeriod(text)))
 	}
 }
 
+// defaultPlaceholder stands for the value of a flag whose usage text names none.
+const defaultPlaceholder = "VALUE"
+
 // parseFlagUsage returns the placeholder for a flag's value, which its usage text encloses in backticks, and the usage
 // text without the backticks.
-func parseFlagUsage(f cli.DocGenerationFlag) (value, text string) {
+func parseFlagUsage(f cli.DocGenerationFlag) (placeholder, text string) {
 	text = f.GetUsage()
 	if !f.TakesValue() {
 		return "", text
@@ -94,7 +103,7 @@ func parseFlagUsage(f cli.DocGenerationFlag) (value, text string) {
 			return word, before + word + after
 		}
 	}
-	return "VALUE", text
+	return defaultPlaceholder, text
 }
 
 // ensurePeriod appends a period to s unless s is empty or already ends with one.

@@ -11,7 +11,11 @@ import (
 	"unicode"
 )
 
-// A Page builds a man page in the man(7) format. Its methods take plain text and set words between backticks in bold.
+// A Page builds a man page in the man(7) format of roff. Its methods take plain text and set words between backticks in
+// bold.
+//
+// In roff, a line that starts with a dot is a macro: .TH is the title, .SH a section, .PP a paragraph and .TP a term
+// with its description. Within text, \fB selects bold, \fI italics, and \fR the regular font.
 type Page struct{ buf strings.Builder }
 
 // NewPage starts a man page for the named program or file, with the given manual section, version and one-line
@@ -30,11 +34,11 @@ func NewPage(name string, section int, version, about string) *Page {
 // pageDate returns the date for the page header. It uses SOURCE_DATE_EPOCH if set, which makes builds reproducible
 // (reproducible-builds.org), and today's date otherwise.
 func pageDate() string {
-	at := time.Now()
-	if n, err := strconv.ParseInt(os.Getenv("SOURCE_DATE_EPOCH"), 10, 64); err == nil {
-		at = time.Unix(n, 0)
+	date := time.Now()
+	if seconds, err := strconv.ParseInt(os.Getenv("SOURCE_DATE_EPOCH"), 10, 64); err == nil {
+		date = time.Unix(seconds, 0)
 	}
-	return at.UTC().Format(time.DateOnly)
+	return date.UTC().Format(time.DateOnly)
 }
 
 func (p *Page) String() string { return p.buf.String() }
@@ -66,7 +70,7 @@ func (p *Page) Item(term, text string) {
 
 // Indent calls f and nests the items that f writes under the previous item.
 func (p *Page) Indent(f func()) {
-	p.writeLine(".RS")
+	p.writeLine(".RS") // start of an indented part
 	f()
 	p.writeLine(".RE")
 }
@@ -74,7 +78,7 @@ func (p *Page) Indent(f func()) {
 // Example writes lines verbatim, without rewrapping them.
 func (p *Page) Example(lines ...string) {
 	p.writeLine(".PP")
-	p.writeLine(".nf")
+	p.writeLine(".nf") // stop filling lines until .fi
 	for _, line := range lines {
 		p.writeLine(escapeLeadingDot(escape(line)))
 	}
@@ -109,7 +113,7 @@ func markupBackticks(text string) string {
 	parts := strings.Split(text, "`")
 	for i, part := range parts {
 		switch {
-		case i%2 == 0:
+		case i%2 == 0: // outside backticks
 			parts[i] = escape(part)
 		case i == len(parts)-1: // unmatched final backtick
 			parts[i] = escape("`" + part)

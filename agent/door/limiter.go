@@ -76,6 +76,12 @@ type Slot struct {
 	awaitingResponse bool   // true while the client awaits a response
 }
 
+// These are the values of Slot.awaitingResponse.
+const (
+	idle    = false
+	waiting = true
+)
+
 // Acquire returns a slot, which the caller must free with Release. If all slots are in use, another connection is
 // evicted and its onEvict function is called without the lock held. Acquire returns nil if the new connection is the
 // one to evict.
@@ -106,7 +112,10 @@ func (l *Limiter) add(slot *Slot) (evicted *Slot) {
 
 	l.slots[slot] = struct{}{}
 	l.adjustCountsLocked(slot.client, 1)
-	l.setStateLocked(slot, true) // count the new client as waiting, so that idle ones are evicted first
+
+	// The new client has had no time to send a request. Count it as waiting while the slot to evict is chosen, so
+	// that idle connections are evicted first.
+	l.setStateLocked(slot, waiting)
 
 	if len(l.slots) > l.maxSlots {
 		for candidate := range l.slots {
@@ -117,17 +126,19 @@ func (l *Limiter) add(slot *Slot) (evicted *Slot) {
 		l.removeLocked(evicted)
 	}
 
-	slot.awaitingResponse = false
+	slot.awaitingResponse = idle
 	return evicted
 }
 
 // evictsBeforeLocked reports whether a should be evicted before b. This is a strict total order, so the result of a
 // search does not depend on map iteration order.
 func (l *Limiter) evictsBeforeLocked(a, b *Slot) bool {
+	// An idle connection goes before one that awaits a response.
 	if a.awaitingResponse != b.awaitingResponse {
 		return b.awaitingResponse
 	}
 
+	// Next, the network and then the host with more connections loses one.
 	byCount := cmp.Or(
 		cmp.Compare(l.slotsPerNet[a.client.Net], l.slotsPerNet[b.client.Net]),
 		cmp.Compare(l.slotsPerHost[a.client.Host], l.slotsPerHost[b.client.Host]),
@@ -142,12 +153,13 @@ func (l *Limiter) evictsBeforeLocked(a, b *Slot) bool {
 	return a.changedAt < b.changedAt // the longest idle time
 }
 
-func (l *Limiter) setStateLocked(slot *Slot, waiting bool) {
+func (l *Limiter) setStateLocked(slot *Slot, awaitingResponse bool) {
 	l.clock++
 	slot.changedAt = l.clock
-	slot.awaitingResponse = waiting
+	slot.awaitingResponse = awaitingResponse
 }
 
+// removeLocked frees slot, unless it is free already.
 func (l *Limiter) removeLocked(slot *Slot) {
 	if _, ok := l.slots[slot]; !ok {
 		return
@@ -156,6 +168,7 @@ func (l *Limiter) removeLocked(slot *Slot) {
 	l.adjustCountsLocked(slot.client, -1)
 }
 
+// adjustCountsLocked adds delta to the number of slots of a client's network and host, and forgets those that reach 0.
 func (l *Limiter) adjustCountsLocked(from Client, delta int) {
 	l.slotsPerNet[from.Net] += delta
 	if l.slotsPerNet[from.Net] == 0 {
@@ -169,15 +182,15 @@ func (l *Limiter) adjustCountsLocked(from Client, delta int) {
 }
 
 // MarkRequestReceived records that a complete request has arrived and the client now awaits the response.
-func (s *Slot) MarkRequestReceived() { s.setState(true) }
+func (s *Slot) MarkRequestReceived() { s.setState(waiting) }
 
 // MarkResponded records that the response was sent. The connection is idle from then on.
-func (s *Slot) MarkResponded() { s.setState(false) }
+func (s *Slot) MarkResponded() { s.setState(idle) }
 
-func (s *Slot) setState(waiting bool) {
+func (s *Slot) setState(awaitingResponse bool) {
 	s.limiter.mu.Lock()
 	defer s.limiter.mu.Unlock()
-	s.limiter.setStateLocked(s, waiting)
+	s.limiter.setStateLocked(s, awaitingResponse)
 }
 
 // Release frees the slot. It is safe to call it more than once, or after the slot was evicted.

@@ -10,6 +10,10 @@ import (
 	"time"
 )
 
+// This file applies a Limiter to the connections of a net.Listener. The limiter prefers to evict idle connections, so
+// it must know when a request has arrived and when the response has been sent. Conn.Write reports the response. For
+// HTTP, Serve reports both.
+
 const (
 	// evictionGracePeriod is the minimum time before a new connection can be evicted, however fast others arrive.
 	// Further connections wait in the kernel's accept queue meanwhile.
@@ -23,7 +27,7 @@ type Listener struct {
 	net.Listener
 	limiter   *Limiter
 	identify  func(net.Conn) (Client, bool)
-	saturated atomic.Bool // set when a connection was just evicted or denied a slot
+	saturated atomic.Bool // a connection was just evicted or denied a slot, so the next Accept pauses
 }
 
 // Listen wraps l so that each connection needs a slot of the limiter. identify returns the client that a connection is
@@ -71,7 +75,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 		if slot := l.limiter.Acquire(from, evict); slot != nil {
 			return &Conn{Conn: conn, slot: slot}, nil
 		}
-		evict()
+		evict() // the limiter has chosen the new connection itself
 	}
 }
 
@@ -79,7 +83,7 @@ func (l *Listener) Accept() (net.Conn, error) {
 type Conn struct {
 	net.Conn
 	slot         *Slot
-	multiWrite   bool                      // true for HTTP, where a response may span several writes
+	isHTTP       bool                      // a response may span several writes, so a Write does not end it
 	writeStarted atomic.Pointer[time.Time] // start of the Write in progress, or nil if there is none
 }
 
@@ -92,12 +96,12 @@ func (c *Conn) WriteBlockedFor() time.Duration {
 	return 0
 }
 
-// Write writes to the connection. It marks the response as sent even if the write blocks, so that a client that does
-// not read also counts as idle.
+// Write writes to the connection and marks the response as sent, so that a client that does not read it counts as idle.
+// For HTTP, it does so only if the write stalls, since Serve marks the end of a response.
 func (c *Conn) Write(b []byte) (int, error) {
-	if c.multiWrite {
-		unread := time.AfterFunc(stalledWriteTimeout, c.slot.MarkResponded)
-		defer unread.Stop()
+	if c.isHTTP {
+		stallTimer := time.AfterFunc(stalledWriteTimeout, c.slot.MarkResponded)
+		defer stallTimer.Stop()
 	} else {
 		c.slot.MarkResponded()
 	}
@@ -132,15 +136,17 @@ func Serve(srv *http.Server, l *Listener) error {
 	connContext := srv.ConnContext
 	connState := srv.ConnState
 
+	// Pass each connection's slot to its requests.
 	srv.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
 		if connContext != nil {
 			ctx = connContext(ctx, c)
 		}
 		conn := c.(*Conn)
-		conn.multiWrite = true
+		conn.isHTTP = true
 		return context.WithValue(ctx, slotKey{}, conn.slot)
 	}
 
+	// A request is complete once its body, if it has one, has been read.
 	srv.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		slot := r.Context().Value(slotKey{}).(*Slot)
 		if r.ContentLength == 0 {
