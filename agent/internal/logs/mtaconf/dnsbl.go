@@ -7,6 +7,17 @@ import (
 	"strings"
 )
 
+// This file finds the DNSBLs by which Postfix rejects clients on port 25. Postfix can use them in two places.
+// postscreen, which screens new connections, adds up the weights of the lists that list a client:
+//
+//	postscreen_dnsbl_sites = zen.spamhaus.org*2, bl.example.net=127.0.0.[2..11]
+//	postscreen_dnsbl_threshold = 2
+//	postscreen_dnsbl_action = enforce
+//
+// smtpd rejects a client for a single listing, if one of its restriction lists says so:
+//
+//	smtpd_client_restrictions = permit_mynetworks, reject_rbl_client zen.spamhaus.org
+
 // A DNSBL is a DNS blocklist that Postfix uses to reject clients.
 type DNSBL struct {
 	Name   string // zone as configured; may start with a secret API key
@@ -31,20 +42,21 @@ type DNSBLSettings struct {
 
 // RejectingDNSBLs returns Postfix's DNSBL settings. The error wraps exec.ErrNotFound if Postfix is not installed. If
 // only some Postfix instances respond, their settings are returned along with the error.
-func RejectingDNSBLs(ctx context.Context, opts DiscoverOptions) (s DNSBLSettings, err error) {
+func RejectingDNSBLs(ctx context.Context, opts DiscoverOptions) (settings DNSBLSettings, err error) {
 	params := append([]string{
 		"postscreen_dnsbl_action", "postscreen_dnsbl_sites", "postscreen_dnsbl_threshold",
 		"smtpd_restriction_classes", "rbl_reply_maps",
 	}, restrictionParams...)
-	err = eachPostfixInstance(ctx, &opts, params, func(p *postfixSettings) { p.addDNSBLSettings(&s) })
+	err = eachPostfixInstance(ctx, &opts, params, func(p *postfixSettings) { p.addDNSBLSettings(&settings) })
 
+	// Several services or instances may use the same list.
 	seen := map[DNSBL]bool{}
-	s.Sites = slices.DeleteFunc(s.Sites, func(site DNSBL) bool {
+	settings.Sites = slices.DeleteFunc(settings.Sites, func(site DNSBL) bool {
 		duplicate := seen[site]
 		seen[site] = true
 		return duplicate
 	})
-	return s, err
+	return settings, err
 }
 
 // restrictionParams lists the Postfix parameters that can contain reject_rbl_client.
@@ -53,57 +65,59 @@ var restrictionParams = []string{
 	"smtpd_relay_restrictions", "smtpd_recipient_restrictions", "smtpd_data_restrictions",
 }
 
-// addDNSBLSettings adds the settings of the services that handle port 25 to s.
-func (p *postfixSettings) addDNSBLSettings(s *DNSBLSettings) {
-	screens, smtpds := p.port25Services()
-	for _, service := range screens {
+// addDNSBLSettings adds the settings of the services that handle port 25 to result.
+func (p *postfixSettings) addDNSBLSettings(result *DNSBLSettings) {
+	postscreens, smtpds := p.port25Services()
+	for _, service := range postscreens {
 		sites := parsePostscreenSites(p.serviceParam(service, "postscreen_dnsbl_sites"))
 		if len(sites) == 0 {
 			continue
 		}
 		action := strings.ToLower(p.serviceParam(service, "postscreen_dnsbl_action"))
 		if action != "enforce" && action != "drop" {
-			s.PostscreenLogsOnly = true
+			result.PostscreenLogsOnly = true
 			continue
 		}
 
 		threshold, _ := strconv.Atoi(p.serviceParam(service, "postscreen_dnsbl_threshold"))
-		s.Threshold = minNonZeroLimit(s.Threshold, max(threshold, 1))
-		s.Sites = append(s.Sites, sites...)
+		result.Threshold = minNonZeroLimit(result.Threshold, max(threshold, 1))
+		result.Sites = append(result.Sites, sites...)
 	}
 
-	var values []string
+	// Collect the distinct restriction lists of the smtpd services.
+	var restrictionLists []string
 	for _, service := range smtpds {
 		for _, name := range restrictionParams {
-			if v := p.serviceParam(service, name); !slices.Contains(values, v) {
-				values = append(values, v)
+			if list := p.serviceParam(service, name); !slices.Contains(restrictionLists, list) {
+				restrictionLists = append(restrictionLists, list)
 			}
 		}
-		s.CustomReplies = s.CustomReplies || p.serviceParam(service, "rbl_reply_maps") != ""
+		result.CustomReplies = result.CustomReplies || p.serviceParam(service, "rbl_reply_maps") != ""
 	}
-	s.Sites = append(s.Sites, p.smtpdDNSBLs(values)...)
+	result.Sites = append(result.Sites, p.smtpdDNSBLs(restrictionLists)...)
 }
 
 // port25Services returns the postscreen and smtpd services that handle port 25. postscreen hands its clients to an
 // smtpd service of type "pass".
-func (p *postfixSettings) port25Services() (screens, smtpds []string) {
+func (p *postfixSettings) port25Services() (postscreens, smtpds []string) {
 	var passServices []string
 	for _, s := range smtpServices(p.masterCF) {
-		switch port, ok := s.tcpPort(); {
+		port, ok := s.tcpPort()
+		switch {
 		case s.kind == "pass" && s.command == "smtpd":
 			passServices = append(passServices, s.id())
-		case !ok || port != 25:
+		case !ok || port != 25: // not a service for other mail servers
 		case s.command == "postscreen":
-			screens = append(screens, s.id())
+			postscreens = append(postscreens, s.id())
 		default:
 			smtpds = append(smtpds, s.id())
 		}
 	}
 
-	if len(screens) > 0 {
+	if len(postscreens) > 0 {
 		smtpds = append(smtpds, passServices...)
 	}
-	return screens, smtpds
+	return postscreens, smtpds
 }
 
 // parsePostscreenSites parses "ZONE[=FILTER][*WEIGHT], ...". It skips sites with a negative weight, which are
@@ -122,27 +136,28 @@ func parsePostscreenSites(value string) (lists []DNSBL) {
 	return lists
 }
 
-// smtpdDNSBLs collects "reject_rbl_client ZONE[=FILTER]" from the given restriction lists and from all restriction
-// classes, because access tables can refer to any class. Restrictions that follow warn_if_reject are skipped.
-func (p *postfixSettings) smtpdDNSBLs(values []string) (lists []DNSBL) {
-	if len(values) == 0 {
+// smtpdDNSBLs collects "reject_rbl_client ZONE[=FILTER]" from the given restriction lists. It also searches all
+// restriction classes, which are named restriction lists, because an access table can refer to any of them.
+// Restrictions that follow warn_if_reject are skipped.
+func (p *postfixSettings) smtpdDNSBLs(restrictionLists []string) (lists []DNSBL) {
+	if len(restrictionLists) == 0 {
 		return nil // without an smtpd service, no restriction class is evaluated either
 	}
 
 	// Add the definitions of the classes, except those that a list uses only after warn_if_reject.
 	classes := slices.Clone(p.restrictionClasses)
-	for _, value := range values {
-		words := splitList(value)
+	for _, restrictions := range restrictionLists {
+		words := splitList(restrictions)
 		classes = slices.DeleteFunc(classes, func(class string) bool {
 			return onlyWarns(words, slices.Index(words, class))
 		})
 	}
 	for _, class := range classes {
-		values = append(values, p.mainParams[class])
+		restrictionLists = append(restrictionLists, p.mainParams[class])
 	}
 
-	for _, value := range values {
-		words := splitList(value)
+	for _, restrictions := range restrictionLists {
+		words := splitList(restrictions)
 		for i, word := range words {
 			hasArgument := i+1 < len(words)
 			if strings.EqualFold(word, "reject_rbl_client") && hasArgument && !onlyWarns(words, i) {

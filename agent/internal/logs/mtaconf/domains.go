@@ -23,7 +23,7 @@ const (
 // that could not be read, such as databases and directory services. The error wraps exec.ErrNotFound if Postfix is not
 // installed.
 func MailDomains(ctx context.Context, opts DiscoverOptions) (domains, notes []string, err error) {
-	value, err := opts.postconf(ctx, append([]string{"-x", "-h"}, domainParams...)...)
+	value, err := opts.postfixValues(ctx, domainParams...)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -43,23 +43,28 @@ func normalizeDomain(name string) string { return strings.ToLower(strings.TrimSu
 // fileTableTypes lists the lookup table types that have a text file as their source.
 var fileTableTypes = []string{"hash", "btree", "lmdb", "cdb", "dbm", "sdbm", "texthash"}
 
-// parseDomains returns the domains in a Postfix list. It calls readKeys for each lookup table that is a file.
+// parseDomains returns the domains in a Postfix list, and a note for each table that it cannot read. An item of the
+// list is a domain, a lookup table (TYPE:PATH) whose keys are domains, or the path of a plain file:
+//
+//	example.org, hash:/etc/postfix/virtual, /etc/postfix/domains, mysql:/etc/postfix/sql.cf
+//
+// It calls readKeys for each table that has a text file as its source.
 func parseDomains(value string, readKeys func(path string) ([]string, error)) (domains, notes []string) {
-	known := map[string]bool{}
+	seen := map[string]bool{}
 	add := func(name string) {
 		name = normalizeDomain(name)
-		if len(domains) < maxDomains && isDomain(name) && !known[name] {
+		if len(domains) < maxDomains && isDomain(name) && !seen[name] {
 			domains = append(domains, name)
-			known[name] = true
+			seen[name] = true
 		}
 	}
 
 	for _, word := range splitList(value) {
-		kind, path, isTable := strings.Cut(word, ":")
-		if strings.HasPrefix(word, "/") {
+		tableType, path, isTable := strings.Cut(word, ":")
+		if strings.HasPrefix(word, "/") { // a plain file is read like a table
 			path = word
 			isTable = true
-			kind = "texthash"
+			tableType = "texthash"
 		}
 		if !isTable {
 			add(word) // add ignores exclusions such as !example.org and other non-domains
@@ -67,8 +72,8 @@ func parseDomains(value string, readKeys func(path string) ([]string, error)) (d
 		}
 
 		var keys []string
-		err := fmt.Errorf("unsupported table type %.20q", kind)
-		if slices.Contains(fileTableTypes, kind) && filepath.IsAbs(path) {
+		err := fmt.Errorf("unsupported table type %.20q", tableType)
+		if slices.Contains(fileTableTypes, tableType) && filepath.IsAbs(path) {
 			keys, err = readKeys(path)
 		}
 		if err != nil {
@@ -90,15 +95,15 @@ func readTableKeys(path string) (list []string, err error) {
 		return nil, err
 	}
 	defer f.Close()
-	if fi, err := f.Stat(); err != nil || !fi.Mode().IsRegular() {
+	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
 		return nil, fmt.Errorf("%.200s is not a regular file", path)
 	}
 
-	b, err := io.ReadAll(io.LimitReader(f, maxTableSize))
+	text, err := io.ReadAll(io.LimitReader(f, maxTableSize))
 	if err != nil {
 		return nil, err
 	}
-	return firstWords(string(b)), nil
+	return firstWords(string(text)), nil
 }
 
 // firstWords returns the first word of each line that is neither a comment nor a continuation line.

@@ -10,7 +10,11 @@ import (
 	"time"
 )
 
-// This file finds the IP addresses of a listener that the mail server's configuration gives by name.
+// This file finds the IP addresses of a listener that the mail server's configuration gives by name, as in Postfix's
+// "inet_interfaces = mx.example.org" or OpenSMTPD's "listen on eth0".
+//
+// A result may be a wildcard. The zero Addr stands for all addresses of this host, and 0.0.0.0 or :: for all addresses
+// of one family.
 
 const lookupTimeout = 5 * time.Second
 
@@ -35,8 +39,8 @@ func (o *DiscoverOptions) listenAddrs(ctx context.Context, host string) (addrs [
 	return reachableAddrs(addrs), err
 }
 
-// withoutAddrs removes some addresses from the result of listenAddrs, after it has replaced each wildcard with the
-// addresses of this host.
+// withoutAddrs returns addrs, a result of listenAddrs, without those in remove. An address cannot be removed from a
+// wildcard, so it first replaces each wildcard with the addresses of this host.
 func (o *DiscoverOptions) withoutAddrs(addrs, remove []netip.Addr) (rest []netip.Addr, err error) {
 	for _, addr := range addrs {
 		if !isWildcard(addr) {
@@ -52,7 +56,8 @@ func (o *DiscoverOptions) withoutAddrs(addrs, remove []netip.Addr) (rest []netip
 			return nil, err
 		}
 		for _, own := range reachableAddrs(ownAddrs) {
-			if !addr.IsValid() || addr.Is4() == own.Is4() {
+			coversBothFamilies := !addr.IsValid()
+			if coversBothFamilies || addr.Is4() == own.Is4() {
 				rest = append(rest, own)
 			}
 		}
@@ -73,7 +78,7 @@ func reachableAddrs(addrs []netip.Addr) (list []netip.Addr) {
 	return slices.Compact(list)
 }
 
-// A hostNetwork knows the names and addresses of this host.
+// A hostNetwork knows the names and addresses of this host. Tests replace it.
 type hostNetwork interface {
 	lookUp(ctx context.Context, name string) ([]netip.Addr, error) // name is that of an interface or a host
 	allAddrs() ([]netip.Addr, error)
@@ -103,6 +108,7 @@ func (systemNetwork) allAddrs() ([]netip.Addr, error) {
 	return parseInterfaceAddrs(net.InterfaceAddrs())
 }
 
+// parseInterfaceAddrs converts the results of net.InterfaceAddrs or net.Interface.Addrs.
 func parseInterfaceAddrs(list []net.Addr, err error) ([]netip.Addr, error) {
 	var addrs []netip.Addr
 	for _, a := range list {

@@ -43,12 +43,23 @@ func (l Locator) Options() DiscoverOptions {
 	return l()
 }
 
-// postconf returns the output of postconf.
+// postconf returns the output of Postfix's postconf(1). This package uses these options:
+//
+//	-x  expand $name in values
+//	-h  print only the values, without "NAME ="
+//	-M  print the services in master.cf
+//	-P  print the parameters that services in master.cf override
+//	-c  read the configuration in the given directory
 func (o *DiscoverOptions) postconf(ctx context.Context, args ...string) (string, error) {
 	if o.Container != nil {
 		return o.Container.query(args)
 	}
 	return privsep.Output(ctx, cmp.Or(o.Postconf, "postconf"), args...)
+}
+
+// postfixValues returns the values of the named main.cf parameters, one per line, with $name expanded.
+func (o *DiscoverOptions) postfixValues(ctx context.Context, names ...string) (string, error) {
+	return o.postconf(ctx, append([]string{"-x", "-h"}, names...)...)
 }
 
 // eximPrograms returns the names or paths under which Exim may be installed on the host.
@@ -90,8 +101,8 @@ func (o *DiscoverOptions) eximSettings(
 	}
 
 	for _, path := range EximConfigs {
-		if b, _ := os.ReadFile(o.underRoot(path)); len(b) > 0 {
-			return string(b), true, timeout
+		if content, _ := os.ReadFile(o.underRoot(path)); len(content) > 0 {
+			return string(content), true, timeout
 		}
 	}
 	return "", true, timeout

@@ -8,11 +8,11 @@ import (
 	"strings"
 )
 
-// MyNetworks returns the networks in Postfix's mynetworks parameter. The notes result has a message for the operator
-// about each item that could not be used: tables, files and exclusions. The error wraps exec.ErrNotFound if Postfix is
-// not installed.
+// MyNetworks returns the networks in Postfix's mynetworks parameter: the clients that Postfix trusts, which the agent
+// must not block. The notes result has a message for the operator about each item that could not be used: tables, files
+// and exclusions. The error wraps exec.ErrNotFound if Postfix is not installed.
 func MyNetworks(ctx context.Context, opts DiscoverOptions) (nets []netip.Prefix, notes []string, err error) {
-	value, err := opts.postconf(ctx, "-x", "-h", "mynetworks")
+	value, err := opts.postfixValues(ctx, "mynetworks")
 	if err != nil {
 		return nil, nil, err
 	}
@@ -47,8 +47,8 @@ func splitList(value string) []string {
 	return strings.FieldsFunc(value, func(r rune) bool { return strings.ContainsRune(" \t\r\n,", r) })
 }
 
-// parseNetwork parses an IP address or network. Postfix accepts brackets around the address or around the whole item
-// (see cidr_match_parse in its source).
+// parseNetwork parses an IP address or network, and reports whether word is one. Postfix accepts brackets around the
+// address or around the whole item, as in [2001:db8::]/32 and [2001:db8::/32] (see cidr_match_parse in its source).
 func parseNetwork(word string) (netip.Prefix, bool) {
 	if inner, ok := strings.CutPrefix(word, "["); ok {
 		inside, after, isClosed := strings.Cut(inner, "]")

@@ -10,6 +10,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
+// An open relay forwards mail from any client to any domain. This file recognizes the usual mistakes that make one: a
+// trusted network that covers much of the Internet, and Postfix restrictions that permit before they reject. If the
+// configuration is too complex to judge, the host is assumed not to be an open relay.
+
 // IsOverbroadNetwork reports whether p is too large to belong to one organization. With 0.0.0.0/0 in mynetworks, for
 // example, Postfix trusts every client.
 func IsOverbroadNetwork(p netip.Prefix) bool {
@@ -26,13 +30,13 @@ func IsOverbroadNetwork(p netip.Prefix) bool {
 // CheckOpenRelay inspects the Postfix or Exim configuration and describes the setting that makes this host an open
 // relay. It returns "" if it finds no such setting.
 func CheckOpenRelay(ctx context.Context, opts DiscoverOptions) string {
-	var values [3]string
-	for i, name := range []string{"mynetworks", "smtpd_relay_restrictions", "smtpd_recipient_restrictions"} {
-		v, err := opts.postconf(ctx, "-x", "-h", name)
-		if err != nil {
+	var values []string
+	for _, name := range []string{"mynetworks", "smtpd_relay_restrictions", "smtpd_recipient_restrictions"} {
+		value, err := opts.postfixValues(ctx, name)
+		if err != nil { // this host probably runs another mail server
 			return checkEximRelay(ctx, opts.eximPrograms())
 		}
-		values[i] = v
+		values = append(values, value)
 	}
 	return checkPostfixRelay(values[0], values[1], values[2])
 }
@@ -41,13 +45,13 @@ const openRelayWarning = "this mail server is an open relay, which spammers will
 
 // checkPostfixRelay evaluates the relay and recipient restrictions as Postfix does (see smtpd_relay_restrictions in
 // postconf(5)). A message must pass both lists.
-func checkPostfixRelay(networks, relay, recipient string) string {
-	nets, _ := parseNetworks(networks)
+func checkPostfixRelay(mynetworks, relayRestrictions, recipientRestrictions string) string {
+	nets, _ := parseNetworks(mynetworks)
 	overbroad := slices.IndexFunc(nets, IsOverbroadNetwork)
 	trustsAll := overbroad >= 0
 
 	switch {
-	case mayRejectRelaying(relay, trustsAll), mayRejectRelaying(recipient, trustsAll):
+	case mayRejectRelaying(relayRestrictions, trustsAll), mayRejectRelaying(recipientRestrictions, trustsAll):
 		return ""
 	case trustsAll:
 		return fmt.Sprintf(openRelayWarning+"mynetworks in Postfix's main.cf contains %s; "+
@@ -57,8 +61,9 @@ func checkPostfixRelay(networks, relay, recipient string) string {
 		"add reject_unauth_destination before permit in smtpd_relay_restrictions in Postfix's main.cf"
 }
 
-// mayRejectRelaying reports whether a restriction list may reject an unknown client's mail for a remote domain.
-// trustsAll indicates that such a client is in mynetworks.
+// mayRejectRelaying reports whether a restriction list may reject an unknown client's mail for a remote domain. The
+// first restriction that permits or rejects decides: "permit_mynetworks, reject_unauth_destination" rejects, unless
+// trustsAll says that mynetworks covers such a client.
 func mayRejectRelaying(list string, trustsAll bool) bool {
 	words := splitList(strings.ToLower(list))
 	for i, word := range words {

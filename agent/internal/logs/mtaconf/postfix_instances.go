@@ -8,6 +8,10 @@ import (
 	"time"
 )
 
+// A host can run several instances of Postfix, each with its own main.cf and master.cf. The default instance lists the
+// directories of the others in multi_instance_directories. Within an instance, a service in master.cf can override any
+// parameter of main.cf. This file reads the settings of all instances, with those overrides.
+
 // postfixSettings holds some settings of one Postfix instance.
 type postfixSettings struct {
 	mainParams         map[string]string // parameters from main.cf
@@ -22,18 +26,19 @@ func eachPostfixInstance(ctx context.Context, o *DiscoverOptions, params []strin
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 
-	others, err := o.postconf(ctx, "-x", "-h", "multi_instance_directories")
+	otherDirs, err := o.postfixValues(ctx, "multi_instance_directories")
 	if err != nil {
 		return err
 	}
 
-	for i, dir := range append([]string{""}, splitList(others)...) {
+	const defaultInstance = ""
+	for _, dir := range append([]string{defaultInstance}, splitList(otherDirs)...) {
 		p, queryErr := queryPostfix(ctx, o, dir, params)
 		if queryErr != nil {
 			err = errors.Join(err, queryErr)
 			continue
 		}
-		if i > 0 && p.mainParams["multi_instance_enable"] != "yes" {
+		if dir != defaultInstance && p.mainParams["multi_instance_enable"] != "yes" {
 			continue // a disabled Postfix instance is never started
 		}
 		f(&p)
@@ -58,6 +63,7 @@ func queryPostfix(ctx context.Context, o *DiscoverOptions, dir string, params []
 	mainArgs := append([]string{"-x", "multi_instance_enable"}, params...)
 	p.mainParams = parseSettings(query(mainArgs...))
 
+	// A restriction class is a named list of restrictions, which is defined by a parameter of that name.
 	p.restrictionClasses = splitList(p.mainParams["smtpd_restriction_classes"])
 	if len(p.restrictionClasses) > 0 {
 		classArgs := append([]string{"-x"}, p.restrictionClasses...)
@@ -80,7 +86,7 @@ func parseSettings(text string) map[string]string {
 	return settings
 }
 
-// serviceParam returns the effective value of a parameter for a service.
+// serviceParam returns the effective value of a parameter for a service such as "smtp/inet".
 func (p *postfixSettings) serviceParam(service, name string) string {
 	if v, ok := p.overrides[service+"/"+name]; ok {
 		return v

@@ -12,6 +12,10 @@ import (
 	"time"
 )
 
+// A mail server serves a limited number of clients at once, and a flood of connections can use up that number. To
+// notice this, the agent must know the limit. This file reads it from Postfix, Exim or Sendmail, whichever is found
+// first.
+
 // ProcessLimit describes how many clients a mail server serves concurrently, and what happens to further clients.
 type ProcessLimit struct {
 	Server string // name of the mail server; empty if none reports a limit
@@ -48,38 +52,39 @@ func QueryProcessLimit(ctx context.Context, ports []uint16, opts DiscoverOptions
 // postfixProcessLimit reads Postfix's limits (see postconf(5) and master(5)). Server is empty in the result if no
 // Postfix service listens on any of the ports.
 func postfixProcessLimit(ctx context.Context, ports []uint16, o *DiscoverOptions) (ProcessLimit, error) {
-	services, err := o.postconf(ctx, "-M") // postconf -M requires Postfix 2.9
+	masterCF, err := o.postconf(ctx, "-M") // postconf -M requires Postfix 2.9
 	if err != nil {
 		return ProcessLimit{}, err
 	}
-	defaultValue, err := parseIntOutput(o.postconf(ctx, "-h", "default_process_limit"))
+	defaultLimit, err := parseIntOutput(o.postconf(ctx, "-h", "default_process_limit"))
 	if err != nil {
 		return ProcessLimit{}, err
 	}
 
-	result, postscreens := parseServices(services, ports, defaultValue)
+	result, postscreens := parseServices(masterCF, ports, defaultLimit)
 	if len(postscreens) == 0 {
 		return result, nil
 	}
 
+	// postscreen has parameters of its own, which its entry in master.cf may override.
 	text, overridesErr := o.postconf(ctx, "-x", "-P") // -P requires Postfix 2.11, and -x 2.10
 	overrides := parseSettings(text)
 	for _, service := range postscreens {
-		param := func(name string) (string, error) {
+		serviceParam := func(name string) (string, error) {
 			if value, ok := overrides[service+"/"+name]; ok {
 				return value, nil
 			}
-			return o.postconf(ctx, "-x", "-h", name)
+			return o.postfixValues(ctx, name)
 		}
 
-		wait, waitErr := param("postscreen_greet_wait")
+		wait, waitErr := serviceParam("postscreen_greet_wait")
 		result.GreetWait = max(result.GreetWait, cmp.Or(parsePostfixTime(wait), defaultGreetWait))
 
 		// postscreen_pre_queue_limit is the number of clients that can wait for postscreen's tests; further clients get
 		// a 421 reply. postscreen_post_queue_limit is ignored, because clients wait for an smtpd process only after the
 		// smtpd process limit has been reached.
-		n, limitErr := parseIntOutput(param("postscreen_pre_queue_limit"))
-		result.Limit = minNonZeroLimit(result.Limit, n)
+		queueLimit, limitErr := parseIntOutput(serviceParam("postscreen_pre_queue_limit"))
+		result.Limit = minNonZeroLimit(result.Limit, queueLimit)
 		err = cmp.Or(err, overridesErr, waitErr, limitErr)
 	}
 	return result, err
@@ -97,6 +102,7 @@ func parsePostfixTime(text string) time.Duration {
 	return max(d, 0)
 }
 
+// parseIntOutput converts the results of a postconf query to a number.
 func parseIntOutput(text string, err error) (int, error) {
 	if err != nil {
 		return 0, err
@@ -114,13 +120,16 @@ func minNonZeroLimit(a, b int) int {
 
 // parseServices returns the process limit that master.cf sets for the ports. If several services listen on them, the
 // lowest limit applies. postscreens holds the names of the postscreen services on the ports. They accept all clients at
-// once and hand them to the smtpd service of type "pass".
-func parseServices(services string, ports []uint16, defaultValue int) (result ProcessLimit, postscreens []string) {
-	limits := map[string]int{}
-	for _, s := range smtpServices(services) {
+// once and hand them to the smtpd service of type "pass". Here, the limit on port 25 is 50:
+//
+//	smtp   inet  n  -  n  -  1   postscreen
+//	smtpd  pass  -  -  n  -  50  smtpd
+func parseServices(masterCF string, ports []uint16, defaultLimit int) (result ProcessLimit, postscreens []string) {
+	limitByType := map[string]int{}
+	for _, s := range smtpServices(masterCF) {
 		limit, err := strconv.Atoi(s.maxProcesses)
 		if err != nil {
-			limit = defaultValue
+			limit = defaultLimit // the column holds "-"
 		}
 		if s.kind == "inet" {
 			if port, ok := s.tcpPort(); !ok || !slices.Contains(ports, port) {
@@ -132,14 +141,14 @@ func parseServices(services string, ports []uint16, defaultValue int) (result Pr
 				continue
 			}
 		}
-		limits[s.kind] = minNonZeroLimit(limits[s.kind], max(limit, 0))
+		limitByType[s.kind] = minNonZeroLimit(limitByType[s.kind], max(limit, 0))
 	}
 
-	result.Limit = limits["inet"]
+	result.Limit = limitByType["inet"]
 	if len(postscreens) > 0 {
 		result.Server = "postscreen"
 		result.RejectsExcess = true
-		result.Limit = minNonZeroLimit(result.Limit, limits["pass"])
+		result.Limit = minNonZeroLimit(result.Limit, limitByType["pass"])
 	}
 	return result, postscreens
 }
@@ -159,14 +168,15 @@ func eximProcessLimit(ctx context.Context, o *DiscoverOptions) (result ProcessLi
 
 	result = ProcessLimit{Server: "Exim", Limit: eximDefaultLimit, RejectsExcess: true, SharedByAllPorts: true}
 	reserved := 0
-	for _, m := range eximLimitPattern.FindAllStringSubmatch(text, -1) {
-		n, err := strconv.Atoi(m[2])
+	for _, match := range eximLimitPattern.FindAllStringSubmatch(text, -1) {
+		option := match[1]
+		value, err := strconv.Atoi(match[2])
 		switch {
 		case err != nil: // the value is a macro, which only Exim can expand
-		case m[1] == "smtp_accept_max":
-			result.Limit = n
+		case option == "smtp_accept_max":
+			result.Limit = value
 		default:
-			reserved = n
+			reserved = value
 		}
 	}
 
@@ -182,14 +192,14 @@ var sendmailLimitPattern = regexp.MustCompile(`(?m)^O[ \t]+MaxDaemonChildren[ \t
 // sendmailProcessLimit returns Sendmail's limit, which is unlimited by default. At the limit, Sendmail closes its ports
 // and connections are refused (see MaxDaemonChildren in the Sendmail Installation and Operation Guide).
 func sendmailProcessLimit(path string) ProcessLimit {
-	b, err := os.ReadFile(path)
+	text, err := os.ReadFile(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return ProcessLimit{}
 	}
 
 	result := ProcessLimit{Server: "Sendmail", RejectsExcess: true, SharedByAllPorts: true}
-	if m := sendmailLimitPattern.FindSubmatch(b); m != nil {
-		result.Limit, _ = strconv.Atoi(string(m[1]))
+	if match := sendmailLimitPattern.FindSubmatch(text); match != nil {
+		result.Limit, _ = strconv.Atoi(string(match[1]))
 	}
 	return result
 }

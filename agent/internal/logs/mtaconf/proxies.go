@@ -16,6 +16,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
+// A proxy or load balancer in front of the mail server connects on behalf of many clients, and tells the server each
+// client's address with the PROXY protocol or XCLIENT. Blocking the proxy would block all of them. This file finds the
+// proxies in the configuration of each mail server. Some servers list the proxies' addresses, and others only mark a
+// listener as one that proxies connect to.
+
 // Proxies describes the hosts from which the mail server accepts the address of a client in place of their own.
 type Proxies struct {
 	Trusted []TrustedProxy `json:"trusted,omitempty"`
@@ -55,13 +60,14 @@ func QueryProxies(ctx context.Context, o DiscoverOptions) (p Proxies, err error)
 	return p, errors.Join(err, eximErr, dovecotErr)
 }
 
-// trust adds the items of a list of proxies.
+// trust adds the items of a list of proxies to p.Trusted, and a note for each one that cannot be used. setting names
+// the list.
 func (p *Proxies) trust(setting string, items []string) {
 	for _, item := range items {
 		prefix, ok := parseNetwork(item)
 		proxy := TrustedProxy{prefix, setting}
 		switch {
-		case strings.HasPrefix(item, "!"), item == "localhost":
+		case strings.HasPrefix(item, "!"), item == "localhost": // an exclusion, or never blocked anyway
 		case !ok || IsOverbroadNetwork(prefix):
 			note := fmt.Sprintf("%.100q in %s is not an IP address or a small network, "+
 				"so it is not exempt from blocks; add your proxies to `allow` in the config", item, setting)
@@ -97,29 +103,33 @@ var postfixProxyParams = []string{
 }
 
 // addPostfix adds the settings of one instance. Postfix has a list of hosts for XCLIENT, but none for the PROXY
-// protocol.
+// protocol, which is turned on for a whole service:
+//
+//	192.0.2.25:10025 inet n - n - - smtpd -o smtpd_upstream_proxy_protocol=haproxy
 func (p *Proxies) addPostfix(ctx context.Context, o *DiscoverOptions, settings *postfixSettings) {
-	proxied := map[uint16][]string{} // hosts of the services, by port
+	// Sort the hosts on which the services listen by port, and by whether they require the PROXY protocol.
+	proxied := map[uint16][]string{}
 	direct := map[uint16][]string{}
-	for _, s := range smtpServices(settings.masterCF) {
-		if s.command == "smtpd" {
+	for _, service := range smtpServices(settings.masterCF) {
+		if service.command == "smtpd" {
 			const name = "smtpd_authorized_xclient_hosts"
-			p.trust("Postfix "+name, splitList(settings.serviceParam(s.id(), name)))
+			p.trust("Postfix "+name, splitList(settings.serviceParam(service.id(), name)))
 		}
-		port, ok := s.tcpPort()
+		port, ok := service.tcpPort()
 		if !ok {
 			continue
 		}
 
-		host := s.name[:max(0, strings.LastIndex(s.name, ":"))]
+		host := service.name[:max(0, strings.LastIndex(service.name, ":"))] // the name is [HOST:]PORT
 		hosts := splitList(cmp.Or(host, settings.mainParams["inet_interfaces"], "all"))
-		if settings.serviceParam(s.id(), s.command+"_upstream_proxy_protocol") != "" {
+		if settings.serviceParam(service.id(), service.command+"_upstream_proxy_protocol") != "" {
 			proxied[port] = append(proxied[port], hosts...)
 		} else {
 			direct[port] = append(direct[port], hosts...)
 		}
 	}
 
+	// Add the proxied listeners, except on the addresses where a direct service has the same port.
 	for _, port := range slices.Sorted(maps.Keys(proxied)) {
 		var directAddrs []netip.Addr
 		for _, host := range direct[port] {
@@ -132,7 +142,9 @@ func (p *Proxies) addPostfix(ctx context.Context, o *DiscoverOptions, settings *
 	}
 }
 
-// addOpenSMTPD adds the listeners with the option proxy-v2 (see smtpd.conf(5)).
+// addOpenSMTPD adds the listeners with the option proxy-v2 (see smtpd.conf(5)), such as:
+//
+//	listen on eth0 port 10025 proxy-v2
 func (p *Proxies) addOpenSMTPD(ctx context.Context, o *DiscoverOptions) {
 	for _, path := range []string{"/etc/smtpd.conf", "/etc/opensmtpd/smtpd.conf", "/etc/mail/smtpd.conf"} {
 		for _, words := range readOpenSMTPDConfig(o, path, map[string]string{}, 0) {
@@ -147,7 +159,8 @@ func (p *Proxies) addOpenSMTPD(ctx context.Context, o *DiscoverOptions) {
 				service = "smtps"
 			}
 			if port, ok := servicePort(service); ok {
-				p.addListener(ctx, o, words[2], port)
+				host := words[2] // after "listen on"
+				p.addListener(ctx, o, host, port)
 			}
 		}
 	}
@@ -156,10 +169,12 @@ func (p *Proxies) addOpenSMTPD(ctx context.Context, o *DiscoverOptions) {
 // maxOpenSMTPDIncludeDepth limits how deeply included files may include others.
 const maxOpenSMTPDIncludeDepth = 3
 
+// openSMTPDMacroPattern matches the definition of a macro, NAME = VALUE.
 var openSMTPDMacroPattern = regexp.MustCompile(`^\s*(\w+)\s*=(.*)`)
 
 // readOpenSMTPDConfig returns the words of each line of a config file. It expands macros and included files, because
-// OpenSMTPD has no command that prints its settings.
+// OpenSMTPD has no command that prints its settings. It adds the macros that the file defines to macros. depth is the
+// number of files that include this one.
 func readOpenSMTPDConfig(o *DiscoverOptions, path string, macros map[string]string, depth int) (lines [][]string) {
 	text, _ := os.ReadFile(o.underRoot(path))
 	for line := range strings.Lines(joinContinuedLines(string(text))) {
@@ -206,17 +221,21 @@ func (p *Proxies) addExim(ctx context.Context, o *DiscoverOptions) error {
 // maxEximListDepth limits how deeply named lists may refer to other named lists.
 const maxEximListDepth = 3
 
-// eximList returns the items of a main option, or of a named host list if name starts with "+". It expands named lists.
+// eximList returns the items of a main option, or of a named host list if name starts with "+". It expands named lists,
+// and depth is the number of lists that have led to this one. It reads lines such as:
+//
+//	hosts_proxy = 192.0.2.1 : +balancers
+//	hostlist balancers = 192.0.2.2 : 192.0.2.3
 func eximList(ctx context.Context, o *DiscoverOptions, name string, depth int) (items []string, timeout error) {
 	text, _, timeout := o.eximSettings(ctx, name)
 	key := strings.Replace(regexp.QuoteMeta(name), `\+`, `hostlist[ \t]+`, 1)
 	pattern := regexp.MustCompile(`(?m)^[ \t]*` + key + `[ \t]*=(.*)$`)
-	m := pattern.FindStringSubmatch(joinContinuedLines(text))
-	if m == nil {
+	match := pattern.FindStringSubmatch(joinContinuedLines(text))
+	if match == nil {
 		return nil, timeout
 	}
 
-	for _, item := range splitEximList(m[1]) {
+	for _, item := range splitEximList(match[1]) {
 		if !strings.HasPrefix(item, "+") || depth == maxEximListDepth {
 			items = append(items, item)
 			continue
@@ -273,12 +292,13 @@ func (p *Proxies) addDovecot(ctx context.Context, o *DiscoverOptions) error {
 		}
 	}
 
-	for _, m := range dovecotProxiesPattern.FindAllStringSubmatch(text, -1) {
-		items := splitList(strings.Trim(m[2], " \t\r\"'"))
-		for _, item := range dovecotItemPattern.FindAllStringSubmatch(m[3], -1) {
+	for _, match := range dovecotProxiesPattern.FindAllStringSubmatch(text, -1) {
+		setting, value, section := match[1], match[2], match[3] // either value or section is empty
+		items := splitList(strings.Trim(value, " \t\r\"'"))
+		for _, item := range dovecotItemPattern.FindAllStringSubmatch(section, -1) {
 			items = append(items, item[1])
 		}
-		p.trust("Dovecot "+m[1], items)
+		p.trust("Dovecot "+setting, items)
 	}
 	return nil
 }

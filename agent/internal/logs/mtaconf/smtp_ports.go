@@ -6,9 +6,14 @@ import (
 	"strings"
 )
 
-// An smtpService is an smtpd or postscreen service in master.cf.
+// An smtpService is an smtpd or postscreen service in Postfix's master.cf, from a line such as:
+//
+//	submission  inet  n  -  y  -  100  smtpd
 type smtpService struct {
-	name, kind, maxProcesses, command string
+	name         string // [ADDRESS:]PORT for a service of the kind "inet"
+	kind         string // "inet" if it listens on a TCP port, or "pass" if postscreen hands clients to it
+	maxProcesses string // a number, or "-" for the default
+	command      string
 }
 
 // id returns the service's name in the form SERVICE/TYPE, as postconf prints it.

@@ -10,8 +10,10 @@ import (
 	"strings"
 )
 
-// This file reads the settings of a Postfix in a container. Its postconf is untrusted and must not be run, so a
-// Snapshot answers the same queries from a copy of main.cf and master.cf (see postconf(5) and master(5)).
+// This file reads the settings of a Postfix in a container. On the host, the agent runs postconf for that, but a
+// container's postconf is untrusted and must not be run. So main.cf and master.cf are copied into a Snapshot, which
+// imitates the few postconf queries that this package makes (see postconf(5) and master(5)). The copied files are
+// untrusted too, so all work on them is bounded.
 
 // A Snapshot is a copy of the configuration of a Postfix in a container. The zero value describes a container without
 // Postfix.
@@ -37,12 +39,12 @@ var paramDefaults = map[string]string{
 
 // These constants bound the work that an untrusted configuration can cause.
 const (
-	maxSnapshotTables   = 32  // lookup tables that are opened
-	maxSnapshotServices = 200 // entries of master.cf
-	maxSnapshotClasses  = 100 // names in smtpd_restriction_classes
-	maxQueryResult      = 64 << 10
-	expansionBudget     = 1 << 20 // bytes processed per query
-	maxExpansionDepth   = 100
+	maxSnapshotTables   = 32       // lookup tables that are opened
+	maxSnapshotServices = 200      // entries of master.cf
+	maxSnapshotClasses  = 100      // names in smtpd_restriction_classes
+	maxQueryResult      = 64 << 10 // bytes returned per query
+	expansionBudget     = 1 << 20  // bytes processed per query
+	maxExpansionDepth   = 100      // macros within macros
 )
 
 // ReadSnapshot copies the configuration in the directory dir. It gets all files from readFile.
@@ -64,6 +66,7 @@ func ReadSnapshot(dir string, readFile func(path string) ([]byte, error)) (*Snap
 	s.Params["config_directory"] = dir
 	delete(s.Params, "multi_instance_directories") // other instances are not copied
 
+	// Fill in Postfix's defaults.
 	hostname, _ := readFile("/etc/hostname")
 	s.setDefault("myhostname", strings.TrimSpace(string(hostname)))
 	_, domain, _ := strings.Cut(s.Params["myhostname"], ".")
@@ -130,7 +133,8 @@ func logicalLines(text string) (lines []string) {
 		if len(fields) == 0 || fields[0][0] == '#' {
 			continue
 		}
-		if line[0] != ' ' && line[0] != '\t' {
+		isContinuation := line[0] == ' ' || line[0] == '\t'
+		if !isContinuation {
 			flush()
 		}
 		words = append(words, fields...)
@@ -172,8 +176,12 @@ func serviceOverrides(service string) iter.Seq2[string, string] {
 	}
 }
 
-// query returns what postconf would print. It supports parameter names and the options -h, -M and -P, and always
-// expands values, as -x does.
+// query returns what postconf would print for args. It supports parameter names and these options, and always expands
+// $name in values, as -x does:
+//
+//	-h  print only the values, without "NAME ="
+//	-M  print the services in master.cf
+//	-P  print the parameters that the services override, as in "smtp/inet/NAME = VALUE"
 func (s *Snapshot) query(args []string) (string, error) {
 	if s.Params == nil {
 		return "", fmt.Errorf("the container has no Postfix: %w", exec.ErrNotFound)
@@ -190,7 +198,7 @@ func (s *Snapshot) query(args []string) (string, error) {
 				continue
 			}
 			for name, value := range serviceOverrides(service) {
-				e.write(fields[0] + "/" + fields[1] + "/" + name + " = ")
+				e.write(fmt.Sprintf("%s/%s/%s = ", fields[0], fields[1], name))
 				e.expand(value+"\n", 0)
 			}
 		}
@@ -213,11 +221,18 @@ func (s *Snapshot) query(args []string) (string, error) {
 	return e.out.String(), nil
 }
 
-// An expander replaces $name, ${name}, $(name), ${name?value}, ${name:value} and ${name?{value}:{value}}. Comparisons
-// such as ${{$a} < {2} ? {x} : {y}} expand to nothing.
+// An expander replaces the macros in the value of a Postfix parameter, and collects the result in out:
+//
+//	$name, ${name}, $(name)    the value of the parameter
+//	${name?text}               text if the parameter is not empty
+//	${name:text}               text if it is empty
+//	${name?{text}:{other}}     text if it is not empty, and otherwise other
+//	$$                         a dollar sign
+//
+// Comparisons such as ${{$a} < {2} ? {x} : {y}} expand to nothing.
 type expander struct {
 	params map[string]string
-	budget int // negative once a limit has been exceeded
+	budget int // bytes that may still be read or written; negative once a limit has been exceeded
 	out    strings.Builder
 }
 
@@ -259,23 +274,25 @@ func (e *expander) expand(text string, depth int) {
 
 // macroValue returns the unexpanded text that replaces ${macro}.
 func (e *expander) macroValue(macro string) string {
-	name, rest := cutName(strings.TrimSpace(macro))
+	name, condition := cutName(strings.TrimSpace(macro))
 	value := e.params[name]
-	rest = strings.TrimSpace(rest)
-	if name == "" || rest == "" {
+	condition = strings.TrimSpace(condition)
+	if name == "" || condition == "" {
 		return value
 	}
 
-	chosen := rest[1:]
+	// The condition is an operator followed by plain text, by {text}, or by {text}:{alternative}.
+	operator := condition[0]
+	text := condition[1:]
 	alternative := ""
-	if inner, after, ok := cutBracketed(strings.TrimSpace(chosen)); ok {
-		chosen = inner
+	if inner, after, ok := cutBracketed(strings.TrimSpace(text)); ok {
+		text = inner
 		alternative, _, _ = cutBracketed(strings.TrimLeft(after, ": "))
 	}
 
-	// "?" chooses its text if the parameter is set, and ":" if it is empty.
-	if (rest[0] == '?') == (value != "") {
-		return chosen
+	// "?" chooses the text if the parameter is set, and ":" if it is empty.
+	if (operator == '?') == (value != "") {
+		return text
 	}
 	return alternative
 }
@@ -286,7 +303,8 @@ func cutName(text string) (name, rest string) {
 	return text[:len(text)-len(rest)], rest
 }
 
-// cutBracketed splits text that starts with "{" or "(" at the matching bracket, or at its end if there is none.
+// cutBracketed splits text that starts with "{" or "(" at the matching bracket, or at its end if there is none. For
+// "{a{b}}c", it returns "a{b}" and "c". ok is false if text starts with another character.
 func cutBracketed(text string) (inner, rest string, ok bool) {
 	var closing byte
 	switch {
@@ -298,9 +316,10 @@ func cutBracketed(text string) (inner, rest string, ok bool) {
 		return "", text, false
 	}
 
+	opening := text[0]
 	depth := 0
 	for i := range len(text) {
-		if text[i] == text[0] {
+		if text[i] == opening {
 			depth++
 		} else if text[i] == closing {
 			depth--
