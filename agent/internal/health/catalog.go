@@ -9,12 +9,18 @@ import (
 //go:embed catalog.txt
 var catalogText string
 
-// A CatalogRow describes one warning. The comment at the top of catalog.txt explains the fields.
+// A CatalogRow describes one warning that the status can show. The rows are in catalog.txt, from which the manual is
+// generated too. A row looks like this:
+//
+//	## Section
+//	key, other key * | topic | part of the warning's text
+//	<tab>Meaning.
+//	<tab>Remedy.
 type CatalogRow struct {
-	Section string
-	Keys    []string
-	Topic   string
-	Excerpt string
+	Section string   // heading in the manual
+	Keys    []string // keys under which the warning is raised; a final "*" matches any text
+	Topic   string   // topic of the notification that the warning causes, or "none"
+	Excerpt string   // part of the warning's text
 	Help    []string // meaning and remedy
 }
 
@@ -25,8 +31,8 @@ var Catalog = sync.OnceValue(func() (rows []CatalogRow) {
 		switch {
 		case strings.HasPrefix(line, "## "):
 			section = line[len("## "):]
-		case line == "" || line[0] == '#':
-		case line[0] == '\t':
+		case line == "" || line[0] == '#': // comment
+		case line[0] == '\t': // help for the previous row
 			last := &rows[len(rows)-1]
 			last.Help = append(last.Help, line[1:])
 		default:
@@ -43,7 +49,8 @@ var Catalog = sync.OnceValue(func() (rows []CatalogRow) {
 	return rows
 })
 
-// TopicOf returns the notification topic of the warning with the given key, or "" if the warning raises no alert.
+// TopicOf returns the notification topic of the warning with the given key, or "" if the warning raises no alert. If
+// several patterns in the catalog match the key, the longest one applies.
 func TopicOf(key string) (topic string) {
 	longest := 0
 	for _, row := range Catalog() {

@@ -30,41 +30,41 @@ func NewPanics(log *slog.Logger) *Panics { return &Panics{log: log, counts: map[
 // panicLogInterval is the minimum time between two logged stack traces.
 const panicLogInterval = time.Minute
 
-// Recover recovers from a panic and must be deferred around the processing of one external input. It logs the input
-// text only at debug level, because the text is untrusted.
-func (p *Panics) Recover(what string, text []byte) {
+// Recover recovers from a panic and must be deferred around the processing of one external input. kind names the kind
+// of input, such as "log line". The text of the input is logged only at debug level, because it is untrusted.
+func (p *Panics) Recover(kind string, text []byte) {
 	if r := recover(); r != nil {
-		p.Record(what, r, debug.Stack())
+		p.Record(kind, r, debug.Stack())
 		masked := dnsblkey.Mask(string(text))
-		p.log.Debug("input that caused the internal error", "in", what, "text", fmt.Sprintf("%.1000q", masked))
+		p.log.Debug("input that caused the internal error", "in", kind, "text", fmt.Sprintf("%.1000q", masked))
 	}
 }
 
 // Guard calls f and recovers any panic in it, so that a bug in a nonessential feature, such as notifications, does not
 // crash the caller.
-func (p *Panics) Guard(what string, f func()) {
+func (p *Panics) Guard(kind string, f func()) {
 	defer func() {
 		if r := recover(); r != nil {
-			p.Record(what, r, debug.Stack())
+			p.Record(kind, r, debug.Stack())
 		}
 	}()
 	f()
 }
 
 // Record counts a panic that the caller has already recovered, and logs it unless another was logged recently.
-func (p *Panics) Record(what string, value any, stack []byte) {
-	if p.Add(what, time.Now()) {
+func (p *Panics) Record(kind string, value any, stack []byte) {
+	if p.Add(kind, time.Now()) {
 		p.log.Error("internal error; input skipped",
-			"in", what, "error", value, "stack", string(stack), "hint", "please report this bug")
+			"in", kind, "error", value, "stack", string(stack), "hint", "please report this bug")
 	}
 }
 
 // Add counts a panic and reports whether it should be logged.
-func (p *Panics) Add(what string, now time.Time) (shouldLog bool) {
+func (p *Panics) Add(kind string, now time.Time) (shouldLog bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	p.counts[what]++
+	p.counts[kind]++
 	shouldLog = now.Sub(p.lastLogged) >= panicLogInterval
 	if shouldLog {
 		p.lastLogged = now
@@ -83,15 +83,15 @@ func (p *Panics) Counts() map[string]uint64 {
 }
 
 // Status adds the panic counts and a warning about them to the status.
-func (p *Panics) Status(to *control.Status, warnings map[string]string) {
-	to.Skipped = p.Counts()
-	if len(to.Skipped) == 0 {
+func (p *Panics) Status(status *control.Status, warnings map[string]string) {
+	status.Skipped = p.Counts()
+	if len(status.Skipped) == 0 {
 		return
 	}
 
 	var counts []string
-	for _, what := range slices.Sorted(maps.Keys(to.Skipped)) {
-		counts = append(counts, fmt.Sprintf("%s (%d)", what, to.Skipped[what]))
+	for _, kind := range slices.Sorted(maps.Keys(status.Skipped)) {
+		counts = append(counts, fmt.Sprintf("%s (%d)", kind, status.Skipped[kind]))
 	}
 	warnings["skipped"] = "the agent skipped work because of internal errors: " + strings.Join(counts, ", ") +
 		"; please report this bug with the details from the agent's log"

@@ -13,13 +13,16 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// Warnings holds the warnings that the status shows, and rate-limits repeated log messages. Its methods may be called
-// with any other lock held.
+// Warnings holds the warnings that `mxshieldctl status` shows, and rate-limits repeated log messages.
+//
+// A warning describes a problem that still exists. It has a key, such as "config", under which a component raises it,
+// updates its text and finally removes it. A component may thus report the same problem at every check, and it is
+// logged only once. Every key needs a row in catalog.txt.
 type Warnings struct {
 	log *slog.Logger
 
-	mu         sync.Mutex // guards the fields below; no other lock is taken while it is held
-	warnings   map[string]string
+	mu         sync.Mutex           // guards the fields below; no other lock is taken while it is held
+	warnings   map[string]string    // text of each current warning, by key
 	lastLogged map[string]time.Time // time at which each rate-limited message was last logged
 	lastSweep  time.Time            // time at which old entries were last removed from lastLogged
 
@@ -34,7 +37,8 @@ func NewWarnings(log *slog.Logger) *Warnings {
 	return &Warnings{log: log, warnings: map[string]string{}, lastLogged: map[string]time.Time{}}
 }
 
-// Warn raises a persistent warning in the status, and logs it if its text has changed. An empty text removes it.
+// Warn raises a warning in the status, and logs it if its text has changed. If err is not nil, it is shown after the
+// text. An empty text removes the warning.
 func (w *Warnings) Warn(key, text string, err error) {
 	changed := w.Set(key, text, err)
 	if !changed || text == "" {
@@ -124,14 +128,14 @@ func (w *Warnings) ShouldLog(key string, interval time.Duration, now time.Time) 
 		return false
 	}
 
+	// Every attacker can cause a new key. When the map is full, forget the old keys, but search for them at most once
+	// a minute. If that frees nothing, drop new messages about single sources, which would only be noise.
 	if _, known := w.lastLogged[key]; !known && len(w.lastLogged) >= maxTrackedMessages {
 		if now.Sub(w.lastSweep) >= time.Minute {
 			w.lastSweep = now
 			maps.DeleteFunc(w.lastLogged, func(_ string, t time.Time) bool { return now.Sub(t) > time.Hour })
 		}
 		if len(w.lastLogged) >= maxTrackedMessages && strings.HasPrefix(key, "source ") {
-			// Too many messages are being tracked, so suppress new messages about individual sources, which would only
-			// be noise.
 			return false
 		}
 	}
@@ -149,11 +153,12 @@ func (w *Warnings) LogBlock(e block.Entry, evidence, rules string, now time.Time
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
-	if s := now.Unix(); s != w.blockSecond {
+	// In a new second, report how many blocks of the previous one were not logged.
+	if second := now.Unix(); second != w.blockSecond {
 		if w.blockCount > maxBlockLogsPerSecond {
 			w.log.Info("block log messages suppressed by rate limiting", "more", w.blockCount-maxBlockLogsPerSecond)
 		}
-		w.blockSecond = s
+		w.blockSecond = second
 		w.blockCount = 0
 	}
 
