@@ -31,15 +31,16 @@ func checkCommand(stdout io.Writer) *cli.Command {
 	}
 }
 
-// runCheck implements the check command.
+// runCheck implements the check command. With --output json, a problem in the config is both part of the JSON and the
+// returned error.
 func runCheck(c *cli.Context, stdout io.Writer) error {
-	text := stdout
+	tableOutput := stdout
 	format := c.String("output")
 	switch {
 	case c.NArg() > 0:
 		return unknownCommandError(c)
 	case format == "json":
-		text = io.Discard
+		tableOutput = io.Discard
 	case format != "table":
 		return usageErrorf("invalid output format %.20q: use table or json", format)
 	}
@@ -47,7 +48,7 @@ func runCheck(c *cli.Context, stdout io.Writer) error {
 	var report check.Report
 	cfg, err := config.Read(c.String("config"), c.IsSet("config"))
 	if err == nil && !c.Bool("config-only") {
-		report, err = check.Run(c.Context, cfg, c.String("config"), text)
+		report, err = check.Run(c.Context, cfg, c.String("config"), tableOutput)
 	}
 
 	if format == "json" {

@@ -20,21 +20,24 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// These are the exit codes listed in the package documentation.
+// These are the exit codes of the program.
 const (
 	exitOK         = 0
 	exitFailed     = 1
-	exitUsage      = 2
-	exitRunning    = 3
+	exitUsage      = 2 // the command line or the config is invalid
+	exitRunning    = 3 // another agent is running
 	exitPermission = 4
 )
 
 // run runs the program and returns its exit code. It is separate from Main so that tests can call it.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	terminal := stderr // the replay command needs raw stderr for its progress bar
+	// Output may quote log lines, so control characters in it are escaped. Only the progress bar of the replay command
+	// needs them.
+	rawStderr := stderr
 	stdout = control.NewTerminalWriter(stdout)
 	stderr = control.NewTerminalWriter(stderr)
-	app := newApp(stdout, stderr, terminal)
+	app := newApp(stdout, stderr, rawStderr)
+
 	if len(args) > 1 && args[1] == cmdline.CompleteWord {
 		cmdline.Complete(stdout, app, args[2:], flagValues)
 		return exitOK
@@ -43,7 +46,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	args = replay.RewriteArgs(moveGlobalFlagsFirst(args))
 	err := app.RunContext(ctx, args)
 	if err == nil {
-		err = control.OutputError(stdout)
+		err = control.OutputError(stdout) // a failed write, such as to a full disk, is a failure too
 	}
 	if err == nil {
 		return exitOK
@@ -53,11 +56,12 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return exitCodeOf(err)
 }
 
+// exitCodeOf returns the exit code for an error.
 func exitCodeOf(err error) int {
-	var usage cmdline.UsageError
-	var conf *config.Error
+	var usageErr cmdline.UsageError
+	var configErr *config.Error
 	switch {
-	case errors.As(err, &usage), errors.As(err, &conf):
+	case errors.As(err, &usageErr), errors.As(err, &configErr):
 		return exitUsage
 	case errors.Is(err, control.ErrRunning), errors.Is(err, store.ErrLocked), errors.Is(err, bpf.ErrInUse):
 		return exitRunning
@@ -67,8 +71,8 @@ func exitCodeOf(err error) int {
 	return exitFailed
 }
 
-// newApp defines the commands and flags. The terminal argument is stderr without the escaping of control characters.
-func newApp(stdout, stderr, terminal io.Writer) *cli.App {
+// newApp defines the commands and flags. rawStderr is stderr without the escaping of control characters.
+func newApp(stdout, stderr, rawStderr io.Writer) *cli.App {
 	start := func(c *cli.Context) error { return runAgent(c, stderr) }
 	runCommand := &cli.Command{
 		Name:  "run",
@@ -94,13 +98,13 @@ func newApp(stdout, stderr, terminal io.Writer) *cli.App {
 			},
 		},
 		Commands: slices.Concat(
-			[]*cli.Command{runCommand, checkCommand(stdout), replay.Command(stdout, terminal, onUsageError)},
+			[]*cli.Command{runCommand, checkCommand(stdout), replay.Command(stdout, rawStderr, onUsageError)},
 			privilegedCommands(),
 			packagingCommands(stdout),
 		),
 		Action:         start,
 		OnUsageError:   onUsageError,
-		ExitErrHandler: func(*cli.Context, error) {},
+		ExitErrHandler: func(*cli.Context, error) {}, // by default, the library would exit the process
 		Writer:         stdout,
 		ErrWriter:      stderr,
 	}
@@ -129,13 +133,14 @@ func runAgent(c *cli.Context, stderr io.Writer) error {
 	return serve(c.Context, cfg, file, newLogger(stderr, level))
 }
 
-// moveGlobalFlagsFirst moves --config and --log-level before the subcommand, because users also write them after it.
+// moveGlobalFlagsFirst moves --config and --log-level before the subcommand. The flag parser accepts them only there,
+// but users also write them after it. For example, "check --config x.yaml" becomes "--config x.yaml check".
 func moveGlobalFlagsFirst(args []string) []string {
 	if len(args) == 0 {
 		return args
 	}
 
-	first := args[:1:1]
+	first := []string{args[0]} // the program's name and the global flags
 	var rest []string
 	for i := 1; i < len(args); i++ {
 		name, _, hasValue := strings.Cut(strings.TrimLeft(args[i], "-"), "=")

@@ -74,7 +74,8 @@ func manPage(app *cli.App) *cmdline.Page {
 	return page
 }
 
-// flagValues returns the completion candidates for a flag value or argument.
+// flagValues returns the completion candidates for a flag value or argument, by the placeholder that the help has for
+// it.
 func flagValues(r *cmdline.Request) []cmdline.Value {
 	switch r.Wants {
 	case "FILE", "FILE...|-":

@@ -28,12 +28,15 @@ type configFile struct {
 	explicitPath bool   // the path was given on the command line
 	backupPath   string // path of the backup; empty if none is kept
 
-	fallbackReason string         // why the agent is not using the file on disk
+	fallbackReason string         // why the agent is not using the file on disk; empty if it is
 	lastStat       fileState      // modification time and size of the config file when it was last checked
 	runningConfig  *config.Config // config in use, including reloaded keys
 	previousConfig *config.Config // config in use before the last reload
-	reloadFailure  string         // why the reloaded config is not in use
+	reloadFailure  string         // why the reloaded config is not in use; empty if it is
 }
+
+// mustExist is the argument of config.Read that makes a missing file an error.
+const mustExist = true
 
 // newConfigFile returns a configFile that keeps its backup in the state directory set by systemd (StateDirectory= in
 // systemd.exec(5)) or by the container image. The state path in the config is not used for this, because it is
@@ -70,16 +73,23 @@ func (f *configFile) loadForStart() (*config.Config, error) {
 		return nil, err
 	}
 
-	running := *cfg
+	running := *cfg // a copy, because the caller applies command line flags to cfg
 	f.runningConfig = &running
 	return cfg, nil
 }
 
-// loadFallback returns the best substitute for a config file that has failed with readErr, or else that error.
+// loadFallback returns a substitute for a config file that has failed with readErr, and sets f.fallbackReason. It takes
+// the first of these that is possible:
+//
+//  1. the backup of the last valid config
+//  2. the file without its cluster section, if only that section has errors
+//  3. if the agent runs unattended, a "frozen" config, with which it keeps its blocks and adds none
+//
+// Otherwise it returns readErr. The allowlist and dry_run of the invalid file apply to every substitute.
 func (f *configFile) loadFallback(readErr error) (cfg *config.Config, err error) {
 	fallback := config.ReadFallback(f.path)
 	var remedy string
-	if backup, err := config.Read(f.backupPath, true); err == nil {
+	if backup, err := config.Read(f.backupPath, mustExist); err == nil {
 		cfg = backup
 		remedy = fmt.Sprintf("the agent is using the last valid config (saved %s)", f.backupDate())
 	} else if standalone, ok := config.ReadStandalone(f.path); ok {
@@ -98,6 +108,7 @@ func (f *configFile) loadFallback(readErr error) (cfg *config.Config, err error)
 	return cfg, nil
 }
 
+// firstLine shortens a list of errors, which has one per line, to the first.
 func firstLine(s string) string {
 	s, more, _ := strings.Cut(s, "\n")
 	if more != "" {
@@ -106,6 +117,7 @@ func firstLine(s string) string {
 	return s
 }
 
+// backupDate returns when the backup was saved, for a message.
 func (f *configFile) backupDate() string {
 	if fi, err := os.Stat(f.backupPath); err == nil {
 		return control.LocalTime(fi.ModTime())
@@ -152,15 +164,16 @@ func (f *configFile) onStarted(warnings *health.Warnings, log *slog.Logger) {
 
 // changedOnDisk reports whether the file has changed since the last call.
 func (f *configFile) changedOnDisk() bool {
-	var now fileState
-	if fi, err := os.Stat(f.path); err == nil {
-		now = fileState{fi.ModTime(), fi.Size()}
+	var current fileState
+	if info, err := os.Stat(f.path); err == nil {
+		current = fileState{info.ModTime(), info.Size()}
 	}
-	was := f.lastStat
-	f.lastStat = now
-	return was != now
+	previous := f.lastStat
+	f.lastStat = current
+	return previous != current
 }
 
+// A fileState identifies a version of a file. It is the zero value if the file does not exist.
 type fileState struct {
 	modTime time.Time
 	size    int64
@@ -171,8 +184,15 @@ type fileState struct {
 func (f *configFile) recordReload(cfg *config.Config) {
 	f.previousConfig = f.runningConfig
 	f.runningConfig = f.runningConfig.Reloaded(cfg)
-	f.lastStat = fileState{}
+	f.lastStat = fileState{} // makes warnIfOutdated compare the file with the new running config
 	f.reloadFailure = ""
+}
+
+// rollBackReload records that the agent could not start with the reloaded config, and reverts to the previous one.
+func (f *configFile) rollBackReload(err error) {
+	f.reloadFailure = "the agent could not start with the reloaded config and has reverted to the previous config: " +
+		hint.Text(err)
+	f.runningConfig = f.previousConfig
 }
 
 // warnIfOutdated sets a status warning if the config on disk differs from the running one. The warning names the

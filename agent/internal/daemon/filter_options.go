@@ -20,8 +20,8 @@ func filterOptions(cfg *config.Config) bpf.Options {
 		SYNTotal:     cfg.Limits.SYNTotal,
 		Flood:        cfg.Limits.Flood,
 
-		Answers: cfg.TellBlocked.Enabled,
-		Trials:  true, // closing connections needs it too
-		Hold:    cfg.DNS.BeforeAccept,
+		Answers: cfg.TellBlocked.Enabled, // pass blocked clients to the SMTP responder
+		Trials:  true,                    // admit blocked clients for a time; closing connections needs it too
+		Hold:    cfg.DNS.BeforeAccept,    // delay new clients while the DNSBLs are queried
 	}
 }

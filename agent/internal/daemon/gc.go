@@ -29,7 +29,8 @@ func (g *gcTuner) adjust() {
 	}
 }
 
-// gcPercent returns the value of GOGC, from 20 to 100, that comes closest to allowing 64 MB of garbage.
+// gcPercent returns the value of GOGC, from 20 to 100, that comes closest to allowing 64 MB of garbage. For example, it
+// returns 100 up to 64 MB of live data, 50 at 128 MB, and 20 from 320 MB on.
 func gcPercent(liveBytes uint64) int {
 	const garbage = 64 << 20
 	percent := 100 * garbage / max(liveBytes, garbage)

@@ -19,7 +19,7 @@ func newLogger(w io.Writer, level slog.Level) *slog.Logger {
 		if toJournal && len(groups) == 0 && attr.Key == slog.TimeKey {
 			return slog.Attr{} // the journal adds its own timestamp
 		}
-		if attr.Key == slog.MessageKey || attr.Key == "hint" {
+		if attr.Key == slog.MessageKey || attr.Key == "hint" { // in a container, advice names other commands
 			return slog.String(attr.Key, hint.Adapt(attr.Value.String()))
 		}
 		if kind := attr.Value.Kind(); kind == slog.KindDuration || kind == slog.KindAny {

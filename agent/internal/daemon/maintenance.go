@@ -16,15 +16,17 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
+// The agent keeps its blocks in a table in memory, and mirrors them in BPF maps, by which the kernel drops packets. The
+// maps outlive the agent. After a crash, they may thus hold orphans: entries that are not in the table. Orphans are not
+// removed at once, because the agent is likely to make the same blocks again when it rereads the logs.
+
 // These constants set the schedule of the periodic work.
 const (
 	expireInterval         = time.Second
 	hostCheckInterval      = 5 * time.Second  // how often interfaces, clock and local addresses are checked
 	postfixRefreshInterval = time.Hour        // how often mynetworks and the process limit are reread
 	pruneInterval          = 10 * time.Minute // how often old scores and unused allowlist metadata are deleted
-	// maxOrphanCleanupDelay is the maximum time after startup until BPF map entries that have no entry in the block
-	// table are removed.
-	maxOrphanCleanupDelay = 10 * time.Second
+	maxOrphanCleanupDelay  = 10 * time.Second // how long after startup orphans may remain
 )
 
 // maintenance runs the agent's periodic jobs, such as expiry, one at a time. It also handles config reloads.
@@ -33,7 +35,7 @@ type maintenance struct {
 	ops        *wiring.Ops
 	cfg        *config.Config // config in use, including the changes of the last reload
 	configFile *configFile    // nil in tests
-	shield     *bpf.Shield    // nil in dry-run mode
+	shield     *bpf.Shield    // the eBPF filter; nil in dry-run mode
 	log        *slog.Logger
 	warnings   *health.Warnings
 
@@ -46,11 +48,12 @@ type maintenance struct {
 
 // run performs the periodic work until ctx is done. A signal on hup reloads the config.
 func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
-	expire := task.NextTick(expireInterval)
-	inspect := task.NextTick(hostCheckInterval)
-	postfix := time.Tick(postfixRefreshInterval)
-	prune := time.Tick(pruneInterval)
-	compare := time.Tick(datapath.SelfCheckInterval)
+	// The frequent jobs use NextTick, which fires once, at a time that other periodic jobs share.
+	expireTick := task.NextTick(expireInterval)
+	hostCheckTick := task.NextTick(hostCheckInterval)
+	postfixTick := time.Tick(postfixRefreshInterval)
+	pruneTick := time.Tick(pruneInterval)
+	selfCheckTick := time.Tick(datapath.SelfCheckInterval)
 
 	defer m.core.SelfCheck.Close()
 	var resyncs sync.WaitGroup
@@ -61,26 +64,26 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-m.watchdogProbe:
-		case now := <-expire:
-			expire = task.NextTick(expireInterval)
+		case <-m.watchdogProbe: // receiving is all that the watchdog asks for
+		case now := <-expireTick:
+			expireTick = task.NextTick(expireInterval)
 			m.expire(now)
 			if !orphansRemoved && m.isTableComplete(now) {
 				orphansRemoved = true
-				resyncs.Go(func() { m.core.Resync(true) })
+				resyncs.Go(func() { m.core.Resync(wiring.RemoveOrphans) })
 			}
-		case <-inspect:
-			inspect = task.NextTick(hostCheckInterval)
+		case <-hostCheckTick:
+			hostCheckTick = task.NextTick(hostCheckInterval)
 			m.checkHost(ctx)
 		case <-m.core.RulesChanged:
-			m.core.RefreshExemptions(ctx, false)
+			m.core.RefreshExemptions(ctx, wiring.KeepMyNetworks)
 		case <-m.core.ContainersChanged:
 			m.core.AdoptContainers(ctx, m.cfg)
-		case <-compare:
+		case <-selfCheckTick:
 			m.core.SelfCheck.CompareCounters()
-		case <-postfix:
+		case <-postfixTick:
 			m.core.RereadMTASettings(ctx)
-		case <-prune:
+		case <-pruneTick:
 			m.core.AllowlistRegistry.Prune(m.core.DNSAllowlist, time.Now())
 			m.core.History.Expire(time.Now())
 		case <-hup:
@@ -92,8 +95,12 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 // expire removes the expired blocks, and does the other work that is due every second.
 func (m *maintenance) expire(now time.Time) {
 	m.core.Table.Expire(now)
+
+	// The shield misses a step of the clock that is undone between two calls of checkHost, although blocks may have
+	// expired and left the BPF maps meanwhile. So look for a step back here too.
 	if now.Before(m.lastExpire) && m.shield != nil {
-		m.resyncAfterClockStep(true)
+		m.shield.ClockStepped() // updates the offset by which expiry times are converted
+		m.rewriteExpiryTimes()
 	}
 	m.lastExpire = now.Round(0)
 
@@ -103,12 +110,13 @@ func (m *maintenance) expire(now time.Time) {
 }
 
 // isTableComplete reports whether the log lines from before a crash have been reread and the peers have resent their
-// blocks. BPF map entries that are missing from the block table can then be removed.
+// blocks, so that orphans can be removed. An agent whose config is invalid (frozen) reads no logs, so its table is
+// never complete.
 func (m *maintenance) isTableComplete(now time.Time) bool {
 	if m.cfg.Frozen || m.ops.Feeds.IsLoading() {
 		return false
 	}
-	hasCaughtUp := m.core.Inputs.AllCaughtUp() && m.cfg.Cluster == nil
+	hasCaughtUp := m.core.Inputs.AllCaughtUp() && m.cfg.Cluster == nil // in a cluster, wait the full delay
 	return hasCaughtUp || now.Sub(m.core.StartTime) > maxOrphanCleanupDelay
 }
 
@@ -121,25 +129,25 @@ func (m *maintenance) checkHost(ctx context.Context) {
 	now := time.Now()
 	m.core.SelfCheck.UpdateWarnings(now)
 	m.core.DNSAllowlist.Sync(now)
-	m.core.AllowlistRegistry.Save(now, false)
+	const force = false
+	m.core.AllowlistRegistry.Save(now, force)
 	m.core.AllowlistRules.RefreshIfStale(ctx)
 
 	if m.shield == nil {
 		return
 	}
-	m.resyncAfterClockStep(false)
-	m.core.Attachment.Reconcile(false)
+	if m.shield.ClockStepped() {
+		m.rewriteExpiryTimes()
+	}
+	const linksChanged = false
+	m.core.Attachment.Reconcile(linksChanged)
 	m.core.Ports.CheckListeners()
 	m.core.Ports.DetectMailboxPorts()
 }
 
-// resyncAfterClockStep rewrites the BPF maps if the Shield detects a step of the clock, or if the caller has seen the
-// clock go back. The Shield misses a step forward that is undone between two calls, although blocks may have expired
-// and left the maps meanwhile.
-func (m *maintenance) resyncAfterClockStep(wentBack bool) {
-	stepped := m.shield.ClockStepped() // also updates the offset by which expiry times are converted
-	if stepped || wentBack {
-		m.log.Warn("system clock changed; rewriting the expiry of all blocks")
-		m.core.Resync(true)
-	}
+// rewriteExpiryTimes updates the BPF maps after the system clock was set. The kernel compares expiry times with a clock
+// that cannot be set, so the times in the maps no longer match those in the table.
+func (m *maintenance) rewriteExpiryTimes() {
+	m.log.Warn("system clock changed; rewriting the expiry of all blocks")
+	m.core.Resync(wiring.RemoveOrphans)
 }

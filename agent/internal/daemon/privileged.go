@@ -53,12 +53,14 @@ func privilegedCommands() []*cli.Command {
 // the config file becomes invalid. The unprivileged agent keeps its own, separate backup.
 const rootConfigBackup = "/var/lib/mxshield-hook/mxshield.yaml"
 
+const rootUID = 0
+
 // chownAgentFiles makes the agent's user the owner of the pinned BPF objects and the state files. That user is taken
 // from the owner of the systemd unit's state directory. The files belong to root after an upgrade from 0.2.0 or after
 // the agent was run manually. The cluster key file keeps its owner, which configuration management may set.
-func chownAgentFiles(path string, explicit bool) error {
-	state := stateDirectory()
-	info, err := os.Stat(state)
+func chownAgentFiles(configPath string, explicit bool) error {
+	unitStateDir := stateDirectory()
+	info, err := os.Stat(unitStateDir)
 	if err != nil {
 		return hint.New("do not run this command manually; the systemd unit runs it",
 			"cannot determine the agent's user: %w", err)
@@ -66,26 +68,27 @@ func chownAgentFiles(path string, explicit bool) error {
 	owner := info.Sys().(*syscall.Stat_t)
 	uid, gid := int(owner.Uid), int(owner.Gid)
 
-	cfg, valid, err := readTrustedConfig(path, explicit)
-	if valid != nil {
-		err = saveRootConfigBackup(valid)
+	// Carry on after an error, so that the agent can use as many of its files as possible.
+	cfg, validText, err := readTrustedConfig(configPath, explicit)
+	if validText != nil {
+		err = saveRootConfigBackup(validText)
 	}
 
 	err = errors.Join(err,
 		privsep.MkdirAll(cfg.Pins, 0o700), // the agent lacks permission to create this directory
 		privsep.ChownTree(cfg.Pins, uid, gid, bpf.IsPin),
-		privsep.ChownTree(state, uid, gid, nil),
+		privsep.ChownTree(unitStateDir, uid, gid, nil),
 		makeSyslogGroupDirs(cfg.Logs.Inputs, uid),
 	)
 
 	// The state file may be outside the unit's state directory.
-	dir := filepath.Dir(cfg.StatePath)
+	stateFileDir := filepath.Dir(cfg.StatePath)
 	switch {
-	case strings.HasPrefix(dir+"/", state+"/"):
+	case strings.HasPrefix(stateFileDir+"/", unitStateDir+"/"): // already handled
 		return err
-	case strings.Contains(filepath.Base(dir), "mxshield"): // a dedicated directory, not a shared one such as /srv
+	case strings.Contains(filepath.Base(stateFileDir), "mxshield"): // dedicated, unlike /srv
 		isOurs := func(name string) bool { return isStateFile(name, filepath.Base(cfg.StatePath)) }
-		return errors.Join(err, privsep.ChownTree(dir, uid, gid, isOurs))
+		return errors.Join(err, privsep.ChownTree(stateFileDir, uid, gid, isOurs))
 	}
 	return errors.Join(err, privsep.ChownTree(cfg.StatePath, uid, gid, nil))
 }
@@ -97,13 +100,14 @@ var offlineCommandFile = regexp.MustCompile(`^(\.|new-|damaged-)?order-`)
 // The second alternative of the pattern matches the names used by releases up to 0.3.0.
 var markerTempFile = regexp.MustCompile(`^(\.` + control.MarkerName + `[0-9]+$|` + control.MarkerName + `-)`)
 
-// isStateFile reports whether the agent or mxshieldctl creates a directory entry with this name next to the state file.
-func isStateFile(name, state string) bool {
+// isStateFile reports whether the agent or mxshieldctl creates a directory entry with this name next to the state file,
+// whose own name is stateFile.
+func isStateFile(name, stateFile string) bool {
 	switch name {
-	case state, state + ".new", control.MarkerName, store.FeedDir:
+	case stateFile, stateFile + ".new", control.MarkerName, store.FeedDir:
 		return true
 	}
-	isQuarantined := strings.HasPrefix(name, state+".corrupt-")
+	isQuarantined := strings.HasPrefix(name, stateFile+".corrupt-")
 	return isQuarantined || markerTempFile.MatchString(name) || offlineCommandFile.MatchString(name)
 }
 
@@ -131,9 +135,10 @@ func makeSyslogGroupDirs(logs []config.Log, uid int) (err error) {
 
 // serveHook serves one request from the unprivileged agent to run a configured hook program, to write the cluster key
 // file or to inspect containers.
-func serveHook(ctx context.Context, conn io.ReadWriter, path string) error {
+func serveHook(ctx context.Context, conn io.ReadWriter, configPath string) error {
 	return privsep.ServeHook(ctx, conn, func() (perms privsep.HookPermissions, err error) {
-		cfg, _, err := readTrustedConfig(path, false)
+		const explicit = false // a missing file stands for the defaults
+		cfg, _, err := readTrustedConfig(configPath, explicit)
 		if err != nil {
 			return perms, err
 		}
@@ -142,7 +147,7 @@ func serveHook(ctx context.Context, conn io.ReadWriter, path string) error {
 		perms.InspectContainers = func() (any, []*os.File, error) { return containers.Inspect(ctx, cfg.Ports) }
 		if cfg.Cluster != nil && cfg.Cluster.KeyFile != "" {
 			perms.SaveKeys = func(text []byte) error {
-				file, err := privsep.ResolveTrusted(cfg.Cluster.KeyFile, 0)
+				file, err := privsep.ResolveTrusted(cfg.Cluster.KeyFile, rootUID)
 				if err != nil {
 					return err
 				}
@@ -154,26 +159,26 @@ func serveHook(ctx context.Context, conn io.ReadWriter, path string) error {
 }
 
 // readTrustedConfig reads the config file, and fails if a user other than root could have written it. If the file is
-// invalid, it uses the same fallbacks as the agent. The second result is the text of the file, or nil if the file is
-// invalid.
-func readTrustedConfig(path string, explicit bool) (cfg *config.Config, valid []byte, err error) {
-	_, err = privsep.ResolveTrusted(path, 0)
+// invalid, it uses the same substitutes as the agent. cfg is never nil, even with an error. validText is the text of
+// the file if that is valid, and otherwise nil.
+func readTrustedConfig(path string, explicit bool) (cfg *config.Config, validText []byte, err error) {
+	_, err = privsep.ResolveTrusted(path, rootUID)
 	if errors.Is(err, os.ErrNotExist) {
 		path = "" // ignore a file created after the ownership check
 	} else if err != nil {
 		return config.Default(), nil, fmt.Errorf("the config must be writable only by root: %w", err)
 	}
 	if path == "" && !explicit {
-		return config.Default(), []byte{}, nil
+		return config.Default(), []byte{}, nil // a missing file is equivalent to an empty one
 	}
 
-	if cfg, err = config.Read(path, true); err == nil {
-		valid, err = os.ReadFile(path)
-		return cfg, valid, err
+	if cfg, err = config.Read(path, mustExist); err == nil {
+		validText, err = os.ReadFile(path)
+		return cfg, validText, err
 	}
 
 	// The file is invalid.
-	if cfg, err = config.Read(rootConfigBackup, true); err == nil {
+	if cfg, err = config.Read(rootConfigBackup, mustExist); err == nil {
 		return cfg, nil, nil
 	}
 	if cfg, ok := config.ReadStandalone(path); ok {

@@ -13,30 +13,38 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 )
 
-// This file applies a changed config. Most reloadable keys take effect while the agent runs. Changing `limits`,
-// `dry_run` or `formats` restarts the agent within the same process (see serve), because the first two are constants in
-// the eBPF program and each log format can add log inputs. Blocked sources stay blocked.
+// This file applies a changed config when the agent receives SIGHUP. A changed key is handled in one of three ways:
+//
+//   - Most reloadable keys, such as allow, are passed to the running components.
+//   - limits, dry_run and formats make the agent construct all components anew within the same process (see serve).
+//     The first two are constants in the eBPF program, and each log format can add log inputs.
+//   - The other keys, such as ports, take effect only when the operator restarts the agent. A warning says so.
+//
+// Blocked clients stay blocked in each case.
 
 // reload rereads the config, applies the reloadable keys and logs those that need a restart.
 func (m *maintenance) reload(ctx context.Context) {
 	sdNotify(m.log, sdnotify.Reloading)
 	defer sdNotify(m.log, sdnotify.Ready)
 
-	cfg, err := m.configFile.read()
+	onDisk, err := m.configFile.read()
 	if err != nil {
 		m.warnings.Warn("config", "config reload failed, so the agent keeps its running config", err)
 		return
 	}
 
-	m.warnings.Set("config", m.configFile.fallbackReason, nil) // only a restart clears the fallback warning
+	// Remove the warnings of earlier reloads. If the agent has started with a substitute for an invalid file, that
+	// warning stays until a restart.
+	m.warnings.Set("config", m.configFile.fallbackReason, nil)
 	m.warnings.Clear("reload")
-	applied, needRestart := m.configFile.runningConfig.SplitChanges(cfg)
+
+	applied, needRestart := m.configFile.runningConfig.SplitChanges(onDisk)
 	summary := describeReload(applied, needRestart)
-	m.configFile.recordReload(cfg)
+	m.configFile.recordReload(onDisk)
 	m.log.Info(summary)
 	sdNotify(m.log, sdnotify.Statusf("%s", summary))
 
-	next := m.cfg.Reloaded(cfg)
+	next := m.cfg.Reloaded(onDisk)
 	if m.needsInProcessRestart(next) {
 		m.log.Info("restarting in-process to apply the config; blocks stay in force")
 		select {
@@ -53,12 +61,14 @@ func (m *maintenance) reload(ctx context.Context) {
 func (m *maintenance) needsInProcessRestart(next *config.Config) bool {
 	changesFilter := next.Limits != m.cfg.Limits || next.DryRun != m.cfg.DryRun
 	changesFormats := !reflect.DeepEqual(next.Logs.Formats, m.cfg.Logs.Formats)
-	changesDetection := next.DNS.DetectLists != m.cfg.DNS.DetectLists
-	addsFirstDNSBL := m.core.DNSLists.Engine() == nil && len(next.DNS.Lists) > 0
-	return changesFilter || changesFormats || changesDetection || addsFirstDNSBL
+	changesDNSBLDetection := next.DNS.DetectLists != m.cfg.DNS.DetectLists
+	addsFirstDNSBL := m.core.DNSLists.Engine() == nil && len(next.DNS.Lists) > 0 // nothing sends queries yet
+	return changesFilter || changesFormats || changesDNSBLDetection || addsFirstDNSBL
 }
 
-// describeReload lists the keys that a reload applied and those that need a restart.
+// describeReload returns a summary such as:
+//
+//	config reloaded; applied: allow; restart required (blocks stay in force): ports
 func describeReload(applied, needRestart []string) string {
 	var parts []string
 	if len(applied) > 0 {
@@ -72,18 +82,18 @@ func describeReload(applied, needRestart []string) string {
 
 // applyConfig passes the new settings to the components of the running agent.
 func (m *maintenance) applyConfig(ctx context.Context, next *config.Config) {
-	was := m.cfg
+	previous := m.cfg
 	m.cfg = next
 
 	m.core.AllowlistRules.Configure(next.Allow)
 	m.core.DNSAllowlist.Configure(next.DNSAllows)
 
-	ownDomainsChanged := !slices.Equal(was.OwnDomains, next.OwnDomains)
+	ownDomainsChanged := !slices.Equal(previous.OwnDomains, next.OwnDomains)
 	if ownDomainsChanged {
 		m.core.OwnMXs.Configure(next.OwnDomains)
 		m.core.Containers.SetOwnDomains(next.OwnDomains)
 	}
-	if ownDomainsChanged || !reflect.DeepEqual(was.Traps, next.Traps) {
+	if ownDomainsChanged || !reflect.DeepEqual(previous.Traps, next.Traps) {
 		m.core.Pipeline.SetTraps(next.Traps, next.OwnDomains)
 	}
 
@@ -93,11 +103,4 @@ func (m *maintenance) applyConfig(ctx context.Context, next *config.Config) {
 	if m.core.Preaccept != nil {
 		m.core.Preaccept.Reconfigure(&next.DNS)
 	}
-}
-
-// rollBackReload records that the agent could not start with the reloaded config, and reverts to the previous one.
-func (f *configFile) rollBackReload(err error) {
-	f.reloadFailure = "the agent could not start with the reloaded config and has reverted to the previous config: " +
-		hint.Text(err)
-	f.runningConfig = f.previousConfig
 }

@@ -34,9 +34,11 @@ func Serve(ctx context.Context, cfg *config.Config, log *slog.Logger) error {
 	return serve(ctx, cfg, nil, log)
 }
 
-// serve runs the agent until ctx is done. If a reloaded config requires it, serve restarts the agent with that config,
-// and reverts to the previous one if the restart fails.
-func serve(ctx context.Context, cfg *config.Config, conf *configFile, log *slog.Logger) error {
+// serve runs the agent until ctx is done. file is nil if the agent cannot reload.
+//
+// Some changes to the config can only be applied by constructing all components anew. The running instance then stops,
+// and serve starts another one with the new config. If that fails to start, serve reverts to the previous config.
+func serve(ctx context.Context, cfg *config.Config, file *configFile, log *slog.Logger) error {
 	defer signals.DelayExit()() // saving the state can take longer than a second
 
 	hup := make(chan os.Signal, 1)
@@ -47,16 +49,16 @@ func serve(ctx context.Context, cfg *config.Config, conf *configFile, log *slog.
 	sockets := fdstore.Receive(log, listenAddrs(cfg)...)
 	var previous *config.Config
 	for {
-		inst := instance{log: log, configFile: conf, sighup: hup, sockets: sockets}
+		inst := instance{log: log, configFile: file, sighup: hup, sockets: sockets}
 		err := inst.run(ctx, cfg)
 		switch {
 		case ctx.Err() != nil:
 			return err
-		case err == nil && inst.nextConfig != nil:
+		case err == nil && inst.nextConfig != nil: // a reload needs a restart
 			previous = cfg
 			cfg = inst.nextConfig
-		case err != nil && !inst.started && previous != nil:
-			conf.rollBackReload(err)
+		case err != nil && !inst.started && previous != nil: // the restart has failed
+			file.rollBackReload(err)
 			cfg = previous
 			previous = nil
 		default:
@@ -67,16 +69,16 @@ func serve(ctx context.Context, cfg *config.Config, conf *configFile, log *slog.
 
 // listenAddrs returns the addresses on which the agent listens. systemd keeps these sockets open across restarts.
 func listenAddrs(cfg *config.Config) (list []net.Addr) {
-	both := func(addr netip.AddrPort) {
+	addUDPAndTCP := func(addr netip.AddrPort) {
 		list = append(list, net.UDPAddrFromAddrPort(addr), net.TCPAddrFromAddrPort(addr))
 	}
 
 	if publish := cfg.DNS.Publish; publish != nil {
-		both(publish.Listen)
+		addUDPAndTCP(publish.Listen)
 	}
 	if cluster := cfg.Cluster; cluster != nil {
 		addr, _ := gossip.ParseBind(cmp.Or(cluster.Bind, "0.0.0.0")) // cannot fail: the config is validated
-		both(addr)
+		addUDPAndTCP(addr)
 	}
 
 	for _, input := range cfg.Logs.Inputs {
@@ -95,7 +97,7 @@ type instance struct {
 	log        *slog.Logger
 	configFile *configFile // nil if the agent cannot reload
 	sighup     <-chan os.Signal
-	sockets    *fdstore.Sockets
+	sockets    *fdstore.Sockets // listening sockets that outlive the instance
 
 	// The run method sets these fields, from which serve decides what to do next.
 	started    bool           // startup succeeded

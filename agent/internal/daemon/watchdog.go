@@ -18,17 +18,21 @@ import (
 //
 // Neither loop waits for the state file, because a restart would not fix a hung disk and would lose unsaved changes.
 type watchdog struct {
-	interval                        time.Duration // 0 if WatchdogSec= is not set
+	interval                        time.Duration // a quarter of WatchdogSec=, or 0 if that is not set
 	pipelineProbe, maintenanceProbe chan struct{} // each loop receives from its channel to show that it is alive
 	sendKeepAlive                   func()
 }
 
 // newWatchdog configures a watchdog from the environment variables described in sd_watchdog_enabled(3).
-func newWatchdog(getenv func(string) string, notify func()) watchdog {
-	w := watchdog{pipelineProbe: make(chan struct{}), maintenanceProbe: make(chan struct{}), sendKeepAlive: notify}
+func newWatchdog(getenv func(string) string, sendKeepAlive func()) watchdog {
+	w := watchdog{
+		pipelineProbe:    make(chan struct{}),
+		maintenanceProbe: make(chan struct{}),
+		sendKeepAlive:    sendKeepAlive,
+	}
 
 	if pid := getenv("WATCHDOG_PID"); pid != "" && pid != strconv.Itoa(os.Getpid()) {
-		return w
+		return w // the variables are meant for another process
 	}
 	usec, err := strconv.ParseInt(getenv("WATCHDOG_USEC"), 10, 64)
 	if err == nil && usec > 0 {
@@ -37,17 +41,19 @@ func newWatchdog(getenv func(string) string, notify func()) watchdog {
 	return w
 }
 
+// run sends keep-alive notifications until ctx is done. It returns at once if the watchdog is off.
 func (w *watchdog) run(ctx context.Context) {
 	if w.interval == 0 {
 		return
 	}
 
 	for task.Sleep(ctx, w.interval) {
-		for _, loop := range []chan struct{}{w.pipelineProbe, w.maintenanceProbe} {
+		// The channels are unbuffered, so a loop that hangs blocks this one.
+		for _, probe := range []chan struct{}{w.pipelineProbe, w.maintenanceProbe} {
 			select {
 			case <-ctx.Done():
 				return
-			case loop <- struct{}{}:
+			case probe <- struct{}{}:
 			}
 		}
 		w.sendKeepAlive()

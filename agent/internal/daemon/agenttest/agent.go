@@ -26,7 +26,7 @@ type Agent struct {
 	*wiring.Core
 	*wiring.Ops
 
-	options []Option
+	options []Option // applied again by Restart
 }
 
 // An Option changes the config or the dependencies before the components are constructed.
@@ -72,6 +72,7 @@ func Open(t testing.TB, state []byte, options ...Option) *Agent {
 		must(t, os.WriteFile(opts.Config.StatePath, state, 0o600))
 	}
 
+	// Unless an option has supplied a resolver, all queries fail.
 	var err error
 	if opts.Resolver == nil {
 		unreachable := netip.MustParseAddrPort("127.0.0.1:1")
@@ -116,19 +117,19 @@ func (a *Agent) Drops(addr string) bool {
 // RunLookups starts the tasks that query the DNS and refresh the allowlist. They run until the test ends or stop is
 // called.
 func (a *Agent) RunLookups(t testing.TB) (stop func()) {
-	ptr := func(ctx context.Context) { a.PTRLookups.Run(ctx, a.Driver.Submit) }
-	lists := func(ctx context.Context) { _ = a.DNSLists.Run(ctx, a.Driver.Submit) }
-
-	return Go(t, a.DNSAllowlist.Run, ptr, lists, func(ctx context.Context) {
+	lookUpPTRs := func(ctx context.Context) { a.PTRLookups.Run(ctx, a.Driver.Submit) }
+	queryDNSBLs := func(ctx context.Context) { _ = a.DNSLists.Run(ctx, a.Driver.Submit) }
+	refreshAllowlist := func(ctx context.Context) {
 		for {
 			select {
 			case <-a.RulesChanged:
-				a.RefreshExemptions(ctx, false)
+				a.RefreshExemptions(ctx, wiring.KeepMyNetworks)
 			case <-ctx.Done():
 				return
 			}
 		}
-	})
+	}
+	return Go(t, a.DNSAllowlist.Run, lookUpPTRs, queryDNSBLs, refreshAllowlist)
 }
 
 // Go runs tasks until the test ends or stop is called. stop waits for them.

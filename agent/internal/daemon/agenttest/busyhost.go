@@ -20,12 +20,15 @@ import (
 // BusyHost writes synthetic Postfix and Dovecot logs of a busy host. They contain unknown recipients, accepted
 // messages, failed logins that appear in both logs, and syslog's "last message repeated" lines. Both logs can be
 // rotated at random.
+//
+// A test lets an agent read the logs, and kills and restarts it meanwhile. It then compares the agent's scores with
+// those of ScoreInOnePass, which shows whether a line was lost or counted twice.
 type BusyHost struct {
 	Lines     []string       // all lines, in the order written
 	Logs      []string       // name of the log that each line went to
 	Rotate    bool           // whether to rotate the logs at random
 	Rotations map[string]int // number of rotations of each log
-	Sessions  int
+	Sessions  int            // number of sessions written
 
 	dir             string
 	rnd             *rand.Rand
@@ -69,6 +72,7 @@ func (h *BusyHost) Write(log, text string) error {
 	h.Lines = append(h.Lines, line)
 	h.Logs = append(h.Logs, log)
 
+	// As with logrotate, a newer rotated file has a lower number.
 	if h.Rotate && h.rnd.IntN(150) == 0 {
 		h.Rotations[log]++
 		err := os.Rename(path, fmt.Sprintf("%s.%d", path, 10_000-h.Rotations[log]))
@@ -79,9 +83,21 @@ func (h *BusyHost) Write(log, text string) error {
 	return nil
 }
 
-// BusySources is the number of distinct client addresses in the logs that a BusyHost writes.
-const BusySources = 800
+// These are the kinds of session that a BusyHost writes.
+const (
+	unknownRecipients = iota
+	acceptedMessage
+	failedSMTPLogin
+	failedIMAPLogins
+	sessionKinds
+)
 
+// BusySources is the number of distinct client addresses in the logs that a BusyHost writes.
+const BusySources = sessionKinds * sourcesPerKind
+
+const sourcesPerKind = 200
+
+// busySource returns the address of client number i. Every fourth one is an IPv6 address.
 func busySource(i int) netip.Addr {
 	if i%4 == 3 {
 		return netip.MustParseAddr(fmt.Sprintf("2001:db8:%x:1::1", i))
@@ -96,49 +112,50 @@ func (h *BusyHost) Session() error {
 	// interleaved. Shared addresses would create such a dependency, because a score depends on the time between events
 	// and on the login name of a failure. Also, if all known senders are rejected at the same time, the scorer assumes
 	// a problem on this host.
-	kind := h.rnd.IntN(4)
-	client := busySource(200*kind + h.rnd.IntN(200))
+	kind := h.rnd.IntN(sessionKinds)
+	client := busySource(sourcesPerKind*kind + h.rnd.IntN(sourcesPerKind))
 	h.Sessions++
 
+	// After the first error, write does nothing.
 	var err error
-	put := func(log, format string, args ...any) {
+	write := func(log, format string, args ...any) {
 		if err == nil {
 			err = h.Write(log, fmt.Sprintf(format, args...))
 		}
 	}
 
 	switch kind {
-	case 0:
+	case unknownRecipients:
 		for range 1 + h.rnd.IntN(3) {
-			put("mail.log", "postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x@example.org>: "+
-				"Recipient address rejected: User unknown in virtual mailbox table; "+
+			write("mail.log", "postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: "+
+				"550 5.1.1 <x@example.org>: Recipient address rejected: User unknown in virtual mailbox table; "+
 				"from=<s@example.net> to=<x@example.org> proto=ESMTP helo=<h>", client)
 		}
 		if h.rnd.IntN(3) == 0 {
-			put("mail.log", "last message repeated %d times", 1+h.rnd.IntN(3))
+			write("mail.log", "last message repeated %d times", 1+h.rnd.IntN(3))
 		}
-	case 1:
-		put("mail.log", "postfix/smtpd[7]: 4%09X: client=unknown[%s]", h.Sessions, client)
+	case acceptedMessage:
+		write("mail.log", "postfix/smtpd[7]: 4%09X: client=unknown[%s]", h.Sessions, client)
 		// Many messages are in progress at once, so that whenever a test kills the agent, some message is only partly
 		// logged.
 		h.pendingMessages = append(h.pendingMessages, h.Sessions)
 		if len(h.pendingMessages) > 30 {
-			put("mail.log", "postfix/qmgr[8]: 4%09X: from=<s@example.net>, size=300, nrcpt=1 (queue active)",
+			write("mail.log", "postfix/qmgr[8]: 4%09X: from=<s@example.net>, size=300, nrcpt=1 (queue active)",
 				h.pendingMessages[0])
 			h.pendingMessages = h.pendingMessages[1:]
 		}
-	case 2:
-		put("mail.log", "postfix/submission/smtpd[7]: warning: unknown[%s]: SASL LOGIN authentication failed: "+
+	case failedSMTPLogin:
+		write("mail.log", "postfix/submission/smtpd[7]: warning: unknown[%s]: SASL LOGIN authentication failed: "+
 			"UGFzc3dvcmQ6, sasl_username=user%d@example.org", client, h.Sessions)
-		put("dovecot.log", "dovecot: auth: passwd-file(user%d@example.org,%s): Password mismatch", h.Sessions, client)
-		put("mail.log", "postfix/submission/smtpd[7]: disconnect from unknown[%s] "+
+		write("dovecot.log", "dovecot: auth: passwd-file(user%d@example.org,%s): Password mismatch", h.Sessions, client)
+		write("mail.log", "postfix/submission/smtpd[7]: disconnect from unknown[%s] "+
 			"ehlo=1 auth=0/1 quit=1 commands=2/3", client)
-	case 3:
+	case failedIMAPLogins:
 		for range 2 {
-			put("dovecot.log", "dovecot: auth: passwd-file(user%d@example.org,%s): Password mismatch",
+			write("dovecot.log", "dovecot: auth: passwd-file(user%d@example.org,%s): Password mismatch",
 				h.Sessions, client)
 		}
-		put("dovecot.log", "dovecot: imap-login: Disconnected (auth failed, 2 attempts in 9 secs): "+
+		write("dovecot.log", "dovecot: imap-login: Disconnected (auth failed, 2 attempts in 9 secs): "+
 			"user=<user%d@example.org>, method=PLAIN, rip=%s, lip=192.0.2.25, session=<abcd>", h.Sessions, client)
 	}
 	return err
@@ -189,7 +206,8 @@ func CompareScores(
 			t.Errorf("%s: got %+v, %d accepted; want %+v, %d accepted",
 				source, got.Counts, got.Accepted, want.Counts, want.Accepted)
 		}
-		if math.Abs(got.Score-want.Score) > 0.02*want.Score+0.02 {
+		tolerance := 0.02*want.Score + 0.02
+		if math.Abs(got.Score-want.Score) > tolerance {
 			differing = append(differing, fmt.Sprintf("%s: %.2f points, want %.2f", source, got.Score, want.Score))
 		}
 	}

@@ -33,6 +33,11 @@ type ServeFunc func(ctx context.Context, cfg *config.Config, log *slog.Logger) e
 
 // A Cluster is a group of complete agents in this process. They run in dry-run mode, with logs, state files, control
 // sockets and gossip. Each Cluster has its own loopback network and DNS server, so tests can run in parallel.
+//
+//	c := agenttest.NewCluster(t, daemon.Serve)
+//	mx1, mx2 := c.Add(""), c.Add("")
+//	mx1.Block("198.51.100.7")
+//	mx2.Await("the block has arrived", func() bool { return mx2.Why("198.51.100.7").Decision.Drop })
 type Cluster struct {
 	Nodes   []*Node
 	Key     string       // gossip encryption key for the nodes added from now on; empty disables encryption
@@ -41,7 +46,7 @@ type Cluster struct {
 	t        *testing.T
 	serve    ServeFunc
 	dir      string
-	resolver string
+	resolver string // address of the DNS server
 }
 
 // A Node is an agent in a Cluster.
@@ -53,10 +58,10 @@ type Node struct {
 
 	t           *testing.T
 	cluster     *Cluster
-	extraConfig string // additional config lines
-	key         string
-	stop        context.CancelFunc
-	done        chan error
+	extraConfig string             // additional config lines
+	key         string             // gossip encryption key; empty disables encryption
+	stop        context.CancelFunc // nil while the agent is not running
+	done        chan error         // receives the result of the agent
 	log         LogBuffer
 }
 
@@ -117,7 +122,7 @@ func (c *Cluster) NewNode(extraConfig string) *Node {
 	}
 
 	must(c.t, os.MkdirAll(n.Path(""), 0o755))
-	n.AppendLog("")
+	n.AppendLog("") // creates the log
 	c.Nodes = append(c.Nodes, n)
 	return n
 }
@@ -252,7 +257,8 @@ dns: {resolvers: [%[2]q]}
 	}
 
 	for _, other := range n.cluster.Nodes {
-		if other != n && !strings.HasSuffix(other.Bind, ":0") {
+		hasStarted := !strings.HasSuffix(other.Bind, ":0")
+		if other != n && hasStarted {
 			cfg.Cluster.Peers = append(cfg.Cluster.Peers, other.Bind)
 		}
 	}

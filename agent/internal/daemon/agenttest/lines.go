@@ -36,6 +36,7 @@ func Allow(rules ...string) Option {
 // Attacker returns the IP address of attacker number i in the lines from AttackLines. Each address is in a different
 // /24.
 func Attacker(i int) netip.Addr {
+	// Write i in mixed radix, with the lowest digit in the first octet, which ranges from 20 to 79.
 	rest := i / 60
 	return netip.AddrFrom4([4]byte{byte(20 + i%60), byte(rest % 251), byte(rest / 251 % 251), byte(rest / 251 / 251)})
 }

@@ -17,7 +17,7 @@ func (a *Agent) ScoreDeliveries(source string, n int, now time.Time) {
 			Kind:   maillog.Delivered,
 			Time:   now,
 			Count:  1,
-			User:   uint64(i+1) << 58,
+			User:   uint64(i+1) << 58, // a hash; the scorer tells users apart by its top six bits
 		}
 		a.History.Observe(&e, now, now, new(score.Verdict))
 	}

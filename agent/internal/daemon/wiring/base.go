@@ -45,11 +45,11 @@ import (
 // Options holds the dependencies that the process provides to the components.
 type Options struct {
 	Config     *config.Config
-	Node       string
+	Node       string // name of this host in blocks and in the cluster
 	Log        *slog.Logger
 	Warnings   *health.Warnings
 	Panics     *health.Panics
-	Shield     *bpf.Shield         // nil in dry-run mode
+	Shield     *bpf.Shield         // the eBPF filter; nil in dry-run mode
 	Sink       block.Sink          // for tests without a Shield; otherwise nil
 	OffMarker  *control.Marker     // non-nil if an operator switched filtering off before this start
 	Sockets    *fdstore.Sockets    // may be nil
@@ -58,25 +58,33 @@ type Options struct {
 	Querier    dnslist.Resolver // sends the DNSBL queries; usually Resolver
 }
 
-// Base holds the components that do not depend on the engine's driver.
+// Base holds the components that do not depend on the engine's driver. The engine decides which clients to block, and
+// the driver (see Core) passes events to it and carries out its decisions.
 type Base struct {
 	Options
 
-	Table *block.Table
-	State *store.Writer
-	*pipeline.LoadedState
+	// The stored data.
+	Table                 *block.Table  // blocks and allowlist entries
+	State                 *store.Writer // the state file
+	*pipeline.LoadedState               // scores, logins and log positions from that file
+
+	// What exempts clients from blocks.
 	AllowlistRegistry *allowlist.Registry
 	DNSAllowlist      *allowlist.DNSEntries
-	OwnMXs            *allowlist.OwnMXs
-	Proxies           *proxies.Tracker
-	MTARejects        *mtareject.Tracker
-	DNSLists          *pipeline.DNSLists
-	PTRLookups        *pipeline.PTRLookups
-	Evidence          *evidence.Reader
-	Attachment        *datapath.Attachment
-	Ports             *datapath.Ports
-	SelfCheck         *datapath.SelfCheck
-	Engine            *engine.Engine
+	OwnMXs            *allowlist.OwnMXs // MX hosts of the local domains
+	Proxies           *proxies.Tracker  // proxies in front of the mail server
+
+	// What is known about clients, and the decisions.
+	MTARejects *mtareject.Tracker // DNSBLs by which the mail server rejects clients
+	DNSLists   *pipeline.DNSLists
+	PTRLookups *pipeline.PTRLookups
+	Evidence   *evidence.Reader // reads why a client was blocked
+	Engine     *engine.Engine
+
+	// The datapath: the eBPF filter's connection to this host.
+	Attachment *datapath.Attachment
+	Ports      *datapath.Ports
+	SelfCheck  *datapath.SelfCheck
 
 	StartTime    time.Time
 	RulesChanged wake.Signal // signals that the allowlist needs a refresh
@@ -85,8 +93,8 @@ type Base struct {
 	blocksChanged wake.Signal                           // signals that the rules in the kernel have changed
 	loginHasher   *cluster.LoginHasher                  // nil without a cluster
 	hashLogin     func(login string) accounts.LoginHash // nil without a cluster
-	transport     cluster.Transport
-	redirected    sessions.Redirected
+	transport     cluster.Transport                     // the gossip connection, once the cluster has opened it
+	redirected    sessions.Redirected                   // sessions of blocked clients that the SMTP responder answers
 }
 
 // NewBase reads the state file and constructs the components of a Base. The caller must close Base.State.
@@ -177,20 +185,22 @@ func NewBase(o Options) (*Base, error) {
 		Sessions:      b.Containers.Sessions(),
 		Unprotected:   b.Containers.Unprotected,
 		BlocksChanged: b.blocksChanged,
-		Resync:        func() error { return datapath.Resync(b.Shield, b.Table, false, b.Log) },
+		Resync:        func() error { return datapath.Resync(b.Shield, b.Table, KeepOrphans, b.Log) },
 	})
 	return b, nil
 }
 
+// loadState opens the state file and sets Table, State and LoadedState from it. In a cluster, it also sets loginHasher
+// and hashLogin.
 func (b *Base) loadState() error {
 	cfg := b.Config
-	table := block.Options{Origin: b.Node, Sink: b.Sink, Unshared: !cfg.Cluster.SharesBlocks()}
+	tableOpts := block.Options{Origin: b.Node, Sink: b.Sink, Unshared: !cfg.Cluster.SharesBlocks()}
 	if b.Shield != nil {
-		table.Sink = datapath.Sink{Shield: b.Shield, Changed: b.blocksChanged}
+		tableOpts.Sink = datapath.Sink{Shield: b.Shield, Changed: b.blocksChanged}
 	}
-	b.Table = block.New(table)
+	b.Table = block.New(tableOpts)
 
-	state, renamed, err := store.OpenWriter(store.WriterOptions{
+	state, isNodeRenamed, err := store.OpenWriter(store.WriterOptions{
 		Path:     cfg.StatePath,
 		Node:     b.Node,
 		Log:      b.Log,
@@ -204,7 +214,7 @@ func (b *Base) loadState() error {
 	}
 	b.State = state
 
-	load := pipeline.LoadOptions{
+	loadOpts := pipeline.LoadOptions{
 		StatePath:        cfg.StatePath,
 		Scoring:          cfg.Scoring,
 		GivesTrialsToAll: cfg.GivesTrialsToAll(),
@@ -218,16 +228,16 @@ func (b *Base) loadState() error {
 	if cfg.Cluster != nil {
 		b.loginHasher = cluster.NewLoginHasher(cfg.Cluster.KeyFile)
 		b.hashLogin = b.loginHasher.Hash
-		load.HashLogin = b.hashLogin
+		loadOpts.HashLogin = b.hashLogin
 	}
 
-	b.LoadedState, err = pipeline.Load(load)
+	b.LoadedState, err = pipeline.Load(loadOpts)
 	if err != nil {
 		state.Close()
 		return err
 	}
 
-	if renamed {
+	if isNodeRenamed {
 		state.Delete(cluster.ReplicaKey) // the saved replication state refers to this node's old name
 	}
 	return nil
@@ -236,6 +246,8 @@ func (b *Base) loadState() error {
 // MTARejectsKey is the state file key under which mtareject.Tracker saves what it has learned about the MTA's DNSBLs.
 const MTARejectsKey = "refusals"
 
+// newMTARejects returns the tracker of the mail server's own DNSBL rejections. If the config names its own DNSBLs or
+// gives such rejections no weight, the tracker only records them and causes no blocks.
 func (b *Base) newMTARejects() *mtareject.Tracker {
 	cfg := b.Config
 	if !cfg.DNS.DetectLists || cfg.Weights[maillog.DNSBLReject] == 0 {
@@ -273,4 +285,5 @@ func (b *Base) newMTARejects() *mtareject.Tracker {
 
 func (b *Base) trustedNow() time.Time { return b.Table.TrustedNow(time.Now()) }
 
+// isSwitchedOff reports whether an operator has run `mxshieldctl off`.
 func (b *Base) isSwitchedOff() bool { return b.Attachment.OffMarker() != nil }

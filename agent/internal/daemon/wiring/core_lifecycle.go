@@ -15,6 +15,13 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
+// This file runs a Core. Its caller uses the methods in this order:
+//
+//  1. Resume restores the saved state.
+//  2. Attach makes the kernel enforce the blocks.
+//  3. Tasks returns the goroutines to run. Meanwhile, the other methods adapt the components to changes on the host.
+//  4. Save writes the last changes.
+
 // A Task is a named goroutine of the agent. Run returns when ctx is done. If it returns an error before that, the agent
 // stops.
 type Task struct {
@@ -36,31 +43,45 @@ func (c *Core) Resume(ctx context.Context) {
 	c.Driver.Resume()
 	c.Ports.RestoreMailboxPorts()
 	c.Proxies.ReadSettings(ctx)
-	c.RefreshExemptions(ctx, true)
+	c.RefreshExemptions(ctx, RereadMyNetworks)
 }
 
-// RefreshExemptions installs the never-block rules and the listeners that are not filtered. If postfix is true, it
-// reads mynetworks again.
-func (c *Core) RefreshExemptions(ctx context.Context, postfix bool) {
+// These arguments of RefreshExemptions select whether Postfix is asked for its mynetworks parameter again.
+const (
+	KeepMyNetworks   = false
+	RereadMyNetworks = true
+)
+
+// RefreshExemptions collects and installs the addresses that are never blocked, and the mail server's listeners that
+// are not filtered because only proxies connect to them.
+func (c *Core) RefreshExemptions(ctx context.Context, rereadMyNetworks bool) {
 	c.exemptionsMu.Lock()
 	defer c.exemptionsMu.Unlock()
 
-	// A proxy must always be exempt or reach an unfiltered listener, so filtering ends first and resumes last.
+	// A proxy must never be dropped: at any time, either its address is exempt or its listener is not filtered. So the
+	// filtering of a listener ends before the exemptions change, and resumes only afterwards.
 	unfiltered := c.Proxies.Unfiltered()
 	if len(unfiltered) > 0 {
 		c.Ports.SetUnfiltered(unfiltered)
 	}
-	c.AllowlistRules.Refresh(ctx, postfix)
+	c.AllowlistRules.Refresh(ctx, rereadMyNetworks)
 	c.Ports.SetUnfiltered(unfiltered)
 
+	// Tell the engine which clients are proxies.
 	for _, rule := range c.Proxies.Rules() {
 		c.Driver.Submit(engine.Proxy(rule.Prefix.Addr()))
 	}
 }
 
-// Resync updates the BPF maps to match the blocklist, and raises a warning if that fails; see datapath.Resync.
-func (c *Core) Resync(orphans bool) {
-	err := datapath.Resync(c.Shield, c.Table, orphans, c.Log)
+// These arguments of Resync select what happens to orphans: entries of the BPF maps that are not in the block table.
+const (
+	KeepOrphans   = false
+	RemoveOrphans = true
+)
+
+// Resync updates the BPF maps to match the block table, and raises a warning if that fails.
+func (c *Core) Resync(removeOrphans bool) {
+	err := datapath.Resync(c.Shield, c.Table, removeOrphans, c.Log)
 	c.Warnings.WarnUnenforced(err)
 }
 
@@ -73,7 +94,7 @@ func (c *Core) Attach() (wait func(), err error) {
 	filled := make(chan struct{})
 	go func() {
 		defer close(filled)
-		c.Resync(false)
+		c.Resync(KeepOrphans)
 	}()
 
 	select {
@@ -84,13 +105,14 @@ func (c *Core) Attach() (wait func(), err error) {
 }
 
 // Tasks returns the goroutines of the core components. They are not restarted: a panic ends the process, and systemd
-// starts a new one. The watchdog sends on the channel named probe to check that the log reading loop is alive.
-// respond answers the queries of peers, and may be nil.
-func (c *Core) Tasks(probe <-chan struct{}, respond cluster.QueryHandler) (tasks []Task) {
+// starts a new one. The watchdog sends on watchdogProbe to check that the log reading loop is alive. respond answers
+// the queries of peers, and may be nil.
+func (c *Core) Tasks(watchdogProbe <-chan struct{}, respond cluster.QueryHandler) (tasks []Task) {
+	// Each log has a reader, which sends its lines to the task "pipeline".
 	lines := make(chan stream.Batch, 4)
-	for _, in := range c.Inputs.All {
-		tasks = append(tasks, Task{in.ID(), func(ctx context.Context) error {
-			return in.Run(ctx, c.Checkpoints[in.ID()], lines)
+	for _, input := range c.Inputs.All {
+		tasks = append(tasks, Task{input.ID(), func(ctx context.Context) error {
+			return input.Run(ctx, c.Checkpoints[input.ID()], lines)
 		}})
 	}
 
@@ -118,9 +140,10 @@ func (c *Core) Tasks(probe <-chan struct{}, respond cluster.QueryHandler) (tasks
 
 	return append(tasks,
 		NewTask("pipeline", func(ctx context.Context) {
+			// Learn from the rotated logs before following the current ones.
 			c.Panics.Guard("log line", func() { c.Pipeline.Backfill(ctx) })
 			close(c.backfillDone)
-			c.Pipeline.Run(ctx, lines, probe)
+			c.Pipeline.Run(ctx, lines, watchdogProbe)
 		}),
 		NewTask("PTR lookups", func(ctx context.Context) { c.PTRLookups.Run(ctx, c.Driver.Submit) }),
 		NewTask("state file", c.State.Run),
@@ -142,7 +165,8 @@ func (c *Core) Tasks(probe <-chan struct{}, respond cluster.QueryHandler) (tasks
 	)
 }
 
-// followProcessLimit passes the mail server's process limit to the Closer, in place of flood control.
+// followProcessLimit keeps the Closer, which ends the sessions of blocked clients, informed of the mail server's
+// process limit. Flood control does that if it is enabled.
 func (c *Core) followProcessLimit(ctx context.Context) {
 	for {
 		processes, err := mtaconf.QueryProcessLimit(ctx, c.Config.Ports.MX, c.Containers.MTA())
@@ -162,7 +186,7 @@ func (c *Core) followProcessLimit(ctx context.Context) {
 func (c *Core) RereadMTASettings(ctx context.Context) {
 	c.mtaChanged.Notify()
 	c.Proxies.ReadSettings(ctx)
-	c.RefreshExemptions(ctx, true)
+	c.RefreshExemptions(ctx, RereadMyNetworks)
 }
 
 // AdoptContainers applies the settings of a mail server whose container has started or changed. The cfg argument is the

@@ -12,18 +12,20 @@ import (
 
 // Observers holds the operator features that are notified of log lines and blocks.
 type Observers struct {
-	Alerts            *notify.Collector
-	Accounts          *dispatch.AccountMonitor
-	AbuseReporter     *abusereport.Reporter
-	Reputation        *reputation.Monitor
-	BlockedSenderPage *responder.Page // nil unless blocked_page is set
+	Alerts            *notify.Collector        // sends notifications to the operator
+	Accounts          *dispatch.AccountMonitor // detects compromised mail accounts
+	AbuseReporter     *abusereport.Reporter    // reports attackers
+	Reputation        *reputation.Monitor      // looks up the operator's own addresses in DNSBLs
+	BlockedSenderPage *responder.Page          // web page that explains a block; nil unless blocked_page is set
 
-	users      dispatch.LocalUsers
-	complaints *complaints.Counter
-	readers    complaints.UserEstimator
-	dispatcher *dispatch.Dispatcher
+	users         dispatch.LocalUsers
+	complaints    *complaints.Counter
+	userEstimator complaints.UserEstimator
+	dispatcher    *dispatch.Dispatcher
 }
 
+// newObservers constructs the observers and the dispatcher that passes events to them. They are needed before the Core,
+// which takes the dispatcher.
 func newObservers(b *Base) (obs *Observers, err error) {
 	cfg := b.Config
 	obs = &Observers{complaints: complaints.NewCounter()}
@@ -95,7 +97,7 @@ func newObservers(b *Base) (obs *Observers, err error) {
 		Alerts:        obs.Alerts,
 		Reporter:      obs.AbuseReporter,
 		Complaints:    obs.complaints,
-		UserEstimator: &obs.readers,
+		UserEstimator: &obs.userEstimator,
 		Page:          obs.BlockedSenderPage,
 		CountOwnMail:  obs.Reputation.MailCounter(),
 	})

@@ -19,18 +19,19 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-// Ops holds the operator features, such as the control API, reports and notifications. Core calls them only through
-// functions that recover from a panic.
+// Ops holds the operator features, such as the control API, reports and notifications. Blocking never depends on them.
+// Core calls them only through functions that recover from a panic, and the methods of Ops guard their calls in the
+// same way.
 type Ops struct {
 	*Observers
 	GeoIP           *geoip.DB
 	Responder       *responder.Responder // SMTP responder for blocked clients; nil unless tell_blocked is set
-	ComplaintInbox  *complaints.Inbox
-	Feeds           *feeds.Store
+	ComplaintInbox  *complaints.Inbox    // spam that local users report
+	Feeds           *feeds.Store         // blocklists that others maintain
 	DNSBLPublisher  *export.DNSBLPublisher
 	Metrics         *export.MetricsServer
-	Server          *api.Server
-	OfflineCommands *api.OfflineCommands
+	Server          *api.Server          // the control API, which mxshieldctl uses
+	OfflineCommands *api.OfflineCommands // commands that were issued while no agent was running
 
 	core *Core
 }
@@ -47,9 +48,10 @@ func NewWithOps(ctx context.Context, b *Base) (*Core, *Ops, error) {
 	}
 
 	cfg := core.Config
-	x := &Ops{Observers: observers, core: core, GeoIP: geoip.New(cfg.GeoIP)}
+	stateDir := filepath.Dir(cfg.StatePath)
+	ops := &Ops{Observers: observers, core: core, GeoIP: geoip.New(cfg.GeoIP)}
 
-	x.Responder = responder.New(responder.Options{
+	ops.Responder = responder.New(responder.Options{
 		TellBlocked: cfg.TellBlocked,
 		Block:       cfg.Block,
 		MXPorts:     cfg.Ports.MX,
@@ -72,28 +74,28 @@ func NewWithOps(ctx context.Context, b *Base) (*Core, *Ops, error) {
 		IsTrialDue:  core.Engine.IsTrialDue,
 		Peers:       core.Cluster.PeerRules,
 		OwnAddrs:    core.Engine.HostAddrs,
-		Link:        x.BlockedSenderPage.Link,
+		Link:        ops.BlockedSenderPage.Link,
 	})
 
-	x.ComplaintInbox = complaints.NewInbox(complaints.InboxOptions{
+	ops.ComplaintInbox = complaints.NewInbox(complaints.InboxOptions{
 		Block:         cfg.Block,
 		Table:         core.Table,
 		State:         core.State,
 		History:       core.History,
 		Accounts:      core.Logins,
-		Counter:       x.complaints,
-		UserEstimator: &x.readers,
+		Counter:       ops.complaints,
+		UserEstimator: &ops.userEstimator,
 		Warnings:      core.Warnings,
 		Log:           core.Log,
 		Logs:          core.Inputs.ActiveInputs,
 		Submit:        core.Driver.Submit,
-		UserName:      func(logged string) string { return string(x.users.Name([]byte(logged))) },
+		UserName:      func(logged string) string { return string(ops.users.Name([]byte(logged))) },
 	})
 
-	x.Feeds = feeds.NewStore(feeds.StoreOptions{
+	ops.Feeds = feeds.NewStore(feeds.StoreOptions{
 		Feeds:       cfg.Feeds,
 		Block:       cfg.Block,
-		StateDir:    filepath.Dir(cfg.StatePath),
+		StateDir:    stateDir,
 		Frozen:      cfg.Frozen,
 		Table:       core.Table,
 		State:       core.State,
@@ -107,98 +109,99 @@ func NewWithOps(ctx context.Context, b *Base) (*Core, *Ops, error) {
 	})
 
 	dropsNothing := func() bool { return cfg.DryRun || core.isSwitchedOff() }
-	x.DNSBLPublisher = export.NewDNSBLPublisher(
-		cfg.DNS.Publish, core.Node, core.Table, core.History.Senders, dropsNothing, core.Sockets, core.Log, core.Warnings)
-	x.Metrics = export.NewMetricsServer(cfg.Metrics, core.Sockets, core.Log, core.Warnings)
+	ops.DNSBLPublisher = export.NewDNSBLPublisher(cfg.DNS.Publish, core.Node, core.Table, core.History.Senders,
+		dropsNothing, core.Sockets, core.Log, core.Warnings)
+	ops.Metrics = export.NewMetricsServer(cfg.Metrics, core.Sockets, core.Log, core.Warnings)
 
 	// The control API comes last, because it uses all other components.
-	x.initServer()
-	x.OfflineCommands = api.NewOfflineCommands(x.Server.Editor, filepath.Dir(cfg.StatePath), core.Warnings, core.Log)
-	return core, x, nil
+	ops.initServer()
+	ops.OfflineCommands = api.NewOfflineCommands(ops.Server.Editor, stateDir, core.Warnings, core.Log)
+	return core, ops, nil
 }
 
 // RespondToPeer is the cluster.QueryHandler for Core.Tasks.
-func (x *Ops) RespondToPeer(ctx context.Context, peer string, request []byte) []byte {
-	defer x.core.Panics.Recover("request", nil)
-	return x.Server.RespondToPeer(ctx, peer, request)
+func (ops *Ops) RespondToPeer(ctx context.Context, peer string, request []byte) []byte {
+	defer ops.core.Panics.Recover("request", nil)
+	return ops.Server.RespondToPeer(ctx, peer, request)
 }
 
 // AlertSources returns the components that Alerts polls.
-func (x *Ops) AlertSources() notify.Sources {
-	return notify.Sources{Status: x.Server.Collect, ListedAddresses: x.Reputation.ListedAddresses}
+func (ops *Ops) AlertSources() notify.Sources {
+	return notify.Sources{Status: ops.Server.Collect, ListedAddresses: ops.Reputation.ListedAddresses}
 }
 
 // LoadFeeds restores the saved feeds. It must be called before Core.Resume, which would otherwise remove the exceptions
 // for allowlisted addresses inside the feeds' networks from the BPF maps.
-func (x *Ops) LoadFeeds() {
-	x.core.Panics.Guard("state record", func() { x.Feeds.Load(time.Now()) })
+func (ops *Ops) LoadFeeds() {
+	ops.core.Panics.Guard("state record", func() { ops.Feeds.Load(time.Now()) })
 }
 
 // Resume applies the commands that were issued while no agent was running. It must be called after Core.Resume.
-func (x *Ops) Resume() { x.core.Panics.Guard("state record", x.OfflineCommands.ApplyPending) }
+func (ops *Ops) Resume() { ops.core.Panics.Guard("state record", ops.OfflineCommands.ApplyPending) }
 
-// Tasks returns the goroutines of the operator features, which must run under health.Supervise. admin is the
-// listener of the control socket.
-func (x *Ops) Tasks(admin net.Listener) []Task {
-	cfg := x.core.Config
+// Tasks returns the goroutines of the operator features, which must run under health.Supervise.
+func (ops *Ops) Tasks(controlSocket net.Listener) []Task {
+	cfg := ops.core.Config
 
-	sockets := api.NewSockets(x.Server, x.core.Warnings, x.core.Panics, x.core.Log)
+	// Besides the control socket, there are sockets with fewer rights. The key names the warning if one cannot be
+	// opened.
+	sockets := api.NewSockets(ops.Server, ops.core.Warnings, ops.core.Panics, ops.core.Log)
 	serveSocket := func(key, name string, s control.Socket) Task {
 		return NewTask(key+" socket", func(ctx context.Context) { sockets.ServeWithRetry(ctx, key, name, s) })
 	}
 
 	tasks := []Task{
-		{"control socket", func(ctx context.Context) error { return sockets.Serve(ctx, admin, nil) }},
+		{"control socket", func(ctx context.Context) error { return sockets.Serve(ctx, controlSocket, nil) }},
 		serveSocket("desk", "the helpdesk socket", control.HelpdeskSocket(cfg.Socket)),
 		serveSocket("complain", "the complaint socket", control.ComplainSocket(cfg.Socket)),
 		serveSocket("watch", "the socket for `mxshieldctl watch`", control.WatchSocket(cfg.Socket)),
-		{"metrics", func(ctx context.Context) error { return x.Metrics.Run(ctx, x.Server.QuickStatus) }},
-		NewTask("feeds", x.runFeeds),
-		NewTask("feed expiry", x.Feeds.RunExpiry),
-		NewTask("queued commands", x.OfflineCommands.Run),
-		NewTask("SMTP responder", x.Responder.Run),
-		NewTask("reputation", x.Reputation.Run),
-		NewTask("abuse reports", x.AbuseReporter.Run),
-		NewTask("complaints", x.ComplaintInbox.Run),
-		NewTask("accounts", x.Accounts.Run),
-		NewTask("history", x.Server.DropHistory.Run),
-		NewTask("geoip", x.Server.Networks.Run),
-		NewTask("DNSBL zone", x.DNSBLPublisher.Run),
-		NewTask("notifications", func(ctx context.Context) { x.Alerts.Run(ctx, x.AlertSources()) }),
+		{"metrics", func(ctx context.Context) error { return ops.Metrics.Run(ctx, ops.Server.QuickStatus) }},
+		NewTask("feeds", ops.runFeeds),
+		NewTask("feed expiry", ops.Feeds.RunExpiry),
+		NewTask("queued commands", ops.OfflineCommands.Run),
+		NewTask("SMTP responder", ops.Responder.Run),
+		NewTask("reputation", ops.Reputation.Run),
+		NewTask("abuse reports", ops.AbuseReporter.Run),
+		NewTask("complaints", ops.ComplaintInbox.Run),
+		NewTask("accounts", ops.Accounts.Run),
+		NewTask("history", ops.Server.DropHistory.Run),
+		NewTask("geoip", ops.Server.Networks.Run),
+		NewTask("DNSBL zone", ops.DNSBLPublisher.Run),
+		NewTask("notifications", func(ctx context.Context) { ops.Alerts.Run(ctx, ops.AlertSources()) }),
 	}
 
-	if x.BlockedSenderPage != nil {
+	if ops.BlockedSenderPage != nil {
 		socket := control.SenderSocket(cfg.Socket)
 		tasks = append(tasks, serveSocket("sender", "the socket of the self-service page", socket))
 	}
-	if x.core.Shield != nil {
+	if ops.core.Shield != nil {
 		tasks = append(tasks,
-			NewTask("drop samples", x.Server.RunSamples),
-			NewTask("drop counters", x.Server.RunCounters),
+			NewTask("drop samples", ops.Server.RunSamples),
+			NewTask("drop counters", ops.Server.RunCounters),
 		)
 	}
 	return tasks
 }
 
 // runFeeds finishes loading the saved feeds, and then keeps them current.
-func (x *Ops) runFeeds(ctx context.Context) {
-	if x.Feeds.FinishLoading(ctx) {
-		x.core.Resync(false)
+func (ops *Ops) runFeeds(ctx context.Context) {
+	if ops.Feeds.FinishLoading(ctx) {
+		ops.core.Resync(KeepOrphans)
 	}
 
 	// Feeds are checked against the known senders, so wait until those have been learned from the rotated logs.
-	<-x.core.backfillDone
+	<-ops.core.backfillDone
 	if ctx.Err() == nil {
-		x.Feeds.Run(ctx)
+		ops.Feeds.Run(ctx)
 	}
 }
 
 // Reload applies a reloaded config.
-func (x *Ops) Reload(cfg *config.Config) {
-	x.Alerts.SetOwnDomains(cfg.OwnDomains)
-	x.core.Panics.Guard("reload of the feeds", func() { x.Feeds.Fetcher.Configure(cfg.Feeds) })
-	x.Server.PublicHandler.Configure(publicSettings(cfg))
+func (ops *Ops) Reload(cfg *config.Config) {
+	ops.Alerts.SetOwnDomains(cfg.OwnDomains)
+	ops.core.Panics.Guard("reload of the feeds", func() { ops.Feeds.Fetcher.Configure(cfg.Feeds) })
+	ops.Server.PublicHandler.Configure(publicSettings(cfg))
 }
 
 // Flush forces the mail account data, which is normally saved with a delay, into the next commit of the state file.
-func (x *Ops) Flush() { x.core.Panics.Guard("state record", x.Accounts.ForceSave) }
+func (ops *Ops) Flush() { ops.core.Panics.Guard("state record", ops.Accounts.ForceSave) }

@@ -6,9 +6,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/ops/api"
 )
 
-// initServer constructs the handlers of the control API.
-func (x *Ops) initServer() {
-	core := x.core
+// initServer sets ops.Server to the control API, which consists of one handler for each group of mxshieldctl's
+// commands. All other components must have been constructed.
+func (ops *Ops) initServer() {
+	core := ops.core
 	cfg := core.Config
 
 	// These handlers come first, because others use them.
@@ -19,8 +20,8 @@ func (x *Ops) initServer() {
 		Shield:   core.Shield,
 		Resolver: core.Resolver,
 		Known:    core.History.Senders,
-		Feeds:    x.Feeds,
-		GeoIP:    x.GeoIP,
+		Feeds:    ops.Feeds,
+		GeoIP:    ops.GeoIP,
 	})
 
 	editor := api.NewEditor(api.EditorOptions{
@@ -34,8 +35,8 @@ func (x *Ops) initServer() {
 		Registry:   core.AllowlistRegistry,
 		Names:      core.DNSAllowlist,
 		Preaccept:  core.Preaccept,
-		Alerts:     x.Alerts,
-		Feeds:      x.Feeds,
+		Alerts:     ops.Alerts,
+		Feeds:      ops.Feeds,
 	})
 
 	status := api.NewStatusHandler(api.StatusOptions{
@@ -56,8 +57,9 @@ func (x *Ops) initServer() {
 		Registry:     core.AllowlistRegistry,
 		Watchers:     watchers,
 		Sections: append(core.statusSections(),
-			x.Feeds.Status, x.Responder.Status, x.Accounts.Status, x.ComplaintInbox.Status, x.Reputation.Status,
-			x.AbuseReporter.Status, networks.ReportStatus, x.DNSBLPublisher.Status, x.Metrics.Status, x.Alerts.Report,
+			ops.Feeds.Status, ops.Responder.Status, ops.Accounts.Status, ops.ComplaintInbox.Status,
+			ops.Reputation.Status, ops.AbuseReporter.Status, networks.ReportStatus, ops.DNSBLPublisher.Status,
+			ops.Metrics.Status, ops.Alerts.Report,
 		),
 	})
 
@@ -84,21 +86,21 @@ func (x *Ops) initServer() {
 		Engine:     core.Engine,
 		Probation:  core.Probation,
 		Floods:     core.FloodControl,
-		Reporter:   x.AbuseReporter,
-		Page:       x.BlockedSenderPage,
+		Reporter:   ops.AbuseReporter,
+		Page:       ops.BlockedSenderPage,
 		Networks:   networks,
-		Accounts:   x.Accounts,
+		Accounts:   ops.Accounts,
 		Logins:     core.Logins,
 		HashLogin:  core.hashLogin,
 	})
 
-	x.Server = &api.Server{
+	ops.Server = &api.Server{
 		Watchers:      watchers,
 		Networks:      networks,
 		Editor:        editor,
 		ClusterAgent:  core.Cluster,
 		ConfirmAgent:  core.Cluster,
-		FeedAgent:     x.Feeds,
+		FeedAgent:     ops.Feeds,
 		StatusHandler: status,
 		ListHandler: api.NewListHandler(api.ListOptions{
 			Block:    cfg.Block,
@@ -132,17 +134,17 @@ func (x *Ops) initServer() {
 			State:         core.State,
 			Table:         core.Table,
 			Pipeline:      core.Pipeline,
-			Alerts:        x.Alerts,
-			Monitor:       x.Accounts,
+			Alerts:        ops.Alerts,
+			Monitor:       ops.Accounts,
 			Blocks:        explainer,
 		}),
 		ReportHandler: api.NewReportHandler(api.ReportOptions{
 			MXs:        core.OwnMXs,
-			Alerts:     x.Alerts,
+			Alerts:     ops.Alerts,
 			Status:     status,
-			Reporter:   x.AbuseReporter,
-			Reputation: x.Reputation,
-			Inbox:      x.ComplaintInbox,
+			Reporter:   ops.AbuseReporter,
+			Reputation: ops.Reputation,
+			Inbox:      ops.ComplaintInbox,
 		}),
 		PublicHandler: api.NewPublicHandler(api.PublicOptions{
 			Block:      cfg.Block,
@@ -159,7 +161,7 @@ func (x *Ops) initServer() {
 			Lists:      core.DNSLists,
 			MTARejects: core.MTARejects,
 			MXs:        core.OwnMXs,
-			Page:       x.BlockedSenderPage,
+			Page:       ops.BlockedSenderPage,
 			Editor:     editor,
 			Cluster:    core.Cluster,
 		}, publicSettings(cfg)),
