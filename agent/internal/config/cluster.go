@@ -36,12 +36,11 @@ type Cluster struct {
 // SharesBlocks reports whether the automatic blocks and scores of this node are replicated. c may be nil.
 func (c *Cluster) SharesBlocks() bool { return c == nil || c.ShareBlocks == nil || *c.ShareBlocks }
 
-// checkCluster validates the cluster section, which is nil for a standalone host.
-func (c *checker) checkCluster(raw *Cluster) {
-	if raw == nil {
+// checkCluster validates the cluster section and fills in its defaults. The section is nil for a standalone host.
+func (c *checker) checkCluster(cluster *Cluster) {
+	if cluster == nil {
 		return
 	}
-	cluster := *raw
 
 	if cluster.Name == "" {
 		cluster.Name, _ = os.Hostname()
@@ -80,7 +79,7 @@ func (c *checker) checkCluster(raw *Cluster) {
 	}
 
 	c.checkPeers(cluster.Peers)
-	c.cfg.Cluster = &cluster
+	c.cfg.Cluster = cluster
 }
 
 func (c *checker) checkPeers(peers []string) {

@@ -52,9 +52,9 @@ func (h *BusyHost) Close() {
 // Write appends a line to the named log. If the BusyHost has no directory, the line is only kept in memory.
 func (h *BusyHost) Write(log, text string) error {
 	line := time.Now().UTC().Format(timestampLayout) + " mx1 " + text
+	h.Lines = append(h.Lines, line)
+	h.Logs = append(h.Logs, log)
 	if h.dir == "" {
-		h.Lines = append(h.Lines, line)
-		h.Logs = append(h.Logs, log)
 		return nil
 	}
 
@@ -69,8 +69,6 @@ func (h *BusyHost) Write(log, text string) error {
 	if _, err := io.WriteString(h.files[log], line+"\n"); err != nil {
 		return err
 	}
-	h.Lines = append(h.Lines, line)
-	h.Logs = append(h.Logs, log)
 
 	// As with logrotate, a newer rotated file has a lower number.
 	if h.Rotate && h.rnd.IntN(150) == 0 {

@@ -291,12 +291,9 @@ func (n *Node) TryStatus() (s control.Status, err error) {
 }
 
 // Status returns the node's status, and fails the test on error.
-func (n *Node) Status() control.Status {
+func (n *Node) Status() (s control.Status) {
 	n.t.Helper()
-	s, err := n.TryStatus()
-	if err != nil {
-		n.t.Fatalf("%s: GET /v1/status: %v", n.Name, err)
-	}
+	n.Get("/v1/status", nil, &s)
 	return s
 }
 

@@ -141,11 +141,12 @@ func (ops *Ops) Resume() { ops.core.Panics.Guard("state record", ops.OfflineComm
 
 // Tasks returns the goroutines of the operator features, which must run under health.Supervise.
 func (ops *Ops) Tasks(controlSocket net.Listener) []Task {
-	cfg := ops.core.Config
+	core := ops.core
+	cfg := core.Config
 
 	// Besides the control socket, there are sockets with fewer rights. The key names the warning if one cannot be
 	// opened.
-	sockets := api.NewSockets(ops.Server, ops.core.Warnings, ops.core.Panics, ops.core.Log)
+	sockets := api.NewSockets(ops.Server, core.Warnings, core.Panics, core.Log)
 	serveSocket := func(key, name string, s control.Socket) Task {
 		return NewTask(key+" socket", func(ctx context.Context) { sockets.ServeWithRetry(ctx, key, name, s) })
 	}
@@ -174,7 +175,7 @@ func (ops *Ops) Tasks(controlSocket net.Listener) []Task {
 		socket := control.SenderSocket(cfg.Socket)
 		tasks = append(tasks, serveSocket("sender", "the socket of the self-service page", socket))
 	}
-	if ops.core.Shield != nil {
+	if core.Shield != nil {
 		tasks = append(tasks,
 			NewTask("drop samples", ops.Server.RunSamples),
 			NewTask("drop counters", ops.Server.RunCounters),

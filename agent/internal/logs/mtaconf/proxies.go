@@ -293,7 +293,8 @@ func (p *Proxies) addDovecot(ctx context.Context, o *DiscoverOptions) error {
 	}
 
 	for _, match := range dovecotProxiesPattern.FindAllStringSubmatch(text, -1) {
-		setting, value, section := match[1], match[2], match[3] // either value or section is empty
+		setting := match[1]
+		value, section := match[2], match[3] // one of them is empty
 		items := splitList(strings.Trim(value, " \t\r\"'"))
 		for _, item := range dovecotItemPattern.FindAllStringSubmatch(section, -1) {
 			items = append(items, item[1])
