@@ -13,14 +13,11 @@ import (
 // utf16ByteOrders maps the byte order marks of UTF-16 to the byte order that they announce (RFC 2781).
 var utf16ByteOrders = map[string]binary.ByteOrder{"\xff\xfe": binary.LittleEndian, "\xfe\xff": binary.BigEndian}
 
-// byteOrderMark is the invisible character with which some editors start a UTF-8 file.
-const byteOrderMark = "\ufeff"
-
 // normalizeText converts src to UTF-8 with no byte order mark and with LF line endings, so that line numbers match
 // those in any editor. Invalid bytes become U+FFFD. That character is rejected later unless it is in a comment, so a
 // Latin-1 character in a comment is harmless.
 func normalizeText(src []byte) string {
-	text := strings.TrimPrefix(string(src), byteOrderMark)
+	text := strings.TrimPrefix(string(src), "\ufeff") // the byte order mark of UTF-8
 
 	firstTwoBytes := string(src[:min(2, len(src))])
 	if order, isUTF16 := utf16ByteOrders[firstTwoBytes]; isUTF16 {
@@ -35,9 +32,9 @@ func normalizeText(src []byte) string {
 	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
 }
 
-// findInvisibleChar returns the first invisible or misleading character in s, and a phrase that completes "this line
-// ...". The phrase is empty if there is no such character. For example, YAML does not treat a no-break space as a
-// space. Such characters usually come from text copied from a web page or a word processor.
+// findInvisibleChar returns the first invisible or misleading character in s, and what to say about its line. problem
+// is empty if there is no such character. For example, YAML does not treat a no-break space as a space. Such characters
+// usually come from text copied from a web page or a word processor.
 func findInvisibleChar(s string) (r rune, problem string) {
 	for _, r := range s {
 		switch {

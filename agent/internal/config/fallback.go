@@ -36,12 +36,10 @@ func ReadFallback(path string) (fallback Fallback) {
 	if err != nil {
 		return fallback
 	}
-	text := strings.TrimPrefix(string(src), byteOrderMark)
-	text = strings.ReplaceAll(text, "\r", "\n")
 
 	fallback.paths = map[string]string{}
 	inAllow := false
-	for line := range strings.SplitSeq(text, "\n") {
+	for line := range strings.SplitSeq(normalizeText(src), "\n") {
 		line, _, _ = strings.Cut(line, " #")
 		if line == "" || line[0] == '#' {
 			continue

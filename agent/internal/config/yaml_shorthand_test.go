@@ -3,6 +3,7 @@ package config
 import (
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -163,5 +164,26 @@ func TestTypeErrorsSuggestCorrectNotation(t *testing.T) {
 		if !found {
 			t.Errorf("Parse(%q) = %v, want line %d, %q and the hint %q", tt.src, err, tt.line, tt.wantText, tt.hint)
 		}
+	}
+}
+
+// The fallback must read every encoding that Read accepts.
+func TestFallbackReadsUTF16(t *testing.T) {
+	src := []byte{0xff, 0xfe} // the byte order mark of UTF-16LE
+	for _, char := range []byte("dry_run: true\r\nallow: [192.0.2.7]\r\nblock: {\r\n") {
+		src = append(src, char, 0)
+	}
+	path := filepath.Join(t.TempDir(), "mxshield.yaml")
+	if err := os.WriteFile(path, src, 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	fallback := ReadFallback(path)
+
+	if !fallback.DryRun {
+		t.Error("ReadFallback returned no dry run, want one")
+	}
+	if got, want := fmt.Sprint(fallback.Allow), "[192.0.2.7/32]"; got != want {
+		t.Errorf("ReadFallback allows %s, want %s", got, want)
 	}
 }
