@@ -29,7 +29,9 @@ const lineRate = 14.88
 //	2-cores-1-ip  the same on two cores, which then count the drops of one entry
 //	veth          the whole receive path of a veth; see bench.Veth
 //
-// cores-10GbE is the number of cores that the program alone needs for lineRate.
+// cores-10GbE is the number of cores that the program alone needs for lineRate. The suffix "-ratio" marks how many times
+// as fast mxshield is as the filter, as the median of the ratios within each round. On a shared machine, that is far
+// more stable than the ratio of two medians.
 //
 // To measure a change of the C code, set MXSHIELD_BENCH_BEFORE to a copy of the earlier shield_bpfel.o. It is
 // measured in the same rounds, as the filters "before" and "before_tc".
@@ -44,7 +46,9 @@ func BenchmarkPacketRate(b *testing.B) {
 			b.Run(fmt.Sprintf("size=%s/set=%s", size.name, traffic.name), func(b *testing.B) {
 				samples := measurePacketRates(b, traffic, traffic.blocklist(b, size.n))
 				for _, f := range benchFilters() {
-					b.Run("filter="+f.name, func(b *testing.B) { reportPacketRates(b, samples[f.name]) })
+					b.Run("filter="+f.name, func(b *testing.B) {
+						reportPacketRates(b, samples[f.name], samples["mxshield"])
+					})
 				}
 			})
 		}
@@ -105,14 +109,20 @@ func benchScatteredNetworks(b *testing.B, n int) []netip.Prefix {
 	return benchNetworks(b, "scattered", n)
 }
 
-func reportPacketRates(b *testing.B, samples map[string][]float64) {
+// reportPacketRates reports one filter. The maps hold its rates and those of mxshield, by metric and round.
+func reportPacketRates(b *testing.B, samples, mxshield map[string][]float64) {
 	if samples == nil {
 		b.Skip("skipped: the filter is not available for this set")
 	}
 
 	b.ReportMetric(0, "ns/op")
 	for metric, rates := range samples {
+		ratios := make([]float64, len(rates))
+		for round, rate := range rates {
+			ratios[round] = mxshield[metric][round] / rate
+		}
 		b.ReportMetric(median(rates), metric)
+		b.ReportMetric(median(ratios), metric+"-ratio")
 	}
 	if rates := slices.Sorted(slices.Values(samples["program"])); rates != nil {
 		b.ReportMetric(rates[len(rates)/10], "program-p10")
