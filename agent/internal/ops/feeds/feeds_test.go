@@ -347,6 +347,19 @@ func TestRestartAndReloadCauseNoExtraRequests(t *testing.T) {
 	f.wantRequests(2)
 }
 
+// The JSON value null decodes without an error, but leaves no map in which to store a record.
+func TestSavedStateOfNullIsIgnored(t *testing.T) {
+	f := newFeedFixture(t)
+	f.handler = respondText(addressList(10))
+
+	f.saved = []byte("null")
+	f.start(f.feed)
+	f.refreshIfDue(testStart)
+
+	f.wantRequests(1)
+	f.wantState("")
+}
+
 // Requests are conditional while a local copy of the list exists, and unconditional once it has expired.
 func TestConditionalRequestNeedsLocalCopy(t *testing.T) {
 	f := newFeedFixture(t)
