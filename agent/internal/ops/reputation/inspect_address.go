@@ -71,7 +71,7 @@ func (m *Monitor) InspectAddress(ctx context.Context, addr netip.Addr) (control.
 	return details, nil
 }
 
-// sendsFrom reports whether the local MTA sends mail from addr. That is assumed if a is on a local interface,
+// sendsFrom reports whether the local MTA sends mail from addr. That is assumed if addr is on a local interface,
 // or if the dns.own setting lists it as a single address, as for a host behind NAT. It is not assumed for addresses in
 // a listed network, because most of those belong to customers.
 func (h *MailHost) sendsFrom(addr netip.Addr) bool {
