@@ -58,7 +58,6 @@ func (p *eximParser) parseRejection(id, line []byte, e *Event) bool {
 	return true
 }
 
-// If the text shows that the DNSBL returned an error, the rejection is the server's fault.
 // setEximDNSBL sets the DNSBL fields of a permanent rejection from the text of the ACL. If the text shows that the
 // DNSBL returned an error, the rejection is the server's fault.
 func setEximDNSBL(text, host []byte, e *Event) {
