@@ -11,6 +11,36 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
+// specialLogin is a login name that a command, a shell or systemd would interpret if a hook passed it carelessly.
+const specialLogin = `-rf $HOME "%n`
+
+// The scripts of TestSystemdRunsOnlyConfiguredHooksAsRoot. Its hooks create their files in /srv.
+const (
+	// systemdRunHook leaves the sandbox with systemd-run, and creates a file whose name is specialLogin.
+	systemdRunHook = "#!/bin/sh\nset -- '" + specialLogin + "'\n" +
+		`exec systemd-run --quiet --collect --setenv=LOGIN="$1" --property=WorkingDirectory=/srv ` +
+		`-- /usr/bin/touch -- '${LOGIN}'` + "\n"
+
+	// recordingHook writes its user ID, its arguments and the node's name to the file "as". It leaves a process in the
+	// background, which creates the file "later".
+	recordingHook = `#!/bin/sh
+id -u >/srv/as
+echo "$# $1 $2 $MXSHIELD_NODE" >>/srv/as
+(sleep 2; touch /srv/later) >/dev/null 2>&1 &
+`
+
+	// touchHook creates the empty file "ran".
+	touchHook = "#!/bin/sh\ntouch /srv/ran\n"
+
+	// showHookFilesScript prints the contents of the files that a hook has created, and then their names.
+	showHookFilesScript = "cd /srv && cat ./* && ls"
+
+	// breakConfigScript gives the hook back to root, and restarts the agent with a config that has a syntax error.
+	breakConfigScript = `chown 0 /usr/local/bin/hook
+echo 'block: {for: 5h' >/etc/mxshield/mxshield.yaml
+systemctl restart mxshield-agent`
+)
+
 // TestSystemdRunsOnlyConfiguredHooksAsRoot checks that hooks written according to the 0.2.0 manual still work,
 // including those that need root privileges and leave the sandbox with systemd-run. The agent may run only the programs
 // named in the root-owned config, even while that config is invalid.
@@ -22,61 +52,64 @@ func TestSystemdRunsOnlyConfiguredHooksAsRoot(t *testing.T) {
 		m.run("sh", "-ec", "rm -rf /srv; mkdir /srv")
 		m.writeFile("/usr/local/bin/hook", "755", text)
 	}
-	// The hooks create files in /srv. This returns their contents, and then their names.
-	created := func() string { return m.run("sh", "-c", "cd /srv && cat ./* && ls") }
+	created := func() string { return m.run("sh", "-c", showHookFilesScript) }
 
 	// A hook leaves the sandbox, and passes on a login name with special characters.
-	const login = `-rf $HOME "%n`
-	installHook("#!/bin/sh\nset -- '" + login + "'\n" +
-		`exec systemd-run --quiet --collect --setenv=LOGIN="$1" --property=WorkingDirectory=/srv ` +
-		`-- /usr/bin/touch -- '${LOGIN}'` + "\n")
+	installHook(systemdRunHook)
 	m.run(ctlPath, "notify", "test")
-	m.eventually("systemd has run the program", func() bool { return created() == login })
+	m.eventually("systemd has run the program", func() bool { return created() == specialLogin })
 
 	// A hook runs as root, and can leave a process in the background.
-	installHook(`#!/bin/sh
-id -u >/srv/as
-echo "$# $1 $2 $MXSHIELD_NODE" >>/srv/as
-(sleep 2; touch /srv/later) >/dev/null 2>&1 &
-`)
+	installHook(recordingHook)
 	m.run(ctlPath, "notify", "test")
-	if got, want := created(), "0\n4 test report vm\nas"; got != want {
-		t.Errorf("the hook recorded the user and the arguments %q, want %q", got, want)
+	const wantRecord = "0\n" + // root
+		"4 test report vm\n" + // the number of arguments, the first two, and the node
+		"as" // the only file so far
+	if got := created(); got != wantRecord {
+		t.Errorf("the hook recorded the user and the arguments %q, want %q", got, wantRecord)
 	}
 	m.eventually("the hook's background process has finished", func() bool {
 		return strings.HasSuffix(created(), "later")
 	})
 
-	// The helper runs no other program, serves no other user, and rejects a hook that others can change.
+	// The root helper runs no other program.
 	const otherProgram = `{"program": "/usr/bin/touch", "args": ["/srv/taken"]}`
-	reply := m.callHookSocket("mxshield-agent", otherProgram)
-	expectContains(t, "the reply to a request for another program", reply, "is not a configured hook")
-	reply = m.callHookSocket("65534", otherProgram)
-	expectContains(t, "the result of another user's request", reply, "cannot connect")
-	m.run("sh", "-ec", "chown 65534 /usr/local/bin/hook")
-	m.expectFailure("is owned by UID 65534", ctlPath, "notify", "test")
+	out, err := m.callHookSocket("mxshield-agent", otherProgram)
+	if err != nil {
+		t.Errorf("the agent's user cannot use the hook socket: %v", err)
+	}
+	expectContains(t, "the reply to a request for another program", out, "is not a configured hook")
+
+	// No other user can connect to it.
+	out, err = m.callHookSocket(nobodyID, otherProgram)
+	if err == nil {
+		t.Error("another user's request to the hook socket succeeded, want an error")
+	}
+	expectContains(t, "the output of another user's request", out, "cannot connect: Permission denied")
+
+	// It rejects a hook that another user can change.
+	m.run("chown", nobodyID, "/usr/local/bin/hook")
+	m.expectFailure("is owned by UID "+nobodyID, ctlPath, "notify", "test")
 
 	// The hook still runs while the config is invalid.
-	installHook("#!/bin/sh\ntouch /srv/ran\n")
-	m.run("sh", "-ec", `chown 0 /usr/local/bin/hook
-		echo 'block: {for: 5h' >/etc/mxshield/mxshield.yaml
-		systemctl restart mxshield-agent`)
+	installHook(touchHook)
+	m.run("sh", "-ec", breakConfigScript)
 	m.run(ctlPath, "notify", "test")
 	if got, want := created(), "ran"; got != want {
 		t.Errorf("with an invalid config, the hook created %q, want %q", got, want)
 	}
 }
 
-// callHookSocket sends a request to the root helper as the given user, and returns the reply or the error.
-func (m *systemdMachine) callHookSocket(user, request string) string {
-	const client = `$s = IO::Socket::UNIX->new("/run/mxshield-hook.sock") or die "cannot connect: $!"; ` +
-		`print $s $ARGV[0]; $s->shutdown(1); print <$s>`
+// perlHookClient sends its argument to the socket of the root helper, and prints the reply.
+const perlHookClient = `$s = IO::Socket::UNIX->new("/run/mxshield-hook.sock") or die "cannot connect: $!"; ` +
+	`print $s $ARGV[0]; $s->shutdown(1); print <$s>`
+
+// callHookSocket sends a request to the root helper as the given user. The output is the reply or the client's error
+// message. Check that rather than the text of err, which quotes the client's source code.
+func (m *systemdMachine) callHookSocket(user, request string) (output string, err error) {
 	out, err := m.systemd.Run("setpriv", "--reuid", user, "--clear-groups",
-		"perl", "-MIO::Socket::UNIX", "-e", client, request)
-	if err != nil {
-		return err.Error()
-	}
-	return string(out)
+		"perl", "-MIO::Socket::UNIX", "-e", perlHookClient, request)
+	return string(out), err
 }
 
 // TestRootOwnedClusterKeyCanBeRotated checks that a cluster key installed as root:root 0600, as configuration
@@ -105,12 +138,14 @@ func TestRootOwnedClusterKeyCanBeRotated(t *testing.T) {
 	// Rotate the key.
 	m.run(ctlPath, "cluster", "key", "add", "/run/next.key")
 	var keys control.Keys
-	mustSucceed(t, json.Unmarshal([]byte(m.run(ctlPath, "cluster", "key", "list", "-o", "json")), &keys))
+	list := m.run(ctlPath, "cluster", "key", "list", "-o", "json")
+	mustSucceed(t, json.Unmarshal([]byte(list), &keys))
 	if len(keys.Keys) != 2 {
 		t.Fatalf("the keys are %+v, want two", keys)
 	}
-	m.run(ctlPath, "cluster", "key", "use", keys.Keys[1].ID)
-	m.run(ctlPath, "cluster", "key", "remove", "--force", keys.Keys[0].ID)
+	oldKey, newKey := keys.Keys[0], keys.Keys[1]
+	m.run(ctlPath, "cluster", "key", "use", newKey.ID)
+	m.run(ctlPath, "cluster", "key", "remove", "--force", oldKey.ID)
 
 	if got, want := m.run("cat", path), m.run("cat", "/run/next.key"); got != want {
 		t.Error("the key file does not contain just the new key")

@@ -20,6 +20,9 @@ import (
 // ctlPath is the path at which the packages install mxshieldctl.
 const ctlPath = "/usr/bin/mxshieldctl"
 
+// nobodyID is the user and group ID of an unprivileged user that has nothing to do with mxshield.
+const nobodyID = "65534"
+
 // The users and groups that scripts/package/common.sh creates.
 const (
 	packageUsers = `mxshield-agent:x:950:950::/nonexistent:/usr/sbin/nologin
@@ -71,6 +74,8 @@ func bootMachineWithOptions(t *testing.T, config string, o lab.SystemdOptions) *
 		"/etc/mxshield/mxshield.yaml": "metrics: \"" + metricsAddr.String() + "\"\n" + config,
 	}
 	maps.Copy(files, o.Files)
+
+	// Add the package's users and groups to those in o.Files, or else to those of the root file system.
 	for path, lines := range map[string]string{"/etc/passwd": packageUsers, "/etc/group": packageGroups} {
 		if files[path] == "" {
 			files[path] = readFile(t, filepath.Join("/", o.Root, path))
@@ -116,6 +121,12 @@ func (m *systemdMachine) expectFailure(want string, args ...string) {
 	expectContains(m.t, strings.Join(args, " "), err.Error(), want)
 }
 
+// appendToConfig appends a line to the agent's config, without reloading it.
+func (m *systemdMachine) appendToConfig(line string) {
+	m.t.Helper()
+	m.run("sh", "-c", `printf '%s\n' "$1" >>/etc/mxshield/mxshield.yaml`, "sh", line)
+}
+
 // status returns the agent's status, and whether the agent has responded.
 func (m *systemdMachine) status() (s control.Status, ok bool) {
 	out, err := m.systemd.Run(ctlPath, "-o", "json", "status")
@@ -134,6 +145,7 @@ func (m *systemdMachine) awaitAgent() {
 	})
 }
 
+// isBlocked reports whether the agent responds, and shows a block of a.
 func (m *systemdMachine) isBlocked(a netip.Addr) bool {
 	out, err := m.systemd.Run(ctlPath, "-o", "json", "why", a.String())
 	var w control.Why
@@ -150,10 +162,16 @@ func rejectLogScript(a netip.Addr) string {
 	return "{ for i in $(seq 20); do echo '" + line + "'; done; sleep 1; } | logger -p mail.info -t postfix/smtpd"
 }
 
+// setStubUnitScript saves a shell script as /run/say, which the stub units of mail servers run when they start.
+func (m *systemdMachine) setStubUnitScript(script string) {
+	m.t.Helper()
+	m.run("sh", "-c", `printf '%s\n' "$1" >/run/say`, "sh", script)
+}
+
 // runAsPostfixUnit runs a shell script in the stub Postfix unit.
 func (m *systemdMachine) runAsPostfixUnit(script string) {
 	m.t.Helper()
-	m.run("sh", "-c", `printf '%s\n' "$1" >/run/say`, "sh", script)
+	m.setStubUnitScript(script)
 	m.run("systemctl", "start", "postfix@-.service")
 }
 
@@ -187,7 +205,7 @@ func TestAgentLifecycleUnderSystemd(t *testing.T) {
 
 	// An unprivileged user can log the same lines and set the untrusted journal fields, but those lines must be
 	// ignored.
-	m.run("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "sh", "-c", rejectLogScript(forged))
+	m.run("setpriv", "--reuid="+nobodyID, "--regid="+nobodyID, "--clear-groups", "sh", "-c", rejectLogScript(forged))
 	m.runAsPostfixUnit(rejectLogScript(later)) // follows the forged lines in the journal
 	m.eventually("the next one is blocked", func() bool { return m.isBlocked(later) })
 	if m.isBlocked(forged) {
@@ -210,7 +228,7 @@ func TestAgentLifecycleUnderSystemd(t *testing.T) {
 	}
 
 	// The config changes.
-	m.run("sh", "-c", "echo 'allow: [198.18.9.0/24]' >>/etc/mxshield/mxshield.yaml")
+	m.appendToConfig("allow: [198.18.9.0/24]")
 	m.run("systemctl", "reload", "mxshield-agent")
 	m.eventually("the new allowlist entry is applied", func() bool {
 		return strings.Contains(m.run(ctlPath, "allow", "list"), "198.18.9.0/24")
@@ -240,7 +258,8 @@ func TestAgentLifecycleUnderSystemd(t *testing.T) {
 func (m *systemdMachine) testBrokenConfig(attacker netip.Addr) {
 	m.t.Helper()
 	m.run("cp", "/etc/mxshield/mxshield.yaml", "/run/good.yaml")
-	m.run("sh", "-c", "printf 'block: {for: 5h\\nallow: [198.18.8.0/24]\\n' >>/etc/mxshield/mxshield.yaml")
+	const unclosedBrace = "block: {for: 5h"
+	m.appendToConfig(unclosedBrace + "\nallow: [198.18.8.0/24]")
 
 	if _, err := m.systemd.Run("systemctl", "reload", "mxshield-agent"); err == nil {
 		m.t.Error("reloading an invalid config succeeded, want an error")
@@ -255,11 +274,14 @@ func (m *systemdMachine) testBrokenConfig(attacker netip.Addr) {
 		readsJournal := len(s.Inputs) == 1 && s.Inputs[0].ID == "journal:postfix@-.service"
 		return ok && warns && readsJournal
 	})
+
+	// The allowlist also has the entry from the invalid config.
 	expectContains(m.t, "allow list", m.run(ctlPath, "allow", "list"), "198.18.9.0/24", "198.18.8.0/24")
 	if !m.isBlocked(attacker) {
 		m.t.Error("the block was lost with the invalid config")
 	}
 
+	// The operator restores the config.
 	m.run("cp", "/run/good.yaml", "/etc/mxshield/mxshield.yaml")
 	m.run("systemctl", "restart", "mxshield-agent")
 	m.eventually("the config warning is cleared", func() bool {
