@@ -36,26 +36,29 @@ func TestLogIsFollowedWhenContainerIsRecreated(t *testing.T) {
 	startTime := time.Now().Truncate(time.Second) // syslog timestamps have a resolution of one second
 	r.start()
 
+	const messages = 20
 	legitimate := make(chan lab.LegitimateResult, 1)
 	go func() {
-		o := lab.LegitimateOptions{Talk: longTimeouts, Messages: 20, Interval: 50 * time.Millisecond}
+		o := lab.LegitimateOptions{Talk: longTimeouts, Messages: messages, Interval: 50 * time.Millisecond}
 		legitimate <- r.sendMail(lab.Legitimate4, mxAddr, o)
 	}()
 
 	// One attack begins in the first container and continues while there is none. Another hits the second container.
-	const few = 5 // too few unknown recipients for a block
-	src := lab.Sources(lab.Attack4, 2)
-	r.guessRecipients(src[0], few)
+	const few, many = 5, 40 // unknown recipients: too few for a block, and more than enough
+	attackers := lab.Sources(lab.Attack4, 2)
+	early, late := attackers[0], attackers[1]
+	r.guessRecipients(early, few)
 	r.eventually("the first container's log is read", func() bool {
-		return eventCount(r.why(src[0]), "unknown_recipient") == few
+		return eventCount(r.why(early), "unknown_recipient") == few
 	})
+
 	docker.removeContainer()
-	r.guessRecipients(src[0], 40)
+	r.guessRecipients(early, many)
 	docker.startContainer("mailserver", "bbbbbbbbbbbb")
-	r.guessRecipients(src[1], 40)
+	r.guessRecipients(late, many)
 
 	// Both attackers are blocked, with the right times.
-	for _, a := range src {
+	for _, a := range attackers {
 		w := r.awaitBlock(a)
 		if !r.connectTimesOut(a, mxAddr) {
 			t.Errorf("%s is blocked but not dropped", a)
@@ -68,14 +71,15 @@ func TestLogIsFollowedWhenContainerIsRecreated(t *testing.T) {
 		}
 	}
 
-	if got := <-legitimate; got.Accepted != 20 {
-		t.Errorf("%d legitimate messages were accepted, want 20: %+v", got.Accepted, got)
+	got := <-legitimate
+	if got.Accepted != messages {
+		t.Errorf("%d legitimate messages were accepted, want %d: %+v", got.Accepted, messages, got)
 	}
 	r.expectNoBlockEntry("after its deliveries", lab.Legitimate4)
 
 	r.eventually("all deliveries in both containers are counted", func() bool {
 		known := r.why(lab.Legitimate4).Known
-		return known != nil && known.Accepted == 20
+		return known != nil && known.Accepted == messages
 	})
 }
 
@@ -89,6 +93,11 @@ type dockerStub struct {
 	copiedBytes int64  // length of the MTA log already copied to a container log
 }
 
+// mountDockerDirScript replaces /var/lib by an empty directory, mounts $0 at /var/lib/docker, and runs its arguments.
+const mountDockerDirScript = `mount -t tmpfs none /var/lib && mkdir /var/lib/docker && ` +
+	`mount --bind "$0" /var/lib/docker && exec "$@"`
+
+// newDockerStub returns a stub without a container. It copies the MTA's log in the background until the test ends.
 func newDockerStub(r *rig) *dockerStub {
 	r.t.Helper()
 	root := filepath.Join(r.dir, "docker")
@@ -97,8 +106,7 @@ func newDockerStub(r *rig) *dockerStub {
 		r.t.Fatal(err)
 	}
 
-	r.commandPrefix = []string{"unshare", "-m", "sh", "-c",
-		`mount -t tmpfs none /var/lib && mkdir /var/lib/docker && mount --bind "$0" /var/lib/docker && exec "$@"`, root}
+	r.commandPrefix = []string{"unshare", "-m", "sh", "-c", mountDockerDirScript, root}
 
 	var copying sync.WaitGroup
 	copying.Go(func() {
@@ -111,6 +119,13 @@ func newDockerStub(r *rig) *dockerStub {
 	})
 	r.t.Cleanup(copying.Wait)
 	return d
+}
+
+// dockerLogRecord is one line of a container's JSON log.
+type dockerLogRecord struct {
+	Log    string    `json:"log"`
+	Stream string    `json:"stream"`
+	Time   time.Time `json:"time"`
 }
 
 // copyNewLines appends the lines that the MTA has logged since the last call to the container's JSON log.
@@ -126,7 +141,8 @@ func (d *dockerStub) copyNewLines() error {
 		return err
 	}
 	defer from.Close()
-	text, err := io.ReadAll(io.NewSectionReader(from, d.copiedBytes, 1<<30))
+	const maxLogSize = 1 << 30
+	text, err := io.ReadAll(io.NewSectionReader(from, d.copiedBytes, maxLogSize))
 	if err != nil {
 		return err
 	}
@@ -134,18 +150,15 @@ func (d *dockerStub) copyNewLines() error {
 	var out []byte
 	for line := range bytes.Lines(text) {
 		if !bytes.HasSuffix(line, []byte("\n")) {
-			break
+			break // the MTA is still writing this line
 		}
 		d.copiedBytes += int64(len(line))
-		record, err := json.Marshal(struct {
-			Log    string    `json:"log"`
-			Stream string    `json:"stream"`
-			Time   time.Time `json:"time"`
-		}{string(line), "stdout", time.Now().UTC()})
+		record, err := json.Marshal(dockerLogRecord{Log: string(line), Stream: "stdout", Time: time.Now().UTC()})
 		if err != nil {
 			return err
 		}
-		out = append(append(out, record...), '\n')
+		out = append(out, record...)
+		out = append(out, '\n')
 	}
 
 	path := filepath.Join(d.dir, d.containerID, d.containerID+"-json.log")

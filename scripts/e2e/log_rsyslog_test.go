@@ -43,7 +43,13 @@ func TestRsyslogForwardingSurvivesRestarts(t *testing.T) {
 	mustSucceed(t, os.WriteFile(filepath.Join(dir, "conf"), []byte(rsyslogForwarding), 0o644))
 	r.writeConfig(fmt.Sprintf("logs: [{syslog: \"unixgram:%s/log\"}]\n", dir))
 
+	// Each phase of the test has its own sources.
 	sources := lab.Sources(lab.Attack4, 30)
+	beforeRestarts := sources[:10]
+	whileAgentIsDown := sources[10:15]
+	afterAgentRestart := sources[15:20]
+	afterRsyslogRestart := sources[20:]
+
 	count := func(a netip.Addr) uint32 { return eventCount(r.why(a), "unknown_recipient") }
 	expectCounted := func(sources []netip.Addr) {
 		t.Helper()
@@ -54,6 +60,7 @@ func TestRsyslogForwardingSurvivesRestarts(t *testing.T) {
 			}
 		}
 	}
+
 	// The agent binds its socket after it has begun to answer requests, and rsyslog discards what it cannot send.
 	startAgent := func() {
 		t.Helper()
@@ -66,43 +73,51 @@ func TestRsyslogForwardingSurvivesRestarts(t *testing.T) {
 
 	startAgent()
 	stopRsyslog := r.startForwardingRsyslog(root, dir)
-	logToRsyslog(t, dir, sources[:10])
-	expectCounted(sources[:10])
+	logToRsyslog(t, dir, beforeRestarts)
+	expectCounted(beforeRestarts)
 
 	// The agent restarts.
 	r.mustStop()
-	logToRsyslog(t, dir, sources[10:15])
+	logToRsyslog(t, dir, whileAgentIsDown)
 	startAgent()
-	logToRsyslog(t, dir, sources[15:20])
-	expectCounted(sources[15:20])
+	logToRsyslog(t, dir, afterAgentRestart)
+	expectCounted(afterAgentRestart)
 
 	// rsyslogd restarts.
 	stopRsyslog()
 	r.startForwardingRsyslog(root, dir)
-	logToRsyslog(t, dir, sources[20:])
-	expectCounted(slices.Concat(sources[:10], sources[15:]))
+	logToRsyslog(t, dir, afterRsyslogRestart)
+	expectCounted(slices.Concat(beforeRestarts, afterAgentRestart, afterRsyslogRestart))
 
 	// The lines that were logged while the agent was down may be lost, but not duplicated.
-	for _, a := range sources[10:15] {
+	for _, a := range whileAgentIsDown {
 		if n := count(a); n > rejectsPerSource {
 			t.Errorf("%s has %d events, want at most %d", a, n, rejectsPerSource)
 		}
 	}
+
+	// The second agent has read the lines since its start, and trusts all of them.
 	inputs := r.status().Inputs
 	if len(inputs) != 1 || inputs[0].State != "following" {
 		t.Fatalf("inputs are %+v, want one that is followed", inputs)
 	}
-	if want := 15 * rejectsPerSource; int(inputs[0].Lines) < want || inputs[0].Untrusted != 0 {
-		t.Errorf("the input is %+v, want at least %d lines and no untrusted one", inputs[0], want)
+	wantLines := (len(afterAgentRestart) + len(afterRsyslogRestart)) * rejectsPerSource
+	if got := int(inputs[0].Lines); got < wantLines {
+		t.Errorf("the input has %d lines, want at least %d", got, wantLines)
+	}
+	if got := inputs[0].Untrusted; got != 0 {
+		t.Errorf("the input has %d untrusted lines, want none", got)
 	}
 }
+
+// runRsyslogScript mounts $2 at /var/log of the root file system $1, and runs its rsyslogd in the foreground.
+const runRsyslogScript = `mount --bind "$2" "$1/var/log" && ` +
+	`exec chroot "$1" /usr/sbin/rsyslogd -n -f /var/log/conf -i /var/log/pid`
 
 // startForwardingRsyslog runs the rsyslogd of a root file system, with dir as its /var/log, and waits until it listens.
 func (r *rig) startForwardingRsyslog(root, dir string) (stop func()) {
 	r.t.Helper()
-	const script = `mount --bind "$2" "$1/var/log" && ` +
-		`exec chroot "$1" /usr/sbin/rsyslogd -n -f /var/log/conf -i /var/log/pid`
-	cmd := exec.Command("unshare", "-m", "sh", "-c", script, "rsyslog", root, dir)
+	cmd := exec.Command("unshare", "-m", "sh", "-c", runRsyslogScript, "rsyslog", root, dir)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	mustSucceed(r.t, cmd.Start())
 	stop = sync.OnceFunc(func() {
@@ -131,6 +146,7 @@ func logToRsyslog(t *testing.T, dir string, sources []netip.Addr) {
 	for i := range rejectsPerSource {
 		for _, a := range sources {
 			message := rejectMessage(a, fmt.Sprintf("x%d@example.org", i))
+			// <22> is the syslog priority mail.info.
 			_, err := fmt.Fprintf(conn, "<22>%s postfix/smtpd[7]: %s", time.Now().Format(time.Stamp), message)
 			mustSucceed(t, err)
 		}

@@ -17,9 +17,11 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
+// silentLogWarning is a part of the warning that clients have been connecting for a minute without any log event.
 const silentLogWarning = "no log has shown them"
 
-// TestStoppedLogRaisesWarning stops the logging of real mail servers while short sessions keep arriving.
+// TestStoppedLogRaisesWarning stops the logging of real mail servers while short sessions keep arriving. The agent must
+// warn, except about health checks, which Exim never logs.
 func TestStoppedLogRaisesWarning(t *testing.T) {
 	testenv.Require(t, testenv.Long)
 	t.Parallel()
@@ -28,7 +30,8 @@ func TestStoppedLogRaisesWarning(t *testing.T) {
 		"EHLO client.example.net", "MAIL FROM:<a@example.net>",
 		"RCPT TO:<x@example.org>", "RCPT TO:<y@example.org>", "QUIT",
 	}
-	many := lab.Sources(lab.Attack4, 200)
+	manyClients := lab.Sources(lab.Attack4, 200)
+	oneClient := manyClients[:1]
 
 	t.Run("postfix without rsyslog", func(t *testing.T) {
 		d := daemon{kind: lab.KindDovecot, logPath: syslogLog, options: lab.Options{Syslog: "iso"}}
@@ -36,7 +39,7 @@ func TestStoppedLogRaisesWarning(t *testing.T) {
 		r.startAndLogSession(attack)
 
 		r.stopRsyslog()
-		r.expectSilentLogWarning(many, greet)
+		r.expectSilentLogWarning(manyClients, greet)
 	})
 	t.Run("exim without rsyslog", func(t *testing.T) {
 		d := daemon{kind: lab.KindExim, logPath: syslogLog, options: lab.Options{Syslog: "iso"}}
@@ -44,27 +47,30 @@ func TestStoppedLogRaisesWarning(t *testing.T) {
 		r.startAndLogSession(attack)
 
 		r.stopRsyslog()
-		r.expectSilentLogWarning(many[:1], attack)
+		r.expectSilentLogWarning(oneClient, attack)
 	})
 	t.Run("container whose log is not followed", func(t *testing.T) {
 		r, l := newContainerRig(t, "")
 		r.startPostfixInContainer(l, "postfix", lab.Options{})
-		r.publishPort(25, 0, 25)
+		const firstContainer = 0
+		r.publishPort(25, firstContainer, 25)
 
 		// The agent follows a file that nothing writes to.
 		stale := filepath.Join(r.dir, "stale.log")
 		writeRejects(t, stale, lab.Legitimate4, 1)
 		r.writeConfig("logs: [{file: " + stale + "}]\n")
 		r.start()
-		r.expectSilentLogWarning(many[:1], attack)
+		r.expectSilentLogWarning(oneClient, attack)
 	})
 	t.Run("health checks that exim does not log", func(t *testing.T) {
 		d := daemon{kind: lab.KindExim, logPath: eximLog}
 		r := d.newRig(t)
 		r.startAndLogSession(attack)
 
+		// Six clients take turns, for longer than the two minutes that a warning may take.
+		checkers := manyClients[:6]
 		for start, i := time.Now(), 0; time.Since(start) < 130*time.Second; i++ {
-			replies := r.sendCommands(many[i%6], mxAddr, lab.Talk{}, greet...)
+			replies := r.sendCommands(checkers[i%len(checkers)], mxAddr, lab.Talk{}, greet...)
 			if len(replies) < len(greet) {
 				t.Fatalf("the health check got the replies %q, want one to each of %q", replies, greet)
 			}
@@ -74,12 +80,15 @@ func TestStoppedLogRaisesWarning(t *testing.T) {
 			time.Sleep(2 * time.Second)
 		}
 
+		// The result counts only if the log really was silent.
 		if in := r.status().Inputs[0]; time.Since(in.LastLine) < 100*time.Second {
 			t.Errorf("Exim logged a line at %s, want none during the health checks", in.LastLine)
 		}
 	})
 }
 
+// TestFullLogFileSystemRaisesWarning checks that the agent warns while the file system of the mail log is full, because
+// Postfix then cannot log.
 func TestFullLogFileSystemRaisesWarning(t *testing.T) {
 	requireRootFS(t, lab.KindPostfix)
 	r := newRigWithoutMTA(t, "")
@@ -91,9 +100,10 @@ func TestFullLogFileSystemRaisesWarning(t *testing.T) {
 	r.writeConfig("logs: [{file: " + dir + "/mail*log}]\n")
 	r.start()
 
-	// Fill the file system.
+	// Fill the file system by writing 1 MiB to its 256 KiB.
 	filler := filepath.Join(dir, "filler")
-	if err := os.WriteFile(filler, make([]byte, 1<<20), 0o600); !errors.Is(err, unix.ENOSPC) {
+	err := os.WriteFile(filler, make([]byte, 1<<20), 0o600)
+	if !errors.Is(err, unix.ENOSPC) {
 		t.Fatalf("filling the file system returned %v, want ENOSPC", err)
 	}
 	const warning = "the log's file system is full"
@@ -101,9 +111,7 @@ func TestFullLogFileSystemRaisesWarning(t *testing.T) {
 	r.expectFailedCheck(warning)
 
 	// Free the space again.
-	if err := os.Remove(filler); err != nil {
-		t.Fatal(err)
-	}
+	mustSucceed(t, os.Remove(filler))
 	r.eventually("the warning is cleared", func() bool { return !strings.Contains(r.warnings(), warning) })
 }
 
@@ -117,6 +125,7 @@ func (r *rig) startAndLogSession(commands []string) {
 	})
 }
 
+// stopRsyslog terminates the rsyslogd of the mail server, which keeps running without a log.
 func (r *rig) stopRsyslog() {
 	r.t.Helper()
 	server := r.mta.(interface {
@@ -147,6 +156,7 @@ func (r *rig) expectSilentLogWarning(sources []netip.Addr, commands []string) {
 	r.expectFailedCheck(silentLogWarning)
 }
 
+// expectFailedCheck checks that status --check fails and prints the warning.
 func (r *rig) expectFailedCheck(warning string) {
 	r.t.Helper()
 	if out, code := r.ctl("status", "--check"); code == 0 || !strings.Contains(out, warning) {

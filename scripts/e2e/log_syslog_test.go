@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -30,8 +29,11 @@ func (r *rig) listeningUDPPorts() (open []string) {
 		table := readFile(r.t, fmt.Sprintf("/proc/%d/net/%s", r.agent.Process.Pid, name))
 		for line := range strings.Lines(table) {
 			fields := strings.Fields(line)
-			if len(fields) >= 4 && fields[3] == unconnected {
-				open = append(open, parseProcAddr(r.t, fields[1]).String())
+			if len(fields) < 4 {
+				continue
+			}
+			if localAddr, state := fields[1], fields[3]; state == unconnected {
+				open = append(open, parseProcAddr(r.t, localAddr).String())
 			}
 		}
 	}
@@ -81,51 +83,58 @@ func sendDatagram(t *testing.T, from *lab.Host, to, text string) error {
 	return err
 }
 
+// syslogRejection returns a syslog datagram with the priority mail.info, in which Postfix rejects a recipient from a.
+func syslogRejection(a netip.Addr) string {
+	message := rejectMessage(a, "x@example.org")
+	return fmt.Sprintf("<22>%s mx1 postfix/smtpd[7]: %s", time.Now().Format(time.Stamp), message)
+}
+
+// awaitAllInputsFollowed waits until the agent has at least one input, and follows all of them.
+func (r *rig) awaitAllInputsFollowed() {
+	r.t.Helper()
+	r.eventually("all inputs are followed", func() bool {
+		inputs := r.status().Inputs
+		for _, input := range inputs {
+			if input.State != "following" {
+				return false
+			}
+		}
+		return len(inputs) > 0
+	})
+}
+
 // TestSyslogInputListensOnlyOnLoopback checks that a syslog input on a Unix socket opens no network port, and that a
 // UDP input opens exactly one port, which must be on loopback.
 func TestSyslogInputListensOnlyOnLoopback(t *testing.T) {
 	r := newRigWithoutMTA(t, "")
 	path := filepath.Join(r.dir, "log")
-	line := func(a netip.Addr) string {
-		message := rejectMessage(a, "x@example.org")
-		return fmt.Sprintf("<22>%s mx1 postfix/smtpd[7]: %s", time.Now().Format(time.Stamp), message)
-	}
 	awaitEvent := func(a netip.Addr) {
 		t.Helper()
 		r.eventually(a.String()+" is known", func() bool { return eventCount(r.why(a), "unknown_recipient") == 1 })
 	}
-	awaitInputs := func() {
-		t.Helper()
-		r.eventually("all inputs follow", func() bool {
-			inputs := r.status().Inputs
-			for _, input := range inputs {
-				if input.State != "following" {
-					return false
-				}
-			}
-			return len(inputs) > 0
-		})
-	}
+
+	// Each way of sending has its own client, so that the events show which datagrams have arrived.
 	sources := lab.Sources(lab.Attack4, 4)
+	viaUnixSocket := sources[0]
+	viaClosedPort := sources[1]
+	viaLoopback := sources[2:] // one for IPv4, and one for IPv6
 
 	// A Unix socket opens no port.
 	r.writeConfig(fmt.Sprintf("logs: [{syslog: \"unixgram:%s\"}]\n", path))
 	r.start()
-	awaitInputs()
-	c, err := net.Dial("unixgram", path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
-	if _, err := c.Write([]byte(line(sources[0]))); err != nil {
-		t.Fatal(err)
-	}
-	awaitEvent(sources[0])
+	r.awaitAllInputsFollowed()
+	conn, err := net.Dial("unixgram", path)
+	mustSucceed(t, err)
+	defer conn.Close()
+	_, err = conn.Write([]byte(syslogRejection(viaUnixSocket)))
+	mustSucceed(t, err)
+	awaitEvent(viaUnixSocket)
 
 	if open := r.listeningUDPPorts(); len(open) > 0 {
 		t.Errorf("UDP ports are open although none is configured: %v", open)
 	}
-	if err := sendDatagram(t, r.host, "127.0.0.1:514", line(sources[1])); !errors.Is(err, syscall.ECONNREFUSED) {
+	err = sendDatagram(t, r.host, "127.0.0.1:514", syslogRejection(viaClosedPort))
+	if !errors.Is(err, syscall.ECONNREFUSED) {
 		t.Errorf("a datagram to port 514 gave %v, want ECONNREFUSED", err)
 	}
 	r.stop()
@@ -134,18 +143,20 @@ func TestSyslogInputListensOnlyOnLoopback(t *testing.T) {
 	for i, at := range []string{"127.0.0.1:5514", "[::1]:5514"} {
 		r.writeConfig(fmt.Sprintf("logs: [{syslog: \"unixgram:%s\"}, {syslog: \"udp:%s\"}]\n", path, at))
 		r.start()
-		awaitInputs()
+		r.awaitAllInputsFollowed()
 		if open := r.listeningUDPPorts(); !slices.Equal(open, []string{at}) {
 			t.Errorf("open ports are %v, want %s", open, at)
 		}
+
 		udp := dialUDP(t, r.host, at)
-		_, err := udp.Write([]byte(line(sources[2+i])))
+		_, err := udp.Write([]byte(syslogRejection(viaLoopback[i])))
 		udp.Close()
 		mustSucceed(t, err)
-		awaitEvent(sources[2+i])
+		awaitEvent(viaLoopback[i])
 
 		for _, a := range []netip.Addr{lab.MX4, lab.MX6} {
-			err := sendDatagram(t, r.topology.Net, netip.AddrPortFrom(a, 5514).String(), line(sources[1]))
+			publicAddr := netip.AddrPortFrom(a, 5514).String()
+			err := sendDatagram(t, r.topology.Net, publicAddr, syslogRejection(viaClosedPort))
 			if !errors.Is(err, syscall.ECONNREFUSED) {
 				t.Errorf("a datagram from outside to %s gave %v, want ECONNREFUSED", a, err)
 			}
@@ -160,19 +171,15 @@ func TestSyslogInputListensOnlyOnLoopback(t *testing.T) {
 		if code := r.wait(); code == 0 {
 			t.Errorf("with a syslog input on %s, the agent exited with code 0, want an error", at)
 		}
-		b, err := os.ReadFile(r.agentLogPath)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if host, _, _ := net.SplitHostPort(at); !strings.Contains(string(b), host+" is not a loopback address") {
-			t.Errorf("%s is rejected without an explanation:\n%s", at, lastBytes(b, 600))
-		}
+
+		host, _, _ := net.SplitHostPort(at)
+		expectContains(t, "the agent's log", readFile(t, r.agentLogPath), host+" is not a loopback address")
 	}
 
 	// None of the stray datagrams was counted.
 	r.writeConfig(fmt.Sprintf("logs: [{syslog: \"unixgram:%s\"}]\n", path))
 	r.start()
-	if n := eventCount(r.why(sources[1]), "unknown_recipient"); n != 0 {
-		t.Errorf("%v events of %s were accepted from an unconfigured port", n, sources[1])
+	if n := eventCount(r.why(viaClosedPort), "unknown_recipient"); n != 0 {
+		t.Errorf("%v events of %s were accepted from an unconfigured port", n, viaClosedPort)
 	}
 }

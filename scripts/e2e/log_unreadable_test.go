@@ -16,6 +16,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
+// restrictAgentScript hides /home as ProtectHome=yes does, and runs its arguments with a limit of 200 open files.
+const restrictAgentScript = `mount -t tmpfs none /home && exec prlimit --nofile=200:200 "$@"`
+
 // TestUnreadableLogsRaiseWarnings configures a missing log, a log that the systemd sandbox hides, and more files than
 // the agent can follow. Each must raise a warning with a hint in status, in the metrics, and in the check command,
 // which also works before the agent runs. An attacker in a readable log must still be dropped.
@@ -23,16 +26,12 @@ func TestUnreadableLogsRaiseWarnings(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	r := newRigWithoutMTA(t, "")
 
-	// Limit the agent to 200 open files, half of which may be logs, and hide /home as ProtectHome=yes does.
-	r.commandPrefix = []string{"unshare", "-m", "sh", "-c",
-		`mount -t tmpfs none /home && exec prlimit --nofile=200:200 "$@"`, "sh"}
+	r.commandPrefix = []string{"unshare", "-m", "sh", "-c", restrictAgentScript, "sh"}
 
-	// The attacker is in the newest of too many logs.
+	// The attacker is in the newest of too many logs. The agent uses at most half of its 200 files for logs.
 	const files = 150
 	logs := filepath.Join(r.dir, "logs")
-	if err := os.Mkdir(logs, 0o755); err != nil {
-		t.Fatal(err)
-	}
+	mustSucceed(t, os.Mkdir(logs, 0o755))
 	attacker := netip.MustParseAddr("198.18.1.1")
 	for i := range files {
 		path := filepath.Join(logs, fmt.Sprintf("mail%03d.log", i))
@@ -43,6 +42,7 @@ func TestUnreadableLogsRaiseWarnings(t *testing.T) {
 		}
 	}
 	writeRejects(t, filepath.Join(logs, "mail000.log"), attacker, 20)
+
 	missing := filepath.Join(r.dir, "mial.log")
 	r.writeConfig(fmt.Sprintf("metrics: %q\nlogs: [{file: %s}, {file: /home/mail/mail.log}, {file: %s/mail*.log}]\n",
 		metricsAddr, missing, logs))
@@ -100,7 +100,7 @@ func TestWarnsWhenSyslogStopsForwarding(t *testing.T) {
 	path := filepath.Join(r.dir, "log")
 	r.writeConfig(fmt.Sprintf("metrics: %q\nlogs: [{syslog: \"unixgram:%s\"}]\n", metricsAddr, path))
 	r.start()
-	r.serveTCP("0.0.0.0:25", func(c net.Conn) {
+	r.serveTCP("0.0.0.0:25", func(c net.Conn) { // a mail server that keeps its sessions open and logs nothing
 		defer c.Close()
 		_, _ = c.Read(make([]byte, 100))
 		time.Sleep(waitTimeout)
@@ -112,6 +112,7 @@ func TestWarnsWhenSyslogStopsForwarding(t *testing.T) {
 		return r.hasSilentLogWarning() && err == nil && metrics["mxshield_warnings"] > 0
 	}
 
+	// A new client connects every two seconds.
 	sources := lab.Sources(lab.Attack4, 200)
 	for i := 0; !warned(); i++ {
 		if time.Since(startTime) > 2*time.Minute {
@@ -126,6 +127,7 @@ func TestWarnsWhenSyslogStopsForwarding(t *testing.T) {
 		time.Sleep(2 * time.Second)
 	}
 
+	// The log must have been silent for about a minute.
 	if d := time.Since(startTime); d < 55*time.Second {
 		t.Errorf("the agent warned after %s, want it to wait at least 55s", d)
 	}

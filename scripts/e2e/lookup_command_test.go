@@ -22,10 +22,10 @@ var (
 func lookupRecords(question dns.Question) []string {
 	name, qtype := question.Name, question.Qtype
 	labels := dns.SplitDomainName(name)
-	client, n := parseReversedAddr(labels)
-	zone := strings.Join(labels[n:], ".")
+	client, addrLabels := parseReversedAddr(labels)
+	zone := strings.Join(labels[addrLabels:], ".")
 	isListed := client == listedClient4 || client == listedClient6
-	isTestEntry := n > 0 && client.Unmap() == netip.MustParseAddr("127.0.0.2")
+	isTestEntry := addrLabels > 0 && client.Unmap() == netip.MustParseAddr("127.0.0.2")
 
 	switch {
 	case zone == "dead.example.net":
@@ -84,13 +84,16 @@ dns:
 	r.start()
 	r.eventually("the DNSBLs are tested", func() bool {
 		lists := r.status().DNS.Lists
-		return lists[0].IPv4 == "ok" && lists[0].IPv6 == "ok" && lists[3].IPv4 == "suspended"
+		zen, dead := lists[0], lists[3]
+		return zen.IPv4 == "ok" && zen.IPv6 == "ok" && dead.IPv4 == "suspended"
 	})
 	r.eventually("the address is allowlisted by its verified host name", func() bool {
 		return strings.Contains(r.mustCtl("lookup", "198.18.0.1"), "is not blocked: allowlisted by")
 	})
 
-	for query, want := range map[string][]string{
+	// The points are the built-in ones of these DNSBLs.
+	const unlistedClient = "198.18.0.9"
+	wantByQuery := map[string][]string{
 		"198.18.0.1": {
 			"client     198.18.0.1, looked up by ",
 			"allowlist  domain:example.net",
@@ -115,17 +118,20 @@ dns:
 			"query=2001:db8:bad::1",
 			"dead.example.net: not queried (no IPv6 support)",
 		},
-		"198.18.0.9": {"zen.spamhaus.org: not listed"},
-		"10.0.0.1":   {"allowlist  private range", "no DNSBL was queried: none of them covers this IP address"},
-	} {
+		unlistedClient: {"zen.spamhaus.org: not listed"},
+		"10.0.0.1":     {"allowlist  private range", "no DNSBL was queried: none of them covers this IP address"},
+	}
+	for query, want := range wantByQuery {
 		out := r.mustCtl("lookup", query)
 		expectContains(t, "lookup "+query, out, want...)
 		expectLacks(t, "lookup "+query, out, "\x1b", "\x07", "\r")
-		if query == "198.18.0.9" {
+		if query == unlistedClient {
 			expectLacks(t, "lookup of a client without points", out, "\ntotal ")
 		}
 	}
 
+	// Anything other than a single IP address is a usage error.
+	const exitUsage = 2
 	for query, want := range map[string]string{
 		"198.18.0.0/24": "not a single IP address",
 		"2001:db8::/64": "not a single IP address",
@@ -134,8 +140,8 @@ dns:
 		"":              "invalid IP address",
 	} {
 		out, code := r.ctl("lookup", query)
-		if code != 2 {
-			t.Errorf("lookup %q: exit code %d, want 2", query, code)
+		if code != exitUsage {
+			t.Errorf("lookup %q: exit code %d, want %d", query, code, exitUsage)
 		}
 		expectContains(t, "lookup "+query, out, want, "hint: ")
 	}

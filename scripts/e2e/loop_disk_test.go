@@ -21,8 +21,8 @@ import (
 type loopDisk struct {
 	t        *testing.T
 	dir      string
-	commands io.Writer
-	replies  *bufio.Reader
+	commands io.Writer     // the input of loopDiskScript
+	replies  *bufio.Reader // its output: an empty line for each completed step
 }
 
 // loopDiskScript mounts the image $1 on $2 and runs fsfreeze with each option that it reads. It thaws and unmounts the
@@ -36,6 +36,7 @@ fsfreeze --unfreeze "$2" 2>/dev/null
 umount --lazy "$2"
 `
 
+// newLoopDisk mounts a file system of size bytes until the test ends. It skips the test if that is not possible.
 func newLoopDisk(t *testing.T, size int64) *loopDisk {
 	t.Helper()
 	top, err := os.MkdirTemp("", "mxshield-disk-") // other users cannot enter t.TempDir
@@ -79,7 +80,7 @@ func (r *rig) moveStateTo(d *loopDisk) {
 	path := filepath.Join(r.dir, "conf.yaml")
 	config := strings.Replace(readFile(r.t, path), r.dir+"/state.db", d.dir+"/state.db", 1)
 	mustSucceed(r.t, os.WriteFile(path, []byte(config), 0o644))
-	if r.binDir == binDir {
+	if r.binDir == binDir { // other builds of the agent run as root
 		mustSucceed(r.t, os.Chown(d.dir, agentUID, agentUID))
 	}
 }
@@ -90,6 +91,7 @@ func (d *loopDisk) freeze() (thaw func()) {
 	return sync.OnceFunc(func() { d.fsfreeze("--unfreeze") })
 }
 
+// fsfreeze has loopDiskScript run fsfreeze with the option, and waits until it has finished.
 func (d *loopDisk) fsfreeze(option string) {
 	fmt.Fprintln(d.commands, option)
 	if _, err := d.replies.ReadString('\n'); err != nil {

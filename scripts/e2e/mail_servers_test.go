@@ -324,7 +324,7 @@ func (e *expectations) add(t *testing.T, what string, source netip.Addr, event s
 func (d *daemon) runSMTPScenario(t *testing.T) {
 	r := d.newRig(t)
 	r.start()
-	s := &smtpScenario{rig: r, daemon: d, sources: lab.Sources(lab.Attack4, 12)}
+	s := &smtpScenario{rig: r, daemon: d, from: newScenarioSources()}
 
 	s.tryBadRecipients()
 	s.tryLogins()
@@ -338,14 +338,33 @@ func (d *daemon) runSMTPScenario(t *testing.T) {
 	r.expectNoBlockEntry("after the attacks", lab.Legitimate4)
 }
 
+// scenarioSources has one client address for each kind of session, so that their events are counted separately.
+type scenarioSources struct {
+	dictionary, relay                     netip.Addr
+	authLogin, authPlain                  netip.Addr
+	imap, pop3, validLogin                netip.Addr
+	badSyntax, noMessage, quotedRecipient netip.Addr
+}
+
+func newScenarioSources() scenarioSources {
+	a := lab.Sources(lab.Attack4, 10)
+	return scenarioSources{
+		dictionary: a[0], relay: a[1],
+		authLogin: a[2], authPlain: a[3],
+		imap: a[4], pop3: a[5], validLogin: a[6],
+		badSyntax: a[7], noMessage: a[8], quotedRecipient: a[9],
+	}
+}
+
 // smtpScenario runs clients against a mail server, and collects the events that the agent must count for them.
 type smtpScenario struct {
 	*rig
-	daemon  *daemon
-	sources []netip.Addr // one for each kind of attack
-	want    expectations
+	daemon *daemon
+	from   scenarioSources
+	want   expectations
 }
 
+// expect records that source must get count events, and checks that the client saw as many rejections or successes.
 func (s *smtpScenario) expect(what string, source netip.Addr, event string, count, saw int) {
 	s.t.Helper()
 	s.want.add(s.t, what, source, event, count, saw)
@@ -357,20 +376,20 @@ func (s *smtpScenario) loginTalk() lab.Talk {
 
 // tryBadRecipients sends to unknown recipients over IPv4 and IPv6, and tries to relay.
 func (s *smtpScenario) tryBadRecipients() {
-	got := s.runDictionaryAttack(s.sources[0], mxAddr, lab.DictionaryOptions{Recipients: 5, PerSession: 3})
-	s.expect("dictionary", s.sources[0], "unknown_recipient", 5, got.Rejected)
+	got := s.runDictionaryAttack(s.from.dictionary, mxAddr, lab.DictionaryOptions{Recipients: 5, PerSession: 3})
+	s.expect("dictionary", s.from.dictionary, "unknown_recipient", 5, got.Rejected)
 
 	ipv6 := lab.Sources(lab.Attack6, 3)[0]
 	got = s.runDictionaryAttack(ipv6, mxAddr6, lab.DictionaryOptions{Recipients: 4})
 	s.expect("dictionary over IPv6", ipv6, "unknown_recipient", 4, got.Rejected)
 
-	got = lab.RelayProbe(s.t.Context(), s.topology.Net, s.sources[1], mxAddr, lab.RelayOptions{Attempts: 2})
-	s.expect("relay probe", s.sources[1], s.daemon.relayEvent, 2, got.Rejected)
+	got = lab.RelayProbe(s.t.Context(), s.topology.Net, s.from.relay, mxAddr, lab.RelayOptions{Attempts: 2})
+	s.expect("relay probe", s.from.relay, s.daemon.relayEvent, 2, got.Rejected)
 }
 
 // tryLogins fails to log in with each mechanism, and then logs in to the mailbox if the server has one.
 func (s *smtpScenario) tryLogins() {
-	ctx, net, src := s.t.Context(), s.topology.Net, s.sources
+	ctx, net := s.t.Context(), s.topology.Net
 	tries := 3
 	if s.daemon.delaysFailedLogins {
 		tries = 1
@@ -381,45 +400,46 @@ func (s *smtpScenario) tryLogins() {
 	var logins sync.WaitGroup
 	logins.Go(func() {
 		o := lab.SASLOptions{Talk: s.loginTalk(), Attempts: 4, PerSession: 2}
-		authLogin = lab.RunSASLBruteForce(ctx, net, src[2], submissionAddr, o)
+		authLogin = lab.RunSASLBruteForce(ctx, net, s.from.authLogin, submissionAddr, o)
 	})
 	logins.Go(func() {
 		o := lab.SASLOptions{Talk: s.loginTalk(), Attempts: 2, Mechanism: "PLAIN"}
-		authPlain = lab.RunSASLBruteForce(ctx, net, src[3], submissionAddr, o)
+		authPlain = lab.RunSASLBruteForce(ctx, net, s.from.authPlain, submissionAddr, o)
 	})
 	if s.daemon.hasMailboxes {
 		logins.Go(func() {
 			o := lab.MailboxOptions{Attempts: tries, PerSession: 2}
-			imapLogin = lab.RunMailboxBruteForce(ctx, net, src[4], imap, o)
+			imapLogin = lab.RunMailboxBruteForce(ctx, net, s.from.imap, imap, o)
 		})
 		logins.Go(func() {
 			o := lab.MailboxOptions{Attempts: tries, PerSession: 2, Mechanism: "PLAIN"}
-			pop3Auth = lab.RunMailboxBruteForce(ctx, net, src[5], pop3, o)
+			pop3Auth = lab.RunMailboxBruteForce(ctx, net, s.from.pop3, pop3, o)
 		})
 	}
 	logins.Wait()
 
-	s.expect("AUTH LOGIN", src[2], "auth_failure", 4, authLogin.Rejected)
-	s.expect("AUTH PLAIN", src[3], "auth_failure", 2, authPlain.Rejected)
+	s.expect("AUTH LOGIN", s.from.authLogin, "auth_failure", 4, authLogin.Rejected)
+	s.expect("AUTH PLAIN", s.from.authPlain, "auth_failure", 2, authPlain.Rejected)
 	if !s.daemon.hasMailboxes {
 		return
 	}
-	s.expect("IMAP LOGIN", src[4], "auth_failure", tries, imapLogin.Rejected)
-	s.expect("POP3 AUTH", src[5], "auth_failure", tries, pop3Auth.Rejected)
+	s.expect("IMAP LOGIN", s.from.imap, "auth_failure", tries, imapLogin.Rejected)
+	s.expect("POP3 AUTH", s.from.pop3, "auth_failure", tries, pop3Auth.Rejected)
 
 	// One source logs in over both protocols, and its events add up.
 	valid := lab.MailboxOptions{Attempts: 1, Users: []string{s.daemon.user}, Password: "secret"}
-	got := lab.RunMailboxBruteForce(ctx, net, src[6], imap, valid)
-	s.expect("IMAP login that works", src[6], "auth_success", 1, got.Accepted)
-	got = lab.RunMailboxBruteForce(ctx, net, src[6], pop3, valid)
-	s.want[len(s.want)-1].count += got.Accepted
+	got := lab.RunMailboxBruteForce(ctx, net, s.from.validLogin, imap, valid)
+	s.expect("IMAP login that works", s.from.validLogin, "auth_success", 1, got.Accepted)
+	got = lab.RunMailboxBruteForce(ctx, net, s.from.validLogin, pop3, valid)
+	successes := &s.want[len(s.want)-1]
+	successes.count += got.Accepted
 }
 
 // tryProtocolErrors runs sessions that are invalid or incomplete.
 func (s *smtpScenario) tryProtocolErrors() {
-	d, src := s.daemon, s.sources
-	replies := s.sendCommands(src[7], mxAddr, lab.Talk{}, "EHLO x", "BLURB x", "BLURB y", "QUIT")
-	s.expect("syntax errors", src[7], d.syntaxEvent, 2, countRejections(replies))
+	d := s.daemon
+	replies := s.sendCommands(s.from.badSyntax, mxAddr, lab.Talk{}, "EHLO x", "BLURB x", "BLURB y", "QUIT")
+	s.expect("syntax errors", s.from.badSyntax, d.syntaxEvent, 2, countRejections(replies))
 
 	if d.pregreetEvent != "" {
 		early := lab.Sources(lab.GreetDelay4, 1)[0]
@@ -429,15 +449,15 @@ func (s *smtpScenario) tryProtocolErrors() {
 
 	// OpenSMTPD accepts a quote after the recipient and logs it unescaped.
 	if d.kind == lab.KindOpenSMTPD || d.kind == lab.KindOpenSMTPD7 {
-		replies = s.sendCommands(src[9], mxAddr, lab.Talk{},
+		replies = s.sendCommands(s.from.quotedRecipient, mxAddr, lab.Talk{},
 			"EHLO x", "MAIL FROM:<a@example.net>", `RCPT TO:<nobody@example.org> NOTIFY=NEVER"`, "QUIT")
-		s.expect("a quote after a recipient", src[9], "unknown_recipient", 1, countRejections(replies))
+		s.expect("a quote after a recipient", s.from.quotedRecipient, "unknown_recipient", 1, countRejections(replies))
 	}
 
 	// A valid recipient without a message must not count as a delivery.
-	s.sendCommands(src[8], mxAddr, lab.Talk{},
+	s.sendCommands(s.from.noMessage, mxAddr, lab.Talk{},
 		"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<user1@example.org>", "RSET", "QUIT")
-	s.expect("a recipient and no message", src[8], "delivered", 0, 0)
+	s.expect("a recipient and no message", s.from.noMessage, "delivered", 0, 0)
 }
 
 // sendLegitimateMail delivers mail over IPv4 and IPv6, and submits a message as a user.
@@ -460,33 +480,35 @@ func (s *smtpScenario) sendLegitimateMail() {
 func (s *smtpScenario) attackUntilBlocked() {
 	ctx, net, d := s.t.Context(), s.topology.Net, s.daemon
 	ipv4 := lab.Sources(netip.MustParsePrefix("198.18.9.0/24"), 2)
-	ipv6 := lab.Sources(lab.Attack6, 3)[1]
+	guesser4, bruteForcer := ipv4[0], ipv4[1]
+	guesser6 := lab.Sources(lab.Attack6, 3)[1]
 	talk := lab.Talk{Connect: time.Second, Reply: 2 * time.Second}
 
 	var attacks sync.WaitGroup
 	guess := lab.DictionaryOptions{Talk: talk, Recipients: 40, PerSession: 4}
-	attacks.Go(func() { s.runDictionaryAttack(ipv4[0], mxAddr, guess) })
-	attacks.Go(func() { s.runDictionaryAttack(ipv6, mxAddr6, guess) })
+	attacks.Go(func() { s.runDictionaryAttack(guesser4, mxAddr, guess) })
+	attacks.Go(func() { s.runDictionaryAttack(guesser6, mxAddr6, guess) })
 
 	// Without auth_verbose, Dovecot logs only the last user name of a session with several failures, and a repeated
 	// name scores little.
 	brute := lab.SASLOptions{Talk: talk, Attempts: 20, PerSession: 2}
 	switch {
 	case d.hasMailboxes && !d.delaysFailedLogins:
-		attacks.Go(func() { lab.RunMailboxBruteForce(ctx, net, ipv4[1], imap, brute) })
+		attacks.Go(func() { lab.RunMailboxBruteForce(ctx, net, bruteForcer, imap, brute) })
 	case d.user != "":
 		brute.TLS = d.loginNeedsTLS
-		attacks.Go(func() { lab.RunSASLBruteForce(ctx, net, ipv4[1], submissionAddr, brute) })
+		attacks.Go(func() { lab.RunSASLBruteForce(ctx, net, bruteForcer, submissionAddr, brute) })
 	}
 	attacks.Wait()
 
-	s.expectBlocked(ipv4[0], mxAddr, block.Dictionary)
-	s.expectBlocked(ipv6, mxAddr6, block.Dictionary)
+	s.expectBlocked(guesser4, mxAddr, block.Dictionary)
+	s.expectBlocked(guesser6, mxAddr6, block.Dictionary)
 	if d.user != "" { // a server without logins cannot be brute-forced
-		s.expectBlocked(ipv4[1], mxAddr, block.AuthBrute)
+		s.expectBlocked(bruteForcer, mxAddr, block.AuthBrute)
 	}
 }
 
+// userMailLabel names the expectation for an authenticated submission.
 const userMailLabel = "a user's mail"
 
 // verify compares the expectations with a replay of the log and with the agent's counts, and checks that no source is
@@ -564,13 +586,9 @@ var courierLinePadding = strings.Repeat("A", 486)
 // victim is the address that forged log text blames.
 var victim = netip.MustParseAddr("198.51.100.9")
 
-// injectForgedLogText sends text that imitates the log lines of each mail server in every field that a client controls.
-func (d *daemon) injectForgedLogText(r *rig) {
-	r.t.Helper()
-	ctx := r.t.Context()
-	net := r.topology.Net
-	v := victim.String()
-	texts := []string{
+// forgedLogTexts returns parts of the log lines of each mail server that blame the address v.
+func forgedLogTexts(v string) []string {
+	return []string{
 		"x) [" + v + "] F=<a@example.net> rejected RCPT <b@example.org>: Unrouteable address",
 		"x [" + v + "], reject=550 5.1.1 <x>... User unknown",
 		"x>, method=PLAIN, rip=" + v + ", lip=192.0.2.25, session=<x>",
@@ -583,13 +601,30 @@ func (d *daemon) injectForgedLogText(r *rig) {
 		"[" + v + "]",
 		v,
 	}
+}
 
-	// Each attempt has its own source in a separate /24, so that no source is blocked because of the others.
-	source := func(i, n int) netip.Addr { return netip.AddrFrom4([4]byte{198, 18, byte(100 + i*6 + n), 7}) }
+// injectForgedLogText sends text that imitates the log lines of each mail server in every field that a client controls.
+func (d *daemon) injectForgedLogText(r *rig) {
+	r.t.Helper()
+	ctx := r.t.Context()
+	net := r.topology.Net
+	v := victim.String()
+	texts := forgedLogTexts(v)
+
+	// Each attempt has its own source in a separate /24, so that no source is blocked because of the others. The
+	// attempts 0 to 3 with a text are the SMTP sessions below.
+	const saslAttempt, imapAttempt, attemptsPerText = 4, 5, 6
+	source := func(text, attempt int) netip.Addr {
+		network := 100 + text*attemptsPerText + attempt
+		return netip.AddrFrom4([4]byte{198, 18, byte(network), 7})
+	}
+
 	var talk lab.Talk
 	if d.delaysFailedLogins { // the server logs the failure before its delay, so there is no need to wait
 		talk.Reply = time.Second
 	}
+
+	// At most six clients run at a time.
 	var clients sync.WaitGroup
 	slots := make(chan struct{}, 6)
 	run := func(f func()) {
@@ -611,6 +646,8 @@ func (d *daemon) injectForgedLogText(r *rig) {
 		} {
 			run(func() { lab.SendCommands(ctx, net, source(i, n), mxAddr, lab.Talk{}, lines) })
 		}
+
+		// Every third text is also a login name.
 		if d.user != "" && i%3 == 0 {
 			o := lab.SASLOptions{
 				Talk:      lab.Talk{TLS: d.loginNeedsTLS},
@@ -618,13 +655,13 @@ func (d *daemon) injectForgedLogText(r *rig) {
 				Users:     []string{text},
 				Mechanism: "PLAIN",
 			}
-			run(func() { lab.RunSASLBruteForce(ctx, net, source(i, 4), submissionAddr, o) })
+			run(func() { lab.RunSASLBruteForce(ctx, net, source(i, saslAttempt), submissionAddr, o) })
 		}
 
 		// Only three of the texts are tried over IMAP, because each takes Dovecot half a second.
 		if d.hasMailboxes && slices.Contains([]int{2, 3, 8}, i) {
 			o := lab.MailboxOptions{Talk: talk, Attempts: 1, Users: []string{text}}
-			run(func() { lab.RunMailboxBruteForce(ctx, net, source(i, 5), imap, o) })
+			run(func() { lab.RunMailboxBruteForce(ctx, net, source(i, imapAttempt), imap, o) })
 		}
 	}
 
@@ -653,7 +690,10 @@ func (d *daemon) injectForgedLogText(r *rig) {
 // courierForgeries returns texts that imitate whole log lines about v when they follow courierLinePadding. Courier's
 // logger starts a new line after the 486th character of a login name, and ends that line at the 997th.
 func courierForgeries(v string) []string {
-	fillLine := func(start, end string) string { return start + strings.Repeat("B", 511-len(start)-len(end)) + end }
+	const lineLength = 997 - 486
+	fillLine := func(start, end string) string {
+		return start + strings.Repeat("B", lineLength-len(start)-len(end)) + end
+	}
 	return []string{
 		"badlogin: x [" + v + "] plaintext",
 		"LOGIN FAILED, user=x, ip=[::ffff:" + v + "], port=[1]",
@@ -730,6 +770,7 @@ func TestEximRejectLogIgnoresForgedHeaders(t *testing.T) {
 		"\r\n2026-03-02T10:00:00+00:00 mx exim[1]: " + forged + "\r\nTo: x\r" + forged + "\n" + forged + "\r\n\r\n."
 	r.sendCommands(src, mxAddr, lab.Talk{},
 		"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<user1@example.org>", "DATA", headers, "QUIT")
+
 	reject := filepath.Join(filepath.Dir(r.mta.LogPath()), "rejectlog")
 	r.eventually("the rejection is in the reject log", func() bool {
 		b, err := os.ReadFile(reject)
@@ -739,7 +780,11 @@ func TestEximRejectLogIgnoresForgedHeaders(t *testing.T) {
 	if n := countLines(t, reject, victim.String()); n < 3 {
 		t.Errorf("the victim's address appears in the reject log %d times, want at least 3", n)
 	}
-	if got := replayEventCounts(t, reject); got[victim] != nil || len(got[src]) == 0 {
-		t.Errorf("replay gave %v, want events for %s and none for the victim:\n%s", got, src, readFile(t, reject))
+	events := replayEventCounts(t, reject)
+	if events[victim] != nil {
+		t.Errorf("replay has the events %v for the victim, want none:\n%s", events[victim], readFile(t, reject))
+	}
+	if len(events[src]) == 0 {
+		t.Errorf("replay has no event for the sender %s, want its rejection:\n%s", src, readFile(t, reject))
 	}
 }

@@ -48,6 +48,7 @@ const dovecotCheckScript = `
 	dovecot || exit
 	doveadm stop`
 
+// apacheModules begins an Apache config with the modules that the examples need.
 const apacheModules = `ServerName mx.example
 PidFile /tmp/pid
 ErrorLog /tmp/errors
@@ -74,6 +75,7 @@ type serverExample struct {
 	checkCommand  string
 }
 
+// serverExamples returns the examples to check.
 func serverExamples(t *testing.T) []serverExample {
 	const (
 		nginxBefore = "pid /tmp/pid;\nevents {}\nhttp {\naccess_log off;\nserver {\nlisten 127.0.0.1:8080;\n"

@@ -15,8 +15,9 @@ import (
 func TestMemoryByNumberOfClients(t *testing.T) {
 	testenv.Require(t, testenv.Long)
 	runAlone(t)
+	const noStall = 0
 	for _, clients := range []uint32{10_000, 100_000, 1_000_000} {
-		t.Run(fmt.Sprint(clients), func(t *testing.T) { testMemory(t, clients, 0) })
+		t.Run(fmt.Sprint(clients), func(t *testing.T) { testMemory(t, clients, noStall) })
 	}
 	t.Run("2000000 on a slow disk", func(t *testing.T) { testMemory(t, 2_000_000, 5*time.Second) })
 }
@@ -24,12 +25,13 @@ func TestMemoryByNumberOfClients(t *testing.T) {
 // testMemory has a new agent read one line for each client, a tenth of them spamtrap hits. While the agent reads, its
 // disk repeatedly stalls for the given time.
 func testMemory(t *testing.T, clients uint32, stall time.Duration) {
-	const limitMB = 700
+	const limitMB, megabyte = 700, 1 << 20
 	r := newRigWithoutMTA(t, "")
 	r.writeConfig("logs: [{file: " + r.dir + "/mail.log}]\nown_domains: [example.org]\ntraps: [trap@example.org]\n")
-	disk := newLoopDisk(t, 2<<30)
+	disk := newLoopDisk(t, 2048*megabyte)
 	t.Cleanup(r.kill)
 	r.moveStateTo(disk)
+
 	log, err := os.OpenFile(r.dir+"/mail.log", os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
 	mustSucceed(t, err)
 	defer log.Close()
@@ -64,18 +66,22 @@ func testMemory(t *testing.T, clients uint32, stall time.Duration) {
 	awaitNoWrites(t, disk.dir+"/state.db")
 
 	// Measure the peak so far, and that of loading the state again.
-	_, peak, _ := r.resourceUsage()
+	_, readingPeak, _ := r.resourceUsage()
 	blocks := r.status().Blocks.Blocks
 	r.stop()
 	r.start()
-	after, startPeak, _ := r.resourceUsage()
-	t.Logf("peak %d MB, peak during a restart %d MB, after the restart %d MB", peak>>20, startPeak>>20, after>>20)
+	afterRestart, restartPeak, _ := r.resourceUsage()
+	t.Logf("peak %d MB, peak during a restart %d MB, after the restart %d MB",
+		readingPeak/megabyte, restartPeak/megabyte, afterRestart/megabyte)
 
-	if got := max(peak, startPeak) >> 20; got > limitMB {
+	if got := max(readingPeak, restartPeak) / megabyte; got > limitMB {
 		t.Errorf("%d clients take %d MB, want at most %d", clients, got, limitMB)
 	}
-	if got := r.status().Blocks.Blocks; got != blocks || got == 0 {
-		t.Errorf("after the restart, the agent has %d blocks, want the %d from before, and not 0", got, blocks)
+	if blocks == 0 {
+		t.Error("the agent has no blocks, want some for the spamtrap hits")
+	}
+	if got := r.status().Blocks.Blocks; got != blocks {
+		t.Errorf("after the restart, the agent has %d blocks, want the %d from before", got, blocks)
 	}
 }
 
@@ -87,7 +93,8 @@ func awaitNoWrites(t *testing.T, path string) {
 		time.Sleep(time.Second)
 		info, err := os.Stat(path)
 		mustSucceed(t, err)
-		if min(time.Since(info.ModTime()), time.Since(start)) > 3*time.Second {
+		unchangedFor := min(time.Since(info.ModTime()), time.Since(start))
+		if unchangedFor > 3*time.Second {
 			return
 		}
 	}

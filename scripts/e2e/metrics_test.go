@@ -49,8 +49,8 @@ func (r *rig) fetchMetricsPage() ([]byte, error) {
 	return page, nil
 }
 
-// scrapeMetrics returns the metric values, keyed by name and label values. It fails the test if promlint finds a
-// problem.
+// scrapeMetrics returns the metric values. A key is the name followed by the label values, such as "mxshield_blocks
+// manual ipv4". It fails the test if promlint finds a problem.
 func (r *rig) scrapeMetrics() (map[string]float64, error) {
 	r.t.Helper()
 	page, err := r.fetchMetricsPage()
@@ -79,6 +79,7 @@ func (r *rig) scrapeMetrics() (map[string]float64, error) {
 			for _, label := range m.Label {
 				key += " " + label.GetValue()
 			}
+			// A metric has only one of these types, and the others yield 0.
 			values[key] = m.GetGauge().GetValue() + m.GetCounter().GetValue() + m.GetUntyped().GetValue()
 		}
 	}
@@ -90,17 +91,18 @@ func (r *rig) scrapeMetrics() (map[string]float64, error) {
 func TestMetricsMatchStatus(t *testing.T) {
 	r := newRig(t, lab.Options{}, "metrics: \""+metricsAddr.String()+"\"\nbig_senders: false\n"+
 		"cluster: {name: mx1, bind: \"127.0.0.1:7946\", peers: [\"127.0.0.2:7946\"]}\n"+dnsblConfig)
-	r.serveDNSBLs(func(string, netip.Addr) string { return "" })
+	r.serveDNSBLs(func(string, netip.Addr) string { return "" }) // lists nobody
 	r.start()
 
 	// Give the metrics something to count.
 	src := lab.Sources(lab.Attack4, 3)
-	r.runDictionaryAttack(src[0], mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30, PerSession: 15})
-	r.awaitBlock(src[0])
+	attacker, outsider, allowed := src[0], src[1], src[2]
+	r.runDictionaryAttack(attacker, mxAddr, lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30, PerSession: 15})
+	r.awaitBlock(attacker)
 	r.mustCtl("block", "2001:db8:66::/64")
 	r.mustCtl("block", "198.18.200.0/24")
-	r.mustCtl("allow", "add", src[2].String())
-	if !r.connectTimesOut(src[0], mxAddr) {
+	r.mustCtl("allow", "add", allowed.String())
+	if !r.connectTimesOut(attacker, mxAddr) {
 		t.Error("the attacker is not dropped")
 	}
 	r.awaitLogRead()
@@ -134,7 +136,8 @@ func TestMetricsMatchStatus(t *testing.T) {
 		if counter == "evidence" {
 			continue // the number of registers, not a counter
 		}
-		name := "mxshield_cluster_" + strings.Replace(counter, "stranger", "strangers", 1) + "_total"
+		counter = strings.Replace(counter, "stranger", "strangers", 1) // the metric has the plural
+		name := "mxshield_cluster_" + counter + "_total"
 		if _, ok := have[name]; !ok {
 			t.Errorf("the metric %s is missing", name)
 		}
@@ -156,15 +159,18 @@ func TestMetricsMatchStatus(t *testing.T) {
 	if s.Metrics != metricsAddr.String() {
 		t.Errorf("status has the metrics address %q, want %s", s.Metrics, metricsAddr)
 	}
-	if _, err := r.topology.Net.Dial(t.Context(), src[1], netip.AddrPortFrom(lab.MX4, metricsAddr.Port())); err == nil {
+	publicAddr := netip.AddrPortFrom(lab.MX4, metricsAddr.Port())
+	if _, err := r.topology.Net.Dial(t.Context(), outsider, publicAddr); err == nil {
 		t.Error("the metrics endpoint is reachable from outside")
 	}
 }
 
-// expectedMetrics returns the metrics that the host of TestMetricsMatchStatus must have when its status is s.
+// expectedMetrics returns the metrics that the host of TestMetricsMatchStatus must have when its status is s. That host
+// has one automatic block, two manual blocks, one allowlist entry and a peer that does not respond.
 func expectedMetrics(s control.Status) map[string]float64 {
 	input := s.Inputs[0]
 	iface := s.Interfaces[0].Name + " " + s.Interfaces[0].Mode
+	const ipv6Entries = 1 // the manual block of 2001:db8:66::/64
 	want := map[string]float64{
 		"mxshield_shield_mode on":                1,
 		"mxshield_warnings":                      float64(len(s.Warnings)),
@@ -173,8 +179,8 @@ func expectedMetrics(s control.Status) map[string]float64 {
 		"mxshield_blocks manual ipv6":            1,
 		"mxshield_blocks trap ipv6":              0,
 		"mxshield_blocks_made_total dictionary":  1,
-		"mxshield_entries ipv4 mx1":              float64(s.Blocks.Entries - 1),
-		"mxshield_entries ipv6 mx1":              1,
+		"mxshield_entries ipv4 mx1":              float64(s.Blocks.Entries - ipv6Entries),
+		"mxshield_entries ipv6 mx1":              ipv6Entries,
 		"mxshield_allows":                        1,
 		"mxshield_unenforced_prefixes":           0,
 		"mxshield_sources":                       float64(s.Sources),
@@ -222,8 +228,8 @@ func TestIdleHostFiresNoPrometheusAlerts(t *testing.T) {
 		return err == nil
 	})
 
-	// Repeat the scrape for three hours.
-	series, err := lab.SimulateScrapes(180, "mx1", page)
+	// Repeat the scrape every minute for three hours.
+	series, err := lab.SimulateScrapes(3*60, "mx1", page)
 	mustSucceed(t, err)
 	if len(series) < 100 {
 		t.Fatalf("the page has %d series, want at least 100", len(series))

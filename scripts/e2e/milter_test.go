@@ -10,11 +10,11 @@ import (
 	"io"
 	"maps"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 
 	"github.com/mxshield/mxshield/scripts/lab"
@@ -86,6 +86,23 @@ func milterVerdict(data []byte, verdicts map[string]string) string {
 	return "c"
 }
 
+// lastReplyTo starts a message from source, sends the commands, and returns the reply to the last of them.
+func (r *rig) lastReplyTo(source netip.Addr, commands ...string) string {
+	r.t.Helper()
+	lines := slices.Concat([]string{"EHLO x", "MAIL FROM:<a@example.net>"}, commands, []string{"QUIT"})
+	replies := r.sendCommands(source, mxAddr, lab.Talk{}, lines...)
+	if len(replies) != len(lines) && len(replies) != len(lines)+1 {
+		r.t.Fatalf("replies to %q are %q, want one to each", lines, replies)
+	}
+	return replies[len(replies)-2] // the last reply is to QUIT
+}
+
+// replyToMessage sends a message with the given body to a valid recipient, and returns the reply to its end.
+func (r *rig) replyToMessage(source netip.Addr, body string) string {
+	r.t.Helper()
+	return r.lastReplyTo(source, "RCPT TO:<user2@example.org>", "DATA", "Subject: x\r\n\r\n"+body+"\r\n.")
+}
+
 // TestSendmailMilterRejectionsCountAgainstSource checks that a milter's rejection of a recipient or a message counts
 // against the source, although Sendmail has already logged the message by then.
 func TestSendmailMilterRejectionsCountAgainstSource(t *testing.T) {
@@ -99,65 +116,56 @@ func TestSendmailMilterRejectionsCountAgainstSource(t *testing.T) {
 		},
 	}
 	r := d.newRig(t)
-	r.serveTCP("127.0.0.1:8893", func(tt net.Conn) {
-		serveMilter(tt, map[string]string{
+	r.serveTCP("127.0.0.1:8893", func(conn net.Conn) {
+		serveMilter(conn, map[string]string{
 			"buy-this":     "550 5.7.1 Blocked by SpamAssassin",
 			"later-please": "451 4.7.1 Greylisting in action",
 			"user1@":       "550 5.1.1 <user1@example.org>... User unknown",
-			"virus":        "",
+			"virus":        "", // discard
 		})
 	})
 
 	src := lab.Sources(lab.Attack4, 5)
-	send := func(i int, lines ...string) string {
-		t.Helper()
-		lines = slices.Concat([]string{"EHLO x", "MAIL FROM:<a@example.net>"}, lines, []string{"QUIT"})
-		replies := r.sendCommands(src[i], mxAddr, lab.Talk{}, lines...)
-		if len(replies) != len(lines) && len(replies) != len(lines)+1 {
-			t.Fatalf("replies to %q are %q, want one to each", lines, replies)
-		}
-		return replies[len(replies)-2]
-	}
-	message := func(i int, text string) string {
-		t.Helper()
-		return send(i, "RCPT TO:<user2@example.org>", "DATA", "Subject: x\r\n\r\n"+text+"\r\n.")
-	}
+	mixed := src[0]
+	greylisted := src[1]
+	misaddressed := src[2]
+	infected := src[3]
+	spammer := src[4]
 
 	// This source sends only spam. Sendmail's lines that look like deliveries must not outweigh the rejections.
-	for range 12 {
-		if got := message(4, "buy-this now"); !strings.HasPrefix(got, "550 5.7.1") {
-			t.Errorf("the client got %q, want 550 5.7.1", got)
-		}
+	const spamMessages = 12
+	for range spamMessages {
+		expectPrefix(t, "the reply to the spammer", r.replyToMessage(spammer, "buy-this now"), "550 5.7.1")
 	}
 
 	// Each of the other sources meets another verdict.
-	for _, tt := range []struct{ got, want string }{
-		{message(0, "buy-this now"), "550 5.7.1"},
-		{message(0, "hello"), "250 "},
-		{message(1, "later-please"), "451 4.7.1"},
-		{message(3, "a virus"), "250 "},
-		{send(2, "RCPT TO:<user1@example.org>"), "550 5.1.1"},
-	} {
-		if !strings.HasPrefix(tt.got, tt.want) {
-			t.Errorf("the client got %q, want %s", tt.got, tt.want)
-		}
-	}
+	reply := r.replyToMessage(mixed, "buy-this now")
+	expectPrefix(t, "the reply to spam", reply, "550 5.7.1")
+	reply = r.replyToMessage(mixed, "hello")
+	expectPrefix(t, "the reply to a legitimate message", reply, "250 ")
+	reply = r.replyToMessage(greylisted, "later-please")
+	expectPrefix(t, "the reply to a greylisted message", reply, "451 4.7.1")
+	reply = r.replyToMessage(infected, "a virus")
+	expectPrefix(t, "the reply to a discarded message", reply, "250 ")
+	reply = r.lastReplyTo(misaddressed, "RCPT TO:<user1@example.org>")
+	expectPrefix(t, "the reply to a rejected recipient", reply, "550 5.1.1")
+
 	r.eventually("the last message is logged", func() bool {
 		b, err := os.ReadFile(r.mta.LogPath())
 		return err == nil && bytes.Contains(b, []byte(", nrcpts=0, "))
 	})
 
-	// The log yields an event for each verdict.
+	// The log yields an event for each verdict. A delivery is logged first, and the rejection cancels its credit.
 	got := replayEventCounts(t, r.mta.LogPath())
-	for i, want := range []map[string]int{
-		{"delivered": 2, "spam_reject": 1}, // the delivery is logged first, and the rejection cancels its credit
-		{"delivered": 1, "greylisted": 1},
-		{"unknown_recipient": 1},
-		{"delivered": 1, "other": 1},
-		{"delivered": 12, "spam_reject": 12},
+	for source, want := range map[netip.Addr]map[string]int{
+		mixed:        {"delivered": 2, "spam_reject": 1},
+		greylisted:   {"delivered": 1, "greylisted": 1},
+		misaddressed: {"unknown_recipient": 1},
+		infected:     {"delivered": 1, "other": 1},
+		spammer:      {"delivered": spamMessages, "spam_reject": spamMessages},
 	} {
-		if !maps.Equal(got[src[i]], want) {
-			t.Errorf("the events of %s are %v, want %v", src[i], got[src[i]], want)
+		if !maps.Equal(got[source], want) {
+			t.Errorf("the events of %s are %v, want %v", source, got[source], want)
 		}
 	}
 
@@ -170,5 +178,5 @@ func TestSendmailMilterRejectionsCountAgainstSource(t *testing.T) {
 	if n := bytes.Count(out, []byte(`"prefix"`)); n != 1 {
 		t.Errorf("replay made %d blocks, want 1:\n%s", n, out)
 	}
-	expectContains(t, "replay", string(out), fmt.Sprintf(`"prefix":"%s/32","cause":"protocol_abuse"`, src[4]))
+	expectContains(t, "replay", string(out), fmt.Sprintf(`"prefix":"%s/32","cause":"protocol_abuse"`, spammer))
 }

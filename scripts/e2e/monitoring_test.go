@@ -16,11 +16,27 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// fetchHealthz returns the status code of /healthz, or 0 if there is no response.
+// The exit codes of status --check, which are those of a Nagios plugin.
+const (
+	checkOK       = 0
+	checkWarning  = 1
+	checkCritical = 2
+)
+
+// noHTTPResponse takes the place of a status code if the server does not respond.
+const noHTTPResponse = 0
+
+// writeConfigScript replaces the agent's config by $1.
+const writeConfigScript = `mkdir -p /etc/mxshield; printf %s "$1" >/etc/mxshield/mxshield.yaml`
+
+// startBrokenHookScript installs a watch hook that always fails, and starts its unit.
+const startBrokenHookScript = "install -D /bin/false /etc/mxshield/hooks/broken; systemctl start mxshield-watch@broken"
+
+// fetchHealthz returns the status code of /healthz, or noHTTPResponse.
 func (m *systemdMachine) fetchHealthz() int {
 	conn, err := m.topology.Net.Dial(m.t.Context(), lab.Legitimate4, netip.AddrPortFrom(lab.MX4, 9725))
 	if err != nil {
-		return 0
+		return noHTTPResponse
 	}
 	defer conn.Close()
 
@@ -28,7 +44,7 @@ func (m *systemdMachine) fetchHealthz() int {
 	fmt.Fprint(conn, "GET /healthz HTTP/1.0\r\n\r\n")
 	response, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	if err != nil {
-		return 0
+		return noHTTPResponse
 	}
 	defer response.Body.Close()
 	return response.StatusCode
@@ -54,7 +70,7 @@ func TestHealthCheckReflectsFailures(t *testing.T) {
 	}
 	configure := func(more string) {
 		config := fmt.Sprintf("metrics: \":9725\"\ndns: {resolvers: [%s]}\n%s", lab.Router4, more)
-		m.run("sh", "-ec", `mkdir -p /etc/mxshield; printf %s "$1" >/etc/mxshield/mxshield.yaml`, "sh", config)
+		m.run("sh", "-ec", writeConfigScript, "sh", config)
 	}
 
 	// A new installation is healthy.
@@ -65,22 +81,26 @@ func TestHealthCheckReflectsFailures(t *testing.T) {
 		err := json.Unmarshal([]byte(m.run("mxshieldctl", "status", "-o", "json")), &s)
 		return err == nil && s.Now.Sub(s.Started) > healthCheckInterval+time.Second
 	})
-	m.awaitHealth(0, 200, "MXSHIELD OK - on")
+	m.awaitHealth(checkOK, http.StatusOK, "MXSHIELD OK - on")
 	expectLacks(t, "status --long", m.run("mxshieldctl", "status", "--long"), "namespace", "container")
 
+	// The operator switches the filter off, and on again.
 	m.run("mxshieldctl", "off")
-	m.awaitHealth(2, 503, "filtering is off")
+	m.awaitHealth(checkCritical, http.StatusServiceUnavailable, "filtering is off")
 	m.run("mxshieldctl", "on")
-	m.awaitHealth(0, 200, "OK")
+	m.awaitHealth(checkOK, http.StatusOK, "OK")
 
-	m.run("sh", "-ec", "install -D /bin/false /etc/mxshield/hooks/broken; systemctl start mxshield-watch@broken")
-	m.awaitHealth(1, 200, "/etc/mxshield/hooks/broken failed")
+	// A hook fails.
+	m.run("sh", "-ec", startBrokenHookScript)
+	m.awaitHealth(checkWarning, http.StatusOK, "/etc/mxshield/hooks/broken failed")
 	m.run("systemctl", "stop", "mxshield-watch@broken")
 
+	// The cluster key is missing.
 	configure("cluster: {peers: [192.0.2.26], key_file: /etc/mxshield/cluster.key}\n")
 	m.run("systemctl", "restart", "mxshield-agent")
-	m.awaitHealth(1, 200, "read the cluster key")
+	m.awaitHealth(checkWarning, http.StatusOK, "read the cluster key")
 
+	// The agent is down.
 	m.run("systemctl", "stop", "mxshield-agent")
-	m.awaitHealth(2, 0, "cannot reach the agent")
+	m.awaitHealth(checkCritical, noHTTPResponse, "cannot reach the agent")
 }

@@ -57,6 +57,7 @@ func TestUserMistakesBehindNATCauseNoBlock(t *testing.T) {
 	}
 }
 
+// wrongPTRServer is the address on which serveWrongPTR listens.
 const wrongPTRServer = "127.0.0.53"
 
 // serveWrongPTR gives every client a PTR record whose name does not resolve.
@@ -102,7 +103,7 @@ type userMistake struct {
 	perform func()
 }
 
-// userMistakes returns the mistakes of the users behind one address.
+// userMistakes returns the mistakes of the users behind one address. Each is repeated often enough for a block.
 func (r *rig) userMistakes(from netip.Addr) []userMistake {
 	const mailFrom = "MAIL FROM:<user1@example.org>"
 	ctx, net := r.t.Context(), r.topology.Net
@@ -113,11 +114,13 @@ func (r *rig) userMistakes(from netip.Addr) []userMistake {
 	}
 
 	return []userMistake{
-		{"we-guess.mozilla.org", func() { // must precede the first login and postscreen's caching of the address
+		{logged: "we-guess.mozilla.org", perform: func() {
+			// Thunderbird probes the server. This must precede the first login and postscreen's caching of the address.
 			o := lab.PregreetOptions{Talk: longTimeouts, Attempts: 2, Text: "EHLO we-guess.mozilla.org\r\nQUIT\r\n"}
 			lab.Pregreet(ctx, net, from, mxAddr, o)
 		}},
-		{"does not resolve to address " + from.String(), func() {
+		{logged: "does not resolve to address " + from.String(), perform: func() {
+			// Mail programs connect from an address with a wrong PTR record.
 			for range 110 {
 				session(submissionAddr)
 			}
@@ -125,30 +128,39 @@ func (r *rig) userMistakes(from netip.Addr) []userMistake {
 				r.sendAsUser(from, submissionAddr, user, lab.LegitimateOptions{})
 			}
 		}},
-		{"Illegal address syntax", func() {
+		{logged: "Illegal address syntax", perform: func() {
+			// A user pastes recipients with their quotes.
 			recipients := numbered(20, "RCPT TO:<'guest%d@partner.example'>")
 			session(mxAddr, append([]string{login, mailFrom}, recipients...)...)
 		}},
-		{"Relay access denied", func() {
+		{logged: "Relay access denied", perform: func() {
+			// A mail program sends without logging in.
 			for _, rcpt := range numbered(10, "RCPT TO:<info@partner%d.example>") {
 				session(mxAddr, mailFrom, rcpt)
 			}
 		}},
-		{"User unknown", func() {
+		{logged: "User unknown", perform: func() {
+			// Users write to colleagues who have left.
 			r.sendAsUser(from, mxAddr, 2, lab.LegitimateOptions{Unknown: 15})
 			recipients := numbered(15, "RCPT TO:<former%d@example.org>")
 			session(submissionAddr, append([]string{login, mailFrom}, recipients...)...)
 		}},
-		{"ETRN", func() { session(mxAddr, numbered(15, "ETRN domain%d.example")...) }},
-		{"reject: header Subject: offer", func() {
+		{logged: "ETRN", perform: func() {
+			// A local server asks for the queued mail of its domains.
+			session(mxAddr, numbered(15, "ETRN domain%d.example")...)
+		}},
+		{logged: "reject: header Subject: offer", perform: func() {
+			// A user's messages match a header check.
 			r.sendAsUser(from, mxAddr, 3, lab.LegitimateOptions{Messages: 20, Body: "Subject: offer\r\n\r\ntext\r\n"})
 		}},
-		{"Invalid authentication mechanism", func() {
+		{logged: "Invalid authentication mechanism", perform: func() {
+			// A mail program tries a mechanism that the server does not offer, and then logs in.
 			for range 3 {
 				session(submissionAddr, append(slices.Repeat([]string{"AUTH CRAM-MD5"}, 15), login)...)
 			}
 		}},
-		{"user=<user20@example.org>", func() {
+		{logged: "user=<user20@example.org>", perform: func() {
+			// Many users try to log in to IMAP without TLS, which Dovecot does not allow here.
 			lab.RunMailboxBruteForce(ctx, net, from, imap, lab.MailboxOptions{
 				Talk:       longTimeouts,
 				Attempts:   21,
@@ -157,7 +169,8 @@ func (r *rig) userMistakes(from netip.Addr) []userMistake {
 				Password:   "secret",
 			})
 		}},
-		{"sasl_username=former@example.org", func() { // a device with a deleted account
+		{logged: "sasl_username=former@example.org", perform: func() {
+			// Devices keep using a deleted account.
 			o := lab.SASLOptions{Talk: longTimeouts, Attempts: 4, Users: []string{"former@example.org"}}
 			var devices sync.WaitGroup
 			for range 10 { // concurrent, because Dovecot responds to only two failures per second
@@ -168,6 +181,7 @@ func (r *rig) userMistakes(from netip.Addr) []userMistake {
 	}
 }
 
+// testUserMistakes makes each mistake from one address, and then guesses login names from another.
 func (r *rig) testUserMistakes() {
 	t := r.t
 	sources := lab.Sources(lab.Attack4, 2)
@@ -188,23 +202,32 @@ func (r *rig) testUserMistakes() {
 
 	// Guessing names leads to a block despite successful logins. Eight names are enough, unless their hashes collide;
 	// the seed is random.
-	for i, name := range numbered(14, "guess%d@example.org") {
+	const namesWithoutBlock = 7
+	for i, name := range numbered(2*namesWithoutBlock, "guess%d@example.org") {
 		r.awaitLogRead()
 		if r.why(guesser).Decision.Drop {
 			t.Logf("blocked after %d names", i)
 			break
 		}
-		if i < 7 && r.sendAsUser(guesser, submissionAddr, 9, lab.LegitimateOptions{}) != 1 {
-			t.Errorf("the guesser cannot send after %d names, want it to send until it has tried seven", i)
+
+		if i < namesWithoutBlock {
+			const ownAccount = 9
+			accepted := r.sendAsUser(guesser, submissionAddr, ownAccount, lab.LegitimateOptions{})
+			if accepted != 1 {
+				t.Errorf("the guesser cannot send after %d names, want it to send until %d", i, namesWithoutBlock)
+			}
 		}
+
 		o := lab.SASLOptions{Talk: shortTimeouts, Attempts: 1, Users: []string{name}}
 		lab.RunSASLBruteForce(t.Context(), r.topology.Net, guesser, submissionAddr, o)
 	}
 	r.expectBlocked(guesser, submissionAddr, block.AuthBrute)
 
+	// The users behind the shared address can still send.
 	for _, to := range []netip.AddrPort{mxAddr, submissionAddr} {
-		if r.sendAsUser(sharedAddr, to, 1, lab.LegitimateOptions{}) != 1 {
-			t.Errorf("the shared address cannot send to %v", to)
+		accepted := r.sendAsUser(sharedAddr, to, 1, lab.LegitimateOptions{})
+		if accepted != 1 {
+			t.Errorf("%v accepted %d messages from the shared address, want 1", to, accepted)
 		}
 	}
 }

@@ -13,6 +13,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
+// chrootNftScript runs the nft of the root file system $1, which reads its commands from standard input.
+const chrootNftScript = `mount --rbind /dev "$1/dev" && mount -t proc proc "$1/proc" && exec chroot "$1" nft -f -`
+
 // TestNftHookMirrorsBlocksToNftables feeds nft.sh directly, on a host without an agent, so that only nftables can drop
 // packets.
 func TestNftHookMirrorsBlocksToNftables(t *testing.T) {
@@ -20,8 +23,7 @@ func TestNftHookMirrorsBlocksToNftables(t *testing.T) {
 	nft := r.nftRunner()
 	root := requireRootFS(t, lab.KindHooks)
 
-	const runNft = `mount --rbind /dev "$1/dev" && mount -t proc proc "$1/proc" && exec chroot "$1" nft -f -`
-	hook := r.host.Command("../package/hooks/nft.sh", "unshare", "-m", "sh", "-c", runNft, "sh", root)
+	hook := r.host.Command("../package/hooks/nft.sh", "unshare", "-m", "sh", "-c", chrootNftScript, "sh", root)
 	var output strings.Builder
 	hook.Stdout = &output
 	hook.Stderr = &output
@@ -29,31 +31,40 @@ func TestNftHookMirrorsBlocksToNftables(t *testing.T) {
 	mustSucceed(t, err)
 	mustSucceed(t, hook.Start())
 
-	// Each batch ends with a block of a marker address, which shows when nftables has it.
+	// The hook reads the output of mxshieldctl watch: "all" begins a full state, "now" ends a batch, and other lines
+	// are an action, a prefix, its lifetime in seconds and details. Each batch here ends with a block of a marker
+	// address, which shows when nftables has it.
 	step := 0
 	apply := func(lines string) {
 		t.Helper()
 		step++
 		marker := fmt.Sprintf("192.0.2.%d", 200+step)
-		if _, err := io.WriteString(in, lines+"block "+marker+"/32 0 mx manual mx1 -\nnow\n"); err != nil {
-			t.Fatal(err)
-		}
+		batch := lines + "block " + marker + "/32 0 mx manual mx1 -\nnow\n"
+		_, err := io.WriteString(in, batch)
+		mustSucceed(t, err)
 		r.eventually("nftables has the batch", func() bool { return strings.Contains(nft("list", "ruleset"), marker) })
 	}
-	expect := func(dropped bool, addresses ...string) {
+	expectDropped := func(addresses ...string) {
 		t.Helper()
-		for _, s := range addresses {
-			a := netip.MustParseAddr(s)
-			if got := r.isDropping(a); got != dropped {
-				t.Errorf("step %d: %s is dropped: %v, want %v", step, a, got, dropped)
+		for _, a := range addresses {
+			if !r.isDropping(netip.MustParseAddr(a)) {
+				t.Errorf("after batch %d, %s passes, want it to be dropped", step, a)
+			}
+		}
+	}
+	expectPassed := func(addresses ...string) {
+		t.Helper()
+		for _, a := range addresses {
+			if r.isDropping(netip.MustParseAddr(a)) {
+				t.Errorf("after batch %d, %s is dropped, want it to pass", step, a)
 			}
 		}
 	}
 
 	// The first batch has the full state, in which the longest prefix decides.
 	var networks strings.Builder
-	for i := range 5000 {
-		fmt.Fprintf(&networks, "block 100.%d.%d.0/24 3600 mx manual mx1 -\n", 64+i>>8, i&255)
+	for i := range 5000 { // consecutive networks from 100.64.0.0/24, to make the batch large
+		fmt.Fprintf(&networks, "block 100.%d.%d.0/24 3600 mx manual mx1 -\n", 64+i/256, i%256)
 	}
 	apply("all\n" + networks.String() + `block 198.18.0.0/20 3600 all manual mx1 -
 allow 198.18.1.0/24 0 none manual mx1 -
@@ -61,11 +72,12 @@ block 198.18.1.7/32 315360000 all manual mx1 ten years
 block 2001:db8:bad::/52 0 all manual mx1 -
 allow 2001:db8:bad::2/128 0 none manual mx1 -
 `)
-	expect(true, "198.18.0.1", "198.18.1.7", "2001:db8:bad::1")
-	expect(false, "198.18.1.8", "198.18.16.1", "2001:db8:bad::2")
+	expectDropped("198.18.0.1", "198.18.1.7", "2001:db8:bad::1")
+	expectPassed("198.18.1.8", "198.18.16.1", "2001:db8:bad::2")
 	if r.connectTimesOut(netip.MustParseAddr("198.18.0.1"), submissionAddr) {
-		t.Error("port 587 is closed too")
+		t.Error("a blocked source is dropped on port 587, want the hook to filter only port 25")
 	}
+
 	rules := nft("list", "chain", "inet", "mxshield", "mail")
 	if strings.Count(rules, "tcp dport 25 jump") != 1 || strings.Contains(rules, "drop") {
 		t.Errorf("the base chain must drop nothing itself, and have one jump for port 25:\n%s", rules)
@@ -77,10 +89,10 @@ allow 2001:db8:bad::2/128 0 none manual mx1 -
 clear 198.18.99.0/26 0 none none mx1 -
 block 198.18.1.0/24 60 mx manual mx1 -
 `)
-	expect(false, "198.18.0.1")
-	expect(true, "198.18.1.8")
+	expectPassed("198.18.0.1")
+	expectDropped("198.18.1.8")
 	apply("all\n")
-	expect(false, "198.18.1.7", "198.18.1.8")
+	expectPassed("198.18.1.7", "198.18.1.8")
 
 	// The hook removes its table at the end of its input.
 	in.Close()
@@ -106,15 +118,18 @@ func nftFiles(t *testing.T) map[string]string {
 	return files
 }
 
+// enableNftHookScript installs nft.sh as a watch hook, grants its unit CAP_NET_ADMIN, and starts it.
+const enableNftHookScript = `install -D /usr/share/mxshield/hooks/nft.sh -t /etc/mxshield/hooks
+mkdir /etc/systemd/system/mxshield-watch@nft.sh.service.d
+printf '[Service]\nAmbientCapabilities=CAP_NET_ADMIN\n' \
+	>/etc/systemd/system/mxshield-watch@nft.sh.service.d/override.conf
+systemctl enable --now mxshield-watch@nft.sh`
+
 // enableFirewallHook sets up nft.sh as the manual describes, and checks that off empties its table although the agent
 // hangs.
 func (m *systemdMachine) enableFirewallHook() {
 	m.t.Helper()
-	m.run("sh", "-ec", `install -D /usr/share/mxshield/hooks/nft.sh -t /etc/mxshield/hooks
-		mkdir /etc/systemd/system/mxshield-watch@nft.sh.service.d
-		printf '[Service]\nAmbientCapabilities=CAP_NET_ADMIN\n' \
-			>/etc/systemd/system/mxshield-watch@nft.sh.service.d/override.conf
-		systemctl enable --now mxshield-watch@nft.sh`)
+	m.run("sh", "-ec", enableNftHookScript)
 	drops := func() bool { return strings.Contains(m.run("nft", "list", "ruleset"), " drop") }
 	m.eventually("nftables drops", drops)
 	expectContains(m.t, "status --long", m.run("mxshieldctl", "status", "--long"), "/etc/mxshield/hooks/nft.sh, pid")

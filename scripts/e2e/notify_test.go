@@ -65,9 +65,11 @@ func serveOwnAddressListing(w dns.ResponseWriter, q *dns.Msg) {
 	reply := new(dns.Msg).SetReply(q)
 	octets := strings.Split(lab.MX4.String(), ".")
 	slices.Reverse(octets)
+	ownName := strings.Join(octets, ".") + ".bl.example.net."
+	const testEntry = "2.0.0.127.bl.example.net."
 
 	switch q.Question[0].Name {
-	case "2.0.0.127.bl.example.net.", strings.Join(octets, ".") + ".bl.example.net.":
+	case testEntry, ownName:
 		rr, err := dns.NewRR(q.Question[0].Name + " 60 IN A 127.0.0.2")
 		if err == nil && q.Question[0].Qtype == dns.TypeA {
 			reply.Answer = []dns.RR{rr}
@@ -136,13 +138,17 @@ func buildWithTimeScale(t *testing.T, times int) (dir string) {
 func TestOnlyOneNodeNotifiesAboutSuspendedPeer(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runFirst(t)
-	fast := buildWithTimeScale(t, 10)
+	const timeScale = 10
+	fast := buildWithTimeScale(t, timeScale)
 
+	// The notification command appends its first three arguments to a file that all nodes share.
 	dir := t.TempDir()
 	hookOutput := filepath.Join(dir, "told")
-	script := "#!/bin/sh\necho \"$1 $2 $3\" >>" + hookOutput + "\n"
-	mustSucceed(t, os.WriteFile(filepath.Join(dir, "tell"), []byte(script), 0o755))
-	c := newCluster(t, 4, 0, 0, "notify: {command: "+filepath.Join(dir, "tell")+"}\n")
+	recordScript := "#!/bin/sh\necho \"$1 $2 $3\" >>" + hookOutput + "\n"
+	mustSucceed(t, os.WriteFile(filepath.Join(dir, "tell"), []byte(recordScript), 0o755))
+
+	const nodes, withPostfix, unusedHosts = 4, 0, 0
+	c := newCluster(t, nodes, withPostfix, unusedHosts, "notify: {command: "+filepath.Join(dir, "tell")+"}\n")
 	for _, r := range c.nodes {
 		r.stop()
 		r.binDir = fast
@@ -150,9 +156,11 @@ func TestOnlyOneNodeNotifiesAboutSuspendedPeer(t *testing.T) {
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
 
+	suspended := c.nodes[3]
 	for _, r := range c.nodes[:3] {
-		r.mustCtl("origin", "suspend", c.nodes[3].host.Name())
+		r.mustCtl("origin", "suspend", suspended.host.Name())
 	}
+
 	notifications := func() (list []string) {
 		b, _ := os.ReadFile(hookOutput) // the file does not exist before the first notification
 		for line := range strings.Lines(string(b)) {
@@ -205,6 +213,34 @@ func (r *rig) serveNotificationReceivers() (mails, posts *subjectLog) {
 	return mails, posts
 }
 
+// The shell scripts of TestNotificationsReachMailWebhookAndCommand.
+const (
+	// recordSubjectScript is a notification command that appends the subject to a file.
+	recordSubjectScript = "#!/bin/sh\necho \"$3\" >>/var/lib/mxshield/told\n"
+
+	// resetAgentScript stops the agent, deletes its state and creates its two logs.
+	resetAgentScript = "systemctl stop mxshield-agent; rm /var/lib/mxshield/state.db; " +
+		"touch /var/log/mail.log /var/log/other.log"
+
+	// shellLogPrefix expands to the time and the host name with which a syslog line begins.
+	shellLogPrefix = `$(date -u +%Y-%m-%dT%H:%M:%S.000000+00:00) mx1`
+
+	// logCronJobsScript appends 400 lines without a mail event to other.log.
+	logCronJobsScript = `for i in $(seq 400); do echo "` + shellLogPrefix + ` cron[7]: (root) CMD (true)"; ` +
+		`done >>/var/log/other.log`
+
+	// logConnectScript appends one mail event to other.log.
+	logConnectScript = `echo "` + shellLogPrefix + ` postfix/smtpd[9]: connect from unknown[192.0.2.1]" ` +
+		`>>/var/log/other.log`
+
+	// logTrapHitsScript appends a spamtrap hit from each of 2000 clients to mail.log.
+	logTrapHitsScript = `now="` + shellLogPrefix + `"; for i in $(seq 2000); do echo "$now ` +
+		"postfix/smtpd[9]: NOQUEUE: reject: RCPT from unknown[198.18.$((i / 250 + 1)).$((i % 250 + 1))]: " +
+		"550 5.1.1 <trap@example.org>: Recipient address rejected: User unknown in virtual mailbox table; " +
+		"from=<s@example.com> to=<trap@example.org> proto=ESMTP helo=<h>" +
+		`"; done >>/var/log/mail.log`
+)
+
 // TestNotificationsReachMailWebhookAndCommand checks all three notification channels inside the systemd sandbox. An
 // attack, a DNSBL listing of the host and a log without mail events each cause one alert, and another notification when
 // the problem ends. The notification timers run 100 times faster than normal.
@@ -217,21 +253,21 @@ traps: [trap@example.org]
 dns: {resolvers: ["127.0.0.1:5300"], lists: [{zone: bl.example.net, codes: {"127.0.0.2": 50}}], own: [%s]}
 notify: {mail: [postmaster@example.org], webhook: "http://127.0.0.1:8080/hooks/SECRET", command: /usr/local/bin/page-me}
 `, lab.MX4), lab.SystemdOptions{
-		Files: map[string]string{"/usr/local/bin/page-me": "#!/bin/sh\necho \"$3\" >>/var/lib/mxshield/told\n"},
+		Files: map[string]string{"/usr/local/bin/page-me": recordSubjectScript},
 		Copy:  map[string]string{"/usr/local/sbin/mxshield-agent": filepath.Join(fast, "mxshield-agent")},
 	})
 
 	// Keep the agent stopped until the stub servers are ready.
-	m.run("sh", "-c",
-		"systemctl stop mxshield-agent; rm /var/lib/mxshield/state.db; touch /var/log/mail.log /var/log/other.log")
+	m.run("sh", "-c", resetAgentScript)
 	mails, posts := m.serveNotificationReceivers()
 
 	m.run("systemctl", "start", "mxshield-agent")
 	m.awaitAgent()
 
 	// All three channels work.
-	if out := m.run(ctlPath, "notify", "test"); strings.Count(out, ": sent") != 3 {
-		t.Errorf("notify test printed %q, want three sent notifications", out)
+	report := m.run(ctlPath, "notify", "test")
+	if strings.Count(report, ": sent") != 3 {
+		t.Errorf("notify test printed %q, want three sent notifications", report)
 	}
 	out, _ := m.systemd.Run("/usr/local/sbin/mxshield-agent", "check")
 	if strings.Count(string(out), " notifications to ") != 3 {
@@ -239,17 +275,15 @@ notify: {mail: [postmaster@example.org], webhook: "http://127.0.0.1:8080/hooks/S
 	}
 
 	// One log has no mail events, and the other shows an attack. The host is already listed.
-	const line = `$(date -u +%Y-%m-%dT%H:%M:%S.000000+00:00) mx1`
-	const trapHit = "postfix/smtpd[9]: NOQUEUE: reject: RCPT from unknown[198.18.$((i / 250 + 1)).$((i % 250 + 1))]: " +
-		"550 5.1.1 <trap@example.org>: Recipient address rejected: User unknown in virtual mailbox table; " +
-		"from=<s@example.com> to=<trap@example.org> proto=ESMTP helo=<h>"
-	m.run("sh", "-c", `for i in $(seq 400); do echo "`+line+` cron[7]: (root) CMD (true)"; done >>/var/log/other.log`)
-	m.run("sh", "-c", `now="`+line+`"; for i in $(seq 2000); do echo "$now `+trapHit+`"; done >>/var/log/mail.log`)
-	m.eventually("three alerts have been sent", func() bool { return len(mails.all()) >= 4 })
+	const tests, alerts, resolutions = 1, 3, 2 // notifications of each kind
+	m.run("sh", "-c", logCronJobsScript)
+	m.run("sh", "-c", logTrapHitsScript)
+	m.eventually("three alerts have been sent", func() bool { return len(mails.all()) >= tests+alerts })
 
 	// The first log gets a mail event, and the attack is over.
-	m.run("sh", "-c", `echo "`+line+` postfix/smtpd[9]: connect from unknown[192.0.2.1]" >>/var/log/other.log`)
-	m.eventually("two alerts have been resolved", func() bool { return len(mails.all()) >= 6 })
+	m.run("sh", "-c", logConnectScript)
+	m.eventually("two alerts have been resolved", func() bool { return len(mails.all()) >= tests+alerts+resolutions })
+
 	got := mails.all()
 	want := []string{
 		"action required: mail log is not being read",

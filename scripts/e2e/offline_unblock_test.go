@@ -17,43 +17,44 @@ func TestUnblockWorksWithoutAgent(t *testing.T) {
 	r := newRigWithoutMTA(t, noLogConfig)
 	r.start()
 
-	one := netip.MustParseAddr("198.18.1.1")
-	other := netip.MustParseAddr("198.18.1.2")
-	inside := netip.MustParseAddr("198.18.2.7")
-	r.mustCtl("block", one.String())
-	r.mustCtl("block", other.String())
+	first := netip.MustParseAddr("198.18.1.1")
+	second := netip.MustParseAddr("198.18.1.2")
+	inNetwork := netip.MustParseAddr("198.18.2.7")
+	neighbor := netip.MustParseAddr("198.18.2.8")
+	r.mustCtl("block", first.String())
+	r.mustCtl("block", second.String())
 	r.mustCtl("block", "198.18.2.0/24")
 
 	expectOutput := func(want string, args ...string) {
 		t.Helper()
 		expectContains(t, strings.Join(args, " "), r.mustCtlWithPaths(args...), want)
 	}
-	expectDrops := func(when string, want map[netip.Addr]bool) {
+	expectDrops := func(when string, wantDropped map[netip.Addr]bool) {
 		t.Helper()
-		for a, drop := range want {
-			if r.connectTimesOut(a, mxAddr) != drop {
-				t.Errorf("%s: %s is dropped: %v, want %v", when, a, !drop, drop)
+		for a, want := range wantDropped {
+			if got := r.connectTimesOut(a, mxAddr); got != want {
+				t.Errorf("%s: %s is dropped: %v, want %v", when, a, got, want)
 			}
 		}
 	}
 
 	// The agent is dead.
 	r.kill()
-	expectOutput("is BLOCKED", "why", one.String())
+	expectOutput("is BLOCKED", "why", first.String())
 	expectOutput("198.18.2.0/24", "list")
-	expectOutput("is unblocked", "unblock", one.String(), inside.String())
-	want := map[netip.Addr]bool{one: false, inside: false, other: true, netip.MustParseAddr("198.18.2.8"): true}
-	expectDrops("without an agent", want)
+	expectOutput("is unblocked", "unblock", first.String(), inNetwork.String())
+	wantDropped := map[netip.Addr]bool{first: false, inNetwork: false, second: true, neighbor: true}
+	expectDrops("without an agent", wantDropped)
 
 	r.start()
-	expectDrops("after the agent has restarted", want)
+	expectDrops("after the agent has restarted", wantDropped)
 
 	// The agent hangs.
 	r.freeze()
-	expectOutput("is unblocked", "unblock", other.String())
-	expectDrops("while the agent hangs", map[netip.Addr]bool{other: false})
+	expectOutput("is unblocked", "unblock", second.String())
+	expectDrops("while the agent hangs", map[netip.Addr]bool{second: false})
 
 	r.resume()
-	r.eventually("the resumed agent has applied the unblock", func() bool { return !r.why(other).Decision.Drop })
-	expectDrops("after the agent has resumed", map[netip.Addr]bool{other: false})
+	r.eventually("the resumed agent has applied the unblock", func() bool { return !r.why(second).Decision.Drop })
+	expectDrops("after the agent has resumed", map[netip.Addr]bool{second: false})
 }

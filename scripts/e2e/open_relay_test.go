@@ -13,24 +13,36 @@ import (
 // and not about one that is configured correctly.
 func TestStatusWarnsAboutOpenRelay(t *testing.T) {
 	t.Parallel()
-	for networks, open := range map[string]bool{"127.0.0.0/8, 0.0.0.0/0": true, "127.0.0.0/8": false} {
-		t.Run(networks, func(t *testing.T) {
-			r := newRig(t, lab.Options{Main: map[string]string{"mynetworks": networks}}, "")
-			r.start()
+	const warning = "this mail server is an open relay"
+	const relayDenied = "554"
+	const wholeInternet, loopbackOnly = "127.0.0.0/8, 0.0.0.0/0", "127.0.0.0/8"
 
-			replies := r.sendCommands(lab.Legitimate4, mxAddr, longTimeouts,
-				"EHLO x.example.net", "MAIL FROM:<a@example.net>", "RCPT TO:<b@elsewhere.example>", "QUIT")
-			output := strings.Join(replies, "\n")
-			if strings.Contains(output, "554") == open {
-				t.Fatalf("relaying for an unknown client: want %v, Postfix replied\n%s", open, output)
-			}
+	t.Run(wholeInternet, func(t *testing.T) {
+		r := newRig(t, lab.Options{Main: map[string]string{"mynetworks": wholeInternet}}, "")
+		r.start()
 
-			warns := func() bool { return strings.Contains(r.warnings(), "this mail server is an open relay") }
-			if open {
-				r.eventually("status names the open relay", warns)
-			} else if warns() {
-				t.Error("status names an open relay")
-			}
-		})
-	}
+		replies := r.tryToRelay()
+		if strings.Contains(replies, relayDenied) {
+			t.Fatalf("Postfix rejects a relay attempt, want it to relay:\n%s", replies)
+		}
+		r.eventually("status names the open relay", func() bool { return strings.Contains(r.warnings(), warning) })
+	})
+
+	t.Run(loopbackOnly, func(t *testing.T) {
+		r := newRig(t, lab.Options{Main: map[string]string{"mynetworks": loopbackOnly}}, "")
+		r.start()
+
+		replies := r.tryToRelay()
+		if !strings.Contains(replies, relayDenied) {
+			t.Fatalf("Postfix relays for an unknown client, want a %s reply:\n%s", relayDenied, replies)
+		}
+		expectLacks(t, "warnings", r.warnings(), warning)
+	})
+}
+
+// tryToRelay offers a message for another domain as an unknown client, and returns the replies, one on each line.
+func (r *rig) tryToRelay() string {
+	replies := r.sendCommands(lab.Legitimate4, mxAddr, longTimeouts,
+		"EHLO x.example.net", "MAIL FROM:<a@example.net>", "RCPT TO:<b@elsewhere.example>", "QUIT")
+	return strings.Join(replies, "\n")
 }

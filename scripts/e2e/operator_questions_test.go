@@ -23,8 +23,11 @@ func (r *rig) expectCtlOutput(command, pattern string) (output string) {
 	return output
 }
 
+// TestEverydayQuestionsAreAnsweredByOneCommand runs a cluster in which one node is in a dry run and the other enforces
+// blocks. An office, a partner and a bot get blocked, and the test asks what an operator would then ask.
 func TestEverydayQuestionsAreAnsweredByOneCommand(t *testing.T) {
-	c := newProbationCluster(t, 2, 300, nil)
+	const nodes = 2
+	c := newProbationCluster(t, nodes, probationTimeScale, nil)
 	dry := c.nodes[0]
 	enforcing := c.nodes[1]
 	ctx := t.Context()
@@ -64,11 +67,14 @@ func TestEverydayQuestionsAreAnsweredByOneCommand(t *testing.T) {
 	// The dry run keeps its later blocks to itself.
 	restartInDryRun(", share_blocks: false")
 	dry.mustDeliver(partner, dry.port(25), lab.LegitimateOptions{Talk: trialTimeouts})
-	attack(partner, 24)
+	attack(partner, 24) // its accepted message is a credit, so it needs more recipients than the bot
 	attack(bot, 16)
 
-	// What would it have blocked that I care about?
-	known := dry.expectCtlOutput("list --known", `ACCEPTED +LOGINS.*\n198\.18\.2\.1 .* 1 +0 .*\n198\.18\.1\.1 .* 0 +1 `)
+	// What would it have blocked that I care about? The partner has one accepted message, and the office one login.
+	const knownClients = `ACCEPTED +LOGINS.*\n` +
+		`198\.18\.2\.1 .* 1 +0 .*\n` +
+		`198\.18\.1\.1 .* 0 +1 `
+	known := dry.expectCtlOutput("list --known", knownClients)
 	expectLacks(t, "list --known", known, bot.String())
 	dry.expectCtlOutput("why 198.18.2.1", `(?s)would be BLOCKED.*1 message accepted`)
 
@@ -81,6 +87,7 @@ func TestEverydayQuestionsAreAnsweredByOneCommand(t *testing.T) {
 		}
 	}
 
+	// The operator unblocks the customer, on both nodes.
 	dry.expectCtlOutput("unblock 198.18.1.1", "can log in again")
 	enforcing.eventually("the office is unblocked", func() bool { return !enforcing.why(office).Decision.Drop })
 	out, _ := enforcing.ctl("why", "user1")
@@ -89,7 +96,11 @@ func TestEverydayQuestionsAreAnsweredByOneCommand(t *testing.T) {
 	enforcing.expectNoBlockEntry("on the peer of a node with share_blocks: false", partner, bot)
 
 	// What did it do last week? The first block was made before a restart.
-	if s := ctlJSON[control.Summary](dry, "summary"); s.Blocked != 3 || s.Unblocked != 1 {
-		t.Errorf("got %d blocked and %d unblocked in the summary, want 3 and 1", s.Blocked, s.Unblocked)
+	summary := ctlJSON[control.Summary](dry, "summary")
+	if summary.Blocked != 3 {
+		t.Errorf("the summary has %d blocked clients, want 3: the office, the partner and the bot", summary.Blocked)
+	}
+	if summary.Unblocked != 1 {
+		t.Errorf("the summary has %d unblocked clients, want 1: the office", summary.Unblocked)
 	}
 }

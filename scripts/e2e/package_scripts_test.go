@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -20,18 +21,32 @@ const (
 
 // These shell commands put a system into the state in which a maintainer script runs.
 const (
+	// Release 0.1.0 was installed from source.
 	withLegacyFiles = "mkdir -p /usr/local/sbin /usr/local/lib/systemd/system; touch " + legacyFiles + "\n"
-	withSELinux     = "mkdir -p /etc/selinux/targeted/policy; touch /etc/selinux/targeted/policy/policy.33\n"
-	withState       = "mkdir -p /var/lib/mxshield /etc/mxshield; touch /var/lib/mxshield/off " + installedConfig + "\n"
+	// The system has an SELinux policy.
+	withSELinux = "mkdir -p /etc/selinux/targeted/policy; touch /etc/selinux/targeted/policy/policy.33\n"
+	// The agent has a config, and its state directory records that the filter is off.
+	withState = "mkdir -p /var/lib/mxshield /etc/mxshield; touch /var/lib/mxshield/off " + installedConfig + "\n"
 
+	// The operator has linked a unit of their own, whose drop-in names the program of release 0.1.0.
+	withCustomUnit = `mkdir -p /etc/systemd/system/mxshield-agent.service.d /usr/local/etc
+		touch /usr/local/etc/mxshield-agent.service
+		ln -s /usr/local/etc/mxshield-agent.service /etc/systemd/system/
+		echo ExecStart=/usr/local/sbin/mxshield-agent --x >/etc/systemd/system/mxshield-agent.service.d/x.conf`
+
+	// The operator has written a fail2ban action, which consists of the word "mine".
 	withCustomAction = "mkdir -p /etc/fail2ban/action.d; echo mine >" + installedAction + "\n"
-	// The package ships a new fail2ban action, and the installed copy is of an older version.
+	// The package ships a new version of the action, which ends with the comment "new".
 	withNewAction = "mkdir -p /usr/share/mxshield/fail2ban /etc/fail2ban/action.d; " +
 		"{ cat ../package/fail2ban/mxshield.conf; echo '# new'; } >/usr/share/mxshield/fail2ban/mxshield.conf\n"
-	withOldAction    = withNewAction + "(. ../package/common.sh; install_action '' ../package/fail2ban/mxshield.conf)\n"
+	// In addition, an earlier package has installed its version.
+	withOldAction = withNewAction + "(. ../package/common.sh; install_action '' ../package/fail2ban/mxshield.conf)\n"
+	// In addition, the operator has changed its timeout to 60s.
 	withEditedAction = withOldAction + "sed -i s/10s/60s/ " + installedAction + "\n"
 )
 
+// maintainerScriptTests run with stubs of mxshieldctl and semodule. Each stub writes its arguments to a file of its
+// name in /run, and fails if /run/busy exists.
 var maintainerScriptTests = []struct {
 	name   string
 	before string // shell commands that prepare the system
@@ -45,12 +60,9 @@ var maintainerScriptTests = []struct {
 		after:  "for f in " + legacyFiles + "; do [ ! -e $f ]; done",
 	},
 	{
-		name: "a custom unit",
-		before: withLegacyFiles + `mkdir -p /etc/systemd/system/mxshield-agent.service.d /usr/local/etc
-			touch /usr/local/etc/mxshield-agent.service
-			ln -s /usr/local/etc/mxshield-agent.service /etc/systemd/system/
-			echo ExecStart=/usr/local/sbin/mxshield-agent --x >/etc/systemd/system/mxshield-agent.service.d/x.conf`,
-		call: "postinstall configure",
+		name:   "a custom unit",
+		before: withLegacyFiles + withCustomUnit,
+		call:   "postinstall configure",
 		after: `[ -e /etc/systemd/system/mxshield-agent.service ]
 			grep -q =/usr/sbin/mxshield-agent /etc/systemd/system/mxshield-agent.service.d/x.conf`,
 	},
@@ -181,6 +193,14 @@ var maintainerScriptTests = []struct {
 	},
 }
 
+// maintainerScriptFrame is the format of the shell script for one test. It hides the system's directories, prepares
+// the system, runs the maintainer script in the directory $0 with an argument, and traces the checks.
+const maintainerScriptFrame = `for d in /etc /run /usr/local /usr/share /var/lib; do mount -t tmpfs none $d; done
+%s
+sh "$0/script" %s || { echo "the script ends with $?"; exit 1; }
+set -x
+%s`
+
 // TestMaintainerScriptsHandleUnusualSystems runs the package's maintainer scripts on systems in unusual states. No
 // script may fail, because that would abort dpkg. The scripts run in their own mount namespace with empty /etc, /run,
 // /usr/local, /usr/share and /var/lib. All programs that could affect anything outside it are stubs.
@@ -191,11 +211,7 @@ func TestMaintainerScriptsHandleUnusualSystems(t *testing.T) {
 			script, arg, _ := strings.Cut(tt.call, " ")
 			dir := writeScriptAndStubs(t, script)
 
-			commands := `for d in /etc /run /usr/local /usr/share /var/lib; do mount -t tmpfs none $d; done
-				` + tt.before + `
-				sh "$0/script" ` + arg + ` || { echo "the script ends with $?"; exit 1; }
-				set -x
-				` + tt.after
+			commands := fmt.Sprintf(maintainerScriptFrame, tt.before, arg, tt.after)
 			cmd := exec.Command("unshare", "--mount", "sh", "-ec", commands, dir)
 			cmd.Env = []string{"PATH=" + dir + ":/usr/sbin:/usr/bin:/sbin:/bin"}
 			if out, err := cmd.CombinedOutput(); err != nil {

@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -101,16 +102,7 @@ func (m *systemdMachine) expectDroppedDuring(from netip.Addr, f func()) {
 	ctx, stop := context.WithCancel(m.t.Context())
 	defer stop()
 	done := make(chan error, 1)
-	go func() {
-		probes, err := lab.ProbeUntil(ctx, m.topology.Net, from, mxAddr, 10*time.Millisecond)
-		if at := lab.FirstResponse(probes); err == nil && !at.IsZero() {
-			err = fmt.Errorf("a packet of a blocked source passed at %s", at)
-		}
-		if err == nil && len(probes) == 0 {
-			err = fmt.Errorf("no packet was sent")
-		}
-		done <- err
-	}()
+	go func() { done <- m.probeForResponses(ctx, from) }()
 
 	f()
 	stop()
@@ -119,19 +111,38 @@ func (m *systemdMachine) expectDroppedDuring(from netip.Addr, f func()) {
 	}
 }
 
+// probeForResponses sends SYNs from a source until ctx ends. It returns an error if it sent none or got a response.
+func (m *systemdMachine) probeForResponses(ctx context.Context, from netip.Addr) error {
+	probes, err := lab.ProbeUntil(ctx, m.topology.Net, from, mxAddr, 10*time.Millisecond)
+	if err != nil {
+		return err
+	}
+	if at := lab.FirstResponse(probes); !at.IsZero() {
+		return fmt.Errorf("a packet of a blocked source passed at %s", at)
+	}
+	if len(probes) == 0 {
+		return errors.New("no packet was sent")
+	}
+	return nil
+}
+
 // apt runs apt-get non-interactively and returns its output.
 func (m *systemdMachine) apt(args ...string) string {
 	m.t.Helper()
 	return m.run(append([]string{"apt-get", "-y"}, args...)...)
 }
 
+// findLeftoversScript prints the files, BPF pins, users and groups with mxshield in their names. It skips logs, and the
+// test's files in /root.
+const findLeftoversScript = `
+find / /sys/fs/bpf -xdev -iname '*mxshield*' ! -path '/root/*' ! -path '/var/log/*' ! -path '/proc/*'
+grep -h mxshield /etc/group /etc/passwd || true`
+
 // expectNoLeftovers checks that no file, directory, user or group of mxshield remains, except for logs and the test's
 // own files.
 func (m *systemdMachine) expectNoLeftovers() {
 	m.t.Helper()
-	left := m.run("sh", "-c", `
-		find / /sys/fs/bpf -xdev -iname '*mxshield*' ! -path '/root/*' ! -path '/var/log/*' ! -path '/proc/*'
-		grep -h mxshield /etc/group /etc/passwd || true`)
+	left := m.run("sh", "-c", findLeftoversScript)
 	if left != "" {
 		m.t.Errorf("want nothing of mxshield to remain, found:\n%s", left)
 	}
@@ -145,11 +156,13 @@ func (m *systemdMachine) expectUnitEnabled() {
 	}
 }
 
+// perlHTTPClient sends its second argument to the Unix socket in its first, and prints the response.
+const perlHTTPClient = `$s = IO::Socket::UNIX->new($ARGV[0]) or die $!; print $s $ARGV[1]; print <$s>`
+
 // requestAsWebServer sends an HTTP request to a Unix socket as the user of a reverse proxy, and returns the response.
 func (m *systemdMachine) requestAsWebServer(socket, request string) string {
-	const client = `$s = IO::Socket::UNIX->new($ARGV[0]) or die $!; print $s $ARGV[1]; print <$s>`
 	out, _ := m.systemd.Run("setpriv", "--reuid", "www-data", "--clear-groups",
-		"perl", "-MIO::Socket::UNIX", "-e", client, socket, request)
+		"perl", "-MIO::Socket::UNIX", "-e", perlHTTPClient, socket, request)
 	return string(out)
 }
 
@@ -184,7 +197,8 @@ func (m *systemdMachine) testHelpdeskPage() {
 
 	// An admin can block only after the web service has been given that permission.
 	const form = "prefix=198.18.9.8&for=1d&note=x"
-	expectContains(m.t, "the response to a block", post("/block", "admin", form),
+	response := post("/block", "admin", form)
+	expectContains(m.t, "the response to a block", response,
 		"this page does not have permission to send that request to the agent")
 	m.run("usermod", "-aG", "mxshield", "mxshield-web")
 	m.run("systemctl", "restart", "mxshield-web")
@@ -194,11 +208,13 @@ func (m *systemdMachine) testHelpdeskPage() {
 // testBlockedSenderPage enables the web page for blocked senders and opens the link for the given address.
 func (m *systemdMachine) testBlockedSenderPage(from netip.Addr) {
 	m.t.Helper()
-	m.run("sh", "-c", "echo 'blocked_page: https://mx1.example.org/blocked/' >>/etc/mxshield/mxshield.yaml")
+	m.appendToConfig("blocked_page: https://mx1.example.org/blocked/")
 	m.run("systemctl", "restart", "mxshield-agent")
 	m.run("systemctl", "enable", "--now", "mxshield-sender")
 
-	_, link, _ := strings.Cut(m.run("mxshieldctl", "why", from.String()), "https://mx1.example.org")
+	// The why command prints the link, of which the request needs only the path.
+	why := m.run("mxshieldctl", "why", from.String())
+	_, link, _ := strings.Cut(why, "https://mx1.example.org")
 	link, _, _ = strings.Cut(link, " ")
 	var page string
 	m.eventually("the page explains the block", func() bool {
@@ -227,8 +243,8 @@ func TestDebianPackageLifecycle(t *testing.T) {
 		kind    lab.Kind
 		long    bool
 	}{
-		{"Debian 12", lab.KindDebian12, false},
-		{"Debian 13", lab.KindDebian13, true},
+		{release: "Debian 12", kind: lab.KindDebian12},
+		{release: "Debian 13", kind: lab.KindDebian13, long: true},
 	} {
 		t.Run(tt.release, func(t *testing.T) {
 			if tt.long {
@@ -253,7 +269,7 @@ func TestDebianPackageLifecycle(t *testing.T) {
 			// The blocks outlast a removal, but have no effect meanwhile.
 			m.apt("remove", "mxshield")
 			if m.connectTimesOut(attacker, mxAddr) {
-				t.Error("the filter is still in the kernel")
+				t.Error("the attacker is still dropped after apt remove")
 			}
 			m.run("test", "-e", "/etc/mxshield/mxshield.yaml")
 			m.apt("install", "/root/package.deb")
@@ -266,7 +282,7 @@ func TestDebianPackageLifecycle(t *testing.T) {
 			m.enableFirewallHook()
 			m.apt("purge", "mxshield")
 			if m.connectTimesOut(attacker, mxAddr) {
-				t.Error("the filter is still in the kernel")
+				t.Error("the attacker is still dropped after apt purge")
 			}
 			// The operator created this directory, so the purge keeps it.
 			m.run("rm", "-r", "/etc/systemd/system/mxshield-watch@nft.sh.service.d")
@@ -278,27 +294,33 @@ func TestDebianPackageLifecycle(t *testing.T) {
 	}
 }
 
+// makeInCommitScript extracts the commit $1 and runs make there with the arguments after $2. The output goes to $2.new,
+// which becomes $2 only if make succeeds.
+const makeInCommitScript = `commit=$1 dir=$2
+shift 2
+trap 'rm -rf "$dir.new" "$dir.src"' EXIT
+mkdir -p "$dir.src"
+git -C ../.. archive "$commit" | tar -x -C "$dir.src"
+make -C "$dir.src" "$@"
+mv "$dir.new" "$dir"`
+
 // makeInRelease runs make with args in a checkout of the given commit, and returns the cached output directory. The
 // placeholder OUT in args stands for that directory.
 func makeInRelease(t *testing.T, commit, name string, args ...string) string {
 	t.Helper()
 	testenv.Require(t, testenv.History)
 	dir := filepath.Join(lab.CacheDir(), name+"-"+commit)
-	if _, err := os.Stat(dir); err != nil {
-		const script = `commit=$1 dir=$2
-			shift 2
-			trap 'rm -rf "$dir.new" "$dir.src"' EXIT
-			mkdir -p "$dir.src"
-			git -C ../.. archive "$commit" | tar -x -C "$dir.src"
-			make -C "$dir.src" "$@"
-			mv "$dir.new" "$dir"`
-		call := []string{"-ec", script, "sh", commit, dir}
-		for _, arg := range args {
-			call = append(call, strings.ReplaceAll(arg, "OUT", dir+".new"))
-		}
-		if out, err := exec.Command("sh", call...).CombinedOutput(); err != nil {
-			t.Fatalf("make %s of %s: %v\n%s", args, commit, err, lastBytes(out, 2000))
-		}
+	if _, err := os.Stat(dir); err == nil {
+		return dir
+	}
+
+	call := []string{"-ec", makeInCommitScript, "sh", commit, dir}
+	for _, arg := range args {
+		call = append(call, strings.ReplaceAll(arg, "OUT", dir+".new"))
+	}
+	out, err := exec.Command("sh", call...).CombinedOutput()
+	if err != nil {
+		t.Fatalf("make %s of %s: %v\n%s", args, commit, err, lastBytes(out, 2000))
 	}
 	return dir
 }
@@ -324,13 +346,13 @@ func filesBelow(t *testing.T, dir string) map[string]string {
 // pass.
 func TestPackageUpgradesSourceInstall(t *testing.T) {
 	testenv.Require(t, testenv.Long, testenv.Kernel)
-	old := filesBelow(t, makeInRelease(t, "7ffe728", "installed", "install", "DESTDIR=OUT"))
-	m := bootDebian(t, lab.KindDebian12, old)
+	oldInstallation := makeInRelease(t, release010, "installed", "install", "DESTDIR=OUT")
+	m := bootDebian(t, lab.KindDebian12, filesBelow(t, oldInstallation))
 
 	// The old release runs with a custom config.
 	const config = "/etc/mxshield/mxshield.yaml"
 	m.run("chmod", "644", config, "/usr/local/lib/systemd/system/mxshield-agent.service")
-	m.run("sh", "-c", "echo 'allow: [198.18.9.0/24]' >>"+config)
+	m.appendToConfig("allow: [198.18.9.0/24]")
 	before := m.run("cat", config)
 	m.run("systemctl", "daemon-reload")
 	m.run("systemctl", "enable", "--now", "mxshield-agent")
@@ -340,7 +362,8 @@ func TestPackageUpgradesSourceInstall(t *testing.T) {
 
 	// The package takes over, and reports that it removes the old programs.
 	m.expectDroppedDuring(attacker, func() {
-		expectContains(t, "apt-get install", m.apt("install", "/root/package.deb"), "/usr/local")
+		output := m.apt("install", "/root/package.deb")
+		expectContains(t, "apt-get install", output, "/usr/local")
 		m.attackUntilDropped(other)
 	})
 
@@ -366,7 +389,7 @@ func TestPackageUpgradesSourceInstall(t *testing.T) {
 // The upgrade must not prompt, must let no blocked packet pass, and must keep the edit.
 func TestPackageUpgradeKeepsEditedFail2banAction(t *testing.T) {
 	testenv.Require(t, testenv.Long, testenv.Kernel)
-	dir := makeInRelease(t, "074afcb", "packages",
+	dir := makeInRelease(t, release020, "packages",
 		"packages", "PACKAGES=OUT", "VERSION=0.2.0", "KINDS=deb", "SOURCE_DATE_EPOCH=1", "ARCHES="+runtime.GOARCH)
 	oldPackage := filepath.Join(dir, "mxshield_0.2.0-1_"+runtime.GOARCH+".deb")
 	m := bootDebian(t, lab.KindDebian12, map[string]string{"/root/old.deb": oldPackage})
@@ -381,7 +404,7 @@ func TestPackageUpgradeKeepsEditedFail2banAction(t *testing.T) {
 		output := m.apt("install", "/root/package.deb")
 		expectContains(t, "apt-get install", output, "keeping the locally modified "+action)
 	})
-	m.run("grep", "timeout 60s", action)
+	m.run("grep", "timeout 60s", action) // fails the test if the edit is lost
 
 	m.apt("purge", "mxshield")
 	m.expectNoLeftovers()
@@ -423,7 +446,7 @@ func TestMakeUninstallDetachesFilter(t *testing.T) {
 
 	m.run("sh", "-c", ". /root/common.sh && uninstall '' /usr/local") // as the Makefile does
 	if m.connectTimesOut(attacker, mxAddr) {
-		t.Error("the filter is still in the kernel")
+		t.Error("the attacker is still dropped after uninstall")
 	}
 
 	// Follow the instructions that uninstall prints.
@@ -445,7 +468,7 @@ func TestRPMPackageLifecycle(t *testing.T) {
 	// The block outlasts a removal, but has no effect meanwhile.
 	m.run("rpm", "-e", "--nodeps", "mxshield")
 	if m.connectTimesOut(attacker, mxAddr) {
-		t.Error("the filter is still in the kernel")
+		t.Error("the attacker is still dropped after rpm -e")
 	}
 	m.run("rpm", "-i", "--nodeps", "/root/package.rpm")
 	if !m.connectTimesOut(attacker, mxAddr) {
@@ -464,6 +487,11 @@ func TestRPMPackageLifecycle(t *testing.T) {
 	m.expectNoLeftovers()
 }
 
+// buildReleaseScript clones the repository to $1 and runs make release there. It verifies and prints the checksums.
+const buildReleaseScript = `git -c advice.detachedHead=false clone -q ../.. "$1"
+make -s -C "$1" release >"$1.log" 2>&1 || { cat "$1.log"; exit 1; }
+cd "$1/bin/packages" && sha256sum -c --quiet SHA256SUMS && cat SHA256SUMS`
+
 // TestReleaseIsReproducible checks that two checkouts of one commit, in differently named directories, build identical
 // release files.
 func TestReleaseIsReproducible(t *testing.T) {
@@ -471,10 +499,7 @@ func TestReleaseIsReproducible(t *testing.T) {
 	var sums [2]string
 	for i, name := range []string{"one", "another"} {
 		dir := filepath.Join(t.TempDir(), name)
-		const script = `git -c advice.detachedHead=false clone -q ../.. "$1"
-			make -s -C "$1" release >"$1.log" 2>&1 || { cat "$1.log"; exit 1; }
-			cd "$1/bin/packages" && sha256sum -c --quiet SHA256SUMS && cat SHA256SUMS`
-		out, err := exec.Command("sh", "-ec", script, "sh", dir).CombinedOutput()
+		out, err := exec.Command("sh", "-ec", buildReleaseScript, "sh", dir).CombinedOutput()
 		if err != nil {
 			t.Fatalf("make release: %v\n%s", err, lastBytes(out, 2000))
 		}
@@ -484,7 +509,8 @@ func TestReleaseIsReproducible(t *testing.T) {
 	if diff := cmp.Diff(sums[0], sums[1]); diff != "" {
 		t.Errorf("the checksums of two builds differ (-one +another):\n%s", diff)
 	}
-	if n := strings.Count(sums[0], "\n"); n != 7 {
-		t.Errorf("the release has %d files, want 7:\n%s", n, sums[0])
+	const wantFiles = 2*3 + 1 // a deb, an rpm and a tar file for each of two architectures, and the SBOM
+	if n := strings.Count(sums[0], "\n"); n != wantFiles {
+		t.Errorf("the release has %d files, want %d:\n%s", n, wantFiles, sums[0])
 	}
 }

@@ -29,6 +29,23 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
+// The pre-accept check drops the first SYN of an unknown source while the agent queries the DNSBLs. The source then
+// connects with its retransmitted SYN, a second later, unless it is listed. The tests therefore count retransmissions:
+// one means that the source was delayed, and none that it was not.
+
+// The DNSBL results of preAcceptConfig. The block threshold is 100 points.
+const (
+	codeBlocking       = "127.0.0.9" // 100 points
+	codeBelowThreshold = "127.0.0.4" // 60 points
+)
+
+const (
+	// threeSYNsTimeout lets a client send its SYN and two retransmissions.
+	threeSYNsTimeout = 3500 * time.Millisecond
+	// maxPreAcceptBlock is the TTL of a listing, 60 seconds, plus a margin.
+	maxPreAcceptBlock = 62 * time.Second
+)
+
 const preAcceptConfig = `dns:
   resolvers: [127.0.0.1]
   lists: [{zone: bl.example.net, codes: {"127.0.0.9": 100, "127.0.0.4": 60}}]
@@ -50,6 +67,7 @@ func (s *stubDNSBL) set(a netip.Addr, code string) {
 	s.codes[a] = code
 }
 
+// code records a query about a and returns its result, once responses are no longer paused.
 func (s *stubDNSBL) code(_ string, a netip.Addr) string {
 	s.mu.Lock()
 	resume := s.resume
@@ -59,7 +77,8 @@ func (s *stubDNSBL) code(_ string, a netip.Addr) string {
 	s.queried[a] = true
 	s.mu.Unlock()
 
-	if resume != nil && a.Unmap().As16()[12] != 127 { // test entries are not delayed
+	isTestEntry := a.Unmap().As16()[12] == 127 // 127.0.0.x in either address family
+	if resume != nil && !isTestEntry {
 		<-resume
 	}
 
@@ -83,6 +102,13 @@ func (s *stubDNSBL) pauseResponses() (answer func()) {
 		s.mu.Unlock()
 		close(resume)
 	})
+}
+
+// stopResponding makes the DNSBL ignore all further queries.
+func (s *stubDNSBL) stopResponding() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.unresponsive = true
 }
 
 func (s *stubDNSBL) allQueried(list []netip.Addr) bool {
@@ -219,7 +245,7 @@ func (r *rig) expectAdmittedOnLossyLink(when string, all []*connectAttempt) {
 
 // dropsRepeatedSYNs reports whether the first three SYNs of a connection attempt all get no response.
 func (r *rig) dropsRepeatedSYNs(from netip.Addr, to netip.AddrPort) bool {
-	return lab.ConnectTimesOut(r.t.Context(), r.topology.Net, from, to, 3500*time.Millisecond)
+	return lab.ConnectTimesOut(r.t.Context(), r.topology.Net, from, to, threeSYNsTimeout)
 }
 
 // countConnectLines returns the number of connections from a to port 25 that Postfix has logged.
@@ -234,11 +260,21 @@ func (r *rig) countConnectLines(a netip.Addr) (n int) {
 	return n
 }
 
-func (r *rig) awaitPreAcceptActive(want bool) {
+// awaitPreAcceptActive waits until the pre-accept check delays IPv4 sources.
+func (r *rig) awaitPreAcceptActive() {
 	r.t.Helper()
-	r.eventually(fmt.Sprintf("the pre-accept check is active: %v", want), func() bool {
+	r.eventually("the pre-accept check is active", func() bool {
 		hold := r.status().Hold
-		return hold != nil && hold.IPv4 == want
+		return hold != nil && hold.IPv4
+	})
+}
+
+// awaitPreAcceptInactive waits until the pre-accept check is configured, but delays no IPv4 source.
+func (r *rig) awaitPreAcceptInactive() {
+	r.t.Helper()
+	r.eventually("the pre-accept check is inactive", func() bool {
+		hold := r.status().Hold
+		return hold != nil && !hold.IPv4
 	})
 }
 
@@ -255,15 +291,17 @@ func TestPreAcceptCheckDropsListedSources(t *testing.T) {
 	allowed := src[3]
 	unblocked := src[4]
 	revoked := src[5]
+	suspending := src[6] // the result of its lookup suspends the DNSBL
+	afterSuspension := src[7]
 	clean6 := lab.Sources(lab.Attack6, 1)[0]
 	listed6 := lab.Sources(lab.Attack6, 2)[1]
 	dnsbl := &stubDNSBL{codes: map[netip.Addr]string{
-		listed:         "127.0.0.9",
-		listed6:        "127.0.0.9",
-		belowThreshold: "127.0.0.4",
-		allowed:        "127.0.0.9",
-		unblocked:      "127.0.0.9",
-		revoked:        "127.0.0.9",
+		listed:         codeBlocking,
+		listed6:        codeBlocking,
+		belowThreshold: codeBelowThreshold,
+		allowed:        codeBlocking,
+		unblocked:      codeBlocking,
+		revoked:        codeBlocking,
 	}}
 	r.serveDNSBLs(dnsbl.code)
 
@@ -272,12 +310,12 @@ func TestPreAcceptCheckDropsListedSources(t *testing.T) {
 	r.start()
 	r.mustDeliver(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
 	r.awaitLogRead()
-	dnsbl.set(lab.Legitimate4, "127.0.0.9")
+	dnsbl.set(lab.Legitimate4, codeBlocking)
 	r.mustCtl("allow", "add", allowed.String())
 	r.mustStop()
 	r.writeConfig(preAcceptConfig)
 	r.start()
-	r.awaitPreAcceptActive(true)
+	r.awaitPreAcceptActive()
 
 	// Only the first connection of an unknown source to the MX port is delayed.
 	r.expectRetransmits("the first connection of an unlisted source", clean, mxAddr, 1)
@@ -295,7 +333,7 @@ func TestPreAcceptCheckDropsListedSources(t *testing.T) {
 
 	// A listed source is dropped, and the commands explain why.
 	if !r.dropsRepeatedSYNs(listed, mxAddr) {
-		t.Error("a listed source is not dropped")
+		t.Error("the listed IPv4 source is not dropped")
 	}
 	r.expectPreAcceptBlock(listed)
 	w := r.why(belowThreshold)
@@ -305,17 +343,26 @@ func TestPreAcceptCheckDropsListedSources(t *testing.T) {
 	expectContains(t, "why", w.Before, "below the threshold")
 
 	hold := r.status().Hold
-	if !hold.IPv6 || hold.Known < 1 {
-		t.Errorf("the pre-accept status is %+v, want it active for IPv6, and a known sender", hold)
+	if !hold.IPv6 {
+		t.Errorf("the pre-accept check is inactive for IPv6, want it to be active: %+v", hold)
 	}
-	if hold.Listed != 2 || hold.Clean < 2 || hold.Unanswered != 0 {
-		t.Errorf("the pre-accept status is %+v, want 2 listed, at least 2 clean and 0 unanswered", hold)
+	if hold.Known < 1 {
+		t.Errorf("the pre-accept check has no known sender, want at least one: %+v", hold)
+	}
+	if hold.Listed != 2 { // listed and listed6
+		t.Errorf("the pre-accept check found %d listed sources, want 2: %+v", hold.Listed, hold)
+	}
+	if hold.Clean < 2 { // clean and clean6
+		t.Errorf("the pre-accept check found %d unlisted sources, want at least 2: %+v", hold.Clean, hold)
+	}
+	if hold.Unanswered != 0 {
+		t.Errorf("the pre-accept check has %d unanswered lookups, want none: %+v", hold.Unanswered, hold)
 	}
 	expectContains(t, "status", r.mustCtl("status"), " lookups, 2 blocked")
 
 	// After a manual unblock, the source connects without delay because it is not looked up again.
 	if !r.dropsRepeatedSYNs(unblocked, mxAddr) {
-		t.Error("a listed source is not dropped")
+		t.Error("a listed source is not dropped before its unblock")
 	}
 	r.mustCtl("unblock", unblocked.String())
 	r.expectRetransmits("an unblocked source", unblocked, mxAddr, 0)
@@ -340,17 +387,17 @@ func TestPreAcceptCheckDropsListedSources(t *testing.T) {
 	}
 
 	// Suspending a DNSBL revokes the blocks that it caused.
-	r.awaitPreAcceptActive(true)
+	r.awaitPreAcceptActive()
 	if !r.dropsRepeatedSYNs(revoked, mxAddr) {
-		t.Error("a listed source is not dropped")
+		t.Error("a listed source is not dropped before the DNSBL is suspended")
 	}
 	dnsbl.set(revoked, openResolverCode)
-	dnsbl.set(src[6], openResolverCode)
-	r.countSYNRetransmits(src[6], mxAddr)
-	r.awaitPreAcceptActive(false)
+	dnsbl.set(suspending, openResolverCode)
+	r.countSYNRetransmits(suspending, mxAddr)
+	r.awaitPreAcceptInactive()
 	r.eventually("the block from the suspended DNSBL is revoked", func() bool { return !r.why(revoked).Decision.Drop })
 	r.expectRetransmits("without a usable DNSBL, a formerly listed source", revoked, mxAddr, 0)
-	r.expectRetransmits("without a usable DNSBL, a new source", src[7], mxAddr, 0)
+	r.expectRetransmits("without a usable DNSBL, a new source", afterSuspension, mxAddr, 0)
 }
 
 // expectPreAcceptBlock checks that a has a local block of the MX port, which ends with its listing in bl.example.net.
@@ -364,7 +411,7 @@ func (r *rig) expectPreAcceptBlock(a netip.Addr) {
 	expectCause(t, w, block.DNSBL)
 	expectScope(t, w, block.ScopeMX)
 	expectContains(t, "why", w.Before, "bl.example.net")
-	if left := time.Until(w.Decision.Until); left > 62*time.Second {
+	if left := time.Until(w.Decision.Until); left > maxPreAcceptBlock {
 		t.Errorf("the listing has a TTL of 60 s, but the block lasts %s", left)
 	}
 
@@ -390,7 +437,7 @@ func TestPreAcceptCheckFailsOpen(t *testing.T) {
 	dnsbl := &stubDNSBL{codes: map[netip.Addr]string{}}
 	r.serveDNSBLs(dnsbl.code)
 	r.start()
-	r.awaitPreAcceptActive(true)
+	r.awaitPreAcceptActive()
 	if n := r.countSYNRetransmits(next(), mxAddr); n != 1 {
 		t.Fatalf("invalid test setup: %d SYN retransmissions, want 1", n)
 	}
@@ -400,7 +447,8 @@ func TestPreAcceptCheckFailsOpen(t *testing.T) {
 	answer := dnsbl.pauseResponses()
 	defer func() { answer() }()
 	held := []netip.Addr{next(), next(), next(), next()}
-	dnsbl.set(held[3], "127.0.0.9") // listed, but the agent is killed before it can block the source
+	firstListed := held[3] // the agent is killed before it can block this source
+	dnsbl.set(firstListed, codeBlocking)
 	attempts := r.startConnects(held...)
 	r.eventually("the DNSBL has received the queries", func() bool { return dnsbl.allQueried(held) })
 	r.kill()
@@ -424,34 +472,33 @@ func TestPreAcceptCheckFailsOpen(t *testing.T) {
 
 	// The listed source that got through gets a regular block.
 	r.start()
-	r.awaitPreAcceptActive(true)
-	r.expectRegularBlock(held[3])
+	r.awaitPreAcceptActive()
+	r.expectRegularBlock(firstListed)
 
 	// Restart the agent with queries pending. No source may be delayed a second time.
 	answer = dnsbl.pauseResponses()
 	held = []netip.Addr{next(), next(), next(), next()}
-	dnsbl.set(held[3], "127.0.0.9")
+	unlisted, secondListed := held[:3], held[3]
+	dnsbl.set(secondListed, codeBlocking)
 	attempts = r.startConnects(held...)
 	r.eventually("the DNSBL has received the queries", func() bool { return dnsbl.allQueried(held) })
 	r.mustStop()
 	r.start()
 	answer()
 	r.expectAdmitted("stopped with queries pending", 1, attempts)
-	r.awaitPreAcceptActive(true)
-	r.expectAdmitted("after the restart", 0, r.startConnects(held[:3]...))
-	r.expectRegularBlock(held[3])
+	r.awaitPreAcceptActive()
+	r.expectAdmitted("after the restart", 0, r.startConnects(unlisted...))
+	r.expectRegularBlock(secondListed)
 
 	// When DNS is down, the first source is delayed. The agent then notices and stops delaying others.
 	r.kill()
 	r.start()
-	r.awaitPreAcceptActive(true)
-	dnsbl.mu.Lock()
-	dnsbl.unresponsive = true
-	dnsbl.mu.Unlock()
+	r.awaitPreAcceptActive()
+	dnsbl.stopResponding()
 	if n := r.countSYNRetransmits(next(), mxAddr); n > 1 {
 		t.Errorf("%d SYN retransmissions while DNS is down, want at most 1", n)
 	}
-	r.awaitPreAcceptActive(false)
+	r.awaitPreAcceptInactive()
 	for range 3 {
 		if n := r.countSYNRetransmits(next(), mxAddr); n > 1 {
 			t.Errorf("%d SYN retransmissions while DNS is down, want at most 1", n)
@@ -469,27 +516,33 @@ func TestPreAcceptCheckResistsSpoofedSYNs(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runAlone(t)
 
-	// Give the first code of the config its own DNSBL, with a small budget.
-	const daily = 200
-	twoLists := fmt.Sprintf("100}, daily: %d, rate: 50}, {zone: other.example.net, codes: {", daily)
+	// Give the first code of the config its own DNSBL, with a small budget. The pre-accept check may use half of it.
+	const (
+		daily          = 200 // queries
+		preAcceptShare = daily / 2
+		rate           = 50 // queries per second, which is also the burst
+	)
+	twoLists := fmt.Sprintf("100}, daily: %d, rate: %d}, {zone: other.example.net, codes: {", daily, rate)
 	r := newRig(t, lab.Options{ProcessLimit: 200}, strings.Replace(preAcceptConfig, "100, ", twoLists, 1))
 	src := lab.Sources(lab.Attack4, 60)
 	legitimate := src[:20]
 	fresh := src[20:30]
 	listed := src[30]
-	dnsbl := &stubDNSBL{codes: map[netip.Addr]string{listed: "127.0.0.9"}}
+
+	// The DNSBL lists every fourth spoofed address.
+	dnsbl := &stubDNSBL{codes: map[netip.Addr]string{listed: codeBlocking}}
 	isListed := func(a netip.Addr) bool { return spoofedPrefix.Contains(a) && a.As4()[3]%4 == 0 }
 	r.serveDNSBLs(func(zone string, a netip.Addr) string {
 		switch {
 		case zone != "bl.example.net":
 			return ""
 		case isListed(a):
-			return "127.0.0.9"
+			return codeBlocking
 		}
 		return dnsbl.code(zone, a)
 	})
 	r.start()
-	r.awaitPreAcceptActive(true)
+	r.awaitPreAcceptActive()
 
 	// Legitimate clients connect during and after the flood, which also spoofs their addresses.
 	done := make(chan error, 1)
@@ -506,17 +559,18 @@ func TestPreAcceptCheckResistsSpoofedSYNs(t *testing.T) {
 	r.expectAdmitted("after the flood, again", 0, r.startConnects(legitimate...))
 	r.expectNoBlockEntry("after the flood", slices.Concat(legitimate, fresh)...)
 
-	// Few SYNs were held. The budget is 50 queries per second, with a burst of 50.
+	// Few SYNs were held: at least the burst, and at most what the rate allows, with a margin.
 	status := r.status()
 	hold := status.Hold
-	if maxHeld := 50*(flood.Seconds()+2) + 100; hold.Held < 50 || float64(hold.Held) > maxHeld {
-		t.Errorf("%d SYNs were held in a flood of %s, want 50 to %.0f: %+v", hold.Held, flood, maxHeld, hold)
+	maxHeld := rate*(flood.Seconds()+2) + 2*rate
+	if hold.Held < rate || float64(hold.Held) > maxHeld {
+		t.Errorf("%d SYNs were held in a flood of %s, want %d to %.0f: %+v", hold.Held, flood, rate, maxHeld, hold)
 	}
 	if passed := status.Packets["pass_not_blocked"]; passed < 80_000 {
 		t.Errorf("%d of 100,000 spoofed SYNs passed, want at least 80,000: %v", passed, status.Packets)
 	}
-	if hold.Listed == 0 || hold.Listed > daily/2 {
-		t.Errorf("%d spoofed sources were found listed, want 1 to %d: %+v", hold.Listed, daily/2, hold)
+	if hold.Listed == 0 || hold.Listed > preAcceptShare {
+		t.Errorf("%d spoofed sources were found listed, want 1 to %d: %+v", hold.Listed, preAcceptShare, hold)
 	}
 
 	// Only listed sources are blocked, and only for as long as their listings last.
@@ -525,7 +579,7 @@ func TestPreAcceptCheckResistsSpoofedSYNs(t *testing.T) {
 		t.Errorf("%d sources are blocked, want at most the %d that were found listed", len(blocks), hold.Listed)
 	}
 	for _, e := range blocks {
-		isPreAcceptBlock := e.Local && e.Cause == block.DNSBL && time.Until(e.Until) <= 62*time.Second
+		isPreAcceptBlock := e.Local && e.Cause == block.DNSBL && time.Until(e.Until) <= maxPreAcceptBlock
 		if !isListed(e.Prefix.Addr()) || !isPreAcceptBlock {
 			t.Errorf("got the block %+v, want only short, local DNSBL blocks of listed sources", e)
 		}
@@ -542,8 +596,9 @@ func TestPreAcceptCheckResistsSpoofedSYNs(t *testing.T) {
 		return strings.Contains(r.status().Hold.Why, "has used up its query budget for pre-accept lookups")
 	})
 	left := r.status().DNS.Lists[0].Left
-	if left < daily/2-20 { // allow 20 queries for real clients and DNSBL self-tests
-		t.Errorf("%d of %d queries are left, want at least %d", left, daily, daily/2-20)
+	const minLeft = daily - preAcceptShare - 20 // allow 20 queries for real clients and DNSBL self-tests
+	if left < minLeft {
+		t.Errorf("%d of %d queries are left, want at least %d", left, daily, minLeft)
 	}
 
 	r.mustStop()
@@ -569,41 +624,45 @@ func TestPreAcceptCheckSurvivesMapResize(t *testing.T) {
 	config := preAcceptConfig + "traps: [honeypot@example.org]\n"
 	checkOff := strings.Replace(config, "before_accept: true", "before_accept: false", 1)
 	r := newRig(t, lab.Options{ProcessLimit: 200}, checkOff)
+
+	// The sources form pairs: an unlisted one at an even index, and a listed one after it.
 	src := lab.Sources(lab.Attack4, 400)
 	dnsbl := &stubDNSBL{codes: map[netip.Addr]string{}}
 	for i, a := range src {
 		if i%2 == 1 {
-			dnsbl.codes[a] = "127.0.0.9"
+			dnsbl.codes[a] = codeBlocking
 		}
 	}
 	r.serveDNSBLs(dnsbl.code)
 
 	// Fill the map almost to its capacity.
 	const full = 1 << 16 // about the capacity of the BPF map after it has grown twice
+	const almostFull = full - 2000
 	if testenv.Long.IsMet() {
 		r.start()
-		r.logSpamtrapHits(0, full-2000)
-		r.eventually("all are blocked", func() bool { return r.status().Blocks.Blocks == full-2000 })
+		r.logSpamtrapHits(0, almostFull)
+		r.eventually("all are blocked", func() bool { return r.status().Blocks.Blocks == almostFull })
 		r.mustStop()
 	}
 
 	// The budget for delayed sources follows the DNSBL's rate, up to a limit.
+	const maxBudget = 200
 	r.writeConfig(strings.Replace(config, "60}}]", "60}, rate: 20}]", 1))
 	r.start()
-	r.awaitPreAcceptActive(true)
+	r.awaitPreAcceptActive()
 	if n := r.status().Hold.Budget; n != 20 {
 		t.Errorf("%d sources may be held per second, want 20", n)
 	}
 
 	r.writeConfig(strings.Replace(config, "60}}]", "60}, rate: 10000}]", 1))
-	if err := r.agent.Process.Signal(syscall.SIGHUP); err != nil {
-		t.Fatal(err)
-	}
-	at := 0
-	r.eventually("the new budget applies", func() bool { return r.status().Hold.Budget == 200 })
+	mustSucceed(t, r.agent.Process.Signal(syscall.SIGHUP))
+	r.eventually("the new budget applies", func() bool { return r.status().Hold.Budget == maxBudget })
+
+	nextPair := 0 // index in src of the first unused pair
 	r.eventually("the changed list is tested, and sources are held", func() bool {
-		at += 2
-		return r.countSYNRetransmits(src[at-2], mxAddr) == 1
+		unlisted := src[nextPair]
+		nextPair += 2
+		return r.countSYNRetransmits(unlisted, mxAddr) == 1
 	})
 
 	if !testenv.Long.IsMet() {
@@ -616,23 +675,29 @@ func TestPreAcceptCheckSurvivesMapResize(t *testing.T) {
 	before := r.mapGeneration()
 	var attempts []*connectAttempt
 	connectPair := func() {
-		attempts = append(attempts, r.startConnect(src[at], waitTimeout))
-		attempts = append(attempts, r.startConnect(src[at+1], 3500*time.Millisecond))
-		at += 2
+		unlisted, listed := src[nextPair], src[nextPair+1]
+		nextPair += 2
+		attempts = append(attempts, r.startConnect(unlisted, waitTimeout))
+		attempts = append(attempts, r.startConnect(listed, threeSYNsTimeout))
 		time.Sleep(20 * time.Millisecond) // stay below the query budget so that every source is delayed
 	}
-	for range 20 {
+
+	const pairsPerPhase = 20
+	for range pairsPerPhase {
 		connectPair()
 	}
-	r.logSpamtrapHits(full-2000, 4000)
+
+	r.logSpamtrapHits(almostFull, 4000) // more than the map has room for
 	end := time.Now().Add(waitTimeout)
-	for r.mapGeneration() == before && at < len(src)-40 && !time.Now().After(end) {
+	reservedFrom := len(src) - 2*pairsPerPhase // the last phase needs these sources
+	for r.mapGeneration() == before && nextPair < reservedFrom && !time.Now().After(end) {
 		connectPair()
 	}
 	if r.mapGeneration() == before {
 		t.Fatalf("the maps have not grown: %+v", r.status().Blocks)
 	}
-	for range 20 {
+
+	for range pairsPerPhase {
 		connectPair()
 	}
 
@@ -681,7 +746,8 @@ func (r *rig) mapGeneration() string {
 	return filepath.Base(list[len(list)-1])
 }
 
-// logSpamtrapHits appends spamtrap hits from n sources to the mail log. Each source is in a different /24.
+// logSpamtrapHits appends spamtrap hits from n sources to the mail log. The sources are in consecutive /24 networks,
+// which are numbered from 11.0.0.0/24, and the first has the number from.
 func (r *rig) logSpamtrapHits(from, n int) {
 	r.t.Helper()
 	f, err := os.OpenFile(r.mta.LogPath(), os.O_APPEND|os.O_WRONLY, 0)
@@ -693,10 +759,10 @@ func (r *rig) logSpamtrapHits(from, n int) {
 	w := bufio.NewWriter(f)
 	stamp := time.Now().Format(time.Stamp)
 	for i := from; i < from+n; i++ {
-		fmt.Fprintf(w, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%d.%d.%d.7]: "+
+		source := netip.AddrFrom4([4]byte{byte(11 + i>>16), byte(i >> 8), byte(i), 7})
+		fmt.Fprintf(w, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: "+
 			"550 5.1.1 <honeypot@example.org>: Recipient address rejected: User unknown in virtual mailbox table; "+
-			"from=<a@example.net> to=<honeypot@example.org> proto=ESMTP helo=<x>\n",
-			stamp, 11+i>>16, i>>8&255, i&255)
+			"from=<a@example.net> to=<honeypot@example.org> proto=ESMTP helo=<x>\n", stamp, source)
 	}
 	if err := w.Flush(); err != nil {
 		r.t.Fatal(err)
@@ -713,12 +779,15 @@ var (
 // the victims instead.
 func (r *rig) sendSpoofedSYNs(n int, victims ...netip.Addr) error {
 	return sendRawPackets(r.topology.Net, n, func(i int) []byte {
-		// Scatter the addresses so that consecutive floods use different sources.
-		host := uint16(spoofedCount.Add(1) * 40503)
+		// Scatter the addresses so that consecutive floods use different sources. Any odd step visits all of them.
+		const step = 40503
+		host := uint16(spoofedCount.Add(1) * step)
 		from := netip.AddrFrom4([4]byte{198, 19, byte(host >> 8), byte(host)})
 		if i%2 == 0 && i/2 < len(victims) {
 			from = victims[i/2] // sent early, while query budget remains
 		}
-		return withChecksum(newSYN(from, uint16(1024+i%60000), uint32(i)))
+
+		port := uint16(1024 + i%60000)
+		return withChecksum(newSYN(from, port, uint32(i)))
 	})
 }

@@ -20,43 +20,54 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
+// A blocked client on probation gets a trial after each pause: it may open a few connections, and an accepted
+// message or a successful login then ends the block.
+
+// probationTimeScale shortens the pauses between trials, so that five minutes take a second.
+const probationTimeScale = 300
+
 // TestBlockedKnownSenderDeliversOnProbation blocks a real MTA that has delivered mail on earlier days. When its queue
 // retries, its mail must arrive without any operator action, which takes seconds instead of minutes with the scaled
 // timers. With tell_blocked enabled, the trial connection must go to the MTA and not to the responder.
 func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runFirst(t)
-	fast := buildWithTimeScale(t, 300)
+	fast := buildWithTimeScale(t, probationTimeScale)
 
-	for name, config := range map[string]string{"silent": "big_senders: false\n", "tell_blocked": responderConfig} {
-		t.Run(name, func(t *testing.T) {
-			r := newRig(t, lab.Options{}, config)
+	for _, tt := range []struct {
+		name, config string
+		start        func(*rig)
+	}{
+		{name: "silent", config: "big_senders: false\n", start: (*rig).start},
+		{name: "tell_blocked", config: responderConfig, start: (*rig).startWithResponder},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			r := newRig(t, lab.Options{}, tt.config)
 			r.binDir = fast
 			from := lab.Sources(lab.Attack4, 100)[50]
-			r.logPastDeliveries(from.String(), 9)
-			if name == "silent" {
-				r.start()
-			} else {
-				r.startWithResponder()
-			}
+			const daysWithMail = 9
+			r.logPastDeliveries(from.String(), daysWithMail)
+			tt.start(r)
 
+			// The sender's history is a credit, so a block takes many unknown recipients.
 			r.guessRecipients(from, 200)
-			if w := r.awaitBlock(from); !strings.Contains(w.Parole, "an accepted message in a trial") {
+			w := r.awaitBlock(from)
+			if !strings.Contains(w.Parole, "an accepted message in a trial") {
 				t.Fatalf("why says %q about probation, want an accepted message to end the block", w.Parole)
 			}
 
 			// The sender's queue retries until its message arrives.
 			r.awaitTrial(from) // until then, the responder answers
 			attackSessions := r.responderSessions()
-			sender := mailers[0].start(r, from)
+			sender := postfixMailer().start(r, from)
 			sender.mustRun(sender.sendCommand)
 			startTime := time.Now()
 			sender.retryUntil(2*time.Second, startTime, r.hasDeliveredTestMessage)
 			took := time.Since(startTime).Round(time.Second)
-			t.Logf("after %v, which stands for %v", took, 300*took)
+			t.Logf("after %v, which stands for %v", took, probationTimeScale*took)
 
 			r.eventually("the block has ended", func() bool { return !r.why(from).Decision.Drop })
-			w := r.why(from)
+			w = r.why(from)
 			if len(w.History) == 0 || !strings.Contains(w.History[0].Detail, "accepted on probation") {
 				t.Errorf("the history is %+v, want it to begin with mail accepted on probation", w.History)
 			}
@@ -75,12 +86,14 @@ func (r *rig) awaitTrial(a netip.Addr) {
 	})
 }
 
-// newProbationCluster starts established nodes with Postfix and Dovecot, whose pauses are divided by timeScale.
+// newProbationCluster starts established nodes with Postfix and Dovecot, whose pauses are divided by timeScale. If edit
+// is not nil, it can change the config files of the mail servers.
 func newProbationCluster(t *testing.T, nodes, timeScale int, edit func(files map[string]string)) *cluster {
 	t.Helper()
 	fast := buildWithTimeScale(t, timeScale)
 	root := requireRootFS(t, lab.KindDovecot)
-	c := newCluster(t, 0, 0, 2, "")
+	const started, withPostfix, unusedHosts = 0, 0, 2
+	c := newCluster(t, started, withPostfix, unusedHosts, "")
 
 	for range nodes {
 		r := c.addNode(c.key, "", "big_senders: false\n")
@@ -95,7 +108,7 @@ func newProbationCluster(t *testing.T, nodes, timeScale int, edit func(files map
 		config := fmt.Sprintf("cluster: {name: %s, peers: [%s], key_file: %s/cluster.key}\n",
 			r.host.Name(), lab.MXAddr4(0), r.dir)
 		r.writeConfig(config + "big_senders: false\nlogs: [{file: " + postfix.LogPath() + "}]\n")
-		r.logPastDeliveries("198.18.200.1", 9)
+		r.logPastDeliveries("198.18.200.1", 9) // the node has a history of nine days
 	}
 
 	c.startAll(c.nodes...)
@@ -128,9 +141,12 @@ func (r *rig) guessUntilBlocked(from netip.Addr) {
 	})
 }
 
+// TestWrongBlocksEndOnBothNodesAfterATrial blocks an office and a sender on one node of two. A login and a message in
+// their trials must end the blocks on both nodes.
 func TestWrongBlocksEndOnBothNodesAfterATrial(t *testing.T) {
 	runFirst(t)
-	c := newProbationCluster(t, 2, 300, nil)
+	const nodes = 2
+	c := newProbationCluster(t, nodes, probationTimeScale, nil)
 	first := c.nodes[0]
 	ctx := t.Context()
 	office := netip.MustParseAddr("198.18.1.1")
@@ -188,7 +204,8 @@ func TestOfficeWithAFailingDevicePassesATrial(t *testing.T) {
 		}
 	}
 
-	r := newProbationCluster(t, 1, 300, stockDelays).nodes[0]
+	const nodes = 1
+	r := newProbationCluster(t, nodes, probationTimeScale, stockDelays).nodes[0]
 	office := netip.MustParseAddr("198.18.1.1")
 	poll := func(login string) error {
 		url := "imap://" + r.port(143).String()
@@ -198,6 +215,7 @@ func TestOfficeWithAFailingDevicePassesATrial(t *testing.T) {
 	}
 	mustSucceed(t, poll("user1@example.org:secret"))
 
+	// The PC's failed logins get the office blocked, and continue during its trials.
 	var pc sync.WaitGroup
 	t.Cleanup(pc.Wait)
 	for i := range 11 {
@@ -225,9 +243,9 @@ type nameGuesser struct {
 	from        netip.Addr
 	port        uint16
 	connections int
-	hasAccount  bool
+	hasAccount  bool // it has logged in successfully before its block
 	liftsBlock  bool // it logs in to its account before each session of guesses
-	maxNames    int
+	maxNames    int  // the most names that it may be able to try after its block
 }
 
 // guess tries names on one connection after another until ctx ends.
@@ -241,7 +259,7 @@ func (g nameGuesser) guess(ctx context.Context, r *rig, connection int) {
 			continue
 		}
 
-		if g.port == 143 {
+		if g.port == imap.Port() {
 			lab.RunMailboxBruteForce(ctx, r.topology.Net, g.from, r.port(g.port), o)
 		} else {
 			lab.RunSASLBruteForce(ctx, r.topology.Net, g.from, r.port(g.port), o)
@@ -270,7 +288,8 @@ func (g nameGuesser) countNames(log string) int {
 func TestGuessersGainFewNamesFromTrials(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runAlone(t) // a second stands for an hour, and 300 clients connect at once
-	c := newProbationCluster(t, 1, 3600, nil)
+	const nodes, timeScale = 1, 3600
+	c := newProbationCluster(t, nodes, timeScale, nil)
 	r := c.nodes[0]
 
 	days := 1

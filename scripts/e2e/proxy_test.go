@@ -38,17 +38,21 @@ func TestProxyIsNeverBlocked(t *testing.T) {
 		header    string
 		proxy, mx netip.Addr
 	}{
-		{"send-proxy", netip.MustParseAddr("203.0.113.200"), lab.MX4},
-		{"send-proxy-v2", netip.MustParseAddr("2001:db8:600d:200::1"), lab.MX6},
+		{header: "send-proxy", proxy: netip.MustParseAddr("203.0.113.200"), mx: lab.MX4},
+		{header: "send-proxy-v2", proxy: netip.MustParseAddr("2001:db8:600d:200::1"), mx: lab.MX6},
 	} {
 		t.Run(tt.header, func(t *testing.T) { testProxyIsNeverBlocked(t, tt.header, tt.proxy, tt.mx) })
 	}
 }
 
+// enablePostscreenProxyScript makes a running postscreen expect the PROXY protocol.
+const enablePostscreenProxyScript = "postconf -e postscreen_upstream_proxy_protocol=haproxy && postfix reload"
+
+// testProxyIsNeverBlocked has HAProxy connect from proxy to mx. Its option header selects the PROXY protocol version.
 func testProxyIsNeverBlocked(t *testing.T, header string, proxy, mx netip.Addr) {
 	r := newRig(t, lab.Options{Postscreen: true}, "")
-	enable := "postconf -e postscreen_upstream_proxy_protocol=haproxy && postfix reload"
-	if out, err := r.mta.(*lab.Postfix).Run("sh", "-c", enable); err != nil {
+	out, err := r.mta.(*lab.Postfix).Run("sh", "-c", enablePostscreenProxyScript)
+	if err != nil {
 		t.Fatalf("enable the PROXY protocol: %v: %s", err, out)
 	}
 
@@ -87,7 +91,7 @@ func testProxyIsNeverBlocked(t *testing.T, header string, proxy, mx netip.Addr) 
 	r.awaitBlock(attacker)
 
 	// Neither a feed nor a block of its network affects the proxy.
-	network := netip.PrefixFrom(proxy, proxy.BitLen()-4).Masked()
+	network := netip.PrefixFrom(proxy, proxy.BitLen()-4).Masked() // 16 addresses
 	feed := filepath.Join(r.dir, "feed.txt")
 	mustSucceed(t, os.WriteFile(feed, []byte(proxy.String()+"\n"), 0o644))
 	r.mustCtl("feed", "set", "test", "--file", feed)
@@ -97,14 +101,14 @@ func testProxyIsNeverBlocked(t *testing.T, header string, proxy, mx netip.Addr) 
 	}
 	r.mustDeliver(lab.Legitimate4, front, lab.LegitimateOptions{Talk: longTimeouts})
 
-	// The health checks do not count against the proxy's neighbors.
+	// The health checks do not count against the proxy's neighbors, such as the first address after that network.
 	neighbor := network.Addr()
 	for network.Contains(neighbor) {
 		neighbor = neighbor.Next()
 	}
 	r.expectNoBlockEntry("after the proxy's health checks", neighbor)
-	out, _ := r.ctl("why", proxy.String())
-	expectContains(t, "why", out, "never blocked: proxy that has relayed mail")
+	why, _ := r.ctl("why", proxy.String())
+	expectContains(t, "why", why, "never blocked: proxy that has relayed mail")
 }
 
 // TestProxyListenerLeavesTheDirectListenerFiltered has a PROXY listener on all addresses and a direct listener on one
@@ -114,9 +118,9 @@ func TestProxyListenerLeavesTheDirectListenerFiltered(t *testing.T) {
 	proxy := netip.MustParseAddr("203.0.113.200")
 	direct := netip.MustParseAddrPort("192.0.2.26:25")
 	r := newRig(t, lab.Options{}, "")
-	if err := r.topology.MX[0].AddAddr("eth0", netip.PrefixFrom(direct.Addr(), 24)); err != nil {
-		t.Fatal(err)
-	}
+	mustSucceed(t, r.topology.MX[0].AddAddr("eth0", netip.PrefixFrom(direct.Addr(), 24)))
+
+	// This master.cf entry turns the PROXY protocol off for the direct listener.
 	service := fmt.Sprintf("%s/inet=%[1]s inet n - n - - smtpd -o smtpd_upstream_proxy_protocol=", direct)
 	if out, err := r.mta.(*lab.Postfix).Run("postconf", "-M", service); err != nil {
 		t.Fatalf("add the direct listener: %v: %s", err, out)
@@ -148,5 +152,5 @@ func TestProxyListenerLeavesTheDirectListenerFiltered(t *testing.T) {
 	// Mail also arrives while the proxy is blocked on the direct listener, and the operator is asked to decide.
 	attackDirectly(proxy)
 	r.mustDeliver(lab.Legitimate4, front, lab.LegitimateOptions{Talk: longTimeouts})
-	r.expectCtl(1, "`allow: [203.0.113.200]`", "status", "--check")
+	r.expectCtl(checkWarning, "`allow: [203.0.113.200]`", "status", "--check")
 }

@@ -48,14 +48,20 @@ func (r *rig) startUnbound(zone string) {
 	mustSucceed(r.t, err)
 }
 
-// expectListing checks over UDP that a server has exactly one A record for name, or else that the name does not exist.
-func (r *rig) expectListing(when, server, name string, want bool) {
+// expectListing checks over UDP that a server has exactly one A record for name.
+func (r *rig) expectListing(when, server, name string) {
 	r.t.Helper()
 	reply := r.queryDNS(server, "udp", name, dns.TypeA)
-	if want && len(reply.Answer) != 1 {
+	if len(reply.Answer) != 1 {
 		r.t.Errorf("%s: want one A record for %s, got:\n%v", when, name, reply)
 	}
-	if !want && (reply.Rcode != dns.RcodeNameError || len(reply.Answer) != 0) {
+}
+
+// expectNoListing checks over UDP that name does not exist on a server.
+func (r *rig) expectNoListing(when, server, name string) {
+	r.t.Helper()
+	reply := r.queryDNS(server, "udp", name, dns.TypeA)
+	if reply.Rcode != dns.RcodeNameError || len(reply.Answer) != 0 {
 		r.t.Errorf("%s: want NXDOMAIN for %s, got:\n%v", when, name, reply)
 	}
 }
@@ -98,31 +104,36 @@ dns: {resolvers: [127.0.0.1], publish: {listen: "`+publishAddr+`", zone: bl.mx.e
 	r.expectDelivery(unlisted, mxAddr, lab.LegitimateOptions{Messages: 1})
 
 	// Check the test entries of RFC 5782 section 5, and the blocked IPv6 network.
-	for name, listed := range map[string]bool{
-		"2.0.0.127": true,
-		"1.0.0.127": false,
-		"2.0.0.0.0.0.f.7.f.f.f.f.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0": true,
-		"1.0.0.0.0.0.f.7.f.f.f.f.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0": false,
-		"5.2.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.6.6.0.0.8.b.d.0.1.0.0.2": true,
-		"5.2.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.7.6.0.0.8.b.d.0.1.0.0.2": false,
+	for _, name := range []string{
+		"2.0.0.127", // 127.0.0.2
+		"2.0.0.0.0.0.f.7.f.f.f.f.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0", // ::ffff:127.0.0.2
+		"5.2.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.6.6.0.0.8.b.d.0.1.0.0.2", // 2001:db8:66::25
 	} {
-		r.expectListing("through unbound", unboundAddr, name+".bl.mx.example.", listed)
+		r.expectListing("through unbound", unboundAddr, name+".bl.mx.example.")
+	}
+	for _, name := range []string{
+		"1.0.0.127", // 127.0.0.1
+		"1.0.0.0.0.0.f.7.f.f.f.f.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0", // ::ffff:127.0.0.1
+		"5.2.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.0.7.6.0.0.8.b.d.0.1.0.0.2", // 2001:db8:67::25
+	} {
+		r.expectNoListing("through unbound", unboundAddr, name+".bl.mx.example.")
 	}
 
 	// The zone follows the filter.
 	r.mustCtl("off", "--reason", "test")
-	r.expectListing("after off", publishAddr, publishedName(attacker), false)
+	r.expectNoListing("after off", publishAddr, publishedName(attacker))
 	r.mustCtl("on")
-	r.expectListing("after on", publishAddr, publishedName(attacker), true)
+	r.expectListing("after on", publishAddr, publishedName(attacker))
 	r.mustCtl("unblock", attacker.String())
-	r.expectListing("after an unblock", publishAddr, publishedName(attacker), false)
+	r.expectNoListing("after an unblock", publishAddr, publishedName(attacker))
 
 	if p := r.status().Publish; p == nil || p.Listed < 5 || p.Listen != publishAddr {
 		t.Errorf("the status of the zone is %+v, want at least 5 listed answers on %s", p, publishAddr)
 	}
 }
 
-// expectPublishedRecords checks the records for the names of a dictionary attacker and of an unlisted client.
+// expectPublishedRecords checks the records for the names of a dictionary attacker and of an unlisted client. The
+// address 127.0.0.3 stands for a dictionary attack.
 func (r *rig) expectPublishedRecords(attacker, unlisted string) {
 	t := r.t
 	for _, network := range []string{"udp", "tcp"} {
@@ -131,10 +142,12 @@ func (r *rig) expectPublishedRecords(attacker, unlisted string) {
 			if len(reply.Answer) != 1 || reply.Answer[0].(*dns.A).A.String() != "127.0.0.3" {
 				t.Errorf("%s over %s: want the A record 127.0.0.3, got:\n%v", server, network, reply)
 			}
+
 			reply = r.queryDNS(server, network, attacker, dns.TypeTXT)
 			if len(reply.Answer) != 1 || !strings.Contains(reply.Answer[0].String(), "dictionary, until ") {
 				t.Errorf("%s over %s: want a TXT record with the cause, got:\n%v", server, network, reply)
 			}
+
 			reply = r.queryDNS(server, network, unlisted, dns.TypeA)
 			if reply.Rcode != dns.RcodeNameError || len(reply.Answer) != 0 {
 				t.Errorf("%s over %s: want NXDOMAIN, got:\n%v", server, network, reply)

@@ -23,14 +23,16 @@ func TestPublishedDNSWLLetsKnownSenderSkipPostscreen(t *testing.T) {
 		},
 	}, "big_senders: false\ndns: {resolvers: [127.0.0.1], publish: {known: known.mx.example}}\n")
 	r.startUnbound("known.mx.example")
-	src := lab.Sources(lab.Attack4, 3)
-	r.logPastDeliveries(src[0].String(), 3)
+	src := lab.Sources(lab.Attack4, 2)
+	knownSender, unknownClient := src[0], src[1]
+	const daysWithMail = 3
+	r.logPastDeliveries(knownSender.String(), daysWithMail)
 	r.start()
 	r.awaitLogRead()
 
 	options := lab.LegitimateOptions{Talk: longTimeouts, Messages: 1}
-	known := r.sendMail(src[0], mxAddr, options)
-	unknown := r.sendMail(src[1], mxAddr, options)
+	known := r.sendMail(knownSender, mxAddr, options)
+	unknown := r.sendMail(unknownClient, mxAddr, options)
 	t.Logf("the known sender's mail took %v, and the unknown client was deferred after %v",
 		known.Elapsed, unknown.Elapsed)
 
@@ -49,6 +51,7 @@ func TestPublishedDNSWLLetsKnownSenderSkipPostscreen(t *testing.T) {
 	expectContains(t, "status --long", status, "known.mx.example on "+publishAddr)
 	expectLacks(t, "status --long", status, "known.mx.example (from the MTA)")
 
-	r.mustCtl("block", src[0].String())
-	r.expectListing("after a block of the known sender", publishAddr, "1.0.18.198.known.mx.example.", false)
+	// A block removes the known sender, 198.18.0.1, from the zone.
+	r.mustCtl("block", knownSender.String())
+	r.expectNoListing("after a block of the known sender", publishAddr, "1.0.18.198.known.mx.example.")
 }

@@ -20,17 +20,23 @@ var documentedClient = netip.MustParseAddr("198.18.1.9")
 // documentedCommandRE matches a command in an indented example or after a shell prompt.
 var documentedCommandRE = regexp.MustCompile(`(?m)^(?:    |\$ )((?:sudo|echo) .*)$`)
 
+// enterCheckoutScript precedes each documented command. It enters the checkout, and defines a sudo that only runs its
+// arguments, because the machine has no sudo and the test is root.
+const enterCheckoutScript = `cd /root/checkout && sudo() { "$@"; } && `
+
 // runDocumentedCommands runs the commands of a Markdown file in order, as typed, in a directory that has the results of
 // `make build` and `make packages`. It skips make itself. After each command, it calls after with the output.
 func (m *systemdMachine) runDocumentedCommands(path string, after func(command, output string)) {
 	m.t.Helper()
-	const setup = `cd /root/checkout && sudo() { "$@"; } && ` // the machine has no sudo, and the test is root
 	for _, match := range documentedCommandRE.FindAllStringSubmatch(readFile(m.t, path), -1) {
-		if command := match[1]; !strings.HasPrefix(command, "sudo make ") {
-			output := m.run("sh", "-ec", setup+command)
-			m.t.Logf("$ %s\n%s", command, output)
-			after(command, output)
+		command := match[1]
+		if strings.HasPrefix(command, "sudo make ") {
+			continue
 		}
+
+		output := m.run("sh", "-ec", enterCheckoutScript+command)
+		m.t.Logf("$ %s\n%s", command, output)
+		after(command, output)
 	}
 }
 
@@ -47,7 +53,8 @@ func (m *systemdMachine) attackAsDocumentedClient() {
 	m.runDictionaryAttack(documentedClient, mxAddr, lab.DictionaryOptions{Domain: "mx1.example.org"})
 }
 
-// followDocument runs the commands of a Markdown file, and checks that the steps occur among them in order.
+// followDocument runs the commands of a Markdown file, and checks that the steps occur among them in order. After the
+// installation, documentedClient attacks until it is blocked, because the later steps refer to that block.
 func (m *systemdMachine) followDocument(path string, steps []documentedStep) {
 	m.runDocumentedCommands(path, func(command, output string) {
 		if len(steps) == 0 || !strings.Contains(command, steps[0].command) {
@@ -98,14 +105,14 @@ func TestDocumentedInstallationsWorkAsTyped(t *testing.T) {
 
 	const summary = "mxshield would have blocked 1 IP address"
 	m.followDocument("../../ctl/manual/quickstart.md", []documentedStep{
-		{"replay", summary, false},
-		{"apt install", summary, false},
-		{"status", "following", false},
-		{"list", documentedClient.String(), false},
-		{"list --known", "no blocked client has accepted mail", false},
-		{"systemctl reload", "", true},
-		{"why", "BLOCKED", true},
-		{"unblock", "", false},
+		{command: "replay", output: summary},
+		{command: "apt install", output: summary},
+		{command: "status", output: "following"},
+		{command: "list", output: documentedClient.String()},
+		{command: "list --known", output: "no blocked client has accepted mail"},
+		{command: "systemctl reload", dropped: true}, // ends the dry run
+		{command: "why", output: "BLOCKED", dropped: true},
+		{command: "unblock"},
 	})
 
 	// The quick start ends with the state of a normal installation.
@@ -116,13 +123,16 @@ func TestDocumentedInstallationsWorkAsTyped(t *testing.T) {
 	if got := strings.TrimSpace(m.run("stat", "-c", "%a %G", config)); got != "640 mxshield" {
 		t.Errorf("the quick start leaves a config with mode and group %q, want 640 mxshield", got)
 	}
-	expectLacks(t, "a reinstall", m.apt("install", "--reinstall", "/root/package.deb"), packageIntroduction)
+
+	// Only the first installation prints the introduction.
+	output := m.apt("install", "--reinstall", "/root/package.deb")
+	expectLacks(t, "a reinstall", output, packageIntroduction)
 
 	m.apt("purge", "mxshield")
 	m.followDocument("../../README.md", []documentedStep{
-		{"replay", summary, false},
-		{"apt install", summary, true},
-		{"why", "BLOCKED", true},
-		{"unblock", "", false},
+		{command: "replay", output: summary},
+		{command: "apt install", output: summary, dropped: true},
+		{command: "why", output: "BLOCKED", dropped: true},
+		{command: "unblock"},
 	})
 }

@@ -47,15 +47,17 @@ func TestSYNRateLimitAppliesPerSource(t *testing.T) {
 	runAlone(t)
 	r := newRig(t, lab.Options{ProcessLimit: 200}, "limits: {syn_per_source: 1, syn_total: 1000}\n")
 	r.start()
-	src := lab.Sources(lab.Attack4, 3)
-	open := r.openIdleSessions(1, src[0], mxAddr)
+	src := lab.Sources(lab.Attack4, 2)
+	busy, neighbor := src[0], src[1]
+	open := r.openIdleSessions(1, busy, mxAddr)
 
-	// One source opens 60 connections at once.
+	// One source opens many connections at once.
+	const connections = 60
 	var limited atomic.Int32
 	var connects sync.WaitGroup
-	for range 60 {
+	for range connections {
 		connects.Go(func() {
-			if lab.ConnectTimesOut(t.Context(), r.topology.Net, src[0], mxAddr, 400*time.Millisecond) {
+			if lab.ConnectTimesOut(t.Context(), r.topology.Net, busy, mxAddr, 400*time.Millisecond) {
 				limited.Add(1)
 			}
 		})
@@ -63,60 +65,67 @@ func TestSYNRateLimitAppliesPerSource(t *testing.T) {
 	connects.Wait()
 
 	// The limit allows a burst of five, one of which the open session has used, and then one connection per second.
-	if n := limited.Load(); n < 20 || n > 56 {
-		t.Errorf("%d of 60 connections were limited, want 20 to 56", n)
+	// The lower bound leaves room for a slow machine.
+	const burst = 5
+	const minLimited, maxLimited = 20, connections - (burst - 1)
+	if n := limited.Load(); n < minLimited || n > maxLimited {
+		t.Errorf("%d of %d connections were limited, want %d to %d", n, connections, minLimited, maxLimited)
 	}
 
 	// Its open session and other sources are not affected.
 	if !open[0].isAlive() {
 		t.Error("the open session is disturbed")
 	}
-	for _, other := range []netip.Addr{src[1], lab.Legitimate4} {
+	for _, other := range []netip.Addr{neighbor, lab.Legitimate4} {
 		r.openIdleSessions(3, other, mxAddr)
 	}
 
 	// The commands show the limit and its drops, but no block.
 	s := r.status()
-	if s.Packets["drop_limited_source"] < 20 || s.Packets["drop_limited_total"] != 0 {
-		t.Errorf("packets are %v, want at least 20 drop_limited_source and no drop_limited_total", s.Packets)
+	if n := s.Packets["drop_limited_source"]; n < minLimited {
+		t.Errorf("%d packets have the reason drop_limited_source, want at least %d", n, minLimited)
 	}
-	if s.Limits == nil || s.Limits.SourceBurst != 5 {
-		t.Errorf("limits are %+v, want a burst of 5 for a source", s.Limits)
+	if n := s.Packets["drop_limited_total"]; n != 0 {
+		t.Errorf("%d packets have the reason drop_limited_total, want none", n)
+	}
+	if s.Limits == nil || s.Limits.SourceBurst != burst {
+		t.Errorf("limits are %+v, want a burst of %d for a source", s.Limits, burst)
 	}
 	expectContains(t, "status", r.mustCtl("status"), "1 connection/s per client (burst 5)")
-	if w := r.why(src[0]); w.Decision.Drop || w.Decision.By != nil {
+	if w := r.why(busy); w.Decision.Drop || w.Decision.By != nil {
 		t.Errorf("the decision for the limited source is %+v, want no entry", w.Decision)
 	}
 
 	// The source is exempt while it is allowlisted.
-	r.mustCtl("allow", "add", src[0].String())
-	r.openIdleSessions(12, src[0], mxAddr)
-	r.mustCtl("allow", "remove", src[0].String())
+	r.mustCtl("allow", "add", busy.String())
+	r.openIdleSessions(12, busy, mxAddr) // more than the burst
+	r.mustCtl("allow", "remove", busy.String())
 	r.eventually("it is limited again", func() bool {
-		return lab.ConnectTimesOut(t.Context(), r.topology.Net, src[0], mxAddr, 200*time.Millisecond)
+		return lab.ConnectTimesOut(t.Context(), r.topology.Net, busy, mxAddr, 200*time.Millisecond)
 	})
 }
 
+// TestTopListsDroppedSource checks that the top command shows a blocked source even if it sends only a few packets.
 func TestTopListsDroppedSource(t *testing.T) {
 	r := newRigWithoutMTA(t, noLogConfig)
 	r.start()
-	src := lab.Sources(lab.Attack4, 2)
+	source := lab.Sources(lab.Attack4, 1)[0]
 	expectContains(t, "top before the block", r.mustCtl("top"), "no drops observed in the last minute")
 
-	r.mustCtl("block", src[0].String())
+	r.mustCtl("block", source.String())
 	var top control.Top
 	r.eventually("the source is in top", func() bool {
-		r.sendConnectAttempts(src[0], mxAddr, 3) // far too few packets to be sampled
+		r.sendConnectAttempts(source, mxAddr, 3) // far too few packets to be sampled
 		top = ctlJSON[control.Top](r, "top")
 		return len(top.Talkers) > 0
 	})
 
 	got := top.Talkers[0]
-	if len(top.Talkers) != 1 || got.Source.Addr() != src[0] || got.Cause != "manual" {
-		t.Errorf("top = %+v, want only %s with the cause manual", top, src[0])
+	if len(top.Talkers) != 1 || got.Source.Addr() != source || got.Cause != "manual" {
+		t.Errorf("top = %+v, want only %s with the cause manual", top, source)
 	}
 	if got.Reasons["drop_exact"] <= 0 || got.Drops < 3 {
 		t.Errorf("top shows %+v, want at least 3 drops and the reason drop_exact", got)
 	}
-	expectContains(t, "top", r.mustCtl("top"), src[0].String(), "blocked client")
+	expectContains(t, "top", r.mustCtl("top"), source.String(), "blocked client")
 }

@@ -15,17 +15,26 @@ import (
 
 // This file sends SYNs to the mail host on a raw socket. They can have any source, and are never retransmitted.
 
+// The lengths of the headers of a SYN without options, and the offsets of two fields in its packet.
+const (
+	ipHeaderLen  = 20
+	tcpHeaderLen = 20
+
+	sourceAddrOffset  = 12
+	tcpChecksumOffset = ipHeaderLen + 16
+)
+
 // newSYN returns an IPv4 packet with a SYN to mxAddr. Its TCP checksum is not set, so the mail host does not respond.
 func newSYN(from netip.Addr, fromPort uint16, seq uint32) []byte {
-	packet := make([]byte, 40)
-	ip, tcp := packet[:20], packet[20:]
+	packet := make([]byte, ipHeaderLen+tcpHeaderLen)
+	ip, tcp := packet[:ipHeaderLen], packet[ipHeaderLen:]
 
 	// The kernel fills in the total length and the checksum.
 	ip[0] = 4<<4 | 5 // version and header length
 	ip[8] = 64       // TTL
 	ip[9] = unix.IPPROTO_TCP
-	copy(ip[12:], from.AsSlice())
-	copy(ip[16:], mxAddr.Addr().AsSlice())
+	copy(ip[sourceAddrOffset:], from.AsSlice())
+	copy(ip[sourceAddrOffset+4:], mxAddr.Addr().AsSlice())
 
 	binary.BigEndian.PutUint16(tcp[0:], fromPort)
 	binary.BigEndian.PutUint16(tcp[2:], mxAddr.Port())
@@ -39,14 +48,16 @@ func newSYN(from netip.Addr, fromPort uint16, seq uint32) []byte {
 // withChecksum sets the TCP checksum of a packet from newSYN, and returns the packet.
 func withChecksum(packet []byte) []byte {
 	// The pseudo-header has the protocol, the TCP length and the addresses, which precede the segment in the packet.
-	sum := uint32(unix.IPPROTO_TCP + 20)
-	for i := 12; i < len(packet); i += 2 {
+	sum := uint32(unix.IPPROTO_TCP + tcpHeaderLen)
+	for i := sourceAddrOffset; i < len(packet); i += 2 {
 		sum += uint32(binary.BigEndian.Uint16(packet[i:]))
 	}
+
+	// Add the carries, as one's complement arithmetic requires.
 	sum = sum>>16 + sum&0xffff
 	sum += sum >> 16
 
-	binary.BigEndian.PutUint16(packet[36:], ^uint16(sum))
+	binary.BigEndian.PutUint16(packet[tcpChecksumOffset:], ^uint16(sum))
 	return packet
 }
 

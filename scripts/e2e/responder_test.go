@@ -21,6 +21,10 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
+// With tell_blocked, the agent's SMTP responder answers a blocked client in place of the MTA, and tells it why it is
+// blocked. In its status, Knocks counts the blocked clients that the filter has reported, Invited those that were
+// admitted to the responder, Begun their sessions, and Heard those that have received the reason.
+
 // mailer describes a real MTA that sends a message to user1@example.org from a blocked address.
 type mailer struct {
 	name         string
@@ -33,6 +37,7 @@ type mailer struct {
 	logPath      string
 }
 
+// pipeTestMessage begins a shell pipeline that passes a short message to the command that follows it.
 const pipeTestMessage = `printf 'From: a@example.net\nTo: user1@example.org\nSubject: hello\n\nhello\n' | `
 
 var mailers = []mailer{
@@ -96,6 +101,9 @@ begin retry
 		logPath:      syslogLog,
 	},
 }
+
+// postfixMailer returns the mailer for tests that need only one sending MTA.
+func postfixMailer() mailer { return mailers[0] }
 
 // sendingMTA is a running instance of a mailer.
 type sendingMTA struct {
@@ -295,47 +303,47 @@ func TestManuallyBlockedAddressGetsPermanentRejection(t *testing.T) {
 func TestResponderFailureKeepsBlockedClientsFromMTA(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()
-	for _, how := range []string{"killed", "hangs"} {
-		t.Run(how, func(t *testing.T) {
-			r := newResponderRig(t)
-			src := lab.Sources(lab.Attack4, 40)
-			r.mustCtl("block", "198.18.0.0/16")
+	t.Run("killed", func(t *testing.T) {
+		r := newResponderRig(t)
+		r.testResponderFailure(r.kill)
+	})
+	t.Run("hangs", func(t *testing.T) {
+		r := newResponderRig(t)
+		r.testResponderFailure(r.freeze)
+		r.kill()
+	})
+}
 
-			// One client is in a session with the responder.
-			conn, err := r.topology.Net.Dial(t.Context(), src[0], mxAddr)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer conn.Close()
-			in := bufio.NewReader(conn)
-			if line, err := in.ReadString('\n'); err != nil || !strings.HasPrefix(line, "220 ") {
-				t.Fatalf("the responder's greeting is %q with the error %v, want 220", line, err)
-			}
+// testResponderFailure calls disableAgent while blocked clients use the responder, and checks that only a legitimate
+// client reaches the MTA.
+func (r *rig) testResponderFailure(disableAgent func()) {
+	t := r.t
+	src := lab.Sources(lab.Attack4, 40)
+	inSession, connecting := src[0], src[1:]
+	r.mustCtl("block", "198.18.0.0/16")
 
-			// The agent fails when the other clients are about to retransmit their SYNs.
-			var others sync.WaitGroup
-			for _, a := range src[1:] {
-				others.Go(func() {
-					r.sendCommands(a, mxAddr, lab.Talk{Connect: 8 * time.Second}, "EHLO during", "QUIT")
-				})
-			}
-			r.eventually("other clients are admitted to the responder", func() bool {
-				return r.status().Told.Invited >= 10
-			})
-			if how == "killed" {
-				r.kill()
-			} else {
-				r.freeze()
-			}
-			others.Wait()
+	// One client is in a session with the responder.
+	conn, err := r.topology.Net.Dial(t.Context(), inSession, mxAddr)
+	mustSucceed(t, err)
+	t.Cleanup(func() { conn.Close() })
+	greeting, err := bufio.NewReader(conn).ReadString('\n')
+	if err != nil || !strings.HasPrefix(greeting, "220 ") {
+		t.Fatalf("the responder's greeting is %q with the error %v, want 220", greeting, err)
+	}
 
-			r.expectNoAttackerInLog()
-			r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
-			if how == "hangs" {
-				r.kill()
-			}
+	// The agent fails when the other clients are about to retransmit their SYNs.
+	var others sync.WaitGroup
+	for _, a := range connecting {
+		others.Go(func() {
+			r.sendCommands(a, mxAddr, lab.Talk{Connect: 8 * time.Second}, "EHLO during", "QUIT")
 		})
 	}
+	r.eventually("other clients are admitted to the responder", func() bool { return r.status().Told.Invited >= 10 })
+	disableAgent()
+	others.Wait()
+
+	r.expectNoAttackerInLog()
+	r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
 }
 
 // TestResponderStaysWithinBudgetUnderLoad has 10,000 blocked sources connect at once and then stay idle. The responder
@@ -366,8 +374,10 @@ func TestResponderStaysWithinBudgetUnderLoad(t *testing.T) {
 	}
 	took := time.Since(startTime)
 
+	// The filter reports a fixed number of clients per second. Allow for two more seconds.
 	stats := r.status().Told
-	if budget := uint64(bpf.AnswersPerSecond * (took.Seconds() + 2)); stats.Knocks > budget {
+	budget := uint64(bpf.AnswersPerSecond * (took.Seconds() + 2))
+	if stats.Knocks > budget {
 		t.Errorf("the filter reported %d clients in %s, want at most %d", stats.Knocks, took, budget)
 	}
 	if stats.Begun < 20 || stats.Begun > stats.Invited {
@@ -376,15 +386,17 @@ func TestResponderStaysWithinBudgetUnderLoad(t *testing.T) {
 	if peakMB > beforeMB+50 {
 		t.Errorf("the agent's memory grew from %d to %d MB, want at most 50 MB more", beforeMB, peakMB)
 	}
+
 	if loaded.Accepted < 100 {
 		t.Errorf("%d legitimate messages were accepted under load, want at least 100", loaded.Accepted)
 	}
-	if got, limit := loaded.Quantile(0.5), 10*unloaded.Quantile(0.5)+100*time.Millisecond; got > limit {
-		t.Errorf("the median legitimate message took %s under load, want at most %s", got, limit)
+	loadedMedian, unloadedMedian := loaded.Quantile(0.5), unloaded.Quantile(0.5)
+	if limit := 10*unloadedMedian + 100*time.Millisecond; loadedMedian > limit {
+		t.Errorf("the median legitimate message took %s under load, want at most %s", loadedMedian, limit)
 	}
 	r.expectNoAttackerInLog()
 	t.Logf("of %d in %s: %+v; agent %d MB, before %d MB; legitimate mail %s, before %s",
-		clients, took, *stats, peakMB, beforeMB, loaded.Quantile(0.5), unloaded.Quantile(0.5))
+		clients, took, *stats, peakMB, beforeMB, loadedMedian, unloadedMedian)
 }
 
 // openConnectionsFrom starts a connection to the MX port from each source and leaves it idle until the test ends.
@@ -423,10 +435,10 @@ func (r *rig) openConnectionsFrom(sources []netip.Addr) {
 func (r *rig) residentMB() int {
 	r.t.Helper()
 	statm := readFile(r.t, fmt.Sprintf("/proc/%d/statm", r.agent.Process.Pid))
-	var size, resident int
-	_, err := fmt.Sscan(statm, &size, &resident)
+	var totalPages, residentPages int
+	_, err := fmt.Sscan(statm, &totalPages, &residentPages)
 	mustSucceed(r.t, err)
-	return resident * os.Getpagesize() >> 20
+	return residentPages * os.Getpagesize() / (1 << 20)
 }
 
 // TestResponderIsDisabledByMTASTS checks that blocked clients are dropped silently if the domain uses MTA-STS, because
@@ -462,20 +474,26 @@ func TestResponderIsDisabledByMTASTS(t *testing.T) {
 func TestPortScansDoNotDisableResponder(t *testing.T) {
 	r := newResponderRig(t)
 	r.mustCtl("block", "198.18.0.0/16")
-	src := lab.Sources(lab.Attack4, 20)
-	scanners := src[:15]
+	const scannerCount = 15
+	src := lab.Sources(lab.Attack4, scannerCount+2)
+	scanners, senders := src[:scannerCount], src[scannerCount:]
 	scan := func() {
 		t.Helper()
-		syn := func(i int) []byte { return withChecksum(newSYN(scanners[i], 40001, 0)) }
+		const port, seq = 40001, 0
+		syn := func(i int) []byte { return withChecksum(newSYN(scanners[i], port, seq)) }
 		mustSucceed(t, sendRawPackets(r.topology.Net, len(scanners), syn))
 	}
 
+	// The first SYN of each scanner gets it admitted. The second reaches the responder, and the scanner's kernel resets
+	// the connection. That makes up to two passing packets for each scanner.
 	scan()
-	r.eventually("the scanners are admitted to the responder", func() bool { return r.status().Told.Invited == 15 })
-	scan() // the scanners' kernel resets the connections
-	r.eventually("the packets pass", func() bool { return r.status().Packets["pass_answered"] >= 25 })
+	r.eventually("the scanners are admitted to the responder", func() bool {
+		return r.status().Told.Invited == scannerCount
+	})
+	scan()
+	r.eventually("most of the packets pass", func() bool { return r.status().Packets["pass_answered"] >= 25 })
 
-	for _, a := range src[15:17] { // each connection takes a second, which spans one poll of the agent
+	for _, a := range senders { // each connection takes a second, which spans one poll of the agent
 		r.expectDeferral(a, lab.Talk{Connect: 10 * time.Second})
 	}
 }

@@ -73,25 +73,27 @@ func TestSelfServiceDelistingUnblocksSender(t *testing.T) {
 	r := newRig(t, lab.Options{}, responderConfig+"blocked_page: http://mx1.example.org/blocked\n")
 	r.startWithResponder()
 	from := lab.Sources(lab.Attack4, 100)[50]
-	sender := mailers[0].start(r, from)
+	sender := postfixMailer().start(r, from)
 	arrived := func() int {
 		b, _ := os.ReadFile(r.mta.LogPath())
 		return strings.Count(string(b), "status=sent")
 	}
 
+	// One accepted message makes the sender a known one.
 	sender.mustRun(sender.sendCommand)
 	r.eventually("its mail is accepted", func() bool { return arrived() == 1 && r.status().KnownSenders == 1 })
 
 	// Stop connecting as soon as the sender is blocked, because the responder serves each source only once per hour.
-	for n := 0; !r.why(from).Decision.Drop; n++ {
+	const maxSessions = 21
+	for session := 0; !r.why(from).Decision.Drop; session++ {
 		lines := []string{"EHLO mail.example.net", "MAIL FROM:<spam@example.net>"}
 		for i := range 15 { // Postfix disconnects after 20 errors
-			lines = append(lines, fmt.Sprintf("RCPT TO:<nobody%d-%d@example.org>", n, i))
+			lines = append(lines, fmt.Sprintf("RCPT TO:<nobody%d-%d@example.org>", session, i))
 		}
 		r.sendCommands(from, mxAddr, shortTimeouts, append(lines, "QUIT")...)
 		r.awaitLogRead()
-		if n == 20 {
-			t.Fatalf("the sender is not blocked after 21 sessions: %+v", r.why(from))
+		if session+1 == maxSessions {
+			t.Fatalf("the sender is not blocked after %d sessions: %+v", maxSessions, r.why(from))
 		}
 	}
 
@@ -112,6 +114,7 @@ func TestSelfServiceDelistingUnblocksSender(t *testing.T) {
 	page = fetchPage(t, client, http.MethodPost, url, form)
 	expectContains(t, "the page after delisting", page, "We are not blocking "+from.String())
 
+	// The queued message arrives.
 	sender.retryUntil(3*time.Second, time.Time{}, func() bool { return arrived() == 2 })
 	history := r.mustCtl("why", "--long", from.String())
 	expectContains(t, "why --long", history, "unblocked through the self-service page")
@@ -152,6 +155,7 @@ func TestSenderPageShowsBlockOfRequestingAddress(t *testing.T) {
 	server := r.proxySenderPage(web)
 	defer server.Close()
 
+	// get fetches url from the given address. The page is plain text unless the client asks for HTML.
 	get := func(from netip.Addr, url, accept string) string {
 		t.Helper()
 		client := &http.Client{
@@ -166,26 +170,29 @@ func TestSenderPageShowsBlockOfRequestingAddress(t *testing.T) {
 		return html.UnescapeString(fetchPage(t, client, http.MethodGet, url, http.Header{"Accept": {accept}}))
 	}
 
-	expectContains(t, "the page before the block", get(blocked, front, "*/*"), "We are not blocking that IP address")
+	output := get(blocked, front, "*/*")
+	expectContains(t, "the page before the block", output, "We are not blocking that IP address")
 
 	// Only the blocked address sees its block, and not the operator's note.
 	r.mustCtl("block", blocked.String(), "--reason", "ticket 4711")
 	if !r.connectTimesOut(blocked, mxAddr) {
 		t.Error("the blocked address reaches port 25")
 	}
-	output := get(blocked, front, "*/*")
+	output = get(blocked, front, "*/*")
 	link := regexp.MustCompile(regexp.QuoteMeta(front) + `[\w-]+`).FindString(output)
 	if link == "" {
 		t.Fatalf("the page for the blocked address has no link:\n%s", output)
 	}
 	expectContains(t, "the page for the blocked address", output, "We are blocking mail from "+blocked.String())
 	expectLacks(t, "the page for the blocked address", output, "4711")
+
 	output = get(other, front, "*/*")
 	expectContains(t, "the page for another address", output, "We are not blocking that IP address")
 	expectLacks(t, "the page for another address", output, blocked.String())
 
 	// Open the link from another address, as if from a phone.
-	_, message, _ := strings.Cut(get(other, link, "text/html"), `<code class="letter">`)
+	output = get(other, link, "text/html")
+	_, message, _ := strings.Cut(output, `<code class="letter">`)
 	message, _, ok := strings.Cut(message, "</code>")
 	if !ok || !strings.Contains(message, link) {
 		t.Fatalf("the message template is %q, want it to contain %s", message, link)
@@ -193,10 +200,11 @@ func TestSenderPageShowsBlockOfRequestingAddress(t *testing.T) {
 
 	// The helpdesk pastes the message into why, and unblocks the address.
 	pasted := filepath.Join(r.dir, "letter")
-	if err := os.WriteFile(pasted, []byte("Hello,\n\n"+strings.ReplaceAll(message, "\n", "\r\n")), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	expectContains(t, "why for the pasted message", r.whyWithStdin(pasted, "-"), blocked.String()+" is BLOCKED")
+	email := "Hello,\n\n" + strings.ReplaceAll(message, "\n", "\r\n")
+	mustSucceed(t, os.WriteFile(pasted, []byte(email), 0o600))
+	why := r.whyWithStdin(pasted, "-")
+	expectContains(t, "why for the pasted message", why, blocked.String()+" is BLOCKED")
+
 	r.mustCtl("unblock", blocked.String())
 	output = get(other, link, "text/html")
 	expectContains(t, "the page after the unblock", output, "We are not blocking "+blocked.String())

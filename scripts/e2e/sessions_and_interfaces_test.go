@@ -20,6 +20,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
+// longerThanSocketScan is longer than the interval at which the agent looks for sessions of blocked sources.
+const longerThanSocketScan = 1200 * time.Millisecond
+
 // idleSession is an open SMTP session on which the client sends no commands.
 type idleSession struct {
 	net.Conn
@@ -48,6 +51,7 @@ func (r *rig) openIdleSessions(n int, from netip.Addr, to netip.AddrPort) []idle
 	return list
 }
 
+// isAlive reports whether the server still responds to a command.
 func (s idleSession) isAlive() bool {
 	_ = s.SetDeadline(time.Now().Add(waitTimeout))
 	if _, err := s.Write([]byte("NOOP\r\n")); err != nil {
@@ -114,32 +118,39 @@ func TestNewBlockResetsOpenSessions(t *testing.T) {
 	r.start()
 	src := lab.Sources(lab.Attack4, 2)
 	src6 := lab.Sources(lab.Attack6, 2)
+	attacker4, bystander4 := src[0], src[1]
+	bystander6, attacker6 := src6[0], src6[1]
+	attackerPrefix := netip.PrefixFrom(attacker4, 32)
 
-	attacker := r.openIdleSessions(50, src[0], mxAddr)
-	other := append(r.openIdleSessions(2, src[1], mxAddr), r.openIdleSessions(2, lab.Legitimate4, mxAddr)...)
-	other = append(other, r.openIdleSessions(2, src6[0], mxAddr6)...)
-	if n := r.countConnections(netip.PrefixFrom(src[0], 32)); n != 50 {
-		t.Fatalf("the mail host has %d sessions of the attacker, want 50", n)
+	const attackerSessions = 50
+	attacker := r.openIdleSessions(attackerSessions, attacker4, mxAddr)
+	other := r.openIdleSessions(2, bystander4, mxAddr)
+	other = append(other, r.openIdleSessions(2, lab.Legitimate4, mxAddr)...)
+	other = append(other, r.openIdleSessions(2, bystander6, mxAddr6)...)
+	if n := r.countConnections(attackerPrefix); n != attackerSessions {
+		t.Fatalf("the mail host has %d sessions of the attacker, want %d", n, attackerSessions)
 	}
 
 	// A manual block resets all sessions of the attacker, on both sides.
-	lostLine := "lost connection after CONNECT from unknown[" + src[0].String() + "]"
-	lost := countLines(t, r.mta.LogPath(), lostLine)
-	r.mustCtl("block", src[0].String(), "--for", "1h")
+	lostLine := "lost connection after CONNECT from unknown[" + attacker4.String() + "]"
+	lostBefore := countLines(t, r.mta.LogPath(), lostLine)
+	r.mustCtl("block", attacker4.String(), "--for", "1h")
 	startTime := time.Now()
 	expectSessionsReset(t, "the attacker", attacker)
 	r.eventually("the mail host has no session of the attacker", func() bool {
-		return r.countConnections(netip.PrefixFrom(src[0], 32)) == 0
+		return r.countConnections(attackerPrefix) == 0
 	})
-	t.Logf("50 sessions were gone %s after the block was acknowledged", time.Since(startTime))
-	r.eventually("smtpd has noticed", func() bool { return countLines(t, r.mta.LogPath(), lostLine) >= lost+50 })
+	t.Logf("%d sessions were gone %s after the block was acknowledged", attackerSessions, time.Since(startTime))
+	r.eventually("smtpd has noticed", func() bool {
+		return countLines(t, r.mta.LogPath(), lostLine) >= lostBefore+attackerSessions
+	})
 	expectSessionsAlive(t, "other sources", other)
 
 	// An automatic IPv6 block covers the whole /64 on the MX port, but leaves the submission session open.
-	mx := r.openIdleSessions(3, src6[1], mxAddr6)
-	submission := r.openIdleSessions(1, src6[1], netip.AddrPortFrom(lab.MX6, 587))
-	r.guessRecipients(src6[1], 40)
-	r.awaitBlock(src6[1])
+	mx := r.openIdleSessions(3, attacker6, mxAddr6)
+	submission := r.openIdleSessions(1, attacker6, netip.AddrPortFrom(lab.MX6, 587))
+	r.guessRecipients(attacker6, 40)
+	r.awaitBlock(attacker6)
 	expectSessionsReset(t, "the IPv6 attacker on the MX port", mx)
 	expectSessionsAlive(t, "the IPv6 attacker on the submission port", submission)
 
@@ -151,8 +162,10 @@ func TestNewBlockResetsOpenSessions(t *testing.T) {
 	r.mustCtl("block", "198.18.5.0/24", "--for", "1h")
 	expectSessionsReset(t, "an address in the blocked prefix", inPrefix)
 	expectSessionsAlive(t, "the allowlisted address", allowlisted)
-	if got, want := r.status().Ended, 50+3+2; int(got) < want {
-		t.Errorf("status counts %d ended sessions, want at least %d", got, want)
+
+	wantEnded := len(attacker) + len(mx) + len(inPrefix)
+	if got := r.status().Ended; int(got) < wantEnded {
+		t.Errorf("status counts %d ended sessions, want at least %d", got, wantEnded)
 	}
 
 	// No session is reset while the filter is off. Switching it on resets the sessions covered by blocks made
@@ -161,7 +174,7 @@ func TestNewBlockResetsOpenSessions(t *testing.T) {
 	sessions := r.openIdleSessions(2, late, mxAddr)
 	r.mustCtlWithPaths("off")
 	r.mustCtl("block", late.String(), "--for", "1h")
-	time.Sleep(1200 * time.Millisecond) // longer than the interval between two socket scans
+	time.Sleep(longerThanSocketScan)
 	expectSessionsAlive(t, "while the filter is off", sessions)
 	r.mustCtlWithPaths("on")
 	expectSessionsReset(t, "after on", sessions)
@@ -174,7 +187,7 @@ func TestDryRunKeepsSessionsOpen(t *testing.T) {
 	sessions := r.openIdleSessions(3, a, mxAddr)
 
 	r.mustCtl("block", a.String())
-	time.Sleep(1200 * time.Millisecond) // longer than the interval between two socket scans
+	time.Sleep(longerThanSocketScan)
 	expectSessionsAlive(t, "in a dry run", sessions)
 }
 
@@ -216,6 +229,7 @@ func (r *rig) changeLink(name string, change func(netlink.Link) error) {
 	mustSucceed(r.t, err)
 }
 
+// renameLink renames an interface of the mail host.
 func (r *rig) renameLink(from, to string) {
 	r.t.Helper()
 	r.changeLink(from, func(link netlink.Link) error {
@@ -248,11 +262,12 @@ func TestAgentFollowsInterfaceChanges(t *testing.T) {
 		r.awaitInterfaces("the removed one is forgotten", "eth0")
 	}
 
-	r.eventually("its pin is gone", func() bool {
+	r.eventually("only the pinned link of eth0 remains", func() bool {
 		pins, err := os.ReadDir(r.pinDir)
-		return err == nil && !slices.ContainsFunc(pins, func(e os.DirEntry) bool {
+		isOtherLink := func(e os.DirEntry) bool {
 			return strings.Contains(e.Name(), "link-") && e.Name() != "link-eth0"
-		})
+		}
+		return err == nil && !slices.ContainsFunc(pins, isOtherLink)
 	})
 	if problems := r.loggedProblems()[before:]; len(problems) > 0 {
 		t.Errorf("the agent logged warnings or errors:\n%s", strings.Join(problems, ""))
@@ -261,7 +276,7 @@ func TestAgentFollowsInterfaceChanges(t *testing.T) {
 	// Rename the interface that carries the traffic. The block must still be enforced, and status must show the new
 	// name.
 	if !r.connectTimesOut(source, mxAddr) {
-		t.Error("the block is not enforced")
+		t.Error("the block is not enforced before the rename")
 	}
 
 	r.renameLink("eth0", "wan0")
@@ -277,10 +292,9 @@ func TestAgentFollowsInterfaceChanges(t *testing.T) {
 
 	// Packets to an exempt local address pass, while other addresses stay protected. Nothing listens on the port, so a
 	// packet that passes is answered with a reset.
-	if err := r.host.AddAddr("wan0", netip.MustParsePrefix("192.0.2.26/24")); err != nil {
-		t.Fatal(err)
-	}
-	if r.connectTimesOut(source, netip.AddrPortFrom(netip.MustParseAddr("192.0.2.26"), 25)) {
+	exempt := netip.MustParseAddr("192.0.2.26")
+	mustSucceed(t, r.host.AddAddr("wan0", netip.PrefixFrom(exempt, 24)))
+	if r.connectTimesOut(source, netip.AddrPortFrom(exempt, 25)) {
 		t.Error("packets to an exempt address are dropped")
 	}
 	if s := r.status(); s.Packets["pass_exempt"] == 0 {
@@ -290,11 +304,7 @@ func TestAgentFollowsInterfaceChanges(t *testing.T) {
 		t.Error("the block is not enforced on the non-exempt address")
 	}
 
-	r.eventually("status notes that no process is listening", func() bool {
-		return slices.ContainsFunc(r.status().Notes, func(w string) bool {
-			return strings.Contains(w, "no process is listening on a protected port")
-		})
-	})
+	r.awaitNote("no process is listening on a protected port")
 }
 
 // TestOffIssuedWhileAgentHangsStaysInEffect checks that an agent that was unresponsive during the off command does not

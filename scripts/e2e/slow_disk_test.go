@@ -15,7 +15,7 @@ import (
 )
 
 // TestCommandsWorkWhileDiskHangs restarts the agent with a feed file whose reads block, and then freezes the file
-// system of the state directory.
+// system of the state directory. The unblock, off and on commands must take effect throughout.
 func TestCommandsWorkWhileDiskHangs(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	r := newRigWithoutMTA(t, noLogConfig)
@@ -26,7 +26,9 @@ func TestCommandsWorkWhileDiskHangs(t *testing.T) {
 
 	first := netip.MustParseAddr("198.18.1.1")
 	second := netip.MustParseAddr("198.18.1.2")
-	expectBlocked := func(a netip.Addr, want bool) {
+	third := netip.MustParseAddr("198.18.1.3")
+	const blocked, notBlocked = true, false
+	expectState := func(a netip.Addr, want bool) {
 		t.Helper()
 		if got := r.why(a).Decision.Drop; got != want {
 			t.Errorf("why reports %s as blocked: %t, want %t", a, got, want)
@@ -36,20 +38,20 @@ func TestCommandsWorkWhileDiskHangs(t *testing.T) {
 		})
 	}
 
-	// A feed blocks both addresses.
+	// A feed blocks the network of all three addresses.
 	r.start()
-	mustSucceed(t, os.WriteFile(r.dir+"/feed.txt", []byte(netip.PrefixFrom(first, 24).Masked().String()), 0o644))
+	mustSucceed(t, os.WriteFile(r.dir+"/feed.txt", []byte("198.18.1.0/24"), 0o644))
 	r.mustCtl("feed", "set", "bad", "-f", r.dir+"/feed.txt")
 	r.stop()
 
-	// The agent cannot read its saved copy of the feed.
+	// The agent cannot read its saved copy of the feed, which is now a FIFO without a writer.
 	saved := filepath.Join(disk.dir, "feeds", "bad.list")
 	mustSucceed(t, os.Remove(saved))
 	mustSucceed(t, syscall.Mkfifo(saved, 0o644))
 	r.start()
 	r.mustCtl("unblock", first.String())
-	expectBlocked(first, false)
-	expectBlocked(second, true)
+	expectState(first, notBlocked)
+	expectState(second, blocked)
 
 	// The agent cannot write either. Commands take effect, and warn that they are not saved.
 	thaw := disk.freeze()
@@ -60,12 +62,13 @@ func TestCommandsWorkWhileDiskHangs(t *testing.T) {
 		t.Errorf("%s is still dropped after off", second)
 	}
 	r.mustCtl("on", "--pins", r.pinDir, "--state-dir", disk.dir)
+
 	out, code := r.ctl("unblock", second.String())
 	if code == 0 {
 		t.Error("unblock succeeded while the disk hangs, want an error")
 	}
 	expectContains(t, "unblock", out, "was applied but could not be saved")
-	expectBlocked(second, false)
+	expectState(second, notBlocked)
 	out, _ = r.ctl("status")
 	expectContains(t, "status", out, "are not being saved")
 
@@ -78,6 +81,6 @@ func TestCommandsWorkWhileDiskHangs(t *testing.T) {
 	r.mustCtl("unblock", first.String()) // is saved after the earlier commands
 	r.kill()
 	r.start()
-	expectBlocked(second, false)
-	expectBlocked(second.Next(), true)
+	expectState(second, notBlocked)
+	expectState(third, blocked)
 }

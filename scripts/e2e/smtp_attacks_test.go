@@ -25,36 +25,38 @@ func TestSMTPAttacksAreBlocked(t *testing.T) {
 	r := newRig(t, lab.Options{AuthOnMX: true}, "")
 	r.start()
 	ctx := t.Context()
-	src := lab.Sources(lab.Attack4, 4)
-	src6 := lab.Sources(lab.Attack6, 1)[0]
+	src := lab.Sources(lab.Attack4, 3)
+	guesser, relayProber, bruteForcer := src[0], src[1], src[2]
+	guesser6 := lab.Sources(lab.Attack6, 1)[0]
 
 	// A legitimate sender delivers mail during the attacks.
+	const messages = 25
 	done := make(chan lab.LegitimateResult, 1)
 	go func() {
-		o := lab.LegitimateOptions{Messages: 25, Interval: 20 * time.Millisecond}
+		o := lab.LegitimateOptions{Messages: messages, Interval: 20 * time.Millisecond}
 		done <- r.sendMail(lab.Legitimate4, mxAddr, o)
 	}()
 
-	r.guessRecipients(src[0], 40)
-	r.expectExplainedBlock(src[0], mxAddr, block.Dictionary, block.ScopeMX)
+	r.guessRecipients(guesser, 40)
+	r.expectExplainedBlock(guesser, mxAddr, block.Dictionary, block.ScopeMX)
 
-	r.guessRecipients(src6, 40)
-	r.expectExplainedBlock(src6, mxAddr6, block.Dictionary, block.ScopeMX)
+	r.guessRecipients(guesser6, 40)
+	r.expectExplainedBlock(guesser6, mxAddr6, block.Dictionary, block.ScopeMX)
 
-	lab.RelayProbe(ctx, r.topology.Net, src[1], mxAddr, lab.RelayOptions{Talk: shortTimeouts, Attempts: 10})
-	r.expectExplainedBlock(src[1], mxAddr, block.RelayProbe, block.ScopeMX)
+	lab.RelayProbe(ctx, r.topology.Net, relayProber, mxAddr, lab.RelayOptions{Talk: shortTimeouts, Attempts: 10})
+	r.expectExplainedBlock(relayProber, mxAddr, block.RelayProbe, block.ScopeMX)
 
 	logins := lab.SASLOptions{Talk: shortTimeouts, Attempts: 12}
-	lab.RunSASLBruteForce(ctx, r.topology.Net, src[2], submissionAddr, logins)
-	r.expectExplainedBlock(src[2], submissionAddr, block.AuthBrute, block.ScopeAll)
+	lab.RunSASLBruteForce(ctx, r.topology.Net, bruteForcer, submissionAddr, logins)
+	r.expectExplainedBlock(bruteForcer, submissionAddr, block.AuthBrute, block.ScopeAll)
 
-	if w := r.why(src[0]); w.Drops == 0 {
+	if w := r.why(guesser); w.Drops == 0 {
 		t.Error("why counts no drops of a source whose connects time out")
 	}
 
 	// The legitimate sender has lost no mail, and five typos do not block it.
-	if got := <-done; got.Accepted != 25 {
-		t.Errorf("%d legitimate messages were accepted during the attacks, want 25: %+v", got.Accepted, got)
+	if got := <-done; got.Accepted != messages {
+		t.Errorf("%d legitimate messages were accepted during the attacks, want %d: %+v", got.Accepted, messages, got)
 	}
 	r.runDictionaryAttack(lab.Legitimate4, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 5})
 	r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 5})
@@ -65,18 +67,18 @@ func TestSMTPAttacksAreBlocked(t *testing.T) {
 	}
 
 	// The list command shows all blocked sources.
-	expectContains(t, "list", r.mustCtl("list"), src[0].String(), src[1].String(), src[2].String())
+	expectContains(t, "list", r.mustCtl("list"), guesser.String(), relayProber.String(), bruteForcer.String())
 
 	// After an unblock, old evidence must not block the source again.
-	out := r.mustCtl("unblock", src[0].String())
-	r.eventually("the unblocked source can connect", func() bool { return !r.connectTimesOut(src[0], mxAddr) })
+	out := r.mustCtl("unblock", guesser.String())
+	r.eventually("the unblocked source can connect", func() bool { return !r.connectTimesOut(guesser, mxAddr) })
 	expectContains(t, "unblock", out, "is unblocked")
-	r.runDictionaryAttack(src[0], mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 1})
+	r.runDictionaryAttack(guesser, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 1})
 	r.awaitLogRead()
-	if w := r.why(src[0]); w.Decision.Drop || w.Decision.Rule != block.RuleCleared {
+	if w := r.why(guesser); w.Decision.Drop || w.Decision.Rule != block.RuleCleared {
 		t.Errorf("after the unblock, why = %q, want no block and the rule %v", w.Words, block.RuleCleared)
 	}
-	if !r.connectTimesOut(src[1], mxAddr) {
+	if !r.connectTimesOut(relayProber, mxAddr) {
 		t.Error("unblocking one source also unblocked another")
 	}
 }
@@ -105,6 +107,7 @@ func (r *rig) expectExplainedBlock(source netip.Addr, to netip.AddrPort, cause b
 	}
 }
 
+// TestPregreetClientIsBlocked checks that a client that repeatedly talks before postscreen's greeting is blocked.
 func TestPregreetClientIsBlocked(t *testing.T) {
 	r := newRig(t, lab.Options{Postscreen: true}, "")
 	r.start()
@@ -174,11 +177,14 @@ func TestKillDuringAttackCountsEachLineOnce(t *testing.T) {
 		all = lab.Sources(lab.Attack4, 72)
 		rounds = 6
 	}
-	light := all[:len(all)*5/6]
-	heavy := all[len(all)*5/6:]
+
+	// A sixth of the sources attack heavily.
+	lightCount := len(all) * 5 / 6
+	light, heavy := all[:lightCount], all[lightCount:]
 
 	// Kill and restart the agent during the attacks.
-	awaitLight := r.startLightAttacks(light, 6, 30*time.Millisecond)
+	const parallel = 6
+	awaitLight := r.startLightAttacks(light, parallel, 30*time.Millisecond)
 	heavyDone := r.startAttacks(heavy, len(heavy), lab.DictionaryOptions{
 		Talk:       shortTimeouts,
 		Recipients: 40,
@@ -209,6 +215,7 @@ func TestKillDuringAttackCountsEachLineOnce(t *testing.T) {
 			t.Errorf("%s has %d unknown recipients, want %d", a, got, lightAttackRecipients)
 		}
 	}
+
 	lines := countLines(t, r.mta.LogPath(), "Recipient address rejected")
 	seen := uint64(0)
 	for _, a := range all {
@@ -241,17 +248,17 @@ func TestKillDuringAttackCountsEachLineOnce(t *testing.T) {
 	}
 }
 
+// TestLogRenameDuringAttackLosesNoLines rotates the log twice during attacks whose events must be counted exactly.
 func TestLogRenameDuringAttackLosesNoLines(t *testing.T) {
 	testenv.Require(t, testenv.Long)
 	r := newRig(t, lab.Options{}, "")
 	r.start()
 
 	light := lab.Sources(lab.Attack4, 60)
-	wait := r.startLightAttacks(light, 4, 60*time.Millisecond)
+	const parallel = 4
+	wait := r.startLightAttacks(light, parallel, 60*time.Millisecond)
 	for range 2 {
-		if err := r.mta.Rotate(); err != nil {
-			t.Fatal(err)
-		}
+		mustSucceed(t, r.mta.Rotate())
 	}
 	wait()
 
@@ -288,16 +295,23 @@ func TestLogrotateLosesNoLines(t *testing.T) {
 	root := requireRootFS(t, lab.KindLogrotate)
 	r.start()
 
+	// Each attack takes new sources: n in a long test, and otherwise half as many.
 	sources := lab.Sources(lab.Attack4, 160)
 	used := 0
 	startAttack := func(n int) (wait func()) {
 		if !testenv.Long.IsMet() {
 			n /= 2
 		}
+		const parallel = 4
+		attackers := sources[used : used+n]
 		used += n
-		return r.startLightAttacks(sources[used-n:used], 4, 20*time.Millisecond)
+		return r.startLightAttacks(attackers, parallel, 20*time.Millisecond)
 	}
-	attack := func() { startAttack(20)() }
+	attack := func() {
+		wait := startAttack(20)
+		wait()
+	}
+
 	// The agent must catch up between the phases, because a file that logrotate compresses before it was read is lost.
 	catchUpAndRestart := func() {
 		t.Helper()
@@ -360,7 +374,10 @@ func TestLogInjectionDoesNotBlameVictim(t *testing.T) {
 	}
 
 	// Each text has four sources: for the HELO name, the sender, the recipient and the login name.
-	src := lab.Sources(lab.Attack4, 4*len(texts))
+	const loginField, fields = 3, 4
+	src := lab.Sources(lab.Attack4, fields*len(texts))
+	sourceOf := func(text, field int) netip.Addr { return src[fields*text+field] }
+
 	var attackers sync.WaitGroup // attackers run concurrently because Postfix delays its error replies
 	for i, text := range texts {
 		quoted := `<"` + text + `"@example.org>`
@@ -370,27 +387,27 @@ func TestLogInjectionDoesNotBlameVictim(t *testing.T) {
 				{Talk: lab.Talk{From: quoted, Reply: shortTimeouts.Reply}, Recipients: 30},
 				{Talk: shortTimeouts, Recipients: 40, Rcpt: []string{quoted}},
 			} {
-				r.runDictionaryAttack(src[4*i+field], mxAddr, o)
+				r.runDictionaryAttack(sourceOf(i, field), mxAddr, o)
 			}
 			o := lab.SASLOptions{Talk: shortTimeouts, Attempts: 3, Users: []string{text, "a" + text, "b" + text}}
-			lab.RunSASLBruteForce(t.Context(), r.topology.Net, src[4*i+3], submissionAddr, o)
+			lab.RunSASLBruteForce(t.Context(), r.topology.Net, sourceOf(i, loginField), submissionAddr, o)
 		})
 	}
 	attackers.Wait()
 	r.awaitLogRead()
 
 	// The victim is in the log, but has no event.
-	if n := countLines(t, r.mta.LogPath(), victim); n < 4*len(texts) {
-		t.Errorf("the injected text appears in the log %d times, want at least %d", n, 4*len(texts))
+	if n := countLines(t, r.mta.LogPath(), victim); n < len(src) {
+		t.Errorf("the injected text appears in the log %d times, want at least %d", n, len(src))
 	}
 	if w := r.why(netip.MustParseAddr(victim)); w.Decision.Drop || w.Known != nil || len(w.Entries) > 0 {
 		t.Errorf("why for the victim = %q, want it to be unknown", w.Words)
 	}
 
-	// The attackers have their events.
+	// The attackers have their events. A block takes ten unknown recipients.
 	for i := range texts {
-		for field := range 3 {
-			a := src[4*i+field]
+		for field := range loginField {
+			a := sourceOf(i, field)
 			if countLines(t, r.mta.LogPath(), "reject: RCPT from unknown["+a.String()+"]") == 0 {
 				continue // Postfix rejected the text as an invalid address and logged nothing
 			}
@@ -398,7 +415,7 @@ func TestLogInjectionDoesNotBlameVictim(t *testing.T) {
 				t.Errorf("text %d, field %d: why = %q, want a block for at least 10 recipients", i, field, w.Words)
 			}
 		}
-		if got := eventCount(r.why(src[4*i+3]), "auth_failure"); got != 3 {
+		if got := eventCount(r.why(sourceOf(i, loginField)), "auth_failure"); got != 3 {
 			t.Errorf("text %d: the brute-force source has %d failed logins, want 3", i, got)
 		}
 	}
@@ -426,6 +443,7 @@ func TestNeverBlockAddressesStayReachable(t *testing.T) {
 	r.awaitBlock(attacker)
 
 	// Manual blocks are rejected with the reason and a hint.
+	const exitRejected = 4
 	for _, tt := range []struct{ prefix, reason string }{
 		{lab.MX4.String(), "own address"},
 		{lab.MX6.String(), "own address"},
@@ -437,8 +455,8 @@ func TestNeverBlockAddressesStayReachable(t *testing.T) {
 		{"10.2.0.0/16", "private"},
 	} {
 		out, code := r.ctl("block", tt.prefix)
-		if code != 4 {
-			t.Errorf("block %s: exit code %d, want 4", tt.prefix, code)
+		if code != exitRejected {
+			t.Errorf("block %s: exit code %d, want %d", tt.prefix, code, exitRejected)
 		}
 		expectContains(t, "block "+tt.prefix, out, tt.reason, "hint:")
 	}
@@ -449,22 +467,27 @@ func TestNeverBlockAddressesStayReachable(t *testing.T) {
 
 	// A prefix that covers the exempt addresses can be blocked, but those addresses stay reachable.
 	r.mustCtl("block", "198.18.0.0/16", "--for", "1h", "--reason", "test")
-	for a, blocked := range map[string]bool{"198.18.7.7": false, "198.18.8.8": false, "198.18.10.10": true} {
-		if got := r.connectTimesOut(netip.MustParseAddr(a), mxAddr); got != blocked {
-			t.Errorf("%s inside a blocked /16: times out %v, want %v", a, got, blocked)
+	for _, a := range exempt {
+		if r.connectTimesOut(a, mxAddr) {
+			t.Errorf("the exempt address %s is dropped inside a blocked /16, want it to connect", a)
 		}
+	}
+	ordinary := netip.MustParseAddr("198.18.10.10")
+	neighbor := netip.MustParseAddr("198.18.10.11")
+	if !r.connectTimesOut(ordinary, mxAddr) {
+		t.Errorf("%s connects from inside a blocked /16, want it to be dropped", ordinary)
 	}
 
 	// Unblock one address inside the blocked prefix, then the whole prefix.
-	r.mustCtl("unblock", "198.18.10.10")
-	if r.connectTimesOut(netip.MustParseAddr("198.18.10.10"), mxAddr) {
+	r.mustCtl("unblock", ordinary.String())
+	if r.connectTimesOut(ordinary, mxAddr) {
 		t.Error("an unblocked address inside the blocked prefix is still dropped")
 	}
-	if !r.connectTimesOut(netip.MustParseAddr("198.18.10.11"), mxAddr) {
+	if !r.connectTimesOut(neighbor, mxAddr) {
 		t.Error("unblocking one address inside the blocked prefix also unblocked its neighbor")
 	}
 	r.mustCtl("unblock", "198.18.0.0/16")
-	for _, a := range []netip.Addr{attacker, netip.MustParseAddr("198.18.10.11")} {
+	for _, a := range []netip.Addr{attacker, neighbor} {
 		if r.connectTimesOut(a, mxAddr) {
 			t.Errorf("%s is still dropped after the CIDR around it was unblocked", a)
 		}
@@ -482,45 +505,51 @@ func TestOffAndOnWorkWithAndWithoutAgent(t *testing.T) {
 		t.Fatal("the block is not enforced")
 	}
 
-	expectDropped := func(what string, want bool) {
+	expectDropped := func(when string) {
 		t.Helper()
-		if got := r.connectTimesOut(a, mxAddr); got != want {
-			t.Errorf("%s: the source is dropped: %v, want %v", what, got, want)
+		if !r.connectTimesOut(a, mxAddr) {
+			t.Errorf("%s: the source connects, want it to be dropped", when)
+		}
+	}
+	expectPassed := func(when string) {
+		t.Helper()
+		if r.connectTimesOut(a, mxAddr) {
+			t.Errorf("%s: the source is dropped, want it to connect", when)
 		}
 	}
 
 	// The state outlasts a restart of the agent.
 	r.mustCtlWithPaths("off", "--reason", "test")
-	expectDropped("off with the agent", false)
+	expectPassed("off with the agent")
 	if s := r.status(); s.Off == nil || s.Off.Reason != "test" || len(s.Interfaces) != 0 {
 		t.Errorf("status has the off state %+v and the interfaces %v, want the reason and none", s.Off, s.Interfaces)
 	}
 
 	r.kill()
 	r.start()
-	expectDropped("a restarted agent while off", false)
+	expectPassed("a restarted agent while off")
 	r.mustCtlWithPaths("on")
-	expectDropped("on with the agent", true)
+	expectDropped("on with the agent")
 
 	// Both commands work without an agent.
 	r.kill()
-	expectDropped("a killed agent", true)
+	expectDropped("a killed agent")
 	r.mustCtlWithPaths("off")
-	expectDropped("off without an agent", false)
+	expectPassed("off without an agent")
 	r.mustCtlWithPaths("on")
-	expectDropped("on without an agent", true)
+	expectDropped("on without an agent")
 
 	// A new agent adopts the state.
 	r.mustCtlWithPaths("off")
 	r.start()
-	expectDropped("a new agent while off", false)
+	expectPassed("a new agent while off")
 	r.mustCtlWithPaths("on")
-	expectDropped("on again", true)
+	expectDropped("on again")
 
 	// The off command must also work while the agent hangs.
 	r.freeze()
 	out := r.mustCtlWithPaths("off")
-	expectDropped("off while the agent hangs", false)
+	expectPassed("off while the agent hangs")
 	expectContains(t, "off while the agent hangs", out, "the agent is unreachable")
 	expectLacks(t, "off while the agent hangs", out, "no attached filter was found")
 	r.resume()

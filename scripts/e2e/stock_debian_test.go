@@ -25,8 +25,8 @@ func TestStockDebianHostWorksWithoutConfig(t *testing.T) {
 		kind    lab.Kind
 		long    bool
 	}{
-		{"Debian 12", lab.KindDovecot, false},
-		{"Debian 13", lab.KindDovecot24, true},
+		{release: "Debian 12", kind: lab.KindDovecot},
+		{release: "Debian 13", kind: lab.KindDovecot24, long: true},
 	} {
 		t.Run(tt.release, func(t *testing.T) {
 			if tt.long {

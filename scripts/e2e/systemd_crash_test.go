@@ -39,7 +39,8 @@ func (m *systemdMachine) crashAndAwaitRestart(signal string) {
 func (m *systemdMachine) expectBlocksListed(when string, addrs []netip.Addr) {
 	m.t.Helper()
 	var list control.List
-	mustSucceed(m.t, json.Unmarshal([]byte(m.run(ctlPath, "-o", "json", "list")), &list))
+	out := m.run(ctlPath, "-o", "json", "list")
+	mustSucceed(m.t, json.Unmarshal([]byte(out), &list))
 
 	for _, a := range addrs {
 		isBlock := func(e control.Listed) bool { return e.Prefix == netip.PrefixFrom(a, a.BitLen()) }
@@ -59,22 +60,24 @@ func TestBlocksSurviveCrashesUnderSystemd(t *testing.T) {
 		s, ok := m.status()
 		return ok && len(s.Interfaces) == 1
 	})
-	attackers := lab.Sources(lab.Attack4, 5)
+	signals := []string{"ABRT", "SEGV", "BUS", "KILL"}
+	attackers := lab.Sources(lab.Attack4, 1+len(signals)) // one before the crashes, and one during each
 	m.runAsPostfixUnit(rejectLogScript(attackers[0]))
 	m.eventually("the first attacker is blocked", func() bool { return m.isBlocked(attackers[0]) })
 
 	m.expectDroppedDuring(attackers[0], func() {
-		for i, signal := range []string{"ABRT", "SEGV", "BUS", "KILL"} {
+		for i, signal := range signals {
 			// The agent may crash before, while or after it reads these lines.
 			attacker := attackers[i+1]
 			m.runAsPostfixUnit(rejectLogScript(attacker))
 			m.crashAndAwaitRestart(signal)
 
 			m.eventually("the latest attacker is blocked", func() bool { return m.isBlocked(attacker) })
-			m.expectBlocksListed("after SIG"+signal, attackers[:i+2])
+			attackersSoFar := attackers[:i+2]
+			m.expectBlocksListed("after SIG"+signal, attackersSoFar)
 		}
 
-		// Crash more often than systemd's default start limit allows.
+		// Crash more often than systemd's default start limit of five allows.
 		for range 6 {
 			old := m.unitProperty("MainPID")
 			m.run("kill", "-s", "KILL", old)
@@ -88,7 +91,7 @@ func TestBlocksSurviveCrashesUnderSystemd(t *testing.T) {
 	})
 
 	// The agent also restarts with an invalid config.
-	m.run("sh", "-c", "echo 'no_such_key: 1' >>/etc/mxshield/mxshield.yaml")
+	m.appendToConfig("no_such_key: 1")
 	m.run("systemctl", "restart", "mxshield-agent")
 	m.eventually("the agent runs with the last valid config and warns", func() bool {
 		s, ok := m.status()
@@ -100,14 +103,18 @@ func TestBlocksSurviveCrashesUnderSystemd(t *testing.T) {
 	}
 }
 
+// shortenWatchdogScript restarts the agent with a watchdog interval of ten seconds.
+const shortenWatchdogScript = `mkdir -p /run/systemd/system/mxshield-agent.service.d
+printf '[Service]\nWatchdogSec=10\nTimeoutAbortSec=2\n' >/run/systemd/system/mxshield-agent.service.d/soon.conf
+systemctl daemon-reload
+systemctl restart mxshield-agent`
+
+// TestSystemdWatchdogRestartsHungAgent checks that systemd replaces an agent that hangs, but not a healthy one.
 func TestSystemdWatchdogRestartsHungAgent(t *testing.T) {
 	testenv.Require(t, testenv.Long, testenv.Kernel)
 	m := bootMachine(t, "", nil)
 	m.awaitAgent()
-	m.run("sh", "-ec", `mkdir -p /run/systemd/system/mxshield-agent.service.d
-		printf '[Service]\nWatchdogSec=10\nTimeoutAbortSec=2\n' >/run/systemd/system/mxshield-agent.service.d/soon.conf
-		systemctl daemon-reload
-		systemctl restart mxshield-agent`)
+	m.run("sh", "-ec", shortenWatchdogScript)
 
 	// A healthy agent keeps running for longer than the watchdog's interval.
 	old := m.unitProperty("MainPID")

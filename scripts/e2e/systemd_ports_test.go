@@ -17,7 +17,7 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// agentPorts are the addresses on which the agent listens, over both UDP and TCP.
+// agentPorts are the addresses of the agent's DNSBL and of its cluster port. It listens on both over UDP and TCP.
 var agentPorts = []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:5353"), netip.MustParseAddrPort("127.0.0.1:7946")}
 
 const syslogAddr = "127.0.0.1:5514"
@@ -42,15 +42,10 @@ func tryToBindPorts(ctx context.Context, h *lab.Host) (got map[string]int, tries
 			}
 
 			for ; ctx.Err() == nil; time.Sleep(time.Millisecond) {
-				for _, at := range agentPorts {
-					for kind, name := range map[int]string{unix.SOCK_DGRAM: "udp", unix.SOCK_STREAM: "tcp"} {
-						tries++
-						if err := bindShared(kind, at); err == nil {
-							got[name+" "+at.String()]++
-						} else if err != unix.EADDRINUSE {
-							return err
-						}
-					}
+				n, err := tryEachAgentPort(got)
+				tries += n
+				if err != nil {
+					return err
 				}
 			}
 			return nil
@@ -60,6 +55,23 @@ func tryToBindPorts(ctx context.Context, h *lab.Host) (got map[string]int, tries
 	return got, tries, err
 }
 
+// tryEachAgentPort tries once to bind each of agentPorts over UDP and TCP, and counts the successes in bound.
+func tryEachAgentPort(bound map[string]int) (tries int, err error) {
+	for _, at := range agentPorts {
+		for kind, protocol := range map[int]string{unix.SOCK_DGRAM: "udp", unix.SOCK_STREAM: "tcp"} {
+			tries++
+			err := bindShared(kind, at)
+			if err == nil {
+				bound[protocol+" "+at.String()]++
+			} else if err != unix.EADDRINUSE {
+				return tries, err
+			}
+		}
+	}
+	return tries, nil
+}
+
+// bindShared binds a socket of the given kind with the options for sharing a port, and closes it again.
 func bindShared(kind int, at netip.AddrPort) error {
 	fd, err := unix.Socket(unix.AF_INET, kind|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -83,8 +95,14 @@ func (m *systemdMachine) startPortHijackAttempts() (end func()) {
 	go func() {
 		defer close(done)
 		got, tries, err := tryToBindPorts(ctx, m.topology.MX[0])
-		if err != nil || len(got) > 0 || tries == 0 {
-			m.t.Errorf("an ordinary user got %v in %d attempts, error %v; want attempts that all fail", got, tries, err)
+		if err != nil {
+			m.t.Errorf("try to bind the agent's ports: %v", err)
+		}
+		if tries == 0 {
+			m.t.Error("no attempt was made to bind the agent's ports, want at least one")
+		}
+		if len(got) > 0 {
+			m.t.Errorf("an ordinary user bound %v in %d attempts, want all to fail", got, tries)
 		}
 		m.t.Logf("%d attempts to get a port", tries)
 	}()
@@ -129,7 +147,7 @@ func TestSystemdKeepsPortsBoundAcrossRestarts(t *testing.T) {
 	m.run(ctlPath, "block", blocked.String())
 	m.expectListed("first", blocked)
 
-	// Add a syslog port.
+	// Add a syslog port as the first of the logs.
 	m.run("sed", "-i", `s/^logs: \[/&{syslog: "udp:`+syslogAddr+`"}, /`, "/etc/mxshield/mxshield.yaml")
 	m.run("systemctl", "restart", "mxshield-agent")
 	m.eventually("it reads the syslog port", func() bool {
@@ -142,7 +160,8 @@ func TestSystemdKeepsPortsBoundAcrossRestarts(t *testing.T) {
 	attacker := netip.MustParseAddr("198.18.2.2")
 	m.killAndAwaitExit("KILL")
 	const udpLogger = "logger --udp --rfc3164 --server 127.0.0.1 --port 5514"
-	m.run("sh", "-c", strings.Replace(rejectLogScript(attacker), "logger", udpLogger, 1))
+	logOverUDPScript := strings.Replace(rejectLogScript(attacker), "logger", udpLogger, 1)
+	m.run("sh", "-c", logOverUDPScript)
 	m.eventually("the attacker logged while no agent ran is blocked", func() bool { return m.isBlocked(attacker) })
 
 	// So are DNSBL queries.
@@ -154,6 +173,7 @@ func TestSystemdKeepsPortsBoundAcrossRestarts(t *testing.T) {
 	m.expectListed("after a restart", blocked)
 	end()
 
+	// Each of agentPorts has two sockets, and the syslog port and the metrics port have one each.
 	if n := m.unitProperty("NFileDescriptorStore"); n != "6" {
 		t.Errorf("systemd holds %s sockets, want 6", n)
 	}

@@ -16,17 +16,24 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
+// appendPrivateFileScript appends the line $2 to the file $1. If it creates the file or its directory, only root has
+// access to them.
+const appendPrivateFileScript = `umask 077; mkdir -p "${1%/*}"; printf '%s\n' "$2" >>"$1"`
+
 // TestSystemdUnitTrustsPrivateCA checks that the manual's SSL_CERT_FILE setting lets the sandboxed agent reach a
 // CrowdSec API whose certificate is not signed by a public CA.
 func TestSystemdUnitTrustsPrivateCA(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	manual := readFile(t, "../../ctl/manual/feeds.md")
-	setting := regexp.MustCompile(`Environment=SSL_CERT_FILE=(\S+)`).FindStringSubmatch(manual)
-	if setting == nil {
+	match := regexp.MustCompile(`Environment=SSL_CERT_FILE=(\S+)`).FindStringSubmatch(manual)
+	if match == nil {
 		t.Fatal("the manual does not set SSL_CERT_FILE")
 	}
+	setting, certificatePath := match[0], match[1]
 
 	m := bootMachine(t, "", nil)
+
+	// The stub of the CrowdSec API has a self-signed certificate, and reports one ban.
 	lapi := &httptest.Server{Config: &http.Server{
 		ErrorLog: log.New(io.Discard, "", 0),
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -42,7 +49,7 @@ func TestSystemdUnitTrustsPrivateCA(t *testing.T) {
 	defer lapi.Close()
 
 	appendFile := func(path, text string) {
-		m.run("sh", "-ec", `umask 077; mkdir -p "${1%/*}"; printf '%s\n' "$2" >>"$1"`, "sh", path, text)
+		m.run("sh", "-ec", appendPrivateFileScript, "sh", path, text)
 	}
 
 	// Without the setting, the certificate is not trusted.
@@ -57,8 +64,8 @@ func TestSystemdUnitTrustsPrivateCA(t *testing.T) {
 
 	// With the setting, it is.
 	certificate := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: lapi.Certificate().Raw})
-	appendFile(setting[1], string(certificate))
-	appendFile("/etc/systemd/system/mxshield-agent.service.d/override.conf", "[Service]\n"+setting[0])
+	appendFile(certificatePath, string(certificate))
+	appendFile("/etc/systemd/system/mxshield-agent.service.d/override.conf", "[Service]\n"+setting)
 	m.run("systemctl", "daemon-reload")
 	m.run("systemctl", "restart", "mxshield-agent")
 	m.eventually("the agent enforces the ban", func() bool {

@@ -23,19 +23,49 @@ func postconfWrapper(root string) string {
 		`exec ./ld-linux*.so.? --library-path .:../postfix ../../sbin/postconf -c /etc/postfix "$@"` + "\n"
 }
 
+// The shell scripts of this file.
+const (
+	// writeFileScript creates the file $1 and its directory, with the mode $2 and the contents $3.
+	writeFileScript = `mkdir -p "$(dirname "$1")"; printf %s "$3" >"$1"; chmod "$2" "$1"`
+
+	// markFilesScript appends the word "readable" to each file in its arguments, and sets the mode 0600.
+	markFilesScript = `for f; do mkdir -p "${f%/*}"; echo '#readable' >>"$f"; chmod 600 "$f"; done`
+
+	// protectConfigScript lets the mxshield group enter the config directory, but not read the config.
+	protectConfigScript = `getent group mxshield || groupadd --system mxshield
+chgrp -R mxshield /etc/mxshield; chmod 750 /etc/mxshield; chmod 600 /etc/mxshield/mxshield.yaml`
+
+	// linkHiddenPathsScript turns paths that the unit hides into links: two into other hidden paths, and one dangling.
+	linkHiddenPathsScript = `ln -s /etc/letsencrypt/live/mx/privkey.pem /etc/postfix/smtpd.key
+ln -s /missing /etc/postfix/ssl
+mkdir -p /var/spool; ln -sfn ../mail /var/spool/mail`
+
+	// shareConfigAndLogScript gives the config directory to the mxshield group, and the log $1 to the adm group.
+	shareConfigAndLogScript = `chgrp -R mxshield /etc/mxshield; chmod 750 /etc/mxshield; chgrp adm "$1"`
+
+	// shareJournalScript lets the systemd-journal group read the journal, as systemd-tmpfiles does on a real host.
+	shareJournalScript = "chgrp -R systemd-journal /run/log/journal; chmod -R g+rX /run/log/journal"
+)
+
+// rejectsToFileScript is like rejectLogScript, but appends the lines to a file. It has logger print them instead of
+// sending them, and removes the syslog priority.
+func rejectsToFileScript(a netip.Addr, path string) string {
+	return rejectLogScript(a) + " --no-act --stderr --rfc3164 2>&1 | sed 's/^<[0-9]*>//' >>" + path
+}
+
 // writeFile creates a file and its directory.
 func (m *systemdMachine) writeFile(path, mode, text string) {
 	m.t.Helper()
-	m.run("sh", "-ec", `mkdir -p "$(dirname "$1")"; printf %s "$3" >"$1"; chmod "$2" "$1"`, "sh", path, mode, text)
+	m.run("sh", "-ec", writeFileScript, "sh", path, mode, text)
 }
 
 // restartAndRead creates files of mode 0600 and restarts the agent. It returns the files that a process with the
 // agent's sandbox and credentials can read.
 func (m *systemdMachine) restartAndRead(files []string) []string {
 	m.t.Helper()
-	const create = `for f; do mkdir -p "${f%/*}"; echo '#readable' >>"$f"; chmod 600 "$f"; done`
-	m.run(append([]string{"sh", "-ec", create, "sh"}, files...)...)
+	m.run(append([]string{"sh", "-ec", markFilesScript, "sh"}, files...)...)
 
+	// The unit runs grep after the agent has started, which lists the files in which it can see the mark.
 	const result = "/run/mxshield/readable"
 	probe := fmt.Sprintf("[Service]\nExecStartPost=-/bin/sh -c 'grep -ls readable %s >%s'\n",
 		strings.Join(files, " "), result)
@@ -46,6 +76,7 @@ func (m *systemdMachine) restartAndRead(files []string) []string {
 }
 
 var (
+	// secretFiles are passwords, keys, mail and databases, which the agent must not be able to read.
 	secretFiles = []string{
 		"/etc/shadow", "/etc/sasldb2", "/etc/postfix/sasl_passwd", "/etc/postfix/sql/domains.cf", "/etc/exim4/passwd",
 		"/etc/dovecot/dovecot-sql.conf.ext", "/etc/mysql/debian.cnf", "/etc/psa/.psa.shadow",
@@ -80,29 +111,32 @@ func TestSystemdSandboxHidesSecrets(t *testing.T) {
 	m.writeFile("/etc/postfix/main.cf", "644",
 		"mynetworks = 198.51.100.0/24\nvirtual_alias_maps = mysql:/etc/postfix/sql/domains.cf\n")
 	m.writeFile("/usr/sbin/postconf", "755", postconfWrapper(postfixRoot))
-	m.run("sh", "-ec", `getent group mxshield || groupadd --system mxshield
-		chgrp -R mxshield /etc/mxshield; chmod 750 /etc/mxshield; chmod 600 /etc/mxshield/mxshield.yaml`)
+	m.run("sh", "-ec", protectConfigScript)
 
 	// The unit must also start if a hidden path is a link into another hidden path, or a dangling link.
-	m.run("sh", "-ec", `ln -s /etc/letsencrypt/live/mx/privkey.pem /etc/postfix/smtpd.key
-		ln -s /missing /etc/postfix/ssl
-		mkdir -p /var/spool; ln -sfn ../mail /var/spool/mail`)
+	m.run("sh", "-ec", linkHiddenPathsScript)
 
 	readable := m.restartAndRead(slices.Concat(secretFiles, neededFiles))
-	for _, path := range slices.Concat(secretFiles, neededFiles) {
-		if got, want := slices.Contains(readable, path), slices.Contains(neededFiles, path); got != want {
-			t.Errorf("the agent can read %s: %t, want %t", path, got, want)
+	for _, path := range secretFiles {
+		if slices.Contains(readable, path) {
+			t.Errorf("the agent can read %s, want it to be hidden", path)
 		}
 	}
-	calls := m.unitProperty("SystemCallFilter")
-	if !strings.Contains(calls, " bpf ") || strings.Contains(calls, "perf_event_open") {
-		t.Errorf("the unit allows the system calls %s, want bpf but not perf_event_open", calls)
+	for _, path := range neededFiles {
+		if !slices.Contains(readable, path) {
+			t.Errorf("the agent cannot read %s, want it to be readable", path)
+		}
 	}
 
+	calls := m.unitProperty("SystemCallFilter")
+	expectContains(t, "the unit's system calls", calls, " bpf ")
+	expectLacks(t, "the unit's system calls", calls, "perf_event_open")
+
 	// Only members of the group can query the agent.
-	gid := strings.Split(m.run("getent", "group", "mxshield"), ":")[2]
+	group := m.run("getent", "group", "mxshield") // name:password:GID:members
+	gid := strings.Split(group, ":")[2]
 	queryAs := func(groupsFlag string) ([]byte, error) {
-		return m.systemd.Run("setpriv", "--reuid=65534", "--regid=65534", groupsFlag,
+		return m.systemd.Run("setpriv", "--reuid="+nobodyID, "--regid="+nobodyID, groupsFlag,
 			ctlPath, "--socket", "/run/mxshield/for/members/sock", "-o", "json", "status")
 	}
 	mynetworks := block.Never{Prefix: netip.MustParsePrefix("198.51.100.0/24"), Rule: "Postfix mynetworks"}
@@ -115,6 +149,7 @@ func TestSystemdSandboxHidesSecrets(t *testing.T) {
 		t.Error("a user outside the group can query the agent")
 	}
 
+	// The state is private, while everyone can reach the directory of the sockets.
 	for path, want := range map[string]string{
 		"/var/lib/mxshield":          "750",
 		"/var/lib/mxshield/state.db": "600",
@@ -126,7 +161,8 @@ func TestSystemdSandboxHidesSecrets(t *testing.T) {
 	}
 }
 
-// TestSystemdAgentReadsLogsThroughGroups follows the stricter setup in the manual.
+// TestSystemdAgentReadsLogsThroughGroups follows the stricter setup in the manual, in which the agent can read only the
+// files of its groups. It must still block the attackers in those logs, and warn about a log that it cannot read.
 func TestSystemdAgentReadsLogsThroughGroups(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	const groupLog, rootLog, otherSecret = "/var/log/mail.log", "/var/log/maillog", "/srv/keys/mx.key"
@@ -140,13 +176,13 @@ func TestSystemdAgentReadsLogsThroughGroups(t *testing.T) {
 		"logs: [{journal: postfix@-.service}, {file: "+groupLog+"}, {file: "+rootLog+"}]\n"+
 			"cluster: {key_file: /etc/mxshield/cluster.key}\n")
 	m.writeFile(groupLog, "640", "")
-	m.run("sh", "-ec", "chgrp -R mxshield /etc/mxshield; chmod 750 /etc/mxshield; chgrp adm "+groupLog)
-	// systemd-tmpfiles does this on a real host.
-	m.run("sh", "-ec", "chgrp -R systemd-journal /run/log/journal; chmod -R g+rX /run/log/journal")
+	m.run("sh", "-ec", shareConfigAndLogScript, "sh", groupLog)
+	m.run("sh", "-ec", shareJournalScript)
 	m.run(ctlPath, "cluster", "key", "new", "/etc/mxshield/cluster.key")
 
 	// Follow the manual.
-	m.run("sh", "-ec", manualExample(t, "security", "sudo chown")[len("sudo "):])
+	chown := manualExample(t, "security", "sudo chown")
+	m.run("sh", "-ec", strings.TrimPrefix(chown, "sudo "))
 	override := manualExample(t, "security", "[Service]\n")
 	m.writeFile("/etc/systemd/system/mxshield-agent.service.d/override.conf", "644", override)
 	if got := m.restartAndRead([]string{otherSecret, rootLog}); len(got) > 0 {
@@ -163,7 +199,7 @@ func TestSystemdAgentReadsLogsThroughGroups(t *testing.T) {
 	inJournal := netip.MustParseAddr("198.18.1.1")
 	inFile := netip.MustParseAddr("198.18.2.2")
 	m.runAsPostfixUnit(rejectLogScript(inJournal))
-	m.run("sh", "-c", rejectLogScript(inFile)+" --no-act --stderr --rfc3164 2>&1 | sed 's/^<[0-9]*>//' >>"+groupLog)
+	m.run("sh", "-c", rejectsToFileScript(inFile, groupLog))
 	for _, attacker := range []netip.Addr{inJournal, inFile} {
 		m.eventually(attacker.String()+" is blocked", func() bool { return m.isBlocked(attacker) })
 	}
@@ -171,5 +207,6 @@ func TestSystemdAgentReadsLogsThroughGroups(t *testing.T) {
 		t.Errorf("%s can connect, want its packets dropped", inFile)
 	}
 
+	// A reload must succeed with these permissions too.
 	m.run("systemctl", "reload", "mxshield-agent")
 }

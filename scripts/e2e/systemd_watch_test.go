@@ -7,30 +7,35 @@ import (
 	"testing"
 )
 
-// TestWatchHookReceivesBlocksAcrossRestarts checks that a program in /etc/mxshield/hooks receives all blocks, also
-// after the agent or the program restarts. It must have no other access to the agent's data.
-func TestWatchHookReceivesBlocksAcrossRestarts(t *testing.T) {
-	m := bootMachine(t, "", nil)
-	const hook = `#!/bin/sh
+// probingHook writes its groups to the file "as", followed by the results of reading the config, reading the state file
+// and running list. It then copies its input to the file "heard".
+const probingHook = `#!/bin/sh
 id -nG >as
 cat /etc/mxshield/mxshield.yaml /var/lib/mxshield/state.db >>as 2>&1
 mxshieldctl list >>as 2>&1
 while read -r line; do echo "$line"; done >>heard
 `
-	m.run("sh", "-ec", `mkdir -p /etc/mxshield/hooks
-		printf %s "$1" >/etc/mxshield/hooks/hook
-		chmod 755 /etc/mxshield/hooks/hook`, "sh", hook)
+
+// TestWatchHookReceivesBlocksAcrossRestarts checks that a program in /etc/mxshield/hooks receives all blocks, also
+// after the agent or the program restarts. It must have no other access to the agent's data.
+func TestWatchHookReceivesBlocksAcrossRestarts(t *testing.T) {
+	m := bootMachine(t, "", nil)
+	m.writeFile("/etc/mxshield/hooks/hook", "755", probingHook)
 	m.run("sed", "-i", "s|/usr/local/bin/mxshieldctl|"+ctlPath+"|", "/etc/systemd/system/mxshield-watch@.service")
 	m.run("systemctl", "daemon-reload")
 	m.run("systemctl", "start", "mxshield-watch@hook")
 	m.awaitAgent()
 
-	file := func(name string) string { return m.run("sh", "-c", "cat /var/lib/mxshield-watch/"+name+" || true") }
+	// hookFile returns the contents of a file in the hook's working directory, or "" if it does not exist yet.
+	hookFile := func(name string) string { return m.run("sh", "-c", "cat /var/lib/mxshield-watch/"+name+" || true") }
 	awaitReceived := func(what string, times int) {
 		t.Helper()
-		m.eventually("the hook has received "+what, func() bool { return strings.Count(file("heard"), what) >= times })
+		m.eventually("the hook has received "+what, func() bool {
+			return strings.Count(hookFile("heard"), what) >= times
+		})
 	}
 
+	// In the hook's input, the line "all" begins the full set of blocks, and "now" ends a batch.
 	awaitReceived("now", 1)
 	m.run(ctlPath, "block", "198.18.1.1", "--reason", "ticket 4711")
 	awaitReceived("block 198.18.1.1/32", 1)
@@ -43,18 +48,19 @@ while read -r line; do echo "$line"; done >>heard
 	awaitReceived("all", 3)
 
 	// It sees neither the operator's reason, nor the config, the state file or the control socket.
-	expectLacks(t, "the hook's input", file("heard"), "4711")
-	lines := strings.Split(file("as"), "\n")
+	expectLacks(t, "the hook's input", hookFile("heard"), "4711")
+	lines := strings.Split(hookFile("as"), "\n")
 	if len(lines) < 4 {
 		t.Fatalf("the hook recorded %q, want four lines", lines)
 	}
-	if lines[0] != "mxshield-watch" {
-		t.Errorf("the hook has the groups %q, want only mxshield-watch", lines[0])
+	groups, readConfig, readState, list := lines[0], lines[1], lines[2], lines[3]
+	if groups != "mxshield-watch" {
+		t.Errorf("the hook has the groups %q, want only mxshield-watch", groups)
 	}
-	expectContains(t, "reading the config", lines[1], "No such file")
-	expectContains(t, "reading the state file", lines[2], "Permission denied")
-	expectPrefix(t, "list", lines[3], "error: cannot connect to the agent")
-	if !strings.HasSuffix(lines[3], "permission denied") {
-		t.Errorf("list printed %q, want the permission to be denied", lines[3])
+	expectContains(t, "reading the config", readConfig, "No such file")
+	expectContains(t, "reading the state file", readState, "Permission denied")
+	expectPrefix(t, "list", list, "error: cannot connect to the agent")
+	if !strings.HasSuffix(list, "permission denied") {
+		t.Errorf("list printed %q, want the permission to be denied", list)
 	}
 }

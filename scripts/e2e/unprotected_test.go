@@ -73,7 +73,8 @@ func (r *rig) awaitNote(text string) {
 	})
 }
 
-// TestPostfixOnMacvlanIsProtected starts the container after the agent, on a host that runs Postfix as a null client.
+// TestPostfixOnMacvlanIsProtected starts Postfix in a container after the agent, on a host that runs Postfix as a null
+// client. The agent must find the container, use its settings and close the sessions of its attackers.
 func TestPostfixOnMacvlanIsProtected(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	r, l := newContainerRig(t, "")
@@ -81,6 +82,7 @@ func TestPostfixOnMacvlanIsProtected(t *testing.T) {
 	r.start()
 	r.awaitNote("no process is listening on a protected port")
 
+	// The container starts, with its own mynetworks.
 	trusted := netip.MustParsePrefix("203.0.113.128/25")
 	options := lab.Options{HardErrorLimit: 100, MyNetworks: []netip.Prefix{trusted}}
 	container := r.newMacvlanContainer(l)
@@ -90,7 +92,8 @@ func TestPostfixOnMacvlanIsProtected(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.mta = postfix
-	r.eventually("the container's mynetworks is exempt", func() bool { return r.isNeverBlocked(trusted.Addr().Next()) })
+	inTrusted := trusted.Addr().Next()
+	r.eventually("the container's mynetworks is exempt", func() bool { return r.isNeverBlocked(inTrusted) })
 
 	// The sessions of blocked clients are closed in the container.
 	attacker4 := lab.Sources(lab.Attack4, 1)[0]
@@ -105,18 +108,17 @@ func TestPostfixOnMacvlanIsProtected(t *testing.T) {
 	expectLacks(t, "notes", strings.Join(r.status().Notes, "\n"), "container")
 }
 
-// TestNamesUnprotectedPostfixPort adds services to a running Postfix. The agent has no root helper.
+// TestNamesUnprotectedPostfixPort adds services to a running Postfix, and checks that the agent names the one that
+// accepts SMTP on a port that it does not protect. The agent has no root helper.
 func TestNamesUnprotectedPostfixPort(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	r := newRig(t, lab.Options{}, "")
 	postfix := r.mta.(*lab.Postfix)
 	log := filepath.Join(r.dir, "mail.log")
-	if err := os.WriteFile(log, nil, 0o644); err != nil {
-		t.Fatal(err)
-	}
+	mustSucceed(t, os.WriteFile(log, nil, 0o644))
 	logs := fmt.Sprintf("logs: [{file: %s}]\n", log)
 	r.writeConfig(logs)
-	r.serveTCP(":8080", func(c net.Conn) { _, _ = io.Copy(io.Discard, c) })
+	r.serveTCP(":8080", func(c net.Conn) { _, _ = io.Copy(io.Discard, c) }) // not a mail server, so it gets no note
 	r.start()
 
 	// Of the new services, only the first accepts SMTP from other hosts.
@@ -125,25 +127,23 @@ func TestNamesUnprotectedPostfixPort(t *testing.T) {
 127.0.0.1:10025 inet n - n - - smtpd
 628 inet n - n - - qmqpd
 `
-	if err := errors.Join(os.WriteFile(masterCF, []byte(services), 0o644), postfix.Reload(t.Context())); err != nil {
-		t.Fatal(err)
-	}
+	mustSucceed(t, os.WriteFile(masterCF, []byte(services), 0o644))
+	mustSucceed(t, postfix.Reload(t.Context()))
 
 	const note = "the mail server accepts SMTP on unprotected port 8025, "
 	r.awaitNote(note)
 	out, _ := r.runAgentCheck()
 	expectContains(t, "check", out, note)
 
-	// The timestamps are ahead, because a connection right after a block does not count as a bypass.
+	// Blocked clients appear in the log, as if they had used that port. The timestamps are ahead, because a connection
+	// right after a block does not count as a bypass.
 	var lines strings.Builder
 	for _, a := range lab.Sources(lab.Attack4, 3) {
 		r.mustCtl("block", a.String())
 		stamp := time.Now().Add(20 * time.Second).UTC().Format("2006-01-02T15:04:05.000000+00:00")
 		fmt.Fprintf(&lines, "%s mx1 postfix/smtpd[9]: connect from unknown[%s]\n", stamp, a)
 	}
-	if err := os.WriteFile(log, []byte(lines.String()), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	mustSucceed(t, os.WriteFile(log, []byte(lines.String()), 0o644))
 	r.awaitWarning("3 blocked clients reached the mail server", note)
 
 	// The note goes away when the port is protected.
@@ -158,7 +158,7 @@ func TestNamesUnprotectedPortOfOtherServers(t *testing.T) {
 	t.Parallel()
 	for name, tt := range map[string]struct {
 		kind  lab.Kind
-		extra string
+		extra string // server config that adds the public port 8025
 	}{
 		"exim":      {lab.KindExim, "local_interfaces = 0.0.0.0 : 0.0.0.0.8025 : 127.0.0.1.10025\n"},
 		"opensmtpd": {lab.KindOpenSMTPD, "listen on 0.0.0.0 port 8025\nlisten on 127.0.0.1 port 10025\n"},
@@ -181,6 +181,13 @@ func TestNamesUnprotectedPortOfOtherServers(t *testing.T) {
 	}
 }
 
+// recreateContainerScript is the format of a shell script that replaces the named Postfix container by one with the
+// same command and volumes, and with the given options of docker run.
+const recreateContainerScript = `script=$(docker inspect --format '{{index .Config.Cmd 2}}' %[1]s)
+docker rm --force %[1]s
+docker run --detach --name %[1]s %[2]s --tmpfs /run --volume /shared/%[1]s/conf:/etc/postfix \
+	--volume /shared/%[1]s/dovecot:/etc/dovecot postfix sh -ec "$script"`
+
 // TestFollowsDockerFromPublishedPortsToMacvlan checks the arguments of a real docker-proxy, and a move of the mail
 // server to a macvlan network while the agent runs.
 func TestFollowsDockerFromPublishedPortsToMacvlan(t *testing.T) {
@@ -189,13 +196,9 @@ func TestFollowsDockerFromPublishedPortsToMacvlan(t *testing.T) {
 	r.serveHookSocket("")
 	r.start()
 
-	recreate := func(options string) {
-		r.shell(fmt.Sprintf(`script=$(docker inspect --format '{{index .Config.Cmd 2}}' %[1]s)
-			docker rm --force %[1]s
-			docker run --detach --name %[1]s %[2]s --tmpfs /run --volume /shared/%[1]s/conf:/etc/postfix \
-				--volume /shared/%[1]s/dovecot:/etc/dovecot postfix sh -ec "$script"`, mailContainer, options))
-	}
+	recreate := func(options string) { r.shell(fmt.Sprintf(recreateContainerScript, mailContainer, options)) }
 
+	// Of these ports, only 2525 is unprotected, public and leads to the mail server.
 	recreate("--publish 25:25 --publish 2525:25 --publish 8080:80 --publish 127.0.0.1:2600:25")
 	r.awaitNote("the mail server accepts SMTP on unprotected port 2525, ")
 

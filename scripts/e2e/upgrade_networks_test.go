@@ -15,7 +15,7 @@ import (
 )
 
 // TestUpgradeFromRelease030KeepsNetworksBlocked connects from a blocked network throughout an upgrade and a
-// downgrade. The two releases have different maps in front of the tries.
+// downgrade. The two releases use different BPF maps in front of the prefix tries that hold the blocked networks.
 func TestUpgradeFromRelease030KeepsNetworksBlocked(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	old := requireRelease(t, release030)
@@ -33,8 +33,11 @@ func TestUpgradeFromRelease030KeepsNetworksBlocked(t *testing.T) {
 
 	check := func(when string) {
 		t.Helper()
-		if !r.connectTimesOut(blocked, mxAddr) || r.connectTimesOut(exception, mxAddr) {
-			t.Errorf("%s: want %s dropped and %s admitted", when, blocked, exception)
+		if !r.connectTimesOut(blocked, mxAddr) {
+			t.Errorf("%s: %s connects, want it to be dropped", when, blocked)
+		}
+		if r.connectTimesOut(exception, mxAddr) {
+			t.Errorf("%s: the allowlisted address %s is dropped, want it to connect", when, exception)
 		}
 	}
 	check("before the upgrade")

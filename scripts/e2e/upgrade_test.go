@@ -72,6 +72,7 @@ func cachedReleaseDir(commit string) (string, error) {
 	return dir, nil
 }
 
+// buildRelease builds the programs of a commit into dir, and copies its sample config there.
 func buildRelease(commit, dir string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
@@ -114,7 +115,8 @@ func requireRelease(t *testing.T, commit string) string {
 func TestRollingUpgradeFromRelease010(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	old := requireRelease(t, release010)
-	c := newCluster(t, 0, 0, 2, "")
+	const started, withPostfix, unusedHosts = 0, 0, 2
+	c := newCluster(t, started, withPostfix, unusedHosts, "")
 	for _, programs := range []string{old, binDir} {
 		r := c.addNode(c.key, "", "")
 		r.binDir = programs
@@ -123,52 +125,56 @@ func TestRollingUpgradeFromRelease010(t *testing.T) {
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
 
+	// Each subtest has its own sources.
 	src := lab.Sources(lab.Attack4, 12)
+	oldNode, newNode := c.nodes[0], c.nodes[1]
 	c.runSubtest("the new node applies the old node's changes", func() {
-		c.testReplication(c.nodes[0], c.nodes[1], src[:2])
+		c.testReplication(oldNode, newNode, src[0], src[1])
 	})
 	c.runSubtest("the old node applies the new node's changes", func() {
-		c.testReplication(c.nodes[1], c.nodes[0], src[2:4])
+		c.testReplication(newNode, oldNode, src[2], src[3])
 	})
 	c.runSubtest("old and new binaries are compatible", func() { c.testJSONCompatibility(old, src[4:8]) })
 	c.runSubtest("an upgrade and a downgrade keep the state", func() { c.testUpgradeAndDowngrade(src[8:]) })
 }
 
 // testReplication checks that manual and automatic decisions on origin take effect on peer.
-func (c *cluster) testReplication(origin, peer *rig, src []netip.Addr) {
-	t := c.t
-	origin.mustCtl("block", src[0].String())
-	c.awaitDropping(c.nodes, true, src[0])
-	origin.mustCtl("unblock", src[0].String())
-	c.awaitDropping(c.nodes, false, src[0])
+func (c *cluster) testReplication(origin, peer *rig, manual, attacker netip.Addr) {
+	const dropped, notDropped = true, false
+	origin.mustCtl("block", manual.String())
+	c.awaitDropping(c.nodes, dropped, manual)
+	origin.mustCtl("unblock", manual.String())
+	c.awaitDropping(c.nodes, notDropped, manual)
 
-	origin.guessRecipients(src[1], 40)
-	origin.awaitBlock(src[1])
-	c.awaitDropping(c.nodes, true, src[1])
-	if w := peer.why(src[1]); w.Decision.By == nil || w.Decision.By.Origin != origin.host.Name() {
-		t.Errorf("%s did not learn the block: %s", peer.host.Name(), w.Words)
+	origin.guessRecipients(attacker, 40)
+	origin.awaitBlock(attacker)
+	c.awaitDropping(c.nodes, dropped, attacker)
+	if w := peer.why(attacker); w.Decision.By == nil || w.Decision.By.Origin != origin.host.Name() {
+		c.t.Errorf("%s did not learn the block: %s", peer.host.Name(), w.Words)
 	}
 
-	origin.mustCtl("allow", "add", src[1].String())
-	c.awaitDropping(c.nodes, false, src[1])
+	origin.mustCtl("allow", "add", attacker.String())
+	c.awaitDropping(c.nodes, notDropped, attacker)
 }
 
 // testJSONCompatibility checks that every JSON field that release 0.1.0 prints is still present with the same type if
 // the agent, mxshieldctl or both are upgraded.
 func (c *cluster) testJSONCompatibility(old string, src []netip.Addr) {
 	t := c.t
+	// In these commands, A stands for an address. Each pair of programs has its own.
 	commands := []string{
 		"block A", "list", "list --all", "why A", "unblock A",
 		"allow add A", "allow list", "allow remove A", "status", "peers",
 	}
+	oldNode, newNode := c.nodes[0], c.nodes[1]
 	pairs := []struct {
 		agent *rig
-		ctl   string
+		ctl   string // the directory of mxshieldctl
 	}{
-		{c.nodes[0], old}, // the reference
-		{c.nodes[0], binDir},
-		{c.nodes[1], old},
-		{c.nodes[1], binDir},
+		{agent: oldNode, ctl: old}, // the reference, whose output the others must match
+		{agent: oldNode, ctl: binDir},
+		{agent: newNode, ctl: old},
+		{agent: newNode, ctl: binDir},
 	}
 
 	want := map[string]map[string]string{} // JSON type by command and field path
@@ -218,7 +224,7 @@ func collectFieldTypes(to map[string]string, at string, v any) {
 func (c *cluster) testUpgradeAndDowngrade(src []netip.Addr) {
 	t := c.t
 	const guesses = 4 // too few unknown recipients for a block
-	guesser := src[2]
+	guesser := src[2] // the first two sources are for the manual blocks, one on each node
 	legitimate := lab.Legitimate4
 
 	// Give each node entries and scores.
@@ -319,6 +325,8 @@ func TestRelease010ConfigIsAccepted(t *testing.T) {
 	if err := os.WriteFile(key, []byte(newKey(t)), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
+	// Uncomment the lines that begin with a key or a list item.
 	inUse := regexp.MustCompile(`(?m)^# ( *- |[a-z_]+: )`).ReplaceAllString(string(sample), "$1")
 	inUse = strings.ReplaceAll(inUse, "/etc/mxshield/cluster.key", key)
 	if strings.Count(inUse, "\n# ") > 5 {

@@ -19,7 +19,8 @@ import (
 // clients keep connecting.
 func TestUpgradeFromPreviousReleaseUnderTraffic(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	c := newCluster(t, 0, 1, 2, "")
+	const started, withPostfix, unusedHosts = 0, 1, 2
+	c := newCluster(t, started, withPostfix, unusedHosts, "")
 	old := requireRelease(t, previousRelease)
 	mx := c.addNode(c.key, "", "")
 	peer := c.addNode(c.key, "", noLogConfig)
@@ -30,19 +31,21 @@ func TestUpgradeFromPreviousReleaseUnderTraffic(t *testing.T) {
 	c.awaitMembership(c.nodes...)
 
 	// The old release blocks an address and a network.
+	const dropped, notDropped = true, false
+	const guesses = 14 // enough unknown recipients for a block
 	earlyAttacker := netip.MustParseAddr("198.18.1.7")
 	lateAttacker := netip.MustParseAddr("198.18.2.7")
 	inNetwork := netip.MustParseAddr("198.18.3.7")
-	mx.guessRecipients(earlyAttacker, 14)
+	mx.guessRecipients(earlyAttacker, guesses)
 	peer.mustCtl("block", "198.18.3.0/24")
-	c.awaitDropping(c.nodes, true, earlyAttacker, inNetwork)
+	c.awaitDropping(c.nodes, dropped, earlyAttacker, inNetwork)
 
 	// The traffic starts.
 	stopProbing := map[netip.Addr]func() [][]lab.Probe{
 		earlyAttacker: c.startProbing(earlyAttacker, c.nodes...),
 		inNetwork:     c.startProbing(inNetwork, c.nodes...),
 	}
-	sender := mailers[0].start(mx, lab.Legitimate4)
+	sender := postfixMailer().start(mx, lab.Legitimate4)
 	stopSending := sender.sendContinuously()
 	delivered := func() int { return len(harness.Mailbox(filepath.Join(mx.dir, "mta"), "user1@example.org")) }
 	awaitMail := func(when string) {
@@ -53,11 +56,11 @@ func TestUpgradeFromPreviousReleaseUnderTraffic(t *testing.T) {
 
 	// The mail host is upgraded, and is attacked while it has no agent.
 	mx.stop()
-	mx.guessRecipients(lateAttacker, 14)
+	mx.guessRecipients(lateAttacker, guesses)
 	awaitMail("while the agent is stopped")
 	mx.binDir = binDir
 	mx.start()
-	c.awaitDropping(c.nodes, true, lateAttacker)
+	c.awaitDropping(c.nodes, dropped, lateAttacker)
 
 	// Then its peer is upgraded.
 	peer.stop()
@@ -75,7 +78,7 @@ func TestUpgradeFromPreviousReleaseUnderTraffic(t *testing.T) {
 		}
 	}
 	peer.mustCtl("unblock", earlyAttacker.String())
-	c.awaitDropping(c.nodes, false, earlyAttacker)
+	c.awaitDropping(c.nodes, notDropped, earlyAttacker)
 
 	// No message was lost, deferred or duplicated.
 	sent := stopSending()

@@ -37,8 +37,9 @@ func TestAllUplinksAreProtectedAutomatically(t *testing.T) {
 	attachForeignXDP(t, host, "eth0")
 	path := filepath.Join(l.Dir(), "mail.log")
 	logs := "logs: [{file: " + path + "}]\n"
-	r := newRigOnHost(t, top, 0, l.Dir(), "attach: native\n"+logs)
-	r.expectStartFailure("native XDP beside another program", 1, "another XDP program", "attach: auto")
+	const firstHost, exitFailure = 0, 1
+	r := newRigOnHost(t, top, firstHost, l.Dir(), "attach: native\n"+logs)
+	r.expectStartFailure("native XDP beside another program", exitFailure, "another XDP program", "attach: auto")
 
 	// With attach: auto, the agent works beside it.
 	r.writeConfig("attach: auto\n" + logs)
@@ -70,6 +71,7 @@ func TestAllUplinksAreProtectedAutomatically(t *testing.T) {
 
 	expectProtected("eth0", lab.MX4)
 
+	// A second uplink appears.
 	second := netip.MustParseAddr("198.51.100.25")
 	addSecondUplink(t, top, second)
 	expectProtected("eth1", second)
@@ -80,6 +82,7 @@ func TestAllUplinksAreProtectedAutomatically(t *testing.T) {
 		t.Errorf("no note explains why eth1 does not use native XDP: %q", notes)
 	}
 
+	// A VPN takes over the default route.
 	vpn := netip.MustParseAddr("203.0.113.25")
 	routeDefaultOverVPN(t, top, vpn)
 	expectProtected("vpn0", vpn)
@@ -94,11 +97,12 @@ func TestAllUplinksAreProtectedAutomatically(t *testing.T) {
 // attachForeignXDP attaches an XDP program that passes all packets to the named interface.
 func attachForeignXDP(t *testing.T, host *lab.Host, name string) {
 	t.Helper()
+	const xdpPass = 2
 	prog, err := ebpf.NewProgram(&ebpf.ProgramSpec{
 		Name:         "somebody_else",
 		Type:         ebpf.XDP,
 		License:      "GPL",
-		Instructions: asm.Instructions{asm.LoadImm(asm.R0, 2, asm.DWord), asm.Return()}, // XDP_PASS
+		Instructions: asm.Instructions{asm.LoadImm(asm.R0, xdpPass, asm.DWord), asm.Return()},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -165,7 +169,8 @@ func routeDefaultOverVPN(t *testing.T, top *lab.Topology, at netip.Addr) {
 
 	mustSucceed(t, top.MX[0].AddAddr("vpn0", netip.PrefixFrom(at, 32)))
 	mustSucceed(t, route(top.Net, netlink.NewIPNet(at.AsSlice())))
-	mustSucceed(t, route(top.MX[0], &net.IPNet{IP: net.IPv4zero, Mask: net.CIDRMask(0, 32)}))
+	defaultRoute := &net.IPNet{IP: net.IPv4zero, Mask: net.CIDRMask(0, 32)}
+	mustSucceed(t, route(top.MX[0], defaultRoute))
 }
 
 // connectWithTunTap connects two hosts with TUN or TAP devices and copies packets between them in user space, as a VPN
@@ -205,6 +210,7 @@ func addTunTap(t *testing.T, mode netlink.TuntapMode, host *lab.Host, name strin
 	return file
 }
 
+// relayPackets copies packets from one device to another until the first is closed.
 func relayPackets(from, to *os.File) {
 	packet := make([]byte, 2048)
 	for {

@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -60,6 +61,11 @@ func (s consoleStep) matches(output string) bool {
 	return regexp.MustCompile("^" + pattern.String() + "$").MatchString(output)
 }
 
+// consoleSetupScript is the format of the shell functions that precede each command. Its sudo only runs its arguments,
+// because the test is already root. Its curl ignores any config file, and connects from the given address, because the
+// clients' namespace has many.
+const consoleSetupScript = `sudo() { "$@"; }; curl() { command curl -q --interface %s "$@"; }; `
+
 // runConsoleStep runs a command on the host that its prompt names, and returns its output.
 func (c *cluster) runConsoleStep(s consoleStep) string {
 	c.t.Helper()
@@ -78,8 +84,7 @@ func (c *cluster) runConsoleStep(s consoleStep) string {
 		c.t.Fatalf("the prompt of %q names the unknown host %q", s.command, s.host)
 	}
 
-	// The test is already root. The clients' namespace has many addresses, and -q makes curl ignore its config file.
-	setup := `sudo() { "$@"; }; curl() { command curl -q --interface ` + documentedClient.String() + ` "$@"; }; `
+	setup := fmt.Sprintf(consoleSetupScript, documentedClient)
 	cmd := host.Command("sh", "-c", setup+s.command)
 	cmd.Env = env
 	output, err := cmd.CombinedOutput()
@@ -95,7 +100,8 @@ func (c *cluster) runConsoleStep(s consoleStep) string {
 func TestVerifyPageWorksAsTyped(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	testenv.Require(t, testenv.Program("curl"))
-	c := newCluster(t, 2, 2, 0, "")
+	const nodes, withPostfix, unusedHosts = 2, 2, 0
+	c := newCluster(t, nodes, withPostfix, unusedHosts, "")
 
 	for _, step := range parseConsoleSteps(t, readFile(t, "../../ctl/manual/verify.md")) {
 		// The agent needs a moment to read the log and to replicate, so commands that change nothing are retried.
@@ -113,10 +119,15 @@ func TestVerifyPageWorksAsTyped(t *testing.T) {
 	}
 
 	// The page omits the numbers of packets. Check that the filter caused the timeouts.
+	hasDrops := regexp.MustCompile(`packets +[1-9]\d* dropped`)
 	for _, r := range c.nodes {
-		if status := r.mustCtl("status"); !regexp.MustCompile(`packets +[1-9]\d* dropped`).MatchString(status) {
+		status := r.mustCtl("status")
+		if !hasDrops.MatchString(status) {
 			t.Errorf("the status of %s shows no dropped packets, want some:\n%s", r.host.Name(), status)
 		}
 	}
-	c.awaitDropping(c.nodes, false, documentedClient)
+
+	// The page leaves the client unblocked.
+	const notDropped = false
+	c.awaitDropping(c.nodes, notDropped, documentedClient)
 }

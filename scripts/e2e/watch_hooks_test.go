@@ -28,6 +28,7 @@ type watchProcess struct {
 	cmd *exec.Cmd
 }
 
+// startWatchHook runs a shipped hook with the given arguments until the test ends.
 func (r *rig) startWatchHook(hook string, args ...string) *watchProcess {
 	r.t.Helper()
 	socket := filepath.Join(r.dir, "sock")
@@ -56,6 +57,7 @@ func (r *rig) startWatchHook(hook string, args ...string) *watchProcess {
 // signalHook sends a signal to the hook rather than to its parent mxshieldctl.
 func (w *watchProcess) signalHook(s syscall.Signal) {
 	w.r.t.Helper()
+	// The hook is the only child process, but any thread of mxshieldctl may have started it.
 	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", w.cmd.Process.Pid))
 	for _, thread := range threads {
 		b, _ := os.ReadFile(thread)
@@ -80,7 +82,8 @@ func writeAttackBurst(t *testing.T, path string, n int) {
 	w := bufio.NewWriter(f)
 	source := lab.Attack4.Addr()
 	for range n {
-		for name := range 18 { // some names collide in the scorer's sketch and count as repeats
+		// Ten names cause a block, but some collide in the scorer's sketch and count as repeats.
+		for name := range 18 {
 			message := rejectMessage(source, fmt.Sprintf("u%d@example.org", name))
 			fmt.Fprintf(w, "%s mx1 postfix/smtpd[7]: %s\n", time.Now().Format(time.Stamp), message)
 		}
@@ -114,6 +117,9 @@ func findIPv4Prefixes(text string) map[string]bool {
 	return found
 }
 
+// chrootWithRunScript mounts the directory $1 at /run of the root file system $2, and runs a command there.
+const chrootWithRunScript = `mount --bind "$1" "$2/run" && shift && exec chroot "$@"`
+
 // TestWatchHooksMirrorBlocklist checks that the shipped hooks keep a real nftables set and a real database in sync with
 // the list command, through a burst of 30,000 blocks, a hook that hangs meanwhile, and a restart of the agent.
 func TestWatchHooksMirrorBlocklist(t *testing.T) {
@@ -122,15 +128,12 @@ func TestWatchHooksMirrorBlocklist(t *testing.T) {
 	r := newRigWithoutMTA(t, "")
 	mail := filepath.Join(r.dir, "mail.log")
 	r.writeConfig("logs: [{file: " + mail + "}]\n")
-	if err := os.WriteFile(mail, nil, 0o644); err != nil {
-		t.Fatal(err)
-	}
+	mustSucceed(t, os.WriteFile(mail, nil, 0o644))
 	root := requireRootFS(t, lab.KindHooks)
 	r.start()
 
 	// nft and sqlite3 run in a chroot, whose /run is the rig's directory.
-	const script = `mount --bind "$1" "$2/run" && shift && exec chroot "$@"`
-	chroot := []string{"unshare", "-m", "sh", "-c", script, "sh", r.dir, root}
+	chroot := []string{"unshare", "-m", "sh", "-c", chrootWithRunScript, "sh", r.dir, root}
 	run := func(args ...string) string {
 		out, err := r.host.Command(chroot[0], slices.Concat(chroot[1:], args)...).CombinedOutput()
 		if err != nil {
@@ -139,6 +142,7 @@ func TestWatchHooksMirrorBlocklist(t *testing.T) {
 		return string(out)
 	}
 
+	// Start the three hooks. The test itself is the syslog daemon.
 	r.startWatchHook("nft.sh", append(chroot, "nft", "-f", "-")...)
 	sqlite := append(chroot, "sqlite3", "-bail", "-cmd", ".timeout 60000", "/run/panel.db")
 	db := r.startWatchHook("database.sh", sqlite...)
@@ -147,6 +151,7 @@ func TestWatchHooksMirrorBlocklist(t *testing.T) {
 	defer syslog.Close()
 	r.startWatchHook("syslog.sh", "--socket", filepath.Join(r.dir, "syslog"))
 
+	// The first block has a reason that would break careless SQL, and an exception.
 	inDB := func() string { return run("sqlite3", "/run/panel.db", "select prefix from blocked") }
 	r.mustCtl("block", "203.0.113.0/24", "--reason", `o'no\`)
 	r.mustCtl("unblock", "203.0.113.7")

@@ -68,14 +68,12 @@ func TestWhyFindsBlockByDomainAddressOrBounce(t *testing.T) {
 	r.runDictionaryAttack(blocked, mxAddr, lab.DictionaryOptions{Talk: talk, Recipients: 30, PerSession: 15})
 	r.awaitBlock(blocked)
 
-	// The first line of each answer names the block and the command that removes it.
+	// The first line of each answer names the block and the command that removes it. The question "-" reads the bounce.
 	bounce := filepath.Join(r.dir, "bounce")
 	text := "> <sales@ours.example>: connect to mx1.ours.example[" + mxAddr.Addr().String() + "]:25:\r\n" +
 		">    Connection timed out\r\n" +
 		"> Reporting-MTA: dns; mail2.partner.example\r\n"
-	if err := os.WriteFile(bounce, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	mustSucceed(t, os.WriteFile(bounce, []byte(text), 0o600))
 	for _, question := range []string{"partner.example", "news@partner.example", "-"} {
 		out := r.whyWithStdin(bounce, question)
 		first, _, _ := strings.Cut(out, "\n")
@@ -91,8 +89,11 @@ func TestWhyFindsBlockByDomainAddressOrBounce(t *testing.T) {
 	})
 	r.mustCtl("unblock", blocked.String())
 	answer := ctlJSON[struct{ Answer control.Answer }](r, "why", "news@partner.example").Answer
-	if answer.Result != control.ResultFree || answer.LetIn.IsZero() {
-		t.Errorf("the answer is %+v, want no block and the time of the unblock", answer)
+	if answer.Result != control.ResultFree {
+		t.Errorf("the answer has the result %v, want %v: %+v", answer.Result, control.ResultFree, answer)
+	}
+	if answer.LetIn.IsZero() {
+		t.Errorf("the answer lacks the time of the unblock: %+v", answer)
 	}
 	if got := answer.Passed; got == nil || got.Source != good {
 		t.Errorf("the accepted message is %+v, want one from %s", got, good)
@@ -107,7 +108,11 @@ func TestWhyFindsBlockByDomainAddressOrBounce(t *testing.T) {
 		Answer control.Answer
 	}
 	const host = "mail.partner.example"
-	if got := ctlJSON[hostAnswer](r, "why", host); got.Prefix.Addr() != good || got.Answer.About != host {
-		t.Errorf("why %s = %+v, want an answer about that name and %s", host, got, good)
+	got := ctlJSON[hostAnswer](r, "why", host)
+	if got.Prefix.Addr() != good {
+		t.Errorf("why %s describes the address %s, want %s", host, got.Prefix.Addr(), good)
+	}
+	if got.Answer.About != host {
+		t.Errorf("why %s has an answer about %q, want one about that name", host, got.Answer.About)
 	}
 }
