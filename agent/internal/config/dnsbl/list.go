@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"math"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -255,13 +256,8 @@ func (l *List) Redact(s string) string {
 		return s
 	}
 
-	for {
-		i := strings.Index(strings.ToLower(s), l.key)
-		if i < 0 {
-			return s
-		}
-		s = s[:i] + "***" + s[i+len(l.key):]
-	}
+	key := regexp.MustCompile("(?i)" + regexp.QuoteMeta(l.key))
+	return key.ReplaceAllString(s, "***")
 }
 
 // QueryName returns the DNSBL query name: the octets or nibbles of the address in reverse order, followed by the zone

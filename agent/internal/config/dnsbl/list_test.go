@@ -251,6 +251,12 @@ func TestLoadKeyValidatesKeyFile(t *testing.T) {
 	if got, want := list.Redact(text), "see ***.zen and ***"; got != want {
 		t.Errorf("Redact(%q) = %q, want %q", text, got, want)
 	}
+
+	// A TXT record may hold any bytes. These are not UTF-8, and their lower-case form would be longer.
+	text = "\xe4\xf6 " + key
+	if got, want := list.Redact(text), "\xe4\xf6 ***"; got != want {
+		t.Errorf("Redact(%q) = %q, want %q", text, got, want)
+	}
 }
 
 // FuzzSite checks that the parsers never panic, and that no accepted site scores an error code or an address outside
