@@ -43,12 +43,6 @@ type clusterOptions struct {
 	config      string // added to the config of each node that is started
 }
 
-// newCluster is like startCluster, with the options as arguments.
-func newCluster(t *testing.T, nodes, withPostfix, unusedHosts int, config string) *cluster {
-	t.Helper()
-	return startCluster(t, clusterOptions{nodes, withPostfix, unusedHosts, config})
-}
-
 // startCluster starts a cluster and waits until all of its nodes see each other.
 func startCluster(t *testing.T, options clusterOptions) *cluster {
 	t.Helper()

@@ -147,8 +147,7 @@ func TestOnlyOneNodeNotifiesAboutSuspendedPeer(t *testing.T) {
 	recordScript := "#!/bin/sh\necho \"$1 $2 $3\" >>" + hookOutput + "\n"
 	mustSucceed(t, os.WriteFile(filepath.Join(dir, "tell"), []byte(recordScript), 0o755))
 
-	const nodes, withPostfix, unusedHosts = 4, 0, 0
-	c := newCluster(t, nodes, withPostfix, unusedHosts, "notify: {command: "+filepath.Join(dir, "tell")+"}\n")
+	c := startCluster(t, clusterOptions{nodes: 4, config: "notify: {command: " + filepath.Join(dir, "tell") + "}\n"})
 	for _, r := range c.nodes {
 		r.stop()
 		r.binDir = fast

@@ -92,8 +92,7 @@ func newProbationCluster(t *testing.T, nodes, timeScale int, edit func(files map
 	t.Helper()
 	fast := buildWithTimeScale(t, timeScale)
 	root := requireRootFS(t, lab.KindDovecot)
-	const started, withPostfix, unusedHosts = 0, 0, 2
-	c := newCluster(t, started, withPostfix, unusedHosts, "")
+	c := startCluster(t, clusterOptions{unusedHosts: 2})
 
 	for range nodes {
 		r := c.addNode(c.key, "", "big_senders: false\n")

@@ -115,8 +115,7 @@ func requireRelease(t *testing.T, commit string) string {
 func TestRollingUpgradeFromRelease010(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	old := requireRelease(t, release010)
-	const started, withPostfix, unusedHosts = 0, 0, 2
-	c := newCluster(t, started, withPostfix, unusedHosts, "")
+	c := startCluster(t, clusterOptions{unusedHosts: 2})
 	for _, programs := range []string{old, binDir} {
 		r := c.addNode(c.key, "", "")
 		r.binDir = programs

@@ -19,8 +19,7 @@ import (
 // clients keep connecting.
 func TestUpgradeFromPreviousReleaseUnderTraffic(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	const started, withPostfix, unusedHosts = 0, 1, 2
-	c := newCluster(t, started, withPostfix, unusedHosts, "")
+	c := startCluster(t, clusterOptions{withPostfix: 1, unusedHosts: 2})
 	old := requireRelease(t, previousRelease)
 	mx := c.addNode(c.key, "", "")
 	peer := c.addNode(c.key, "", noLogConfig)

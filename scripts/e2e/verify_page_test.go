@@ -100,8 +100,7 @@ func (c *cluster) runConsoleStep(s consoleStep) string {
 func TestVerifyPageWorksAsTyped(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	testenv.Require(t, testenv.Program("curl"))
-	const nodes, withPostfix, unusedHosts = 2, 2, 0
-	c := newCluster(t, nodes, withPostfix, unusedHosts, "")
+	c := startCluster(t, clusterOptions{nodes: 2, withPostfix: 2})
 
 	for _, step := range parseConsoleSteps(t, readFile(t, "../../ctl/manual/verify.md")) {
 		// The agent needs a moment to read the log and to replicate, so commands that change nothing are retried.

@@ -90,7 +90,7 @@ func identifyingWords(h header, localDomains []string) (words []string) {
 
 	words = append(words, localDomains...)
 	words = slices.DeleteFunc(words, func(s string) bool { return len(s) < minMaskedWordLen })
-	slices.SortFunc(words, func(address, b string) int { return len(b) - len(address) })
+	slices.SortFunc(words, func(a, b string) int { return len(b) - len(a) })
 	return slices.Compact(words)
 }
 

@@ -2,7 +2,6 @@ package diagnose
 
 import (
 	"cmp"
-
 	"slices"
 	"strings"
 	"time"

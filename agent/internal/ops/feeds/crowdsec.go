@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
