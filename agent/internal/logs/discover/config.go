@@ -143,7 +143,7 @@ func eximLogs(ctx context.Context, programs []string, root string) (logs []strin
 }
 
 // parseEximLogPath parses log_file_path, a list of paths and the word "syslog". In a path, %s stands for main, reject
-// or panic, and %D and %M stand for the date (Exim specification, chapter 53). For example, "/var/log/exim/%s-%D"
+// or panic, and %D and %M stand for the date (Exim specification, chapter 53). For example, /var/log/exim/%s-%D
 // yields the pattern /var/log/exim/main-*, and /var/log/exim/reject-* if such a file exists.
 func parseEximLogPath(value string) (logs []string) {
 	for _, path := range strings.Split(value, ":") {
