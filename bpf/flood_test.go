@@ -319,6 +319,11 @@ func TestAdmissionProbabilityGrowsWithRetries(t *testing.T) {
 		}
 	}
 
+	// The model never evicts a waiting client. With one in fifty random secrets, the kernel's table would, because
+	// three of the sources would share a set.
+	filter.admitMX(t, baseShare, 5*time.Second)
+	atomic.StoreUint64(&filter.shield.tables.gen.state.Strangers.Secret, 1)
+
 	// The weights of a client's SYNs add up to (1 + seconds waited)².
 	for _, attempt := range []struct {
 		pause  time.Duration
