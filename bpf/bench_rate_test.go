@@ -144,7 +144,7 @@ func measurePacketRates(b *testing.B, traffic benchTraffic, blocked []netip.Pref
 	slices.SortStableFunc(all, func(a, b rateMeasurement) int { return cmp.Compare(a.metric, b.metric) })
 
 	samples := map[string]map[string][]float64{}
-	const rounds = 21
+	const rounds = 15
 	for range rounds {
 		for _, m := range all {
 			if samples[m.filter] == nil {
