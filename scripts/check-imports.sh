@@ -22,7 +22,7 @@ allowed() {
 	agent/offline) echo agent/block agent/control bpf $in/ops/diagnose $in/detect/evidence $in/lib/resolve $in/store ;;
 	"$in"/lib/netkey) ;;
 	"$in"/lib/*) echo "$exported $in/lib/*" ;;
-	"$in"/parse/*) echo "$in/parse/* $in/lib/dnsblkey $in/lib/recent" ;;
+	"$in"/parse/*) echo "$in/parse/* $in/lib/binread $in/lib/dnsblkey $in/lib/recent" ;;
 	"$in"/config) echo "$exported $in/lib/* $in/parse/* $in/config/*" ;;
 	"$in"/config/*) echo "agent/block $in/lib/* $in/parse/*" ;;
 	"$in"/health) echo agent/block agent/control $in/lib/dnsblkey ;;

@@ -4,8 +4,9 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/binread"
 )
 
 // A stored shard consists of a version byte followed by one little-endian record per source (sizes in bytes):
@@ -99,15 +100,14 @@ func appendRecord(b []byte, k uint64, r *record) []byte {
 	return b
 }
 
-func parseRecord(b []byte) (k uint64, r record) {
-	le := binary.LittleEndian
-	return le.Uint64(b), record{
-		mailDays:          le.Uint32(b[8:]) & mailDaysMask,
-		account:           le.Uint32(b[12:]),
-		lastMailDay:       le.Uint16(b[16:]),
-		lastOutboundDay:   le.Uint16(b[18:]),
-		lastLoginDay:      le.Uint16(b[20:]),
-		lastPeerReportDay: le.Uint16(b[22:]),
+func readRecord(in *binread.Reader) (k uint64, r record) {
+	return in.Uint64(), record{
+		mailDays:          in.Uint32() & mailDaysMask,
+		account:           in.Uint32(),
+		lastMailDay:       in.Uint16(),
+		lastOutboundDay:   in.Uint16(),
+		lastLoginDay:      in.Uint16(),
+		lastPeerReportDay: in.Uint16(),
 	}
 }
 
@@ -132,8 +132,8 @@ func (s *Sources) Restore(saved func(name string) []byte, now time.Time) (found 
 			continue
 		}
 
-		for stored := range slices.Chunk(data[1:], storedRecordSize) {
-			k, r := parseRecord(stored)
+		for in := binread.New(data[1:]); len(in.Rest) > 0; {
+			k, r := readRecord(in)
 			if k == hostKey {
 				s.hostRecord = r
 			} else {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 
+	"github.com/mxshield/mxshield/agent/internal/lib/binread"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
@@ -112,17 +113,16 @@ func (s *Scorer) LoadDetails(key, val []byte) error {
 		return invalidRecordf("malformed details")
 	}
 
-	le := binary.LittleEndian
-	updatedAt := le.Uint32(val[1:])
-	messages := le.Uint32(val[5:])
-	logins := le.Uint16(val[9:])
-
+	in := binread.New(val[1:])
+	updatedAt := in.Uint32()
+	messages := in.Uint32()
+	logins := in.Uint16()
 	hist := table.history(r)
-	historyDetails := val[storedCountsSize:]
+	hasHistoryDetails := len(in.Rest) > 0
 
 	// An earlier release updates the main record, but not the details. If the two no longer match, the stored names
 	// are outdated, and the stored counts are only lower bounds.
-	isCurrent := updatedAt == r.updatedAt && (hist != nil) == (len(historyDetails) > 0)
+	isCurrent := updatedAt == r.updatedAt && (hist != nil) == hasHistoryDetails
 	if !isCurrent {
 		r.messageCount = max(r.messageCount, messages)
 		r.loginCount = max(r.loginCount, logins)
@@ -133,7 +133,7 @@ func (s *Scorer) LoadDetails(key, val []byte) error {
 	r.messageCount = messages
 	r.loginCount = logins
 	if hist != nil {
-		hist.parseDetails(historyDetails)
+		hist.readDetails(in)
 	}
 	return nil
 }
@@ -149,28 +149,30 @@ func isValidDetails(val []byte) bool {
 	return len(val) == storedCountsSize || hasWholeNames
 }
 
-// parseDetails restores the part of the details that belongs to the history. isValidDetails must have checked them.
-func (h *offenceHistory) parseDetails(b []byte) {
-	le := binary.LittleEndian
-	h.loginNames = le.Uint16(b)
-	h.hasAddress = b[2]&storedFlagHasAddress != 0
-	h.lastAddress = le.Uint64(b[3:])
+// readDetails restores the part of the details that belongs to the history. isValidDetails must have checked them.
+func (h *offenceHistory) readDetails(in *binread.Reader) {
+	h.loginNames = in.Uint16()
+	h.hasAddress = in.Uint8()&storedFlagHasAddress != 0
+	h.lastAddress = in.Uint64()
 	h.names = nameList{
-		overflowedAt: le.Uint32(b[11:]),
-		replacedAt:   le.Uint32(b[15:]),
-		earlierNames: sketch.Hashes64(le.Uint64(b[19:])),
+		overflowedAt: in.Uint32(),
+		replacedAt:   in.Uint32(),
+		earlierNames: sketch.Hashes64(in.Uint64()),
 	}
 
-	for b = b[storedHistoryDetailsSize:]; len(b) > 0; b = b[storedNameSize:] {
-		h.names.names[h.names.len] = triedName{
-			hash:      le.Uint32(b),
-			triedAt:   le.Uint32(b[4:]),
-			recipient: le.Uint16(b[8:]),
-			kind:      nameKind(b[10]),
-			runLen:    b[11],
-			penalized: b[12]&storedFlagPenalized != 0,
-			counted:   b[12]&storedFlagCounted != 0,
+	for len(in.Rest) > 0 {
+		name := triedName{
+			hash:      in.Uint32(),
+			triedAt:   in.Uint32(),
+			recipient: in.Uint16(),
+			kind:      nameKind(in.Uint8()),
+			runLen:    in.Uint8(),
 		}
+		flags := in.Uint8()
+		name.penalized = flags&storedFlagPenalized != 0
+		name.counted = flags&storedFlagCounted != 0
+
+		h.names.names[h.names.len] = name
 		h.names.len++
 	}
 }

@@ -3,10 +3,10 @@ package score
 import (
 	"encoding/binary"
 	"math"
-	"slices"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
+	"github.com/mxshield/mxshield/agent/internal/lib/binread"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -165,25 +165,25 @@ func (r *sourceRecord) parseLegacyHistory(b []byte, numCounts int) (*offenceCoun
 		return nil, invalidRecordf("wrong length")
 	}
 
-	le := binary.LittleEndian
-	counts := &offenceCounts{firstOffence: le.Uint32(b), lastOffence: le.Uint32(b[4:]), initialScores: r.scores}
+	in := binread.New(b)
+	counts := &offenceCounts{firstOffence: in.Uint32(), lastOffence: in.Uint32(), initialScores: r.scores}
 	if counts.firstOffence == 0 || counts.lastOffence < counts.firstOffence {
 		return nil, invalidRecordf("invalid timestamps")
 	}
 
-	for entry := range slices.Chunk(b[timesSize:countsEnd], countSize) {
-		kind := maillog.Kind(entry[0])
+	for range numCounts {
+		kind := maillog.Kind(in.Uint8())
 		if !kind.Has(maillog.Counted) {
 			return nil, invalidRecordf("unknown event kind")
 		}
-		counts.eventCounts[kind] = le.Uint16(entry[1:])
+		counts.eventCounts[kind] = in.Uint16()
 	}
 
 	if hasDeliveries {
-		recipients := b[countsEnd+8:] // after the time and the number of the deliveries
-		r.recipients = sketch.Hashes128{le.Uint64(recipients), le.Uint64(recipients[8:])}
+		in.Bytes(8) // skip the time and the number of the deliveries
+		r.recipients = sketch.Hashes128{in.Uint64(), in.Uint64()}
 	}
-	r.triedNames = sketch.Hashes64(le.Uint64(b[len(b)-namesSize:]))
+	r.triedNames = sketch.Hashes64(in.Uint64())
 	return counts, nil
 }
 

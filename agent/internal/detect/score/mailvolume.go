@@ -2,8 +2,8 @@ package score
 
 import (
 	"encoding/binary"
-	"slices"
 
+	"github.com/mxshield/mxshield/agent/internal/lib/binread"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
@@ -147,14 +147,14 @@ func (m *mailVolume) load(i byte, b []byte) error {
 			b[1], m.keys.ipv6Bits)
 	}
 
-	le := binary.LittleEndian
-	h := newHourlyVolume(le.Uint32(b[2:]))
-	h.total = le.Uint32(b[6:])
+	in := binread.New(b[2:])
+	h := newHourlyVolume(in.Uint32())
+	h.total = in.Uint32()
 
 	var sum uint64
-	for entry := range slices.Chunk(b[volumeHeaderSize:], volumeEntrySize) {
-		k := sourceKey{le.Uint64(entry), le.Uint64(entry[8:])}
-		n := le.Uint32(entry[16:])
+	for len(in.Rest) > 0 {
+		k := sourceKey{in.Uint64(), in.Uint64()}
+		n := in.Uint32()
 		if n == 0 || !m.keys.isValid(k) || h.bySource.Get(k) != nil {
 			return invalidRecordf("invalid client in hourly mail volume")
 		}

@@ -5,6 +5,7 @@ import (
 	"math"
 	"net/netip"
 
+	"github.com/mxshield/mxshield/agent/internal/lib/binread"
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 )
 
@@ -157,15 +158,15 @@ func (t *networkTable) load(key, val []byte) error {
 		return invalidRecordf("malformed network score")
 	}
 
-	le := binary.LittleEndian
+	in := binread.New(val[1:])
 	n := networkScore{
 		prefixKey:   binary.BigEndian.Uint64(key[1:]),
 		prefixLen:   key[0],
-		priorBlocks: val[1],
+		priorBlocks: in.Uint8(),
 		flags:       flagInStateFile,
-		updatedAt:   le.Uint32(val[2:]),
-		evaluatedAt: le.Uint32(val[6:]),
-		points:      math.Float32frombits(le.Uint32(val[10:])),
+		updatedAt:   in.Uint32(),
+		evaluatedAt: in.Uint32(),
+		points:      in.Float32(),
 	}
 
 	hasValidLen := n.prefixLen == 48 || n.prefixLen == 56
@@ -181,7 +182,7 @@ func (t *networkTable) load(key, val []byte) error {
 	}
 
 	for i := range n.offenders {
-		n.offenders[i] = le.Uint64(val[14+8*i:])
+		n.offenders[i] = in.Uint64()
 	}
 
 	stored, slot := t.find(n.prefixKey, n.prefixLen, createIfMissing)

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
+	"github.com/mxshield/mxshield/agent/internal/lib/binread"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -294,24 +295,16 @@ func appendCounters(b []byte, counters []uint16) []byte {
 	return b
 }
 
-// parseCounters decodes the output of appendCounters into counters, and returns the remaining bytes.
-func parseCounters(b []byte, counters []uint16) ([]byte, bool) {
-	if len(b) == 0 {
-		return nil, false
-	}
-	end := 1 + storedCounterSize*int(b[0])
-	if len(b) < end {
-		return nil, false
-	}
-
-	for entry := range slices.Chunk(b[1:end], storedCounterSize) {
-		index := int(entry[0])
+// readCounters decodes the output of appendCounters into counters.
+func readCounters(in *binread.Reader, counters []uint16) {
+	for range in.Uint8() {
+		index := int(in.Uint8())
 		if index >= len(counters) {
-			return nil, false
+			in.Failed = true
+			return
 		}
-		counters[index] = binary.LittleEndian.Uint16(entry[1:])
+		counters[index] = in.Uint16()
 	}
-	return b[end:], true
 }
 
 // parseRecord decodes a stored source record. rest holds the encoded offenceHistory, if there is one.
@@ -322,44 +315,39 @@ func parseRecord(k sourceKey, val []byte) (r sourceRecord, rest []byte, err erro
 		return sourceRecord{}, nil, invalidRecordf("unsupported version")
 	}
 
-	le := binary.LittleEndian
-	r = sourceRecord{
-		key:                   k.hi,
-		updatedAt:             le.Uint32(val[1:]),
-		triedNames:            sketch.Hashes64(le.Uint64(val[25:])),
-		recipients:            sketch.Hashes128{le.Uint64(val[33:]), le.Uint64(val[41:])},
-		namesClearedDay:       val[49],
-		priorBlocks:           val[51],
-		burstLen:              val[52],
-		mailAwaitingRecipient: val[53],
-		flags:                 flagInStateFile,
+	in := binread.New(val[1:])
+	r = sourceRecord{key: k.hi, updatedAt: in.Uint32(), flags: flagInStateFile}
+	for c := range r.scores {
+		r.scores[c] = in.Float32()
+		if !isValidScore(r.scores[c]) {
+			return sourceRecord{}, nil, invalidRecordf("value %v is out of range", r.scores[c])
+		}
+	}
+	r.dnsblPoints = in.Float32()
+	if !isValidScore(r.dnsblPoints) || r.dnsblPoints < 0 {
+		return sourceRecord{}, nil, invalidRecordf("value %v is out of range", r.dnsblPoints)
 	}
 
-	rest = val[storedRecordSize:]
+	r.triedNames = sketch.Hashes64(in.Uint64())
+	r.recipients = sketch.Hashes128{in.Uint64(), in.Uint64()}
+	r.namesClearedDay = uint8(in.Uint16())
+	r.priorBlocks = in.Uint8()
+	r.burstLen = in.Uint8()
+	r.mailAwaitingRecipient = in.Uint8()
+	in.Uint8() // unused
+
 	if hasFloors {
-		r.decayFloorPercent = [2]uint8(rest)
-		r.flags |= rest[2] & savedFlags
-		rest = rest[storedFloorsSize:]
+		r.decayFloorPercent = [2]uint8(in.Bytes(2))
+		r.flags |= in.Uint8() & savedFlags
 	}
 	if r.highestFloor() > maxDecayFloor { // an earlier release has blocked the source
 		r.lowerFloorsAfterBlock()
 	}
 
-	for c := range r.scores {
-		r.scores[c] = math.Float32frombits(le.Uint32(val[5+4*c:]))
-		if !isValidScore(r.scores[c]) {
-			return sourceRecord{}, nil, invalidRecordf("value %v is out of range", r.scores[c])
-		}
-	}
-	r.dnsblPoints = math.Float32frombits(le.Uint32(val[5+4*rules.NumCategories:]))
-	if !isValidScore(r.dnsblPoints) || r.dnsblPoints < 0 {
-		return sourceRecord{}, nil, invalidRecordf("value %v is out of range", r.dnsblPoints)
-	}
-
 	if !isValidTime(r.updatedAt) {
 		return sourceRecord{}, nil, invalidRecordf("invalid timestamp")
 	}
-	return r, rest, nil
+	return r, in.Rest, nil
 }
 
 func isValidScore(v float32) bool { return v >= minScore && v <= maxScore } // also rejects NaN
@@ -372,33 +360,23 @@ func parseHistory(b []byte) (hist *offenceCounts, ok bool) {
 	if len(b) == 0 {
 		return nil, true
 	}
-	if len(b) <= historyHeaderSize {
-		return nil, false
-	}
 
-	le := binary.LittleEndian
-	hist = &offenceCounts{firstOffence: le.Uint32(b), lastOffence: le.Uint32(b[4:])}
+	in := binread.New(b)
+	hist = &offenceCounts{firstOffence: in.Uint32(), lastOffence: in.Uint32()}
+	in.Require(hist.firstOffence > 0 && hist.lastOffence >= hist.firstOffence)
 	for c := range hist.initialScores {
-		hist.initialScores[c] = math.Float32frombits(le.Uint32(b[8+4*c:]))
-		if !isValidScore(hist.initialScores[c]) {
-			return nil, false
-		}
+		hist.initialScores[c] = in.Float32()
+		in.Require(isValidScore(hist.initialScores[c]))
 	}
-
-	b, ok = parseCounters(b[historyHeaderSize:], hist.ruleCounts[:])
-	if !ok {
-		return nil, false
-	}
+	readCounters(in, hist.ruleCounts[:])
 
 	// The stored event counts are indexed by position in storedKinds.
 	var events [maillog.NumKinds]uint16
-	b, ok = parseCounters(b, events[:len(storedKinds)])
+	readCounters(in, events[:len(storedKinds)])
 	for i, kind := range storedKinds {
 		hist.eventCounts[kind] = events[i]
 	}
-
-	hasValidTimes := hist.firstOffence > 0 && hist.lastOffence >= hist.firstOffence
-	return hist, ok && len(b) == 0 && hasValidTimes
+	return hist, in.Done()
 }
 
 // restore adds a source that was decoded from the state file to the table, in place of any record that it has there.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
+	"github.com/mxshield/mxshield/agent/internal/lib/binread"
 )
 
 // A Summary explains why a block was made. It is stored and replicated with every block, so its encoding is compact: it
@@ -163,53 +164,43 @@ var errMalformedSummary = errors.New("malformed block evidence")
 
 // DecodeSummary decodes the output of Encode. The input may come from a peer and is not trusted.
 func DecodeSummary(encoded block.Grounds) (Summary, error) {
-	if encoded == "" {
-		return Summary{}, errMalformedSummary
-	}
-	head := encoded[0]
-	d := summaryDecoder{rest: []byte(encoded[1:])}
+	in := binread.New([]byte(encoded))
+	head := in.Uint8()
 
 	var sm Summary
 	switch form := head & summaryFormMask; {
 	case form == summaryFormBruteForce:
-		sm.BruteForceSources = max(1, d.unsigned())
+		sm.BruteForceSources = max(1, readUnsigned(in))
 	case form == summaryFormNetwork:
-		sm.Offenders = max(1, d.unsigned())
+		sm.Offenders = max(1, readUnsigned(in))
 	case form < byte(rules.NumCategories):
-		sm = d.categoryForm(head)
+		sm = readCategoryForm(in, head)
 	default:
-		d.failed = true
+		in.Failed = true
 	}
 
-	if d.failed {
+	if in.Failed {
 		return Summary{}, errMalformedSummary
 	}
 	return sm, nil
 }
 
-// A summaryDecoder reads the values of an encoded Summary. After an error, its methods return zeros for invalid values,
-// so the caller checks failed once at the end.
-type summaryDecoder struct {
-	rest   []byte // input that has not been read yet
-	failed bool   // a value was invalid or missing
-}
-
-// categoryForm reads a summary that has one of the forms 0 to 3.
-func (d *summaryDecoder) categoryForm(head byte) Summary {
+// readCategoryForm reads a summary that has one of the forms 0 to 3.
+func readCategoryForm(in *binread.Reader, head byte) Summary {
 	sm := Summary{Category: rules.Category(head & summaryFormMask), Truncated: head&flagTruncated != 0}
 	if head&flagHasPoints != 0 {
-		sm.Points = d.unsigned()
+		sm.Points = readUnsigned(in)
 	}
 	if head&flagHasInitialScore != 0 {
-		sm.Initial = d.signed()
+		sm.Initial = readSigned(in)
 	}
 	numLists := head >> summaryListsShift & maxSummaryLists // the maximum is also the mask of the two bits
 	for range numLists {
-		sm.Lists = append(sm.Lists, uint16(min(d.unsigned(), math.MaxUint16)))
+		sm.Lists = append(sm.Lists, uint16(min(readUnsigned(in), math.MaxUint16)))
 	}
 
-	for !d.failed && len(d.rest) > 0 {
-		r := d.rule(sm.Category)
+	for !in.Failed && len(in.Rest) > 0 {
+		r := readSummaryRule(in, sm.Category)
 		if r.Rule == rules.None || r.Rule >= rules.Count {
 			sm.Truncated = true // the rule comes from a later release
 		} else {
@@ -223,30 +214,28 @@ func (d *summaryDecoder) categoryForm(head byte) Summary {
 	return sm
 }
 
-// rule reads one rule of a summary in category c. The input must not be empty.
-func (d *summaryDecoder) rule(c rules.Category) SummaryRule {
-	first := d.rest[0]
-	d.rest = d.rest[1:]
-
-	r := SummaryRule{Rule: rules.Rule(first >> 1), Times: d.unsigned()}
+// readSummaryRule reads one rule of a summary in category c.
+func readSummaryRule(in *binread.Reader, c rules.Category) SummaryRule {
+	first := in.Uint8()
+	r := SummaryRule{Rule: rules.Rule(first >> 1), Times: readUnsigned(in)}
 	if first&flagRuleHasPoints != 0 {
-		r.Points = d.signed()
+		r.Points = readSigned(in)
 	} else {
 		r.Points = r.defaultPoints(c)
 	}
 	return r
 }
 
-func (d *summaryDecoder) unsigned() int { return readVarint(d, binary.Uvarint) }
-func (d *summaryDecoder) signed() int   { return readVarint(d, binary.Varint) }
+// readUnsigned reads a number, which must not exceed maxSummaryNumber.
+func readUnsigned(in *binread.Reader) int {
+	n := in.Uvarint()
+	in.Require(n <= maxSummaryNumber)
+	return int(n)
+}
 
-// readVarint reads the next number with parse. It returns 0 if the number is invalid.
-func readVarint[N int64 | uint64](d *summaryDecoder, parse func([]byte) (N, int)) int {
-	value, size := parse(d.rest)
-	if size <= 0 || math.Abs(float64(value)) > maxSummaryNumber {
-		d.failed = true
-		return 0
-	}
-	d.rest = d.rest[size:]
-	return int(value)
+// readSigned is like readUnsigned, for a number that may be negative.
+func readSigned(in *binread.Reader) int {
+	n := in.Varint()
+	in.Require(-maxSummaryNumber <= n && n <= maxSummaryNumber)
+	return int(n)
 }

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"slices"
@@ -9,6 +8,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/lib/binread"
 )
 
 // This file stores the numbers of drops and blocks in fixed-size ring buffers: per minute for a day, and per hour for a
@@ -162,31 +162,22 @@ func (ts *TimeSeries) Encode() []byte {
 
 // Decode replaces the contents of the time series with data from Encode. On error, the contents are unchanged.
 func (ts *TimeSeries) Decode(data []byte) error {
-	data, ok := bytes.CutPrefix(data, []byte{encodingVersion})
-	if !ok {
-		return errUnknownEncoding
-	}
-
-	// next consumes one number. It sets malformed if there is none.
-	malformed := false
-	next := func() uint64 {
-		v, n := binary.Uvarint(data)
-		if n <= 0 {
-			malformed = true
-			return 0
-		}
-		data = data[n:]
-		return v
-	}
+	in := binread.New(data)
+	in.Require(in.Uint8() == encodingVersion)
 
 	decoded := NewTimeSeries()
 	for i := range decoded.rings {
-		for left := next(); left > 0 && !malformed; left-- {
-			bucket := timeBucket{intervalNumber: next(), drops: next(), blocksCreated: next(), activeBlocks: next()}
+		for left := in.Uvarint(); left > 0 && !in.Failed; left-- {
+			bucket := timeBucket{
+				intervalNumber: in.Uvarint(),
+				drops:          in.Uvarint(),
+				blocksCreated:  in.Uvarint(),
+				activeBlocks:   in.Uvarint(),
+			}
 			*decoded.rings[i].bucketFor(bucket.intervalNumber) = bucket
 		}
 	}
-	if malformed || len(data) > 0 {
+	if !in.Done() {
 		return errUnknownEncoding
 	}
 
