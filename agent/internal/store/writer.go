@@ -3,6 +3,7 @@ package store
 import (
 	"crypto/rand"
 	"encoding/binary"
+	"encoding/json"
 	"log/slog"
 	"net/netip"
 	"slices"
@@ -149,6 +150,17 @@ func (w *Writer) Register(name string, save func() (v []byte, changed bool)) {
 			put(name, v)
 		}
 	})
+}
+
+// EncodeIfDirty implements a save function for Register. If *dirty is true, it returns state as JSON and clears the
+// flag. Otherwise, or if state cannot be encoded, it reports that there is nothing to save.
+func EncodeIfDirty(state any, dirty *bool) (data []byte, changed bool) {
+	if !*dirty {
+		return nil, false
+	}
+	data, err := json.Marshal(state)
+	*dirty = err != nil
+	return data, err == nil
 }
 
 // RegisterMany is like Register, for a component that saves its state under several keys.

@@ -25,6 +25,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
+	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
 // Contact is the abuse contact of a network: the mailbox at which its operator accepts complaints.
@@ -206,7 +207,7 @@ func (c *ContactFinder) addToCache(network netip.Prefix, cached cachedContact, n
 func (c *ContactFinder) Save() ([]byte, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return encodeIfDirty(c.cache, &c.dirty)
+	return store.EncodeIfDirty(c.cache, &c.dirty)
 }
 
 // queryRegistry looks up an IP address by RDAP. It returns the contact and the prefix for which the contact may be

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
 // SentMail records a report that was mailed to an abuse contact.
@@ -118,5 +119,5 @@ func (l *MailLimiter) expireLocked(now time.Time) {
 func (l *MailLimiter) Save() ([]byte, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return encodeIfDirty(l.sentByNetwork, &l.dirty)
+	return store.EncodeIfDirty(l.sentByNetwork, &l.dirty)
 }

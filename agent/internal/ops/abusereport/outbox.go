@@ -15,6 +15,7 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
 	"github.com/mxshield/mxshield/agent/internal/lib/retry"
+	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
 // IPReport is a report to AbuseIPDB.
@@ -309,5 +310,5 @@ func (o *Outbox) Status(now time.Time) (s OutboxStatus) {
 func (o *Outbox) Save() ([]byte, bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return encodeIfDirty(o.state, &o.dirty)
+	return store.EncodeIfDirty(o.state, &o.dirty)
 }

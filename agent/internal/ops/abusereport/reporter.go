@@ -3,7 +3,6 @@ package abusereport
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"net/http"
 	"net/netip"
@@ -447,17 +446,6 @@ func (r *Reporter) lookupTXT(ctx context.Context, name string) (texts []string, 
 		}
 	}
 	return texts, nil
-}
-
-// encodeIfDirty implements the Save methods that New registers. If *dirty is true, it clears the flag and returns state
-// as JSON. Otherwise it reports that there is nothing to save.
-func encodeIfDirty(state any, dirty *bool) (data []byte, changed bool) {
-	if !*dirty {
-		return nil, false
-	}
-	*dirty = false
-	data, err := json.Marshal(state)
-	return data, err == nil
 }
 
 // conflictError returns the API error for a request that is valid but cannot be carried out. hint tells the operator

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
+	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
 // A Counter records for one day which users (reporters) complained about spam from which sources. A source is the IP
@@ -246,13 +247,7 @@ func (c *Counter) evict(now time.Time) {
 func (c *Counter) Save() ([]byte, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.changed {
-		return nil, false
-	}
-
-	data, err := json.Marshal(c.sources)
-	c.changed = err != nil
-	return data, err == nil
+	return store.EncodeIfDirty(c.sources, &c.changed)
 }
 
 // Load fills an empty Counter from the output of Save.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
+	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
 // UserEstimator estimates the number of users on this host, which determines how many spam complaints it takes to block
@@ -84,13 +85,7 @@ func (e *UserEstimator) RequiredReporters(now time.Time) int {
 func (e *UserEstimator) Save() ([]byte, bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if !e.changed {
-		return nil, false
-	}
-
-	data, err := json.Marshal(&e.state)
-	e.changed = err != nil
-	return data, err == nil
+	return store.EncodeIfDirty(&e.state, &e.changed)
 }
 
 // Load restores the state that Save returned.

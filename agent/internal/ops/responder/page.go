@@ -82,13 +82,7 @@ func NewPage(o PageOptions) *Page {
 func (p *Page) Save() ([]byte, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-
-	if !p.dirty {
-		return nil, false
-	}
-	b, err := json.Marshal(p.saved)
-	p.dirty = err != nil
-	return b, err == nil
+	return store.EncodeIfDirty(p.saved, &p.dirty)
 }
 
 // linkKeys returns the keys that verify the signature in a link to the page for blocked senders. The first key also
