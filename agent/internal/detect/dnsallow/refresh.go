@@ -8,10 +8,10 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // This file refreshes the spf: and host: rules on schedule. A wrong DNS answer must not remove the protection of a
@@ -75,19 +75,14 @@ func (s *Set) RefreshAll(ctx context.Context) (complete bool) {
 	rules := s.rangeRules
 	s.mu.Unlock()
 
-	answered := make([]bool, len(rules))
-	var lookups sync.WaitGroup
-	for i, rule := range rules {
-		lookups.Go(func() {
-			found, err := ExpandRule(ctx, s.opts.Resolver, rule.DNSAllow)
-			answered[i] = !resolve.Temporary(err)
-			if answered[i] {
-				s.applyExpansion(rule, found, err)
-			}
-		})
-	}
-	lookups.Wait()
-
+	answered := task.Map(rules, func(rule *rangeRule) bool {
+		found, err := ExpandRule(ctx, s.opts.Resolver, rule.DNSAllow)
+		if resolve.Temporary(err) {
+			return false
+		}
+		s.applyExpansion(rule, found, err)
+		return true
+	})
 	return !slices.Contains(answered, false)
 }
 

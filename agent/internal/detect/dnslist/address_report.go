@@ -47,13 +47,7 @@ func (e *Engine) Report(ctx context.Context, a netip.Addr) []Answer {
 	}
 
 	zones := *e.zones.Load()
-	answers := make([]Answer, len(zones))
-	var lookups task.Group
-	for i, z := range zones {
-		lookups.Go(func() { answers[i] = z.report(ctx, a) })
-	}
-	lookups.Wait()
-	return answers
+	return task.Map(zones, func(z *zone) Answer { return z.report(ctx, a) })
 }
 
 // report queries one list for an address and describes its answer.

@@ -113,25 +113,18 @@ func SearchPeers(ctx context.Context, peers Peers, q Query) []PeerResult {
 	defer cancel()
 
 	request, _ := json.Marshal(peerRequest{q.Domain}) // marshaling a string cannot fail
-	names := peers.PeerNames()
-	results := make([]PeerResult, len(names))
+	return task.Map(peers.PeerNames(), func(name string) PeerResult {
+		response, err := peers.Query(ctx, name, request)
+		if errors.Is(err, context.DeadlineExceeded) {
+			err = errors.New("request timed out")
+		}
+		if err != nil {
+			return PeerResult{Node: name, Err: err}
+		}
 
-	var all task.Group
-	for i, name := range names {
-		all.Go(func() {
-			r := &results[i]
-			b, err := peers.Query(ctx, name, request)
-			r.Node = name
-			r.Err = err
-			if err == nil {
-				r.Result, r.Err = parseResponse(b, name, &q)
-			} else if errors.Is(err, context.DeadlineExceeded) {
-				r.Err = errors.New("request timed out")
-			}
-		})
-	}
-	all.Wait()
-	return results
+		found, err := parseResponse(response, name, &q)
+		return PeerResult{Node: name, Result: found, Err: err}
+	})
 }
 
 // parseResponse turns the response of the named node into a Result. The peer has not checked which clients are

@@ -3,9 +3,10 @@ package check
 import (
 	"context"
 	"fmt"
-	"sync"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/ops/feeds"
 )
 
@@ -13,12 +14,7 @@ import (
 // because that would count against the publishers' rate limits.
 func (c *checker) checkFeeds(ctx context.Context) {
 	// Check concurrently, so that timeouts do not add up.
-	errs := make([]error, len(c.cfg.Feeds))
-	var wg sync.WaitGroup
-	for i, feed := range c.cfg.Feeds {
-		wg.Go(func() { errs[i] = feeds.Check(ctx, feed, control.AgentName()) })
-	}
-	wg.Wait()
+	errs := task.Map(c.cfg.Feeds, func(feed config.Feed) error { return feeds.Check(ctx, feed, control.AgentName()) })
 
 	for i, feed := range c.cfg.Feeds {
 		if err := errs[i]; err != nil {

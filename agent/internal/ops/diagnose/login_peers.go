@@ -96,17 +96,10 @@ func (inq *inquiry) askPeersAboutLogin(keys []string) []peerLogins {
 	ctx, cancel := context.WithTimeout(inq.ctx, loginQueryTimeout)
 	defer cancel()
 
-	names := inq.Peers.PeerNames()
-	results := make([]peerLogins, len(names))
-	var queries task.Group
-	for i, name := range names {
-		queries.Go(func() {
-			blocked, err := inq.queryLogins(ctx, name, request)
-			results[i] = peerLogins{node: name, blocked: blocked, err: err}
-		})
-	}
-	queries.Wait()
-	return results
+	return task.Map(inq.Peers.PeerNames(), func(name string) peerLogins {
+		blocked, err := inq.queryLogins(ctx, name, request)
+		return peerLogins{node: name, blocked: blocked, err: err}
+	})
 }
 
 // queryLogins sends an encoded loginRequest to a peer and returns the blocked addresses in its response.

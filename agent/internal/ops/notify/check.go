@@ -17,12 +17,7 @@ func Check(
 	channels := configuredChannels(func() *Destinations { return &cfg }, "localhost")
 
 	// The checks run concurrently, because each may run into its timeout.
-	errs := make([]error, len(channels))
-	var checks task.Group
-	for i := range channels {
-		checks.Go(func() { errs[i] = channels[i].Check(ctx) })
-	}
-	checks.Wait()
+	errs := task.Map(channels, func(channel Channel) error { return channel.Check(ctx) })
 
 	var problems []error
 	for i, channel := range channels {

@@ -387,13 +387,7 @@ func (n *Notifier) SendTest(ctx context.Context, now time.Time) []control.Notify
 	}
 
 	outboxes := slices.DeleteFunc(slices.Clone(n.outboxes), func(box *outbox) bool { return box.channel.isHook })
-	results := make([]control.NotifyAnswer, len(outboxes))
-	var sends task.Group
-	for i, box := range outboxes {
-		sends.Go(func() { results[i] = n.sendTestTo(ctx, box, m) })
-	}
-	sends.Wait()
-	return results
+	return task.Map(outboxes, func(box *outbox) control.NotifyAnswer { return n.sendTestTo(ctx, box, m) })
 }
 
 func (n *Notifier) sendTestTo(ctx context.Context, box *outbox, m *Message) control.NotifyAnswer {
