@@ -174,8 +174,7 @@ func (c *Cluster) RunReplication(ctx context.Context) {
 		return
 	}
 
-	ticker := time.NewTicker(tickInterval)
-	defer ticker.Stop()
+	ticks := time.Tick(tickInterval)
 	var publish <-chan time.Time // nil while no new entries are waiting
 	var lastFlush time.Time
 
@@ -183,7 +182,7 @@ func (c *Cluster) RunReplication(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-ticker.C:
+		case <-ticks:
 			hasPeers := len(c.transport.Peers()) > 0
 			c.opts.Submit(engine.PeersAlive(hasPeers))
 			c.replica.Tick(time.Now())

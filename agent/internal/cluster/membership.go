@@ -107,15 +107,14 @@ func (c *Cluster) onMembersChanged() {
 // watchMembership saves the members whenever they change. It returns when ctx is canceled or this node must advertise
 // another address.
 func (c *Cluster) watchMembership(ctx context.Context, conn *gossip.Cluster) {
-	ticker := time.NewTicker(membershipCheckInterval)
-	defer ticker.Stop()
+	ticks := time.Tick(membershipCheckInterval)
 
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-c.membersSignal:
-		case <-ticker.C:
+		case <-ticks:
 			err := conn.CheckAddr()
 			if errors.Is(err, gossip.ErrAddrChanged) {
 				c.log.Info("rejoining the cluster", "reason", err)

@@ -56,8 +56,7 @@ func (l *topLoop) run(in, out *os.File) error {
 	}
 	defer display.Close() // This also restores the terminal after a panic.
 
-	ticker := time.NewTicker(time.Second)
-	defer ticker.Stop()
+	ticks := time.Tick(time.Second)
 
 	for {
 		page := l.draw(display.Width, display.Height, time.Now())
@@ -72,7 +71,7 @@ func (l *topLoop) run(in, out *os.File) error {
 			if err := display.Resize(); err != nil {
 				return err
 			}
-		case <-ticker.C:
+		case <-ticks:
 			l.refresh(display.Height)
 		case callback := <-l.callbacks:
 			callback()

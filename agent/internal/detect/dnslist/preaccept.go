@@ -66,11 +66,10 @@ func (e *Engine) CheckBeforeAccept(
 	}
 
 	// Collect answers while the outstanding ones can still change the decision.
-	timer := time.NewTimer(deadline.Sub(e.opts.Now()))
-	defer timer.Stop()
+	timedOut := time.After(deadline.Sub(e.opts.Now()))
 	for waiting > 0 && finding.TotalPoints+minToCome < threshold && finding.TotalPoints+maxToCome >= threshold {
 		select {
-		case <-timer.C:
+		case <-timedOut:
 			finding.FailedLists = append(finding.FailedLists, "timed out")
 			decided(finding, false)
 			return

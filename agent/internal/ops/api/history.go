@@ -49,8 +49,7 @@ const (
 // Run samples the counters and saves the history periodically until ctx is done.
 func (h *DropHistory) Run(ctx context.Context) {
 	sample := task.NextTick(historySampleInterval)
-	save := time.NewTicker(historySaveInterval)
-	defer save.Stop()
+	save := time.Tick(historySaveInterval)
 
 	h.RecordTotals(time.Now())
 	for {
@@ -61,7 +60,7 @@ func (h *DropHistory) Run(ctx context.Context) {
 		case now := <-sample:
 			sample = task.NextTick(historySampleInterval)
 			h.RecordTotals(now)
-		case <-save.C:
+		case <-save:
 			h.SaveHistory()
 		}
 	}

@@ -310,15 +310,14 @@ func (in *Inbox) recordRejection(err error) error {
 // Run verifies queued complaints until ctx is done. It may be called again after a panic.
 func (in *Inbox) Run(ctx context.Context) {
 	in.wakeup.Notify() // an earlier Run may have left complaints in the queue
-	saveTicker := time.NewTicker(saveInterval)
-	defer saveTicker.Stop()
+	saveTicks := time.Tick(saveInterval)
 	defer in.save()
 
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-saveTicker.C:
+		case <-saveTicks:
 			in.opts.Counter.Expire(in.trustedNow())
 			in.save()
 		case <-in.wakeup:
