@@ -174,40 +174,18 @@ func (e *Engine) SetLists(lists []dnsbl.List) {
 // Run tests the lists and queries them for queued sources until ctx is done. Its workers pass the result for each
 // source to onFinding, which may be nil if no source is ever queued.
 func (e *Engine) Run(ctx context.Context, onFinding func(Finding)) error {
+	processNext := func(struct{}) { e.processSource(ctx, e.pop(), onFinding) }
+
 	var all sync.WaitGroup
 	for range e.opts.Workers {
-		all.Go(func() { e.runWorker(ctx, onFinding) })
+		all.Go(func() { task.Consume(ctx, e.queue.ready, processNext) })
 	}
-	all.Go(func() { e.receiveBatches(ctx) })
+	all.Go(func() { task.Consume(ctx, e.batches, e.enqueueBatch) }) // the sources that Collectors send
 	all.Go(func() { e.runHealthChecks(ctx) })
 	all.Wait()
 
 	e.stopped.Store(true)
 	return nil
-}
-
-// runWorker processes queued sources until ctx is done.
-func (e *Engine) runWorker(ctx context.Context, onFinding func(Finding)) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-e.queue.ready:
-			e.processSource(ctx, e.pop(), onFinding)
-		}
-	}
-}
-
-// receiveBatches queues the sources that Collectors send, until ctx is done.
-func (e *Engine) receiveBatches(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case batch := <-e.batches:
-			e.enqueueBatch(batch)
-		}
-	}
 }
 
 // runHealthChecks starts each health check when it is due, until ctx is done.

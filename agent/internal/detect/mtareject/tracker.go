@@ -158,8 +158,9 @@ func (t *Tracker) Run(ctx context.Context, onConfirmed func(Rejection)) {
 
 	// Read the settings before any query, because a name in the log may stand for another list.
 	reloadSettings := time.After(t.readSettings(ctx))
+	confirm := func(request confirmRequest) { t.confirmRejection(ctx, &request, onConfirmed) }
 	for range numWorkers {
-		all.Go(func() { t.runWorker(ctx, onConfirmed) })
+		all.Go(func() { task.Consume(ctx, t.confirmRequests, confirm) })
 	}
 
 	for {
@@ -174,18 +175,6 @@ func (t *Tracker) Run(ctx context.Context, onConfirmed func(Rejection)) {
 			reloadSettings = time.After(t.readSettings(ctx))
 		case <-reloadSettings:
 			reloadSettings = time.After(t.readSettings(ctx))
-		}
-	}
-}
-
-// runWorker confirms queued rejections until ctx is done.
-func (t *Tracker) runWorker(ctx context.Context, onConfirmed func(Rejection)) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case request := <-t.confirmRequests:
-			t.confirmRejection(ctx, &request, onConfirmed)
 		}
 	}
 }

@@ -17,6 +17,18 @@ func Every(ctx context.Context, interval time.Duration, f func(now time.Time)) {
 	}
 }
 
+// Consume calls f with each value that it receives from values, until ctx is done. The channel must not be closed.
+func Consume[T any](ctx context.Context, values <-chan T, f func(T)) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case v := <-values:
+			f(v)
+		}
+	}
+}
+
 // TickAfter returns the first time after t at which the wall clock is a multiple of interval. Periodic jobs that run on
 // these ticks share one wake-up of the process, which costs more CPU time than most of the jobs do. The result keeps
 // the monotonic clock reading of t, so setting the clock does not postpone it.

@@ -24,6 +24,23 @@ func TestEveryCallsFuncUntilContextIsCanceled(t *testing.T) {
 	})
 }
 
+func TestConsumeReceivesUntilContextIsCanceled(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		values := make(chan int, 2)
+		values <- 1
+		values <- 2
+
+		var got []int
+		Consume(ctx, values, func(v int) { got = append(got, v) })
+
+		if want := []int{1, 2}; !slices.Equal(got, want) {
+			t.Errorf("Consume passed on %v, want %v", got, want)
+		}
+	})
+}
+
 // Jobs that start at different times all run on whole seconds, so the process wakes up only once a second.
 func TestPeriodicJobsShareTicks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
