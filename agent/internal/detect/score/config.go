@@ -10,13 +10,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// Config configures a Scorer. Start from DefaultConfig. A zero field selects the default, except for Weights and Seed.
+// Config configures a Scorer. Start from NewConfig or DefaultConfig. The Scorer relies on the ranges that package
+// config enforces, and does not check them again.
 type Config struct {
-	Threshold        float64       // score at which a source is blocked
-	HalfLife         time.Duration // half-life of penalty points
-	BlockDuration    time.Duration // duration of a source's first block
-	MaxBlockDuration time.Duration // maximum duration of a block; each repeat block lasts twice as long
-	IPv6Prefix       int           // prefix length of an IPv6 source, 16 to 128
+	config.Block // the threshold, the half-life of points, the durations of blocks, and the size of an IPv6 source
 
 	Weights [maillog.NumKinds]float64 // weight of each event kind, relative to DefaultWeights
 	Points  map[string]float64        // overrides the points of rules, by rule name
@@ -48,64 +45,21 @@ func DefaultConfig() Config {
 // NewConfig returns the configuration for the given settings and hash seed.
 func NewConfig(s config.Scoring, seed uint64) Config {
 	return Config{
-		Threshold:        s.Block.Threshold,
-		HalfLife:         s.Block.HalfLife,
-		BlockDuration:    s.Block.Duration,
-		MaxBlockDuration: s.Block.MaxDuration,
-		IPv6Prefix:       s.Block.IPv6Prefix,
-		Weights:          s.Weights,
-		Points:           s.RulePoints,
-		Seed:             seed,
-		MaxSources:       1 << 20,
-	}
-}
-
-const (
-	minIPv6Prefix = 16
-	sourceLimit   = 1 << 24 // highest value of Config.MaxSources
-)
-
-// setDefaults replaces missing and invalid values with their defaults.
-func (cfg *Config) setDefaults() {
-	defaults := DefaultConfig()
-	if !(cfg.Threshold > 0) { // also true for NaN
-		cfg.Threshold = defaults.Threshold
-	}
-	if cfg.HalfLife < time.Second {
-		cfg.HalfLife = defaults.HalfLife
-	}
-
-	if cfg.BlockDuration < time.Second {
-		cfg.BlockDuration = defaults.BlockDuration
-	}
-	if cfg.MaxBlockDuration < cfg.BlockDuration {
-		cfg.MaxBlockDuration = max(defaults.MaxBlockDuration, cfg.BlockDuration)
-	}
-
-	if cfg.IPv6Prefix == 0 {
-		cfg.IPv6Prefix = defaults.IPv6Prefix
-	}
-	cfg.IPv6Prefix = min(max(cfg.IPv6Prefix, minIPv6Prefix), 128)
-
-	if cfg.MaxSources <= 0 {
-		cfg.MaxSources = defaults.MaxSources
-	}
-	cfg.MaxSources = min(cfg.MaxSources, sourceLimit)
-
-	for kind, weight := range cfg.Weights {
-		if !(weight > 0) || weight > maxScore {
-			cfg.Weights[kind] = 0
-		}
+		Block:      s.Block,
+		Weights:    s.Weights,
+		Points:     s.RulePoints,
+		Seed:       seed,
+		MaxSources: 1 << 20,
 	}
 }
 
 // blockEnd returns the end of a block in whole seconds. A first block lasts d, and each earlier block doubles that, up
-// to MaxBlockDuration.
+// to MaxDuration.
 func (cfg *Config) blockEnd(start time.Time, d time.Duration, priorBlocks uint8) time.Time {
-	for ; priorBlocks > 0 && d < cfg.MaxBlockDuration; priorBlocks-- {
+	for ; priorBlocks > 0 && d < cfg.MaxDuration; priorBlocks-- {
 		d *= 2
 	}
-	seconds := uint32(min(d, cfg.MaxBlockDuration) / time.Second)
+	seconds := uint32(min(d, cfg.MaxDuration) / time.Second)
 	return timeFromUnix(unixSeconds(start) + seconds)
 }
 

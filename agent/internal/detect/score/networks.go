@@ -197,7 +197,7 @@ func (s *Scorer) blockNetwork(network *networkScore, src offenderState, t timing
 		Cause:       cause,
 		Scope:       cause.Scope(),
 		Since:       t.systemNow,
-		Until:       s.cfg.blockEnd(t.systemNow, min(networkBlockDuration, s.cfg.BlockDuration), network.priorBlocks),
+		Until:       s.cfg.blockEnd(t.systemNow, min(networkBlockDuration, s.cfg.Duration), network.priorBlocks),
 		PriorBlocks: int(network.priorBlocks),
 		Evidence: Evidence{
 			Score:     float64(network.points),

@@ -485,9 +485,9 @@ func FuzzLoad(f *testing.F) {
 		}
 		for kind := range maillog.NumKinds {
 			v, ok := s.Observe(&maillog.Event{Kind: kind, Source: source, Count: 3, User: 7, OrigRecipient: 9}, now)
-			isPlausible := v.Until.After(now) && v.Until.Sub(now) <= cfg.MaxBlockDuration
+			isPlausible := v.Until.After(now) && v.Until.Sub(now) <= cfg.MaxDuration
 			if ok && !isPlausible {
-				t.Errorf("a block at %v lasts until %v, want at most %v", now, v.Until, cfg.MaxBlockDuration)
+				t.Errorf("a block at %v lasts until %v, want at most %v", now, v.Until, cfg.MaxDuration)
 			}
 		}
 

@@ -75,7 +75,6 @@ type Scorer struct {
 
 // New returns an empty scorer. Its memory use grows with the number of sources, up to cfg.MaxSources.
 func New(cfg Config) *Scorer {
-	cfg.setDefaults()
 	s := &Scorer{
 		cfg:        cfg,
 		clock:      clock{trustedNow: cfg.TrustedNow},
@@ -245,7 +244,7 @@ func (s *Scorer) evaluate(src offenderState, category rules.Category, t timing, 
 		Cause:       cause,
 		Scope:       scope,
 		Since:       t.systemNow,
-		Until:       s.cfg.blockEnd(t.systemNow, s.cfg.BlockDuration, r.priorBlocks),
+		Until:       s.cfg.blockEnd(t.systemNow, s.cfg.Duration, r.priorBlocks),
 		PriorBlocks: int(r.priorBlocks),
 	}
 	s.fillEvidence(src.key, r, src.history, &v.Evidence)
