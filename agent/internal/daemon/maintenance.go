@@ -70,7 +70,7 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 			m.expire(now)
 			if !orphansRemoved && m.isTableComplete(now) {
 				orphansRemoved = true
-				resyncs.Go(func() { m.core.Resync(wiring.RemoveOrphans) })
+				resyncs.Go(func() { m.core.Attachment.Resync(datapath.RemoveOrphans) })
 			}
 		case <-hostCheckTick:
 			hostCheckTick = task.NextTick(hostCheckInterval)
@@ -149,5 +149,5 @@ func (m *maintenance) checkHost(ctx context.Context) {
 // that cannot be set, so the times in the maps no longer match those in the table.
 func (m *maintenance) rewriteExpiryTimes() {
 	m.log.Warn("system clock changed; rewriting the expiry of all blocks")
-	m.core.Resync(wiring.RemoveOrphans)
+	m.core.Attachment.Resync(datapath.RemoveOrphans)
 }

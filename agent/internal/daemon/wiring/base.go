@@ -185,7 +185,6 @@ func NewBase(o Options) (*Base, error) {
 		Sessions:      b.Containers.Sessions(),
 		Unprotected:   b.Containers.Unprotected,
 		BlocksChanged: b.blocksChanged,
-		Resync:        func() error { return datapath.Resync(b.Shield, b.Table, KeepOrphans, b.Log) },
 	})
 	return b, nil
 }

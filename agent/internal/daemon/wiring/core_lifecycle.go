@@ -73,18 +73,6 @@ func (c *Core) RefreshExemptions(ctx context.Context, rereadMyNetworks bool) {
 	}
 }
 
-// These arguments of Resync select what happens to orphans: entries of the BPF maps that are not in the block table.
-const (
-	KeepOrphans   = false
-	RemoveOrphans = true
-)
-
-// Resync updates the BPF maps to match the block table, and raises a warning if that fails.
-func (c *Core) Resync(removeOrphans bool) {
-	err := datapath.Resync(c.Shield, c.Table, removeOrphans, c.Log)
-	c.Warnings.WarnUnenforced(err)
-}
-
 // fillTimeout is how long the start waits for the BPF maps to be filled. It is enough unless the blocklist is large.
 const fillTimeout = 100 * time.Millisecond
 
@@ -94,7 +82,7 @@ func (c *Core) Attach() (wait func(), err error) {
 	filled := make(chan struct{})
 	go func() {
 		defer close(filled)
-		c.Resync(KeepOrphans)
+		c.Attachment.Resync(datapath.KeepOrphans)
 	}()
 
 	select {

@@ -187,7 +187,7 @@ func (ops *Ops) Tasks(controlSocket net.Listener) []Task {
 // runFeeds finishes loading the saved feeds, and then keeps them current.
 func (ops *Ops) runFeeds(ctx context.Context) {
 	if ops.Feeds.FinishLoading(ctx) {
-		ops.core.Resync(KeepOrphans)
+		ops.core.Attachment.Resync(datapath.KeepOrphans)
 	}
 
 	// Feeds are checked against the known senders, so wait until those have been learned from the rotated logs.

@@ -114,9 +114,7 @@ func (ops *Ops) initServer() {
 		Switch: api.NewSwitch(api.SwitchOptions{
 			Clustered:  cfg.Cluster != nil,
 			Log:        core.Log,
-			Warnings:   core.Warnings,
 			State:      core.State,
-			Table:      core.Table,
 			Shield:     core.Shield,
 			Attachment: core.Attachment,
 		}),

@@ -44,8 +44,6 @@ type Options struct {
 	BlocksChanged wake.Signal
 	// Unprotected describes the SMTP listeners that blocked clients can still reach, each with a remedy.
 	Unprotected func() []string
-	// Resync updates the BPF maps to match the block table.
-	Resync func() error
 }
 
 // New returns the Attachment, Ports and SelfCheck of the datapath. They do nothing until their methods are called.

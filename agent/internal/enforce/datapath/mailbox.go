@@ -86,9 +86,7 @@ func (ps *Ports) DetectMailboxPorts() {
 	}
 
 	// Update the BPF maps, because older manual blocks must leave these ports open.
-	if err := ps.opts.Resync(); err != nil {
-		ps.opts.Warnings.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
-	}
+	ps.attachment.Resync(KeepOrphans)
 	ps.CloseBlockedSessions()
 }
 

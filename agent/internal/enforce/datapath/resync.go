@@ -1,7 +1,6 @@
 package datapath
 
 import (
-	"log/slog"
 	"net/netip"
 	"time"
 
@@ -51,17 +50,24 @@ func (s Sink) DropsAround(p netip.Prefix) bool {
 	return false
 }
 
-// Resync updates the BPF maps to match the block table. If orphans is true, it also removes map entries that are not in
-// the block table. In a dry run, shield is nil and Resync does nothing.
-func Resync(shield *bpf.Shield, table *block.Table, orphans bool, log *slog.Logger) error {
-	if shield == nil {
-		return nil
+// These arguments of Resync select what happens to orphans: entries of the BPF maps that are not in the block table.
+const (
+	KeepOrphans   = false
+	RemoveOrphans = true
+)
+
+// Resync updates the BPF maps to match the block table, and raises a warning if that fails. In a dry run, it does
+// nothing.
+func (att *Attachment) Resync(removeOrphans bool) {
+	if att.opts.Shield == nil {
+		return
 	}
-	changed, err := table.ResyncEach(KernelRules(shield), time.Now(), orphans)
+
+	changed, err := att.opts.Table.ResyncEach(KernelRules(att.opts.Shield), time.Now(), removeOrphans)
 	if changed > 0 {
-		log.Info("BPF maps resynchronized with the blocklist", "changed", changed)
+		att.opts.Log.Info("BPF maps resynchronized with the blocklist", "changed", changed)
 	}
-	return err
+	att.opts.Warnings.WarnUnenforced(err)
 }
 
 // KernelRules returns an iterator over the rules in the BPF maps. It yields nothing if shield is nil.

@@ -8,10 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
-	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/diskio"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/bpf"
@@ -22,9 +20,7 @@ type SwitchOptions struct {
 	Clustered bool // whether this node is a member of a cluster
 
 	Log        *slog.Logger
-	Warnings   *health.Warnings
 	State      *store.Writer
-	Table      *block.Table
 	Shield     *bpf.Shield // nil in dry-run mode
 	Attachment *datapath.Attachment
 }
@@ -94,11 +90,7 @@ func (s *Switch) On(who string) (string, error) {
 	}
 
 	// Bring the BPF maps up to date before the filter uses them again.
-	if s.opts.Shield != nil {
-		const removeOrphans = true
-		err := datapath.Resync(s.opts.Shield, s.opts.Table, removeOrphans, s.opts.Log)
-		s.opts.Warnings.WarnUnenforced(err)
-	}
+	s.opts.Attachment.Resync(datapath.RemoveOrphans)
 	if err := s.opts.Attachment.Attach(); err != nil {
 		return "", err
 	}
