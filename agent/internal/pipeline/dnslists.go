@@ -132,7 +132,7 @@ func (l *DNSLists) Run(ctx context.Context, submit func(engine.Input)) error {
 // learnNames passes the PTR names from a lookup to the DNS-based allowlist.
 func (l *DNSLists) learnNames(f *dnslist.Finding) {
 	names := resolve.Names{State: f.RDNS, Verified: f.Names}
-	rule, isNew := l.opts.Allowlist.ObservePTRNames(f.Source, &names)
+	rule, isNew := l.opts.Allowlist.ObserveNames(f.Source, &names)
 	if isNew {
 		l.opts.Log.Debug("client matches an allowlisted domain", "client", f.Source, "rule", rule)
 	}

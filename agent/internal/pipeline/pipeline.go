@@ -22,7 +22,6 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/enforce/flood"
 	"github.com/mxshield/mxshield/agent/internal/enforce/proxies"
 	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
-	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -34,7 +33,6 @@ type Options struct {
 	OwnDomains        []string
 	AbuseReportSender string // address from which the agent sends abuse reports
 
-	MTA        mtaconf.Locator
 	Inputs     *inputs.Logs
 	DNSLists   *DNSLists
 	MTARejects *mtareject.Tracker
@@ -136,7 +134,7 @@ func (p *Pipeline) newParserLocked(saved []byte) {
 // validTraps returns the configured spamtraps, except those that cover one of this host's own mail domains. It warns if
 // it removed any.
 func (p *Pipeline) validTraps(configured *maillog.Traps, ownDomains []string) *maillog.Traps {
-	traps, localDomains, err := allowlist.ValidTraps(configured, ownDomains, p.opts.MTA)
+	traps, localDomains, err := allowlist.ValidTraps(configured, ownDomains, p.opts.Containers.MTA)
 	if err != nil {
 		p.opts.Log.Info("cannot get the local domains from Postfix; checking spamtraps against own_domains only",
 			"error", err)

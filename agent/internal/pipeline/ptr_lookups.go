@@ -109,7 +109,7 @@ func (q *PTRLookups) resolve(ctx context.Context, query engine.PTRQuery, submit 
 	defer cancel()
 
 	names := q.opts.Resolver.FCrDNS(ctx, query.Client)
-	q.opts.Allowlist.ObservePTRNames(query.Client, &names)
+	q.opts.Allowlist.ObserveNames(query.Client, &names)
 	if names.State == resolve.StateTemporary {
 		q.Retry(query.Client)
 	}
@@ -173,7 +173,7 @@ func (q *PTRLookups) retryLookup(ctx context.Context, a netip.Addr) {
 	names := q.opts.Resolver.FCrDNS(lookupCtx, a)
 	cancel()
 
-	rule, isNew := q.opts.Allowlist.ObservePTRNames(a, &names)
+	rule, isNew := q.opts.Allowlist.ObserveNames(a, &names)
 	now := time.Now()
 	decision := q.opts.Table.Decide(netip.PrefixFrom(a, a.BitLen()), now)
 

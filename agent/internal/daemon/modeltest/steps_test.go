@@ -263,7 +263,7 @@ func (n *node) holdListedSYN(s step) error {
 
 	ttl := cmp.Or(s.duration, time.Hour)
 	names := n.Resolver.FCrDNS(n.world.t.Context(), s.client)
-	n.DNSAllowlist.ObservePTRNames(s.client, &names)
+	n.DNSAllowlist.ObserveNames(s.client, &names)
 	n.Driver.Decide(engine.ListedSYN{Client: s.client, TTL: ttl})
 	n.model.holdListedSYN(s.client, ttl)
 	return nil

@@ -95,13 +95,14 @@ func (ops *Ops) initServer() {
 	})
 
 	ops.Server = &api.Server{
-		Watchers:      watchers,
-		Networks:      networks,
-		Editor:        editor,
-		ClusterAgent:  core.Cluster,
-		ConfirmAgent:  core.Cluster,
-		FeedAgent:     ops.Feeds,
-		StatusHandler: status,
+		Watchers:       watchers,
+		Networks:       networks,
+		Editor:         editor,
+		ClusterAgent:   core.Cluster,
+		ComplaintAgent: ops.ComplaintInbox,
+		ConfirmAgent:   core.Cluster,
+		FeedAgent:      ops.Feeds,
+		StatusHandler:  status,
 		ListHandler: api.NewListHandler(api.ListOptions{
 			Block:    cfg.Block,
 			Table:    core.Table,

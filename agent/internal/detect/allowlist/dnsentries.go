@@ -1,10 +1,8 @@
 package allowlist
 
 import (
-	"context"
 	"fmt"
 	"log/slog"
-	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -13,7 +11,6 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
-	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
@@ -27,10 +24,11 @@ const resolvedAddrsStateKey = "senders"
 
 // DNSEntries manages the DNS-based allowlist entries (spf:, domain: and host:) and their resolved addresses.
 type DNSEntries struct {
-	set      *dnsallow.Set
+	*dnsallow.Set // resolves the entries; Sync and Configure tell it which
+
 	registry *Registry
 
-	mu                sync.Mutex        // guards the fields below; held while the entries in set are replaced
+	mu                sync.Mutex        // guards the fields below; held while the entries of the Set are replaced
 	configuredEntries []config.DNSAllow // entries from the config, and the built-in ones
 	activeEntries     []config.DNSAllow // entries currently being resolved: the configured ones plus the manual ones
 }
@@ -47,7 +45,7 @@ func NewDNSEntries(
 		activeEntries:     slices.Concat(configured, registry.ManualDNSEntries(time.Now())),
 	}
 
-	d.set = dnsallow.New(dnsallow.Options{
+	d.Set = dnsallow.New(dnsallow.Options{
 		Senders:  d.activeEntries,
 		Resolver: r,
 		Saved:    state.TakePersistedValue(resolvedAddrsStateKey),
@@ -55,18 +53,18 @@ func NewDNSEntries(
 		OnChange: onChange,
 		Now:      func() time.Time { return registry.table.TrustedNow(time.Now()) },
 	})
-	state.Register(resolvedAddrsStateKey, d.set.Save)
+	state.Register(resolvedAddrsStateKey, d.Save)
 	return d
 }
 
 // Stop makes the last write to the state file before shutdown include all resolved addresses and allowlist metadata.
 func (d *DNSEntries) Stop() {
-	d.set.ForceSave()
+	d.ForceSave()
 	d.registry.Save(time.Now(), true)
 }
 
 // Rules returns a never-block rule for each address range that the DNS-based entries resolve to.
-func (d *DNSEntries) Rules() []block.Never { return SenderRules(d.set) }
+func (d *DNSEntries) Rules() []block.Never { return SenderRules(d.Set) }
 
 // SenderRules returns a never-block rule for each address range in s.
 func SenderRules(s *dnsallow.Set) (list []block.Never) {
@@ -85,7 +83,7 @@ func (d *DNSEntries) Status(to *control.Status, _ map[string]string) {
 // senders may be blocked. It returns "" if there are none.
 func (d *DNSEntries) unresolvedWarning() string {
 	var failures []string
-	for _, s := range d.set.Status() {
+	for _, s := range d.Set.Status() {
 		if !s.Preset && s.Ranges == 0 && s.Error != "" {
 			failures = append(failures, s.Rule+": "+s.Error)
 		}
@@ -101,9 +99,6 @@ func (d *DNSEntries) unresolvedWarning() string {
 		len(failures), failures[0])
 }
 
-// Covers returns the DNS-based entry that exempts a from automatic blocks, and reports whether there is one.
-func (d *DNSEntries) Covers(a netip.Addr) (rule string, ok bool) { return d.set.Covers(a) }
-
 // Sync updates the set of entries to resolve, so that it holds those from the config and the unexpired manual ones.
 func (d *DNSEntries) Sync(now time.Time) {
 	d.mu.Lock()
@@ -112,7 +107,7 @@ func (d *DNSEntries) Sync(now time.Time) {
 	list := slices.Concat(d.configuredEntries, d.registry.ManualDNSEntries(now))
 	if !slices.Equal(list, d.activeEntries) {
 		d.activeEntries = list
-		d.set.SetRules(list)
+		d.SetRules(list)
 	}
 }
 
@@ -126,7 +121,7 @@ func (d *DNSEntries) Configure(list []config.DNSAllow) {
 
 // List returns all DNS-based allowlist entries with their lookup status and usage counts.
 func (d *DNSEntries) List() (list []control.Sender) {
-	for _, entry := range d.set.Status() {
+	for _, entry := range d.Set.Status() {
 		meta := d.registry.Get(entry.Rule)
 		entry.Used = meta.Used
 		entry.LastUsed = meta.LastUsed
@@ -139,19 +134,4 @@ func (d *DNSEntries) List() (list []control.Sender) {
 		list = append(list, entry)
 	}
 	return list
-}
-
-// Run keeps the resolved addresses up to date until ctx is done.
-func (d *DNSEntries) Run(ctx context.Context) { d.set.Run(ctx) }
-
-// Refresh resolves one entry immediately.
-func (d *DNSEntries) Refresh(ctx context.Context, rule string) { d.set.Refresh(ctx, rule) }
-
-// NeedsReverseDNS reports whether any entry is matched against the PTR names of clients.
-func (d *DNSEntries) NeedsReverseDNS() bool { return d.set.NeedsReverseDNS() }
-
-// ObservePTRNames records the PTR names of address a. It returns the domain: entry that they match, and reports whether
-// the match is new.
-func (d *DNSEntries) ObservePTRNames(a netip.Addr, names *resolve.Names) (rule string, added bool) {
-	return d.set.ObserveNames(a, names)
 }

@@ -219,7 +219,7 @@ func (r *Registry) Prune(dnsEntries *DNSEntries, now time.Time) {
 			exists[rule.Prefix.String()] = true
 		}
 	}
-	for _, s := range dnsEntries.set.Status() {
+	for _, s := range dnsEntries.Set.Status() {
 		exists[s.Rule] = true
 	}
 

@@ -392,7 +392,7 @@ func (c *Checker) checkSource(ctx context.Context, syn bpf.HeldSYN) {
 	c.opts.Lists.CheckBeforeAccept(ctx, syn.Source, deadline, threshold, func(found dnslist.Finding, listed bool) {
 		if listed && needsNames {
 			nameLookup.Wait()
-			c.opts.DNSAllowlist.ObservePTRNames(syn.Source, &names)
+			c.opts.DNSAllowlist.ObserveNames(syn.Source, &names)
 			nameUnresolved = names.State == resolve.StateTemporary
 		}
 

@@ -32,7 +32,7 @@ func (ex *Explainer) Lookup(ctx context.Context, addr netip.Addr) (control.Looku
 	newlyAllowed := false
 	lookups.Go(func() {
 		names := ex.opts.Resolver.FCrDNS(ctx, addr)
-		_, newlyAllowed = ex.opts.Names.ObservePTRNames(addr, &names)
+		_, newlyAllowed = ex.opts.Names.ObserveNames(addr, &names)
 		result.RDNS = names.State.String()
 		for _, name := range names.Claimed {
 			verified := slices.Contains(names.Verified, name)

@@ -24,7 +24,7 @@ type ReportOptions struct {
 }
 
 // ReportHandler serves the API requests about the reputation of the operator's own addresses, test notifications, the
-// weekly summary, abuse reports and spam complaints.
+// weekly summary and abuse reports.
 type ReportHandler struct{ opts ReportOptions }
 
 // NewReportHandler returns a new ReportHandler that uses the dependencies in o.
@@ -71,11 +71,4 @@ func (h *ReportHandler) WriteSpamReport(ctx context.Context, text []byte, to str
 // SendReport serves `mxshieldctl report --send`.
 func (h *ReportHandler) SendReport(ctx context.Context, who, draft string) (control.AbuseReport, error) {
 	return h.opts.Reporter.Send(ctx, who, draft, time.Now())
-}
-
-// Complain serves `mxshieldctl complain`.
-func (h *ReportHandler) Complain(
-	ctx context.Context, who string, complaint control.Complaint,
-) (control.ComplaintResult, error) {
-	return h.opts.Inbox.Complain(ctx, who, complaint)
 }

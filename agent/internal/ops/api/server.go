@@ -9,7 +9,7 @@
 //	networks.go        blocks by network, AS and country
 //	top.go             top talkers; history.go records drops and blocks over time
 //	accounts.go        mail accounts
-//	reports.go         reputation, abuse reports and complaints
+//	reports.go         reputation, notifications and abuse reports
 //	blocked_page.go    the page for blocked senders; blocked_page_check.go runs its DNS checks
 //	sockets.go         the Unix sockets
 package api
@@ -32,6 +32,7 @@ type Server struct {
 	*PublicHandler
 	*Networks
 	control.ClusterAgent
+	control.ComplaintAgent
 	control.ConfirmAgent
 	control.FeedAgent
 }
