@@ -4,37 +4,37 @@ import "time"
 
 // Status holds the counters of an Engine and the status of its lists.
 type Status struct {
-	Queued  uint64       `json:"asked"`   // total number of sources queued for queries, excluding those dropped later
-	Done    uint64       `json:"done"`    // total number of sources whose queries are finished and handled
-	Waiting int          `json:"waiting"` // sources currently in the queue
-	Dropped uint64       `json:"dropped"` // sources dropped because the queue was full
-	Cached  int          `json:"known"`   // sources in the cache
-	Zones   []ZoneStatus `json:"zones"`
+	Queued  uint64 // total number of sources queued for queries, excluding those dropped later
+	Done    uint64 // total number of sources whose queries are finished and handled
+	Waiting int    // sources currently in the queue
+	Dropped uint64 // sources dropped because the queue was full
+	Cached  int    // sources in the cache
+	Zones   []ZoneStatus
 }
 
 // ZoneStatus is the status of one list.
 type ZoneStatus struct {
-	Zone          string       `json:"zone"`
-	IPv4          FamilyStatus `json:"ipv4"`
-	IPv6          FamilyStatus `json:"ipv6"`
-	Queried       uint64       `json:"asked"` // number of sources for which the list returned an answer
-	Listed        uint64       `json:"listed"`
-	Allowlisted   uint64       `json:"welcomed"`
-	Errors        uint64       `json:"errors"`
-	Skipped       uint64       `json:"skipped"` // sources skipped because of the rate limit, the budget or a suspension
-	BudgetLeft    int          `json:"left"`    // queries left in today's budget
-	LatencyMillis float64      `json:"ms"`      // moving average of the response time
-	DailyBudget   int          `json:"-"`
-	Unresponsive  bool         `json:"-"` // the last IPv4 query failed; earlier answers remain valid
+	Zone          string
+	IPv4          FamilyStatus
+	IPv6          FamilyStatus
+	Queried       uint64 // number of sources for which the list returned an answer
+	Listed        uint64
+	Allowlisted   uint64
+	Errors        uint64
+	Skipped       uint64  // sources skipped because of the rate limit, the budget or a suspension
+	BudgetLeft    int     // queries left in today's budget
+	LatencyMillis float64 // moving average of the response time
+	DailyBudget   int
+	Unresponsive  bool // the last IPv4 query failed; earlier answers remain valid
 }
 
 // FamilyStatus is the state of a list for IPv4 or IPv6.
 type FamilyStatus struct {
-	State           State     `json:"state"`
-	Reason          string    `json:"reason,omitempty"`
-	Hint            string    `json:"hint,omitempty"`
-	Since           time.Time `json:"since,omitzero"`
-	NextHealthCheck time.Time `json:"next,omitzero"` // time of the list's next health check
+	State           State
+	Reason          string
+	Hint            string
+	Since           time.Time
+	NextHealthCheck time.Time // time of the list's next health check
 }
 
 // Status returns the current status.

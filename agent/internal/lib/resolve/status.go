@@ -8,18 +8,18 @@ import (
 
 // Status holds the resolver's statistics for display.
 type Status struct {
-	Servers []ServerStatus `json:"servers"`
-	Queries uint64         `json:"queries"` // queries sent, including retries
-	Problem string         `json:"problem,omitempty"`
+	Servers []ServerStatus
+	Queries uint64 // queries sent, including retries
+	Problem string
 }
 
 // ServerStatus holds the statistics of one DNS server.
 type ServerStatus struct {
-	Server        netip.AddrPort `json:"server"`
-	Failures      uint64         `json:"failures"`
-	Down          bool           `json:"down"`          // the server failed recently and is tried after all others
-	FailureReason string         `json:"why,omitempty"` // reason for the last failure
-	LatencyMillis float64        `json:"ms"`            // smoothed response time
+	Server        netip.AddrPort
+	Failures      uint64
+	Down          bool    // the server failed recently and is tried after all others
+	FailureReason string  // reason for the last failure
+	LatencyMillis float64 // smoothed response time
 }
 
 // Status returns the statistics of the resolver and its servers.

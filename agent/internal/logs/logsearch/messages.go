@@ -60,7 +60,6 @@ type MessageResults struct {
 	Evidence      []MessageEvidence // one element per message, in the order requested
 	SearchedSince time.Time         // all lines from this time on were searched; zero if unknown
 	Complete      bool              // the search reached the start of the logs
-	Unsearchable  []string          // IDs of the inputs that cannot be searched
 	ReadErrors    []error           // one for each log that could not be read to its end
 }
 
@@ -81,7 +80,6 @@ func FindMessages(ctx context.Context, inputs []stream.Input, messages []Message
 		Evidence:      s.evidence,
 		SearchedSince: s.searchedSince(),
 		Complete:      s.result.Complete,
-		Unsearchable:  s.result.Unsearchable,
 		ReadErrors:    s.result.ReadErrors,
 	}
 }
