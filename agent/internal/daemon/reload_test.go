@@ -47,7 +47,7 @@ pins: %[1]s/pins
 func startReloadableAgent(t *testing.T, more string) *reloadableAgent {
 	t.Helper()
 	_, resolver, _ := resolvetest.Serve(t)
-	r := &reloadableAgent{t: t, dir: t.TempDir(), resolverAddr: resolver.Servers()[0].String()}
+	r := &reloadableAgent{t: t, dir: t.TempDir(), resolverAddr: resolvetest.Addr(resolver).String()}
 	writeFile(r.t, r.path("mail.log"), "")
 	r.writeConfig(more)
 	conf := newConfigFile(r.path("mxshield.yaml"), true)

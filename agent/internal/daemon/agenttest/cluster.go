@@ -98,7 +98,7 @@ func NewCluster(t *testing.T, serve ServeFunc) *Cluster {
 func EmptyDNS(t *testing.T) string {
 	t.Helper()
 	_, r, _ := resolvetest.Serve(t)
-	return r.Servers()[0].String()
+	return resolvetest.Addr(r).String()
 }
 
 // Addr returns the address in c.Network whose last byte is host.

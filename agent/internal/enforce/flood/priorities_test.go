@@ -44,7 +44,8 @@ type prioritiesFixture struct {
 
 func newPrioritiesFixture(t *testing.T) *prioritiesFixture {
 	server, resolver, _ := resolvetest.Serve(t)
-	lookups, err := newLookups(resolve.Options{Servers: resolver.Servers(), Timeout: time.Minute}, nil)
+	servers := []netip.AddrPort{resolvetest.Addr(resolver)}
+	lookups, err := newLookups(resolve.Options{Servers: servers, Timeout: time.Minute}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -121,7 +122,7 @@ func TestLookupFailsOverToSecondResolver(t *testing.T) {
 	}
 	defer dead.Close()
 	deadServer := netip.MustParseAddrPort(dead.LocalAddr().String())
-	servers := append([]netip.AddrPort{deadServer}, f.lookups.resolver.Servers()...)
+	servers := []netip.AddrPort{deadServer, resolvetest.Addr(f.lookups.resolver)}
 	f.lookups, err = newLookups(resolve.Options{Servers: servers, Timeout: 2 * time.Second}, nil)
 	if err != nil {
 		t.Fatal(err)

@@ -695,8 +695,8 @@ func TestResolvConfIsReloadedOnChange(t *testing.T) {
 	checkServers := func(list ...string) {
 		t.Helper()
 		clock.add(confCheckInterval)
-		if got := fmt.Sprint(r.Servers()); got != fmt.Sprint(list) {
-			t.Errorf("Servers() = %s, want %s", got, list)
+		if got := fmt.Sprint(currentServers(r)); got != fmt.Sprint(list) {
+			t.Errorf("the servers are %s, want %s", got, list)
 		}
 	}
 	write := func(s string) {
@@ -848,4 +848,16 @@ func TestPanicFailsOnlyOneLookup(t *testing.T) {
 	if panics != 1 {
 		t.Errorf("OnPanic was called %d times, want 1", panics)
 	}
+}
+
+// currentServers returns the addresses of the servers that r would use for its next query.
+func currentServers(r *Resolver) (list []netip.AddrPort) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.reloadConfLocked(r.opts.Now())
+
+	for _, s := range r.servers {
+		list = append(list, s.addr)
+	}
+	return list
 }

@@ -61,16 +61,3 @@ func (r *Resolver) UnreachableFor() time.Duration {
 	defer r.mu.Unlock()
 	return r.opts.Now().Sub(r.lastResponse)
 }
-
-// Servers returns the addresses of the servers in use.
-func (r *Resolver) Servers() []netip.AddrPort {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.reloadConfLocked(r.opts.Now())
-
-	var list []netip.AddrPort
-	for _, s := range r.servers {
-		list = append(list, s.addr)
-	}
-	return list
-}

@@ -33,7 +33,7 @@ func newTestHost(t *testing.T) *testHost {
 	server, resolver, _ := resolvetest.Serve(t)
 	h := &testHost{t: t, dir: t.TempDir(), dns: server, at: time.Date(2026, 3, 2, 10, 0, 0, 0, time.UTC)}
 	t.Setenv("PATH", h.dir)
-	h.configPath = h.writeFile("conf.yaml", fmt.Sprintf("dns: {resolvers: [%q]}\n", resolver.Servers()[0]))
+	h.configPath = h.writeFile("conf.yaml", fmt.Sprintf("dns: {resolvers: [%q]}\n", resolvetest.Addr(resolver)))
 	return h
 }
 

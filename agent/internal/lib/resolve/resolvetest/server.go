@@ -121,3 +121,6 @@ func Serve(t testing.TB) (*Server, *resolve.Resolver, *atomic.Int64) {
 	t.Cleanup(resolver.Close)
 	return server, resolver, clockOffset
 }
+
+// Addr returns the address of the first server of r, such as the one that Serve has started.
+func Addr(r *resolve.Resolver) netip.AddrPort { return r.Status().Servers[0].Server }
