@@ -5,7 +5,6 @@ import (
 	"net/netip"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
@@ -152,6 +151,3 @@ func (c *checker) checkOwnAddresses(raw *rawDNS) {
 		c.errorf("dns.own_hook", "add your own IP addresses to dns.own", "the hook would never run: dns.own is empty")
 	}
 }
-
-// normalizeZone returns a DNS name in lower case and without a trailing dot.
-func normalizeZone(s string) string { return strings.ToLower(strings.TrimSuffix(s, ".")) }

@@ -5,6 +5,8 @@ import (
 	"strings"
 
 	"github.com/miekg/dns"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
 // A DNSAllow is an allowlist entry that names a sender instead of its IP addresses. It has one of three forms:
@@ -30,7 +32,7 @@ func ParseDNSAllow(s string) (DNSAllow, error) {
 	}
 
 	kind, name, _ := strings.Cut(s, ":")
-	name = normalizeZone(name)
+	name = resolve.NormalizeName(name)
 	labelCount, isName := dns.IsDomainName(name)
 	hasInvalidChar := strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-_.") != ""
 

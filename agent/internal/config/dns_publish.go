@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
-	"strings"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
 // This file validates dns.publish, with which the agent serves its blocklist as a DNSBL, so that other mail servers can
@@ -31,8 +31,8 @@ func (c *checker) checkPublish(raw *rawPublish) {
 	const defaultListen = "127.0.0.1:5353"
 	publish := &Publish{
 		Listen:           c.parseListenAddr(at+".listen", cmp.Or(raw.Listen, defaultListen), defaultListen),
-		Zone:             normalizeZone(raw.Zone),
-		KnownSendersZone: normalizeZone(raw.Known),
+		Zone:             resolve.NormalizeName(raw.Zone),
+		KnownSendersZone: resolve.NormalizeName(raw.Known),
 	}
 	c.checkPublishedZones(at, publish.Zone, publish.KnownSendersZone)
 
@@ -76,8 +76,8 @@ func (c *checker) checkPublishedZones(at, blockedZone, knownZone string) {
 	}
 
 	// Neither zone may be within the other.
-	overlap := strings.HasSuffix("."+blockedZone, "."+knownZone) || strings.HasSuffix("."+knownZone, "."+blockedZone)
-	if blockedZone != "" && overlap {
+	overlap := resolve.InDomain(blockedZone, knownZone) || resolve.InDomain(knownZone, blockedZone)
+	if overlap {
 		c.errorf(at+".known", "use separate zones, such as bl.example.org and known.example.org",
 			"the zones %s and %s overlap", knownZone, blockedZone)
 	}

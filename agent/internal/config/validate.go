@@ -11,6 +11,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/dnsblkey"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
 // A checker validates a decoded config file. Its cfg starts out as the defaults. Each check method handles some keys:
@@ -159,7 +160,7 @@ func (c *checker) checkOwnDomains(list []string) {
 
 	for i, s := range list {
 		at := fmt.Sprintf("own_domains[%d]", i)
-		name := normalizeZone(s)
+		name := resolve.NormalizeName(s)
 		err := CheckZoneName(name)
 		switch {
 		case err != nil:

@@ -64,9 +64,6 @@ func ZoneWithoutKey(name string) string {
 // canonicalName returns a DNS name in lower case and without a trailing dot.
 func canonicalName(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) }
 
-// isInZone reports whether name is zone or a name below it.
-func isInZone(name, zone string) bool { return strings.HasSuffix("."+name, "."+zone) }
-
 // HasPresetCodes reports whether a list from NewMTAList is built in.
 func (l *List) HasPresetCodes() bool { return l.presetCodes != nil }
 

@@ -3,6 +3,8 @@ package dnsbl
 import (
 	"hash/fnv"
 	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
 // A block entry identifies the DNSBL that caused it by a number, so that no host names are sent between cluster nodes.
@@ -41,7 +43,7 @@ func ListNumber(zone string) uint16 {
 	}
 
 	for number, presetZone := range zonesByNumber {
-		if number > 0 && isInZone(zone, presetZone) { // the number 0 is unused
+		if number > 0 && resolve.InDomain(zone, presetZone) { // the number 0 is unused
 			return uint16(number)
 		}
 	}

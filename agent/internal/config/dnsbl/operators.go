@@ -1,5 +1,7 @@
 package dnsbl
 
+import "github.com/mxshield/mxshield/agent/internal/lib/resolve"
+
 // operators lists the organizations that operate the built-in DNSBLs. An entry covers all zones in its domain. The site
 // is the one that has the delisting page.
 var operators = []struct{ domain, name, site string }{
@@ -20,7 +22,7 @@ var operators = []struct{ domain, name, site string }{
 // built in. The zone may start with an access key, which appears in neither result.
 func Publisher(zone string) (name, site string) {
 	for _, operator := range operators {
-		if isInZone(zone, operator.domain) {
+		if resolve.InDomain(zone, operator.domain) {
 			return operator.name, operator.site
 		}
 	}

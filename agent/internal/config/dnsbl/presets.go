@@ -1,5 +1,7 @@
 package dnsbl
 
+import "github.com/mxshield/mxshield/agent/internal/lib/resolve"
+
 // This file holds what the agent knows about well-known lists: the meaning of their return codes, the points that each
 // code adds to a client's score, the answers that are errors, and the lists that no longer exist.
 
@@ -256,7 +258,7 @@ const shutDownMessage = "this list was shut down"
 // DefunctReason returns an explanation if the list was shut down, and "" otherwise.
 func (l *List) DefunctReason() string {
 	for defunctZone, reason := range defunctLists {
-		if isInZone(l.Zone, defunctZone) {
+		if resolve.InDomain(l.Zone, defunctZone) {
 			return reason
 		}
 	}

@@ -11,7 +11,6 @@ import (
 	"net/netip"
 	"os/exec"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -19,6 +18,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
@@ -261,7 +261,7 @@ func lookUpMX(ctx context.Context, r Resolver, domain string) (list []netip.Addr
 
 	for _, rr := range ans.Records {
 		if mx, ok := rr.(*dns.MX); ok && len(hosts) < MaxMXHosts {
-			hosts = append(hosts, strings.ToLower(strings.TrimSuffix(mx.Mx, ".")))
+			hosts = append(hosts, resolve.NormalizeName(mx.Mx))
 		}
 	}
 	if len(hosts) == 0 && !ans.NXDomain {

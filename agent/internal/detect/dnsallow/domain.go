@@ -5,7 +5,6 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
@@ -72,7 +71,8 @@ func (s *Set) recordDomainMatch(a netip.Addr, names []string) (rule string, isNe
 func (s *Set) matchingRuleLocked(names []string) string {
 	for _, rule := range s.domainRules {
 		domain, _ := rule.DomainName()
-		if slices.ContainsFunc(names, func(name string) bool { return inDomain(name, domain) }) {
+		matches := func(name string) bool { return resolve.InDomain(resolve.NormalizeName(name), domain) }
+		if slices.ContainsFunc(names, matches) {
 			return rule.Rule
 		}
 	}
@@ -95,10 +95,4 @@ func (s *Set) evictVerifiedLocked(now time.Time) {
 		}
 		delete(s.verifiedAddrs, a)
 	}
-}
-
-// inDomain reports whether name is domain or one of its subdomains.
-func inDomain(name, domain string) bool {
-	name = strings.ToLower(strings.TrimSuffix(name, "."))
-	return name == domain || strings.HasSuffix(name, "."+domain)
 }

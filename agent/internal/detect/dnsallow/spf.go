@@ -93,7 +93,7 @@ type expander struct {
 
 func (e *expander) expand(domain string) (Expansion, error) {
 	e.cache = map[string]*netipx.IPSet{}
-	set, err := e.expandDomain(strings.ToLower(strings.TrimSuffix(domain, ".")), nil)
+	set, err := e.expandDomain(resolve.NormalizeName(domain), nil)
 	out := e.result
 	if err != nil {
 		return out, err

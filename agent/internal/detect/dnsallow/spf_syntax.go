@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"github.com/miekg/dns"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
 // This file parses the parts of an SPF term (RFC 7208 section 12).
@@ -79,7 +81,7 @@ func cutPrefixLen(s, sep string, maxBits int) (before string, bits int, err erro
 // the other macros depend on the message being evaluated.
 func expandDomainSpec(spec, domain string) (string, bool) {
 	spec = strings.NewReplacer("%{d}", domain, "%{D}", domain).Replace(spec)
-	spec = strings.ToLower(strings.TrimSuffix(spec, "."))
+	spec = resolve.NormalizeName(spec)
 	if strings.Contains(spec, "%") || spec == "" || len(spec) > maxDomainLen {
 		return "", false
 	}

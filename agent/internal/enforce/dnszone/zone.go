@@ -37,6 +37,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/door"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
@@ -312,9 +313,7 @@ func (s *Server) buildResponse(client netip.Addr, query *dns.Msg) *dns.Msg {
 	// Answer only permitted clients, and only about names in the zones.
 	question := query.Question[0]
 	name := strings.ToLower(question.Name)
-	zoneIndex := slices.IndexFunc(s.zones, func(z zone) bool {
-		return name == z.name || strings.HasSuffix(name, "."+z.name)
-	})
+	zoneIndex := slices.IndexFunc(s.zones, func(z zone) bool { return resolve.InDomain(name, z.name) })
 	isInternet := question.Qclass == dns.ClassINET || question.Qclass == dns.ClassANY
 	isTransfer := question.Qtype == dns.TypeAXFR || question.Qtype == dns.TypeIXFR
 	isSupported := zoneIndex >= 0 && isInternet && !isTransfer

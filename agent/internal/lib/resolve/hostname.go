@@ -15,6 +15,9 @@ const (
 
 const labelChars = "abcdefghijklmnopqrstuvwxyz0123456789-_"
 
+// NormalizeName returns name in lower case and without a trailing dot. It does not validate the name.
+func NormalizeName(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) }
+
 // NormalizeHostName returns the canonical form of a host or domain name: lower case, no trailing dot, and
 // internationalized labels in Punycode. It reports whether s is a valid name with at least two labels.
 func NormalizeHostName(s string) (string, bool) {
@@ -31,14 +34,28 @@ func NormalizeHostName(s string) (string, bool) {
 		s = ascii
 	}
 	s = strings.ToLower(s)
-
-	labels := strings.Split(s, ".")
-	for _, label := range labels {
-		if label == "" || len(label) > maxLabelLen || strings.Trim(label, labelChars) != "" {
-			return "", false
-		}
+	if !HasValidLabels(s) {
+		return "", false
 	}
 
-	top := labels[len(labels)-1] // an all-numeric last label indicates a partial IP address
+	top := s[strings.LastIndexByte(s, '.')+1:] // an all-numeric last label indicates a partial IP address
 	return s, strings.Trim(top, "0123456789") != ""
+}
+
+// HasValidLabels reports whether each label of name consists of 1 to 63 lower-case letters, digits, hyphens and
+// underscores.
+func HasValidLabels(name string) bool {
+	for label := range strings.SplitSeq(name, ".") {
+		if label == "" || len(label) > maxLabelLen || strings.Trim(label, labelChars) != "" {
+			return false
+		}
+	}
+	return true
+}
+
+// InDomain reports whether name is domain or one of its subdomains. It compares them literally, so both must be in the
+// same form. No name is in the empty domain.
+func InDomain(name, domain string) bool {
+	front, ok := strings.CutSuffix(name, domain)
+	return ok && domain != "" && (front == "" || strings.HasSuffix(front, "."))
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/miekg/dns"
@@ -63,7 +62,7 @@ func (r *Resolver) LookupPTR(
 		if !ok {
 			continue
 		}
-		name := strings.ToLower(strings.TrimSuffix(ptr.Ptr, "."))
+		name := NormalizeName(ptr.Ptr)
 		if name == "" || slices.Contains(names, name) {
 			continue
 		}

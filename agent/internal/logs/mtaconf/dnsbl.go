@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
 // This file finds the DNSBLs by which Postfix rejects clients on port 25. Postfix can use them in two places.
@@ -177,7 +179,7 @@ func onlyWarns(words []string, i int) bool {
 // appendDNSBL parses "ZONE[=FILTER]" and appends it to lists if ZONE is a valid domain.
 func appendDNSBL(lists []DNSBL, text string, weight int) []DNSBL {
 	zone, filter, _ := strings.Cut(text, "=")
-	if !isDomain(normalizeDomain(zone)) {
+	if !isDomain(resolve.NormalizeName(zone)) {
 		return lists
 	}
 	return append(lists, DNSBL{zone, filter, weight})

@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
 // These constants limit how much of Postfix's domain lists is read.
@@ -38,8 +40,6 @@ func MailDomains(ctx context.Context, opts DiscoverOptions) (domains, notes []st
 
 var domainParams = []string{"mydestination", "relay_domains", "virtual_alias_domains", "virtual_mailbox_domains"}
 
-func normalizeDomain(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) }
-
 // fileTableTypes lists the lookup table types that have a text file as their source.
 var fileTableTypes = []string{"hash", "btree", "lmdb", "cdb", "dbm", "sdbm", "texthash"}
 
@@ -52,7 +52,7 @@ var fileTableTypes = []string{"hash", "btree", "lmdb", "cdb", "dbm", "sdbm", "te
 func parseDomains(value string, readKeys func(path string) ([]string, error)) (domains, notes []string) {
 	seen := map[string]bool{}
 	add := func(name string) {
-		name = normalizeDomain(name)
+		name = resolve.NormalizeName(name)
 		if len(domains) < maxDomains && isDomain(name) && !seen[name] {
 			domains = append(domains, name)
 			seen[name] = true
@@ -122,14 +122,5 @@ func firstWords(text string) (list []string) {
 func isDomain(name string) bool {
 	labels := strings.Split(name, ".")
 	isLocal := labels[0] == "localhost" || labels[len(labels)-1] == "localdomain"
-	if len(labels) < 2 || len(name) > 253 || isLocal {
-		return false
-	}
-
-	for _, label := range labels {
-		if len(label) == 0 || len(label) > 63 || strings.Trim(label, "abcdefghijklmnopqrstuvwxyz0123456789-_") != "" {
-			return false
-		}
-	}
-	return true
+	return len(labels) >= 2 && len(name) <= 253 && !isLocal && resolve.HasValidLabels(name)
 }

@@ -8,6 +8,8 @@ import (
 	"path"
 	"slices"
 	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
 // This file reads the settings of a Postfix in a container. On the host, the agent runs postconf for that, but a
@@ -104,7 +106,7 @@ func (s *Snapshot) copyTables(readFile func(path string) ([]byte, error)) error 
 
 		// Alias tables also list email addresses, which the agent does not need.
 		domains := slices.DeleteFunc(firstWords(string(text)), func(key string) bool {
-			return !isDomain(normalizeDomain(key))
+			return !isDomain(resolve.NormalizeName(key))
 		})
 		s.Domains[path] = domains[:min(len(domains), maxDomains)]
 		return nil, nil

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/ops/diagnose"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -94,7 +95,7 @@ type mailSite struct {
 
 // hasName reports whether name is one of the site's domains, or is below one.
 func (site *mailSite) hasName(name string) bool {
-	return slices.ContainsFunc(site.domains, func(domain string) bool { return diagnose.InDomain(name, domain) })
+	return slices.ContainsFunc(site.domains, func(domain string) bool { return resolve.InDomain(name, domain) })
 }
 
 func (site *mailSite) hasMailbox(mailbox string) bool {

@@ -5,11 +5,11 @@ import (
 	"net/netip"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
 	"github.com/mxshield/mxshield/agent/internal/ops/diagnose"
 	"github.com/mxshield/mxshield/bpf"
@@ -70,7 +70,7 @@ func (ex *Explainer) Inside(p netip.Prefix, limit int) ([]block.Entry, int) {
 func (ex *Explainer) localIdentity() (site diagnose.Site) {
 	site.Domains, site.Addrs = ex.opts.MXs.DomainsAndAddrs()
 	addHost := func(name string) {
-		name = strings.ToLower(strings.TrimSuffix(name, "."))
+		name = resolve.NormalizeName(name)
 		if name != "" && name != "localhost" && !slices.Contains(site.Hosts, name) {
 			site.Hosts = append(site.Hosts, name)
 		}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
 // This file decides whether a host or domain belongs to this site, that is, to the operator of this node and its peers.
@@ -23,7 +24,7 @@ type Site struct {
 func (s *Site) hasAddr(a netip.Addr) bool { return a.IsValid() && slices.Contains(s.Addrs, a) }
 
 func (s *Site) hasDomain(name string) bool {
-	return slices.ContainsFunc(s.Domains, func(d string) bool { return InDomain(name, d) })
+	return slices.ContainsFunc(s.Domains, func(d string) bool { return resolve.InDomain(name, d) })
 }
 
 // hasName reports whether name is a host or domain of this site. It accepts short host names, which logs use.

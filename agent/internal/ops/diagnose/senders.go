@@ -116,7 +116,7 @@ func LookupMX(ctx context.Context, r dnsallow.Resolver, name string) (hosts []st
 
 	for _, rr := range ans.Records[:min(len(ans.Records), maxMXHosts)] {
 		if mx, ok := rr.(*dns.MX); ok && mx.Mx != "." { // "." means that the domain accepts no mail (RFC 7505)
-			hosts = append(hosts, strings.ToLower(strings.TrimSuffix(mx.Mx, ".")))
+			hosts = append(hosts, resolve.NormalizeName(mx.Mx))
 		}
 	}
 	return hosts, !ans.NXDomain, nil

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"net/url"
 	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
 // chatService identifies the chat service behind a webhook URL. Some services need special handling, because they
@@ -22,8 +24,8 @@ const (
 var errDiscordNeedsSlackSuffix = errors.New("a Discord webhook URL must end in /slack")
 
 func detectChatService(u *url.URL) chatService {
-	host := "." + strings.ToLower(u.Hostname())
-	isInDomain := func(domain string) bool { return strings.HasSuffix(host, "."+domain) }
+	host := strings.ToLower(u.Hostname())
+	isInDomain := func(domain string) bool { return resolve.InDomain(host, domain) }
 	isDiscord := isInDomain("discord.com") || isInDomain("discordapp.com")
 
 	switch {

@@ -24,8 +24,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
-	"github.com/mxshield/mxshield/agent/internal/ops/diagnose"
 	"github.com/mxshield/mxshield/agent/internal/ops/reputation"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/gossip"
@@ -145,12 +145,12 @@ func configuredChannels(current func() *Destinations, node string) (channels []C
 // (RFC 7208, RFC 7489).
 func senderAddress(cfg Destinations, host, to string) string {
 	_, domain, _ := strings.Cut(strings.ToLower(to), "@")
-	host = strings.ToLower(strings.TrimSuffix(host, "."))
+	host = resolve.NormalizeName(host)
 
 	switch {
 	case cfg.Notify.From != "":
 		return cfg.Notify.From
-	case slices.Contains(cfg.OwnDomains, domain), diagnose.InDomain(host, domain):
+	case slices.Contains(cfg.OwnDomains, domain), resolve.InDomain(host, domain):
 		return to
 	case len(cfg.OwnDomains) > 0:
 		return "postmaster@" + cfg.OwnDomains[0]

@@ -254,7 +254,7 @@ func lookupMXHosts(ctx context.Context, resolver allowlist.Resolver, domain stri
 	for _, rr := range ans.Records {
 		mx, ok := rr.(*dns.MX)
 		if ok && mx.Mx != "." && len(hosts) < allowlist.MaxMXHosts { // "." is a null MX (RFC 7505)
-			hosts = append(hosts, strings.ToLower(strings.TrimSuffix(mx.Mx, ".")))
+			hosts = append(hosts, resolve.NormalizeName(mx.Mx))
 		}
 	}
 	if len(ans.Records) == 0 && !ans.NXDomain {
