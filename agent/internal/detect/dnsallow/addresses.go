@@ -31,11 +31,3 @@ func LookupAddresses(ctx context.Context, r Resolver, name string, failed func(e
 	}
 	return list
 }
-
-// queryTypeOf returns the type of the DNS records that hold addresses of the family of a.
-func queryTypeOf(a netip.Addr) uint16 {
-	if a.Is4() {
-		return dns.TypeA
-	}
-	return dns.TypeAAAA
-}

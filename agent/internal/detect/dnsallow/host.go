@@ -51,9 +51,8 @@ func expandHost(ctx context.Context, r Resolver, name string) (result Expansion,
 		result.ttl = min(result.ttl, ans.TTL)
 
 		count := 0
-		for _, rr := range ans.Records {
-			a, ok := resolve.RecordAddr(rr)
-			if !ok || queryTypeOf(a) != qtype || !a.IsGlobalUnicast() {
+		for _, a := range ans.Addrs() {
+			if resolve.RecordType(a) != qtype || !a.IsGlobalUnicast() {
 				continue
 			}
 
@@ -99,7 +98,7 @@ func (s *Set) applyHostLocked(rule *rangeRule, result Expansion, err error) (cha
 
 	// An address family whose lookup failed keeps its previous addresses.
 	for _, p := range rule.ranges {
-		if queryTypeOf(p.Addr()) == result.failedQueryType {
+		if resolve.RecordType(p.Addr()) == result.failedQueryType {
 			result.Ranges = append(result.Ranges, p)
 		}
 	}

@@ -238,13 +238,7 @@ func (e *expander) lookupRecord(name string) (string, error) {
 	}
 
 	var found []string
-	for _, rr := range ans.Records {
-		txt, ok := rr.(*dns.TXT)
-		if !ok {
-			continue
-		}
-
-		record := strings.Join(txt.Txt, "")
+	for _, record := range ans.Texts() {
 		if _, isSPF := cutPrefixFold(record+" ", "v=spf1 "); !isSPF {
 			continue
 		}
@@ -382,7 +376,7 @@ func (e *expander) expandHosts(
 				continue
 			}
 
-			for _, p := range recordPrefixes(ans.Records, qtype, bits4, bits6) {
+			for _, p := range recordPrefixes(ans.Addrs(), qtype, bits4, bits6) {
 				if isPass && tooWide(p) {
 					e.ignoreTerm("%s: ignoring %.80q, which is wider than /%d", domain, term, minPrefixLen(p))
 					continue
@@ -394,15 +388,15 @@ func (e *expander) expandHosts(
 	return addrs.IPSet()
 }
 
-// recordPrefixes returns the networks of the given lengths around the addresses in an answer of type A or AAAA.
-func recordPrefixes(records []dns.RR, qtype uint16, bits4, bits6 int) (list []netip.Prefix) {
+// recordPrefixes returns the networks of the given lengths around the addresses of an answer of type A or AAAA.
+func recordPrefixes(addrs []netip.Addr, qtype uint16, bits4, bits6 int) (list []netip.Prefix) {
 	bits := bits6
 	if qtype == dns.TypeA {
 		bits = bits4
 	}
 
-	for _, rr := range records {
-		if a, ok := resolve.RecordAddr(rr); ok && queryTypeOf(a) == qtype {
+	for _, a := range addrs {
+		if resolve.RecordType(a) == qtype {
 			list = append(list, netip.PrefixFrom(a, bits).Masked())
 		}
 	}

@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/miekg/dns"
 	"golang.org/x/time/rate"
 
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
@@ -188,18 +187,12 @@ func (l *lookups) lookUpName(ctx context.Context, addr netip.Addr) identity {
 	}
 
 	// The name is confirmed if it resolves back to the address.
-	qtype := dns.TypeA
-	if addr.Is6() {
-		qtype = dns.TypeAAAA
-	}
-	answer, err := l.resolver.Lookup(ctx, names[i], qtype)
+	answer, err := l.resolver.Lookup(ctx, names[i], resolve.RecordType(addr))
 	if resolve.Temporary(err) {
 		return identity{name: unknownName}
 	}
-	for _, rr := range answer.Records {
-		if found, _ := resolve.RecordAddr(rr); found == addr {
-			return identity{name: serverName, host: names[i]}
-		}
+	if slices.Contains(answer.Addrs(), addr) {
+		return identity{name: serverName, host: names[i]}
 	}
 	return identity{name: noServerName}
 }

@@ -80,10 +80,6 @@ func (r *Resolver) LookupPTR(
 // 192.0.2.1. FCrDNS treats IPv4-mapped and NAT64 addresses as IPv4.
 func (r *Resolver) FCrDNS(ctx context.Context, addr netip.Addr) Names {
 	addr = netkey.Untranslate(addr).WithZone("")
-	qtype := dns.TypeA
-	if addr.Is6() {
-		qtype = dns.TypeAAAA
-	}
 
 	claimed, total, ttl, err := r.LookupPTR(ctx, addr, maxPTRNames)
 	names := Names{Claimed: claimed, TTL: ttl}
@@ -100,7 +96,7 @@ func (r *Resolver) FCrDNS(ctx context.Context, addr netip.Addr) Names {
 
 	// Look up the addresses of each name.
 	for _, name := range claimed {
-		ans, err := r.Lookup(ctx, name, qtype)
+		ans, err := r.Lookup(ctx, name, RecordType(addr))
 		if err != nil {
 			if Temporary(err) {
 				names.Err = err
@@ -109,11 +105,8 @@ func (r *Resolver) FCrDNS(ctx context.Context, addr netip.Addr) Names {
 		}
 
 		names.TTL = min(names.TTL, ans.TTL)
-		for _, rr := range ans.Records {
-			if got, ok := RecordAddr(rr); ok && got == addr {
-				names.Verified = append(names.Verified, name)
-				break
-			}
+		if slices.Contains(ans.Addrs(), addr) {
+			names.Verified = append(names.Verified, name)
 		}
 	}
 
@@ -132,17 +125,4 @@ func (r *Resolver) FCrDNS(ctx context.Context, addr netip.Addr) Names {
 		names.State = StateMismatch
 	}
 	return names
-}
-
-// RecordAddr returns the address of an A or AAAA record, unmapped.
-func RecordAddr(rr dns.RR) (netip.Addr, bool) {
-	var ip []byte
-	switch record := rr.(type) {
-	case *dns.A:
-		ip = record.A.To4()
-	case *dns.AAAA:
-		ip = record.AAAA.To16()
-	}
-	a, ok := netip.AddrFromSlice(ip)
-	return a.Unmap(), ok
 }

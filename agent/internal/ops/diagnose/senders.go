@@ -168,12 +168,8 @@ func (f *senderFinder) isSPFStrict(name string) bool {
 		}
 
 		redirect := ""
-		for _, rr := range ans.Records {
-			txt, ok := rr.(*dns.TXT)
-			if !ok {
-				continue
-			}
-			record := strings.ToLower(strings.Join(txt.Txt, ""))
+		for _, text := range ans.Texts() {
+			record := strings.ToLower(text)
 			if !strings.HasPrefix(record, "v=spf1") {
 				continue
 			}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"net"
 	"net/netip"
-	"strings"
 
 	"blitiri.com.ar/go/spf"
 	"github.com/miekg/dns"
@@ -36,30 +35,25 @@ type spfResolver struct{ resolver Resolver }
 
 // lookup returns the records of one type. Package spf must tell a temporary failure from missing records, so the error
 // says which it is.
-func (s spfResolver) lookup(ctx context.Context, name string, qtype uint16) ([]dns.RR, error) {
+func (s spfResolver) lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error) {
 	answer, err := s.resolver.Lookup(ctx, dns.Fqdn(name), qtype)
 	switch {
 	case resolve.Temporary(err):
-		return nil, &net.DNSError{Err: "temporary DNS failure", Name: name, IsTemporary: true}
+		return resolve.Answer{}, &net.DNSError{Err: "temporary DNS failure", Name: name, IsTemporary: true}
 	case err != nil || len(answer.Records) == 0:
-		return nil, &net.DNSError{Err: "no such name or record", Name: name, IsNotFound: true}
+		return resolve.Answer{}, &net.DNSError{Err: "no such name or record", Name: name, IsNotFound: true}
 	}
-	return answer.Records, nil
+	return answer, nil
 }
 
-func (s spfResolver) LookupTXT(ctx context.Context, name string) (list []string, err error) {
-	records, err := s.lookup(ctx, name, dns.TypeTXT)
-	for _, rr := range records {
-		if t, ok := rr.(*dns.TXT); ok {
-			list = append(list, strings.Join(t.Txt, ""))
-		}
-	}
-	return list, err
+func (s spfResolver) LookupTXT(ctx context.Context, name string) ([]string, error) {
+	answer, err := s.lookup(ctx, name, dns.TypeTXT)
+	return answer.Texts(), err
 }
 
 func (s spfResolver) LookupMX(ctx context.Context, name string) (list []*net.MX, err error) {
-	records, err := s.lookup(ctx, name, dns.TypeMX)
-	for _, rr := range records {
+	answer, err := s.lookup(ctx, name, dns.TypeMX)
+	for _, rr := range answer.Records {
 		if m, ok := rr.(*dns.MX); ok {
 			list = append(list, &net.MX{Host: m.Mx, Pref: m.Preference})
 		}
@@ -70,15 +64,13 @@ func (s spfResolver) LookupMX(ctx context.Context, name string) (list []*net.MX,
 // LookupIPAddr returns the IPv4 and IPv6 addresses of name. A temporary failure of either query fails the lookup.
 func (s spfResolver) LookupIPAddr(ctx context.Context, name string) (list []net.IPAddr, err error) {
 	for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
-		records, lookupErr := s.lookup(ctx, name, qtype)
+		answer, lookupErr := s.lookup(ctx, name, qtype)
 		if e, ok := lookupErr.(*net.DNSError); ok && e.IsTemporary {
 			return nil, e
 		}
 		err = lookupErr
-		for _, rr := range records {
-			if ip, ok := resolve.RecordAddr(rr); ok {
-				list = append(list, net.IPAddr{IP: ip.AsSlice()})
-			}
+		for _, ip := range answer.Addrs() {
+			list = append(list, net.IPAddr{IP: ip.AsSlice()})
 		}
 	}
 

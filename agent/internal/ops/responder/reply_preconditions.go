@@ -235,8 +235,8 @@ func detectCertVerification(ctx context.Context, resolver allowlist.Resolver, do
 	if err != nil {
 		return fmt.Sprintf("cannot look up the MTA-STS record of %s: %v", domain, err)
 	}
-	for _, rr := range ans.Records {
-		if txt, ok := rr.(*dns.TXT); ok && strings.HasPrefix(strings.Join(txt.Txt, ""), "v=STSv1") {
+	for _, text := range ans.Texts() {
+		if strings.HasPrefix(text, "v=STSv1") {
 			return domain + " uses MTA-STS, so senders would reject the agent's self-signed certificate"
 		}
 	}
@@ -270,11 +270,7 @@ func lookupAddrs(ctx context.Context, resolver allowlist.Resolver, host string) 
 		if err != nil {
 			return nil, err
 		}
-		for _, rr := range ans.Records {
-			if a, ok := resolve.RecordAddr(rr); ok {
-				list = append(list, a)
-			}
-		}
+		list = append(list, ans.Addrs()...)
 	}
 	return list, nil
 }
