@@ -3,9 +3,10 @@ package config
 import (
 	"crypto/sha256"
 	"encoding/hex"
-	"net/url"
 	"slices"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
 )
 
 // A feed is a list of addresses to block that somebody else maintains. It comes from a URL, a local file, or the Local
@@ -53,15 +54,16 @@ func FeedPublisher(f Feed) (name, site string) {
 	return "", ""
 }
 
-// Location describes where the feed comes from, for display. A URL is reduced to its host.
+// Location describes where the feed comes from, for display. A URL is reduced to its host, because the rest
+// may contain a secret.
 func (f Feed) Location() string {
 	switch {
 	case f.File != "":
 		return f.File
 	case f.LAPI != "":
-		return "CrowdSec at " + urlHost(f.LAPI)
+		return "CrowdSec at " + fetch.HostOf(f.LAPI)
 	}
-	return urlHost(f.URL)
+	return fetch.HostOf(f.URL)
 }
 
 // SourceHash identifies the feed's URL or file, independent of the feed's name. It is a hash because a URL may contain
@@ -69,13 +71,4 @@ func (f Feed) Location() string {
 func (f Feed) SourceHash() string {
 	sum := sha256.Sum256([]byte(f.URL + "\n" + f.File + "\n" + f.LAPI))
 	return hex.EncodeToString(sum[:8])
-}
-
-// urlHost returns only the host of a URL, because the rest may contain a secret.
-func urlHost(text string) string {
-	u, err := url.Parse(text)
-	if err != nil || u.Host == "" {
-		return "***"
-	}
-	return u.Host
 }

@@ -3,6 +3,8 @@ package config
 import (
 	"fmt"
 	"net/netip"
+
+	"go4.org/netipx"
 )
 
 // MaxOwnAddresses is the maximum number of the operator's own addresses that are monitored for DNSBL listings.
@@ -30,25 +32,9 @@ func OwnAddresses(own []netip.Prefix) ([]netip.Addr, error) {
 				seen[addr] = true
 				addrs = append(addrs, addr)
 			}
-			addr = firstAddrAfter(netip.PrefixFrom(addr, unitBits))
+			unit := netip.PrefixFrom(addr, unitBits)
+			addr = netipx.PrefixLastIP(unit).Next()
 		}
 	}
 	return addrs, nil
-}
-
-// firstAddrAfter returns the first address after the end of p.
-func firstAddrAfter(p netip.Prefix) netip.Addr {
-	octets := p.Addr().AsSlice()
-
-	// Add one to the last bit of the prefix, and carry to the left.
-	for i := p.Bits() - 1; i >= 0; i-- {
-		mask := byte(0x80) >> (i % 8)
-		octets[i/8] ^= mask
-		if octets[i/8]&mask != 0 {
-			break
-		}
-	}
-
-	next, _ := netip.AddrFromSlice(octets)
-	return next
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"log/slog"
 	"maps"
 	"net/netip"
@@ -17,6 +16,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
@@ -312,10 +312,7 @@ func MXRules(addrsByDomain map[string][]netip.Addr) (rules []block.Never, addrs 
 
 	addrs = slices.SortedFunc(maps.Keys(domainsByAddr), netip.Addr.Compare)
 	for _, a := range addrs {
-		rule := "MX of " + domainsByAddr[a][0]
-		if n := len(domainsByAddr[a]) - 1; n > 0 {
-			rule += fmt.Sprintf(" and %d more", n)
-		}
+		rule := "MX of " + hint.JoinFirst(domainsByAddr[a], 1)
 		rules = append(rules, block.Never{Prefix: netip.PrefixFrom(a, a.BitLen()), Rule: rule, Sender: true, MX: true})
 	}
 	return rules, addrs
