@@ -98,10 +98,11 @@ func TestFail2banActionBlocksAndUnblocks(t *testing.T) {
 	if after := r.mustCtl("list", "-o", "json"); after != before {
 		t.Errorf("a restart of fail2ban changed the blocks from\n%s\nto\n%s", before, after)
 	}
-	r.eventually("an unban after the restart unblocks the address", func() bool {
-		_, err := fail2ban.RunClient(t.Context(), "unban", "198.18.1.2")
-		return err == nil && !isBlocked("198.18.1.2")
-	})
+
+	// fail2ban skips actionunban until one actionban of the jail has finished, and logs a restored ban before that.
+	fail2banClient("set", "postfix", "banip", "198.18.1.4")
+	fail2banClient("unban", "198.18.1.2")
+	r.eventually("an unban after the restart unblocks the address", func() bool { return !isBlocked("198.18.1.2") })
 
 	// A ban made while the agent is down applies when it starts.
 	r.kill()
