@@ -26,7 +26,7 @@ func (p *courierParser) recordSender(queueKey uint64, afterID []byte, e *Event) 
 	switch {
 	case hasLogin && isComplete:
 		p.recordLoginSender(message, user, p.userHash(user))
-	case !hasLogin && p.outgoing.isTrustedClient(message.source()):
+	case !hasLogin && isTrustedClient(message.source()):
 		message.senderKind = ByAddress
 	}
 }

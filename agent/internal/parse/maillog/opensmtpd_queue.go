@@ -44,7 +44,7 @@ func (p *opensmtpdParser) trackOutgoingEnvelope(sessionKey uint64, fields []byte
 	message.trapExempt = true
 	message.senderKind = sender.senderKind
 	message.senderHash = sender.senderHash
-	if sender.senderKind == ExternalSender && p.outgoing.isTrustedClient(sender.source()) {
+	if sender.senderKind == ExternalSender && isTrustedClient(sender.source()) {
 		message.senderKind = ByAddress
 	}
 }

@@ -100,7 +100,7 @@ func parseRecipientCount(head []byte) (accepted int, hasMessageID bool) {
 // recordSender records the sender of a locally originated message. The login comes from an earlier line of the same
 // process.
 func (p *sendmailParser) recordSender(h *header, message *pendingEntry, e *Event) {
-	if p.outgoing.isTrustedClient(e.Source) {
+	if isTrustedClient(e.Source) {
 		message.senderKind = ByAddress
 	}
 	if !e.Submission {
@@ -214,7 +214,7 @@ func (p *sendmailParser) parseDelivery(queueID, text []byte, e *Event) bool {
 	}
 
 	if p.outgoing.enabled {
-		p.recordDeliveryResult(message, queueID, recipients, fields, e)
+		p.recordDeliveryResult(message, queueID, recipients[0], fields, e)
 		if message.senderKind == ByProgram {
 			return false // locally submitted mail has no client address
 		}
@@ -230,11 +230,9 @@ func (p *sendmailParser) parseDelivery(queueID, text []byte, e *Event) bool {
 	return p.emitRecipient(message, recipients[0], origTo, e)
 }
 
-// recordDeliveryResult records the result of a delivery line for Parser.Outgoing. fields is the text after the
-// recipients.
-func (p *sendmailParser) recordDeliveryResult(
-	message *pendingEntry, id []byte, recipients [][]byte, fields []byte, e *Event,
-) {
+// recordDeliveryResult records the result of a delivery line for Parser.Outgoing. to is the first recipient in the line,
+// and fields is the text after the last.
+func (p *sendmailParser) recordDeliveryResult(message *pendingEntry, id, to, fields []byte, e *Event) {
 	fields, status, ok := cut(fields, ", stat=")
 	if !ok || hasPrefix(status, "queued") {
 		return
@@ -253,8 +251,5 @@ func (p *sendmailParser) recordDeliveryResult(
 		result = Deferred
 	}
 
-	p.recordOutgoing(message, id, recipients[0], result, e.Time)
-	if p.lineHasOutgoing {
-		p.outgoing.currentResult.Count = len(recipients)
-	}
+	p.recordOutgoing(message, id, to, result, e.Time)
 }
