@@ -126,7 +126,7 @@ func (p *courierParser) parseRejectedEnvelope(text []byte, session uint64, e *Ev
 	e.AutomatedSender = e.Kind == UnknownRecipient && isAutomatedSender(from)
 	if e.isRelayAttempt() {
 		e.Sender = p.envelopeSenderHash(from)
-		e.SameMessage = p.lastRelayDenied.isRepeat(e, session)
+		e.SameMessage = p.lastRelayDenied.matchAndRecord(e, session)
 	}
 }
 

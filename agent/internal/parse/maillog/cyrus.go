@@ -119,13 +119,14 @@ func classifyCyrusReason(reason []byte) (Kind, Fault) {
 func (n *nameHasher) parseCyrusEvent(text []byte, e *Event) bool {
 	text, failed := cutPrefix(text, "bad ")
 	if !failed {
-		rest, isGood := cutPrefix(text, "good r.sessionid=")
-		id, rest, ok := cutWithin(rest, " ", 256)
-		isPlainID := ok && len(id) > 0 && id[0] != '"'
+		// Skip the session ID. A quoted one may contain spaces, so its end would be uncertain.
+		fields, isGood := cutPrefix(text, "good r.sessionid=")
+		id, afterID, hasEnd := cutWithin(fields, " ", 256)
+		isPlainID := hasEnd && len(id) > 0 && id[0] != '"'
 		if !isGood || !isPlainID {
 			return false
 		}
-		text = rest
+		text = afterID
 	}
 
 	text, ok := parseCyrusHost(text, e)
@@ -182,8 +183,8 @@ func parseCyrusHost(text []byte, e *Event) (rest []byte, ok bool) {
 
 	text, quoted := cutPrefix(text, `"`)
 	if quoted {
-		name, rest := cutHostName(text)
-		if text, ok = cutPrefix(rest, " "); !ok || len(name) == 0 {
+		name, afterName := cutHostName(text)
+		if text, ok = cutPrefix(afterName, " "); !ok || len(name) == 0 {
 			return nil, false
 		}
 	}

@@ -35,7 +35,7 @@ type eximParser struct {
 	pid            []byte
 
 	// fileDuplicates holds the rejections that have appeared in only one of Exim's log files so far, so that the copy
-	// in the other file is not counted again. See seenInOtherFile.
+	// in the other file is not counted again. See pairAcrossFiles.
 	fileDuplicates   pendingTable
 	syslogDuplicates duplicateFilter
 	sendmailCalls    []sendmailCall // oldest first; at most maxSendmailCalls
@@ -87,7 +87,7 @@ func (p *eximParser) parse(h *header, e *Event) bool {
 
 	// Exim logs a rejection twice, and the second line must not count.
 	mayBeReadTwice := mayBeInRejectLog(e) && (p.readsMultipleLogs || !ownFile)
-	if mayBeReadTwice && p.isDuplicate(h, msg, e) {
+	if mayBeReadTwice && p.pairWithFirstCopy(h, msg, e) {
 		e.Kind = Other
 		e.Count = 1
 		e.User = noName
@@ -324,6 +324,10 @@ func (p *eximParser) parseSMTP(text []byte, e *Event) bool {
 
 	// The remaining lines are about a bad command: `{protocol|syntax} error in "COMMAND" H=CLIENT REASON`.
 	rest, ok := cutAnyPrefix(text, "protocol error in ", "syntax error in ")
+	if !ok {
+		return false
+	}
+
 	isProtocolError := hasPrefix(text, "protocol ")
 	switch {
 	case isProtocolError && hasSuffix(rest, " AUTH command used when not advertised"):
@@ -337,7 +341,7 @@ func (p *eximParser) parseSMTP(text []byte, e *Event) bool {
 	default:
 		e.Kind = ProtocolError
 	}
-	return ok && p.parseHostAfterQuotedText(rest, e)
+	return p.parseHostAfterQuotedText(rest, e)
 }
 
 // parseDroppedCall parses the text that follows "SMTP call from ".
@@ -505,8 +509,8 @@ func (p *eximParser) parseHost(b []byte, e *Event) bool {
 // parseHostText parses Exim's description of a client, "[name ][(helo) ][IP][:PORT]", and stores the address in
 // e.Source. It returns the text that follows.
 func (p *eximParser) parseHostText(text []byte, e *Event) (rest []byte, ok bool) {
-	if name, rest := cutHostName(text); len(name) > 0 {
-		if text, ok = cutPrefix(rest, " "); !ok {
+	if name, afterName := cutHostName(text); len(name) > 0 {
+		if text, ok = cutPrefix(afterName, " "); !ok {
 			return nil, false
 		}
 	}

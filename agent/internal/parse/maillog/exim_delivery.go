@@ -34,7 +34,7 @@ func (p *eximParser) parseArrival(id, line []byte, e *Event) bool {
 
 	p.parseArrivalLogin(line, e)
 	if e.Kind == Delivered {
-		e.User = p.senderDomainHash(sender)
+		e.User = p.hashDomainOf(sender)
 	}
 	e.WithMessage = e.Kind == AuthSuccess
 
@@ -180,7 +180,7 @@ func classifyEximBounce(b []byte) Result {
 	if hasPrefix(b, "initial connection") {
 		return HostRejected
 	}
-	if i := index(b, ": 5"); i >= 0 {
+	if i := index(b, ": 5"); i >= 0 { // the start of a 5xx reply
 		return classifyRemoteRejection(b[i+len(": "):])
 	}
 	return Bounced
@@ -227,15 +227,13 @@ func (p *eximParser) parseDelivery(id, line []byte, e *Event) bool {
 	}
 	p.recordOutgoing(message, id, origTo, result, e.Time)
 
-	switch {
-	case message.senderKind == ByProgram:
+	if message.senderKind == ByProgram {
 		return false // locally submitted mail has no client address
-	case result != Sent:
+	}
+	if result != Sent {
 		return p.emitTrap(message, origTo, e)
 	}
-
-	isOutbound := p.emitOutboundDelivery(message, host, to, e)
-	if isOutbound {
+	if p.emitOutboundDelivery(message, host, to, e) {
 		return true
 	}
 	return p.emitRecipient(message, to, origTo, e)
@@ -266,9 +264,7 @@ func (p *eximParser) revokeDelivery(id []byte, message *pendingEntry, e *Event) 
 		return false
 	}
 
-	message.copyClientTo(e)
-	e.Kind = Other
-	e.Count = 1
+	message.fillEvent(Other, e)
 	e.RevokesDelivery = true
 	p.transit.remove(message.key)
 	return true

@@ -19,14 +19,15 @@ func mayBeInRejectLog(e *Event) bool {
 	return true
 }
 
-// isDuplicate reports whether another line has already recorded this rejection. If not, it remembers this line.
-func (p *eximParser) isDuplicate(h *header, msg []byte, e *Event) bool {
-	lineHash := max(1, hash(p.seed, truncate(msg, 512))^hash(^p.seed, h.pid)) // a saved key must not be 0
-	isOwnFile := h.ownLogOf == Exim
-	if isOwnFile {
-		return p.seenInOtherFile(lineHash, h.logID, e.Time)
+// pairWithFirstCopy reports whether an earlier line had the same rejection. Each line is paired only once. If there is
+// none, it remembers this line as a first copy.
+func (p *eximParser) pairWithFirstCopy(h *header, msg []byte, e *Event) bool {
+	msgHash := hash(p.seed, truncate(msg, 512))
+	lineHash := max(1, msgHash^hash(^p.seed, h.pid)) // a saved key must not be 0
+	if h.ownLogOf == Exim {
+		return p.pairAcrossFiles(lineHash, h.logID, e.Time)
 	}
-	return p.syslogDuplicates.isSecondCopy(lineHash, e.Time.Unix())
+	return p.syslogDuplicates.pair(lineHash, e.Time.Unix())
 }
 
 // A duplicateFilter detects the second of two identical syslog messages within one second. It remembers up to
@@ -35,8 +36,8 @@ type duplicateFilter struct {
 	loggedAt recent.LRU[uint64, int64] // Unix times, by the hash of the message
 }
 
-// isSecondCopy reports whether a message repeats a remembered one. If not, it remembers the message.
-func (f *duplicateFilter) isSecondCopy(lineHash uint64, now int64) bool {
+// pair reports whether a message repeats a remembered one, which it then forgets. Otherwise it remembers the message.
+func (f *duplicateFilter) pair(lineHash uint64, now int64) bool {
 	if at := f.loggedAt.Get(lineHash); at != nil && isWithin(1, *at, now) {
 		f.loggedAt.Delete(lineHash)
 		return true
@@ -50,10 +51,10 @@ func (f *duplicateFilter) isSecondCopy(lineHash uint64, now int64) bool {
 // Exim's log files so far. The time is measured by log timestamps.
 const duplicateTTLSeconds = 60
 
-// seenInOtherFile reports whether another of Exim's log files had the same rejection within one second. Each duplicate
+// pairAcrossFiles reports whether another of Exim's log files had the same rejection within one second. Each duplicate
 // cancels one original, so a rejection that appears twice in each of two logs counts twice. If one file is read more
 // than Options.MaxPending rejections ahead of the other, the excess rejections are counted once per file.
-func (p *eximParser) seenInOtherFile(lineHash uint64, logID uint32, now time.Time) bool {
+func (p *eximParser) pairAcrossFiles(lineHash uint64, logID uint32, now time.Time) bool {
 	table := &p.fileDuplicates
 	earlier := table.get(lineHash)
 	if earlier == nil || !isWithin(1, earlier.addedAt, now.Unix()) {

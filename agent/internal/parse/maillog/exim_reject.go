@@ -48,7 +48,7 @@ func (p *eximParser) parseRejection(id, line []byte, e *Event) bool {
 		if hasSender {
 			e.Sender = p.envelopeSenderHash(from)
 		}
-		e.SameMessage = p.lastRelayDenied.isRepeat(e, noSession)
+		e.SameMessage = p.lastRelayDenied.matchAndRecord(e, noSession)
 	}
 
 	trapExempt := !hasSender || isBounce || e.Submission
@@ -110,7 +110,7 @@ func (p *eximParser) recordOutgoingRejection(id, to, fields []byte, e *Event) {
 // parseEximVerdict parses the part of an Exim line that follows the client, such as "F=<S> rejected RCPT <R>: TEXT",
 // and sets the event's kind.
 func parseEximVerdict(verdict []byte, e *Event) bool {
-	verdict, hasSender, hasLogin := skipEximFields(verdict, e)
+	verdict, hasSender, hasLogin := parseEximFields(verdict, e)
 	reason, permanent, rejected := cutEximRejected(verdict)
 
 	e.Kind = Other
@@ -164,11 +164,11 @@ func cutEximRejected(b []byte) (rest []byte, permanent, ok bool) {
 	return rest, hasPrefix(b, "rejected "), ok
 }
 
-// skipEximFields skips the " NAME=value" fields of an Exim line, up to the first word without "=". A crafted value can
-// hide the rejection that follows, but cannot change the client's address, which has already been parsed. The results
-// report whether there was a sender in angle brackets, and whether the client authenticated (A=). The function also
-// sets e.Submission from the local port (I=).
-func skipEximFields(fields []byte, e *Event) (rest []byte, hasSender, hasLogin bool) {
+// parseEximFields parses the " NAME=value" fields of an Exim line, up to the first word without "=", and sets
+// e.Submission from the local port (I=). The results report whether there was a sender in angle brackets, and whether
+// the client authenticated (A=). A crafted value can hide the rejection that follows, but cannot change the client's
+// address, which has already been parsed.
+func parseEximFields(fields []byte, e *Event) (rest []byte, hasSender, hasLogin bool) {
 	hasIdent := false
 	for hasPrefix(fields, " ") {
 		if hasPrefix(fields, " L ") { // a field without a value
@@ -370,31 +370,32 @@ func (p *eximParser) parseAuthFailure(text []byte, e *Event) bool {
 		return false
 	}
 
-	e.Kind = Other
-	detail, isStandard := cutPrefix(reply, "535 Incorrect authentication data")
 	switch {
-	case isStandard:
-		// If the authentication backend failed, the client is not at fault.
-		if containsFold(detail, "temporary", "internal error") {
-			p.step.kind = stepNotRejected
-			return true
-		}
-	case !hasPrefix(reply, "5") || isAuthBackendError(reply[min(len("535 "), len(reply)):]):
+	case isEximBackendError(reply):
+		e.Kind = Other
 		p.step.kind = stepNotRejected
-		return true // for example "435 Unable to authenticate at present"
-	case hasPrefix(reply, "501 "):
-		// No password was checked for "501 Authentication cancelled" or "501 Invalid base64 data".
-		if hasPrefix(reply, "501 Invalid base64") {
-			e.Kind = ProtocolError
+	case hasPrefix(reply, "501 Invalid base64"):
+		e.Kind = ProtocolError
+	case hasPrefix(reply, "501 "): // no password was checked, as in "501 Authentication cancelled"
+		e.Kind = Other
+	default:
+		e.Kind = AuthFailure
+		if login, ok := cutSuffix(textAfter(reply, "(set_id="), ")"); ok {
+			p.setLogin(login, e)
 		}
-		return true
-	}
-
-	e.Kind = AuthFailure
-	if login, ok := cutSuffix(textAfter(detail, "(set_id="), ")"); ok {
-		p.setLogin(login, e)
 	}
 	return true
+}
+
+// isEximBackendError reports whether the reply to a login shows that the server could not check the password, as in
+// "435 Unable to authenticate at present". The client is then not at fault.
+func isEximBackendError(reply []byte) bool {
+	if detail, ok := cutPrefix(reply, "535 Incorrect authentication data"); ok {
+		return containsFold(detail, "temporary", "internal error")
+	}
+
+	codeLen := min(len("535 "), len(reply))
+	return !hasPrefix(reply, "5") || isAuthBackendError(reply[codeLen:])
 }
 
 // parseLocalScanRejection parses the line that Exim logs when its local_scan function rejects a message: "SENDER
@@ -408,11 +409,15 @@ func (p *eximParser) parseLocalScanRejection(text []byte, e *Event) bool {
 		return false
 	}
 
-	text, _, hasLogin := skipEximFields(text, e)
-	e.Kind = Other
+	text, _, hasLogin := parseEximFields(text, e)
 	reason, permanent, ok := cutEximRejected(text)
+	if !ok || !hasPrefix(reason, "by local_scan()") {
+		return false
+	}
+
+	e.Kind = Other
 	if permanent && !hasLogin {
 		e.Kind = classifyEximRejection(reason, permanentReply)
 	}
-	return ok && hasPrefix(reason, "by local_scan()")
+	return true
 }

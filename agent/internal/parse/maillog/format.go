@@ -274,7 +274,7 @@ func (p *formatParser) setEventUser(match *format.Match, e *Event) {
 			e.User = p.relayRecipientHash(to)
 		}
 	case Delivered:
-		e.User = p.senderDomainHash(from)
+		e.User = p.hashDomainOf(from)
 	}
 
 	if !automated && len(to) > 0 && p.traps.match(to) {

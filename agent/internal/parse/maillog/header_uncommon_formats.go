@@ -71,6 +71,7 @@ func (p *headerParser) parseRareHeader(line []byte, h *header) bool {
 		}
 	}
 
+	// A line that has matched none of those forms may begin with the name of a day or a month.
 	if p.parseWeekdayFirst(line, h) {
 		return true
 	}

@@ -108,10 +108,7 @@ func (holder *eventHolder) observeServerFailure(h *header, e *Event) bool {
 	session := holder.sessionOf(h, e)
 	name := holder.nameOrOldestHeld(e.Source, holder.nameKey(e.Login))
 	reason := holder.serverFailureReason(e, name)
-	if holder.isRetry(e.Source, session, name) {
-		reason = heldInOrder
-	}
-	if reason != heldInOrder {
+	if reason != noHoldReason && !holder.isRetry(e.Source, session, name) {
 		holder.holdServerFailure(h, e, reason, name)
 		return true
 	}
@@ -129,7 +126,7 @@ func (holder *eventHolder) observeServerFailure(h *header, e *Event) bool {
 	// The events that were just confirmed must be released before this one, because the server's line may lack the
 	// name. So this event passes through the queue too.
 	if confirmedAny {
-		held := holder.hold(h, e, heldInOrder, 0)
+		held := holder.hold(h, e, noHoldReason, 0)
 		holder.queue.confirm(held, e.Time)
 	}
 	return confirmedAny
@@ -152,11 +149,11 @@ func (holder *eventHolder) isRetry(client netip.Addr, session uint64, name nameK
 	return false
 }
 
-// serverFailureReason returns the reason to hold a failure that a server reports, or heldInOrder if there is none.
+// serverFailureReason returns the reason to hold a failure that a server reports, or noHoldReason.
 func (holder *eventHolder) serverFailureReason(e *Event, name nameKey) holdReason {
 	switch {
 	case len(holder.step.mechanism) == 0 || e.Count > 1:
-		return heldInOrder
+		return noHoldReason
 	case containsFold(holder.step.mechanism, challengeMechanisms...):
 		return heldChallengeFailure
 	}
@@ -164,7 +161,7 @@ func (holder *eventHolder) serverFailureReason(e *Event, name nameKey) holdReaso
 	if _, ok := holder.lastLogin(e, name); ok {
 		return heldUserFailure
 	}
-	return heldInOrder
+	return noHoldReason
 }
 
 // holdServerFailure holds a server's report, and ties the backends' lines for the same attempt to it.

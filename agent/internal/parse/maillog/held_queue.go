@@ -44,7 +44,7 @@ type heldEvent struct {
 type holdReason uint8
 
 const (
-	heldInOrder          holdReason = iota // it is confirmed, but must follow the events that it has confirmed
+	noHoldReason         holdReason = iota // the event counts at once; it is queued only to keep the order
 	heldBackendFailure                     // a password database rejected the login
 	heldChallengeFailure                   // the server rejected a login with a mechanism that sends no password
 	heldUserFailure                        // the server rejected a user who has recently logged in from the address

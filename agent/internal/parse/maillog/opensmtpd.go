@@ -59,7 +59,7 @@ func (p *opensmtpdParser) parse(h *header, e *Event) bool {
 // whether the client has logged in.
 func (p *opensmtpdParser) parseSessionLine(h *header, sessionKey uint64, eventName, fields []byte, e *Event) bool {
 	e.Source, fields = cutClientFields(fields)
-	session := p.findSession(sessionKey, e)
+	session := p.attributeToSession(sessionKey, e)
 	if !e.Source.IsValid() {
 		return false
 	}
@@ -152,8 +152,8 @@ func cutClientFields(text []byte) (client netip.Addr, rest []byte) {
 	}
 }
 
-// findSession returns an open session and sets e.Source to its client. It returns nil if the session is unknown.
-func (p *opensmtpdParser) findSession(key uint64, e *Event) *pendingEntry {
+// attributeToSession sets e.Source to the client of an open session, and returns that session, or nil if it is unknown.
+func (p *opensmtpdParser) attributeToSession(key uint64, e *Event) *pendingEntry {
 	session := p.sessions.getUnexpired(key, e.Time)
 	if session != nil {
 		e.Source = session.source()
@@ -181,7 +181,7 @@ func (p *opensmtpdParser) parseEnvelope(sessionKey uint64, text []byte, e *Event
 	if !ok {
 		return false
 	}
-	session := p.findSession(sessionKey, e)
+	session := p.sessions.getUnexpired(sessionKey, e.Time)
 	_, to, ok := cutLast(envelope, recipientMarker)
 	if session == nil || !ok {
 		return false
@@ -238,15 +238,16 @@ func (p *opensmtpdParser) parseFailedCommandLine(fields []byte, e *Event) bool {
 	const maxCommandLen = 512 // see RFC 5321, section 4.5.3.1.4
 
 	fields, hasCommand := cutPrefix(fields, `command="`)
-	command, result, hasResult := cutLast(fields, `" result="`)
-	switch {
-	case hasCommand && hasResult:
-		p.parseFailedCommand(command, trimSuffix(result, `"`), e)
-	case hasCommand && len(fields) > maxCommandLen:
-		e.Kind = ProtocolError // an overlong command has made syslogd cut off the result
-	default:
+	if !hasCommand {
 		return false
 	}
+	command, result, hasResult := cutLast(fields, `" result="`)
+	if !hasResult { // this is an event only if an overlong command has made syslogd cut off the result
+		e.Kind = ProtocolError
+		return len(fields) > maxCommandLen
+	}
+
+	p.parseFailedCommand(command, trimSuffix(result, `"`), e)
 	return true
 }
 
@@ -306,7 +307,7 @@ func (p *opensmtpdParser) parseFailedCommand(command, result []byte, e *Event) {
 	p.setRejectedRecipient(to, e)
 	e.ForeignRecipient = e.ForeignRecipient && startsWithCommand(command, "rcpt")
 	if len(to) > 0 && e.isRelayAttempt() {
-		e.SameMessage = p.lastRelayDenied.isRepeat(e, noSession)
+		e.SameMessage = p.lastRelayDenied.matchAndRecord(e, noSession)
 	}
 }
 

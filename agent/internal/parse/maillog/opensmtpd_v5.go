@@ -28,7 +28,7 @@ func (p *opensmtpdParser) parseV5(text []byte, e *Event) bool {
 	if !ok {
 		return false
 	}
-	session, _ := p.cutV5Session(rest, e)
+	session, _ := p.parseV5Session(rest, e)
 	if session == nil {
 		return false
 	}
@@ -41,13 +41,13 @@ func (p *opensmtpdParser) parseV5(text []byte, e *Event) bool {
 	return true
 }
 
-// cutV5Session is like findSession for the session whose ID begins b. It also returns the text after the ID.
-func (p *opensmtpdParser) cutV5Session(b []byte, e *Event) (session *pendingEntry, rest []byte) {
+// parseV5Session is like attributeToSession for the session whose ID begins b. It also returns the text after the ID.
+func (p *opensmtpdParser) parseV5Session(b []byte, e *Event) (session *pendingEntry, rest []byte) {
 	id, rest, ok := cutSessionID(b)
 	if !ok {
 		return nil, nil
 	}
-	return p.findSession(p.queueKey(id), e), rest
+	return p.attributeToSession(p.queueKey(id), e), rest
 }
 
 // parseV5NewSession parses "ID from host NAME [IP]".
@@ -71,7 +71,7 @@ func (p *opensmtpdParser) parseV5NewSession(text []byte, e *Event) bool {
 
 // parseV5FailedCommand parses `ID: "TEXT" => RESULT`.
 func (p *opensmtpdParser) parseV5FailedCommand(b []byte, e *Event) bool {
-	session, b := p.cutV5Session(b, e)
+	session, b := p.parseV5Session(b, e)
 	b, isQuoted := cutPrefix(b, `: "`)
 	command, result, hasResult := cutLast(b, `" => `)
 	if session == nil || !isQuoted || !hasResult {
@@ -89,7 +89,7 @@ func (p *opensmtpdParser) parseV5AcceptedMessage(text []byte, e *Event) bool {
 	if !ok || len(messageID) > 32 {
 		return false
 	}
-	session, text := p.cutV5Session(text, e)
+	session, text := p.parseV5Session(text, e)
 	if session == nil {
 		return false
 	}
@@ -109,7 +109,7 @@ func (p *opensmtpdParser) parseV5AcceptedLogin(text []byte, e *Event) bool {
 	if len(id) != sessionIDLen || len(text) > maxUntruncatedLen {
 		return false
 	}
-	session := p.findSession(p.queueKey(id), e)
+	session := p.attributeToSession(p.queueKey(id), e)
 	if session == nil {
 		return false
 	}

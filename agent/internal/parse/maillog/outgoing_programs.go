@@ -80,30 +80,25 @@ func (p *eximParser) takeCallerDir(user []byte, now time.Time) []byte {
 	isExpired := func(call sendmailCall) bool { return now.Unix()-call.calledAt > sendmailCallTTLSeconds }
 	p.sendmailCalls = slices.DeleteFunc(p.sendmailCalls, isExpired)
 
-	// Choose the oldest call of this process, but prefer one whose directory is named after the user.
-	const none = -1
+	// The candidates are the calls of this process whose directory is named after the user, or else all of its calls.
 	process := p.queueKey(p.pid)
-	best := none
-	var dir []byte // nil if the best candidates differ
-	bestUserOwned := false
-	for i, call := range p.sendmailCalls {
-		if call.process != process {
-			continue
-		}
-
-		userOwned := hasPathElement(call.dir, user)
-		switch {
-		case best == none, userOwned && !bestUserOwned:
-			best = i
-			dir = call.dir
-			bestUserOwned = userOwned
-		case userOwned == bestUserOwned && !bytes.Equal(call.dir, dir):
-			dir = nil
-		}
+	isCandidate := func(call sendmailCall) bool { return call.process == process && hasPathElement(call.dir, user) }
+	if !slices.ContainsFunc(p.sendmailCalls, isCandidate) {
+		isCandidate = func(call sendmailCall) bool { return call.process == process }
 	}
 
-	if best != none {
-		p.sendmailCalls = slices.Delete(p.sendmailCalls, best, best+1)
+	// Take the oldest candidate.
+	oldest := slices.IndexFunc(p.sendmailCalls, isCandidate)
+	if oldest < 0 {
+		return nil
+	}
+	dir := p.sendmailCalls[oldest].dir
+	p.sendmailCalls = slices.Delete(p.sendmailCalls, oldest, oldest+1)
+
+	for _, call := range p.sendmailCalls {
+		if isCandidate(call) && !bytes.Equal(call.dir, dir) {
+			return nil // the message may belong to either call
+		}
 	}
 	return dir
 }

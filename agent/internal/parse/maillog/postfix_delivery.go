@@ -9,9 +9,9 @@ import (
 //
 //	4F2A1B: to=<anna@example.org>, relay=virtual, delay=0.1, dsn=2.0.0, status=sent (delivered to maildir)
 //
-// The line does not name the client that sent the message, so p.transit supplies it by the queue ID. The client was
-// given credit, a Delivered event, when the message was queued. The delivery may now show that the recipient is a
-// spamtrap or does not exist, or that a filter has discarded the message. The last two can revoke the credit.
+// The line does not name the client that sent the message, so p.transit supplies it by the queue ID. When the message
+// was queued, it yielded a Delivered event, which improves the client's reputation. The delivery may now show that the
+// recipient is a spamtrap or does not exist, or that the message was discarded. The last two can revoke that event.
 //
 // An emit function fills e, and reports whether it has found an event.
 
@@ -28,23 +28,30 @@ type postfixDelivery struct {
 
 // parse splits the text after "to=<" into its fields. It returns false if an address is unterminated.
 func (d *postfixDelivery) parse(text []byte) (ok bool) {
-	d.to, text, ok = cut(text, ">, ")
+	if d.to, text, ok = cut(text, ">, "); !ok {
+		return false
+	}
+
 	d.origTo = d.to
 	text, d.isAlias = cutPrefix(text, "orig_to=<")
 	if d.isAlias {
-		d.origTo, text, ok = cut(text, ">, ")
+		if d.origTo, text, ok = cut(text, ">, "); !ok {
+			return false
+		}
 	}
 
 	d.route, d.status, _ = cut(text, ", status=")
-	if relay, ok := cutPrefix(d.route, "relay="); ok {
+	if relay, hasRelay := cutPrefix(d.route, "relay="); hasRelay {
 		d.relay = relay
 	}
-	return ok
+	return true
 }
 
+// isSent reports whether the status is "sent (TEXT)".
 func (d *postfixDelivery) isSent() bool { return hasPrefix(d.status, "sent (") }
 
-// isDropped reports whether the discard service has dropped the mail for this recipient.
+// isDropped reports whether Postfix's discard service has dropped the mail for this recipient. That service logs
+// "relay=none" and "status=sent".
 func (d *postfixDelivery) isDropped() bool { return d.isSent() && hasPrefix(d.relay, "none,") }
 
 // parseDelivery parses a line from a delivery agent. The event's source is the client that submitted the message.
@@ -77,36 +84,36 @@ func (p *postfixParser) parseDelivery(msg []byte, e *Event) bool {
 		return p.revokeDelivery(message, delivery.origTo, reason, e)
 	case delivery.isDropped() && message.singleRecipient:
 		return p.revokeDelivery(message, delivery.origTo, nil, e)
-	case delivery.isDropped():
-		// The message's credit is kept, because its other recipients may have received it.
+	case delivery.isDropped(): // nothing is revoked, because the other recipients may have received the message
 		return p.emitTrap(message, delivery.origTo, e)
-	case delivery.isSent():
-		isOutbound := p.emitOutboundDelivery(message, delivery.relay, delivery.to, e)
-		if isOutbound {
-			return true
-		}
+	case hasPrefix(delivery.status, "sent "):
+		return p.emitSuccess(message, &delivery, e)
 	}
-
-	if hasPrefix(delivery.status, "sent ") {
-		return p.emitRecipient(message, delivery.to, delivery.origTo, e)
-	}
-	isTrap := p.emitTrap(message, delivery.origTo, e)
-	if isTrap {
-		return true
-	}
-	return p.emitBounce(message, &delivery, e)
+	return p.emitFailure(message, &delivery, e)
 }
 
-// emitBounce fills e with an UnknownRecipient event if a message has bounced because its recipient does not exist. A
-// bounce for an alias does not count, because the alias may point to a former user, which is not the client's fault.
-// emitTrap must have set the source of e.
-func (p *postfixParser) emitBounce(message *pendingEntry, d *postfixDelivery, e *Event) bool {
+// emitSuccess fills e for a message that was delivered. The event is OutboundDelivery if a local user sent it and the
+// line quotes a public host's reply. Otherwise it is about the recipient.
+func (p *postfixParser) emitSuccess(message *pendingEntry, d *postfixDelivery, e *Event) bool {
+	if d.isSent() && p.emitOutboundDelivery(message, d.relay, d.to, e) {
+		return true
+	}
+	return p.emitRecipient(message, d.to, d.origTo, e)
+}
+
+// emitFailure fills e for a message that was deferred or has bounced, if its recipient is a spamtrap or does not exist.
+func (p *postfixParser) emitFailure(message *pendingEntry, d *postfixDelivery, e *Event) bool {
+	if p.emitTrap(message, d.origTo, e) {
+		return true
+	}
+
+	// An alias may point to a former user, which is not the client's fault.
 	isExempt := message.trapExempt || d.isAlias
 	if isExempt || len(d.to) == 0 || !d.isLocalUnknownRecipient() {
 		return false
 	}
 
-	e.Kind = UnknownRecipient
+	message.fillEvent(UnknownRecipient, e)
 	e.User = p.recipientHash(d.to)
 	if message.singleRecipient {
 		e.RevokesDelivery = true
@@ -115,8 +122,8 @@ func (p *postfixParser) emitBounce(message *pendingEntry, d *postfixDelivery, e 
 	return true
 }
 
-// recordDeliveryResult records the result of a delivery line for Parser.Outgoing. The statuses of address verification
-// probes have none.
+// recordDeliveryResult records the result of a delivery line for Parser.Outgoing. It also learns which domains this
+// host receives mail for.
 func (p *postfixParser) recordDeliveryResult(
 	message *pendingEntry, id []byte, delivery *postfixDelivery, discarded bool, e *Event,
 ) {
@@ -139,7 +146,7 @@ func (p *postfixParser) recordDeliveryResult(
 		result = Deferred
 	case status == "bounced":
 		result = classifyPostfixBounce(delivery.status)
-	default:
+	default: // an address verification probe, whose status is "deliverable" or "undeliverable"
 		return
 	}
 	p.recordOutgoing(message, id, delivery.origTo, result, e.Time)
@@ -221,7 +228,7 @@ func (d *postfixDelivery) discardedByFilter() (reason []byte, ok bool) {
 	if !isInternalHost(d.relay) {
 		return nil, false
 	}
-	if reply, ok := cutPrefix(d.status, "sent ("); ok {
+	if reply, isSent := cutPrefix(d.status, "sent ("); isSent {
 		return cutDiscardReply(reply)
 	}
 
@@ -240,13 +247,15 @@ func (d *postfixDelivery) discardedByFilter() (reason []byte, ok bool) {
 // The reply for a message that is passed on quotes that of the next hop, which has a queue ID.
 func cutDiscardReply(reply []byte) (reason []byte, ok bool) {
 	code, text := splitReply(reply)
-	isPassedOn := code.subject == '0' && contains(text, "queued as ")
+	isPassedOn := code.subject == subjectUndefined && contains(text, "queued as ")
 	if !hasPrefix(reply, "250 ") || isPassedOn {
 		return nil, false
 	}
 
-	// The verdict comes first. Later text, such as the name of an attachment or a recipient, is the client's.
-	verdict := truncate(text, 48)
+	// Search only the filter's verdict, which is at the start. The client controls later text, such as the name of an
+	// attachment or an address in angle brackets, and could put "blocked" there.
+	const maxVerdictLen = 48
+	verdict := truncate(text, maxVerdictLen)
 	if i := bytes.IndexAny(verdict, "<>"); i >= 0 {
 		verdict = verdict[:i]
 	}
@@ -255,6 +264,7 @@ func cutDiscardReply(reply []byte) (reason []byte, ok bool) {
 
 // classifyDiscard returns the kind of event for a message that a filter has discarded for the given reason.
 func classifyDiscard(message *pendingEntry, reason []byte) Kind {
+	// UBE stands for unsolicited bulk email.
 	isSpam := mentionsSpam(reason) || contains(reason, "UBE,") || containsFold(reason, "infected")
 	if isSpam && !message.trapExempt {
 		return SpamReject
@@ -267,7 +277,7 @@ func classifyDiscard(message *pendingEntry, reason []byte) Kind {
 func (p *postfixParser) revokeDelivery(message *pendingEntry, origTo, reason []byte, e *Event) bool {
 	isTrap := p.emitTrap(message, origTo, e)
 	if !isTrap {
-		e.Kind = classifyDiscard(message, reason)
+		message.fillEvent(classifyDiscard(message, reason), e)
 	}
 	e.RevokesDelivery = true
 	p.transit.remove(message.key)

@@ -70,16 +70,16 @@ func (p *postfixParser) parsePostscreen(msg []byte, e *Event) bool {
 		e.Source = addr
 		e.FromPostscreen = rule.kind == DNSBLReject
 		client := text[:len(text)-len(rest)]
-		p.classifyPostscreenStep(rule.prefix, client, rest, e)
+		p.recordPostscreenStep(rule.prefix, client, rest, e)
 		return true
 	}
 	return false
 }
 
-// classifyPostscreenStep records in p.step what a line with the given prefix shows about its session, so that a monitor
+// recordPostscreenStep records in p.step what a line with the given prefix shows about its session, so that a monitor
 // that only greets and quits can be recognized; see held.go. The line's client is "[IP]:PORT", and rest is the text
 // after it. If the client has quit, e becomes an Other event.
-func (p *postfixParser) classifyPostscreenStep(prefix string, client, rest []byte, e *Event) {
+func (p *postfixParser) recordPostscreenStep(prefix string, client, rest []byte, e *Event) {
 	switch {
 	case e.Kind == Pregreet:
 		p.applyEarlyInput(classifyEarlyInput(trimPrefix(rest, ": ")), e)
@@ -117,14 +117,14 @@ func (p *postfixParser) parsePostscreenReject(text []byte, e *Event) bool {
 	}
 
 	e.Source = addr
-	classifyPostscreenReply(reply, e)
+	setPostscreenReason(reply, e)
 	e.setFault(reply)
 
 	envelope, _ := parseEnvelope(text)
 	p.setRejectedRecipient(envelope.to, e)
 	if e.isRelayAttempt() {
 		e.Sender = p.envelopeSenderHash(envelope.from)
-		e.SameMessage = p.lastRelayDenied.isRepeat(e, noSession)
+		e.SameMessage = p.lastRelayDenied.matchAndRecord(e, noSession)
 	}
 	if p.traps.matchPostfixReply(text) {
 		e.Kind = Trap
@@ -132,8 +132,8 @@ func (p *postfixParser) parsePostscreenReject(text []byte, e *Event) bool {
 	return true
 }
 
-// classifyPostscreenReply sets the kind and the DNSBL fields of e from the SMTP reply in a rejection.
-func classifyPostscreenReply(reply []byte, e *Event) {
+// setPostscreenReason sets the kind and the DNSBL fields of e from the SMTP reply in a rejection.
+func setPostscreenReason(reply []byte, e *Event) {
 	_, text := splitReply(reply)
 	switch {
 	case hasPrefix(text, "Service unavailable; client ["):

@@ -28,16 +28,23 @@ func (p *postfixParser) parseProxyAccept(reply []byte, e *Event) bool {
 	if !hasPrefix(reply, "2") {
 		return false
 	}
-	if reason, discarded := cutDiscardReply(textBefore(reply, postfixFromMarker)); discarded {
-		return p.parseProxyDiscard(reply, reason, e)
-	}
-
-	message, ok := p.emitDelivered(p.process, e)
+	message, ok := p.clientsByQueueID.take(p.process, e.Time)
 	if !ok {
 		return false
 	}
 
+	// The filter may accept a message only to discard it.
+	filterReply := textBefore(reply, postfixFromMarker)
+	if reason, discarded := cutDiscardReply(filterReply); discarded {
+		envelope, _ := parseEnvelope(reply)
+		message.trapExempt = message.trapExempt || isAutomatedSender(envelope.from)
+		e.Kind = classifyDiscard(&message, reason)
+		p.finishProxyRejection(&message, reply, e)
+		return true
+	}
+
 	// The filter has passed the message to another smtpd, which logs it under a new queue ID.
+	message.fillEvent(Delivered, e)
 	if id := extractQueuedAsID(reply); p.outgoing.enabled && len(id) > 0 {
 		p.identifySender(&message, message.loginHash(), nil)
 		p.trackReinjection(p.queueKey(id), &message, e.Time)
@@ -45,20 +52,6 @@ func (p *postfixParser) parseProxyAccept(reply []byte, e *Event) bool {
 	if !message.trapExempt && p.traps.matchPostfixReply(reply) {
 		e.Kind = Trap
 	}
-	return true
-}
-
-// parseProxyDiscard fills e for a message that the filter has accepted and discarded.
-func (p *postfixParser) parseProxyDiscard(reply, reason []byte, e *Event) bool {
-	message, ok := p.clientsByQueueID.take(p.process, e.Time)
-	if !ok {
-		return false
-	}
-
-	envelope, _ := parseEnvelope(reply)
-	message.trapExempt = message.trapExempt || isAutomatedSender(envelope.from)
-	e.Kind = classifyDiscard(&message, reason)
-	p.finishProxyRejection(&message, reply, e)
 	return true
 }
 

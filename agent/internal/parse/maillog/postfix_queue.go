@@ -121,13 +121,16 @@ func (p *postfixParser) parseQmgr(msg []byte, e *Event) bool {
 	if !ok || !hasSuffix(text, "(queue active)") {
 		return false
 	}
+
+	// Removing the client makes the message count once, even if the line recurs.
 	key := p.queueKey(queueID)
-	accepted, ok := p.emitDelivered(key, e)
+	accepted, ok := p.clientsByQueueID.take(key, e.Time)
 	if !ok {
 		return false
 	}
+	accepted.fillEvent(Delivered, e)
 	sender := untilClosingAngle(from)
-	e.User = p.senderDomainHash(sender)
+	e.User = p.hashDomainOf(sender)
 
 	if p.transit.enabled {
 		message := p.transit.track(key, e, accepted.trapExempt || isAutomatedSender(sender))

@@ -139,7 +139,7 @@ func (p *sendmailParser) parsePregreet(text []byte, e *Event) bool {
 		}
 
 		e.Kind = Pregreet
-		if p.lastPregreet.isRepeat(e, noSession) {
+		if p.lastPregreet.matchAndRecord(e, noSession) {
 			e.Kind = Other
 		}
 		return true
@@ -151,13 +151,16 @@ func (p *sendmailParser) parsePregreet(text []byte, e *Event) bool {
 		return false
 	}
 	rest, ok := parseNameAndAddr(client, e)
+	if !ok || !hasPrefix(rest, " due to traffic before response") {
+		return false
+	}
 
 	// This error belongs to a pregreet in the same second, if there was one.
 	e.Kind = ProtocolError
 	if p.lastPregreet.matchesLatest(e, noSession) {
 		e.Kind = Other
 	}
-	return ok && hasPrefix(rest, " due to traffic before response")
+	return true
 }
 
 // ---- Client address
@@ -329,7 +332,7 @@ func (p *sendmailParser) parseMessageRuleset(queueID, text []byte, e *Event) boo
 	// The argument of check_mail is the sender.
 	e.ForeignRecipient = e.ForeignRecipient && hasPrefix(text, "check_rcpt, ")
 	if len(to) > 0 && e.isRelayAttempt() {
-		e.SameMessage = p.lastRelayDenied.isRepeat(e, p.queueKey(queueID))
+		e.SameMessage = p.lastRelayDenied.matchAndRecord(e, p.queueKey(queueID))
 		if sender := p.lastSenders.Get(e.Source); sender != nil {
 			e.Sender = *sender
 		}
@@ -417,7 +420,7 @@ func combineRecipients(earlier, next uint64) uint64 {
 	case earlier == next:
 		return next
 	}
-	return (earlier>>32 + next>>32) << 32
+	return (earlier>>32 + next>>32) << 32 // the sum of the upper halves
 }
 
 // isRecipientList reports whether a result of combineRecipients stands for several recipients.

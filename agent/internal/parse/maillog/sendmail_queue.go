@@ -69,7 +69,7 @@ func (p *sendmailParser) parseFromLine(h *header, queueID, text []byte, e *Event
 		e.SameMessage = isRecipientList(rejected.recipients)
 	case hasMessage:
 		e.Kind = Delivered
-		e.User = p.senderDomainHash(sender)
+		e.User = p.hashDomainOf(sender)
 	default:
 		e.Kind = Other
 	}

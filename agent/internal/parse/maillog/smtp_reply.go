@@ -65,7 +65,7 @@ func classifyPostfixReply(reply []byte, isAboutContent bool) Kind {
 	case hasPrefix(text, "Data command rejected: Improper use of SMTP command pipelining"),
 		hasAnyPrefix(text, "bare <LF> received", "Protocol error"):
 		return ProtocolError
-	case contains(textAfter(text, "Error: too m"), " from "):
+	case contains(textAfter(text, "Error: too m"), " from "): // "too many" or "too much"
 		// Postfix's errors for per-client limits include "from CLIENT". Without that part, a "too many" error concerns
 		// the number of recipients in one message.
 		return RateLimit
@@ -227,6 +227,7 @@ type replyCode struct {
 
 // These are values of replyCode.subject; see RFC 3463.
 const (
+	subjectUndefined  = '0'
 	subjectAddress    = '1'
 	subjectMailbox    = '2'
 	subjectMailSystem = '3'

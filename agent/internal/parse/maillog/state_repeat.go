@@ -24,8 +24,8 @@ type latestEvent struct {
 	at     int64 // Unix time
 }
 
-// isRepeat reports whether e repeats the latest event of its session, and then records e.
-func (d *repeatDetector) isRepeat(e *Event, session uint64) bool {
+// matchAndRecord reports whether e repeats the latest event of its session, and then records e.
+func (d *repeatDetector) matchAndRecord(e *Event, session uint64) bool {
 	repeats := d.matchesLatest(e, session)
 	latest := d.latest.Touch(sessionID{e.Source, session}, maxSessions)
 	*latest = latestEvent{sender: e.Sender, at: e.Time.Unix()}
