@@ -87,7 +87,7 @@ type spamReportAgent interface {
 }
 
 func handleDraftSpamReport(agent spamReportAgent, r *request) (any, error) {
-	complaint, err := readComplaint(r)
+	complaint, err := readComplaint(r) // the request has the same format as a complaint
 	if err != nil {
 		return nil, err
 	}

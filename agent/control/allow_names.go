@@ -28,7 +28,7 @@ func allowName(agent Agent, r *request, body BlockRequest) (any, error) {
 	if !ok {
 		return nil, errNoNameSupport
 	}
-	d, forever, err := body.parseDuration()
+	d, forever, err := parseEntryOptions(body.For, body.Reason)
 	if err != nil {
 		return nil, err
 	}

@@ -44,7 +44,7 @@ type Order struct {
 	// SkipKnown is whether to skip the block if it would affect a client with mail credit.
 	SkipKnown bool `json:"skip_known,omitempty"`
 
-	duration time.Duration // the For field, parsed by validate
+	duration time.Duration // the For field, parsed by checkAndParse
 }
 
 // End returns when the requested block, allow or grace period expires, or the zero time if it does not. defaultBlock is
@@ -65,8 +65,8 @@ func (o *Order) End(now time.Time, defaultBlock time.Duration) time.Time {
 	return time.Time{}
 }
 
-// validate returns an error if the requested change is invalid. It also parses the For field into o.duration.
-func (o *Order) validate() error {
+// checkAndParse returns an error if the requested change is invalid, and parses the For field into o.duration.
+func (o *Order) checkAndParse() error {
 	isKnownKind := o.Kind >= block.Block && o.Kind <= block.Disallow
 	if !o.Prefix.IsValid() || !isKnownKind {
 		return errors.New("a valid kind and prefix are required")
@@ -199,7 +199,7 @@ func readOrders(body io.Reader) ([]Order, error) {
 			return nil, badRequest(fmt.Sprintf("too many entries (maximum %d)", maxBulkChanges),
 				"load long lists as a feed; see `mxshieldctl manual feeds`")
 		}
-		if err := order.validate(); err != nil {
+		if err := order.checkAndParse(); err != nil {
 			return nil, badRequest(fmt.Sprintf("entry %d: %v", len(orders)+1, err), help)
 		}
 		orders = append(orders, order)

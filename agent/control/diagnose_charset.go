@@ -33,15 +33,11 @@ func AskText(text string) string {
 
 // trimPartialRune removes an incomplete UTF-8 sequence from the end of a truncated text.
 func trimPartialRune(text string) string {
-	for n := 1; n < utf8.UTFMax && n <= len(text); n++ {
-		start := len(text) - n
-		if !utf8.RuneStart(text[start]) {
-			continue
+	const maxPartialLen = utf8.UTFMax - 1
+	for i := max(len(text)-maxPartialLen, 0); i < len(text); i++ {
+		if !utf8.FullRuneInString(text[i:]) { // an invalid byte counts as a full rune
+			return text[:i]
 		}
-		if utf8.FullRuneInString(text[start:]) {
-			return text
-		}
-		return text[:start]
 	}
 	return text
 }

@@ -34,16 +34,19 @@ func LocalTime(t time.Time) string {
 func FormatDuration(d time.Duration) string {
 	const day = 24 * time.Hour
 
-	hours := d.Round(time.Hour)
 	switch {
-	case d >= 2*day && hours%day != 0:
-		return hint.Duration(hours.Truncate(day)) + hint.Duration(hours%day)
-	case d >= 2*day:
-		return hint.Duration(hours)
-	case d >= time.Hour:
+	case d < time.Hour:
+		return hint.Duration(d.Round(time.Second))
+	case d < 2*day:
 		return hint.Duration(d.Round(time.Minute))
 	}
-	return hint.Duration(d.Round(time.Second))
+
+	d = d.Round(time.Hour)
+	hours := d % day
+	if hours == 0 {
+		return hint.Duration(d)
+	}
+	return hint.Duration(d-hours) + hint.Duration(hours)
 }
 
 // FormatClock formats t for use in a sentence: to the minute, and without the date if that is today.

@@ -40,23 +40,23 @@ const (
 	reasonTooLong     = "reason is too long (maximum 500 bytes)"
 )
 
-// parseDuration parses r.For, and also validates the length of r.Reason. If the request gives no duration, d is 0 and
-// the agent's default applies.
-func (r *BlockRequest) parseDuration() (d time.Duration, forever bool, err error) {
-	if len(r.Reason) > maxReasonLen {
+// parseEntryOptions checks the duration and the reason for a block or an allowlist entry, and returns the parsed
+// duration. If the duration is empty, d is 0 and the agent's default applies.
+func parseEntryOptions(duration, reason string) (d time.Duration, forever bool, err error) {
+	if len(reason) > maxReasonLen {
 		return 0, false, badRequest(reasonTooLong, "")
 	}
-	if r.For == "" || r.For == "forever" {
-		return 0, r.For == "forever", nil
+	if duration == "" || duration == "forever" {
+		return 0, duration == "forever", nil
 	}
 
-	d, err = block.ParseDuration(r.For)
+	d, err = block.ParseDuration(duration)
 	if err != nil || d == 0 {
-		return 0, false, badRequest(fmt.Sprintf("invalid duration %.40q", r.For),
+		return 0, false, badRequest(fmt.Sprintf("invalid duration %.40q", duration),
 			"use a value such as 90m, 72h, 3d or forever")
 	}
 	if d > maxManualDuration {
-		return 0, false, badRequest(fmt.Sprintf("duration %.40q is longer than 10 years", r.For),
+		return 0, false, badRequest(fmt.Sprintf("duration %.40q is longer than 10 years", duration),
 			`use "forever" for an entry that does not expire`)
 	}
 	return d, false, nil
@@ -85,7 +85,7 @@ func addEntry(add addFunc, r *request, body BlockRequest) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	d, forever, err := body.parseDuration()
+	d, forever, err := parseEntryOptions(body.For, body.Reason)
 	if err != nil {
 		return nil, err
 	}

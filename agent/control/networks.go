@@ -162,8 +162,7 @@ func handleKnownSenders(agent NetworkAgent, r *request) (any, error) {
 }
 
 func handleBlockAS(agent NetworkAgent, r *request, body ASRequest) (any, error) {
-	entry := BlockRequest{For: body.For, Reason: body.Reason}
-	d, forever, err := entry.parseDuration()
+	d, forever, err := parseEntryOptions(body.For, body.Reason)
 	if err != nil {
 		return nil, err
 	}

@@ -41,29 +41,33 @@ const maxMarkerSize = 64 << 10
 // file also keeps dropping disabled, because an operator must have run `mxshieldctl off` to create it.
 func ReadMarker(dir string) (*Marker, error) {
 	path := filepath.Join(dir, MarkerName)
+	corrupt := "marker file " + path + " is corrupt"
 	data, err := bounded.ReadFile(path, maxMarkerSize)
-	if errors.Is(err, os.ErrNotExist) {
+	switch {
+	case errors.Is(err, os.ErrNotExist):
 		return nil, nil
-	}
-	tooLarge := errors.Is(err, bounded.ErrTooLarge)
-	if err != nil && !tooLarge {
+	case errors.Is(err, bounded.ErrTooLarge):
+		return substituteMarker(path, corrupt), nil
+	case err != nil:
 		return nil, fmt.Errorf("cannot read the marker file of `mxshieldctl off`: %w", err)
+	case len(data) == 0: // see WriteMarker
+		return substituteMarker(path, "details not saved because the disk was full"), nil
 	}
 
 	marker := new(Marker)
-	if !tooLarge && json.Unmarshal(data, marker) == nil {
-		return marker, nil
+	if err := json.Unmarshal(data, marker); err != nil {
+		return substituteMarker(path, corrupt), nil
 	}
+	return marker, nil
+}
 
-	// The content is unusable, so only the file's own time is known. WriteMarker leaves an empty file on a full disk.
-	off := Off{By: "unknown", Reason: "marker file " + path + " is corrupt"}
+// substituteMarker returns the Marker for a file whose content is unusable. Only the file's own time is known.
+func substituteMarker(path, reason string) *Marker {
+	off := Off{By: "unknown", Reason: reason}
 	if info, err := os.Stat(path); err == nil {
 		off.Since = info.ModTime()
-		if len(data) == 0 && !tooLarge {
-			off.Reason = "details not saved because the disk was full"
-		}
 	}
-	return &Marker{Off: off}, nil
+	return &Marker{Off: off}
 }
 
 // WriteMarker writes the file that keeps packet dropping disabled to dir, and syncs it to disk. If the disk is full, it
@@ -106,7 +110,8 @@ func writeMarkerFile(dir string, data []byte) error {
 
 	// Make the directory entry durable too, if the directory can be opened.
 	if d, err := os.Open(dir); err == nil {
-		return errors.Join(d.Sync(), d.Close())
+		syncErr := d.Sync()
+		return errors.Join(syncErr, d.Close())
 	}
 	return nil
 }

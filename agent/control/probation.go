@@ -24,18 +24,18 @@ type Probation struct {
 
 // DescribeLift returns when and why a lift has ended a block, such as "at 12:05 after it passed a trial".
 func DescribeLift(lift *block.Entry, now time.Time) string {
-	reason := "after it passed a trial"
+	at := "at " + FormatClock(lift.Since, now)
 	switch {
 	case lift.SelfService():
-		reason = "through the self-service page"
+		return at + " through the self-service page"
 	case lift.Reason != "": // only the node that made a lift has its reason
-		reason = "(" + lift.Reason + ")"
-	case lift.Cause == block.DNSBL && lift.Scope == block.ScopeNone: // the lift of a block from scoring has a scope
-		reason = "after its DNSBL listing ended or it passed a trial"
+		return at + Parenthesize(lift.Reason)
+	case lift.Cause == block.DNSBL && lift.Scope == block.ScopeNone: // the block was for a listing alone, not a score
+		return at + " after its DNSBL listing ended or it passed a trial"
 	case lift.Cause == block.ProtocolAbuse:
-		reason += " or was recognized as a proxy"
+		return at + " after it passed a trial or was recognized as a proxy"
 	}
-	return "at " + FormatClock(lift.Since, now) + " " + reason
+	return at + " after it passed a trial"
 }
 
 // IsLift reports whether the record is about an unblock that no operator has made.

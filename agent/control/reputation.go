@@ -132,15 +132,14 @@ func handleReputation(agent Agent, r *request) {
 	// The DNS checks of an address are slow, so they run before the request takes a slot for a large response.
 	var about *OwnAddressDetails
 	if own, ok := agent.(OwnAgent); ok && addr.IsValid() {
-		_, err := r.server.lookupSlots.run(r, lookupTimeout, retryHint, func(ctx context.Context) (any, error) {
-			details, err := own.AboutOwn(ctx, addr)
-			about = &details
-			return nil, err
-		})
+		inspect := func(ctx context.Context) (any, error) { return own.AboutOwn(ctx, addr) }
+		result, err := r.server.lookupSlots.run(r, lookupTimeout, retryHint, inspect)
 		if err != nil {
 			r.reply(nil, err)
 			return
 		}
+		details := result.(OwnAddressDetails)
+		about = &details
 	}
 
 	r.replyLarge(func() (any, error) {

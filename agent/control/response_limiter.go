@@ -58,8 +58,9 @@ func (l *responseLimiter) acquire(ctx context.Context) (release func(), err erro
 		Hint:   "try again in a moment; `status`, `why`, `unblock` and `off` are not affected",
 	}
 
+	queued := l.queuedCount.Add(1)
 	defer l.queuedCount.Add(-1)
-	if l.queuedCount.Add(1) > maxQueuedRequests {
+	if queued > maxQueuedRequests {
 		return nil, busy
 	}
 

@@ -207,16 +207,16 @@ func TestAuditTrailRecordsTicketAndOperator(t *testing.T) {
 		},
 	} {
 		req := tt.req
-		actor, err := req.applyAuditFields("web (uid 998)")
+		actor, reason, err := req.auditFields("web (uid 998)")
 		if err != nil {
-			t.Errorf("applyAuditFields of %+v: %v", tt.req, err)
+			t.Errorf("auditFields of %+v: %v", tt.req, err)
 			continue
 		}
 		if actor != tt.actor {
-			t.Errorf("applyAuditFields of %+v: actor = %q, want %q", tt.req, actor, tt.actor)
+			t.Errorf("auditFields of %+v: actor = %q, want %q", tt.req, actor, tt.actor)
 		}
-		if req.Reason != tt.reason {
-			t.Errorf("applyAuditFields of %+v: reason = %q, want %q", tt.req, req.Reason, tt.reason)
+		if reason != tt.reason {
+			t.Errorf("auditFields of %+v: reason = %q, want %q", tt.req, reason, tt.reason)
 		}
 	}
 }
@@ -226,9 +226,9 @@ func TestInvalidAuditFieldsAreRejected(t *testing.T) {
 		"newline in the ticket": {Ticket: "4711\n", Person: "alice"},
 		"long operator name":    {Ticket: "4711", Person: strings.Repeat("a", maxAuditFieldLen+1)},
 	} {
-		actor, err := req.applyAuditFields("web (uid 998)")
+		actor, _, err := req.auditFields("web (uid 998)")
 		if err == nil || actor != "" {
-			t.Errorf("%s: applyAuditFields = %q, %v, want only an error", name, actor, err)
+			t.Errorf("%s: auditFields = %q, %v, want only an error", name, actor, err)
 		}
 	}
 }

@@ -40,24 +40,25 @@ type UnblockRequest struct {
 // maxAuditFieldLen is the maximum length in bytes of a ticket number or an operator's name.
 const maxAuditFieldLen = 100
 
-// applyAuditFields prepends the ticket number to r.Reason, as in "ticket 4711: customer called". It returns the user
-// description for the audit trail: actor, which the kernel has verified, followed by the staff member's name from
-// r.Person, as in `web (uid 998) for "anna"`.
-func (r *UnblockRequest) applyAuditFields(actor string) (string, error) {
+// auditFields returns the user and the reason for the audit trail. The user is actor, which the kernel has verified,
+// followed by the staff member's name, as in `web (uid 998) for "anna"`. The reason begins with the ticket number, as
+// in "ticket 4711: customer called".
+func (r *UnblockRequest) auditFields(actor string) (user, reason string, err error) {
 	for _, field := range []string{r.Ticket, r.Person} {
 		if len(field) > maxAuditFieldLen || Printable(field) != field {
-			return "", badRequest(fmt.Sprintf("%.40q is too long or contains control characters", field),
+			return "", "", badRequest(fmt.Sprintf("%.40q is too long or contains control characters", field),
 				fmt.Sprintf("use at most %d bytes of printable text for a ticket number or name", maxAuditFieldLen))
 		}
 	}
 
+	reason = r.Reason
 	if ticket := strings.TrimSpace(r.Ticket); ticket != "" {
-		r.Reason = strings.TrimSuffix("ticket "+ticket+": "+r.Reason, ": ")
+		reason = strings.TrimSuffix("ticket "+ticket+": "+reason, ": ") // the reason may be empty
 	}
 	if person := strings.TrimSpace(r.Person); person != "" {
 		actor += fmt.Sprintf(" for %q", person)
 	}
-	return actor, nil
+	return actor, reason, nil
 }
 
 // isBulk reports whether the request selects blocks by cause or start time, or selects all blocks, rather than naming
@@ -103,15 +104,17 @@ func (s *Server) unblock(actor string, req *UnblockRequest) (Done, error) {
 		}
 	}
 
-	actor, err := req.applyAuditFields(actor)
+	actor, reason, err := req.auditFields(actor)
 	if err != nil {
 		return Done{}, err
 	}
+	req.Reason = reason
+
 	hold, err := req.gracePeriod()
 	if err != nil {
 		return Done{}, err
 	}
-	if len(req.Reason) > maxReasonLen {
+	if len(reason) > maxReasonLen {
 		return Done{}, badRequest(reasonTooLong, "")
 	}
 
@@ -130,8 +133,7 @@ func (s *Server) unblockPrefixes(actor string, req *UnblockRequest, gracePeriod 
 	if err != nil {
 		return Done{}, err
 	}
-	allow := BlockRequest{For: req.Allow}
-	allowFor, forever, err := allow.parseDuration()
+	allowFor, forever, err := parseEntryOptions(req.Allow, req.Reason)
 	if err != nil {
 		return Done{}, err
 	}
@@ -143,6 +145,7 @@ func (s *Server) unblockPrefixes(actor string, req *UnblockRequest, gracePeriod 
 	if unblockFailed || req.Allow == "" {
 		return Done{Results: results}, err
 	}
+	saveErr := err
 
 	longerAllows := s.longerAllows(allowFor, forever)
 	for _, prefix := range prefixes {
@@ -152,14 +155,15 @@ func (s *Server) unblockPrefixes(actor string, req *UnblockRequest, gracePeriod 
 		}
 
 		// Likewise, an error that comes with an entry means that the entry is in effect but was not saved.
-		result, allowErr := s.agent.Allow(actor, prefix, allowFor, forever, req.Reason)
-		if allowErr != nil && !result.Entry.Prefix.IsValid() {
-			return Done{Results: results}, allowErr
+		result, err := s.agent.Allow(actor, prefix, allowFor, forever, req.Reason)
+		isInEffect := result.Entry.Prefix.IsValid()
+		if err != nil && !isInEffect {
+			return Done{Results: results}, err
 		}
 		results = append(results, result)
-		err = cmp.Or(err, allowErr)
+		saveErr = cmp.Or(saveErr, err)
 	}
-	return Done{Results: results}, err
+	return Done{Results: results}, saveErr
 }
 
 // longerAllows returns the existing allowlist entries that would outlast a new one of duration d. An unblock request

@@ -44,10 +44,11 @@ const (
 // handleWatch serves a long poll, which returns when something changes or the wait time elapses.
 func handleWatch(agent WatchAgent, r *request) {
 	params := r.URL.Query()
-	seconds, err := strconv.Atoi("0" + params.Get("wait")) // the "0" permits an empty value and rules out a sign
+	text := params.Get("wait")
+	seconds, err := strconv.Atoi("0" + text) // the "0" permits an empty value and rules out a sign
 	wait := time.Duration(seconds) * time.Second
 	if err != nil || wait > maxWatchWait {
-		r.reply(nil, badRequest(fmt.Sprintf("wait %.20q is out of range", params.Get("wait")),
+		r.reply(nil, badRequest(fmt.Sprintf("wait %.20q is out of range", text),
 			fmt.Sprintf("use 0 to %d seconds", maxWatchWait/time.Second)))
 		return
 	}
@@ -60,41 +61,41 @@ func handleWatch(agent WatchAgent, r *request) {
 	}
 
 	for {
-		more := pollWatch(ctx, agent, r)
-		if more == nil {
-			return // pollWatch has sent the response
+		more, replied := replyIfReady(ctx, agent, r)
+		if replied {
+			return
 		}
 
 		select {
 		case <-more:
 			time.Sleep(watchBatchDelay)
-		case <-ctx.Done(): // the next poll responds even if nothing has changed
+		case <-ctx.Done(): // the next call replies even if nothing has changed
 		}
 	}
 }
 
-// pollWatch checks once for changes to the block table. If there are changes, ctx has expired or the server is busy, it
-// sends the response and returns nil. Otherwise it returns a channel that signals the next change.
+// replyIfReady checks once for changes to the block table. It sends the response if there are changes, ctx has expired
+// or the server is busy. Otherwise it returns a channel that signals the next change.
 //
-// A snapshot is large, so pollWatch takes a slot for large responses. It frees the slot before its caller waits.
-func pollWatch(ctx context.Context, agent WatchAgent, r *request) <-chan struct{} {
+// A snapshot is large, so replyIfReady takes a slot for large responses. It frees the slot before its caller waits.
+func replyIfReady(ctx context.Context, agent WatchAgent, r *request) (more <-chan struct{}, replied bool) {
 	release, err := r.server.limiter.acquire(r.Context())
 	if err != nil {
 		r.reply(nil, err)
-		return nil
+		return nil, true
 	}
 	defer release()
 
 	response, more := agent.Watch(r.URL.Query().Get("after"))
 	if len(response.Changes) == 0 && more != nil && ctx.Err() == nil {
-		return more
+		return more, false
 	}
 
 	if r.server.rights.has(watcher) {
 		response.redactOperators()
 	}
 	r.reply(response, nil)
-	return nil
+	return nil, true
 }
 
 // redactOperators removes the author and reason from manual entries, and the reason from feeds.
