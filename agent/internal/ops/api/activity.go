@@ -15,15 +15,8 @@ import (
 // so `list`, `why` and `status` show it. A client is "known" if the agent or a peer has seen any sign that it is
 // legitimate, and its history.Standing holds these signs.
 
-// addActivity adds the activity of a client to sum if the client is known, and returns sum. It allocates a nil sum.
-func addActivity(sum *control.Activity, standing history.Standing) *control.Activity {
-	if !standing.IsKnown() {
-		return sum
-	}
-	if sum == nil {
-		sum = new(control.Activity)
-	}
-
+// addActivity adds the accepted mail and logins of a known client to sum.
+func addActivity(sum *control.Activity, standing history.Standing) {
 	sum.Accepted += standing.Evidence.Accepted
 	sum.Logins += standing.Evidence.Logins
 	sum.KnownToPeers = sum.KnownToPeers || standing.Reasons.Peers
@@ -33,7 +26,6 @@ func addActivity(sum *control.Activity, standing history.Standing) *control.Acti
 	if standing.LastLogin.After(sum.LastLogin) {
 		sum.LastLogin = standing.LastLogin.UTC()
 	}
-	return sum
 }
 
 // isNetwork reports whether p is wider than a single client.
@@ -48,16 +40,21 @@ func blockedActivity(
 ) map[netip.Prefix]*control.Activity {
 	found := map[netip.Prefix]*control.Activity{}
 	add := func(blocked netip.Prefix, client netip.Addr) {
-		if sum := addActivity(found[blocked], clients.Standing(client, now)); sum != nil {
-			found[blocked] = sum
+		standing := clients.Standing(client, now)
+		if !standing.IsKnown() {
+			return
 		}
+		if found[blocked] == nil {
+			found[blocked] = new(control.Activity)
+		}
+		addActivity(found[blocked], standing)
 	}
 
 	// Look up the blocked single clients, and collect the blocked networks.
 	var networks netkey.PrefixSet
-	for i := range rows {
-		prefix := rows[i].Prefix
-		if rows[i].Kind != block.Block || found[prefix] != nil {
+	for _, row := range rows {
+		prefix := row.Prefix
+		if row.Kind != block.Block || found[prefix] != nil { // count a prefix once, even if it has several blocks
 			continue
 		}
 		if isNetwork(cfg, prefix) {

@@ -65,15 +65,19 @@ func (ex *Explainer) Lookup(ctx context.Context, addr netip.Addr) (control.Looku
 		result.Warnings = append(result.Warnings, "no DNSBL was queried: "+reason)
 	}
 
-	// Name the rule that exempts the address. For a DNS-based entry, its name is enough.
-	if rule, ok := ex.opts.Names.Covers(addr); ok {
-		result.Allowed = rule
-	}
-	isAllowedByName := result.Allowed != "" && why.Decision.Rule == block.RuleSender
-	if never := why.Decision.Never; never != nil && !isAllowedByName {
-		result.Allowed = fmt.Sprintf("%s (%s)", never.Rule, never.Prefix)
-	}
+	result.Allowed = ex.describeExemptingRule(addr, why.Decision)
 	return result, nil
+}
+
+// describeExemptingRule returns the rule that exempts an address from automatic blocks, or "" if there is none.
+func (ex *Explainer) describeExemptingRule(addr netip.Addr, decision block.Decision) string {
+	dnsEntry, _ := ex.opts.Names.Covers(addr) // such as spf:example.org
+	rule := decision.Never
+	isAllowedByName := dnsEntry != "" && decision.Rule == block.RuleSender
+	if rule == nil || isAllowedByName {
+		return dnsEntry
+	}
+	return fmt.Sprintf("%s (%s)", rule.Rule, rule.Prefix)
 }
 
 // addListAnswers queries the configured lists, and those that the MTA uses. Only the former add points.

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"net/netip"
 	"regexp"
 	"slices"
@@ -55,7 +56,7 @@ func (site *mailSite) explainRejections(bounce *diagnose.Question) control.Messa
 	}
 
 	// The text may describe several delivery attempts. A rejection by this site takes precedence over the others.
-	answer := control.MessageAnswer{Verdict: control.VerdictUnclear}
+	otherServer := "" // the first server of another site that rejected the mail
 	for _, r := range bounce.Rejections {
 		// Skip rejections that were pasted from a log, because the log could be any server's. They can be recognized by
 		// a host name without a domain, or by a missing reply.
@@ -67,23 +68,31 @@ func (site *mailSite) explainRejections(bounce *diagnose.Question) control.Messa
 
 		// If the bounce does not name the rejecting server, it is presumably that of the recipient.
 		presumablyOurs := !r.By.Known() && isToSite
-		ours := presumablyOurs || site.hasServer(r.By.Name, r.By.Addr)
-		switch {
-		case ours && r.NoResponse:
-			return control.MessageAnswer{Verdict: control.VerdictSilent}
-		case ours && diagnose.IsUnknownRecipient(r.Kind, r.Reply):
-			return control.MessageAnswer{Verdict: control.VerdictNobody}
-		case ours:
-			return control.MessageAnswer{
-				Verdict: control.VerdictReply,
-				Reply:   possibleKey.ReplaceAllString(r.Reply, "…"),
-				DNSBL:   dnsblOutcome(r.Reply),
-			}
-		case r.By.Known() && answer.Verdict == control.VerdictUnclear:
-			answer = control.MessageAnswer{Verdict: control.VerdictElsewhere, By: r.By.String()}
+		if presumablyOurs || site.hasServer(r.By.Name, r.By.Addr) {
+			return explainOwnRejection(r)
 		}
+		otherServer = cmp.Or(otherServer, r.By.String()) // By is empty if the bounce names no server
 	}
-	return answer
+
+	if otherServer != "" {
+		return control.MessageAnswer{Verdict: control.VerdictElsewhere, By: otherServer}
+	}
+	return control.MessageAnswer{Verdict: control.VerdictUnclear}
+}
+
+// explainOwnRejection returns the verdict for a rejection by one of this site's servers.
+func explainOwnRejection(r diagnose.Rejection) control.MessageAnswer {
+	if r.NoResponse {
+		return control.MessageAnswer{Verdict: control.VerdictSilent}
+	}
+	if diagnose.IsUnknownRecipient(r.Kind, r.Reply) {
+		return control.MessageAnswer{Verdict: control.VerdictNobody}
+	}
+	return control.MessageAnswer{
+		Verdict: control.VerdictReply,
+		Reply:   possibleKey.ReplaceAllString(r.Reply, "…"),
+		DNSBL:   dnsblOutcome(r.Reply),
+	}
 }
 
 // mailSite holds the domains for which this site receives mail, and the names and addresses of their MX hosts.

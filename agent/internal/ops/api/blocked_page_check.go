@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -63,7 +64,8 @@ func (h *PublicHandler) CheckSender(ctx context.Context, tokenText, domain strin
 		return control.SenderCheck{Tries: hasRetried}, nil // DNS has no data about a /64
 	}
 
-	// The page calls the function only if it has no cached result from after blockedAt.
+	// The page limits how often a check runs. It calls the function only if it has no cached result from after
+	// blockedAt, so a cached result never lifts a block.
 	wasUnblocked := false
 	check, err := h.opts.Page.CheckSender(token, domain, blockedAt, now, func() control.SenderCheck {
 		fresh, answers := h.queryDNS(ctx, token.Source.Addr(), domain)
@@ -155,22 +157,25 @@ func (h *PublicHandler) isDNSWL(name string) bool {
 // addDNSBLResults summarizes the answers of the DNSBLs in check. It copies no zone name and no text from a DNSBL,
 // because these may be private or contain an access key.
 func addDNSBLResults(check *control.SenderCheck, answers []dnslist.Answer) {
+	wasQueried := false
 	for _, answer := range answers {
-		check.Incomplete = check.Incomplete || answer.Result == dnslist.Unknown
-		check.Asked = check.Asked || answer.Result != dnslist.NoIPv6 // a list without IPv6 support is not queried
-		if answer.Result != dnslist.Listed {
-			continue
+		switch answer.Result {
+		case dnslist.NoIPv6:
+			continue // a list without IPv6 support is not queried
+		case dnslist.Unknown:
+			check.Incomplete = true
+		case dnslist.Listed:
+			name, site := dnsbl.Publisher(answer.Zone)
+			list := control.PublicList{Name: name, URL: cmp.Or(answer.DelistURL, site)}
+			if name == "" {
+				check.OtherList = true
+			} else if !slices.Contains(check.Lists, list) {
+				check.Lists = append(check.Lists, list)
+			}
 		}
-
-		name, site := dnsbl.Publisher(answer.Zone)
-		list := control.PublicList{Name: name, URL: cmp.Or(answer.DelistURL, site)}
-		if name == "" {
-			check.OtherList = true
-		} else if !slices.Contains(check.Lists, list) {
-			check.Lists = append(check.Lists, list)
-		}
+		wasQueried = true
 	}
-	check.Asked = check.Asked && !check.Incomplete
+	check.Asked = wasQueried && !check.Incomplete // all DNSBLs have responded
 }
 
 // sampleLines returns log lines with offenses by the client that contains addr.
@@ -200,16 +205,18 @@ func (h *PublicHandler) loggedAddrs(network netip.Prefix) (list []netip.Addr) {
 	return list
 }
 
-// lastHeloName returns the HELO name from the last log line about addr that has one in Postfix's format:
+// heloLine matches a log line in Postfix's format, and captures the text before the HELO field and the HELO name:
 //
 //	NOQUEUE: reject: RCPT from unknown[192.0.2.7]: ... proto=ESMTP helo=<mail.example.org>
+var heloLine = regexp.MustCompile(`(?s)^(.*) helo=<(.*)>$`)
+
+// lastHeloName returns the HELO name from the last log line about addr that has one.
 func (h *PublicHandler) lastHeloName(addr netip.Addr) (name string) {
-	const field = " helo=<"
+	client := "[" + addr.String() + "]"
 	for _, line := range h.sampleLines(addr) {
-		i := strings.LastIndex(line, field)
-		endsWithHelo := i >= 0 && strings.HasSuffix(line, ">")
-		if endsWithHelo && strings.Contains(line[:i], "["+addr.String()+"]") {
-			name = line[i+len(field) : len(line)-1]
+		match := heloLine.FindStringSubmatch(line)
+		if match != nil && strings.Contains(match[1], client) {
+			name = match[2]
 		}
 	}
 	return name
@@ -218,41 +225,45 @@ func (h *PublicHandler) lastHeloName(addr netip.Addr) (name string) {
 // noList is the value of block.Entry.List for a block that is not based on a DNSBL listing alone.
 const noList = 0
 
-// cleanLists returns, by the number that block.Entry.List uses, whether each DNSBL has answered that it does not list
-// the address.
-func cleanLists(answers []dnslist.Answer) map[uint16]bool {
-	clean := map[uint16]bool{}
+// isCleanOn reports whether the DNSBL with the given number, as in block.Entry.List, has answered that it does not list
+// the address. If there are several answers for that list, all of them must say so.
+func isCleanOn(list uint16, answers []dnslist.Answer) (hasAnswered bool) {
 	for _, answer := range answers {
-		zones := []string{answer.Zone}
-		if list, err := dnsbl.NewMTAList(answer.Zone); err == nil && list.ResidentialZone() != "" {
-			zones = append(zones, list.ResidentialZone()) // blocks of residential addresses are attributed to this zone
+		if !zoneCovers(answer.Zone, list) {
+			continue
 		}
-
-		// If there are several answers for one list, all of them must be clean.
-		for _, zone := range zones {
-			number := dnsbl.ListNumber(zone)
-			wasClean, seen := clean[number]
-			if wasClean || !seen {
-				clean[number] = answer.Result == dnslist.Clean
-			}
+		if answer.Result != dnslist.Clean {
+			return false
 		}
+		hasAnswered = true
 	}
-	return clean
+	return hasAnswered
+}
+
+// zoneCovers reports whether an answer from zone applies to the DNSBL with the given number. A zone may include a list
+// of residential addresses, whose blocks have the number of that list.
+func zoneCovers(zone string, list uint16) bool {
+	if dnsbl.ListNumber(zone) == list {
+		return true
+	}
+	combined, err := dnsbl.NewMTAList(zone)
+	return err == nil && combined.ResidentialZone() != "" && dnsbl.ListNumber(combined.ResidentialZone()) == list
 }
 
 // isDelisted reports whether the answers show that all blocks of the address sender are obsolete. A block is obsolete
 // if it is based on a DNSBL that no longer lists the address, or that the local MTA does not use. A clean answer does
 // not end the block of a whole network, because another address may have caused it.
 func (h *PublicHandler) isDelisted(sender netip.Prefix, answers []dnslist.Answer, now time.Time) bool {
-	clean := cleanLists(answers)
-	stillApplies := func(e block.Entry) bool {
+	for _, e := range h.opts.Table.CoveringBlocks(sender, now) {
 		if e.List == noList {
-			return true
+			return false
 		}
-		listingEnded := e.Prefix == sender && clean[e.List]
-		return h.opts.Table.RejectsByList(e.List) && !listingEnded
+		listingEnded := e.Prefix == sender && isCleanOn(e.List, answers)
+		if h.opts.Table.RejectsByList(e.List) && !listingEnded {
+			return false
+		}
 	}
-	return !slices.ContainsFunc(h.opts.Table.CoveringBlocks(sender, now), stillApplies)
+	return true
 }
 
 // unblockIfDelisted removes the blocks of an address that were based solely on DNSBL listings that have ended. It

@@ -69,7 +69,7 @@ func (h *PublicHandler) liftMXBlocks(who string, source netip.Prefix, now time.T
 		}
 
 		lift := block.Entry{Prefix: source, Kind: block.Clear, Cause: blocked.Cause, Reason: cluster.SelfServiceReason}
-		// A scope marks the lift of a block from scoring; see block.Entry.IsDelisting.
+		// A lift has a scope if it is for a block from scoring, and none if it is for a DNSBL listing.
 		isFromScoring := blocked.List == noList && !blocked.Local
 		if isFromScoring {
 			lift.Scope = blocked.Scope

@@ -21,9 +21,9 @@ const maxRefusals = 100
 // Orders serves a bulk request. It applies a list of block, unblock and allowlist commands, and returns a summary of
 // the results. A command that the blocklist rejects is counted in the summary, and does not stop the others.
 func (ed *Editor) Orders(who string, list []control.Order) (control.OrderSummary, error) {
-	list, knownSenders := ed.filterKnownSenders(list)
-	sum, counts, err := ed.applyInBatches(who, list)
-	sum.Add(&knownSenders)
+	list, creditSummary := ed.skipClientsWithCredit(list)
+	sum, counts, saveErr := ed.applyInBatches(who, list)
+	sum.Add(&creditSummary)
 
 	detail := fmt.Sprintf("%s, %s, %s, %s removed; %d rejected",
 		hint.Count(counts[block.Block], "block", "blocks"),
@@ -32,7 +32,7 @@ func (ed *Editor) Orders(who string, list []control.Order) (control.OrderSummary
 		hint.Count(counts[block.Disallow], "allowlist entry", "allowlist entries"),
 		sum.Refused)
 	ed.opts.State.RecordManual(who, "list", netip.Prefix{}, detail)
-	return sum, err
+	return sum, saveErr
 }
 
 // kindCounts holds the number of commands of each kind that were applied.

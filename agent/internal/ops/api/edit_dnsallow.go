@@ -43,7 +43,8 @@ func (ed *Editor) AllowName(
 
 	// Reject a name that DNS says is wrong. After a timeout or a temporary failure, accept it and resolve it later.
 	_, err = dnsallow.ExpandRule(ctx, ed.opts.Resolver, allow)
-	if err != nil && !resolve.Temporary(err) && ctx.Err() == nil {
+	mayResolveLater := resolve.Temporary(err) || ctx.Err() != nil
+	if err != nil && !mayResolveLater {
 		return control.Sender{}, apiError(http.StatusBadRequest,
 			fmt.Sprintf("cannot allowlist %s: %v", allow.Rule, err),
 			"check the spelling, or allowlist an IP address or CIDR range instead")

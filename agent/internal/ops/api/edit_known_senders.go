@@ -10,45 +10,48 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// An imported list may contain servers whose mail this host has accepted, which this file calls known senders. Blocking
-// them is probably a mistake, so a bulk request reports them, or skips their blocks if the operator asks for that.
+// An imported list may contain clients with mail credit, which are servers whose mail this host has accepted. Blocking
+// them is probably a mistake, so a bulk request reports them, or skips their blocks if the operator asks for that. The
+// fields of the API call these clients "known".
 
-// maxListedSenders is the maximum number of known senders listed in a response.
-const maxListedSenders = 100
+// maxListedClients is the maximum number of clients with mail credit that a response lists.
+const maxListedClients = 100
 
-// filterKnownSenders removes, in place, the commands that have SkipKnown set and would block a known sender. The
-// summary tells which prefixes were skipped, and which known senders the remaining commands will block.
-func (ed *Editor) filterKnownSenders(orders []control.Order) (kept []control.Order, sum control.OrderSummary) {
-	senders := ed.affectedKnownSenders(orders)
-	var knownSet, blockedSet bart.Lite
-	for _, sender := range senders {
-		knownSet.Insert(sender)
+// skipClientsWithCredit removes, in place, the commands that have SkipKnown set and would block a client with mail
+// credit. The summary tells which prefixes were skipped, and which such clients the remaining commands will block.
+func (ed *Editor) skipClientsWithCredit(orders []control.Order) (kept []control.Order, sum control.OrderSummary) {
+	clients := ed.affectedClientsWithCredit(orders)
+	var withCredit bart.Lite
+	for _, client := range clients {
+		withCredit.Insert(client)
 	}
 
+	var blockedAnyway bart.Lite
 	kept = orders[:0]
 	for _, order := range orders {
-		if order.Kind == block.Block && knownSet.OverlapsPrefix(order.Prefix) {
+		if order.Kind == block.Block && withCredit.OverlapsPrefix(order.Prefix) {
 			if order.SkipKnown {
 				sum.Skipped++
 				sum.SkippedKnown = append(sum.SkippedKnown, order.Prefix)
 				continue
 			}
-			blockedSet.Insert(order.Prefix)
+			blockedAnyway.Insert(order.Prefix)
 		}
 		kept = append(kept, order)
 	}
-	sum.SkippedKnown = sum.SkippedKnown[:min(sum.Skipped, maxListedSenders)]
+	sum.SkippedKnown = sum.SkippedKnown[:min(sum.Skipped, maxListedClients)]
 
-	// Report only the senders that a remaining command blocks.
-	senders = slices.DeleteFunc(senders, func(sender netip.Prefix) bool { return !blockedSet.OverlapsPrefix(sender) })
-	sum.KnownSenders = len(senders)
-	sum.Known = senders[:min(len(senders), maxListedSenders)]
+	// Report only the clients that a remaining command blocks.
+	clients = slices.DeleteFunc(clients, func(p netip.Prefix) bool { return !blockedAnyway.OverlapsPrefix(p) })
+	sum.KnownSenders = len(clients)
+	sum.Known = clients[:min(len(clients), maxListedClients)]
 	return kept, sum
 }
 
-// affectedKnownSenders returns the known senders that the block commands among orders would affect, sorted by address.
-func (ed *Editor) affectedKnownSenders(orders []control.Order) []netip.Prefix {
-	var sources block.Prefixes
+// affectedClientsWithCredit returns the clients with mail credit that the block commands among orders would affect,
+// sorted by address.
+func (ed *Editor) affectedClientsWithCredit(orders []control.Order) []netip.Prefix {
+	var blocked block.Prefixes
 	for _, order := range orders {
 		if order.Kind != block.Block {
 			continue
@@ -56,12 +59,12 @@ func (ed *Editor) affectedKnownSenders(orders []control.Order) []netip.Prefix {
 
 		// Accepted mail is tracked per client, which in IPv6 is a network. Widen a narrower prefix to its client.
 		p := order.Prefix
-		if source := ed.opts.Block.SourceOf(p.Addr()); source.Bits() < p.Bits() {
-			p = source
+		if client := ed.opts.Block.SourceOf(p.Addr()); client.Bits() < p.Bits() {
+			p = client
 		}
-		_ = sources.Add(p) // a prefix that is too wide is rejected later
+		_ = blocked.Add(p) // a prefix that is too wide is rejected later
 	}
 
-	found := ed.opts.Feeds.KnownSendersIn(&sources)
+	found := ed.opts.Feeds.KnownSendersIn(&blocked)
 	return slices.SortedFunc(found.Each, func(a, b netip.Prefix) int { return a.Addr().Compare(b.Addr()) })
 }

@@ -24,14 +24,18 @@ func (ed *Editor) UnblockAll(
 	for i, p := range prefixes {
 		orders[i] = control.Order{Kind: block.Clear, Prefix: p, Until: now.Add(hold), Reason: reason}
 	}
-	sum, _, err := ed.applyInBatches(who, orders)
-	ed.opts.State.RecordManual(who, "unblock", netip.Prefix{}, describeBulkUnblock(&q, sum.Done, reason))
 
-	if err == nil && sum.Refused > 0 {
-		err = hint.New(sum.Why[0].Hint, "%s removed and %d failed; first error: %s",
-			hint.Count(sum.Done, "block was", "blocks were"), sum.Refused, sum.Why[0].Error)
+	// The audit trail records the unblocks even if saving them has failed, because they are in effect.
+	sum, _, saveErr := ed.applyInBatches(who, orders)
+	detail := describeBulkUnblock(&q, sum.Done, reason)
+	ed.opts.State.RecordManual(who, "unblock", netip.Prefix{}, detail)
+	if saveErr != nil || sum.Refused == 0 {
+		return sum.Done, saveErr
 	}
-	return sum.Done, err
+
+	first := sum.Why[0] // the first rejected unblock
+	return sum.Done, hint.New(first.Hint, "%s removed and %d failed; first error: %s",
+		hint.Count(sum.Done, "block was", "blocks were"), sum.Refused, first.Error)
 }
 
 // describeBulkUnblock returns the audit trail text for unblocking the n blocks that matched q, such as "12 blocks,

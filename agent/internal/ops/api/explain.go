@@ -99,14 +99,18 @@ func (ex *Explainer) Why(prefix netip.Prefix) (control.Why, error) {
 
 	// Add what the client has done.
 	ex.addEvidence(&why)
-	ex.addScoreDetails(&why, now)
-	if isClient {
-		why.Activity = addActivity(nil, ex.opts.History.Standing(addr, now))
+	standing := ex.opts.History.Standing(addr, now) // its score, accepted mail and logins
+	if standing.IsScored {
+		ex.addScoreDetails(&why, standing)
+	}
+	if isClient && standing.IsKnown() {
+		why.Activity = new(control.Activity)
+		addActivity(why.Activity, standing)
 	}
 
 	// Add what happens to its connections.
-	why.Before = ex.opts.Preaccept.Explain(prefix)
-	why.NoWait = ex.opts.Floods.ExplainKnownSender(addr)
+	why.Before = ex.opts.Preaccept.Explain(prefix)       // the DNSBL check before a connection is accepted
+	why.NoWait = ex.opts.Floods.ExplainKnownSender(addr) // why a flood never delays it
 	if !why.Decision.Drop && why.NoWait == "" {
 		why.Waits = ex.opts.Floods.ExplainDelay(addr)
 	}
@@ -119,8 +123,11 @@ func (ex *Explainer) Why(prefix netip.Prefix) (control.Why, error) {
 		why.Warnings = append(why.Warnings, "this is not yet enforced by the eBPF filter: "+why.Decision.Unenforced)
 	}
 
-	// The summary describes the fields that have been set so far.
+	// Describe the fields that have been set so far.
 	ex.addSummary(&why, isClient, now)
+	if !prefix.IsSingleIP() {
+		ex.addBlocksInside(&why, prefix, now)
+	}
 
 	// Add the ways in which a block can end early.
 	if why.Decision.Drop {
@@ -138,7 +145,7 @@ func (ex *Explainer) addEvidence(why *control.Why) {
 	if entry := why.Decision.By; entry != nil && entry.Kind == block.Block {
 		why.Drops = datapath.DropCount(ex.opts.Shield, entry.Prefix)
 		why.Evidence = ex.opts.Evidence.ForEntry(entry)
-		why.Grounds = ex.opts.Evidence.ExplainBlock(entry, why.Prefix.Addr())
+		why.Grounds = ex.opts.Evidence.ExplainBlock(entry, why.Prefix.Addr()) // the summary that peers also have
 	}
 
 	var err error
@@ -148,24 +155,24 @@ func (ex *Explainer) addEvidence(why *control.Why) {
 	}
 }
 
-// addSummary describes the decision and the DNSBL results as text. For a range, it also adds the blocks within it.
+// addSummary describes the decision and the DNSBL results as text.
 func (ex *Explainer) addSummary(why *control.Why, isClient bool, now time.Time) {
-	prefix := why.Prefix
-	rejection := ""
+	addr := why.Prefix.Addr()
+	rejection := "" // why the mail server itself rejects the client
 	if isClient {
-		rejection = ex.opts.MTARejects.DescribeRejection(prefix.Addr())
+		rejection = ex.opts.MTARejects.DescribeRejection(addr)
 	}
 	why.Words = DescribeDecision(why, ex.opts.Node, rejection, now)
 
-	why.Lists = ex.opts.Lists.Describe(prefix.Addr())
+	why.Lists = ex.opts.Lists.Describe(addr)
 	if why.Lists != "" && rejection != "" {
 		why.Lists += "; "
 	}
 	why.Lists += rejection
+}
 
-	if prefix.IsSingleIP() {
-		return
-	}
+// addBlocksInside adds the blocks within a range to the entries of why, and begins its summary with their number.
+func (ex *Explainer) addBlocksInside(why *control.Why, prefix netip.Prefix, now time.Time) {
 	inside, n := ex.opts.Table.Inside(prefix, maxWhyInside, now)
 	why.Entries = append(why.Entries, inside...)
 	if n > 0 {
@@ -210,12 +217,19 @@ func isInReplicationLog(e block.Entry) bool { return e.Seq != 0 }
 func enforcingPeers(table *block.Table, peers *cluster.Cluster, p netip.Prefix, now time.Time) []string {
 	isShared := func(e block.Entry) bool {
 		// Peers ignore automatic blocks of networks.
-		isNetwork := e.Automatic() && e.Prefix.Bits() < block.SourceOf(e.Prefix.Addr(), block.SourceBits6).Bits()
+		client := block.SourceOf(e.Prefix.Addr(), block.SourceBits6)
+		if e.Automatic() && e.Prefix.Bits() < client.Bits() {
+			return false
+		}
 		// Outside a cluster, entries are numbered in epoch 0. They are not replicated if the node joins one later.
-		predatesCluster := block.ListEpoch(e.Epoch) == block.ListEpoch(0)
-		// Peers get a shorter expiry for a block that is based on a DNSBL alone.
-		hasEndedOnPeers := e.List != noList && !e.UntilWithoutTrials().After(now)
-		return isInReplicationLog(e) && !predatesCluster && !isNetwork && !hasEndedOnPeers
+		if block.ListEpoch(e.Epoch) == block.ListEpoch(0) {
+			return false
+		}
+		// A block that is based on a DNSBL alone ends earlier on the peers.
+		if e.List != noList && !e.UntilWithoutTrials().After(now) {
+			return false
+		}
+		return isInReplicationLog(e)
 	}
 
 	if !slices.ContainsFunc(table.CoveringBlocks(p, now), isShared) {
@@ -225,11 +239,7 @@ func enforcingPeers(table *block.Table, peers *cluster.Cluster, p netip.Prefix, 
 }
 
 // addScoreDetails adds the client's current score and its evidence to why. It must be called after addEvidence.
-func (ex *Explainer) addScoreDetails(why *control.Why, now time.Time) {
-	standing := ex.opts.History.Standing(why.Prefix.Addr(), now)
-	if !standing.IsScored {
-		return
-	}
+func (ex *Explainer) addScoreDetails(why *control.Why, standing history.Standing) {
 	if standing.ExemptReason != "" {
 		why.Warnings = append(why.Warnings, "exempt from automatic blocks: "+standing.ExemptReason)
 	}
@@ -237,12 +247,14 @@ func (ex *Explainer) addScoreDetails(why *control.Why, now time.Time) {
 	source := ex.opts.Block.SourceOf(why.Prefix.Addr())
 	current := evidence.ForAPI(source, &standing.Evidence, ex.opts.History.Samples(source))
 
-	// Omit a score that an unblock has reset. Also omit one that only repeats the evidence of a block, unless it was
-	// lifted.
-	wasReset := current.Score == 0 && current.Accepted == 0 && len(current.Counts) == 0
+	// Omit a score that an unblock has reset.
+	if current.Score == 0 && current.Accepted == 0 && len(current.Counts) == 0 {
+		return
+	}
+
+	// Show the score if it adds to the evidence of the block, or if a block was lifted, as after a passed trial.
 	wasLifted := why.Decision.Clear != nil && why.Decision.Clear.IsDelisting()
-	isRepeat := !wasLifted && isSameEvidence(why.Evidence, current)
-	if !wasReset && !isRepeat {
+	if wasLifted || !isSameEvidence(why.Evidence, current) {
 		why.Known = current
 	}
 }

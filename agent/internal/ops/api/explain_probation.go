@@ -18,8 +18,8 @@ import (
 //	the last trial ended at 2026-03-01 10:05:00 UTC without an accepted message; the next trial is allowed at
 //	2026-03-01 11:05:00 UTC; an accepted message in a trial lifts the block; 2 trials so far
 
-// addProbation adds the last and the next trial of a blocked client to why. It adds nothing for a block that a trial
-// cannot lift, or if this node gives no trials.
+// addProbation adds the last and the next trial of a blocked client to why, as data (Probation) and as text (Parole).
+// It adds nothing for a block that a trial cannot lift, or if this node gives no trials.
 func (ex *Explainer) addProbation(why *control.Why, now time.Time) {
 	probation, ok := ex.opts.Engine.ProbationOf(why.Prefix.Addr(), now)
 	if !ok || ex.opts.Probation == nil {
@@ -45,8 +45,7 @@ var outcomeNames = map[trials.Outcome]string{
 // probationFields returns the state of the trials for JSON.
 func probationFields(p *engine.Probation) *control.Probation {
 	fields := &control.Probation{Trials: p.Trials, LastOutcome: outcomeNames[p.Last.Outcome], LastEnd: p.Last.End.UTC()}
-	getsTrials := !p.IsDenied && p.OtherNode == "" && p.Next.Before(p.Until)
-	if getsTrials && p.Last.Outcome != trials.Running {
+	if p.Last.Outcome != trials.Running && noTrialReason(p) == "" {
 		fields.Next = p.Next.UTC()
 	}
 	return fields
@@ -88,11 +87,34 @@ func describeBudget(t *trials.Trial) string {
 
 // describeNextTrial tells when the client gets its next trial, or why it gets none.
 func describeNextTrial(p *engine.Probation, inFlood bool, now time.Time) string {
-	isRunning := p.Last.Outcome == trials.Running
-	var text string
+	ending := "; " + describeProof(p) + " in a trial lifts the block"
+	if p.Trials > 0 {
+		ending += "; " + hint.Count(p.Trials, "trial", "trials") + " so far"
+	}
+
+	if p.Last.Outcome == trials.Running {
+		end := control.LocalTime(p.Last.End)
+		return fmt.Sprintf("a trial is running until %s (%s)%s", end, describeBudget(&p.Last), ending)
+	}
+	if reason := noTrialReason(p); reason != "" {
+		return reason
+	}
+
+	when := "the next trial begins with the client's next connection"
+	if p.Next.After(now) {
+		when = "the next trial is allowed at " + control.LocalTime(p.Next)
+	} else if inFlood {
+		when = "a trial is due, but waits for the end of the flood"
+	}
+	if p.NeedsServerName {
+		when += ", if the client has a mail server's name"
+	}
+	return when + ending
+}
+
+// noTrialReason tells why the client gets no further trial. It returns "" if the client gets one.
+func noTrialReason(p *engine.Probation) string {
 	switch {
-	case isRunning:
-		text = fmt.Sprintf("a trial is running until %s (%s)", control.LocalTime(p.Last.End), describeBudget(&p.Last))
 	case p.IsDenied:
 		history := "accepted mail or logins"
 		if p.NeedsLogin {
@@ -100,25 +122,11 @@ func describeNextTrial(p *engine.Probation, inFlood bool, now time.Time) string 
 		}
 		return "no trials, because the client had no " + history + " before its first block, " +
 			"and either block.probation is `known` or the cause is a spamtrap or a DNSBL listing"
-	case p.OtherNode != "":
+	case p.OtherNode != "": // that node made the block, and gives the trials
 		return fmt.Sprintf("no trials on this node, because it has not rejected an unknown recipient since its start; "+
 			"ask node %.64s", p.OtherNode)
 	case !p.Next.Before(p.Until):
 		return "no further trial before the block ends"
-	case p.Next.After(now):
-		text = "the next trial is allowed at " + control.LocalTime(p.Next)
-	case inFlood:
-		text = "a trial is due, but waits for the end of the flood"
-	default:
-		text = "the next trial begins with the client's next connection"
 	}
-
-	if p.NeedsServerName && !isRunning {
-		text += ", if the client has a mail server's name"
-	}
-	text += "; " + describeProof(p) + " in a trial lifts the block"
-	if p.Trials > 0 {
-		text += "; " + hint.Count(p.Trials, "trial", "trials") + " so far"
-	}
-	return text
+	return ""
 }

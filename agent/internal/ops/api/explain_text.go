@@ -46,15 +46,15 @@ func DescribeDecision(why *control.Why, node, rejection string, now time.Time) s
 		return client + " is not blocked: " + describeRelease(why, node, now) + advice
 	}
 
-	// No entry applies to the client.
-	score := ""
+	// No entry applies to the client. The Known field holds what the logs currently show about it.
 	if current := why.Known; current != nil {
-		score = fmt.Sprintf(": its score is %.0f and the threshold is %.0f (%s)",
-			current.Score, current.Threshold, current.Words)
-	} else if rejection == "" {
-		score = ": there is no evidence against it"
+		return fmt.Sprintf("%s is not blocked: its score is %.0f and the threshold is %.0f (%s)%s",
+			client, current.Score, current.Threshold, current.Words, advice)
 	}
-	return client + " is not blocked" + score + advice
+	if rejection != "" {
+		return client + " is not blocked" + advice
+	}
+	return client + " is not blocked: there is no evidence against it" + advice
 }
 
 // blockCaveats returns additional notes about a block: which ports stay open, where it applies, and which host has more
@@ -69,7 +69,7 @@ func blockCaveats(why *control.Why, node string) (notes string) {
 		notes += "; the block applies only to this node and is lifted when the DNSBL listing ends"
 	case why.Unshared:
 		notes += "; the block applies only to this node (cluster.share_blocks: false)"
-	case entry.Automatic() && entry.Origin != node && why.Grounds == nil:
+	case entry.Automatic() && entry.Origin != node && why.Grounds == nil: // a peer's block without its evidence
 		notes += fmt.Sprintf("; for details, run `mxshieldctl why` on node %.64s "+
 			"(an older release created or forwarded this block)", entry.Origin)
 	}
@@ -90,13 +90,13 @@ func describeExemption(why *control.Why) string {
 	}
 	exemption += fmt.Sprintf(" %s (%s)", never.Rule, never.Prefix)
 
-	// Mention an offense that would otherwise have led to a block.
-	offence := why.BlockReason()
-	if current := why.Known; offence == "" && current != nil && current.Score >= current.Threshold {
-		offence = "its score has reached the threshold (" + current.Words + ")"
+	// Mention what would otherwise have led to a block.
+	if reason := why.BlockReason(); reason != "" {
+		return " would be blocked because " + reason + ", but it is " + exemption
 	}
-	if offence != "" {
-		return " would be blocked because " + offence + ", but it is " + exemption
+	if current := why.Known; current != nil && current.Score >= current.Threshold {
+		return " would be blocked because its score has reached the threshold (" + current.Words + "), but it is " +
+			exemption
 	}
 	return " is not blocked: " + exemption
 }

@@ -88,10 +88,10 @@ func (n *Networks) Groups(q block.Query, by, order string, limit int) (control.G
 			grouper.addBlock(blocked, datapath.DropCount(n.opts.Shield, blocked.Prefix))
 		}
 	})
-	groups := grouper.totals()
+	groups := grouper.finish()
 
 	// Count known senders only in the groups that have blocks.
-	n.forEachKnownSender(now, func(sender *known.Sender) {
+	n.forEachKnownSender(now, func(sender known.Sender) {
 		group, ok := grouper.groupOfSender(sender.Source)
 		_, hasBlocks := groups[group]
 		if ok && hasBlocks {
@@ -130,11 +130,11 @@ func (n *Networks) newBlockGrouper(by string) (blockGrouper, error) {
 }
 
 // forEachKnownSender calls visit for each source whose mail was accepted in the last four weeks.
-func (n *Networks) forEachKnownSender(now time.Time, visit func(*known.Sender)) {
+func (n *Networks) forEachKnownSender(now time.Time, visit func(known.Sender)) {
 	for shard := 0; ; {
 		senders, next := n.opts.Known.ShardSenders(shard, n.opts.Table.TrustedNow(now))
-		for i := range senders {
-			visit(&senders[i])
+		for _, sender := range senders {
+			visit(sender)
 		}
 		if next == 0 { // this was the last shard
 			return
@@ -165,7 +165,7 @@ func (n *Networks) Writers(ctx context.Context, of control.NetworkSelector) (res
 	}
 
 	var latest []control.KnownSender
-	n.forEachKnownSender(time.Now(), func(sender *known.Sender) {
+	n.forEachKnownSender(time.Now(), func(sender known.Sender) {
 		source := n.opts.Block.SourceOf(sender.Source)
 		if !prefixes.Covers(source) {
 			return
@@ -220,18 +220,19 @@ func (n *Networks) prefixesOfAS(as uint32) (prefixes block.Prefixes, name string
 	}
 
 	name = n.opts.GeoIP.VisitPrefixes(as, func(p netip.Prefix) {
-		if addErr := prefixes.Add(p); addErr != nil && err == nil {
-			err = apiError(http.StatusConflict,
-				fmt.Sprintf("cannot block all of AS%d: %v", as, addErr),
-				"run `mxshieldctl list --by net` and block the attacking networks individually")
-		}
+		err = cmp.Or(err, prefixes.Add(p)) // keeps the first error
 	})
-	if err == nil && prefixes.Len() == 0 {
-		err = apiError(http.StatusNotFound,
+	if err != nil {
+		return prefixes, name, apiError(http.StatusConflict,
+			fmt.Sprintf("cannot block all of AS%d: %v", as, err),
+			"run `mxshieldctl list --by net` and block the attacking networks individually")
+	}
+	if prefixes.Len() == 0 {
+		return prefixes, name, apiError(http.StatusNotFound,
 			fmt.Sprintf("no networks found for AS%d in the GeoIP databases", as),
 			"run `mxshieldctl list --by as` to see the AS numbers of blocked clients")
 	}
-	return prefixes, name, err
+	return prefixes, name, nil
 }
 
 // BlockAS blocks all prefixes of an AS. They are stored as one feed, so that one command can unblock them. Like any

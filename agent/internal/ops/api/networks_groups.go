@@ -19,10 +19,10 @@ import (
 type groupKey uint64
 
 // A blockGrouper assigns blocks and known senders to groups, and counts the blocks. Call addBlock for each block, then
-// totals once, and then the other methods.
+// finish once, and then the other methods.
 type blockGrouper interface {
 	addBlock(b block.Blocked, drops uint64)
-	totals() groupTotals
+	finish() groupTotals
 	groupOfSender(netip.Addr) (group groupKey, ok bool)
 	describe(groupKey) control.Group
 }
@@ -101,7 +101,7 @@ func (g causeGrouper) addBlock(b block.Blocked, drops uint64) {
 	g.groups.add(groupKey(b.Cause), groupCounts{blocks: 1, drops: drops})
 }
 
-func (g causeGrouper) totals() groupTotals { return g.groups }
+func (g causeGrouper) finish() groupTotals { return g.groups }
 
 func (g causeGrouper) groupOfSender(addr netip.Addr) (groupKey, bool) {
 	decision := g.decide(addr)
@@ -124,31 +124,34 @@ type ownerGrouper struct {
 	owners    map[groupKey]control.Owner // description of each group
 }
 
-// groupOf returns the group of an address, and saves the description of a new group.
-func (g ownerGrouper) groupOf(addr netip.Addr) (key groupKey) {
+// lookup returns the group of an address, and the description of that group.
+func (g ownerGrouper) lookup(addr netip.Addr) (groupKey, control.Owner) {
 	record := g.geo.Lookup(addr)
-	var owner control.Owner
 	if !g.byCountry {
-		key = groupKey(record.AS)
-		owner = control.Owner{AS: record.AS, Name: record.Name}
-	} else if record.Country != "" {
-		key = groupKey(record.Country[0])<<8 | groupKey(record.Country[1])
-		owner.Country = record.Country
+		return groupKey(record.AS), control.Owner{AS: record.AS, Name: record.Name}
 	}
 
-	if _, ok := g.owners[key]; !ok {
-		g.owners[key] = owner
+	var group groupKey
+	if code := record.Country; code != "" {
+		group = groupKey(code[0])<<8 | groupKey(code[1])
 	}
-	return key
+	return group, control.Owner{Country: record.Country}
 }
 
 func (g ownerGrouper) addBlock(b block.Blocked, drops uint64) {
-	g.groups.add(g.groupOf(b.Prefix.Addr()), groupCounts{blocks: 1, drops: drops})
+	group, owner := g.lookup(b.Prefix.Addr())
+	if _, ok := g.owners[group]; !ok {
+		g.owners[group] = owner
+	}
+	g.groups.add(group, groupCounts{blocks: 1, drops: drops})
 }
 
-func (g ownerGrouper) totals() groupTotals { return g.groups }
+func (g ownerGrouper) finish() groupTotals { return g.groups }
 
-func (g ownerGrouper) groupOfSender(addr netip.Addr) (groupKey, bool) { return g.groupOf(addr), true }
+func (g ownerGrouper) groupOfSender(addr netip.Addr) (groupKey, bool) {
+	group, _ := g.lookup(addr)
+	return group, true
+}
 
 func (g ownerGrouper) describe(group groupKey) control.Group {
 	return control.Group{Owner: g.owners[group]}
@@ -162,7 +165,7 @@ type networkGrouper struct {
 	geo    *geoip.Reader
 	blocks []groupedBlock
 
-	// These are filled in by totals.
+	// These are filled in by finish.
 	groups        groupTotals
 	prefixLengths [maxGroupBits6 + 1]bool // prefix lengths that occur among the groups
 	splitSlash16s map[groupKey]bool       // /16s in which some /24s have enough blocks for their own groups
@@ -201,18 +204,20 @@ func (g *networkGrouper) addBlock(b block.Blocked, drops uint64) {
 	g.blocks = append(g.blocks, groupedBlock{group: group, drops: drops})
 }
 
-// totals builds the groups. It replaces the sparse /24s of each /16 by one group for the /16. If a /16 has only one
+// finish builds the groups. It replaces the sparse /24s of each /16 by one group for the /16. If a /16 has only one
 // sparse /24, that keeps its own group.
-func (g *networkGrouper) totals() groupTotals {
+func (g *networkGrouper) finish() groupTotals {
 	// Sorting makes the blocks of a network adjacent, and also the /24s of a /16.
 	slices.SortFunc(g.blocks, func(a, b groupedBlock) int { return cmp.Compare(a.group, b.group) })
 
 	var sparse sparseSlash24s // of the current /16
-	for i := 0; i < len(g.blocks); {
-		group := g.blocks[i].group
+	for len(g.blocks) > 0 {
+		// Take all blocks of the next network.
+		group := g.blocks[0].group
 		var counts groupCounts
-		for ; i < len(g.blocks) && g.blocks[i].group == group; i++ {
-			counts.add(groupCounts{blocks: 1, drops: g.blocks[i].drops})
+		for len(g.blocks) > 0 && g.blocks[0].group == group {
+			counts.add(groupCounts{blocks: 1, drops: g.blocks[0].drops})
+			g.blocks = g.blocks[1:]
 		}
 
 		network := decodeNetwork(group)
@@ -224,15 +229,15 @@ func (g *networkGrouper) totals() groupTotals {
 		case counts.blocks >= minBlocksPerSlash24:
 			g.splitSlash16s[slash16] = true
 			g.addToGroup(group, counts)
-		case slash16 == sparse.slash16:
+		case slash16 == sparse.slash16: // a further sparse /24 of the current /16
 			sparse.group = slash16
 			sparse.counts.add(counts)
-		default: // the first sparse /24 of the next /16
+		default: // the first sparse /24 of the next /16, so those of the previous /16 are complete
 			g.addToGroup(sparse.group, sparse.counts)
 			sparse = sparseSlash24s{slash16: slash16, group: group, counts: counts}
 		}
 	}
-	g.addToGroup(sparse.group, sparse.counts)
+	g.addToGroup(sparse.group, sparse.counts) // those of the last /16
 
 	g.blocks = nil
 	return g.groups

@@ -85,7 +85,7 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 		Interfaces: []control.Interface{},
 		Packets:    map[string]uint64{},
 		Blocks:     h.opts.Table.Count(now),
-		Never:      slices.DeleteFunc(h.opts.Table.Never(), isDNSAllowRule),
+		Never:      slices.DeleteFunc(h.opts.Table.Never(), isDNSAllowRule), // rules that prevent blocks
 		Limits:     rateLimitStatus(h.opts.Limits, h.opts.DryRun),
 	}
 	status.Uses = h.opts.Registry.UsageCounts(status.Never)
@@ -96,8 +96,8 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 		h.addFilterStatus(&status, warnings)
 	}
 	h.opts.Watchers.addToStatus(&status, warnings)
-	for _, report := range h.opts.Sections {
-		h.opts.Panics.Guard("status section", func() { report(&status, warnings) })
+	for _, addSection := range h.opts.Sections {
+		h.opts.Panics.Guard("status section", func() { addSection(&status, warnings) })
 	}
 	h.opts.Panics.Status(&status, warnings)
 

@@ -116,11 +116,13 @@ func (r *bucketRing) add(now time.Time, drops, created, active uint64) {
 
 // samples returns the intervals that the ring covers up to now, oldest first. It omits those without data.
 func (r *bucketRing) samples(now time.Time) []control.HistorySample {
+	// The ring covers the last size intervals. The number 0 is never among them, because it marks an unused bucket.
+	size := uint64(len(r.buckets))
 	last := r.intervalNumber(now)
-	first := last - min(last, uint64(len(r.buckets)-1))
+	first := max(last, size) - size + 1
 
 	list := []control.HistorySample{}
-	for n := max(first, 1); n <= last; n++ { // the number 0 marks an unused bucket
+	for n := first; n <= last; n++ {
 		bucket := r.bucketFor(n)
 		if bucket.intervalNumber != n {
 			continue
@@ -166,7 +168,7 @@ func (ts *TimeSeries) Decode(data []byte) error {
 	in.Require(in.Uint8() == encodingVersion)
 
 	decoded := NewTimeSeries()
-	for i := range decoded.rings {
+	for _, ring := range decoded.rings {
 		for left := in.Uvarint(); left > 0 && !in.Failed; left-- {
 			bucket := timeBucket{
 				intervalNumber: in.Uvarint(),
@@ -174,7 +176,7 @@ func (ts *TimeSeries) Decode(data []byte) error {
 				blocksCreated:  in.Uvarint(),
 				activeBlocks:   in.Uvarint(),
 			}
-			*decoded.rings[i].bucketFor(bucket.intervalNumber) = bucket
+			*ring.bucketFor(bucket.intervalNumber) = bucket
 		}
 	}
 	if !in.Done() {

@@ -104,8 +104,8 @@ func (c *dropCounterPoller) pollBlocksLocked(now time.Time) error {
 		if r.Drops > 0 {
 			drops[r.Prefix] = r.Drops
 		}
-		if previous != nil && r.Drops > previous[r.Prefix] {
-			c.rates.AddPackets(r.Prefix, dropReasonFor(r.Prefix), r.Drops-previous[r.Prefix], now)
+		if before := previous[r.Prefix]; previous != nil && r.Drops > before {
+			c.rates.AddPackets(r.Prefix, dropReasonFor(r.Prefix), r.Drops-before, now)
 		}
 		return true
 	})
@@ -144,7 +144,7 @@ func mergeExactRates(rows, exact []control.Talker, limit int) []control.Talker {
 			reason := dropReasonFor(talker.Source)
 			row.Rate += talker.Rate - row.Reasons[reason]
 			row.Reasons[reason] = talker.Rate
-			if len(row.Reasons) == 1 {
+			if len(row.Reasons) == 1 { // no part of the rate is an estimate any more
 				row.Error = 0
 			}
 			continue

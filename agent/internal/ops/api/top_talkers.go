@@ -63,7 +63,7 @@ func (t *Talkers) Add(source netip.Addr, reason string, port uint16, at time.Tim
 		return
 	}
 
-	weight := t.weightAt(at)
+	weight := t.advanceTo(at)
 	t.weightByReason[reason] += weight
 	details := t.addWeight(p, reason, weight, at)
 
@@ -75,16 +75,19 @@ func (t *Talkers) Add(source netip.Addr, reason string, port uint16, at time.Tim
 
 // AddPackets records n packets from a source or network. The caller must also count them with [Talkers.AddToTotal].
 func (t *Talkers) AddPackets(p netip.Prefix, reason string, n uint64, at time.Time) {
-	t.addWeight(p, reason, float64(n)*t.weightAt(at), at)
+	weight := t.advanceTo(at)
+	t.addWeight(p, reason, float64(n)*weight, at)
 }
 
 // AddToTotal adds n packets to the total for reason, without attributing them to a source.
 func (t *Talkers) AddToTotal(reason string, n uint64, at time.Time) {
-	t.weightByReason[reason] += float64(n) * t.weightAt(at)
+	weight := t.advanceTo(at)
+	t.weightByReason[reason] += float64(n) * weight
 }
 
-// weightAt returns the weight of a packet received at the given time. It may rescale or discard the existing weights.
-func (t *Talkers) weightAt(at time.Time) float64 {
+// advanceTo prepares t for a packet received at the given time, which may rescale or discard the existing weights. It
+// returns the weight of that packet.
+func (t *Talkers) advanceTo(at time.Time) float64 {
 	// If the clock was set back, discard all data. Otherwise new samples would have almost no weight until the clock
 	// caught up.
 	if at.Sub(t.referenceTime) < -TalkerTTL {
@@ -94,12 +97,17 @@ func (t *Talkers) weightAt(at time.Time) float64 {
 		t.referenceTime = at
 	}
 
-	weight := math.Exp2(float64(at.Sub(t.referenceTime)) / float64(HalfLife))
+	weight := math.Exp2(t.halfLivesUntil(at))
 	if weight > maxSampleWeight {
 		t.rescale(at)
-		weight = 1
+		return 1
 	}
 	return weight
+}
+
+// halfLivesUntil returns the number of half-lives from the reference time to at.
+func (t *Talkers) halfLivesUntil(at time.Time) float64 {
+	return float64(at.Sub(t.referenceTime)) / float64(HalfLife)
 }
 
 // addWeight adds weight to a source, and returns its details. A new source may evict the one with the lowest weight.
@@ -130,7 +138,7 @@ func (d *talkerDetails) reset() {
 
 // rescale scales all weights so that a sample at time now has weight 1.
 func (t *Talkers) rescale(now time.Time) {
-	factor := math.Exp2(-float64(now.Sub(t.referenceTime)) / float64(HalfLife))
+	factor := math.Exp2(-t.halfLivesUntil(now))
 	for _, c := range t.sources.Counters() {
 		c.Weight *= factor
 		c.Error *= factor
@@ -153,9 +161,10 @@ func (t *Talkers) Top(n int, now time.Time) (list []control.Talker, total map[st
 		now = t.referenceTime
 	}
 
-	// perSecond converts a weight to a rate. Decaying it to the present gives a count of recent packets, and for a
-	// constant rate r, that count converges to r * HalfLife / ln 2.
-	perSecond := math.Exp2(-float64(now.Sub(t.referenceTime))/float64(HalfLife)) * math.Ln2 / HalfLife.Seconds()
+	// A weight times decay is a count of recent packets. For a constant rate r, that count converges to
+	// r * HalfLife / ln 2. Solving for r gives the factor that converts a weight to a rate.
+	decay := math.Exp2(-t.halfLivesUntil(now))
+	perSecond := decay * math.Ln2 / HalfLife.Seconds()
 
 	total = map[string]float64{}
 	for reason, weight := range t.weightByReason {
