@@ -51,14 +51,16 @@ type Report struct {
 	HostPostfix   *mtaconf.Snapshot
 	HostReadError string // why that configuration is unreadable
 
-	// Unprotected maps the address of a container to its SMTP ports that the config does not list. The zero address
-	// stands for the host.
+	// Unprotected maps the address of a container, or hostKey, to its SMTP ports that the config does not list.
 	Unprotected map[netip.Addr][]uint16
 	// Omitted holds the addresses of the containers that listen on a mail port but exceed maxContainers.
 	Omitted []netip.Addr
 	// TimedOut reports whether the time limit ended the inspection, so that containers or their details may be missing.
 	TimedOut bool
 }
+
+// hostKey stands for the host in Report.Unprotected. It is the zero address.
+var hostKey netip.Addr
 
 // A Container is a network namespace in which a process listens on a mail port.
 type Container struct {
@@ -97,26 +99,27 @@ func Inspect(ctx context.Context, protected config.Ports) (report Report, files 
 
 	// Find out what listens on the host's MX ports: a mail server, or a container runtime that forwards them.
 	mxListeners := onPorts(hostListeners, protected.MX)
-	report.HostForwards = host.hasOwner(searchCtx, portForwarders, mxListeners)
-	report.PodmanForwards = report.HostForwards && host.hasOwner(searchCtx, podmanForwarders, mxListeners)
+	report.HostForwards = host.hasHolder(searchCtx, portForwarders, mxListeners)
+	report.PodmanForwards = report.HostForwards && host.hasHolder(searchCtx, podmanForwarders, mxListeners)
 	report.HostServes = len(mxListeners) > 0 && !report.HostForwards
 	report.Confined = isConfined()
 
 	// Find the containers.
 	published := host.dockerPorts(searchCtx, hostListeners)
-	found, err := report.search(searchCtx, otherNamespaces, published, protected)
+	found, err := report.findAndCount(searchCtx, otherNamespaces, published, protected)
 	if err != nil {
 		return Report{}, nil, err
 	}
 	report.TimedOut = searchCtx.Err() != nil
-	report.limitContainers(found, protected)
+	report.Omitted = markReported(found, protected)
 
 	// Read the details of the host and of each container concurrently, so that one with hung storage or with countless
 	// processes does not use up the time of the others.
 	var workers sync.WaitGroup
 	workers.Go(func() {
 		report.HostPostfix, report.HostReadError = host.readPostfixConfig(ctx, mxListeners)
-		report.addUnprotected(netip.Addr{}, host.unprotectedSMTPPorts(ctx, hostListeners, protected))
+		ports := host.unprotectedSMTPPorts(ctx, hostListeners, protected)
+		report.addUnprotected(hostKey, ports)
 	})
 	for _, c := range found {
 		workers.Go(func() { c.inspectProcesses(ctx, protected) })
@@ -156,9 +159,9 @@ type inspectedContainer struct {
 	otherSMTPPorts []uint16            // SMTP ports on which it listens and that the config does not list
 }
 
-// limitContainers chooses the containers to report, by setting their isReported. If too many listen on a mail port, it
-// prefers those that are most likely to receive mail from other hosts, and adds the rest to r.Omitted.
-func (r *Report) limitContainers(found []*inspectedContainer, protected config.Ports) {
+// markReported sets isReported in the containers that listen on a mail port. If there are too many, it prefers those
+// that are most likely to receive mail from other hosts, and returns the addresses of the rest.
+func markReported(found []*inspectedContainer, protected config.Ports) (omitted []netip.Addr) {
 	// Containers with a lower rank are preferred.
 	rank := func(c *inspectedContainer) int {
 		publishesMX := slices.ContainsFunc(c.published, func(p publishedPort) bool {
@@ -175,14 +178,15 @@ func (r *Report) limitContainers(found []*inspectedContainer, protected config.P
 		return 3
 	}
 
-	servers := slices.DeleteFunc(slices.Clone(found), func(c *inspectedContainer) bool { return len(c.Ports) == 0 })
+	servers := filter(found, func(c *inspectedContainer) bool { return len(c.Ports) > 0 })
 	slices.SortStableFunc(servers, func(a, b *inspectedContainer) int { return rank(a) - rank(b) })
 	for i, c := range servers {
 		c.isReported = i < maxContainers
 		if !c.isReported {
-			r.Omitted = append(r.Omitted, c.Addr)
+			omitted = append(omitted, c.Addr)
 		}
 	}
+	return omitted
 }
 
 // inspectProcesses sets the details that depend on the container's processes and files.
@@ -190,7 +194,7 @@ func (c *inspectedContainer) inspectProcesses(ctx context.Context, protected con
 	if c.isReported {
 		listeners := onPorts(c.listeners, c.Ports)
 		c.Postfix, c.ReadError = c.group.readPostfixConfig(ctx, listeners)
-		c.IsProxy = c.group.hasOwner(ctx, []string{"nginx", "haproxy"}, listeners)
+		c.IsProxy = c.group.hasHolder(ctx, []string{"nginx", "haproxy"}, listeners)
 		// After a timeout, a missing Postfix or proxy proves nothing. The error makes the Tracker keep its settings.
 		if ctx.Err() != nil && c.Postfix == nil {
 			c.ReadError = errReadTimeout.Error()

@@ -137,7 +137,7 @@ func TestTooManyContainers(t *testing.T) {
 	found[maxContainers+2].published = []publishedPort{{sessions.Listener{Port: 25}, 25}}
 
 	tracker := &Tracker{opts: defaultOptions()}
-	tracker.lastReport.limitContainers(found, tracker.opts.Ports)
+	tracker.lastReport.Omitted = markReported(found, tracker.opts.Ports)
 
 	const want = "stay open in 172.17.0.40, 172.17.0.41;"
 	if notes := strings.Join(tracker.Notes(), "\n"); !strings.Contains(notes, want) {
@@ -224,7 +224,7 @@ func BenchmarkHolders(b *testing.B) {
 		}
 		b.Run(fmt.Sprint("listeners=", n), func(b *testing.B) {
 			for b.Loop() {
-				group.hasOwner(b.Context(), nil, listeners)
+				group.hasHolder(b.Context(), nil, listeners)
 			}
 		})
 	}

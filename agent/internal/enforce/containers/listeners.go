@@ -27,9 +27,7 @@ var (
 
 // onPorts returns the listeners that have one of the ports.
 func onPorts(all []sessions.Listener, ports []uint16) []sessions.Listener {
-	return slices.DeleteFunc(slices.Clone(all), func(l sessions.Listener) bool {
-		return !slices.Contains(ports, l.Port)
-	})
+	return filter(all, func(l sessions.Listener) bool { return slices.Contains(ports, l.Port) })
 }
 
 // portsOf returns the distinct ports of the listeners in ascending order.
@@ -45,8 +43,8 @@ func portsOf(listeners []sessions.Listener) (ports []uint16) {
 // exempts, because protecting their port would have no effect.
 func unprotectedListeners(all []sessions.Listener, protected config.Ports) []sessions.Listener {
 	candidates := protected.Candidates()
-	return slices.DeleteFunc(slices.Clone(all), func(l sessions.Listener) bool {
-		return protected.IsExempt(l.Addr) || slices.Contains(candidates, l.Port)
+	return filter(all, func(l sessions.Listener) bool {
+		return !protected.IsExempt(l.Addr) && !slices.Contains(candidates, l.Port)
 	})
 }
 
@@ -82,20 +80,23 @@ func (g *processGroup) unprotectedSMTPPorts(
 			isSMTP[l.Port] = true
 		}
 	}
+	ports = slices.AppendSeq(ports, maps.Keys(isSMTP))
 
 	// An alternative port counts if its process also listens on a known SMTP port.
 	alternatives := onPorts(unprotected, alternativeSMTPPorts)
-	if len(alternatives) > 0 {
-		knownPorts := slices.Concat(protected.MX, protected.Submission, standardSMTPPorts)
-		candidates := slices.Concat(alternatives, onPorts(all, knownPorts))
-		for holder := range g.holders(ctx, anyProcess, candidates) {
-			if len(onPorts(holder.listeners, knownPorts)) > 0 {
-				held := onPorts(unprotectedListeners(holder.listeners, protected), alternativeSMTPPorts)
-				ports = append(ports, portsOf(held)...)
-			}
+	if len(alternatives) == 0 {
+		return ports
+	}
+	knownPorts := slices.Concat(protected.MX, protected.Submission, standardSMTPPorts)
+	candidates := slices.Concat(alternatives, onPorts(all, knownPorts))
+	for holder := range g.holders(ctx, anyProcess, candidates) {
+		heldPorts := portsOf(holder.listeners)
+		if overlap(heldPorts, knownPorts) {
+			held := onPorts(alternatives, heldPorts)
+			ports = append(ports, portsOf(held)...)
 		}
 	}
-	return slices.AppendSeq(ports, maps.Keys(isSMTP))
+	return ports
 }
 
 // A publishedPort is a listener on the host whose connections Docker forwards to a container.
@@ -149,10 +150,11 @@ func (r *Report) addUnprotectedOf(c *inspectedContainer, protected config.Ports)
 			onHost = append(onHost, p.listener)
 		}
 	}
-	r.addUnprotected(netip.Addr{}, portsOf(unprotectedListeners(onHost, protected)))
+	unprotected := unprotectedListeners(onHost, protected)
+	r.addUnprotected(hostKey, portsOf(unprotected))
 }
 
-// addUnprotected adds the ports of a container to r.Unprotected. The zero address stands for the host.
+// addUnprotected adds the ports of a container, or of hostKey, to r.Unprotected.
 func (r *Report) addUnprotected(container netip.Addr, ports []uint16) {
 	if len(ports) == 0 {
 		return

@@ -27,10 +27,10 @@ import (
 // or ipvlan interface whose parent belongs to the host. Only root can set that up. Any user can create other
 // namespaces, so those are ignored. The kernel refers to a namespace by a small ID that is valid only on this host.
 
-// search returns the attached network namespaces that listen on a mail port or that other hosts can reach. It sets
-// r.Attached and r.Visible. groups holds the processes of each namespace but the host's, and published is the result of
-// dockerPorts. If ctx is done, search stops early.
-func (r *Report) search(
+// findAndCount returns the attached network namespaces that listen on a mail port or that other hosts can reach, and
+// counts all attached ones in r.Attached and r.Visible. groups holds the processes of each namespace but the host's,
+// and published is the result of dockerPorts. If ctx is done, it stops early.
+func (r *Report) findAndCount(
 	ctx context.Context, groups []*processGroup, published map[netip.Addr][]publishedPort, protected config.Ports,
 ) (found []*inspectedContainer, err error) {
 	bridgesByID, err := attachedNamespaces()
@@ -58,7 +58,7 @@ func (r *Report) search(
 		}
 
 		r.Visible++
-		if _, hasVeth := bridgesByID[c.NetnsID]; !hasVeth { // only those with a veth are counted yet
+		if _, hasVeth := bridgesByID[c.NetnsID]; !hasVeth { // those with a veth were counted before the loop
 			r.Attached++
 		}
 		if len(c.listeners) == 0 {
@@ -115,8 +115,7 @@ func listVeths() ([]netlink.Link, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot list the interfaces: %w", err)
 	}
-	isIrrelevant := func(l netlink.Link) bool { return l.Type() != "veth" || l.Attrs().NetNsID < 0 }
-	return slices.DeleteFunc(links, isIrrelevant), nil
+	return filter(links, func(l netlink.Link) bool { return l.Type() == "veth" && l.Attrs().NetNsID >= 0 }), nil
 }
 
 // attachedNamespaces returns the IDs of the network namespaces that have a veth to this host. For each of its veths, a
@@ -134,15 +133,20 @@ func attachedNamespaces() (map[int][]int, error) {
 	}
 
 	veths, err := listVeths()
+	if err != nil {
+		return nil, err
+	}
+
 	bridgesByID := map[int][]int{}
 	for _, l := range veths {
 		attrs := l.Attrs()
 		isOnUplinkBridge := attrs.MasterIndex != noBridge && slices.Contains(uplinks, attrs.MasterIndex)
-		if !slices.Contains(uplinks, attrs.Index) && !isOnUplinkBridge {
-			bridgesByID[attrs.NetNsID] = append(bridgesByID[attrs.NetNsID], attrs.MasterIndex)
+		if slices.Contains(uplinks, attrs.Index) || isOnUplinkBridge {
+			continue
 		}
+		bridgesByID[attrs.NetNsID] = append(bridgesByID[attrs.NetNsID], attrs.MasterIndex)
 	}
-	return bridgesByID, err
+	return bridgesByID, nil
 }
 
 // noBridge is the MasterIndex of an interface that is not connected to a bridge.
@@ -172,22 +176,24 @@ func inspectNamespace(group *processGroup, bridgesByID map[int][]int) (*inspecte
 	}
 
 	c.NetnsID, err = netlink.GetNetNsIdByFd(int(namespace.Fd()))
+	if err != nil {
+		return nil, errNotAttached
+	}
 	bridges, hasVeth := bridgesByID[c.NetnsID]
-	isAttached := hasVeth || c.hasParent()
-	if err != nil || !isAttached {
+	if !hasVeth && !c.hasParent() {
 		return nil, errNotAttached
 	}
 	c.Bridges = slices.DeleteFunc(bridges, func(index int) bool { return index == noBridge })
 
 	err = runInNamespace(namespace, func() (err error) {
 		c.addrs = globalAddrs()
+		if len(c.addrs) > 0 {
+			c.Addr = c.addrs[0]
+		}
 		c.Gateways, _ = bpf.Gateways() // only a warning depends on them
 		c.listeners, err = sessions.Listeners()
 		return err
 	})
-	if len(c.addrs) > 0 {
-		c.Addr = c.addrs[0]
-	}
 	return c, err
 }
 

@@ -71,10 +71,9 @@ func listProcesses() (own *processGroup, others []*processGroup, err error) {
 		groups[inode].pids = append(groups[inode].pids, pid)
 	}
 
+	delete(groups, own.namespaceInode)
 	for _, inode := range slices.Sorted(maps.Keys(groups)) {
-		if g := groups[inode]; g != own {
-			others = append(others, g)
-		}
+		others = append(others, groups[inode])
 	}
 	return own, others, nil
 }
@@ -192,12 +191,9 @@ func (g *processGroup) holders(ctx context.Context, names []string, listeners []
 				continue
 			}
 			held := listenersIn(dir, byLink)
-			more := true
-			if len(held) > 0 {
-				more = yield(holder{p.pid, dir, held})
-			}
+			mustStop := len(held) > 0 && !yield(holder{p.pid, dir, held})
 			dir.Close()
-			if !more {
+			if mustStop {
 				return
 			}
 		}
@@ -213,9 +209,9 @@ type holder struct {
 	listeners []sessions.Listener
 }
 
-// hasOwner reports whether a process has one of the names and holds one of the listening sockets. Any process can
+// hasHolder reports whether a process has one of the names and holds one of the listening sockets. Any process can
 // choose its name, but only the server has the socket.
-func (g *processGroup) hasOwner(ctx context.Context, names []string, listeners []sessions.Listener) bool {
+func (g *processGroup) hasHolder(ctx context.Context, names []string, listeners []sessions.Listener) bool {
 	for range g.holders(ctx, names, listeners) {
 		return true
 	}
@@ -285,7 +281,7 @@ func listenersIn(procDir *os.File, byLink map[string]sessions.Listener) (held []
 	defer fds.Close()
 
 	names, _ := fds.Readdirnames(maxSearchedFiles)
-	target := make([]byte, 64)
+	target := make([]byte, 64) // enough for "socket:[INODE]"
 	for _, name := range names {
 		n, err := unix.Readlinkat(int(fds.Fd()), name, target)
 		if err != nil {

@@ -58,7 +58,9 @@ func (t *Tracker) nextDelay(last time.Duration) time.Duration {
 
 	// The cause of a timeout may be temporary, so retry soon, and double the delay with each further one.
 	if t.timeouts > 0 {
-		delay = min(delay, calmInspectDelay<<min(t.timeouts-1, 10))
+		const maxDoublings = 10 // enough to exceed maxInspectDelay
+		retryDelay := calmInspectDelay << min(t.timeouts-1, maxDoublings)
+		delay = min(delay, retryDelay)
 	}
 	return delay
 }

@@ -19,9 +19,6 @@ type selection struct {
 // selectServers decides which containers serve the protected SMTP ports. A forwarded connection proves that a container
 // does. Until there is one, a container that listens on an MX port is assumed to serve them, if mayAssume agrees.
 func selectServers(all []*Container, mayAssume func(*Container) bool, protected config.Ports) (selected selection) {
-	filter := func(list []*Container, keep func(*Container) bool) []*Container {
-		return slices.DeleteFunc(slices.Clone(list), func(c *Container) bool { return !keep(c) })
-	}
 	listensOnMX := func(c *Container) bool { return overlap(c.Ports, protected.MX) }
 
 	// Find the containers that receive the connections to the MX ports.
@@ -54,6 +51,11 @@ func selectServers(all []*Container, mayAssume func(*Container) bool, protected 
 		return slices.Contains(candidates, c) || c.receivesAny(protected.Submission)
 	})
 	return selected
+}
+
+// filter returns a copy of list with the elements for which keep returns true.
+func filter[T any](list []T, keep func(T) bool) []T {
+	return slices.DeleteFunc(slices.Clone(list), func(x T) bool { return !keep(x) })
 }
 
 // overlap reports whether a and b have an element in common.

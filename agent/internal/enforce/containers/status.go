@@ -82,7 +82,7 @@ func (t *Tracker) Unprotected() (notes []string) {
 
 	for _, addr := range slices.SortedFunc(maps.Keys(unprotected), netip.Addr.Compare) {
 		server := "the mail server"
-		if addr.IsValid() {
+		if addr != hostKey {
 			server = "container " + addr.String()
 		}
 		notes = append(notes, fmt.Sprintf("%s accepts SMTP on unprotected %s, which blocked clients can still reach; "+
@@ -150,19 +150,11 @@ const (
 
 // settingsNotesLocked explains why the mail server's settings, or some of its tables of domains, are unknown.
 func (t *Tracker) settingsNotesLocked() []string {
-	server := t.selected.server
-	switch {
-	case server == nil && t.lastReport.TimedOut:
+	if t.selected.server == nil && t.lastReport.TimedOut {
 		return nil // see limitNotesLocked
-	case server == nil:
-		if note := t.noServerNoteLocked(); note != "" {
-			return []string{note}
-		}
-	case server.ReadError != "":
-		readError := control.Printable(server.ReadError)
-		return []string{fmt.Sprintf("container %s: %s, %s", server.Addr, readError, unknownSettings)}
-	case server.Postfix == nil:
-		return []string{fmt.Sprintf("container %s does not run Postfix, %s", server.Addr, unknownSettings)}
+	}
+	if note := t.unknownSettingsNoteLocked(); note != "" {
+		return []string{note}
 	}
 
 	// The settings are known. Unless the config lists the domains, they come from tables that may be unreadable.
@@ -173,8 +165,20 @@ func (t *Tracker) settingsNotesLocked() []string {
 	return notes[:min(len(notes), 1)] // the remedy is the same for every table
 }
 
-// noServerNoteLocked returns the note, if any, for the case that no container is known to be the mail server.
-func (t *Tracker) noServerNoteLocked() string {
+// unknownSettingsNoteLocked explains why the mail server's settings are unknown. It returns "" if there is no reason.
+func (t *Tracker) unknownSettingsNoteLocked() string {
+	if server := t.selected.server; server != nil {
+		switch {
+		case server.ReadError != "":
+			readError := control.Printable(server.ReadError)
+			return fmt.Sprintf("container %s: %s, %s", server.Addr, readError, unknownSettings)
+		case server.Postfix == nil:
+			return fmt.Sprintf("container %s does not run Postfix, %s", server.Addr, unknownSettings)
+		}
+		return ""
+	}
+
+	// No container is known to be the mail server.
 	report := &t.lastReport
 	areHidden := report.Attached > 0 && report.Visible == 0 // no process of any container is visible
 	mayBeInContainer := report.Confined || !report.HostServes

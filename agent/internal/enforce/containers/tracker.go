@@ -164,15 +164,18 @@ func (t *Tracker) MTA() mtaconf.DiscoverOptions {
 	return t.mta
 }
 
-// ServerNetnsID returns the ID of the mail server's network namespace, or -1 if that is the host's.
+// hostNetnsID stands for the host's own network namespace.
+const hostNetnsID = -1
+
+// ServerNetnsID returns the ID of the mail server's network namespace, or hostNetnsID.
 func (t *Tracker) ServerNetnsID() int {
 	if t == nil {
-		return -1
+		return hostNetnsID
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.selected.server == nil {
-		return -1
+		return hostNetnsID
 	}
 	return t.selected.server.NetnsID
 }
@@ -203,7 +206,8 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 		case <-ctx.Done():
 			return
 		case <-time.After(time.Until(nextInspection)):
-			if t.inspect(ctx) {
+			hasChanged := t.inspect(ctx)
+			if hasChanged {
 				if containers := t.describe(); containers != "" {
 					log.Info("mail server containers changed", "containers", containers)
 				}
@@ -218,34 +222,34 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 		case <-task.NextTick(pollInterval):
 		}
 
-		// Something may have changed. If so, the next inspection is moved forward.
-		stopped := t.update((*trackedContainer).hasExited, nil)
-		if stopped {
+		// Drop the containers that have stopped, and compare the host with its last known state.
+		hasStopped := t.update((*trackedContainer).hasExited, nil)
+		if hasStopped {
 			onChange()
 		}
-
 		host, _ := t.observeHost()
 		before := t.observed
 		t.observed = host
-		if host == before && !stopped {
+		if host == before && !hasStopped {
 			continue
 		}
 
-		// Start again with a short delay. A mail server that keeps running is unlikely to be affected by the change.
+		// Something has changed, so the growing intervals start again. A mail server that keeps running is unlikely to
+		// be affected by the change.
 		delay = minInspectDelay
-		if !stopped && t.isServerRunning(host) {
+		if !hasStopped && t.isServerRunning(host) {
 			delay = calmInspectDelay
 		}
-		wait := delay
+		firstDelay := delay
 		if host.listeners != before.listeners { // the notes about unprotected ports must follow promptly
-			wait = minInspectDelay
+			firstDelay = minInspectDelay
 		}
 
-		// Other changes must not delay the inspection after a restart of the mail server.
-		if stopped || host.mxListeners != before.mxListeners {
+		// After a restart of the mail server, refill the token bucket so that the inspection does not have to wait.
+		if hasStopped || host.mxListeners != before.mxListeners {
 			limiter = rateLimiter{}
 		}
-		soon := limiter.earliest(time.Now().Add(wait))
+		soon := limiter.earliest(time.Now().Add(firstDelay))
 		if soon.Before(nextInspection) {
 			nextInspection = soon
 		}
@@ -254,7 +258,7 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 
 // isServerRunning reports whether the mail server is known, and still listens on the host or has its container.
 func (t *Tracker) isServerRunning(host hostState) bool {
-	return t.knowsServer() && (host.listensOnMX || t.ServerNetnsID() >= 0)
+	return t.knowsServer() && (host.listensOnMX || t.ServerNetnsID() > hostNetnsID)
 }
 
 // knowsServer reports whether the mail server has been found, in a container or on the host.
@@ -283,13 +287,13 @@ func (t *Tracker) observeHost() (hostState, []sessions.Listener) {
 	veths, _ := listVeths() // Inspect reports these errors
 	listeners, _ := sessions.Listeners()
 
-	indexes := make([]int, len(veths))
-	for i, l := range veths {
-		indexes[i] = l.Attrs().Index
+	var indexes []int
+	for _, l := range veths {
+		indexes = append(indexes, l.Attrs().Index)
 	}
 
 	mx := onPorts(listeners, t.opts.Ports.MX)
-	ports := slices.DeleteFunc(portsOf(listeners), func(p uint16) bool { return p >= firstEphemeralPort })
+	ports := filter(portsOf(listeners), func(p uint16) bool { return p < firstEphemeralPort })
 
 	state := hostState{
 		interfaces:  fmt.Sprint(indexes, readMulticastLists()),
@@ -317,25 +321,14 @@ func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 	timedOut := report.TimedOut || errors.Is(err, os.ErrDeadlineExceeded)
 
 	// Complete the report with what the agent has seen itself.
-	if !host.hasVeths { // no port can be forwarded to a container, so a listener is the mail server
+	if !host.hasVeths {
+		// No port can be forwarded to a container. A listener is thus the mail server, even if the inspection failed.
 		report.HostServes = host.listensOnMX
 		err = nil
 	}
 	if localPostfix { // postconf also works if the root helper is unavailable or cannot see the host's processes
 		unprotected := unprotectedListeners(listeners, t.opts.Ports)
-		report.addUnprotected(netip.Addr{}, postfixPorts(ctx, unprotected, nil))
-	}
-
-	// Each container has filesPerContainer consecutive files.
-	var found []*trackedContainer
-	for i := range report.Containers {
-		containerFiles := files[i*filesPerContainer:][:filesPerContainer]
-		found = append(found, &trackedContainer{
-			Container: &report.Containers[i],
-			pidfd:     containerFiles[0],
-			namespace: sessions.NewNamespace(containerFiles[1:]),
-			monitor:   gatewayMonitor{since: time.Now()},
-		})
+		report.addUnprotected(hostKey, postfixPorts(ctx, unprotected, nil))
 	}
 
 	// After an error, most of the previous report stays in use.
@@ -355,6 +348,17 @@ func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 	}
 	t.mu.Unlock()
 
+	// Each container has filesPerContainer consecutive files.
+	var found []*trackedContainer
+	for i := range report.Containers {
+		containerFiles := files[i*filesPerContainer:][:filesPerContainer]
+		found = append(found, &trackedContainer{
+			Container: &report.Containers[i],
+			pidfd:     containerFiles[0],
+			namespace: sessions.NewNamespace(containerFiles[1:]),
+			monitor:   gatewayMonitor{since: time.Now()},
+		})
+	}
 	return t.update((*trackedContainer).hasExited, found)
 }
 
@@ -379,16 +383,17 @@ func inspectAsRoot(ctx context.Context, protected config.Ports) (r Report, files
 // container that was not found again, because its mail server may be restarting. It reports whether the containers or
 // their settings have changed.
 func (t *Tracker) update(remove func(*trackedContainer) bool, found []*trackedContainer) (changed bool) {
-	var unused []*trackedContainer // their files are closed after the lock is released
+	var kept, unused []*trackedContainer // the files of the unused ones are closed after the lock is released
 	t.mu.Lock()
-	t.tracked = slices.DeleteFunc(t.tracked, func(c *trackedContainer) bool {
-		if !remove(c) {
-			return false
+	for _, c := range t.tracked {
+		if remove(c) {
+			unused = append(unused, c)
+			changed = true
+		} else {
+			kept = append(kept, c)
 		}
-		unused = append(unused, c)
-		changed = true
-		return true
-	})
+	}
+	t.tracked = kept
 
 	for _, c := range found {
 		i := slices.IndexFunc(t.tracked, func(old *trackedContainer) bool { return old.Inode == c.Inode })
@@ -410,7 +415,7 @@ func (t *Tracker) update(remove func(*trackedContainer) bool, found []*trackedCo
 		unused = append(unused, c)
 	}
 
-	settingsChanged := t.selectLocked()
+	settingsChanged := t.applySelectionLocked()
 	t.mu.Unlock()
 
 	for _, c := range unused {
@@ -437,9 +442,8 @@ func (t *Tracker) mayAssumeLocked(c *Container) bool {
 	}
 }
 
-// selectLocked selects the mail server among the tracked containers, and passes them to t.sessions. It reports whether
-// the mail server's settings have changed.
-func (t *Tracker) selectLocked() (changed bool) {
+// applySelectionLocked selects the mail server among the tracked containers, and updates t.sessions and t.mta to match.
+func (t *Tracker) applySelectionLocked() (settingsChanged bool) {
 	all := make([]*Container, len(t.tracked))
 	for i, c := range t.tracked {
 		all[i] = c.Container
@@ -473,14 +477,15 @@ func (t *Tracker) selectLocked() (changed bool) {
 func (t *Tracker) updateMTALocked() (changed bool) {
 	before := t.mta
 	server := t.selected.server
+	isOnHost := server == nil && t.lastReport.HostServes
 	switch {
 	case server != nil && server.Postfix != nil:
 		t.mta = mtaconf.DiscoverOptions{Container: server.Postfix}
 	case server != nil && server.ReadError == "": // the container runs another mail server
 		t.mta = mtaconf.DiscoverOptions{Container: &mtaconf.Snapshot{}}
-	case server == nil && t.lastReport.HostServes && t.localPostfix: // postconf has the settings
+	case isOnHost && t.localPostfix: // postconf has the settings
 		t.mta = mtaconf.DiscoverOptions{}
-	case server == nil && t.lastReport.HostServes && t.lastReport.HostReadError == "":
+	case isOnHost && t.lastReport.HostReadError == "":
 		t.mta = mtaconf.DiscoverOptions{Container: t.lastReport.HostPostfix}
 	}
 	return !reflect.DeepEqual(before, t.mta)

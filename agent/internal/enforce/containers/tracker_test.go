@@ -56,7 +56,7 @@ func TestSettingsFollowOnlyTheMailServer(t *testing.T) {
 			tracker.tracked = append(tracker.tracked, &trackedContainer{Container: c})
 		}
 
-		tracker.selectLocked()
+		tracker.applySelectionLocked()
 		if got := tracker.MTA().Container; got != step.want {
 			t.Errorf("%s: the settings at %p are in use, want those at %p", step.name, got, step.want)
 		}
