@@ -60,11 +60,11 @@ type queueMonitor struct {
 	resumedAt time.Time // time at which the server resumed after a hang
 }
 
-// isOverloaded records a sample and reports whether the server has run out of processes. limit is the server's process
+// observe records a sample and reports whether the server has run out of processes. limit is the server's process
 // limit, or 0 if that is unknown.
-func (q *queueMonitor) isOverloaded(now time.Time, sample Sample, limit int) bool {
-	isHung := q.trackHang(now, sample)
-	if isHung || min(sample.Queued, sample.Accepted) < minSignificantSessions {
+func (q *queueMonitor) observe(now time.Time, sample Sample, limit int) (isOverloaded bool) {
+	q.trackHang(now, sample)
+	if q.isHung(now) || min(sample.Queued, sample.Accepted) < minSignificantSessions {
 		q.queuedSince = time.Time{}
 		return false
 	}
@@ -127,20 +127,23 @@ func (q *queueMonitor) hasPersisted(now time.Time) bool {
 	return duration >= overloadDelay
 }
 
-// trackHang records the start or end of a hang, and reports whether the server is hung: it replies to no client,
-// although most of them are waiting for a reply. It reports false once a hang has lasted for maxHangGrace.
-func (q *queueMonitor) trackHang(now time.Time, sample Sample) bool {
+// trackHang records the start or end of a hang, in which the server replies to no client although most of them are
+// waiting for a reply.
+func (q *queueMonitor) trackHang(now time.Time, sample Sample) {
 	mostAwaitReply := 2*sample.AwaitingReply > sample.Accepted
-	if sample.RecentlyReplied > 0 || !mostAwaitReply {
-		if !q.hungSince.IsZero() && now.Sub(q.hungSince) >= minHangDuration {
+	isSilent := sample.RecentlyReplied == 0 && mostAwaitReply
+	wasSilent := !q.hungSince.IsZero()
+
+	switch {
+	case isSilent && !wasSilent:
+		q.hungSince = now
+	case wasSilent && !isSilent:
+		if now.Sub(q.hungSince) >= minHangDuration {
 			q.resumedAt = now
 		}
 		q.hungSince = time.Time{}
-		return false
 	}
-
-	if q.hungSince.IsZero() {
-		q.hungSince = now
-	}
-	return now.Sub(q.hungSince) < maxHangGrace
 }
+
+// isHung reports whether a hang is in progress and younger than maxHangGrace. Without a hang, hungSince is zero.
+func (q *queueMonitor) isHung(now time.Time) bool { return now.Sub(q.hungSince) < maxHangGrace }

@@ -257,7 +257,8 @@ func TestFewClientsMayBeProxiesUntilOthersHaveSentMail(t *testing.T) {
 
 	ctl := newController()
 	for n := 1; n <= maxProxies+1; n++ {
-		if got, want := ctl.mayBeProxy(client(n)), n <= maxProxies; got != want {
+		ctl.addStaller(client(n))
+		if got, want := ctl.mayAllBeProxies(len(ctl.stallers)), n <= maxProxies; got != want {
 			t.Errorf("client %d may be a proxy: %t, want %t", n, got, want)
 		}
 	}
@@ -265,12 +266,13 @@ func TestFewClientsMayBeProxiesUntilOthersHaveSentMail(t *testing.T) {
 	for sender, want := range map[string]bool{"127.0.0.1": true, "192.0.2.1": false} {
 		ctl = newController()
 		acceptMail(ctl, sender, time.Now())
-		if got := ctl.mayBeProxy(client(1)); got != want {
-			t.Errorf("after mail from %s, mayBeProxy = %t, want %t", sender, got, want)
+		ctl.addStaller(client(1))
+		if got := ctl.mayAllBeProxies(len(ctl.stallers)); got != want {
+			t.Errorf("after mail from %s, mayAllBeProxies = %t, want %t", sender, got, want)
 		}
 
 		warnings := map[string]string{}
-		ctl.reportHolders(time.Now(), Sample{Full: true}, nil)
+		ctl.trackFullServer(time.Now(), Sample{Full: true}, nil)
 		ctl.addStatus(&control.Status{}, warnings)
 		if isNamed := strings.Contains(warnings["flood few "], "198.18.0.1"); isNamed != want {
 			t.Errorf("after mail from %s, the warnings are %q; want the client in them: %t", sender, warnings, want)
@@ -289,7 +291,7 @@ func statusOfFullServer(clients int) (notes []string, warnings map[string]string
 
 	ctl := &controller{}
 	for elapsed := time.Duration(0); elapsed <= fullReportDelay; elapsed += time.Second {
-		ctl.reportHolders(time.Unix(1e9, 0).Add(elapsed), Sample{Full: true}, list)
+		ctl.trackFullServer(time.Unix(1e9, 0).Add(elapsed), Sample{Full: true}, list)
 	}
 
 	var status control.Status

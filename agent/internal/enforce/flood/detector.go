@@ -119,7 +119,12 @@ func (d *Detector) Reset() {
 
 // Observe processes a sample and returns the state that applies until the next one.
 func (d *Detector) Observe(now time.Time, sample Sample) State {
-	if !d.state.Active() && d.isFloodStart(now, sample) {
+	if !d.Active() {
+		hasBegun := d.watchForFlood(now, sample)
+		if !hasBegun {
+			return d.state
+		}
+
 		d.Reset()
 		d.state.FloodStart = now
 		d.lastSampleAt = now
@@ -129,15 +134,13 @@ func (d *Detector) Observe(now time.Time, sample Sample) State {
 		}
 	}
 
-	if d.state.Active() {
-		d.updateLimits(now, sample)
-	}
+	d.controlFlood(now, sample)
 	return d.state
 }
 
-// isFloodStart processes a sample that was taken outside a flood, and reports whether one has begun.
-func (d *Detector) isFloodStart(now time.Time, sample Sample) bool {
-	isFull := d.queue.isOverloaded(now, sample, d.ProcessLimit) || sample.Full
+// watchForFlood records a sample that was taken outside a flood, and reports whether one has begun.
+func (d *Detector) watchForFlood(now time.Time, sample Sample) (hasBegun bool) {
+	isOverloaded := d.queue.observe(now, sample, d.ProcessLimit)
 	if d.isCongested(now, sample) {
 		d.congestedSamples++
 	} else {
@@ -146,7 +149,7 @@ func (d *Detector) isFloodStart(now time.Time, sample Sample) bool {
 	d.lastUnknownClients = sample.UnknownClientSessions
 
 	mostlyUnknown := 2*sample.UnknownClientSessions > sample.Accepted+sample.Queued
-	isFullOfUnknown := isFull && mostlyUnknown
+	isFullOfUnknown := (isOverloaded || sample.Full) && mostlyUnknown
 	staysCongested := d.congestedSamples >= minCongestedSamples
 	mayBeAttack := !sample.OnlyBusy || sample.MayBeFlood
 	return mayBeAttack && (isFullOfUnknown || staysCongested)
@@ -157,15 +160,12 @@ func (d *Detector) isFloodStart(now time.Time, sample Sample) bool {
 func (d *Detector) isCongested(now time.Time, sample Sample) bool {
 	isLarge := d.ProcessLimit > 0 && sample.UnknownClientSessions >= int(congestedFraction*float64(d.ProcessLimit))
 	isShrinking := float64(sample.UnknownClientSessions) <= burstDrainRatio*float64(d.lastUnknownClients)
-	if !d.queue.isBurst || !isLarge || isShrinking {
-		return false
-	}
-	isHung := d.queue.trackHang(now, sample)
-	return !isHung && now.Sub(d.queue.resumedAt) >= hangRecoveryTime
+	isExplainedByHang := d.queue.isHung(now) || now.Sub(d.queue.resumedAt) < hangRecoveryTime
+	return d.queue.isBurst && isLarge && !isShrinking && !isExplainedByHang
 }
 
-// updateLimits adjusts admission control during a flood, and ends the flood once it has subsided.
-func (d *Detector) updateLimits(now time.Time, sample Sample) {
+// controlFlood adjusts admission control during a flood, and ends the flood once it has subsided.
+func (d *Detector) controlFlood(now time.Time, sample Sample) {
 	elapsed := now.Sub(d.lastSampleAt)
 	d.lastSampleAt = now
 
@@ -176,35 +176,34 @@ func (d *Detector) updateLimits(now time.Time, sample Sample) {
 	}
 	d.state.Capacity = capacity
 
-	d.quietStalls += sample.Stalled
-	continues := d.quietStalls*stallDivisor >= capacity
-
 	// Move the share of each priority towards the value at which its clients just fill their quota.
 	admitsAll := true
+	anyExceedsQuota := false
 	total := unknownSessions(d.plan().target, capacity, sample)
 	for p, quota := range quotas(total, sample.Held) {
 		unused := quota - float64(sample.Held[p])
 		change := unused / float64(capacity)
-		if d.admissionLimit(bpf.Priority(p), fullShare, sample).Retries == 0 {
-			// The server has no room for this priority. If its share rose now, too many clients would be admitted
-			// as soon as there is room.
+		hasRoom := d.admissionLimit(bpf.Priority(p), fullShare, sample).Retries != 0
+		if !hasRoom {
+			// If the share rose now, too many clients would be admitted as soon as there is room.
 			change = min(change, 0)
 		}
 		share := d.shares[p].update(elapsed, change)
 		d.state.Limits[p] = d.admissionLimit(bpf.Priority(p), share, sample)
 
-		exceedsQuota := unused < 0 && !sample.OnlyBusy
-		continues = continues || exceedsQuota
+		anyExceedsQuota = anyExceedsQuota || unused < 0
 		admitsAll = admitsAll && share == fullShare
 	}
 
 	// End the flood if it was never confirmed, or if there has been no sign of it for floodEndDelay.
+	d.quietStalls += sample.Stalled
 	d.isConfirmed = d.isConfirmed || !sample.OnlyBusy
+	hasManyStalls := d.quietStalls*stallDivisor >= capacity
 	hasSubsided := admitsAll || sample.OnlyBusy
 	switch {
 	case !d.isConfirmed && now.Sub(d.state.FloodStart) >= confirmationTime:
 		d.Reset()
-	case continues:
+	case hasManyStalls, anyExceedsQuota && !sample.OnlyBusy: // the flood continues
 		d.quietSince = now
 		d.quietStalls = 0
 	case hasSubsided && now.Sub(d.quietSince) >= floodEndDelay:

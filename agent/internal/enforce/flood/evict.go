@@ -95,7 +95,8 @@ func selectIdle(all []*session, capacity, needed int) (candidates []*session) {
 		)
 	})
 	surplus := len(candidates) - capacity/slowSessionDivisor
-	return candidates[:max(0, min(needed, surplus))]
+	count := max(0, min(needed, surplus))
+	return candidates[:count]
 }
 
 // isQueueStuck reports whether the accept queue holds up known senders. That is so if it hardly moves, and either has a
@@ -112,7 +113,8 @@ func (d *Detector) isQueueStuck(all []*session) bool {
 		}
 	}
 
-	mayBeFull := 4*queued > 3*d.state.Capacity // the queue can hold at least one connection per process
+	// The queue has room for at least one connection per process. It may be full once three quarters of that are used.
+	mayBeFull := 4*queued > 3*d.state.Capacity
 	return longestWait >= maxQueueTime && (hasKnown || mayBeFull)
 }
 

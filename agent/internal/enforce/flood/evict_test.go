@@ -231,7 +231,7 @@ func TestAllowlistedAddressIsNotEvictedAsUnknown(t *testing.T) {
 	peers := []string{"2001:db8::bad", "2001:db8::7", "192.0.2.7", "192.0.2.8"}
 	var all []sessions.Session
 	for i := range 120 {
-		s := sessions.Session{ID: sessions.ID{byte(i)}, Accepted: true, HasSentData: true}
+		s := sessions.Session{ID: sessions.ID{byte(i)}, Accepted: true, ServerSentData: true}
 		s.IdleTime = time.Hour
 		s.SinceLastReply = time.Hour
 		s.SinceReceived = time.Hour

@@ -103,7 +103,7 @@ type controller struct {
 	progress            progressTracker
 	usage               usage                 // of the last sample
 	fullSince, lastFull time.Time             // first and last sample of the latest period in which the server was full
-	debtors             map[netip.Prefix]bool // the first few clients with a stall in this flood
+	stallers            map[netip.Prefix]bool // the first few clients with a stall in this flood
 
 	mu     sync.Mutex            // guards the fields below
 	exempt map[netip.Prefix]bool // see exemptSources
@@ -119,8 +119,9 @@ type controller struct {
 // poll samples the sessions, applies the Detector's decision, and returns the delay until the next poll. idle reports
 // that there is no sign of a flood.
 func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQueues) (delay time.Duration, idle bool) {
+	wasActive := ctl.detector.Active()
 	if ctl.opts.IsOff() {
-		if ctl.detector.Active() {
+		if wasActive {
 			ctl.detector.Reset()
 			ctl.applyState(State{})
 		}
@@ -128,24 +129,14 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 		return IdleInterval, true
 	}
 
-	queuedByPort, err := queues()
-	hasQueue := slices.ContainsFunc(ctl.group.ports, func(port uint16) bool { return queuedByPort[port] > 0 })
-
-	// Listing the sessions takes milliseconds. It is needed only if the server may be short of processes, or if a
-	// client has reached a per-client limit.
-	var all []sessions.Session
-	mayBeShort := hasQueue || ctl.mayBeFull() || ctl.detector.Active() || now.Sub(ctl.lastFull) < recentTime
-	needsSessions := err == nil && (mayBeShort || ctl.priorities.debts.isAnyLimited(now))
-	if needsSessions {
-		all, err = ctl.listSessions()
-	}
+	all, mayBeShort, err := ctl.listSessionsIfNeeded(now, queues)
 	if err != nil {
 		ctl.opts.Warnings.Warn("flood", "cannot list the mail server's connections, so floods are not detected", err)
 		return IdleInterval, true
 	}
 	ctl.opts.Warnings.Clear("flood")
 
-	if len(all) == 0 && !ctl.detector.Active() {
+	if len(all) == 0 && !wasActive {
 		ctl.detector.Observe(now, Sample{})
 		ctl.resetSessionStats()
 		if ctl.processLimit.RejectsExcess {
@@ -156,8 +147,7 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 
 	sample, list := ctl.sampleSessions(all)
 	ctl.manageSessions(ctx, now, &sample, list) // completes the sample for the Detector
-	ctl.reportHolders(now, sample, list)
-	wasActive := ctl.detector.Active()
+	ctl.trackFullServer(now, sample, list)
 	state := ctl.detector.Observe(now, sample)
 	ctl.applyState(state)
 
@@ -171,6 +161,24 @@ func (ctl *controller) poll(ctx context.Context, now time.Time, queues acceptQue
 		return FloodInterval, false
 	}
 	return SuspectedFloodInterval, false
+}
+
+// listSessionsIfNeeded lists the sessions only if the server may be short of processes, or if a client has reached a
+// per-client limit, because that takes milliseconds.
+func (ctl *controller) listSessionsIfNeeded(
+	now time.Time, queues acceptQueues,
+) (all []sessions.Session, mayBeShort bool, err error) {
+	queuedByPort, err := queues()
+	if err != nil {
+		return nil, false, err
+	}
+
+	hasQueue := slices.ContainsFunc(ctl.group.ports, func(port uint16) bool { return queuedByPort[port] > 0 })
+	mayBeShort = hasQueue || ctl.mayBeFull() || ctl.detector.Active() || now.Sub(ctl.lastFull) < recentTime
+	if mayBeShort || ctl.priorities.debts.isAnyLimited(now) {
+		all, err = ctl.listSessionsAndAdjustLimit()
+	}
+	return all, mayBeShort, err
 }
 
 // lookupAge is the age at which a session's client is looked up, so that the result is known if the session stalls.
@@ -201,8 +209,9 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, sample
 	mayEvictIdle := isMX || isFlooded || fillsSharedPool
 	if sample.Full && mayEvictIdle {
 		capacity := cmp.Or(ctl.detector.ProcessLimit, sample.Accepted)
-		needed := len(open) - int(ctl.detector.plan().target*float64(capacity))
-		ctl.evict(selectIdle(open, capacity, needed))
+		target := int(ctl.detector.plan().target * float64(capacity))
+		idle := selectIdle(open, capacity, len(open)-target)
+		ctl.evict(idle)
 	}
 
 	// Outside a flood, only clients with many sessions that have reached a limit of the mail server are charged.
@@ -218,7 +227,7 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, sample
 	// Look up the clients' names, because a mail server's stalled session is closed later and gets fewer points.
 	for _, s := range open {
 		if isMX && s.class == unknownClient && now.Sub(s.firstSeen) >= lookupAge {
-			s.name = ctl.priorities.lookups.get(ctx, s.Peer.Addr(), ordinaryLookup, nil).name
+			s.name = ctl.priorities.lookups.getAndRefresh(ctx, s.Peer.Addr(), ordinaryLookup, nil).name
 		}
 	}
 
@@ -243,13 +252,19 @@ func (ctl *controller) charge(ended []*session, now time.Time) {
 	onSubmission := ctl.group.scope != bpf.ScopeMX
 	for _, s := range ended {
 		isStall := ctl.priorities.debts.charge(s, onSubmission, now)
-		if isStall && !ctl.mayBeProxy(s.source) {
-			ctl.opts.OnStall(score.Stall{
-				Source:       s.Peer.Addr(),
-				Submission:   onSubmission,
-				NoServerName: s.name == noServerName,
-			})
+		if !isStall {
+			continue
 		}
+
+		ctl.addStaller(s.source)
+		if ctl.mayAllBeProxies(len(ctl.stallers)) {
+			continue // blocking the proxies would stop all mail
+		}
+		ctl.opts.OnStall(score.Stall{
+			Source:       s.Peer.Addr(),
+			Submission:   onSubmission,
+			NoServerName: s.name == noServerName,
+		})
 	}
 }
 
@@ -257,22 +272,22 @@ func (ctl *controller) charge(ended []*session, now time.Time) {
 func (ctl *controller) resetSessionStats() {
 	ctl.progress = progressTracker{}
 	ctl.usage = usage{}
-	ctl.debtors = nil
+	ctl.stallers = nil
 
 	ctl.mu.Lock()
 	defer ctl.mu.Unlock()
 	ctl.stats.Served = 0
 	ctl.stats.Waiting = 0
-	ctl.stats.Strangers = 0
-	ctl.stats.Few = false
+	ctl.stats.Strangers = 0 // sessions of unknown clients
+	ctl.stats.Few = false   // whether a few possible proxies fill the server
 	ctl.holders = ""
 }
 
 // applyState records a new state, logs the start or end of a flood, and updates the limits in the BPF program.
 func (ctl *controller) applyState(state State) {
 	ctl.mu.Lock()
-	started := state.Active() && !ctl.state.Active()
 	previous := ctl.state
+	started := state.Active() && !previous.Active()
 	ctl.state = state
 	ctl.stats.Since = state.FloodStart.UTC()
 	ctl.stats.Share = state.Limits[bpf.PriorityNormal].Share
@@ -290,7 +305,7 @@ func (ctl *controller) applyState(state State) {
 	case previous.Active() && !state.Active():
 		ctl.opts.Log.Info("flood mode ended: "+ctl.group.name+" admits all clients again",
 			"duration", time.Since(previous.FloodStart).Round(time.Second))
-		ctl.debtors = nil
+		ctl.stallers = nil
 	}
 
 	if state.Active() || previous.Active() {

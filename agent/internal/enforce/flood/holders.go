@@ -25,16 +25,14 @@ const (
 	fullReportDelay = 5 * time.Second
 )
 
-// mayBeProxy records that a client has stalled, and reports whether it may be one of the proxies through which all
-// mail arrives.
-func (ctl *controller) mayBeProxy(source netip.Prefix) bool {
-	if ctl.debtors == nil {
-		ctl.debtors = map[netip.Prefix]bool{}
+// addStaller records that a client has had a stall in this flood.
+func (ctl *controller) addStaller(source netip.Prefix) {
+	if ctl.stallers == nil {
+		ctl.stallers = map[netip.Prefix]bool{}
 	}
-	if len(ctl.debtors) <= maxProxies { // one more than maxProxies shows that there are too many
-		ctl.debtors[source] = true
+	if len(ctl.stallers) <= maxProxies { // one more than maxProxies shows that there are too many
+		ctl.stallers[source] = true
 	}
-	return ctl.mayAllBeProxies(len(ctl.debtors))
 }
 
 // mayAllBeProxies reports whether the given number of clients may all be proxies: there are at most maxProxies, and the
@@ -43,8 +41,9 @@ func (ctl *controller) mayAllBeProxies(clients int) bool {
 	return clients > 0 && clients <= maxProxies && !ctl.opts.History.Senders.HasAcceptedMail()
 }
 
-// reportHolders updates the part of the status that names the clients which fill the server.
-func (ctl *controller) reportHolders(now time.Time, sample Sample, list []*session) {
+// trackFullServer records since when the server has been full, and updates the part of the status that names the
+// clients which fill it.
+func (ctl *controller) trackFullServer(now time.Time, sample Sample, list []*session) {
 	// Follow the period in which the server is full. A gap shorter than fullReportDelay does not end it.
 	wasFull := now.Sub(ctl.lastFull) < fullReportDelay
 	if sample.Full {
@@ -57,11 +56,12 @@ func (ctl *controller) reportHolders(now time.Time, sample Sample, list []*sessi
 
 	holders := ""
 	areFew := false
-	isOverloaded := sample.Full || ctl.detector.Active()
-	cannotMakeRoom := !ctl.detector.Active() || ctl.closeErr != nil
-	if isOverloaded && ctl.mayAllBeProxies(len(ctl.debtors)) {
-		debtors := slices.Collect(maps.Keys(ctl.debtors))
-		holders = describeHolders(debtors, countBySource(list))
+	isFlooded := ctl.detector.Active()
+	isOverloaded := sample.Full || isFlooded
+	cannotMakeRoom := !isFlooded || ctl.closeErr != nil
+	if isOverloaded && ctl.mayAllBeProxies(len(ctl.stallers)) {
+		stallers := slices.Collect(maps.Keys(ctl.stallers))
+		holders = describeHolders(stallers, countBySource(list))
 		areFew = true
 	} else if staysFull && cannotMakeRoom {
 		holders, areFew = topHolders(list)

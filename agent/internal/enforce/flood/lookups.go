@@ -39,7 +39,7 @@ const (
 	maxPTRNames         = 8
 )
 
-// These are the values of the argument urgent of lookups.get.
+// These are the values of the argument urgent of lookups.getAndRefresh.
 const (
 	urgentLookup   = true
 	ordinaryLookup = false
@@ -114,9 +114,9 @@ func (l *lookups) cached(a netip.Addr) identity {
 	return l.cache[a].identity
 }
 
-// get returns what is known about a client. If that is outdated and the limits allow it, get also starts a lookup,
-// which passes its results to onResult unless that is nil. A part of the limits is reserved for urgent lookups.
-func (l *lookups) get(ctx context.Context, addr netip.Addr, urgent bool, onResult func(identity)) identity {
+// getAndRefresh returns what is known about a client. If that is outdated and the limits allow it, it also starts a
+// lookup, which passes its results to onResult unless that is nil. A part of the limits is reserved for urgent lookups.
+func (l *lookups) getAndRefresh(ctx context.Context, addr netip.Addr, urgent bool, onResult func(identity)) identity {
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -87,7 +87,8 @@ func (groups PortGroups) HasServerName(ctx context.Context, a netip.Addr, onFoun
 			onFound()
 		}
 	}
-	return groups[0].priorities.lookups.get(ctx, a, urgentLookup, onResult).name == serverName
+	known := groups[0].priorities.lookups.getAndRefresh(ctx, a, urgentLookup, onResult)
+	return known.name == serverName
 }
 
 // The known senders are refreshed every refreshInterval, and every floodRefreshInterval during a flood. The short

@@ -44,10 +44,12 @@ const (
 // A rank is the priority of a source, with the reason for it.
 type rank struct {
 	priority  bpf.Priority
-	reason    string    // a clause that explains the priority
-	owners    [2]string // for the highest priority, the network and the registered domain whose places it takes
-	isPenalty bool      // the priority results from the score or from debts, not from DNS
+	reason    string // a clause that explains the priority
+	isPenalty bool   // the priority results from the score or from debts, not from DNS
 	expiresAt time.Time
+
+	// For the highest priority, these are the network and the registered domain whose places the source takes.
+	network, domain string
 }
 
 // priorityMap is the subset of [bpf.Shield] that stores priorities.
@@ -115,10 +117,10 @@ func (ps *priorities) handle(ctx context.Context, client bpf.WaitingClient, plac
 		return
 	}
 
-	// Use what is already known for the next SYN. If that is outdated, get starts a lookup and calls setRank again.
+	// Use what is already known for the next SYN. If that is outdated, a lookup starts and calls setRank again.
 	urgent := client.Waited > 0 && client.Waited <= maxUrgentWait
 	setRank(ps.lookups.cached(client.Source))
-	ps.lookups.get(ctx, client.Source, urgent, setRank)
+	ps.lookups.getAndRefresh(ctx, client.Source, urgent, setRank)
 }
 
 // offenceOf describes the abuse for which a client has the lowest priority. It returns "" if there is none.
@@ -137,32 +139,35 @@ func (ps *priorities) offenceOf(a netip.Addr) string {
 
 // rankOf returns the rank of a source without offences, given what DNS shows about it. It ignores the limit on places.
 func (ps *priorities) rankOf(source netip.Prefix, id identity) rank {
+	if id.listPoints > 0 {
+		return rank{priority: bpf.PriorityLow, reason: "it is listed on a DNSBL"}
+	}
+
+	// Look for a sign that the source is legitimate.
+	goodSign := ""
+	switch {
+	case id.name == serverName:
+		goodSign = "it has a mail server's name"
+	case id.listPoints < 0:
+		goodSign = "it is listed on a DNSWL"
+	case !ps.debts.of(source).paidAt.IsZero():
+		goodSign = "it has just had mail accepted or logged in"
+	}
+
+	// The debts of its network lower its priority by one step.
 	network := networkOf(source)
 	isNetworkInDebt := ps.debts.of(network).debt >= networkDebtLimit
-	r := rank{priority: bpf.PriorityHighest, owners: [2]string{network.String()}}
-
-	// A mail server's name, a DNSWL listing or a recent payment qualifies the source for the highest priority.
 	switch {
-	case id.listPoints > 0:
-		return rank{priority: bpf.PriorityLow, reason: "it is listed on a DNSBL"}
-	case id.name == serverName:
-		r.reason = "it has a mail server's name"
-		r.owners[1] = registeredDomain(id.host)
-	case id.listPoints < 0:
-		r.reason = "it is listed on a DNSWL"
-	case !ps.debts.of(source).paidAt.IsZero():
-		r.reason = "it has just had mail accepted or logged in"
+	case goodSign != "" && isNetworkInDebt:
+		return rank{priority: bpf.PriorityHigh, reason: goodSign}
+	case goodSign != "":
+		domain := registeredDomain(id.host) // empty without a mail server's name
+		return rank{priority: bpf.PriorityHighest, reason: goodSign, network: network.String(), domain: domain}
 	case isNetworkInDebt:
 		reason := "its network " + network.String() + " has kept the server waiting without sending mail"
 		return rank{priority: bpf.PriorityLow, reason: reason, isPenalty: true}
-	default:
-		return rank{priority: bpf.PriorityNormal}
 	}
-
-	if isNetworkInDebt {
-		return rank{priority: bpf.PriorityHigh, reason: r.reason}
-	}
-	return r
+	return rank{priority: bpf.PriorityNormal}
 }
 
 // networkOf returns the IPv4 /24 or IPv6 /48 of a source.
@@ -194,7 +199,7 @@ func (ps *priorities) set(source netip.Prefix, r rank, places int, now time.Time
 
 	// Free the source's own places first, so that renewing a rank does not need a second one.
 	ps.countPlacesLocked(ps.ranks[source], -1)
-	usedPlaces := max(ps.usedPlaces[r.owners[0]], ps.usedPlaces[r.owners[1]])
+	usedPlaces := max(ps.usedPlaces[r.network], ps.usedPlaces[r.domain])
 	if r.priority == bpf.PriorityHighest && usedPlaces >= places {
 		r = rank{priority: bpf.PriorityHigh, reason: r.reason}
 	}
@@ -220,7 +225,7 @@ func (ps *priorities) removeLocked(p netip.Prefix, now time.Time) {
 
 // countPlacesLocked adds change to the used places of the network and the domain of a rank.
 func (ps *priorities) countPlacesLocked(r rank, change int) {
-	for _, owner := range r.owners {
+	for _, owner := range []string{r.network, r.domain} {
 		ps.usedPlaces[owner] += change
 		if owner == "" || ps.usedPlaces[owner] == 0 {
 			delete(ps.usedPlaces, owner)

@@ -250,7 +250,7 @@ func TestUnansweredLookupsAreLimited(t *testing.T) {
 	for i := range 2 * maxLookups {
 		a := netip.AddrFrom4([4]byte{198, 18, 0, byte(i)})
 		f.dns.DropQueries(resolvetest.ReverseName(t, a.String()))
-		f.lookups.get(ctx, a, urgentLookup, nil)
+		f.lookups.getAndRefresh(ctx, a, urgentLookup, nil)
 	}
 	cancel()
 	f.lookups.wg.Wait()

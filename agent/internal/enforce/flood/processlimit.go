@@ -27,21 +27,22 @@ func (ctl *controller) loadProcessLimit(ctx context.Context) {
 	}
 
 	previous := ctl.latestLimit.Load()
-	switch {
-	case err != nil && previous != nil && previous.Server != "":
-		ctl.opts.Log.Info("cannot get the mail server's process limit; keeping the previous one", "error", err)
-		return
-	case err != nil:
+	if err != nil {
+		if previous != nil && previous.Server != "" {
+			ctl.opts.Log.Info("cannot get the mail server's process limit; keeping the previous one", "error", err)
+			return
+		}
 		ctl.opts.Log.Info("cannot get the mail server's process limit; estimating it from traffic", "error", err)
-	case previous != nil && *previous != limit:
-		// Log the change only when the new limit is stored.
-		defer ctl.opts.Log.Info("the limits of "+ctl.group.name+" have changed",
-			"process_limit", limit.Limit, "greet_wait", limit.GreetWait)
 	}
+	hasChanged := err == nil && previous != nil && *previous != limit
 
 	ctl.latestLimit.Store(&limit)
 	if ctl.group.scope == bpf.ScopeMX {
 		ctl.opts.Closer.SetProcessLimit(limit.Limit)
+	}
+	if hasChanged {
+		ctl.opts.Log.Info("the limits of "+ctl.group.name+" have changed",
+			"process_limit", limit.Limit, "greet_wait", limit.GreetWait)
 	}
 }
 
@@ -93,10 +94,10 @@ func (ctl *controller) mayBeFull() bool {
 	return upperBound >= nearlyFullFraction*float64(ctl.processLimit.Limit)
 }
 
-// listSessions returns the sessions on the controller's ports. For a server that rejects excess clients, it also
-// updates lastSnapshot. If that server has one process limit for all ports, it lowers Detector.ProcessLimit by the
-// number of sessions on the other ports.
-func (ctl *controller) listSessions() ([]sessions.Session, error) {
+// listSessionsAndAdjustLimit returns the sessions on the controller's ports. For a server that rejects excess clients,
+// it also updates lastSnapshot. If that server has one process limit for all ports, it lowers Detector.ProcessLimit by
+// the number of sessions on the other ports.
+func (ctl *controller) listSessionsAndAdjustLimit() ([]sessions.Session, error) {
 	namespaces := ctl.opts.Containers.Sessions()
 	if !ctl.processLimit.RejectsExcess {
 		return namespaces.List(ctl.group.ports)

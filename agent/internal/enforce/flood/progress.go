@@ -61,7 +61,7 @@ func (s *session) interpret(process bpf.ProcessState, greetWait time.Duration) {
 	switch {
 	case !s.Accepted || s.screened || process == bpf.ProcessBusy:
 		s.turn = serverTurn
-	case !s.HasSentData && s.Port != implicitTLSPort: // the server has not sent its greeting
+	case !s.ServerSentData && s.Port != implicitTLSPort: // the server has not sent its greeting
 		s.turn = unclearTurn // the server may be testing for pregreet, as with Sendmail's greet_pause
 	case process == bpf.ProcessWaiting: // also with unread data, because urgent data does not wake the process
 		s.turn = clientTurn

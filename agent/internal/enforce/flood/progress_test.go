@@ -15,16 +15,18 @@ func normalPriority(netip.Prefix) bpf.Priority { return bpf.PriorityNormal }
 // counters decide. A greet wait above 0 means that postscreen is in use.
 func TestTurnFollowsProcessStateOrLastSender(t *testing.T) {
 	const greetWait = 6 * time.Second
-	replied := sessions.Session{Accepted: true, HasSentData: true, SentSegments: 3, IdleTime: time.Second}
-	asked := sessions.Session{Accepted: true, HasSentData: true, SentSegments: 3}
+	replied := sessions.Session{Accepted: true, ServerSentData: true, SentSegments: 3, IdleTime: time.Second}
+	asked := sessions.Session{Accepted: true, ServerSentData: true, SentSegments: 3}
 	ungreeted := sessions.Session{Accepted: true}
-	synAckRepeated := sessions.Session{Accepted: true, HasSentData: true}
+	synAckRepeated := sessions.Session{Accepted: true, ServerSentData: true}
 	tls := ungreeted
 	tls.Port = implicitTLSPort
 	unread := asked
 	unread.HasUnreadData = true
 	firstLine := func(age time.Duration) sessions.Session {
-		return sessions.Session{Accepted: true, HasSentData: true, SentSegments: 1, IdleTime: age, SinceLastReply: age}
+		return sessions.Session{
+			Accepted: true, ServerSentData: true, SentSegments: 1, IdleTime: age, SinceLastReply: age,
+		}
 	}
 
 	for name, tt := range map[string]struct {

@@ -43,8 +43,8 @@ func (s *sampleSchedule) recordSample(now time.Time, interval time.Duration, idl
 	}
 }
 
-// advance brings an idle schedule's next sample forward to at most SuspectedFloodInterval after the last one.
-func (s *sampleSchedule) advance() {
+// bringForward moves an idle schedule's next sample to at most SuspectedFloodInterval after the last one.
+func (s *sampleSchedule) bringForward() {
 	if s.idle {
 		s.next = task.TickAfter(s.last, SuspectedFloodInterval)
 	}
@@ -68,7 +68,7 @@ func (groups PortGroups) runSampling(ctx context.Context) {
 			return
 		case <-groups[0].logIsBusy:
 			for _, ctl := range groups {
-				ctl.schedule.advance()
+				ctl.schedule.bringForward()
 			}
 		case <-timer.C:
 		}

@@ -72,7 +72,7 @@ func TestSampleSchedule(t *testing.T) {
 		var s sampleSchedule
 		s.recordSample(second.Add(30*ms), tt.interval, tt.idle)
 		if tt.busyLog {
-			s.advance()
+			s.bringForward()
 		}
 		if got := s.next.Sub(second); got != tt.want {
 			t.Errorf("%s: the sample after the one at 30 ms is at %v, want %v", tt.name, got, tt.want)

@@ -36,16 +36,17 @@ func (s *session) currentPriority() bpf.Priority {
 // sampleSessions returns the sessions that occupy the mail server, and a Sample that counts them. It also copies the
 // counts to the status.
 func (ctl *controller) sampleSessions(all []sessions.Session) (sample Sample, list []*session) {
-	for i := range all {
-		s := &session{Session: all[i], source: sourceOf(all[i].Peer.Addr())}
+	for _, conn := range all {
+		client := conn.Peer.Addr()
+		s := &session{Session: conn, source: sourceOf(client)}
 		if ctl.opts.Ports.IsExempt(s.Local) { // the config excludes this address of the host from protection
 			continue
 		}
-		if ctl.opts.IsResponding(s.Peer.Addr()) {
+		if ctl.opts.IsResponding(client) {
 			continue // the agent itself is rejecting this client, so no mail server process is occupied
 		}
 
-		s.class = ctl.classify(s.Peer.Addr())
+		s.class = ctl.classify(client)
 		process, err := s.ProcessState()
 		if err != nil && ctl.group.scope == bpf.ScopeMX {
 			ctl.recordProbeError(err)

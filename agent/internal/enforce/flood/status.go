@@ -23,8 +23,8 @@ func (ctl *controller) addStatus(to *control.Status, warnings map[string]string)
 	}
 	ctl.mu.Unlock()
 
-	if !stats.Since.IsZero() {
-		stats.KeptOut = ctl.priorities.countLow()
+	if !stats.Since.IsZero() { // a flood is in progress
+		stats.KeptOut = ctl.priorities.countLow() // clients with the lowest priority
 	}
 	if ctl.group.scope == bpf.ScopeSubmission {
 		to.FloodSubmission = &stats

@@ -107,14 +107,13 @@ func (cl *Closer) Status() Status {
 // Close starts to close a session, whether or not its client is blocked. If the session cannot be reset at once, Run
 // completes that.
 func (cl *Closer) Close(s *Session) {
-	c := &closing{Session: *s, isRequested: true}
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
 	if cl.closings[s.ID] != nil {
 		return
 	}
 
-	cl.closings[s.ID] = c
+	cl.closings[s.ID] = &closing{Session: *s, isRequested: true}
 	if err := cl.advanceLocked([]Session{*s}, time.Now()); err != nil {
 		cl.recordErrorLocked(err)
 	}
@@ -174,10 +173,10 @@ func (cl *Closer) Run(ctx context.Context) error {
 
 // scan starts to close the blocked sessions on the ports, and advances all that are being closed. It reports whether
 // any still are.
-func (cl *Closer) scan(ports []uint16) bool {
+func (cl *Closer) scan(ports []uint16) (isClosing bool) {
 	// List the sessions and check their blocks without the lock. After an error, the list is incomplete.
 	scanStart := time.Now()
-	all, err := cl.opts.Namespaces.list(allMembers, stateOpen|stateShutDown, ports)
+	all, listErr := cl.opts.Namespaces.list(allMembers, stateOpen|stateShutDown, ports)
 	isBlocked := make([]bool, len(all))
 	for i := range all {
 		isBlocked[i] = cl.opts.IsBlocked(&all[i])
@@ -208,20 +207,20 @@ func (cl *Closer) scan(ports []uint16) bool {
 
 	// Forget the others, because they or their blocks have ended. That is certain only if the list is complete.
 	for id, c := range cl.closings {
-		if err == nil && !isSelected[id] && c.start.Before(scanStart) {
+		mayHaveEnded := !isSelected[id] && c.start.Before(scanStart)
+		if mayHaveEnded && listErr == nil {
 			cl.forgetLocked(c)
 		}
 	}
 
-	err = errors.Join(err, cl.advanceLocked(selected, time.Now()))
+	advanceErr := cl.advanceLocked(selected, time.Now())
 
 	// The filter needs to drain only while a session is waiting.
-	isClosing := false
 	for _, c := range cl.closings {
 		isClosing = isClosing || !c.isAbandoned
 	}
-	err = errors.Join(err, cl.setDrainingLocked(isClosing))
-	cl.recordErrorLocked(err)
+	drainErr := cl.setDrainingLocked(isClosing)
+	cl.recordErrorLocked(errors.Join(listErr, advanceErr, drainErr))
 	return isClosing
 }
 
@@ -265,7 +264,8 @@ func (cl *Closer) advanceLocked(list []Session, now time.Time) (err error) {
 		}
 	}
 
-	return errors.Join(err, cl.resetLocked(toReset))
+	resetErr := cl.resetLocked(toReset)
+	return errors.Join(err, resetErr)
 }
 
 // resetLocked resets the sessions and forgets them. Their processes get an error and their clients a TCP reset. A
@@ -349,8 +349,6 @@ func probeDestroy() error {
 // classifyError adds a hint to a sock_diag error and reports whether the error is permanent.
 func classifyError(err error) (error, bool) {
 	switch {
-	case err == nil:
-		return nil, false
 	case errors.Is(err, unix.EOPNOTSUPP), errors.Is(err, unix.ENOENT), errors.Is(err, unix.EPROTONOSUPPORT):
 		const remedy = "use a kernel with CONFIG_INET_DIAG_DESTROY, and load tcp_diag if it is built as a module"
 		return hint.New(remedy, "the kernel does not support SOCK_DESTROY for TCP: %w", err), true

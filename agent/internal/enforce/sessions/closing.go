@@ -65,7 +65,7 @@ type closing struct {
 	lastBusy   time.Time // last scan in which the server was busy
 	quietSince time.Time // first of the scans in which the server was not busy and nothing changed
 	replies    int       // scans that found new replies
-	repliedAt  time.Time // scan that found a reply which checkPipelining has not reported yet
+	repliedAt  time.Time // scan that found a reply which trackPipelining has not reported yet
 	owesReply  bool      // the server has not replied since it was busy
 }
 
@@ -94,9 +94,9 @@ func (c *closing) update(s *Session, process bpf.ProcessState, now time.Time) ne
 		c.quietSince = now
 	}
 
-	isPipelining := c.checkPipelining(isBusy, hasReplied, now)
+	isPipelining := c.trackPipelining(isBusy, hasReplied, now)
 	mayHaveMessage := s.BytesReceived >= minMessageBytes
-	isIdle := !isBusy && now.Sub(c.quietSince) > c.settleTime()
+	isIdle := !isBusy && now.Sub(c.quietSince) > c.requiredQuietTime()
 	isJustAnswered := s.HasUnackedData && now.Sub(c.lastBusy) < ackTime // the reply is on its way
 	mayReplyAgain := process == bpf.ProcessUnknown && mayHaveMessage && s.SinceLastReply < assumedReplyGap
 
@@ -112,15 +112,15 @@ func (c *closing) update(s *Session, process bpf.ProcessState, now time.Time) ne
 	return needsNothing
 }
 
-// checkPipelining records a scan, and reports whether the server is working through pipelined commands: it is still
+// trackPipelining records a scan, and reports whether the server is working through pipelined commands: it is still
 // busy settleTime after a reply. It reports that once for each reply. The first reply proves nothing, because a client
 // may send a message with BDAT before its recipients are answered.
-func (c *closing) checkPipelining(isBusy, hasReplied bool, now time.Time) bool {
+func (c *closing) trackPipelining(isBusy, hasReplied bool, now time.Time) bool {
 	if hasReplied {
 		c.replies++
-	}
-	if hasReplied && c.replies > 1 && c.repliedAt.IsZero() {
-		c.repliedAt = now
+		if c.replies > 1 && c.repliedAt.IsZero() {
+			c.repliedAt = now
+		}
 	}
 
 	isPipelining := isBusy && !c.repliedAt.IsZero() && now.Sub(c.repliedAt) >= settleTime
@@ -138,10 +138,10 @@ func (c *closing) isStillRequested(s *Session, now time.Time) bool {
 	return c.isRequested && (!hasNewData || now.Sub(c.start) < time.Second)
 }
 
-// settleTime returns how long the session must be quiet until the server counts as idle. Even with a result of 0, that
-// takes a second scan, which is needed: the counters and the process are not read at the same instant, and data may
-// just have passed the filter.
-func (c *closing) settleTime() time.Duration {
+// requiredQuietTime returns how long the session must be quiet until the server counts as idle. Even with a result of
+// 0, that takes a second scan, which is needed: the counters and the process are not read at the same instant, and data
+// may just have passed the filter.
+func (c *closing) requiredQuietTime() time.Duration {
 	switch {
 	case c.BytesReceived < minMessageBytes: // the client cannot have sent a message
 		return 0

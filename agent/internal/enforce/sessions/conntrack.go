@@ -84,8 +84,11 @@ func forEachForwardedFlow(ports []uint16, visit func(*netlink.ConntrackFlow)) er
 		return nil // without conntrack there is no address translation
 	}
 	count, err := strconv.Atoi(strings.TrimSpace(string(b)))
-	if err != nil || count == 0 || count > maxConntrackEntries {
+	if err != nil {
 		return err
+	}
+	if count == 0 || count > maxConntrackEntries {
+		return nil
 	}
 
 	for _, family := range []netlink.InetFamily{unix.AF_INET, unix.AF_INET6} {

@@ -210,13 +210,12 @@ func (c *diagConn) readEnded() (list []Ended) {
 		}
 
 		info := parseTCPInfo(findAttribute(body[sizeofDiagMsg:], attrInfo))
-		segments, _ := parseSentSegments(&info)
 		list = append(list, Ended{
 			Local:         s.local,
 			Peer:          s.remote.Addr(),
 			PeerPort:      s.remote.Port(),
 			PeerSentData:  hasReceivedData(&info),
-			SentSegments:  segments,
+			SentSegments:  parseSentSegments(&info),
 			SentBytes:     info.Bytes_sent,
 			ReceivedBytes: info.Bytes_received,
 		})

@@ -136,7 +136,9 @@ func TestSentSegmentsExcludeRetransmissions(t *testing.T) {
 		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(layout.Data_segs_out):], tt.sent)
 		binary.NativeEndian.PutUint32(info[unsafe.Offsetof(layout.Total_retrans):], tt.retransmitted)
 
-		got, hasSent := parseSentSegments(new(parseTCPInfo(info)))
+		session := newSession(new(socket), new(parseTCPInfo(info)))
+		got := session.SentSegments
+		hasSent := session.ServerSentData
 		if got != tt.want {
 			t.Errorf("%d sent, %d retransmitted: got %d segments, want %d", tt.sent, tt.retransmitted, got, tt.want)
 		}

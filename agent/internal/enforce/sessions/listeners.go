@@ -63,7 +63,7 @@ func (q *AcceptQueues) Lens(set *Set, ports []uint16) (map[uint16]int, error) {
 		}
 		q.local = &Namespace{idle: make(chan *diagConn, 1)}
 		c.pool = q.local.idle
-		c.close() // puts it into the pool
+		q.local.idle <- c
 	}
 
 	members := set.members(servingMembers)
