@@ -178,13 +178,14 @@ func (att *Attachment) readOffMarkerLocked() *control.Marker {
 
 // attachLocked attaches the program, raises warnings for any problems, and returns the number of protected interfaces.
 func (att *Attachment) attachLocked() (int, error) {
-	err := att.opts.Shield.Attach()
+	attachErr := att.opts.Shield.Attach()
 	attached, listErr := att.opts.Shield.Attachments()
-	att.attached = attached
+	err := errors.Join(attachErr, listErr)
+
 	att.scannedAt = time.Now()
-	err = errors.Join(err, listErr)
+	att.attached = attached
 	if err != nil {
-		att.attached = nil
+		att.attached = nil // makes the next periodic scan try again; see isIntactLocked
 	}
 	att.opts.Warnings.Check("attach", "some interfaces are not protected by the eBPF filter", err)
 

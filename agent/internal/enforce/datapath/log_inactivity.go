@@ -98,10 +98,10 @@ type arrival struct {
 	at   time.Time
 }
 
-// needsScan takes the number of log events so far, and reports whether the caller must scan the connections and call
-// observe. A new event shows that the logs work, so it resets the detector. needsScan should be called every few
-// seconds. A busy host logs events between any two calls, so it never has to watch its connections.
-func (d *silenceDetector) needsScan(events uint64) bool {
+// recordEvents records the number of log events so far. A new event shows that the logs work, so it resets the
+// detector. The result tells whether the caller must scan the connections and call observe. recordEvents should be
+// called every few seconds. A busy host logs events between any two calls, so it never has to watch its connections.
+func (d *silenceDetector) recordEvents(events uint64) (needsScan bool) {
 	if events != d.events {
 		d.events = events
 		d.silence = silence{}

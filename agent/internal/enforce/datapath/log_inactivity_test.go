@@ -74,7 +74,7 @@ func TestSilenceDetectorDistinguishesStoppedLogFromHealthChecks(t *testing.T) {
 					connCount++
 				}
 
-				if d.needsScan(0) { // no new events
+				if d.recordEvents(0) { // no new events
 					d.observe(t0.Add(elapsed), conns, tt.logged)
 				}
 				if d.confirmed && elapsed < time.Minute {
@@ -89,7 +89,7 @@ func TestSilenceDetectorDistinguishesStoppedLogFromHealthChecks(t *testing.T) {
 				t.Errorf("%d addresses are remembered, want at most %d", len(d.lastSeen), maxTrackedClients)
 			}
 
-			needsScan := d.needsScan(1) // one new event
+			needsScan := d.recordEvents(1) // one new event
 			if needsScan {
 				t.Error("after an event, needsScan = true, want false")
 			}

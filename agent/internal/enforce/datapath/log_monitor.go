@@ -98,25 +98,28 @@ func (m *logMonitor) check(now time.Time) (hasStopped, lacksLogins bool) {
 	m.mu.Unlock()
 
 	// A detector needs a scan of the connections only while its logs are silent.
-	scanMX := m.mx.needsScan(events.total - events.dovecot)
-	scanOther := m.other.needsScan(events.total)
+	mxNeedsScan := m.mx.recordEvents(events.total - events.dovecot)
+	otherNeedsScan := m.other.recordEvents(events.total)
 	mailboxPorts := m.ports.protectedMailboxPorts()
-	scanMailbox := len(mailboxPorts) > 0 && !events.showsLogins && !m.mailbox.confirmed
+	mailboxNeedsScan := len(mailboxPorts) > 0 && !events.showsLogins && !m.mailbox.confirmed
 
-	if !scanMX && !scanOther && !scanMailbox {
-		m.close()
-	} else if !now.Before(m.nextScan) {
+	switch {
+	case !mxNeedsScan && !otherNeedsScan && !mailboxNeedsScan:
+		m.stopWatching()
+	case now.Before(m.nextScan): // the pause after the last scan has not ended
+	default:
 		start := time.Now()
-		conns := slices.Concat(m.listEnded(), m.listOpen())
+		conns := slices.Concat(m.readEnded(), m.listOpen())
 		mx, other := m.groupConnections(conns, now, &events)
 
-		if scanMX {
-			m.mx.observe(now, mx, events.loggedClients[:min(events.connects, maxLoggedClients)])
+		if mxNeedsScan {
+			filled := min(events.connects, maxLoggedClients)
+			m.mx.observe(now, mx, events.loggedClients[:filled])
 		}
-		if scanOther {
+		if otherNeedsScan {
 			m.other.observe(now, other, nil)
 		}
-		if scanMailbox {
+		if mailboxNeedsScan {
 			conns = slices.DeleteFunc(conns, func(c clientConn) bool { return !slices.Contains(mailboxPorts, c.port) })
 			m.mailbox.observe(now, conns, nil)
 		}
@@ -137,7 +140,7 @@ func (m *logMonitor) groupConnections(
 	watchMailboxes := events.showsMailboxes || events.total == 0
 	for _, c := range conns {
 		switch {
-		case m.isHandledByAgent(c.peer.Addr(), now):
+		case m.isHandledByAgent(c.peer.Addr(), now): // the mail server has nothing to log
 		case slices.Contains(m.opts.Ports.MX, c.port):
 			mx = append(mx, c)
 		case watchMailboxes || slices.Contains(m.opts.Ports.Submission, c.port):
@@ -147,14 +150,14 @@ func (m *logMonitor) groupConnections(
 	return mx, other
 }
 
-// isHandledByAgent reports whether the responder, and not the mail server, may have served the client.
+// isHandledByAgent reports whether the client is blocked, or the agent itself is sending it an SMTP rejection.
 func (m *logMonitor) isHandledByAgent(a netip.Addr, now time.Time) bool {
 	isBlocked := m.opts.Shield != nil && m.opts.Table.Decide(netip.PrefixFrom(a, a.BitLen()), now).Drop
 	return isBlocked || m.opts.IsResponding(a)
 }
 
-// listEnded returns the connections that have ended since the last call. It starts the watcher if necessary.
-func (m *logMonitor) listEnded() (list []clientConn) {
+// readEnded returns the connections that have ended since the last call. It starts the watcher if necessary.
+func (m *logMonitor) readEnded() (list []clientConn) {
 	if m.watcher == nil {
 		m.watcher = m.opts.Sessions.WatchPublicEnds(m.opts.Ports.Candidates())
 	}
@@ -203,8 +206,8 @@ func (m *logMonitor) listOpen() (list []clientConn) {
 	return list
 }
 
-// close stops watching the connections until the next scan.
-func (m *logMonitor) close() {
+// stopWatching stops watching the ends of connections until the next scan.
+func (m *logMonitor) stopWatching() {
 	if m.watcher != nil {
 		m.watcher.Close()
 		m.watcher = nil

@@ -237,8 +237,8 @@ func (s *SelfCheck) UpdateWarnings(now time.Time) {
 	if lacksLogins {
 		all["logins"] = unseenLoginsWarning
 	}
-	s.opts.Warnings.WarnAll("blind ", all)
+	s.opts.Warnings.WarnAll("blind ", all) // the prefix of the warnings' keys
 }
 
 // Close releases the sockets that UpdateWarnings has opened.
-func (s *SelfCheck) Close() { s.logs.close() }
+func (s *SelfCheck) Close() { s.logs.stopWatching() }

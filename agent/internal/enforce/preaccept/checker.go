@@ -50,10 +50,10 @@ const (
 	lookupDeadlineMargin = 20 * time.Millisecond
 	minBlockDuration     = 2 * time.Second // a shorter block would expire before the SYN is retransmitted
 
-	saveInterval            = 10 * time.Second // minimum time between two saves of the limiter's state
-	knownSenderSyncInterval = 6 * time.Hour
-	maxRetainedResults      = 8192 // maximum number of lookup results kept for `mxshieldctl why`
-	averagedLookups         = 16   // inverse weight of a new duration in the moving average of the status
+	saveInterval       = 10 * time.Second // minimum time between two saves of the limiter's state
+	creditSyncInterval = 6 * time.Hour
+	maxRetainedResults = 8192 // maximum number of lookup results kept for `mxshieldctl why`
+	averagedLookups    = 16   // inverse weight of a new duration in the moving average of the status
 )
 
 // Checker looks up new sources in the DNSBLs before their first connection is accepted. It is nil unless
@@ -191,7 +191,7 @@ func (c *Checker) Run(ctx context.Context) {
 	}()
 
 	// Receive the reports of held SYNs.
-	c.syncKnownSenders(ctx)
+	c.syncClientsWithCredit(ctx)
 	wg.Go(func() {
 		err := c.opts.Shield.FirstSeen(ctx, func(syn bpf.HeldSYN) { c.handleFirstSYN(ctx, &wg, syn) })
 		if err != nil {
@@ -205,9 +205,9 @@ func (c *Checker) Run(ctx context.Context) {
 
 	// Meanwhile, keep renewing the lease.
 	renewTicks := time.Tick(leaseRenewInterval)
-	syncTicks := time.Tick(knownSenderSyncInterval)
+	syncTicks := time.Tick(creditSyncInterval)
 	for {
-		c.renewLease()
+		c.reviewLeaseAndBlocks()
 		select {
 		case <-ctx.Done():
 			// Ignore the error: the BPF program stops delaying SYNs anyway when its lease expires.
@@ -216,14 +216,14 @@ func (c *Checker) Run(ctx context.Context) {
 		case <-renewTicks:
 		case <-c.wake:
 		case <-syncTicks:
-			c.syncKnownSenders(ctx)
+			c.syncClientsWithCredit(ctx)
 		}
 	}
 }
 
-// renewLease extends the time for which the BPF program may hold the first SYNs of new sources, or ends it if they
-// cannot be checked now. It also lifts the blocks that were caused by a DNSBL that has since been suspended.
-func (c *Checker) renewLease() {
+// reviewLeaseAndBlocks extends the time for which the BPF program may hold the first SYNs of new sources, or ends it if
+// they cannot be checked now. It also removes the blocks that were caused by a DNSBL that has since been suspended.
+func (c *Checker) reviewLeaseAndBlocks() {
 	now := time.Now()
 	v4, v6, reason := c.canHold(now)
 	until := func(canHold bool) time.Time {
@@ -241,7 +241,7 @@ func (c *Checker) renewLease() {
 	c.mu.Lock()
 	previous := c.stats
 	c.stats.IPv4, c.stats.IPv6 = v4, v6
-	c.stats.Why = reason
+	c.stats.Why = reason // empty while the check is active
 	var invalid []netip.Prefix
 	for _, result := range c.results.All() {
 		if now.Before(result.block.Until) && !c.opts.Lists.IsStillValid(&result.finding) {
@@ -260,14 +260,12 @@ func (c *Checker) renewLease() {
 	// Log when the check starts or pauses, and also if it is paused from the start.
 	isActive := v4 || v6
 	wasActive := previous.IPv4 || previous.IPv6
-	isFirstPause := !isActive && previous.Why == ""
-	if isActive == wasActive && !isFirstPause {
-		return
-	}
-	switch {
-	case isActive && c.opts.Warnings.ShouldLog("hold on", time.Minute, now):
+	hasStarted := isActive && !wasActive
+	hasPaused := !isActive && (wasActive || previous.Why == "")
+	if hasStarted && c.opts.Warnings.ShouldLog("hold on", time.Minute, now) {
 		c.opts.Log.Info("pre-accept DNSBL lookup active", "ipv4", v4, "ipv6", v6)
-	case !isActive && c.opts.Warnings.ShouldLog("hold off", time.Minute, now):
+	}
+	if hasPaused && c.opts.Warnings.ShouldLog("hold off", time.Minute, now) {
 		c.opts.Log.Info("pre-accept DNSBL lookup paused; new clients are accepted unchecked", "reason", reason)
 	}
 }
@@ -277,7 +275,7 @@ func (c *Checker) renewLease() {
 func (c *Checker) canHold(now time.Time) (v4, v6 bool, reason string) {
 	c.mu.Lock()
 	readFailed := c.synReportsFailed
-	reason = c.limiter.suspendReason(now)
+	limitReason := c.limiter.suspendReason(now)
 	threshold := c.threshold
 	lookups := len(c.inFlight)
 	c.mu.Unlock()
@@ -287,8 +285,8 @@ func (c *Checker) canHold(now time.Time) (v4, v6 bool, reason string) {
 		return false, false, "cannot read new connections from the eBPF filter"
 	case c.opts.IsOff():
 		return false, false, "filtering is off"
-	case reason != "":
-		return false, false, reason
+	case limitReason != "":
+		return false, false, limitReason
 	case lookups == maxConcurrentLookups:
 		return false, false, "too many lookups are pending"
 	case c.allResolversDown():
@@ -307,8 +305,8 @@ func (c *Checker) allResolversDown() bool {
 	return true
 }
 
-// syncKnownSenders passes the known senders to the BPF program, so that it never delays their SYNs.
-func (c *Checker) syncKnownSenders(ctx context.Context) {
+// syncClientsWithCredit tells the BPF program never to delay the clients that have credit for accepted mail.
+func (c *Checker) syncClientsWithCredit(ctx context.Context) {
 	var list []netip.Addr
 	for source := range c.opts.History.WithAcceptedMail {
 		if len(list) == bpf.KnownSources || ctx.Err() != nil {
@@ -347,7 +345,7 @@ func (c *Checker) handleFirstSYN(ctx context.Context, wg *sync.WaitGroup, syn bp
 		return
 	}
 	if len(c.inFlight) == maxConcurrentLookups {
-		c.stats.Busy++
+		c.stats.Busy++ // sources that are admitted without a lookup
 		return
 	}
 
@@ -365,7 +363,7 @@ func (c *Checker) checkSource(ctx context.Context, syn bpf.HeldSYN) {
 	start := time.Now()
 	result := &lookupResult{startedAt: start, finding: dnslist.Finding{Source: syn.Source}}
 	if !c.opts.Engine.CanBlockSYN(syn.Source, start) {
-		c.finishLookup(result, &c.stats.Spared, exemptSummary)
+		c.finishLookup(result, &c.stats.Spared, exemptSummary) // Spared counts the sources that may not be blocked
 		return
 	}
 
@@ -459,6 +457,7 @@ func (c *Checker) finishLookup(result *lookupResult, counter *uint64, summary st
 	defer c.mu.Unlock()
 	*counter++
 	if ms := float64(result.duration) / float64(time.Millisecond); ms > 0 {
+		// Move the average duration a little towards this one. The first duration is the initial average.
 		average := cmp.Or(c.stats.Millis, ms)
 		c.stats.Millis = average + (ms-average)/averagedLookups
 	}
@@ -469,8 +468,9 @@ func (c *Checker) finishLookup(result *lookupResult, counter *uint64, summary st
 func (c *Checker) retainLocked(result *lookupResult) {
 	// A result is stored under its source, which for IPv6 is a /64. The block of a single address is stored under that
 	// address, so that the next lookup in its /64 does not replace it.
-	key := sourceOf(result.finding.Source)
-	address := netip.PrefixFrom(result.finding.Source, result.finding.Source.BitLen())
+	client := result.finding.Source
+	key := sourceOf(client)
+	address := netip.PrefixFrom(client, client.BitLen())
 	if result.block.Prefix == address || c.results.Get(address) != nil {
 		key = address
 	}
@@ -532,7 +532,7 @@ func (c *Checker) Status(to *control.Status, warnings map[string]string) {
 	stats := c.stats
 	stats.Points = c.threshold
 	stats.Budget = int(c.limiter.holdsPerSecond)
-	stats.Untold = unreported
+	stats.Untold = unreported // new sources that passed because the agent could not keep up
 	to.Hold = &stats
 
 	if stats.Why != "" {

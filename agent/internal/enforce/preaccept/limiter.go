@@ -97,10 +97,11 @@ func (l *holdLimiter) load(saved []byte, now time.Time) {
 	// Catch up with the time for which the agent was down. Each call of advance covers at most an hour, and the daily
 	// tokens refill within 24 hours.
 	for range 24 {
-		if !l.UpdatedAt.Add(time.Hour).Before(now) {
+		hourLater := l.UpdatedAt.Add(time.Hour)
+		if !hourLater.Before(now) {
 			break
 		}
-		l.advance(l.UpdatedAt.Add(time.Hour))
+		l.advance(hourLater)
 	}
 	l.advance(now)
 }

@@ -69,7 +69,7 @@ type proxy struct {
 type connection struct {
 	ended      time.Time // end of the latest one
 	hadMessage bool      // the server replied often enough to have accepted a message
-	peer       standing
+	standing             // of the peer
 }
 
 // An activity summarizes what has recently happened under one address.
@@ -124,12 +124,12 @@ func (ps *peers) observeDirectEnd(peer netip.Addr, now time.Time) {
 }
 
 // observeEnd records a connection to a PROXY listener.
-func (ps *peers) observeEnd(c sessions.Ended, peer standing, now time.Time) {
+func (ps *peers) observeEnd(c sessions.Ended, s standing, now time.Time) {
 	if len(ps.connections) >= maxRecent {
 		return
 	}
 	hadMessage := ps.connections[c.Peer].hadMessage || c.SentSegments >= minMessageSegments
-	ps.connections[c.Peer] = connection{ended: now, hadMessage: hadMessage, peer: peer}
+	ps.connections[c.Peer] = connection{ended: now, hadMessage: hadMessage, standing: s}
 }
 
 func (ps *peers) setActivity(addr netip.Addr, a activity) {
@@ -159,9 +159,11 @@ func (ps *peers) countMisuse(addr netip.Addr, n int, now time.Time) (endsExempti
 	}
 	p.misuse += n
 	p.Suspended = p.misuse >= maxMisuse
-	ps.proxies[addr] = p
+
 	if p.Suspended && !p.Relayed { // it has only run health checks, so no mail depends on it
 		delete(ps.proxies, addr)
+	} else {
+		ps.proxies[addr] = p
 	}
 	return p.Suspended
 }
@@ -188,7 +190,7 @@ func (ps *peers) update(now, trustedNow time.Time) {
 
 	seen := trustedNow.UTC().Truncate(time.Hour)
 	for addr, c := range ps.connections {
-		if c.peer.Allowlisted {
+		if c.Allowlisted {
 			ps.allowlistedSeen = seen
 		}
 		ps.learn(addr, c, seen, now)
@@ -203,19 +205,20 @@ func (ps *peers) learn(addr netip.Addr, c connection, seen, now time.Time) {
 	if isProxy {
 		ps.proxies[addr] = p
 	} else {
-		p.standing = c.peer
+		p.standing = c.standing
 	}
 
 	recent := ps.recent[addr]
-	isClient := now.Sub(recent.lastMisuse) < misuseWindow || c.peer.blockedManually || c.peer.blockedForOffence
-	// The log does not name the TCP peer, so a message is attributed to every other peer that may have carried it.
-	relayed := c.hadMessage && c.ended.Sub(ps.lastAccepted).Abs() <= matchWindow && ps.lastClient != addr
+	actsAsClient := now.Sub(recent.lastMisuse) < misuseWindow || c.blockedManually || c.blockedForOffence
+	// The log does not name the TCP peer, so a message is attributed to every peer that may have carried it, except for
+	// the message's own client.
+	endedWithMessage := c.hadMessage && c.ended.Sub(ps.lastAccepted).Abs() <= matchWindow
 	// A proxy puts its own address into the header of a health check.
 	ranHealthCheck := c.ended.Sub(recent.lastLogged).Abs() <= matchWindow
 
 	switch {
-	case p.Relayed, isClient: // it is already known to relay mail, or behaves like an ordinary client or an attacker
-	case relayed:
+	case p.Relayed, actsAsClient: // there is nothing more to learn, or it must not become a proxy
+	case endedWithMessage && ps.lastClient != addr:
 		p.Relayed = true
 		ps.add(addr, p, now)
 	case ranHealthCheck && !isProxy:

@@ -145,13 +145,11 @@ func (t *Tracker) ObserveEvent(e *maillog.Event, now time.Time) (endsExemption b
 		return false
 	}
 	endsExemption = t.peers.observeEvent(e, now)
-	if !endsExemption {
-		return false
+	if endsExemption {
+		t.updateLearningLocked(now)
+		t.opts.Log.Info("proxy is no longer exempt from blocks", "address", e.Source)
 	}
-
-	t.updateLearningLocked(now)
-	t.opts.Log.Info("proxy is no longer exempt from blocks", "address", e.Source)
-	return true
+	return endsExemption
 }
 
 // Run follows the mail server's settings and the connections to its PROXY listeners until ctx is done.
