@@ -59,12 +59,13 @@ func (s *search) matchesSender(line []byte, e *maillog.Event) (matches, otherMai
 
 	// For the query example.org, both anna@example.org and anna@lists.example.org match.
 	sender := strings.ToLower(string(envelopeSender(line)))
-	domain := sender[strings.LastIndexByte(sender, '@')+1:]
-	hasDomain := len(domain) < len(sender)
-	subdomain, hasSuffix := strings.CutSuffix(domain, s.query.Domain)
-	isInDomain := hasSuffix && (subdomain == "" || strings.HasSuffix(subdomain, "."))
+	at := strings.LastIndexByte(sender, '@')
+	if at < 0 || s.query.Domain == "" {
+		return false, false
+	}
 
-	matches = s.query.Domain != "" && hasDomain && isInDomain
+	subdomain, hasSuffix := strings.CutSuffix(sender[at+1:], s.query.Domain)
+	matches = hasSuffix && (subdomain == "" || strings.HasSuffix(subdomain, "."))
 	otherMailbox = s.query.Mailbox != "" && sender != s.query.Mailbox
 	return matches, otherMailbox
 }

@@ -38,6 +38,9 @@ type Message struct {
 	From, To time.Time
 }
 
+// isInbound reports whether the message came from another host, and not from a local user.
+func (m *Message) isInbound() bool { return m.Client.IsValid() }
+
 // inTimeRange reports whether at lies in the time range in which the message may have arrived.
 func (m *Message) inTimeRange(at time.Time) bool {
 	return !at.Before(m.From) && (m.To.IsZero() || !at.After(m.To))
@@ -120,7 +123,7 @@ func newMessageSearch(messages []Message) *messageSearch {
 	}
 
 	for i, m := range messages {
-		if len(m.IDs) == 0 && m.Client.IsValid() {
+		if len(m.IDs) == 0 && m.isInbound() {
 			s.byClient[m.Client] = append(s.byClient[m.Client], i)
 			s.addWord(m.Client.String())
 		}
@@ -150,8 +153,8 @@ func (s *messageSearch) addWord(word string, messages ...int) {
 func (s *messageSearch) isRelevant(raw []byte) bool {
 	const fewWords = 4 // up to this number, a substring search for each word is faster
 	if len(s.byWord) <= fewWords {
-		for id := range s.byWord {
-			if bytes.Contains(raw, []byte(id)) {
+		for word := range s.byWord {
+			if bytes.Contains(raw, []byte(word)) {
 				return true
 			}
 		}
@@ -248,7 +251,7 @@ func (s *messageSearch) searchBlock(b *reread.Block) bool {
 // allFound reports whether every message has been found, and for each outbound one also its sender.
 func (s *messageSearch) allFound() bool {
 	for i, evidence := range s.evidence {
-		lacksSender := !s.messages[i].Client.IsValid() && evidence.Outbound && evidence.Login == ""
+		lacksSender := !s.messages[i].isInbound() && evidence.Outbound && evidence.Login == ""
 		if !evidence.Found || lacksSender {
 			return false
 		}
@@ -323,7 +326,8 @@ func (s *messageSearch) resolveMessageIDs(text []byte) {
 // queueIDForMessageID returns the queue ID in a log line if the line's Message-ID field equals messageID, and ""
 // otherwise. The longest word of the Message-ID is at wordOffset in the line. resolveMessageIDs shows sample lines.
 func queueIDForMessageID(line []byte, wordOffset int, messageID string) string {
-	start := wordOffset - strings.Index(messageID, longestWord(messageID))
+	offsetInID := strings.Index(messageID, longestWord(messageID))
+	start := wordOffset - offsetInID // where the Message-ID must begin in the line
 	if start < 0 || !bytes.HasPrefix(line[start:], []byte(messageID)) {
 		return ""
 	}
@@ -371,9 +375,9 @@ func isOutbound(e *maillog.Event) bool { return e.Submission || e.Kind == maillo
 func (s *messageSearch) recordOutgoing(o *maillog.Outgoing) {
 	for _, i := range s.byWord[string(o.QueueID)] {
 		evidence := &s.evidence[i]
-		isInbound := s.messages[i].Client.IsValid()
+		message := &s.messages[i]
 		hasSender := evidence.Login != ""
-		if isInbound || hasSender || !s.messages[i].inTimeRange(o.Time) {
+		if message.isInbound() || hasSender || !message.inTimeRange(o.Time) {
 			continue
 		}
 
@@ -395,7 +399,7 @@ func (s *messageSearch) recordOutgoing(o *maillog.Outgoing) {
 // addLine adds a log line that contains one of the message's IDs to the evidence. If Message.Client is set, lines about
 // other clients are ignored, because a client can inject any ID into a line about its own session.
 func (ev *MessageEvidence) addLine(m *Message, id string, e *maillog.Event, line []byte) {
-	isOtherClient := m.Client.IsValid() && m.Client != e.Source
+	isOtherClient := m.isInbound() && m.Client != e.Source
 	if isOtherClient || !m.inTimeRange(e.Time) {
 		return
 	}

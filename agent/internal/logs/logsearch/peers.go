@@ -89,7 +89,7 @@ func respond(ctx context.Context, inputs []stream.Input, request []byte) (respon
 	}
 	response.Events = slices.Collect(maps.Values(found.events))
 	response.Since = found.SearchedSince
-	response.Whole = found.Complete
+	response.Whole = found.Complete // the search reached the start of the logs
 	return response
 }
 
@@ -135,7 +135,7 @@ func parseResponse(data []byte, node string, q *Query) (found Result, err error)
 		return found, errors.New("malformed response from peer")
 	}
 
-	// Sort the newest event first, so that the first authorized acceptance and rejection are the latest ones.
+	// Sort the newest event first, so that the most recent sources are the ones that fit into Result.Sources.
 	slices.SortFunc(response.Events, func(a, b peerEvent) int {
 		return cmp.Or(b.Time.Compare(a.Time), a.Source.Compare(b.Source))
 	})
@@ -148,14 +148,10 @@ func parseResponse(data []byte, node string, q *Query) (found Result, err error)
 		}
 
 		unauthorized := !s.isAuthorized(e.Source)
-		s.recordSource(&maillog.Event{Source: e.Source, Time: e.Time}, e.Accepted, unauthorized)
-		latest := &s.result.Rejected
-		if e.Accepted {
-			latest = &s.result.Accepted
-		}
-		if !unauthorized && *latest == nil {
+		s.recordSource(Source{e.Source, e.Time, e.Accepted, unauthorized})
+		if !unauthorized && s.result.isLatest(e.Time, e.Accepted) {
 			kind, _ := maillog.ParseKind(e.Kind)
-			*latest = &Match{Time: e.Time, Source: e.Source, Kind: kind, Node: node}
+			s.result.setLatest(e.Accepted, &Match{Time: e.Time, Source: e.Source, Kind: kind, Node: node})
 		}
 	}
 

@@ -96,9 +96,9 @@ func Search(ctx context.Context, inputs []stream.Input, q Query) Result {
 
 	// Without mail from the mailbox itself, report that from other addresses in its domain.
 	if s.result.Accepted == nil && s.result.Rejected == nil {
-		s.result.Accepted = s.otherMailboxes.accepted
-		s.result.Rejected = s.otherMailboxes.rejected
-		s.result.FromOtherMailbox = s.otherMailboxes != latestMatches{}
+		s.result.Accepted = s.otherMailboxes.Accepted
+		s.result.Rejected = s.otherMailboxes.Rejected
+		s.result.FromOtherMailbox = s.result.Accepted != nil || s.result.Rejected != nil
 	}
 	s.result.SearchedSince = s.searchedSince()
 	if len(s.result.ReadErrors) > 0 {
@@ -119,11 +119,8 @@ type search struct {
 	oldestTimestamps map[string]time.Time // oldest timestamp reached, by input ID
 
 	result         Result
-	otherMailboxes latestMatches // matches for other addresses in the mailbox's domain
+	otherMailboxes Result // holds only Accepted and Rejected, for other addresses in the mailbox's domain
 }
-
-// latestMatches holds the most recent acceptance and rejection. Each is nil until one is found.
-type latestMatches struct{ accepted, rejected *Match }
 
 // isRelevant reports whether an undecoded block of a log contains the sender's domain or IP address.
 func (s *search) isRelevant(raw []byte) bool {
@@ -171,7 +168,7 @@ func (s *search) searchBlock(b *reread.Block) bool {
 		}
 	}
 
-	foundAccepted := s.result.Accepted != nil || s.otherMailboxes.accepted != nil
+	foundAccepted := s.result.Accepted != nil || s.otherMailboxes.Accepted != nil
 	return !foundAccepted || time.Since(s.startedAt) < searchTimeoutAfterMatch
 }
 
@@ -217,7 +214,7 @@ func (s *search) addEvent(b *reread.Block, line []byte, e *maillog.Event) {
 	}
 
 	unauthorized := !s.isAuthorized(e.Source)
-	isListed := s.recordSource(e, accepted, unauthorized)
+	isListed := s.recordSource(Source{e.Source, e.Time, accepted, unauthorized})
 	if isListed {
 		s.result.recordPeerEvent(e, accepted)
 	}
@@ -225,25 +222,37 @@ func (s *search) addEvent(b *reread.Block, line []byte, e *maillog.Event) {
 		return
 	}
 
-	// Keep the event if it is the newest of its category.
-	latest := &s.result.Rejected
-	switch {
-	case accepted && otherMailbox:
-		latest = &s.otherMailboxes.accepted
-	case otherMailbox:
-		latest = &s.otherMailboxes.rejected
-	case accepted:
-		latest = &s.result.Accepted
+	result := &s.result
+	if otherMailbox {
+		result = &s.otherMailboxes
 	}
-	if *latest == nil || e.Time.After((*latest).Time) {
-		*latest = &Match{
+	if result.isLatest(e.Time, accepted) {
+		result.setLatest(accepted, &Match{
 			Time:        e.Time,
 			Source:      e.Source,
 			Kind:        e.Kind,
 			DNSBLFailed: e.DNSBLFailed,
 			Line:        maillog.Redact(line),
 			Log:         b.InputID,
-		}
+		})
+	}
+}
+
+// isLatest reports whether an acceptance or a rejection at the given time is more recent than the one in r.
+func (r *Result) isLatest(at time.Time, accepted bool) bool {
+	latest := r.Rejected
+	if accepted {
+		latest = r.Accepted
+	}
+	return latest == nil || at.After(latest.Time)
+}
+
+// setLatest stores m as the most recent acceptance or rejection.
+func (r *Result) setLatest(accepted bool, m *Match) {
+	if accepted {
+		r.Accepted = m
+	} else {
+		r.Rejected = m
 	}
 }
 
@@ -254,27 +263,27 @@ func (s *search) isAuthorized(a netip.Addr) bool {
 
 // recordSource records that a host used the sender's domain and reports whether the host is in Sources. Unauthorized
 // hosts have a separate limit, so that they cannot displace authorized ones.
-func (s *search) recordSource(e *maillog.Event, accepted, unauthorized bool) bool {
+func (s *search) recordSource(seen Source) bool {
 	count := 0 // sources that count towards the same limit
 	for i := range s.result.Sources {
 		source := &s.result.Sources[i]
-		if source.Addr == e.Source {
-			source.Accepted = source.Accepted || accepted
-			source.LastSeen = stream.Later(e.Time, source.LastSeen)
+		if source.Addr == seen.Addr {
+			source.Accepted = source.Accepted || seen.Accepted
+			source.LastSeen = stream.Later(seen.LastSeen, source.LastSeen)
 			return true
 		}
-		if source.Unauthorized == unauthorized {
+		if source.Unauthorized == seen.Unauthorized {
 			count++
 		}
 	}
 
 	limit := maxSources
-	if unauthorized {
+	if seen.Unauthorized {
 		limit = maxUnauthorizedSources
 	}
 	if count >= limit {
 		return false
 	}
-	s.result.Sources = append(s.result.Sources, Source{e.Source, e.Time, accepted, unauthorized})
+	s.result.Sources = append(s.result.Sources, seen)
 	return true
 }

@@ -26,10 +26,11 @@ func (r *reader) alignYears(logs []*cursor) {
 	// Find the timestamp that is really the earliest.
 	slices.SortFunc(firstTimes, time.Time.Compare)
 	earliest := firstTimes[0]
-	for i, at := range firstTimes[1:] {
+	for i := 1; i < len(firstTimes); i++ {
 		const halfYear = 183 * 24 * time.Hour
-		if at.Sub(firstTimes[i]) > halfYear {
-			earliest = at
+		gap := firstTimes[i].Sub(firstTimes[i-1])
+		if gap > halfYear {
+			earliest = firstTimes[i]
 		}
 	}
 

@@ -1,6 +1,7 @@
 package oldlogs
 
 import (
+	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -29,8 +30,8 @@ const (
 // add passes e on, or holds it back if the log's time has jumped.
 func (f *stepFilter) add(e *maillog.Event) {
 	isDated := !e.Time.IsZero()
-	distance := max(e.Time.Unix()-f.last, f.last-e.Time.Unix())
-	isNearLast := isDated && (f.last == 0 || distance < minClockStep)
+	step := e.Time.Unix() - f.last
+	isNearLast := isDated && (f.last == 0 || max(step, -step) < minClockStep)
 
 	switch {
 	case isNearLast && len(f.held) > 0: // the time has returned
@@ -62,13 +63,12 @@ func (f *stepFilter) correctHeld(returned time.Time) {
 	offset := start.Sub(f.held[0].Time)
 
 	// Check that all held events, moved by offset, lie between the last event and the return.
-	fits := true
-	for i := range f.held {
-		if t := f.held[i].Time; !t.IsZero() {
-			t = t.Add(offset)
-			fits = fits && t.After(start.Add(-slack)) && t.Before(returned.Add(slack))
-		}
+	isOutside := func(e maillog.Event) bool {
+		moved := e.Time.Add(offset)
+		isBetween := moved.After(start.Add(-slack)) && moved.Before(returned.Add(slack))
+		return !e.Time.IsZero() && !isBetween
 	}
+	fits := !slices.ContainsFunc(f.held, isOutside)
 
 	for i := range f.held {
 		e := &f.held[i]
@@ -86,8 +86,8 @@ func (f *stepFilter) acceptJump() {
 	held := f.held
 	f.held = f.held[:0] // add writes only to elements that have been read already
 	f.pass(&held[0])
-	for i := range held[1:] {
-		f.add(&held[1+i])
+	for i := 1; i < len(held); i++ {
+		f.add(&held[i])
 	}
 }
 

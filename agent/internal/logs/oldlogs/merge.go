@@ -65,52 +65,53 @@ func (r *reader) merge(ctx context.Context, waiting []*cursor) error {
 
 		nextIsDated := len(waiting) > 0 && !waiting[0].firstTime.IsZero()
 		needsTime := nextIsDated || len(active) > 1
-		c, err := r.oldest(active, needsTime)
-		switch {
-		case err != nil: // c has ended
-			if err != io.EOF && !r.tolerate(ctx, err) {
+		if ended, err := r.readAhead(active, needsTime); err != nil {
+			if err != io.EOF && !r.tryReportError(ctx, err) {
 				return err
 			}
-			c.Close()
-			active = slices.DeleteFunc(active, func(other *cursor) bool { return other == c })
-		case nextIsDated && !c.lineTime.Before(waiting[0].firstTime): // the next log may have an older line
+			ended.Close()
+			active = slices.DeleteFunc(active, func(c *cursor) bool { return c == ended })
+			continue
+		}
+
+		oldest := slices.MinFunc(active, func(a, b *cursor) int { return a.lineTime.Compare(b.lineTime) })
+		if nextIsDated && !oldest.lineTime.Before(waiting[0].firstTime) { // the next log may have an older line
 			active = append(active, waiting[0])
 			waiting = waiting[1:]
-		default:
-			c.hasLine = false
-			r.parseLine(c)
-			isProgressDue := r.opts.OnProgress != nil && r.lineCount%progressInterval == 0
-			if isProgressDue {
-				if allHandled := r.events.drain(); allHandled {
-					r.reportProgress()
-				}
+			continue
+		}
+
+		oldest.hasLine = false
+		r.parseLine(oldest)
+		isProgressDue := r.opts.OnProgress != nil && r.lineCount%progressInterval == 0
+		if isProgressDue {
+			if allHandled := r.events.drain(); allHandled {
+				r.reportProgress()
 			}
 		}
 	}
 	return nil
 }
 
-// oldest reads one line ahead in each log and returns the log whose line is the oldest. If a log has ended, it returns
-// that log with io.EOF or the read error. Timestamps are parsed only if needsTime is true. A line with a missing or
-// out-of-order timestamp gets the time of the previous line.
-func (r *reader) oldest(logs []*cursor, needsTime bool) (oldest *cursor, err error) {
+// readAhead reads the next line of each log that has no unparsed line. If a log has ended, it returns that log with
+// io.EOF or the read error. Timestamps are parsed only if needsTime is true. A line with a missing or out-of-order
+// timestamp gets the time of the previous line.
+func (r *reader) readAhead(logs []*cursor, needsTime bool) (ended *cursor, err error) {
 	for _, c := range logs {
-		if !c.hasLine {
-			c.line, err = c.Next()
-			if err != nil {
-				return c, err
-			}
-			c.hasLine = true
-			if needsTime {
-				if at, ok := r.opts.Parser.Timestamp(c.line, c.lineRef); ok && at.After(c.lineTime) {
-					c.lineTime = at
-				}
-			}
+		if c.hasLine {
+			continue
 		}
 
-		if oldest == nil || c.lineTime.Before(oldest.lineTime) {
-			oldest = c
+		c.line, err = c.Next()
+		if err != nil {
+			return c, err
+		}
+		c.hasLine = true
+		if needsTime {
+			if at, ok := r.opts.Parser.Timestamp(c.line, c.lineRef); ok && at.After(c.lineTime) {
+				c.lineTime = at
+			}
 		}
 	}
-	return oldest, nil
+	return nil, nil
 }

@@ -91,7 +91,7 @@ func Read(ctx context.Context, opts Options) (lines int, err error) {
 	}()
 
 	for _, name := range opts.Files {
-		if err := r.open(ctx, name); err != nil && !r.tolerate(ctx, err) {
+		if err := r.open(ctx, name); err != nil && !r.tryReportError(ctx, err) {
 			return 0, err
 		}
 	}
@@ -250,8 +250,9 @@ func (r *reader) deliver(text []byte, e *maillog.Event) {
 	}
 }
 
-// tolerate reports whether reading continues after an error in one log. If so, it passes the error to OnError.
-func (r *reader) tolerate(ctx context.Context, err error) bool {
+// tryReportError passes an error in one log to OnError, so that reading can continue with the other logs. It returns
+// false if Read must fail instead.
+func (r *reader) tryReportError(ctx context.Context, err error) bool {
 	if r.opts.OnError == nil || ctx.Err() != nil {
 		return false
 	}

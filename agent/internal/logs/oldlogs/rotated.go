@@ -21,28 +21,27 @@ const ProcessedSuffix = ".processed"
 // were last written at or after since, newest first. If a directory cannot be listed, it returns the first such error
 // along with the other files.
 func Rotated(logs []string, since time.Time) ([]string, error) {
-	return listRotated(logs, since, func(name, base string) bool {
-		processed := base + ProcessedSuffix
-		return RotationSuffix(name, base) != "" || name == processed || RotationSuffix(name, processed) != ""
-	})
+	return listRotated(logs, since, withPlesk)
 }
 
 // Predecessors is like Rotated, for a reader that follows the log. It omits Plesk's files, because the reader could not
 // tell which of their lines it has seen.
 func Predecessors(log string) []string {
-	paths, _ := listRotated([]string{log}, time.Time{}, func(name, base string) bool {
-		return RotationSuffix(name, base) != ""
-	})
+	paths, _ := listRotated([]string{log}, time.Time{}, withoutPlesk)
 	return paths
 }
 
-// listRotated implements Rotated and Predecessors. isRotated selects the files; see Location.rotatedFiles.
-func listRotated(logs []string, since time.Time, isRotated func(name, base string) bool) (paths []string, err error) {
-	modTimes := map[string]time.Time{}
+// These constants name the last argument of listRotated.
+const withPlesk, withoutPlesk = true, false
+
+// listRotated implements Rotated and Predecessors.
+func listRotated(logs []string, since time.Time, includePlesk bool) ([]string, error) {
+	var firstErr error
+	modTimes := map[string]time.Time{} // by path
 	for _, log := range logs {
 		for _, location := range Locations(log) {
-			files, listErr := location.rotatedFiles(isRotated)
-			err = cmp.Or(err, listErr)
+			files, err := location.rotatedFiles(includePlesk)
+			firstErr = cmp.Or(firstErr, err)
 			for _, file := range files {
 				if file.Size() > 0 && !file.ModTime().Before(since) {
 					modTimes[filepath.Join(location.Dir, file.Name())] = file.ModTime()
@@ -51,8 +50,10 @@ func listRotated(logs []string, since time.Time, isRotated func(name, base strin
 		}
 	}
 
-	newestFirst := func(a, b string) int { return cmp.Or(modTimes[b].Compare(modTimes[a]), strings.Compare(a, b)) }
-	return slices.SortedFunc(maps.Keys(modTimes), newestFirst), err
+	// Put the newest file first. Files with the same time stay in alphabetical order.
+	paths := slices.Sorted(maps.Keys(modTimes))
+	slices.SortStableFunc(paths, func(a, b string) int { return modTimes[b].Compare(modTimes[a]) })
+	return paths, firstErr
 }
 
 // A Location is the directory and base name of a log's path, or of the target of its symbolic link.
@@ -67,20 +68,23 @@ func Locations(log string) []Location {
 	return slices.Compact(locations)
 }
 
-// rotatedFiles returns the regular files in l.Dir for which isRotated returns true. isRotated receives a file's name
-// without a compression extension, and l.Base: for mail.log.2.gz, these are "mail.log.2" and "mail.log".
-func (l Location) rotatedFiles(isRotated func(name, base string) bool) (files []fs.FileInfo, err error) {
+// rotatedFiles returns the regular files in l.Dir that are named like rotations of l.Base, compressed or not.
+func (l Location) rotatedFiles(includePlesk bool) (files []fs.FileInfo, err error) {
 	entries, err := ReadDir(l.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("cannot list the rotated files of %s: %w", l.Base, err)
 	}
 
+	processed := l.Base + ProcessedSuffix
 	for _, e := range entries {
 		name := e.Name()
 		if IsCompressed(name) {
 			name = strings.TrimSuffix(name, filepath.Ext(name))
 		}
-		if !e.Type().IsRegular() || !isRotated(name, l.Base) {
+
+		isPlesk := includePlesk && (name == processed || RotationSuffix(name, processed) != "")
+		isRotated := isPlesk || RotationSuffix(name, l.Base) != ""
+		if !isRotated || !e.Type().IsRegular() {
 			continue
 		}
 		if info, err := e.Info(); err == nil { // otherwise the file has just been removed
@@ -105,18 +109,19 @@ func RotationSuffix(name, base string) string {
 	if !sameExt || !hasRealExt {
 		return ""
 	}
-	suffix := TrailingRotationSuffix(stem, strings.TrimSuffix(base, ext))
-	if suffix == "" {
-		return ""
-	}
+	baseStem := strings.TrimSuffix(base, ext)
+	suffix := TrailingRotationSuffix(stem, baseStem)
 
-	digits := len(suffix) - strings.Count(suffix, ".") - strings.Count(suffix, "-") - strings.Count(suffix, "_")
-	const minDateDigits = len("260131")
-	if _, isNumber := RotationNumber(suffix); isNumber || digits >= minDateDigits {
+	_, isNumber := RotationNumber(suffix)
+	isFullDate := len(separatorRemover.Replace(suffix)) >= len("YYMMDD")
+	if isNumber || isFullDate {
 		return suffix
 	}
 	return ""
 }
+
+// separatorRemover turns a suffix such as "-2026-01-31" into "20260131".
+var separatorRemover = strings.NewReplacer(".", "", "-", "", "_", "")
 
 // TrailingRotationSuffix returns the rotation suffix that follows base in name, such as ".1", "-20260131",
 // ".2026-01-31_12:00" or ".old". It returns "" for other names, such as "mail.log.offset".

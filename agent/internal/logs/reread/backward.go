@@ -58,7 +58,8 @@ func (b *Block) lines(text []byte, refTimes []time.Time) iter.Seq2[[]byte, time.
 func decodeAll[R any](records iter.Seq[R], decode func(R) (record.Line, error)) (text []byte, refTimes []time.Time) {
 	for r := range records {
 		if line, err := decode(r); err == nil {
-			text = append(append(text, line.Text...), '\n')
+			text = append(text, line.Text...)
+			text = append(text, '\n')
 			refTimes = append(refTimes, line.RefTime)
 		}
 	}

@@ -2,6 +2,7 @@ package reread
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -153,9 +154,9 @@ func scanBackward(f io.ReaderAt, end int64, yield func(preceding, text []byte) b
 			return errScanStopped
 		}
 
-		end = start + int64(n-len(text))
-		if precedingSize == 0 {
-			end = start // reached the start of the file, or a line as long as a block
+		end = start // the start of the file, or of a line as long as a block
+		if precedingSize > 0 {
+			end += int64(n - len(text)) // the start of text
 		}
 	}
 	return nil
@@ -163,13 +164,12 @@ func scanBackward(f io.ReaderAt, end int64, yield func(preceding, text []byte) b
 
 // nextLineStart returns the offset of the first line in b that starts after offset at, or 0 if there is none.
 func nextLineStart(b []byte, at int) int {
-	if at >= len(b) {
+	at = min(at, len(b))
+	_, rest, _ := bytes.Cut(b[at:], []byte("\n"))
+	if len(rest) == 0 {
 		return 0
 	}
-	if i := bytes.IndexByte(b[at:], '\n'); i >= 0 && at+i+1 < len(b) {
-		return at + i + 1
-	}
-	return 0
+	return len(b) - len(rest)
 }
 
 // scanCompressed decompresses f from the start and calls yield for each block of whole lines, and the lines before it.
@@ -183,7 +183,7 @@ func scanCompressed(ctx context.Context, f *os.File, name string, yield func(pre
 	precedingSize := 0 // size of the lines at the start of buf that have been yielded before
 	filled := 0        // number of bytes in buf
 	for {
-		n, err := io.ReadFull(in, buf[filled:])
+		n, err := io.ReadFull(in, buf[filled:]) // the lines before an error are still yielded
 		filled += n
 
 		// The block ends after the last complete line. The rest stays in buf for the next block.
@@ -205,10 +205,8 @@ func scanCompressed(ctx context.Context, f *os.File, name string, yield func(pre
 		}
 
 		// Keep the last lines as the context of the next block.
-		keepFrom := nextLineStart(buf[:textEnd], max(0, textEnd-precedingContextSize))
-		if keepFrom == 0 {
-			keepFrom = textEnd
-		}
+		contextStart := max(0, textEnd-precedingContextSize)
+		keepFrom := cmp.Or(nextLineStart(buf[:textEnd], contextStart), textEnd)
 		precedingSize = textEnd - keepFrom
 		filled = copy(buf, buf[keepFrom:filled])
 	}
