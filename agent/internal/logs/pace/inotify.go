@@ -148,9 +148,10 @@ func (h *Hub) dispatch(events []byte) (found bool) {
 		name := bytes.TrimRight(events[unix.SizeofInotifyEvent:end], "\x00")
 		events = events[end:]
 
+		mayHaveMoved := mask != unix.IN_MODIFY // anything but a write
 		notify := func(readers readerSet) {
 			for w := range readers {
-				w.notify(mask != unix.IN_MODIFY)
+				w.notify(mayHaveMoved)
 				found = true
 			}
 		}
@@ -187,6 +188,9 @@ func (h *Hub) watch(w *DirWatch, locations []oldlogs.Location) {
 
 	// Remove the reader, but keep the kernel's watches for now, because it probably needs the same ones again.
 	oldNames := w.names
+	if len(oldNames) > 0 {
+		h.numReaders--
+	}
 	for _, name := range oldNames {
 		delete(h.dirs[name.wd][name.base], w)
 	}
@@ -209,9 +213,9 @@ func (h *Hub) watch(w *DirWatch, locations []oldlogs.Location) {
 		h.dirs[wd][location.Base][w] = true
 		w.names = append(w.names, watchedName{wd, location.Base})
 	}
-
-	// The reader counts once, however many directories it has.
-	h.numReaders += min(len(w.names), 1) - min(len(oldNames), 1)
+	if len(w.names) > 0 {
+		h.numReaders++
+	}
 
 	// Remove the old watches that no reader needs any more.
 	for _, name := range oldNames {
@@ -241,7 +245,7 @@ func (h *Hub) pollInterval(interval time.Duration) time.Duration {
 		return min(interval, 200*time.Millisecond)
 	}
 
-	// With thousands of files, each is polled less often.
+	// With thousands of files, each is polled less often, so that there are at most 500 polls per second.
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return max(interval, time.Duration(h.numReaders)*2*time.Millisecond)

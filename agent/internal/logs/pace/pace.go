@@ -72,8 +72,9 @@ func (p *Pacer) RecordRead(fill float64) {
 	elapsed := now.Sub(p.lastRead)
 	p.lastRead = now
 
-	// Refill the bucket and pay for this read. If it cannot pay for another one, wait for the next interval.
-	p.credit = max(0, min(p.credit+elapsed, burstReads*BatchInterval)-BatchInterval)
+	// Refill the bucket and take this read from it. If too little is left for another one, wait for the next interval.
+	refilled := min(p.credit+elapsed, burstReads*BatchInterval)
+	p.credit = max(0, refilled-BatchInterval)
 	p.nextRead = now.Add(burstInterval)
 	if p.credit < BatchInterval {
 		p.nextRead = task.TickAfter(now, BatchInterval)

@@ -315,9 +315,8 @@ func (g *Glob) Check() error {
 			continue
 		}
 		matches++
-		if err := NewFile(path, FileOptions{}).Check(); err != nil {
-			errs = append(errs, err)
-		}
+		file := NewFile(path, FileOptions{})
+		errs = append(errs, file.Check()) // errors.Join ignores nil
 	}
 
 	if matches == 0 {

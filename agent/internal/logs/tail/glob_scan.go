@@ -96,7 +96,13 @@ func (r *globRunner) forgetObsolete(ctx context.Context, present map[string]bool
 			continue
 		default:
 		}
-		if !r.isObsolete(f, present[f.path], now) {
+
+		if present[f.path] {
+			f.missingSince = time.Time{}
+		} else if f.missingSince.IsZero() {
+			f.missingSince = now
+		}
+		if !r.isObsolete(f, now) {
 			continue
 		}
 
@@ -109,19 +115,15 @@ func (r *globRunner) forgetObsolete(ctx context.Context, present map[string]bool
 	return true
 }
 
-// isObsolete reports whether f need no longer be followed. It also records since when f has been missing.
-func (r *globRunner) isObsolete(f *globFile, isPresent bool, now time.Time) bool {
+// isObsolete reports whether f need no longer be followed.
+func (r *globRunner) isObsolete(f *globFile, now time.Time) bool {
 	status := f.input.Status()
-	if isPresent {
-		f.missingSince = time.Time{}
+	if f.missingSince.IsZero() {
 		// A followed file such as mail.log.1 is recognized as a rotated log only once mail.log appears. Stop following
 		// it when it has been read to the end.
 		return isReadToEnd(status) && r.isRotated(f.path)
 	}
 
-	if f.missingSince.IsZero() {
-		f.missingSince = now
-	}
 	idleSince := stream.Later(f.missingSince, status.LastLineAt)
 	return now.Sub(idleSince) >= r.opts.ForgetAfter
 }
@@ -137,7 +139,7 @@ func (r *globRunner) newMatches(paths []string) (found []globMatch, ignored int)
 	for _, path := range paths {
 		fi, err := os.Lstat(path)
 		switch {
-		case err != nil:
+		case err != nil: // the file has just been removed
 		case fi.Mode()&fs.ModeSymlink != 0:
 			isLink[path] = true
 		case fi.Mode().IsRegular() && !r.isRotated(path):
@@ -304,7 +306,9 @@ func rotatedBases(name string) (bases []string) {
 	if base, _, ok := strings.Cut(name, oldlogs.ProcessedSuffix); ok {
 		bases = append(bases, base)
 	}
-	if ext := filepath.Ext(name); ext != "" && strings.Trim(ext, ".0123456789") != "" {
+	ext := filepath.Ext(name)
+	hasRealExt := strings.Trim(ext, ".0123456789") != "" // neither absent nor a number
+	if hasRealExt {
 		addPrefixes(strings.TrimSuffix(name, ext), ext) // logrotate's "extension" directive keeps the extension last
 	}
 	return bases
@@ -379,7 +383,7 @@ func (r *globRunner) startFile(ctx context.Context, match globMatch, backfill in
 		if r.isFirstScan && r.belongsToOtherLog(match) {
 			return // the follower of the other log will read this file to its end
 		}
-		checkpointData = r.checkpointAfterRename(match)
+		checkpointData = r.takeFinalPosition(match)
 	}
 
 	delete(r.checkpoints, id)
@@ -469,9 +473,9 @@ func fileHasPosition(path string, p stream.Position) bool {
 	return f.hasPosition(p)
 }
 
-// checkpointAfterRename returns a checkpoint at the offset where reading stopped while the file had another name. It
-// returns nil if the file has not been read before.
-func (r *globRunner) checkpointAfterRename(m globMatch) []byte {
+// takeFinalPosition removes the position at which reading stopped while the file had another name, and returns it as a
+// checkpoint. It returns nil if the file has not been read before.
+func (r *globRunner) takeFinalPosition(m globMatch) []byte {
 	pos, ok := r.finalPositions[m.ino]
 	if !ok {
 		return nil

@@ -72,13 +72,12 @@ func (fo *follower) checkRotationOnce(now time.Time) (switched bool, err error) 
 	fo.runTestHook()
 
 	// List the files that were current after the newest open file and before the new one.
-	nextIno := next.ino
 	skip := fo.openInodes()
-	if skip[nextIno] { // an open file was moved back to the path just now
+	if skip[next.ino] { // an open file was moved back to the path just now
 		next.close()
 		return false, errRotationInProgress
 	}
-	skip[nextIno] = true
+	skip[next.ino] = true
 	between := fo.rotatedSince(skip)
 	fo.runTestHook()
 
@@ -92,24 +91,24 @@ func (fo *follower) checkRotationOnce(now time.Time) (switched bool, err error) 
 	}
 	fo.seekToFinalPosition(next) // the file may be an old one that was moved back
 
-	if len(next.head) == 0 {
-		// logrotate has created the new log file, but the mail server still writes to the old one. The new file is not
-		// followed yet, because a checkpoint identifies a file by its first bytes and it has none.
-		next.close()
-		if isFirstFile {
-			fo.unreadSince = now
-			fo.freshStart = false
-		}
-		next = nil
+	// An empty file is not followed yet, because a checkpoint identifies a file by its first bytes. logrotate creates
+	// such a file while the mail server still writes to the old one.
+	isEmpty := len(next.head) == 0
+	if isEmpty && isFirstFile {
+		fo.unreadSince = now
+		fo.freshStart = false
 	}
 
 	// If the log was rotated again after the current file was opened, the list of rotated files may include newer ones,
 	// so start over.
-	if ino, err := statInode(fo.path); err != nil || ino != nextIno {
-		if next != nil {
-			next.close()
-		}
+	if ino, err := statInode(fo.path); err != nil || ino != next.ino {
+		next.close()
 		return false, errRotationInProgress
+	}
+
+	if isEmpty {
+		next.close()
+		return fo.addFiles(between, nil)
 	}
 	return fo.addFiles(between, next)
 }
@@ -141,23 +140,24 @@ func (fo *follower) checkRotationWhileMissing(now time.Time) (switched bool, err
 // makeCurrentIfOpen reports whether st, the status of the file at the log's path, belongs to an open file. If that is a
 // rotated file that was renamed back, it becomes the current file, and the newer files count as rotated.
 func (fo *follower) makeCurrentIfOpen(st *syscall.Stat_t) bool {
-	for i, f := range fo.files {
-		if st.Ino != f.ino || uint64(st.Dev) != f.dev {
-			continue
-		}
-
-		if i < len(fo.files)-1 {
-			for _, newer := range fo.files[i+1:] {
-				newer.rotatedAt = time.Now()
-				newer.drained = false
-			}
-			fo.files = append(slices.Delete(fo.files, i, i+1), f)
-			f.rotatedAt = time.Time{}
-			fo.dirty = true
-		}
-		return true
+	i := slices.IndexFunc(fo.files, func(f *openFile) bool { return f.ino == st.Ino && f.dev == uint64(st.Dev) })
+	if i < 0 {
+		return false
 	}
-	return false
+	if i == len(fo.files)-1 {
+		return true // it is the current file already
+	}
+
+	for _, newer := range fo.files[i+1:] {
+		newer.rotatedAt = time.Now()
+		newer.drained = false
+	}
+	f := fo.files[i]
+	f.rotatedAt = time.Time{}
+	fo.files = slices.Delete(fo.files, i, i+1)
+	fo.files = append(fo.files, f)
+	fo.dirty = true
+	return true
 }
 
 // openInodes returns the inodes of the files being read.
@@ -190,13 +190,9 @@ func (fo *follower) rotatedSince(skip map[uint64]bool) []rotatedFile {
 // addFiles opens the rotated files in between and appends them to fo.files, followed by next, the new current file, if
 // that is not nil. switched reports whether it has added any file. It closes next on failure.
 func (fo *follower) addFiles(between []rotatedFile, next *openFile) (switched bool, err error) {
-	if next == nil { // trailing empty files have no content to identify them, so a later poll adds them
-		for len(between) > 0 && between[len(between)-1].size == 0 {
-			between = between[:len(between)-1]
-		}
-		if len(between) == 0 {
-			return false, nil
-		}
+	// Trailing empty files have no content to identify them, so a later poll adds them.
+	for next == nil && len(between) > 0 && between[len(between)-1].size == 0 {
+		between = between[:len(between)-1]
 	}
 
 	if excess := len(between) - maxRotatedFiles; excess > 0 {
@@ -363,7 +359,7 @@ func (fo *follower) handleTruncation(i int) {
 		copied.fingerprint = f.fingerprint
 		fo.predecessor = nil
 		fo.files = append(fo.files, copied)
-	} else if i == 0 {
+	} else if len(fo.files) == 0 {
 		// No file is open now, so later rotated files can be recognized only by the time of their last change.
 		fo.unreadSince = earlier(fo.prevPollStart, fo.lastRotationCheck)
 	}

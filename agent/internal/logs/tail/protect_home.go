@@ -15,21 +15,21 @@ var protectedHomeDirs = []string{"/home", "/root", "/run/user"}
 // symbolic link. Otherwise it returns "".
 func ProtectedHomeDir(path string) string {
 	// Resolve the symbolic links in the longest part of the path that exists.
-	for dir := path; ; dir = filepath.Dir(dir) {
-		resolved, err := filepath.EvalSymlinks(dir)
-		if err != nil && dir != "/" {
-			continue // the path does not exist yet, so try its parent
-		}
+	existing := path
+	resolved, err := filepath.EvalSymlinks(existing)
+	for err != nil && existing != "/" {
+		existing = filepath.Dir(existing)
+		resolved, err = filepath.EvalSymlinks(existing)
+	}
 
-		for _, p := range []string{path, resolved} {
-			for _, home := range protectedHomeDirs {
-				if p == home || strings.HasPrefix(p, home+"/") {
-					return home
-				}
+	for _, p := range []string{path, resolved} {
+		for _, home := range protectedHomeDirs {
+			if p == home || strings.HasPrefix(p, home+"/") {
+				return home
 			}
 		}
-		return ""
 	}
+	return ""
 }
 
 // ProtectHomeHint explains how to give the service access to a directory that ProtectHome hides.

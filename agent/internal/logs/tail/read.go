@@ -46,7 +46,7 @@ func (fo *follower) drainFile(ctx context.Context, i int) (removed bool, err err
 	if isRotated && len(f.head) == 0 {
 		f.head, err = ReadHead(f.file)
 		if err != nil {
-			return false, fmt.Errorf("read %s: %w", fo.path, err)
+			return false, fo.readError(err)
 		}
 		if fo.isCopyOfOpenFile(f, nil) {
 			fo.removeFile(i)
@@ -64,6 +64,7 @@ func (fo *follower) drainFile(ctx context.Context, i int) (removed bool, err err
 	if err != nil {
 		return false, err
 	}
+	f.drained = true
 	if truncated {
 		fo.handleTruncation(i)
 		return true, nil
@@ -105,12 +106,6 @@ const maxLingeringFiles = 16
 // drain reads f up to its current size. truncated reports whether f must be closed because its content does not
 // continue what has been read from it.
 func (fo *follower) drain(ctx context.Context, f *openFile) (truncated bool, err error) {
-	defer func() {
-		if err == nil {
-			f.drained = true
-		}
-	}()
-
 	chunk := fo.readBuf
 	if chunk == nil {
 		pooled := readBufferPool.Get().(*[]byte)
@@ -125,14 +120,18 @@ func (fo *follower) drain(ctx context.Context, f *openFile) (truncated bool, err
 	// been skipped. skipCopiedLines then clears f.predecessor, which can take several polls.
 	if f.predecessor != nil {
 		validity, _, err := f.validateRead(0)
-		if err == nil && validity == readValid {
-			err = fo.skipCopiedLines(f)
-		}
 		if err != nil {
-			return false, fmt.Errorf("read %s: %w", fo.path, err)
+			return false, fo.readError(err)
+		}
+		if validity != readValid {
+			return true, nil
+		}
+
+		if err := fo.skipCopiedLines(f); err != nil {
+			return false, fo.readError(err)
 		}
 		if f.predecessor != nil {
-			return validity != readValid, nil
+			return false, nil // more old lines may follow
 		}
 	}
 
@@ -141,9 +140,15 @@ func (fo *follower) drain(ctx context.Context, f *openFile) (truncated bool, err
 	started := time.Now()
 	for {
 		fo.runTestHook()
-		n, validity, size, err := f.readChunk(chunk)
+		n, err := f.file.ReadAt(chunk, f.readOffset())
+		if err != nil && err != io.EOF {
+			return false, fo.readError(err)
+		}
+
+		// Check that the bytes continue what has been read before.
+		validity, size, err := f.validateRead(n)
 		if err != nil {
-			return false, fmt.Errorf("read %s: %w", fo.path, err)
+			return false, fo.readError(err)
 		}
 		isCopy := mayBecomeCopy && fo.isCopyOfOpenFile(f, nil)
 		if validity == readReplaced || isCopy {
@@ -174,14 +179,8 @@ func (fo *follower) drain(ctx context.Context, f *openFile) (truncated bool, err
 	}
 }
 
-// readChunk reads the next n bytes of the file into chunk. It returns whether they can be used, and the file's size.
-func (f *openFile) readChunk(chunk []byte) (n int, validity readValidity, size int64, err error) {
-	n, err = f.file.ReadAt(chunk, f.readOffset())
-	if err == nil || err == io.EOF {
-		validity, size, err = f.validateRead(n)
-	}
-	return n, validity, size, err
-}
+// readError adds the log's path to err.
+func (fo *follower) readError(err error) error { return fmt.Errorf("read %s: %w", fo.path, err) }
 
 // addLines adds the lines in chunk to the batch. chunk must directly follow the data that was last read from f.
 func (fo *follower) addLines(ctx context.Context, f *openFile, chunk []byte) error {
@@ -190,9 +189,6 @@ func (fo *follower) addLines(ctx context.Context, f *openFile, chunk []byte) err
 		chunk = f.skipNULs(chunk)
 		if f.pos != posBefore {
 			fo.dirty = true
-			if len(chunk) == 0 {
-				return nil
-			}
 		}
 
 		line, rest, size, ok := f.nextLine(chunk)
@@ -220,11 +216,12 @@ func (fo *follower) addLine(ctx context.Context, f *openFile, line []byte, size 
 	format := f.recordFormat()
 	if format == record.Plain {
 		zone := fo.zoneDetector.ZoneForLine(line)
-		if !fo.skipBefore.IsZero() && fo.isTooOld(line, zone) {
+		if fo.isTooOld(line, zone) {
 			f.advance(size)
 			fo.dirty = true
 			return nil
 		}
+		fo.skipBefore = time.Time{} // the first line that is not too old ends the skipping
 		return fo.appendToBatch(ctx, f, line, size, zone)
 	}
 
@@ -234,7 +231,7 @@ func (fo *follower) addLine(ctx context.Context, f *openFile, line []byte, size 
 		fo.CountSkipped(err)
 		f.advancePending(size)
 		if !fo.decoder.HasPending() || f.pendingBytes > maxPendingBytes {
-			f.advance(0)
+			f.advance(0) // no further bytes, but pos moves past the pending ones
 			fo.dirty = true
 		}
 		return nil
@@ -246,16 +243,13 @@ func (fo *follower) addLine(ctx context.Context, f *openFile, line []byte, size 
 }
 
 // isTooOld reports whether a line should be skipped because it is older than FileOptions.SkipBefore. Lines that were
-// just written are never skipped. The first line that is not too old ends the skipping, by clearing fo.skipBefore.
+// just written are never skipped.
 func (fo *follower) isTooOld(line []byte, zone *time.Location) bool {
-	if fo.opts.ParseTimestamp != nil && !fo.zoneDetector.IsLive() {
-		at, ok := fo.opts.ParseTimestamp(line, time.Now().In(zone))
-		if !ok || at.Before(fo.skipBefore.Truncate(time.Second)) {
-			return true
-		}
+	if fo.skipBefore.IsZero() || fo.opts.ParseTimestamp == nil || fo.zoneDetector.IsLive() {
+		return false
 	}
-	fo.skipBefore = time.Time{}
-	return false
+	at, ok := fo.opts.ParseTimestamp(line, time.Now().In(zone))
+	return !ok || at.Before(fo.skipBefore.Truncate(time.Second))
 }
 
 // appendToBatch appends a line to the batch and advances f past it. It flushes the batch first if that is full or has a
@@ -309,7 +303,7 @@ func (fo *follower) limitBatchSpan(ctx context.Context, line []byte, zone *time.
 // flush sends the pending lines with a checkpoint that covers them. atEnd indicates that the end of the log was
 // reached. It fails only if ctx is done.
 func (fo *follower) flush(ctx context.Context, atEnd bool) error {
-	checkpoint, lag := fo.checkpoint()
+	checkpoint, lag := fo.prepareCheckpoint()
 	batchBytes := int64(fo.PendingBytes())
 	batch := fo.TakeBatch(atEnd)
 
@@ -334,9 +328,9 @@ func (fo *follower) flush(ctx context.Context, atEnd bool) error {
 	return nil
 }
 
-// checkpoint returns the current read positions, and the number of bytes that follow them. It also updates the size and
-// the fingerprint of each open file.
-func (fo *follower) checkpoint() (checkpoint stream.Checkpoint, lag int64) {
+// prepareCheckpoint updates the size and the fingerprint of each open file. It returns the current read positions, and
+// the number of bytes that follow them.
+func (fo *follower) prepareCheckpoint() (checkpoint stream.Checkpoint, lag int64) {
 	checkpoint = stream.Checkpoint{Time: fo.lastRotationCheck.UnixMicro(), Zones: fo.zoneDetector.Save()}
 	if len(fo.files) == 0 {
 		checkpoint.Time = fo.unreadSince.UnixMicro()
@@ -351,9 +345,10 @@ func (fo *follower) checkpoint() (checkpoint stream.Checkpoint, lag int64) {
 			isDeleted = sysStat(fi).Nlink == 0
 		}
 		// A deleted file that was replaced by a copy is left out, because a restart would report it as lost.
-		if !f.replaced || !isDeleted {
-			checkpoint.Files = append(checkpoint.Files, f.position())
+		if isDeleted && f.replaced {
+			continue
 		}
+		checkpoint.Files = append(checkpoint.Files, f.position())
 	}
 	return checkpoint, lag
 }

@@ -66,14 +66,15 @@ func (fo *follower) openCheckpointFiles(ctx context.Context) (ok bool, err error
 		fo.reportLostLines(lost)
 	}
 
-	switch i := slices.Index(found, current); {
-	case current == nil:
-	case i < 0:
-		current.close() // it is newer than the checkpoint; checkRotation opens it after the files that precede it
-	case i < len(found)-1:
-		// The file now at the log's path was a rotated file when the checkpoint was taken, so the checkpoint lists the
-		// files in the wrong order. Reading resumes in that file anyway.
-		fo.Log.Warn("order of the log files changed since the checkpoint", "input", fo.InputID)
+	if current != nil {
+		i := slices.Index(found, current)
+		if i < 0 {
+			current.close() // it is newer than the checkpoint; checkRotation opens it after the files that precede it
+		} else if i < len(found)-1 {
+			// The file now at the log's path was a rotated file when the checkpoint was taken, so the checkpoint lists
+			// the files in the wrong order. Reading resumes in that file anyway.
+			fo.Log.Warn("order of the log files changed since the checkpoint", "input", fo.InputID)
+		}
 	}
 
 	// All files but the last have been rotated. The time of the rotation determines when they are closed.

@@ -97,11 +97,8 @@ func (fo *follower) isCopy(f *openFile, p *predecessor) bool {
 		return false
 	}
 
-	// sharesLine may read the whole file, so it is called last.
-	sharesLine := func() bool {
-		if sameFirstLine {
-			return true
-		}
+	// hasRecentLine may read the whole file, so it is called last.
+	hasRecentLine := func() bool {
 		end, _, _ := fo.findRecentLine(f, old, 0) // the next read reports an error
 		return end > 0
 	}
@@ -109,7 +106,7 @@ func (fo *follower) isCopy(f *openFile, p *predecessor) bool {
 	// If p has become a rotated file, f is most likely the new log.
 	if fo.wasRotated(p, f) {
 		// A server can log the same line twice within a second, so only an older line is proof of a copy.
-		return hasTimes && startTime < old.LastTime && sharesLine()
+		return hasTimes && startTime < old.LastTime && (sameFirstLine || hasRecentLine())
 	}
 
 	// p is gone. If all its lines were changed, only their timestamps show that they are old. New lines can also be
@@ -117,7 +114,7 @@ func (fo *follower) isCopy(f *openFile, p *predecessor) bool {
 	startsInOldPeriod := hasTimes && startTime >= old.FirstTime
 	isJustRead := f.changedAt().Sub(old.readAt) < time.Second
 	mayBeNew := isJustRead && startTime > old.LastTime-record.MaxLogDelay.Microseconds()
-	return (startsInOldPeriod && !mayBeNew) || sharesLine()
+	return (startsInOldPeriod && !mayBeNew) || sameFirstLine || hasRecentLine()
 }
 
 // wasRotated reports whether p still exists under the name of a rotated log, in a file other than f. A compressed file
@@ -167,11 +164,12 @@ func (fo *follower) seekPastOldLines(f *openFile, old *fingerprint, isFirstCall 
 
 	err = scanLines(f.file, f.pos, func(line []byte, lineEnd int64) bool {
 		done = linesLeft == 0 || !isOld(line, lineEnd)
-		if !done {
-			f.pos = lineEnd
-			linesLeft--
+		if done {
+			return false
 		}
-		return !done
+		f.pos = lineEnd
+		linesLeft--
+		return true
 	})
 	return done, err
 }
