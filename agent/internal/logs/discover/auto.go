@@ -196,16 +196,19 @@ func (a *Auto) forward(ctx context.Context, b stream.Batch, out chan<- stream.Ba
 	if !stream.Send(ctx, out, b) {
 		return false
 	}
-	allCaughtUp := a.recordBatch(&b)
-	if !allCaughtUp || a.caughtUp {
+	a.recordBatch(&b)
+
+	// Report once that all logs have been read to the end.
+	isBehind := func(f *autoFollowedLog) bool { return !f.caughtUp }
+	if a.caughtUp || slices.ContainsFunc(a.followed, isBehind) {
 		return true
 	}
 	a.caughtUp = true
 	return stream.Send(ctx, out, stream.Batch{Input: a.ID(), CaughtUp: true, ReadTime: time.Now()})
 }
 
-// recordBatch stores the checkpoint of b and reports whether all logs have been read to the end.
-func (a *Auto) recordBatch(b *stream.Batch) (allCaughtUp bool) {
+// recordBatch records how far the log of b has been read.
+func (a *Auto) recordBatch(b *stream.Batch) {
 	if len(b.Lines) > 0 {
 		a.lastLineAt = b.ReadTime
 	}
@@ -215,14 +218,11 @@ func (a *Auto) recordBatch(b *stream.Batch) (allCaughtUp bool) {
 		a.checkpoints[b.Input] = b.Checkpoint
 	}
 
-	allCaughtUp = true
 	for _, f := range a.followed {
 		if b.CaughtUp && b.Input == f.input.ID() {
 			f.caughtUp = true
 		}
-		allCaughtUp = allCaughtUp && f.caughtUp
 	}
-	return allCaughtUp
 }
 
 // startFollowing runs the input of f in the background, from its latest checkpoint.

@@ -52,14 +52,17 @@ func mailContainers(all []docker.Container) (mail, proxies []docker.Container) {
 	}
 
 	for _, c := range all {
+		if !c.Running {
+			continue
+		}
+
 		publishesSMTP := publishesAny(c, smtpPorts)
 		inMailProject := hasSMTPPort[c.Project]
 		isMailuFront := publishesSMTP && c.Service == "front"
 		switch {
-		case !c.Running:
 		case inMailProject && isNamedLikeMailServer(c), isMailuFront:
 			mail = append(mail, c)
-		case hasNamedServer[c.Project]:
+		case hasNamedServer[c.Project]: // another container is the project's mail server
 			if publishesSMTP {
 				proxies = append(proxies, c)
 			}

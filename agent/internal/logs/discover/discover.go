@@ -137,9 +137,11 @@ func (l Log) Open(file tail.FileOptions, glob tail.GlobOptions, journalOpts jour
 		return tail.NewFile(l.File, file)
 	case l.Container != "":
 		return docker.New(l.Container, docker.Options{File: file, Journal: journalOpts, Checkpoints: glob.Checkpoints})
-	case l.Users != nil:
+	}
+
+	if l.Users != nil {
 		journalOpts.Users = l.Users
-	default:
+	} else {
 		// Use a fixed name, so that the input ID does not change with the set of units.
 		journalOpts.Name = cmp.Or(journalOpts.Name, MailJournal)
 	}
@@ -179,7 +181,11 @@ func Logs(ctx context.Context, opts Options) (Result, error) {
 	direct, warnings := findDirectLogs(ctx, &opts)
 	d.Warnings = warnings
 	for _, log := range direct {
-		d.addDirectLog(log, postponeIfStale)
+		if log.isStale() {
+			d.staleLogs = append(d.staleLogs, log) // left to resolveStaleLogs
+		} else {
+			d.addDirectLog(log)
+		}
 	}
 
 	inJournal := journalUnits(ctx, opts.Journalctl, opts.underRoot("/run/systemd/journal"))
@@ -206,11 +212,8 @@ func Logs(ctx context.Context, opts Options) (Result, error) {
 	return d.Result, ctx.Err()
 }
 
-// These constants name the last argument of addDirectLog and of addSyslogFile.
-const (
-	postponeIfStale, acceptIfStale = false, true
-	mailOnly, allPrograms          = false, true
-)
+// These constants name the last argument of addSyslogFile.
+const mailOnly, allPrograms = false, true
 
 // discoverer holds the state of one call of Logs.
 type discoverer struct {
@@ -226,19 +229,20 @@ func (d *discoverer) skipLog(name, format string, args ...any) {
 	d.Skipped = append(d.Skipped, SkippedLog{name, fmt.Sprintf(format, args...)})
 }
 
-// addDirectLog selects a log file that a mail server writes directly, without syslog. If the file is at a default path
-// and has not been written for a long time, the server may have switched to syslog, so the file is only added to
-// staleLogs. If no other log turns up, resolveStaleLogs calls addDirectLog again with acceptIfStale.
-func (d *discoverer) addDirectLog(direct directLog, lastResort bool) {
+// isStale reports whether the log is at a default path and has not been written for a long time. Its server may then
+// have switched to syslog.
+func (l directLog) isStale() bool {
+	fi, err := os.Stat(l.path)
+	return l.setting == "" && err == nil && time.Since(fi.ModTime()) > staleAfter
+}
+
+// addDirectLog selects a log file that a mail server writes directly, without syslog.
+func (d *discoverer) addDirectLog(direct directLog) {
 	reason := "written directly by " + daemons.All[direct.daemon].Name
-	isEmpty := false // if the file is empty, the server's lines may be in another file
+	isEmpty := false // if a file at a default path is empty, the server's lines may be in another file
 	if direct.setting != "" {
 		reason += " (" + direct.setting + ")"
 	} else if fi, err := os.Stat(direct.path); err == nil {
-		if !lastResort && time.Since(fi.ModTime()) > staleAfter {
-			d.staleLogs = append(d.staleLogs, direct)
-			return
-		}
 		isEmpty = fi.Size() == 0
 	}
 
@@ -270,12 +274,12 @@ func (d *discoverer) resolveStaleLogs(inJournal journalState) {
 		case chosen == "" && len(inJournal.units[stale.daemon]) > 0:
 			d.skipLog(stale.path, "not written recently; %s logs to the journal", name)
 		default:
-			d.addDirectLog(stale, acceptIfStale)
+			d.addDirectLog(stale)
 		}
 	}
 }
 
-// isStale reports whether addDirectLog has postponed the file at path.
+// isStale reports whether the file at path is one of d.staleLogs.
 func (d *discoverer) isStale(path string) bool {
 	return slices.ContainsFunc(d.staleLogs, func(l directLog) bool { return l.path == path })
 }
@@ -385,15 +389,15 @@ func (d *discoverer) addJournal(inJournal journalState) {
 		return
 	}
 
+	hasSyslogFile := len(d.samples) > 0
 	var units, active, duplicates []string
 	for server, daemon := range daemons.All {
 		hasRecords := len(inJournal.units[server]) > 0
-		switch path := d.fileByDaemon[server]; {
-		case path != "":
-			if hasRecords {
-				duplicates = append(duplicates, daemon.Name+" is already read from "+path)
-			}
-		case hasRecords || len(d.samples) == 0: // without samples, no syslog file has been selected
+		path := d.fileByDaemon[server]
+		if path != "" && hasRecords {
+			duplicates = append(duplicates, daemon.Name+" is already read from "+path)
+		}
+		if path == "" && (hasRecords || !hasSyslogFile) {
 			units = append(units, daemon.Units...)
 			active = append(active, inJournal.units[server]...)
 		}
@@ -402,14 +406,15 @@ func (d *discoverer) addJournal(inJournal journalState) {
 	if len(duplicates) > 0 {
 		d.skipLog("journal", "%s", strings.Join(duplicates, ", "))
 	}
-	switch {
-	case len(units) == 0:
-	case len(active) == 0:
-		d.Inputs = append(d.Inputs, Log{Units: units, Reason: "no mail server has logged to the journal yet"})
-	default:
-		reason := "contains lines from " + hint.JoinWithAnd(active)
-		d.Inputs = append(d.Inputs, Log{Units: units, ActiveUnits: active, Reason: reason})
+	if len(units) == 0 {
+		return
 	}
+
+	reason := "no mail server has logged to the journal yet"
+	if len(active) > 0 {
+		reason = "contains lines from " + hint.JoinWithAnd(active)
+	}
+	d.Inputs = append(d.Inputs, Log{Units: units, ActiveUnits: active, Reason: reason})
 }
 
 // addOtherLogs selects those of Options.OtherLogs that exist.

@@ -48,9 +48,12 @@ func journalUnits(ctx context.Context, journalctl []string, socketDir string) jo
 
 	for unit := range strings.Lines(list) {
 		unit = strings.TrimSpace(unit)
-		state.exists = state.exists || unit != ""
+		if unit == "" {
+			continue
+		}
+
+		state.exists = true // it has records, even if journald's sockets are not visible
 		switch server := daemons.ForUnit(unit); {
-		case unit == "":
 		case server == daemons.None:
 			state.otherUnits = append(state.otherUnits, unit)
 		case len(unit) <= maxUnitNameLen && len(state.units[server]) < maxUnits:

@@ -68,9 +68,9 @@ func New(name string, opts Options) *Input {
 // ID returns "docker:" followed by the container name.
 func (c *Input) ID() string { return "docker:" + c.name }
 
-// lookup returns the containers with the configured name, and saves the result in c. There can be two while one
-// replaces the other.
-func (c *Input) lookup() []Container {
+// refreshLookup looks up the containers with the configured name, saves the result in c, and returns them. There can be
+// two while one replaces the other.
+func (c *Input) refreshLookup() []Container {
 	all, err := c.store.list()
 	found := slices.DeleteFunc(all, func(other Container) bool { return other.Name != c.name })
 
@@ -105,7 +105,7 @@ func (c *Input) programFor(path string) string {
 
 // Program returns the program that the container runs. It is the syslog tag for the lines that have none.
 func (c *Input) Program() string {
-	c.lookup()
+	c.refreshLookup()
 	return c.programFor(anyLogPath)
 }
 
@@ -114,7 +114,7 @@ func (c *Input) FileOptions() tail.FileOptions { return c.opts.File }
 
 // Logs returns the files and the journals that hold the container's output.
 func (c *Input) Logs() (files []string, journals []*journal.Input) {
-	for _, container := range c.lookup() {
+	for _, container := range c.refreshLookup() {
 		switch {
 		case container.logPath != "":
 			files = append(files, container.logPath)
@@ -137,7 +137,7 @@ func (c *Input) newJournal(program func() string) *journal.Input {
 
 // Check returns the error that would currently prevent Run from reading, or nil. The error may carry a hint.
 func (c *Input) Check() error {
-	c.lookup()
+	c.refreshLookup()
 	return c.lookupError()
 }
 
@@ -227,7 +227,7 @@ func (c *Input) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) erro
 	// Start following the journal as soon as the container is found to log there.
 	usesJournal := func(container Container) bool { return container.driver == journaldDriver }
 	for {
-		if c.journal.Load() == nil && slices.ContainsFunc(c.lookup(), usesJournal) {
+		if c.journal.Load() == nil && slices.ContainsFunc(c.refreshLookup(), usesJournal) {
 			j := c.newJournal(func() string { return c.programFor(anyLogPath) })
 			c.journal.Store(j)
 			readers.Go(func() { c.runJournal(ctx, j, out) })

@@ -33,21 +33,21 @@ const maxRecordSize = 256 << 10
 //
 //	{"__CURSOR":"s=aa5d66...","_UID":"0","SYSLOG_IDENTIFIER":"postfix/smtpd","MESSAGE":"connect from ...",...}
 //
-// The caller receives the parsed records from entries until that is closed, or until it calls stop.
+// The caller receives from the records channel until that is closed, or until it calls stop.
 type journalctl struct {
 	args    []string // the command line, including the program
 	stderr  privsep.TailBuffer
-	entries chan record.Record // receives the output; closed when the process has exited
-	err     error              // why the process has exited or could not start; never nil once entries is closed
+	records chan record.Record // receives the output; closed when the process has exited
+	err     error              // why the process has exited or could not start; never nil once records is closed
 	cancel  context.CancelFunc
 }
 
 // startJournalctl runs a command line in the background until ctx is done. The caller must stop it.
 func startJournalctl(ctx context.Context, args []string) *journalctl {
 	ctx, cancel := context.WithCancel(ctx)
-	c := &journalctl{args: args, entries: make(chan record.Record, 256), cancel: cancel}
+	c := &journalctl{args: args, records: make(chan record.Record, 256), cancel: cancel}
 	go func() {
-		defer close(c.entries)
+		defer close(c.records)
 		c.err = c.run(ctx)
 	}()
 	return c
@@ -56,11 +56,11 @@ func startJournalctl(ctx context.Context, args []string) *journalctl {
 // stop terminates the process and waits until it has exited.
 func (c *journalctl) stop() {
 	c.cancel()
-	for range c.entries { // discard the remaining records until run has returned
+	for range c.records { // discard the remaining records until run has returned
 	}
 }
 
-// run starts the process, sends its output to c.entries, and returns why it has exited.
+// run starts the process, sends its output to c.records, and returns why it has exited.
 func (c *journalctl) run(ctx context.Context) error {
 	// With Pdeathsig, the kernel kills journalctl when the thread that started it exits. Locking the thread keeps it
 	// alive.
@@ -97,9 +97,9 @@ func (c *journalctl) run(ctx context.Context) error {
 
 	var scanner sync.WaitGroup // a separate goroutine, because waking one that is locked to a thread is expensive
 	scanner.Go(func() {
-		scanEntries(stdout, func(e record.Record) bool {
+		scanRecords(stdout, func(rec record.Record) bool {
 			select {
-			case c.entries <- e:
+			case c.records <- rec:
 				return true
 			case <-ctx.Done():
 				return false
@@ -143,13 +143,13 @@ func terminateOnCancel(ctx context.Context, pgid int, exited <-chan struct{}) {
 	}
 }
 
-// scanEntries reads one JSON object per line and calls yield for each until that returns false. It skips lines that are
+// scanRecords reads one JSON object per line and calls yield for each until that returns false. It skips lines that are
 // not objects. An overlong or malformed line yields a record without a cursor, which the reader counts as damaged.
-func scanEntries(in io.Reader, yield func(record.Record) bool) {
+func scanRecords(in io.Reader, yield func(record.Record) bool) {
 	lines := bufio.NewReaderSize(in, maxRecordSize)
 	for {
 		line, err := lines.ReadSlice('\n')
-		isObject := err == bufio.ErrBufferFull || bytes.HasPrefix(line, []byte("{"))
+		isOverlong := err == bufio.ErrBufferFull
 		for err == bufio.ErrBufferFull { // discard all of an overlong line
 			line = nil
 			_, err = lines.ReadSlice('\n')
@@ -157,12 +157,15 @@ func scanEntries(in io.Reader, yield func(record.Record) bool) {
 		if err != nil {
 			return // any remaining data is an incomplete line
 		}
+		if !isOverlong && !bytes.HasPrefix(line, []byte("{")) {
+			continue // a notice such as "-- No entries --"
+		}
 
 		rec, _ := record.ParseJournal(line)
 		if !stream.ValidCursor(rec.Cursor) {
 			rec.Cursor = ""
 		}
-		if isObject && !yield(rec) {
+		if !yield(rec) {
 			return
 		}
 	}

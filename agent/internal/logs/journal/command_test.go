@@ -21,7 +21,7 @@ func TestScanEntriesContinuesAfterMalformedLines(t *testing.T) {
 		`{"cut` // skipped
 
 	var got []string
-	scanEntries(strings.NewReader(in), func(r record.Record) bool {
+	scanRecords(strings.NewReader(in), func(r record.Record) bool {
 		got = append(got, r.Cursor)
 		return true
 	})

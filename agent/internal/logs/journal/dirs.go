@@ -96,9 +96,7 @@ func UnreadableFile(dirs []string) string {
 			if os.IsPermission(err) {
 				return name
 			}
-			if err == nil {
-				f.Close()
-			}
+			f.Close() // does nothing if Open has failed
 		}
 	}
 	return ""

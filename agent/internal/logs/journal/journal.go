@@ -115,6 +115,8 @@ func (j *Input) Run(ctx context.Context, checkpointData []byte, out chan<- strea
 	// Start at the saved checkpoint. Without one, go back by Options.Since.
 	r := j.newReader(out)
 	r.checkpoint = stream.Checkpoint{Time: time.Now().Add(-j.opts.Since).UnixMicro()}
+	defer r.ReportStop()
+
 	if checkpointData != nil {
 		saved, err := stream.DecodeCheckpoint(checkpointData)
 		if err == nil && len(saved.Files) > 0 {
@@ -125,11 +127,8 @@ func (j *Input) Run(ctx context.Context, checkpointData []byte, out chan<- strea
 		} else {
 			r.checkpoint = saved
 		}
-	}
-	defer r.ReportStop()
-
-	// Save the starting point at once. After a restart, Since may be shorter, and journalctl can be slow to start.
-	if checkpointData == nil {
+	} else {
+		// Save the starting point at once. After a restart, Since may be shorter, and journalctl can be slow to start.
 		b := r.TakeBatch(stream.NotAtEnd)
 		if r.Deliver(ctx, b, r.checkpoint) != nil {
 			return nil
@@ -138,15 +137,15 @@ func (j *Input) Run(ctx context.Context, checkpointData []byte, out chan<- strea
 
 	// Restart journalctl whenever it exits. The pause doubles with each failure, until a run delivers records.
 	pause := j.opts.Backoff
+	r.startCatchingUp()
 	for {
 		countBefore := r.recordCount
 		err := r.follow(ctx)
 		if ctx.Err() != nil {
 			return nil
 		}
-		r.restarting = err == errRestartJournalctl
-		if r.restarting {
-			continue
+		if err == errRestartJournalctl {
+			continue // not a failure, so the status stays as it is
 		}
 
 		// If journalctl cannot use the saved cursor, only the text of its error shows that.
@@ -164,7 +163,14 @@ func (j *Input) Run(ctx context.Context, checkpointData []byte, out chan<- strea
 			return nil
 		}
 		pause = min(2*pause, maxBackoff)
+		r.startCatchingUp()
 	}
+}
+
+// startCatchingUp records that the end of the journal has yet to be reached.
+func (r *reader) startCatchingUp() {
+	r.Status.SetState(stream.Reading, "")
+	r.CaughtUp = false
 }
 
 // trustedUIDs returns the UIDs whose records are accepted.
@@ -182,7 +188,6 @@ type reader struct {
 	checkpoint     stream.Checkpoint // position after the lines in the pending batch
 	ignoredRecords int               // number of records since the last batch that produced no log line
 	recordCount    uint64            // number of records received, over all runs of journalctl
-	restarting     bool              // journalctl is being restarted deliberately, not after a failure
 }
 
 // errRestartJournalctl signals that journalctl should be restarted without delay.
@@ -215,7 +220,7 @@ func (r *reader) args() []string {
 	since := r.checkpoint.Time + 1 // in microseconds; the record at the checkpoint's time has been delivered
 	start := fmt.Sprintf("--since=@%d.%06d", since/1e6, since%1e6)
 	if r.checkpoint.Cursor != "" {
-		// With --cursor, the first record may be the one that was delivered last, so addEntry skips it.
+		// With --cursor, the first record may be the one that was delivered last, so addRecord skips it.
 		// --after-cursor is avoided because it always skips the first record, even if the cursor's own record has been
 		// deleted.
 		start = "--cursor=" + r.checkpoint.Cursor
@@ -229,11 +234,6 @@ func (r *reader) follow(ctx context.Context) error {
 	command := startJournalctl(ctx, r.args())
 	defer command.stop()
 
-	if !r.restarting {
-		r.Status.SetState(stream.Reading, "")
-		r.CaughtUp = false
-	}
-
 	opts := &r.journal.opts
 	dirs := listDirs(opts.Dirs)
 	started := time.Now()
@@ -245,14 +245,14 @@ func (r *reader) follow(ctx context.Context) error {
 
 	for {
 		select {
-		case rec, ok := <-command.entries:
+		case rec, ok := <-command.records:
 			if !ok {
 				if err := r.flush(ctx, stream.NotAtEnd); err != nil {
 					return err
 				}
 				return command.err
 			}
-			if err := r.addEntry(ctx, rec); err != nil {
+			if err := r.addRecord(ctx, rec); err != nil {
 				return err
 			}
 			lastRecord = time.Now()
@@ -305,9 +305,9 @@ func (r *reader) handleCaughtUp(c *journalctl) {
 	r.ReportRecovery()
 }
 
-// addEntry adds the line that a record completes to the batch, and moves the checkpoint past the record. A long line of
-// a container spans several records. A record without a cursor could not be parsed.
-func (r *reader) addEntry(ctx context.Context, rec record.Record) error {
+// addRecord adds the line that a record completes to the batch, and moves the checkpoint past the record. A long line
+// of a container spans several records. A record without a cursor could not be parsed.
+func (r *reader) addRecord(ctx context.Context, rec record.Record) error {
 	if rec.Cursor != "" && sameRecord(rec.Cursor, r.checkpoint.Cursor) {
 		return nil // the record at the checkpoint's cursor has already been delivered
 	}

@@ -90,7 +90,7 @@ func (j *Input) Backward(ctx context.Context, onError func(error)) iter.Seq[reco
 		command := startJournalctl(ctx, j.commandLine("--reverse"))
 		defer command.stop()
 
-		for r := range command.entries {
+		for r := range command.records {
 			if !yield(r) {
 				return
 			}

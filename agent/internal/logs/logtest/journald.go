@@ -197,9 +197,9 @@ func (s *JournalSender) SendNative(fields ...string) {
 	s.t.Helper()
 	var b []byte
 	for i := 0; i < len(fields); i += 2 {
-		b = append(append(b, fields[i]...), '\n')
+		b = fmt.Appendln(b, fields[i])
 		b = binary.LittleEndian.AppendUint64(b, uint64(len(fields[i+1])))
-		b = append(append(b, fields[i+1]...), '\n')
+		b = fmt.Appendln(b, fields[i+1])
 	}
 	s.SendDatagram("socket", string(b))
 }

@@ -21,15 +21,7 @@ import (
 // This file creates the socket on which a reader receives syslog datagrams, and interprets what the kernel attaches to
 // them. It uses raw descriptors, because the reader decides itself when to wake up (see package pace).
 
-// listen creates and binds the socket, and stores it in r.fd.
-func (r *reader) listen() error {
-	if r.input.network == udpNetwork {
-		return r.listenUDP()
-	}
-	return r.listenUnix()
-}
-
-// listenUnix creates a Unix datagram socket, and its directory if necessary.
+// listenUnix creates a Unix datagram socket, and its directory if necessary. It stores the socket in r.fd.
 func (r *reader) listenUnix() error {
 	path := r.input.address
 	oldMask := syscall.Umask(0o022) // the unit's umask denies all access, but the syslog daemon must reach the socket
@@ -119,20 +111,21 @@ func (r *reader) bind(fd int, path string) error {
 		return err
 	}
 
-	if err := r.grantAccess(path); err != nil {
+	if err := r.setUpSocketFile(path); err != nil {
 		os.Remove(path)
 		return err
 	}
 	return nil
 }
 
-// grantAccess lets the configured group write to the socket file, and records the file's inode.
-func (r *reader) grantAccess(path string) error {
+// setUpSocketFile lets the configured group write to the socket file, and records the file's inode.
+func (r *reader) setUpSocketFile(path string) error {
 	gid := r.groupID()
-	var st unix.Stat_t
-	if err := unix.Lstat(path, &st); err != nil {
-		return &os.PathError{Op: "lstat", Path: path, Err: err}
+	fi, err := os.Lstat(path)
+	if err != nil {
+		return err
 	}
+	st := fi.Sys().(*syscall.Stat_t)
 	r.ino = st.Ino
 
 	if int(st.Gid) != gid { // the group may already be inherited from GroupDir
@@ -161,7 +154,7 @@ func (r *reader) groupID() int {
 	return gid
 }
 
-// listenUDP creates a UDP socket at the input's address, which Run has validated.
+// listenUDP creates a UDP socket at the input's address, which Run has validated. It stores the socket in r.fd.
 func (r *reader) listenUDP() error {
 	addr := net.UDPAddrFromAddrPort(netip.MustParseAddrPort(r.input.address))
 	conn, err := r.input.opts.ListenUDP("udp", addr)
@@ -170,15 +163,7 @@ func (r *reader) listenUDP() error {
 	}
 	defer conn.Close()
 
-	// The reader needs a descriptor that is not in Go's poller; see pace.FDWatch.
-	fd := -1
-	raw, err := conn.SyscallConn()
-	if err == nil {
-		controlErr := raw.Control(func(original uintptr) {
-			fd, err = unix.FcntlInt(original, unix.F_DUPFD_CLOEXEC, 0)
-		})
-		err = errors.Join(err, controlErr)
-	}
+	fd, err := duplicateFD(conn)
 	if err != nil {
 		return fmt.Errorf("cannot create syslog socket: %w", err)
 	}
@@ -188,7 +173,7 @@ func (r *reader) listenUDP() error {
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, r.input.opts.BufferSize)
 	}
 
-	// With SO_RXQ_OVFL, datagrams carry the number of drops so far; see parseAncillary.
+	// With SO_RXQ_OVFL, datagrams carry the number of drops so far; see handleControlMessages.
 	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RXQ_OVFL, 1); err != nil {
 		unix.Close(fd)
 		return fmt.Errorf("cannot enable the socket's drop counter: %w", err)
@@ -199,6 +184,19 @@ func (r *reader) listenUDP() error {
 	r.fd = fd
 	r.kernelDrops = 0
 	return nil
+}
+
+// duplicateFD returns a second descriptor for a socket. The reader needs one that is not in Go's poller; see
+// pace.FDWatch.
+func duplicateFD(conn *net.UDPConn) (fd int, err error) {
+	raw, err := conn.SyscallConn()
+	if err != nil {
+		return -1, err
+	}
+	controlErr := raw.Control(func(original uintptr) {
+		fd, err = unix.FcntlInt(original, unix.F_DUPFD_CLOEXEC, 0)
+	})
+	return fd, errors.Join(err, controlErr)
 }
 
 // close closes the socket. It removes the socket file, unless another one has taken its place.
@@ -217,9 +215,9 @@ func lstatInode(path string) (uint64, error) {
 	return st.Ino, err
 }
 
-// parseAncillary parses the control messages of a datagram, and returns the sender's UID. ok is false if there is none,
-// as over UDP. It also adds the kernel's new drops to r.dropped, and closes any file descriptors that were passed.
-func (r *reader) parseAncillary(oob []byte) (uid uint32, ok bool) {
+// handleControlMessages acts on the control messages of a datagram. It adds the kernel's new drops to r.dropped, closes
+// any file descriptors that were passed, and returns the sender's UID. ok is false if there is none, as over UDP.
+func (r *reader) handleControlMessages(oob []byte) (uid uint32, ok bool) {
 	msgs, err := unix.ParseSocketControlMessage(oob)
 	if err != nil {
 		return 0, false
@@ -260,7 +258,7 @@ func fromLoopback(sa unix.Sockaddr) bool {
 	case *unix.SockaddrInet4:
 		return netip.AddrFrom4(a.Addr).IsLoopback()
 	case *unix.SockaddrInet6:
-		return netip.AddrFrom16(a.Addr).Unmap().IsLoopback()
+		return netip.AddrFrom16(a.Addr).IsLoopback() // includes IPv4-mapped addresses
 	}
 	return false
 }
@@ -282,5 +280,5 @@ func (r *reader) queueCapacity() int {
 	if err != nil {
 		maxQueueLen = 10 // the kernel's default; systemd raises it to 512
 	}
-	return min(maxQueueLen+1, maxQueuedDatagrams)
+	return min(maxQueueLen+1, maxQueuedDatagrams) // the kernel blocks a sender only once the limit is exceeded
 }

@@ -109,22 +109,16 @@ func (s *Input) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) erro
 	s.status.SetState(stream.Waiting, "creating the socket")
 
 	// A socket has no backlog of old lines, so the input is caught up immediately.
-	if err := r.DeliverLive(ctx, stream.AtEnd); err != nil {
-		return nil
+	if r.DeliverLive(ctx, stream.AtEnd) != nil {
+		return nil // ctx is done
 	}
 
 	for ctx.Err() == nil {
-		err := r.listen()
-		if err == nil {
-			r.ReportRecovery()
-			err = r.read(ctx)
-			r.close()
+		err := r.listenAndRead(ctx) // nil if ctx is done or the socket must be recreated
+		if err != nil && ctx.Err() == nil {
+			r.ReportFailure("cannot read syslog socket; retrying", "retrying", err)
+			task.Sleep(ctx, s.opts.RetryInterval)
 		}
-		if err == nil || ctx.Err() != nil {
-			continue // either ctx is done or the socket must be recreated
-		}
-		r.ReportFailure("cannot read syslog socket; retrying", "retrying", err)
-		task.Sleep(ctx, s.opts.RetryInterval)
 	}
 	return nil
 }
@@ -166,6 +160,21 @@ type reader struct {
 	ino                uint64 // inode of the socket file
 	kernelDrops        uint32 // last value of the kernel's drop counter for this socket
 	dropped, untrusted uint64 // counts not yet added to Status
+}
+
+// listenAndRead creates the socket, reads it, and closes it.
+func (r *reader) listenAndRead(ctx context.Context) error {
+	listen := r.listenUnix
+	if r.input.network == udpNetwork {
+		listen = r.listenUDP
+	}
+	if err := listen(); err != nil {
+		return err
+	}
+	defer r.close()
+
+	r.ReportRecovery()
+	return r.read(ctx)
 }
 
 // read delivers incoming datagrams until ctx is done. It also returns nil if the socket file has disappeared and must
@@ -210,7 +219,7 @@ func (r *reader) read(ctx context.Context) error {
 		fillByCount := float64(received) / float64(capacity)
 		fillBySize := float64(r.PendingBytes()) / maxQueuedBytes
 		readPacer.RecordRead(max(fillByCount, fillBySize))
-		if err := r.flush(ctx); err != nil {
+		if r.flush(ctx) != nil {
 			return nil // ctx is done
 		}
 	}
@@ -262,7 +271,7 @@ func (r *reader) receive(ctx context.Context) error {
 		return err
 	}
 
-	uid, hasUID := r.parseAncillary(r.oob[:oobn])
+	uid, hasUID := r.handleControlMessages(r.oob[:oobn])
 	isTrusted := fromLoopback(from)
 	if r.input.network == unixNetwork {
 		isTrusted = hasUID && slices.Contains(r.trustedUIDs, uid)

@@ -453,7 +453,7 @@ func FuzzControl(f *testing.F) {
 		}
 
 		r := &reader{}
-		if uid, ok := r.parseAncillary(b); !ok && uid != 0 {
+		if uid, ok := r.handleControlMessages(b); !ok && uid != 0 {
 			t.Errorf("got UID %d without credentials, want 0", uid)
 		}
 	})
