@@ -77,7 +77,7 @@ func (t *Table) apply(e Entry, now time.Time) (Result, error) {
 	if err := e.validate(); err != nil {
 		return Result{}, err
 	}
-	if err := t.checkAllowedLocked(&e, now); err != nil {
+	if err := t.checkPermittedLocked(&e, now); err != nil {
 		return Result{}, err
 	}
 
@@ -99,8 +99,8 @@ func (t *Table) apply(e Entry, now time.Time) (Result, error) {
 			old := t.records.at(automaticID)
 			e.extendFrom(old, t.records.evidenceOf(old), now)
 		}
-		result.Already = hasManual || hasAutomatic
-		result.Open = t.decider.neverBlock.rulesInside(k, e.Cause == Manual)
+		result.Already = hasManual || hasAutomatic                           // the prefix was blocked before
+		result.Open = t.decider.neverBlock.rulesInside(k, e.Cause == Manual) // the parts that stay reachable
 	case Clear, Allow:
 		overlapping = t.decider.overlappingBlocks(k, nowUnix)
 	}
@@ -126,28 +126,34 @@ func (s *entryStore) fillDefaults(e *Entry, now time.Time) {
 		e.Since = now
 	}
 
-	if e.IsDelisting() {
-		// A lift has no grace period. If its end were rounded up, peers up to release 0.5.0 would give it one.
-		e.Until = now.Truncate(time.Second)
-	}
-	switch {
-	case e.Kind == Clear && e.Until.IsZero():
-		e.Until = now
-	case e.Kind == Clear:
-		e.Until = earlierTime(e.Until, now.Add(MaxHold))
-
-		// A repeated unblock never shortens the grace period of an earlier one. A lift keeps that grace period too,
-		// because peers up to release 0.5.0 replace the operator's record with the lift.
-		if old, ok := s.records.find(newPrefixKey(e.Prefix), recordRole{kind: Clear}); ok {
-			e.Until = laterTime(e.Until, fromUnix32(s.records.at(old).until))
-		}
-	case e.Automatic():
+	if e.Kind == Clear {
+		e.Until = s.gracePeriodEnd(e, now)
+	} else if e.Automatic() {
 		e.Until = earlierTime(e.Until, now.Add(MaxAutomatic))
 	}
 }
 
-// checkAllowedLocked returns an error if this node is not permitted to create e.
-func (t *Table) checkAllowedLocked(e *Entry, now time.Time) error {
+// gracePeriodEnd returns the time at which the grace period of the new unblock e ends.
+func (s *entryStore) gracePeriodEnd(e *Entry, now time.Time) time.Time {
+	end := earlierTime(e.Until, now.Add(MaxHold))
+	if e.IsDelisting() {
+		// A lift has no grace period. If its end were rounded up, peers up to release 0.5.0 would give it one.
+		end = now.Truncate(time.Second)
+	}
+	if end.IsZero() { // the operator asked for no grace period
+		return now
+	}
+
+	// A repeated unblock never shortens the grace period of an earlier one. A lift keeps that grace period too,
+	// because peers up to release 0.5.0 replace the operator's record with the lift.
+	if old, ok := s.records.find(newPrefixKey(e.Prefix), recordRole{kind: Clear}); ok {
+		return laterTime(end, fromUnix32(s.records.at(old).until))
+	}
+	return end
+}
+
+// checkPermittedLocked returns an error if this node is not permitted to create e.
+func (t *Table) checkPermittedLocked(e *Entry, now time.Time) error {
 	k := newPrefixKey(e.Prefix)
 
 	isManualBlock := e.Kind == Block && e.Cause == Manual
@@ -236,8 +242,6 @@ func (t *Table) storeOwnLocked(e *Entry, now time.Time) uint32 {
 
 	rec := newRecord(e)
 	rec.log = log
-	rec.flags |= t.store.unusedDNSBLFlag(e.List)
-
 	id := t.store.put(&rec, e)
 	if !e.Local {
 		t.store.queueForPersist(id)

@@ -103,11 +103,11 @@ func isOriginClearID(id uint32) bool { return id >= originClearBit }
 func (set *originClearSet) merge(e *Entry, author uint16, isFutureDated bool) (uint32, error) {
 	target, err := set.origins.add(e.Target)
 	if err != nil {
-		return 0, err
+		return noRecord, err
 	}
 	log, err := set.origins.addLog(author, e.Epoch)
 	if err != nil {
-		return 0, err
+		return noRecord, err
 	}
 	set.origins.observeSeq(log, e.Seq)
 
@@ -134,7 +134,7 @@ func (set *originClearSet) merge(e *Entry, author uint16, isFutureDated bool) (u
 	})
 	if i < 0 {
 		if len(set.list) >= maxOriginClears {
-			return 0, fmt.Errorf("%w: %d origin_clear entries", ErrFull, len(set.list))
+			return noRecord, fmt.Errorf("%w: %d origin_clear entries", ErrFull, len(set.list))
 		}
 		i = len(set.list)
 		set.list = append(set.list, incoming)
@@ -146,7 +146,7 @@ func (set *originClearSet) merge(e *Entry, author uint16, isFutureDated bool) (u
 			cmp.Compare(incoming.Seq, old.Seq),
 			incoming.Until.Compare(old.Until),
 		)
-		if order <= 0 {
+		if order <= 0 { // the stored entry is at least as new
 			return noRecord, nil
 		}
 		set.removeFromLog(i)
@@ -188,10 +188,10 @@ func (set *originClearSet) entries() (list []Entry) {
 	return list
 }
 
-// voidStamps returns, for each node ID, the timestamp up to which that node's entries are void. It sets wake to the
-// time at which the next future-dated OriginClear entry takes effect. A later OriginClear entry may void an earlier
-// one, so they are evaluated newest first.
-func (set *originClearSet) voidStamps(now time.Time, wake *wakeTime) map[uint16]Stamp {
+// activateDue puts into effect the future-dated OriginClear entries whose time has come. It returns, for each node ID,
+// the timestamp up to which that node's entries are now void, and the time at which the next entry is due.
+func (set *originClearSet) activateDue(now time.Time) (cutoffs map[uint16]Stamp, nextDue wakeTime) {
+	// A later OriginClear entry may void an earlier one, so they are evaluated newest first.
 	newestFirst := make([]*originClear, len(set.list))
 	for i := range set.list {
 		newestFirst[i] = &set.list[i]
@@ -200,17 +200,19 @@ func (set *originClearSet) voidStamps(now time.Time, wake *wakeTime) map[uint16]
 		return cmp.Or(cmp.Compare(b.Stamp, a.Stamp), cmp.Compare(b.Origin, a.Origin), cmp.Compare(b.Target, a.Target))
 	})
 
-	cutoffs := make(map[uint16]Stamp, len(newestFirst))
+	cutoffs = make(map[uint16]Stamp, len(newestFirst))
 	for _, entry := range newestFirst {
-		switch {
-		case set.origins.origins[entry.authorID].suspended || entry.Stamp <= cutoffs[entry.authorID]:
-			// This node ignores the author, or a newer entry has voided this one.
-		case entry.futureDated && activationTime(entry.Stamp) > ceilUnix32(now):
-			wake.schedule(activationTime(entry.Stamp))
-		default:
-			entry.futureDated = false
-			cutoffs[entry.targetID] = max(cutoffs[entry.targetID], entry.voidUpTo())
+		isVoid := entry.Stamp <= cutoffs[entry.authorID]
+		if isVoid || set.origins.origins[entry.authorID].suspended {
+			continue
 		}
+		if due := activationTime(entry.Stamp); entry.futureDated && due > ceilUnix32(now) {
+			nextDue.schedule(due)
+			continue
+		}
+
+		entry.futureDated = false
+		cutoffs[entry.targetID] = max(cutoffs[entry.targetID], entry.voidUpTo())
 	}
-	return cutoffs
+	return cutoffs, nextDue
 }

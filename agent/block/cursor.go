@@ -27,7 +27,7 @@ type Place struct {
 func (e *Entry) Cursor() Cursor {
 	c := Cursor{Stamp: e.Stamp, Prefix: e.Prefix, Kind: e.Kind, Origin: e.Origin}
 	if e.Cause == Feed {
-		c.Feed = e.Reason
+		c.Feed = e.Reason // a feed's entry has the name of the feed as its reason
 	}
 	return c
 }
@@ -70,15 +70,17 @@ func (c *Cursor) UnmarshalText(text []byte) error {
 		return fmt.Errorf("invalid list cursor %.80q", text)
 	}
 
+	invalid := func(err error) error { return fmt.Errorf("invalid list cursor %.80q: %w", text, err) }
 	stamp, err := strconv.ParseUint(parts[0], 16, 64)
-	if err == nil {
-		c.Prefix, err = netip.ParsePrefix(parts[1])
-	}
-	if err == nil {
-		err = c.Kind.UnmarshalText([]byte(parts[2]))
-	}
 	if err != nil {
-		return fmt.Errorf("invalid list cursor %.80q: %w", text, err)
+		return invalid(err)
+	}
+	c.Prefix, err = netip.ParsePrefix(parts[1])
+	if err != nil {
+		return invalid(err)
+	}
+	if err := c.Kind.UnmarshalText([]byte(parts[2])); err != nil {
+		return invalid(err)
 	}
 
 	c.Stamp = Stamp(stamp)

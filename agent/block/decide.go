@@ -77,6 +77,7 @@ func (d *decider) decide(k prefixKey, nowUnix uint32) outcome {
 	case best.cancelled != noRecord:
 		return outcome{rule: RuleCleared, recordID: best.cancelled, unblockID: best.unblock}
 	case best.localNetwork != noRecord:
+		// A peer's block of this host's own network is ignored. Report that like a DNS-based allowlist entry.
 		network := d.records.at(best.localNetwork).key().prefix()
 		rule := &Never{Prefix: network, Rule: ruleLocalNetwork, Sender: true}
 		return outcome{rule: RuleSender, neverBlockRule: rule, recordID: best.localNetwork}
@@ -105,7 +106,7 @@ func (d *decider) findCandidates(covering []uint32, nowUnix uint32) (best candid
 		cancelledBy := d.cancelledBy(rec, covering)
 		switch {
 		case cancelledBy != noRecord && rec.kind == Allow:
-		// A revoked allow has no effect on the decision.
+			// A revoked allow has no effect on the decision.
 		case cancelledBy != noRecord:
 			if best.cancelled == noRecord || rec.stamp >= d.records.at(best.cancelled).stamp {
 				best.cancelled = id

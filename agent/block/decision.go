@@ -61,7 +61,7 @@ func (t *Table) Blocks(p netip.Prefix, scope Scope, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	o := t.decider.decide(newPrefixKey(p), ceilUnix32(now))
-	return o.drop && o.scope >= scope
+	return o.drop && o.scope >= scope // ScopeAll includes the lower scopes
 }
 
 // OverlapsManual reports whether a manual block is in force for any address of p.

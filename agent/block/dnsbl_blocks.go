@@ -58,7 +58,8 @@ func (t *Table) SetRejectingLists(lists []uint16, now time.Time) bool {
 	// Correct the flag of each block whose DNSBL has entered or left the set.
 	var changed []prefixKey
 	for _, rec := range t.records.all() {
-		if rec.flags&flagUnusedDNSBL != t.store.unusedDNSBLFlag(rec.dnsblID()) {
+		isUnused := !t.store.rejectsByList(rec.dnsblID())
+		if isUnused != rec.has(flagUnusedDNSBL) {
 			rec.flags ^= flagUnusedDNSBL
 			changed = append(changed, rec.key())
 		}
@@ -77,14 +78,11 @@ func (t *Table) SetRejectingLists(lists []uint16, now time.Time) bool {
 func (t *Table) RejectsByList(list uint16) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.store.unusedDNSBLFlag(list) == 0
+	return t.store.rejectsByList(list)
 }
 
-// unusedDNSBLFlag returns flagUnusedDNSBL if the local MTA does not reject clients on the given DNSBL, and 0 otherwise.
-// Blocks with that flag are ignored on this node.
-func (s *entryStore) unusedDNSBLFlag(list uint16) recordFlags {
-	if list == noDNSBL || slices.Contains(s.rejectingDNSBLs, list) {
-		return 0
-	}
-	return flagUnusedDNSBL
+// rejectsByList implements Table.RejectsByList. If it returns false, the blocks based on that DNSBL get
+// flagUnusedDNSBL, and are ignored on this node.
+func (s *entryStore) rejectsByList(list uint16) bool {
+	return list == noDNSBL || slices.Contains(s.rejectingDNSBLs, list)
 }

@@ -65,14 +65,7 @@ func (a *allowlistSync) pushIfChanged(nowUnix uint32) error {
 		return nil
 	}
 
-	a.lastPushed = nowUnix
-	err := a.sink.SetAllowed(a.allowedPrefixes(nowUnix))
-	a.stale = err != nil
-	return err
-}
-
-// allowedPrefixes returns the allowlisted prefixes in sorted order, and updates a.nextExpiry.
-func (a *allowlistSync) allowedPrefixes(nowUnix uint32) []netip.Prefix {
+	// Collect the prefixes, and note when the first of them expires.
 	ruleKeys := a.decider.neverBlock.keys
 	list := make([]netip.Prefix, 0, len(ruleKeys)+len(a.recordIDs))
 	for _, k := range ruleKeys {
@@ -88,5 +81,10 @@ func (a *allowlistSync) allowedPrefixes(nowUnix uint32) []netip.Prefix {
 	}
 
 	slices.SortFunc(list, netip.Prefix.Compare)
-	return slices.Compact(list)
+	list = slices.Compact(list)
+
+	err := a.sink.SetAllowed(list)
+	a.stale = err != nil
+	a.lastPushed = nowUnix
+	return err
 }

@@ -57,20 +57,21 @@ func (enf *enforcer) writeException(k prefixKey, nowUnix uint32) error {
 
 // removeBlocksAround removes the rule for k, and every wider rule that is not an exception. It marks the blocks as
 // failed, so that they are retried.
-func (enf *enforcer) removeBlocksAround(k prefixKey, nowUnix uint32) (first error) {
+func (enf *enforcer) removeBlocksAround(k prefixKey, nowUnix uint32) (firstErr error) {
 	for outer := range k.enclosing {
+		isWider := outer != k
 		want := enf.desiredState(outer, nowUnix)
-		if outer != k && want.isException() {
+		if isWider && want.isException() {
 			continue
 		}
 
-		err := enf.sink.Remove(outer.prefix())
-		first = cmp.Or(first, err)
-		if outer != k && !want.remove && err == nil {
+		if err := enf.sink.Remove(outer.prefix()); err != nil {
+			firstErr = cmp.Or(firstErr, err)
+		} else if isWider && !want.remove { // the table has a block here, which the kernel now lacks
 			enf.failed[outer] = errWithheld
 		}
 	}
-	return first
+	return firstErr
 }
 
 // releaseBlocksAround stops withholding blocks for the sake of k, because its exception has been written or is no

@@ -52,12 +52,12 @@ func (u *sinkUpdate) isException() bool { return !u.remove && u.scope == ScopeNo
 // dropped while a wide block is being installed. Removals come last.
 func (u *sinkUpdate) writeOrder() int {
 	switch {
-	case u.remove:
-		return 2
-	case u.scope == ScopeNone:
+	case u.isException():
 		return 0
-	default:
+	case !u.remove: // a drop rule
 		return 1
+	default:
+		return 2
 	}
 }
 
@@ -76,7 +76,7 @@ const noSizeHint = 0
 //
 // If the updates are the first part of many new rules, total is the approximate number of those. The kernel can then
 // grow its maps once, while they are still small, instead of copying them repeatedly with the table locked.
-func (enf *enforcer) write(updates []sinkUpdate, total int, nowUnix uint32) (first error) {
+func (enf *enforcer) write(updates []sinkUpdate, total int, nowUnix uint32) (firstErr error) {
 	if len(updates) == 0 {
 		return nil
 	}
@@ -87,22 +87,23 @@ func (enf *enforcer) write(updates []sinkUpdate, total int, nowUnix uint32) (fir
 
 	for _, u := range updates[:firstBlock] {
 		err := enf.writeException(u.key, nowUnix)
-		first = cmp.Or(first, err)
+		firstErr = cmp.Or(firstErr, err)
 	}
 
 	sizeHint := max(firstRemoval, total+total/8) // an eighth more leaves room for later blocks
 	err := enf.setBlocks(updates[firstBlock:firstRemoval], sizeHint)
-	first = cmp.Or(first, err)
+	firstErr = cmp.Or(firstErr, err)
 
 	for _, u := range updates[firstRemoval:] {
-		err := enf.remove(u, nowUnix)
-		first = cmp.Or(first, err)
+		err := enf.removeOrExempt(u, nowUnix)
+		firstErr = cmp.Or(firstErr, err)
 	}
-	return first
+	return firstErr
 }
 
-// remove deletes a rule from the kernel, or replaces it with an exception if a wider rule would drop an exempt prefix.
-func (enf *enforcer) remove(u sinkUpdate, nowUnix uint32) error {
+// removeOrExempt deletes a rule from the kernel. It writes an exception instead if a wider rule would then drop an
+// exempt prefix.
+func (enf *enforcer) removeOrExempt(u sinkUpdate, nowUnix uint32) error {
 	if enf.needsException(u) {
 		return enf.writeException(u.key, nowUnix)
 	}
@@ -115,9 +116,9 @@ func (enf *enforcer) remove(u sinkUpdate, nowUnix uint32) error {
 const minSizeForBatch = 16
 
 // setBlocks sends drop rules to the kernel, except for those that are withheld. It returns the first error.
-func (enf *enforcer) setBlocks(updates []sinkUpdate, sizeHint int) (first error) {
+func (enf *enforcer) setBlocks(updates []sinkUpdate, sizeHint int) (firstErr error) {
 	if len(enf.withheld) > 0 {
-		updates, first = enf.skipWithheld(updates)
+		updates, firstErr = enf.skipWithheld(updates)
 	}
 
 	batcher, ok := enf.sink.(batchSink)
@@ -125,9 +126,9 @@ func (enf *enforcer) setBlocks(updates []sinkUpdate, sizeHint int) (first error)
 		for _, u := range updates {
 			err := enf.sink.Set(u.key.prefix(), uint8(u.scope), fromUnix32(u.until))
 			enf.recordResult(u.key, err)
-			first = cmp.Or(first, err)
+			firstErr = cmp.Or(firstErr, err)
 		}
-		return first
+		return firstErr
 	}
 
 	// SetMany reports only failures, so each update counts as written until it does.
@@ -141,9 +142,9 @@ func (enf *enforcer) setBlocks(updates []sinkUpdate, sizeHint int) (first error)
 	}
 	batcher.SetMany(sizeHint, entries, func(p netip.Prefix, err error) {
 		enf.recordResult(newPrefixKey(p), err)
-		first = cmp.Or(first, err)
+		firstErr = cmp.Or(firstErr, err)
 	})
-	return first
+	return firstErr
 }
 
 // skipWithheld returns the drop rules that may be written now. It marks the others as failed, and returns errWithheld
@@ -165,12 +166,13 @@ func (enf *enforcer) skipWithheld(updates []sinkUpdate) (writable []sinkUpdate, 
 	return writable, err
 }
 
-// recordResult marks the kernel update for k as failed if err is not nil, and clears the mark otherwise.
+// recordResult marks the kernel update for k as failed if err is not nil. Otherwise it clears the mark, and stops
+// withholding the blocks that were waiting for k.
 func (enf *enforcer) recordResult(k prefixKey, err error) {
 	if err != nil {
 		enf.failed[k] = err
-	} else {
-		delete(enf.failed, k)
-		enf.releaseBlocksAround(k)
+		return
 	}
+	delete(enf.failed, k)
+	enf.releaseBlocksAround(k)
 }

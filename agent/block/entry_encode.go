@@ -104,14 +104,15 @@ func (e *Entry) UnmarshalBinary(b []byte) error {
 		unread = unread[n:]
 		return field
 	}
+	nextByte := func() byte { return next(1)[0] }
 
 	var decoded Entry
-	decoded.Kind = Kind(next(1)[0])
-	decoded.Cause = Cause(next(1)[0])
-	decoded.Scope = Scope(next(1)[0])
-	bits := next(1)[0]
-	family := next(1)[0]
-	originLen := int(next(1)[0])
+	decoded.Kind = Kind(nextByte())
+	decoded.Cause = Cause(nextByte())
+	decoded.Scope = Scope(nextByte())
+	bits := nextByte()
+	family := nextByte()
+	originLen := int(nextByte())
 	reasonLen := int(binary.BigEndian.Uint16(next(2)))
 	addr := [16]byte(next(16))
 	decoded.Stamp = Stamp(binary.BigEndian.Uint64(next(8)))
@@ -124,7 +125,7 @@ func (e *Entry) UnmarshalBinary(b []byte) error {
 	targetLen := 0
 	if version >= version2 {
 		decoded.Epoch = binary.BigEndian.Uint64(next(8))
-		targetLen = int(next(1)[0])
+		targetLen = int(nextByte())
 		if decoded.Epoch == 0 && targetLen == 0 {
 			return malformedf("fields do not match the version")
 		}
@@ -182,15 +183,16 @@ func encodePrefix(p netip.Prefix) (family, bits byte, addr [16]byte) {
 // decodePrefix is the inverse of encodePrefix. It rejects a prefix with host bits.
 func decodePrefix(family, bits byte, stored [16]byte) (netip.Prefix, error) {
 	addr := netip.AddrFrom16(stored)
-	switch {
-	case family == noFamily:
+	if family == noFamily {
 		if bits != 0 || addr != netip.IPv6Unspecified() {
 			return netip.Prefix{}, malformedf("invalid prefix")
 		}
 		return netip.Prefix{}, nil
-	case family == familyIPv4 && addr.Is4In6():
+	}
+
+	if family == familyIPv4 && addr.Is4In6() {
 		addr = addr.Unmap()
-	case family != familyIPv6:
+	} else if family != familyIPv6 {
 		return netip.Prefix{}, malformedf("invalid address family")
 	}
 

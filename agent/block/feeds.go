@@ -61,14 +61,13 @@ func (t *Table) SetFeed(list FeedList, now time.Time) (FeedInfo, error) {
 	f := newFeed(list)
 	t.mu.Lock()
 	old, err := t.decider.putFeed(f, now)
-	if err == nil {
-		t.changes.recordFeedChange(f.Info(), ceilUnix32(now))
-	}
-	t.mu.Unlock()
-
 	if err != nil {
+		t.mu.Unlock()
 		return FeedInfo{}, err
 	}
+	t.changes.recordFeedChange(f.Info(), ceilUnix32(now))
+	t.mu.Unlock()
+
 	return f.Info(), t.applyFeedDiff(old, f, now)
 }
 
@@ -80,26 +79,25 @@ func (t *Table) LoadFeed(list FeedList) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	t.decider.removeFeed(list.Name) // so that the start time of an adopted feed is not kept
-	_, err := t.decider.putFeed(f, list.Since)
-	if err == nil {
-		t.changes.recordFeedChange(f.Info(), t.enforcer.lastExpireTime)
+	t.decider.removeFeed(list.Name) // otherwise f would take over the start time of the feed that it replaces
+	if _, err := t.decider.putFeed(f, list.Since); err != nil {
+		return err
 	}
-	return err
+	t.changes.recordFeedChange(f.Info(), t.enforcer.lastExpireTime)
+	return nil
 }
 
 // RemoveFeed removes the named feed and reports whether it existed.
 func (t *Table) RemoveFeed(name string, now time.Time) (bool, error) {
 	t.mu.Lock()
 	old := t.decider.removeFeed(name)
-	if old != nil {
-		t.changes.recordFeedChange(FeedInfo{Name: name}, ceilUnix32(now))
-	}
-	t.mu.Unlock()
-
 	if old == nil {
+		t.mu.Unlock()
 		return false, nil
 	}
+	t.changes.recordFeedChange(FeedInfo{Name: name}, ceilUnix32(now))
+	t.mu.Unlock()
+
 	return true, t.applyFeedDiff(old, nil, now)
 }
 
@@ -138,38 +136,40 @@ func (f *FeedList) Info() FeedInfo {
 
 // applyFeedDiff writes the differences between two versions of a feed to the kernel, and returns the first error. old
 // is nil for a new feed, and next is nil for a removed one. It locks the table for one batch of prefixes at a time.
-func (t *Table) applyFeedDiff(old, next *activeFeed, now time.Time) (first error) {
+func (t *Table) applyFeedDiff(old, next *activeFeed, now time.Time) (firstErr error) {
 	old = cmp.Or(old, &activeFeed{})
 	next = cmp.Or(next, &activeFeed{})
 	expiryChanged := old.until != next.until
-	growth := next.List.Len() - old.List.Len()
 
+	// The known senders come first, because they are exceptions to the feed's blocks.
 	eachChanged := func(yield func(prefixKey) bool) error {
-		yieldDifferences := func(before, after *Prefixes) {
-			for k := range after.all {
-				if expiryChanged || !before.has(k) {
-					yield(k)
-				}
-			}
-			for k := range before.all {
-				if !after.has(k) {
-					yield(k)
-				}
-			}
-		}
-
-		// The known senders come first, because they are exceptions to the feed's blocks.
-		yieldDifferences(&old.Known, &next.Known)
-		yieldDifferences(&old.List, &next.List)
+		yieldChanged(&old.Known, &next.Known, expiryChanged, yield)
+		yieldChanged(&old.List, &next.List, expiryChanged, yield)
 		return nil
 	}
 
+	newRulesLeft := next.List.Len() - old.List.Len() // an estimate, for sizing the kernel's maps
 	_ = eachBatch(eachChanged, func(keys []prefixKey) {
 		t.withLock(func() {
-			err := t.enforcer.refreshPart(ceilUnix32(now), keys, growth)
-			first = cmp.Or(first, err)
+			err := t.enforcer.refreshPart(ceilUnix32(now), keys, newRulesLeft)
+			firstErr = cmp.Or(firstErr, err)
 		})
-		growth -= len(keys)
+		newRulesLeft -= len(keys)
 	})
-	return first
+	return firstErr
+}
+
+// yieldChanged yields the prefixes that were added to or removed from one of a feed's sets. If the feed's expiry has
+// changed, it also yields those that remain, because each rule in the kernel holds that expiry.
+func yieldChanged(before, after *Prefixes, expiryChanged bool, yield func(prefixKey) bool) {
+	for k := range after.all {
+		if expiryChanged || !before.has(k) {
+			yield(k)
+		}
+	}
+	for k := range before.all {
+		if !after.has(k) {
+			yield(k)
+		}
+	}
 }

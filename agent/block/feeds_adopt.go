@@ -47,7 +47,7 @@ func (t *Table) AdoptFeeds(feeds []FeedList, each func(yield func(Enforced) bool
 			f.Since = t.oldestUnblockTime(now)
 			unclaimed = unclaimed[1:]
 		default:
-			continue
+			continue // the kernel has no rules of this feed
 		}
 
 		f.Source = "" // the list must be downloaded again, even if its source has not changed
@@ -80,9 +80,10 @@ func (t *Table) findUnexplainedRules(
 	// These functions report whether the table, without the given feeds, accounts for a rule.
 	explainsBlock := func(k prefixKey) bool {
 		o := t.decider.decide(k, ceilUnix32(now))
-		isDecidingFeed := func(f FeedList) bool { return f.Name == o.feed.Name }
-		isFromAdoptedFeed := o.feed != nil && slices.ContainsFunc(feeds, isDecidingFeed)
-		return o.drop && !isFromAdoptedFeed && t.decider.hasExactPrefix(k)
+		if o.feed != nil && slices.ContainsFunc(feeds, func(f FeedList) bool { return f.Name == o.feed.Name }) {
+			return false // the block comes from one of the given feeds
+		}
+		return o.drop && t.decider.hasExactPrefix(k)
 	}
 	explainsException := func(k prefixKey) bool {
 		return t.records.firstRecord(k) != noRecord || t.decider.neverBlock.exactRule(k) != nil
@@ -95,7 +96,7 @@ func (t *Table) findUnexplainedRules(
 
 		switch {
 		case !until.IsZero() && !until.After(now):
-		// The rule has expired.
+			// The rule has expired.
 		case rule.Scope == uint8(ScopeNone) && !explainsException(k):
 			exceptions = append(exceptions, k)
 		case rule.Scope == uint8(Feed.Scope()) && !explainsBlock(k):
@@ -126,10 +127,11 @@ func (t *Table) oldestUnblockTime(now time.Time) time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
+	oldest := now
 	for _, rec := range t.records.all() {
 		if rec.isManualUnblock() {
-			now = earlierTime(now, rec.stamp.Time())
+			oldest = earlierTime(oldest, rec.stamp.Time())
 		}
 	}
-	return now
+	return oldest
 }

@@ -50,26 +50,30 @@ const (
 // (RFC 6598) and ULA (RFC 4193). It omits the documentation and benchmarking ranges, because test labs use them for
 // attackers.
 func BuiltinNever(private bool) []Never {
+	rule := func(prefix, description string) Never {
+		return Never{Prefix: netip.MustParsePrefix(prefix), Rule: description}
+	}
+
 	list := []Never{
-		{Prefix: netip.MustParsePrefix("0.0.0.0/8"), Rule: "this network"},
-		{Prefix: netip.MustParsePrefix("127.0.0.0/8"), Rule: "loopback"},
-		{Prefix: netip.MustParsePrefix("169.254.0.0/16"), Rule: "link-local"},
-		{Prefix: netip.MustParsePrefix("224.0.0.0/4"), Rule: "multicast"},
-		{Prefix: netip.MustParsePrefix("255.255.255.255/32"), Rule: "broadcast"},
-		{Prefix: netip.MustParsePrefix("::/127"), Rule: "loopback"},
-		{Prefix: netip.MustParsePrefix("fe80::/10"), Rule: "link-local"},
-		{Prefix: netip.MustParsePrefix("ff00::/8"), Rule: "multicast"},
+		rule("0.0.0.0/8", "this network"),
+		rule("127.0.0.0/8", "loopback"),
+		rule("169.254.0.0/16", "link-local"),
+		rule("224.0.0.0/4", "multicast"),
+		rule("255.255.255.255/32", "broadcast"),
+		rule("::/127", "loopback"),
+		rule("fe80::/10", "link-local"),
+		rule("ff00::/8", "multicast"),
 		// In each NAT64 range, a single /64 maps all IPv4 addresses (RFC 6052, RFC 8215). These rules prevent
 		// blocks of networks, but not of single translated addresses; see never_block_nat64.go.
-		{Prefix: netip.MustParsePrefix("64:ff9b::/64"), Rule: ruleNAT64},
-		{Prefix: netip.MustParsePrefix("64:ff9b:1::/48"), Rule: ruleNAT64},
+		rule("64:ff9b::/64", ruleNAT64),
+		rule("64:ff9b:1::/48", ruleNAT64),
 	}
 	if private {
 		return list
 	}
 
 	for _, p := range []string{"10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"} {
-		list = append(list, Never{Prefix: netip.MustParsePrefix(p), Rule: rulePrivate})
+		list = append(list, rule(p, rulePrivate))
 	}
 	return list
 }

@@ -31,7 +31,9 @@ func newNeverBlockRules(list []Never) *neverBlockRules {
 		}
 
 		rule.Prefix = rule.Prefix.Masked()
-		k := newPrefixKey(rule.Prefix) // k.prefix() turns an IPv4-mapped prefix into IPv4, which the index does not
+
+		// Index the rule under k.prefix(), which turns an IPv4-mapped prefix into IPv4. The index does not do that.
+		k := newPrefixKey(rule.Prefix)
 		earlier := s.exactRule(k)
 		forbidsMore := earlier != nil && !earlier.isAbsolute() && !rule.Sender
 		if earlier == nil || forbidsMore {
@@ -94,11 +96,12 @@ func (s *neverBlockRules) rulesInside(k prefixKey, manual bool) (list []Never) {
 
 // absoluteRule returns the widest rule that covers k and that no block can override, or nil.
 func (s *neverBlockRules) absoluteRule(k prefixKey) *Never {
-	if rule := s.findInEitherForm(k, (*Never).isAbsolute); rule != nil || k.is4() {
+	if rule := s.findInEitherForm(k, (*Never).isAbsolute); rule != nil {
 		return rule
 	}
-	// The rule for a NAT64 range applies to any IPv6 prefix in it other than one translated address.
-	if _, translated := k.untranslate(); translated {
+
+	// The rule for a NAT64 range is absolute too, except for a single translated address. It covers no IPv4 prefix.
+	if _, translated := k.untranslate(); translated || k.is4() {
 		return nil
 	}
 	return s.findWidest(k, (*Never).isNAT64)

@@ -3,6 +3,7 @@ package block
 import (
 	"fmt"
 	"math"
+	"slices"
 )
 
 // originRegistry tracks the origins, which are the nodes that created the stored entries, and their replication logs.
@@ -142,25 +143,21 @@ func (reg *originRegistry) addLog(origin uint16, epoch uint64) (uint16, error) {
 		return id, nil
 	}
 
-	// Count the node's logs, and look for an empty one to reuse.
-	logCount, emptyID := 0, -1
-	for id, log := range reg.logs {
+	// Reuse an empty log of the node, if it has one.
+	logCount := 0
+	for i, log := range slices.Backward(reg.logs) {
 		if log.origin != origin {
 			continue
 		}
 		logCount++
-		if log.entryCount == 0 && !reg.isWritableLog(uint16(id)) {
-			emptyID = id
-		}
-	}
 
-	if emptyID >= 0 {
-		log := reg.logs[emptyID]
-		delete(reg.logIDs, logKey{origin, log.epoch})
-		log.epoch = epoch
-		log.lastSeq = 0
-		reg.logIDs[key] = uint16(emptyID)
-		return uint16(emptyID), nil
+		if id := uint16(i); log.entryCount == 0 && !reg.isWritableLog(id) {
+			delete(reg.logIDs, logKey{origin, log.epoch})
+			log.epoch = epoch
+			log.lastSeq = 0
+			reg.logIDs[key] = id
+			return id, nil
+		}
 	}
 
 	if logCount >= maxEpochs || len(reg.logs) >= math.MaxUint16 {
@@ -191,7 +188,7 @@ func (reg *originRegistry) logInfo(id int) LogInfo {
 	info := LogInfo{
 		Origin: reg.origins[log.origin].name,
 		Epoch:  log.epoch,
-		Live:   log.seqs.count,
+		Live:   log.seqs.count, // entries that have a sequence number
 		Top:    log.seqs.maxSeq(),
 	}
 	if reg.isWritableLog(uint16(id)) {

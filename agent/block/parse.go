@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"strings"
 	"time"
 )
 
@@ -74,17 +75,21 @@ func checkMinBits(p netip.Prefix, minBits4, minBits6 int) error {
 }
 
 // longUnits holds the units of a duration that time.ParseDuration lacks.
-var longUnits = map[byte]time.Duration{'d': 24 * time.Hour, 'w': 7 * 24 * time.Hour}
+var longUnits = map[string]time.Duration{"d": 24 * time.Hour, "w": 7 * 24 * time.Hour}
 
 // ParseDuration accepts the syntax of time.ParseDuration (90s, 15m, 72h), and also days and weeks (3d, 1w).
 func ParseDuration(s string) (time.Duration, error) {
 	const maxDigits, maxCount = 8, 99_999
 
-	if digits := len(s) - 1; digits > 0 && digits <= maxDigits {
-		unit, isLongUnit := longUnits[s[digits]]
+	for suffix, unit := range longUnits {
+		number, hasUnit := strings.CutSuffix(s, suffix)
+		if !hasUnit || len(number) > maxDigits {
+			continue
+		}
+
 		var count int
-		_, err := fmt.Sscanf(s[:digits]+"\n", "%d\n", &count) // the line feed rejects text after the number
-		if isLongUnit && err == nil && count >= 0 && count <= maxCount {
+		_, err := fmt.Sscanf(number+"\n", "%d\n", &count) // the line feed rejects text after the number
+		if err == nil && count >= 0 && count <= maxCount {
 			return time.Duration(count) * unit, nil
 		}
 	}

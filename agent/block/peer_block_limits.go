@@ -90,25 +90,22 @@ func (reg *originRegistry) budgetFor(rec *record) *budgetState {
 	return nil
 }
 
-// add counts the block rec against its peer's limit, and sets flagOverBudget if rec may have to be deferred. While the
-// state file is loading, nowUnix is 0 and no flag is set; Table.initTrustLocked applies the limit later.
-func (b *budgetState) add(rec *record, nowUnix uint32) {
+// admitOrDefer counts the block rec against its peer's limit, and sets flagOverBudget if rec may have to be deferred.
+// While the state file is loading, nowUnix is 0 and no flag is set; Table.initTrustLocked applies the limit later.
+func (b *budgetState) admitOrDefer(rec *record, nowUnix uint32) {
 	b.blockCount++
 	overRate := false
 	if !rec.has(flagFutureDated) {
 		admission := b.reserve(rec.stamp)
-		overRate = admission > max(rec.stamp, stampAtUnix32(nowUnix))
+		// Blocks that all fit into the initial burst are within the rate limit, in whatever order they have arrived.
+		overRate = b.blockCount > b.limit.Minute && admission > max(rec.stamp, stampAtUnix32(nowUnix))
 	}
-
-	// A peer whose blocks all fit into the initial burst is within its limit, in whatever order they have arrived.
-	mayExceed := b.blockCount > min(b.limit.Minute, b.limit.Live)
-	isDeferred := overRate || b.blockCount > b.limit.Live
-	if !mayExceed || !isDeferred {
+	if !overRate && b.blockCount <= b.limit.Live {
 		return
 	}
 
 	b.stale = true
-	if nowUnix != 0 {
+	if nowUnix != 0 { // the state file has been loaded
 		rec.flags |= flagOverBudget
 		b.hasDeferred = true
 	}
@@ -127,7 +124,7 @@ func (b *budgetState) recompute(records *recordSet, blocks []uint32, nowUnix uin
 
 	for position, id := range blocks {
 		rec := records.at(id)
-		isDeferred := position >= b.limit.Live
+		isDeferred := position >= b.limit.Live // too many older blocks are enforced already
 		if !isDeferred && !rec.has(flagFutureDated) {
 			admission := b.reserve(rec.stamp)
 			isDeferred = admission > max(rec.stamp, stampAtUnix32(nowUnix))

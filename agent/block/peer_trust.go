@@ -69,15 +69,16 @@ func (t *Table) initTrustLocked(now time.Time) {
 	if t.store.maxLoadedStamp <= limit {
 		t.store.clock.observe(t.store.maxLoadedStamp)
 	} else {
-		t.store.flagFutureEntries(limit)
+		t.store.checkLoadedStamps(limit)
 	}
 
 	t.applyOriginClearsLocked(now)
 	t.applyBudgetsLocked(ceilUnix32(now))
 }
 
-// flagFutureEntries flags peer entries with a timestamp above limit. They are ignored until that time.
-func (s *entryStore) flagFutureEntries(limit Stamp) {
+// checkLoadedStamps flags the peer entries with a timestamp above limit, so that they are ignored until that time. The
+// other peer records advance the hybrid clock.
+func (s *entryStore) checkLoadedStamps(limit Stamp) {
 	for i := range s.originClears.list {
 		c := &s.originClears.list[i]
 		c.futureDated = c.Stamp > limit && c.authorID != selfID
@@ -86,7 +87,7 @@ func (s *entryStore) flagFutureEntries(limit Stamp) {
 	for _, rec := range s.records.all() {
 		switch {
 		case s.origins.isOwn(rec):
-		// This node's own entries always apply.
+			// This node's own entries always apply.
 		case rec.stamp <= limit:
 			s.clock.observe(rec.stamp)
 		default:
@@ -117,7 +118,9 @@ func (t *Table) applyOriginClearsLocked(now time.Time) {
 		return
 	}
 
-	cutoffs := t.store.originClears.voidStamps(now, &t.store.nextSweep)
+	cutoffs, nextDue := t.store.originClears.activateDue(now)
+	t.store.nextSweep.schedule(uint32(nextDue))
+
 	for i, origin := range t.origins.origins {
 		id := uint16(i)
 		if cutoffs[id] == origin.voidUpTo {
@@ -127,8 +130,8 @@ func (t *Table) applyOriginClearsLocked(now time.Time) {
 		// Voided blocks do not count against the per-peer limit, so the set of deferred blocks may change. Recompute it
 		// before any of the peer's blocks is enforced.
 		origin.voidUpTo = cutoffs[id]
-		origin.budget.stale = id != selfID
-		origin.budget.nextRecompute = 0
+		origin.budget.stale = id != selfID // this node has no limit
+		origin.budget.nextRecompute = 0    // without delay
 		t.applyBudgetsLocked(ceilUnix32(now))
 
 		t.refreshOriginLocked(id, now)

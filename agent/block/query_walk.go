@@ -11,6 +11,9 @@ type Blocked struct {
 	Cause  Cause
 }
 
+// endOfFeed is the index that walkFeed returns after the last batch.
+const endOfFeed = -1
+
 // walkBatchSize is the number of records or feed prefixes examined per acquisition of the table lock. A batch takes a
 // few milliseconds.
 const walkBatchSize = 1 << 13
@@ -38,7 +41,7 @@ func (t *Table) Walk(q Query, now time.Time, visit func([]Blocked)) {
 	}
 
 	for _, feed := range feeds {
-		for from := 0; from >= 0; {
+		for from := 0; from != endOfFeed; {
 			batch, from = t.walkFeed(filter, feed, from, batch[:0])
 			visit(batch)
 		}
@@ -56,7 +59,8 @@ func (t *Table) walkEntries(filter *queryFilter, from uint32, batch []Blocked) (
 		if id == from+walkBatchSize {
 			return batch, id
 		}
-		if rec := t.records.at(id); filter.matches(rec) && t.firstMatchLike(rec, filter) == id {
+		rec := t.records.at(id)
+		if filter.matches(rec) && t.firstMatchLike(rec, filter) == id { // skip duplicates
 			batch = append(batch, Blocked{rec.key().prefix(), rec.cause})
 		}
 	}
@@ -78,7 +82,7 @@ func (t *Table) firstMatchLike(rec *record, filter *queryFilter) uint32 {
 }
 
 // walkFeed examines one batch of a feed's prefixes, starting at the given index, and appends the matching ones to
-// batch. It also returns the index at which to continue, or -1 at the end.
+// batch. It also returns the index at which to continue, or endOfFeed.
 func (t *Table) walkFeed(filter *queryFilter, feed *activeFeed, from int, batch []Blocked) ([]Blocked, int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -95,5 +99,5 @@ func (t *Table) walkFeed(filter *queryFilter, feed *activeFeed, from int, batch 
 			batch = append(batch, Blocked{k.prefix(), Feed})
 		}
 	}
-	return batch, -1
+	return batch, endOfFeed
 }

@@ -42,35 +42,34 @@ func (t *Table) EachCompared(c Comparison, visit func(hash uint64, entry func() 
 	newest := StampAt(c.At.Add(-comparedAfter))
 	horizon := ceilUnix32(c.At.Add(comparedUntil))
 
-	// One closure serves all entries, which saves an allocation for each.
+	// The function entry returns the entry that id currently names. Sharing it saves an allocation per entry.
 	var id uint32
 	entry := func() Entry { return t.store.entryForPeers(id) }
 
-	for from, done := uint32(firstRecordID), false; !done; from += compareBatchSize {
-		t.mu.Lock()
-		nameHashes := t.origins.nameHashes()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	nameHashes := t.origins.nameHashes()
 
-		for id = from; id < from+compareBatchSize && id <= t.records.maxID; id++ {
-			rec := t.records.at(id)
-			if !t.origins.isReplicated(rec) || rec.stamp > newest {
-				continue
-			}
-			if rec.isCompared(horizon, c.Pruning) && !t.records.hasNewerUnblock(rec, horizon) {
-				visit(t.origins.hashRecord(rec, nameHashes), entry)
-			}
+	for id = firstRecordID; id <= t.records.maxID; id++ {
+		rec := t.records.at(id)
+		hasReachedPeers := t.origins.isReplicated(rec) && rec.stamp <= newest
+		if hasReachedPeers && rec.isCompared(horizon, c.Pruning) && !t.records.hasNewerUnblock(rec, horizon) {
+			visit(t.origins.hashRecord(rec, nameHashes), entry)
 		}
 
-		// The OriginClear entries follow the last batch.
-		done = id > t.records.maxID
-		if done {
-			for i, stored := range t.store.originClears.list {
-				id = originClearBit | uint32(i)
-				if stored.Stamp <= newest {
-					visit(stored.hash(nameHashes), entry)
-				}
-			}
+		// Between batches, let other goroutines use the table. They may add nodes.
+		if id%compareBatchSize == 0 && id < t.records.maxID {
+			t.mu.Unlock()
+			t.mu.Lock()
+			nameHashes = t.origins.nameHashes()
 		}
-		t.mu.Unlock()
+	}
+
+	for i, stored := range t.store.originClears.list {
+		id = originClearBit | uint32(i)
+		if stored.Stamp <= newest {
+			visit(stored.hash(nameHashes), entry)
+		}
 	}
 }
 

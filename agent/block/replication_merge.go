@@ -40,7 +40,7 @@ func (t *Table) mergeBatch(list []Entry, now time.Time, done func(isNew bool, er
 	defer t.mu.Unlock()
 
 	t.initTrustLocked(now)
-	latest := maxValidStamp(now)
+	maxStamp := maxValidStamp(now)
 
 	// New blocks are collected and written to the kernel together. They are flushed before an entry that can end
 	// blocks, so that mergeUnblockingEntry counts them.
@@ -63,7 +63,7 @@ func (t *Table) mergeBatch(list []Entry, now time.Time, done func(isNew bool, er
 			continue
 		}
 
-		id, err := t.store.merge(e, latest)
+		id, err := t.store.merge(e, maxStamp)
 		isStored := id != noRecord
 		if isStored {
 			t.store.queueForPersist(id)
@@ -87,7 +87,7 @@ func (t *Table) mergeUnblockingEntry(e *Entry, now time.Time) (isStored bool, er
 	blocksBefore := t.counter.counts.Blocks
 
 	id, err := t.store.merge(e, maxValidStamp(now))
-	if id == noRecord {
+	if id == noRecord { // the entry was rejected, or is not newer than the stored one
 		return false, err
 	}
 	t.store.queueForPersist(id)
@@ -105,13 +105,13 @@ func (t *Table) mergeUnblockingEntry(e *Entry, now time.Time) (isStored bool, er
 
 // ContainsAll checks for each entry in list whether the block table has an entry with the same key. It appends the
 // results to the given slice and returns the extended slice.
-func (t *Table) ContainsAll(list []Entry, held []bool) []bool {
+func (t *Table) ContainsAll(list []Entry, results []bool) []bool {
 	for batch := range slices.Chunk(list, mergeBatchSize) {
 		t.mu.Lock()
 		for i := range batch {
-			held = append(held, t.store.contains(&batch[i]))
+			results = append(results, t.store.contains(&batch[i]))
 		}
 		t.mu.Unlock()
 	}
-	return held
+	return results
 }

@@ -45,21 +45,30 @@ const MaxManual = 100_000
 const checkStampLater Stamp = 0
 
 // merge adds an entry created by this node or a peer. It returns the ID under which the entry appears in its
-// replication log, or noRecord if it is not newer than the stored entry. An entry with a timestamp above latest is
+// replication log, or noRecord if it is not newer than the stored entry. An entry with a timestamp above maxStamp is
 // future-dated.
-func (s *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
+func (s *entryStore) merge(e *Entry, maxStamp Stamp) (uint32, error) {
 	if e.Local {
-		return 0, fmt.Errorf("%w: a local entry cannot be replicated", errMalformedEntry)
+		return noRecord, fmt.Errorf("%w: a local entry cannot be replicated", errMalformedEntry)
 	}
 	if err := e.validate(); err != nil {
-		return 0, err
+		return noRecord, err
 	}
 
 	origin, err := s.origins.add(e.Origin)
 	if err != nil {
-		return 0, err
+		return noRecord, err
 	}
-	isFutureDated := s.observeStamp(e.Stamp, origin, latest)
+
+	// Advance the hybrid clock to the entry's timestamp, unless that is, or may turn out to be, in the future.
+	isLoading := maxStamp == checkStampLater
+	isFutureDated := !isLoading && e.Stamp > maxStamp
+	if isLoading && origin != selfID {
+		s.maxLoadedStamp = max(s.maxLoadedStamp, e.Stamp)
+	} else if !isFutureDated {
+		s.clock.observe(e.Stamp)
+	}
+
 	if e.Kind == OriginClear {
 		return s.originClears.merge(e, origin, isFutureDated)
 	}
@@ -85,19 +94,18 @@ func (s *entryStore) merge(e *Entry, latest Stamp) (uint32, error) {
 		capacity += 2 * MaxManual // an attack that fills the table must not lock out operators
 	}
 	if !replaces && s.records.usedCount >= capacity {
-		return 0, fmt.Errorf("%w: %d entries", ErrFull, s.records.usedCount)
+		return noRecord, fmt.Errorf("%w: %d entries", ErrFull, s.records.usedCount)
 	}
 
 	rec.log, err = s.origins.addLog(origin, e.Epoch)
 	if err != nil {
-		return 0, err
+		return noRecord, err
 	}
 	s.origins.observeSeq(rec.log, e.Seq)
 
 	if origin != selfID && rec.isTooWide() {
 		rec.flags |= flagTooWide
 	}
-	rec.flags |= s.unusedDNSBLFlag(e.List)
 	return s.put(&rec, e), nil
 }
 
@@ -175,20 +183,6 @@ func (s *entryStore) supersedes(rec *record, e *Entry, storedID uint32) bool {
 // of up to MaxAhead.
 func maxValidStamp(now time.Time) Stamp { return StampAt(now.Add(MaxAhead)) | stampCounterMask }
 
-// observeStamp advances the hybrid clock to stamp. If that is too far in the future, it returns true instead, and the
-// entry must be deferred.
-func (s *entryStore) observeStamp(stamp Stamp, origin uint16, latest Stamp) (isFutureDated bool) {
-	switch {
-	case latest == checkStampLater && origin != selfID:
-		s.maxLoadedStamp = max(s.maxLoadedStamp, stamp)
-	case latest != checkStampLater && stamp > latest:
-		return true
-	default:
-		s.clock.observe(stamp)
-	}
-	return false
-}
-
 // activationTime returns when a future-dated entry with timestamp s takes effect, in Unix seconds, rounded up.
 func activationTime(s Stamp) uint32 { return ceilUnix32(s.Time().Add(-MaxAhead)) }
 
@@ -200,17 +194,22 @@ func (s *entryStore) put(rec *record, e *Entry) uint32 {
 		old := s.records.at(id)
 		s.counter.uncount(old)
 		s.removeFromLog(id, old)
-		s.records.detach(old)
+		s.records.detachEvidence(old)
 		delete(s.records.reasons, id)
 		delete(s.retainUntil, id)
 	} else {
 		id = s.records.add(rec.key())
 	}
 
+	// A block based only on a DNSBL is stored in any case, but ignored unless the local MTA uses that DNSBL.
+	if !s.rejectsByList(e.List) {
+		rec.flags |= flagUnusedDNSBL
+	}
+
 	// Overwrite the record, but keep its link to the next record of the prefix.
 	stored := s.records.at(id)
 	rec.next = stored.next
-	s.records.attach(rec, e.Grounds)
+	s.records.attachEvidence(rec, e.Grounds)
 	*stored = *rec
 	if e.Reason != "" {
 		s.records.reasons[id] = e.Reason
@@ -235,14 +234,15 @@ func (s *entryStore) removeRecord(id uint32) {
 	delete(s.retainUntil, id)
 }
 
-// addToLog adds a record to its replication log and to the counters of the node that created it.
+// addToLog adds a record to its replication log and to the counters of the node that created it. A peer's automatic
+// block is deferred if it exceeds that peer's limit.
 func (s *entryStore) addToLog(id uint32, rec *record) {
 	if rec.seq != noSeq {
 		s.origins.logs[rec.log].seqs.put(rec.seq, id)
 	}
 	s.countRecord(rec, 1)
 	if budget := s.origins.budgetFor(rec); budget != nil {
-		budget.add(rec, s.origins.lastBudgetCheck)
+		budget.admitOrDefer(rec, s.origins.lastBudgetCheck)
 	}
 }
 

@@ -1,7 +1,5 @@
 package block
 
-import "cmp"
-
 // Grounds is a compact evidence summary that explains an automatic block. Unlike Entry.Reason, it is replicated to all
 // nodes. Package score encodes and decodes it. The table only limits its length, because a peer can send anything.
 type Grounds string
@@ -21,13 +19,15 @@ func (t *Table) EachMissingEvidence(visit func(origin string, epoch, from, to ui
 	type seqRange struct{ from, to uint64 }
 	missing := make([]seqRange, len(t.origins.logs))
 	for _, rec := range t.records.all() {
-		lacksEvidence := rec.isAutomatic() && !rec.has(flagHasEvidence) && !rec.has(flagDNSBLOnly)
+		lacksEvidence := rec.isAutomatic() && !rec.has(flagHasEvidence|flagDNSBLOnly)
 		if !lacksEvidence || rec.seq == noSeq || t.origins.isOwn(rec) {
 			continue
 		}
 
 		span := &missing[rec.log]
-		span.from = min(cmp.Or(span.from, rec.seq), rec.seq)
+		if span.from == noSeq || rec.seq < span.from {
+			span.from = rec.seq
+		}
 		span.to = max(span.to, rec.seq)
 	}
 
@@ -90,9 +90,9 @@ func (pool *evidencePool) acquire(value evidence) (uint32, bool) {
 	return id, true
 }
 
-// attach stores the hit count of rec and the evidence summary in the pool, and replaces rec.hits with their ID. If the
-// pool is full, rec is left unchanged.
-func (pool *evidencePool) attach(rec *record, summary Grounds) {
+// attachEvidence stores the hit count of rec and the evidence summary in the pool, and replaces rec.hits with their ID.
+// If the pool is full, rec is left unchanged.
+func (pool *evidencePool) attachEvidence(rec *record, summary Grounds) {
 	if summary == "" {
 		return
 	}
@@ -102,9 +102,9 @@ func (pool *evidencePool) attach(rec *record, summary Grounds) {
 	}
 }
 
-// detach undoes attach, and frees the evidence ID if no other record uses it. It must be called before rec is replaced
-// or removed.
-func (pool *evidencePool) detach(rec *record) {
+// detachEvidence undoes attachEvidence, and frees the evidence ID if no other record uses it. It must be called before
+// rec is replaced or removed.
+func (pool *evidencePool) detachEvidence(rec *record) {
 	if !rec.has(flagHasEvidence) {
 		return
 	}

@@ -40,11 +40,12 @@ func (j *journal) add(rec *record, log logKey, ev evidence) {
 		j.logs = append(j.logs, log)
 	}
 
+	// Replace the IDs in the copy, which refer to the table's logs and evidence, with those of the journal.
 	buffered := *rec
 	buffered.next = uint32(len(j.logs) - 1)
 	buffered.hits = ev.hits
 	buffered.flags &^= flagHasEvidence
-	j.attach(&buffered, ev.summary)
+	j.attachEvidence(&buffered, ev.summary)
 
 	last := len(j.chunks) - 1
 	if last < 0 || len(j.chunks[last]) == cap(j.chunks[last]) {

@@ -46,15 +46,15 @@ const (
 	maxClockLag     = time.Minute // tolerance for timestamps that are slightly ahead of the clock
 )
 
-// isTrusted reports whether the wall clock can be trusted now.
-func (w *wallClock) isTrusted(now time.Time) bool {
+// observe records a reading of the wall clock, and reports whether it can be trusted.
+func (w *wallClock) observe(now time.Time) (isTrusted bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.isTrustedAt(now, w.elapsed(now))
+	return w.observeLocked(now, w.elapsed(now))
 }
 
-// trustedNow returns its argument if the wall clock is trusted. Otherwise it extrapolates the time from the last
-// trusted reading.
+// trustedNow records a reading of the wall clock, and returns it if it is trusted. Otherwise it extrapolates the time
+// from the last trusted reading, or from the time saved in the state file.
 func (w *wallClock) trustedNow(now time.Time) time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -64,7 +64,7 @@ func (w *wallClock) trustedNow(now time.Time) time.Time {
 	}
 
 	uptime := w.elapsed(now)
-	isTrusted := w.isTrustedAt(now, uptime)
+	isTrusted := w.observeLocked(now, uptime)
 	switch {
 	case isTrusted:
 		return now
@@ -73,13 +73,13 @@ func (w *wallClock) trustedNow(now time.Time) time.Time {
 	case w.hasSavedTime:
 		return w.newestPersistedTime.Add(uptime)
 	}
-	return now
+	return now // there is nothing to extrapolate from
 }
 
 // hasMonotonic reports whether t has a monotonic clock reading, which Round(0) removes.
 func hasMonotonic(t time.Time) bool { return t != t.Round(0) }
 
-// elapsed returns how long the agent has been running.
+// elapsed returns how long the agent has been running. Without an uptime function, it counts from the first call.
 func (w *wallClock) elapsed(now time.Time) time.Duration {
 	if w.uptime != nil {
 		return w.uptime()
@@ -92,14 +92,15 @@ func (w *wallClock) elapsed(now time.Time) time.Duration {
 	return now.Sub(w.startTime)
 }
 
-// isTrustedAt reports whether one reading of the wall clock, taken at the given uptime, is trusted. A trusted reading
-// becomes the baseline for the next one. An untrusted reading sets w.problem.
-func (w *wallClock) isTrustedAt(now time.Time, uptime time.Duration) bool {
+// observeLocked records one reading of the wall clock, taken at the given uptime, and reports whether it is trusted. A
+// trusted reading becomes the baseline for the next one. An untrusted reading sets w.problem.
+func (w *wallClock) observeLocked(now time.Time, uptime time.Duration) (isTrusted bool) {
 	now = now.Round(0) // compare wall times, not monotonic readings
 	impliedStart := now.Add(-uptime)
 	if !w.isPlausible(now, uptime) {
-		// The waiting time starts again with each further step.
-		if w.problem == "" || !withinClockStep(impliedStart, w.untrustedStartTime) {
+		// The wait begins with the first implausible reading, and starts again with each further step.
+		wasTrusted := w.problem == ""
+		if wasTrusted || !withinClockStep(impliedStart, w.untrustedStartTime) {
 			w.untrustedStartTime = impliedStart
 			w.untrustedSince = uptime
 			w.problem = w.describeProblem(now, uptime) +
@@ -110,6 +111,7 @@ func (w *wallClock) isTrustedAt(now time.Time, uptime time.Duration) bool {
 		}
 	}
 
+	// The reading is plausible, or the clock has been stable for long enough.
 	w.hasBaseline = true
 	w.trustedStartTime = impliedStart
 	w.problem = ""
@@ -138,16 +140,17 @@ func (w *wallClock) isBehindStateFile(now time.Time) bool {
 
 // describeProblem explains why a reading is not plausible.
 func (w *wallClock) describeProblem(now time.Time, uptime time.Duration) string {
-	switch {
-	case w.hasBaseline:
-		return describeClockStep(now.Add(-uptime).Sub(w.trustedStartTime))
-	case w.isBehindStateFile(now):
+	if w.hasBaseline {
+		step := now.Add(-uptime).Sub(w.trustedStartTime)
+		return describeClockStep(step)
+	}
+
+	if w.isBehindStateFile(now) {
 		newest := w.newestPersistedTime.Format(time.RFC3339)
 		return fmt.Sprintf("the system clock is behind the newest blocklist entry (%s)", newest)
-	default:
-		lead := hint.Duration(now.Sub(w.newestPersistedTime))
-		return fmt.Sprintf("the system clock is %s ahead of the newest blocklist entry", lead)
 	}
+	lead := hint.Duration(now.Sub(w.newestPersistedTime))
+	return fmt.Sprintf("the system clock is %s ahead of the newest blocklist entry", lead)
 }
 
 func describeClockStep(step time.Duration) string {
@@ -182,7 +185,8 @@ func (t *Table) RestoreClock(last, now time.Time) {
 	defer w.mu.Unlock()
 
 	w.hasSavedTime = true
-	if w.newestPersistedTime.After(now) || last.After(w.newestPersistedTime) {
+	isInFuture := w.newestPersistedTime.After(now)
+	if isInFuture || last.After(w.newestPersistedTime) {
 		w.newestPersistedTime = last
 	}
 }

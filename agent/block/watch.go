@@ -96,11 +96,12 @@ func (t *Table) Watch(after string, limit int, now time.Time) (list []Change, cu
 			list = append(list, Change{What: WatchFeed, Feed: new(f.Info()), At: now, Place: pos.String()})
 		}
 	}
-	if pos.nextRecord != noRecord {
+	if pos.nextRecord != noRecord { // a snapshot is in progress
 		list, pos = log.appendSnapshot(list, pos, limit, now)
 		return list, pos.String(), nil
 	}
 
+	// Return the oldest changes that the watcher has not seen, and tell it if those are all.
 	unreadCount := int(log.lastSeq - pos.seq)
 	unread := log.recent[len(log.recent)-unreadCount:]
 	list = slices.Clone(unread[:min(unreadCount, limit)])
@@ -120,15 +121,17 @@ func (t *Table) PauseWatch(pause bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	switch {
-	case pause == (t.watchPaused != nil):
-		// The state is unchanged.
-	case pause:
+	isPaused := t.watchPaused != nil
+	if pause == isPaused {
+		return
+	}
+
+	if pause {
 		t.watchPaused = make(chan struct{})
 		if t.changes.isRecording() {
 			t.changes.stopRecording()
 		}
-	default:
+	} else {
 		close(t.watchPaused)
 		t.watchPaused = nil
 	}

@@ -1,6 +1,7 @@
 package block
 
 import (
+	"cmp"
 	"slices"
 	"time"
 )
@@ -79,19 +80,7 @@ func (cl *changeLog) flushPending(keys []prefixKey, nowUnix uint32) {
 		return
 	}
 
-	for _, k := range keys {
-		wasException := cl.exceptions[k]
-		if cl.isException(k, nowUnix) == wasException {
-			continue
-		}
-
-		if wasException {
-			delete(cl.exceptions, k)
-		} else {
-			cl.exceptions[k] = true
-		}
-		cl.pending = append(cl.pending, pendingChange{key: k, wasInEffect: wasException})
-	}
+	cl.trackExceptions(keys, nowUnix)
 
 	// Combine the marks of each prefix into its last one, and record one change for it.
 	slices.SortStableFunc(cl.pending, func(a, b pendingChange) int { return comparePrefixKeys(a.key, b.key) })
@@ -117,6 +106,24 @@ func (cl *changeLog) flushPending(keys []prefixKey, nowUnix uint32) {
 	}
 }
 
+// trackExceptions updates cl.exceptions for the prefixes in keys. It queues a pending change for each one that has
+// become, or ceased to be, an exception.
+func (cl *changeLog) trackExceptions(keys []prefixKey, nowUnix uint32) {
+	for _, k := range keys {
+		wasException := cl.exceptions[k]
+		if cl.isException(k, nowUnix) == wasException {
+			continue
+		}
+
+		if wasException {
+			delete(cl.exceptions, k)
+		} else {
+			cl.exceptions[k] = true
+		}
+		cl.pending = append(cl.pending, pendingChange{key: k, wasInEffect: wasException})
+	}
+}
+
 // wakeWatchers wakes all watchers that are waiting for a change.
 func (cl *changeLog) wakeWatchers() {
 	close(cl.changeSignal)
@@ -131,7 +138,7 @@ func (cl *changeLog) add(c Change, nowUnix uint32) {
 	}
 
 	c.At = fromUnix32(nowUnix)
-	c.Place = watchCursor{sessionID: cl.sessionID, seq: cl.lastSeq}.String()
+	c.Place = watchCursor{sessionID: cl.sessionID, seq: cl.lastSeq}.String() // where a watcher resumes after c
 	cl.recent = append(cl.recent, c)
 }
 
@@ -149,7 +156,7 @@ func (cl *changeLog) currentState(k prefixKey, nowUnix uint32) Change {
 	decision := cl.decider.decide(k, nowUnix)
 
 	// Find the record of each kind that represents the prefix.
-	var blockID, allowID, unblockID uint32
+	var decidingBlockID, strongestBlockID, allowID, unblockID uint32
 	for id, rec := range records.withPrefix(k) {
 		if !rec.countedInEffect {
 			continue
@@ -163,15 +170,16 @@ func (cl *changeLog) currentState(k prefixKey, nowUnix uint32) Change {
 				unblockID = id
 			}
 		case rec.kind == Block && !rec.isExpiredWithoutTrials(nowUnix):
-			// Prefer the block that decides, and otherwise the strongest.
-			isStronger := blockID == noRecord || rec.outranks(records.at(blockID))
-			foundDeciding := blockID != noRecord && blockID == decision.recordID
-			if id == decision.recordID || (isStronger && !foundDeciding) {
-				blockID = id
+			if id == decision.recordID {
+				decidingBlockID = id
+			} else if strongestBlockID == noRecord || rec.outranks(records.at(strongestBlockID)) {
+				strongestBlockID = id
 			}
 		}
 	}
+	blockID := cmp.Or(decidingBlockID, strongestBlockID)
 
+	change := func(what ChangeKind, e Entry) Change { return Change{What: what, Entry: e, Rule: decision.rule} }
 	// A state that no entry of this prefix represents is reported with an entry made up for it.
 	implied := func(kind Kind) Entry {
 		return Entry{Origin: records.origins.self().name, Prefix: k.prefix(), Kind: kind, Since: fromUnix32(nowUnix)}
@@ -181,18 +189,18 @@ func (cl *changeLog) currentState(k prefixKey, nowUnix uint32) Change {
 	case blockID != noRecord:
 		e := records.entry(blockID)
 		e.Until = e.UntilWithoutTrials()
-		if decision.recordID == blockID {
+		if blockID == decidingBlockID {
 			e.Scope = decision.scope // a DNS-based allowlist entry may keep some ports open
 		}
-		return Change{What: WatchBlock, Entry: e, Rule: decision.rule}
+		return change(WatchBlock, e)
 	case allowID != noRecord:
-		return Change{What: WatchAllow, Entry: records.entry(allowID), Rule: decision.rule}
+		return change(WatchAllow, records.entry(allowID))
 	case cl.isException(k, nowUnix):
-		return Change{What: WatchAllow, Entry: implied(Allow), Rule: decision.rule}
+		return change(WatchAllow, implied(Allow))
 	case unblockID != noRecord:
-		return Change{What: WatchClear, Entry: records.entry(unblockID), Rule: decision.rule}
+		return change(WatchClear, records.entry(unblockID))
 	default:
-		return Change{What: WatchClear, Entry: implied(Clear), Rule: decision.rule}
+		return change(WatchClear, implied(Clear))
 	}
 }
 
@@ -235,13 +243,13 @@ func (cl *changeLog) isException(k prefixKey, nowUnix uint32) bool {
 func (cl *changeLog) appendSnapshot(list []Change, pos watchCursor, limit int, now time.Time) ([]Change, watchCursor) {
 	records := cl.decider.records
 	nowUnix := ceilUnix32(now)
-	add := func(k prefixKey) {
+	report := func(k prefixKey) {
 		change := cl.currentState(k, nowUnix)
 		if change.What == WatchClear {
 			return
 		}
 		if change.What == WatchAllow && cl.isException(k, nowUnix) {
-			cl.exceptions[k] = true
+			cl.exceptions[k] = true // so that flushPending reports when the exception ends
 		}
 
 		change.At = now
@@ -259,14 +267,14 @@ func (cl *changeLog) appendSnapshot(list []Change, pos watchCursor, limit int, n
 		pos.nextRecord++
 		// A prefix may have several records. Report it only for the first one.
 		if rec := records.at(id); rec.inUse() && records.firstRecord(rec.key()) == id {
-			add(rec.key())
+			report(rec.key())
 		}
 	}
 
 	// The never-block rules follow the last batch, because they may be exceptions.
 	for _, k := range cl.decider.neverBlock.keys {
 		if records.firstRecord(k) == noRecord {
-			add(k)
+			report(k)
 		}
 	}
 
