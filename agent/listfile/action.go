@@ -96,6 +96,9 @@ type label struct {
 	isAccessMap bool // the text is in the syntax of an access map
 }
 
+// isDoubtful reports whether the text may be something other than an action, judging by its own line.
+func (l label) isDoubtful() bool { return l.certainty < replyCode }
+
 // parseLabel interprets a text that accompanies an address.
 func parseLabel(text string) label {
 	word, arg := cutWord(strings.Trim(text, ` "'()-=:`))
@@ -119,25 +122,24 @@ func parseLabel(text string) label {
 		return label{}
 	}
 
+	// Text after the word must fit the action. If it does not, only upper case keeps the word from being a remark.
 	isUpperCaseAction := meaning.inAccessMaps && word == strings.ToUpper(word)
-	argFits := arg == "" || strings.Contains(arg, meaning.argMarker)
-	expectsArg := meaning.argMarker != "" || (meaning.inAccessMaps && meaning.action == reject)
-
+	hasArg := arg != ""
 	result := label{action: meaning.action, certainty: possible, isAccessMap: meaning.inAccessMaps}
-	switch {
-	case !argFits && !isUpperCaseAction: // "relay probes"
-		return label{}
-	case !argFits: // "RELAY probes"
-	// The word is written like an action, but the text after it is not its argument.
-	case isUpperCaseAction: // "HOLD"
-		result.certainty = certain
-	case arg == "":
-		if !meaning.mayBeRemark { // "allow", but not "hold"
-			result.certainty = certain
+	if hasArg && !strings.Contains(arg, meaning.argMarker) {
+		if isUpperCaseAction { // "RELAY probes"
+			return result
 		}
-	case expectsArg: // "reject spam", "redirect abuse@example.org"
+		return label{} // "relay probes"
+	}
+
+	expectsArg := meaning.argMarker != "" || (meaning.inAccessMaps && meaning.action == reject)
+	switch {
+	case isUpperCaseAction, // "HOLD"
+		!hasArg && !meaning.mayBeRemark, // "allow", but not "hold"
+		hasArg && expectsArg:            // "reject spam", "redirect abuse@example.org"
 		result.certainty = certain
-	case meaning.action == permit || name == "dunno": // "ok since May"
+	case hasArg && (meaning.action == permit || name == "dunno"): // "ok since May"
 		result.certainty = probable
 	}
 	return result

@@ -89,27 +89,23 @@ func cutWord(text string) (word, rest string) {
 // it returns "192.0.2.1-192.0.2.9" and " spam".
 func cutAddress(text string) (word, rest string) {
 	word, rest = cutWord(text)
-
-	// The hyphen and the last address make up at most two more words.
-	joined := word
-	afterJoined := rest
-	for range 2 {
-		var next string
-		next, afterJoined = cutWord(afterJoined)
-		if !strings.HasSuffix(joined, "-") && !strings.HasPrefix(next, "-") {
-			break
-		}
-
-		joined += next
-		if strings.HasSuffix(joined, "-") {
-			continue // the last address is still missing
-		}
-		if _, last, _ := strings.Cut(joined, "-"); looksLikeAddress(last) {
-			return joined, strings.TrimPrefix(afterJoined, `"`)
-		}
-		break
+	second, afterRange := cutWord(rest)
+	if !strings.HasSuffix(word, "-") && !strings.HasPrefix(second, "-") {
+		return word, rest
 	}
-	return word, rest
+
+	joined := word + second
+	if strings.HasSuffix(joined, "-") { // the hyphen stands alone, so the last address is the third word
+		var third string
+		third, afterRange = cutWord(afterRange)
+		joined += third
+	}
+
+	_, last, _ := strings.Cut(joined, "-")
+	if strings.HasSuffix(joined, "-") || !looksLikeAddress(last) { // the hyphen only introduces a remark
+		return word, rest
+	}
+	return joined, strings.TrimPrefix(afterRange, `"`)
 }
 
 // cutAddresses splits text after the addresses at its start. They may be separated by whitespace, commas, semicolons

@@ -80,7 +80,7 @@ func (r *textReader) addLabel(index int, text string, l label) {
 	}
 	col := &r.columns[index]
 	here := sample{r.line, text}
-	col.addLength(r.at(r.lastStart).prefix(), here)
+	col.notePrefixLength(r.at(r.lastStart).prefix(), here)
 
 	switch l.certainty {
 	case remark:
@@ -92,7 +92,7 @@ func (r *textReader) addLabel(index int, text string, l label) {
 	case possible, probable:
 		// The doubt matters only if the action would leave the entry out of the result.
 		if !r.includes(l.action) {
-			r.applyToRow(noAction)
+			r.applyToRow(noAction) // only marks the row; resolveColumns applies the action
 			r.undecided = append(r.undecided, undecidedLabel{
 				sample: here,
 				label:  l,
@@ -114,8 +114,8 @@ func (r *textReader) addLabel(index int, text string, l label) {
 	}
 }
 
-// addLength records whether a label could be the prefix length of the address p, as in "198.51.100.0,24".
-func (c *column) addLength(p netip.Prefix, candidate sample) {
+// notePrefixLength records whether a label could be the prefix length of the address p, as in "198.51.100.0,24".
+func (c *column) notePrefixLength(p netip.Prefix, candidate sample) {
 	if c.hasNonLength {
 		return
 	}
@@ -123,9 +123,13 @@ func (c *column) addLength(p netip.Prefix, candidate sample) {
 	bits, err := strconv.Atoi(strings.TrimSpace(candidate.text))
 	network := netip.PrefixFrom(p.Addr(), bits)
 	mayBeLength := err == nil && p.IsSingleIP() && network.IsValid() && network == network.Masked()
-	c.hasNonLength = !mayBeLength
+	if !mayBeLength {
+		c.hasNonLength = true
+		return
+	}
+
 	const minHostBits = 8 // report only a number that would turn the address into 256 or more
-	if mayBeLength && bits <= p.Bits()-minHostBits {
+	if bits <= p.Bits()-minHostBits {
 		c.network.setOnce(candidate)
 	}
 }
@@ -165,7 +169,7 @@ func (r *textReader) resolveColumns() error {
 		case hasActions && !hasRemarks:
 			r.apply(undecided.start, undecided.end, undecided.action)
 		case !hasActions && hasRemarks && undecided.certainty == possible:
-		// The label is a remark like the others.
+			// The label is a remark like the others.
 		case !hasActions && r.wanted == permit:
 			// Allowlists often have remarks such as "monitor" or "blocked by mistake", and a wrong entry loses no mail.
 		default:

@@ -158,11 +158,11 @@ func (list *entries) result() (List, error) {
 
 		parts := []netip.Prefix{p}
 		if exceptions.count > 0 {
-			parts = exceptions.subtractFrom(p)
+			parts = exceptions.subtractOnce(p)
 		}
 		for _, part := range parts {
 			if IsUnroutable(part) {
-				result.LeftOut++
+				result.LeftOut++ // the number of unroutable prefixes
 			} else {
 				result.Prefixes = append(result.Prefixes, part)
 			}
@@ -182,7 +182,7 @@ func (l *List) countSkipped(item *entry) {
 	}
 
 	const maxLines = 10
-	l.Spared++
+	l.Spared++ // the number of skipped entries
 	if len(l.SparedLines) < maxLines && !slices.Contains(l.SparedLines, int(item.line)) {
 		l.SparedLines = append(l.SparedLines, int(item.line))
 	}
@@ -197,7 +197,7 @@ type exceptionSet struct {
 	// positions holds the index of each exception's first entry in an ordered table, or unordered if it has none.
 	positions bart.Table[int]
 	count     int                   // number of entries that are exceptions, including repetitions
-	split     map[netip.Prefix]bool // prefixes that subtractFrom has split
+	split     map[netip.Prefix]bool // prefixes that subtractOnce has split
 }
 
 // unordered is the position of an exception that precedes no entry.
@@ -234,9 +234,9 @@ func (s *exceptionSet) precedes(p netip.Prefix, index int) bool {
 	return false
 }
 
-// subtractFrom returns the parts of p that remain without the exceptions inside it. It splits each prefix only once and
-// returns nothing for a repetition, which would otherwise take quadratic time.
-func (s *exceptionSet) subtractFrom(p netip.Prefix) (parts []netip.Prefix) {
+// subtractOnce returns the parts of p that remain without the exceptions inside it. If it has split p before, it
+// returns nothing, because a list that repeats p would otherwise take quadratic time.
+func (s *exceptionSet) subtractOnce(p netip.Prefix) (parts []netip.Prefix) {
 	if s.split[p] {
 		return nil
 	}
@@ -257,7 +257,7 @@ func (s *exceptionSet) subtractFrom(p netip.Prefix) (parts []netip.Prefix) {
 		next = netipx.PrefixLastIP(exception).Next()
 	}
 
-	if !s.split[p] {
+	if !s.split[p] { // p contains no exception
 		return []netip.Prefix{p}
 	}
 	tail := netipx.IPRangeFrom(next, netipx.PrefixLastIP(p))

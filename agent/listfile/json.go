@@ -53,27 +53,33 @@ func readJSON(list *entries, in io.Reader) error {
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
-
-		var stray sample
-		if err == nil {
-			stray, err = r.readValue(token)
-		}
-		if errors.Is(err, io.EOF) {
-			err = io.ErrUnexpectedEOF
+		if err != nil {
+			return r.wrapSyntaxError(err)
 		}
 
-		var syntax *json.SyntaxError
-		switch {
-		case errors.As(err, &syntax), errors.Is(err, io.ErrUnexpectedEOF):
-			return fmt.Errorf("invalid JSON after byte %d: %w", r.offset, err)
-		case err != nil:
-			return err
-		case stray.isSet():
+		stray, err := r.readValue(token)
+		if err != nil {
+			return r.wrapSyntaxError(err)
+		}
+		if stray.isSet() {
 			r.line = stray.line
 			return fmt.Errorf("cannot tell whether %.60q is an entry; "+
 				`use an array of addresses, or of objects with an "ip" field`, stray.text)
 		}
 	}
+}
+
+// wrapSyntaxError adds the position to an error that means malformed or truncated JSON, and returns others unchanged.
+func (r *jsonReader) wrapSyntaxError(err error) error {
+	if errors.Is(err, io.EOF) { // the input ends inside a value
+		err = io.ErrUnexpectedEOF
+	}
+
+	var syntax *json.SyntaxError
+	if errors.As(err, &syntax) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return fmt.Errorf("invalid JSON after byte %d: %w", r.offset, err)
+	}
+	return err
 }
 
 // token returns the next token, and advances r.line to its end.
@@ -123,14 +129,14 @@ func (r *jsonReader) readArray() (stray sample, err error) {
 			return stray, err
 		}
 		if token == json.Delim(']') {
-			if hasAddress {
+			if hasAddress { // a string among addresses may be a mistyped entry
 				stray.setOnce(nonAddress)
 			}
 			return stray, nil
 		}
 
 		if text, _ := token.(string); text != "" {
-			if _, err := parseAddress(text); err == nil {
+			if _, parseErr := parseAddress(text); parseErr == nil {
 				if err := r.add(text, noAction); err != nil {
 					return stray, err
 				}
@@ -189,39 +195,48 @@ func (r *jsonReader) readObject() (stray sample, err error) {
 		}
 	}
 
+	if err := r.finishObject(&object, start); err != nil {
+		return stray, err
+	}
+
+	// Other addresses in an entry are its attributes. In a container, they may be entries that were missed.
+	if len(object.addresses) > 0 || object.hasDecisions {
+		return sample{}, nil
+	}
+	if !object.hasPermBans {
+		object.stray.setOnce(object.blacklist)
+	}
+	return object.stray, nil
+}
+
+// finishObject adds the object's own entry, if it is one, and applies its action. The entries from index start on are
+// those nested in the object.
+func (r *jsonReader) finishObject(object *jsonObject, start int) error {
 	// CrowdSec calls its entries decisions.
 	isDecision := object.hasDuration && object.decisionType != ""
 	if isDecision && !strings.EqualFold(object.decisionType, "ban") { // captchas and custom decisions
 		object.action = inactive
 	}
 
-	switch {
-	case len(object.addresses) == 0:
-		// The object is a container.
-	case r.count == start: // no entries are nested in the object, so it is one itself
-		if err := r.addObject(&object); err != nil {
-			return stray, err
-		}
-	case !object.hasDecisions: // only a CrowdSec alert may have both an address and nested entries
+	hasAddress := len(object.addresses) > 0
+	hasNestedEntries := r.count > start
+	if hasAddress && hasNestedEntries && !object.hasDecisions { // only a CrowdSec alert may have both
 		address := object.addresses[0]
 		r.line = address.line
-		return stray, fmt.Errorf("ambiguous entry: it has both %.50q and a list of addresses", address.text)
+		return fmt.Errorf("ambiguous entry: it has both %.50q and a list of addresses", address.text)
+	}
+	if hasAddress && !hasNestedEntries {
+		if err := r.addObject(object); err != nil {
+			return err
+		}
 	}
 
 	if object.unknownAction.isSet() && r.count > start {
 		r.line = object.unknownAction.line
-		return stray, fmt.Errorf("unknown action %.40q", object.unknownAction.text)
+		return fmt.Errorf("unknown action %.40q", object.unknownAction.text)
 	}
 	r.apply(start, r.count, object.action)
-
-	// Other addresses in an entry are its attributes. In a container, they may be entries that were missed.
-	if len(object.addresses) > 0 || object.hasDecisions {
-		return stray, nil
-	}
-	if !object.hasPermBans {
-		object.stray.setOnce(object.blacklist)
-	}
-	return object.stray, nil
+	return nil
 }
 
 // readField reads the value of the field with the given lower-case key.
@@ -231,9 +246,14 @@ func (r *jsonReader) readField(object *jsonObject, key string) error {
 		return err
 	}
 
-	object.hasDecisions = object.hasDecisions || key == "decisions"
-	object.hasDuration = object.hasDuration || key == "duration"
-	object.hasPermBans = object.hasPermBans || key == "perm_bans"
+	switch key {
+	case "decisions":
+		object.hasDecisions = true
+	case "duration":
+		object.hasDuration = true
+	case "perm_bans":
+		object.hasPermBans = true
+	}
 
 	switch token := token.(type) {
 	case string:
@@ -285,10 +305,10 @@ func (r *jsonReader) readString(object *jsonObject, key, text string) error {
 	switch {
 	case text == "", isRemarkName(key):
 		// The field says nothing about the entry.
-	case isExtentName(key) && !isAddressName(key), isExtentName(key) && isNumber(text):
+	case isExtentName(key) && (!isAddressName(key) || isNumber(text)):
 		// Keys such as "cidr" and "prefix" hold either a whole network or only its length.
 		object.extent.setOnce(sample{r.line, text})
-	case key == "network" && !looksLikeAddress(text), key == "address" && !looksLikeAddress(text):
+	case (key == "network" || key == "address") && !looksLikeAddress(text):
 		// This is the name of a network, or a postal address.
 	case isAddressName(key):
 		object.addresses = append(object.addresses, sample{r.line, text})
@@ -300,6 +320,7 @@ func (r *jsonReader) readString(object *jsonObject, key, text string) error {
 		r.noteAddress(&object.blacklist, text)
 	case key == "whitelist": // mailcow has one address or host name per line
 		for word := range strings.FieldsSeq(text) {
+			// A word that cannot be added, such as a host name, is an error only if the caller wants the allowlist.
 			if err := r.add(word, permit); err != nil && r.wanted == permit {
 				return err
 			}

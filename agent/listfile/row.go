@@ -26,11 +26,12 @@ const delimiters = ",;|\t"
 // whitespace is the delimiter of a row that has no other. It stands for any run of spaces and tabs.
 const whitespace = ' '
 
-// readHeader reports whether line is the header of a table whose first column holds addresses, and records it if so.
-func (r *textReader) readHeader(line string) bool {
+// parseHeader returns the column names and the delimiter if line is the header of a table whose first column holds
+// addresses.
+func parseHeader(line string) (names []string, delimiter byte, isHeader bool) {
 	line = strings.TrimLeft(cutComment(line), "| ")
 	if first, _ := cutWord(line); !isAddressName(first) {
-		return false
+		return nil, 0, false
 	}
 
 	const twoWords = "ip address" // one column, not two
@@ -38,17 +39,13 @@ func (r *textReader) readHeader(line string) bool {
 		line = "ip" + line[len(twoWords):]
 	}
 
-	delimiter := firstDelimiter(line)
+	delimiter = firstDelimiter(line)
 	names, err := splitFields(strings.TrimSuffix(line, "|"), delimiter)
-	if err != nil || slices.ContainsFunc(strings.FieldsFunc(line, isSeparator), looksLikeAddress) {
-		return false
+	if err != nil {
+		return nil, 0, false
 	}
-
-	if len(names) > 1 {
-		r.header = names
-		r.delimiter = delimiter
-	}
-	return true
+	hasAddress := slices.ContainsFunc(strings.FieldsFunc(line, isSeparator), looksLikeAddress)
+	return names, delimiter, !hasAddress
 }
 
 // readRow reads a line that starts with an address. first is that address, and afterFirst is the text after it.
@@ -80,9 +77,11 @@ func (r *textReader) readRow(line, first, afterFirst string) error {
 	return r.readLabels(labels)
 }
 
-// readLabels reads the text after the address in a row without a header.
+// readLabels reads the text after the address in a row without a header. If that is the action of an access map, it
+// records in r.last that the next line may continue it.
 func (r *textReader) readLabels(text string) error {
 	text = strings.TrimLeftFunc(cutComment(text), unicode.IsSpace)
+
 	// In an access map, the text of an action may contain delimiters, as in "REJECT spam, see our policy".
 	head := text
 	if i := strings.IndexAny(text, delimiters); i >= 0 {
@@ -90,19 +89,19 @@ func (r *textReader) readLabels(text string) error {
 	}
 	if l := parseLabel(head); l.isAccessMap {
 		r.last = accessLine
-		if l.certainty >= replyCode { // the rest of the line is the text of the action
+		if !l.isDoubtful() { // the rest of the line is the text of the action
 			r.addLabel(0, head, l)
 			return nil
 		}
 	}
 
 	delimiter := firstDelimiter(text)
-	fields := []string{text}
-	if delimiter != whitespace {
-		var err error
-		if fields, err = splitFields(text, delimiter); err != nil {
-			return err
-		}
+	if delimiter == whitespace {
+		return r.readUnnamedFields([]string{text})
+	}
+	fields, err := splitFields(text, delimiter)
+	if err != nil {
+		return err
 	}
 	if delimiter == '\t' { // tabs may be repeated for alignment
 		fields = slices.DeleteFunc(fields, func(f string) bool { return f == "" })
@@ -145,8 +144,7 @@ func (r *textReader) readUnnamedFields(fields []string) error {
 		}
 
 		l := parseLabel(field)
-		isDoubtful := l.certainty < replyCode
-		if i > 0 && isDoubtful && strings.ContainsFunc(field, unicode.IsSpace) {
+		if i > 0 && l.isDoubtful() && strings.ContainsFunc(field, unicode.IsSpace) {
 			l = label{} // a remark, because only the first column of an access map has text after an action
 		}
 		r.addLabel(i, field, l)
@@ -164,9 +162,11 @@ var connectors = []string{
 func continuesAddress(field string) bool {
 	word, rest := cutWord(field)
 	next, _ := cutWord(rest)
+	bareWord := strings.TrimPrefix(word, "s=") // csf's notation for the source
+	bareWord = strings.TrimLeft(bareWord, ":-–—")
 
 	switch {
-	case looksLikeAddress(strings.TrimLeft(strings.TrimPrefix(word, "s="), ":-–—")): // "192.0.2.1|192.0.2.9"
+	case looksLikeAddress(bareWord): // "192.0.2.1|192.0.2.9"
 		return true
 	case word == "/": // "192.0.2.0 / 24"
 		return isNumber(next) || looksLikeAddress(next)
@@ -229,28 +229,34 @@ func (r *textReader) readNamedField(column int, text string) error {
 		return nil
 	}
 
-	rowAction := actionOfFlag(name, text)
 	l := parseLabel(text)
-	changesExtent := isExtentName(name) && !repeatsExtent(r.at(r.lastStart).prefix(), text)
-
-	switch {
-	case isActionName(name) && l.certainty == remark:
-		return fmt.Errorf("unknown action %.40q in column %.40q", text, name)
-	case isActionName(name):
-		rowAction = l.action
-	case changesExtent, column == 1 && continuesAddress(text):
-		return fmt.Errorf("ambiguous line: %.40q in column %.40q may be part of the entry; "+
-			"put the IP address, CIDR or range in the first column only", text, name)
-	case rowAction == noAction:
-		// In a column whose name says nothing, only a single word can be an action.
-		mayBeAction := l.certainty == certain || l.certainty == possible
-		if !mayBeAction || strings.ContainsFunc(text, unicode.IsSpace) {
-			l = label{}
+	if isActionName(name) {
+		if l.certainty == remark {
+			return fmt.Errorf("unknown action %.40q in column %.40q", text, name)
 		}
-		r.addLabel(column, text, l)
+		r.applyToRow(l.action)
+		return nil
 	}
 
-	r.applyToRow(rowAction)
+	changesExtent := isExtentName(name) && !repeatsExtent(r.at(r.lastStart).prefix(), text)
+	extendsAddress := column == 1 && continuesAddress(text)
+	if changesExtent || extendsAddress {
+		return fmt.Errorf("ambiguous line: %.40q in column %.40q may be part of the entry; "+
+			"put the IP address, CIDR or range in the first column only", text, name)
+	}
+
+	flagAction := actionOfFlag(name, text)
+	r.applyToRow(flagAction)
+	if flagAction != noAction {
+		return nil
+	}
+
+	// In a column whose name says nothing, only a single word can be an action.
+	mayBeAction := l.certainty == certain || l.certainty == possible
+	if !mayBeAction || strings.ContainsFunc(text, unicode.IsSpace) {
+		l = label{} // a remark
+	}
+	r.addLabel(column, text, l)
 	return nil
 }
 
@@ -283,14 +289,14 @@ func splitFields(text string, delimiter byte) (fields []string, err error) {
 		return unicode.IsSpace(r)
 	}
 
-	for hasNext := true; hasNext; {
+	for {
 		if len(fields) == maxFields {
 			return nil, fmt.Errorf("the line has more than %d columns", maxFields)
 		}
 
 		text = strings.TrimLeftFunc(text, isPadding)
 		if delimiter == whitespace && text == "" {
-			break
+			return fields, nil
 		}
 
 		// A delimiter in quotes belongs to the field. A table with spaces is not CSV, so its quotes need not be closed.
@@ -299,15 +305,19 @@ func splitFields(text string, delimiter byte) (fields []string, err error) {
 			return nil, errors.New("a quote is not closed; a field cannot span lines")
 		}
 
-		field := text
 		end := strings.IndexFunc(text[quotedLen:], isDelimiter)
-		hasNext = end >= 0
-		if hasNext {
-			field, text = text[:quotedLen+end], text[quotedLen+end+1:]
+		if end < 0 {
+			return append(fields, trimField(text)), nil
 		}
-		fields = append(fields, strings.TrimFunc(field, func(r rune) bool { return unicode.IsSpace(r) || r == '"' }))
+		end += quotedLen
+		fields = append(fields, trimField(text[:end]))
+		text = text[end+1:]
 	}
-	return fields, nil
+}
+
+// trimField removes the whitespace and quotes around a field.
+func trimField(field string) string {
+	return strings.TrimFunc(field, func(r rune) bool { return unicode.IsSpace(r) || r == '"' })
 }
 
 // measureQuoted returns the length of the quoted strings at the start of text. isClosed is false if they are followed
@@ -320,7 +330,7 @@ func measureQuoted(text string) (length int, isClosed bool) {
 		if n < 0 {
 			return length, false
 		}
-		length += n + 2
+		length += n + len(`""`)
 	}
 	return length, true
 }

@@ -77,7 +77,7 @@ func (r *textReader) startLine(kind lineKind, indent int) {
 	r.lastStart = r.count
 }
 
-// readLine determines the format of a trimmed line, and reads it.
+// readLine reads a trimmed line, which may be a comment or continue the previous line.
 func (r *textReader) readLine(line string, indent int) error {
 	isEmpty := strings.Trim(line, `,"`) == ""
 	if isEmpty || line[0] == '#' || line[0] == ';' {
@@ -89,22 +89,44 @@ func (r *textReader) readLine(line string, indent int) error {
 		return r.add(line, noAction)
 	}
 
-	firstWord, rest := cutAddress(line)
-	if indent > r.lastIndent {
-		if handled, err := r.readContinuation(line, firstWord); handled {
-			return err
+	// In a Postfix table, an indented line continues the previous one. Elsewhere indentation has no meaning.
+	isIndented := indent > r.lastIndent
+	if isIndented && r.last == accessLine {
+		if firstWord, _ := cutAddress(line); looksLikeAddress(firstWord) {
+			return errors.New("ambiguous line: in an access map, an indented line continues the previous one; " +
+				"remove the indentation or join the lines")
 		}
+		return nil // more text of the action, such as a long rejection message
+	}
+	if isIndented && r.last == bareLine && parseLabel(cutComment(line)).isAccessMap {
+		return r.readLabels(line) // the action for the address above
 	}
 
+	return r.readByFormat(line, indent)
+}
+
+// readByFormat determines the format of a line that is neither a comment nor a continuation, and reads it.
+func (r *textReader) readByFormat(line string, indent int) error {
 	isFirstLine := r.last == noLine
 	r.startLine(otherLine, indent)
 
+	firstWord, rest := cutAddress(line)
 	_, addressErr := parseAddress(firstWord)
-	switch {
-	case addressErr == nil:
+	if addressErr == nil {
 		return r.readRow(line, firstWord, rest)
-	case isFirstLine && r.readHeader(line):
-		return nil // readHeader has recorded the columns
+	}
+
+	if isFirstLine {
+		if names, delimiter, isHeader := parseHeader(line); isHeader {
+			if len(names) > 1 { // a table of one column is read like a plain list
+				r.header = names
+				r.delimiter = delimiter
+			}
+			return nil
+		}
+	}
+
+	switch {
 	case firstWord == "create", firstWord == "add":
 		return r.readIPSetCommand(line)
 	case strings.HasPrefix(line, "[{'"):
@@ -127,21 +149,6 @@ func (r *textReader) readLine(line string, indent int) error {
 		return addressErr
 	}
 	return fmt.Errorf("%w; a line must start with an IP address, CIDR or range", addressErr)
-}
-
-// readContinuation handles a line that is indented more than the previous one. In a Postfix table, such a line
-// continues the previous one; elsewhere indentation has no meaning. It reports whether it has handled the line.
-func (r *textReader) readContinuation(line, firstWord string) (handled bool, err error) {
-	switch {
-	case r.last == accessLine && looksLikeAddress(firstWord):
-		return true, errors.New("ambiguous line: in an access map, an indented line continues the previous one; " +
-			"remove the indentation or join the lines")
-	case r.last == accessLine:
-		return true, nil // more text of the action, such as a long rejection message
-	case r.last == bareLine && parseLabel(cutComment(line)).isAccessMap: // the action for the address above
-		return true, r.readLabels(line)
-	}
-	return false, nil
 }
 
 // fail2banStatusPattern matches the lines of "fail2ban-client status JAIL" and the rules in a table.
