@@ -21,8 +21,8 @@ var (
 	ErrNotRegular = errors.New("not a regular file")
 )
 
-// tooLarge returns an error that wraps ErrTooLarge and names the limit, such as "larger than the limit of 256 MB".
-func tooLarge(limit int64) error {
+// tooLarge returns an error that wraps ErrTooLarge, such as "the file is larger than the limit of 256 MB".
+func tooLarge(subject string, limit int64) error {
 	size := fmt.Sprintf("%d bytes", limit)
 	switch {
 	case limit%(1<<20) == 0:
@@ -30,7 +30,7 @@ func tooLarge(limit int64) error {
 	case limit%(1<<10) == 0:
 		size = fmt.Sprintf("%d kB", limit>>10)
 	}
-	return fmt.Errorf("%w of %s", ErrTooLarge, size)
+	return fmt.Errorf("%s is %w of %s", subject, ErrTooLarge, size)
 }
 
 // NewReader returns a reader that fails with ErrTooLarge if r has more than limit bytes.
@@ -42,16 +42,17 @@ type reader struct {
 	count int64 // bytes read from in, which is at most limit+1
 }
 
-func (r *reader) Read(p []byte) (n int, err error) {
-	if r.count <= r.limit {
-		// One byte beyond the limit shows whether the input ends there.
-		n, err = r.in.Read(p[:min(int64(len(p)), r.limit-r.count+1)])
-		r.count += int64(n)
+func (r *reader) Read(p []byte) (int, error) {
+	if r.count > r.limit {
+		return 0, tooLarge("the input", r.limit)
 	}
 
+	// One byte beyond the limit shows whether the input ends there. It is not passed on to the caller.
+	size := min(int64(len(p)), r.limit-r.count+1)
+	n, err := r.in.Read(p[:size])
+	r.count += int64(n)
 	if r.count > r.limit {
-		// Do not pass the extra byte on to the caller.
-		return max(n-1, 0), fmt.Errorf("the input is %w", tooLarge(r.limit))
+		return n - 1, tooLarge("the input", r.limit)
 	}
 	return n, err
 }
@@ -75,16 +76,16 @@ func ReadFile(path string, limit int64) ([]byte, error) {
 	if !info.Mode().IsRegular() && !isNullDevice(info) {
 		return fail(ErrNotRegular)
 	}
-
-	// The size is checked both before and after reading, because the file may be growing.
-	var text bytes.Buffer
-	size := info.Size()
-	if size <= limit {
-		text.Grow(int(size) + bytes.MinRead)
-		size, err = text.ReadFrom(io.LimitReader(f, limit+1))
+	if info.Size() > limit {
+		return fail(tooLarge("the file", limit))
 	}
+
+	// The size is checked again after reading, because the file may be growing.
+	var text bytes.Buffer
+	text.Grow(int(info.Size()) + bytes.MinRead)
+	size, err := text.ReadFrom(io.LimitReader(f, limit+1))
 	if size > limit {
-		return fail(fmt.Errorf("the file is %w", tooLarge(limit)))
+		return fail(tooLarge("the file", limit))
 	}
 	return text.Bytes(), err
 }

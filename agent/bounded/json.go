@@ -2,7 +2,6 @@ package bounded
 
 import (
 	"encoding/json"
-	"fmt"
 	"io"
 )
 
@@ -37,7 +36,7 @@ func (s *jsonSource) Read(p []byte) (n int, err error) {
 	buffered := s.count - s.decoder.InputOffset()
 	remaining := s.limit - buffered
 	if remaining <= 0 {
-		return 0, fmt.Errorf("a JSON value is %w", tooLarge(s.limit))
+		return 0, tooLarge("a JSON value", s.limit)
 	}
 
 	p = p[:min(int64(len(p)), remaining)]

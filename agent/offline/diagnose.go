@@ -38,7 +38,8 @@ func (a *Agent) Ask(ctx context.Context, text string) (control.Answer, error) {
 func (a *Agent) Decide(p netip.Prefix) block.Decision {
 	d := a.table.Decide(p, a.now())
 	if d.Drop && d.By != nil {
-		_, d.Drop = a.kernel.lookupUnexpired(d.By.Prefix, a.now())
+		_, isEnforced := a.kernel.lookupUnexpired(d.By.Prefix, a.now())
+		d.Drop = isEnforced
 	}
 	return d
 }

@@ -39,11 +39,11 @@ func (a *Agent) Unblock(_ string, list []netip.Prefix, hold time.Duration, reaso
 	return a.applyAndSave(order)
 }
 
-// UnblockAll lifts all blocks that match q, except those from feeds, and returns their number. If count is true, it
-// only counts them.
-func (a *Agent) UnblockAll(_ string, q block.Query, hold time.Duration, reason string, count bool) (int, error) {
+// UnblockAll lifts all blocks that match q, except those from feeds, and returns their number. If countOnly is true,
+// it only counts them.
+func (a *Agent) UnblockAll(_ string, q block.Query, hold time.Duration, reason string, countOnly bool) (int, error) {
 	list := a.table.Prefixes(q, a.now())
-	if count || len(list) == 0 {
+	if countOnly || len(list) == 0 {
 		return len(list), nil
 	}
 	_, err := a.Unblock("", list, hold, reason)
@@ -145,13 +145,13 @@ func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSum
 			Scope:    requested.Scope,
 		}
 		if order.Do != Unblock && isExpired(order.Until, now) { // for an unblock, Until only ends the grace period
-			summary.Ended++
+			summary.Ended++ // already expired
 			continue
 		}
 
 		result, err := a.table.Apply(order.Entry(requested.Prefix), now)
 		if err != nil {
-			summary.Refused++
+			summary.Refused++ // rejected by the table; summary.Why lists the reasons
 			if len(summary.Why) < maxRejectionDetails {
 				refusal := control.Refusal{Prefix: requested.Prefix, Error: err.Error(), Hint: hint.Of(err)}
 				summary.Why = append(summary.Why, refusal)

@@ -184,6 +184,7 @@ func (a *Agent) kernelOnlyEntry(r bpf.Rule) block.Entry {
 		Prefix: r.Prefix,
 		Kind:   block.Block,
 		Cause:  block.Manual,
+		// The scope must be valid for a block, which closes at least the MX ports.
 		Scope:  max(block.ScopeMX, block.Scope(r.Scope)&block.ScopeAll),
 		Since:  since,
 		Until:  r.Until,

@@ -73,7 +73,7 @@ func (a *Agent) Why(p netip.Prefix) (control.Why, error) {
 			"the agent records the change at its next start"
 	}
 
-	why.Words = describeDecision(&why, now)
+	why.Words = describeDecision(&why, now) // the summary sentence
 	if why.PassReason != "" {
 		why.Words += "; " + why.PassReason
 		why.Warnings = append(why.Warnings, why.PassReason)
@@ -91,7 +91,7 @@ func (a *Agent) passReason() string {
 // addEvidenceAndHistory adds the evidence and the audit history from the state file to why.
 func (a *Agent) addEvidenceAndHistory(why *control.Why) {
 	if deciding := why.Decision.By; deciding != nil {
-		why.Grounds = evidence.Explain(deciding, why.Prefix.Addr())
+		why.Grounds = evidence.Explain(deciding, why.Prefix.Addr()) // the summary that the entry carries
 
 		// The state file has evidence only for the blocks that this node made because of a score.
 		isDNSBLOnly := deciding.List != 0
