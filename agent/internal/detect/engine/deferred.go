@@ -36,9 +36,9 @@ func (e *Engine) deferForPeers(v *score.Verdict, client netip.Addr) bool {
 		return false
 	}
 
-	deadline := e.peers.record(client, e.at.Now)
+	deadline := e.peers.startWait(client, e.at.Now)
 	if !e.at.Now.Before(deadline) {
-		return false
+		return false // the peers have had their time to reply about this client
 	}
 
 	if _, isWaiting := e.deferred.byPrefix[v.Prefix]; !isWaiting {
@@ -48,8 +48,8 @@ func (e *Engine) deferForPeers(v *score.Verdict, client netip.Addr) bool {
 	return true
 }
 
-// DueVerdicts returns the clients whose wait for peers has ended; the driver must send a PeerScore for each. It also
-// returns the time until the next wait ends, or 0 if there is none.
+// DueVerdicts removes and returns the clients whose wait for peers has ended; the driver must send a PeerScore for
+// each. It also returns the time until the next wait ends, or 0 if there is none.
 func (e *Engine) DueVerdicts(now time.Time) (clients []netip.Addr, next time.Duration) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

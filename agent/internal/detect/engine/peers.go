@@ -30,14 +30,16 @@ type peerQueries struct {
 	lastSweep time.Time                  // when the expired entries of askedAt were last deleted
 }
 
-// record notes that the peers are asked about a client, unless they were within queryTTL. It returns the time by which
-// their replies are due, which is the zero time if too many clients are tracked.
-func (q *peerQueries) record(client netip.Addr, now time.Time) (deadline time.Time) {
+// startWait starts the wait for the peers' replies about a client, and returns its end. If a wait has started within
+// queryTTL, it returns the end of that one instead. If too many clients are tracked, it returns the zero time.
+func (q *peerQueries) startWait(client netip.Addr, now time.Time) (deadline time.Time) {
 	p := block.SourceOf(client, block.SourceBits6)
-	if at, ok := q.askedAt[p]; ok && now.Sub(at) < queryTTL && !now.Before(at) {
-		return at.Add(replyTimeout)
+	askedAt, wasAsked := q.askedAt[p]
+	if age := now.Sub(askedAt); wasAsked && 0 <= age && age < queryTTL {
+		return askedAt.Add(replyTimeout)
 	}
 
+	// If the map is full, try to make room, but scan it at most once a second.
 	if len(q.askedAt) >= maxPeerQueries && now.Sub(q.lastSweep) > time.Second {
 		q.lastSweep = now
 		maps.DeleteFunc(q.askedAt, func(_ netip.Prefix, at time.Time) bool { return now.Sub(at) >= queryTTL })
@@ -86,13 +88,13 @@ type PeerScore struct {
 
 func (in PeerScore) apply(e *Engine) {
 	if in.JustAsked {
-		e.peers.record(in.Client, e.at.Now)
+		e.peers.startWait(in.Client, e.at.Now)
 	}
 
-	v, ok := e.opts.History.SetPeerScore(in.Client, in.Points, in.Accepted, e.at.Now)
+	v, hasVerdict := e.opts.History.SetPeerScore(in.Client, in.Points, in.Accepted, e.at.Now)
 	// If the peers have no points yet, a verdict would only repeat the one for the event that led to the question.
 	addsNothing := in.JustAsked && in.Points == 0
-	if ok && !addsNothing {
+	if hasVerdict && !addsNothing {
 		e.decideScored(&v, v.Offender)
 	}
 }
@@ -118,20 +120,20 @@ func (in PeerEntries) apply(e *Engine) {
 		case endsListing(entry):
 			e.opts.History.HalveScore(entry.Prefix, e.at.Now)
 
-			// A lift: the client has passed a trial on the peer, or has used the self-service page.
 		case entry.IsDelisting():
+			// The client has ended its block itself, with a delivery or login on the peer, or on the self-service page.
 			Delisted(entry.Prefix).apply(e)
 			if entry.SelfService() {
 				e.out.PeerDelistings = append(e.out.PeerDelistings, entry)
 			}
 
-			// An operator's unblock, unless this node ignores it.
 		case entry.Kind == block.Clear && e.opts.Table.ClearedAt(entry.Prefix) >= entry.Stamp:
+			// An operator has unblocked the prefix, and this node's table has not ignored that.
 			e.liftForgivenBlocks(entry)
 			e.scheduleReset(entry.Prefix)
 
-			// An operator has withdrawn all blocks that this node has made.
 		case entry.Kind == block.OriginClear && entry.Target == e.opts.Node:
+			// An operator has withdrawn all blocks that this node has made.
 			AllUnblocked().apply(e)
 		}
 	}

@@ -109,42 +109,42 @@ const unnamed = 0
 func (s *stormCounts) add(client netip.Prefix, counter stormCounter, event *maillog.Event, at time.Time) bool {
 	minute := uint32(at.Unix() / 60)
 
-	// count adds n events to one of the client's counters, and returns its total for the last stormMinutes. With an n
-	// of 0, it only reads the total.
-	count := func(counter stormCounter, name uint32, n int) int {
+	// add adds n events to one of the client's counters, and returns its total for the last stormMinutes.
+	add := func(counter stormCounter, name uint32, n int) int {
 		key := stormKey{client: client.Addr().As16(), name: name, service: uint16(event.Service()), counter: counter}
 		minutes := s.counts.Touch(maphash.Comparable(s.seed, key), maxStormCounters)
 		return minutes.add(minute, n)
 	}
+	read := func(counter stormCounter) int { return add(counter, unnamed, 0) }
 
+	// Count the event, and determine the total that it has raised.
 	var total int
 	switch counter {
 	case closedSessions, lostSessions:
-		total = count(counter, event.Listener, event.Count)
+		total = add(counter, event.Listener, event.Count)
 		if total >= stormLimit {
-			total -= count(excuses, unnamed, 0)
+			total -= read(excuses)
 		}
 	case deferrals:
 		// A deferred recipient counts as one rejection. Legitimate servers retry, so each retry excuses its session.
 		recipient := cmp.Or(event.User, event.OrigRecipient)
-		attempts := count(deferrals, uint32(recipient>>32), 1)
+		attempts := add(deferrals, uint32(recipient>>32), 1)
 		if attempts == 1 {
-			total = count(rejections, unnamed, 1)
+			total = add(rejections, unnamed, 1)
 		} else {
-			count(excuses, unnamed, event.Count)
+			add(excuses, unnamed, event.Count)
 		}
 	case rejections:
-		total = count(rejections, unnamed, event.Count)
+		total = add(rejections, unnamed, event.Count)
 	case excuses:
-		count(excuses, unnamed, event.Count)
+		add(excuses, unnamed, event.Count)
 	}
 
-	if total < stormLimit || count(storms, unnamed, 0) > 0 {
-		return false
+	isNewStorm := total >= stormLimit && read(storms) == 0
+	if isNewStorm {
+		add(storms, unnamed, 1)
 	}
-
-	count(storms, unnamed, 1)
-	return true
+	return isNewStorm
 }
 
 // minuteCounts holds the number of events in each of the last stormMinutes minutes.

@@ -57,8 +57,8 @@ func (in ConnectionsEnded) apply(e *Engine) {
 	}
 }
 
-// findClient returns the prefix under which the schedule knows an address, as the function matches tells. An IPv6
-// address may be blocked alone or with its whole source, such as its /64, so both are tried.
+// findClient returns the prefix of an address for which matches is true. The schedule may know an IPv6 address alone or
+// by its whole source, such as its /64, so both are tried.
 func (e *Engine) findClient(a netip.Addr, matches func(netip.Prefix) bool) (netip.Prefix, bool) {
 	if single := singleAddress(a); matches(single) {
 		return single, true
@@ -102,16 +102,18 @@ func (e *Engine) trialOf(event *maillog.Event) *trials.Block {
 		return nil
 	}
 
-	p, ok := e.probationOf(event.Source, scopeOf(event.Service()), e.at.Now)
-	isPortBlocked := p.AllPorts || event.Service() == maillog.ServiceMX
-	if !ok || !isPortBlocked || !e.opts.Trials.IsActive(p.Client) {
+	// The active trial must be the one for the block of the event's port.
+	service := event.Service()
+	p, isOnProbation := e.probationOf(event.Source, scopeOf(service), e.at.Now)
+	isPortBlocked := p.AllPorts || service == maillog.ServiceMX
+	if !isOnProbation || !isPortBlocked || !e.opts.Trials.IsActive(p.Client) {
 		return nil
 	}
 	return new(p.Block)
 }
 
-// isChargedRetry reports whether an event repeats an unknown recipient that a trial has charged.
-func (e *Engine) isChargedRetry(event *maillog.Event) bool {
+// wasCountedInTrial reports whether an event repeats an unknown recipient that has counted against a trial.
+func (e *Engine) wasCountedInTrial(event *maillog.Event) bool {
 	_, ok := e.findClient(event.Source, func(client netip.Prefix) bool {
 		return e.opts.Trials.IsCharged(client, event, e.at.Now)
 	})
@@ -132,46 +134,51 @@ func (e *Engine) observeInTrial(blocked *trials.Block, event *maillog.Event) {
 	// line in which postscreen logs only a DNSBL rank is no rejection: postscreen may still pass the client.
 	isRank := event.FromPostscreen && event.DNSBLZone == nil
 	weight := e.opts.Scoring.Weights[event.Kind]
-	if event.Kind == maillog.DNSBLReject && !isRank {
+	isListReject := event.Kind == maillog.DNSBLReject
+	if isListReject && !isRank {
 		offence.Points = weight * float64(event.Count)
 	}
 
-	isRejectedBounce := event.Kind == maillog.DNSBLReject && event.AutomatedSender
-	switch {
-	case isRank && !blocked.IsListing:
-	// A rank matters only if the client is blocked for a listing.
-	case isRejectedBounce && blocked.IsListing:
-	// The MTA may apply another DNSBL to bounces, so this does not show that the listing persists.
-	case weight > 0 || offence.Points > 0:
+	if isRank && !blocked.IsListing {
+		return // a rank matters only if the client is blocked for a listing
+	}
+	if isListReject && event.AutomatedSender && blocked.IsListing {
+		return // the MTA may apply another DNSBL to bounces, so this does not show that the listing persists
+	}
+
+	if weight > 0 || offence.Points > 0 { // the event is an offence
 		e.opts.Trials.Charge(blocked, offence, e.at.Now)
-	default:
-		hasPassed := e.opts.Trials.Pass(blocked, event, e.at.Now)
-		if hasPassed {
-			e.passTrial(blocked, event)
-		}
+		return
+	}
+
+	hasPassed := e.opts.Trials.Pass(blocked, event, e.at.Now)
+	if hasPassed {
+		e.liftAfterTrial(blocked, event)
 	}
 }
 
-// chargeAfterLift charges a failed login with a new name to a client whose block for brute force has been lifted.
+// chargeAfterLift delays the next trial of a client that fails to log in under a new name, if its block for brute force
+// has been lifted. Otherwise, an attacker with one valid account could lift its block and then guess without cost.
 func (e *Engine) chargeAfterLift(event *maillog.Event) {
 	now := e.at.Now
-	client, ok := e.findClient(event.Source, func(client netip.Prefix) bool {
+	client, wasLifted := e.findClient(event.Source, func(client netip.Prefix) bool {
 		return e.opts.Trials.WasLiftedByLogin(client, now)
 	})
-	if !ok || !e.opts.History.IsNewLoginName(event) {
+	if !wasLifted || !e.opts.History.IsNewLoginName(event) {
 		return
 	}
 
 	var relapse *trials.Block // the client's block, if it has been blocked again since the lift
-	if p, ok := e.probationOf(event.Source, block.ScopeSubmission, now); ok && p.Client == client {
+	p, isOnProbation := e.probationOf(event.Source, block.ScopeSubmission, now)
+	if isOnProbation && p.Client == client {
 		relapse = &p.Block
 	}
 	e.opts.Trials.ChargeAfterLift(client, relapse, event.Count, now)
 }
 
-// passTrial lifts the blocks of a client whose event has passed its trial. The client may have a block from scoring,
-// one for a DNSBL listing, or both. A login does not lift the block for a listing.
-func (e *Engine) passTrial(blocked *trials.Block, event *maillog.Event) {
+// liftAfterTrial lifts the blocks of a client whose event has passed its trial. The client may have a block from
+// scoring, one for a DNSBL listing, or both. A login does not lift the block for a listing.
+func (e *Engine) liftAfterTrial(blocked *trials.Block, event *maillog.Event) {
 	blocking := e.opts.Table.Decide(singleAddress(event.Source), e.at.Now).By
 	if blocking == nil || !getsTrials(blocking) {
 		return
@@ -189,6 +196,6 @@ func (e *Engine) passTrial(blocked *trials.Block, event *maillog.Event) {
 	liftedScored := isScored(blocking) && e.lift(blocked.Client, cause, reason)
 	liftedListing := !blocked.NeedsLogin && e.liftListing(blocked.Client, reason)
 	if liftedScored || liftedListing {
-		Delisted(blocked.Client).apply(e)
+		Delisted(blocked.Client).apply(e) // halves its score
 	}
 }

@@ -45,7 +45,7 @@ const maxPendingResets = 10_000
 // scheduleReset resets the scores in a prefix. Networks wait for the next Tick, so that they share one scan.
 func (e *Engine) scheduleReset(p netip.Prefix) {
 	switch {
-	case p.Bits() >= e.sourceOf(p.Addr()).Bits():
+	case p.Bits() >= e.sourceOf(p.Addr()).Bits(): // a single client
 		Unblocked{p}.apply(e)
 	case len(e.pendingResets) < maxPendingResets:
 		e.pendingResets = append(e.pendingResets, p)
@@ -83,6 +83,7 @@ func (e *Engine) liftedBlock(client netip.Prefix) (longest *block.Entry) {
 			continue
 		}
 
+		// Take the block that ends last and, among equals, the one that started last.
 		if longest == nil || cmp.Or(b.Until.Compare(longest.Until), b.Since.Compare(longest.Since)) > 0 {
 			longest = &b
 		}
