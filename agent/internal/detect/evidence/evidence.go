@@ -18,7 +18,7 @@ func ForAPI(p netip.Prefix, e *score.Evidence, samples []string) *control.Eviden
 
 	return &control.Evidence{
 		Prefix:    p,
-		Words:     e.Describe(),
+		Words:     e.Describe(), // the evidence as a sentence
 		Score:     e.Score,
 		Threshold: e.Threshold,
 		Counts:    e.Counts.ByName(),
@@ -27,7 +27,7 @@ func ForAPI(p netip.Prefix, e *score.Evidence, samples []string) *control.Eviden
 		Last:      e.Last.UTC(),
 		Samples:   samples,
 		Reason:    e.Reason(),
-		Sums:      sums,
+		Sums:      sums, // the score of each category, itemized by rule
 	}
 }
 

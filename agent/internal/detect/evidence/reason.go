@@ -24,11 +24,11 @@ type ListNamer interface {
 func Explain(e *block.Entry, a netip.Addr, others ...ListNamer) *control.Grounds {
 	if isForListing := e.List != 0; isForListing { // the block does not come from a score
 		list := blockList(e.List, a, others)
-		text := "listed on " + list.Words()
+		text := "listed on " + list.Words() // in the API, Words is the text for the operator
 		return &control.Grounds{Words: text, Reason: text, Lists: []control.BlockList{list}}
 	}
 
-	summary, err := score.DecodeSummary(e.Grounds)
+	summary, err := score.DecodeSummary(e.Grounds) // Grounds is the encoded summary of the evidence
 	if err != nil {
 		return nil
 	}

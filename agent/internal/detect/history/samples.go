@@ -66,12 +66,12 @@ func (s *logSamples) Add(p netip.Prefix, line []byte) {
 	samples.latest = append(samples.latest[:0], line[:min(len(line), maxLatestLen)]...)
 
 	if len(samples.lines) < maxSampleLines || samples.linesSeen%sampleInterval == 0 {
-		samples.keepLatest()
+		samples.moveLatestToLines()
 	}
 }
 
-// keepLatest moves the latest line into lines, where the next line does not overwrite it.
-func (p *prefixSamples) keepLatest() {
+// moveLatestToLines keeps the latest line from being overwritten by the next one.
+func (p *prefixSamples) moveLatestToLines() {
 	p.lines = append(makeRoom(p.lines), newSampleLine(p.latest))
 	p.latest = p.latest[:0]
 }
@@ -95,7 +95,7 @@ func (s *logSamples) KeepLatest(p netip.Prefix, now time.Time) {
 
 	samples.verdictAt = now
 	if len(samples.latest) > 0 {
-		samples.keepLatest()
+		samples.moveLatestToLines()
 	}
 }
 

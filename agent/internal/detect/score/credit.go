@@ -41,8 +41,6 @@ func (s *Scorer) observeCredit(k sourceKey, e *maillog.Event, t timing) (isFirst
 	secondsLate := s.rules.decay(r, t)
 	decayFactor := s.rules.creditDecay.factor(secondsLate)
 
-	hadLoginToday := r.flags&flagLoginToday != 0
-	isFirstOfDay = r.markFirstOfDay(e, t.at)
 	s.site.recordLegitimate(k, e, t.at)
 
 	hist := s.sources.history(r)
@@ -53,20 +51,36 @@ func (s *Scorer) observeCredit(k sourceKey, e *maillog.Event, t timing) (isFirst
 
 	if e.Kind == maillog.AuthSuccess {
 		addCapped(&r.loginCount, n)
+		isNewName := !r.recipients.Has(e.User) // the bitmap also holds login names
+		isFirst, isEarlierDay := r.markToday(flagLoginToday, t.at)
+
 		dailyUsers := 0
-		isFirstLoginToday := !hadLoginToday && r.flags&flagLoginToday != 0 // markFirstOfDay has just set the flag
-		if isFirstLoginToday {
+		if isFirst {
 			dailyUsers = max(1, s.site.userCount(k, t.at))
 		}
 		s.rules.creditLogin(r, hist, e, dailyUsers, decayFactor)
-		return isFirstOfDay
+		return isFirst || isEarlierDay || isNewName
 	}
 
+	isFirst, isEarlierDay := r.markToday(flagMailToday, t.at)
 	senderDomain := uint32(e.User)
 	s.site.volume.add(k, uint32(n), t.at, t.now)
 	s.site.correspondents.recordInbound(senderDomain, t.at)
 	s.rules.creditMail(r, hist, n, decayFactor)
-	return isFirstOfDay
+	return isFirst || isEarlierDay
+}
+
+// markToday sets flagMailToday or flagLoginToday for an event at the given time, and reports whether the event is the
+// first to do so. Decay must have been applied up to that time. An event from an earlier day, as in an old log, sets
+// no flag. Whether it was the first of its day is unknown.
+func (r *sourceRecord) markToday(flag uint8, at uint32) (isFirst, isEarlierDay bool) {
+	if at/secondsPerDay != r.updatedAt/secondsPerDay {
+		return false, true
+	}
+
+	isFirst = r.flags&flag == 0
+	r.flags |= flag
+	return isFirst, false
 }
 
 // observeRecipient records the delivery of an accepted message to a local recipient.
@@ -156,22 +170,22 @@ func (rs *ruleSet) forgiveViolations(r *sourceRecord, hist *offenceHistory) {
 // of the credit that was given for the message.
 func (rs *ruleSet) creditRecipient(r *sourceRecord, hist *offenceHistory, e *maillog.Event, decayFactor float64) {
 	isNew := r.addRecipient(e)
-	isAwaited := r.mailAwaitingRecipient > 0 // otherwise, this is a further recipient of an earlier message
+
+	// If no message awaits its recipient, this is a further recipient of an earlier one, and had no credit in advance.
 	hadReducedAdvance := r.mailAwaitingRecipient > maxAdvanceCredits
-	repeatRule := rules.SameRecipient
-	if r.recipients.Len() >= minRegularRecipientBits {
-		repeatRule = rules.RegularRecipient
-	}
+	hadFullAdvance := r.mailAwaitingRecipient > 0 && !hadReducedAdvance
 
 	switch {
-	case isNew && (hadReducedAdvance || !isAwaited):
+	case isNew && hadFullAdvance:
+		// The source keeps the advance.
+	case isNew:
 		rs.applyRule(r, hist, rules.NewRecipient, 1, decayFactor)
-	case isNew || !isAwaited:
-		// The credit was given in advance, or there is none to cancel.
 	case hadReducedAdvance:
-		rs.applyRule(r, hist, rules.RecipientLoggedLate, 1, decayFactor)
-	default:
-		rs.applyRule(r, hist, repeatRule, 1, decayFactor)
+		rs.applyRule(r, hist, rules.RecipientLoggedLate, 1, decayFactor) // cancels the reduced advance
+	case hadFullAdvance && r.recipients.Len() >= minRegularRecipientBits:
+		rs.applyRule(r, hist, rules.RegularRecipient, 1, decayFactor) // cancels most of the advance
+	case hadFullAdvance:
+		rs.applyRule(r, hist, rules.SameRecipient, 1, decayFactor) // cancels all of it
 	}
 
 	r.mailAwaitingRecipient -= min(1, r.mailAwaitingRecipient)
@@ -179,12 +193,13 @@ func (rs *ruleSet) creditRecipient(r *sourceRecord, hist *offenceHistory, e *mai
 
 // revokeCredit cancels the credit for one accepted message.
 func (rs *ruleSet) revokeCredit(r *sourceRecord, hist *offenceHistory) {
+	spamCredit := -float64(rs.defs[rules.MessageAccepted].Points[rules.CategorySpam])
 	switch {
-	case r.mailAwaitingRecipient > maxAdvanceCredits: // the message had reduced credit
+	case r.mailAwaitingRecipient == 0: // the recipient has settled the advance, so only the spam credit is left
+		r.addPoints(rules.CategorySpam, spamCredit)
+	case r.mailAwaitingRecipient > maxAdvanceCredits: // the message had a reduced advance
 		rs.applyRule(r, hist, rules.RecipientLoggedLate, 1, 1)
-		fallthrough
-	case r.mailAwaitingRecipient == 0: // only the spam credit is left to cancel
-		r.addPoints(rules.CategorySpam, -float64(rs.defs[rules.MessageAccepted].Points[rules.CategorySpam]))
+		r.addPoints(rules.CategorySpam, spamCredit)
 	default:
 		rs.applyRule(r, hist, rules.CreditRevoked, 1, 1)
 	}

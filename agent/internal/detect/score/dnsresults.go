@@ -30,7 +30,7 @@ func (s *Scorer) ObserveListing(source netip.Addr, points float64, lists string,
 	weight := s.rules.defs[rules.DNSBLListed].Points[rules.CategorySpam]
 	src.dnsblPoints = max(src.dnsblPoints, float32(min(points, maxScore))*weight)
 
-	v, ok = s.evaluateIncrease(src, rules.CategorySpam, t)
+	v, ok = s.scoreNetworksAndEvaluate(src, rules.CategorySpam, t)
 	v.Evidence.Lists = lists
 	return v, ok
 }
@@ -52,7 +52,7 @@ func (s *Scorer) ObserveMissingPTR(source netip.Addr, points float64, now time.T
 		s.rules.applyRule(src.sourceRecord, src.history, rules.MissingPTR, points-current, 1)
 	}
 
-	return s.evaluateIncrease(src, rules.CategoryProtocol, t)
+	return s.scoreNetworksAndEvaluate(src, rules.CategoryProtocol, t)
 }
 
 // ObserveConfirmedRejects records n DNSBL rejections by the MTA that the agent's own query has confirmed. Each
@@ -69,5 +69,5 @@ func (s *Scorer) ObserveConfirmedRejects(source netip.Addr, n int, points float6
 
 	total := min(points, maxScore) * float64(count)
 	category := s.rules.applyRule(src.sourceRecord, src.history, rules.DNSBLListed, total, 1)
-	return s.evaluateIncrease(src, category, t)
+	return s.scoreNetworksAndEvaluate(src, category, t)
 }

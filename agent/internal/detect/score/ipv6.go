@@ -48,15 +48,16 @@ func (s *Scorer) isBlocked(k sourceKey, a netip.Addr, scope block.Scope, now tim
 	return s.isPrefixBlocked(p, scope, now)
 }
 
-// offenderIn returns the address that a verdict on source k is about. The caller has the address a, but that one may
-// only have delivered mail, so the address of the source's latest offence is preferred. If that is not on record, a is
-// returned. The result is then false if a is the first address of the prefix, which stands for the whole source.
+// offenderIn returns the address that a verdict on source k is about, given any address a of that source. It prefers
+// the address of the source's latest offence, because a may only have delivered mail. It returns false if no single
+// address is known.
 func (s *Scorer) offenderIn(k sourceKey, a netip.Addr, hist *offenceHistory) (netip.Addr, bool) {
 	if !s.keys.isMultiAddress(k) {
 		return a, true
 	}
 	if hist == nil || !hist.hasAddress {
-		return a, a != s.keys.prefix(k).Addr()
+		isWholeSource := a == s.keys.prefix(k).Addr() // peers report a source by its first address
+		return a, !isWholeSource
 	}
 
 	// Combine the network part of a with the host part of the offender.

@@ -72,7 +72,7 @@ func (s *Scorer) LoadLegacy(key, val []byte) error {
 
 // loadLegacy restores one source from a record in the format of release 0.1.0.
 func (t *sourceTable) loadLegacy(key, val []byte) error {
-	k, err := t.parseStoredKey(key, val)
+	k, err := t.parseKeyOrMarkUnusable(key, val)
 	if err != nil {
 		return err
 	}
@@ -189,6 +189,7 @@ func (r *sourceRecord) parseLegacyHistory(b []byte, numCounts int) (*offenceCoun
 
 // loadLegacy restores the block count of a network from a 0.1.0 record. It drops the network's points.
 func (t *networkTable) loadLegacy(key, val []byte) error {
+	// The record has the number of earlier blocks at offset 1, the end of its block at 11, and its update time at 15.
 	priorBlocks := val[1]
 	if blockedUntil := binary.LittleEndian.Uint32(val[11:]); blockedUntil != 0 {
 		priorBlocks++

@@ -104,13 +104,13 @@ func (o *offence) classifyAuthNotOffered(src offenderState, e *maillog.Event) {
 func (site *siteProfile) classifyNamelessFailure(o *offence, src offenderState) {
 	o.rule = rules.FailedLoginNoName
 	if !src.isActiveSender() && !site.hasUsers(src.key, src.sourceRecord) {
-		o.rapidRetries = src.countRapidRetries(loginName, o.eventCount, src.secondsSinceOffence)
+		o.rapidRetries = src.recordBurst(loginName, o.eventCount, src.secondsSinceOffence)
 		return
 	}
 
 	// All these failures count as one mistake, whose repeats add points only if they are rapid.
 	a := site.recordAttempt(src, ruleName, asName(rules.FailedLoginNoName))
-	o.rapidRetries = a.countGuesses(a.repeats(o.eventCount))
+	o.rapidRetries = a.recordRepeats(o.eventCount)
 	o.countOnce(a)
 }
 
@@ -130,9 +130,10 @@ func (site *siteProfile) classifyNamedFailure(o *offence, src offenderState, e *
 	isUserOfNetwork := site.logins.has(site.loginKey(src.key, e.User), src.updatedAt)
 	isKnown := isUserOfNetwork || site.isKnown(src)
 	if isKnown {
-		o.rapidRetries = a.countGuesses(a.repeats(o.eventCount))
+		o.rapidRetries = a.recordRepeats(o.eventCount)
 	} else {
-		o.rapidRetries = src.countRapidRetries(loginName, a.repeats(o.eventCount), src.secondsSinceOffence)
+		repeats := a.repeats(o.eventCount)
+		o.rapidRetries = src.recordBurst(loginName, repeats, src.secondsSinceOffence)
 	}
 
 	// A new name gets the full points, and they decay slowly.
@@ -145,16 +146,18 @@ func (site *siteProfile) classifyNamedFailure(o *offence, src offenderState, e *
 
 	o.rule = rules.RepeatedMistake
 	if !isKnown && src.secondsSinceOffence >= burstGapSeconds {
-		// A small penalty for each burst catches an attacker that pauses just long enough.
+		// A small penalty for each burst catches an attacker that pauses just long enough. It is the same as for a
+		// failure without a name.
 		o.rule = rules.FailedLoginNoName
 	}
 }
 
 // countLoginName counts the name of a failed login, unless it has already failed in the current period of offences.
 func (h *offenceHistory) countLoginName(a attempt) {
-	hasLeftList := a.isRepeat && !a.wasInList() // whether it was counted is then unknown
-	isCounted := a.counted || hasLeftList && h.loginNames > 0
-	if !isCounted {
+	// For a name that has dropped out of the list, the flag is lost. It is assumed to be counted if any name is.
+	hasLeftList := a.isRepeat && !a.wasInList()
+	mayBeCounted := hasLeftList && h.loginNames > 0
+	if !a.counted && !mayBeCounted {
 		addCapped(&h.loginNames, 1)
 	}
 	a.counted = true

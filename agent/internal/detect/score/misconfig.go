@@ -6,49 +6,58 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
-// This file detects two mistakes of the local mail server that make legitimate senders look like offenders, and warns
-// the operator about them. Recipients, domains and senders are hashes, and times are Unix seconds.
+// This file detects two mistakes of the local mail server that make legitimate senders look like offenders, and queues
+// a notice for the operator about each:
+//
+//   - A lost recipient has received mail in recent weeks, but is now rejected. Many of them suggest that the user
+//     database is unavailable.
+//   - A stray domain is one whose mail legitimate senders bring to this host, which rejects it as a relay attempt. The
+//     domain may have an outdated MX record.
+//
+// Recipients, domains and senders are hashes, and times are Unix seconds.
 
-// validRecipientMonitor detects that the MTA is rejecting many recipients that recently received mail. That happens
-// when its user database is unavailable, for example.
-type validRecipientMonitor struct {
-	windowIndex      uint32          // number of the current ten-minute window, counted from the Unix epoch
-	recipients       sketch.Hashes64 // recipients rejected in this window although they recently received mail
-	validRejectCount int             // rejections in this window of recipients that recently received mail
-	rejectCount      int             // number of all rejections in this window
-	lastDetected     uint32          // when the misconfiguration was last detected
+// lostRecipientMonitor counts the rejections of lost recipients in ten-minute windows.
+type lostRecipientMonitor struct {
+	windowIndex     uint32          // number of the current ten-minute window, counted from the Unix epoch
+	recipients      sketch.Hashes64 // lost recipients in this window
+	lostRejectCount int             // rejections of lost recipients in this window
+	rejectCount     int             // rejections of any recipient in this window
+	lastDetected    uint32          // when the misconfiguration was last detected
 }
 
 const (
-	rejectWindowSeconds        = 600 // length of the counting window, in seconds
-	minRejectedValidRecipients = 16  // distinct valid recipients that must be rejected to warn the operator
-	// maxRejectsPerValidRecipient is the highest ratio of all rejections to rejections of recently valid recipients at
-	// which the operator is warned about a misconfiguration.
-	maxRejectsPerValidRecipient = 5
+	rejectWindowSeconds = 600 // length of the counting window, in seconds
+
+	// The operator is warned if one window has at least minLostRecipients different lost recipients, and they account
+	// for at least one in maxRejectsPerLostRecipient of its rejections.
+	minLostRecipients          = 16
+	maxRejectsPerLostRecipient = 5
+
 	// lostRecipientsNoticeTTL is how long the warning is shown after the last detection, in seconds.
 	lostRecipientsNoticeTTL = secondsPerHour
 )
 
-// countRejectedRecipient records a rejected recipient and whether it recently received mail. It queues a notice when
-// the rejections start to look like a misconfiguration.
-func (t *noticeTracker) countRejectedRecipient(recipient uint64, gotMail bool, at uint32) {
-	m := &t.validRecipients
+// countRejectedRecipient records the rejection of a recipient, which may be a lost one. It queues a notice when the
+// rejections start to look like a misconfiguration.
+func (t *noticeTracker) countRejectedRecipient(recipient uint64, isLost bool, at uint32) {
+	m := &t.lostRecipients
 	if window := at / rejectWindowSeconds; window != m.windowIndex {
-		*m = validRecipientMonitor{windowIndex: window, lastDetected: m.lastDetected}
+		*m = lostRecipientMonitor{windowIndex: window, lastDetected: m.lastDetected}
 	}
 
 	m.rejectCount++
-	if !gotMail {
+	if !isLost {
 		return
 	}
 
-	m.validRejectCount++
+	m.lostRejectCount++
 	m.recipients.Add(recipient)
-	isLargeShare := m.validRejectCount*maxRejectsPerValidRecipient >= m.rejectCount
-	if m.recipients.Len() < minRejectedValidRecipients || !isLargeShare {
+	isLargeShare := m.lostRejectCount*maxRejectsPerLostRecipient >= m.rejectCount
+	if m.recipients.Len() < minLostRecipients || !isLargeShare {
 		return
 	}
 
+	// Warn once for as long as the problem lasts.
 	clockWasAhead := m.lastDetected > at+maxClockSkew
 	isNewProblem := m.lastDetected+lostRecipientsNoticeTTL < at || clockWasAhead
 	m.lastDetected = at
@@ -57,7 +66,7 @@ func (t *noticeTracker) countRejectedRecipient(recipient uint64, gotMail bool, a
 	}
 }
 
-func (m *validRecipientMonitor) buildNotice() Notice {
+func (m *lostRecipientMonitor) buildNotice() Notice {
 	return Notice{
 		Key:   "lost recipients",
 		Since: timeFromUnix(m.lastDetected),
@@ -66,34 +75,33 @@ func (m *validRecipientMonitor) buildNotice() Notice {
 	}
 }
 
-// strayDomainMonitor detects that several known senders are trying to deliver mail for a domain that this host does not
-// accept, for example because of an outdated MX record. Only known senders count, so that an unknown client cannot
-// trigger the warning.
+// strayDomainMonitor counts the senders that are denied relaying to one stray domain. Only clients with high mail
+// credit count as senders, so that an attacker without a record of accepted mail cannot trigger the warning.
 type strayDomainMonitor struct {
-	domainHash  uint32 // hash of the domain name
-	firstReject uint32
-	lastReject  uint32
+	domainHash  uint32          // hash of the domain name
+	firstReject uint32          // time of the first rejection
+	lastReject  uint32          // time of the latest rejection
 	senders     sketch.Hashes64 // the senders that were denied
 }
 
 const (
-	// minStraySenders is the number of known senders that must be denied relaying to one domain before the operator is
-	// warned.
+	// minStraySenders is the number of senders that must be denied relaying to a domain before the operator is warned.
 	minStraySenders = 3
-	// strayNoticeTTL is how long the warning that known senders are denied relaying to a domain is shown after the last
-	// rejection, in seconds.
+	// strayNoticeTTL is how long the warning is shown after the last rejection, in seconds.
 	strayNoticeTTL = secondsPerDay
 )
 
-// countStrayDomain records that a trusted sender was denied relaying to domain. It queues a notice when that makes
+// countStrayDomain records that a sender was denied relaying to a domain. It queues a notice when that makes
 // minStraySenders of them.
 func (t *noticeTracker) countStrayDomain(domain uint32, sender uint64, at uint32) {
 	d := &t.strayDomain
+
+	// Only one domain is tracked. It keeps its place while its warning is shown, or while its senders may still retry.
 	if d.domainHash != domain {
 		isRecent := isCurrent(d.lastReject, strayNoticeTTL, at)
-		mayCauseNotice := d.hasEnoughSenders() || d.lastReject+queueRetrySeconds > at
-		if isRecent && mayCauseNotice {
-			return // only one domain is tracked at a time, and the current one is still active
+		awaitsRetry := at < d.lastReject+queueRetrySeconds
+		if isRecent && (d.hasEnoughSenders() || awaitsRetry) {
+			return
 		}
 		*d = strayDomainMonitor{domainHash: domain, firstReject: at}
 	}

@@ -47,7 +47,7 @@ type triedName struct {
 	triedAt   uint32 // time of the last attempt
 	recipient uint16 // for a domainName, part of the hash of the last recipient
 	kind      nameKind
-	runLen    uint8 // recent attempts that no pause has made up for; see countGuesses
+	runLen    uint8 // recent attempts that no pause has made up for; see recordRepeats
 	penalized bool  // a loginName has added points that a successful login can cancel
 	counted   bool  // a loginName is included in offenceCounts.loginNames
 }
@@ -85,8 +85,7 @@ const notInList = -1
 
 // index returns the position of a name, which is the number of other names that were tried since, or notInList.
 func (l *nameList) index(kind nameKind, hash, now uint32) int {
-	for i := range l.all() {
-		n := &l.names[i]
+	for i, n := range l.all() {
 		if n.hash == hash && n.kind == kind && !n.hasExpired(now) {
 			return i
 		}
@@ -96,8 +95,8 @@ func (l *nameList) index(kind nameKind, hash, now uint32) int {
 
 // count returns the number of names of one kind.
 func (l *nameList) count(kind nameKind, now uint32) (count int) {
-	for i := range l.all() {
-		if n := &l.names[i]; n.kind == kind && !n.hasExpired(now) {
+	for _, n := range l.all() {
+		if n.kind == kind && !n.hasExpired(now) {
 			count++
 		}
 	}

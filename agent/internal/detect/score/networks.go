@@ -61,11 +61,11 @@ func (c keyCodec) parentNets(k sourceKey) (nets [2]parentNet) {
 		nets[0] = parentNet{prefixKey: k.hi &^ 0xff, prefixLen: 24, memberIndex: uint8(k.hi)}
 	case netkey.IsTranslatedKey(k.hi): // a NAT64 network has a history of logins, but no score
 		nets[0] = parentNet{prefixKey: k.hi &^ 0xff, prefixLen: netkey.TranslatedNetworkBits, memberIndex: uint8(k.hi)}
-	case c.ipv6Bits >= 60:
-		nets[1] = parentNet{prefixKey: k.hi &^ 0xff, prefixLen: 56, memberIndex: uint8(k.hi)}
-		fallthrough
 	case c.ipv6Bits >= 56:
 		nets[0] = parentNet{prefixKey: k.hi &^ 0xffff, prefixLen: 48, memberIndex: uint8(k.hi >> 8)}
+		if c.ipv6Bits >= 60 {
+			nets[1] = parentNet{prefixKey: k.hi &^ 0xff, prefixLen: 56, memberIndex: uint8(k.hi)}
+		}
 	}
 	return nets
 }
@@ -126,22 +126,22 @@ func networkPoints(before, increase float32, newLoginName bool) float32 {
 	return points
 }
 
-// evaluateIncrease returns the verdict, if any, after an offence that is not a log event has raised a source's score
-// above src.scoreBefore. It first passes the new points on to the source's networks.
-func (s *Scorer) evaluateIncrease(src offenderState, category rules.Category, t timing) (v Verdict, ok bool) {
+// scoreNetworksAndEvaluate completes an offence that is not a log event. It passes the source's points above
+// src.scoreBefore on to its networks, and returns any verdict on one of them, or else on the source.
+func (s *Scorer) scoreNetworksAndEvaluate(src offenderState, c rules.Category, t timing) (v Verdict, ok bool) {
 	const isNewLoginName = false
 	points := networkPoints(src.scoreBefore, src.highestScore()-src.scoreBefore, isNewLoginName)
-	ok = s.evaluateNetworks(src, points, noName, t, &v)
+	ok = s.scoreNetworks(src, points, noName, t, &v)
 	if !ok {
-		ok = s.evaluate(src, category, t, &v)
+		ok = s.evaluate(src, c, t, &v)
 	}
 	return v, ok
 }
 
-// evaluateNetworks adds points to the networks that contain a source. If one of them must be blocked, it writes the
+// scoreNetworks adds points to the networks that contain a source. If one of them must be blocked, it writes the
 // verdict to v and returns true. A network that has already tried the name of the offence, unless that is noName, gets
 // no points.
-func (s *Scorer) evaluateNetworks(src offenderState, points float32, name uint64, t timing, v *Verdict) bool {
+func (s *Scorer) scoreNetworks(src offenderState, points float32, name uint64, t timing, v *Verdict) bool {
 	if points <= 0 || s.isExempt(s.keys.prefix(src.key), t.systemNow) {
 		return false
 	}
@@ -167,16 +167,16 @@ func (s *Scorer) evaluateNetworks(src offenderState, points float32, name uint64
 		if mayBeLegitimate || s.cfg.isTooOld(t) {
 			continue
 		}
-		if s.blockNetwork(network, src, t, v) {
+		if s.proposeNetworkBlock(network, src, t, v) {
 			return true
 		}
 	}
 	return false
 }
 
-// blockNetwork writes the verdict on a network to v. It returns false instead if the installation is new, or if the
-// network is already blocked.
-func (s *Scorer) blockNetwork(network *networkScore, src offenderState, t timing, v *Verdict) bool {
+// proposeNetworkBlock writes the verdict on a network to v. It returns false instead if the installation is new, or if
+// the network is already blocked.
+func (s *Scorer) proposeNetworkBlock(network *networkScore, src offenderState, t timing, v *Verdict) bool {
 	prefix := network.prefix()
 	if s.isNewInstall(t.now) {
 		if s.cfg.OnNetworkSuppressed != nil {
@@ -252,13 +252,15 @@ func (t *sourceTable) addNetworkEvidence(n *networkScore, e *Evidence) {
 
 			e.addCounts(&hist.offenceCounts)
 
-			// A login name counts once, however many of the sources have tried it.
+			// addCounts has added all login names of the source. Subtract those that another source has tried too.
 			for _, name := range hist.names.all() {
-				if name.counted && loginNames[name.hash] {
-					e.LoginNames--
-				} else if name.counted {
-					loginNames[name.hash] = true
+				if !name.counted {
+					continue
 				}
+				if loginNames[name.hash] {
+					e.LoginNames--
+				}
+				loginNames[name.hash] = true
 			}
 		}
 	}

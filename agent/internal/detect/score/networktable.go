@@ -125,7 +125,7 @@ func (n *networkScore) storeKey() []byte {
 
 func (t *networkTable) save(put, putLegacy saveFunc) {
 	for _, key := range t.evictedKeys {
-		prefixLen, prefixKey := key[2], binary.BigEndian.Uint64(key[3:])
+		prefixLen, prefixKey := key[2], binary.BigEndian.Uint64(key[3:])   // the inverse of storeKey
 		if n, _ := t.find(prefixKey, prefixLen, onlyIfPresent); n == nil { // otherwise, the network has returned
 			put(key, nil)
 			putLegacy(append([]byte{auxKeyPrefix, legacyNetworkKeyTag}, key[2:]...), nil)

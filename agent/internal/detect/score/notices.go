@@ -26,10 +26,10 @@ const maxQueuedNotices = 100
 
 // noticeTracker detects problems that the operator must be warned about, and queues a Notice for each.
 type noticeTracker struct {
-	queued          []Notice // notices raised since the last call of Scorer.DrainNotices
-	validRecipients validRecipientMonitor
-	strayDomain     strayDomainMonitor
-	exemptions      recentExemptions
+	queued         []Notice // notices raised since the last call of Scorer.DrainNotices
+	lostRecipients lostRecipientMonitor
+	strayDomain    strayDomainMonitor
+	exemptions     recentExemptions
 }
 
 func (t *noticeTracker) enqueue(n Notice) {
@@ -51,8 +51,8 @@ func (s *Scorer) Notices(now time.Time) (list []Notice) {
 	tracker := &s.site.notices
 	at := s.clock.seconds(now)
 
-	if isCurrent(tracker.validRecipients.lastDetected, lostRecipientsNoticeTTL, at) {
-		list = append(list, tracker.validRecipients.buildNotice())
+	if isCurrent(tracker.lostRecipients.lastDetected, lostRecipientsNoticeTTL, at) {
+		list = append(list, tracker.lostRecipients.buildNotice())
 	}
 	if tracker.strayDomain.hasEnoughSenders() && isCurrent(tracker.strayDomain.lastReject, strayNoticeTTL, at) {
 		list = append(list, tracker.strayDomain.buildNotice())

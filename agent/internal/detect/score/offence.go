@@ -15,8 +15,8 @@ import (
 // tried that recipient before. The rule RepeatedMistake has no points, and serves for most events that do not count.
 //
 // The source of an event is its client's IPv4 address or IPv6 network. A source is known if it has had accepted mail
-// or logins, and trusted if it has recently delivered mail to several recipients. Names, such as recipients and
-// domains, are hashes. The classify methods write their result to the offence o, and record the names that were tried.
+// or logins. It has high mail credit if it has recently delivered mail to several recipients. Names, such as recipients
+// and domains, are hashes. The classify methods write their result to the offence o, and record the tried names.
 
 // An offence describes how an offending log event is scored: which rule applies, and how many times.
 type offence struct {
@@ -110,8 +110,8 @@ func (site *siteProfile) classify(src offenderState, e *maillog.Event, weight fl
 	// Many rejections of valid recipients suggest a misconfiguration, about which the operator is warned.
 	switch e.Kind {
 	case maillog.UnknownRecipient, maillog.RelayDenied, maillog.Trap:
-		gotMail := o.rule == rules.RecentRecipient
-		site.notices.countRejectedRecipient(e.User, gotMail, src.updatedAt)
+		hasHadMail := o.rule == rules.RecentRecipient
+		site.notices.countRejectedRecipient(e.User, hasHadMail, src.updatedAt)
 	}
 
 	if o.rule == rules.None { // the kind has no rule of its own, but the config gives it a weight
@@ -143,7 +143,7 @@ func (site *siteProfile) excuseViolation(o *offence, src offenderState) {
 	default:
 		a := site.recordAttempt(src, ruleName, asName(o.rule))
 		o.rapidRetryRule = o.rule
-		o.rapidRetries = a.countGuesses(a.repeats(o.eventCount))
+		o.rapidRetries = a.recordRepeats(o.eventCount)
 		o.countOnce(a)
 	}
 }
@@ -157,13 +157,13 @@ func (site *siteProfile) classifyUnknownRecipient(o *offence, src offenderState,
 	switch {
 	case e.User != noName && site.recipients.has(recipient, src.updatedAt):
 		o.rule = rules.RecentRecipient // the recipient has had mail, so the server is probably at fault
-	// This is probably a local user's typo. Most Postfix versions do not log the login name with a rejection, so the
-	// user is recognized by earlier logins from the source.
 	case e.Submission && site.hasUsers(src.key, src.sourceRecord):
+		// This is probably a local user's typo. Most Postfix versions do not log the login name with a rejection, so
+		// the user is recognized by earlier logins from the source.
 		o.rule = rules.RepeatedMistake
 	case e.AutomatedSender && !e.AfterAcceptedRecipient:
 		site.classifyBounce(o, src, e.User)
-	case site.correspondents.contains(src.hash, src.updatedAt):
+	case site.correspondents.contains(src.hash, src.updatedAt): // several local users write to the source
 		o.rule = rules.UnknownFromCorrespondent
 		site.countRecipientOnce(o, src, e.User)
 	case e.User != noName && site.formerRecipients.has(recipient, src.updatedAt):
@@ -174,15 +174,17 @@ func (site *siteProfile) classifyUnknownRecipient(o *offence, src offenderState,
 			o.rule = rules.UnknownWithValidRecipient
 		}
 		site.countRecipientOnce(o, src, e.User)
-		isRepeat := o.rule == rules.RepeatedMistake
+		if o.rule == rules.RepeatedMistake {
+			break // the source has tried the recipient before
+		}
 
-		// If a trusted source uses the address, it is probably a deleted mailbox, which then costs others less too.
-		if !isRepeat && src.isTrusted() && e.User != noName {
+		// If a legitimate sender uses the address, it is probably a deleted mailbox, which then costs others less too.
+		if src.hasHighMailCredit() && e.User != noName {
 			site.formerRecipients.add(recipient, src.updatedAt)
 		}
 
 		// Each valid recipient that was greylisted excuses a few unknown ones; see greylisting.go.
-		if !isRepeat && src.history.unusedOffsets() >= int(o.multiplier) {
+		if src.history.unusedOffsets() >= int(o.multiplier) {
 			o.rule = rules.OffsetRecipient
 		}
 	}
@@ -202,13 +204,13 @@ func (site *siteProfile) countRecipientOnce(o *offence, src offenderState, recip
 	a := site.recordAttempt(src, recipientName, recipient)
 	o.countOnce(a)
 	if o.isRecipientList && !a.isRepeat {
-		return
+		return // the events are for different recipients, so none of them is a retry
 	}
 
 	repeats := a.repeats(o.eventCount)
 	if repeats > 0 && !isCorrespondent && !site.isKnown(src) {
 		o.rapidRetryRule = rules.RapidRecipientRetry
-		o.rapidRetries = src.countRapidRetries(recipientName, repeats, src.secondsSinceEvent)
+		o.rapidRetries = src.recordBurst(recipientName, repeats, src.secondsSinceEvent)
 	}
 }
 
@@ -270,7 +272,7 @@ func (site *siteProfile) classifyRelayDenied(o *offence, src offenderState, e *m
 	domain := domainKey(e.User)
 	o.name = asName(domain.hash)
 	isLocal := site.domains.has(domain, src.updatedAt)
-	isFormer := site.formerDomains.has(domain, src.updatedAt) // trusted senders still try to deliver it here
+	isFormer := site.formerDomains.has(domain, src.updatedAt) // legitimate senders still try to deliver it here
 
 	// The MTA has rejected the recipient for another reason than relaying. The domain may be a local one that has had
 	// no mail yet, so retries add nothing.
@@ -279,7 +281,8 @@ func (site *siteProfile) classifyRelayDenied(o *offence, src offenderState, e *m
 			o.rule = rules.RepeatedMistake
 			return
 		}
-		if a := site.recordAttempt(src, domainName, o.name); a.isRepeat {
+		a := site.recordAttempt(src, domainName, o.name)
+		if a.isRepeat {
 			o.rule = rules.RepeatedMistake
 		}
 		return
@@ -289,7 +292,7 @@ func (site *siteProfile) classifyRelayDenied(o *offence, src offenderState, e *m
 		o.rule = rules.RecentRecipient
 		return
 	}
-	if src.isTrusted() {
+	if src.hasHighMailCredit() {
 		site.formerDomains.add(domain, src.updatedAt)
 		site.notices.countStrayDomain(domain.hash, src.hash, src.updatedAt)
 	}
@@ -300,9 +303,15 @@ func (site *siteProfile) classifyRelayDenied(o *offence, src offenderState, e *m
 	}
 
 	a := site.recordAttempt(src, domainName, o.name)
-	changesSender := site.changesSender(src, e, a)
+	recipient := uint16(shortHash(e.User))
+	isQuickRetry := a.wasInList() && a.recipient == recipient && a.pause < senderChangeSeconds
+	a.recipient = recipient
+	isNewSender := site.recordRelaySender(src, e)
+
+	// A relay tester tries one recipient again at once with another sender. A mailing list also has a new sender
+	// address for each message, but it writes to one recipient less often.
 	switch {
-	case changesSender && !isFormer && !site.isKnown(src):
+	case isQuickRetry && isNewSender && !isFormer && !site.isKnown(src):
 		o.multiplier = 1 // a relay tester gets the full points again
 	case a.isRepeat:
 		o.rule = rules.RelaySameDomain
@@ -314,19 +323,14 @@ func (site *siteProfile) classifyRelayDenied(o *offence, src offenderState, e *m
 // senderChangeSeconds is the time within which a relay tester tries its recipient again with another sender.
 const senderChangeSeconds = 120
 
-// changesSender records the sender and recipient of a relay attempt, and reports whether the source has just tried that
-// recipient and now uses a new sender. A mailing list also has a new sender address for each message, but it writes to
-// one recipient less often.
-func (site *siteProfile) changesSender(src offenderState, e *maillog.Event, a attempt) bool {
-	recipient := uint16(shortHash(e.User))
-	isSameRecipient := a.wasInList() && a.recipient == recipient
-	a.recipient = recipient
-
-	if e.Sender == 0 || src.isOverThreshold || site.rejectedNames.isFull() {
+// recordRelaySender records the sender address of a relay attempt, and reports whether it is new for the source. A
+// sender that is not logged, or is not worth recording, does not count as new.
+func (site *siteProfile) recordRelaySender(src offenderState, e *maillog.Event) (isNew bool) {
+	if e.Sender == noName || src.isOverThreshold || site.rejectedNames.isFull() {
 		return false
 	}
 
 	// The inverted hash keeps the source's senders apart from its rejected names, which are in the same set.
 	wasUsedBefore := site.recordReject(asName(e.Sender), ^uint32(src.hash), src.updatedAt)
-	return !wasUsedBefore && isSameRecipient && a.pause < senderChangeSeconds
+	return !wasUsedBefore
 }

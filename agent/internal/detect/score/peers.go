@@ -107,6 +107,8 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 	if !(accepted > 0) {
 		accepted = 0
 	}
+
+	// An empty report is stored only to replace an earlier one.
 	if _, hasScore := s.peerScores[k]; hasScore || points+accepted > 0 {
 		makeRoom(s.peerScores, k, maxPeerScores, peerScore.evictionTime)
 		s.peerScores[k] = peerScore{
@@ -120,7 +122,7 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 	// The peers' points count only in the source's highest category except brute force, and only if it has offended
 	// on this node.
 	category := rules.CategoryDictionary
-	for other := range rules.CategoryBruteForce {
+	for other := range rules.CategoryBruteForce { // it is the last category
 		if r.categoryPoints(other) > r.categoryPoints(category) {
 			category = other
 		}
@@ -131,8 +133,8 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 		return v, false
 	}
 
-	offender, ok := s.offenderIn(k, source, hist)
-	if !ok {
+	offender, isIdentified := s.offenderIn(k, source, hist)
+	if !isIdentified {
 		return v, false
 	}
 

@@ -204,19 +204,22 @@ func (t *sourceTable) drainDirty(limit int, fn func(slot int)) {
 	}
 }
 
-// parseStoredKey decodes the state file key of a source. If the key has another prefix length than the configured one,
-// it lists the record as unusable. In all formats, the record's update time follows its version byte.
-func (t *sourceTable) parseStoredKey(key, val []byte) (sourceKey, error) {
+// parseKeyOrMarkUnusable decodes the state file key of a source. If the key has another prefix length than the
+// configured one, it adds the record to t.unusable, so that the record expires although it is not loaded.
+func (t *sourceTable) parseKeyOrMarkUnusable(key, val []byte) (sourceKey, error) {
 	k, err := t.keys.parseKey(key)
-	if err != nil && len(key) == ipv6KeySize && len(val) >= 5 {
-		t.unusable[string(key)] = max(t.unusable[string(key)], binary.LittleEndian.Uint32(val[1:]))
+
+	// In all formats, a record starts with its version (1 byte) and its update time (4 bytes).
+	if err != nil && len(key) == ipv6KeySize && len(val) >= 1+4 {
+		updatedAt := binary.LittleEndian.Uint32(val[1:])
+		t.unusable[string(key)] = max(t.unusable[string(key)], updatedAt)
 	}
 	return k, err
 }
 
 // load restores one source from its key and value in the state file.
 func (t *sourceTable) load(key, val []byte) error {
-	k, err := t.parseStoredKey(key, val)
+	k, err := t.parseKeyOrMarkUnusable(key, val)
 	if err != nil {
 		return err
 	}

@@ -144,13 +144,18 @@ func (p *periodKeys) appendToTail(k recentKey) {
 // insert adds a key to a period, or moves it there from the previous one. It reports whether the set has changed.
 func (s *recentSet) insert(k recentKey, period uint16) bool {
 	old := s.find(k, period)
-	switch {
-	case old != nil && old.period < period: // take the key out of the previous period
+	if old == nil && s.isFull() {
+		return false
+	}
+	if old != nil {
+		if old.period >= period {
+			return false // the key is up to date
+		}
+
+		// Take the key out of the previous period.
 		shard, i, _ := old.search(k)
 		*shard = slices.Delete(*shard, i, i+1)
 		s.len--
-	case old != nil || s.isFull(): // the key is up to date, or there is no room for it
-		return false
 	}
 
 	shard, i, _ := s.keysOf(period).search(k)

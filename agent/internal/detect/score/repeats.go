@@ -66,11 +66,12 @@ func (site *siteProfile) recordAttempt(src offenderState, kind nameKind, name ui
 		removed, wasFull := list.push(triedName{hash: hash, kind: kind, triedAt: now})
 		if wasFull {
 			list.overflowedAt = now
-		}
-		// The name that had to leave the list is remembered in a set that all sources share. The names of a source that
-		// is over the threshold are not, because a dictionary attack would only fill that set.
-		if wasFull && !src.isOverThreshold {
-			site.recordReject(asName(removed.hash), uint32(src.hash), now)
+
+			// The name that had to leave the list is remembered in a set that all sources share. The names of a source
+			// that is over the threshold are not, because a dictionary attack would only fill that set.
+			if !src.isOverThreshold {
+				site.recordReject(asName(removed.hash), uint32(src.hash), now)
+			}
 		}
 	}
 
@@ -117,22 +118,22 @@ func (o *offence) countOnce(a attempt) {
 	}
 }
 
-// countGuesses records n repeats by a known source, and returns how many of them were as fast as password guessing.
-// The name's runLen is the part of the allowance of maxRunLen repeats that is used up.
-func (a attempt) countGuesses(n int) int {
+// recordRepeats records the repeats among the events of an attempt by a known source, and returns how many of them were
+// as fast as password guessing. The name's runLen is the part of the allowance of maxRunLen repeats that is used up.
+func (a attempt) recordRepeats(eventCount int) (rapid int) {
 	run := int(a.runLen)
 	if a.pause >= minPauseSeconds {
 		run -= min(run, int(a.pause/secondsPerRetry))
 	}
 
-	run += n
+	run += a.repeats(eventCount)
 	a.runLen = uint8(min(run, maxRunLen))
 	return max(0, run-maxRunLen)
 }
 
-// countRapidRetries records n repeats of a name by an unknown source, and returns how many of them exceed its allowance
+// recordBurst records n repeats of a name by an unknown source, and returns how many of them exceed its allowance
 // for one burst. gapSeconds is the time since the source's previous attempt.
-func (src offenderState) countRapidRetries(kind nameKind, n int, gapSeconds int64) int {
+func (src offenderState) recordBurst(kind nameKind, n int, gapSeconds int64) (rapid int) {
 	if gapSeconds >= burstGapSeconds {
 		src.burstLen = 0
 	}

@@ -136,8 +136,9 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) (resul
 		s.observeGreylisted(k, e, t) // it is also an offence if the config gives it a weight
 	}
 
+	// The event may reject or discard a message that was accepted before.
 	if e.RevokesDelivery && e.Submission {
-		s.CountMessage(e)
+		s.CountMessage(e) // lowers the count; a user's message has earned no credit
 	} else if e.RevokesDelivery {
 		s.revokeCredit(k, t)
 	}
@@ -159,9 +160,10 @@ func (s *Scorer) observeOffence(k sourceKey, e *maillog.Event, t timing, v *Verd
 	slot, r, isNew := s.sources.getOrCreate(k, t.at)
 	src := offenderState{sourceRecord: r, key: k, hash: s.keys.hash(k), history: s.sources.history(r), addr: e.Source}
 
-	// These values depend on the time of the record's last update, which decay overwrites. Network points are based on
-	// the score that the source would have left without its decay floors.
+	// Measure the time since the record's last update, before decay overwrites that.
 	src.measurePauses(t.at, isNew)
+
+	// Some points decay slowly (see slow_decay.go). For the source's networks, all of them decay at the usual rate.
 	pause := uint32(max(0, src.secondsSinceEvent))
 	fullyDecayed := r.highestScore() * float32(s.rules.penaltyDecay.factor(pause))
 
@@ -182,9 +184,10 @@ func (s *Scorer) observeOffence(k sourceKey, e *maillog.Event, t timing, v *Verd
 	// Pass the points on to the source's networks. A verdict on a network takes the place of one on the source.
 	var forNetwork float32
 	if !o.loginRepeatedInNetwork {
-		forNetwork = networkPoints(fullyDecayed, r.highestScore()-src.scoreBefore, o.loginNewToNetwork)
+		increase := r.highestScore() - src.scoreBefore
+		forNetwork = networkPoints(fullyDecayed, increase, o.loginNewToNetwork)
 	}
-	hasVerdict := s.evaluateNetworks(src, forNetwork, o.name, t, v)
+	hasVerdict := s.scoreNetworks(src, forNetwork, o.name, t, v)
 	if !hasVerdict {
 		hasVerdict = s.evaluate(src, category, t, v)
 	}

@@ -3,31 +3,10 @@ package score
 import (
 	"net/netip"
 	"time"
-
-	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file provides what other packages need to know about the sources (IPv4 addresses or IPv6 networks) that deliver
-// mail: on which days they are active, and which of them have credit, the negative score that accepted mail earns.
-
-// markFirstOfDay records an accepted message or a login, and reports whether it is the source's first of the day or
-// uses a new login name. The caller must already have applied decay up to the time of the event.
-func (r *sourceRecord) markFirstOfDay(e *maillog.Event, at uint32) bool {
-	if at/secondsPerDay != r.updatedAt/secondsPerDay { // the event is from an earlier day, as when old logs are read
-		return true
-	}
-
-	flag := uint8(flagMailToday)
-	isNewName := false
-	if e.Kind == maillog.AuthSuccess {
-		flag = flagLoginToday
-		isNewName = !r.recipients.Has(e.User)
-	}
-
-	isFirst := r.flags&flag == 0
-	r.flags |= flag
-	return isFirst || isNewName
-}
+// This file lists the sources (IPv4 addresses or IPv6 networks) that have mail credit, which is the negative score that
+// accepted mail earns.
 
 // SenderCount returns the number of sources with credit for accepted mail. It scans all tracked sources.
 func (s *Scorer) SenderCount() (n int) {

@@ -49,6 +49,7 @@ type sharedAddr struct {
 	distinctValues [numDistinctSets][2]sketch.Hashes64
 }
 
+// These are the ages of the two periods that a sharedAddr covers.
 const (
 	currentPeriod = iota
 	previousPeriod
@@ -91,13 +92,8 @@ func (a *sharedAddr) onlyTriesUnknownRecipients(at uint32) bool {
 	return a.rejectCount >= relayRejectLimit && at >= a.lastDelivery+relayIdleSeconds
 }
 
-// rotate starts a new counting period if the given period is later than the current one. It returns whether the given
-// period is then the currentPeriod or the previousPeriod. For any older period, ok is false.
-func (a *sharedAddr) rotate(period uint32) (which int, ok bool) {
-	if period < a.period {
-		return previousPeriod, period+1 == a.period
-	}
-
+// advanceTo makes the given period the current one, if it is later.
+func (a *sharedAddr) advanceTo(period uint32) {
 	if period == a.period+1 {
 		for i, bitmaps := range a.distinctValues {
 			a.distinctValues[i] = [2]sketch.Hashes64{previousPeriod: bitmaps[currentPeriod]}
@@ -105,8 +101,7 @@ func (a *sharedAddr) rotate(period uint32) (which int, ok bool) {
 	} else if period > a.period {
 		a.distinctValues = [numDistinctSets][2]sketch.Hashes64{}
 	}
-	a.period = period
-	return currentPeriod, true
+	a.period = max(a.period, period)
 }
 
 // observe records the user, sender domain or recipient of a successful login, an accepted message or a delivery.
@@ -138,14 +133,17 @@ func (t *sharedAddrTable) observe(k sourceKey, e *maillog.Event, at, now uint32)
 func (a *sharedAddr) record(e *maillog.Event, at, now uint32) {
 	// If the entry is dated in the future, the system clock was wrong, so move it to the current period.
 	a.period = min(a.period, (now+maxClockSkew)/sharedPeriodSeconds)
-	which, ok := a.rotate(at / sharedPeriodSeconds)
-	if !ok {
+
+	eventPeriod := at / sharedPeriodSeconds
+	a.advanceTo(eventPeriod)
+	age := a.period - eventPeriod
+	if age > previousPeriod {
 		return
 	}
 
 	addValue := func(set int, value uint64) {
 		if value != noName {
-			a.distinctValues[set][which].Add(value)
+			a.distinctValues[set][age].Add(value)
 		}
 	}
 	switch e.Kind {
@@ -155,14 +153,14 @@ func (a *sharedAddr) record(e *maillog.Event, at, now uint32) {
 	case maillog.Delivered:
 		addValue(distinctSenders, e.User)
 		// Each of the 64 hours in a period has its own bit, so hours are counted exactly.
-		a.distinctValues[distinctHours][which] |= 1 << (at / secondsPerHour % sharedPeriodHours)
+		a.distinctValues[distinctHours][age] |= 1 << (at / secondsPerHour % sharedPeriodHours)
 
 	case maillog.Recipient:
 		a.rejectCount = 0
 		a.lastDelivery = max(a.lastDelivery, at)
 
 		// All members of a mailing list count as one recipient, as do all aliases of a mailbox.
-		seen := a.distinctValues[distinctRecipients][which]
+		seen := a.distinctValues[distinctRecipients][age]
 		if !seen.Has(e.User) && !seen.Has(e.OrigRecipient) {
 			addValue(distinctRecipients, e.OrigRecipient)
 			addValue(distinctRecipients, e.User)

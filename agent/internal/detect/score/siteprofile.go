@@ -18,7 +18,7 @@ type siteProfile struct {
 
 	// These local recipients and domains have received mail. If the MTA rejects one, the client is not penalized.
 	recipients, domains recentSet
-	// These recipients and domains do not exist, but trusted senders still use them.
+	// These recipients and domains do not exist, but senders with high mail credit still use them.
 	formerRecipients, formerDomains recentSet
 
 	legitimateNetworks recentSet // networks with accepted mail or logins

@@ -42,7 +42,7 @@ func (s *Scorer) ObserveStall(stall Stall, now time.Time) (v Verdict, ok bool) {
 	// Only clients without a server name count against their network. The servers of one provider, or the users of
 	// one mobile network, may all be slow for the same reason.
 	if rule == rules.StalledNoName {
-		return s.evaluateIncrease(src, rules.CategoryProtocol, t)
+		return s.scoreNetworksAndEvaluate(src, rules.CategoryProtocol, t)
 	}
 	ok = s.evaluate(src, rules.CategoryProtocol, t, &v)
 	return v, ok
@@ -79,11 +79,10 @@ func (h *offenceCounts) stallCount() (n uint32) {
 // blockScope returns the ports that a block with the given cause closes. A block for a flood includes the submission
 // ports only if the source has flooded them. h may be nil.
 func (h *offenceHistory) blockScope(cause block.Cause) block.Scope {
-	if h == nil || cause != block.Flood {
-		return cause.Scope()
-	}
-	if h.ruleCounts[rules.StalledSubmission] > 0 || h.ruleCounts[rules.StormSubmission] > 0 {
-		return block.ScopeAll
+	if h != nil && cause == block.Flood {
+		if h.ruleCounts[rules.StalledSubmission] > 0 || h.ruleCounts[rules.StormSubmission] > 0 {
+			return block.ScopeAll
+		}
 	}
 	return cause.Scope()
 }

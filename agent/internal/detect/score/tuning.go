@@ -22,8 +22,9 @@ const (
 	// second apart. Further ones count as a dictionary attack.
 	maxBounceBurst = 3
 
-	// minTrustedCredit is the credit above which a source is trusted. Two messages to new recipients earn that much.
-	minTrustedCredit = 80
+	// minHighMailCredit is the credit above which a source is believed to use only addresses that exist or once
+	// existed. By default, mail to four new recipients earns that much.
+	minHighMailCredit = 80
 
 	// minActiveSenderCredit is the credit above which a source counts as having recently delivered mail. Exceeding it
 	// takes more than five accepted messages.
