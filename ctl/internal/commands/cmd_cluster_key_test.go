@@ -44,58 +44,101 @@ func readValidKey(t *testing.T, path string) string {
 // TestKeyNewCreatesPrivateFile checks that only the owner can read a new key file, and that an existing file is never
 // overwritten.
 func TestKeyNewCreatesPrivateFile(t *testing.T) {
-	dir := t.TempDir()
-	path := filepath.Join(dir, "cluster.key")
+	t.Run("new file", func(t *testing.T) {
+		path := createKeyFile(t, t.TempDir())
 
-	if code, output := runKeyNew(t, os.Stderr, path); code != exitOK {
-		t.Fatalf("creating a key: exit %d with %q, want success", code, output)
-	}
-	wantMode(t, path, 0o600)
-	first := readValidKey(t, path)
+		wantMode(t, path, 0o600)
+		readValidKey(t, path)
+	})
 
-	// Unsafe and impossible paths are rejected.
-	link := filepath.Join(dir, "link")
-	if err := os.Symlink(filepath.Join(dir, "elsewhere"), link); err != nil {
-		t.Fatal(err)
-	}
-	open := filepath.Join(dir, "open")
-	if err := os.Mkdir(open, 0o777); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Chmod(open, 0o777); err != nil { // Mkdir's mode is reduced by the umask.
-		t.Fatal(err)
-	}
-	for _, tt := range []struct {
-		path string
-		code int
-		want string
-	}{
-		{path, exitRejected, "already exists"},
-		{link, exitRejected, "already exists"},
-		{open + "/k", exitRejected, "is writable by other users"},
-		{dir + "/none/k", exitFailed, "mkdir -m 750"},
-		{path + "/k", exitFailed, "hint: "},
-	} {
-		code, output := runKeyNew(t, os.Stderr, tt.path)
-		if code != tt.code {
-			t.Errorf("creating %s: exit %d, want %d", tt.path, code, tt.code)
+	t.Run("each key is different", func(t *testing.T) {
+		first := createKeyFile(t, t.TempDir())
+		second := createKeyFile(t, t.TempDir())
+
+		if readValidKey(t, first) == readValidKey(t, second) {
+			t.Error("the second key equals the first, want a new key")
 		}
-		wantContains(t, "error for "+tt.path, output, tt.want, "hint: ")
-	}
-	if readValidKey(t, path) != first {
-		t.Error("the key was overwritten")
-	}
+	})
+
+	t.Run("existing file", func(t *testing.T) {
+		path := createKeyFile(t, t.TempDir())
+		key := readValidKey(t, path)
+
+		wantKeyNewFails(t, path, exitRejected, "already exists")
+
+		if readValidKey(t, path) != key {
+			t.Error("the key was overwritten, want it unchanged")
+		}
+	})
+
+	t.Run("dangling symbolic link", func(t *testing.T) {
+		dir := t.TempDir()
+		link := filepath.Join(dir, "link")
+		if err := os.Symlink(filepath.Join(dir, "elsewhere"), link); err != nil {
+			t.Fatal(err)
+		}
+
+		wantKeyNewFails(t, link, exitRejected, "already exists")
+	})
+
+	t.Run("world-writable directory", func(t *testing.T) {
+		dir := tempDirWithMode(t, 0o777)
+
+		wantKeyNewFails(t, dir+"/cluster.key", exitRejected, "is writable by other users")
+	})
 
 	// The sticky bit keeps other users from replacing the key.
-	if err := os.Chmod(open, 0o777|os.ModeSticky); err != nil {
+	t.Run("sticky directory", func(t *testing.T) {
+		dir := tempDirWithMode(t, 0o777|os.ModeSticky)
+
+		path := createKeyFile(t, dir)
+
+		readValidKey(t, path)
+	})
+
+	t.Run("missing directory", func(t *testing.T) {
+		wantKeyNewFails(t, t.TempDir()+"/missing/cluster.key", exitFailed, "mkdir -m 750")
+	})
+
+	t.Run("file in place of the directory", func(t *testing.T) {
+		file := createKeyFile(t, t.TempDir())
+		key := readValidKey(t, file)
+
+		wantKeyNewFails(t, file+"/cluster.key", exitFailed, "cannot create the key file")
+
+		if readValidKey(t, file) != key {
+			t.Error("the key was overwritten, want it unchanged")
+		}
+	})
+}
+
+// createKeyFile runs `cluster key new` for a file in dir, and returns the path of that file.
+func createKeyFile(t *testing.T, dir string) string {
+	t.Helper()
+	path := filepath.Join(dir, "cluster.key")
+	if code, output := runKeyNew(t, os.Stderr, path); code != exitOK {
+		t.Fatalf("creating %s: exit %d with %q, want success", path, code, output)
+	}
+	return path
+}
+
+// wantKeyNewFails checks that `cluster key new` fails for path with the given exit code and message, and with a hint.
+func wantKeyNewFails(t *testing.T, path string, wantCode int, wantMessage string) {
+	t.Helper()
+	code, output := runKeyNew(t, os.Stderr, path)
+	if code != wantCode {
+		t.Errorf("creating %s: exit %d, want %d", path, code, wantCode)
+	}
+	wantContains(t, "error for "+path, output, wantMessage, "hint: ")
+}
+
+func tempDirWithMode(t *testing.T, mode os.FileMode) string {
+	t.Helper()
+	dir := t.TempDir()
+	if err := os.Chmod(dir, mode); err != nil {
 		t.Fatal(err)
 	}
-	if code, output := runKeyNew(t, os.Stderr, open+"/k"); code != exitOK {
-		t.Fatalf("creating a key in a sticky directory: exit %d with %q, want success", code, output)
-	}
-	if readValidKey(t, open+"/k") == first {
-		t.Error("the second key equals the first, want a new key")
-	}
+	return dir
 }
 
 func wantMode(t *testing.T, path string, want os.FileMode) {
