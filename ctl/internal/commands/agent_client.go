@@ -233,10 +233,12 @@ var offlinePaths = map[string]struct{ isChange bool }{
 // unreachable.
 func (a *agentClient) sendOffline(ctx context.Context, path string, send sendFunc, connErr error) error {
 	route, worksOffline := offlinePaths[path]
-	if a.downErr == nil {
+	if a.downErr == nil { // This is the first request that has failed. Later ones reuse its error and its fallback.
 		a.downErr = connErr
 		if worksOffline {
-			a.openFallback(route.isChange)
+			if err := a.openFallback(route.isChange); err != nil {
+				a.downErr = wrapOfflineError(connErr, err)
+			}
 		}
 	}
 	if !worksOffline || a.fallback == nil {
@@ -255,18 +257,18 @@ func (a *agentClient) sendOffline(ctx context.Context, path string, send sendFun
 }
 
 // openFallback opens the state file and the pinned BPF maps, and prepares the notice that tells the user that responses
-// are produced without the agent. If that fails, it adds the cause to a.downErr.
-func (a *agentClient) openFallback(isChange bool) {
+// are produced without the agent.
+func (a *agentClient) openFallback(isChange bool) error {
 	offlineAgent, err := offline.Open(a.stateDir, a.pins, currentUser())
 	if err != nil {
-		a.downErr = wrapOfflineError(a.downErr, err)
-		return
+		return err
 	}
 
 	a.fallback = offlineAgent
 	a.fallbackClient = control.NewLocalClient(offlineAgent)
 	a.notice = fmt.Sprintf("note: %v; %s\nnote: %s\n",
 		a.downErr, offlineCaveat(offlineAgent, isChange), formatStillDroppedCount(offlineAgent.Dropped()))
+	return nil
 }
 
 // currentUser describes the user who runs this program, for the history of changes.

@@ -88,19 +88,24 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	if err == nil || isResult {
 		err = control.OutputError(c.out)
 	}
-	if err == nil {
-		return int(code)
+	if err != nil {
+		control.PrintError(stderr, err)
+		return c.finishFailure(err, args)
 	}
+	return int(code)
+}
 
-	control.PrintError(stderr, err)
-
+// finishFailure returns the exit code for an error that has been printed. If the agent is unreachable, it first adds a
+// note that the blocks stay in effect.
+func (c *ctl) finishFailure(err error, args []string) int {
 	// If the command line is invalid, the status command has not run and cannot have set c.isHealthCheck.
 	isHealthCheck := c.isHealthCheck || (slices.Contains(args, "status") && slices.Contains(args, "--check"))
-	switch {
-	// Monitoring systems interpret exit code 2 (exitUsage) as CRITICAL, so a failed `status --check` exits with
-	// UNKNOWN.
-	case isHealthCheck:
+	if isHealthCheck {
+		// Monitoring systems would interpret exit code 2 (exitUsage) as CRITICAL.
 		return int(control.HealthUnknown)
+	}
+
+	switch {
 	case errors.As(err, new(usageError)):
 		return exitUsage
 	case errors.Is(err, control.ErrUnreachable):

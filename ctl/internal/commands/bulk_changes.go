@@ -62,10 +62,12 @@ func (c *ctl) runBulkChange(cmd *cli.Context, command string, kind block.Kind, d
 	}
 
 	// Only the feed request supports a dry run, so a dry run uses it even for a short list.
-	if kind == block.Block && (len(prefixes) > feedThreshold || cmd.Bool("dry-run")) {
+	isDryRun := cmd.Bool("dry-run")
+	needsFeed := len(prefixes) > feedThreshold || isDryRun
+	if kind == block.Block && needsFeed {
 		err := c.putFeed(cmd, feedName(cmd), prefixes)
-		if errors.Is(err, control.ErrUnreachable) && !cmd.Bool("dry-run") {
-			err = hint.New(startAgentHint,
+		if errors.Is(err, control.ErrUnreachable) && !isDryRun {
+			return hint.New(startAgentHint,
 				"a list of more than %d prefixes is stored as a feed, which requires a running agent: %w",
 				feedThreshold, err)
 		}
@@ -151,7 +153,7 @@ func readPrefixFile(term *terminal, path string, kind block.Kind) ([]netip.Prefi
 		term.notef("note: skipped %s (private, loopback or multicast)",
 			hint.Count(list.LeftOut, "network", "networks"))
 	}
-	if list.Spared > 0 {
+	if list.Spared > 0 { // Spared counts the entries with another action, such as exceptions.
 		term.notef("note: skipped %s that the list does not %s (%s)",
 			hint.Count(list.Spared, "entry", "entries"), verb, formatSkippedLines(list))
 	}
@@ -190,11 +192,13 @@ func (c *ctl) sendOrders(ctx context.Context, body []byte, verb string) error {
 		summary.Add(&result)
 	}
 
-	err := c.render(summary, func() { printOrderSummary(c.terminal, &summary, verb) })
-	if err == nil && summary.Refused > 0 {
+	if err := c.render(summary, func() { printOrderSummary(c.terminal, &summary, verb) }); err != nil {
+		return err
+	}
+	if summary.Refused > 0 { // Why has the reasons for the rejections.
 		return newRejectedError(summary.Why[0].Hint, "%s rejected", formatPrefixCount(summary.Refused))
 	}
-	return err
+	return nil
 }
 
 // printOrderSummary prints a line such as "12 prefixes unblocked, 9 blocks removed", followed by an indented line for
@@ -210,7 +214,7 @@ func printOrderSummary(term *terminal, summary *control.OrderSummary, verb strin
 	term.println()
 
 	printRejections(term, summary.Why)
-	if summary.KnownSenders > 0 {
+	if summary.KnownSenders > 0 { // Despite its name, the field counts clients with mail credit.
 		term.printf("  WARNING: this blocks %s: %s\n",
 			formatKnownCount(summary.KnownSenders), formatFirstPrefixes(summary.Known, summary.KnownSenders))
 		term.println("  run `mxshieldctl unblock` to undo this, " +

@@ -25,19 +25,20 @@ func accountsCommand(c *ctl) *cli.Command {
 		Description: "Without LOGIN, lists the accounts that need attention. " +
 			"With LOGIN, shows the networks from which the account logs in\n" +
 			"and its failed logins. A LOGIN without a domain matches that user name in every domain.",
-		Action:      checkArgs("accounts [LOGIN]", c.showAccounts),
-		Subcommands: []*cli.Command{accountsClearCommand(c), accountsForgetCommand(c), accountsQueueCommand(c)},
-	}
-}
-
-func accountsForgetCommand(c *ctl) *cli.Command {
-	return &cli.Command{
-		Name:      "forget",
-		Usage:     "delete all stored data about an account",
-		ArgsUsage: "LOGIN",
-		Action: checkArgs("accounts forget LOGIN", func(cmd *cli.Context) error {
-			return c.postChange(cmd.Context, "/v1/accounts/forget", control.AccountRequest{Login: cmd.Args().First()})
-		}),
+		Action: checkArgs("accounts [LOGIN]", c.showAccounts),
+		Subcommands: []*cli.Command{
+			accountsClearCommand(c),
+			{
+				Name:      "forget",
+				Usage:     "delete all stored data about an account",
+				ArgsUsage: "LOGIN",
+				Action: checkArgs("accounts forget LOGIN", func(cmd *cli.Context) error {
+					req := control.AccountRequest{Login: cmd.Args().First()}
+					return c.postChange(cmd.Context, "/v1/accounts/forget", req)
+				}),
+			},
+			accountsQueueCommand(c),
+		},
 	}
 }
 
@@ -64,7 +65,7 @@ func printAccounts(term *terminal, response *control.Accounts) {
 	table := term.newTable("LOGIN", "SINCE", "PROBLEM")
 	for _, account := range response.Accounts {
 		login := quoteLogin(account.Login)
-		if attack := account.Guessed; attack != nil {
+		if attack := account.Guessed; attack != nil { // Guessed describes a brute-force attack in progress.
 			table.addRow(login, formatTimeCell(attack.Since), formatBruteForce(attack))
 		}
 		for _, incident := range account.Cases {
@@ -140,11 +141,9 @@ func printMatchingAccounts(term *terminal, response *control.Accounts, login str
 		return
 	}
 
-	for i := range response.Accounts {
-		if i > 0 {
-			term.println()
-		}
-		printAccount(term, &response.Accounts[i], response.Server)
+	for i, account := range response.Accounts {
+		term.separateResult(i)
+		printAccount(term, &account, response.Server)
 	}
 }
 

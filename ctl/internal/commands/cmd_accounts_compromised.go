@@ -45,7 +45,7 @@ func (c *ctl) clearAccount(cmd *cli.Context) error {
 		return newUsageError(help, "exactly one of --false-positive and --fixed is required")
 	}
 
-	req := control.ClearRequest{Login: cmd.Args().First(), WasHim: falsePositive}
+	req := control.ClearRequest{Login: cmd.Args().First(), WasHim: falsePositive} // WasHim: the owner sent it
 	return c.postChange(cmd.Context, "/v1/accounts/clear", req)
 }
 

@@ -80,18 +80,17 @@ func (c *ctl) addAllow(cmd *cli.Context) error {
 	return c.postChange(cmd.Context, "/v1/allow", req)
 }
 
-// printNameAllowResult prints the result of adding or removing a DNS-based entry. path is the API path of the request,
-// and tells which of the two happened.
-func printNameAllowResult(term *terminal, path string, entry *control.Sender) {
-	if path == "/v1/disallow" {
-		caveat := ""
-		if entry.Preset || !entry.Refreshed.IsZero() {
-			caveat = ", but the config still allowlists it"
-		}
-		term.printf("%s was removed from the allowlist%s\n", entry.Rule, caveat)
-		return
+// printNameRemoved prints the result of removing a DNS-based entry.
+func printNameRemoved(term *terminal, entry *control.Sender) {
+	caveat := ""
+	if entry.Preset || !entry.Refreshed.IsZero() { // The agent still resolves the entry.
+		caveat = ", but the config still allowlists it"
 	}
+	term.printf("%s was removed from the allowlist%s\n", entry.Rule, caveat)
+}
 
+// printNameAllowed prints the result of adding a DNS-based entry.
+func printNameAllowed(term *terminal, entry *control.Sender) {
 	term.printf("%s is allowlisted %s: %s\n", entry.Rule, formatExpiry(entry.Until), formatNameAllowState(entry))
 	if entry.Error != "" {
 		term.println("  the agent will retry the DNS lookup until it succeeds")
@@ -137,66 +136,58 @@ func (c *ctl) listAllows(cmd *cli.Context) error {
 	})
 }
 
-// These constants identify where an allowlist entry comes from. `allow list` groups the entries in this order.
-const (
-	allowSourceManual = iota
-	allowSourceConfig
-	allowSourceProviders // large mail providers on the list that ships with mxshield
-	allowSourceBuiltin   // built-in entries, such as this host's addresses and private ranges
-)
-
 // printAllows prints the allowlist as one table, followed by suggestions for entries to review. Unless all is true, it
 // prints only the number of entries for large mail providers, not the entries themselves.
 func printAllows(
 	term *terminal, status *control.Status, manual []control.Listed, neverBlocked []block.Never, all bool,
 ) {
-	var rows [allowSourceBuiltin + 1][][]any
-	addRow := func(source int, cells ...any) { rows[source] = append(rows[source], cells) }
+	// The table groups the entries by their source, in this order.
+	var manualRows, configRows, providerRows, builtinRows [][]any
 	var reviewHints []string
 
 	for _, e := range manual {
 		prefix := control.ShortPrefix(e.Prefix)
-		addRow(allowSourceManual, prefix, formatTimeCell(e.Since), formatExpiryCell(e.Until),
-			e.Used, cmp.Or(e.By, "-"), e.Origin, quoteIfNonEmpty(e.Reason))
+		manualRows = append(manualRows, []any{
+			prefix, formatTimeCell(e.Since), formatExpiryCell(e.Until),
+			e.Used, cmp.Or(e.By, "-"), e.Origin, quoteIfNonEmpty(e.Reason),
+		})
 		reviewHints = appendReviewHint(reviewHints, prefix, e.Until, e.Used, status.Now)
 	}
 
+	hiddenProviders := 0
 	for _, e := range status.Senders {
-		source, origin := allowSourceConfig, "config"
-		if e.By != "" { // An operator has added the entry.
-			source, origin = allowSourceManual, status.Node
+		switch {
+		case e.By != "": // An operator has added the entry.
+			manualRows = append(manualRows, nameAllowRow(&e, status.Node))
 			reviewHints = appendReviewHint(reviewHints, e.Rule, e.Until, e.Used, status.Now)
-		} else if e.Preset {
-			source, origin = allowSourceProviders, "big_senders"
+		case !e.Preset: // Preset marks the large providers on the list that ships with mxshield.
+			configRows = append(configRows, nameAllowRow(&e, "config"))
+		case all:
+			providerRows = append(providerRows, nameAllowRow(&e, "big_senders"))
+		default:
+			hiddenProviders++
 		}
-		addRow(source, e.Rule, formatNameAllowSince(&e), formatExpiryCell(e.Until),
-			e.Used, cmp.Or(e.By, "-"), origin, formatNameAllowReason(&e))
 	}
 
 	for _, e := range neverBlocked {
 		if e.Config {
 			used := status.Uses[e.Prefix.String()]
-			addRow(allowSourceConfig, e.Prefix, "-", noExpiryText, used, "-", "config", e.Rule)
+			configRows = append(configRows, []any{e.Prefix, "-", noExpiryText, used, "-", "config", e.Rule})
 		} else {
-			addRow(allowSourceBuiltin, e.Prefix, "-", noExpiryText, "-", "-", "built-in", e.Rule)
+			builtinRows = append(builtinRows, []any{e.Prefix, "-", noExpiryText, "-", "-", "built-in", e.Rule})
 		}
 	}
 
-	hidden := 0
-	if !all {
-		hidden = len(rows[allowSourceProviders])
-		rows[allowSourceProviders] = nil
-	}
-	if shown := slices.Concat(rows[:]...); len(shown) > 0 {
+	if rows := slices.Concat(manualRows, configRows, providerRows, builtinRows); len(rows) > 0 {
 		table := term.newTable("PREFIX", "SINCE", "UNTIL", "USED", "BY", "NODE", "REASON")
-		for _, row := range shown {
+		for _, row := range rows {
 			table.addRow(row...)
 		}
 		table.flush()
 	}
-	if hidden > 0 {
+	if hiddenProviders > 0 {
 		term.printf("%s not shown (big_senders); use --all to list every entry\n",
-			hint.Count(hidden, "large provider", "large providers"))
+			hint.Count(hiddenProviders, "large provider", "large providers"))
 	}
 	term.printLines(reviewHints[:min(len(reviewHints), maxReviewHints)])
 }
@@ -223,20 +214,19 @@ func appendReviewHint(hints []string, name string, until time.Time, used uint64,
 	return hints
 }
 
-// formatNameAllowSince formats the time at which a DNS-based entry was added or, for one from the config, refreshed.
-func formatNameAllowSince(entry *control.Sender) string {
-	since := cmp.Or(entry.Since, entry.Refreshed)
-	if since.IsZero() {
-		return "-"
+// nameAllowRow returns the row of a DNS-based entry in the table of printAllows.
+func nameAllowRow(entry *control.Sender, origin string) []any {
+	// An entry from the config has no start time, so it shows the time of its last DNS lookup.
+	since := "-"
+	if t := cmp.Or(entry.Since, entry.Refreshed); !t.IsZero() {
+		since = formatTimeCell(t)
 	}
-	return formatTimeCell(since)
-}
 
-func formatNameAllowReason(entry *control.Sender) string {
+	reason := formatNameAllowState(entry)
 	if entry.Reason != "" {
-		return quoteText(entry.Reason) + "; " + formatNameAllowState(entry)
+		reason = quoteText(entry.Reason) + "; " + reason
 	}
-	return formatNameAllowState(entry)
+	return []any{entry.Rule, since, formatExpiryCell(entry.Until), entry.Used, cmp.Or(entry.By, "-"), origin, reason}
 }
 
 // formatNameAllowState returns what a DNS-based entry has resolved to, such as "12 ranges resolved", followed by any

@@ -97,7 +97,8 @@ func (c *ctl) blockAS(cmd *cli.Context) error {
 	warning := fmt.Sprintf("%s has %s.\n", name, hint.Count(known.Networks, "network", "networks")) +
 		formatAffectedSenders(name, &known) +
 		"Current clients with mail credit are exempt; all other clients in this AS will be blocked.\n"
-		// If the duration is invalid, skip the prompt: the agent is going to reject the request.
+
+	// If the duration is invalid, skip the prompt: the agent is going to reject the request.
 	if isValidDuration(req.For) && !c.warnAndConfirm(cmd, warning) {
 		return nil
 	}
@@ -142,7 +143,8 @@ func (c *ctl) confirmNetworkBlock(cmd *cli.Context, network string) bool {
 
 // isSingleClient reports whether p covers at most one IPv4 address or the IPv6 network of one client.
 func isSingleClient(p netip.Prefix) bool {
-	return p.Bits() >= block.SourceOf(p.Addr(), block.SourceBits6).Bits()
+	client := block.SourceOf(p.Addr(), block.SourceBits6)
+	return p.Bits() >= client.Bits()
 }
 
 // isTooWide reports whether p is wider than a manual block may be.

@@ -38,8 +38,8 @@ func printPeers(term *terminal, peers *control.Peers) {
 	}
 
 	table := term.newTable("NODE", "STATE", "ADDRESS", "BLOCKS", "MISSING", "CLOCK", "RTT", "KEY", "AGENT", "PROTOCOL")
-	for i := range peers.Members {
-		addPeerRow(table, &peers.Members[i])
+	for _, peer := range peers.Members {
+		addPeerRow(table, &peer)
 	}
 	table.flush()
 
@@ -157,7 +157,13 @@ func clusterCommand(c *ctl) *cli.Command {
 				changeKeyCommand(c, "use", "encrypt this node's traffic with a key; "+
 					"requires that all nodes have the key"),
 				changeKeyCommand(c, "remove", "remove a key; requires that no node uses the key"),
-				listKeysCommand(c),
+				{
+					Name:  "list",
+					Usage: "list the keys and the nodes that have them",
+					Action: checkArgs("cluster key list", func(cmd *cli.Context) error {
+						return show(cmd.Context, c, "/v1/cluster/keys", nil, printKeys)
+					}),
+				},
 			},
 		}},
 	}
@@ -194,16 +200,6 @@ func changeKeyCommand(c *ctl, name, usage string) *cli.Command {
 	}
 }
 
-func listKeysCommand(c *ctl) *cli.Command {
-	return &cli.Command{
-		Name:  "list",
-		Usage: "list the keys and the nodes that have them",
-		Action: checkArgs("cluster key list", func(cmd *cli.Context) error {
-			return show(cmd.Context, c, "/v1/cluster/keys", nil, printKeys)
-		}),
-	}
-}
-
 // printKeys prints which nodes have each key. A node accepts traffic with any of its installed keys, and encrypts its
 // own traffic with the active one.
 func printKeys(term *terminal, keys *control.Keys) {
@@ -228,8 +224,5 @@ func printKeys(term *terminal, keys *control.Keys) {
 
 func formatNodeNames(names []string) string {
 	const maxShown = 8
-	if len(names) == 0 {
-		return "-"
-	}
-	return joinFirst(names, ",", maxShown)
+	return cmp.Or(joinFirst(names, ",", maxShown), "-")
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // This file creates and reads the key with which the agents of a cluster encrypt their traffic. The key must stay
@@ -117,20 +118,8 @@ func describeExposure(info os.FileInfo) string {
 // writeKey creates a private file that contains key. It fails if the file exists, or if other users could replace it.
 // It removes the file if the write fails.
 func writeKey(path, key string) error {
-	dir := filepath.Dir(path)
-	info, err := os.Stat(dir)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		return &control.Error{
-			Text: fmt.Sprintf("directory %s does not exist", quoteIfUnsafe(dir)),
-			Hint: fmt.Sprintf("run `sudo mkdir -m 750 %s`", quoteShellWord(dir)),
-		}
-	case err != nil:
-		return wrapKeyFileError("cannot create the key file", err)
-	case info.Mode().Perm()&writeByOthers != 0 && info.Mode()&os.ModeSticky == 0: // A sticky bit protects the file.
-		help := fmt.Sprintf("run `chmod go-w %s`, or choose another directory", quoteShellWord(dir))
-		return newRejectedError(help, "directory %s is writable by other users (mode %04o), "+
-			"so the key could be replaced", quoteIfUnsafe(dir), info.Mode().Perm())
+	if err := checkKeyDirectory(filepath.Dir(path)); err != nil {
+		return err
 	}
 
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
@@ -142,16 +131,48 @@ func writeKey(path, key string) error {
 		return wrapKeyFileError("cannot create the key file", err)
 	}
 
-	_, err = io.WriteString(f, key+"\n")
-	err = errors.Join(err, f.Sync(), f.Close())
-	if d, openErr := os.Open(dir); err == nil && openErr == nil {
-		err = errors.Join(d.Sync(), d.Close()) // Make the directory entry durable too.
-	}
-	if err != nil {
+	if err := writeDurably(f, key+"\n"); err != nil {
 		_ = os.Remove(path) // Do not leave a truncated key.
 		return wrapKeyFileError("cannot write the key file", err)
 	}
 	return nil
+}
+
+// checkKeyDirectory returns an error if dir is missing, or if other users could replace a file in it.
+func checkKeyDirectory(dir string) error {
+	info, err := os.Stat(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		help := fmt.Sprintf("run `sudo mkdir -m 750 %s`", quoteShellWord(dir))
+		return hint.New(help, "directory %s does not exist", quoteIfUnsafe(dir))
+	}
+	if err != nil {
+		return wrapKeyFileError("cannot create the key file", err)
+	}
+
+	// In a sticky directory, such as /tmp, users cannot replace each other's files.
+	mode := info.Mode()
+	if mode&writeByOthers == 0 || mode&os.ModeSticky != 0 {
+		return nil
+	}
+	help := fmt.Sprintf("run `chmod go-w %s`, or choose another directory", quoteShellWord(dir))
+	return newRejectedError(help, "directory %s is writable by other users (mode %04o), so the key could be replaced",
+		quoteIfUnsafe(dir), mode.Perm())
+}
+
+// writeDurably writes text to the new file f and closes it. It flushes the file and its directory entry to the disk.
+func writeDurably(f *os.File, text string) error {
+	_, writeErr := f.WriteString(text)
+	syncErr := f.Sync()
+	if err := errors.Join(writeErr, syncErr, f.Close()); err != nil {
+		return err
+	}
+
+	dir, err := os.Open(filepath.Dir(f.Name()))
+	if err != nil {
+		return nil // A directory can be writable without being readable.
+	}
+	syncErr = dir.Sync()
+	return errors.Join(syncErr, dir.Close())
 }
 
 // wrapKeyFileError adds a hint to an error from reading or writing a key file.
@@ -165,7 +186,7 @@ func wrapKeyFileError(message string, err error) error {
 	case errors.Is(err, fs.ErrNotExist):
 		help = "run `mxshieldctl cluster key new FILE` to create a key"
 	}
-	return &control.Error{Text: fmt.Sprintf("%s: %v", message, err), Hint: help}
+	return hint.New(help, "%s: %v", message, err)
 }
 
 // maxKeyInputBytes limits the input of readKey. A key is much shorter.

@@ -79,14 +79,15 @@ func (c *ctl) runComplain(cmd *cli.Context) (err error) {
 		c.explicitTimeout = true
 	}
 
-	// Retry after a random delay, so that commands that were dropped together do not return together.
+	// Send the complaint. If the agent drops the connection, retry after a random delay, so that commands that were
+	// dropped together do not return together.
 	var result control.ComplaintResult
 	send := func() error { return c.send(cmd.Context, http.MethodPost, "/v1/complain", query, message, &result) }
 	err = send()
 	deadline := time.Now().Add(slowRequestTimeout)
 	for isConnectionDropped(err) && time.Now().Before(deadline) {
 		time.Sleep(rand.N(slowRequestTimeout / 10))
-		c.downErr = nil // Forget that the agent was unreachable.
+		c.downErr = nil // Otherwise c.send would repeat its error without connecting again.
 		err = send()
 	}
 	if err != nil {

@@ -88,10 +88,7 @@ func causeCompletions() (list []cmdline.Value) {
 }
 
 func topicCompletions() (list []cmdline.Value) {
-	pages, err := manual.Pages()
-	if err != nil {
-		return nil
-	}
+	pages, _ := manual.Pages() // An error just yields no candidates.
 	for _, p := range pages {
 		list = append(list, cmdline.Value{Word: p.Topic, About: p.Title})
 	}
@@ -188,14 +185,17 @@ func (get agentCompleter) matchingPrefixes(kind block.Kind, typed string) (list 
 // returns false if fewer than two are complete, because the agent rejects queries for wider networks.
 func prefixOfPartialAddr(typed string) (netip.Prefix, bool) {
 	if i := strings.LastIndexByte(typed, '.'); i > 0 {
-		octets := strings.Count(typed[:i], ".") + 1
-		addr, err := netip.ParseAddr(typed[:i] + strings.Repeat(".0", 4-min(octets, 4)))
+		complete := typed[:i]
+		octets := strings.Count(complete, ".") + 1
+		zeros := strings.Repeat(".0", max(4-octets, 0))
+		addr, err := netip.ParseAddr(complete + zeros)
 		return netip.PrefixFrom(addr, 8*octets), err == nil && octets >= 2
 	}
 
 	if i := strings.LastIndexByte(typed, ':'); i > 0 && !strings.Contains(typed, "::") {
-		groups := strings.Count(typed[:i], ":") + 1
-		addr, err := netip.ParseAddr(typed[:i] + "::")
+		complete := typed[:i]
+		groups := strings.Count(complete, ":") + 1
+		addr, err := netip.ParseAddr(complete + "::")
 		return netip.PrefixFrom(addr, 16*groups), err == nil && groups >= 2 && groups < 8
 	}
 	return netip.Prefix{}, false

@@ -43,12 +43,15 @@ func fail2banCommand(c *ctl) *cli.Command {
 }
 
 func (c *ctl) runFail2ban(cmd *cli.Context) error {
+	const synopsis = "fail2ban start|ban|unban [ADDR] --jail NAME"
 	j := jail{ctl: c, name: cmd.String("jail"), ports: cmd.String("ports")}
+	if j.name == "" {
+		return newSynopsisError(cmd, synopsis)
+	}
+
 	action := cmd.Args().First()
 	addr := cmd.Args().Get(1)
-
 	switch {
-	case j.name == "": // Every action needs a jail.
 	case action == "start" && cmd.NArg() == 1:
 		return j.checkPorts(cmd.Context)
 	case action == "ban" && cmd.NArg() == 2:
@@ -58,7 +61,7 @@ func (c *ctl) runFail2ban(cmd *cli.Context) error {
 	case action == "unban" && cmd.NArg() == 1:
 		return j.unbanAll(cmd.Context)
 	}
-	return newSynopsisError(cmd, "fail2ban start|ban|unban [ADDR] --jail NAME")
+	return newSynopsisError(cmd, synopsis)
 }
 
 // jail runs the actions of one fail2ban jail.
@@ -140,10 +143,14 @@ func (j jail) ban(ctx context.Context, addr, seconds string) error {
 
 	// If the ban replaces an operator's block, keep the operator's reason. With the jail's reason, the next unban would
 	// end the operator's block.
-	old := decision.By
+	old := decision.By // the entry that decides about the address now
 	isOperatorBlock := hasManualBlock && old.Prefix == prefix && !strings.HasPrefix(old.Reason, banReasonPrefix)
-	if isOperatorBlock && j.mayOriginateHere(ctx, old) {
-		req.Reason = old.Reason
+	if isOperatorBlock {
+		// The ban replaces only a block from this node. Without the agent, there is no status, so assume that it does.
+		status := j.fetchStatus(ctx)
+		if status == nil || status.Node == old.Origin {
+			req.Reason = old.Reason
+		}
 	}
 
 	if err := j.post(ctx, "/v1/block", req, new(control.Done)); err != nil {
@@ -179,7 +186,7 @@ func parseBanDuration(text string) (d time.Duration, forever bool, err error) {
 // checkBanIsAllowed returns an error if addr is exempt from blocking, allowlisted or in a grace period, which is the
 // time after an operator's unblock in which a client is not blocked automatically.
 func checkBanIsAllowed(addr string, why *control.Why) error {
-	// A block.Clear entry records an unblock. It is a "delisting" if the agent itself ended the block.
+	// A block.Clear entry records an unblock. IsDelisting means that the agent, not an operator, ended the block.
 	inGracePeriod := slices.ContainsFunc(why.Entries, func(e block.Entry) bool {
 		return e.Kind == block.Clear && !e.IsDelisting() && e.Until.After(why.Now)
 	})
@@ -196,13 +203,6 @@ func checkBanIsAllowed(addr string, why *control.Why) error {
 			"%s was not banned because it was recently unblocked", addr)
 	}
 	return nil
-}
-
-// mayOriginateHere reports whether this host, rather than another node of the cluster, created the entry e. It also
-// returns true if that cannot be checked because the agent is unreachable.
-func (j jail) mayOriginateHere(ctx context.Context, e *block.Entry) bool {
-	status := j.fetchStatus(ctx)
-	return status == nil || status.Node == e.Origin
 }
 
 func (j jail) printMessage(message string) error { return j.renderDone(control.Done{Words: message}) }

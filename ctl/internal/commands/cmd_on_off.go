@@ -60,31 +60,38 @@ func onCommand(c *ctl) *cli.Command {
 // switchOff implements the off command. It asks the agent first. A purge is always done by this process.
 func (c *ctl) switchOff(cmd *cli.Context) error {
 	c.client = control.NewClient(c.socket, offCommandTimeout)
+	wantsPurge := cmd.Bool("purge")
+	reason := cmd.String("reason")
+
 	var done control.Done
-	agentErr := c.post(cmd.Context, "/v1/off", control.OffRequest{Reason: cmd.String("reason")}, &done)
-	if agentErr == nil && !cmd.Bool("purge") {
+	agentErr := c.post(cmd.Context, "/v1/off", control.OffRequest{Reason: reason}, &done)
+	if agentErr == nil && !wantsPurge {
 		return c.renderDone(done)
 	}
 
 	// Skip the purge if an agent is using the pinned BPF objects, because the agent would pin them again.
-	purge := cmd.Bool("purge") && !errors.Is(bpf.InUse(c.pins), bpf.ErrInUse)
-	detached, markerErr, err := c.detachWithoutAgent(cmd.String("reason"), purge)
-	agentState := "the agent is running"
+	purge := wantsPurge && !errors.Is(bpf.InUse(c.pins), bpf.ErrInUse)
+	detached, markerErr, detachErr := c.detachWithoutAgent(reason, purge)
+
+	// Pause the watchers in place of the agent. Their hooks must stop dropping even if detaching has failed.
 	var pauseErr error
 	if agentErr != nil {
-		agentState = "the agent is unreachable"
-		pauseErr = pauseWatchers(cmd.Context, c.socket) // even if detaching has failed
+		pauseErr = pauseWatchers(cmd.Context, c.socket)
 	}
 
-	if err != nil {
-		return wrapPermissionError("turn filtering off while the agent is unreachable", err)
+	if detachErr != nil {
+		return wrapPermissionError("turn filtering off while the agent is unreachable", detachErr)
 	}
-	if cmd.Bool("purge") && !purge {
+	if wantsPurge && !purge {
 		return newRejectedError("stop the agent first: systemctl stop mxshield-agent; mxshieldctl off --purge",
 			"filtering is off, but the pinned BPF objects were not removed because an agent is using them")
 	}
 
 	// Filtering is off. Report anything that may still drop packets or turn it on again.
+	agentState := "the agent is running"
+	if agentErr != nil {
+		agentState = "the agent is unreachable"
+	}
 	done.Words = fmt.Sprintf("filtering is off: %s; %s; run `mxshieldctl on` to resume\n"+
 		"this applies only to this node; other nodes of a cluster keep dropping packets",
 		formatAttachments("detached from", detached), agentState)
@@ -116,8 +123,11 @@ func pauseWatchers(ctx context.Context, socket string) error {
 			return err
 		}
 		// A watcher looks for the file once every pauseCheckInterval, so the file must last a little longer.
-		if !sleepContext(ctx, pauseCheckInterval*3/2) || control.WatchersPaused(socket) {
+		if !sleepContext(ctx, pauseCheckInterval*3/2) {
 			return ctx.Err()
+		}
+		if control.WatchersPaused(socket) {
+			return nil
 		}
 	}
 	return errors.New("the agent's runtime directory keeps being deleted")
@@ -182,8 +192,9 @@ func (c *ctl) switchOn(cmd *cli.Context) error {
 	if err == nil {
 		return c.renderDone(done)
 	}
+
+	// A control.Error is a response of the running agent, unless it matches ErrUnreachable, as after a timeout.
 	_, isResponse := errors.AsType[*control.Error](err)
-	// A failed connection or a timeout is reported as a control.Error too, but one that matches ErrUnreachable.
 	if isResponse && !errors.Is(err, control.ErrUnreachable) {
 		return err
 	}

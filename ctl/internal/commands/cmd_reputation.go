@@ -98,13 +98,14 @@ var heloResultText = map[string]string{
 func printSPF(field fieldPrinter, results []control.OwnSPF) {
 	var passed []string
 	for _, spf := range results {
+		domain := quoteIfUnsafe(spf.Domain)
 		switch {
 		case spf.Result == "pass":
-			passed = append(passed, quoteIfUnsafe(spf.Domain))
+			passed = append(passed, domain)
 		case spf.Why != "":
-			field("SPF", "%s: %s, %s", quoteIfUnsafe(spf.Domain), spf.Result, quoteText(spf.Why))
+			field("SPF", "%s: %s, %s", domain, spf.Result, quoteText(spf.Why))
 		default:
-			field("SPF", "%s: %s", quoteIfUnsafe(spf.Domain), spf.Result)
+			field("SPF", "%s: %s", domain, spf.Result)
 		}
 	}
 

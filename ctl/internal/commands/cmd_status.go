@@ -31,21 +31,21 @@ func (c *ctl) showStatus(cmd *cli.Context) error {
 		return c.checkHealth(cmd.Context)
 	}
 
-	err := show(cmd.Context, c, "/v1/status", nil, func(term *terminal, s *control.Status) {
+	agentErr := show(cmd.Context, c, "/v1/status", nil, func(term *terminal, s *control.Status) {
 		printStatus(term, s, cmd.Bool("long"))
 	})
-	if !isAgentDown(err) || c.jsonMode { // The JSON output has no fields for the offline status.
-		return err
+	if !isAgentDown(agentErr) || c.jsonMode { // The JSON output has no fields for the offline status.
+		return agentErr
 	}
 
 	offlineAgent, openErr := offline.Open(c.stateDir, c.pins, "")
 	if openErr != nil {
-		return wrapOfflineError(err, openErr)
+		return wrapOfflineError(agentErr, openErr)
 	}
 	defer offlineAgent.Close()
 	c.printOfflineStatus(offlineAgent)
 	c.noticeShown = true // The status has already said how many clients stay blocked.
-	return err
+	return agentErr
 }
 
 // printOfflineStatus prints the status that is available while the agent is unreachable.

@@ -60,7 +60,7 @@ func (c *ctl) checkHealth(ctx context.Context) error {
 		}
 	})
 	if err != nil {
-		health = control.HealthUnknown
+		return exitCode(control.HealthUnknown)
 	}
 	return exitCode(health)
 }

@@ -45,8 +45,8 @@ func printStatus(term *terminal, s *control.Status, long bool) {
 	p.printRateLimits()
 	p.printConnectionHandling()
 
-	for i := range s.Inputs {
-		p.printInput(&s.Inputs[i])
+	for _, input := range s.Inputs {
+		p.printInput(&input)
 	}
 	if s.DNS != nil {
 		p.printDNS(s.DNS)
@@ -106,14 +106,13 @@ func (p *statusPrinter) printFilter() {
 
 	var names []string
 	for _, iface := range s.Interfaces {
-		names = append(names, fmt.Sprintf("%s (%s)", iface.Name, cmp.Or(xdpModeNames[iface.Mode], iface.Mode)))
 		if p.long {
 			p.line("interface", "%s, attach mode %s", iface.Name, iface.Mode)
+		} else {
+			names = append(names, iface.Name+" ("+displayName(xdpModeNames, iface.Mode)+")")
 		}
 	}
-	if !p.long && len(names) > 0 {
-		p.printItems("interface", names, ", ")
-	}
+	p.line.ifSet("interface", strings.Join(names, ", ")) // Without --long, the interfaces share one line.
 
 	ports := phrases{
 		"SMTP " + cmp.Or(hint.List(s.Ports.MX), "none"),
@@ -134,10 +133,12 @@ func (p *statusPrinter) printBlocks() {
 	if s.DryRun {
 		total = fmt.Sprintf("%d would be active", s.Blocks.Blocks)
 	}
+
 	var details phrases
 	details.addIf(p.long || s.Blocks.Manual > 0, "%d manual", s.Blocks.Manual)
 	details.addIf(p.long || s.Accepted > 0, "%d with accepted mail or logins", s.Accepted)
 	total += control.Parenthesize(strings.Join(details, ", "))
+
 	items := phrases{total}
 	items.addIf(p.long || s.Blocks.Clears > 0, "%d recently unblocked", s.Blocks.Clears)
 	p.printItems("blocks", items, "; ")
@@ -251,12 +252,13 @@ func (p *statusPrinter) printConnectionHandling() {
 		p.printFlood("submission: ", flood)
 	}
 
-	switch responder := s.Told; {
-	case responder == nil:
-	case responder.Why != "":
-		p.line("reject msg", "off: %s", responder.Why)
-	case p.long || responder.Heard > 0:
-		p.line("reject msg", "on, %d sent", responder.Heard)
+	// Told describes the reject message: Why is the reason that it is off, and Heard counts the messages sent.
+	if responder := s.Told; responder != nil {
+		if responder.Why != "" {
+			p.line("reject msg", "off: %s", responder.Why)
+		} else if p.long || responder.Heard > 0 {
+			p.line("reject msg", "on, %d sent", responder.Heard)
+		}
 	}
 	if s.Ended > 0 {
 		p.line("connections", "%s closed",
@@ -425,10 +427,11 @@ func (p *statusPrinter) printCluster(cluster *control.ClusterStatus) {
 // printFeeds prints one line per feed. `feed list` shows more detail.
 func (p *statusPrinter) printFeeds() {
 	for _, feed := range p.status.Feeds {
-		items := phrases{feed.Name, formatPrefixCount(feed.Prefixes)}
+		size := formatPrefixCount(feed.Prefixes)
 		if feed.Since.IsZero() {
-			items[1] = "not active yet"
+			size = "not active yet"
 		}
+		items := phrases{feed.Name, size}
 		items.addIf(!feed.Checked.IsZero(), "checked %s ago", p.age(feed.Checked))
 		items.addIf(feed.Known > 0, "%s exempt", formatKnownCount(feed.Known))
 		p.printItems("feed", items, ", ")

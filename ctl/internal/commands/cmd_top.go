@@ -76,10 +76,12 @@ func printTop(term *terminal, top *control.Top) {
 		blockName, drops := "-", "-"
 		if talker.Block.IsValid() { // A rate limit, for example, drops packets without a block.
 			blockName = control.ShortPrefix(talker.Block) + " " + formatCauseName(talker.Cause)
-			drops = strconv.FormatUint(talker.Drops, 10)
+			drops = fmt.Sprint(talker.Drops)
 		}
+		ports := cmp.Or(join(talker.Ports, ","), "-")
+		age := formatDuration(top.Now.Sub(talker.Last))
 		table.addRow(control.ShortPrefix(talker.Source), formatRate(talker.Rate), formatDropReasons(talker.Reasons),
-			cmp.Or(join(talker.Ports, ","), "-"), formatDuration(top.Now.Sub(talker.Last))+" ago", drops, blockName)
+			ports, age+" ago", drops, blockName)
 	}
 	table.flush()
 

@@ -29,7 +29,8 @@ const topHelp = "j, k, arrows   select a client\n" +
 func (p *topPage) handleKey(key screen.Key, height int) (quit bool) {
 	switch {
 	case p.textView != nil:
-		if p.textView.handleKey(key, height) {
+		isClosed := p.textView.handleKey(key, height)
+		if isClosed {
 			p.textView = nil
 		}
 	case p.prompt != nil:

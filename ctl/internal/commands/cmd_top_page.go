@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -191,25 +189,28 @@ func formatInputLag(in *control.Input) string {
 // Either table may use the room that the other does not need. The selected client stays selected if it is still shown.
 func (p *topPage) layoutRows(maxRows int) {
 	top := p.latestResponse
-	selected := topRow{}
+	var selected topRow
 	if p.selectedRow < len(p.rows) {
 		selected = p.rows[p.selectedRow]
 	}
 
+	// Divide the room. A table without talkers still needs one line for its placeholder text.
 	maxRows = max(maxRows, 0)
-	talkerCount := min(len(top.Talkers), max(maxRows/3, maxRows-len(top.Live.Newest)))
+	newest := top.Live.Newest
+	talkerRoom := max(maxRows/3, maxRows-len(newest))
+	talkerCount := min(len(top.Talkers), talkerRoom)
+	newestRoom := max(maxRows-max(talkerCount, 1), 0)
+	newestCount := min(len(newest), newestRoom)
+
 	p.rows = nil
-	for i := range top.Talkers[:talkerCount] {
-		p.rows = append(p.rows, talkerRow(&top.Talkers[i]))
+	for _, talker := range top.Talkers[:talkerCount] {
+		p.rows = append(p.rows, talkerRow(&talker))
+	}
+	for _, entry := range newest[:newestCount] {
+		p.rows = append(p.rows, newestBlockRow(top.Now, &entry))
 	}
 
-	// An empty list of top talkers still needs one line for its placeholder text.
-	roomLeft := max(maxRows-max(talkerCount, 1), 0)
-	for i := range top.Live.Newest[:min(len(top.Live.Newest), roomLeft)] {
-		p.rows = append(p.rows, newestBlockRow(top.Now, &top.Live.Newest[i]))
-	}
-
-	// Find the row that was selected.
+	// Follow the selected client to its new row, and keep the selection within the rows.
 	i := slices.IndexFunc(p.rows, func(r topRow) bool {
 		return r.prefix == selected.prefix && r.inNewestList == selected.inNewestList
 	})
@@ -224,7 +225,7 @@ func talkerRow(talker *control.Talker) topRow {
 	cause := formatCauseName(talker.Cause)
 	drops := "-"
 	if talker.Block.IsValid() {
-		drops = strconv.FormatUint(talker.Drops, 10)
+		drops = fmt.Sprint(talker.Drops)
 	} else {
 		cause = formatDropReasons(talker.Reasons)
 	}
@@ -305,6 +306,6 @@ func (c *topColumns) fit(cells []string) {
 
 // align joins the cells of a row, with the two numbers aligned to the right.
 func (c *topColumns) align(cells []string) string {
-	padded := []string{screen.Pad(cells[0], c[0]), screen.PadLeft(cells[1], c[1]), screen.PadLeft(cells[2], c[2])}
-	return strings.Join(padded, "  ") + "  " + cells[3]
+	client := screen.Pad(cells[0], c[0])
+	return client + "  " + screen.PadLeft(cells[1], c[1]) + "  " + screen.PadLeft(cells[2], c[2]) + "  " + cells[3]
 }

@@ -96,9 +96,19 @@ func (c *ctl) unblockAll(cmd *cli.Context, req control.UnblockRequest) (err erro
 		if matches.Total == 0 {
 			return c.render(matches, func() { c.println("no matching blocks") })
 		}
-		confirmed, err := confirmUnblock(c.terminal, matches.Total)
-		if err != nil || !confirmed {
+		if !isTerminal(os.Stdin) {
+			return newUsageError("add --yes to unblock without confirmation",
+				"nothing was unblocked: removing %s requires confirmation, but standard input is not a terminal",
+				formatBlockCount(matches.Total))
+		}
+
+		yes, err := promptYesNo(c.terminal, "Remove "+formatBlockCount(matches.Total)+"?")
+		if err != nil {
 			return err
+		}
+		if !yes {
+			c.notef("Nothing was unblocked.")
+			return nil
 		}
 	}
 
@@ -115,21 +125,6 @@ func (c *ctl) unblockAll(cmd *cli.Context, req control.UnblockRequest) (err erro
 			formatBlockCount(done.Total), req.Hold)
 		printReplication(c.terminal, c.fetchStatus(cmd.Context), done.Cluster)
 	})
-}
-
-// confirmUnblock prompts whether to end n blocks. It returns false and an error if standard input is not a terminal.
-func confirmUnblock(term *terminal, n int) (bool, error) {
-	if !isTerminal(os.Stdin) {
-		return false, newUsageError("add --yes to unblock without confirmation",
-			"nothing was unblocked: removing %s requires confirmation, but standard input is not a terminal",
-			formatBlockCount(n))
-	}
-
-	yes, err := promptYesNo(term, "Remove "+formatBlockCount(n)+"?")
-	if err == nil && !yes {
-		term.notef("Nothing was unblocked.")
-	}
-	return yes, err
 }
 
 // parseSince parses the value of --since. It is either a duration before now, such as "2h", or a point in time in the

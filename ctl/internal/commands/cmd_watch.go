@@ -100,26 +100,7 @@ const (
 func (c *ctl) streamChanges(ctx context.Context, cursor, program string, out io.Writer) error {
 	streamer := changeStreamer{ctl: c, out: bufio.NewWriter(out), program: program}
 	for ctx.Err() == nil {
-		// A phase lasts until watching is paused or resumed.
-		paused := control.WatchersPaused(c.socket)
-		phase, cancel := context.WithCancel(ctx)
-		go func() {
-			defer cancel()
-			for sleepContext(phase, pauseCheckInterval) {
-				if control.WatchersPaused(c.socket) != paused {
-					return
-				}
-			}
-		}()
-
-		var err error
-		if paused {
-			err = streamer.writeEmptySet(phase)
-		} else {
-			err = streamer.poll(phase, cursor)
-		}
-		cancel()
-		if err != nil {
+		if err := streamer.streamPhase(ctx, cursor); err != nil {
 			return err
 		}
 		cursor = "" // The next phase starts with the whole blocklist.
@@ -145,31 +126,50 @@ type changeStreamer struct {
 	hasWritten bool // whether any output was written; from then on, failed connections to the agent are retried
 }
 
-// writeEmptySet writes the lines that mean that nothing is blocked, and then waits until ctx is done.
-func (s *changeStreamer) writeEmptySet(ctx context.Context) error {
+// streamPhase writes the changes after cursor or, while watching is paused, an empty blocklist. It returns when
+// watching is paused or resumed, or when ctx is done.
+func (s *changeStreamer) streamPhase(ctx context.Context, cursor string) error {
+	paused := control.WatchersPaused(s.socket)
+	phase, endPhase := context.WithCancel(ctx)
+	defer endPhase()
+	go func() {
+		for sleepContext(phase, pauseCheckInterval) {
+			if control.WatchersPaused(s.socket) != paused {
+				endPhase()
+				return
+			}
+		}
+	}()
+
+	if !paused {
+		return s.poll(phase, cursor)
+	}
+
+	// "all" directly followed by "now" means that nothing is blocked.
 	now := time.Now().UTC()
 	changes := []control.Change{{What: block.WatchAll, At: now}, {What: block.WatchNow, At: now}}
-	err := s.writeChanges(&control.WatchResponse{Changes: changes})
-	if err == nil {
-		<-ctx.Done()
+	if err := s.writeChanges(changes, now); err != nil {
+		return err
 	}
-	return err
+	<-phase.Done()
+	return nil
 }
 
 // poll long-polls the agent and writes the changes after cursor, until ctx is done. An agent that is unreachable from
 // the start is an error. If it becomes unreachable later, for example during a restart, poll waits for it.
 func (s *changeStreamer) poll(ctx context.Context, cursor string) error {
 	client := control.NewClient(selectWatchSocket(s.socket), watchPollTimeout+10*time.Second)
-	waitSeconds := fmt.Sprint(int(watchPollTimeout.Seconds()))
+	waitSeconds := fmt.Sprint(watchPollTimeout.Seconds())
 	isWaiting := false // whether the user was told that the agent is unreachable
 	for {
 		var response control.WatchResponse
 		query := url.Values{"after": {cursor}, "wait": {waitSeconds}, "program": {s.program}}
 		err := s.getFrom(ctx, client, "/v1/watch", query, &response)
+		hasLostAgent := s.hasWritten && errors.Is(err, control.ErrUnreachable)
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case s.hasWritten && errors.Is(err, control.ErrUnreachable), statusOf(err) == http.StatusServiceUnavailable:
+		case hasLostAgent || statusOf(err) == http.StatusServiceUnavailable:
 			if !isWaiting {
 				s.notef("the agent is unreachable; waiting to reconnect")
 			}
@@ -182,19 +182,19 @@ func (s *changeStreamer) poll(ctx context.Context, cursor string) error {
 			return err
 		}
 
-		if err := s.writeChanges(&response); err != nil {
+		if err := s.writeChanges(response.Changes, response.Now); err != nil {
 			return err
 		}
-		cursor = response.Place
+		cursor = response.Place // Place is the cursor for the next request.
 		isWaiting = false
 	}
 }
 
-// writeChanges writes the changes in a response, and flushes them so that the reader gets them at once.
-func (s *changeStreamer) writeChanges(response *control.WatchResponse) error {
+// writeChanges writes one line for each change, and flushes them so that the reader gets them at once.
+func (s *changeStreamer) writeChanges(changes []control.Change, now time.Time) error {
 	s.hasWritten = true
-	for i := range response.Changes {
-		if err := s.writeChange(&response.Changes[i], response.Now); err != nil {
+	for i := range changes {
+		if err := s.writeChange(&changes[i], now); err != nil {
 			return err
 		}
 	}
@@ -219,7 +219,8 @@ func (s *changeStreamer) writeChange(change *control.Change, now time.Time) erro
 	// 0 means that the entry never expires, so any other entry gets at least one second.
 	seconds := int64(0)
 	if !entry.Until.IsZero() {
-		seconds = max(1, int64(entry.Until.Sub(now).Round(time.Second)/time.Second))
+		remaining := entry.Until.Sub(now).Round(time.Second)
+		seconds = max(1, int64(remaining/time.Second))
 	}
 	_, err := fmt.Fprintln(s.out, change.What, entry.Prefix, seconds, entry.Scope, entry.Cause,
 		quoteIfUnsafe(entry.Origin), cmp.Or(formatEntryReason(entry), "-"))

@@ -71,13 +71,14 @@ func (h *watchHook) run(ctx context.Context, write func(context.Context, io.Writ
 	cancel()
 	writeEnd.Close() // This unblocks a pending write if a child of the program has inherited the pipe.
 
-	// If the program exits first, the write fails with EPIPE or ErrClosed. The exit status is then the better error,
-	// unless the program was stopped on purpose.
+	// A write that fails because the program has exited is no error of its own. The exit status says more.
 	writeErr := <-writeResult
-	if writeErr != nil && !errors.Is(writeErr, syscall.EPIPE) && !errors.Is(writeErr, os.ErrClosed) {
+	isPipeClosed := errors.Is(writeErr, syscall.EPIPE) || errors.Is(writeErr, os.ErrClosed)
+	if writeErr != nil && !isPipeClosed {
 		return writeErr
 	}
-	if exitErr != nil && ctx.Err() == nil && !errors.Is(exitErr, context.Canceled) {
+	wasStopped := ctx.Err() != nil || errors.Is(exitErr, context.Canceled)
+	if exitErr != nil && !wasStopped {
 		return fmt.Errorf("%s exited: %w", h.args[0], exitErr)
 	}
 	return nil

@@ -72,17 +72,7 @@ func (c *ctl) explainSender(ctx context.Context, sender string) (blocked bool, e
 	case needsDiagnosis(sender):
 		return c.explainText(ctx, sender)
 	}
-
-	// The argument is a mistyped address or a login name. Try it as an address first, to get the agent's explanation of
-	// what is wrong with it. That error is returned if the argument is no login name either.
-	blocked, err = c.explainAddress(ctx, sender, nil)
-	rejection, ok := errors.AsType[*control.Error](err)
-	if !ok {
-		return blocked, err
-	}
-	rejection.Hint = "give an IP address, a domain, an email address, or a name that has logged in; " +
-		"quote text that contains spaces, or paste it into `mxshieldctl why -`"
-	return c.explainLogin(ctx, sender, err)
+	return c.explainAddressOrLogin(ctx, sender)
 }
 
 // explainAddress runs the why command for an address or a network. answer is the diagnosis of the name that resolved to
@@ -143,19 +133,29 @@ func (c *ctl) explainText(ctx context.Context, text string) (blocked bool, err e
 	return c.showDiagnosis(text, answer)
 }
 
-// explainLogin runs the why command for a word that can only be a login name. If no node can have such an account, it
-// returns addrErr, the error from treating the word as an address.
-func (c *ctl) explainLogin(ctx context.Context, word string, addrErr error) (blocked bool, err error) {
+// explainAddressOrLogin runs the why command for a word that is either a mistyped address or a login name.
+func (c *ctl) explainAddressOrLogin(ctx context.Context, word string) (bool, error) {
+	// Try the word as an address first, to get the agent's explanation of what is wrong with it.
+	blocked, addrErr := c.explainAddress(ctx, word, nil)
+	rejection, isRejected := errors.AsType[*control.Error](addrErr)
+	if !isRejected {
+		return blocked, addrErr
+	}
+
+	// If the word is no login name either, the result is addrErr with this hint.
+	rejection.Hint = "give an IP address, a domain, an email address, or a name that has logged in; " +
+		"quote text that contains spaces, or paste it into `mxshieldctl why -`"
 	answer, err := c.diagnose(ctx, word)
 	if err != nil || answer == nil {
 		return false, addrErr
 	}
-	if answer.Result == control.ResultUnclear && answer.About == "" {
+	isUnclear := answer.Result == control.ResultUnclear
+	if isUnclear && answer.About == "" { // The agent sets About if the word may be an account on a peer.
 		return false, addrErr
 	}
 
 	blocked, err = c.showDiagnosis(word, answer)
-	if err == nil && answer.Result == control.ResultUnclear {
+	if err == nil && isUnclear {
 		err = exitCode(exitUsage) // As in earlier releases, a word that may be a typo is a usage error.
 	}
 	return blocked, err
@@ -186,6 +186,7 @@ func (c *ctl) explainHost(ctx context.Context, name string, answer *control.Answ
 		if answer == nil {
 			return false, err
 		}
+		// The name does not resolve here, so use the agent's addresses.
 		addrs = resolvedAddrs(answer)
 		if len(addrs) == 0 { // The name is a domain without an address record.
 			return c.showDiagnosis(name, answer)
@@ -208,7 +209,7 @@ func (c *ctl) explainHost(ctx context.Context, name string, answer *control.Answ
 // records.
 func resolvedAddrs(answer *control.Answer) (addrs []string) {
 	for _, sender := range answer.Senders {
-		if slices.Contains(sender.Known, "address") {
+		if slices.Contains(sender.Known, "address") { // Known lists how the agent found the sender.
 			addrs = append(addrs, control.ShortPrefix(sender.Prefix))
 		}
 	}

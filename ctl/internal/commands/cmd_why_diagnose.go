@@ -97,18 +97,18 @@ func printSenders(answer *control.Answer, long bool, field fieldPrinter) {
 		label = "clients"
 	}
 
-	more := answer.More // senders that are only counted
+	// Blocked senders sort first, so the list ends at a sender that is not blocked. A blocked sender comes later only
+	// if it may have forged the queried name, and that needs no mention here.
+	shown := answer.Senders
 	for i, sender := range answer.Senders {
-		if !sender.Blocked && !long {
-			// Stop at the first sender that is not blocked. Blocked senders sort first. The exception is a sender that
-			// may have forged the queried name, and that needs no mention here.
+		hasRoom := long && i < maxUnblockedSenders
+		if !sender.Blocked && !hasRoom {
+			shown = answer.Senders[:i]
 			break
 		}
-		if !sender.Blocked && i >= maxUnblockedSenders {
-			more += len(answer.Senders) - i
-			break
-		}
+	}
 
+	for _, sender := range shown {
 		state := "not blocked"
 		if sender.Blocked {
 			state = "BLOCKED; see mxshieldctl why " + control.ShortPrefix(sender.Prefix)
@@ -125,8 +125,12 @@ func printSenders(answer *control.Answer, long bool, field fieldPrinter) {
 		label = ""
 	}
 
-	hasPrinted := label == ""
-	if more > 0 && (long || hasPrinted) {
+	// The short output counts only the senders that the agent has left out, and only below a list.
+	more := answer.More
+	if long {
+		more += len(answer.Senders) - len(shown)
+	}
+	if more > 0 && (long || len(shown) > 0) {
 		field(label, "and %d more", more)
 	}
 }

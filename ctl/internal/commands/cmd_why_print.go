@@ -40,7 +40,7 @@ func printWhyShort(term *terminal, why *control.Why) {
 			field("activity", "this may be a legitimate client: %s", formatActivity(why.Activity))
 		}
 		field.ifSet("duration", why.Shortened)
-		field.ifSet("probation", why.Parole)
+		field.ifSet("probation", why.Parole) // the trials in which the client can end its block
 		printSenderPage(why, field)
 	}
 
@@ -55,12 +55,13 @@ func formatActivity(activity *control.Activity) string {
 	var parts []string
 	// The agent may know only the count or only the last date. The add function prints whichever it has.
 	add := func(count uint32, last time.Time, singular, plural string) {
-		text := plural
-		switch {
-		case count > 0:
-			text = hint.Count(count, singular, plural)
-		case last.IsZero():
+		if count == 0 && last.IsZero() {
 			return
+		}
+
+		text := plural
+		if count > 0 {
+			text = hint.Count(count, singular, plural)
 		}
 		if !last.IsZero() {
 			text += " (last on " + last.UTC().Format(time.DateOnly) + ")"
@@ -99,11 +100,14 @@ func formatEvidenceSummary(why *control.Why) string {
 		return ""
 	}
 
-	text := formatRules(why.Rules())
-	if !entry.Automatic() {
+	var text string
+	switch {
+	case !entry.Automatic():
 		text = cmp.Or(quoteIfNonEmpty(entry.Reason), "manual block")
-	} else if entry.Cause == block.Feed {
+	case entry.Cause == block.Feed:
 		text = "feed " + quoteIfUnsafe(entry.Reason)
+	default:
+		text = formatRules(why.Rules())
 	}
 	if text != "" {
 		text += "; "
@@ -183,7 +187,7 @@ func printDecidingEntry(why *control.Why, field fieldPrinter) {
 
 // maxOtherEntries is the maximum number of entries that the why command prints besides the one that decides whether the
 // address is blocked.
-const maxOtherEntries = 10
+const maxOtherEntries = 9
 
 // printOtherEntries prints the entries that cover the address but do not determine whether it is blocked: blocks from
 // other nodes or of other prefixes, and entries that take effect when the deciding entry expires.
@@ -197,7 +201,7 @@ func printOtherEntries(why *control.Why, field fieldPrinter) {
 		if isDeciding || entry.Kind == block.Disallow || isObsolete(why, &entry) {
 			continue
 		}
-		if shown >= maxOtherEntries-1 {
+		if shown >= maxOtherEntries {
 			field("", "for all entries, run: mxshieldctl -o json why %s", control.ShortPrefix(why.Prefix))
 			return
 		}

@@ -127,13 +127,10 @@ func (t *table) align(row []string) string {
 
 // lineWidth returns the width of a row with the given column widths, including the gaps.
 func lineWidth(columnWidths []int) (sum int) {
-	for i, w := range columnWidths {
-		sum += w
-		if i > 0 {
-			sum += columnGap
-		}
+	for _, w := range columnWidths {
+		sum += w + columnGap
 	}
-	return sum
+	return sum - columnGap // No gap follows the last column.
 }
 
 // writeFoldedRow writes a row, and puts the columns that exceed the terminal width on an indented line below it.

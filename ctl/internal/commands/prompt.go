@@ -82,12 +82,13 @@ func promptDefaultYes(in io.Reader, out io.Writer, timeout time.Duration) bool {
 
 	select {
 	case reply := <-replies:
-		if !strings.HasPrefix("yes", reply) { // The replies "", "y", "ye" and "yes" confirm.
-			fmt.Fprintln(out, "Nothing was blocked.")
-			return false
+		if strings.HasPrefix("yes", reply) { // The replies "", "y", "ye" and "yes" confirm.
+			return true
 		}
+		fmt.Fprintln(out, "Nothing was blocked.")
+		return false
 	case <-time.After(timeout):
 		fmt.Fprintln(out)
+		return true
 	}
-	return true
 }

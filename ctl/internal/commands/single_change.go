@@ -1,7 +1,6 @@
 package commands
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -30,8 +29,10 @@ func (c *ctl) postChange(ctx context.Context, path string, req any) error {
 		return err
 	}
 
-	err := c.render(done, func() { c.printChange(ctx, path, &done) })
-	return cmp.Or(err, checkExemptionsApplied(done.Results))
+	if err := c.render(done, func() { c.printChange(ctx, path, &done) }); err != nil {
+		return err
+	}
+	return checkExemptionsApplied(done.Results)
 }
 
 // printChange prints the agent's response to a request for path. It makes further requests for details, such as the
@@ -52,7 +53,11 @@ func (c *ctl) printChange(ctx context.Context, path string, done *control.Done) 
 
 	// DNS-based allowlist entries, such as spf:example.org, have results of their own.
 	for _, entry := range done.Senders {
-		printNameAllowResult(c.terminal, path, &entry)
+		if path == "/v1/disallow" {
+			printNameRemoved(c.terminal, &entry)
+		} else {
+			printNameAllowed(c.terminal, &entry)
+		}
 	}
 	if len(done.Senders) > 0 && hasPeers(c.fetchStatus(ctx)) {
 		c.println("  DNS-based entries are not replicated: run the same command on the other nodes")
@@ -107,18 +112,19 @@ func describeUnblock(result *block.Result, all []block.Result) string {
 		text = "is unblocked"
 	}
 
-	// Describe the grace period. An unblock without one can appear to last up to a second, because the agent rounds the
-	// expiry up.
-	switch {
-	case isAllowlistedUntil(all, entry.Prefix, entry.Until): // The end of the grace period changes nothing.
-	case entry.Until.Sub(entry.Since) <= time.Second:
-		text += " and can be blocked again immediately"
-	default:
-		text += " and will not be blocked automatically until " + formatTime(entry.Until)
+	// Describe the grace period, unless an allowlist entry outlasts it. An unblock without a grace period can appear to
+	// last up to a second, because the agent rounds the expiry up.
+	if !isAllowlistedUntil(all, entry.Prefix, entry.Until) {
+		if entry.Until.Sub(entry.Since) <= time.Second {
+			text += " and can be blocked again immediately"
+		} else {
+			text += " and will not be blocked automatically until " + formatTime(entry.Until)
+		}
 	}
 
 	// Say what happens next only if a single client can now connect again.
-	if result.CancelledTotal == 0 || result.RemainingTotal > 0 || !isSingleClient(entry.Prefix) {
+	canConnectAgain := result.CancelledTotal > 0 && result.RemainingTotal == 0
+	if !canConnectAgain || !isSingleClient(entry.Prefix) {
 		return text
 	}
 	if slices.ContainsFunc(result.Cancelled, func(b block.Entry) bool { return b.Cause == block.AuthBrute }) {
@@ -156,7 +162,7 @@ func printSideEffects(term *terminal, result *block.Result, all []block.Result) 
 	if result.Held.After(entry.Until) && !isAllowlistedUntil(all, entry.Prefix, result.Held) {
 		term.printf("  an earlier grace period lasts until %s\n", formatTime(result.Held))
 	}
-	if next := result.Then; next != nil {
+	if next := result.Then; next != nil { // Another block outlasts this one.
 		term.printf("  after that, %s applies %s; `mxshieldctl unblock` removes both\n",
 			describeBlock(next), formatExpiry(next.Until))
 	}

@@ -78,25 +78,27 @@ func suggestCommand(cmd *cli.Context) string {
 		return "mxshieldctl " + strings.TrimSpace(path+" "+name) + formatTrailingArgs(cmd.Args().Tail())
 	}
 
-	if path == "" { // a top-level command
-		synonym := commandSynonyms[lowerWord]
-		taskHint := hintsForOtherTasks[lowerWord]
-		// `check 192.0.2.7` asks about a sender, whereas `check` and `check --config FILE` do not.
-		hasOperand := cmd.NArg() > 1 && !strings.HasPrefix(cmd.Args().Get(1), "-")
-		if synonym != "" && (taskHint == "" || hasOperand) {
-			return "use " + commandLine(synonym)
-		}
-		if taskHint != "" {
-			return taskHint
-		}
-	} else if synonym := subcommandSynonyms[lowerWord]; cmd.Command.Command(synonym) != nil {
-		return "use " + commandLine(synonym)
-	}
+	isTopLevel := path == ""
+	synonym := commandSynonyms[lowerWord]
+	subSynonym := subcommandSynonyms[lowerWord]
+	taskHint := hintsForOtherTasks[lowerWord]
+	closest := closestCommand(word, cmd.Command.Subcommands)
 
-	if closest := closestCommand(word, cmd.Command.Subcommands); closest != "" {
+	// A word can be both a synonym and another task: `check 192.0.2.7` asks about a sender, whereas `check` and
+	// `check --config FILE` do not.
+	hasOperand := cmd.NArg() > 1 && !strings.HasPrefix(cmd.Args().Get(1), "-")
+	meansSynonym := synonym != "" && (taskHint == "" || hasOperand)
+
+	switch {
+	case isTopLevel && meansSynonym:
+		return "use " + commandLine(synonym)
+	case isTopLevel && taskHint != "":
+		return taskHint
+	case !isTopLevel && cmd.Command.Command(subSynonym) != nil:
+		return "use " + commandLine(subSynonym)
+	case closest != "":
 		return "did you mean " + commandLine(closest) + "?"
-	}
-	if path == "allow" { // `allow 192.0.2.7` lacks the subcommand.
+	case path == "allow": // `allow 192.0.2.7` lacks the subcommand.
 		return fmt.Sprintf("use mxshieldctl allow add %.64s", word)
 	}
 	return helpHint(cmd)
