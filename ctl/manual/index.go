@@ -1,6 +1,7 @@
 package manual
 
 import (
+	"cmp"
 	_ "embed" // for the index
 	"regexp"
 	"strings"
@@ -67,9 +68,7 @@ var formerTopics = map[string]string{
 func Lookup(pages []Page, name string) (Page, bool) {
 	topic := strings.TrimSuffix(strings.ToLower(name), ".md")
 	topic = strings.ReplaceAll(topic, " ", "-")
-	if current, ok := formerTopics[topic]; ok {
-		topic = current
-	}
+	topic = cmp.Or(formerTopics[topic], topic)
 
 	for _, p := range pages {
 		if p.Topic == topic {

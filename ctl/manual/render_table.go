@@ -112,17 +112,16 @@ func (r *renderer) writeRow(row tableRow, widths []int) {
 		height = max(height, len(wrapped[i]))
 	}
 
-	// Write the padding only when another cell follows, so that no line ends in spaces.
 	for lineIndex := range height {
-		padding := 0 // spaces to write before the next cell
+		line := ""
 		for i, lines := range wrapped {
+			var part word // empty if the cell has fewer lines
 			if lineIndex < len(lines) {
-				r.out.WriteString(strings.Repeat(" ", padding) + lines[lineIndex].text)
-				padding = -lines[lineIndex].width // The text has used up this much of its column.
+				part = lines[lineIndex]
 			}
-			padding += widths[i] + len(columnGap)
+			line += part.text + strings.Repeat(" ", widths[i]-part.width) + columnGap
 		}
-		r.out.WriteByte('\n')
+		r.out.WriteString(strings.TrimRight(line, " ") + "\n")
 	}
 }
 

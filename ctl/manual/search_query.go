@@ -71,7 +71,7 @@ func (c *corpus) complete(word string) string {
 		if !strings.HasPrefix(term, word) {
 			continue
 		}
-		// The alphabet breaks a tie, so that the result does not depend on the order of the map.
+		// Prefer the more common term. The alphabet breaks a tie, so that the order of the map does not matter.
 		if cmp.Or(cmp.Compare(n, c.pageCount[best]), cmp.Compare(best, term)) > 0 {
 			best = term
 		}

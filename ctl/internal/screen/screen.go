@@ -8,6 +8,7 @@
 package screen
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"os/signal"
@@ -118,11 +119,9 @@ func (s *Screen) Draw(page []Line) error {
 // Close restores the terminal settings and clears the last line for the shell prompt.
 func (s *Screen) Close() error {
 	signal.Stop(s.Resized)
-	_, err := fmt.Fprintf(s.out, moveTo+eraseLine, s.Height, 1)
-	if restoreErr := unix.IoctlSetTermios(int(s.in.Fd()), unix.TCSETS, s.savedTermios); restoreErr != nil {
-		return restoreErr
-	}
-	return err
+	_, writeErr := fmt.Fprintf(s.out, moveTo+eraseLine, s.Height, 1)
+	restoreErr := unix.IoctlSetTermios(int(s.in.Fd()), unix.TCSETS, s.savedTermios)
+	return cmp.Or(restoreErr, writeErr)
 }
 
 // renderFrame returns the output that updates the screen to page, for a single write, and records page as s.lastFrame.

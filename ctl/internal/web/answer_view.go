@@ -130,7 +130,7 @@ const newestErrorAdvice = "If new mail does not arrive either, " +
 // sections that addSenders has filled.
 func (view *answerView) handleSpecialCases(v visitor) {
 	isUser := len(view.Senders) > 0 && slices.Contains(view.Senders[0].Known, "login")
-	wasUnblocked := !view.LetIn.IsZero()
+	wasUnblocked := !view.LetIn.IsZero() // LetIn is the time of an unblock after which no mail has arrived yet.
 
 	switch {
 	case view.Lock == control.LockConfirmed:
@@ -201,7 +201,8 @@ func newBlockedSender(sender *control.AskSender, v visitor) blockedSender {
 		// IPv6 hosts change their addresses frequently. If the sender is part of a /64 that is blocked as a whole,
 		// offer to unblock that /64.
 		network := block.SourceOf(source.Addr(), block.SourceBits6)
-		if entry.Prefix.Bits() <= network.Bits() && network.Bits() < source.Bits() {
+		isNetworkBlocked := entry.Prefix.Bits() <= network.Bits()
+		if isNetworkBlocked && source.Bits() > network.Bits() {
 			source = network
 		}
 	}
@@ -229,15 +230,11 @@ type unblockForm struct {
 }
 
 func newUnblockForm(source netip.Prefix, v visitor) unblockForm {
-	if v.IsAdmin() || isSingleSource(source) {
+	oneSender := block.SourceOf(source.Addr(), block.SourceBits6) // an IPv4 address or an IPv6 /64
+	if v.IsAdmin() || source.Bits() >= oneSender.Bits() {
 		return unblockForm{control.ShortPrefix(source), v}
 	}
 	return unblockForm{Visitor: v}
-}
-
-// isSingleSource reports whether p is narrow enough to count as one sender: an IPv4 address, or at most an IPv6 /64.
-func isSingleSource(p netip.Prefix) bool {
-	return p.Bits() >= block.SourceOf(p.Addr(), block.SourceBits6).Bits()
 }
 
 // unblockAdvice maps the cause of a block to advice on what the helpdesk should do before unblocking. The entry for

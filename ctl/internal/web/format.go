@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // This file turns values from the agent into text for the helpdesk. The templates call most of these functions.
@@ -93,12 +92,11 @@ func formatDuration(d time.Duration) string {
 	case d < 2*time.Minute:
 		return "a minute"
 	case d < 2*time.Hour:
-		return hint.Count(int(d.Minutes()), "minute", "minutes")
+		return fmt.Sprintf("%d minutes", d/time.Minute)
 	case d < 48*time.Hour:
-		return hint.Count(int(d.Hours()+0.5), "hour", "hours")
-	default:
-		return hint.Count(int(d.Hours()/24+0.5), "day", "days")
+		return fmt.Sprintf("%d hours", int(d.Hours()+0.5))
 	}
+	return fmt.Sprintf("%d days", int(d.Hours()/24+0.5))
 }
 
 // formatCount formats a non-negative integer of any type with commas as thousands separators.

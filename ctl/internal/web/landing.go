@@ -70,13 +70,14 @@ func (s *SenderServer) serveLanding(w http.ResponseWriter, r *http.Request, lang
 
 	// Look up the visitor's address only if the reverse proxy has reported it, because anyone else could forge it.
 	var own control.VisitorAnswer
-	if from.trusted && from.addr.IsValid() {
-		page.VisitorStatus = lang.landing.visitorUnchecked
-		if decision == admitted {
-			err := s.post(r.Context(), decision, "/v1/policy/visitor", control.Visitor{Address: from.addr}, &own)
-			if err == nil {
-				lang.setVisitorStatus(&page, &own)
-			}
+	hasAddr := from.trusted && from.addr.IsValid()
+	if hasAddr {
+		page.VisitorStatus = lang.landing.visitorUnchecked // This text stays unless the lookup succeeds.
+	}
+	if hasAddr && decision == admitted {
+		err := s.post(r.Context(), decision, "/v1/policy/visitor", control.Visitor{Address: from.addr}, &own)
+		if err == nil {
+			lang.setVisitorStatus(&page, &own)
 		}
 	}
 
@@ -179,7 +180,8 @@ func (l *language) newLandingPage(policy *control.Policy) landingPage {
 	if policy.Longer { // a feed or a DNSBL can block beyond the longest duration
 		note = texts.manualOrListedBlockNote
 	}
-	first, longest := l.formatBlockDuration(policy.First), l.formatBlockDuration(policy.Longest)
+	first := l.formatBlockDuration(policy.First)
+	longest := l.formatBlockDuration(policy.Longest)
 	page.DurationText = fmt.Sprintf(texts.blockDurationsFormat, first, longest) + " " + note
 	return page
 }

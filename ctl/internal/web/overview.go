@@ -124,9 +124,9 @@ type overview struct {
 }
 
 func newOverview(snapshot *statusSnapshot) *overview {
-	status := &snapshot.status
+	status := snapshot.status
 	o := &overview{
-		Status:       *status,
+		Status:       status,
 		CSSClass:     "good",
 		Headline:     "Blocking is on",
 		Peers:        snapshot.peers,

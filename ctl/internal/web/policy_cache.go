@@ -25,8 +25,8 @@ type policyCache struct {
 // policy returns the blocking policy, or nil if the agent offers no landing page. It fails if the agent is unreachable
 // and has never reported a policy. Failures are not cached.
 func (s *SenderServer) policy(ctx context.Context) (*control.Policy, error) {
-	cached, expired := s.policyCache.get()
-	if !expired {
+	cached, mustFetch := s.policyCache.claimRefresh()
+	if !mustFetch {
 		return cached, nil
 	}
 
@@ -47,16 +47,17 @@ func (s *SenderServer) policy(ctx context.Context) (*control.Policy, error) {
 	return nil, err
 }
 
-// get returns the cached policy, and whether the caller must fetch a new one. Other callers use an expired policy in
-// the meantime.
-func (c *policyCache) get() (p *control.Policy, expired bool) {
+// claimRefresh returns the cached policy, and whether the caller must fetch a new one. It restarts the lifetime of an
+// expired policy, so that only one caller fetches while the others keep using the old one.
+func (c *policyCache) claimRefresh() (cached *control.Policy, mustFetch bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	expired = c.policy == nil || time.Since(c.fetchedAt) >= policyTTL
-	if expired {
+
+	mustFetch = c.policy == nil || time.Since(c.fetchedAt) >= policyTTL
+	if mustFetch {
 		c.fetchedAt = time.Now()
 	}
-	return c.policy, expired
+	return c.policy, mustFetch
 }
 
 func (c *policyCache) set(p *control.Policy) {

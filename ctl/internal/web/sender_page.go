@@ -39,9 +39,9 @@ type senderPage struct {
 	RequestBody  string
 }
 
-// buildBlockDetailsPage builds the page for the block that token refers to. policy is nil if the agent offers no
-// landing page, and then the page has only the block status.
-func (s *SenderServer) buildBlockDetailsPage(
+// checkAndDescribeBlock runs the DNS checks for the block that token refers to, which may lift it, and returns its
+// page. policy is nil if the agent offers no landing page. Then nothing is checked, and the page has only the status.
+func (s *SenderServer) checkAndDescribeBlock(
 	r *http.Request, lang *language, policy *control.Policy, token string, own *control.OwnBlock,
 ) senderPage {
 	page := lang.newBlockPage(own)

@@ -81,13 +81,13 @@ func (s *SenderServer) serveRequest(w http.ResponseWriter, r *http.Request) {
 	path := strings.TrimRight(r.URL.Path, "/")
 	name := lastSegment(path)
 	isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
-	isAsset := name == "style.css" || name == "icon.svg"
-	switch {
-	case !isRead && r.Method != http.MethodPost:
+	if !isRead && r.Method != http.MethodPost {
 		w.Header().Set("Allow", "GET, HEAD, POST")
 		http.Error(w, "Method not allowed", http.StatusMethodNotAllowed)
 		return
-	case isRead && isAsset:
+	}
+	isAsset := name == "style.css" || name == "icon.svg"
+	if isRead && isAsset {
 		serveAsset(w, r, name)
 		return
 	}
@@ -117,25 +117,31 @@ func (s *SenderServer) serveLink(
 	}
 
 	// This limit only delays a request, because the visitor may share its address with a client that guesses tokens.
-	// A request is rejected further down, if there are too many views with valid tokens.
+	// Only requests with a valid token can be rejected, further down.
 	from := s.visitorOf(r)
 	decision := s.limiter.admit(tokenLookup, from, s.now())
 	var own control.OwnBlock
 	err := s.post(r.Context(), decision, route, control.TokenRequest{Token: token}, &own)
-
 	switch {
 	case isNotFound(err):
 		s.renderNotice(w, http.StatusNotFound, lang, lang.invalidLink)
+		return
 	case err != nil:
 		s.renderAgentError(w, lang, err)
+		return
 	case r.Method == http.MethodPost:
 		redirect(w, "./"+token) // so that a reload does not resubmit the form
-	case s.limiter.admit(linkView, from, s.now()) == overLimit:
-		s.renderRateLimited(w, lang)
-	default:
-		page := s.buildBlockDetailsPage(r, lang, policy, token, &own)
-		s.renderTemplate(w, http.StatusOK, "sender.html", lang, page)
+		return
 	}
+
+	// The token is valid, so the limit on views applies.
+	decision = s.limiter.admit(linkView, from, s.now())
+	if decision == overLimit {
+		s.renderRateLimited(w, lang)
+		return
+	}
+	page := s.checkAndDescribeBlock(r, lang, policy, token, &own)
+	s.renderTemplate(w, http.StatusOK, "sender.html", lang, page)
 }
 
 // post sends a request to the agent as soon as a slot is free. All requests that the limiter has not admitted share
