@@ -106,3 +106,31 @@ func TestEntriesWithFutureTimestampsAreDeferred(t *testing.T) {
 		})
 	}
 }
+
+// The OriginClear entries come with the first batch. The batches must go on after them, even if they fill that batch or
+// are all that the table holds.
+func TestEntriesContinueAfterOriginClears(t *testing.T) {
+	const originClears, limit = 3, 2
+	for _, blocks := range []int{0, 1, 5} {
+		tab, _ := newTable(t)
+		for _, peer := range []string{"mx2", "mx3", "mx4"} {
+			if _, err := tab.ClearOrigin(peer, t0); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for i := range blocks {
+			mustApply(t, tab, autoBlock(hostAddr(i+1), Dictionary, time.Hour, t0), t0)
+		}
+
+		want := originClears + blocks
+		got := 0
+		batch, next := tab.Entries(0, limit)
+		for len(batch) > 0 && got <= want {
+			got += len(batch)
+			batch, next = tab.Entries(next, limit)
+		}
+		if got != want {
+			t.Errorf("with %d blocks, the batches hold %d entries, want %d", blocks, got, want)
+		}
+	}
+}

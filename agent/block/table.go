@@ -146,7 +146,7 @@ func (t *Table) DrainInParts() (next func(limit int) []Entry) {
 	return func(limit int) (list []Entry) {
 		if !done {
 			list, from = t.Entries(from, limit)
-			done = len(list) < limit || from == 0
+			done = len(list) < limit
 		}
 		return list
 	}
@@ -170,15 +170,16 @@ func (t *Table) Entries(from uint32, limit int) (list []Entry, next uint32) {
 	if from == 0 {
 		list = t.store.originClears.entries()
 	}
-	// The position is the ID of the last record that was examined.
+
+	// The position is the ID of the last record that was examined. It must leave 0, which would start over.
 	next = from
-	for next < t.records.maxID && len(list) < limit {
+	for next < t.records.maxID && (len(list) < limit || next == 0) {
 		next++
 		if rec := t.records.at(next); rec.inUse() && !rec.has(flagLocal) {
 			list = append(list, t.records.entry(next))
 		}
 	}
-	return list, next
+	return list, max(next, 1)
 }
 
 // ClockLead returns how far the newest entry timestamp is ahead of the time now. A significant lead means that the wall
