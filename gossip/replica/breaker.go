@@ -32,8 +32,14 @@ type originBreakers struct {
 	stats         *Stats
 	blockCounts   map[string]*blockCounter  // by origin
 	unblockCounts map[string]unblockCounter // by origin
-	inTable       []bool                    // scratch buffer reused by checkBlocks
+	inTable       []bool                    // scratch buffer reused by suspendIfHarmful
 }
+
+// These are the values of the second argument of block.Table.Suspend.
+const (
+	setSuspended = true
+	setEnforced  = false
+)
 
 // blockCounter counts the blocks that one node has created within a time window.
 type blockCounter struct {
@@ -53,10 +59,10 @@ const (
 	tripSendersDivisor = 10
 )
 
-// checkBlocks counts the new automatic blocks among an origin's entries, and suspends the origin if too many of them
-// are for legitimate senders. It must be called before the entries are merged, because it ignores those that are
+// suspendIfHarmful counts the new automatic blocks among an origin's entries, and suspends the origin if too many of
+// them are for legitimate senders. It must be called before the entries are merged, because it ignores those that are
 // already in the block table.
-func (bs *originBreakers) checkBlocks(origin string, list []block.Entry, now time.Time) {
+func (bs *originBreakers) suspendIfHarmful(origin string, list []block.Entry, now time.Time) {
 	if bs.opts.Accepted == nil || origin == bs.opts.Node {
 		return
 	}
@@ -94,7 +100,7 @@ func (bs *originBreakers) checkBlocks(origin string, list []block.Entry, now tim
 		return
 	}
 
-	changed := bs.opts.Table.Suspend(origin, true, now)
+	changed := bs.opts.Table.Suspend(origin, setSuspended, now)
 	if changed {
 		bs.stats.Suspensions++
 	}
@@ -175,7 +181,7 @@ func (bs *originBreakers) checkUnblocks(origin string, now time.Time) {
 func (n *Node) Suspend(origin string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.table.Suspend(origin, true, n.opts.Clock())
+	return n.table.Suspend(origin, setSuspended, n.opts.Clock())
 }
 
 // Resume enforces the entries of a suspended node again, whether an operator or the circuit breaker suspended it. It
@@ -185,5 +191,5 @@ func (n *Node) Resume(origin string) bool {
 	defer n.mu.Unlock()
 	delete(n.breakers.blockCounts, origin)
 	delete(n.alarms, "breaker "+origin)
-	return n.table.Suspend(origin, false, n.opts.Clock())
+	return n.table.Suspend(origin, setEnforced, n.opts.Clock())
 }

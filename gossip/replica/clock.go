@@ -20,6 +20,9 @@ const (
 	// clock was set back.
 	maxHLCLead     = block.MaxAhead + 5*time.Second
 	clockSampleTTL = 5 * time.Minute // how long a peer's clock sample stays valid
+
+	// Nothing is scheduled more than maxScheduleAhead ahead, so a longer wait means that the clock was set back.
+	maxScheduleAhead = time.Hour
 )
 
 // clockMonitor decides whether the local clock is right, by comparing it with the times in the peers' messages.
@@ -112,10 +115,10 @@ func (c *clockMonitor) updateMuteState(now time.Time) {
 	}
 }
 
-// isMuted reports whether this node must withhold new entries from its peers because its clock is wrong. The entries
-// are already in the local block table, and peers receive them later. If the clock has just been set back, isMuted
-// mutes the node at once, without waiting for the next call of updateMuteState.
-func (c *clockMonitor) isMuted(now time.Time) bool {
+// recheckMuted mutes this node if its clock has been set back since the last call of updateMuteState. It reports
+// whether the node is muted. The entries that a muted node withholds are already in its block table, and peers receive
+// them later.
+func (c *clockMonitor) recheckMuted(now time.Time) bool {
 	if c.muteReason == "" && c.table.ClockLead(now) > maxHLCLead {
 		c.updateMuteState(now)
 	}

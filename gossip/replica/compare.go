@@ -90,7 +90,7 @@ type peerComparison struct {
 	// buckets each time, whereas a lost entry stays in the same one. So one differing bucket is watched, and
 	// differsSince is when it began to differ, or zero. If it matches again, the time restarts with another bucket.
 	differsSince time.Time
-	witness      uint64 // a hash that falls into the watched bucket
+	watchedHash  uint64 // a hash that falls into the watched bucket
 
 	// keepsLifts is set once the member has sent an expired lift in a repair. A lift is an unblock that no operator
 	// made. Release 0.5.0 keeps lifts forever, and omits expired ones from a checksum only with checksumsPruning.
@@ -131,7 +131,9 @@ func (n *Node) compareEntries(members memberList, now time.Time) {
 
 // canCompare reports whether this node takes part in comparisons. A muted node must not send its new entries, and a
 // node with a full table cannot store what it lacks.
-func (n *Node) canCompare(now time.Time) bool { return !n.clock.isMuted(now) && n.tableFullAt.IsZero() }
+func (n *Node) canCompare(now time.Time) bool {
+	return !n.clock.recheckMuted(now) && n.tableFullAt.IsZero()
+}
 
 // isDue reports whether now has reached t. That is also assumed if the clock has been set back.
 func isDue(t, now time.Time) bool { return hasReached(t, maxCompareRetry, now) }
@@ -150,7 +152,7 @@ func (n *Node) requestChecksums(peer string, now time.Time) {
 		request.sums = make([]uint64, 1<<bucketBits)
 	}
 
-	n.fillChecksums(&request, now)
+	n.scanChecksums(&request, now)
 	p.pendingAt = request.at
 
 	// Two nodes that always ask at the same moment would ignore each other because of nextScan.
@@ -185,8 +187,8 @@ func (n *Node) isCatchingUp(now time.Time) bool {
 	return false
 }
 
-// fillChecksums adds this node's entries to c.sums, and returns their number. It also postpones the next scan.
-func (n *Node) fillChecksums(c *checksums, now time.Time) (count int) {
+// scanChecksums adds this node's entries to c.sums, and returns their number. It also postpones the next scan.
+func (n *Node) scanChecksums(c *checksums, now time.Time) (count int) {
 	n.table.EachCompared(c.comparison(), func(hash uint64, _ func() block.Entry) {
 		c.sums[c.bucket(hash)] += hash
 		count++
@@ -209,20 +211,25 @@ func (n *Node) onChecksums(from string, r *reader, now time.Time) error {
 	}
 
 	isReply := theirs.has(checksumsReply)
-	switch {
-	case isReply && theirs.at.Equal(p.pendingAt):
+	if isReply {
+		if !theirs.at.Equal(p.pendingAt) {
+			return nil // the reply to an earlier request
+		}
 		p.pendingAt = time.Time{}
-	case isReply:
-		return nil // the reply to an earlier request
-	case !isDue(n.comparer.nextScan, now), n.isCatchingUp(now), now.Sub(n.msgArrivedAt) > pullDelay:
-		return nil // this node has just scanned, is catching up or has a backlog; the peer repeats its request
-	case n.needsPruning(p) && !theirs.has(checksumsPruning):
-		n.requestChecksums(from, now) // instead of a reply, so that both nodes use the flag
-		return nil
+	} else {
+		hasJustScanned := !isDue(n.comparer.nextScan, now)
+		hasBacklog := now.Sub(n.msgArrivedAt) > pullDelay
+		if hasJustScanned || n.isCatchingUp(now) || hasBacklog {
+			return nil // the peer repeats its request
+		}
+		if n.needsPruning(p) && !theirs.has(checksumsPruning) {
+			n.requestChecksums(from, now) // instead of a reply, so that both nodes use the flag
+			return nil
+		}
 	}
 
 	ours := checksums{flags: theirs.flags | checksumsReply, at: theirs.at, sums: make([]uint64, len(theirs.sums))}
-	count := n.fillChecksums(&ours, now)
+	count := n.scanChecksums(&ours, now)
 	if !isReply {
 		n.queueMessage(from, ours.encode())
 	}
@@ -236,7 +243,7 @@ func (n *Node) onChecksums(from string, r *reader, now time.Time) error {
 	p.record(&ours, differing, now)
 
 	wantsRepair := ours.has(checksumsRepair) && len(differing) > 0
-	if !wantsRepair || !n.hasReplyBudget(now) {
+	if !wantsRepair || !n.admitReply(now) {
 		return nil
 	}
 
@@ -259,9 +266,9 @@ func (p *peerComparison) record(c *checksums, differing []int, now time.Time) {
 	case p.matched:
 		p.differsSince = time.Time{}
 		p.retryAt = time.Time{}
-	case p.differsSince.IsZero() || !slices.Contains(differing, c.bucket(p.witness)):
+	case p.differsSince.IsZero() || !slices.Contains(differing, c.bucket(p.watchedHash)):
 		p.differsSince = now
-		p.witness = uint64(differing[0]) // the index of a bucket is also a hash in it
+		p.watchedHash = uint64(differing[0]) // the index of a bucket is also a hash in it
 	}
 }
 
@@ -272,6 +279,7 @@ func (n *Node) sendRepair(peer string, c *checksums, buckets []int) {
 		wanted[i] = true
 	}
 
+	// The caller has estimated that the buckets hold at most maxRepairEntries. Allow for buckets above the average.
 	var entries []block.Entry
 	n.table.EachCompared(c.comparison(), func(hash uint64, entry func() block.Entry) {
 		if wanted[c.bucket(hash)] && len(entries) < 2*maxRepairEntries {
@@ -304,8 +312,8 @@ func encodeRepair(list []block.Entry) (packets [][]byte) {
 		first := &list[0]
 		w := recordWriter{buf: logHeader(kindRepair, first.Origin, first.Epoch)}
 		w.start(first.Seq-1, first.Stamp)
-		for len(list) > 0 {
-			e := &list[0]
+		for i := range list {
+			e := &list[i]
 			continuesRun := e.Origin == first.Origin && e.Epoch == first.Epoch && e.Seq >= w.prevSeq
 			if !continuesRun {
 				break
@@ -313,14 +321,14 @@ func encodeRepair(list []block.Entry) (packets [][]byte) {
 			if fits := w.add(e, maxRepairPacket); !fits {
 				break
 			}
-			list = list[1:]
 		}
 
-		if w.count == 0 { // the entry cannot be encoded
+		if w.count == 0 { // skip an entry that cannot be encoded
 			list = list[1:]
 			continue
 		}
 		packets = append(packets, w.buf)
+		list = list[w.count:]
 	}
 	return packets
 }
@@ -334,6 +342,7 @@ func (n *Node) onRepair(from string, r *reader, now time.Time) error {
 		return errMalformed
 	}
 
+	// Notice a member that keeps expired lifts, which are unblocks that no operator made. See keepsLifts.
 	isExpiredLift := func(e block.Entry) bool { return e.IsDelisting() && now.Sub(e.Until) > block.MaxAutomatic }
 	if p := n.comparer.peers[from]; p != nil && slices.ContainsFunc(records.entries, isExpiredLift) {
 		p.keepsLifts = true

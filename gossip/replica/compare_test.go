@@ -233,7 +233,7 @@ func TestChecksumIsStable(t *testing.T) {
 	n.Receive("mx1", recordsMessage(sampleEntries()))
 
 	c := checksums{at: now, sums: make([]uint64, 1)}
-	count := n.fillChecksums(&c, now)
+	count := n.scanChecksums(&c, now)
 
 	if want := len(sampleEntries()); count != want {
 		t.Errorf("the checksum covers %d entries, want %d", count, want)

@@ -23,8 +23,8 @@ import (
 func (n *Node) Digest() []byte {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	const includeDNSBL, noFlags = false, 0
-	return n.encodeDigest(n.digestEntries(includeDNSBL), noFlags, n.opts.Clock())
+	const withoutDNSBL = false
+	return n.encodeDigest(n.digestEntries(withoutDNSBL), noDigestFlags, n.opts.Clock())
 }
 
 // sendHello starts an exchange of digests with a peer.
@@ -70,7 +70,7 @@ func (n *Node) onDigest(from string, r *reader, now time.Time) error {
 		if l == nil {
 			continue
 		}
-		n.observeSeq(l, entry.known.highest(), now)
+		n.handleAnnouncedSeq(l, entry.known.highest(), now)
 		if n.isOwnLog(l) { // this node has all entries that it creates
 			continue
 		}
@@ -91,7 +91,7 @@ func (n *Node) onDigest(from string, r *reader, now time.Time) error {
 			continue // the peer may have left this epoch out for lack of space
 		}
 		if len(entry.known.minus(theirKnown)) > 0 {
-			n.queueMessage(from, n.encodeDigest(ours, 0, now))
+			n.queueMessage(from, n.encodeDigest(ours, noDigestFlags, now))
 			break
 		}
 	}
@@ -134,7 +134,8 @@ func (n *Node) encodeDigest(list []digestEntry, flags byte, now time.Time) []byt
 	for start > 0 && list[start].origin == list[start-1].origin {
 		start--
 	}
-	b, _ = appendDigest(head(flags|digestPartial), slices.Concat(list[start:], list[:start]), maxDigest)
+	rotated := slices.Concat(list[start:], list[:start])
+	b, _ = appendDigest(head(flags|digestPartial), rotated, maxDigest)
 	return b
 }
 

@@ -55,6 +55,12 @@ const (
 	evidenceRepeatInterval = 5 * time.Second
 )
 
+// These are the values of the parameter isReply.
+const (
+	asReply  = true
+	asReport = false
+)
+
 // EvidenceUpdate identifies a source for which a peer has reported new penalty points or accepted mail.
 type EvidenceUpdate struct {
 	Source netip.Prefix
@@ -68,15 +74,13 @@ type EvidenceUpdate struct {
 // points are below EvidenceOptions.Floor, or if the values have changed by less than 10% since they were last sent.
 // ShareEvidence reports whether the evidence was queued for sending.
 func (n *Node) ShareEvidence(source netip.Prefix, penalty, accepted uint32) bool {
-	const isReply = false
-	return !n.clock.muted.Load() && n.evidence.enqueue(n.opts.Clock(), source, penalty, accepted, isReply)
+	return n.publishEvidence(source, penalty, accepted, asReport)
 }
 
 // ReplyWithEvidence is like ShareEvidence, but for a source that a peer has penalized (see EvidenceUpdate.Asks). It
 // also sends points below EvidenceOptions.Floor, and it resends unchanged values after a few seconds.
 func (n *Node) ReplyWithEvidence(source netip.Prefix, penalty, accepted uint32) bool {
-	const isReply = true
-	return !n.clock.muted.Load() && n.evidence.enqueue(n.opts.Clock(), source, penalty, accepted, isReply)
+	return n.publishEvidence(source, penalty, accepted, asReply)
 }
 
 // RemoteEvidence returns the peers' evidence for a source: the sum of their penalty points, decayed to the current
@@ -156,19 +160,30 @@ func (s *evidenceStore) init(o EvidenceOptions) {
 	s.queued = map[netip.Prefix]bool{}
 }
 
-// enqueue stores this node's evidence for a source and queues it for the next Flush, unless similar values have already
-// been sent to the peers. It reports whether it did.
-func (s *evidenceStore) enqueue(now time.Time, prefix netip.Prefix, penalty, accepted uint32, isReply bool) bool {
+// publishEvidence stores this node's evidence for a source and queues it for the next Flush, unless similar values have
+// already been sent to the peers. It reports whether it did.
+func (n *Node) publishEvidence(prefix netip.Prefix, penalty, accepted uint32, isReply bool) bool {
+	if n.clock.muted.Load() { // this node's clock is wrong, and so would be the timestamp
+		return false
+	}
+	timestamp := unixMillis(n.opts.Clock())
 	source, ok := toSource(prefix)
 	if !ok {
 		return false
 	}
 
+	s := &n.evidence
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	timestamp := unixMillis(now)
-	if sent := s.find(source, selfID); sent != nil {
+	// A first report needs enough points.
+	sent := s.find(source, selfID)
+	if sent == nil && !isReply && penalty < s.opts.Floor {
+		return false
+	}
+
+	// Values that were sent before must have changed by 10%. A reply may also be repeated after a while.
+	if sent != nil {
 		previous := s.decayedPenalty(*sent, timestamp)
 		samePenalty := math.Abs(float64(penalty)-previous) < max(1, previous/10)
 		sameAccepted := accepted <= sent.acceptedCount+sent.acceptedCount/10
@@ -177,12 +192,10 @@ func (s *evidenceStore) enqueue(now time.Time, prefix netip.Prefix, penalty, acc
 			return false
 		}
 		timestamp = max(timestamp, sent.timestamp+1) // only a later record replaces the one that was sent
-	} else if penalty < s.opts.Floor && !isReply {
-		return false
 	}
 
-	_, hasCapacity := s.put(source, evidenceRecord{timestamp: timestamp, penalty: penalty, acceptedCount: accepted})
-	if !hasCapacity || len(s.queue) >= maxEvidenceQueue {
+	stored := s.put(source, evidenceRecord{timestamp: timestamp, penalty: penalty, acceptedCount: accepted})
+	if !stored || len(s.queue) >= maxEvidenceQueue {
 		s.droppedCount++
 		return false
 	}
@@ -214,24 +227,20 @@ func (s *evidenceStore) find(source netip.Prefix, origin uint16) *evidenceRecord
 	return nil
 }
 
-// put stores an evidence record unless a newer one exists for the same source and node. Its results report whether the
-// record was stored and whether there was capacity for it.
-func (s *evidenceStore) put(source netip.Prefix, record evidenceRecord) (stored, hasCapacity bool) {
+// put stores a record, in place of any other of the same source and node. It returns false if there is no room for it.
+func (s *evidenceStore) put(source netip.Prefix, record evidenceRecord) bool {
 	if old := s.find(source, record.origin); old != nil {
-		if record.timestamp <= old.timestamp {
-			return false, true
-		}
 		*old = record
-		return true, true
+		return true
 	}
 	if !s.hasRoom(record.origin) {
-		return false, false
+		return false
 	}
 
 	s.records[source] = append(s.records[source], record)
 	s.recordCounts[record.origin]++
 	s.total++
-	return true, true
+	return true
 }
 
 // hasRoom reports whether a node may add a record. The limits of a peer leave room for this node and for other peers.
@@ -248,9 +257,9 @@ func (s *evidenceStore) hasRoom(origin uint16) bool {
 	return s.recordCounts[origin] < quarter && ofAllPeers < 3*quarter
 }
 
-// originID returns the ID of a peer, and assigns the lowest free one if it has none. ok is false if there are too many
-// peers.
-func (s *evidenceStore) originID(origin string) (id uint16, ok bool) {
+// getOrAssignID returns the ID of a peer, and assigns the lowest free one if it has none. ok is false if there are too
+// many peers.
+func (s *evidenceStore) getOrAssignID(origin string) (id uint16, ok bool) {
 	if id, ok := s.originIDs[origin]; ok {
 		return id, true
 	}

@@ -25,7 +25,7 @@ func (n *Node) flushEvidence(now time.Time) {
 	if len(store.queue) == 0 {
 		return
 	}
-	if len(n.members) == 0 || n.clock.muted.Load() {
+	if len(n.members) == 0 || n.clock.muted.Load() { // nobody to send to, or this node's clock is wrong
 		clear(store.queued)
 		store.queue = nil
 		return
@@ -53,7 +53,7 @@ func (n *Node) flushEvidence(now time.Time) {
 	}
 
 	if len(store.queue) == 0 {
-		store.queue = nil
+		store.queue = nil // frees the array
 	}
 }
 
@@ -110,7 +110,7 @@ func (n *Node) onEvidence(from string, r *reader, now time.Time) error {
 	store.mu.Lock()
 	defer store.mu.Unlock()
 
-	id, ok := store.originID(origin)
+	id, ok := store.getOrAssignID(origin)
 	if !ok {
 		store.droppedCount += uint64(len(records))
 		return nil
@@ -125,15 +125,20 @@ func (n *Node) onEvidence(from string, r *reader, now time.Time) error {
 			continue
 		}
 
-		record.origin = id
-		stored, hasCapacity := store.put(sources[i], record)
-		if !hasCapacity {
-			store.droppedCount++
+		source := sources[i]
+		if old := store.find(source, id); old != nil && record.timestamp <= old.timestamp {
+			continue // a duplicate, or overtaken by a newer record
 		}
-		if stored && n.opts.Heard != nil {
-			withheld := record.penalty == 0 && record.acceptedCount == 0
+		record.origin = id
+		if stored := store.put(source, record); !stored {
+			store.droppedCount++
+			continue
+		}
+
+		if n.opts.Heard != nil {
+			withheld := record.penalty == 0 && record.acceptedCount == 0 // see valuesToSend
 			asks := record.penalty >= store.opts.Floor || withheld
-			updates = append(updates, EvidenceUpdate{Source: sources[i], Asks: asks})
+			updates = append(updates, EvidenceUpdate{Source: source, Asks: asks})
 		}
 	}
 

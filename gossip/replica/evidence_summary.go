@@ -78,7 +78,7 @@ func (n *Node) onSummaryRequest(from string, r *reader, now time.Time) error {
 	}
 
 	l := n.logs[logKey{origin, epoch}]
-	if l == nil || !n.hasReplyBudget(now) {
+	if l == nil || !n.admitReply(now) {
 		return nil
 	}
 

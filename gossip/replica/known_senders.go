@@ -89,14 +89,14 @@ func (n *Node) sendKnownSenders(recipients memberList, now time.Time) {
 	}
 
 	oldest.lastSent = now
-	list := n.nextKnownSenders(oldest)
+	list := n.takeKnownSenders(oldest)
 	if len(list) > 0 {
 		n.queueMessage(to, encodeKnownSenders(list))
 	}
 }
 
-// nextKnownSenders returns as many of the remaining known senders as fit into a datagram, and advances the cursor.
-func (n *Node) nextKnownSenders(cursor *senderCursor) (list []netip.Addr) {
+// takeKnownSenders returns as many of the remaining known senders as fit into a datagram, and advances the cursor.
+func (n *Node) takeKnownSenders(cursor *senderCursor) (list []netip.Addr) {
 	// Fetch enough to fill a datagram even with the shortest addresses.
 	maxAddrs := n.opts.Datagram / ipv4SourceSize
 	for len(cursor.unsent) < maxAddrs && !cursor.fetchedAll {
@@ -106,18 +106,16 @@ func (n *Node) nextKnownSenders(cursor *senderCursor) (list []netip.Addr) {
 		cursor.fetchedAll = cursor.nextPart == 0
 	}
 
-	const maxHeaderSize = 8
-	size := maxHeaderSize
-	for i, a := range cursor.unsent {
+	size := maxListHeaderSize
+	list = cursor.unsent
+	for i, a := range list {
 		size += len(sourceBytes(a))
 		if size > n.opts.Datagram {
-			list = cursor.unsent[:i]
-			cursor.unsent = cursor.unsent[i:]
-			return list
+			cursor.unsent = list[i:]
+			return list[:i]
 		}
 	}
 
-	list = cursor.unsent
 	cursor.unsent = nil
 	return list
 }

@@ -17,8 +17,8 @@ func (n *Node) missingSeqs(l *originLog, now time.Time) rangeSet {
 	switch {
 	case n.isOwnLog(l):
 	// This node creates these entries, so it lacks none.
-	case l.top() > 0 && n.isOriginRunning(l):
-		existing = rangeSet{{1, l.top()}}
+	case l.highestSeen() > 0 && n.isOriginRunning(l):
+		existing = rangeSet{{1, l.highestSeen()}}
 	case now.Sub(l.peerOffer.receivedAt).Abs() < offerTTL:
 		existing = l.peerOffer.available
 	}

@@ -47,8 +47,7 @@ func (n *Node) sendLoginFailures(recipients memberList, now time.Time) {
 	state.sentEmpty = len(list) == 0
 
 	// The most attacked accounts come first. Send as many as fit into one datagram.
-	const maxHeaderSize = 8
-	fitting := (n.opts.Datagram - maxHeaderSize) / maxLoginFailureSize
+	fitting := (n.opts.Datagram - maxListHeaderSize) / maxLoginFailureSize
 	msg := encodeLoginFailures(list[:min(len(list), fitting)])
 	for _, member := range recipients {
 		n.queueMessage(member, msg)

@@ -8,10 +8,12 @@ import (
 // memberList holds the sorted names of the live peers.
 type memberList []string
 
-// newMemberList returns a sorted copy of list, without duplicates, invalid names and this node's own name.
-func newMemberList(list []string, own string) memberList {
-	list = slices.DeleteFunc(slices.Clone(list), func(m string) bool {
-		return m == own || m == "" || len(m) > maxNameLen
+// liveMembers asks the network for the peers, and omits duplicates, invalid names and this node's own name. The caller
+// must not hold the lock.
+func (n *Node) liveMembers() memberList {
+	list := slices.Clone(n.opts.Net.Peers())
+	list = slices.DeleteFunc(list, func(m string) bool {
+		return m == n.opts.Node || m == "" || len(m) > maxNameLen
 	})
 	slices.Sort(list)
 	return slices.Compact(list)

@@ -254,10 +254,10 @@ func (o *Options) setDefaults() {
 // Tick runs the periodic work that is due: it checks with a peer which entries either side lacks, requests missing
 // entries and removes old state. Call it four times a second.
 func (n *Node) Tick(now time.Time) {
-	members := newMemberList(n.opts.Net.Peers(), n.opts.Node)
+	members := n.liveMembers()
 	inboxDelay := n.opts.Net.Behind()
-	v2Members := n.filterByVersion(members, 2)
-	v3Members := n.filterByVersion(members, 3)
+	v2Members := n.filterByVersion(members, knownSendersVersion)
+	v3Members := n.filterByVersion(members, dnsblVersion)
 	v4Members := n.filterByVersion(members, compareVersion)
 
 	n.mu.Lock()
@@ -296,7 +296,7 @@ func (n *Node) Tick(now time.Time) {
 		n.sendHello(peer, now)
 	}
 
-	if hasReached(n.nextSweep, time.Hour, now) {
+	if hasReached(n.nextSweep, maxScheduleAhead, now) {
 		n.nextSweep = now.Add(time.Minute)
 		n.sweep(now)
 	}
@@ -310,21 +310,24 @@ func (n *Node) Tick(now time.Time) {
 
 // sweep removes the state that is no longer needed.
 func (n *Node) sweep(now time.Time) {
+	// Forget the logs of other runs that have no entries in the block table, and are old or have never had any.
 	for key, l := range n.logs {
-		old := l.baseEpoch() != n.newestEpoch[l.origin] && now.Sub(block.EpochTime(l.epoch)) > emptyLogTTL
-		// A log is empty if its epoch was announced but no entries were received.
-		empty := len(l.known) == 0 && len(l.skipped) == 0 && !l.pull.isActive()
-		obsolete := !n.isOwnLog(l) && (old || empty)
+		isOld := l.baseEpoch() != n.newestEpoch[l.origin] && now.Sub(block.EpochTime(l.epoch)) > emptyLogTTL
+		wasOnlyAnnounced := len(l.known) == 0 && len(l.skipped) == 0 && !l.pull.isActive()
+		obsolete := !n.isOwnLog(l) && (isOld || wasOnlyAnnounced)
 		if obsolete && n.table.LogLen(l.origin, l.epoch) == 0 {
-			if l.pull.isActive() {
-				n.endPull(l)
-			}
+			n.endPull(l)
 			delete(n.logs, key)
-		} else if !n.tableFullAt.IsZero() {
-			l.skipped = nil // retry the skipped entries: the block table may have free space again
 		}
 	}
-	n.tableFullAt = time.Time{}
+
+	// If the block table was full, request the skipped entries again. It may have free space now.
+	if !n.tableFullAt.IsZero() {
+		for _, l := range n.logs {
+			l.skipped = nil
+		}
+		n.tableFullAt = time.Time{}
+	}
 
 	clear(n.newestEpoch)
 	for _, l := range n.logs {

@@ -81,8 +81,8 @@ func (l *originLog) baseEpoch() uint64 { return l.epoch &^ block.ListEpoch(0) }
 // isDNSBL reports whether l holds blocks that are based on a single DNSBL.
 func (l *originLog) isDNSBL() bool { return l.epoch != l.baseEpoch() }
 
-// top returns the highest sequence number that has been announced or received.
-func (l *originLog) top() uint64 { return max(l.highestSeq, l.known.highest()) }
+// highestSeen returns the highest sequence number that has been announced or received.
+func (l *originLog) highestSeen() uint64 { return max(l.highestSeq, l.known.highest()) }
 
 // lacking returns the sequence numbers in s that are neither known nor skipped.
 func (l *originLog) lacking(s rangeSet) rangeSet { return s.minus(l.known).minus(l.skipped) }
@@ -90,7 +90,7 @@ func (l *originLog) lacking(s rangeSet) rangeSet { return s.minus(l.known).minus
 // markKnown records that all sequence numbers in the inclusive range from..to are known.
 func (l *originLog) markKnown(from, to uint64) {
 	l.known = l.known.add(from, to).firstRanges(maxRanges)
-	l.highestSeq = l.top()
+	l.highestSeq = l.highestSeen()
 }
 
 // markSkipped records that this node cannot use an entry, so that it does not request the entry again.
@@ -108,7 +108,7 @@ func (n *Node) isOriginRunning(l *originLog) bool {
 
 // isOwnLog reports whether l tracks the entries that this node is creating in its current run.
 func (n *Node) isOwnLog(l *originLog) bool {
-	return l == n.ownLogs[regularLog] || l == n.ownLogs[dnsblLog]
+	return slices.Contains(n.ownLogs[:], l)
 }
 
 // lastAssignedSeq returns the last sequence number that this node assigned in l, which must be one of its own logs.
@@ -150,16 +150,16 @@ func (n *Node) admitLog(origin string, epoch uint64, now time.Time) *originLog {
 		n.stats.Refused++
 		text := fmt.Sprintf("the limit of %d replication epochs is reached; "+
 			"entries from new or restarted nodes are rejected", len(n.logs))
-		n.alarms.raise("lanes", text, now)
+		n.alarms.raise("lanes", text, now) // the key uses an older name for logs
 		return nil
 	}
 
 	return n.getOrCreateLog(origin, epoch)
 }
 
-// observeSeq records the highest sequence number of l that a peer has announced. If that is a number of this node's
-// own log which it never assigned, observeSeq starts a new epoch.
-func (n *Node) observeSeq(l *originLog, announced uint64, now time.Time) {
+// handleAnnouncedSeq records the highest sequence number of l that a peer has announced. If that is a number of this
+// node's own log which it never assigned, it starts a new epoch.
+func (n *Node) handleAnnouncedSeq(l *originLog, announced uint64, now time.Time) {
 	if announced <= l.highestSeq {
 		return
 	}
@@ -172,7 +172,7 @@ func (n *Node) observeSeq(l *originLog, announced uint64, now time.Time) {
 
 	// Limit how far one message can raise the highest sequence number. If the announced number is genuine, later
 	// messages reach it in several steps.
-	base := l.top()
+	base := l.highestSeen()
 	if limit := base + maxSeqJump; announced > limit {
 		n.stats.Refused++
 		text := fmt.Sprintf("sequence numbers of node %.64q jumped from %d to %d; "+

@@ -30,12 +30,17 @@ func (n *Node) queueBundles(to string, packets [][]byte) (size int) {
 
 // bundlePackets combines packets into kindBundle messages of up to maxChunkSize bytes.
 func bundlePackets(packets [][]byte) (bundles [][]byte) {
+	const maxLengthSize = 4 // bytes of the length that precedes each packet
+
 	for _, packet := range packets {
-		if len(bundles) == 0 || len(bundles[len(bundles)-1])+len(packet)+4 > maxChunkSize {
-			bundles = append(bundles, appendHeader(make([]byte, 0, maxChunkSize), kindBundle))
+		last := len(bundles) - 1
+		if last < 0 || len(bundles[last])+maxLengthSize+len(packet) > maxChunkSize {
+			header := appendHeader(make([]byte, 0, maxChunkSize), kindBundle)
+			bundles = append(bundles, header)
+			last++
 		}
-		bundle := binary.AppendUvarint(bundles[len(bundles)-1], uint64(len(packet)))
-		bundles[len(bundles)-1] = append(bundle, packet...)
+		bundle := binary.AppendUvarint(bundles[last], uint64(len(packet)))
+		bundles[last] = append(bundle, packet...)
 	}
 	return bundles
 }

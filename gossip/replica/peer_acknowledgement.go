@@ -26,7 +26,7 @@ type receipt struct {
 // The request is a pull message that asks for no entries. In every protocol version, the reply lists the sequence
 // numbers that the member knows.
 func (n *Node) Confirmed(from, to Position) (confirmed []string) {
-	members := newMemberList(n.opts.Net.Peers(), n.opts.Node)
+	members := n.liveMembers()
 
 	// If the sequence numbering was restarted between the two positions, require all entries of the new numbering.
 	if from.epoch != to.epoch {

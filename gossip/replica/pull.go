@@ -63,11 +63,13 @@ func (n *Node) tryPull(l *originLog, now time.Time) {
 	if n.isOwnLog(l) || l.pull.isActive() || n.activePulls >= maxConcurrentPulls {
 		return
 	}
-	if !hasReached(l.nextPullAt, time.Hour, now) {
+	if !hasReached(l.nextPullAt, maxScheduleAhead, now) {
 		return
 	}
 
-	peer, missing := n.choosePullSource(l, now)
+	l.abandonStalledSeries(now)
+	n.finishSeriesIfComplete(l)
+	peer, missing := n.takePullSource(l)
 	if len(missing) == 0 {
 		return
 	}
@@ -90,28 +92,30 @@ func (n *Node) tryPull(l *originLog, now time.Time) {
 	n.queueMessage(peer, encodePull(l.pull.id, l.origin, l.epoch, l.pull.requested))
 }
 
-// choosePullSource returns a peer and the entries of l to request from it, if there are any. On the way it finishes or
-// abandons the reply series, and forgets an offer that has nothing left.
-func (n *Node) choosePullSource(l *originLog, now time.Time) (peer string, missing rangeSet) {
-	// Entries that were announced within the last pullDelay are probably in flight.
-	settledSeq := l.highestSeqHistory[len(l.highestSeqHistory)-1]
+// abandonStalledSeries ends a reply series whose peer has stopped delivering entries, so that other peers are tried.
+func (l *originLog) abandonStalledSeries(now time.Time) {
 	series := &l.replySeries
-	offer := &l.peerOffer
-
-	// The first choice is the peer of an unfinished series.
 	hasReplied := series.peer != noPeer && len(series.covered) > 0
 	if hasReplied && now.Sub(series.lastReplyAt).Abs() > replySeriesTimeout {
-		// The peer no longer has the entries, so try other peers.
 		series.restart(noPeer)
-		offer.peer = noPeer
+		l.peerOffer.peer = noPeer
 	}
-	if finished := n.tryFinishReplySeries(l); !finished {
+}
+
+// takePullSource returns a peer and the entries of l to request from it, if there are any. It discards an offer that
+// has been used up.
+func (n *Node) takePullSource(l *originLog) (peer string, missing rangeSet) {
+	// Entries above settledSeq were announced within the last pullDelay, and are probably in flight.
+	settledSeq := l.highestSeqHistory[len(l.highestSeqHistory)-1]
+
+	// The first choice is the peer of an unfinished series.
+	if series := &l.replySeries; series.peer != noPeer {
 		outstanding := l.lacking(series.required[l.epoch]).minus(series.covered)
 		return series.peer, outstanding.upTo(settledSeq)
 	}
 
 	// The second choice is a peer that has advertised the entries.
-	if offer.peer != noPeer {
+	if offer := &l.peerOffer; offer.peer != noPeer {
 		offered := l.lacking(offer.available)
 		if len(offered) == 0 {
 			offer.peer = noPeer
@@ -175,7 +179,7 @@ func (n *Node) onReply(from string, r *reader, now time.Time) error {
 	n.clock.recordPeerClock(from, peerTime, now)
 	isEmpty := len(records.entries) == 0 && records.knownCount == 0
 	l.recordMissingSummaries(records.entries)
-	requested, matched := n.matchReply(l, id, from)
+	requested, matched := n.endMatchingPull(l, id, from)
 	n.applyRecords(l, records, now)
 	if !matched {
 		n.stats.Late++
@@ -187,10 +191,9 @@ func (n *Node) onReply(from string, r *reader, now time.Time) error {
 	for _, span := range complete {
 		l.replySeries.covered = l.replySeries.covered.add(span.from, span.to)
 	}
-	n.observeKnownByEpoch(l, from, peerKnown, requested.highest(), now)
-	l.replySeries.required = peerKnown
+	l.replySeries.required = n.handleKnownByEpoch(l, from, peerKnown, requested.highest(), now)
 	l.replySeries.lastReplyAt = now
-	n.tryFinishReplySeries(l)
+	n.finishSeriesIfComplete(l)
 
 	// Back off if the peer had nothing to send, and otherwise continue at once.
 	if len(complete) == 0 && isEmpty {
@@ -205,10 +208,10 @@ func (n *Node) onReply(from string, r *reader, now time.Time) error {
 	return nil
 }
 
-// matchReply ends the pull that a reply belongs to, measures its round-trip time, and returns what it requested. ok is
-// false if there is no such pull. A reply to a pull that has timed out is accepted too, unless another peer has been
-// asked since, because a series must not mix the replies of two peers.
-func (n *Node) matchReply(l *originLog, id uint64, from string) (requested rangeSet, ok bool) {
+// endMatchingPull ends the pull that a reply belongs to, measures its round-trip time, and returns what it requested.
+// ok is false if there is no such pull. A reply to a pull that has timed out is accepted too, unless another peer has
+// been asked since, because a series must not mix the replies of two peers.
+func (n *Node) endMatchingPull(l *originLog, id uint64, from string) (requested rangeSet, ok bool) {
 	current, late := l.pull, l.timedOutPull
 	askedAnotherPeer := current.isActive() && current.peer != from
 
@@ -227,21 +230,20 @@ func (n *Node) matchReply(l *originLog, id uint64, from string) (requested range
 		return nil, false
 	}
 
-	n.rtts[from] = n.rtts[from].withSample(n.msgArrivedAt.Sub(request.sentAt))
+	rtt := n.msgArrivedAt.Sub(request.sentAt)
+	n.rtts[from] = n.rtts[from].withSample(rtt)
 
-	if l.pull.isActive() {
-		n.endPull(l)
-	}
+	n.endPull(l)
 	l.timedOutPull = pullRequest{}
 	l.minPullTimeout = 0
 	return request.requested, true
 }
 
-// observeKnownByEpoch records what a peer has of each epoch of l's origin. It removes from known what this node will
-// not request: its own current epochs, and implausibly high sequence numbers.
-func (n *Node) observeKnownByEpoch(
+// handleKnownByEpoch records what a peer has of each epoch of l's origin. It returns the part of known that this node
+// must fetch, which excludes its own current epochs and implausibly high sequence numbers. The result reuses known.
+func (n *Node) handleKnownByEpoch(
 	l *originLog, peer string, known map[uint64]rangeSet, highestRequested uint64, now time.Time,
-) {
+) map[uint64]rangeSet {
 	for epoch, seqs := range known {
 		other := n.admitLog(l.origin, epoch, now)
 		if other == nil {
@@ -253,38 +255,37 @@ func (n *Node) observeKnownByEpoch(
 			continue
 		}
 
-		seqs = seqs.upTo(max(other.top(), highestRequested) + maxSeqJump)
+		seqs = seqs.upTo(max(other.highestSeen(), highestRequested) + maxSeqJump)
 		known[epoch] = seqs
-		n.observeSeq(other, seqs.highest(), now)
+		n.handleAnnouncedSeq(other, seqs.highest(), now)
 
+		// The peer is also a source for the origin's other epochs, unless they already have one.
 		if other != l && other.peerOffer.peer == noPeer && len(other.lacking(seqs)) > 0 {
 			other.peerOffer = peerOffer{peer: peer, available: seqs, receivedAt: now}
 		}
 	}
+	return known
 }
 
-// tryFinishReplySeries ends the reply series of l if it is complete, and then marks the covered sequence numbers as
-// known. It reports whether l is now without a series.
-func (n *Node) tryFinishReplySeries(l *originLog) bool {
+// finishSeriesIfComplete ends the reply series of l once this node has everything that the peer knew. It then marks the
+// covered sequence numbers as known.
+func (n *Node) finishSeriesIfComplete(l *originLog) {
 	series := &l.replySeries
-	if series.peer == noPeer {
-		return true
-	}
-	if l.pull.isActive() || len(series.covered) == 0 {
-		return false
+	if series.peer == noPeer || l.pull.isActive() || len(series.covered) == 0 {
+		return
 	}
 
 	for epoch, required := range series.required {
 		other := n.logs[logKey{l.origin, epoch}]
 		if other == nil {
-			return false
+			return
 		}
 		missing := other.lacking(required)
 		if other.replySeries.peer == series.peer {
 			missing = missing.minus(other.replySeries.covered)
 		}
 		if len(missing) > 0 {
-			return false
+			return
 		}
 	}
 
@@ -292,18 +293,14 @@ func (n *Node) tryFinishReplySeries(l *originLog) bool {
 		l.markKnown(span.from, span.to)
 	}
 	series.restart(noPeer)
-	return true
 }
 
 // expirePull abandons the pull for l if its reply is overdue. inboxDelay is how long received messages currently wait
 // before they are handled.
 func (n *Node) expirePull(l *originLog, inboxDelay time.Duration, now time.Time) {
 	p := &l.pull
-	if !p.isActive() {
-		return
-	}
 	handledUntil := now.Add(-inboxDelay)
-	if !p.isOverdue(now, handledUntil, n.members.contains(p.peer)) {
+	if !p.isActive() || !p.isOverdue(now, handledUntil, n.members.contains(p.peer)) {
 		return
 	}
 
@@ -314,7 +311,7 @@ func (n *Node) expirePull(l *originLog, inboxDelay time.Duration, now time.Time)
 	}
 	n.endPull(l)
 
-	// Wait longer next time, and let choosePullSource find another peer.
+	// Wait longer next time, and let takePullSource find another peer.
 	l.minPullTimeout = min(max(2*l.minPullTimeout, 2*initialPullTimeout), maxPullBackoff)
 	l.peerOffer.peer = noPeer
 	l.replySeries.peer = noPeer
@@ -332,7 +329,10 @@ func (p *pullRequest) isOverdue(now, handledUntil time.Time, peerIsMember bool) 
 	return handledUntil.After(deadline) || p.deadline.Sub(now) > time.Minute
 }
 
+// endPull ends the pull for l, if there is one.
 func (n *Node) endPull(l *originLog) {
-	l.pull = pullRequest{}
-	n.activePulls--
+	if l.pull.isActive() {
+		l.pull = pullRequest{}
+		n.activePulls--
+	}
 }

@@ -13,8 +13,8 @@ import (
 
 // Flush sends this node's new entries and evidence to every member. Call it every 25 to 50 ms.
 func (n *Node) Flush(now time.Time) {
-	members := newMemberList(n.opts.Net.Peers(), n.opts.Node)
-	v3Members := n.filterByVersion(members, 3)
+	members := n.liveMembers()
+	v3Members := n.filterByVersion(members, dnsblVersion)
 
 	n.mu.Lock()
 	defer n.unlockAndDispatch()
@@ -26,7 +26,7 @@ func (n *Node) Flush(now time.Time) {
 
 // flushOwnLogs pushes the new entries, unless this node withholds them because its clock is wrong.
 func (n *Node) flushOwnLogs(now time.Time) {
-	if n.clock.isMuted(now) {
+	if n.clock.recheckMuted(now) {
 		return
 	}
 	for _, l := range n.ownLogs {
@@ -76,19 +76,21 @@ func (n *Node) encodePackets(l *originLog, from, to uint64, now time.Time) (pack
 		if w.count > 0 {
 			packets = append(packets, w.buf)
 			total += len(w.buf)
+			w.count = 0
 		}
 	}
 
 	n.table.Log(n.opts.Node, l.epoch, from, to, func(e *block.Entry) bool {
-		if w.count > 0 && w.add(e, n.opts.Datagram) {
-			return true
+		if w.count > 0 {
+			if fits := w.add(e, n.opts.Datagram); fits {
+				return true
+			}
 		}
 
 		// The packet is full, or this is the first entry. Start a new packet.
 		finishPacket()
 		if total > maxFlushBytes {
 			n.stats.Dropped++
-			w.count = 0 // keeps the final finishPacket from adding the packet again
 			return false
 		}
 

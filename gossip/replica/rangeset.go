@@ -18,7 +18,7 @@ type rangeSet []seqRange
 const maxRanges = 64
 
 func (s rangeSet) contains(n uint64) bool {
-	if len(s) == 0 || n > s[len(s)-1].to { // fast path for a new sequence number
+	if len(s) == 0 || n > s.highest() { // fast path for a new sequence number
 		return false
 	}
 	i := sort.Search(len(s), func(i int) bool { return s[i].to >= n })

@@ -15,11 +15,17 @@ import (
 
 var errFeedEntry = errors.New("feed entries are not replicated")
 
+// These are the values of the parameter inBundle.
+const (
+	bundled   = true // the message came inside a kindBundle message
+	unbundled = false
+)
+
 // Receive handles a message from a peer. A malformed message is counted and otherwise ignored.
 func (n *Node) Receive(from string, msg []byte) {
 	now := n.opts.Clock()
 	arrivedAt := now.Add(-n.opts.Net.Behind())
-	supportsV3 := n.versionWith(from) >= 3
+	supportsV3 := n.versionWith(from) >= dnsblVersion
 
 	n.mu.Lock()
 	defer n.unlockAndDispatch()
@@ -31,17 +37,12 @@ func (n *Node) Receive(from string, msg []byte) {
 	if from == n.opts.Node {
 		return
 	}
-	const inBundle = false
-	n.receive(from, msg, now, inBundle)
+	n.receive(from, msg, now, unbundled)
 }
 
-// receive handles one message, and counts it if it fails. inBundle is true if it came inside a kindBundle message.
+// receive handles one message, and counts it if it fails.
 func (n *Node) receive(from string, msg []byte, now time.Time, inBundle bool) {
-	kind, r, err := parseHeader(msg, n.opts.Wire)
-	if err == nil {
-		err = n.dispatch(from, kind, r, now, inBundle)
-	}
-
+	err := n.dispatch(from, msg, now, inBundle)
 	switch {
 	case errors.Is(err, errUnknownVersion):
 		n.stats.UnknownVersion++
@@ -56,8 +57,13 @@ func (n *Node) receive(from string, msg []byte, now time.Time, inBundle bool) {
 	}
 }
 
-// dispatch calls the handler for a kind of message. r is positioned at the body.
-func (n *Node) dispatch(from string, kind byte, r *reader, now time.Time, inBundle bool) error {
+// dispatch calls the handler for the kind of a message, with a reader that is positioned at the body.
+func (n *Node) dispatch(from string, msg []byte, now time.Time, inBundle bool) error {
+	kind, r, err := parseHeader(msg, n.opts.Wire)
+	if err != nil {
+		return err
+	}
+
 	switch kind {
 	case kindRecords:
 		return n.onRecords(from, r, now)
@@ -94,14 +100,13 @@ func (n *Node) dispatch(from string, kind byte, r *reader, now time.Time, inBund
 
 // onBundle handles a sequence of messages, each preceded by its length.
 func (n *Node) onBundle(from string, r *reader, now time.Time) error {
-	const inBundle = true
 	for len(r.buf) > 0 {
 		size := min(r.readUvarint(), MaxMessage)
 		msg := r.readBytes(int(size))
 		if r.failed {
 			return errMalformed
 		}
-		n.receive(from, msg, now, inBundle)
+		n.receive(from, msg, now, bundled)
 	}
 	return nil
 }
@@ -135,8 +140,8 @@ func (n *Node) onRecords(from string, r *reader, now time.Time) error {
 	n.applyRecords(l, records, now)
 
 	// Learn of the entries that did not arrive, unless the number is implausibly high.
-	if n.isOwnLog(l) || highestSeq <= l.top()+maxSeqJump {
-		n.observeSeq(l, highestSeq, now)
+	if n.isOwnLog(l) || highestSeq <= l.highestSeen()+maxSeqJump {
+		n.handleAnnouncedSeq(l, highestSeq, now)
 	}
 	return nil
 }
@@ -174,36 +179,39 @@ func (n *Node) filterAndMerge(l *originLog, run *recordRun, now time.Time) (chan
 		return entries
 	}
 
-	// Drop the entries with impossible sequence numbers. observeSeq raises the alarm for them.
-	limit := l.top() + maxSeqJump
-	if lastSeq := entries[len(entries)-1].Seq; n.isOwnLog(l) || lastSeq > limit {
-		n.observeSeq(l, lastSeq, now)
-		if n.isOwnLog(l) { // these entries come from another node with the same name as this one
-			return entries[:0]
-		}
+	// Drop the entries with impossible sequence numbers. handleAnnouncedSeq raises the alarm for them.
+	limit := l.highestSeen() + maxSeqJump
+	lastSeq := entries[len(entries)-1].Seq
+	if n.isOwnLog(l) || lastSeq > limit {
+		n.handleAnnouncedSeq(l, lastSeq, now)
 		entries = slices.DeleteFunc(entries, func(e block.Entry) bool { return e.Seq > limit })
 	}
 
-	// Suspend an origin that blocks legitimate senders, before its blocks take effect.
-	n.breakers.checkBlocks(l.origin, entries, now)
+	// Only this node adds entries to its own log, so these come from another node with the same name. They are merged
+	// only if handleAnnouncedSeq has just moved this node to a new epoch, so that l is no longer its own.
+	if n.isOwnLog(l) {
+		return entries[:0]
+	}
 
-	// Each node loads the feeds itself.
-	entries = slices.DeleteFunc(entries, func(e block.Entry) bool {
-		isFeed := e.Cause == block.Feed
-		if isFeed {
-			n.rejectEntry(l, e.Seq, errFeedEntry, now)
+	// Suspend an origin that blocks legitimate senders, before its blocks take effect.
+	n.breakers.suspendIfHarmful(l.origin, entries, now)
+
+	// Reject the entries from feeds, because each node loads the feeds itself.
+	for i := range entries {
+		if entries[i].Cause == block.Feed {
+			n.rejectEntry(l, entries[i].Seq, errFeedEntry, now)
 		}
-		return isFeed
-	})
+	}
+	entries = slices.DeleteFunc(entries, func(e block.Entry) bool { return e.Cause == block.Feed })
 	return n.mergeEntries(l, entries, now)
 }
 
 // mergeEntries merges received entries into the block table and marks them as known in l. It returns the entries that
 // changed the table, reusing the storage of entries.
-func (n *Node) mergeEntries(l *originLog, entries []block.Entry, now time.Time) (changed []block.Entry) {
+func (n *Node) mergeEntries(l *originLog, entries []block.Entry, now time.Time) []block.Entry {
+	latestExpected := block.StampAt(now.Add(block.MaxAhead)) | maxStampCounter // the last stamp of that millisecond
 	hasUnblocks := false
-	latestExpected := block.StampAt(now.Add(block.MaxAhead)) | maxStampCounter
-	changed = entries[:0] // filtering in place is safe: only already merged entries are overwritten
+	changes := 0 // the entries that changed the table are moved to entries[:changes]
 	n.table.MergeAll(entries, now, func(i int, isNew bool, err error) {
 		e := &entries[i]
 		if err != nil {
@@ -225,16 +233,16 @@ func (n *Node) mergeEntries(l *originLog, entries []block.Entry, now time.Time) 
 			return
 		}
 		hasUnblocks = hasUnblocks || e.CanUnblock()
-		changed = changed[:len(changed)+1]
-		if len(changed) <= i { // otherwise e is already in its place
-			changed[len(changed)-1] = *e
+		if changes < i { // otherwise e is already in its place
+			entries[changes] = *e
 		}
+		changes++
 	})
 
 	if hasUnblocks {
 		n.breakers.checkUnblocks(l.origin, now)
 	}
-	return changed
+	return entries[:changes]
 }
 
 // rejectEntry raises an alarm for an entry that cannot be merged, and ensures that the entry is not requested again.

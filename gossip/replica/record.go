@@ -118,7 +118,7 @@ func (w *recordWriter) add(e *block.Entry, limit int) bool {
 	if isDNSBLBlock(e) {
 		record = binary.AppendUvarint(record, uint64(e.List))
 	}
-	if e.Grounds != "" && !w.omitSummaries {
+	if e.Grounds != "" && !w.omitSummaries { // Grounds is the evidence summary
 		record = append(record, byte(len(e.Grounds)))
 		record = append(record, e.Grounds...)
 	}
@@ -249,23 +249,27 @@ func (r *reader) readRecord(e *block.Entry, lastSummary *block.Grounds) bool {
 
 	if e.Kind == block.OriginClear {
 		e.Target = r.readName()
-	} else if ok := r.readPrefix(&e.Prefix, head>>formShift&formMask); !ok {
-		return false
-	}
-
-	stampUnix := stampMillis(e.Stamp) / 1000
-	var ok bool
-	if head&flagHasExpiry != 0 {
-		e.Until, ok = timeFromDelta(stampUnix, r.readVarint())
-		if !ok || e.Until.IsZero() {
+	} else {
+		form := head >> formShift & formMask
+		if valid := r.readPrefix(&e.Prefix, form); !valid {
 			return false
 		}
 	}
-	e.Since, ok = timeFromDelta(stampUnix, -r.readVarint())
+
+	stampUnix := stampMillis(e.Stamp) / 1000
+	if head&flagHasExpiry != 0 {
+		until, ok := timeFromDelta(stampUnix, r.readVarint())
+		if !ok || until.IsZero() {
+			return false
+		}
+		e.Until = until
+	}
+
+	since, ok := timeFromDelta(stampUnix, -r.readVarint())
 	if !ok {
 		return false
 	}
-
+	e.Since = since
 	e.Hits = uint32(min(r.readUvarint(), math.MaxUint32))
 
 	if head&flagHasDNSBL != 0 {

@@ -16,9 +16,9 @@ import (
 //     replaced
 //   - all sequence numbers that this node knows of that origin, so that the peer can also request the replacements
 
-// hasReplyBudget reports whether fewer than maxReplyBytesPerSecond bytes of replies have been sent in this second. If
-// not, it counts a dropped request. The caller must add the size of its reply to n.replyBytes.
-func (n *Node) hasReplyBudget(now time.Time) bool {
+// admitReply reports whether fewer than maxReplyBytesPerSecond bytes of replies have been sent in this second. If not,
+// it counts a dropped request. The caller must add the size of its reply to n.replyBytes.
+func (n *Node) admitReply(now time.Time) bool {
 	if second := now.Unix(); second != n.replyWindowUnix {
 		n.replyWindowUnix = second
 		n.replyBytes = 0
@@ -40,15 +40,15 @@ func (n *Node) onPull(from string, r *reader, now time.Time) error {
 	if r.failed {
 		return errMalformed
 	}
-	if !n.hasReplyBudget(now) { // over the reply rate limit; the peer will repeat its request
+	if !n.admitReply(now) { // over the reply rate limit; the peer will repeat its request
 		return nil
 	}
 
 	// While this node's clock is wrong, it withholds its new entries. It does not serve its older entries either,
 	// because the withheld entries may have replaced some of them.
 	l := n.logs[logKey{origin, epoch}]
-	if origin == n.opts.Node && n.clock.isMuted(now) {
-		l = nil
+	if origin == n.opts.Node && n.clock.recheckMuted(now) {
+		l = nil // reply as for an unknown log
 	}
 
 	var available rangeSet
@@ -117,10 +117,9 @@ func (n *Node) writeRanges(w *recordWriter, key logKey, wanted rangeSet, write f
 // relatedLogs returns l and the other logs of its origin whose entries may have replaced those of l.
 func (n *Node) relatedLogs(l *originLog) []*originLog {
 	return slices.DeleteFunc(n.logs.sorted(), func(other *originLog) bool {
-		if other.origin != l.origin || other.isDNSBL() != l.isDNSBL() {
-			return true
-		}
-		return other != l && n.table.LogLen(other.origin, other.epoch) == 0
+		isSameKind := other.origin == l.origin && other.isDNSBL() == l.isDNSBL()
+		mayHaveReplacements := isSameKind && n.table.LogLen(other.origin, other.epoch) > 0
+		return other != l && !mayHaveReplacements
 	})
 }
 

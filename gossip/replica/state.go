@@ -74,7 +74,7 @@ func (n *Node) restoreState(b []byte, now time.Time) error {
 	}
 
 	for _, name := range suspended {
-		n.table.Suspend(name, true, now)
+		n.table.Suspend(name, setSuspended, now)
 	}
 	for _, entry := range digest {
 		l := n.getOrCreateLog(entry.origin, entry.epoch)

@@ -82,10 +82,10 @@ type alarmSet map[string]Alarm
 // raise records an occurrence of an alarm. A new alarm is dropped if the set is full.
 func (s alarmSet) raise(key, text string, now time.Time) {
 	a, ok := s[key]
-	if !ok && len(s) >= maxAlarms {
-		return
-	}
 	if !ok {
+		if len(s) >= maxAlarms {
+			return
+		}
 		a = Alarm{Key: key, First: now}
 	}
 
@@ -118,7 +118,7 @@ func (n *Node) Stats() Stats {
 			Origin:    l.origin,
 			Epoch:     l.epoch,
 			Live:      n.table.LogLen(l.origin, l.epoch),
-			Top:       l.top(),
+			Top:       l.highestSeen(),
 			Lag:       n.missingSeqs(l, now).count(),
 			Suspended: slices.Contains(suspended, l.origin),
 		}

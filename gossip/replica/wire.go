@@ -50,6 +50,12 @@ const (
 	WireMin     = 1
 )
 
+// These are the protocol versions that introduced a feature. See also compareVersion.
+const (
+	knownSendersVersion = 2 // known senders and login failures
+	dnsblVersion        = 3 // DNSBL blocks and evidence summaries
+)
+
 // These are the message kinds on the wire.
 const (
 	kindRecords        = 1
@@ -75,6 +81,8 @@ const (
 	maxChunkSize    = 256 << 10 // size limit of a pull reply or a bundle of pushed messages
 	maxSignatureLen = 64
 	maxNameLen      = 255
+
+	maxListHeaderSize = 8 // upper bound for what precedes a list of known senders or login failures
 )
 
 // These are the exclusive limits of the numbers in a message.
@@ -123,7 +131,7 @@ func appendString(b []byte, s string) []byte {
 // sourceBytes returns the bytes that identify a source: the 4 of an IPv4 address, or the first 8 of an IPv6 address.
 func sourceBytes(addr netip.Addr) []byte {
 	b := addr.AsSlice()
-	return b[:min(len(b), 8)]
+	return b[:min(len(b), ipv6SourceSize)]
 }
 
 func appendRanges(b []byte, s rangeSet) []byte {
@@ -286,6 +294,7 @@ type digestEntry struct {
 
 // These are the flags of a digest message.
 const (
+	noDigestFlags    = 0
 	digestPartial    = 1 << 0 // the message omits some rows because of its size limit
 	digestWantsReply = 1 << 1 // the receiver should send its own digest if it has entries that the sender lacks
 )
@@ -314,7 +323,7 @@ func appendDigest(b []byte, list []digestEntry, limit int) (_ []byte, done int) 
 	return b, done
 }
 
-// readDigest reads what appendDigest writes, up to the end of the message.
+// readDigest reads what appendDigest writes, up to the end of the message. The caller must check r.failed.
 func (r *reader) readDigest() (list []digestEntry) {
 	for !r.failed && len(r.buf) > 0 {
 		origin := r.readName()
@@ -324,10 +333,6 @@ func (r *reader) readDigest() (list []digestEntry) {
 			known := r.readRanges()
 			list = append(list, digestEntry{origin: origin, epoch: epoch, known: known})
 		}
-	}
-
-	if r.failed {
-		return nil
 	}
 	return list
 }
