@@ -23,8 +23,9 @@ const (
 	maxAuthenticatedHosts = 256         // limit on the authenticated hosts that are remembered
 )
 
-// checkAdmission returns an error if a node that memberlist reports as alive must not become a member.
-func (t *memberTable) checkAdmission(n *memberlist.Node) error {
+// admit returns an error if a node that memberlist reports as alive must not become a member. If the table is full, it
+// evicts a member that is not alive to make room.
+func (t *memberTable) admit(n *memberlist.Node) error {
 	addr := addrOf(n).Addr()
 	switch {
 	case !validName(n.Name):
@@ -40,8 +41,8 @@ func (t *memberTable) checkAdmission(n *memberlist.Node) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
-	isNew := t.members[n.Name] == nil
-	if !isNew || len(t.members) < maxMembers {
+	isMember := t.members[n.Name] != nil
+	if isMember || len(t.members) < maxMembers {
 		return nil
 	}
 	if evicted := t.evictLocked(); evicted {

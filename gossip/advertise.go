@@ -52,24 +52,19 @@ func (c *Cluster) CheckAddr() error {
 	return nil
 }
 
-// chooseAdvertiseAddr returns the IP address to advertise, and records what CheckAddr must check. configured is the
-// address in Options.Advertise, or the zero value.
-func (c *Cluster) chooseAdvertiseAddr(configured netip.Addr) (netip.Addr, error) {
-	for _, a := range []netip.Addr{c.bindAddr, configured} {
-		// An address that is not on an interface now, such as that of a NAT gateway, cannot be checked later.
+// filterInterfaceAddrs returns those of the addresses that are on a network interface of this host.
+func filterInterfaceAddrs(addrs ...netip.Addr) (local []netip.Addr) {
+	for _, a := range addrs {
 		if found, _ := isInterfaceAddr(a); found {
-			c.configuredAddrs = append(c.configuredAddrs, a)
+			local = append(local, a)
 		}
 	}
+	return local
+}
 
-	switch {
-	case configured.IsValid():
-		return configured, nil
-	case !c.bindAddr.IsUnspecified():
-		return c.bindAddr, nil
-	}
-
-	c.addrDetected = true
+// detectAddr looks up the configured peers, and returns this host's source address on the route to the first of them.
+// See sourceAddrs for the fallbacks.
+func (c *Cluster) detectAddr() (netip.Addr, error) {
 	c.rejoiner.resolveNames(context.Background())
 	sources := c.sourceAddrs()
 	if len(sources) == 0 {

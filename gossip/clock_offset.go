@@ -34,8 +34,9 @@ func (t *memberTable) addClockSample(name string, s clockSample) {
 }
 
 // bestClockSample returns the sample with the shortest round trip, which has the smallest error.
+// Only a live member has one.
 func (m *member) bestClockSample() (s clockSample, ok bool) {
-	if len(m.clockSamples) == 0 {
+	if m.state != Alive || len(m.clockSamples) == 0 {
 		return s, false
 	}
 	return slices.MinFunc(m.clockSamples, func(a, b clockSample) int { return cmp.Compare(a.rtt, b.rtt) }), true
@@ -49,7 +50,7 @@ func (t *memberTable) medianClockOffset() (time.Duration, int) {
 
 	var offsets []time.Duration
 	for _, m := range t.members {
-		if sample, ok := m.bestClockSample(); ok && m.state == Alive {
+		if sample, ok := m.bestClockSample(); ok {
 			offsets = append(offsets, sample.offset)
 		}
 	}
@@ -59,5 +60,5 @@ func (t *memberTable) medianClockOffset() (time.Duration, int) {
 
 	slices.Sort(offsets)
 	n := len(offsets)
-	return (offsets[(n-1)/2] + offsets[n/2]) / 2, n
+	return (offsets[(n-1)/2] + offsets[n/2]) / 2, n // the two middle values are the same one if n is odd
 }

@@ -274,16 +274,16 @@ func (c *Cluster) Send(peer string, msg []byte) bool {
 	packet := make([]byte, 0, maxEnvelope+len(msg))
 	packet = appendEnvelope(packet, kindMessage, c.opts.Name)
 	packet = append(packet, msg...)
-	msg = packet[len(packet)-len(msg):] // this copy may be retained, unlike the caller's slice
+	msgCopy := packet[len(packet)-len(msg):] // may be retained, unlike the caller's slice
 
 	if c.udpMonitor.usesTCP(peer) {
-		return c.Stream(peer, msg)
+		return c.Stream(peer, msgCopy)
 	}
 
 	// Record the datagram before sending it, so that it is resent over TCP if a local firewall rule makes the send
 	// fail.
 	wireSize := packetOverhead + len(c.opts.Label) + len(packet)
-	c.udpMonitor.recordSent(peer, msg, wireSize)
+	c.udpMonitor.recordSent(peer, msgCopy, wireSize)
 	if err := c.memberlist.SendBestEffort(&node, packet); err != nil {
 		c.counters.sendErrors.Add(1)
 		return false
@@ -297,7 +297,7 @@ func (c *Cluster) Send(peer string, msg []byte) bool {
 // queued message is lost only if the peer leaves or accepts nothing for 30 seconds (see Counters.Unsent). It may be
 // delivered twice.
 func (c *Cluster) Stream(peer string, msg []byte) bool {
-	if len(msg) == 0 || len(msg) > MaxStream-maxBatchOverhead || c.members.wireVersion(peer) == noWireVersion {
+	if len(msg) == 0 || len(msg) > MaxStream-maxBatchOverhead || c.WireVersion(peer) == noWireVersion {
 		return false
 	}
 	return c.outbox.push(peer, msg)
@@ -324,9 +324,10 @@ func (c *Cluster) Behind() time.Duration { return c.inbox.oldestAge(time.Now()) 
 func (c *Cluster) Members() []Member {
 	list := c.members.snapshot()
 	for i := range list {
-		list[i].Queued = c.outbox.queuedBytes(list[i].Name)
-		if list[i].State == Alive {
-			list[i].UDP = c.udpMonitor.pathFault(list[i].Name, time.Now())
+		m := &list[i]
+		m.Queued = c.outbox.queuedBytes(m.Name)
+		if m.State == Alive {
+			m.UDP = c.udpMonitor.pathFault(m.Name, time.Now())
 		}
 	}
 	return append(list, c.rejoiner.unreachedPeers(list)...)
@@ -366,39 +367,40 @@ func (c *Cluster) receiveEnvelope(b []byte, ifFull fullPolicy) {
 		return
 	}
 
+	deliver := func(kind byte, msg []byte) {
+		queued := c.inbox.push(delivery{kind: kind, peer: env.from, msg: msg}, ifFull)
+		if !queued {
+			c.counters.inboxFull.Add(1)
+		}
+	}
+
 	payload := slices.Clone(env.payload)
-	messages := [][]byte{payload} // only a batch has several
 	switch env.kind {
+	case kindMessage:
+		deliver(kindMessage, payload)
 	case kindBatch:
-		messages, err = splitBatch(payload)
+		messages, err := splitBatch(payload)
 		if err != nil {
 			c.counters.malformed.Add(1)
 			return
 		}
-		env.kind = kindMessage
-	case kindGoodbye:
-		if len(payload) == len(sessionID{}) {
-			c.members.recordGoodbye(env.from, sessionID(payload))
+		for _, msg := range messages {
+			deliver(kindMessage, msg)
 		}
-		return
-	case kindQuery:
-		c.onQuery(env.from, payload)
-		return
-	case kindResponse:
-		c.onResponse(env.from, payload)
-		return
 	case kindDigest:
 		if len(payload) > maxDigest {
 			c.counters.malformed.Add(1)
 			return
 		}
-	}
-
-	for _, msg := range messages {
-		queued := c.inbox.push(delivery{kind: env.kind, peer: env.from, msg: msg}, ifFull)
-		if !queued {
-			c.counters.inboxFull.Add(1)
+		deliver(kindDigest, payload)
+	case kindGoodbye:
+		if len(payload) == sessionIDSize {
+			c.members.recordGoodbye(env.from, sessionID(payload))
 		}
+	case kindQuery:
+		c.onQuery(env.from, payload)
+	case kindResponse:
+		c.onResponse(env.from, payload)
 	}
 }
 

@@ -433,7 +433,7 @@ func (n *testNode) sessionOf(name string) sessionID {
 // nodeInSession returns a member as memberlist reports it. Each run of a member has its own session ID.
 func nodeInSession(name string, session sessionID) *memberlist.Node {
 	meta := nodeMeta{session: session, wireVersions: wireV1}
-	return &memberlist.Node{Name: name, Addr: []byte{192, 0, 2, 7}, Port: DefaultPort, Meta: meta.appendTo(nil)}
+	return &memberlist.Node{Name: name, Addr: []byte{192, 0, 2, 7}, Port: DefaultPort, Meta: meta.encode()}
 }
 
 // wantMembersToContact checks how many members are due to be contacted, regardless of the rate limit. They then count

@@ -135,7 +135,7 @@ func (r *conflictResolver) reclaimName(ctx context.Context, old netip.AddrPort) 
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	var outdated []memberlist.Node // peers that do not list this node at its current address
-	released := false              // true if any of them had the old address
+	hadOldAddr := false            // true if any of them listed this node at old
 
 	// Ask each peer for its record of this node. Send a record with the old address back in the state "left".
 	for _, name := range c.Peers() {
@@ -148,12 +148,13 @@ func (r *conflictResolver) reclaimName(ctx context.Context, old netip.AddrPort) 
 			if err != nil {
 				return
 			}
-			if holdsName(record.State) && record.addr() == c.Addr() {
+			isListed := holdsName(record.State) // as alive or suspected
+			if isListed && record.addr() == c.Addr() {
 				return
 			}
 
-			mustRelease := holdsName(record.State) && record.addr() == old
-			if mustRelease {
+			hasOldAddr := isListed && record.addr() == old
+			if hasOldAddr {
 				record.State = memberlist.StateLeft
 				_ = c.transport.sendRecord(addrOf(&peer), record) // after an error, the next check sends it again
 			}
@@ -161,21 +162,21 @@ func (r *conflictResolver) reclaimName(ctx context.Context, old netip.AddrPort) 
 			mu.Lock()
 			defer mu.Unlock()
 			outdated = append(outdated, peer)
-			released = released || mustRelease
+			hadOldAddr = hadOldAddr || hasOldAddr
 		})
 	}
 
-	// Join only after all peers have released the name. Otherwise one of them could gossip the old address again.
+	// Join only after all peers have dropped the old address. Otherwise one of them could gossip it again.
 	wg.Wait()
 	for _, peer := range outdated {
 		wg.Go(func() { _ = c.rejoiner.joinWithLimit(ctx, peer.Name, addrOf(&peer)) })
 	}
 	wg.Wait()
 
-	if released {
+	if hadOldAddr {
 		c.log.Info("announced this node's new address to the peers", "address", c.Addr(), "previous", old)
 	}
-	return released
+	return hadOldAddr
 }
 
 // recordConflict records that a member's name was announced with another address. A confirmed duplicate is not

@@ -38,7 +38,7 @@ func (c *Cluster) encodeLocalMeta() []byte {
 	if c.opts.DryRun {
 		m.features |= featureDryRun
 	}
-	return m.appendTo(nil)
+	return m.encode()
 }
 
 // NotifyMsg receives the application messages that arrive over TCP. The transport handles those that arrive over UDP.
@@ -77,9 +77,9 @@ func (d delegate) MergeRemoteState(b []byte, _ bool) {
 
 // NotifyAlive decides whether a node that is announced as alive may be a member. An error makes memberlist ignore it.
 func (d delegate) NotifyAlive(n *memberlist.Node) (err error) {
-	err = errPanicked // returned if checkAdmission panics, so that the node is rejected
+	err = errPanicked // returned if admit panics, so that the node is rejected
 	defer d.cluster.panics.recoverPanic()
-	return d.cluster.members.checkAdmission(n)
+	return d.cluster.members.admit(n)
 }
 
 // NotifyJoin is called when a node becomes a member. That includes this node itself.

@@ -171,10 +171,8 @@ func (c *frameCodec) decryptFrame(frame []byte) ([]byte, error) {
 // cutLabel checks the cluster label at the start of a packet and returns the rest of the packet.
 func (c *frameCodec) cutLabel(b []byte) ([]byte, error) {
 	end := labelHeaderSize + len(c.label)
-	if len(b) < end || b[0] != typeLabel {
-		return nil, errWrongLabel
-	}
-	if int(b[1]) != len(c.label) || string(b[labelHeaderSize:end]) != c.label {
+	hasLabel := len(b) >= end && b[0] == typeLabel && int(b[1]) == len(c.label)
+	if !hasLabel || string(b[labelHeaderSize:end]) != c.label {
 		return nil, errWrongLabel
 	}
 	return b[end:], nil
@@ -212,18 +210,20 @@ func (c *frameCodec) openPacket(dst, b []byte) ([]byte, error) {
 // checkPacket returns an error unless b is a membership message, a bundle of membership messages (memberlist's compound
 // type), or an application message.
 func checkPacket(b []byte) error {
-	if len(b) == 0 {
+	switch {
+	case len(b) == 0:
 		return errMalformed
-	}
-	if b[0] != typeCompound {
-		if !isMembershipMessage(b) && b[0] != typeUser {
-			return errMalformed
-		}
+	case b[0] == typeCompound:
+		return checkCompound(b)
+	case b[0] == typeUser, isMembershipMessage(b):
 		return nil
 	}
+	return errMalformed
+}
 
-	// A compound message consists of its type, the number of parts (1 byte), the length of each part (2 bytes), and
-	// the parts. Members never nest or compress the parts.
+// checkCompound validates a compound message. It consists of its type, the number of parts (1 byte), the length of each
+// part (2 bytes), and the parts. Members never nest or compress the parts.
+func checkCompound(b []byte) error {
 	if len(b) < 2 {
 		return errMalformed
 	}
@@ -364,12 +364,14 @@ func checkStream(b []byte, fromInitiator bool) error {
 			return errMalformed
 		}
 		return nil
-	case isPing, isAckOrError:
-		if isSingleMap(body) {
-			return nil
+	case isPing || isAckOrError:
+		if !isSingleMap(body) {
+			return errMalformed
 		}
+		return nil
+	default:
+		return errMalformed
 	}
-	return errMalformed
 }
 
 // checkPushPull validates a message of memberlist's state exchange (push/pull): the header, the declared number of

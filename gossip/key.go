@@ -69,12 +69,16 @@ func CheckKeyFile(path string) error {
 // derive the same keys, and the derived keys do not reveal the cluster key.
 func DeriveKeys(path, purpose string) ([][]byte, error) {
 	keys, err := readKeys(path)
+	if err != nil {
+		return nil, err
+	}
+
 	for i, key := range keys {
 		mac := hmac.New(sha256.New, key)
 		mac.Write([]byte("mxshield " + purpose))
 		keys[i] = mac.Sum(nil)
 	}
-	return keys, err
+	return keys, nil
 }
 
 // copyKeyHint is the beginning of a hint. It continues with a path and "` to create it".
@@ -176,8 +180,7 @@ func formatKeys(keys [][]byte) (text []byte) {
 }
 
 // writeKeys overwrites the key file in place, because the agent's user may own the file but not its directory. After a
-// crash the file has either the old or the new keys, because the write fits into one disk sector. The new content is
-// padded with newlines to the old length, so the file is valid even before it is truncated.
+// crash the file has either the old or the new keys, because the write fits into one disk sector.
 func writeKeys(path string, keys [][]byte) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
@@ -185,22 +188,29 @@ func writeKeys(path string, keys [][]byte) error {
 			"make the agent's user the owner of the file, or edit the file on every node and restart the agents")
 	}
 
-	text := formatKeys(keys)
-	oldSize, err := f.Seek(0, io.SeekEnd)
-	if err == nil {
-		err = f.Chmod(0o600)
-	}
-	if err == nil {
-		padding := bytes.Repeat([]byte("\n"), max(0, int(oldSize)-len(text)))
-		_, err = f.WriteAt(slices.Concat(text, padding), 0)
-	}
-	if err == nil {
-		err = f.Truncate(int64(len(text)))
-	}
-
-	err = errors.Join(err, f.Sync(), f.Close())
-	if err != nil {
+	writeErr := overwriteKeyFile(f, formatKeys(keys))
+	syncErr := f.Sync()
+	closeErr := f.Close()
+	if err := errors.Join(writeErr, syncErr, closeErr); err != nil {
 		return fmt.Errorf("cannot write the cluster key: %w", err)
 	}
 	return nil
+}
+
+// overwriteKeyFile makes f private and replaces its content with text.
+func overwriteKeyFile(f *os.File, text []byte) error {
+	oldSize, err := f.Seek(0, io.SeekEnd)
+	if err != nil {
+		return err
+	}
+	if err := f.Chmod(0o600); err != nil {
+		return err
+	}
+
+	// Pad the text with newlines to the old size, so that the file is valid even before it is truncated.
+	padding := bytes.Repeat([]byte("\n"), max(0, int(oldSize)-len(text)))
+	if _, err := f.WriteAt(slices.Concat(text, padding), 0); err != nil {
+		return err
+	}
+	return f.Truncate(int64(len(text)))
 }

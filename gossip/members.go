@@ -170,26 +170,31 @@ func (t *memberTable) update(n *memberlist.Node, state State) (joined bool) {
 	// A new session ID means that the member has restarted.
 	previousSession := m.meta.session
 	m.setMeta(n.Meta)
-	sessionChanged := m.meta.session != previousSession
-	if m.sentGoodbye && sessionChanged {
-		m.endedSession = previousSession
+	if m.meta.session != previousSession {
+		m.hasNewSession = true
+		if m.sentGoodbye {
+			m.endedSession = previousSession
+		}
 	}
-	peerStaysAlive := m.state == Alive && state == Alive && n.Name != t.selfName
-	m.hasNewSession = peerStaysAlive && (m.hasNewSession || sessionChanged)
 
+	// Only the restart of a peer that was alive throughout has gone unnoticed, and needs an exchange of member lists.
+	peerStaysAlive := m.state == Alive && state == Alive && n.Name != t.selfName
+	if !peerStaysAlive {
+		m.hasNewSession = false
+	}
+
+	joined = m.state != Alive && state == Alive
 	if m.state != state {
-		joined = state == Alive
 		m.state = state
 		m.stateSince = now
+		m.missingSince = trustedNow
 		m.checksumDiff = 0
 		m.listDiffers = false
-		if joined {
-			m.clockSamples = nil
-			m.sentGoodbye = false
-			m.missingSince = time.Time{}
-		} else {
-			m.missingSince = trustedNow
-		}
+	}
+	if joined {
+		m.missingSince = time.Time{}
+		m.clockSamples = nil
+		m.sentGoodbye = false
 	}
 
 	t.liveChecksum ^= m.checksum() // puts the new record in
@@ -436,7 +441,7 @@ func (t *memberTable) snapshot() (list []Member) {
 			entry.Key = entry.Keys[activeKey]
 		}
 
-		if sample, ok := m.bestClockSample(); ok && m.state == Alive {
+		if sample, ok := m.bestClockSample(); ok {
 			entry.ClockOffset = new(sample.offset.Seconds())
 			entry.RTT = new(sample.rtt.Seconds())
 		}

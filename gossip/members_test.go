@@ -50,7 +50,7 @@ func announceFakeMembers(t *testing.T, to *testNode, first, count int) {
 		Meta        []byte
 		Vsn         []uint8
 	}
-	meta := nodeMeta{session: sessionID{1}, wireVersions: wireV1}.appendTo(nil)
+	meta := nodeMeta{session: sessionID{1}, wireVersions: wireV1}.encode()
 
 	for i := first; i < first+count; i++ {
 		alive := aliveMessage{
@@ -129,7 +129,7 @@ func TestFakeMemberFloodDoesNotLockOutRealHosts(t *testing.T) {
 // tryToAdmit adds a member at an address to the table if the table accepts it, and reports whether it did.
 func tryToAdmit(table *memberTable, name, addr string) bool {
 	node := &memberlist.Node{Name: name, Addr: net.ParseIP(addr), Port: DefaultPort, PMin: 1, PMax: 5, PCur: 2}
-	if err := table.checkAdmission(node); err != nil {
+	if err := table.admit(node); err != nil {
 		return false
 	}
 	table.update(node, Alive)

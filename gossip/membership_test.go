@@ -163,7 +163,7 @@ func TestSavedMembersApplyOnlyToTheirConfig(t *testing.T) {
 // tableNode returns a member at the address 192.0.2.host.
 func tableNode(name string, host byte) *memberlist.Node {
 	meta := nodeMeta{session: sessionID{1}, wireVersions: wireV1}
-	return &memberlist.Node{Name: name, Addr: []byte{192, 0, 2, host}, Port: DefaultPort, Meta: meta.appendTo(nil)}
+	return &memberlist.Node{Name: name, Addr: []byte{192, 0, 2, host}, Port: DefaultPort, Meta: meta.encode()}
 }
 
 // Missing members are forgotten after a week. They age by the trusted time, also across restarts. A live member does

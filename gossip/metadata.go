@@ -35,6 +35,10 @@ const (
 	maxVersionLen = 64
 	maxSentAlerts = 16
 
+	sessionIDSize = 8
+	keyIDSize     = len(KeyID{})
+	alertIDSize   = 4
+
 	maxWireVersion = 1 << 16
 	tagSentAlerts  = 1
 	tagFeatures    = 2
@@ -47,7 +51,7 @@ var errBadMeta = errors.New("invalid or unsupported node metadata")
 
 // sessionID is a random value that identifies one run of a node. The node includes it when it announces that it is
 // leaving, so that a replay of that message is invalid after a restart.
-type sessionID [8]byte
+type sessionID [sessionIDSize]byte
 
 // Wire is a range of versions of the replication protocol.
 type Wire struct{ Min, Max uint32 }
@@ -66,9 +70,9 @@ type KeyID [4]byte
 
 func (k KeyID) String() string { return hex.EncodeToString(k[:]) }
 
-// appendTo appends the encoded metadata to b.
-func (m nodeMeta) appendTo(b []byte) []byte {
-	b = append(b, metaVersion)
+// encode returns the metadata in the form in which it is gossiped.
+func (m nodeMeta) encode() []byte {
+	b := []byte{metaVersion}
 	b = append(b, m.session[:]...)
 	b = binary.AppendUvarint(b, uint64(m.wireVersions.Min))
 	b = binary.AppendUvarint(b, uint64(m.wireVersions.Max))
@@ -96,11 +100,11 @@ func (m nodeMeta) appendTo(b []byte) []byte {
 
 // parseMeta decodes a member's metadata. After an error it returns the zero value.
 func parseMeta(b []byte) (m nodeMeta, err error) {
-	if len(b) < 1+len(m.session) || len(b) > maxMetaSize || b[0] != metaVersion {
+	if len(b) < 1+sessionIDSize || len(b) > maxMetaSize || b[0] != metaVersion {
 		return m, errBadMeta
 	}
 	m.session = sessionID(b[1:])
-	b = b[1+len(m.session):]
+	b = b[1+sessionIDSize:]
 
 	// The range of protocol versions.
 	for _, bound := range []*uint32{&m.wireVersions.Min, &m.wireVersions.Max} {
@@ -111,38 +115,33 @@ func parseMeta(b []byte) (m nodeMeta, err error) {
 		*bound = uint32(version)
 		b = b[size:]
 	}
-	if m.wireVersions.Min == 0 || m.wireVersions.Min > m.wireVersions.Max || len(b) == 0 {
+	if m.wireVersions.Min == 0 || m.wireVersions.Min > m.wireVersions.Max {
 		return nodeMeta{}, errBadMeta
 	}
 
-	// The keys, and at least the length of the next field.
-	numKeys := int(b[0])
-	b = b[1:]
-	if numKeys > maxKeys || len(b) < numKeys*len(KeyID{})+1 {
+	// The IDs of the keys.
+	keyIDs, b, ok := cutList(b, keyIDSize, maxKeys)
+	if !ok {
 		return nodeMeta{}, errBadMeta
 	}
-	for range numKeys {
-		id := KeyID(b[:len(KeyID{})])
-		if slices.Contains(m.keys, id) {
+	for id := range slices.Chunk(keyIDs, keyIDSize) {
+		if slices.Contains(m.keys, KeyID(id)) {
 			return nodeMeta{}, errBadMeta
 		}
-		m.keys = append(m.keys, id)
-		b = b[len(id):]
+		m.keys = append(m.keys, KeyID(id))
 	}
 
 	// The agent's version, which is shown to the operator and must be printable.
-	versionLen := int(b[0])
-	b = b[1:]
-	if versionLen > maxVersionLen || len(b) < versionLen {
+	version, b, ok := cutList(b, 1, maxVersionLen)
+	if !ok {
 		return nodeMeta{}, errBadMeta
 	}
-	for _, c := range b[:versionLen] {
+	for _, c := range version {
 		if c < ' ' || c > '~' {
 			return nodeMeta{}, errBadMeta
 		}
 	}
-	m.version = string(b[:versionLen])
-	b = b[versionLen:]
+	m.version = string(version)
 
 	m.parseOptionalFields(b)
 	return m, nil
@@ -151,18 +150,33 @@ func parseMeta(b []byte) (m nodeMeta, err error) {
 // parseOptionalFields parses the optional fields and stops at the first unknown one.
 func (m *nodeMeta) parseOptionalFields(b []byte) {
 	if len(b) >= 2 && b[0] == tagSentAlerts {
-		count, ids := int(b[1]), b[2:]
-		if count > maxSentAlerts || len(ids) < 4*count {
+		ids, rest, ok := cutList(b[1:], alertIDSize, maxSentAlerts)
+		if !ok {
 			return
 		}
-		m.sentAlerts = make([]uint32, count)
+		m.sentAlerts = make([]uint32, len(ids)/alertIDSize)
 		for i := range m.sentAlerts {
-			m.sentAlerts[i] = binary.BigEndian.Uint32(ids[4*i:])
+			m.sentAlerts[i] = binary.BigEndian.Uint32(ids[i*alertIDSize:])
 		}
-		b = ids[4*count:]
+		b = rest
 	}
 
 	if len(b) >= 2 && b[0] == tagFeatures {
 		m.features = b[1]
 	}
+}
+
+// cutList splits b after the list at its start, which is a count (1 byte) and that many items of itemSize bytes. ok is
+// false if the list is truncated or has more than maxCount items.
+func cutList(b []byte, itemSize, maxCount int) (items, rest []byte, ok bool) {
+	if len(b) == 0 {
+		return nil, nil, false
+	}
+
+	count := int(b[0])
+	end := 1 + count*itemSize
+	if count > maxCount || end > len(b) {
+		return nil, nil, false
+	}
+	return b[1:end], b[end:], true
 }

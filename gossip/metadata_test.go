@@ -32,7 +32,7 @@ const (
 // Metadata written by older agents must remain readable.
 func TestMetadataEncodingIsStable(t *testing.T) {
 	meta := sampleMeta()
-	encoded := meta.appendTo(nil)
+	encoded := meta.encode()
 
 	if got := hex.EncodeToString(encoded); got != hexSampleMeta {
 		t.Errorf("encoded metadata = %s, want %s", got, hexSampleMeta)
@@ -42,7 +42,7 @@ func TestMetadataEncodingIsStable(t *testing.T) {
 }
 
 func TestInvalidMetadataIsRejected(t *testing.T) {
-	encoded := sampleMeta().appendTo(nil)
+	encoded := sampleMeta().encode()
 	for n := range len(encoded) {
 		if _, err := parseMeta(encoded[:n]); err == nil {
 			t.Errorf("parseMeta of the first %d bytes succeeded, want an error", n)
@@ -69,13 +69,13 @@ func TestAlertIDsAreAppendedToMetadata(t *testing.T) {
 	meta.sentAlerts = []uint32{7, 0xdeadbeef}
 
 	const want = hexSampleMeta + "01" + "02" + "00000007" + "deadbeef" // tag, count and IDs
-	if got := hex.EncodeToString(meta.appendTo(nil)); got != want {
+	if got := hex.EncodeToString(meta.encode()); got != want {
 		t.Errorf("encoded metadata with alert IDs = %s, want %s", got, want)
 	}
 
 	for _, alerts := range [][]uint32{nil, {}, {1}, make([]uint32, maxSentAlerts)} {
 		meta.sentAlerts = alerts
-		wantParsedMeta(t, meta.appendTo(nil), meta)
+		wantParsedMeta(t, meta.encode(), meta)
 	}
 }
 
@@ -84,7 +84,7 @@ func TestLongestMetadataFitsMemberlistLimit(t *testing.T) {
 	meta.sentAlerts = make([]uint32, maxSentAlerts)
 	meta.version = strings.Repeat("v", 1000)
 
-	if n := len(meta.appendTo(nil)); n > maxMetaSize {
+	if n := len(meta.encode()); n > maxMetaSize {
 		t.Errorf("the longest metadata has %d bytes, want at most %d", n, maxMetaSize)
 	}
 }
@@ -121,7 +121,7 @@ func TestHighestCommonWireVersion(t *testing.T) {
 }
 
 func FuzzMeta(f *testing.F) {
-	f.Add(nodeMeta{wireVersions: Wire{1, 2}, keys: []KeyID{{1}}, version: "x"}.appendTo(nil))
+	f.Add(nodeMeta{wireVersions: Wire{1, 2}, keys: []KeyID{{1}}, version: "x"}.encode())
 	f.Add([]byte{1})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		m, err := parseMeta(b)
@@ -135,13 +135,13 @@ func FuzzMeta(f *testing.F) {
 		if wire := m.wireVersions; wire.Min == 0 || wire.Min > wire.Max {
 			t.Fatalf("parseMeta returned the wire versions %v, want a valid range", wire)
 		}
-		wantParsedMeta(t, m.appendTo(nil), m)
+		wantParsedMeta(t, m.encode(), m)
 	})
 }
 
 func TestMetadataFeatureFlagsRoundTrip(t *testing.T) {
 	for _, alerts := range [][]uint32{nil, {}, {7, 8}} {
 		meta := nodeMeta{wireVersions: Wire{1, 3}, sentAlerts: alerts, features: featureQuery}
-		wantParsedMeta(t, meta.appendTo(nil), meta)
+		wantParsedMeta(t, meta.encode(), meta)
 	}
 }

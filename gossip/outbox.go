@@ -77,7 +77,7 @@ func (o *outbox) push(peer string, msg []byte) bool {
 // drainQueue sends a peer's messages until none is left. A batch that cannot be sent is dropped.
 func (o *outbox) drainQueue(peer string, q *sendQueue) {
 	for {
-		batch, count, size := o.nextBatch(peer, q)
+		batch, count, size := o.nextBatchOrRemoveQueue(peer, q)
 		if count == 0 {
 			return
 		}
@@ -98,9 +98,10 @@ func (o *outbox) drainQueue(peer string, q *sendQueue) {
 	}
 }
 
-// nextBatch encodes the oldest messages as a batch, and returns their number and total size. They stay queued until
-// dequeue is called. If there are none, nextBatch removes the queue, so that the next push starts a new goroutine.
-func (o *outbox) nextBatch(peer string, q *sendQueue) (batch []byte, count, size int) {
+// nextBatchOrRemoveQueue encodes the oldest messages as a batch, and returns their number and total size. They stay
+// queued until dequeue is called. If there are none, it removes the queue, so that the next push starts a new
+// goroutine.
+func (o *outbox) nextBatchOrRemoveQueue(peer string, q *sendQueue) (batch []byte, count, size int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
@@ -138,7 +139,7 @@ func (o *outbox) sendWithRetry(peer string, batch []byte) bool {
 	return false
 }
 
-// dequeue removes the messages that nextBatch has returned.
+// dequeue removes the oldest count messages, whose total size is size.
 func (o *outbox) dequeue(q *sendQueue, count, size int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

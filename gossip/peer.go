@@ -37,11 +37,13 @@ func parsePeer(text string, defaultPort uint16) (*configuredPeer, error) {
 	if addr, err := netip.ParseAddr(strings.Trim(text, "[]")); err == nil {
 		text = netip.AddrPortFrom(addr, defaultPort).String()
 	}
-	host, portText, err := net.SplitHostPort(text)
-	if err == nil {
-		p.host = host
-	} else if strings.Contains(text, ":") {
-		return nil, invalid(err)
+	var portText string
+	var err error
+	if strings.Contains(text, ":") {
+		p.host, portText, err = net.SplitHostPort(text)
+		if err != nil {
+			return nil, invalid(err)
+		}
 	}
 
 	if portText != "" {

@@ -39,7 +39,9 @@ const (
 	responseBusy = 1 // all handlers are in use; the response is empty
 )
 
-type queryID [8]byte
+const queryIDSize = 8
+
+type queryID [queryIDSize]byte
 
 // queryTracker holds the outgoing and incoming queries that are in progress.
 type queryTracker struct {
@@ -112,10 +114,9 @@ func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byt
 func (c *Cluster) sendWithRetryUntilDone(ctx context.Context, peer string, kind byte, payload []byte) {
 	msg := append(appendEnvelope(nil, kind, c.opts.Name), payload...)
 	for c.sendEnvelope(peer, msg) != nil {
-		select {
-		case <-ctx.Done():
+		sleep(ctx, queryRetryInterval)
+		if ctx.Err() != nil {
 			return
-		case <-time.After(queryRetryInterval):
 		}
 	}
 }
@@ -123,7 +124,7 @@ func (c *Cluster) sendWithRetryUntilDone(ctx context.Context, peer string, kind 
 // onQuery starts a goroutine that responds to a query. If too many responses are in progress, it drops the query, and
 // the peer times out.
 func (c *Cluster) onQuery(peer string, payload []byte) {
-	if c.opts.Query == nil || len(payload) < len(queryID{}) || len(payload) > len(queryID{})+MaxQuery {
+	if c.opts.Query == nil || len(payload) < queryIDSize || len(payload) > queryIDSize+MaxQuery {
 		c.counters.malformed.Add(1)
 		return
 	}
@@ -150,7 +151,7 @@ func (c *Cluster) onQuery(peer string, payload []byte) {
 		defer cancel()
 
 		id := queryID(payload)
-		response := c.handleQuery(ctx, peer, payload[len(id):])
+		response := c.handleQuery(ctx, peer, payload[queryIDSize:])
 		c.sendWithRetryUntilDone(ctx, peer, kindResponse, append(id[:], response...))
 	})
 }
@@ -168,7 +169,8 @@ func (c *Cluster) handleQuery(ctx context.Context, peer string, request []byte) 
 
 // onResponse passes a response to the pending Query call, if there still is one.
 func (c *Cluster) onResponse(peer string, payload []byte) {
-	if len(payload) <= len(queryID{}) || len(payload) > len(queryID{})+1+MaxQuery {
+	const headerSize = queryIDSize + 1 // the ID and the status code
+	if len(payload) < headerSize || len(payload) > headerSize+MaxQuery {
 		c.counters.malformed.Add(1)
 		return
 	}
@@ -180,7 +182,7 @@ func (c *Cluster) onResponse(peer string, payload []byte) {
 	// If the call has already returned, the channel is nil and therefore never ready.
 	waiting := queries.pending[pendingQuery{peer, queryID(payload)}]
 	select {
-	case waiting <- payload[len(queryID{}):]:
+	case waiting <- payload[queryIDSize:]:
 	default:
 	}
 }

@@ -59,29 +59,30 @@ type joinAttempt struct {
 
 // run contacts missing peers immediately and then periodically, until ctx is done.
 func (r *rejoiner) run(ctx context.Context) {
+	defer r.wg.Wait()
+
+	const firstRound, laterRound = true, false
+	r.joinMissingPeers(ctx, firstRound)
+
+	// The interval between rounds starts short and doubles, since the other nodes may also be starting.
 	wait := min(time.Second, r.interval)
-	for firstRound := true; ; firstRound = false {
-		r.joinMissingPeers(ctx, firstRound)
-
-		// The interval between join attempts starts short and doubles, since the other nodes may also be starting.
-		delay := wait*4/5 + rand.N(wait*2/5+1) // 80 to 120% of wait
-		wait = min(2*wait, r.interval)
-
-		// Until the next round, contact only unsynced members.
-		nextRound := time.After(delay)
-		for waiting := true; waiting; {
-			select {
-			case <-ctx.Done():
-				r.wg.Wait()
-				return
-			case <-r.resyncSignal:
-				r.joinUnsyncedMembers(ctx)
-			case <-nextRound:
-				waiting = false
-			}
+	nextRound := time.After(withJitter(wait))
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-r.resyncSignal:
+			r.joinUnsyncedMembers(ctx)
+		case <-nextRound:
+			r.joinMissingPeers(ctx, laterRound)
+			wait = min(2*wait, r.interval)
+			nextRound = time.After(withJitter(wait))
 		}
 	}
 }
+
+// withJitter returns a random duration between 80% and 120% of d.
+func withJitter(d time.Duration) time.Duration { return d*4/5 + rand.N(d*2/5+1) }
 
 // joinMissingPeers runs one round: it updates the list of missing peers, and starts an attempt to join each of them.
 func (r *rejoiner) joinMissingPeers(ctx context.Context, firstRound bool) {
@@ -180,9 +181,10 @@ func (r *rejoiner) joinTargets(firstRound bool) (list []joinTarget) {
 		add("", at)
 	}
 	for _, m := range r.members.missing() {
-		if !firstRound || !m.Left {
-			add(m.Name, m.Addr)
+		if firstRound && m.Left {
+			continue
 		}
+		add(m.Name, m.Addr)
 	}
 	return list
 }
@@ -329,12 +331,9 @@ func (r *rejoiner) unreachedPeers(members []Member) (unreached []Member) {
 func (r *rejoiner) contactResultLocked(p *configuredPeer, members []Member) (reached bool, problem error) {
 	for _, at := range p.addrs {
 		isMember := slices.ContainsFunc(members, func(m Member) bool { return m.Addr == at.String() })
-		if isMember || r.isSelf(at) {
-			return true, nil
-		}
-
 		attempt := r.attempts[at]
-		if !attempt.aliasSeenAt.IsZero() {
+		isAlias := !attempt.aliasSeenAt.IsZero()
+		if isMember || r.isSelf(at) || isAlias {
 			return true, nil
 		}
 		problem = cmp.Or(attempt.err, problem)

@@ -67,10 +67,13 @@ func (t *transport) request(to netip.AddrPort, msgType byte, parts ...any) (resp
 // ping returns nil if the node at an address has the given name, and this cluster's key and label.
 func (t *transport) ping(name string, at netip.AddrPort) error {
 	response, err := t.request(at, typePing, struct{ Node string }{name})
-	if err == nil && response[0] != typeAck {
+	if err != nil {
+		return err
+	}
+	if response[0] != typeAck {
 		return errMalformed
 	}
-	return err
+	return nil
 }
 
 // fetchRecord returns what the node at an address has recorded about the named member. The result is the zero value if
@@ -83,20 +86,22 @@ func (t *transport) fetchRecord(at netip.AddrPort, name string) (nodeRecord, err
 	}
 
 	var header pushPullHeader
-	if response[0] != typePushPull || !decodeMap(response[1:], &header) {
+	msgType, body := response[0], response[1:]
+	if msgType != typePushPull || !decodeMap(body, &header) {
 		return nodeRecord{}, errMalformed
 	}
 
-	rest := response[1:]
+	// The records follow the header. skipMap cannot fail, because request has validated all of them.
+	records, _ := skipMap(body)
 	for range header.Nodes {
-		rest, _ = skipMap(rest) // checkPushPull has validated all maps
 		var record nodeRecord
-		if !decodeMap(rest, &record) {
+		if !decodeMap(records, &record) {
 			return nodeRecord{}, errMalformed
 		}
 		if record.Name == name {
 			return record, nil
 		}
+		records, _ = skipMap(records)
 	}
 	return nodeRecord{}, nil
 }

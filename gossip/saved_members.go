@@ -57,7 +57,6 @@ func (c *Cluster) State() []byte {
 
 // restoreMembers loads Options.State, unless it was saved with another node name or other configured peers.
 func (c *Cluster) restoreMembers(peers []*configuredPeer) {
-	c.configHash = configHash(c.opts.Name, peers)
 	if len(c.opts.State) == 0 {
 		return
 	}

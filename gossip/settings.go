@@ -179,12 +179,22 @@ func (c *Cluster) listen() (err error) {
 	}
 	c.rejoiner = c.newRejoiner(peers, port)
 
-	// chooseAdvertiseAddr needs the rejoiner, because it looks at the routes to the configured peers.
-	ip, err := c.chooseAdvertiseAddr(advertise.Addr())
-	if err != nil {
-		return err
+	// CheckAddr later verifies that the host still has the configured addresses. That is impossible for one that is not
+	// on an interface now, such as that of a NAT gateway.
+	c.configuredAddrs = filterInterfaceAddrs(c.bindAddr, advertise.Addr())
+
+	// Advertise the configured address, or else the listen address. If that is a wildcard, detect the address.
+	ip := cmp.Or(advertise.Addr(), c.bindAddr)
+	c.addrDetected = !advertise.IsValid() && c.bindAddr.IsUnspecified()
+	if c.addrDetected {
+		ip, err = c.detectAddr() // needs c.rejoiner
+		if err != nil {
+			return err
+		}
 	}
 	advertise = netip.AddrPortFrom(ip, cmp.Or(advertise.Port(), port))
+
+	c.configHash = configHash(c.opts.Name, peers)
 	c.restoreMembers(peers)
 
 	c.transport = c.newTransport(tcp, udp, advertise)
@@ -208,9 +218,9 @@ func (c *Cluster) listen() (err error) {
 func (c *Cluster) parseAddresses() (bind, advertise netip.AddrPort, err error) {
 	opts := &c.opts
 	if opts.Bind == "" {
-		opts.Bind = fmt.Sprintf("0.0.0.0:%d", DefaultPort)
+		opts.Bind = "0.0.0.0" // ParseBind adds DefaultPort
 		if c.codec.unencrypted {
-			opts.Bind = fmt.Sprintf("127.0.0.1:%d", DefaultPort)
+			opts.Bind = "127.0.0.1"
 		}
 	}
 
@@ -298,7 +308,8 @@ func (c *Cluster) joinPeer(name string, at netip.AddrPort) (err error) {
 	if _, why, ok := strings.Cut(text, "failed to join "+at.String()+": "); ok {
 		text = why
 	}
-	return errors.New(strings.Join(strings.Fields(text), " "))
+	oneLine := strings.Join(strings.Fields(text), " ")
+	return errors.New(oneLine)
 }
 
 func (c *Cluster) memberlistConfig() *memberlist.Config {

@@ -23,20 +23,16 @@ type streamConn struct {
 }
 
 // Read returns the bytes of the validated frame. It needs no lock, because only the goroutine that dialed the stream or
-// received it from StreamCh calls it.
+// received it from StreamCh calls it. On an outgoing stream, the first call reads and validates the whole response.
 func (s *streamConn) Read(p []byte) (n int, err error) {
-	err = errPanicked // returned if read panics
+	err = errPanicked // returned if validating the response panics
 	defer s.transport.panics.recoverPanic()
-	return s.read(p)
-}
 
-// read is Read without the recovery. On an outgoing stream, the first call reads and validates the whole response.
-func (s *streamConn) read(p []byte) (int, error) {
 	if s.awaitingResponse {
 		s.awaitingResponse = false
 		frame, err := s.transport.codec.readFrame(s.Conn, responseFrame, nil)
 		if err != nil {
-			s.reader = &frameReader{}
+			s.reader = &frameReader{} // later calls return EOF
 			if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
 				return 0, errHungUp // the remote transport closes a stream that it cannot decrypt
 			}

@@ -28,6 +28,10 @@ const (
 	// maxLostProbes is the number of consecutive lost probes after which messages to a peer are sent over TCP.
 	maxLostProbes = 3
 
+	// These two times are multiples of udpMonitor.baseInterval.
+	lateAckIntervals     = 10 // how long the acknowledgement of a probe still counts
+	faultReportIntervals = 20 // how long a path must have used TCP before its fault is reported
+
 	// firstProbeSeq is the lowest sequence number of a probe. It keeps probes apart from memberlist's own pings, which
 	// count up from 1.
 	firstProbeSeq = 1 << 31
@@ -99,11 +103,12 @@ func (u *udpMonitor) tick(now time.Time) {
 		alive[peer] = u.pathLocked(peer)
 	}
 	u.paths = alive
-	maps.DeleteFunc(u.probes, func(_ uint32, p pendingProbe) bool { return now.Sub(p.sentAt) > 10*u.baseInterval })
+	maxProbeAge := lateAckIntervals * u.baseInterval
+	maps.DeleteFunc(u.probes, func(_ uint32, p pendingProbe) bool { return now.Sub(p.sentAt) > maxProbeAge })
 
 	// Collect what to send, and send it after unlocking.
 	var sends []func()
-	periodicDue := u.duePeriodicProbesLocked(now)
+	periodicDue := u.schedulePeriodicProbesLocked(now)
 	probeTimeout := u.baseInterval * 3 / 4
 	for peer, p := range alive {
 		for _, msg := range p.expireProbe(now, probeTimeout) {
@@ -113,7 +118,7 @@ func (u *udpMonitor) tick(now time.Time) {
 			u.seq++
 			seq := u.seq | firstProbeSeq
 			u.probes[seq] = pendingProbe{peer: peer, fullSize: size >= fullProbeSize, sentAt: now}
-			p.pendingSeq = seq
+			p.pendingSeq = seq // of two probes, the path waits for the second, which is the larger
 			sends = append(sends, func() { u.sendProbe(peer, seq, size) })
 		}
 	}
@@ -186,10 +191,10 @@ func (u *udpMonitor) idleProbeInterval() time.Duration {
 	return max(10*u.baseInterval, time.Duration(len(u.paths))*u.baseInterval*3/20)
 }
 
-// duePeriodicProbesLocked returns the paths that get their periodic full probe now. While no probes are being lost, the
-// paths take turns at one probe per 2.5 seconds, which limits idle traffic in a cluster of any size. After a loss,
-// every path is tested at idleProbeInterval, because the cause may affect other peers too.
-func (u *udpMonitor) duePeriodicProbesLocked(now time.Time) map[*udpPath]bool {
+// schedulePeriodicProbesLocked chooses the paths that get their periodic full probe now. While no probes are being
+// lost, the paths take turns at one probe per 2.5 seconds, which limits idle traffic in a cluster of any size. After a
+// loss, every path is tested at idleProbeInterval, because the cause may affect other peers too.
+func (u *udpMonitor) schedulePeriodicProbesLocked(now time.Time) map[*udpPath]bool {
 	anyLost := false
 	for _, p := range u.paths {
 		anyLost = anyLost || p.lostProbes > 0
@@ -246,27 +251,30 @@ func (p *udpPath) expireProbe(now time.Time, timeout time.Duration) (resend [][]
 // startProbesLocked returns the sizes of the probes to send on a path now, and records them as sent. The last probe is
 // at least as large as any datagram since the previous one, so its acknowledgement shows that they get through.
 func (u *udpMonitor) startProbesLocked(p *udpPath, periodicDue bool, now time.Time) (sizes []int) {
+	if p.pendingSeq != noProbe {
+		return nil // wait for the acknowledgement or the timeout
+	}
+
 	sinceLastProbe := now.Sub(p.lastProbe)
 	switch {
-	case p.pendingSeq != noProbe:
-	// Wait for the acknowledgement or the timeout.
 	case p.usesTCP():
-		// The full probe detects a recovery. The small one tells UDPLargeLost from UDPBlocked.
-		if sinceLastProbe >= u.idleProbeInterval()/4 {
-			sizes = []int{unpaddedProbe, fullProbeSize}
+		if sinceLastProbe < u.idleProbeInterval()/4 {
+			return nil
 		}
+		// The full probe detects a recovery. The small one tells UDPLargeLost from UDPBlocked.
+		sizes = []int{unpaddedProbe, fullProbeSize}
 	case p.lostProbes > 0 || periodicDue:
 		sizes = []int{max(fullProbeSize, p.maxSizeSinceProbe)}
 		p.nextFullProbe = now.Add(u.idleProbeInterval())
 	case len(p.sentSinceProbe) > 0 && sinceLastProbe >= u.baseInterval/2:
 		// Confirm the recent datagrams.
 		sizes = []int{p.maxSizeSinceProbe}
+	default:
+		return nil
 	}
 
-	if sizes != nil {
-		p.lastProbe = now
-		p.awaitingAck = p.takeSent()
-	}
+	p.lastProbe = now
+	p.awaitingAck = p.takeSent()
 	return sizes
 }
 
@@ -278,7 +286,7 @@ func (u *udpMonitor) pathFault(peer string, now time.Time) UDPFault {
 
 	p := u.paths[peer]
 	switch {
-	case !p.usesTCP() || now.Sub(p.tcpFallbackSince) < 20*u.baseInterval:
+	case !p.usesTCP() || now.Sub(p.tcpFallbackSince) < faultReportIntervals*u.baseInterval:
 		return ""
 	case now.Sub(p.lastSmallAck) < u.idleProbeInterval():
 		return UDPLargeLost

@@ -97,7 +97,7 @@ func (o *Options) listen(bind netip.AddrPort) (tcp *net.TCPListener, udp *net.UD
 
 		tcp.Close()
 		if bind.Port() != 0 {
-			break
+			break // only a port that the kernel chose can be exchanged for another
 		}
 	}
 	return nil, nil, err
@@ -393,14 +393,16 @@ func (t *transport) Shutdown() error {
 	open := slices.Collect(maps.Keys(t.conns))
 	t.mu.Unlock()
 
-	err := errors.Join(t.tcp.Close(), t.udp.Close())
+	tcpErr := t.tcp.Close()
+	udpErr := t.udp.Close()
 	for _, stream := range open {
 		stream.Conn.Close() // the goroutine using the stream gets an error and calls Close
 	}
 	t.wg.Wait()
 
+	err := errors.Join(tcpErr, udpErr)
 	if errors.Is(err, net.ErrClosed) {
-		return nil
+		return nil // Shutdown was called before
 	}
 	return err
 }
