@@ -211,7 +211,7 @@ func (c *Cluster) Query(ctx context.Context, peer string, request []byte) ([]byt
 	return conn.Query(ctx, peer, request)
 }
 
-// PeerRules returns allowlist rules that prevent the addresses of the peers from being blocked.
+// PeerRules returns allowlist rules (block.Never) that prevent the addresses of the peers from being blocked.
 func (c *Cluster) PeerRules() (list []block.Never) {
 	if c.replica == nil {
 		return nil
@@ -227,13 +227,13 @@ func (c *Cluster) PeerRules() (list []block.Never) {
 	return list
 }
 
-// knownSendersShard returns shard n of the addresses that this host knows as legitimate senders, and the number of the
-// next shard. The list is sent to peers one shard at a time.
+// knownSendersShard returns shard n of this host's known senders, which are the addresses that it has learned to be
+// legitimate, and the number of the next shard. The list is sent to peers one shard at a time.
 func (c *Cluster) knownSendersShard(n int) ([]netip.Addr, int) {
 	return c.opts.History.Senders.LocallyKnownInShard(n, c.trustedNow())
 }
 
-// mergeKnownSenders stores the addresses that a peer knows as legitimate senders.
+// mergeKnownSenders stores the known senders of a peer.
 func (c *Cluster) mergeKnownSenders(list []netip.Addr) {
 	c.opts.History.Senders.MergeFromPeer(list, c.trustedNow())
 }

@@ -106,11 +106,11 @@ func applyKeyRequest(conn *gossip.Cluster, req control.KeyRequest) (id gossip.Ke
 	id = keys[i].ID
 	switch req.Do {
 	case "use":
-		err = conn.UseKey(id, req.Force)
+		return id, conn.UseKey(id, req.Force)
 	case "remove":
-		err = conn.RemoveKey(id, req.Force)
+		return id, conn.RemoveKey(id, req.Force)
 	}
-	return id, err
+	return id, nil
 }
 
 // toConflictError converts a gossip error that has a hint to an API error with status 409. It returns other errors
@@ -164,10 +164,11 @@ func (c *Cluster) ChangeOrigin(user string, req control.OriginRequest) (string, 
 
 	members := c.Peers().Members
 	i := slices.IndexFunc(members, func(m control.Peer) bool {
-		// An unreached peer may be listed under its entry in cluster.peers, which need not be its node name.
+		// A configured peer that was never reached is listed under its entry in cluster.peers, which may be an address.
+		// Its name is a node name only if it was a member before, and so has an address or entries.
 		hasReplicated := m.Entries > 0 || m.Lag > 0 || m.Suspended
-		isNodeName := m.State != string(gossip.Unreached) || m.Addr != "" || hasReplicated
-		return m.Name == req.Node && isNodeName
+		isConfigEntry := m.State == string(gossip.Unreached) && m.Addr == "" && !hasReplicated
+		return m.Name == req.Node && !isConfigEntry
 	})
 	if i < 0 {
 		return "", &control.Error{
@@ -177,13 +178,14 @@ func (c *Cluster) ChangeOrigin(user string, req control.OriginRequest) (string, 
 		}
 	}
 
+	node := &members[i]
 	switch req.Do {
 	case "suspend":
-		return c.suspendOrigin(user, &members[i])
+		return c.suspendOrigin(user, node)
 	case "resume":
-		return c.resumeOrigin(user, &members[i])
+		return c.resumeOrigin(user, node)
 	}
-	return c.clearOrigin(user, &members[i])
+	return c.clearOrigin(user, node)
 }
 
 // suspendOrigin stops enforcing a peer's entries on this node.

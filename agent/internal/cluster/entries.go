@@ -54,6 +54,8 @@ func (c *Cluster) handleEntries(entries []block.Entry) {
 // remoteAuditRecord describes a peer's entry for the audit trail.
 func remoteAuditRecord(e *block.Entry, now time.Time) store.Audit {
 	record := store.Audit{Time: now.UTC(), Who: "node " + e.Origin, Action: auditAction(e), Prefix: e.Prefix}
+	// A block can also end without an operator: on the self-service page, or on probation, when a blocked client is let
+	// through for a while and behaves well.
 	switch {
 	case e.Target != "": // the entry is an origin clear
 		record.Detail = "all entries of node " + e.Target

@@ -61,6 +61,7 @@ func (c *Cluster) handleScores(list []replica.EvidenceUpdate) {
 			continue
 		}
 
+		// A peer that has penalized the client asks for evidence in its favor.
 		if update.Asks && accepted >= minAcceptedToReply {
 			queued := c.replica.ReplyWithEvidence(update.Source, roundPoints(points), roundPoints(accepted))
 			if queued {
@@ -109,7 +110,7 @@ func evidenceOptions(cfg config.Block, sharesBlocks bool) replica.EvidenceOption
 	return replica.EvidenceOptions{
 		Threshold:      cfg.Threshold,
 		HalfLife:       cfg.HalfLife,
-		Floor:          uint32(max(1, cfg.Threshold/10)),
+		Floor:          uint32(max(1, cfg.Threshold/10)), // fewer points are not worth reporting
 		WithholdPoints: !sharesBlocks,
 	}
 }

@@ -50,10 +50,12 @@ func (c *Cluster) RunMembership(ctx context.Context, respond QueryHandler) error
 		if err := conn.Leave(leaveTimeout); err != nil {
 			c.log.Debug("cannot announce departure to the peers", "error", err)
 		}
-		err := conn.Close()
+		closeErr := conn.Close()
 		if ctx.Err() != nil {
-			return err
+			return closeErr
 		}
+
+		// The address has changed. Open a new connection, whether or not the old one closed cleanly.
 		c.transport.Gossip.Store(nil)
 	}
 }

@@ -20,15 +20,15 @@ const stateGone = "gone"
 // Peers returns the membership and replication state for `mxshieldctl peers`.
 func (c *Cluster) Peers() control.Peers {
 	warnings := map[string]string{}
-	report := c.peerReport(warnings)
+	report := c.reportAndAddWarnings(warnings)
 	for _, key := range slices.Sorted(maps.Keys(warnings)) {
 		report.Warnings = append(report.Warnings, warnings[key])
 	}
 	return report
 }
 
-// peerReport is like Peers, but adds the warnings to a map, by key.
-func (c *Cluster) peerReport(warnings map[string]string) control.Peers {
+// reportAndAddWarnings is like Peers, but adds the warnings to a map, by key.
+func (c *Cluster) reportAndAddWarnings(warnings map[string]string) control.Peers {
 	report := control.Peers{
 		Node:      c.opts.Node,
 		Clustered: c.replica != nil,
@@ -40,7 +40,8 @@ func (c *Cluster) peerReport(warnings map[string]string) control.Peers {
 	}
 
 	stats := c.replica.Stats()
-	report.Muted = stats.Muted
+	report.Counters = replicaCounters(&stats)
+	report.Muted = stats.Muted // why this node withholds its new entries, if it does
 	report.Encrypted = c.cfg.KeyFile != ""
 	if conn := c.transport.Gossip.Load(); conn != nil {
 		offset, _ := conn.ClockOffset()
@@ -49,11 +50,10 @@ func (c *Cluster) peerReport(warnings map[string]string) control.Peers {
 		for _, m := range conn.Members() {
 			report.Members = append(report.Members, describeMember(m))
 		}
-		addGossipCounters(report.Counters, conn.Counters())
+		maps.Copy(report.Counters, gossipCounters(conn.Counters()))
 	}
 
 	// Add what replication and the block table know about each node.
-	addReplicaCounters(report.Counters, &stats)
 	for _, origin := range stats.Origins { // a node has one for each of its runs
 		peer := findOrAddPeer(&report, origin.Origin)
 		peer.Entries += origin.Live
@@ -103,18 +103,20 @@ func describeMember(m gossip.Member) control.Peer {
 // case for a node that is gone, and for this node while the cluster port is not open.
 func findOrAddPeer(report *control.Peers, name string) *control.Peer {
 	i := slices.IndexFunc(report.Members, func(m control.Peer) bool { return m.Name == name })
-	if i < 0 {
-		i = len(report.Members)
-		report.Members = append(report.Members, control.Peer{Name: name, Self: name == report.Node, State: stateGone})
-		if name == report.Node {
-			report.Members[i].State = string(gossip.Alive)
-		}
+	if i >= 0 {
+		return &report.Members[i]
 	}
-	return &report.Members[i]
+
+	row := control.Peer{Name: name, Self: name == report.Node, State: stateGone}
+	if row.Self {
+		row.State = string(gossip.Alive)
+	}
+	report.Members = append(report.Members, row)
+	return &report.Members[len(report.Members)-1]
 }
 
-func addGossipCounters(to map[string]uint64, c gossip.Counters) {
-	maps.Copy(to, map[string]uint64{
+func gossipCounters(c gossip.Counters) map[string]uint64 {
+	return map[string]uint64{
 		"packets":       c.Packets,
 		"streams":       c.Streams,
 		"sent_packets":  c.SentPackets,
@@ -129,11 +131,11 @@ func addGossipCounters(to map[string]uint64, c gossip.Counters) {
 		"unsent":        c.Unsent,
 		"send_errors":   c.SendErrors,
 		"crashed":       c.Crashed,
-	})
+	}
 }
 
-func addReplicaCounters(to map[string]uint64, s *replica.Stats) {
-	maps.Copy(to, map[string]uint64{
+func replicaCounters(s *replica.Stats) map[string]uint64 {
+	return map[string]uint64{
 		"entries_merged":     s.Merged,
 		"entries_repaired":   s.Repaired,
 		"entries_early":      s.Early,
@@ -149,7 +151,7 @@ func addReplicaCounters(to map[string]uint64, s *replica.Stats) {
 		"suspensions":        s.Suspensions,
 		"evidence":           uint64(s.Evidence),
 		"evidence_dropped":   s.EvidenceDropped,
-	})
+	}
 }
 
 // EnforcingPeers returns the names of the peers that are not known to be in a dry run. It includes peers whose agent
@@ -175,7 +177,7 @@ func (c *Cluster) Status(s *control.Status, warnings map[string]string) {
 		return
 	}
 
-	report := c.peerReport(warnings)
+	report := c.reportAndAddWarnings(warnings)
 	status := &control.ClusterStatus{
 		Addr:        report.Addr,
 		ClockOffset: report.ClockOffset,

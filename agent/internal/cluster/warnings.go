@@ -35,12 +35,14 @@ func (c *Cluster) addWarnings(report *control.Peers, stats *replica.Stats, warni
 	affected := map[string][]string{}
 	for i := range report.Members {
 		member := &report.Members[i]
-		if !member.Self {
-			addPeerProblems(affected, member)
-			addSuspensionWarning(warnings, member)
-		} else if member.Problem != "" {
-			warnings["cluster name"] = "another node uses the same name as this node: " + member.Problem
+		if member.Self {
+			if member.Problem != "" {
+				warnings["cluster name"] = "another node uses the same name as this node: " + member.Problem
+			}
+			continue
 		}
+		addPeerProblems(affected, member)
+		addSuspensionWarning(warnings, member)
 	}
 	for _, peer := range stats.Unmatched {
 		if !peer.DiffersSince.IsZero() && time.Since(peer.DiffersSince) >= differenceWarnThreshold {
@@ -67,35 +69,39 @@ func (c *Cluster) addWarnings(report *control.Peers, stats *replica.Stats, warni
 
 // addPeerProblems adds a description of the peer to affected, under each problem that it has.
 func addPeerProblems(affected map[string][]string, peer *control.Peer) {
+	addProblem := func(problem, description string) { affected[problem] = append(affected[problem], description) }
+
+	// A peer has at most one of these problems.
 	switch state := gossip.State(peer.State); {
 	case state == gossip.Unreached:
 		description := fmt.Sprintf("%.100s", peer.Name)
 		if peer.Problem != "" {
 			description += fmt.Sprintf(" (%.200s)", peer.Problem)
 		}
-		affected["unreached"] = append(affected["unreached"], description)
+		addProblem("unreached", description)
 	case state == gossip.Incompatible:
 		description := fmt.Sprintf("%s (version %.64s, protocol %d to %d)",
 			peer.Name, peer.Version, peer.WireMin, peer.WireMax)
-		affected["incompatible"] = append(affected["incompatible"], description)
+		addProblem("incompatible", description)
 	case state == gossip.Failed:
-		affected["failed"] = append(affected["failed"], peer.Name+" since "+control.LocalTime(peer.Since))
+		addProblem("failed", peer.Name+" since "+control.LocalTime(peer.Since))
 	case peer.Problem != "":
-		affected["problem"] = append(affected["problem"], fmt.Sprintf("%s: %.200s", peer.Name, peer.Problem))
+		addProblem("problem", fmt.Sprintf("%s: %.200s", peer.Name, peer.Problem))
 	}
 
+	// It may have any number of these.
 	withDetail := func(detail string) string { return peer.Name + " (" + detail + ")" }
-	if peer.UDP != "" {
-		affected["udp "+peer.UDP] = append(affected["udp "+peer.UDP], withDetail(peer.Addr))
+	if peer.UDP != "" { // the kind of UDP fault
+		addProblem("udp "+peer.UDP, withDetail(peer.Addr))
 	}
 	if peer.LagSeconds >= lagWarnThreshold.Seconds() {
-		affected["lag"] = append(affected["lag"], withDetail(hint.Count(peer.Lag, "entry", "entries")))
+		addProblem("lag", withDetail(hint.Count(peer.Lag, "entry", "entries")))
 	}
 	if peer.ClockOffset != nil && math.Abs(*peer.ClockOffset) > skewWarnThreshold.Seconds() {
-		affected["clocks"] = append(affected["clocks"], fmt.Sprintf("%s (%+.0fs)", peer.Name, *peer.ClockOffset))
+		addProblem("clocks", fmt.Sprintf("%s (%+.0fs)", peer.Name, *peer.ClockOffset))
 	}
-	if peer.OverBudget > 0 {
-		affected["budget"] = append(affected["budget"], withDetail(hint.Count(peer.OverBudget, "block", "blocks")))
+	if peer.OverBudget > 0 { // automatic blocks beyond the peer's rate limit
+		addProblem("budget", withDetail(hint.Count(peer.OverBudget, "block", "blocks")))
 	}
 }
 

@@ -133,7 +133,7 @@ func findKey(pkg string, node ast.Node) (prefix string, key ast.Expr) {
 			return "", node.Args[2]
 		case pkg == "wiring" && name == "serveSocket":
 			return "", node.Args[0]
-		case strings.HasSuffix(name, "alarms.raise"):
+		case strings.HasSuffix(name, "alarms.raise"), pkg == "cluster" && name == "addProblem":
 			return "cluster ", node.Args[0]
 		}
 	case *ast.KeyValueExpr:
