@@ -775,6 +775,7 @@ func TestOpenRejectsInvalidOptions(t *testing.T) {
 		{"invalid peer", Options{Name: "a", Bind: "127.0.0.1:0", KeyFile: good, Peers: []string{"a/b"}}},
 		{"in use", Options{Name: "a", Bind: used.Addr().String(), KeyFile: good}},
 		{"invalid advertise address", Options{Name: "a", Bind: "127.0.0.1:0", KeyFile: good, Advertise: "0.0.0.0"}},
+		{"invalid advertise address", Options{Name: "a", Bind: "127.0.0.1:0", KeyFile: good, Advertise: "::ffff:0:0"}},
 	} {
 		node, err := Open(tt.opts)
 		if err == nil {

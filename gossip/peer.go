@@ -62,7 +62,7 @@ func parsePeer(text string, defaultPort uint16) (*configuredPeer, error) {
 		}
 		return p, nil
 	}
-	if addr.IsUnspecified() || addr.IsMulticast() {
+	if addr.Unmap().IsUnspecified() || addr.IsMulticast() {
 		return nil, invalid(fmt.Errorf("%s is not a unicast IP address", addr))
 	}
 	p.isIP = true

@@ -45,7 +45,7 @@ func TestParsePeer(t *testing.T) {
 func TestParsePeerRejectsInvalidAddresses(t *testing.T) {
 	for _, invalid := range []string{
 		"", ":7946", "mx2:0", "mx2:99999", "mx2:x",
-		"192.0.2", "0.0.0.0", "::", "224.0.0.1",
+		"192.0.2", "0.0.0.0", "::", "::ffff:0.0.0.0", "224.0.0.1",
 		"a b", "a/b", "-mx", "a..b", "mx1,mx2", "udp://mx1", strings.Repeat("a", 300),
 	} {
 		if got, err := parsePeer(invalid, DefaultPort); err == nil {

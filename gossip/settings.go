@@ -74,7 +74,7 @@ func ParseBind(s string) (netip.AddrPort, error) {
 // ParseAdvertise parses the address at which peers reach this node. The port is 0 if s has none.
 func ParseAdvertise(s string) (netip.AddrPort, error) {
 	a, err := parseAddrWithPort(s, 0)
-	if err != nil || a.Addr().IsUnspecified() || a.Addr().IsMulticast() {
+	if err != nil || a.Addr().Unmap().IsUnspecified() || a.Addr().IsMulticast() {
 		return a, withHint(fmt.Errorf("invalid advertise address %.80q", s),
 			"use the IP address at which peers reach this node, such as 192.0.2.25 or 192.0.2.25:7946")
 	}
