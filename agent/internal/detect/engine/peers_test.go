@@ -43,3 +43,22 @@ func TestPeerScoreBlocksOffenderInSharedIPv6Network(t *testing.T) {
 	f.wantNotBlocked(prefixAddr)
 	f.wantNotBlocked(sender)
 }
+
+// An unknown recipient in a foreign domain is also scored as a relay attempt. The first offence concerns the peers even
+// if the second has no weight.
+func TestForeignRecipientIsSharedWithoutRelayWeight(t *testing.T) {
+	f := newFixture(t)
+	f.opts.Clustered = true
+	f.opts.Scoring.Weights[maillog.RelayDenied] = 0
+
+	out := f.step(Event{&maillog.Event{
+		Kind:             maillog.UnknownRecipient,
+		Source:           addr("198.51.100.7"),
+		Time:             f.now,
+		Count:            1,
+		ForeignRecipient: true,
+	}})
+	if !out.ShareScore {
+		t.Error("ShareScore = false, want the client's score to be reported to the peers")
+	}
+}
