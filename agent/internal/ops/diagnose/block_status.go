@@ -37,9 +37,7 @@ func (inq *inquiry) checkSenders(known []Sender, logged []logsearch.Source) {
 		inq.addSender(hostPrefix(s.Addr), "", foundBy)
 	}
 
-	slices.SortStableFunc(inq.answer.Senders, func(a, b control.AskSender) int {
-		return cmp.Compare(inq.senderSortRank(&a), inq.senderSortRank(&b))
-	})
+	slices.SortStableFunc(inq.answer.Senders, inq.compareSenders)
 	if excess := len(inq.answer.Senders) - maxSenders; excess > 0 {
 		inq.answer.More += excess
 		inq.answer.Senders = inq.answer.Senders[:maxSenders]
@@ -51,20 +49,21 @@ func (inq *inquiry) checkSenders(known []Sender, logged []logsearch.Source) {
 // addSender adds a sending host to the diagnosis, or merges the new details into its existing entry. foundBy names
 // where the host was found, such as "spf" or "mx".
 func (inq *inquiry) addSender(prefix netip.Prefix, name string, foundBy []string) {
+	// The prefix may have been listed as part of a network. Now it has been found by itself.
+	delete(inq.isOnlyInRange, prefix)
+
 	i := inq.senderIndex(prefix)
 	if i < 0 {
-		for _, entry := range inq.senderEntries(prefix, name, foundBy) {
-			if inq.senderIndex(entry.Prefix) < 0 {
-				inq.answer.Senders = append(inq.answer.Senders, entry)
-				inq.isOnlyInRange[entry.Prefix] = entry.Prefix != prefix
-			}
+		isBlocked := inq.Blocklist.Decide(prefix).Drop
+		sender := control.AskSender{Prefix: prefix, Name: name, Known: foundBy, Blocked: isBlocked}
+		inq.answer.Senders = append(inq.answer.Senders, sender)
+		if !prefix.IsSingleIP() && !isBlocked {
+			inq.addBlocksInside(prefix, foundBy)
 		}
 		return
 	}
 
-	// The prefix may have been listed as part of a network. Now it has been found by itself.
-	delete(inq.isOnlyInRange, prefix)
-
+	// The sender is listed already. Its field Known has the places where it was found before.
 	existing := &inq.answer.Senders[i]
 	existing.Name = cmp.Or(existing.Name, name)
 	for _, source := range foundBy {
@@ -80,23 +79,18 @@ func (inq *inquiry) senderIndex(p netip.Prefix) int {
 	return slices.IndexFunc(inq.answer.Senders, func(s control.AskSender) bool { return s.Prefix == p })
 }
 
-// senderEntries returns the sender p with its block status. If p is a network that is not blocked as a whole, the
-// result also lists the blocked prefixes inside it. Blocks beyond the limit are added to the count in inq.answer.More.
-func (inq *inquiry) senderEntries(p netip.Prefix, name string, foundBy []string) []control.AskSender {
-	decision := inq.Blocklist.Decide(p)
-	entries := []control.AskSender{{Prefix: p, Name: name, Known: foundBy, Blocked: decision.Drop}}
-	if p.IsSingleIP() || decision.Drop {
-		return entries
-	}
+// addBlocksInside adds the blocked prefixes inside a network as senders. Those beyond the limit are only counted.
+func (inq *inquiry) addBlocksInside(network netip.Prefix, foundBy []string) {
+	blocks, total := inq.Blocklist.Inside(network, maxBlocksPerNetwork)
+	inq.answer.More += total - len(blocks)
 
-	inside, total := inq.Blocklist.Inside(p, maxBlocksPerNetwork)
-	for _, entry := range inside {
-		if inq.Blocklist.Decide(entry.Prefix).Drop {
-			entries = append(entries, control.AskSender{Prefix: entry.Prefix, Known: foundBy, Blocked: true})
+	for _, entry := range blocks {
+		p := entry.Prefix
+		if inq.Blocklist.Decide(p).Drop && inq.senderIndex(p) < 0 {
+			inq.answer.Senders = append(inq.answer.Senders, control.AskSender{Prefix: p, Known: foundBy, Blocked: true})
+			inq.isOnlyInRange[p] = true
 		}
 	}
-	inq.answer.More += total - len(inside)
-	return entries
 }
 
 // evidence is what links a host to the queried sender. Lower values are stronger.
@@ -106,10 +100,9 @@ const (
 	identified evidence = iota // the DNS or the text names the host, or it used the domain and the DNS authorizes it
 	inRange                    // the host is blocked within an authorized network, which other customers may share
 	claimed                    // the host used the domain in MAIL FROM, which any client can do
-	evidenceLevels
 )
 
-func (inq *inquiry) evidenceFor(s *control.AskSender) evidence {
+func (inq *inquiry) evidenceFor(s control.AskSender) evidence {
 	switch {
 	case s.Claimed():
 		return claimed
@@ -119,36 +112,42 @@ func (inq *inquiry) evidenceFor(s *control.AskSender) evidence {
 	return identified
 }
 
-// senderSortRank returns a sort key that puts blocked senders first, and orders each group by its evidence.
-func (inq *inquiry) senderSortRank(s *control.AskSender) evidence {
-	if s.Blocked {
-		return inq.evidenceFor(s)
+// compareSenders puts blocked senders first, and orders each group by its evidence.
+func (inq *inquiry) compareSenders(a, b control.AskSender) int {
+	switch {
+	case a.Blocked == b.Blocked:
+		return cmp.Compare(inq.evidenceFor(a), inq.evidenceFor(b))
+	case a.Blocked:
+		return -1
 	}
-	return inq.evidenceFor(s) + evidenceLevels
+	return 1
 }
 
 // maxExplainedSenders limits how many senders get a full explanation, because the history of each is read from
 // disk.
 const maxExplainedSenders = 5
 
-// explainSenders adds the unblock command to each blocked sender, and the output of `why` to the first few senders of
-// interest: those that are blocked, those whose block was lifted, and a sender that is the only one.
+// explainSenders adds the unblock command to each blocked sender, and the output of `mxshieldctl why` to the first few
+// senders of interest.
 func (inq *inquiry) explainSenders() {
-	explained := 0
+	var ofInterest []*control.AskSender
 	for i := range inq.answer.Senders {
 		sender := &inq.answer.Senders[i]
 		if sender.Blocked {
 			sender.Undo = "mxshieldctl unblock " + control.ShortPrefix(sender.Prefix)
 		}
 
-		if !sender.Blocked && len(inq.answer.Senders) > 1 && inq.liftOf(sender.Prefix) == nil {
-			continue
+		// A lift is the automatic end of a block, as opposed to an unblock by an operator.
+		isOnlySender := len(inq.answer.Senders) == 1
+		if sender.Blocked || isOnlySender || inq.liftOf(sender.Prefix) != nil {
+			ofInterest = append(ofInterest, sender)
 		}
-		explained++
-		if sender.Why != nil || explained > maxExplainedSenders {
-			continue
-		}
+	}
 
+	for _, sender := range ofInterest[:min(len(ofInterest), maxExplainedSenders)] {
+		if sender.Why != nil { // explained by an earlier call
+			continue
+		}
 		why, err := inq.Blocklist.Why(sender.Prefix)
 		if err != nil {
 			inq.addNote("Details are unavailable for %s: %v", control.ShortPrefix(sender.Prefix), err)
@@ -159,14 +158,14 @@ func (inq *inquiry) explainSenders() {
 }
 
 // isForger reports whether a host used the domain in MAIL FROM although its SPF record forbids that.
-func (inq *inquiry) isForger(s *control.AskSender) bool {
+func (inq *inquiry) isForger(s control.AskSender) bool {
 	return s.Claimed() && inq.dnsSenders.StrictSPF
 }
 
 // blockedSenders returns the blocked senders of the domain, except for forgers.
 func (inq *inquiry) blockedSenders() (list []control.AskSender) {
 	for _, s := range inq.answer.Senders {
-		if s.Blocked && !inq.isForger(&s) {
+		if s.Blocked && !inq.isForger(s) {
 			list = append(list, s)
 		}
 	}
@@ -179,7 +178,7 @@ func (inq *inquiry) hasBlockedSender() bool { return len(inq.blockedSenders()) >
 // one for each address family, because a dual-stack sender may use either. A host that may have forged the domain is
 // selected only if no other is blocked. blocked must be sorted by evidence, and must not be empty.
 func (inq *inquiry) sendersToUnblock(blocked []control.AskSender) (selected []control.AskSender) {
-	if inq.answer.About == "" { // the addresses in a text need not belong to one sender
+	if inq.isAboutWholeText() { // its addresses need not belong to one sender
 		return blocked[:1]
 	}
 
@@ -189,7 +188,7 @@ func (inq *inquiry) sendersToUnblock(blocked []control.AskSender) (selected []co
 		})
 		mayBeForger := s.Claimed() && !blocked[0].Claimed()
 		representsFamily := !hasFamily && !mayBeForger
-		if inq.evidenceFor(&s) == identified || representsFamily {
+		if inq.evidenceFor(s) == identified || representsFamily {
 			selected = append(selected, s)
 		}
 	}

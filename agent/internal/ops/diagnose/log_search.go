@@ -13,9 +13,10 @@ import (
 // its last accepted message and its last rejected message. The answer also states which logs were covered, because a
 // sender can be missed where a log was not searched.
 
-// searchLogs searches the local mail logs, and also those of the peers if q is about a domain. It records the last
-// accepted and rejected messages in the answer, and returns the clients that used the domain in MAIL FROM.
-func (inq *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
+// searchLogs searches the local mail logs, and also those of the peers if q is about a domain and peers is not nil. It
+// records the last accepted and rejected messages in the answer, and returns the clients that used the domain in MAIL
+// FROM.
+func (inq *inquiry) searchLogs(q logsearch.Query, peers logsearch.Peers) []logsearch.Source {
 	if inq.SearchLogs == nil {
 		inq.addNote("The mail logs were not searched because the agent is not running.")
 		return nil
@@ -23,8 +24,8 @@ func (inq *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
 
 	var peerResults []logsearch.PeerResult
 	var peerSearch task.Group
-	if inq.Peers != nil && q.Domain != "" && !inq.mayBeLoginName {
-		peerSearch.Go(func() { peerResults = logsearch.SearchPeers(inq.ctx, inq.Peers, q) })
+	if peers != nil && q.Domain != "" {
+		peerSearch.Go(func() { peerResults = logsearch.SearchPeers(inq.ctx, peers, q) })
 	}
 
 	found := inq.SearchLogs(inq.ctx, q)
@@ -62,34 +63,30 @@ func (inq *inquiry) searchLogs(q logsearch.Query) []logsearch.Source {
 // Peers search only by domain. If this node has logged mail from joe@example.org, a later rejection on a peer may
 // concern ann@example.org. It therefore does not replace the local match, and is only mentioned in a note.
 func (inq *inquiry) mergePeerResults(found *logsearch.Result, peers []logsearch.PeerResult, isMailbox bool) {
-	hasExactMatch := isMailbox && !found.FromOtherMailbox && (found.Accepted != nil || found.Rejected != nil)
-	var laterRejection *logsearch.Match // on a peer, after the last local match for the email address
+	lastLocal := laterEvent(found.Accepted, found.Rejected)
+	hasExactMatch := isMailbox && !found.FromOtherMailbox && lastLocal != nil
+
+	var rejection *logsearch.Match // the last one on any peer
 	for _, peer := range peers {
 		found.Sources = append(found.Sources, peer.Sources...)
+		rejection = laterEvent(rejection, peer.Rejected)
 
 		hasMatch := peer.Accepted != nil || peer.Rejected != nil
 		if hasMatch && !hasExactMatch {
 			found.Accepted = laterEvent(found.Accepted, peer.Accepted)
 			found.Rejected = laterEvent(found.Rejected, peer.Rejected)
 			found.FromOtherMailbox = isMailbox
-			continue
-		}
-
-		lastLocal := laterEvent(found.Accepted, found.Rejected)
-		isPeerLater := laterEvent(lastLocal, peer.Rejected) == peer.Rejected
-		if isPeerLater {
-			laterRejection = laterEvent(laterRejection, peer.Rejected)
 		}
 	}
 
 	slices.SortStableFunc(found.Sources, func(a, b logsearch.Source) int { return b.LastSeen.Compare(a.LastSeen) })
 	found.Sources = found.Sources[:min(len(found.Sources), maxLoggedSources)]
 
-	if laterRejection != nil {
+	if hasExactMatch && rejection != nil && rejection.Time.After(lastLocal.Time) {
 		inq.addNote("Later, at %s, node %s %s mail from this domain sent by %s: %s. "+
 			"Repeat the lookup on that node to see whether it was from this sender.",
-			control.FormatClock(laterRejection.Time, inq.now), laterRejection.Node,
-			rejectionVerb(laterRejection.Kind, ""), laterRejection.Source, describeLogEvent(laterRejection))
+			control.FormatClock(rejection.Time, inq.now), rejection.Node,
+			rejectionVerb(rejection.Kind, ""), rejection.Source, describeLogEvent(rejection))
 	}
 }
 

@@ -113,10 +113,10 @@ func (inq *inquiry) queryLogins(ctx context.Context, peer string, request []byte
 	}
 
 	var resp loginResponse
-	err = json.Unmarshal(encoded, &resp)
 	isInvalid := func(p netip.Prefix) bool { return !p.IsValid() || p != p.Masked() || p.Addr().Is4In6() }
+	err = json.Unmarshal(encoded, &resp)
 	switch {
-	case err != nil || len(resp.Blocked) > maxBlockedLogins || slices.ContainsFunc(resp.Blocked, isInvalid):
+	case err != nil, len(resp.Blocked) > maxBlockedLogins, slices.ContainsFunc(resp.Blocked, isInvalid):
 		return nil, errors.New("malformed response from peer")
 	case resp.Error == "peer cannot parse the request": // from release 0.4.0, which knows only log searches
 		return nil, errors.New("peer runs an older release")

@@ -36,16 +36,17 @@ type loginFindings struct {
 }
 
 // isAccount reports whether the name is known to be a login name. Peers reveal that only if an address is blocked.
-func (f *loginFindings) isAccount() bool { return f.hasAccount || len(f.blocked) > 0 }
+func (f loginFindings) isAccount() bool { return f.hasAccount || len(f.blocked) > 0 }
 
 // isLoginSource reports whether the account logs in from the client, and is blocked there.
-func (f *loginFindings) isLoginSource(client netip.Prefix) bool {
+func (f loginFindings) isLoginSource(client netip.Prefix) bool {
 	return slices.ContainsFunc(f.blocked, func(s control.AskSender) bool { return s.Prefix.Overlaps(client) })
 }
 
-// findBlockedLogins looks up the account on this node and on the peers. isLocal is set if login is an email address in
-// one of this site's domains; see accounts.LoginKeys.
-func (inq *inquiry) findBlockedLogins(login string, isLocal bool) (findings loginFindings) {
+// checkLogins looks up the account on this node and on the peers, and adds a note for each of its addresses whose block
+// has ended automatically. isLocal is set if login is an email address in one of this site's domains; see
+// accounts.LoginKeys.
+func (inq *inquiry) checkLogins(login string, isLocal bool) (findings loginFindings) {
 	keys := accounts.LoginKeys(login, isLocal)
 	if inq.Logins == nil || len(keys) == 0 || isMistypedAddress(login) {
 		return findings
@@ -89,13 +90,13 @@ func (inq *inquiry) findBlockedLogins(login string, isLocal bool) (findings logi
 // dropUnrelatedSenders removes the senders of a domain that are no evidence about one of this site's users or domains,
 // and names the blocked ones in a note. Colleagues share a domain, and attackers forge the domain of their target more
 // often than any other. If onlyLogins is set, the servers that the DNS lists for the domain are removed too.
-func (inq *inquiry) dropUnrelatedSenders(logins *loginFindings, onlyLogins bool) {
+func (inq *inquiry) dropUnrelatedSenders(logins loginFindings, onlyLogins bool) {
 	var kept []control.AskSender
 	var blocked []string
 	for _, s := range inq.answer.Senders {
 		switch {
 		case logins.isLoginSource(s.Prefix): // concludeBlockedLogin lists it
-		case !onlyLogins && inq.evidenceFor(&s) == identified:
+		case !onlyLogins && inq.evidenceFor(s) == identified:
 			kept = append(kept, s)
 		case s.Blocked:
 			blocked = append(blocked, control.ShortPrefix(s.Prefix))
@@ -112,9 +113,9 @@ func (inq *inquiry) dropUnrelatedSenders(logins *loginFindings, onlyLogins bool)
 
 // concludeBlockedLogin sets the result and the summary for an account that logs in from a blocked address. The summary
 // describes the first such address, and counts the others.
-func (inq *inquiry) concludeBlockedLogin(logins *loginFindings) {
-	inq.answer.Senders = slices.Concat(logins.blocked, inq.answer.Senders)
-	inq.answer.Senders = inq.answer.Senders[:min(len(inq.answer.Senders), maxSenders)]
+func (inq *inquiry) concludeBlockedLogin(logins loginFindings) {
+	senders := slices.Concat(logins.blocked, inq.answer.Senders)
+	inq.answer.Senders = senders[:min(len(senders), maxSenders)]
 	inq.explainSenders()
 	inq.notePeerFailures(logins)
 
@@ -129,7 +130,7 @@ func (inq *inquiry) concludeBlockedLogin(logins *loginFindings) {
 		return
 	}
 
-	inq.answer.Passes = inq.passReason(&first)
+	inq.answer.Passes = inq.passReason(first) // why the block is not enforced, as in a dry run
 	state := "is BLOCKED"
 	if inq.answer.Passes != "" {
 		state = "would be BLOCKED"
@@ -152,31 +153,34 @@ func (inq *inquiry) concludeBlockedLogin(logins *loginFindings) {
 	if more := len(logins.blocked) - 1; more > 0 {
 		text += ". " + hint.Count(more, "more of its IP addresses is", "more of its IP addresses are") + " blocked"
 	}
-	inq.answer.Words = text + inq.expiryText(&first)
+	inq.answer.Words = text + inq.expiryText(first)
 	inq.adviseUnblock(logins.blocked)
 }
 
-// noBlockedLoginText returns the sentence for an account that has no blocked address, as far as the nodes responded.
-// It also marks the answer as one about an account, and adds notes on what may have been missed.
-func (inq *inquiry) noBlockedLoginText(login string, logins *loginFindings) string {
+// addAccountCaveats marks the answer as one about an account, and adds notes on how a blocked address of it may have
+// been missed.
+func (inq *inquiry) addAccountCaveats(logins loginFindings) {
 	inq.answer.Account = true
 	inq.notePeerFailures(logins)
 	inq.addNote("A user at a new IP address is not found this way. " +
 		"Ask for the current public IP address, and look that up. If it is not blocked either, check the password.")
+}
 
+// noneBlockedText returns the sentence for an account that has no blocked address, as far as the nodes responded.
+func (f loginFindings) noneBlockedText(login string) string {
 	text := "No IP address from which " + login + " logs in is blocked"
-	if len(logins.failures) == 0 {
+	if len(f.failures) == 0 {
 		return text + "."
 	}
 	var nodes []string
-	for _, peer := range logins.failures {
+	for _, peer := range f.failures {
 		nodes = append(nodes, peer.node)
 	}
 	return text + ", but its logins on " + control.SummarizeNames(nodes) + " could not be checked."
 }
 
 // notePeerFailures adds a note for each of the first few peers whose logins could not be checked.
-func (inq *inquiry) notePeerFailures(logins *loginFindings) {
+func (inq *inquiry) notePeerFailures(logins loginFindings) {
 	const maxNotes = 5
 	for _, peer := range logins.failures[:min(len(logins.failures), maxNotes)] {
 		reason := control.Printable(fmt.Sprintf("%.100s", peer.err))
@@ -187,21 +191,24 @@ func (inq *inquiry) notePeerFailures(logins *loginFindings) {
 
 // diagnoseWord diagnoses a query of one word that is no IP address, domain or email address.
 func (inq *inquiry) diagnoseWord(word string) {
-	logins := inq.findBlockedLogins(word, notLocal)
+	logins := inq.checkLogins(word, notLocal)
 	if logins.isAccount() {
-		inq.concludeLogin(word, &logins)
+		inq.concludeLogin(word, logins)
 		return
 	}
 
-	word = word[:min(len(word), 100)]
+	word = word[:min(len(word), 100)] // the answer repeats only the start of a long word
 	name := quoted(word)
-	inq.answer.Words = name + " is not a valid IP address, domain or email address. Check the spelling."
-	if logins.askedPeers {
-		// The word may still be an account that logs in only on a peer.
-		inq.answer.About = control.Printable(word)
-		inq.answer.Words = inq.noBlockedLoginText(name, &logins) + " This node has seen no login under that name, " +
-			"and peers report only blocked addresses, so the name may also be misspelled."
+	if !logins.askedPeers {
+		inq.answer.Words = name + " is not a valid IP address, domain or email address. Check the spelling."
+		return
 	}
+
+	// The word may still be an account that logs in only on a peer.
+	inq.addAccountCaveats(logins)
+	inq.answer.About = control.Printable(word)
+	inq.answer.Words = logins.noneBlockedText(name) + " This node has seen no login under that name, " +
+		"and peers report only blocked addresses, so the name may also be misspelled."
 }
 
 // isMistypedAddress reports whether word looks more like an IP address or network than like a login name.
@@ -211,12 +218,13 @@ func isMistypedAddress(word string) bool {
 }
 
 // concludeLogin sets the result and the summary for a query that is only a login name.
-func (inq *inquiry) concludeLogin(login string, logins *loginFindings) {
+func (inq *inquiry) concludeLogin(login string, logins loginFindings) {
 	inq.answer.About = control.Printable(login)
 	if len(logins.blocked) > 0 {
 		inq.concludeBlockedLogin(logins)
 	} else {
-		inq.conclude(control.ResultOwn, inq.noBlockedLoginText(inq.answer.About, logins))
+		inq.addAccountCaveats(logins)
+		inq.conclude(control.ResultOwn, logins.noneBlockedText(inq.answer.About))
 	}
 }
 

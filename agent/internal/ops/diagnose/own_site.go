@@ -54,11 +54,16 @@ func (inq *inquiry) isOwnHost(host Host) bool {
 // reserveOwnershipLookup reports whether the limit allows another lookup. If not, name is recorded as unresolved.
 func (inq *inquiry) reserveOwnershipLookup(name string) bool {
 	if inq.ownershipLookupCount >= maxOwnershipLookups {
-		inq.unresolvedNames = append(inq.unresolvedNames, name)
+		inq.markUnresolved(name)
 		return false
 	}
 	inq.ownershipLookupCount++
 	return true
+}
+
+// markUnresolved records that it is unknown whether name belongs to this site.
+func (inq *inquiry) markUnresolved(name string) {
+	inq.unresolvedNames = append(inq.unresolvedNames, name)
 }
 
 func (inq *inquiry) isUnresolved(name string) bool { return slices.Contains(inq.unresolvedNames, name) }
@@ -66,7 +71,7 @@ func (inq *inquiry) isUnresolved(name string) bool { return slices.Contains(inq.
 // lookupAddrs returns the IP addresses of name. If a lookup fails, it records name as unresolved and adds a note.
 func (inq *inquiry) lookupAddrs(ctx context.Context, name string) []netip.Addr {
 	return dnsallow.LookupAddresses(ctx, inq.Resolver, name, func(error) {
-		inq.unresolvedNames = append(inq.unresolvedNames, name)
+		inq.markUnresolved(name)
 		inq.addNote("DNS lookup failed for the IP addresses of %s.", name)
 	})
 }
@@ -82,11 +87,18 @@ func (inq *inquiry) acceptsMailFor(domain string) bool {
 	}
 
 	hosts, _, err := LookupMX(inq.ownershipLookupCtx, inq.Resolver, domain)
-	if slices.ContainsFunc(hosts, func(h string) bool { return inq.isOwnHost(Host{Name: h}) }) {
-		return true
+	if err != nil {
+		inq.markUnresolved(domain)
+		return false
 	}
-	if err != nil || slices.ContainsFunc(hosts, inq.isUnresolved) {
-		inq.unresolvedNames = append(inq.unresolvedNames, domain)
+
+	for _, name := range hosts {
+		if inq.isOwnHost(Host{Name: name}) {
+			return true
+		}
+	}
+	if slices.ContainsFunc(hosts, inq.isUnresolved) { // isOwnHost has marked those whose lookup failed
+		inq.markUnresolved(domain)
 	}
 	return false
 }

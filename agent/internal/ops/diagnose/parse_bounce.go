@@ -94,12 +94,13 @@ func parseReport(text string) (q Question, message string) {
 
 // findSendersAndRecipients sets q.From and q.To from a delivery report and the returned message, which may be empty.
 func (q *Question) findSendersAndRecipients(report, message string) {
-	q.From = findMailboxes(report, envelopeFrom)
-	q.From = appendUnique(q.From, findMailboxes(message, envelopeFrom))
-	q.From = appendUnique(q.From, findMailboxes(cmp.Or(message, report), headerFrom))
 	rejectedSenders := findMailboxes(report, rejectedSenderPattern)
-	q.From = appendUnique(q.From, rejectedSenders)
-	q.From = slices.DeleteFunc(q.From, isMailerDaemon)
+	senders := slices.Concat(
+		findMailboxes(report, envelopeFrom),
+		findMailboxes(message, envelopeFrom),
+		findMailboxes(cmp.Or(message, report), headerFrom),
+		rejectedSenders)
+	q.From = slices.DeleteFunc(appendUnique(nil, senders), isMailerDaemon)
 
 	q.To = appendUnique(findMailboxes(report, envelopeTo), findMailboxes(message, headerTo))
 	// An address at the start of a line counts as a recipient only in a bounce. In other text, it may be part of a
@@ -199,9 +200,12 @@ var (
 	urlPattern            = lazyRegexp(`(?i)\bhttps?://\S+`)
 )
 
+// maxCandidates limits the matches of a pattern. It exceeds maxMatches, because many matches are repeats or invalid.
+const maxCandidates = 4 * maxMatches
+
 // findNames returns the host and domain names in text, without a leading "www.".
 func findNames(text string) (names []string) {
-	for _, match := range hostNamePattern().FindAllString(text, 4*maxMatches) {
+	for _, match := range hostNamePattern().FindAllString(text, maxCandidates) {
 		if name, ok := resolve.NormalizeHostName(match); ok {
 			names = appendUnique(names, []string{strings.TrimPrefix(name, "www.")})
 		}
@@ -211,7 +215,7 @@ func findNames(text string) (names []string) {
 
 // findMailboxes returns the distinct email addresses that the first group of pattern captures in text.
 func findMailboxes(text string, pattern func() *regexp.Regexp) (found []string) {
-	for _, m := range pattern().FindAllStringSubmatch(text, 4*maxMatches) {
+	for _, m := range pattern().FindAllStringSubmatch(text, maxCandidates) {
 		found = appendUnique(found, []string{strings.Trim(m[1], ".")})
 	}
 	return found
@@ -262,7 +266,7 @@ var addrPattern = lazyRegexp(`(?i)(?:\d{1,3}\.){3}\d{1,3}|[0-9a-f]{1,4}:[0-9a-f:
 
 // findAddrs returns the distinct global unicast IP addresses in text.
 func findAddrs(text string) (found []netip.Addr) {
-	for _, s := range addrPattern().FindAllString(text, 20*maxMatches) {
+	for _, s := range addrPattern().FindAllString(text, 20*maxMatches) { // many matches are times of day
 		a, ok := received.ParseAddr(strings.TrimRight(s, ".:"))
 		if ok && a.IsGlobalUnicast() && !slices.Contains(found, a) && len(found) < maxMatches {
 			found = append(found, a)

@@ -162,6 +162,7 @@ var remoteHostPatterns = lazyRegexpsIgnoreCase(
 // parseReportedRejections extracts the servers that rejected mail or did not respond, according to a bounce or the
 // sender's log. The reporter parameter is the host that generated the text.
 func parseReportedRejections(flatText, reporter string) (rejections []Rejection) {
+	// Collect each destination server, with the SMTP reply or the connection failure next to it.
 	for _, pattern := range remoteHostPatterns {
 		for _, match := range pattern().FindAllStringSubmatchIndex(flatText, maxMatches) {
 			start, end := match[0], match[1]
@@ -170,6 +171,7 @@ func parseReportedRejections(flatText, reporter string) (rejections []Rejection)
 			if !host.Known() || strings.HasSuffix(flatText[:start], "system at ") {
 				continue
 			}
+
 			afterHost := flatText[end:min(len(flatText), end+maxReplyDistance)]
 			rejections = mergeRejection(rejections, Rejection{
 				By:         host,
@@ -181,14 +183,15 @@ func parseReportedRejections(flatText, reporter string) (rejections []Rejection)
 
 	// A host without a reply of its own gets the first reply in the text.
 	firstReply := FindReply(flatText)
-	for i := range rejections {
-		if rejections[i].Reply == "" && !rejections[i].NoResponse {
+	hasNoError := func(r Rejection) bool { return r.Reply == "" && !r.NoResponse }
+	for i, r := range rejections {
+		if hasNoError(r) {
 			rejections[i].Reply = firstReply
 		}
 	}
 
 	// Drop hosts without an error: they accepted the mail or are mentioned for another reason.
-	rejections = slices.DeleteFunc(rejections, func(r Rejection) bool { return r.Reply == "" && !r.NoResponse })
+	rejections = slices.DeleteFunc(rejections, hasNoError)
 
 	// The host that Exchange names with "message expired" is its own. Prefer any other rejection in the text.
 	isExpired := func(r Rejection) bool { return exchangeExpiredPattern().MatchString(r.Reply) }
@@ -199,13 +202,16 @@ func parseReportedRejections(flatText, reporter string) (rejections []Rejection)
 	}
 
 	// The text may describe a failure without naming a remote host.
-	localError := localMailboxErrorPattern().FindString(flatText)
-	switch {
-	case len(rejections) > 0: // it names one
-	case localError != "":
-		rejections = []Rejection{{By: Host{Name: reporter}, Reply: cmp.Or(firstReply, localError)}}
-	case firstReply != "", connectionFailurePattern().MatchString(flatText):
-		rejections = []Rejection{{Reply: firstReply, NoResponse: firstReply == ""}}
+	if len(rejections) == 0 {
+		localError := localMailboxErrorPattern().FindString(flatText)
+		switch {
+		case localError != "":
+			rejections = []Rejection{{By: Host{Name: reporter}, Reply: cmp.Or(firstReply, localError)}}
+		case firstReply != "":
+			rejections = []Rejection{{Reply: firstReply}}
+		case connectionFailurePattern().MatchString(flatText):
+			rejections = []Rejection{{NoResponse: true}}
+		}
 	}
 
 	for i := range rejections {

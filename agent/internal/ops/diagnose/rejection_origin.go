@@ -164,20 +164,20 @@ func (inq *inquiry) checkRejectedSender(q *Question, r Rejection) {
 	// Find further hosts by the best clue: the sender's email address, the client, the reporting MTA, or else any
 	// address or name in the text.
 	firstExternal := slices.IndexFunc(q.From, func(m string) bool { return !inq.isOwnMailbox(m) })
+	mentioned := inq.externalSenders("", q.Addrs...)
 	switch {
 	case firstExternal >= 0:
-		domain, _ := DomainOf(q.From[firstExternal])
-		inq.answer.About = q.From[firstExternal]
-		inq.checkSendersOf(domain, q.From[firstExternal])
+		mailbox := q.From[firstExternal]
+		domain, _ := DomainOf(mailbox)
+		inq.answer.About = mailbox
+		inq.checkSendersOf(domain, mailbox)
 	case r.Client.Addr.IsValid():
-		inq.searchLogs(logsearch.Query{Clients: []netip.Prefix{hostPrefix(r.Client.Addr)}})
+		inq.searchLogs(logsearch.Query{Clients: []netip.Prefix{hostPrefix(r.Client.Addr)}}, nil)
 	case isReportedBySender:
 		inq.checkSendersOf(q.ReportingMTA, "")
+	case len(mentioned) > 0:
+		hosts = mentioned
 	default:
-		hosts = inq.externalSenders("", q.Addrs...)
-		if len(hosts) > 0 {
-			break
-		}
 		if name, _, _ := inq.pickSender(q); name != "" {
 			inq.answer.About = name
 			inq.checkSendersOf(name, "")
@@ -208,31 +208,35 @@ func (inq *inquiry) pickSender(q *Question) (name, mailbox, ownName string) {
 	lookups := 0
 	for _, word := range slices.Concat(q.From, q.Unclassified, q.To, q.Names) {
 		domain, ok := DomainOf(word)
-		switch {
-		case !ok:
+		if !ok {
 			continue
-		case inq.Site.hasName(domain), inq.acceptsMailFor(domain):
+		}
+		if inq.Site.hasName(domain) || inq.acceptsMailFor(domain) {
 			ownName = cmp.Or(ownName, word)
 			continue
-		case lookups >= maxCandidateDomains:
-			return name, mailbox, ownName
+		}
+		if lookups == maxCandidateDomains {
+			break
 		}
 
 		lookups++
 		ctx, stop := context.WithTimeout(inq.dnsCtx, candidateDomainTimeout)
 		found := FindSenders(ctx, inq.Resolver, domain)
 		stop()
-		address := ""
+
+		wordMailbox := "" // stays empty if the word is only a name
 		if strings.Contains(word, "@") {
-			address = word
+			wordMailbox = word
 		}
 		if inq.anyBlocked(found.All) {
-			return domain, address, ownName
+			return domain, wordMailbox, ownName
 		}
+
+		// Keep the first plausible sender, in case no later one is blocked.
 		mayExist := len(found.All)+len(found.LookupErrors) > 0
-		if name == "" && (address != "" || mayExist) {
+		if name == "" && (wordMailbox != "" || mayExist) {
 			name = domain
-			mailbox = address
+			mailbox = wordMailbox
 		}
 	}
 	return name, mailbox, ownName
@@ -254,10 +258,11 @@ func (inq *inquiry) diagnoseWithoutRejection(q *Question) {
 	if q.AcceptedBy.Known() {
 		accepted := "According to the text, " + q.AcceptedBy.String() + " accepted this message."
 		if !inq.isOwnHost(q.AcceptedBy) {
-			inq.conclude(control.ResultElsewhere, accepted+" That is not one of your servers, so contact its operator.")
 			if caveat := inq.ownershipCaveat(q.AcceptedBy, nil); caveat != "" {
 				inq.conclude(control.ResultUnclear, accepted+" "+caveat)
+				return
 			}
+			inq.conclude(control.ResultElsewhere, accepted+" That is not one of your servers, so contact its operator.")
 			return
 		}
 		inq.addNote("%s", accepted)

@@ -127,6 +127,7 @@ func (f *senderFinder) lookupMXHosts(name string) {
 	hosts, exists, err := LookupMX(f.ctx, f.resolver, name)
 	if err != nil {
 		f.recordError("the MX records of %s: %s", name, describeDNSError(err))
+		return
 	}
 	f.result.NXDomain = !exists
 

@@ -68,7 +68,7 @@ func (s *Service) Diagnose(ctx context.Context, text string) control.Answer {
 	// A login name such as john.doe has the form of a domain. It is looked up first, so that it is not sent to the DNS.
 	var logins loginFindings
 	if q.Kind == Name {
-		logins = inq.findBlockedLogins(q.Name, notLocal)
+		logins = inq.checkLogins(q.Name, notLocal)
 	}
 
 	dnsCtx, cancelDNS := context.WithTimeout(ctx, dnsTimeout)
@@ -82,7 +82,7 @@ func (s *Service) Diagnose(ctx context.Context, text string) control.Answer {
 	case q.Kind == Address:
 		inq.diagnosePrefix(q.Prefix)
 	case logins.isAccount():
-		inq.concludeLogin(q.Name, &logins)
+		inq.concludeLogin(q.Name, logins)
 	case q.Kind == Name || q.Kind == Mailbox:
 		inq.diagnoseName(q.Name, q.Mailbox, logins)
 	default:
@@ -113,9 +113,8 @@ type inquiry struct {
 	ownershipLookupCount int      // number of names looked up to check whether they belong to this site
 	unresolvedNames      []string // names that may belong to this site but could not be resolved
 
-	dnsSenders     Senders // the hosts that the DNS lists for the queried domain
-	isOwnName      bool    // the queried name belongs to this site
-	mayBeLoginName bool    // the queried name is not known to be a domain, so it must not be sent to the peers
+	dnsSenders Senders // the hosts that the DNS lists for the queried domain
+	isOwnName  bool    // the queried name belongs to this site
 
 	// isOnlyInRange is true for a blocked prefix that is listed as a sender only because it lies inside a network of
 	// the domain.
@@ -132,7 +131,7 @@ type inquiry struct {
 // diagnosePrefix diagnoses a helpdesk query about an IP address or a CIDR prefix.
 func (inq *inquiry) diagnosePrefix(p netip.Prefix) {
 	inq.answer.About = control.ShortPrefix(p)
-	inq.searchLogs(logsearch.Query{Clients: []netip.Prefix{p}})
+	inq.searchLogs(logsearch.Query{Clients: []netip.Prefix{p}}, nil)
 	inq.checkSenders([]Sender{{Prefix: p, FoundBy: []string{ByName}}}, nil)
 	if p.IsSingleIP() && inq.Site.hasAddr(p.Addr()) {
 		inq.conclude(control.ResultOwn, inq.answer.About+" is one of your own mail servers. "+
@@ -152,24 +151,26 @@ func (inq *inquiry) diagnoseName(name, mailbox string, logins loginFindings) {
 
 	inq.checkSendersOf(name, mailbox)
 	if mailbox != "" {
-		logins = inq.findBlockedLogins(mailbox, isOwn)
+		logins = inq.checkLogins(mailbox, isOwn)
 	}
 	if len(logins.blocked) > 0 && !inq.hasBlockedSender() {
 		inq.answer.Notes = nil // they are about the servers of the domain
 	}
 	if isOwn || logins.isAccount() {
 		onlyLogins := isOwn && logins.isAccount()
-		inq.dropUnrelatedSenders(&logins, onlyLogins)
+		inq.dropUnrelatedSenders(logins, onlyLogins)
+	}
+
+	if len(logins.blocked) > 0 {
+		inq.concludeBlockedLogin(logins)
+		return
 	}
 
 	canLookUpLogins := inq.Logins != nil
 	isOwnMailbox := isOwn && mailbox != ""
 	isAccount := canLookUpLogins && (logins.hasAccount || isOwnMailbox)
-	mayBeLoginName := canLookUpLogins && mailbox == "" && !hasTopLevelDomain(name)
+	hasLoggedMail := inq.answer.Passed != nil || inq.answer.Refused != nil
 	switch {
-	case len(logins.blocked) > 0:
-		inq.concludeBlockedLogin(&logins)
-		return
 	case inq.hasBlockedSender():
 		inq.concludeFromFindings()
 	case isAccount && (isOwn || inq.dnsSenders.NXDomain):
@@ -178,17 +179,19 @@ func (inq *inquiry) diagnoseName(name, mailbox string, logins loginFindings) {
 	case isOwn:
 		inq.conclude(control.ResultOwn,
 			inq.answer.About+" belongs to your site. Look up the sender of the missing mail instead.")
-	case inq.dnsSenders.NXDomain && inq.answer.Passed == nil && inq.answer.Refused == nil:
+	case inq.dnsSenders.NXDomain && !hasLoggedMail:
 		inq.conclude(control.ResultUnclear, "The name "+name+" does not exist in DNS. Check the spelling.")
 	default:
 		inq.concludeFromFindings()
 	}
 
 	// No login is blocked. If the query may be about an account, the answer begins with that.
+	mayBeLoginName := canLookUpLogins && mailbox == "" && !hasTopLevelDomain(name)
 	if isAccount || mayBeLoginName {
-		inq.answer.Words = inq.noBlockedLoginText(inq.answer.About, &logins) + " " + inq.answer.Words
+		inq.addAccountCaveats(logins)
+		inq.answer.Words = logins.noneBlockedText(inq.answer.About) + " " + inq.answer.Words
 	} else if mailbox != "" {
-		inq.notePeerFailures(&logins) // the account may be on such a peer
+		inq.notePeerFailures(logins) // the account may be on such a peer
 	}
 }
 
@@ -218,8 +221,12 @@ func (inq *inquiry) checkSendersOf(name, mailbox string) {
 		}
 	}
 
-	inq.mayBeLoginName = mailbox == "" && len(found.All) == 0 && !hasTopLevelDomain(name)
-	logged := inq.searchLogs(q)
+	// A name that is not known to be a domain may be a login name, which must not be sent to the peers.
+	peers := inq.Peers
+	if mailbox == "" && len(found.All) == 0 && !hasTopLevelDomain(name) {
+		peers = nil
+	}
+	logged := inq.searchLogs(q, peers)
 	inq.checkSenders(found.All, logged)
 }
 
@@ -253,13 +260,15 @@ func (inq *inquiry) addLockNotice() {
 	isOwn := inq.answer.Result == control.ResultOwn
 	notice, state := inq.LockNotice(inq.answer.About, isOwn || inq.isOwnName)
 	inq.answer.Lock = state
-	switch {
-	case notice == "":
-	case isOwn:
-		inq.answer.Words = notice
-	default:
-		inq.answer.Words = notice + " " + inq.answer.Words
+	if notice == "" {
+		return
 	}
+
+	// For one of this site's accounts, the notice replaces the advice to look up the sender instead.
+	if !isOwn {
+		notice += " " + inq.answer.Words
+	}
+	inq.answer.Words = notice
 }
 
 // addNote adds a remark to the answer, unless the answer has it already.

@@ -22,21 +22,26 @@ import (
 //	192.0.2.7 is not blocked, but your mail server rejected its most recent message at 09:14: ...
 //
 // The functions run after the senders were checked and the logs were searched, and read those findings from inq.answer.
-// Its field About is the subject of the query, or "" for a text that names no single sender. Untrusted text is always
-// quoted.
+// Its field About is the subject of the query, Words is the summary, and Passed and Refused are the last accepted and
+// the last rejected message in the logs. Untrusted text is always quoted.
 
 // concludeFromFindings sets the diagnosis's result code and summary sentence, based on the sending hosts and log events
 // that were found.
 func (inq *inquiry) concludeFromFindings() {
 	blocked := inq.blockedSenders()
-	if len(blocked) > 0 {
-		inq.conclude(control.ResultBlocked, inq.blockedText(blocked))
-		inq.answer.Passes = inq.passReason(&blocked[0])
-		inq.adviseUnblock(inq.sendersToUnblock(blocked))
+	if len(blocked) == 0 {
+		inq.concludeNotBlocked()
 		return
 	}
 
-	// Any sender that is still blocked is a forger.
+	inq.conclude(control.ResultBlocked, inq.blockedText(blocked))
+	inq.answer.Passes = inq.passReason(blocked[0]) // why the block is not enforced, as in a dry run
+	inq.adviseUnblock(inq.sendersToUnblock(blocked))
+}
+
+// concludeNotBlocked sets the result and the summary if no real sender of the domain is blocked.
+func (inq *inquiry) concludeNotBlocked() {
+	// Any sender that is still blocked has forged the domain.
 	for _, s := range inq.answer.Senders {
 		if s.Blocked {
 			inq.addNote("%s sent mail using this domain and is blocked. "+
@@ -57,14 +62,17 @@ func (inq *inquiry) concludeFromFindings() {
 
 	accepted := inq.answer.Passed
 	rejected := inq.answer.Refused
-	// A recent unblock is the answer, unless the logs show mail since then.
-	if sender, unblockedAt := inq.lastUnblock(rejected); !unblockedAt.IsZero() {
-		// Compare whole seconds, which is the resolution of both timestamps. If the rejection and the unblock fall in
+	sender, unblockedAt := inq.lastUnblock(rejected)
+	if !unblockedAt.IsZero() {
+		// A rejection before the unblock is irrelevant to new mail. Both times have a resolution of one second; within
 		// the same second, assume that the unblock came later.
 		if rejected != nil && !rejected.Time.Truncate(time.Second).After(unblockedAt) {
-			rejected = nil // a rejection before the unblock is irrelevant to new mail
+			rejected = nil
 		}
-		if rejected == nil && (accepted == nil || accepted.Time.Before(unblockedAt)) {
+
+		// The unblock is the answer, unless the logs show mail since then.
+		isAcceptedSince := accepted != nil && !accepted.Time.Before(unblockedAt)
+		if rejected == nil && !isAcceptedSince {
 			inq.answer.LetIn = unblockedAt.UTC()
 			inq.answer.Words = inq.unblockedText(sender, unblockedAt)
 			return
@@ -77,6 +85,9 @@ func (inq *inquiry) concludeFromFindings() {
 		}
 	}
 	inq.concludeFromLogs(accepted, rejected)
+	if inq.dnsSenders.Incomplete && accepted == nil && rejected == nil {
+		inq.qualifyForMissingServers()
+	}
 }
 
 // concludeFromLogs completes the summary about a sender that is not blocked with its most recent accepted and rejected
@@ -99,17 +110,18 @@ func (inq *inquiry) concludeFromLogs(accepted, rejected *control.LogMatch) {
 	default:
 		inq.answer.Words += "."
 	}
+}
 
-	// If neither the DNS nor the logs show all servers of the domain, a blocked one may have been missed.
-	switch {
-	case !inq.dnsSenders.Incomplete || accepted != nil || rejected != nil:
-	case len(inq.answer.Senders) == 0:
+// qualifyForMissingServers amends the summary if neither the DNS nor the logs show all servers of the domain, so that
+// a blocked one may have been missed.
+func (inq *inquiry) qualifyForMissingServers() {
+	if len(inq.answer.Senders) == 0 {
 		inq.conclude(control.ResultUnclear, "The mail servers for "+inq.subject()+" could not be determined from DNS. "+
 			"Try again, or look up the IP address of the sending server.")
-	default:
-		inq.answer.Words += " DNS does not list all of its mail servers, " +
-			"so if mail is still missing, look up the IP address of the sending server."
+		return
 	}
+	inq.answer.Words += " DNS does not list all of its mail servers, " +
+		"so if mail is still missing, look up the IP address of the sending server."
 }
 
 // lastUnblock returns the most recently unblocked sender and the time of the unblock. If the log has a rejection, only
@@ -183,7 +195,7 @@ func (inq *inquiry) delayedSender() (sender, reason string) {
 
 // noSenderText returns the summary sentence for a helpdesk query in which no sending host could be identified.
 func (inq *inquiry) noSenderText() string {
-	if inq.answer.About == "" {
+	if inq.isAboutWholeText() {
 		return "The text does not identify the sender. Try the sender's email address."
 	}
 	if inq.dnsSenders.StrictSPF {
@@ -201,7 +213,7 @@ func (inq *inquiry) noSenderText() string {
 // notBlockedText returns the start of the summary sentence for the case that no sender is blocked.
 func (inq *inquiry) notBlockedText() string {
 	switch n := inq.senderCount(); {
-	case inq.answer.About == "" && n > 0:
+	case inq.isAboutWholeText() && n > 0:
 		return "None of the IP addresses in this text is blocked"
 	case len(inq.answer.Senders) == 1 && control.ShortPrefix(inq.answer.Senders[0].Prefix) == inq.answer.About:
 		return inq.answer.About + " is not blocked"
@@ -213,12 +225,15 @@ func (inq *inquiry) notBlockedText() string {
 	}
 }
 
+// isAboutWholeText reports whether the query is a pasted text in which no single sender was identified.
+func (inq *inquiry) isAboutWholeText() bool { return inq.answer.About == "" }
+
 func (inq *inquiry) subject() string { return cmp.Or(inq.answer.About, "this text") }
 
 // senderCount returns the number of senders of the domain, except for forgers.
 func (inq *inquiry) senderCount() (n int) {
 	for _, s := range inq.answer.Senders {
-		if !inq.isForger(&s) {
+		if !inq.isForger(s) {
 			n++
 		}
 	}
@@ -227,7 +242,7 @@ func (inq *inquiry) senderCount() (n int) {
 
 // blockedText describes which senders are blocked, why, and until when.
 func (inq *inquiry) blockedText(blocked []control.AskSender) string {
-	first := &blocked[0]
+	first := blocked[0]
 	sender := control.ShortPrefix(first.Prefix)
 	state := "is BLOCKED"
 	if inq.passReason(first) != "" {
@@ -244,7 +259,7 @@ func (inq *inquiry) blockedText(blocked []control.AskSender) string {
 	switch {
 	case sender == inq.answer.About:
 		text = fmt.Sprintf("%s %s%s", sender, state, because)
-	case inq.answer.About == "": // the helpdesk query was a text with several addresses
+	case inq.isAboutWholeText():
 		text = fmt.Sprintf("%s, which appears in the text, %s%s", sender, state, because)
 	case isNetwork(inq.answer.About):
 		contents := hint.Count(len(blocked)+inq.answer.More, "block", "blocks")
@@ -264,7 +279,7 @@ func (inq *inquiry) blockedText(blocked []control.AskSender) string {
 }
 
 // passReason returns why no node drops the packets of a blocked sender, or "" if one does.
-func (inq *inquiry) passReason(s *control.AskSender) string {
+func (inq *inquiry) passReason(s control.AskSender) string {
 	if s.Why != nil && len(s.Why.EnforcedBy) > 0 {
 		return ""
 	}
@@ -272,8 +287,9 @@ func (inq *inquiry) passReason(s *control.AskSender) string {
 }
 
 // expiryText returns the end of the summary about a blocked sender: until when and where the block applies.
-func (inq *inquiry) expiryText(s *control.AskSender) (text string) {
-	if why := s.Why; why != nil && why.Decision.By != nil {
+func (inq *inquiry) expiryText(s control.AskSender) (text string) {
+	why := s.Why
+	if why != nil && why.Decision.By != nil {
 		text = ". The block does not expire"
 		if !why.Decision.Until.IsZero() {
 			text = ". The block expires at " + control.FormatClock(why.Decision.Until, inq.now)
@@ -341,13 +357,14 @@ var responderReplyPattern = regexp.MustCompile(`\b(?:has blocked|refuses) mail f
 func (inq *inquiry) concludeRejection(r Rejection) {
 	inq.concludeFromFindings()
 
+	isReplyToBlockedSender := responderReplyPattern.MatchString(r.Reply)
 	switch {
 	case inq.answer.Result == control.ResultBlocked:
-		// The MTA itself rejected this message, so unblocking the sender is not enough.
-		if !r.NoResponse && !responderReplyPattern.MatchString(r.Reply) {
+		// If the MTA itself rejected this message, unblocking the sender is not enough.
+		if !r.NoResponse && !isReplyToBlockedSender {
 			inq.answer.Words = ownRejectionText(r) + " " + inq.answer.Words
 		}
-	case responderReplyPattern.MatchString(r.Reply):
+	case isReplyToBlockedSender:
 		inq.answer.Words = "The sender was blocked at the time and received mxshield's reject message. " +
 			"Current status: " + inq.answer.Words + inq.resendHint()
 	case r.NoResponse && inq.answer.Result == control.ResultUnclear:
