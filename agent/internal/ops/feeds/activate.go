@@ -1,6 +1,7 @@
 package feeds
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -81,7 +82,8 @@ func (w *feedWorker) confirmUnchanged(record *sourceRecord, now time.Time) {
 
 	active, ok := w.activeList()
 	if !ok {
-		record.recordFailure(now, "the server returned 304 Not Modified, but there is no local copy of the list")
+		err := errors.New("the server returned 304 Not Modified, but there is no local copy of the list")
+		record.recordFailure(now, err)
 		record.clearValidators()
 		return
 	}
@@ -138,7 +140,7 @@ func (w *feedWorker) activateList(record *sourceRecord, list *block.FeedList, im
 		record.clearValidators()
 	}
 	if err != nil {
-		record.recordFailure(now, shortError(err))
+		record.recordFailure(now, err)
 		return
 	}
 

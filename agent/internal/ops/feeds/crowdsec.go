@@ -96,10 +96,7 @@ func (p *crowdSecPoller) poll(ctx context.Context, now time.Time) (wait time.Dur
 	p.backoff.Reset()
 
 	if isFullSync {
-		if missing := p.countMissing(stream, now); missing > 0 {
-			err := fmt.Errorf("the LAPI response is missing %s, possibly because its database is busy; "+
-				"retrying, and accepting the response if it stays the same",
-				hint.Count(missing, "unexpired decision", "unexpired decisions"))
+		if err := p.checkFullSync(stream, now); err != nil {
 			p.recordFailure(err, now)
 			return pollRetryInterval
 		}
@@ -111,13 +108,14 @@ func (p *crowdSecPoller) poll(ctx context.Context, now time.Time) (wait time.Dur
 	p.usageReporter.send(ctx, p.lapi, p.feeds, &p.decisionSet, now)
 
 	// The delay grows with the duration of the poll, because a million decisions take seconds to process.
-	return min(max(pollInterval, 20*time.Since(start)), maxPollInterval)
+	wait = max(pollInterval, 20*time.Since(start)) // polls take at most about 5% of the time
+	return min(wait, maxPollInterval)
 }
 
-// countMissing returns how many active decisions a full sync lacks, or 0 if the response should be trusted. While its
-// database is unavailable, CrowdSec's local API returns an empty or partial list as if it were complete (CrowdSec issue
-// 4691).
-func (p *crowdSecPoller) countMissing(stream *decisionStream, now time.Time) (missing int) {
+// checkFullSync returns an error if a full sync lacks many active bans. While its database is unavailable, CrowdSec's
+// local API returns an empty or partial list as if it were complete (CrowdSec issue 4691). The bans may also have been
+// deleted, so checkFullSync tracks how long they have been missing, and accepts the response after partialSyncTimeout.
+func (p *crowdSecPoller) checkFullSync(stream *decisionStream, now time.Time) error {
 	received := make(map[netip.Prefix]bool, len(stream.bans))
 	for _, ban := range stream.bans {
 		received[ban.prefix] = true
@@ -126,22 +124,25 @@ func (p *crowdSecPoller) countMissing(stream *decisionStream, now time.Time) (mi
 	// A ban that is about to expire may already have ended at CrowdSec.
 	active, _ := p.activeList()
 	soon := p.expiry(now, expiryTolerance)
+	missing := 0
 	for i, prefix := range prefixesOf(&active) {
 		if !received[prefix] && !hasExpired(&active, i, soon) {
 			missing++
 		}
 	}
 
-	// Distrust the response only if it lacks many bans, and only for a limited time, since they may have been deleted.
-	if p.partialSince.IsZero() {
+	isPartial := missing >= minMissingDecisions && missing*10 >= active.List.Len() // at least 10%
+	if isPartial && p.partialSince.IsZero() {
 		p.partialSince = now
 	}
-	isPartial := missing >= minMissingDecisions && missing*10 >= active.List.Len()
-	if !isPartial || now.Sub(p.partialSince).Abs() >= partialSyncTimeout {
-		p.partialSince = time.Time{}
-		return 0
+	if isPartial && now.Sub(p.partialSince).Abs() < partialSyncTimeout {
+		return fmt.Errorf("the LAPI response is missing %s, possibly because its database is busy; "+
+			"retrying, and accepting the response if it stays the same",
+			hint.Count(missing, "unexpired decision", "unexpired decisions"))
 	}
-	return missing
+
+	p.partialSince = time.Time{}
+	return nil
 }
 
 // fetchDecisions requests all decisions if full is true, and otherwise the changes since the last poll. Before a full

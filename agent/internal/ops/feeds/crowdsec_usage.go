@@ -66,7 +66,7 @@ func (u *usageReporter) send(ctx context.Context, lapi *lapiClient, f *Feeds, de
 		return
 	}
 
-	window := metricsWindow{Items: decisions.usageItems(f.opts.DroppedPackets)}
+	window := metricsWindow{Items: decisions.takeUsageItems(f.opts.DroppedPackets)}
 	window.Meta.Window = int64(now.Sub(u.lastSent).Seconds())
 	window.Meta.Now = now.Unix()
 	packets := f.opts.TotalPackets()
@@ -101,9 +101,9 @@ func (u *usageReporter) send(ctx context.Context, lapi *lapiClient, f *Feeds, de
 	}
 }
 
-// usageItems returns two metrics for each combination of decision origin and IP version: the number of active
+// takeUsageItems returns two metrics for each combination of decision origin and IP version: the number of active
 // decisions, and the number of packets that they dropped since the last call. It marks those packets as reported.
-func (set *decisionSet) usageItems(droppedPackets func(netip.Prefix) uint64) (items []metricItem) {
+func (set *decisionSet) takeUsageItems(droppedPackets func(netip.Prefix) uint64) (items []metricItem) {
 	type group struct{ origin, family string }
 	active := map[group]int{}
 	dropped := map[group]uint64{}

@@ -97,18 +97,18 @@ func (w *feedWorker) refresh(ctx context.Context, now time.Time) {
 	if ctx.Err() != nil {
 		return
 	}
-	var list *block.FeedList
-	if err == nil {
-		list, err = w.parseResponse(resp)
+	if err != nil {
+		w.scheduleRetry(err, now)
+		return
+	}
+	list, err := w.parseResponse(resp)
+	if err != nil {
+		w.scheduleRetry(err, now)
+		return
 	}
 
 	// A write error is ignored, because the component that writes the state file already warns about a full disk.
 	_ = w.updateRecord(func(record *sourceRecord) {
-		if err != nil {
-			w.scheduleRetry(record, err, now)
-			return
-		}
-
 		jitter := rand.N(w.Interval / 10)
 		record.NextRequest = now.Add(w.Interval + jitter)
 		if list == nil { // not modified
@@ -204,17 +204,19 @@ func parseList(text []byte) (*block.FeedList, error) {
 // refresh interval that the config allows, and doubles with each failure up to the feed's own interval. A Retry-After
 // header may extend it. If the server was not reached, the attempt did not count against its rate limit, so the delay
 // is shorter.
-func (w *feedWorker) scheduleRetry(record *sourceRecord, err error, now time.Time) {
-	doublings := min(record.Failures, 10)
-	wait := min(config.MinFeedInterval<<doublings, max(w.Interval, config.MinFeedInterval))
-	if retryAfter, ok := errors.AsType[*fetch.RetryAfterError](err); ok {
-		wait = max(wait, time.Until(retryAfter.Until))
-	} else if errors.Is(err, fetch.ErrNotReached) {
-		wait = min(unreachableRetryInterval<<doublings, config.MinFeedInterval)
-	}
+func (w *feedWorker) scheduleRetry(err error, now time.Time) {
+	_ = w.updateRecord(func(record *sourceRecord) {
+		doublings := min(record.Failures, 10) // the limit keeps the shifts from overflowing
+		wait := min(config.MinFeedInterval<<doublings, max(w.Interval, config.MinFeedInterval))
+		if retryAfter, ok := errors.AsType[*fetch.RetryAfterError](err); ok {
+			wait = max(wait, time.Until(retryAfter.Until))
+		} else if errors.Is(err, fetch.ErrNotReached) {
+			wait = min(unreachableRetryInterval<<doublings, config.MinFeedInterval)
+		}
 
-	record.recordFailure(now, shortError(err))
-	record.NextRequest = now.Add(wait)
+		record.recordFailure(now, err)
+		record.NextRequest = now.Add(wait)
+	})
 }
 
 // shortError formats err as a single line that is short enough for the status output.
@@ -229,28 +231,29 @@ func shortError(err error) string {
 // pollFile reads a file feed if the file has changed. The file's modification time and size serve as its version, which
 // the record keeps in place of an ETag.
 func (w *feedWorker) pollFile(now time.Time) {
-	version := ""
 	info, err := os.Stat(w.File)
-	if err == nil {
-		if age := now.Sub(info.ModTime()); age >= 0 && age < fileSettleTime {
-			return // the file may still be incomplete; it is checked again in a second
-		}
-		version = fmt.Sprint(info.ModTime().UnixNano(), " ", info.Size())
+	if err != nil {
+		_ = w.updateRecord(func(record *sourceRecord) {
+			record.LastRequest = now
+			record.recordFailure(now, err)
+		})
+		return
+	}
+	if age := now.Sub(info.ModTime()); age >= 0 && age < fileSettleTime {
+		return // the file may still be incomplete; it is checked again in a second
 	}
 
+	version := fmt.Sprint(info.ModTime().UnixNano(), " ", info.Size())
 	_ = w.updateRecord(func(record *sourceRecord) {
 		record.LastRequest = now
-		if err == nil && version == record.ETag && w.hasLocalCopy(record) {
+		if version == record.ETag && w.hasLocalCopy(record) {
 			w.confirmUnchanged(record, now)
 			return
 		}
 
-		var list *block.FeedList
-		if err == nil {
-			list, err = w.readFile()
-		}
+		list, err := w.readFile()
 		if err != nil {
-			record.recordFailure(now, shortError(err))
+			record.recordFailure(now, err)
 			return
 		}
 		record.ETag = version

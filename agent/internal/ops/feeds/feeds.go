@@ -91,12 +91,12 @@ func (f *Feeds) Configure(feeds []Feed) {
 	old := f.workers
 	f.workers = nil
 	for _, feed := range feeds {
+		worker := &feedWorker{Feed: feed, feeds: f}
 		i := slices.IndexFunc(old, func(w *feedWorker) bool { return w.Feed == feed })
 		if i >= 0 {
-			f.workers = append(f.workers, old[i])
-		} else {
-			f.workers = append(f.workers, &feedWorker{Feed: feed, feeds: f})
+			worker = old[i]
 		}
+		f.workers = append(f.workers, worker)
 	}
 
 	f.configChanged.Notify()

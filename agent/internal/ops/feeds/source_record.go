@@ -35,11 +35,11 @@ type PendingList struct {
 }
 
 // recordFailure records a failed attempt to fetch or activate the list.
-func (r *sourceRecord) recordFailure(now time.Time, problem string) {
+func (r *sourceRecord) recordFailure(now time.Time, err error) {
 	if r.LastError == "" {
 		r.FailingSince = now
 	}
-	r.LastError = problem
+	r.LastError = shortError(err)
 	r.Failures++
 }
 

@@ -202,10 +202,11 @@ func (s *Store) setAndWrite(feed *block.FeedList, now time.Time) (result setResu
 	if err := s.rejectIfFull(feed.Name); err != nil {
 		return result, err
 	}
-	info, err := s.opts.Table.SetFeed(*feed, now)
-	isRejected := err != nil && info.Name == ""
-	if isRejected {
-		return result, err
+
+	// SetFeed returns no name if it has rejected the feed. Any other error means that the BPF maps were not updated.
+	info, tableErr := s.opts.Table.SetFeed(*feed, now)
+	if tableErr != nil && info.Name == "" {
+		return result, tableErr
 	}
 
 	s.discardSavedLocked(feed.Name)
@@ -214,11 +215,11 @@ func (s *Store) setAndWrite(feed *block.FeedList, now time.Time) (result setResu
 	hasFailed := writeErr != nil && !errors.Is(writeErr, diskio.ErrStalled) // a stalled write may still succeed
 	if hasFailed && feed.Source != "" {
 		// A restart must not restore the previous version, which blocks clients that the source has since removed.
-		// Deleting a file also works on a full disk. A manual feed keeps its file, because its command reports the
-		// error.
+		// Deleting a file also works on a full disk. A manual feed, which has no source, keeps its file, because its
+		// command reports the error.
 		_ = s.removeFile(feed.Name)
 	}
-	return setResult{info: info, enforceErr: err, writeErr: writeErr}, nil
+	return setResult{info: info, enforceErr: tableErr, writeErr: writeErr}, nil
 }
 
 // rejectIfFull returns an error if a feed with this name would exceed the limit on the number of feeds.
@@ -273,8 +274,9 @@ func (s *Store) writeFile(list block.FeedList) error {
 
 // removeFile deletes the file of the named feed, if there is one.
 func (s *Store) removeFile(name string) error {
-	return s.writes.Do(s.Path(name), store.StallTimeout, func() error {
-		if err := os.Remove(s.Path(name)); !os.IsNotExist(err) {
+	path := s.Path(name)
+	return s.writes.Do(path, store.StallTimeout, func() error {
+		if err := os.Remove(path); !os.IsNotExist(err) {
 			return err
 		}
 		return nil

@@ -103,24 +103,33 @@ func (s *Store) restoreLocked(saved []savedFeed, now time.Time) {
 			continue
 		}
 
-		isExpired := !feed.list.Until.IsZero() && !feed.list.Until.After(s.opts.Table.TrustedNow(now))
-		if isExpired {
-			s.opts.Log.Info("feed expired", "feed", name, "until", feed.list.Until)
-			_ = s.removeFile(name)                           // the next start tries again
-			_, feed.err = s.opts.Table.RemoveFeed(name, now) // it may have been adopted
-		} else if feed.err == nil {
-			feed.err = s.opts.Table.LoadFeed(feed.list)
-		}
-
-		if feed.err == nil {
+		err := s.restoreFeed(feed, now)
+		if err == nil {
 			delete(s.unloaded, name)
 			continue
 		}
 		s.opts.Warnings.Warn(unloadedWarningKey(name), "cannot restore a saved feed, so only its entries "+
-			"that are still in the eBPF filter are blocked until it is loaded again", feed.err)
+			"that are still in the eBPF filter are blocked until it is loaded again", err)
 		unreadable = append(unreadable, feed.list)
 	}
 	s.adopt(unreadable, now)
+}
+
+// restoreFeed adds one saved feed to the block table, or removes it if it has expired.
+func (s *Store) restoreFeed(feed savedFeed, now time.Time) error {
+	name, until := feed.list.Name, feed.list.Until
+	isExpired := !until.IsZero() && !until.After(s.opts.Table.TrustedNow(now))
+	if isExpired {
+		s.opts.Log.Info("feed expired", "feed", name, "until", until)
+		_ = s.removeFile(name)                       // the next start tries again
+		_, err := s.opts.Table.RemoveFeed(name, now) // the table may have adopted its rules
+		return err
+	}
+
+	if feed.err != nil {
+		return feed.err
+	}
+	return s.opts.Table.LoadFeed(feed.list)
 }
 
 func unloadedWarningKey(name string) string { return "feed " + name + store.FeedSuffix }

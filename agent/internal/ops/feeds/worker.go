@@ -68,7 +68,7 @@ func (w *feedWorker) loadRecord() sourceRecord {
 
 // recordFailure records a failed attempt to fetch the list. The active list stays in force, but is not renewed.
 func (w *feedWorker) recordFailure(err error, now time.Time) {
-	_ = w.updateRecord(func(record *sourceRecord) { record.recordFailure(now, shortError(err)) })
+	_ = w.updateRecord(func(record *sourceRecord) { record.recordFailure(now, err) })
 }
 
 // updateRecord applies change to the record of the feed's source, and returns once the record is on disk. It holds
