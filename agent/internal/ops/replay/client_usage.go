@@ -28,20 +28,21 @@ type usageCounts struct {
 // usageOf returns the accepted messages and logins that an event represents. The message count is negative if the
 // server discarded a message that it had accepted.
 func usageOf(e *maillog.Event) (usage usageCounts) {
-	switch {
-	case e.Kind == maillog.AuthSuccess:
+	if e.Kind == maillog.AuthSuccess {
 		usage.Logins = int32(e.Count)
 		if e.WithMessage { // the same line reports a login and its message
 			usage.Accepted = usage.Logins
 			usage.Authenticated = usage.Logins
 		}
 		return usage
+	}
+
+	switch {
 	case e.Kind == maillog.Delivered:
 		usage.Accepted = int32(e.Count)
 	case e.RevokesDelivery:
 		usage.Accepted = -1
 	}
-
 	if e.Submission {
 		usage.Authenticated = usage.Accepted
 	}
@@ -76,13 +77,13 @@ func (r *replay) countUsage(e *maillog.Event, preventedBy *simulatedBlock, at ti
 		}
 	}
 
-	if b := preventedBy; b != nil {
-		b.AcceptedWhileBlocked = max(0, b.AcceptedWhileBlocked+int(usage.Accepted))
-		b.LoginsWhileBlocked += int(usage.Logins)
+	if preventedBy != nil {
+		preventedBy.AcceptedWhileBlocked = max(0, preventedBy.AcceptedWhileBlocked+int(usage.Accepted))
+		preventedBy.LoginsWhileBlocked += int(usage.Logins)
 		// A DNSBL rejection is an offence only if the list confirms it, which --trust-lists assumes.
 		isUnconfirmed := e.Kind == maillog.DNSBLReject && !r.opts.trustDNSBLs
 		if r.cfg.Weights[e.Kind] > 0 && !isUnconfirmed {
-			b.LaterOffences += e.Count
+			preventedBy.LaterOffences += e.Count
 		}
 	}
 }
@@ -91,6 +92,7 @@ func (r *replay) countUsage(e *maillog.Event, preventedBy *simulatedBlock, at ti
 // protected ports explicitly, IMAP and POP3 are affected only if their ports are listed.
 func (r *replay) blocksService(scope block.Scope, service maillog.Service) bool {
 	if service == maillog.ServiceMailbox && r.cfg.Ports.Explicit {
+		// These are the ports of POP3 and IMAP, without and with implicit TLS.
 		isMailboxPort := func(port uint16) bool { return port == 110 || port == 143 || port == 993 || port == 995 }
 		return scope == block.ScopeAll && slices.ContainsFunc(r.cfg.Ports.Submission, isMailboxPort)
 	}

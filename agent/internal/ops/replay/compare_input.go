@@ -77,14 +77,12 @@ func (r *replay) compareWithConfig(
 	}
 	r.history, r.engine = nil, nil // allow most of the first replay's memory to be collected
 
-	err := second.processLogs()
-	if err == nil && second.lineCount != r.lineCount { // the results are not comparable
-		err = second.readErr
-	}
-	if err != nil {
+	if err := second.processLogs(); err != nil {
 		return err
 	}
-
+	if second.readErr != nil && second.lineCount != r.lineCount { // the results are not comparable
+		return second.readErr
+	}
 	r.elapsed += second.elapsed
 
 	stopExit()
@@ -106,11 +104,6 @@ func (r *replay) loadComparisonInput(ctx context.Context, files []string) (*conf
 	opener := r.opener()
 	firstTimes := map[*oldlogs.Log]time.Time{}
 	var logs []*oldlogs.Log
-	defer func() {
-		for _, log := range logs {
-			log.Close()
-		}
-	}()
 
 	for _, name := range files {
 		if name == "-" && slices.Contains(r.opts.files, "-") {
@@ -121,6 +114,7 @@ func (r *replay) loadComparisonInput(ctx context.Context, files []string) (*conf
 		if err != nil {
 			return nil, nil, adaptHintToAgainstFlag(err)
 		}
+		defer log.Close() // the logs are read after this loop
 		logs = append(logs, log)
 
 		log.DetectWrapper(r.parser, r.opts.mta)
@@ -155,19 +149,18 @@ func isFail2banLog(name string, head []byte) bool {
 // readComparisonConfig reads and parses the config given to --against. The file may also be something else that was
 // given by mistake, such as a mail log. Syntax errors are therefore reported only if the file looks like a config.
 func readComparisonConfig(name string, file *oldlogs.Log) (*config.Config, error) {
-	utf16Err := file.CheckEncoding()
+	utf16Err := file.CheckEncoding() // reported only if the file is no config
 	src, err := file.Text(maxConfigSize)
 	if err != nil {
 		return nil, err
 	}
 
-	var cfg *config.Config
 	if len(src) < maxConfigSize {
-		cfg, err = config.Parse(name, src)
-	}
-	isInvalidConfig := err != nil && configKeyPattern.Match(file.Head)
-	if cfg != nil || isInvalidConfig {
-		return cfg, err
+		cfg, err := config.Parse(name, src)
+		isInvalidConfig := err != nil && configKeyPattern.Match(file.Head)
+		if cfg != nil || isInvalidConfig {
+			return cfg, err
+		}
 	}
 
 	if utf16Err != nil {

@@ -48,11 +48,11 @@ func (r *replay) conclusion(subject string) string {
 	blockedText := cmp.Or(hint.JoinWithAnd(blocked), "no clients")
 	period := timetext.Round(r.now.Sub(r.firstEventAt))
 	text := fmt.Sprintf("%s would have blocked %s in %s of logs.", subject, blockedText, period)
-	if total > 0 {
+	hasBlocks := total > 0
+	if hasBlocks {
 		isSingleAddr := total == 1 && networks == 0
 		text += " " + describeSourcesWithUsage(r.blockedSourcesWithUsage(), isSingleAddr)
 	}
-	hasBlocks := total > 0
 	return text + r.describeUnconfirmedDNSBLClients(hasBlocks)
 }
 

@@ -45,20 +45,21 @@ func (o *options) discoverLogs(ctx context.Context, cfg *config.Config, stderr i
 		}
 	}
 
-	switch {
-	case len(logs.names) > 0:
-		fmt.Fprintf(stderr, "note: reading %s\n", hint.JoinWithAnd(logs.descriptions))
-		if len(logs.unreadable) > 0 {
-			fmt.Fprintf(stderr, "note: no permission to read %s (run with sudo to include all logs)\n",
-				hint.JoinWithAnd(logs.unreadable))
+	if len(logs.names) == 0 {
+		switch {
+		case len(logs.unreadable) > 0:
+			return logs.permissionError("mxshield-agent replay")
+		case len(o.discoveryErrors) > 0:
+			return o.discoveryErrors[0]
 		}
-	case len(logs.unreadable) > 0:
-		return logs.permissionError("mxshield-agent replay")
-	case len(o.discoveryErrors) > 0:
-		return o.discoveryErrors[0]
-	default:
 		return hint.Add(usageErrorf("no mail server log found, either as a file or in the journal"),
 			"specify a log: `mxshield-agent replay FILE`, or - for standard input")
+	}
+
+	fmt.Fprintf(stderr, "note: reading %s\n", hint.JoinWithAnd(logs.descriptions))
+	if len(logs.unreadable) > 0 {
+		fmt.Fprintf(stderr, "note: no permission to read %s (run with sudo to include all logs)\n",
+			hint.JoinWithAnd(logs.unreadable))
 	}
 
 	o.files = logs.names
@@ -95,22 +96,23 @@ func (o *options) addMailServerLogs(ctx context.Context, logs *discoveredLogs, c
 func (o *options) addInputLogs(logs *discoveredLogs, in stream.Input) {
 	countBefore := len(logs.names)
 	since := o.startTime.Add(-inputs.BackfillPeriod)
-	files, journals, err := reread.RetainedLogs(in, since)
+	retained, journals, err := reread.RetainedLogs(in, since)
 	if err != nil {
 		o.discoveryErrors = append(o.discoveryErrors, err)
 	}
 
 	// Keep the files that are supported, not listed yet, and readable.
-	files = slices.DeleteFunc(files, func(name string) bool {
+	var files []string
+	for _, name := range retained {
 		if err := oldlogs.CheckExtension(name); err != nil {
 			o.discoveryErrors = append(o.discoveryErrors, err)
-			return true
+			continue
 		}
-		if slices.Contains(logs.names, name) { // another input has the same file
-			return true
+		isListed := slices.Contains(logs.names, name) // another input has the same file
+		if !isListed && !logs.recordIfUnreadable(name, name) {
+			files = append(files, name)
 		}
-		return logs.recordIfUnreadable(name, name)
-	})
+	}
 	if n := len(files); n > 0 {
 		name := strings.TrimPrefix(in.ID(), "file:")
 		if n > 1 {

@@ -163,20 +163,25 @@ func (r *replay) applyLateNames(ctx context.Context) {
 		resolved = r.lookUpBlocked(ctx)
 	}
 
-	missingWithPTR := append([]string{missingPTRLookup}, r.missingLookups...)
-	r.blocks = slices.DeleteFunc(r.blocks, func(b *simulatedBlock) bool {
+	var kept []*simulatedBlock
+	for _, b := range r.blocks {
 		b.MissingLookups = r.missingLookups
 		if b.isNetwork || !needsNames {
-			return false
+			kept = append(kept, b)
+			continue
 		}
 
 		if !resolved[b.source] {
-			b.MissingLookups = missingWithPTR
+			b.MissingLookups = append([]string{missingPTRLookup}, r.missingLookups...)
+		}
+		rule, isExempt := r.allowlist.Covers(b.source)
+		if !isExempt {
+			kept = append(kept, b)
+			continue
 		}
 
 		// The block of an allowlisted client turns into an exemption.
-		rule, isExempt := r.allowlist.Covers(b.source)
-		if isExempt && r.exemptSources[b.Prefix] == nil {
+		if r.exemptSources[b.Prefix] == nil {
 			r.exemptSources[b.Prefix] = &exemptSource{
 				Source:     b.Prefix,
 				Gate:       engine.GateNames.Name,
@@ -186,6 +191,6 @@ func (r *replay) applyLateNames(ctx context.Context) {
 				Evidence:   b.Evidence,
 			}
 		}
-		return isExempt
-	})
+	}
+	r.blocks = kept
 }

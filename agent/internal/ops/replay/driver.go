@@ -33,7 +33,7 @@ const maxSources = 400_000
 
 // initEngine creates the engine with an empty history.
 func (r *replay) initEngine() {
-	scoring := engine.Scoring(r.cfg.Scoring, r.table, 0)
+	scoring := engine.Scoring(r.cfg.Scoring, r.table, 0) // with a fixed seed
 	scoring.MaxSources = maxSources
 	scoring.Blocked = func(p netip.Prefix, scope block.Scope, now time.Time) bool {
 		// Most calls concern the block that was made or hit last, so check it first to save a table lookup.
@@ -64,7 +64,7 @@ func (r *replay) initEngine() {
 		Table:       r.table,
 		History:     r.history,
 		Logins:      accounts.New(r.cfg.Privacy.Retention),
-		Trials:      trials.New(1),
+		Trials:      trials.New(1), // at normal speed
 		Allowlist:   &r.allowlist,
 	})
 
@@ -109,7 +109,7 @@ func (r *replay) scoreEvent(e *maillog.Event) {
 	// The log also shows what a client did after it would have been blocked. Such an event would not have happened,
 	// unless the client was admitted for a trial; see trials.go.
 	preventedBy := r.blockOf(e, at)
-	if preventedBy != nil && r.isInTrial(preventedBy, e, at) {
+	if preventedBy != nil && r.admitForTrial(preventedBy, e, at) {
 		preventedBy = nil
 	}
 	r.countUsage(e, preventedBy, at)
@@ -206,10 +206,12 @@ func (r *replay) handleRejectedClient(rejection mtareject.Rejection) {
 	if r.history.Activity(rejection.Source, now).IsKnown() || r.table.Decide(source, now).Never != nil {
 		return
 	}
-	if r.unconfirmedDNSBLClients[rejection.Description] == nil {
-		r.unconfirmedDNSBLClients[rejection.Description] = map[netip.Addr]bool{}
+
+	list := rejection.Description
+	if r.unconfirmedDNSBLClients[list] == nil {
+		r.unconfirmedDNSBLClients[list] = map[netip.Addr]bool{}
 	}
-	r.unconfirmedDNSBLClients[rejection.Description][rejection.Source] = true
+	r.unconfirmedDNSBLClients[list][rejection.Source] = true
 }
 
 // recordBlock adds a block that the engine has made to the results.

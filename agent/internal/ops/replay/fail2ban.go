@@ -138,15 +138,16 @@ func (index *banIndex) addLine(line []byte, timestamp func() (time.Time, bool)) 
 		index.hosts[addr] = host
 	}
 
-	// index.endTime is now the time of this line. A ban while one by the same jail is ongoing changes nothing.
+	// A ban while one by the same jail is ongoing changes nothing.
+	lineTime := index.endTime
 	ongoing := slices.IndexFunc(host.bans, func(b ban) bool { return b.jail == jail && b.until.IsZero() })
 	switch {
 	case begins && ongoing < 0:
-		host.bans = append(host.bans, ban{jail: jail, from: index.endTime})
+		host.bans = append(host.bans, ban{jail: jail, from: lineTime})
 	case !begins && ongoing >= 0:
-		host.bans[ongoing].until = index.endTime
+		host.bans[ongoing].until = lineTime
 	case !begins: // an unban without a ban: the ban began before the start of the log
-		host.bans = append(host.bans, ban{jail: jail, until: index.endTime})
+		host.bans = append(host.bans, ban{jail: jail, until: lineTime})
 	}
 }
 

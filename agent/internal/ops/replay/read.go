@@ -85,6 +85,7 @@ func (r *replay) handleLine(line *oldlogs.Line) bool {
 	if isAuxiliary && r.opts.printEvents {
 		return false
 	}
+	// A DNSBL that rejects the resolver's queries has listed nobody, so --trust-lists must not count the rejection.
 	if e.Kind == maillog.DNSBLReject && r.opts.trustDNSBLs && isDNSBLError(line.Text) {
 		e.Kind = maillog.Other
 	}

@@ -21,6 +21,10 @@ import (
 
 // printReport prints the blocks, the exemptions and the totals.
 func (r *replay) printReport() {
+	slices.SortStableFunc(r.blocks, func(a, b *simulatedBlock) int {
+		return cmp.Or(a.BlockedAt.Compare(b.BlockedAt), a.Prefix.Compare(b.Prefix))
+	})
+
 	summary := r.summarize()
 	if r.opts.json {
 		for _, b := range r.blocks {
@@ -47,12 +51,8 @@ func (r *replay) printReport() {
 	r.printConclusion("mxshield")
 }
 
-// summarize sorts the blocks and the exempt sources, and returns the summary.
+// summarize returns the totals, the exempt sources and the notices.
 func (r *replay) summarize() *replaySummary {
-	slices.SortStableFunc(r.blocks, func(a, b *simulatedBlock) int {
-		return cmp.Or(a.BlockedAt.Compare(b.BlockedAt), a.Prefix.Compare(b.Prefix))
-	})
-
 	summary := &replaySummary{
 		Lines:                  r.lineCount,
 		Events:                 r.eventCount,
@@ -141,9 +141,9 @@ func (b *simulatedBlock) missingLookupsSuffix() string {
 		return ""
 	}
 
-	names := make([]string, len(b.MissingLookups))
-	for i, l := range b.MissingLookups {
-		names[i] = lookupDisplayNames[l]
+	var names []string
+	for _, lookup := range b.MissingLookups {
+		names = append(names, lookupDisplayNames[lookup])
 	}
 	return "; " + hint.JoinWithAnd(names) + " exemptions not checked"
 }

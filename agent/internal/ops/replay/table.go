@@ -30,9 +30,9 @@ const (
 
 // addRow adds a row, and formats each of its cells like [fmt.Sprint].
 func (t *table) addRow(cells ...any) {
-	row := make([]string, len(cells))
-	for i, cell := range cells {
-		row[i] = fmt.Sprint(cell)
+	var row []string
+	for _, cell := range cells {
+		row = append(row, fmt.Sprint(cell))
 	}
 	t.rows = append(t.rows, row)
 }

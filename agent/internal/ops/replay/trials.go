@@ -95,9 +95,9 @@ func (r *replay) clientOf(b *simulatedBlock, a netip.Addr) *blockedClient {
 	return client
 }
 
-// isInTrial reports whether an event of a client that b blocks would have reached the mail server in a trial. It
-// also follows the client's sessions, and submits a connection attempt to the engine if the event begins one.
-func (r *replay) isInTrial(b *simulatedBlock, e *maillog.Event, at time.Time) bool {
+// admitForTrial follows the sessions and trials of a client that b blocks. It reports whether the event would have
+// reached the mail server in a trial.
+func (r *replay) admitForTrial(b *simulatedBlock, e *maillog.Event, at time.Time) bool {
 	if !r.cfg.GivesTrials() {
 		return false
 	}
@@ -107,25 +107,7 @@ func (r *replay) isInTrial(b *simulatedBlock, e *maillog.Event, at time.Time) bo
 		return false
 	}
 
-	// The limit on parallel connections is not simulated, because the others would only open a little later.
-	isAdmitted := client.trial != nil && r.engine.IsInTrial(e.Source, at)
-	isInSession := at.Before(client.sessionUntil) && e.Service() != maillog.ServiceMailbox
-	switch {
-	case e.Kind == maillog.Connect:
-		isAdmitted = isAdmitted || r.attempt(b, client, e, at)
-		client.isAdmitted = isAdmitted
-		client.sessionUntil = at.Add(maxSessionTime)
-	case isAdmitted: // the trial is still running
-	case isInSession || e.Kind == maillog.Disconnect || e.Kind == maillog.Recipient:
-		// The event continues or ends a session, and shares the outcome of its connection attempt.
-		isAdmitted = client.isAdmitted && isInSession
-	default: // the server logs no connects, so the event itself stands for a connection attempt
-		isAdmitted = r.attempt(b, client, e, at)
-	}
-
-	if e.Kind == maillog.Disconnect && isInSession {
-		client.sessionUntil = at.Add(queueDelay)
-	}
+	isAdmitted := r.followSession(b, client, e, at)
 	if !isAdmitted || client.trial == nil {
 		return false
 	}
@@ -135,6 +117,33 @@ func (r *replay) isInTrial(b *simulatedBlock, e *maillog.Event, at time.Time) bo
 		client.trial.Until = at.UTC()
 	}
 	return true
+}
+
+// followSession updates the client's session with an event, and submits a connection attempt to the engine if the
+// event begins a session. It reports whether the event's connection is admitted.
+func (r *replay) followSession(b *simulatedBlock, client *blockedClient, e *maillog.Event, at time.Time) bool {
+	// The limit on parallel connections is not simulated, because the others would only open a little later.
+	isTrialRunning := client.trial != nil && r.engine.IsInTrial(e.Source, at)
+	isInSession := at.Before(client.sessionUntil) && e.Service() != maillog.ServiceMailbox
+	if e.Kind == maillog.Disconnect && isInSession {
+		client.sessionUntil = at.Add(queueDelay)
+	}
+
+	switch {
+	case e.Kind == maillog.Connect:
+		client.isAdmitted = isTrialRunning || r.attempt(b, client, e, at)
+		client.sessionUntil = at.Add(maxSessionTime)
+		return client.isAdmitted
+	case isTrialRunning:
+		return true
+	case isInSession: // the event shares the outcome of the session's connection attempt
+		return client.isAdmitted
+	case e.Kind == maillog.Disconnect, e.Kind == maillog.Recipient: // these never begin a session
+		return false
+	}
+
+	// The server logs no connects, so the event itself stands for a connection attempt.
+	return r.attempt(b, client, e, at)
 }
 
 // attempt submits a connection attempt to the engine and reports whether it is admitted. If that starts a trial, it
