@@ -17,7 +17,7 @@ func (c *checker) printScoring() {
 	c.report.Settings = &settings
 	c.printLine("block", "%s", &settings)
 
-	settings.NewInstallation = c.newInstallation(&settings)
+	settings.NewInstallation = c.checkNewInstallation(&settings)
 	if settings.NewInstallation != nil {
 		c.printNotes(settings.NewInstallation.String() +
 			"; this period ends earlier if the agent finds old logs at its first start")
@@ -34,9 +34,10 @@ func (c *checker) printScoring() {
 	}
 }
 
-// newInstallation returns the limits of the first days after installation, or nil if those days are over. The running
-// agent knows them best. Otherwise the date comes from the state file, and without that file the period begins now.
-func (c *checker) newInstallation(settings *control.Settings) *control.NewInstallation {
+// checkNewInstallation returns the limits of the first days after installation, or nil if those days are over. The
+// running agent knows them best. Otherwise the date comes from the state file, and without that file the period begins
+// now. If the file is unreadable, a note is printed.
+func (c *checker) checkNewInstallation(settings *control.Settings) *control.NewInstallation {
 	if c.agentStatus != nil && c.agentStatus.Settings != nil {
 		return c.agentStatus.Settings.NewInstallation
 	}

@@ -100,17 +100,17 @@ func (s *MetricsServer) Status(to *control.Status, _ map[string]string) {
 func CheckMetrics(addr netip.AddrPort, isAgentRunning bool, printField func(name, format string, a ...any)) error {
 	printField("metrics", "http://%s/metrics", addr)
 
-	l, err := net.Listen("tcp", addr.String())
-	switch {
-	case err == nil:
-		defer l.Close()
-		if !addr.Addr().IsLoopback() {
-			printField("", "note: the metrics endpoint has no authentication; "+
-				"restrict access to this port with a firewall")
-		}
-	case isAgentRunning && errors.Is(err, syscall.EADDRINUSE): // the running agent probably holds the port
-	default:
+	listener, err := net.Listen("tcp", addr.String())
+	if isAgentRunning && errors.Is(err, syscall.EADDRINUSE) {
+		return nil // the running agent probably holds the port
+	}
+	if err != nil {
 		return fmt.Errorf("metrics: %w", hint.Add(err, listenHint(err)))
+	}
+	defer listener.Close()
+
+	if !addr.Addr().IsLoopback() {
+		printField("", "note: the metrics endpoint has no authentication; restrict access to this port with a firewall")
 	}
 	return nil
 }
