@@ -118,15 +118,15 @@ func (a *account) recordFailures(s source, n int, at uint32, hasLogins bool) {
 
 // evictFailingNetwork removes the oldest record of failures from a network without successful logins, and reports
 // whether it made room. Failures from a network with successful logins indicate an outdated saved password, so they are
-// evicted only if forKnown is true, meaning that the new record is also for such a network.
-func (a *account) evictFailingNetwork(forKnown bool) bool {
+// evicted only if newHasLogins is true, meaning that the new record is also for such a network.
+func (a *account) evictFailingNetwork(newHasLogins bool) bool {
 	victim := 0
 	for i, f := range a.FailingNetworks {
 		if f.evictsBefore(a.FailingNetworks[victim]) {
 			victim = i
 		}
 	}
-	if a.FailingNetworks[victim].HasLogins && !forKnown {
+	if a.FailingNetworks[victim].HasLogins && !newHasLogins {
 		return false
 	}
 

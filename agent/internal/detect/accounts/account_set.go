@@ -225,11 +225,12 @@ func (set *accountSet) sweep(sh *shard, now, retention uint32) {
 
 		if evicted := a.EvictedNetworks; evicted != nil {
 			periodBefore := evicted.Period
-			isEmpty := evicted.len(now) == 0 // len also moves the window forward
-			if isEmpty {
-				a.EvictedNetworks = nil
+			evicted.rotate(now)
+			if evicted.Period != periodBefore {
+				sh.dirty = true
 			}
-			if isEmpty || evicted.Period != periodBefore {
+			if evicted.len(now) == 0 {
+				a.EvictedNetworks = nil
 				sh.dirty = true
 			}
 		}

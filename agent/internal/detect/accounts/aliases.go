@@ -26,7 +26,8 @@ const maxAliasCandidates = 4096
 
 // observeLogin records a successful login and merges two accounts once they prove to be aliases.
 func (d *aliasDetector) observeLogin(accounts *accountSet, a *account, s source, at uint32) {
-	last := &d.lastLogins[(s^s>>16)%source(len(d.lastLogins))] // a collision only loses one observation
+	slot := (s ^ s>>16) % source(len(d.lastLogins)) // a collision only loses one observation
+	last := &d.lastLogins[slot]
 	previous := *last
 	*last = lastLogin{s, at, a.Name}
 
@@ -56,7 +57,7 @@ func (d *aliasDetector) observeLogin(accounts *accountSet, a *account, s source,
 	}
 
 	delete(d.candidates, pair)
-	*last = lastLogin{s, at, pair.longName}
+	last.name = pair.longName // the name of the merged account
 	accounts.mergeAccounts(pair.shortName, pair.longName)
 }
 

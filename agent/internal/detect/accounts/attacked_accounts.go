@@ -7,28 +7,27 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// This file maintains the incidents about accounts that an operator must review, which the API calls cases. Examples
-// are a brute-force attack (control.CaseGuessed) and a login from a new network during such an attack
+// This file maintains the cases, which are incidents about accounts that an operator must review. Examples are a
+// brute-force attack (control.CaseGuessed) and a login from a new network during such an attack
 // (control.CaseNewNetwork). A login has at most one open case of each kind. A closed case has Done set, and stays in
 // the list until the retention period ends.
 
 const (
-	maxQueueIDs       = 2000    // maximum number of MTA queue IDs stored with an incident; the newest are retained
-	newNetworkCaseTTL = 7 * day // how long an incident about a login from a new network stays open
+	maxQueueIDs       = 2000    // maximum number of MTA queue IDs stored with a case; the newest are retained
+	newNetworkCaseTTL = 7 * day // how long a case about a login from a new network stays open
 )
 
-// OpenCase opens a case, which is an incident for an operator to review, at the time c.Since. If a case with the same
-// login and kind is already open, OpenCase updates it. It reports whether the case is new.
+// OpenCase opens a case at the time c.Since. If a case with the same login and kind is already open, OpenCase updates
+// it. It reports whether the case is new.
 func (tr *Tracker) OpenCase(c control.AccountCase) (isNew bool) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 
-	var result Result
-	tr.openCase(c, &result)
-	return len(result.Cases) > 0
+	opened := tr.openCase(c)
+	return len(opened) > 0
 }
 
-// CloseCase closes the login's open incident of the given kind, if there is one. It discards the recorded locks,
+// CloseCase closes the login's open case of the given kind, if there is one. It discards the recorded locks,
 // because the operator is now responsible for them.
 func (tr *Tracker) CloseCase(login, kind string) {
 	tr.mu.Lock()
@@ -61,11 +60,11 @@ func (tr *Tracker) findOpenCase(name, kind string) *control.AccountCase {
 	return nil
 }
 
-// openCase is OpenCase for callers that hold the lock. It appends c to result.Cases if the case is new.
-func (tr *Tracker) openCase(c control.AccountCase, result *Result) {
+// openCase is OpenCase for callers that hold the lock. It returns a list with the case if it is new, or else nil.
+func (tr *Tracker) openCase(c control.AccountCase) (opened []control.AccountCase) {
 	c.Login = tr.canonicalName(c.Login)
 	if c.Login == "" {
-		return
+		return nil
 	}
 
 	tr.metadataDirty = true
@@ -79,30 +78,32 @@ func (tr *Tracker) openCase(c control.AccountCase, result *Result) {
 				existing.Queue = append(existing.Queue, id)
 			}
 		}
-		existing.Queue = slices.Delete(existing.Queue, 0, max(0, len(existing.Queue)-maxQueueIDs))
-		return
+		excess := max(0, len(existing.Queue)-maxQueueIDs)
+		existing.Queue = slices.Delete(existing.Queue, 0, excess)
+		return nil
 	}
 
 	if len(tr.cases) >= maxCases {
 		i := tr.caseToEvict()
 		tr.cases = slices.Delete(tr.cases, i, i+1)
 	}
-	c.Queue = slices.Clone(c.Queue[max(0, len(c.Queue)-maxQueueIDs):])
+	excess := max(0, len(c.Queue)-maxQueueIDs)
+	c.Queue = slices.Clone(c.Queue[excess:])
 	tr.cases = append(tr.cases, c)
-	result.Cases = append(result.Cases, c)
+	return []control.AccountCase{c}
 }
 
-// caseToEvict returns the index of the incident to drop when the list is full. It prefers closed incidents and then
-// brute-force incidents, because attackers can cause any number of those and must not displace the rest.
+// caseToEvict returns the index of the case to drop when the list is full. It prefers closed cases and then those about
+// a brute-force attack, because attackers can cause any number of those and must not displace the rest.
 func (tr *Tracker) caseToEvict() int {
 	i := slices.IndexFunc(tr.cases, func(c control.AccountCase) bool { return !c.NeedsAttention() })
 	if i < 0 {
 		i = slices.IndexFunc(tr.cases, func(c control.AccountCase) bool { return c.Kind == control.CaseGuessed })
 	}
-	return max(i, 0) // the oldest incident, if neither search found one
+	return max(i, 0) // the oldest case, if neither search found one
 }
 
-// sweepCases closes the incidents that have ended and deletes those older than the retention period.
+// sweepCases closes the cases that have ended and deletes those older than the retention period.
 func (tr *Tracker) sweepCases(now uint32) {
 	for i := range tr.cases {
 		c := &tr.cases[i]

@@ -67,22 +67,20 @@ func (tr *Tracker) countUntrustedFailure(count *failureCount, name string, s sou
 		allSources += peerSources
 	}
 
-	current := &count.attack
-	wasActive := current.isActive(at)
 	reachesThreshold := allSources >= attackSourceThreshold || count.networks.len(at) >= attackNetworkThreshold
-	continues := wasActive && localSources >= ongoingAttackThreshold
-	switch {
-	case reachesThreshold || continues:
-		if !wasActive {
-			*current = attack{StartedAt: at}
+	if !count.attack.isActive(at) {
+		if !reachesThreshold {
+			count.addEarlyFailure(earlyFailure{s, at})
+			return
 		}
-		current.ExpiresAt = max(current.ExpiresAt, at+uint32(BlockDuration.Seconds()))
-	case !wasActive:
-		count.addEarlyFailure(earlyFailure{s, at})
+		count.attack = attack{StartedAt: at}
 	}
 
-	if current.isActive(at) {
-		current.LastFailure = max(current.LastFailure, at)
+	// Fewer sources are needed to extend an attack than to begin one.
+	current := &count.attack
+	current.LastFailure = max(current.LastFailure, at)
+	if reachesThreshold || localSources >= ongoingAttackThreshold {
+		current.ExpiresAt = max(current.ExpiresAt, at+uint32(BlockDuration.Seconds()))
 	}
 }
 
@@ -186,7 +184,7 @@ func (t *failureTable) promoteToAccount(name string) {
 	}
 
 	count := c.Value
-	weight := c.Weight - c.Error
+	weight := c.Weight - c.Error // Error is the part that the name inherited from the one it replaced
 	c.Value = nil
 	t.otherNames.Remove(name, c.Weight)
 

@@ -28,16 +28,18 @@ func (w *distinctWindow) rotate(at uint32) {
 	}
 
 	w.countValid = false
-	switch {
-	case period == w.Period+1:
-		w.Previous = w.Current
-		w.Current = sketch.DistinctCounter{}
-		w.Period = period
-	case period > w.Period || period+2 < w.Period: // time jumped forward, or the clock was set back
-		w.Previous = sketch.DistinctCounter{}
-		w.Current = sketch.DistinctCounter{}
-		w.Period = period
+	isLateLine := period < w.Period && period+2 >= w.Period
+	if isLateLine {
+		return
 	}
+
+	if period == w.Period+1 {
+		w.Previous = w.Current
+	} else { // time jumped forward, or the clock was set back
+		w.Previous = sketch.DistinctCounter{}
+	}
+	w.Current = sketch.DistinctCounter{}
+	w.Period = period
 }
 
 // add counts a value, given by its hash. A late value goes into the previous period.

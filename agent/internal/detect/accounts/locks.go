@@ -9,15 +9,15 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// When an account is found to be compromised, the operator's account_hook may lock it, and unlock_hook unlocks it after
-// the incident is closed. This file records the outcome in the incident, so that the operator can see whether the
-// account is really locked. A successful login can contradict the record:
+// When an account is found to be compromised, a case is opened for the operator to review. The operator's account_hook
+// may lock the account, and unlock_hook unlocks it after the case is closed. This file records the outcome in the case,
+// so that the operator can see whether the account is really locked. A successful login can contradict the record:
 //
 //	recorded state     after a later login
 //	LockConfirmed      LockUsed: the lock has no effect, or was removed by other means
 //	LockUnlockFailed   no record: the account evidently works again
 //
-// Copies of an incident share its Locks, so that slice is replaced and never modified.
+// Copies of a case share its Locks, so that slice is replaced and never modified.
 
 // noLock is the state that makes setLock remove the record of a lock.
 const noLock = ""
@@ -29,13 +29,13 @@ const (
 	sessionGraceSeconds = 60
 )
 
-// RecordLock records the result of account_hook for a login, unless the incident has been closed in the meantime.
+// RecordLock records the result of account_hook for a login, unless the case has been closed in the meantime.
 func (tr *Tracker) RecordLock(login, state string, now time.Time) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	c := tr.discardLocks(login)
-	if c != nil && !c.Done {
-		tr.setLock(c, login, state, now)
+	latestCase := tr.discardLocks(login)
+	if latestCase != nil && !latestCase.Done {
+		tr.setLock(latestCase, login, state, now)
 	}
 }
 
@@ -43,14 +43,14 @@ func (tr *Tracker) RecordLock(login, state string, now time.Time) {
 func (tr *Tracker) RecordUnlock(login string, succeeded bool, now time.Time) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	c := tr.discardLocks(login)
-	if c != nil && c.Done && !succeeded {
-		tr.setLock(c, login, control.LockUnlockFailed, now)
+	latestCase := tr.discardLocks(login)
+	if latestCase != nil && latestCase.Done && !succeeded {
+		tr.setLock(latestCase, login, control.LockUnlockFailed, now)
 	}
 }
 
-// discardLocks removes the locks of a login from all incidents about its compromise, and returns the latest of these
-// incidents, or nil.
+// discardLocks removes the locks of a login from all cases about its compromise, and returns the latest of these cases,
+// or nil.
 func (tr *Tracker) discardLocks(login string) (latest *control.AccountCase) {
 	name := tr.canonicalName(login)
 	for i := range tr.cases {
@@ -75,9 +75,9 @@ func (tr *Tracker) setLock(c *control.AccountCase, login, state string, now time
 	tr.metadataDirty = true
 }
 
-// checkLocks updates the locks of a login that has succeeded at the given time. The account was then unlocked by other
+// reviseLocks updates the locks of a login that has succeeded at the given time. The account was then unlocked by other
 // means, or its lock is not effective.
-func (tr *Tracker) checkLocks(login string, loggedBy maillog.MTA, at uint32) {
+func (tr *Tracker) reviseLocks(login string, loggedBy maillog.MTA, at uint32) {
 	grace := uint32(sessionGraceSeconds)
 	if loggedBy == maillog.Dovecot {
 		grace = loginGraceSeconds

@@ -33,13 +33,15 @@ func (tr *Tracker) QueryAccounts(login string, now time.Time) control.Accounts {
 	resp := control.Accounts{
 		Now:      now.UTC(),
 		Days:     int(tr.retention / day),
-		Known:    tr.accounts.count,
+		Known:    tr.accounts.count, // number of accounts
 		Accounts: []control.Account{},
 	}
 
-	names := tr.matchingNames(normalizeLogin([]byte(login)))
+	var names []string
 	if login == "" {
 		names = tr.namesNeedingAttention(at)
+	} else {
+		names = tr.matchingNames(normalizeLogin([]byte(login)))
 	}
 	for _, name := range names[:min(len(names), maxResponseAccounts)] {
 		resp.Accounts = append(resp.Accounts, tr.describeAccount(name, at))
@@ -47,7 +49,7 @@ func (tr *Tracker) QueryAccounts(login string, now time.Time) control.Accounts {
 	return resp
 }
 
-// matchingNames returns the accounts and other recorded names that match login.
+// matchingNames returns the accounts and other recorded names that match login, which is "" for an invalid name.
 func (tr *Tracker) matchingNames(login string) (names []string) {
 	if login == "" {
 		return nil
@@ -195,7 +197,7 @@ func (tr *Tracker) describeAttack(name string, now uint32) *control.AccountGuess
 		Last:     timeFromUnix(count.attack.LastFailure),
 		Sources:  count.sourceCount(now),
 		Failures: int(count.attack.Failures),
-		Members:  peers,
+		Members:  peers, // number of peers that see the attack too
 	}
 }
 
@@ -216,7 +218,7 @@ func (tr *Tracker) AccountsUnderAttack(now time.Time) (list []control.Account) {
 	return list
 }
 
-// OpenCases returns the open incidents of the given kind that began after the given time, oldest first.
+// OpenCases returns the open cases of the given kind that began after the given time, oldest first.
 func (tr *Tracker) OpenCases(kind string, since time.Time) (list []control.AccountCase) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()

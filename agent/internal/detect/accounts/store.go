@@ -1,6 +1,7 @@
 package accounts
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -100,33 +101,31 @@ func (tr *Tracker) encodeShard(sh *shard) []byte {
 
 // Restore loads the records that Save wrote. The saved callback returns a record by name, or nil if there is none. If a
 // record is damaged, Restore loads the others and returns an error.
-func (tr *Tracker) Restore(saved func(name string) []byte, now time.Time) (err error) {
+func (tr *Tracker) Restore(saved func(name string) []byte, now time.Time) error {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
 
-	// read decodes one record. If it is damaged, read sets err. The caller then marks the record as dirty, so that the
-	// next Save replaces it and the damage is reported only once.
-	read := func(name string, to any) (damaged bool) {
+	read := func(name string, to any) error {
 		record := saved(name)
 		if record == nil {
-			return false
+			return nil
 		}
-		decodeErr := json.Unmarshal(record, to)
-		if decodeErr != nil {
-			err = fmt.Errorf("cannot decode saved account data: %w", decodeErr)
-		}
-		return decodeErr != nil
+		return json.Unmarshal(record, to)
 	}
 
+	// A damaged record is marked as dirty, so that the next Save replaces it and the damage is reported only once.
 	at := unixSeconds(now)
 	var metadata storedMetadata
-	tr.metadataDirty = read(metadataKey, &metadata)
+	lastErr := read(metadataKey, &metadata)
+	tr.metadataDirty = lastErr != nil
 	tr.firstLogin = metadata.FirstLogin
 	tr.cases = metadata.Cases
 
 	for n := range numShards {
 		var list []*account
-		damaged := read(shardKey(n), &list)
+		decodeErr := read(shardKey(n), &list)
+		lastErr = cmp.Or(decodeErr, lastErr)
+
 		list = slices.DeleteFunc(list, func(a *account) bool {
 			return a == nil || a.Name == "" || tr.accounts.find(a.Name) != nil
 		})
@@ -142,7 +141,7 @@ func (tr *Tracker) Restore(saved func(name string) []byte, now time.Time) (err e
 			}
 			a.Attack = nil
 		}
-		tr.accounts.shards[n].dirty = damaged
+		tr.accounts.shards[n].dirty = decodeErr != nil
 	}
 
 	// Delete what has expired while the agent was not running.
@@ -150,5 +149,9 @@ func (tr *Tracker) Restore(saved func(name string) []byte, now time.Time) (err e
 		tr.accounts.sweep(&tr.accounts.shards[i], at, tr.retention)
 	}
 	tr.sweepCases(at)
-	return err
+
+	if lastErr != nil {
+		return fmt.Errorf("cannot decode saved account data: %w", lastErr)
+	}
+	return nil
 }

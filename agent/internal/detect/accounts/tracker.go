@@ -64,20 +64,16 @@ func (tr *Tracker) seededHash(x uint64) uint64 { return maphash.Comparable(tr.se
 type Result struct {
 	SourcesToBlock []netip.Addr          // sources to block for BlockDuration
 	AttackSources  int                   // estimated number of addresses in the attack
-	Cases          []control.AccountCase // newly opened incidents for an operator to review
+	Cases          []control.AccountCase // newly opened cases for an operator to review
 }
 
 // Observe records a successful or failed login. The now parameter is the time at which its log line was read.
 func (tr *Tracker) Observe(e *maillog.Event, now time.Time) (result Result) {
-	switch e.Kind {
-	// An event of kind maillog.Other that has a login name completes a failure that another program logged without the
-	// name.
-	case maillog.AuthSuccess, maillog.Other:
-	case maillog.AuthFailure:
-		if e.PasswordUnchecked {
-			return result
-		}
-	default:
+	isLogin := e.Kind == maillog.AuthSuccess
+	isFailure := e.Kind == maillog.AuthFailure && !e.PasswordUnchecked
+	// An event of kind Other that has a login name completes a failure that another program logged without the name.
+	completesFailure := e.Kind == maillog.Other
+	if !isLogin && !isFailure && !completesFailure {
 		return result
 	}
 
@@ -98,9 +94,9 @@ func (tr *Tracker) Observe(e *maillog.Event, now time.Time) (result Result) {
 
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
-	if e.Kind == maillog.AuthSuccess {
+	if isLogin {
 		tr.recordLogin(name, e.Source, at, &result)
-		tr.checkLocks(name, e.MTA, at)
+		tr.reviseLocks(name, e.MTA, at)
 	} else {
 		tr.recordFailures(name, sourceOf(e.Source), max(e.Count, 1), at, &result)
 	}
@@ -112,7 +108,7 @@ func (tr *Tracker) Observe(e *maillog.Event, now time.Time) (result Result) {
 }
 
 // recordLogin records a successful login. If it comes from a new network while the account is under attack, recordLogin
-// opens an incident for an operator to review.
+// opens a case for an operator to review.
 func (tr *Tracker) recordLogin(name string, from netip.Addr, at uint32, result *Result) {
 	if tr.firstLogin == 0 || at < tr.firstLogin {
 		tr.firstLogin = at
@@ -120,30 +116,30 @@ func (tr *Tracker) recordLogin(name string, from netip.Addr, at uint32, result *
 	}
 
 	a := tr.accounts.find(name)
-	isFirst := a == nil
-	if isFirst {
+	isNewAccount := a == nil
+	if isNewAccount {
 		a = &account{Name: name}
 		tr.accounts.add(a)
 		tr.failures.promoteToAccount(name)
 	}
 
 	failures := tr.failures.find(a.Name)
-	isNew := tr.accounts.recordLogin(a, from, at)
+	isNewNetwork := tr.accounts.recordLogin(a, from, at)
 	s := sourceOf(from)
 	delete(tr.attempts, tr.attemptKeyFor(a.Name, s))
 
 	// An attacker who has found the password logs in from a new network. During the learning period, every account's
 	// first network is new.
 	isUnderAttack := failures != nil && failures.attack.isActive(at)
-	isLearning := isFirst && at <= tr.firstLogin+learningPeriod
-	isSuspicious := isNew && isUnderAttack && !isLearning
+	isLearning := isNewAccount && at <= tr.firstLogin+learningPeriod
+	isSuspicious := isNewNetwork && isUnderAttack && !isLearning
 	if isSuspicious && !tr.isSharedNetwork(a, s, failures.attack.StartedAt, at) {
-		tr.openCase(control.AccountCase{
+		result.Cases = tr.openCase(control.AccountCase{
 			Login: a.Name,
 			Kind:  control.CaseNewNetwork,
 			Since: timeFromUnix(at),
 			Text:  fmt.Sprintf(newNetworkCaseText, s.networkPrefix()),
-		}, result)
+		})
 	}
 
 	tr.aliases.observeLogin(&tr.accounts, a, s, at)
@@ -162,7 +158,7 @@ func (tr *Tracker) attemptKeyFor(name string, s source) attemptKey {
 	return attemptKey{maphash.String(tr.seed, name), s}
 }
 
-// recordFailures records n failed logins and adds the resulting blocks and incidents to result.
+// recordFailures records n failed logins and adds the resulting blocks and cases to result.
 func (tr *Tracker) recordFailures(name string, s source, n int, at uint32, result *Result) {
 	a := tr.accounts.find(name)
 	if a != nil {
@@ -196,11 +192,14 @@ func (tr *Tracker) recordFailures(name string, s source, n int, at uint32, resul
 		tr.addSourceToBlock(s, result)
 	}
 
-	if wasActive {
-		return
+	if !wasActive {
+		tr.respondToNewAttack(a, failures, s, at, result)
 	}
+}
 
-	// The attack has just been detected. Also block the sources that failed before that.
+// respondToNewAttack handles an attack that a failure from the source s has just revealed. It blocks the sources that
+// failed earlier, and opens a case. a is nil if the attacked name never had a successful login.
+func (tr *Tracker) respondToNewAttack(a *account, failures *failureCount, s source, at uint32, result *Result) {
 	for _, e := range failures.earlyFailures {
 		if isRecent(e.unixTime, at, hour) && e.source != s && tr.trustLevel(a, e.source, noAttack, at) == trustNone {
 			tr.addSourceToBlock(e.source, result)
@@ -210,17 +209,17 @@ func (tr *Tracker) recordFailures(name string, s source, n int, at uint32, resul
 	failures.oldestEarlyIndex = 0
 
 	if a != nil {
-		tr.accounts.shardFor(name).mustSaveNow = true
-		tr.openCase(control.AccountCase{
-			Login: name,
+		tr.accounts.shardFor(a.Name).mustSaveNow = true
+		result.Cases = tr.openCase(control.AccountCase{
+			Login: a.Name,
 			Kind:  control.CaseGuessed,
 			Since: timeFromUnix(at),
 			Text:  attackCaseText,
-		}, result)
+		})
 	}
 }
 
-// These are the descriptions of incidents that operators see. They omit the number of attacking addresses, which would
+// These are the descriptions of cases that operators see. They omit the number of attacking addresses, which would
 // change every minute.
 const (
 	attackCaseText     = "distributed brute-force attack on its password"
@@ -246,7 +245,7 @@ func (tr *Tracker) Tick(now time.Time) {
 	})
 	tr.sweepCases(at)
 
-	// Each call sweeps a part of the accounts, so that the lock is not held for long.
+	// Each call sweeps a sixteenth of the accounts, so that the lock is not held for long.
 	for range numShards / 16 {
 		tr.accounts.sweep(&tr.accounts.shards[tr.nextShardToSweep], at, tr.retention)
 		tr.nextShardToSweep = (tr.nextShardToSweep + 1) % numShards
