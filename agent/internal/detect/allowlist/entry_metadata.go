@@ -196,7 +196,8 @@ func (r *Registry) CountUse(p netip.Prefix, now time.Time) {
 
 // CountUseOfEntry is like CountUse, for the entry with the given name.
 func (r *Registry) CountUseOfEntry(name string, p netip.Prefix, now time.Time) {
-	if r.warnings.ShouldLog("source allowed "+p.String(), time.Hour, now) {
+	isFirstUseThisHour := r.warnings.ShouldLog("source allowed "+p.String(), time.Hour, now) // only a rate limit
+	if isFirstUseThisHour {
 		r.Edit(name, func(m *Metadata) {
 			m.Used++
 			m.LastUsed = now.UTC()

@@ -199,13 +199,11 @@ func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 		return complete
 	}
 
-	record, err := json.Marshal(current)
 	o.mu.Lock()
 	o.addrsByDomain = current
 	o.mu.Unlock()
-	if err == nil {
-		o.state.Put(ownMXKey, record)
-	}
+	record, _ := json.Marshal(current) // encoding addresses cannot fail
+	o.state.Put(ownMXKey, record)
 
 	o.log.Info("MX hosts of the local domains exempted from automatic blocks",
 		"domains", len(domains), "with_mx", len(current))

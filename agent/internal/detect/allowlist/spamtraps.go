@@ -28,6 +28,7 @@ func OwnDomainTrapMessage(domain string) string {
 }
 
 // ValidTraps returns the configured spamtraps without the local domains. It also returns the domains that it removed.
+// If Postfix cannot be queried, it returns the error together with the result for ownDomains alone.
 func ValidTraps(
 	all *maillog.Traps, ownDomains []string, mta mtaconf.Locator,
 ) (traps *maillog.Traps, localDomains []string, err error) {
