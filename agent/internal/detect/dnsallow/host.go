@@ -1,6 +1,7 @@
 package dnsallow
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -68,32 +69,31 @@ func expandHost(ctx context.Context, r Resolver, name string) (result Expansion,
 	result.ttl = max(result.ttl, minHostLookupInterval)
 	result.Ranges = set.Prefixes()
 
-	if len(result.Ranges) > 0 {
-		return result, nil
+	if len(result.Ranges) == 0 {
+		return result, cmp.Or(lookupErr, errNoAddress)
 	}
-	if lookupErr != nil {
-		return result, lookupErr
-	}
-	return result, errNoAddress
+	return result, nil
 }
 
-// applyHostLocked applies the lookup result of a host: rule and reports whether its ranges changed. For such a rule,
-// shrinkCount is the number of lookups that found no address since the last successful one.
+// applyHostLocked applies the lookup result of a host: rule and reports whether its ranges changed.
 func (s *Set) applyHostLocked(rule *rangeRule, result Expansion, err error) (changed bool) {
 	now := s.opts.Now()
-	if errors.Is(err, errNoAddress) {
-		rule.shrinkCount++
-		if rule.shrinkCount >= shrinkConfirmations && now.Sub(rule.refreshedAt) >= deletedHostGracePeriod {
-			changed = rule.setRanges(nil)
-			s.dirty = true
-		}
-	}
-
 	if err != nil {
 		rule.retryDelay = min(max(2*rule.retryDelay, minHostLookupInterval), maxHostLookupInterval)
 		rule.nextRefresh = now.Add(rule.retryDelay)
 		s.recordFailureLocked(rule, err)
-		return changed
+		if !errors.Is(err, errNoAddress) {
+			return false
+		}
+
+		// The host has lost all of its addresses. Drop them once that is certain.
+		rule.shrinkCount++
+		isDeleted := rule.shrinkCount >= shrinkConfirmations && now.Sub(rule.refreshedAt) >= deletedHostGracePeriod
+		if !isDeleted {
+			return false
+		}
+		s.dirty = true
+		return rule.setRanges(nil)
 	}
 
 	// An address family whose lookup failed keeps its previous addresses.

@@ -141,12 +141,12 @@ func (s *Set) applyExpansion(rule *rangeRule, result Expansion, err error) (chan
 	}
 
 	rule.lastError = ""
+	if isEmptied {
+		rule.lastError = err.Error() // the status shows why the rule has no ranges
+	}
 	rule.shrinkCount = 0
 	rule.refreshedAt = now
 	s.dirty = true
-	if isEmptied {
-		rule.lastError = err.Error()
-	}
 
 	return rule.setRanges(result.Ranges)
 }

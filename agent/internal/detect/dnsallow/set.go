@@ -80,7 +80,7 @@ type rangeRule struct {
 	refreshedAt time.Time // time of the last successful expansion
 	nextRefresh time.Time
 	retryDelay  time.Duration // current retry delay after a failure
-	shrinkCount int           // consecutive refreshes that returned less than half of the known addresses
+	shrinkCount int           // consecutive refreshes that lost over half of the addresses (all, for a host: rule)
 	lastError   string
 	warnings    []string
 }

@@ -94,11 +94,11 @@ type expander struct {
 func (e *expander) expand(domain string) (Expansion, error) {
 	e.cache = map[string]*netipx.IPSet{}
 	set, err := e.expandDomain(resolve.NormalizeName(domain), nil)
-	out := e.result
 	if err != nil {
-		return out, err
+		return e.result, err
 	}
 
+	out := e.result
 	out.Ranges = set.Prefixes()
 	if len(out.Ranges) > maxRanges {
 		return out, fmt.Errorf("the SPF record of %q has too many ranges (%d, the limit is %d)",
@@ -111,12 +111,16 @@ func (e *expander) expand(domain string) (Expansion, error) {
 	return out, nil
 }
 
-// skipUnresolved records that a term could not be resolved and reports whether the expansion continues without it.
-func (e *expander) skipUnresolved(part string, err error) bool {
-	if e.allowPartial && len(e.result.Missing) < maxWarnings {
-		e.result.Missing = append(e.result.Missing, fmt.Sprintf("%.120s: %v", part, err))
+// failUnlessPartial returns err, the reason why a term could not be resolved. If a partial result is allowed, it lists
+// the term as missing instead, and returns nil.
+func (e *expander) failUnlessPartial(term string, err error) error {
+	if !e.allowPartial {
+		return err
 	}
-	return e.allowPartial
+	if len(e.result.Missing) < maxWarnings {
+		e.result.Missing = append(e.result.Missing, fmt.Sprintf("%.120s: %v", term, err))
+	}
+	return nil
 }
 
 // ignoreTerm marks the expansion as incomplete and adds a warning with the reason.
@@ -158,7 +162,7 @@ func (e *expander) expandDomain(domain string, path []string) (*netipx.IPSet, er
 	if err != nil {
 		return nil, err
 	}
-	terms := strings.Fields(record)[1:]
+	terms := strings.Fields(record)[1:] // without "v=spf1"
 	if len(terms) > maxTerms {
 		return nil, fmt.Errorf("%w: the SPF record of %q has %d terms", errLimitExceeded, domain, len(terms))
 	}
@@ -271,16 +275,14 @@ func (e *expander) expandNested(domain, spec, keyword string, path []string) (*n
 	}
 
 	set, err := e.expandDomain(target, path)
-	switch {
-	case err == nil:
+	if err == nil {
 		return set, nil
-	case errors.Is(err, ErrNoSPF) || !e.mustAbort(err):
+	}
+	if errors.Is(err, ErrNoSPF) || !e.isInconclusive(err) {
 		e.ignoreTerm("%s: %s:%.80s: %v", domain, keyword, target, err)
 		return nil, nil
-	case e.skipUnresolved(keyword+":"+target, err):
-		return nil, nil
 	}
-	return nil, err
+	return nil, e.failUnlessPartial(keyword+":"+target, err)
 }
 
 // expandTerm returns the addresses that a mechanism matches, or nil if they cannot be determined. isPass is true if the
@@ -311,21 +313,7 @@ func (e *expander) expandTerm(domain, term string, isPass bool, path []string) (
 		return b.IPSet()
 
 	case "a", "mx":
-		spec, bits4, bits6, err := parseDualCIDR(arg)
-		if err != nil {
-			e.ignoreTerm("%s: %.80q: %v", domain, term, err)
-			return nil, nil
-		}
-		host := domain
-		if spec != "" {
-			var ok bool
-			host, ok = expandDomainSpec(spec, domain)
-			if !ok {
-				e.ignoreTerm("%s: ignoring %.80q, which contains a macro", domain, term)
-				return nil, nil
-			}
-		}
-		return e.expandHosts(domain, term, host, strings.EqualFold(mechanism, "mx"), bits4, bits6, isPass)
+		return e.expandHosts(domain, term, arg, strings.EqualFold(mechanism, "mx"), isPass)
 
 	case "include":
 		if !hasSpec || spec == "" {
@@ -342,20 +330,36 @@ func (e *expander) expandTerm(domain, term string, isPass bool, path []string) (
 	return nil, nil
 }
 
-// expandHosts expands an a or mx mechanism. It returns the networks of bits4 or bits6 bits around the addresses of host
-// or, if isMX is true, of its mail exchangers. The domain and the term are used in warnings.
-func (e *expander) expandHosts(
-	domain, term, host string, isMX bool, bits4, bits6 int, isPass bool,
-) (*netipx.IPSet, error) {
-	hosts := []string{host}
+// expandHosts expands an a or mx mechanism. Its argument arg, such as ":example.org/24//64", has an optional host and
+// optional prefix lengths. expandHosts returns the networks of those lengths around the addresses of the host or, if
+// isMX is true, of its mail exchangers.
+func (e *expander) expandHosts(domain, term, arg string, isMX, isPass bool) (*netipx.IPSet, error) {
+	spec, bits4, bits6, err := parseDualCIDR(arg)
+	if err != nil {
+		e.ignoreTerm("%s: %.80q: %v", domain, term, err)
+		return nil, nil
+	}
+
+	target := domain
+	if spec != "" {
+		var ok bool
+		target, ok = expandDomainSpec(spec, domain)
+		if !ok {
+			e.ignoreTerm("%s: ignoring %.80q, which contains a macro", domain, term)
+			return nil, nil
+		}
+	}
+
+	hosts := []string{target}
 	if isMX {
-		ans, err := e.lookup(host, dns.TypeMX)
+		ans, err := e.lookup(target, dns.TypeMX)
 		if err != nil {
 			return nil, e.handleLookupError(err, domain, term)
 		}
+
 		hosts = nil
 		for _, rr := range ans.Records {
-			if m, ok := rr.(*dns.MX); ok && m.Mx != "." {
+			if m, ok := rr.(*dns.MX); ok && m.Mx != "." { // "." is the null MX (RFC 7505)
 				hosts = append(hosts, m.Mx)
 			}
 		}
@@ -370,8 +374,9 @@ func (e *expander) expandHosts(
 		for _, qtype := range addressQueryTypes {
 			ans, err := e.lookup(host, qtype)
 			if err != nil {
-				if err := e.handleLookupError(err, domain, term); err != nil {
-					return nil, err
+				fatalErr := e.handleLookupError(err, domain, term)
+				if fatalErr != nil {
+					return nil, fatalErr
 				}
 				continue
 			}
@@ -403,22 +408,19 @@ func recordPrefixes(addrs []netip.Addr, qtype uint16, bits4, bits6 int) (list []
 	return list
 }
 
-// mustAbort reports whether err leaves it unknown which addresses a term matches.
-func (e *expander) mustAbort(err error) bool {
+// isInconclusive reports whether err leaves it unknown which addresses a term matches.
+func (e *expander) isInconclusive(err error) bool {
 	return resolve.Temporary(err) || errors.Is(err, errLimitExceeded) || e.ctx.Err() != nil
 }
 
 // handleLookupError returns err if it must abort the expansion. Any other error becomes a warning, and only its term is
 // ignored.
 func (e *expander) handleLookupError(err error, domain, term string) error {
-	if !e.mustAbort(err) {
-		e.ignoreTerm("%s: %.80q: %v", domain, term, err)
-		return nil
+	if e.isInconclusive(err) {
+		return e.failUnlessPartial(term+" of "+domain, err)
 	}
-	if e.skipUnresolved(term+" of "+domain, err) {
-		return nil
-	}
-	return err
+	e.ignoreTerm("%s: %.80q: %v", domain, term, err)
+	return nil
 }
 
 func minPrefixLen(p netip.Prefix) int {
