@@ -1,6 +1,7 @@
 package dnslist
 
 import (
+	"cmp"
 	"context"
 	"net/netip"
 	"strconv"
@@ -53,37 +54,36 @@ func (e *Engine) Report(ctx context.Context, a netip.Addr) []Answer {
 // report queries one list for an address and describes its answer.
 func (z *zone) report(ctx context.Context, a netip.Addr) Answer {
 	result := z.lookupSource(ctx, a)
-	answer := Answer{Zone: z.Name, Codes: result.codes}
+	answer := Answer{Zone: z.Name, Codes: result.codes, Reason: result.failure()}
 	switch {
-	case result.failure() != "":
+	case answer.Reason != "":
 		answer.Result = Unknown
-		answer.Reason = result.failure()
+		return answer
 	case result.unsupported:
 		answer.Result = NoIPv6
+		return answer
 	case len(result.codes) == 0:
 		answer.Result = Clean
-	case z.UsedByMTA: // any return code counts as a listing, and no points are reported
-		_, answer.Description = z.WithPresetCodes().Points(result.codes)
-		answer.Result = Listed
-		answer.TXT = z.lookupTXT(ctx, a)
-	default:
-		answer.Points, answer.Description = z.Points(result.codes)
-		switch {
-		case answer.Points > 0 || z.IsPolicyListing(result.codes):
-			answer.Result = Listed
-		case answer.Points < 0:
-			answer.Result = Allowlisted
-		default:
-			answer.Result = Neutral
-		}
-		if answer.Description == "" && answer.Result == Neutral {
-			answer.Description = "unknown return code"
-		}
-		answer.TXT = z.lookupTXT(ctx, a)
+		return answer
 	}
 
-	if answer.Result == Listed {
+	// For a list that the MTA uses, any return code counts as a listing, and no points are reported.
+	if z.UsedByMTA {
+		_, answer.Description = z.WithPresetCodes().Points(result.codes)
+	} else {
+		answer.Points, answer.Description = z.Points(result.codes)
+	}
+	answer.TXT = z.lookupTXT(ctx, a)
+
+	switch {
+	case z.UsedByMTA || answer.Points > 0 || z.IsPolicyListing(result.codes):
+		answer.Result = Listed
 		answer.DelistURL = strings.ReplaceAll(z.DelistURL, "{}", a.String())
+	case answer.Points < 0:
+		answer.Result = Allowlisted
+	default:
+		answer.Result = Neutral
+		answer.Description = cmp.Or(answer.Description, "unknown return code")
 	}
 	return answer
 }

@@ -37,15 +37,9 @@ const recentSlots = 2048
 type compactAddr struct{ hi, lo uint64 }
 
 func toCompactAddr(a netip.Addr) compactAddr {
-	if a.Is4() {
-		b := a.As4()
-		return compactAddr{0, ipv4MappedPrefix | uint64(binary.BigEndian.Uint32(b[:]))}
-	}
 	b := a.As16()
 	return compactAddr{binary.BigEndian.Uint64(b[:]), binary.BigEndian.Uint64(b[8:])}
 }
-
-const ipv4MappedPrefix = 0xffff << 32
 
 func (a compactAddr) addr() netip.Addr {
 	var b [16]byte
@@ -76,12 +70,13 @@ func (c *Collector) Add(a netip.Addr, second int64) {
 	if addr.hi != 0 {
 		key = addr.hi // an IPv6 /64 counts as one source
 	}
-	slot := &c.recentSources[(key^key>>16^key>>32)%recentSlots]
-	key ^= c.salt
-	if *slot == key || !a.IsValid() {
+	hash := key ^ key>>16 ^ key>>32
+	slot := &c.recentSources[hash%recentSlots]
+	saltedKey := key ^ c.salt
+	if *slot == saltedKey || !a.IsValid() {
 		return
 	}
-	*slot = key
+	*slot = saltedKey
 
 	if len(c.batch) == maxBatchSize {
 		c.Flush()

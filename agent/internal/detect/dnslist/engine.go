@@ -291,6 +291,7 @@ func (e *Engine) ConfirmReject(a netip.Addr, n int) (confirmed bool) {
 		return s.finding.Listed()
 	}
 
+	// The rejections are reported with the result of the query that is pending or is queued now.
 	if s == nil || !s.pending {
 		s = e.enqueueLocked(a, now)
 	}
@@ -332,52 +333,49 @@ func (e *Engine) processSource(ctx context.Context, a netip.Addr, onFinding func
 	epoch := e.findingEpoch
 	e.mu.Unlock()
 
-	finding := Finding{TTL: suspendedTTL} // for a skipped source, only this TTL is stored
-	skip := e.opts.Skip(a)
-	if !skip {
-		finding = e.queryAll(ctx, a)
+	if e.opts.Skip(a) {
+		if ctx.Err() == nil {
+			e.storeFinding(a, nil, suspendedTTL, epoch) // keeps the source from being queued again at once
+			e.doneCount.Add(1)
+		}
+		return
 	}
+
+	finding := e.queryAll(ctx, a)
 	if ctx.Err() != nil {
 		return
 	}
-
 	defer e.doneCount.Add(1) // runs after onFinding, so that a source counts as done only once its finding was handled
 
-	stale := e.storeFinding(a, &finding, epoch, skip)
-	if skip {
-		return
-	}
-	if stale && finding.Listed() {
+	cached := finding
+	cached.FailedLists = nil
+	pendingRejects, isStale := e.storeFinding(a, &cached, finding.TTL, epoch)
+	if isStale && finding.Listed() {
 		// A list that lists the source may have been suspended during the queries. The source is queried again when it
 		// next appears in the log.
 		return
 	}
+
+	finding.PendingRejects = pendingRejects
 	onFinding(finding)
 }
 
-// storeFinding caches f, whose queries began in the given epoch, and fills in f.PendingRejects. For a skipped source it
-// stores only the expiry. It reports whether the findings were invalidated during the queries.
-func (e *Engine) storeFinding(a netip.Addr, f *Finding, epoch uint32, skipped bool) (stale bool) {
+// storeFinding caches f, whose queries began in the given epoch, for the time ttl. f is nil for a skipped source. It
+// returns the number of rejections that the MTA has logged while the source was pending, and reports whether the
+// findings were invalidated during the queries.
+func (e *Engine) storeFinding(a netip.Addr, f *Finding, ttl time.Duration, epoch uint32) (rejects int, isStale bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 
-	s := e.sources.Get(netkey.Of(a))
+	key := netkey.Of(a)
+	s := e.sources.Get(key)
 	if s == nil { // evicted from the cache during the queries
-		s = e.sources.Touch(netkey.Of(a), e.opts.MaxSources)
-	}
-	s.pending = false
-	s.expiresAt = e.opts.Now().Add(f.TTL).Unix()
-	s.epoch = epoch
-	s.finding = nil
-	if !skipped {
-		cached := *f
-		cached.FailedLists = nil
-		s.finding = &cached
+		s = e.sources.Touch(key, e.opts.MaxSources)
 	}
 
-	f.PendingRejects = int(s.pendingRejects)
-	s.pendingRejects = 0
-	return e.findingEpoch != epoch
+	rejects = int(s.pendingRejects)
+	*s = cachedSource{finding: f, expiresAt: e.opts.Now().Add(ttl).Unix(), epoch: epoch}
+	return rejects, e.findingEpoch != epoch
 }
 
 // ListByNumber returns the name and the delisting URL of the engine's list with number n. Both results are empty if the

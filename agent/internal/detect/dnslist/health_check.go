@@ -62,11 +62,11 @@ func (z *zone) runHealthCheck(ctx context.Context, fam int) {
 	}()
 
 	reason, hint, unsupported := z.checkTestEntries(ctx, fam)
-	if errors.Is(ctx.Err(), context.Canceled) && reason != "" {
-		return // the agent is shutting down
-	}
 	if reason != "" {
-		z.suspend(fam, reason, hint, withBackoff)
+		isShuttingDown := errors.Is(ctx.Err(), context.Canceled)
+		if !isShuttingDown {
+			z.suspend(fam, reason, hint, withBackoff)
+		}
 		return
 	}
 
@@ -154,9 +154,9 @@ func (z *zone) wildcardHint() string {
 		"it appears to list every IP address"
 }
 
-// isTrustworthy reports whether listings from this list can currently be trusted. It first verifies that the list does
-// not list a random address in 127/8, unless that was verified within canaryInterval.
-func (z *zone) isTrustworthy(ctx context.Context, fam int) bool {
+// ensureCanaryPassed reports whether listings from this list can currently be trusted. Unless a canary query has passed
+// within canaryInterval, it sends one, and suspends the list if that fails.
+func (z *zone) ensureCanaryPassed(ctx context.Context, fam int) bool {
 	if z.LacksUnlistedTestEntry {
 		return true
 	}
@@ -178,19 +178,20 @@ func (z *zone) isTrustworthy(ctx context.Context, fam int) bool {
 	}
 
 	reason, hint := z.checkCanary(ctx, fam)
-	if reason == "" {
-		z.mu.Lock()
-		defer z.mu.Unlock()
-		if f.State == OK {
-			f.lastCanaryAt = z.engine.opts.Now()
+	if reason != "" {
+		if ctx.Err() == nil {
+			z.suspend(fam, reason, hint, withBackoff)
 		}
-		return f.State == OK
+		return false
 	}
 
-	if ctx.Err() == nil {
-		z.suspend(fam, reason, hint, withBackoff)
+	z.mu.Lock()
+	defer z.mu.Unlock()
+	if f.State != OK { // the list was suspended during the query
+		return false
 	}
-	return false
+	f.lastCanaryAt = z.engine.opts.Now()
+	return true
 }
 
 // testQuery queries a test address, bypassing the cache. A failed query is reported in the result's hint and reason,

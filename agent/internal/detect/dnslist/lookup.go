@@ -112,7 +112,7 @@ func (e *Engine) lookupReverse(ctx context.Context, a netip.Addr) resolve.Names 
 func (z *zone) lookupSource(ctx context.Context, a netip.Addr) queryResult {
 	fam := familyIndex(a)
 	if !z.waitUntilUsable(ctx, fam) {
-		return z.skip(fam)
+		return z.recordSkipped(fam)
 	}
 
 	result := z.query(ctx, a, ordinaryQuery)
@@ -140,14 +140,14 @@ func (z *zone) lookupSource(ctx context.Context, a netip.Addr) queryResult {
 	// An answer that changes the score counts only if the list does not currently list every address.
 	points, _ := z.Points(result.codes)
 	hasEffect := points != 0 || z.IsPolicyListing(result.codes)
-	if hasEffect && !z.isTrustworthy(ctx, fam) {
+	if hasEffect && !z.ensureCanaryPassed(ctx, fam) {
 		return queryResult{reason: "the list failed a health check, so its reply is ignored"}
 	}
 	return result
 }
 
-// skip counts a source for which the list is not usable, and returns the reason as a result.
-func (z *zone) skip(fam int) queryResult {
+// recordSkipped counts a source for which the list is not usable, and returns the reason as a result.
+func (z *zone) recordSkipped(fam int) queryResult {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	z.skippedCount++

@@ -97,11 +97,8 @@ func (z *zone) checkMTAList(ctx context.Context) (reason, hint string) {
 
 	for range maxRandomListed {
 		result := z.testQuery(ctx, randomAddr(), "the list's health check")
-		switch {
-		case result.reason != "":
-			return result.reason, result.hint
-		case result.unlisted:
-			return "", ""
+		if result.reason != "" || result.unlisted {
+			return result.reason, result.hint // both are empty for an unlisted address, which passes the check
 		}
 	}
 	return fmt.Sprintf("the list includes %d randomly chosen public IP addresses", maxRandomListed), z.wildcardHint()

@@ -66,8 +66,9 @@ func (e *Engine) CheckBeforeAccept(
 	}
 
 	// Collect answers while the outstanding ones can still change the decision.
+	isCertainlyListed := func() bool { return finding.TotalPoints+minToCome >= threshold }
 	timedOut := time.After(deadline.Sub(e.opts.Now()))
-	for waiting > 0 && finding.TotalPoints+minToCome < threshold && finding.TotalPoints+maxToCome >= threshold {
+	for waiting > 0 && !isCertainlyListed() && finding.TotalPoints+maxToCome >= threshold {
 		select {
 		case <-timedOut:
 			finding.FailedLists = append(finding.FailedLists, "timed out")
@@ -89,7 +90,7 @@ func (e *Engine) CheckBeforeAccept(
 		}
 	}
 
-	decided(finding, finding.TotalPoints+minToCome >= threshold)
+	decided(finding, isCertainlyListed())
 }
 
 // PointsBeforeAccept returns the total points that the DNSBLs and DNSWLs give a source whose connection has not been
@@ -148,39 +149,39 @@ func (z *zone) hasPreAcceptBudgetLocked(fam int) bool {
 // CanCheckBeforeAccept reports, for IPv4 and for IPv6, whether the lists that are currently usable could together give
 // a source a score of at least threshold. If they could for neither, it also returns the reason.
 func (e *Engine) CanCheckBeforeAccept(threshold float64) (v4, v6 bool, reason string) {
-	var highest [2]float64
+	var highest4, highest6 float64
 	for _, z := range *e.zones.Load() {
 		listHighest, _ := z.PointsRange()
 
 		z.mu.Lock()
-		for fam := range highest {
-			if z.hasPreAcceptBudgetLocked(fam) {
-				highest[fam] += listHighest
-				continue
-			}
-
-			// The reason names the first DNSBL that cannot be queried for IPv4.
-			if fam == ipv4 && listHighest > 0 && reason == "" {
-				f := &z.families[fam]
-				switch f.State {
-				case Untested:
-					reason = z.Name + " has not been tested yet"
-				case Suspended:
-					reason = z.Name + " is suspended: " + f.Reason
-				default:
-					reason = z.Name + " has used up its query budget for pre-accept lookups"
-				}
-			}
+		if z.hasPreAcceptBudgetLocked(ipv4) {
+			highest4 += listHighest
+		} else if listHighest > 0 && reason == "" { // the first DNSBL that cannot be queried for IPv4
+			reason = z.Name + " " + z.families[ipv4].describeUnusable()
+		}
+		if z.hasPreAcceptBudgetLocked(ipv6) {
+			highest6 += listHighest
 		}
 		z.mu.Unlock()
 	}
 
-	v4 = highest[ipv4] >= threshold
-	v6 = highest[ipv6] >= threshold
+	v4 = highest4 >= threshold
+	v6 = highest6 >= threshold
 	if v4 || v6 {
 		reason = ""
 	}
 	return v4, v6, reason
+}
+
+// describeUnusable explains why a list cannot be queried before a connection is accepted.
+func (f *familyState) describeUnusable() string {
+	switch f.State {
+	case Untested:
+		return "has not been tested yet"
+	case Suspended:
+		return "is suspended: " + f.Reason
+	}
+	return "has used up its query budget for pre-accept lookups"
 }
 
 // IsStillValid reports whether f may still be used. It returns false if a list that penalized the source has since been

@@ -55,7 +55,7 @@ type zone struct {
 	dnsbl.List
 	engine *Engine
 
-	canaryMu sync.Mutex // serializes the test queries of isTrustworthy
+	canaryMu sync.Mutex // serializes the test queries of ensureCanaryPassed
 
 	mu       sync.Mutex
 	families [2]familyState // state for IPv4 and for IPv6
