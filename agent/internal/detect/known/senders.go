@@ -35,10 +35,11 @@ func (s *Sources) ShardSenders(n int, now time.Time) (list []Sender, next int) {
 
 		// Bit n of days is set if mail was accepted n days ago.
 		daysAgo := bits.TrailingZeros32(days)
+		today := startOfDay(max(s.today, r.lastMailDay)) // lastMailDay is tomorrow if the clock was set back
 		list = append(list, Sender{
 			Source:      netkey.Addr(k),
 			MailDays:    bits.OnesCount32(days),
-			LastMailDay: startOfDay(max(s.today, r.lastMailDay)).AddDate(0, 0, -daysAgo),
+			LastMailDay: today.AddDate(0, 0, -daysAgo),
 		})
 	}
 	return list, (n + 1) % numShards

@@ -36,6 +36,7 @@ type shard struct {
 
 // hash mixes a key with the secret seed. The result determines the shard in the state file, so it must not change.
 func (s *Sources) hash(k uint64) uint64 {
+	// Two rounds of multiplication by an odd constant, each of which folds the 128-bit product into 64 bits.
 	hi, lo := bits.Mul64(k^s.seed, 0x9e3779b97f4a7c15^bits.RotateLeft64(s.seed, 32)|1)
 	hi, lo = bits.Mul64(hi^lo, 0xd1342543de82ef95)
 	return hi ^ lo
@@ -144,6 +145,9 @@ func (s *Sources) Changes(now time.Time, all bool) (known, removed []netip.Addr)
 	for i := range s.shards {
 		known, removed = s.appendShardChanges(&s.shards[i], now, all, known, removed)
 	}
+	if all {
+		return known, nil
+	}
 	return known, removed
 }
 
@@ -160,31 +164,28 @@ func (s *Sources) appendShardChanges(
 	}
 
 	sh.needsSync = false
-	if !all {
-		for _, k := range sh.deleted {
-			removed = append(removed, netkey.Addr(k))
-		}
+	for _, k := range sh.deleted {
+		removed = append(removed, netkey.Addr(k))
 	}
 	sh.deleted = nil
 
 	for k, r := range sh.records {
 		isKnown := s.knownReasons(&r).Known()
-		wasKnown := r.isReported()
-		if isKnown && (all || !wasKnown) {
+		hasChanged := isKnown != r.isReported()
+		if isKnown && (hasChanged || all) {
 			known = append(known, netkey.Addr(k))
-		} else if wasKnown && !isKnown && !all {
-			removed = append(removed, netkey.Addr(k))
 		}
-
-		if isKnown == wasKnown {
+		if !hasChanged {
 			continue
 		}
+
 		r.mailDays ^= flagReported
 		sh.records[k] = r
 		if isKnown {
 			s.reportedCount++
 		} else {
 			s.reportedCount--
+			removed = append(removed, netkey.Addr(k))
 		}
 	}
 	return known, removed

@@ -30,7 +30,7 @@ import (
 
 const (
 	historyDays    = 28 // days of history kept for each source
-	retentionDays  = 38 // days that a record is kept: probation looks 30 days back from a block of up to a week
+	retentionDays  = 38 // days that a record is kept: a block of up to a week depends on the 30 days before it
 	minMailDays    = 2  // days with accepted mail that make a source known
 	newHostDays    = 7  // during this host's first days of mail, a single day with accepted mail makes a source known
 	peerReportDays = 7  // days for which a peer's report of a known sender is valid; peers resend hourly
@@ -96,15 +96,11 @@ func (r *record) addMailDay(day uint16) {
 	}
 }
 
-// removeMailDay undoes addMailDay, and reports whether the day was on record.
-func (r *record) removeMailDay(day uint16) bool {
-	if day > r.lastMailDay || r.lastMailDay-day >= historyDays {
-		return false
+// removeMailDay undoes addMailDay.
+func (r *record) removeMailDay(day uint16) {
+	if ago := r.lastMailDay - day; day <= r.lastMailDay && ago < historyDays {
+		r.mailDays &^= 1 << ago
 	}
-
-	before := r.mailDays
-	r.mailDays &^= 1 << (r.lastMailDay - day)
-	return r.mailDays != before
 }
 
 // clearDaysAfter clears all dates later than day, which can only come from a wrong clock.
@@ -301,15 +297,16 @@ func (s *Sources) recordHostMailDay(day uint16) {
 // later rejected. The next accepted message on the same day makes the day count again.
 func (s *Sources) revokeMailDay(k uint64, day uint16) {
 	r, _ := s.find(k)
-	wasOnRecord := r.removeMailDay(day)
-	if wasOnRecord {
+	before := r
+	r.removeMailDay(day)
+	if r != before {
 		s.put(k, r)
 	}
 }
 
 // loginKey returns a hash of an account and a day.
 func loginKey(user uint64, day uint16) uint32 {
-	return uint32(user>>32) ^ uint32(user) ^ uint32(day)*0x9e3779b1
+	return uint32(user>>32) ^ uint32(user) ^ uint32(day)*0x9e3779b1 // Knuth's multiplicative hash of the day
 }
 
 // addLoginSource records that an account logged in from the source with the given hash. It reports whether the account

@@ -45,6 +45,7 @@ func (s *Sources) Save(put func(name string, val []byte), now time.Time) {
 		if s.shards[n].unsaved {
 			s.shards[n].unsaved = false
 			saved++
+			s.prune(&s.shards[n])
 			put(shardStateKey(n), s.encodeShard(n))
 		}
 	}
@@ -57,16 +58,8 @@ func (s *Sources) ForceSave() {
 	s.saveAll = true
 }
 
-// encodeShard returns shard n in its stored format. It also deletes the records of sources that are not known and have
-// had no accepted mail or login for retentionDays.
-func (s *Sources) encodeShard(n int) []byte {
-	sh := &s.shards[n]
-	data := make([]byte, 1, 1+storedRecordSize*(len(sh.records)+1))
-	data[0] = storeVersion
-	if n == 0 && s.hostRecord.mailDays != 0 {
-		data = appendRecord(data, hostKey, &s.hostRecord)
-	}
-
+// prune deletes the records of sources that are not known and have had no accepted mail or login for retentionDays.
+func (s *Sources) prune(sh *shard) {
 	for k, r := range sh.records {
 		// The counts of login sources are not saved, so forget now a login that they have disqualified.
 		if s.hasTooManySources(r.account) && r.lastLoginDay != 0 {
@@ -78,8 +71,19 @@ func (s *Sources) encodeShard(n int) []byte {
 		isRecent := max(r.lastMailDay, r.lastLoginDay)+retentionDays > s.today
 		if !isRecent && !s.knownReasons(&r).Known() {
 			s.remove(sh, k, &r)
-			continue
 		}
+	}
+}
+
+// encodeShard returns shard n in its stored format, or nil if it is empty.
+func (s *Sources) encodeShard(n int) []byte {
+	records := s.shards[n].records
+	data := make([]byte, 1, 1+storedRecordSize*(len(records)+1))
+	data[0] = storeVersion
+	if n == 0 && s.hostRecord.mailDays != 0 {
+		data = appendRecord(data, hostKey, &s.hostRecord)
+	}
+	for k, r := range records {
 		data = appendRecord(data, k, &r)
 	}
 
