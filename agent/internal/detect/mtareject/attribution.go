@@ -160,28 +160,37 @@ func (p *parsedSettings) isAlias(name string) bool {
 // track a list that only the log names.
 func (t *Tracker) attributeLocked(rejection loggedRejection) dnsblCheck {
 	settings := &t.settings
-	zone := dnsbl.ZoneWithoutKey(rejection.name)
-	switch {
-	case rejection.kind == deferral, rejection.kind == postscreenIgnored, rejection.kind == noEvidence:
+	switch rejection.kind {
+	case deferral, postscreenIgnored, noEvidence:
 		return dnsblCheck{} // these never lead to a block
-	case rejection.kind == byPostscreen && len(settings.postscreen.sites) > 0:
+	case byOtherMTA:
+		return t.trackLoggedListLocked(rejection.name)
+	case byPostscreen:
+		if len(settings.postscreen.sites) == 0 {
+			return t.trackLoggedListLocked(rejection.name)
+		}
 		return settings.postscreen
-	case rejection.kind == byPostscreen, rejection.kind == byOtherMTA:
-		// Only the name in the log is known.
-	case settings.smtpd.index(zone) >= 0:
-		// The log names one of smtpd's lists.
-		i := settings.smtpd.index(zone)
+	}
+
+	// The line is a rejection by smtpd, or a list's error.
+	zone := dnsbl.ZoneWithoutKey(rejection.name)
+	i := settings.smtpd.index(zone)
+	switch {
+	case i >= 0: // the log names one of smtpd's lists
 		return dnsblCheck{sites: settings.smtpd.sites[i : i+1], threshold: 1}
 	case rejection.kind == listError && settings.isAlias(zone):
 		return dnsblCheck{} // do not blame the lists that work; the health checks find the one that fails
-	case !settings.zones[zone] && settings.smtpd.isAlias(zone):
-		// The log has an alias, which may stand for any of smtpd's lists.
+	case !settings.zones[zone] && settings.smtpd.isAlias(zone): // the alias may stand for any of smtpd's lists
 		return settings.smtpd
 	}
+	return t.trackLoggedListLocked(rejection.name)
+}
 
-	// Take the name in the log for a list without a filter.
+// trackLoggedListLocked starts to track a list of which only the name in the log is known. It returns a check in which
+// any return code of that list causes a rejection.
+func (t *Tracker) trackLoggedListLocked(name string) dnsblCheck {
 	check := dnsblCheck{threshold: 1}
-	if list := t.findOrAddListLocked(rejection.name); list != nil {
+	if list := t.findOrAddListLocked(name); list != nil {
 		check.add(list, &Site{})
 	}
 	return check

@@ -110,7 +110,8 @@ func (t *Tracker) publishEnforcedLists() {
 	}
 
 	previous := t.enforcedZones
-	current := t.updateEnforcedZonesLocked()
+	current := t.computeEnforcedZonesLocked()
+	t.enforcedZones = current
 	t.mu.Unlock()
 
 	if !slices.Equal(current, previous) {
@@ -118,9 +119,13 @@ func (t *Tracker) publishEnforcedLists() {
 	}
 }
 
-// updateEnforcedZonesLocked recomputes and returns the zones of the lists that may cause blocks. A list's residential
-// ranges count as a zone of their own. That zone is left out if users log in on port 25, since they connect from home.
-func (t *Tracker) updateEnforcedZonesLocked() (zones []string) {
+// port25LoginTTL is how long the tracker assumes, after a login on port 25, that users submit mail on that port.
+const port25LoginTTL = 30 * day
+
+// computeEnforcedZonesLocked returns the zones of the lists that may cause blocks. A list's residential ranges count as
+// a zone of their own. That zone is left out if users log in on port 25, since they connect from home.
+func (t *Tracker) computeEnforcedZonesLocked() (zones []string) {
+	hasPort25Users := t.isRecent(t.lastPort25Login, port25LoginTTL)
 	for _, l := range t.listsInUseLocked() {
 		if !l.OK || l.hasExceptions() {
 			continue
@@ -130,11 +135,10 @@ func (t *Tracker) updateEnforcedZonesLocked() (zones []string) {
 		if l.Zone != residential {
 			zones = append(zones, l.Zone)
 		}
-		if residential != "" && !t.hasPort25UsersLocked() && !slices.Contains(zones, residential) {
+		if residential != "" && !hasPort25Users && !slices.Contains(zones, residential) {
 			zones = append(zones, residential)
 		}
 	}
-	t.enforcedZones = zones
 	return zones
 }
 

@@ -137,7 +137,8 @@ func (t *Tracker) recordRejection(a netip.Addr, rejection loggedRejection, logsS
 	// Until the MTA's settings have been read, any rejection may turn out to be by one of its lists.
 	awaitsSettings := t.settings.zones == nil && !t.opts.RecordOnly
 	isAttributable := len(sites) > 0 || awaitsSettings
-	if !isAttributable || !source.needsQuery(loggedAt) || now.Unix()-loggedAt > maxEventAgeSeconds {
+	isTooOld := now.Unix()-loggedAt > maxEventAgeSeconds
+	if !isAttributable || isTooOld || !source.needsQuery(loggedAt) {
 		return
 	}
 
@@ -235,8 +236,3 @@ func (t *Tracker) RecordAccepted(a netip.Addr, isLogin bool, at time.Time) {
 		t.lastPort25Login = max(t.lastPort25Login, at.Unix())
 	}
 }
-
-// port25LoginTTL is how long the tracker assumes, after a login on port 25, that users submit mail on that port.
-const port25LoginTTL = 30 * day
-
-func (t *Tracker) hasPort25UsersLocked() bool { return t.isRecent(t.lastPort25Login, port25LoginTTL) }

@@ -107,9 +107,13 @@ func (t *Tracker) RejectsByUnknownLists() bool {
 
 	// If a list is known, the unattributed rejections matter only if they are many, and more than those of any list.
 	sources := t.unattributed.sources
-	return !slices.ContainsFunc(t.listsInUseLocked(), func(l *trackedList) bool {
-		return sources < minUnattributedSources || sources <= l.Rejected
-	})
+	for _, list := range t.listsInUseLocked() {
+		outweighsList := sources >= minUnattributedSources && sources > list.Rejected
+		if !outweighsList {
+			return false
+		}
+	}
+	return true
 }
 
 // Status returns the status of the lists in use.

@@ -131,7 +131,8 @@ func New(o Options) *Tracker {
 		t.countersHalvedAt = o.Now().Unix() // the first weekly halving of the counters is a week from now
 	}
 	if !o.RecordOnly {
-		t.opts.OnEnforcedChange(t.updateEnforcedZonesLocked())
+		t.enforcedZones = t.computeEnforcedZonesLocked()
+		t.opts.OnEnforcedChange(t.enforcedZones)
 	}
 
 	t.engine = dnslist.NewEngine(dnslist.Options{

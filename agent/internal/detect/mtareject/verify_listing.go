@@ -35,24 +35,29 @@ type confirmRequest struct {
 // NextAssumedRejection dequeues the next rejection that awaits confirmation and returns it as if the DNSBL had
 // confirmed it. It replaces Run when old logs are replayed, because a DNSBL cannot be queried about the past.
 func (t *Tracker) NextAssumedRejection() (r Rejection, ok bool) {
+	var request confirmRequest
 	select {
-	case request := <-t.confirmRequests:
-		t.mu.Lock()
-		defer t.mu.Unlock()
-
-		source := t.sources.get(request.addr)
-		sites := t.attributeLocked(request.rejection).sites
-		if source == nil || len(sites) == 0 || sites[0].list.hasExceptions() {
-			return r, false
-		}
-
-		source.nextQueryAt = source.lastRejected + int64(block.DNSBLTrialInterval/time.Second)
-		source.blockedAddr = request.addr
-		return newRejection(request.addr, source, listing{list: sites[0].list}), true
+	case request = <-t.confirmRequests:
 	default:
 		return r, false
 	}
+
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	source := t.sources.get(request.addr)
+	sites := t.attributeLocked(request.rejection).sites
+	if source == nil || len(sites) == 0 || sites[0].list.hasExceptions() {
+		return r, false
+	}
+
+	source.nextQueryAt = source.lastRejected + blockSeconds
+	source.blockedAddr = request.addr
+	return newRejection(request.addr, source, listing{list: sites[0].list}), true
 }
+
+// blockSeconds is how long a confirmed listing keeps a source out, until its block expires or it may try again.
+const blockSeconds = int64(block.DNSBLTrialInterval / time.Second)
 
 // A listing is a list's positive answer about a source.
 type listing struct {
@@ -113,7 +118,7 @@ func (t *Tracker) recordAnswer(a netip.Addr, sites []weightedSite, found listing
 
 	source := t.sources.get(a)
 	if source == nil || source.exempt {
-		return Rejection{}, false
+		return r, false
 	}
 
 	source.confirmedBy = found.list
@@ -121,7 +126,7 @@ func (t *Tracker) recordAnswer(a netip.Addr, sites []weightedSite, found listing
 		for _, site := range sites {
 			site.list.unconfirmed++
 		}
-		return Rejection{}, false
+		return r, false
 	}
 
 	for _, site := range sites {
@@ -130,7 +135,7 @@ func (t *Tracker) recordAnswer(a netip.Addr, sites []weightedSite, found listing
 	found.list.LastRejected = max(found.list.LastRejected, source.lastRejected)
 
 	// Delay the next query, because in a dry run the source keeps connecting and the MTA keeps rejecting it.
-	source.nextQueryAt = source.lastRejected + int64(block.DNSBLTrialInterval/time.Second)/2
+	source.nextQueryAt = source.lastRejected + blockSeconds/2
 	source.blockedAddr = a
 	return newRejection(a, source, found), true
 }
@@ -155,8 +160,9 @@ func (t *Tracker) queryLists(
 			continue
 		}
 
-		isHeaviest := weight > greatestWeight && !found.result.Residential
-		if result.Residential || isHeaviest {
+		// A residential listing takes precedence over any weight, because such ranges are not always blocked.
+		outweighsFound := weight > greatestWeight && !found.result.Residential
+		if result.Residential || outweighsFound {
 			found = listing{site.list, result}
 			greatestWeight = weight
 		}
