@@ -17,6 +17,7 @@ import (
 //
 // A client is known if it had logged in before its block or, unless the block is for brute force, had delivered mail.
 // It is active while its log lines may come from a trial; see Schedule.IsActive.
+// A passed trial lifts the block, which means that the block ends early.
 
 // Budget is the number of points at which a trial fails. As many points double the pause.
 const Budget = 50
@@ -30,8 +31,8 @@ const (
 	// networkLoginNames is the number of login names after which the unknown clients of a network share a pause,
 	// because an attacker may use another address for each guess.
 	networkLoginNames = 15
-	// maxNames limits record.names. The trials of a first block have room for about 250 unknown recipients.
-	maxNames = 512
+	// maxRecipients limits record.recipients. The trials of a first block have room for about 250 unknown recipients.
+	maxRecipients = 512
 )
 
 // An Offence is a log event that counts against its client.
@@ -66,7 +67,7 @@ func (r *record) cost(o Offence) float64 {
 	case r.isKnown():
 		return max(o.Points, loginNamePoints*o.newLogins())
 	}
-	return max(o.Points, float64(o.Count)) // free repeats would allow thousands of passwords for one name
+	return max(o.Points, float64(o.Count)) // each repeat costs a point, or one name would allow thousands of guesses
 }
 
 // recipientHash returns a hash of the recipient, if the event is about an unknown recipient and names it.
@@ -83,7 +84,7 @@ func (s *Schedule) IsCharged(client netip.Prefix, e *maillog.Event, now time.Tim
 		return false
 	}
 	r, _ := s.records.get(client)
-	return now.Before(r.until) && slices.Contains(r.names, hash)
+	return now.Before(r.until) && slices.Contains(r.recipients, hash)
 }
 
 // Charge charges an offence to the trial of an active client. If that uses up the budget, the trial fails and its
@@ -93,12 +94,12 @@ func (s *Schedule) IsCharged(client netip.Prefix, e *maillog.Event, now time.Tim
 // because postscreen logs a listing before it replies, and the mail server may accept other recipients.
 func (s *Schedule) Charge(b *Block, o Offence, now time.Time) {
 	clientAccess := s.active[b.Client]
-	r := s.current(b, Past{}, now)
-	s.start(b.Client, clientAccess, &r, now) // a log line can arrive before the report of its connection
+	r := s.updatedRecord(b, Past{}, now)
+	s.startIfOffered(b.Client, clientAccess, &r, now) // a log line can arrive before the report of its connection
 
 	hadBudget := r.last.Points < Budget
-	if hash, ok := recipientHash(o.Event); ok && len(r.names) < maxNames {
-		r.names = append(r.names, hash)
+	if hash, ok := recipientHash(o.Event); ok && len(r.recipients) < maxRecipients {
+		r.recipients = append(r.recipients, hash)
 	}
 
 	// The whole cost counts against this trial, but sometimes only a part of it lengthens the pause.
@@ -106,11 +107,11 @@ func (s *Schedule) Charge(b *Block, o Offence, now time.Time) {
 		r.last.Points += cost
 		r.last.Offence = o.Kind
 		if r.paysOnlyForNames() {
-			r.spent += loginNamePoints * o.newLogins()
+			r.pausePoints += loginNamePoints * o.newLogins()
 		} else {
-			r.spent += cost
+			r.pausePoints += cost
 		}
-		r.next = now.Add(s.pause(r.spent, b))
+		r.pauseEnd = now.Add(s.pause(r.pausePoints, b))
 	}
 
 	exhaustsBudget := hadBudget && r.last.Points >= Budget
@@ -137,11 +138,11 @@ func (s *Schedule) Charge(b *Block, o Offence, now time.Time) {
 // chargeNetwork adds the cost of a guessed login to the record of the blocked network. After networkLoginNames guesses,
 // all unknown clients in the network must wait for the network's pause.
 func (s *Schedule) chargeNetwork(b *Block, cost float64, now time.Time) {
-	network := s.network(b)
+	network := s.networkRecord(b)
 	network.until = b.Until
-	network.spent += cost
-	if network.spent >= networkLoginNames*Budget {
-		network.next = now.Add(s.pause(network.spent, b))
+	network.pausePoints += cost
+	if network.pausePoints >= networkLoginNames*Budget {
+		network.pauseEnd = now.Add(s.pause(network.pausePoints, b))
 	}
 	s.records.put(b.Prefix, network)
 }
@@ -157,15 +158,17 @@ func (s *Schedule) WasLiftedByLogin(client netip.Prefix, now time.Time) bool {
 // then try a name on each of many parallel connections for free. relapse is the block that the client has received
 // since the lift, or nil if it is not blocked.
 func (s *Schedule) ChargeAfterLift(client netip.Prefix, relapse *Block, names int, now time.Time) {
-	r, _ := s.records.get(client)
-	if relapse != nil {
-		r = s.current(relapse, Past{}, now)
+	points := float64(loginNamePoints * names)
+	if relapse == nil {
+		r, _ := s.records.get(client)
+		r.pausePoints += points
+		s.records.put(client, r)
+		return
 	}
 
-	r.spent += float64(loginNamePoints * names)
-	if relapse != nil {
-		r.next = now.Add(s.pause(r.spent, relapse))
-	}
+	r := s.updatedRecord(relapse, Past{}, now)
+	r.pausePoints += points
+	r.pauseEnd = now.Add(s.pause(r.pausePoints, relapse))
 	s.records.put(client, r)
 }
 
@@ -179,14 +182,15 @@ func (s *Schedule) Pass(b *Block, e *maillog.Event, now time.Time) bool {
 		return false
 	}
 
-	r := s.current(b, Past{}, now)
-	s.start(b.Client, s.active[b.Client], &r, now)
+	r := s.updatedRecord(b, Past{}, now)
+	s.startIfOffered(b.Client, s.active[b.Client], &r, now)
 
 	// A trial that has ended can still be passed in two cases. One device of a user may have logged in while another
 	// one used up the budget. And any accepted message disproves the reason for a DNSBL block, which is that the mail
 	// server rejects all of them.
 	isOtherDevice := isLogin && r.HadLogin
-	if r.last.Outcome != Running && !isOtherDevice && !b.IsListing {
+	canPass := r.last.Outcome == Running || isOtherDevice || b.IsListing
+	if !canPass {
 		return false
 	}
 

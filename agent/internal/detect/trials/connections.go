@@ -116,26 +116,28 @@ func (a *access) expectLinesUntil(t time.Time) {
 // Admit decides on a connection attempt of a blocked client. If isOpen is false, the attempt was dropped and can only
 // lead to an offer. A trial starts with its first open connection, because the client may have given up the attempt.
 func (s *Schedule) Admit(b *Block, past Past, c Connection, isOpen bool, now time.Time) {
-	r := s.current(b, past, now)
+	r := s.updatedRecord(b, past, now)
 	s.records.put(b.Client, r)
 
-	a := s.active[b.Client]
-	isOffered := a != nil && (a.isPending || r.last.isRunning(now))
-
-	// Turn the client away, or make sure that it has been offered a trial.
 	status := s.status(b, &r, now)
-	switch {
-	case status.IsDenied:
+	if status.IsDenied {
 		s.Reject(c, isOpen)
 		return
-	case now.Before(status.Next):
+	}
+	if now.Before(status.Next) {
 		s.postpone(c, isOpen, status.Next.Sub(now))
 		return
-	case isOffered: // the trial continues
-	case !r.isKnown() && s.countRecent(now) >= maxRecentTrials:
-		s.postpone(c, isOpen, recentTrialTime/2)
-		return
-	default:
+	}
+
+	// Offer a trial, unless one is already offered or running.
+	a := s.active[b.Client]
+	hasTrial := a != nil && (a.isPending || r.last.isRunning(now))
+	if !hasTrial {
+		if !r.isKnown() && s.countRecent(now) >= maxRecentTrials {
+			s.postpone(c, isOpen, recentTrialTime/2)
+			return
+		}
+
 		if a == nil {
 			a = newAccess()
 			s.active[b.Client] = a
@@ -147,7 +149,7 @@ func (s *Schedule) Admit(b *Block, past Past, c Connection, isOpen bool, now tim
 
 	a.attempt = c
 	if isOpen {
-		s.start(b.Client, a, &r, now)
+		s.startIfOffered(b.Client, a, &r, now)
 		s.grant(a, &r, c, now)
 	}
 	s.offer(a, &r, c.Peer.Addr())
@@ -177,8 +179,8 @@ func (s *Schedule) countRecent(now time.Time) (n int) {
 	return n
 }
 
-// start starts the trial that has been offered to a client, if any. It updates r and stores it.
-func (s *Schedule) start(client netip.Prefix, a *access, r *record, now time.Time) {
+// startIfOffered starts the trial that has been offered to a client, if any. It updates r and stores it.
+func (s *Schedule) startIfOffered(client netip.Prefix, a *access, r *record, now time.Time) {
 	if !a.isPending {
 		return
 	}

@@ -106,8 +106,8 @@ func (s *recordSet) expire(now time.Time) {
 	s.removeIf(func(_ netip.Prefix, r record) bool { return now.Sub(r.until) > retention })
 	for _, shard := range s.shards {
 		for p, r := range shard {
-			if len(r.names) > 0 && now.After(r.until) {
-				r.names = nil
+			if len(r.recipients) > 0 && now.After(r.until) {
+				r.recipients = nil
 				s.put(p, r)
 			}
 		}

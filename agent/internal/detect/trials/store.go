@@ -56,14 +56,14 @@ func (r *record) stored(p netip.Prefix) storedRecord {
 		WasLifted:   r.wasLifted,
 		Since:       r.since.UnixMilli(),
 		Until:       r.until.UnixMilli(),
-		Next:        r.next.UnixMilli(),
+		Next:        r.pauseEnd.UnixMilli(),
 		TrialEnd:    r.last.End.UnixMilli(),
-		Spent:       r.spent,
+		Spent:       r.pausePoints,
 		TrialPoints: r.last.Points,
 		Outcome:     r.last.Outcome,
 		Offence:     r.last.Offence,
 		Trials:      uint16(r.trials),
-		Names:       uint16(len(r.names)),
+		Names:       uint16(len(r.recipients)),
 	}
 }
 
@@ -90,7 +90,7 @@ func encodeShard(shard map[netip.Prefix]record) []byte {
 	b := []byte{storeVersion}
 	for p, r := range shard { // Append cannot fail, because all fields have a fixed size
 		b, _ = binary.Append(b, binary.LittleEndian, r.stored(p))
-		b, _ = binary.Append(b, binary.LittleEndian, r.names)
+		b, _ = binary.Append(b, binary.LittleEndian, r.recipients)
 	}
 	return b
 }
@@ -156,12 +156,12 @@ func readRecord(in io.Reader) (netip.Prefix, record, error) {
 			Points:  stored.TrialPoints,
 			Offence: stored.Offence,
 		},
-		spent: stored.Spent,
-		next:  time.UnixMilli(stored.Next),
-		names: make([]uint32, stored.Names),
+		pausePoints: stored.Spent,
+		pauseEnd:    time.UnixMilli(stored.Next),
+		recipients:  make([]uint32, stored.Names),
 	}
 
-	err := binary.Read(in, binary.LittleEndian, r.names)
+	err := binary.Read(in, binary.LittleEndian, r.recipients)
 	return storedPrefix(stored.Addr, stored.Bits), r, err
 }
 
@@ -172,13 +172,13 @@ func readLegacyRecord(in io.Reader) (netip.Prefix, record, error) {
 	err := binary.Read(in, binary.LittleEndian, &stored)
 
 	r := record{
-		Past:   stored.Past,
-		until:  time.UnixMilli(stored.Until),
-		trials: int(stored.Trials),
-		next:   time.UnixMilli(stored.Next),
+		Past:     stored.Past,
+		until:    time.UnixMilli(stored.Until),
+		trials:   int(stored.Trials),
+		pauseEnd: time.UnixMilli(stored.Next),
 	}
 	if !r.isKnown() {
-		r.spent = Budget * float64(max(stored.Trials, stored.NewNames))
+		r.pausePoints = Budget * float64(max(stored.Trials, stored.NewNames))
 	}
 	return storedPrefix(stored.Addr, stored.Bits), r, err
 }

@@ -30,17 +30,17 @@ func TestRecordsAreRestored(t *testing.T) {
 	// Each field has a value of its own.
 	at := func(ms int64) time.Time { return time.UnixMilli(t0.UnixMilli() + ms) }
 	want := record{
-		Past:       Past{HadMail: true, HadLogin: true},
-		since:      at(1),
-		until:      at(2),
-		next:       at(3),
-		needsLogin: true,
-		isLifted:   true,
-		wasLifted:  true,
-		trials:     3,
-		spent:      62.5,
-		names:      []uint32{7, 8},
-		last:       Trial{Outcome: Failed, End: at(4), Points: 52.5, Offence: maillog.AuthFailure},
+		Past:        Past{HadMail: true, HadLogin: true},
+		since:       at(1),
+		until:       at(2),
+		pauseEnd:    at(3),
+		needsLogin:  true,
+		isLifted:    true,
+		wasLifted:   true,
+		trials:      3,
+		pausePoints: 62.5,
+		recipients:  []uint32{7, 8},
+		last:        Trial{Outcome: Failed, End: at(4), Points: 52.5, Offence: maillog.AuthFailure},
 	}
 
 	clients := []netip.Prefix{clientNumber(1), netip.MustParsePrefix("2001:db8::/64")}
