@@ -199,7 +199,7 @@ func (l *DNSLists) Status(s *control.Status, warnings map[string]string) {
 		list := listStatus(&zone)
 		// A list is suspended for each address family. If both have the same reason, one warning is enough.
 		for i, family := range []dnslist.FamilyStatus{zone.IPv4, zone.IPv6} {
-			repeatsIPv4 := i == 1 && family.Reason == zone.IPv4.Reason
+			repeatsIPv4 := i == 1 && family.Reason == zone.IPv4.Reason // index 1 is IPv6
 			if family.State != dnslist.Suspended || repeatsIPv4 {
 				continue
 			}
@@ -278,7 +278,7 @@ func (l *DNSLists) MTARejectStatus(s *control.Status, warnings map[string]string
 
 	for _, zone := range l.opts.MTARejects.Status() {
 		list := listStatus(&zone.ZoneStatus)
-		list.Refuses = true
+		list.Refuses = true // the MTA rejects clients that are on the list
 		list.Blocks = zone.CanBlock
 		list.Reason = zone.NoBlockReason
 		if zone.Problem != "" {

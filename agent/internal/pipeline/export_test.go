@@ -23,7 +23,7 @@ func (q *PTRLookups) Retries() int {
 
 // RetryLookups repeats the reverse lookups that are due at now.
 func (q *PTRLookups) RetryLookups(ctx context.Context, now time.Time) {
-	for _, a := range q.dueRetries(now) {
+	for _, a := range q.claimDueRetries(now) {
 		q.retryLookup(ctx, a)
 	}
 }

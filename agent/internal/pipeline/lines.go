@@ -105,7 +105,7 @@ func (p *Pipeline) processEventLocked(line []byte, e *maillog.Event, clock *engi
 	*dated = *e
 	dated.Time = clock.LineTime(e.Time)
 
-	p.countEventLocked(line, e, clock.Now)
+	p.observeEventLocked(line, e, clock.Now)
 	p.opts.MTARejects.Observe(dated, clock.Trusted())
 	p.driver.step(clock, engine.Event{Event: dated}, &p.effects)
 
@@ -132,9 +132,9 @@ func (p *Pipeline) startQueriesLocked(e *maillog.Event, now time.Time) {
 	}
 }
 
-// countEventLocked records an event before it is scored. It updates the event counters and the source's sample log
-// lines.
-func (p *Pipeline) countEventLocked(line []byte, e *maillog.Event, now time.Time) {
+// observeEventLocked counts an event and shows it to the components that watch the log, before it is scored. It also
+// keeps the line as a sample for its source.
+func (p *Pipeline) observeEventLocked(line []byte, e *maillog.Event, now time.Time) {
 	p.eventCounts[e.MTA][e.Kind] += uint64(e.Count)
 
 	p.loginNames.Observe(e)

@@ -90,7 +90,7 @@ func (q *PTRLookups) Run(ctx context.Context, submit func(engine.Input)) {
 			all.Go(func() { q.resolve(ctx, query, submit) })
 		case <-retry:
 			retry = task.NextTick(retryPollInterval)
-			for _, a := range q.dueRetries(time.Now()) {
+			for _, a := range q.claimDueRetries(time.Now()) {
 				all.Go(func() { q.retryLookup(ctx, a) })
 			}
 		case <-ctx.Done():
@@ -138,9 +138,9 @@ func (q *PTRLookups) hasRoomLocked(a netip.Addr) bool {
 	return isQueued || len(q.retries) < maxRetrySources
 }
 
-// dueRetries returns up to maxRetriesPerTick sources whose PTR lookup is due to be retried. It forgets those that are
-// no longer blocked.
-func (q *PTRLookups) dueRetries(now time.Time) (list []netip.Addr) {
+// claimDueRetries returns up to maxRetriesPerTick sources whose PTR lookup is due to be retried, and postpones their
+// next retry. It forgets those that are no longer blocked.
+func (q *PTRLookups) claimDueRetries(now time.Time) (list []netip.Addr) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 

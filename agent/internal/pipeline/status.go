@@ -37,8 +37,9 @@ func (p *Pipeline) Status(s *control.Status, warnings map[string]string) {
 		byKind := map[string]uint64{}
 		for kind, n := range kinds {
 			if n > 0 {
-				byKind[maillog.Kind(kind).String()] = n
-				s.Events[maillog.Kind(kind).String()] += n
+				name := maillog.Kind(kind).String()
+				byKind[name] = n
+				s.Events[name] += n
 			}
 		}
 		if len(byKind) > 0 {
