@@ -43,15 +43,17 @@ func RedactLogins(text string, logins []string) string {
 	logins = slices.Clone(logins)
 	slices.SortFunc(logins, func(a, b string) int { return len(b) - len(a) }) // longest first
 	for _, login := range logins {
-		text = redactLogin(text, login)
+		if login != "" { // Forget returns "" for an invalid name
+			text = redactLogin(text, login)
+		}
 	}
 	return text
 }
 
-// redactLogin replaces one login, which must be in lower case.
+// redactLogin replaces one login, which must be in lower case and not empty.
 func redactLogin(text, login string) string {
 	lower := strings.ToLower(text)
-	if login == "" || len(lower) != len(text) { // lowercasing changed the length, so offsets would not match
+	if len(lower) != len(text) { // lowercasing changed the length, so offsets would not match
 		return strings.ReplaceAll(text, login, redactedLogin)
 	}
 
