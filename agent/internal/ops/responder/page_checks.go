@@ -60,12 +60,12 @@ func (p *Page) CheckSender(
 	}
 
 	c := &senderCheck{sender: t.Source, domain: domain, startedAt: now}
-	cached, started := limiter.start(c, blockedAt)
-	switch {
-	case started:
+	cached, started := limiter.startUnlessCached(c, blockedAt)
+	if started {
 		defer func() { limiter.finish(c, result) }() // deferred so that a panic does not leave the check running
 		return check(), nil
-	case cached == nil:
+	}
+	if cached == nil {
 		return result, &control.Error{
 			Status: http.StatusTooManyRequests,
 			Text:   "too many sender checks",
@@ -73,6 +73,7 @@ func (p *Page) CheckSender(
 		}
 	}
 
+	// The SPF result is valid only for the domain that was checked. The rest depends only on the sender.
 	result = cached.result
 	if domain != "" && domain != cached.domain {
 		result.Domain = ""
@@ -81,9 +82,10 @@ func (p *Page) CheckSender(
 	return result, nil
 }
 
-// start records c as started, unless a cached result makes it unnecessary or a limit forbids it. It also returns the
-// sender's newest reusable check for any domain, or nil. That check has finished, so it can be read without the lock.
-func (l *checkLimiter) start(c *senderCheck, blockedAt time.Time) (cached *senderCheck, started bool) {
+// startUnlessCached records c as started, unless a cached result makes it unnecessary or a limit forbids it. It also
+// returns the sender's newest reusable check for any domain, or nil. That check has finished, so it can be read without
+// the lock.
+func (l *checkLimiter) startUnlessCached(c *senderCheck, blockedAt time.Time) (cached *senderCheck, started bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
@@ -112,7 +114,7 @@ func (c *senderCheck) isCached(now time.Time) bool {
 	return c.done && now.Sub(c.startedAt) < ttl
 }
 
-// finish records the result of a check that start has started.
+// finish records the result of a check that was started.
 func (l *checkLimiter) finish(c *senderCheck, result control.SenderCheck) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -103,20 +103,21 @@ func (p *Page) BlockInfo(sender netip.Prefix, now time.Time) control.OwnBlock {
 		return info
 	}
 
+	entry := d.By // the block that decides
 	info.Blocked = true
-	info.Cause = d.By.Cause
-	info.Since = d.By.Since.UTC()
+	info.Cause = entry.Cause
+	info.Since = entry.Since.UTC()
 	info.Until = d.Until.UTC()
 	info.Contact = p.opts.Contact
-	if d.By.Prefix.Bits() < source.Bits() {
-		info.Network = d.By.Prefix
+	if entry.Prefix.Bits() < source.Bits() {
+		info.Network = entry.Prefix
 	}
 
 	// Stays is the reason why the sender may not lift the block, or empty if it may.
 	switch {
-	case p.opts.Table.OverlapsManual(source, now) || d.By.Cause == block.Feed:
+	case p.opts.Table.OverlapsManual(source, now) || entry.Cause == block.Feed:
 		info.Stays = control.StaysByHand
-	case d.By.Scope != block.ScopeMX || p.containsLoginBlock(source, now):
+	case entry.Scope != block.ScopeMX || p.containsLoginBlock(source, now):
 		// The block also closes the login ports. d.Scope may not show that, because it omits the ports that a DNS-based
 		// allowlist entry keeps open.
 		info.Stays = control.StaysLogins

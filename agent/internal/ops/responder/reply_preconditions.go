@@ -63,18 +63,18 @@ func (r *Responder) monitorSafety(ctx context.Context) {
 }
 
 // waitForPeerChange blocks for the given duration, or until the set of cluster peers differs from previous. It returns
-// false if ctx is canceled.
+// false if ctx is canceled. A peer is represented by the block.Never rule that keeps its address from being blocked.
 func waitForPeerChange(
 	ctx context.Context, wait time.Duration, previous []block.Never, peers func() []block.Never,
 ) bool {
-	isUnchanged := func(list []block.Never) bool { // the comparison ignores order
-		return len(list) == len(previous) && !slices.ContainsFunc(list, func(n block.Never) bool {
-			return !slices.Contains(previous, n)
-		})
-	}
+	isNew := func(peer block.Never) bool { return !slices.Contains(previous, peer) }
 
 	end := time.Now().Add(wait)
-	for time.Now().Before(end) && isUnchanged(peers()) {
+	for time.Now().Before(end) {
+		current := peers()
+		if len(current) != len(previous) || slices.ContainsFunc(current, isNew) {
+			return true
+		}
 		if !task.Sleep(ctx, peerPollInterval) {
 			return false
 		}
@@ -157,12 +157,18 @@ func (m *mxClassifier) checkSafety(
 
 // isLocal reports whether an MX is this host, because its name or all of its addresses match.
 func (m *mxClassifier) isLocal(name string, addrs []netip.Addr) bool {
-	isRemote := func(a netip.Addr) bool {
-		containsAddr := func(p netip.Prefix) bool { return p.Contains(a) }
-		return !slices.Contains(m.ownAddrs, a) && !slices.ContainsFunc(m.ownPrefixes, containsAddr)
+	if name == m.host {
+		return true
 	}
-	hasOnlyLocalAddrs := len(addrs) > 0 && !slices.ContainsFunc(addrs, isRemote)
-	return name == m.host || hasOnlyLocalAddrs
+
+	for _, a := range addrs {
+		containsAddr := func(p netip.Prefix) bool { return p.Contains(a) }
+		isOwn := slices.Contains(m.ownAddrs, a) || slices.ContainsFunc(m.ownPrefixes, containsAddr)
+		if !isOwn {
+			return false
+		}
+	}
+	return len(addrs) > 0
 }
 
 // isPeer reports whether an MX is another cluster node, because its name or one of its addresses matches. The node

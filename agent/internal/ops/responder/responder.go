@@ -68,7 +68,7 @@ type Responder struct {
 	server        *Server    // nil until the listeners are open
 
 	// passedBaseline is an earlier value of the kernel's count of packets that it let through for the responder
-	// (PassAnswered). isMisroutedLocked considers only the packets since then.
+	// (PassAnswered). detectMisroutingLocked considers only the packets since then.
 	passedBaseline uint64
 
 	// stats counts the reported SYNs (Knocks), the invitations, the sessions (Begun) and the rejections (Heard).
@@ -172,7 +172,7 @@ func (r *Responder) reset() {
 // connections to the responder. If the responder is disabled, heartbeat stops the reporting and the redirection. The
 // first time that it is enabled, heartbeat starts the server in g.
 func (r *Responder) heartbeat(ctx context.Context, g *task.Group) {
-	reason := r.disabledReason()
+	reason := r.updateDisabledReason()
 	if reason == "" {
 		reason = r.ensureListening(ctx, g)
 	}
@@ -186,7 +186,7 @@ func (r *Responder) heartbeat(ctx context.Context, g *task.Group) {
 	}
 
 	r.mu.Lock()
-	previous := r.stats.Why
+	previous := r.stats.Why // the reason in the status report
 	r.stats.Why = reason
 	r.mu.Unlock()
 
@@ -199,9 +199,9 @@ func (r *Responder) heartbeat(ctx context.Context, g *task.Group) {
 	}
 }
 
-// disabledReason returns why the responder is currently inactive, or "" if it is active. Until the first session, it
-// also checks for misrouted connections, and records them as a reason why replying is unsafe.
-func (r *Responder) disabledReason() string {
+// updateDisabledReason returns why the responder must be inactive, or "" if it may be active. While clients have been
+// invited but none has ever arrived, it first checks whether their connections are misrouted.
+func (r *Responder) updateDisabledReason() string {
 	if r.opts.IsShieldOff() {
 		return "filtering is off"
 	}
@@ -211,33 +211,32 @@ func (r *Responder) disabledReason() string {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.stats.Begun == 0 && r.isMisroutedLocked() {
-		r.passedBaseline += maxLostPackets // reset the count, so that the next safety check can re-enable replies
-		r.unsafeReason = "redirected connections do not reach the agent; " +
-			"they are forwarded elsewhere, for example to a container"
+	if r.stats.Invited > 0 && r.stats.Begun == 0 {
+		r.detectMisroutingLocked()
 	}
 	return cmp.Or(r.failureReason, r.unsafeReason)
 }
 
-// isMisroutedLocked reports whether connections that the kernel lets through for the responder end up somewhere else,
-// such as in a container. That is the case if many packets have passed and none was redirected. If some were,
-// isMisroutedLocked starts a new count.
-func (r *Responder) isMisroutedLocked() bool {
-	if r.stats.Invited == 0 {
-		return false
-	}
+// detectMisroutingLocked sets r.unsafeReason if the connections that the kernel lets through for the responder end up
+// somewhere else, such as in a container. That is the case if many packets have passed and none was redirected.
+func (r *Responder) detectMisroutingLocked() {
 	counters, err := r.shield.Counters()
-	if err != nil || counters[bpf.PassAnswered]-r.passedBaseline < maxLostPackets {
-		return false
+	passed := counters[bpf.PassAnswered]
+	if err != nil || passed-r.passedBaseline < maxLostPackets {
+		return
 	}
 
-	// Packets without a session may also come from a port scanner, which never completes a connection. Its packets are
-	// redirected, though.
 	hasRedirected, err := r.shield.HasRedirected()
-	if hasRedirected {
-		r.passedBaseline = counters[bpf.PassAnswered]
+	switch {
+	case hasRedirected:
+		// Redirection works, so start a new count. The packets may have come from a port scanner, which never
+		// completes a connection.
+		r.passedBaseline = passed
+	case err == nil:
+		r.passedBaseline += maxLostPackets // reset the count, so that the next safety check can re-enable replies
+		r.unsafeReason = "redirected connections do not reach the agent; " +
+			"they are forwarded elsewhere, for example to a container"
 	}
-	return err == nil && !hasRedirected
 }
 
 // ensureListening starts the server unless it is running. It returns the reason for a failure, or "".
@@ -249,7 +248,7 @@ func (r *Responder) ensureListening(ctx context.Context, g *task.Group) (reason 
 		return ""
 	}
 
-	v4, v6, err := r.listenLocked(ctx)
+	v4, v6, err := r.setUpServerLocked(ctx)
 	if err != nil {
 		r.failureReason = hint.Text(err)
 		r.opts.Warnings.Warn("answers",
@@ -282,9 +281,9 @@ func (r *Responder) recordFailure(err error) {
 		"the tell_blocked responder has stopped, so blocked senders get no reject message", err)
 }
 
-// listenLocked sets r.server and opens its listeners, which it registers as the target of the connections that the
+// setUpServerLocked sets r.server and opens its listeners, which it registers as the target of the connections that the
 // kernel redirects. v6 is nil if the host has no IPv6.
-func (r *Responder) listenLocked(ctx context.Context) (v4, v6 *net.TCPListener, err error) {
+func (r *Responder) setUpServerLocked(ctx context.Context) (v4, v6 *net.TCPListener, err error) {
 	server, err := NewServer(ServerOptions{
 		Name:        r.mx.name,
 		MaxSessions: maxSessions,
@@ -348,23 +347,25 @@ func (r *Responder) lookupBlock(source netip.Addr) (d block.Decision, mayReply b
 		isInForce := e.Until.IsZero() || e.Until.After(now)
 		return e.Kind == block.Block && e.Cause == block.AuthBrute && isInForce
 	}
-	return d, !isBruteForce(*d.By) && !slices.ContainsFunc(r.opts.Table.CoveringEntries(p), isBruteForce)
+	hasBruteForceBlock := isBruteForce(*d.By) || slices.ContainsFunc(r.opts.Table.CoveringEntries(p), isBruteForce)
+	return d, !hasBruteForceBlock
 }
 
 // handleBlockedSYN handles a dropped SYN from a blocked source. If the source may be told why it is blocked, the kernel
 // is instructed to redirect its retransmitted SYN to the responder.
 func (r *Responder) handleBlockedSYN(peer netip.AddrPort) {
-	d, mayReply := r.lookupBlock(peer.Addr())
+	source := peer.Addr()
+	d, mayReply := r.lookupBlock(source)
+
+	// A trial gives the client a chance to end its block, so that connection must reach the real mail server.
+	shouldInvite := mayReply && !r.opts.IsTrialDue(source, time.Now())
+
 	var err error
-	invited := false
 	switch {
-	case mayReply && r.opts.IsTrialDue(peer.Addr(), time.Now()):
-		// The connection must reach the mail server, so it is not redirected.
-	case mayReply:
-		invited = true
+	case shouldInvite:
 		err = r.shield.Invite(peer, inviteTTL)
-	case d.Drop: // the source gets no reply, so the kernel need not report it again
-		err = r.shield.Ignore(peer.Addr(), minReplyInterval)
+	case d.Drop && !mayReply: // the source gets no reply, so the kernel need not report it again
+		err = r.shield.Ignore(source, minReplyInterval)
 	}
 	if err != nil && r.opts.Warnings.ShouldLog("invite", time.Minute, time.Now()) {
 		r.opts.Log.Warn("cannot redirect blocked client to the reject message", "error", err)
@@ -374,7 +375,7 @@ func (r *Responder) handleBlockedSYN(peer netip.AddrPort) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.stats.Knocks++
-	if invited {
+	if shouldInvite {
 		r.stats.Invited++
 	}
 }
@@ -382,7 +383,8 @@ func (r *Responder) handleBlockedSYN(peer netip.AddrPort) {
 // acceptSession reports whether a new connection gets a session. It declines local processes that connect to the port
 // directly.
 func (r *Responder) acceptSession(peer netip.AddrPort) bool {
-	if peer.Addr().IsLoopback() {
+	source := peer.Addr()
+	if source.IsLoopback() {
 		return false
 	}
 
@@ -391,8 +393,8 @@ func (r *Responder) acceptSession(peer netip.AddrPort) bool {
 	r.mu.Unlock()
 
 	// The source may have been blocked for brute force after its SYN.
-	if d, mayReply := r.lookupBlock(peer.Addr()); d.Drop && !mayReply {
-		_ = r.shield.Ignore(peer.Addr(), minReplyInterval) // on error, the redirection expires in a few seconds anyway
+	if d, mayReply := r.lookupBlock(source); d.Drop && !mayReply {
+		_ = r.shield.Ignore(source, minReplyInterval) // on error, the redirection expires in a few seconds anyway
 		return false
 	}
 
@@ -402,21 +404,22 @@ func (r *Responder) acceptSession(peer netip.AddrPort) bool {
 
 // rejectionFor returns the reply for a client, according to its current block.
 func (r *Responder) rejectionFor(peer netip.AddrPort) Rejection {
-	d, _ := r.lookupBlock(peer.Addr())
+	source := peer.Addr()
+	d, _ := r.lookupBlock(source)
 
 	r.mu.Lock()
 	mx := r.mx
 	r.mu.Unlock()
-	help := helpText(r.opts.Link(peer.Addr(), d.Until), r.opts.TellBlocked.Contact, mx.domain)
+	help := helpText(r.opts.Link(source, d.Until), r.opts.TellBlocked.Contact, mx.domain)
 
 	rules := "" // the scoring rules that caused the block
 	if d.Drop && d.By != nil {
-		if summary := r.opts.Evidence.ExplainBlock(d.By, peer.Addr()); summary != nil {
+		if summary := r.opts.Evidence.ExplainBlock(d.By, source); summary != nil {
 			rules = summary.Reason
 		}
 	}
-	isUnknownClient := !r.mayBeLegitimate(peer.Addr())
-	return buildRejection(&d, rules, peer.Addr(), mx.name, help, isUnknownClient)
+	isUnknownClient := !r.mayBeLegitimate(source)
+	return buildRejection(&d, rules, source, mx.name, help, isUnknownClient)
 }
 
 // mayBeLegitimate reports whether this node or a peer may have accepted mail from a client before it was blocked. In

@@ -114,10 +114,11 @@ func (s *Server) serveConn(ctx context.Context, conn net.Conn) {
 	}()
 
 	remote := conn.RemoteAddr().(*net.TCPAddr).AddrPort()
-	peer := netip.AddrPortFrom(remote.Addr().Unmap(), remote.Port())
+	source := remote.Addr().Unmap()
+	peer := netip.AddrPortFrom(source, remote.Port())
 
 	// The limiter calls the function if it evicts this session in favor of a later one.
-	slot := s.slots.Acquire(door.ClientAt(peer.Addr()), func() { conn.Close() })
+	slot := s.slots.Acquire(door.ClientAt(source), func() { conn.Close() })
 	if slot == nil {
 		return
 	}
@@ -126,8 +127,8 @@ func (s *Server) serveConn(ctx context.Context, conn net.Conn) {
 		return
 	}
 
-	s.options.Sessions.Add(peer.Addr(), 1)
-	defer s.options.Sessions.Add(peer.Addr(), -1)
+	s.options.Sessions.Add(source, 1)
+	defer s.options.Sessions.Add(source, -1)
 	rejected := false
 	defer func() { s.options.OnClose(peer, rejected) }() // deferred so that it also runs after a panic
 	rejected = s.runSession(conn, peer)

@@ -153,7 +153,7 @@ func (s *session) protocolError(reply string) error {
 // reject sends the explanation of the block. If the client is no longer blocked, it ends the session.
 func (s *session) reject() error {
 	rejection := s.options.Reject(s.peer)
-	if err := errors.Join(s.reply(rejection.lines()...), s.flush()); err != nil {
+	if err := s.replyAndFlush(rejection.lines()...); err != nil {
 		return err
 	}
 
@@ -184,7 +184,11 @@ func (s *session) startTLS() error {
 		return s.endSession("501 5.5.4 Improper command pipelining after STARTTLS")
 	}
 
-	if err := errors.Join(s.reply("220 2.0.0 Ready to start TLS"), s.flush(), s.setDeadline()); err != nil {
+	if err := s.replyAndFlush("220 2.0.0 Ready to start TLS"); err != nil {
+		return err
+	}
+
+	if err := s.setDeadline(); err != nil {
 		return err
 	}
 	conn := tls.Server(s.conn, s.tlsConfig)
@@ -221,7 +225,14 @@ func (s *session) reply(lines ...string) error {
 	return err
 }
 
-// endSession sends a last reply. It returns errSessionEnded, joined with any write error.
+// replyAndFlush sends an SMTP reply at once, after those that are buffered.
+func (s *session) replyAndFlush(lines ...string) error {
+	_ = s.reply(lines...) // a bufio.Writer keeps its error, so flush returns it
+	return s.flush()
+}
+
+// endSession sends a last reply and returns errSessionEnded.
 func (s *session) endSession(reply string) error {
-	return errors.Join(s.reply(reply), s.flush(), errSessionEnded)
+	_ = s.replyAndFlush(reply) // the session ends in either case
+	return errSessionEnded
 }
