@@ -133,14 +133,15 @@ func (s *Shield) SetAllowed(list []netip.Prefix) error {
 			const ifFull = "use fewer allowlist entries, or combine them into larger networks"
 			err = putMapEntry(trie, allowedKey(p), uint32(1), ifFull)
 		}
-		if err != nil {
-			errs = append(errs, fmt.Errorf("add %s to the allowlist map: %w", p, err))
-			if errors.Is(err, ErrFull) {
-				break
-			}
+		if err == nil {
+			a.allowedPrefixes[p] = true
 			continue
 		}
-		a.allowedPrefixes[p] = true
+
+		errs = append(errs, fmt.Errorf("add %s to the allowlist map: %w", p, err))
+		if errors.Is(err, ErrFull) {
+			break // the remaining prefixes would fail too
+		}
 	}
 
 	errs = append(errs, a.storeAllowedRegions())
@@ -160,6 +161,7 @@ func (a *admission) storeAllowedRegions() error {
 			continue
 		}
 
+		// A prefix shorter than /16 spans several regions.
 		first := int(binary.BigEndian.Uint16(p.Addr().AsSlice()))
 		count := 1 << max(0, regionBits-p.Bits())
 		for region := first; region < first+count; region++ {
@@ -236,7 +238,7 @@ func (s *Shield) Release(addr netip.Addr) error {
 
 		err := seen.Lookup(&key, &value)
 		if err == nil {
-			value.Until = 0
+			value.Until = 0 // the end of the delay is now in the past
 			err = seen.Update(&key, &value, ebpf.UpdateExist)
 		}
 		if errors.Is(err, ebpf.ErrKeyNotExist) {
@@ -303,10 +305,11 @@ func (s *Shield) FirstSeen(ctx context.Context, f func(HeldSYN)) error {
 	return r.forEach(ctx, "delayed SYN events", heldSYNEventSize, func(event []byte) error {
 		droppedAt := binary.NativeEndian.Uint32(event[20:])
 		until, err := a.heldUntil(droppedAt)
-		if err == nil {
-			f(HeldSYN{eventSource(event), until})
+		if err != nil {
+			return err
 		}
-		return err
+		f(HeldSYN{eventSource(event), until})
+		return nil
 	})
 }
 
@@ -336,7 +339,7 @@ func (s *Shield) UnreportedSYNs() uint64 {
 	if a.closed {
 		return 0
 	}
-	return atomic.LoadUint64(&a.kernelState.Untold)
+	return atomic.LoadUint64(&a.kernelState.Untold) // the programs' count of unreported SYNs
 }
 
 // withSYNDelay calls f with a.mu held. It fails if the shield is closed or the first-SYN delay (Options.Hold) is

@@ -116,18 +116,21 @@ func (m *interfaceManager) attachAll() error {
 	}
 
 	for i, name := range names {
-		if parent := m.tryVLANParent(devices, name, isAutoSelected[name]); parent != "" {
-			selected.names[i] = parent // the parent is protected instead of the VLAN device
+		protectedParent := m.attachToVLANParent(devices, name, isAutoSelected[name])
+		if protectedParent != "" {
+			selected.names[i] = protectedParent // the parent is protected instead of the VLAN device
 			continue
 		}
 
 		at, err := m.attach(name, m.mode)
 		if err == nil {
 			m.state(at.Index).linkID = at.LinkID
-		} else if isGone(devices.ByName(name), name) {
-			continue // the next Attach protects a replacement, or reports a configured interface as missing
+			continue
 		}
-		errs = append(errs, err)
+		// If the interface has just disappeared, the next Attach protects its replacement or reports it as missing.
+		if !isGone(devices.ByName(name), name) {
+			errs = append(errs, err)
+		}
 	}
 
 	errs = append(errs, m.detachUnwanted(selected))
@@ -177,22 +180,17 @@ func (m *interfaceManager) followRenames() error {
 
 // detachBondMember detaches the programs from a member interface of a protected bond.
 func (m *interfaceManager) detachBondMember(member, bond string) error {
-	detached := false
-	err := m.detachMatching(func(name string) bool {
-		detached = detached || name == member
-		return name == member
-	})
-
-	if detached {
+	wasAttached, err := m.detachFrom(member)
+	if wasAttached {
 		m.log.Info("detached from bond member; the bond itself is protected", "interface", member, "bond", bond)
 	}
 	return err
 }
 
-// tryVLANParent attaches native XDP to the parent of a VLAN device, such as eth0 for eth0.100, because a VLAN device
-// has no native XDP itself. It does so only if `interfaces: auto` has selected the device and the rules in package
-// iface allow it. It returns the parent's name, or "" if it did not attach to the parent.
-func (m *interfaceManager) tryVLANParent(devices iface.List, name string, isAutoSelected bool) string {
+// attachToVLANParent attaches native XDP to the parent of a VLAN device, such as eth0 for eth0.100, because a VLAN
+// device has no native XDP itself. It does so only if `interfaces: auto` has selected the device and the rules in
+// package iface allow it. It returns the parent's name, or "" if it did not attach to the parent.
+func (m *interfaceManager) attachToVLANParent(devices iface.List, name string, isAutoSelected bool) string {
 	dev := devices.ByName(name)
 	if dev == nil {
 		return ""
@@ -218,11 +216,12 @@ func (m *interfaceManager) tryVLANParent(devices iface.List, name string, isAuto
 		return ""
 	}
 
-	if m.state(at.Index).linkID != at.LinkID {
+	attached := m.state(at.Index)
+	if attached.linkID != at.LinkID {
 		m.log.Info("attached to the VLAN's parent interface; all of its VLANs are protected",
 			"interface", name, "under", at.Interface)
 	}
-	m.state(at.Index).linkID = at.LinkID
+	attached.linkID = at.LinkID
 	return at.Interface
 }
 
@@ -251,7 +250,7 @@ func (m *interfaceManager) detachUnwanted(selected selection) error {
 	errs = append(errs, err)
 	for _, f := range filters {
 		at, ok := f.attachment()
-		if !ok || !selected.isComplete || selected.has(at.Interface) || m.staysProtected(selected, at) {
+		if !ok || selected.has(at.Interface) || m.staysProtected(selected, at) {
 			continue
 		}
 
@@ -277,12 +276,10 @@ func (m *interfaceManager) detachIfUnwanted(selected selection, name string) err
 	switch {
 	case !isAttached && pinned.isInterfaceRemoved():
 		m.log.Info("interface removed", "interface", name)
-	case !isAttached || !selected.isComplete:
-		return nil // if in doubt stay attached: protecting an extra interface is harmless
-	case m.staysProtected(selected, at):
-		return nil
-	default:
+	case isAttached && !m.staysProtected(selected, at):
 		m.log.Info("detaching from interface that is no longer selected", "interface", name)
+	default:
+		return nil // keep a link that is still needed, or whose state is unknown
 	}
 
 	if err := pinned.remove(); err != nil {
@@ -296,6 +293,10 @@ func (m *interfaceManager) detachIfUnwanted(selected selection, name string) err
 // because it has lost its default route. It keeps the program if this Shield has attached it, with two exceptions:
 // native XDP has become harmful on the interface, or it is a VLAN device whose parent is now protected.
 func (m *interfaceManager) staysProtected(selected selection, at Attachment) bool {
+	if !selected.isComplete {
+		return true // the interface may be missing only because of an error, and protecting an extra one is harmless
+	}
+
 	if dev := selected.devices.ByIndex(at.Index); dev != nil {
 		if m.mode == Auto && at.Mode == Native {
 			drawback := nic.Read(dev).Drawback()
@@ -310,16 +311,18 @@ func (m *interfaceManager) staysProtected(selected selection, at Attachment) boo
 	return m.state(at.Index).linkID == at.LinkID
 }
 
-// detachMatching detaches the programs from each interface whose name satisfies isChosen.
-func (m *interfaceManager) detachMatching(isChosen func(name string) bool) error {
-	return forEachHook(m.pinDir, func(h hook) error {
+// detachFrom detaches the programs from the named interfaces. It reports whether any of them had a program.
+func (m *interfaceManager) detachFrom(names ...string) (wasAttached bool, err error) {
+	err = forEachHook(m.pinDir, func(h hook) error {
 		at, ok := h.attachment()
-		if !ok || !isChosen(at.Interface) {
+		if !ok || !slices.Contains(names, at.Interface) {
 			return nil
 		}
+		wasAttached = true
 		m.state(at.Index).linkID = 0
 		return h.remove()
 	})
+	return wasAttached, err
 }
 
 // markNativeBroken records that native XDP does not work on the named interfaces; see [Shield.LeaveNative].

@@ -51,10 +51,12 @@ func forEachHook(pins string, f func(h hook) error) error {
 		if errors.Is(err, fs.ErrNotExist) {
 			continue // the pin was removed after the directory was read
 		}
-		if err == nil {
-			err = f(l)
-			l.Close()
+		if err != nil {
+			return err
 		}
+
+		err = f(l)
+		l.Close()
 		if err != nil {
 			return err
 		}

@@ -87,7 +87,7 @@ func (a *attacher) attachByName(name string, want Mode) (Attachment, error) {
 		return Attachment{}, err
 	}
 
-	old, err := a.currentHook(dev)
+	old, err := a.findAndRepairHook(dev)
 	if err != nil {
 		return Attachment{}, err
 	}
@@ -128,7 +128,7 @@ func (a *attacher) attachInMode(dev netlink.Link, want Mode, note string, old ex
 	if want == Generic {
 		note = "generic XDP slows down all incoming traffic; set `attach: auto` in the config to use a faster mode"
 	}
-	a.reportAttached(dev, old.Mode, at, note)
+	a.recordAttached(dev, old.Mode, at, note)
 	return at, nil
 }
 
@@ -139,10 +139,10 @@ func (a *attacher) attachAuto(dev netlink.Link, modes []Mode, drawback string, o
 		// The kernel rejects native XDP while generic XDP is attached. Switch to tcx or clsact first, which can coexist
 		// with native XDP, and then try native XDP.
 		at, err := a.attachAuto(dev, modes[1:], drawback, old)
-		if err != nil || at.Mode == Generic {
+		if err != nil || at.Mode == Generic { // neither tcx nor clsact works
 			return at, err
 		}
-		return a.attachByName(dev.Attrs().Name, Auto)
+		return a.attachByName(dev.Attrs().Name, Auto) // starts over, now without generic XDP
 	}
 
 	var errs []error
@@ -156,7 +156,7 @@ func (a *attacher) attachAuto(dev netlink.Link, modes []Mode, drawback string, o
 	for _, mode := range modes {
 		at, err := a.updateOrReplaceHook(dev, mode, old)
 		if err == nil {
-			a.reportAttached(dev, old.Mode, at, cmp.Or(drawback, fallbackNote(errs)))
+			a.recordAttached(dev, old.Mode, at, cmp.Or(drawback, fallbackNote(errs)))
 			return at, nil
 		}
 		if errors.Is(err, errOtherAgent) {
@@ -232,9 +232,9 @@ func (a *attacher) switchXDPMode(dev netlink.Link, want Mode, old existingHook) 
 	return Attachment{}, err
 }
 
-// reportAttached stores the note for the status report, and logs the attachment if its mode has changed. oldMode is
+// recordAttached stores the note for the status report, and logs the attachment if its mode has changed. oldMode is
 // empty if the interface was not protected before.
-func (a *attacher) reportAttached(dev netlink.Link, oldMode Mode, at Attachment, note string) {
+func (a *attacher) recordAttached(dev netlink.Link, oldMode Mode, at Attachment, note string) {
 	a.notes.Store(at.Index, note)
 	if at.Mode == oldMode {
 		return
@@ -250,10 +250,10 @@ func (a *attacher) reportAttached(dev netlink.Link, oldMode Mode, at Attachment,
 	a.log.Info("attached", args...)
 }
 
-// currentHook returns mxshield's BPF link or clsact filter on the interface, if any. A process that was killed while it
-// changed the attach mode may have left both. In that case the filter is removed.
-func (a *attacher) currentHook(dev netlink.Link) (_ existingHook, err error) {
-	pinned, err := a.currentLink(dev)
+// findAndRepairHook returns mxshield's BPF link or clsact filter on the interface, if any. A process that was killed
+// while it changed the attach mode may have left both. In that case the filter is removed.
+func (a *attacher) findAndRepairHook(dev netlink.Link) (_ existingHook, err error) {
+	pinned, err := a.findAndRepairLink(dev)
 	if err != nil {
 		return existingHook{}, err
 	}
@@ -282,9 +282,9 @@ func (a *attacher) currentHook(dev netlink.Link) (_ existingHook, err error) {
 	return pinned, nil
 }
 
-// currentLink returns mxshield's BPF link on the interface, if any. It removes a stale link, and completes or reverts a
-// replacement of the link that a killed process has begun; see pinLink.
-func (a *attacher) currentLink(dev netlink.Link) (existingHook, error) {
+// findAndRepairLink returns mxshield's BPF link on the interface, if any. It removes a stale link, and completes or
+// reverts a replacement of the link that a killed process has begun; see pinLink.
+func (a *attacher) findAndRepairLink(dev netlink.Link) (existingHook, error) {
 	name := dev.Attrs().Name
 	path := linkPinPath(a.pinDir, name)
 	tmp := tempLinkPinPath(a.pinDir, name)
@@ -317,7 +317,7 @@ func (a *attacher) currentLink(dev netlink.Link) (existingHook, error) {
 	// A process may have been killed after it removed the old link but before it renamed the new link's temporary pin.
 	// Complete that rename.
 	if err := os.Rename(tmp, path); err == nil {
-		return a.currentLink(dev)
+		return a.findAndRepairLink(dev)
 	}
 	return existingHook{}, nil
 }
@@ -329,12 +329,13 @@ func (a *attacher) createHook(dev netlink.Link, mode Mode, old hook) (Attachment
 		return Attachment{}, err
 	}
 
+	name := dev.Attrs().Name
 	if mode == Clsact {
 		filter, err := addFilter(dev, a.pinDir, prog)
 		if err != nil {
 			return Attachment{}, err
 		}
-		a.removeReplacedHook(old, dev.Attrs().Name)
+		a.removeReplacedHook(old, name)
 		return liveAttachment(filter)
 	}
 
@@ -342,7 +343,7 @@ func (a *attacher) createHook(dev netlink.Link, mode Mode, old hook) (Attachment
 	if err != nil {
 		return Attachment{}, err
 	}
-	return a.pinLink(newLink, old, dev.Attrs().Name)
+	return a.pinLink(newLink, old, name)
 }
 
 // removeReplacedHook removes the old hook of the named interface, if any. The new hook already protects the interface,
@@ -386,7 +387,7 @@ func (a *attacher) createLink(dev netlink.Link, mode Mode, prog *ebpf.Program) (
 
 // pinLink pins the new BPF link of the named interface, and removes the hook that it replaces, if any. The link gets a
 // temporary pin first, because the old link may still occupy the final path. If the process is killed between these
-// steps, currentLink cleans up at the next start.
+// steps, findAndRepairLink cleans up at the next start.
 func (a *attacher) pinLink(newLink link.Link, old hook, name string) (Attachment, error) {
 	path := linkPinPath(a.pinDir, name)
 	tmp := tempLinkPinPath(a.pinDir, name)

@@ -168,12 +168,14 @@ func (l *pinnedLink) remove() error {
 	at, isAttached := l.attachment()
 
 	// Detach explicitly, because an unpinned link stays attached while another process, such as an agent, has it open.
-	detach := l.Detach
+	var err error
 	if isAttached && at.Mode == Native {
 		// Some drivers reject the detach if the MTU has been raised since the attach.
-		detach = func() error { return nic.WithDetachableMTU(at.Index, l.Detach) }
+		err = nic.WithDetachableMTU(at.Index, l.Detach)
+	} else {
+		err = l.Detach()
 	}
-	if err := detach(); err != nil && isAttached {
+	if err != nil && isAttached {
 		return fmt.Errorf("cannot detach from %s: %w", at.Interface, err)
 	}
 

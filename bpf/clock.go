@@ -156,10 +156,16 @@ func (c *jiffyClock) measureHZ() (uint64, error) {
 // waitForNextJiffy spins until the next jiffy starts, and returns jiffies and CLOCK_MONOTONIC at that moment.
 func (c *jiffyClock) waitForNextJiffy() (jiffies, mono uint64, err error) {
 	first, _, err := c.read()
-	for jiffies = first; jiffies == first && err == nil; {
-		jiffies, mono, err = c.read()
+	if err != nil {
+		return 0, 0, err
 	}
-	return jiffies, mono, err
+
+	for {
+		jiffies, mono, err = c.read()
+		if err != nil || jiffies != first {
+			return jiffies, mono, err
+		}
+	}
 }
 
 // read returns simultaneous readings of jiffies and of CLOCK_MONOTONIC in nanoseconds.
@@ -176,11 +182,12 @@ func (c *jiffyClock) read() (jiffies, mono uint64, err error) {
 // relative error. The error arises because jiffies start counting at an unknown point in the first five seconds of the
 // boot.
 func hzFromUptime(jiffies, uptimeNanos uint64) (hz, relErr float64) {
-	secondsSinceWrap := float64(uptimeNanos)/1e9 - 300
+	secondsSinceWrap := float64(uptimeNanos)/1e9 - 300 // negative in the first five minutes
 	if secondsSinceWrap == 0 {
 		return 0, math.Inf(1)
 	}
-	return float64(int64(jiffies-1<<32)) / secondsSinceWrap, 5 / math.Abs(secondsSinceWrap)
+	jiffiesSinceWrap := int64(jiffies - 1<<32)
+	return float64(jiffiesSinceWrap) / secondsSinceWrap, 5 / math.Abs(secondsSinceWrap)
 }
 
 // roundHZ rounds a measured HZ to the most plausible kernel setting: a multiple of 100, 50 or 10.

@@ -23,7 +23,7 @@ import (
 // leaves no limit in place. c/flood_admission.h describes the kernel side.
 
 const (
-	// KnownSenders is the maximum number of legitimate sender addresses that can be passed to [Shield.SetKnownSenders].
+	// KnownSenders is the maximum number of addresses that can be passed to [Shield.SetKnownSenders].
 	KnownSenders = 1_100_000
 
 	minSenderMapSize  = 1 << 12          // smallest capacity of the map of known senders
@@ -99,7 +99,7 @@ func (s *Shield) AdmitByPriority(scope uint8, limits [Priorities]AdmissionLimit,
 
 	return s.withTables(func(t *blockTables) error {
 		// Each scope has an expiry, which every packet checks, and limits, which are in another map.
-		control := &t.gen.state.Strangers
+		control := &t.gen.state.Strangers // admission control for unknown clients
 		expiry := &control.Mx.Until
 		settings := &s.admission.kernelState.Mx
 		if scope == ScopeSubmission {
@@ -149,7 +149,7 @@ func (s *Shield) SetListenerNamespace(id int) error {
 	})
 }
 
-// SetKnownSenders replaces the list of legitimate senders that are exempt from admission control ([Shield.Admit]). If
+// SetKnownSenders replaces the list of known senders, which are exempt from admission control ([Shield.Admit]). If
 // the list has more than [KnownSenders] addresses, it returns [ErrFull], and the excess addresses are treated as
 // unknown clients.
 func (s *Shield) SetKnownSenders(list []netip.Addr) error {
@@ -161,7 +161,7 @@ func (s *Shield) SetKnownSenders(list []netip.Addr) error {
 			return fmt.Errorf("create known senders map: %w", err)
 		}
 
-		addErr := addSenders(senders, list)
+		addErr := addSenders(senders, list) // after ErrFull, the map is still used with the addresses that fit
 		if addErr != nil && !errors.Is(addErr, ErrFull) {
 			senders.Close()
 			return addErr

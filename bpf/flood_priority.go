@@ -91,7 +91,7 @@ func priorityKey(p netip.Prefix) (key shieldSource, err error) {
 	}
 
 	switch p.Bits() {
-	case sourceBits:
+	case sourceBits: // the key needs no flag
 	case networkBits:
 		key.Ipv6 |= keyIsNetwork // the field holds flags besides the address family
 	default:
@@ -106,10 +106,11 @@ func (s *Shield) withFloodMap(name string, f func(*ebpf.Map) error) error {
 		return errFloodDisabled
 	}
 
-	s.admission.mu.Lock()
-	defer s.admission.mu.Unlock()
-	if s.admission.closed {
+	a := s.admission
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.closed {
 		return os.ErrClosed
 	}
-	return f(s.admission.maps[name])
+	return f(a.maps[name])
 }

@@ -122,7 +122,8 @@ func (b *generationBuilder) loadProgram(pin string, g *generation) (*ebpf.Progra
 	coll, err := ebpf.NewCollectionWithOptions(spec, opts)
 
 	// If the kernel rejects the program, try again without the limit on the accept queue, which reads kernel memory.
-	if err != nil && b.opts.Flood && spec.Variables[shieldVarBacklogAt].Set(uint32(0)) == nil {
+	if err != nil && b.opts.Flood {
+		_ = spec.Variables[shieldVarBacklogAt].Set(uint32(0)) // cannot fail, because configuredSpec has set it before
 		b.log.Debug("loading BPF program without the accept queue check", "program", name, "err", err)
 		coll, err = ebpf.NewCollectionWithOptions(spec, opts)
 	}
@@ -229,9 +230,9 @@ func (b *generationBuilder) create(old *generation, sizes tableSizes) (_ *genera
 		if g.maps[name] != nil {
 			continue
 		}
-		m, err := ebpf.NewMap(spec.Maps[name])
+		m, err := createMap(name, spec.Maps[name])
 		if err != nil {
-			return nil, fmt.Errorf("cannot create BPF map %s: %w", name, err)
+			return nil, err
 		}
 		g.maps[name] = m
 	}
@@ -366,24 +367,30 @@ func (b *generationBuilder) switchGeneration(old, g *generation) (err error) {
 // openOrCreateMap opens a pinned map, or creates the map if it is of a kind that is never pinned. The map of recently
 // seen sources is also recreated if it is missing, as in older versions, or if a config change has altered its size.
 func openOrCreateMap(path, name string, want *ebpf.MapSpec) (*ebpf.Map, error) {
-	if name == shieldMapSeen {
-		m, err := openMap(path, name, want)
-		if errors.Is(err, fs.ErrPermission) {
-			return nil, err
-		}
-		if err == nil && m.MaxEntries() == want.MaxEntries {
-			return m, nil
-		}
-		m.Close() // m may be nil
-	} else if isPinned(name) {
-		m, err := openMap(path, name, want)
+	if !isPinned(name) {
+		return createMap(name, want)
+	}
+
+	m, err := openMap(path, name, want)
+	if name != shieldMapSeen {
 		if errors.Is(err, fs.ErrNotExist) {
-			err = withHint(fmt.Errorf("open pinned map %s: pin is missing", path), resetPinsHint)
+			return nil, withHint(fmt.Errorf("open pinned map %s: pin is missing", path), resetPinsHint)
 		}
 		return m, err
 	}
 
-	m, err := ebpf.NewMap(want)
+	if errors.Is(err, fs.ErrPermission) {
+		return nil, err
+	}
+	if err == nil && m.MaxEntries() == want.MaxEntries {
+		return m, nil
+	}
+	m.Close() // m may be nil
+	return createMap(name, want)
+}
+
+func createMap(name string, spec *ebpf.MapSpec) (*ebpf.Map, error) {
+	m, err := ebpf.NewMap(spec)
 	if err != nil {
 		return nil, fmt.Errorf("cannot create BPF map %s: %w", name, err)
 	}

@@ -22,6 +22,7 @@ type bulkEntry struct {
 	prefix netip.Prefix
 	scope  uint8
 	until  time.Time
+	err    error // why the entry could not be written
 }
 
 // bulkWriter holds the state of one call to SetMany.
@@ -31,27 +32,19 @@ type bulkWriter struct {
 	onError   func(netip.Prefix, error)
 	pending   []bulkEntry // the current chunk
 
-	failures    []bulkFailure              // errors in the current chunk
 	locations   [bulkChunkSize]keyLocation // hash buckets of the pending entries
 	prefetchSum uint64                     // never read; keeps the compiler from removing the loads
-}
-
-type bulkFailure struct {
-	index int // in bulkWriter.pending
-	err   error
 }
 
 // flush writes the pending entries, and reports those that fail. If a table has no room for an entry, flush releases
 // the lock, grows the table, and continues with that entry.
 func (b *bulkWriter) flush() {
-	b.failures = b.failures[:0]
-
 	grownFor := -1 // index of the entry for which the table has last grown
 	for next := 0; next < len(b.pending); {
 		neededCapacity := 0
 		err := b.shield.withTables(func(t *blockTables) (err error) {
 			next, err = b.writePending(t, next)
-			if err != nil {
+			if err != nil { // the table of the next entry is out of room
 				table, _ := t.gen.exactTable(b.pending[next].prefix)
 				toAdd := min(b.remaining-next, t.maxExactEntries-table.entryCount)
 				neededCapacity = table.entryCount + max(1, toAdd)
@@ -62,40 +55,40 @@ func (b *bulkWriter) flush() {
 			break
 		}
 
-		e := b.pending[next]
+		// Writing has stopped at e.
+		e := &b.pending[next]
 		switch {
 		case errors.Is(err, os.ErrClosed):
-			err = fmt.Errorf("set %s: %w", e.prefix, err)
-		case grownFor != next:
-			// The table has no room for this entry. Grow it in one step to fit all remaining entries.
-			grownFor = next
-			err = b.shield.growTable(familyOf(e.prefix), neededCapacity)
-			if err == nil {
-				continue
-			}
-			err = growError(err)
-		default:
+			e.err = fmt.Errorf("set %s: %w", e.prefix, err)
+			next++
+		case grownFor == next:
 			// The table still has no room after growing. Fall back to Set, which grows it again.
-			err = b.shield.Set(e.prefix, e.scope, e.until)
+			e.err = b.shield.Set(e.prefix, e.scope, e.until)
+			next++
+		default:
+			// Grow the table in one step to fit all remaining entries. If that works, the next round retries e.
+			grownFor = next
+			if err := b.shield.growTable(familyOf(e.prefix), neededCapacity); err != nil {
+				e.err = growError(err)
+				next++
+			}
 		}
-		if err != nil {
-			b.failures = append(b.failures, bulkFailure{next, err})
-		}
-		next++
 	}
 
 	b.remaining = max(0, b.remaining-len(b.pending))
 
 	// Report the errors only now, without the lock, because onError may call methods of the Shield.
-	for _, failure := range b.failures {
-		b.onError(b.pending[failure.index].prefix, failure.err)
+	for _, e := range b.pending {
+		if e.err != nil {
+			b.onError(e.prefix, e.err)
+		}
 	}
 	b.pending = b.pending[:0]
 }
 
 // writePending writes the pending entries from the given index on, and returns the index of the first one that it has
-// not handled. If an exact-match table must grow for an entry, it stops there with errNoRoom. It adds all other errors
-// to b.failures.
+// not handled. If an exact-match table must grow for an entry, it stops there with errNoRoom. It stores any other error
+// in the entry.
 func (b *bulkWriter) writePending(t *blockTables, from int) (next int, err error) {
 	// Load the hash buckets into the cache.
 	for i := from; i < len(b.pending); i++ {
@@ -122,7 +115,7 @@ func (b *bulkWriter) writePending(t *blockTables, from int) (next int, err error
 			return i, err
 		}
 		if err != nil {
-			b.failures = append(b.failures, bulkFailure{i, fmt.Errorf("set %s: %w", e.prefix, err)})
+			e.err = fmt.Errorf("set %s: %w", e.prefix, err)
 		}
 	}
 	return len(b.pending), nil

@@ -129,6 +129,7 @@ func (idx *cidrIndex) remove(p netip.Prefix, remaining map[netip.Prefix]uint32) 
 	}
 
 	forEachRegionRange(p, classesBits, func(_, n int) { idx.staleWeight += n })
+	// Recomputing visits every prefix, so the more prefixes there are, the more stale marks are tolerated.
 	if idx.staleWeight > 256+len(remaining)/4 {
 		idx.clearStaleMarks(remaining)
 	}

@@ -53,11 +53,14 @@ func (t *blockTables) getCIDR(p netip.Prefix) (entry, bool, error) {
 	if errors.Is(err, ebpf.ErrKeyNotExist) {
 		return entry{}, false, nil
 	}
+	if err != nil {
+		return entry{}, false, err
+	}
 
 	if n := t.gen.cidrIndex.dropCounter(p); n != nil {
 		value.Drops += uint64(atomic.LoadUint32(n))
 	}
-	return entry{value.Until, value.Drops}, err == nil, err
+	return entry{value.Until, value.Drops}, true, nil
 }
 
 // putExact writes an entry to the exact-match table. If the entry exists, e.drops is added to its drop count. It
@@ -85,14 +88,15 @@ func (t *blockTables) putExactAt(p netip.Prefix, e entry, at keyLocation) error 
 	}
 
 	// A count that is too large for the kernel's counter starts in overflowDrops.
-	kernelDrops := e.drops
-	if kernelDrops > maxKernelDrops {
+	isTooLarge := e.drops > maxKernelDrops
+	kernelDrops := uint32(e.drops)
+	if isTooLarge {
 		kernelDrops = 0
 	}
-	if !table.addAt(at, key, e.expiryAndScope, uint32(kernelDrops)) {
+	if !table.addAt(at, key, e.expiryAndScope, kernelDrops) {
 		return errNoRoom
 	}
-	if kernelDrops != e.drops {
+	if isTooLarge {
 		t.overflowDrops[p] += e.drops
 	}
 	return nil

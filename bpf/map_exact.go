@@ -95,7 +95,7 @@ type keyLocation struct {
 // locate hashes a key. It must compute the same location as c/exact_table.h.
 func (t *exactTable) locate(key uint64) keyLocation {
 	hash := hashKey(&t.seeds, key)
-	bloomHash := hash * 0x9e3779b97f4a7c15
+	bloomHash := hash * 0x9e3779b97f4a7c15 // 2^64 divided by the golden ratio, which mixes the bits again
 	lines := uint64(t.lineCount())
 
 	// For a 32-bit x, x*lines>>32 is an index below lines. Four groups of six bits select the Bloom filter's bits.
@@ -327,6 +327,7 @@ func (t *exactTable) remove(key uint64) bool {
 		return false
 	}
 
+	// Erase every copy of the key from both of its lines.
 	found := false
 	for _, line := range []int{at.firstLine, at.secondLine} {
 		for i := t.findInLine(line, key); i >= 0; i = t.findInLine(line, key) {
@@ -416,27 +417,28 @@ func (t *exactTable) recountAndRepair() (repaired int) {
 		case isMisplaced || !ok:
 			// The entry is in the wrong hash bucket, where no lookup can find it, so it is erased. An interrupted write
 			// cannot cause this.
-		case foundLine == line && foundSlot == slot:
+			t.erase(line, slot)
+			repaired++
+		case foundLine != line || foundSlot != slot:
+			// This is a duplicate. Lookups find the other copy first, so merge the drop counts and erase this one.
+			drops := atomic.LoadUint32(t.dropCounter(line, slot))
+			atomic.AddUint32(t.dropCounter(foundLine, foundSlot), drops)
+			atomic.AddUint64(t.moveCounter, 1)
+			t.erase(line, slot)
+			repaired++
+		default:
 			// Lookups find this copy, so it stays. Its bits in the Bloom filter are restored if they are missing.
 			t.entryCount++
-			if t.mayContain(location) {
-				return
+			if !t.mayContain(location) {
+				t.addToBloom(location)
+				repaired++
 			}
-			t.addToBloom(location)
-			repaired++
-			return
-		default:
-			// This is a duplicate. Lookups find the other copy first, so merge the drop counts and erase this one.
-			atomic.AddUint32(t.dropCounter(foundLine, foundSlot), atomic.LoadUint32(t.dropCounter(line, slot)))
-			atomic.AddUint64(t.moveCounter, 1)
 		}
-		t.erase(line, slot)
-		repaired++
 	})
 
 	// Deleted entries leave bits set in the Bloom filter, and the number of deletions is unknown after a restart.
-	// Rebuild the filter if clearly more bits are set than expected for the number of entries.
-	// Each entry sets 4 of the 64 bits in one word.
+	// Rebuild the filter if clearly more bits are set than expected for the number of entries. Each entry sets 4 random
+	// bits of the 64 per line, so a given bit stays clear with a probability of exp(-4 * entries / bits).
 	expected := 1 - math.Exp(-4*float64(t.entryCount)/float64(64*t.lineCount()))
 	if t.bloomFillRatio() > 1.25*expected+0.01 {
 		t.rebuildBloom()

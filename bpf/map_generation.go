@@ -209,6 +209,7 @@ func (g *generation) pinPath(name string) string { return filepath.Join(g.dir, n
 // pinAll pins a complete generation in a temporary directory and then atomically renames that to gen-N.
 func (g *generation) pinAll() (err error) {
 	tmp := filepath.Join(filepath.Dir(g.dir), tempPinPrefix+generationDirName(g.number))
+	// Remove what an earlier attempt may have left under either name.
 	if err := errors.Join(removeGeneration(tmp), removeGeneration(g.dir)); err != nil {
 		return err
 	}
@@ -285,7 +286,8 @@ func (g *generation) exactParams(family addrFamily) (seeds *shieldSeeds, lines *
 func mmapArray(m *ebpf.Map, name string) ([]byte, error) {
 	size := int(m.MaxEntries()) * int(m.ValueSize())
 	page := os.Getpagesize()
-	mem, err := unix.Mmap(m.FD(), 0, (size+page-1)/page*page, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	wholePages := (size + page - 1) / page * page
+	mem, err := unix.Mmap(m.FD(), 0, wholePages, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {
 		return nil, fmt.Errorf("mmap BPF map %s: %w", name, err)
 	}

@@ -33,7 +33,7 @@ func (s *Shield) updateGrowingIfFull(p netip.Prefix, change func(t *blockTables)
 			s.resizeCIDRIndex(growOnly)
 			return err
 		}
-		if err := s.growTable(familyOf(p), 0); err != nil {
+		if err := s.growTable(familyOf(p), 0); err != nil { // 0 asks for no particular capacity
 			return growError(err)
 		}
 	}
@@ -85,7 +85,8 @@ func (s *Shield) rebuildTable(family addrFamily, chooseCapacity func(*exactTable
 
 	return s.withTables(func(t *blockTables) error {
 		old := t.gen
-		capacity := chooseCapacity(old.exact[family])
+		oldTable := old.exact[family]
+		capacity := chooseCapacity(oldTable)
 		if capacity == skipRebuild {
 			return nil
 		}
@@ -97,7 +98,8 @@ func (s *Shield) rebuildTable(family addrFamily, chooseCapacity func(*exactTable
 			return err
 		}
 
-		err = g.exact[family].copyFrom(old.exact[family])
+		newTable := g.exact[family]
+		err = newTable.copyFrom(oldTable)
 		if err == nil {
 			err = s.builder.switchGeneration(old, g)
 		}
@@ -108,7 +110,7 @@ func (s *Shield) rebuildTable(family addrFamily, chooseCapacity func(*exactTable
 
 		// Copy the drop counts only now, when no program adds to the old ones any longer.
 		t.gen = g
-		g.exact[family].mergeDrops(old.exact[family])
+		newTable.mergeDrops(oldTable)
 		old.close(g.maps)
 		return nil
 	})
@@ -206,13 +208,14 @@ func (s *Shield) shrinkTables(now time.Time) {
 		// Track how long the table has been mostly empty.
 		isDue := false
 		_ = s.withTables(func(t *blockTables) error {
+			sparseSince := &t.sparseSince[family]
 			switch {
 			case shrunkCapacity(t.gen.exact[family], t.maxExactEntries) == skipRebuild:
-				t.sparseSince[family] = time.Time{}
-			case t.sparseSince[family].IsZero():
-				t.sparseSince[family] = now
+				*sparseSince = time.Time{}
+			case sparseSince.IsZero():
+				*sparseSince = now
 			default:
-				isDue = now.Sub(t.sparseSince[family]) >= shrinkDelay
+				isDue = now.Sub(*sparseSince) >= shrinkDelay
 			}
 			return nil
 		})
@@ -228,7 +231,7 @@ func (s *Shield) shrinkTables(now time.Time) {
 			return smaller
 		})
 		switch {
-		case errors.Is(err, os.ErrClosed):
+		case errors.Is(err, os.ErrClosed): // the shield was closed meanwhile, which needs no warning
 		case err != nil:
 			s.log.Warn("cannot shrink BPF map", "err", err)
 		case smaller != skipRebuild:

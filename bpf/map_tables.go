@@ -213,14 +213,18 @@ func (t *blockTables) remove(p netip.Prefix) error {
 // /64 was removed.
 func (t *blockTables) moveToExact(p netip.Prefix) error {
 	e, found, err := t.getCIDR(p)
-	if !found || e.isException() {
+	if err != nil {
 		return err
 	}
+	if !found || e.isException() {
+		return nil
+	}
 
-	if err := t.putExact(p, e); err != nil {
-		if errors.Is(err, ErrFull) {
-			return nil // the entry stays in the trie, which is slower but equally correct
-		}
+	err = t.putExact(p, e)
+	if errors.Is(err, ErrFull) {
+		return nil // the entry stays in the trie, which is slower but equally correct
+	}
+	if err != nil {
 		return err
 	}
 	t.incrementMoveCounter()

@@ -38,8 +38,11 @@ func Open(opts Options) (_ *Shield, err error) {
 		}
 	}()
 
-	s.lockedPinDir, err = lockPins(opts.Pins, s.log)
+	s.lockedPinDir, err = lockPins(opts.Pins)
 	if err != nil {
+		return nil, err
+	}
+	if err := cleanPinDir(s.lockedPinDir, s.log); err != nil {
 		return nil, err
 	}
 
@@ -70,8 +73,8 @@ func (s *Shield) program(pin string) (*ebpf.Program, error) {
 // gen-N. If an earlier process has pinned a generation, the new one shares its block tables, so the blocks and counters
 // survive. The earlier programs keep filtering until the interfaces are switched to the new ones.
 func (s *Shield) openTables() error {
-	pins := s.builder.opts.Pins
-	pinnedNumber, err := currentGeneration(pins)
+	opts := s.builder.opts
+	pinnedNumber, err := currentGeneration(opts.Pins)
 	if err != nil {
 		return err
 	}
@@ -91,7 +94,7 @@ func (s *Shield) openTables() error {
 			return fmt.Errorf("restore blocks from pinned BPF maps: %w", err)
 		}
 	} else {
-		sizes.exact[familyV4] = min(initialCapacity, s.builder.opts.MaxExact)
+		sizes.exact[familyV4] = min(initialCapacity, opts.MaxExact)
 		sizes.exact[familyV6] = sizes.exact[familyV4]
 	}
 
@@ -108,7 +111,7 @@ func (s *Shield) openTables() error {
 		return err
 	}
 	s.tables.fillCIDRIndex(g)
-	s.admission, err = newAdmission(s.builder.opts, s.jiffies, g.maps)
+	s.admission, err = newAdmission(opts, s.jiffies, g.maps)
 	if err != nil {
 		return err
 	}
@@ -128,10 +131,10 @@ func (s *Shield) openTables() error {
 	if err := s.takeOverCIDRDrops(); err != nil {
 		return err
 	}
-	if err := detachResponder(pins); err != nil {
+	if err := detachResponder(opts.Pins); err != nil {
 		return err
 	}
-	return removeOtherGenerations(pins, g.number)
+	return removeOtherGenerations(opts.Pins, g.number)
 }
 
 // takeOverCIDRDrops copies the drop counts from the CIDR index of an earlier process, and pins the new index instead.

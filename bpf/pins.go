@@ -49,9 +49,9 @@ func pinName(mapName string) string {
 	return strings.ReplaceAll(strings.TrimPrefix(mapName, variableMapPrefix), "_", "-")
 }
 
-// lockPins creates the pin directory if necessary, locks it, and removes the temporary pins of a killed process. The
-// lock is held until the file is closed. Two agents on one directory would corrupt each other's bookkeeping.
-func lockPins(pins string, log *slog.Logger) (_ *os.File, err error) {
+// lockPins creates the pin directory if necessary, and locks it until the returned file is closed. Two agents on one
+// directory would corrupt each other's bookkeeping.
+func lockPins(pins string) (*os.File, error) {
 	if err := os.MkdirAll(pins, 0o700); err != nil {
 		return nil, fmt.Errorf("cannot create pin directory: %w", err)
 	}
@@ -59,26 +59,27 @@ func lockPins(pins string, log *slog.Logger) (_ *os.File, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot open pin directory: %w", err)
 	}
-	defer func() {
-		if err != nil {
-			dir.Close()
-		}
-	}()
 
-	err = lockDir(dir)
-	if errors.Is(err, unix.EWOULDBLOCK) {
-		return nil, withHint(fmt.Errorf("pin directory %s is in use by another agent", pins), pinsInUseHint)
-	}
-	if err != nil {
+	if err := lockDir(dir); err != nil {
+		dir.Close()
+		if errors.Is(err, unix.EWOULDBLOCK) {
+			return nil, withHint(fmt.Errorf("pin directory %s is in use by another agent", pins), pinsInUseHint)
+		}
 		return nil, fmt.Errorf("cannot lock %s: %w", pins, err)
 	}
+	return dir, nil
+}
 
+// cleanPinDir removes the temporary pins of a killed process from the locked pin directory, and warns about objects
+// that do not belong to mxshield.
+func cleanPinDir(dir *os.File, log *slog.Logger) error {
 	names, err := dir.Readdirnames(-1)
 	if err != nil {
-		return nil, fmt.Errorf("read pin directory: %w", err)
+		return fmt.Errorf("read pin directory: %w", err)
 	}
+
 	for _, name := range names {
-		path := filepath.Join(pins, name)
+		path := filepath.Join(dir.Name(), name)
 		switch {
 		case strings.HasPrefix(name, tempPinPrefix+linkPinPrefix):
 			// Keep the temporary pin of a link. Attach later determines whether the temporary or the original link is
@@ -88,7 +89,7 @@ func lockPins(pins string, log *slog.Logger) (_ *os.File, err error) {
 		case strings.HasPrefix(name, tempPinPrefix):
 			log.Info("removing leftover pin", "pin", path)
 			if err := removeLeftoverPin(path); err != nil {
-				return nil, fmt.Errorf("remove leftover pin: %w", err)
+				return fmt.Errorf("remove leftover pin: %w", err)
 			}
 		case name == "maps.debug" || name == "progs.debug":
 			// The kernel creates these files at the root of every bpf file system.
@@ -96,7 +97,7 @@ func lockPins(pins string, log *slog.Logger) (_ *os.File, err error) {
 			log.Warn("ignoring unknown object in the pin directory", "pin", path)
 		}
 	}
-	return dir, nil
+	return nil
 }
 
 // removeLeftoverPin removes a temporary pin or generation directory that a killed process left behind.

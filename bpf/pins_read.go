@@ -143,10 +143,11 @@ func (t *pinnedTables) openRegions(dir string, object *ebpf.CollectionSpec) erro
 
 	t.maps[cidrRegionsMap] = m
 	regions, err := t.mmap(cidrRegionsMap)
-	if err == nil {
-		t.regions = unsafe.Slice((*uint64)(regions), regionsEnd)
+	if err != nil {
+		return err
 	}
-	return err
+	t.regions = unsafe.Slice((*uint64)(regions), regionsEnd)
+	return nil
 }
 
 // Attachments returns the interfaces to which the programs are attached. If there are none, no packets are dropped.
@@ -235,7 +236,7 @@ func (p *Pinned) End(prefix netip.Prefix) error {
 	}
 	for _, t := range p.generations {
 		sinceBoot := jiffies - bootJiffies(p.jiffies.hz)
-		now := uint32(sinceBoot>>p.jiffies.shift + t.state.Skew) // current BPF clock; see c/clock.h
+		now := uint32(sinceBoot>>p.jiffies.shift + t.state.Skew) // current BPF clock; only tests set Skew
 		if isExactSize(prefix) {
 			table, key := t.exactTable(prefix)
 			table.expire(key, now)
@@ -311,8 +312,11 @@ func (t *exactTable) expire(key uint64, now uint32) {
 			// Repeat until the entry has expired, or the slot holds something else.
 			for {
 				stored, word := t.get(line, slot)
-				isLive := stored == key && word != 0 && word>>timeShift > now
-				if !isLive || t.compareAndSwap(line, slot, key, word, withExpiry(word, now)) {
+				isLive := stored == key && word != emptyWord && word>>timeShift > now
+				if !isLive {
+					break
+				}
+				if t.compareAndSwap(line, slot, key, word, withExpiry(word, now)) {
 					break
 				}
 			}

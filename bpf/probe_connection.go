@@ -9,7 +9,8 @@ import (
 )
 
 // A probe connection lets a blocked source reach the MTA once, so that the caller can see how it behaves now. The
-// permission is a shieldVisit with Chance set, in the map that the SMTP responder also uses; see c/responder.h.
+// permission is an entry in the map "visits", which the SMTP responder also uses; see c/responder.h. The field Chance
+// marks the entry as a probe, and until the time Quiet the programs do not report the source's SYNs to the agent.
 
 // maxProbeSources is the number of blocked sources that [Shield.AllowProbe] can permit to connect at the same time. An
 // LRU map needs several thousand slots, however few entries it holds.

@@ -167,7 +167,8 @@ func putSocket(sockets *ebpf.Map, index uint32, listener *net.TCPListener) error
 
 // attachResponder attaches the sk_lookup program and pins its link.
 func (s *Shield) attachResponder(prog *ebpf.Program) error {
-	if err := detachResponder(s.builder.opts.Pins); err != nil {
+	pins := s.builder.opts.Pins
+	if err := detachResponder(pins); err != nil {
 		return err
 	}
 
@@ -183,7 +184,7 @@ func (s *Shield) attachResponder(prog *ebpf.Program) error {
 	}
 	defer l.Close()
 
-	if err := l.Pin(filepath.Join(s.builder.opts.Pins, responderLinkPin)); err != nil {
+	if err := l.Pin(filepath.Join(pins, responderLinkPin)); err != nil {
 		return fmt.Errorf("cannot pin the BPF program for reject messages: %w", err)
 	}
 	return nil

@@ -56,17 +56,16 @@ func (r *ringReader) forEach(ctx context.Context, description string, minSize in
 	defer r.close()
 	for {
 		event, err := r.next()
-		if ctx.Err() != nil {
+		switch {
+		case ctx.Err() != nil:
 			return nil
+		case err != nil:
+			return fmt.Errorf("read %s: %w", description, err)
+		case len(event) < minSize:
+			return fmt.Errorf("read %s: got %d bytes, want %d", description, len(event), minSize)
 		}
 
-		if err == nil && len(event) < minSize {
-			err = fmt.Errorf("got %d bytes, want %d", len(event), minSize)
-		}
-		if err == nil {
-			err = f(event)
-		}
-		if err != nil {
+		if err := f(event); err != nil {
 			return fmt.Errorf("read %s: %w", description, err)
 		}
 	}

@@ -90,7 +90,7 @@ func (s *Shield) SetMany(
 ) {
 	writer := bulkWriter{shield: s, remaining: expected, onError: failed, pending: make([]bulkEntry, 0, bulkChunkSize)}
 	entries(func(p netip.Prefix, scope uint8, until time.Time) bool {
-		writer.pending = append(writer.pending, bulkEntry{p, scope, until})
+		writer.pending = append(writer.pending, bulkEntry{prefix: p, scope: scope, until: until})
 		if len(writer.pending) == bulkChunkSize {
 			writer.flush()
 		}
@@ -181,13 +181,13 @@ func (s *Shield) Each(f func(Rule) bool) error {
 // overflow, and shrinks tables that have been mostly empty for some time.
 func (s *Shield) ClockStepped() bool {
 	var offset int64
-	err := s.withTables(func(t *blockTables) (err error) {
+	measureErr := s.withTables(func(t *blockTables) (err error) {
 		t.collectDrops(time.Now())
 		offset, err = t.jiffies.measureOffset()
 		return err
 	})
-	s.shrinkTables(time.Now())
-	if err != nil {
+	s.shrinkTables(time.Now()) // does not depend on the offset
+	if measureErr != nil {
 		return false
 	}
 
@@ -307,7 +307,8 @@ func (s *Shield) Detach() error {
 func (s *Shield) DetachFrom(interfaces []string) error {
 	s.attachMu.Lock()
 	defer s.attachMu.Unlock()
-	return s.interfaces.detachMatching(func(name string) bool { return slices.Contains(interfaces, name) })
+	_, err := s.interfaces.detachFrom(interfaces...)
+	return err
 }
 
 // LeaveNative abandons native XDP on the given interfaces, whose drivers accept the program but do not run it on all

@@ -78,24 +78,28 @@ func (v *Veth) Rate(b *testing.B) float64 {
 	const batches, batchSize = 100, 200 // the ring of a veth holds 256 packets
 	nettest.Must(b, netns.Set(v.Host))
 	received := func() uint64 { return nettest.Link(b, v.Dev).Attrs().Statistics.RxPackets }
-	header := v.Packet[14:34]
+	header := v.Packet[14:34] // the IPv4 header, after the Ethernet header
 
-	var before, cpu uint64
-	for batch := -batches / 5; batch < batches; batch++ { // the first batches warm the cache
-		if batch == 0 {
-			before = received()
-			cpu = v.receiverCPUTime(b)
-		}
-		for range batchSize {
-			copy(header[12:], v.NextSource().AsSlice())
-			nettest.SetIPv4Checksum(header)
-			if _, err := unix.Write(v.Socket, v.Packet); err != nil && err != unix.ENOBUFS {
-				b.Fatal(err)
+	send := func(count int) {
+		for range count {
+			for range batchSize {
+				copy(header[12:], v.NextSource().AsSlice()) // the source address
+				nettest.SetIPv4Checksum(header)
+				if _, err := unix.Write(v.Socket, v.Packet); err != nil && err != unix.ENOBUFS {
+					b.Fatal(err)
+				}
 			}
+			time.Sleep(200 * time.Microsecond)
 		}
-		time.Sleep(200 * time.Microsecond)
 	}
-	return 1000 * float64(received()-before) / float64(v.receiverCPUTime(b)-cpu)
+	send(batches / 5) // warms the cache
+
+	packetsBefore := received()
+	nanosBefore := v.receiverCPUTime(b)
+	send(batches)
+	packets := received() - packetsBefore
+	nanos := v.receiverCPUTime(b) - nanosBefore
+	return 1000 * float64(packets) / float64(nanos)
 }
 
 // receiverCPUTime returns the CPU time of the receiving thread, in nanoseconds.

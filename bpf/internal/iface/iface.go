@@ -109,26 +109,37 @@ func (l List) Select(specs []string, routes *route.Finder) (names []string, auto
 			continue
 		}
 
-		found, err := l.match(spec, named, globbed)
-		switch {
-		case err != nil:
+		matches, err := l.match(spec)
+		if err != nil {
 			return nil, nil, []error{err}
-		case found: // match has recorded the interfaces
-		case isGlob(spec):
+		}
+		for _, name := range matches {
+			if name == spec {
+				named[name] = true
+			} else {
+				globbed[name] = true
+			}
+		}
+
+		if matches != nil {
+			continue
+		}
+		if isGlob(spec) {
 			globErrs = append(globErrs, NotFoundError(spec))
-		default:
+		} else {
 			errs = append(errs, NotFoundError(spec))
 		}
 	}
 
 	// The program on a bond sees the packets of all its ports, so globs need not select the ports of a selected bond.
 	for _, link := range l {
+		port := link.Attrs().Name
 		bond := l.BondOf(link)
-		if bond == nil || auto[link.Attrs().Name] {
+		if bond == nil || auto[port] {
 			continue
 		}
-		if name := bond.Attrs().Name; named[name] || auto[name] || globbed[name] {
-			delete(globbed, link.Attrs().Name)
+		if bondName := bond.Attrs().Name; named[bondName] || auto[bondName] || globbed[bondName] {
+			delete(globbed, port)
 		}
 	}
 
@@ -145,26 +156,23 @@ func (l List) Select(specs []string, routes *route.Finder) (names []string, auto
 
 func isGlob(spec string) bool { return strings.ContainsAny(spec, "*?[") }
 
-// match records the interfaces that match spec, and reports whether there are any. An exact match is added to
-// the named parameter, and a glob match to the globbed parameter.
-func (l List) match(spec string, named, globbed map[string]bool) (found bool, err error) {
+// match returns the names of the interfaces that spec matches, exactly or as a glob.
+func (l List) match(spec string) (names []string, err error) {
 	for _, link := range l {
 		name := link.Attrs().Name
 		if name == spec {
-			named[name] = true
-			found = true
+			names = append(names, name)
 			continue
 		}
 
 		ok, err := path.Match(spec, name)
 		if err != nil {
-			return false, fmt.Errorf("invalid interface pattern %q", spec)
+			return nil, fmt.Errorf("invalid interface pattern %q", spec)
 		}
 		isLoopback := link.Attrs().RawFlags&unix.IFF_LOOPBACK != 0
 		if ok && isGlob(spec) && !isLoopback {
-			globbed[name] = true
-			found = true
+			names = append(names, name)
 		}
 	}
-	return found, nil
+	return names, nil
 }

@@ -32,6 +32,23 @@ const lroCause = "LRO is enabled, which is incompatible with XDP"
 // Diagnose returns the settings that make the driver reject native XDP, and any commands that fix them. err is the
 // driver's error, or nil to predict a rejection. The cause is empty if no such setting is found.
 func (s Settings) Diagnose(err error) (cause, commands string) {
+	// The limits of virtio_net are those of virtnet_xdp_set in drivers/net/virtio_net.c. Two of its causes can be fixed
+	// only on the hypervisor, and are returned alone.
+	isVirtio := s.Driver == "virtio_net"
+	if isVirtio && IsUnsupported(err) {
+		return "the hypervisor coalesces packets and does not let the guest disable this offload",
+			"on the hypervisor, set ctrl_guest_offloads=on or " +
+				"guest_tso4=off,guest_tso6=off,guest_ecn=off,guest_ufo=off,guest_csum=off for the virtual NIC"
+	}
+	lacksQueues := isVirtio && errors.Is(err, unix.ENOMEM) // in kernels before 5.10.61 and 5.13
+	half := s.maxChannels / 2
+	canFreeChannels := half > 0 && s.channels > half
+	if lacksQueues && !canFreeChannels {
+		return "XDP requires one TX queue per CPU", "on the hypervisor, give the virtual NIC more queues " +
+			"(vhost queues=N, where N is twice the number of CPUs)"
+	}
+
+	// Collect the causes that commands on this host can fix.
 	var d diagnosis
 	if s.exceedsMTULimit() {
 		d.add(fmt.Sprintf("MTU %d exceeds the XDP limit of %d", s.mtu, s.mtuLimit()),
@@ -50,20 +67,10 @@ func (s Settings) Diagnose(err error) (cause, commands string) {
 		if s.lro && (IsUnsupported(err) || isPredicted) {
 			d.add(lroCause, "ethtool -K %s lro off", s.name)
 		}
-	case "virtio_net": // limits from virtnet_xdp_set in drivers/net/virtio_net.c
-		half := s.maxChannels / 2
-		lacksQueues := errors.Is(err, unix.ENOMEM) // in kernels before 5.10.61 and 5.13
-		switch {
-		case IsUnsupported(err):
-			return "the hypervisor coalesces packets and does not let the guest disable this offload",
-				"on the hypervisor, set ctrl_guest_offloads=on or " +
-					"guest_tso4=off,guest_tso6=off,guest_ecn=off,guest_ufo=off,guest_csum=off for the virtual NIC"
-		case lacksQueues && half > 0 && s.channels > half:
+	case "virtio_net":
+		if lacksQueues {
 			const format = "%d of %d channels are in use, but XDP requires dedicated channels"
 			d.add(fmt.Sprintf(format, s.channels, s.maxChannels), "ethtool -L %s combined %d", s.name, half)
-		case lacksQueues:
-			return "XDP requires one TX queue per CPU", "on the hypervisor, give the virtual NIC more queues " +
-				"(vhost queues=N, where N is twice the number of CPUs)"
 		}
 	}
 

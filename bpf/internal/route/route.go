@@ -72,12 +72,11 @@ func (f *Finder) Uplinks(links []netlink.Link) ([]int, error) {
 // findInLargeTables returns the uplinks of a host that has too many routes for one dump. It reads the tables one by
 // one: for IPv4 only up to the last possible default route, and for IPv6 in full, but at most once a minute.
 func (f *Finder) findInLargeTables(family uint8, links []netlink.Link) ([]int, error) {
-	var wantsMore func(*routeSummary, []byte) bool
-	if family == unix.AF_INET {
-		wantsMore = func(_ *routeSummary, body []byte) bool { return hasZeroDestination(body) }
-	} else if !f.cachedAt.IsZero() && time.Since(f.cachedAt) < routeCacheTTL {
+	isIPv6 := family == unix.AF_INET6
+	if isIPv6 && time.Since(f.cachedAt) < routeCacheTTL {
 		return f.cachedIndexes, nil
 	}
+	wantsMore := func(_ *routeSummary, body []byte) bool { return isIPv6 || hasZeroDestination(body) }
 
 	tables, err := referencedTables(family, links)
 	if err != nil {
@@ -92,7 +91,7 @@ func (f *Finder) findInLargeTables(family uint8, links []netlink.Link) ([]int, e
 		found = append(found, r.uplinks...)
 	}
 
-	if family == unix.AF_INET6 {
+	if isIPv6 {
 		f.cachedAt = time.Now()
 		f.cachedIndexes = found
 	}
@@ -227,7 +226,7 @@ func (r *routeSummary) addNextHops(hops []byte, isDefault bool) {
 			return
 		}
 
-		r.addUplink(hops[4:], isDefault)
+		r.addUplink(hops[4:], isDefault) // the interface index is at offset 4
 		r.addAttrs(hops[unix.SizeofRtNexthop:size], isDefault)
 		hops = hops[min((size+3)&^3, len(hops)):] // each hop is padded to a multiple of four bytes
 	}
