@@ -77,9 +77,10 @@ func findKey(before, name string) (from, to int) {
 
 	// In a name under one of the keyedDomains, the key is the second label before that domain.
 	for _, domain := range keyedDomains {
-		if i := strings.Index(name, domain); i >= 0 {
-			to = max(0, strings.LastIndexByte(name[:i], '.'))
-			return strings.LastIndexByte(name[:to], '.') + 1, to
+		if keyAndList, _, found := strings.Cut(name, domain); found { // such as "1.2.0.192.KEY.zen"
+			to = max(0, strings.LastIndexByte(keyAndList, '.'))
+			from = strings.LastIndexByte(keyAndList[:to], '.') + 1
+			return from, to
 		}
 	}
 

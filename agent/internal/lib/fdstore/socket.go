@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -30,7 +31,7 @@ type heldSocket struct {
 // matches reports whether s can be used in place of a new socket for the given address and network, such as "tcp" or
 // "udp4".
 func (s *heldSocket) matches(network string, at netip.AddrPort) bool {
-	if network[:len("tcp")] != s.network || at.Port() != s.addr.Port() {
+	if !strings.HasPrefix(network, s.network) || at.Port() != s.addr.Port() {
 		return false
 	}
 
@@ -64,7 +65,7 @@ func socketFromFile(f *os.File) (*heldSocket, error) {
 	sockopt := func(level, option int) int {
 		n, err := unix.GetsockoptInt(fd, level, option)
 		if err != nil {
-			return -1
+			return -1 // equals none of the values that are tested below
 		}
 		return n
 	}

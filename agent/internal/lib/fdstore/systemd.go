@@ -31,10 +31,10 @@ func isStoredName(name string) bool { return strings.HasPrefix(name, storedNameP
 
 // inheritedFiles returns the descriptors that systemd passed to this process, as sd_listen_fds_with_names(3) does.
 func inheritedFiles() (files []*os.File) {
-	pid, pidErr := strconv.Atoi(os.Getenv("LISTEN_PID"))
-	count, countErr := strconv.Atoi(os.Getenv("LISTEN_FDS"))
+	pid, _ := strconv.Atoi(os.Getenv("LISTEN_PID")) // an invalid value yields no process's ID
+	count, err := strconv.Atoi(os.Getenv("LISTEN_FDS"))
 	names := strings.Split(os.Getenv("LISTEN_FDNAMES"), ":")
-	if pidErr != nil || countErr != nil || pid != os.Getpid() {
+	if err != nil || pid != os.Getpid() {
 		return nil
 	}
 
@@ -95,6 +95,7 @@ func (n notifySocket) remove(names []string) error {
 	if err := readEnd.SetReadDeadline(time.Now().Add(barrierTimeout)); err != nil {
 		return err
 	}
+	// Nothing is written to the pipe, so the read ends with io.EOF on success.
 	if _, err := readEnd.Read(make([]byte, 1)); errors.Is(err, os.ErrDeadlineExceeded) {
 		return fmt.Errorf("no response from systemd: %w", err)
 	}

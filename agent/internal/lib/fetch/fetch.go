@@ -101,7 +101,7 @@ func (c *Client) Stream(ctx context.Context, request *http.Request, read func(io
 		body, err = io.ReadAll(limited)
 	}
 
-	if limited.N <= 0 {
+	if limited.N <= 0 { // this is checked first, because cutting off the body may have caused err
 		return response, fmt.Errorf("the response is larger than %d bytes", c.opts.MaxBytes)
 	}
 	if err != nil {

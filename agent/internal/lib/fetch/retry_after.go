@@ -26,19 +26,18 @@ const (
 
 // checkRetryAfter returns a RetryAfterError if the response requests a later retry, and nil otherwise.
 func checkRetryAfter(response *Response, now time.Time) error {
-	if response.Status != http.StatusTooManyRequests && response.Status != http.StatusServiceUnavailable {
+	wait, hasDelay := parseRetryDelay(response.Header, now)
+	isRateLimited := response.Status == http.StatusTooManyRequests
+	// Without a retry time, 503 is an ordinary failure.
+	isPlannedOutage := response.Status == http.StatusServiceUnavailable && hasDelay
+	if !isRateLimited && !isPlannedOutage {
 		return nil
 	}
 
-	wait, specified := parseRetryDelay(response.Header, now)
-	switch {
-	case specified:
-		wait = min(max(wait, minRetryDelay), maxRetryDelay)
-	case response.Status == http.StatusServiceUnavailable: // without a retry time, 503 is an ordinary failure
-		return nil
-	default:
+	if !hasDelay {
 		wait = defaultRetryDelay
 	}
+	wait = min(max(wait, minRetryDelay), maxRetryDelay)
 	return &RetryAfterError{Until: now.Add(wait), Status: response.StatusText()}
 }
 

@@ -33,7 +33,7 @@ func readDatabase(path string) (*database, error) {
 	}
 
 	d := &database{reader: reader, builtAt: time.Unix(int64(reader.Metadata.BuildEpoch), 0)}
-	if err := d.validate(); err != nil {
+	if err := d.scanRecords(); err != nil {
 		return nil, fmt.Errorf("the database is corrupt: %w", err)
 	}
 	if !d.hasASNs && !d.hasCountries {
@@ -43,9 +43,9 @@ func readDatabase(path string) (*database, error) {
 	return d, nil
 }
 
-// validate decodes each record once and determines which kinds of data the database has. The library's Verify is not
+// scanRecords checks that each record can be decoded, and sets hasASNs and hasCountries. The library's Verify is not
 // used, because it also rejects intact databases that lack a description.
-func (d *database) validate() error {
+func (d *database) scanRecords() error {
 	decoded := map[uintptr]bool{}
 
 	// A valid search tree has one more leaf than it has inner nodes. Stop after that many leaves, because in a corrupt
@@ -57,8 +57,10 @@ func (d *database) validate() error {
 		}
 		leavesLeft--
 
-		isEmptyOrKnown := result.Err() == nil && (!result.Found() || decoded[result.Offset()])
-		if isEmptyOrKnown {
+		if err := result.Err(); err != nil {
+			return err
+		}
+		if !result.Found() || decoded[result.Offset()] {
 			continue
 		}
 

@@ -1,6 +1,7 @@
 package privsep
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -46,21 +47,27 @@ func sendFiles(conn io.Writer, files []*os.File) error {
 	return os.NewSyscallError("sendmsg", err)
 }
 
-// receiveFiles reads the first byte of a response and the files that are attached to it.
-func receiveFiles(conn *net.UnixConn) (first []byte, files []*os.File, err error) {
-	first = make([]byte, 1)
+// receiveResponse reads the helper's response and the files that are attached to its first byte.
+func receiveResponse(conn *net.UnixConn) (response hookResponse, files []*os.File, err error) {
+	first := make([]byte, 1)
 	control := make([]byte, unix.CmsgSpace(4*maxPassedFiles)) // a descriptor takes four bytes
 	n, controlLen, _, _, err := conn.ReadMsgUnix(first, control)
 	if err != nil {
-		return nil, nil, err
+		return response, nil, err
 	}
 
 	messages, err := unix.ParseSocketControlMessage(control[:controlLen])
+	if err != nil {
+		return response, nil, err
+	}
 	for i := range messages {
 		fds, _ := unix.ParseUnixRights(&messages[i]) // fails for other kinds of message
 		for _, fd := range fds {
 			files = append(files, os.NewFile(uintptr(fd), "passed file"))
 		}
 	}
-	return first[:n], files, err
+
+	body := io.MultiReader(bytes.NewReader(first[:n]), io.LimitReader(conn, maxResponseSize))
+	err = json.NewDecoder(body).Decode(&response)
+	return response, files, err
 }

@@ -34,69 +34,79 @@ func ChownTree(path string, uid, gid int, isSelected func(name string) bool) err
 
 // chownAt implements ChownTree for the entry name of the open directory parent.
 func chownAt(parent int, name string, uid, gid int, isSelected func(string) bool) error {
-	fail := func(err error) error { return &os.PathError{Op: "chown", Path: name, Err: err} }
-
 	// Work on a descriptor, so that the entry cannot be exchanged between the check and the change.
 	fd, err := unix.Openat(parent, name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return fail(err)
+		return chownError(name, err)
 	}
 	defer unix.Close(fd)
 
 	var stat unix.Stat_t
 	if err := unix.Fstat(fd, &stat); err != nil {
-		return fail(err)
+		return chownError(name, err)
 	}
 
-	// Change the contents first.
-	foreign := "" // an entry that is not selected
-	switch {
-	case stat.Mode&unix.S_IFMT == unix.S_IFDIR:
-		foreign, err = chownEntries(fd, name, uid, gid, isSelected)
-	case stat.Nlink > 1:
+	isDir := stat.Mode&unix.S_IFMT == unix.S_IFDIR
+	if !isDir && stat.Nlink > 1 {
 		return nil
 	}
 
-	// Change the file or directory itself.
-	switch {
-	case int(stat.Uid) == uid: // it already has the right owner
-	case foreign != "":
-		err = errors.Join(err, fmt.Errorf("cannot change the owner of %s because it also contains %s; "+
-			"use a dedicated directory for the agent", name, foreign))
-	default:
-		if chownErr := unix.Fchownat(fd, "", uid, gid, unix.AT_EMPTY_PATH); chownErr != nil {
-			err = errors.Join(err, fail(chownErr))
-		}
+	// Change the contents first. Their errors are reported, but do not keep the directory from being changed.
+	var veto, contentsErr error
+	if isDir {
+		veto, contentsErr = chownEntries(fd, name, uid, gid, isSelected)
 	}
-	return err
+
+	// Change the file or directory itself.
+	if int(stat.Uid) == uid {
+		return contentsErr
+	}
+	if veto != nil {
+		return errors.Join(contentsErr, veto)
+	}
+	if err := unix.Fchownat(fd, "", uid, gid, unix.AT_EMPTY_PATH); err != nil {
+		return errors.Join(contentsErr, chownError(name, err))
+	}
+	return contentsErr
 }
 
-// chownEntries changes the owner of the directory entries that the filter function selects. It returns the name of an
-// unselected entry, if there is one.
-func chownEntries(dir int, name string, uid, gid int, isSelected func(string) bool) (foreign string, err error) {
+// chownEntries changes the owner of the selected entries of a directory. It continues after an error, and returns all
+// errors in err. If the directory may also have other entries, it must keep its own owner, and veto says why.
+func chownEntries(dir int, name string, uid, gid int, isSelected func(string) bool) (veto, err error) {
 	fd, err := unix.Openat(dir, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return "unreadable entries", &os.PathError{Op: "chown", Path: name, Err: err}
+		return sharedDirError(name, "unreadable entries"), chownError(name, err)
 	}
 	file := os.NewFile(uintptr(fd), name)
 	defer file.Close()
 
-	names, err := file.Readdirnames(-1)
-	slices.Sort(names)
-	for _, entry := range names {
+	entries, listErr := file.Readdirnames(-1)
+	errs := []error{listErr} // the entries that were listed before an error are still changed
+	slices.Sort(entries)
+
+	for _, entry := range entries {
 		if isSelected != nil && !isSelected(entry) {
-			if foreign == "" && entry != "lost+found" {
-				foreign = entry
+			if veto == nil && entry != "lost+found" { // a dedicated file system has this entry too
+				veto = sharedDirError(name, entry)
 			}
 			continue
 		}
 
-		chownErr := chownAt(fd, entry, uid, gid, nil)
-		if !errors.Is(chownErr, fs.ErrNotExist) {
-			err = errors.Join(err, chownErr)
+		err := chownAt(fd, entry, uid, gid, nil)
+		if !errors.Is(err, fs.ErrNotExist) { // the agent may have removed the entry meanwhile
+			errs = append(errs, err)
 		}
 	}
-	return foreign, err
+	return veto, errors.Join(errs...)
+}
+
+func chownError(name string, err error) error {
+	return &os.PathError{Op: "chown", Path: name, Err: err}
+}
+
+func sharedDirError(dir, otherContents string) error {
+	return fmt.Errorf("cannot change the owner of %s because it also contains %s; "+
+		"use a dedicated directory for the agent", dir, otherContents)
 }
 
 // MkdirAll creates a directory with mode perm, and its missing parents with mode 0755.
@@ -113,9 +123,10 @@ func mkdirAll(path string, perm fs.FileMode) (resolved string, err error) {
 	}
 
 	parent, err := mkdirAll(filepath.Dir(path), 0o755)
-	if err == nil {
-		parent, err = ResolveTrusted(parent, rootUID)
+	if err != nil {
+		return "", err
 	}
+	parent, err = ResolveTrusted(parent, rootUID)
 	if err != nil {
 		return "", err
 	}
@@ -151,8 +162,9 @@ func MakeGroupDir(path string, uid, gid int) error {
 	}
 	defer unix.Close(fd)
 
-	err = errors.Join(unix.Fchown(fd, uid, gid), unix.Fchmod(fd, 0o700|unix.S_ISGID))
-	if err != nil {
+	chownErr := unix.Fchown(fd, uid, gid)
+	chmodErr := unix.Fchmod(fd, 0o700|unix.S_ISGID)
+	if err := errors.Join(chownErr, chmodErr); err != nil {
 		return fail(err)
 	}
 	return nil

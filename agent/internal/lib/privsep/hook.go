@@ -1,7 +1,6 @@
 package privsep
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -102,21 +101,14 @@ func (c *HookCall) roundTrip(ctx context.Context) (response hookResponse, files 
 	// Allow extra time for systemd to start the helper on a busy host.
 	_ = conn.SetDeadline(time.Now().Add(hookTimeout + 5*time.Second))
 
-	// Send the call. The first byte of the response is read separately, because files may be attached to it.
-	var firstByte []byte
 	err = json.NewEncoder(conn).Encode(c)
 	if err == nil {
-		firstByte, files, err = receiveFiles(conn)
-	}
-	if err == nil {
-		body := io.MultiReader(bytes.NewReader(firstByte), io.LimitReader(conn, maxResponseSize))
-		err = json.NewDecoder(body).Decode(&response)
+		response, files, err = receiveResponse(conn)
 	}
 
-	switch {
-	case err != nil:
+	if err != nil {
 		err = fmt.Errorf("no response from the hook service (see `journalctl -u 'mxshield-hook@*'`): %w", err)
-	case response.Error != "":
+	} else if response.Error != "" {
 		err = errors.New(response.Error)
 	}
 	return response, files, err
@@ -168,8 +160,9 @@ func serveInspection(conn io.Writer, allowed HookPermissions) ([]byte, error) {
 		return nil, err
 	}
 
-	encoded, err := json.Marshal(report)
-	return encoded, errors.Join(err, sendFiles(conn, files))
+	encoded, encodeErr := json.Marshal(report)
+	sendErr := sendFiles(conn, files) // also after an error, because it closes the files
+	return encoded, errors.Join(encodeErr, sendErr)
 }
 
 // run executes the hook without a shell and kills it after hookTimeout. Only root and uid may be able to modify the

@@ -84,10 +84,10 @@ func resolvePath(path string, uid int) (string, error) {
 // symbolic link.
 func lstatChecked(dir, path string, uid int) (fs.FileInfo, error) {
 	parent, err := os.Lstat(dir)
-	if err == nil {
-		err = checkOwner(dir, parent, uid)
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := checkOwner(dir, parent, uid); err != nil {
 		return nil, err
 	}
 

@@ -11,7 +11,7 @@ import (
 type cache struct {
 	maxBytes, bytes int
 	entries         map[question]*list.Element
-	lru             *list.List // holds *cacheEntry values, most recently used first
+	lru             list.List // holds *cacheEntry values, most recently used first
 }
 
 type cacheEntry struct {
@@ -26,7 +26,7 @@ type cacheEntry struct {
 const entryOverhead = 400 // approximate bytes per cache entry, excluding its DNS records
 
 func newCache(maxBytes int) cache {
-	return cache{maxBytes: maxBytes, entries: map[question]*list.Element{}, lru: list.New()}
+	return cache{maxBytes: maxBytes, entries: map[question]*list.Element{}}
 }
 
 // get returns the cache entry for a query name and type, or nil if there is none or it has expired.

@@ -22,14 +22,15 @@ import (
 // queryServers tries the servers in order until one answers. If none does, and one of them timed out or sent an invalid
 // response, it tries each once more.
 func (r *Resolver) queryServers(ctx context.Context, q question, order []*server) (Answer, *Error) {
-	lastErr := &Error{Kind: Timeout, Name: q.name, Type: q.qtype} // in case ctx is done before any server is queried
+	lastErr := q.newError(Timeout) // in case ctx is done before any server is queried
 
 	const rounds = 2
+retry:
 	for range rounds {
 		worthRetrying := false
 		for _, srv := range order {
 			if ctx.Err() != nil {
-				return Answer{}, r.finalError(q, lastErr)
+				break retry
 			}
 
 			start := r.opts.Now()
@@ -56,15 +57,11 @@ func (r *Resolver) queryServers(ctx context.Context, q question, order []*server
 			break
 		}
 	}
-	return Answer{}, r.finalError(q, lastErr)
-}
 
-// finalError returns the error of a failed lookup: the last error, or Stopped if the resolver was closed.
-func (r *Resolver) finalError(q question, last *Error) *Error {
-	if r.ctx.Err() != nil {
-		return &Error{Kind: Stopped, Name: q.name, Type: q.qtype}
+	if r.ctx.Err() != nil { // the resolver was closed
+		return Answer{}, q.newError(Stopped)
 	}
-	return last
+	return Answer{}, lastErr
 }
 
 // queryServer queries one server. It uses EDNS if the server supports it, and retries over TCP if the answer was
@@ -77,22 +74,25 @@ func (r *Resolver) queryServer(lookupCtx context.Context, q question, addr netip
 	if err == nil && rejectsEDNS(response.Rcode) {
 		response, err = r.exchange(ctx, q, addr, "udp", withoutEDNS)
 	}
-
-	if err == nil && response.Truncated {
-		// The TCP query gets a new timeout, because the UDP query may have used up most of the first one.
-		ctx, cancel := context.WithTimeout(lookupCtx, r.opts.Timeout)
-		response, err = r.exchange(ctx, q, addr, "tcp", withEDNS)
-		cancel()
-		switch {
-		case err != nil && err.Kind != TooLarge:
-			return Answer{}, &Error{Kind: Truncated, Err: errors.New(err.Redacted())}
-		case err == nil && response.Truncated:
-			return Answer{}, &Error{Kind: Truncated, Err: errors.New("the TCP response was also truncated")}
-		}
-	}
-
 	if err != nil {
 		return Answer{}, err
+	}
+	if !response.Truncated {
+		return r.parseResponse(q, response)
+	}
+
+	// The TCP query gets a new timeout, because the UDP query may have used up most of the first one.
+	tcpCtx, cancelTCP := context.WithTimeout(lookupCtx, r.opts.Timeout)
+	defer cancelTCP()
+
+	response, err = r.exchange(tcpCtx, q, addr, "tcp", withEDNS)
+	switch {
+	case err != nil && err.Kind == TooLarge:
+		return Answer{}, err
+	case err != nil:
+		return Answer{}, &Error{Kind: Truncated, Err: errors.New(err.Redacted())}
+	case response.Truncated:
+		return Answer{}, &Error{Kind: Truncated, Err: errors.New("the TCP response was also truncated")}
 	}
 	return r.parseResponse(q, response)
 }
@@ -207,27 +207,24 @@ func decode(b []byte, query *dns.Msg) (*dns.Msg, *Error) {
 		return nil, &Error{Kind: Mismatch}
 	}
 
-	if max(header.Ancount, header.Nscount, header.Arcount) > maxRecords {
-		if !echoesQuestion(b, query) {
-			return nil, &Error{Kind: Mismatch}
-		}
-		return nil, &Error{Kind: TooLarge, Err: fmt.Errorf("%d records", header.Ancount)}
+	// A response must repeat the question. The exception is a rejection of EDNS, in which old servers omit it. A
+	// response that is too large ends the query, so it gets no such exception.
+	isTooLarge := max(header.Ancount, header.Nscount, header.Arcount) > maxRecords
+	matchesQuery := echoesQuestion(b, query)
+	if header.Qdcount == 0 && !isTooLarge {
+		matchesQuery = rejectsEDNS(int(header.Bits & rcodeMask))
 	}
-
-	// An error response may omit the question section, because RFC 1035 does not require it and old servers leave it
-	// out. A successful response must include it.
-	if header.Qdcount == 0 {
-		if !rejectsEDNS(int(header.Bits & rcodeMask)) {
-			return nil, &Error{Kind: Mismatch}
-		}
-	} else if !echoesQuestion(b, query) {
+	if !matchesQuery {
 		return nil, &Error{Kind: Mismatch}
+	}
+	if isTooLarge {
+		return nil, &Error{Kind: TooLarge, Err: fmt.Errorf("%d records", header.Ancount)}
 	}
 
 	m := new(dns.Msg)
 	if err := m.Unpack(b); err != nil {
 		// A truncated response may end in the middle of a record. The retry over TCP fetches all of it.
-		if m.Truncated && m.Id == query.Id {
+		if m.Truncated {
 			return m, nil
 		}
 		return nil, &Error{Kind: Malformed, Err: fmt.Errorf("%.100q", err.Error())}
@@ -238,7 +235,7 @@ func decode(b []byte, query *dns.Msg) (*dns.Msg, *Error) {
 // echoesQuestion reports whether a DNS message repeats the question section of the query. It ignores case.
 func echoesQuestion(b []byte, query *dns.Msg) bool {
 	name, off, err := dns.UnpackDomainName(b, headerSize)
-	if err != nil || len(b) < off+4 {
+	if err != nil || len(b) < off+4 { // the type and the class follow the name, with two bytes each
 		return false
 	}
 

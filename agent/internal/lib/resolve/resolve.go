@@ -63,6 +63,7 @@ const (
 	maxCNAMEChain     = 8        // maximum number of CNAMEs in one chain
 	maxStrayDatagrams = 64       // maximum number of mismatched or malformed datagrams ignored per query
 	maxServers        = 8
+	maxReportedName   = 300 // length in bytes to which an invalid name is shortened in an error
 	maxTTL            = time.Hour
 	failureTTL        = 5 * time.Second
 	confCheckInterval = 5 * time.Second // how often resolv.conf is checked for changes
@@ -90,6 +91,7 @@ type Resolver struct {
 	servers      []*server
 	lastResponse time.Time // time of the last response from any server, initially the creation time
 	conf         confState
+	confChecked  time.Time // time at which resolv.conf was last checked for changes
 	inflight     map[question]*result
 	cache        cache
 	queries      uint64 // number of queries sent, including retries
@@ -100,6 +102,8 @@ type question struct {
 	name  string // query name in lower case, with the trailing dot
 	qtype uint16
 }
+
+func (q question) newError(kind Kind) *Error { return &Error{Kind: kind, Name: q.name, Type: q.qtype} }
 
 // A result is the outcome of a lookup, which may still be in flight.
 type result struct {
@@ -119,7 +123,7 @@ func New(o Options) (*Resolver, error) {
 	o.ResolvConf = cmp.Or(o.ResolvConf, ConfPath)
 
 	if o.Dial == nil {
-		o.Dial = (&net.Dialer{}).DialContext
+		o.Dial = new(net.Dialer).DialContext
 	}
 	if o.Now == nil {
 		o.Now = time.Now
@@ -175,7 +179,7 @@ const (
 func (r *Resolver) lookup(ctx context.Context, name string, qtype uint16, fresh bool) (Answer, error) {
 	q := question{strings.ToLower(dns.Fqdn(name)), qtype}
 	if !isValidName(q.name) {
-		return Answer{}, &Error{Kind: BadName, Name: name[:min(len(name), 300)], Type: qtype}
+		return Answer{}, &Error{Kind: BadName, Name: name[:min(len(name), maxReportedName)], Type: qtype}
 	}
 	stopped := func(err error) error { return &Error{Kind: Stopped, Name: name, Type: qtype, Err: err} }
 
@@ -212,21 +216,21 @@ func (r *Resolver) lookup(ctx context.Context, name string, qtype uint16, fresh 
 
 // isValidName reports whether a fully qualified name can be queried.
 func isValidName(name string) bool {
-	if _, ok := dns.IsDomainName(name); !ok || len(name) > 1000 || name == "." {
+	// Escapes such as \065 make the text form up to four times as long as the wire format.
+	const maxTextLen, maxWireLen = 1000, 255
+	if _, ok := dns.IsDomainName(name); !ok || len(name) > maxTextLen || name == "." {
 		return false
 	}
 
-	// Names over 253 octets cannot be packed. Check this in wire format, because escapes such as \065 make the text
-	// form longer.
-	n, err := dns.PackDomainName(name, make([]byte, 256), 0, nil, false)
-	return err == nil && n <= 255
+	wireLen, err := dns.PackDomainName(name, make([]byte, maxWireLen+1), 0, nil, false)
+	return err == nil && wireLen <= maxWireLen
 }
 
 // findResultLocked returns the query in flight or, unless fresh is true, the cached result. It returns nil if a new
 // query is needed.
 func (r *Resolver) findResultLocked(q question, fresh bool) *result {
 	if r.ctx.Err() != nil {
-		return &result{err: &Error{Kind: Stopped, Name: q.name, Type: q.qtype}}
+		return &result{err: q.newError(Stopped)}
 	}
 	if res := r.inflight[q]; res != nil || fresh {
 		return res
@@ -278,7 +282,7 @@ func (r *Resolver) queryWithRecover(ctx context.Context, q question, order []*se
 		defer func() {
 			if v := recover(); v != nil {
 				r.opts.OnPanic(v, debug.Stack())
-				err = &Error{Kind: Malformed, Name: q.name, Type: q.qtype}
+				err = q.newError(Malformed)
 			}
 		}()
 	}

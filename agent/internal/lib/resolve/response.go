@@ -82,7 +82,7 @@ func followCNAMEs(q question, answer []dns.RR) (name string, ttl uint32, err *Er
 
 		alias := answer[i].(*dns.CNAME)
 		if alias.Hdr.Class != dns.ClassINET {
-			break
+			break // a CNAME of another class makes the chain invalid
 		}
 		name = strings.ToLower(alias.Target)
 		ttl = min(ttl, alias.Hdr.Ttl)

@@ -82,25 +82,22 @@ func (r *Resolver) FCrDNS(ctx context.Context, addr netip.Addr) Names {
 	addr = netkey.Untranslate(addr).WithZone("")
 
 	claimed, total, ttl, err := r.LookupPTR(ctx, addr, maxPTRNames)
-	names := Names{Claimed: claimed, TTL: ttl}
 	if err != nil {
-		names.State = StateTemporary
-		names.Err = err
-		names.TTL = r.opts.MinTTL
-		return names
+		return Names{State: StateTemporary, TTL: r.opts.MinTTL, Err: err}
 	}
 	if len(claimed) == 0 {
-		names.State = StateNone
-		return names
+		return Names{State: StateNone, TTL: ttl}
 	}
 
 	// Look up the addresses of each name.
+	names := Names{Claimed: claimed, TTL: ttl}
+	var temporaryErr error
 	for _, name := range claimed {
 		ans, err := r.Lookup(ctx, name, RecordType(addr))
+		if Temporary(err) {
+			temporaryErr = err
+		}
 		if err != nil {
-			if Temporary(err) {
-				names.Err = err
-			}
 			continue
 		}
 
@@ -114,9 +111,9 @@ func (r *Resolver) FCrDNS(ctx context.Context, addr netip.Addr) Names {
 	switch {
 	case len(names.Verified) > 0:
 		names.State = StateVerified
-		names.Err = nil
-	case names.Err != nil:
+	case temporaryErr != nil:
 		names.State = StateTemporary
+		names.Err = temporaryErr
 		names.TTL = r.opts.MinTTL
 	case total > len(claimed):
 		names.State = StateTemporary

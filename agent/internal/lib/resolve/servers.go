@@ -46,8 +46,8 @@ func (r *Resolver) recordResult(s *server, err *Error, took time.Duration) {
 	now := r.opts.Now()
 	if err == nil {
 		millis := float64(took) / float64(time.Millisecond)
-		s.rtt = cmp.Or(s.rtt, millis)
-		s.rtt += (millis - s.rtt) / 8 // moving average
+		s.rtt = cmp.Or(s.rtt, millis) // the first sample starts the moving average
+		s.rtt += (millis - s.rtt) / 8 // each later one has a weight of an eighth, as in TCP (RFC 6298)
 	} else {
 		s.failures++
 		s.failureReason = err.Kind.String()
@@ -104,10 +104,9 @@ func (r *Resolver) setServersLocked(addrs []netip.AddrPort) {
 
 // confState describes resolv.conf at the time that it was last read.
 type confState struct {
-	checkedAt time.Time
-	modTime   time.Time
-	size      int64
-	problem   string // why the file cannot be read; empty if it can
+	modTime time.Time
+	size    int64
+	problem string // why the file cannot be read; empty if it can
 }
 
 // ConfPath is the standard location of resolv.conf(5).
@@ -120,12 +119,12 @@ func (r *Resolver) reloadConfLocked(now time.Time) {
 	if len(r.opts.Servers) > 0 {
 		return
 	}
-	sinceCheck := now.Sub(r.conf.checkedAt)
+	sinceCheck := now.Sub(r.confChecked)
 	wasCheckedRecently := sinceCheck >= 0 && sinceCheck < confCheckInterval // negative if the clock was set back
-	if !r.conf.checkedAt.IsZero() && wasCheckedRecently {
+	if !r.confChecked.IsZero() && wasCheckedRecently {
 		return
 	}
-	r.conf.checkedAt = now
+	r.confChecked = now
 
 	if err := r.readChangedConfLocked(); err != nil {
 		r.conf.problem = err.Error()
@@ -139,7 +138,7 @@ func (r *Resolver) reloadConfLocked(now time.Time) {
 func (r *Resolver) readChangedConfLocked() error {
 	info, err := os.Stat(r.opts.ResolvConf)
 	if errors.Is(err, os.ErrNotExist) {
-		r.conf = confState{checkedAt: r.conf.checkedAt}
+		r.conf = confState{}
 		return nil
 	}
 	if err != nil {
@@ -153,7 +152,7 @@ func (r *Resolver) readChangedConfLocked() error {
 	if err != nil {
 		return err
 	}
-	r.conf = confState{checkedAt: r.conf.checkedAt, modTime: info.ModTime(), size: info.Size()}
+	r.conf = confState{modTime: info.ModTime(), size: info.Size()}
 	r.setServersLocked(list)
 	return nil
 }

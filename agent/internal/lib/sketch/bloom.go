@@ -58,7 +58,8 @@ func (b *Bloom) Add(p *BloomParams, key uint32) (layer, word int, ok bool) {
 func (b *Bloom) Full(p *BloomParams) bool { return len(b.Layers) == p.MaxLayers && b.lastLayerFull(p) }
 
 func (b *Bloom) lastLayerFull(p *BloomParams) bool {
-	return b.Keys >= len(b.Layers[len(b.Layers)-1])*64/p.KeyBits
+	lastLayer := b.Layers[len(b.Layers)-1]
+	return b.Keys >= len(lastLayer)*64/p.KeyBits
 }
 
 // goldenRatio is the multiplier of Knuth's multiplicative hashing for 64 bits.

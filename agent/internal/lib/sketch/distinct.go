@@ -53,5 +53,6 @@ func (s *DistinctCounter) Len() int {
 	for _, word := range s {
 		free -= float64(bits.OnesCount64(word))
 	}
+	// After n hashes, about slots * exp(-n/slots) bits are still zero. Solve that for n.
 	return int(math.Round(slots * math.Log(slots/max(free, 1))))
 }

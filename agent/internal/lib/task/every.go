@@ -33,7 +33,8 @@ func Consume[T any](ctx context.Context, values <-chan T, f func(T)) {
 // these ticks share one wake-up of the process, which costs more CPU time than most of the jobs do. The result keeps
 // the monotonic clock reading of t, so setting the clock does not postpone it.
 func TickAfter(t time.Time, interval time.Duration) time.Time {
-	return t.Add(interval - t.Sub(t.Truncate(interval)))
+	sinceLastTick := t.Sub(t.Truncate(interval))
+	return t.Add(interval - sinceLastTick)
 }
 
 // NextTick returns a channel that receives the time once, at the next tick (see TickAfter).
