@@ -27,11 +27,11 @@ func (patterns Patterns) Explain(b []byte) string {
 	var missing []byte
 	for _, p := range patterns {
 		a := attempt{pattern: p, line: appendPlain(nil, b), mayBeTruncated: len(b) > maxUntruncatedLen}
-		a.run()
-		literal := a.finishLiteral()
+		a.run() // it fails, because no pattern has matched above
+		restOfLiteral := a.consumePartialLiteral()
 		if closest.pattern == nil || len(a.rest()) < len(closest.rest()) {
 			closest = a
-			missing = literal
+			missing = restOfLiteral
 		}
 	}
 
@@ -41,14 +41,14 @@ func (patterns Patterns) Explain(b []byte) string {
 	return fmt.Sprintf("the pattern on line %d %s", closest.pattern.lineNumber, closest.describeFailure(missing))
 }
 
-// finishLiteral extends the matched part of the line into the literal at which the attempt failed, if any. It returns
-// the rest of that literal.
-func (a *attempt) finishLiteral() (missing []byte) {
+// consumePartialLiteral extends the matched part of the line into the literal at which the attempt failed, if any. It
+// returns the rest of that literal.
+func (a *attempt) consumePartialLiteral() (missing []byte) {
 	if a.failure != failedLiteral {
 		return nil
 	}
 
-	literal := a.pattern.literalBefore(a.segment + 1)
+	literal := a.pattern.literalBefore(a.segment + 1) // the suffix of the failed segment, or the prefix
 	if a.backward {
 		return literal
 	}
@@ -59,7 +59,7 @@ func (a *attempt) finishLiteral() (missing []byte) {
 }
 
 // describeFailure completes the sentence "the pattern on line N ..." for a failed attempt. missing is the result of
-// finishLiteral.
+// consumePartialLiteral.
 func (a *attempt) describeFailure(missing []byte) string {
 	want := "the end of the line"
 	switch a.failure {

@@ -180,19 +180,20 @@ func (r *reader) checkFormat() {
 	needsLog := slices.ContainsFunc(f.patterns, func(p *pattern) bool { return p.syslogTag == "" })
 	showsBackslash := slices.ContainsFunc(f.Samples, func(s Sample) bool { return strings.Contains(s.Line, `\\`) })
 
+	const wholeFile = 1 // these errors are reported for the first line
 	switch {
 	case len(f.patterns) > maxPatterns || len(f.Samples) > maxSamples:
-		r.report(1, hint.New("split the format into several files",
+		r.report(wholeFile, hint.New("split the format into several files",
 			"too many patterns or samples (%d and %d, the limits are %d and %d)",
 			len(f.patterns), len(f.Samples), maxPatterns, maxSamples))
 
 	case len(f.patterns) == 0 && len(r.errs) == 0:
 		const help = "write a pattern such as `auth_failure {time} login failed for {login} from {ip}`; " +
 			"see `mxshieldctl manual log-formats`"
-		r.report(1, hint.New(help, "the format has no patterns"))
+		r.report(wholeFile, hint.New(help, "the format has no patterns"))
 
 	case needsLog && len(f.Logs) == 0:
-		r.report(1, hint.New("add a line such as `read /var/log/gateway.log`",
+		r.report(wholeFile, hint.New("add a line such as `read /var/log/gateway.log`",
 			"patterns that start with {time} apply only to the logs given with `read`, "+
 				"but the format has no `read` line"))
 

@@ -79,6 +79,7 @@ func (a *attempt) run() bool {
 
 	// Match up to the first free text.
 	if !hasLiteralPrefix(a.line, p.prefix) {
+		a.failure = failedLiteral
 		return false
 	}
 	a.start = len(p.prefix)
@@ -91,11 +92,11 @@ func (a *attempt) run() bool {
 		if !a.matchForward(p.firstTextSegment, len(p.segments)) {
 			return false
 		}
-		a.failure = failedEnd
+		a.failure = failedEnd                          // in case the following check fails
 		return len(bytes.TrimLeft(a.rest(), " ")) == 0 // AppendWithoutColor pads long lines
 	}
 
-	// The address follows free text, so it is found from the end of the line. The last free text gets what remains.
+	// The address follows free text, so it is found from the end of the line. The segment before it gets what remains.
 	if a.mayBeTruncated {
 		a.failure = failedLength
 		return false
@@ -103,8 +104,8 @@ func (a *attempt) run() bool {
 	if !a.matchBackward() {
 		return false
 	}
-	lastText := p.firstBackwardSegment - 1
-	return a.matchForward(p.firstTextSegment, lastText) && a.matchRest(lastText)
+	middle := p.firstBackwardSegment - 1
+	return a.matchForward(p.firstTextSegment, middle) && a.matchRest(middle)
 }
 
 // rest returns the part of the line that is not matched yet.
@@ -116,8 +117,8 @@ func (a *attempt) matchForward(from, to int) bool {
 		seg := &a.pattern.segments[a.segment]
 		unmatched := a.rest()
 
-		a.failure = failedValue // findEnd may set a more precise reason
-		valueLen := a.findEnd(seg, unmatched)
+		a.failure = failedValue // scanValue may set a more precise reason
+		valueLen := a.scanValue(seg, unmatched)
 		isMissing := valueLen == 0 && !seg.placeholder.isText()
 		if valueLen < 0 || isMissing {
 			return false
@@ -149,7 +150,7 @@ func (a *attempt) matchBackward() bool {
 			return false
 		}
 		a.end -= len(seg.suffix)
-		if a.segment < p.firstBackwardSegment {
+		if a.segment < p.firstBackwardSegment { // of this segment, only the literal is matched backward
 			a.backward = false
 			return true
 		}
@@ -169,15 +170,20 @@ func (a *attempt) matchBackward() bool {
 // matchRest assigns the text between the matches from both ends of the line to segment i.
 func (a *attempt) matchRest(i int) bool {
 	seg := &a.pattern.segments[i]
-	b := a.rest()
-	a.segment = i
-	a.failure = failedValue
-	a.set(seg.placeholder, b)
-	return len(b) > 0 || seg.placeholder.isText()
+	value := a.rest()
+	if len(value) == 0 && !seg.placeholder.isText() {
+		a.segment = i
+		a.failure = failedValue
+		return false
+	}
+
+	a.set(seg.placeholder, value)
+	return true
 }
 
-// findEnd returns the length of the value of seg at the start of b, or -1.
-func (a *attempt) findEnd(seg *segment, b []byte) int {
+// scanValue returns the length of the value of seg at the start of b, or -1. For a quoted value, it also records what
+// scanQuoted finds.
+func (a *attempt) scanValue(seg *segment, b []byte) int {
 	switch {
 	case seg.placeholder == fieldIP:
 		return seg.findAddrEnd(b, a.pattern.segments[a.segment+1:])
@@ -188,20 +194,23 @@ func (a *attempt) findEnd(seg *segment, b []byte) int {
 	case !seg.isFreeText():
 		return seg.valueBytes().leading(b)
 	case seg.quoted:
-		return a.findClosingQuote(seg, b)
+		return a.scanQuoted(seg, b)
 	case len(seg.suffix) == 0: // free text at the end of the pattern
 		return len(b)
 	}
 	return indexLiteral(b, seg.suffix)
 }
 
-// findClosingQuote returns the offset of the quote that ends a quoted value, or len(b) if there is none.
+// scanQuoted returns the offset of the quote that ends a quoted value, or len(b) if there is none. It sets a.escaped if
+// the value has an escaped quote.
 //
 // If a program escapes quotes but not backslashes, \\" may be inside the value and \" may end it. Unless the format
-// says that backslashes are escaped, findClosingQuote returns -1 if that choice would move the client's address.
-func (a *attempt) findClosingQuote(seg *segment, b []byte) int {
+// says that backslashes are escaped, scanQuoted sets a.failure and returns -1 if that choice would move the client's
+// address.
+func (a *attempt) scanQuoted(seg *segment, b []byte) int {
 	p := a.pattern
-	rejectAmbiguous := p.needsEscapeSample && p.format.escapes != escapesAll && a.anchorFollows()
+	reliesOnUnknownEscaping := p.needsEscapeSample && p.format.escapes != escapesAll
+	rejectAmbiguous := reliesOnUnknownEscaping && slices.ContainsFunc(p.segments[a.segment:], segment.isAnchor)
 
 	n := 0
 	for ; n < len(b) && b[n] != '"'; n++ {
@@ -210,7 +219,8 @@ func (a *attempt) findClosingQuote(seg *segment, b []byte) int {
 		}
 
 		n++ // skip to the escaped byte
-		if rejectAmbiguous && (seg.mayEndAt(b[n:]) || bytes.HasPrefix(b[n:], []byte(`\"`))) {
+		isAmbiguous := rejectAmbiguous && (seg.mayEndAt(b[n:]) || bytes.HasPrefix(b[n:], []byte(`\"`)))
+		if isAmbiguous {
 			a.failure = failedBackslash
 			return -1
 		}
@@ -227,13 +237,9 @@ func (s *segment) mayEndAt(b []byte) bool {
 
 var delimiterBytes = newByteSet(" \t,;:|)]}>")
 
-// anchorFollows reports whether a segment that identifies the client follows the current one.
-func (a *attempt) anchorFollows() bool {
-	return slices.ContainsFunc(a.pattern.segments[a.segment:], segment.isAnchor)
-}
-
-// findAddrEnd returns the length of the IP address at the start of b, or -1. It takes care not to include a literal
-// colon that follows the address, or the text after that colon. The following argument holds the segments after s.
+// findAddrEnd returns the length of the IP address at the start of b, which is not positive if there is none. It takes
+// care not to include a literal colon that follows the address, or the text after that colon. The following argument
+// holds the segments after s.
 func (s *segment) findAddrEnd(b []byte, following []segment) int {
 	if len(b) > 0 && b[0] == '[' {
 		const maxBracketedLen = 100
@@ -246,9 +252,9 @@ func (s *segment) findAddrEnd(b []byte, following []segment) int {
 	}
 
 	// An IPv4 address ends at the first colon.
-	v4 := bytes.TrimPrefix(b[:n], []byte("::ffff:"))
-	if i := bytes.IndexByte(v4, ':'); i > 0 && bytes.IndexByte(v4[:i], '.') >= 0 {
-		return n - len(v4) + i
+	unmapped := bytes.TrimPrefix(b[:n], []byte("::ffff:"))
+	if ipv4, _, found := bytes.Cut(unmapped, []byte(":")); found && bytes.IndexByte(ipv4, '.') >= 0 {
+		return n - len(unmapped) + len(ipv4)
 	}
 
 	// An IPv6 address may have absorbed the colon and what follows it, as in "2001:db8::1:25" for "{ip}:{number} ".

@@ -248,12 +248,19 @@ func (p *pattern) chooseDirection() error {
 		p.firstTextSegment = i
 	}
 
-	anchor := slices.IndexFunc(p.segments[p.firstTextSegment:], segment.isAnchor) // the first one after free text
-	if anchor < 0 {
+	// Only the anchors that follow free text are at risk.
+	var atRisk []int
+	for i := p.firstTextSegment; i < n; i++ {
+		if p.segments[i].isAnchor() {
+			atRisk = append(atRisk, i)
+		}
+	}
+	if len(atRisk) == 0 {
 		return nil
 	}
-	anchor += p.firstTextSegment
-	lastAnchor := anchor + 1 + slices.IndexFunc(p.segments[anchor+1:], segment.isAnchor) // anchor, if none follows
+
+	anchor := atRisk[0]
+	lastAnchor := slices.Max(atRisk)
 	textFollows := slices.ContainsFunc(p.segments[anchor:], segment.isFreeText)
 
 	// Relying on quotes needs a sample, so prefer matching from the end if that reaches all anchors.

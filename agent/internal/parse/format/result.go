@@ -123,7 +123,8 @@ func (patterns Patterns) match(line []byte, mayBeTruncated bool, m *Match) bool 
 
 	// If the line is really a truncated line of the undecided pattern, the client has chosen everything from
 	// undecidedText on. An address or session ID in that part cannot be trusted.
-	if undecided != nil && max(offset(line, found.IP), offset(line, found.Session)) >= undecidedText {
+	clientOffset := max(offset(line, found.IP), offset(line, found.Session))
+	if undecided != nil && clientOffset >= undecidedText {
 		m.conflict = undecided
 	}
 	if m.conflict != nil {
@@ -157,11 +158,12 @@ func offset(line, value []byte) int {
 
 // TrimTransaction removes the transaction number, such as ".1", that some programs append to a session ID.
 func TrimTransaction(session []byte) []byte {
-	numberStart := len(session) - allowedByteSets[fieldNumber].trailing(session)
-	if numberStart < 2 || numberStart == len(session) || session[numberStart-1] != '.' {
+	numberLen := allowedByteSets[fieldNumber].trailing(session)
+	id, hasDot := bytes.CutSuffix(session[:len(session)-numberLen], []byte("."))
+	if numberLen == 0 || !hasDot || len(id) == 0 {
 		return session
 	}
-	return session[:numberStart-1]
+	return id
 }
 
 // mayBeInsideWord reports whether a client could have forged the address or session ID with no-break spaces. A value

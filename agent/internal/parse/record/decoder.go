@@ -62,7 +62,7 @@ type Decoder struct {
 	pending   map[string]*partialLine // incomplete lines, by stream
 	forgeable map[string]bool         // streams to which nginx's mail proxy writes
 
-	// These fields are the state of the trusts method.
+	// These fields are set by trackContainer.
 	sawJournal   bool   // a journal record has been decoded
 	container    string // the container from which all journal records have come so far, if there is one
 	containerUID int64
@@ -83,14 +83,15 @@ func NewDecoder(zones *ZoneDetector, o Options) *Decoder {
 	return &Decoder{Options: o, zones: zones, pending: map[string]*partialLine{}, forgeable: map[string]bool{}}
 }
 
+var parsers = [...]func([]byte) (Record, bool){Docker: parseDocker, CRI: parseCRI, Journal: ParseJournal}
+
 // Decode parses a record, which has no line terminator, and passes it to Add. The format must not be Plain.
 func (d *Decoder) Decode(f Format, b []byte) (Line, error) {
 	if len(b) == 0 {
 		return Line{}, ErrNoLine
 	}
 
-	parse := [...]func([]byte) (Record, bool){Docker: parseDocker, CRI: parseCRI, Journal: ParseJournal}[f]
-	r, ok := parse(b)
+	r, ok := parsers[f](b)
 	if !ok {
 		// The record may have been a fragment, which the next record of either stream would continue.
 		d.pending["stdout"] = &partialLine{discarded: true}
@@ -98,8 +99,11 @@ func (d *Decoder) Decode(f Format, b []byte) (Line, error) {
 		return Line{}, ErrDamaged
 	}
 
-	if f == Journal && !d.Trusted && !d.trusts(&r) {
-		return Line{}, ErrUntrusted
+	if f == Journal && !d.Trusted {
+		d.trackContainer(&r)
+		if !d.trusts(&r) {
+			return Line{}, ErrUntrusted
+		}
 	}
 	return d.Add(r)
 }
@@ -107,25 +111,29 @@ func (d *Decoder) Decode(f Format, b []byte) (Line, error) {
 // trusts reports whether to use a journal record although the mail server's user and container are unknown. Any local
 // user can write records with any tag or container name, and clients can inject lines into the output of other
 // containers. A container's output therefore counts only while the log has no records of another trusted source.
-//
-// trusts remembers the container of the first record, and forgets it for good at the first record of such a source.
 func (d *Decoder) trusts(r *Record) bool {
+	isSystemService := r.UID < firstRegularUID && !r.isOutput
+	return isSystemService || d.isFromContainer(r)
+}
+
+// trackContainer remembers the container of the first journal record. It forgets it for good at the first record of
+// another source that runs as a system user or as the container's user (a regular user if the container is rootless).
+func (d *Decoder) trackContainer(r *Record) {
 	if !d.sawJournal && r.fromEngine {
 		d.container = r.container
 		d.containerUID = r.UID
 	}
 	d.sawJournal = true
 
-	isSameUser := r.UID == d.containerUID // it is a regular user if the container is rootless
-	if r.fromEngine && isSameUser && r.container == d.container {
-		return true
-	}
-
-	isSystemUser := r.UID < firstRegularUID
-	if isSystemUser || isSameUser {
+	isTrustedUser := r.UID < firstRegularUID || r.UID == d.containerUID
+	if isTrustedUser && !d.isFromContainer(r) {
 		d.container = ""
 	}
-	return isSystemUser && !r.isOutput
+}
+
+// isFromContainer reports whether r is output of the container that trackContainer has remembered.
+func (d *Decoder) isFromContainer(r *Record) bool {
+	return r.fromEngine && r.UID == d.containerUID && r.container == d.container
 }
 
 // Add returns the line that r completes, which is valid until the next call. The caller must trust the sender of r. If
@@ -150,11 +158,18 @@ func (d *Decoder) Add(r Record) (Line, error) {
 	// The line is a container's output, which may have color codes and may lack a timestamp.
 	d.textBuf = format.AppendWithoutColor(d.textBuf[:0], text)
 	text = Sanitize(d.textBuf)
-	if err := d.checkForgeable(r.stream, text); err != nil {
-		return Line{}, err
+
+	if isFromNginxMailProxy(text) {
+		d.forgeable[r.stream] = true
+	}
+	if d.forgeable[r.stream] {
+		if bytes.Contains(text, []byte("-login: ")) { // as in Dovecot's "imap-login: "
+			return Line{}, ErrForgeable
+		}
+		return Line{}, ErrNoLine
 	}
 
-	if zone, ok := d.zones.zoneAt(text, r.Time); ok {
+	if zone, ok := d.zones.detectZone(text, r.Time); ok {
 		return Line{text, r.Time.In(zone)}, nil
 	}
 	return Line{d.addHeader(&r, text), r.Time.In(d.zones.hostLocation)}, nil
@@ -172,7 +187,8 @@ func (d *Decoder) join(r *Record) (line []byte, isComplete bool) {
 	}
 
 	pending.discarded = pending.discarded || r.damaged
-	pending.text = append(pending.text, r.text[:min(len(r.text), maxLineLen-len(pending.text))]...)
+	room := maxLineLen - len(pending.text)
+	pending.text = append(pending.text, r.text[:min(len(r.text), room)]...)
 	if r.partial {
 		return nil, false
 	}
@@ -200,25 +216,15 @@ func (d *Decoder) ForgetPending() { clear(d.pending) }
 var nginxMailProxyLine = regexp.MustCompile(
 	`^[0-9/]{10} [0-9:]{8} \[info\] \d+#\d+: \*\d+ client (\S+ connected to |login failed: )`)
 
-// checkForgeable returns an error if a line, or an earlier line of its stream, is from nginx's mail proxy.
+// isFromNginxMailProxy reports whether a line is from nginx's mail proxy, which makes the rest of its stream forgeable.
 //
 // nginx logs login names without escaping line breaks. In Mailu's front container, it shares standard error with
 // Dovecot, so the name can imitate Dovecot's lines. Ignoring only the lines after a failed login is not enough, because
 // a client can make Mailu's log filter remove the line on which the name starts. The line that nginx logs for each new
 // connection has no client-controlled text, and it precedes any name.
-func (d *Decoder) checkForgeable(stream string, line []byte) error {
+func isFromNginxMailProxy(line []byte) bool {
 	startsWithYear := len(line) > 4 && line[4] == '/' // saves the regular expression for most lines
-	if startsWithYear && nginxMailProxyLine.Match(line) {
-		d.forgeable[stream] = true
-	}
-
-	switch {
-	case !d.forgeable[stream]:
-		return nil
-	case bytes.Contains(line, []byte("-login: ")):
-		return ErrForgeable
-	}
-	return ErrNoLine
+	return startsWithYear && nginxMailProxyLine.Match(line)
 }
 
 var tagWithPID = regexp.MustCompile(`^[\w./-]+\[\d+\]: `)

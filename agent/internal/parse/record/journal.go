@@ -47,9 +47,12 @@ type field []byte
 // UnmarshalJSON implements json.Unmarshaler. A field that was set several times is an array, whose first value is used.
 func (f *field) UnmarshalJSON(b []byte) error {
 	*f = decodeValue(b)
+	if *f != nil {
+		return nil
+	}
 
 	var values []json.RawMessage
-	if *f == nil && json.Unmarshal(b, &values) == nil && len(values) > 0 {
+	if json.Unmarshal(b, &values) == nil && len(values) > 0 {
 		*f = decodeValue(values[0])
 	}
 	return nil
@@ -58,18 +61,21 @@ func (f *field) UnmarshalJSON(b []byte) error {
 // decodeValue decodes a string, or the array of numbers that journalctl writes for text that is not printable UTF-8. It
 // returns nil for other values.
 func decodeValue(b []byte) (value []byte) {
-	switch {
-	case b[0] == '"' && bytes.IndexByte(b, '\\') < 0: // a string without escapes
-		return bytes.Clone(b[1 : len(b)-1])
-	case b[0] == '"':
-		var s string
-		if json.Unmarshal(b, &s) == nil {
-			return []byte(s)
+	if b[0] != '"' {
+		if json.Unmarshal(b, &value) != nil {
+			return nil
 		}
-	case json.Unmarshal(b, &value) == nil:
 		return value
 	}
-	return nil
+	if bytes.IndexByte(b, '\\') < 0 { // without escapes, only the quotes have to be removed
+		return bytes.Clone(b[1 : len(b)-1])
+	}
+
+	var s string
+	if json.Unmarshal(b, &s) != nil {
+		return nil
+	}
+	return []byte(s)
 }
 
 // ParseJournal parses a line of journalctl -o json, and reports whether it is a record. Unless the record holds the
@@ -109,7 +115,8 @@ func ParseJournal(b []byte) (Record, bool) {
 		return record, true
 	}
 
-	record.text = append(entry.header(record.Time, len(message)), replaceControlChars(message)...)
+	header := entry.header(record.Time, len(message))
+	record.text = append(header, replaceControlChars(message)...)
 	record.stream = string(entry.Stream)
 	record.partial = string(entry.LineBreak) == "line-max"
 	record.damaged = record.damaged || record.partial // a client can choose where journald splits a long line
@@ -127,7 +134,9 @@ func (e *journalEntry) header(at time.Time, messageLen int) []byte {
 		pid = e.SyslogPID
 	}
 
-	b := appendTimeAndHost(make([]byte, 0, 128+messageLen), at, string(e.Host))
+	const typicalHeaderLen = 128
+	b := make([]byte, 0, typicalHeaderLen+messageLen)
+	b = appendTimeAndHost(b, at, string(e.Host))
 	b = appendWord(b, tag, maxTagLen)
 	if number, err := strconv.ParseUint(string(pid), 10, 32); err == nil {
 		b = fmt.Appendf(b, "[%d]", number)

@@ -133,12 +133,12 @@ func (z *ZoneDetector) ZoneForLine(line []byte) *time.Location {
 		z.confirmZone(line, program, zone)
 		return loc
 	}
-	return cmp.Or(z.findOtherZone(line, program), loc)
+	return cmp.Or(z.detectOtherZone(line, program), loc)
 }
 
-// zoneAt is like ZoneForLine, for a line that was written at the given time. It returns false if the line has no
-// timestamp.
-func (z *ZoneDetector) zoneAt(line []byte, at time.Time) (*time.Location, bool) {
+// detectZone is like RecordArrival and ZoneForLine, for one line that was written at the given time. It returns false
+// if the line has no timestamp.
+func (z *ZoneDetector) detectZone(line []byte, at time.Time) (*time.Location, bool) {
 	if z.parseTimestamp == nil {
 		return nil, false
 	}
@@ -152,14 +152,16 @@ func (z *ZoneDetector) zoneAt(line []byte, at time.Time) (*time.Location, bool) 
 
 // confirmZone counts a line whose timestamp is current in the given zone.
 func (z *ZoneDetector) confirmZone(line []byte, program *zoneState, zone int) {
-	// There is nothing to learn if the zone is already confirmed, or if this read returned many lines and one of them
-	// has already been counted or has its own zone.
 	isCandidate := program.candidateZone == zone && z.wholeLog.candidateZone == zone
-	isConfirmed := isCandidate && min(program.streak, z.wholeLog.streak) >= zoneConfirmLines
+	if isCandidate && min(program.streak, z.wholeLog.streak) >= zoneConfirmLines {
+		return // the zone is already confirmed
+	}
+
+	// Of many lines that were read at once, it is enough to examine one.
 	wasCounted := isCandidate && program.lastRead.Equal(z.arrival.readAt)
 	hadOwnZone := program.lastZonedRead.Equal(z.arrival.readAt)
-	isReadDone := z.arrival.isBulk() && (wasCounted || hadOwnZone)
-	if isConfirmed || isReadDone {
+	wasExamined := wasCounted || hadOwnZone
+	if z.arrival.isBulk() && wasExamined {
 		return
 	}
 
@@ -170,11 +172,11 @@ func (z *ZoneDetector) confirmZone(line []byte, program *zoneState, zone int) {
 	}
 }
 
-// findOtherZone handles a line whose timestamp is not current in the assumed zone. It returns the zone in which it is
+// detectOtherZone handles a line whose timestamp is not current in the assumed zone. It returns the zone in which it is
 // current, and counts the line for that zone. It returns nil if the line is probably an old one.
-func (z *ZoneDetector) findOtherZone(line []byte, program *zoneState) *time.Location {
+func (z *ZoneDetector) detectOtherZone(line []byte, program *zoneState) *time.Location {
 	offset, isPrompt, ok := z.measureOffset(line, program.candidateZone)
-	if !ok {
+	if !ok { // the line fits no zone, which ends the run of consecutive lines
 		program.streak = 0
 		z.wholeLog.streak = 0
 		return nil
@@ -188,8 +190,8 @@ func (z *ZoneDetector) findOtherZone(line []byte, program *zoneState) *time.Loca
 		z.recordEvidence(program, zone)
 	}
 
-	// Many lines read at once may be a bulk copy of old lines. Apply the UTC offset just measured to them only if lines
-	// from earlier reads had the same offset.
+	// Many lines read at once may be a bulk copy of old lines. Apply the UTC offset just measured to them only if at
+	// least two lines from earlier reads had the same offset.
 	wasSeenBefore := program.candidateZone == zone && program.prevStreak >= 2
 	if z.arrival.isBulk() && !wasSeenBefore {
 		return nil
@@ -229,7 +231,8 @@ func (z *ZoneDetector) measureOffset(line []byte, preferred int) (offset int, is
 // location of the reference time.
 func (z *ZoneDetector) lacksZone(line []byte) bool {
 	inUTC, _ := z.parseTimestamp(line, z.arrival.readAt.UTC())
-	inOtherZone, _ := z.parseTimestamp(line, z.arrival.readAt.In(fixedZone(3600)))
+	anHourEast := fixedZone(3600)
+	inOtherZone, _ := z.parseTimestamp(line, z.arrival.readAt.In(anHourEast))
 	return !inUTC.Equal(inOtherZone)
 }
 
@@ -288,7 +291,7 @@ func (z *ZoneDetector) stateForLine(line []byte) *zoneState {
 // hostAndProgram extracts "host name" from a line of the form "Mmm dd HH:MM:SS host name[pid]: text".
 func hostAndProgram(line []byte) []byte {
 	const start, maxLen = len(time.Stamp) + 1, 80
-	if len(line) <= start || line[3] != ' ' || line[start-1] != ' ' {
+	if len(line) <= start || line[len("Mmm")] != ' ' || line[start-1] != ' ' {
 		return nil
 	}
 	line = line[start:min(len(line), start+maxLen)]
@@ -341,10 +344,9 @@ func (z *ZoneDetector) Describe(now time.Time) string {
 		side := "ahead of"
 		if difference < 0 {
 			side = "behind"
-			difference = -difference
 		}
 		return fmt.Sprintf("%s %s %s this host's time zone and are read as UTC%s",
-			subject, hint.Duration(difference), side, now.In(fixedZone(zone)).Format("-07:00"))
+			subject, hint.Duration(difference.Abs()), side, now.In(fixedZone(zone)).Format("-07:00"))
 	}
 
 	if z.wholeLog.zone != hostZone {
