@@ -159,7 +159,7 @@ func evictOldest(bucket *bolt.Bucket, n int) (int, error) {
 	evicted := map[string][]byte{}
 	cursor := bucket.Cursor()
 	for k, _ := cursor.First(); k != nil && len(evicted) < n; k, _ = cursor.Next() {
-		evicted[string(k)] = nil
+		evicted[string(k)] = nil // putAll deletes a key whose value is nil
 	}
 	return len(evicted), putAll(bucket, evicted)
 }
@@ -198,15 +198,17 @@ func (s *Store) History(p netip.Prefix, limit int) (records []Audit, err error) 
 
 // decodeMatchingAudit decodes an audit record if its prefix overlaps p, or if p is invalid. ok is false for other
 // records, and for those that cannot be decoded.
-func decodeMatchingAudit(key, value []byte, p netip.Prefix) (_ Audit, ok bool) {
+func decodeMatchingAudit(key, value []byte, p netip.Prefix) (record Audit, ok bool) {
 	matchesAll := !p.IsValid()
-	if inKey, known := auditPrefix(key); known && !matchesAll && !inKey.Overlaps(p) {
-		return Audit{}, false
+
+	// Most records can be ruled out by their key, which saves decoding them.
+	keyPrefix, hasPrefix := auditPrefix(key)
+	if hasPrefix && !matchesAll && !keyPrefix.Overlaps(p) {
+		return record, false
 	}
 
-	var record Audit
 	if json.Unmarshal(value, &record) != nil {
-		return Audit{}, false
+		return record, false
 	}
 	return record, matchesAll || record.Prefix.Overlaps(p)
 }

@@ -24,10 +24,10 @@ const compactBatchSize = 5000
 // each.
 const maxKeysPerPass = 1 << 18
 
-// isCompactionDue reports whether there may be as many obsolete records as live ones. obsoleteCount includes the live
-// records, because a commit does not know whether its entries replace others.
+// isCompactionDue reports whether there may be as many obsolete records as live ones, and enough to be worth the work.
 func (s *Store) isCompactionDue(liveEntries int) bool {
-	return s.obsoleteCount.Load() >= int64(2*liveEntries+10_000)
+	const minObsolete = 10_000
+	return s.entryRecords.Load() >= int64(2*liveEntries+minObsolete)
 }
 
 // Compact removes obsolete records in small transactions, so that commits can run in between. In order, it removes:
@@ -43,7 +43,7 @@ func (s *Store) Compact(
 ) (removed int, err error) {
 	s.compactMu.Lock()
 	defer s.compactMu.Unlock()
-	countAtStart := s.obsoleteCount.Load()
+	countAtStart := s.entryRecords.Load()
 
 	partitions := uint64(max(countAtStart, 0))/s.maxCompactKeys + 1
 	superseded, err := s.removeSuperseded(partitions)
@@ -70,10 +70,14 @@ func (s *Store) Compact(
 		prefix, err := netip.ParsePrefix(string(k))
 		return err != nil || !keepEvidence(prefix)
 	})
-	if err == nil { // count the live entries, and those that were committed during the compaction
-		s.obsoleteCount.Add(int64(liveEntries) - countAtStart)
+	removed = superseded + expired + evidence
+	if err != nil {
+		return removed, err
 	}
-	return superseded + expired + evidence, err
+
+	// What remains are the live entries, and the records that were committed during the compaction.
+	s.entryRecords.Add(int64(liveEntries) - countAtStart)
+	return removed, nil
 }
 
 // removeSuperseded removes all but the newest record of each block entry. It processes the keys in the given number of

@@ -78,8 +78,8 @@ func (s *Store) replaceWithCopy(ctx context.Context) (err error) {
 	dst.db.NoSync = true
 
 	copier := fileCopy{src: s, dst: dst, lastKeys: map[string][]byte{}}
-	s.trackChanges(changedKeys{})
-	defer s.trackChanges(nil)
+	s.swapChangedKeys(changedKeys{})
+	defer s.swapChangedKeys(nil)
 	if err := copier.copyAllBuckets(ctx); err != nil {
 		return err
 	}
@@ -87,7 +87,7 @@ func (s *Store) replaceWithCopy(ctx context.Context) (err error) {
 	// Catch up with the commits that happened meanwhile, until little is left for the last step.
 	for range maxCatchUpPasses {
 		before := copier.copiedBytes
-		changed := s.trackChanges(changedKeys{})
+		changed := s.swapChangedKeys(changedKeys{})
 		if err := copier.catchUpAndSync(ctx, changed); err != nil {
 			return err
 		}
@@ -120,8 +120,9 @@ func (c changedKeys) add(bucket []byte, records map[string][]byte) {
 	}
 }
 
-// trackChanges makes commits record their keys in next, and returns the keys that they have recorded so far.
-func (s *Store) trackChanges(next changedKeys) changedKeys {
+// swapChangedKeys makes commits record their keys in next, and returns the keys that they have recorded so far. nil
+// ends the recording.
+func (s *Store) swapChangedKeys(next changedKeys) changedKeys {
 	defer s.lockCommits()()
 	previous := s.changed
 	s.changed = next
@@ -182,10 +183,13 @@ func (c *fileCopy) catchUpAndSync(ctx context.Context, changed changedKeys) erro
 	for bucket, set := range changed {
 		keys := slices.Sorted(maps.Keys(set))
 		err := c.copyRecords(ctx, []byte(bucket), func(b *bolt.Bucket, add func(k, v []byte) bool) (done bool) {
-			for len(keys) > 0 && add([]byte(keys[0]), b.Get([]byte(keys[0]))) {
-				keys = keys[1:]
+			for ; len(keys) > 0; keys = keys[1:] {
+				key := []byte(keys[0])
+				if !add(key, b.Get(key)) {
+					return false
+				}
 			}
-			return len(keys) == 0
+			return true
 		})
 		if err != nil {
 			return err
@@ -194,7 +198,9 @@ func (c *fileCopy) catchUpAndSync(ctx context.Context, changed changedKeys) erro
 
 	// These buckets are only appended to.
 	for _, bucket := range [][]byte{bucketEntries, auditBuckets[manualAudit], auditBuckets[automaticAudit]} {
-		if err := errors.Join(c.copyTail(ctx, bucket), c.trimHead(bucket)); err != nil {
+		copyErr := c.copyTail(ctx, bucket)
+		trimErr := c.trimHead(bucket)
+		if err := errors.Join(copyErr, trimErr); err != nil {
 			return err
 		}
 	}
@@ -218,7 +224,7 @@ func (c *fileCopy) trimHead(bucket []byte) error {
 		evicted := map[string][]byte{}
 		cursor := tx.Bucket(bucket).Cursor()
 		for k, _ := cursor.First(); k != nil && bytes.Compare(k, first) < 0; k, _ = cursor.Next() {
-			evicted[string(k)] = nil
+			evicted[string(k)] = nil // putAll deletes a key whose value is nil
 		}
 		return putAll(tx.Bucket(bucket), evicted)
 	})
@@ -320,7 +326,8 @@ func (c *fileCopy) finish(ctx context.Context) error {
 	defer src.dbMu.Unlock()
 	src.db, c.dst.db = c.dst.db, src.db
 	src.file, c.dst.file = c.dst.file, src.file
-	c.dst.broken.Store(src.broken.Swap(false)) // a reader may have found damage in the old file meanwhile
+	wasBroken := src.broken.Swap(false) // a reader may have found damage in the old file meanwhile
+	c.dst.broken.Store(wasBroken)
 	return nil
 }
 

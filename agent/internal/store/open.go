@@ -37,9 +37,10 @@ func Open(path string, now time.Time) (s *Store, quarantined string, err error) 
 	}
 
 	lost, quarantined, err := repairFile(path, now)
-	if err == nil {
-		s, err = open(path)
+	if err != nil {
+		return nil, quarantined, withHint(err)
 	}
+	s, err = open(path)
 	if err != nil {
 		return nil, quarantined, withHint(err)
 	}
@@ -90,25 +91,25 @@ func repairFile(path string, now time.Time) (lost, quarantined string, err error
 	defer file.Close()
 
 	repairedPath := path + ".new"
-	lost, salvageErr := salvage(file, repairedPath)
-	if salvageErr != nil {
+	lost, err = salvage(file, repairedPath)
+	if err != nil {
 		os.Remove(repairedPath)
-		// Salvaging failed with an I/O error. The file may become readable again, so leave it in place.
-		if errors.Is(salvageErr, syscall.EIO) {
-			return "", "", fmt.Errorf("cannot read state file %s: %w", path, salvageErr)
+		if errors.Is(err, syscall.EIO) { // the file may become readable again, so leave it in place
+			return "", "", fmt.Errorf("cannot read state file %s: %w", path, err)
 		}
-	}
 
-	if quarantined, err = quarantine(path, now); err != nil {
-		os.Remove(repairedPath)
-		return "", "", fmt.Errorf("cannot rename corrupt state file %s: %w", path, err)
-	}
-	if salvageErr != nil {
 		lost = fmt.Sprintf("no records could be recovered (%v), "+
-			"so the agent started without blocks, scores and log positions", salvageErr)
-		return lost, quarantined, nil
+			"so the agent started without blocks, scores and log positions", err)
+		quarantined, err = quarantine(path, now)
+		return lost, quarantined, err
 	}
 
+	// Put the repaired file in the place of the damaged one.
+	quarantined, err = quarantine(path, now)
+	if err != nil {
+		os.Remove(repairedPath)
+		return "", "", err
+	}
 	if err := os.Rename(repairedPath, path); err != nil {
 		return "", quarantined, fmt.Errorf("cannot move the repaired state file into place: %w", err)
 	}

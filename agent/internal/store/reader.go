@@ -89,14 +89,14 @@ func (r *Reader) History(p netip.Prefix, limit int) ([]Audit, error) {
 	}
 
 	var found []numbered
-	var errs error
+	var firstErr error
 	for _, bucket := range auditBuckets {
 		err := r.forEachRecord(bucket, func(k, v []byte) {
 			if record, ok := decodeMatchingAudit(k, v, p); ok && p.IsValid() {
 				found = append(found, numbered{keySeq(k), record})
 			}
 		})
-		errs = cmp.Or(errs, err)
+		firstErr = cmp.Or(firstErr, err)
 	}
 
 	slices.SortFunc(found, func(a, b numbered) int { return cmp.Compare(b.seq, a.seq) })
@@ -104,7 +104,7 @@ func (r *Reader) History(p netip.Prefix, limit int) ([]Audit, error) {
 	for i := range list {
 		list[i] = found[i].Audit
 	}
-	return list, errs
+	return list, firstErr
 }
 
 // ComponentState returns the value that a component of the agent has stored under name, or nil if there is none.

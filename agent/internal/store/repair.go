@@ -19,7 +19,8 @@ import (
 // catchFaults runs f, which reads the memory-mapped file, and converts panics to ErrDamaged. bbolt panics on an invalid
 // page, and a page that is unreadable or truncated causes a memory fault (SIGBUS, see mmap(2)).
 func catchFaults(f func() error) (err error) {
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	previous := debug.SetPanicOnFault(true)
+	defer debug.SetPanicOnFault(previous)
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("%w: %v", ErrDamaged, r)
@@ -91,7 +92,7 @@ func (s *Store) Repair(now time.Time) (repaired bool, quarantined string, err er
 	s.file = fresh.file
 	s.lossSummary = fresh.lossSummary
 	s.auditCounts = fresh.auditCounts
-	s.obsoleteCount.Store(1 << 20) // assume many obsolete records, so that a compaction is due and counts them
+	s.entryRecords.Store(1 << 20) // the number is unknown; a large one makes a compaction due, which corrects it
 	s.broken.Store(false)
 	return true, quarantined, nil
 }

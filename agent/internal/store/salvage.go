@@ -44,6 +44,7 @@ var bucketDescriptions = map[string]string{
 	"extra":       "internal state",
 	"audit":       "history",
 	"audit_agent": "history",
+	"":            "records of any kind", // the damage may be in any bucket
 }
 
 // describeLoss summarizes the result of a salvage, given the buckets that may be incomplete. For example:
@@ -60,9 +61,6 @@ func describeLoss(incomplete []string, recovered int) string {
 	var descriptions []string
 	for _, bucket := range incomplete {
 		description := bucketDescriptions[bucket]
-		if bucket == "" { // the damage may be in any bucket
-			description = "records of any kind"
-		}
 		if description != "" && !slices.Contains(descriptions, description) {
 			descriptions = append(descriptions, description)
 		}
@@ -79,13 +77,14 @@ const maxQuarantinedFiles = 3
 func quarantine(path string, now time.Time) (quarantined string, err error) {
 	quarantined = path + ".corrupt-" + now.UTC().Format("20060102T150405.000Z")
 	if err := os.Rename(path, quarantined); err != nil {
-		return "", err
+		return "", fmt.Errorf("cannot rename corrupt state file %s: %w", path, err)
 	}
 
 	// The names sort by time. A file that cannot be removed only wastes space.
 	old, _ := filepath.Glob(escapeGlob(path) + ".corrupt-*")
 	slices.Sort(old)
-	for _, name := range old[:max(0, len(old)-maxQuarantinedFiles)] {
+	excess := max(0, len(old)-maxQuarantinedFiles)
+	for _, name := range old[:excess] {
 		os.Remove(name)
 	}
 	return quarantined, nil

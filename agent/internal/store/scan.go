@@ -14,8 +14,9 @@ type recordEditor func(k, v []byte, changes map[string][]byte) error
 // rewrite edits all records of a bucket, and returns the number of changes. It uses one write transaction for each
 // compactBatchSize records, so that commits can run in between. fillPercent is as in bolt.Bucket.
 func (s *Store) rewrite(bucket []byte, fillPercent float64, edit recordEditor) (changed int, err error) {
-	for from := []byte{}; from != nil && err == nil; {
-		err = s.update(func(tx *bolt.Tx) error {
+	from := []byte{} // sorts before all keys; nil after the last batch
+	for from != nil {
+		err := s.update(func(tx *bolt.Tx) error {
 			b := tx.Bucket(bucket)
 			b.FillPercent = fillPercent
 
@@ -28,8 +29,11 @@ func (s *Store) rewrite(bucket []byte, fillPercent float64, edit recordEditor) (
 			changed += len(changes)
 			return putAll(b, changes)
 		})
+		if err != nil {
+			return changed, err
+		}
 	}
-	return changed, err
+	return changed, nil
 }
 
 // findChanges is like rewrite, but uses read transactions, which do not delay commits. After each transaction, it
@@ -37,7 +41,8 @@ func (s *Store) rewrite(bucket []byte, fillPercent float64, edit recordEditor) (
 func (s *Store) findChanges(
 	ctx context.Context, bucket []byte, edit recordEditor, write func(map[string][]byte) error,
 ) error {
-	for from := []byte{}; from != nil; {
+	from := []byte{} // sorts before all keys; nil after the last batch
+	for from != nil {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
@@ -47,10 +52,14 @@ func (s *Store) findChanges(
 			changes, from, err = scanBatch(tx.Bucket(bucket), from, edit)
 			return err
 		})
-		if err == nil && len(changes) > 0 {
-			err = write(changes)
-		}
 		if err != nil {
+			return err
+		}
+
+		if len(changes) == 0 {
+			continue
+		}
+		if err := write(changes); err != nil {
 			return err
 		}
 	}
@@ -63,9 +72,11 @@ func scanBatch(b *bolt.Bucket, from []byte, edit recordEditor) (changes map[stri
 	changes = map[string][]byte{}
 	cursor := b.Cursor()
 	k, v := cursor.Seek(from)
-	for n := 0; k != nil && n < compactBatchSize && err == nil; n++ {
-		err = edit(k, v, changes)
+	for n := 0; k != nil && n < compactBatchSize; n++ {
+		if err := edit(k, v, changes); err != nil {
+			return nil, nil, err
+		}
 		k, v = cursor.Next()
 	}
-	return changes, bytes.Clone(k), err
+	return changes, bytes.Clone(k), nil
 }

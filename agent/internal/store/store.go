@@ -89,7 +89,7 @@ type Store struct {
 	lastPageRelease time.Time                 // time of the last releasePages call; guarded by commitMu
 
 	compactMu      sync.Mutex   // held during a compaction or a copy; taken before commitMu
-	obsoleteCount  atomic.Int64 // upper bound on the stored block entries replaced since the last Compact
+	entryRecords   atomic.Int64 // estimated number of records in the entries bucket, both live and obsolete
 	maxCompactKeys uint64       // keys that one pass of Compact holds in memory; tests override it
 }
 
@@ -125,9 +125,10 @@ type Batch struct {
 // part is full, the batch keeps next, and the Writer fetches the remaining entries when it is about to write them.
 // They need less memory until then.
 func (b *Batch) AddEntries(next func(limit int) []block.Entry) {
-	part := next(2 * batchSize)
+	const firstPartSize = 2 * batchSize
+	part := next(firstPartSize)
 	b.Entries = append(b.Entries, part...)
-	if len(part) >= 2*batchSize {
+	if len(part) >= firstPartSize {
 		b.moreEntries = next
 	}
 }
@@ -169,7 +170,7 @@ func (s *Store) Commit(batch *Batch) error {
 	}
 
 	s.auditCounts = auditCounts
-	s.obsoleteCount.Add(int64(len(batch.Entries)))
+	s.entryRecords.Add(int64(len(batch.Entries)))
 
 	// The pages that commits touch stay resident. Release them after a large batch, and otherwise periodically.
 	isLarge := countRecords(batch) >= MaxTransactionRecords/2
@@ -243,7 +244,7 @@ func (s *Store) putKeyedRecords(tx *bolt.Tx, batch *Batch) error {
 		if len(part.records) == 0 {
 			continue
 		}
-		s.changed.add(part.bucket, part.records)
+		s.changed.add(part.bucket, part.records) // for a copy of the file that is in progress; see copy.go
 
 		bucket, err := tx.CreateBucketIfNotExists(part.bucket) // files of version 0.1.0 have no balances bucket
 		if err != nil {
@@ -293,7 +294,7 @@ func (s *Store) Load(to LoadFuncs) error {
 	return s.view(func(tx *bolt.Tx) error {
 		entries := tx.Bucket(bucketEntries).Cursor()
 		for k, v := entries.Last(); k != nil; k, v = entries.Prev() {
-			s.obsoleteCount.Add(1) // until the first Compact, any record may be obsolete
+			s.entryRecords.Add(1)
 			var e block.Entry
 			if err := e.UnmarshalBinary(v); err != nil {
 				to.BadEntry(err)

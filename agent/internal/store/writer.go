@@ -159,8 +159,11 @@ func EncodeIfDirty(state any, dirty *bool) (data []byte, changed bool) {
 		return nil, false
 	}
 	data, err := json.Marshal(state)
-	*dirty = err != nil
-	return data, err == nil
+	if err != nil {
+		return nil, false
+	}
+	*dirty = false
+	return data, true
 }
 
 // RegisterMany is like Register, for a component that saves its state under several keys.

@@ -133,7 +133,10 @@ func (w *Writer) commitPriority() {
 	entries := w.priorityEntries
 	w.mu.Unlock()
 
-	if len(entries) == 0 || w.write(&Batch{Entries: entries}) != nil {
+	if len(entries) == 0 {
+		return
+	}
+	if err := w.write(&Batch{Entries: entries}); err != nil {
 		return // the next batch also contains the entries and reports the error
 	}
 
@@ -289,22 +292,22 @@ func (w *Writer) commitOnce() (done bool, err error) {
 func (w *Writer) writeQueue() error {
 	for {
 		w.mu.Lock()
-		batch, batchCount := w.nextBatchLocked()
+		batch, batchCount := w.mergeQueueHeadLocked()
 		w.mu.Unlock()
 
 		// The last write has an empty batch. It detects whether the file still exists.
 		start := time.Now()
 		err := w.write(batch)
-		if err == nil {
-			w.recordCommitTime(countRecords(batch), time.Since(start))
-		}
+		took := time.Since(start)
 
 		w.mu.Lock()
 		w.lastErr = err
 		if err == nil {
+			w.recordCommitTime(countRecords(batch), took)
 			w.queue = slices.Delete(w.queue, 0, batchCount)
 		}
 		w.mu.Unlock()
+
 		w.queueShrank.Notify()
 		if err != nil || batchCount == 0 {
 			return err
@@ -317,17 +320,18 @@ func (w *Writer) recordCommitTime(records int, took time.Duration) {
 	if records == 0 {
 		return
 	}
-	w.timePerRecord = (3*w.timePerRecord + took/time.Duration(records)) / 4 // moving average
+	perRecord := took / time.Duration(records)
+	w.timePerRecord = (3*w.timePerRecord + perRecord) / 4 // moving average
 
 	if records <= 3*batchSize { // at most about one full batch
 		w.smallCommitTime = took
 	}
 }
 
-// nextBatchLocked merges as many batches from the head of the queue as can be written in targetCommitTime. It returns
-// the merged batch and the number of batches in it. They stay queued, because readers search the queue for unwritten
-// data.
-func (w *Writer) nextBatchLocked() (*Batch, int) {
+// mergeQueueHeadLocked merges as many batches from the head of the queue as can be written in targetCommitTime. It
+// returns the merged batch and the number of batches in it. They stay queued, because readers search the queue for
+// unwritten data.
+func (w *Writer) mergeQueueHeadLocked() (*Batch, int) {
 	// On a disk on which even a small transaction misses the target, most of the time does not depend on the size, so
 	// smaller transactions would gain nothing.
 	target := max(targetCommitTime, 2*w.smallCommitTime)
@@ -345,8 +349,9 @@ func (w *Writer) nextBatchLocked() (*Batch, int) {
 		}
 
 		records += countRecords(w.queue[batchCount])
-		isTooLarge := time.Duration(records)*w.timePerRecord > target || records > MaxTransactionRecords
-		if batchCount > 0 && isTooLarge {
+		expectedTime := time.Duration(records) * w.timePerRecord
+		isTooLarge := expectedTime > target || records > MaxTransactionRecords
+		if batchCount > 0 && isTooLarge { // the first batch is taken whatever its size
 			break
 		}
 		batchCount++
@@ -416,7 +421,8 @@ func (w *Writer) write(batch *Batch) error {
 // rewriteAll fills a recreated state file with the records that are normally written only at startup and with all
 // entries of the block table.
 func (w *Writer) rewriteAll() error {
-	seed := Batch{Extra: map[string][]byte{seedKey: binary.BigEndian.AppendUint64(nil, w.seed)}}
+	var seed Batch
+	seed.Put(seedKey, binary.BigEndian.AppendUint64(nil, w.seed))
 	if err := w.file.Commit(&seed); err != nil {
 		return err
 	}

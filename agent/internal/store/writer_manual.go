@@ -63,7 +63,7 @@ func (w *Writer) writeManual() error {
 	w.pendingManual = Batch{}
 	w.nextSync = nil
 	if w.scoreResets != nil {
-		batch.Extra = map[string][]byte{scoreResetKey: FormatPrefixes(w.scoreResets)}
+		batch.Put(scoreResetKey, FormatPrefixes(w.scoreResets))
 	}
 	w.manualInFlight = batch
 	w.mu.Unlock()

@@ -32,35 +32,33 @@ func (w *Writer) Evidence(p netip.Prefix) []byte {
 // History returns the audit records about p, the newest first, including those that are not on disk yet.
 func (w *Writer) History(p netip.Prefix, limit int) ([]Audit, error) {
 	// Start with the records that are still in memory.
-	var records []Audit
+	var pending []Audit
 	w.mu.Lock()
 	for _, b := range w.unwrittenLocked() {
 		for _, a := range slices.Backward(b.Audit) {
-			if a.Prefix.Overlaps(p) && len(records) < limit {
-				records = append(records, a)
+			if a.Prefix.Overlaps(p) && len(pending) < limit {
+				pending = append(pending, a)
 			}
 		}
 	}
 	w.mu.Unlock()
 
-	if len(records) == limit {
-		return records, nil
+	if len(pending) == limit {
+		return pending, nil
 	}
 
-	// Add older records from the file.
-	missing := limit - len(records)
+	// Add older records from the file. If that cannot be read, the pending ones are returned with the error.
+	missing := limit - len(pending)
 	stored, err := readFile(w, func() ([]Audit, error) { return w.file.History(p, missing) })
 
-	pending := records
-	for _, a := range stored {
-		// Skip records that were written to disk since the pending ones were listed.
-		isSame := func(b Audit) bool {
+	// Skip the records that were written to disk since the pending ones were listed.
+	stored = slices.DeleteFunc(stored, func(a Audit) bool {
+		return slices.ContainsFunc(pending, func(b Audit) bool {
 			return a.Time.Equal(b.Time) && a.Who == b.Who && a.Action == b.Action && a.Prefix == b.Prefix
-		}
-		if !slices.ContainsFunc(pending, isSame) {
-			records = append(records, a)
-		}
-	}
+		})
+	})
+
+	records := append(pending, stored...)
 	fixAuditOrder(records)
 	return records, err
 }
@@ -80,8 +78,8 @@ const maxAuditReorder = time.Minute
 // Records further apart than maxAuditReorder keep their write order, because the clock may have been set back.
 func fixAuditOrder(records []Audit) {
 	// This is an insertion sort, in which a record stops moving at a gap of more than maxAuditReorder.
-	for i := range records {
-		for ; i > 0; i-- {
+	for start := range records {
+		for i := start; i > 0; i-- {
 			ahead := records[i].Time.Sub(records[i-1].Time)
 			if ahead <= 0 || ahead > maxAuditReorder {
 				break

@@ -22,10 +22,10 @@ func (w *Writer) await(call *diskio.Call) error {
 	for !call.Done() {
 		err := call.Wait(StallTimeout - w.file.commitDuration())
 		if w.isWriteStalled() {
-			return err
+			return err // ErrStalled, unless the call has just completed
 		}
 	}
-	return call.Wait(0)
+	return call.Wait(0) // only fetches the result
 }
 
 func (w *Writer) isWriteStalled() bool { return w.file.commitDuration() >= StallTimeout }

@@ -7,7 +7,6 @@ package boltfile
 
 import (
 	"errors"
-	"fmt"
 	"math/bits"
 	"os"
 )
@@ -40,7 +39,7 @@ func (f File) Verify() (records map[string]int, err error) {
 	}
 	walker.walk()
 	if walker.firstErr != nil {
-		return nil, fmt.Errorf("%w: %w", ErrDamaged, walker.firstErr)
+		return nil, walker.firstErr
 	}
 	return walker.recordCounts, nil
 }
@@ -59,15 +58,13 @@ func (f File) ForEach(bucket []byte, visit func(k, v []byte)) error {
 	// bbolt leaves the pages just read intact during the next write transaction, but the one after that may overwrite
 	// them.
 	newest, err := newestSnapshot(f.File)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case newest.txid > walker.txid+1:
-		return ErrConcurrentWrite
-	case walker.firstErr != nil:
-		return fmt.Errorf("%w: %w", ErrDamaged, walker.firstErr)
 	}
-	return nil
+	if newest.txid > walker.txid+1 {
+		return ErrConcurrentWrite
+	}
+	return walker.firstErr
 }
 
 // newestWalker returns a walker for the snapshot that bbolt would use.

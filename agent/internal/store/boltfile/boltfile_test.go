@@ -78,9 +78,9 @@ func TestEmptyInlinePageWithTrailingBytesIsRead(t *testing.T) {
 		page := make([]byte, pageHeaderSize+extra)
 		nativeEndian.PutUint16(page[flagsOffset:], leafPage)
 
-		count, leaf := new(pageWalker).parseHeader(page, keyRange{})
+		count, leaf := new(pageWalker).checkHeader(page, keyRange{})
 		if count != 0 || !leaf {
-			t.Errorf("with %d trailing bytes, parseHeader = %d, %t, want an empty leaf", extra, count, leaf)
+			t.Errorf("with %d trailing bytes, checkHeader = %d, %t, want an empty leaf", extra, count, leaf)
 		}
 	}
 }

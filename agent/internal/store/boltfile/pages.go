@@ -52,8 +52,6 @@ const (
 
 var nativeEndian = binary.NativeEndian
 
-var errDamagedPage = errors.New("corrupt page")
-
 // snapshot describes the database after one transaction, as recorded in a meta page. The second newest snapshot is
 // complete too, because bbolt reuses a page only in a later transaction than the one that freed it.
 type snapshot struct {
@@ -79,14 +77,11 @@ func newestSnapshot(f io.ReaderAt) (snapshot, error) {
 // readSnapshots returns the snapshots in the file, newest first. A meta page with a wrong checksum is listed last,
 // because it may still be usable.
 func readSnapshots(f io.ReaderAt) (list []snapshot, err error) {
-	// The second meta page starts at the page size, which is not yet known, so try each possible size.
-	offsets := []int64{0}
-	for size := int64(minPageSize); size <= maxPageSize; size *= 2 {
-		offsets = append(offsets, size)
-	}
-
 	var page [pageHeaderSize + metaSize]byte
-	for _, offset := range offsets {
+
+	// The first meta page is at offset 0. The second starts at the page size, which is not yet known, so try each
+	// possible size: 1 KiB, 2 KiB, 4 KiB and so on.
+	for offset := int64(0); offset <= maxPageSize; offset = max(2*offset, minPageSize) {
 		_, err := f.ReadAt(page[:], offset)
 		if errors.Is(err, io.EOF) {
 			break
@@ -116,7 +111,7 @@ func readSnapshots(f io.ReaderAt) (list []snapshot, err error) {
 // parseMeta decodes a meta page without its page header, and reports whether the values are plausible.
 func parseMeta(meta []byte) (snap snapshot, ok bool) {
 	hash := fnv.New64a()
-	hash.Write(meta[:56])
+	hash.Write(meta[:56]) // all fields but the checksum; see metaSize for the layout
 	snap = snapshot{
 		pageSize:   int64(nativeEndian.Uint32(meta[8:])),
 		root:       nativeEndian.Uint64(meta[16:]),
@@ -154,19 +149,20 @@ func elementAt(page []byte, i int, isLeaf bool) (e element, ok bool) {
 	}
 
 	header := page[elemOffset : elemOffset+elementSize]
-	var keySize, valueSize uint32
+	var dataOffset, keySize, valueSize uint32
 	if isLeaf {
 		e.flags = nativeEndian.Uint32(header)
+		dataOffset = nativeEndian.Uint32(header[4:])
 		keySize = nativeEndian.Uint32(header[8:])
 		valueSize = nativeEndian.Uint32(header[12:])
-		header = header[4:] // now both types start with the offset
 	} else {
+		dataOffset = nativeEndian.Uint32(header)
 		keySize = nativeEndian.Uint32(header[4:])
 		e.page = nativeEndian.Uint64(header[8:])
 	}
 
 	// The offset counts from the element itself. The value follows the key.
-	start := int64(elemOffset) + int64(nativeEndian.Uint32(header))
+	start := int64(elemOffset) + int64(dataOffset)
 	keyEnd := start + int64(keySize)
 	end := keyEnd + int64(valueSize)
 	if keySize == 0 || keySize > maxKeySize || end > int64(len(page)) {

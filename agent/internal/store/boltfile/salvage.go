@@ -105,8 +105,9 @@ func (w *pageWalker) excludeFreePages() bool {
 	return true
 }
 
-// visitOrphans visits the leaf pages that are in use but unreachable because a page above them is corrupt. Each page is
-// assigned to the first unreadable range that contains its keys. visitOrphans reports whether each had such a range.
+// visitOrphans visits the leaf pages that are in use but unreachable because a page above them is corrupt. A page does
+// not name its bucket, so it is assigned to the first unreadable range that contains its keys. visitOrphans reports
+// whether each page had such a range.
 func (w *pageWalker) visitOrphans() (allAssigned bool) {
 	gaps := w.unreadableRanges
 	allAssigned = true
@@ -195,7 +196,7 @@ func (w *salvageWriter) flush() error {
 			if err != nil {
 				return err
 			}
-			b.FillPercent = 0.95
+			b.FillPercent = 0.95 // most records arrive in key order, so the pages need little room for insertions
 
 			if b.Get(r.k) != nil {
 				continue

@@ -1,6 +1,7 @@
 package boltfile
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -25,7 +26,7 @@ type pageWalker struct {
 	onlyBucket string                               // name of the only bucket to visit; empty means all
 
 	unreadableRanges []keyRange
-	firstErr         error          // first inconsistency found
+	firstErr         error          // first inconsistency found; wraps ErrDamaged
 	recordCounts     map[string]int // by bucket
 }
 
@@ -53,7 +54,7 @@ func (w *pageWalker) walk() {
 	w.checkFreelist()
 	for id := uint64(firstDataPage); id < w.highWater; id++ {
 		if !w.visited[id] { // a corrupt pointer leads to another valid page
-			w.recordError(fmt.Errorf("%w: page %d is neither in use nor free", errDamagedPage, id))
+			w.recordError(fmt.Errorf("corrupt page: page %d is neither in use nor free", id))
 			return
 		}
 	}
@@ -62,7 +63,7 @@ func (w *pageWalker) walk() {
 // visitSubtree visits the B+tree below the page with the given ID, whose keys should lie within bounds.
 // bounds.bucket names the tree. It is empty for the root tree, which lists the buckets.
 func (w *pageWalker) visitSubtree(id uint64, bounds keyRange, depth int) {
-	if id < w.highWater && w.firstPages[id] { // the other reference may be the corrupt one, in any bucket
+	if id < w.highWater && w.firstPages[id] { // referenced twice: the first reference, in any bucket, may be corrupt
 		w.unreadableRanges = append(w.unreadableRanges, keyRange{})
 	}
 
@@ -77,47 +78,52 @@ func (w *pageWalker) visitSubtree(id uint64, bounds keyRange, depth int) {
 // readPage reads a page and its overflow pages into the buffer for the given tree depth.
 func (w *pageWalker) readPage(id uint64, depth int) ([]byte, error) {
 	if !w.isDataPage(id) {
-		return nil, fmt.Errorf("%w: page %d does not exist", errDamagedPage, id)
+		return nil, fmt.Errorf("corrupt page: page %d does not exist", id)
 	}
 	if depth >= maxTreeDepth {
-		return nil, fmt.Errorf("%w: page %d is nested too deeply", errDamagedPage, id)
+		return nil, fmt.Errorf("corrupt page: page %d is nested too deeply", id)
 	}
 	if w.firstPages[id] {
-		return nil, fmt.Errorf("%w: page %d is referenced twice", errDamagedPage, id)
+		return nil, fmt.Errorf("corrupt page: page %d is referenced twice", id)
 	}
 
 	w.firstPages[id] = true
 	if w.markVisited(id) { // the overflow count of an earlier page may be wrong, so this page is still used
-		w.recordError(fmt.Errorf("%w: page %d is also an overflow page", errDamagedPage, id))
+		w.recordError(fmt.Errorf("corrupt page: page %d is also an overflow page", id))
 	}
 
 	page := slices.Grow(w.buffers[depth][:0], int(w.pageSize))[:w.pageSize]
 	w.buffers[depth] = page
 	if _, err := w.file.ReadAt(page, int64(id)*w.pageSize); err != nil {
-		return nil, fmt.Errorf("%w %d: %w", errDamagedPage, id, err)
+		return nil, fmt.Errorf("corrupt page %d: %w", id, err)
 	}
 
 	// The damage may be limited to the page header, so the rest of the page is still used.
 	overflow := overflowCount(page)
 	if pageID(page) != id || overflow >= w.highWater-id {
-		w.recordError(fmt.Errorf("%w %d: header has page ID %d and overflow count %d",
-			errDamagedPage, id, pageID(page), overflow))
+		w.recordError(fmt.Errorf("corrupt page %d: header has page ID %d and overflow count %d",
+			id, pageID(page), overflow))
 		return page, nil
 	}
+	return w.readOverflow(id, page, depth)
+}
 
-	// Read any overflow pages, up to the first one that belongs to something else.
-	for i := range overflow {
-		if w.markVisited(id + 1 + i) {
-			w.recordError(fmt.Errorf("%w: page %d is referenced twice", errDamagedPage, id+1+i))
-			overflow = i
+// readOverflow appends to a page its overflow pages, up to the first one that belongs to something else.
+func (w *pageWalker) readOverflow(id uint64, page []byte, depth int) ([]byte, error) {
+	size := w.pageSize
+	for i := range overflowCount(page) {
+		overflowID := id + 1 + i
+		if w.markVisited(overflowID) {
+			w.recordError(fmt.Errorf("corrupt page: page %d is referenced twice", overflowID))
 			break
 		}
+		size += w.pageSize
 	}
 
-	page = slices.Grow(page, int(overflow)*int(w.pageSize))[:int(overflow+1)*int(w.pageSize)]
+	page = slices.Grow(page, int(size-w.pageSize))[:size]
 	w.buffers[depth] = page
 	if _, err := w.file.ReadAt(page[w.pageSize:], int64(id+1)*w.pageSize); err != nil {
-		return nil, fmt.Errorf("%w %d: %w", errDamagedPage, id, err)
+		return nil, fmt.Errorf("corrupt page %d: %w", id, err)
 	}
 	return page, nil
 }
@@ -125,8 +131,7 @@ func (w *pageWalker) readPage(id uint64, depth int) ([]byte, error) {
 // visitElements visits the records in a leaf page, or the subtrees below a branch page. The arguments are as for
 // visitSubtree.
 func (w *pageWalker) visitElements(page []byte, bounds keyRange, depth int) {
-	count, isLeaf := w.parseHeader(page, bounds)
-	prevEnd := pageHeaderSize + count*elementSize // offset at which the previous element's data ends
+	count, isLeaf := w.checkHeader(page, bounds)
 	prevKey := bounds.lo
 
 	for i := range count {
@@ -140,41 +145,36 @@ func (w *pageWalker) visitElements(page []byte, bounds keyRange, depth int) {
 			elemRange.hi = next.key
 		}
 
-		// A corrupt size or offset makes the element's data overlap its neighbors or leave a gap.
-		followsPrev := ok && elem.start == prevEnd
+		// A corrupt size or offset makes the element's data overlap the next one's, or leave a gap before it.
 		precedesNext := !hasNext || next.start == elem.end
-		prevEnd = elem.end
+		isIntact := ok && precedesNext
 
 		switch {
-		case !followsPrev || !precedesNext:
-			err := fmt.Errorf("%w %d: invalid element %d", errDamagedPage, pageID(page), i)
+		case !isIntact:
+			err := fmt.Errorf("corrupt page %d: invalid element %d", pageID(page), i)
 			w.recordUnreadableRange(elemRange, err)
-			if hasNext {
-				prevEnd = next.start
-			}
-			if isLeaf || !ok { // only a branch element that could be decoded is still worth following
-				continue
-			}
 		case !bounds.isInOrder(elem.key, prevKey, i == 0):
 			// The key is corrupt, but its value or subtree is still usable.
-			err := fmt.Errorf("%w %d: keys out of order", errDamagedPage, pageID(page))
+			err := fmt.Errorf("corrupt page %d: keys out of order", pageID(page))
 			w.recordUnreadableRange(keyRange{bounds.bucket, prevKey, prevKey}, err)
 		default:
 			prevKey = elem.key
 		}
 
-		if isLeaf {
+		// A record is used only if it is intact. A subtree is worth trying anyway, because its pages are checked too.
+		switch {
+		case isLeaf && isIntact:
 			w.visitLeafElement(&elem, elemRange, pageID(page), depth)
-		} else {
+		case !isLeaf && ok:
 			elemRange.lo = elem.key
 			w.visitSubtree(elem.page, elemRange, depth+1)
 		}
 	}
 }
 
-// parseHeader returns the number of elements in a page and whether it is a leaf. If the header is corrupt, it infers
-// both from the elements.
-func (w *pageWalker) parseHeader(page []byte, bounds keyRange) (count int, isLeaf bool) {
+// checkHeader returns the number of elements in a page and whether it is a leaf. If the header is corrupt, it records
+// the damage and infers both from the elements. Either way, the first key directly follows that many elements.
+func (w *pageWalker) checkHeader(page []byte, bounds keyRange) (count int, isLeaf bool) {
 	flags := pageFlags(page)
 	count = elementCount(page)
 	isLeaf = flags == leafPage
@@ -184,7 +184,7 @@ func (w *pageWalker) parseHeader(page []byte, bounds keyRange) (count int, isLea
 		return count, isLeaf
 	}
 
-	err := fmt.Errorf("%w %d: invalid element count %d or flags %x", errDamagedPage, pageID(page), count, flags)
+	err := fmt.Errorf("corrupt page %d: invalid element count %d or flags %x", pageID(page), count, flags)
 	count, isLeaf = guessElements(page)
 	if count == 0 {
 		w.recordUnreadableRange(bounds, err)
@@ -200,7 +200,7 @@ func (w *pageWalker) visitLeafElement(e *element, elemRange keyRange, page uint6
 	case bucket == "":
 		w.visitRootElement(e, depth)
 	case e.flags != 0:
-		err := fmt.Errorf("%w %d: unexpected nested bucket in %.20q", errDamagedPage, page, bucket)
+		err := fmt.Errorf("corrupt page %d: unexpected nested bucket in %.20q", page, bucket)
 		w.recordUnreadableRange(elemRange, err)
 	default:
 		w.recordCounts[bucket]++
@@ -218,7 +218,7 @@ func (w *pageWalker) visitRootElement(e *element, depth int) {
 	for _, known := range w.knownBuckets {
 		// Correct a name with a flipped bit. The bucket would otherwise be ignored, like one of a later release.
 		if IsOneBitOff(known, name) {
-			w.recordError(fmt.Errorf("%w: bucket %s is named %q", errDamagedPage, known, name))
+			w.recordError(fmt.Errorf("corrupt page: bucket %s is named %q", known, name))
 			name = string(known)
 		}
 		isKnown = isKnown || name == string(known)
@@ -239,7 +239,7 @@ func (w *pageWalker) visitBucket(name string, e *element, depth int) {
 
 	bounds := keyRange{bucket: name}
 	if e.flags != bucketLeafFlag || len(e.value) < bucketHeaderSize {
-		w.recordUnreadableRange(bounds, fmt.Errorf("%w: %.20q is not a bucket", errDamagedPage, name))
+		w.recordUnreadableRange(bounds, fmt.Errorf("corrupt page: %.20q is not a bucket", name))
 		return
 	}
 
@@ -254,7 +254,7 @@ func (w *pageWalker) visitBucket(name string, e *element, depth int) {
 	case root != 0:
 		w.visitSubtree(root, bounds, depth+1)
 	case len(inline) < pageHeaderSize || pageFlags(inline) != leafPage:
-		w.recordUnreadableRange(bounds, fmt.Errorf("%w: invalid inline bucket %.20q", errDamagedPage, name))
+		w.recordUnreadableRange(bounds, fmt.Errorf("corrupt page: invalid inline bucket %.20q", name))
 	default:
 		w.visitElements(inline, bounds, depth+1)
 	}
@@ -270,8 +270,7 @@ func (w *pageWalker) checkFreelist() {
 
 	for _, id := range ids {
 		if !w.isDataPage(id) || w.markVisited(id) {
-			w.recordError(fmt.Errorf("%w: freelist contains page %d, which is in use or out of range",
-				errDamagedPage, id))
+			w.recordError(fmt.Errorf("corrupt page: freelist contains page %d, which is in use or out of range", id))
 			return
 		}
 	}
@@ -291,7 +290,7 @@ func (w *pageWalker) readFreelist() ([]uint64, error) {
 		offset += 8
 	}
 	if pageFlags(page) != freelistPage || count > uint64(len(page)-offset)/8 {
-		return nil, fmt.Errorf("%w %d: invalid freelist", errDamagedPage, w.freelist)
+		return nil, fmt.Errorf("corrupt page %d: invalid freelist", w.freelist)
 	}
 
 	ids := make([]uint64, count)
@@ -312,7 +311,7 @@ func (w *pageWalker) markVisited(id uint64) (already bool) {
 // recordError records an inconsistency in the file's structure. Only the first one is kept.
 func (w *pageWalker) recordError(err error) {
 	if w.firstErr == nil {
-		w.firstErr = err
+		w.firstErr = fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
 }
 
@@ -336,8 +335,8 @@ func (r *keyRange) endsAfter(key []byte) bool { return r.hi == nil || string(key
 // isInOrder reports whether key lies in the range and sorts after the previous key. For the first key of a page, the
 // start of the range serves as the previous key, and key may equal it.
 func (r *keyRange) isInOrder(key, prev []byte, isFirst bool) bool {
-	if string(key) == string(prev) {
-		return isFirst && r.endsAfter(key)
-	}
-	return string(key) > string(prev) && r.endsAfter(key)
+	order := bytes.Compare(key, prev)
+	startsRange := isFirst && order == 0
+	followsPrev := order > 0 || startsRange
+	return followsPrev && r.endsAfter(key)
 }
