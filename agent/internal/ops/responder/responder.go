@@ -369,13 +369,12 @@ func (r *Responder) handleBlockedSYN(peer netip.AddrPort) {
 	}
 	if err != nil && r.opts.Warnings.ShouldLog("invite", time.Minute, time.Now()) {
 		r.opts.Log.Warn("cannot redirect blocked client to the reject message", "error", err)
-		return
 	}
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.stats.Knocks++
-	if shouldInvite {
+	if shouldInvite && err == nil {
 		r.stats.Invited++
 	}
 }
