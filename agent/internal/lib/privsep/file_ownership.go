@@ -81,9 +81,12 @@ func chownEntries(dir int, name string, uid, gid int, isSelected func(string) bo
 	defer file.Close()
 
 	entries, listErr := file.Readdirnames(-1)
-	errs := []error{listErr} // the entries that were listed before an error are still changed
+	if listErr != nil {
+		return sharedDirError(name, "unreadable entries"), listErr
+	}
 	slices.Sort(entries)
 
+	var errs []error
 	for _, entry := range entries {
 		if isSelected != nil && !isSelected(entry) {
 			if veto == nil && entry != "lost+found" { // a dedicated file system has this entry too
