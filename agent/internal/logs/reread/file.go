@@ -154,7 +154,7 @@ func scanBackward(f io.ReaderAt, end int64, yield func(preceding, text []byte) b
 			return errScanStopped
 		}
 
-		end = start // the start of the file, or of a line as long as a block
+		end = start // the buffer begins at the start of the file, or holds a line as long as a block
 		if precedingSize > 0 {
 			end += int64(n - len(text)) // the start of text
 		}
