@@ -222,6 +222,7 @@ func (r *replay) printComparison(current, other *blockSet) error {
 		for _, row := range rows {
 			r.printJSON(row)
 		}
+		r.sortBlocks()
 		summary := r.summarize()
 		summary.Comparison = totals
 		r.printJSON(summary)

@@ -19,12 +19,16 @@ import (
 // This file prints the results of a replay: a table of the blocks, the exempt sources, the totals and a conclusion.
 // With -o json, it prints one object for each block and then a replaySummary. With --events, it prints only events.
 
-// printReport prints the blocks, the exemptions and the totals.
-func (r *replay) printReport() {
+// sortBlocks orders the blocks by time, and then by prefix.
+func (r *replay) sortBlocks() {
 	slices.SortStableFunc(r.blocks, func(a, b *simulatedBlock) int {
 		return cmp.Or(a.BlockedAt.Compare(b.BlockedAt), a.Prefix.Compare(b.Prefix))
 	})
+}
 
+// printReport prints the blocks, the exemptions and the totals.
+func (r *replay) printReport() {
+	r.sortBlocks()
 	summary := r.summarize()
 	if r.opts.json {
 		for _, b := range r.blocks {
