@@ -100,36 +100,49 @@ func (db *AbuseIPDB) call(ctx context.Context, method, path string, form io.Read
 	req.Header.Set("Accept", "application/json")
 
 	resp, err := db.client.Do(ctx, req)
-	if resp == nil {
-		return err
-	}
-
-	// A response has the form {"data": {...}}, or {"errors": [{"source": {"parameter": "ip"}, ...}]}.
-	var body struct {
-		Data   json.RawMessage
-		Errors []struct {
-			Source struct{ Parameter string }
-		}
-	}
-	decodeErr := json.Unmarshal(resp.Body, &body) // error pages are not JSON
-
-	// Status 429 has two meanings. For a duplicate report, the error names the "ip" parameter. At the daily rate limit
-	// it names none, and err holds the time to retry.
-	blamesAddress := len(body.Errors) > 0 && body.Errors[0].Source.Parameter == "ip"
-	switch {
-	case resp.Status == http.StatusTooManyRequests && blamesAddress:
+	if isDuplicateReport(resp) {
 		return ErrDuplicateReport
-	case err != nil:
+	}
+	if err != nil {
 		return err
-	case resp.Status == http.StatusUnauthorized || resp.Status == http.StatusForbidden:
+	}
+
+	switch resp.Status {
+	case http.StatusOK:
+		return decodeData(resp.Body, data)
+	case http.StatusUnauthorized, http.StatusForbidden:
 		return hint.New(
 			"check the file set in abuseipdb.key_file; your API keys are at https://www.abuseipdb.com/account/api",
 			"AbuseIPDB rejected the API key")
-	case resp.Status == http.StatusUnprocessableEntity:
+	case http.StatusUnprocessableEntity:
 		return retry.Permanent(errors.New("AbuseIPDB rejected the report"))
-	case resp.Status != http.StatusOK:
-		return fmt.Errorf("AbuseIPDB returned %s", resp.StatusText())
-	case decodeErr != nil || len(body.Data) == 0 || json.Unmarshal(body.Data, data) != nil:
+	}
+	return fmt.Errorf("AbuseIPDB returned %s", resp.StatusText())
+}
+
+// A responseBody has the form {"data": {...}}, or {"errors": [{"source": {"parameter": "ip"}, ...}]}.
+type responseBody struct {
+	Data   json.RawMessage
+	Errors []struct {
+		Source struct{ Parameter string }
+	}
+}
+
+// isDuplicateReport tells the two meanings of status 429 apart. For a duplicate report, the error names the "ip"
+// parameter. At the daily rate limit, it names none.
+func isDuplicateReport(resp *fetch.Response) bool {
+	if resp == nil || resp.Status != http.StatusTooManyRequests {
+		return false
+	}
+	var body responseBody
+	_ = json.Unmarshal(resp.Body, &body) // an error page that is not JSON names no parameter
+	return len(body.Errors) > 0 && body.Errors[0].Source.Parameter == "ip"
+}
+
+// decodeData decodes the "data" field of a successful response into data.
+func decodeData(encoded []byte, data any) error {
+	var body responseBody
+	if json.Unmarshal(encoded, &body) != nil || json.Unmarshal(body.Data, data) != nil {
 		return errors.New("invalid response from AbuseIPDB")
 	}
 	return nil

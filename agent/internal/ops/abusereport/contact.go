@@ -105,22 +105,22 @@ func (c *ContactFinder) Find(ctx context.Context, addr netip.Addr, now time.Time
 	if address := c.lookupDNS(ctx, addr); address != "" {
 		return Contact{address, ContactZone}, nil
 	}
-	if cached, ok := c.lookupCache(addr, now); ok {
-		return cached.toContact()
+	if email, ok := c.lookupCache(addr, now); ok {
+		return rdapContact(email)
 	}
 
 	c.rdapMu.Lock()
 	defer c.rdapMu.Unlock()
-	if cached, ok := c.lookupCache(addr, now); ok { // another goroutine may have cached the result meanwhile
-		return cached.toContact()
+	if email, ok := c.lookupCache(addr, now); ok { // another goroutine may have cached the result meanwhile
+		return rdapContact(email)
 	}
 
-	network, cached, err := c.queryRegistry(ctx, addr, now)
+	email, network, err := c.queryRegistry(ctx, addr, now)
 	if err != nil {
 		return Contact{}, err
 	}
-	c.addToCache(network, cached, now)
-	return cached.toContact()
+	c.addToCache(network, email, now)
+	return rdapContact(email)
 }
 
 // HasContact reports whether contact is the abuse contact for addr. It does not query a registry, and returns
@@ -128,8 +128,7 @@ func (c *ContactFinder) Find(ctx context.Context, addr netip.Addr, now time.Time
 func (c *ContactFinder) HasContact(ctx context.Context, contact string, addr netip.Addr, now time.Time) bool {
 	published := c.lookupDNS(ctx, addr)
 	if published == "" {
-		cached, _ := c.lookupCache(addr, now)
-		published = cached.Address
+		published, _ = c.lookupCache(addr, now)
 	}
 	return strings.EqualFold(published, contact)
 }
@@ -168,29 +167,30 @@ func (c cachedContact) isFresh(now time.Time) bool {
 	return now.Before(c.ExpiresAt) && c.ExpiresAt.Sub(now) <= contactTTL
 }
 
-func (c cachedContact) toContact() (Contact, error) {
-	if c.Address == "" {
+// rdapContact returns the Contact for an email address from a registry, or errNoContact if the registry lists none.
+func rdapContact(email string) (Contact, error) {
+	if email == "" {
 		return Contact{}, errNoContact
 	}
-	return Contact{c.Address, "RDAP"}, nil
+	return Contact{email, "RDAP"}, nil
 }
 
-// lookupCache returns the cached RDAP result for a network that contains addr. A cached network is at most as wide as
-// Network(addr), so it tries each prefix length from there.
-func (c *ContactFinder) lookupCache(addr netip.Addr, now time.Time) (cachedContact, bool) {
+// lookupCache returns the cached RDAP result for a network that contains addr. The email address is empty if the
+// registry lists none. A cached network is at most as wide as Network(addr), so it tries each prefix length from there.
+func (c *ContactFinder) lookupCache(addr netip.Addr, now time.Time) (email string, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for bits := Network(addr).Bits(); bits <= addr.BitLen(); bits++ {
 		network, _ := addr.Prefix(bits)
-		if cached, ok := c.cache[network]; ok && cached.isFresh(now) {
-			return cached, true
+		if cached := c.cache[network]; cached.isFresh(now) {
+			return cached.Address, true
 		}
 	}
-	return cachedContact{}, false
+	return "", false
 }
 
 // addToCache stores an RDAP result and removes the expired ones. If the cache is still full, it is emptied first.
-func (c *ContactFinder) addToCache(network netip.Prefix, cached cachedContact, now time.Time) {
+func (c *ContactFinder) addToCache(network netip.Prefix, email string, now time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -199,7 +199,11 @@ func (c *ContactFinder) addToCache(network netip.Prefix, cached cachedContact, n
 		clear(c.cache)
 	}
 
-	c.cache[network] = cached
+	ttl := contactTTL
+	if email == "" {
+		ttl = noContactTTL
+	}
+	c.cache[network] = cachedContact{Address: email, ExpiresAt: now.Add(ttl)}
 	c.dirty = true
 }
 
@@ -210,16 +214,15 @@ func (c *ContactFinder) Save() ([]byte, bool) {
 	return store.EncodeIfDirty(c.cache, &c.dirty)
 }
 
-// queryRegistry looks up an IP address by RDAP. It returns the contact and the prefix for which the contact may be
-// cached. The caller must hold rdapMu.
+// queryRegistry looks up an IP address by RDAP. It returns the email address of the abuse contact, which is empty if
+// the registry lists none, and the prefix for which that result may be cached. The caller must hold rdapMu.
 func (c *ContactFinder) queryRegistry(
 	ctx context.Context, addr netip.Addr, now time.Time,
-) (prefix netip.Prefix, contact cachedContact, err error) {
+) (email string, prefix netip.Prefix, err error) {
 	// Respect the registry's rate limit. An implausibly long wait results from a wrong clock, and is ignored.
 	if wait := c.transport.retryAt.Sub(now); wait > 0 && wait <= maxRateLimitWait {
 		retryAt := formatUTC(c.transport.retryAt)
-		return prefix, contact, hint.New(manualContactHint,
-			"the registry's rate limit is reached; retry after %s", retryAt)
+		return "", prefix, hint.New(manualContactHint, "the registry's rate limit is reached; retry after %s", retryAt)
 	}
 
 	// The RDAP library does not pass on HTTP errors, so the transport records them during the query.
@@ -227,25 +230,22 @@ func (c *ContactFinder) queryRegistry(
 	req := &rdap.Request{Type: rdap.IPRequest, Query: addr.String()}
 	resp, err := c.rdap.Do(req.WithContext(ctx))
 	if isUnregistered(err) {
-		return Network(addr), cachedContact{ExpiresAt: now.Add(noContactTTL)}, nil
+		return "", Network(addr), nil
 	}
 	if err != nil {
-		err = cmp.Or(c.transport.lastErr, err) // the transport's error is more specific and contains no URL
-		if rateLimit, ok := errors.AsType[*fetch.RetryAfterError](c.transport.lastErr); ok {
+		httpErr := c.transport.lastErr
+		if rateLimit, ok := errors.AsType[*fetch.RetryAfterError](httpErr); ok {
 			c.transport.retryAt = rateLimit.Until
 		}
-		return prefix, contact, hint.New(manualContactHint, "cannot look up the abuse contact: %w", err)
+		cause := cmp.Or(httpErr, err) // the HTTP error is more specific and contains no URL
+		return "", prefix, hint.New(manualContactHint, "cannot look up the abuse contact: %w", cause)
 	}
 
 	network, ok := resp.Object.(*rdap.IPNetwork)
 	if !ok {
-		return prefix, contact, hint.New(manualContactHint, "the registry's RDAP response does not describe a network")
+		return "", prefix, hint.New(manualContactHint, "the registry's RDAP response does not describe a network")
 	}
-	contact = cachedContact{Address: findAbuseAddress(network.Entities, 0), ExpiresAt: now.Add(contactTTL)}
-	if contact.Address == "" {
-		contact.ExpiresAt = now.Add(noContactTTL)
-	}
-	return cachePrefix(network, addr), contact, nil
+	return findAbuseAddress(network.Entities, 0), cachePrefix(network, addr), nil
 }
 
 // isUnregistered reports whether an RDAP query failed because no registry has a network for the address.
@@ -258,17 +258,18 @@ func isUnregistered(err error) bool {
 // because ARIN puts the contact inside the network's registrant.
 func findAbuseAddress(entities []rdap.Entity, depth int) string {
 	const maxDepth = 4
-	for i := range entities {
-		entity := &entities[i]
+	if depth > maxDepth {
+		return ""
+	}
+
+	for _, entity := range entities {
 		if slices.Contains(entity.Roles, "abuse") && entity.VCard != nil {
 			if address := preferredAddress(entity.VCard.Get("email")); address != "" {
 				return address
 			}
 		}
-		if depth < maxDepth {
-			if address := findAbuseAddress(entity.Entities, depth+1); address != "" {
-				return address
-			}
+		if address := findAbuseAddress(entity.Entities, depth+1); address != "" {
+			return address
 		}
 	}
 	return ""

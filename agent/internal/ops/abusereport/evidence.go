@@ -16,7 +16,6 @@ package abusereport
 
 import (
 	"cmp"
-	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -73,13 +72,11 @@ func (e *Evidence) offences() (list []offenceCount) {
 	}
 
 	for abuse := maillog.NotReported + 1; abuse < maillog.NumAbuses; abuse++ {
-		count := counts[abuse]
-		if count == 0 {
-			continue
+		if count := counts[abuse]; count > 0 {
+			wording := offenceTypes[abuse]
+			text := hint.Count(count, wording.singular, wording.plural)
+			list = append(list, offenceCount{count: count, text: text, category: wording.category})
 		}
-		wording := offenceTypes[abuse]
-		text := hint.Count(count, wording.singular, wording.plural)
-		list = append(list, offenceCount{count: count, text: text, category: wording.category})
 	}
 
 	slices.SortStableFunc(list, func(a, b offenceCount) int { return cmp.Compare(b.count, a.count) })
@@ -116,7 +113,7 @@ func (e *Evidence) timeRange() string {
 	if !e.Last.After(e.First) {
 		return formatUTC(e.Last)
 	}
-	return fmt.Sprintf("%s to %s", formatUTC(e.First), formatUTC(e.Last))
+	return formatUTC(e.First) + " to " + formatUTC(e.Last)
 }
 
 // formatUTC formats t in UTC, for recipients in other time zones.

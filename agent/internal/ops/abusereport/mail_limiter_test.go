@@ -83,9 +83,9 @@ func TestFutureTimestampsExpireWithinADay(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		finder.addToCache(Network(source), cachedContact{"desk@example.net", ahead}, ahead)
+		finder.addToCache(Network(source), "desk@example.net", ahead)
 		if cached, ok := finder.lookupCache(source, now); ok {
-			t.Errorf("lookupCache = %+v, want no contact from years ahead", cached)
+			t.Errorf("lookupCache = %q, want no contact from years ahead", cached)
 		}
 	})
 }

@@ -155,10 +155,9 @@ func (s Sender) signatureText() string {
 // lastLineWithPort returns the newest log excerpt that includes the source port, or nil. A provider needs the port and
 // its time to identify the customer behind a shared address.
 func (e *Evidence) lastLineWithPort() (last *maillog.Excerpt) {
-	for i := range e.Lines {
-		line := &e.Lines[i]
+	for _, line := range e.Lines {
 		if line.Port != 0 && (last == nil || line.Time.After(last.Time)) {
-			last = line
+			last = &line
 		}
 	}
 	return last

@@ -145,7 +145,7 @@ func (o *Outbox) ProcessNext(ctx context.Context, now time.Time) bool {
 		return err == nil
 	}
 
-	report := o.nextDueReport(now)
+	report := o.pruneAndPeek(now)
 	if report == nil {
 		return false
 	}
@@ -198,30 +198,27 @@ func (o *Outbox) recordWithdrawal(addr netip.Addr, err error, now time.Time) {
 	}
 }
 
-// nextDueReport drops the reports that are too old. It then returns the head of the queue without removing it, or nil
-// if no report may be sent now.
-func (o *Outbox) nextDueReport(now time.Time) *IPReport {
+// pruneAndPeek drops what has expired. It then returns the head of the queue without removing it, or nil if no report
+// may be sent now.
+func (o *Outbox) pruneAndPeek(now time.Time) *IPReport {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
 	o.expireLocked(now)
-	for len(o.state.Queue) > 0 && now.Sub(o.state.Queue[0].SendAfter) >= maxReportAge {
-		o.state.Queue = o.state.Queue[1:]
-		o.dirty = true
+	if len(o.state.Queue) == 0 {
+		return nil
 	}
 
+	head := o.state.Queue[0]
 	isAtLimit := now.Before(o.state.RateLimitedUntil) || len(o.state.ReportedAt) >= MaxReportsPerDay
-	if o.backoff.Remaining(now) > 0 || isAtLimit {
+	if isAtLimit || o.backoff.Remaining(now) > 0 || now.Before(head.SendAfter) {
 		return nil
 	}
-	if len(o.state.Queue) == 0 || now.Before(o.state.Queue[0].SendAfter) {
-		return nil
-	}
-	return o.state.Queue[0]
+	return head
 }
 
-// expireLocked removes the records of sent reports after a day. It also clamps times that are too far in the future,
-// which were recorded while the clock was wrong.
+// expireLocked removes the records of sent reports after a day, and drops the reports that are a day overdue. It also
+// clamps times that are too far in the future, which were recorded while the clock was wrong.
 func (o *Outbox) expireLocked(now time.Time) {
 	for source, reportedAt := range o.state.ReportedAt {
 		if reportedAt.After(now) {
@@ -240,6 +237,11 @@ func (o *Outbox) expireLocked(now time.Time) {
 	}
 	if o.state.RateLimitedUntil.Sub(now) > maxRateLimitWait {
 		o.state.RateLimitedUntil = now.Add(maxRateLimitWait)
+		o.dirty = true
+	}
+
+	for len(o.state.Queue) > 0 && now.Sub(o.state.Queue[0].SendAfter) >= maxReportAge {
+		o.state.Queue = o.state.Queue[1:]
 		o.dirty = true
 	}
 }
@@ -288,14 +290,16 @@ func (o *Outbox) Status(now time.Time) (s OutboxStatus) {
 	s.Waiting = len(o.state.Queue)
 
 	// If both the rate limit and the backoff delay the next attempt, report the one that ends later.
-	switch limitEnd := o.state.RateLimitedUntil; {
-	case now.Before(limitEnd) && !limitEnd.Before(o.backoff.Next):
+	limitEnd := o.state.RateLimitedUntil
+	backoffEnd := o.backoff.Next
+	switch {
+	case now.Before(backoffEnd) && backoffEnd.After(limitEnd):
+		s.Problem = o.lastError
+		s.Next = backoffEnd
+	case now.Before(limitEnd):
 		s.Problem = "daily rate limit reached"
 		s.Next = limitEnd
 		s.RateLimited = true
-	case now.Before(o.backoff.Next):
-		s.Problem = o.lastError
-		s.Next = o.backoff.Next
 	}
 
 	for _, reportedAt := range o.state.ReportedAt {

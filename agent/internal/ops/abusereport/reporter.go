@@ -201,11 +201,11 @@ func (r *Reporter) Send(
 	r.opts.State.RecordManual(operator, "report", netip.PrefixFrom(d.source, d.source.BitLen()), "to "+d.message.To)
 	r.opts.State.ScheduleCommit()
 
-	// Return the report with the mail server's reply.
+	// Return the report as it was sent.
 	report = d.toAPIReport()
 	report.Sent = now.UTC()
 	const maxReplyLength = 200
-	report.Says = notify.Sanitize(reply, maxReplyLength)
+	report.Says = notify.Sanitize(reply, maxReplyLength) // the mail server's reply
 	return report, nil
 }
 
@@ -261,7 +261,7 @@ func (r *Reporter) checkReportable(addr netip.Addr, now time.Time) error {
 // responsible node is the first that blocked a source in that network, so the abuse contact gets one mail from the
 // whole cluster.
 func (r *Reporter) checkResponsibleNode(addr netip.Addr, now time.Time) error {
-	blocks, _ := r.opts.Table.Inside(Network(addr), 0, now)
+	blocks, _ := r.opts.Table.Inside(Network(addr), 0, now) // 0 means no limit
 	first := FirstBlock(blocks, now)
 	if first.Origin == "" || first.Origin == r.opts.Node {
 		return nil
@@ -272,7 +272,7 @@ func (r *Reporter) checkResponsibleNode(addr netip.Addr, now time.Time) error {
 }
 
 // FirstBlock returns the oldest active block among entries that is based on log evidence. If there is none, it returns
-// the zero Entry, whose Origin is empty. It may modify entries.
+// the zero Entry, whose Origin is empty.
 //
 // The node that created this block, its Origin, is responsible for reporting the source. All nodes have the same
 // entries, so they agree on the result.
@@ -289,17 +289,21 @@ func FirstBlock(entries []block.Entry, now time.Time) (first block.Entry) {
 		}
 	}
 
-	entries = slices.DeleteFunc(entries, func(e block.Entry) bool {
-		isLifted := slices.ContainsFunc(lifts, func(lift block.Entry) bool { return lift.Cancels(&e) })
+	var active []block.Entry
+	for _, e := range entries {
 		isSecondHand := e.List != 0 || e.Cause == block.Feed // the block rests only on a DNSBL or a feed
 		isFromLog := e.Automatic() && !e.Local && !isSecondHand
-		hasEnded := isLifted || !e.Until.After(now) || e.Stamp < unblockedAt
-		return !isFromLog || hasEnded
-	})
-	if len(entries) == 0 {
+		isLifted := slices.ContainsFunc(lifts, func(lift block.Entry) bool { return lift.Cancels(&e) })
+		isActive := e.Until.After(now) && e.Stamp >= unblockedAt && !isLifted
+		if isFromLog && isActive {
+			active = append(active, e)
+		}
+	}
+
+	if len(active) == 0 {
 		return first
 	}
-	return slices.MinFunc(entries, func(a, b block.Entry) int {
+	return slices.MinFunc(active, func(a, b block.Entry) int {
 		return cmp.Or(a.Since.Compare(b.Since), cmp.Compare(a.Origin, b.Origin))
 	})
 }
@@ -387,13 +391,13 @@ func (r *Reporter) neighbourEvidence(
 // previewDraft stores a draft for Send and returns its preview for the operator.
 func (r *Reporter) previewDraft(d draft, contact Contact, now time.Time) control.AbuseReport {
 	report := d.toAPIReport()
-	report.By = contact.Provider
+	report.By = contact.Provider // the service that supplied the contact
 	report.Draft = r.addDraft(d)
 
 	planned := SentMail{Source: d.source, To: d.message.To, Time: r.opts.Table.TrustedNow(now)}
 	// Warn the operator if a daily limit would make Send fail.
 	if err := r.limiter.Check(planned); err != nil {
-		report.Earlier = err.Error()
+		report.Earlier = err.Error() // the limit that earlier reports have used up
 	}
 	return report
 }
@@ -427,25 +431,18 @@ func (r *Reporter) addDraft(d draft) string {
 func (r *Reporter) findDraft(id string, now time.Time) (draft, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	i := slices.IndexFunc(r.drafts, func(d draft) bool { return d.id == id && now.Sub(d.message.Time) < draftTTL })
-	if i < 0 {
-		return draft{}, false
+	for _, d := range r.drafts {
+		if d.id == id && now.Sub(d.message.Time) < draftTTL {
+			return d, true
+		}
 	}
-	return r.drafts[i], true
+	return draft{}, false
 }
 
 // lookupTXT returns the TXT records of a DNS name.
-func (r *Reporter) lookupTXT(ctx context.Context, name string) (texts []string, err error) {
+func (r *Reporter) lookupTXT(ctx context.Context, name string) ([]string, error) {
 	answer, err := r.opts.Resolver.Lookup(ctx, name, dns.TypeTXT)
-	if err != nil {
-		return nil, err
-	}
-	for _, rr := range answer.Records {
-		if txt, ok := rr.(*dns.TXT); ok {
-			texts = append(texts, strings.Join(txt.Txt, ""))
-		}
-	}
-	return texts, nil
+	return answer.Texts(), err
 }
 
 // conflictError returns the API error for a request that is valid but cannot be carried out. hint tells the operator

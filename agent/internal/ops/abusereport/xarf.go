@@ -70,13 +70,14 @@ func encodeXARF(e *Evidence, from Sender) []byte {
 
 	_, domain, _ := strings.Cut(from.Address, "@")
 	reporter := xarfContact{Org: cmp.Or(from.Name, domain), Contact: from.Address, Domain: domain}
+	logText := strings.Join(lines, "\n") + "\n"
 	excerpts := xarfEvidence{
 		Type:        "text/plain",
 		Description: "mail server log excerpts",
-		Payload:     base64.StdEncoding.EncodeToString([]byte(strings.Join(lines, "\n") + "\n")),
+		Payload:     base64.StdEncoding.EncodeToString([]byte(logText)),
 	}
 
-	data, err := json.MarshalIndent(xarfReport{
+	report := xarfReport{
 		Version:        xarfVersion,
 		ID:             newUUID(),
 		Time:           lastWithPort.Time.UTC(),
@@ -91,7 +92,9 @@ func encodeXARF(e *Evidence, from Sender) []byte {
 		LastSeen:       e.Last.UTC(),
 		EvidenceSource: "automated_filter",
 		Evidence:       []xarfEvidence{excerpts},
-	}, "", "  ")
+	}
+
+	data, err := json.MarshalIndent(report, "", "  ")
 	if err != nil {
 		return nil // encoding fails only if a year is out of range; the mail is then sent without XARF
 	}
