@@ -126,7 +126,7 @@ func (s *sender) decay(now uint32) {
 		return
 	}
 
-	remainingShare := float32(math.Exp2(-float64(now-s.DecayedAt) / (halfLifeHours * 3600)))
+	remainingShare := float32(math.Exp2(-float64(now-s.DecayedAt) / (halfLifeHours * secondsPerHour)))
 	for i := range s.Points {
 		s.Points[i] *= remainingShare
 	}
@@ -159,7 +159,7 @@ func (s *sender) scoreVolume(ratio float64) {
 // countRecipient counts a recipient. It returns the approximate number of recipients in the last 60 minutes, and
 // whether this is the first recipient in the current clock hour.
 func (s *sender) countRecipient(now uint32) (lastHour uint32, isFirstInHour bool) {
-	hour := now / 3600
+	hour := now / secondsPerHour
 	isFirstInHour = hour > s.Hour || s.RecipientsThisHour == 0
 
 	// Start a new hour if necessary. A late event from the previous hour counts toward the current one.
@@ -178,22 +178,25 @@ func (s *sender) countRecipient(now uint32) (lastHour uint32, isFirstInHour bool
 	s.Today.PeakPerHour = max(s.Today.PeakPerHour, s.RecipientsThisHour)
 
 	// The previous hour counts in proportion to its overlap with the last 60 minutes.
-	overlap := uint64(3600 - now%3600)
-	return s.RecipientsThisHour + uint32(uint64(s.RecipientsPrevHour)*overlap/3600), isFirstInHour
+	overlapSeconds := uint64(secondsPerHour - now%secondsPerHour)
+	fromPrevHour := uint64(s.RecipientsPrevHour) * overlapSeconds / secondsPerHour
+	return s.RecipientsThisHour + uint32(fromPrevHour), isFirstInHour
 }
 
 // isUnusualHour reports whether the account has sent no mail at this time of day, nor in the hour before or after it.
 // hour counts from the Unix epoch, and activeHours is a profile's ActiveHours.
 func isUnusualHour(activeHours, hour uint32) bool {
-	nearbyHours := uint32(1)<<(hour%24) | 1<<((hour+1)%24) | 1<<((hour+23)%24)
-	return activeHours&nearbyHours == 0
+	current, next, previous := hour%24, (hour+1)%24, (hour+23)%24
+	return activeHours&(1<<previous|1<<current|1<<next) == 0
 }
 
 // expire advances the history to the given period. Each period that has begun since the last call reuses the slot of
 // one that is now too old, so that slot is cleared.
 func (s *sender) expire(period uint32) {
-	for n := min(int(period)-int(s.Period), numPeriods); n > 0; n-- {
-		s.History[(int(period)-n+1)%numPeriods] = profile{}
+	newPeriods := int(period) - int(s.Period)
+	for age := range min(newPeriods, numPeriods) {
+		slot := (int(period) - age) % numPeriods
+		s.History[slot] = profile{}
 	}
 	s.Period = max(s.Period, period)
 }

@@ -107,8 +107,8 @@ func TestRestoreReadsShardVersion1(t *testing.T) {
 	record = appendBinary(record, want.sender)
 
 	var restored shard
-	if !restored.restore(record) {
-		t.Fatal("restore = false, want true")
+	if !restored.decode(record) {
+		t.Fatal("decode = false, want true")
 	}
 
 	if diff := cmp.Diff(map[uint64]*account{key: want}, restored.accounts, cmp.AllowUnexported(account{})); diff != "" {

@@ -17,9 +17,9 @@ const maxRecentHashes = 1 << 16 // hashes per generation
 // hashMultiplier spreads the bits of a hash. It is 2^64 divided by the golden ratio.
 const hashMultiplier = 0x9e3779b97f4a7c15
 
-// isFirstDeliveryResult reports whether out is the first delivery result for its message and recipient. A deferred
-// delivery has a result for each attempt but must be counted once, so this function also records deferrals.
-func (d *Detector) isFirstDeliveryResult(out *maillog.Outgoing) bool {
+// recordAttempt records a delivery attempt and reports whether it is the first for its message and recipient. A
+// deferred delivery has a result for each attempt but must be counted once.
+func (d *Detector) recordAttempt(out *maillog.Outgoing) (isFirst bool) {
 	key := out.Message ^ out.To*hashMultiplier
 	_, wasDeferred := d.deferredDeliveries.Get(key)
 	if out.Result == maillog.Deferred {
@@ -28,9 +28,9 @@ func (d *Detector) isFirstDeliveryResult(out *maillog.Outgoing) bool {
 	return !wasDeferred
 }
 
-// isRepeatedFailure records a delivery failure and reports whether the account's mail to this recipient has failed
-// before. This way, a program that mails a nonexistent mailbox every minute is charged with only one failure.
-func (d *Detector) isRepeatedFailure(accountKey uint64, out *maillog.Outgoing) bool {
+// recordFailure records a delivery failure and reports whether the account's mail to this recipient has failed before.
+// This way, a program that mails a nonexistent mailbox every minute is charged with only one failure.
+func (d *Detector) recordFailure(accountKey uint64, out *maillog.Outgoing) (isRepeat bool) {
 	to := out.To
 	if to == 0 { // the whole message was rejected
 		to = out.Message

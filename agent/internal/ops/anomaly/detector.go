@@ -27,7 +27,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-const day = 24 * 3600 // in seconds
+const (
+	secondsPerHour = 3600
+	day            = 24 * secondsPerHour // in seconds
+)
 
 // Options configure a Detector.
 type Options struct {
@@ -94,7 +97,7 @@ func (d *Detector) ObserveDelivery(out *maillog.Outgoing) (alarm Alarm, ok bool)
 	key := d.accountKey(out.SenderKind, name)
 
 	// A recipient that is deferred again has been scored already. The result only shows that the mail is still queued.
-	isFirstResult := d.isFirstDeliveryResult(out)
+	isFirstResult := d.recordAttempt(out)
 	if !isFirstResult && out.Result == maillog.Deferred {
 		d.recordDeferred(key, out)
 		return alarm, false
@@ -114,19 +117,30 @@ func (d *Detector) ObserveDelivery(out *maillog.Outgoing) (alarm Alarm, ok bool)
 		d.scoreRecipient(a, out, now)
 	}
 
-	// Collect the details that an alarm would report.
 	s := a.sender
-	details := d.suspectFor(key, s, out, name)
+	if !s.hasAlarm() && s.totalPoints() < minSuspectPoints {
+		delete(d.suspects, key)
+		return alarm, false
+	}
+
+	// The score is elevated, so collect the details that an alarm would report.
+	details := d.trackSuspect(key, s, out, name)
 	isNewRecipient := !d.recipients.isKnown(recipientHash(out))
 	details.record(out, s, isFirstResult, isNewRecipient)
+
+	// An account has one alarm at a time. A few messages from the owner's mail client raise none, because they may be a
+	// mailing with many Bcc recipients.
+	mayBeBccMailing := isOwnersClient && len(details.queueIDs) <= maxBccMessages
+	if s.hasAlarm() || mayBeBccMailing {
+		return alarm, false
+	}
 
 	// Owners send mailings to many new recipients too, so their own mail client needs more evidence for an alarm.
 	threshold := d.alarmThreshold(a, out, now)
 	if isOwnersClient && out.SenderKind == maillog.ByLogin && details.newRecipients <= maxMailingSize {
 		threshold += knownClientMargin
 	}
-	mayBeBccMailing := isOwnersClient && len(details.queueIDs) <= maxBccMessages
-	if s.hasAlarm() || s.totalPoints() < threshold || mayBeBccMailing {
+	if s.totalPoints() < threshold {
 		return alarm, false
 	}
 
@@ -181,7 +195,12 @@ func senderName(out *maillog.Outgoing) string {
 // initSender sets up the sending state of an account when it sends its first message. It also scores the networks of
 // today's earlier logins, which could not be scored without that state.
 func (d *Detector) initSender(a *account, now uint32) {
-	a.sender = &sender{Day: uint16(now / day), Period: now / d.periodSeconds, Hour: now / 3600, DecayedAt: now}
+	a.sender = &sender{
+		Day:       uint16(now / day),
+		Period:    now / d.periodSeconds,
+		Hour:      now / secondsPerHour,
+		DecayedAt: now,
+	}
 	if d.siteBaseline.FirstMailAt == 0 {
 		d.siteBaseline.FirstMailAt = now
 	}
@@ -212,18 +231,21 @@ func isInternal(addr netip.Addr) bool {
 // usual networks are still being learned, gets only a few points.
 func (d *Detector) scoreNetwork(a *account, now uint32, novelty networkNovelty) {
 	s := a.sender
-	if !a.isLearning(now) {
-		d.scoreSignal(s, sigNewProvider, novelty == networkOfNewProvider)
-		if novelty != networkOfNewProvider {
-			d.scoreSignal(s, sigNewNetwork, novelty == newNetworkOfKnownProvider)
+	isNewProvider := novelty == networkOfNewProvider
+	isNewNetwork := novelty == newNetworkOfKnownProvider
+
+	if a.isLearning(now) {
+		s.Today.Rates[sigNewProvider].recordObservation(isNewProvider)
+		s.Today.Rates[sigNewNetwork].recordObservation(isNewNetwork)
+		if isNewProvider {
+			s.addPoints(sigNewProvider, learningNetworkPoints)
 		}
 		return
 	}
 
-	s.Today.Rates[sigNewProvider].recordObservation(novelty == networkOfNewProvider)
-	s.Today.Rates[sigNewNetwork].recordObservation(novelty == newNetworkOfKnownProvider)
-	if novelty == networkOfNewProvider {
-		s.addPoints(sigNewProvider, learningNetworkPoints)
+	d.scoreSignal(s, sigNewProvider, isNewProvider)
+	if !isNewProvider { // the second signal applies only to the networks of known providers
+		d.scoreSignal(s, sigNewNetwork, isNewNetwork)
 	}
 }
 
@@ -240,11 +262,16 @@ func (d *Detector) scoreDeliveryResult(key uint64, a *account, out *maillog.Outg
 		return
 	}
 
-	// A failure is no evidence against the account if it has another explanation. isRepeatedFailure records it.
-	isExplained := failed && (d.rejections.rejectsAll(out.Domain, now) || d.isRepeatedFailure(key, out))
-	if !isExplained {
-		d.scoreSignal(a.sender, sigDeliveryFailure, failed)
+	// A failure is no evidence against the account if the domain rejects all mail, or if it was counted before.
+	if failed {
+		if d.rejections.rejectsAll(out.Domain, now) {
+			return
+		}
+		if isRepeat := d.recordFailure(key, out); isRepeat {
+			return
+		}
 	}
+	d.scoreSignal(a.sender, sigDeliveryFailure, failed)
 }
 
 func isDeliveryFailure(out *maillog.Outgoing) bool {
@@ -259,10 +286,11 @@ func (d *Detector) scoreRecipient(a *account, out *maillog.Outgoing, now uint32)
 	lastHour, isFirstInHour := s.countRecipient(now)
 
 	if isFirstInHour {
+		hour := now / secondsPerHour
 		if usual.ActiveHours != 0 { // without a history, no hour is unusual
-			d.scoreSignal(s, sigUnusualHour, isUnusualHour(usual.ActiveHours, now/3600))
+			d.scoreSignal(s, sigUnusualHour, isUnusualHour(usual.ActiveHours, hour))
 		}
-		s.Today.ActiveHours |= 1 << (now / 3600 % 24)
+		s.Today.ActiveHours |= 1 << (hour % 24)
 	}
 
 	s.scoreVolume(float64(lastHour) / d.usualPeakPerHour(&usual))
@@ -340,10 +368,11 @@ func (d *Detector) advanceAccount(a *account, now uint32) {
 	}
 
 	period := uint32(s.Day) * day / d.periodSeconds // the period of the day that has ended
+	periodsAgo := now/d.periodSeconds - period
 	switch {
 	case s.hasAlarm() && now-s.AlarmedAt < ignoredAlarmTimeout:
 		a.forgetSinceAlarm()
-	case now/d.periodSeconds-period < numPeriods: // that period is still within the retention time
+	case periodsAgo < numPeriods: // the day is still within the retention time
 		s.History[period%numPeriods].add(s.Today)
 		d.siteBaseline.addDailyProfile(&s.Today)
 	}

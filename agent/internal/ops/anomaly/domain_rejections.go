@@ -13,7 +13,7 @@ type deliveryCounts struct {
 }
 
 const (
-	rejectionWindow     = 6 * 3600 // how long a domain's rejections are counted, in seconds
+	rejectionWindow     = 6 * secondsPerHour // how long a domain's rejections are counted, in seconds
 	maxRejectingDomains = 1 << 12
 
 	// A domain appears to reject all mail if its rejections reach this number and exceed this share.

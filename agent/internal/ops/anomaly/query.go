@@ -28,13 +28,12 @@ func (d *Detector) MailStats(at time.Time, names ...string) *control.AccountMail
 }
 
 func (s *sender) mailStats(now uint32) *control.AccountMail {
-	usual := s.baseline()
 	stats := &control.AccountMail{
-		Usual:  int(usual.PeakPerHour),
+		Usual:  int(s.baseline().PeakPerHour), // recipients per hour
 		Points: int(s.totalPoints()),
 		Limit:  alarmThresholdPoints,
 	}
-	if now/3600 == s.Hour { // otherwise the count is from an earlier hour
+	if now/secondsPerHour == s.Hour { // otherwise the count is from an earlier hour
 		stats.Hour = int(s.RecipientsThisHour)
 	}
 
@@ -121,12 +120,16 @@ func (d *Detector) Tick(at time.Time) {
 		// Delete the accounts that were idle for the whole retention time. Other idle accounts are advanced here,
 		// because no event of their own expires their data.
 		for key, a := range s.accounts {
-			if now > a.lastSeen && now-a.lastSeen >= numPeriods*d.periodSeconds {
+			idleSeconds := now - a.lastSeen
+			switch {
+			case now > a.lastSeen && idleSeconds >= numPeriods*d.periodSeconds:
 				delete(s.accounts, key)
 				delete(d.suspects, key)
 				s.dirty = true
-			} else if now-a.lastSeen > day && d.advanceIdleAccount(a, now) {
-				s.dirty = true
+			case idleSeconds > day:
+				if changed := d.advanceIdleAccount(a, now); changed {
+					s.dirty = true
+				}
 			}
 		}
 	}
@@ -134,14 +137,15 @@ func (d *Detector) Tick(at time.Time) {
 
 // advanceIdleAccount advances an idle account to now and reports whether that changed it.
 func (d *Detector) advanceIdleAccount(a *account, now uint32) bool {
-	before := *a
+	oldNetworks := a.networks
+	var oldSender sender
 	if a.sender != nil {
-		senderCopy := *a.sender
-		before.sender = &senderCopy
+		oldSender = *a.sender
 	}
+
 	d.advanceAccount(a, now)
-	senderChanged := a.sender != nil && *a.sender != *before.sender
-	return senderChanged || a.networks != before.networks
+	senderChanged := a.sender != nil && *a.sender != oldSender
+	return senderChanged || a.networks != oldNetworks
 }
 
 // senderKinds lists the kinds of account that a name can refer to.

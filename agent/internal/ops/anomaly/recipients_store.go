@@ -90,19 +90,22 @@ func (f *periodFilter) words(c chunk) []uint64 {
 func (r *recipientSet) restore(saved func(name string) []byte, now, periodSeconds uint32) (valid bool) {
 	valid = true
 
-	// Load the filters.
+	// Load the filters. A chunk that cannot be used is marked as changed, so that the next save deletes it.
 	for slot := range r.filters {
 		for layer := range maxFilterLayers {
 			for index := range 1 << layer {
 				c := chunk{slot, layer, index}
 				data := saved(c.name())
-				if data == nil || r.loadChunk(c, data, now/periodSeconds) {
-					continue
+				switch {
+				case data == nil: // never saved
+				case len(data) != filterChunkSize:
+					valid = false
+					r.markChanged(c)
+				case isExpiredChunk(c, data, now/periodSeconds):
+					r.markChanged(c)
+				default:
+					r.loadChunk(c, data)
 				}
-
-				// The chunk has expired or, if its size is wrong, is damaged. The next save deletes it.
-				r.markChanged(c)
-				valid = valid && len(data) == filterChunkSize
 			}
 		}
 	}
@@ -136,29 +139,26 @@ func (r *recipientSet) restore(saved func(name string) []byte, now, periodSecond
 	return valid
 }
 
-// loadChunk copies a chunk into its filter, adding layers as needed. It returns false if the chunk is expired or
-// damaged.
-func (r *recipientSet) loadChunk(c chunk, data []byte, currentPeriod uint32) bool {
-	if len(data) != filterChunkSize {
-		return false
-	}
+// isExpiredChunk reports whether a filter chunk is from a period other than the retained one that its slot holds.
+func isExpiredChunk(c chunk, data []byte, currentPeriod uint32) bool {
 	period := byteOrder.Uint32(data)
-	if period > currentPeriod || currentPeriod-period >= numPeriods || period%numPeriods != uint32(c.slot) {
-		return false
-	}
+	isRetained := period <= currentPeriod && currentPeriod-period < numPeriods
+	return !isRetained || period%numPeriods != uint32(c.slot)
+}
 
-	r.period = max(r.period, period)
+// loadChunk copies a chunk of filterChunkSize bytes into its filter, adding layers as needed.
+func (r *recipientSet) loadChunk(c chunk, data []byte) {
 	filter := &r.filters[c.slot]
-	filter.period = period
+	filter.period = byteOrder.Uint32(data)
+	r.period = max(r.period, filter.period)
 	for len(filter.Layers) <= c.layer {
-		filter.Layers = append(filter.Layers, make([]uint64, firstFilterLayerWords<<len(filter.Layers)))
+		layerWords := firstFilterLayerWords << len(filter.Layers)
+		filter.Layers = append(filter.Layers, make([]uint64, layerWords))
 		filter.Keys = 0
 	}
 
 	words := filter.words(c)
-	if !decodeAll(data[chunkHeaderSize:], words) {
-		return false
-	}
+	decodeAll(data[chunkHeaderSize:], words) // cannot fail, because the sizes are equal
 
 	// The filter needs the number of recipients in its last layer to know when that is full. The number is not stored,
 	// so estimate it.
@@ -167,5 +167,4 @@ func (r *recipientSet) loadChunk(c chunk, data []byte, currentPeriod uint32) boo
 			filter.Keys += bits.OnesCount64(word) / 4 // each recipient sets four bits
 		}
 	}
-	return true
 }

@@ -86,13 +86,18 @@ func (d *Detector) Restore(saved func(name string) []byte, at time.Time) (err er
 	defer d.mu.Unlock()
 
 	for n := range numShards {
-		if !d.accounts.shards[n].restore(saved(shardKey(n))) {
+		s := &d.accounts.shards[n]
+		data := saved(shardKey(n))
+		if data != nil && !s.decode(data) {
+			// The next Save overwrites a damaged shard, so that the error is not reported again on every start.
+			s.accounts = nil
+			s.dirty = true
 			err = errCorruptState
 		}
 	}
 
 	if data := saved(siteKey); data != nil {
-		site := newSiteBaseline()
+		var site siteBaseline
 		fields, hasKnownVersion := bytes.CutPrefix(data, []byte{siteVersion})
 		if hasKnownVersion && decodeAll(fields, &site) && site.isValid() {
 			d.siteBaseline = site
@@ -130,17 +135,6 @@ func (s *shard) encode() []byte {
 		}
 	}
 	return data
-}
-
-// restore loads the output of encode, which may be nil, and reports whether it was valid. A damaged shard is emptied
-// and overwritten by the next Save, so that the error is not reported again on every start.
-func (s *shard) restore(data []byte) bool {
-	if data == nil || s.decode(data) {
-		return true
-	}
-	s.accounts = nil
-	s.dirty = true
-	return false
 }
 
 // decode replaces the accounts of the shard by those in the output of encode, and reports whether that was valid.

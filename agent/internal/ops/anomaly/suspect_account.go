@@ -55,14 +55,10 @@ type Alarm struct {
 	QueueIDs []string // MTA queue IDs of the messages, oldest first
 }
 
-// suspectFor returns the record in which details for a possible alarm about a sender are collected. If the sender has
-// no alarm and fewer than minSuspectPoints, it deletes any record and returns a blank one that is not retained.
-func (d *Detector) suspectFor(key uint64, s *sender, out *maillog.Outgoing, name string) *suspect {
+// trackSuspect marks the record of a suspect as active and returns it. It starts a new record if there is none, or if
+// the account has no alarm and was idle for suspectIdleTimeout.
+func (d *Detector) trackSuspect(key uint64, s *sender, out *maillog.Outgoing, name string) *suspect {
 	sus := d.suspects[key]
-	if !s.hasAlarm() && s.totalPoints() < minSuspectPoints {
-		delete(d.suspects, key)
-		return &suspect{}
-	}
 	if sus != nil && (s.hasAlarm() || out.Time.Sub(sus.lastActive) < suspectIdleTimeout) {
 		sus.lastActive = out.Time
 		return sus
@@ -114,8 +110,7 @@ func (sus *suspect) record(out *maillog.Outgoing, s *sender, isFirstResult, isNe
 	newNetworksToday := s.Today.Rates[sigNewProvider].Hits + s.Today.Rates[sigNewNetwork].Hits
 	sus.newNetworks = max(sus.newNetworks, int(newNetworksToday))
 	sus.peakPerHour = max(sus.peakPerHour, s.RecipientsThisHour)
-	usual := s.baseline()
-	sus.baselinePeak = usual.PeakPerHour
+	sus.baselinePeak = s.baseline().PeakPerHour
 	sus.sentAtUnusualHour = s.Points[sigUnusualHour] > 0
 
 	if isNewRecipient {
