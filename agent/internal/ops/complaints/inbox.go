@@ -137,7 +137,7 @@ func (in *Inbox) Complain(ctx context.Context, caller string, req control.Compla
 	// Report success for an asynchronous complaint. The script that submitted it cannot act on an error, and the MTA
 	// that runs the script might bounce the mail.
 	if apiErr, ok := errors.AsType[*control.Error](err); ok && req.Later {
-		return control.ComplaintResult{Words: apiErr.Text}, nil
+		return control.ComplaintResult{Words: apiErr.Text}, nil // Words is the message for the user
 	}
 	return response, err
 }
@@ -353,13 +353,12 @@ func (in *Inbox) nextBatch() []*pendingComplaint {
 	defer in.mu.Unlock()
 
 	n := min(len(in.queue), maxBatchSize)
-	batch := in.queue[:n:n]
+	in.currentBatch = in.queue[:n:n]
 	in.queue = in.queue[n:]
 	if len(in.queue) == 0 {
 		in.queue = nil // releases the array
 	}
-	in.currentBatch = batch
-	return batch
+	return in.currentBatch
 }
 
 // verifyBatch searches the log for the messages of a batch of complaints, and counts those that it finds. It completes
@@ -381,32 +380,43 @@ func (in *Inbox) verifyBatch(ctx context.Context, batch []*pendingComplaint) {
 
 	for i, pending := range batch {
 		proof := &found.Evidence[i]
-		var err error
 		switch {
-		case !proof.Found && pending.Alternative != nil:
-			err = in.requeueAsFeedback(pending)
-			if err == nil {
-				handled++
-				continue
+		case proof.Found:
+			response, err := in.handleLogged(pending, proof)
+			pending.response = response
+			in.complete(pending, err)
+		case pending.Alternative != nil: // the report has a second interpretation, which a later batch tries
+			if err := in.requeueAsFeedback(pending); err != nil {
+				in.complete(pending, err)
 			}
-		case !proof.Found:
-			err = notFoundError(pending, &found)
-		case pending.IsFeedbackReport:
-			pending.response, err = in.handleFeedback(pending.Complaint, proof)
-		case proof.Outbound:
-			err = rejectf(CauseLocalSender, hintCheckAccounts, "the message was sent by one of your own users")
-		case pending.WasResent(proof.Sender):
-			err = rejectf(CauseMailingList, hintContactList,
-				"the message was resent by a local mailing list or program; %s did not send it to this user",
-				pending.Client)
 		default:
-			pending.response, err = in.countVerifiedComplaint(pending)
+			in.complete(pending, notFoundError(pending.Complaint, &found))
 		}
-
-		pending.err = in.recordRejection(err)
-		close(pending.done)
 		handled++
 	}
+}
+
+// complete ends the verification of a complaint, and wakes the request that waits for it. err is nil on success.
+func (in *Inbox) complete(pending *pendingComplaint, err error) {
+	pending.err = in.recordRejection(err)
+	close(pending.done)
+}
+
+// handleLogged acts on a complaint whose message was found in the log.
+func (in *Inbox) handleLogged(
+	pending *pendingComplaint, proof *logsearch.MessageEvidence,
+) (result control.ComplaintResult, err error) {
+	switch {
+	case pending.IsFeedbackReport:
+		return in.handleFeedback(pending.Complaint, proof)
+	case proof.Outbound:
+		return result, rejectf(CauseLocalSender, hintCheckAccounts, "the message was sent by one of your own users")
+	case pending.WasResent(proof.Sender):
+		return result, rejectf(CauseMailingList, hintContactList,
+			"the message was resent by a local mailing list or program; %s did not send it to this user",
+			pending.Client)
+	}
+	return in.countVerifiedComplaint(pending)
 }
 
 var errInternal = &control.Error{
@@ -427,24 +437,26 @@ func (in *Inbox) requeueAsFeedback(pending *pendingComplaint) error {
 }
 
 // notFoundError explains why the log does not confirm a complaint.
-func notFoundError(pending *pendingComplaint, found *logsearch.MessageResults) error {
+func notFoundError(c *Complaint, found *logsearch.MessageResults) error {
 	// Describe the message, as in "message 4Bx1Zk2Yq from 192.0.2.7".
 	description := "message"
-	if len(pending.QueueIDs) > 0 {
-		description += " " + strings.Join(pending.QueueIDs, " or ")
+	if len(c.QueueIDs) > 0 {
+		description += " " + strings.Join(c.QueueIDs, " or ")
 	}
-	if pending.MessageID != "" {
-		description += " with Message-ID " + pending.MessageID
+	if c.MessageID != "" {
+		description += " with Message-ID " + c.MessageID
 	}
-	if pending.Client.IsValid() {
-		description += " from " + pending.Client.String()
+	if c.Client.IsValid() {
+		description += " from " + c.Client.String()
 	}
 
-	arrival := control.LocalTime(pending.LatestArrival)
+	arrival := control.LocalTime(c.LatestArrival)
 	since := control.LocalTime(found.SearchedSince)
-	isBeforeLog := !pending.LatestArrival.IsZero() && pending.LatestArrival.Before(found.SearchedSince)
+	// A message without an arrival time is not known to be older than the log, but may be in a part that is unreadable.
+	mayBeBeforeLog := c.LatestArrival.Before(found.SearchedSince)
+	isBeforeLog := mayBeBeforeLog && !c.LatestArrival.IsZero()
 	switch {
-	case len(found.ReadErrors) > 0 && pending.LatestArrival.Before(found.SearchedSince):
+	case mayBeBeforeLog && len(found.ReadErrors) > 0:
 		return rejectf(CauseOlderThanLog, "",
 			"cannot search for the %s: %s", description, hint.Text(found.ReadErrors[0]))
 	case found.SearchedSince.IsZero():
@@ -459,9 +471,9 @@ func notFoundError(pending *pendingComplaint, found *logsearch.MessageResults) e
 	}
 
 	remedy := ""
-	if pending.ReceivedBy != "" {
+	if c.ReceivedBy != "" {
 		remedy = fmt.Sprintf("the message was received by %.100q; "+
-			"if that is another of your hosts, submit the complaint there", pending.ReceivedBy)
+			"if that is another of your hosts, submit the complaint there", c.ReceivedBy)
 	}
 	return rejectf(CauseNotInLog, remedy, "the mail log has no accepted %s since %s", description, since)
 }

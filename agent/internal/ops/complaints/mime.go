@@ -51,7 +51,6 @@ func splitMail(text []byte) (h header, body []byte) {
 			h[len(h)-1].value = string(value)
 		}
 	}
-	defer finishField()
 
 	rest := text
 	for len(rest) > 0 {
@@ -59,7 +58,7 @@ func splitMail(text []byte) (h header, body []byte) {
 		line, rest, _ = bytes.Cut(rest, []byte("\n"))
 		line = bytes.TrimRight(line, "\r")
 		if len(line) == 0 {
-			return h, rest
+			break
 		}
 
 		if len(h) > maxFields || len(text)-len(rest) > maxHeaderSize {
@@ -67,7 +66,8 @@ func splitMail(text []byte) (h header, body []byte) {
 		}
 
 		if line[0] == ' ' || line[0] == '\t' { // a continuation line
-			value = append(append(value, ' '), bytes.TrimSpace(line)...)
+			value = append(value, ' ')
+			value = append(value, bytes.TrimSpace(line)...)
 			continue
 		}
 
@@ -79,7 +79,9 @@ func splitMail(text []byte) (h header, body []byte) {
 			value = append(value[:0], bytes.TrimSpace(valueStart)...)
 		}
 	}
-	return h, nil
+
+	finishField()
+	return h, rest
 }
 
 // isFieldName reports whether b is a valid header field name (RFC 5322, section 2.2).
@@ -121,19 +123,25 @@ func (p *mimeParts) collectParts(h header, body io.Reader, depth int) {
 		p.collectMultipart(multipart.NewReader(body, params["boundary"]), depth)
 	case mediaType == "message/feedback-report":
 		if p.feedbackFields == nil {
-			p.feedbackFields, _ = splitMail(trimPreamble(decodeBody(h, body)))
+			p.feedbackFields = embeddedHeader(h, body)
 		}
 	case slices.Contains(messageTypes, mediaType), isMailFile(h, params):
 		if p.attachedHeader != nil {
 			return
 		}
-		inner, _ := splitMail(trimPreamble(decodeBody(h, body)))
-		if isMail(inner) {
+		if inner := embeddedHeader(h, body); isMail(inner) {
 			p.attachedHeader = inner
 		}
 	case mediaType == "text/plain", mediaType == "":
 		p.texts = append(p.texts, decodeBody(h, body))
 	}
+}
+
+// embeddedHeader returns the header fields with which the body of a part begins. h is the part's own header.
+func embeddedHeader(h header, body io.Reader) header {
+	text := decodeBody(h, body)
+	inner, _ := splitMail(trimPreamble(text))
+	return inner
 }
 
 // messageTypes lists the media types of an attached message or its header.

@@ -83,13 +83,31 @@ func Parse(text []byte, isInternal func(netip.Addr) bool, isFromJunk bool) (*Com
 	if parts.feedbackFields != nil || isOldMicrosoftReport {
 		return parseReport(&parts, isInternal)
 	}
+	return parseInformal(h, &parts, isInternal, isFromJunk)
+}
 
-	// The input is not a formal report. Where it came from helps to decide whether it is an informal one or the spam.
-	complaint, err := findClient(h, isInternal)
-	if !isFromJunk && parts.attachedHeader == nil {
-		report, reportErr := parseInlineReport(h, &parts, err, isInternal)
-		if report != nil || reportErr != nil {
-			return report, reportErr
+// parseInformal parses a message that is not a formal report. Where it came from and whom it is addressed to decide
+// whether it is an informal report or the spam itself.
+func parseInformal(h header, parts *mimeParts, isInternal func(netip.Addr) bool, isFromJunk bool) (*Complaint, error) {
+	complaint, originErr := findClient(h, isInternal)
+	isExternal := originErr == nil
+	isLocal := !isExternal && originErr.Cause == CauseLocalSender
+	hasAttachment := parts.attachedHeader != nil
+
+	// The message may be a report that quotes the spam in its text, unless it was fetched from an external mailbox.
+	wasDeliveredHere := isExternal || isLocal || h.get("received") == ""
+	if wasDeliveredHere && !isFromJunk && !hasAttachment {
+		quoted, err := findReportedHeader(h, parts.texts, isExternal, isInternal)
+		if err != nil {
+			return nil, err
+		}
+		if quoted != nil {
+			parts.attachedHeader = quoted
+			report, err := parseReport(parts, isInternal)
+			if err == nil && isExternal && report.Alternative != nil {
+				report = report.Alternative // an outsider's text is taken only as feedback about outgoing mail
+			}
+			return report, err
 		}
 	}
 
@@ -99,38 +117,33 @@ func Parse(text []byte, isInternal func(netip.Addr) bool, isFromJunk bool) (*Com
 			`pass an IP address or the complete message with its headers `+
 				`("View source" or "Save as" in most mail clients)`,
 			"the input is not an email message (no headers found)")
-	case err != nil && err.Cause == CauseLocalSender && parts.attachedHeader != nil: // a local user forwarded the spam
-		complaint, err = findClient(parts.attachedHeader, isInternal)
-	case err != nil || isFromJunk: // the result of findClient stands
-	case parts.attachedHeader != nil && sentTo(h, reportMailboxes, isInternal):
-		return parseReport(&parts, isInternal)
+	case isLocal && hasAttachment: // a local user forwarded the spam
+		forwarded, err := findClient(parts.attachedHeader, isInternal)
+		if err != nil {
+			return nil, err
+		}
+		return forwarded, nil
+	case !isExternal:
+		return nil, originErr
+	case isFromJunk:
+		return complaint, nil
+	case hasAttachment && sentTo(h, reportMailboxes, isInternal):
+		return parseReport(parts, isInternal)
 	case sentTo(h, abuseMailbox, isInternal):
 		return nil, rejectf(CauseNotComplaint, hintPassAddress,
 			"the message is addressed to the abuse mailbox, "+
 				"but has no attached message and quotes no Received or Message-ID header in plain text")
 	}
-	if err != nil {
-		return nil, err
-	}
 	return complaint, nil
 }
 
-// parseInlineReport parses a message with the header h that quotes another message's header in its text. originErr is
-// the error of findClient for h, so it is nil if the message came from an external client. The result is nil and no
-// error if the message is not such a report.
+// findReportedHeader returns the header that a report quotes in its texts, or nil if the message with the header h is
+// not such a report. isExternal is true if that message came from an external client.
 //
-// Text is weaker evidence than an attachment, because replies, bounces and spam quote headers too. A report from
-// outside therefore never counts against a client. A report is rejected if it is unclear which message it is about.
-func parseInlineReport(
-	h header, parts *mimeParts, originErr *RejectError, isInternal func(netip.Addr) bool,
-) (*Complaint, error) {
-	isExternal := originErr == nil
-	wasFetchedFromElsewhere := !isExternal && originErr.Cause != CauseLocalSender && h.get("received") != ""
-	if wasFetchedFromElsewhere {
-		return nil, nil
-	}
-
-	quoted, quotesSeveral := findQuotedHeader(parts.texts)
+// Text is weaker evidence than an attachment, because replies, bounces and spam quote headers too. A report is
+// therefore rejected if it is unclear which message it is about.
+func findReportedHeader(h header, texts [][]byte, isExternal bool, isInternal func(netip.Addr) bool) (header, error) {
+	quoted, quotesSeveral := findQuotedHeader(texts)
 	isAutoReply := strings.HasPrefix(strings.ToLower(h.get("auto-submitted")), "auto-replied")
 	isBounce := h.get("return-path") == "<>"
 	if quoted == nil || isBounce || isAutoReply {
@@ -139,11 +152,11 @@ func parseInlineReport(
 
 	// External mail to an ordinary mailbox is taken for spam, unless it might be about mail from this site.
 	if isExternal && !sentTo(h, reportMailboxes, isInternal) {
-		if !quotesSeveral && !passedThroughSite(quoted, isInternal) {
-			return nil, nil
+		if quotesSeveral || passedThroughSite(quoted, isInternal) {
+			return nil, rejectf(CauseNotComplaint, "if it is a report, "+hintPassHeader+"; "+hintPassAddress,
+				"the message quotes another message, so it may be either a report or spam")
 		}
-		return nil, rejectf(CauseNotComplaint, "if it is a report, "+hintPassHeader+"; "+hintPassAddress,
-			"the message quotes another message, so it may be either a report or spam")
+		return nil, nil
 	}
 
 	switch {
@@ -153,13 +166,7 @@ func parseInlineReport(
 		return nil, rejectf(CauseNotComplaint, hintPassHeader,
 			"the quoted message is from or to an abuse mailbox, so it is probably a report itself")
 	}
-
-	parts.attachedHeader = quoted
-	complaint, err := parseReport(parts, isInternal)
-	if err == nil && isExternal && complaint.Alternative != nil {
-		complaint = complaint.Alternative // an outsider's text can only be feedback about outgoing mail
-	}
-	return complaint, err
+	return quoted, nil
 }
 
 // passedThroughSite reports whether a Received field in h shows a login, or a client with one of this site's public
@@ -185,20 +192,19 @@ var (
 // field are controlled by the sender and are ignored.
 func sentTo(h header, mailboxes []string, isInternal func(netip.Addr) bool) bool {
 	for _, f := range h {
-		to := f.value
 		switch f.name {
-		case "delivered-to", "x-original-to": // the value is the recipient
+		case "delivered-to", "x-original-to":
+			if isMailbox(f.value, mailboxes) {
+				return true
+			}
 		case "received":
 			hop := received.Parse(f.value)
-			to = hop.Recipient
-			if hop.Client.IsValid() && !isInternal(hop.Client) {
-				return isMailbox(to, mailboxes)
+			if isMailbox(hop.Recipient, mailboxes) {
+				return true
 			}
-		default:
-			continue
-		}
-		if isMailbox(to, mailboxes) {
-			return true
+			if hop.Client.IsValid() && !isInternal(hop.Client) {
+				return false
+			}
 		}
 	}
 	return false
@@ -206,7 +212,8 @@ func sentTo(h header, mailboxes []string, isInternal func(netip.Addr) bool) bool
 
 // isMailbox reports whether the local part of an email address, which may follow a display name, is one of mailboxes.
 func isMailbox(address string, mailboxes []string) bool {
-	address = strings.Trim(address[strings.LastIndexByte(address, '<')+1:], "> ")
+	start := strings.LastIndexByte(address, '<') + 1 // 0 if there is no display name
+	address = strings.Trim(address[start:], "> ")
 	local, _, _ := strings.Cut(address, "@")
 	return slices.Contains(mailboxes, strings.ToLower(local))
 }
@@ -295,7 +302,8 @@ func findClient(h header, isInternal func(netip.Addr) bool) (*Complaint, *Reject
 	for _, f := range h {
 		// The delivery agent adds Return-Path above all Received fields. One further down may be forged.
 		if f.name == "return-path" && c.Sender == "" && internalHops == 0 {
-			c.Sender = strings.Clone(strings.Trim(f.value[:min(len(f.value), maxSenderLen)], "<> "))
+			sender := f.value[:min(len(f.value), maxSenderLen)]
+			c.Sender = strings.Clone(strings.Trim(sender, "<> "))
 		}
 		if f.name != "received" {
 			continue

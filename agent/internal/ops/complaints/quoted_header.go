@@ -2,7 +2,6 @@ package complaints
 
 import (
 	"bytes"
-	"iter"
 	"slices"
 	"strings"
 
@@ -24,7 +23,7 @@ import (
 // the texts identify more than one message.
 func findQuotedHeader(texts [][]byte) (found header, several bool) {
 	for _, text := range texts {
-		for h := range quotedHeaders(text) {
+		for _, h := range quotedHeaders(text) {
 			messageID := h.get("message-id")
 			queueID := firstQueueID(h)
 			isOtherMessageID := func(f field) bool { return f.name == "message-id" && f.value != messageID }
@@ -57,48 +56,53 @@ func firstQueueID(h header) string {
 	return ""
 }
 
-// quotedHeaders yields each run of header fields in text. The lines may be indented or quoted with ">". Mail clients
+// quotedHeaders returns each run of header fields in text. The lines may be indented or quoted with ">". Mail clients
 // wrap long lines and drop their indentation, so any line that does not start a field continues the previous one.
-func quotedHeaders(text []byte) iter.Seq[header] {
-	return func(yield func(header) bool) {
-		var run []byte              // the current header, unquoted and with its continuation lines indented
-		var runDepth, runIndent int // quoting depth and indentation of the run's first line
+func quotedHeaders(text []byte) (headers []header) {
+	var run []byte              // the current header, unquoted and with its continuation lines indented
+	var runDepth, runIndent int // quoting depth and indentation of the run's first line
 
-		// flush yields the current run, if any, and empties it. It returns false if the iteration must stop.
-		flush := func() bool {
-			h, _ := splitMail(run)
+	for line := range bytes.Lines(text) {
+		content, depth, indent := unquote(line)
+		isField := startsField(content)
+
+		// A header ends at an empty line, or at a field that is quoted to a different depth.
+		endsRun := len(content) == 0 || isField && depth != runDepth
+		if len(run) > 0 && endsRun {
+			headers = append(headers, parseRun(run))
 			run = run[:0]
-			for i, f := range h {
-				if end := strings.IndexByte(f.value, '>'); f.name == "message-id" && end > 0 {
-					h[i].value = f.value[:end+1] // the report's own text may follow without an empty line
-				}
-			}
-			return h == nil || yield(h)
 		}
 
-		for line := range bytes.Lines(text) {
-			content, depth, indent := unquote(line)
-			isField := startsField(content)
-			endsRun := len(content) == 0 || isField && depth != runDepth
-			if len(run) > 0 && endsRun {
-				if !flush() {
-					return
-				}
+		if len(run) == 0 {
+			if !isField || !startsHeader(content) {
+				continue // prose between headers
 			}
-
-			switch {
-			case len(run) == 0 && !(isField && startsHeader(content)): // prose between headers
-				continue
-			case len(run) == 0: // the first field of a header
-				runDepth = depth
-				runIndent = indent
-			case !isField || indent > runIndent: // a continuation line
-				run = append(run, ' ')
-			}
-			run = append(append(run, content...), '\n')
+			runDepth = depth
+			runIndent = indent
 		}
-		flush()
+		if !isField || indent > runIndent { // a continuation line
+			run = append(run, ' ')
+		}
+		run = append(run, content...)
+		run = append(run, '\n')
 	}
+
+	if len(run) > 0 {
+		headers = append(headers, parseRun(run))
+	}
+	return headers
+}
+
+// parseRun parses an unquoted header. It cuts each Message-ID off after its ">", because the report's own text may
+// follow without an empty line.
+func parseRun(run []byte) header {
+	h, _ := splitMail(run)
+	for i, f := range h {
+		if end := strings.IndexByte(f.value, '>'); f.name == "message-id" && end > 0 {
+			h[i].value = f.value[:end+1]
+		}
+	}
+	return h
 }
 
 // unquote returns a line without its leading ">" marks and surrounding whitespace. depth is the number of marks, and

@@ -20,24 +20,27 @@ func RedactedHeader(text []byte, localDomains []string) (lines []string) {
 	wordsToMask := identifyingWords(h, localDomains)
 
 	for _, name := range []string{"From", "Reply-To", "Subject", "Date"} {
-		// Decode the value (RFC 2047), so that the words can be found in it, and make it printable.
-		value := h.get(strings.ToLower(name))
-		if decoded, err := new(mime.WordDecoder).DecodeHeader(value); err == nil {
-			value = decoded
-		}
-		value = strings.Map(func(r rune) rune {
-			if !unicode.IsPrint(r) {
-				return ' '
-			}
-			return r
-		}, strings.ToValidUTF8(value, "?"))
-
+		value := readableValue(h.get(strings.ToLower(name)))
 		value = maskWords(value, wordsToMask)
 		if value != "" {
 			lines = append(lines, name+": "+value)
 		}
 	}
 	return lines
+}
+
+// readableValue decodes a header value (RFC 2047), so that words can be found in it, and makes it printable.
+func readableValue(value string) string {
+	if decoded, err := new(mime.WordDecoder).DecodeHeader(value); err == nil {
+		value = decoded
+	}
+	value = strings.ToValidUTF8(value, "?")
+	return strings.Map(func(r rune) rune {
+		if !unicode.IsPrint(r) {
+			return ' '
+		}
+		return r
+	}, value)
 }
 
 const (
@@ -63,8 +66,7 @@ func identifyingWords(h header, localDomains []string) (words []string) {
 		recipients := f.value
 		switch f.name {
 		case "received":
-			hop := received.Parse(f.value)
-			recipients = hop.Recipient
+			recipients = received.Parse(f.value).Recipient
 		case "to", "cc", "delivered-to", "x-original-to", "envelope-to": // the value lists the recipients
 		default:
 			continue
@@ -106,7 +108,8 @@ func maskWords(text string, words []string) string {
 		for _, word := range words {
 			patterns = append(patterns, regexp.QuoteMeta(word))
 		}
-		text = regexp.MustCompile("(?i)"+strings.Join(patterns, "|")).ReplaceAllString(text, "xxx")
+		anyWord := regexp.MustCompile("(?i)" + strings.Join(patterns, "|"))
+		text = anyWord.ReplaceAllString(text, "xxx")
 	}
 	if len(text) > maxDisclosedValueLen {
 		text = strings.ToValidUTF8(text[:maxDisclosedValueLen], "") + "…"
