@@ -158,7 +158,7 @@ func (m *AccountMonitor) CloseIncident(incident *control.AccountCase, wasOwner b
 func (m *AccountMonitor) findAccount(login string, now time.Time) control.Account {
 	name := strings.ToLower(login)
 	for _, account := range m.opts.Logins.QueryAccounts(login, now).Accounts {
-		if account.Login == name || slices.Contains(account.Also, name) {
+		if account.Login == name || slices.Contains(account.Also, name) { // Also lists the aliases
 			return account
 		}
 	}
@@ -246,13 +246,14 @@ func webSiteDir(user, path []byte) string {
 	}
 
 	// Split the path into parts such as "/", "var/", "www/", "shop/" and "html/contact.php". The first four name the
-	// site.
+	// site, so the remainder is dropped. So is the script's file name at the end of a shorter path.
 	const siteParts = 4
 	parts := strings.SplitAfterN(control.Printable(string(path)), "/", siteParts+1)
-	if last := len(parts) - 1; last < siteParts && strings.Contains(parts[last], ".php") {
-		parts = parts[:last] // the path is so short that they would include the script's file name
+	last := len(parts) - 1
+	if len(parts) > siteParts || strings.Contains(parts[last], ".php") {
+		parts = parts[:last]
 	}
-	return strings.TrimSuffix(strings.Join(parts[:min(len(parts), siteParts)], ""), "/")
+	return strings.TrimSuffix(strings.Join(parts, ""), "/")
 }
 
 // LocalUsers resolves and caches the names of local users whose programs send mail. Postfix logs only their UIDs.
