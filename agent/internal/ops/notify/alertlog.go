@@ -112,17 +112,20 @@ func (l *alertLog) update(now time.Time, topics []*Topic, alerts []Alert, peers 
 	}
 
 	for _, topic := range topics {
-		firing, resolved := l.transitions(now, topic, peers)
+		firing, resolved := l.advanceTopic(now, topic, peers)
 		if len(resolved) > 0 {
 			messages = append(messages, resolvedMessage(now, topic, resolved))
 		}
-		if len(firing) > 0 && l.allowNotification(now, topic.Name) {
-			message := firingMessage(now, topic, firing)
-			for _, record := range firing {
-				record.MessageID = message.ID
-			}
-			messages = append(messages, message)
+
+		if len(firing) == 0 || l.Backoffs[topic.Name].isActive(now) {
+			continue
 		}
+		l.extendBackoff(now, topic.Name)
+		message := firingMessage(now, topic, firing)
+		for _, record := range firing {
+			record.MessageID = message.ID
+		}
+		messages = append(messages, message)
 	}
 	return messages
 }
@@ -130,8 +133,9 @@ func (l *alertLog) update(now time.Time, topics []*Topic, alerts []Alert, peers 
 // observe records which alerts are present and which are absent, and deletes expired records.
 func (l *alertLog) observe(now time.Time, alerts []Alert) {
 	isPresent := map[string]bool{}
-	for i := range alerts {
-		isPresent[l.add(now, &alerts[i])] = true
+	for _, alert := range alerts {
+		id := l.add(now, &alert)
+		isPresent[id] = true
 	}
 
 	for id, record := range l.Records {
@@ -217,9 +221,9 @@ func (r *alertRecord) deferToPeers(now time.Time, peers PeerState) {
 	}
 }
 
-// transitions marks the alerts of a topic that have been absent for long enough as resolved. It returns the alerts
+// advanceTopic marks the alerts of a topic that have been absent for long enough as resolved. It returns the alerts
 // whose start or end this node has to report, oldest first.
-func (l *alertLog) transitions(now time.Time, topic *Topic, peers PeerState) (firing, resolved []*alertRecord) {
+func (l *alertLog) advanceTopic(now time.Time, topic *Topic, peers PeerState) (firing, resolved []*alertRecord) {
 	delay := topic.Delay
 	if topic.ClusterWide {
 		delay += peers.Delay
@@ -260,26 +264,25 @@ func (r *alertRecord) resolveDelay() time.Duration {
 	return min(resolveTimeout<<doublings, day)
 }
 
-// allowNotification reports whether the topic's rate limit allows a message now. If so, it counts the message as sent
-// and doubles the interval until the next one. After two days without a message, the interval starts over.
-func (l *alertLog) allowNotification(now time.Time, topic string) bool {
-	backoff := l.Backoffs[topic]
-	elapsed := now.Sub(backoff.LastSent) // negative if the clock was set back
-	switch {
-	case elapsed >= 0 && elapsed < backoff.Interval:
-		return false
-	case elapsed < 0 || elapsed >= 2*day:
-		backoff.Interval = minNotifyInterval
-	default:
-		backoff.Interval = min(2*backoff.Interval, day)
+// isActive reports whether the rate limit forbids a message now. It does not after the clock was set back.
+func (b topicBackoff) isActive(now time.Time) bool {
+	elapsed := now.Sub(b.LastSent)
+	return elapsed >= 0 && elapsed < b.Interval
+}
+
+// extendBackoff records that a message on the topic is sent now, and doubles the interval until the next one. After two
+// days without a message, or after the clock was set back, the interval starts over.
+func (l *alertLog) extendBackoff(now time.Time, topic string) {
+	previous := l.Backoffs[topic]
+	interval := min(2*previous.Interval, day)
+	if elapsed := now.Sub(previous.LastSent); elapsed < 0 || elapsed >= 2*day {
+		interval = minNotifyInterval
 	}
-	backoff.LastSent = now
 
 	if l.Backoffs == nil {
 		l.Backoffs = map[string]topicBackoff{}
 	}
-	l.Backoffs[topic] = backoff
-	return true
+	l.Backoffs[topic] = topicBackoff{LastSent: now, Interval: interval}
 }
 
 // hasActiveAlerts reports whether any alert in the message with the given ID is still unresolved.
@@ -337,7 +340,8 @@ func resolvedMessage(now time.Time, topic *Topic, records []*alertRecord) Messag
 	start := records[0].Since
 	byEnd := func(a, b *alertRecord) int { return a.ResolvedAt.Compare(b.ResolvedAt) }
 	end := slices.MaxFunc(records, byEnd).ResolvedAt
-	lasted := control.FormatDuration(max(end.Sub(start).Round(time.Minute), time.Minute))
+	duration := end.Sub(start).Round(time.Minute)
+	lasted := control.FormatDuration(max(duration, time.Minute))
 
 	m := Message{
 		ID:        NewID(),
@@ -360,10 +364,11 @@ const withHints, withoutHints = true, false
 // alertLines formats the first few alerts, optionally with their hints, and adds a count of the rest.
 func alertLines(records []*alertRecord, addHints bool) (lines []string) {
 	for _, r := range records[:min(len(records), maxAlertsPerMessage)] {
-		lines = append(lines, r.Text)
+		line := r.Text
 		if addHints && r.Hint != "" {
-			lines[len(lines)-1] += " " + r.Hint
+			line += " " + r.Hint
 		}
+		lines = append(lines, line)
 	}
 	if omitted := len(records) - maxAlertsPerMessage; omitted > 0 {
 		lines = append(lines, fmt.Sprintf("And %d more.", omitted))

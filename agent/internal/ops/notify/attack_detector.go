@@ -51,10 +51,12 @@ func (a *attackDetector) recordBlock(source netip.Prefix, now time.Time) {
 	a.BlockRate.currentMinuteTotal++
 	a.BlockedCount++
 
-	bits := min(source.Bits(), 24)
+	bits := 24
 	if source.Addr().Is6() {
-		bits = min(source.Bits(), 48)
+		bits = 48
 	}
+	bits = min(bits, source.Bits())
+
 	if a.lastBlockByNetwork == nil {
 		a.lastBlockByNetwork = map[netip.Prefix]time.Time{}
 	}
@@ -81,54 +83,49 @@ func (a *attackDetector) evaluate(now time.Time) (isUnderAttack bool) {
 		a.minuteStart = a.minuteStart.Add(time.Minute)
 	}
 
-	if !a.startOrContinueAttack(now) {
+	// Activity after a pause shorter than resolveTimeout belongs to the previous attack.
+	hasRecentAttack := !a.StartedAt.IsZero() && now.Sub(a.LastActive) < resolveTimeout
+	if !hasRecentAttack {
+		a.forgetAttack(now)
+		isStarting := a.BlockRate.exceedsBaseline(minAttackFactor, minAttackBlocks) ||
+			a.DropRate.exceedsBaseline(minAttackFactor, minAttackDroppedPackets)
+		if !isStarting {
+			return false
+		}
+		a.startAttack(now)
+	}
+
+	// Lower rates suffice for an attack to continue.
+	hasElevatedBlocks := a.BlockRate.exceedsBaseline(ongoingAttackFactor, minAttackBlocks/2)
+	hasElevatedDrops := a.DropRate.exceedsBaseline(ongoingAttackFactor, minAttackDroppedPackets/2)
+	if !hasElevatedBlocks && !hasElevatedDrops { // the attack has paused
 		return false
 	}
 
 	a.LastActive = now
-	if a.hasElevatedBlocks() {
+	if hasElevatedBlocks {
 		a.PeakFactor = max(a.PeakFactor, a.BlockRate.peakFactor())
 	}
-	if a.hasElevatedDrops() {
+	if hasElevatedDrops {
 		a.PeakFactor = max(a.PeakFactor, a.DropRate.peakFactor())
 	}
 	return true
 }
 
-// startOrContinueAttack reports whether an attack is in progress. Activity after a pause shorter than resolveTimeout
-// belongs to the previous attack. After a longer pause it forgets that attack, and starts a new one if a rate is high
-// enough.
-func (a *attackDetector) startOrContinueAttack(now time.Time) bool {
-	if !a.StartedAt.IsZero() && now.Sub(a.LastActive) < resolveTimeout {
-		return a.hasElevatedBlocks() || a.hasElevatedDrops()
-	}
-
+// forgetAttack ends the previous attack, if any, and keeps only the networks that were blocked within the window.
+func (a *attackDetector) forgetAttack(now time.Time) {
 	maps.DeleteFunc(a.lastBlockByNetwork, func(_ netip.Prefix, last time.Time) bool {
 		return now.Sub(last) > windowMinutes*time.Minute
 	})
 	a.StartedAt = time.Time{}
+}
 
-	isStarting := a.BlockRate.exceedsBaseline(minAttackFactor, minAttackBlocks) ||
-		a.DropRate.exceedsBaseline(minAttackFactor, minAttackDroppedPackets)
-	if !isStarting {
-		return false
-	}
-
+// startAttack begins an attack, which includes the blocks and drops within the window.
+func (a *attackDetector) startAttack(now time.Time) {
 	a.StartedAt = now
 	a.PeakFactor = 0
 	a.BlockedCount = a.BlockRate.recentTotal()
 	a.DroppedCount = a.DropRate.recentTotal()
-	return true
-}
-
-// hasElevatedBlocks reports whether the rate of blocks is high enough for an attack to continue.
-func (a *attackDetector) hasElevatedBlocks() bool {
-	return a.BlockRate.exceedsBaseline(ongoingAttackFactor, minAttackBlocks/2)
-}
-
-// hasElevatedDrops reports whether the rate of dropped packets is high enough for an attack to continue.
-func (a *attackDetector) hasElevatedDrops() bool {
-	return a.DropRate.exceedsBaseline(ongoingAttackFactor, minAttackDroppedPackets/2)
 }
 
 // alert returns the alert about the ongoing attack. passReason explains why the packets of blocked sources are not
@@ -234,8 +231,8 @@ func (m *rateMeter) exceedsBaseline(factor, minCount uint64) bool {
 // zero. An attack may be shorter than the window, so it examines each period that ends now and has at least three whole
 // minutes, and uses the highest rate. The current minute counts as a whole one, so the result is a lower bound.
 func (m *rateMeter) peakFactor() (factor uint64) {
-	median, _, known := m.baseline()
-	if !known || median == 0 {
+	median, _, _ := m.baseline()
+	if median == 0 {
 		return 0
 	}
 

@@ -260,8 +260,7 @@ func peerStateFrom(members []gossip.Member, suspended []string) PeerState {
 	state := PeerState{Notified: map[uint32]bool{}}
 	selfIndex := slices.IndexFunc(members, func(member gossip.Member) bool { return member.Self })
 
-	for i := range members {
-		member := &members[i]
+	for _, member := range members {
 		sendsNotifications := member.Told != nil // Told lists the alerts that the member has reported
 		isLivePeer := !member.Self && member.State == gossip.Alive
 		if !isLivePeer || !sendsNotifications || slices.Contains(suspended, member.Name) {
@@ -367,15 +366,18 @@ func listingAlerts(listed []reputation.OwnAddress) (alerts []Alert) {
 
 // recommendedAction returns the next step that the weekly summary suggests to the operator, or "" if there is none.
 func recommendedAction(status *control.Status, alerts []Alert) string {
-	urgent := slices.IndexFunc(alerts, func(a Alert) bool { return a.Topic.NeedsAction })
-	switch {
-	case urgent >= 0:
-		a := alerts[urgent]
-		return strings.TrimSuffix(a.Text, ".") + ". " + cmp.Or(a.Hint, "Run "+a.Topic.Command+".")
-	case status.DryRun:
+	for _, a := range alerts {
+		if a.Topic.NeedsAction {
+			remedy := cmp.Or(a.Hint, "Run "+a.Topic.Command+".")
+			return strings.TrimSuffix(a.Text, ".") + ". " + remedy
+		}
+	}
+
+	if status.DryRun {
 		return "This is a dry run. Review `mxshieldctl list --known`, " +
 			"then remove dry_run from the config to start dropping packets."
-	case len(status.Warnings) > 0:
+	}
+	if len(status.Warnings) > 0 {
 		return status.Warnings[0]
 	}
 	return ""

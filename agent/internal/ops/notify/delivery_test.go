@@ -126,8 +126,8 @@ func raiseAlert(n *Notifier) {
 func sendAndWantTLS(t *testing.T, sender *mailSender, sink *smtpSink, want bool) {
 	t.Helper()
 	before := len(sink.mails)
-	if _, err := sender.send(t.Context(), &Message{ID: "id", Time: testStart}); err != nil {
-		t.Fatalf("send: %v", err)
+	if _, err := sender.deliver(t.Context(), sender.compose(&Message{ID: "id", Time: testStart})); err != nil {
+		t.Fatalf("deliver: %v", err)
 	}
 
 	if got := len(sink.mails) - before; got != 1 {

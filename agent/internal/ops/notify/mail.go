@@ -35,8 +35,11 @@ func MailChannel(server, node string, from func() string, to string) Channel {
 		Kind:    "mail",
 		To:      to,
 		timeout: mailTimeout,
-		send:    func(ctx context.Context, m *Message) (string, error) { return sender().send(ctx, m) },
-		check:   func(ctx context.Context) error { return sender().check(ctx) },
+		send: func(ctx context.Context, m *Message) (string, error) {
+			s := sender()
+			return s.deliver(ctx, s.compose(m))
+		},
+		check: func(ctx context.Context) error { return sender().check(ctx) },
 	}
 }
 
@@ -50,10 +53,6 @@ func (s *mailSender) compose(m *Message) []byte {
 	}
 	c.Header("Auto-Submitted", "auto-generated") // suppresses auto-replies (RFC 3834, section 5)
 	return c.Text(m.Text())
-}
-
-func (s *mailSender) send(ctx context.Context, m *Message) (reply string, err error) {
-	return s.deliver(ctx, s.compose(m))
 }
 
 // Deliver makes one attempt to submit a complete message over SMTP. The server, given as host:port, must accept the
@@ -75,10 +74,11 @@ func (s *mailSender) deliver(ctx context.Context, raw []byte) (reply string, err
 		}
 
 		response, err := data.CloseWithResponse()
-		if err == nil {
-			reply = "250 " + response.StatusText
+		if err != nil {
+			return err
 		}
-		return err
+		reply = "250 " + response.StatusText
+		return nil
 	})
 	return reply, err
 }
@@ -100,9 +100,9 @@ func (s *mailSender) withSession(ctx context.Context, transact func(*smtp.Client
 	reply, hasReply := errors.AsType[*smtp.SMTPError](err)
 	switch {
 	case handshakeFailed:
-		err = s.runSession(ctx, func(net.Addr) bool { return false }, transact)
+		err = s.runSession(ctx, neverTLS, transact)
 	case hasReply && reply.Code == 530: // the server requires STARTTLS (RFC 3207, section 4)
-		err = s.runSession(ctx, func(net.Addr) bool { return true }, transact)
+		err = s.runSession(ctx, alwaysTLS, transact)
 	}
 
 	if err != nil && (ctx.Err() != nil || errors.Is(err, os.ErrDeadlineExceeded)) {
@@ -186,6 +186,9 @@ func (s *mailSender) heloName(conn net.Conn) string {
 
 // A tlsPolicy reports whether to use STARTTLS with a server that offers it.
 type tlsPolicy = func(server net.Addr) bool
+
+func neverTLS(net.Addr) bool  { return false }
+func alwaysTLS(net.Addr) bool { return true }
 
 // isRemote is the usual tlsPolicy, which uses TLS except on a loopback address.
 func isRemote(server net.Addr) bool {

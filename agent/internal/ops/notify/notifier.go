@@ -159,16 +159,15 @@ func (n *Notifier) Summary(now time.Time, snapshot Snapshot) control.Summary {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	week := &n.Week
-	week.advance(n.opts.TrustedNow(now))
+	n.Week.advance(n.opts.TrustedNow(now))
 
 	// Include the packets that were dropped since the last Update.
-	today := week.period
+	today := n.Week.period
 	if last := n.LastDropTotal; last != nil && snapshot.DroppedPackets > *last {
 		today.Dropped += snapshot.DroppedPackets - *last
 	}
 
-	days := append(slices.Clone(week.Earlier), today)
+	days := append(slices.Clone(n.Week.Earlier), today)
 	summary := summarize(days, now, snapshot.NextStep, snapshot.DryRun)
 	summary.Node = n.opts.Node
 	return summary
@@ -195,9 +194,8 @@ func (n *Notifier) Update(now time.Time, snapshot Snapshot) {
 	// Without recipients, keep only the weekly counts. A recipient that is added later must get neither stale alerts
 	// nor an overdue summary.
 	if !n.HasRecipients() {
-		week := &n.Week
-		week.advance(n.opts.TrustedNow(now))
-		week.NextDue = time.Time{}
+		n.Week.advance(n.opts.TrustedNow(now))
+		n.Week.NextDue = time.Time{}
 		n.dirty = n.dirty || hasNewDrops // an idle host writes nothing
 		return
 	}
@@ -209,8 +207,9 @@ func (n *Notifier) Update(now time.Time, snapshot Snapshot) {
 
 	recordsBefore := len(n.AlertLog.Records)
 	messages := n.AlertLog.update(now, n.opts.Topics, snapshot.Alerts, snapshot.Peers)
-	if m, due := n.Week.summaryIfDue(n.opts.TrustedNow(now), snapshot.NextStep, snapshot.DryRun); due {
-		messages = append(messages, m)
+	summary, isDue := n.Week.takeDueSummary(n.opts.TrustedNow(now), snapshot.NextStep, snapshot.DryRun)
+	if isDue {
+		messages = append(messages, summary)
 	}
 
 	// Save changes to the alerts with the next commit, and the counters only now and then.
@@ -220,8 +219,8 @@ func (n *Notifier) Update(now time.Time, snapshot Snapshot) {
 		n.lastSaveRequest = now
 	}
 
-	for i := range messages {
-		n.enqueueLocked(&messages[i])
+	for _, m := range messages {
+		n.enqueueLocked(&m)
 	}
 	if len(messages) > 0 {
 		n.opts.ScheduleSave()

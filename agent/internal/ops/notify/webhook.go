@@ -80,22 +80,23 @@ func (w *webhook) send(ctx context.Context, m *Message) (string, error) {
 	req.Close = true // no keep-alive: the next message may be days away
 	req.Header.Set("Content-Type", "application/json")
 
+	// The status alone decides. The body, which may echo the URL, is ignored, and so is an error in reading it.
 	resp, err := w.client.Do(ctx, req)
 	if resp == nil {
 		return "", err
 	}
 
-	status := resp.StatusText() // the body is ignored, because it may echo the URL
-	switch code := resp.Status; {
-	case code < 300:
+	status := resp.StatusText()
+	if resp.Status < 300 {
 		return status, nil
-	case code < 500 && code != http.StatusTooManyRequests && code != http.StatusRequestTimeout:
-		if w.chat == discordNativeChat {
-			status += "; " + errDiscordNeedsSlackSuffix.Error()
-		}
-		return "", retry.Permanent(errors.New("the webhook returned " + status))
 	}
-	return "", errors.New("the webhook returned " + status)
+	if resp.Status >= 500 || resp.Status == http.StatusTooManyRequests || resp.Status == http.StatusRequestTimeout {
+		return "", errors.New("the webhook returned " + status)
+	}
+	if w.chat == discordNativeChat {
+		status += "; " + errDiscordNeedsSlackSuffix.Error()
+	}
+	return "", retry.Permanent(errors.New("the webhook returned " + status))
 }
 
 // chatLines returns the subject and the lines of m. They may quote an attacker, so they are altered in ways that keep

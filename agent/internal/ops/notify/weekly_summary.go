@@ -70,9 +70,9 @@ func (w *weeklySummary) advance(now time.Time) {
 	})
 }
 
-// summaryIfDue advances w to now. If the weekly summary is due, it schedules the next one and returns the message with
-// the summary of the last seven whole days.
-func (w *weeklySummary) summaryIfDue(now time.Time, nextStep string, dryRun bool) (m Message, due bool) {
+// takeDueSummary advances w to now. If the weekly summary is due, it schedules the next one and returns the message
+// with the summary of the last seven whole days.
+func (w *weeklySummary) takeDueSummary(now time.Time, nextStep string, dryRun bool) (m Message, due bool) {
 	w.advance(now)
 	if w.NextDue.IsZero() || w.NextDue.Sub(now) > 8*day { // not scheduled yet, or the clock was set back
 		w.NextDue = nextMonday(now)

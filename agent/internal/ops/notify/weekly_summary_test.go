@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// These are arguments of summaryIfDue and summarize.
+// These are arguments of takeDueSummary and summarize.
 const (
 	noNextStep = ""
 	noDryRun   = false
@@ -18,10 +18,10 @@ const (
 func TestWeeklySummaryListsSelfDelistedSenders(t *testing.T) {
 	now := time.Date(2026, 12, 21, 12, 0, 0, 0, time.Local)
 	var w weeklySummary
-	w.summaryIfDue(now, noNextStep, noDryRun)
+	w.takeDueSummary(now, noNextStep, noDryRun)
 	w.SelfDelisted = []string{"192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4", "192.0.2.5", "2001:db8:1:2::/64"}
 
-	m, due := w.summaryIfDue(now.AddDate(0, 0, 7), noNextStep, noDryRun)
+	m, due := w.takeDueSummary(now.AddDate(0, 0, 7), noNextStep, noDryRun)
 	if !due {
 		t.Fatal("no summary is due after a week")
 	}
@@ -73,7 +73,7 @@ func TestFirstWeeklySummaryIncludesFirstDay(t *testing.T) {
 		var m Message
 		due := false
 		for elapsed := time.Duration(0); !due && elapsed < 9*day; elapsed += 30 * time.Minute {
-			m, due = w.summaryIfDue(now.Add(elapsed), noNextStep, noDryRun)
+			m, due = w.takeDueSummary(now.Add(elapsed), noNextStep, noDryRun)
 		}
 
 		if !strings.Contains(m.Subject, " 1 blocked") {
@@ -97,9 +97,9 @@ func TestSummaryIncludesCountsOfEarlierRelease(t *testing.T) {
 		t.Errorf("the summary starts at %v, want %v", s.Since, monday)
 	}
 
-	m, due := n.Week.summaryIfDue(monday.AddDate(0, 0, 7), noNextStep, noDryRun)
+	m, due := n.Week.takeDueSummary(monday.AddDate(0, 0, 7), noNextStep, noDryRun)
 	if want := "weekly summary: 5 blocked, 1 manually unblocked"; !due || m.Subject != want {
-		t.Errorf("summaryIfDue = %q, %t, want %q, true", m.Subject, due, want)
+		t.Errorf("takeDueSummary = %q, %t, want %q, true", m.Subject, due, want)
 	}
 }
 
