@@ -207,9 +207,9 @@ func (c *Checker) applyResults(own *OwnAddress, answers []dnslist.Answer) (event
 	// Rebuilding the slice drops DNSBLs that were removed from the config.
 	lists := make([]ListStatus, 0, len(answers))
 	for _, answer := range answers {
-		status := own.statusOn(answer.Zone)
-		event, hasChanged := status.update(answer, now)
-		if hasChanged {
+		previous := own.statusOn(answer.Zone)
+		status := previous.withAnswer(answer, now)
+		if event, ok := listingEvent(previous, status, now); ok {
 			event.Address = own.Address
 			c.addEventLocked(event)
 			events = append(events, event)
@@ -237,47 +237,56 @@ func (o *OwnAddress) statusOn(zone string) ListStatus {
 	return ListStatus{List: zone, Result: dnslist.Unknown}
 }
 
-// update applies a DNSBL's answer to the status. If a listing has started, ended or changed, it returns the event,
-// without the address, and true.
-func (s *ListStatus) update(answer dnslist.Answer, now time.Time) (event Event, hasChanged bool) {
-	at := now.UTC().Truncate(time.Second)
-	delisting := Event{Time: at, List: s.List, What: Delisted, Codes: s.Answer.Codes, Words: s.Answer.Description}
-
+// withAnswer returns the status that results from a new answer of the DNSBL.
+func (s ListStatus) withAnswer(answer dnslist.Answer, now time.Time) ListStatus {
 	// A failed query keeps the previous result, unless that is a listing that has gone unconfirmed for too long.
 	if answer.Result == dnslist.Unknown {
-		s.LastError = answer.Reason
-		if !s.isStaleListing(now) {
-			return event, false
+		if s.isStaleListing(now) {
+			s = ListStatus{List: s.List, Result: dnslist.Unknown, Checked: s.Checked}
 		}
-		*s = ListStatus{List: s.List, Result: dnslist.Unknown, Checked: s.Checked, LastError: s.LastError}
-		return delisting, true
+		s.LastError = answer.Reason
+		return s
 	}
 
-	event = Event{Time: at, List: s.List, Codes: answer.Codes, Words: answer.Description, TXT: answer.TXT}
-	wasListed := s.Result == dnslist.Listed
-	isListed := answer.Result == dnslist.Listed
-	switch {
-	case isListed && !wasListed:
-		event.What = Listed
-	case wasListed && !isListed:
-		event = delisting
-	case isListed && !slices.Equal(s.Answer.Codes, answer.Codes):
-		event.What = Changed
-	}
-
+	s.Checked = now.UTC().Truncate(time.Second)
 	if s.Result != answer.Result {
-		s.Since = at
+		s.Since = s.Checked
 	}
 	s.Result = answer.Result
-	s.Checked = at
 	s.LastError = ""
 	s.Answer = answer
-	return event, event.What != ""
+	return s
+}
+
+// listingEvent compares two statuses. If a listing has started, ended or changed, it returns the event, without the
+// address, and true.
+func listingEvent(before, after ListStatus, now time.Time) (Event, bool) {
+	wasListed := before.Result == dnslist.Listed
+	isListed := after.Result == dnslist.Listed
+
+	var kind string
+	answer := after.Answer
+	switch {
+	case isListed && !wasListed:
+		kind = Listed
+	case isListed && !slices.Equal(before.Answer.Codes, answer.Codes):
+		kind = Changed
+	case wasListed && !isListed: // the event describes the listing that has ended
+		kind = Delisted
+		answer = dnslist.Answer{Codes: before.Answer.Codes, Description: before.Answer.Description}
+	default:
+		return Event{}, false
+	}
+
+	at := now.UTC().Truncate(time.Second)
+	return Event{
+		Time: at, List: after.List, What: kind, Codes: answer.Codes, Words: answer.Description, TXT: answer.TXT,
+	}, true
 }
 
 // isStaleListing reports whether a listing should be ended because its DNSBL has stopped responding. A listing that no
 // later query has confirmed ends sooner than a confirmed one.
-func (s *ListStatus) isStaleListing(now time.Time) bool {
+func (s ListStatus) isStaleListing(now time.Time) bool {
 	ttl := confirmedListingTTL
 	if s.Checked.Sub(s.Since) < confirmationDelay {
 		ttl = unconfirmedListingTTL

@@ -63,8 +63,8 @@ func (o OwnAddress) clone() OwnAddress {
 func mostListedFirst(a, b OwnAddress) int { return cmp.Compare(b.listingCount(), a.listingCount()) }
 
 func (o *OwnAddress) listingCount() (n int) {
-	for i := range o.Lists {
-		if o.Lists[i].Result == dnslist.Listed {
+	for _, s := range o.Lists {
+		if s.Result == dnslist.Listed {
 			n++
 		}
 	}

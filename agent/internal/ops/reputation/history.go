@@ -73,7 +73,8 @@ func (r *addressRecord) countMail(year, n int) {
 	}
 	r.MessagesByYear[year] = max(0, r.MessagesByYear[year]+n)
 	if len(r.MessagesByYear) > maxMessageCountYears {
-		delete(r.MessagesByYear, slices.Min(slices.Collect(maps.Keys(r.MessagesByYear))))
+		years := slices.Sorted(maps.Keys(r.MessagesByYear))
+		delete(r.MessagesByYear, years[0])
 	}
 }
 
@@ -103,37 +104,40 @@ func (h *historyStore) recordResult(addr netip.Addr, answer dnslist.Answer, sinc
 	}
 	h.extendResponsePeriod(answer.Zone, now)
 
-	record := h.monitoredRecord(addr, now)
+	record := h.ensureMonitored(addr, now)
 	isListed := answer.Result == dnslist.Listed
 	if isListed && now.Sub(since) < confirmationDelay {
 		return // the listing is not confirmed yet
 	}
 
-	// Extend or end the open listing. After a gap in the monitoring, it is unknown how long that listing lasted, so it
-	// ends at its last confirmation, and a new one starts now.
-	if open := record.openListing(answer.Zone); open != nil {
-		isContinuous := now.Sub(open.Until) <= h.maxGap
-		if isContinuous {
-			open.Until = maxTime(open.Until, now)
-		}
-		if isContinuous && isListed {
-			open.Codes = answer.Codes
-			open.Words = truncateDescription(answer.Description)
-			return
-		}
+	// After a gap in the monitoring, it is unknown how long an open listing lasted. It therefore ends at its last
+	// confirmation, and any new one starts now.
+	open := record.openListing(answer.Zone)
+	if open != nil && now.Sub(open.Until) > h.maxGap {
 		open.Open = false
 		h.changed = true
+		open = nil
 		since = now
 	}
 
-	if isListed {
+	description := truncateDescription(answer.Description)
+	switch {
+	case open != nil && isListed: // the listing continues
+		open.Until = maxTime(open.Until, now)
+		open.Codes = answer.Codes
+		open.Words = description
+	case open != nil: // the listing ends
+		open.Until = maxTime(open.Until, now)
+		open.Open = false
+		h.changed = true
+	case isListed: // a listing starts
 		h.addListing(record, Listing{
 			List:  answer.Zone,
 			From:  since,
 			Until: now,
 			Open:  true,
 			Codes: answer.Codes,
-			Words: truncateDescription(answer.Description),
+			Words: description,
 		})
 	}
 }
@@ -190,11 +194,10 @@ func (r *addressRecord) mergeClosest(indexes []int) {
 	}
 
 	// The later listing takes over the start and the position of the earlier one.
-	earlier := &r.Listings[indexes[closest-1]]
-	merged := r.Listings[indexes[closest]]
-	merged.From = earlier.From
-	*earlier = merged
-	r.Listings = slices.Delete(r.Listings, indexes[closest], indexes[closest]+1)
+	earlier, later := indexes[closest-1], indexes[closest]
+	r.Listings[later].From = r.Listings[earlier].From
+	r.Listings[earlier] = r.Listings[later]
+	r.Listings = slices.Delete(r.Listings, later, later+1)
 }
 
 // deleteListings deletes the listings of an address for which del returns true.
@@ -285,9 +288,9 @@ func (h *historyStore) ensureRecord(addr netip.Addr) *addressRecord {
 	return r
 }
 
-// monitoredRecord returns the history record of an address. If the address has no monitoring period yet, it starts one
+// ensureMonitored returns the history record of an address. If the address has no monitoring period yet, it starts one
 // at the given time.
-func (h *historyStore) monitoredRecord(addr netip.Addr, now time.Time) *addressRecord {
+func (h *historyStore) ensureMonitored(addr netip.Addr, now time.Time) *addressRecord {
 	r := h.ensureRecord(addr)
 	if len(r.MonitoredPeriods) == 0 {
 		r.MonitoredPeriods = []Period{{From: now}}

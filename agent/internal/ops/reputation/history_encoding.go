@@ -97,7 +97,7 @@ func periodsToUnix(periods []Period) (pairs [][2]int64) {
 func (h *historyStore) load(saved []byte, now time.Time) (damaged int) {
 	for text := range bytes.Lines(saved) {
 		var line historyLine
-		if err := json.Unmarshal(text, &line); err != nil {
+		if json.Unmarshal(text, &line) != nil {
 			damaged++
 			continue
 		}

@@ -79,7 +79,7 @@ func TestEventsFromDowngradeAreMergedIntoHistory(t *testing.T) {
 	o.SavedHistory, _ = checker.SaveHistory()
 
 	// Add the events that the old version would have saved.
-	state, _ := checker.stateToSave()
+	state, _ := checker.takeStateIfDue()
 	for _, e := range []struct {
 		time time.Time
 		what string
@@ -116,7 +116,7 @@ func fiveYearHistory() (*historyStore, time.Time) {
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	a := netip.MustParseAddr("198.18.0.0")
 	for i := range addressesInHistory {
-		r := h.monitoredRecord(a, now.AddDate(-5, 0, 0))
+		r := h.ensureMonitored(a, now.AddDate(-5, 0, 0))
 		for year := range 5 {
 			r.countMail(2021+year, 1000*i)
 			if i%10 == 0 {
@@ -205,7 +205,7 @@ func TestFlappingDNSBLDoesNotEvictOtherHistory(t *testing.T) {
 	now := time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)
 	a := netip.MustParseAddr("198.51.100.25")
 	first := now
-	h.addListing(h.monitoredRecord(a, now), Listing{List: "other.test", From: now, Until: now.Add(time.Hour)})
+	h.addListing(h.ensureMonitored(a, now), Listing{List: "other.test", From: now, Until: now.Add(time.Hour)})
 	for range 2000 {
 		h.recordResult(a, dnslist.Answer{Zone: "a.test", Result: dnslist.Listed}, now, now.Add(time.Hour))
 		h.recordResult(a, dnslist.Answer{Zone: "a.test", Result: dnslist.Clean}, now, now.Add(2*time.Hour))

@@ -43,7 +43,7 @@ func (m *Monitor) InspectAddress(ctx context.Context, addr netip.Addr) (control.
 	details := control.OwnAddressDetails{
 		Address: monitored,
 		Fit:     string(history.Suitability),
-		Words:   history.Summary,
+		Words:   history.Summary,                        // the assessment as a sentence
 		Watched: append([]Period{}, history.Watched...), // never nil, so that the JSON has a list
 		Sends:   m.Host.sendsFrom(addr),
 	}
@@ -107,20 +107,15 @@ func (h *MailHost) checkHelo(ctx context.Context, addr netip.Addr) *control.OwnH
 // checkSPF evaluates whether the SPF record of each local domain authorizes addr.
 func (h *MailHost) checkSPF(ctx context.Context, addr netip.Addr) []control.OwnSPF {
 	domains := h.Domains()
-	results := make([]control.OwnSPF, min(len(domains), maxSPFDomains))
+	domains = domains[:min(len(domains), maxSPFDomains)]
 
-	var checks task.Group
 	semaphore := make(chan struct{}, maxConcurrentSPFChecks)
-	for i := range results {
+	return task.Map(domains, func(domain string) control.OwnSPF {
 		semaphore <- struct{}{}
-		checks.Go(func() {
-			defer func() { <-semaphore }()
-			results[i].Domain = domains[i]
-			results[i].Result, results[i].Why = CheckSPF(ctx, h.Resolver, addr, domains[i])
-		})
-	}
-	checks.Wait()
-	return results
+		defer func() { <-semaphore }()
+		result, reason := CheckSPF(ctx, h.Resolver, addr, domain)
+		return control.OwnSPF{Domain: domain, Result: result, Why: reason}
+	})
 }
 
 // MailCounter returns a callback that counts the messages accepted from the site's own addresses. It returns nil if no

@@ -157,33 +157,28 @@ func (m *Monitor) Report(only netip.Addr, limit int) (control.Reputation, error)
 		return control.Reputation{}, errNoOwnAddresses
 	}
 
-	// The lists are not nil, so that they are never null in JSON.
-	report := control.Reputation{
-		Now:      time.Now().UTC(),
-		Own:      []control.OwnAddress{},
-		Events:   []control.ReputationEvent{},
-		Listings: []control.OwnListing{},
-	}
 	if only.IsValid() {
 		canonical, ok := checker.CanonicalAddr(only)
 		if !ok {
-			return report, errNeverMonitored(only)
+			return control.Reputation{}, errNeverMonitored(only)
 		}
 		only = canonical
 	}
 
 	isExcluded := func(o OwnAddress) bool { return only.IsValid() && o.Address != only }
 	own := slices.DeleteFunc(checker.Addresses(), isExcluded)
-	addrs := make([]netip.Addr, len(own))
-	for i := range own {
-		addrs[i] = own[i].Address
+	var addrs []netip.Addr
+	for _, o := range own {
+		addrs = append(addrs, o.Address)
 	}
+
+	// The lists are not nil, so that they are never null in JSON.
+	report := control.Reputation{Now: time.Now().UTC(), Own: []control.OwnAddress{}}
 	for i, history := range checker.History(addrs...) {
 		report.Own = append(report.Own, reportAddress(own[i], history))
 	}
-
-	report.Events = append(report.Events, checker.Events(only, limit)...)
-	report.Listings = append(report.Listings, checker.Listings(only, limit)...)
+	report.Events = append([]Event{}, checker.Events(only, limit)...)
+	report.Listings = append([]Listing{}, checker.Listings(only, limit)...)
 	return report, nil
 }
 

@@ -99,7 +99,7 @@ func (h *historyStore) migrateResponses(saved *savedState, now time.Time) {
 				continue
 			}
 
-			record := h.monitoredRecord(own.Address, status.Since)
+			record := h.ensureMonitored(own.Address, status.Since)
 			record.MonitoredPeriods[0].From = minTime(record.MonitoredPeriods[0].From, status.Since)
 
 			// Each DNSBL gets a single period, which each of its results widens.
@@ -125,7 +125,7 @@ func (h *historyStore) migrateListings(saved *savedState, completeUntil, now tim
 			continue
 		}
 
-		record := h.monitoredRecord(event.Address, event.Time)
+		record := h.ensureMonitored(event.Address, event.Time)
 		if open := record.openListing(event.List); open != nil {
 			open.Until = maxTime(open.From, event.Time)
 			open.Open = event.What != Delisted
@@ -202,7 +202,7 @@ func (h *historyStore) restoreCleanStatuses(addr netip.Addr, statuses []ListStat
 
 // Save returns the status and events to persist. It returns false if no save is due.
 func (c *Checker) Save() ([]byte, bool) {
-	state, ok := c.stateToSave()
+	state, ok := c.takeStateIfDue()
 	if !ok {
 		return nil, false
 	}
@@ -210,9 +210,9 @@ func (c *Checker) Save() ([]byte, bool) {
 	return b, err == nil
 }
 
-// stateToSave returns a copy of the state if a save is due, and counts it as saved. Encoding thousands of addresses is
-// slow, so Save does that without the lock.
-func (c *Checker) stateToSave() (savedState, bool) {
+// takeStateIfDue returns a copy of the state if a save is due, and counts it as saved. Encoding thousands of addresses
+// is slow, so Save does that without the lock.
+func (c *Checker) takeStateIfDue() (savedState, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -255,7 +255,7 @@ func (c *Checker) isSaveThrottled(savedAt, now time.Time) bool {
 
 // SaveHistory returns the history to persist. It returns false if no save is due.
 func (c *Checker) SaveHistory() ([]byte, bool) {
-	lines, changed := c.historyToSave()
+	lines, changed := c.takeHistoryIfDue()
 	if !changed {
 		return nil, false
 	}
@@ -263,8 +263,8 @@ func (c *Checker) SaveHistory() ([]byte, bool) {
 	return b, err == nil
 }
 
-// historyToSave returns a copy of the history if a save is due, and counts it as saved.
-func (c *Checker) historyToSave() ([]historyLine, bool) {
+// takeHistoryIfDue returns a copy of the history if a save is due, and counts it as saved.
+func (c *Checker) takeHistoryIfDue() ([]historyLine, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 

@@ -62,22 +62,22 @@ func (s spfResolver) LookupMX(ctx context.Context, name string) (list []*net.MX,
 }
 
 // LookupIPAddr returns the IPv4 and IPv6 addresses of name. A temporary failure of either query fails the lookup.
-func (s spfResolver) LookupIPAddr(ctx context.Context, name string) (list []net.IPAddr, err error) {
+func (s spfResolver) LookupIPAddr(ctx context.Context, name string) (list []net.IPAddr, lastErr error) {
 	for _, qtype := range []uint16{dns.TypeA, dns.TypeAAAA} {
-		answer, lookupErr := s.lookup(ctx, name, qtype)
-		if e, ok := lookupErr.(*net.DNSError); ok && e.IsTemporary {
+		answer, err := s.lookup(ctx, name, qtype)
+		if e, ok := err.(*net.DNSError); ok && e.IsTemporary {
 			return nil, e
 		}
-		err = lookupErr
+		lastErr = err
 		for _, ip := range answer.Addrs() {
 			list = append(list, net.IPAddr{IP: ip.AsSlice()})
 		}
 	}
 
-	if len(list) > 0 {
-		err = nil // the name may lack addresses of one family
+	if len(list) > 0 { // the name need not have addresses of both families
+		return list, nil
 	}
-	return list, err
+	return nil, lastErr
 }
 
 // LookupAddr returns all names in the PTR records of addr. Package spf verifies them itself.
