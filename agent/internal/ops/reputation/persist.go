@@ -105,9 +105,8 @@ func (h *historyStore) migrateResponses(saved *savedState, now time.Time) {
 			// Each DNSBL gets a single period, which each of its results widens.
 			if periods := h.responsePeriodsByZone[status.List]; len(periods) == 0 {
 				h.responsePeriodsByZone[status.List] = []Period{{From: status.Since, Until: status.Checked}}
-			} else if status.Since.Before(periods[0].From) {
-				periods[0].From = status.Since
 			} else {
+				periods[0].From = minTime(periods[0].From, status.Since)
 				periods[0].Until = maxTime(periods[0].Until, status.Checked)
 			}
 		}
