@@ -90,11 +90,17 @@ func isAllowEntry(s string) bool {
 // isTooWideToAllow reports whether p is so wide that it is probably a typo. A prefix within a range that is exempt from
 // blocks by default, such as 10.0.0.0/8, may have any width, because it contains no clients on the Internet.
 func isTooWideToAllow(p netip.Prefix) bool {
-	const blocksPrivate = false
-	containsP := func(exempt block.Never) bool {
-		return exempt.Prefix.Bits() <= p.Bits() && exempt.Prefix.Contains(p.Addr())
+	if p.Bits() >= minAllowBits(p) {
+		return false
 	}
-	return p.Bits() < minAllowBits(p) && !slices.ContainsFunc(block.BuiltinNever(blocksPrivate), containsP)
+
+	const blocksPrivate = false // as by default, so that the private ranges are among the exempt ones
+	for _, exempt := range block.BuiltinNever(blocksPrivate) {
+		if exempt.Prefix.Bits() <= p.Bits() && exempt.Prefix.Contains(p.Addr()) {
+			return false
+		}
+	}
+	return true
 }
 
 // minAllowBits returns the shortest prefix length that an entry in p's address family may have.

@@ -21,21 +21,21 @@ const beforeAcceptHint = "use true, false (the default), or the DNSBL score at w
 
 // checkBeforeAccept validates dns.before_accept. It must run after dns.lists and block.threshold have been read.
 func (c *checker) checkBeforeAccept(value any) {
-	dns := &c.cfg.DNS
-	points, isNumber := asNumber(value)
-	switch {
-	case value == nil, value == false:
+	if value == nil || value == false {
 		return
-	case value == true:
-		dns.BeforeAccept = true
-	case isNumber && points >= 1 && points <= dnsbl.MaxPoints:
-		dns.BeforeAccept = true
-		dns.BeforeAcceptPoints = points
-	default:
+	}
+
+	points, _ := asNumber(value) // 0 unless value is a number
+	isValidScore := points >= 1 && points <= dnsbl.MaxPoints
+	if value != true && !isValidScore {
 		c.errorf("dns.before_accept", beforeAcceptHint,
 			"expected true, false or a score from 1 to %d, got %s", dnsbl.MaxPoints, describeValue(value))
 		return
 	}
+
+	dns := &c.cfg.DNS
+	dns.BeforeAccept = true
+	dns.BeforeAcceptPoints = points
 
 	// The setting is useless unless the DNSBLs can reach the threshold.
 	maxPoints := dnsbl.MaxTotalPoints(dns.Lists)

@@ -27,15 +27,17 @@ func (c *checker) checkBlock(raw rawBlock) {
 	settings := &c.cfg.Block
 	settings.IncludePrivate = raw.Private
 
-	c.checkDuration("block.for", raw.For, block.MaxAutomatic, &settings.Duration)
-	c.checkDuration("block.max", raw.Max, block.MaxAutomatic, &settings.MaxDuration)
-	c.checkDuration("block.half_life", raw.HalfLife, maxHalfLife, &settings.HalfLife)
+	c.setDuration(&settings.Duration, "block.for", raw.For, block.MaxAutomatic)
+	c.setDuration(&settings.MaxDuration, "block.max", raw.Max, block.MaxAutomatic)
+	c.setDuration(&settings.HalfLife, "block.half_life", raw.HalfLife, maxHalfLife)
+
+	// An explicit block.max must not be shorter than block.for, whereas the default one is raised to match.
 	if raw.Max != "" && settings.MaxDuration < settings.Duration {
 		firstBlock := cmp.Or(raw.For, hint.Duration(settings.Duration))
 		c.errorf("block.max", "raise block.max, the longest block for repeat offenders, or lower block.for",
 			"%s is shorter than block.for (%s)", raw.Max, firstBlock)
 	}
-	settings.MaxDuration = max(settings.MaxDuration, settings.Duration) // block.for may exceed the default maximum
+	settings.MaxDuration = max(settings.MaxDuration, settings.Duration)
 
 	if threshold := raw.Threshold; threshold != nil {
 		if math.IsNaN(*threshold) || *threshold < 1 || *threshold > 1e6 {
@@ -66,8 +68,9 @@ func (c *checker) checkBlock(raw rawBlock) {
 
 const maxHalfLife = 7 * 24 * time.Hour
 
-// checkDuration stores a duration from one minute to longest in dst. An empty text leaves dst unchanged.
-func (c *checker) checkDuration(at, text string, longest time.Duration, dst *time.Duration) {
+// setDuration parses text, the value of the key at, and stores it in dst. It records an error unless the duration is
+// from one minute to longest. An empty text leaves dst unchanged.
+func (c *checker) setDuration(dst *time.Duration, at, text string, longest time.Duration) {
 	if text == "" {
 		return
 	}
@@ -98,8 +101,8 @@ func (c *checker) checkWeights(weights map[string]float64) {
 	for _, name := range slices.Sorted(maps.Keys(weights)) {
 		at := "weights." + name
 		points := weights[name]
-		kind, isKind := maillog.ParseKind(name)
-		isKind = isKind && kind != maillog.None
+		kind, isParsed := maillog.ParseKind(name)
+		isKind := isParsed && kind != maillog.None
 		isRule := !isKind && slices.Contains(rules.Names(), name)
 
 		switch {
@@ -117,7 +120,8 @@ func (c *checker) checkWeights(weights map[string]float64) {
 		default:
 			c.cfg.Weights[kind] = points
 
-			// The rule for no_rdns events is not scaled by their weight, so the weight becomes the rule's points.
+			// Unlike other rules, the one for no_rdns events is not scaled by the weight of their kind. So use the
+			// weight as the points of that rule, unless the operator has also set those.
 			_, hasOwnPoints := weights[rules.PTRRejectedName]
 			if kind == maillog.NoRDNS && !hasOwnPoints {
 				c.cfg.setRulePoints(rules.PTRRejectedName, points)

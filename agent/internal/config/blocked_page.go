@@ -17,13 +17,11 @@ func (c *checker) checkBlockedPage(text string) {
 
 	const example = "use a URL such as https://mx.example.org/blocked/"
 	u, err := url.Parse(text)
-	hasUnsafeChar := strings.ContainsFunc(text, func(r rune) bool {
-		return !isVisibleASCII(r) || strings.ContainsRune(`<>"'`, r)
-	})
-	isWebURL := err == nil && u.Host != "" && hasWebScheme(u)
+	isAbsoluteWebURL := err == nil && u.Host != "" && hasWebScheme(u)
+	isPlain := isAbsoluteWebURL && u.User == nil && u.RawQuery == "" && u.Fragment == ""
 
 	switch {
-	case !isWebURL || hasUnsafeChar || u.User != nil || u.RawQuery != "" || u.Fragment != "":
+	case !isPlain || hasUnsafeChar(text, `<>"'`):
 		c.errorf("blocked_page", example, "invalid URL %.80q", text)
 	case len(text) > maxPageURLLength:
 		c.errorf("blocked_page", example,

@@ -43,6 +43,6 @@ func ReadStandalone(path string) (cfg *Config, ok bool) {
 		return nil, false
 	}
 	cfg.ApplyFallback(peers)
-	cfg, err = cfg.withFormats(path)
+	cfg, err = cfg.loadFormats(path)
 	return cfg, err == nil
 }

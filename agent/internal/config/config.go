@@ -247,7 +247,7 @@ func Read(path string, explicit bool) (*Config, error) {
 	src, err := readFileOrPipe(path)
 	switch {
 	case errors.Is(err, os.ErrNotExist) && !explicit:
-		return Default().withFormats(path)
+		return Default().loadFormats(path)
 	case errors.Is(err, bounded.ErrTooLarge):
 		return nil, &Error{
 			File: path,
@@ -262,7 +262,7 @@ func Read(path string, explicit bool) (*Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	return cfg.withFormats(path)
+	return cfg.loadFormats(path)
 }
 
 // newReadError returns an *Error for a file or directory that cannot be read.

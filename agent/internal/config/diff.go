@@ -1,6 +1,7 @@
 package config
 
 import (
+	"net/netip"
 	"reflect"
 	"slices"
 )
@@ -21,7 +22,7 @@ func (c *Config) comparedValues() []keyValue {
 		{"block", c.Block},
 		{"weights", []any{c.Weights, c.RulePoints}},
 		{"traps", c.Traps},
-		{"allow", prefixStrings(c.Allow)}, // ignore line numbers
+		{"allow", prefixesOf(c.Allow)}, // ignore line numbers
 		{"allow (DNS-based entries or big_senders)", c.DNSAllows},
 		{"dns.lists", []any{c.DNS.Lists, c.DNS.DetectLists}},
 		{"dns.before_accept", []any{c.DNS.BeforeAccept, c.DNS.BeforeAcceptPoints}},
@@ -97,9 +98,9 @@ func (c *Config) SplitChanges(onDisk *Config) (reload, restart []string) {
 	return reload, restart
 }
 
-func prefixStrings(list []Allow) (out []string) {
+func prefixesOf(list []Allow) (out []netip.Prefix) {
 	for _, a := range list {
-		out = append(out, a.Prefix.String())
+		out = append(out, a.Prefix)
 	}
 	return out
 }

@@ -134,7 +134,9 @@ func (c *checker) checkOwnAddresses(raw *rawDNS) {
 			dns.OwnPrefixes = append(dns.OwnPrefixes, prefix)
 		}
 
-		if len(dns.OwnPrefixes) > MaxOwnAddresses { // OwnAddresses fails below, so skip the remaining overlap checks
+		// Once there are too many networks, the check after the loop fails anyway. Stop, because each further entry
+		// would be compared with all earlier ones.
+		if len(dns.OwnPrefixes) > MaxOwnAddresses {
 			break
 		}
 	}
@@ -147,7 +149,7 @@ func (c *checker) checkOwnAddresses(raw *rawDNS) {
 	}
 
 	c.cfg.Hooks.Listing = c.checkHook("dns.own_hook", raw.OwnHook)
-	if filepath.IsAbs(raw.OwnHook) && len(raw.Own) == 0 {
+	if filepath.IsAbs(raw.OwnHook) && len(raw.Own) == 0 { // checkHook has already reported a relative path
 		c.errorf("dns.own_hook", "add your own IP addresses to dns.own", "the hook would never run: dns.own is empty")
 	}
 }

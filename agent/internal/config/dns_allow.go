@@ -34,10 +34,9 @@ func ParseDNSAllow(s string) (DNSAllow, error) {
 	kind, name, _ := strings.Cut(s, ":")
 	name = resolve.NormalizeName(name)
 	labelCount, isName := dns.IsDomainName(name)
-	hasInvalidChar := strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-_.") != ""
 
 	switch {
-	case !isName || name == "" || strings.HasSuffix(name, ".") || hasInvalidChar:
+	case !isName || !resolve.HasValidLabels(name):
 		return DNSAllow{}, fmt.Errorf("invalid DNS name %.80q", name)
 	case labelCount < 2:
 		return DNSAllow{}, fmt.Errorf("%q is a top-level domain", name)

@@ -32,16 +32,7 @@ func (c *checker) checkDNSBLs(items []any) {
 
 	for i, item := range items {
 		at := fmt.Sprintf("dns.lists[%d]", i)
-		var list dnsbl.List
-		ok := false
-		switch item := item.(type) {
-		case string:
-			list, ok = c.parseDNSBLString(at, item)
-		case map[string]any:
-			list, ok = c.parseDNSBLMapping(at, item)
-		default:
-			c.errorf(at, dnsblHint, "expected a string or a mapping")
-		}
+		list, ok := c.parseDNSBL(at, item)
 		if !ok {
 			continue
 		}
@@ -76,15 +67,24 @@ func (c *checker) checkZENOverlap() {
 	}
 }
 
-// parseDNSBLString parses a dns.lists item that is a string: either an entry in postscreen_dnsbl_sites syntax or the
-// zone name of a preset.
-func (c *checker) parseDNSBLString(at, s string) (dnsbl.List, bool) {
-	list, err := dnsbl.ParseSite(s)
-	switch {
-	case err != nil:
+// parseDNSBL parses a dns.lists item in any of its forms.
+func (c *checker) parseDNSBL(at string, item any) (list dnsbl.List, ok bool) {
+	if mapping, ok := item.(map[string]any); ok {
+		return c.parseDNSBLMapping(at, mapping)
+	}
+	text, isText := item.(string)
+	if !isText {
+		c.errorf(at, dnsblHint, "expected a string or a mapping")
+		return list, false
+	}
+
+	// The text is the zone of a preset, or has the syntax of postscreen_dnsbl_sites.
+	list, err := dnsbl.ParseSite(text)
+	if err != nil {
 		c.errorf(at, dnsblHint, "%v", err)
 		return list, false
-	case list.NeedsKey:
+	}
+	if list.NeedsKey {
 		c.errorf(at, "write {zone: "+list.Zone+", key_file: /etc/mxshield/dqs.key}", "%s requires key_file", list.Name)
 		return list, false
 	}
@@ -136,10 +136,10 @@ func (c *checker) parseDNSBLMapping(at string, mapping map[string]any) (list dns
 	}
 
 	if value, isSet := mapping["rate"]; isSet {
-		list.Rate = c.parseQueryLimit(at+".rate", value, 10_000) // queries per second
+		list.Rate = c.parseQueryLimit(at+".rate", value, 10_000) // maximum queries per second
 	}
 	if value, isSet := mapping["daily"]; isSet {
-		list.DailyBudget = int(c.parseQueryLimit(at+".daily", value, 1e9))
+		list.DailyBudget = int(c.parseQueryLimit(at+".daily", value, 1e9)) // maximum queries per day
 	}
 
 	return list, len(c.errs) == errsBefore

@@ -27,26 +27,24 @@ func (c *checker) checkPublish(raw *rawPublish) {
 		return
 	}
 
-	const at = "dns.publish"
 	const defaultListen = "127.0.0.1:5353"
 	publish := &Publish{
-		Listen:           c.parseListenAddr(at+".listen", cmp.Or(raw.Listen, defaultListen), defaultListen),
+		Listen:           c.parseListenAddr("dns.publish.listen", cmp.Or(raw.Listen, defaultListen), defaultListen),
 		Zone:             resolve.NormalizeName(raw.Zone),
 		KnownSendersZone: resolve.NormalizeName(raw.Known),
 	}
-	c.checkPublishedZones(at, publish.Zone, publish.KnownSendersZone)
+	c.checkPublishedZones(publish.Zone, publish.KnownSendersZone)
 
 	// The zone reveals which clients are blocked, so the hosts that may query it must be listed.
-	clients := raw.Clients
-	if len(clients) > maxPublishClients {
-		c.errorf(at+".clients", "use CIDR ranges instead of single IP addresses",
-			"too many entries: %d (maximum %d)", len(clients), maxPublishClients)
+	if len(raw.Clients) > maxPublishClients {
+		c.errorf("dns.publish.clients", "use CIDR ranges instead of single IP addresses",
+			"too many entries: %d (maximum %d)", len(raw.Clients), maxPublishClients)
 		return
 	}
-	publish.Clients = c.parsePublishClients(clients)
+	publish.Clients = c.parsePublishClients(raw.Clients)
 	isReachableByOthers := publish.Listen.IsValid() && !publish.Listen.Addr().IsLoopback()
 	if isReachableByOthers && len(publish.Clients) == 0 {
-		c.errorf(at,
+		c.errorf("dns.publish",
 			"set clients to the networks that may query the zone, such as [192.0.2.0/24], or listen on 127.0.0.1",
 			"clients is required because %s is not a loopback address", publish.Listen)
 	}
@@ -62,23 +60,23 @@ func (c *checker) checkPublish(raw *rawPublish) {
 }
 
 // checkPublishedZones validates the zones of blocked clients and of known senders. At least one is required.
-func (c *checker) checkPublishedZones(at, blockedZone, knownZone string) {
-	onlyKnown := blockedZone == "" && knownZone != ""
-	if err := CheckZoneName(blockedZone); err != nil && !onlyKnown {
-		c.errorf(at, "set zone to a subdomain of one of your domains, such as bl.example.org", "zone: %v", err)
+func (c *checker) checkPublishedZones(blockedZone, knownZone string) {
+	isOptionalAndUnset := blockedZone == "" && knownZone != ""
+	if err := CheckZoneName(blockedZone); err != nil && !isOptionalAndUnset {
+		c.errorf("dns.publish", "set zone to a subdomain of one of your domains, such as bl.example.org",
+			"zone: %v", err)
 	}
 	if knownZone == "" {
 		return
 	}
 
 	if err := CheckZoneName(knownZone); err != nil {
-		c.errorf(at+".known", "use a subdomain of one of your domains, such as known.example.org", "%v", err)
+		c.errorf("dns.publish.known", "use a subdomain of one of your domains, such as known.example.org", "%v", err)
 	}
 
 	// Neither zone may be within the other.
-	overlap := resolve.InDomain(blockedZone, knownZone) || resolve.InDomain(knownZone, blockedZone)
-	if overlap {
-		c.errorf(at+".known", "use separate zones, such as bl.example.org and known.example.org",
+	if resolve.InDomain(blockedZone, knownZone) || resolve.InDomain(knownZone, blockedZone) {
+		c.errorf("dns.publish.known", "use separate zones, such as bl.example.org and known.example.org",
 			"the zones %s and %s overlap", knownZone, blockedZone)
 	}
 }
@@ -88,7 +86,7 @@ func (c *checker) parsePublishClients(clients []string) (prefixes []netip.Prefix
 	for i, text := range clients {
 		at := fmt.Sprintf("dns.publish.clients[%d]", i)
 		prefix, err := block.ParsePrefix(text)
-		minBits := 8
+		minBits := 8 // a wider network is unlikely to belong to one organization
 		if prefix.Addr().Is6() {
 			minBits = 32
 		}

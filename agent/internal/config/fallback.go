@@ -38,7 +38,7 @@ func ReadFallback(path string) (fallback Fallback) {
 	}
 
 	fallback.paths = map[string]string{}
-	inAllow := false
+	key := "" // the top-level key to which the current line belongs
 	for line := range strings.SplitSeq(normalizeText(src), "\n") {
 		line, _, _ = strings.Cut(line, " #")
 		if line == "" || line[0] == '#' {
@@ -46,23 +46,23 @@ func ReadFallback(path string) (fallback Fallback) {
 		}
 
 		// A line that starts with a space, a hyphen or a closing bracket continues the value of the previous key.
-		isTopLevelKey := !strings.ContainsAny(line[:1], " \t-]")
-		if isTopLevelKey {
-			key, rest, _ := strings.Cut(line, ":")
+		continuesValue := strings.ContainsAny(line[:1], " \t-]")
+		value := line
+		if !continuesValue {
+			key, value, _ = strings.Cut(line, ":")
 			key = strings.TrimSpace(key)
-			value := strings.Trim(strings.TrimSpace(rest), `"'`)
-			if key == "dry_run" {
-				fallback.DryRun = containsFold(trueWords, value)
-			}
-			if filepath.IsAbs(value) {
-				fallback.paths[key] = filepath.Clean(value)
-			}
 
-			inAllow = key == "allow"
-			line = rest // entries may follow the colon
+			scalar := strings.Trim(strings.TrimSpace(value), `"'`)
+			if key == "dry_run" {
+				fallback.DryRun = containsFold(trueWords, scalar)
+			}
+			if filepath.IsAbs(scalar) {
+				fallback.paths[key] = filepath.Clean(scalar)
+			}
 		}
-		if inAllow {
-			fallback.addAllowEntries(line)
+
+		if key == "allow" {
+			fallback.addAllowEntries(value)
 		}
 	}
 	return fallback

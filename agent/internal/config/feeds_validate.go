@@ -142,7 +142,7 @@ func (c *checker) parseFeedInterval(at, text string, hasURL bool) time.Duration 
 	switch {
 	case text == "" && hasURL:
 		return DefaultFeedInterval
-	case text == "":
+	case text == "": // a file or CrowdSec has no interval
 		return 0
 	case !hasURL:
 		c.errorf(at,

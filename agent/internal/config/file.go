@@ -24,7 +24,7 @@ func readFileOrPipe(path string) ([]byte, error) {
 	}
 	defer f.Close()
 
-	hadWriter := waitReadable(f, writerTimeout)
+	hadWriter := waitReadable(f)
 	src, err := io.ReadAll(bounded.NewReader(f, maxFileSize))
 	if err == nil && len(src) == 0 && !hadWriter {
 		return nil, errors.New("no process has written to this FIFO")
@@ -32,10 +32,10 @@ func readFileOrPipe(path string) ([]byte, error) {
 	return src, err
 }
 
-// waitReadable reports whether f has data, or reaches its end, within the timeout. It retries after a signal.
-func waitReadable(f *os.File, timeout time.Duration) bool {
+// waitReadable reports whether f has data, or reaches its end, within writerTimeout. It retries after a signal.
+func waitReadable(f *os.File) bool {
 	fds := []unix.PollFd{{Fd: int32(f.Fd()), Events: unix.POLLIN}}
-	deadline := time.Now().Add(timeout)
+	deadline := time.Now().Add(writerTimeout)
 	for {
 		remaining := max(time.Until(deadline), 0)
 		n, err := unix.Poll(fds, int(remaining.Milliseconds()))

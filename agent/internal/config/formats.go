@@ -46,9 +46,9 @@ var shippedFormats = sync.OnceValue(func() *format.Set {
 	return format.NewSet(list)
 })
 
-// withFormats loads the log formats into c and returns c. They are read from the "formats" directory next to the config
+// loadFormats reads the log formats into c and returns c. They come from the "formats" directory next to the config
 // file at configPath, unless the config specifies another directory.
-func (c *Config) withFormats(configPath string) (*Config, error) {
+func (c *Config) loadFormats(configPath string) (*Config, error) {
 	dir := cmp.Or(c.formatsDir, filepath.Join(filepath.Dir(configPath), "formats"))
 	explicit := c.formatsDir != ""
 
@@ -64,12 +64,10 @@ func (c *Config) withFormats(configPath string) (*Config, error) {
 // same name. A missing directory is an error only if the config names it explicitly.
 func readFormats(dir string, explicit bool) (*format.Set, error) {
 	files, err := os.ReadDir(dir)
-	isOptionalAndMissing := !explicit && errors.Is(err, fs.ErrNotExist)
-	isEmpty := err == nil && len(files) == 0
-	switch {
-	case isOptionalAndMissing || isEmpty:
+	if errors.Is(err, fs.ErrNotExist) && !explicit {
 		return shippedFormats(), nil
-	case err != nil:
+	}
+	if err != nil {
 		return nil, newReadError(dir, err)
 	}
 

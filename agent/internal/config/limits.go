@@ -8,18 +8,18 @@ const maxSYNRate = 1_000_000
 //
 //	limits: {syn_per_source: 20, syn_total: 2000, flood: auto}
 func (c *checker) checkLimits(raw rawLimits) {
-	limits := Limits{
+	c.cfg.Limits = Limits{
 		SYNPerSource: raw.SYNPerSource,
 		SYNTotal:     raw.SYNTotal,
 		Flood:        raw.Flood != false, // on unless it is false or "off", which is decoded as false
 	}
 
-	c.checkSYNRate("limits.syn_per_source", limits.SYNPerSource)
-	c.checkSYNRate("limits.syn_total", limits.SYNTotal)
-	if limits.SYNTotal > 0 && limits.SYNPerSource > limits.SYNTotal {
+	c.checkSYNRate("limits.syn_per_source", raw.SYNPerSource)
+	c.checkSYNRate("limits.syn_total", raw.SYNTotal)
+	if raw.SYNTotal > 0 && raw.SYNPerSource > raw.SYNTotal {
 		c.errorf("limits.syn_per_source",
 			"raise syn_total or lower syn_per_source, so that one client cannot use up the total limit",
-			"%d is greater than syn_total (%d)", limits.SYNPerSource, limits.SYNTotal)
+			"%d is greater than syn_total (%d)", raw.SYNPerSource, raw.SYNTotal)
 	}
 
 	switch raw.Flood {
@@ -28,7 +28,6 @@ func (c *checker) checkLimits(raw rawLimits) {
 		c.errorf("limits.flood", "write flood: auto or flood: off",
 			"expected auto or off, got %s", describeValue(raw.Flood))
 	}
-	c.cfg.Limits = limits
 }
 
 func (c *checker) checkSYNRate(at string, rate int) {

@@ -41,11 +41,12 @@ func (c *checker) checkLogs(items []rawLog) {
 			continue
 		}
 
-		if seen[input.sourceKey()] {
+		source := input.sourceKey()
+		if seen[source] {
 			c.errorf(at, "remove the duplicate; otherwise its lines would be counted twice", "duplicate log input")
 			continue
 		}
-		seen[input.sourceKey()] = true
+		seen[source] = true
 
 		if raw.MTA != "" {
 			input.MTA, ok = maillog.ParseMTA(raw.MTA)
@@ -68,7 +69,7 @@ func (l *Log) sourceKey() string {
 func (c *checker) checkOverlappingLogs() {
 	patterns := slices.DeleteFunc(slices.Clone(c.cfg.Logs.Inputs), func(input Log) bool { return !isGlob(input.File) })
 	for _, input := range c.cfg.Logs.Inputs {
-		if input.File == "" || isGlob(input.File) {
+		if isGlob(input.File) {
 			continue
 		}
 		for _, pattern := range patterns {
@@ -99,23 +100,26 @@ func (c *checker) parseLog(at string, raw rawLog) (input Log, ok bool) {
 	}
 
 	input = Log{Journal: raw.Journal, Docker: raw.Docker, Users: raw.Users, Group: raw.Group, Stdin: raw.Stdin}
-	switch {
-	case raw.File != "":
-		input.File = filepath.Clean(raw.File)
-		return input, c.checkFilePattern(at+".file", raw.File)
-	case strings.HasPrefix(raw.Journal, "-"):
+	if strings.HasPrefix(raw.Journal, "-") {
 		c.errorf(at+".journal",
 			"use a unit name such as postfix@-.service, or \"mail\" for the units of all mail servers",
 			"invalid unit name %q", raw.Journal)
 		return input, false
-	case raw.Docker != "" && !containerNamePattern.MatchString(raw.Docker):
+	}
+	if raw.Docker != "" && !containerNamePattern.MatchString(raw.Docker) {
 		c.errorf(at+".docker", "use the name that `docker ps` shows, such as mailserver",
 			"invalid container name %.120q", raw.Docker)
 		return input, false
-	case raw.Syslog != "":
-		input.Network, input.Syslog, ok = c.parseSyslogAddr(at+".syslog", raw.Syslog)
-		namesOK := c.checkUserNames(at, append([]string{raw.Group}, raw.Users...))
-		return input, ok && namesOK
+	}
+
+	if raw.File != "" {
+		input.File = filepath.Clean(raw.File)
+		return input, c.checkFilePattern(at+".file", raw.File)
+	}
+	if raw.Syslog != "" {
+		input.Network, input.Syslog = c.parseSyslogAddr(at+".syslog", raw.Syslog)
+		areNamesValid := c.checkUserNames(at, append([]string{raw.Group}, raw.Users...))
+		return input, input.Syslog != "" && areNamesValid
 	}
 	return input, true
 }
@@ -149,44 +153,53 @@ func (c *checker) checkFilePattern(at, path string) bool {
 	return true
 }
 
-// parseSyslogAddr splits "unixgram:/path" or "udp:127.0.0.1:5514" into the network and a normalized address.
-func (c *checker) parseSyslogAddr(at, text string) (network, address string, ok bool) {
+// parseSyslogAddr splits "unixgram:/path" or "udp:127.0.0.1:5514" into the network and a normalized address. If the
+// text is invalid, it records an error, and address is empty.
+func (c *checker) parseSyslogAddr(at, text string) (network, address string) {
 	network, address, _ = strings.Cut(text, ":")
 	switch network {
 	case "unixgram":
-		path := filepath.Clean(address)
-		switch {
-		case !filepath.IsAbs(path):
-			c.errorf(at, "use an address such as unixgram:/run/mxshield/log", "%.120q is not an absolute path", address)
-		case len(path) > maxSocketPathLength:
-			c.errorf(at, socketPathHint, "the path is too long: %d bytes", len(address))
-		case path == "/dev/log":
-			c.errorf(at,
-				"have the syslog daemon forward the mail log to unixgram:/run/mxshield/log; "+
-					"see `mxshieldctl manual logs` for rsyslog and syslog-ng",
-				"/dev/log belongs to the syslog daemon or journald")
-		default:
-			return network, path, true
-		}
-
+		return network, c.parseSyslogSocket(at, address)
 	case "udp":
-		addrPort, err := netip.ParseAddrPort(address)
-		switch {
-		case err != nil || addrPort.Port() == 0 || addrPort.Addr().Zone() != "":
-			c.errorf(at, "use an address such as udp:127.0.0.1:5514 or udp:[::1]:5514",
-				"invalid IP address and port %.120q", address)
-		case !addrPort.Addr().IsLoopback():
-			c.errorf(at,
-				"use udp:127.0.0.1:5514 and have a local syslog daemon forward remote logs to it, "+
-					"because syslog packets from the network can be spoofed",
-				"%s is not a loopback address", addrPort.Addr())
-		default:
-			return network, addrPort.String(), true
-		}
-
-	default:
-		c.errorf(at, "use an address such as unixgram:/run/mxshield/log",
-			"%.120q must start with unixgram: or udp:", text)
+		return network, c.parseSyslogUDP(at, address)
 	}
-	return "", "", false
+	c.errorf(at, "use an address such as unixgram:/run/mxshield/log", "%.120q must start with unixgram: or udp:", text)
+	return "", ""
+}
+
+// parseSyslogSocket returns the cleaned path of a Unix socket, or records an error and returns "".
+func (c *checker) parseSyslogSocket(at, address string) string {
+	path := filepath.Clean(address)
+	switch {
+	case !filepath.IsAbs(path):
+		c.errorf(at, "use an address such as unixgram:/run/mxshield/log", "%.120q is not an absolute path", address)
+	case len(path) > maxSocketPathLength:
+		c.errorf(at, socketPathHint, "the path is too long: %d bytes", len(address))
+	case path == "/dev/log":
+		c.errorf(at,
+			"have the syslog daemon forward the mail log to unixgram:/run/mxshield/log; "+
+				"see `mxshieldctl manual logs` for rsyslog and syslog-ng",
+			"/dev/log belongs to the syslog daemon or journald")
+	default:
+		return path
+	}
+	return ""
+}
+
+// parseSyslogUDP returns a normalized loopback address and port, or records an error and returns "".
+func (c *checker) parseSyslogUDP(at, address string) string {
+	addrPort, err := netip.ParseAddrPort(address)
+	if err != nil || addrPort.Port() == 0 || addrPort.Addr().Zone() != "" {
+		c.errorf(at, "use an address such as udp:127.0.0.1:5514 or udp:[::1]:5514",
+			"invalid IP address and port %.120q", address)
+		return ""
+	}
+	if !addrPort.Addr().IsLoopback() {
+		c.errorf(at,
+			"use udp:127.0.0.1:5514 and have a local syslog daemon forward remote logs to it, "+
+				"because syslog packets from the network can be spoofed",
+			"%s is not a loopback address", addrPort.Addr())
+		return ""
+	}
+	return addrPort.String()
 }

@@ -7,7 +7,6 @@ import (
 	"net/mail"
 	"slices"
 	"strconv"
-	"strings"
 )
 
 // The agent notifies the operator of events that need attention, such as a compromised account. This file validates the
@@ -60,9 +59,10 @@ func (c *checker) checkNotify(raw *Notify) {
 		notify.From = raw.From
 	}
 
-	// notify.smtp is valid without notification recipients if abuse reports use it.
-	isSMTPUnused := raw.SMTP != "" && c.cfg.Report.From == ""
-	if len(raw.Mail) == 0 && (raw.From != "" || isSMTPUnused) {
+	// notify.from serves only the mail to the recipients. So does notify.smtp, unless abuse reports are sent too.
+	isSMTPOnlyForRecipients := raw.SMTP != "" && c.cfg.Report.From == ""
+	needsRecipients := raw.From != "" || isSMTPOnlyForRecipients
+	if needsRecipients && len(raw.Mail) == 0 {
 		c.errorf("notify", "add recipients, as in mail: [postmaster@example.org]",
 			"from and smtp have no effect without recipients in notify.mail")
 	}
@@ -110,8 +110,5 @@ func isMailAddress(s string) bool {
 
 	parsed, err := mail.ParseAddress(s)
 	isBare := err == nil && parsed.Address == s
-	hasUnsafeChar := strings.ContainsFunc(s, func(r rune) bool {
-		return !isVisibleASCII(r) || strings.ContainsRune(`<>"`, r)
-	})
-	return isBare && !hasUnsafeChar && len(s) <= maxLength
+	return isBare && !hasUnsafeChar(s, `<>"`) && len(s) <= maxLength
 }

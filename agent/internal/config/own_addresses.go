@@ -17,10 +17,13 @@ func OwnAddresses(own []netip.Prefix) ([]netip.Addr, error) {
 	var addrs []netip.Addr
 	seen := map[netip.Addr]bool{}
 	for _, network := range own {
-		unitBits := network.Addr().BitLen() // prefix length of what counts as one address
-		if network.Addr().Is6() && !network.IsSingleIP() {
+		// A unit is what counts as one address: an IPv4 address, an IPv6 /64, or an IPv6 network smaller than that.
+		unitBits := network.Addr().BitLen()
+		if network.Addr().Is6() {
 			unitBits = max(64, network.Bits())
 		}
+
+		// The number of units doubles with each bit by which the network is wider than a unit.
 		count := 1 << min(unitBits-network.Bits(), 30) // the limit prevents an overflow
 		if len(addrs)+count > MaxOwnAddresses {
 			return nil, fmt.Errorf("more than %d IP addresses to monitor (an IPv6 /64 counts as one)", MaxOwnAddresses)

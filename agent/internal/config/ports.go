@@ -51,7 +51,6 @@ func (p *Ports) IsExempt(local netip.Addr) bool {
 
 // checkInterfaces validates interfaces, and attach, which selects how the eBPF program is attached to them.
 func (c *checker) checkInterfaces(raw *rawConfig) {
-	cfg := c.cfg
 	if raw.Interfaces != nil {
 		if len(raw.Interfaces) == 0 {
 			c.errorf("interfaces", "remove the key to protect the interfaces that have a default route",
@@ -65,14 +64,14 @@ func (c *checker) checkInterfaces(raw *rawConfig) {
 					"invalid interface name %q", name)
 			}
 		}
-		cfg.Interfaces = raw.Interfaces
+		c.cfg.Interfaces = raw.Interfaces
 	}
 
 	if raw.Attach != "" {
 		if !slices.Contains([]string{"auto", "native", "tcx", "clsact", "generic"}, raw.Attach) {
 			c.errorf("attach", "use auto, native, tcx, clsact or generic", "unknown attach mode %q", raw.Attach)
 		}
-		cfg.Attach = raw.Attach
+		c.cfg.Attach = raw.Attach
 	}
 }
 
@@ -93,12 +92,13 @@ func (c *checker) checkPorts(raw *rawPorts) {
 		ports.Submission = c.parsePortList("ports.submission", raw.Submission)
 	}
 
-	switch count := len(ports.Configured()); {
-	case count == 0:
-		c.errorf("ports", "remove the key to protect ports 25, 465 and 587", "no port would be protected")
-	case count > maxPorts:
+	count := len(ports.Configured())
+	if count > maxPorts {
 		c.errorf("ports", "list at most 16 ports, which is the limit of the eBPF filter", "too many ports: %d", count)
 		return
+	}
+	if count == 0 {
+		c.errorf("ports", "remove the key to protect ports 25, 465 and 587", "no port would be protected")
 	}
 
 	for _, port := range ports.Submission {

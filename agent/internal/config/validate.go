@@ -81,8 +81,14 @@ func (c *checker) checkAll(raw *rawConfig) {
 	c.checkTraps(raw.Traps)
 	c.checkAllow(raw)
 	c.checkOwnDomains(raw.OwnDomains)
-	c.checkPaths(raw)
 	c.cfg.DryRun = raw.DryRun
+
+	c.setPath(&c.cfg.StatePath, "state", raw.State)
+	c.setPath(&c.cfg.Socket, "socket", raw.Socket)
+	c.setPath(&c.cfg.Pins, "pins", raw.Pins)
+	if len(c.cfg.Socket) > maxSocketPathLength {
+		c.errorf("socket", socketPathHint, "the path is too long: %d bytes", len(c.cfg.Socket))
+	}
 
 	c.checkLimits(raw.Limits)
 	c.checkTellBlocked(raw)
@@ -111,18 +117,9 @@ func (c *checker) checkAll(raw *rawConfig) {
 // maxSocketPathLength is the size of sun_path in unix(7), without the terminating NUL byte.
 const maxSocketPathLength = 107
 
-// checkPaths validates the paths of the state file, the control socket and the BPF pins.
-func (c *checker) checkPaths(raw *rawConfig) {
-	c.checkPath("state", raw.State, &c.cfg.StatePath)
-	c.checkPath("socket", raw.Socket, &c.cfg.Socket)
-	c.checkPath("pins", raw.Pins, &c.cfg.Pins)
-	if len(c.cfg.Socket) > maxSocketPathLength {
-		c.errorf("socket", socketPathHint, "the path is too long: %d bytes", len(c.cfg.Socket))
-	}
-}
-
-// checkPath stores an absolute path in dst. An empty path leaves dst unchanged.
-func (c *checker) checkPath(at, path string, dst *string) {
+// setPath stores path, the value of the key at, in dst. It records an error if the path is relative. An empty path
+// leaves dst unchanged.
+func (c *checker) setPath(dst *string, at, path string) {
 	if path == "" {
 		return
 	}
@@ -135,11 +132,12 @@ func (c *checker) checkPath(at, path string, dst *string) {
 // parseListenAddr parses a listen address, in which ":PORT" means all local addresses. If s is invalid, it records an
 // error whose advice shows example, and returns the zero AddrPort.
 func (c *checker) parseListenAddr(at, s, example string) netip.AddrPort {
-	listen, err := netip.ParseAddrPort(s)
-	if strings.HasPrefix(s, ":") && err != nil {
-		listen, err = netip.ParseAddrPort("0.0.0.0" + s) // package net also listens on IPv6 if the host supports it
+	withHost := s
+	if strings.HasPrefix(s, ":") {
+		withHost = "0.0.0.0" + s // package net also listens on IPv6 if the host supports it
 	}
 
+	listen, err := netip.ParseAddrPort(withHost)
 	if err != nil || listen.Port() == 0 || listen.Addr().Zone() != "" || listen.Addr().IsMulticast() {
 		c.errorf(at, "use an IP address and port such as "+example, "invalid listen address %.80q", s)
 		return netip.AddrPort{}
@@ -185,6 +183,13 @@ func countTrue(conditions ...bool) (n int) {
 
 // isVisibleASCII reports whether r is a printable ASCII character other than a space.
 func isVisibleASCII(r rune) bool { return r > ' ' && r <= '~' }
+
+// hasUnsafeChar reports whether s contains one of the forbidden characters, or one that is not visible ASCII.
+func hasUnsafeChar(s, forbidden string) bool {
+	return strings.ContainsFunc(s, func(r rune) bool {
+		return !isVisibleASCII(r) || strings.ContainsRune(forbidden, r)
+	})
+}
 
 func hasWebScheme(u *url.URL) bool { return u.Scheme == "https" || u.Scheme == "http" }
 

@@ -45,15 +45,20 @@ func readYAML(src []byte) (*document, *Error) {
 
 // locatePanic converts a panic in the YAML library to an *Error. A panic carries no line number, so locatePanic
 // searches for the shortest prefix of the text that also causes one. The last line of that prefix is the offending one.
-func locatePanic(text string, p *panicError) *Error {
+func locatePanic(text string, reported *panicError) *Error {
 	lines := strings.SplitAfter(text, "\n")
-	last := sort.Search(len(lines)-1, func(n int) bool {
-		_, err := decodeYAML(strings.Join(lines[:n+1], ""))
-		return errors.As(err, &p) // p ends up as the panic of the shortest prefix
+	last := sort.Search(len(lines)-1, func(i int) bool {
+		prefix := strings.Join(lines[:i+1], "")
+		_, err := decodeYAML(prefix)
+		prefixPanic, panics := errors.AsType[*panicError](err)
+		if panics {
+			reported = prefixPanic // the search goes on only with shorter prefixes
+		}
+		return panics
 	})
 
 	return errorAtLine(last+1, "quote the values on this line; "+keysHint,
-		"cannot parse this line as YAML (%.100v)", p.value)
+		"cannot parse this line as YAML (%.100v)", reported.value)
 }
 
 // A panicError wraps a panic in the YAML library. Version 1.19.2 panics, for example, on a tag without a value in a
@@ -110,12 +115,12 @@ func explainYAMLError(err error) *Error {
 	}
 	result.Text = libErr.GetMessage()
 
+	keyPrefix := keyPrefixForError(libErr)
 	var typeErr *yaml.TypeError
 	var nodeErr *yaml.UnexpectedNodeTypeError
 	var unknownErr *yaml.UnknownFieldError
 	switch {
 	case errors.As(err, &typeErr):
-		keyPrefix := keyPrefixForError(libErr)
 		want := describeType(typeErr.DstType)
 		result.Text = fmt.Sprintf("%sexpected %s, got %s", keyPrefix, want, describeType(typeErr.SrcType))
 		result.Hint = keysHint
@@ -127,7 +132,7 @@ func explainYAMLError(err error) *Error {
 		}
 	case errors.As(err, &nodeErr):
 		result.Hint = keysHint
-		result.Text = keyPrefixForError(libErr) + strings.ReplaceAll(result.Text, "sequence", "list")
+		result.Text = keyPrefix + strings.ReplaceAll(result.Text, "sequence", "list")
 	case errors.As(err, &unknownErr) && unknownErr.Token != nil:
 		result.Text = fmt.Sprintf("unknown key %.40q", unknownErr.Token.Value)
 		result.Hint = unknownKeyHint(unknownErr.Token.Value)
@@ -209,25 +214,27 @@ func newDocument(file *ast.File) (*document, error) {
 			doc.root = part.Body
 		}
 	}
-	_, err := doc.countValues(doc.root)
+	_, err := doc.scan(doc.root)
 	return doc, err
 }
 
-// countValues returns the number of values in n, with aliases expanded. It records the anchors on its way, and fails if
-// an alias is recursive or the aliases insert too many values.
-func (d *document) countValues(n ast.Node) (int, error) {
+// scan records the anchors within n in d.anchors, and returns the number of values in n with aliases expanded. It fails
+// if an alias is recursive or the aliases insert too many values.
+func (d *document) scan(n ast.Node) (int, error) {
 	var children []ast.Node
 	switch n := n.(type) {
 	case nil:
 		return 0, nil
 	case *ast.AliasNode:
-		return d.countAliasedValues(n)
+		return d.scanAlias(n)
 	case *ast.AnchorNode:
 		anchor := &yamlAnchor{value: n.Value}
 		d.anchors[n.Name.GetToken().Value] = anchor
-		size, err := d.countValues(n.Value)
+		size, err := d.scan(n.Value)
 		anchor.size = size + 1
 		return anchor.size, err
+
+	// The other nodes count as one value plus their children.
 	case *ast.MappingNode:
 		for _, entry := range n.Values {
 			children = append(children, entry)
@@ -242,7 +249,7 @@ func (d *document) countValues(n ast.Node) (int, error) {
 
 	total := 1 // n itself
 	for _, child := range children {
-		size, err := d.countValues(child)
+		size, err := d.scan(child)
 		if err != nil {
 			return 0, err
 		}
@@ -251,8 +258,8 @@ func (d *document) countValues(n ast.Node) (int, error) {
 	return total, nil
 }
 
-// countAliasedValues is countValues for an alias. It adds the values that the alias inserts to d.aliasedValueCount.
-func (d *document) countAliasedValues(alias *ast.AliasNode) (int, error) {
+// scanAlias is scan for an alias. It adds the values that the alias inserts to d.aliasedValueCount.
+func (d *document) scanAlias(alias *ast.AliasNode) (int, error) {
 	name := alias.Value.GetToken().Value
 	anchor, isDefined := d.anchors[name]
 	if !isDefined {

@@ -81,20 +81,21 @@ func (d *document) coerceBool(key string, written, value ast.Node, target reflec
 // coerceList coerces the value of a slice field, and each of its items.
 func (d *document) coerceList(key string, written, value ast.Node, itemType reflect.Type) ast.Node {
 	if list, ok := value.(*ast.SequenceNode); ok {
-		if value == written { // an aliased list was already coerced at its anchor
-			for i, item := range list.Values {
-				list.Values[i] = d.coerce(key, item, itemType)
-			}
+		if written != value {
+			return written // an alias, whose list was already coerced at its anchor
+		}
+		for i, item := range list.Values {
+			list.Values[i] = d.coerce(key, item, itemType)
 		}
 		return written
 	}
 
 	text, isText := scalarText(value)
-	isCoercible := isText || isMapping(value)
-	if !isCoercible {
+	if !isText && !isMapping(value) {
 		return written
 	}
 
+	// Make a list from the scalar or mapping.
 	list := ast.Sequence(value.GetToken(), true)
 	switch {
 	case isText && containsFold(emptyListWords, text):
@@ -115,10 +116,13 @@ func (d *document) coerceList(key string, written, value ast.Node, itemType refl
 // coerceMapping coerces the value of a struct field, and the value of each key in it.
 func (d *document) coerceMapping(key string, written, value ast.Node, target reflect.Type) ast.Node {
 	if mapping, ok := value.(*ast.MappingNode); ok {
+		if written != value {
+			return written // an alias, whose mapping was already coerced at its anchor
+		}
 		for _, entry := range mapping.Values {
-			field, isKnown := fieldForKey(target, entry.Key.GetToken().Value)
-			if isKnown && value == written { // an aliased mapping was already coerced at its anchor
-				fieldKey := strings.TrimPrefix(key+"."+field.Tag.Get("yaml"), ".")
+			name := entry.Key.GetToken().Value
+			if field, isKnown := fieldForKey(target, name); isKnown {
+				fieldKey := strings.TrimPrefix(key+"."+name, ".") // key is empty at the top level
 				entry.Value = d.coerce(fieldKey, entry.Value, field.Type)
 			}
 		}
@@ -137,7 +141,8 @@ func (d *document) coerceMapping(key string, written, value ast.Node, target ref
 		if field.Tag.Get("alone") != "" {
 			valueToken := value.GetToken()
 			keyNode := ast.String(token.New(name, name, valueToken.Position))
-			mapping := ast.Mapping(valueToken, true, ast.MappingValue(valueToken, keyNode, written))
+			entry := ast.MappingValue(valueToken, keyNode, written)
+			mapping := ast.Mapping(valueToken, true, entry)
 			return d.coerce(key, mapping, target)
 		}
 		keys = append(keys, name)

@@ -54,6 +54,9 @@ func checkTokens(text string, tokens token.Tokens) error {
 	}
 
 	for _, t := range tokens {
+		if t.Type == token.AnchorType && t.Next != nil {
+			tc.anchors[t.Next.Value] = true
+		}
 		for _, check := range checks {
 			if err := check(t); err != nil {
 				return err
@@ -87,9 +90,12 @@ func (tc *tokenChecker) checkCharacters(t *token.Token) error {
 	case token.CommentType:
 		return nil
 	case token.SingleQuoteType, token.DoubleQuoteType:
-		// Drop all characters but NUL and the replacement for invalid UTF-8, which are errors even in quotes.
-		isAllowedInQuotes := func(r rune) bool { return r != 0 && r != '\ufffd' }
-		text = strings.Join(strings.FieldsFunc(t.Origin, isAllowedInQuotes), "")
+		// In quotes, only NUL and the replacement for invalid UTF-8 are errors.
+		i := strings.IndexAny(t.Origin, "\x00\ufffd")
+		if i < 0 {
+			return nil
+		}
+		text = t.Origin[i:]
 	}
 
 	r, problem := findInvisibleChar(text)
@@ -110,44 +116,36 @@ func (tc *tokenChecker) checkCharacters(t *token.Token) error {
 // checkSpecialFirstChar rejects an unquoted value that starts with a character that has a special meaning in YAML, such
 // as ! or *. For example, the library would silently read !192.0.2.7 as an empty value.
 func (tc *tokenChecker) checkSpecialFirstChar(t *token.Token) error {
-	indicator := strings.TrimSpace(t.Origin)
-
-	// Accept the token if it is a deliberate use of YAML: an anchor, an alias of an anchor, a standard tag such as
-	// !!str, or a directive at the start of a line.
-	switch t.Type {
-	case token.AnchorType:
-		if t.Next != nil {
-			tc.anchors[t.Next.Value] = true
-		}
-		return nil
-	case token.AliasType:
-		if t.Next != nil && tc.anchors[t.Next.Value] {
-			return nil
-		}
-	case token.TagType:
-		if _, known := token.ReservedTagKeywordMap[token.ReservedTagKeyword(t.Value)]; known {
-			return nil
-		}
-	case token.DirectiveType:
-		if t.Position.Column == 1 {
-			return nil
-		}
-	case token.InvalidType:
-		if indicator != "@" && indicator != "`" { // the library reports other invalid tokens itself
-			return nil
-		}
-	default:
+	if !tc.hasStrayIndicator(t) {
 		return nil
 	}
 
 	word := tc.wordAt(t.Position)
-	first := indicator[0]
+	first := strings.TrimSpace(t.Origin)[0]
 	hint := fmt.Sprintf("quote the value if you mean it literally: \"%s\"", word)
 	if first == '!' {
 		hint += "; negation is not supported"
 	}
 	return errorAtLine(t.Position.Line, hint,
 		"%.60s starts with %c, which %s in YAML", word, first, yamlIndicators[first])
+}
+
+// hasStrayIndicator reports whether t starts with one of yamlIndicators, but is no deliberate use of YAML. Deliberate
+// uses are an alias of an anchor, a standard tag such as !!str, and a directive at the start of a line.
+func (tc *tokenChecker) hasStrayIndicator(t *token.Token) bool {
+	switch t.Type {
+	case token.AliasType:
+		return t.Next == nil || !tc.anchors[t.Next.Value]
+	case token.TagType:
+		_, isStandard := token.ReservedTagKeywordMap[token.ReservedTagKeyword(t.Value)]
+		return !isStandard
+	case token.DirectiveType:
+		return t.Position.Column != 1
+	case token.InvalidType:
+		text := strings.TrimSpace(t.Origin)
+		return text == "@" || text == "`" // the library reports other invalid tokens itself
+	}
+	return false
 }
 
 // wordAt returns the text from the given position up to the next space, comma or closing bracket.
@@ -157,7 +155,8 @@ func (tc *tokenChecker) wordAt(at *token.Position) string {
 	}
 
 	line := []rune(tc.lines[at.Line-1])
-	word := strings.TrimLeft(string(line[min(len(line), at.Column-1):]), " \t")
+	start := min(at.Column-1, len(line)) // columns count from 1
+	word := strings.TrimLeft(string(line[start:]), " \t")
 	if i := strings.IndexAny(word, " \t,]}"); i > 0 {
 		word = word[:i]
 	}
@@ -172,7 +171,7 @@ func (tc *tokenChecker) checkNesting(t *token.Token) error {
 	case token.SequenceEndType, token.MappingEndType:
 		tc.flowDepth--
 	case token.SequenceEntryType, token.MappingKeyType: // "-" or "?"
-		tc.levelAt(t.Position.Column)
+		tc.enterLevel(t.Position.Column)
 	case token.MappingValueType: // the colon after a key
 		if tc.flowDepth > 0 {
 			return nil
@@ -182,7 +181,7 @@ func (tc *tokenChecker) checkNesting(t *token.Token) error {
 			column = t.Prev.Position.Column // use the column of the key
 		}
 
-		level := tc.levelAt(column)
+		level := tc.enterLevel(column)
 		level.keys++
 		if level.keys > maxMappingKeys {
 			return errorAtLine(t.Position.Line, "start each list item with a hyphen; "+keysHint,
@@ -197,8 +196,9 @@ func (tc *tokenChecker) checkNesting(t *token.Token) error {
 	return nil
 }
 
-// levelAt returns the list or mapping that continues or starts at column, and closes any deeper ones.
-func (tc *tokenChecker) levelAt(column int) *indentLevel {
+// enterLevel closes the lists and mappings that are indented beyond column. It returns the one at column, which it
+// opens if there is none.
+func (tc *tokenChecker) enterLevel(column int) *indentLevel {
 	for len(tc.levels) > 0 && tc.levels[len(tc.levels)-1].column > column {
 		tc.levels = tc.levels[:len(tc.levels)-1]
 	}

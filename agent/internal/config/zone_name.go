@@ -2,7 +2,6 @@ package config
 
 import (
 	"fmt"
-	"strings"
 
 	"github.com/miekg/dns"
 )
@@ -14,10 +13,9 @@ const maxZoneNameLen = 253 - 64
 // CheckZoneName returns an error if name is not usable as a zone name.
 func CheckZoneName(name string) error {
 	labelCount, isName := dns.IsDomainName(name)
-	hasInvalidChar := strings.ContainsFunc(name, func(r rune) bool { return !isVisibleASCII(r) || r == '\\' })
 
 	switch {
-	case !isName || name == "" || hasInvalidChar:
+	case !isName || name == "" || hasUnsafeChar(name, `\`):
 		return fmt.Errorf("invalid DNS name %.80q", name)
 	case labelCount < 2:
 		return fmt.Errorf("%.80q is a top-level domain", name)

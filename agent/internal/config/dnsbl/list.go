@@ -76,8 +76,8 @@ const MaxPoints = 1000
 
 // NewList returns the built-in List for a zone or, for any other zone, a List without return codes.
 func NewList(zone string) (List, error) {
-	name := canonicalName(zone)
-	if !isValidZone(name) {
+	name := resolve.NormalizeName(zone)
+	if !resolve.HasValidLabels(name) || !strings.Contains(name, ".") || len(name) > maxZoneLength {
 		return List{}, fmt.Errorf("%.100q is not a valid domain name", zone)
 	}
 	if strings.HasSuffix(name, ".dq.spamhaus.net") && strings.Count(name, ".") > 3 { // KEY.zen.dq.spamhaus.net
@@ -153,22 +153,6 @@ func ParseSite(s string) (List, error) {
 // maxZoneLength leaves room in front of the zone for a reversed IPv6 address (64 octets) and an access key.
 const maxZoneLength = 150
 
-// isValidZone reports whether the result of canonicalName can be the zone of a list.
-func isValidZone(zone string) bool {
-	labels := strings.Split(zone, ".")
-	for _, label := range labels {
-		if !isLabel(label) {
-			return false
-		}
-	}
-	return len(labels) >= 2 && len(zone) <= maxZoneLength
-}
-
-// isLabel reports whether s is a DNS label of lower-case letters, digits, hyphens and underscores.
-func isLabel(s string) bool {
-	return s != "" && len(s) <= 63 && strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789-_") == ""
-}
-
 // IsPolicyListing reports whether one of the return codes marks a policy listing, such as an end-user range in the
 // Spamhaus PBL. Such a listing is not evidence of abuse, but a mail server's address should not have one.
 func (l *List) IsPolicyListing(codes []netip.Addr) bool {
@@ -235,7 +219,8 @@ func (l *List) LoadKey() error {
 		return err
 	}
 	key = strings.ToLower(key)
-	if len(key) < 4 || !isLabel(key) {
+	isLabel := resolve.HasValidLabels(key) && !strings.Contains(key, ".")
+	if len(key) < 4 || !isLabel {
 		return fmt.Errorf("%s: the first line is not a valid access key (4 to 63 letters and digits)", l.KeyFile)
 	}
 	l.key = key

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/dnsblkey"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
 // This file handles the DNSBLs that the mail server (MTA) itself uses. When the MTA logs that it has rejected a client
@@ -18,7 +19,7 @@ import (
 // It returns an error for a list that cannot confirm a rejection: one that was shut down, a DNSWL, or a list of
 // domains.
 func NewMTAList(name string) (List, error) {
-	key, zone := dnsblkey.Cut(canonicalName(name))
+	key, zone := dnsblkey.Cut(resolve.NormalizeName(name))
 	list, err := NewList(zone)
 	if err != nil {
 		return list, err
@@ -57,12 +58,9 @@ var anyLoopbackCode = mustPattern("127.[0..255].[0..255].[0..255]")
 
 // ZoneWithoutKey returns the zone of a DNSBL name that may start with an access key.
 func ZoneWithoutKey(name string) string {
-	_, zone := dnsblkey.Cut(canonicalName(name))
+	_, zone := dnsblkey.Cut(resolve.NormalizeName(name))
 	return zone
 }
-
-// canonicalName returns a DNS name in lower case and without a trailing dot.
-func canonicalName(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) }
 
 // HasPresetCodes reports whether a list from NewMTAList is built in.
 func (l *List) HasPresetCodes() bool { return l.presetCodes != nil }

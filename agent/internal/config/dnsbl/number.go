@@ -37,7 +37,7 @@ const firstHashedNumber = 256
 // ListNumber returns the nonzero number that identifies a DNSBL in block entries. For a built-in list, zone may start
 // with an access key. For any other list, the caller must remove the key first.
 func ListNumber(zone string) uint16 {
-	zone = canonicalName(zone)
+	zone = resolve.NormalizeName(zone)
 	if strings.HasSuffix(zone, "zen.dq.spamhaus.net") { // the name of ZEN for subscribers with an access key
 		zone = "zen.spamhaus.org"
 	}
@@ -48,6 +48,7 @@ func ListNumber(zone string) uint16 {
 		}
 	}
 
+	// Map the hash to the range from firstHashedNumber to 65535.
 	hash := fnv.New32a()
 	_, _ = hash.Write([]byte(zone))
 	return uint16(firstHashedNumber + hash.Sum32()%(1<<16-firstHashedNumber))

@@ -56,7 +56,7 @@ func ParsePattern(s string) (Pattern, error) {
 		}
 
 		var err error
-		rest, err = p.parsePart(i, rest)
+		rest, err = p.addOctet(i, rest)
 		if err != nil {
 			return p, fmt.Errorf("%q: %w", s, err)
 		}
@@ -73,8 +73,8 @@ func ParsePattern(s string) (Pattern, error) {
 	return p, nil
 }
 
-// parsePart adds the number or the list in brackets at the start of s to octet i, and returns the rest of s.
-func (p *Pattern) parsePart(i int, s string) (rest string, err error) {
+// addOctet adds the number or the list in brackets at the start of s to octet i, and returns the rest of s.
+func (p *Pattern) addOctet(i int, s string) (rest string, err error) {
 	if !strings.HasPrefix(s, "[") {
 		number, _, _ := strings.Cut(s, ".")
 		return s[len(number):], p.addRange(i, number, number) // a number is a range of one
@@ -116,12 +116,12 @@ func (p *Pattern) addRange(i int, lo, hi string) error {
 	return nil
 }
 
-func parseOctet(s string) (int, error) {
+func parseOctet(s string) (uint64, error) {
 	n, err := strconv.ParseUint(s, 10, 8)
 	if err != nil || len(s) > 3 {
 		return 0, fmt.Errorf("%q is not a number from 0 to 255", s)
 	}
-	return int(n), nil
+	return n, nil
 }
 
 // anyNonErrorCode matches all answers except error codes and addresses outside 127/8.

@@ -385,24 +385,20 @@ var Defaults [Count]Def = [...]Def{
 			"at most 50 from one peer, and 75 from all peers together.",
 	},
 	RecentRecipient: {
-		Name:   "known",
-		Points: PointsIn(CategoryDictionary, 0),
+		Name: "known",
 		description: "Not counted: the rejected recipient has recently received mail, " +
 			"so the fault is probably the server's.",
 	},
 	GreylistedRecipient: {
 		Name:        "greylisted-valid",
-		Points:      PointsIn(CategoryDictionary, 0),
 		description: "A recipient that is known to exist is greylisted. It offsets the next two unknown recipients.",
 	},
 	OffsetRecipient: {
 		Name:        "unknown-offset",
-		Points:      PointsIn(CategoryDictionary, 0),
 		description: "Not counted: a greylisted valid recipient offsets this unknown one.",
 	},
 	RepeatedMistake: {
-		Name:   "again",
-		Points: PointsIn(CategoryDictionary, 0),
+		Name: "again",
 		description: "Not counted: the event repeats an earlier mistake, is the mistake of a local user, " +
 			"or is a temporary rejection of a HELO name, sender or PTR record.",
 	},
@@ -563,9 +559,12 @@ func EffectivePoints(weights [maillog.NumKinds]float64, points map[string]float6
 		if Defaults[rule].Points == noPoints {
 			continue
 		}
-		largest := slices.MaxFunc(def.Points[:], func(a, b float32) int { return cmp.Compare(max(a, -a), max(b, -b)) })
-		// Remove float32 rounding errors and negative zero.
-		byName[def.Name] = float64(int64(math.Round(float64(largest)*1e4))) / 1e4
+
+		largest := slices.MaxFunc(def.Points[:], compareMagnitudes)
+
+		// Round to four decimals, which hides the errors of float32. The detour through an integer turns -0 into 0.
+		tenThousandths := int64(math.Round(float64(largest) * 1e4))
+		byName[def.Name] = float64(tenThousandths) / 1e4
 	}
 
 	for kind, weight := range weights {
@@ -575,3 +574,5 @@ func EffectivePoints(weights [maillog.NumKinds]float64, points map[string]float6
 	}
 	return byName
 }
+
+func compareMagnitudes(a, b float32) int { return cmp.Compare(max(a, -a), max(b, -b)) }
