@@ -94,7 +94,9 @@ func (p *postfixSettings) addDNSBLSettings(result *DNSBLSettings) {
 				restrictionLists = append(restrictionLists, list)
 			}
 		}
-		result.CustomReplies = result.CustomReplies || p.serviceParam(service, "rbl_reply_maps") != ""
+		if p.serviceParam(service, "rbl_reply_maps") != "" {
+			result.CustomReplies = true
+		}
 	}
 	result.Sites = append(result.Sites, p.smtpdDNSBLs(restrictionLists)...)
 }

@@ -51,41 +51,51 @@ var fileTableTypes = []string{"hash", "btree", "lmdb", "cdb", "dbm", "sdbm", "te
 // It calls readKeys for each table that has a text file as its source.
 func parseDomains(value string, readKeys func(path string) ([]string, error)) (domains, notes []string) {
 	seen := map[string]bool{}
-	add := func(name string) {
-		name = resolve.NormalizeName(name)
-		if len(domains) < maxDomains && isDomain(name) && !seen[name] {
-			domains = append(domains, name)
-			seen[name] = true
-		}
-	}
-
-	for _, word := range splitList(value) {
-		tableType, path, isTable := strings.Cut(word, ":")
-		if strings.HasPrefix(word, "/") { // a plain file is read like a table
-			path = word
-			isTable = true
-			tableType = "texthash"
-		}
-		if !isTable {
-			add(word) // add ignores exclusions such as !example.org and other non-domains
-			continue
-		}
-
-		var keys []string
-		err := fmt.Errorf("unsupported table type %.20q", tableType)
-		if slices.Contains(fileTableTypes, tableType) && filepath.IsAbs(path) {
-			keys, err = readKeys(path)
-		}
+	for _, item := range splitList(value) {
+		names, err := expandDomainItem(item, readKeys)
 		if err != nil {
 			notes = append(notes, fmt.Sprintf("cannot read the domains in Postfix table %.200q (%v); "+
-				"add them to own_domains in the config so that their MX hosts are never blocked", word, err))
+				"add them to own_domains in the config so that their MX hosts are never blocked", item, err))
 			continue
 		}
-		for _, name := range keys {
-			add(name)
+
+		// Skip what is not a domain, such as the exclusion !example.org.
+		for _, name := range names {
+			name = resolve.NormalizeName(name)
+			if len(domains) < maxDomains && isDomain(name) && !seen[name] {
+				domains = append(domains, name)
+				seen[name] = true
+			}
 		}
 	}
 	return domains, notes
+}
+
+// expandDomainItem returns the keys of the table or file that item refers to, or else the item itself.
+func expandDomainItem(item string, readKeys func(path string) ([]string, error)) ([]string, error) {
+	if !strings.HasPrefix(item, "/") && !strings.Contains(item, ":") {
+		return []string{item}, nil
+	}
+
+	path, err := sourceFile(item)
+	if err != nil {
+		return nil, err
+	}
+	return readKeys(path)
+}
+
+// sourceFile returns the path of the text file behind a list item such as hash:/etc/postfix/virtual or
+// /etc/postfix/domains. It returns an error if the item has no such file.
+func sourceFile(item string) (string, error) {
+	if strings.HasPrefix(item, "/") {
+		return item, nil
+	}
+
+	tableType, path, _ := strings.Cut(item, ":")
+	if !slices.Contains(fileTableTypes, tableType) || !filepath.IsAbs(path) {
+		return "", fmt.Errorf("unsupported table type %.20q", tableType)
+	}
+	return path, nil
 }
 
 // readTableKeys returns the keys in the source file of a Postfix lookup table (see postmap(1)).

@@ -22,20 +22,22 @@ var errInContainer = errors.New("the names and addresses inside a container are 
 
 // listenAddrs returns the addresses on which a server that listens on host can be reached from other hosts. The host is
 // an IP address, a host name, the name of an interface, or "all", for which the result is the zero Addr.
-func (o *DiscoverOptions) listenAddrs(ctx context.Context, host string) (addrs []netip.Addr, err error) {
-	addr, _ := netip.ParseAddr(strings.Trim(host, "[]"))
-	switch {
-	case strings.EqualFold(host, "all"):
+func (o *DiscoverOptions) listenAddrs(ctx context.Context, host string) ([]netip.Addr, error) {
+	if strings.EqualFold(host, "all") {
 		return []netip.Addr{{}}, nil
-	case strings.EqualFold(host, "localhost"), strings.EqualFold(host, "loopback-only"):
-		return nil, nil
-	case addr.IsValid():
-		addrs = []netip.Addr{addr}
-	case o.Container != nil:
-		return nil, errInContainer
-	default:
-		addrs, err = o.hostNetwork().lookUp(ctx, host)
 	}
+	if strings.EqualFold(host, "localhost") || strings.EqualFold(host, "loopback-only") {
+		return nil, nil
+	}
+	if addr, err := netip.ParseAddr(strings.Trim(host, "[]")); err == nil {
+		return reachableAddrs([]netip.Addr{addr}), nil
+	}
+
+	// The host is a name.
+	if o.Container != nil {
+		return nil, errInContainer
+	}
+	addrs, err := o.hostNetwork().lookUp(ctx, host)
 	return reachableAddrs(addrs), err
 }
 

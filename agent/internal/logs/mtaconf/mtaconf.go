@@ -85,7 +85,7 @@ var EximConfigs = []string{
 // the agent's systemd sandbox, it returns the text of Exim's config file. Only a timeout is also returned as an error.
 func (o *DiscoverOptions) eximSettings(
 	ctx context.Context, names ...string,
-) (text string, installed bool, timeout error) {
+) (text string, installed bool, timeoutErr error) {
 	for _, program := range o.eximPrograms() {
 		output, err := privsep.Output(ctx, program, append([]string{"-bP"}, names...)...)
 		if err == nil && output != "" {
@@ -93,7 +93,7 @@ func (o *DiscoverOptions) eximSettings(
 		}
 		installed = installed || !IsNotInstalled(err)
 		if errors.Is(err, context.DeadlineExceeded) {
-			timeout = err
+			timeoutErr = err
 		}
 	}
 	if !installed {
@@ -102,10 +102,10 @@ func (o *DiscoverOptions) eximSettings(
 
 	for _, path := range EximConfigs {
 		if content, _ := os.ReadFile(o.underRoot(path)); len(content) > 0 {
-			return string(content), true, timeout
+			return string(content), true, timeoutErr
 		}
 	}
-	return "", true, timeout
+	return "", true, timeoutErr
 }
 
 // IsNotInstalled reports whether err means that a program does not exist.

@@ -61,28 +61,23 @@ func checkPostfixRelay(mynetworks, relayRestrictions, recipientRestrictions stri
 		"add reject_unauth_destination before permit in smtpd_relay_restrictions in Postfix's main.cf"
 }
 
+// relayRejections lists the Postfix restrictions that reject mail for a remote domain.
+var relayRejections = []string{
+	"reject_unauth_destination", "defer_unauth_destination", "reject", "defer", "check_relay_domains",
+}
+
 // mayRejectRelaying reports whether a restriction list may reject an unknown client's mail for a remote domain. The
 // first restriction that permits or rejects decides: "permit_mynetworks, reject_unauth_destination" rejects, unless
 // trustsAll says that mynetworks covers such a client.
 func mayRejectRelaying(list string, trustsAll bool) bool {
 	words := splitList(strings.ToLower(list))
 	for i, word := range words {
-		if onlyWarns(words, i) {
-			continue
-		}
-
-		switch word {
-		case "permit":
+		switch {
+		case onlyWarns(words, i): // the restriction has no effect
+		case word == "permit", word == "permit_mynetworks" && trustsAll:
 			return false
-		case "permit_mynetworks":
-			if trustsAll {
-				return false
-			}
-		case "reject_unauth_destination", "defer_unauth_destination", "reject", "defer", "check_relay_domains":
+		case slices.Contains(relayRejections, word), isRestrictionClass(word): // a class may contain a rejection
 			return true
-		}
-		if isRestrictionClass(word) {
-			return true // the restriction class may reject untrusted clients
 		}
 	}
 	return false

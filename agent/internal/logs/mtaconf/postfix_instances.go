@@ -32,18 +32,19 @@ func eachPostfixInstance(ctx context.Context, o *DiscoverOptions, params []strin
 	}
 
 	const defaultInstance = ""
+	var errs []error
 	for _, dir := range append([]string{defaultInstance}, splitList(otherDirs)...) {
-		p, queryErr := queryPostfix(ctx, o, dir, params)
-		if queryErr != nil {
-			err = errors.Join(err, queryErr)
+		settings, err := queryPostfix(ctx, o, dir, params)
+		if err != nil {
+			errs = append(errs, err)
 			continue
 		}
-		if dir != defaultInstance && p.mainParams["multi_instance_enable"] != "yes" {
-			continue // a disabled Postfix instance is never started
+		isEnabled := dir == defaultInstance || settings.mainParams["multi_instance_enable"] == "yes"
+		if isEnabled {
+			f(&settings)
 		}
-		f(&p)
 	}
-	return err
+	return errors.Join(errs...)
 }
 
 // queryPostfix reads the settings of the instance configured in dir, or of the default instance if dir is empty. It

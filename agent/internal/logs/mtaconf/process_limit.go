@@ -66,8 +66,9 @@ func postfixProcessLimit(ctx context.Context, ports []uint16, o *DiscoverOptions
 		return result, nil
 	}
 
-	// postscreen has parameters of its own, which its entry in master.cf may override.
-	text, overridesErr := o.postconf(ctx, "-x", "-P") // -P requires Postfix 2.11, and -x 2.10
+	// postscreen has parameters of its own, which its entry in master.cf may override. If a query fails, carry on with
+	// what is known, and return the first error with the result.
+	text, firstErr := o.postconf(ctx, "-x", "-P") // -P requires Postfix 2.11, and -x 2.10
 	overrides := parseSettings(text)
 	for _, service := range postscreens {
 		serviceParam := func(name string) (string, error) {
@@ -77,17 +78,18 @@ func postfixProcessLimit(ctx context.Context, ports []uint16, o *DiscoverOptions
 			return o.postfixValues(ctx, name)
 		}
 
-		wait, waitErr := serviceParam("postscreen_greet_wait")
-		result.GreetWait = max(result.GreetWait, cmp.Or(parsePostfixTime(wait), defaultGreetWait))
+		waitText, waitErr := serviceParam("postscreen_greet_wait")
+		wait := cmp.Or(parsePostfixTime(waitText), defaultGreetWait)
+		result.GreetWait = max(result.GreetWait, wait)
 
 		// postscreen_pre_queue_limit is the number of clients that can wait for postscreen's tests; further clients get
 		// a 421 reply. postscreen_post_queue_limit is ignored, because clients wait for an smtpd process only after the
 		// smtpd process limit has been reached.
 		queueLimit, limitErr := parseIntOutput(serviceParam("postscreen_pre_queue_limit"))
 		result.Limit = minNonZeroLimit(result.Limit, queueLimit)
-		err = cmp.Or(err, overridesErr, waitErr, limitErr)
+		firstErr = cmp.Or(firstErr, waitErr, limitErr)
 	}
-	return result, err
+	return result, firstErr
 }
 
 const defaultGreetWait = 6 * time.Second // default of postscreen_greet_wait while the server is not under stress
@@ -125,30 +127,31 @@ func minNonZeroLimit(a, b int) int {
 //	smtp   inet  n  -  n  -  1   postscreen
 //	smtpd  pass  -  -  n  -  50  smtpd
 func parseServices(masterCF string, ports []uint16, defaultLimit int) (result ProcessLimit, postscreens []string) {
-	limitByType := map[string]int{}
+	passLimit := 0
 	for _, s := range smtpServices(masterCF) {
 		limit, err := strconv.Atoi(s.maxProcesses)
 		if err != nil {
 			limit = defaultLimit // the column holds "-"
 		}
-		if s.kind == "inet" {
-			if port, ok := s.tcpPort(); !ok || !slices.Contains(ports, port) {
-				continue
-			}
+		limit = max(limit, 0)
+
+		port, isTCP := s.tcpPort()
+		switch {
+		case s.kind == "pass":
+			passLimit = minNonZeroLimit(passLimit, limit)
+		case !isTCP || !slices.Contains(ports, port): // not a service on these ports
+		case s.command == "postscreen":
+			postscreens = append(postscreens, s.id())
+		default:
 			result.Server = "Postfix"
-			if s.command == "postscreen" {
-				postscreens = append(postscreens, s.id())
-				continue
-			}
+			result.Limit = minNonZeroLimit(result.Limit, limit)
 		}
-		limitByType[s.kind] = minNonZeroLimit(limitByType[s.kind], max(limit, 0))
 	}
 
-	result.Limit = limitByType["inet"]
 	if len(postscreens) > 0 {
 		result.Server = "postscreen"
 		result.RejectsExcess = true
-		result.Limit = minNonZeroLimit(result.Limit, limitByType["pass"])
+		result.Limit = minNonZeroLimit(result.Limit, passLimit)
 	}
 	return result, postscreens
 }
@@ -160,8 +163,8 @@ var eximLimitPattern = regexp.MustCompile(`(?m)^[ \t]*(smtp_accept_max|smtp_acce
 
 // eximProcessLimit returns Exim's connection limit minus the slots reserved for smtp_reserve_hosts. Clients above the
 // limit get a 421 reply (Exim specification, chapter 14, smtp_accept_max).
-func eximProcessLimit(ctx context.Context, o *DiscoverOptions) (result ProcessLimit, timeout error) {
-	text, installed, timeout := o.eximSettings(ctx, "smtp_accept_max", "smtp_accept_reserve")
+func eximProcessLimit(ctx context.Context, o *DiscoverOptions) (result ProcessLimit, timeoutErr error) {
+	text, installed, timeoutErr := o.eximSettings(ctx, "smtp_accept_max", "smtp_accept_reserve")
 	if !installed {
 		return result, nil
 	}
@@ -183,7 +186,7 @@ func eximProcessLimit(ctx context.Context, o *DiscoverOptions) (result ProcessLi
 	if result.Limit > reserved {
 		result.Limit -= reserved
 	}
-	return result, timeout
+	return result, timeoutErr
 }
 
 // sendmailLimitPattern matches the MaxDaemonChildren option in sendmail.cf.

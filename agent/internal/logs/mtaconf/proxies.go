@@ -120,7 +120,8 @@ func (p *Proxies) addPostfix(ctx context.Context, o *DiscoverOptions, settings *
 			continue
 		}
 
-		host := service.name[:max(0, strings.LastIndex(service.name, ":"))] // the name is [HOST:]PORT
+		hostEnd := max(0, strings.LastIndex(service.name, ":")) // the name is [HOST:]PORT
+		host := service.name[:hostEnd]
 		hosts := splitList(cmp.Or(host, settings.mainParams["inet_interfaces"], "all"))
 		if settings.serviceParam(service.id(), service.command+"_upstream_proxy_protocol") != "" {
 			proxied[port] = append(proxied[port], hosts...)
@@ -153,7 +154,7 @@ func (p *Proxies) addOpenSMTPD(ctx context.Context, o *DiscoverOptions) {
 			}
 
 			service := "smtp"
-			if i := slices.Index(words[:len(words)-1], "port"); i >= 0 {
+			if i := slices.Index(words[:len(words)-1], "port"); i >= 0 { // the last word has no value after it
 				service = words[i+1]
 			} else if slices.Contains(words, "smtps") {
 				service = "smtps"
@@ -226,13 +227,18 @@ const maxEximListDepth = 3
 //
 //	hosts_proxy = 192.0.2.1 : +balancers
 //	hostlist balancers = 192.0.2.2 : 192.0.2.3
-func eximList(ctx context.Context, o *DiscoverOptions, name string, depth int) (items []string, timeout error) {
-	text, _, timeout := o.eximSettings(ctx, name)
-	key := strings.Replace(regexp.QuoteMeta(name), `\+`, `hostlist[ \t]+`, 1)
+func eximList(ctx context.Context, o *DiscoverOptions, name string, depth int) (items []string, timeoutErr error) {
+	text, _, timeoutErr := o.eximSettings(ctx, name)
+
+	// Find the line that defines the option or list.
+	key := regexp.QuoteMeta(name)
+	if listName, isNamedList := strings.CutPrefix(name, "+"); isNamedList {
+		key = `hostlist[ \t]+` + regexp.QuoteMeta(listName)
+	}
 	pattern := regexp.MustCompile(`(?m)^[ \t]*` + key + `[ \t]*=(.*)$`)
 	match := pattern.FindStringSubmatch(joinContinuedLines(text))
 	if match == nil {
-		return nil, timeout
+		return nil, timeoutErr
 	}
 
 	for _, item := range splitEximList(match[1]) {
@@ -242,9 +248,9 @@ func eximList(ctx context.Context, o *DiscoverOptions, name string, depth int) (
 		}
 		named, err := eximList(ctx, o, item, depth+1)
 		items = append(items, named...)
-		timeout = errors.Join(timeout, err)
+		timeoutErr = errors.Join(timeoutErr, err)
 	}
-	return items, timeout
+	return items, timeoutErr
 }
 
 // splitEximList splits a list at colons, or at the character that follows a leading "<". A doubled separator is part of

@@ -92,25 +92,24 @@ func (s *Snapshot) copyTables(readFile func(path string) ([]byte, error)) error 
 		return err
 	}
 
-	// parseDomains is called only to find the paths of the tables.
 	opened := 0
-	parseDomains(value, func(path string) ([]string, error) {
-		opened++
-		if opened > maxSnapshotTables {
-			return nil, nil
+	for _, item := range splitList(value) {
+		path, err := sourceFile(item)
+		if err != nil || opened == maxSnapshotTables {
+			continue
 		}
+
+		opened++
 		text, err := readFile(path)
 		if err != nil {
-			return nil, err
+			continue // MailDomains reports the tables that are missing from s.Domains
 		}
 
 		// Alias tables also list email addresses, which the agent does not need.
-		domains := slices.DeleteFunc(firstWords(string(text)), func(key string) bool {
-			return !isDomain(resolve.NormalizeName(key))
-		})
+		keys := firstWords(string(text))
+		domains := slices.DeleteFunc(keys, func(key string) bool { return !isDomain(resolve.NormalizeName(key)) })
 		s.Domains[path] = domains[:min(len(domains), maxDomains)]
-		return nil, nil
-	})
+	}
 	return nil
 }
 
@@ -293,7 +292,9 @@ func (e *expander) macroValue(macro string) string {
 	}
 
 	// "?" chooses the text if the parameter is set, and ":" if it is empty.
-	if (operator == '?') == (value != "") {
+	wantsSet := operator == '?'
+	isSet := value != ""
+	if isSet == wantsSet {
 		return text
 	}
 	return alternative
