@@ -154,7 +154,7 @@ func (l *commandLine) candidates() []Value {
 		name, value, hasValue := strings.Cut(l.Typed, "=")
 		flag := findFlag(l.flags, strings.TrimLeft(name, "-"))
 		if hasValue && flag != nil && flag.TakesValue() {
-			l.Typed = value
+			l.Typed = value // the candidates must match only the part after "="
 			return addPrefix(name+"=", l.candidatesFor(flagPlaceholder(flag)))
 		}
 		return l.keepMatchingCandidates(flagCandidates(l.flags))
@@ -211,14 +211,14 @@ func argPlaceholder(usage string, n int) string {
 		return ""
 	}
 
-	if n >= len(fields) {
-		n = len(fields) - 1
-		if !strings.Contains(fields[n], "...") {
-			return ""
-		}
+	last := len(fields) - 1
+	isLastRepeatable := strings.Contains(fields[last], "...")
+	if n > last && !isLastRepeatable {
+		return ""
 	}
 
-	placeholder, _, _ := strings.Cut(strings.Trim(fields[n], "[]"), "...")
+	field := fields[min(n, last)]
+	placeholder, _, _ := strings.Cut(strings.Trim(field, "[]"), "...")
 	return placeholder
 }
 

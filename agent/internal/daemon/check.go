@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"io"
 
 	"github.com/urfave/cli/v2"
@@ -34,27 +35,29 @@ func checkCommand(stdout io.Writer) *cli.Command {
 // runCheck implements the check command. With --output json, a problem in the config is both part of the JSON and the
 // returned error.
 func runCheck(c *cli.Context, stdout io.Writer) error {
-	tableOutput := stdout
-	format := c.String("output")
-	switch {
-	case c.NArg() > 0:
+	if c.NArg() > 0 {
 		return unknownCommandError(c)
-	case format == "json":
-		tableOutput = io.Discard
-	case format != "table":
+	}
+
+	switch format := c.String("output"); format {
+	case "table":
+		_, err := inspectConfig(c, stdout)
+		return err
+	case "json":
+		report, checkErr := inspectConfig(c, io.Discard)
+		writeErr := report.WriteJSON(stdout, checkErr)
+		return cmp.Or(writeErr, checkErr)
+	default:
 		return usageErrorf("invalid output format %.20q: use table or json", format)
 	}
+}
 
-	var report check.Report
-	cfg, err := config.Read(c.String("config"), c.IsSet("config"))
-	if err == nil && !c.Bool("config-only") {
-		report, err = check.Run(c.Context, cfg, c.String("config"), tableOutput)
+// inspectConfig validates the config file. Unless --config-only is set, it also writes the effective settings to table.
+func inspectConfig(c *cli.Context, table io.Writer) (check.Report, error) {
+	path := c.String("config")
+	cfg, err := config.Read(path, c.IsSet("config"))
+	if err != nil || c.Bool("config-only") {
+		return check.Report{}, err
 	}
-
-	if format == "json" {
-		if writeErr := report.WriteJSON(stdout, err); writeErr != nil {
-			return writeErr
-		}
-	}
-	return err
+	return check.Run(c.Context, cfg, path, table)
 }

@@ -143,21 +143,23 @@ func moveGlobalFlagsFirst(args []string) []string {
 	first := []string{args[0]} // the program's name and the global flags
 	var rest []string
 	for i := 1; i < len(args); i++ {
-		name, _, hasValue := strings.Cut(strings.TrimLeft(args[i], "-"), "=")
-		isGlobalFlag := strings.HasPrefix(args[i], "-") && (name == "config" || name == "log-level")
+		arg := args[i]
+		name, _, hasValue := strings.Cut(strings.TrimLeft(arg, "-"), "=")
+		isGlobalFlag := strings.HasPrefix(arg, "-") && (name == "config" || name == "log-level")
 
 		switch {
-		case args[i] == "--":
+		case arg == "--": // the end of the flags
 			return slices.Concat(first, rest, args[i:])
 		case !isGlobalFlag:
-			rest = append(rest, args[i])
-		case hasValue:
-			first = append(first, args[i])
-		case i+1 == len(args):
-			return append(first, args[i]) // the flag parser then reports the missing value
-		default:
-			first = append(first, args[i], args[i+1])
+			rest = append(rest, arg)
+		case hasValue: // --config=FILE
+			first = append(first, arg)
+		case i+1 < len(args): // --config FILE
 			i++
+			first = append(first, arg, args[i])
+		default:
+			// The value is missing. Omit the other arguments, so that the flag parser does not take one for it.
+			return append(first, arg)
 		}
 	}
 	return append(first, rest...)

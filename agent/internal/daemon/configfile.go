@@ -67,7 +67,7 @@ func (f *configFile) read() (*config.Config, error) { return config.Read(f.path,
 func (f *configFile) loadForStart() (*config.Config, error) {
 	cfg, err := f.read()
 	if _, isInvalid := errors.AsType[*config.Error](err); isInvalid {
-		cfg, err = f.loadFallback(err)
+		cfg, f.fallbackReason, err = f.chooseSubstitute(err)
 	}
 	if err != nil {
 		return nil, err
@@ -78,15 +78,15 @@ func (f *configFile) loadForStart() (*config.Config, error) {
 	return cfg, nil
 }
 
-// loadFallback returns a substitute for a config file that has failed with readErr, and sets f.fallbackReason. It takes
-// the first of these that is possible:
+// chooseSubstitute returns a substitute for a config file that has failed with readErr, and the warning that explains
+// it. It takes the first of these that is possible:
 //
 //  1. the backup of the last valid config
 //  2. the file without its cluster section, if only that section has errors
 //  3. if the agent runs unattended, a "frozen" config, with which it keeps its blocks and adds none
 //
 // Otherwise it returns readErr. The allowlist and dry_run of the invalid file apply to every substitute.
-func (f *configFile) loadFallback(readErr error) (cfg *config.Config, err error) {
+func (f *configFile) chooseSubstitute(readErr error) (cfg *config.Config, warning string, err error) {
 	fallback := config.ReadFallback(f.path)
 	var remedy string
 	if backup, err := config.Read(f.backupPath, mustExist); err == nil {
@@ -95,21 +95,21 @@ func (f *configFile) loadFallback(readErr error) (cfg *config.Config, err error)
 	} else if standalone, ok := config.ReadStandalone(f.path); ok {
 		cfg = standalone
 		remedy = "the agent is ignoring the cluster section and running standalone"
-	} else if f.backupPath != "" {
+	} else if f.backupPath != "" { // the path is set only for an unattended agent
 		cfg = fallback.FrozenConfig()
 		remedy = "there is no copy of a valid config, so the agent keeps its existing blocks and adds no new ones"
 	} else {
-		return nil, readErr
+		return nil, "", readErr
 	}
 
 	cfg.ApplyFallback(fallback)
-	f.fallbackReason = "THE CONFIG IS INVALID: " + firstLine(readErr.Error()) + "; " + remedy +
+	warning = "THE CONFIG IS INVALID: " + firstError(readErr.Error()) + "; " + remedy +
 		"; fix the config, run `mxshield-agent check`, and restart the agent"
-	return cfg, nil
+	return cfg, warning, nil
 }
 
-// firstLine shortens a list of errors, which has one per line, to the first.
-func firstLine(s string) string {
+// firstError shortens a list of errors, which has one per line, to the first.
+func firstError(s string) string {
 	s, more, _ := strings.Cut(s, "\n")
 	if more != "" {
 		s += " (and more errors)"
@@ -162,15 +162,13 @@ func (f *configFile) onStarted(warnings *health.Warnings, log *slog.Logger) {
 	}
 }
 
-// changedOnDisk reports whether the file has changed since the last call.
-func (f *configFile) changedOnDisk() bool {
-	var current fileState
-	if info, err := os.Stat(f.path); err == nil {
-		current = fileState{info.ModTime(), info.Size()}
+// stat returns the current version of the file on disk.
+func (f *configFile) stat() fileState {
+	info, err := os.Stat(f.path)
+	if err != nil {
+		return fileState{}
 	}
-	previous := f.lastStat
-	f.lastStat = current
-	return previous != current
+	return fileState{info.ModTime(), info.Size()}
 }
 
 // A fileState identifies a version of a file. It is the zero value if the file does not exist.
@@ -198,9 +196,11 @@ func (f *configFile) rollBackReload(err error) {
 // warnIfOutdated sets a status warning if the config on disk differs from the running one. The warning names the
 // command that applies the changes.
 func (f *configFile) warnIfOutdated(warnings *health.Warnings) {
-	if !f.changedOnDisk() {
+	current := f.stat()
+	if current == f.lastStat {
 		return
 	}
+	f.lastStat = current
 
 	cfg, err := f.read()
 	if err != nil && f.fallbackReason != "" {

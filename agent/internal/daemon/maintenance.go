@@ -96,17 +96,17 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 func (m *maintenance) expire(now time.Time) {
 	m.core.Table.Expire(now)
 
-	// The shield misses a step of the clock that is undone between two calls of checkHost, although blocks may have
-	// expired and left the BPF maps meanwhile. So look for a step back here too.
+	// checkHost notices if the clock was set, but not if it was set forward and back again between two calls. Blocks
+	// may have expired and left the BPF maps meanwhile, so look for a step back here too.
 	if now.Before(m.lastExpire) && m.shield != nil {
-		m.shield.ClockStepped() // updates the offset by which expiry times are converted
+		m.shield.ClockStepped() // called for its side effect: it updates the offset by which expiry times are converted
 		m.rewriteExpiryTimes()
 	}
-	m.lastExpire = now.Round(0)
+	m.lastExpire = now.Round(0) // strips the monotonic reading
 
 	m.core.Driver.Submit(engine.Tick{})
 	m.gc.adjust()
-	m.warnings.Warn("clock", m.core.Table.ClockProblem(), nil)
+	m.warnings.Warn("clock", m.core.Table.ClockProblem(), nil) // an empty text removes the warning
 }
 
 // isTableComplete reports whether the log lines from before a crash have been reread and the peers have resent their

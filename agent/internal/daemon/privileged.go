@@ -69,28 +69,32 @@ func chownAgentFiles(configPath string, explicit bool) error {
 	uid, gid := int(owner.Uid), int(owner.Gid)
 
 	// Carry on after an error, so that the agent can use as many of its files as possible.
-	cfg, validText, err := readTrustedConfig(configPath, explicit)
+	cfg, validText, configErr := readTrustedConfig(configPath, explicit)
 	if validText != nil {
-		err = saveRootConfigBackup(validText)
+		configErr = saveRootConfigBackup(validText)
 	}
 
-	err = errors.Join(err,
-		privsep.MkdirAll(cfg.Pins, 0o700), // the agent lacks permission to create this directory
-		privsep.ChownTree(cfg.Pins, uid, gid, bpf.IsPin),
-		privsep.ChownTree(unitStateDir, uid, gid, nil),
-		makeSyslogGroupDirs(cfg.Logs.Inputs, uid),
-	)
+	mkdirErr := privsep.MkdirAll(cfg.Pins, 0o700) // the agent lacks permission to create this directory
+	pinsErr := privsep.ChownTree(cfg.Pins, uid, gid, bpf.IsPin)
+	stateDirErr := privsep.ChownTree(unitStateDir, uid, gid, nil)
+	syslogErr := makeSyslogGroupDirs(cfg.Logs.Inputs, uid)
+	stateFileErr := chownExternalState(cfg.StatePath, unitStateDir, uid, gid)
+	return errors.Join(configErr, mkdirErr, pinsErr, stateDirErr, syslogErr, stateFileErr)
+}
 
-	// The state file may be outside the unit's state directory.
-	stateFileDir := filepath.Dir(cfg.StatePath)
-	switch {
-	case strings.HasPrefix(stateFileDir+"/", unitStateDir+"/"): // already handled
-		return err
-	case strings.Contains(filepath.Base(stateFileDir), "mxshield"): // dedicated, unlike /srv
-		isOurs := func(name string) bool { return isStateFile(name, filepath.Base(cfg.StatePath)) }
-		return errors.Join(err, privsep.ChownTree(stateFileDir, uid, gid, isOurs))
+// chownExternalState changes the owner of the state file if that is outside the unit's state directory. If the file's
+// directory is dedicated to the agent, it also changes the directory and the agent's other files in it.
+func chownExternalState(statePath, unitStateDir string, uid, gid int) error {
+	dir := filepath.Dir(statePath)
+	if strings.HasPrefix(dir+"/", unitStateDir+"/") {
+		return nil
 	}
-	return errors.Join(err, privsep.ChownTree(cfg.StatePath, uid, gid, nil))
+
+	if strings.Contains(filepath.Base(dir), "mxshield") { // a dedicated directory, unlike /srv
+		isOurs := func(name string) bool { return isStateFile(name, filepath.Base(statePath)) }
+		return privsep.ChownTree(dir, uid, gid, isOurs)
+	}
+	return privsep.ChownTree(statePath, uid, gid, nil)
 }
 
 // offlineCommandFile matches the names of the files in which package offline queues commands while no agent is running.
@@ -114,23 +118,27 @@ func isStateFile(name, stateFile string) bool {
 // makeSyslogGroupDirs creates a directory for each syslog socket that must belong to a configured group. In that
 // directory, the agent can create such a socket without being a member of the group; see syslog.GroupDir. Granting the
 // agent CAP_CHOWN instead would be equivalent to granting it root, because it could then take over files in /sys.
-func makeSyslogGroupDirs(logs []config.Log, uid int) (err error) {
+func makeSyslogGroupDirs(logs []config.Log, uid int) error {
+	var errs []error
 	for _, input := range logs {
 		if input.Group == "" || filepath.Dir(input.Syslog) != os.Getenv("RUNTIME_DIRECTORY") {
 			continue
 		}
 
-		group, groupErr := user.LookupGroup(input.Group)
-		if groupErr != nil {
+		group, err := user.LookupGroup(input.Group)
+		if err != nil {
 			continue // the agent reports the unknown group
 		}
-		gid, groupErr := strconv.Atoi(group.Gid)
-		if groupErr == nil {
-			groupErr = privsep.MakeGroupDir(syslog.GroupDir(input.Syslog, input.Group), uid, gid)
+		gid, err := strconv.Atoi(group.Gid)
+		if err != nil {
+			errs = append(errs, err)
+			continue
 		}
-		err = errors.Join(err, groupErr)
+
+		dir := syslog.GroupDir(input.Syslog, input.Group)
+		errs = append(errs, privsep.MakeGroupDir(dir, uid, gid))
 	}
-	return err
+	return errors.Join(errs...)
 }
 
 // serveHook serves one request from the unprivileged agent to run a configured hook program, to write the cluster key
@@ -162,30 +170,37 @@ func serveHook(ctx context.Context, conn io.ReadWriter, configPath string) error
 // invalid, it uses the same substitutes as the agent. cfg is never nil, even with an error. validText is the text of
 // the file if that is valid, and otherwise nil.
 func readTrustedConfig(path string, explicit bool) (cfg *config.Config, validText []byte, err error) {
+	const noFile = "" // a path that cannot be opened
+
 	_, err = privsep.ResolveTrusted(path, rootUID)
 	if errors.Is(err, os.ErrNotExist) {
-		path = "" // ignore a file created after the ownership check
+		path = noFile // a file that appears from now on has not passed the ownership check
 	} else if err != nil {
 		return config.Default(), nil, fmt.Errorf("the config must be writable only by root: %w", err)
 	}
-	if path == "" && !explicit {
+	if path == noFile && !explicit {
 		return config.Default(), []byte{}, nil // a missing file is equivalent to an empty one
 	}
 
-	if cfg, err = config.Read(path, mustExist); err == nil {
-		validText, err = os.ReadFile(path)
-		return cfg, validText, err
+	cfg, err = config.Read(path, mustExist)
+	if err != nil {
+		return substituteForRoot(path), nil, nil
 	}
+	validText, err = os.ReadFile(path)
+	return cfg, validText, err
+}
 
-	// The file is invalid.
-	if cfg, err = config.Read(rootConfigBackup, mustExist); err == nil {
-		return cfg, nil, nil
+// substituteForRoot returns what replaces the invalid config file at path: root's backup, the file without its cluster
+// section, or else the defaults with the paths that can be salvaged from the file.
+func substituteForRoot(path string) *config.Config {
+	if cfg, err := config.Read(rootConfigBackup, mustExist); err == nil {
+		return cfg
 	}
 	if cfg, ok := config.ReadStandalone(path); ok {
-		return cfg, nil, nil
+		return cfg
 	}
 	fallback := config.ReadFallback(path)
-	return fallback.FrozenConfig(), nil, nil
+	return fallback.FrozenConfig()
 }
 
 // saveRootConfigBackup writes the text of a valid config to rootConfigBackup.

@@ -47,7 +47,7 @@ func serve(ctx context.Context, cfg *config.Config, file *configFile, log *slog.
 
 	// Take over the sockets passed by systemd before starting any child process, which would otherwise inherit them.
 	sockets := fdstore.Receive(log, listenAddrs(cfg)...)
-	var previous *config.Config
+	var previous *config.Config // the config to revert to; nil unless cfg comes from a reload
 	for {
 		inst := instance{log: log, configFile: file, sighup: hup, sockets: sockets}
 		err := inst.run(ctx, cfg)
@@ -165,7 +165,7 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config) error {
 	core.Resume(ctx)
 	ops.Resume()
 	waitForMaps, err := core.Attach()
-	defer waitForMaps()
+	defer waitForMaps() // the maps are filled in the background, even if attaching has failed
 	if err != nil {
 		return err
 	}

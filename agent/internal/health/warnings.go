@@ -130,12 +130,13 @@ func (w *Warnings) ShouldLog(key string, interval time.Duration, now time.Time) 
 
 	// Every attacker can cause a new key. When the map is full, forget the old keys, but search for them at most once
 	// a minute. If that frees nothing, drop new messages about single sources, which would only be noise.
-	if _, known := w.lastLogged[key]; !known && len(w.lastLogged) >= maxTrackedMessages {
+	_, isTracked := w.lastLogged[key]
+	if !isTracked && len(w.lastLogged) >= maxTrackedMessages {
 		if now.Sub(w.lastSweep) >= time.Minute {
 			w.lastSweep = now
 			maps.DeleteFunc(w.lastLogged, func(_ string, t time.Time) bool { return now.Sub(t) > time.Hour })
 		}
-		if len(w.lastLogged) >= maxTrackedMessages && strings.HasPrefix(key, "source ") {
+		if len(w.lastLogged) >= maxTrackedMessages && strings.HasPrefix(key, "source ") { // the map is still full
 			return false
 		}
 	}

@@ -43,10 +43,10 @@ func NewBusyHost(dir string, rnd *rand.Rand) *BusyHost {
 
 // Close closes the log files.
 func (h *BusyHost) Close() {
-	for log, f := range h.files {
+	for _, f := range h.files {
 		f.Close()
-		delete(h.files, log)
 	}
+	clear(h.files)
 }
 
 // Write appends a line to the named log. If the BusyHost has no directory, the line is only kept in memory.

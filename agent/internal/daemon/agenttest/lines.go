@@ -45,8 +45,8 @@ func Attacker(i int) netip.Addr {
 // hit is enough to block an attacker.
 func AttackLines(from, n int) (lines [][]byte) {
 	now := time.Now().UTC().Format("2006-01-02T15:04:05.000000+00:00")
-	for i := from; i < from+n; i++ {
-		message := rejectedRecipient(Attacker(i).String(), "trap")
+	for i := range n {
+		message := rejectedRecipient(Attacker(from+i).String(), "trap")
 		lines = append(lines, fmt.Appendf(nil, "%s mx1 postfix/smtpd[9]: %s", now, message))
 	}
 	return lines

@@ -132,7 +132,7 @@ func NewBase(o Options) (*Base, error) {
 	})
 
 	// Construct the DNS clients, and the reader of the evidence, which names their lists.
-	b.MTARejects = b.newMTARejects()
+	b.MTARejects = b.setUpMTARejects()
 	b.DNSLists = pipeline.NewDNSLists(pipeline.DNSListsOptions{
 		Lists:          cfg.DNS.Lists,
 		IncludePrivate: cfg.Block.IncludePrivate,
@@ -245,9 +245,10 @@ func (b *Base) loadState() error {
 // MTARejectsKey is the state file key under which mtareject.Tracker saves what it has learned about the MTA's DNSBLs.
 const MTARejectsKey = "refusals"
 
-// newMTARejects returns the tracker of the mail server's own DNSBL rejections. If the config names its own DNSBLs or
-// gives such rejections no weight, the tracker only records them and causes no blocks.
-func (b *Base) newMTARejects() *mtareject.Tracker {
+// setUpMTARejects returns the tracker of the mail server's own DNSBL rejections, connected to the block table and the
+// state file. If the config names its own DNSBLs or gives such rejections no weight, the tracker only records them and
+// causes no blocks.
+func (b *Base) setUpMTARejects() *mtareject.Tracker {
 	cfg := b.Config
 	if !cfg.DNS.DetectLists || cfg.Weights[maillog.DNSBLReject] == 0 {
 		b.Table.SetRejectingLists(nil, time.Now())

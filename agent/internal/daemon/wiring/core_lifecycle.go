@@ -111,7 +111,7 @@ func (c *Core) Tasks(watchdogProbe <-chan struct{}, respond cluster.QueryHandler
 			NewTask("interfaces", func(ctx context.Context) { bpf.Watch(ctx, c.Log, c.Attachment.Rescan) }),
 		)
 	}
-	if c.Shield != nil && c.FloodControl == nil {
+	if c.Shield != nil && c.FloodControl == nil { // flood control would read the limit itself
 		tasks = append(tasks, NewTask("process limit", c.followProcessLimit))
 	}
 	if c.Containers != nil {

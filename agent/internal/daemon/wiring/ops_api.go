@@ -172,11 +172,11 @@ func publicSettings(cfg *config.Config) api.PublicSettings {
 	policy := control.Policy{
 		Page:    cfg.BlockedPage,
 		Contact: cfg.TellBlocked.Contact,
-		Spam:    cfg.Report.From,
+		Spam:    cfg.Report.From, // where to report spam that local users have sent
 		Reports: cfg.Report.From != "" || cfg.AbuseIPDB.Report,
-		First:   int(cfg.Block.Duration.Hours()),
+		First:   int(cfg.Block.Duration.Hours()), // duration of a first block
 		Longest: int(cfg.Block.MaxDuration.Hours()),
-		Longer:  len(cfg.Feeds) > 0 || cfg.DNS.BeforeAccept,
+		Longer:  len(cfg.Feeds) > 0 || cfg.DNS.BeforeAccept, // whether a block can outlast Longest
 	}
 	return api.PublicSettings{Policy: policy, Feeds: cfg.Feeds, Lists: cfg.DNS.Lists}
 }
