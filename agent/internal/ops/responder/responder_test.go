@@ -3,6 +3,7 @@ package responder
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"net/netip"
 	"strings"
 	"testing"
@@ -15,6 +16,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
@@ -261,6 +263,51 @@ func TestNoRejectionWhileFilteringIsOff(t *testing.T) {
 	off = true
 	if d, mayReply := r.lookupBlock(source); d.Drop || mayReply {
 		t.Errorf("while filtering is off: Drop = %t and mayReply = %t, want both false", d.Drop, mayReply)
+	}
+}
+
+// invitingKernel returns err for each invitation.
+type invitingKernel struct {
+	kernelShield
+	err error
+}
+
+func (k invitingKernel) Invite(netip.AddrPort, time.Duration) error { return k.err }
+
+// Only the first failure in a minute is logged, which must not affect the counts.
+func TestFailedInvitationIsNotCounted(t *testing.T) {
+	peer := netip.MustParseAddrPort("198.18.0.1:40000")
+	table := block.New(block.Options{Origin: "test"})
+	_, err := table.Apply(block.Entry{
+		Prefix: netip.PrefixFrom(peer.Addr(), 32),
+		Kind:   block.Block,
+		Cause:  block.Dictionary,
+		Scope:  block.ScopeMX,
+		Until:  time.Now().Add(time.Hour),
+	}, time.Now())
+	must(t, err)
+
+	log := slog.New(slog.DiscardHandler)
+	r := New(Options{
+		TellBlocked: config.TellBlocked{Enabled: true},
+		Table:       table,
+		Warnings:    health.NewWarnings(log),
+		Log:         log,
+		IsShieldOff: func() bool { return false },
+		IsTrialDue:  func(netip.Addr, time.Time) bool { return false },
+	})
+
+	r.shield = invitingKernel{err: errors.New("the map is full")}
+	r.handleBlockedSYN(peer)
+	r.handleBlockedSYN(peer)
+	if r.stats.Knocks != 2 || r.stats.Invited != 0 {
+		t.Errorf("after two failures: Knocks = %d and Invited = %d, want 2 and 0", r.stats.Knocks, r.stats.Invited)
+	}
+
+	r.shield = invitingKernel{}
+	r.handleBlockedSYN(peer)
+	if r.stats.Invited != 1 {
+		t.Errorf("after a success: Invited = %d, want 1", r.stats.Invited)
 	}
 }
 
