@@ -197,3 +197,17 @@ func TestChownTreeKeepsOwnerOfSharedDirectory(t *testing.T) {
 	}
 	checkOwnerIs(t, dir, unprivilegedID)
 }
+
+// A directory that cannot be listed may contain the files of other programs, so it keeps its owner.
+func TestFailedListingVetoesChangeOfOwner(t *testing.T) {
+	path := t.TempDir()
+	dir, err := os.Open(path)
+	must(t, err)
+	defer dir.Close()
+	must(t, os.Remove(path)) // a removed directory can still be opened through its descriptor, but not listed
+
+	veto, err := chownEntries(int(dir.Fd()), path, unprivilegedID, unprivilegedID, nil)
+	if veto == nil || err == nil {
+		t.Errorf("chownEntries of a removed directory = %v, %v, want a veto and an error", veto, err)
+	}
+}
