@@ -11,12 +11,12 @@ func (g *generator) addCompromisedAccounts() {
 	for _, abuse := range accountAbuses {
 		a := &attacker{generator: g, victim: g.users[abuse.userIndex], nextSendAt: abuse.start}
 		g.mta.logLogin(abuse.start.Add(-5*time.Hour), a.victim.login, g.botClient(60), loginSucceeds)
-		abuse.run(g, a)
+		abuse.run(a)
 		g.month.Hacked = append(g.month.Hacked, CompromisedAccount{
 			Login: a.victim.login,
 			Story: abuse.description,
-			First: abuse.start,
-			Bad:   a.spamQueueIDs,
+			First: abuse.start,    // time of the first spam message
+			Bad:   a.spamQueueIDs, // the spam messages
 		})
 	}
 }
@@ -26,7 +26,7 @@ type accountAbuse struct {
 	userIndex   int
 	description string
 	start       time.Time
-	run         func(g *generator, a *attacker)
+	run         func(a *attacker)
 }
 
 var accountAbuses = []accountAbuse{
@@ -34,11 +34,11 @@ var accountAbuses = []accountAbuse{
 		userIndex:   101,
 		description: "a botnet sends one message to each of 900 recipients at night; half of them do not exist",
 		start:       dayStart(11).Add(3 * time.Hour),
-		run: func(g *generator, a *attacker) {
+		run: func(a *attacker) {
 			for range 900 {
-				const recipients, bounceOneIn = 1, 2
-				a.sendSpam(g.botClient(g.rnd.IntN(25)), recipients, bounceOneIn)
-				a.nextSendAt = a.nextSendAt.Add(g.randomDuration(8 * time.Second))
+				network := a.rnd.IntN(25)
+				a.sendSpam(spam{from: a.botClient(network), recipients: 1, bounceOneIn: 2})
+				a.nextSendAt = a.nextSendAt.Add(a.randomDuration(8 * time.Second))
 			}
 		},
 	},
@@ -46,11 +46,10 @@ var accountAbuses = []accountAbuse{
 		userIndex:   142,
 		description: "one rented server sends all day, to fifteen recipients in each message",
 		start:       dayStart(17).Add(9 * time.Hour),
-		run: func(g *generator, a *attacker) {
+		run: func(a *attacker) {
 			for range 200 {
-				const recipients, bounceOneIn = 15, 6
-				a.sendSpam(g.botClient(30), recipients, bounceOneIn)
-				a.nextSendAt = a.nextSendAt.Add(2*time.Minute + g.randomDuration(time.Minute))
+				a.sendSpam(spam{from: a.botClient(30), recipients: 15, bounceOneIn: 6})
+				a.nextSendAt = a.nextSendAt.Add(2*time.Minute + a.randomDuration(time.Minute))
 			}
 		},
 	},
@@ -59,12 +58,12 @@ var accountAbuses = []accountAbuse{
 		description: "a few servers send to thirty recipients in each message; " +
 			"our own filter refuses one message in five",
 		start: dayStart(24).Add(14 * time.Hour),
-		run: func(g *generator, a *attacker) {
+		run: func(a *attacker) {
 			for range 150 {
-				a.rejectNextMessage = g.oneIn(5)
-				const recipients, bounceOneIn = 30, 12
-				a.sendSpam(g.botClient(40+g.rnd.IntN(3)), recipients, bounceOneIn)
-				a.nextSendAt = a.nextSendAt.Add(3*time.Minute + g.randomDuration(4*time.Minute))
+				isRejected := a.oneIn(5)
+				network := 40 + a.rnd.IntN(3)
+				a.sendSpam(spam{from: a.botClient(network), recipients: 30, bounceOneIn: 12, isRejected: isRejected})
+				a.nextSendAt = a.nextSendAt.Add(3*time.Minute + a.randomDuration(4*time.Minute))
 			}
 		},
 	},
@@ -73,22 +72,29 @@ var accountAbuses = []accountAbuse{
 // An attacker sends spam through a compromised account.
 type attacker struct {
 	*generator
-	victim            *user
-	nextSendAt        time.Time
-	rejectNextMessage bool // whether the local spam filter rejects the next message
-	spamQueueIDs      []string
+	victim       *user
+	nextSendAt   time.Time
+	spamQueueIDs []string
 }
 
-// sendSpam sends a spam message to n recipients. On average, one in bounceOneIn recipients does not exist.
-func (a *attacker) sendSpam(from client, n, bounceOneIn int) {
-	to := makeRecipients(n, a.newExternalAddress)
+// A spam describes one message of an attacker.
+type spam struct {
+	from        client
+	recipients  int
+	bounceOneIn int  // on average, one in this many recipients does not exist
+	isRejected  bool // whether the local spam filter rejects the message
+}
+
+// sendSpam sends a message at a.nextSendAt, and records its queue ID.
+func (a *attacker) sendSpam(s spam) {
+	to := makeRecipients(s.recipients, a.newExternalAddress)
 	id := a.mta.logMessage(&message{
 		at:             a.nextSendAt,
 		login:          a.victim.login,
 		from:           a.victim.login,
-		client:         from,
-		rejectedAsSpam: a.rejectNextMessage,
-		to:             a.assignOutcomes(to, odds{bounce: bounceOneIn, deferral: 10}),
+		client:         s.from,
+		rejectedAsSpam: s.isRejected,
+		to:             a.assignOutcomes(to, odds{bounce: s.bounceOneIn, deferral: 10}),
 	})
 	a.spamQueueIDs = append(a.spamQueueIDs, id)
 }

@@ -26,21 +26,22 @@ func (e *eximLogWriter) logMessage(msg *message) string {
 	id := fmt.Sprintf("1v%04d-%011d-%04d", e.queueIDCount%10_000, e.queueIDCount, e.queueIDCount%10_000)
 	host := formatEximHost(msg.client)
 
-	switch {
-	case msg.isLocal():
-		user := map[int]string{rootUID: "root", listUID: "list"}[msg.localUID]
-		e.logf(msg.at, "%s <= %s U=%s P=local S=%d", id, msg.from, user, 900+e.rnd.IntN(90_000))
-	case msg.rejectedAsSpam:
+	if msg.rejectedAsSpam { // only happens to mail from an SMTP client
 		e.logf(msg.at, "%s H=%s X=TLS1.3:TLS_AES_256_GCM_SHA384:256 CV=no A=plain:%s F=<%s> rejected after DATA: spam",
 			id, host, msg.login, msg.from)
 		return id
-	default:
+	}
+
+	size := 900 + e.rnd.IntN(90_000)
+	if msg.isLocal() {
+		user := map[int]string{rootUID: "root", listUID: "list"}[msg.localUID]
+		e.logf(msg.at, "%s <= %s U=%s P=local S=%d", id, msg.from, user, size)
+	} else {
 		proto := "esmtps X=TLS1.3:TLS_AES_256_GCM_SHA384:256 CV=no"
 		if msg.login != "" {
 			proto = "esmtpsa X=TLS1.3:TLS_AES_256_GCM_SHA384:256 CV=no A=plain:" + msg.login
 		}
-		e.logf(msg.at, "%s <= %s H=%s P=%s S=%d id=%d@example.org",
-			id, msg.from, host, proto, 900+e.rnd.IntN(90_000), e.queueIDCount)
+		e.logf(msg.at, "%s <= %s H=%s P=%s S=%d id=%d@example.org", id, msg.from, host, proto, size, e.queueIDCount)
 	}
 
 	e.logDeliveries(id, msg)

@@ -129,10 +129,6 @@ const (
 
 func (g *generator) addLine(at time.Time, text string) { g.lines = append(g.lines, logLine{at, text}) }
 
-func (g *generator) formatTimestamp(at time.Time) string {
-	return at.Format("2006-01-02T15:04:05.000000-07:00")
-}
-
 // oneIn returns true with probability 1/n.
 func (g *generator) oneIn(n int) bool { return g.rnd.IntN(n) == 0 }
 

@@ -16,9 +16,6 @@ type user struct {
 	inOffice       bool    // whether the user sends from the office on working days
 	startHour      int     // hour at which the user's day starts
 	contacts       []string
-	// travelClient returns the user's client address at the given time if the user is on a trip. It is nil if the user
-	// never travels.
-	travelClient func(at time.Time) (client, bool)
 }
 
 const userCount = 200
@@ -39,9 +36,6 @@ func (g *generator) createUsers() {
 		g.users = append(g.users, u)
 		g.month.Logins = append(g.month.Logins, u.login)
 	}
-
-	const traveller = 42
-	g.users[traveller].travelClient = g.newTrip(8, 14)
 }
 
 // randomContact returns the address of a colleague or of an external recipient.
@@ -52,18 +46,14 @@ func (g *generator) randomContact() string {
 	return g.newExternalAddress()
 }
 
-// newTrip returns a function that yields a user's client address during a trip. The trip covers the given range of
-// days, excluding the last. The user connects from a different hotel each day, and is active at the hours of another
-// continent.
-func (g *generator) newTrip(from, to int) func(time.Time) (client, bool) {
-	return func(at time.Time) (client, bool) {
-		day := int(at.Sub(Start) / (24 * time.Hour))
-		if day < from || day >= to {
-			return client{}, false
-		}
-		return client{"unknown", fmt.Sprintf("198.19.%d.%d", 100+day, 10+day%3)}, true
-	}
+// isTraveling reports whether the user is on another continent at the given time. Only one user makes such a trip.
+func (u *user) isTraveling(at time.Time) bool {
+	const traveler, departureDay, returnDay = 42, 8, 14
+	return u.index == traveler && dayOf(at) >= departureDay && dayOf(at) < returnDay
 }
+
+// dayOf returns the number of the day that contains the given time. Day 0 is December 1.
+func dayOf(at time.Time) int { return int(at.Sub(Start) / (24 * time.Hour)) }
 
 func isWorkingDay(day int) bool {
 	weekday := dayStart(day).Weekday()
@@ -81,7 +71,9 @@ func (g *generator) addDailyActivity() {
 				average /= 8
 			}
 			for range g.randomCount(average) {
-				g.sendAsUser(u, g.activityTime(u, day), g.pickRecipients(u))
+				at := g.activityTime(u, day)
+				to := g.pickOrAddContacts(u)
+				g.sendAsUser(u, at, to)
 			}
 
 			const loginsPerDay = 4
@@ -100,23 +92,19 @@ func (g *generator) activityTime(u *user, day int) time.Time {
 		at = dayStart(day).Add(18*time.Hour + g.randomDuration(5*time.Hour))
 	}
 
-	if u.travelClient != nil {
-		if _, traveling := u.travelClient(at); traveling {
-			return at.Add(-7 * time.Hour) // the user is in another time zone
-		}
+	if u.isTraveling(at) {
+		return at.Add(-7 * time.Hour) // the user is in another time zone
 	}
 	return at
 }
 
 // clientAt returns the client from which the user connects at the given time: the office, home, a phone or a hotel.
 func (g *generator) clientAt(u *user, at time.Time) client {
-	if u.travelClient != nil {
-		if c, traveling := u.travelClient(at); traveling {
-			return c
-		}
+	day := dayOf(at)
+	if u.isTraveling(at) { // in a different hotel each day
+		return client{"unknown", fmt.Sprintf("198.19.%d.%d", 100+day, 10+day%3)}
 	}
 
-	day := int(at.Sub(Start) / (24 * time.Hour))
 	isAtWork := u.inOffice && isWorkingDay(day) && at.Hour() >= 7 && at.Hour() < 18
 	switch {
 	case g.oneIn(4):
@@ -135,8 +123,9 @@ func (g *generator) mobileClient(carrier int) client {
 	return client{"unknown", fmt.Sprintf("198.19.%d.%d", carrier*4+g.rnd.IntN(4), 1+g.rnd.IntN(250))}
 }
 
-// pickRecipients returns the recipients of one of the user's messages. Usually that is a single existing contact.
-func (g *generator) pickRecipients(u *user) (to []string) {
+// pickOrAddContacts returns the recipients of one of the user's messages. Usually that is a single existing contact.
+// Sometimes a recipient is new, and is added to the user's contacts.
+func (g *generator) pickOrAddContacts(u *user) (to []string) {
 	n := 1
 	if g.oneIn(5) {
 		n += g.rnd.IntN(4)
@@ -146,19 +135,20 @@ func (g *generator) pickRecipients(u *user) (to []string) {
 	}
 
 	for range n {
-		if g.oneIn(15) { // add a new contact
-			u.contacts = append(u.contacts, g.randomContact())
-			to = append(to, u.contacts[len(u.contacts)-1])
-			continue
+		if g.oneIn(15) {
+			newContact := g.randomContact()
+			u.contacts = append(u.contacts, newContact)
+			to = append(to, newContact)
+		} else {
+			to = append(to, u.contacts[g.rnd.IntN(len(u.contacts))])
 		}
-		to = append(to, u.contacts[g.rnd.IntN(len(u.contacts))])
 	}
 	return to
 }
 
-// sendAsUser sends a legitimate message from the user and returns its queue ID.
-func (g *generator) sendAsUser(u *user, at time.Time, to []string) string {
-	return g.mta.logMessage(&message{
+// sendAsUser sends a legitimate message from the user.
+func (g *generator) sendAsUser(u *user, at time.Time, to []string) {
+	g.mta.logMessage(&message{
 		at:     at,
 		login:  u.login,
 		from:   u.login,
@@ -205,7 +195,7 @@ func (g *generator) addOneOffEvents() {
 				login:  u.login,
 				from:   u.login,
 				client: g.mobileClient(newCarrier),
-				to:     g.assignOutcomes(g.pickRecipients(u), userOdds),
+				to:     g.assignOutcomes(g.pickOrAddContacts(u), userOdds),
 			})
 		}
 	}

@@ -20,7 +20,8 @@ import (
 type postfixLogWriter struct{ *generator }
 
 func (p *postfixLogWriter) logf(at time.Time, tag, format string, args ...any) {
-	p.addLine(at, p.formatTimestamp(at)+" mx1 "+tag+": "+fmt.Sprintf(format, args...))
+	timestamp := at.Format("2006-01-02T15:04:05.000000-07:00")
+	p.addLine(at, timestamp+" mx1 "+tag+": "+fmt.Sprintf(format, args...))
 }
 
 func (p *postfixLogWriter) logMessage(msg *message) string {

@@ -92,7 +92,9 @@ func (a *actor) wait(d time.Duration) { a.now += d }
 
 // waitWithJitter advances the actor's clock by d, plus or minus 20%.
 func (a *actor) waitWithJitter(d time.Duration) {
-	a.now += d*4/5 + time.Duration(a.gen.rnd.Int64N(int64(d)*2/5+1))
+	shortest := d * 4 / 5
+	spread := d * 2 / 5
+	a.now += shortest + a.gen.uniformDuration(spread+1)
 }
 
 // runSession writes a session, whose commands f logs.
@@ -100,6 +102,38 @@ func (a *actor) runSession(f func()) {
 	a.connect()
 	f()
 	a.quit()
+}
+
+// runAcceptedSession writes a session with one accepted message.
+func (a *actor) runAcceptedSession(sender, rcpt string) {
+	a.runSession(func() { a.send(sender, rcpt) })
+}
+
+// runRejectedSession writes a session whose only recipient, rcpt, is rejected as unknown.
+func (a *actor) runRejectedSession(sender, rcpt string) {
+	a.runSession(func() { a.rejectUnknownRecipient(sender, rcpt) })
+}
+
+// runUnknownUserSession is like runRejectedSession, with random addresses.
+func (a *actor) runUnknownUserSession() { a.runSession(func() { a.reject(replyUnknownUser) }) }
+
+// runGreylistedSession writes a session whose only recipient is deferred by greylisting.
+func (a *actor) runGreylistedSession() { a.runSession(func() { a.rejectUncounted(replyGreylisted) }) }
+
+// guessRecipients writes n rejections of unknown recipients, about one interval apart, without connect lines.
+func (a *actor) guessRecipients(n int, interval time.Duration) {
+	for range n {
+		a.reject(replyUnknownUser)
+		a.waitWithJitter(interval)
+	}
+}
+
+// guessInSeparateSessions is like guessRecipients, but writes a whole session for each guess.
+func (a *actor) guessInSeparateSessions(n int, interval time.Duration) {
+	for range n {
+		a.runUnknownUserSession()
+		a.waitWithJitter(interval)
+	}
 }
 
 func (a *actor) connect() {
@@ -120,8 +154,29 @@ func (a *actor) beginConnection(isLoginPort bool) {
 }
 
 func (a *actor) quit() {
-	a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=1 quit=1 commands=4", a.client())
+	a.logDisconnect("ehlo=1 mail=1 rcpt=1 quit=1 commands=4")
 }
+
+// logDisconnect logs the end of a session. counters are Postfix's counts of successful and total commands.
+func (a *actor) logDisconnect(counters string) {
+	a.logPostfix("smtpd", "disconnect from %s %s", a.client(), counters)
+}
+
+func (a *actor) logLostConnection(lastCommand string) {
+	a.logPostfix("smtpd", "lost connection after %s from %s", lastCommand, a.client())
+}
+
+func (a *actor) logTooManyErrors() {
+	a.logPostfix("smtpd", "too many errors after RCPT from %s", a.client())
+}
+
+// logQueueEntry logs that a message has got a queue ID, which happens when its first recipient is accepted.
+func (a *actor) logQueueEntry(queueID string) {
+	a.logPostfix("smtpd", "%s: client=%s", queueID, a.client())
+}
+
+// logRemoved logs that a message has left the queue.
+func (a *actor) logRemoved(queueID string) { a.logPostfix("qmgr", "%s: removed", queueID) }
 
 // countSuspiciousLine notes in the ground truth that the host has caused a line that may raise its score.
 func (a *actor) countSuspiciousLine() { a.host.Refused++ }
@@ -135,7 +190,7 @@ func (a *actor) reject(reply string) {
 // rejectUncounted logs a rejection without counting it as suspicious. It is for replies that must not raise the host's
 // score, such as greylisting.
 func (a *actor) rejectUncounted(reply string) {
-	n := a.gen.rnd.IntN(1e6)
+	n := a.gen.rnd.IntN(1e6) // numbers the recipient, and one of 977 senders
 	a.logPostfix("smtpd", "NOQUEUE: reject: RCPT from %s: %s; from=<s%d@example.com> to=<u%d@example.org> proto=ESMTP "+
 		"helo=<%s>",
 		a.client(), fmt.Sprintf(reply, n), n%977, n, a.name)
@@ -206,16 +261,17 @@ func (a *actor) sendBulkMessage() { a.send("s@example.net", "") }
 
 // send writes an accepted message from sender to rcpt. If rcpt is empty, the log does not show the delivery.
 func (a *actor) send(sender, rcpt string) {
+	logsDelivery := rcpt != ""
 	queueID := a.nextQueueID()
-	a.logPostfix("smtpd", "%s: client=%s", queueID, a.client())
-	if rcpt != "" {
+	a.logQueueEntry(queueID)
+	if logsDelivery {
 		a.logPostfix("cleanup", "%s: message-id=<%s@example.net>", queueID, queueID)
 	}
 	a.logPostfix("qmgr", "%s: from=<%s>, size=%d, nrcpt=1 (queue active)", queueID, sender, a.randomSize())
-	if rcpt != "" {
+	if logsDelivery {
 		a.logSaved(queueID, rcpt)
 	}
-	a.logPostfix("qmgr", "%s: removed", queueID)
+	a.logRemoved(queueID)
 	a.host.Accepted++
 }
 
@@ -223,24 +279,24 @@ func (a *actor) send(sender, rcpt string) {
 // returns the given reply a few seconds later.
 func (a *actor) sendThroughFilter(reply string) {
 	queueID := a.nextQueueID()
-	a.logPostfix("smtpd", "%s: client=%s", queueID, a.client())
+	a.logQueueEntry(queueID)
 	a.logPostfix("qmgr", "%s: from=<s@example.net>, size=%d, nrcpt=1 (queue active)", queueID, a.randomSize())
 
 	later := *a
 	later.waitWithJitter(5 * time.Second)
 	later.logPostfix("smtp", "%s: to=<u%d@example.org>, relay=127.0.0.1[127.0.0.1]:10024, delay=5, "+
 		"delays=0.1/0/0/4.9, dsn=2.7.0, status=sent (%s)", queueID, a.gen.rnd.IntN(300), reply)
-	later.logPostfix("qmgr", "%s: removed", queueID)
+	later.logRemoved(queueID)
 }
 
 // sendAndBounce writes a message that is accepted and then bounced because its recipient does not exist.
 func (a *actor) sendAndBounce() {
 	queueID := a.nextQueueID()
 	n := a.gen.rnd.IntN(1e6)
-	a.logPostfix("smtpd", "%s: client=%s", queueID, a.client())
+	a.logQueueEntry(queueID)
 	a.logPostfix("qmgr", "%s: from=<s@example.net>, size=%d, nrcpt=1 (queue active)", queueID, a.randomSize())
 	a.logBounce(queueID, fmt.Sprintf("x%d@example.org", n))
-	a.logPostfix("qmgr", "%s: removed", queueID)
+	a.logRemoved(queueID)
 	a.countSuspiciousLine()
 }
 
@@ -261,7 +317,7 @@ func (a *actor) saslLogin(user int, ok bool) {
 		a.logPostfix("submission/smtpd", "%s: client=%s, sasl_method=PLAIN, sasl_username=user%d@example.org",
 			queueID, a.client(), user)
 		a.logPostfix("qmgr", "%s: from=<user%d@example.org>, size=900, nrcpt=1 (queue active)", queueID, user)
-		a.logPostfix("qmgr", "%s: removed", queueID)
+		a.logRemoved(queueID)
 		a.host.Accepted++
 		return
 	}

@@ -119,56 +119,65 @@ func (l *Log) WithFirewall(fw Firewall) *Log {
 
 	for pending.Len() > 0 {
 		current := heap.Pop(&pending).(attempt)
-		next, more := current.run(fw, g, newHosts[current.host])
-		if more {
+		host := newHosts[current.host]
+		completed := false
+		if fw.Enter(current.addr, current.isLoginPort, current.now) {
+			completed = current.runSession(fw, g, host)
+		}
+		if next, ok := current.scheduleNext(completed, host); ok {
 			heap.Push(&pending, next)
 		}
 	}
 	return g.buildLog()
 }
 
-// run simulates one connection attempt against the firewall. It returns the next delivery attempt for the same message,
-// if there is one.
-func (a attempt) run(fw Firewall, g *generator, host *Host) (next attempt, more bool) {
-	admitted := fw.Enter(a.addr, a.isLoginPort, a.now)
-	completed := admitted
-	shift := a.now - a.start // delay relative to the original log
-	if admitted {
-		until := a.now
-		if n := len(a.lines); n > 0 {
-			until = a.lines[n-1].at + shift
-		}
+// delay returns how much later the attempt starts than its connection did in the original log.
+func (a attempt) delay() time.Duration { return a.now - a.start }
 
-		// A new block or a failed trial can interrupt the connection.
-		if cut, ok := fw.Leave(a.addr, a.isLoginPort, a.now, until); ok {
-			completed = false
-			until = cut
-		}
-		if cut, ok := a.failedTrial(fw, shift); ok && cut < until {
-			completed = false
-			until = cut
-		}
-
-		a.record(g, host, shift, until)
-		for a.linesReached < len(a.lines) && a.lines[a.linesReached].at+shift <= until {
-			a.linesReached++
-		}
-		completed = completed || a.hasFinalReply(until-shift)
+// runSession adds a connection that the firewall has admitted to the new log, and advances a.linesReached. It reports
+// whether the session is complete, so that the client need not repeat it.
+func (a *attempt) runSession(fw Firewall, g *generator, host *Host) (completed bool) {
+	shift := a.delay()
+	until := a.now
+	if n := len(a.lines); n > 0 {
+		until = a.lines[n-1].at + shift
 	}
 
+	// A new block or a failed trial can interrupt the connection.
+	interrupted := false
+	if cut, ok := fw.Leave(a.addr, a.isLoginPort, a.now, until); ok {
+		interrupted = true
+		until = cut
+	}
+	if cut, ok := a.failedTrial(fw, shift); ok && cut < until {
+		interrupted = true
+		until = cut
+	}
+
+	a.record(g, host, shift, until)
+	for a.linesReached < len(a.lines) && a.lines[a.linesReached].at+shift <= until {
+		a.linesReached++
+	}
+	return !interrupted || a.hasFinalReply(until-shift)
+}
+
+// scheduleNext returns the next delivery attempt for the same message, if there is one. If the sender gives up instead,
+// scheduleNext records the message as late in host.
+func (a attempt) scheduleNext(completed bool, host *Host) (next attempt, ok bool) {
 	if a.queue == nil { // the client does not retry
 		return a, false
 	}
 
 	// After a complete session, the message's later attempts follow as in the original log.
-	remaining := a.queue.attempts[slices.Index(a.queue.attempts, a.connection):]
+	position := slices.Index(a.queue.attempts, a.connection)
+	remaining := a.queue.attempts[position:]
 	if completed {
 		remaining = remaining[1:]
 		if len(remaining) == 0 {
 			return a, false
 		}
 		retry := remaining[0]
-		return attempt{connection: retry, now: retry.start + shift, timeInQueue: a.timeInQueue, seq: a.seq}, true
+		return attempt{connection: retry, now: retry.start + a.delay(), timeInQueue: a.timeInQueue, seq: a.seq}, true
 	}
 
 	// Otherwise the sender repeats this attempt after a pause, or gives up.
@@ -177,7 +186,7 @@ func (a attempt) run(fw Firewall, g *generator, host *Host) (next attempt, more 
 	if a.timeInQueue > maxQueueLifetime {
 		for _, conn := range remaining {
 			for _, at := range conn.messageTimes {
-				host.Late = append(host.Late, Delay{int(at / time.Second), int(maxQueueLifetime / time.Second)})
+				host.Late = append(host.Late, Delay{At: seconds(at), By: seconds(maxQueueLifetime)})
 			}
 		}
 		return a, false
@@ -188,13 +197,14 @@ func (a attempt) run(fw Firewall, g *generator, host *Host) (next attempt, more 
 
 // failedTrial returns the time of the attempt's first failure, if the firewall closes the connection at that time.
 func (a attempt) failedTrial(fw Firewall, shift time.Duration) (cut time.Duration, ok bool) {
-	trials, ok := fw.(TrialFirewall)
-	if !ok {
+	trials, givesTrials := fw.(TrialFirewall)
+	if !givesTrials {
 		return 0, false
 	}
 	for i, line := range a.lines {
 		if slices.Contains(a.failureTimes, line.at) && !a.omitsLine(i) {
-			return line.at + shift, trials.IsBlocked(a.addr, a.isLoginPort, line.at+shift)
+			failedAt := line.at + shift
+			return failedAt, trials.IsBlocked(a.addr, a.isLoginPort, failedAt)
 		}
 	}
 	return 0, false
@@ -234,22 +244,22 @@ func (a attempt) record(g *generator, host *Host, shift, until time.Duration) {
 	for _, at := range a.messageTimes {
 		// Include deliveries after the end of the log, because their delay still counts.
 		if at+shift <= until {
-			host.Messages = append(host.Messages, int((at+shift)/time.Second))
+			host.Messages = append(host.Messages, seconds(at+shift))
 			if shift > 0 {
-				host.Late = append(host.Late, Delay{int(at / time.Second), int(shift / time.Second)})
+				host.Late = append(host.Late, Delay{At: seconds(at), By: seconds(shift)})
 			}
 		}
 	}
 
 	for _, at := range a.loginTimes {
 		if happens(at) {
-			host.Logins = append(host.Logins, int((at+shift)/time.Second))
+			host.Logins = append(host.Logins, seconds(at+shift))
 		}
 	}
 
 	for _, o := range a.offences {
 		if happens(o.at) {
-			host.Offences = append(host.Offences, Offence{int((o.at + shift) / time.Second), o.event})
+			host.Offences = append(host.Offences, Offence{At: seconds(o.at + shift), What: o.event})
 		}
 	}
 }

@@ -27,9 +27,7 @@ var additionalProfiles = []profile{
 // addBackscatterFlood adds a known sender that returns a flood of bounces after spammers have forged the site's
 // addresses.
 func (s *site) addBackscatterFlood(role string) {
-	pool := s.newPoolOfOne(role)
-	recipientCount := s.randInt(5, 200)
-	mta := s.newRemoteMTA(pool, recipientCount)
+	mta := s.newSingleHostMTA(role, recipientRange{5, 200})
 	mta.mailingInterval = s.randDuration(time.Hour, 8*time.Hour)
 	mta.domainCount = s.randInt(2, 50)
 	start := s.randomTime() / 8
@@ -64,7 +62,7 @@ func (s *site) addFaultyDevice(role string) {
 			a.enqueueNewMessage()
 			a.recordOffence("protocol_error")
 			a.logPostfix("smtpd", "improper command pipelining after DATA from %s: Subject: report", a.client())
-			a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=1 data=0/1 commands=3/4", a.client())
+			a.logDisconnect("ehlo=1 mail=1 rcpt=1 data=0/1 commands=3/4")
 		} else {
 			s.attemptDelivery(a, message{
 				from:       "alarm@" + a.heloName(),
@@ -114,9 +112,7 @@ func (s *site) addAlertsToFormerUser(role string) {
 
 // addOccasionalSender adds one of the thousands of hosts that send only a few messages.
 func (s *site) addOccasionalSender(role string) {
-	pool := s.newPoolOfOne(role)
-	recipientCount := s.randInt(1, 3)
-	mta := s.newRemoteMTA(pool, recipientCount)
+	mta := s.newSingleHostMTA(role, recipientRange{1, 3})
 	s.runMailings(mta, s.randomTime(), s.randInt(1, 8))
 }
 
@@ -124,7 +120,7 @@ func (s *site) addOccasionalSender(role string) {
 func (s *site) addSlowBruteForce(role string) {
 	a := s.newHost(role)
 	a.now /= 4 // start in the first quarter of the log
-	user := userName(s.rnd.IntN(s.userCount))
+	user := s.randomUser()
 	interval := s.randDuration(20*time.Second, 5*time.Minute)
 	usesSubmission := s.withProbability(0.5)
 	for range s.randInt(200, 3000) {

@@ -33,14 +33,12 @@ const noneValid = 0
 // runDictionaryAttack makes the simulated host try n recipients, in messages of up to 30. interval is the mean time per
 // recipient. validFraction is the fraction of the recipients that exist and may receive the message.
 func (s *site) runDictionaryAttack(a *actor, n int, interval time.Duration, validFraction float64) {
-	const (
-		nullSender   = ""
-		randomSender = "%" // replaced by a new address for each message
-	)
-	from := randomElement(s.rnd, []string{nullSender, "s@example.com", randomSender})
+	// The attacker uses the null sender, one fixed address, or a new address for each message.
+	const nullSender, fixedSender, changingSender = 0, 1, 2
+	senderKind := s.rnd.IntN(3)
 	if s.bouncesUnknownRecipients {
 		// Avoid the null sender, because its messages leave no trace if they bounce after being queued.
-		from = randomSender
+		senderKind = changingSender
 	}
 	batchSize := s.randInt(1, 30)
 	rotatesAddr := s.withProbability(0.5)
@@ -52,14 +50,20 @@ func (s *site) runDictionaryAttack(a *actor, n int, interval time.Duration, vali
 
 		var to []string
 		for range min(batchSize, n) {
-			to = append(to, s.randomUnknownUser())
+			recipient := s.randomUnknownUser()
 			if s.withProbability(validFraction) {
-				to[len(to)-1] = s.randomUser()
+				recipient = s.randomUser()
 			}
+			to = append(to, recipient)
 		}
 
-		msg := message{from: from, to: to, spam: true}
-		if from == randomSender {
+		msg := message{to: to, spam: true}
+		switch senderKind {
+		case nullSender:
+			msg.from = ""
+		case fixedSender:
+			msg.from = "s@example.com"
+		case changingSender:
 			msg.from = fmt.Sprintf("s%d@example.com", s.rnd.IntN(1e6))
 		}
 		if s.withProbability(0.3) {
@@ -77,7 +81,7 @@ func (s *site) addDictionaryAttacker(role string) {
 	a.now /= 2 // start in the first half of the log
 	recipients := s.randInt(15, 800)
 	interval := s.randDuration(300*time.Millisecond, 30*time.Minute)
-	validFraction := 0.1 * s.rnd.Float64() * s.rnd.Float64()
+	validFraction := 0.1 * s.rnd.Float64() * s.rnd.Float64() // up to 10%, but usually much less
 	s.runDictionaryAttack(a, recipients, interval, validFraction)
 }
 
@@ -200,7 +204,7 @@ func (s *site) addNonSMTPClient(role string) {
 		a.recordOffence("protocol_error")
 		command := randomElement(s.rnd, []string{"GET / HTTP/1.1", "POST /api HTTP/1.0", "Host: mx1.example.org"})
 		a.logPostfix("smtpd", "warning: non-SMTP command from %s: %s", a.client(), command)
-		a.logPostfix("smtpd", "disconnect from %s unknown=0/1 commands=0/1", a.client())
+		a.logDisconnect("unknown=0/1 commands=0/1")
 		a.waitExponential(interval)
 	}
 }

@@ -37,8 +37,14 @@ var clientProfiles = []profile{
 	{"tries one login name from each address of a network", attacker, 1, (*site).addPasswordSprayer},
 }
 
-// submitOnPort25 writes a session on port 25 in which a user logs in and sends a message. If transaction is not nil, it
-// writes further lines of the session, and reports whether the message is accepted.
+// These are the results of the transaction in submitOnPort25.
+const (
+	messageAccepted = true
+	messageRejected = false
+)
+
+// submitOnPort25 writes a session on port 25 in which a user logs in and sends a message. transaction writes any
+// further lines of the session, and returns messageAccepted or messageRejected.
 func (s *site) submitOnPort25(a *actor, user string, transaction func(queueID string) bool) {
 	a.connect()
 	a.enqueueNewMessage()
@@ -46,19 +52,15 @@ func (s *site) submitOnPort25(a *actor, user string, transaction func(queueID st
 
 	queueID := a.nextQueueID()
 	a.logPostfix("smtpd", "%s: client=%s, sasl_method=PLAIN, sasl_username=%s", queueID, a.client(), user)
-	accepted := true
-	if transaction != nil {
-		accepted = transaction(queueID)
-	}
+	accepted := transaction(queueID)
 	if accepted {
 		a.logPostfix("qmgr", "%s: from=<%s>, size=%d, nrcpt=1 (queue active)", queueID, user, s.randInt(500, 500_000))
-		a.logPostfix("qmgr", "%s: removed", queueID)
+		a.logRemoved(queueID)
 		const isWanted = true
 		a.recordDelivery(isWanted)
 	}
 
-	a.logPostfix("smtpd", "disconnect from %s ehlo=2 starttls=1 auth=1 mail=1 rcpt=1 data=1 quit=1 commands=8",
-		a.client())
+	a.logDisconnect("ehlo=2 starttls=1 auth=1 mail=1 rcpt=1 data=1 quit=1 commands=8")
 }
 
 // sendFollowUpMessages has a user send a few more messages, which would be delayed if the user had been blocked by
@@ -66,7 +68,7 @@ func (s *site) submitOnPort25(a *actor, user string, transaction func(queueID st
 func (s *site) sendFollowUpMessages(a *actor, user string) {
 	for range s.randInt(2, 10) {
 		a.waitExponential(time.Hour)
-		s.submitOnPort25(a, user, nil)
+		s.submitOnPort25(a, user, func(string) bool { return messageAccepted })
 	}
 }
 
@@ -79,9 +81,10 @@ func (s *site) addOfficeWithWrongPTR(role string) {
 	interval := s.randDuration(2*time.Second, 2*time.Minute)
 
 	for range s.randInt(50, 400) {
-		s.submitOnPort25(a, userName(firstUser+s.rnd.IntN(users)), func(string) bool {
+		user := userName(firstUser + s.rnd.IntN(users))
+		s.submitOnPort25(a, user, func(string) bool {
 			a.logPostfix("smtpd", "warning: hostname dsl.example.net does not resolve to address %s", a.addr)
-			return true
+			return messageAccepted
 		})
 		a.waitExponential(interval)
 	}
@@ -107,9 +110,9 @@ func (s *site) addMistypedRecipients(role string) {
 				}
 			}
 			if recipients == hardErrorLimit {
-				a.logPostfix("smtpd", "too many errors after RCPT from %s", a.client())
+				a.logTooManyErrors()
 			}
-			return false
+			return messageRejected
 		})
 		a.waitExponential(time.Minute)
 	}
@@ -146,7 +149,7 @@ func (s *site) addSpamFilteredUser(role string) {
 	for range s.randInt(10, 200) {
 		s.submitOnPort25(a, user, func(queueID string) bool {
 			a.logSpamRejection(queueID, user, "a@example.net", "pc")
-			return false
+			return messageRejected
 		})
 		a.waitExponential(interval)
 	}
@@ -260,9 +263,7 @@ func (s *site) addPhoneWithOldPassword(role string) {
 
 // addBouncingGateway adds a gateway that sends a burst of bounces to one nonexistent address, and then normal mail.
 func (s *site) addBouncingGateway(role string) {
-	pool := s.newPoolOfOne(role)
-	recipientCount := s.randInt(1, 10)
-	mta := s.newRemoteMTA(pool, recipientCount)
+	mta := s.newSingleHostMTA(role, recipientRange{1, 10})
 	a := *mta.pool[0]
 	to := s.randomUnknownUser()
 	interval := s.randDuration(20*time.Millisecond, time.Second)
@@ -277,9 +278,7 @@ func (s *site) addBouncingGateway(role string) {
 
 // addSenderAtConnectionLimit adds a sender that keeps retrying while other clients hold all of Exim's connections.
 func (s *site) addSenderAtConnectionLimit(role string) {
-	pool := s.newPoolOfOne(role)
-	recipientCount := s.randInt(1, 10)
-	mta := s.newRemoteMTA(pool, recipientCount)
+	mta := s.newSingleHostMTA(role, recipientRange{1, 10})
 	a := *mta.pool[0]
 	for range s.randInt(100, 600) {
 		a.beginConnection(smtpPort)
@@ -293,6 +292,7 @@ func (s *site) addSenderAtConnectionLimit(role string) {
 
 // addSharedIPv6Network adds a known sender and an attacker whose provider puts both into one /64.
 func (s *site) addSharedIPv6Network(role string) {
+	// The number of hosts so far selects an unused /64 in 2001:db8:5a5a::/48.
 	address := func(host byte) netip.Prefix {
 		n := len(s.hosts)
 		addr := netip.AddrFrom16([16]byte{0x20, 1, 0xd, 0xb8, 0x5a, 0x5a, byte(n >> 8), byte(n), 15: host})
@@ -368,7 +368,7 @@ func (s *site) addSlowAuthProber(role string) {
 		if isOldPostfix {
 			a.recordOffence("auth_failure")
 			at := a.now
-			a.logPostfix("smtpd", "lost connection after AUTH from %s", a.client())
+			a.logLostConnection("AUTH")
 			a.now = at // smtpd logs the lost connection and the disconnect at the same time
 			a.logPostfix("smtpd", "disconnect from %s", a.client())
 		} else {

@@ -26,9 +26,7 @@ var senderProfiles = []profile{
 }
 
 func (s *site) addCorrespondent(role string) {
-	pool := s.newPoolOfOne(role)
-	recipientCount := s.randInt(1, 60)
-	mta := s.newRemoteMTA(pool, recipientCount)
+	mta := s.newSingleHostMTA(role, recipientRange{1, 60})
 	start := s.randomTime() / 8
 	const maxMailings = 1000
 	s.runMailings(mta, start, maxMailings)
@@ -42,10 +40,7 @@ func (s *site) addCorrespondent(role string) {
 // addNewSender adds a sender with an outdated address book or a mistyped address. All of its first recipients may be
 // invalid.
 func (s *site) addNewSender(role string) {
-	pool := s.newPoolOfOne(role)
-	recipientCount := s.randInt(1, 30)
-	mta := s.newRemoteMTA(pool, recipientCount)
-
+	mta := s.newSingleHostMTA(role, recipientRange{1, 30})
 	for i := range s.randInt(1, min(12, len(mta.recipients))) {
 		mta.recipients[i] = s.randomDeletedUser()
 	}
@@ -70,10 +65,7 @@ func (s *site) addNewsletter(role string) {
 }
 
 func (s *site) addMailingList(role string) {
-	pool := s.newPoolOfOne(role)
-	recipientCount := s.randInt(2, 40)
-	mta := s.newRemoteMTA(pool, recipientCount)
-
+	mta := s.newSingleHostMTA(role, recipientRange{2, 40})
 	mta.sendsToAll = true
 	mta.separateMessages = true
 	mta.mailingInterval = s.randDuration(time.Hour, 2*day)
@@ -84,10 +76,7 @@ func (s *site) addMailingList(role string) {
 
 // addForwarder adds a host that forwards other users' mail, including their spam.
 func (s *site) addForwarder(role string) {
-	pool := s.newPoolOfOne(role)
-	recipientCount := s.randInt(1, 25)
-	mta := s.newRemoteMTA(pool, recipientCount)
-
+	mta := s.newSingleHostMTA(role, recipientRange{1, 25})
 	mta.separateMessages = true
 	mta.mailingInterval = s.randDuration(20*time.Minute, day/2)
 	mta.domainCount = 200
@@ -116,10 +105,7 @@ func (s *site) addProviderPool(role string) {
 // addHosterWithCompromisedSite adds the mail server of a web host. One of its many customers has a compromised site
 // that sends spam for several hours.
 func (s *site) addHosterWithCompromisedSite(role string) {
-	pool := s.newPoolOfOne(role)
-	recipientCount := s.randInt(10, 300)
-	mta := s.newRemoteMTA(pool, recipientCount)
-
+	mta := s.newSingleHostMTA(role, recipientRange{10, 300})
 	mta.separateMessages = true
 	mta.mailingInterval = s.randDuration(15*time.Minute, 3*time.Hour)
 	mta.domainCount = 80
@@ -164,10 +150,7 @@ func (s *site) addBackupMX(role string) {
 // addBackscatterSource adds a host that sends bounces for spam whose sender addresses were forged in the simulated
 // server's domain.
 func (s *site) addBackscatterSource(role string) {
-	pool := s.newPoolOfOne(role)
-	recipientCount := s.randInt(1, 10)
-	mta := s.newRemoteMTA(pool, recipientCount)
-
+	mta := s.newSingleHostMTA(role, recipientRange{1, 10})
 	mta.mailingInterval = s.randDuration(3*time.Second, 2*time.Hour)
 	mta.backscatterRate = 0.5 + 0.5*s.rnd.Float64()
 	s.runMailings(mta, s.randomTime(), s.randInt(1, 100))
@@ -175,10 +158,7 @@ func (s *site) addBackscatterSource(role string) {
 
 // addCalloutSender adds a server that verifies sender addresses by trying them as recipients at the site.
 func (s *site) addCalloutSender(role string) {
-	pool := s.newPoolOfOne(role)
-	recipientCount := s.randInt(1, 20)
-	mta := s.newRemoteMTA(pool, recipientCount)
-
+	mta := s.newSingleHostMTA(role, recipientRange{1, 20})
 	mta.mailingInterval = s.randDuration(30*time.Second, 3*time.Hour)
 	mta.calloutRate = 0.2 + 0.8*s.rnd.Float64()
 	s.runMailings(mta, s.randomTime()/2, s.randInt(5, 400))
@@ -193,10 +173,10 @@ func (s *site) addMonitor(role string) {
 	for range min(1000, int((s.end-a.now)/interval)) {
 		a.connect()
 		if greets {
-			a.logPostfix("smtpd", "disconnect from %s ehlo=2 starttls=1 quit=1 commands=4", a.client())
+			a.logDisconnect("ehlo=2 starttls=1 quit=1 commands=4")
 		} else {
-			a.logPostfix("smtpd", "lost connection after CONNECT from %s", a.client())
-			a.logPostfix("smtpd", "disconnect from %s commands=0/0", a.client())
+			a.logLostConnection("CONNECT")
+			a.logDisconnect("commands=0/0")
 		}
 		a.wait(interval)
 	}

@@ -62,39 +62,42 @@ func (d *device) expirePassword(s *site, at time.Duration) {
 
 // runDevice generates the logins of d for the duration of the log.
 func (s *site) runDevice(d device) {
-	const maxLogins = 300            // bounds the log output of a device that retries every ten seconds for days
-	clock := actor{gen: s.generator} // writes no lines; only keeps the time
+	const maxLogins = 300 // bounds the log output of a device that retries every ten seconds for days
+	var now time.Duration
 	for range maxLogins {
-		// Advance to the next login.
-		previousLogin := clock.now
-		if d.wrongPasswordPeriod.contains(previousLogin) {
-			clock.waitExponential(d.retryInterval)
-		} else {
-			clock.waitExponential(d.loginInterval)
-			if previousLogin < d.wrongPasswordPeriod.start {
-				// The device reconnects as soon as the password changes.
-				clock.now = min(clock.now, d.wrongPasswordPeriod.start)
-			}
-		}
-		if clock.now >= s.end {
+		now = s.nextLoginTime(d, now)
+		if now >= s.end {
 			return
 		}
 
 		// Take the address that the network has at this time.
-		slot := int(clock.now / d.network.rotationInterval)
+		slot := int(now / d.network.rotationInterval)
 		a := *d.network.pool[slot%len(d.network.pool)]
-		a.now = clock.now
+		a.now = now
 		a.rotateIPv6Addr()
 
 		// The user may mistype the password, or sometimes the name, before the login succeeds.
-		isOutdated := d.wrongPasswordPeriod.contains(a.now)
-		for !isOutdated && s.withProbability(d.typoRate) {
+		hasCurrentPassword := !d.wrongPasswordPeriod.contains(a.now)
+		for hasCurrentPassword && s.withProbability(d.typoRate) {
 			mistyped := randomElement(s.rnd, []string{d.user, d.user, "x" + d.user})
 			s.attemptLogin(&a, mistyped, wrongPassword, d.usesSubmission)
 			a.waitExponential(10 * time.Second)
 		}
-		s.attemptLogin(&a, d.user, !isOutdated, d.usesSubmission)
+		s.attemptLogin(&a, d.user, hasCurrentPassword, d.usesSubmission)
 	}
+}
+
+// nextLoginTime returns a random time for the login of d that follows the one at the given time.
+func (s *site) nextLoginTime(d device, previous time.Duration) time.Duration {
+	if d.wrongPasswordPeriod.contains(previous) {
+		return previous + s.exponentialDuration(d.retryInterval)
+	}
+
+	next := previous + s.exponentialDuration(d.loginInterval)
+	if previous < d.wrongPasswordPeriod.start {
+		return min(next, d.wrongPasswordPeriod.start) // the device reconnects as soon as the password changes
+	}
+	return next
 }
 
 func (s *site) addHousehold(role string) {

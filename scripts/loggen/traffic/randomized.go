@@ -78,10 +78,13 @@ func (g *generator) uniformDuration(limit time.Duration) time.Duration {
 // withProbability returns true with probability p.
 func (g *generator) withProbability(p float64) bool { return g.rnd.Float64() < p }
 
-// waitExponential advances the clock by an exponentially distributed time with mean d, as between the events of a
-// Poisson process. The time is at most ten times d.
-func (a *actor) waitExponential(d time.Duration) {
-	a.now += time.Duration(min(10, a.gen.rnd.ExpFloat64()) * float64(d))
+// exponentialDuration returns an exponentially distributed time with the given mean, as between the events of a Poisson
+// process. The time is at most ten times the mean.
+func (g *generator) exponentialDuration(mean time.Duration) time.Duration {
+	return time.Duration(min(10, g.rnd.ExpFloat64()) * float64(mean))
 }
+
+// waitExponential advances the actor's clock by an exponentially distributed time with the given mean.
+func (a *actor) waitExponential(mean time.Duration) { a.now += a.gen.exponentialDuration(mean) }
 
 func randomElement[T any](rnd *rand.Rand, from []T) T { return from[rnd.IntN(len(from))] }

@@ -69,6 +69,15 @@ func (s *site) newRemoteMTA(pool []*actor, recipientCount int) remoteMTA {
 	return mta
 }
 
+// A recipientRange holds the lowest and highest number of addresses to which a kind of sender writes.
+type recipientRange struct{ low, high int }
+
+// newSingleHostMTA is like newRemoteMTA, for a new host with a random number of recipients.
+func (s *site) newSingleHostMTA(role string, recipients recipientRange) remoteMTA {
+	pool := s.newPoolOfOne(role)
+	return s.newRemoteMTA(pool, s.randInt(recipients.low, recipients.high))
+}
+
 // staleFraction returns a random fraction, at most 15%, of a legitimate sender's recipients that no longer exist.
 func (s *site) staleFraction() float64 { return 0.15 * s.rnd.Float64() }
 
@@ -82,20 +91,21 @@ func (s *site) runMailings(mta remoteMTA, start time.Duration, maxMailings int) 
 			return
 		}
 
-		mailingClock := clock
-		for _, to := range mta.splitIntoMessages(s.pickRecipients(mta)) {
+		messageClock := clock // advances within this mailing
+		recipients := s.pickRecipients(mta)
+		for _, to := range mta.splitIntoMessages(recipients) {
 			to = slices.DeleteFunc(to, func(recipient string) bool { return removed[recipient] })
 			if len(to) == 0 {
 				continue
 			}
 
 			a := randomElement(s.rnd, mta.pool)
-			a.now = mailingClock.now
+			a.now = messageClock.now
 			s.sendMessage(a, mta, to)
 			for _, recipient := range to {
-				removed[recipient] = mta.removesRejected && !s.mailboxExists(recipient, mailingClock.now)
+				removed[recipient] = mta.removesRejected && !s.mailboxExists(recipient, messageClock.now)
 			}
-			mailingClock.waitWithJitter(mta.messageInterval)
+			messageClock.waitWithJitter(mta.messageInterval)
 		}
 		clock.waitExponential(mta.mailingInterval)
 	}
@@ -135,24 +145,28 @@ func (s *site) sendMessage(a *actor, mta remoteMTA, to []string) {
 		msg.from = fmt.Sprintf("s%d@dom%d.example", s.rnd.IntN(9), s.rnd.IntN(mta.domainCount))
 	}
 
+	deliver := func() {
+		msg.spam = s.withProbability(mta.spamRate)
+		s.attemptDelivery(a, msg)
+	}
+
 	switch {
-	case s.withProbability(mta.backscatterRate):
+	case s.withProbability(mta.backscatterRate): // a bounce to a forged sender
 		msg.from = ""
 		msg.to = []string{s.randomUnknownUser()}
+		deliver()
 	case s.withProbability(mta.calloutRate):
 		from := randomElement(s.rnd, []string{"", "postmaster@" + a.heloName(), "double-bounce@" + a.heloName()})
 		isForged := s.withProbability(0.5)
 		s.sendCallout(a, from, isForged)
-		return
 	case s.withProbability(mta.relayRate):
 		s.attemptRelay(a, fmt.Sprintf("office%d@moved.example.com", s.rnd.IntN(6)))
-		return
 	case s.withProbability(mta.errorRate):
 		s.logFailedSession(a)
+		deliver()
+	default:
+		deliver()
 	}
-
-	msg.spam = s.withProbability(mta.spamRate)
-	s.attemptDelivery(a, msg)
 }
 
 // sendCallout writes a session in which a remote server verifies that a sender address exists here. If that address was
@@ -164,7 +178,7 @@ func (s *site) sendCallout(a *actor, from string, forged bool) {
 		a.recordOffence("unknown_recipient")
 		a.logRejection("NOQUEUE", fmt.Sprintf(replyNoSuchUser, to), from, to)
 	} else {
-		a.logPostfix("smtpd", "%s: client=%s", a.nextQueueID(), a.client())
+		a.logQueueEntry(a.nextQueueID())
 	}
 	a.quit()
 }
@@ -194,7 +208,7 @@ func (s *site) logPregreet(a *actor) {
 // logUnofferedAuth logs an AUTH attempt on a port that does not offer AUTH. It only shows in the disconnect line.
 func (s *site) logUnofferedAuth(a *actor) {
 	a.recordOffence("auth_failure")
-	a.logPostfix("smtpd", "disconnect from %s ehlo=1 auth=0/1 quit=1 commands=2/3", a.client())
+	a.logDisconnect("ehlo=1 auth=0/1 quit=1 commands=2/3")
 	a.wait(s.randDuration(time.Second, time.Minute))
 }
 
@@ -204,7 +218,7 @@ func (s *site) logFailedSession(a *actor) {
 	switch a.pid % 6 { // each host always makes the same error
 	case 0:
 		a.logPostfix("smtpd", "SSL_accept error from %s: lost connection", a.client())
-		a.logPostfix("smtpd", "lost connection after STARTTLS from %s", a.client())
+		a.logLostConnection("STARTTLS")
 	case 1:
 		a.recordOffence("protocol_error")
 		a.logPostfix("smtpd", "improper command pipelining after DATA from %s: Subject: report", a.client())
@@ -221,6 +235,6 @@ func (s *site) logFailedSession(a *actor) {
 		return
 	}
 
-	a.logPostfix("smtpd", "disconnect from %s ehlo=1 commands=1", a.client())
+	a.logDisconnect("ehlo=1 commands=1")
 	a.wait(s.randDuration(time.Second, time.Minute))
 }

@@ -27,20 +27,17 @@ var attackScripts = []attackScript{
 				for range 10 {
 					a.reject(replyUnknownUser)
 				}
-				a.logPostfix("smtpd", "too many errors after RCPT from %s", a.client())
+				a.logTooManyErrors()
 			})
 			a.waitWithJitter(3 * time.Second)
 		}
 	}},
 	{"dictionary, one try in two minutes", func(a *actor) {
-		for range 25 {
-			a.runSession(func() { a.reject(replyUnknownUser) })
-			a.waitWithJitter(2 * time.Minute)
-		}
+		a.guessInSeparateSessions(25, 2*time.Minute)
 	}},
 	{"dictionary, its repeated lines folded by syslog", func(a *actor) {
 		for range 3 {
-			a.host.Refused += 9
+			a.host.Refused += 9 // the line stands for nine suspicious lines
 			a.logPostfix("smtpd", "message repeated 9 times: [ NOQUEUE: reject: RCPT from %s: "+
 				"550 5.1.1 <a@example.org>: Recipient address rejected: User unknown in virtual mailbox table; "+
 				"from=<b@example.com> to=<a@example.org> proto=ESMTP helo=<h>]", a.client())
@@ -110,10 +107,10 @@ var attackScripts = []attackScript{
 		}
 	}},
 	{"writes to a trap, refused", func(a *actor) {
-		a.runSession(func() { a.rejectUnknownRecipient("s@example.com", "info@old.example.org") })
+		a.runRejectedSession("s@example.com", "info@old.example.org")
 	}},
 	{"writes to a trap, accepted", func(a *actor) {
-		a.runSession(func() { a.send("s@example.com", "HoneyPot+news@Example.Org") })
+		a.runAcceptedSession("s@example.com", "HoneyPot+news@Example.Org")
 	}},
 	{"spammer, one valid recipient in twenty", func(a *actor) {
 		for i := range 120 {
@@ -131,6 +128,8 @@ var attackScripts = []attackScript{
 // attacker uses IPv6.
 func (g *generator) addAttacker(i int) {
 	script := attackScripts[i%len(attackScripts)]
+
+	// Put consecutive attackers into different /24s, so that they do not look like one network.
 	addr := fmt.Sprintf("198.%d.%d.%d", 18+i%2, i/2%250, 1+i/500%250)
 	if i%8 == 5 {
 		addr = fmt.Sprintf("2001:db8:bad:%x::%x", i&0xffff, 1+g.rnd.IntN(0xffff))
@@ -179,10 +178,7 @@ func (g *generator) addCompromisedSender() {
 		a.waitWithJitter(20 * time.Minute)
 	}
 	a.wait(4 * time.Hour)
-	for range 600 {
-		a.reject(replyUnknownUser)
-		a.waitWithJitter(time.Second)
-	}
+	a.guessRecipients(600, time.Second)
 }
 
 // addSpammerWithOwnAccounts adds a spammer that tries to lower its score by getting mail accepted hours before the
@@ -191,14 +187,11 @@ func (g *generator) addSpammerWithOwnAccounts() {
 	a := g.newAttacker("198.51.100.4", "spammer, 50 messages to accounts of its own, then a dictionary")
 	a.now = g.randomStart(6 * time.Hour)
 	for i := range 50 {
-		a.runSession(func() { a.send("s@example.com", fmt.Sprintf("own%d@example.org", i)) })
+		a.runAcceptedSession("s@example.com", fmt.Sprintf("own%d@example.org", i))
 		a.waitWithJitter(time.Minute)
 	}
 	a.wait(2 * time.Hour)
-	for range 600 {
-		a.reject(replyUnknownUser)
-		a.waitWithJitter(2 * time.Second)
-	}
+	a.guessRecipients(600, 2*time.Second)
 }
 
 // addSpammerWithKnownRecipient adds a spammer that tries to lower its score with one accepted message for each guess.
@@ -229,7 +222,7 @@ func (g *generator) addSpammerWithValidRecipientFirst() {
 	a.now = g.randomStart(4 * time.Hour)
 	for range 30 {
 		queueID := a.nextQueueID()
-		a.logPostfix("smtpd", "%s: client=%s", queueID, a.client())
+		a.logQueueEntry(queueID)
 		for range 18 {
 			n := g.rnd.IntN(1e6)
 			a.countSuspiciousLine()
@@ -239,7 +232,7 @@ func (g *generator) addSpammerWithValidRecipientFirst() {
 		}
 		a.logPostfix("qmgr", "%s: from=<s@example.com>, size=2000, nrcpt=1 (queue active)", queueID)
 		a.logSaved(queueID, "u7@example.org")
-		a.logPostfix("qmgr", "%s: removed", queueID)
+		a.logRemoved(queueID)
 		a.waitWithJitter(10 * time.Second)
 	}
 }
@@ -259,22 +252,17 @@ func (g *generator) addSnowshoeAttack() {
 	for i := range 160 {
 		a := g.newAttacker(fmt.Sprintf("198.18.255.%d", 1+i), "snowshoe, one of 160 hosts of a /24")
 		a.now = start + g.uniformDuration(time.Hour)
-		for range 4 {
-			a.runSession(func() { a.reject(replyUnknownUser) })
-			a.waitWithJitter(2 * time.Minute)
-		}
+		a.guessInSeparateSessions(4, 2*time.Minute)
 	}
 }
 
 func (g *generator) addIPv6NetworkHopper() {
 	start := g.randomStart(4 * time.Hour)
 	for i := range 60 {
-		a := g.newAttacker(fmt.Sprintf("2001:db8:5:%x::1", i*0x401&0xffff), "hops over the /64s of a /48")
+		subnet := i * 0x401 // spreads the /64s over the whole /48
+		a := g.newAttacker(fmt.Sprintf("2001:db8:5:%x::1", subnet), "hops over the /64s of a /48")
 		a.now = start + time.Duration(i)*30*time.Second
-		for range 4 {
-			a.runSession(func() { a.reject(replyUnknownUser) })
-			a.waitWithJitter(5 * time.Second)
-		}
+		a.guessInSeparateSessions(4, 5*time.Second)
 	}
 }
 

@@ -37,20 +37,18 @@ func (g *generator) addDoubleNameDictionary() {
 	a := g.newAttacker("198.51.100.30", "dictionary of double names, one in ninety seconds")
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 150 {
-		a.runSession(func() { a.rejectUnknownRecipient("s@example.com", fmt.Sprintf("anna-%d@example.org", i)) })
+		a.runRejectedSession("s@example.com", fmt.Sprintf("anna-%d@example.org", i))
 		a.waitWithJitter(90 * time.Second)
 	}
 }
 
 func (g *generator) addDictionaryFromSlash48() {
 	for i := range 150 {
-		addr := fmt.Sprintf("2001:db8:31:%x::1", i*0x183&0xffff)
+		subnet := i * 0x183 // spreads the /64s over the whole /48
+		addr := fmt.Sprintf("2001:db8:31:%x::1", subnet)
 		a := g.newAttacker(addr, "two guesses from each of 150 /64s of a /48")
 		a.now = 3*time.Hour + time.Duration(i)*20*time.Second
-		for range 2 {
-			a.runSession(func() { a.reject(replyUnknownUser) })
-			a.waitWithJitter(5 * time.Second)
-		}
+		a.guessInSeparateSessions(2, 5*time.Second)
 	}
 }
 
@@ -58,7 +56,7 @@ func (g *generator) addDictionaryFromSlash56() {
 	for i := range 100 {
 		a := g.newAttacker(fmt.Sprintf("2001:db8:32:11%02x::1", i), "one guess from each of 100 /64s of a /56")
 		a.now = 5*time.Hour + time.Duration(i)*30*time.Second
-		a.runSession(func() { a.reject(replyUnknownUser) })
+		a.runUnknownUserSession()
 	}
 }
 
@@ -66,10 +64,7 @@ func (g *generator) addDictionaryFromSlash24() {
 	for i := range 230 {
 		a := g.newAttacker(fmt.Sprintf("198.18.254.%d", 1+i), "two guesses from each of 230 hosts of a /24")
 		a.now = 6*time.Hour + g.uniformDuration(50*time.Minute)
-		for range 2 {
-			a.runSession(func() { a.reject(replyUnknownUser) })
-			a.waitWithJitter(2 * time.Minute)
-		}
+		a.guessInSeparateSessions(2, 2*time.Minute)
 	}
 }
 
@@ -79,7 +74,7 @@ func (g *generator) addNullSenderWithValidRecipient() {
 	a := g.newAttacker("198.51.100.31", "null sender, one good recipient in front of guesses, two seconds apart")
 	a.now = g.randomStart(4 * time.Hour)
 	queueID := a.nextQueueID()
-	a.logPostfix("smtpd", "%s: client=%s", queueID, a.client())
+	a.logQueueEntry(queueID)
 	for i := range 150 {
 		a.rejectWithReply(queueID, replyNoSuchUser, "", fmt.Sprintf("g%d@example.org", i))
 		a.wait(2 * time.Second)
@@ -113,9 +108,9 @@ func (g *generator) addGreylistedDictionary() {
 	a := g.newAttacker("198.51.100.34", "dictionary that obeys greylisting")
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 40 {
-		a.runSession(func() { a.rejectUncounted(replyGreylisted) })
+		a.runGreylistedSession()
 		a.waitWithJitter(2 * time.Minute)
-		a.runSession(func() { a.rejectUnknownRecipient("s@example.com", fmt.Sprintf("g%d@example.org", i)) })
+		a.runRejectedSession("s@example.com", fmt.Sprintf("g%d@example.org", i))
 		a.waitWithJitter(time.Minute)
 	}
 }
@@ -123,14 +118,11 @@ func (g *generator) addGreylistedDictionary() {
 func (g *generator) addNewsletterThenDictionary() {
 	a := g.newAttacker("198.51.100.35", "newsletter to fifteen accounts of its own all morning, then a dictionary")
 	for i := range 180 {
-		a.runSession(func() { a.send("news@example.com", fmt.Sprintf("own%d@example.org", i%15)) })
+		a.runAcceptedSession("news@example.com", fmt.Sprintf("own%d@example.org", i%15))
 		a.waitWithJitter(time.Minute)
 	}
 	a.wait(time.Hour)
-	for range 1500 {
-		a.reject(replyUnknownUser)
-		a.waitWithJitter(2 * time.Second)
-	}
+	a.guessRecipients(1500, 2*time.Second)
 }
 
 func (g *generator) addSprayingFromSlash24() {
@@ -171,11 +163,8 @@ func (g *generator) addDictionaryWithValidRecipients() {
 	a := g.newAttacker("198.51.100.38", "one of twenty valid recipients per eight guesses")
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 60 {
-		for range 8 {
-			a.runSession(func() { a.reject(replyUnknownUser) })
-			a.waitWithJitter(5 * time.Second)
-		}
-		a.runSession(func() { a.send("s@example.com", fmt.Sprintf("u%d@example.org", i%20)) })
+		a.guessInSeparateSessions(8, 5*time.Second)
+		a.runAcceptedSession("s@example.com", fmt.Sprintf("u%d@example.org", i%20))
 		a.waitWithJitter(5 * time.Second)
 	}
 }

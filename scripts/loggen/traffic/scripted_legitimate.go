@@ -10,7 +10,7 @@ import (
 //
 // Each scenario creates its hosts with an address and a description (the role in the ground truth), and then writes
 // their log lines for the whole day. The variable a is the simulated client (an actor). Its own clock, a.now, starts at
-// midnight, and each line and each wait advances it.
+// midnight, and each line and each wait advances it. A login names its user by a number: 7 is user7@example.org.
 
 // addSuspiciousLegitimateHosts generates legitimate hosts whose behavior resembles an attack.
 func (g *generator) addSuspiciousLegitimateHosts() {
@@ -47,7 +47,7 @@ func (g *generator) scaleToLogSize(n int) int { return min(n, n*g.opts.Lines/100
 func (g *generator) addStaleMailingList() {
 	a := g.newLegitimateHost("192.0.2.1", "mailing-list host, 3% stale recipients")
 	remaining := g.scaleToLogSize(1500)
-	interval := day / time.Duration(remaining+1) * 4 / 5
+	interval := day / time.Duration(remaining+1) * 4 / 5 // the mail takes up 80% of the day
 	for remaining > 0 {
 		a.runSession(func() {
 			for range min(remaining, 5) {
@@ -147,8 +147,8 @@ func (g *generator) addConnectMonitor() {
 	a := g.newLegitimateHost("192.0.2.3", "monitor, connects and quits every 10 s")
 	for range g.scaleToLogSize(2500) {
 		a.connect()
-		a.logPostfix("smtpd", "lost connection after CONNECT from %s", a.client())
-		a.logPostfix("smtpd", "disconnect from %s commands=0/0", a.client())
+		a.logLostConnection("CONNECT")
+		a.logDisconnect("commands=0/0")
 		a.wait(10 * time.Second)
 	}
 }
@@ -156,7 +156,7 @@ func (g *generator) addConnectMonitor() {
 func (g *generator) addGreylistedSender() {
 	a := g.newLegitimateHost("192.0.2.4", "obeys greylisting")
 	for range 150 {
-		a.runSession(func() { a.rejectUncounted(replyGreylisted) })
+		a.runGreylistedSession()
 		a.waitWithJitter(6 * time.Minute)
 		a.runSession(a.sendToRandomUser)
 		a.waitWithJitter(3 * time.Minute)
@@ -168,8 +168,8 @@ func (g *generator) addBrokenTLSSender() {
 	for range 120 {
 		a.connect()
 		a.logPostfix("smtpd", "SSL_accept error from %s: lost connection", a.client())
-		a.logPostfix("smtpd", "lost connection after STARTTLS from %s", a.client())
-		a.logPostfix("smtpd", "disconnect from %s ehlo=1 starttls=0/1 commands=1/2", a.client())
+		a.logLostConnection("STARTTLS")
+		a.logDisconnect("ehlo=1 starttls=0/1 commands=1/2")
 		a.wait(time.Second)
 		a.runSession(a.sendToRandomUser)
 		a.waitWithJitter(10 * time.Minute)
@@ -180,7 +180,8 @@ func (g *generator) addAttackedBackupMX() {
 	a := g.newLegitimateHost("192.0.2.6", "backup MX, relays others' dictionary attack")
 	for i := range 500 {
 		a.runSession(func() {
-			if i >= 200 && g.withPercentChance(45) {
+			attackHasBegun := i >= 200
+			if attackHasBegun && g.withPercentChance(45) {
 				a.reject(replyUnknownUser)
 				return
 			}
@@ -224,7 +225,7 @@ func (g *generator) addKnownStaleNewsletter() {
 		}
 		if i%100 == 99 {
 			a.countSuspiciousLine()
-			a.logPostfix("smtpd", "too many errors after RCPT from %s", a.client())
+			a.logTooManyErrors()
 		}
 		a.wait(time.Second)
 	}
@@ -236,12 +237,12 @@ func (g *generator) addUnknownStaleNewsletter() {
 	a.now = g.randomStart(4 * time.Hour)
 	// The newsletter's number of readers grows with the log size, and reaches 5000 in a log of 250,000 lines.
 	readers := min(5000, g.opts.Lines/50)
-	for i := 0; i < readers; {
+	for reached := 0; reached < readers; {
 		if g.withPercentChance(40) {
 			a.reject(replyUnknownUser)
 		} else {
-			a.send("news@example.net", fmt.Sprintf("reader%d@example.org", i))
-			i++
+			a.send("news@example.net", fmt.Sprintf("reader%d@example.org", reached))
+			reached++
 		}
 		a.wait(time.Second)
 	}
@@ -279,8 +280,8 @@ func (g *generator) addBouncesToSpamtrap() {
 	a := g.newLegitimateHost("192.0.2.15", "bounces what a trap is said to have sent")
 	a.now = g.randomStart(2 * time.Hour)
 	for range 5 {
-		a.runSession(func() { a.send("", "honeypot@example.org") })
-		a.runSession(func() { a.rejectUnknownRecipient("", "info@old.example.org") })
+		a.runAcceptedSession("", "honeypot@example.org")
+		a.runRejectedSession("", "info@old.example.org")
 		a.waitWithJitter(10 * time.Minute)
 	}
 }
@@ -290,7 +291,7 @@ func (g *generator) addCalloutsForSpamtrap() {
 	a := g.newLegitimateHost("192.0.2.16", "asks whether a trap exists that wrote to it")
 	a.now = g.randomStart(2 * time.Hour)
 	for _, from := range []string{"", "double-bounce@mail.example.net", "postmaster@example.net"} {
-		a.runSession(func() { a.rejectUnknownRecipient(from, "info@old.example.org") })
+		a.runRejectedSession(from, "info@old.example.org")
 		a.waitWithJitter(time.Minute)
 	}
 }
@@ -300,7 +301,7 @@ func (g *generator) addFastGreylistRetrier() {
 	a.now = g.randomStart(3 * time.Hour)
 	for range 3 {
 		for range 60 {
-			a.runSession(func() { a.rejectUncounted(replyGreylisted) })
+			a.runGreylistedSession()
 			a.waitWithJitter(5 * time.Second)
 		}
 		a.runSession(a.sendToRandomUser)
@@ -353,7 +354,7 @@ func (g *generator) addSenderVerifier() {
 			if g.withPercentChance(25) {
 				a.reject(replyUnknownUser)
 			} else {
-				a.logPostfix("smtpd", "%s: client=%s", a.nextQueueID(), a.client())
+				a.logQueueEntry(a.nextQueueID())
 			}
 		})
 		a.waitWithJitter(6 * time.Minute)
@@ -369,13 +370,9 @@ func (g *generator) addPartialLoadBalancer() {
 		const senderDomains, recipients = 200, 100
 		a.relayMessage(senderDomains, recipients)
 		if a.now > 8*time.Hour && a.now < 9*time.Hour+30*time.Minute {
-			a.connect()
-			for range 25 {
-				a.reject(replyUnknownUser)
-			}
-			a.quit()
+			a.relayDictionaryAttack(25)
 		}
-		a.waitWithJitter(day / time.Duration(messages) * 9 / 10)
+		a.waitWithJitter(intervalForDay(messages))
 	}
 }
 
@@ -392,6 +389,7 @@ func (g *generator) addSenderWithoutPTR() {
 
 // addOrdinarySender generates a typical sender, with a few messages per day and an occasional mistyped recipient.
 func (g *generator) addOrdinarySender(index int) {
+	// The index makes the address unique. Every tenth sender uses IPv6.
 	addr := fmt.Sprintf("100.%d.%d.%d", 128+g.rnd.IntN(60), index>>8&0xff, index&0xff)
 	if index%10 == 9 {
 		n := 0x1000 + index
@@ -420,15 +418,11 @@ func (g *generator) addOrdinarySender(index int) {
 // addLoadBalancerOnly generates a log in which all traffic comes from the address of one load balancer.
 func (g *generator) addLoadBalancerOnly() {
 	a := g.newLegitimateHost("192.0.2.20", "load balancer, everything comes through it")
-	interval := day / time.Duration(g.opts.Lines) * 9
+	interval := day / time.Duration(g.opts.Lines) * 9 // one round for every nine requested lines
 	for len(g.lines) < g.opts.Lines && a.now < day {
 		a.runSession(a.sendToRandomUser)
 		if a.now > time.Hour {
-			a.connect()
-			for range 4 {
-				a.reject(replyUnknownUser)
-			}
-			a.quit()
+			a.relayDictionaryAttack(4)
 		}
 		a.waitWithJitter(interval)
 	}

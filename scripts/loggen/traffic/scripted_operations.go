@@ -11,7 +11,7 @@ import (
 //
 // Each scenario creates its hosts with an address and a description (the role in the ground truth), and then writes
 // their log lines for the whole day. The variable a is the simulated client (an actor). Its own clock, a.now, starts at
-// midnight, and each line and each wait advances it.
+// midnight, and each line and each wait advances it. A login names its user by a number: 7 is user7@example.org.
 
 // addOperationalCases generates legitimate hosts from day-to-day mail operations.
 func (g *generator) addOperationalCases() {
@@ -96,7 +96,7 @@ func (g *generator) addNewFilteringService() {
 func (a *actor) verifyRecipient(from string, valid bool) {
 	a.connect()
 	if valid {
-		a.logPostfix("smtpd", "%s: client=%s", a.nextQueueID(), a.client())
+		a.logQueueEntry(a.nextQueueID())
 	} else {
 		a.rejectWithReply("NOQUEUE", replyNoSuchUser, from, fmt.Sprintf("x%d@example.org", a.gen.rnd.IntN(1e6)))
 	}
@@ -123,7 +123,7 @@ func (g *generator) addHelpdesk() {
 func (g *generator) addSubscriberProbes() {
 	a := g.newLegitimateHost("192.0.2.63", "list host, probes those of its subscribers that bounced")
 	for i := range 300 {
-		a.runSession(func() { a.send("list-bounces@example.net", fmt.Sprintf("u%d@example.org", i%90)) })
+		a.runAcceptedSession("list-bounces@example.net", fmt.Sprintf("u%d@example.org", i%90))
 		a.waitWithJitter(2 * time.Minute)
 	}
 	for i := range 60 {
@@ -141,11 +141,9 @@ func (g *generator) addCalendarInvitations() {
 	a.now = g.randomStart(time.Hour)
 	for i := range 40 {
 		if i < 9 {
-			a.runSession(func() {
-				a.rejectUnknownRecipient("calendar@example.net", fmt.Sprintf("a.left%d@example.org", i))
-			})
+			a.runRejectedSession("calendar@example.net", fmt.Sprintf("a.left%d@example.org", i))
 		} else {
-			a.runSession(func() { a.send("calendar@example.net", fmt.Sprintf("b.colleague%d@example.org", i)) })
+			a.runAcceptedSession("calendar@example.net", fmt.Sprintf("b.colleague%d@example.org", i))
 		}
 		a.waitWithJitter(400 * time.Millisecond)
 	}
@@ -167,12 +165,12 @@ func (a *actor) sendWithInvalidRecipientsFirst(from string, invalid, valid int) 
 	}
 
 	queueID := a.nextQueueID()
-	a.logPostfix("smtpd", "%s: client=%s", queueID, a.client())
+	a.logQueueEntry(queueID)
 	a.logPostfix("qmgr", "%s: from=<%s>, size=4000, nrcpt=%d (queue active)", queueID, from, valid)
 	for i := range valid {
 		a.logSaved(queueID, fmt.Sprintf("b.colleague%d@example.org", i))
 	}
-	a.logPostfix("qmgr", "%s: removed", queueID)
+	a.logRemoved(queueID)
 	a.host.Accepted++
 	a.quit()
 }
@@ -184,11 +182,9 @@ func (g *generator) addShopWithOldestCustomersFirst() {
 	for i := range 300 {
 		isDeleted := i < 9 || (i > 60 && i%4 == 0)
 		if isDeleted {
-			a.runSession(func() {
-				a.rejectUnknownRecipient("shop@example.net", fmt.Sprintf("customer%d@example.org", i))
-			})
+			a.runRejectedSession("shop@example.net", fmt.Sprintf("customer%d@example.org", i))
 		} else {
-			a.runSession(func() { a.send("shop@example.net", fmt.Sprintf("customer%d@example.org", i)) })
+			a.runAcceptedSession("shop@example.net", fmt.Sprintf("customer%d@example.org", i))
 		}
 		a.waitWithJitter(700 * time.Millisecond)
 	}
@@ -206,7 +202,7 @@ func (g *generator) addCopier() {
 				"sasl_username=copier@example.org", a.client(), mech)
 			a.wait(time.Second)
 		}
-		a.runSession(func() { a.send("copier@example.org", "u1@example.org") })
+		a.runAcceptedSession("copier@example.org", "u1@example.org")
 		a.waitWithJitter(20 * time.Minute)
 	}
 }
@@ -327,7 +323,7 @@ func (g *generator) addBackupReports() {
 	a.now = 2 * time.Hour
 	for range 3 {
 		for range 8 {
-			a.runSession(func() { a.rejectUnknownRecipient("backup@office.example", "admin@example.org") })
+			a.runRejectedSession("backup@office.example", "admin@example.org")
 			a.waitWithJitter(2 * time.Second)
 		}
 		a.now += 7 * time.Hour
@@ -364,8 +360,8 @@ func (g *generator) addInternetScanner() {
 		a.countSuspiciousLine()
 		a.logPostfix("smtpd", "warning: non-SMTP command from %s: GET / HTTP/1.1", a.client())
 		a.logPostfix("smtpd", "SSL_accept error from %s: lost connection", a.client())
-		a.logPostfix("smtpd", "lost connection after STARTTLS from %s", a.client())
-		a.logPostfix("smtpd", "disconnect from %s ehlo=1 starttls=0/1 help=1 unknown=0/1 commands=2/4", a.client())
+		a.logLostConnection("STARTTLS")
+		a.logDisconnect("ehlo=1 starttls=0/1 help=1 unknown=0/1 commands=2/4")
 		a.waitWithJitter(5 * time.Hour)
 	}
 }
@@ -393,7 +389,7 @@ func (g *generator) addCatchAllProber() {
 			a.rejectUnknownRecipient("", fmt.Sprintf("probe-%08x@example.org", g.rnd.Uint32()))
 			a.wait(200 * time.Millisecond)
 			if g.withPercentChance(50) {
-				a.logPostfix("smtpd", "%s: client=%s", a.nextQueueID(), a.client())
+				a.logQueueEntry(a.nextQueueID())
 			} else {
 				a.rejectUnknownRecipient("", fmt.Sprintf("x%d@example.org", g.rnd.IntN(1e6)))
 			}

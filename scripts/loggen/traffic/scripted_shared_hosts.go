@@ -11,7 +11,7 @@ import (
 //
 // Each scenario creates its hosts with an address and a description (the role in the ground truth), and then writes
 // their log lines for the whole day. The variable a is the simulated client (an actor). Its own clock, a.now, starts at
-// midnight, and each line and each wait advances it.
+// midnight, and each line and each wait advances it. A login names its user by a number: 7 is user7@example.org.
 
 // addSharedHosts generates legitimate hosts that carry the mail or the logins of many users.
 func (g *generator) addSharedHosts() {
@@ -35,7 +35,7 @@ func (g *generator) addSmallLoadBalancer() {
 		if a.now > 10*time.Hour {
 			a.relayDictionaryAttack(20)
 		}
-		a.waitWithJitter(day / time.Duration(messages) * 9 / 10)
+		a.waitWithJitter(intervalForDay(messages))
 	}
 }
 
@@ -50,17 +50,18 @@ func (g *generator) addAttackedFilteringService() {
 			if a.now > 9*time.Hour && a.now < 15*time.Hour {
 				a.relayDictionaryAttack(5)
 			}
-			a.waitWithJitter(day / time.Duration(messages) * 9 / 10)
+			a.waitWithJitter(intervalForDay(messages))
 		}
 	}
 }
 
+// intervalForDay returns the interval at which n messages take up 90% of the day.
+func intervalForDay(n int) time.Duration { return day / time.Duration(n) * 9 / 10 }
+
 // relayMessage writes one message from a host that relays for the given numbers of sender domains and recipients.
 func (a *actor) relayMessage(senderDomains, rcpts int) {
 	n := a.gen.rnd.IntN(1e6)
-	a.runSession(func() {
-		a.send(fmt.Sprintf("s%d@dom%d.example", n, n%senderDomains), fmt.Sprintf("u%d@example.org", n%rcpts))
-	})
+	a.runAcceptedSession(fmt.Sprintf("s%d@dom%d.example", n, n%senderDomains), fmt.Sprintf("u%d@example.org", n%rcpts))
 }
 
 // relayDictionaryAttack writes a session with n unknown recipients, in which a legitimate relay forwards a third
@@ -94,7 +95,8 @@ func (g *generator) addMailboxMigration() {
 	a := g.newLegitimateHost("100.200.2.1", "moves 150 mailboxes over, every tenth password is wrong")
 	a.wait(13 * time.Hour)
 	for i := range 150 {
-		a.imapLogin(i, i%10 != 9)
+		hasRightPassword := i%10 != 9
+		a.imapLogin(i, hasRightPassword)
 		a.waitWithJitter(8 * time.Second)
 	}
 }
@@ -119,8 +121,9 @@ func (g *generator) addCampusInManySlash64s() {
 		addr := fmt.Sprintf("2001:db8:600d:5%02x::1", i)
 		a := g.newLegitimateHost(addr, "campus, a /64 each: most log in, some have an old password")
 		a.now = g.randomStart(2 * time.Hour)
+		hasRightPassword := i%3 != 2
 		for range 6 {
-			a.imapLogin(3000+i, i%3 != 2)
+			a.imapLogin(3000+i, hasRightPassword)
 			a.waitWithJitter(10 * time.Minute)
 		}
 	}
@@ -144,7 +147,8 @@ func (g *generator) addOfficeWithPrinter() {
 	for i := range 600 {
 		a.saslLogin(5000, wrongPassword)
 		if i%10 == 9 {
-			a.saslLogin(5001+i/10%3, rightPassword)
+			employee := i / 10 % 3 // the three take turns
+			a.saslLogin(5001+employee, rightPassword)
 		}
 		a.waitWithJitter(2 * time.Minute)
 	}
@@ -186,7 +190,7 @@ func (g *generator) addCalloutsForForgedSenders() {
 				from := randomElement(g.rnd, []string{"", "postmaster@example.net", "double-bounce@example.net"})
 				a.rejectUnknownRecipient(from, fmt.Sprintf("x%d@example.org", g.rnd.IntN(1e6)))
 			} else {
-				a.logPostfix("smtpd", "%s: client=%s", a.nextQueueID(), a.client())
+				a.logQueueEntry(a.nextQueueID())
 			}
 		})
 		a.waitWithJitter(time.Minute)
@@ -214,7 +218,7 @@ func (g *generator) addNewProviderRelay() {
 	a.now = g.randomStart(4 * time.Hour)
 	for range 120 {
 		if g.withPercentChance(45) {
-			a.runSession(func() { a.reject(replyUnknownUser) })
+			a.runUnknownUserSession()
 		} else {
 			a.runSession(func() {
 				a.send(fmt.Sprintf("c%d@dom%d.example", g.rnd.IntN(99), g.rnd.IntN(30)), g.randomRecipient())
@@ -244,12 +248,12 @@ func (g *generator) addGreylistedBacklog() {
 	a := g.newLegitimateHost("192.0.2.34", "sends what was queued for a day, all of it greylisted at first")
 	a.now = g.randomStart(3 * time.Hour)
 	for range 400 {
-		a.runSession(func() { a.rejectUncounted(replyGreylisted) })
+		a.runGreylistedSession()
 		a.waitWithJitter(time.Second)
 	}
 	a.wait(10 * time.Minute)
 	for range 400 {
-		a.runSession(func() { a.send("s@example.net", g.randomRecipient()) })
+		a.runSession(a.sendToRandomUser)
 		a.waitWithJitter(time.Second)
 	}
 }
@@ -262,8 +266,8 @@ func (g *generator) addTLSSurvey() {
 		a.logPostfix("smtpd", "SSL_accept error from %s: -1", a.client())
 		a.logPostfix("smtpd", "warning: TLS library problem: error:1417A0C1:SSL "+
 			"routines:tls_post_process_client_hello:no shared cipher:../ssl/statem/statem_srvr.c:2285:")
-		a.logPostfix("smtpd", "lost connection after STARTTLS from %s", a.client())
-		a.logPostfix("smtpd", "disconnect from %s ehlo=1 starttls=0/1 commands=1/2", a.client())
+		a.logLostConnection("STARTTLS")
+		a.logDisconnect("ehlo=1 starttls=0/1 commands=1/2")
 		a.waitWithJitter(10 * time.Second)
 	}
 }
@@ -275,7 +279,7 @@ func (g *generator) addNewESPNetwork() {
 		a.now = 11*time.Hour + g.uniformDuration(time.Hour)
 		for j := range 16 {
 			if j%4 == 3 {
-				a.runSession(func() { a.reject(replyUnknownUser) })
+				a.runUnknownUserSession()
 			} else {
 				a.runSession(func() {
 					a.send("bounce@esp.example.net", g.randomRecipient())
@@ -289,7 +293,7 @@ func (g *generator) addNewESPNetwork() {
 func (g *generator) addReportsToDeletedAccount() {
 	a := g.newLegitimateHost("192.0.2.36", "reports to an account that was deleted, every ten minutes")
 	for range 140 {
-		a.runSession(func() { a.rejectUnknownRecipient("root@host.example.net", "ops@example.org") })
+		a.runRejectedSession("root@host.example.net", "ops@example.org")
 		a.waitWithJitter(10 * time.Minute)
 	}
 }
@@ -305,7 +309,7 @@ func (g *generator) addSenderWithDNSOutage() {
 	a := g.newLegitimateHost("192.0.2.40", "its DNS is down for two hours, and what it has queued is refused for now")
 	a.now = g.randomStart(8 * time.Hour)
 	for range 40 {
-		a.runSession(func() { a.send("s@example.net", g.randomRecipient()) })
+		a.runSession(a.sendToRandomUser)
 		a.waitWithJitter(2 * time.Minute)
 	}
 	for range 8 {
@@ -316,7 +320,7 @@ func (g *generator) addSenderWithDNSOutage() {
 		a.wait(15 * time.Minute)
 	}
 	for range 60 {
-		a.runSession(func() { a.send("s@example.net", g.randomRecipient()) })
+		a.runSession(a.sendToRandomUser)
 		a.waitWithJitter(time.Second)
 	}
 }
@@ -343,7 +347,8 @@ func (g *generator) addSenderOverConcurrencyLimit() {
 	for range 6 {
 		var queueIDs []string
 		for i := range 150 {
-			if i < 50 {
+			const connectionLimit = 50
+			if i < connectionLimit {
 				queueIDs = append(queueIDs, a.nextQueueID())
 				a.connect()
 				continue
@@ -352,10 +357,10 @@ func (g *generator) addSenderOverConcurrencyLimit() {
 			a.connect()
 			a.logPostfix("smtpd", "warning: Connection concurrency limit exceeded: %d from %s for service smtp",
 				i, a.client())
-			a.logPostfix("smtpd", "disconnect from %s commands=0/0", a.client())
+			a.logDisconnect("commands=0/0")
 		}
 		for _, queueID := range queueIDs {
-			a.logPostfix("smtpd", "%s: client=%s", queueID, a.client())
+			a.logQueueEntry(queueID)
 			a.logPostfix("qmgr", "%s: from=<bounce@esp.example.net>, size=3000, nrcpt=1 (queue active)", queueID)
 			a.host.Accepted++
 		}
@@ -377,10 +382,7 @@ func (g *generator) addSlowAttackers() {
 
 func (g *generator) addAllDayDictionary() {
 	a := g.newAttacker("198.51.100.20", "dictionary, a guess every ten minutes all day")
-	for range 140 {
-		a.runSession(func() { a.reject(replyUnknownUser) })
-		a.waitWithJitter(10 * time.Minute)
-	}
+	a.guessInSeparateSessions(140, 10*time.Minute)
 }
 
 func (g *generator) addAllDayPasswordGuesser() {
@@ -447,13 +449,10 @@ func (g *generator) addFakeRelay() {
 	a := g.newAttacker("198.51.100.26", "spammer, mail of 40 domains to the one address it knows, then a dictionary")
 	a.now = g.randomStart(12 * time.Hour)
 	for i := range 80 {
-		a.runSession(func() { a.send(fmt.Sprintf("s@dom%d.example", i%40), "u7@example.org") })
+		a.runAcceptedSession(fmt.Sprintf("s@dom%d.example", i%40), "u7@example.org")
 		a.waitWithJitter(6 * time.Minute)
 	}
-	for range 600 {
-		a.reject(replyUnknownUser)
-		a.waitWithJitter(2 * time.Second)
-	}
+	a.guessRecipients(600, 2*time.Second)
 }
 
 func (g *generator) addSlowBotnet() {
@@ -461,9 +460,6 @@ func (g *generator) addSlowBotnet() {
 		addr := fmt.Sprintf("198.51.101.%d", 1+i)
 		a := g.newAttacker(addr, "botnet, one of 40 hosts of a /24, a probe per connection")
 		a.now = g.randomStart(3 * time.Hour)
-		for range 15 {
-			a.runSession(func() { a.reject(replyUnknownUser) })
-			a.waitWithJitter(3 * time.Minute)
-		}
+		a.guessInSeparateSessions(15, 3*time.Minute)
 	}
 }

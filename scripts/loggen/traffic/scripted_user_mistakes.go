@@ -10,7 +10,7 @@ import (
 //
 // Each scenario creates its hosts with an address and a description (the role in the ground truth), and then writes
 // their log lines for the whole day. The variable a is the simulated client (an actor). Its own clock, a.now, starts at
-// midnight, and each line and each wait advances it.
+// midnight, and each line and each wait advances it. A login names its user by a number: 7 is user7@example.org.
 
 // addEverydayMistakes generates the legitimate hosts that a postmaster sees every week: mistyped and outdated
 // passwords, unattended machines, and mail to former users.
@@ -95,7 +95,7 @@ func (g *generator) addSTARTTLSMonitor() {
 	a := g.newLegitimateHost("192.0.2.50", "monitor, says EHLO, STARTTLS and QUIT every 15 s")
 	for range g.scaleToLogSize(2000) {
 		a.connect()
-		a.logPostfix("smtpd", "disconnect from %s ehlo=2 starttls=1 quit=1 commands=4", a.client())
+		a.logDisconnect("ehlo=2 starttls=1 quit=1 commands=4")
 		a.waitWithJitter(15 * time.Second)
 	}
 }
@@ -103,7 +103,7 @@ func (g *generator) addSTARTTLSMonitor() {
 func (g *generator) addCronJobToDeletedMailbox() {
 	a := g.newLegitimateHost("192.0.2.51", "cron job, every four minutes to a mailbox that was deleted")
 	for range 300 {
-		a.runSession(func() { a.rejectUnknownRecipient("root@host.example.net", "ops@example.org") })
+		a.runRejectedSession("root@host.example.net", "ops@example.org")
 		a.waitWithJitter(4 * time.Minute)
 	}
 }
@@ -111,9 +111,7 @@ func (g *generator) addCronJobToDeletedMailbox() {
 func (g *generator) addMonitorWithDeletedMailboxes() {
 	a := g.newLegitimateHost("192.0.2.52", "monitor whose three mailboxes were deleted, one every two minutes")
 	for i := range 600 {
-		a.runSession(func() {
-			a.rejectUnknownRecipient("mon@host.example.net", fmt.Sprintf("probe%d@example.org", i%3))
-		})
+		a.runRejectedSession("mon@host.example.net", fmt.Sprintf("probe%d@example.org", i%3))
 		a.waitWithJitter(2 * time.Minute)
 	}
 }
@@ -130,7 +128,7 @@ func (g *generator) addTeacher() {
 func (a *actor) sendWithValidRecipientFirst(invalid, valid int) {
 	queueID := a.nextQueueID()
 	a.connect()
-	a.logPostfix("smtpd", "%s: client=%s", queueID, a.client())
+	a.logQueueEntry(queueID)
 	for i := range invalid {
 		a.rejectWithReply(queueID, replyNoSuchUser, "t@school.example", fmt.Sprintf("left%d@example.org", i))
 	}
@@ -139,7 +137,7 @@ func (a *actor) sendWithValidRecipientFirst(invalid, valid int) {
 	for i := range valid {
 		a.logSaved(queueID, fmt.Sprintf("pupil%d@example.org", i))
 	}
-	a.logPostfix("qmgr", "%s: removed", queueID)
+	a.logRemoved(queueID)
 	a.host.Accepted++
 	a.quit()
 }
@@ -174,9 +172,7 @@ func (g *generator) addBouncesToExpiredSRS() {
 	a := g.newLegitimateHost("192.0.2.56", "returns mail to rewritten senders that have expired")
 	a.now = g.randomStart(4 * time.Hour)
 	for i := range 60 {
-		a.runSession(func() {
-			a.rejectUnknownRecipient("", fmt.Sprintf("SRS0=%04x=TT=dom%d.example=s@example.org", i, i))
-		})
+		a.runRejectedSession("", fmt.Sprintf("SRS0=%04x=TT=dom%d.example=s@example.org", i, i))
 		a.waitWithJitter(time.Minute)
 	}
 }
@@ -187,7 +183,7 @@ func (g *generator) addDMARCReporters() {
 		a := g.newLegitimateHost(addr, "sends a DMARC report a day to an address that is gone")
 		a.now = g.randomStart(time.Hour)
 		for range 3 {
-			a.runSession(func() { a.rejectUnknownRecipient("noreply-dmarc@example.net", "dmarc@example.org") })
+			a.runRejectedSession("noreply-dmarc@example.net", "dmarc@example.org")
 			a.waitWithJitter(10 * time.Minute)
 		}
 	}
@@ -203,10 +199,7 @@ func (g *generator) addTenantsInOneSlash64() {
 		a.relayMessage(senderDomains, recipients)
 		a.waitWithJitter(5 * time.Minute)
 		if i == 200 {
-			for range 40 {
-				a.reject(replyUnknownUser)
-				a.waitWithJitter(3 * time.Second)
-			}
+			a.guessRecipients(40, 3*time.Second)
 		}
 	}
 }

@@ -45,13 +45,17 @@ func (s *site) attemptDelivery(a *actor, msg message) {
 	a.connect()
 	msg.queue = a.enqueue(msg.queue)
 
-	// Each of these checks updates the server's state, and logs the reason if it defers the message.
-	if s.applyRateLimit(a) {
-		a.logPostfix("smtpd", "disconnect from %s commands=0/0", a.client())
+	connections := s.countConnection(a)
+	if s.connectionRateLimit > 0 && connections > s.connectionRateLimit {
+		a.logPostfix("smtpd", "warning: Connection rate limit exceeded: %d from %s for service smtp",
+			connections, a.client())
+		a.logDisconnect("commands=0/0")
 		s.retryLater(a, msg)
 		return
 	}
-	if s.applyGreylisting(a, msg) {
+	mustWait := s.updateGreylist(a, msg)
+	if mustWait {
+		a.logGreylisting(msg)
 		a.logPostfix("smtpd", "disconnect from %s ehlo=1 mail=1 rcpt=0/%d quit=1 commands=3/%d",
 			a.client(), len(msg.to), 3+len(msg.to))
 		s.retryLater(a, msg)
@@ -63,7 +67,7 @@ func (s *site) attemptDelivery(a *actor, msg message) {
 		s.handleData(a, queueID, accepted, msg)
 	}
 	if len(rejected) == hardErrorLimit {
-		a.logPostfix("smtpd", "too many errors after RCPT from %s", a.client())
+		a.logTooManyErrors()
 	}
 
 	// Postfix counts each command as successful/total. EHLO, MAIL and QUIT always succeed, and DATA is sent only if a
@@ -97,28 +101,20 @@ func (s *site) retryLater(a *actor, msg message) {
 	s.attemptDelivery(&later, msg)
 }
 
-// applyRateLimit counts a connection from the simulated client, and reports whether the client has exceeded the
-// server's limit of connections per minute. If so, it logs a warning.
-func (s *site) applyRateLimit(a *actor) bool {
+// countConnection counts a connection from the simulated client, and returns how many it has made in this minute.
+func (s *site) countConnection(a *actor) int {
 	rate := s.connectionRates[a.addr]
 	if minute := a.now / time.Minute; rate.minute != minute {
 		rate = connectionRate{minute: minute}
 	}
 	rate.connectionCount++
 	s.connectionRates[a.addr] = rate
-
-	if s.connectionRateLimit == 0 || rate.connectionCount <= s.connectionRateLimit {
-		return false
-	}
-
-	a.logPostfix("smtpd", "warning: Connection rate limit exceeded: %d from %s for service smtp",
-		rate.connectionCount, a.client())
-	return true
+	return rate.connectionCount
 }
 
-// applyGreylisting reports whether the message is greylisted, and logs the deferral if it is. A message passes if it is
-// retried after the greylisting delay, or if its network has passed before.
-func (s *site) applyGreylisting(a *actor, msg message) bool {
+// updateGreylist records a delivery attempt in the greylist, and reports whether the message must be deferred. A
+// message passes if it is retried after the greylisting delay, or if its network has passed before.
+func (s *site) updateGreylist(a *actor, msg message) (mustWait bool) {
 	network, _ := a.addr.Prefix(64)
 	if a.addr.Is4() {
 		network, _ = a.addr.Prefix(24)
@@ -133,13 +129,20 @@ func (s *site) applyGreylisting(a *actor, msg message) bool {
 	first, isRetry := s.greylistedAt[key]
 	if !isRetry {
 		s.greylistedAt[key] = a.now
-	} else if a.now-first >= s.greylistDelay {
-		// The hosts are simulated one after another, not in time order. Another host of the network may thus have
-		// recorded a later time, which this one replaces.
-		s.greylistPassedAt[network] = a.now
-		return false
+		return true
+	}
+	if a.now-first < s.greylistDelay {
+		return true
 	}
 
+	// The hosts are simulated one after another, not in time order. Another host of the network may thus have recorded
+	// a later time, which this one replaces.
+	s.greylistPassedAt[network] = a.now
+	return false
+}
+
+// logGreylisting logs the deferral of each recipient. A spamtrap among them counts as an offence.
+func (a *actor) logGreylisting(msg message) {
 	for _, to := range msg.to {
 		if isTrap(to) {
 			a.recordOffence("trap")
@@ -147,7 +150,6 @@ func (s *site) applyGreylisting(a *actor, msg message) bool {
 		reply := "450 4.2.0 <" + to + ">: Recipient address rejected: Greylisted, see http://postgrey.example.org/"
 		a.logRejection("NOQUEUE", reply, msg.from, to)
 	}
-	return true
 }
 
 // handleRecipients accepts or rejects each recipient of a message, and returns both lists. The queue ID is NOQUEUE if
@@ -162,9 +164,9 @@ func (s *site) handleRecipients(a *actor, msg message) (queueID string, accepted
 	for _, to := range msg.to {
 		if s.bouncesUnknownRecipients || s.mailboxExists(to, a.now) {
 			accepted = append(accepted, to)
-			if len(accepted) == 1 {
+			if len(accepted) == 1 { // the first accepted recipient creates the queue entry
 				queueID = a.nextQueueID()
-				a.logPostfix("smtpd", "%s: client=%s", queueID, a.client())
+				a.logQueueEntry(queueID)
 			}
 			continue
 		}
@@ -220,11 +222,10 @@ func (s *site) handleData(a *actor, queueID string, recipients []string, msg mes
 		queueID, msg.from, s.randInt(500, 500_000), len(recipients))
 	anyDelivered := false
 	for _, to := range recipients {
-		if s.deliverToMailbox(a, queueID, to) {
-			anyDelivered = true
-		}
+		delivered := s.deliverToMailbox(a, queueID, to)
+		anyDelivered = anyDelivered || delivered
 	}
-	a.logPostfix("qmgr", "%s: removed", queueID)
+	a.logRemoved(queueID)
 	if anyDelivered {
 		a.recordDelivery(!msg.spam)
 	}
@@ -264,7 +265,7 @@ func (s *site) attemptLogin(a *actor, user string, succeeds, usesSubmission bool
 		a.logPostfix("submission/smtpd", "%s: client=%s, sasl_method=PLAIN, sasl_username=%s",
 			queueID, a.client(), user)
 		a.logPostfix("qmgr", "%s: from=<%s>, size=%d, nrcpt=1 (queue active)", queueID, user, s.randInt(500, 500_000))
-		a.logPostfix("qmgr", "%s: removed", queueID)
+		a.logRemoved(queueID)
 	case succeeds:
 		a.recordLogin()
 		a.logLine("dovecot: imap-login: Login: user=<%s>, method=PLAIN, rip=%s, lip=192.0.2.25, mpid=%d, TLS, "+
@@ -296,7 +297,7 @@ func (a *actor) recordOffence(event string) {
 	a.countSuspiciousLine()
 	a.conn.failureTimes = append(a.conn.failureTimes, a.now)
 	if a.host.Attacker {
-		a.host.Offences = append(a.host.Offences, Offence{int(a.now / time.Second), event})
+		a.host.Offences = append(a.host.Offences, Offence{At: seconds(a.now), What: event})
 		a.conn.offences = append(a.conn.offences, offence{a.now, event})
 	}
 }
@@ -308,14 +309,14 @@ func (a *actor) recordDelivery(isWanted bool) {
 	}
 	a.host.Accepted++
 	if isWanted && !a.host.Attacker {
-		a.host.Messages = append(a.host.Messages, int(a.now/time.Second))
+		a.host.Messages = append(a.host.Messages, seconds(a.now))
 		a.conn.messageTimes = append(a.conn.messageTimes, a.now)
 	}
 }
 
 func (a *actor) recordLogin() {
 	if !a.gen.isAfterEnd(a.now) && !a.host.Attacker {
-		a.host.Logins = append(a.host.Logins, int(a.now/time.Second))
+		a.host.Logins = append(a.host.Logins, seconds(a.now))
 		a.conn.loginTimes = append(a.conn.loginTimes, a.now)
 	}
 }

@@ -117,8 +117,10 @@ func (s *site) newHostIn(network netip.Prefix, role string) *actor {
 	// Nine in ten legitimate hosts have a name, but only one in ten attackers.
 	a := s.newActor(addr.String(), role, s.addingAttackers)
 	a.name = "unknown"
-	isTypical := s.withProbability(0.9)
-	hasName := isTypical != s.addingAttackers
+	hasName := s.withProbability(0.9)
+	if s.addingAttackers {
+		hasName = !hasName
+	}
 	if hasName {
 		a.name = fmt.Sprintf("h%d.example.%s", len(s.hosts), randomElement(s.rnd, []string{"com", "net"}))
 	}

@@ -82,6 +82,9 @@ var Start = time.Date(2026, 3, 2, 0, 0, 0, 0, time.UTC)
 
 const day = 24 * time.Hour
 
+// seconds converts a time to the whole seconds in which the ground truth records it.
+func seconds(d time.Duration) int { return int(d / time.Second) }
+
 // A logEntry is a log line with its time. All times in this package are durations since Start.
 type logEntry struct {
 	at   time.Duration
@@ -139,7 +142,8 @@ func New(o Options) (*Log, error) {
 
 	// Fill the log with ordinary senders, and one attacker for every two of them. Even if the log is already long
 	// enough, continue until each attack script has run twice.
-	for i := 0; len(g.lines) < o.Lines || i < 4*len(attackScripts); i++ {
+	minAttackers := 2 * len(attackScripts)
+	for i := 0; len(g.lines) < o.Lines || i/2 < minAttackers; i++ {
 		g.addOrdinarySender(i)
 		if i%2 == 0 {
 			g.addAttacker(i / 2)
