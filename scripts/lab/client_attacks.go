@@ -43,18 +43,26 @@ func RunDictionaryAttack(ctx context.Context, h *Host, from netip.Addr, to netip
 		return fmt.Sprintf("<guess%d.%d@%s>", i, c.startedAt.UnixNano()%1e6, o.Domain)
 	}
 
-	// Each session counts as at least one attempt, so the loop ends even if the server rejects every connection.
-	for tried := 0; tried < o.Recipients && c.shouldContinue(ctx); {
-		nextRcpt := func(i int) string { return rcpt(tried + i) }
-		n := c.tryRecipients(ctx, min(o.PerSession, o.Recipients-tried), nextRcpt)
-		tried += max(n, 1)
-		sleepContext(ctx, o.Pause)
+	return c.runSessions(ctx, o.Recipients, o.PerSession, o.Pause, func(first, n int) int {
+		return c.tryRecipients(ctx, rcpt, first, n)
+	})
+}
+
+// runSessions divides a total number of guesses among sessions, with a pause after each. It calls session with the
+// index of the first guess and the number of guesses to make, and session returns how many of them got a reply.
+func (c *client) runSessions(ctx context.Context, total, perSession int, pause time.Duration,
+	session func(first, n int) (answered int)) Result {
+	for tried := 0; tried < total && c.shouldContinue(ctx); {
+		answered := session(tried, min(perSession, total-tried))
+		// Count at least one guess, so that the loop ends even if the server rejects every connection.
+		tried += max(answered, 1)
+		sleepContext(ctx, pause)
 	}
 	return c.result()
 }
 
-// tryRecipients tries n recipients in one session and returns how many got a reply.
-func (c *client) tryRecipients(ctx context.Context, n int, recipient func(int) string) int {
+// tryRecipients tries n recipients in one session, beginning with the index first. It returns how many got a reply.
+func (c *client) tryRecipients(ctx context.Context, recipient func(int) string, first, n int) int {
 	s := c.openSMTPSession(ctx)
 	if s == nil {
 		return 0
@@ -64,7 +72,7 @@ func (c *client) tryRecipients(ctx context.Context, n int, recipient func(int) s
 	}
 
 	for i := range n {
-		code := c.sendCommand(ctx, s, "RCPT TO:"+recipient(i))
+		code := c.sendCommand(ctx, s, "RCPT TO:"+recipient(first+i))
 		if code == sessionFailed {
 			return i
 		}
@@ -117,13 +125,9 @@ type SASLOptions struct {
 func RunSASLBruteForce(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o SASLOptions) Result {
 	o = o.withDefaults()
 	c := newClient(h, from, to, o.Talk)
-	for tried := 0; tried < o.Attempts && c.shouldContinue(ctx); {
-		nextUser := func(i int) string { return o.user(tried + i) }
-		n := c.tryLogins(ctx, min(o.PerSession, o.Attempts-tried), o, nextUser)
-		tried += max(n, 1)
-		sleepContext(ctx, o.Pause)
-	}
-	return c.result()
+	return c.runSessions(ctx, o.Attempts, o.PerSession, o.Pause, func(first, n int) int {
+		return c.tryLogins(ctx, o, first, n)
+	})
 }
 
 func (o SASLOptions) withDefaults() SASLOptions {
@@ -140,16 +144,16 @@ func (o SASLOptions) user(i int) string {
 	return fmt.Sprintf("guess%d@example.org", i+1)
 }
 
-// tryLogins tries up to n user names in one session and returns how many got a reply. A successful login ends the
-// session, because SMTP does not allow a second AUTH after it.
-func (c *client) tryLogins(ctx context.Context, n int, o SASLOptions, user func(int) string) int {
+// tryLogins tries up to n user names in one session, beginning with the index first. It returns how many got a reply.
+// A successful login ends the session, because SMTP does not allow a second AUTH after it.
+func (c *client) tryLogins(ctx context.Context, o SASLOptions, first, n int) int {
 	s := c.openSMTPSession(ctx)
 	if s == nil {
 		return 0
 	}
 
 	for i := range n {
-		code := c.login(ctx, s, o.Mechanism, user(i), o.Password)
+		code := c.login(ctx, s, o.Mechanism, o.user(first+i), o.Password)
 		if code == sessionFailed {
 			return i
 		}

@@ -18,25 +18,19 @@ func ConnectTimesOut(ctx context.Context, h *Host, from netip.Addr, to netip.Add
 	from = from.Unmap()
 	to = netip.AddrPortFrom(to.Addr().Unmap(), to.Port())
 
-	family := unix.AF_INET6
-	if to.Addr().Is4() {
-		family = unix.AF_INET
-	}
-
-	var fd int
-	err := h.Do(func() (err error) {
-		fd, err = unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
-		return err
-	})
+	fd, err := h.openSocket(addressFamily(to.Addr()), unix.SOCK_STREAM|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return false
 	}
 	defer unix.Close(fd)
 
-	if from.IsValid() && unix.Bind(fd, sockaddr(netip.AddrPortFrom(from, 0))) != nil {
-		return false
+	if from.IsValid() {
+		local := sockaddr(netip.AddrPortFrom(from, 0))
+		if err := unix.Bind(fd, local); err != nil {
+			return false
+		}
 	}
-	if unix.Connect(fd, sockaddr(to)) != unix.EINPROGRESS {
+	if err := unix.Connect(fd, sockaddr(to)); err != unix.EINPROGRESS { // the attempt has ended at once
 		return false
 	}
 

@@ -65,8 +65,8 @@ func SendLegitimateMail(ctx context.Context, h *Host, from netip.Addr, to netip.
 		if !c.shouldContinue(ctx) {
 			break
 		}
-		took := c.deliver(ctx, o, i)
-		if took > 0 {
+		took, accepted := c.deliver(ctx, o, i)
+		if accepted {
 			result.Latencies = append(result.Latencies, took)
 		}
 	}
@@ -74,63 +74,58 @@ func SendLegitimateMail(ctx context.Context, h *Host, from netip.Addr, to netip.
 	return result
 }
 
-// deliver sends one message and returns how long that took, or 0 if the message was not accepted.
-func (c *client) deliver(ctx context.Context, o LegitimateOptions, index int) time.Duration {
+// deliver sends one message in a session of its own, and counts the outcome in the client's Result.
+func (c *client) deliver(ctx context.Context, o LegitimateOptions, index int) (took time.Duration, accepted bool) {
 	start := time.Now()
 	s := c.openSMTPSession(ctx)
 	if s == nil {
-		return 0
+		return 0, false
 	}
 
-	// The abort function records the reply code that ended the transaction, and sends QUIT. If the session has
-	// failed, sendCommand has already closed it and recorded the failure.
-	abort := func(code int) time.Duration {
-		if code != sessionFailed {
-			c.countReply(code)
-			s.quit()
-		}
-		return 0
+	lastCode, accepted := c.sendMessage(ctx, s, o, index)
+	took = time.Since(start)
+	if lastCode != sessionFailed { // a failed session has already been closed and counted
+		c.countReply(lastCode)
+		s.quit()
 	}
+	return took, accepted
+}
 
+// sendMessage sends the commands for one message until the server rejects a step. It returns the last reply code, and
+// whether the message was accepted.
+func (c *client) sendMessage(ctx context.Context, s *session, o LegitimateOptions, index int) (int, bool) {
 	if o.User != "" {
 		if code := c.login(ctx, s, "PLAIN", o.User, o.Password); code != codeAuthOK {
-			return abort(code)
+			return code, false
 		}
 	}
 	if code := c.sendCommand(ctx, s, "MAIL FROM:"+c.opts.From); !isSuccess(code) {
-		return abort(code)
+		return code, false
 	}
 
 	rcpt := slices.Clone(o.To)
 	for i := range o.Unknown {
 		rcpt = append(rcpt, fmt.Sprintf("left%d.%d@example.org", index, i))
 	}
-	var accepted, lastCode int
+	var acceptedRecipients, lastCode int
 	for _, to := range rcpt {
 		lastCode = c.sendCommand(ctx, s, "RCPT TO:<"+to+">")
 		if lastCode == sessionFailed {
-			return 0
+			return sessionFailed, false
 		}
 		if isSuccess(lastCode) {
-			accepted++
+			acceptedRecipients++
 		}
 	}
-	if accepted == 0 {
-		return abort(lastCode)
+	if acceptedRecipients == 0 {
+		return lastCode, false
 	}
 
 	if code := c.sendCommand(ctx, s, "DATA"); code != codeStartData {
-		return abort(code)
+		return code, false
 	}
 	code := c.sendCommand(ctx, s, buildMessage(c.opts, o, index)+".")
-	if !isSuccess(code) {
-		return abort(code)
-	}
-
-	took := time.Since(start)
-	c.Accepted++
-	s.quit()
-	return took
+	return code, isSuccess(code)
 }
 
 // buildMessage returns the dot-stuffed text of message n, ending in CR LF.

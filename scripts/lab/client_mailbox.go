@@ -34,17 +34,14 @@ const (
 func RunMailboxBruteForce(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort, o MailboxOptions) Result {
 	o = o.withDefaults()
 	c := newClient(h, from, to, o.Talk)
-	for tried := 0; tried < o.Attempts && c.shouldContinue(ctx); {
-		n := c.tryMailboxLogins(ctx, min(o.PerSession, o.Attempts-tried), o, tried)
-		tried += max(n, 1)
-		sleepContext(ctx, o.Pause)
-	}
-	return c.result()
+	return c.runSessions(ctx, o.Attempts, o.PerSession, o.Pause, func(first, n int) int {
+		return c.tryMailboxLogins(ctx, o, first, n)
+	})
 }
 
 // tryMailboxLogins attempts up to n logins in one session, beginning with the user at the index firstUser. It returns
 // how many got a reply. The Result counts them like the corresponding SMTP replies.
-func (c *client) tryMailboxLogins(ctx context.Context, n int, o MailboxOptions, firstUser int) int {
+func (c *client) tryMailboxLogins(ctx context.Context, o MailboxOptions, firstUser, n int) int {
 	s := c.connect(ctx)
 	if s == nil {
 		return 0
@@ -61,16 +58,15 @@ func (c *client) tryMailboxLogins(ctx context.Context, n int, o MailboxOptions, 
 
 	for i := range n {
 		accepted, err := s.mailboxLogin(port, o.Mechanism, o.user(firstUser+i), o.Password)
-		switch {
-		case err != nil:
+		if err != nil {
 			c.failSession(ctx, s, err)
 			return i
-		case accepted:
+		}
+		if accepted {
 			c.countReply(codeOK)
 			return i + 1
-		default:
-			c.countReply(codeAuthFailed)
 		}
+		c.countReply(codeAuthFailed)
 	}
 
 	logout := map[uint16]string{portIMAP: "a LOGOUT", portPOP3: "QUIT", portSieve: "LOGOUT"}
@@ -119,35 +115,33 @@ func (s *session) mailboxCommand(port uint16, cmd string) (string, error) {
 func (s *session) mailboxLogin(port uint16, mechanism, user, password string) (bool, error) {
 	plain := base64.StdEncoding.EncodeToString([]byte("\x00" + user + "\x00" + password))
 
-	var line string
-	var err error
+	// oneStep logs in with a single command. twoSteps sends the second only if the reply to the first asks for it.
+	oneStep := func(cmd string) (bool, error) {
+		reply, err := s.mailboxCommand(port, cmd)
+		return isMailboxReplyOK(reply), err
+	}
+	twoSteps := func(first string, asksForMore func(reply string) bool, second string) (bool, error) {
+		reply, err := s.mailboxCommand(port, first)
+		if err != nil || !asksForMore(reply) {
+			return false, err
+		}
+		return oneStep(second)
+	}
+
+	usesPlain := strings.EqualFold(mechanism, "PLAIN")
 	switch {
 	case port == portSieve:
-		line, err = s.mailboxCommand(port, fmt.Sprintf("AUTHENTICATE \"PLAIN\" {%d+}\r\n%s", len(plain), plain))
-	case strings.EqualFold(mechanism, "PLAIN"):
-		cmd := "AUTH PLAIN"
-		if port == portIMAP {
-			cmd = "a AUTHENTICATE PLAIN"
-		}
-		line, err = s.mailboxCommand(port, cmd)
-		if err != nil || !isContinuation(line) {
-			return false, err
-		}
-		line, err = s.mailboxCommand(port, plain)
+		return oneStep(fmt.Sprintf("AUTHENTICATE \"PLAIN\" {%d+}\r\n%s", len(plain), plain))
+	case usesPlain && port == portIMAP:
+		return twoSteps("a AUTHENTICATE PLAIN", isContinuation, plain)
+	case usesPlain:
+		return twoSteps("AUTH PLAIN", isContinuation, plain)
 	case port == portPOP3:
-		line, err = s.mailboxCommand(port, "USER "+user)
-		if err == nil && isMailboxReplyOK(line) {
-			line, err = s.mailboxCommand(port, "PASS "+password)
-		}
+		return twoSteps("USER "+user, isMailboxReplyOK, "PASS "+password)
 	case strings.ContainsAny(user, "\r\n"): // only an IMAP literal can contain line breaks
-		line, err = s.mailboxCommand(port, fmt.Sprintf("a LOGIN {%d}", len(user)))
-		if err != nil || !isContinuation(line) {
-			return false, err
-		}
-		line, err = s.mailboxCommand(port, user+` "`+password+`"`)
+		return twoSteps(fmt.Sprintf("a LOGIN {%d}", len(user)), isContinuation, user+` "`+password+`"`)
 	default:
 		quoted := strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(user)
-		line, err = s.mailboxCommand(port, `a LOGIN "`+quoted+`" "`+password+`"`)
+		return oneStep(`a LOGIN "` + quoted + `" "` + password + `"`)
 	}
-	return isMailboxReplyOK(line), err
 }

@@ -33,63 +33,84 @@ const (
 // gets a response. The result shows to within a few milliseconds when packet drops start and stop.
 func ProbeUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort,
 	interval time.Duration) (probes []Probe, err error) {
-	type pendingProbe struct{ fd, index int }
-	var pending []pendingProbe
-	defer func() {
-		for _, probe := range pending {
-			unix.Close(probe.fd)
-		}
-	}()
+	var p prober
+	defer p.closePending()
+	pollTime := min(interval, 50*time.Millisecond)
 
 	// Only the creation of sockets has to happen inside the namespace.
 	err = h.Do(func() error {
 		nextProbeAt := time.Now()
-		var end time.Time // zero until ctx ends; then the time at which to stop waiting for the pending probes
-		for end.IsZero() || (len(pending) > 0 && time.Now().Before(end)) {
-			// Start the next probe if it is due.
-			now := time.Now()
-			if ctx.Err() != nil {
-				if end.IsZero() {
-					end = now.Add(finalProbeTimeout)
-				}
-			} else if !now.Before(nextProbeAt) {
+		for ctx.Err() == nil {
+			if now := time.Now(); !now.Before(nextProbeAt) {
 				fd, err := startProbe(from, to)
 				if err != nil {
 					return err
 				}
-				pending = append(pending, pendingProbe{fd, len(probes)})
-				probes = append(probes, Probe{Began: now})
+				p.pending = append(p.pending, pendingProbe{fd: fd, index: len(p.probes)})
+				p.probes = append(p.probes, Probe{Began: now})
 				nextProbeAt = now.Add(interval)
 			}
+			if err := p.collectResponses(pollTime); err != nil {
+				return err
+			}
+		}
 
-			// Wait for responses. A SYN-ACK or a reset makes a socket ready.
-			fds := make([]unix.PollFd, len(pending))
-			for i, probe := range pending {
-				fds[i] = unix.PollFd{Fd: int32(probe.fd), Events: unix.POLLOUT}
+		// Give the last probes some time to be answered.
+		end := time.Now().Add(finalProbeTimeout)
+		for len(p.pending) > 0 && time.Now().Before(end) {
+			if err := p.collectResponses(pollTime); err != nil {
+				return err
 			}
-			waitMillis := int(max(1, min(interval, 50*time.Millisecond)/time.Millisecond))
-			if _, err := unix.Poll(fds, waitMillis); err != nil && !errors.Is(err, unix.EINTR) {
-				return fmt.Errorf("poll: %w", err)
-			}
-
-			// Close the probes that have been answered or have timed out.
-			now = time.Now()
-			stillPending := pending[:0]
-			for i, probe := range pending {
-				switch {
-				case fds[i].Revents != 0:
-					probes[probe.index].Answered = now
-				case now.Sub(probes[probe.index].Began) < probeTimeout:
-					stillPending = append(stillPending, probe)
-					continue
-				}
-				unix.Close(probe.fd)
-			}
-			pending = stillPending
 		}
 		return nil
 	})
-	return probes, err
+	return p.probes, err
+}
+
+// A prober holds the connection attempts of ProbeUntil.
+type prober struct {
+	probes  []Probe
+	pending []pendingProbe
+}
+
+// A pendingProbe is the socket of an attempt that has no response yet, and the attempt's index in prober.probes.
+type pendingProbe struct{ fd, index int }
+
+// collectResponses waits up to the given time for responses, and records them. It closes the sockets of the probes that
+// have been answered or have timed out.
+func (p *prober) collectResponses(wait time.Duration) error {
+	// A SYN-ACK or a reset makes a socket ready.
+	fds := make([]unix.PollFd, len(p.pending))
+	for i, socket := range p.pending {
+		fds[i] = unix.PollFd{Fd: int32(socket.fd), Events: unix.POLLOUT}
+	}
+	waitMillis := max(1, int(wait.Milliseconds()))
+	if _, err := unix.Poll(fds, waitMillis); err != nil && !errors.Is(err, unix.EINTR) {
+		return fmt.Errorf("poll: %w", err)
+	}
+
+	now := time.Now()
+	stillPending := p.pending[:0]
+	for i, socket := range p.pending {
+		probe := &p.probes[socket.index]
+		switch {
+		case fds[i].Revents != 0:
+			probe.Answered = now
+			unix.Close(socket.fd)
+		case now.Sub(probe.Began) >= probeTimeout:
+			unix.Close(socket.fd)
+		default:
+			stillPending = append(stillPending, socket)
+		}
+	}
+	p.pending = stillPending
+	return nil
+}
+
+func (p *prober) closePending() {
+	for _, socket := range p.pending {
+		unix.Close(socket.fd)
+	}
 }
 
 // DroppedSince returns when the final series of unanswered connection attempts began. For example, if the attempts at 0
@@ -111,39 +132,40 @@ func DroppedSince(all []Probe) (at time.Time) {
 // was none.
 func FirstResponse(all []Probe) (at time.Time) {
 	for _, probe := range all {
-		if probe.Answered.IsZero() {
-			continue
-		}
-		if at.IsZero() || probe.Answered.Before(at) {
-			at = probe.Answered
-		}
+		at = earlierTime(at, probe.Answered)
 	}
 	return at
 }
 
 // startProbe starts a non-blocking connect. Closing the returned socket resets the connection.
 func startProbe(from netip.Addr, to netip.AddrPort) (fd int, err error) {
-	family := unix.AF_INET
-	if from.Is6() {
-		family = unix.AF_INET6
-	}
-	fd, err = unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	fd, err = unix.Socket(addressFamily(from), unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return -1, fmt.Errorf("open a socket: %w", err)
 	}
 
-	err = unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})
-	if err == nil {
-		err = unix.Bind(fd, sockaddr(netip.AddrPortFrom(from, 0)))
-	}
-	if err == nil {
-		err = unix.Connect(fd, sockaddr(to))
-	}
-	if err != nil && !errors.Is(err, unix.EINPROGRESS) && !errors.Is(err, unix.ECONNREFUSED) {
+	if err := beginHandshake(fd, from, to); err != nil {
 		unix.Close(fd)
 		return -1, fmt.Errorf("connect to %s from %s: %w", to, from, err)
 	}
 	return fd, nil
+}
+
+// beginHandshake makes a non-blocking socket send its SYN.
+func beginHandshake(fd int, from netip.Addr, to netip.AddrPort) error {
+	resetOnClose := &unix.Linger{Onoff: 1}
+	if err := unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, resetOnClose); err != nil {
+		return err
+	}
+	if err := unix.Bind(fd, sockaddr(netip.AddrPortFrom(from, 0))); err != nil {
+		return err
+	}
+
+	err := unix.Connect(fd, sockaddr(to))
+	if err == unix.EINPROGRESS || err == unix.ECONNREFUSED { // a reset is a response, not a failure
+		return nil
+	}
+	return err
 }
 
 func sockaddr(a netip.AddrPort) unix.Sockaddr {

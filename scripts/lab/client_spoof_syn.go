@@ -37,16 +37,8 @@ func (h *Host) SendSpoofedSYNs(ctx context.Context, from netip.Prefix, to netip.
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 
-	var fd int
-	err = h.Do(func() (err error) {
-		family := unix.AF_INET
-		if to.Addr().Is6() {
-			family = unix.AF_INET6
-		}
-		// IPPROTO_RAW implies IP_HDRINCL, so the caller supplies the IP header; see raw(7).
-		fd, err = unix.Socket(family, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
-		return err
-	})
+	// IPPROTO_RAW implies IP_HDRINCL, so the caller supplies the IP header; see raw(7).
+	fd, err := h.openSocket(addressFamily(to.Addr()), unix.SOCK_RAW, unix.IPPROTO_RAW)
 	if err != nil {
 		return 0, fmt.Errorf("open a raw socket: %w", err)
 	}
@@ -65,7 +57,8 @@ func (h *Host) SendSpoofedSYNs(ctx context.Context, from netip.Prefix, to netip.
 		// Catch up with the number of SYNs that should have been sent by now.
 		wanted := int(time.Since(start).Seconds() * float64(rate))
 		for ; sent < wanted && ctx.Err() == nil; sent++ {
-			err := unix.Sendto(fd, buildSYN(randomAddr(from), to), 0, dst)
+			packet := buildSYN(randomAddr(from), to)
+			err := unix.Sendto(fd, packet, 0, dst)
 			if err != nil && !errors.Is(err, unix.EINTR) && !errors.Is(err, unix.ENOBUFS) {
 				return sent, fmt.Errorf("send a SYN: %w", err)
 			}
@@ -77,10 +70,8 @@ func (h *Host) SendSpoofedSYNs(ctx context.Context, from netip.Prefix, to netip.
 func randomAddr(p netip.Prefix) netip.Addr {
 	b := p.Masked().Addr().AsSlice()
 	for i := range b {
-		hostMask := byte(0xff)
-		if prefixBits := p.Bits() - 8*i; prefixBits > 0 {
-			hostMask >>= min(prefixBits, 8)
-		}
+		prefixBits := min(max(p.Bits()-8*i, 0), 8) // how many bits of this byte belong to the prefix
+		hostMask := byte(0xff) >> prefixBits
 		b[i] |= byte(rand.Uint32()) & hostMask
 	}
 	a, _ := netip.AddrFromSlice(b)
@@ -111,8 +102,10 @@ func buildSYN(from netip.Addr, to netip.AddrPort) []byte {
 			sum += uint32(binary.BigEndian.Uint16(part[i:]))
 		}
 	}
-	sum = sum>>16 + sum&0xffff // add the carries, here and once more below (RFC 1071)
-	binary.BigEndian.PutUint16(tcp[16:], ^uint16(sum>>16+sum&0xffff))
+	for sum > 0xffff { // add the carries (RFC 1071)
+		sum = sum>>16 + sum&0xffff
+	}
+	binary.BigEndian.PutUint16(tcp[16:], ^uint16(sum))
 
 	var ipHeader []byte
 	if from.Is4() {

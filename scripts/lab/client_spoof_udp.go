@@ -15,17 +15,13 @@ import (
 type Spoofer struct{ fd int }
 
 // NewSpoofer opens a Spoofer on the host. The caller must close it.
-func (h *Host) NewSpoofer() (s *Spoofer, err error) {
-	err = h.Do(func() error {
-		// IPPROTO_RAW implies IP_HDRINCL, so the caller supplies the IP header.
-		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
-		s = &Spoofer{fd}
-		return err
-	})
+func (h *Host) NewSpoofer() (*Spoofer, error) {
+	// IPPROTO_RAW implies IP_HDRINCL, so the caller supplies the IP header.
+	fd, err := h.openSocket(unix.AF_INET, unix.SOCK_RAW, unix.IPPROTO_RAW)
 	if err != nil {
 		return nil, fmt.Errorf("open a raw socket: %w", err)
 	}
-	return s, nil
+	return &Spoofer{fd}, nil
 }
 
 // Close closes the raw socket.

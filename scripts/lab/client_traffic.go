@@ -162,9 +162,11 @@ func (c *client) connect(ctx context.Context) *session {
 
 	c.lastSentAt = time.Now()
 	conn, err := c.host.Dial(dialCtx, c.from, c.to)
-	switch {
-	case err == nil:
+	if err == nil {
 		return newSession(ctx, conn, c.opts.Reply)
+	}
+
+	switch {
 	case contextEnded(ctx): // canceled by the caller, so not a server failure
 	case isTimeout(err):
 		c.ConnectTimeouts++
@@ -181,19 +183,16 @@ func (c *client) connect(ctx context.Context) *session {
 func (c *client) readGreeting(ctx context.Context, s *session) bool {
 	c.lastSentAt = time.Now()
 	code, text, err := s.readReply()
-	switch {
-	case err != nil && !isTimeout(err) && !contextEnded(ctx): // the server has closed the connection, for example
-		c.Refused++
-		c.Last = err.Error()
-		s.close()
+	if err != nil {
+		if isTimeout(err) || contextEnded(ctx) {
+			c.failSession(ctx, s, err)
+		} else { // the server has closed the connection, for example
+			c.closeUngreeted(s, err.Error())
+		}
 		return false
-	case err != nil:
-		c.failSession(ctx, s, err)
-		return false
-	case code != codeGreeting:
-		c.Last = fmt.Sprint(code, " ", text)
-		c.Refused++
-		s.close()
+	}
+	if code != codeGreeting {
+		c.closeUngreeted(s, fmt.Sprint(code, " ", text))
 		return false
 	}
 
@@ -209,6 +208,14 @@ func (c *client) readGreeting(ctx context.Context, s *session) bool {
 
 	c.Sessions++
 	return true
+}
+
+// closeUngreeted closes a session that the server has rejected instead of greeting it, and records that in the client's
+// Result.
+func (c *client) closeUngreeted(s *session, reason string) {
+	c.Refused++
+	c.Last = reason
+	s.close()
 }
 
 // failSession closes a session that failed with err, and records the failure in the client's Result.

@@ -157,12 +157,11 @@ func RemoveOrphanedLabs() error {
 }
 
 // dirNames returns the names in a directory, or nil if it cannot be read.
-func dirNames(dir string) []string {
+func dirNames(dir string) (names []string) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil
 	}
-	names := make([]string, 0, len(entries))
 	for _, e := range entries {
 		names = append(names, e.Name())
 	}
@@ -190,10 +189,7 @@ func isAlive(pid int) bool {
 		return false
 	}
 
-	// The file begins like "4711 (smtpd) S", where the letter is the state. The command name may contain spaces and
-	// parentheses.
-	afterName := stat[strings.LastIndexByte(string(stat), ')')+1:]
-	fields := strings.Fields(string(afterName))
+	fields := fieldsAfterCommand(stat) // the first is the state
 	const zombie, dead = "Z", "X"
 	return len(fields) > 0 && fields[0] != zombie && fields[0] != dead
 }
@@ -243,8 +239,8 @@ func signalProcesses(namespaces []unix.Stat_t, sig unix.Signal) (found int) {
 		}
 		found++
 
-		// os.FindProcess holds a handle to the process, so the signal cannot reach another process that reuses the
-		// PID after the check.
+		// The PID may have been reused since the check above. os.FindProcess holds a handle to the process, so check
+		// again with that handle open: the signal then cannot reach a process outside the lab.
 		process, err := os.FindProcess(pid)
 		if err != nil {
 			continue

@@ -2,11 +2,6 @@
 
 package lab
 
-import (
-	"fmt"
-	"strings"
-)
-
 // cyrusRecipe tells StartDaemon how to run Cyrus IMAP in a private root file system. The generated files are mounted at
 // /etc/lab. The script copies the configuration into place, and creates the SASL users.
 var cyrusRecipe = daemonRecipe{
@@ -29,13 +24,9 @@ var cyrusRecipe = daemonRecipe{
 // cyrusFiles returns the configuration files for Cyrus. They disable the default three-second delay after a failed
 // login, which would slow down the tests.
 func cyrusFiles(o Options) (map[string]string, error) {
-	var passwords strings.Builder
-	// Create only a few users, because each one needs a saslpasswd2 process.
-	for i := range min(o.Recipients, 6) {
-		fmt.Fprintf(&passwords, "user%d %s\n", i+1, o.Password)
-	}
+	const maxUsers = 6
 	return map[string]string{
-		"conf/passwords": passwords.String(),
+		"conf/passwords": saslPasswords(o, maxUsers),
 		"conf/imapd.conf": `configdirectory: /var/lib/cyrus
 proc_path: /run/cyrus/proc
 mboxname_lockpath: /run/cyrus/lock

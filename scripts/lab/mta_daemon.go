@@ -9,7 +9,6 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
-	"errors"
 	"fmt"
 	"math/big"
 	"os"
@@ -115,13 +114,6 @@ func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir st
 		}
 	}
 
-	if err := d.start(rootDir, script, o); err != nil {
-		return nil, fmt.Errorf("start %s: %w", recipe.displayName, err)
-	}
-	if err := host.lab.stopOnClose(d); err != nil {
-		return nil, errors.Join(err, d.Stop())
-	}
-
 	ports := []uint16{25, 587}
 	switch kind {
 	case KindCourier:
@@ -129,10 +121,8 @@ func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir st
 	case KindCyrus:
 		ports = []uint16{portIMAP, portPOP3, portSieve}
 	}
-	for _, port := range ports {
-		if err := d.awaitGreeting(ctx, port); err != nil {
-			return nil, errors.Join(fmt.Errorf("start %s: %w", recipe.displayName, err), d.Stop())
-		}
+	if err := d.startMailServer(ctx, rootDir, script, o, ports); err != nil {
+		return nil, err
 	}
 	return d, nil
 }
@@ -156,6 +146,15 @@ func (d *Daemon) Rotate() error {
 	}
 	// Each Exim process reopens the log files, so no signal is needed.
 	return os.Rename(d.LogPath(), d.LogPath()+".1")
+}
+
+// saslPasswords returns a line such as "user1 secret" for each of the first maxUsers accounts. The limit keeps the
+// start fast, because each user needs a saslpasswd2 process.
+func saslPasswords(o Options, maxUsers int) (lines string) {
+	for i := range min(o.Recipients, maxUsers) {
+		lines += fmt.Sprintf("user%d %s\n", i+1, o.Password)
+	}
+	return lines
 }
 
 // inboxPath returns the file to which OpenSMTPD and Courier deliver mail.

@@ -66,9 +66,14 @@ acl_lab_connect:
 		tls = "tls_certificate = /etc/exim4/mx.pem"
 	}
 
+	var users strings.Builder // local parts, in lines such as "user1: user1"
+	for i := range o.Recipients {
+		fmt.Fprintf(&users, "user%[1]d: user%[1]d\n", i+1)
+	}
+
 	return map[string]string{
 		"conf/mx.pem": cert + key,
-		"conf/users":  formatLocalParts(o, "%[1]s: %[1]s\n"),
+		"conf/users":  users.String(),
 		"conf/exim4.conf": `primary_hostname = ` + o.Hostname + `
 domainlist local_domains = example.org
 acl_smtp_rcpt = acl_check_rcpt
@@ -112,14 +117,4 @@ login_server:
   server_condition = ${if and{{eq{$auth2}{` + o.Password + `}}{match{$auth1}{\N^user[0-9]+@example\.org$\N}}}}
   server_set_id = $auth1
 `}, nil
-}
-
-// formatLocalParts is like formatRecipients, but formats only the local parts: user1, user2 and so on.
-func formatLocalParts(o Options, format string) string {
-	var b strings.Builder
-	for i := range o.Recipients {
-		name, _, _ := strings.Cut(userAddress(i+1), "@")
-		fmt.Fprintf(&b, format, name)
-	}
-	return b.String()
 }

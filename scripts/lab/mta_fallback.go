@@ -3,6 +3,7 @@
 package lab
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -348,10 +349,7 @@ func (f *Fallback) hasAccount(local string) bool {
 
 // rejectRecipient logs a rejection, and returns the error that makes go-smtp send the reply.
 func (s *serverSession) rejectRecipient(code int, enhanced smtp.EnhancedCode, to, text string) error {
-	id := s.queueID
-	if id == "" {
-		id = "NOQUEUE"
-	}
+	id := cmp.Or(s.queueID, "NOQUEUE")
 	s.conn.logf("%s: reject: RCPT from %s: %d %d.%d.%d <%s>: %s; from=<%s> to=<%s> proto=ESMTP helo=<%s>",
 		id, s.conn.peer, code, enhanced[0], enhanced[1], enhanced[2], to, text, s.from, to, s.helo)
 	return &smtp.SMTPError{Code: code, EnhancedCode: enhanced, Message: fmt.Sprintf("<%s>: %s", to, text)}
@@ -410,24 +408,24 @@ func (s *authSession) Auth(mech string) (sasl.Server, error) {
 // loginServer implements the server side of AUTH LOGIN. The SASL library omits this mechanism as obsolete, but
 // attackers use it.
 type loginServer struct {
-	check func(user, password string) error
-	step  int // number of the current step: 1 asks for the name, 2 for the password, and 3 checks both
-	user  string
+	check       func(user, password string) error
+	user        string
+	hasUser     bool // whether the client has sent the user name
+	hasPrompted bool // whether the server has asked for the user name
 }
 
+// Next takes the client's response, and returns the next prompt. The first response is nil, unless the client has sent
+// the user name with the AUTH command.
 func (l *loginServer) Next(response []byte) (challenge []byte, done bool, err error) {
-	l.step++
-	switch l.step {
-	case 1:
-		if response == nil {
-			return []byte("Username:"), false, nil
-		}
-		l.step++ // the initial response is the user name
-		fallthrough
-	case 2:
-		l.user = string(response)
-		return []byte("Password:"), false, nil
-	default:
+	switch {
+	case l.hasUser:
 		return nil, true, l.check(l.user, string(response))
+	case response == nil && !l.hasPrompted:
+		l.hasPrompted = true
+		return []byte("Username:"), false, nil
+	default:
+		l.user = string(response)
+		l.hasUser = true
+		return []byte("Password:"), false, nil
 	}
 }

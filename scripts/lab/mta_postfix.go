@@ -5,7 +5,6 @@ package lab
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -127,21 +126,12 @@ func StartPostfix(ctx context.Context, host *Host, rootDir, workDir string, o Op
 		return nil, fmt.Errorf("configure Postfix: %w", err)
 	}
 
-	if err := p.start(rootDir, postfixScript(o), o); err != nil {
-		return nil, fmt.Errorf("start Postfix: %w", err)
-	}
-	if err := host.lab.stopOnClose(p); err != nil {
-		return nil, errors.Join(err, p.Stop())
-	}
-
 	ports := []uint16{25, 587}
 	if o.Mailboxes {
 		ports = append(ports, portIMAP, portPOP3)
 	}
-	for _, port := range ports {
-		if err := p.awaitGreeting(ctx, port); err != nil {
-			return nil, errors.Join(fmt.Errorf("start Postfix: %w", err), p.Stop())
-		}
+	if err := p.startMailServer(ctx, rootDir, postfixScript(o), o, ports); err != nil {
+		return nil, err
 	}
 	return p, nil
 }
@@ -208,13 +198,8 @@ func (p *Postfix) writeFiles(info rootInfo, rootDir string, o Options) error {
 		"conf/rsyslog.conf":    rsyslogConf(o),
 	}
 
-	// Copy these files from /etc/postfix of the private root file system, because the generated configuration is
-	// mounted over that directory and would hide them.
-	for _, name := range []string{"postfix-files", "dynamicmaps.cf", "post-install", "postfix-script"} {
-		if text, err := os.ReadFile(filepath.Join(rootDir, "etc/postfix", name)); err == nil {
-			files["conf/"+name] = string(text)
-		}
-	}
+	// The generated configuration is mounted over /etc/postfix, and would hide the files that Postfix ships there.
+	copyShippedPostfixFiles(files, "conf/", rootDir)
 
 	if o.TLS {
 		cert, key, err := selfSignedCert(o.Hostname)
@@ -229,6 +214,16 @@ func (p *Postfix) writeFiles(info rootInfo, rootDir string, o Options) error {
 		return err
 	}
 	return os.WriteFile(p.path("bin/postconf"), []byte(p.postconfScript(rootDir)), 0o755)
+}
+
+// copyShippedPostfixFiles adds the files that Postfix ships in /etc/postfix of rootDir to files, below the directory
+// targetDir, which ends in a slash.
+func copyShippedPostfixFiles(files map[string]string, targetDir, rootDir string) {
+	for _, name := range []string{"postfix-files", "dynamicmaps.cf", "post-install", "postfix-script"} {
+		if text, err := os.ReadFile(filepath.Join(rootDir, "etc/postfix", name)); err == nil {
+			files[targetDir+name] = string(text)
+		}
+	}
 }
 
 // formatRecipients formats the address of each account with format, and concatenates the results.

@@ -2,11 +2,6 @@
 
 package lab
 
-import (
-	"fmt"
-	"strings"
-)
-
 // sendmailRecipe tells StartDaemon how to run Sendmail in a private root file system. The generated files are mounted
 // at /etc/lab. The script compiles sendmail.mc and the lookup tables from them, and creates the SASL users.
 var sendmailRecipe = daemonRecipe{
@@ -39,13 +34,9 @@ var sendmailRecipe = daemonRecipe{
 // opens a quotation with a backtick, which a raw string cannot contain. o.Extra is inserted before the mailer
 // definitions.
 func sendmailFiles(o Options) (map[string]string, error) {
-	var passwords strings.Builder
-	// Create only a few users, because each one needs a saslpasswd2 process.
-	for i := range min(o.Recipients, 3) {
-		fmt.Fprintf(&passwords, "user%d %s\n", i+1, o.Password)
-	}
+	const maxUsers = 3
 	return map[string]string{
-		"conf/passwords":        passwords.String(),
+		"conf/passwords":        saslPasswords(o, maxUsers),
 		"conf/hosts":            "127.0.0.1 " + o.Hostname + "\n", // avoids a DNS query for Sendmail's own name
 		"conf/local-host-names": "example.org\n",
 		"conf/submit.cf":        "",

@@ -162,6 +162,23 @@ func (s *server) start(rootDir, script string, o Options) error {
 	return <-started
 }
 
+// startMailServer runs script, and waits until each of the ports sends a greeting. Lab.Close stops the server.
+func (s *server) startMailServer(ctx context.Context, rootDir, script string, o Options, ports []uint16) error {
+	if err := s.start(rootDir, script, o); err != nil {
+		return fmt.Errorf("start %s: %w", s.name, err)
+	}
+	if err := s.host.lab.stopOnClose(s); err != nil {
+		return errors.Join(err, s.Stop())
+	}
+
+	for _, port := range ports {
+		if err := s.awaitGreeting(ctx, port); err != nil {
+			return errors.Join(fmt.Errorf("start %s: %w", s.name, err), s.Stop())
+		}
+	}
+	return nil
+}
+
 // awaitGreeting waits until the port sends an SMTP (220), POP3, IMAP or ManageSieve greeting.
 func (s *server) awaitGreeting(ctx context.Context, port uint16) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
@@ -169,20 +186,9 @@ func (s *server) awaitGreeting(ctx context.Context, port uint16) error {
 
 	to := netip.AddrPortFrom(loopback4, port)
 	for {
-		sess, err := dialSession(ctx, s.host, netip.Addr{}, to, 5*time.Second)
+		err := s.checkGreeting(ctx, to)
 		if err == nil {
-			var line string
-			line, err = sess.readLine()
-			switch {
-			case strings.HasPrefix(line, "220"):
-				sess.quit()
-				return nil
-			case isMailboxGreeting(line):
-				sess.close()
-				return nil
-			}
-			sess.close()
-			err = errors.Join(fmt.Errorf("unexpected greeting %q", line), err)
+			return nil
 		}
 
 		select {
@@ -193,6 +199,25 @@ func (s *server) awaitGreeting(ctx context.Context, port uint16) error {
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
+}
+
+// checkGreeting connects once, and returns an error unless the server sends a greeting.
+func (s *server) checkGreeting(ctx context.Context, to netip.AddrPort) error {
+	sess, err := dialSession(ctx, s.host, netip.Addr{}, to, 5*time.Second)
+	if err != nil {
+		return err
+	}
+
+	line, readErr := sess.readLine()
+	if strings.HasPrefix(line, "220") {
+		sess.quit()
+		return nil
+	}
+	sess.close()
+	if isMailboxGreeting(line) {
+		return nil
+	}
+	return errors.Join(fmt.Errorf("unexpected greeting %q", line), readErr)
 }
 
 func isMailboxGreeting(line string) bool {

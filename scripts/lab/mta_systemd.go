@@ -5,7 +5,6 @@ package lab
 import (
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 )
 
@@ -36,11 +35,7 @@ func MailHostOptions(rootDir string, o Options) (SystemdOptions, error) {
 	}
 
 	// Add the files that Postfix ships in /etc/postfix, and append the mail users to those of the machine.
-	for _, name := range []string{"postfix-files", "dynamicmaps.cf", "post-install", "postfix-script"} {
-		if text, err := os.ReadFile(filepath.Join(rootDir, "etc/postfix", name)); err == nil {
-			files["/etc/postfix/"+name] = string(text)
-		}
-	}
+	copyShippedPostfixFiles(files, "/etc/postfix/", rootDir)
 	for _, name := range []string{"/etc/passwd", "/etc/group"} {
 		existing, err := os.ReadFile(name)
 		if err != nil {

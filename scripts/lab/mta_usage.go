@@ -64,14 +64,21 @@ func ProcessCPU(pid int) (time.Duration, error) {
 		return 0, err
 	}
 
-	// Parse only the fields after the command name, which may contain spaces and parentheses. The four fields utime,
-	// stime, cutime and cstime are the user and system time of the process and of its children; see proc_pid_stat(5).
+	// The four fields utime, stime, cutime and cstime are the user and system time of the process and of its children;
+	// see proc_pid_stat(5).
 	const utimeField, cstimeField = 11, 14
-	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+	fields := fieldsAfterCommand(stat)
 	if len(fields) <= cstimeField {
 		return 0, fmt.Errorf("/proc/%d/stat has too few fields", pid)
 	}
 	return sumTicks(fields[utimeField : cstimeField+1])
+}
+
+// fieldsAfterCommand returns the fields of a /proc/PID/stat file that follow the command name. The file begins like
+// "4711 (smtpd) S", and the name may contain spaces and parentheses.
+func fieldsAfterCommand(stat []byte) []string {
+	nameEnd := bytes.LastIndexByte(stat, ')')
+	return strings.Fields(string(stat[nameEnd+1:]))
 }
 
 // MachineCPU returns the CPU time used by all processes on the machine, excluding the kernel's network processing.

@@ -42,26 +42,23 @@ const maxCaptureBytes = 512 << 20
 // host. On the router host (Topology.Net), this includes everything that the mail hosts send, even to each other. The
 // caller must call Stop.
 func (h *Host) Capture(port uint16) (*Capture, error) {
-	c := &Capture{port: port, done: make(chan struct{})}
-	err := h.Do(func() (err error) {
-		// The kernel expects the protocol in network byte order.
-		all := binary.BigEndian.Uint16(binary.NativeEndian.AppendUint16(nil, unix.ETH_P_ALL))
-		c.fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, int(all))
-		return err
-	})
+	// The kernel expects the protocol in network byte order.
+	allProtocols := binary.BigEndian.Uint16(binary.NativeEndian.AppendUint16(nil, unix.ETH_P_ALL))
+	fd, err := h.openSocket(unix.AF_PACKET, unix.SOCK_DGRAM, int(allProtocols))
 	if err != nil {
 		return nil, fmt.Errorf("open a packet socket: %w", err)
 	}
 
 	err = errors.Join(
-		unix.SetsockoptInt(c.fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 128<<20),
-		unix.SetsockoptTimeval(c.fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Usec: 50_000}),
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 128<<20),
+		unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Usec: 50_000}),
 	)
 	if err != nil {
-		unix.Close(c.fd)
+		unix.Close(fd)
 		return nil, fmt.Errorf("set up a packet socket: %w", err)
 	}
 
+	c := &Capture{fd: fd, port: port, done: make(chan struct{})}
 	go c.readPackets()
 	return c, nil
 }
@@ -89,21 +86,15 @@ func (c *Capture) readPackets() {
 	buf := make([]byte, 128<<10) // a segment can be up to 64 kB before segmentation offload
 	for {
 		n, from, err := unix.Recvfrom(c.fd, buf, 0)
-		switch {
-		case errors.Is(err, unix.EINTR):
-			continue
-		case errors.Is(err, unix.EAGAIN):
-			if !c.stopping.Load() {
-				continue
-			}
-			// The receive queue is empty, so check for drops and finish.
-			stats, err := unix.GetsockoptTpacketStats(c.fd, unix.SOL_PACKET, unix.PACKET_STATISTICS)
-			if err == nil && stats.Drops > 0 {
-				err = fmt.Errorf("%d packets were not captured", stats.Drops)
-			}
-			c.err = errors.Join(c.err, err)
+		isQueueEmpty := errors.Is(err, unix.EAGAIN)
+		if isQueueEmpty && c.stopping.Load() {
+			c.err = errors.Join(c.err, c.checkDrops())
 			return
-		case err != nil:
+		}
+		if isQueueEmpty || errors.Is(err, unix.EINTR) {
+			continue
+		}
+		if err != nil {
 			c.err = fmt.Errorf("read packets: %w", err)
 			return
 		}
@@ -118,6 +109,15 @@ func (c *Capture) readPackets() {
 			c.record(s)
 		}
 	}
+}
+
+// checkDrops returns an error if the kernel has dropped packets because the socket's buffer was full.
+func (c *Capture) checkDrops() error {
+	stats, err := unix.GetsockoptTpacketStats(c.fd, unix.SOL_PACKET, unix.PACKET_STATISTICS)
+	if err == nil && stats.Drops > 0 {
+		return fmt.Errorf("%d packets were not captured", stats.Drops)
+	}
+	return err
 }
 
 // record stores a copy of a segment, unless the capture has reached its size limit.
@@ -173,9 +173,10 @@ func parseSegment(b []byte) (s Segment, ok bool) {
 	}
 
 	// Parse the UDP or TCP header.
-	headerLen := udpHeaderLen
+	var headerLen int
 	switch {
 	case s.Proto == unix.IPPROTO_UDP && len(b) >= udpHeaderLen:
+		headerLen = udpHeaderLen
 	case s.Proto == unix.IPPROTO_TCP && len(b) >= tcpHeaderLen:
 		headerLen = int(b[12]>>4) * 4 // the data offset counts 32-bit words
 		if headerLen < tcpHeaderLen || headerLen > len(b) {

@@ -181,9 +181,8 @@ func (h *Host) isUDPPortBound(port uint16) bool {
 }
 
 // ListenPacket opens a UDP socket in the host's namespace.
-func (h *Host) ListenPacket(ctx context.Context, addr string) (net.PacketConn, error) {
-	var pc net.PacketConn
-	err := h.Do(func() (err error) {
+func (h *Host) ListenPacket(ctx context.Context, addr string) (pc net.PacketConn, err error) {
+	err = h.Do(func() error {
 		pc, err = (&net.ListenConfig{}).ListenPacket(ctx, "udp", addr)
 		return err
 	})
@@ -191,9 +190,8 @@ func (h *Host) ListenPacket(ctx context.Context, addr string) (net.PacketConn, e
 }
 
 // DialDNS opens a UDP or TCP connection from the host's namespace. Its signature matches resolve.Options.Dial.
-func (h *Host) DialDNS(ctx context.Context, network, addr string) (net.Conn, error) {
-	var c net.Conn
-	err := h.Do(func() (err error) {
+func (h *Host) DialDNS(ctx context.Context, network, addr string) (c net.Conn, err error) {
+	err = h.Do(func() error {
 		c, err = (&net.Dialer{}).DialContext(ctx, network, addr)
 		return err
 	})

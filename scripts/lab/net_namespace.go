@@ -207,15 +207,31 @@ func (h *Host) Do(fn func() error) error {
 	})
 }
 
+// openSocket creates a socket in the host's namespace. Child processes do not inherit it.
+func (h *Host) openSocket(family, socketType, protocol int) (fd int, err error) {
+	err = h.Do(func() error {
+		fd, err = unix.Socket(family, socketType|unix.SOCK_CLOEXEC, protocol)
+		return err
+	})
+	return fd, err
+}
+
+// addressFamily returns the family of the sockets for an address.
+func addressFamily(a netip.Addr) int {
+	if a.Is6() {
+		return unix.AF_INET6
+	}
+	return unix.AF_INET
+}
+
 // Dial opens a TCP connection from local to remote. If local is the zero Addr, the kernel chooses the source address.
-func (h *Host) Dial(ctx context.Context, local netip.Addr, remote netip.AddrPort) (net.Conn, error) {
+func (h *Host) Dial(ctx context.Context, local netip.Addr, remote netip.AddrPort) (c net.Conn, err error) {
 	d := net.Dialer{KeepAlive: -1}
 	if local.IsValid() {
 		d.LocalAddr = net.TCPAddrFromAddrPort(netip.AddrPortFrom(local, 0))
 	}
 
-	var c net.Conn
-	err := h.Do(func() (err error) {
+	err = h.Do(func() error {
 		// With a single literal address, the dialer creates its socket on this goroutine, and therefore in the host's
 		// namespace.
 		c, err = d.DialContext(ctx, "tcp", remote.String())
@@ -225,11 +241,10 @@ func (h *Host) Dial(ctx context.Context, local netip.Addr, remote netip.AddrPort
 }
 
 // Listen opens a TCP listener in the host's namespace.
-func (h *Host) Listen(ctx context.Context, addr string) (net.Listener, error) {
+func (h *Host) Listen(ctx context.Context, addr string) (ln net.Listener, err error) {
 	var lc net.ListenConfig
 	lc.SetMultipathTCP(false)
-	var ln net.Listener
-	err := h.Do(func() (err error) {
+	err = h.Do(func() error {
 		ln, err = lc.Listen(ctx, "tcp", addr)
 		return err
 	})

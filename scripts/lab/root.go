@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -149,7 +150,8 @@ func lockFile(ctx context.Context, path string, log func(string)) (unlock func()
 		return nil, err
 	}
 
-	for logged := false; ; logged = true {
+	logWaiting := sync.OnceFunc(func() { log("waiting for another process to finish building the root file system") })
+	for {
 		err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 		if err == nil {
 			return func() { f.Close() }, nil
@@ -159,9 +161,7 @@ func lockFile(ctx context.Context, path string, log func(string)) (unlock func()
 			return nil, fmt.Errorf("lock %s: %w", path, err)
 		}
 
-		if !logged {
-			log("waiting for another process to finish building the root file system")
-		}
+		logWaiting()
 		select {
 		case <-ctx.Done():
 			f.Close()

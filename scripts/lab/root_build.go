@@ -52,24 +52,13 @@ func (b *rootBuilder) build(ctx context.Context) (string, error) {
 		return "", err
 	}
 
-	if b.kind.isFullInstall() {
-		err = b.install(ctx)
-	} else {
-		err = b.postInstall()
-	}
-	if err != nil {
-		return "", err
-	}
-
 	var info rootInfo
 	for _, deb := range debs {
 		info.Packages = append(info.Packages, packageFileName(deb))
 	}
 	slices.Sort(info.Packages)
-	if !b.kind.isFullInstall() {
-		if err := b.fillServerInfo(ctx, &info); err != nil {
-			return "", err
-		}
+	if err := b.configurePackages(ctx, &info); err != nil {
+		return "", err
 	}
 
 	text, err := json.MarshalIndent(info, "", "\t")
@@ -81,6 +70,18 @@ func (b *rootBuilder) build(ctx context.Context) (string, error) {
 	}
 
 	return b.cacheName(debs, info), nil
+}
+
+// configurePackages makes the unpacked packages usable. A complete Debian installation runs their maintainer scripts.
+// For any other kind, the lab takes the necessary steps itself, and adds the details of the servers to info.
+func (b *rootBuilder) configurePackages(ctx context.Context, info *rootInfo) error {
+	if b.kind.isFullInstall() {
+		return b.install(ctx)
+	}
+	if err := b.postInstall(); err != nil {
+		return err
+	}
+	return b.fillServerInfo(ctx, info)
 }
 
 // packageListTTL is the age after which the apt package lists are downloaded again.
@@ -98,27 +99,26 @@ func (b *rootBuilder) download(ctx context.Context) error {
 	}
 
 	const attempts = 3
-	packages := append(slices.Clone(rootPackages[b.kind]), basePackages...)
 	lastUpdateFile := filepath.Join(b.listsDir, "read") // only its modification time matters
-	var err error
+	var aptErr error                                    // why the latest attempt has failed
 	for attempt := range attempts {
-		if attempt > 0 {
-			b.log(fmt.Sprintf("retrying after error: %.200s", err))
+		isRetry := attempt > 0
+		if isRetry {
+			b.log(fmt.Sprintf("retrying after error: %.200s", aptErr))
 			select {
 			case <-ctx.Done():
-				return errors.Join(err, ctx.Err())
+				return errors.Join(aptErr, ctx.Err())
 			case <-time.After(time.Duration(attempt) * 3 * time.Second):
 			}
 		}
 
-		stat, statErr := os.Stat(lastUpdateFile)
-		areListsFresh := statErr == nil && time.Since(stat.ModTime()) <= packageListTTL
-		if attempt > 0 || !areListsFresh {
+		if isRetry || !isRecent(lastUpdateFile) {
 			b.log("updating package lists")
-			err = b.run(ctx, "apt-get", "-q", "-o", "APT::Update::Error-Mode=any", "update")
-			if err != nil {
-				if attempt == attempts-1 && ctx.Err() == nil {
-					updateErrors.Store(b.listsDir, err)
+			aptErr = b.run(ctx, "apt-get", "-q", "-o", "APT::Update::Error-Mode=any", "update")
+			if aptErr != nil {
+				isLastAttempt := attempt == attempts-1
+				if isLastAttempt && ctx.Err() == nil {
+					updateErrors.Store(b.listsDir, aptErr)
 				}
 				continue
 			}
@@ -127,26 +127,38 @@ func (b *rootBuilder) download(ctx context.Context) error {
 			}
 		}
 
-		if strings.HasPrefix(rootPackages[b.kind][0], linuxMetapackagePrefix) {
-			// Request the kernel package directly. For a release that is no longer updated, a mirror may keep the
-			// kernel but drop the empty metapackage.
-			packages[0], err = b.newestKernelPackage(ctx)
-			if err != nil {
-				return err
-			}
+		packages, err := b.packagesToDownload(ctx)
+		if err != nil {
+			return err
 		}
-
 		b.log(fmt.Sprintf("downloading %s (first run only)", b.kind))
 		args := append([]string{"-q", "-y", "--download-only", "install"}, packages...)
-		err = b.run(ctx, "apt-get", args...)
-		if err == nil {
+		aptErr = b.run(ctx, "apt-get", args...)
+		if aptErr == nil {
 			return nil
 		}
 	}
 
 	return fmt.Errorf("%w\nhint: check that apt can reach the Debian mirror "+
 		"(`apt-config dump Acquire` shows its proxies), or set MXSHIELD_LAB_MIRROR to another one; "+
-		"downloaded packages are cached in %s", err, filepath.Dir(b.listsDir))
+		"downloaded packages are cached in %s", aptErr, filepath.Dir(b.listsDir))
+}
+
+// isRecent reports whether the file exists, and was modified within packageListTTL.
+func isRecent(path string) bool {
+	stat, err := os.Stat(path)
+	return err == nil && time.Since(stat.ModTime()) <= packageListTTL
+}
+
+// packagesToDownload returns the names to pass to apt-get. It needs the package lists.
+func (b *rootBuilder) packagesToDownload(ctx context.Context) (packages []string, err error) {
+	packages = slices.Concat(rootPackages[b.kind], basePackages)
+	if strings.HasPrefix(packages[0], linuxMetapackagePrefix) {
+		// Request the kernel package directly. For a release that is no longer updated, a mirror may keep the kernel
+		// but drop the empty metapackage.
+		packages[0], err = b.newestKernelPackage(ctx)
+	}
+	return packages, err
 }
 
 // newestKernelPackage returns the name of the newest kernel package.
@@ -255,10 +267,8 @@ func (b *rootBuilder) run(ctx context.Context, name string, args ...string) erro
 // lastBytes returns the end of a program's output, at most n bytes, for an error message.
 func lastBytes(b []byte, n int) string {
 	b = bytes.TrimSpace(b)
-	if len(b) > n {
-		b = b[len(b)-n:]
-	}
-	return string(b)
+	start := max(0, len(b)-n)
+	return string(b[start:])
 }
 
 // extractPackages unpacks the files of the packages into b.rootDir, without running their maintainer scripts.

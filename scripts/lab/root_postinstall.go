@@ -15,10 +15,10 @@ import (
 // missing. Each step gets the directory of the root file system.
 var postInstallSteps = map[Kind][]func(root string) error{
 	KindPostfix:   {postInstallPostfix},
-	KindDovecot:   {postInstallPostfix, mkdirStep("var/vmail", uidUser, uidUser, 0o700)},
-	KindDovecot24: {postInstallPostfix, mkdirStep("var/vmail", uidUser, uidUser, 0o700)},
-	KindSieve:     {postInstallPostfix, mkdirStep("var/vmail", uidUser, uidUser, 0o700)},
-	KindSieve24:   {postInstallPostfix, mkdirStep("var/vmail", uidUser, uidUser, 0o700)},
+	KindDovecot:   dovecotPostInstallSteps,
+	KindDovecot24: dovecotPostInstallSteps,
+	KindSieve:     dovecotPostInstallSteps,
+	KindSieve24:   dovecotPostInstallSteps,
 	KindExim: {
 		mkdirStep("var/spool/exim4", uidExim, uidExim, 0o750),
 		mkdirStep("etc/exim4", 0, 0, 0o755),
@@ -45,10 +45,7 @@ var postInstallSteps = map[Kind][]func(root string) error{
 		mkdirStep("var/lib/courier/msgs", uidCourier, uidCourier, 0o750),
 		mkdirStep("var/lib/courier/track", uidCourier, uidCourier, 0o750),
 		mkdirStep("var/lib/courier/tmp", uidCourier, uidCourier, 0o770),
-		func(root string) error { // sets the owner and mode, as Courier's maintainer script would
-			path := filepath.Join(root, "usr/lib/courier/courier/submitmkdir")
-			return errors.Join(os.Chown(path, uidCourier, uidCourier), unix.Chmod(path, 0o4755))
-		},
+		permissionsStep("usr/lib/courier/courier/submitmkdir", uidCourier, uidCourier, 0o4755),
 		symlinkStep("makedat.courier", "usr/bin/makedat"),
 		symlinkStep("maildirmake.courier", "usr/bin/maildirmake"),
 	},
@@ -64,23 +61,38 @@ var postInstallSteps = map[Kind][]func(root string) error{
 	},
 }
 
+var dovecotPostInstallSteps = []func(root string) error{
+	postInstallPostfix,
+	mkdirStep("var/vmail", uidUser, uidUser, 0o700),
+}
+
 var openSMTPDPostInstallSteps = []func(root string) error{
 	mkdirStep("var/lib/opensmtpd/empty", 0, 0, 0o711),
 	mkdirStep("var/spool/smtpd", 0, 0, 0o711),
 	mkdirStep("etc/lab", 0, 0, 0o755),
-	func(root string) error { // sets the owner and mode, as OpenSMTPD's maintainer script would
-		path := filepath.Join(root, "usr/sbin/smtpctl")
-		return errors.Join(os.Chown(path, 0, uidSMTPQ), os.Chmod(path, 0o755|os.ModeSetgid))
-	},
+	permissionsStep("usr/sbin/smtpctl", 0, uidSMTPQ, 0o2755),
 }
 
 // mkdirStep returns a step that creates a directory with the given owner, group and mode.
 func mkdirStep(name string, uid, gid int, mode uint32) func(string) error {
 	return func(root string) error {
-		dir := filepath.Join(root, name)
-		// chmod must follow chown, which clears the setgid bit.
-		return errors.Join(os.MkdirAll(dir, 0o755), os.Chown(dir, uid, gid), unix.Chmod(dir, mode))
+		if err := os.MkdirAll(filepath.Join(root, name), 0o755); err != nil {
+			return err
+		}
+		return setPermissions(filepath.Join(root, name), uid, gid, mode)
 	}
+}
+
+// permissionsStep returns a step that sets the owner, group and mode of a file.
+func permissionsStep(name string, uid, gid int, mode uint32) func(string) error {
+	return func(root string) error { return setPermissions(filepath.Join(root, name), uid, gid, mode) }
+}
+
+func setPermissions(path string, uid, gid int, mode uint32) error {
+	if err := os.Chown(path, uid, gid); err != nil {
+		return err
+	}
+	return unix.Chmod(path, mode) // must follow chown, which clears the setuid and setgid bits
 }
 
 // symlinkStep returns a step that creates the symbolic link name, unless it exists.
@@ -114,12 +126,7 @@ func postInstallPostfix(root string) error {
 	}
 
 	for _, name := range []string{"usr/sbin/postdrop", "usr/sbin/postqueue"} {
-		path := filepath.Join(root, name)
-		if err := os.Chown(path, 0, gidPostdrop); err != nil {
-			return err
-		}
-		// chmod must follow chown, which clears the setgid bit.
-		if err := os.Chmod(path, 0o755|os.ModeSetgid); err != nil {
+		if err := setPermissions(filepath.Join(root, name), 0, gidPostdrop, 0o2755); err != nil {
 			return err
 		}
 	}

@@ -56,7 +56,7 @@ func (b *rootBuilder) copySources() error {
 		`(-[a-z-]+|/updates)?(\s|$)`)
 
 	texts := map[string][]byte{}
-	anyMatches := false
+	matchingTexts := map[string][]byte{}
 	for _, path := range paths {
 		if ext := filepath.Ext(path); ext != ".list" && ext != ".sources" {
 			continue
@@ -66,19 +66,19 @@ func (b *rootBuilder) copySources() error {
 			continue
 		}
 		texts[path] = text
-		if b.release.codename != "" && mentionsRelease.Match(text) {
-			anyMatches = true
+		if mentionsRelease.Match(text) {
+			matchingTexts[path] = text
 		}
 	}
 	if len(texts) == 0 {
 		return errors.New("no apt sources are configured on this host")
 	}
 
-	onlyMatching := anyMatches || b.suite != ""
+	isReleaseMentioned := b.release.codename != "" && len(matchingTexts) > 0
+	if isReleaseMentioned || b.suite != "" {
+		texts = matchingTexts
+	}
 	for path, text := range texts {
-		if onlyMatching && !mentionsRelease.Match(text) {
-			continue
-		}
 		if b.suite != "" {
 			text = bytes.ReplaceAll(text, []byte(b.release.codename), []byte(b.suite))
 		}
