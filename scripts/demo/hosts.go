@@ -184,8 +184,8 @@ func (h *mailHost) droppedPackets(ctx context.Context) (uint64, error) {
 	return s.Packets[bpf.DropExact.String()], err
 }
 
-// checkBlocked verifies that this host blocks all of the sources or, if wantBlocked is false, none of them.
-func (h *mailHost) checkBlocked(ctx context.Context, wantBlocked bool, sources []netip.Addr) error {
+// checkBlocked verifies that this host blocks all of the sources or, if shouldBlock is false, none of them.
+func (h *mailHost) checkBlocked(ctx context.Context, shouldBlock bool, sources []netip.Addr) error {
 	var list control.List
 	if err := h.client.Get(ctx, "/v1/list", url.Values{"limit": {"0"}}, &list); err != nil { // 0 is no limit
 		return err
@@ -196,9 +196,9 @@ func (h *mailHost) checkBlocked(ctx context.Context, wantBlocked bool, sources [
 			return e.Effective && e.Prefix.Contains(a)
 		})
 		switch {
-		case wantBlocked && !blocked:
+		case shouldBlock && !blocked:
 			return fmt.Errorf("%s does not block %s", h.name, a)
-		case !wantBlocked && blocked:
+		case !shouldBlock && blocked:
 			return fmt.Errorf("%s still blocks %s", h.name, a)
 		}
 	}

@@ -35,25 +35,35 @@ func newLab() (l *lab.Lab, topology *lab.Topology, err error) {
 		return nil, nil, err
 	}
 
-	// Mount a private bpffs for the agents' programs and maps, so that nothing is pinned in the machine's own bpffs.
-	bpf := filepath.Join(l.Dir(), "bpf")
-	err = os.Mkdir(bpf, 0o700)
-	if err == nil {
-		err = unix.Mount("bpf", bpf, "bpf", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "mode=0700")
-	}
-	if err == nil {
-		topology, err = l.Cluster(len(hostNames))
-	}
+	topology, err = setUpLab(l)
 	if err != nil {
 		return nil, nil, errors.Join(fmt.Errorf("cannot create network namespaces: %w", err), l.Close())
 	}
 	return l, topology, nil
 }
 
+// setUpLab creates the hosts, and mounts a private bpffs, so that the agents pin nothing in the machine's own.
+func setUpLab(l *lab.Lab) (*lab.Topology, error) {
+	bpf := filepath.Join(l.Dir(), "bpf")
+	if err := os.Mkdir(bpf, 0o700); err != nil {
+		return nil, err
+	}
+	if err := unix.Mount("bpf", bpf, "bpf", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "mode=0700"); err != nil {
+		return nil, err
+	}
+	return l.Cluster(len(hostNames))
+}
+
 // startServers starts a DNS server for the demo's DNSBL, and an MTA on each mail host. The MTA is Postfix if it can run
 // here, and otherwise a minimal SMTP server that does not query DNSBLs.
 func startServers(ctx context.Context, l *lab.Lab, topology *lab.Topology) ([]*mailHost, error) {
 	root, rootErr := lab.PostfixRoot(ctx, lab.CacheDir(), func(s string) { fmt.Println("Postfix:", s) })
+	startPostfix := func(host *lab.Host, dir string, opts lab.Options) (lab.MTA, error) {
+		if rootErr != nil {
+			return nil, rootErr
+		}
+		return lab.StartPostfix(ctx, host, root, dir, opts)
+	}
 
 	dnsConn, err := topology.Net.ListenPacket(ctx, netip.AddrPortFrom(lab.Router4, 53).String())
 	if err != nil {
@@ -70,17 +80,13 @@ func startServers(ctx context.Context, l *lab.Lab, topology *lab.Topology) ([]*m
 				"smtpd_recipient_restrictions": "reject_unlisted_recipient, reject_rbl_client " + dnsblZone,
 			},
 		}
-		postfixErr := rootErr
-		if postfixErr == nil {
-			postfix, err := lab.StartPostfix(ctx, host, root, h.filePath("mta"), opts)
-			if err == nil {
-				return postfix, nil
-			}
-			postfixErr = err
+		postfix, err := startPostfix(host, h.filePath("mta"), opts)
+		if err == nil {
+			return postfix, nil
 		}
 
 		explainOnce.Do(func() {
-			reason, _, _ := strings.Cut(postfixErr.Error(), "\n")
+			reason, _, _ := strings.Cut(err.Error(), "\n")
 			fmt.Printf("Postfix cannot run here, so the demo uses a minimal built-in SMTP server (%s).\n", reason)
 		})
 		h.simulatesRejections = true

@@ -45,6 +45,7 @@ var attackers = lab.Sources(lab.Attack4, 100)
 type scenario struct {
 	hosts      []*mailHost
 	clientHost *lab.Host // network namespace of all clients; nil in log-only mode
+	labErr     error     // reason for log-only mode, or nil
 }
 
 func (s *scenario) isLogOnly() bool { return s.clientHost == nil }
@@ -52,38 +53,47 @@ func (s *scenario) isLogOnly() bool { return s.clientHost == nil }
 // runDemo creates the mail hosts, runs the scenario and cleans up.
 func runDemo(ctx context.Context) (err error) {
 	start := time.Now()
-	s := &scenario{}
-
 	l, topology, labErr := newLab()
-	if labErr == nil {
-		defer func() { err = errors.Join(err, l.Close()) }()
-		s.clientHost = topology.Net
-		s.hosts, err = startServers(ctx, l, topology)
-	} else {
-		var dir string
-		dir, err = os.MkdirTemp("", "mxshield-demo-")
-		if err != nil {
-			return err
-		}
-		defer os.RemoveAll(dir)
-		s.hosts, err = newLogOnlyHosts(dir)
+	if labErr != nil {
+		return runLogOnlyDemo(ctx, start, labErr)
 	}
+	defer func() { err = errors.Join(err, l.Close()) }()
+
+	hosts, err := startServers(ctx, l, topology)
 	if err != nil {
 		return err
 	}
+	s := &scenario{hosts: hosts, clientHost: topology.Net}
+	return s.run(ctx, start)
+}
 
-	ctx, cancel := context.WithTimeout(ctx, demoTimeout)
-	defer cancel()
-	defer func() { stopAgents(syscall.SIGTERM, s.hosts...) }()
-	if err := s.startAgents(ctx); err != nil {
+// runLogOnlyDemo is the variant of runDemo without a lab. labErr is the reason why there is none.
+func runLogOnlyDemo(ctx context.Context, start time.Time, labErr error) error {
+	dir, err := os.MkdirTemp("", "mxshield-demo-")
+	if err != nil {
 		return err
 	}
-	if err := s.printIntro(ctx, labErr); err != nil {
+	defer os.RemoveAll(dir)
+
+	hosts, err := newLogOnlyHosts(dir)
+	if err != nil {
+		return err
+	}
+	s := &scenario{hosts: hosts, labErr: labErr}
+	return s.run(ctx, start)
+}
+
+// run starts the agents, shows each part of the demo, and stops the agents. start is the time when the demo began.
+func (s *scenario) run(ctx context.Context, start time.Time) error {
+	ctx, cancel := context.WithTimeout(ctx, demoTimeout)
+	defer cancel()
+	defer stopAgents(syscall.SIGTERM, s.hosts...)
+	if err := s.startAgents(ctx); err != nil {
 		return err
 	}
 
 	parts := []func(context.Context) error{
-		s.showAttack, s.showPacketFlood, s.showDNSBL, s.showUnblock, s.showAgentCrash,
+		s.printIntro, s.showAttack, s.showPacketFlood, s.showDNSBL, s.showUnblock, s.showAgentCrash,
 	}
 	for _, part := range parts {
 		if err := part(ctx); err != nil {
@@ -112,13 +122,13 @@ func (s *scenario) startAgents(ctx context.Context) error {
 // printOK prints a result that the demo has verified.
 func printOK(format string, args ...any) { fmt.Printf("  ok  "+format+"\n", args...) }
 
-// printIntro says in which mode the demo runs. labErr is the reason for log-only mode, or nil.
-func (s *scenario) printIntro(ctx context.Context, labErr error) error {
+// printIntro says in which mode the demo runs.
+func (s *scenario) printIntro(ctx context.Context) error {
 	const dryRunIntro = "This demo runs a cluster of three mxshield agents (mx1, mx2, mx3) " +
 		"in dry-run mode on synthetic logs"
 
 	switch {
-	case labErr == nil:
+	case !s.isLogOnly():
 		status, err := s.hosts[mx1].status(ctx)
 		if err != nil || len(status.Interfaces) == 0 {
 			return errors.Join(errors.New("the eBPF filter is not attached to any interface"), err)
@@ -131,7 +141,7 @@ func (s *scenario) printIntro(ctx context.Context, labErr error) error {
 		fmt.Println("To run it with real mail servers and packet drops, use: sudo make demo")
 	default:
 		fmt.Println(dryRunIntro + ",")
-		fmt.Printf("because the eBPF filter cannot be used here (%v).\n", labErr)
+		fmt.Printf("because the eBPF filter cannot be used here (%v).\n", s.labErr)
 		fmt.Println("To see real packet drops, run it as root outside a container, or in a privileged container.")
 	}
 	return nil

@@ -70,27 +70,31 @@ sleep 1
 poweroff -f
 `
 
-// buildInitramfs writes the initramfs for the kernel in the root file system root, and returns the kernel version. It
-// also sets m.kernelPath, so it must be called before run.
-func (m *virtualMachine) buildInitramfs(root string) (version string, err error) {
+// findKernel returns the version and the image of the only kernel in the root file system root.
+func findKernel(root string) (version, imagePath string, err error) {
 	dirs, err := filepath.Glob(filepath.Join(root, "usr/lib/modules/*"))
 	if err != nil || len(dirs) != 1 {
-		return "", fmt.Errorf("found %d kernels in %s, want 1", len(dirs), root)
-	}
-	version = filepath.Base(dirs[0])
-	m.kernelPath = filepath.Join(dirs[0], "vmlinuz")
-	if _, err := os.Stat(m.kernelPath); err != nil {
-		m.kernelPath = filepath.Join(root, "boot/vmlinuz-"+version) // path of the kernel image before Linux 7.0
+		return "", "", fmt.Errorf("found %d kernels in %s, want 1", len(dirs), root)
 	}
 
+	version = filepath.Base(dirs[0])
+	imagePath = filepath.Join(dirs[0], "vmlinuz")
+	if _, err := os.Stat(imagePath); err != nil {
+		imagePath = filepath.Join(root, "boot/vmlinuz-"+version) // the path before Linux 7.0
+	}
+	return version, imagePath, nil
+}
+
+// buildInitramfs writes the initramfs for the kernel of the given version in the root file system root.
+func (m *virtualMachine) buildInitramfs(root, version string) error {
 	busybox, err := os.ReadFile(filepath.Join(root, "usr/bin/busybox"))
 	if err != nil {
-		return version, err
+		return err
 	}
 
 	file, err := os.Create(m.initrdPath)
 	if err != nil {
-		return version, err
+		return err
 	}
 	defer file.Close()
 
@@ -109,9 +113,9 @@ func (m *virtualMachine) buildInitramfs(root string) (version string, err error)
 	archive.addFile("etc/group", 0o644, []byte("root:x:0:\nnogroup:x:65534:\n"))
 
 	// initScript loads the modules in the order in which /modules lists them.
-	modules, err := readRequiredModules(dirs[0])
+	modules, err := readRequiredModules(filepath.Join(root, "usr/lib/modules", version))
 	if err != nil {
-		return version, err
+		return err
 	}
 	var list strings.Builder
 	for _, mod := range modules {
@@ -123,12 +127,12 @@ func (m *virtualMachine) buildInitramfs(root string) (version string, err error)
 
 	binaries, err := os.ReadDir(m.binDir)
 	if err != nil {
-		return version, err
+		return err
 	}
 	for _, binary := range binaries {
 		body, err := os.ReadFile(filepath.Join(m.binDir, binary.Name()))
 		if err != nil {
-			return version, err
+			return err
 		}
 		archive.addFile("tests/"+binary.Name(), 0o755, body)
 	}
@@ -139,7 +143,7 @@ func (m *virtualMachine) buildInitramfs(root string) (version string, err error)
 	}
 	archive.addFile("init", 0o755, fmt.Appendf(nil, initScript, m.arch.outputTTY, m.timeout, runFlag, doneMarker))
 	archive.writeTrailer()
-	return version, archive.err
+	return archive.err
 }
 
 // run runs the tests, and restarts the virtual machine if it crashes before they begin. Such crashes happen because the
@@ -153,7 +157,8 @@ func (m *virtualMachine) run(ctx context.Context) (results []testResult, err err
 	for range maxBoots {
 		var started bool
 		results, started, err = m.runOnce(ctx)
-		if err == nil || started || ctx.Err() != nil {
+		crashedDuringBoot := err != nil && !started && ctx.Err() == nil
+		if !crashedDuringBoot {
 			break
 		}
 	}
@@ -216,9 +221,10 @@ func (m *virtualMachine) runOnce(ctx context.Context) (results []testResult, sta
 		output = io.MultiWriter(log, os.Stderr)
 	}
 	results, started, done := parseTestOutput(io.TeeReader(testOutput, output))
-	err = cmd.Wait()
+	exitErr := cmd.Wait()
 
-	if console, rerr := os.ReadFile(m.logPath + ".console"); rerr == nil {
+	// Move the kernel's messages to the end of the log, however the machine has ended.
+	if console, err := os.ReadFile(m.logPath + ".console"); err == nil {
 		fmt.Fprintf(log, "\nKernel console:\n%s", console)
 		os.Remove(m.logPath + ".console")
 	}
@@ -226,8 +232,8 @@ func (m *virtualMachine) runOnce(ctx context.Context) (results []testResult, sta
 	switch {
 	case ctx.Err() != nil:
 		return results, started, fmt.Errorf("aborted (time limit %s): %w", hint.Duration(m.timeout), ctx.Err())
-	case err != nil:
-		return results, started, fmt.Errorf("%s: %w", m.arch.qemu, err)
+	case exitErr != nil:
+		return results, started, fmt.Errorf("%s: %w", m.arch.qemu, exitErr)
 	case !done:
 		return results, started, errIncompleteRun
 	}

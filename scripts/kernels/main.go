@@ -128,7 +128,7 @@ func run(ctx context.Context) error {
 			break
 		}
 
-		for _, name := range report.failedTests() {
+		for _, name := range report.testsWith(failed) {
 			logProgress("%s: FAIL %s", report.kernel, name)
 		}
 		if report.err != nil {
@@ -138,7 +138,7 @@ func run(ctx context.Context) error {
 
 	fmt.Print(formatSummary(reports))
 	for _, report := range reports {
-		if report.err != nil || len(report.failedTests()) > 0 {
+		if report.err != nil || report.count(failed) > 0 {
 			return fmt.Errorf("some tests failed or did not finish; see the logs in %s", logDir)
 		}
 	}
@@ -151,8 +151,12 @@ func (m *virtualMachine) test(ctx context.Context, k kernel) kernelReport {
 	if err != nil {
 		return kernelReport{kernel: k.name, err: err}
 	}
-	version, err := m.buildInitramfs(root)
+	version, imagePath, err := findKernel(root)
 	if err != nil {
+		return kernelReport{err: err}
+	}
+	m.kernelPath = imagePath
+	if err := m.buildInitramfs(root, version); err != nil {
 		return kernelReport{kernel: version, err: err}
 	}
 
@@ -166,18 +170,22 @@ func logProgress(format string, args ...any) { fmt.Fprintf(os.Stderr, format+"\n
 
 // selectKernels returns the kernels in a comma-separated list of names, or all kernels if the list is empty.
 func selectKernels(list string) ([]kernel, error) {
+	if list == "" {
+		return kernels, nil
+	}
+
 	names := strings.Split(list, ",")
 	var known []string
 	var selected []kernel
 	for _, k := range kernels {
 		known = append(known, k.name)
-		if list == "" || slices.Contains(names, k.name) {
+		if slices.Contains(names, k.name) {
 			selected = append(selected, k)
 		}
 	}
 
 	for _, name := range names {
-		if list != "" && !slices.Contains(known, name) {
+		if !slices.Contains(known, name) {
 			return nil, fmt.Errorf("unknown kernel %q; use one of %s", name, strings.Join(known, ", "))
 		}
 	}
@@ -208,20 +216,12 @@ type kernelReport struct {
 	err      error
 }
 
-func (r kernelReport) count(s testStatus) int {
-	n := 0
+func (r kernelReport) count(s testStatus) int { return len(r.testsWith(s)) }
+
+// testsWith returns the names of the tests that have the given status.
+func (r kernelReport) testsWith(s testStatus) (names []string) {
 	for _, result := range r.results {
 		if result.status == s {
-			n++
-		}
-	}
-	return n
-}
-
-func (r kernelReport) failedTests() []string {
-	var names []string
-	for _, result := range r.results {
-		if result.status == failed {
 			names = append(names, result.name)
 		}
 	}
@@ -236,16 +236,12 @@ func formatSummary(rows []kernelReport) string {
 		fmt.Fprintf(&b, "| %s | %d | %d | %d | %.1f |",
 			r.kernel, r.count(passed), r.count(failed), r.count(skipped), r.duration.Minutes())
 		if r.err != nil {
-			fmt.Fprintf(&b, " incomplete: %s |", strings.ReplaceAll(firstLine(r.err), "|", "/"))
+			firstLine, _, _ := strings.Cut(r.err.Error(), "\n")
+			fmt.Fprintf(&b, " incomplete: %s |", strings.ReplaceAll(firstLine, "|", "/"))
 		}
 		b.WriteString("\n")
 	}
 	return b.String()
-}
-
-func firstLine(err error) string {
-	line, _, _ := strings.Cut(err.Error(), "\n")
-	return line
 }
 
 var errIncompleteRun = errors.New("the virtual machine stopped before the tests finished")

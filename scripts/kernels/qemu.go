@@ -19,11 +19,12 @@ func qemuCommand(ctx context.Context, root, emulator string, args []string) (*ex
 		return nil, fmt.Errorf("found %d dynamic loaders in %s, want 1", len(loaders), root)
 	}
 
-	libraries := filepath.Dir(loaders[0])
-	cmd := exec.CommandContext(ctx, loaders[0], slices.Concat([]string{
-		"--library-path", libraries, filepath.Join(root, "usr/bin", emulator),
-		"-L", filepath.Join(root, "usr/share/qemu"), "-L", filepath.Join(root, "usr/share/seabios"),
-	}, args)...)
+	loader := loaders[0]
+	libraries := filepath.Dir(loader)
+	program := []string{"--library-path", libraries, filepath.Join(root, "usr/bin", emulator)}
+	firmware := []string{"-L", filepath.Join(root, "usr/share/qemu"), "-L", filepath.Join(root, "usr/share/seabios")}
+
+	cmd := exec.CommandContext(ctx, loader, slices.Concat(program, firmware, args)...)
 	cmd.Env = append(os.Environ(), "QEMU_MODULE_DIR="+filepath.Join(libraries, "qemu"))
 	return cmd, nil
 }

@@ -56,14 +56,8 @@ func startTapServer() (*tapServer, error) {
 	done := make(chan error)
 	go func() {
 		runtime.LockOSThread() // never unlocked, so the thread leaves the namespace by exiting
-		err := unix.Unshare(unix.CLONE_NEWNET)
-		if err == nil {
-			s.tap, err = createTap()
-		}
-		if err == nil {
-			config := net.ListenConfig{KeepAlive: -1} // connections must outlast a guest that loses the probes
-			listener, err = config.Listen(context.Background(), "tcp4", tapServerAddr)
-		}
+		var err error
+		listener, err = s.listenInNewNamespace()
 		done <- err
 	}()
 	if err := <-done; err != nil {
@@ -88,6 +82,20 @@ func startTapServer() (*tapServer, error) {
 	s.http.Handler = routes
 	go func() { _ = s.http.Serve(listener) }() // ends with close
 	return s, nil
+}
+
+// listenInNewNamespace moves the calling thread into a new network namespace, creates s.tap there, and listens on it.
+func (s *tapServer) listenInNewNamespace() (_ net.Listener, err error) {
+	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
+		return nil, err
+	}
+	s.tap, err = createTap()
+	if err != nil {
+		return nil, err
+	}
+
+	config := net.ListenConfig{KeepAlive: -1} // connections must outlast a guest that loses the probes
+	return config.Listen(context.Background(), "tcp4", tapServerAddr)
 }
 
 // createTap creates a tap device with the address tapServerIP, in the namespace of the calling thread.

@@ -71,10 +71,11 @@ func flagTable(flags, omit []cli.Flag) string {
 func flagRow(f cli.DocGenerationFlag) []string {
 	var names []string
 	for _, name := range f.Names() {
-		if len(name) > 1 { // a long name gets a second hyphen
-			name = "-" + name
+		hyphens := "-"
+		if len(name) > 1 {
+			hyphens = "--"
 		}
-		names = append(names, "-"+name)
+		names = append(names, hyphens+name)
 	}
 
 	synopsis := strings.Join(names, ", ")

@@ -35,16 +35,19 @@ func Check(t testing.TB, topic, section, text string) {
 	}
 
 	want, err := replaceSection(string(page), section, text)
-	switch {
-	case err != nil:
+	if err != nil {
 		t.Fatalf("regenerate %s: %v", path, err)
-	case want == string(page):
-	case os.Getenv(updateEnv) == "":
+	}
+	if want == string(page) {
+		return
+	}
+
+	if os.Getenv(updateEnv) == "" {
 		t.Errorf("%s: the section %q is out of date; run `make references`", path, section)
-	default:
-		if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		return
+	}
+	if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
+		t.Fatal(err)
 	}
 }
 

@@ -53,22 +53,20 @@ func terminalHTML(screen string) string {
 	b.WriteString(`<meta charset="utf-8"><body style="margin:14px;background:#1d1f21;color:#ddd">`)
 	b.WriteString(`<pre style="font:14px/18px 'DejaVu Sans Mono',monospace"><span>`)
 
-	// An escape sequence such as ESC[1m sets the attributes of the text after it. Each part but the first thus begins
-	// with the attributes and an "m".
-	for i, part := range strings.Split(screen, "\x1b[") {
-		if i > 0 {
-			var attributes string
-			attributes, part, _ = strings.Cut(part, "m")
-			switch strings.TrimPrefix(attributes, "0;") {
-			case "1": // bold
-				b.WriteString(`</span><span style="font-weight:bold;color:#fff">`)
-			case "7": // reverse video
-				b.WriteString(`</span><span style="background:#ddd;color:#1d1f21">`)
-			case "0": // normal
-				b.WriteString(`</span><span>`)
-			}
+	// An escape sequence such as ESC[1m sets the attributes of the text after it.
+	parts := strings.Split(screen, "\x1b[")
+	b.WriteString(html.EscapeString(parts[0]))
+	for _, part := range parts[1:] {
+		attributes, text, _ := strings.Cut(part, "m")
+		switch strings.TrimPrefix(attributes, "0;") {
+		case "1": // bold
+			b.WriteString(`</span><span style="font-weight:bold;color:#fff">`)
+		case "7": // reverse video
+			b.WriteString(`</span><span style="background:#ddd;color:#1d1f21">`)
+		case "0": // normal
+			b.WriteString(`</span><span>`)
 		}
-		b.WriteString(html.EscapeString(part))
+		b.WriteString(html.EscapeString(text))
 	}
 	return b.String()
 }

@@ -130,24 +130,20 @@ func parseFlags() (seeded []*comparison, busy []*busyComparison, err error) {
 	// If a connection is dropped without a reset, the sender waits five minutes for the reply to a command.
 	*timeout = cmp.Or(*timeout, 5*time.Minute+8*time.Hour/time.Duration(*scale))
 
-	add := func(n int) {
-		seeded = append(seeded, &comparison{name: strconv.Itoa(n), situation: delivery.Choose(*seed, n)})
-	}
 	if *only == "" {
 		for i := range *count {
-			add(i + 1)
+			seeded = append(seeded, seededComparison(i+1))
 		}
+		return seeded, allBusyComparisons(), nil
 	}
 
-	for item := range strings.SplitSeq(cmp.Or(*only, "busy"), ",") {
+	for item := range strings.SplitSeq(*only, ",") {
 		n, err := strconv.Atoi(item)
 		switch {
 		case err == nil && n > 0:
-			add(n)
+			seeded = append(seeded, seededComparison(n))
 		case item == "busy":
-			for _, name := range slices.Sorted(maps.Keys(delivery.BusySituations)) {
-				busy = append(busy, &busyComparison{name: name})
-			}
+			busy = append(busy, allBusyComparisons()...)
 		case delivery.BusySituations[item].IsBusy():
 			busy = append(busy, &busyComparison{name: item})
 		default:
@@ -157,16 +153,29 @@ func parseFlags() (seeded []*comparison, busy []*busyComparison, err error) {
 	return seeded, busy, nil
 }
 
+// seededComparison returns the comparison for situation n of -seed.
+func seededComparison(n int) *comparison {
+	return &comparison{name: strconv.Itoa(n), situation: delivery.Choose(*seed, n)}
+}
+
+func allBusyComparisons() (busy []*busyComparison) {
+	for _, name := range slices.Sorted(maps.Keys(delivery.BusySituations)) {
+		busy = append(busy, &busyComparison{name: name})
+	}
+	return busy
+}
+
 // buildAgent returns the path of the agent for source, which is a binary, a source directory or a git revision. It
 // builds the latter two in dir, with the agent's pauses divided by -scale.
 func buildAgent(ctx context.Context, source, dir string) (string, error) {
 	info, err := os.Stat(source)
-	if err == nil && !info.IsDir() {
+	isRevision := err != nil
+	if !isRevision && !info.IsDir() {
 		return filepath.Abs(source)
 	}
 
 	var steps [][]string
-	if err != nil { // not a file or directory, so export the revision first
+	if isRevision { // export its files first
 		archive := filepath.Join(dir, "source.tar")
 		steps = [][]string{{"git", "archive", "-o", archive, source}, {"tar", "-xf", archive, "-C", dir}}
 		source = dir

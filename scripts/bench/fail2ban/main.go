@@ -141,7 +141,7 @@ func (b *bench) compareReplay(ctx context.Context) error {
 
 	dir := b.fail2ban.LogDir()
 	for name, text := range map[string][]byte{
-		"small.log": day[:len(log.Lines[0])+1], // the first line
+		"small.log": []byte(log.Lines[0] + "\n"),
 		"day.log":   day,
 		"storm.log": attackLog.Bytes(),
 	} {
@@ -233,7 +233,8 @@ func (b *bench) compareLive(ctx context.Context) error {
 	}
 	defer stop()
 
-	agentBefore, err := lab.ProcessCPU(agentPID)
+	agentClock := func() (time.Duration, error) { return lab.ProcessCPU(agentPID) }
+	agentBefore, err := agentClock()
 	if err != nil {
 		return err
 	}
@@ -253,7 +254,7 @@ func (b *bench) compareLive(ctx context.Context) error {
 	}
 	writeTime := time.Since(start)
 
-	agent, fail2ban, err := b.awaitBlocks(ctx, client, agentPID, start)
+	agent, fail2ban, err := b.awaitBlocks(ctx, client, agentClock, start)
 	if err != nil {
 		return err
 	}
@@ -287,37 +288,29 @@ func (b *bench) compareLive(ctx context.Context) error {
 }
 
 // awaitBlocks polls both programs at the same rate until each has blocked all sources, or until ctx ends.
-func (b *bench) awaitBlocks(ctx context.Context, client *control.Client, agentPID int,
+func (b *bench) awaitBlocks(ctx context.Context, client *control.Client, agentClock cpuClock,
 	start time.Time) (agent, fail2ban progress, err error) {
 	for !agent.isDone() || !fail2ban.isDone() {
 		if !agent.isDone() {
 			var status control.Status
 			err = client.Get(ctx, "/v1/status", nil, &status)
-			if ctx.Err() != nil {
+			if ctx.Err() != nil { // the timeout is a result, not an error
 				break
 			}
 			if err != nil {
 				return agent, fail2ban, err
 			}
 
-			agent.blocked = status.Blocks.Blocks
-			if agent.blocked >= b.sources {
-				agent.elapsed = time.Since(start)
-				agent.cpu, err = lab.ProcessCPU(agentPID)
-				if err != nil {
-					return agent, fail2ban, err
-				}
+			agent, err = b.measureProgress(status.Blocks.Blocks, start, agentClock)
+			if err != nil {
+				return agent, fail2ban, err
 			}
 		}
 
 		if !fail2ban.isDone() {
-			fail2ban.blocked = b.fail2ban.BanCount()
-			if fail2ban.blocked >= b.sources {
-				fail2ban.elapsed = time.Since(start)
-				fail2ban.cpu, err = b.fail2ban.CPUTime()
-				if err != nil {
-					return agent, fail2ban, err
-				}
+			fail2ban, err = b.measureProgress(b.fail2ban.BanCount(), start, b.fail2ban.CPUTime)
+			if err != nil {
+				return agent, fail2ban, err
 			}
 		}
 
@@ -327,6 +320,19 @@ func (b *bench) awaitBlocks(ctx context.Context, client *control.Client, agentPI
 		time.Sleep(20 * time.Millisecond)
 	}
 	return agent, fail2ban, nil
+}
+
+// A cpuClock returns the CPU time that a program has used so far.
+type cpuClock func() (time.Duration, error)
+
+// measureProgress returns the progress of a program that has blocked the given number of sources since start.
+func (b *bench) measureProgress(blocked int, start time.Time, cpuTime cpuClock) (p progress, err error) {
+	p.blocked = blocked
+	if blocked >= b.sources {
+		p.elapsed = time.Since(start)
+		p.cpu, err = cpuTime()
+	}
+	return p, err
 }
 
 const (

@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"sync"
 	"sync/atomic"
@@ -136,7 +137,8 @@ func runBots(ctx context.Context, host *lab.Host, f flood) botCounts {
 			for ctx.Err() == nil {
 				// If rejected bots retried at once, the result would depend mostly on the speed of the machine.
 				retryAt := time.Now().Add(randomDuration(5*time.Second, 10*time.Second))
-				if !attempt() {
+				wasGreeted := attempt()
+				if !wasGreeted {
 					harness.Sleep(ctx, time.Until(retryAt))
 				}
 			}
@@ -161,5 +163,6 @@ func sendSpoofedSYNs(ctx context.Context, h *lab.Host, f flood) (int, error) {
 		}
 		total += sent
 	}
-	return int(float64(total)/time.Since(start).Seconds() + 0.5), nil
+	rate := float64(total) / time.Since(start).Seconds()
+	return int(math.Round(rate)), nil
 }

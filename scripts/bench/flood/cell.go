@@ -108,22 +108,32 @@ func (c cell) run(ctx context.Context) (result, error) {
 	}
 
 	r := &rig{cell: c, messages: planMessages(c.Flood, c.Duration)}
-	var res result
-	err = r.startMailHost(ctx, l)
-	if err == nil {
-		err = r.startDefense(ctx, l.Dir())
+	res, runErr := r.runSteps(ctx, l)
+	saveErr := saveLogs(c, l.Dir(), res) // the logs matter most after a failure
+	return res, errors.Join(runErr, saveErr)
+}
+
+// runSteps takes the steps that the comment on cell lists. After an error, it returns what has been measured so far.
+func (r *rig) runSteps(ctx context.Context, l *lab.Lab) (res result, err error) {
+	if err := r.startMailHost(ctx, l); err != nil {
+		return res, err
 	}
-	if err == nil {
-		res, err = r.measure(ctx)
-	}
-	if err == nil {
-		err = r.verifyAttack(res)
-	}
-	if err == nil && r.queues != nil {
-		res.Drained, err = r.queues.Drain(ctx)
+	if err := r.startDefense(ctx, l.Dir()); err != nil {
+		return res, err
 	}
 
-	return res, errors.Join(err, saveLogs(c, l.Dir(), res))
+	res, err = r.measure(ctx)
+	if err != nil {
+		return res, err
+	}
+	if err := r.verifyAttack(res); err != nil {
+		return res, err
+	}
+
+	if r.queues != nil {
+		res.Drained, err = r.queues.Drain(ctx)
+	}
+	return res, err
 }
 
 // startMailHost creates the network, starts the resolver and the MTA, and delivers the mail of the known senders.
@@ -257,7 +267,7 @@ func (r *rig) measure(ctx context.Context) (result, error) {
 
 	// Count the blocked addresses among those that the bots have used.
 	sources := res.Bots.Attempts
-	if !f.IPv6 {
+	if !f.IPv6 { // each IPv6 attempt has a new address, but the IPv4 addresses repeat
 		sources = min(sources, f.Sources)
 	}
 	res.KeptOut = keptOut
@@ -290,18 +300,20 @@ func (r *rig) awaitAllBlocked(ctx context.Context, start time.Time) time.Duratio
 
 // blocks returns what the defense currently blocks, and the number of clients that flood protection keeps out.
 func (r *rig) blocks(ctx context.Context) (blocked *bart.Lite, keptOut int, err error) {
-	switch {
-	case r.fail2ban != nil:
+	if r.fail2ban != nil {
 		blocked, err = bannedPrefixes(r.fail2ban)
-	case r.agent != nil:
-		status, statusErr := r.agent.Status(ctx)
-		if statusErr != nil {
-			return nil, 0, fmt.Errorf("get the agent's status: %w", statusErr)
-		}
-		keptOut = r.agent.floodStatus(status).KeptOut
-		blocked, err = r.agent.blockedPrefixes(ctx)
+		return blocked, 0, err
 	}
-	return blocked, keptOut, err
+	if r.agent == nil {
+		return nil, 0, nil
+	}
+
+	status, err := r.agent.Status(ctx)
+	if err != nil {
+		return nil, 0, fmt.Errorf("get the agent's status: %w", err)
+	}
+	blocked, err = r.agent.blockedPrefixes(ctx)
+	return blocked, r.agent.floodStatus(status).KeptOut, err
 }
 
 // verifyAttack returns an error if the bots did not reach the server, or did not saturate a server without a defense.

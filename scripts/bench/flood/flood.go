@@ -139,7 +139,7 @@ func parseFlood(text string) (flood, error) {
 		Port:         25,
 	}
 	if kind == "backscatter" {
-		f.NamedPercent = 95
+		f.NamedPercent = 95 // bounces come from real mail servers
 	}
 	for _, option := range options {
 		name, value, _ := strings.Cut(option, "=")

@@ -88,13 +88,14 @@ func (r *resolver) reply(query *dns.Msg) *dns.Msg {
 	// Any other name exists only if it is the reverse name of a client with a PTR record.
 	addr := addrOfPTRName(name)
 	found := r.nameOf(addr)
-	switch {
-	case found.lame: // the client's reverse zone does not respond
+	if found.lame { // the client's reverse zone does not respond
 		return nil
+	}
+	switch {
 	case found.host == "":
 		reply.Rcode = dns.RcodeNameError
 	case question.Qtype == dns.TypePTR:
-		r.forward.Store(dns.Fqdn(found.host), addr)
+		r.forward.Store(dns.Fqdn(found.host), addr) // for the query that confirms the name
 		reply.Answer = []dns.RR{&dns.PTR{Hdr: header, Ptr: dns.Fqdn(found.host)}}
 	}
 	return reply

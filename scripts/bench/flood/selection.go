@@ -73,7 +73,8 @@ func (s selection) cells() (cells []cell, skipped []string, err error) {
 	}
 
 	for _, f := range floods {
-		for i, server := range strings.Split(cmp.Or(f.Server, s.servers, serverPostfix), ",") {
+		servers := cmp.Or(f.Server, s.servers, serverPostfix)
+		for i, server := range strings.Split(servers, ",") {
 			if err := checkChoice(server, serverPostfix, serverExim, serverContainer); err != nil {
 				return nil, nil, fmt.Errorf("server %q: %w", server, err)
 			}
@@ -142,7 +143,6 @@ func parseDefenses(list, agents string) ([]defense, error) {
 
 // parseDefense returns the defense with the given name, which is one of those in defensesUsage.
 func parseDefense(name string, agentPaths map[string]string) (d defense, err error) {
-	agentName := "mxshield"
 	switch name {
 	case "none":
 		return defense{Name: name}, nil
@@ -150,6 +150,11 @@ func parseDefense(name string, agentPaths map[string]string) (d defense, err err
 		return defense{Name: name, Fail2ban: true}, nil
 	case "postscreen":
 		return defense{Name: name, Postscreen: true}, nil
+	}
+
+	// All other defenses run an agent.
+	agentName := "mxshield"
+	switch name {
 	case "auto": // the name that earlier releases used
 		d = defense{Name: agentName}
 	case "off":

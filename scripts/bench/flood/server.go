@@ -103,7 +103,8 @@ func (m *mailServer) writeHistory(c cell) error {
 	for age := c.Flood.HistoryDays; age > 0; age-- {
 		day := time.Now().AddDate(0, 0, -age)
 		for n := range knownSenders {
-			log.WriteString(harness.LoggedMessage(c.serverKind(), day, age*knownSenders+n, c.Flood.senderAddr(n)))
+			messageID := age*knownSenders + n
+			log.WriteString(harness.LoggedMessage(c.serverKind(), day, messageID, c.Flood.senderAddr(n)))
 		}
 	}
 	return os.WriteFile(m.LogPath(), []byte(log.String()), 0o644)
@@ -112,7 +113,7 @@ func (m *mailServer) writeHistory(c cell) error {
 // prefork makes Postfix start 90 of its 100 processes, so that the first seconds of the flood depend less on how fast
 // the machine starts programs. Idle processes exit after 100 s.
 func (m *mailServer) prefork(ctx context.Context, port uint16) error {
-	loopback := netip.AddrFrom4([4]byte{127, 0, 0, 1})
+	loopback := netip.MustParseAddr("127.0.0.1")
 	// Postfix needs a process for each open session, so all sessions stay open until prefork returns.
 	for range 90 {
 		conn, err := dial(ctx, m.host, loopback, netip.AddrPortFrom(loopback, port), harness.SetupTimeout)
@@ -155,7 +156,7 @@ func (m *mailServer) verifySaturated() error {
 func (m *mailServer) verifyPostscreen(ctx context.Context, n *network, f flood) error {
 	options := lab.PregreetOptions{Talk: lab.Talk{Connect: 10 * time.Second, Reply: harness.SetupTimeout}}
 	got := lab.Pregreet(ctx, n.bots, probeAddr, netip.AddrPortFrom(lab.MX4, 25), options)
-	if got.Ended != 1 {
+	if got.Ended != 1 { // sessions that the server has closed
 		return fmt.Errorf("postscreen did not drop a client that pregreets: %+v", got)
 	}
 	if f.isSubmission() {

@@ -39,10 +39,14 @@ func (s *session) awaitGreeting(timeout time.Duration) {
 // expect reads a reply, whose last line must start with the given digits.
 func (s *session) expect(code string) {
 	for s.err == nil {
-		var line string
-		line, s.err = s.in.ReadString('\n')
+		line, err := s.in.ReadString('\n')
+		if err != nil {
+			s.err = err
+			return
+		}
+
 		isContinued := len(line) > 3 && line[3] == '-' // as in "250-PIPELINING"
-		if s.err != nil || isContinued {
+		if isContinued {
 			continue
 		}
 		if !strings.HasPrefix(line, code) {

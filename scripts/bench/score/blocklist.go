@@ -59,7 +59,8 @@ func lastOffset(t time.Time) time.Duration {
 func (l *blocklist) blocksAt(a netip.Addr, login bool, at time.Time) []replayBlock {
 	var blocks []replayBlock
 	for _, b := range l.blocks[traffic.SourcePrefix(a)] {
-		if b.covers(a, login) && at.After(b.At) && !at.After(b.end()) {
+		isInForce := at.After(b.At) && !at.After(b.end())
+		if isInForce && b.covers(a, login) {
 			blocks = append(blocks, b)
 		}
 	}
@@ -96,8 +97,12 @@ func (l *blocklist) Enter(a netip.Addr, login bool, now time.Duration) bool {
 // delivered its message. Letting the next attempt take its place saves a round of the simulation.
 func trialAdmits(b replayBlock, at, lastAdmitted time.Time) bool {
 	return slices.ContainsFunc(b.Trials, func(t replayTrial) bool {
+		if at.Before(t.From) {
+			return false
+		}
+		isWithinPeriod := !at.After(t.Until)
 		isUnused := lastAdmitted.Before(t.From)
-		return !at.Before(t.From) && (isUnused || !at.After(t.Until))
+		return isWithinPeriod || isUnused
 	})
 }
 
@@ -106,7 +111,8 @@ func trialAdmits(b replayBlock, at, lastAdmitted time.Time) bool {
 func (l *blocklist) Leave(a netip.Addr, login bool, from, to time.Duration) (cut time.Duration, ok bool) {
 	cut = to
 	for _, b := range l.blocks[traffic.SourcePrefix(a)] {
-		if b.covers(a, login) && !b.At.Before(loggedTime(from)) {
+		isNew := !b.At.Before(loggedTime(from))
+		if isNew && b.covers(a, login) {
 			cut = min(cut, lastOffset(b.At))
 		}
 	}

@@ -86,11 +86,10 @@ func (b *buildPair) writeConfigs(hosts []traffic.Host) error {
 // resolveAgent returns the path of the agent binary for spec, building it if necessary. spec is a binary, a source
 // directory or a git revision.
 func resolveAgent(ctx context.Context, dir, spec string) (string, error) {
-	info, err := os.Stat(spec)
-	if err == nil && !info.IsDir() {
-		return filepath.Abs(spec)
-	}
-	if err == nil {
+	if info, err := os.Stat(spec); err == nil {
+		if !info.IsDir() {
+			return filepath.Abs(spec)
+		}
 		path := filepath.Join(dir, "agent")
 		return path, goBuild(ctx, spec, path)
 	}

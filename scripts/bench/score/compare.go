@@ -27,7 +27,7 @@ func (b *buildPair) compare(ctx context.Context, o options, progress io.Writer) 
 	var c comparison
 	for i := range o.seedCount {
 		seed := o.seed + uint64(i)
-		log, err := b.generateLog(o, seed)
+		log, err := b.generateLogAndConfigs(o, seed)
 		if err != nil {
 			return nil, err
 		}
@@ -126,14 +126,9 @@ func (c *comparison) report(out io.Writer, scripted bool) (worse []string) {
 			continue
 		}
 
-		var values [2][]float64
-		for build, logs := range c.statsByLog {
-			for _, byRole := range logs {
-				values[build] = append(values[build], m.value(sumRoles(byRole)))
-			}
-		}
-
-		diff := pairedDifference(values[oldBuild], values[newBuild])
+		oldValues := c.valuesByLog(m, oldBuild)
+		newValues := c.valuesByLog(m, newBuild)
+		diff := pairedDifference(oldValues, newValues)
 		verdict := "same"
 		switch diff.sign() {
 		case -1:
@@ -145,12 +140,20 @@ func (c *comparison) report(out io.Writer, scripted bool) (worse []string) {
 			}
 		}
 		fmt.Fprintf(w, "%s\t%.1f\t%.1f\t%+.2f\t%.2f\t%s\t\n",
-			m.name, mean(values[oldBuild]), mean(values[newBuild]), diff.mean, diff.standardError, verdict)
+			m.name, mean(oldValues), mean(newValues), diff.mean, diff.standardError, verdict)
 	}
 	w.Flush()
 
 	c.printNotes(out, scripted)
 	return worse
+}
+
+// valuesByLog returns the value of a metric that one build has reached in each log.
+func (c *comparison) valuesByLog(m metric, build int) (values []float64) {
+	for _, byRole := range c.statsByLog[build] {
+		values = append(values, m.value(sumRoles(byRole)))
+	}
+	return values
 }
 
 // printNotes prints the size of the comparison and its limitations.

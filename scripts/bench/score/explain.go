@@ -25,7 +25,7 @@ type firstLogResult struct {
 }
 
 func (b *buildPair) simulateFirstLog(ctx context.Context, o options) (*firstLogResult, error) {
-	log, err := b.generateLog(o, o.seed)
+	log, err := b.generateLogAndConfigs(o, o.seed)
 	if err != nil {
 		return nil, err
 	}

@@ -11,12 +11,13 @@ import (
 // blocks must be in chronological order. A block counts in full even if it let single connections through as trials.
 func lockedOutTime(blocks []replayBlock, begin, end time.Time) time.Duration {
 	var total time.Duration
+	countedUntil := begin // keeps overlapping blocks from being counted twice
 	for _, b := range blocks {
-		from := slices.MaxFunc([]time.Time{b.At, begin}, time.Time.Compare)
+		from := slices.MaxFunc([]time.Time{b.At, countedUntil}, time.Time.Compare)
 		until := slices.MinFunc([]time.Time{b.end(), end}, time.Time.Compare)
 		if until.After(from) {
 			total += until.Sub(from)
-			begin = until // so that overlapping blocks are not counted twice
+			countedUntil = until
 		}
 	}
 	return total
@@ -32,7 +33,8 @@ func withoutOldProbation(h traffic.Host, blocks []replayBlock) []replayBlock {
 	source := traffic.SourcePrefix(h.Prefix.Addr())
 	return slices.DeleteFunc(slices.Clone(blocks), func(b replayBlock) bool {
 		isNetwork := b.Prefix.Bits() < source.Bits()
-		return b.Scope == "mx" && b.Cause != "trap" && !isNetwork && earlierMailDays(h, b.At) >= 2
+		isPort25Only := b.Scope == "mx"
+		return isPort25Only && b.Cause != "trap" && !isNetwork && earlierMailDays(h, b.At) >= 2
 	})
 }
 

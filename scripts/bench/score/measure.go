@@ -94,24 +94,28 @@ func evaluateHost(unblocked, filtered traffic.Host, blocks []replayBlock, firstD
 	isMeasured := func(at int) bool { return at >= begin }
 
 	if unblocked.Attacker {
-		return stats{
+		s := stats{
 			attackers:           1,
-			missedAttackers:     1 - min(1, len(hostBlocks)), // 1 if it has no block
 			offences:            countFunc(filtered.Offences, func(o traffic.Offence) bool { return isMeasured(o.At) }),
 			offencesBeforeBlock: []int{countOffencesBeforeBlock(filtered.Offences, hostBlocks)},
 		}
+		if len(hostBlocks) == 0 {
+			s.missedAttackers = 1
+		}
+		return s
 	}
 
-	s := stats{
-		legitimateHosts: 1,
-		falsePositives:  min(1, len(blocksSince(hostBlocks, firstDay))), // 1 if it has any
-		lostLogins:      countFunc(unblocked.Logins, isMeasured) - countFunc(filtered.Logins, isMeasured),
+	s := stats{legitimateHosts: 1}
+	if len(blocksSince(hostBlocks, firstDay)) > 0 {
+		s.falsePositives = 1
 	}
+	s.lostLogins = countFunc(unblocked.Logins, isMeasured) - countFunc(filtered.Logins, isMeasured)
+
 	end := logTime(days * secondsPerDay)
 	s.lockedOut = lockedOutTime(hostBlocks, logTime(begin), end)
 	s.lockedOutWithoutOldProbation = lockedOutTime(withoutOldProbation(filtered, hostBlocks), logTime(begin), end)
 
-	for _, delay := range filtered.Late {
+	for _, delay := range filtered.Late { // each message would have arrived at delay.At, and was delay.By seconds late
 		for i, hours := range delayHours {
 			if delay.By >= hours*3600 && isMeasured(delay.At) {
 				s.delayedMessages[i]++

@@ -51,7 +51,7 @@ func (b *buildPair) parseEvents(t *testing.T, lines []string) map[netip.Prefix]m
 // the ground truth.
 func (b *buildPair) checkEventsMatchTruth(t *testing.T, o options) {
 	t.Helper()
-	log, err := b.generateLog(o, o.seed)
+	log, err := b.generateLogAndConfigs(o, o.seed)
 	if err != nil {
 		t.Fatal(err)
 	}

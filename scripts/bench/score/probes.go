@@ -33,15 +33,17 @@ func withProbes(lines []string, attempts []blockedAttempt) []string {
 			lines = lines[1:]
 		}
 
-		// If the attempt is a trial, the real session follows. It must begin at the same time as its probe did, so it
-		// needs a connect line, which some sessions lack.
-		hasConnect := attempt.isTrial && len(lines) > 0 && strings.Contains(lines[0], ": connect from ")
-		if !hasConnect {
-			merged = append(merged, header+connectLine(attempt))
-		}
 		if !attempt.isTrial {
 			rejection := header + fmt.Sprintf(probeRejection, attempt.addr)
-			merged = append(merged, rejection, rejection, rejection)
+			merged = append(merged, header+connectLine(attempt), rejection, rejection, rejection)
+			continue
+		}
+
+		// The real session of the trial follows. It must begin at the same time as its probe did, so it needs a
+		// connect line, which some sessions lack.
+		hasConnect := len(lines) > 0 && strings.Contains(lines[0], ": connect from ")
+		if !hasConnect {
+			merged = append(merged, header+connectLine(attempt))
 		}
 	}
 	return append(merged, lines...)

@@ -17,8 +17,8 @@ import (
 
 // This file runs `mxshield-agent replay`, which reads a mail log and prints the blocks that the agent would have made.
 
-// generateLog generates a synthetic log and writes the matching config files for both builds.
-func (b *buildPair) generateLog(o options, seed uint64) (l *traffic.Log, err error) {
+// generateLogAndConfigs generates a synthetic log and writes the matching config files for both builds.
+func (b *buildPair) generateLogAndConfigs(o options, seed uint64) (l *traffic.Log, err error) {
 	if o.useScriptedHosts {
 		l, err = traffic.New(traffic.Options{Seed: seed, Lines: 100_000})
 	} else {
@@ -44,6 +44,15 @@ func (b *buildPair) writeLog(lines []string, build int) (path string, err error)
 		_ = w.WriteByte('\n')
 	}
 	return path, errors.Join(w.Flush(), f.Close())
+}
+
+// replayLines writes the lines to a file, and returns the blocks that a build would make for them.
+func (b *buildPair) replayLines(ctx context.Context, build int, lines []string) ([]replayBlock, error) {
+	path, err := b.writeLog(lines, build)
+	if err != nil {
+		return nil, err
+	}
+	return b.replay(ctx, build, path)
 }
 
 // replay runs the replay command of the old or the new build, and returns the blocks that it would have made.

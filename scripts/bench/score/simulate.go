@@ -46,22 +46,21 @@ const maxSimulationRounds = 24
 //
 // Logs of scripted hosts do not record which host produced each line, so they are replayed only once.
 func (b *buildPair) simulate(ctx context.Context, build int, log *traffic.Log, scripted bool) (*replayOutcome, error) {
+	if scripted {
+		blocks, err := b.replayLines(ctx, build, log.Lines)
+		if err != nil {
+			return nil, err
+		}
+		return &replayOutcome{blocks: blocks, log: log}, nil
+	}
+
 	outcome := &replayOutcome{log: log}
 	lines := log.Lines
-	givesTrials := false
+	givesTrials := false // whether any round has shown a trial
 	for range maxSimulationRounds {
-		path, err := b.writeLog(lines, build)
+		blocks, err := b.replayLines(ctx, build, lines)
 		if err != nil {
 			return nil, err
-		}
-		blocks, err := b.replay(ctx, build, path)
-		if err != nil {
-			return nil, err
-		}
-
-		if scripted {
-			outcome.blocks = blocks
-			break
 		}
 		outcome.unsettled = changedPrefixes(outcome.blocks, blocks)
 		outcome.blocks = blocks
@@ -69,6 +68,7 @@ func (b *buildPair) simulate(ctx context.Context, build int, log *traffic.Log, s
 			break
 		}
 
+		// While the log is regenerated, the firewall records the attempts of blocked clients.
 		firewall := newBlocklist(log.Truth.Hosts, blocks)
 		outcome.log = log.WithFirewall(firewall)
 		lines = outcome.log.Lines
@@ -82,24 +82,22 @@ func (b *buildPair) simulate(ctx context.Context, build int, log *traffic.Log, s
 
 // changedPrefixes returns the prefixes that have different blocks or trials in two rounds.
 func changedPrefixes(previous, current []replayBlock) []netip.Prefix {
-	type history struct{ previous, current []replayBlock }
-	byPrefix := map[netip.Prefix]history{}
-	for _, b := range previous {
-		h := byPrefix[b.Prefix]
-		h.previous = append(h.previous, b)
-		byPrefix[b.Prefix] = h
-	}
-	for _, b := range current {
-		h := byPrefix[b.Prefix]
-		h.current = append(h.current, b)
-		byPrefix[b.Prefix] = h
-	}
+	previousByPrefix := groupByPrefix(previous)
+	currentByPrefix := groupByPrefix(current)
 
 	var changed []netip.Prefix
-	for prefix, h := range byPrefix {
-		if !slices.EqualFunc(h.previous, h.current, replayBlock.hasSameEffect) {
+	for prefix := range groupByPrefix(slices.Concat(previous, current)) {
+		if !slices.EqualFunc(previousByPrefix[prefix], currentByPrefix[prefix], replayBlock.hasSameEffect) {
 			changed = append(changed, prefix)
 		}
 	}
 	return changed
+}
+
+func groupByPrefix(blocks []replayBlock) map[netip.Prefix][]replayBlock {
+	byPrefix := map[netip.Prefix][]replayBlock{}
+	for _, b := range blocks {
+		byPrefix[b.Prefix] = append(byPrefix[b.Prefix], b)
+	}
+	return byPrefix
 }

@@ -213,9 +213,10 @@ func (t table) collect(cells []cell) grid {
 
 	g := grid{values: map[position][]float64{}, baselineRows: map[string]string{}}
 	for _, c := range cells {
-		value, ok := c.metrics[t.metric]
+		value, hasMetric := c.metrics[t.metric]
 		column := c.keys[t.columnKey]
-		if c.name != t.benchmark || !ok || !t.includesCell(c, column) {
+		isShown := c.name == t.benchmark && hasMetric && t.includesCell(c, column)
+		if !isShown {
 			continue
 		}
 
@@ -258,7 +259,8 @@ func (t table) renderMarkdown(cells []cell) string {
 			header += " ratio |"
 		}
 	}
-	fmt.Fprintf(&b, "%s\n|%s\n", header, strings.Repeat("---|", strings.Count(header, "|")-1))
+	fieldCount := strings.Count(header, "|") - 1
+	fmt.Fprintf(&b, "%s\n|%s\n", header, strings.Repeat("---|", fieldCount))
 
 	for _, row := range g.rows {
 		fmt.Fprintf(&b, "| %s |", row)

@@ -116,13 +116,16 @@ func (j Job) Run(ctx context.Context, l *lab.Lab) (result Result, err error) {
 		submitted: map[string]time.Time{},
 		finished:  map[string]string{},
 	}
-	err = r.start(ctx)
-	if err == nil && r.IsBusy() {
-		result.Busy, err = r.measureBusy(ctx)
-	} else if err == nil {
-		result, err = r.measure(ctx)
+	defer func() { err = errors.Join(err, r.saveLogs()) }()
+	if err := r.start(ctx); err != nil {
+		return result, err
 	}
-	return result, errors.Join(err, r.saveLogs())
+
+	if r.IsBusy() {
+		result.Busy, err = r.measureBusy(ctx)
+		return result, err
+	}
+	return r.measure(ctx)
 }
 
 func (r *rig) path(host, name string) string { return filepath.Join(r.lab.Dir(), host, name) }
@@ -240,13 +243,13 @@ func (r *rig) measure(ctx context.Context) (Result, error) {
 		// The first ten seconds are for postscreen and the error delay, which are not scaled.
 		if needsFollowUp && time.Since(start) > 10*time.Second {
 			needsFollowUp = false
-			nextUser := addresses("user", r.Valid+1)[r.Valid:]
-			if err := r.submit(ctx, nextUser); err != nil {
+			nextUser := fmt.Sprintf("user%d@example.org", r.Valid+1)
+			if err := r.submit(ctx, []string{nextUser}); err != nil {
 				return result, err
 			}
 		}
 
-		r.update(&result)
+		r.updateResult(&result)
 		if needsFollowUp || r.isPending(result) {
 			lastPending = time.Now()
 		}
@@ -280,11 +283,12 @@ func (r *rig) restartAgents(ctx context.Context) error {
 	return nil
 }
 
-// update reads the mailboxes and the logs into the result. It stops counting trials once every valid recipient has a
-// copy, because later trials delay no mail.
-func (r *rig) update(result *Result) {
+// updateResult reads the mailboxes and the logs into the result. It stops counting trials once every valid recipient
+// has a copy, because later trials delay no mail.
+func (r *rig) updateResult(result *Result) {
 	validCount := len(r.submitted) - r.Stale
-	if len(result.Delays) < validCount {
+	arrivedCount := len(result.Delays) // as of the previous call
+	if arrivedCount < validCount {
 		result.Trials = r.countLogged(trialMessage)
 	}
 	result.Blocked = r.countLogged(blockMessage) > 0
@@ -295,7 +299,8 @@ func (r *rig) update(result *Result) {
 	for recipient, submitted := range r.submitted {
 		copies := r.arrivals(recipient)
 		if len(copies) > 0 {
-			result.Delays = append(result.Delays, slices.MinFunc(copies, time.Time.Compare).Sub(submitted))
+			firstCopy := slices.MinFunc(copies, time.Time.Compare)
+			result.Delays = append(result.Delays, firstCopy.Sub(submitted))
 		}
 		result.Outcomes[recipient] = outcomeOf(r.finished[recipient], len(copies))
 	}
@@ -346,8 +351,9 @@ func (r *rig) saveLogs() error {
 
 	errs := []error{os.MkdirAll(r.LogDir, 0o755)}
 	for name, path := range r.logs {
-		text, err := os.ReadFile(path)
-		errs = append(errs, err, os.WriteFile(filepath.Join(r.LogDir, name), text, 0o644))
+		text, readErr := os.ReadFile(path)
+		writeErr := os.WriteFile(filepath.Join(r.LogDir, name), text, 0o644)
+		errs = append(errs, readErr, writeErr)
 	}
 	return errors.Join(errs...)
 }

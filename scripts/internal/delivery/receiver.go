@@ -72,13 +72,16 @@ func (s Situation) receiverOptions(i int) lab.Options {
 // startMX starts the policy service, the mail server and, if the job has one, the agent of MX host i.
 func (r *rig) startMX(ctx context.Context, i int, clusterKey string) error {
 	host := r.topology.MX[i]
-	policy := harness.Policy{Filter: r.Filter, IsGreylisted: r.isGreylisted}
+	policy := harness.Policy{Filter: r.Filter, IsGreylisted: r.applyGreylisting}
 	if err := policy.Serve(ctx, host); err != nil {
 		return err
 	}
 	receiver, err := r.startServer(ctx, host, r.Receiver, r.receiverOptions(i), nil)
-	if err != nil || r.AgentPath == "" {
+	if err != nil {
 		return err
+	}
+	if r.AgentPath == "" {
+		return nil
 	}
 
 	agent := &harness.Agent{Path: r.AgentPath, Host: host, Dir: r.path(host.Name(), "agent"), ServerBin: receiver.Bin()}
@@ -91,12 +94,14 @@ func (r *rig) startMX(ctx context.Context, i int, clusterKey string) error {
 		otherMX := lab.MXAddr4(1 - i)
 		config = fmt.Sprintf("cluster: {name: %s, peers: [%s], key_file: %s}\n", host.Name(), otherMX, keyPath)
 	}
-	err = errors.Join(
-		agent.Configure(receiver.LogPath(), lab.Router4.String(), config),
-		os.WriteFile(keyPath, []byte(clusterKey), 0o600),
-		os.WriteFile(receiver.LogPath(), []byte(r.history(time.Now())), 0o644),
-	)
-	if err != nil {
+	if err := agent.Configure(receiver.LogPath(), lab.Router4.String(), config); err != nil {
+		return err
+	}
+	if err := os.WriteFile(keyPath, []byte(clusterKey), 0o600); err != nil {
+		return err
+	}
+	history := r.history(time.Now())
+	if err := os.WriteFile(receiver.LogPath(), []byte(history), 0o644); err != nil {
 		return err
 	}
 
@@ -121,16 +126,18 @@ func (s Situation) history(now time.Time) string {
 		if s.Known && age == 7 {
 			client = s.senderAddr()
 		}
-		log.WriteString(harness.LoggedMessage(RootKinds[s.Receiver], now.AddDate(0, 0, -age), age, client))
+		day := now.AddDate(0, 0, -age)
+		log.WriteString(harness.LoggedMessage(RootKinds[s.Receiver], day, age, client))
 	}
 	return log.String()
 }
 
-// isGreylisted reports whether a valid recipient must still be deferred. The first call for a recipient starts
-// Postgrey's default delay of five minutes, which is scaled like the retries.
-func (r *rig) isGreylisted(recipient string) bool {
+// applyGreylisting notes a delivery attempt, and reports whether it must be deferred. The first attempt for a valid
+// recipient starts Postgrey's default delay of five minutes, which is scaled like the retries.
+func (r *rig) applyGreylisting(recipient string) bool {
 	first, _ := r.firstAttempts.LoadOrStore(recipient, time.Now())
-	return r.Greylisting && isValid(recipient) && time.Since(first.(time.Time)) < r.scaled(5*time.Minute)
+	waited := time.Since(first.(time.Time))
+	return r.Greylisting && isValid(recipient) && waited < r.scaled(5*time.Minute)
 }
 
 // tryUnknownRecipients tries n unknown recipients. It uses only one connection, because once the client is blocked, the

@@ -95,20 +95,21 @@ func (r *rig) startSender(ctx context.Context) (err error) {
 // runQueue starts the retries that the sender's configuration cannot shorten, until ctx ends. If a command fails, the
 // mail stays queued, which the result shows.
 func (r *rig) runQueue(ctx context.Context) {
-	if r.Scale == 1 || r.Sender == Postfix {
+	if r.Scale == 1 {
 		return
 	}
 
-	for attempt := 1; ctx.Err() == nil; attempt++ {
-		if r.Sender == Exim {
+	switch r.Sender {
+	case Exim:
+		for ctx.Err() == nil {
 			harness.Sleep(ctx, r.scaled(30*time.Minute)) // Debian's interval
 			_, _ = r.sender.Run("exim4", "-q")
-			continue
 		}
-
-		// OpenSMTPD's intervals grow by about 400 s with each attempt.
-		harness.Sleep(ctx, r.scaled(time.Duration(attempt)*400*time.Second))
-		_, _ = r.sender.Run("sh", "-c", openSMTPDRetry)
+	case OpenSMTPD: // its intervals grow by about 400 s with each attempt
+		for attempt := 1; ctx.Err() == nil; attempt++ {
+			harness.Sleep(ctx, r.scaled(time.Duration(attempt)*400*time.Second))
+			_, _ = r.sender.Run("sh", "-c", openSMTPDRetry)
+		}
 	}
 }
 
@@ -146,7 +147,8 @@ func (r *rig) readSenderLog() {
 
 	pattern := finalStatusLines[r.Sender]
 	for _, match := range pattern.FindAllStringSubmatch(string(log[r.senderLogRead:end]), -1) {
-		r.finished[match[pattern.SubexpIndex("to")]] = match[pattern.SubexpIndex("status")]
+		recipient := match[pattern.SubexpIndex("to")]
+		r.finished[recipient] = match[pattern.SubexpIndex("status")]
 	}
 	r.senderLogRead = end
 }

@@ -143,26 +143,31 @@ func (s Situation) String() string {
 func (s Situation) messages() [][]string {
 	stale := addresses("stale", s.Stale)
 	valid := addresses("user", s.Valid)
-	all := slices.Concat(stale, valid)
 
-	perMessage := 1
+	var messages [][]string
 	switch s.Layout {
 	case OneMessage:
-		perMessage = len(all)
-	case Interleaved: // an equal share of the stale recipients precedes each valid one
-		all = nil
-		for i, address := range valid {
-			all = append(all, stale[i*s.Stale/s.Valid:(i+1)*s.Stale/s.Valid]...)
-			all = append(all, address)
-		}
+		messages = append(messages, slices.Concat(stale, valid))
 	case StaleCc:
-		all = nil
-		perMessage = 2
 		for i, address := range valid {
-			all = append(all, address, stale[i])
+			messages = append(messages, []string{address, stale[i]})
 		}
+	case Interleaved: // an equal share of the stale recipients precedes each valid one
+		for i, address := range valid {
+			from := i * s.Stale / s.Valid
+			to := (i + 1) * s.Stale / s.Valid
+			messages = append(messages, separateMessages(stale[from:to], address)...)
+		}
+	default: // StaleFirst
+		messages = separateMessages(stale, valid...)
 	}
-	return slices.Collect(slices.Chunk(all, perMessage))
+	return messages
+}
+
+// separateMessages returns one message for each recipient, beginning with the stale ones.
+func separateMessages(stale []string, valid ...string) [][]string {
+	recipients := slices.Concat(stale, valid)
+	return slices.Collect(slices.Chunk(recipients, 1))
 }
 
 // addresses returns n addresses, such as user1@example.org and user2@example.org for the prefix "user".

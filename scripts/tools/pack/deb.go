@@ -6,6 +6,7 @@ import (
 	"compress/gzip"
 	"crypto/md5"
 	"fmt"
+	"io/fs"
 	"strings"
 	"time"
 )
@@ -48,7 +49,7 @@ func (p packageSpec) debControlFiles() []file {
 	var sums strings.Builder
 	installedKiB := 0
 	for _, f := range p.files {
-		installedKiB += (len(f.body) + 1023) / 1024
+		installedKiB += (len(f.body) + 1023) / 1024 // rounded up
 		if !f.mode.IsDir() {
 			fmt.Fprintf(&sums, "%x  %s\n", md5.Sum(f.body), f.path[1:]) // the path has no leading slash
 		}
@@ -83,7 +84,8 @@ func (p packageSpec) buildTarGz(files []file) ([]byte, error) {
 	compressor := gzip.NewWriter(&out)
 	archive := tar.NewWriter(compressor)
 
-	for _, f := range append([]file{{path: "/", mode: 0o755}}, files...) {
+	rootDir := file{path: "/", mode: fs.ModeDir | 0o755}
+	for _, f := range append([]file{rootDir}, files...) {
 		header := &tar.Header{
 			Name:     "." + f.path,
 			Mode:     int64(f.mode.Perm()),
@@ -94,7 +96,7 @@ func (p packageSpec) buildTarGz(files []file) ([]byte, error) {
 			Format:   tar.FormatGNU,
 			Typeflag: tar.TypeReg,
 		}
-		if f.mode.IsDir() || f.path == "/" {
+		if f.mode.IsDir() {
 			header.Typeflag = tar.TypeDir
 			header.Name = strings.TrimSuffix(header.Name, "/") + "/"
 		}
