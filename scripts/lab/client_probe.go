@@ -32,13 +32,13 @@ const (
 // ProbeUntil starts a connection from a new source port at each interval until ctx ends, and closes each as soon as it
 // gets a response. The result shows to within a few milliseconds when packet drops start and stop.
 func ProbeUntil(ctx context.Context, h *Host, from netip.Addr, to netip.AddrPort,
-	interval time.Duration) (probes []Probe, err error) {
+	interval time.Duration) ([]Probe, error) {
 	var p prober
 	defer p.closePending()
 	pollTime := min(interval, 50*time.Millisecond)
 
 	// Only the creation of sockets has to happen inside the namespace.
-	err = h.Do(func() error {
+	err := h.Do(func() error {
 		nextProbeAt := time.Now()
 		for ctx.Err() == nil {
 			if now := time.Now(); !now.Before(nextProbeAt) {
@@ -138,8 +138,8 @@ func FirstResponse(all []Probe) (at time.Time) {
 }
 
 // startProbe starts a non-blocking connect. Closing the returned socket resets the connection.
-func startProbe(from netip.Addr, to netip.AddrPort) (fd int, err error) {
-	fd, err = unix.Socket(addressFamily(from), unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+func startProbe(from netip.Addr, to netip.AddrPort) (int, error) {
+	fd, err := unix.Socket(addressFamily(from), unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return -1, fmt.Errorf("open a socket: %w", err)
 	}

@@ -73,9 +73,7 @@ func SumResults(all []Result) Result {
 		total.FirstOffence = earlierTime(total.FirstOffence, r.FirstOffence)
 		total.FirstTimeout = earlierTime(total.FirstTimeout, r.FirstTimeout)
 		total.Elapsed = max(total.Elapsed, r.Elapsed)
-		if r.Last != "" {
-			total.Last = r.Last
-		}
+		total.Last = cmp.Or(r.Last, total.Last)
 	}
 	return total
 }

@@ -82,7 +82,7 @@ func fieldsAfterCommand(stat []byte) []string {
 }
 
 // MachineCPU returns the CPU time used by all processes on the machine, excluding the kernel's network processing.
-func MachineCPU() (sum time.Duration, err error) {
+func MachineCPU() (time.Duration, error) {
 	stat, err := os.ReadFile("/proc/stat")
 	if err != nil {
 		return 0, err

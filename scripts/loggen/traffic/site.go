@@ -175,7 +175,7 @@ const oneNetwork = 1
 // newPoolOfOne creates the pool of a sender that has a single host.
 func (s *site) newPoolOfOne(role string) []*actor { return s.newPool(role, 1, oneNetwork) }
 
-func (s *site) randomUser() string { return fmt.Sprintf("u%d@example.org", s.rnd.IntN(s.userCount)) }
+func (s *site) randomUser() string { return userName(s.rnd.IntN(s.userCount)) }
 
 func (s *site) randomDeletedUser() string {
 	return fmt.Sprintf("gone%d@example.org", s.rnd.IntN(s.deletedUserCount))
