@@ -67,6 +67,26 @@ func TestStateFromFirstReleaseIsMigrated(t *testing.T) {
 	wantStateOfFirstRelease(t, newTestChecker(t, o))
 }
 
+func TestMigrationWidensResponsePeriodAtBothEnds(t *testing.T) {
+	date := func(day int) time.Time { return time.Date(2026, 1, day, 0, 0, 0, 0, time.UTC) }
+	cleanAddress := func(addr string, since, checked time.Time) OwnAddress {
+		status := ListStatus{List: "a.test", Result: dnslist.Clean, Since: since, Checked: checked}
+		return OwnAddress{Address: netip.MustParseAddr(addr), Lists: []ListStatus{status}}
+	}
+	saved := savedState{Addresses: []OwnAddress{
+		cleanAddress("198.51.100.25", date(10), date(11)),
+		cleanAddress("198.51.100.26", date(1), date(20)),
+	}}
+
+	h := newHistoryStore(time.Hour)
+	h.migrateResponses(&saved, date(21))
+
+	want := []Period{{From: date(1), Until: date(20)}}
+	if diff := cmp.Diff(want, h.responsePeriodsByZone["a.test"]); diff != "" {
+		t.Errorf("response periods of a.test (-want +got):\n%s", diff)
+	}
+}
+
 // Version 0.1.0 writes events but no history. After a downgrade for some weeks, none of its listings are lost.
 func TestEventsFromDowngradeAreMergedIntoHistory(t *testing.T) {
 	start := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
