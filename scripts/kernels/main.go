@@ -153,7 +153,7 @@ func (m *virtualMachine) test(ctx context.Context, k kernel) kernelReport {
 	}
 	version, imagePath, err := findKernel(root)
 	if err != nil {
-		return kernelReport{err: err}
+		return kernelReport{kernel: k.name, err: err}
 	}
 	m.kernelPath = imagePath
 	if err := m.buildInitramfs(root, version); err != nil {
