@@ -56,7 +56,7 @@ func (t *Topology) forEachEntry(from, to []int, do func(*netlink.Handle, *netlin
 			for _, entry := range entries {
 				entry.LinkIndex = link.Attrs().Index
 				if err := do(nl, &entry); err != nil {
-					return fmt.Errorf("add neighbor %s: %w", entry.IP, err)
+					return fmt.Errorf("change the neighbor entry for %s: %w", entry.IP, err)
 				}
 			}
 			return nil
