@@ -198,17 +198,18 @@ func (s *Store) History(p netip.Prefix, limit int) (records []Audit, err error) 
 
 // decodeMatchingAudit decodes an audit record if its prefix overlaps p, or if p is invalid. ok is false for other
 // records, and for those that cannot be decoded.
-func decodeMatchingAudit(key, value []byte, p netip.Prefix) (record Audit, ok bool) {
+func decodeMatchingAudit(key, value []byte, p netip.Prefix) (_ Audit, ok bool) {
 	matchesAll := !p.IsValid()
 
 	// Most records can be ruled out by their key, which saves decoding them.
 	keyPrefix, hasPrefix := auditPrefix(key)
 	if hasPrefix && !matchesAll && !keyPrefix.Overlaps(p) {
-		return record, false
+		return Audit{}, false
 	}
 
+	var record Audit // declared only here, because it is allocated on the heap
 	if json.Unmarshal(value, &record) != nil {
-		return record, false
+		return Audit{}, false
 	}
 	return record, matchesAll || record.Prefix.Overlaps(p)
 }
