@@ -96,7 +96,8 @@ func takesKeyFromCaller(n ast.Node) bool {
 		return false
 	}
 	isWarningsMethod := f.Recv != nil && types.ExprString(f.Recv.List[0].Type) == "*Warnings"
-	return isWarningsMethod || f.Name.Name == "ServeWithRetry"
+	hasOwnKey := f.Name.Name == "WarnUnenforced"
+	return (isWarningsMethod && !hasOwnKey) || f.Name.Name == "ServeWithRetry"
 }
 
 // isWarnings reports whether e is a variable or field whose name ends in "warnings".
@@ -131,7 +132,7 @@ func findKey(pkg string, node ast.Node) (prefix string, key ast.Expr) {
 			return "", &ast.BinaryExpr{X: node.Args[0], Op: token.ADD, Y: anySuffix}
 		case name == "ServeWithRetry" || name == "export.ServeWithRetry":
 			return "", node.Args[2]
-		case pkg == "wiring" && name == "serveSocket":
+		case pkg == "wiring" && name == "serveSocket", pkg == "health" && name == "w.Warn":
 			return "", node.Args[0]
 		case strings.HasSuffix(name, "alarms.raise"), pkg == "cluster" && name == "addProblem":
 			return "cluster ", node.Args[0]
