@@ -19,8 +19,8 @@ var utf16ByteOrders = map[string]binary.ByteOrder{"\xff\xfe": binary.LittleEndia
 func normalizeText(src []byte) string {
 	text := strings.TrimPrefix(string(src), "\ufeff") // the byte order mark of UTF-8
 
-	firstTwoBytes := string(src[:min(2, len(src))])
-	if order, isUTF16 := utf16ByteOrders[firstTwoBytes]; isUTF16 {
+	firstTwoBytes := src[:min(2, len(src))]
+	if order, isUTF16 := utf16ByteOrders[string(firstTwoBytes)]; isUTF16 {
 		var units []uint16
 		for rest := src[2:]; len(rest) >= 2; rest = rest[2:] {
 			units = append(units, order.Uint16(rest))

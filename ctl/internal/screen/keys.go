@@ -51,8 +51,8 @@ func decodeKeys(input []byte) (keys []Key) {
 	for len(input) > 0 {
 		if input[0] == esc && len(input) > 1 {
 			n := escapeLength(input)
-			name := string(input[escapePrefixLen:n])
-			if k, ok := escapeSequences[name]; ok {
+			name := input[escapePrefixLen:n]
+			if k, ok := escapeSequences[string(name)]; ok {
 				keys = append(keys, k)
 			}
 			input = input[n:]
