@@ -491,7 +491,7 @@ func TestPreAcceptCheckFailsOpen(t *testing.T) {
 	r.expectRegularBlock(secondListed)
 
 	// When DNS is down, the first source is delayed. The agent then notices and stops delaying others.
-	r.kill()
+	r.mustStop() // saves the latest block, which a kill could lose
 	r.start()
 	r.awaitPreAcceptActive()
 	dnsbl.stopResponding()
