@@ -25,7 +25,7 @@ allowed() {
 	"$in"/parse/*) echo "$in/parse/* $in/lib/binread $in/lib/dnsblkey $in/lib/recent" ;;
 	"$in"/config) echo "$exported $in/lib/* $in/parse/* $in/config/*" ;;
 	"$in"/config/*) echo "agent/block $in/lib/* $in/parse/*" ;;
-	"$in"/health) echo agent/block agent/control $in/lib/dnsblkey ;;
+	"$in"/health) echo agent/block agent/control $in/lib/dnsblkey $in/lib/task ;;
 	"$in"/store/boltfile) ;;
 	"$in"/store*) echo "agent/block agent/control $in/lib/* $in/health $in/store $in/store/boltfile" ;;
 	"$in"/logs/logtest) echo $in/logs/stream scripts/testenv ;;
