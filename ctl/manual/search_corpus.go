@@ -9,7 +9,7 @@ import (
 )
 
 // This file prepares the pages for searching: it splits them into sections and counts their terms. The manual is small,
-// so that is done anew for each search.
+// so that is done again for each search.
 
 // keywords lists further subjects under which a page is found, in lines such as "probation: parole, second chance".
 //

@@ -16,7 +16,7 @@ import (
 // This file applies a changed config when the agent receives SIGHUP. A changed key is handled in one of three ways:
 //
 //   - Most reloadable keys, such as allow, are passed to the running components.
-//   - limits, dry_run and formats make the agent construct all components anew within the same process (see serve).
+//   - limits, dry_run and formats make the agent construct all components again within the same process (see serve).
 //     The first two are constants in the eBPF program, and each log format can add log inputs.
 //   - The other keys, such as ports, take effect only when the operator restarts the agent. A warning says so.
 //

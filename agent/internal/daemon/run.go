@@ -36,7 +36,7 @@ func Serve(ctx context.Context, cfg *config.Config, log *slog.Logger) error {
 
 // serve runs the agent until ctx is done. file is nil if the agent cannot reload.
 //
-// Some changes to the config can only be applied by constructing all components anew. The running instance then stops,
+// Some changes to the config can only be applied by constructing all components again. The running instance then stops,
 // and serve starts another one with the new config. If that fails to start, serve reverts to the previous config.
 func serve(ctx context.Context, cfg *config.Config, file *configFile, log *slog.Logger) error {
 	defer signals.DelayExit()() // saving the state can take longer than a second

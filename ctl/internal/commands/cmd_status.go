@@ -76,7 +76,7 @@ func (c *ctl) printOfflineStatus(offlineAgent *offline.Agent) {
 	}
 }
 
-// formatAttachStatus says whether the eBPF filter is attached, and to which interfaces.
+// formatAttachStatus describes whether the eBPF filter is attached, and to which interfaces.
 func formatAttachStatus(offlineAgent *offline.Agent) string {
 	attached, err := offlineAgent.Attached()
 	switch {

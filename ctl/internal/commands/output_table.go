@@ -70,7 +70,7 @@ func (t *table) flush() {
 		rows = slices.Insert(rows, 0, t.header)
 	}
 
-	// Measure the rows. Once the table is too wide, it stays folded, and is measured anew with the shorter times.
+	// Measure the rows. Once the table is too wide, it stays folded, and is measured again with the shorter times.
 	if !t.isFolded {
 		t.growColumns(rows)
 		if t.termWidth > 0 && lineWidth(t.columnWidths) > t.termWidth {

@@ -152,7 +152,7 @@ func (e *Engine) SetLists(lists []dnsbl.List) {
 			z.families[i].firstCheckDone = make(chan struct{})
 		}
 
-		// A changed list starts anew, but keeps today's query counts.
+		// A changed list starts with a new state, but keeps today's query counts.
 		if i := slices.IndexFunc(previous, func(o *zone) bool { return o.Zone == list.Zone }); i >= 0 {
 			if reflect.DeepEqual(previous[i].List, list) {
 				z = previous[i]
