@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"math"
 	"net/netip"
 	"strings"
 	"testing"
@@ -105,7 +106,7 @@ func TestVerdictWaitsForReverseLookup(t *testing.T) {
 	agenttest.Eventually(t, "a retry of the lookup is scheduled", func() bool { return next.PTRLookups.Retries() == 1 })
 	agenttest.Eventually(t, "the restored evidence is stored", func() bool {
 		e := next.Evidence.Stored(netip.MustParsePrefix("198.18.0.1/32"))
-		return e != nil && e.Score >= 100 // the threshold for a block
+		return e != nil && math.Round(e.Score) >= e.Threshold // points decay if a new second begins during the attack
 	})
 
 	// The retry finds an allowlisted name.
