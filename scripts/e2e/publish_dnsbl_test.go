@@ -7,7 +7,6 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/miekg/dns"
 
@@ -23,7 +22,7 @@ func (r *rig) queryDNS(at, network, name string, qtype uint16) *dns.Msg {
 	}
 	defer conn.Close()
 
-	client := dns.Client{Net: network, Timeout: 10 * time.Second}
+	client := dns.Client{Net: network, Timeout: waitTimeout} // a query may have to wait for the agent to restart
 	reply, _, err := client.ExchangeWithConn(new(dns.Msg).SetQuestion(name, qtype), &dns.Conn{Conn: conn})
 	if err != nil {
 		r.t.Fatalf("query %s over %s: %v", name, network, err)
