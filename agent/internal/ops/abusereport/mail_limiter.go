@@ -48,11 +48,12 @@ func NewMailLimiter(saved []byte) *MailLimiter {
 func (l *MailLimiter) Check(planned SentMail) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.expireLocked(planned.Time)
 	return l.checkLocked(planned)
 }
 
 func (l *MailLimiter) checkLocked(planned SentMail) error {
+	l.expireLocked(planned.Time)
+
 	network := Network(planned.Source)
 	if earlier, ok := l.sentByNetwork[network]; ok {
 		return conflictError("try again later; the limit is one report per network in 24 hours",
@@ -84,7 +85,6 @@ func (l *MailLimiter) Reserve(planned SentMail) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	l.expireLocked(planned.Time)
 	if err := l.checkLocked(planned); err != nil {
 		return err
 	}
