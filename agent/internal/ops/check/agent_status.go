@@ -12,7 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 )
 
-// queryTimeout is how long the check waits for a response from the running agent or from fail2ban.
+// queryTimeout is how long the check waits for a response from the running agent.
 const queryTimeout = 5 * time.Second
 
 // fetchAgentStatus returns the status of the running agent.

@@ -12,14 +12,11 @@ import (
 // checkFail2ban lists the active fail2ban jails for mail ports, because the `why` and `unblock` commands do not cover
 // their bans.
 func (c *checker) checkFail2ban(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
-	defer cancel()
-
-	out, err := privsep.Command(ctx, "fail2ban-client", "status").Output()
+	out, err := privsep.Output(ctx, "fail2ban-client", "status")
 	if err != nil {
 		return
 	}
-	if jails := mailJails(string(out)); len(jails) > 0 {
+	if jails := mailJails(out); len(jails) > 0 {
 		c.printLine("fail2ban", "note: active mail jails: %s; `why` and `unblock` do not cover their bans "+
 			"unless their banaction is mxshield (see `mxshieldctl manual fail2ban`)", strings.Join(jails, ", "))
 	}
