@@ -204,10 +204,8 @@ func (p *crowdSecPoller) removeDeleted() {
 
 // decisionSet is the local copy of CrowdSec's active bans.
 type decisionSet struct {
+	// decisions is nil until the first full sync. Until then, the enforced list may be stale.
 	decisions map[netip.Prefix]decision
-	// fullySynced reports whether all decisions have been fetched at least once. Until then, the enforced list may be
-	// stale.
-	fullySynced bool
 	// changed is set when the decisions change. The poller clears it once it has submitted them.
 	changed bool
 }
@@ -253,8 +251,8 @@ func (set *decisionSet) apply(stream *decisionStream, isFullSync bool, now time.
 
 	if isFullSync {
 		// The loop above has noticed new bans. A different size reveals those that have disappeared.
-		set.changed = set.changed || !set.fullySynced || len(old) != len(set.decisions)
-		set.fullySynced = true
+		isFirstSync := old == nil
+		set.changed = set.changed || isFirstSync || len(old) != len(set.decisions)
 	}
 
 	for p, d := range set.decisions {
