@@ -145,8 +145,7 @@ func (t *Tracker) recordRejection(a netip.Addr, rejection loggedRejection, logsS
 	source.nextQueryAt = loggedAt + requeryDelaySeconds
 	select {
 	case t.confirmRequests <- confirmRequest{a, rejection}:
-	default:
-		t.droppedRequests++
+	default: // the queue is full; a later rejection repeats the request
 	}
 }
 

@@ -79,9 +79,8 @@ type Tracker struct {
 	sources          sourceCache
 	lastPort25Login  int64 // Unix time of the last port 25 login from a public address
 	unattributed     unattributedRejections
-	lastDeferral     int64 // Unix time of the last temporary rejection
-	countersHalvedAt int64 // Unix time at which the lists' counters were last halved
-	droppedRequests  uint64
+	lastDeferral     int64    // Unix time of the last temporary rejection
+	countersHalvedAt int64    // Unix time at which the lists' counters were last halved
 	enforcedZones    []string // zones of the lists that may cause blocks; replaced, never modified
 
 	lastSavedState     string

@@ -735,9 +735,6 @@ func TestFloodOfSourcesUsesBoundedMemory(t *testing.T) {
 	if n := len(h.tracker.confirmRequests); n != maxPendingRequests {
 		t.Errorf("%d requests are queued, want %d", n, maxPendingRequests)
 	}
-	if h.tracker.droppedRequests == 0 {
-		t.Error("no request was dropped, want some")
-	}
 }
 
 // The status reports for a day that the MTA rejects by a list that its log does not name, unless a later line names it.

@@ -147,8 +147,7 @@ func formatDuration(d time.Duration) string {
 
 // SourceStatus is the current score and block history of a source.
 type SourceStatus struct {
-	Prefix   netip.Prefix `json:"prefix"`
-	Evidence Evidence     `json:"evidence"` // evidence at the time of the lookup
+	Evidence Evidence `json:"evidence"` // evidence at the time of the lookup
 	// Cause is the cause that would be recorded if the source were blocked now. It is unset without offences.
 	Cause        block.Cause `json:"cause"`
 	PriorBlocks  int         `json:"repeat"`           // number of earlier blocks
@@ -163,7 +162,6 @@ func (s *Scorer) Lookup(a netip.Addr, now time.Time) (SourceStatus, bool) {
 	}
 
 	status := SourceStatus{
-		Prefix:       s.keys.prefix(k),
 		PriorBlocks:  int(r.priorBlocks),
 		ExemptReason: s.exemptionReason(k, block.ScopeMX, s.clock.seconds(now)),
 	}

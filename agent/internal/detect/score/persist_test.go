@@ -255,7 +255,8 @@ func TestLoadLegacyRestoresScores(t *testing.T) {
 		wantEqual(t, a+": prior blocks", status.PriorBlocks, want.priorBlocks)
 		wantEqual(t, a+": score", math.Round(status.Evidence.Score), want.points)
 
-		why := srv.CheckCollateral(status.Prefix, block.ScopeAll, srv.now)
+		source := srv.keys.prefix(srv.keys.sourceKey(netip.MustParseAddr(a)))
+		why := srv.CheckCollateral(source, block.ScopeAll, srv.now)
 		if !strings.Contains(why, want.exemption) || (why == "") != (want.exemption == "") {
 			t.Errorf("CheckCollateral(%s) = %q, want %q", a, why, want.exemption)
 		}
