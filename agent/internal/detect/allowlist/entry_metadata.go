@@ -105,19 +105,15 @@ func (r *Registry) Edit(name string, change func(*Metadata)) {
 	r.dirty[name] = true
 }
 
-// Delete removes the metadata of an allowlist entry. It reports whether the entry was a manual DNS-based one.
-func (r *Registry) Delete(name string) (wasManual bool) {
+// Delete removes the metadata of an allowlist entry.
+func (r *Registry) Delete(name string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
-	m, ok := r.metadata[name]
-	if !ok {
-		return false
+	if _, ok := r.metadata[name]; ok {
+		delete(r.metadata, name)
+		r.dirty[name] = true
 	}
-
-	delete(r.metadata, name)
-	r.dirty[name] = true
-	return m.Manual != nil
 }
 
 // Save passes the changed metadata to the state writer. Unless force is true, it does so at most once a minute.

@@ -88,7 +88,17 @@ func (srv *server) isBlocked(p netip.Prefix, scope block.Scope, now time.Time) b
 }
 
 // Reset calls ResetMany for one prefix.
-func (s *Scorer) Reset(p netip.Prefix) int { return s.ResetMany([]netip.Prefix{p}) }
+func (s *Scorer) Reset(p netip.Prefix) { s.ResetMany([]netip.Prefix{p}) }
+
+// countOffenders returns the number of sources with penalty points or earlier blocks.
+func (s *Scorer) countOffenders() (n int) {
+	for slot := range s.sources.usedSlots {
+		if r := s.sources.recordAt(slot); r.highestScore() > 0 || r.priorBlocks > 0 {
+			n++
+		}
+	}
+	return n
+}
 
 func (srv *server) wait(d time.Duration) { srv.now = srv.now.Add(d) }
 

@@ -12,11 +12,11 @@ import (
 // itself, for example with an accepted message, only halves them. Both keep its credit, which is a negative score.
 
 // ResetMany clears the offences and the block count of all sources that overlap the prefixes in list, and is called
-// after an unblock. It keeps their credit, and returns the number of sources that had anything to clear.
+// after an unblock. It keeps their credit.
 //
 // If a prefix is only part of a source, such as one address in an IPv6 /64, the whole source is reset, because its next
 // offence would otherwise block it again. If any prefix is wider than a source, ResetMany scans the whole table once.
-func (s *Scorer) ResetMany(list []netip.Prefix) (n int) {
+func (s *Scorer) ResetMany(list []netip.Prefix) {
 	var wide netkey.PrefixSet // prefixes that contain several sources
 	networkSlots := s.networks.usedSlots()
 	for _, p := range list {
@@ -37,22 +37,21 @@ func (s *Scorer) ResetMany(list []netip.Prefix) (n int) {
 
 		s.networks.reset(p, networkSlots)
 		slot, found := s.sources.lookup(s.keys.sourceKey(p.Addr()))
-		if found && s.resetSlot(slot) {
-			n++
+		if found {
+			s.resetSlot(slot)
 		}
 	}
 
 	if wide.Len() == 0 {
-		return n
+		return
 	}
 	for slot := range s.sources.usedSlots {
 		source := s.keys.prefix(s.sources.keyAt(slot))
 		_, isCovered := wide.Covering(source)
-		if isCovered && s.resetSlot(slot) {
-			n++
+		if isCovered {
+			s.resetSlot(slot)
 		}
 	}
-	return n
 }
 
 // HalveScore sets the score of source p to half of the points for which it was blocked, but to no more than half of the
@@ -100,14 +99,14 @@ func (rs *ruleSet) halveScores(r *sourceRecord) {
 	r.burstLen = 0
 }
 
-// resetSlot clears the offences of the source in a slot, and reports whether there were any.
-func (s *Scorer) resetSlot(slot int) bool {
+// resetSlot clears the offences of the source in a slot.
+func (s *Scorer) resetSlot(slot int) {
 	r := s.sources.recordAt(slot)
 	k := s.sources.keyAt(slot)
 	delete(s.peerScores, k)
 	delete(s.complaints, k)
 	if r.highestScore() == 0 && r.priorBlocks == 0 {
-		return false
+		return
 	}
 
 	for c := range r.scores {
@@ -121,5 +120,4 @@ func (s *Scorer) resetSlot(slot int) bool {
 
 	s.sources.removeHistory(r)
 	s.sources.dirty.add(slot)
-	return true
 }

@@ -132,7 +132,10 @@ func TestIPv6PrefixCountsAsOneSource(t *testing.T) {
 		}
 
 		wantEqual(t, fmt.Sprintf("/%d: Len()", bits), srv.Len(), want)
-		cleared := srv.Reset(netip.MustParsePrefix("2001:db8::/64"))
+
+		before := srv.countOffenders()
+		srv.Reset(netip.MustParsePrefix("2001:db8::/64"))
+		cleared := before - srv.countOffenders()
 		wantEqual(t, fmt.Sprintf("/%d: sources cleared by a reset", bits), cleared, want)
 	}
 }
@@ -169,13 +172,12 @@ func TestResetManyMatchesIndividualResets(t *testing.T) {
 			list = append(list, p)
 		}
 
-		n := 0
 		for _, p := range list {
-			n += one.Reset(p)
+			one.Reset(p)
 		}
-		got := many.ResetMany(list)
-		if got != n {
-			t.Fatalf("ResetMany(%v) = %d, want %d, as for individual resets", list, got, n)
+		many.ResetMany(list)
+		if got, want := many.countOffenders(), one.countOffenders(); got != want {
+			t.Fatalf("ResetMany(%v) left %d offenders, want %d, as for individual resets", list, got, want)
 		}
 
 		for slot := range one.sources.usedSlots {
