@@ -178,7 +178,7 @@ func (h *BusyHost) ScoreInOnePass(cfg *config.Config, seed uint64, now time.Time
 	for i, line := range h.Lines {
 		parser.SwitchLog(h.Logs[i], maillog.Auto)
 		if parser.Parse([]byte(line), now, &e) {
-			scorer.Observe(&e, now)
+			scorer.ObserveInto(&e, now, new(score.Verdict))
 		}
 	}
 	return scorer

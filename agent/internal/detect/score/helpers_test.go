@@ -87,6 +87,12 @@ func (srv *server) isBlocked(p netip.Prefix, scope block.Scope, now time.Time) b
 	return false
 }
 
+// Observe calls ObserveInto and returns the verdict, if there is one.
+func (s *Scorer) Observe(e *maillog.Event, now time.Time) (v Verdict, ok bool) {
+	result := s.ObserveInto(e, now, &v)
+	return v, result.HasVerdict
+}
+
 // Reset calls ResetMany for one prefix.
 func (s *Scorer) Reset(p netip.Prefix) { s.ResetMany([]netip.Prefix{p}) }
 

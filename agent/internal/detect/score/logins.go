@@ -41,7 +41,7 @@ func (s *Scorer) IsNewLoginName(e *maillog.Event) bool {
 	k := s.keys.sourceKey(e.Source)
 	_, r, hist := s.sources.get(k)
 
-	// Determine the time at which Observe would score the event.
+	// Determine the time at which ObserveInto would score the event.
 	now := s.lastEventAt
 	if !e.Time.IsZero() {
 		now = unixSeconds(e.Time)

@@ -106,15 +106,8 @@ type Observation struct {
 	IsFromLocalUser bool
 }
 
-// Observe scores one log event; now is the time at which it was read. It returns a verdict if the source or its network
-// has reached the block threshold.
-func (s *Scorer) Observe(e *maillog.Event, now time.Time) (v Verdict, ok bool) {
-	result := s.ObserveInto(e, now, &v)
-	return v, result.HasVerdict
-}
-
-// ObserveInto is like Observe, but writes the verdict to v, and only if there is one. This avoids copying a large
-// struct for every event.
+// ObserveInto scores one log event; now is the time at which it was read. If the source or its network has reached the
+// block threshold, it writes the verdict to v. Returning the verdict would copy a large struct for every event.
 func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) (result Observation) {
 	if e.Kind == maillog.None || e.Kind >= maillog.NumKinds || !e.Source.IsValid() {
 		return result
