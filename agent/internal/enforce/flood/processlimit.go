@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -58,17 +59,12 @@ func (ctl *controller) applyProcessLimit() {
 
 // reloadProcessLimits rereads the limits whenever the mail server's settings may have changed, until ctx is canceled.
 func (groups PortGroups) reloadProcessLimits(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-groups[0].opts.MTAChanged:
-			for _, ctl := range groups {
-				ctl.loadProcessLimit(ctx)
-				ctl.checkDetectability()
-			}
+	task.Consume(ctx, groups[0].opts.MTAChanged, func(struct{}) {
+		for _, ctl := range groups {
+			ctl.loadProcessLimit(ctx)
+			ctl.checkDetectability()
 		}
-	}
+	})
 }
 
 // sessionSnapshot holds the number of mail server sessions at one moment, and the kernel's total of incoming TCP
