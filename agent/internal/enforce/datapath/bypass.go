@@ -59,12 +59,10 @@ type inputStats struct {
 
 // ObserveSession records a session of a blocked source. at is the session's log timestamp, and blockedSince is the time
 // at which the kernel started to drop the source's packets. describePath explains how the packets appear to arrive.
-// ObserveSession reports whether the block should have prevented the session.
-func (d *BypassDetector) ObserveSession(
-	source netip.Addr, at, blockedSince time.Time, describePath func() string,
-) bool {
+// A session that may have been in flight when the block began is ignored.
+func (d *BypassDetector) ObserveSession(source netip.Addr, at, blockedSince time.Time, describePath func() string) {
 	if at.Sub(blockedSince) < inFlightGrace {
-		return false
+		return
 	}
 
 	d.expireBypasses(at)
@@ -74,7 +72,6 @@ func (d *BypassDetector) ObserveSession(
 	} else if len(d.bypasses) < maxBypassSources {
 		d.bypasses = append(d.bypasses, bypass{source: source, at: at, path: describePath()})
 	}
-	return true
 }
 
 func (d *BypassDetector) expireBypasses(now time.Time) {

@@ -26,13 +26,14 @@ func checkWarning(t *testing.T, d *BypassDetector, now time.Time, key, text stri
 func TestWarnsWhenThreeBlockedSourcesGetThrough(t *testing.T) {
 	var d BypassDetector
 	blockedAt := t0
-	observeSession := func(source string, sinceBlock time.Duration) (isBypass bool) {
+	observeSession := func(source string, sinceBlock time.Duration) {
 		describePath := func() string { return "eth1 is not protected" }
-		return d.ObserveSession(netip.MustParseAddr(source), blockedAt.Add(sinceBlock), blockedAt, describePath)
+		d.ObserveSession(netip.MustParseAddr(source), blockedAt.Add(sinceBlock), blockedAt, describePath)
 	}
 
-	if observeSession("198.18.0.1", inFlightGrace-time.Second) {
-		t.Error("ObserveSession = true for a session that was already in flight, want false")
+	observeSession("198.18.0.1", inFlightGrace-time.Second)
+	if n := len(d.bypasses); n != 0 {
+		t.Errorf("%d bypasses are recorded after a session that was already in flight, want 0", n)
 	}
 
 	// Two sources raise no warning, however many sessions they have.
