@@ -6,6 +6,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
@@ -20,10 +21,7 @@ type DNSAllow struct {
 }
 
 // IsDNSAllow reports whether s starts with spf:, domain: or host:. It does not validate the rest.
-func IsDNSAllow(s string) bool {
-	kind, _, ok := strings.Cut(s, ":")
-	return ok && (kind == "spf" || kind == "domain" || kind == "host")
-}
+func IsDNSAllow(s string) bool { return control.IsName(s) }
 
 // ParseDNSAllow parses "spf:NAME", "domain:NAME" or "host:NAME".
 func ParseDNSAllow(s string) (DNSAllow, error) {
