@@ -60,15 +60,15 @@ func (w *watchdog) run(ctx context.Context) {
 	}
 }
 
-// sdNotify sends states to systemd, if systemd started the agent.
-func sdNotify(log *slog.Logger, states ...string) {
+// sdNotify sends a state to systemd, if systemd started the agent.
+func sdNotify(log *slog.Logger, state string) {
 	n, err := sdnotify.New()
 	if err != nil {
 		return // systemd did not start the agent
 	}
 	defer n.Close()
 
-	if err := n.Notify(states...); err != nil {
+	if err := n.Notify(state); err != nil {
 		log.Warn("cannot notify systemd", "error", err)
 	}
 }

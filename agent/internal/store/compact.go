@@ -48,7 +48,7 @@ func (s *Store) Compact(
 	partitions := uint64(max(countAtStart, 0))/s.maxCompactKeys + 1
 	superseded, err := s.removeSuperseded(partitions)
 	if err != nil {
-		return superseded, err
+		return 0, err
 	}
 
 	// Remove expired records last, when only the newest record of each key remains. Otherwise a crash right after
@@ -63,21 +63,20 @@ func (s *Store) Compact(
 		return hasExpired && !inTable(&e)
 	})
 	if err != nil {
-		return superseded + expired, err
+		return 0, err
 	}
 
 	evidence, err := s.removeIf(bucketEvidence, func(k, _ []byte) bool {
 		prefix, err := netip.ParsePrefix(string(k))
 		return err != nil || !keepEvidence(prefix)
 	})
-	removed = superseded + expired + evidence
 	if err != nil {
-		return removed, err
+		return 0, err
 	}
 
 	// What remains are the live entries, and the records that were committed during the compaction.
 	s.entryRecords.Add(int64(liveEntries) - countAtStart)
-	return removed, nil
+	return superseded + expired + evidence, nil
 }
 
 // removeSuperseded removes all but the newest record of each block entry. It processes the keys in the given number of
