@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -313,41 +314,53 @@ func TestForeignPinnedMapFailsStartWithHint(t *testing.T) {
 	}
 }
 
-// TestPacketCountersAreExactAcrossRestarts sends a known number of packets from a blocked and an unblocked source while
-// the agent is killed and restarted. The per-reason counters must be exact, and the entry's drop count within 1%.
+// TestPacketCountersAreExactAcrossRestarts sends packets while the agent is killed and restarted. The counters by reason
+// must be exact. So must the drop count of a client whose rate is too low to be counted in steps; see datapath.md.
 func TestPacketCountersAreExactAcrossRestarts(t *testing.T) {
 	r := newRigWithoutMTA(t, noLogConfig)
 	r.start()
-	blocked := netip.MustParseAddr("198.18.1.1")
-	unblocked := netip.MustParseAddr("198.18.1.2")
-	r.mustCtl("block", blocked.String())
+	client := netip.MustParseAddr("198.18.1.1")
+	flooder := netip.MustParseAddr("198.18.1.2")
+	unblocked := netip.MustParseAddr("198.18.1.3")
+	r.mustCtl("block", client.String())
+	r.mustCtl("block", flooder.String())
 	before := r.status().Packets
 
-	const packetsPerSource = 20_000
+	// In each round, the client sends one packet and the other sources a burst. The client thus stays below 1,000 a second.
+	const burst = 20
+	var rounds uint64
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
 	done := make(chan error, 1)
-	go func() { done <- sendSYNs(r.topology.Net, packetsPerSource, blocked, unblocked) }()
+	go func() {
+		var err error
+		for ; err == nil && ctx.Err() == nil; time.Sleep(time.Millisecond) {
+			err = errors.Join(sendSYNs(r.topology.Net, 1, client), sendSYNs(r.topology.Net, burst, flooder, unblocked))
+			rounds++
+		}
+		done <- err
+	}()
+
 	for range 3 {
 		r.kill()
 		r.start()
 	}
-	if err := <-done; err != nil {
-		t.Fatal(err)
-	}
+	stop()
+	mustSucceed(t, <-done)
 
-	var after map[string]uint64
-	growth := func(reason string) uint64 { return after[reason] - before[reason] }
-	r.eventually("all packets are counted", func() bool {
-		after = r.status().Packets
-		return growth("drop_exact") >= packetsPerSource && growth("pass_not_blocked") >= packetsPerSource
-	})
-	for _, reason := range []string{"drop_exact", "pass_not_blocked"} {
-		if got := growth(reason); got != packetsPerSource {
-			t.Errorf("%s grew by %d, want %d", reason, got, packetsPerSource)
+	want := map[string]uint64{"drop_exact": rounds * (1 + burst), "pass_not_blocked": rounds * burst}
+	for reason, packets := range want {
+		var got uint64
+		r.eventually("all packets are counted as "+reason, func() bool {
+			got = r.status().Packets[reason] - before[reason]
+			return got >= packets
+		})
+		if got != packets {
+			t.Errorf("%s grew by %d, want %d", reason, got, packets)
 		}
 	}
-
-	if w := r.why(blocked); w.Drops < packetsPerSource*99/100 || w.Drops > packetsPerSource {
-		t.Errorf("the entry has %d drops, want %d within 1%%", w.Drops, packetsPerSource)
+	if got := r.why(client).Drops; got != rounds {
+		t.Errorf("the client's entry has %d drops, want %d", got, rounds)
 	}
 }
 
