@@ -78,7 +78,7 @@ func bootDebian(t *testing.T, kind lab.Kind, more map[string]string) *systemdMac
 		}
 	})
 
-	m.eventually("Postfix accepts connections", func() bool { return !m.connectTimesOut(lab.Legitimate4, mxAddr) })
+	m.awaitListener(mxAddr)
 	return m
 }
 

@@ -34,9 +34,7 @@ func (m *systemdMachine) runDocumentedCommands(path string, after func(command, 
 			continue
 		}
 
-		output := m.run("sh", "-ec", enterCheckoutScript+command)
-		m.t.Logf("$ %s\n%s", command, output)
-		after(command, output)
+		after(command, m.run("sh", "-ec", enterCheckoutScript+command))
 	}
 }
 
@@ -49,12 +47,36 @@ type documentedStep struct {
 	dropped         bool   // whether documentedClient is dropped afterwards
 }
 
-func (m *systemdMachine) attackAsDocumentedClient() {
-	m.runDictionaryAttack(documentedClient, mxAddr, lab.DictionaryOptions{Domain: "mx1.example.org"})
+// logDocumentedAttack lets documentedClient attack before the installation, and waits until replay can find the attack.
+func (m *systemdMachine) logDocumentedAttack() {
+	m.t.Helper()
+	attack := lab.DictionaryOptions{Talk: longTimeouts, Recipients: rejectsForBlock, Domain: "mx1.example.org"}
+	if got := m.runDictionaryAttack(documentedClient, mxAddr, attack); got.Rejected != attack.Recipients {
+		m.t.Fatalf("the attack had the result %+v, want %d rejected recipients", got, attack.Recipients)
+	}
+
+	m.eventually("the attack is in the journal", func() bool {
+		return strings.Count(m.run("journalctl", "--no-pager"), "User unknown") >= attack.Recipients
+	})
+	time.Sleep(time.Second) // replay reads the journal up to the last full second
 }
 
-// followDocument runs the commands of a Markdown file, and checks that the steps occur among them in order. After the
-// installation, documentedClient attacks until it is blocked, because the later steps refer to that block.
+// attackUntilListed lets documentedClient attack until it is listed. The earlier attack can cause that block while a new
+// agent is still reading old records, so it also waits for the agent to reach the end of the journal.
+func (m *systemdMachine) attackUntilListed() {
+	m.t.Helper()
+	m.eventually("the attacker is listed", func() bool {
+		m.runDictionaryAttack(documentedClient, mxAddr, lab.DictionaryOptions{Domain: "mx1.example.org"})
+		return strings.Contains(m.run("mxshieldctl", "list"), documentedClient.String())
+	})
+	m.eventually("the agent follows the journal", func() bool {
+		s, ok := m.status()
+		return ok && len(s.Inputs) == 1 && s.Inputs[0].State == "following"
+	})
+}
+
+// followDocument runs the commands of a Markdown file, and checks that the steps occur among them in order. The steps
+// after the installation refer to the block of documentedClient.
 func (m *systemdMachine) followDocument(path string, steps []documentedStep) {
 	m.runDocumentedCommands(path, func(command, output string) {
 		if len(steps) == 0 || !strings.Contains(command, steps[0].command) {
@@ -66,10 +88,7 @@ func (m *systemdMachine) followDocument(path string, steps []documentedStep) {
 		expectContains(m.t, path+": "+command, output, step.output)
 		if step.command == "apt install" {
 			expectContains(m.t, path+": "+command, output, packageIntroduction)
-			m.eventually("the attacker is listed", func() bool {
-				m.attackAsDocumentedClient()
-				return strings.Contains(m.run("mxshieldctl", "list"), documentedClient.String())
-			})
+			m.attackUntilListed()
 		}
 		m.eventually("the effect of "+command, func() bool {
 			return m.connectTimesOut(documentedClient, mxAddr) == step.dropped
@@ -96,12 +115,7 @@ func TestDocumentedInstallationsWorkAsTyped(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// Give replay something to find.
-	m.attackAsDocumentedClient()
-	m.eventually("the attack is in the journal", func() bool {
-		return strings.Contains(m.run("journalctl", "--no-pager"), "disconnect from unknown["+documentedClient.String())
-	})
-	time.Sleep(time.Second) // replay reads the journal up to the last full second
+	m.logDocumentedAttack()
 
 	const summary = "mxshield would have blocked 1 IP address"
 	m.followDocument("../../ctl/manual/quickstart.md", []documentedStep{
