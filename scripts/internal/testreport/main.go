@@ -1,5 +1,6 @@
 // Testreport reads the output of go test -json. It prints the progress, the output of failed tests, and a summary that
-// groups the skipped tests by reason. It exits with status 1 if anything failed, or if no test passed.
+// groups the skipped tests by reason and gives the first message of each failed test. It exits with status 1 if anything
+// failed, or if no test passed.
 package main
 
 import (
@@ -73,6 +74,13 @@ type event struct {
 	Elapsed        float64
 }
 
+// A failure is a failed test or package. Its first message is repeated in the summary, because the output of a failed
+// test often ends with long logs, and a CI system may show only the last lines.
+type failure struct {
+	testID
+	firstMessage string
+}
+
 // A report collects the results from the events. It holds back the output of each test until the test ends, and prints
 // it only after a failure.
 type report struct {
@@ -81,7 +89,7 @@ type report struct {
 	output map[testID][]string // of the tests and packages that have not ended
 
 	passed  int
-	failed  []testID
+	failed  []failure
 	skipped map[string][]testID // by reason
 }
 
@@ -121,7 +129,7 @@ func (r *report) endTest(e event) {
 	case "pass":
 		r.passed++
 	case "fail":
-		r.failed = append(r.failed, e.testID)
+		r.failed = append(r.failed, failure{e.testID, logLineRE.FindString(output)})
 		fmt.Fprintf(r.out, "FAIL  %s\n%s", e.testID, output)
 	case "skip":
 		reason := skipReason(output)
@@ -143,9 +151,9 @@ func (r *report) endPackage(e event) {
 		}
 		fmt.Fprint(r.out, output)
 
-		hasFailedTest := slices.ContainsFunc(r.failed, func(id testID) bool { return id.Package == e.Package })
+		hasFailedTest := slices.ContainsFunc(r.failed, func(f failure) bool { return f.Package == e.Package })
 		if !hasFailedTest {
-			r.failed = append(r.failed, e.testID)
+			r.failed = append(r.failed, failure{testID: e.testID})
 		}
 	}
 }
@@ -187,8 +195,11 @@ func (r *report) printSummary() {
 		fmt.Fprintf(r.out, "%4d skipped: %s\n", len(tests), reason)
 	}
 
-	for _, id := range r.failed {
-		fmt.Fprintf(r.out, "FAIL  %s\n", id)
+	for _, f := range r.failed {
+		fmt.Fprintf(r.out, "FAIL  %s\n", f.testID)
+		if f.firstMessage != "" {
+			fmt.Fprintln(r.out, f.firstMessage)
+		}
 	}
 	fmt.Fprintln(r.out, r.totals())
 }

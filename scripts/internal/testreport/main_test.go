@@ -39,6 +39,13 @@ func TestReport(t *testing.T) {
 			want: "FAIL  p TestB\ngot 1, want 2\n\nFAIL  p TestB\n1 passed, 1 failed, 0 skipped in 0s\n",
 		},
 		{
+			name: "the summary repeats the first message",
+			input: `{"Action":"output","Package":"p","Test":"TestB","Output":"  b.go:7: got 1\n  b.go:9: the log\n"}
+{"Action":"fail","Package":"p","Test":"TestB"}`,
+			want: "FAIL  p TestB\n  b.go:7: got 1\n  b.go:9: the log\n\n" +
+				"FAIL  p TestB\n  b.go:7: got 1\n0 passed, 1 failed, 0 skipped in 0s\n",
+		},
+		{
 			name: "a timeout shows its stack trace",
 			input: passingTest + `{"Action":"output","Package":"p","Test":"TestB","Output":"panic: test timed out\n"}
 {"Action":"fail","Package":"p"}`,
