@@ -1,7 +1,6 @@
 package replay
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -85,10 +84,6 @@ func (r *replay) handleLine(line *oldlogs.Line) bool {
 	if isAuxiliary && r.opts.printEvents {
 		return false
 	}
-	// A DNSBL that rejects the resolver's queries has listed nobody, so --trust-lists must not count the rejection.
-	if e.Kind == maillog.DNSBLReject && r.opts.trustDNSBLs && isDNSBLError(line.Text) {
-		e.Kind = maillog.Other
-	}
 
 	r.eventCount++
 	if r.opts.printEvents {
@@ -115,19 +110,4 @@ func addNotFoundHint(err error) error {
 	}
 	return hint.Add(err,
 		"run `mxshield-agent replay` without a file to find the mail log automatically; it may be in the journal")
-}
-
-// dnsblErrorPhrases appear in the responses with which DNSBLs reject the queries of a resolver. Such responses are no
-// evidence against the client.
-var dnsblErrorPhrases = []string{
-	"open resolver", "127.255.255.", "returnc/pub", "query limit", "query volume", "too many queries",
-	"excessive number of queries", "queries are blocked", "access denied due to", "error: ",
-}
-
-// isDNSBLError reports whether a logged rejection was caused by a DNSBL error. It ignores the part of the line that the
-// client controls.
-func isDNSBLError(line []byte) bool {
-	line, _, _ = bytes.Cut(line, []byte(" from=<"))
-	text := bytes.ToLower(line)
-	return slices.ContainsFunc(dnsblErrorPhrases, func(s string) bool { return bytes.Contains(text, []byte(s)) })
 }

@@ -155,7 +155,8 @@ func TestTrustListsFlagIgnoresDNSBLErrors(t *testing.T) {
 	listed := reject("198.18.0.1", "https://check.example/ip/198.18.0.1")
 	errorInWords := reject("198.18.0.2", "Error: open resolver; https://check.example/returnc/pub/192.0.2.53")
 	errorInURL := reject("198.18.0.3", "https://check.example/returnc/pub/192.0.2.53/")
-	path := writeTempFile(t, "log", strings.Repeat(listed+errorInWords+errorInURL, 4))
+	overLimit := reject("198.18.0.4", "Your query volume is too high")
+	path := writeTempFile(t, "log", strings.Repeat(listed+errorInWords+errorInURL+overLimit, 4))
 
 	result := replayFiles(t, "--trust-lists", "-o", "json", path)
 	result.wantExit(t, 0)

@@ -35,6 +35,7 @@ func IsDNSBLError(text []byte) bool {
 var dnsblErrorPhrases = []string{
 	"error: ", "/returnc/", "open resolver", "public resolver", "127.255.255.", "127.0.0.255", "too many queries",
 	"excessive number of queries", "query limit", "queries refused", "query refused", "blocked query", "query blocked",
+	"query volume", "queries are blocked",
 }
 
 // mentionsDNSBL reports whether the text of a rejection refers to a DNSBL.
