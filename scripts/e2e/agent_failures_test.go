@@ -129,6 +129,10 @@ func TestLogCreatedAfterStartIsRead(t *testing.T) {
 	r.writeConfig("logs: [{file: " + path + "}]\n")
 	r.start()
 
+	r.eventually("the input has started", func() bool {
+		inputs := r.status().Inputs
+		return len(inputs) > 0 && inputs[0].State != "stopped"
+	})
 	inputs := r.status().Inputs
 	if len(inputs) != 1 || inputs[0].State != "waiting" || !strings.Contains(inputs[0].Detail, path) {
 		t.Errorf("inputs are %+v, want one that is waiting for %s", inputs, path)
