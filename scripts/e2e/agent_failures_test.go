@@ -187,6 +187,9 @@ func TestRecreatedLogWithSameInodeIsReadFromStart(t *testing.T) {
 	writeRejects(t, path, second, newLines)
 	r.start()
 	r.awaitBlock(second)
+	r.eventually("all new lines are counted", func() bool {
+		return eventCount(r.why(second), "unknown_recipient") >= newLines
+	})
 	if got := eventCount(r.why(second), "unknown_recipient"); got != newLines {
 		t.Errorf("the new log gave %d unknown recipients, want %d", got, newLines)
 	}
