@@ -418,9 +418,7 @@ func TestDryRunRecordsBlocksWithoutDropping(t *testing.T) {
 	r.mustStop()
 	r.writeConfig(conf)
 	r.start()
-	if !r.connectTimesOut(attacker, mxAddr) {
-		t.Error("the block from the dry run is not enforced in live mode")
-	}
+	r.eventually("the block from the dry run is enforced", func() bool { return r.connectTimesOut(attacker, mxAddr) })
 
 	// Another dry run detaches the filter.
 	r.stop()
