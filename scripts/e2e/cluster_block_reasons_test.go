@@ -132,7 +132,10 @@ func TestBlockReasonsReplicateInMixedVersionCluster(t *testing.T) {
 			"for details, run `mxshieldctl why` on node "+r.host.Name()+
 			" (an older release created or forwarded this block)")
 	}
-	if w := late.why(src[2]); w.Grounds == nil || !strings.Contains(w.Rules(), "unknown-recipient") {
+
+	// An older node may have forwarded this block, in which case its reason arrives later.
+	c.eventually("the reason is known", func() bool { return late.why(src[2]).Grounds != nil })
+	if w := late.why(src[2]); !strings.Contains(w.Rules(), "unknown-recipient") {
 		t.Errorf("why %s = %q, want grounds with the rule unknown-recipient", src[2], w.Words)
 	}
 
