@@ -217,6 +217,7 @@ func TestDNSBLBlockAppliesOnlyOnNodesUsingThatDNSBL(t *testing.T) {
 	c.eventually("the late node has both entries", func() bool {
 		return len(late.why(src[0]).Entries) > 0 && len(late.why(src[1]).Entries) > 0
 	})
+	c.eventually("the node without a DNSBL has the entry", func() bool { return len(noDNSBL.why(src[0]).Entries) > 0 })
 
 	origin.kill()
 	late.kill()
