@@ -42,7 +42,21 @@ func (r *rig) guessRecipients(from netip.Addr, n int) lab.Result {
 // blockByDictionaryAttack has a source try nonexistent recipients, and waits for the resulting block.
 func (r *rig) blockByDictionaryAttack(from netip.Addr) control.Why {
 	r.t.Helper()
-	r.guessRecipients(from, guessesForBlock)
+	return r.blockByGuesses(from, guessesForBlock)
+}
+
+// blockByGuesses has a source try up to n nonexistent recipients, and waits for the resulting block. A slow server can
+// make the client time out before it is blocked. The client then continues with the remaining recipients.
+func (r *rig) blockByGuesses(from netip.Addr, n int) control.Why {
+	r.t.Helper()
+	for n > 0 {
+		got := r.guessRecipients(from, n)
+		timedOut := got.Blocked()
+		if !timedOut || r.why(from).Decision.Drop {
+			break
+		}
+		n -= max(got.Rejected, 1)
+	}
 	return r.awaitBlock(from)
 }
 

@@ -530,7 +530,7 @@ func (c *cluster) testBogusBlockFlood(total int) {
 
 	// Blocks from the other nodes still replicate.
 	attacker := c.nextSource()
-	mailNodes[0].guessRecipients(attacker, guessesForBlock)
+	mailNodes[0].blockByDictionaryAttack(attacker)
 	c.awaitDropped(all, attacker)
 
 	// One command removes the bogus blocks from all nodes.

@@ -53,7 +53,7 @@ func TestBlockReasonsSurviveOriginFailure(t *testing.T) {
 	c.awaitMembership(c.nodes...)
 
 	// The first node blocks one source for its behavior and one for a DNSBL listing.
-	first.guessRecipients(guesser, guessesForBlock)
+	first.blockByDictionaryAttack(guesser)
 	first.guessRecipients(listed, 3) // too few for a block without the listing
 	var made [2]control.Why
 	var reasons [2]string

@@ -196,8 +196,7 @@ func TestConfirmedDNSBLListingLeadsToBlock(t *testing.T) {
 	r.start()
 
 	// A 60-point listing and five rejections of 20 points each exceed the threshold of 100.
-	r.guessRecipients(persistent, 5)
-	w := r.awaitBlock(persistent)
+	w := r.blockByGuesses(persistent, 5)
 	expectCause(t, w, block.DNSBL)
 	expectScope(t, w, block.ScopeMX)
 	expectContains(t, "why", w.Lists+w.Evidence.Words, "bl.example.net")
