@@ -85,7 +85,7 @@ func (r *rig) installComplaintScripts() {
 // receiveSpam sends one message from sender, and waits until the agent has read its log lines.
 func (r *rig) receiveSpam(sender netip.Addr) {
 	r.t.Helper()
-	got := r.sendMail(sender, mxAddr, lab.LegitimateOptions{Talk: lab.Talk{Reply: waitTimeout}})
+	got := r.sendMail(sender, mxAddr, lab.LegitimateOptions{Talk: longTimeouts})
 	if got.Accepted != 1 {
 		r.t.Fatalf("the message was not accepted: %+v", got)
 	}

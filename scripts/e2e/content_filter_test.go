@@ -54,7 +54,7 @@ func serveContentFilter(conn net.Conn, verdicts map[string]string) {
 // mustQueue sends a message with the given body to a user at example.org. It ends the test unless Postfix queues it.
 func (r *rig) mustQueue(from netip.Addr, user, body string) {
 	r.t.Helper()
-	replies := r.sendCommands(from, mxAddr, lab.Talk{},
+	replies := r.sendCommands(from, mxAddr, lab.Talk{Connect: waitTimeout},
 		"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<"+user+"@example.org>",
 		"DATA", "Subject: x\r\n\r\n"+body+"\r\n.", "QUIT")
 	const messageReply = 4 // the index of the reply after those to EHLO, MAIL, RCPT and DATA

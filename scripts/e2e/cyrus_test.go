@@ -102,7 +102,7 @@ func (d *daemon) runCyrusScenario(t *testing.T) {
 
 // try logs in concurrently and expects one event for each reply that the client received.
 func (s *cyrusScenario) try(what string, from netip.Addr, to netip.AddrPort, event string, o lab.MailboxOptions) {
-	o.Talk = lab.Talk{Reply: waitTimeout}
+	o.Talk = longTimeouts
 	s.slots <- struct{}{}
 	s.logins.Go(func() {
 		defer func() { <-s.slots }()

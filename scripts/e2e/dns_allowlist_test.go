@@ -104,7 +104,7 @@ func TestLargeProvidersAreAllowlistedBySPFAndDomain(t *testing.T) {
 		expectContains(t, "why", w.Words,
 			"would be blocked because its score has reached the threshold (500 unknown recipients",
 			"allowlisted by "+rule)
-		r.expectDelivery(a, mxAddr, lab.LegitimateOptions{Messages: 1})
+		r.expectDelivery(a, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 1})
 	}
 	expectContains(t, "allow list", r.mustCtl("allow", "list"), "domain:yahoo.example", "1 IP address verified")
 

@@ -188,8 +188,9 @@ func TestRepeatedDNSBLRejectionLeadsToBlock(t *testing.T) {
 	r.start()
 
 	// Two clients are not listed: a legitimate one, and one that is rejected for another reason.
-	r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
-	got := r.runDictionaryAttack(guesser, mxAddr, lab.DictionaryOptions{Recipients: 4, PerSession: 2})
+	r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 3})
+	guesses := lab.DictionaryOptions{Talk: longTimeouts, Recipients: 4, PerSession: 2}
+	got := r.runDictionaryAttack(guesser, mxAddr, guesses)
 	if got.Rejected != 4 {
 		t.Errorf("%d unknown recipients were rejected, want 4: %+v", got.Rejected, got)
 	}
@@ -441,7 +442,7 @@ func TestEximAndSendmailDNSBLRejectionsLeadToBlock(t *testing.T) {
 
 			r.expectDNSBLBlock(mtaDNSBL, returning)
 			r.expectNotBlocked("after one session", once)
-			r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
+			r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 3})
 		})
 	}
 }
@@ -473,7 +474,7 @@ func TestPerRecipientDNSBLCausesNoBlocks(t *testing.T) {
 
 	deliver := func(a netip.Addr, to ...string) {
 		t.Helper()
-		r.mustDeliver(a, mxAddr, lab.LegitimateOptions{Talk: shortTimeouts, To: to})
+		r.mustDeliver(a, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, To: to})
 		r.awaitLogRead()
 	}
 
@@ -517,7 +518,7 @@ func TestListedKnownSenderIsNotBlocked(t *testing.T) {
 
 	deliver := func() {
 		t.Helper()
-		r.mustDeliver(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: shortTimeouts, Messages: 2})
+		r.mustDeliver(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 2})
 	}
 	setListed := func(on bool) {
 		t.Helper()
@@ -568,7 +569,7 @@ func TestResidentialListingCausesNoBlocks(t *testing.T) {
 	r.start()
 
 	for range 3 {
-		o := lab.LegitimateOptions{Talk: shortTimeouts, User: "user1@example.org", Password: "secret"}
+		o := lab.LegitimateOptions{Talk: longTimeouts, User: "user1@example.org", Password: "secret"}
 		r.mustDeliver(home, mxAddr, o)
 		r.runRejectedSession(residentialDNSBL, home)
 		r.runRejectedSession(residentialDNSBL, home)

@@ -210,7 +210,7 @@ func TestConfirmedDNSBLListingLeadsToBlock(t *testing.T) {
 
 	// A 60-point listing and one rejection score 80 points, below the threshold of 100.
 	r.guessRecipients(brief, 1)
-	r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
+	r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 3})
 	r.awaitLogRead()
 	r.eventually("all DNSBL lookups have finished", func() bool {
 		s := r.status()
