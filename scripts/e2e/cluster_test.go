@@ -5,6 +5,7 @@ package e2e
 import (
 	"net/netip"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -79,8 +80,10 @@ func (c *cluster) testBlockPropagation() {
 
 	// Unblock each source on a node that was not attacked.
 	for i, a := range src {
-		out := c.nodes[2+i].mustCtl("unblock", a.String())
-		expectContains(t, "unblock", out, "confirmed by 4 of 4 peers")
+		c.eventually("all peers confirm the unblock", func() bool { // the command waits only three seconds for them
+			out := c.nodes[2+i].mustCtl("unblock", a.String())
+			return strings.Contains(out, "confirmed by 4 of 4 peers")
+		})
 		c.awaitNotDropped(c.nodes, a)
 
 		// The unblock also discards the evidence on the attacked node, so a few more events do not block the source
