@@ -51,11 +51,15 @@ func TestCompromisedAccountIsReportedAndQueuePurged(t *testing.T) {
 	// One user sends a legitimate message, and the botnet sends spam as another. Mail to example.net bounces, and mail
 	// to example.com stays in the queue.
 	send("user2@example.org", lab.Legitimate4, "friend@example.com")
+	const spamMessages = 50
 	domains := []string{"example.net", "example.com"}
-	for i, from := range lab.Sources(lab.Attack4, 50) {
+	for i, from := range lab.Sources(lab.Attack4, spamMessages) {
 		recipient := fmt.Sprintf("victim%d@%s", i, domains[i%len(domains)])
 		send("user1@example.org", from, recipient)
 	}
+	r.eventually("Postfix has logged a delivery attempt for each spam message", func() bool {
+		return countLines(t, r.mta.LogPath(), "to=<victim") >= spamMessages
+	})
 	r.awaitLogRead()
 
 	// Only the account of the botnet is reported.
