@@ -48,7 +48,11 @@ func (r *rig) startWithKnownSender() {
 	}
 
 	r.awaitLogRead()
-	r.kill() // a restart avoids waiting a minute for the next refresh
+	r.eventually("the sender's mail is counted", func() bool { return r.why(lab.Legitimate4).NoWait != "" })
+
+	// A restart avoids waiting a minute for the next refresh. The first refresh may precede the reading of the log, so
+	// the sender must be in the saved state.
+	r.mustStop()
 	r.start()
 	r.eventually("the sender is known", func() bool { return r.status().Flood.Known > 0 })
 }
