@@ -6,6 +6,7 @@ import (
 	"bufio"
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
 	"net/netip"
@@ -478,20 +479,24 @@ func (s *smtpScenario) sendLegitimateMail() {
 
 // attackUntilBlocked runs sustained attacks from new sources, and checks that each source is blocked.
 func (s *smtpScenario) attackUntilBlocked() {
-	ctx, net, d := s.t.Context(), s.topology.Net, s.daemon
+	net, d := s.topology.Net, s.daemon
 	ipv4 := lab.Sources(netip.MustParsePrefix("198.18.9.0/24"), 2)
 	guesser4, bruteForcer := ipv4[0], ipv4[1]
 	guesser6 := lab.Sources(lab.Attack6, 3)[1]
-	talk := lab.Talk{Connect: time.Second, Reply: 2 * time.Second}
 
+	// A client gives up at its first timeout, so the attacks have long ones, and are canceled after the checks.
+	ctx, cancel := context.WithCancel(s.t.Context())
 	var attacks sync.WaitGroup
-	guess := lab.DictionaryOptions{Talk: talk, Recipients: 40, PerSession: 4}
-	attacks.Go(func() { s.runDictionaryAttack(guesser4, mxAddr, guess) })
-	attacks.Go(func() { s.runDictionaryAttack(guesser6, mxAddr6, guess) })
+	defer attacks.Wait()
+	defer cancel()
+
+	guess := lab.DictionaryOptions{Talk: longTimeouts, Recipients: 40, PerSession: 4}
+	attacks.Go(func() { lab.RunDictionaryAttack(ctx, net, guesser4, mxAddr, guess) })
+	attacks.Go(func() { lab.RunDictionaryAttack(ctx, net, guesser6, mxAddr6, guess) })
 
 	// Without auth_verbose, Dovecot logs only the last user name of a session with several failures, and a repeated
 	// name scores little.
-	brute := lab.SASLOptions{Talk: talk, Attempts: 20, PerSession: 2}
+	brute := lab.SASLOptions{Talk: longTimeouts, Attempts: 20, PerSession: 2}
 	switch {
 	case d.hasMailboxes && !d.delaysFailedLogins:
 		attacks.Go(func() { lab.RunMailboxBruteForce(ctx, net, bruteForcer, imap, brute) })
@@ -499,7 +504,6 @@ func (s *smtpScenario) attackUntilBlocked() {
 		brute.TLS = d.loginNeedsTLS
 		attacks.Go(func() { lab.RunSASLBruteForce(ctx, net, bruteForcer, submissionAddr, brute) })
 	}
-	attacks.Wait()
 
 	s.expectBlocked(guesser4, mxAddr, block.Dictionary)
 	s.expectBlocked(guesser6, mxAddr6, block.Dictionary)
