@@ -528,12 +528,14 @@ func (e expectations) verify(t *testing.T, r *rig) {
 				want.what, want.source, got, want.event, want.count, replayed[want.source])
 		}
 
-		if want.event == "auth_failure" { // it is held back for ten seconds if its session may still succeed
-			r.eventually(want.what+" is counted", func() bool {
-				return int(eventCount(r.why(want.source), want.event)) >= want.count
-			})
-		}
-		why := r.why(want.source)
+		// Lines that were read may still be queued, and a failed login is held back for ten seconds if its session may
+		// still succeed.
+		var why control.Why
+		r.eventually(want.what+" is counted", func() bool {
+			why = r.why(want.source)
+			got, ok := want.countIn(why)
+			return !ok || got >= want.count
+		})
 		if got, ok := want.countIn(why); ok && got != want.count {
 			t.Errorf("agent, %s from %s: %d %s events, want %d", want.what, want.source, got, want.event, want.count)
 		}
@@ -686,9 +688,9 @@ func (d *daemon) injectForgedLogText(r *rig) {
 			return countLines(r.t, r.mta.LogPath(), "user="+courierLinePadding) > 0
 		})
 	}
-	if n := countLines(r.t, r.mta.LogPath(), v); n < len(texts) {
-		r.t.Errorf("the victim's address appears in the log %d times, want at least %d", n, len(texts))
-	}
+	r.eventually(fmt.Sprintf("the victim's address appears in the log at least %d times", len(texts)), func() bool {
+		return countLines(r.t, r.mta.LogPath(), v) >= len(texts)
+	})
 }
 
 // courierForgeries returns texts that imitate whole log lines about v when they follow courierLinePadding. Courier's
