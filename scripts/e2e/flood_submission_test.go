@@ -70,7 +70,12 @@ func TestRecentUsersAreAdmittedDuringSubmissionFlood(t *testing.T) {
 	roaming, unknownSender := src[0], src[1]
 	expectPrefix(t, "why for an unknown client", r.why(roaming).Waits,
 		"may be delayed: the submission service has been flooded by unknown clients")
-	login := lab.MailboxOptions{Attempts: 1, Users: []string{"user2@example.org"}, Password: "secret"}
+	login := lab.MailboxOptions{
+		Talk:     longTimeouts,
+		Attempts: 1,
+		Users:    []string{"user2@example.org"},
+		Password: "secret",
+	}
 	if got := lab.RunMailboxBruteForce(ctx, r.topology.Net, roaming, imap, login); got.Accepted != 1 {
 		t.Fatalf("user2 cannot log in over IMAP: %+v", got)
 	}

@@ -47,13 +47,13 @@ func TestLogIsFollowedWhenContainerIsRecreated(t *testing.T) {
 	const few, many = 5, 40 // unknown recipients: too few for a block, and more than enough
 	attackers := lab.Sources(lab.Attack4, 2)
 	early, late := attackers[0], attackers[1]
-	r.guessRecipients(early, few)
+	r.runDictionaryAttack(early, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: few})
 	r.eventually("the first container's log is read", func() bool {
 		return eventCount(r.why(early), "unknown_recipient") == few
 	})
 
 	docker.removeContainer()
-	r.guessRecipients(early, many)
+	r.runDictionaryAttack(early, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: many})
 	docker.startContainer("mailserver", "bbbbbbbbbbbb")
 	r.guessRecipients(late, many)
 

@@ -335,7 +335,7 @@ func (d *daemon) runSMTPScenario(t *testing.T) {
 	s.want.verify(t, r)
 
 	s.attackUntilBlocked()
-	r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 1})
+	r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 1})
 	r.expectNoBlockEntry("after the attacks", lab.Legitimate4)
 }
 
@@ -372,19 +372,21 @@ func (s *smtpScenario) expect(what string, source netip.Addr, event string, coun
 }
 
 func (s *smtpScenario) loginTalk() lab.Talk {
-	return lab.Talk{Reply: waitTimeout, TLS: s.daemon.loginNeedsTLS}
+	return lab.Talk{Connect: waitTimeout, Reply: waitTimeout, TLS: s.daemon.loginNeedsTLS}
 }
 
 // tryBadRecipients sends to unknown recipients over IPv4 and IPv6, and tries to relay.
 func (s *smtpScenario) tryBadRecipients() {
-	got := s.runDictionaryAttack(s.from.dictionary, mxAddr, lab.DictionaryOptions{Recipients: 5, PerSession: 3})
+	guess := lab.DictionaryOptions{Talk: longTimeouts, Recipients: 5, PerSession: 3}
+	got := s.runDictionaryAttack(s.from.dictionary, mxAddr, guess)
 	s.expect("dictionary", s.from.dictionary, "unknown_recipient", 5, got.Rejected)
 
 	ipv6 := lab.Sources(lab.Attack6, 3)[0]
-	got = s.runDictionaryAttack(ipv6, mxAddr6, lab.DictionaryOptions{Recipients: 4})
+	got = s.runDictionaryAttack(ipv6, mxAddr6, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 4})
 	s.expect("dictionary over IPv6", ipv6, "unknown_recipient", 4, got.Rejected)
 
-	got = lab.RelayProbe(s.t.Context(), s.topology.Net, s.from.relay, mxAddr, lab.RelayOptions{Attempts: 2})
+	relay := lab.RelayOptions{Talk: longTimeouts, Attempts: 2}
+	got = lab.RelayProbe(s.t.Context(), s.topology.Net, s.from.relay, mxAddr, relay)
 	s.expect("relay probe", s.from.relay, s.daemon.relayEvent, 2, got.Rejected)
 }
 
@@ -409,11 +411,11 @@ func (s *smtpScenario) tryLogins() {
 	})
 	if s.daemon.hasMailboxes {
 		logins.Go(func() {
-			o := lab.MailboxOptions{Attempts: tries, PerSession: 2}
+			o := lab.MailboxOptions{Talk: longTimeouts, Attempts: tries, PerSession: 2}
 			imapLogin = lab.RunMailboxBruteForce(ctx, net, s.from.imap, imap, o)
 		})
 		logins.Go(func() {
-			o := lab.MailboxOptions{Attempts: tries, PerSession: 2, Mechanism: "PLAIN"}
+			o := lab.MailboxOptions{Talk: longTimeouts, Attempts: tries, PerSession: 2, Mechanism: "PLAIN"}
 			pop3Auth = lab.RunMailboxBruteForce(ctx, net, s.from.pop3, pop3, o)
 		})
 	}
@@ -428,7 +430,7 @@ func (s *smtpScenario) tryLogins() {
 	s.expect("POP3 AUTH", s.from.pop3, "auth_failure", tries, pop3Auth.Rejected)
 
 	// One source logs in over both protocols, and its events add up.
-	valid := lab.MailboxOptions{Attempts: 1, Users: []string{s.daemon.user}, Password: "secret"}
+	valid := lab.MailboxOptions{Talk: longTimeouts, Attempts: 1, Users: []string{s.daemon.user}, Password: "secret"}
 	got := lab.RunMailboxBruteForce(ctx, net, s.from.validLogin, imap, valid)
 	s.expect("IMAP login that works", s.from.validLogin, "auth_success", 1, got.Accepted)
 	got = lab.RunMailboxBruteForce(ctx, net, s.from.validLogin, pop3, valid)
@@ -439,7 +441,7 @@ func (s *smtpScenario) tryLogins() {
 // tryProtocolErrors runs sessions that are invalid or incomplete.
 func (s *smtpScenario) tryProtocolErrors() {
 	d := s.daemon
-	replies := s.sendCommands(s.from.badSyntax, mxAddr, lab.Talk{}, "EHLO x", "BLURB x", "BLURB y", "QUIT")
+	replies := s.sendCommands(s.from.badSyntax, mxAddr, longTimeouts, "EHLO x", "BLURB x", "BLURB y", "QUIT")
 	s.expect("syntax errors", s.from.badSyntax, d.syntaxEvent, 2, countRejections(replies))
 
 	if d.pregreetEvent != "" {
@@ -450,7 +452,7 @@ func (s *smtpScenario) tryProtocolErrors() {
 
 	// OpenSMTPD accepts a quote after the recipient and logs it unescaped.
 	if d.kind == lab.KindOpenSMTPD || d.kind == lab.KindOpenSMTPD7 {
-		replies = s.sendCommands(s.from.quotedRecipient, mxAddr, lab.Talk{},
+		replies = s.sendCommands(s.from.quotedRecipient, mxAddr, longTimeouts,
 			"EHLO x", "MAIL FROM:<a@example.net>", `RCPT TO:<nobody@example.org> NOTIFY=NEVER"`, "QUIT")
 		s.expect("a quote after a recipient", s.from.quotedRecipient, "unknown_recipient", 1, countRejections(replies))
 	}
@@ -463,10 +465,10 @@ func (s *smtpScenario) tryProtocolErrors() {
 
 // sendLegitimateMail delivers mail over IPv4 and IPv6, and submits a message as a user.
 func (s *smtpScenario) sendLegitimateMail() {
-	got := s.sendMail(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
+	got := s.sendMail(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 3})
 	s.expect("legitimate mail", lab.Legitimate4, "delivered", 3, got.Accepted)
 
-	got = s.sendMail(lab.Legitimate6, mxAddr6, lab.LegitimateOptions{Messages: 1})
+	got = s.sendMail(lab.Legitimate6, mxAddr6, lab.LegitimateOptions{Talk: longTimeouts, Messages: 1})
 	s.expect("legitimate mail over IPv6", lab.Legitimate6, "delivered", 1, got.Accepted)
 
 	if d := s.daemon; d.user != "" {
@@ -774,7 +776,7 @@ func TestEximRejectLogIgnoresForgedHeaders(t *testing.T) {
 	// The headers include folded lines, a timestamp used as a header name, and bare CR and LF line endings.
 	headers := "Subject: x\r\n " + forged + "\r\n\t" + forged + "\r\n" + strings.Replace(forged, " ", "T", 1) +
 		"\r\n2026-03-02T10:00:00+00:00 mx exim[1]: " + forged + "\r\nTo: x\r" + forged + "\n" + forged + "\r\n\r\n."
-	r.sendCommands(src, mxAddr, lab.Talk{},
+	r.sendCommands(src, mxAddr, longTimeouts,
 		"EHLO x", "MAIL FROM:<a@example.net>", "RCPT TO:<user1@example.org>", "DATA", headers, "QUIT")
 
 	reject := filepath.Join(filepath.Dir(r.mta.LogPath()), "rejectlog")

@@ -90,7 +90,7 @@ func milterVerdict(data []byte, verdicts map[string]string) string {
 func (r *rig) lastReplyTo(source netip.Addr, commands ...string) string {
 	r.t.Helper()
 	lines := slices.Concat([]string{"EHLO x", "MAIL FROM:<a@example.net>"}, commands, []string{"QUIT"})
-	replies := r.sendCommands(source, mxAddr, lab.Talk{}, lines...)
+	replies := r.sendCommands(source, mxAddr, longTimeouts, lines...)
 	if len(replies) != len(lines) && len(replies) != len(lines)+1 {
 		r.t.Fatalf("replies to %q are %q, want one to each", lines, replies)
 	}

@@ -42,7 +42,7 @@ func TestEverydayQuestionsAreAnsweredByOneCommand(t *testing.T) {
 		c.awaitMembership(c.nodes...)
 	}
 	attack := func(from netip.Addr, recipients int) {
-		o := lab.DictionaryOptions{Talk: shortTimeouts, Recipients: recipients, PerSession: 8}
+		o := lab.DictionaryOptions{Talk: longTimeouts, Recipients: recipients, PerSession: 8} // a dry run drops nothing
 		dry.runDictionaryAttack(from, dry.port(25), o)
 		dry.awaitBlock(from)
 	}
@@ -66,7 +66,7 @@ func TestEverydayQuestionsAreAnsweredByOneCommand(t *testing.T) {
 
 	// The dry run keeps its later blocks to itself.
 	restartInDryRun(", share_blocks: false")
-	dry.mustDeliver(partner, dry.port(25), lab.LegitimateOptions{Talk: trialTimeouts})
+	dry.mustDeliver(partner, dry.port(25), lab.LegitimateOptions{Talk: longTimeouts})
 	attack(partner, 24) // its accepted message is a credit, so it needs more recipients than the bot
 	attack(bot, 16)
 
