@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
@@ -23,7 +24,9 @@ func TestDetectedIMAPPortAppliesToNewBlocks(t *testing.T) {
 	notBlocked := netip.MustParseAddr("198.18.3.3")
 	r.mustCtl("block", blockedBefore.String())
 
-	// An IMAP server starts between the two blocks.
+	// An IMAP server starts between the two blocks. A block from the second of its detection does not count as earlier.
+	nextSecond := time.Now().Truncate(time.Second).Add(time.Second)
+	time.Sleep(time.Until(nextSecond))
 	r.serveTCP("0.0.0.0:143", func(conn net.Conn) { conn.Close() })
 	isIMAPFound := func() bool { return slices.Equal(r.status().Ports.Mailbox, []uint16{143}) }
 	r.eventually("the IMAP server is found", isIMAPFound)
