@@ -107,7 +107,11 @@ func TestMetricsMatchStatus(t *testing.T) {
 	}
 	r.awaitLogRead()
 
-	// Packets such as ARP keep arriving, so retry until the counters do not change during the scrape.
+	// Packets such as ARP keep arriving, and Postfix may still log the end of a session, so retry until the counters do
+	// not change during the scrape.
+	counters := func(s control.Status) string {
+		return fmt.Sprint(s.Packets, s.DNS, s.Events, s.Inputs[0].Lines, s.Ended, s.Sources, len(s.Warnings))
+	}
 	var s control.Status
 	var have map[string]float64
 	r.eventually("the status is unchanged across a scrape", func() bool {
@@ -118,7 +122,7 @@ func TestMetricsMatchStatus(t *testing.T) {
 		}
 		s = r.status()
 		have = got
-		return fmt.Sprint(before.Packets, before.DNS, before.Events) == fmt.Sprint(s.Packets, s.DNS, s.Events)
+		return counters(before) == counters(s) && s.Inputs[0].Lag == 0
 	})
 	if s.Packets["drop_exact"] == 0 || s.Events["unknown_recipient"] == 0 || s.DNS.Asked == 0 {
 		t.Errorf("invalid test setup, want drops, events and DNS queries: %v %v %+v", s.Packets, s.Events, s.DNS)
