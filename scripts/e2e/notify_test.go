@@ -305,9 +305,14 @@ notify: {mail: [postmaster@example.org], webhook: "http://127.0.0.1:8080/hooks/S
 		return slices.Equal(hookOutput, got)
 	})
 
+	// The agent counts a notification only after the webhook has responded.
+	var status string
+	m.eventually("status --long shows five notifications sent to the webhook", func() bool {
+		status = m.run(ctlPath, "status", "--long")
+		return strings.Contains(status, "webhook to 127.0.0.1:8080, 5 sent")
+	})
+
 	// The secret in the webhook's URL is never shown.
 	expectLacks(t, "the journal", m.run("journalctl", "--no-pager", "-u", "mxshield-agent"), "SECRET")
-	status := m.run(ctlPath, "status", "--long")
 	expectLacks(t, "status --long", status, "SECRET")
-	expectContains(t, "status --long", status, "webhook to 127.0.0.1:8080, 5 sent")
 }
