@@ -57,7 +57,7 @@ func TestSystemdRunsOnlyConfiguredHooksAsRoot(t *testing.T) {
 	// A hook leaves the sandbox, and passes on a login name with special characters.
 	installHook(systemdRunHook)
 	m.run(ctlPath, "notify", "test")
-	m.eventually("systemd has run the program", func() bool { return created() == specialLogin })
+	m.eventually("systemd has run the program", func() bool { return m.run("ls", "/srv") == specialLogin })
 
 	// A hook runs as root, and can leave a process in the background.
 	installHook(recordingHook)
