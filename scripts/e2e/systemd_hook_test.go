@@ -22,11 +22,11 @@ const (
 		`-- /usr/bin/touch -- '${LOGIN}'` + "\n"
 
 	// recordingHook writes its user ID, its arguments and the node's name to the file "as". It leaves a process in the
-	// background, which creates the file "later".
+	// background, which creates the file "later" once the file "checked" exists.
 	recordingHook = `#!/bin/sh
 id -u >/srv/as
 echo "$# $1 $2 $MXSHIELD_NODE" >>/srv/as
-(sleep 2; touch /srv/later) >/dev/null 2>&1 &
+(sleep 2; until [ -e /srv/checked ]; do sleep 0.1; done; touch /srv/later) >/dev/null 2>&1 &
 `
 
 	// touchHook creates the empty file "ran".
@@ -68,6 +68,7 @@ func TestSystemdRunsOnlyConfiguredHooksAsRoot(t *testing.T) {
 	if got := created(); got != wantRecord {
 		t.Errorf("the hook recorded the user and the arguments %q, want %q", got, wantRecord)
 	}
+	m.run("touch", "/srv/checked")
 	m.eventually("the hook's background process has finished", func() bool {
 		return strings.HasSuffix(created(), "later")
 	})
