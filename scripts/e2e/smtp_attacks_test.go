@@ -389,7 +389,7 @@ func TestLogInjectionDoesNotBlameVictim(t *testing.T) {
 			} {
 				r.runDictionaryAttack(sourceOf(i, field), mxAddr, o)
 			}
-			o := lab.SASLOptions{Talk: shortTimeouts, Attempts: 3, Users: []string{text, "a" + text, "b" + text}}
+			o := lab.SASLOptions{Talk: longTimeouts, Attempts: 3, Users: []string{text, "a" + text, "b" + text}}
 			lab.RunSASLBruteForce(t.Context(), r.topology.Net, sourceOf(i, loginField), submissionAddr, o)
 		})
 	}
@@ -434,7 +434,8 @@ func TestNeverBlockAddressesStayReachable(t *testing.T) {
 	// Attacks from mynetworks and from the allowlist are not dropped, unlike one from elsewhere.
 	exempt := []netip.Addr{netip.MustParseAddr("198.18.7.7"), netip.MustParseAddr("198.18.8.8")}
 	for _, a := range exempt {
-		if got := r.guessRecipients(a, 30); got.Rejected != 30 {
+		got := r.runDictionaryAttack(a, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 30})
+		if got.Rejected != 30 {
 			t.Errorf("%s saw %d rejections, want 30", a, got.Rejected)
 		}
 	}

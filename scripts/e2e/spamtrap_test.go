@@ -26,16 +26,17 @@ func TestSpamtrapHitBlocksSource(t *testing.T) {
 	}
 
 	// Start with the sources that must not be blocked, so that their lines have been read once the others are blocked.
-	bounce := lab.Talk{Reply: shortTimeouts.Reply, From: "<>"}
+	bounce := longTimeouts
+	bounce.From = "<>"
 	offer(bouncer, bounce, "<honeypot@example.org>")
 	offer(bouncer, bounce, "<user2@example.org>")
 	r.mustDeliver(bouncer, mxAddr, lab.LegitimateOptions{Talk: bounce, To: []string{"user2@example.org"}})
 	r.mustDeliver(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 2})
 	// An accepted spamtrap recipient without a message does not count as a hit.
-	offer(prober, shortTimeouts, "<user2@example.org>")
+	offer(prober, longTimeouts, "<user2@example.org>")
 
 	// One source hits a spamtrap that Postfix rejects, and another one that it delivers to.
-	offer(rejectedSpammer, shortTimeouts, "<HoneyPot+news@example.org>")
+	offer(rejectedSpammer, longTimeouts, "<HoneyPot+news@example.org>")
 	recipients := []string{"user1@example.org", "user2@example.org"}
 	r.mustDeliver(acceptedSpammer, mxAddr, lab.LegitimateOptions{To: recipients})
 

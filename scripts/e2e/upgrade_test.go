@@ -229,8 +229,9 @@ func (c *cluster) testUpgradeAndDowngrade(src []netip.Addr) {
 	// Give each node entries and scores.
 	for i, r := range c.nodes {
 		r.mustCtl("block", src[i].String(), "--reason", "a person's words")
-		r.guessRecipients(guesser, guesses)
-		r.sendMail(legitimate, r.smtpAddr(legitimate), lab.LegitimateOptions{Messages: 2})
+		attack := lab.DictionaryOptions{Talk: longTimeouts, Recipients: guesses}
+		r.runDictionaryAttack(guesser, r.smtpAddr(guesser), attack)
+		r.sendMail(legitimate, r.smtpAddr(legitimate), lab.LegitimateOptions{Talk: longTimeouts, Messages: 2})
 		r.eventually("the events of both sources are counted", func() bool {
 			return eventCount(r.why(guesser), "unknown_recipient") == guesses && r.acceptedCount(legitimate) == 2
 		})

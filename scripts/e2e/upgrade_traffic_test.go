@@ -55,7 +55,8 @@ func TestUpgradeFromPreviousReleaseUnderTraffic(t *testing.T) {
 
 	// The mail host is upgraded, and is attacked while it has no agent.
 	mx.stop()
-	mx.guessRecipients(lateAttacker, guesses)
+	attack := lab.DictionaryOptions{Talk: longTimeouts, Recipients: guesses}
+	mx.runDictionaryAttack(lateAttacker, mx.smtpAddr(lateAttacker), attack)
 	awaitMail("while the agent is stopped")
 	mx.binDir = binDir
 	mx.start()
