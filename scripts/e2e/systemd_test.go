@@ -153,13 +153,14 @@ func (m *systemdMachine) isBlocked(a netip.Addr) bool {
 }
 
 // rejectLogScript returns a shell script that logs 20 rejected recipients from a in Postfix's format. The logging
-// process stays alive for another second, because journald cannot determine the unit of a process that has already
-// exited.
+// process stays alive for another second and then until journald has caught up, because journald cannot determine the
+// unit of a process that has already exited. Only root can wait for journald.
 func rejectLogScript(a netip.Addr) string {
 	line := fmt.Sprintf("NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <x'$i'@example.org>: "+
 		"Recipient address rejected: User unknown in virtual mailbox table; "+
 		"from=<s@example.com> to=<x'$i'@example.org> proto=ESMTP helo=<h>", a)
-	return "{ for i in $(seq 20); do echo '" + line + "'; done; sleep 1; } | logger -p mail.info -t postfix/smtpd"
+	const linger = "sleep 1; journalctl --sync 2>/dev/null"
+	return "{ for i in $(seq 20); do echo '" + line + "'; done; " + linger + "; } | logger -p mail.info -t postfix/smtpd"
 }
 
 // setStubUnitScript saves a shell script as /run/say, which the stub units of mail servers run when they start.
