@@ -265,8 +265,10 @@ func (m *systemdMachine) testBrokenConfig(attacker netip.Addr) {
 	if _, err := m.systemd.Run("systemctl", "reload", "mxshield-agent"); err == nil {
 		m.t.Error("reloading an invalid config succeeded, want an error")
 	}
-	journal := m.run("journalctl", "--no-pager", "-n", "20", "-u", "mxshield-agent")
-	expectContains(m.t, "the journal", journal, "mxshield.yaml, line")
+	m.eventually("the journal names the invalid line", func() bool {
+		journal := m.run("journalctl", "--no-pager", "-n", "20", "-u", "mxshield-agent")
+		return strings.Contains(journal, "mxshield.yaml, line")
+	})
 
 	m.run("systemctl", "restart", "mxshield-agent")
 	m.eventually("the agent runs with the last config that worked", func() bool {
