@@ -86,7 +86,10 @@ func TestBlocksSurviveCrashesUnderSystemd(t *testing.T) {
 				return pid != "0" && pid != old
 			})
 		}
-		m.awaitAgent()
+
+		// The last block may not have been saved, so the new agent may have to make it again.
+		last := attackers[len(attackers)-1]
+		m.eventually("the last attacker is blocked", func() bool { return m.isBlocked(last) })
 		m.expectBlocksListed("after a series of crashes", attackers)
 	})
 
