@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 )
@@ -21,7 +22,8 @@ while read -r line; do echo "$line"; done >>heard
 func TestWatchHookReceivesBlocksAcrossRestarts(t *testing.T) {
 	m := bootMachine(t, "", nil)
 	m.writeFile("/etc/mxshield/hooks/hook", "755", probingHook)
-	m.run("sed", "-i", "s|/usr/local/bin/mxshieldctl|"+ctlPath+"|", "/etc/systemd/system/mxshield-watch@.service")
+	m.run("sed", "-i", "-e", "s|/usr/local/bin/mxshieldctl|"+ctlPath+"|", "-e", "s|^RestartSec=.*|RestartSec=100ms|",
+		"/etc/systemd/system/mxshield-watch@.service")
 	m.run("systemctl", "daemon-reload")
 	m.run("systemctl", "start", "mxshield-watch@hook")
 	m.awaitAgent()
@@ -30,7 +32,7 @@ func TestWatchHookReceivesBlocksAcrossRestarts(t *testing.T) {
 	hookFile := func(name string) string { return m.run("sh", "-c", "cat /var/lib/mxshield-watch/"+name+" || true") }
 	awaitReceived := func(what string, times int) {
 		t.Helper()
-		m.eventually("the hook has received "+what, func() bool {
+		m.eventually(fmt.Sprintf("the hook has received %q", what), func() bool {
 			return strings.Count(hookFile("heard"), what) >= times
 		})
 	}
@@ -42,10 +44,10 @@ func TestWatchHookReceivesBlocksAcrossRestarts(t *testing.T) {
 
 	// The hook receives the full set again after the agent restarts, and after it restarts itself.
 	m.run("systemctl", "restart", "mxshield-agent")
-	awaitReceived("all", 2)
+	awaitReceived("all\n", 2)
 	awaitReceived("block 198.18.1.1/32", 2)
 	m.run("sh", "-c", "pkill -f '^/bin/sh .*hooks/hook$'")
-	awaitReceived("all", 3)
+	awaitReceived("all\n", 3)
 
 	// It sees neither the operator's reason, nor the config, the state file or the control socket.
 	expectLacks(t, "the hook's input", hookFile("heard"), "4711")
