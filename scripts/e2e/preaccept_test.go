@@ -308,7 +308,8 @@ func TestPreAcceptCheckDropsListedSources(t *testing.T) {
 	// Create a known sender before enabling the pre-accept check.
 	r.writeConfig(strings.Replace(preAcceptConfig, "before_accept: true", "before_accept: false", 1))
 	r.start()
-	r.mustDeliver(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 3})
+	r.mustDeliver(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 3})
+	r.eventually("the sender is known", func() bool { return r.acceptedCount(lab.Legitimate4) > 0 })
 	r.awaitLogRead()
 	dnsbl.set(lab.Legitimate4, codeBlocking)
 	r.mustCtl("allow", "add", allowed.String())

@@ -60,6 +60,9 @@ func TestSMTPAttacksAreBlocked(t *testing.T) {
 	}
 	r.runDictionaryAttack(lab.Legitimate4, mxAddr, lab.DictionaryOptions{Talk: longTimeouts, Recipients: 5})
 	r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Messages: 5})
+	r.eventually("the typos are counted", func() bool {
+		return eventCount(r.why(lab.Legitimate4), "unknown_recipient") >= 5
+	})
 	r.awaitLogRead()
 	r.expectNoBlockEntry("after five typos", lab.Legitimate4)
 	if got := eventCount(r.why(lab.Legitimate4), "unknown_recipient"); got != 5 {
@@ -394,6 +397,11 @@ func TestLogInjectionDoesNotBlameVictim(t *testing.T) {
 		})
 	}
 	attackers.Wait()
+	for i := range texts { // the logins are the last lines of each text
+		r.eventually("the failed logins are counted", func() bool {
+			return eventCount(r.why(sourceOf(i, loginField)), "auth_failure") >= 3
+		})
+	}
 	r.awaitLogRead()
 
 	// The victim is in the log, but has no event.
