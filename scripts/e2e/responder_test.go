@@ -269,6 +269,7 @@ func TestBlockedMTAReceivesBlockReason(t *testing.T) {
 			// The message arrives after an unblock. OpenSMTPD first retries on its existing connection.
 			r.mustCtl("unblock", network)
 			sender.retryUntil(3*time.Second, time.Time{}, r.hasDeliveredTestMessage)
+			r.eventually("the responder has counted the session", func() bool { return r.status().Told.Heard > 0 })
 			if stats := r.status().Told; stats.Heard != 1 {
 				t.Errorf("the responder's status is %+v, want one sender to have heard the reason", stats)
 			}
