@@ -20,6 +20,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
@@ -39,10 +40,7 @@ func (r *rig) startSenderPage() *http.Client {
 		}
 	})
 
-	r.eventually("the page is served", func() bool {
-		_, err := os.Stat(socket)
-		return err == nil
-	})
+	r.eventually("the page is served", func() bool { return control.IsListening(socket) })
 	return &http.Client{
 		Timeout: waitTimeout,
 		Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
