@@ -173,10 +173,11 @@ func TestPanickingCallbacksDoNotStopTheCore(t *testing.T) {
 		t.Errorf("the state file has %d blocks, want 2", n)
 	}
 
+	// The block may precede the last lines of the attack.
+	eventually(t, "a panic of the observer is recovered for each line", func() bool {
+		return c.Panics.Counts()["notification"] >= attackLines
+	})
 	panics := c.Panics.Counts()
-	if got := panics["notification"]; got < attackLines {
-		t.Errorf("%d panics of the observer were recovered, want at least %d", got, attackLines)
-	}
 	if got := panics["state record"]; got < 3 {
 		t.Errorf("%d panics in state records were recovered, want at least 3", got)
 	}
