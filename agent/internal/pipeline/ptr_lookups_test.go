@@ -16,9 +16,19 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
+
+// cacheVerifiedName waits until the resolver has cached the forward-confirmed name of a client. The agent's own lookup
+// then succeeds even on a machine that is too busy for its short timeout.
+func cacheVerifiedName(t *testing.T, resolver *resolve.Resolver, client string) {
+	t.Helper()
+	agenttest.Eventually(t, "the name of "+client+" is verified", func() bool {
+		return resolver.FCrDNS(t.Context(), netip.MustParseAddr(client)).State == resolve.StateVerified
+	})
+}
 
 // TestAllowlistedDomainRequiresFCrDNS makes four hosts try 500 unknown recipients each. The one with a
 // forward-confirmed name in an allowlisted domain is not blocked, and `why` gives the reason. The others have an
@@ -32,6 +42,7 @@ func TestAllowlistedDomainRequiresFCrDNS(t *testing.T) {
 	server.Set(resolvetest.ReverseName(t, "198.18.0.2"), "PTR", "mta2.yahoo.test.") // has no A record
 	server.Set(resolvetest.ReverseName(t, "198.18.0.4"), "PTR", "mail.notyahoo.test.")
 	server.Set("mail.notyahoo.test.", "A", "198.18.0.4")
+	cacheVerifiedName(t, resolver, "198.18.0.1")
 
 	stop := agent.RunLookups(t)
 	for _, a := range []string{"198.18.0.1", "198.18.0.2", "198.18.0.3", "198.18.0.4"} {
@@ -113,6 +124,7 @@ func TestVerdictWaitsForReverseLookup(t *testing.T) {
 	server.Set(rev, "PTR", "mta1.yahoo.test.")
 	server.Set("mta1.yahoo.test.", "A", "198.18.0.1")
 	ahead.Store(int64(time.Minute)) // expire the cached failure in the resolver
+	cacheVerifiedName(t, resolver, "198.18.0.1")
 	next.PTRLookups.RetryLookups(t.Context(), time.Now().Add(pipeline.FirstRetry))
 	agenttest.Eventually(t, "the source is unblocked", func() bool { return !next.Drops("198.18.0.1") })
 	if got := next.PTRLookups.Retries(); got != 0 {
