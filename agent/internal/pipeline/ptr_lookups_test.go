@@ -57,6 +57,7 @@ func TestAllowlistedDomainRequiresFCrDNS(t *testing.T) {
 	agenttest.Eventually(t, "the allowlisted host is in the block table's rules", func() bool {
 		return agent.Table.Decide(client, time.Now()).Rule == "sender_allow"
 	})
+	agenttest.Eventually(t, "all verdicts are decided", func() bool { return agent.PTRLookups.Pending() == 0 })
 
 	why, err := agent.Server.Why(client)
 	if err != nil {
