@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -225,6 +226,10 @@ func TestNodesWithDifferentWireVersionsInteroperate(t *testing.T) {
 	mx1.Await("its block has reached the newer peer", func() bool {
 		return newer.Table.Decide(netip.MustParsePrefix("198.18.0.1/32"), time.Now()).Drop
 	})
+
+	// Both have joined through mx1, and may learn of each other later.
+	mx2.Await("both peers are alive", func() bool { return mx2.Status().Cluster.Alive == 2 })
+	mx2.Await("the newer peer knows it", func() bool { return slices.Contains(newer.Gossip.Peers(), "mx2") })
 
 	p := mx2.Peer("mx8")
 	if p.State != "alive" || p.Version != "from the future" || p.Entries != 1 {
