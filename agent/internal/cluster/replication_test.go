@@ -99,9 +99,9 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	why := mx1.Why("198.18.0.1")
 	wantContains(t, "answer after the unblock", why.Words, "unblocked on node mx3")
 	isUnblock := func(h control.Audit) bool { return h.Who == "node mx3" && h.Action == "unblock" }
-	if !slices.ContainsFunc(why.History, isUnblock) {
-		t.Errorf("history after the unblock = %+v, want an unblock by node mx3", why.History)
-	}
+	mx1.Await("records the unblock by mx3 in its history", func() bool {
+		return slices.ContainsFunc(mx1.Why("198.18.0.1").History, isUnblock)
+	})
 
 	// The grace period after an unblock also applies on the other nodes.
 	const recipientsInGracePeriod = 30
