@@ -156,9 +156,10 @@ func captureLoopback(t *testing.T, network netip.Prefix) func() []byte {
 
 		packet := make([]byte, maxFrameSize)
 		for {
+			isStopping := stop.Load() // before the read, so that no earlier packet is missed
 			n, _, err := unix.Recvfrom(fd, packet, 0)
 			if err != nil {
-				if stop.Load() { // the socket buffer has been drained
+				if isStopping { // the socket buffer has been drained
 					return
 				}
 				continue
