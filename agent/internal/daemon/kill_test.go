@@ -52,7 +52,9 @@ func TestScoresSurviveKillsUnderLoad(t *testing.T) {
 
 	// The first agent is stopped cleanly, because without a checkpoint the lines of a rotated file would be lost.
 	first := startAgent(t, dir, inputs)
-	first.awaitStatus("following", hasReadBothLogs)
+	first.awaitStatus("events from both logs", func(s *control.Status) bool {
+		return len(s.EventsByMTA["postfix"]) > 0 && len(s.EventsByMTA["dovecot"]) > 0
+	})
 	first.stop()
 
 	// Keep writing and rotating the logs while agents are killed.
