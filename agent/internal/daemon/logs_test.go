@@ -210,7 +210,7 @@ func TestSyslogInputAppearsInStatus(t *testing.T) {
 	if got := s.Inputs[0]; got.ID != "syslog:unixgram:"+path || got.Untrusted != 0 || got.Lines != messages {
 		t.Errorf("syslog input = %+v, want the socket %s with %d trusted lines", got, path, messages)
 	}
-	if got := s.Inputs[1].State; got != "waiting" {
-		t.Errorf("state of the missing file = %q, want waiting", got)
-	}
+	agent.awaitStatus("waiting for the missing file", func(s *control.Status) bool {
+		return s.Inputs[1].State == "waiting"
+	})
 }
