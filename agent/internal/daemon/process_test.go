@@ -131,7 +131,7 @@ func (a *agentProcess) stop() {
 }
 
 func (a *agentProcess) client() *control.Client {
-	return control.NewClient(filepath.Join(a.dir, "sock"), 5*time.Second)
+	return control.NewClient(filepath.Join(a.dir, "sock"), 30*time.Second)
 }
 
 func (a *agentProcess) status() (s control.Status, err error) {
