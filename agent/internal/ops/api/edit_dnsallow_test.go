@@ -176,7 +176,7 @@ func TestAllowNameRejectsInvalidRequests(t *testing.T) {
 		"spf:org":        "top-level",
 		"host:":          "invalid DNS name",
 	} {
-		err := allowName(t, agent, name)
+		_, err := agent.Server.AllowName(t.Context(), "root", name, 0, permanent, "")
 		wantAPIError(t, "adding "+name, err, http.StatusBadRequest, wantText)
 	}
 
