@@ -58,7 +58,7 @@ func TestBruteForceSourcesAreBlocked(t *testing.T) {
 	if by == nil || by.Cause != block.AuthBrute || by.Scope != block.ScopeAll {
 		t.Fatalf("an attacker is blocked by %+v, want a block of all ports for brute force", by)
 	}
-	if d := by.Until.Sub(now); d > time.Hour+time.Second {
+	if d := time.Until(by.Until); d > time.Hour {
 		t.Errorf("the block lasts for %v, want 1h", d)
 	}
 
