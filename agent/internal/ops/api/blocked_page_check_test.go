@@ -20,6 +20,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 )
 
@@ -154,7 +155,10 @@ func TestCheckSenderEndsBlockAfterDelisting(t *testing.T) {
 		wantDroppedIf(t, !tt.want.Ended, tt.name, agent, tt.source)
 	}
 
-	// A repeated check is served from the cache.
+	// A repeated check is served from the cache. The checks above have waited only for the list's IPv4 health check.
+	agenttest.Eventually(t, "the IPv6 health check has ended", func() bool {
+		return agent.DNSLists.Engine().Status().Zones[0].IPv6.State != dnslist.Untested
+	})
 	queriesBefore := dns.QueryCount("")
 	again := checkSender(t, agent, linkTo(agent, "198.18.0.1"), "")
 	if len(again.Lists) != 1 {
