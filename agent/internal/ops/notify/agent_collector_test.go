@@ -197,7 +197,10 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 	agent.SelfCheck.UpdateWarnings(now)
 	wantPrefixes(t, pass(3*time.Hour),
 		"attack ends: resolved after ", "listed ends: resolved after ", "logs ends: resolved after ")
-	wantPrefixes(t, pass(20*time.Hour)) // no further messages
+
+	// No further messages follow, except for the weekly summary if that happens to be due.
+	isSummary := func(message string) bool { return strings.HasPrefix(message, "week report: ") }
+	wantPrefixes(t, slices.DeleteFunc(pass(20*time.Hour), isSummary))
 }
 
 // A block of a client with logins causes a message, and the weekly summary counts its manual unblock.
