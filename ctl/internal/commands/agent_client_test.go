@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
 )
@@ -16,7 +17,7 @@ func newServiceClient(t *testing.T, dir string) *agentClient {
 	t.Cleanup(func() { serviceSocket = original })
 
 	serviceSocket = filepath.Join(dir, "control.sock")
-	return &agentClient{socket: serviceSocket, client: control.NewClient(serviceSocket, slowRequestTimeout)}
+	return &agentClient{socket: serviceSocket, client: control.NewClient(serviceSocket, time.Minute)}
 }
 
 // serveEmptyResponses answers every request on a new socket with an empty JSON object, until the test ends.
