@@ -246,7 +246,7 @@ func TestTopRestoresTerminalOnExit(t *testing.T) {
 	}
 	before := settings("before")
 
-	for _, end := range []string{"q", "C-c", "C-\\", "TERM", "HUP", "INT", "QUIT", "KILL", "panic"} {
+	for round, end := range []string{"q", "C-c", "C-\\", "TERM", "HUP", "INT", "QUIT", "KILL", "panic"} {
 		command := "mxshieldctl top"
 		if end == "panic" {
 			command = "panicking-top"
@@ -272,7 +272,7 @@ func TestTopRestoresTerminalOnExit(t *testing.T) {
 		if end == "panic" {
 			wantContains(t, "terminal after a panic", shown, "\npanic: oops")
 		}
-		if after := settings("after"); after != before {
+		if after := settings(fmt.Sprint("after", round)); after != before {
 			t.Errorf("terminal settings after %s: %q, want %q", end, after, before)
 		}
 		pane.tmux("clear-history")
