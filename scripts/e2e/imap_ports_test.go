@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -31,6 +32,12 @@ func TestDetectedIMAPPortAppliesToNewBlocks(t *testing.T) {
 	isIMAPFound := func() bool { return slices.Equal(r.status().Ports.Mailbox, []uint16{143}) }
 	r.eventually("the IMAP server is found", isIMAPFound)
 	r.mustCtl("block", blockedAfter.String())
+
+	// The earlier block must not close IMAP even briefly, so it is updated first.
+	const detected = "IMAP/POP3 server detected"
+	r.eventually("the detection is logged", func() bool { return countLines(t, r.agentLogPath, detected) > 0 })
+	earlierLog, _, _ := strings.Cut(readFile(t, r.agentLogPath), detected)
+	expectContains(t, "the log before the detection", earlierLog, "BPF maps resynchronized")
 
 	imap := netip.AddrPortFrom(mxAddr.Addr(), 143)
 	connections := []struct {

@@ -49,6 +49,7 @@ func (ps *Ports) RestoreMailboxPorts() {
 		return
 	}
 	state.Ports = keepMailboxPorts(state.Ports)
+	ps.opts.Table.ShieldMailboxes(state.Since)
 	ps.protectMailboxPorts(state)
 }
 
@@ -75,6 +76,10 @@ func (ps *Ports) DetectMailboxPorts() {
 	if state.Since.IsZero() {
 		state.Since = time.Now()
 	}
+
+	// Older manual blocks must leave these ports open, so update them in the BPF maps before the ports are protected.
+	ps.opts.Table.ShieldMailboxes(state.Since)
+	ps.attachment.Resync(KeepOrphans)
 	if !ps.protectMailboxPorts(state) {
 		return
 	}
@@ -84,15 +89,11 @@ func (ps *Ports) DetectMailboxPorts() {
 	if b, err := json.Marshal(state); err == nil {
 		ps.opts.State.Put(mailboxKey, b)
 	}
-
-	// Update the BPF maps, because older manual blocks must leave these ports open.
-	ps.attachment.Resync(KeepOrphans)
 	ps.CloseBlockedSessions()
 }
 
 // protectMailboxPorts passes the IMAP/POP3 ports to the BPF program and reports whether that succeeded.
 func (ps *Ports) protectMailboxPorts(state mailboxState) bool {
-	ps.opts.Table.ShieldMailboxes(state.Since)
 	err := ps.opts.Shield.SetMailboxPorts(state.Ports)
 	ps.opts.Warnings.Check("mailboxes",
 		"cannot protect the IMAP/POP3 ports, so blocked clients can still connect to them", err)
