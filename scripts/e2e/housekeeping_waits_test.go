@@ -107,10 +107,10 @@ func newLargeAgent(t *testing.T, programs string) *largeAgent {
 	return a
 }
 
-// sourceAddr returns the i-th source of the log, with a first byte from 20 to 79. Each is in a /24 of its own, so that
-// no network is blocked. These addresses appear only in files.
+// sourceAddr returns the i-th source of the log, with a first byte from 75 to 99, where no large provider has a built-in
+// exemption. Each is in a /24 of its own, so that no network is blocked. These addresses appear only in files.
 func sourceAddr(i uint32) netip.Addr {
-	first, rest := 20+i%60, i/60
+	first, rest := 75+i%25, i/25
 	return netip.AddrFrom4([4]byte{byte(first), byte(rest), byte(rest >> 8), 1})
 }
 
