@@ -4,7 +4,9 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 go=${GO:-go}
 
-declare -A releases=([0.1.0]=7ffe728 [0.2.0]=074afcb [0.3.0]=3087e3ec [0.4.0]=78334caf [0.5.0]=180733ad)
+declare -A releases=(
+	[0.1.0]=7ffe728 [0.2.0]=074afcb [0.3.0]=3087e3ec [0.4.0]=78334caf [0.5.0]=180733ad [0.6.0]=87abd55c
+)
 
 exceptions=(
 	# The constant is the newest version of the cluster protocol, so its value grows.

@@ -32,7 +32,7 @@ const (
 	release020 = "074afcb"
 	release030 = "3087e3ec"
 
-	previousRelease = "180733ad" // 0.5.0
+	previousRelease = "87abd55c" // 0.6.0
 )
 
 var releaseBuildMu sync.Mutex

@@ -2,6 +2,7 @@ package pipeline_test
 
 import (
 	"compress/gzip"
+	"fmt"
 	"io"
 	"math"
 	"net/netip"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
@@ -18,6 +20,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/detect/trials"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -84,6 +87,179 @@ func checkPendingMessage(t *testing.T, agent *agenttest.Agent, timestamp string,
 	}
 	if client := netip.MustParseAddr("192.0.2.10"); e.Kind != maillog.Delivered || e.Source != client {
 		t.Errorf("Parse(%q) = %v from %v, want %v from %v", line, e.Kind, e.Source, maillog.Delivered, client)
+	}
+}
+
+// parseLine returns the event of a Postfix log message, with the name hashes of the agent's state file.
+func parseLine(t *testing.T, agent *agenttest.Agent, message string, now time.Time) *maillog.Event {
+	t.Helper()
+	line := now.Format(time.RFC3339) + " mx1 postfix/" + message
+
+	var e maillog.Event
+	if !agent.Pipeline.Parse("file:/srv/mail.log", line, now, &e) {
+		t.Fatalf("Parse(%q) found no event, want one", line)
+	}
+	return &e
+}
+
+// TestLoadsStateOfRelease060 opens a state file that commit 87abd55c wrote beside a real Postfix, after blocking five
+// clients, giving four of them a trial, and running block and allow.
+func TestLoadsStateOfRelease060(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		then := time.Date(2026, 12, 29, 20, 56, 10, 0, time.UTC)
+		time.Sleep(time.Until(then))
+		agent := openFixture(t, "testdata/state-0.6.0.db.gz", func(o *wiring.Options) { o.Node = "vm" })
+
+		checkBlocksOfRelease060(t, agent, then)
+		checkScoresOfRelease060(t, agent, then)
+		checkLoginNamesOfRelease060(t, agent, then)
+		checkTrialsOfRelease060(t, agent, then)
+		checkChargedRecipientsOfRelease060(t, agent, then)
+
+		checkKnownSender(t, agent, "203.0.113.10", then, "mail accepted on 5 days")
+		checkKnownSender(t, agent, "203.0.113.20", then, "local users log in from it")
+		checkKnownSender(t, agent, "203.0.113.30", then, "")
+	})
+}
+
+func checkBlocksOfRelease060(t *testing.T, agent *agenttest.Agent, now time.Time) {
+	for addr, want := range map[string]block.Rule{
+		"203.0.113.9":  block.RuleManualAllow,
+		"203.0.113.50": block.RuleCleared, // it has passed its trial
+	} {
+		if got := decideAddr(agent, addr, now).Rule; got != want {
+			t.Errorf("Decide(%s).Rule = %v, want %v", addr, got, want)
+		}
+	}
+
+	const reason = "reported by a user"
+	if manual := decideAddr(agent, "203.0.113.8", now); !manual.Drop || manual.By.Reason != reason {
+		t.Errorf("Decide(203.0.113.8) = %+v, want a block with the reason %q", manual, reason)
+	}
+
+	for addr, want := range map[string]string{
+		"198.51.100.1":      "dictionary attack, 100 points: 10 unknown recipients [unknown-recipient] +100",
+		"198.51.100.2":      "dictionary attack, 100 points: 10 unknown recipients [unknown-recipient] +100",
+		"2001:db8:bad:3::1": "brute force, 105 points: 7 failed logins with new names [wrong-login] +105",
+		"2001:db8:bad:4::1": "protocol violations, 100 points: 1 storm of sessions or rejections [storm] +100",
+	} {
+		decision := decideAddr(agent, addr, now)
+		if !decision.Drop {
+			t.Errorf("%s is not blocked, want a block", addr)
+			continue
+		}
+		checkReason(t, &decision, want)
+	}
+}
+
+func checkScoresOfRelease060(t *testing.T, agent *agenttest.Agent, now time.Time) {
+	type record struct {
+		Score            float64
+		Counts           map[string]uint32
+		Accepted, Logins uint32
+		LoginNames       int
+	}
+	type counts = map[string]uint32
+
+	for addr, want := range map[string]record{
+		"203.0.113.10":      {Accepted: 5},
+		"203.0.113.20":      {Score: 5, Counts: counts{"auth_failure": 3}, LoginNames: 3, Accepted: 1, Logins: 3},
+		"203.0.113.30":      {Score: 60, Counts: counts{"auth_failure": 4}, LoginNames: 4},
+		"203.0.113.40":      {Score: 11, Counts: counts{"rate_limit": 95}, Accepted: 5},
+		"198.51.100.1":      {Score: 285, Counts: counts{"unknown_recipient": 30}},
+		"2001:db8:bad:3::1": {Score: 107, Counts: counts{"auth_failure": 8}, LoginNames: 8},
+	} {
+		status, _ := agent.LookupScore(netip.MustParseAddr(addr), now)
+		evidence := status.Evidence
+		got := record{
+			Score:      math.Round(evidence.Score),
+			Counts:     evidence.Counts.ByName(),
+			Accepted:   evidence.Accepted,
+			Logins:     evidence.Logins,
+			LoginNames: evidence.LoginNames,
+		}
+		if diff := cmp.Diff(want, got, cmpopts.EquateEmpty()); diff != "" {
+			t.Errorf("score of %s mismatch (-want +got):\n%s", addr, diff)
+		}
+	}
+}
+
+// checkLoginNamesOfRelease060 checks that the scorer still recognizes the names that have failed or logged in.
+func checkLoginNamesOfRelease060(t *testing.T, agent *agenttest.Agent, now time.Time) {
+	const format = "submission/smtpd[7]: warning: unknown[%s]: SASL LOGIN authentication failed: " +
+		"(reason unavailable), sasl_username=%s@example.org"
+
+	for _, tt := range []struct {
+		addr, name string
+		wantNew    bool
+	}{
+		{addr: "203.0.113.30", name: "guess1"}, // it has failed
+		{addr: "203.0.113.30", name: "guess5", wantNew: true},
+		{addr: "203.0.113.20", name: "user1"}, // it has logged in
+		{addr: "203.0.113.20", name: "user3", wantNew: true},
+	} {
+		failure := parseLine(t, agent, fmt.Sprintf(format, tt.addr, tt.name), now)
+		if got := agent.History.IsNewLoginName(failure); got != tt.wantNew {
+			t.Errorf("IsNewLoginName(%s from %s) = %t, want %t", tt.name, tt.addr, got, tt.wantNew)
+		}
+	}
+}
+
+func checkTrialsOfRelease060(t *testing.T, agent *agenttest.Agent, now time.Time) {
+	at := func(hour, minute, second int) time.Time {
+		return time.Date(2026, 12, 29, hour, minute, second, 0, time.UTC)
+	}
+	type trial struct {
+		Outcome   trials.Outcome
+		Points    float64
+		Offence   maillog.Kind
+		End, Next time.Time
+	}
+
+	for addr, want := range map[string]trial{
+		"198.51.100.1":      {trials.Failed, 50, maillog.UnknownRecipient, at(20, 54, 34), at(21, 24, 34)},
+		"198.51.100.2":      {trials.Running, 10, maillog.UnknownRecipient, at(21, 24, 36), now},
+		"2001:db8:bad:3::1": {trials.Failed, 50, maillog.AuthFailure, at(20, 54, 37), at(21, 24, 37)},
+	} {
+		p, _ := agent.Engine.ProbationOf(netip.MustParseAddr(addr), now)
+		if p.Trials != 1 {
+			t.Errorf("%s has had %d trials, want 1", addr, p.Trials)
+		}
+
+		got := trial{
+			Outcome: p.Last.Outcome,
+			Points:  p.Last.Points,
+			Offence: p.Last.Offence,
+			End:     p.Last.End.Truncate(time.Second),
+			Next:    p.Next.Truncate(time.Second),
+		}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("trial of %s mismatch (-want +got):\n%s", addr, diff)
+		}
+	}
+}
+
+// checkChargedRecipientsOfRelease060 checks the recipients of the trials. The failed one has been charged for stale1 to
+// stale20, and the running one for stale1 to stale4.
+func checkChargedRecipientsOfRelease060(t *testing.T, agent *agenttest.Agent, now time.Time) {
+	const format = "smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s@example.org>: " +
+		"Recipient address rejected: User unknown in virtual mailbox table; " +
+		"from=<sender@example.net> to=<%[2]s@example.org> proto=ESMTP helo=<client.example.net>"
+
+	for _, tt := range []struct {
+		addr, recipient string
+		want            bool
+	}{
+		{addr: "198.51.100.1", recipient: "stale20", want: true},
+		{addr: "198.51.100.2", recipient: "stale4", want: true},
+		{addr: "198.51.100.2", recipient: "stale5"},
+	} {
+		rejection := parseLine(t, agent, fmt.Sprintf(format, tt.addr, tt.recipient), now)
+		client := netip.MustParsePrefix(tt.addr + "/32")
+		if got := agent.Trials.IsCharged(client, rejection, now); got != tt.want {
+			t.Errorf("IsCharged(%s, %s) = %t, want %t", client, tt.recipient, got, tt.want)
+		}
 	}
 }
 
