@@ -82,12 +82,11 @@ func New(d *Driver, o Options) *Pipeline {
 		Seed:              state.Seed(),
 		MultipleLogs:      o.Inputs.HasMultipleLogs(),
 		Formats:           o.Formats,
-		Traps:             p.validTraps(o.Traps, o.OwnDomains),
 		Recipients:        true,
 		Outgoing:          true,
-		Domains:           o.OwnDomains,
 		AbuseReportSender: o.AbuseReportSender,
 	}
+	p.applyLocalDomains(&p.parserOptions, o.Traps, o.OwnDomains)
 
 	p.newParserLocked(state.TakePersistedValue(parserKey))
 	state.Register(parserKey, p.saveParser)
@@ -131,27 +130,26 @@ func (p *Pipeline) newParserLocked(saved []byte) {
 	}
 }
 
-// validTraps returns the configured spamtraps, except those that cover one of this host's own mail domains. It warns if
-// it removed any.
-func (p *Pipeline) validTraps(configured *maillog.Traps, ownDomains []string) *maillog.Traps {
-	traps, localDomains, err := allowlist.ValidTraps(configured, ownDomains, p.opts.Containers.MTA)
+// applyLocalDomains sets this host's mail domains in o, and the spamtraps that do not cover one of them. It warns about
+// the others.
+func (p *Pipeline) applyLocalDomains(o *maillog.Options, traps *maillog.Traps, ownDomains []string) {
+	localDomains, err := allowlist.ApplyLocalDomains(o, traps, ownDomains, p.opts.Containers.MTA)
 	if err != nil {
-		p.opts.Log.Info("cannot get the local domains from Postfix; checking spamtraps against own_domains only",
-			"error", err)
+		p.opts.Log.Info("cannot get the local domains from Postfix; using own_domains only", "error", err)
 	}
 	if len(localDomains) > 0 {
 		p.opts.Warnings.Warn("traps", allowlist.TrapWarning(localDomains), nil)
 	}
-	return traps
 }
 
 // SetTraps applies the spamtraps and own domains of a reloaded config. The parser keeps its open sessions and messages.
 func (p *Pipeline) SetTraps(configured *maillog.Traps, ownDomains []string) {
-	traps := p.validTraps(configured, ownDomains) // runs postconf, so no lock may be held
+	var changed maillog.Options
+	p.applyLocalDomains(&changed, configured, ownDomains) // runs postconf, so no lock may be held
 
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.parserOptions.Traps = traps
-	p.parserOptions.Domains = ownDomains
+	p.parserOptions.Traps = changed.Traps
+	p.parserOptions.Domains = changed.Domains
 	p.newParserLocked(p.parser.MarshalState())
 }

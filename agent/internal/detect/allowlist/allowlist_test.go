@@ -20,6 +20,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/task/tasktest"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/agent/internal/store/storetest"
 )
@@ -406,15 +407,19 @@ func TestOwnDomainIsNotASpamtrap(t *testing.T) {
 	f.installPostconf("echo example.org") // the local domain
 	cfg := f.parseConfig("traps: [example.org, unused.example, honeypot@example.org]\n")
 
-	traps, localDomains, err := ValidTraps(cfg.Traps, cfg.OwnDomains, nil)
+	var parserOptions maillog.Options
+	localDomains, err := ApplyLocalDomains(&parserOptions, cfg.Traps, cfg.OwnDomains, nil)
 	if err != nil {
-		t.Fatalf("ValidTraps: %v", err)
+		t.Fatalf("ApplyLocalDomains: %v", err)
 	}
-	if traps.Len() != 2 {
-		t.Errorf("ValidTraps kept %d traps, want 2", traps.Len())
+	if got := parserOptions.Traps.Len(); got != 2 {
+		t.Errorf("ApplyLocalDomains kept %d traps, want 2", got)
+	}
+	if want := []string{"example.org"}; !slices.Equal(parserOptions.Domains, want) {
+		t.Errorf("the parser gets the domains %v, want Postfix's %v", parserOptions.Domains, want)
 	}
 	if want := []string{"example.org"}; !slices.Equal(localDomains, want) {
-		t.Errorf("ValidTraps removed %v, want %v", localDomains, want)
+		t.Errorf("ApplyLocalDomains removed %v, want %v", localDomains, want)
 	}
 }
 

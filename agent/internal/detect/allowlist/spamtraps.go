@@ -27,21 +27,18 @@ func OwnDomainTrapMessage(domain string) string {
 	return "traps: " + domain + ": " + localDomainTrapReason
 }
 
-// ValidTraps returns the configured spamtraps without the local domains. It also returns the domains that it removed.
-// If Postfix cannot be queried, it returns the error together with the result for ownDomains alone.
-func ValidTraps(
-	all *maillog.Traps, ownDomains []string, mta mtaconf.Locator,
-) (traps *maillog.Traps, localDomains []string, err error) {
-	if !all.HasDomains() {
-		return all, nil, nil
-	}
-
+// ApplyLocalDomains gives the parser's options the local domains, and the configured spamtraps without those domains.
+// It returns the domains that it has removed. If Postfix cannot be queried, it uses ownDomains alone and returns the
+// error.
+func ApplyLocalDomains(
+	o *maillog.Options, traps *maillog.Traps, ownDomains []string, mta mtaconf.Locator,
+) (removed []string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 
-	domains, _, err := LocalDomains(ctx, mta, ownDomains)
-	traps, localDomains = all.WithoutDomains(domains)
-	return traps, localDomains, err
+	o.Domains, _, err = LocalDomains(ctx, mta, ownDomains)
+	o.Traps, removed = traps.WithoutDomains(o.Domains)
+	return removed, err
 }
 
 // TrapWarning returns the warning about local domains that were removed from the spamtraps.

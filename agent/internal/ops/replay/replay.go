@@ -136,24 +136,24 @@ func newReplay(cfg *config.Config, opts options, stdin io.Reader, stdout, stderr
 		opts.startTime = time.Now()
 	}
 
-	traps, ownDomainTraps, _ := allowlist.ValidTraps(cfg.Traps, cfg.OwnDomains, opts.mailServer)
+	parserOptions := maillog.Options{
+		MTA:               opts.mta,
+		MultipleLogs:      len(opts.files) > 1,
+		Formats:           cfg.Logs.Formats,
+		Recipients:        true,
+		HoldEvents:        !opts.printEvents, // --events shows each line by itself
+		AbuseReportSender: cfg.Report.From,
+	}
+	ownDomainTraps, _ := allowlist.ApplyLocalDomains(&parserOptions, cfg.Traps, cfg.OwnDomains, opts.mailServer)
+
 	r := &replay{
-		opts:     opts,
-		cfg:      cfg,
-		stdin:    stdin,
-		stdout:   bufio.NewWriterSize(stdout, 1<<16),
-		stderr:   control.NewTerminalWriter(stderr),
-		terminal: terminal,
-		parser: maillog.New(maillog.Options{
-			MTA:               opts.mta,
-			MultipleLogs:      len(opts.files) > 1,
-			Formats:           cfg.Logs.Formats,
-			Traps:             traps,
-			Recipients:        true,
-			HoldEvents:        !opts.printEvents, // --events shows each line by itself
-			AbuseReportSender: cfg.Report.From,
-			Domains:           cfg.OwnDomains,
-		}),
+		opts:           opts,
+		cfg:            cfg,
+		stdin:          stdin,
+		stdout:         bufio.NewWriterSize(stdout, 1<<16),
+		stderr:         control.NewTerminalWriter(stderr),
+		terminal:       terminal,
+		parser:         maillog.New(parserOptions),
 		table:          block.New(block.Options{Origin: nodeName}),
 		exemptSources:  map[netip.Prefix]*exemptSource{},
 		withheldBlocks: map[netip.Prefix]time.Time{},

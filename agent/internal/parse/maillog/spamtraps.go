@@ -83,13 +83,10 @@ func (t *Traps) Len() int {
 	return len(t.set)
 }
 
-// HasDomains reports whether any entire domain is a spamtrap.
-func (t *Traps) HasDomains() bool { return t != nil && t.hasDomains }
-
 // WithoutDomains returns the set without the whole-domain spamtraps for the given domains. found lists the domains that
 // were removed.
 func (t *Traps) WithoutDomains(domains []string) (rest *Traps, found []string) {
-	if !t.HasDomains() {
+	if t == nil || !t.hasDomains {
 		return t, nil
 	}
 
