@@ -121,7 +121,7 @@ func (p *courierParser) parseRejectedEnvelope(text []byte, session uint64, e *Ev
 		e.Kind = Other // a syntax error in MAIL or RCPT is probably a mistyped address
 	}
 
-	e.setFault(reply)
+	e.setReply(reply)
 	p.setRejectedRecipient(to, e)
 	e.AutomatedSender = e.Kind == UnknownRecipient && isAutomatedSender(from)
 	if e.isRelayAttempt() {

@@ -92,6 +92,7 @@ func (p *eximParser) parse(h *header, e *Event) bool {
 		e.Count = 1
 		e.User = noName
 		e.Fault = NoFault
+		e.Temporary = false
 		e.ForeignRecipient = false
 		p.lineHasOutgoing = false
 	}
@@ -270,6 +271,9 @@ func (p *eximParser) applyLineRules(rules []eximLineRule, msg []byte, e *Event) 
 	}
 
 	e.Kind = rule.kind
+	if hasPrefix(msg, "no MAIL ") {
+		e.Listener = thirdEndLine // it follows the other lines about a session's end
+	}
 	rest := msg[len(rule.prefix):]
 	switch rule.client {
 	case asBareAddr:
@@ -398,6 +402,7 @@ func (p *eximParser) parseConnection(text []byte, e *Event) bool {
 	if !ok {
 		return false
 	}
+	hasName := !hasAnyPrefix(text, "(", "[")
 	if text, ok = p.parseHostText(text, e); !ok {
 		return false
 	}
@@ -408,11 +413,12 @@ func (p *eximParser) parseConnection(text []byte, e *Event) bool {
 		e.Kind = Connect
 	case contains(text, " closed by QUIT"):
 		e.Kind = Disconnect
+		e.MayBeCallout = hasName
 	case contains(text, " closed by DROP in ACL"):
 		e.Kind = Other
 	default:
 		e.Kind = LostConnection // for example "lost" or "closed after SIGTERM"
-		e.Listener = 1          // count these lines separately, because other lines may report the same session
+		e.Listener = secondEndLine
 	}
 	return true
 }

@@ -101,10 +101,7 @@ func (p *eximParser) recordOutgoingRejection(id, to, fields []byte, e *Event) {
 		return
 	}
 
-	isFromLocalSender := p.recordLocalRejection(login, id, to, e)
-	if isFromLocalSender && contains(fields, " temporarily rejected ") {
-		p.outgoing.currentResult.Result = Deferred
-	}
+	p.recordLocalRejection(login, id, to, e)
 }
 
 // parseEximVerdict parses the part of an Exim line that follows the client, such as "F=<S> rejected RCPT <R>: TEXT",
@@ -114,6 +111,7 @@ func parseEximVerdict(verdict []byte, e *Event) bool {
 	reason, permanent, rejected := cutEximRejected(verdict)
 
 	e.Kind = Other
+	e.Temporary = rejected && !permanent
 	if hasLogin && rejected {
 		return true // a mistake by an authenticated user is not an offence
 	}
@@ -416,6 +414,7 @@ func (p *eximParser) parseLocalScanRejection(text []byte, e *Event) bool {
 	}
 
 	e.Kind = Other
+	e.Temporary = !permanent
 	if permanent && !hasLogin {
 		e.Kind = classifyEximRejection(reason, permanentReply)
 	}

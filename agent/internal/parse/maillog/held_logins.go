@@ -1,6 +1,7 @@
 package maillog
 
 import (
+	"cmp"
 	"net/netip"
 	"time"
 )
@@ -118,6 +119,8 @@ func (holder *eventHolder) observeServerFailure(h *header, e *Event) bool {
 	for held := range holder.queue.undecided(e.Source) {
 		isOfSession := session != noSession && held.session == session
 		if isOfSession || held.isBackendFailureOf(name, holder.step.session) {
+			held.session = cmp.Or(held.session, session)
+			held.mechanism = cmp.Or(held.mechanism, holder.userHash(holder.step.mechanism))
 			holder.queue.confirm(held, e.Time)
 			confirmedAny = true
 		}
@@ -168,7 +171,6 @@ func (holder *eventHolder) serverFailureReason(e *Event, name nameKey) holdReaso
 func (holder *eventHolder) holdServerFailure(h *header, e *Event, reason holdReason, name nameKey) {
 	failure := holder.hold(h, e, reason, holdTime)
 	failure.name = name
-	failure.mechanism = holder.userHash(holder.step.mechanism)
 
 	for held := range holder.queue.undecided(e.Source) {
 		if held.session == noSession && held.isBackendFailureOf(name, noSession) {

@@ -63,6 +63,7 @@ func (p *opensmtpdParser) parseSessionLine(h *header, sessionKey uint64, eventNa
 	if !e.Source.IsValid() {
 		return false
 	}
+	p.step.session = sessionKey
 
 	if string(eventName) == "disconnected" {
 		p.sessions.remove(sessionKey)
@@ -303,7 +304,7 @@ func (p *opensmtpdParser) parseFailedCommand(command, result []byte, e *Event) {
 		e.Kind = RelayDenied
 	}
 
-	e.setFault(result)
+	e.setReply(result)
 	p.setRejectedRecipient(to, e)
 	e.ForeignRecipient = e.ForeignRecipient && startsWithCommand(command, "rcpt")
 	if len(to) > 0 && e.isRelayAttempt() {

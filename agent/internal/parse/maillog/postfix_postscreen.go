@@ -118,7 +118,7 @@ func (p *postfixParser) parsePostscreenReject(text []byte, e *Event) bool {
 
 	e.Source = addr
 	setPostscreenReason(reply, e)
-	e.setFault(reply)
+	e.setReply(reply)
 
 	envelope, _ := parseEnvelope(text)
 	p.setRejectedRecipient(envelope.to, e)

@@ -17,8 +17,7 @@ func (p *postfixParser) parseProxyReject(reply []byte, e *Event) bool {
 		return false // the filter disconnected, which is a local error
 	}
 
-	e.Kind = classifyPostfixReply(reply, aboutContent)
-	e.Temporary = reply[0] == '4'
+	p.classifyFilterReply(reply, e)
 	p.finishProxyRejection(&message, reply, e)
 	return true
 }

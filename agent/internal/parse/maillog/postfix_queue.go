@@ -40,7 +40,7 @@ func (p *postfixParser) parseCleanupReject(queueID, text []byte, e *Event) bool 
 	isMilter := string(action) == "milter-reject"
 	var ok bool
 	if isMilter {
-		reply, ok = parseMilterReject(reply, e)
+		reply, ok = p.parseMilterReject(reply, e)
 	} else {
 		ok = parseContentReject(reply, e)
 	}
@@ -56,7 +56,7 @@ func (p *postfixParser) parseCleanupReject(queueID, text []byte, e *Event) bool 
 		p.identifySender(&message, message.loginHash(), nil)
 		if message.senderKind != ExternalSender {
 			result := Rejected
-			if isMilter && hasPrefix(reply, "4") {
+			if e.Temporary {
 				result = Deferred
 			}
 			envelope, _ := parseEnvelope(reply)
@@ -71,15 +71,26 @@ func (p *postfixParser) parseCleanupReject(queueID, text []byte, e *Event) bool 
 }
 
 // parseMilterReject parses "STAGE from CLIENT: REPLY", and returns the reply.
-func parseMilterReject(text []byte, e *Event) (reply []byte, ok bool) {
+func (p *postfixParser) parseMilterReject(text []byte, e *Event) (reply []byte, ok bool) {
 	_, text, ok = cutCommandFrom(text)
 	if !ok {
 		return nil, false
 	}
 
 	reply, ok = parseClientAndReply(text, e)
-	e.Kind = classifyPostfixReply(reply, aboutContent)
+	p.classifyFilterReply(reply, e)
 	return reply, ok
+}
+
+// classifyFilterReply describes a filter's rejection of a whole message. A deferral may be greylisting, so its event
+// gets the recipient that Postfix logs.
+func (p *postfixParser) classifyFilterReply(reply []byte, e *Event) {
+	e.Kind = classifyPostfixReply(reply, aboutContent)
+	e.Temporary = hasPrefix(reply, "4")
+	if e.Temporary {
+		envelope, _ := parseEnvelope(reply)
+		p.setRejectedRecipient(envelope.to, e)
+	}
 }
 
 // parseContentReject parses a rejection by Postfix's header or body checks: "{header|body|...} TEXT from CLIENT;

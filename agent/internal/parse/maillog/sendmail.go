@@ -308,7 +308,6 @@ func parseRuleset(input []byte, e *Event) bool {
 		text = reason
 	}
 
-	e.Temporary = !code.permanent
 	e.Kind = classifySendmailReply(code, text)
 	if e.Kind == DNSBLReject {
 		e.DNSBLZone = sendmailDNSBLZone(text, e.Source)
@@ -316,7 +315,7 @@ func parseRuleset(input []byte, e *Event) bool {
 	if e.Kind == Other && code.permanent && hasPrefix(input, "check_mail, ") {
 		e.Kind = SenderReject
 	}
-	e.setFault(reply)
+	e.setReply(reply)
 	return true
 }
 
