@@ -117,6 +117,12 @@ func (c *checker) checkWeights(weights map[string]float64) {
 				"%s is out of range", describeValue(points))
 		case isRule:
 			c.cfg.setRulePoints(name, points)
+
+			// The kind of this rule is off by default, but its events are offences if the rule has points.
+			_, hasKindWeight := weights[maillog.RateLimit.String()]
+			if name == rules.RateLimit.String() && points > 0 && !hasKindWeight {
+				c.cfg.Weights[maillog.RateLimit] = maillog.RateLimit.Info().Weight
+			}
 		default:
 			c.cfg.Weights[kind] = points
 

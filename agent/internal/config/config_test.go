@@ -459,3 +459,25 @@ func TestErrorsOnOneLineHaveStableOrder(t *testing.T) {
 		t.Errorf("errors are in the order %s, want abcde:\n%v", order, err)
 	}
 }
+
+func TestRateLimitHitsHavePointsOnlyIfTheConfigSaysSo(t *testing.T) {
+	for text, want := range map[string]float64{
+		"":                           0,
+		"weights: {rate_limit: 2}":   0.5,
+		"weights: {rate_limit: 4}":   1,
+		"weights: {over-limit: 0.5}": 0.5,
+		"weights: {over-limit: 0}":   0,
+	} {
+		cfg, err := Parse("test.yaml", []byte(text))
+		if err != nil {
+			t.Fatalf("Parse(%q): %v", text, err)
+		}
+
+		if got := cfg.Settings().Points["over-limit"]; got != want {
+			t.Errorf("%q gives over-limit %g points, want %g", text, got, want)
+		}
+		if isOffence := cfg.Weights[maillog.RateLimit] > 0; isOffence != (want > 0) {
+			t.Errorf("%q makes a hit an offence: %t, want %t", text, isOffence, want > 0)
+		}
+	}
+}

@@ -68,6 +68,7 @@ const confirmedRejectWeight = 20
 func defaultWeights() [maillog.NumKinds]float64 {
 	weights := rules.DefaultWeights()
 	weights[maillog.DNSBLReject] = confirmedRejectWeight
+	weights[maillog.RateLimit] = 0 // a queue hits a limit once for each message
 	return weights
 }
 
