@@ -101,7 +101,7 @@ type MailSign struct {
 
 // These are the kinds of security findings about an account, used in AccountCase.Kind.
 const (
-	CaseGuessed    = "guessed"     // the account is under a distributed brute force attack
+	CaseGuessed    = "guessed"     // distributed brute force, or rapid failures from an address of the owner
 	CaseNewNetwork = "new_network" // a login from a new network succeeded during a brute force attack
 	CaseHacked     = "hacked"      // the account's outgoing mail suggests that it is compromised
 	CaseComplaint  = "complaint"   // a provider reported complaints about mail from the account

@@ -200,8 +200,9 @@ func checkLoginNamesOfRelease060(t *testing.T, agent *agenttest.Agent, now time.
 		{addr: "203.0.113.20", name: "user3", wantNew: true},
 	} {
 		failure := parseLine(t, agent, fmt.Sprintf(format, tt.addr, tt.name), now)
-		if got := agent.History.IsNewLoginName(failure); got != tt.wantNew {
-			t.Errorf("IsNewLoginName(%s from %s) = %t, want %t", tt.name, tt.addr, got, tt.wantNew)
+		result, _ := agent.History.Observe(failure, now, now, new(score.Verdict))
+		if got := result.Login.IsNew(); got != tt.wantNew {
+			t.Errorf("the name %s from %s is new: %t, want %t", tt.name, tt.addr, got, tt.wantNew)
 		}
 	}
 }

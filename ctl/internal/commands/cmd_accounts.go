@@ -69,7 +69,8 @@ func printAccounts(term *terminal, response *control.Accounts) {
 			table.addRow(login, formatTimeCell(attack.Since), formatBruteForce(attack))
 		}
 		for _, incident := range account.Cases {
-			if incident.NeedsAttention() && incident.Kind != control.CaseGuessed { // An attack has its row above.
+			hasRow := incident.Kind == control.CaseGuessed && account.Guessed != nil // an attack has its row above
+			if incident.NeedsAttention() && !hasRow {
 				table.addRow(login, formatTimeCell(incident.Since), formatAccountCase(&incident))
 			}
 		}

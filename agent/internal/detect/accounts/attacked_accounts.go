@@ -111,7 +111,7 @@ func (tr *Tracker) sweepCases(now uint32) {
 		switch c.Kind {
 		case control.CaseGuessed:
 			count := tr.failures.find(c.Login)
-			hasEnded = count == nil || !count.attack.isActive(now)
+			hasEnded = count == nil || !count.attack.isActive(now) && !isRecent(count.lastRapidFailure, now, day)
 		case control.CaseNewNetwork:
 			hasEnded = !isRecent(unixSeconds(c.Since), now, newNetworkCaseTTL)
 		}

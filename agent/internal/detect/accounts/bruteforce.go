@@ -38,6 +38,7 @@ type failureCount struct {
 	earlyFailures    []earlyFailure // latest failures before the attack was detected
 	oldestEarlyIndex int            // index of the oldest element once the ring buffer earlyFailures is full
 	attack           attack
+	lastRapidFailure uint32 // time of the last call of ReportRapidFailures, or 0
 }
 
 // An earlyFailure is remembered so that its source can still be blocked when the attack is detected.

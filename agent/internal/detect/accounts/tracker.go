@@ -210,6 +210,9 @@ func (tr *Tracker) respondToNewAttack(a *account, failures *failureCount, s sour
 
 	if a != nil {
 		tr.accounts.shardFor(a.Name).mustSaveNow = true
+		if earlier := tr.findOpenCase(a.Name, control.CaseGuessed); earlier != nil && earlier.Text != attackCaseText {
+			earlier.Done = true // it is about rapid failures from one address
+		}
 		result.Cases = tr.openCase(control.AccountCase{
 			Login: a.Name,
 			Kind:  control.CaseGuessed,
@@ -219,11 +222,40 @@ func (tr *Tracker) respondToNewAttack(a *account, failures *failureCount, s sour
 	}
 }
 
+// ReportRapidFailures opens a case for a failed login that Observe has recorded, and that is one of a rapid series from
+// an address of the account's owner. It returns the case if it is new. The case ends after a day without such failures,
+// or at a restart.
+func (tr *Tracker) ReportRapidFailures(e *maillog.Event, now time.Time) []control.AccountCase {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+
+	name := tr.canonicalName(string(e.Login))
+	failures := tr.failures.find(name)
+	if failures == nil {
+		return nil
+	}
+
+	at := unixSeconds(now)
+	failures.lastRapidFailure = at
+	if tr.findOpenCase(name, control.CaseGuessed) != nil {
+		return nil
+	}
+	return tr.openCase(control.AccountCase{
+		Login: name,
+		Kind:  control.CaseGuessed,
+		Since: timeFromUnix(at),
+		Text:  fmt.Sprintf(rapidFailuresCaseText, e.Source),
+	})
+}
+
 // These are the descriptions of cases that operators see. They omit the number of attacking addresses, which would
 // change every minute.
 const (
 	attackCaseText     = "distributed brute-force attack on its password"
 	newNetworkCaseText = "successful login from a new network (%s) during a brute-force attack"
+
+	rapidFailuresCaseText = "rapid failed logins from %s, which is not blocked because the account is used there; " +
+		"a device has an old password, or someone there is guessing it"
 )
 
 // addSourceToBlock adds s to result.SourcesToBlock, unless many accounts log in from that source.

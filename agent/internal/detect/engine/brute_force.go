@@ -5,6 +5,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -13,13 +14,17 @@ import (
 // Such a block may be based on a single failed login, so it is short.
 
 // observeLogin records a successful or failed login, and blocks the clients that take part in an attack on its account.
-func (e *Engine) observeLogin(event *maillog.Event) {
+func (e *Engine) observeLogin(event *maillog.Event, class score.LoginClass) {
 	result := e.opts.Logins.Observe(event, e.at.Trusted())
 	if e.at.IsStale(event.Time) {
 		return // the line is from before the agent's first start
 	}
 
 	e.out.Cases = result.Cases
+	if class == score.RapidOwnLogin { // it causes no block, so the operator must know
+		e.out.Cases = append(e.out.Cases, e.opts.Logins.ReportRapidFailures(event, e.at.Trusted())...)
+	}
+
 	for _, client := range result.SourcesToBlock {
 		source := e.sourceOf(client)
 		if source.Contains(event.Source) {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/detect/trials"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -205,8 +206,8 @@ func TestBudgetOfATrial(t *testing.T) {
 		{what: "spam", offence: maillog.SpamReject, isNameless: true, want: 5},   // 10 points
 		{what: "pregreet", offence: maillog.Pregreet, isNameless: true, want: 1}, // 50 points
 
-		// A password guess costs the whole budget, or 15 points if the client has logged in before.
-		{what: "new login name", offence: maillog.AuthFailure, want: 1},
+		// A new login name costs 15 points. An unlogged one costs the whole budget, unless the client has logged in.
+		{what: "new login names", offence: maillog.AuthFailure, want: 4},
 		{what: "unlogged login name", offence: maillog.AuthFailure, isNameless: true, want: 1},
 		{what: "new login names after a login", past: maillog.AuthSuccess, offence: maillog.AuthFailure, want: 4},
 	} {
@@ -253,6 +254,87 @@ func TestSingleIPv6AddressUsesUpItsBudget(t *testing.T) {
 		f.logEvent(maillog.UnknownRecipient, address)
 	}
 	f.wantConnectionsRevoked(f.logEvent(maillog.UnknownRecipient, address), 1)
+}
+
+func TestSingleIPv6AddressPaysForItsLoginNames(t *testing.T) {
+	const address = "2001:db8::1"
+	f := newFixture(t)
+	f.logName(maillog.AuthSuccess, address, ownName)
+	f.repeatUntilBlocked(maillog.AuthFailure, address)
+	f.wait(firstPause)
+
+	f.connect(address, 1)
+	for range 4 {
+		f.logEvent(maillog.AuthFailure, address)
+	}
+
+	p, _ := f.ProbationOf(addr(address), f.now)
+	if pause := p.Next.Sub(f.now); pause < 2*firstPause {
+		t.Errorf("the pause after four new names is %s, want at least %s", pause, 2*firstPause)
+	}
+}
+
+func TestOnlyRetriesOfDeferralsAreFreeInATrial(t *testing.T) {
+	for _, tt := range []struct {
+		event      maillog.Event
+		wantPoints float64 // for 101 events
+	}{
+		{maillog.Event{Kind: maillog.UnknownRecipient, User: ownName, Temporary: true}, 2.5},
+		{maillog.Event{Kind: maillog.UnknownRecipient, User: ownName}, 27.5},
+		{maillog.Event{Kind: maillog.HeloReject, OrigRecipient: ownName, Temporary: true}, 0},
+		{maillog.Event{Kind: maillog.RateLimit}, 0},
+	} {
+		f := newTrialFixture(t, noHistory, maillog.UnknownRecipient)
+		f.connect(client, 1)
+
+		event := tt.event
+		event.Source = addr(client)
+		event.Count = 1
+		for range 101 {
+			f.step(Event{&event})
+		}
+
+		if got := f.probation().Last.Points; got != tt.wantPoints {
+			t.Errorf("%s (temporary: %t) costs %g points, want %g", event.Kind, event.Temporary, got, tt.wantPoints)
+		}
+	}
+}
+
+// Mail cannot lift a block for brute force. Its credit would exempt the client from feeds.
+func TestMailInATrialEarnsNoCredit(t *testing.T) {
+	f := newTrialFixture(t, noHistory, maillog.AuthFailure)
+	f.connect(client, 1)
+
+	f.logEvent(maillog.Delivered, client)
+	f.logEvent(maillog.Recipient, client)
+
+	if f.activity(addr(client)).IsKnown() {
+		t.Error("the client is known after a message in its trial, want it to stay unknown")
+	}
+}
+
+func TestRapidFailuresOfAnOwnNameOpenOneCaseForADay(t *testing.T) {
+	f := newFixture(t)
+	event := maillog.Event{Source: addr(client), Count: 1, User: ownName, Login: []byte("nas@example.org")}
+	event.Kind = maillog.AuthSuccess
+	f.step(Event{&event})
+
+	var cases []control.AccountCase
+	event.Kind = maillog.AuthFailure
+	for range 200 {
+		cases = append(cases, f.step(Event{&event}).Cases...)
+	}
+
+	f.wantNotBlocked(client)
+	if len(cases) != 1 || cases[0].Kind != control.CaseGuessed || !strings.Contains(cases[0].Text, client) {
+		t.Fatalf("200 failures open the cases %+v, want one about guessing from %s", cases, client)
+	}
+	for _, want := range []int{1, 0} {
+		f.wait(13 * time.Hour)
+		if got := f.opts.Logins.OpenCases(control.CaseGuessed, time.Time{}); len(got) != want {
+			t.Errorf("the open cases at %s are %+v, want %d", f.now, got, want)
+		}
+	}
 }
 
 func TestEndedConnectionsAreReplacedUntilThePeriodEnds(t *testing.T) {

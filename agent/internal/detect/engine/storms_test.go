@@ -2,7 +2,10 @@ package engine
 
 import (
 	"testing"
+	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
+	"github.com/mxshield/mxshield/agent/internal/detect/trials"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -33,6 +36,29 @@ func TestStormBlockGetsTrialsWithoutServerName(t *testing.T) {
 
 	if p, ok := f.ProbationOf(addr(client), f.now); !ok || p.NeedsServerName {
 		t.Errorf("ProbationOf = %+v, %t; want trials that need no server name", p, ok)
+	}
+}
+
+// A trial has only two connections, so the storm may be slower in it.
+func TestSlowStormFailsATrialUnlessStormsAreOff(t *testing.T) {
+	for _, isOn := range []bool{true, false} {
+		f := newFixture(t)
+		if !isOn {
+			f.opts.Scoring.RulePoints = map[string]float64{"storm": 0}
+			f.opts.History = history.New(Scoring(f.opts.Scoring, f.opts.Table, 0))
+		}
+		f.repeatUntilBlocked(maillog.UnknownRecipient, client)
+		f.wait(firstPause)
+		f.connect(client, 1)
+
+		for range stormLimit {
+			f.wait(3 * time.Second)
+			f.hangUp(client, 1)
+		}
+
+		if hasFailed := f.probation().Last.Outcome == trials.Failed; hasFailed != isOn {
+			t.Errorf("the trial has failed: %t, want %t", hasFailed, isOn)
+		}
 	}
 }
 

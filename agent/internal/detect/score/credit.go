@@ -42,8 +42,9 @@ func (s *Scorer) observeCredit(k sourceKey, e *maillog.Event, t timing) (isFirst
 	decayFactor := s.rules.creditDecay.factor(secondsLate)
 
 	s.site.recordLegitimate(k, e, t.at)
-
 	hist := s.sources.history(r)
+	hist.clearOffendedInTrial()
+
 	n := eventCount(e)
 	if e.Kind == maillog.Delivered || e.WithMessage {
 		addCapped(&r.messageCount, n)

@@ -36,10 +36,12 @@ var detailsKeyPrefix = []byte{auxKeyPrefix, detailsKeyTag}
 
 // These are the stored flags of a history and of a tried name.
 const (
-	storedFlagHasAddress = 1 << 0
+	storedFlagHasAddress      = 1 << 0
+	storedFlagOffendedInTrial = 1 << 1
 
-	storedFlagPenalized = 1 << 0
-	storedFlagCounted   = 1 << 1
+	storedFlagPenalized  = 1 << 0
+	storedFlagCounted    = 1 << 1
+	storedFlagAfterBlock = 1 << 2
 )
 
 // flagIf returns flag if isSet is true, and otherwise 0.
@@ -73,7 +75,9 @@ func appendDetails(b []byte, r *sourceRecord, hist *offenceHistory) []byte {
 	}
 
 	b = le.AppendUint16(b, hist.loginNames)
-	b = append(b, flagIf(hist.hasAddress, storedFlagHasAddress))
+	historyFlags := flagIf(hist.hasAddress, storedFlagHasAddress)
+	historyFlags |= flagIf(hist.names.offendedInTrial, storedFlagOffendedInTrial)
+	b = append(b, historyFlags)
 	b = le.AppendUint64(b, hist.lastAddress)
 	b = le.AppendUint32(b, hist.names.overflowedAt)
 	b = le.AppendUint32(b, hist.names.replacedAt)
@@ -84,6 +88,7 @@ func appendDetails(b []byte, r *sourceRecord, hist *offenceHistory) []byte {
 		b = le.AppendUint32(b, n.triedAt)
 		b = le.AppendUint16(b, n.recipient)
 		flags := flagIf(n.penalized, storedFlagPenalized) | flagIf(n.counted, storedFlagCounted)
+		flags |= flagIf(n.isAfterBlock, storedFlagAfterBlock)
 		b = append(b, byte(n.kind), n.runLen, flags)
 	}
 	return b
@@ -152,12 +157,15 @@ func isValidDetails(val []byte) bool {
 // readDetails restores the part of the details that belongs to the history. isValidDetails must have checked them.
 func (h *offenceHistory) readDetails(in *binread.Reader) {
 	h.loginNames = in.Uint16()
-	h.hasAddress = in.Uint8()&storedFlagHasAddress != 0
+	historyFlags := in.Uint8()
+	h.hasAddress = historyFlags&storedFlagHasAddress != 0
 	h.lastAddress = in.Uint64()
 	h.names = nameList{
 		overflowedAt: in.Uint32(),
 		replacedAt:   in.Uint32(),
 		earlierNames: sketch.Hashes64(in.Uint64()),
+
+		offendedInTrial: historyFlags&storedFlagOffendedInTrial != 0,
 	}
 
 	for len(in.Rest) > 0 {
@@ -171,6 +179,7 @@ func (h *offenceHistory) readDetails(in *binread.Reader) {
 		flags := in.Uint8()
 		name.penalized = flags&storedFlagPenalized != 0
 		name.counted = flags&storedFlagCounted != 0
+		name.isAfterBlock = flags&storedFlagAfterBlock != 0
 
 		h.names.names[h.names.len] = name
 		h.names.len++

@@ -16,6 +16,12 @@ const offsetsPerRecipient = 2
 // greylistedSalt keeps the greylisted recipients of a source apart from its rejected names, which are in the same set.
 const greylistedSalt = 0x67726579
 
+// mayBeGreylisting reports whether an event is a deferral that is not the client's fault. Many greylisting services use
+// their own words, or those of a failure.
+func mayBeGreylisting(e *maillog.Event) bool {
+	return e.Kind == maillog.Greylisted || e.Kind == maillog.Other && e.Temporary
+}
+
 // observeGreylisted counts a greylisted recipient if it is known to exist and is new for the source.
 func (s *Scorer) observeGreylisted(k sourceKey, e *maillog.Event, t timing) {
 	exists := e.OrigRecipient != noName && s.site.recipients.has(nameKey(e.OrigRecipient), t.at)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -22,16 +23,51 @@ func (s *Scorer) isTreatedIndividually(k sourceKey, e *maillog.Event, now time.T
 	return s.isBlockedIndividually(k, e, now) || s.isExemptIndividually(k, e.Source, now)
 }
 
+// assessUnscored describes an offence that is treated individually, so that the caller can charge it to a trial.
+func (s *Scorer) assessUnscored(k sourceKey, e *maillog.Event, at uint32) (result Observation) {
+	attempts := passwordCount(e) // for other offences than logins, that is their Count
+	result.Penalty = s.rules.penalty(rules.ForKind[e.Kind], float64(attempts))
+	if e.Kind != maillog.AuthFailure || e.User == noName || attempts == 0 {
+		return result
+	}
+
+	// The name is not recorded, so it stays new unless it had logged in or failed before.
+	hasLoggedIn := s.site.logins.has(s.site.loginKey(k, e.User), at)
+	hasFailed := s.site.rejectedNames.has(pairKey(e.User, uint32(s.keys.hash(k))), at)
+	if !hasLoggedIn && !hasFailed {
+		result.Login = NewLogin
+	}
+	return result
+}
+
 // isBlockedIndividually reports whether an event comes from an IPv6 address that is blocked while the rest of its
 // prefix is not. A blocked address can still produce events through sessions that were already open, or when old logs
 // are replayed.
 func (s *Scorer) isBlockedIndividually(k sourceKey, e *maillog.Event, now time.Time) bool {
-	scope := block.ScopeMX
-	if e.Kind == maillog.AuthFailure && !e.PasswordUnchecked {
-		scope = block.ScopeAll
-	}
+	scope := scopeToBlock(e)
 	return s.isPrefixBlocked(netip.PrefixFrom(e.Source, 128), scope, now) &&
 		!s.isPrefixBlocked(s.keys.prefix(k), scope, now)
+}
+
+// scopeToBlock returns the ports that a block for an offence closes.
+func scopeToBlock(e *maillog.Event) block.Scope {
+	if e.Kind == maillog.AuthFailure && !e.PasswordUnchecked {
+		return block.ScopeAll
+	}
+	return block.ScopeMX
+}
+
+// hasPointsOfNeighbor reports whether an offender must not be blocked yet, because it has delivered mail or logged in,
+// and its source has points from another address that has done neither. Twice the threshold blocks it anyway.
+func (s *Scorer) hasPointsOfNeighbor(src offenderState) bool {
+	isFarOverThreshold := s.rules.reachesThreshold(float64(src.highestScore()) / 2)
+	if !src.history.hasAddress || src.scoreBefore < minVisiblePoints || isFarOverThreshold {
+		return false
+	}
+
+	isLegitimate := func(a netip.Addr) bool { return s.site.addresses.has(s.site.ipv6Key(a), src.updatedAt) }
+	lastOffender, _ := s.offenderIn(src.key, src.addr, src.history)
+	return lastOffender != src.addr && isLegitimate(src.addr) && !isLegitimate(lastOffender)
 }
 
 // isExemptIndividually reports whether an IPv6 address is exempt while the rest of its prefix is not.

@@ -62,7 +62,7 @@ func (s *Scorer) LoadLegacy(key, val []byte) error {
 		return s.site.volume.load(rest[0], val)
 	case tag == sharedAddrKeyTag:
 		return s.site.sharedAddrs.load(rest, val)
-	case tag == recentSetKeyTag:
+	case tag == recentSetKeyTag, tag == addressSetTag:
 		return s.site.loadRecentKeys(rest, val)
 	case tag == legacyNetworkKeyTag && len(rest) == networkKeySize && len(val) >= minLegacyNetworkSize:
 		return s.networks.loadLegacy(rest, val)

@@ -43,13 +43,14 @@ func (k nameKind) retention() uint32 {
 
 // A triedName is a name for which a source was rejected.
 type triedName struct {
-	hash      uint32 // result of shortHash
-	triedAt   uint32 // time of the last attempt
-	recipient uint16 // for a domainName, part of the hash of the last recipient
-	kind      nameKind
-	runLen    uint8 // recent attempts that no pause has made up for; see recordRepeats
-	penalized bool  // a loginName has added points that a successful login can cancel
-	counted   bool  // a loginName is included in offenceCounts.loginNames
+	hash         uint32 // result of shortHash
+	triedAt      uint32 // time of the last attempt
+	recipient    uint16 // for a domainName, part of the hash of the last recipient
+	kind         nameKind
+	runLen       uint8 // recent attempts that no pause has made up for; see recordRepeats
+	penalized    bool  // a loginName has added points that a successful login can cancel
+	counted      bool  // a loginName is included in offenceCounts.loginNames
+	isAfterBlock bool  // the source has tried it after a block that it did not lift; see persistence.go
 }
 
 func (n *triedName) hasExpired(now uint32) bool { return hasAge(n.triedAt, n.kind.retention(), now) }
@@ -61,6 +62,8 @@ const maxTriedNames = 20
 type nameList struct {
 	names [maxTriedNames]triedName
 	len   uint8
+
+	offendedInTrial bool // the source has offended in a trial, and has not delivered mail or logged in since
 
 	// The list is incomplete for a while after these times, which are 0 if the event has not occurred.
 	overflowedAt uint32 // a name was moved to siteProfile.rejectedNames, because the list was full
@@ -94,9 +97,14 @@ func (l *nameList) index(kind nameKind, hash, now uint32) int {
 }
 
 // count returns the number of names of one kind.
-func (l *nameList) count(kind nameKind, now uint32) (count int) {
+func (l *nameList) count(kind nameKind, now uint32) int {
+	return l.countIf(kind, now, func(triedName) bool { return true })
+}
+
+// countIf is like count, for the names that match.
+func (l *nameList) countIf(kind nameKind, now uint32, matches func(triedName) bool) (count int) {
 	for _, n := range l.all() {
-		if n.kind == kind && !n.hasExpired(now) {
+		if n.kind == kind && !n.hasExpired(now) && matches(n) {
 			count++
 		}
 	}

@@ -201,6 +201,7 @@ func (s *recentSet) expire(now uint32) {
 // of each key. All are big endian.
 const (
 	recentSetKeyTag  = 'R'
+	addressSetTag    = 'A' // this set has its tag in place of 'R' too, because release 0.6.0 rejects an unknown set
 	storedKeySize    = 6
 	recentRecordSize = 256 * storedKeySize
 	maxRecentRecords = 2 * maxRecentKeys * storedKeySize / recentRecordSize // of one period
@@ -208,6 +209,9 @@ const (
 
 func (s *recentSet) recordKey(period uint16, number uint32) []byte {
 	key := []byte{auxKeyPrefix, recentSetKeyTag, s.tag}
+	if s.tag == addressSetTag {
+		key[1] = addressSetTag
+	}
 	key = binary.BigEndian.AppendUint16(key, period)
 	return binary.BigEndian.AppendUint32(key, number)
 }

@@ -239,11 +239,14 @@ func TestDataOfRelease5KeepsItsEffectUntilItExpires(t *testing.T) {
 		{"former domain", maillog.RelayDenied, newClient, addressAt(60, 1), 1, 15},
 		{"user of the network", maillog.AuthFailure, "198.18.1.2", nameHash(11), 0, 15},
 		{"correspondent", maillog.UnknownRecipient, src.String(), nameHash(6), 0.5, 10},
-		{"failed login name", maillog.AuthFailure, "198.18.2.1", nameHash(21), 0.7, 15},
+		{"failed login name", maillog.AuthFailure, "198.18.2.1", nameHash(21), 0, 15},
 	} {
 		event := maillog.Event{Kind: tt.kind, Source: netip.MustParseAddr(tt.client), User: tt.user}
 
 		srv := upgradeFromRelease5(t, recentAge)
+		if tt.name == "failed login name" {
+			srv.logInFrom(event.Source, 99) // without a user, its 30 names would make each repeat count as new
+		}
 		srv.observe(event)
 		wantEqual(t, tt.name+": penalty with recent data", srv.last.Penalty, float64(tt.wantRecent))
 

@@ -13,6 +13,8 @@ import (
 //
 //   - An unknown source may retry each name six times in a burst, which a pause of 45 seconds ends.
 //   - A known source may repeat each mistake 40 times, and its pauses gradually restore that allowance.
+//
+// A repeat is harmless only among few names; see persistence.go.
 
 const (
 	// maxRetriesPerName is the number of retries of one name that an unknown source may make in one burst.
@@ -43,6 +45,8 @@ type attempt struct {
 	isRepeat   bool   // the source has tried the name before
 	position   int    // number of other names that it has tried since, or notInList
 	pause      uint32 // seconds since it last tried the name, if the name was in its list
+
+	countsAgain bool // the source goes round its names after a block; see persistence.go
 }
 
 func (a attempt) wasInList() bool { return a.position != notInList }
@@ -77,6 +81,7 @@ func (site *siteProfile) recordAttempt(src offenderState, kind nameKind, name ui
 
 	if kind == recipientName || kind == domainName || kind == loginName {
 		src.triedNames.Add(name)
+		a.countsAgain = src.recordAfterBlock(a) && a.isAmongManyNames()
 	}
 	return a
 }

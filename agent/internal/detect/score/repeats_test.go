@@ -39,16 +39,13 @@ func TestThresholdsAreExact(t *testing.T) {
 					Time:   srv.now,
 				}
 
-				if kind == maillog.AuthFailure {
-					if got, want := srv.IsNewLoginName(&e), !isRetry; got != want {
-						t.Fatalf("IsNewLoginName of name %d, attempt %d = %t, want %t", name+1, i, got, want)
-					}
+				result := srv.ObserveInto(&e, srv.now, new(Verdict))
+				if want := kind == maillog.AuthFailure && !isRetry; result.Login.IsNew() != want {
+					t.Fatalf("%s: name %d, attempt %d is a new login name: %t, want %t", kind, name+1, i, !want, want)
 				}
-
-				_, got := srv.Observe(&e, srv.now)
-				if want := name == threshold-1; got != want {
+				if want := name == threshold-1; result.HasVerdict != want {
 					t.Fatalf("%s: name %d of client %d causes a verdict: %t, want %t",
-						kind, name+1, client, got, want)
+						kind, name+1, client, result.HasVerdict, want)
 				}
 			}
 		}

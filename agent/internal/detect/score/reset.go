@@ -60,10 +60,11 @@ func (s *Scorer) ResetMany(list []netip.Prefix) {
 func (s *Scorer) HalveScore(p netip.Prefix, now time.Time) {
 	s.networks.reset(p, nil)
 	k := s.keys.sourceKey(p.Addr())
-	slot, r, _ := s.sources.get(k)
+	slot, r, hist := s.sources.get(k)
 	if r == nil {
 		return
 	}
+	hist.clearOffendedInTrial()
 
 	// Let the credit decay up to now, but not the penalties.
 	scores := r.scores

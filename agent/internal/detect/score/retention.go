@@ -79,6 +79,9 @@ func (t *sourceTable) expire(now uint32) {
 // expire removes the names that have reached their maximum age, and reports whether there were any.
 func (l *nameList) expire(now uint32) bool {
 	changed := l.removeFunc(func(n triedName) bool { return n.hasExpired(now) })
+	if changed && l.len == 0 {
+		l.offendedInTrial = false // the address may have a new holder
+	}
 	if l.earlierNames != 0 && hasAge(l.replacedAt, loginName.retention(), now) {
 		l.earlierNames = 0
 		changed = true

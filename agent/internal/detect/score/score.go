@@ -98,6 +98,8 @@ type Observation struct {
 	Penalty       float64 // points of the event, if it is an offence
 	HasVerdict    bool    // the source or its network has reached the block threshold
 	IsServerFault bool    // the server has rejected a recipient that has recently had mail
+	IsRepeat      bool    // the offence counts as a repeated mistake
+	Login         LoginClass
 
 	// IsFirstOfDay reports that the event is its source's first accepted message or first login of the day, or a login
 	// under a name that is new for the source. Callers that count a source's active days can skip the others.
@@ -125,7 +127,9 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) (resul
 	case maillog.OutboundDelivery:
 		result.IsFromLocalUser = s.site.observeOutbound(k, e, t.at)
 		return result
-	case maillog.Greylisted:
+	}
+
+	if mayBeGreylisting(e) {
 		s.observeGreylisted(k, e, t) // it is also an offence if the config gives it a weight
 	}
 
@@ -141,9 +145,7 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) (resul
 		return result
 	}
 	if s.isTreatedIndividually(k, e, now) {
-		// The points are not added to the score, but the caller may charge them to a trial.
-		result.Penalty = s.rules.penalty(rules.ForKind[e.Kind], float64(eventCount(e)))
-		return result
+		return s.assessUnscored(k, e, t.at)
 	}
 	return s.observeOffence(k, e, t, v)
 }
@@ -163,14 +165,27 @@ func (s *Scorer) observeOffence(k sourceKey, e *maillog.Event, t timing, v *Verd
 	// Bring the record up to the time of the event.
 	secondsLate := s.rules.decay(r, t)
 	src.history = s.recordOffence(slot, t.at)
+	began := unixSeconds(timeFromUnix(t.at).Add(-time.Duration(e.Seconds) * time.Second))
+	src.history.firstOffence = min(src.history.firstOffence, began)
 	src.scoreBefore = r.highestScore()
 	src.isOverThreshold = s.rules.reachesThreshold(float64(src.scoreBefore))
+	src.isBlocked = src.history.names.offendedInTrial && s.isBlocked(k, e.Source, scopeToBlock(e), t.systemNow)
 
 	// Select the rule, and add its points.
 	o := s.site.classify(src, e, s.cfg.Weights[e.Kind])
 	src.history.addEvents(e.Kind, o.eventCount)
 	category := s.addPenalty(src, &o, s.rules.penaltyDecay.factor(secondsLate), t.systemNow)
+	result := Observation{
+		Penalty:       s.rules.penalty(o.rule, o.multiplier) + s.rules.penalty(o.rapidRetryRule, float64(o.rapidRetries)),
+		IsServerFault: o.rule == rules.RecentRecipient,
+		IsRepeat:      o.rule == rules.RepeatedMistake,
+		Login:         o.login,
+	}
+
 	if s.keys.isMultiAddress(k) {
+		if s.hasPointsOfNeighbor(src) {
+			return result
+		}
 		src.history.setOffender(e.Source)
 	}
 
@@ -180,13 +195,11 @@ func (s *Scorer) observeOffence(k sourceKey, e *maillog.Event, t timing, v *Verd
 		increase := r.highestScore() - src.scoreBefore
 		forNetwork = networkPoints(fullyDecayed, increase, o.loginNewToNetwork)
 	}
-	hasVerdict := s.scoreNetworks(src, forNetwork, o.name, t, v)
-	if !hasVerdict {
-		hasVerdict = s.evaluate(src, category, t, v)
+	result.HasVerdict = s.scoreNetworks(src, forNetwork, o.name, t, v)
+	if !result.HasVerdict {
+		result.HasVerdict = s.evaluate(src, category, t, v)
 	}
-
-	penalty := s.rules.penalty(o.rule, o.multiplier) + s.rules.penalty(o.rapidRetryRule, float64(o.rapidRetries))
-	return Observation{Penalty: penalty, HasVerdict: hasVerdict, IsServerFault: o.rule == rules.RecentRecipient}
+	return result
 }
 
 // addPenalty adds the points of an offence to the scores of its source, and returns their category. The points are

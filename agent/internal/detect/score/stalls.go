@@ -48,23 +48,23 @@ func (s *Scorer) ObserveStall(stall Stall, now time.Time) (v Verdict, ok bool) {
 	return v, ok
 }
 
-// ObserveStorm scores a storm that the event e has completed. It returns a verdict if the source has reached the block
-// threshold.
-func (s *Scorer) ObserveStorm(e *maillog.Event, now time.Time) (v Verdict, ok bool) {
+// ObserveStorm scores a storm that the event e has completed. The verdict is valid if the result says so.
+func (s *Scorer) ObserveStorm(e *maillog.Event, now time.Time) (v Verdict, result Observation) {
 	rule := rules.StormSubmission
 	if e.Service() == maillog.ServiceMX {
 		rule = rules.Storm
 	}
-	if s.rules.penalty(rule, 1) == 0 { // the config has turned the rule off
-		return v, false
+	result.Penalty = s.rules.penalty(rule, 1)
+	if result.Penalty == 0 { // the config has turned the rule off
+		return v, result
 	}
 
 	t := s.clock.timingOf(e, now)
 	src := s.startOffence(e.Source, t)
 	s.rules.applyRule(src.sourceRecord, src.history, rule, 1, 1)
 
-	ok = s.evaluate(src, rules.CategoryProtocol, t, &v)
-	return v, ok
+	result.HasVerdict = s.evaluate(src, rules.CategoryProtocol, t, &v)
+	return v, result
 }
 
 var stallRules = []rules.Rule{rules.Stalled, rules.StalledNoName, rules.StalledSubmission}

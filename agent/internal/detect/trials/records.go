@@ -96,7 +96,7 @@ func (s *recordSet) removeWithin(list []netip.Prefix) {
 	}
 }
 
-// expire deletes the old records, and the recipient hashes in the records of expired blocks. It works once a day.
+// expire deletes the old records, and the recipient hashes that are no longer needed. It works once a day.
 func (s *recordSet) expire(now time.Time) {
 	if now.Sub(s.lastExpiry).Abs() < 24*time.Hour {
 		return
@@ -106,7 +106,7 @@ func (s *recordSet) expire(now time.Time) {
 	s.removeIf(func(_ netip.Prefix, r record) bool { return now.Sub(r.until) > retention })
 	for _, shard := range s.shards {
 		for p, r := range shard {
-			if len(r.recipients) > 0 && now.After(r.until) {
+			if len(r.recipients) > 0 && now.After(r.retriesUntil()) {
 				r.recipients = nil
 				s.put(p, r)
 			}

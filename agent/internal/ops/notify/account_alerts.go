@@ -30,7 +30,8 @@ func (c *Collector) ReportAccountCase(incident *control.AccountCase, now time.Ti
 // alerts, so an attack on that many accounts would otherwise displace all other alerts.
 const maxBruteForceAlerts = 100
 
-// BruteForceAlerts returns an alert for each account under a distributed brute force attack, oldest attack first.
+// BruteForceAlerts returns an alert for each account under a distributed brute force attack, oldest attack first, and
+// then for each one with rapid failures from an address of its owner.
 func (c *Collector) BruteForceAlerts(now time.Time) (list []Alert) {
 	attacked := c.opts.Accounts.AccountsUnderAttack(c.opts.Table.TrustedNow(now))
 	slices.SortStableFunc(attacked, func(a, b control.Account) int { return a.Guessed.Since.Compare(b.Guessed.Since) })
@@ -42,6 +43,14 @@ func (c *Collector) BruteForceAlerts(now time.Time) (list []Alert) {
 			Text:  "Account " + account.Login + " is under a distributed brute-force attack.",
 			Since: account.Guessed.Since,
 		})
+	}
+
+	for _, incident := range c.opts.Accounts.OpenCases(control.CaseGuessed, time.Time{}) {
+		hasAlert := func(a Alert) bool { return a.Key == incident.Login }
+		if len(list) < maxBruteForceAlerts && !slices.ContainsFunc(list, hasAlert) {
+			text := "Account " + incident.Login + ": " + incident.Text + "."
+			list = append(list, Alert{Topic: bruteForceTopic, Key: incident.Login, Text: text, Since: incident.Since})
+		}
 	}
 	return list
 }

@@ -257,7 +257,7 @@ func TestBruteForceOnAccountIsReported(t *testing.T) {
 
 	all := strings.Join(hook.take(), "\n")
 	for _, words := range []string{
-		"guess begins: distributed brute-force attack on an account",
+		"guess begins: brute-force attack on an account",
 		"login begins: action required: login from a new network",
 		"successful login from a new network (192.0.2.0/24)",
 	} {
@@ -302,6 +302,23 @@ func TestBruteForceAlertCountIsLimited(t *testing.T) {
 	}
 	if list[0].Key != "user500" {
 		t.Errorf("the first alert is about %s, want user500", list[0].Key)
+	}
+}
+
+func TestRapidFailuresFromTheOwnersAddressRaiseAnAlert(t *testing.T) {
+	t.Parallel()
+	agent := agenttest.New(t)
+	now := time.Now()
+	e := maillog.Event{Login: []byte("nas"), Source: netip.MustParseAddr("203.0.113.7"), Time: now, Count: 1}
+	for _, e.Kind = range []maillog.Kind{maillog.AuthSuccess, maillog.AuthFailure} {
+		agent.Logins.Observe(&e, now)
+	}
+
+	agent.Logins.ReportRapidFailures(&e, now)
+
+	list := agent.Alerts.BruteForceAlerts(now)
+	if len(list) != 1 || !strings.Contains(list[0].Text, "Account nas: rapid failed logins from 203.0.113.7") {
+		t.Errorf("BruteForceAlerts = %+v, want one alert that names the account and the address", list)
 	}
 }
 

@@ -69,9 +69,9 @@ var (
 	}
 	bruteForceTopic = &Topic{
 		Name:    "guess",
-		Subject: "distributed brute-force attack on an account",
-		Impact: "Each attacking IP address is limited to one attempt per hour. The account owner can still log in, " +
-			"but is blocked for an hour after mistyping the password on a new network.",
+		Subject: "brute-force attack on an account",
+		Impact: "In a distributed attack, each attacking IP address is limited to one attempt per hour. " +
+			"The account owner can still log in, but is blocked for an hour after mistyping the password on a new network.",
 		Command: "`mxshieldctl accounts`",
 	}
 	suspiciousLoginTopic = &Topic{
