@@ -28,6 +28,7 @@ const (
 type buildPair struct {
 	dir         string      // directory for the generated logs
 	agentPaths  [2]string   // paths of the old and the new binary
+	sourceDirs  [2]string   // their source; empty for a build that was given as a binary
 	configPaths [2]string   // paths of the config files
 	baseConfigs [2]string   // config text of each build that is the same for every log
 	noDNSFlags  [2][]string // flags that stop each build's replay command from querying DNS
@@ -38,7 +39,7 @@ func prepareBuilds(ctx context.Context, dir string, o options) (*buildPair, erro
 	b := &buildPair{dir: dir}
 	for build, spec := range []string{o.oldBuild, o.newBuild} {
 		var err error
-		b.agentPaths[build], err = resolveAgent(ctx, dir, spec)
+		b.agentPaths[build], b.sourceDirs[build], err = resolveAgent(ctx, filepath.Join(dir, buildNames[build]), spec)
 		if err != nil {
 			return nil, err
 		}
@@ -83,48 +84,32 @@ func (b *buildPair) writeConfigs(hosts []traffic.Host) error {
 	return nil
 }
 
-// resolveAgent returns the path of the agent binary for spec, building it if necessary. spec is a binary, a source
-// directory or a git revision.
-func resolveAgent(ctx context.Context, dir, spec string) (string, error) {
-	if info, err := os.Stat(spec); err == nil {
-		if !info.IsDir() {
-			return filepath.Abs(spec)
+// resolveAgent returns the path of the agent binary for spec, and the directory of its source. spec is a binary, a
+// source directory or a git revision. What must be exported or built goes into dir.
+func resolveAgent(ctx context.Context, dir, spec string) (agent, source string, err error) {
+	source, err = filepath.Abs(spec)
+	if err != nil {
+		return "", "", err
+	}
+
+	info, err := os.Stat(source)
+	if err == nil && !info.IsDir() {
+		return source, "", nil
+	}
+	if err != nil {
+		source = filepath.Join(dir, "source")
+		if err := exportCommit(ctx, spec, source); err != nil {
+			return "", "", fmt.Errorf("%q is not a file, a directory or a git revision: %w", spec, err)
 		}
-		path := filepath.Join(dir, "agent")
-		return path, goBuild(ctx, spec, path)
 	}
 
-	cmd := exec.CommandContext(ctx, "git", "rev-parse", "--short=12", "--verify", "--quiet", spec+"^{commit}")
-	id, err := cmd.Output()
-	if err != nil {
-		return "", fmt.Errorf("%q is not a file, a directory or a git revision", spec)
-	}
-	return buildRevision(ctx, dir, strings.TrimSpace(string(id)))
-}
-
-// buildRevision builds the agent at the commit id, unless an earlier run has left the binary in bin/judge.
-func buildRevision(ctx context.Context, dir, id string) (string, error) {
-	path, err := filepath.Abs(filepath.Join("bin", "judge", "agent-"+id))
-	if err != nil {
-		return "", err
-	}
-	if _, err := os.Stat(path); err == nil {
-		return path, nil
-	}
-
-	src := filepath.Join(dir, id)
-	if err := exportCommit(ctx, id, src); err != nil {
-		return "", fmt.Errorf("export commit %s: %w", id, err)
-	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return "", err
-	}
-	return path, goBuild(ctx, src, path)
+	agent = filepath.Join(dir, "agent")
+	return agent, source, runGo(ctx, source, "build", "-o", agent, "./agent")
 }
 
 // exportCommit writes the files of a commit to dir without changing the checkout or git's list of worktrees.
 func exportCommit(ctx context.Context, id, dir string) error {
-	cmd := exec.CommandContext(ctx, "git", "archive", "--format=tar", id)
+	cmd := exec.CommandContext(ctx, "git", "archive", "--format=tar", "--end-of-options", id)
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		return err
@@ -167,16 +152,16 @@ func extractTar(from io.Reader, dir string) error {
 	}
 }
 
-// goBuild builds the agent of the module in dir.
-func goBuild(ctx context.Context, dir, out string) error {
-	const pkg = "./agent"
+// runGo runs a build command of the go tool in the module in dir.
+func runGo(ctx context.Context, dir, command string, args ...string) error {
 	tool := cmp.Or(os.Getenv("GO"), "go")
-	cmd := exec.CommandContext(ctx, tool, "build", "-buildvcs=false", "-trimpath", "-o", out, pkg)
+	args = append([]string{command, "-buildvcs=false", "-trimpath"}, args...)
+	cmd := exec.CommandContext(ctx, tool, args...)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 
 	if text, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("build %s in %s: %w\n%s", pkg, dir, err, text)
+		return fmt.Errorf("go %s in %s: %w\n%s", command, dir, err, text)
 	}
 	return nil
 }

@@ -67,11 +67,6 @@ var metrics = []metric{
 		value:      func(s stats) float64 { return s.lockedOut.Hours() },
 	},
 	{
-		name:       "the same without 0.4.0's probation cases",
-		needsTimes: true,
-		value:      func(s stats) float64 { return s.lockedOutWithoutOldProbation.Hours() },
-	},
-	{
 		name:       "legitimate messages delayed 4 h or more",
 		gating:     true,
 		needsTimes: true,
@@ -144,7 +139,7 @@ func (c *comparison) report(out io.Writer, scripted bool) (worse []string) {
 	}
 	w.Flush()
 
-	c.printNotes(out, scripted)
+	c.printNotes(out)
 	return worse
 }
 
@@ -157,7 +152,7 @@ func (c *comparison) valuesByLog(m metric, build int) (values []float64) {
 }
 
 // printNotes prints the size of the comparison and its limitations.
-func (c *comparison) printNotes(out io.Writer, scripted bool) {
+func (c *comparison) printNotes(out io.Writer) {
 	var all stats
 	for _, byRole := range c.statsByLog[oldBuild] {
 		all.add(sumRoles(byRole))
@@ -166,9 +161,6 @@ func (c *comparison) printNotes(out io.Writer, scripted bool) {
 	fmt.Fprintf(out, "%d legitimate hosts and %d attackers in %s. ", all.legitimateHosts, all.attackers, logs)
 	fmt.Fprintln(out, "Differences below two standard errors are not significant.")
 
-	if !scripted {
-		fmt.Fprint(out, oldProbationNote)
-	}
 	for build, n := range c.unsettled {
 		if n > 0 {
 			fmt.Fprintf(out, "%s build: the blocks of %s still changed after %d rounds.\n",
@@ -176,11 +168,6 @@ func (c *comparison) printNotes(out io.Writer, scripted bool) {
 		}
 	}
 }
-
-const oldProbationNote = `Release 0.4.0 gives trials to senders with accepted mail on two earlier days (port 25 blocks,
-except for spamtraps and networks). Its replay does not show these trials, so they are not
-simulated. The second row omits such blocks for both builds.
-`
 
 func sumRoles(byRole map[string]stats) stats {
 	var all stats

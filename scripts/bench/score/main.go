@@ -1,14 +1,16 @@
 // Command score determines which of two builds of mxshield-agent better distinguishes attackers from legitimate hosts.
-// It generates synthetic logs with loggen, replays them with both builds, and compares the resulting blocks with the
-// ground truth:
+// It prints the table of outcomes, in which each client is simulated alone for 14 days (see outcomes.go). It then
+// generates synthetic logs of whole sites with loggen, replays them with both builds, and compares the resulting blocks
+// with the ground truth:
 //
-//	go run ./scripts/bench/score                           # release 0.4.0 against the working tree, ten new seeds
-//	go run ./scripts/bench/score -old HEAD -seeds 20 -v    # effect of uncommitted changes, by host role
+//	go run ./scripts/bench/score                           # release 0.6.0 against the working tree, ten new seeds
+//	go run ./scripts/bench/score -old HEAD -seeds 20 -v    # effect of uncommitted changes, by scenario and role
 //	go run ./scripts/bench/score -seed 7 -role newsletter  # each newsletter host of seed 7, and why it was blocked
 //	go run ./scripts/bench/score -seed 7 -host 198.18.3.4  # the lines of one host, and its blocks by both builds
 //
-// The exit status is 1 if the new build is significantly worse, and 2 if the comparison could not be run. With ten
-// logs, a comparison of equally good builds sometimes fails by chance. In that case, repeat it with more logs.
+// The exit status is 1 if the new build exceeds a limit of the table or is significantly worse on the logs, and 2 if
+// the comparison could not be run. With ten logs, a comparison of equally good builds sometimes fails by chance. In that
+// case, repeat it with more logs.
 //
 // Blocks affect the simulated clients (see simulate.go). A blocked attacker's lines disappear from the log. A
 // legitimate MTA retries for five days, and is rejected again if its message would have been rejected. From time to
@@ -31,8 +33,8 @@ import (
 // errNewBuildWorse is returned if the new build performs worse than the old one.
 var errNewBuildWorse = errors.New("the new build is worse")
 
-// baselineCommit is the commit of release 0.4.0.
-const baselineCommit = "78334caf"
+// baselineCommit is the commit of release 0.6.0.
+const baselineCommit = "87abd55c"
 
 // options holds the flags, which parseOptions describes.
 type options struct {
@@ -81,7 +83,7 @@ func parseOptions(args []string, stderr io.Writer) (o options, err error) {
 	f.BoolVar(&o.useScriptedHosts, "scripted", false,
 		"use the scripted hosts on which the scoring was tuned, instead of randomized hosts")
 
-	f.BoolVar(&o.verbose, "v", false, "show results for each host role")
+	f.BoolVar(&o.verbose, "v", false, "show the results of each scenario and host role")
 	f.StringVar(&o.host, "host", "",
 		"print the log lines and blocks of this IP address in the first log, and skip the comparison")
 	f.StringVar(&o.role, "role", "",
@@ -138,6 +140,15 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 
 	lastSeed := o.seed + uint64(o.seedCount) - 1
 	fmt.Fprintf(stdout, "old %s, new %s, seeds %d to %d\n", o.oldBuild, o.newBuild, o.seed, lastSeed)
+
+	// The table needs the source of both builds, from release 0.6.0 on, and uses the default config.
+	var worse []string
+	if results, err := builds.simulateOutcomes(ctx); err != nil {
+		fmt.Fprintf(stderr, "note: no table of outcomes: %v\n", err)
+	} else {
+		worse = printOutcomes(stdout, results, o.verbose)
+	}
+
 	comparison, err := builds.compare(ctx, o, stderr)
 	if err != nil {
 		return err
@@ -146,7 +157,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if o.verbose {
 		comparison.printByRole(stdout)
 	}
-	worse := comparison.report(stdout, o.useScriptedHosts)
+	worse = append(worse, comparison.report(stdout, o.useScriptedHosts)...)
 	if len(worse) > 0 {
 		return fmt.Errorf("%w: %s", errNewBuildWorse, strings.Join(worse, ", "))
 	}

@@ -17,11 +17,10 @@ import (
 type stats struct {
 	legitimateHosts, attackers int // numbers of legitimate hosts and of attackers
 
-	falsePositives int // number of legitimate hosts that were blocked
-	lostLogins     int // number of legitimate logins that a block prevented
-	// lockedOut is the total time for which legitimate hosts were blocked. lockedOutWithoutOldProbation omits the
-	// blocks that release 0.4.0 could have ended early without its replay showing it (see withoutOldProbation).
-	lockedOut, lockedOutWithoutOldProbation time.Duration
+	falsePositives int           // number of legitimate hosts that were blocked
+	lostLogins     int           // number of legitimate logins that a block prevented
+	lockedOut      time.Duration // total time for which legitimate hosts were blocked
+
 	// delayedMessages[i] is the number of legitimate messages that were delayed by at least delayHours[i] hours.
 	delayedMessages [3]int
 
@@ -48,7 +47,6 @@ func (s *stats) add(other stats) {
 	s.falsePositives += other.falsePositives
 	s.lostLogins += other.lostLogins
 	s.lockedOut += other.lockedOut
-	s.lockedOutWithoutOldProbation += other.lockedOutWithoutOldProbation
 	for i, n := range other.delayedMessages {
 		s.delayedMessages[i] += n
 	}
@@ -113,7 +111,6 @@ func evaluateHost(unblocked, filtered traffic.Host, blocks []replayBlock, firstD
 
 	end := logTime(days * secondsPerDay)
 	s.lockedOut = lockedOutTime(hostBlocks, logTime(begin), end)
-	s.lockedOutWithoutOldProbation = lockedOutTime(withoutOldProbation(filtered, hostBlocks), logTime(begin), end)
 
 	for _, delay := range filtered.Late { // each message would have arrived at delay.At, and was delay.By seconds late
 		for i, hours := range delayHours {

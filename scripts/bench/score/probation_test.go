@@ -102,29 +102,21 @@ func TestLockoutCountsEachMeasuredHourOnce(t *testing.T) {
 		{Until: logTime(51 * hour), Client: netip.MustParseAddr("198.18.0.2"), Passed: true},
 		{Until: logTime(53 * hour), Client: sender.Prefix.Addr(), Passed: true},
 	}
-	trap := block(address, 50, 60)
-	trap.Cause = "trap"
 
 	for _, tt := range []struct {
-		name                          string
-		blocks                        []replayBlock
-		want, wantWithoutOldProbation float64
+		name   string
+		blocks []replayBlock
+		want   float64
 	}{
-		{"begins before and ends after the measured days", []replayBlock{block(address, 20, 200)}, 72, 72},
-		{"lifted", []replayBlock{lifted}, 2, 2},
-		{"freed in a network", []replayBlock{passed}, 3, 3},
-		{"overlapping", []replayBlock{block(address, 30, 40), block(network, 35, 45)}, 15, 15},
-		{"mail on two earlier days", []replayBlock{block(address, 50, 60)}, 10, 0},
-		{"spamtrap", []replayBlock{trap}, 10, 10},
+		{"begins before and ends after the measured days", []replayBlock{block(address, 20, 200)}, 72},
+		{"lifted", []replayBlock{lifted}, 2},
+		{"freed in a network", []replayBlock{passed}, 3},
+		{"overlapping", []replayBlock{block(address, 30, 40), block(network, 35, 45)}, 15},
 	} {
 		const firstMeasuredDay, days = 1, 4
 		s := evaluateHost(sender, sender, tt.blocks, firstMeasuredDay, days)
 		if got := s.lockedOut.Hours(); got != tt.want {
 			t.Errorf("%s: locked out for %g hours, want %g", tt.name, got, tt.want)
-		}
-		if got := s.lockedOutWithoutOldProbation.Hours(); got != tt.wantWithoutOldProbation {
-			t.Errorf("%s: locked out for %g hours without 0.4.0's probation cases, want %g",
-				tt.name, got, tt.wantWithoutOldProbation)
 		}
 	}
 }

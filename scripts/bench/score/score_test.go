@@ -211,7 +211,7 @@ func TestAgentParsesAllOffencesAndLowThresholdFailsComparison(t *testing.T) {
 	dir := t.TempDir()
 	o := options{
 		oldBuild:    filepath.Join("..", "..", ".."),
-		newBuild:    filepath.Join(dir, "agent"),
+		newBuild:    filepath.Join(dir, "old", "agent"),
 		extraConfig: "block: {threshold: 20, probation: off}",
 		days:        1,
 	}
@@ -235,7 +235,7 @@ func TestAgentParsesAllOffencesAndLowThresholdFailsComparison(t *testing.T) {
 		t.Error("a block threshold of 20 was not reported as worse than a threshold of 100")
 	}
 
-	_, err = resolveAgent(ctx, dir, "no-such-revision")
+	_, _, err = resolveAgent(ctx, dir, "no-such-revision")
 	if err == nil || !strings.Contains(err.Error(), "git revision") {
 		t.Errorf("resolveAgent of an unknown revision: error = %v, want one that mentions a git revision", err)
 	}

@@ -1,0 +1,202 @@
+package outcomes
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
+	"github.com/mxshield/mxshield/agent/internal/detect/trials"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// This is the only file that uses the product. For a comparison, `make bench-score` copies the other files into the
+// source of another revision, and this one only if that revision lacks it.
+
+// A node is an agent with the default config, and the packet filter that it controls. It reacts without delay.
+type node struct {
+	now      time.Time
+	nextTick time.Time
+
+	parser  *maillog.Parser
+	engine  *engine.Engine
+	history *history.History
+	table   *block.Table
+	effects engine.Effects
+
+	// These fields are the filter's state for trials.
+	silentUntil map[netip.Addr]time.Time // until then, the filter does not report the attempts of an address
+	grants      map[trials.Connection]time.Time
+	lastOffer   time.Time
+	lastPort    uint16
+
+	// These fields count what has happened to the client.
+	client                 netip.Addr
+	blockCount, trialCount int
+	isBlocked              bool
+	blockEnd               time.Time
+	timeBlocked            time.Duration
+}
+
+type noAllowlist struct{}
+
+func (noAllowlist) Covers(netip.Addr) (string, bool) { return "", false }
+func (noAllowlist) NeedsReverseDNS() bool            { return false }
+
+func newNode(client netip.Addr, now time.Time, seed uint64) *node {
+	cfg := config.Default()
+	n := &node{
+		client:      client,
+		now:         now,
+		nextTick:    now,
+		parser:      maillog.New(maillog.Options{Seed: seed, HoldEvents: true, Recipients: true}),
+		table:       block.New(block.Options{Origin: "mx1"}),
+		silentUntil: map[netip.Addr]time.Time{},
+		grants:      map[trials.Connection]time.Time{},
+	}
+
+	scoring := engine.Scoring(cfg.Scoring, n.table, seed)
+	scoring.MaxSources = 10_000
+	n.history = history.New(scoring)
+	n.history.SetInstallTime(now)
+
+	n.engine = engine.New(engine.Options{
+		Scoring:     cfg.Scoring,
+		GivesTrials: true,
+		Node:        "mx1",
+		Table:       n.table,
+		History:     n.history,
+		Logins:      accounts.New(cfg.Privacy.Retention),
+		Trials:      trials.New(1),
+		Allowlist:   noAllowlist{},
+	})
+	return n
+}
+
+// advanceTo lets the time pass, with the agent's periodic work.
+func (n *node) advanceTo(t time.Time) {
+	for !n.nextTick.After(t) {
+		n.setClock(n.nextTick)
+		n.nextTick = n.nextTick.Add(time.Minute)
+
+		// Only trials need a tick in every minute, and ticks would take most of the time of a simulation.
+		if n.now.Minute() == 0 || n.now.Sub(n.lastOffer) < time.Hour {
+			n.step(engine.Tick{})
+		}
+		if n.now.Hour() == 0 && n.now.Minute() == 0 {
+			n.history.Expire(n.now)
+		}
+		n.isBlocked = n.isBlocked && n.now.Before(n.blockEnd)
+	}
+	n.setClock(t)
+}
+
+func (n *node) setClock(t time.Time) {
+	if n.isBlocked {
+		n.timeBlocked += t.Sub(n.now)
+	}
+	n.now = t
+	n.releaseHeldEvents()
+}
+
+// read passes a log line to the agent.
+func (n *node) read(line []byte) {
+	var event maillog.Event
+	if n.parser.Parse(line, n.now, &event) {
+		n.step(engine.Event{Event: &event})
+	}
+	n.releaseHeldEvents()
+}
+
+func (n *node) releaseHeldEvents() {
+	for n.parser.HasHeldEvents() {
+		var event maillog.Event
+		if n.parser.ReleaseAt(n.now, &event) == nil {
+			return
+		}
+		n.step(engine.Event{Event: &event})
+	}
+}
+
+// step passes an input to the engine, and carries out its effects.
+func (n *node) step(in engine.Input) {
+	n.engine.Step(&engine.Clock{Now: n.now}, in, &n.effects)
+
+	for _, decision := range n.effects.Decisions {
+		if decision.Gate == nil && decision.Verdict.Prefix.Contains(n.client) {
+			n.blockCount++
+			n.blockEnd = decision.Verdict.Until
+		}
+	}
+	if len(n.effects.Decisions)+len(n.effects.Lifts) > 0 {
+		n.isBlocked = n.blocks(n.client, maillog.ServiceMX) // every block closes port 25
+	}
+
+	changes := &n.effects.Trials
+	n.trialCount += len(changes.Started)
+	for _, grant := range changes.Grants {
+		n.grants[grant.Connection] = n.now.Add(grant.Duration)
+	}
+	for _, offer := range changes.Offers {
+		if offer.Count == 0 {
+			n.silentUntil[offer.Addr] = n.now.Add(offer.Duration)
+			continue
+		}
+		delete(n.silentUntil, offer.Addr)
+		n.lastOffer = n.now
+	}
+}
+
+func (n *node) blocks(a netip.Addr, service maillog.Service) bool {
+	scope := block.ScopeAll
+	if service == maillog.ServiceMX {
+		scope = block.ScopeMX
+	}
+	return n.table.Blocks(netip.PrefixFrom(a, a.BitLen()), scope, n.now)
+}
+
+// A connection is a TCP connection that has passed the filter.
+type connection = trials.Connection
+
+// A service is a group of ports.
+type service = maillog.Service
+
+const (
+	mxPort         = maillog.ServiceMX
+	submissionPort = maillog.ServiceSubmission
+	mailboxPort    = maillog.ServiceMailbox
+)
+
+// open sends a SYN, and retransmits it once. It reports whether the connection has passed the filter.
+func (n *node) open(a netip.Addr, service service) (connection, bool) {
+	n.lastPort++
+	c := connection{Peer: netip.AddrPortFrom(a, n.lastPort), Service: service}
+	if !n.blocks(a, service) {
+		return c, true
+	}
+	if n.now.Before(n.silentUntil[a]) {
+		return c, false
+	}
+
+	n.step(engine.Attempt{Connection: c})
+	if n.now.Before(n.silentUntil[a]) {
+		return c, false
+	}
+	n.step(engine.Attempt{Connection: c, IsOpen: true})
+	return c, n.passes(c)
+}
+
+// passes reports whether the filter still passes the packets of a connection.
+func (n *node) passes(c connection) bool {
+	return !n.blocks(c.Peer.Addr(), c.Service) || n.now.Before(n.grants[c])
+}
+
+func (n *node) close(c connection) {
+	if _, isOfTrial := n.grants[c]; isOfTrial {
+		n.step(engine.ConnectionsEnded{c})
+		delete(n.grants, c)
+	}
+}
