@@ -151,7 +151,7 @@ footprint: ## compare the agent's CPU usage and time to block with release 0.3.0
 # Flags of scripts/bench/score, as in SCORE_FLAGS='-old HEAD -v'. SCORE_FLAGS=-h lists them.
 SCORE_FLAGS ?= $(JUDGE)
 
-bench-score: go ## compare what attackers get through and legitimate clients lose with release 0.6.0 (2 minutes, and 4 for each of ten logs)
+bench-score: go ## compare what attackers get through and legitimate clients lose with release 0.6.0 (4 minutes, and 4 for each of ten logs)
 	"$(GO)" run ./scripts/bench/score $(SCORE_FLAGS)
 
 # Former target names. FIRE, SHIELDS and JUDGE above are former variable names.

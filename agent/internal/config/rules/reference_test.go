@@ -98,7 +98,7 @@ var causeMeanings = map[block.Cause]string{
 	block.Trap:          "Mail to a spamtrap.",
 	block.Complaint:     "Local users [reported](complaints.md) the client's mail as spam.",
 	block.ProtocolAbuse: "Protocol violations such as pregreet, or mail that a content filter rejected as spam.",
-	block.Flood: "The client repeatedly exceeded the mail server's per-client limits, caused a [storm](#storms), " +
+	block.Flood: "The client caused a [storm](#storms), " +
 		"or its sessions stalled in a [flood](flood.md#stalled-sessions). " +
 		"A storm or stalled sessions on the users' ports close all ports.",
 	block.Feed:   "The client is on a [feed](feeds.md).",

@@ -284,7 +284,7 @@ var Defaults [Count]Def = [...]Def{
 		Kind:         maillog.RateLimit,
 		Cause:        block.Flood,
 		IsForgivable: true,
-		description:  "The client exceeds a per-client connection or rate limit of the mail server.",
+		description:  "Off by default. The client exceeds a per-client connection or rate limit of the mail server.",
 	},
 	AuthNotOffered: {
 		Name:         "login-not-offered",
@@ -347,11 +347,12 @@ var Defaults [Count]Def = [...]Def{
 	},
 
 	FailedLogin: {
-		Name:        "wrong-login",
-		Points:      PointsIn(CategoryBruteForce, 15),
-		Kind:        maillog.AuthFailure,
-		Cause:       block.AuthBrute,
-		description: "A login fails with a username that the client has not tried in the last 14 days.",
+		Name:   "wrong-login",
+		Points: PointsIn(CategoryBruteForce, 15),
+		Kind:   maillog.AuthFailure,
+		Cause:  block.AuthBrute,
+		description: "A login fails with a username that the client has not tried in the last 14 days, " +
+			"or with one of [many](#repeats-among-many-names).",
 	},
 	FailedLoginNoName: {
 		Name:   "wrong-login-nameless",
@@ -391,7 +392,7 @@ var Defaults [Count]Def = [...]Def{
 	},
 	GreylistedRecipient: {
 		Name:        "greylisted-valid",
-		description: "A recipient that is known to exist is greylisted. It offsets the next two unknown recipients.",
+		description: "A recipient that is known to exist is deferred. It offsets the next two unknown recipients.",
 	},
 	OffsetRecipient: {
 		Name:        "unknown-offset",

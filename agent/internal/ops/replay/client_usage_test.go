@@ -209,7 +209,7 @@ func TestKnownSenderNarrowsIPv6Block(t *testing.T) {
 			name:    "the sender's mistake reaches the threshold",
 			known:   true,
 			attacks: []attack{{"::2", 11}, {"::1", 5}},
-			want:    "::1/128",
+			want:    "",
 		},
 		{
 			name:    "the sender attacks",

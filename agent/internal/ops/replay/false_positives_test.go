@@ -328,8 +328,8 @@ func TestAttackersResemblingLegitimateClientsAreBlocked(t *testing.T) {
 			s.dailyLogins(3)
 			s.guessRecipients(15)
 		}},
-		{"Exim: per-client connection limit", block.ScopeMX,
-			repeatLines("exim[7]: Connection from [192.0.2.7] refused: too many connections from that IP address")},
+		{"Exim: per-client connection limit", block.ScopeMX, repeatLine(200*time.Millisecond, 1200, "exim[7]",
+			"Connection from [192.0.2.7] refused: too many connections from that IP address")},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := newScenario()

@@ -20,11 +20,21 @@ const (
 	scoreTests  = "agent/internal/detect/score."
 	engineTests = "agent/internal/detect/engine."
 	replayTests = "agent/internal/ops/replay."
+	parserTests = "agent/internal/parse/maillog."
 	e2eTests    = "scripts/e2e."
+
+	outcomesTest = "agent/internal/detect/outcomes.TestOutcomes"
 )
 
 var checkedElsewhere = map[string][]passage{
 	scoringPage: {
+		checkedBy(`## Two promises`, outcomesTest),
+		checkedBy(`In 14 simulated days on one node, a bot that goes round 15 or more invented login names gets at most
+			80 sessions on one connection, and one with 7 to 14 names or with real ones about 900. A storm of hang-ups
+			that lasts a day has at
+			most 3,500 sessions served, which is 2% at two a second.`, outcomesTest),
+		checkedBy(`retries an old one. In the simulation, queues of 700 to 800 messages and 12 presses of Retry cause no
+			block.`, outcomesTest),
 		checkedBy(`mxshieldctl why --long 198.51.100.7`, "ctl/internal/commands.TestDocumentedCommandsHaveValidSyntax"),
 		checkedBy(`mxshieldctl unblock 198.51.100.7 This clears`, scoreTests+"TestRepeatedBlocksDoubleInDuration"),
 		checkedBy(`It also starts a grace period of an hour`, engineTests+"TestEachGateCanExemptClient"),
@@ -47,6 +57,25 @@ var checkedElsewhere = map[string][]passage{
 			"agent/internal/detect/history.TestSamplesIncludeLineThatCausedVerdict"),
 		checkedBy(`A score is deleted after 90 days without activity.`,
 			scoreTests+"TestExpireDeletesDataOfInactiveHost"),
+
+		// These passages need a closed loop, or have a test with all of their boundaries.
+		checkedBy(`a storm takes 4,000 of them in an hour`, outcomesTest),
+		checkedBy(`also excuses 30 rate limit hits.`, outcomesTest),
+		checkedBy(`Postfix logs only one recipient`, outcomesTest),
+		checkedBy(`Up to three failed logins in a row therefore count as one attempt, if they have the same name and
+			session, are at most 20 seconds apart, and each uses another mechanism than the one before. Dovecot does not
+			log each mechanism, so any three failures of one of its sessions count as one,`,
+			parserTests+"TestThreeMechanismsInOneSessionAreOnePassword"),
+		checkedBy(`at least six other names since its last attempt with this one, and one of these conditions holds:
+			- The client has failed under 15 login names that are still on record, and this name has not logged in on this
+			host in the last two to four weeks.`, scoreTests+"TestRepeatCountsAmongFifteenNames"),
+		checkedBy(`has tried seven or more login names`, scoreTests+"TestSevenOldNamesCountAgainAfterFailedTrials"),
+		checkedBy(`or to an unknown recipient that gets a 4xx reply.`, scoreTests+"TestSevenOldNamesCountAgainAfterFailedTrials"),
+		checkedBy(`from this very address, or /64, in the last two to four weeks.`,
+			scoreTests+"TestOnlyItsOwnAddressMayRetryANameRapidly"),
+		checkedBy(`in the last two to four weeks is not blocked for the points of its neighbors. If the last offender in
+			its /64 had neither, its own offence blocks it only at twice the threshold.`,
+			scoreTests+"TestIPv6SenderIsBlockedForItsNeighborOnlyAtTwiceTheThreshold"),
 
 		// These passages need peers.
 		checkedBy(`at most 50 from one peer and 75 from all, and never for brute force. Mail that peers have accepted

@@ -84,7 +84,9 @@ var notCountedClaims = []claim{
 			"Invalid authentication mechanism")),
 		adds(inBruteForce, 0, atOnce(20, authNotOffered, authBeforeTLS))),
 
-	says(`Harmless events, such as lost connections, greylisting, PTR warnings and malformed email addresses.`,
+	says(`Harmless events, such as lost connections, greylisting, rate limits, PTR warnings and malformed email
+		addresses.`,
+		addsNothing(logLines("postfix/smtpd[7]: warning: Connection rate limit exceeded: 61 from CLIENT for service smtp")),
 		addsNothing(logLines("postfix/smtpd[7]: lost connection after RCPT from CLIENT")),
 		addsNothing(rcptRejected("450 4.2.0 <anna@example.org>: Recipient address rejected: Greylisted")),
 		addsNothing(logLines("postfix/smtpd[7]: warning: hostname host.example.net does not resolve to address ADDR")),

@@ -24,12 +24,17 @@ var probationClaims = []claim{
 		bruteForceAttack, trialIsDue, mailTo("anna"), blockIsLifted(false),
 		loginAs("anna"), blockIsLifted(true)),
 
-	says(`That takes 20 unknown recipients, which cost less than usual, or five spam rejections, or one pregreet.`,
+	says(`That takes 20 unknown recipients, which cost less than usual, or four new login names, five spam rejections,
+		one pregreet or one storm.`,
+		branch(bruteForceAttack, trialIsDue,
+			branch(atOnce(3, newLoginName), loginAs("anna"), blockIsLifted(true)),
+			branch(atOnce(4, newLoginName), loginAs("anna"), blockIsLifted(false))),
 		dictionaryAttack, trialIsDue,
-		failsTrialAt(20, newUnknownRcpt), failsTrialAt(5, spamRejected), failsTrialAt(1, pregreetAndDrop)),
+		failsTrialAt(20, newUnknownRcpt), failsTrialAt(5, spamRejected), failsTrialAt(1, pregreetAndDrop),
+		failsTrialAt(500, hangUp("smtpd"))),
 
-	says(`A single new login name is enough if nobody had logged in from the address before.`,
-		bruteForceAttack, trialIsDue, newLoginName, loginAs("anna"), blockIsLifted(false)),
+	says(`A single guess is enough from a client that has failed under 15 names.`,
+		atOnce(14, newLoginName), trialIsDue, newLoginName, loginAs("anna"), blockIsLifted(false)),
 
 	says(`The pause then doubles: 30 minutes, an hour, and so on up to 16 hours.`,
 		dictionaryAttack, every(time.Minute, 35*60, failedSession),

@@ -11,7 +11,7 @@ var (
 )
 
 var repeatClaims = []claim{
-	says(`A name counts once for each client.`,
+	says(`A name normally counts once for each client.`,
 		adds(inDictionary, 10, atOnce(3, rcptUnknown("former"))), adds(inBruteForce, 15, atOnce(3, oldPassword)),
 		fromAddr(neighborAddr, adds(inDictionary, 10, rcptUnknown("former")), adds(inBruteForce, 15, oldPassword))),
 
@@ -91,9 +91,13 @@ var repeatClaims = []claim{
 		branch(loginOfEach(3), blockedBetween(54+3*3-1, 56+3*3, 9*time.Second, oldPassword)),
 		branch(knownSender, every(9*time.Second, 60, smtpError), hasBlocks(1))),
 
-	says(`Retries of an unknown recipient by a
-		known client never add points.`,
+	says(`Rapid retries of an unknown recipient by a known client add no points.`,
 		knownSender, rcptUnknown("former"), addsNothing(atOnce(500, rcptUnknown("former")))),
+
+	says(`Once the client has failed under five names, each attempt in a line of Dovecot adds the 0.7 points.`,
+		atOnce(3, newLoginName), oldPassword,
+		branch(elapse(time.Minute), hasRetryPoints(0.7)),
+		newLoginName, elapse(time.Minute), hasRetryPoints(2.1)),
 
 	says(`A burst is a series of attempts without a pause of 45 seconds.`,
 		atOnce(1+6, rcptUnknown("former")),
@@ -232,4 +236,9 @@ var slowAttackClaims = []claim{
 		atOnce(4, spamRejected), atOnce(20, newLoginName), elapse(15*time.Minute), loginAs("anna"), blockIsLifted(true),
 		hasPoints(inSpam, 18), hasPoints(inBruteForce, 50),
 		elapse(90*time.Minute), hasPoints(inBruteForce, 25)),
+}
+
+// hasRetryPoints logs three attempts in one session under the name of oldPassword, and checks their points.
+func hasRetryPoints(want float64) logStep {
+	return adds(inBruteForce, want, imapSession("Disconnected (auth failed, 3 attempts in 14 secs)", "phone"))
 }

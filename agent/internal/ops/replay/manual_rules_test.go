@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 )
 
 // This file checks the points in the generated table of rules.md.
@@ -32,7 +31,7 @@ var ruleExamples = map[string]logStep{
 	"name-refused":     ptrRejected("550 5.7.1"),
 	"greeting-refused": heloRejected("504 5.5.2"),
 	"sender-refused":   senderRejected("550 5.1.8"),
-	"over-limit": every(time.Second, 2,
+	"over-limit": sequence(withConfig("weights: {rate_limit: 2}"),
 		logLines("postfix/smtpd[7]: warning: Connection rate limit exceeded: 61 from CLIENT for service smtp")),
 	"login-not-offered": authNotOffered,
 	"login-too-early":   atOnce(2, authBeforeTLS),

@@ -105,15 +105,16 @@ var stormClaims = []claim{
 	says(`If another restriction rejects a recipient in a foreign domain first, a new domain adds 15 points too, and
 		repeats add none.`,
 		localMail,
-		branch(blockedAt(7, noPause, newForeignRcpt(noPTRReply))),
 		branch(blockedAt(7, noPause, newForeignRcpt(deniedReply))),
-		adds(inProtocol, 15, atOnce(50, rejectedSession(noPTRReply, "a@one.example", "b@two.example")))),
+		adds(inProtocol, 15, atOnce(50, rejectedSession(deniedReply, "a@one.example", "b@two.example")))),
 
-	says(`A domain is foreign if it has had no mail and is not in own_domains, once any local domain is known.
-		Greylisting and failures of your server do not count.`,
-		adds(inProtocol, 0, newForeignRcpt(noPTRReply)), localMail,
-		adds(inProtocol, 0, rejectedSession(noPTRReply, anyNew), newForeignRcpt(greylistReply)),
-		adds(inProtocol, 0, newForeignRcpt("451 4.3.5 Server configuration error"))),
+	says(`A domain is foreign if it has had no mail and is neither in own_domains nor in Postfix's settings, once any
+		local domain is known. Deferrals, failures of your server and the recipients of a known client do not count.`,
+		adds(inProtocol, 0, newForeignRcpt(deniedReply)), localMail,
+		adds(inProtocol, 0, rejectedSession(deniedReply, anyNew), newForeignRcpt(greylistReply)),
+		adds(inProtocol, 0, newForeignRcpt("451 4.3.5 Server configuration error")),
+		adds(inProtocol, 0, newForeignRcpt(noPTRReply)),
+		mailTo("anna"), adds(inProtocol, 0, newForeignRcpt(deniedReply))),
 
 	says(`A greylisted recipient that has had mail in the last two to four weeks offsets the client's next two
 		unknown recipients, so that a new mailing list is not blocked while its valid recipients wait. Each does so

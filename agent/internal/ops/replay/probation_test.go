@@ -367,7 +367,9 @@ func TestTrialFreesOneClientOfANetwork(t *testing.T) {
 	l.wait(15 * time.Minute)
 
 	// The bot fails its trial. The user passes one, and keeps logging in. Only the bot's login is still blocked.
-	l.from(bot, l.guess)
+	for range 4 {
+		l.from(bot, l.guess)
+	}
 	l.everyMinute(10*time.Minute, func() { l.from(user, l.login) })
 	l.from(bot, l.login)
 
