@@ -38,6 +38,11 @@ const (
 
 func rcptGreylisted(recipient string) logStep { return rejectedSession(greylistReply, recipient) }
 
+// overPostfixLimit logs that the client exceeds a limit of Postfix.
+func overPostfixLimit(limit string) logStep {
+	return logLines("postfix/smtpd[7]: warning: " + limit + " limit exceeded: 51 from CLIENT for service smtp")
+}
+
 // newForeignRcpt logs a rejected recipient in a new domain.
 func newForeignRcpt(reply string) logStep {
 	return func(l *manualLog) { l.run(rejectedSession(reply, "info@"+l.name(anyNew)+".example")) }
@@ -87,6 +92,23 @@ var stormClaims = []claim{
 		atOnce(500, hangUp("smtpd")), blockCloses(block.ScopeMX),
 		branch(atOnce(500, dovecotEnd("imap", noAuthAttempts, "")), blockCloses(block.ScopeAll)),
 		branch(atOnce(500, authBeforeTLS), blockCloses(block.ScopeAll))),
+
+	says(`It is also a storm if an unknown client exceeds its limit of simultaneous connections 30 times in each of six
+		periods of ten minutes, while none of its mail is deferred.`,
+		branch(blockedBetween(240, 360, 10*time.Second, overPostfixLimit("Connection concurrency"))),
+		branch(blockedBetween(240, 360, 10*time.Second, logLines(
+			"postfix/postscreen[6]: NOQUEUE: reject: CONNECT from [ADDR]:4711: too many connections"))),
+		branch(blockedBetween(240, 360, 10*time.Second, logLines(
+			"exim[7]: Connection from [ADDR] refused: too many connections from that IP address"))),
+		branch(blockedBetween(240, 360, 10*time.Second, logLines(
+			"sm-mta[7]: ruleset=check_relay, arg1=[ADDR], arg2=ADDR, relay=[ADDR], "+
+				"reject=421 4.3.2 Too many open connections."))),
+		branch(every(21*time.Second, 700, overPostfixLimit("Connection concurrency")), hasBlocks(0)),
+		branch(every(20*time.Minute, 6, atOnce(400, overPostfixLimit("Connection concurrency"))), hasBlocks(0)),
+		branch(every(10*time.Second, 700, overPostfixLimit("Connection rate")), hasBlocks(0)),
+		branch(every(10*time.Second, 700, overPostfixLimit("Connection concurrency"), rcptGreylisted(anyNew)),
+			hasBlocks(0)),
+		mailTo("anna"), every(10*time.Second, 700, overPostfixLimit("Connection concurrency")), hasBlocks(0)),
 
 	says(`Greylisting, a failure of your server, a retry of a deferred recipient or a further bounce to the same unknown
 		recipient is no rejection, and excuses one session.`,

@@ -464,6 +464,7 @@ func (p *eximParser) parseRareMessage(msg []byte, e *Event) bool {
 		e.Kind = Other
 		if hasPrefix(rest, " refused: too many connections from that IP address") {
 			e.Kind = RateLimit
+			e.HoldsConnections = true
 		}
 		return ok && hasPrefix(rest, " refused: ")
 	}

@@ -149,6 +149,7 @@ func setPostscreenReason(reply []byte, e *Event) {
 		e.Kind = ProtocolError
 	case hasPrefix(text, "too many connections"):
 		e.Kind = RateLimit
+		e.HoldsConnections = true
 	default:
 		e.Kind = Other
 	}

@@ -40,6 +40,7 @@ func (p *postfixParser) parseWarning(h *header, text []byte, e *Event) bool {
 	}
 	if client, ok := cutLimitExceeded(text); ok {
 		ok = parseDelimitedClient(RateLimit, client, " ", e)
+		e.HoldsConnections = hasPrefix(text, "Connection concurrency ")
 		if ok && hasPrefix(text, "AUTH ") {
 			p.logins.recordReported(e) // so that the disconnect line does not count this AUTH command
 		}

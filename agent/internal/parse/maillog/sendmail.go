@@ -309,6 +309,7 @@ func parseRuleset(input []byte, e *Event) bool {
 	}
 
 	e.Kind = classifySendmailReply(code, text)
+	e.HoldsConnections = hasPrefix(text, "Too many open connections")
 	if e.Kind == DNSBLReject {
 		e.DNSBLZone = sendmailDNSBLZone(text, e.Source)
 	}
