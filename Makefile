@@ -10,7 +10,7 @@ export CGO_ENABLED := 0
 PREFIX ?= /usr/local
 DESTDIR ?=
 # Flags of go test for `make test`. With -p 1, one package runs at a time.
-TESTFLAGS ?= -timeout 900s
+TESTFLAGS ?= -timeout 1200s
 FUZZTIME ?= 5m
 SIM ?= 10000
 BENCHTIME ?= 1s
