@@ -98,6 +98,10 @@ type row struct {
 
 // If MXSHIELD_OUTCOMES names a file, the test runs all scenarios and writes their rows to it, instead of failing.
 func TestOutcomes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("the simulations take too long for a short run")
+	}
+
 	tablePath := os.Getenv("MXSHIELD_OUTCOMES")
 	runsAll := tablePath != "" || os.Getenv("MXSHIELD_TEST_LONG") != ""
 
