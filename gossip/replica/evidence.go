@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"math"
+	"math/bits"
 	"net/netip"
 	"slices"
 	"sync"
@@ -17,6 +18,9 @@ import (
 // accepted from it. If mx1 reports 40 points for 192.0.2.7 and mx2 reports 30, then RemoteEvidence on mx3 returns 70,
 // which halves with every half-life. A node that has accepted mail from the source replies to such a report with that
 // evidence in the source's favor (ReplyWithEvidence).
+//
+// A sender may try the same recipients on several nodes, which one host would count once. The points therefore come with
+// a bitmap of the names that have caused them, and a node's points count only for its share of new names.
 //
 // A node stores one record per reporting node and source, and the newest timestamp wins. If a message is lost, the
 // values are sent again once they have changed.
@@ -48,7 +52,7 @@ const (
 	maxAcceptedMessages = 5000
 
 	maxEvidencePackets    = 4      // limit on the packets that one call of Node.Flush sends to each peer
-	maxEvidenceRecordSize = 40     // bytes that must be free in a packet before a record is added to it
+	maxEvidenceRecordSize = 48     // bytes that must be free in a packet before a record is added to it
 	maxEvidenceQueue      = 20_000 // limit on the sources that wait to be sent
 
 	// evidenceRepeatInterval is the minimum time before ReplyWithEvidence sends unchanged values again.
@@ -87,9 +91,15 @@ func (n *Node) ReplyWithEvidence(source netip.Prefix, penalty, accepted uint32) 
 // time, and the sum of their accepted messages. A single peer adds at most half the threshold. Evidence from suspended
 // nodes, and evidence that predates an unblock of the source, is ignored.
 func (n *Node) RemoteEvidence(source netip.Prefix) (penalty float64, accepted uint64) {
+	penalty, accepted, _ = n.RemoteNamedEvidence(source)
+	return penalty, accepted
+}
+
+// RemoteNamedEvidence is like RemoteEvidence. It also returns the union of the peers' names; see Options.Names.
+func (n *Node) RemoteNamedEvidence(source netip.Prefix) (penalty float64, accepted, names uint64) {
 	key, ok := toSource(source)
 	if !ok {
-		return 0, 0
+		return 0, 0, 0
 	}
 
 	now := n.opts.Clock()
@@ -98,7 +108,7 @@ func (n *Node) RemoteEvidence(source netip.Prefix) (penalty float64, accepted ui
 	defer store.mu.Unlock()
 	records := store.records[key]
 	if len(records) == 0 {
-		return 0, 0
+		return 0, 0, 0
 	}
 
 	nowMillis := unixMillis(now)
@@ -113,15 +123,22 @@ func (n *Node) RemoteEvidence(source netip.Prefix) (penalty float64, accepted ui
 		if r.origin == selfID || outdated || suspended[r.origin] {
 			continue
 		}
-		penalty += min(store.decayedPenalty(r, nowMillis), store.opts.Threshold/2)
+
+		points := min(store.decayedPenalty(r, nowMillis), store.opts.Threshold/2)
+		if r.names != 0 {
+			points *= float64(bits.OnesCount64(r.names&^names)) / float64(bits.OnesCount64(r.names))
+		}
+		penalty += points
+		names |= r.names
 		accepted += uint64(min(r.acceptedCount, maxAcceptedMessages))
 	}
-	return penalty, accepted
+	return penalty, accepted, names
 }
 
 // evidenceRecord is what one node has reported about a source.
 type evidenceRecord struct {
 	timestamp     uint64 // Unix time in milliseconds
+	names         uint64 // see Options.Names
 	penalty       uint32
 	acceptedCount uint32
 	origin        uint16 // ID of the reporting node: selfID, or a value of evidenceStore.originIDs
@@ -173,6 +190,11 @@ func (n *Node) publishEvidence(prefix netip.Prefix, penalty, accepted uint32, is
 	}
 
 	s := &n.evidence
+	record := evidenceRecord{penalty: penalty, acceptedCount: accepted}
+	if n.opts.Names != nil && !s.opts.WithholdPoints {
+		record.names = n.opts.Names(source)
+	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -194,7 +216,8 @@ func (n *Node) publishEvidence(prefix netip.Prefix, penalty, accepted uint32, is
 		timestamp = max(timestamp, sent.timestamp+1) // only a later record replaces the one that was sent
 	}
 
-	stored := s.put(source, evidenceRecord{timestamp: timestamp, penalty: penalty, acceptedCount: accepted})
+	record.timestamp = timestamp
+	stored := s.put(source, record)
 	if !stored || len(s.queue) >= maxEvidenceQueue {
 		s.droppedCount++
 		return false

@@ -15,9 +15,12 @@ import (
 //
 //	IP version  address    ms after the base  penalty  accepted
 //	4           192.0.2.7  -12                40       0
+//
+// In a message of kindNamedEvidence, each record also has the bitmap of Options.Names.
 
-// flushEvidence sends the evidence queued by ShareEvidence and ReplyWithEvidence to all members.
-func (n *Node) flushEvidence(now time.Time) {
+// flushEvidence sends the evidence queued by ShareEvidence and ReplyWithEvidence to all members. Those in
+// withNames also get the bitmaps of names.
+func (n *Node) flushEvidence(withNames memberList, now time.Time) {
 	store := &n.evidence
 	store.mu.Lock()
 	defer store.mu.Unlock()
@@ -33,22 +36,30 @@ func (n *Node) flushEvidence(now time.Time) {
 
 	// The header has this node's clock, and then the base of the records' timestamps. Both are the current time.
 	base := unixMillis(now)
-	head := appendString(appendHeader(nil, kindEvidence), n.opts.Node)
+	head := appendString(nil, n.opts.Node)
 	head = binary.AppendUvarint(head, base)
 	head = binary.BigEndian.AppendUint64(head, base)
 
 	for i := 0; i < maxEvidencePackets && len(store.queue) > 0; i++ {
-		packet := append(make([]byte, 0, MaxDatagram), head...)
-		for len(store.queue) > 0 && len(packet) < n.opts.Datagram-maxEvidenceRecordSize {
+		plain := append(appendHeader(nil, kindEvidence), head...)
+		named := append(appendHeader(nil, kindNamedEvidence), head...)
+		for len(store.queue) > 0 && len(named) < n.opts.Datagram-maxEvidenceRecordSize {
 			source := store.queue[0]
 			store.queue = store.queue[1:]
 			delete(store.queued, source)
 			if r := store.find(source, selfID); r != nil {
-				packet = store.appendRecord(packet, source, r, base)
+				plain = store.appendRecord(plain, source, r, base)
+				named = store.appendRecord(named, source, r, base)
+				named = binary.BigEndian.AppendUint64(named, r.names)
 			}
 		}
+
 		for _, to := range n.members {
-			n.queueMessage(to, packet)
+			if withNames.contains(to) {
+				n.queueMessage(to, named)
+			} else {
+				n.queueMessage(to, plain)
+			}
 		}
 	}
 
@@ -84,7 +95,7 @@ func (s *evidenceStore) valuesToSend(r *evidenceRecord) (penalty, accepted uint3
 }
 
 // onEvidence stores a peer's records, and queues the sources for Options.Heard. It ignores all of a malformed message.
-func (n *Node) onEvidence(from string, r *reader, now time.Time) error {
+func (n *Node) onEvidence(from string, kind byte, r *reader, now time.Time) error {
 	origin := r.readName()
 	r.readTime() // the sender's clock is not used
 	base := r.readUint64()
@@ -96,6 +107,9 @@ func (n *Node) onEvidence(from string, r *reader, now time.Time) error {
 	var records []evidenceRecord
 	for !r.failed && len(r.buf) > 0 {
 		source, record := r.readEvidenceRecord(base)
+		if kind == kindNamedEvidence {
+			record.names = r.readUint64()
+		}
 		sources = append(sources, source)
 		records = append(records, record)
 	}

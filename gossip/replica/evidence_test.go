@@ -187,3 +187,28 @@ func TestEvidenceIsBounded(t *testing.T) {
 		t.Error("ShareEvidence = false after the old records expired, want room for a new one")
 	}
 }
+
+func TestNameCountsOnceAmongPeers(t *testing.T) {
+	sim := newSimCluster(5)
+	mx1, mx2, older, olderObserver, observer := sim.hosts[0], sim.hosts[1], sim.hosts[2], sim.hosts[3], sim.hosts[4]
+	older.wireVersion = namesVersion - 1
+	olderObserver.wireVersion = namesVersion - 1
+	sim.startAll()
+	sim.run(time.Second)
+	sender := mustPrefix("198.51.100.7/32")
+
+	// The first two hosts have three of their four names in common.
+	mx1.names = 0b01111
+	mx2.names = 0b11110
+	older.names = 0b01111
+	for _, h := range []*simHost{mx1, mx2, older} {
+		h.share(t, sender, evidence{points: 40})
+	}
+	sim.run(time.Second)
+
+	observer.wantPointsBetween(t, sender, 89, 40+10+40)
+	olderObserver.wantPointsBetween(t, sender, 119, 3*40)
+	if _, _, names := observer.node.RemoteNamedEvidence(sender); names != 0b11111 {
+		t.Errorf("the names of the peers are %b, want 11111", names)
+	}
+}

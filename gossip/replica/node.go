@@ -91,6 +91,9 @@ type Options struct {
 	// Heard is called with the sources for which peers have reported new scores. It is called without locks held and
 	// may retain the slice.
 	Heard func([]EvidenceUpdate)
+	// Names returns the names that have caused a source's penalty points, such as unknown recipients. Each name sets
+	// one bit, which is the same on all nodes. ShareEvidence and ReplyWithEvidence call it, unless it is nil.
+	Names func(source netip.Prefix) uint64
 
 	// Known returns part n of this host's list of known legitimate senders, counting from 0, and the number of the next
 	// part, or 0 after the last one. It is called with the node's lock held. HeardKnown receives the known senders of

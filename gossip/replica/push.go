@@ -15,13 +15,14 @@ import (
 func (n *Node) Flush(now time.Time) {
 	members := n.liveMembers()
 	v3Members := n.filterByVersion(members, dnsblVersion)
+	v5Members := n.filterByVersion(members, namesVersion)
 
 	n.mu.Lock()
 	defer n.unlockAndDispatch()
 	n.members = members
 	n.v3Members = v3Members
 	n.flushOwnLogs(now)
-	n.flushEvidence(now)
+	n.flushEvidence(v5Members, now)
 }
 
 // flushOwnLogs pushes the new entries, unless this node withholds them because its clock is wrong.

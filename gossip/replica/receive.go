@@ -73,8 +73,8 @@ func (n *Node) dispatch(from string, msg []byte, now time.Time, inBundle bool) e
 		return n.onPull(from, r, now)
 	case kindReply:
 		return n.onReply(from, r, now)
-	case kindEvidence:
-		return n.onEvidence(from, r, now)
+	case kindEvidence, kindNamedEvidence:
+		return n.onEvidence(from, kind, r, now)
 	case kindHello:
 		return n.onHello(from, r, now)
 	case kindKnownSenders:

@@ -92,6 +92,7 @@ type simHost struct {
 	unsaved  []simBatch // batches that wait for the disk, oldest first
 
 	onEvidence        func([]EvidenceUpdate)
+	names             uint64              // result of Options.Names
 	knownSenders      []netip.Addr        // this host's own known senders
 	peerKnownSenders  map[netip.Addr]bool // known senders received from peers
 	loginFailures     func() []LoginFailures
@@ -216,6 +217,7 @@ func (h *simHost) start() {
 		},
 		BreakerHosts: 3,
 		Heard:        h.onEvidence,
+		Names:        func(netip.Prefix) uint64 { return h.names },
 		Wire:         h.wireVersion,
 		Known:        h.knownSendersPart,
 		HeardKnown:   h.recordKnownSenders,

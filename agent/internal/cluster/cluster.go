@@ -129,6 +129,9 @@ func New(opts Options) (*Cluster, error) {
 	return c, nil
 }
 
+// IsMember reports whether a cluster is configured.
+func (c *Cluster) IsMember() bool { return c != nil && c.replica != nil }
+
 // replicaOptions connects the replica to the agent. savedState is the replication state of the previous run, or nil.
 func (c *Cluster) replicaOptions(savedState []byte) replica.Options {
 	return replica.Options{
@@ -150,6 +153,7 @@ func (c *Cluster) replicaOptions(savedState []byte) replica.Options {
 		// These exchange scores, known senders and login failures with the peers.
 		Evidence:     evidenceOptions(c.opts.Block, c.cfg.SharesBlocks()),
 		Heard:        c.handleScores,
+		Names:        c.triedNames,
 		Known:        c.knownSendersShard,
 		HeardKnown:   c.mergeKnownSenders,
 		Guessed:      c.loginFailures,

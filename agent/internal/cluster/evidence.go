@@ -9,6 +9,8 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
@@ -36,12 +38,12 @@ const (
 
 // ShareScore sends the score of a client to the peers if it has changed enough.
 func (c *Cluster) ShareScore(client netip.Addr, now time.Time) {
-	points, accepted, ok := c.opts.History.LocalScore(client, now)
+	local, ok := c.opts.History.LocalScore(client, now)
 	if !ok {
 		return
 	}
 
-	queued := c.replica.ShareEvidence(sharedPrefix(client), roundPoints(points), roundPoints(accepted))
+	queued := c.replica.ShareEvidence(sharedPrefix(client), roundPoints(local.Points), roundPoints(local.Accepted))
 	if queued {
 		c.opts.NewEntries.Notify()
 		c.submitPeerScore(client, justAsked) // peers may have reported the client before this node saw it
@@ -56,14 +58,14 @@ func (c *Cluster) handleScores(list []replica.EvidenceUpdate) {
 		if !c.opts.Engine.SharesScoreOf(client) || sharedPrefix(client) != update.Source {
 			continue
 		}
-		points, accepted, ok := c.opts.History.LocalScore(client, now)
+		local, ok := c.opts.History.LocalScore(client, now)
 		if !ok {
 			continue
 		}
 
 		// A peer that has penalized the client asks for evidence in its favor.
-		if update.Asks && accepted >= minAcceptedToReply {
-			queued := c.replica.ReplyWithEvidence(update.Source, roundPoints(points), roundPoints(accepted))
+		if update.Asks && local.Accepted >= minAcceptedToReply {
+			queued := c.replica.ReplyWithEvidence(update.Source, roundPoints(local.Points), roundPoints(local.Accepted))
 			if queued {
 				c.opts.NewEntries.Notify()
 			}
@@ -101,8 +103,15 @@ func (c *Cluster) RunDeferredVerdicts(ctx context.Context) {
 
 // submitPeerScore gives the engine the sum of what the peers have reported about a client.
 func (c *Cluster) submitPeerScore(client netip.Addr, asked bool) {
-	points, accepted := c.replica.RemoteEvidence(sharedPrefix(client))
-	c.opts.Submit(engine.PeerScore{Client: client, Points: points, Accepted: float64(accepted), JustAsked: asked})
+	points, accepted, names := c.replica.RemoteNamedEvidence(sharedPrefix(client))
+	sum := score.SharedScore{Points: points, Accepted: float64(accepted), Names: sketch.Hashes64(names)}
+	c.opts.Submit(engine.PeerScore{Client: client, SharedScore: sum, JustAsked: asked})
+}
+
+// triedNames returns the bitmap of the unknown recipients behind a client's points on this node.
+func (c *Cluster) triedNames(client netip.Prefix) uint64 {
+	local, _ := c.opts.History.LocalScore(client.Addr(), time.Now())
+	return uint64(local.Names)
 }
 
 // evidenceOptions returns the parameters that determine how much the scores reported by peers count on this node.

@@ -84,6 +84,7 @@ func New(d *Driver, o Options) *Pipeline {
 		Formats:           o.Formats,
 		Recipients:        true,
 		Outgoing:          true,
+		Clustered:         o.Cluster.IsMember(),
 		AbuseReportSender: o.AbuseReportSender,
 	}
 	p.applyLocalDomains(&p.parserOptions, o.Traps, o.OwnDomains)

@@ -383,7 +383,8 @@ var Defaults [Count]Def = [...]Def{
 		Cause:  block.Dictionary,
 		description: "Cluster peers have scored the client. " +
 			"Their points are added to the highest of these three scores: " +
-			"at most 50 from one peer, and 75 from all peers together.",
+			"at most 50 from one peer, and 75 from all peers together. " +
+			"An unknown recipient that is tried on several nodes counts about once.",
 	},
 	RecentRecipient: {
 		Name: "known",

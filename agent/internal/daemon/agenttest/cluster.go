@@ -205,14 +205,16 @@ func (n *Node) AppendLog(lines string) {
 }
 
 // LogDictionaryAttack appends a dictionary attack from source, with count unknown recipients, to the node's mail log.
+// Each node has its own recipients.
 func (n *Node) LogDictionaryAttack(source string, count int) {
 	n.t.Helper()
 	now := time.Now().UTC().Format(timestampLayout)
 	var b strings.Builder
 	for i := range count {
+		recipient := fmt.Sprintf("secret%d.%s@example.org", i, n.Name)
 		fmt.Fprintf(&b, "%s mx postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: "+
-			"550 5.1.1 <secret%d@example.org>: Recipient address rejected: User unknown in virtual mailbox table; "+
-			"from=<s@example.net> to=<secret%[3]d@example.org> proto=ESMTP helo=<h>\n", now, source, i)
+			"550 5.1.1 <%s>: Recipient address rejected: User unknown in virtual mailbox table; "+
+			"from=<s@example.net> to=<%[3]s> proto=ESMTP helo=<h>\n", now, source, recipient)
 	}
 	n.AppendLog(b.String())
 }

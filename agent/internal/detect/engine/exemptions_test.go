@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -140,7 +141,7 @@ func TestPeerScoreDoesNotBlockAddressThatOnlyDeliveredMail(t *testing.T) {
 	f.wait(time.Minute)
 
 	f.logEvent(maillog.Delivered, sender)
-	f.step(PeerScore{Client: addr(sender), Points: 10})
+	f.step(PeerScore{Client: addr(sender), SharedScore: score.SharedScore{Points: 10}})
 	f.wantNotBlocked(sender)
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -81,9 +82,9 @@ func (in PeersAlive) apply(e *Engine) { e.peers.anyAlive = bool(in) }
 
 // PeerScore is the input for the sum of the scores that peers have reported for a client.
 type PeerScore struct {
-	Client           netip.Addr
-	Points, Accepted float64
-	JustAsked        bool // this node has just sent its own score, to which the peers may reply
+	Client netip.Addr
+	score.SharedScore
+	JustAsked bool // this node has just sent its own score, to which the peers may reply
 }
 
 func (in PeerScore) apply(e *Engine) {
@@ -91,7 +92,7 @@ func (in PeerScore) apply(e *Engine) {
 		e.peers.startWait(in.Client, e.at.Now)
 	}
 
-	v, hasVerdict := e.opts.History.SetPeerScore(in.Client, in.Points, in.Accepted, e.at.Now)
+	v, hasVerdict := e.opts.History.SetPeerScore(in.Client, in.SharedScore, e.at.Now)
 	// If the peers have no points yet, a verdict would only repeat the one for the event that led to the question.
 	addsNothing := in.JustAsked && in.Points == 0
 	if hasVerdict && !addsNothing {

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -33,10 +34,10 @@ func TestPeerScoreBlocksOffenderInSharedIPv6Network(t *testing.T) {
 	f.step(Event{&maillog.Event{Kind: maillog.UnknownRecipient, Source: addr(offender), Time: f.now, Count: 9}})
 	f.wantNotBlocked(offender)
 
-	f.step(PeerScore{Client: addr(prefixAddr), Points: 50})
+	f.step(PeerScore{Client: addr(prefixAddr), SharedScore: score.SharedScore{Points: 50}})
 	f.wantBlocked(offender)
 
-	out := f.step(PeerScore{Client: addr(prefixAddr), Points: 75})
+	out := f.step(PeerScore{Client: addr(prefixAddr), SharedScore: score.SharedScore{Points: 75}})
 	if len(out.Decisions) > 0 {
 		t.Errorf("a further score led to %+v, want no decision", out.Decisions)
 	}

@@ -209,7 +209,7 @@ func TestVerdictWaitsForPeersAndThenForPTR(t *testing.T) {
 		}
 
 		// Their scores lead to no block before the PTR lookup has ended.
-		out := f.step(PeerScore{Client: addr(client), Accepted: tt.acceptedByPeers})
+		out := f.step(PeerScore{Client: addr(client), SharedScore: score.SharedScore{Accepted: tt.acceptedByPeers}})
 		f.wantNotBlocked(client)
 
 		f.allowRule = tt.rule

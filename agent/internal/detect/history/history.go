@@ -115,7 +115,7 @@ func (h *History) Exemptions(now time.Time) []score.Exemption {
 }
 
 // LocalScore returns the points and accepted messages that this node reports to its peers for a client.
-func (h *History) LocalScore(a netip.Addr, now time.Time) (points, accepted float64, ok bool) {
+func (h *History) LocalScore(a netip.Addr, now time.Time) (score.SharedScore, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.scorer.LocalScore(a, now)

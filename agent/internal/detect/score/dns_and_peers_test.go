@@ -23,7 +23,7 @@ func (srv *server) findListing(points float64) {
 
 // receivePeerPoints simulates a report that the peers have given points to src, and have accepted no mail from it.
 func (srv *server) receivePeerPoints(points float64) {
-	v, ok := srv.SetPeerScore(src, points, 0, srv.now)
+	v, ok := srv.SetPeerScore(src, SharedScore{Points: points}, srv.now)
 	srv.enforceIf(v, ok)
 }
 
@@ -106,11 +106,37 @@ func TestPeerScoresCombineWithLocalScore(t *testing.T) {
 			}, srv.now)
 		}
 
-		_, blocked := srv.SetPeerScore(src, tt.peerPoints, tt.peerMessages, srv.now)
+		_, blocked := srv.SetPeerScore(src, SharedScore{Points: tt.peerPoints, Accepted: tt.peerMessages}, srv.now)
 		if blocked != tt.blocked {
 			t.Errorf("%s: blocked %t, want %t; evidence: %s", tt.name, blocked, tt.blocked, srv.explain())
 		}
 	}
+}
+
+// A queue tries its deferred recipients on each MX host, and may do so before or after the peer's report arrives.
+func TestRecipientCountsOnceAcrossNodes(t *testing.T) {
+	srv := newServerWithOtherSenders()
+	try := func(bits ...uint64) {
+		for _, bit := range bits {
+			e := maillog.Event{Kind: maillog.UnknownRecipient, Source: src, User: srv.newName()}
+			e.PortableRecipient = bit << 58
+			srv.observe(e)
+		}
+	}
+	report := SharedScore{Points: 50, Names: 0b111110}
+
+	try(1, 2)
+	srv.SetPeerScore(src, report, srv.now)
+	wantEqual(t, "score after two of the peer's five recipients", srv.status().Evidence.Score, 50)
+
+	try(3, 4, 5, 6)
+	wantEqual(t, "score after all five and a sixth", srv.status().Evidence.Score, 60)
+
+	// Recipients whose points have decayed no longer hide those of a peer.
+	srv.wait(20 * srv.cfg.HalfLife)
+	try(7)
+	srv.SetPeerScore(src, report, srv.now)
+	wantEqual(t, "score on the next day", math.Round(srv.status().Evidence.Score), 60)
 }
 
 func TestPeerPointsDecayLikeLocalPoints(t *testing.T) {
@@ -130,7 +156,7 @@ func TestPeerScoreTableIsBounded(t *testing.T) {
 	for i := range 2 * maxPeerScores {
 		a := netip.AddrFrom4([4]byte{20, byte(i >> 16), byte(i >> 8), byte(i)})
 		srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: a, User: nameHash(1)})
-		srv.SetPeerScore(a, 20, 0, srv.now)
+		srv.SetPeerScore(a, SharedScore{Points: 20}, srv.now)
 	}
 
 	srv.offend(maillog.UnknownRecipient, src)
@@ -140,7 +166,7 @@ func TestPeerScoreTableIsBounded(t *testing.T) {
 		t.Errorf("the table has scores for %d sources, want at most %d", n, maxPeerScores)
 	}
 
-	srv.SetPeerScore(src, math.NaN(), math.Inf(-1), srv.now)
+	srv.SetPeerScore(src, SharedScore{Points: math.NaN(), Accepted: math.Inf(-1)}, srv.now)
 	wantEqual(t, "score with NaN from peers", srv.status().Evidence.Score, 10)
 }
 
@@ -148,7 +174,7 @@ func TestPeerScoreTableIsBounded(t *testing.T) {
 // (each node queries the lists itself) and failed logins.
 func TestLocalScoreExcludesPeersDNSBLsAndLogins(t *testing.T) {
 	srv := newServer()
-	if _, _, ok := srv.LocalScore(src, srv.now); ok {
+	if _, ok := srv.LocalScore(src, srv.now); ok {
 		t.Error("LocalScore found a score for an unknown source, want none")
 	}
 
@@ -157,10 +183,10 @@ func TestLocalScoreExcludesPeersDNSBLsAndLogins(t *testing.T) {
 	srv.emit(maillog.AuthFailure, 5, noPause)
 	srv.receivePeerPoints(20)
 
-	points, accepted, ok := srv.LocalScore(src, srv.now)
+	local, ok := srv.LocalScore(src, srv.now)
 	wantEqual(t, "the offender has a local score", ok, true)
-	wantEqual(t, "points of the offender", points, 3*10)
-	wantEqual(t, "accepted messages of the offender", accepted, 0)
+	wantEqual(t, "points of the offender", local.Points, 3*10)
+	wantEqual(t, "accepted messages of the offender", local.Accepted, 0)
 
 	// After a reset, the source delivers five messages.
 	srv.Reset(netip.PrefixFrom(src, 32))
@@ -168,9 +194,9 @@ func TestLocalScoreExcludesPeersDNSBLsAndLogins(t *testing.T) {
 		srv.deliverToMailbox(src, i+1)
 	}
 
-	points, accepted, _ = srv.LocalScore(src, srv.now)
-	wantEqual(t, "points of the sender", points, 0)
-	wantEqual(t, "accepted messages of the sender", accepted, 5)
+	local, _ = srv.LocalScore(src, srv.now)
+	wantEqual(t, "points of the sender", local.Points, 0)
+	wantEqual(t, "accepted messages of the sender", local.Accepted, 5)
 }
 
 // TestScanSendersVisitsEverySender checks that exactly the sources with accepted mail are visited, whatever the step

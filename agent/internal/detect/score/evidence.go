@@ -218,7 +218,7 @@ func (s *Scorer) fillEvidence(k sourceKey, r *sourceRecord, hist *offenceHistory
 		rules:       &s.rules.defs,
 		scores:      r.scores,
 		dnsblPoints: r.dnsblPoints,
-		peerPoints:  float32(s.peerPoints(k, r.updatedAt)),
+		peerPoints:  float32(s.peerPoints(k, r)),
 	}
 	if hist != nil {
 		e.addCounts(&hist.offenceCounts)

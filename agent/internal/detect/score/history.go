@@ -6,6 +6,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
+	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -18,6 +19,8 @@ import (
 type offenceHistory struct {
 	offenceCounts
 	names nameList
+	// portableNames holds the recent unknown recipients for comparison with those of peers. It is not persisted.
+	portableNames sketch.Hashes64
 
 	lastAddress uint64 // last 64 bits of the IPv6 address that offended last, if hasAddress is set
 	hasAddress  bool

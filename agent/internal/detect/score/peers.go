@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
+	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // This file merges the scores that peers in the cluster report for a source (an IPv4 address or an IPv6 network), and
@@ -14,11 +16,22 @@ import (
 // The reports are kept apart from the local scores, and are added only when the scorer decides on a block. For example,
 // a source with 40 points here and 60 on two peers reaches the default threshold of 100. If the peers have also
 // accepted two of its messages, it has 48 points less.
+//
+// A sender whose recipient is deferred tries it again on the next MX host. A recipient counts once on one host, so the
+// peers' points count only for the share of their recipients that the source has not tried here.
+
+// A SharedScore is what one node, or all peers together, report about a source.
+type SharedScore struct {
+	Points   float64
+	Accepted float64         // number of accepted messages
+	Names    sketch.Hashes64 // the unknown recipients behind the points; see maillog.PortableHash
+}
 
 // A peerScore holds the penalty and the credit that peers report for a source.
 type peerScore struct {
 	penalty          float32 // penalty points, which decay at the same rate as local points
 	acceptedMessages float32 // number of messages that peers accepted
+	names            sketch.Hashes64
 	updatedAt        uint32
 }
 
@@ -33,8 +46,8 @@ const (
 	pointsPerMessage = 24 // credit for one accepted message
 )
 
-// peerPoints returns the penalty minus the credit that peers report for a source, at the given time.
-func (s *Scorer) peerPoints(k sourceKey, at uint32) float64 {
+// peerPoints returns the penalty minus the credit that peers report for a source, at the time of its record.
+func (s *Scorer) peerPoints(k sourceKey, r *sourceRecord) float64 {
 	score, ok := s.peerScores[k]
 	if !ok {
 		return 0
@@ -42,12 +55,26 @@ func (s *Scorer) peerPoints(k sourceKey, at uint32) float64 {
 
 	weight := s.rules.defs[rules.PeerScore].Points[rules.CategoryDictionary] // the same in each category that it has
 	penalty := float64(score.penalty * weight)
-	if at > score.updatedAt {
-		penalty *= s.rules.penaltyDecay.factor(at - score.updatedAt)
+	if r.updatedAt > score.updatedAt {
+		penalty *= s.rules.penaltyDecay.factor(r.updatedAt - score.updatedAt)
+	}
+	if hist := s.sources.history(r); hist != nil && score.names != 0 {
+		newNames := score.names &^ hist.portableNames
+		penalty *= float64(newNames.Len()) / float64(score.names.Len())
 	}
 
 	credit := pointsPerMessage * float64(score.acceptedMessages)
 	return min(penalty, maxPeerPenalty*s.cfg.Threshold) - min(credit, maxPeerCredit*s.cfg.Threshold)
+}
+
+// recordPortableName records the recipient of an offence. It first forgets those whose points have decayed.
+func (s *Scorer) recordPortableName(src offenderState, e *maillog.Event) {
+	if src.secondsSinceOffence > int64(2*s.cfg.HalfLife/time.Second) {
+		src.history.portableNames = 0
+	}
+	if e.PortableRecipient != noName {
+		src.history.portableNames.Add(e.PortableRecipient)
+	}
 }
 
 // evictionTime returns the time by which the score is ranked for eviction. A score with credit counts as newer, so that
@@ -88,7 +115,7 @@ func makeRoom[V any](entries map[sourceKey]V, newKey sourceKey, limit int, timeO
 //
 // Peers report an IPv6 source by the first address of its prefix. The verdict's Offender is then the address that last
 // offended on this node.
-func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now time.Time) (v Verdict, ok bool) {
+func (s *Scorer) SetPeerScore(source netip.Addr, report SharedScore, now time.Time) (v Verdict, ok bool) {
 	if !source.IsValid() {
 		return v, false
 	}
@@ -101,6 +128,7 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 	t := s.clock.timingAt(now)
 	s.rules.decay(r, t)
 
+	points, accepted := report.Points, report.Accepted
 	if !(points > 0) { // also true for NaN
 		points = 0
 	}
@@ -114,6 +142,7 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 		s.peerScores[k] = peerScore{
 			penalty:          float32(min(points, maxScore)),
 			acceptedMessages: float32(min(accepted, maxScore)),
+			names:            report.Names,
 			updatedAt:        t.at,
 		}
 	}
@@ -146,16 +175,20 @@ func (s *Scorer) SetPeerScore(source netip.Addr, points, accepted float64, now t
 	return v, ok
 }
 
-// LocalScore returns this node's own view of a source, for replication to peers. The results are its highest score in
-// any category except brute force, and its number of accepted messages. DNSBL points are excluded, because each node
-// queries the DNSBLs itself.
-func (s *Scorer) LocalScore(source netip.Addr, now time.Time) (points, accepted float64, ok bool) {
-	_, r, _, ok := s.decayedCopy(source, now)
+// LocalScore returns this node's own view of a source, for replication to peers. The points are its highest score in
+// any category except brute force. DNSBL points are excluded, because each node queries the DNSBLs itself.
+func (s *Scorer) LocalScore(source netip.Addr, now time.Time) (local SharedScore, ok bool) {
+	_, r, hist, ok := s.decayedCopy(source, now)
 	if !ok {
-		return 0, 0, false
+		return local, false
 	}
 
-	points = float64(max(0, slices.Max(r.scores[:rules.CategoryBruteForce])))
-	credit := max(0, -r.scores[rules.CategoryDictionary])
-	return points, float64(credit) / pointsPerMessage, true
+	highest := slices.Max(r.scores[:rules.CategoryBruteForce])
+	dictionary := r.scores[rules.CategoryDictionary]
+	local.Points = float64(max(0, highest))
+	local.Accepted = float64(max(0, -dictionary)) / pointsPerMessage
+	if hist != nil && dictionary == highest {
+		local.Names = hist.portableNames
+	}
+	return local, true
 }

@@ -121,7 +121,7 @@ func TestOtherSourcesCannotWeakenDetection(t *testing.T) {
 				srv.offend(kind, a)
 			}
 			const peerPoints, peerMessages = 50, 100
-			srv.SetPeerScore(a, peerPoints, peerMessages, srv.now)
+			srv.SetPeerScore(a, SharedScore{Points: peerPoints, Accepted: peerMessages}, srv.now)
 		}
 
 		// attempts returns the number of offences after which src is blocked, with the same names on either server.

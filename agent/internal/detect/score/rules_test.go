@@ -151,8 +151,8 @@ var ruleTests = [rules.Count]struct {
 
 	rules.PeerScore: {func(srv *server) {
 		srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(1)})
-		srv.SetPeerScore(src, 40, 0, srv.now)
-		srv.SetPeerScore(src, 500, 0, srv.now) // replaces the earlier 40 points; at most 75 count
+		srv.SetPeerScore(src, SharedScore{Points: 40}, srv.now)
+		srv.SetPeerScore(src, SharedScore{Points: 500}, srv.now) // replaces the earlier 40 points; at most 75 count
 	}, "guesses recipients 0x +75"},
 	rules.RecentRecipient: {func(srv *server) {
 		srv.deliverToMailbox(trustedAddr, 5)

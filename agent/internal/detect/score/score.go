@@ -170,6 +170,7 @@ func (s *Scorer) observeOffence(k sourceKey, e *maillog.Event, t timing, v *Verd
 	src.scoreBefore = r.highestScore()
 	src.isOverThreshold = s.rules.reachesThreshold(float64(src.scoreBefore))
 	src.isBlocked = src.history.names.offendedInTrial && s.isBlocked(k, e.Source, scopeToBlock(e), t.systemNow)
+	s.recordPortableName(src, e)
 
 	// Select the rule, and add its points.
 	o := s.site.classify(src, e, s.cfg.Weights[e.Kind])
@@ -295,7 +296,7 @@ func (s *Scorer) decidingScore(k sourceKey, r *sourceRecord, preferred rules.Cat
 	}
 
 	if best != rules.CategoryBruteForce && points > 0 {
-		points += s.peerPoints(k, r.updatedAt)
+		points += s.peerPoints(k, r)
 	}
 	if p := s.untrustedComplaintPoints(k, r); p > max(0, points) {
 		return rules.CategorySpam, p
