@@ -46,7 +46,8 @@ type Entry struct {
 	// ListEpoch.
 	List uint16 `json:"list,omitzero"`
 
-	// Reason is the operator's comment on a manual entry. It is not replicated.
+	// Reason is the operator's comment on a manual entry. In a peer's DNSBL-only block, it says why this node does not
+	// enforce the block. It is not replicated.
 	Reason string `json:"reason,omitempty"`
 	// Grounds is a compact summary of the evidence that led to an automatic block. Package score decodes it for
 	// display.

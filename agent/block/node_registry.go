@@ -121,6 +121,27 @@ func (reg *originRegistry) isIgnored(rec *record) bool {
 	return origin.suspended || rec.stamp <= origin.voidUpTo
 }
 
+// ignoreReason returns the value of Listed.Ignored for rec.
+func (reg *originRegistry) ignoreReason(rec *record) string {
+	switch origin := reg.originOf(rec); {
+	case rec.stamp <= origin.voidUpTo:
+		return "voided"
+	case origin.suspended:
+		return "suspended"
+	case rec.has(flagFutureDated):
+		return "future"
+	case rec.has(flagTooWide):
+		return "network"
+	case rec.has(flagUnusedDNSBL):
+		return "unused_dnsbl"
+	case rec.has(flagKnownHere):
+		return "known_client"
+	case rec.has(flagOverBudget):
+		return "over_budget"
+	}
+	return ""
+}
+
 // add returns the ID of the node with the given name, registering the node if necessary.
 func (reg *originRegistry) add(name string) (uint16, error) {
 	if id, ok := reg.ids[name]; ok {

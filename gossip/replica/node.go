@@ -81,6 +81,10 @@ type Options struct {
 	BreakerHosts int           // blocked legitimate senders needed to trip the breaker; default 10
 	BreakerTime  time.Duration // length of the breaker's counting window; default 10 min
 
+	// IsKnown reports whether a source has a legitimate past on this host. A peer's DNSBL block of such a source is not
+	// enforced here. It is called with the node's lock held, and may be nil.
+	IsKnown func(netip.Prefix) bool
+
 	// News is called with the entries from peers that changed the block table. It is called without locks held and must
 	// not retain the slice, which is reused.
 	News func([]block.Entry)

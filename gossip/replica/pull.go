@@ -122,7 +122,7 @@ func (n *Node) takePullSource(l *originLog) (peer string, missing rangeSet) {
 			offer.available = nil
 		}
 		if settled := offered.upTo(settledSeq); len(settled) > 0 {
-			return offer.peer, settled
+			return n.preferOrigin(l, offer.peer), settled
 		}
 	}
 
@@ -131,6 +131,16 @@ func (n *Node) takePullSource(l *originLog) (peer string, missing rangeSet) {
 		return l.origin, l.lacking(rangeSet{{1, settledSeq}})
 	}
 	return noPeer, nil
+}
+
+// preferOrigin returns the node to ask for the entries that a peer has offered. For DNSBL blocks that is their origin,
+// unless it is down or a pull has failed, because a peer that gives no trials has only shortened copies.
+func (n *Node) preferOrigin(l *originLog, offeredBy string) string {
+	hasFailed := l.backoff > 0 || l.timedOutPull.peer == l.origin
+	if l.isDNSBL() && n.recipients(l).contains(l.origin) && !hasFailed {
+		return l.origin
+	}
+	return offeredBy
 }
 
 func encodePull(id uint64, origin string, epoch uint64, requested rangeSet) []byte {

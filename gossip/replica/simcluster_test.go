@@ -98,8 +98,10 @@ type simHost struct {
 	loginFailures     func() []LoginFailures
 	peerLoginFailures map[string][]LoginFailures
 
-	rejectingDNSBLs []uint16 // DNSBLs by which the host's MTA rejects mail
-	wireVersion     uint32   // highest supported protocol version; 0 means WireVersion
+	rejectingDNSBLs []uint16       // DNSBLs by which the host's MTA rejects mail
+	noTrials        bool           // see block.Options.NoTrials
+	knownClients    []netip.Prefix // see Options.IsKnown
+	wireVersion     uint32         // highest supported protocol version; 0 means WireVersion
 
 	costPerKiB time.Duration // processing time per KiB received
 	inbox      []queuedMessage
@@ -182,9 +184,10 @@ func (h *simHost) start() {
 
 	boot := h.bootTime
 	h.table = block.New(block.Options{
-		Origin: h.name,
-		Budget: h.sim.budget,
-		Uptime: func() time.Duration { return h.sim.now.Sub(boot) },
+		Origin:   h.name,
+		Budget:   h.sim.budget,
+		NoTrials: h.noTrials,
+		Uptime:   func() time.Duration { return h.sim.now.Sub(boot) },
 	})
 	if err := h.table.SetNever(h.sim.neverBlock, h.clock()); err != nil {
 		panic(err)
@@ -215,6 +218,7 @@ func (h *simHost) start() {
 			}
 			return NoMail
 		},
+		IsKnown:      func(p netip.Prefix) bool { return slices.Contains(h.knownClients, p) },
 		BreakerHosts: 3,
 		Heard:        h.onEvidence,
 		Names:        func(netip.Prefix) uint64 { return h.names },

@@ -150,6 +150,8 @@ func (c *Cluster) replicaOptions(savedState []byte) replica.Options {
 		},
 		Senders: c.opts.History.SenderCount,
 
+		IsKnown: func(p netip.Prefix) bool { return c.opts.History.Activity(p.Addr(), time.Now()).IsKnown() },
+
 		// These exchange scores, known senders and login failures with the peers.
 		Evidence:     evidenceOptions(c.opts.Block, c.cfg.SharesBlocks()),
 		Heard:        c.handleScores,

@@ -301,5 +301,10 @@ func formatInEffectCell(e *control.Listed) string {
 	if e.Effective {
 		return "yes"
 	}
+
+	isExpired := !e.Until.IsZero() && !e.Until.After(time.Now())
+	if e.Ignored != "" && !isExpired && e.Rule != block.RuleCleared {
+		return "no (" + displayName(ignoreReasonNames, e.Ignored) + ")"
+	}
 	return "no (" + displayName(overridingRuleNames, e.Rule) + ")"
 }

@@ -45,6 +45,13 @@ var (
 		block.RuleSender: "exempt from automatic blocks", block.RuleManualBlock: "a manual block applies",
 		block.RuleBlock: "another block applies", block.RuleCleared: "unblocked", block.RuleNone: "expired",
 	}
+
+	// ignoreReasonNames explains why this node ignores an entry; see block.Listed.Ignored.
+	ignoreReasonNames = map[string]string{
+		"suspended": "its node is suspended", "voided": "its node was cleared", "future": "dated in the future",
+		"network": "network block of a peer", "over_budget": "over its node's limit",
+		"unused_dnsbl": "DNSBL not used here", "known_client": "client known here",
+	}
 )
 
 // displayName returns the term for id in names, or id itself if there is none.

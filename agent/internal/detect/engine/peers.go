@@ -108,9 +108,8 @@ func (in PeerEntries) apply(e *Engine) {
 		entry := &in[i]
 		switch {
 		case entry.Kind == block.Block:
-			// A block for a DNSBL that the local MTA does not use is ignored on this node.
-			isUnusedList := isForListing(entry) && !e.opts.Table.RejectsByList(entry.List)
-			if isUnusedList {
+			// A block for a DNSBL is ignored if this node knows the client, or the local MTA does not use the list.
+			if isForListing(entry) && (entry.Reason != "" || !e.opts.Table.RejectsByList(entry.List)) {
 				continue
 			}
 			isExempt := e.exemptFromPeerBlock(entry)
