@@ -242,3 +242,41 @@ func checkMassUnblockByMx3(t *testing.T, sim *simCluster) {
 		t.Errorf("after the window, the alarm is %q, want none", text)
 	}
 }
+
+// While mx2 is down, mx1 blocks six of its senders. What counts is whether it did so at once, and whether they are
+// still blocked when mx2 returns.
+func TestCatchingUpSuspendsOnlyForBurstInForce(t *testing.T) {
+	for _, tt := range []struct {
+		name                  string
+		interval              time.Duration
+		unblocks, isSuspended bool
+	}{
+		{name: "one every 20 minutes", interval: 20 * time.Minute},
+		{name: "burst that was unblocked", interval: time.Second, unblocks: true},
+		{name: "burst", interval: time.Second, isSuspended: true},
+	} {
+		sim := newSimCluster(2)
+		origin, returning := sim.hosts[0], sim.hosts[1]
+		origin.start()
+		for i := range 6 {
+			sender := testPrefix(i)
+			sim.legitimate[sender] = true
+			origin.addBlock(t, sender.String(), 72*time.Hour)
+			sim.fastForwardInSteps(tt.interval, 1)
+			if tt.unblocks {
+				origin.applyEntry(t, block.Entry{Prefix: sender, Kind: block.Clear, Until: origin.clock()})
+			}
+		}
+		origin.addBlock(t, "203.0.113.1/32", 72*time.Hour)
+
+		sim.fastForwardInSteps(8*time.Hour, 10)
+		returning.start()
+		sim.run(10 * time.Second)
+
+		if tt.isSuspended {
+			returning.wantSuspended(t, tt.name, origin.name)
+		} else {
+			returning.wantBlocked(t, tt.name, "203.0.113.1/32")
+		}
+	}
+}

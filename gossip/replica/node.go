@@ -215,7 +215,7 @@ func New(o Options) (*Node, error) {
 		opts:          &n.opts,
 		alarms:        alarms,
 		stats:         &n.stats,
-		blockCounts:   map[string]*blockCounter{},
+		blockCounts:   map[string][]*blockCounter{},
 		unblockCounts: map[string]unblockCounter{},
 	}
 	n.evidence.init(o.Evidence)
