@@ -90,12 +90,17 @@ func (p *Pipeline) processChunk(batch *stream.Batch, lines [][]byte, clock *engi
 // a panic is skipped; otherwise a restarted agent would read it and crash again.
 func (p *Pipeline) processLineLocked(line []byte, readTime time.Time, e *maillog.Event, clock *engine.Clock) bool {
 	defer p.opts.Panics.Recover("log line", line)
-	if !p.parser.Parse(line, readTime, e) {
+	isEvent := p.parser.Parse(line, readTime, e)
+	if isEvent {
+		p.processEventLocked(line, e, clock)
+	} else {
 		p.driver.notify(func(o Observer) { o.OnLine(p.parser, nil, clock) })
-		return false
 	}
-	p.processEventLocked(line, e, clock)
-	return true
+
+	if delivery, ok := p.parser.Delivery(); ok {
+		p.driver.step(clock, engine.Delivery(delivery), &p.effects)
+	}
+	return isEvent
 }
 
 // processEventLocked counts and scores the event of a line, and passes it to the observers.

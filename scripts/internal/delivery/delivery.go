@@ -14,7 +14,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net/netip"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -193,10 +192,6 @@ func (r *rig) startServer(ctx context.Context, h *lab.Host, name string, o lab.O
 
 // prepareAgents brings the agents into the state in which the situation begins.
 func (r *rig) prepareAgents(ctx context.Context) error {
-	if r.TwoMX {
-		// A node gives trials for the blocks of its peers only after it has rejected an unknown recipient.
-		tryUnknownRecipients(ctx, r.topology.Net, lab.Legitimate4, netip.AddrPortFrom(lab.MXAddr4(1), 25), 1)
-	}
 	if r.BlockedBefore {
 		const enoughForBlock = 13
 		tryUnknownRecipients(ctx, r.senderHost, r.senderAddr(), r.mxAddr(0), enoughForBlock)

@@ -116,9 +116,8 @@ type model struct {
 	feed        *feed
 	isOff       bool
 
-	hasRejectedRecipient bool // since the agent started
-	blocksMade           int  // since the agent started
-	alerts               map[netip.Prefix]bool
+	blocksMade int // since the agent started
+	alerts     map[netip.Prefix]bool
 }
 
 func newModel(name string, namedRanges map[string][]netip.Prefix) *model {
@@ -205,7 +204,6 @@ func (m *model) receiveFrom(peer *model) {
 
 func (m *model) restart() {
 	m.entries = slices.DeleteFunc(m.entries, func(e *entry) bool { return e.kind == listingBlock })
-	m.hasRejectedRecipient = false
 	m.blocksMade = 0
 }
 
@@ -300,7 +298,6 @@ func (m *model) offend(a netip.Addr, closes ports) {
 	client := m.record(sourceOf(a))
 	if closes == port25 {
 		client.lastDictionary = time.Now()
-		m.hasRejectedRecipient = true
 	} else {
 		client.hasFailedLogins = true
 	}
@@ -360,7 +357,6 @@ func (m *model) liftedBlock(p netip.Prefix) (longest *entry) {
 // offendTogether records offences from enough addresses, such as attacker, to block their network (rules.md, Network
 // blocks and IPv6). neighbor is the only other client in the network.
 func (m *model) offendTogether(network netip.Prefix, attacker, neighbor netip.Addr) {
-	m.hasRejectedRecipient = true
 	closed, _ := m.closedPorts(network)
 	if closed != noPorts || m.isExempt(attacker) || m.isKnown(neighbor) {
 		return
@@ -433,9 +429,5 @@ func (m *model) trial(a netip.Addr) *entry {
 		}
 	}
 
-	mayBeBackupMX := longest.origin != m.name && closed == port25 && !m.hasRejectedRecipient
-	if mayBeBackupMX {
-		return nil
-	}
 	return &entry{kind: lift, prefix: client, ports: closed}
 }

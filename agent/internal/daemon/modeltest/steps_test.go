@@ -187,6 +187,8 @@ func (n *node) logSuccess(client netip.Addr, on ports) {
 		id := fmt.Sprintf("4AB%07d", n.world.names)
 		log.Printf(time.Now(), "smtpd[7]: %s: client=unknown[%s]", id, client)
 		log.Printf(time.Now(), "qmgr[8]: %s: from=<s@example.com>, size=2000, nrcpt=1 (queue active)", id)
+		log.Printf(time.Now(), "virtual[9]: %s: to=<user%d@example.org>, relay=virtual, dsn=2.0.0, status=sent (ok)",
+			id, n.world.names)
 	}
 	n.process(&log)
 }

@@ -3,6 +3,7 @@ package engine
 import (
 	"testing"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -62,4 +63,82 @@ func TestForeignRecipientIsSharedWithoutRelayWeight(t *testing.T) {
 	if !out.ShareScore {
 		t.Error("ShareScore = false, want the client's score to be reported to the peers")
 	}
+}
+
+// newPeerTrialFixture returns a node on which a trial for a peer's block is running, and a message has been accepted.
+func newPeerTrialFixture(t *testing.T, cause block.Cause, list uint16) *fixture {
+	f := newFixture(t)
+	f.opts.Table.SetRejectingLists([]uint16{list}, f.now)
+	epoch := uint64(1)
+	if list != 0 {
+		epoch = block.ListEpoch(epoch)
+	}
+	_, err := f.opts.Table.Merge(block.Entry{
+		Origin: "mx2",
+		Prefix: prefix(client + "/32"),
+		Kind:   block.Block,
+		Cause:  cause,
+		Scope:  block.ScopeMX,
+		Since:  f.now,
+		Until:  f.now.Add(3 * day),
+		Stamp:  block.StampAt(f.now),
+		Epoch:  epoch,
+		Seq:    1,
+		List:   list,
+	}, f.now)
+	f.must(err)
+
+	f.wait(block.DNSBLTrialInterval)
+	f.wantConnectionsAdmitted(client, 2)
+	f.logEvent(maillog.Delivered, client)
+	return f
+}
+
+func TestMessageDecidesTrialForPeersBlock(t *testing.T) {
+	const checkedDomain, otherDomain = 10, 20
+	for name, tt := range map[string]struct {
+		delivery Delivery
+		passes   bool
+	}{
+		"deferred in a checked domain": {Delivery{Domain: checkedDomain, State: maillog.Undelivered}, true},
+		"deferred in another domain":   {Delivery{Domain: otherDomain, State: maillog.Undelivered}, false},
+		"delivered in another domain":  {Delivery{Domain: otherDomain, State: maillog.Completed}, true},
+		"bounced in a checked domain":  {Delivery{Domain: checkedDomain, State: maillog.NoRecipient}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newPeerTrialFixture(t, block.Dictionary, 0)
+			f.step(Event{&maillog.Event{
+				Kind:           maillog.UnknownRecipient,
+				Source:         addr("198.19.0.1"),
+				Time:           f.now,
+				Count:          1,
+				RejectedDomain: checkedDomain,
+			}})
+			f.wantBlocked(client)
+
+			tt.delivery.Client = addr(client)
+			f.step(tt.delivery)
+			f.wantBlockedIf(client, !tt.passes)
+		})
+	}
+}
+
+func TestBouncesFailTrialForPeersBlock(t *testing.T) {
+	f := newPeerTrialFixture(t, block.Dictionary, 0)
+
+	bounces := 0
+	for ; f.IsInTrial(addr(client), f.now) && bounces < 100; bounces++ {
+		f.step(Delivery{Client: addr(client), State: maillog.NoRecipient, Recipient: f.newName()})
+	}
+	f.step(Delivery{Client: addr(client), State: maillog.Completed})
+
+	if bounces != 20 {
+		t.Errorf("the trial fails after %d bounces, want 20", bounces)
+	}
+	f.wantBlocked(client)
+}
+
+func TestAnyMessagePassesTrialForPeersDNSBLBlock(t *testing.T) {
+	const list = 5
+	newPeerTrialFixture(t, block.DNSBL, list).wantNotBlocked(client)
 }

@@ -189,7 +189,6 @@ func (f *fixture) restart() {
 	f.SaveTrials(func(name string, value []byte) { saved[name] = value })
 	f.opts.Trials = trials.New(1)
 	f.must(f.opts.Trials.Restore(func(name string) []byte { return saved[name] }))
-	f.checksRecipients = false
 }
 
 func TestBudgetOfATrial(t *testing.T) {

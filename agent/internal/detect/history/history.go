@@ -121,6 +121,13 @@ func (h *History) LocalScore(a netip.Addr, now time.Time) (score.SharedScore, bo
 	return h.scorer.LocalScore(a, now)
 }
 
+// ChecksRecipients reports whether the MTA has recently rejected an unknown recipient in a domain.
+func (h *History) ChecksRecipients(domain uint32, now time.Time) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.scorer.ChecksRecipients(domain, now)
+}
+
 // InstallTime returns the time at which the history starts, or the zero time if that is unknown.
 func (h *History) InstallTime() time.Time {
 	h.mu.Lock()

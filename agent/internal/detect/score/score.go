@@ -129,6 +129,9 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) (resul
 		return result
 	}
 
+	if e.Kind == maillog.UnknownRecipient && e.RejectedDomain != 0 && !e.Submission {
+		s.site.domains.add(checkedDomainKey(e.RejectedDomain), t.at)
+	}
 	if mayBeGreylisting(e) {
 		s.observeGreylisted(k, e, t) // it is also an offence if the config gives it a weight
 	}

@@ -56,6 +56,9 @@ func describeProof(p *engine.Probation) string {
 	if p.NeedsLogin {
 		return "a successful login"
 	}
+	if p.NeedsDelivery {
+		return "an accepted message for an existing recipient"
+	}
 	return "an accepted message"
 }
 
@@ -122,9 +125,6 @@ func noTrialReason(p *engine.Probation) string {
 		}
 		return "no trials, because the client had no " + history + " before its first block, " +
 			"and either block.probation is `known` or the cause is a spamtrap or a DNSBL listing"
-	case p.OtherNode != "": // that node made the block, and gives the trials
-		return fmt.Sprintf("no trials on this node, because it has not rejected an unknown recipient since its start; "+
-			"ask node %.64s", p.OtherNode)
 	case !p.Next.Before(p.Until):
 		return "no further trial before the block ends"
 	}

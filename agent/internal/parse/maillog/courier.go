@@ -246,6 +246,7 @@ func (p *courierParser) parseDeliveryStart(text []byte, e *Event) bool {
 
 	message.trapExempt = message.trapExempt || isAutomatedSender(untilClosingAngle(text))
 	to = untilClosingAngle(to)
+	p.recordDelivery(message, to, Undelivered)
 	return p.emitRecipient(message, to, to, e)
 }
 

@@ -226,6 +226,7 @@ func (p *eximParser) parseDelivery(id, line []byte, e *Event) bool {
 		p.addLocalDomain(origTo)
 	}
 	p.recordOutgoing(message, id, origTo, result, e.Time)
+	p.recordDelivery(message, origTo, eximDeliveryState(result, fields))
 
 	if message.senderKind == ByProgram {
 		return false // locally submitted mail has no client address
@@ -237,6 +238,22 @@ func (p *eximParser) parseDelivery(id, line []byte, e *Event) bool {
 		return true
 	}
 	return p.emitRecipient(message, to, origTo, e)
+}
+
+// eximDeliveryState returns the state of a message, given the text after the recipient in its delivery line.
+func eximDeliveryState(result Result, fields []byte) DeliveryState {
+	if result == Sent {
+		return Completed
+	}
+
+	isAlias := hasPrefix(fields, "<")
+	_, reply, isRemote := cut(fields, ">: 5") // after the quoted command "RCPT TO:<...>"
+	isUnknown := hasSuffix(fields, "Unrouteable address") ||
+		isRemote && isUnknownRecipientReply(fields[len(fields)-len(reply)-1:])
+	if result != Deferred && isUnknown && !isAlias {
+		return NoRecipient
+	}
+	return Undelivered
 }
 
 // cutEximRecipient parses the "RECIPIENT[ <ORIGINAL>][:]" at the start of a delivery line. It returns the recipient

@@ -191,6 +191,7 @@ func (p *opensmtpdParser) parseEnvelope(sessionKey uint64, text []byte, e *Event
 	message := *session // a copy, because the session may send more messages
 	message.trapExempt = message.trapExempt || isAutomatedSender(untilClosingAngle(envelope))
 	to = untilClosingAngle(to)
+	p.recordDelivery(&message, to, Undelivered)
 	return p.emitRecipient(&message, to, to, e)
 }
 

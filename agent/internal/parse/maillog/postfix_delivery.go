@@ -113,6 +113,7 @@ func (p *postfixParser) emitFailure(message *pendingEntry, d *postfixDelivery, e
 		return false
 	}
 
+	p.delivery.State = 0 // the event stands for the bounce
 	message.fillEvent(UnknownRecipient, e)
 	e.User = p.recipientHash(d.to)
 	if message.singleRecipient {
@@ -122,8 +123,8 @@ func (p *postfixParser) emitFailure(message *pendingEntry, d *postfixDelivery, e
 	return true
 }
 
-// recordDeliveryResult records the result of a delivery line for Parser.Outgoing. It also learns which domains this
-// host receives mail for.
+// recordDeliveryResult records the result of a delivery line for Parser.Outgoing and Parser.Delivery. It also learns
+// which domains this host receives mail for.
 func (p *postfixParser) recordDeliveryResult(
 	message *pendingEntry, id []byte, delivery *postfixDelivery, discarded bool, e *Event,
 ) {
@@ -139,13 +140,17 @@ func (p *postfixParser) recordDeliveryResult(
 	case status == "sent":
 		isReinjected := p.followFilter(message, delivery, e.Time)
 		if isReinjected {
+			p.recordDelivery(message, delivery.origTo, Undelivered)
 			return
 		}
 		result = Sent
+		p.recordDelivery(message, delivery.origTo, Completed)
 	case status == "deferred":
 		result = Deferred
+		p.recordDelivery(message, delivery.origTo, Undelivered)
 	case status == "bounced":
 		result = classifyPostfixBounce(delivery.status)
+		p.recordDelivery(message, delivery.origTo, delivery.bounceState())
 	default: // an address verification probe, whose status is "deliverable" or "undeliverable"
 		return
 	}
@@ -168,6 +173,15 @@ func (p *postfixParser) followFilter(message *pendingEntry, delivery *postfixDel
 
 	p.trackReinjection(nextKey, message, now)
 	return true
+}
+
+// bounceState returns the state of a message that has bounced. An alias to a former user is not the client's fault.
+func (d *postfixDelivery) bounceState() DeliveryState {
+	isUnknown := d.isLocalUnknownRecipient() || isUnknownRecipientReply(textAfter(d.status, "] said: "))
+	if isUnknown && !d.isAlias {
+		return NoRecipient
+	}
+	return Undelivered
 }
 
 // classifyPostfixBounce returns the delivery result for the status "bounced (TEXT)".

@@ -230,8 +230,8 @@ func (p *sendmailParser) parseDelivery(queueID, text []byte, e *Event) bool {
 	return p.emitRecipient(message, recipients[0], origTo, e)
 }
 
-// recordDeliveryResult records the result of a delivery line for Parser.Outgoing. to is the first recipient in the line,
-// and fields is the text after the last.
+// recordDeliveryResult records the result of a delivery line for Parser.Outgoing and Parser.Delivery. to is the first
+// recipient in the line, and fields is the text after the last.
 func (p *sendmailParser) recordDeliveryResult(message *pendingEntry, id, to, fields []byte, e *Event) {
 	fields, status, ok := cut(fields, ", stat=")
 	if !ok || hasPrefix(status, "queued") {
@@ -239,6 +239,7 @@ func (p *sendmailParser) recordDeliveryResult(message *pendingEntry, id, to, fie
 	}
 
 	result := Bounced
+	state := Undelivered
 	switch {
 	case hasPrefix(status, "Sent"):
 		// The local submission program may have passed the message to the daemon, which logs the final result.
@@ -247,9 +248,13 @@ func (p *sendmailParser) recordDeliveryResult(message *pendingEntry, id, to, fie
 			return
 		}
 		result = Sent
+		state = Completed
 	case hasPrefix(status, "Deferred"), contains(fields, ", dsn=4."):
 		result = Deferred
+	case hasPrefix(status, "User unknown"):
+		state = NoRecipient
 	}
 
 	p.recordOutgoing(message, id, to, result, e.Time)
+	p.recordDelivery(message, to, state)
 }
