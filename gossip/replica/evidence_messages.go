@@ -70,12 +70,7 @@ func (n *Node) flushEvidence(withNames memberList, now time.Time) {
 
 // appendRecord encodes a record of this node, with its timestamp relative to base.
 func (s *evidenceStore) appendRecord(b []byte, source netip.Prefix, r *evidenceRecord, base uint64) []byte {
-	if source.Addr().Is4() {
-		b = append(b, 4)
-	} else {
-		b = append(b, 6)
-	}
-	b = append(b, sourceBytes(source.Addr())...)
+	b = appendSource(b, source.Addr())
 	b = binary.AppendVarint(b, int64(r.timestamp)-int64(base))
 
 	penalty, accepted := s.valuesToSend(r)
@@ -164,15 +159,7 @@ func (n *Node) onEvidence(from string, kind byte, r *reader, now time.Time) erro
 
 // readEvidenceRecord reads a record whose timestamp is relative to base.
 func (r *reader) readEvidenceRecord(base uint64) (source netip.Prefix, record evidenceRecord) {
-	switch ipVersion := r.readUint8(); ipVersion {
-	case 4:
-		r.readPrefix(&source, formIPv4Addr)
-	case 6:
-		r.readPrefix(&source, formIPv6Net64)
-	default:
-		r.fail()
-	}
-
+	source = r.readSource()
 	timestamp := int64(base) + r.readVarint()
 	if timestamp < 0 || timestamp >= millisLimit {
 		r.fail()

@@ -12,7 +12,7 @@ import (
 //
 // Every second, a node sends the next datagram of its list to one member. A cursor per member records how far that has
 // got. Each member receives the list again an hour after the previous pass began. This repairs any loss, so there are
-// no acknowledgements or retransmission requests.
+// no acknowledgements or retransmission requests. The sources that have just become known go to all members at once.
 //
 // A node sends only its own known senders and never relays those of other nodes. Suspending a node therefore undoes any
 // false claims that it made.
@@ -23,7 +23,7 @@ const (
 	knownSendersInterval       = time.Second
 	knownSendersResendInterval = time.Hour
 
-	// These constants rate-limit the known-sender messages that are accepted from one member, which normally sends one
+	// These constants rate-limit the known-sender messages that are accepted from one member, which sends at most two
 	// per second. The limit is one message per minKnownSendersInterval. A burst of up to knownSendersBurstWindow's
 	// worth of messages is allowed, because messages accumulate during a network stall.
 	minKnownSendersInterval = 500 * time.Millisecond
@@ -34,6 +34,7 @@ const (
 type knownSenderSync struct {
 	lastSent time.Time                // when known senders were last sent to any member
 	cursors  map[string]*senderCursor // by member
+	added    []netip.Addr             // see Node.ShareKnownSender
 	// quotaUsedUntil rate-limits each member's messages. Every accepted message advances the member's time by
 	// minKnownSendersInterval, and messages are ignored while that time is too far in the future.
 	quotaUsedUntil map[string]time.Time
@@ -58,13 +59,32 @@ func (s *knownSenderSync) addRecipient(member string, now time.Time) {
 	}
 }
 
-// sendKnownSenders sends the next part of this host's known senders to the member that has waited longest.
+// ShareKnownSender queues a source that has just become known for all members. If more than a datagram of them
+// accumulate within a second, the others are left to the hourly pass.
+func (n *Node) ShareKnownSender(source netip.Addr) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if state := &n.knownSenders; len(state.added) < (n.opts.Datagram-maxListHeaderSize)/ipv6SourceSize {
+		state.added = append(state.added, source)
+	}
+}
+
+// sendKnownSenders sends the new known senders to all members, and the next part of the whole list to the member that
+// has waited longest.
 func (n *Node) sendKnownSenders(recipients memberList, now time.Time) {
 	state := &n.knownSenders
 	if n.opts.Known == nil || len(recipients) == 0 || isWithin(state.lastSent, knownSendersInterval, now) {
 		return
 	}
 	state.lastSent = now
+
+	if len(state.added) > 0 {
+		msg := encodeKnownSenders(state.added)
+		for _, member := range recipients {
+			n.queueMessage(member, msg)
+		}
+		state.added = nil
+	}
 
 	// Of the members whose pass is not complete, choose the one that was served longest ago.
 	var to string

@@ -18,8 +18,8 @@
 // Blocks based on a single DNSBL have separate epochs (block.ListEpoch), which are never sent to nodes older than
 // protocol version 3.
 //
-// Nodes also exchange information that is not replicated reliably: the scores of sources (evidence.go), known senders
-// and login failures.
+// Nodes also exchange information that is not replicated reliably: the scores of sources (evidence.go), known senders,
+// counts of users and login failures.
 //
 // Package block decides which entries take effect.
 package replica
@@ -111,6 +111,9 @@ type Options struct {
 	Guessed      func() []LoginFailures
 	HeardGuessed func(member string, list []LoginFailures)
 
+	// Users exchanges how many users log in from each source.
+	Users UserOptions
+
 	// Evidence configures how the scores that other nodes report for sources are weighted and stored.
 	Evidence EvidenceOptions
 }
@@ -181,6 +184,7 @@ type Node struct {
 	evidence      evidenceStore
 	knownSenders  knownSenderSync
 	loginFailures loginFailureSync
+	users         userSync
 
 	alarms alarmSet
 	stats  Stats
@@ -209,6 +213,7 @@ func New(o Options) (*Node, error) {
 		receipts:      map[string]receipt{},
 		knownSenders:  knownSenderSync{cursors: map[string]*senderCursor{}, quotaUsedUntil: map[string]time.Time{}},
 		loginFailures: loginFailureSync{lastReceived: map[string]time.Time{}},
+		users:         userSync{unsent: map[netip.Addr]uint8{}, nextRequest: map[string]time.Time{}},
 		alarms:        alarms,
 	}
 	n.breakers = originBreakers{
@@ -266,6 +271,7 @@ func (n *Node) Tick(now time.Time) {
 	v2Members := n.filterByVersion(members, knownSendersVersion)
 	v3Members := n.filterByVersion(members, dnsblVersion)
 	v4Members := n.filterByVersion(members, compareVersion)
+	v5Members := n.filterByVersion(members, namesVersion)
 
 	n.mu.Lock()
 	defer n.unlockAndDispatch()
@@ -292,6 +298,7 @@ func (n *Node) Tick(now time.Time) {
 	// Each of these has its own schedule.
 	n.sendKnownSenders(v2Members, now)
 	n.sendLoginFailures(v2Members, now)
+	n.syncUsers(v5Members, now)
 	n.requestSummaries(now)
 	n.compareEntries(v4Members, now)
 
@@ -345,6 +352,7 @@ func (n *Node) sweep(now time.Time) {
 	n.evidence.sweep(now)
 	maps.DeleteFunc(n.alarms, func(_ string, a Alarm) bool { return now.Sub(a.Last).Abs() > alarmTTL })
 
+	deleteNonMembers(n.users.nextRequest, n.members)
 	deleteNonMembers(n.rtts, n.members)
 	deleteNonMembers(n.receipts, n.members)
 	deleteNonMembers(n.knownSenders.cursors, n.members)

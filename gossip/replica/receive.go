@@ -81,6 +81,8 @@ func (n *Node) dispatch(from string, msg []byte, now time.Time, inBundle bool) e
 		return n.onKnownSenders(from, r, now)
 	case kindLoginFailures:
 		return n.onLoginFailures(from, r, now)
+	case kindUsers:
+		return n.onUsers(from, r, now)
 	case kindSummaryRequest:
 		return n.onSummaryRequest(from, r, now)
 	case kindSummaryReply:

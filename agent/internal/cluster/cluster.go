@@ -152,7 +152,7 @@ func (c *Cluster) replicaOptions(savedState []byte) replica.Options {
 
 		IsKnown: func(p netip.Prefix) bool { return c.opts.History.Activity(p.Addr(), time.Now()).IsKnown() },
 
-		// These exchange scores, known senders and login failures with the peers.
+		// These exchange scores, known senders, users and login failures with the peers.
 		Evidence:     evidenceOptions(c.opts.Block, c.cfg.SharesBlocks()),
 		Heard:        c.handleScores,
 		Names:        c.triedNames,
@@ -160,6 +160,11 @@ func (c *Cluster) replicaOptions(savedState []byte) replica.Options {
 		HeardKnown:   c.mergeKnownSenders,
 		Guessed:      c.loginFailures,
 		HeardGuessed: c.mergeLoginFailures,
+		Users: replica.UserOptions{
+			All:    c.allUserCounts,
+			Heard:  c.mergeUserCounts,
+			Forget: c.opts.History.ForgetPeerReports,
+		},
 	}
 }
 
@@ -231,17 +236,6 @@ func (c *Cluster) PeerRules() (list []block.Never) {
 		list = append(list, allowlist.PeerRule(addr, name))
 	}
 	return list
-}
-
-// knownSendersShard returns shard n of this host's known senders, which are the addresses that it has learned to be
-// legitimate, and the number of the next shard. The list is sent to peers one shard at a time.
-func (c *Cluster) knownSendersShard(n int) ([]netip.Addr, int) {
-	return c.opts.History.Senders.LocallyKnownInShard(n, c.trustedNow())
-}
-
-// mergeKnownSenders stores the known senders of a peer.
-func (c *Cluster) mergeKnownSenders(list []netip.Addr) {
-	c.opts.History.Senders.MergeFromPeer(list, c.trustedNow())
 }
 
 // trustedNow returns the current time, without following a system clock that is temporarily wrong.

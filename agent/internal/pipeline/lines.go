@@ -120,7 +120,7 @@ func (p *Pipeline) processEventLocked(line []byte, e *maillog.Event, clock *engi
 	p.driver.notify(func(o Observer) { o.OnLine(p.parser, dated, clock) })
 }
 
-// startQueriesLocked asks the DNSBLs and the peers about the client of an event, as requested in p.effects.
+// startQueriesLocked asks the DNSBLs about the client of an event and tells the peers, as requested in p.effects.
 func (p *Pipeline) startQueriesLocked(e *maillog.Event, now time.Time) {
 	lists := p.opts.DNSLists
 	if p.effects.QueryLists && lists.collector != nil {
@@ -134,6 +134,12 @@ func (p *Pipeline) startQueriesLocked(e *maillog.Event, now time.Time) {
 	}
 	if p.effects.ShareScore {
 		p.opts.Cluster.ShareScore(e.Source, now)
+	}
+	if p.effects.ShareKnownSender {
+		p.opts.Cluster.ShareKnownSender(e.Source)
+	}
+	if p.effects.ShareUsers {
+		p.opts.Cluster.ShareUsers(e.Source, now)
 	}
 }
 

@@ -4,7 +4,7 @@
 //	standing.go  what is known about one client, and the kinds of known client
 //	history.go   queries about all clients
 //	samples.go   the sample log lines
-//	update.go    changes, which only package engine makes
+//	update.go    changes
 //	persist.go   loading, saving and deleting
 package history
 
@@ -119,6 +119,25 @@ func (h *History) LocalScore(a netip.Addr, now time.Time) (score.SharedScore, bo
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.scorer.LocalScore(a, now)
+}
+
+// LocalUsers returns how many users log in to this node from a client. It is 0 if the logins do not make the client a
+// known sender, because their account may be compromised.
+func (h *History) LocalUsers(a netip.Addr, now time.Time) int {
+	if !h.Senders.Lookup(a, h.trustedNow(now)).Login {
+		return 0
+	}
+
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return max(1, h.scorer.LocalUsers(a, now)) // the log may have no login names
+}
+
+// SourcesWithLogins returns the clients that have had a login in the last few days.
+func (h *History) SourcesWithLogins(now time.Time) []netip.Addr {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.scorer.SourcesWithLogins(now)
 }
 
 // ChecksRecipients reports whether the MTA has recently rejected an unknown recipient in a domain.

@@ -60,8 +60,11 @@ func (a Activity) IsKnownSince(t time.Time) bool {
 	return hasCredit || a.IsKnownSender() || hadMail || a.HadLoginBefore(t)
 }
 
-// HadLoginBefore reports whether a user has logged in from the client, from 30 days before t on.
-func (a Activity) HadLoginBefore(t time.Time) bool { return t.Sub(a.LastLogin) < activityPeriod }
+// HadLoginBefore reports whether a user has logged in from the client, from 30 days before t on, or has recently
+// done so on a peer.
+func (a Activity) HadLoginBefore(t time.Time) bool {
+	return t.Sub(a.LastLogin) < activityPeriod || a.credit.HasPeerUsers
+}
 
 // HasAcceptedMail reports whether the client has credit for accepted mail that offences have not used up. Such clients
 // skip the pre-accept lookup, and a DNSBL, feed or peer that would block many of them is suspended.

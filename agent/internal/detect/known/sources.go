@@ -227,11 +227,11 @@ func startOfDay(day uint16) time.Time { return time.Unix(int64(day)*secondsPerDa
 
 // Observe records a log event that was read at time now. The caller must pass OutboundDelivery events only for mail
 // from local users. To save time, the caller may skip an event if it has already passed an equivalent one for the same
-// source on the same day.
-func (s *Sources) Observe(e *maillog.Event, now time.Time) {
+// source on the same day. Observe reports whether the event has made its source known from this host's own logs.
+func (s *Sources) Observe(e *maillog.Event, now time.Time) (isNewlyKnown bool) {
 	isInboundMail := (e.Kind == maillog.Delivered || e.RevokesDelivery) && !e.Submission
 	if !isInboundMail && e.Kind != maillog.AuthSuccess && e.Kind != maillog.OutboundDelivery {
-		return
+		return false
 	}
 
 	s.mu.Lock()
@@ -244,18 +244,18 @@ func (s *Sources) Observe(e *maillog.Event, now time.Time) {
 	}
 	k := netkey.Of(e.Source)
 	if k == hostKey || e.Source.IsLoopback() || day+retentionDays <= s.today {
-		return
+		return false
 	}
 
 	if e.RevokesDelivery {
 		s.revokeMailDay(k, day)
-	} else {
-		s.recordEvent(k, e, day)
+		return false
 	}
+	return s.recordEvent(k, e, day)
 }
 
 // recordEvent updates the record of a source for accepted mail, a login, or mail sent to the source.
-func (s *Sources) recordEvent(k uint64, e *maillog.Event, day uint16) {
+func (s *Sources) recordEvent(k uint64, e *maillog.Event, day uint16) (isNewlyKnown bool) {
 	r, _ := s.find(k)
 	before := r
 	r.clearDaysAfter(s.today + 1)
@@ -278,9 +278,11 @@ func (s *Sources) recordEvent(k uint64, e *maillog.Event, day uint16) {
 		s.recordHostMailDay(day)
 	}
 
-	if r != before {
-		s.put(k, r)
+	if r == before {
+		return false
 	}
+	s.put(k, r)
+	return s.knownReasons(&r).KnownLocally() && !s.knownReasons(&before).KnownLocally()
 }
 
 // recordHostMailDay records that this host accepted mail on day.

@@ -57,7 +57,7 @@ func (s *Scorer) observeCredit(k sourceKey, e *maillog.Event, t timing) (isFirst
 
 		dailyUsers := 0
 		if isFirst {
-			dailyUsers = max(1, s.site.userCount(k, t.at))
+			dailyUsers = max(1, s.localUsers(k, t.at))
 		}
 		s.rules.creditLogin(r, hist, e, dailyUsers, decayFactor)
 		return isFirst || isEarlierDay || isNewName

@@ -88,7 +88,7 @@ func TestLoginOfSameUserAfterLongPauseSurvivesRestart(t *testing.T) {
 	}
 
 	loaded := store.load(t, srv.cfg)
-	if got := loaded.site.userCount(srv.keys.sourceKey(src), unixSeconds(srv.now)); got != 1 {
+	if got := loaded.localUsers(srv.keys.sourceKey(src), unixSeconds(srv.now)); got != 1 {
 		t.Errorf("after a restart the source has %d users, want 1", got)
 	}
 }

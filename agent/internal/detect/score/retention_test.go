@@ -158,7 +158,7 @@ func TestForgetNameRemovesItsHashes(t *testing.T) {
 	store.save(srv.Scorer)
 	srv.Scorer = store.load(t, srv.cfg)
 
-	users := srv.site.userCount(srv.keys.sourceKey(src), unixSeconds(srv.now))
+	users := srv.localUsers(srv.keys.sourceKey(src), unixSeconds(srv.now))
 	wantEqual(t, "users after ForgetName", users, 0)
 	wantEqual(t, "hashes are stored after ForgetName", storedHasNames(t, srv, store, src), false)
 }

@@ -104,6 +104,8 @@ type Observation struct {
 	// IsFirstOfDay reports that the event is its source's first accepted message or first login of the day, or a login
 	// under a name that is new for the source. Callers that count a source's active days can skip the others.
 	IsFirstOfDay bool
+	// IsNewlyKnown reports that the event has made its source a known sender. Package history sets it.
+	IsNewlyKnown bool
 	// IsFromLocalUser reports that the event is the outbound delivery of a message from a local user.
 	IsFromLocalUser bool
 }

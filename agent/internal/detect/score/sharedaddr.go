@@ -32,7 +32,7 @@ const (
 )
 
 // A sharedAddr holds the evidence that many users or senders share one source, such as a NAT gateway, a load balancer
-// or a forwarder. It covers the current 64-hour period and the previous one, and occupies 96 bytes.
+// or a forwarder. It covers the current 64-hour period and the previous one.
 type sharedAddr struct {
 	key     sourceKey
 	period  uint32 // number of 64-hour periods since the Unix epoch
@@ -44,6 +44,8 @@ type sharedAddr struct {
 	hasLogins bool // the source has had a login
 	isStored  bool // the state file has the entry
 	isUnsaved bool // the entry has changed since it was saved
+
+	peerUsers peerUsers
 
 	// distinctValues holds bitmaps of hashes, by one of the distinct* constants and by currentPeriod or previousPeriod.
 	distinctValues [numDistinctSets][2]sketch.Hashes64
@@ -77,7 +79,10 @@ func (a *sharedAddr) countDistinct(set int) int {
 func (a *sharedAddr) isCurrent(at uint32) bool { return a.period+1 >= at/sharedPeriodSeconds }
 
 // hasManyUsers reports whether many different users log in from the source.
-func (a *sharedAddr) hasManyUsers() bool { return a.countDistinct(distinctUsers) >= minSharedUsers }
+func (a *sharedAddr) hasManyUsers() bool { return a.users() >= minSharedUsers }
+
+// users returns the number of users who log in from the source, on this node or on a peer.
+func (a *sharedAddr) users() int { return max(a.countDistinct(distinctUsers), a.peerUsers.count()) }
 
 // isRelay reports whether the source regularly delivers mail from many sender domains to many recipients.
 func (a *sharedAddr) isRelay() bool {
@@ -98,20 +103,32 @@ func (a *sharedAddr) advanceTo(period uint32) {
 		for i, bitmaps := range a.distinctValues {
 			a.distinctValues[i] = [2]sketch.Hashes64{previousPeriod: bitmaps[currentPeriod]}
 		}
+		a.peerUsers.counts = [2]uint8{previousPeriod: a.peerUsers.counts[currentPeriod]}
 	} else if period > a.period {
 		a.distinctValues = [numDistinctSets][2]sketch.Hashes64{}
+		a.peerUsers = peerUsers{}
 	}
 	a.period = max(a.period, period)
 }
 
 // observe records the user, sender domain or recipient of a successful login, an accepted message or a delivery.
 func (t *sharedAddrTable) observe(k sourceKey, e *maillog.Event, at, now uint32) {
-	isLogin := e.Kind == maillog.AuthSuccess
+	if e.Kind == maillog.Recipient && t.get(k) == nil {
+		return
+	}
+	entry := t.touch(k, e.Kind == maillog.AuthSuccess, at, now)
+
+	before := *entry
+	entry.record(e, at, now)
+	if entry.period != before.period || entry.distinctValues != before.distinctValues {
+		t.markChanged(entry)
+	}
+}
+
+// touch returns the entry of a source that has had a login or accepted mail, and creates it if necessary.
+func (t *sharedAddrTable) touch(k sourceKey, isLogin bool, at, now uint32) *sharedAddr {
 	entry := t.get(k)
 	if entry == nil {
-		if e.Kind == maillog.Recipient {
-			return
-		}
 		entry = t.add(sharedAddr{key: k, period: at / sharedPeriodSeconds, hasLogins: isLogin}, now)
 	}
 
@@ -121,12 +138,7 @@ func (t *sharedAddrTable) observe(k sourceKey, e *maillog.Event, at, now uint32)
 	}
 	t.uses++
 	entry.lastUse = t.uses
-
-	before := *entry
-	entry.record(e, at, now)
-	if entry.period != before.period || entry.distinctValues != before.distinctValues {
-		t.markChanged(entry)
-	}
+	return entry
 }
 
 // record adds the user, sender domain or recipient of an event to the distinct values.

@@ -93,7 +93,7 @@ func (a *sharedAddr) rank(now uint32) uint64 {
 		return uint64(a.lastUse)
 	}
 
-	users := 100 * a.countDistinct(distinctUsers) / minSharedUsers
+	users := 100 * a.users() / minSharedUsers
 	mail := min(
 		100*a.countDistinct(distinctSenders)/minRelaySenders,
 		100*a.countDistinct(distinctRecipients)/minRelayRecipients,

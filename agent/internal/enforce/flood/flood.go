@@ -110,10 +110,9 @@ type controller struct {
 	state  State
 	stats  control.Flood
 
-	holders            string   // the clients that fill the server, if the agent cannot help
-	suspendedNodes     []string // cluster nodes that were suspended when forgetRemoteSenders last checked
-	undetectableReason string   // reason why a flood would not be detected
-	probeNote          string   // reason why the state of the server's processes is unknown
+	holders            string // the clients that fill the server, if the agent cannot help
+	undetectableReason string // reason why a flood would not be detected
+	probeNote          string // reason why the state of the server's processes is unknown
 }
 
 // poll samples the sessions, applies the Detector's decision, and returns the delay until the next poll. idle reports

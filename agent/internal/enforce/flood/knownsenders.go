@@ -3,7 +3,6 @@ package flood
 import (
 	"fmt"
 	"net/netip"
-	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -31,7 +30,6 @@ func (ctl *controller) syncKnownSenders() {
 
 	now := ctl.opts.Table.TrustedNow(time.Now())
 	senders := ctl.opts.History.Senders
-	ctl.forgetRemoteSenders()
 
 	// A source that has lost its exemption is removed, unless it is a known sender too.
 	exempt := ctl.exemptSources(now)
@@ -114,15 +112,4 @@ func (ctl *controller) classify(addr netip.Addr) clientClass {
 		return knownSender
 	}
 	return unknownClient
-}
-
-// forgetRemoteSenders discards all known senders that were learned from peers if a peer has been suspended since the
-// last call. The remaining peers resend their known senders within an hour.
-func (ctl *controller) forgetRemoteSenders() {
-	suspended := ctl.opts.Table.Suspended()
-	isNew := func(name string) bool { return !slices.Contains(ctl.suspendedNodes, name) }
-	if slices.ContainsFunc(suspended, isNew) {
-		ctl.opts.History.Senders.ClearPeerReports()
-	}
-	ctl.suspendedNodes = suspended
 }
