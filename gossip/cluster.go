@@ -140,6 +140,7 @@ type Cluster struct {
 	keyMu      sync.Mutex
 	keys       [][]byte // cluster keys, the active one first
 	sentAlerts []uint32 // see AdvertiseAlerts
+	condition  byte     // see AdvertiseCondition
 
 	metaChangeSignal chan struct{} // signals that this node's metadata changed
 	cancel           context.CancelFunc
@@ -439,6 +440,26 @@ func (c *Cluster) AdvertiseAlerts(alertIDs []uint32) {
 	c.keyMu.Lock()
 	same := c.sentAlerts != nil && slices.Equal(c.sentAlerts, alertIDs)
 	c.sentAlerts = alertIDs
+	c.keyMu.Unlock()
+
+	if !same {
+		c.scheduleMetaUpdate()
+	}
+}
+
+// AdvertiseCondition sets what peers read from [Member.Off] and [Member.HasWarnings].
+func (c *Cluster) AdvertiseCondition(isOff, hasWarnings bool) {
+	var condition byte
+	if isOff {
+		condition |= featureOff
+	}
+	if hasWarnings {
+		condition |= featureWarnings
+	}
+
+	c.keyMu.Lock()
+	same := c.condition == condition
+	c.condition = condition
 	c.keyMu.Unlock()
 
 	if !same {

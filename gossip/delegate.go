@@ -31,6 +31,7 @@ func (c *Cluster) encodeLocalMeta() []byte {
 		keys:         c.keyIDs(),
 		version:      c.opts.Version,
 		sentAlerts:   c.sentAlerts,
+		features:     c.condition,
 	}
 	if c.opts.Query != nil {
 		m.features |= featureQuery

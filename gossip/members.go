@@ -54,6 +54,9 @@ type Member struct {
 	Told []uint32 `json:"told,omitempty"`
 	// DryRun is the member's Options.DryRun. It is always false for releases up to 0.4.0.
 	DryRun bool `json:"dry_run,omitempty"`
+	// Off and HasWarnings come from Cluster.AdvertiseCondition. They are always false for releases up to 0.6.0.
+	Off         bool `json:"off,omitempty"`
+	HasWarnings bool `json:"has_warnings,omitempty"`
 
 	keys           []KeyID
 	activeKeySince time.Time
@@ -432,6 +435,8 @@ func (t *memberTable) snapshot() (list []Member) {
 			activeKeySince: m.activeKeySince,
 			Told:           m.meta.sentAlerts,
 			DryRun:         m.meta.features&featureDryRun != 0,
+			Off:            m.meta.features&featureOff != 0,
+			HasWarnings:    m.meta.features&featureWarnings != 0,
 		}
 
 		for _, k := range m.meta.keys {

@@ -28,6 +28,11 @@ type ClusterStatus struct {
 	// Unmatched lists the reachable peers whose entries differ from this node's or have not been compared yet.
 	Unmatched []string `json:"unmatched,omitempty"`
 
+	Off          []string `json:"off,omitempty"`           // reachable peers whose filtering is switched off
+	DryRun       []string `json:"dry_run,omitempty"`       // reachable peers that are in a dry run
+	Stopped      []string `json:"stopped,omitempty"`       // peers whose agent was stopped
+	WithWarnings []string `json:"with_warnings,omitempty"` // reachable peers whose own status has warnings
+
 	// States maps each peer state, such as alive or failed, to the number of peers in it.
 	States      map[string]int    `json:"states"`
 	ClockOffset float64           `json:"clock_offset"` // seconds by which this node's clock is ahead of its peers
@@ -88,7 +93,9 @@ type Peer struct {
 	// reason: "blocked", or "large_lost" if large datagrams are lost.
 	UDP string `json:"udp,omitempty"`
 	// LagSeconds is the longest time, in seconds, for which one of the peer's entries has been missing on this node.
-	LagSeconds float64 `json:"lag_seconds,omitempty"`
+	LagSeconds  float64 `json:"lag_seconds,omitempty"`
+	Off         bool    `json:"off,omitempty"`          // whether the peer's filtering is switched off
+	HasWarnings bool    `json:"has_warnings,omitempty"` // whether the peer's own status has warnings
 	// DryRun is whether the node is in a dry run. Releases up to 0.4.0 do not report this.
 	DryRun bool `json:"dry_run,omitempty"`
 }

@@ -1,11 +1,13 @@
 package cluster
 
 import (
+	"context"
 	"maps"
 	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/gossip"
 	"github.com/mxshield/mxshield/gossip/replica"
 )
@@ -96,6 +98,8 @@ func describeMember(m gossip.Member) control.Peer {
 		Problem:     m.Problem,
 		UDP:         string(m.UDP),
 		DryRun:      m.DryRun,
+		Off:         m.Off,
+		HasWarnings: m.HasWarnings,
 	}
 }
 
@@ -154,8 +158,8 @@ func replicaCounters(s *replica.Stats) map[string]uint64 {
 	}
 }
 
-// EnforcingPeers returns the names of the peers that are not known to be in a dry run. It includes peers whose agent
-// has failed or stopped, because their filter keeps running.
+// EnforcingPeers returns the names of the peers that are not known to be in a dry run or off. It includes peers whose
+// agent has failed or stopped, because their filter keeps running.
 func (c *Cluster) EnforcingPeers() (names []string) {
 	conn, err := c.Gossip()
 	if err != nil {
@@ -164,11 +168,31 @@ func (c *Cluster) EnforcingPeers() (names []string) {
 
 	for _, m := range conn.Members() {
 		hasFilter := m.State == gossip.Alive || m.State == gossip.Failed || m.State == gossip.Left
-		if hasFilter && !m.Self && !m.DryRun {
+		if hasFilter && !m.Self && !m.DryRun && !m.Off {
 			names = append(names, m.Name)
 		}
 	}
 	return names
+}
+
+// RunAdvertising tells the peers whether filtering is off and whether the status has warnings, until ctx is canceled.
+func (c *Cluster) RunAdvertising(ctx context.Context, isOff func() bool, status func() control.Status) {
+	if c.replica == nil {
+		return
+	}
+
+	const statusInterval = 10 * time.Second // collecting the status takes much longer than isOff
+	hasWarnings := false
+	var nextStatus time.Time
+	task.Every(ctx, time.Second, func(now time.Time) {
+		if !now.Before(nextStatus) {
+			hasWarnings = len(status().Warnings) > 0
+			nextStatus = now.Add(statusInterval)
+		}
+		if conn := c.transport.Gossip.Load(); conn != nil {
+			conn.AdvertiseCondition(isOff(), hasWarnings)
+		}
+	})
 }
 
 // Status adds the cluster section to the agent's status report.
@@ -199,9 +223,19 @@ func (c *Cluster) Status(s *control.Status, warnings map[string]string) {
 			status.Peers++
 			status.States[m.State]++
 		}
-		if m.Suspended {
-			status.Suspended = append(status.Suspended, m.Name)
+
+		isAlive := m.State == string(gossip.Alive)
+		addIf := func(names *[]string, condition bool) {
+			if condition {
+				*names = append(*names, m.Name)
+			}
 		}
+		addIf(&status.Suspended, m.Suspended)
+		addIf(&status.Off, isAlive && m.Off)
+		addIf(&status.DryRun, isAlive && m.DryRun)
+		addIf(&status.Stopped, m.State == string(gossip.Left))
+		addIf(&status.WithWarnings, isAlive && m.HasWarnings)
+
 		status.Learned += m.Entries
 		status.Lag += m.Lag
 	}

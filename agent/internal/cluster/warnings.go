@@ -85,12 +85,17 @@ func addPeerProblems(affected map[string][]string, peer *control.Peer) {
 		addProblem("incompatible", description)
 	case state == gossip.Failed:
 		addProblem("failed", peer.Name+" since "+control.LocalTime(peer.Since))
+	case state == gossip.Left && !peer.DryRun && !peer.Off:
+		addProblem("stopped", peer.Name+" since "+control.LocalTime(peer.Since))
 	case peer.Problem != "":
 		addProblem("problem", fmt.Sprintf("%s: %.200s", peer.Name, peer.Problem))
 	}
 
 	// It may have any number of these.
 	withDetail := func(detail string) string { return peer.Name + " (" + detail + ")" }
+	if peer.Off && peer.State == string(gossip.Alive) {
+		addProblem("off", peer.Name)
+	}
 	if peer.UDP != "" { // the kind of UDP fault
 		addProblem("udp "+peer.UDP, withDetail(peer.Addr))
 	}
@@ -130,6 +135,9 @@ func problemFormats(ports string) map[string]string {
 			"nothing is replicated to or from them until you upgrade the older agent",
 		"failed": "these peers have stopped responding: %s; " +
 			"this node keeps retrying, and they catch up when they return",
+		"stopped": "the agent is stopped on these peers: %s; their filters keep dropping packets, but get no unblocks " +
+			"and give no trials; start the agent there, or see `mxshieldctl manual cluster` to remove the node",
+		"off": "filtering is switched off on these peers: %s; run `mxshieldctl on` there to enforce blocks again",
 		"lag": "blocks and unblocks from these peers have been missing for over a minute: %s; " +
 			"check that " + ports + " is open for TCP and UDP in both directions, " +
 			"and run `mxshieldctl status` on those peers",

@@ -75,6 +75,15 @@ func addPeerRow(table *table, peer *control.Peer) {
 	if peer.UDP != "" { // The field says why UDP does not work.
 		state += ", TCP only"
 	}
+	if peer.DryRun && !peer.Self {
+		state += ", dry run"
+	}
+	if peer.Off && !peer.Self {
+		state += ", OFF"
+	}
+	if peer.HasWarnings && peer.State == "alive" && !peer.Self {
+		state += ", warnings"
+	}
 	if peer.Suspended {
 		state += ", SUSPENDED"
 	}

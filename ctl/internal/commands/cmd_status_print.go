@@ -417,6 +417,13 @@ func (p *statusPrinter) printCluster(cluster *control.ClusterStatus) {
 	items.addIf(cluster.Lag == 0 && len(cluster.Unmatched) > 0, "comparing entries with %s",
 		control.SummarizeNames(cluster.Unmatched))
 	items.addIf(cluster.Lag > 0, "%s missing", hint.Count(cluster.Lag, "entry", "entries"))
+	addPeers := func(state string, names []string) {
+		items.addIf(len(names) > 0, "%s on %s", state, control.SummarizeNames(names))
+	}
+	addPeers("filtering off", cluster.Off)
+	addPeers("dry run", cluster.DryRun)
+	addPeers("agent stopped", cluster.Stopped)
+	addPeers("warnings", cluster.WithWarnings)
 	items.addIf(p.long, "%s from peers", hint.Count(cluster.Learned, "entry", "entries"))
 	p.printItems("cluster", items, "; ")
 	if cluster.Unshared {
