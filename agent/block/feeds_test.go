@@ -109,3 +109,24 @@ func TestDelayedApplyDoesNotRestoreExpiredEntries(t *testing.T) {
 	wantDecidedScope(t, tab, "198.51.100.2", later, ScopeAll)
 	wantKernelScope(t, sink, "198.51.100.2", later, ScopeAll)
 }
+
+func TestCountOmitsExemptPrefixesOfFeed(t *testing.T) {
+	tab := New(Options{Origin: "mx1", Sink: newFakeSink()})
+	feed := FeedList{Name: "drop", Until: t0.Add(24 * time.Hour)}
+	for _, p := range []string{"198.51.100.1", "198.51.100.2", "203.0.113.0/24"} {
+		mustAdd(t, &feed.List, mustPrefix(p))
+	}
+	mustSetFeed(t, tab, feed, t0)
+
+	// The network stays blocked if only one of its addresses is exempt.
+	mustApply(t, tab, manualUnblock("198.51.100.1", t0.Add(time.Hour)), t0)
+	mustApply(t, tab, manualAllow("203.0.113.7", forever), t0)
+	wantEqual(t, "blocks after the unblock", tab.Count(t0).Blocks, 2)
+
+	mustApply(t, tab, manualAllow("198.51.100.0/24", t0.Add(time.Minute)), t0)
+	wantEqual(t, "blocks while the network is allowlisted", tab.Count(t0).Blocks, 1)
+
+	later := t0.Add(2 * time.Minute)
+	tab.Expire(later)
+	wantEqual(t, "blocks after the allowlist entry has expired", tab.Count(later).Blocks, 2)
+}

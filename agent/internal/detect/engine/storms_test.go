@@ -81,3 +81,13 @@ func TestStormIsRecognizedAmongManyClients(t *testing.T) {
 		t.Errorf("50,000 clients left %d counters, want at most %d", n, maxStormCounters)
 	}
 }
+
+func TestStormBlockCountsItsSessionsAsEvents(t *testing.T) {
+	const client = "198.51.100.7"
+	f := newFixture(t)
+	f.hangUp(client, stormLimit)
+
+	if by := f.opts.Table.Decide(singleAddress(addr(client)), f.now).By; by == nil || by.Hits != stormLimit {
+		t.Errorf("the block is %+v, want one with %d events", by, stormLimit)
+	}
+}
