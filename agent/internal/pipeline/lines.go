@@ -158,6 +158,6 @@ func (p *Pipeline) observeEventLocked(line []byte, e *maillog.Event, now time.Ti
 
 	// Keep the line of an offence as evidence for a later block.
 	if p.opts.Scoring.Weights[e.Kind] > 0 || e.Kind == maillog.NoRDNS { // no_rdns is scored without a weight
-		p.opts.History.AddSample(p.opts.Scoring.Block.SourceOf(e.Source), line)
+		p.opts.History.AddSample(p.opts.Scoring.Block.SourceOf(e.Source), maillog.MaskLogin(line, e.Login))
 	}
 }

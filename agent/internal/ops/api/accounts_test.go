@@ -94,12 +94,12 @@ func TestForgetAccountErasesLoginFromEvidence(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
 
-	// A client is blocked for trying ten login names.
+	// A client is blocked for trying ten login names. Its lines have one of them in a field that is not masked.
 	batch := &stream.Batch{Input: "file:/log", ReadTime: time.Now()}
 	for _, name := range strings.Fields("yorick a b c d e f g h i") {
 		line := batch.ReadTime.Format(time.Stamp) + " mx dovecot: imap-login: " +
 			"Disconnected (auth failed, 1 attempts in 2 secs): " +
-			"user=<" + name + ">, method=PLAIN, rip=192.0.2.9, lip=192.0.2.1"
+			"user=<" + name + ">, method=PLAIN, rip=192.0.2.9, lip=192.0.2.1, auth_user=<yorick>"
 		batch.Lines = append(batch.Lines, []byte(line))
 	}
 	agent.Pipeline.Process(batch)

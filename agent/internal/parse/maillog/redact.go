@@ -44,6 +44,32 @@ func Redact(line []byte) string {
 	return text
 }
 
+// MaskLogin returns line with a login name masked wherever it stands as a whole value, as in "user=<bob>". Redact
+// cannot recognize such a name, unless it is an email address. login may be nil, and line is not modified.
+func MaskLogin(line, login []byte) []byte {
+	if len(login) == 0 || contains(login, "@") {
+		return line
+	}
+
+	var out []byte
+	for {
+		before, after, found := bytes.Cut(line, login)
+		out = append(out, before...)
+		if !found {
+			return out
+		}
+
+		startsValue := len(out) > 0 && strings.IndexByte(`<=(:"' `, out[len(out)-1]) >= 0
+		endsValue := len(after) == 0 || strings.IndexByte(">,)]\"' \r\n", after[0]) >= 0
+		if startsValue && endsValue {
+			out = append(out, maskName(login)...)
+		} else {
+			out = append(out, login...)
+		}
+		line = after
+	}
+}
+
 // maskAndEscape returns a copy of line without names, passwords and unprintable characters. It copies one character at
 // a time. A local part is masked afterwards, when its @ is reached, and other secrets when the text before them is.
 func maskAndEscape(line []byte) []byte {

@@ -80,3 +80,19 @@ func FuzzRedact(f *testing.F) {
 		}
 	})
 }
+
+func TestMaskLoginMasksWholeValues(t *testing.T) {
+	for _, tt := range []struct{ line, login, want string }{
+		{"user=<bob>, method=PLAIN", "bob", "user=<b***>, method=PLAIN"},
+		{"535 Incorrect authentication data (set_id=bob)", "bob", "535 Incorrect authentication data (set_id=b***)"},
+		{"LOGIN FAILED, user=bob, ip=[192.0.2.1]", "bob", "LOGIN FAILED, user=b***, ip=[192.0.2.1]"},
+		{"pam(bob,192.0.2.1): failed for user bob", "bob", "pam(b***,192.0.2.1): failed for user b***"},
+		{"imap-login: user=<login>, host=login.example", "login", "imap-login: user=<l***>, host=login.example"},
+		{"user=<bob@example.org>", "bob@example.org", "user=<bob@example.org>"}, // Redact masks it
+		{"user=<>", "", "user=<>"},
+	} {
+		if got := string(MaskLogin([]byte(tt.line), []byte(tt.login))); got != tt.want {
+			t.Errorf("MaskLogin(%q, %q) = %q, want %q", tt.line, tt.login, got, tt.want)
+		}
+	}
+}
