@@ -92,9 +92,11 @@ type simHost struct {
 	unsaved  []simBatch // batches that wait for the disk, oldest first
 
 	onEvidence        func([]EvidenceUpdate)
-	names             uint64              // result of Options.Names
-	knownSenders      []netip.Addr        // this host's own known senders
-	peerKnownSenders  map[netip.Addr]bool // known senders received from peers
+	names             uint64               // result of Options.Names
+	knownSenders      []netip.Addr         // this host's own known senders
+	peerKnownSenders  map[netip.Addr]bool  // known senders received from peers
+	users             []UserCount          // sources from which users log in to this host
+	peerUsers         map[netip.Addr]uint8 // user counts received from peers
 	loginFailures     func() []LoginFailures
 	peerLoginFailures map[string][]LoginFailures
 
@@ -227,6 +229,7 @@ func (h *simHost) start() {
 		HeardKnown:   h.recordKnownSenders,
 		Guessed:      h.loginFailures,
 		HeardGuessed: h.recordLoginFailures,
+		Users:        h.userOptions(),
 	})
 	if err != nil {
 		panic(err)

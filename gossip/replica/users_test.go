@@ -1,0 +1,62 @@
+package replica
+
+import (
+	"net/netip"
+	"testing"
+	"time"
+)
+
+// userOptions returns options that read h.users and write h.peerUsers, which is empty after a start.
+func (h *simHost) userOptions() UserOptions {
+	h.peerUsers = map[netip.Addr]uint8{}
+	return UserOptions{
+		All:    func() []UserCount { return h.users },
+		Forget: func() { clear(h.peerUsers) },
+		Heard: func(list []UserCount, _ bool) {
+			for _, count := range list {
+				h.peerUsers[count.Source] = count.Users
+			}
+		},
+	}
+}
+
+func (h *simHost) wantUsers(t *testing.T, when string, want UserCount) {
+	t.Helper()
+	if got := h.peerUsers[want.Source]; got != want.Users {
+		t.Errorf("%s: %s knows of %d users at %s, want %d", when, h.name, got, want.Source, want.Users)
+	}
+}
+
+func TestUserCountsReachPeersWithinSeconds(t *testing.T) {
+	sim := newSimCluster(3)
+	mx1, mx2, old := sim.hosts[0], sim.hosts[1], sim.hosts[2]
+	office := UserCount{netip.MustParseAddr("2001:db8:7::"), 12}
+	mx1.users = []UserCount{office}
+	old.wireVersion = 4
+
+	sim.startAll()
+	sim.run(5 * time.Second)
+	mx2.wantUsers(t, "after the start", office)
+
+	home := UserCount{netip.MustParseAddr("198.51.100.7"), 1}
+	mx1.node.ShareUsers(home)
+	sim.run(2 * time.Second)
+	mx2.wantUsers(t, "after a login", home)
+
+	old.wantUsers(t, "with protocol version 4", UserCount{Source: home.Source})
+	old.wantAllInputUnderstood(t)
+}
+
+func TestNewKnownSenderReachesPeersWithinSeconds(t *testing.T) {
+	sim := newSimCluster(3)
+	sim.startAll()
+	sim.run(2 * time.Minute)
+
+	sender := netip.MustParseAddr("198.51.100.7")
+	sim.hosts[0].node.ShareKnownSender(sender)
+	sim.run(2 * time.Second)
+
+	for _, peer := range sim.hosts[1:] {
+		peer.wantSenders(t, []netip.Addr{sender})
+	}
+}
