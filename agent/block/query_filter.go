@@ -39,7 +39,7 @@ func (f *queryFilter) matches(rec *record) bool {
 		return false
 	case f.Origin != "" && f.origins.originOf(rec).name != f.Origin:
 		return false
-	case f.All:
+	case f.All, f.Ignored && f.origins.isIgnored(rec):
 		return true
 	}
 	// A Disallow record revokes an allow, and is listed whether or not it is counted.

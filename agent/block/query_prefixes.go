@@ -16,7 +16,7 @@ func (t *Table) Prefixes(q Query, now time.Time) []netip.Prefix {
 
 	var found []prefixKey
 	t.eachMatch(t.newFilter(q, nowUnix), func(id uint32, rec *record) {
-		if q.All || t.decider.isEffective(id, nowUnix) {
+		if q.All || t.decider.isEffective(id, nowUnix) || q.Ignored && t.decider.isOnlyIgnored(rec, nowUnix) {
 			found = append(found, rec.key())
 		}
 	})
@@ -27,4 +27,11 @@ func (t *Table) Prefixes(q Query, now time.Time) []netip.Prefix {
 		list[i] = k.prefix()
 	}
 	return list
+}
+
+// isOnlyIgnored reports whether rec is a block that this node ignores, but that has not ended.
+func (d *decider) isOnlyIgnored(rec *record, nowUnix uint32) bool {
+	origins := d.records.origins
+	hasEnded := rec.isExpired(nowUnix) || rec.stamp <= origins.originOf(rec).voidUpTo
+	return origins.isIgnored(rec) && !hasEnded && d.cancelledBy(rec, d.records.coveringRecords(rec.key())) == noRecord
 }

@@ -133,8 +133,8 @@ func (o *OrderSummary) Add(more *OrderSummary) {
 	o.Known = append(o.Known, more.Known...)
 	o.SkippedKnown = append(o.SkippedKnown, more.SkippedKnown...)
 
-	// Keep the confirmation by the fewest peers.
-	if o.Cluster == nil {
+	// Keep the confirmation by the fewest peers, or one with a warning.
+	if o.Cluster == nil || !o.Cluster.MayDrop() && more.Cluster.MayDrop() {
 		o.Cluster = more.Cluster
 	} else if more.Cluster != nil && more.Cluster.Confirmed < o.Cluster.Confirmed {
 		o.Cluster = more.Cluster
@@ -162,9 +162,9 @@ func handleOrders(agent OrderAgent, r *request) (any, error) {
 		return nil, errClientDisconnected
 	}
 
-	// If the list has an unblock, the response also tells which peers have received it. Other changes do not wait.
-	hasUnblock := slices.ContainsFunc(orders, func(o Order) bool { return o.Kind == block.Clear })
-	if !hasUnblock {
+	// If the list can end a block, the response also tells which peers have applied it. Other changes do not wait.
+	canEndBlock := func(o Order) bool { return o.Kind == block.Clear || o.Kind == block.Allow }
+	if !slices.ContainsFunc(orders, canEndBlock) {
 		return agent.Orders(r.actor(), orders)
 	}
 

@@ -67,6 +67,8 @@ type Answer struct {
 	PeersSearched    []string `json:"peers_searched,omitempty"`     // peers whose logs were searched for a domain
 	PeersNotSearched []string `json:"peers_not_searched,omitempty"` // peers that could not respond to the log search
 
+	Nodes []NodeReport `json:"nodes,omitempty"` // which of the senders each peer blocks
+
 	Passes string    `json:"passes,omitempty"` // why blocks are currently not enforced; empty if they are
 	LetIn  time.Time `json:"let_in,omitzero"`  // when the sender was unblocked, if no mail has arrived since
 	Notes  []string  `json:"notes,omitempty"`  // caveats and additional information
@@ -85,6 +87,8 @@ type AskSender struct {
 	// which does not prove that it is authorized to. The value login means that the queried account logs in from it.
 	Known   []string `json:"known"`
 	Blocked bool     `json:"blocked"` // whether a block applies to the sender
+	// BlockedOn lists the peers that drop the packets of a sender that this node does not block.
+	BlockedOn []string `json:"blocked_on,omitempty"`
 	// Undo is the command that unblocks the sender. API clients can send the sender's prefix to POST /v1/unblock
 	// instead.
 	Undo string `json:"undo,omitempty"`

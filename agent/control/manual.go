@@ -31,7 +31,7 @@ type Done struct {
 	Senders []Sender       `json:"senders,omitempty"` // DNS-based allowlist entries that were added or removed
 	Total   int            `json:"total,omitempty"`   // number of blocks that a bulk unblock lifted or would lift
 
-	Cluster *Confirmation `json:"cluster,omitempty"` // which peers confirmed an unblock; nil without a cluster
+	Cluster *Confirmation `json:"cluster,omitempty"` // which peers applied an unblock or allow; nil without a cluster
 }
 
 const (
@@ -73,21 +73,28 @@ func handleAllow(agent Agent, r *request, body BlockRequest) (any, error) {
 	if IsName(body.Prefix) {
 		return allowName(agent, r, body)
 	}
-	return addEntry(agent.Allow, r, body)
+
+	var done Done
+	confirmation, err := r.applyAndConfirm(func() (err error) {
+		done, err = addEntry(agent.Allow, r, body)
+		return err
+	})
+	done.Cluster = confirmation
+	return done, err
 }
 
 // An addFunc is Agent.Block or Agent.Allow.
 type addFunc func(actor string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error)
 
 // addEntry parses a request for a block or an allowlist entry, and passes it to add.
-func addEntry(add addFunc, r *request, body BlockRequest) (any, error) {
+func addEntry(add addFunc, r *request, body BlockRequest) (Done, error) {
 	prefix, err := parsePrefix(body.Prefix)
 	if err != nil {
-		return nil, err
+		return Done{}, err
 	}
 	d, forever, err := parseEntryOptions(body.For, body.Reason)
 	if err != nil {
-		return nil, err
+		return Done{}, err
 	}
 
 	result, err := add(r.actor(), prefix, d, forever, body.Reason)

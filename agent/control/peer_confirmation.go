@@ -1,34 +1,129 @@
 package control
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
-// A ConfirmAgent is an [Agent] that finds out which peers have received a change.
+// A ConfirmAgent is an [Agent] that finds out which peers have applied a change.
 type ConfirmAgent interface {
-	// Confirm calls change, and then waits up to a few seconds for the peers to confirm that they received it. The
+	// Confirm calls change, and then waits up to a few seconds for the peers to confirm that they applied it. The
 	// result is nil if there is no cluster.
 	Confirm(ctx context.Context, change func() error) (*Confirmation, error)
 }
 
-// Confirmation reports which peers have confirmed that they received a change.
-type Confirmation struct {
-	Confirmed   int      `json:"confirmed"`             // number of peers that confirmed the change
-	Unconfirmed []string `json:"unconfirmed,omitempty"` // peers that did not confirm, including those that are down
+// A peerCounter is an [Agent] that finds the blocks that remain on its peers after a bulk unblock.
+type peerCounter interface {
+	// AddRemaining adds the peers with blocks that match q to c, which may be nil, and returns the result.
+	AddRemaining(ctx context.Context, c *Confirmation, q block.Query) *Confirmation
 }
+
+// Confirmation reports which peers have confirmed that they applied an unblock or an allowlist entry.
+type Confirmation struct {
+	// Confirmed is the number of peers that applied the change. Releases up to 0.6.0 confirm only that they received it.
+	Confirmed   int      `json:"confirmed"`
+	Unconfirmed []string `json:"unconfirmed,omitempty"` // peers that did not confirm, including those that are down
+
+	Nodes []NodeChange `json:"nodes,omitempty"` // what the change did on each peer
+}
+
+// NodeChange describes what an unblock or an allowlist entry did on one peer.
+type NodeChange struct {
+	Node         string        `json:"node"`                    // name of the peer
+	Removed      []block.Entry `json:"removed,omitempty"`       // the first blocks that the change ended or overrode
+	RemovedTotal int           `json:"removed_total,omitempty"` // number of these blocks, including those not listed
+
+	Caveat  string `json:"caveat,omitempty"`   // a clause about the peer, such as why it did not apply the change
+	MayDrop bool   `json:"may_drop,omitempty"` // whether the peer may still drop the packets of a client in the change
+}
+
+// MayDrop reports whether a peer may still drop the packets of a client in the change. c may be nil.
+func (c *Confirmation) MayDrop() bool {
+	if c == nil {
+		return false
+	}
+	if c.Nodes == nil { // from an agent up to release 0.6.0
+		return len(c.Unconfirmed) > 0
+	}
+	return slices.ContainsFunc(c.Nodes, func(n NodeChange) bool { return n.MayDrop })
+}
+
+// notReplicated is the caveat about a peer that has not responded.
+const notReplicated = "where the block may remain until the change is replicated (see `mxshieldctl peers`)"
 
 // String returns the confirmation as a sentence, such as "confirmed by 2 of 2 peers".
 func (c *Confirmation) String() string {
+	caveats := map[string]string{}
+	for _, node := range c.Nodes {
+		caveats[node.Node] = node.Caveat
+	}
+
+	var unconfirmed, confirmed nodeGroups
+	for _, name := range c.Unconfirmed {
+		unconfirmed.add(cmp.Or(caveats[name], notReplicated), name)
+	}
+	for _, node := range c.Nodes {
+		if node.Caveat != "" && !slices.Contains(c.Unconfirmed, node.Node) {
+			confirmed.add(node.Caveat, node.Node)
+		}
+	}
+
 	total := c.Confirmed + len(c.Unconfirmed)
 	text := fmt.Sprintf("confirmed by %d of %s", c.Confirmed, hint.Count(total, "peer", "peers"))
-	if len(c.Unconfirmed) == 0 {
-		return text
+	for _, group := range unconfirmed {
+		text += "; NOT confirmed by " + SummarizeNames(group.nodes) + ", " + group.text
 	}
-	return text + "; NOT confirmed by " + SummarizeNames(c.Unconfirmed) +
-		", where the block may remain until the change is replicated (see `mxshieldctl peers`)"
+	for _, group := range confirmed {
+		text += "; received by " + SummarizeNames(group.nodes) + ", " + group.text
+	}
+	return text
+}
+
+// nodeGroups collects the nodes to which the same text applies, in the order in which the texts were first added.
+type nodeGroups []nodeGroup
+
+type nodeGroup struct {
+	text  string
+	nodes []string
+}
+
+func (groups *nodeGroups) add(text, node string) {
+	i := slices.IndexFunc(*groups, func(g nodeGroup) bool { return g.text == text })
+	if i < 0 {
+		i = len(*groups)
+		*groups = append(*groups, nodeGroup{text: text})
+	}
+	(*groups)[i].nodes = append((*groups)[i].nodes, node)
+}
+
+// Removals returns a line for each set of blocks that the change removed on peers, such as "on mx2, mx3: removed the
+// block of 192.0.2.7 (dictionary attack)".
+func (c *Confirmation) Removals() (lines []string) {
+	var groups nodeGroups
+	for _, node := range c.Nodes {
+		var blocks []string
+		for _, b := range node.Removed {
+			blocks = append(blocks, fmt.Sprintf("%s (%s)", ShortPrefix(b.Prefix), DescribeCause(b.Cause)))
+		}
+		blocks = slices.Compact(slices.Sorted(slices.Values(blocks))) // several nodes may have blocked a client
+
+		switch {
+		case node.RemovedTotal > len(node.Removed):
+			groups.add(hint.Count(node.RemovedTotal, "block", "blocks"), node.Node)
+		case len(blocks) > 0:
+			groups.add("the block of "+hint.JoinWithAnd(blocks), node.Node)
+		}
+	}
+
+	for _, group := range groups {
+		lines = append(lines, "on "+SummarizeNames(group.nodes)+": removed "+group.text)
+	}
+	return lines
 }
 
 // SummarizeNames joins the first five names and appends a count of the rest.

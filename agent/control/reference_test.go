@@ -47,7 +47,10 @@ var routeDocs = []routeDoc{
 		"GET /v1/groups", "by sort " + listParams, nil, Groups{},
 		"Count blocks by `net`, `as`, `country` or `cause`, sorted by `blocks`, `drops` or `senders`.",
 	},
-	{"GET /v1/why", "prefix", nil, Why{}, "Explain whether and why an IP address or network is blocked."},
+	{
+		"GET /v1/why", "prefix local", nil, Why{},
+		"Explain whether, why and on which nodes an IP address or network is blocked. With `local=1`, ask no peer.",
+	},
 	{
 		"POST /v1/ask", "", AskRequest{}, Answer{},
 		"Diagnose missing mail or failed logins from a domain, an email address, " +

@@ -83,15 +83,26 @@ func (r *UnblockRequest) gracePeriod() (time.Duration, error) {
 }
 
 func handleUnblock(_ Agent, r *request, body UnblockRequest) (any, error) {
-	if body.Count { // nothing changes, so the peers have nothing to confirm
-		return r.server.unblock(r.actor(), &body)
-	}
-
 	var done Done
-	confirmation, err := r.applyAndConfirm(func() (err error) {
+	var confirmation *Confirmation
+	unblock := func() (err error) {
 		done, err = r.server.unblock(r.actor(), &body)
 		return err
-	})
+	}
+
+	var err error
+	if body.Count { // nothing changes, so the peers have nothing to confirm
+		err = unblock()
+	} else {
+		confirmation, err = r.applyAndConfirm(unblock)
+	}
+
+	// A peer may have matching blocks that this node lacks.
+	isFinal := !body.Count || done.Total == 0
+	if counter, ok := r.server.agent.(peerCounter); ok && err == nil && body.isBulk() && isFinal {
+		query, _ := body.query() // it has been checked
+		confirmation = counter.AddRemaining(r.Context(), confirmation, query)
+	}
 	done.Cluster = confirmation
 	return done, err
 }
@@ -225,14 +236,23 @@ func (s *Server) unblockAll(actor string, req *UnblockRequest, gracePeriod time.
 		return Done{}, badRequest("all cannot be combined with cause or since", "use either all, or cause and since")
 	}
 
-	query := block.Query{Since: req.Since}
-	if req.Cause != "" {
-		if err := query.Cause.UnmarshalText([]byte(req.Cause)); err != nil || query.Cause == block.NoCause {
-			return Done{}, badRequest(fmt.Sprintf("unknown cause %.40q", req.Cause),
+	query, err := req.query()
+	if err != nil {
+		return Done{}, err
+	}
+	n, err := agent.UnblockAll(actor, query, gracePeriod, req.Reason, req.Count)
+	return Done{Total: n}, err
+}
+
+// query returns the blocks that a bulk request selects. An unblock is for all nodes, so they include those that only
+// this node ignores.
+func (r *UnblockRequest) query() (block.Query, error) {
+	query := block.Query{Since: r.Since, Ignored: true}
+	if r.Cause != "" {
+		if err := query.Cause.UnmarshalText([]byte(r.Cause)); err != nil || query.Cause == block.NoCause {
+			return query, badRequest(fmt.Sprintf("unknown cause %.40q", r.Cause),
 				"run `mxshieldctl list` to see the causes of current blocks")
 		}
 	}
-
-	n, err := agent.UnblockAll(actor, query, gracePeriod, req.Reason, req.Count)
-	return Done{Total: n}, err
+	return query, nil
 }

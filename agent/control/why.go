@@ -53,6 +53,14 @@ type Why struct {
 	// Unshared is set if the peers do not have the block, because this node made it with `cluster.share_blocks: false`.
 	Unshared bool `json:"unshared,omitempty"`
 
+	// Summary is the decision for the whole cluster as text, whereas `words` is about this node. It is empty without
+	// peers.
+	Summary string `json:"summary,omitempty"`
+	// Nodes has the answer of each peer, unless the parameter `local` was given.
+	Nodes []NodeReport `json:"nodes,omitempty"`
+	// FailedLogins lists up to 20 accounts under which logins have recently failed from the client, on any node.
+	FailedLogins []FailedLogin `json:"failed_logins,omitempty"`
+
 	// Shortened is why a new installation shortened the block; set only by releases up to 0.4.0.
 	Shortened string `json:"shortened,omitempty"`
 }
@@ -134,6 +142,9 @@ func handleWhy(agent Agent, r *request) (any, error) {
 	prefix, err := parsePrefix(r.URL.Query().Get("prefix"))
 	if err != nil {
 		return nil, err
+	}
+	if explainer, ok := agent.(clusterExplainer); ok && !r.URL.Query().Has("local") {
+		return explainer.WhyInCluster(r.Context(), prefix)
 	}
 	return agent.Why(prefix)
 }

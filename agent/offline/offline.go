@@ -100,6 +100,15 @@ func (a *Agent) Close() {
 	}
 }
 
+// IsClustered reports whether the agent was a node of a cluster when it last ran.
+func (a *Agent) IsClustered() bool {
+	if a.state == nil {
+		return false
+	}
+	replication, _ := a.state.ComponentState(store.ReplicaKey) // nil on error
+	return replication != nil
+}
+
 // maxLoadAttempts limits how often the state file is read again because it changed during the read, which happens when
 // an agent starts or resumes.
 const maxLoadAttempts = 5

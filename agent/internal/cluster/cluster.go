@@ -34,9 +34,6 @@ import (
 )
 
 const (
-	// ReplicaKey is the state file key under which the replication state is stored.
-	ReplicaKey = "replica"
-
 	tickInterval = 250 * time.Millisecond // interval between calls of replica.Tick
 	// publishDelay is the minimum time between two batches of new entries that are sent to the peers.
 	publishDelay = 25 * time.Millisecond
@@ -102,7 +99,7 @@ func New(opts Options) (*Cluster, error) {
 	}
 	if c.cfg == nil {
 		// Delete the saved replication state and members, which would be stale if this node later joined a cluster.
-		c.state.Delete(ReplicaKey)
+		c.state.Delete(store.ReplicaKey)
 		c.state.Delete(membersKey)
 		return c, nil
 	}
@@ -111,7 +108,7 @@ func New(opts Options) (*Cluster, error) {
 	c.membersSignal = wake.New()
 	c.loadMembers()
 
-	saved := c.state.TakePersistedValue(ReplicaKey)
+	saved := c.state.TakePersistedValue(store.ReplicaKey)
 	replicaOpts := c.replicaOptions(saved)
 	var err error
 	c.replica, err = replica.New(replicaOpts)
@@ -125,7 +122,7 @@ func New(opts Options) (*Cluster, error) {
 		return nil, err
 	}
 
-	c.state.Register(ReplicaKey, c.changedState)
+	c.state.Register(store.ReplicaKey, c.changedState)
 	return c, nil
 }
 

@@ -1,15 +1,23 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"slices"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/gossip"
+	"github.com/mxshield/mxshield/gossip/replica"
 )
 
-// This file lets a command such as `mxshieldctl unblock` tell the operator whether the change has reached all nodes.
+// This file lets a command such as `mxshieldctl unblock` tell the operator what the change has done on each node. It
+// waits until the peers have received the entries, and then asks each of them for the effects.
 
 // Confirm waits at most confirmTimeout for the peers to acknowledge a change. The interval at which it polls them
 // doubles from minConfirmInterval to maxConfirmInterval.
@@ -20,7 +28,7 @@ const (
 )
 
 // Confirm calls change, which modifies the block table, and waits up to confirmTimeout until all live peers have
-// acknowledged the new entries. The result is nil if change fails or creates no entry, or if there is no cluster.
+// received the new entries. The result is nil if change fails or creates no entry, or if there is no cluster.
 // Confirm implements control.ConfirmAgent.
 func (c *Cluster) Confirm(ctx context.Context, change func() error) (*control.Confirmation, error) {
 	if c.replica == nil {
@@ -29,6 +37,7 @@ func (c *Cluster) Confirm(ctx context.Context, change func() error) (*control.Co
 
 	// The entries of the change are those that this node creates between the two positions.
 	before := c.replica.Position()
+	firstEpoch, lastSeqBefore := c.opts.Table.LastSeq()
 	if err := change(); err != nil {
 		return nil, err
 	}
@@ -37,6 +46,84 @@ func (c *Cluster) Confirm(ctx context.Context, change func() error) (*control.Co
 		return nil, nil
 	}
 
+	entries := LogRange{First: lastSeqBefore + 1}
+	entries.Epoch, entries.Last = c.opts.Table.LastSeq()
+	if entries.Epoch != firstEpoch { // the numbering has restarted
+		entries.First = 1
+	}
+
+	received := c.awaitReceipts(ctx, before, after)
+	replies := c.askOnly(ctx, received, BlockRequest{Change: &entries})
+	passing := c.passingPeers()
+
+	result := &control.Confirmation{Nodes: []control.NodeChange{}}
+	for _, name := range c.PeerNames() {
+		// A peer that is down or cut off has no reply.
+		change := control.NodeChange{Node: name, MayDrop: !slices.Contains(passing, name)}
+		isConfirmed := false
+		if i := slices.Index(received, name); i >= 0 {
+			change, isConfirmed = describeChange(&replies[i])
+		}
+
+		result.Nodes = append(result.Nodes, change)
+		if isConfirmed {
+			result.Confirmed++
+		} else {
+			result.Unconfirmed = append(result.Unconfirmed, name)
+		}
+	}
+	return result, nil
+}
+
+// describeChange returns what a change has done on a peer that has received it, and whether that counts as confirmed.
+func describeChange(reply *Reply) (change control.NodeChange, isConfirmed bool) {
+	change = control.NodeChange{Node: reply.Node, Removed: reply.Removed, RemovedTotal: reply.RemovedTotal}
+	switch {
+	case errors.Is(reply.Err, gossip.ErrUnsupported):
+		change.Caveat = "where an older release cannot tell whether it has applied the change"
+		return change, true
+	case reply.Err != nil:
+		change.Caveat = fmt.Sprintf("where the change has arrived, but its effect is unknown (%v)", reply.Err)
+		change.MayDrop = true
+		return change, false
+	}
+
+	change.MayDrop = reply.Remaining > 0 && reply.Passes == ""
+	change.Caveat = reply.Ignores
+	if reply.Ignores == "" && reply.Remaining > 0 {
+		change.Caveat = describeRemaining(reply.Remaining)
+	}
+	return change, reply.Ignores == ""
+}
+
+func describeRemaining(n int) string {
+	return "where " + hint.Count(n, "block still applies", "blocks still apply") + "; run `mxshieldctl list` there"
+}
+
+// AddRemaining adds the peers with blocks that match q to the confirmation of a bulk unblock, which may be nil.
+func (c *Cluster) AddRemaining(ctx context.Context, result *control.Confirmation, q block.Query) *control.Confirmation {
+	for _, reply := range c.Ask(ctx, BlockRequest{Matching: &BlockFilter{Cause: q.Cause, Since: q.Since}}) {
+		if reply.Remaining == 0 {
+			continue
+		}
+
+		result = cmp.Or(result, new(control.Confirmation))
+		i := slices.IndexFunc(result.Nodes, func(n control.NodeChange) bool { return n.Node == reply.Node })
+		if i < 0 {
+			i = len(result.Nodes)
+			result.Nodes = append(result.Nodes, control.NodeChange{Node: reply.Node})
+			result.Unconfirmed = append(result.Unconfirmed, reply.Node)
+		}
+
+		change := &result.Nodes[i]
+		change.Caveat = cmp.Or(change.Caveat, describeRemaining(reply.Remaining))
+		change.MayDrop = change.MayDrop || reply.Passes == ""
+	}
+	return result
+}
+
+// awaitReceipts sends the entries between two positions, and returns the peers that have received them in time.
+func (c *Cluster) awaitReceipts(ctx context.Context, before, after replica.Position) []string {
 	// Send them at once. Each call of Confirmed asks the remaining peers again.
 	c.replica.Flush(time.Now())
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
@@ -48,15 +135,19 @@ func (c *Cluster) Confirm(ctx context.Context, change func() error) (*control.Co
 		pause = min(2*pause, maxConfirmInterval)
 		confirmed = c.replica.Confirmed(before, after)
 	}
+	return confirmed
+}
 
-	// A peer that is down counts as unconfirmed too.
-	result := &control.Confirmation{Confirmed: len(confirmed)}
-	for _, name := range c.PeerNames() {
-		if !slices.Contains(confirmed, name) {
-			result.Unconfirmed = append(result.Unconfirmed, name)
+// passingPeers returns the peers that have last said that they are in a dry run or off.
+func (c *Cluster) passingPeers() (names []string) {
+	if conn := c.transport.Gossip.Load(); conn != nil {
+		for _, m := range conn.Members() {
+			if m.DryRun || m.Off {
+				names = append(names, m.Name)
+			}
 		}
 	}
-	return result, nil
+	return names
 }
 
 // PeerNames returns the names of all peers, alive or not. While this node is not connected, it returns the configured

@@ -107,6 +107,9 @@ func (r *Reader) History(p netip.Prefix, limit int) ([]Audit, error) {
 	return list, firstErr
 }
 
+// ReplicaKey is the name under which a node of a cluster stores its replication state.
+const ReplicaKey = "replica"
+
 // ComponentState returns the value that a component of the agent has stored under name, or nil if there is none.
 func (r *Reader) ComponentState(name string) (value []byte, err error) {
 	return r.get(bucketExtra, name)

@@ -1,6 +1,7 @@
 package commands
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -60,8 +61,15 @@ func (c *ctl) requireAddrs(ctx context.Context, command string, args []string) (
 		case command == "allow add" && control.IsName(arg): // such as spf:example.org
 			help := fmt.Sprintf("run `mxshieldctl allow add %.80s`", arg)
 			return nil, newUsageError(help, "%.80q is a DNS-based entry and must be added in a separate command", arg)
+		case command == "unblock" && strings.Contains(arg, "@"):
+			help := cmp.Or(c.suggestUnblock(ctx, arg),
+				fmt.Sprintf("run `mxshieldctl why %.80s` to find its IP addresses", quoteShellWord(arg)))
+			return nil, newUsageError(help, "%.80q is an email address, not an IP address", arg)
 		case isDomainName(arg):
 			help := fmt.Sprintf("run `mxshieldctl why %s` to find the IP addresses that send its mail", arg)
+			if command == "unblock" {
+				help = cmp.Or(c.suggestUnblock(ctx, arg), help)
+			}
 			if found, err := c.resolve(ctx, arg); err == nil {
 				help += fmt.Sprintf("; to use the IP addresses that it resolves to now, run `mxshieldctl %s %s`",
 					command, strings.Join(found, " "))
@@ -71,6 +79,28 @@ func (c *ctl) requireAddrs(ctx context.Context, command string, args []string) (
 		addrs = append(addrs, arg)
 	}
 	return addrs, nil
+}
+
+// suggestUnblock returns a hint with the blocked addresses that `why` finds for a name, or "" if there are none.
+func (c *ctl) suggestUnblock(ctx context.Context, name string) string {
+	answer, err := c.diagnose(ctx, name)
+	if err != nil || answer == nil {
+		return ""
+	}
+
+	var blocked []string
+	for _, sender := range answer.Senders {
+		if sender.Undo != "" {
+			blocked = append(blocked, control.ShortPrefix(sender.Prefix))
+		}
+	}
+	if len(blocked) == 0 {
+		return ""
+	}
+
+	const maxShown = 10
+	return fmt.Sprintf("check its blocked IP addresses with `mxshieldctl why %s`, and run `mxshieldctl unblock %s`",
+		quoteShellWord(name), strings.Join(blocked[:min(len(blocked), maxShown)], " "))
 }
 
 // isDomainName reports whether s looks like a fully qualified domain name.

@@ -7,9 +7,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
@@ -18,7 +20,8 @@ import (
 func TestOnlyReadOnlyCommandsAcceptHostNames(t *testing.T) {
 	var output bytes.Buffer
 	c := &ctl{
-		terminal: &terminal{err: &output},
+		terminal:    &terminal{err: &output},
+		agentClient: &agentClient{client: control.NewClient(serveAgent(t, newFakeAgent()), time.Minute)},
 		resolve: func(_ context.Context, name string) ([]string, error) {
 			if name == "mail.example.org" {
 				return []string{"192.0.2.7", "2001:db8::7"}, nil
@@ -75,4 +78,13 @@ func TestOnlyReadOnlyCommandsAcceptHostNames(t *testing.T) {
 	if want := "run `mxshieldctl why x.y`"; !strings.HasPrefix(hint.Of(err), want) {
 		t.Errorf("an unknown name gives the error %v with the hint %q, want the prefix %q", err, hint.Of(err), want)
 	}
+}
+
+func TestUnblockOfNameSuggestsBlockedAddresses(t *testing.T) {
+	got := runCommandLine(t, serveAgent(t, newFakeAgent()), "unblock anna@partner.example")
+
+	if got.code != exitUsage {
+		t.Errorf("exit code %d, want %d", got.code, exitUsage)
+	}
+	wantContains(t, "error", got.stderr, "run `mxshieldctl unblock 198.18.0.1`")
 }

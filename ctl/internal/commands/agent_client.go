@@ -280,15 +280,20 @@ func offlineCaveat(offlineAgent *offline.Agent, isChange bool) string {
 	switch {
 	case isChange:
 		return "the change is queued until the agent starts; " +
-			"unblocks and allowlist entries take effect now, but new blocks do not"
+			"unblocks and allowlist entries take effect now on this host, but new blocks do not"
 	case offlineAgent.Saved.IsZero():
 		return fmt.Sprintf("the state file cannot be read (%v), so only the blocks in the eBPF filter are shown",
 			offlineAgent.Trouble)
 	case offlineAgent.Trouble != nil:
 		return "showing the readable part of the damaged state file and the blocks in the eBPF filter"
 	}
-	return fmt.Sprintf("showing the state saved at %s and the blocks in the eBPF filter",
+
+	text := fmt.Sprintf("showing the state saved at %s and the blocks in the eBPF filter",
 		formatTime(offlineAgent.Saved))
+	if offlineAgent.IsClustered() {
+		text += "; the other nodes were not asked"
+	}
+	return text
 }
 
 // wrapOfflineError combines the agent's connection error with an error from opening the offline state. If the latter is

@@ -2,7 +2,6 @@ package commands
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -88,7 +87,7 @@ func (c *ctl) runBulkChange(cmd *cli.Context, command string, kind block.Kind, d
 			return err
 		}
 	}
-	return c.sendOrders(cmd.Context, body.Bytes(), pastTenseByKind[kind])
+	return c.sendOrders(cmd, body.Bytes(), pastTenseByKind[kind])
 }
 
 // pastTenseByKind maps each kind of entry to the verb that is printed after the change, such as "blocked".
@@ -178,7 +177,8 @@ const maxOrdersPerRequest = 100_000
 
 // sendOrders sends block, allow or unblock requests to the agent in batches and prints a summary. body has one JSON
 // control.Order per line. verb describes the change in the summary, for example "blocked".
-func (c *ctl) sendOrders(ctx context.Context, body []byte, verb string) error {
+func (c *ctl) sendOrders(cmd *cli.Context, body []byte, verb string) error {
+	ctx := cmd.Context
 	var summary control.OrderSummary
 	orders := slices.Collect(bytes.Lines(body))
 	for batch := range slices.Chunk(orders, maxOrdersPerRequest) {
@@ -198,7 +198,7 @@ func (c *ctl) sendOrders(ctx context.Context, body []byte, verb string) error {
 	if summary.Refused > 0 { // Why has the reasons for the rejections.
 		return newRejectedError(summary.Why[0].Hint, "%s rejected", formatPrefixCount(summary.Refused))
 	}
-	return nil
+	return c.checkPeersApplied(cmd, summary.Cluster)
 }
 
 // printOrderSummary prints a line such as "12 prefixes unblocked, 9 blocks removed", followed by an indented line for

@@ -34,7 +34,7 @@ func accountsCommand(c *ctl) *cli.Command {
 				ArgsUsage: "LOGIN",
 				Action: checkArgs("accounts forget LOGIN", func(cmd *cli.Context) error {
 					req := control.AccountRequest{Login: cmd.Args().First()}
-					return c.postChange(cmd.Context, "/v1/accounts/forget", req)
+					return c.postChange(cmd, "/v1/accounts/forget", req)
 				}),
 			},
 			accountsQueueCommand(c),

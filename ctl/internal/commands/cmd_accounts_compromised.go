@@ -46,7 +46,7 @@ func (c *ctl) clearAccount(cmd *cli.Context) error {
 	}
 
 	req := control.ClearRequest{Login: cmd.Args().First(), WasHim: falsePositive} // WasHim: the owner sent it
-	return c.postChange(cmd.Context, "/v1/accounts/clear", req)
+	return c.postChange(cmd, "/v1/accounts/clear", req)
 }
 
 // accountsQueueCommand returns the `accounts queue` command, which prints the queue IDs of suspect messages as input

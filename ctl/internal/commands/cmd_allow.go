@@ -35,7 +35,7 @@ func allowCommand(c *ctl) *cli.Command {
 					"domain:example.org (clients whose FCrDNS name is in\n" +
 					"the domain) or host:home.example.org (the host's current IP addresses). " +
 					"DNS-based entries apply only to this node.",
-				Flags:  []cli.Flag{durationFlag, reasonFlag, fileFlag},
+				Flags:  []cli.Flag{durationFlag, reasonFlag, fileFlag, exitCodeFlag},
 				Action: c.addAllow,
 			},
 			{
@@ -44,7 +44,7 @@ func allowCommand(c *ctl) *cli.Command {
 				ArgsUsage: "PREFIX|NAME",
 				Action: checkArgs("allow remove PREFIX|NAME", func(cmd *cli.Context) error {
 					req := control.BlockRequest{Prefix: trimBrackets(cmd.Args().First())}
-					return c.postChange(cmd.Context, "/v1/disallow", req)
+					return c.postChange(cmd, "/v1/disallow", req)
 				}),
 			},
 			{
@@ -77,7 +77,7 @@ func (c *ctl) addAllow(cmd *cli.Context) error {
 	}
 
 	req := control.BlockRequest{Prefix: entry, For: cmd.String("for"), Reason: cmd.String("reason")}
-	return c.postChange(cmd.Context, "/v1/allow", req)
+	return c.postChange(cmd, "/v1/allow", req)
 }
 
 // printNameRemoved prints the result of removing a DNS-based entry.

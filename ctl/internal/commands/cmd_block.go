@@ -73,7 +73,7 @@ func (c *ctl) blockSinglePrefix(cmd *cli.Context) error {
 	if !c.confirmNetworkBlock(cmd, req.Prefix) {
 		return nil
 	}
-	return c.postChange(cmd.Context, "/v1/block", req)
+	return c.postChange(cmd, "/v1/block", req)
 }
 
 // blockAS implements `block --as`, which blocks all networks of an autonomous system (AS).

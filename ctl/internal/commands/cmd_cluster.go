@@ -125,31 +125,6 @@ var clusterErrorCounters = []struct{ key, singular, plural, outcome string }{
 	{"evidence_dropped", "evidence record", "evidence records", "dropped"},
 }
 
-func originCommand(c *ctl) *cli.Command {
-	subcommand := func(name, usage string) *cli.Command {
-		return &cli.Command{
-			Name:      name,
-			Usage:     usage,
-			ArgsUsage: "NODE",
-			Action: checkArgs("origin "+name+" NODE", func(cmd *cli.Context) error {
-				req := control.OriginRequest{Do: name, Node: cmd.Args().First()}
-				return c.postChange(cmd.Context, "/v1/origin", req)
-			}),
-		}
-	}
-
-	return &cli.Command{
-		Name:  "origin",
-		Usage: "suspend, resume or undo the blocks and allowlist entries of a peer",
-		Subcommands: []*cli.Command{
-			subcommand("suspend", "ignore a peer's entries on this node until `origin resume`"),
-			subcommand("resume", "apply a suspended peer's entries again"),
-			subcommand("clear", "undo all blocks, unblocks and allowlist entries that a node has created, "+
-				"on all nodes"),
-		},
-	}
-}
-
 func clusterCommand(c *ctl) *cli.Command {
 	return &cli.Command{
 		Name:  "cluster",
@@ -190,7 +165,7 @@ func addKeyCommand(c *ctl) *cli.Command {
 			if err != nil {
 				return err
 			}
-			return c.postChange(cmd.Context, "/v1/cluster/key", control.KeyRequest{Do: "add", Key: key})
+			return c.postChange(cmd, "/v1/cluster/key", control.KeyRequest{Do: "add", Key: key})
 		}),
 	}
 }
@@ -204,7 +179,7 @@ func changeKeyCommand(c *ctl, name, usage string) *cli.Command {
 		Flags:     []cli.Flag{boolFlag("force", "proceed even if a peer may become unreachable")},
 		Action: checkArgs("cluster key "+name+" ID [--force]", func(cmd *cli.Context) error {
 			req := control.KeyRequest{Do: name, ID: cmd.Args().First(), Force: cmd.Bool("force")}
-			return c.postChange(cmd.Context, "/v1/cluster/key", req)
+			return c.postChange(cmd, "/v1/cluster/key", req)
 		}),
 	}
 }

@@ -105,7 +105,7 @@ func (c *ctl) runImport(cmd *cli.Context) error {
 		return newUsageError("create the file with `mxshieldctl export`", "%s contains no entries", path)
 	}
 
-	return c.sendOrders(cmd.Context, orders, "imported")
+	return c.sendOrders(cmd, orders, "imported")
 }
 
 // maxImportEntries limits the entries of an import, which are held in memory until all are known to be valid. It

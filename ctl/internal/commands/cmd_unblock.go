@@ -23,7 +23,7 @@ func unblockCommand(c *ctl) *cli.Command {
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "hold", Value: "1h", Usage: "set the grace period to `DURATION`, or 0s for none"},
 			stringFlag("allow", "also allowlist the clients for `DURATION`, such as 30d or forever"),
-			reasonFlag, ticketFlag, fileFlag,
+			reasonFlag, ticketFlag, fileFlag, exitCodeFlag,
 			stringFlag("cause", "remove all blocks with this `CAUSE`, such as dictionary or dnsbl"),
 			stringFlag("since", "remove all blocks created since `TIME`, such as 2h, 14:30 or \"2026-11-22 14:30\""),
 			boolFlag("all", "remove all blocks, including manual blocks"),
@@ -68,7 +68,7 @@ func (c *ctl) runUnblock(cmd *cli.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	return c.postChange(cmd.Context, "/v1/unblock", req)
+	return c.postChange(cmd, "/v1/unblock", req)
 }
 
 // unblockAll ends all blocks selected by --cause, --since or --all. It prompts for confirmation unless --yes is given.
@@ -94,7 +94,7 @@ func (c *ctl) unblockAll(cmd *cli.Context, req control.UnblockRequest) (err erro
 			return err
 		}
 		if matches.Total == 0 {
-			return c.render(matches, func() { c.println("no matching blocks") })
+			return c.showBulkUnblock(cmd, &matches, req.Hold)
 		}
 		if !isTerminal(os.Stdin) {
 			return newUsageError("add --yes to unblock without confirmation",
@@ -116,15 +116,24 @@ func (c *ctl) unblockAll(cmd *cli.Context, req control.UnblockRequest) (err erro
 	if err := c.post(cmd.Context, "/v1/unblock", req, &done); err != nil {
 		return err
 	}
-	return c.render(done, func() {
+	return c.showBulkUnblock(cmd, &done, req.Hold)
+}
+
+// showBulkUnblock prints the result of unblockAll. hold is the grace period.
+func (c *ctl) showBulkUnblock(cmd *cli.Context, done *control.Done, hold string) error {
+	err := c.render(done, func() {
 		if done.Total == 0 {
 			c.println("no matching blocks")
+			printReplication(c.terminal, nil, done.Cluster)
 			return
 		}
-		c.printf("%s removed; the grace period without automatic blocks is %s\n",
-			formatBlockCount(done.Total), req.Hold)
+		c.printf("%s removed; the grace period without automatic blocks is %s\n", formatBlockCount(done.Total), hold)
 		printReplication(c.terminal, c.fetchStatus(cmd.Context), done.Cluster)
 	})
+	if err != nil {
+		return err
+	}
+	return c.checkPeersApplied(cmd, done.Cluster)
 }
 
 // parseSince parses the value of --since. It is either a duration before now, such as "2h", or a point in time in the

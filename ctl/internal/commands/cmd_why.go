@@ -33,7 +33,7 @@ func whyCommand(c *ctl) *cli.Command {
 			"shows whether an IP address from which it logs in is blocked.",
 		Flags: []cli.Flag{
 			boolFlag("long", "show all details: entries, scores, log lines, DNSBL results and history"),
-			boolFlag("exit-code", "exit with status 5 if any sender is blocked"),
+			boolFlag("exit-code", "exit with status 5 if this node blocks any sender"),
 		},
 		Action: checkArgs("why SENDER...", c.runWhy),
 	}
@@ -78,8 +78,8 @@ func (c *ctl) explainSender(ctx context.Context, sender string) (blocked bool, e
 // explainAddress runs the why command for an address or a network. answer is the diagnosis of the name that resolved to
 // it, and may be nil.
 func (c *ctl) explainAddress(ctx context.Context, addr string, answer *control.Answer) (blocked bool, err error) {
-	why, err := c.fetchWhy(ctx, trimBrackets(addr))
-	if err != nil {
+	why := new(control.Why)
+	if err := c.get(ctx, "/v1/why", url.Values{"prefix": {trimBrackets(addr)}}, why); err != nil {
 		return false, err
 	}
 
@@ -99,10 +99,10 @@ func (c *ctl) explainAddress(ctx context.Context, addr string, answer *control.A
 	return why.Decision.Drop || isNameBlocked, err
 }
 
-// fetchWhy asks the agent whether and why an address or a network is blocked.
+// fetchWhy asks the agent whether and why this node blocks an address or a network.
 func (a *agentClient) fetchWhy(ctx context.Context, prefix string) (*control.Why, error) {
 	var why control.Why
-	if err := a.get(ctx, "/v1/why", url.Values{"prefix": {prefix}}, &why); err != nil {
+	if err := a.get(ctx, "/v1/why", url.Values{"prefix": {prefix}, "local": {"1"}}, &why); err != nil {
 		return nil, err
 	}
 	return &why, nil

@@ -73,6 +73,9 @@ func printDiagnosis(term *terminal, answer *control.Answer, long bool) {
 		if sender.Why != nil && sender.Why.Parole != "" {
 			field("probation", "%s: %s", control.ShortPrefix(sender.Prefix), sender.Why.Parole)
 		}
+		if sender.Why != nil {
+			printFailedLogins(sender.Why, field)
+		}
 	}
 	printLogMatches(answer, long, field)
 
@@ -99,18 +102,21 @@ func printSenders(answer *control.Answer, long bool, field fieldPrinter) {
 
 	// Blocked senders sort first, so the list ends at a sender that is not blocked. A blocked sender comes later only
 	// if it may have forged the queried name, and that needs no mention here.
-	shown := answer.Senders
+	var shown []control.AskSender
+	hasEnded := false
 	for i, sender := range answer.Senders {
 		hasRoom := long && i < maxUnblockedSenders
-		if !sender.Blocked && !hasRoom {
-			shown = answer.Senders[:i]
-			break
+		hasEnded = hasEnded || !sender.Blocked && !hasRoom
+		if !hasEnded || sender.BlockedOn != nil {
+			shown = append(shown, sender)
 		}
 	}
 
 	for _, sender := range shown {
 		state := "not blocked"
-		if sender.Blocked {
+		if sender.BlockedOn != nil {
+			state = "not blocked here, but BLOCKED on " + control.SummarizeNames(sender.BlockedOn)
+		} else if sender.Blocked {
 			state = "BLOCKED; see mxshieldctl why " + control.ShortPrefix(sender.Prefix)
 			if answer.Passes != "" { // Blocks are not enforced, as in a dry run.
 				state = "would be " + state
@@ -120,8 +126,11 @@ func printSenders(answer *control.Answer, long bool, field fieldPrinter) {
 		if sender.Name != "" {
 			host = " " + quoteIfUnsafe(sender.Name)
 		}
-		field(label, "%s%s (%s): %s",
-			control.ShortPrefix(sender.Prefix), host, formatSenderRelations(sender.Known), state)
+		prefix := control.ShortPrefix(sender.Prefix)
+		if prefix != answer.About { // otherwise the question itself has named it
+			host += " (" + formatSenderRelations(sender.Known) + ")"
+		}
+		field(label, "%s%s: %s", prefix, host, state)
 		label = ""
 	}
 

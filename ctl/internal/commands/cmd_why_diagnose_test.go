@@ -32,6 +32,7 @@ func (fa *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error)
 				Name:    "mail.partner.example",
 				Known:   []string{"mx", "spf"},
 				Blocked: true,
+				Undo:    "mxshieldctl unblock 198.18.0.1",
 			},
 			{Prefix: netip.MustParsePrefix("198.18.0.9/32"), Known: []string{"mail_from"}},
 		}

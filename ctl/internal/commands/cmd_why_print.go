@@ -29,7 +29,7 @@ import (
 // printWhyShort prints what a helpdesk needs: the decision, the command to unblock, and a one-line summary of the
 // evidence.
 func printWhyShort(term *terminal, why *control.Why) {
-	term.println(why.Words)
+	term.println(cmp.Or(why.Summary, why.Words))
 	field := term.newFieldPrinter("  ", 10)
 	subject := control.ShortPrefix(why.Prefix)
 
@@ -43,7 +43,12 @@ func printWhyShort(term *terminal, why *control.Why) {
 		field.ifSet("probation", why.Parole) // the trials in which the client can end its block
 		printSenderPage(why, field)
 	}
+	if elsewhere := control.PlacementOf(why.Prefix, why.Nodes).Dropping; len(elsewhere) > 0 && !why.Decision.Drop {
+		field("unblock", "mxshieldctl unblock %s", subject)
+		field("details", "run `mxshieldctl why --long %s` on %s", subject, elsewhere[0])
+	}
 
+	printFailedLogins(why, field)
 	printWhyWarnings(why, field)
 	if why.Decision.By != nil || why.Known != nil || len(why.History) > 0 {
 		field("details", "mxshieldctl why --long %s", subject)
@@ -75,6 +80,16 @@ func formatActivity(activity *control.Activity) string {
 		parts = append(parts, "a known sender on a peer")
 	}
 	return cmp.Or(strings.Join(parts, ", "), "it has had accepted mail, logins, or mail from your users")
+}
+
+// printFailedLogins prints the accounts under which logins have failed from the client.
+func printFailedLogins(why *control.Why, field fieldPrinter) {
+	label := "accounts"
+	for _, failed := range why.FailedLogins {
+		field(label, "%s: %s, the last at %s", quoteLogin(failed.Login),
+			hint.Count(failed.Count, "failed login", "failed logins"), formatTime(failed.Last))
+		label = ""
+	}
 }
 
 // printSenderPage prints the URL of the self-service page for the blocked sender, if there is one.
@@ -126,7 +141,7 @@ func formatEvidenceSummary(why *control.Why) string {
 
 // printWhyLong prints everything that the agent knows about an address, for `why --long`.
 func printWhyLong(term *terminal, why *control.Why) {
-	term.println(why.Words)
+	term.println(cmp.Or(why.Summary, why.Words))
 	field := term.newFieldPrinter("  ", 10)
 	printDecidingEntry(why, field)
 	printOtherEntries(why, field)
@@ -135,6 +150,7 @@ func printWhyLong(term *terminal, why *control.Why) {
 	}
 
 	printWhyEvidence(why, field)
+	printFailedLogins(why, field)
 	field.ifSet("DNS", why.Lists) // DNSBL listings and the PTR record
 
 	if why.Waits != "" {

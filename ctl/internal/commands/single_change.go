@@ -2,10 +2,13 @@ package commands
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
 	"time"
+
+	"github.com/urfave/cli/v2"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
@@ -23,7 +26,8 @@ import (
 // allowlist entry.
 
 // postChange sends a change request to the agent and prints the result.
-func (c *ctl) postChange(ctx context.Context, path string, req any) error {
+func (c *ctl) postChange(cmd *cli.Context, path string, req any) error {
+	ctx := cmd.Context
 	var done control.Done
 	if err := c.post(ctx, path, req, &done); err != nil {
 		return err
@@ -32,7 +36,38 @@ func (c *ctl) postChange(ctx context.Context, path string, req any) error {
 	if err := c.render(done, func() { c.printChange(ctx, path, &done) }); err != nil {
 		return err
 	}
-	return checkExemptionsApplied(done.Results)
+	if err := checkExemptionsApplied(done.Results); err != nil {
+		return err
+	}
+
+	isStillBlocked := slices.ContainsFunc(done.Results, func(r block.Result) bool {
+		return r.Entry.CanUnblock() && r.RemainingTotal > 0
+	})
+	if isStillBlocked && cmd.Bool("exit-code") {
+		return errMayDrop
+	}
+	return c.checkPeersApplied(cmd, done.Cluster)
+}
+
+// exitCodeFlag is a flag of the commands that end blocks.
+var exitCodeFlag = boolFlag("exit-code", "exit with status 1 if any node may still drop the packets of a client")
+
+var errMayDrop = errors.New("the change is saved, but a node may still drop packets")
+
+// checkPeersApplied warns if the agent of a cluster is down, so that its peers cannot learn of an unblock or allowlist
+// entry. With --exit-code, it returns an error for that, and for a warning in the confirmation, which may be nil.
+func (c *ctl) checkPeersApplied(cmd *cli.Context, confirmation *control.Confirmation) error {
+	endsBlocks := slices.Contains(cmd.Command.Flags, exitCodeFlag)
+	isCutOff := endsBlocks && c.fallback != nil && c.fallback.IsClustered()
+	if isCutOff {
+		c.notef("WARNING: the other nodes keep dropping the packets until this agent starts; " +
+			"repeat the command on one of them")
+	}
+
+	if (isCutOff || confirmation.MayDrop()) && cmd.Bool("exit-code") {
+		return errMayDrop
+	}
+	return nil
 }
 
 // printChange prints the agent's response to a request for path. It makes further requests for details, such as the
@@ -209,9 +244,12 @@ func (c *ctl) printOverriddenAllows(ctx context.Context, prefix netip.Prefix) {
 // one says how many peers are reachable. status and confirmation may be nil.
 func printReplication(term *terminal, status *control.Status, confirmation *control.Confirmation) {
 	if confirmation != nil {
-		if len(confirmation.Unconfirmed) > 0 {
+		for _, line := range confirmation.Removals() {
+			term.printf("  %s\n", line)
+		}
+		if confirmation.MayDrop() {
 			term.printf("  WARNING: %s\n", confirmation)
-		} else if confirmation.Confirmed > 0 {
+		} else if confirmation.Confirmed+len(confirmation.Unconfirmed) > 0 {
 			term.printf("  %s\n", confirmation)
 		}
 		return

@@ -1,10 +1,12 @@
 package commands
 
 import (
+	"context"
 	"net/netip"
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
 )
 
 // A block that is not enforced yet causes a warning, but an exemption that is not enforced loses mail.
@@ -25,6 +27,52 @@ func TestOnlyUnenforcedExemptionFailsCommand(t *testing.T) {
 		err := checkExemptionsApplied([]block.Result{applied, failed})
 		if (err != nil) != wantError {
 			t.Errorf("%s that is not enforced: got error %v, want an error: %t", kind, err, wantError)
+		}
+	}
+}
+
+// A clusteredAgent has one peer, on which every change has the same effect.
+type clusteredAgent struct {
+	*fakeAgent
+	peer control.NodeChange
+}
+
+func (a clusteredAgent) Confirm(_ context.Context, change func() error) (*control.Confirmation, error) {
+	result := &control.Confirmation{Confirmed: 1, Nodes: []control.NodeChange{a.peer}}
+	if a.peer.MayDrop {
+		result.Confirmed = 0
+		result.Unconfirmed = []string{a.peer.Node}
+	}
+	return result, change()
+}
+
+func TestExitCodeFlagFailsIfPeerMayStillDrop(t *testing.T) {
+	client := netip.MustParsePrefix("198.18.0.1/32")
+	removed := []block.Entry{{Prefix: client, Kind: block.Block, Cause: block.Dictionary}}
+	applied := control.NodeChange{Node: "mx2", Removed: removed, RemovedTotal: 1}
+	ignored := control.NodeChange{Node: "mx2", Caveat: "where this node is suspended", MayDrop: true}
+	const warning = "WARNING: confirmed by 0 of 1 peer; NOT confirmed by mx2, where this node is suspended"
+
+	for _, tt := range []struct {
+		peer     control.NodeChange
+		flag     string
+		wantCode int
+		wantText string
+	}{
+		{applied, "--exit-code", exitOK, "on mx2: removed the block of 198.18.0.1 (dictionary attack)"},
+		{ignored, "", exitOK, warning},
+		{ignored, "--exit-code", 1, warning},
+	} {
+		for _, command := range []string{
+			"unblock 198.18.0.1", "unblock --all --yes", "allow add 198.18.0.1", "allow add 198.18.0.1 198.18.0.2",
+		} {
+			line := command + " " + tt.flag
+			got := runCommandLine(t, serveAgent(t, clusteredAgent{newFakeAgent(), tt.peer}), line)
+
+			if got.code != tt.wantCode {
+				t.Errorf("%s: exit code %d with %q, want %d", line, got.code, got.stderr, tt.wantCode)
+			}
+			wantContains(t, line, got.stdout, tt.wantText)
 		}
 	}
 }

@@ -43,7 +43,7 @@ func newAnswerView(a *control.Answer, v visitor) *answerView {
 
 	// An admin may block the subject of the lookup if it is an address or a network.
 	prefix, err := block.ParsePrefix(a.About)
-	if err == nil && v.IsAdmin() && a.Result == control.ResultFree {
+	if err == nil && v.IsAdmin() && a.Result == control.ResultFree && len(view.Blocked) == 0 {
 		view.BlockablePrefix = control.ShortPrefix(prefix)
 	}
 	return view
@@ -63,6 +63,8 @@ func (view *answerView) addSenders(v visitor) {
 		switch {
 		case view.Result == control.ResultBlocked && isDropped && !mayBeForged:
 			view.Blocked = append(view.Blocked, newBlockedSender(&s, v))
+		case s.BlockedOn != nil:
+			view.Blocked = append(view.Blocked, newBlockedElsewhere(s, view.Nodes, v))
 		case len(view.Senders) == 1:
 			view.NotBlocked = s.Why
 		case control.ShortPrefix(s.Prefix) != view.About: // skip the looked-up network itself
@@ -111,6 +113,7 @@ var (
 		"If the user cannot log in, ask for their public IP address and look it up, or check the password.",
 	}
 
+	blockedElsewhereBanner   = banner{styleBad, "Yes, another of our servers is blocking it", ""}
 	blockedUserBanner        = banner{styleBad, "Yes, we are blocking an IP address of this user", ""}
 	lockedAccountBanner      = banner{styleBad, "This account is locked", accountAdvice}
 	compromisedAccountBanner = banner{styleWarning, "This account was reported as compromised", accountAdvice}
@@ -137,6 +140,8 @@ func (view *answerView) handleSpecialCases(v visitor) {
 		view.banner = lockedAccountBanner
 	case view.Lock != "": // the account is compromised, but its lock has failed or is unconfirmed
 		view.banner = compromisedAccountBanner
+	case view.Result != control.ResultBlocked && len(view.Blocked) > 0:
+		view.banner = blockedElsewhereBanner
 	case view.Passes != "": // this is a dry run, or filtering is off
 		view.banner = notEnforcedBanner
 		for i := range view.Blocked {
@@ -218,6 +223,23 @@ func newBlockedSender(sender *control.AskSender, v visitor) blockedSender {
 			"If this IP address belongs to one of our users, they probably mistyped the password: unblock it."
 	}
 
+	return view
+}
+
+// newBlockedElsewhere is like newBlockedSender, for a sender that only peers block.
+func newBlockedElsewhere(sender control.AskSender, nodes []control.NodeReport, v visitor) blockedSender {
+	onPeer := control.PlacementOf(sender.Prefix, nodes).Block
+	sender.Why = cmp.Or(sender.Why, new(control.Why))
+
+	asIfLocal := sender
+	asIfLocal.Why = &control.Why{Decision: block.Decision{Scope: onPeer.Scope, Until: onPeer.Until}}
+	view := newBlockedSender(&asIfLocal, v)
+	view.AskSender = sender
+	view.Reason = toSentence(onPeer.Reason)
+	view.Effect += " The block applies only on " + control.SummarizeNames(sender.BlockedOn) + "."
+	if !sender.Claimed() {
+		view.Advice = cmp.Or(unblockAdvice[onPeer.Cause], view.Advice)
+	}
 	return view
 }
 

@@ -221,3 +221,26 @@ func TestAnswerPageShowsTrialsAndLifts(t *testing.T) {
 		wantLacks(t, "page", page.String(), "0 messages accepted", "unblocked")
 	}
 }
+
+func TestSenderThatOnlyPeerBlocksIsOfferedForUnblock(t *testing.T) {
+	client := netip.MustParsePrefix("198.18.0.1/32")
+	onPeer := control.NodeBlock{Prefix: client, Cause: block.Feed, Scope: block.ScopeMX, Reason: "it is in a feed"}
+	answer := control.Answer{
+		About:   "198.18.0.1",
+		Result:  control.ResultFree,
+		Senders: []control.AskSender{{Prefix: client, Known: []string{"address"}, BlockedOn: []string{"mx2"}}},
+		Nodes:   []control.NodeReport{{Node: "mx2", Blocks: []control.NodeBlock{onPeer}}},
+	}
+
+	view := newAnswerView(&answer, visitor{})
+
+	if view.banner != blockedElsewhereBanner || len(view.Blocked) != 1 {
+		t.Fatalf("got %q and %d blocked senders, want %q and one",
+			view.Headline, len(view.Blocked), blockedElsewhereBanner.Headline)
+	}
+	wantContains(t, "reason", view.Blocked[0].Reason, "in a feed")
+	wantContains(t, "effect", view.Blocked[0].Effect, "only on mx2")
+	if got, want := view.Blocked[0].UnblockPrefix, "198.18.0.1"; got != want {
+		t.Errorf("the form unblocks %q, want %q", got, want)
+	}
+}

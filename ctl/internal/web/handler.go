@@ -227,7 +227,7 @@ func (s *Server) submitChange(w http.ResponseWriter, r *http.Request, page pageD
 	switch {
 	case err != nil:
 		s.renderError(w, page, err)
-	case done.Cluster != nil && len(done.Cluster.Unconfirmed) > 0: // some peers have not confirmed the change
+	case done.Cluster.MayDrop():
 		page.Problem = &errorView{Text: page.Text + " is unblocked on this server", Hint: done.Cluster.String()}
 		s.render(w, http.StatusOK, page)
 	default:

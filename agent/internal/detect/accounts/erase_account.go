@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/lib/recent"
 )
 
 // Forget deletes all records of a login. It returns the login name and its aliases, even if there were no records.
@@ -27,9 +28,10 @@ func (tr *Tracker) Forget(login string) (names []string) {
 		tr.deleteCases(func(c control.AccountCase) bool { return c.Login == name })
 	}
 
-	// These two cannot be searched by name, and are rebuilt from later logins.
+	// These are not searched by name, and are rebuilt from later logins.
 	tr.attempts = attemptLimiter{}
 	tr.aliases = aliasDetector{}
+	tr.unknownNames = recent.LRU[source, []unknownName]{}
 	return names
 }
 

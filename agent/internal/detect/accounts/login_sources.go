@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
 )
@@ -39,20 +40,48 @@ type LoginSource struct {
 // LoginSources returns where the users of the accounts with a wanted key log in, and whether there is such an account.
 // Only a successful login identifies a user, because any client can fail to log in under the user's name.
 func (tr *Tracker) LoginSources(isWanted func(key string) bool) (list []LoginSource, hasAccount bool) {
+	names := tr.wantedNames(isWanted)
+	for _, name := range names {
+		list = append(list, tr.sourcesOf(name)...)
+	}
+
+	slices.SortFunc(list, func(a, b LoginSource) int { return a.Address.Compare(b.Address) })
+	return slices.Compact(list), len(names) > 0
+}
+
+// FailingSources is like LoginSources, for the clients from which logins to these accounts have recently failed.
+func (tr *Tracker) FailingSources(isWanted func(key string) bool, now time.Time) (list []LoginSource) {
+	names := tr.wantedNames(isWanted)
+
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	for _, name := range names {
+		a := tr.accounts.find(name)
+		if a == nil {
+			continue
+		}
+		for _, f := range a.FailingNetworks {
+			if isRecent(f.LastFailure, unixSeconds(now), failureMemory) {
+				list = append(list, LoginSource{Client: f.Source.prefix(), Address: f.Source.prefix()})
+			}
+		}
+	}
+	return list
+}
+
+// wantedNames returns the names and aliases of the accounts with a wanted key.
+func (tr *Tracker) wantedNames(isWanted func(key string) bool) (names []string) {
 	for i := range numShards {
 		// isWanted may compute a hash, so it runs without the lock.
 		for _, name := range tr.namesInShard(i) {
 			local, _, hasDomain := strings.Cut(name, "@")
 			matches := isWanted(name) || (hasDomain && isWanted(local+"@"))
 			if matches {
-				list = append(list, tr.sourcesOf(name)...)
-				hasAccount = true
+				names = append(names, name)
 			}
 		}
 	}
-
-	slices.SortFunc(list, func(a, b LoginSource) int { return a.Address.Compare(b.Address) })
-	return slices.Compact(list), hasAccount
+	return names
 }
 
 func (tr *Tracker) namesInShard(i int) (names []string) {

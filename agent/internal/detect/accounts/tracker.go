@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/lib/recent"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -30,8 +31,9 @@ type Tracker struct {
 	failures     failureTable   // failing sources and ongoing attacks, by login name
 	attempts     attemptLimiter // login attempts that sources have left during an attack
 	aliases      aliasDetector
-	peerFailures map[string]peerReport // by node name
-	cases        []control.AccountCase // oldest first
+	unknownNames recent.LRU[source, []unknownName] // see recordUnknownName
+	peerFailures map[string]peerReport             // by node name
+	cases        []control.AccountCase             // oldest first
 
 	nextShardToSweep int  // index of the next shard to sweep
 	nextShardToSave  int  // index of the next shard to save
@@ -176,6 +178,8 @@ func (tr *Tracker) recordFailures(name string, s source, n int, at uint32, resul
 	if a != nil {
 		a.recordFailures(s, n, at, trust != trustNone)
 		tr.accounts.shardFor(name).dirty = true
+	} else {
+		tr.recordUnknownName(name, s, n, at)
 	}
 
 	if trust != trustOwnNetwork {

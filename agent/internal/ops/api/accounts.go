@@ -31,6 +31,7 @@ type AccountOptions struct {
 	Pipeline *pipeline.Pipeline
 	Alerts   *notify.Collector
 	Monitor  *dispatch.AccountMonitor
+	Logins   *accounts.Tracker
 	Blocks   diagnose.BlockChecker
 }
 
@@ -51,6 +52,9 @@ func (h *AccountHandler) Accounts(login string) (control.Accounts, error) {
 	h.opts.Monitor.UpdateCompromisedCases(now)
 
 	response := h.opts.Monitor.QueryAccounts(login, now)
+	if login == "" {
+		h.addFailingFromBlocked(&response, now)
+	}
 	h.opts.Monitor.AddMailStats(&response, now)
 	for i := range response.Accounts {
 		h.markBlocked(&response.Accounts[i])
@@ -60,6 +64,26 @@ func (h *AccountHandler) Accounts(login string) (control.Accounts, error) {
 	// set.
 	response.Server = cmp.Or(h.busiestMTA(), response.Server)
 	return response, nil
+}
+
+// addFailingFromBlocked adds the accounts whose failed logins may have got the address of other users blocked.
+func (h *AccountHandler) addFailingFromBlocked(response *control.Accounts, now time.Time) {
+	const maxAdded = 200
+	var logins []string
+	for client, failing := range h.opts.Logins.FailingNearUsers(now) {
+		if h.opts.Blocks.Decide(client).Scope == block.ScopeAll {
+			logins = append(logins, failing...)
+		}
+	}
+	logins = slices.Compact(slices.Sorted(slices.Values(logins)))
+
+	for _, login := range logins[:min(len(logins), maxAdded)] {
+		isLogin := func(a control.Account) bool { return a.Login == login }
+		matching := h.opts.Monitor.QueryAccounts(login, now).Accounts
+		if i := slices.IndexFunc(matching, isLogin); i >= 0 && !slices.ContainsFunc(response.Accounts, isLogin) {
+			response.Accounts = append(response.Accounts, matching[i])
+		}
+	}
 }
 
 // busiestMTA returns the name of the MTA that has logged the most events, or "" if none has logged any.

@@ -46,6 +46,7 @@ func (inq *inquiry) searchLogs(q logsearch.Query, peers logsearch.Peers) []logse
 	inq.recordPeerCoverage(peerResults)
 
 	inq.loggedMailPhrase = "its most recent message"
+	inq.isOtherMailbox = found.FromOtherMailbox
 	if found.FromOtherMailbox {
 		inq.loggedMailPhrase = "the most recent message from " + q.Domain
 	}

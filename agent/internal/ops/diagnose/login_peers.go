@@ -31,6 +31,7 @@ type loginRequest struct {
 type loginResponse struct {
 	Error   string         `json:"error,omitempty"`
 	Blocked []netip.Prefix `json:"blocked,omitempty"`
+	Failing []netip.Prefix `json:"failing,omitempty"` // blocked addresses from which logins to the account have failed
 }
 
 // AnswerLoginRequest returns the response to a peer's request about a login name. It returns false if the request is
@@ -48,10 +49,12 @@ func (s *Service) AnswerLoginRequest(request []byte) ([]byte, bool) {
 	case req.KeyCheck != s.HashLogin(""):
 		resp.Error = "peer uses another cluster key"
 	default:
-		sources, _ := s.Logins.LoginSources(func(key string) bool {
-			return slices.Contains(req.Logins, s.HashLogin(key))
-		})
+		isWanted := func(key string) bool { return slices.Contains(req.Logins, s.HashLogin(key)) }
+		sources, hasAccount := s.Logins.LoginSources(isWanted)
 		resp.Blocked = s.blockedAmong(sources)
+		if hasAccount {
+			resp.Failing = s.blockedAmong(s.Logins.FailingSources(isWanted, s.Now()))
+		}
 	}
 
 	encoded, _ := json.Marshal(resp) // strings and prefixes always encode
@@ -75,9 +78,9 @@ func (s *Service) blockedAmong(sources []accounts.LoginSource) (blocked []netip.
 
 // A peerLogins is the response of one peer.
 type peerLogins struct {
-	node    string
-	blocked []netip.Prefix
-	err     error
+	node             string
+	blocked, failing []netip.Prefix
+	err              error
 }
 
 // askPeersAboutLogin asks all peers at once for the blocked addresses of an account. keys are the forms of its login
@@ -97,31 +100,35 @@ func (inq *inquiry) askPeersAboutLogin(keys []string) []peerLogins {
 	defer cancel()
 
 	return task.Map(inq.Peers.PeerNames(), func(name string) peerLogins {
-		blocked, err := inq.queryLogins(ctx, name, request)
-		return peerLogins{node: name, blocked: blocked, err: err}
+		resp, err := inq.queryLogins(ctx, name, request)
+		return peerLogins{node: name, blocked: resp.Blocked, failing: resp.Failing, err: err}
 	})
 }
 
-// queryLogins sends an encoded loginRequest to a peer and returns the blocked addresses in its response.
-func (inq *inquiry) queryLogins(ctx context.Context, peer string, request []byte) ([]netip.Prefix, error) {
+func isInvalidPrefix(p netip.Prefix) bool {
+	return !p.IsValid() || p != p.Masked() || p.Addr().Is4In6()
+}
+
+// queryLogins sends an encoded loginRequest to a peer and returns its response.
+func (inq *inquiry) queryLogins(ctx context.Context, peer string, request []byte) (none loginResponse, err error) {
 	encoded, err := inq.Peers.Query(ctx, peer, request)
 	if errors.Is(err, context.DeadlineExceeded) {
-		return nil, errors.New("request timed out")
+		return none, errors.New("request timed out")
 	}
 	if err != nil {
-		return nil, err
+		return none, err
 	}
 
 	var resp loginResponse
-	isInvalid := func(p netip.Prefix) bool { return !p.IsValid() || p != p.Masked() || p.Addr().Is4In6() }
 	err = json.Unmarshal(encoded, &resp)
+	isTooLong := max(len(resp.Blocked), len(resp.Failing)) > maxBlockedLogins
 	switch {
-	case err != nil, len(resp.Blocked) > maxBlockedLogins, slices.ContainsFunc(resp.Blocked, isInvalid):
-		return nil, errors.New("malformed response from peer")
+	case err != nil, isTooLong, slices.ContainsFunc(slices.Concat(resp.Blocked, resp.Failing), isInvalidPrefix):
+		return none, errors.New("malformed response from peer")
 	case resp.Error == "peer cannot parse the request": // from release 0.4.0, which knows only log searches
-		return nil, errors.New("peer runs an older release")
+		return none, errors.New("peer runs an older release")
 	case resp.Error != "":
-		return nil, errors.New(resp.Error)
+		return none, errors.New(resp.Error)
 	}
-	return resp.Blocked, nil
+	return resp, nil
 }

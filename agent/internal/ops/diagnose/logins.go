@@ -32,11 +32,12 @@ type loginFindings struct {
 	askedPeers bool
 	blocked    []control.AskSender     // those that are blocked on the login ports come first
 	blockedOn  map[netip.Prefix]string // for an address that this node does not block, a peer that does
+	failing    []netip.Prefix          // blocked addresses from which logins under the name have failed; anyone can cause that
 	failures   []peerLogins            // peers that did not respond
 }
 
 // isAccount reports whether the name is known to be a login name. Peers reveal that only if an address is blocked.
-func (f loginFindings) isAccount() bool { return f.hasAccount || len(f.blocked) > 0 }
+func (f loginFindings) isAccount() bool { return f.hasAccount || len(f.blocked)+len(f.failing) > 0 }
 
 // isLoginSource reports whether the account logs in from the client, and is blocked there.
 func (f loginFindings) isLoginSource(client netip.Prefix) bool {
@@ -52,16 +53,20 @@ func (inq *inquiry) checkLogins(login string, isLocal bool) (findings loginFindi
 		return findings
 	}
 
-	sources, hasAccount := inq.Logins.LoginSources(func(key string) bool { return slices.Contains(keys, key) })
+	isWanted := func(key string) bool { return slices.Contains(keys, key) }
+	sources, hasAccount := inq.Logins.LoginSources(isWanted)
 	findings = loginFindings{hasAccount: hasAccount, blockedOn: map[netip.Prefix]string{}}
 	for _, source := range sources {
 		inq.noteLift(source.Address)
+		inq.loginSources = append(inq.loginSources, source.Address)
 	}
 	prefixes := inq.blockedAmong(sources)
+	findings.failing = inq.blockedAmong(inq.Logins.FailingSources(isWanted, inq.now))
 
 	// The account may log in on other nodes too, and a peer may have a block that this node has not.
 	for _, peer := range inq.askPeersAboutLogin(keys) {
 		findings.askedPeers = true
+		findings.failing = append(findings.failing, peer.failing...)
 		if peer.err != nil {
 			findings.failures = append(findings.failures, peer)
 		}
@@ -124,7 +129,7 @@ func (inq *inquiry) concludeBlockedLogin(logins loginFindings) {
 	inq.answer.Result = control.ResultBlocked
 	inq.answer.Account = true
 	if node := logins.blockedOn[first.Prefix]; node != "" {
-		inq.answer.Words = fmt.Sprintf("%s logs in from %s, which is BLOCKED on node %.64s, but not on this one.",
+		inq.answer.Words = fmt.Sprintf("%s logs in from %s, which is not blocked here, but BLOCKED on %.64s.",
 			inq.answer.About, client, node)
 		inq.adviseUnblock(logins.blocked)
 		return
@@ -143,7 +148,7 @@ func (inq *inquiry) concludeBlockedLogin(logins loginFindings) {
 		}
 		if by := why.Decision.By; by != nil && by.Cause == block.AuthBrute {
 			inq.addNote("The failed logins may be those of another user or device at that IP address. "+
-				"`mxshieldctl why --long %s` on %.64s shows them, and the trials on that node.", client, by.Origin)
+				"`mxshieldctl why %s` names their accounts.", client)
 		}
 		if why.Decision.Scope == block.ScopeMX {
 			text += ". Only the port for incoming mail is closed, so logins on the other ports work"
@@ -153,7 +158,7 @@ func (inq *inquiry) concludeBlockedLogin(logins loginFindings) {
 	if more := len(logins.blocked) - 1; more > 0 {
 		text += ". " + hint.Count(more, "more of its IP addresses is", "more of its IP addresses are") + " blocked"
 	}
-	inq.answer.Words = text + inq.expiryText(first)
+	inq.answer.Words = text + inq.expiryText(first) + logins.failingText()
 	inq.adviseUnblock(logins.blocked)
 }
 
@@ -170,13 +175,28 @@ func (inq *inquiry) addAccountCaveats(logins loginFindings) {
 func (f loginFindings) noneBlockedText(login string) string {
 	text := "No IP address from which " + login + " logs in is blocked"
 	if len(f.failures) == 0 {
-		return text + "."
+		return text + "." + f.failingText()
 	}
 	var nodes []string
 	for _, peer := range f.failures {
 		nodes = append(nodes, peer.node)
 	}
-	return text + ", but its logins on " + control.SummarizeNames(nodes) + " could not be checked."
+	return text + ", but its logins on " + control.SummarizeNames(nodes) + " could not be checked." + f.failingText()
+}
+
+// failingText returns a sentence with a leading space about the blocked addresses that have only failed, or "".
+func (f loginFindings) failingText() string {
+	var addrs []string
+	for _, p := range f.failing {
+		if addr := control.ShortPrefix(p); !slices.Contains(addrs, addr) && !f.isLoginSource(p) {
+			addrs = append(addrs, addr)
+		}
+	}
+	if len(addrs) == 0 {
+		return ""
+	}
+	return " Logins under that name have failed from these BLOCKED addresses, which may be an attacker's " +
+		"or the user's: " + control.SummarizeNames(addrs) + "."
 }
 
 // notePeerFailures adds a note for each of the first few peers whose logins could not be checked.

@@ -48,6 +48,10 @@ type Service struct {
 	Logins     *accounts.Tracker                     // nil if the logins of accounts cannot be looked up
 	HashLogin  func(login string) accounts.LoginHash // nil if this node is not in a cluster
 
+	// AskCluster returns which of the senders each peer blocks, and adds the failing accounts to their explanations.
+	// The field is nil if the agent is not running.
+	AskCluster func(context.Context, []control.AskSender) []control.NodeReport
+
 	// DelayReason returns why flood protection may delay new connections from an address, as a phrase that follows the
 	// address in a sentence. The field is nil if no client is ever delayed.
 	DelayReason func(netip.Addr) string
@@ -116,6 +120,8 @@ type inquiry struct {
 	dnsSenders Senders // the hosts that the DNS lists for the queried domain
 	isOwnName  bool    // the queried name belongs to this site
 
+	loginSources []netip.Prefix // the addresses from which the queried account logs in on this node
+
 	// isOnlyInRange is true for a blocked prefix that is listed as a sender only because it lies inside a network of
 	// the domain.
 	isOnlyInRange map[netip.Prefix]bool
@@ -123,6 +129,7 @@ type inquiry struct {
 	// searchLogs sets these parts of the sentence about logged mail.
 	loggedMailPhrase    string // such as "its most recent message"
 	loggedRejectionVerb string // "rejected" or "deferred"
+	isOtherMailbox      bool   // the logged mail is from another mailbox in the domain
 
 	remedy string // the sentence with a command that ends the answer, if there is one
 	answer control.Answer
@@ -232,6 +239,12 @@ func (inq *inquiry) checkSendersOf(name, mailbox string) {
 
 // completeAnswer adds the caveats and the remedy that belong to every kind of query.
 func (inq *inquiry) completeAnswer() {
+	if inq.answer.Account && inq.isOtherMailbox { // the mail of a colleague says nothing about this user
+		inq.answer.Passed = nil
+		inq.answer.Refused = nil
+	}
+
+	inq.addOtherNodes()
 	switch inq.answer.Result {
 	case control.ResultFree, control.ResultRefused, control.ResultUnclear:
 		if peers := inq.answer.PeersNotSearched; len(peers) > 0 {

@@ -1,0 +1,111 @@
+package cluster
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/gossip"
+)
+
+// This file asks the peers about their blocks. Requests and responses are JSON, and package api writes the responses.
+
+const (
+	// requestTimeout is the deadline for the responses of all peers together.
+	requestTimeout = 1500 * time.Millisecond
+	busyRetryDelay = 50 * time.Millisecond
+
+	blockRequestVersion = 5 // first version of the protocol whose nodes answer a BlockRequest
+)
+
+// A BlockRequest asks a peer one of three questions. The field that is set tells which.
+type BlockRequest struct {
+	Prefixes []netip.Prefix `json:"blocks_of,omitempty"`  // which of these it blocks
+	Change   *LogRange      `json:"effects_of,omitempty"` // what these entries of the asking node have done there
+	Matching *BlockFilter   `json:"count_of,omitempty"`   // how many such blocks it enforces
+}
+
+// IsZero reports whether no question is set, as in a request of another kind.
+func (r *BlockRequest) IsZero() bool {
+	return r.Prefixes == nil && r.Change == nil && r.Matching == nil
+}
+
+// A LogRange is a range of sequence numbers in a node's replication log.
+type LogRange struct {
+	Epoch uint64 `json:"epoch"`
+	First uint64 `json:"first"`
+	Last  uint64 `json:"last"`
+}
+
+// A BlockFilter selects blocks, as the same fields of a block.Query do.
+type BlockFilter struct {
+	Cause block.Cause `json:"cause,omitzero"`
+	Since time.Time   `json:"since,omitzero"`
+}
+
+// A BlockResponse answers a BlockRequest.
+type BlockResponse struct {
+	Passes string `json:"passes,omitempty"` // why the peer drops no packets
+
+	// These fields answer BlockRequest.Prefixes.
+	Blocks       []control.NodeBlock      `json:"blocks,omitempty"`
+	FailedLogins []accounts.HashedFailure `json:"failed_logins,omitempty"` // from the clients in Blocks
+
+	// These fields answer BlockRequest.Change. Remaining also answers BlockRequest.Matching.
+	Ignores      string        `json:"ignores,omitempty"` // why the peer has not applied the entries, as a clause
+	Removed      []block.Entry `json:"removed,omitempty"`
+	RemovedTotal int           `json:"removed_total,omitempty"`
+	Remaining    int           `json:"remaining,omitempty"`
+}
+
+// A Reply is the response of one peer, or the reason why there is none.
+type Reply struct {
+	BlockResponse
+	Node string
+	Err  error
+}
+
+// Ask sends a request to all peers at once, and returns an element for each of them. It waits for neither a peer that
+// is down nor one with an older release.
+func (c *Cluster) Ask(ctx context.Context, request BlockRequest) []Reply {
+	return c.askOnly(ctx, c.PeerNames(), request)
+}
+
+func (c *Cluster) askOnly(ctx context.Context, peers []string, request BlockRequest) []Reply {
+	encoded, _ := json.Marshal(request) // prefixes, numbers and times always encode
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	return task.Map(peers, func(peer string) Reply {
+		reply := Reply{Node: peer}
+		reply.BlockResponse, reply.Err = c.askPeer(ctx, peer, encoded)
+		return reply
+	})
+}
+
+func (c *Cluster) askPeer(ctx context.Context, peer string, request []byte) (response BlockResponse, err error) {
+	if version := c.transport.WireVersion(peer); version != 0 && version < blockRequestVersion {
+		return response, gossip.ErrUnsupported
+	}
+
+	encoded, err := c.Query(ctx, peer, request)
+	for errors.Is(err, gossip.ErrBusy) && task.Sleep(ctx, busyRetryDelay) {
+		encoded, err = c.Query(ctx, peer, request)
+	}
+
+	switch {
+	case errors.Is(err, context.DeadlineExceeded):
+		return response, errors.New("request timed out")
+	case err != nil:
+		return response, err
+	case json.Unmarshal(encoded, &response) != nil:
+		return BlockResponse{}, errors.New("malformed response from peer")
+	}
+	return response, nil
+}

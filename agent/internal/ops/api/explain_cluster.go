@@ -1,0 +1,122 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/cluster"
+	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// This file adds to an explanation what only operators and the helpdesk may see: where else in the cluster a client is
+// blocked, and under which accounts its logins fail. peer_requests.go has the other side.
+
+// WhyInCluster serves `mxshieldctl why` for an address or prefix.
+func (ex *Explainer) WhyInCluster(ctx context.Context, prefix netip.Prefix) (control.Why, error) {
+	nodes, failures := ex.askPeers(ctx, []netip.Prefix{prefix})
+	why, err := ex.explain(prefix, nodes)
+	if err != nil {
+		return why, err
+	}
+
+	ex.addFailedLogins(&why, failures)
+	why.Nodes = nodes
+	if len(nodes) > 0 {
+		why.Summary = ex.describeInCluster(&why)
+	}
+	return why, nil
+}
+
+// askPeers returns which of the prefixes each peer blocks, and the failed logins of those clients there.
+func (ex *Explainer) askPeers(
+	ctx context.Context, prefixes []netip.Prefix,
+) (nodes []control.NodeReport, failures []accounts.HashedFailure) {
+	isUnrelated := func(b control.NodeBlock) bool { return !slices.ContainsFunc(prefixes, b.Prefix.Overlaps) }
+	for _, reply := range ex.opts.Cluster.Ask(ctx, cluster.BlockRequest{Prefixes: prefixes}) {
+		node := control.NodeReport{Node: reply.Node, Passes: reply.Passes}
+		node.Blocks = slices.DeleteFunc(reply.Blocks, isUnrelated)
+		if reply.Err != nil {
+			node.Error = reply.Err.Error()
+		}
+		nodes = append(nodes, node)
+		failures = append(failures, reply.FailedLogins...)
+	}
+	return nodes, failures
+}
+
+// askCluster implements diagnose.Service.AskCluster.
+func (ex *Explainer) askCluster(ctx context.Context, senders []control.AskSender) []control.NodeReport {
+	var prefixes []netip.Prefix
+	for _, sender := range senders {
+		prefixes = append(prefixes, sender.Prefix)
+	}
+
+	nodes, failures := ex.askPeers(ctx, prefixes)
+	for _, sender := range senders {
+		if sender.Why != nil {
+			ex.addFailedLogins(sender.Why, failures)
+		}
+	}
+	return nodes
+}
+
+// describeInCluster returns the summary of why for all nodes.
+func (ex *Explainer) describeInCluster(why *control.Why) string {
+	local := strings.TrimSuffix(why.Words, ".") + "."
+	silent := control.DescribeSilentNodes(why.Nodes)
+	subject := control.ShortPrefix(why.Prefix)
+	placement := control.PlacementOf(why.Prefix, why.Nodes)
+
+	switch {
+	case why.Decision.Drop && why.PassReason != "":
+		return local + silent // it names the peers that drop the packets
+	case why.Decision.Drop:
+		return local + placement.DescribePeers() + silent
+	case placement.Block != nil && why.Decision.Rule == block.RuleNone:
+		return subject + " " + placement.DescribeElsewhere(why.Now) + "." + silent
+	case placement.Block != nil:
+		return subject + " " + placement.DescribeElsewhere(why.Now) + "." + silent + " On this node, " + local
+	}
+
+	// A range may contain a block that only peers enforce.
+	for _, node := range why.Nodes {
+		for _, inner := range node.Blocks {
+			if !ex.Decide(inner.Prefix).Drop {
+				elsewhere := control.PlacementOf(inner.Prefix, why.Nodes).DescribeElsewhere(why.Now)
+				return fmt.Sprintf("%s contains %s, which %s.%s On this node, %s",
+					subject, control.ShortPrefix(inner.Prefix), elsewhere, silent, local)
+			}
+		}
+	}
+
+	if len(placement.Others) > 0 {
+		local += " It is not blocked on " + control.SummarizeNames(placement.Others) + " either."
+	}
+	return local + silent
+}
+
+// maxFailedLogins limits the accounts that an explanation names.
+const maxFailedLogins = 20
+
+// addFailedLogins adds the accounts under which logins have failed from the client of why, here or on peers.
+func (ex *Explainer) addFailedLogins(why *control.Why, onPeers []accounts.HashedFailure) {
+	client := why.Prefix.Addr()
+	now := time.Now()
+
+	// The search takes too long to be done for every address.
+	hasFailedHere := ex.opts.History.Standing(client, now).Evidence.Counts[maillog.AuthFailure] > 0
+	mayHaveFailures := hasFailedHere || why.Decision.Scope == block.ScopeAll || len(onPeers) > 0
+	if isNetwork(&ex.opts.Block, why.Prefix) || !mayHaveFailures {
+		return
+	}
+
+	failed := ex.opts.Logins.FailedLoginsFrom(client, onPeers, ex.opts.Table.TrustedNow(now))
+	why.FailedLogins = failed[:min(len(failed), maxFailedLogins)]
+}

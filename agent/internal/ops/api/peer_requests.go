@@ -1,0 +1,136 @@
+package api
+
+import (
+	"context"
+	"encoding/json"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/cluster"
+	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
+	"github.com/mxshield/mxshield/agent/internal/ops/diagnose"
+)
+
+// This file answers the requests that peers send for `why`, `unblock` and `allow`.
+
+// These limits keep a response within gossip.MaxQuery.
+const (
+	maxReportedBlocks   = 100
+	maxBlocksInRange    = 20
+	maxReportedFailures = 100
+	maxReportedRemovals = 3
+)
+
+// RespondToPeer serves a peer that asks about blocks, about the blocked addresses of an account, or about the senders
+// of a domain in the local logs.
+func (ex *Explainer) RespondToPeer(ctx context.Context, peer string, request []byte) []byte {
+	var aboutBlocks cluster.BlockRequest
+	if json.Unmarshal(request, &aboutBlocks) == nil && !aboutBlocks.IsZero() {
+		encoded, _ := json.Marshal(ex.answerBlockRequest(peer, &aboutBlocks)) // the peer reports an empty response
+		return encoded
+	}
+
+	logins := diagnose.Service{
+		Blocklist: ex,
+		Logins:    ex.opts.Logins,
+		HashLogin: ex.opts.HashLogin,
+		Now:       time.Now,
+	}
+	if response, ok := logins.AnswerLoginRequest(request); ok {
+		return response
+	}
+	return logsearch.AnswerPeerSearch(ctx, ex.opts.Inputs.ActiveInputs(), request)
+}
+
+func (ex *Explainer) answerBlockRequest(peer string, request *cluster.BlockRequest) *cluster.BlockResponse {
+	now := time.Now()
+	response := &cluster.BlockResponse{Passes: ex.passReason()}
+	switch {
+	case request.Change != nil:
+		ex.addEffects(response, peer, request.Change, now)
+	case request.Matching != nil:
+		query := block.Query{Cause: request.Matching.Cause, Since: request.Matching.Since}
+		response.Remaining = len(ex.opts.Table.Prefixes(query, now))
+	default:
+		for _, p := range request.Prefixes[:min(len(request.Prefixes), maxReportedBlocks)] {
+			ex.addBlocksOf(response, p, now)
+		}
+	}
+	return response
+}
+
+// addBlocksOf adds the block of a prefix to a response or, if it is not blocked as a whole, the blocks inside it.
+func (ex *Explainer) addBlocksOf(response *cluster.BlockResponse, p netip.Prefix, now time.Time) {
+	if !p.IsValid() || p != p.Masked() || p.Addr().Is4In6() {
+		return
+	}
+	if ex.addBlock(response, p, now) || p.IsSingleIP() {
+		return
+	}
+
+	inside, _ := ex.opts.Table.Inside(p, maxBlocksInRange, now)
+	for _, entry := range inside {
+		ex.addBlock(response, entry.Prefix, now)
+	}
+}
+
+// addBlock adds a prefix to a response if it is blocked and there is room, and reports whether it is blocked.
+func (ex *Explainer) addBlock(response *cluster.BlockResponse, p netip.Prefix, now time.Time) bool {
+	decision := ex.opts.Table.Decide(p, now)
+	if !decision.Drop || len(response.Blocks) >= maxReportedBlocks {
+		return decision.Drop
+	}
+
+	why := control.Why{Prefix: p, Decision: decision, Grounds: ex.opts.Evidence.ExplainBlock(decision.By, p.Addr())}
+	response.Blocks = append(response.Blocks, control.NodeBlock{
+		Prefix: p,
+		Cause:  decision.By.Cause,
+		Scope:  decision.Scope,
+		Until:  decision.Until.UTC(),
+		Reason: why.BlockReason(),
+	})
+
+	room := maxReportedFailures - len(response.FailedLogins)
+	if decision.Scope == block.ScopeAll && !isNetwork(&ex.opts.Block, p) && room > 0 {
+		failures := ex.opts.Logins.HashedFailuresFrom(p.Addr(), ex.opts.Table.TrustedNow(now))
+		response.FailedLogins = append(response.FailedLogins, failures[:min(len(failures), room)]...)
+	}
+	return true
+}
+
+// addEffects adds to a response what a peer's unblocks and allowlist entries have done on this node.
+func (ex *Explainer) addEffects(response *cluster.BlockResponse, peer string, change *cluster.LogRange, now time.Time) {
+	var entries []block.Entry
+	ex.opts.Table.Log(peer, change.Epoch, change.First, change.Last, func(e *block.Entry) bool {
+		if e.Kind == block.Allow || e.Kind == block.Clear && !e.IsDelisting() {
+			entries = append(entries, *e)
+		}
+		return true
+	})
+
+	for _, entry := range entries {
+		result, isApplied := ex.opts.Table.EffectsOf(entry, now)
+		response.Removed = slices.Concat(response.Removed, result.Cancelled, result.Overridden)
+		response.Removed = response.Removed[:min(len(response.Removed), maxReportedRemovals)]
+		response.RemovedTotal += result.CancelledTotal + result.OverriddenTotal
+		response.Remaining += result.RemainingTotal
+
+		if result.Unenforced != "" {
+			response.Ignores = "where the eBPF filter has rejected the change"
+			response.Remaining++
+		} else if !isApplied {
+			response.Ignores = "where the change is ignored; check the clocks of both nodes"
+		}
+	}
+
+	if slices.Contains(ex.opts.Table.Suspended(), peer) {
+		response.Ignores = "where this node is suspended; repeat the command there, " +
+			"or run `mxshieldctl origin resume " + peer + "` there"
+	}
+	for i := range response.Removed {
+		response.Removed[i].Reason = "" // an operator's comment stays on its node
+	}
+}

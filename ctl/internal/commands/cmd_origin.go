@@ -1,0 +1,111 @@
+package commands
+
+import (
+	"context"
+	"net/url"
+	"os"
+	"time"
+
+	"github.com/urfave/cli/v2"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
+)
+
+// This file implements the commands that act on all entries of one node, which is their origin.
+
+func originCommand(c *ctl) *cli.Command {
+	subcommand := func(name, usage string) *cli.Command {
+		return &cli.Command{
+			Name:      name,
+			Usage:     usage,
+			ArgsUsage: "NODE",
+			Action: checkArgs("origin "+name+" NODE", func(cmd *cli.Context) error {
+				req := control.OriginRequest{Do: name, Node: cmd.Args().First()}
+				if name == "clear" {
+					if proceed, err := c.confirmOriginClear(cmd, req.Node); !proceed {
+						return err
+					}
+				}
+				return c.postChange(cmd, "/v1/origin", req)
+			}),
+		}
+	}
+
+	clearCommand := subcommand("clear",
+		"undo all blocks, unblocks and allowlist entries that a node has created, on all nodes")
+	clearCommand.Flags = []cli.Flag{boolFlag("yes", "do not prompt for confirmation")}
+
+	return &cli.Command{
+		Name:  "origin",
+		Usage: "suspend, resume or undo the blocks and allowlist entries of a peer",
+		Subcommands: []*cli.Command{
+			subcommand("suspend", "ignore a peer's entries on this node until `origin resume`"),
+			subcommand("resume", "apply a suspended peer's entries again"),
+			clearCommand,
+		},
+	}
+}
+
+// confirmOriginClear warns about the decisions of operators that `origin clear` would undo, and reports whether to
+// proceed. It prompts if there are any, unless --yes is given or standard input is not a terminal.
+func (c *ctl) confirmOriginClear(cmd *cli.Context, node string) (proceed bool, err error) {
+	decisions, err := c.fetchManualEntries(cmd.Context, node)
+	if err != nil || len(decisions) == 0 {
+		return err == nil, err
+	}
+
+	c.notef("WARNING: this also undoes %s that operators made on %s:",
+		hint.Count(len(decisions), "change", "changes"), quoteIfUnsafe(node))
+	const maxShown = 20
+	for _, e := range decisions[:min(len(decisions), maxShown)] {
+		c.notef("  %s %s (%s)",
+			manualCommandNames[e.Kind], control.ShortPrefix(e.Prefix), formatTime(e.Since))
+	}
+	if len(decisions) > maxShown {
+		c.notef("  and %d more; see `mxshieldctl list --all --origin %s` and `mxshieldctl allow list`",
+			len(decisions)-maxShown, quoteIfUnsafe(node))
+	}
+	c.notef("To keep one of them, repeat its command on another node.")
+
+	if cmd.Bool("yes") || !isTerminal(os.Stdin) {
+		return true, nil
+	}
+	proceed, err = promptYesNo(c.terminal, "Clear the entries of "+quoteIfUnsafe(node)+"?")
+	if err == nil && !proceed {
+		c.notef("Nothing was cleared.")
+	}
+	return proceed, err
+}
+
+// manualCommandNames maps the kinds of entry to the commands that create them.
+var manualCommandNames = map[block.Kind]string{
+	block.Allow: "allow add", block.Block: "block", block.Clear: "unblock", block.Disallow: "allow remove",
+}
+
+// fetchManualEntries returns the entries that operators have made on a node, and that still matter.
+func (c *ctl) fetchManualEntries(ctx context.Context, node string) (list []control.Listed, err error) {
+	collect := func(page []control.Listed) error {
+		for _, e := range page {
+			// An unblock keeps canceling older blocks after its grace period.
+			isExpired := e.Kind != block.Clear && !e.Until.IsZero() && !e.Until.After(time.Now())
+			isUnblocked := e.Kind == block.Block && e.Rule == block.RuleCleared
+			if !isExpired && !isUnblocked && !e.IsDelisting() && e.Ignored != "voided" {
+				list = append(list, e)
+			}
+		}
+		return nil
+	}
+
+	for _, kind := range []block.Kind{block.Allow, block.Block, block.Clear, block.Disallow} {
+		query := url.Values{"origin": {node}, "kind": {kind.String()}, "all": {"1"}}
+		if kind == block.Block {
+			query.Set("cause", block.Manual.String())
+		}
+		if _, err := c.fetchEntries(ctx, query, noLimit, collect); err != nil {
+			return nil, err
+		}
+	}
+	return list, nil
+}
