@@ -1,6 +1,7 @@
 package modeltest
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -10,13 +11,18 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/cluster"
 )
 
 // check compares the agent's filter, commands, counters and alerts with what the reference model predicts.
 func (n *node) check() error {
+	if n.isDown {
+		return nil
+	}
+
 	errs := []error{n.checkList(), n.checkCounters(), n.checkAlerts()}
 	for _, a := range n.world.probes() {
-		errs = append(errs, n.checkAddress(a))
+		errs = append(errs, n.checkAddress(a), n.checkAnswerToPeer(a))
 	}
 
 	if err := errors.Join(errs...); err != nil {
@@ -45,6 +51,24 @@ func (n *node) checkAddress(a netip.Addr) error {
 	isDropped := got != noPorts && !n.model.isOff
 	if strings.Contains(why.Words, "is BLOCKED") != isDropped {
 		return fmt.Errorf("why %v answers %q; its packets are dropped: %t", a, why.Words, isDropped)
+	}
+	return nil
+}
+
+// checkAnswerToPeer checks that `why` on the other node would learn whether this one drops the packets of an address.
+func (n *node) checkAnswerToPeer(a netip.Addr) error {
+	request, _ := json.Marshal(cluster.BlockRequest{Prefixes: []netip.Prefix{single(a)}})
+	var response cluster.BlockResponse
+	if err := json.Unmarshal(n.RespondToPeer(n.world.t.Context(), n.peer.model.name, request), &response); err != nil {
+		return err
+	}
+
+	report := control.NodeReport{Node: n.model.name, Passes: response.Passes, Blocks: response.Blocks}
+	placement := control.PlacementOf(single(a), []control.NodeReport{report})
+	closed := n.filter.closedPorts(a)
+	isDropped := closed != noPorts && !n.model.isOff
+	if (len(placement.Dropping) > 0) != isDropped || isDropped && portsOf(placement.Block.Scope) != closed {
+		return fmt.Errorf("the peer is told %+v about %v, but the filter closes %v", response, a, closed)
 	}
 	return nil
 }

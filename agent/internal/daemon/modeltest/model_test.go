@@ -32,10 +32,12 @@ const (
 	scoredBlock
 	networkBlock // like scoredBlock, but not enforced by peers
 	listingBlock // from the pre-accept lookup; neither stored nor replicated
+	dnsblBlock   // for the mail server's DNSBL rejections
 	allow
 	allowRemoval
 	unblock
-	lift // ends an automatic block after the client has passed a trial
+	lift      // ends an automatic block after the client has passed a trial
+	delisting // like lift, for the blocks that are based on a DNSBL
 )
 
 // An entry is a block, or an order that affects blocks.
@@ -43,13 +45,14 @@ type entry struct {
 	kind    kind
 	origin  string
 	prefix  netip.Prefix
-	ports   ports // the ports that a block closes, or those of the blocks that a lift ends
+	ports   ports  // the ports that a block closes, or those of the blocks that a lift ends
+	list    uint16 // the DNSBL of a dnsblBlock
 	created time.Time
 	until   time.Time // expiry, or the end of an unblock's grace period; zero means never
 }
 
 func (e *entry) isAutomatic() bool {
-	return e.kind == scoredBlock || e.kind == networkBlock || e.kind == listingBlock
+	return e.kind == scoredBlock || e.kind == networkBlock || e.kind == listingBlock || e.kind == dnsblBlock
 }
 
 func (e *entry) isBlock() bool { return e.kind == manualBlock || e.isAutomatic() }
@@ -74,6 +77,8 @@ func (e *entry) cancels(old *entry) bool {
 	case lift:
 		isFromScoring := old.kind == scoredBlock || old.kind == networkBlock
 		return isNewer && isFromScoring && old.ports == e.ports
+	case delisting:
+		return isNewer && (old.kind == dnsblBlock || old.kind == listingBlock)
 	case allowRemoval:
 		return isNewer && old.kind == allow && old.prefix == e.prefix
 	}
@@ -116,6 +121,10 @@ type model struct {
 	feed        *feed
 	isOff       bool
 
+	lists        []uint16        // the DNSBLs that the mail server uses
+	knownBefore  map[*entry]bool // the peer's DNSBL blocks whose clients were known when they arrived
+	suspendsPeer bool
+
 	blocksMade int // since the agent started
 	alerts     map[netip.Prefix]bool
 }
@@ -127,6 +136,7 @@ func newModel(name string, namedRanges map[string][]netip.Prefix) *model {
 		configured:  map[netip.Prefix]bool{},
 		named:       map[string]time.Time{},
 		namedRanges: namedRanges,
+		knownBefore: map[*entry]bool{},
 		alerts:      map[netip.Prefix]bool{},
 	}
 }
@@ -160,8 +170,17 @@ func (m *model) has(p netip.Prefix, matches func(*entry) bool) bool {
 
 // applies reports whether a block or an allowlist entry is live and not canceled for p.
 func (m *model) applies(e *entry, p netip.Prefix) bool {
-	isIgnored := e.kind == networkBlock && e.origin != m.name
-	return e.isLive() && !isIgnored && !m.has(p, func(other *entry) bool { return other.cancels(e) })
+	return e.isLive() && !m.ignores(e) && !m.isCanceled(e, p)
+}
+
+func (m *model) isCanceled(e *entry, p netip.Prefix) bool {
+	return m.has(p, func(other *entry) bool { return !m.ignores(other) && other.cancels(e) })
+}
+
+// ignores reports whether an entry has no effect on this node (conditions.md, Limits on peers).
+func (m *model) ignores(e *entry) bool {
+	isUnusedList := e.kind == dnsblBlock && !slices.Contains(m.lists, e.list)
+	return e.origin != m.name && (m.suspendsPeer || e.kind == networkBlock || isUnusedList || m.knownBefore[e])
 }
 
 // add makes an entry of this node or of its peer known.
@@ -172,12 +191,14 @@ func (m *model) add(e *entry) {
 
 	replaces := func(old *entry) bool {
 		isSame := old.origin == e.origin && old.prefix == e.prefix && old.kind == e.kind
-		return isSame && e.kind != unblock && e.kind != lift
+		return isSame && e.kind != unblock && e.kind != lift && e.kind != delisting
 	}
 	m.entries = append(slices.DeleteFunc(m.entries, replaces), e)
 
+	m.knownBefore[e] = e.kind == dnsblBlock && m.isKnown(e.prefix.Addr())
+
 	// An unblock resets the offences of the clients that it covers.
-	if e.kind != unblock {
+	if e.kind != unblock || m.ignores(e) {
 		return
 	}
 	for p, r := range m.records {
@@ -252,7 +273,9 @@ func (m *model) isInFeed(p netip.Prefix) bool {
 	}
 
 	hadCredit := slices.ContainsFunc(f.exempt, func(client netip.Prefix) bool { return covers(client, p) })
-	isUnblocked := m.has(p, func(e *entry) bool { return e.kind == unblock && e.created.After(f.created) })
+	isUnblocked := m.has(p, func(e *entry) bool {
+		return e.kind == unblock && !m.ignores(e) && e.created.After(f.created)
+	})
 	return !hadCredit && !isUnblocked
 }
 
@@ -283,7 +306,7 @@ func (m *model) isExempt(a netip.Addr) bool {
 	p := single(a)
 	manual := m.manualEntry(p)
 	isAllowed := manual != nil && manual.kind == allow
-	inGracePeriod := m.has(p, func(e *entry) bool { return e.kind == unblock && e.isLive() })
+	inGracePeriod := m.has(p, func(e *entry) bool { return e.kind == unblock && e.isLive() && !m.ignores(e) })
 	return m.isNeverBlocked(p) || isAllowed || m.isNamed(p, spfRule, hostRule, domainRule) || inGracePeriod
 }
 
@@ -370,6 +393,14 @@ func (m *model) offendTogether(network netip.Prefix, attacker, neighbor netip.Ad
 	m.block(entry{kind: networkBlock, prefix: network, ports: port25, until: until}, isKnown)
 }
 
+// rejectListed records that the mail server keeps rejecting a client that is not blocked (dnsbl.md).
+func (m *model) rejectListed(a netip.Addr, list uint16) {
+	if !m.isExempt(a) && !m.isKnown(a) {
+		m.create(entry{kind: dnsblBlock, prefix: single(a), ports: port25, list: list, until: time.Now().Add(3 * day)})
+		m.blocksMade++
+	}
+}
+
 // holdListedSYN records a listing from the pre-accept lookup (dnsbl.md).
 func (m *model) holdListedSYN(a netip.Addr, ttl time.Duration) {
 	if !m.isExempt(a) && m.record(sourceOf(a)).messages == 0 {
@@ -391,8 +422,8 @@ func (m *model) setFeed(listed netip.Prefix) {
 	}
 }
 
-// trial returns the lift that a blocked address earns in a trial, or nil if it gets none (probation.md).
-func (m *model) trial(a netip.Addr) *entry {
+// trial returns the lifts that a blocked address earns in a trial, or nil if it gets none (probation.md).
+func (m *model) trial(a netip.Addr) (earned []entry) {
 	p := single(a)
 	closed, _ := m.closedPorts(p)
 
@@ -429,5 +460,14 @@ func (m *model) trial(a netip.Addr) *entry {
 		}
 	}
 
-	return &entry{kind: lift, prefix: client, ports: closed}
+	if longest.kind != dnsblBlock {
+		earned = append(earned, entry{kind: lift, prefix: client, ports: closed})
+	}
+
+	// A message also ends the DNSBL blocks, including those that only the peer enforces.
+	isListed := m.has(client, func(e *entry) bool { return e.kind == dnsblBlock && e.isLive() && !m.isCanceled(e, client) })
+	if closed == port25 && isListed {
+		earned = append(earned, entry{kind: delisting, prefix: client})
+	}
+	return earned
 }

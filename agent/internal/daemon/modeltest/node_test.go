@@ -31,6 +31,7 @@ type node struct {
 	replica *replica.Node
 	peer    *node
 	inbox   [][]byte
+	isDown  bool // the agent does nothing until it is started again
 }
 
 // start starts the agent, from its state directory if it has run before.
@@ -61,6 +62,7 @@ func (n *node) start() {
 	})
 
 	// Follow the daemon's startup: load feeds and exemptions, and bring the filter up to date.
+	n.Table.SetRejectingLists(n.model.lists, time.Now())
 	n.LoadFeeds()
 	n.Feeds.FinishLoading(t.Context())
 	n.RefreshExemptions(t.Context(), false)
@@ -75,7 +77,12 @@ func (n *node) start() {
 		Net:   n,
 		Table: n.Table,
 		State: replicaState,
-		News:  func(list []block.Entry) { n.Driver.Submit(engine.PeerEntries(list)) },
+		News: func(list []block.Entry) {
+			if len(n.Table.Suspended()) == 0 {
+				n.Driver.Submit(engine.PeerEntries(list))
+			}
+		},
+		IsKnown: func(p netip.Prefix) bool { return n.History.Activity(p.Addr(), time.Now()).IsKnown() },
 	})
 	must(t, err)
 }
@@ -89,6 +96,10 @@ func (n *node) configuredAllows() (list []config.Allow) {
 
 // maintain does the periodic work of the daemon.
 func (n *node) maintain() {
+	if n.isDown {
+		return
+	}
+
 	now := time.Now()
 	n.Table.Expire(now)
 	n.Driver.Submit(engine.Tick{})
@@ -101,25 +112,28 @@ func (n *node) maintain() {
 	}
 }
 
-// process passes log lines to the agent, and waits for the PTR lookups that they cause.
-func (n *node) process(log *agenttest.MailLog) {
+// process passes log lines to the agent.
+func (n *node) process(log *agenttest.MailLog) { n.withPTRLookups(func() { n.ProcessLog(log) }) }
+
+// withPTRLookups calls f, and waits for the PTR lookups that it causes.
+func (n *node) withPTRLookups(f func()) {
 	stop := agenttest.Go(n.world.t, func(ctx context.Context) { n.PTRLookups.Run(ctx, n.Driver.Submit) })
 	defer stop()
 
-	n.ProcessLog(log)
+	f()
 	synctest.Wait()
 }
 
 // Peers and the following methods implement replica.Net.
 func (n *node) Peers() []string {
-	if n.world.isPartitioned {
+	if !n.world.isConnected() {
 		return nil
 	}
 	return []string{n.peer.model.name}
 }
 
 func (n *node) Send(_ string, msg []byte) bool {
-	if !n.world.isPartitioned {
+	if n.world.isConnected() {
 		n.peer.inbox = append(n.peer.inbox, msg)
 	}
 	return true

@@ -19,6 +19,12 @@ const (
 	domainRule = "domain:partner.example"
 )
 
+// The mail servers use these DNSBLs.
+const (
+	commonDNSBL     = "bl.example.net"
+	firstNodesDNSBL = "other.example.net"
+)
+
 // A scenario is a few addresses and prefixes that overlap, so that the steps of a sequence affect each other.
 type scenario struct {
 	name     string

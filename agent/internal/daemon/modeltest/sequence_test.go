@@ -22,6 +22,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/scripts/seeds"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
@@ -88,6 +89,10 @@ func newWorld(t *testing.T, s *scenario) *world {
 	w := &world{scenario: s, t: t}
 	for i := range w.nodes {
 		m := newModel(fmt.Sprintf("mx%d", i+1), s.namedRanges())
+		m.lists = []uint16{dnsbl.ListNumber(commonDNSBL)}
+		if i == 0 {
+			m.lists = append(m.lists, dnsbl.ListNumber(firstNodesDNSBL))
+		}
 		w.nodes[i] = &node{model: m, world: w, dir: t.TempDir(), filter: filter{}}
 		w.nodes[i].start()
 	}
@@ -96,6 +101,10 @@ func newWorld(t *testing.T, s *scenario) *world {
 
 	w.sleep(3 * day) // a new installation blocks no networks
 	return w
+}
+
+func (w *world) isConnected() bool {
+	return !w.isPartitioned && !w.nodes[0].isDown && !w.nodes[1].isDown
 }
 
 // maxAge ends a sequence before the agents can forget accepted mail and logins, which the model never does.
@@ -107,6 +116,9 @@ func (w *world) run(steps []step) error {
 	for _, s := range steps {
 		if time.Since(start) > maxAge {
 			break
+		}
+		if w.nodes[s.node].isDown {
+			s.node = 1 - s.node
 		}
 		fmt.Fprintf(&history, "\n%s %v", time.Now().Format(time.DateTime), s)
 
@@ -147,7 +159,7 @@ func (w *world) replicate() {
 
 	first.maintain()
 	second.maintain()
-	if !w.isPartitioned {
+	if w.isConnected() {
 		first.model.receiveFrom(second.model)
 		second.model.receiveFrom(first.model)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/trials"
@@ -41,6 +42,7 @@ var actions = []action{
 	{"login", 1, (*node).acceptLogin},
 	{"trial", 3, (*node).passTrial},
 	{"listed SYN", 1, (*node).holdListedSYN},
+	{"DNSBL rejections", 3, (*node).rejectListed},
 	{"block", 1, (*node).block},
 	{"unblock", 2, (*node).unblock},
 	{"allow add", 2, (*node).allow},
@@ -53,6 +55,8 @@ var actions = []action{
 	{"wait", 2, (*node).wait},
 	{"restart", 2, (*node).restart},
 	{"toggle partition", 2, (*node).togglePartition},
+	{"toggle suspension", 1, (*node).toggleSuspension},
+	{"toggle downtime", 1, (*node).toggleDowntime},
 }
 
 func (s step) String() string {
@@ -246,7 +250,9 @@ func (n *node) passTrial(s step) error {
 
 	n.logSuccess(s.client, closed)
 	n.Driver.Submit(engine.ConnectionsEnded{conn})
-	n.model.create(*earned)
+	for _, e := range earned {
+		n.model.create(e)
+	}
 	if closed == allPorts {
 		n.model.record(sourceOf(s.client)).logins++
 	}
@@ -268,6 +274,24 @@ func (n *node) holdListedSYN(s step) error {
 	n.DNSAllowlist.ObserveNames(s.client, &names)
 	n.Driver.Decide(engine.ListedSYN{Client: s.client, TTL: ttl})
 	n.model.holdListedSYN(s.client, ttl)
+	return nil
+}
+
+// rejectListed lets the mail server reject a client repeatedly. The first client is on a DNSBL that both nodes use.
+func (n *node) rejectListed(s step) error {
+	zone := firstNodesDNSBL
+	if s.client == n.world.clients[0] {
+		zone = commonDNSBL
+	}
+
+	list := dnsbl.ListNumber(zone)
+	closed, mayBeOpen := n.model.closedPorts(single(s.client))
+	if closed != noPorts || mayBeOpen || !slices.Contains(n.model.lists, list) {
+		return nil
+	}
+
+	n.withPTRLookups(func() { n.Driver.Submit(engine.RejectedClient{Source: s.client, List: zone, Sessions: 2}) })
+	n.model.rejectListed(s.client, list)
 	return nil
 }
 
@@ -374,4 +398,26 @@ func (n *node) restart(step) error {
 func (n *node) togglePartition(step) error {
 	n.world.isPartitioned = !n.world.isPartitioned
 	return nil
+}
+
+func (n *node) toggleSuspension(step) error {
+	n.model.suspendsPeer = !n.model.suspendsPeer
+	if n.model.suspendsPeer {
+		n.replica.Suspend(n.peer.model.name)
+	} else {
+		n.replica.Resume(n.peer.model.name)
+	}
+	return nil
+}
+
+// toggleDowntime stops the peer, or starts it again after some hours. In between, all steps run on this node.
+func (n *node) toggleDowntime(s step) error {
+	if !n.peer.isDown {
+		n.peer.isDown = true
+		return nil
+	}
+
+	n.world.sleep(cmp.Or(s.duration, 8*time.Hour))
+	n.peer.isDown = false
+	return n.peer.restart(s)
 }
