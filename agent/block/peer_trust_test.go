@@ -134,3 +134,16 @@ func TestEntriesContinueAfterOriginClears(t *testing.T) {
 		}
 	}
 }
+
+func TestSuspendedPeerRemovesNoAllowlistEntry(t *testing.T) {
+	const client = "198.51.100.7"
+	tab, _ := newTable(t)
+	later := t0.Add(time.Minute)
+	mustApply(t, tab, manualAllow(client, forever), t0)
+	mustMerge(t, tab, fromPeer(Entry{Prefix: mustPrefix(client), Kind: Disallow}, "mx2", 1, later), later)
+	wantEqual(t, "allowlisted after the peer's removal", tab.Allowed(mustPrefix(client), later), false)
+
+	tab.Suspend("mx2", true, later)
+
+	wantEqual(t, "allowlisted while the peer is suspended", tab.Allowed(mustPrefix(client), later), true)
+}
