@@ -465,7 +465,9 @@ func (m *model) trial(a netip.Addr) (earned []entry) {
 	}
 
 	// A message also ends the DNSBL blocks, including those that only the peer enforces.
-	isListed := m.has(client, func(e *entry) bool { return e.kind == dnsblBlock && e.isLive() && !m.isCanceled(e, client) })
+	isListed := m.has(client, func(e *entry) bool {
+		return e.kind == dnsblBlock && e.isLive() && !m.isCanceled(e, client)
+	})
 	if closed == port25 && isListed {
 		earned = append(earned, entry{kind: delisting, prefix: client})
 	}

@@ -188,12 +188,20 @@ func (n *node) logSuccess(client netip.Addr, on ports) {
 		log.Login(time.Now(), "anna@example.org", client.String())
 	} else {
 		n.world.names++
-		id := fmt.Sprintf("4AB%07d", n.world.names)
+		id := n.world.lastQueueID()
 		log.Printf(time.Now(), "smtpd[7]: %s: client=unknown[%s]", id, client)
 		log.Printf(time.Now(), "qmgr[8]: %s: from=<s@example.com>, size=2000, nrcpt=1 (queue active)", id)
-		log.Printf(time.Now(), "virtual[9]: %s: to=<user%d@example.org>, relay=virtual, dsn=2.0.0, status=sent (ok)",
-			id, n.world.names)
 	}
+	n.process(&log)
+}
+
+func (w *world) lastQueueID() string { return fmt.Sprintf("4AB%07d", w.names) }
+
+// logDelivery logs that the last accepted message has been delivered.
+func (n *node) logDelivery() {
+	var log agenttest.MailLog
+	log.Printf(time.Now(), "virtual[9]: %s: to=<anna@example.org>, relay=virtual, dsn=2.0.0, status=sent (ok)",
+		n.world.lastQueueID())
 	n.process(&log)
 }
 
@@ -248,7 +256,11 @@ func (n *node) passTrial(s step) error {
 		return nil
 	}
 
+	// A peer's block may wait for the delivery. After a lift, that would earn credit, which depends on the score.
 	n.logSuccess(s.client, closed)
+	if closed == port25 && n.Drops(s.client.String()) {
+		n.logDelivery()
+	}
 	n.Driver.Submit(engine.ConnectionsEnded{conn})
 	for _, e := range earned {
 		n.model.create(e)

@@ -32,7 +32,7 @@ type loginFindings struct {
 	askedPeers bool
 	blocked    []control.AskSender     // those that are blocked on the login ports come first
 	blockedOn  map[netip.Prefix]string // for an address that this node does not block, a peer that does
-	failing    []netip.Prefix          // blocked addresses from which logins under the name have failed; anyone can cause that
+	failing    []netip.Prefix          // blocked addresses from which anyone has failed under the name
 	failures   []peerLogins            // peers that did not respond
 }
 
