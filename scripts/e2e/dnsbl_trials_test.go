@@ -32,6 +32,17 @@ func (r *rig) startBounceDiscardingPostfix(from netip.Addr) *sendingMTA {
 	return custom.start(r, from)
 }
 
+// awaitDelisting waits until the DNS server of the mail server no longer lists a on mtaDNSBL.
+func (r *rig) awaitDelisting(a netip.Addr) {
+	r.t.Helper()
+	reversed, _ := dns.ReverseAddr(a.String())
+	query := strings.Replace(reversed, "in-addr.arpa", mtaDNSBL, 1)
+	r.eventually("the DNSBL has delisted the sender", func() bool {
+		answer, err := lab.Dig(r.host, requireRootFS(r.t, lab.KindDNS), "@"+mtaResolver, "+short", query)
+		return err == nil && answer == ""
+	})
+}
+
 // TestListedSenderIsFreeAtFirstTrialAfterDelisting has Postfix at both ends, and rbldnsd as the DNSBL server. A sender
 // that is blocked for its listing gets periodic trials, in which it may connect. A trial fails while the sender is
 // listed, and the first one after its delisting must lift the block.
@@ -85,12 +96,7 @@ func TestListedSenderIsFreeAtFirstTrialAfterDelisting(t *testing.T) {
 
 			// The DNSBL delists the sender.
 			updateDNSBL(mtaDNSBL, ip4set("127.0.0.2")) // lists no client
-			reversed, _ := dns.ReverseAddr(from.String())
-			query := strings.Replace(reversed, "in-addr.arpa", mtaDNSBL, 1)
-			r.eventually("the DNSBL has delisted the sender", func() bool {
-				answer, err := lab.Dig(r.host, requireRootFS(t, lab.KindDNS), "@"+mtaResolver, "+short", query)
-				return err == nil && answer == ""
-			})
+			r.awaitDelisting(from)
 			if err := r.mta.(*lab.Postfix).Reload(t.Context()); err != nil { // smtpd caches DNSBL results
 				t.Fatal(err)
 			}

@@ -31,6 +31,7 @@ const (
 	release010 = "7ffe728"
 	release020 = "074afcb"
 	release030 = "3087e3ec"
+	release050 = "180733ad"
 
 	previousRelease = "87abd55c" // 0.6.0
 )
