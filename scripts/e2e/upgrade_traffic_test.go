@@ -15,12 +15,21 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// TestUpgradeFromPreviousReleaseUnderTraffic upgrades two nodes in turn, while a real Postfix sends mail and blocked
-// clients keep connecting.
 func TestUpgradeFromPreviousReleaseUnderTraffic(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
+	testUpgradeUnderTraffic(t, previousRelease)
+}
+
+func TestUpgradeFromRelease050UnderTraffic(t *testing.T) {
+	testenv.Require(t, testenv.Long)
+	testUpgradeUnderTraffic(t, release050)
+}
+
+// testUpgradeUnderTraffic upgrades two nodes in turn, while a real Postfix sends mail and blocked clients keep
+// connecting.
+func testUpgradeUnderTraffic(t *testing.T, release string) {
 	c := startCluster(t, clusterOptions{withPostfix: 1, unusedHosts: 2})
-	old := requireRelease(t, previousRelease)
+	old := requireRelease(t, release)
 	mx := c.addNode(c.key, "", "")
 	peer := c.addNode(c.key, "", noLogConfig)
 	mx.binDir = old
@@ -61,12 +70,14 @@ func TestUpgradeFromPreviousReleaseUnderTraffic(t *testing.T) {
 	mx.binDir = binDir
 	mx.start()
 	c.awaitDropping(c.nodes, dropped, lateAttacker)
+	c.awaitInSync()
 
 	// Then its peer is upgraded.
 	peer.stop()
 	peer.binDir = binDir
 	peer.start()
 	c.awaitMembership(c.nodes...)
+	c.awaitInSync()
 	awaitMail("after the upgrade")
 
 	// No blocked packet has passed, and an old block can be removed.
