@@ -177,6 +177,10 @@ func firstExtraBlock(t *testing.T, sessions []session) (first int, why string) {
 }
 
 func TestTwoNodesBlockNoClientThatOneHostServes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped in short mode: slow")
+	}
+
 	seeds.ForRapid()
 	rapid.Check(t, func(rt *rapid.T) {
 		sessions := drawSessions(rt)
