@@ -6,9 +6,12 @@ import (
 	"time"
 )
 
-// userOptions returns options that read h.users and write h.peerUsers, which is empty after a start.
+// userOptions returns options that read h.users and write h.peerUsers. A host without that map exchanges no counts.
 func (h *simHost) userOptions() UserOptions {
-	h.peerUsers = map[netip.Addr]uint8{}
+	if h.peerUsers == nil {
+		return UserOptions{}
+	}
+
 	return UserOptions{
 		All:    func() []UserCount { return h.users },
 		Forget: func() { clear(h.peerUsers) },
@@ -33,6 +36,9 @@ func TestUserCountsReachPeersWithinSeconds(t *testing.T) {
 	office := UserCount{netip.MustParseAddr("2001:db8:7::"), 12}
 	mx1.users = []UserCount{office}
 	old.wireVersion = 4
+	for _, host := range sim.hosts {
+		host.peerUsers = map[netip.Addr]uint8{}
+	}
 
 	sim.startAll()
 	sim.run(5 * time.Second)
