@@ -263,7 +263,8 @@ func TestNodesWithDifferentWireVersionsInteroperate(t *testing.T) {
 	mx2.Block("198.18.0.2")
 	mx1.AwaitRule("198.18.0.2", block.RuleManualBlock)
 
-	// Add a node that has no wire version in common with the others.
+	// Add a node that has no wire version in common with the others, once the node that could relay for it has left.
+	_ = newer.Gossip.Leave(10 * time.Second)
 	onlyNewer := gossip.Wire{Min: replica.WireVersion + 1, Max: replica.WireVersion + 2}
 	incompatible := c.AddReplica("mx9", onlyNewer, mx1.Bind)
 	mx1.Await("detects the incompatible protocol", func() bool { return mx1.Peer("mx9").State == "incompatible" })

@@ -153,19 +153,8 @@ func TestRemoteBlockKeepsSubmissionOpenForSharedAddress(t *testing.T) {
 		return logTime() + " mx postfix/submission/smtpd[7]: " + fmt.Sprintf(format, args...) + "\n"
 	}
 
-	// Many users log in from the address on mx2.
+	// Logins fail on mx1, at 15 points each, before it has heard of any users. 100 points cause a block.
 	const users = 12
-	for i := range users {
-		mx2.AppendLog(submissionLine("5%09X: client=unknown[%s], sasl_method=PLAIN, "+
-			"sasl_username=user%d@example.org", i, nat, i))
-	}
-	mx2.Await("exempts the submission ports", func() bool {
-		return slices.ContainsFunc(mx2.Status().Never, func(n block.Never) bool {
-			return n.Prefix.Contains(netip.MustParseAddr(nat)) && n.Ports != 0
-		})
-	})
-
-	// As many other logins fail on mx1, at 15 points each. 100 points cause a block.
 	for i := range users {
 		mx1.AppendLog(submissionLine("warning: unknown[%s]: SASL LOGIN authentication failed: UGFzc3dvcmQ6, "+
 			"sasl_username=other%d@example.org", nat, i))
@@ -176,6 +165,18 @@ func TestRemoteBlockKeepsSubmissionOpenForSharedAddress(t *testing.T) {
 	if d := mx1.Why(nat).Decision; d.Scope != block.ScopeAll || d.By.Cause != block.AuthBrute {
 		t.Errorf("decision on mx1 = %+v, want a block of all ports for brute force", d)
 	}
+
+	// Many users log in from the address on mx2.
+	for i := range users {
+		mx2.AppendLog(submissionLine("5%09X: client=unknown[%s], sasl_method=PLAIN, "+
+			"sasl_username=user%d@example.org", i, nat, i))
+	}
+	mx2.Await("exempts the submission ports", func() bool {
+		return slices.ContainsFunc(mx2.Status().Never, func(n block.Never) bool {
+			return n.Prefix.Contains(netip.MustParseAddr(nat)) && n.Ports != 0
+		})
+	})
+
 	why := mx2.Why(nat)
 	if why.Decision.Scope != block.ScopeMX {
 		t.Errorf("scope on mx2 = %v, want %v", why.Decision.Scope, block.ScopeMX)
