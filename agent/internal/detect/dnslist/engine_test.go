@@ -873,6 +873,7 @@ func TestSetListsKeepsStateOfUnchangedLists(t *testing.T) {
 		"a.example": compliantList("a.example", entries),
 		"c.example": compliantList("c.example", entries),
 	})}
+	f.delay = time.Millisecond // no health check ends before the test lets time pass
 
 	withEngine(t, Options{Lists: []dnsbl.List{a}}, f, nil, func(t *testing.T, e *testEngine) {
 		checkPoints := func(want float64) {
