@@ -46,6 +46,7 @@ func TestDNSBLBlockAppliesOnlyIfMTAUsesList(t *testing.T) {
 	peerBlock := dnsblBlock(peers, peersList, time.Hour, t0)
 	mustMerge(t, tab, fromPeer(peerBlock, "mx2", 1, t0), t0)
 	wantBlocked(own)
+	wantEqual(t, "HasBlocksForList for a block that is not enforced", tab.HasBlocksForList(peersList), true)
 
 	tab.SetRejectingLists([]uint16{ownList, peersList}, t0)
 	wantBlocked(own, peers)
@@ -75,6 +76,9 @@ func TestDNSBLBlockAppliesOnlyIfMTAUsesList(t *testing.T) {
 	wantBlocked()
 	_, err := tab.Apply(dnsblBlock(peers, peersList, time.Hour, t0), t0)
 	_ = wantErrorAs[*HeldError](t, "Apply during the grace period", err)
+
+	tab.Expire(t0.Add(2 * time.Hour))
+	wantEqual(t, "HasBlocksForList after the expiry", tab.HasBlocksForList(ownList), false)
 }
 
 // TestDNSBLBlockIsIndependentOfOtherBlocks checks that a DNSBL-only block continues the previous block for the same

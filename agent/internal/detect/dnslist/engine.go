@@ -47,6 +47,10 @@ type Options struct {
 	HasAcceptedMail func(netip.Addr) bool // reports whether mail from the source was accepted before
 	Skip            func(netip.Addr) bool // reports whether the source need not be queried
 
+	// IsIdle, if set, reports whether nothing depends on the list with this zone now. Its next health check then waits
+	// until that changes, or until the list is queried.
+	IsIdle func(zone string) bool
+
 	QueryPrivate bool // also query private addresses
 	// PublishedTXT is the TXT record that DNSBLs published by mxshield return for their RFC 5782 test entry. The engine
 	// uses it to recognize such lists; see checkMTAList.
@@ -78,8 +82,8 @@ type Engine struct {
 	doneCount    atomic.Uint64
 	stopped      atomic.Bool // whether Run has returned
 
-	setListsMu   sync.Mutex  // serializes SetLists
-	listsChanged wake.Signal // signals Run that the lists have changed
+	setListsMu  sync.Mutex  // serializes SetLists
+	checkNeeded wake.Signal // signals Run that a list needs a health check at once
 
 	mu      sync.Mutex
 	queue   sourceQueue
@@ -120,16 +124,16 @@ func NewEngine(o Options) *Engine {
 	}
 
 	e := &Engine{
-		opts:         o,
-		queue:        newSourceQueue(o.QueueSize),
-		rdnsSlots:    make(chan struct{}, maxRDNSLookups),
-		batches:      make(chan []compactAddr, maxBatches),
-		listsChanged: wake.New(),
+		opts:        o,
+		queue:       newSourceQueue(o.QueueSize),
+		rdnsSlots:   make(chan struct{}, maxRDNSLookups),
+		batches:     make(chan []compactAddr, maxBatches),
+		checkNeeded: wake.New(),
 	}
 
 	e.zones.Store(new([]*zone))
 	e.SetLists(o.Lists)
-	<-e.listsChanged // discard the signal from SetLists, because Run checks all lists at startup anyway
+	<-e.checkNeeded // discard the signal from SetLists, because Run checks all lists at startup anyway
 	e.restoreBudgets(o.Saved)
 	return e
 }
@@ -149,7 +153,7 @@ func (e *Engine) SetLists(lists []dnsbl.List) {
 		z := &zone{List: list, engine: e}
 		for i := range z.families {
 			z.families[i].State = Untested
-			z.families[i].firstCheckDone = make(chan struct{})
+			z.families[i].checked = make(chan struct{})
 		}
 
 		// A changed list starts with a new state, but keeps today's query counts.
@@ -165,7 +169,7 @@ func (e *Engine) SetLists(lists []dnsbl.List) {
 	}
 
 	e.zones.Store(&zones)
-	e.listsChanged.Notify()
+	e.checkNeeded.Notify()
 	if unchanged < len(previous) {
 		e.invalidateFindings()
 	}
@@ -195,8 +199,9 @@ func (e *Engine) runHealthChecks(ctx context.Context) {
 
 	for {
 		for _, z := range *e.zones.Load() {
+			isIdle := e.opts.IsIdle != nil && e.opts.IsIdle(z.Zone)
 			for fam := range z.families {
-				if z.claimHealthCheck(fam, e.opts.Now()) {
+				if z.claimHealthCheck(fam, isIdle, e.opts.Now()) {
 					checks.Go(func() { z.runHealthCheck(ctx, fam) })
 				}
 			}
@@ -206,7 +211,7 @@ func (e *Engine) runHealthChecks(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-task.NextTick(10 * time.Second):
-		case <-e.listsChanged:
+		case <-e.checkNeeded:
 		}
 	}
 }

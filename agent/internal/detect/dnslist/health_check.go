@@ -33,7 +33,10 @@ var (
 
 // claimHealthCheck reports whether the list is due for a test of an address family. If it is, the test counts as
 // running, and the caller must call runHealthCheck.
-func (z *zone) claimHealthCheck(fam int, now time.Time) bool {
+//
+// The test of an idle list is postponed, because its queries count toward a quota that the mail server shares. A
+// suspended list is still tested, so that its warning ends.
+func (z *zone) claimHealthCheck(fam int, isIdle bool, now time.Time) bool {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 
@@ -43,6 +46,16 @@ func (z *zone) claimHealthCheck(fam int, now time.Time) bool {
 	if !isDue || f.checkRunning {
 		return false
 	}
+
+	passedLastCheck := f.State == OK || f.State == Unsupported
+	if isIdle && passedLastCheck && !f.awaited {
+		if !f.postponed {
+			f.postponed = true
+			f.checked = make(chan struct{})
+		}
+		return false
+	}
+
 	f.checkRunning = true
 	return true
 }

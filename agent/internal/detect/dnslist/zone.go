@@ -39,10 +39,14 @@ const (
 type familyState struct {
 	FamilyStatus
 
-	backoff        time.Duration // doubles with each consecutive suspension
-	lastCanaryAt   time.Time     // time of the last correct answer to a canary query
-	checkRunning   bool
-	firstCheckDone chan struct{} // closed after the list's first health check
+	backoff      time.Duration // doubles with each consecutive suspension
+	lastCanaryAt time.Time     // time of the last correct answer to a canary query
+	checkRunning bool
+
+	// checked is closed unless queries must wait for a health check: the first one, or one that was postponed.
+	checked   chan struct{}
+	postponed bool // a health check is due, but the list was idle
+	awaited   bool // a query waits for the postponed check
 }
 
 // A zone is one DNSBL or DNSWL with its runtime state. Its health is tracked separately for IPv4 and IPv6, and it is
@@ -101,16 +105,19 @@ const (
 	healthCheckQuery           // bypasses the cache, and is never denied
 )
 
-// signalChecked wakes the queries that wait for the list's first health check, if that check has finished. The caller
-// must hold the zone's lock.
+// signalChecked wakes the queries that wait for a health check, if the list has a result. The caller must hold the
+// zone's lock.
 func (f *familyState) signalChecked() {
 	if f.State == Untested {
 		return
 	}
+
+	f.postponed = false
+	f.awaited = false
 	select {
-	case <-f.firstCheckDone:
+	case <-f.checked:
 	default:
-		close(f.firstCheckDone)
+		close(f.checked)
 	}
 }
 
@@ -278,11 +285,20 @@ func (z *zone) suspend(fam int, reason, hint string, duration time.Duration) {
 	}
 }
 
-// waitUntilUsable waits for the list's first health check and reports whether the list may be queried for an address
-// family.
+// waitUntilUsable waits for the list's first or postponed health check, and reports whether the list may be queried for
+// an address family.
 func (z *zone) waitUntilUsable(ctx context.Context, fam int) bool {
+	z.mu.Lock()
+	f := &z.families[fam]
+	checked := f.checked
+	if f.postponed {
+		f.awaited = true
+		z.engine.checkNeeded.Notify()
+	}
+	z.mu.Unlock()
+
 	select {
-	case <-z.families[fam].firstCheckDone:
+	case <-checked:
 		return z.state(fam) == OK
 	case <-ctx.Done():
 		return false

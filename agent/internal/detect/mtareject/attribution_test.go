@@ -478,6 +478,7 @@ func TestUnreadableSettingsAreRetriedSoon(t *testing.T) {
 		start := time.Now()
 		tracker := New(Options{
 			Resolver:         newTestHost(t, listNothing).dns,
+			HasBlocks:        func(string) bool { return false },
 			OnEnforcedChange: func([]string) {},
 			ReadSettings: func(context.Context) (Settings, error) {
 				if time.Since(start) < time.Second {

@@ -18,6 +18,7 @@ type trackedList struct {
 	listHistory
 	configured bool // the list appears in the MTA's configuration
 
+	lastUsedAt             int64   // Unix time at which the Tracker last saw a rejection that the list can have caused
 	lastErrorAt            int64   // Unix time at which the MTA last took an error code for a listing
 	confirmed, unconfirmed float32 // numbers of answers that confirmed and that contradicted a rejection; halved weekly
 }
@@ -73,6 +74,22 @@ func (t *Tracker) listsInUseLocked() (all []*trackedList) {
 		}
 	}
 	return all
+}
+
+// isIdle reports whether the health of a list does not matter now, because the MTA has not lately rejected a client by
+// it and no block relies on it.
+func (t *Tracker) isIdle(zone string) bool {
+	t.mu.Lock()
+	var list trackedList
+	if tracked := t.lists[zone]; tracked != nil {
+		list = *tracked
+	}
+	t.mu.Unlock()
+
+	isUsed := t.isRecent(list.lastUsedAt, idleDelay)
+	residential := list.ResidentialZone()
+	hasBlocks := t.opts.HasBlocks(zone) || residential != "" && t.opts.HasBlocks(residential)
+	return !isUsed && !hasBlocks
 }
 
 // engineLists returns the lists that the engine must test and query.

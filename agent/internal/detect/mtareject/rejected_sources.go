@@ -106,6 +106,9 @@ func (t *Tracker) recordRejection(a netip.Addr, rejection loggedRejection, logsS
 	if !t.opts.RecordOnly {
 		sites = t.attributeLocked(rejection).sites
 	}
+	for _, site := range sites {
+		site.list.lastUsedAt = now.Unix()
+	}
 
 	// Record the log line, without the access key. Some kinds of rejection need nothing more.
 	rejection.name = dnsbl.ZoneWithoutKey(rejection.name)

@@ -14,7 +14,7 @@
 //     (trackedList.hasExceptions). Residential ranges are not blocked if users log in on port 25 (port25LoginTTL).
 //   - If a list returns wrong answers, the blocks that it caused are suspended (Options.OnEnforcedChange).
 //
-// The lists are not queried for any other source.
+// The lists are not queried for any other source, and their health is not checked while they are idle (Tracker.isIdle).
 package mtareject
 
 import (
@@ -52,6 +52,8 @@ type Options struct {
 	ReadSettings func(context.Context) (Settings, error)
 	// IsKnown serves the circuit breaker, which suspends a list that lists many legitimate clients.
 	IsKnown func(netip.Addr) bool
+	// HasBlocks reports whether this node holds a block, its own or a peer's, for a zone named as in Rejection.List.
+	HasBlocks func(zone string) bool
 	// OnEnforcedChange is called when the set of DNSBLs that may cause blocks changes. The zones are named as in
 	// Rejection.List.
 	OnEnforcedChange func(zones []string)
@@ -106,9 +108,10 @@ const (
 	// because the MTA has made the same query.
 	queryRate              = 500
 	enforceInterval        = 5 * time.Second
-	settingsReloadInterval = time.Hour   // how often the MTA's settings are read
-	settingsRetryInterval  = time.Minute // delay after they could not be read
-	listInUseTTL           = 7 * day     // how long a list counts as in use after its last rejection
+	settingsReloadInterval = time.Hour        // how often the MTA's settings are read
+	settingsRetryInterval  = time.Minute      // delay after they could not be read
+	idleDelay              = 15 * time.Minute // how long after its last rejection a list without blocks becomes idle
+	listInUseTTL           = 7 * day          // how long a list counts as in use after its last rejection
 )
 
 // New returns a Tracker. It calls Options.OnEnforcedChange with the lists that may cause blocks according to the saved
@@ -139,6 +142,7 @@ func New(o Options) *Tracker {
 		QueryPrivate: o.QueryPrivate,
 		PublishedTXT: o.PublishedTXT,
 		Saved:        t.budgets,
+		IsIdle:       t.isIdle,
 		Log:          o.Log,
 		Now:          o.Now,
 		// The Tracker queries single lists itself, and does not use the engine's queue and cache.

@@ -109,10 +109,11 @@ type testHost struct {
 	savedState    []byte          // state from before a restart
 	known         map[netip.Addr]bool
 
-	mu       sync.Mutex
-	blocked  []Rejection
-	enforced []string
-	stop     func()
+	mu            sync.Mutex
+	blocked       []Rejection
+	peerBlockZone string // list for which the host holds a peer's block
+	enforced      []string
+	stop          func()
 }
 
 const (
@@ -189,6 +190,11 @@ func (h *testHost) start() {
 			return h.settings, nil
 		},
 		IsKnown: func(a netip.Addr) bool { return h.known[a] },
+		HasBlocks: func(zone string) bool {
+			h.mu.Lock()
+			defer h.mu.Unlock()
+			return zone == h.peerBlockZone || slices.ContainsFunc(h.blocked, func(r Rejection) bool { return r.List == zone })
+		},
 		OnEnforcedChange: func(zones []string) {
 			h.mu.Lock()
 			defer h.mu.Unlock()
@@ -479,6 +485,79 @@ func TestBlocksSurviveListTimeouts(t *testing.T) {
 		h.dns.answerAllWith("127.0.0.2")
 		time.Sleep(time.Hour)
 		h.checkEnforced("after wrong answers", "")
+	})
+}
+
+// queryCount returns the number of queries so far.
+func (f *fakeDNSBL) queryCount() (n int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, count := range f.queries {
+		n += count
+	}
+	return n
+}
+
+// A list that breaks while it is idle is tested as soon as its health matters again.
+func TestIdleListIsNotQueried(t *testing.T) {
+	holdPeerBlock := func(zone string) func(*testHost) {
+		return func(h *testHost) {
+			h.mu.Lock()
+			defer h.mu.Unlock()
+			h.peerBlockZone = zone
+		}
+	}
+
+	for name, endIdleTime := range map[string]func(*testHost){
+		"one rejection": func(h *testHost) { h.rejectSession(botAddr, zenZone) },
+		"two rejections at once": func(h *testHost) {
+			h.rejectSession(botAddr, zenZone)
+			h.rejectSession(botAddr, zenZone)
+		},
+		"a peer's block":             holdPeerBlock(zenZone),
+		"a peer's residential block": holdPeerBlock("pbl.spamhaus.org"),
+		"a lookup by the operator":   func(h *testHost) { h.tracker.Report(h.t.Context(), botAddr) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				h := newTestHost(t, listNothing)
+				h.dns.ipv6 = true
+				h.settings.Sites = []Site{{Name: zenZone}}
+				h.start()
+				h.checkEnforced("after the start", zenAndPBL)
+
+				atStart := h.dns.queryCount()
+				time.Sleep(day)
+				if got := h.dns.queryCount() - atStart; got != 0 {
+					t.Errorf("an idle day took %d queries, want 0", got)
+				}
+
+				h.dns.answerAllWith("127.0.0.2")
+				endIdleTime(h)
+				time.Sleep(10 * time.Second)
+				h.checkEnforced("after the idle time", "")
+				h.checkProblem("after the idle time", "includes the loopback address")
+				h.checkBlockCount("by a broken list", 0)
+
+				h.dns.answerAllWith(notListed)
+				time.Sleep(2 * time.Hour)
+				h.checkNoProblem("after the list has recovered")
+			})
+		})
+	}
+}
+
+// The first rejections after an idle time wait for the list's health check, and then lead to a block.
+func TestIdleListConfirmsRejection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newTestHost(t, listOnly(codeXBL, botAddr))
+		h.settings.Sites = []Site{{Name: zenZone}}
+		h.start()
+		time.Sleep(day + time.Second)
+
+		h.rejectSession(botAddr, zenZone)
+		h.rejectSession(botAddr, zenZone)
+		h.checkBlockCount("after two sessions", 1)
 	})
 }
 
