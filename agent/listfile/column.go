@@ -20,6 +20,11 @@ import (
 type table struct {
 	header    []string // column names; nil without a header of several columns
 	delimiter byte     // delimiter of the header
+
+	searchesColumns bool // the name of the first column does not show that it holds the addresses
+	addressColumn   int
+	addressAction   action // implied by the name of that column, as in "allowed_ip"
+
 	columns   []column
 	undecided []undecidedLabel
 }

@@ -26,28 +26,6 @@ const delimiters = ",;|\t"
 // whitespace is the delimiter of a row that has no other. It stands for any run of spaces and tabs.
 const whitespace = ' '
 
-// parseHeader returns the column names and the delimiter if line is the header of a table whose first column holds
-// addresses.
-func parseHeader(line string) (names []string, delimiter byte, isHeader bool) {
-	line = strings.TrimLeft(cutComment(line), "| ")
-	if first, _ := cutWord(line); !isAddressName(first) {
-		return nil, 0, false
-	}
-
-	const twoWords = "ip address" // one column, not two
-	if len(line) >= len(twoWords) && strings.EqualFold(line[:len(twoWords)], twoWords) {
-		line = "ip" + line[len(twoWords):]
-	}
-
-	delimiter = firstDelimiter(line)
-	names, err := splitFields(strings.TrimSuffix(line, "|"), delimiter)
-	if err != nil {
-		return nil, 0, false
-	}
-	hasAddress := slices.ContainsFunc(strings.FieldsFunc(line, isSeparator), looksLikeAddress)
-	return names, delimiter, !hasAddress
-}
-
 // readRow reads a line that starts with an address. first is that address, and afterFirst is the text after it.
 func (r *textReader) readRow(line, first, afterFirst string) error {
 	if handled, err := r.readNamedFields(line); handled {
@@ -180,7 +158,8 @@ func continuesAddress(field string) bool {
 
 // readNamedFields reads a row of a table that has a header, and reports whether it has handled the line. If not, the
 // caller reads the line as if there were no header. That is the case if there is none, and if the first field is not an
-// address, as when the row uses another delimiter. In a table with an action column, such a row is an error.
+// address, as when the row uses another delimiter. Such a row is an error if the table has an action column, or may
+// have its addresses in another column.
 func (r *textReader) readNamedFields(line string) (handled bool, err error) {
 	if r.header == nil {
 		return false, nil
@@ -191,28 +170,38 @@ func (r *textReader) readNamedFields(line string) (handled bool, err error) {
 		return true, err
 	}
 
+	if r.searchesColumns {
+		if err := r.findAddressColumn(fields); err != nil {
+			return true, err
+		}
+	}
+
 	actionColumn := slices.IndexFunc(r.header, isActionName)
-	hasActionColumn := actionColumn > 0 // the first column holds the addresses
+	hasActionColumn := actionColumn >= 0
 	if hasActionColumn && (actionColumn >= len(fields) || fields[actionColumn] == "") {
 		return true, fmt.Errorf("column %.40q is empty", r.header[actionColumn])
 	}
-	if len(fields) == 0 {
-		return false, nil
-	}
 
-	addresses, rest := cutAddresses(fields[0])
+	var addressField string
+	if r.addressColumn < len(fields) {
+		addressField = fields[r.addressColumn]
+	}
+	addresses, rest := cutAddresses(addressField)
 	mayBeOneRange := len(addresses) == 2 && mayBeRange(addresses[0], addresses[1])
 	if rest != "" || len(addresses) == 0 || mayBeOneRange {
-		if hasActionColumn {
-			return true, fmt.Errorf("%.60q is not one IP address, CIDR or range", fields[0])
+		if hasActionColumn || r.searchesColumns {
+			return true, fmt.Errorf("%.60q is not one IP address, CIDR or range", addressField)
 		}
 		return false, nil
 	}
 
-	if err := r.addAll(slices.Values(addresses), noAction); err != nil {
+	if err := r.addAll(slices.Values(addresses), r.addressAction); err != nil {
 		return true, err
 	}
-	for i := 1; i < len(fields); i++ {
+	for i := range fields {
+		if i == r.addressColumn {
+			continue
+		}
 		column := min(i, len(r.header)-1) // the last column may contain the delimiter
 		if err := r.readNamedField(column, fields[i]); err != nil {
 			return true, err
@@ -221,7 +210,7 @@ func (r *textReader) readNamedFields(line string) (handled bool, err error) {
 	return true, nil
 }
 
-// readNamedField reads a field other than the first in a table that has a header. The name of its column tells whether
+// readNamedField reads a field other than the address in a table that has a header. The name of its column tells whether
 // it is a remark, an action, a flag such as "whitelisted", or a prefix length.
 func (r *textReader) readNamedField(column int, text string) error {
 	name := r.header[column]
@@ -239,10 +228,10 @@ func (r *textReader) readNamedField(column int, text string) error {
 	}
 
 	changesExtent := isExtentName(name) && !repeatsExtent(r.at(r.lastStart).prefix(), text)
-	extendsAddress := column == 1 && continuesAddress(text)
+	extendsAddress := column == r.addressColumn+1 && continuesAddress(text)
 	if changesExtent || extendsAddress {
 		return fmt.Errorf("ambiguous line: %.40q in column %.40q may be part of the entry; "+
-			"put the IP address, CIDR or range in the first column only", text, name)
+			"put the IP address, CIDR or range in one column only", text, name)
 	}
 
 	flagAction := actionOfFlag(name, text)

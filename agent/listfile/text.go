@@ -18,6 +18,7 @@ import (
 type textReader struct {
 	*entries                   // the entries read so far
 	table                      // the header, and what the columns have contained; see column.go
+	preamble                   // see header.go
 	ipsets   map[string]*ipset // by name
 
 	// These fields describe the last line that was neither a comment nor a continuation.
@@ -30,7 +31,7 @@ type textReader struct {
 type lineKind uint8
 
 const (
-	noLine     lineKind = iota // the start of the file
+	noLine     lineKind = iota // the start of the file, and its titles
 	bareLine                   // one address and nothing else
 	accessLine                 // an address and an action of an access map
 	otherLine
@@ -42,6 +43,9 @@ func readText(list *entries, in *bufio.Reader, indent int) error {
 	for {
 		text, err := nextLine(in)
 		if errors.Is(err, io.EOF) {
+			if err := r.checkTitles(); err != nil {
+				return err
+			}
 			return r.resolveColumns()
 		}
 		if err != nil {
@@ -79,9 +83,18 @@ func (r *textReader) startLine(kind lineKind, indent int) {
 
 // readLine reads a trimmed line, which may be a comment or continue the previous line.
 func (r *textReader) readLine(line string, indent int) error {
-	isEmpty := strings.Trim(line, `,"`) == ""
-	if isEmpty || line[0] == '#' || line[0] == ';' {
+	isEmpty := strings.Trim(line, `,;"`) == ""
+	if isEmpty || line[0] == '#' {
 		return nil
+	}
+	hasEmptyFirstCell := r.searchesColumns && r.delimiter == ';'
+	if line[0] == ';' && !hasEmptyFirstCell {
+		return nil
+	}
+
+	if r.searchesColumns {
+		r.startLine(otherLine, indent)
+		return r.readSearchedRow(line, indent)
 	}
 
 	if r.header == nil && indent <= r.lastIndent && isPlainAddress(line) { // fast path for the most common kind of line
@@ -116,14 +129,8 @@ func (r *textReader) readByFormat(line string, indent int) error {
 		return r.readRow(line, firstWord, rest)
 	}
 
-	if isFirstLine {
-		if names, delimiter, isHeader := parseHeader(line); isHeader {
-			if len(names) > 1 { // a table of one column is read like a plain list
-				r.header = names
-				r.delimiter = delimiter
-			}
-			return nil
-		}
+	if isFirstLine && r.readHeader(line, indent) {
+		return nil
 	}
 
 	switch {
@@ -144,11 +151,38 @@ func (r *textReader) readByFormat(line string, indent int) error {
 	case strings.Contains(cutComment(line), "|"):
 		return r.readPipeSeparated(line)
 	case line[0] == ',' && r.header == nil: // a list of addresses with leading commas
+		if isFirstLine {
+			r.last = noLine
+		}
 		return r.readLine(strings.TrimLeft(line, ", \t"), indent)
 	case looksLikeAddress(firstWord):
 		return addressErr
 	}
-	return fmt.Errorf("%w; a line must start with an IP address, CIDR or range", addressErr)
+
+	err := fmt.Errorf("%w; a line must start with an IP address, CIDR or range", addressErr)
+	switch {
+	case hasAddress(line) && firstDelimiter(line) != whitespace && r.header == nil:
+		return errUnnamedColumn
+	case isFirstLine && !hasAddress(line):
+		return r.readTitle(line, err)
+	}
+	return err
+}
+
+// readSearchedRow reads a row of a table that may have its addresses in any column.
+func (r *textReader) readSearchedRow(line string, indent int) error {
+	switch r.delimiter {
+	case '\t':
+		line = strings.Repeat("\t", indent) + line // the indentation consists of empty cells
+	case '|':
+		if fail2banStatusPattern.MatchString(line) { // the rule below the header
+			return nil
+		}
+		line = strings.Trim(line, "|")
+	}
+
+	_, err := r.readNamedFields(line)
+	return err
 }
 
 // fail2banStatusPattern matches the lines of "fail2ban-client status JAIL" and the rules in a table.

@@ -1,0 +1,178 @@
+package listfile
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// This file reads the lines that a spreadsheet saves before the first entry. Each of them is optional:
+//
+//	sep=;              the delimiter, for Excel
+//	Blocked senders    a title
+//	date;reason;ip     the header, which names the columns
+
+// A preamble describes the titles before the first entry.
+type preamble struct {
+	titles      int
+	needsHeader bool // the titles may be something else, such as an error page, unless a header follows
+
+	// These fields give the error for the first title, should it turn out to be none.
+	titleErr  error
+	titleLine int
+}
+
+const maxTitles = 10
+
+// separatorPattern matches Excel's "sep=" line. A tab after it has been trimmed.
+var separatorPattern = regexp.MustCompile(`(?i)^"?sep=([,;|]?)"?[,;]*$`)
+
+// readHeader reads a "sep=" line or a header, and reports whether line is one.
+func (r *textReader) readHeader(line string, indent int) bool {
+	if match := separatorPattern.FindStringSubmatch(line); match != nil {
+		r.delimiter = cmp.Or(match[1], "\t")[0]
+		r.last = noLine
+		return true
+	}
+
+	line = strings.TrimLeft(cutComment(line), "| ")
+	if hasAddress(line) {
+		return false
+	}
+
+	const twoWords = "ip address" // one column, not two
+	if len(line) >= len(twoWords) && strings.EqualFold(line[:len(twoWords)], twoWords) {
+		line = "ip" + line[len(twoWords):]
+	}
+	delimiter := cmp.Or(r.delimiter, firstDelimiter(line))
+	names, err := splitFields(strings.TrimSuffix(line, "|"), delimiter)
+	if err != nil {
+		return false
+	}
+
+	// The addresses are in the first column if its name says so. Otherwise the first row shows which column has them.
+	first, _ := cutWord(line)
+	switch {
+	case isAddressName(first):
+		r.addressColumn = 0
+	case delimiter != whitespace && countFilled(names) > 1 && slices.ContainsFunc(names, mentionsAddress):
+		r.addressColumn = unknownColumn
+		r.searchesColumns = true
+		if delimiter == '\t' {
+			names = append(make([]string, indent), names...)
+		}
+	default:
+		return false
+	}
+
+	r.preamble = preamble{}
+	r.delimiter = delimiter
+	if len(names) > 1 { // a table of one column is read like a plain list
+		r.header = names
+	}
+	return true
+}
+
+// addressWordPattern matches the name of a column of addresses, such as "Source IP", "clientIp" or "IP-Adresse".
+var addressWordPattern = regexp.MustCompile(`(?i)(^|[^a-z])(ip(v[46]|s|ad+r[a-z]*)?|addr(ess(es)?)?|cidr|subnet)` +
+	`($|[^a-z])|(src|source|client|remote|sender)ip`)
+
+func mentionsAddress(name string) bool {
+	return isAddressName(name) || addressWordPattern.MatchString(name)
+}
+
+func hasAddress(line string) bool {
+	return slices.ContainsFunc(strings.FieldsFunc(line, isSeparator), looksLikeAddress)
+}
+
+func countFilled(fields []string) (n int) {
+	for _, field := range fields {
+		if field != "" {
+			n++
+		}
+	}
+	return n
+}
+
+// plainTitlePattern matches a title in one cell. It excludes markup, host names, email addresses and partial IP
+// addresses, which would be entries that must not be skipped.
+var plainTitlePattern = regexp.MustCompile(`^("\pL[^"<@]*"|\pL[^,;\t"<@]*)[,;]*$`)
+
+var hostNamePattern = regexp.MustCompile(`\pL\.\pL`)
+
+// readTitle reads a line before the first entry that has no known format. notTitle is the error for that line if it is
+// no title.
+func (r *textReader) readTitle(line string, notTitle error) error {
+	if r.titles == 0 {
+		r.titleErr = notTitle
+		r.titleLine = r.line
+	}
+	r.titles++
+	if r.titles > maxTitles {
+		return r.titleError()
+	}
+
+	asName := strings.NewReplacer(" ", "_", "'", "").Replace(line)
+	if a := actionOfName(asName); r.wanted == reject && (a == permit || a == inactive) {
+		return fmt.Errorf("%.60q suggests that the entries must not be blocked; if it is only a title, start it with #",
+			line)
+	}
+
+	_, afterFirstWord := cutWord(line)
+	mayBeEntry := hostNamePattern.MatchString(line) || parseLabel(afterFirstWord).isAccessMap
+	if mayBeEntry || !plainTitlePattern.MatchString(line) {
+		r.needsHeader = true
+	}
+	r.last = noLine
+	return nil
+}
+
+// checkTitles returns an error at the end of a file if the lines that were taken for titles are not those of a list.
+func (r *textReader) checkTitles() error {
+	if r.titles > 0 && (r.needsHeader || r.count == 0) {
+		return r.titleError()
+	}
+	return nil
+}
+
+func (r *textReader) titleError() error {
+	r.line = r.titleLine
+	return r.titleErr
+}
+
+// unknownColumn is the value of table.addressColumn before the first row.
+const unknownColumn = -1
+
+var errUnnamedColumn = errors.New(`the IP address is not at the start of the line; ` +
+	`move it there, or add a header that names its column "ip"`)
+
+// findAddressColumn sets r.addressColumn from the first row of a table, and checks that no other column of any row
+// holds an address.
+func (r *textReader) findAddressColumn(fields []string) error {
+	for i, field := range fields {
+		if addresses, rest := cutAddresses(field); len(addresses) == 0 || rest != "" {
+			continue
+		}
+
+		column := min(i, len(r.header)-1)
+		if r.addressColumn == unknownColumn {
+			r.addressColumn = column
+			r.addressAction = actionOfName(r.header[column])
+		}
+		if i != r.addressColumn {
+			return fmt.Errorf("the columns %.40q and %.40q both hold IP addresses; remove one of them",
+				r.header[r.addressColumn], r.header[column])
+		}
+	}
+
+	if r.addressColumn == unknownColumn {
+		return errors.New("no column holds an IP address, CIDR or range")
+	}
+	if name := r.header[r.addressColumn]; !mentionsAddress(name) {
+		return fmt.Errorf(`the IP addresses are in the column %.40q; name it "ip" if they are the entries`, name)
+	}
+	return nil
+}

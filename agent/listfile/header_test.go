@@ -1,0 +1,52 @@
+package listfile
+
+import "testing"
+
+func TestSpreadsheetsAreRead(t *testing.T) {
+	wantPrefixes(t, Read, map[string]string{
+		"Blocked senders\r\n\r\nip,reason\r\n$A,spam\r\n":            "$A",
+		"Blocked senders,,\n,,\nExported 2026-12-01,by Anna\nip\n$A": "$A",
+		"Blocked senders\n$A\n$B":                                    "$A $B",
+		"\"Blocked senders, December\";;\n$A;spam":                   "$A",
+		"sep=;\nip;reason, in short\n$A;spam":                        "$A",
+		"\ufeffsep=,\r\n$A,spam":                                     "$A",
+		"sep=\t\ndate\tip\n2026-12-01\t$A":                           "$A",
+
+		"date,reason,ip\n2026-12-01,spam,$A\n2026-12-02,,$B": "$A $B",
+		"Datum;IP-Adresse;Grund\n;$A;Spam":                   "$A",
+		"note\tSource IP\nspam\t$A\n\t$B":                    "$A $B",
+		"No.,Address,Client IP\n1,a@example.net,$A":          "$A",
+		",ip,reason\n,$A,spam":                               "$A",
+		"| date | ip |\n|---|---|\n| May | $A |":             "$A",
+		"reason,ip\n\"seen by $B, twice\",$A":                "$A",
+
+		// Actions apply in any column.
+		"action,ip\nblock,$A\nallow,$B":          "$A",
+		"date,ip,action\nMay,$A,deny\nMay,$B,OK": "$A",
+		"whitelisted,ip\nno,$A\nyes,$B":          "$A",
+		"list,ip\nreject,$A\nallow,$B":           "$A",
+		"date,allowed_ip\nMay,$A":                "",
+	})
+}
+
+func TestAmbiguousSpreadsheetsAreErrors(t *testing.T) {
+	wantErrors(t, map[string]string{
+		"date,from,to\nMay,$A,$B":           "line 2: the IP address is not at the start of the line",
+		"May,spam,$A":                       "line 1: the IP address is not at the start of the line",
+		"date,src_ip,dst_ip\nMay,$A,$B":     `line 2: the columns "src_ip" and "dst_ip" both hold IP addresses`,
+		"date,ip,mx\nMay,$A,\nMay,$B,$C":    `line 3: the columns "ip" and "mx" both hold IP addresses`,
+		"address,server\nx,$A":              "line 2: ",
+		"date,address,mx\nMay,a@x.org,$A":   `line 2: the IP addresses are in the column "mx"`,
+		"date,ip\nMay,$A\nMay,192.0.2.300":  "line 3: ",
+		"date,ip\nMay,$A\nTotal,":           `line 3: "" is not one IP address`,
+		"action,ip\n,$A":                    `line 2: column "action" is empty`,
+		"date,ip,mask\nMay,192.0.2.0,24":    "line 2: ambiguous line",
+		"Never block these\n$A":             `line 1: "Never block these" suggests`,
+		"Service unavailable":               "line 1: ",
+		"<html>\n$A":                        "line 1: ",
+		"mail.example.net\n$A":              "line 1: ",
+		"spammer REJECT\n$A REJECT":         "line 1: ",
+		"host,exempt\n$A,yes":               "line 1: ",
+		"Blocked senders\n$A\nMore of them": "line 3: ",
+	})
+}
