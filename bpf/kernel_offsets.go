@@ -39,7 +39,7 @@ var kernelOffsets = sync.OnceValue(func() (offsets fieldOffsets) {
 
 	offsets.acceptBacklog = uint32(offsetOf("sock", "sk_ack_backlog"))
 
-	// The program reaches an entry of a socket's wait queue through the entry's list node, so the last three offsets
+	// The program reaches an entry of a socket's wait queue through the entry's list node, so Task, Events and Address
 	// are relative to that node.
 	node := offsetOf("wait_queue_entry", "entry")
 	pollNode := offsetOf("poll_table_entry", "wait") + node
@@ -49,6 +49,7 @@ var kernelOffsets = sync.OnceValue(func() (offsets fieldOffsets) {
 		Task:    offsetOf("wait_queue_entry", "private") - node,
 		Events:  offsetOf("poll_table_entry", "key") - pollNode,
 		Address: offsetOf("poll_table_entry", "wait_address") - pollNode,
+		Files:   offsetOf("poll_wqueues", "inline_index"),
 	}
 
 	// The program also assumes that struct socket_wq starts with its wait queue.

@@ -20,6 +20,7 @@ type processOffsets struct {
 	Task    int64
 	Events  int64
 	Address int64
+	Files   int64
 }
 
 // Names of all BPF objects in the ELF.

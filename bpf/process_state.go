@@ -18,7 +18,7 @@ type ProcessState uint8
 
 // These values match enum process_state in c/process_state.c.
 const (
-	ProcessUnknown ProcessState = iota // the connection was not found, or the server uses epoll
+	ProcessUnknown ProcessState = iota // the connection was not found, or its process uses epoll or awaits other files too
 	ProcessBusy                        // no process is waiting for the connection
 	ProcessWaiting                     // a process is blocked until the client sends or receives data
 )

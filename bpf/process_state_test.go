@@ -50,6 +50,25 @@ func waitInPoll(events int16) func(fd int) error {
 	}
 }
 
+// waitLikeRelay polls a socket together with a pipe to the mail server.
+func waitLikeRelay(fd int) error {
+	var pipe [2]int
+	_ = unix.Pipe2(pipe[:], unix.O_CLOEXEC)
+	defer unix.Close(pipe[0])
+	defer unix.Close(pipe[1])
+
+	files := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}, {Fd: int32(pipe[0]), Events: unix.POLLIN}}
+	_, err := unix.Poll(files, noTimeout)
+	return err
+}
+
+func waitInSelect(fd int) error {
+	var readable unix.FdSet
+	readable.Set(fd)
+	_, err := unix.Select(fd+1, &readable, nil, nil, nil)
+	return err
+}
+
 func waitInRead(fd int) error {
 	_, err := unix.Read(fd, make([]byte, 1))
 	return err
@@ -72,11 +91,13 @@ func TestProcessProbeTellsWhetherServerWaitsForClient(t *testing.T) {
 		wait    func(fd int) error // returns when the client has disconnected
 		want    ProcessState
 	}{
-		"poll, as in Postfix": {"127.0.0.1:25", waitInPoll(unix.POLLIN), ProcessWaiting},
-		"poll, IPv6":          {"[::1]:25", waitInPoll(unix.POLLIN), ProcessWaiting},
-		"read":                {"127.0.0.1:25", waitInRead, ProcessWaiting},
-		"delay in Exim's ACL": {"127.0.0.1:25", waitInPoll(unix.POLLRDHUP), ProcessBusy},
-		"epoll":               {"127.0.0.1:25", waitInEpoll, ProcessUnknown},
+		"poll, as in Postfix":    {"127.0.0.1:25", waitInPoll(unix.POLLIN), ProcessWaiting},
+		"poll, IPv6":             {"[::1]:25", waitInPoll(unix.POLLIN), ProcessWaiting},
+		"read":                   {"127.0.0.1:25", waitInRead, ProcessWaiting},
+		"delay in Exim's ACL":    {"127.0.0.1:25", waitInPoll(unix.POLLRDHUP), ProcessBusy},
+		"select, as in Sendmail": {"127.0.0.1:25", waitInSelect, ProcessWaiting},
+		"relay process":          {"127.0.0.1:25", waitLikeRelay, ProcessUnknown},
+		"epoll":                  {"127.0.0.1:25", waitInEpoll, ProcessUnknown},
 	} {
 		t.Run(name, func(t *testing.T) {
 			nettest.Enter(t)

@@ -9,7 +9,9 @@
  * wait queue tells these apart, because a process is in that queue only while it waits for the socket:
  *
  * - poll and select add a struct poll_table_entry, which points back to the queue and holds the awaited events
- *   (__pollwait in fs/select.c).
+ *   (__pollwait in fs/select.c). Its private field is the call's struct poll_wqueues, which counts the files. A process
+ *   that waits for several may be a relay, such as stunnel or Courier's couriertls. It waits for the client also while
+ *   the server behind it is busy, so that means nothing.
  * - A blocking read or write adds an entry whose private field is the task (sk_wait_data in net/core/sock.c).
  * - epoll adds the only kind of entry whose private field is null (ep_ptable_queue_proc in fs/eventpoll.c). It stays
  *   while the server is busy, so it means nothing.
@@ -38,6 +40,7 @@ struct offsets {
 	__s64 task;	/* of wait_queue_entry.private; this and the following are relative to the entry's list node */
 	__s64 events;	/* of poll_table_entry.key */
 	__s64 address;	/* of poll_table_entry.wait_address */
+	__s64 files;	/* of inline_index in struct poll_wqueues */
 };
 
 volatile const struct offsets offsets;
@@ -57,18 +60,22 @@ static __always_inline __u64 read_word(__u64 address)
 
 static __always_inline enum process_state inspect_queue(__u64 queue)
 {
-	__u64 head = queue + offsets.head, node = read_word(head);
+	__u64 head = queue + offsets.head, node = read_word(head), waiter;
 
 	if (!queue || !node)
 		return PROCESS_UNKNOWN;
 	if (node == head)
 		return PROCESS_BUSY;
-	if (!read_word(node + offsets.task))
+	waiter = read_word(node + offsets.task);
+	if (!waiter)
 		return PROCESS_UNKNOWN;
+	if (read_word(node + offsets.address) != queue)
+		return PROCESS_WAITING;
+
 	/* During a delay in an ACL, Exim polls the socket only to notice a disconnect. */
-	if (read_word(node + offsets.address) == queue)
-		return read_word(node + offsets.events) & (POLLIN | POLLOUT) ? PROCESS_WAITING : PROCESS_BUSY;
-	return PROCESS_WAITING;
+	if (!(read_word(node + offsets.events) & (POLLIN | POLLOUT)))
+		return PROCESS_BUSY;
+	return (__u32)read_word(waiter + offsets.files) == 1 ? PROCESS_WAITING : PROCESS_UNKNOWN;
 }
 
 SEC("tc")

@@ -29,6 +29,7 @@ var courierRecipe = daemonRecipe{
 		for f in authdaemonrc courierd esmtpd esmtpd-msa imapd pop3d; do
 			cat add.$f >>/etc/courier/$f
 		done
+		[ ! -s mx.pem ] || install -o courier -m 600 mx.pem /etc/courier/esmtpd.pem
 		: >/etc/environment
 		: >/etc/courier/dhparams.pem
 		makehosteddomains
@@ -62,11 +63,20 @@ func courierFiles(o Options) (map[string]string, error) {
 			userAddress(i+1), uidUser, uidUser, hash)
 	}
 
+	var cert, key string
+	if o.TLS {
+		var err error
+		if cert, key, err = selfSignedCert(o.Hostname); err != nil {
+			return nil, err
+		}
+	}
+
 	const highLimits = "MAXDAEMONS=200\nMAXPERC=200\nMAXPERIP=200\n"
 	mx := highLimits +
 		`TCPDOPTS="-stderrlogger=/usr/sbin/courierlogger -noidentlookup -nodnslookup"` + "\n" +
 		"PORT=25\nBOFHCHECKDNS=0\nTARPIT=0\n" + o.Extra
 	return map[string]string{
+		"conf/mx.pem":             cert + key,
 		"conf/me":                 o.Hostname + "\n",
 		"conf/defaultdomain":      "example.org\n",
 		"conf/locals":             "localhost\n",

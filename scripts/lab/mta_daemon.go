@@ -54,7 +54,8 @@ var daemonRecipes = map[Kind]daemonRecipe{
 
 // StartDaemon starts the mail server from rootDir (see Root) on host, like StartPostfix. It returns once ports 25 and
 // 587 send a greeting. For Courier it also waits for ports 143 and 110, and for Cyrus it waits only for 143, 110 and
-// 4190. It uses the options Recipients, Password, Hostname, Resolver, Syslog, Extra and Edit, and for Exim also TLS.
+// 4190. It uses the options Recipients, Password, Hostname, Resolver, Syslog, Extra and Edit, and for Exim and Courier
+// also TLS.
 func StartDaemon(ctx context.Context, host *Host, kind Kind, rootDir, workDir string, o Options) (*Daemon, error) {
 	recipe, ok := daemonRecipes[kind]
 	if !ok {

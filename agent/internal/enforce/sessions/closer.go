@@ -278,7 +278,7 @@ func (cl *Closer) resetLocked(list []*closing) (firstErr error) {
 		}
 
 		err := c.socket.destroy()
-		if err != nil && !errors.Is(err, unix.ENOENT) { // ENOENT means that the session has already ended
+		if err != nil && !hasEnded(err) {
 			c.isAbandoned = true
 			firstErr = cmp.Or(firstErr, fmt.Errorf("cannot close a connection: %w", err))
 			continue
@@ -290,6 +290,12 @@ func (cl *Closer) resetLocked(list []*closing) (firstErr error) {
 		cl.forgetLocked(c)
 	}
 	return firstErr
+}
+
+// hasEnded reports whether an error of SOCK_DESTROY means that the session has already ended. For a socket that has
+// reached TIME_WAIT, Linux 5.10 returns the same error as a kernel without SOCK_DESTROY (tcp_abort in net/ipv4/tcp.c).
+func hasEnded(err error) bool {
+	return errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EOPNOTSUPP) && probeDestroy() == nil
 }
 
 // forgetLocked stops following a session, and ends its draining if that has begun.

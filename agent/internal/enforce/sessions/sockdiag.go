@@ -144,9 +144,7 @@ func (c *diagConn) receive(each func([]byte)) error {
 		for _, m := range messages {
 			switch {
 			case m.Header.Seq != c.seq: // a late response to an abandoned request
-			case m.Header.Type == unix.NLMSG_DONE:
-				return nil
-			case m.Header.Type == unix.NLMSG_ERROR:
+			case m.Header.Type == unix.NLMSG_DONE, m.Header.Type == unix.NLMSG_ERROR:
 				return parseAck(m.Data)
 			default:
 				each(m.Data)
@@ -155,7 +153,8 @@ func (c *diagConn) receive(each func([]byte)) error {
 	}
 }
 
-// parseAck returns the error in a struct nlmsgerr, or nil if it acknowledges the request.
+// parseAck returns the error in a struct nlmsgerr or at the end of a dump, or nil if the request has succeeded. Both
+// messages start with the negated error number.
 func parseAck(b []byte) error {
 	if len(b) < 4 {
 		return errMalformedResponse
