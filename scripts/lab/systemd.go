@@ -44,7 +44,7 @@ type Systemd struct {
 // The caller sets two variables: GROUP is the name of that cgroup, and FRESH lists the directories that start empty.
 const bootScript = `
 	mount -t sysfs -o ro sysfs /sys
-	mount -t bpf bpf /sys/fs/bpf
+	mount -t bpf -o mode=700 bpf /sys/fs/bpf # as systemd mounts it at boot
 	for d in $FRESH; do mount -t tmpfs -o mode=755 tmpfs /$d; done
 	chmod 1777 /tmp
 	mount -t proc proc /proc
