@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/netip"
 	"net/textproto"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -162,6 +163,44 @@ func (r *rig) testSlowFilter(filter string) {
 			t.Errorf("%s got %q and then %v, want four replies, the last with \"queued as\"", from, lines, err)
 		}
 	}
+}
+
+// TestMessageBehindTLSRelayArrivesOnce blocks a client while its message is in a filter of Courier. After STARTTLS,
+// the relay process couriertls holds the socket, and waits for the client although the server is busy.
+func TestMessageBehindTLSRelayArrivesOnce(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
+	d := daemon{kind: lab.KindCourier, logPath: syslogLog, options: lab.Options{TLS: true, Inbox: true}}
+	r := d.newRig(t)
+	courier := r.mta.(*lab.Daemon)
+
+	// Courier sends the names of a message's files to each socket in the directory allfilters.
+	filter, err := net.Listen("unix", filepath.Join(r.dir, "mta/log/filter"))
+	mustSucceed(t, err)
+	defer filter.Close()
+	_, err = courier.Run("sh", "-ec", `chmod 777 /var/log/filter; ln -s /var/log/filter /var/lib/courier/allfilters/slow
+		echo esmtp >/etc/courier/enablefiltering`)
+	mustSucceed(t, err)
+	r.start()
+
+	sent := make(chan error, 1)
+	go func() {
+		sent <- new(platform).send(r, platformMessage{client: lab.Legitimate4, to: "user1", body: "only-once"})
+		filter.Close() // in case the message has not reached it
+	}()
+	request, err := filter.Accept()
+	if err != nil {
+		t.Fatalf("the message did not reach the filter: %v", <-sent)
+	}
+	defer request.Close()
+
+	r.mustCtl("block", lab.Legitimate4.String(), "--yes")
+	time.Sleep(8 * time.Second)
+	fmt.Fprint(request, "200 Ok\n")
+
+	if err := <-sent; err != nil {
+		t.Errorf("sending the message failed with %q, want the server's confirmation", err)
+	}
+	r.eventually("the message has arrived once", func() bool { return strings.Count(courier.Inbox(), "only-once") == 1 })
 }
 
 // TestBlockedBotsDoNotFillTheServer has 100 first-time senders connect while 20 new bots arrive each second. At least

@@ -25,6 +25,9 @@ func (p *Pipeline) Status(s *control.Status, warnings map[string]string) {
 	for i, text := range p.loginNames.Warnings() {
 		warnings[fmt.Sprintf("unnamed %d", i)] = text
 	}
+	if text := p.parser.AcceptanceWarning(); text != "" {
+		warnings["unaccepted"] = text
+	}
 	for _, name := range p.parser.MismatchedFormats() {
 		warnings["format "+name] = "log format " + name + ": most lines match only the start of a pattern, " +
 			"so events may be missed; check whether the program's version has changed its log format " +

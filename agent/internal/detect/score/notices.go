@@ -1,8 +1,10 @@
 package score
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -30,6 +32,7 @@ type noticeTracker struct {
 	lostRecipients lostRecipientMonitor
 	strayDomain    strayDomainMonitor
 	exemptions     recentExemptions
+	fullSince      uint32 // when a recentSet was first found full; 0 if none is
 }
 
 func (t *noticeTracker) enqueue(n Notice) {
@@ -58,6 +61,10 @@ func (s *Scorer) Notices(now time.Time) (list []Notice) {
 		list = append(list, tracker.strayDomain.buildNotice())
 	}
 
+	if notice, ok := s.site.fullSetNotice(at); ok {
+		list = append(list, notice)
+	}
+
 	for _, exempt := range tracker.exemptions {
 		if !isCurrent(exempt.last, exemptionNoticeTTL, at) {
 			continue
@@ -67,6 +74,35 @@ func (s *Scorer) Notices(now time.Time) (list []Notice) {
 		}
 	}
 	return list
+}
+
+// fullSetNotice returns a notice if one of the site's sets takes no more keys.
+func (site *siteProfile) fullSetNotice(at uint32) (Notice, bool) {
+	if !slices.ContainsFunc(site.recentSets(), (*recentSet).isFull) {
+		return Notice{}, false
+	}
+
+	effect := "new recipients, logins or senders are not remembered"
+	if site.rejectedNames.isFull() {
+		effect = "password spraying from many addresses is not detected"
+	}
+	return Notice{
+		Key:   "full",
+		Since: timeFromUnix(cmp.Or(site.notices.fullSince, at)),
+		Text:  "a table that detection needs is full, so " + effect + "; old entries expire within four weeks",
+	}, true
+}
+
+// checkFullSets queues a notice if a set has become full since the last call.
+func (site *siteProfile) checkFullSets(at uint32) {
+	notice, isFull := site.fullSetNotice(at)
+	switch {
+	case !isFull:
+		site.notices.fullSince = 0
+	case site.notices.fullSince == 0:
+		site.notices.fullSince = at
+		site.notices.enqueue(notice)
+	}
 }
 
 // isCurrent reports whether the time at is set, is less than ttl seconds ago, and does not come from a clock that was

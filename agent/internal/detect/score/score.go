@@ -118,6 +118,9 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) (resul
 	}
 
 	t := s.clock.timingOf(e, now)
+	if t.at != s.lastEventAt { // at most once a second
+		s.site.checkFullSets(t.at)
+	}
 	s.lastEventAt = t.at
 	s.installedAt = min(s.installedAt, t.at)
 	k := s.keys.sourceKey(e.Source)

@@ -107,8 +107,10 @@ var postfixPrograms = []string{
 	"anvil",
 }
 
-// Units returns the systemd units of all mail servers, under the names that the various distributions use.
-func Units() (units []string) {
+// Units returns the systemd units of all mail servers, under the names that the various distributions use, and those of
+// the scanners whose lines show what has become of a message.
+func Units() []string {
+	units := []string{"mailscanner.service", "pmg-smtp-filter.service"}
 	for _, d := range All {
 		units = append(units, d.Units...)
 	}

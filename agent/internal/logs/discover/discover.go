@@ -39,6 +39,7 @@ var syslogFiles = []string{
 	"/var/log/mail.log", "/var/log/maillog", "/var/log/mail", "/var/log/mail/mail.log", "/var/log/mail.info",
 	"/var/log/zimbra.log", "/var/log/imapd.log", "/var/log/dovecot.log", "/var/log/dovecot/dovecot.log",
 	"/var/log/dovecot/imap.log", "/var/log/dovecot/pop3.log", "/var/log/dovecot/sieve.log",
+	"/var/log/imap",
 }
 
 // catchAllFiles lists the files that receive the syslog lines of all programs. Alpine and small systems have no

@@ -7,15 +7,34 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// LoginNameStats counts, per MTA, how many recent login failures were logged without a user name. Without user names, a
-// brute-force attack cannot be distinguished from a phone with an outdated password, so each such failure adds only a
-// small penalty.
-type LoginNameStats [maillog.NumMTAs]struct{ failed, nameless int }
+// LoginNameStats counts, per MTA, how many recent logins were logged without a user name. Without the names of failed
+// logins, a brute-force attack cannot be distinguished from a phone with an outdated password, so each such failure
+// adds only a small penalty. Without those of successful logins, no account is tracked.
+type LoginNameStats [maillog.NumMTAs]struct{ failed, succeeded nameCounts }
+
+type nameCounts struct{ all, nameless int }
 
 const (
-	minNamelessFailures = 10  // number of login failures without a user name that triggers a warning
-	loginFailureWindow  = 200 // approximate number of recent login failures that are counted
+	minNamelessLogins = 10  // number of logins without a user name that triggers a warning
+	loginWindow       = 200 // approximate number of recent logins that are counted
 )
+
+func (c *nameCounts) add(e *maillog.Event) {
+	c.all += e.Count
+	if e.User == 0 { // the line has no user name
+		c.nameless += e.Count
+	}
+
+	// Halve both counts, so that old logins matter less and less.
+	for c.all > loginWindow {
+		c.all /= 2
+		c.nameless /= 2
+	}
+}
+
+func (c nameCounts) isMostlyNameless() bool {
+	return c.nameless >= minNamelessLogins && 2*c.nameless > c.all
+}
 
 // loginNameHints explains, per MTA, how to enable the logging of user names. The manual has details in logs.md.
 var loginNameHints = [maillog.NumMTAs]string{
@@ -25,24 +44,16 @@ var loginNameHints = [maillog.NumMTAs]string{
 		"or `$auth2` in those with public_name PLAIN and driver plaintext",
 }
 
-// Observe counts an event if it is about a failed login.
+// Observe counts an event if it is about a login.
 func (s *LoginNameStats) Observe(e *maillog.Event) {
 	switch {
 	case e.Kind == maillog.AuthFailure && !e.PasswordUnchecked:
-		counts := &s[e.MTA]
-		counts.failed += e.Count
-		if e.User == 0 { // the line has no user name
-			counts.nameless += e.Count
-		}
-
-		// Halve both counts, so that old failures matter less and less.
-		for counts.failed > loginFailureWindow {
-			counts.failed /= 2
-			counts.nameless /= 2
-		}
+		s[e.MTA].failed.add(e)
+	case e.Kind == maillog.AuthSuccess && e.WithMessage: // Postfix cannot log the name of a login without a message
+		s[e.MTA].succeeded.add(e)
 	case e.Kind == maillog.Other && e.Login != nil: // another program logged the user name that the MTA omitted
 		for i := range s {
-			s[i].nameless = max(0, s[i].nameless-e.Count)
+			s[i].failed.nameless = max(0, s[i].failed.nameless-e.Count)
 		}
 	}
 }
@@ -50,10 +61,18 @@ func (s *LoginNameStats) Observe(e *maillog.Event) {
 // Warnings returns a warning for each MTA that omits most user names and can be configured to log them.
 func (s *LoginNameStats) Warnings() (texts []string) {
 	for mta, counts := range s {
-		mostlyNameless := counts.nameless >= minNamelessFailures && 2*counts.nameless > counts.failed
-		if mostlyNameless && loginNameHints[mta] != "" {
-			texts = append(texts, "failed logins are logged without a user name, so brute-force attacks are "+
-				"blocked late; "+loginNameHints[mta]+" (see `mxshieldctl manual logs`)")
+		if loginNameHints[mta] == "" {
+			continue
+		}
+
+		advice := loginNameHints[mta] + " (see `mxshieldctl manual logs`)"
+		switch {
+		case counts.succeeded.isMostlyNameless():
+			texts = append(texts, "successful logins are logged without a user name, "+
+				"so compromised accounts are not detected; "+advice)
+		case counts.failed.isMostlyNameless():
+			texts = append(texts, "failed logins are logged without a user name, "+
+				"so brute-force attacks are blocked late; "+advice)
 		}
 	}
 	return texts

@@ -20,8 +20,8 @@ func TestCheckWarnsOfLoginFailuresWithoutUserName(t *testing.T) {
 		exim    = "2026-03-02 10:00:%02d login authenticator failed for (h) [192.0.2.%d]: " +
 			"535 Incorrect authentication data"
 		auth = "\nMar  2 10:00:01 mx1 dovecot: auth: sql(anna,192.0.2.%[2]d): Password mismatch"
-		many = 2 * minNamelessFailures
-		few  = minNamelessFailures / 2
+		many = 2 * minNamelessLogins
+		few  = minNamelessLogins / 2
 	)
 	for name, tt := range map[string]struct {
 		format   string

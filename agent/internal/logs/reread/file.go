@@ -89,9 +89,12 @@ func (f *reverseFileReader) scanFile(path string, yield func(Block) bool) error 
 		if format == nil {
 			head := text // a compressed file is read from its start
 			if !isCompressed {
-				head, _ = tail.ReadHead(file) // after an error, the text is searched as it is
+				head = make([]byte, record.HeadSize)
+				n, _ := file.ReadAt(head, 0) // after an error, the text is searched as it is
+				head = head[:n]
 			}
-			format = new(record.Detect(head))
+			detected, _ := record.DetectGrowing(head, f.parseTimestamp)
+			format = &detected
 		}
 
 		b := Block{

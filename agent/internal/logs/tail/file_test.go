@@ -1134,3 +1134,12 @@ func TestFileFollowsSymlinkIntoAnotherDirectory(t *testing.T) {
 	logtest.AppendTo(t, second, "three\n")
 	r.WantLines("one", "two", "three")
 }
+
+func TestFileDecodesRecordsAfterCutLine(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "journal.json")
+	record := logtest.JournalJSON() // has the message "hello"
+	logtest.AppendTo(t, path, record[40:]+record)
+
+	r := logtest.Start(t, NewFile(path, FileOptions{ParseTimestamp: logtest.ParseTimestamp}), nil)
+	r.WantLines("2026-11-22T03:07:00.774834Z mx1 postfix/smtpd[4711]: hello")
+}

@@ -302,11 +302,18 @@ func (f *openFile) advance(size int64) (truncated bool) {
 }
 
 // recordFormat returns the format of the file, which must contain at least one line.
-func (f *openFile) recordFormat() record.Format {
-	if f.format == nil {
-		f.format = new(record.Detect(f.head))
+func (f *openFile) recordFormat(parse stream.TimestampFunc) record.Format {
+	if f.format != nil {
+		return *f.format
 	}
-	return *f.format
+
+	head := make([]byte, record.HeadSize)
+	n, _ := f.file.ReadAt(head, 0) // the next read reports an error
+	format, isFinal := record.DetectGrowing(head[:n], parse)
+	if isFinal {
+		f.format = &format
+	}
+	return format
 }
 
 // advancePending moves the read offset past a container log record while a line is still incomplete. It leaves pos

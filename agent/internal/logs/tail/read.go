@@ -213,7 +213,7 @@ const maxPendingBytes = 1 << 20
 // addLine decodes a line, adds it to the batch, and advances f past it. size is the line's length in the file.
 func (fo *follower) addLine(ctx context.Context, f *openFile, line []byte, size int64) error {
 	line = bytes.TrimSuffix(line, []byte("\r"))
-	format := f.recordFormat()
+	format := f.recordFormat(fo.opts.ParseTimestamp)
 	if format == record.Plain {
 		zone := fo.zoneDetector.ZoneForLine(line)
 		if fo.isTooOld(line, zone) {

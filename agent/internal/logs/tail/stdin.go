@@ -68,8 +68,9 @@ func (s *Stdin) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) erro
 	}
 
 	r := &stdinReader{
-		Output: stream.NewOutput(s.ID(), out, s.opts.Log, &s.status),
-		zones:  record.NewZoneDetector(s.opts.ParseTimestamp, nil),
+		Output:         stream.NewOutput(s.ID(), out, s.opts.Log, &s.status),
+		zones:          record.NewZoneDetector(s.opts.ParseTimestamp, nil),
+		parseTimestamp: s.opts.ParseTimestamp,
 	}
 	defer r.ReportStop()
 
@@ -135,10 +136,12 @@ func (r *stdinReader) read(ctx context.Context, fd int, readPacer *pace.Pacer) e
 // stdinReader holds the state of one call of Stdin.Run.
 type stdinReader struct {
 	stream.Output
-	zones   *record.ZoneDetector
-	format  record.Format   // format of the first line
-	decoder *record.Decoder // nil until the first line
-	lineBuf openFile        // used only to buffer the incomplete line
+	zones          *record.ZoneDetector
+	parseTimestamp stream.TimestampFunc
+	head           []byte // the first lines, until they have shown the format
+	format         record.Format
+	decoder        *record.Decoder // nil until the format is known
+	lineBuf        openFile        // used only to buffer the incomplete line
 }
 
 // addLines adds the lines in chunk to the batch. It fails only if ctx is done.
@@ -180,8 +183,12 @@ func (r *stdinReader) addLine(ctx context.Context, line []byte, size int64) erro
 // decode returns the log line in a line of input, and the time zone of its timestamp.
 func (r *stdinReader) decode(b []byte) ([]byte, *time.Location, error) {
 	if r.decoder == nil {
-		r.format = record.Detect(b)
-		r.decoder = record.NewDecoder(r.zones, record.Options{})
+		r.head = append(append(r.head, b...), '\n')
+		var isFinal bool
+		if r.format, isFinal = record.DetectGrowing(r.head, r.parseTimestamp); isFinal {
+			r.head = nil
+			r.decoder = record.NewDecoder(r.zones, record.Options{})
+		}
 	}
 	if r.format == record.Plain {
 		return b, r.zones.ZoneForLine(b), nil

@@ -138,11 +138,11 @@ func TestStdinDecodesRecords(t *testing.T) {
 	defer rd.Close()
 	untrusted := logtest.JournalJSON("_UID", "1000")
 	fromRoot := logtest.JournalJSON() // has the message "hello"
-	_, err = wr.WriteString(untrusted + fromRoot)
+	_, err = wr.WriteString("odd\n" + untrusted + fromRoot)
 	must(t, err)
 	defer wr.Close()
 
 	r := logtest.Start(t, NewStdin(StdinOptions{File: rd}), nil)
-	r.WantLines("2026-11-22T03:07:00.774834Z mx1 postfix/smtpd[4711]: hello")
+	r.WantLines("odd", "2026-11-22T03:07:00.774834Z mx1 postfix/smtpd[4711]: hello")
 	r.Stop()
 }

@@ -98,11 +98,18 @@ func (r *replay) installExemptions(mxAddrs map[string][]netip.Addr) {
 	}
 }
 
+// latestEventTime leaves room for the longest block before 2106, when the 32-bit times of the block table end.
+var latestEventTime = time.Date(2100, 12, 31, 23, 59, 59, 0, time.UTC)
+
 // scoreEvent passes one event to the engine.
 func (r *replay) scoreEvent(e *maillog.Event) {
 	at := e.Time
 	if at.IsZero() {
 		at = r.now
+	}
+	if at.After(latestEventTime) {
+		r.tooLateCount++
+		return
 	}
 	r.setClock(at)
 
@@ -113,6 +120,7 @@ func (r *replay) scoreEvent(e *maillog.Event) {
 		preventedBy = nil
 	}
 	r.countUsage(e, preventedBy, at)
+	r.loginNames.Observe(e)
 	if e.Kind == maillog.AuthFailure && isInternal(e.Source) {
 		r.countProxyFailures(e)
 	}

@@ -1,15 +1,18 @@
 package replay
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -69,4 +72,72 @@ func (r *replay) countProxyFailures(e *maillog.Event) {
 	if exempt != nil && exempt.failedLogins > 0 {
 		exempt.failedLogins += e.Count
 	}
+}
+
+// blindnessNotices reports what the logs have but the replay could not use.
+func (r *replay) blindnessNotices() (notices []score.Notice) {
+	add := func(key, text string) {
+		if text != "" {
+			notices = append(notices, score.Notice{Key: key, Since: r.firstEventAt.UTC(), Text: text})
+		}
+	}
+
+	add("unaccepted", r.parser.AcceptanceWarning())
+	for i, text := range r.loginNames.Warnings() {
+		add(fmt.Sprintf("unnamed %d", i), text)
+	}
+	add("unclear rejections", r.unclear.describe())
+	return notices
+}
+
+// unclearRejections counts the rejections of recipients whose reason the parser does not understand.
+type unclearRejections struct {
+	counts     map[string]int // by the text of the reason
+	total      int
+	recipients sketch.Hashes64
+	understood int // rejections of unknown recipients
+}
+
+const (
+	maxUnclearTexts      = 1000 // further texts count only in the total
+	minUnclearRecipients = 16
+	shownUnclearTexts    = 3
+)
+
+// observe counts the event of the line that p has just parsed.
+func (u *unclearRejections) observe(p *maillog.Parser, e *maillog.Event) {
+	if e.Kind == maillog.UnknownRecipient {
+		u.understood += e.Count
+	}
+	reason, ok := p.UnclearRejection()
+	if !ok || e.ForeignRecipient {
+		return
+	}
+
+	u.total += e.Count
+	u.recipients.Add(e.OrigRecipient)
+	if u.counts == nil {
+		u.counts = map[string]int{}
+	}
+	if u.counts[reason] > 0 || len(u.counts) < maxUnclearTexts {
+		u.counts[reason] += e.Count
+	}
+}
+
+// describe returns a notice with the commonest texts if the rejections may hide dictionary attacks, and otherwise "".
+func (u *unclearRejections) describe() string {
+	if u.recipients.Len() < minUnclearRecipients || u.total <= u.understood {
+		return ""
+	}
+
+	reasons := slices.SortedFunc(maps.Keys(u.counts), func(a, b string) int {
+		return cmp.Or(u.counts[b]-u.counts[a], cmp.Compare(a, b))
+	})
+	var shown []string
+	for _, reason := range reasons[:min(len(reasons), shownUnclearTexts)] {
+		shown = append(shown, fmt.Sprintf("%.100q (%d)", reason, u.counts[reason]))
+	}
+	return fmt.Sprintf("%d rejections of recipients were not understood; the commonest texts are %s. "+
+		"If one of them means that the recipient does not exist, dictionary attacks are not detected "+
+		"(see `mxshieldctl manual platforms`)", u.total, strings.Join(shown, ", "))
 }

@@ -91,6 +91,8 @@ func (r *replay) handleLine(line *oldlogs.Line) bool {
 		return false
 	}
 
+	r.unclear.observe(r.parser, e)
+
 	// Score every offence, and remember the client's network.
 	isOffence := e.IsRejection() || r.cfg.Weights[e.Kind] > 0
 	if isOffence || e.IsFruitlessSession() {

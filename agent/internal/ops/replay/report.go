@@ -66,7 +66,7 @@ func (r *replay) summarize() *replaySummary {
 		Authenticated:          int(r.totalUsage.Authenticated),
 		SourcesWithUsage:       r.blockedSourcesWithUsage(),
 		UnconfirmedDNSBLCounts: map[string]int{},
-		Notices:                slices.Concat(r.notices, r.newInstallationNotice(), r.proxyNotices()),
+		Notices:                slices.Concat(r.notices, r.newInstallationNotice(), r.proxyNotices(), r.blindnessNotices()),
 		Seconds:                r.elapsed.Seconds(),
 	}
 	if summary.Seconds > 0 {

@@ -50,6 +50,7 @@
 //	format*       events from user-defined patterns; see package format
 //	state*        state kept between lines (queue IDs, logins, senders), and its encoding for restarts
 //	dnsbl*        DNSBL rejections; smtp_reply.go: SMTP replies; harmless_errors.go: errors that are not offences
+//	unknown_recipient.go  the wordings for a recipient that does not exist; blindness.go: what the parser misses
 //	held*         offences that wait for the rest of their session; greetings.go: sessions that only greet
 //	outgoing.go   outgoing mail; remote_reject.go: its rejection by other servers
 //	mua*          fingerprints of mail clients

@@ -15,6 +15,7 @@ import (
 // The parse methods fill an Event and report whether the line is an event. They are in these files:
 //
 //	exim.go             line prefixes and the client
+//	exim_fields.go      the fields after the client
 //	exim_reject.go      rejected commands, recipients, messages and logins
 //	exim_delivery.go    accepted messages and their deliveries
 //	exim_duplicates.go  lines that Exim logs twice
@@ -95,6 +96,7 @@ func (p *eximParser) parse(h *header, e *Event) bool {
 		e.Temporary = false
 		e.ForeignRecipient = false
 		p.lineHasOutgoing = false
+		p.unclearReason = nil
 	}
 	return true
 }
@@ -160,7 +162,7 @@ var eximLineRules = []eximLineRule{
 	{"rejected EHLO from ", asHostText, HeloReject},
 	{"rejected HELO from ", asHostText, HeloReject},
 	{"rejected MAIL from ", asHostText, ProtocolError}, // MAIL was sent before HELO or EHLO
-	{"refused connection from ", asHostText, Other},
+	{"refused connection from ", asHostText, Other},    // caused by host_reject_connection
 	{"rejected connection from ", asHostText, Other},
 	{"temporarily refused connection from ", asHostText, Other}, // caused by smtp_accept_reserve or smtp_load_reserve
 	{"temporarily rejected connection from ", asHostText, Other},
@@ -274,6 +276,10 @@ func (p *eximParser) applyLineRules(rules []eximLineRule, msg []byte, e *Event) 
 	if hasPrefix(msg, "no MAIL ") {
 		e.Listener = thirdEndLine // it follows the other lines about a session's end
 	}
+	if hasAnyPrefix(msg, "refused connection ", "rejected connection ") {
+		e.Fault = ClientFault
+	}
+
 	rest := msg[len(rule.prefix):]
 	switch rule.client {
 	case asBareAddr:
@@ -310,7 +316,7 @@ var eximTimeouts = []string{"command timeout on ", "data timeout (message abando
 
 // parseSMTP parses the messages that begin with "SMTP ".
 func (p *eximParser) parseSMTP(text []byte, e *Event) bool {
-	if rest, ok := cutPrefix(text, "connection "); ok {
+	if rest, ok := cutPrefix(text, "connection"); ok {
 		return p.parseConnection(rest, e)
 	}
 	if rest, ok := cutPrefix(text, "call from "); ok {
@@ -391,9 +397,9 @@ func quotesTransactionCommand(b []byte) bool {
 	return ok && isTransactionCommand(cmd)
 }
 
-// parseConnection parses the text that follows "SMTP connection ".
+// parseConnection parses the text that follows "SMTP connection".
 func (p *eximParser) parseConnection(text []byte, e *Event) bool {
-	if host, ok := cutPrefix(text, "lost after final dot H="); ok { // the client did not wait for the reply
+	if host, ok := cutPrefix(text, " lost after final dot H="); ok { // the client did not wait for the reply
 		e.Kind = LostConnection
 		return p.parseHost(host, e)
 	}
@@ -469,7 +475,7 @@ func (p *eximParser) parseRareMessage(msg []byte, e *Event) bool {
 		return ok && hasPrefix(rest, " refused: ")
 	}
 
-	if rest, ok := cutPrefix(msg, "TLS error on connection "); ok {
+	if rest, ok := cutPrefix(msg, "TLS error on connection"); ok {
 		e.Kind = LostConnection
 		rest, ok = cutConnectionFrom(rest)
 		return ok && p.parseHost(rest, e)
@@ -490,21 +496,17 @@ func (p *eximParser) parseRareMessage(msg []byte, e *Event) bool {
 
 // ---- Client address
 
-// cutConnectionFrom removes the "[Ci=ID ]from " that precedes the client in an Exim connection message. Exim logs Ci=
-// with log_selector +connection_id.
-func cutConnectionFrom(b []byte) ([]byte, bool) {
-	if field, ok := cutPrefix(b, "Ci="); ok {
-		id, rest := cutLeading(field, isAlnum, 24)
-		rest, ok = cutPrefix(rest, " from ")
-		return rest, ok && len(id) > 0
-	}
-	return cutPrefix(b, "from ")
-}
+// cutConnectionFrom removes the "[FIELDS ]from " that precedes the client in an Exim connection message. b starts with
+// a space. Exim logs the field Ci= there with log_selector +connection_id.
+func cutConnectionFrom(b []byte) ([]byte, bool) { return cutPrefix(skipEximFields(b), " from ") }
 
 // cutHostField removes the " H=" or " DS H=" that precedes the client in an Exim line. DS means that the host name was
 // resolved with DNSSEC (log_selector +dnssec). In rejections, Exim omits the space and writes " DSH=".
 func cutHostField(b []byte) ([]byte, bool) {
-	return cutAnyPrefix(b, " H=", " DS H=")
+	if _, rest, hasValue, ok := cutEximField(b); ok && !hasValue {
+		b = rest
+	}
+	return cutPrefix(b, " H=")
 }
 
 // parseHost is like parseHostText for callers that do not need the text that follows.

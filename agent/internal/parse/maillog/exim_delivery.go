@@ -109,7 +109,7 @@ func eximSenderLen(text []byte) int {
 // parseArrivalLogin parses the fields after the host in an arrival line. The P= field shows whether the client
 // authenticated.
 func (p *eximParser) parseArrivalLogin(fields []byte, e *Event) {
-	session := parseEximSession(fields)
+	session := p.parseArrivalSession(fields)
 	e.Submission = session.submission
 
 	e.Kind = Delivered
@@ -131,46 +131,6 @@ func containsHeloEnd(b []byte) bool {
 		}
 	}
 	return false
-}
-
-// eximSession is what the fields after the client in an Exim line show about its session.
-type eximSession struct {
-	submission    bool   // I= has a submission port
-	authenticated bool   // P= is the protocol of an authenticated client
-	login         []byte // the name in A=
-}
-
-// parseEximSession parses the fields after the client. It stops at a client-controlled field, such as an ident reply, a
-// certificate name or a TLS server name, because that could imitate A=.
-func parseEximSession(fields []byte) (session eximSession) {
-	// Each pass consumes one " NAME=value".
-	for len(fields) > 3 && fields[0] == ' ' {
-		field := firstWord(fields[1:])
-		fields = fields[1+len(field):]
-
-		name, _ := cutLeading(field, isAlpha, 4)
-		value := field[min(len("P="), len(field)):]
-		switch string(name) {
-		case "I":
-			session.submission = isSubmissionPort(value)
-		case "P":
-			session.authenticated = session.authenticated || isAuthenticatedProtocol(value)
-		case "X", "CV", "L", "K", "PRDR", "C", "Ci", "TFO":
-			// Exim generates these fields, so they are safe to skip.
-		case "A":
-			session.login = textBefore(textAfter(field, ":"), ":") // log_selector +smtp_mailauth appends another value
-			return session
-		default:
-			return session
-		}
-	}
-	return session
-}
-
-// isAuthenticatedProtocol reports whether the value of P= denotes an authenticated client (protocols[] in Exim's
-// smtp_in.c). Since 4.99, essmtpa is a login on port 465. Messages with SMTPUTF8 have the prefix "utf8".
-func isAuthenticatedProtocol(protocol []byte) bool {
-	return isOneOf(trimPrefix(protocol, "utf8"), "esmtpa", "esmtpsa", "essmtpa")
 }
 
 // classifyEximBounce returns the delivery result for an Exim failure line, "... SMTP error from remote mail server

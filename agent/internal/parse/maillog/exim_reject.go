@@ -44,6 +44,9 @@ func (p *eximParser) parseRejection(id, line []byte, e *Event) bool {
 	isBounce := hasSender && isAutomatedSender(from)
 	e.AutomatedSender = isBounce && (e.Kind == DNSBLReject || e.Kind == UnknownRecipient)
 	p.setRejectedRecipient(to, e)
+	if hasRcpt && e.Fault == ClientFault {
+		p.unclearReason = textAfter(afterRcpt, ">: ")
+	}
 	if e.isRelayAttempt() {
 		if hasSender {
 			e.Sender = p.envelopeSenderHash(from)
@@ -85,7 +88,7 @@ func eximACLText(host, verdict, afterRcpt []byte) []byte {
 	}
 
 	// The client has sent nothing before the connect ACL runs, so a line with a HELO name is not from that ACL.
-	text, ok = cutPrefix(skipLocalAddr(verdict), ` rejected connection in "connect" ACL: `)
+	text, ok = cutPrefix(skipEximFields(verdict), ` rejected connection in "connect" ACL: `)
 	if ok && !contains(host, "(") {
 		return text
 	}
@@ -95,13 +98,13 @@ func eximACLText(host, verdict, afterRcpt []byte) []byte {
 // recordOutgoingRejection records the rejection of mail from a local user or trusted host. fields is the text after the
 // host.
 func (p *eximParser) recordOutgoingRejection(id, to, fields []byte, e *Event) {
-	login := parseEximSession(fields).login
-	mayBeForged := len(login) > 0 && containsHeloEnd(fields)
+	session, _ := parseEximSession(fields)
+	mayBeForged := len(session.login) > 0 && containsHeloEnd(fields)
 	if mayBeForged || !contains(fields, " rejected ") {
 		return
 	}
 
-	p.recordLocalRejection(login, id, to, e)
+	p.recordLocalRejection(session.login, id, to, e)
 }
 
 // parseEximVerdict parses the part of an Exim line that follows the client, such as "F=<S> rejected RCPT <R>: TEXT",
@@ -116,9 +119,7 @@ func parseEximVerdict(verdict []byte, e *Event) bool {
 		return true // a mistake by an authenticated user is not an offence
 	}
 	if hasSender && !rejected {
-		// Field parsing stopped early, probably at an angle bracket inside the sender address, so search for "rejected"
-		// instead.
-		_, reason, rejected = cut(verdict, "> rejected ")
+		reason, rejected = searchEximRejected(verdict)
 		permanent = true
 	}
 	if rejected {
@@ -147,6 +148,15 @@ func parseEximVerdict(verdict []byte, e *Event) bool {
 	return hasAnyPrefix(verdict, "sender verify fail for ", "sender verify defer for ", "incomplete transaction ")
 }
 
+// searchEximRejected returns the text after "rejected " in a line whose fields could not be parsed to their end,
+// because the client has put quotes or angle brackets into one of them. The rejection must be permanent, and follow the
+// sender of a client that has not authenticated.
+func searchEximRejected(text []byte) (reason []byte, ok bool) {
+	head, reason, isRejection := cut(text, " rejected ")
+	_, fields, hasSender := cutLast(head, ">")
+	return reason, isRejection && hasSender && len(skipEximFields(fields)) == 0 && !contains(fields, " A=")
+}
+
 // eximFault returns who has caused a rejection of an unknown kind. b is the text after "rejected ".
 func eximFault(b []byte, permanent bool) Fault {
 	if !permanent || classifyEximACLText(eximReasonText(b), permanentReply) == Other {
@@ -160,73 +170,6 @@ func eximFault(b []byte, permanent bool) Fault {
 func cutEximRejected(b []byte) (rest []byte, permanent, ok bool) {
 	rest, ok = cutAnyPrefix(b, "rejected ", "temporarily rejected ")
 	return rest, hasPrefix(b, "rejected "), ok
-}
-
-// parseEximFields parses the " NAME=value" fields of an Exim line, up to the first word without "=", and sets
-// e.Submission from the local port (I=). The results report whether there was a sender in angle brackets, and whether
-// the client authenticated (A=). A crafted value can hide the rejection that follows, but cannot change the client's
-// address, which has already been parsed.
-func parseEximFields(fields []byte, e *Event) (rest []byte, hasSender, hasLogin bool) {
-	hasIdent := false
-	for hasPrefix(fields, " ") {
-		if hasPrefix(fields, " L ") { // a field without a value
-			fields = fields[len(" L"):]
-			continue
-		}
-
-		name, value := cutLeading(fields[1:], isAlpha, 8)
-		value, ok := cutPrefix(value, "=")
-		if !ok || len(name) == 0 {
-			return fields[1:], hasSender, hasLogin
-		}
-		hasSender = hasSender || hasPrefix(value, "<")
-
-		valueLen := eximValueLen(value)
-		if valueLen < 0 {
-			return nil, hasSender, hasLogin
-		}
-		fields = value[valueLen:]
-		if hasAnyPrefix(value, "<", `"`) {
-			continue
-		}
-
-		switch string(name) {
-		case "I":
-			e.Submission = isSubmissionPort(value[:valueLen])
-		case "U":
-			hasIdent = true // the client's host controls the ident reply, which could imitate A=
-		case "A":
-			hasLogin = !hasIdent
-		}
-	}
-	return fields, hasSender, hasLogin
-}
-
-// eximValueLen returns the length of a field value, which is a bare word, "quoted" or <bracketed>. It returns -1 if the
-// value is unterminated.
-func eximValueLen(text []byte) int {
-	if !hasAnyPrefix(text, "<", `"`) {
-		return index(text, " ")
-	}
-
-	isBracketed := text[0] == '<'
-	quoted := !isBracketed
-	for i := 1; i < len(text); i++ {
-		switch {
-		case text[i] == '\\' && quoted:
-			i++
-		case text[i] == '"' && !isBracketed, text[i] == '>' && !quoted: // the closing quote or bracket
-			return i + 1
-		case text[i] == '"':
-			quoted = !quoted
-		}
-	}
-	return -1
-}
-
-// isSubmissionPort reports whether "[IP]:PORT" has port 465 or 587.
-func isSubmissionPort(b []byte) bool {
-	return hasAnySuffix(trimSuffix(b, ":"), "]:587", "]:465")
 }
 
 // classifyEximRejection returns the event kind for the text after "rejected " in an Exim line, which is an SMTP stage
@@ -245,6 +188,8 @@ func classifyEximRejection(input []byte, permanent bool) Kind {
 		return SpamReject
 	case kind != None: // always true for a temporary rejection
 		return kind
+	case string(stage) == "RCPT" && len(text) == 0 && hasAnySuffix(input, ">:", ">: "):
+		return UnknownRecipient // a router has failed the address without a text; an ACL without one logs no colon
 	}
 
 	switch string(stage) {
@@ -284,7 +229,6 @@ var (
 	// recipient's domain, not about the client.
 	localErrorPhrases = []string{"callout", "may be blacklisted"}
 
-	unrouteablePhrases = []string{"unrouteable address", "unrouteable mail"}
 	relayDeniedPhrases = []string{
 		"relay not permitted", "not permitted to relay", "relaying denied", "relay access denied",
 		"relaying not permitted", "relay attempt", "smtp auth is required",
@@ -300,6 +244,7 @@ var (
 // rejection is treated as greylisting, a rate limit or a local error.
 func classifyEximACLText(text []byte, permanent bool) Kind {
 	text = truncate(text, maxReasonLen)
+	code, _ := splitReply(text)
 
 	switch {
 	// Check the most common texts first.
@@ -324,7 +269,7 @@ func classifyEximACLText(text []byte, permanent bool) Kind {
 		return Other
 	case containsFold(text, localErrorPhrases...), isLocalError(text) && len(text) > 0:
 		return Other
-	case containsFold(text, unrouteablePhrases...), mentionsUnknownRecipient(text, permanentReply):
+	case code.isBadMailbox(), mentionsUnknownRecipient(text, permanentReply):
 		return UnknownRecipient
 	case containsFold(text, relayDeniedPhrases...):
 		return RelayDenied

@@ -60,12 +60,12 @@ const (
 	wrapperRecords // the kinds before it are prefixes
 )
 
-// DetectWrapper returns an Unwrapper for a file that begins with head, or nil if its lines are not wrapped. As in the
-// agent, the first line shows whether the file consists of records. A prefix must be on all lines, and must precede
-// records, or text that includes lines of a mail server or of a format that applies to the current log. Prefixes may be
-// nested. If complete is set, head is the entire file; otherwise its last line may be truncated.
+// DetectWrapper returns an Unwrapper for a file that begins with head, or nil if its lines are not wrapped. A prefix
+// must be on all lines but a few odd ones, and must precede records, or text that includes lines of a mail server or of
+// a format that applies to the current log. Prefixes may be nested. If complete is set, head is the entire file;
+// otherwise its last line may be truncated.
 func (p *Parser) DetectWrapper(head []byte, complete bool, options record.Options) *Unwrapper {
-	if recordFormat := record.Detect(head); recordFormat != record.Plain {
+	if recordFormat := record.Detect(p.headers.removeColor(head)); recordFormat != record.Plain {
 		return &Unwrapper{kind: wrapperRecords, format: recordFormat, options: options}
 	}
 
@@ -102,33 +102,47 @@ func detectWrapper(lines [][]byte, patterns format.Patterns, depth int) *Unwrapp
 		return &Unwrapper{kind: wrapperRecords, format: recordFormat}
 	}
 
-	for kind := range wrapperRecords {
-		candidate := &Unwrapper{kind: kind, patterns: patterns}
-		if !candidate.initFromFirstLine(candidate.headers.removeColor(lines[0])) {
-			continue
-		}
-
-		inner := candidate.cutPrefixes(lines)
-		if inner == nil || !candidate.isPlausible(lines, inner) {
-			continue
-		}
-
-		candidate.inner = detectWrapper(inner, patterns, depth-1)
-		if candidate.inner != nil || candidate.containsMailLog(inner) {
-			return candidate
+	for _, example := range lines[:min(len(lines), 1+record.MaxOddLines)] {
+		for kind := range wrapperRecords {
+			candidate := &Unwrapper{kind: kind, patterns: patterns}
+			if candidate.matches(example, lines, depth) {
+				return candidate
+			}
 		}
 	}
 	return nil
 }
 
-// cutPrefixes returns the lines without their prefix, or nil if one of them lacks it.
+// matches reports whether the lines have a prefix of u's kind with the layout of the example. It sets the details of u
+// and its inner wrappers.
+func (u *Unwrapper) matches(example []byte, lines [][]byte, depth int) bool {
+	if !u.initFromExample(u.headers.removeColor(example)) {
+		return false
+	}
+
+	inner := u.cutPrefixes(lines)
+	if inner == nil || !u.isPlausible(lines, inner) {
+		return false
+	}
+
+	u.inner = detectWrapper(inner, u.patterns, depth-1)
+	return u.inner != nil || u.containsMailLog(inner)
+}
+
+// cutPrefixes returns the lines that have the prefix, without it. It returns nil unless the others are few, and none of
+// them is a mail server's.
 func (u *Unwrapper) cutPrefixes(lines [][]byte) (inner [][]byte) {
+	var odd [][]byte
 	for _, line := range lines {
-		text, ok := u.cutPrefix(line)
-		if !ok {
+		if text, ok := u.cutPrefix(line); ok {
+			inner = append(inner, slices.Clone(text))
+		} else if odd = append(odd, line); len(odd) > record.MaxOddLines {
 			return nil
 		}
-		inner = append(inner, slices.Clone(text))
+	}
+
+	if servers, _ := u.countHeaders(odd); servers > 0 || 4*len(odd) > len(inner) {
+		return nil
 	}
 	return inner
 }
@@ -179,7 +193,7 @@ func (u *Unwrapper) containsMailLog(inner [][]byte) bool {
 func (u *Unwrapper) countHeaders(lines [][]byte) (servers, headers int) {
 	for _, line := range lines {
 		var h header
-		if !u.headers.parse(line, &h) {
+		if !u.headers.parse(u.headers.removeColor(line), &h) {
 			continue
 		}
 
@@ -206,10 +220,9 @@ func (u *Unwrapper) countFormatLines(lines [][]byte) (formatLines, dated int) {
 	return formatLines, dated
 }
 
-// initFromFirstLine detects the details of the prefix that wraps each log line, such as grep's file name and line
-// number, from the first line of a file. All other lines must have the same layout. It returns false if the line
-// cannot have a prefix of this kind.
-func (u *Unwrapper) initFromFirstLine(line []byte) bool {
+// initFromExample detects the details of the prefix that wraps each log line, such as grep's file name and line number,
+// from one line. It returns false if the line cannot have a prefix of this kind.
+func (u *Unwrapper) initFromExample(line []byte) bool {
 	switch u.kind {
 	case wrapperGrep:
 		_, u.hasLineNumber = cutLineNumber(line)
@@ -275,11 +288,12 @@ func (u *Unwrapper) decoderFor(source []byte) *record.Decoder {
 
 // cutPrefix removes the prefix of u's own kind from a line.
 func (u *Unwrapper) cutPrefix(line []byte) ([]byte, bool) {
+	line = u.headers.removeColor(line)
 	switch u.kind {
 	case wrapperGrep:
-		return u.unwrapGrep(u.headers.removeColor(line))
+		return u.unwrapGrep(line)
 	case wrapperCompose:
-		return u.unwrapCompose(u.headers.removeColor(line))
+		return u.unwrapCompose(line)
 	case wrapperTimestamp:
 		return u.unwrapTimestamp(line)
 	case wrapperJournal:
@@ -314,7 +328,8 @@ func (u *Unwrapper) unwrapCompose(line []byte) ([]byte, bool) {
 func (u *Unwrapper) unwrapGrep(line []byte) ([]byte, bool) {
 	if u.hasFileName {
 		n := fileNameLen(line)
-		if n == 0 {
+		isCommandMessage := hasPrefix(line[n:], ": ") // as in "grep: mail.log.2: Permission denied"
+		if n == 0 || isCommandMessage {
 			return nil, false
 		}
 		u.source = line[:n]

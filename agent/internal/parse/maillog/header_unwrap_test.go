@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -154,6 +155,25 @@ func checkUnwrap(t *testing.T, wrap func(int, string) string, lines []string) {
 	bare := lines[len(lines)-1]
 	if got, ok := unwrap(w, bare); ok && got == bare {
 		t.Errorf("Unwrap(%q) accepts a line without the wrapper, want it dropped", bare)
+	}
+}
+
+func TestOddLineDoesNotHideWrapper(t *testing.T) {
+	lines := innerLogs()["postfix"][:20]
+	for what, wrap := range wrappers {
+		var wrapped []string
+		for i, line := range lines {
+			wrapped = append(wrapped, wrap(i, line))
+		}
+
+		for _, odd := range []string{wrapped[0][len(wrapped[0])-9:], "nohup: ignoring input"} {
+			for _, at := range []int{0, 7} {
+				file := strings.Join(slices.Insert(slices.Clone(wrapped), at, odd), "\n") + "\n"
+				if got, want := string(unwrapLast(New(Options{}), file)), lines[len(lines)-1]; got != want {
+					t.Errorf("%s with %q as line %d: the last line is %q, want %q", what, odd, at+1, got, want)
+				}
+			}
+		}
 	}
 }
 

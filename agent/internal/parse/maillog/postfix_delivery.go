@@ -70,7 +70,7 @@ func (p *postfixParser) parseDelivery(msg []byte, e *Event) bool {
 	if !delivery.parse(fields) {
 		return false
 	}
-	reason, discarded := delivery.discardedByFilter()
+	reason, discarded := p.discardedByFilter(&delivery)
 
 	if p.outgoing.enabled {
 		p.recordDeliveryResult(message, queueID, &delivery, discarded, e)
@@ -226,8 +226,8 @@ func (d *postfixDelivery) isLocalUnknownRecipient() bool {
 	return hasSuffix(remoteReply, "(in reply to RCPT TO command))") && isUnknownRecipientReply(remoteReply)
 }
 
-// isPrivateSocket reports whether the first brackets in relay name a socket in Postfix's directory "private".
-func isPrivateSocket(relay []byte) bool { return hasPrefix(textAfter(relay, "["), "private/") }
+// isPrivateSocket reports whether the first brackets in relay name a Unix socket, such as "private/dovecot-lmtp".
+func isPrivateSocket(relay []byte) bool { return hasAnyPrefix(textAfter(relay, "["), "private/", "/") }
 
 // isInternalHost reports whether the first brackets in relay hold a loopback or private address.
 func isInternalHost(relay []byte) bool {
@@ -238,12 +238,12 @@ func isInternalHost(relay []byte) bool {
 
 // discardedByFilter reports whether an after-queue content filter on an internal host discarded or rejected a message.
 // The status is "sent (REPLY)", or "bounced (host H[A] said: 554 5.7.0 Reject, id=19-9 - spam ..." for amavis.
-func (d *postfixDelivery) discardedByFilter() (reason []byte, ok bool) {
+func (p *postfixParser) discardedByFilter(d *postfixDelivery) (reason []byte, ok bool) {
 	if !isInternalHost(d.relay) {
 		return nil, false
 	}
 	if reply, isSent := cutPrefix(d.status, "sent ("); isSent {
-		return cutDiscardReply(reply)
+		return p.filterDiscarded(reply)
 	}
 
 	reply := textAfter(d.status, "] said: ")

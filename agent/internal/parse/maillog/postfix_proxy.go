@@ -34,7 +34,7 @@ func (p *postfixParser) parseProxyAccept(reply []byte, e *Event) bool {
 
 	// The filter may accept a message only to discard it.
 	filterReply := textBefore(reply, postfixFromMarker)
-	if reason, discarded := cutDiscardReply(filterReply); discarded {
+	if reason, discarded := p.filterDiscarded(filterReply); discarded {
 		envelope, _ := parseEnvelope(reply)
 		message.trapExempt = message.trapExempt || isAutomatedSender(envelope.from)
 		e.Kind = classifyDiscard(&message, reason)

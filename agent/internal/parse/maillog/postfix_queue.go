@@ -22,10 +22,16 @@ func (p *postfixParser) parseCleanup(msg []byte, e *Event) bool {
 	switch {
 	case hasPrefix(text, "message-id="):
 		p.recordMUA(queueID, textAfter(text, "="))
+		if message := p.clientsByQueueID.get(p.queueKey(queueID)); message != nil {
+			p.acceptance.countArrival(message, 1)
+		}
 	case hasPrefix(text, "info: "):
 		p.parseOriginatingScript(queueID, textAfter(text, ": "), e.Time)
 	case hasAnyPrefix(text, "milter-discard: ", "discard: "):
-		p.clientsByQueueID.remove(p.queueKey(queueID)) // the message will not be queued
+		message, known := p.clientsByQueueID.take(p.queueKey(queueID), e.Time) // the message will not be queued
+		if known && hasPrefix(text, "milter-") {
+			p.recordDiscard(message, text)
+		}
 	case hasAnyPrefix(text, "milter-reject: ", "reject: "):
 		return p.parseCleanupReject(queueID, text, e)
 	}
@@ -35,6 +41,9 @@ func (p *postfixParser) parseCleanup(msg []byte, e *Event) bool {
 // parseCleanupReject parses the rejection of a message by a milter, or by header or body checks.
 func (p *postfixParser) parseCleanupReject(queueID, text []byte, e *Event) bool {
 	message, known := p.clientsByQueueID.take(p.queueKey(queueID), e.Time) // the message will not be queued
+	if known {
+		p.acceptance.countArrival(&message, -1)
+	}
 
 	action, reply, _ := cut(text, ": ")
 	isMilter := string(action) == "milter-reject"
@@ -135,12 +144,18 @@ func (p *postfixParser) parseQmgr(msg []byte, e *Event) bool {
 
 	// Removing the client makes the message count once, even if the line recurs.
 	key := p.queueKey(queueID)
+	sender := untilClosingAngle(from)
 	accepted, ok := p.clientsByQueueID.take(key, e.Time)
+	if !ok || accepted.source().IsLoopback() && !accepted.submission {
+		if original, isCopy := p.takeOriginal(key, sender, e.Time); isCopy {
+			accepted, ok = original, true
+		}
+	}
 	if !ok {
 		return false
 	}
+
 	accepted.fillEvent(Delivered, e)
-	sender := untilClosingAngle(from)
 	e.User = p.hashDomainOf(sender)
 
 	if p.transit.enabled {

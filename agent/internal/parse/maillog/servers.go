@@ -59,9 +59,11 @@ func mtaForTag(tag []byte) MTA {
 		return Postfix
 	}
 
-	switch string(tag) {
-	case "plesk_saslauthd", "saslauthd":
+	if _, ok := companionDaemons[string(tag)]; ok {
 		return Postfix
+	}
+
+	switch string(tag) {
 	case "exim", "exim4":
 		return Exim
 	case "smtpd", "opensmtpd":
@@ -105,7 +107,7 @@ func roleForTag(tag []byte) tagRole {
 
 	service, daemon, ok := cutLast(tag, "/")
 	if !ok {
-		return tagRole{mta: Postfix, daemon: daemonSaslauthd} // no other tag of Postfix lacks a slash
+		return tagRole{mta: Postfix, daemon: companionDaemons[string(tag)]} // no other tag of Postfix lacks a slash
 	}
 	return tagRole{mta: Postfix, daemon: daemonForName(daemon), submission: isSubmissionService(service)}
 }

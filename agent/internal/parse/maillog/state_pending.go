@@ -34,6 +34,7 @@ type pendingEntry struct {
 	senderKind      SenderKind // how the message was submitted, if it originated locally
 	muaHash         uint16     // fingerprint of the mail client; see Outgoing.MUAHash
 	senderHash      uint32     // hash of the local sender, or 0; see commonState.identifySender
+	envelopeHash    uint32     // hash of the envelope sender or its domain, in the tables of scannerState; not persisted
 }
 
 // init empties the table and sets its limits.
@@ -47,6 +48,13 @@ func (t *pendingTable) add(key uint64, client netip.Addr, at time.Time) *pending
 	entry := t.entries.Touch(key, t.maxEntries)
 	*entry = pendingEntry{key: key, addr: client.As16(), addedAt: at.Unix()}
 	return entry
+}
+
+// put stores a copy of an entry under key, in place of any earlier one.
+func (t *pendingTable) put(key uint64, entry pendingEntry) {
+	t.newestEntryTime = max(t.newestEntryTime, entry.addedAt)
+	entry.key = key
+	*t.entries.Touch(key, t.maxEntries) = entry
 }
 
 // get returns the entry for key, or nil.

@@ -84,11 +84,35 @@ func TestDetect(t *testing.T) {
 		"2026-12-10T08:00:00Z stdout Fx x":       Plain,
 		"10:00 stdout F x":                       Plain,
 		`{"level":"info"}`:                       Plain,
-		"x\n" + `{"log":"x\n"}`:                  Plain,
+		"x\n" + `{"log":"x\n"}`:                  Docker,
+		"x\ny\n" + `{"log":"x\n"}`:               Plain,
 		"":                                       Plain,
 	} {
 		if got := Detect([]byte(head)); got != want {
 			t.Errorf("Detect(%q) = %d, want %d", head, got, want)
+		}
+	}
+}
+
+func TestDetectGrowing(t *testing.T) {
+	const record = `{"log":"x\n"}` + "\n"
+	parse := func(line []byte, ref time.Time) (time.Time, bool) {
+		return ref, strings.HasPrefix(string(line), "Mar ")
+	}
+
+	for _, tt := range []struct {
+		head    string
+		want    Format
+		isFinal bool
+	}{
+		{record, Docker, true},
+		{"cut\n", Plain, false},
+		{"cut\n" + record, Docker, true},
+		{"Mar 2 a client's text\n" + record + record, Plain, true},
+		{strings.Repeat("x\n", 2*MaxOddLines), Plain, true},
+	} {
+		if got, isFinal := DetectGrowing([]byte(tt.head), parse); got != tt.want || isFinal != tt.isFinal {
+			t.Errorf("DetectGrowing(%q) = %d, %t, want %d, %t", tt.head, got, isFinal, tt.want, tt.isFinal)
 		}
 	}
 }

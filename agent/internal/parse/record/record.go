@@ -37,9 +37,55 @@ var (
 	journalStart = regexp.MustCompile(`^\{ ?"[A-Z0-9_]+" ?:`)
 )
 
-// Detect returns the format of a log that starts with head. Later lines must not be used to detect it, because a client
-// could have forged them.
+// MaxOddLines is the number of lines at the start of a log that may lack the format of the others, such as a line that
+// was cut, or a message from the command that printed the log.
+const MaxOddLines = 3
+
+// Detect returns the format of a log that starts with head. That is the format of its first line, unless that line is
+// one of a few odd lines among records.
 func Detect(head []byte) Format {
+	if f := formatOf(head); f != Plain {
+		return f
+	}
+
+	var counts [Journal + 1]int
+	for line := range bytes.Lines(head) {
+		if isBlank := len(bytes.TrimSpace(line)) == 0; !isBlank {
+			counts[formatOf(line)]++
+		}
+		if counts[Plain] > MaxOddLines {
+			return Plain
+		}
+	}
+
+	for f := Docker; f <= Journal; f++ {
+		if counts[f] > 0 && counts[f] >= counts[Plain] {
+			return f
+		}
+	}
+	return Plain
+}
+
+// DetectGrowing is like Detect for a log that is still being written, and reports whether further lines cannot change
+// the result. A first line with a timestamp is never odd here. In a new file, a client that can inject lines could
+// otherwise make its own text the majority, and so hide the real lines.
+func DetectGrowing(head []byte, parse TimestampFunc) (f Format, isFinal bool) {
+	first, _, _ := bytes.Cut(head, []byte("\n"))
+	if parse != nil {
+		if _, hasTimestamp := parse(first, time.Now()); hasTimestamp {
+			return formatOf(first), true
+		}
+	}
+
+	f = Detect(head)
+	return f, f != Plain || len(head) >= HeadSize || bytes.Count(head, []byte("\n")) >= 2*MaxOddLines
+}
+
+// HeadSize is the number of bytes from the start of a log that DetectGrowing needs at most.
+const HeadSize = 64 << 10
+
+// formatOf returns the format of the line at the start of head.
+func formatOf(head []byte) Format {
 	switch {
 	case dockerStart.Match(head):
 		return Docker

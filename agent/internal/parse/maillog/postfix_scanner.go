@@ -1,0 +1,143 @@
+package maillog
+
+import (
+	"slices"
+	"time"
+)
+
+// This file follows a message through a scanner that Postfix's own lines do not connect with its result.
+//
+// MailScanner takes each message from the hold queue, and requeues it under a new ID unless it quarantines or deletes
+// it. The message counts when qmgr logs the new ID:
+//
+//	MailScanner: Requeue: 4F2A1B.A9BEF to 5E3B2C
+//
+// As a milter, it makes Postfix discard each message, and later submits a copy. No line has both IDs, so the copy is
+// recognized by its sender:
+//
+//	cleanup: 4F2A1B: milter-discard: END-OF-MESSAGE from CLIENT: milter triggers DISCARD action; from=<S> ...
+//	MailScanner: Requeue: 4F2A1B to 4F2A1B
+//	qmgr: 5E3B2C: from=<S>, size=512, nrcpt=1 (queue active)
+//
+// A client can forge MailScanner's lines with a line break in the name of an attachment. They therefore supply no
+// address, and apply only to a queue ID that Postfix has logged, which a client knows only for its own messages.
+//
+// The filter of Proxmox Mail Gateway gives the same reply for a message that it has quarantined as for one that it has
+// passed on. Only its own lines, which have the ID from that reply, show the difference.
+
+// scannerState holds the messages between the lines above. It is not saved across restarts.
+type scannerState struct {
+	isSeen bool // MailScanner's lines are in the log
+
+	discarded pendingTable   // messages that a milter has discarded, by queue ID
+	requeued  []pendingEntry // those of them whose copies are expected, oldest first
+	unclaimed pendingTable   // messages that qmgr has logged before the Requeue line, by the new ID
+
+	// verdicts has the messages of Proxmox's filter, by its ID. It reuses pendingEntry.submission to mean that the
+	// filter has passed the message on to some recipient.
+	verdicts pendingTable
+}
+
+// maxRequeued limits scannerState.requeued. MailScanner submits the copies after each batch of about 30 messages.
+const maxRequeued = 1024
+
+func (s *scannerState) init(maxEntries int) {
+	s.discarded.init(maxEntries, pendingSeconds)
+	s.unclaimed.init(maxSessions, pendingSeconds)
+	s.verdicts.init(maxSessions, pendingSeconds)
+}
+
+// recordDiscard remembers a message that a milter has discarded. text is the rest of cleanup's line.
+func (p *postfixParser) recordDiscard(message pendingEntry, text []byte) {
+	envelope, _ := parseEnvelope(text)
+	message.envelopeHash = p.envelopeSenderHash(envelope.from)
+	p.scanner.discarded.put(message.key, message)
+}
+
+// parseMailScanner parses a line of MailScanner. It yields an event only if qmgr has already logged the new ID.
+func (p *postfixParser) parseMailScanner(msg []byte, e *Event) bool {
+	p.scanner.isSeen = true
+
+	ids, isRequeue := cutPrefix(msg, "Requeue: ")
+	oldID, newID, ok := cut(ids, " to ")
+	if !isRequeue || !ok {
+		return false
+	}
+	oldKey := p.queueKey(textBefore(oldID, ".")) // MailScanner appends a checksum to a short ID
+	newKey := p.queueKey(textBefore(newID, "."))
+
+	if oldKey == newKey {
+		if message, ok := p.scanner.discarded.take(oldKey, e.Time); ok {
+			excess := max(0, len(p.scanner.requeued)+1-maxRequeued)
+			p.scanner.requeued = append(p.scanner.requeued[excess:], message)
+		}
+		return false
+	}
+
+	message, ok := p.clientsByQueueID.take(oldKey, e.Time)
+	if !ok {
+		return false
+	}
+	queued, isQueued := p.scanner.unclaimed.take(newKey, e.Time)
+	if !isQueued {
+		p.clientsByQueueID.put(newKey, message)
+		return false
+	}
+
+	message.fillEvent(Delivered, e)
+	e.User = uint64(queued.envelopeHash)
+	if p.transit.enabled {
+		message.trapExempt = message.trapExempt || queued.trapExempt
+		p.transit.put(newKey, message)
+	}
+	return true
+}
+
+// takeOriginal returns the message of which qmgr has logged a copy with the given key and sender, if there is one.
+func (p *postfixParser) takeOriginal(key uint64, sender []byte, now time.Time) (pendingEntry, bool) {
+	scanner := &p.scanner
+	if !scanner.isSeen || p.transit.get(key) != nil { // qmgr logs a deferred message again
+		return pendingEntry{}, false
+	}
+
+	isExpired := func(m pendingEntry) bool { return now.Unix()-m.addedAt > pendingSeconds }
+	scanner.requeued = slices.DeleteFunc(scanner.requeued, isExpired)
+
+	senderHash := p.envelopeSenderHash(sender)
+	i := slices.IndexFunc(scanner.requeued, func(m pendingEntry) bool { return m.envelopeHash == senderHash })
+	if i < 0 {
+		scanner.unclaimed.put(key, pendingEntry{
+			addedAt:      now.Unix(),
+			envelopeHash: uint32(p.hashDomainOf(sender)),
+			trapExempt:   isAutomatedSender(sender),
+		})
+		return pendingEntry{}, false
+	}
+
+	original := scanner.requeued[i]
+	scanner.requeued = slices.Delete(scanner.requeued, i, i+1)
+	original.trapExempt = true // another client may have used the same sender, so the copy must cause no offence
+	return original, true
+}
+
+// parseProxmoxFilter parses "ID: accept mail to <R> ..." and "ID: moved mail for <R> to spam quarantine ...".
+func (p *postfixParser) parseProxmoxFilter(msg []byte, now time.Time) {
+	id, text, _ := cutQueueID(msg)
+	key := p.queueKey(id)
+	isPassedOn := hasPrefix(text, "accept mail to <")
+	isFirstQuarantine := hasPrefix(text, "moved mail for <") && p.scanner.verdicts.get(key) == nil
+
+	if isPassedOn || isFirstQuarantine {
+		p.scanner.verdicts.put(key, pendingEntry{addedAt: now.Unix(), submission: isPassedOn})
+	}
+}
+
+// filterDiscarded reports whether a content filter's reply accepts a message that the filter has not passed on, and
+// returns the reason that it gives.
+func (p *postfixParser) filterDiscarded(reply []byte) (reason []byte, ok bool) {
+	if id, isProxmox := cutPrefix(reply, "250 2.5.0 OK ("); isProxmox {
+		verdict := p.scanner.verdicts.get(p.queueKey(textBefore(id, ")")))
+		return nil, verdict != nil && !verdict.submission
+	}
+	return cutDiscardReply(reply)
+}
