@@ -15,5 +15,6 @@ want=$(sed -n 's/^go //p' go.mod)
 case $have in
 go1.[0-9] | go1.[0-9].* | go1.1[0-9]* | go1.20*) fail "$GO is version ${have#go}, but $want is required" "$install" ;;
 esac
-# Go 1.21 and later download the version that go.mod requires, unless downloads are disabled.
+# Go 1.21 and later download the version that go.mod requires, unless downloads are disabled, as on Fedora and RHEL.
+[ "$("$GO" env GOTOOLCHAIN 2>/dev/null)" != local ] || install="run GOTOOLCHAIN=auto make, or $install"
 out=$("$GO" list -m 2>&1) || fail "$GO is version ${have#go}, but $want is required: $out" "$install"

@@ -117,10 +117,9 @@ func TestDocumentedInstallationsWorkAsTyped(t *testing.T) {
 
 	m.logDocumentedAttack()
 
-	const summary = "mxshield would have blocked 1 IP address"
 	m.followDocument("../../ctl/manual/quickstart.md", []documentedStep{
-		{command: "replay", output: summary},
-		{command: "apt install", output: summary},
+		{command: "replay", output: replaySummary},
+		{command: "apt install", output: installSummary},
 		{command: "status", output: "following"},
 		{command: "list", output: documentedClient.String()},
 		{command: "list --known", output: "no blocked client has accepted mail"},
@@ -144,9 +143,15 @@ func TestDocumentedInstallationsWorkAsTyped(t *testing.T) {
 
 	m.apt("purge", "mxshield")
 	m.followDocument("../../README.md", []documentedStep{
-		{command: "replay", output: summary},
-		{command: "apt install", output: summary, dropped: true},
+		{command: "replay", output: replaySummary},
+		{command: "apt install", output: installSummary, dropped: true},
 		{command: "why", output: "BLOCKED", dropped: true},
 		{command: "unblock"},
 	})
 }
+
+// The replay and the installer report the documented client in these words.
+const (
+	replaySummary  = "mxshield would have blocked 1 IP address"
+	installSummary = "mxshield's rules match 1 IP address"
+)

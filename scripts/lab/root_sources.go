@@ -20,11 +20,15 @@ import (
 //go:embed root_sources_keys.asc
 var debianKeys []byte
 
+// endedSuite no longer gets security updates. Debian may remove their archive, so only the main one is used.
+const endedSuite = "bullseye"
+
 // writeSources writes the apt sources for b.suite. A Debian host supplies its own sources and keys, unless
 // $MXSHIELD_LAB_MIRROR names a mirror. Other hosts use that mirror or Debian's default one.
 func (b *rootBuilder) writeSources() error {
 	mirror := os.Getenv("MXSHIELD_LAB_MIRROR")
-	if mirror == "" && b.release.debianHost {
+	hasEnded := b.suite == endedSuite
+	if mirror == "" && b.release.debianHost && !hasEnded {
 		return b.copySources()
 	}
 
@@ -38,7 +42,7 @@ func (b *rootBuilder) writeSources() error {
 		return fmt.Sprintf("Types: deb\nURIs: %s\nSuites: %s\nComponents: main\nSigned-By: %s\n\n", uri, suite, keyring)
 	}
 	text := source(cmp.Or(mirror, "http://deb.debian.org/debian"), suite)
-	if mirror == "" { // most mirrors do not carry the security archive
+	if mirror == "" && !hasEnded { // most mirrors do not carry the security archive
 		text += source("http://deb.debian.org/debian-security", suite+"-security")
 	}
 	return os.WriteFile(filepath.Join(b.tempDir, "sources", "debian.sources"), []byte(text), 0o644)

@@ -62,6 +62,7 @@ func TestUbuntuDownloadsFromDebian(t *testing.T) {
 	for _, tt := range []struct{ suite, mirror, want string }{
 		{"", "", "http://deb.debian.org/debian bookworm http://deb.debian.org/debian-security bookworm-security"},
 		{"trixie", "", "http://deb.debian.org/debian trixie http://deb.debian.org/debian-security trixie-security"},
+		{"bullseye", "", "http://deb.debian.org/debian bullseye"},
 		{"trixie", "http://mirror.example/debian", "http://mirror.example/debian trixie"},
 	} {
 		builder := ubuntuBuilder(t, tt.suite, tt.mirror)

@@ -143,11 +143,12 @@ remove_files() {
 		"$1"/share/zsh/site-functions/_mxshield* "$1"/share/fish/vendor_completions.d/mxshield*
 }
 
-# print_replay_summary prints what mxshield would have blocked according to the existing logs, if replay finishes within
-# ten seconds. On the first signal, replay stops waiting for DNS replies and prints its result. If it is still reading
-# logs, it exits without output.
+# print_replay_summary prints the attackers in the existing logs, if replay finishes within ten seconds. On the first
+# signal, replay stops waiting for DNS replies and prints its result. If it is still reading logs, it exits without
+# output. The sentence is reworded, because the agent has started and does block the recent attackers.
 print_replay_summary() {
-	timeout -k 1 9 mxshield-agent replay </dev/null 2>/dev/null | sed -n '/^mxshield would have blocked/p' || true
+	timeout -k 1 9 mxshield-agent replay </dev/null 2>/dev/null |
+		sed -n "s/^mxshield would have blocked/mxshield's rules match/p" || true
 }
 
 # stop_and_detach stops the agent and detaches the BPF program. It then removes the marker file of `off`, which would

@@ -73,6 +73,11 @@ func (c *ctl) runBulkChange(cmd *cli.Context, command string, kind block.Kind, d
 		return err
 	}
 
+	return c.sendPrefixes(cmd, kind, duration, prefixes)
+}
+
+// sendPrefixes sends one change of the given kind for each prefix.
+func (c *ctl) sendPrefixes(cmd *cli.Context, kind block.Kind, duration string, prefixes []netip.Prefix) error {
 	var body bytes.Buffer
 	encoder := json.NewEncoder(&body)
 	for _, prefix := range prefixes {
@@ -92,9 +97,10 @@ func (c *ctl) runBulkChange(cmd *cli.Context, command string, kind block.Kind, d
 
 // pastTenseByKind maps each kind of entry to the verb that is printed after the change, such as "blocked".
 var pastTenseByKind = map[block.Kind]string{
-	block.Block: "blocked",
-	block.Allow: "allowlisted",
-	block.Clear: "unblocked",
+	block.Block:    "blocked",
+	block.Allow:    "allowlisted",
+	block.Clear:    "unblocked",
+	block.Disallow: "removed from the allowlist",
 }
 
 // collectPrefixes returns the prefixes from the command's arguments and from --file. command is the name of the
@@ -109,6 +115,10 @@ func (c *ctl) collectPrefixes(cmd *cli.Context, command string, kind block.Kind)
 		if err != nil {
 			const help = "give an IP address or CIDR range, such as 192.0.2.7, 192.0.2.0/24 or 2001:db8::/64"
 			return nil, newUsageError(help, "%w", err)
+		}
+		if parts := splitPrivateNetwork(arg); kind == block.Allow && parts != nil {
+			all = append(all, parts...)
+			continue
 		}
 		all = append(all, prefix)
 	}

@@ -3,16 +3,19 @@ package commands
 import (
 	"cmp"
 	"fmt"
+	"net/netip"
 	"net/url"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/urfave/cli/v2"
+	"go4.org/netipx"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/listfile"
 )
 
 // This file implements the allow command. An allowlist entry is either a prefix, or a DNS-based entry such as
@@ -43,6 +46,9 @@ func allowCommand(c *ctl) *cli.Command {
 				Usage:     "remove an allowlist entry",
 				ArgsUsage: "PREFIX|NAME",
 				Action: checkArgs("allow remove PREFIX|NAME", func(cmd *cli.Context) error {
+					if parts := splitPrivateNetwork(cmd.Args().First()); parts != nil {
+						return c.sendPrefixes(cmd, block.Disallow, "", parts)
+					}
 					req := control.BlockRequest{Prefix: trimBrackets(cmd.Args().First())}
 					return c.postChange(cmd, "/v1/disallow", req)
 				}),
@@ -62,7 +68,7 @@ func allowCommand(c *ctl) *cli.Command {
 
 // addAllow implements `allow add`, which adds prefixes or a name to the allowlist.
 func (c *ctl) addAllow(cmd *cli.Context) error {
-	if isBulkChange(cmd) {
+	if isBulkChange(cmd) || splitPrivateNetwork(cmd.Args().First()) != nil {
 		return c.runBulkChange(cmd, "allow add", block.Allow, cmd.String("for"))
 	}
 	if cmd.NArg() == 0 {
@@ -76,8 +82,29 @@ func (c *ctl) addAllow(cmd *cli.Context) error {
 		return newUsageError(help, "%q is ambiguous: it could be a host or a domain", entry)
 	}
 
+	if p, err := block.ParsePrefix(entry); err == nil && isTooWide(p) && p.Addr().IsPrivate() && p.Addr().Is6() {
+		return newUsageError("private addresses are exempt unless block.include_private is set; "+
+			"`allow` in the config accepts such a network", "%s is wider than /%d", p, block.MinBits6)
+	}
+
 	req := control.BlockRequest{Prefix: entry, For: cmd.String("for"), Reason: cmd.String("reason")}
 	return c.postChange(cmd, "/v1/allow", req)
+}
+
+// splitPrivateNetwork returns the /16 networks of a wider IPv4 range that is exempt by default, such as 10.0.0.0/8. It
+// returns nil for any other text. The config accepts such a range, but a replicated entry cannot be that wide.
+func splitPrivateNetwork(text string) (parts []netip.Prefix) {
+	p, err := block.ParsePrefix(text)
+	if err != nil || !p.Addr().Is4() || !isTooWide(p) || !listfile.IsUnroutable(p) {
+		return nil
+	}
+
+	for a := p.Addr(); p.Contains(a); {
+		part := netip.PrefixFrom(a, block.MinBits4)
+		parts = append(parts, part)
+		a = netipx.PrefixLastIP(part).Next()
+	}
+	return parts
 }
 
 // printNameRemoved prints the result of removing a DNS-based entry.

@@ -121,6 +121,8 @@ func convertExportToOrders(r io.Reader, skipKnown bool) ([]byte, error) {
 	decoder := bounded.NewJSONDecoder(text)
 	encoder := json.NewEncoder(&body)
 
+	now := time.Now()
+	unexpired := 0
 	for n := 1; ; n++ {
 		entry, err := decodeExportedEntry(decoder)
 		if errors.Is(err, io.EOF) {
@@ -131,6 +133,12 @@ func convertExportToOrders(r io.Reader, skipKnown bool) ([]byte, error) {
 		}
 		if n > maxImportEntries {
 			return nil, fmt.Errorf("the file has more than %d entries", maxImportEntries)
+		}
+		if entry.Until.IsZero() || entry.Until.After(now) {
+			unexpired++
+		}
+		if unexpired > block.MaxManual {
+			return nil, fmt.Errorf("the file has more than %d entries that have not expired", block.MaxManual)
 		}
 
 		order := control.Order{

@@ -3,6 +3,8 @@ package commands
 import (
 	"strings"
 	"testing"
+
+	"github.com/mxshield/mxshield/agent/block"
 )
 
 // importError returns the error from importing text.
@@ -29,6 +31,19 @@ func TestImportErrorsDescribeTheFile(t *testing.T) {
 		if err == nil || err.Error() != want {
 			t.Errorf("importing %s returned %v, want %s", text, err, want)
 		}
+	}
+}
+
+func TestImportRejectsMoreEntriesThanTheAgentTakes(t *testing.T) {
+	const expired = `{"kind":"block","prefix":"192.0.2.7/32","until":"2020-01-01T00:00:00Z"}` + "\n"
+	const permanent = `{"kind":"block","prefix":"192.0.2.7/32"}` + "\n"
+	atLimit := expired + strings.Repeat(permanent, block.MaxManual)
+
+	if err := importError(atLimit); err != nil {
+		t.Errorf("importing %d unexpired entries returned %v, want no error", block.MaxManual, err)
+	}
+	if err := importError(atLimit + permanent); err == nil || !strings.Contains(err.Error(), "have not expired") {
+		t.Errorf("importing one more returned %v, want an error about the limit", err)
 	}
 }
 

@@ -2,7 +2,6 @@ package allowlist
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"net/netip"
 	"os"
@@ -49,7 +48,7 @@ type fakeDNS struct {
 
 func (f *fakeDNS) Lookup(_ context.Context, name string, qtype uint16) (resolve.Answer, error) {
 	if f.down {
-		return resolve.Answer{}, errors.New("timeout")
+		return resolve.Answer{}, &resolve.Error{Kind: resolve.Timeout}
 	}
 
 	ans := resolve.Answer{NXDomain: true}
@@ -429,5 +428,29 @@ func TestPeerRulesSkipHostNames(t *testing.T) {
 
 	if rules := PeerRules(nil); rules != nil {
 		t.Errorf("PeerRules(nil) = %v, want nil", rules)
+	}
+}
+
+func TestResolverWithoutAnyProviderIsReported(t *testing.T) {
+	presets := []config.DNSAllow{{Rule: "spf:a.example", Preset: true}, {Rule: "spf:b.example", Preset: true}}
+	for _, tt := range []struct {
+		name        string
+		records     []string
+		down, warns bool
+	}{
+		{name: "no record", warns: true},
+		{name: "one record", records: []string{`a.example. TXT "v=spf1 ip4:45.9.60.0/24 -all"`}},
+		{name: "no answer, which has its own warning", down: true},
+	} {
+		f := newFixture(t, tt.records...)
+		f.dns.down = tt.down
+		entries := NewDNSEntries(presets, f.newRegistry(), f.dns, f.state, func() {}, discard)
+		for _, preset := range presets {
+			entries.Refresh(t.Context(), preset.Rule)
+		}
+
+		if got := entries.unresolvedWarning(); (got != "") != tt.warns {
+			t.Errorf("%s: the warning is %q, want one: %t", tt.name, got, tt.warns)
+		}
 	}
 }

@@ -82,6 +82,11 @@ func (d *DNSEntries) Status(to *control.Status, _ map[string]string) {
 // unresolvedWarning returns a warning about entries that failed to resolve to any address, because mail from those
 // senders may be blocked. It returns "" if there are none.
 func (d *DNSEntries) unresolvedWarning() string {
+	if d.Set.PresetsHaveNoRecords() {
+		return "the resolver finds the SPF record of no large mail provider, so most of them can be blocked; " +
+			"check that it resolves public names"
+	}
+
 	var failures []string
 	for _, s := range d.Set.Status() {
 		if !s.Preset && s.Ranges == 0 && s.Error != "" {

@@ -109,6 +109,7 @@ func (s *Set) applyExpansion(rule *rangeRule, result Expansion, err error) (chan
 
 	now := s.opts.Now()
 	rule.warnings = result.Warnings
+	rule.hasNoRecord = err != nil && !resolve.Temporary(err)
 	if _, isHost := rule.HostName(); isHost {
 		return s.applyHostLocked(rule, result, err)
 	}

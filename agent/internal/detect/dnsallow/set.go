@@ -82,6 +82,7 @@ type rangeRule struct {
 	retryDelay  time.Duration // current retry delay after a failure
 	shrinkCount int           // consecutive refreshes that lost over half of the addresses (all, for a host: rule)
 	lastError   string
+	hasNoRecord bool // the last lookup got an answer, but no usable record
 	warnings    []string
 }
 
@@ -167,6 +168,24 @@ func (s *Set) HasRangeRules() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.rangeRules) > 0
+}
+
+// PresetsHaveNoRecords reports whether the resolver denies the SPF records of all large providers, and none has ever
+// been resolved. Such a resolver filters its answers, or does not resolve public names.
+func (s *Set) PresetsHaveNoRecords() (all bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	for _, rule := range s.rangeRules {
+		if !rule.Preset {
+			continue
+		}
+		if !rule.hasNoRecord || !rule.refreshedAt.IsZero() {
+			return false
+		}
+		all = true
+	}
+	return all
 }
 
 // Status returns the status of each rule in configured order, with domain: rules last. It leaves the author and
