@@ -49,6 +49,7 @@ func (p *Parser) AcceptanceWarning() string {
 var otherReasonWords = []string{
 	"spf", "dkim", "dmarc", "helo", "sender", "auth", "tls", "dns", "spam", "block", "black", "banned", "policy",
 	"relay", "domain", "your ", "too many", "syntax", "characters", "qualified", "submission", "greylist",
+	"access denied", // its meaning depends on the domain; see isDeniedLocalRecipient
 }
 
 // UnclearRejection returns the reason for which the last parsed line rejects a recipient, if the parser does not
