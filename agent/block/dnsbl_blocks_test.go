@@ -77,6 +77,7 @@ func TestDNSBLBlockAppliesOnlyIfMTAUsesList(t *testing.T) {
 	_, err := tab.Apply(dnsblBlock(peers, peersList, time.Hour, t0), t0)
 	_ = wantErrorAs[*HeldError](t, "Apply during the grace period", err)
 
+	tab.Expire(t0) // the first reading of the clock after a restart must be plausible
 	tab.Expire(t0.Add(2 * time.Hour))
 	wantEqual(t, "HasBlocksForList after the expiry", tab.HasBlocksForList(ownList), false)
 }

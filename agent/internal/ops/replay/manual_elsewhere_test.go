@@ -110,7 +110,7 @@ var checkedElsewhere = map[string][]passage{
 			scoreTests+"TestManualStatesLimits", scoreTests+"TestFullTableOfSharedAddressesKeepsTheClosest"),
 		checkedBy(`Each list of the last two to four weeks, such as local recipients, failed login names or networks
 			with accepted mail, holds about four million entries. A full list keeps its entries and takes no new
-			ones. No network is blocked while the list of networks is full.`,
+			ones, and `+"`status`"+` warns. No network is blocked while the list of networks is full.`,
 			scoreTests+"TestManualStatesLimits", scoreTests+"TestFullRecentSetRenewsItsKeys",
 			scoreTests+"TestFullSetOfNetworksPreventsNetworkBlocks"),
 		checkedBy(`The lists hold hashes, so on a very large site an unknown recipient occasionally passes as a
