@@ -8,10 +8,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/gaissmai/bart"
 	"go4.org/netipx"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 )
 
 // This file collects the entries of a list, and computes the result from them. An entry is an address or network with
@@ -195,13 +195,13 @@ func (l *List) countSkipped(item *entry) {
 // entry in a table in which the first match wins.
 type exceptionSet struct {
 	// positions holds the index of each exception's first entry in an ordered table, or unordered if it has none.
-	positions bart.Table[int]
+	positions netkey.PrefixMap
 	count     int                   // number of entries that are exceptions, including repetitions
 	split     map[netip.Prefix]bool // prefixes that subtractOnce has split
 }
 
 // unordered is the position of an exception that precedes no entry.
-const unordered = math.MaxInt
+const unordered = math.MaxUint32
 
 // exceptions indexes the entries that are exceptions. Inactive entries are left out, because they affect no others.
 func (list *entries) exceptions() *exceptionSet {
@@ -212,12 +212,12 @@ func (list *entries) exceptions() *exceptionSet {
 			continue
 		}
 
-		position := unordered
+		position := uint32(unordered)
 		if item.ordered {
-			position = i
+			position = uint32(i)
 		}
 		if earlier, ok := s.positions.Get(item.prefix()); !ok || position < earlier {
-			s.positions.Insert(item.prefix(), position)
+			s.positions.Put(item.prefix(), position)
 		}
 		s.count++
 	}
@@ -227,7 +227,7 @@ func (list *entries) exceptions() *exceptionSet {
 // precedes reports whether an exception in an ordered table contains p and comes before the given index.
 func (s *exceptionSet) precedes(p netip.Prefix, index int) bool {
 	for _, position := range s.positions.Supernets(p) {
-		if position < index {
+		if position < uint32(index) {
 			return true
 		}
 	}

@@ -12,8 +12,11 @@ import (
 // indexBlock adds a block to the index that coveringBlocks searches. An earlier block of the same prefix remains
 // reachable as b.previous.
 func (r *replay) indexBlock(b *simulatedBlock) {
-	b.previous, _ = r.latestBlocks.Get(b.Prefix)
-	r.latestBlocks.Insert(b.Prefix, b)
+	if i, ok := r.latestBlocks.Get(b.Prefix); ok {
+		b.previous = r.indexedBlocks[i]
+	}
+	r.latestBlocks.Put(b.Prefix, uint32(len(r.indexedBlocks)))
+	r.indexedBlocks = append(r.indexedBlocks, b)
 	r.recentBlock = b
 }
 
@@ -25,8 +28,8 @@ func (r *replay) coveringBlocks(a netip.Addr) []*simulatedBlock {
 	}
 
 	r.coveringBuf = r.coveringBuf[:0]
-	for _, b := range r.latestBlocks.Supernets(netip.PrefixFrom(a, a.BitLen())) {
-		r.coveringBuf = append(r.coveringBuf, b)
+	for _, i := range r.latestBlocks.Supernets(netip.PrefixFrom(a, a.BitLen())) {
+		r.coveringBuf = append(r.coveringBuf, r.indexedBlocks[i])
 	}
 	return r.coveringBuf
 }

@@ -1,7 +1,9 @@
 package netkey
 
 import (
+	"iter"
 	"net/netip"
+	"slices"
 	"testing"
 )
 
@@ -34,6 +36,36 @@ func TestCoveringReturnsNarrowestMember(t *testing.T) {
 		want, _ := netip.ParsePrefix(member)
 		if got, ok := set.Covering(p); got != want || ok != want.IsValid() {
 			t.Errorf("Covering(%s) = %s, %t, want %s", p, got, ok, want)
+		}
+	}
+}
+
+func TestPrefixMapIteratesInOrder(t *testing.T) {
+	var m PrefixMap
+	prefix := netip.MustParsePrefix
+	if _, ok := m.Get(prefix("10.0.0.0/8")); ok || m.Len() != 0 {
+		t.Errorf("the zero PrefixMap has %d prefixes, want none", m.Len())
+	}
+	for i, text := range []string{"10.0.0.0/8", "10.0.0.0/24", "10.0.0.1/32", "10.1.0.0/16", "192.0.2.0/24"} {
+		m.Put(prefix(text), uint32(i))
+	}
+	m.Delete(prefix("10.1.0.0/16"))
+
+	for _, c := range []struct {
+		name string
+		seq  iter.Seq2[netip.Prefix, uint32]
+		want []uint32
+	}{
+		{"Sorted", m.Sorted, []uint32{0, 1, 2, 4}},
+		{"Subnets", m.Subnets(prefix("10.0.0.0/8")), []uint32{0, 1, 2}},
+		{"Supernets", m.Supernets(prefix("10.0.0.1/32")), []uint32{2, 1, 0}},
+	} {
+		var got []uint32
+		for _, value := range c.seq {
+			got = append(got, value)
+		}
+		if !slices.Equal(got, c.want) {
+			t.Errorf("%s has the values %v, want %v", c.name, got, c.want)
 		}
 	}
 }
