@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"time"
@@ -27,7 +26,7 @@ func replayAgainst(ctx context.Context, cfg *config.Config, name string, opts op
 		return usageErrorf("--events and --against cannot be used together")
 	}
 
-	defer debug.SetGCPercent(debug.SetGCPercent(gcPercent))
+	defer tuneGC()()
 	stopExit := exitOnCancel(ctx)
 	defer stopExit()
 
