@@ -18,7 +18,7 @@ allowed() {
 	agent | agent/mxshield-agent) echo $in/daemon ;;
 	agent/block) echo $in/lib/netkey ;;
 	agent/control) echo agent/block agent/door ;;
-	agent/listfile) echo agent/block ;;
+	agent/listfile) echo agent/block $in/lib/netkey ;;
 	agent/offline) echo agent/block agent/control bpf $in/ops/diagnose $in/detect/evidence $in/lib/resolve $in/store ;;
 	"$in"/lib/netkey) ;;
 	"$in"/lib/*) echo "$exported $in/lib/*" ;;
@@ -33,7 +33,8 @@ allowed() {
 	"$in"/detect/*) echo "$base $in/logs/* $in/detect/*" ;;
 	"$in"/enforce/* | "$in"/cluster) echo "$stages" ;;
 	"$in"/pipeline) echo "$stages $in/cluster" ;;
-	"$in"/ops/*) echo "$stages $in/cluster $in/pipeline $in/ops/* agent/offline" ;;
+	"$in"/coreapi) echo "$stages $in/cluster $in/pipeline" ;; # not ops, nor agent/offline, which imports it
+	"$in"/ops/*) echo "$stages $in/cluster $in/pipeline $in/coreapi $in/ops/* agent/offline" ;;
 	"$in"/daemon/agenttest) echo "$exported $in/* scripts/testenv" ;;
 	"$in"/daemon*) echo "$exported $in/* agent/offline" ;;
 	bpf/internal/bench | bpf/internal/nettest) echo "bpf/internal/* scripts/lab scripts/testenv" ;;

@@ -130,8 +130,8 @@ func findKey(pkg string, node ast.Node) (prefix string, key ast.Expr) {
 		case onWarnings && method.Sel.Name == "WarnAll":
 			anySuffix := &ast.BadExpr{} // the argument is only the start of the keys
 			return "", &ast.BinaryExpr{X: node.Args[0], Op: token.ADD, Y: anySuffix}
-		case name == "ServeWithRetry" || name == "export.ServeWithRetry":
-			return "", node.Args[2]
+		case onWarnings && method.Sel.Name == "ServeWithRetry":
+			return "", node.Args[1]
 		case pkg == "wiring" && name == "serveSocket", pkg == "health" && name == "w.Warn":
 			return "", node.Args[0]
 		case strings.HasSuffix(name, "alarms.raise"), pkg == "cluster" && name == "addProblem":

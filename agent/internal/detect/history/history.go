@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/detect/known"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
@@ -152,4 +153,35 @@ func (h *History) InstallTime() time.Time {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.scorer.InstallTime()
+}
+
+// WithCreditIn returns the sources with mail credit that list covers, wholly or in part. sourceOf returns the source
+// that contains an address.
+func (h *History) WithCreditIn(list *block.Prefixes, sourceOf func(netip.Addr) netip.Prefix) (known block.Prefixes) {
+	if list.Len() == 0 {
+		return known
+	}
+
+	// A source is an IPv4 address or an IPv6 network, such as a /64. First find those that the list covers wholly.
+	// Add cannot fail here, because it rejects only wide networks.
+	notCovered := map[netip.Prefix]bool{}
+	for source := range h.WithAcceptedMail {
+		if list.Covers(source) {
+			_ = known.Add(source)
+		} else if !source.IsSingleIP() {
+			notCovered[source] = true
+		}
+	}
+	if len(notCovered) == 0 {
+		return known
+	}
+
+	// The list may also name single addresses within an IPv6 source.
+	for p := range list.Each {
+		if source := sourceOf(p.Addr()); notCovered[source] {
+			_ = known.Add(source)
+			delete(notCovered, source)
+		}
+	}
+	return known
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/coreapi"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/offline"
@@ -26,7 +27,8 @@ const offlinePollInterval = time.Second
 // command in a file, so that the agent can bring its own blocklist up to date. The agent checks for such files at
 // startup, before it fills the BPF maps. It also checks periodically afterwards, because it may hang and recover.
 type OfflineCommands struct {
-	editor   *Editor
+	editor   *coreapi.Editor
+	table    *block.Table
 	dir      string
 	log      *slog.Logger
 	warnings *health.Warnings
@@ -36,8 +38,17 @@ type OfflineCommands struct {
 }
 
 // NewOfflineCommands returns an OfflineCommands that reads command files from dir.
-func NewOfflineCommands(editor *Editor, dir string, warnings *health.Warnings, log *slog.Logger) *OfflineCommands {
-	return &OfflineCommands{editor: editor, dir: dir, log: log, warnings: warnings, processedFiles: map[string]bool{}}
+func NewOfflineCommands(
+	editor *coreapi.Editor, table *block.Table, dir string, warnings *health.Warnings, log *slog.Logger,
+) *OfflineCommands {
+	return &OfflineCommands{
+		editor:         editor,
+		table:          table,
+		dir:            dir,
+		log:            log,
+		warnings:       warnings,
+		processedFiles: map[string]bool{},
+	}
 }
 
 // Run polls for new command files until ctx is done.
@@ -127,7 +138,7 @@ func (o *OfflineCommands) Apply(orders ...offline.Order) error {
 	if len(entries) == 0 {
 		return nil
 	}
-	return o.editor.resetScoresAndSync(entries)
+	return o.editor.ResetScoresAndSync(entries)
 }
 
 func (o *OfflineCommands) warnRejected(order *offline.Order, p netip.Prefix, err error) {
@@ -140,7 +151,7 @@ func (o *OfflineCommands) warnRejected(order *offline.Order, p netip.Prefix, err
 func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (block.Entry, error) {
 	// An operator may have changed the prefix since, for example on a peer. Compare the creation times, because the
 	// logical timestamps of entries may be ahead of the wall clock.
-	for _, e := range o.editor.opts.Table.CoveringEntries(p) {
+	for _, e := range o.table.CoveringEntries(p) {
 		isManual := !e.Automatic() && !e.IsDelisting()
 		if isManual && e.Prefix == p && e.Since.After(order.Time) {
 			return e, fmt.Errorf("superseded by a later manual change at %s", control.LocalTime(e.Since))
@@ -154,6 +165,6 @@ func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (b
 		return entry, fmt.Errorf("it expired at %s", control.LocalTime(entry.Until))
 	}
 
-	result, err := o.editor.applyEntry(order.Who, entry, order.Time)
+	result, err := o.editor.ApplyEntry(order.Who, entry, order.Time)
 	return result.Entry, err
 }

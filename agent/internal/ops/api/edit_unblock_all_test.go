@@ -1,7 +1,6 @@
 package api_test
 
 import (
-	"fmt"
 	"net/netip"
 	"testing"
 	"time"
@@ -65,20 +64,5 @@ func TestUnblockAllMatchesCauseAndTime(t *testing.T) {
 
 	if _, err := agent.Server.Allow("root", netip.MustParsePrefix("198.18.9.0/24"), 0, permanent, ""); err != nil {
 		t.Errorf("cannot add an allowlist entry afterwards: %v", err)
-	}
-}
-
-// BenchmarkUnblockAll removes 100,000 blocks, and includes the write to the state file.
-func BenchmarkUnblockAll(b *testing.B) {
-	for i := range b.N {
-		b.StopTimer()
-		agent := agenttest.New(b)
-		blockMany(b, agent, 100_000, fmt.Sprintf("%d.0.0.0", 11+i%100), block.Dictionary, time.Now())
-		b.StartTimer()
-
-		n, err := agent.Server.UnblockAll("root", block.Query{}, time.Hour, "", unblock)
-		if n != 100_000 || err != nil {
-			b.Fatalf("UnblockAll = %d, %v, want 100000, nil", n, err)
-		}
 	}
 }

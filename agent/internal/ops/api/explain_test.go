@@ -9,8 +9,8 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/coreapi"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
-	"github.com/mxshield/mxshield/agent/internal/ops/api"
 )
 
 func TestWhyCommandMentionsDryRunInFirstLine(t *testing.T) {
@@ -95,7 +95,7 @@ func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 		},
 	} {
 		tt.why.Prefix = p
-		if got := api.DescribeDecision(&tt.why, "mx1", "", now); got != tt.want {
+		if got := coreapi.DescribeDecision(&tt.why, "mx1", "", now); got != tt.want {
 			t.Errorf("%s: DescribeDecision =\n%s\nwant\n%s", tt.name, got, tt.want)
 		}
 	}
@@ -104,7 +104,7 @@ func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 func TestDescribeDecisionNamesRejectionByMailServer(t *testing.T) {
 	t.Parallel()
 	why := control.Why{Prefix: netip.MustParsePrefix("198.18.0.1/32")}
-	got := api.DescribeDecision(&why, "mx1", "the mail server rejects it", time.Now())
+	got := coreapi.DescribeDecision(&why, "mx1", "the mail server rejects it", time.Now())
 	if want := "198.18.0.1 is not blocked; however, the mail server rejects it"; got != want {
 		t.Errorf("DescribeDecision = %q, want %q", got, want)
 	}

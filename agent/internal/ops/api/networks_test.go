@@ -1,9 +1,7 @@
 package api_test
 
 import (
-	"encoding/binary"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"net/netip"
 	"os"
@@ -198,54 +196,5 @@ func TestBlockASExemptsKnownSenders(t *testing.T) {
 		_, err := agent.Server.BlockAS("ann", as, time.Hour, temporary, "")
 		what := fmt.Sprintf("BlockAS(%d)", as)
 		wantContains(t, what, apiError(t, what, err).Text, want)
-	}
-}
-
-// addrInBenchmarkRange returns the address at an offset from 20.0.0.0.
-func addrInBenchmarkRange(offset uint32) netip.Addr {
-	var addr [4]byte
-	binary.BigEndian.PutUint32(addr[:], 20<<24+offset)
-	return netip.AddrFrom4(addr)
-}
-
-// BenchmarkGroups groups a million blocks at random addresses, of which a tenth have sent mail.
-func BenchmarkGroups(b *testing.B) {
-	const slash20Size, slash8Size = 1 << 12, 1 << 24
-
-	// The database has 20,000 consecutive networks, three to an AS. They fill almost five /8s.
-	var networks []string
-	for i := range uint32(20_000) {
-		first := addrInBenchmarkRange(i * slash20Size)
-		networks = append(networks, fmt.Sprintf("%s/20 %d DE", first, 1000+i/3))
-	}
-	agent := withGeoIP(b, networks...)
-
-	rng := rand.New(rand.NewPCG(1, 2))
-	now := time.Now()
-	for range 1_000_000 {
-		addr := addrInBenchmarkRange(rng.Uint32N(5 * slash8Size))
-		e := block.Entry{
-			Prefix: netip.PrefixFrom(addr, 32),
-			Kind:   block.Block,
-			Cause:  block.Dictionary,
-			Scope:  block.ScopeMX,
-			Until:  now.Add(time.Hour),
-		}
-		applyEntry(b, agent, e)
-		if rng.IntN(10) == 0 {
-			mailFrom(agent, addr.String())
-		}
-	}
-
-	for _, by := range control.Groupings {
-		b.Run(by, func(b *testing.B) {
-			b.ReportAllocs()
-			for b.Loop() {
-				groups, err := agent.Server.Groups(block.Query{}, by, "", 20)
-				if err != nil || groups.Blocks < 900_000 { // some of the random addresses repeat
-					b.Fatalf("Groups = %d blocks, %v, want at least 900000", groups.Blocks, err)
-				}
-			}
-		})
 	}
 }

@@ -5,10 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/coreapi"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
-	"github.com/mxshield/mxshield/agent/internal/ops/api"
 )
 
 // The newest blocks come first. A log input is listed only if it lags or cannot be read.
@@ -23,7 +22,7 @@ func TestLiveViewShowsNewestBlocksAndLaggingLogs(t *testing.T) {
 		}
 		warnings["x"] = "a warning"
 	}
-	status := api.NewStatusHandler(api.StatusOptions{
+	status := coreapi.NewStatusHandler(coreapi.StatusOptions{
 		Block:      agent.Config.Block,
 		Warnings:   agent.Warnings,
 		Panics:     agent.Panics,
@@ -32,8 +31,8 @@ func TestLiveViewShowsNewestBlocksAndLaggingLogs(t *testing.T) {
 		History:    agent.History,
 		Evidence:   agent.Evidence,
 		Registry:   agent.AllowlistRegistry,
-		Watchers:   api.NewWatchers(),
-		Sections:   []api.StatusSection{section},
+		Watchers:   coreapi.NewWatchers(),
+		Sections:   []coreapi.StatusSection{section},
 	})
 
 	for _, a := range []string{"198.18.0.1/32", "198.18.0.2/32", "198.18.0.3/32"} {
@@ -56,17 +55,4 @@ func TestLiveViewShowsNewestBlocksAndLaggingLogs(t *testing.T) {
 	wantEqual(t, "newest blocks", newest, []string{"198.18.0.3/32", "198.18.0.2/32"})
 	wantEqual(t, "lagging inputs", behind, []string{"late", "gone"})
 	wantEqual(t, "warnings", live.Warnings, []string{"a warning"})
-}
-
-// BenchmarkLive measures one refresh of the live view with half a million blocks.
-func BenchmarkLive(b *testing.B) {
-	agent := agenttest.New(b)
-	for _, first := range []string{"11.0.0.0", "12.0.0.0", "13.0.0.0", "14.0.0.0", "15.0.0.0"} {
-		blockMany(b, agent, 100_000, first, block.Dictionary, time.Now())
-	}
-
-	agent.Server.Live(40)
-	for b.Loop() {
-		agent.Server.Live(40)
-	}
 }

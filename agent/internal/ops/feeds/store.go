@@ -79,36 +79,6 @@ func NewStore(o StoreOptions) *Store {
 // Path returns the path of the file that holds the named feed.
 func (s *Store) Path(name string) string { return filepath.Join(s.dir, name+store.FeedSuffix) }
 
-// KnownSendersIn returns the sources with mail credit that list covers, wholly or in part.
-func (s *Store) KnownSendersIn(list *block.Prefixes) (known block.Prefixes) {
-	if list.Len() == 0 {
-		return known
-	}
-
-	// A source is an IPv4 address or an IPv6 network, such as a /64. First find those that the list covers wholly.
-	// Add cannot fail here, because it rejects only wide networks.
-	notCovered := map[netip.Prefix]bool{}
-	for source := range s.opts.History.WithAcceptedMail {
-		if list.Covers(source) {
-			_ = known.Add(source)
-		} else if !source.IsSingleIP() {
-			notCovered[source] = true
-		}
-	}
-	if len(notCovered) == 0 {
-		return known
-	}
-
-	// The list may also name single addresses within an IPv6 source.
-	for p := range list.Each {
-		if source := s.opts.Block.SourceOf(p.Addr()); notCovered[source] {
-			_ = known.Add(source)
-			delete(notCovered, source)
-		}
-	}
-	return known
-}
-
 // SetFeed activates a list that an operator has uploaded, in the block table and in the kernel, and then writes it to
 // disk.
 func (s *Store) SetFeed(user string, req control.FeedRequest, list block.Prefixes) (control.FeedDone, error) {
@@ -120,7 +90,7 @@ func (s *Store) SetFeed(user string, req control.FeedRequest, list block.Prefixe
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	known := s.KnownSendersIn(&list)
+	known := s.opts.History.WithCreditIn(&list, s.opts.Block.SourceOf)
 	done := control.FeedDone{Feed: block.FeedInfo{
 		Name:     req.Name,
 		Reason:   req.Reason,

@@ -64,7 +64,8 @@ func (s *Store) Lists() []block.FeedList { return s.opts.Table.FeedLists() }
 
 // Assess reports which known senders and allowlisted networks a list covers.
 func (s *Store) Assess(list *block.Prefixes) Impact {
-	impact := Impact{KnownSenders: s.KnownSendersIn(list), TotalSenders: s.opts.History.SenderCount()}
+	known := s.opts.History.WithCreditIn(list, s.opts.Block.SourceOf)
+	impact := Impact{KnownSenders: known, TotalSenders: s.opts.History.SenderCount()}
 	// Look for a network of a mail provider on the allowlist, such as one from spf:example.org, that the list covers.
 	// A single listed host of a provider is not suspicious.
 	for _, allowed := range s.opts.Table.Never() {

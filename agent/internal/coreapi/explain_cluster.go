@@ -1,4 +1,4 @@
-package api
+package coreapi
 
 import (
 	"context"
@@ -51,8 +51,8 @@ func (ex *Explainer) askPeers(
 	return nodes, failures
 }
 
-// askCluster implements diagnose.Service.AskCluster.
-func (ex *Explainer) askCluster(ctx context.Context, senders []control.AskSender) []control.NodeReport {
+// AskCluster returns which of the senders each peer blocks, and adds the failed logins to their explanations.
+func (ex *Explainer) AskCluster(ctx context.Context, senders []control.AskSender) []control.NodeReport {
 	var prefixes []netip.Prefix
 	for _, sender := range senders {
 		prefixes = append(prefixes, sender.Prefix)

@@ -1,7 +1,6 @@
-package api
+package coreapi
 
 import (
-	"context"
 	"encoding/json"
 	"net/netip"
 	"slices"
@@ -10,8 +9,6 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/cluster"
-	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
-	"github.com/mxshield/mxshield/agent/internal/ops/diagnose"
 )
 
 // This file answers the requests that peers send for `why`, `unblock` and `allow`.
@@ -24,30 +21,20 @@ const (
 	maxReportedRemovals = 3
 )
 
-// RespondToPeer serves a peer that asks about blocks, about the blocked addresses of an account, or about the senders
-// of a domain in the local logs.
-func (ex *Explainer) RespondToPeer(ctx context.Context, peer string, request []byte) []byte {
-	var aboutBlocks cluster.BlockRequest
-	if json.Unmarshal(request, &aboutBlocks) == nil && !aboutBlocks.IsZero() {
-		encoded, _ := json.Marshal(ex.answerBlockRequest(peer, &aboutBlocks)) // the peer reports an empty response
-		return encoded
+// AnswerBlockRequest serves a peer that asks about blocks. It returns false for any other request.
+func (ex *Explainer) AnswerBlockRequest(peer string, encoded []byte) ([]byte, bool) {
+	var request cluster.BlockRequest
+	if json.Unmarshal(encoded, &request) != nil || request.IsZero() {
+		return nil, false
 	}
 
-	logins := diagnose.Service{
-		Blocklist: ex,
-		Logins:    ex.opts.Logins,
-		HashLogin: ex.opts.HashLogin,
-		Now:       time.Now,
-	}
-	if response, ok := logins.AnswerLoginRequest(request); ok {
-		return response
-	}
-	return logsearch.AnswerPeerSearch(ctx, ex.opts.Inputs.ActiveInputs(), request)
+	response, _ := json.Marshal(ex.answerBlockRequest(peer, &request)) // the peer reports an empty response
+	return response, true
 }
 
 func (ex *Explainer) answerBlockRequest(peer string, request *cluster.BlockRequest) *cluster.BlockResponse {
 	now := time.Now()
-	response := &cluster.BlockResponse{Passes: ex.passReason()}
+	response := &cluster.BlockResponse{Passes: ex.PassReason()}
 	switch {
 	case request.Change != nil:
 		ex.addEffects(response, peer, request.Change, now)
