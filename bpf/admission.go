@@ -58,11 +58,18 @@ type admission struct {
 	kernelState     *shieldAdmissionValue
 	allowedPrefixes map[netip.Prefix]bool // the prefixes that are in the BPF map of the allowlist
 	knownSenders    *ebpf.Map             // BPF map of known legitimate senders, or nil
+	listed          listedSources
 }
 
 func newAdmission(o Options, jiffies *jiffyClock, maps map[string]*ebpf.Map) (*admission, error) {
 	mem, err := mmapArray(maps[admissionMap], admissionMap)
 	if err != nil {
+		return nil, err
+	}
+
+	listed, err := mmapArray(maps[listedSourcesMap], listedSourcesMap)
+	if err != nil {
+		_ = unix.Munmap(mem)
 		return nil, err
 	}
 
@@ -73,6 +80,7 @@ func newAdmission(o Options, jiffies *jiffyClock, maps map[string]*ebpf.Map) (*a
 		mmapped:         mem,
 		kernelState:     (*shieldAdmissionValue)(unsafe.Pointer(&mem[0])),
 		allowedPrefixes: map[netip.Prefix]bool{},
+		listed:          listedSources{mmapped: listed, kernel: (*sourceBitmap)(unsafe.Pointer(&listed[0]))},
 	}
 	a.storeHoldBudget(o.HoldBudget)
 	return a, nil
@@ -84,6 +92,7 @@ func (a *admission) close() {
 	a.closed = true
 	a.knownSenders.Close()
 	_ = unix.Munmap(a.mmapped)
+	_ = unix.Munmap(a.listed.mmapped)
 }
 
 // SetAllowed replaces the allowlist of prefixes whose new connections are never rate limited, delayed or subject to

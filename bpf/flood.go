@@ -1,6 +1,7 @@
 package bpf
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -161,7 +162,10 @@ func (s *Shield) SetKnownSenders(list []netip.Addr) error {
 			return fmt.Errorf("create known senders map: %w", err)
 		}
 
-		addErr := addSenders(senders, list) // after ErrFull, the map is still used with the addresses that fit
+		// After ErrFull, the map is still used with the addresses that fit.
+		listed := &s.admission.listed
+		bits := new(sourceBitmap)
+		addErr := listed.addSenders(senders, bits, list)
 		if addErr != nil && !errors.Is(addErr, ErrFull) {
 			senders.Close()
 			return addErr
@@ -173,7 +177,8 @@ func (s *Shield) SetKnownSenders(list []netip.Addr) error {
 
 		s.admission.knownSenders.Close()
 		s.admission.knownSenders = senders
-		return addErr
+		listed.senders = bits
+		return cmp.Or(addErr, listed.rebuild(s.admission.maps[shieldMapPriorities]))
 	})
 }
 
@@ -193,7 +198,8 @@ func (s *Shield) ChangeKnownSenders(removed, added []netip.Addr) error {
 				return fmt.Errorf("remove known sender: %w", err)
 			}
 		}
-		return addSenders(senders, added)
+		listed := &s.admission.listed
+		return listed.addSenders(senders, listed.senders, added)
 	})
 }
 
@@ -215,11 +221,14 @@ func newSenderMap(n int) (*ebpf.Map, error) {
 	})
 }
 
-// addSenders adds addresses to a map of known senders. It stops with ErrFull at the first one that does not fit.
-func addSenders(m *ebpf.Map, list []netip.Addr) error {
+// addSenders adds addresses to a map of known senders, and to the bitmap of that map. It stops with ErrFull at the
+// first one that does not fit.
+func (l *listedSources) addSenders(m *ebpf.Map, bits *sourceBitmap, list []netip.Addr) error {
 	const ifFull = "the remaining known senders are treated as unknown clients during a flood"
 	for _, addr := range list {
 		key := sourceKey(addr)
+		bits.set(&key)
+		l.kernel.set(&key)
 		if err := putMapEntry(m, &key, uint32(1), ifFull); err != nil {
 			return fmt.Errorf("add known senders: %w", err)
 		}

@@ -47,7 +47,7 @@ func parseELF() (*ebpf.CollectionSpec, error) {
 	}
 
 	// These maps hold global variables, and may be mapped into the agent's memory.
-	for _, name := range []string{cidrRegionsMap, stateMap, admissionMap, allowedRegionsMap} {
+	for _, name := range []string{cidrRegionsMap, stateMap, admissionMap, allowedRegionsMap, listedSourcesMap} {
 		m := spec.Maps[name]
 		m.Flags = unix.BPF_F_MMAPABLE
 		m.Contents = nil // a new map is zeroed anyway

@@ -55,6 +55,7 @@ const (
 	stateMap          = variableMapPrefix + "state"
 	admissionMap      = variableMapPrefix + "admission"
 	allowedRegionsMap = variableMapPrefix + "allowed_regions"
+	listedSourcesMap  = variableMapPrefix + "listed_sources"
 )
 
 // pinnedMaps lists the maps that are pinned in the directory of a generation.
@@ -67,7 +68,7 @@ var pinnedMaps = []string{
 // For the one exception, see cidrHashPin.
 var unpinnedMaps = []string{
 	shieldMapCidrHash, shieldMapSamples, shieldMapSamplesLost, shieldMapTallies,
-	admissionMap, allowedRegionsMap, shieldMapAllowed, shieldMapBuckets, shieldMapFirsts,
+	admissionMap, allowedRegionsMap, listedSourcesMap, shieldMapAllowed, shieldMapBuckets, shieldMapFirsts,
 	shieldMapKnownSenders, shieldMapPriorities, shieldMapWaits, shieldMapWaiting,
 	shieldMapVisits, shieldMapKnocks, shieldMapTrials, shieldMapTrialSyns,
 }

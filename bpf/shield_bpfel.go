@@ -14,17 +14,18 @@ import (
 )
 
 type shieldAdmissionValue struct {
-	_             structs.HostLayout
-	Total         uint64
-	Asked         uint64
-	Untold        uint64
-	Reported      uint64
-	TrialSyns     uint64
-	ResponderSyns uint64
-	Pad           [2]uint64
-	Alive         [2]uint64
-	Frozen        uint64
-	Budget        struct {
+	_                    structs.HostLayout
+	Total                uint64
+	Asked                uint64
+	Untold               uint64
+	Reported             uint64
+	TrialSyns            uint64
+	ResponderSyns        uint64
+	HasNetworkPriorities uint64
+	Pad                  uint64
+	Alive                [2]uint64
+	Frozen               uint64
+	Budget               struct {
 		_     structs.HostLayout
 		Each  uint64
 		Ahead uint64

@@ -80,15 +80,6 @@ static __always_inline struct wait_set *wait_set_of(__u64 source)
 	return bpf_map_lookup_elem(&waits, &index);
 }
 
-/* prefetch_wait_set starts the cache miss of record_syn early, so that it overlaps with other lookups. */
-static __always_inline void prefetch_wait_set(__u64 source)
-{
-	volatile struct wait_set *set = wait_set_of(source);
-
-	if (set)
-		(void)set->ways[0].tag;
-}
-
 /* record_syn records a SYN of the source with the given hash. */
 static __always_inline struct retry record_syn(__u64 source, __u16 second)
 {
