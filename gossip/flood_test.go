@@ -264,23 +264,26 @@ func TestMembershipSurvivesUDPFlood(t *testing.T) {
 		return c.Stream("a", []byte("hello")) && a.receivedCount("c: hello") > 0
 	})
 
-	slowest := time.Duration(0)
+	var longestStall time.Duration
 	for time.Since(start) < 6*probe { // long enough for an unresponsive member to be declared failed
-		sentAt := time.Now()
 		hello := append(appendEnvelope(nil, kindMessage, "b"), "hello"...)
 		if err := b.transport.sendReliable(a.Addr(), hello); err != nil {
 			t.Fatal(err)
 		}
-		slowest = max(slowest, time.Since(sentAt))
-	}
-	if slowest > probe/4 { // memberlist's probe timeout is half the probe interval
-		t.Skipf("this machine is too busy: a stream took %s", slowest)
+
+		sleptAt := time.Now()
+		time.Sleep(10 * time.Millisecond)
+		longestStall = max(longestStall, time.Since(sleptAt))
 	}
 
 	for _, n := range []*testNode{a, b} {
-		if slices.ContainsFunc([]string{"a failed", "b failed"}, n.sawEvent) {
-			t.Errorf("%s declared a member failed, want both to stay alive", n.Name())
+		if !slices.ContainsFunc([]string{"a failed", "b failed"}, n.sawEvent) {
+			continue
 		}
+		if longestStall > probe/2 { // memberlist's probe timeout
+			t.Skipf("this machine is too busy: a sleep of 10ms took %s", longestStall)
+		}
+		t.Errorf("%s declared a member failed, want both to stay alive", n.Name())
 	}
 	t.Logf("%d packets were rejected", a.Counters().Refused)
 }

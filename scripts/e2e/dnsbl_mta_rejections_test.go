@@ -700,13 +700,8 @@ func TestAgentStaysResponsiveInFloodOfListedSources(t *testing.T) {
 	}
 
 	// Each source is blocked in its second session, so about two of its four visits reach the MTA.
-	switch n := sessions.Load(); {
-	case n < 2*sources*9/10:
-		t.Skip("skipped: this machine is too busy: the sources could not connect twice")
-	case strings.Contains(strings.Join(status.Warnings, "\n"), "timed out"):
-		t.Skip("skipped: this machine is too busy: the test answered the agent's DNS queries too late")
-	case n > 3*sources:
-		t.Errorf("%d sessions reached the MTA, want at most %d", n, 3*sources)
+	if n, least, most := sessions.Load(), int64(2*sources*9/10), int64(3*sources); n < least || n > most {
+		t.Errorf("%d sessions reached the MTA, want %d to %d; warnings: %q", n, least, most, status.Warnings)
 	}
 }
 
