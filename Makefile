@@ -42,6 +42,7 @@ ldflags = -ldflags '-s -w -buildid= -X github.com/mxshield/mxshield/agent/contro
 BIN ?= bin
 
 build: go ## build bin/mxshield-agent and bin/mxshieldctl
+	@echo 'Building the agent and mxshieldctl. The first time, Go downloads and compiles their libraries, which takes a minute or two.'
 	"$(GO)" build $(ldflags) -o $(BIN)/ ./agent/mxshield-agent ./ctl/mxshieldctl
 	$(call restore_owner,bin)
 
@@ -53,6 +54,7 @@ pages: build
 	$(call restore_owner,bin)
 
 demo: build ## run a 30-second demo: 100 attackers against a three-node cluster (run as root to see real packet drops)
+	@echo 'Building the demo.'
 	"$(GO)" build -o bin/demo ./scripts/demo
 	$(call restore_owner,bin)
 	bin/demo
@@ -112,10 +114,9 @@ kernels: go ## run the kernel tests on Linux 5.10 to 7 and on arm64 in QEMU (nee
 	"$(GO)" run ./scripts/kernels -kernels "$(KERNELS)"
 	$(call restore_owner,bin)
 
-bench: go ## run the benchmarks and print Markdown tables (needs root; also saved in bin/bench.md)
+bench: go ## run the Go benchmarks and the comparison with fail2ban (needs root; also saved in bin/bench.md)
 	@mkdir -p bin
-	"$(GO)" test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) -timeout 1800s -p 1 ./agent/... ./bpf/... ./gossip/... | "$(GO)" run ./scripts/bench/tables >bin/bench.md
-	@cat bin/bench.md
+	"$(GO)" test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) -timeout 1800s -p 1 ./agent/block ./bpf ./gossip/replica | tee bin/bench.md
 	$(call restore_owner,bin)
 	"$(GO)" run ./scripts/bench/fail2ban
 
@@ -142,11 +143,11 @@ bench-delivery: go ## compare what real mail queues deliver with and without mxs
 	$(call restore_owner,bin)
 	bin/bench-delivery $(DELIVERY_FLAGS)
 
-bench-housekeeping: go ## compare waits during a start, the weekly copy and a hung disk with release 0.3.0 (needs root; 3 minutes)
-	MXSHIELD_HOUSEKEEPING=1 "$(GO)" test -count 1 -run '^TestHousekeepingWaitsComparedWithRelease030$$' -v ./scripts/e2e
+bench-housekeeping: go ## measure waits during a start, the weekly copy and a hung disk (needs root; 2 minutes)
+	MXSHIELD_HOUSEKEEPING=1 "$(GO)" test -count 1 -run '^TestHousekeepingWaits$$' -v ./scripts/e2e
 
-footprint: ## compare the agent's CPU usage and time to block with release 0.3.0 (needs root; 4 minutes)
-	MXSHIELD_FOOTPRINT=1 "$(GO)" test -count 1 -run '^TestCPUFootprintComparedWithRelease030$$' -v ./scripts/e2e
+footprint: ## measure the agent's CPU usage and time to block (needs root; 4 minutes)
+	MXSHIELD_FOOTPRINT=1 "$(GO)" test -count 1 -run '^TestCPUFootprint$$' -v ./scripts/e2e
 
 # Flags of scripts/bench/score, as in SCORE_FLAGS='-old HEAD -v'. SCORE_FLAGS=-h lists them.
 SCORE_FLAGS ?= $(JUDGE)

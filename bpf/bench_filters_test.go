@@ -70,13 +70,26 @@ func openAgentShield(b *testing.B, blocked []netip.Prefix) *Shield {
 	opts.MaxCIDRs = max(opts.MaxCIDRs, 2*len(blocked)) // a million networks exceed the agent's limit
 	s := openTestShield(b, opts)
 
+	// Blocks that arrive one by one leave a larger table than SetMany does.
 	until := time.Now().Add(72 * time.Hour)
-	s.SetMany(len(blocked), func(yield func(netip.Prefix, uint8, time.Time) bool) {
-		for _, p := range blocked {
-			yield(p, ScopeMX, until)
-		}
-	}, func(_ netip.Prefix, err error) { b.Fatal(err) })
+	for _, p := range blocked {
+		must(b, s.Set(p, ScopeMX, until))
+	}
+	ageDropCounters(s.tables.gen, blocked)
 	return s
+}
+
+// ageDropCounters gives each entry so many drops that further ones go through the tallies of c/drop_count.h.
+func ageDropCounters(gen *generation, blocked []netip.Prefix) {
+	const exactDrops = 4096 // EXACT_DROPS
+	for _, table := range gen.exact {
+		table.forEach(func(line, slot int, _ uint64, _ uint32) { *table.dropCounter(line, slot) = exactDrops })
+	}
+	for _, p := range blocked {
+		if counter := gen.cidrIndex.dropCounter(p); counter != nil {
+			*counter = exactDrops
+		}
+	}
 }
 
 // floodExemptions returns the 300 allowlisted networks and the 10,000 known senders of a host in flood mode.

@@ -21,7 +21,7 @@ import (
 	"github.com/mxshield/mxshield/bpf/internal/bench"
 )
 
-// benchmarkNetworks measures the blocklist with n blocked clients and n blocked networks. ns/run includes reading the
+// BenchmarkNetworks measures the blocklist with n blocked clients and n blocked networks. ns/run includes reading the
 // next source from an array, and "ratio" compares ns/run with the same number of clients and no networks. The cases are
 // hit (a random address in a random network) and miss (a random unblocked address), for these sets of networks:
 //
@@ -29,13 +29,20 @@ import (
 //	adjacent   runs of adjacent networks, as in the list of a country
 //	v6         IPv6 networks from /29 to /48
 //	file       a random sample of the IPv4 prefixes in the file that MXSHIELD_BENCH_NETWORKS names, if it has enough
+func BenchmarkNetworks(b *testing.B) {
+	requireBPF(b)
+	for _, size := range benchSizes()[:3] { // up to 1M
+		benchmarkNetworks(b, size)
+	}
+}
+
 func benchmarkNetworks(b *testing.B, size benchSize) {
 	var measured map[networkCell]networkCost
 	for _, c := range networkCells() {
 		if c.isBaseline() {
 			continue
 		}
-		b.Run(fmt.Sprintf("table=networks/size=%s/case=%s_%s", size.name, c.kind, c.set), func(b *testing.B) {
+		b.Run(fmt.Sprintf("size=%s/case=%s_%s", size.name, c.kind, c.set), func(b *testing.B) {
 			if measured == nil {
 				measured = measureNetworks(b, size.n)
 			}
@@ -235,12 +242,7 @@ func measureNetworks(b *testing.B, size int) map[networkCell]networkCost {
 		blockSources(b, s, len(blocked), func(i uint32) netip.Prefix { return blocked[i] })
 		sources := map[networkCell]func() netip.Addr{hit: randomAddrIn(targets), miss: randomAddrOutside(blocked)}
 		for c, next := range sources {
-			spec, err := bench.LoadBench()
-			must(b, err)
-			replace := maps.Clone(s.tables.gen.maps)
-			replace["bench_sources"] = newSourceArray(b, next)
-			constants := map[string]uint32{"bench_v6": oneIf(c.v6())}
-			progs[c] = loadBenchProgram(b, spec, "mxshield_listed", s, replace, constants)
+			progs[c] = loadListedProgram(b, s, newSourceArray(b, next), c.v6())
 		}
 
 		if !hit.isBaseline() {
@@ -284,4 +286,29 @@ func measureNetworks(b *testing.B, size int) map[networkCell]networkCost {
 		costs[c] = networkCost{median(times[c]), median(ratios[c])}
 	}
 	return costs
+}
+
+// loadListedProgram loads mxshield_listed of c/test/bench.c with the settings and maps of s.
+func loadListedProgram(b *testing.B, s *Shield, sources *ebpf.Map, isV6 bool) *ebpf.Program {
+	const program = "mxshield_listed"
+	spec, err := bench.LoadBench()
+	must(b, err)
+	spec.Programs = map[string]*ebpf.ProgramSpec{program: spec.Programs[program]}
+
+	replace := maps.Clone(s.tables.gen.maps)
+	replace["bench_sources"] = sources
+	for name, m := range replace {
+		spec.Maps[name].MaxEntries = m.MaxEntries()
+	}
+
+	must(b, spec.Variables["clock"].Set(s.jiffies.constants()))
+	must(b, setPortConstants(spec, s.builder.opts))
+	if isV6 {
+		must(b, spec.Variables["bench_v6"].Set(uint32(1)))
+	}
+
+	coll, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{MapReplacements: replace})
+	must(b, err)
+	b.Cleanup(coll.Close)
+	return coll.Programs[program]
 }

@@ -23,18 +23,22 @@ const lineRate = 14.88
 // benchTraffics and each filter in benchFilters. The metrics are in millions of packets per second:
 //
 //	program       only the program, run by BPF_PROG_TEST_RUN. A NIC's driver adds its own cost to this
-//	program-p10   the tenth percentile of the rounds; all other metrics are medians
 //	2-cores       the same on two cores at once, in total
 //	1-core-1-ip   like program, if all packets come from one blocked address or network
 //	2-cores-1-ip  the same on two cores, which then count the drops of one entry
+//	hot           like program, if all packets come from 1,000 entries of the blocklist
 //	veth          the whole receive path of a veth; see bench.Veth
 //
-// cores-10GbE is the number of cores that the program alone needs for lineRate. The suffix "-ratio" marks how many times
-// as fast mxshield is as the filter, as the median of the ratios within each round. On a shared machine, that is far
-// more stable than the ratio of two medians.
+// cores-10GbE is the number of cores that the program alone needs for lineRate. A metric with the suffix "-ratio" is
+// mxshield's rate divided by the filter's. The filters take turns, and each rate covers all rounds, so a change in the
+// speed of a shared machine affects them alike.
 //
 // To measure a change of the C code, set MXSHIELD_BENCH_BEFORE to a copy of the earlier shield_bpfel.o. It is
 // measured in the same rounds, as the filters "before" and "before_tc".
+//
+// In a large table, a drop costs little more than the cache miss for its line, and BPF arrays cannot use huge pages.
+// Prefetching the second line, a branchless search, and a non-atomic or sampled counter gain nothing. Without the Bloom
+// filter a drop costs 8% less, but an unblocked source 2.4 times as much.
 func BenchmarkPacketRate(b *testing.B) {
 	requireBPF(b)
 	for _, size := range benchSizes()[:3] { // up to 1M
@@ -117,17 +121,22 @@ func reportPacketRates(b *testing.B, samples, mxshield map[string][]float64) {
 
 	b.ReportMetric(0, "ns/op")
 	for metric, rates := range samples {
-		ratios := make([]float64, len(rates))
-		for round, rate := range rates {
-			ratios[round] = mxshield[metric][round] / rate
+		rate := overallRate(rates)
+		b.ReportMetric(rate, metric)
+		b.ReportMetric(overallRate(mxshield[metric])/rate, metric+"-ratio")
+		if metric == "program" {
+			b.ReportMetric(lineRate/rate, "cores-10GbE")
 		}
-		b.ReportMetric(median(rates), metric)
-		b.ReportMetric(median(ratios), metric+"-ratio")
 	}
-	if rates := slices.Sorted(slices.Values(samples["program"])); rates != nil {
-		b.ReportMetric(rates[len(rates)/10], "program-p10")
-		b.ReportMetric(lineRate/median(rates), "cores-10GbE")
+}
+
+// overallRate returns the rate over several rounds with the same number of packets.
+func overallRate(rates []float64) float64 {
+	var seconds float64
+	for _, rate := range rates {
+		seconds += 1 / rate
 	}
+	return float64(len(rates)) / seconds
 }
 
 // A rateMeasurement measures one metric of one filter.
@@ -165,6 +174,7 @@ func prepareMeasurements(b *testing.B, traffic benchTraffic, blocked []netip.Pre
 	sources := newSourceArray(b, traffic.randomSource(b, blocked))
 	// The first address of the list is 0.0.0.0, which needs a second lookup; see select_slot_v4 in c/exact_table.h.
 	oneEntry := newSourceArray(b, randomAddrIn(blocked[1:2]))
+	hotEntries := newSourceArray(b, randomAddrIn(blocked[:1000]))
 
 	for _, f := range benchFilters() {
 		pair := newVethPair(b)
@@ -209,6 +219,7 @@ func prepareMeasurements(b *testing.B, traffic benchTraffic, blocked []netip.Pre
 		add("program", 1, sources)
 		add("2-cores", 2, sources)
 		if traffic.isBlocked {
+			add("hot", 1, hotEntries)
 			add("1-core-1-ip", 1, oneEntry)
 			add("2-cores-1-ip", 2, oneEntry)
 		}

@@ -9,12 +9,9 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/cilium/ebpf"
 )
 
-// BenchmarkTable measures write operations, in CPU time of the thread. table=cacheline is a Shield with kernel maps,
-// including the program loads caused by growth. table=hash makes single updates to the hash map of the first version.
+// BenchmarkTable measures write operations, in CPU time of the thread. They include the program loads caused by growth.
 // The main metric is ns/entry, the median of several interleaved rounds. For each size, a table is filled, used,
 // reopened and emptied:
 //
@@ -33,12 +30,8 @@ func BenchmarkTable(b *testing.B) {
 	requireBPF(b)
 	for _, size := range benchSizes() {
 		var measured map[string]tableCosts
-		for _, name := range []string{"cacheline", "cacheline_v6", "hash"} {
+		for _, name := range []string{"ipv4", "ipv6"} {
 			for _, op := range []string{"insert", "set", "update", "scan", "filter", "rebuild", "restart", "expire"} {
-				isMeasuredForHash := op == "insert" && size.n <= 1_000_000
-				if name == "hash" && !isMeasuredForHash {
-					continue
-				}
 				b.Run(fmt.Sprintf("table=%s/size=%s/op=%s", name, size.name, op), func(b *testing.B) {
 					if measured == nil {
 						measured = measureTables(b, size.n)
@@ -73,7 +66,7 @@ func measureTables(b *testing.B, size int) map[string]tableCosts {
 	}
 
 	// The samples are in nanoseconds, by table and operation.
-	samples := map[string]map[string][]float64{"cacheline": {}, "cacheline_v6": {}, "hash": {}}
+	samples := map[string]map[string][]float64{"ipv4": {}, "ipv6": {}}
 	costs := map[string]tableCosts{}
 	timed := func(name, op string, f func()) {
 		start := threadTime(b)
@@ -82,24 +75,10 @@ func measureTables(b *testing.B, size int) map[string]tableCosts {
 	}
 
 	for range rounds {
-		for _, name := range []string{"cacheline", "cacheline_v6"} {
+		for _, name := range []string{"ipv4", "ipv6"} {
 			timedOp := func(op string, f func()) { timed(name, op, f) }
-			costs[name] = measureShield(b, size, name == "cacheline_v6", timedOp)
+			costs[name] = measureShield(b, size, name == "ipv6", timedOp)
 		}
-		if size > 1_000_000 {
-			continue
-		}
-
-		m := newLegacyMaps(b, size)["exact_v4"]
-		timed("hash", "insert", func() {
-			for i := range size {
-				key := benchSource(uint32(i))
-				if err := m.Update(&key, &hashValue, ebpf.UpdateAny); err != nil {
-					b.Fatal(err)
-				}
-			}
-		})
-		m.Close()
 	}
 
 	for name, ops := range samples {

@@ -36,7 +36,6 @@ for file in clang-version.txt shield_bpfel.go shield_bpfel.o answer_bpfel.go ans
 	process_bpfel.go process_bpfel.o \
 	internal/bench/bench_bpfel.go internal/bench/bench_bpfel.o \
 	internal/bench/broken_bpfel.go internal/bench/broken_bpfel.o \
-	internal/bench/hash_bpfel.go internal/bench/hash_bpfel.o \
 	internal/bench/flood_bpfel.go internal/bench/flood_bpfel.o; do
 	if ! cmp "$bpf/$file" "$tmp/bpf/$file"; then
 		status=1

@@ -17,5 +17,4 @@ package bpf
 
 //go:generate go run github.com/cilium/ebpf/cmd/bpf2go -cc clang-19 -strip llvm-strip-19 -target bpfel -no-global-types -go-package bench -output-dir internal/bench -cflags "-O2 -g -Wall -Wextra -Werror -mcpu=v3 -Ic" Bench c/test/bench.c
 //go:generate go run github.com/cilium/ebpf/cmd/bpf2go -cc clang-19 -strip llvm-strip-19 -target bpfel -no-global-types -go-package bench -output-dir internal/bench -cflags "-O2 -g -Wall -Wextra -Werror -mcpu=v3 -Ic" Broken c/test/bench_no_retry.c
-//go:generate go run github.com/cilium/ebpf/cmd/bpf2go -cc clang-19 -strip llvm-strip-19 -target bpfel -go-package bench -output-dir internal/bench -cflags "-O2 -g -Wall -Wextra -Werror -mcpu=v3 -Ic" Hash c/test/legacy_hash.c
 //go:generate go run github.com/cilium/ebpf/cmd/bpf2go -cc clang-19 -strip llvm-strip-19 -target bpfel -no-global-types -go-package bench -output-dir internal/bench -cflags "-O2 -g -Wall -Wextra -Werror -mcpu=v3 -Ic" Flood c/test/flood_generator.c

@@ -22,9 +22,6 @@ type specLoader func() (*ebpf.CollectionSpec, error)
 // stressProgram is a program of c/test/bench.h that runs in stress mode on a shield's tables.
 type stressProgram struct{ coll *ebpf.Collection }
 
-// benchStress is BENCH_STRESS in c/test/bench.h.
-const benchStress = 4
-
 // loadStressProgram loads a stressProgram. It holds the shield's lock, so that the tables are not replaced meanwhile.
 // The program takes the generated sources below blocked to be blocked, and those from firstUnblocked on not to be.
 func loadStressProgram(t testing.TB, s *Shield, load specLoader, blocked, firstUnblocked int) *stressProgram {
@@ -42,7 +39,6 @@ func loadStressProgram(t testing.TB, s *Shield, load specLoader, blocked, firstU
 	must(t, errors.Join(
 		setPortConstants(spec, s.builder.opts),
 		spec.Variables["clock"].Set(s.jiffies.constants()),
-		spec.Variables["bench_what"].Set(uint32(benchStress)),
 		spec.Variables["bench_size"].Set(uint32(blocked)),
 		spec.Variables["bench_innocent"].Set(uint32(firstUnblocked)),
 		spec.Variables["bench_run"].Set(rand.Uint32()),

@@ -1,7 +1,6 @@
 package block
 
 import (
-	"math/rand/v2"
 	"net/netip"
 	"testing"
 	"time"
@@ -22,54 +21,6 @@ func (s *discardBatchSink) SetMany(_ int, entries ruleSeq, _ func(netip.Prefix, 
 		s.written++
 		return true
 	})
-}
-
-// randomHost returns a random IPv4 address between 11.0.0.0 and 190.255.255.255.
-func randomHost(rng *rand.Rand) netip.Prefix {
-	first := byte(11 + rng.IntN(180))
-	return hostPrefix(first, byte(rng.Uint32()), byte(rng.Uint32()), byte(rng.Uint32()))
-}
-
-// BenchmarkFeed resyncs a feed of a million addresses, both with a kernel that already has it, as after a restart, and
-// with an empty one. It reports the time per prefix.
-func BenchmarkFeed(b *testing.B) {
-	const size = 1_000_000
-	rng := rand.New(rand.NewPCG(1, 2))
-	rules := make([]Enforced, size)
-	for i := range rules {
-		rules[i] = Enforced{Prefix: randomHost(rng), Scope: uint8(ScopeMX), Until: t0.Add(time.Hour)}
-	}
-
-	for _, tt := range []struct {
-		name       string
-		kernel     []Enforced
-		wantWrites bool
-	}{
-		{name: "full", kernel: rules, wantWrites: false},
-		{name: "empty", kernel: nil, wantWrites: true},
-	} {
-		b.Run(tt.name, func(b *testing.B) {
-			for b.Loop() {
-				feed := FeedList{Name: "drop", Since: t0, Until: t0.Add(time.Hour)}
-				for _, rule := range rules {
-					if err := feed.List.Add(rule.Prefix); err != nil {
-						b.Fatal(err)
-					}
-				}
-
-				sink := new(discardBatchSink)
-				tab := New(Options{Origin: "mx1", Sink: sink})
-				if err := tab.LoadFeed(feed); err != nil {
-					b.Fatal(err)
-				}
-				if _, err := resync(tab, tt.kernel, t0, keepOrphans); err != nil {
-					b.Fatal(err)
-				}
-				wantEqual(b, "whether the resync wrote rules", sink.written > 0, tt.wantWrites)
-			}
-			b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N)/size, "ns/prefix")
-		})
-	}
 }
 
 // TestSlowFeedLoadDoesNotRestoreExpiredEntries covers entries that expire while a large feed is being written. The

@@ -57,14 +57,3 @@ func TestLatestReturnsSameNewestBlocksAsList(t *testing.T) {
 		}
 	}
 }
-
-// BenchmarkLatest measures the cost of repeatedly polling Latest on a table with a million blocks.
-func BenchmarkLatest(b *testing.B) {
-	const limit = 40
-	tab := newTableWithBlocks(b, nil, 1<<20)
-	tab.Latest(limit, t0)
-
-	for b.Loop() {
-		tab.Latest(limit, t0)
-	}
-}

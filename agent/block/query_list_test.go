@@ -126,39 +126,6 @@ func TestAllowedReportsOverriddenManualAllow(t *testing.T) {
 	wantEqual(t, "Allowed after the expiry", tab.Allowed(p, now.Add(2*time.Hour)), false)
 }
 
-// BenchmarkListAll pages through a million entries, as mxshieldctl does. After a restart, they may be stored either
-// oldest first or newest first.
-func BenchmarkListAll(b *testing.B) {
-	const n = 1 << 20
-	oldestFirst := newTableWithBlocks(b, new(discardSink), n)
-	all, _ := oldestFirst.List(Query{}, t0)
-	newestFirst := New(Options{Origin: "mx1"})
-	for _, row := range all {
-		mustLoad(b, newestFirst, row.Entry)
-	}
-
-	for name, tab := range map[string]*Table{"oldest first": oldestFirst, "newest first": newestFirst} {
-		b.Run(name, func(b *testing.B) {
-			for b.Loop() {
-				q := Query{Limit: 10_000}
-				got := 0
-				for {
-					rows, total := tab.List(q, t0)
-					got += len(rows)
-					if total <= len(rows) {
-						break
-					}
-					q.After = rows[len(rows)-1].Cursor()
-				}
-
-				if got != n {
-					b.Fatalf("the pages have %d entries, want %d", got, n)
-				}
-			}
-		})
-	}
-}
-
 func TestInsideReturnsActiveBlocksWithinPrefix(t *testing.T) {
 	tab, _ := newTable(t)
 	blocked := []string{"203.0.112.9", "203.0.113.7", "203.0.113.8", "203.0.113.0/25", "203.0.114.1", "203.0.112.0/23"}

@@ -4,12 +4,10 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
-	"runtime"
 	"slices"
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
 	"pgregory.net/rapid"
 )
 
@@ -126,58 +124,6 @@ func TestMergeAllMatchesRepeatedMerge(t *testing.T) {
 		if t.Failed() {
 			t.Fatalf("MergeAll differs from Merge in round %d", round)
 		}
-	}
-}
-
-// threadTime returns the CPU time used by the current thread.
-func threadTime() time.Duration {
-	var ts unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &ts)
-	return time.Duration(ts.Nano())
-}
-
-// BenchmarkLocked merges a burst of 100,000 blocks and measures, in CPU time, how long the table lock is held at a
-// stretch. That is how long an operator's command may have to wait.
-func BenchmarkLocked(b *testing.B) {
-	const burst = 100_000
-	for _, have := range []int{0, 750_000, 1_000_000} {
-		b.Run(fmt.Sprintf("have=%d", have), func(b *testing.B) {
-			runtime.LockOSThread()
-			defer runtime.UnlockOSThread()
-
-			entries := make([]Entry, burst)
-			mx2 := fakePeer{name: "mx2"}
-			for i := range entries {
-				created := t0.Add(time.Duration(i) * 500 * time.Microsecond)
-				entries[i] = mx2.create(blockOfNthIPv4(have+i, time.Hour, t0), created)
-			}
-
-			var longest, p999 []time.Duration
-			for b.Loop() {
-				b.StopTimer()
-				tab := newTableWithBlocks(b, new(discardSink), have)
-				runtime.GC()
-				b.StartTimer()
-
-				var held []time.Duration
-				for batch := range slices.Chunk(entries, mergeBatchSize) {
-					start := threadTime()
-					tab.MergeAll(batch, t0.Add(time.Minute), func(int, bool, error) {})
-					held = append(held, threadTime()-start)
-				}
-
-				slices.Sort(held)
-				longest = append(longest, held[len(held)-1])
-				p999 = append(p999, held[len(held)*999/1000])
-			}
-
-			// Report the median of the runs.
-			slices.Sort(longest)
-			slices.Sort(p999)
-			b.ReportMetric(float64(longest[len(longest)/2].Microseconds()), "longest-µs")
-			b.ReportMetric(float64(p999[len(p999)/2].Microseconds()), "p99.9-µs")
-			b.ReportMetric(0, "ns/op")
-		})
 	}
 }
 

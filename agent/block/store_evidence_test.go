@@ -2,7 +2,6 @@ package block
 
 import (
 	"fmt"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -94,34 +93,4 @@ func TestEvidencePoolSizeIsBounded(t *testing.T) {
 	wantEqual(t, "summary of the first block", first.Grounds, "0")
 	wantEqual(t, "summary of the last block", last.Grounds, "")
 	wantEqual(t, "hits of the last block", last.Hits, autoBlockHits)
-}
-
-// BenchmarkGroundsMemory measures the memory of a table with a million blocks, for various numbers of distinct evidence
-// summaries.
-func BenchmarkGroundsMemory(b *testing.B) {
-	const n = 1 << 20
-	for _, different := range []int{0, 1000, 20_000, maxEvidenceValues} {
-		b.Run(fmt.Sprintf("different=%d", different), func(b *testing.B) {
-			for b.Loop() {
-				before := liveHeap()
-				tab := New(Options{Origin: "mx1"})
-				mx2 := fakePeer{name: "mx2"}
-				for i := range n {
-					e := mx2.create(blockOfNthIPv4(i, time.Hour, t0), t0)
-					if different > 0 {
-						e.Grounds = Grounds(fmt.Sprintf("%08d", i%different))
-					}
-					_, _ = tab.Merge(e, t0)
-					if i%1000 == 0 {
-						tab.Drain()
-					}
-				}
-				tab.Drain()
-
-				b.ReportMetric(float64(liveHeap()-before)/n, "bytes/entry")
-				b.ReportMetric(0, "ns/op")
-				runtime.KeepAlive(tab)
-			}
-		})
-	}
 }

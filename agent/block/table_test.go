@@ -2,7 +2,6 @@ package block
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -226,23 +225,6 @@ func TestFullTableRejectsOnlyAutomaticBlocks(t *testing.T) {
 	wantError(t, "an automatic block in a full table", err, ErrFull)
 
 	mustApply(t, tab, manualBlock("198.51.100.9", forever), t0)
-}
-
-func BenchmarkApply(b *testing.B) {
-	tab := New(Options{Origin: "mx1", MaxEntries: 1 << 30})
-	mustSetNever(b, tab, t0, builtinNeverRules()...)
-	rng := rand.New(rand.NewPCG(1, 2))
-	e := autoBlock("198.51.100.7", Dictionary, time.Hour, t0)
-
-	for b.Loop() {
-		bits := rng.Uint32()
-		first := 128 + byte(bits>>24)%64 // in 128.0.0.0/2
-		e.Prefix = hostPrefix(first, byte(bits>>16), byte(bits>>8), byte(bits))
-		_, _ = tab.Apply(e, t0) // a few of these addresses are private and are rejected
-		if tab.store.unsaved.len > 1000 {
-			tab.Drain()
-		}
-	}
 }
 
 func TestMaxManualDoesNotLimitAutomaticBlocks(t *testing.T) {

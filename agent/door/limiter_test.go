@@ -210,16 +210,3 @@ func TestClientAtGroupsAddressesByPrefix(t *testing.T) {
 		t.Errorf("client for a nil endpoint = %v, want %v as for any invalid address", got, want)
 	}
 }
-
-// BenchmarkFull measures Acquire when all slots are in use.
-func BenchmarkFull(b *testing.B) {
-	limiter := New(256)
-	from := make([]Client, 4096)
-	for i := range from {
-		from[i] = ClientAt(netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), 1}))
-	}
-
-	for i := 0; b.Loop(); i++ {
-		limiter.Acquire(from[i%len(from)], func() {})
-	}
-}

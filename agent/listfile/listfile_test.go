@@ -306,23 +306,6 @@ func TestReadRejectsEndlessInput(t *testing.T) {
 	}
 }
 
-// BenchmarkRead reads a small list, the longest list, and a list with one entry more.
-func BenchmarkRead(b *testing.B) {
-	const line = "198.51.100.7\n"
-	for _, n := range []int{maxPrefixes / 16, maxPrefixes, maxPrefixes + 1} {
-		text := strings.Repeat(line, n)
-		b.Run(fmt.Sprint("entries=", n), func(b *testing.B) {
-			b.ReportAllocs()
-			for b.Loop() {
-				_, err := Read(strings.NewReader(text))
-				if wantErr := n > maxPrefixes; (err != nil) != wantErr {
-					b.Fatalf("Read of %d entries returned %v, want an error only above %d", n, err, maxPrefixes)
-				}
-			}
-		})
-	}
-}
-
 // The range consists of ::ffff:0:0/96, which holds the IPv4-mapped addresses, and one address on each side.
 func TestRangeAroundMappedAddressesYieldsNoInvalidPrefix(t *testing.T) {
 	const text = "::fffe:ffff:ffff-::1:0:0:0"

@@ -19,41 +19,35 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// This file has the log inputs and the resource measurements of TestCPUFootprintComparedWithRelease030.
+// This file has the log inputs and the resource measurements of TestCPUFootprint.
 
 // footprintTrap is the spamtrap of the agents. One message to it causes a block.
 const footprintTrap = "trap@example.org"
 
-// A footprintInput is one kind of log input, and two agents that receive the same lines through it.
+// A footprintInput is one kind of log input, and the agent that reads it.
 type footprintInput struct {
-	name    string
-	rigs    [2]*rig                     // the earlier release and the current build
-	format  func(message string) []byte // encodes a message of smtpd
-	writers []io.Writer
+	*rig
+	inputName string
+	format    func(message string) []byte // encodes a message of smtpd
+	writer    io.Writer
 	// attackPeriod is how long an attacker's packets are probed after its log line.
 	attackPeriod time.Duration
 	attackers    int // number of attacks so far
 }
 
-// newFootprintInput creates the hosts of both agents. old is the directory of the earlier release.
-func newFootprintInput(t *testing.T, name, old string) *footprintInput {
-	in := &footprintInput{name: name, format: syslogLine, attackPeriod: 140 * time.Millisecond}
+// newFootprintInput creates the agent's host.
+func newFootprintInput(t *testing.T, name string) *footprintInput {
+	l, err := lab.New()
+	mustSucceed(t, err)
+	t.Cleanup(func() { l.Close() })
+	top, err := l.StandardTopology()
+	mustSucceed(t, err)
 
-	// The trailing slash makes the current build run as root, like the release: see prepareAgentUser.
-	for i, programs := range []string{old, binDir + "/"} {
-		l, err := lab.New()
-		mustSucceed(t, err)
-		t.Cleanup(func() { l.Close() })
-		top, err := l.StandardTopology()
-		mustSucceed(t, err)
-
-		r := newRigOnHost(t, top, 0, l.Dir(), "")
-		r.binDir = programs
-		r.serveTCP(":587", func(c net.Conn) { c.Close() })
-		mustSucceed(t, r.host.StartNXDomainResolver(t.Context(), netip.MustParseAddr("127.0.0.1")))
-		in.rigs[i] = r
-	}
-	return in
+	r := newRigOnHost(t, top, 0, l.Dir(), "")
+	r.binDir = binDir + "/" // the slash makes the agent run as root: see prepareAgentUser
+	r.serveTCP(":587", func(c net.Conn) { c.Close() })
+	mustSucceed(t, r.host.StartNXDomainResolver(t.Context(), netip.MustParseAddr("127.0.0.1")))
+	return &footprintInput{rig: r, inputName: name, format: syslogLine, attackPeriod: 140 * time.Millisecond}
 }
 
 // syslogLine returns a message of smtpd as a line with the current time.
@@ -62,24 +56,20 @@ func syslogLine(message string) []byte {
 	return fmt.Appendf(nil, "%s mx1 postfix/smtpd[1000]: %s\n", stamp, message)
 }
 
-// write sends a message of smtpd to both agents.
-func (in *footprintInput) write(message string) {
-	b := in.format(message)
-	for _, w := range in.writers {
-		if _, err := w.Write(b); err != nil {
-			in.rigs[0].t.Errorf("write to the %s input: %v", in.name, err)
-		}
+// writeMessage sends a message of smtpd to the agent.
+func (in *footprintInput) writeMessage(message string) {
+	if _, err := in.writer.Write(in.format(message)); err != nil {
+		in.t.Errorf("write to the %s input: %v", in.inputName, err)
 	}
 }
 
-// addSocket sends the lines to the datagram socket at path, as soon as that exists.
-func (in *footprintInput) addSocket(path string) {
-	r := in.rigs[0]
-	r.eventually(path+" exists", func() bool {
+// useSocket sends the lines to the datagram socket at path, as soon as that exists.
+func (in *footprintInput) useSocket(path string) {
+	in.eventually(path+" exists", func() bool {
 		c, err := net.Dial("unixgram", path)
 		if err == nil {
-			r.t.Cleanup(func() { c.Close() })
-			in.writers = append(in.writers, c)
+			in.t.Cleanup(func() { c.Close() })
+			in.writer = c
 		}
 		return err == nil
 	})
@@ -91,30 +81,28 @@ func (r *rig) startWithLog(log string) {
 	r.start()
 }
 
-// startFileInput starts two agents that each follow a log file.
-func startFileInput(t *testing.T, old string) *footprintInput {
-	in := newFootprintInput(t, "file", old)
-	for _, r := range in.rigs {
-		// The log has its own directory, because the agent would otherwise be woken by writes to its own files.
-		path := filepath.Join(t.TempDir(), "mail.log")
-		f, err := os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
-		mustSucceed(t, err)
-		t.Cleanup(func() { f.Close() })
-		in.writers = append(in.writers, f)
-		r.startWithLog("file: " + path)
-	}
-	in.write("connect from unknown[192.0.2.1]")
+// startFileInput starts an agent that follows a log file.
+func startFileInput(t *testing.T) *footprintInput {
+	in := newFootprintInput(t, "file")
+
+	// The log has its own directory, because the agent would otherwise be woken by writes to its own files.
+	path := filepath.Join(t.TempDir(), "mail.log")
+	f, err := os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
+	mustSucceed(t, err)
+	t.Cleanup(func() { f.Close() })
+	in.writer = f
+
+	in.startWithLog("file: " + path)
+	in.writeMessage("connect from unknown[192.0.2.1]")
 	return in
 }
 
-// startSyslogInput starts two agents that each listen on a syslog socket.
-func startSyslogInput(t *testing.T, old string) *footprintInput {
-	in := newFootprintInput(t, "syslog", old)
-	for _, r := range in.rigs {
-		mustSucceed(t, r.host.Sysctl("net/unix/max_dgram_qlen", "512")) // as systemd sets it
-		r.startWithLog("syslog: \"unixgram:" + r.dir + "/log\"")
-		in.addSocket(r.dir + "/log")
-	}
+// startSyslogInput starts an agent that listens on a syslog socket.
+func startSyslogInput(t *testing.T) *footprintInput {
+	in := newFootprintInput(t, "syslog")
+	mustSucceed(t, in.host.Sysctl("net/unix/max_dgram_qlen", "512")) // as systemd sets it
+	in.startWithLog("syslog: \"unixgram:" + in.dir + "/log\"")
+	in.useSocket(in.dir + "/log")
 	return in
 }
 
@@ -131,9 +119,9 @@ mount --bind /run/machine-id /etc/machine-id
 echo ready
 exec /lib/systemd/systemd-journald`
 
-// startJournalInput starts a systemd-journald, and two agents that follow its journal.
-func startJournalInput(t *testing.T, old string) *footprintInput {
-	in := newFootprintInput(t, "journal", old)
+// startJournalInput starts a systemd-journald, and an agent that follows its journal.
+func startJournalInput(t *testing.T) *footprintInput {
+	in := newFootprintInput(t, "journal")
 	in.attackPeriod = 600 * time.Millisecond // journald announces new records up to 500 ms late
 
 	journald := exec.Command("unshare", "--mount", "--propagation=private", "sh", "-c", privateJournaldScript)
@@ -149,19 +137,17 @@ func startJournalInput(t *testing.T, old string) *footprintInput {
 	}
 
 	pid := strconv.Itoa(journald.Process.Pid)
-	in.addSocket("/proc/" + pid + "/root/run/systemd/journal/socket")
+	in.useSocket("/proc/" + pid + "/root/run/systemd/journal/socket")
 	// journalctl --unit also selects the records that root has logged about the unit.
 	in.format = func(message string) []byte {
 		const fields = "OBJECT_SYSTEMD_UNIT=postfix.service\nSYSLOG_IDENTIFIER=postfix/smtpd\nPRIORITY=6\n"
 		return []byte(fields + "MESSAGE=" + message + "\n")
 	}
-	in.write("connect from unknown[192.0.2.1]")
+	in.writeMessage("connect from unknown[192.0.2.1]")
 
-	for _, r := range in.rigs {
-		r.commandPrefix = []string{"nsenter", "--target=" + pid, "--mount", "--"}
-		r.startWithLog("journal: postfix.service")
-		t.Cleanup(r.kill) // release the mount namespace, which holds a copy of the rig's mounts
-	}
+	in.commandPrefix = []string{"nsenter", "--target=" + pid, "--mount", "--"}
+	in.startWithLog("journal: postfix.service")
+	t.Cleanup(in.kill) // release the mount namespace, which holds a copy of the rig's mounts
 	return in
 }
 

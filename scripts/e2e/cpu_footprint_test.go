@@ -24,21 +24,14 @@ const (
 	attackPhase = 10 * time.Second
 )
 
-// Indexes of the two agents in footprintInput.rigs, and in the arrays of their results.
-const (
-	releaseBuild = 0
-	currentBuild = 1
-)
-
-// TestCPUFootprintComparedWithRelease030 runs the current agent and release 0.3.0 side by side on identical logs, with
-// each kind of input. It prints their resource usage and the time that they take to block an attacker.
-func TestCPUFootprintComparedWithRelease030(t *testing.T) {
+// TestCPUFootprint runs an agent with each kind of input on identical logs. It prints their resource usage and the time
+// that they take to block an attacker.
+func TestCPUFootprint(t *testing.T) {
 	if os.Getenv("MXSHIELD_FOOTPRINT") == "" {
 		t.Skip("needs an idle machine (sudo make footprint bench-housekeeping)")
 	}
 
-	old := requireRelease(t, release030)
-	inputs := []*footprintInput{startFileInput(t, old), startSyslogInput(t, old), startJournalInput(t, old)}
+	inputs := []*footprintInput{startFileInput(t), startSyslogInput(t), startJournalInput(t)}
 	time.Sleep(7 * time.Second) // let the startup work finish
 
 	usage := map[*footprintInput]string{}
@@ -56,10 +49,9 @@ func TestCPUFootprintComparedWithRelease030(t *testing.T) {
 		stop()
 	}
 
-	fmt.Printf("Each cell shows 0.3.0 / this checkout. CPU time is for %.0f seconds and includes child processes.\n\n",
-		usagePeriod.Seconds())
-	fmt.Println("| Input | Lines per second | CPU seconds | Ratio | µs per line | Wake-ups per second | Resident MB |")
-	fmt.Println("|---|---|---|---|---|---|---|")
+	fmt.Printf("CPU usage is measured for %.0f seconds and includes child processes.\n\n", usagePeriod.Seconds())
+	fmt.Println("| Input | Lines per second | CPU % | Wake-ups per second | Resident MB |")
+	fmt.Println("|---|---|---|---|---|")
 	for _, in := range inputs {
 		fmt.Print(usage[in])
 	}
@@ -73,13 +65,11 @@ func TestCPUFootprintComparedWithRelease030(t *testing.T) {
 	}
 }
 
-// measureUsage returns a table row for each input with the resources that its agents use during usagePeriod.
+// measureUsage returns a table row for each input with the resources that its agent uses during usagePeriod.
 func measureUsage(inputs []*footprintInput, rate int) (rows []string) {
-	read := func() (all [][2]processUsage) {
+	read := func() (all []processUsage) {
 		for _, in := range inputs {
-			old := readUsage(in.rigs[releaseBuild].agent.Process.Pid)
-			current := readUsage(in.rigs[currentBuild].agent.Process.Pid)
-			all = append(all, [2]processUsage{old, current})
+			all = append(all, readUsage(in.agent.Process.Pid))
 		}
 		return all
 	}
@@ -89,97 +79,66 @@ func measureUsage(inputs []*footprintInput, rate int) (rows []string) {
 	after := read()
 
 	for i, in := range inputs {
-		var cpu, wakeups [2]float64
-		var residentMB [2]int
-		for build := range in.rigs {
-			start, end := before[i][build], after[i][build]
-			cpu[build] = (end.cpu - start.cpu).Seconds()
-			wakeups[build] = float64(end.wakeups-start.wakeups) / usagePeriod.Seconds()
-			residentMB[build] = end.residentKB / 1024
-		}
-
-		microsPerLine := "-"
-		if lines := float64(rate) * usagePeriod.Seconds(); lines > 0 {
-			microsPerLine = fmt.Sprintf("%.0f / %.0f", cpu[releaseBuild]*1e6/lines, cpu[currentBuild]*1e6/lines)
-		}
-
-		row := fmt.Sprintf("| %s | %s | %.3f / %.3f | %.2f | %s | %.0f / %.0f | %d / %d |\n",
-			in.name, formatThousands(rate),
-			cpu[releaseBuild], cpu[currentBuild], cpu[currentBuild]/cpu[releaseBuild], microsPerLine,
-			wakeups[releaseBuild], wakeups[currentBuild],
-			residentMB[releaseBuild], residentMB[currentBuild])
-		rows = append(rows, row)
+		cpuPercent := 100 * (after[i].cpu - before[i].cpu).Seconds() / usagePeriod.Seconds()
+		wakeups := float64(after[i].wakeups-before[i].wakeups) / usagePeriod.Seconds()
+		rows = append(rows, fmt.Sprintf("| %s | %s | %.2f | %.0f | %d |\n",
+			in.inputName, formatThousands(rate), cpuPercent, wakeups, after[i].residentKB/1024))
 	}
 	return rows
 }
 
 // measureTimeToBlock logs spamtrap hits, each of which causes a block, and returns a table row for each input with the
-// time until its agents drop the attacker's packets.
+// time until its agent drops the attacker's packets.
 func measureTimeToBlock(t *testing.T, inputs []*footprintInput, rate int) []string {
 	rows := make([]string, len(inputs))
 	var all sync.WaitGroup
 	for i, in := range inputs {
 		all.Go(func() {
-			var ms [2][]float64
+			var ms []float64
 			for start := time.Now(); time.Since(start) < attackPhase; {
-				for build, delay := range timeToBlock(t, in, in.newAttacker()) {
-					ms[build] = append(ms[build], delay.Seconds()*1000)
-				}
+				ms = append(ms, timeToBlock(t, in, in.newAttacker()).Seconds()*1000)
 			}
-			rows[i] = formatDelayRow(in.name, rate, ms[releaseBuild], ms[currentBuild])
+			rows[i] = formatDelayRow(in.inputName, rate, ms)
 		})
 	}
 	all.Wait()
 	return rows
 }
 
-// formatDelayRow returns a table row with the first, median, 90th percentile and longest delay of both builds, in
-// milliseconds. It sorts the delays.
-func formatDelayRow(input string, rate int, old, current []float64) string {
-	n := len(old)
-	row := fmt.Sprintf("| %s | %s | %d | %.1f / %.1f |", input, formatThousands(rate), n, old[0], current[0])
-
-	slices.Sort(old)
-	slices.Sort(current)
-	median := n / 2
-	p90 := (n - 1) * 9 / 10
-	longest := n - 1
-	for _, rank := range []int{median, p90, longest} {
-		row += fmt.Sprintf(" %.1f / %.1f |", old[rank], current[rank])
-	}
-	return row + "\n"
+// formatDelayRow returns a table row with the first, median, 90th percentile and longest delay, in milliseconds.
+func formatDelayRow(input string, rate int, ms []float64) string {
+	n := len(ms)
+	sorted := slices.Sorted(slices.Values(ms))
+	return fmt.Sprintf("| %s | %s | %d | %.1f | %.1f | %.1f | %.1f |\n",
+		input, formatThousands(rate), n, ms[0], sorted[n/2], sorted[(n-1)*9/10], sorted[n-1])
 }
 
-// timeToBlock logs a spamtrap hit while the attacker sends a SYN every millisecond to each agent's host. It returns the
-// time from the log line to the first SYN of those that were dropped, or in.attackPeriod if none was.
-func timeToBlock(t *testing.T, in *footprintInput, attacker netip.Addr) (delays [2]time.Duration) {
+// timeToBlock logs a spamtrap hit while the attacker sends a SYN every millisecond. It returns the time from the log
+// line to the first SYN of those that were dropped, or in.attackPeriod if none was.
+func timeToBlock(t *testing.T, in *footprintInput, attacker netip.Addr) time.Duration {
 	ctx, cancel := context.WithCancel(t.Context())
-	var all sync.WaitGroup
-	var probes [2][]lab.Probe
-	for build, r := range in.rigs {
-		all.Go(func() {
-			var err error
-			probes[build], err = lab.ProbeUntil(ctx, r.topology.Net, attacker, mxAddr, time.Millisecond)
-			if err != nil {
-				t.Errorf("probe from %s: %v", attacker, err)
-			}
-		})
-	}
+	var prober sync.WaitGroup
+	var probes []lab.Probe
+	prober.Go(func() {
+		var err error
+		probes, err = lab.ProbeUntil(ctx, in.topology.Net, attacker, mxAddr, time.Millisecond)
+		if err != nil {
+			t.Errorf("probe from %s: %v", attacker, err)
+		}
+	})
 
 	time.Sleep(5*time.Millisecond + rand.N(20*time.Millisecond)) // avoid a fixed phase relative to the other lines
 	logged := time.Now()
-	in.write(rejection(attacker, footprintTrap))
+	in.writeMessage(rejection(attacker, footprintTrap))
 	time.Sleep(in.attackPeriod)
 	cancel()
-	all.Wait()
+	prober.Wait()
 
-	for build := range probes {
-		delays[build] = in.attackPeriod
-		if at := lab.DroppedSince(probes[build]); !at.IsZero() {
-			delays[build] = max(0, at.Sub(logged))
-		}
+	droppedAt := lab.DroppedSince(probes)
+	if droppedAt.IsZero() {
+		return in.attackPeriod
 	}
-	return delays
+	return max(0, droppedAt.Sub(logged))
 }
 
 // An attackLog generates the Postfix messages of a dictionary attack. Ten clients are active at a time, and each is
@@ -235,7 +194,7 @@ func (l *attackLog) writeAtRate(inputs []*footprintInput, rate int) (stop func()
 			time.Sleep(time.Until(next))
 			message := l.next()
 			for _, in := range inputs {
-				in.write(message)
+				in.writeMessage(message)
 			}
 		}
 	})

@@ -27,9 +27,9 @@ const (
 	probeInterval        = 100 * time.Millisecond
 )
 
-// TestHousekeepingWaitsComparedWithRelease030 measures the longest wait for a block, an unblock and a why command while
-// a large agent starts, copies its state file, and has a hung disk.
-func TestHousekeepingWaitsComparedWithRelease030(t *testing.T) {
+// TestHousekeepingWaits measures the longest wait for a block, an unblock and a why command while a large agent starts,
+// copies its state file, and has a hung disk.
+func TestHousekeepingWaits(t *testing.T) {
 	if os.Getenv("MXSHIELD_HOUSEKEEPING") == "" {
 		t.Skip("needs an idle machine (sudo make footprint bench-housekeeping)")
 	}
@@ -43,21 +43,13 @@ func TestHousekeepingWaitsComparedWithRelease030(t *testing.T) {
 		{"Disk hangs for " + diskHangDuration.String(), (*largeAgent).hangDisk},
 	}
 
-	rows := make([]string, len(situations))
-	builds := []struct{ name, dir string }{{"0.3.0", requireRelease(t, release030)}, {"this build", binDir}}
-	for _, build := range builds {
-		t.Run(build.name, func(t *testing.T) {
-			a := newLargeAgent(t, build.dir)
-			for i, s := range situations {
-				rows[i] += fmt.Sprintf("| %s | %s | %s |\n", s.name, build.name, a.longestWaits(s.run))
-			}
-			a.stop()
-		})
+	a := newLargeAgent(t)
+	table := "| Longest wait during | Block | `unblock` | `why` |\n|---|---|---|---|\n"
+	for _, s := range situations {
+		table += fmt.Sprintf("| %s | %s |\n", s.name, a.longestWaits(s.run))
 	}
-
-	fmt.Println("| Longest wait during | Version | Block | `unblock` | `why` |")
-	fmt.Println("|---|---|---|---|---|")
-	fmt.Println(strings.Join(rows, ""))
+	a.stop()
+	fmt.Println(table)
 }
 
 // A largeAgent has many sources, a large feed, and its state directory on a file system of its own.
@@ -71,7 +63,7 @@ type largeAgent struct {
 }
 
 // newLargeAgent fills the state directory and the pinned BPF maps, and stops the agent.
-func newLargeAgent(t *testing.T, programs string) *largeAgent {
+func newLargeAgent(t *testing.T) *largeAgent {
 	const diskSize = 2 << 30 // 2 GiB
 	a := &largeAgent{disk: newLoopDisk(t, diskSize)}
 	l, err := lab.New()
@@ -81,7 +73,6 @@ func newLargeAgent(t *testing.T, programs string) *largeAgent {
 	mustSucceed(t, err)
 
 	a.rig = newRigOnHost(t, top, 0, l.Dir(), "")
-	a.binDir = programs
 	a.api = control.NewClient(filepath.Join(a.dir, "sock"), waitTimeout)
 	a.writeConfig("logs: [{file: " + a.dir + "/mail.log}]\nown_domains: [example.org]\ntraps: [trap@example.org]\n")
 	a.moveStateTo(a.disk)

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -13,7 +12,6 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
-	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
@@ -257,58 +255,6 @@ func TestDNSWLRaisesThreshold(t *testing.T) {
 
 	offend("198.18.0.1", 20)
 	checkBlocked(t, agent, "on the DNSWL, above twice the threshold", "198.18.0.1", true)
-}
-
-// cpuTime returns the CPU time of this thread or of the whole process, depending on clock.
-func cpuTime(b *testing.B, clock int32) time.Duration {
-	var t unix.Timespec
-	if err := unix.ClockGettime(clock, &t); err != nil {
-		b.Fatal(err)
-	}
-	return time.Duration(t.Nano())
-}
-
-// BenchmarkTake measures the processing of log lines from 10,000 new or previously seen sources. The lines are either
-// connects, which are the cheapest, or whole sessions. Each case runs without DNSBLs and with three that never respond,
-// and the ratio metric compares their CPU time. Only the processing thread is measured, because it does not wait for
-// the query engine.
-func BenchmarkTake(b *testing.B) {
-	spent := func() time.Duration { return cpuTime(b, unix.CLOCK_THREAD_CPUTIME_ID) }
-	for _, tt := range []struct {
-		name           string
-		seen, sessions bool
-	}{
-		{name: "lines=connect/sources=new", sessions: connectsOnly},
-		{name: "lines=connect/sources=seen", sessions: connectsOnly, seen: true},
-		{name: "lines=session/sources=new", sessions: wholeSessions},
-	} {
-		b.Run(tt.name, func(b *testing.B) {
-			runtime.LockOSThread()
-			defer runtime.UnlockOSThread()
-
-			var took [2]time.Duration // without and with DNSBLs
-			lines := 0
-			for i := 0; b.Loop(); i++ {
-				batch := newSourcesBatch(10_000, i%100, tt.sessions)
-				lines += len(batch.Lines)
-				for k, r := range []dnslist.Resolver{nil, hangingResolver{make(chan struct{}, 1)}} {
-					agent := newAgentWithLists(b, r, "zen.spamhaus.org", "bl.spamcop.net", "psbl.surriel.com")
-					agent.Pipeline.Process(newSourcesBatch(10_000, 101, tt.sessions)) // warm up the agent's state
-					if tt.seen {
-						agent.Pipeline.Process(batch)
-					}
-
-					start := spent()
-					agent.Pipeline.Process(batch)
-					took[k] += spent() - start
-				}
-			}
-
-			b.ReportMetric(float64(took[1])/float64(took[0]), "ratio")
-			b.ReportMetric(float64(took[0].Nanoseconds())/float64(lines), "ns/line-without")
-			b.ReportMetric(float64(took[1].Nanoseconds())/float64(lines), "ns/line-with")
-		})
-	}
 }
 
 // TestStatusWarnsOfUnreachableResolver checks that the status shows a warning while no DNS server responds, and clears

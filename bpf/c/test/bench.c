@@ -1,22 +1,30 @@
 //go:build ignore
 
 /* SPDX-License-Identifier: GPL-2.0 OR BSD-2-Clause */
-/* This object combines the production program with the source address generator of bench.h. */
+/* This object combines the production program with the source address generators of the tests and benchmarks. */
 #include "shield.c"
-
-static __always_inline __u64 random_word(__u32 x)
-{
-	__u32 index = (__u64)(x * 0x9e3779b1U) * state.lines_v4 >> 32;
-	__u64 *word = bpf_map_lookup_elem(&bloom_v4, &index);
-
-	return word ? *(volatile __u64 *)word : 0;
-}
-
-#define BENCH_RANDOM_WORD(x) random_word(x)
 #include "bench.h"
 #include "listed_source.h"
 
-/* mxshield_listed is mxshield_bench with BENCH_TABLE, for the sources in bench_sources. */
+volatile const __u32 bench_v6;
+
+/* finish_packet applies admission checks, counting and sampling, as shield.c does. */
+static __always_inline int finish_packet(struct xdp_md *ctx, enum reason reason)
+{
+	enum reason drop_reason = 0;
+	__u64 drop_count;
+
+	if (needs_admission_check(reason))
+		drop_reason = check_admission(ctx, RELOAD_PTR(ctx->data), RELOAD_PTR(ctx->data_end));
+	if (drop_reason)
+		reason = drop_reason;
+	drop_count = count_packet(reason);
+	if (drop_count && should_sample(drop_count))
+		report_drop_xdp(ctx, reason);
+	return drop_count ? XDP_DROP : XDP_PASS;
+}
+
+/* mxshield_listed runs the production code on packets from the sources in bench_sources. */
 SEC("xdp")
 int mxshield_listed(struct xdp_md *ctx)
 {

@@ -52,12 +52,10 @@ const (
 	BenchVarBacklogAt         = "backlog_at"
 	BenchVarBenchHurt         = "bench_hurt"
 	BenchVarBenchInnocent     = "bench_innocent"
-	BenchVarBenchMiss         = "bench_miss"
 	BenchVarBenchMissed       = "bench_missed"
 	BenchVarBenchRun          = "bench_run"
 	BenchVarBenchSize         = "bench_size"
 	BenchVarBenchV6           = "bench_v6"
-	BenchVarBenchWhat         = "bench_what"
 	BenchVarClock             = "clock"
 	BenchVarExemptV4          = "exempt_v4"
 	BenchVarExemptV6          = "exempt_v6"
@@ -167,12 +165,10 @@ type BenchVariableSpecs struct {
 	BacklogAt         *ebpf.VariableSpec `ebpf:"backlog_at"`
 	BenchHurt         *ebpf.VariableSpec `ebpf:"bench_hurt"`
 	BenchInnocent     *ebpf.VariableSpec `ebpf:"bench_innocent"`
-	BenchMiss         *ebpf.VariableSpec `ebpf:"bench_miss"`
 	BenchMissed       *ebpf.VariableSpec `ebpf:"bench_missed"`
 	BenchRun          *ebpf.VariableSpec `ebpf:"bench_run"`
 	BenchSize         *ebpf.VariableSpec `ebpf:"bench_size"`
 	BenchV6           *ebpf.VariableSpec `ebpf:"bench_v6"`
-	BenchWhat         *ebpf.VariableSpec `ebpf:"bench_what"`
 	Clock             *ebpf.VariableSpec `ebpf:"clock"`
 	ExemptV4          *ebpf.VariableSpec `ebpf:"exempt_v4"`
 	ExemptV6          *ebpf.VariableSpec `ebpf:"exempt_v6"`
@@ -278,12 +274,10 @@ type BenchVariables struct {
 	BacklogAt         *ebpf.Variable `ebpf:"backlog_at"`
 	BenchHurt         *ebpf.Variable `ebpf:"bench_hurt"`
 	BenchInnocent     *ebpf.Variable `ebpf:"bench_innocent"`
-	BenchMiss         *ebpf.Variable `ebpf:"bench_miss"`
 	BenchMissed       *ebpf.Variable `ebpf:"bench_missed"`
 	BenchRun          *ebpf.Variable `ebpf:"bench_run"`
 	BenchSize         *ebpf.Variable `ebpf:"bench_size"`
 	BenchV6           *ebpf.Variable `ebpf:"bench_v6"`
-	BenchWhat         *ebpf.Variable `ebpf:"bench_what"`
 	Clock             *ebpf.Variable `ebpf:"clock"`
 	ExemptV4          *ebpf.Variable `ebpf:"exempt_v4"`
 	ExemptV6          *ebpf.Variable `ebpf:"exempt_v6"`

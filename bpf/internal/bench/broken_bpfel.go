@@ -50,12 +50,9 @@ const (
 	BrokenVarBacklogAt         = "backlog_at"
 	BrokenVarBenchHurt         = "bench_hurt"
 	BrokenVarBenchInnocent     = "bench_innocent"
-	BrokenVarBenchMiss         = "bench_miss"
 	BrokenVarBenchMissed       = "bench_missed"
 	BrokenVarBenchRun          = "bench_run"
 	BrokenVarBenchSize         = "bench_size"
-	BrokenVarBenchV6           = "bench_v6"
-	BrokenVarBenchWhat         = "bench_what"
 	BrokenVarClock             = "clock"
 	BrokenVarExemptV4          = "exempt_v4"
 	BrokenVarExemptV6          = "exempt_v6"
@@ -163,12 +160,9 @@ type BrokenVariableSpecs struct {
 	BacklogAt         *ebpf.VariableSpec `ebpf:"backlog_at"`
 	BenchHurt         *ebpf.VariableSpec `ebpf:"bench_hurt"`
 	BenchInnocent     *ebpf.VariableSpec `ebpf:"bench_innocent"`
-	BenchMiss         *ebpf.VariableSpec `ebpf:"bench_miss"`
 	BenchMissed       *ebpf.VariableSpec `ebpf:"bench_missed"`
 	BenchRun          *ebpf.VariableSpec `ebpf:"bench_run"`
 	BenchSize         *ebpf.VariableSpec `ebpf:"bench_size"`
-	BenchV6           *ebpf.VariableSpec `ebpf:"bench_v6"`
-	BenchWhat         *ebpf.VariableSpec `ebpf:"bench_what"`
 	Clock             *ebpf.VariableSpec `ebpf:"clock"`
 	ExemptV4          *ebpf.VariableSpec `ebpf:"exempt_v4"`
 	ExemptV6          *ebpf.VariableSpec `ebpf:"exempt_v6"`
@@ -272,12 +266,9 @@ type BrokenVariables struct {
 	BacklogAt         *ebpf.Variable `ebpf:"backlog_at"`
 	BenchHurt         *ebpf.Variable `ebpf:"bench_hurt"`
 	BenchInnocent     *ebpf.Variable `ebpf:"bench_innocent"`
-	BenchMiss         *ebpf.Variable `ebpf:"bench_miss"`
 	BenchMissed       *ebpf.Variable `ebpf:"bench_missed"`
 	BenchRun          *ebpf.Variable `ebpf:"bench_run"`
 	BenchSize         *ebpf.Variable `ebpf:"bench_size"`
-	BenchV6           *ebpf.Variable `ebpf:"bench_v6"`
-	BenchWhat         *ebpf.Variable `ebpf:"bench_what"`
 	Clock             *ebpf.Variable `ebpf:"clock"`
 	ExemptV4          *ebpf.Variable `ebpf:"exempt_v4"`
 	ExemptV6          *ebpf.Variable `ebpf:"exempt_v6"`

@@ -509,22 +509,6 @@ func TestRecoversFromClockJump(t *testing.T) {
 	h.wantReasons(t, "192.0.2.1", "mail accepted on 3 days, receives mail from local users")
 }
 
-// BenchmarkNote measures the cost of observing one accepted message with half a million senders in the table.
-func BenchmarkNote(b *testing.B) {
-	h := newHost()
-	list := make([]maillog.Event, 500_000)
-	for i := range list {
-		list[i] = maillog.Event{Kind: maillog.Delivered, Source: addrIn(10, i), Time: h.now}
-		h.Observe(&list[i], h.now)
-	}
-
-	b.ResetTimer()
-	const stride = 7919 // a prime, so that consecutive events are far apart in memory
-	for i := range b.N {
-		h.Observe(&list[i*stride%len(list)], h.now)
-	}
-}
-
 // TestFloodOfMessagesDoesNotEvictKnownSenders accepts mail from each of many /64s in one network.
 func TestFloodOfMessagesDoesNotEvictKnownSenders(t *testing.T) {
 	h := newHost()

@@ -5,11 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -203,29 +201,5 @@ func TestRateLimiter(t *testing.T) {
 		}
 
 		now = now.Add(24 * time.Hour)
-	}
-}
-
-// BenchmarkHolders searches this process, which has 500 sockets, for different numbers of listeners.
-func BenchmarkHolders(b *testing.B) {
-	for range 500 {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			b.Skip("skipped: ", err)
-		}
-		defer l.Close()
-	}
-	group := &processGroup{pids: slices.Repeat([]int{os.Getpid()}, 20)}
-
-	for _, n := range []int{1, 2000} {
-		listeners := make([]sessions.Listener, n)
-		for i := range listeners {
-			listeners[i].Inode = uint32(i)
-		}
-		b.Run(fmt.Sprint("listeners=", n), func(b *testing.B) {
-			for b.Loop() {
-				group.hasHolder(b.Context(), nil, listeners)
-			}
-		})
 	}
 }

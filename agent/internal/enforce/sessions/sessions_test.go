@@ -630,11 +630,3 @@ func FuzzParse(f *testing.F) {
 		}
 	})
 }
-
-// BenchmarkWalk measures a scan that finds no session to close, which is the cost of a block on a busy mail host.
-func BenchmarkWalk(b *testing.B) {
-	cl := newCloser(func(*Session) bool { return false })
-	for b.Loop() {
-		cl.scan(ports)
-	}
-}

@@ -70,11 +70,3 @@ func TestRateLimitNoticesAreCountedAndLogged(t *testing.T) {
 		t.Errorf("got the log\n%s\nwant a warning with dropped=600", logged)
 	}
 }
-
-func BenchmarkSuppressed(b *testing.B) {
-	line := []byte("2026-01-31T12:00:00.012345+00:00 mx1 postfix/smtpd[621]: line 12345")
-	b.ReportAllocs()
-	for b.Loop() {
-		parseSuppressionNotice(line)
-	}
-}

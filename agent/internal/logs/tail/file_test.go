@@ -2,7 +2,6 @@ package tail
 
 import (
 	"bytes"
-	"context"
 	"fmt"
 	"io"
 	"log/slog"
@@ -1073,27 +1072,6 @@ func checkCrashes(t *testing.T, mode string, seed uint64) {
 }
 
 func testLog(w io.Writer) *slog.Logger { return slog.New(slog.NewTextHandler(w, nil)) }
-
-func BenchmarkFile(b *testing.B) {
-	path := filepath.Join(b.TempDir(), "mail.log")
-	const lines = 200000
-	text := logtest.JoinLines(logtest.NumberedLines(0, lines))
-	logtest.AppendTo(b, path, text)
-	b.SetBytes(int64(len(text)))
-
-	for b.Loop() {
-		ctx, cancel := context.WithCancel(context.Background())
-		out := make(chan stream.Batch)
-		done := make(chan error, 1)
-		go func() { done <- newFastFile(path).Run(ctx, nil, out) }()
-		for n := 0; n < lines; {
-			n += len((<-out).Lines)
-		}
-		cancel()
-		<-done
-	}
-	b.ReportMetric(lines*float64(b.N)/b.Elapsed().Seconds(), "lines/s")
-}
 
 // TestFileDecodesCRIFormat checks a Kubernetes container log that is configured as a plain file. In its records, P
 // marks a fragment of a line, and F a whole line or its last part.

@@ -72,21 +72,3 @@ func FuzzRead(f *testing.F) {
 		}
 	})
 }
-
-// BenchmarkLongest parses worst-case texts of the maximum size that the agent accepts.
-func BenchmarkLongest(b *testing.B) {
-	for _, part := range []string{
-		"a.",
-		"host a.example[",
-		"550 ",
-		"Dec 23 10:00:00 mx1 postfix/smtpd[1]: x\n",
-		"a@b.example ",
-	} {
-		text := strings.Repeat(part, 256<<10/len(part))
-		b.Run(part[:2], func(b *testing.B) {
-			for b.Loop() {
-				ParseQuestion(text)
-			}
-		})
-	}
-}

@@ -429,18 +429,3 @@ func TestHealthzReflectsAgentHealth(t *testing.T) {
 		}
 	}
 }
-
-// BenchmarkScrape measures the time and the memory of one scrape, without the network.
-func BenchmarkScrape(b *testing.B) {
-	reg := prometheus.NewRegistry()
-	if err := reg.Register(collector(fullStatus)); err != nil {
-		b.Fatal(err)
-	}
-
-	b.ReportAllocs()
-	for b.Loop() {
-		if _, err := reg.Gather(); err != nil {
-			b.Fatal(err)
-		}
-	}
-}

@@ -1,7 +1,6 @@
 package format
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 )
@@ -122,29 +121,6 @@ func TestHintLeadsToWorkingPattern(t *testing.T) {
 		patterns := Patterns(mustRead(t, "x", "auth_failure gw: "+tt.working).patterns)
 		if !patterns.Match([]byte(tt.line), &m) || string(m.IP) != "192.0.2.1" {
 			t.Errorf("%s: the corrected pattern finds the address %q, want 192.0.2.1", tt.program, m.IP)
-		}
-	}
-}
-
-// BenchmarkMatchWorstCase shows that matching is linear: the throughput is the same for each length.
-func BenchmarkMatchWorstCase(b *testing.B) {
-	const text = `auth_failure gw: {ip} {login} failed {text}
-auth_failure gw: {ip} "{login}" {session}`
-	f, errs := Read("x", text, testKinds)
-	if len(errs) > 0 {
-		b.Fatal(errs[0].Text)
-	}
-
-	for _, fill := range []string{"\t", " faile", `\"a`, "[1", "#033[m", "\u00a0"} {
-		for _, n := range []int{1 << 10, 8 << 10, 64 << 10} {
-			b.Run(fmt.Sprintf("%+q/%d", fill, n), func(b *testing.B) {
-				line := []byte(`192.0.2.1 "` + strings.Repeat(fill, n/len(fill)))
-				var m Match
-				b.SetBytes(int64(len(line)))
-				for b.Loop() {
-					Patterns(f.patterns).Match(line, &m)
-				}
-			})
 		}
 	}
 }

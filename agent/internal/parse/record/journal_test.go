@@ -163,17 +163,3 @@ func FuzzJournalRecord(f *testing.F) {
 		}
 	})
 }
-
-func BenchmarkParseJournal(b *testing.B) {
-	const message = "NOQUEUE: reject: RCPT from unknown[198.18.0.1]: 550 5.1.1 <x@example.org>: " +
-		"Recipient address rejected: User unknown in local recipient table"
-	line := []byte(journalJSON("MESSAGE", message))
-
-	b.SetBytes(int64(len(line)))
-	b.ReportAllocs()
-	for b.Loop() {
-		if _, ok := ParseJournal(line); !ok {
-			b.Fatal("ParseJournal rejects the record, want it parsed")
-		}
-	}
-}

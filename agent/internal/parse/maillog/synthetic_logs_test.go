@@ -2,10 +2,7 @@ package maillog
 
 import (
 	"fmt"
-	"testing"
 	"time"
-
-	"github.com/mxshield/mxshield/agent/internal/parse/format"
 )
 
 // The synthetic logs in this file derive addresses, names and IDs from the number of a step. Remainders such as i%97
@@ -142,31 +139,6 @@ func dovecotLog(n int) [][]byte {
 	})
 }
 
-func sendmailLog(n int) [][]byte {
-	return generateLog(n, 10, func(i int, ip string, add addFunc) {
-		id := fmt.Sprintf("622A1ab%07d", i)
-		switch i % 3 {
-		case 0:
-			add("sm-mta[77]", "%s: from=<user%d@example.net>, size=%d, class=0, nrcpts=1, "+
-				"msgid=<%d@example.net>, proto=ESMTPS, daemon=MTA, relay=mail.example.net [%s]", id, i, i, i, ip)
-			add("sm-mta[77]", "%s: to=<user%d@example.org>, delay=00:00:01, xdelay=00:00:00, mailer=local, "+
-				"pri=30000, dsn=2.0.0, stat=Sent", id, i)
-		case 1:
-			for r := range 3 {
-				add("sm-mta[77]", "%s: <name%d@example.org>... User unknown", id, r)
-			}
-			add("sm-mta[77]", "%s: from=<user%d@example.net>, size=0, class=0, nrcpts=0, proto=ESMTP, "+
-				"daemon=MTA, relay=[%s]", id, i, ip)
-			add("sm-mta[77]", "%s: lost input channel from [%s] to MTA after rcpt", id, ip)
-		case 2:
-			add("sm-mta[77]", "%s: ruleset=check_rcpt, arg1=<r%d@example.net>, relay=h.example.net [%s], "+
-				"reject=550 5.7.1 <r%d@example.net>... Relaying denied", id, i, ip, i)
-			add("sm-mta[77]", "%s: AUTH failure (LOGIN): authentication failure (-13) SASL(-13): "+
-				"authentication failure: checkpass failed, user=user%d, relay=h.example.net [%s]", id, i, ip)
-		}
-	})
-}
-
 func opensmtpdLog(n int) [][]byte {
 	return generateLog(n, 10, func(i int, ip string, add addFunc) {
 		add("smtpd[77]", "%016x smtp connected address=%s host=mail%d.example.net", i, ip, i%9)
@@ -187,82 +159,4 @@ func opensmtpdLog(n int) [][]byte {
 		}
 		add("smtpd[77]", "%016x smtp disconnected reason=quit", i)
 	})
-}
-
-func courierLog(n int) [][]byte {
-	return generateLog(n, 10, func(i int, ip string, add addFunc) {
-		add("courieresmtpd", "started,ip=[::ffff:%s]", ip)
-		switch i % 3 {
-		case 0:
-			add("courierd", "newmsg,id=%014d.4A38FBE5.000045F9: dns; "+
-				"mail%d.example.net (mail%d.example.net [::ffff:%s])", i, i%9, i%9, ip)
-			add("courierd", "started,id=%014d.4A38FBE5.000045F9,from=<user%d@example.net>,module=local,host=user!!1000,addr=<user>", i, i)
-		case 1:
-			add("courieresmtpd", "error,relay=::ffff:%s,from=<user%d@example.net>,to=<name%d@example.org>: "+
-				"550 User unknown.", ip, i, i)
-		case 2:
-			add("imapd-ssl", "LOGIN FAILED, user=user%d@example.org, ip=[::ffff:%s], port=[4711]", i, ip)
-		}
-	})
-}
-
-// gatewayLog returns n lines in gatewayFormat.
-func gatewayLog(n int) (log [][]byte) {
-	for i := range n {
-		form := "2026-03-02 10:%02d:%02d refused 198.18.%d.%d: no such user user%d@example.org"
-		if i%2 == 0 {
-			form = "2026-03-02 10:%02d:%02d login failed for user%[5]d@example.org from 198.18.%[3]d.%[4]d"
-		}
-		log = append(log, fmt.Appendf(nil, form, i/60%60, i%60, i%97, i%251, i))
-	}
-	return log
-}
-
-func BenchmarkParse(b *testing.B) {
-	benchmarks := []struct {
-		name    string
-		log     func(int) [][]byte
-		file    string
-		formats *format.Set
-	}{
-		{"postfix", postfixLog, "mail.log", nil},
-		{"postfix-with-formats", postfixLog, "mail.log", allFormats(b)},
-		{"exim", eximLog, "mail.log", nil},
-		{"dovecot", dovecotLog, "mail.log", nil},
-		{"sendmail", sendmailLog, "mail.log", nil},
-		{"opensmtpd", opensmtpdLog, "mail.log", nil},
-		{"courier", courierLog, "mail.log", nil},
-		{"format", gatewayLog, "gateway.log", allFormats(b)},
-	}
-	for _, bm := range benchmarks {
-		b.Run("mta="+bm.name, func(b *testing.B) {
-			p := New(Options{Formats: bm.formats})
-			p.SwitchLog("file:/var/log/"+bm.file, Auto)
-			benchmarkLog(b, p, bm.log(20000))
-		})
-	}
-}
-
-// benchmarkLog measures the time that p takes for a line of log.
-func benchmarkLog(b *testing.B, p *Parser, log [][]byte) {
-	// The first pass also allocates the parser's tables.
-	var e Event
-	size, events := 0, 0
-	for _, line := range log {
-		size += len(line)
-		if p.Parse(line, corpusRef, &e) {
-			events++
-		}
-	}
-	if events < len(log)/3 {
-		b.Fatalf("%d lines yield %d events, want at least a third as many", len(log), events)
-	}
-
-	b.SetBytes(int64(size / len(log)))
-	b.ReportAllocs()
-	b.ResetTimer()
-	for i := range b.N {
-		p.Parse(log[i%len(log)], corpusRef, &e)
-	}
-	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "lines/s")
 }
