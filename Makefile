@@ -116,7 +116,7 @@ kernels: go ## run the kernel tests on Linux 5.10 to 7 and on arm64 in QEMU (nee
 
 bench: go ## run the Go benchmarks and the comparison with fail2ban (needs root; also saved in bin/bench.md)
 	@mkdir -p bin
-	"$(GO)" test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) -timeout 1800s -p 1 ./agent/block ./bpf ./gossip/replica | tee bin/bench.md
+	"$(GO)" test -run '^$$' -bench . -benchmem -benchtime $(BENCHTIME) -timeout 1800s -p 1 ./bpf ./gossip/replica | tee bin/bench.md
 	$(call restore_owner,bin)
 	"$(GO)" run ./scripts/bench/fail2ban
 
