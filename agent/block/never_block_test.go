@@ -240,3 +240,12 @@ func TestNeverBlockLookupFindsWidestCoveringRule(t *testing.T) {
 		}
 	}
 }
+
+func TestCheckExemptionReportsAllowlistEntry(t *testing.T) {
+	tab, _ := newTable(t)
+	mustApply(t, tab, manualAllow("198.51.100.0/24", t0.Add(time.Hour)), t0)
+
+	client := mustPrefix("198.51.100.7")
+	_ = wantErrorAs[*NeverError](t, "CheckExemption", tab.CheckExemption(client, t0))
+	wantError(t, "CheckExemption after the entry has expired", tab.CheckExemption(client, t0.Add(2*time.Hour)), nil)
+}

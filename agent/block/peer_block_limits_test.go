@@ -145,3 +145,33 @@ func TestPeerBlockLimitAppliesToReinstatedBlocks(t *testing.T) {
 	tab.Suspend("mx3", true, now)
 	wantEqual(t, "enforced remaining blocks", countEnforced(sink, now), burst-shortened)
 }
+
+func TestBudgetAdmitsSlowPeersBlocksAtOnce(t *testing.T) {
+	tab, _ := newTableWithBudget()
+	mx2 := &fakePeer{name: "mx2"}
+
+	// One block every seven seconds stays below the rate, so none waits for a call of Expire.
+	for i := range 20 {
+		now := t0.Add(time.Duration(i) * 7 * time.Second)
+		mustMerge(t, tab, mx2.create(hostBlock(i, now), now), now)
+		wantDecidedScope(t, tab, hostAddr(i), now, ScopeMX)
+	}
+}
+
+func TestUnblockReportsNoBlockOfSuspendedPeer(t *testing.T) {
+	tab, _ := newTableWithBudget()
+	mx2 := &fakePeer{name: "mx2"}
+	mustMerge(t, tab, mx2.create(hostBlock(1, t0), t0), t0)
+	tab.Suspend("mx2", true, t0)
+
+	now := t0.Add(time.Minute)
+	result := mustApply(t, tab, manualUnblock("198.51.0.0/24", now), now)
+	wantEqual(t, "cancelled blocks", result.CancelledTotal, 0)
+}
+
+func TestBudgetIsRecomputedAfterClockIsSetBack(t *testing.T) {
+	const due = 1_800_000_000
+	b := budgetState{stale: true, nextRecompute: due}
+	wantEqual(t, "needsRecompute a second early", b.needsRecompute(due-1), false)
+	wantEqual(t, "needsRecompute an hour early", b.needsRecompute(due-3600), true)
+}

@@ -245,3 +245,36 @@ func TestIgnoredBlocksOfPeersDoNotPreventTrials(t *testing.T) {
 		})
 	}
 }
+
+func TestListingIsNoRelapse(t *testing.T) {
+	f := newTrialFixture(t, noHistory, maillog.UnknownRecipient)
+	f.connect(client, 1)
+	f.logEvent(maillog.Delivered, client)
+	f.wantNotBlocked(client)
+
+	// The lifted block would have ended within a day. That does not shorten the block for a listing.
+	f.wait(2 * day)
+	fresh := newFixture(t)
+	fresh.confirmListing(client)
+	want := fresh.opts.Table.Decide(singleAddress(addr(client)), fresh.now).Until.Sub(fresh.now)
+
+	f.confirmListing(client)
+	f.wantBlockLeft(client, want)
+}
+
+func TestOldLinesCauseNoQueries(t *testing.T) {
+	f := newFixture(t)
+	for _, tt := range []struct {
+		loggedAt time.Time
+		want     bool
+	}{
+		{f.now, true},
+		{time.Time{}, true}, // a line without a timestamp
+		{f.now.Add(-30 * day), false},
+	} {
+		out := f.step(Event{&maillog.Event{Kind: maillog.UnknownRecipient, Source: addr(client), Time: tt.loggedAt, Count: 1}})
+		if out.QueryLists != tt.want {
+			t.Errorf("QueryLists for a line of %v = %t, want %t", tt.loggedAt, out.QueryLists, tt.want)
+		}
+	}
+}

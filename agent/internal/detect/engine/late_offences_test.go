@@ -60,3 +60,26 @@ func TestLateUnblockLiftsBlockForEarlierOffences(t *testing.T) {
 		})
 	}
 }
+
+// The node that made a block has seen the offences, and only it can tell whether they preceded the unblock.
+func TestLateUnblockLeavesPeersBlock(t *testing.T) {
+	f := newFixture(t)
+	f.logEvent(maillog.UnknownRecipient, client)
+	f.wait(2 * time.Minute)
+	f.mergePeerBlock(block.Dictionary, 0)
+
+	at := f.now.Add(-time.Minute)
+	f.step(PeerEntries{{Prefix: prefix(client + "/32"), Kind: block.Clear, Since: at, Until: at}})
+	f.wantBlocked(client)
+}
+
+func TestLateUnblockOfOneAddressLeavesBlockOfItsNetwork(t *testing.T) {
+	const attacker = "2001:db8::bad"
+	f := newFixture(t)
+	f.repeatUntilBlocked(maillog.UnknownRecipient, attacker)
+	f.wait(2 * time.Minute)
+
+	at := f.now.Add(-time.Minute)
+	f.step(PeerEntries{{Prefix: prefix("2001:db8::25/128"), Kind: block.Clear, Since: at, Until: at}})
+	f.wantBlocked(attacker)
+}

@@ -1,7 +1,9 @@
 package engine
 
 import (
+	"fmt"
 	"testing"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
@@ -65,15 +67,10 @@ func TestForeignRecipientIsSharedWithoutRelayWeight(t *testing.T) {
 	}
 }
 
-// newPeerTrialFixture returns a node on which a trial for a peer's block is running, and a message has been accepted.
-func newPeerTrialFixture(t *testing.T, cause block.Cause, list uint16) *fixture {
-	f := newFixture(t)
-	f.opts.Table.SetRejectingLists([]uint16{list}, f.now)
-	epoch := uint64(1)
-	if list != 0 {
-		epoch = block.ListEpoch(epoch)
-	}
-	_, err := f.opts.Table.Merge(block.Entry{
+// mergePeerBlock adds a block of the client that mx2 has made, without telling the engine.
+func (f *fixture) mergePeerBlock(cause block.Cause, list uint16) block.Entry {
+	f.t.Helper()
+	entry := block.Entry{
 		Origin: "mx2",
 		Prefix: prefix(client + "/32"),
 		Kind:   block.Block,
@@ -82,11 +79,24 @@ func newPeerTrialFixture(t *testing.T, cause block.Cause, list uint16) *fixture 
 		Since:  f.now,
 		Until:  f.now.Add(3 * day),
 		Stamp:  block.StampAt(f.now),
-		Epoch:  epoch,
+		Epoch:  1,
 		Seq:    1,
 		List:   list,
-	}, f.now)
+	}
+	if list != 0 {
+		entry.Epoch = block.ListEpoch(entry.Epoch)
+	}
+
+	_, err := f.opts.Table.Merge(entry, f.now)
 	f.must(err)
+	return entry
+}
+
+// newPeerTrialFixture returns a node on which a trial for a peer's block is running, and a message has been accepted.
+func newPeerTrialFixture(t *testing.T, cause block.Cause, list uint16) *fixture {
+	f := newFixture(t)
+	f.opts.Table.SetRejectingLists([]uint16{list}, f.now)
+	f.mergePeerBlock(cause, list)
 
 	f.wait(block.DNSBLTrialInterval)
 	f.wantConnectionsAdmitted(client, 2)
@@ -141,4 +151,56 @@ func TestBouncesFailTrialForPeersBlock(t *testing.T) {
 func TestAnyMessagePassesTrialForPeersDNSBLBlock(t *testing.T) {
 	const list = 5
 	newPeerTrialFixture(t, block.DNSBL, list).wantNotBlocked(client)
+}
+
+func TestScoreOfClientBehindNAT64IsNotShared(t *testing.T) {
+	f := newFixture(t)
+	for client, want := range map[string]bool{"198.51.100.7": true, "2001:db8::1": true, "64:ff9b::198.51.100.7": false} {
+		if got := f.SharesScoreOf(addr(client)); got != want {
+			t.Errorf("SharesScoreOf(%s) = %t, want %t", client, got, want)
+		}
+	}
+}
+
+func TestBruteForceIsBlockedWithoutWaitForPeers(t *testing.T) {
+	f := newFixture(t)
+	f.step(PeersAlive(true))
+	f.repeatUntilBlocked(maillog.AuthFailure, client) // the clock stands still, so a wait would not end
+}
+
+func TestPeerBlockForOneGuessIsNotPassedOnIfUsersLogInNearby(t *testing.T) {
+	for neighbor, want := range map[string]int{"198.18.0.2": 0, "203.0.113.7": 1} {
+		f := newFixture(t)
+		f.step(Event{&maillog.Event{Kind: maillog.AuthSuccess, Source: addr(neighbor), Login: []byte("anna"), Count: 1}})
+
+		out := f.step(PeerEntries{{
+			Origin: "mx2",
+			Prefix: prefix(client + "/32"),
+			Kind:   block.Block,
+			Cause:  block.AuthBrute,
+			Since:  f.now,
+			Until:  f.now.Add(time.Hour),
+		}})
+		if got := len(out.PeerBlocks); got != want {
+			t.Errorf("with a user at %s, %d blocks are passed on, want %d", neighbor, got, want)
+		}
+	}
+}
+
+// In an IPv6 network with a legitimate sender, only the guesser's own address may be blocked.
+func TestDistributedAttackBlocksGuesserInSharedIPv6Network(t *testing.T) {
+	const sender, guesser = "2001:db8:2::25", "2001:db8:2::bad"
+	f := newFixture(t)
+	logLogin := func(kind maillog.Kind, from string) {
+		f.step(Event{&maillog.Event{Kind: kind, Source: addr(from), Login: []byte("anna"), User: ownName, Count: 1}})
+	}
+	logLogin(maillog.AuthSuccess, "203.0.113.7")
+	f.logEvent(maillog.Delivered, sender)
+	for i := range 200 {
+		logLogin(maillog.AuthFailure, fmt.Sprintf("198.19.%d.1", i))
+	}
+
+	logLogin(maillog.AuthFailure, guesser)
+	f.wantBlocked(guesser)
+	f.wantNotBlocked(sender)
 }

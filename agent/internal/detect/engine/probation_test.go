@@ -136,6 +136,11 @@ func TestStalledClientNeedsServerName(t *testing.T) {
 	if out.Trials.Offers[0].Count == 0 {
 		t.Error("a stalled client with a mail server's name is offered no connection, want a trial")
 	}
+
+	f.step(Attempt{Connection: smtpConnection(client, 1), HasServerName: true, IsOpen: true})
+	if !f.IsTrialDue(addr(client), f.now) {
+		t.Error("IsTrialDue during the trial = false, want true")
+	}
 }
 
 // newTrialFixture returns a fixture whose client is blocked for an offence, and whose first trial is due. Unless past
@@ -589,6 +594,19 @@ func TestBlockOfClientWithLoginsMayBeLegitimate(t *testing.T) {
 
 		if got := out.Decisions[0].MayBeLegitimate; got != hasLogin {
 			t.Errorf("earlier login %t: MayBeLegitimate = %t, want %t", hasLogin, got, hasLogin)
+		}
+	}
+}
+
+func TestBlockOfOtherPortsDoesNotPreventLoginTrial(t *testing.T) {
+	f := newTrialFixture(t, noHistory, maillog.AuthFailure)
+	f.addBlock(block.Entry{Prefix: prefix("198.18.0.0/24"), Cause: block.Trap})
+
+	for service, wantTrial := range map[maillog.Service]bool{maillog.ServiceMX: false, maillog.ServiceSubmission: true} {
+		attempt := Attempt{Connection: smtpConnection(client, f.nextPort())}
+		attempt.Service = service
+		if got := f.step(attempt).Trials.Offers[0].Count > 0; got != wantTrial {
+			t.Errorf("a trial is offered for the service %v: %t, want %t", service, got, wantTrial)
 		}
 	}
 }

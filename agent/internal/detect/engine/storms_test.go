@@ -91,3 +91,21 @@ func TestStormBlockCountsItsSessionsAsEvents(t *testing.T) {
 		t.Errorf("the block is %+v, want one with %d events", by, stormLimit)
 	}
 }
+
+// A queue that hits a rate limit a few times a minute is no storm, unless it also holds all its connections.
+func TestLimitHitsAreStormOnlyWithHeldConnections(t *testing.T) {
+	for _, holdsConnections := range []bool{false, true} {
+		f := newFixture(t)
+		for range 70 {
+			f.wait(time.Minute)
+			f.step(Event{&maillog.Event{
+				Kind:             maillog.RateLimit,
+				Source:           addr(client),
+				Time:             f.now,
+				Count:            5,
+				HoldsConnections: holdsConnections,
+			}})
+		}
+		f.wantBlockedIf(client, holdsConnections)
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -322,4 +323,61 @@ func TestStatusNamesTheClientsOfAFullServer(t *testing.T) {
 			t.Errorf("the warnings are %q, want none", warnings)
 		}
 	})
+}
+
+func TestStatusForgetsFullServerThatHasRoomAgain(t *testing.T) {
+	list := slices.Repeat([]*session{{source: netip.MustParsePrefix("198.18.0.1/32")}}, 20)
+	ctl := &controller{}
+	now := time.Unix(1e9, 0)
+	for _, isFull := range []bool{true, false} {
+		for range 6 {
+			now = now.Add(time.Second)
+			ctl.trackFullServer(now, Sample{Full: isFull}, list)
+		}
+
+		warnings := map[string]string{}
+		ctl.addStatus(&control.Status{}, warnings)
+		if hasWarning := len(warnings) > 0; hasWarning != isFull {
+			t.Errorf("after six seconds with Full = %t, the warnings are %q, want one only while it is full", isFull, warnings)
+		}
+	}
+}
+
+func TestAnyTemporaryRejectionIsDeferral(t *testing.T) {
+	client := netip.MustParseAddr("198.18.0.1")
+	for _, isTemporary := range []bool{false, true} {
+		var d debts
+		d.observe(&maillog.Event{Kind: maillog.UnknownRecipient, Source: client, Temporary: isTemporary}, time.Unix(1e9, 0))
+		if got := !d.of(sourceOf(client)).deferredAt.IsZero(); got != isTemporary {
+			t.Errorf("a rejection with Temporary = %t counts as a deferral: %t, want %[1]t", isTemporary, got)
+		}
+	}
+}
+
+func TestFullTableOfDebtsKeepsRecentPayments(t *testing.T) {
+	var d debts
+	now := time.Unix(1e9, 0)
+	sender := netip.MustParseAddr("192.0.2.1")
+	d.observe(&maillog.Event{Kind: maillog.Delivered, Source: sender}, now)
+
+	bot := netip.MustParseAddr("10.0.0.0")
+	for range maxAccounts {
+		bot = bot.Next()
+		d.update(sourceOf(bot), now, func(a *account) { a.debt = time.Second })
+	}
+
+	if len(d.accounts) > maxAccounts {
+		t.Errorf("the table has %d accounts, want at most %d", len(d.accounts), maxAccounts)
+	}
+	if d.of(sourceOf(sender)).paidAt.IsZero() {
+		t.Error("the sender's payment is forgotten, want it kept")
+	}
+
+	for range maxAccounts {
+		bot = bot.Next()
+		d.update(sourceOf(bot), now, func(a *account) { a.paidAt = now })
+	}
+	if len(d.accounts) > maxAccounts {
+		t.Errorf("the table has %d accounts that have all paid, want at most %d", len(d.accounts), maxAccounts)
+	}
 }

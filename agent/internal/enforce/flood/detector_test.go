@@ -126,3 +126,38 @@ func TestBusyServerIsNotFlooded(t *testing.T) {
 		}
 	}
 }
+
+func TestServerWithoutQueueOrRoomAdmitsNobody(t *testing.T) {
+	d := Detector{ProcessLimit: 20, RejectsExcess: true, state: State{Capacity: 20}}
+	sample := Sample{Accepted: 20, UnknownClientSessions: 20}
+	if got := d.admissionLimit(bpf.PriorityNormal, fullShare, sample); got != (bpf.AdmissionLimit{}) {
+		t.Errorf("the limit is %+v, want the zero value", got)
+	}
+}
+
+// While clients are still turned away, it is unknown whether the bots have left.
+func TestFloodLastsUntilAllClientsAreAdmitted(t *testing.T) {
+	d := Detector{ProcessLimit: 20, RejectsExcess: true}
+	now := time.Unix(1e9, 0)
+	observe := func(sample Sample, period time.Duration) (isActive bool) {
+		for end := now.Add(period); now.Before(end); now = now.Add(FloodInterval) {
+			state := d.Observe(now, sample)
+			isActive = state.Active()
+		}
+		return isActive
+	}
+
+	flooded := Sample{Accepted: 20, UnknownClientSessions: 20, Full: true}
+	flooded.Held[bpf.PriorityNormal] = 20
+	observe(flooded, 10*time.Second)
+
+	// The unknown clients fill their quota exactly, so their share does not rise.
+	atQuota := Sample{Accepted: 15, UnknownClientSessions: 15}
+	atQuota.Held[bpf.PriorityNormal] = 15
+	if !observe(atQuota, 2*floodEndDelay) {
+		t.Error("the flood has ended while the share is low, want it to last")
+	}
+	if observe(Sample{}, 4*floodEndDelay) {
+		t.Error("the flood lasts on an idle server, want it to end")
+	}
+}
