@@ -331,9 +331,3 @@ func TestMeasureMemoryPerEntry(t *testing.T) {
 	runtime.KeepAlive(plain)
 	runtime.KeepAlive(numbered)
 }
-
-// kernelStub is a Sink that accepts everything.
-type kernelStub struct{}
-
-func (kernelStub) Set(netip.Prefix, uint8, time.Time) error { return nil }
-func (kernelStub) Remove(netip.Prefix) error                { return nil }
