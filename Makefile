@@ -4,7 +4,8 @@
 GO := $(or $(shell command -v go 2>/dev/null),$(firstword $(wildcard /usr/local/go/bin/go /usr/lib/go/bin/go /snap/bin/go $(if $(SUDO_USER),$(shell getent passwd '$(SUDO_USER)' | cut -d: -f6)/go/bin/go $(shell getent passwd '$(SUDO_USER)' | cut -d: -f6)/sdk/go*/bin/go))))
 export GO
 # The linters and tests use the settings of the shipped programs, so that each package is compiled only once.
-export GOFLAGS := -buildvcs=false -trimpath $(GOFLAGS)
+# The linker would discard the debug information, which takes a sixth of the compiler's time.
+export GOFLAGS := -buildvcs=false -trimpath -gcflags=all=-dwarf=false $(GOFLAGS)
 export CGO_ENABLED := 0
 
 PREFIX ?= /usr/local
