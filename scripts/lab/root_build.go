@@ -226,11 +226,13 @@ func (b *rootBuilder) writeAptConf(ctx context.Context) error {
 		return fmt.Errorf("apt-config dump: %w", err)
 	}
 
+	// Builds share srcpkgcache, the parsed package lists, which takes seconds to make.
 	conf := fmt.Sprintf(`%[2]s
 Dir::State "%[1]s/state";
 Dir::State::lists "%[4]s";
 Dir::State::status "%[1]s/status";
 Dir::Cache "%[1]s/cache";
+Dir::Cache::srcpkgcache "%[4]s.bin";
 Dir::Log "%[1]s/log";
 Dir::Etc::SourceList "/dev/null";
 Dir::Etc::SourceParts "%[1]s/sources";
