@@ -1,4 +1,4 @@
-package allowlist_test
+package integration_test
 
 import (
 	"net/netip"

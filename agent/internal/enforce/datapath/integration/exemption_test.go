@@ -1,4 +1,4 @@
-package datapath_test
+package integration_test
 
 import (
 	"fmt"

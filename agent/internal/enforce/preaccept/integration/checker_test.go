@@ -1,4 +1,4 @@
-package preaccept_test
+package integration_test
 
 import (
 	"context"

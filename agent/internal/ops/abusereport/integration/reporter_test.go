@@ -1,4 +1,4 @@
-package abusereport_test
+package integration_test
 
 import (
 	"encoding/json"

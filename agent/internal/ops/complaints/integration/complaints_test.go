@@ -1,4 +1,4 @@
-package complaints_test
+package integration_test
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package export_test
+package integration_test
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package feeds_test
+package integration_test
 
 import (
 	"testing"

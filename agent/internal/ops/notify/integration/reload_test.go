@@ -1,4 +1,4 @@
-package notify_test
+package integration_test
 
 import (
 	"net"

@@ -1,4 +1,4 @@
-package reputation_test
+package integration_test
 
 import (
 	"context"

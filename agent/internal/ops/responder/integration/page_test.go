@@ -1,4 +1,4 @@
-package responder_test
+package integration_test
 
 import (
 	"errors"
