@@ -43,7 +43,7 @@ ldflags = -ldflags '-s -w -buildid= -X github.com/mxshield/mxshield/agent/contro
 BIN ?= bin
 
 build: go ## build bin/mxshield-agent and bin/mxshieldctl
-	@echo 'Building the agent and mxshieldctl. The first time, Go downloads and compiles their libraries, which takes a minute or two.'
+	@echo 'Building the agent and mxshieldctl. The first time, Go downloads and compiles their libraries, which takes about two minutes.'
 	"$(GO)" build $(ldflags) -o $(BIN)/ ./agent/mxshield-agent ./ctl/mxshieldctl
 	$(call restore_owner,bin)
 
@@ -64,7 +64,7 @@ check: go ## run the checks that do not need root: formatting, vet, imports and 
 	scripts/lint.sh quick
 	"$(GO)" test -short -timeout 300s -exec '$(CURDIR)/scripts/as-user.sh' ./...
 
-test: build ## run the tests that this machine and user can run (5 minutes as root)
+test: build ## run the tests that this machine and user can run (10 minutes as root, the first time)
 	scripts/test.sh -json $(TESTFLAGS) | $(report)
 	$(call restore_owner,bin)
 
