@@ -76,8 +76,8 @@ func (t *Tracker) listsInUseLocked() (all []*trackedList) {
 	return all
 }
 
-// isIdle reports whether the health of a list does not matter now, because the MTA has not lately rejected a client by
-// it and no block relies on it.
+// isIdle reports whether the health of a list does not matter now, because the MTA has not recently rejected a client
+// by it and no block relies on it.
 func (t *Tracker) isIdle(zone string) bool {
 	t.mu.Lock()
 	var list trackedList
