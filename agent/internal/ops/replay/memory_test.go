@@ -119,10 +119,11 @@ func TestReplayMemoryIsBounded(t *testing.T) {
 		t.Skip("the race detector increases memory use")
 	}
 
+	// The limits include the garbage that tuneGC allows, and a margin for the timing of the collector.
 	size := int64(200 << 20)
-	limitMB := 96
+	limitMB := 120
 	if testenv.Long.IsMet() {
-		size, limitMB = 10<<30, 224 // this also fills the table of known senders, which takes 55 MB
+		size, limitMB = 10<<30, 256 // this also fills the table of known senders, which takes 55 MB
 	}
 
 	// The replay runs in a child process, so that the peak is its own.
