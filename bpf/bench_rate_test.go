@@ -38,7 +38,8 @@ const lineRate = 14.88
 //
 // In a large table, a drop costs little more than the cache miss for its line, and BPF arrays cannot use huge pages.
 // Prefetching the second line, a branchless search, and a non-atomic or sampled counter gain nothing. Without the Bloom
-// filter a drop costs 8% less, but an unblocked source 2.4 times as much.
+// filter a drop costs 8% less, but an unblocked source 2.4 times as much. Half of the cost of a spoofed SYN is the cache
+// miss in the table of waiting times, and loading that line earlier gains nothing.
 func BenchmarkPacketRate(b *testing.B) {
 	requireBPF(b)
 	for _, size := range benchSizes()[:3] { // up to 1M
