@@ -6,7 +6,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// This file has the claims of rules.md on the duration of blocks, on networks and on the evidence.
+// This file has the claims on the duration of blocks, on networks and on the evidence.
 
 var durationClaims = []claim{
 	says(`The first block lasts three days (block.for), and each further one twice as long, up to one week

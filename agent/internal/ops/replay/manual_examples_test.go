@@ -6,7 +6,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// This file has the claims of rules.md on its example of evidence, and on its instructions for weights.
+// This file has the claims on the example of evidence, and on weights.
 
 var (
 	twoFormerRecipients = sequence(rcptUnknown("former1"), rcptUnknown("former2"))

@@ -9,7 +9,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// This file has the claims of rules.md on what does not count, on spamtraps and on exemptions.
+// This file has the claims on what does not count, on spamtraps and on exemptions.
 
 // backendRejects logs that one of Dovecot's password databases rejects anna's password. The session may be empty.
 func backendRejects(session string) logStep {

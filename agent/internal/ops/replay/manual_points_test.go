@@ -2,7 +2,7 @@ package replay
 
 import "time"
 
-// This file has the claims of glossary.md, and those of rules.md on the threshold and credit.
+// This file has the claims on the kinds of known client, the threshold and credit.
 
 var (
 	// mailWithoutCredit is an accepted message, followed by offences that use up its credit.
@@ -14,7 +14,7 @@ var (
 		outboundMail("anna"), elapse(day), outboundMail("ben"), elapse(day), outboundMail("cleo"))
 )
 
-var glossaryClaims = []claim{
+var knownClientClaims = []claim{
 	says(`A client has users while it has credit for a login.`,
 		isUnknown(), loginAs("anna"), elapse(30*day), hasUsers()),
 

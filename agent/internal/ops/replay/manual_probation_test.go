@@ -2,7 +2,7 @@ package replay
 
 import "time"
 
-// This file has the claims of probation.md.
+// This file has the claims on trials.
 
 // trialIsDue waits for the first trial of a block.
 var trialIsDue = elapse(15 * time.Minute)

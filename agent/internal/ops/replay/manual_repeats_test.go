@@ -2,7 +2,7 @@ package replay
 
 import "time"
 
-// This file has the claims of rules.md on repeats, relay attempts and slow attacks.
+// This file has the claims on repeats, relay attempts and slow attacks.
 
 var (
 	oldPassword = failAs("phone")

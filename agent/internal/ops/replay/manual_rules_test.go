@@ -2,6 +2,7 @@ package replay
 
 import (
 	"fmt"
+	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -95,7 +96,13 @@ func pointsOfRule(l *manualLog, rule string) string {
 }
 
 func TestManualRulePointsHoldInReplay(t *testing.T) {
-	table := textBetween(t, readPage(t, rulesPage), "begin generated: rules", "end generated: rules")
+	page, err := os.ReadFile("../../../../ctl/manual/rules.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	_, table, _ := strings.Cut(string(page), "begin generated: rules")
+	table, _, _ = strings.Cut(table, "end generated: rules")
 	rows := ruleRow.FindAllStringSubmatch(table, -1)
 	if want := len(ruleExamples) + len(rulesWithoutLogLine); len(rows) != want {
 		t.Errorf("the table has %d rules, but this test knows %d", len(rows), want)

@@ -9,7 +9,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// This file has the claims of rules.md on storms, foreign recipients and greylisting.
+// This file has the claims on storms, foreign recipients and greylisting.
 
 // hangUp logs a session in which the client says nothing to a service of Postfix.
 func hangUp(service string) logStep {
