@@ -1,5 +1,6 @@
 // Package control defines the agent's control API and implements its server and client. The API uses HTTP with JSON
-// over Unix sockets. `mxshieldctl manual api` lists every route with its parameters and types.
+// over Unix sockets. `mxshieldctl manual api` lists every route, and ctl/manual/openapi.yaml has their parameters and
+// types.
 //
 // Access is controlled by the socket on which a request arrives. Root can use every socket.
 //

@@ -83,6 +83,7 @@ func TestMakeInstallSetsConfigPermissions(t *testing.T) {
 				"usr/local/bin/mxshieldctl",
 				"usr/local/lib/systemd/system/mxshield-agent.service",
 				"usr/local/share/mxshield/mxshield.cil",
+				"usr/local/share/mxshield/openapi.yaml",
 			} {
 				if _, err := os.Stat(filepath.Join(root, path)); err != nil {
 					t.Errorf("make install did not install %s: %v", path, err)

@@ -68,7 +68,7 @@ rpm_arch() { echo "$1" | sed 's/amd64/x86_64/; s/arm64/aarch64/'; }
 tarball() {
 	name=mxshield-$VERSION-linux-$1
 	install -D -m 0755 -t "$work/$name" "$bin/mxshield-agent" "$bin/mxshieldctl"
-	install -m 0644 -t "$work/$name" "$work/LICENSE" ctl/manual/mxshield.yaml \
+	install -m 0644 -t "$work/$name" "$work/LICENSE" ctl/manual/mxshield.yaml ctl/manual/openapi.yaml \
 		scripts/package/systemd/* scripts/package/selinux/* agent/internal/ops/export/share/*
 	sed -i 's|@PREFIX@|/usr/local|g' "$work/$name"/*.service
 	install -m 0644 ctl/manual/install.md "$work/$name/INSTALL.md"

@@ -24,26 +24,39 @@ const updateEnv = "MXSHIELD_UPDATE_REFERENCES"
 // Check fails the test unless the named section of the manual page for topic contains exactly text.
 func Check(t testing.TB, topic, section, text string) {
 	t.Helper()
+	update(t, topic+".md", func(page string) (string, error) { return replaceSection(page, section, text) })
+}
+
+// CheckFile fails the test unless the named file in the directory of the manual contains exactly text.
+func CheckFile(t testing.TB, name, text string) {
+	t.Helper()
+	update(t, name, func(string) (string, error) { return text, nil })
+}
+
+// update compares a file of the manual with the text that regenerate makes from it. If they differ, it fails the test,
+// or rewrites the file in update mode.
+func update(t testing.TB, name string, regenerate func(current string) (string, error)) {
+	t.Helper()
 	root, err := moduleRoot()
 	if err != nil {
 		t.Fatal(err)
 	}
-	path := filepath.Join(root, "ctl", "manual", topic+".md")
-	page, err := os.ReadFile(path)
+	path := filepath.Join(root, "ctl", "manual", name)
+	current, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	want, err := replaceSection(string(page), section, text)
+	want, err := regenerate(string(current))
 	if err != nil {
 		t.Fatalf("regenerate %s: %v", path, err)
 	}
-	if want == string(page) {
+	if want == string(current) {
 		return
 	}
 
 	if os.Getenv(updateEnv) == "" {
-		t.Errorf("%s: the section %q is out of date; run `make references`", path, section)
+		t.Errorf("%s is out of date; run `make references`", path)
 		return
 	}
 	if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
