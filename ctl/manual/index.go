@@ -46,21 +46,38 @@ func Index() (groups []Group) {
 	return groups
 }
 
-// formerTopics maps the topic names of releases up to 0.3.0 to the pages that replace them.
+// formerTopics maps the topic names of earlier releases to the pages that replace them.
 var formerTopics = map[string]string{
-	"answers":    "blocked-senders",
-	"commands":   "cli",
-	"developing": "development",
-	"dns":        "dnsbl",
-	"figures":    "benchmarks",
-	"formats":    "log-formats",
-	"limits":     "limitations",
-	"links":      "interfaces",
-	"lists":      "feeds",
-	"messages":   "notifications",
-	"score":      "scoring",
-	"status":     "monitoring",
-	"watch":      "integrations",
+	"accounts":        "abuse",
+	"answers":         "web",
+	"blocked-senders": "web",
+	"commands":        "cli",
+	"comparison":      "architecture",
+	"complaints":      "abuse",
+	"conditions":      "rules",
+	"developing":      "development",
+	"dns":             "dnsbl",
+	"figures":         "benchmarks",
+	"flood-rules":     "rules",
+	"formats":         "logs",
+	"glossary":        "rules",
+	"limits":          "limitations",
+	"links":           "interfaces",
+	"lists":           "feeds",
+	"log-formats":     "logs",
+	"log-rules":       "logs",
+	"messages":        "monitoring",
+	"notifications":   "monitoring",
+	"privacy":         "security",
+	"probation":       "scoring",
+	"probation-rules": "rules",
+	"reports":         "abuse",
+	"reputation":      "dnsbl",
+	"score":           "scoring",
+	"selinux":         "install",
+	"status":          "monitoring",
+	"verify":          "troubleshooting",
+	"watch":           "integrations",
 }
 
 // Lookup returns the page with the given current or former topic name. It ignores case and the suffix ".md", and

@@ -40,8 +40,13 @@ func TestIndexListsEveryPageOnce(t *testing.T) {
 }
 
 func TestLookupAcceptsReleasedTopicNames(t *testing.T) {
-	const released = `abuse accounts answers cluster commands complaints config containers developing dns fail2ban
-		figures flood formats install limits links lists logs messages reports score status unblock watch web`
+	const released = `abuse accounts allowlist answers api architecture benchmarks blocked-senders cli cluster commands
+		comparison complaints conditions config containers datapath developing development dns dnsbl
+		fail2ban feeds figures flood flood-rules formats glossary install integrations interfaces
+		limitations limits links lists log-formats log-rules logs messages metrics monitoring
+		notifications platforms privacy probation probation-rules quickstart replication reports
+		reputation rules score scoring security selinux status testing troubleshooting unblock upgrade
+		verify warnings watch web`
 	pages := loadPages(t)
 
 	for _, name := range append(strings.Fields(released), "Blocked senders", "DNSBL.md") {

@@ -18,19 +18,19 @@
 # A client is blocked when its score reaches threshold. Penalties decay by half every half_life. A first block lasts as
 # long as "for", and blocks of repeat offenders up to max. ipv6_prefix is the size of the IPv6 network that counts as
 # one client, and private allows automatic blocks of private IP addresses. See `mxshieldctl manual scoring`.
-# probation selects the blocked clients that get trial connections: all, known or off. See `mxshieldctl manual probation`.
+# probation selects the blocked clients that get trial connections: all, known or off. See `mxshieldctl manual scoring`.
 #block: {for: 72h, max: 7d, threshold: 100, half_life: 90m, ipv6_prefix: 64, private: false, probation: all}
 # Allowlist the built-in large providers. See `mxshieldctl manual allowlist`.
 #big_senders: true
 # New connections per second from one client and from all clients combined; 0 means no limit. With flood: auto, unknown
 # clients are delayed while they saturate the mail server; off disables this. See `mxshieldctl manual flood`.
 #limits: {syn_per_source: 0, syn_total: 0, flood: auto}
-# Send blocked clients a reject message with the reason and your contact details. See `mxshieldctl manual blocked-senders`.
+# Send blocked clients a reject message with the reason and your contact details. See `mxshieldctl manual web`.
 #tell_blocked: off
 #contact: ""
 # Score and record blocks, but drop no packets on this host. In a cluster, also set cluster.share_blocks to false.
 #dry_run: false
-# How long personal data, such as the times and IP addresses of logins, is kept. See `mxshieldctl manual privacy`.
+# How long personal data, such as the times and IP addresses of logins, is kept. See `mxshieldctl manual security`.
 #privacy: {keep: 30d}
 # The state file, the control socket for mxshieldctl, and the directory of the pinned BPF objects.
 #state: /var/lib/mxshield/state.db
@@ -47,7 +47,7 @@
 #  - {docker: mailserver}                      # a container name
 #  - {syslog: "unixgram:/run/mxshield/log", users: [syslog], group: mxshield}    # or "udp:127.0.0.1:5514"
 #  - {stdin: true}                             # standard input
-# Directory of custom log formats. The default is "formats" next to this file. See `mxshieldctl manual log-formats`.
+# Directory of custom log formats. The default is "formats" next to this file. See `mxshieldctl manual logs`.
 #formats: /etc/mxshield/formats
 # Allowlist: clients that are never blocked automatically. See `mxshieldctl manual allowlist`.
 #allow: [192.0.2.0/24, "spf:example.org", "domain:example.org", "host:home.example.org"]
@@ -59,7 +59,7 @@
 #exempt: [192.0.2.26]
 # Domains whose MX hosts are never blocked automatically. The domains configured in Postfix are always included.
 #own_domains: [example.org]
-# Resolvers and DNSBLs (see `mxshieldctl manual dnsbl`), monitoring of your own IP addresses (`mxshieldctl manual reputation`)
+# Resolvers, DNSBLs and monitoring of your own IP addresses (see `mxshieldctl manual dnsbl`),
 # and published zones (`mxshieldctl manual integrations`).
 #dns:
 #  resolvers: [127.0.0.1]                      # default: from /etc/resolv.conf
@@ -83,25 +83,25 @@
 #  advertise: ""                               # IP address at which peers reach this node; default: detected
 #  label: mxshield                             # nodes with different labels ignore each other
 #  share_blocks: true                          # false keeps automatic blocks on this node, as a dry run should
-# Where to send notifications. See `mxshieldctl manual notifications`.
+# Where to send notifications. See `mxshieldctl manual monitoring`.
 #notify:
 #  mail: [postmaster@example.org]
 #  from: mxshield@example.org                  # default: the recipient if local, otherwise postmaster
 #  smtp: "127.0.0.1:25"                        # the mail server that relays the notifications
 #  webhook: https://chat.example.org/hooks/KEY
 #  command: /usr/local/bin/page-me
-# Sender of abuse reports, and the AbuseIPDB account. See `mxshieldctl manual reports`.
+# Sender of abuse reports, and the AbuseIPDB account. See `mxshieldctl manual abuse`.
 #report:
 #  from: abuse@example.org                     # receives replies and bounces; default: contact, if that is an email address
 #  name: Example Hosting
 #  signature: "Example Hosting, https://example.org/abuse"
 #abuseipdb: {key_file: /etc/mxshield/abuseipdb.key, report: false}
-# Hooks that lock and unlock a compromised account. See `mxshieldctl manual accounts`.
+# Hooks that lock and unlock a compromised account. See `mxshieldctl manual abuse`.
 #account_hook: /usr/share/mxshield/hooks/lock-account
 #unlock_hook: /usr/share/mxshield/hooks/unlock-account
-# Public URL of the self-service page, where senders see why their mail was rejected. See `mxshieldctl manual blocked-senders`.
+# Public URL of the self-service page, where senders see why their mail was rejected. See `mxshieldctl manual web`.
 #blocked_page: https://mx.example.org/blocked/
-# ASN and country databases in MaxMind DB format. See `mxshieldctl manual monitoring`.
+# ASN and country databases in MaxMind DB format. See `mxshieldctl manual abuse`.
 #geoip: [/var/lib/GeoIP/GeoLite2-ASN.mmdb, /var/lib/GeoIP/GeoLite2-Country.mmdb]
 # Listen address of the Prometheus endpoint. See `mxshieldctl manual monitoring`.
 #metrics: "127.0.0.1:9725"

@@ -68,7 +68,7 @@ func TestFindLeadsToSetupOfEverySupportedProgram(t *testing.T) {
 	pages := loadPages(t)
 	manual := newCorpus(pages)
 	platforms, _ := Lookup(pages, "platforms")
-	setupTopics := []string{"platforms", "logs", "log-formats", "accounts"}
+	setupTopics := []string{"platforms", "postfix", "logs", "abuse"}
 
 	programsByKind := map[string][]string{
 		"discovered servers": findInLogSources(t, `\b[Nn]ame: +"([A-Z]\w+)"`),

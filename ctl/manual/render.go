@@ -142,7 +142,7 @@ func parseInline(text string) (words []word) {
 }
 
 // renderLink returns the text of a Markdown link, followed by its target if that is a URL or a page of the manual. For
-// example, "[trial](probation.md)" becomes "trial (manual probation)".
+// example, "[trial](scoring.md)" becomes "trial (manual scoring)".
 func renderLink(link string) string {
 	m := linkRE.FindStringSubmatch(link)
 	text, target := m[1], m[2]

@@ -20,11 +20,11 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// complaintsExample returns the indented example in the manual's complaints page that follows the line starting with
+// complaintsExample returns the indented example in the manual's page for the abuse desk that follows the line starting with
 // title.
 func complaintsExample(t *testing.T, title string) string {
 	t.Helper()
-	page := readFile(t, "../../ctl/manual/complaints.md")
+	page := readFile(t, "../../ctl/manual/abuse.md")
 	_, text, hasTitle := strings.Cut(page, "\n"+title)
 	_, text, hasExample := strings.Cut(text, "\n\n")
 	if !hasTitle || !hasExample {

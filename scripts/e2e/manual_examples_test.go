@@ -92,7 +92,7 @@ func serverExamples(t *testing.T) []serverExample {
 		{
 			name:         "Dovecot 2.3",
 			kind:         lab.KindSieve,
-			page:         "complaints",
+			page:         "abuse",
 			first:        "protocol imap {\n      mail_plugins = ",
 			file:         "etc/dovecot/conf.d/99-complain.conf",
 			otherFiles:   sieveScripts,
@@ -101,7 +101,7 @@ func serverExamples(t *testing.T) []serverExample {
 		{
 			name:         "Dovecot 2.4",
 			kind:         lab.KindSieve24,
-			page:         "complaints",
+			page:         "abuse",
 			first:        "protocol imap {\n      mail_plugins {",
 			file:         "etc/dovecot/conf.d/99-complain.conf",
 			otherFiles:   sieveScripts,
@@ -119,7 +119,7 @@ func serverExamples(t *testing.T) []serverExample {
 		{
 			name:         "nginx, senders",
 			kind:         lab.KindConfigs,
-			page:         "blocked-senders",
+			page:         "web",
 			first:        "location /blocked/",
 			before:       nginxBefore,
 			after:        nginxAfter,
@@ -136,7 +136,7 @@ func serverExamples(t *testing.T) []serverExample {
 		{
 			name:         "Apache, senders",
 			kind:         lab.KindConfigs,
-			page:         "blocked-senders",
+			page:         "web",
 			first:        "<Location /blocked/>",
 			before:       apacheModules,
 			checkCommand: apacheCheck,

@@ -48,9 +48,9 @@ func TestShippedAndCustomLogFormatsWorkUnderSystemd(t *testing.T) {
 
 	// The format from the manual takes effect after a reload.
 	example := strings.Join([]string{
-		manualExample(t, "log-formats", "read /var/log/gateway.log\n"),
-		manualExample(t, "log-formats", "unknown_recipient {time}"),
-		manualExample(t, "log-formats", "2026-03-02 "),
+		manualExample(t, "logs", "read /var/log/gateway.log\n"),
+		manualExample(t, "logs", "unknown_recipient {time}"),
+		manualExample(t, "logs", "2026-03-02 "),
 	}, "\n")
 	m.run("sh", "-ec", installFormatScript, "sh", example)
 

@@ -95,14 +95,14 @@ func (c *cluster) runConsoleStep(s consoleStep) string {
 	return string(output)
 }
 
-// TestVerifyPageWorksAsTyped runs the commands of verify.md against two Postfix hosts, and compares their output with
-// the page.
-func TestVerifyPageWorksAsTyped(t *testing.T) {
+// TestDocumentedTestWorksAsTyped runs the commands of "Test that it works" against two Postfix hosts, and compares their
+// output with the page.
+func TestDocumentedTestWorksAsTyped(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	testenv.Require(t, testenv.Program("curl"))
 	c := startCluster(t, clusterOptions{nodes: 2, withPostfix: 2})
 
-	for _, step := range parseConsoleSteps(t, readFile(t, "../../ctl/manual/verify.md")) {
+	for _, step := range parseConsoleSteps(t, readFile(t, "../../ctl/manual/troubleshooting.md")) {
 		// The agent needs a moment to read the log and to replicate, so commands that change nothing are retried.
 		isQuery := strings.Contains(step.command, "mxshieldctl why") ||
 			strings.Contains(step.command, "mxshieldctl status")

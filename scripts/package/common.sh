@@ -75,7 +75,7 @@ has_selinux_policy() { command -v semodule >/dev/null && ls /etc/selinux/*/polic
 # install_selinux_module FILE installs the module without which the agent's unit does not start under SELinux.
 install_selinux_module() {
 	! has_selinux_policy || semodule -i "$1" ||
-		echo "mxshield: cannot install the SELinux module; see \`mxshieldctl manual selinux\`" >&2
+		echo "mxshield: cannot install the SELinux module; see \`mxshieldctl manual install\`" >&2
 }
 
 remove_selinux_module() { ! has_selinux_policy || semodule -r mxshield 2>/dev/null || true; }

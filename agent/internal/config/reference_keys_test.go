@@ -68,7 +68,7 @@ var keyDocs = []keyDoc{
 		meaning: "Program that writes this log. `auto` detects it for each line."},
 	{key: "formats", unset: "`formats` next to the config file",
 		limit: limit{"absolute path", []string{formatsDirVar}, []string{"formats"}}, example: formatsDirVar,
-		meaning: "Directory of custom [log formats](log-formats.md). A reload also rereads its files."},
+		meaning: "Directory of custom [log formats](logs.md#custom-log-formats). A reload also rereads its files."},
 
 	{key: "block", meaning: "When and for how long a client is blocked. See [Scoring](scoring.md)."},
 	{key: "block.for", typ: "duration", def: "72h", limit: durations("1m", "7d"), example: "1h",
@@ -84,12 +84,12 @@ var keyDocs = []keyDoc{
 	{key: "block.private", def: "false", example: "true",
 		meaning: "Allow automatic blocks of private IP addresses."},
 	{key: "block.probation", typ: "`all`, `known` or `off`", def: "all", example: "known",
-		meaning: "Which blocked clients get [trial connections](probation.md): " +
+		meaning: "Which blocked clients get [trial connections](scoring.md#trials): " +
 			"all, only those with accepted mail or logins, or none."},
 	{key: "weights", def: "{}", limit: numbers(0, 10_000).each("{pregreet: %s}"), example: "{pregreet: 1}",
 		meaning: "Points by event kind or [rule](rules.md), replacing the built-in points."},
 	{key: "traps", def: "[]", example: "[honeypot@example.org]",
-		meaning: "[Spamtraps](scoring.md): " +
+		meaning: "[Spamtraps](rules.md#spamtraps): " +
 			"email addresses, patterns such as `box-*@example.org`, or domains such as `\"@old.example.org\"`."},
 
 	{key: "allow", def: "[]", example: `[192.0.2.0/24, "spf:example.org"]`,
@@ -140,7 +140,7 @@ var keyDocs = []keyDoc{
 			accept: []string{"[198.18.0.0/19]", `["2001:db8::/51"]`},
 			reject: []string{"[198.18.0.0/19, 198.19.0.1]", `["2001:db8::/50"]`},
 		},
-		meaning: "Your own IP addresses or networks, which are [monitored for listings](reputation.md). " +
+		meaning: "Your own IP addresses or networks, which are [monitored for listings](dnsbl.md#ip-reputation-of-your-own-addresses). " +
 			"Requires `dns.lists`."},
 	{key: "dns.own_hook", with: withDNSBL + ", own: [198.51.100.25]",
 		limit: absolutePath, example: "/usr/local/bin/notify",
@@ -197,13 +197,13 @@ var keyDocs = []keyDoc{
 			"Set it to `false` during a [dry run](cluster.md#add-a-node)."},
 
 	{key: "tell_blocked", def: "false", example: "true",
-		meaning: "Send blocked clients a [reject message](blocked-senders.md) that explains the block."},
+		meaning: "Send blocked clients a [reject message](web.md) that explains the block."},
 	{key: "contact", unset: "the postmaster", limit: maxBytes(150, ""), example: "help@example.org",
 		meaning: "Contact details for the reject message, in ASCII."},
 	{key: "blocked_page", limit: maxBytes(150, "https://mx.example.org/"), example: "https://mx.example.org/blocked/",
-		meaning: "Public URL of the [self-service page](blocked-senders.md)."},
+		meaning: "Public URL of the [self-service page](web.md)."},
 
-	{key: "notify", meaning: "Where to send [notifications](notifications.md)."},
+	{key: "notify", meaning: "Where to send [notifications](monitoring.md#notifications-by-email-webhook-or-command)."},
 	{key: "notify.mail", def: "[]", limit: maxItems(20, "u%d@example.org"), example: "[postmaster@example.org]",
 		meaning: "Recipients of email notifications."},
 	{key: "notify.from", with: withRecipient, unset: "the recipient if local, otherwise `postmaster`",
@@ -218,25 +218,25 @@ var keyDocs = []keyDoc{
 	{key: "metrics", example: `"127.0.0.1:9725"`,
 		meaning: "IP address and port of the Prometheus [metrics](metrics.md) endpoint."},
 	{key: "geoip", limit: maxItems(4, "/db%d.mmdb"), example: "[/var/lib/GeoIP/GeoLite2-ASN.mmdb]",
-		meaning: "Absolute paths of ASN and country databases in MaxMind DB format. See [Monitoring](monitoring.md)."},
+		meaning: "Absolute paths of ASN and country databases in MaxMind DB format. See [Abuse desk](abuse.md)."},
 
-	{key: "report", meaning: "Sender of [abuse reports](reports.md)."},
+	{key: "report", meaning: "Sender of [abuse reports](abuse.md#abuse-reports)."},
 	{key: "report.from", unset: "`contact`, if that is an email address", example: "abuse@example.org",
 		meaning: "Email address that receives replies and bounces."},
 	{key: "report.name", limit: maxBytes(100, ""), example: "Example Hosting",
 		meaning: "Name of your organization or its abuse desk."},
 	{key: "report.signature", limit: maxBytes(1000, ""), example: "Example Hosting",
 		meaning: "Text at the end of each report."},
-	{key: "abuseipdb", meaning: "AbuseIPDB account. See [Abuse reports](reports.md)."},
+	{key: "abuseipdb", meaning: "AbuseIPDB account. See [Abuse reports](abuse.md#abuse-reports)."},
 	{key: "abuseipdb.key_file", needed: true, limit: absolutePath, example: "/etc/mxshield/abuseipdb.key",
 		meaning: "File that contains the API key. Required."},
 	{key: "abuseipdb.report", with: "key_file: /etc/mxshield/abuseipdb.key", def: "false", example: "true",
 		meaning: "Report newly blocked attackers to AbuseIPDB automatically."},
 	{key: "account_hook", limit: absolutePath, example: "/usr/share/mxshield/hooks/lock-account",
-		meaning: "Hook to run when an [account is compromised](accounts.md), for example to lock it."},
+		meaning: "Hook to run when an [account is compromised](abuse.md#compromised-accounts), for example to lock it."},
 	{key: "unlock_hook", limit: absolutePath, example: "/usr/share/mxshield/hooks/unlock-account",
 		meaning: "Hook to run when a compromised account is cleared."},
-	{key: "privacy", meaning: "Retention of [personal data](privacy.md)."},
+	{key: "privacy", meaning: "Retention of [personal data](security.md#retention-of-personal-data)."},
 	{key: "privacy.keep", typ: "duration", def: "30d", limit: durations("1d", "366d"), example: "7d",
 		meaning: "How long data about logins is kept."},
 

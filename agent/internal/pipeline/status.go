@@ -31,7 +31,7 @@ func (p *Pipeline) Status(s *control.Status, warnings map[string]string) {
 	for _, name := range p.parser.MismatchedFormats() {
 		warnings["format "+name] = "log format " + name + ": most lines match only the start of a pattern, " +
 			"so events may be missed; check whether the program's version has changed its log format " +
-			"(see `mxshieldctl manual log-formats`)"
+			"(see `mxshieldctl manual logs`)"
 	}
 
 	s.Events = map[string]uint64{}

@@ -160,9 +160,9 @@ func TestManualShowsTopicsAndSearchResults(t *testing.T) {
 	for text, page := range map[string]string{
 		"bounce":            "unblock",
 		"whitelist":         "allowlist",
-		"slack":             "notifications",
+		"slack":             "monitoring",
 		"half_life":         "config",
-		"Junk":              "complaints",
+		"Junk":              "abuse",
 		"dictionary attack": "scoring",
 		"--log-level":       "cli",
 	} {

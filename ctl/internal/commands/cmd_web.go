@@ -23,7 +23,7 @@ func webCommand(c *ctl) *cli.Command {
 		Name:  "web",
 		Usage: "serve the helpdesk page or the self-service page for blocked senders",
 		Description: "Run by the services mxshield-web and mxshield-sender. " +
-			"See `mxshieldctl manual web` and `mxshieldctl manual blocked-senders`.",
+			"See `mxshieldctl manual web`.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name:  "listen",

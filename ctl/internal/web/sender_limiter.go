@@ -35,7 +35,7 @@ func (s *SenderServer) visitorOf(r *http.Request) publicVisitor {
 		hour := s.now().Unix() / 3600
 		if s.lastHeaderWarnHour.Swap(hour) != hour {
 			s.Log.Warn("the reverse proxy does not set X-Forwarded-For, so visitors can forge their IP address",
-				"hint", "see `mxshieldctl manual blocked-senders`")
+				"hint", "see `mxshieldctl manual web`")
 		}
 	}
 	return v

@@ -94,9 +94,9 @@ var causeMeanings = map[block.Cause]string{
 	block.Dictionary:    "Dictionary attack: mail to recipients that do not exist.",
 	block.DNSBL:         "The client is listed on one or more [DNSBLs](dnsbl.md).",
 	block.RelayProbe:    "Relay probe: attempts to relay mail through the server.",
-	block.AuthBrute:     "Brute force: failed logins, including distributed brute force on one [account](accounts.md).",
+	block.AuthBrute:     "Brute force: failed logins, including distributed brute force on one [account](abuse.md#distributed-brute-force).",
 	block.Trap:          "Mail to a spamtrap.",
-	block.Complaint:     "Local users [reported](complaints.md) the client's mail as spam.",
+	block.Complaint:     "Local users [reported](abuse.md#complaints) the client's mail as spam.",
 	block.ProtocolAbuse: "Protocol violations such as pregreet, or mail that a content filter rejected as spam.",
 	block.Flood: "The client caused a [storm](#storms), " +
 		"or its sessions stalled in a [flood](flood.md#stalled-sessions). " +

@@ -464,7 +464,7 @@ var Defaults [Count]Def = [...]Def{
 		Name:   "complaint",
 		Points: PointsIn(CategorySpam, 5),
 		Cause:  block.Complaint,
-		description: "A local user [reports](complaints.md) the client's mail as spam. " +
+		description: "A local user [reports](abuse.md#complaints) the client's mail as spam. " +
 			"A known sender gets at most 50 points from complaints.",
 	},
 }

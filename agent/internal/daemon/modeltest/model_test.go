@@ -177,7 +177,7 @@ func (m *model) isCanceled(e *entry, p netip.Prefix) bool {
 	return m.has(p, func(other *entry) bool { return !m.ignores(other) && other.cancels(e) })
 }
 
-// ignores reports whether an entry has no effect on this node (conditions.md, Limits on peers).
+// ignores reports whether an entry has no effect on this node (rules.md, Peers).
 func (m *model) ignores(e *entry) bool {
 	isUnusedList := e.kind == dnsblBlock && !slices.Contains(m.lists, e.list)
 	return e.origin != m.name && (m.suspendsPeer || e.kind == networkBlock || isUnusedList || m.knownBefore[e])
@@ -316,7 +316,7 @@ func (m *model) needsBlock(a netip.Addr, wanted ports) bool {
 	return closed < wanted && !m.isExempt(a)
 }
 
-// offend records enough offences of a client to reach the threshold (rules.md, Block duration).
+// offend records enough offences of a client to reach the threshold (scoring.md).
 func (m *model) offend(a netip.Addr, closes ports) {
 	client := m.record(sourceOf(a))
 	if closes == port25 {
@@ -338,7 +338,7 @@ func (m *model) offend(a netip.Addr, closes ports) {
 	if lifted := m.liftedBlock(blocked.prefix); lifted == nil || lifted.ports < closes {
 		client.blocks++
 	} else if lifted.until.Before(blocked.until) {
-		blocked.until = lifted.until // probation.md: the original block resumes
+		blocked.until = lifted.until // scoring.md: the original block resumes
 	}
 	m.block(blocked, m.isKnown(a))
 }
@@ -422,7 +422,7 @@ func (m *model) setFeed(listed netip.Prefix) {
 	}
 }
 
-// trial returns the lifts that a blocked address earns in a trial, or nil if it gets none (probation.md).
+// trial returns the lifts that a blocked address earns in a trial, or nil if it gets none (scoring.md).
 func (m *model) trial(a netip.Addr) (earned []entry) {
 	p := single(a)
 	closed, _ := m.closedPorts(p)

@@ -86,6 +86,7 @@ func (a *account) findNetwork(s source) *loginNetwork {
 }
 
 // hasEvictedNetwork reports whether the network of s had successful logins but was evicted from the account's list.
+// The set is approximate, so if hundreds of devices share a login, some attackers are mistaken for them.
 func (a *account) hasEvictedNetwork(s source, at uint32) bool {
 	return a.EvictedNetworks != nil && a.EvictedNetworks.has(s.networkHash(), at)
 }

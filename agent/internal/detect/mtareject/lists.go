@@ -77,7 +77,7 @@ func (t *Tracker) listsInUseLocked() (all []*trackedList) {
 }
 
 // isIdle reports whether the health of a list does not matter now, because the MTA has not recently rejected a client
-// by it and no block relies on it.
+// by it and no block relies on it. An idle node thus spends none of the MTA's query quota.
 func (t *Tracker) isIdle(zone string) bool {
 	t.mu.Lock()
 	var list trackedList

@@ -9,7 +9,7 @@ import (
 
 // This file deletes personal data that has reached its maximum age, or that an operator wants erased. That data is the
 // addresses of sources, and the hashes of recipients and login names. Each table of the scorer has an expire method
-// here, which also arranges for the deletion from the state file. The manual's page on privacy states the limits.
+// here, which also arranges for the deletion from the state file. The manual's page on security states the limits.
 
 const (
 	// scoreRetentionSeconds is how long the score of an inactive source or network is kept. By then, the highest credit

@@ -69,6 +69,7 @@ type Options struct {
 }
 
 // TTL is how long clients may cache an answer, and therefore how long an unblock takes to reach all of them.
+// Postfix's smtpd also caches results until it exits (max_use).
 const TTL = time.Minute
 
 const (

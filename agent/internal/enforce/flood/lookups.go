@@ -22,6 +22,9 @@ import (
 // A spoofed SYN can start a lookup, so the queries are limited where they are sent. They have their own resolver
 // client, so that they cannot use up the query slots of the rest of the agent, or make it consider a server
 // unreachable.
+//
+// An attacker can use up these limits. First-time senders then keep the normal priority, and have the attacker's odds.
+// Known senders need no lookup, and are not affected.
 
 const (
 	queryRate  = 200 // per second

@@ -123,7 +123,8 @@ func (s *session) isTransferring() bool {
 }
 
 // isClientAtFault reports whether the server was certainly waiting for the client. That is uncertain if data is still
-// on its way, or if the server may be working on a pipelined command.
+// on its way, or if the server may be working on a pipelined command. An attacker that never acknowledges the greeting
+// therefore gets no points. Neither does one that has sent data, if the state of the server's process is unknown.
 func (s *session) isClientAtFault() bool {
 	if s.turn != clientTurn || s.HasUnackedData || s.HasUnreadData {
 		return false

@@ -13,6 +13,9 @@ import (
 // Each priority has a quota of sessions. It may use what the higher priorities leave, and has a guaranteed part that
 // they cannot take. Its share rises while it holds less than its quota, and falls while it holds more. Only sessions
 // are counted, never SYNs, because those can be spoofed.
+//
+// Exim, Sendmail and postscreen reject excess clients, so the BPF program admits only a limited number of retransmitted
+// SYNs for them. Repeated spoofed SYNs can use up that number, and then only a client's first SYN has a chance.
 
 // guaranteedFraction is the part of the unknown clients' sessions that higher priorities cannot take from a priority.
 var guaranteedFraction = [bpf.Priorities]float64{

@@ -8,6 +8,9 @@
 //     server's replies still arrive.
 //  2. When the server owes no more replies (see closing.go), the Closer resets the connection with SOCK_DESTROY.
 //
+// Linux cannot reset a Multipath TCP connection, only its subflows. The client can then send nothing, but the server's
+// process notices the end only after net.mptcp.close_timeout, which is a minute by default.
+//
 // Only connections to the protected local ports are closed, never the mail server's outgoing connections. A Set selects
 // the network namespaces that are searched: that of the calling thread, and those of containers.
 package sessions

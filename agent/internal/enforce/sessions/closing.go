@@ -17,6 +17,9 @@ import (
 //     the process notices it only with its next reply.
 //   - A server that keeps replying and stays busy is working through pipelined commands, as Postfix does during its
 //     error delay. That is how a bot holds a process, so the limits apply at each of those replies.
+//
+// The two cases cannot always be told apart. A message can arrive twice if it was sent with BDAT, the server delays the
+// replies to its recipients, and a limit applies just after the last of those replies.
 
 const (
 	// A session waits for a reply other than that to a message for at most maxWait. At most maxWaiting sessions do so

@@ -35,6 +35,9 @@ type Options struct {
 // syslogFiles lists the mail log files in the syslog configs of Debian, Ubuntu, RHEL, Slackware, openSUSE,
 // docker-mailserver, Zimbra, Cyrus and iRedMail. iRedMail has one file per Dovecot service. The most common file
 // comes first.
+//
+// zimbra.log has the lines of Zimbra's Postfix. Its IMAP, POP3 and webmail logins are in mailbox.log, audit.log and
+// nginx.log, for which there is no parser.
 var syslogFiles = []string{
 	"/var/log/mail.log", "/var/log/maillog", "/var/log/mail", "/var/log/mail/mail.log", "/var/log/mail.info",
 	"/var/log/zimbra.log", "/var/log/imapd.log", "/var/log/dovecot.log", "/var/log/dovecot/dovecot.log",

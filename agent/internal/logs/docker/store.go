@@ -52,6 +52,9 @@ func List(root string) ([]Container, error) { return newContainerStore(root).lis
 //	/var/lib/docker/containers/ID/config.v2.json                     name, command and labels
 //	/var/lib/docker/containers/ID/hostconfig.json                    logging driver and published ports
 //	/var/lib/containers/storage/overlay-containers/containers.json   IDs and names of podman's containers
+//
+// Rootless containers are not supported, because their logs are unreadable to the agent or can be forged. podman must
+// use its overlay storage in the default directory.
 type containerStore struct {
 	dockerRoots []string // Docker data directories, such as /var/lib/docker
 	podmanRoot  string   // podman's storage directory, /var/lib/containers/storage

@@ -36,7 +36,8 @@ func (c nameCounts) isMostlyNameless() bool {
 	return c.nameless >= minNamelessLogins && 2*c.nameless > c.all
 }
 
-// loginNameHints explains, per MTA, how to enable the logging of user names. The manual has details in logs.md.
+// loginNameHints explains, per MTA, how to enable the logging of user names. The manual has details in postfix.md and
+// platforms.md.
 var loginNameHints = [maillog.NumMTAs]string{
 	maillog.Postfix: "upgrade Postfix to 3.5.22, 3.6.12, 3.7.8, 3.8.3 or later, " +
 		"or set `auth_verbose = yes` in the Dovecot config",
@@ -65,7 +66,7 @@ func (s *LoginNameStats) Warnings() (texts []string) {
 			continue
 		}
 
-		advice := loginNameHints[mta] + " (see `mxshieldctl manual logs`)"
+		advice := loginNameHints[mta] + " (see `mxshieldctl manual platforms`)"
 		switch {
 		case counts.succeeded.isMostlyNameless():
 			texts = append(texts, "successful logins are logged without a user name, "+

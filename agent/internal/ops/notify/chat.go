@@ -68,5 +68,5 @@ func (w *webhook) displayHint(m *Message) string {
 			"check the run history of the workflow", subject)
 	}
 	return fmt.Sprintf("the chat should now show %q. If it does not, "+
-		"the service ignores the JSON field \"text\"; see `mxshieldctl manual notifications`", subject)
+		"the service ignores the JSON field \"text\"; see `mxshieldctl manual monitoring`", subject)
 }

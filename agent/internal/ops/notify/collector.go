@@ -472,7 +472,7 @@ func (c *Collector) SendTest(ctx context.Context) (test control.NotifyTest, err 
 			Status: http.StatusConflict,
 			Text:   "no notification recipients are configured",
 			Hint: "set `notify: {mail: [postmaster@example.org]}` in the config and restart the agent; " +
-				"see `mxshieldctl manual notifications`",
+				"see `mxshieldctl manual monitoring`",
 		}
 	}
 

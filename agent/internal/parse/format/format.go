@@ -164,7 +164,7 @@ func (r *reader) readLine(number int, text, want string) (usedNext bool) {
 	case firstWord == "session" || isKind: // the kind of a `session` pattern is sessionLinkKind
 		err = r.format.addPattern(number, kind, argument)
 	case strings.Contains(argument, "{ip}") || strings.Contains(argument, "{session}"):
-		err = hint.New("see `mxshieldctl manual log-formats` for the event kinds",
+		err = hint.New("see `mxshieldctl manual rules` for the event kinds",
 			"unknown event kind %.40q", firstWord)
 	default: // a sample without an expected result
 		r.format.Samples = append(r.format.Samples, sample)
@@ -189,7 +189,7 @@ func (r *reader) checkFormat() {
 
 	case len(f.patterns) == 0 && len(r.errs) == 0:
 		const help = "write a pattern such as `auth_failure {time} login failed for {login} from {ip}`; " +
-			"see `mxshieldctl manual log-formats`"
+			"see `mxshieldctl manual logs`"
 		r.report(wholeFile, hint.New(help, "the format has no patterns"))
 
 	case needsLog && len(f.Logs) == 0:

@@ -19,6 +19,10 @@ import (
 // The report itself is held only if the client may go on to succeed: the mechanism sends no password, so that it can
 // fail although the password is right, or the user has recently logged in from the address. Any other report counts at
 // once.
+//
+// If the log omits the name of the failure or of the later login, they are assumed to be for the same account. An
+// attacker that owns an account can then hide one guess per SASL mechanism in each session. If the log names the
+// failure, that works only with a mechanism that sends no password.
 
 const (
 	maxRecentLogins    = 200_000 // two entries each for 100,000 addresses
