@@ -225,7 +225,10 @@ func TestAgentParsesAllOffencesAndLowThresholdFailsComparison(t *testing.T) {
 	o.seed = 1
 	b.checkEventsMatchTruth(t, o)
 	b.checkProbes(t)
+	b.checkClosedLoop(t, o)
 
+	// Scripted hosts need one replay for each log, instead of one for each round.
+	o.useScriptedHosts = true
 	o.seedCount = 2
 	c, err := b.compare(ctx, o, io.Discard)
 	if err != nil {
@@ -238,6 +241,23 @@ func TestAgentParsesAllOffencesAndLowThresholdFailsComparison(t *testing.T) {
 	_, _, err = resolveAgent(ctx, dir, "no-such-revision")
 	if err == nil || !strings.Contains(err.Error(), "git revision") {
 		t.Errorf("resolveAgent of an unknown revision: error = %v, want one that mentions a git revision", err)
+	}
+}
+
+// checkClosedLoop checks that the blocks of a simulation keep lines out of the log.
+func (b *buildPair) checkClosedLoop(t *testing.T, o options) {
+	t.Helper()
+	log, err := b.generateLogAndConfigs(o, o.seed)
+	if err != nil {
+		t.Fatal(err)
+	}
+	outcome, err := b.simulate(t.Context(), oldBuild, log, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if got, unblocked := len(outcome.log.Lines), len(log.Lines); got >= unblocked {
+		t.Errorf("with %d blocks, the log has %d lines, want fewer than %d", len(outcome.blocks), got, unblocked)
 	}
 }
 
