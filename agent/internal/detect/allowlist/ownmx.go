@@ -29,7 +29,7 @@ import (
 // mail for third parties, so blocking one would lose all mail that passes through it. The local domains come from
 // Postfix and from the config. If the MX lookup for a domain fails, its previous addresses are kept.
 //
-// Whoever controls a domain's DNS decides which hosts are exempt. If a domain expires but stays in the settings, its
+// The owner of a domain's DNS decides which hosts are exempt. If a domain expires but stays in the settings, its
 // next owner can exempt any host by publishing an MX record.
 
 const (
