@@ -80,6 +80,8 @@ acl_smtp_rcpt = acl_check_rcpt
 acl_smtp_connect = acl_lab_connect
 daemon_smtp_ports = 25 : 587
 rfc1413_hosts =
+# By default, the eleventh message of a connection would wait for the next queue run.
+smtp_accept_queue_per_connection = 0
 ` + tls + `
 never_users = root
 ignore_bounce_errors_after = 0s
