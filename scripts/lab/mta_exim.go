@@ -55,15 +55,15 @@ acl_lab_connect:
   accept
 `
 
-	tls := "tls_advertise_hosts ="
-	var cert, key string
-	if o.TLS {
-		var err error
-		cert, key, err = selfSignedCert(o.Hostname)
-		if err != nil {
-			return nil, err
-		}
-		tls = "tls_certificate = /etc/exim4/mx.pem"
+	// Exim gets a certificate even without TLS. Otherwise, it generates one before its first greeting, which can
+	// exceed the start timeout on a busy machine.
+	cert, key, err := selfSignedCert(o.Hostname)
+	if err != nil {
+		return nil, err
+	}
+	tls := "tls_certificate = /etc/exim4/mx.pem"
+	if !o.TLS {
+		tls += "\ntls_advertise_hosts ="
 	}
 
 	var users strings.Builder // local parts, in lines such as "user1: user1"

@@ -23,6 +23,7 @@ import (
 const eximSender = `primary_hostname = ` + senderName + `
 daemon_smtp_ports = 25 : 587
 log_file_path = /var/log/exim/%%slog
+tls_certificate = /etc/exim4/mx.pem
 tls_advertise_hosts =
 keep_environment =
 acl_smtp_rcpt = accept
