@@ -139,6 +139,40 @@ func TestRecipientCountsOnceAcrossNodes(t *testing.T) {
 	wantEqual(t, "score on the next day", math.Round(srv.status().Evidence.Score), 60)
 }
 
+// TestUsersOfPeerExcuseOneFailedNameEach lets the users of an office fail, followed by unknown names. The block must
+// come at the same name whether they have logged in on this node or on a peer, also after an earlier mistyped name.
+func TestUsersOfPeerExcuseOneFailedNameEach(t *testing.T) {
+	namesUntilBlock := func(srv *server) (names int) {
+		for len(srv.blocks) == 0 && names < 100 {
+			names++
+			srv.wait(time.Minute)
+			srv.failLoginAs(names)
+		}
+		return names
+	}
+
+	for users := 1; users < minSharedUsers; users++ {
+		const mistypedName = 500
+		host := newServer()
+		host.failLoginAs(mistypedName)
+		for user := 1; user <= users; user++ {
+			host.logInAs(user)
+		}
+
+		node := newServer()
+		node.failLoginAs(mistypedName)
+		const isNew = true
+		node.SetPeerUsers(src, uint8(users), isNew, node.now)
+
+		got := namesUntilBlock(node)
+		want := namesUntilBlock(host)
+		if got != want || len(node.blocks) == 0 {
+			t.Errorf("with %d users on a peer, %d names cause %d blocks, want a block after %d names as on one host",
+				users, got, len(node.blocks), want)
+		}
+	}
+}
+
 func TestPeerPointsDecayLikeLocalPoints(t *testing.T) {
 	srv := newServer()
 	srv.emit(maillog.UnknownRecipient, 4, noPause)

@@ -21,6 +21,19 @@ type peerUsers struct {
 
 func (p *peerUsers) count() int { return int(max(p.counts[currentPeriod], p.counts[previousPeriod])) }
 
+// mayBeUserOfPeer reports whether the name that has just failed may be that of a user who logs in to a peer. On one
+// host, a user's name does not count as new. Peers report no names, so each of their users stands for any one name.
+func (site *siteProfile) mayBeUserOfPeer(src offenderState) bool {
+	shared := site.currentSharedAddr(src.key, src.updatedAt)
+	if shared == nil {
+		return false
+	}
+
+	// The count includes the name that has just failed, because that has no penalty yet.
+	excused := src.history.names.countIf(loginName, src.updatedAt, func(n triedName) bool { return !n.penalized })
+	return excused <= shared.peerUsers.count()
+}
+
 // LocalUsers returns the number of users who have logged in to this node from the source of a in the last few days.
 func (s *Scorer) LocalUsers(a netip.Addr, now time.Time) int {
 	return s.localUsers(s.keys.sourceKey(a), s.clock.seconds(now))
