@@ -4,6 +4,7 @@ package lab
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 )
 
@@ -22,7 +23,7 @@ var eximRecipe = daemonRecipe{
 }
 
 // eximFiles returns the configuration files for Exim. o.Extra has options for the main section, optionally followed by
-// the line "begin acl" and ACLs. If it defines acl_check_rcpt, that replaces the default.
+// the line "begin acl" and ACLs. Its acl_check_rcpt, and its values for the options in defaults, replace the lab's.
 func eximFiles(o Options) (map[string]string, error) {
 	log := "log_file_path = /var/log/exim/%slog"
 	if o.Syslog != "" {
@@ -30,9 +31,24 @@ func eximFiles(o Options) (map[string]string, error) {
 	}
 
 	main, acl, _ := strings.Cut(o.Extra, "\nbegin acl\n")
-	if !strings.Contains(main, "host_lookup =") { // Exim rejects an option that is set twice
-		main = "host_lookup =\n" + main
+	defaults := [][2]string{
+		{"host_lookup", ""},
+		// Otherwise, the eleventh message of a connection would wait for the next queue run.
+		{"smtp_accept_queue_per_connection", "0"},
+		// Exim gets a certificate even without TLS. Otherwise, it generates one before its first greeting, which can
+		// exceed the start timeout on a busy machine.
+		{"tls_certificate", "/etc/exim4/mx.pem"},
 	}
+	if !o.TLS {
+		defaults = append(defaults, [2]string{"tls_advertise_hosts", ""})
+	}
+	for _, option := range defaults {
+		name, value := option[0], option[1]
+		if !regexp.MustCompile(`(?m)^\s*` + name + `\s*=`).MatchString(main) { // Exim rejects a second setting
+			main = name + " = " + value + "\n" + main
+		}
+	}
+
 	if !strings.Contains(acl, "acl_check_rcpt:") {
 		// These are the rules from Exim's example configuration, without those that query DNS.
 		acl += `
@@ -55,15 +71,9 @@ acl_lab_connect:
   accept
 `
 
-	// Exim gets a certificate even without TLS. Otherwise, it generates one before its first greeting, which can
-	// exceed the start timeout on a busy machine.
 	cert, key, err := selfSignedCert(o.Hostname)
 	if err != nil {
 		return nil, err
-	}
-	tls := "tls_certificate = /etc/exim4/mx.pem"
-	if !o.TLS {
-		tls += "\ntls_advertise_hosts ="
 	}
 
 	var users strings.Builder // local parts, in lines such as "user1: user1"
@@ -80,9 +90,6 @@ acl_smtp_rcpt = acl_check_rcpt
 acl_smtp_connect = acl_lab_connect
 daemon_smtp_ports = 25 : 587
 rfc1413_hosts =
-# By default, the eleventh message of a connection would wait for the next queue run.
-smtp_accept_queue_per_connection = 0
-` + tls + `
 never_users = root
 ignore_bounce_errors_after = 0s
 ` + log + "\n" + main + `
