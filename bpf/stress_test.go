@@ -249,8 +249,8 @@ func TestLookupRetryFindsMovingEntry(t *testing.T) {
 	}
 	const batch = 500_000 // packets of the blocked source
 	for done := uint64(0); done < n; done += batch {
-		missed, falseDrops := good.run(t, 2*batch)
-		if missed > batch/packetsPerAllowedMiss || falseDrops > 0 {
+		missed, falseDrops := good.run(t, 2*batch) // the totals of all batches
+		if missed > (done+batch)/packetsPerAllowedMiss || falseDrops > 0 {
 			t.Fatalf("with the retry, %d of %d blocked packets passed, %d unblocked ones were dropped",
 				missed, done+batch, falseDrops)
 		}
