@@ -295,9 +295,10 @@ func TestGuessersGainFewNamesFromTrials(t *testing.T) {
 	if testenv.Long.IsMet() {
 		days = 3
 	}
+	later := 9 * (days - 1) // the names that the few trials of the further days may add
 	guessers := []nameGuesser{
-		{name: "smtp", from: netip.MustParseAddr("198.18.1.1"), port: 587, connections: 100, maxNames: 20},
-		{name: "imap", from: netip.MustParseAddr("198.18.2.1"), port: 143, connections: 100, maxNames: 40},
+		{name: "smtp", from: netip.MustParseAddr("198.18.1.1"), port: 587, connections: 100, maxNames: 20 + later},
+		{name: "imap", from: netip.MustParseAddr("198.18.2.1"), port: 143, connections: 100, maxNames: 40 + later},
 		{
 			name: "owner", from: netip.MustParseAddr("198.18.3.1"), port: 587, connections: 100, maxNames: 100 * days,
 			hasAccount: true,
