@@ -257,8 +257,9 @@ func (n *node) passTrial(s step) error {
 	}
 
 	// A peer's block may wait for the delivery. After a lift, that would earn credit, which depends on the score.
+	_, entriesBefore := n.Table.LastSeq()
 	n.logSuccess(s.client, closed)
-	if closed == port25 && n.Drops(s.client.String()) {
+	if _, entries := n.Table.LastSeq(); closed == port25 && entries == entriesBefore {
 		n.logDelivery()
 	}
 	n.Driver.Submit(engine.ConnectionsEnded{conn})
