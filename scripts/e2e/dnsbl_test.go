@@ -202,8 +202,10 @@ func TestConfirmedDNSBLListingLeadsToBlock(t *testing.T) {
 	expectContains(t, "why", w.Lists+w.Evidence.Words, "bl.example.net")
 	r.expectDroppedOnlyOnMX(persistent)
 
-	// A 100-point listing alone.
-	r.sendMail(heavilyListed, mxAddr, lab.LegitimateOptions{Messages: 1})
+	// A 100-point listing alone. The client sends no message, whose credit could arrive before the DNSBL's answer.
+	if r.isDropping(heavilyListed) {
+		t.Fatalf("%s is dropped before its first connection, want it to connect", heavilyListed)
+	}
 	w = r.awaitBlock(heavilyListed)
 	expectCause(t, w, block.DNSBL)
 	expectContains(t, "evidence", w.Evidence.Words, "heavy.example.net +100")

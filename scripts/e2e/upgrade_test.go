@@ -75,7 +75,8 @@ func cachedReleaseDir(commit string) (string, error) {
 
 // buildRelease builds the programs of a commit into dir, and copies its sample config there.
 func buildRelease(commit, dir string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
+	const timeout = 15 * time.Minute // the compiler shares the processors with all parallel tests
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 
 	src := filepath.Join(dir, "src")
