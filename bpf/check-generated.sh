@@ -29,7 +29,7 @@ trap 'exit 1' INT TERM HUP
 mkdir -p "$tmp/bpf/internal/bench"
 cp "$root/go.mod" "$root/go.sum" "$tmp/"
 cp -R "$bpf/c" "$bpf/gen.go" "$tmp/bpf/"
-(cd "$tmp/bpf" && GOFLAGS="-buildvcs=false -mod=mod" "${GO:-go}" generate . >/dev/null)
+(cd "$tmp/bpf" && GOFLAGS="${GOFLAGS:-} -buildvcs=false -mod=mod" "${GO:-go}" generate . >/dev/null)
 
 status=0
 for file in clang-version.txt shield_bpfel.go shield_bpfel.o answer_bpfel.go answer_bpfel.o \

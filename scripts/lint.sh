@@ -5,6 +5,9 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 go=${GO:-go}
 
+# With Go's default, the analyzers spend much of their time collecting garbage.
+export GOGC=${GOGC:-400} GOMEMLIMIT=${GOMEMLIMIT:-3GiB}
+
 step() { printf '== %s\n' "$*"; }
 
 # sources PATTERN lists the source files with such a name. It also works in a source archive, without git.
