@@ -204,7 +204,7 @@ func TestParseReplayOutputSkipsTotalsAndRejectsTruncatedJSON(t *testing.T) {
 // This test builds the agent of the working tree. The agent must parse every offence that loggen records, and must
 // score worse with a very low block threshold than with the default.
 func TestAgentParsesAllOffencesAndLowThresholdFailsComparison(t *testing.T) {
-	testenv.Require(t, testenv.Slow)
+	testenv.Require(t, testenv.Long)
 	testenv.Require(t, testenv.Program("go"))
 
 	ctx := t.Context()
