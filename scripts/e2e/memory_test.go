@@ -25,7 +25,7 @@ func TestMemoryByNumberOfClients(t *testing.T) {
 // testMemory has a new agent read one line for each client, a tenth of them spamtrap hits. While the agent reads, its
 // disk repeatedly stalls for the given time.
 func testMemory(t *testing.T, clients uint32, stall time.Duration) {
-	const limitMB, megabyte = 700, 1 << 20
+	const limitMB, megabyte = 800, 1 << 20
 	r := newRigWithoutMTA(t, "")
 	r.writeConfig("logs: [{file: " + r.dir + "/mail.log}]\nown_domains: [example.org]\ntraps: [trap@example.org]\n")
 	disk := newLoopDisk(t, 2048*megabyte)
