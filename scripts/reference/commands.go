@@ -9,19 +9,41 @@ import (
 )
 
 // Commands formats the global flags and the visible commands, subcommands and flags of app as Markdown. Each command
-// gets a third-level heading.
+// gets a third-level heading. A flag that has the same description in several commands is described once.
 func Commands(app *cli.App) string {
+	sections := commandSections(app.Name, app.Commands, app.Flags)
+	shared := sharedFlags(sections)
+
 	var b strings.Builder
-	if table := flagTable(app.Flags, nil); table != "" {
-		b.WriteString("These flags apply to every command:\n\n" + table + "\n")
+	if global := describeFlags(app.Flags, nil); len(global) > 0 {
+		b.WriteString("These flags apply to every command:\n\n" + flagTable(global) + "\n")
 	}
-	writeCommands(&b, app.Name, app.Commands, app.Flags)
+	if len(shared) > 0 {
+		b.WriteString("These flags apply to the commands that list them as common flags:\n\n" + flagTable(shared) + "\n")
+	}
+	for _, section := range sections {
+		section.write(&b, shared)
+	}
 	return b.String()
 }
 
-// writeCommands writes the sections of the commands and, recursively, of their subcommands. parent is the command line
-// that precedes their names, such as "mxshieldctl".
-func writeCommands(b *strings.Builder, parent string, commands []*cli.Command, globalFlags []cli.Flag) {
+// A commandSection is the part of the reference that describes one command.
+type commandSection struct {
+	name    string // the whole command line, such as "mxshieldctl allow add"
+	command *cli.Command
+	flags   []flagText
+}
+
+// A flagText is a row in a table of flags.
+type flagText struct {
+	synopsis    string
+	description string
+}
+
+// commandSections returns the sections of the commands and, recursively, of their subcommands. parent is the command
+// line that precedes their names, such as "mxshieldctl".
+func commandSections(parent string, commands []*cli.Command, globalFlags []cli.Flag) []commandSection {
+	var sections []commandSection
 	for _, command := range commands {
 		if command.Hidden {
 			continue
@@ -30,45 +52,83 @@ func writeCommands(b *strings.Builder, parent string, commands []*cli.Command, g
 
 		// A command that only groups subcommands gets no section, unless it has a description.
 		if len(command.Subcommands) == 0 || command.Description != "" {
-			fmt.Fprintf(b, "### %s\n\n", name)
-			if command.ArgsUsage != "" {
-				fmt.Fprintf(b, "Arguments: `%s`\n\n", command.ArgsUsage)
-			}
-			text := strings.TrimSpace(sentence(command.Usage) + "\n" + escapeHTML(command.Description))
-			b.WriteString(text + "\n\n")
-			if table := flagTable(command.Flags, globalFlags); table != "" {
-				b.WriteString(table + "\n")
+			sections = append(sections, commandSection{name, command, describeFlags(command.Flags, globalFlags)})
+		}
+		sections = append(sections, commandSections(name, command.Subcommands, globalFlags)...)
+	}
+	return sections
+}
+
+// sharedFlags returns the flags that occur with the same text in more than one section.
+func sharedFlags(sections []commandSection) []flagText {
+	var shared []flagText
+	uses := map[flagText]int{}
+	for _, section := range sections {
+		for _, flag := range section.flags {
+			uses[flag]++
+			if uses[flag] == 2 {
+				shared = append(shared, flag)
 			}
 		}
+	}
+	return shared
+}
 
-		writeCommands(b, name, command.Subcommands, globalFlags)
+// write formats the section. It names the shared flags without describing them.
+func (s commandSection) write(b *strings.Builder, shared []flagText) {
+	fmt.Fprintf(b, "### %s\n\n", s.name)
+	if s.command.ArgsUsage != "" {
+		fmt.Fprintf(b, "Arguments: `%s`\n\n", s.command.ArgsUsage)
+	}
+	text := strings.TrimSpace(sentence(s.command.Usage) + "\n" + escapeHTML(s.command.Description))
+	b.WriteString(text + "\n\n")
+
+	var common []string
+	var own []flagText
+	for _, flag := range s.flags {
+		if slices.Contains(shared, flag) {
+			common = append(common, flag.synopsis)
+		} else {
+			own = append(own, flag)
+		}
+	}
+
+	if len(common) > 0 {
+		b.WriteString("Common flags: " + strings.Join(common, ", ") + "\n\n")
+	}
+	if len(own) > 0 {
+		b.WriteString(flagTable(own) + "\n")
 	}
 }
 
-// flagTable formats the visible flags whose names are not in omit. It returns "" if there are none.
-func flagTable(flags, omit []cli.Flag) string {
-	var rows [][]string
+// describeFlags returns the texts of the visible flags whose names are not in omit.
+func describeFlags(flags, omit []cli.Flag) []flagText {
+	var texts []flagText
 	for _, f := range flags {
 		documented, isDocumented := f.(cli.DocGenerationFlag)
 		visible, canHide := f.(cli.VisibleFlag)
 		isHidden := canHide && !visible.IsVisible()
 		isOmitted := slices.ContainsFunc(omit, func(other cli.Flag) bool { return other.Names()[0] == f.Names()[0] })
 		if isDocumented && !isHidden && !isOmitted {
-			rows = append(rows, flagRow(documented))
+			texts = append(texts, describeFlag(documented))
 		}
 	}
+	return texts
+}
 
-	if len(rows) == 0 {
-		return ""
+func flagTable(flags []flagText) string {
+	var rows [][]string
+	for _, flag := range flags {
+		rows = append(rows, []string{flag.synopsis, flag.description})
 	}
 	return Table([]string{"Flag", "Description"}, rows)
 }
 
-// flagRow returns the synopsis and the description of a flag, for example:
+// describeFlag returns the synopsis and the description of a flag, for example:
 //
 //	`--config, -c FILE`
 //	Read the config from `FILE`. Default: `a.yaml`.
-func flagRow(f cli.DocGenerationFlag) []string {
+func describeFlag(f cli.DocGenerationFlag) flagText {
 	var names []string
 	for _, name := range f.Names() {
 		hyphens := "-"
@@ -96,7 +156,7 @@ func flagRow(f cli.DocGenerationFlag) []string {
 	if env := f.GetEnvVars(); len(env) > 0 {
 		text += " Environment: `" + strings.Join(env, "`, `") + "`."
 	}
-	return []string{"`" + synopsis + "`", text}
+	return flagText{"`" + synopsis + "`", text}
 }
 
 // sentence capitalizes a one-line usage text and ends it with a period.

@@ -43,3 +43,25 @@ func TestCommands(t *testing.T) {
 		t.Errorf("Commands mismatch (-want +got):\n%s", diff)
 	}
 }
+
+func TestCommandsDescribesSharedFlagsOnce(t *testing.T) {
+	yes := &cli.BoolFlag{Name: "yes", Usage: "do not prompt"}
+	app := &cli.App{
+		Name: "tool",
+		Commands: []*cli.Command{
+			{Name: "add", Usage: "add", Flags: []cli.Flag{yes, &cli.BoolFlag{Name: "all", Usage: "add all"}}},
+			{Name: "remove", Usage: "remove", Flags: []cli.Flag{yes, &cli.BoolFlag{Name: "all", Usage: "remove all"}}},
+			{Name: "clear", Usage: "clear", Flags: []cli.Flag{yes}},
+		},
+	}
+
+	const header = "| Flag | Description |\n|---|---|\n"
+	const want = "These flags apply to the commands that list them as common flags:\n\n" +
+		header + "| `--yes` | Do not prompt. |\n\n" +
+		"### tool add\n\nAdd.\n\nCommon flags: `--yes`\n\n" + header + "| `--all` | Add all. |\n\n" +
+		"### tool remove\n\nRemove.\n\nCommon flags: `--yes`\n\n" + header + "| `--all` | Remove all. |\n\n" +
+		"### tool clear\n\nClear.\n\nCommon flags: `--yes`\n\n"
+	if diff := cmp.Diff(want, Commands(app)); diff != "" {
+		t.Errorf("Commands mismatch (-want +got):\n%s", diff)
+	}
+}
