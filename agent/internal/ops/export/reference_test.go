@@ -42,19 +42,24 @@ func sectionOf(m *metric) string {
 func code(s string) string { return "`" + s + "`" }
 
 func TestReferenceMetrics(t *testing.T) {
-	types := map[prometheus.ValueType]string{prometheus.CounterValue: "counter", prometheus.GaugeValue: "gauge"}
 	byName := func(a, b *metric) int { return cmp.Compare(a.name, b.name) }
 	rows := map[string][][]string{}
 	for _, m := range slices.SortedFunc(slices.Values(allMetrics), byName) {
+		// The page gives the types by this rule.
+		isCounter := m.kind == prometheus.CounterValue
+		if isCounter != strings.HasSuffix(m.name, "_total") {
+			t.Errorf("%s has the type %v, want a counter exactly if the name ends in _total", m.name, m.kind.ToDTO())
+		}
+
 		var labels []string
 		for _, l := range m.labels {
 			labels = append(labels, code(l))
 		}
 		section := sectionOf(m)
-		rows[section] = append(rows[section], []string{code(m.name), types[m.kind], hint.List(labels), m.help})
+		rows[section] = append(rows[section], []string{code(m.name), hint.List(labels), m.help})
 	}
 
-	header := []string{"Metric", "Type", "Labels", "Meaning"}
+	header := []string{"Metric", "Labels", "Meaning"}
 	for section := range rows {
 		reference.Check(t, "metrics", section, reference.Table(header, rows[section]))
 	}
