@@ -22,9 +22,9 @@ import (
 //
 //	mxshieldctl fail2ban ban 192.0.2.7 --jail postfix --for 600
 //
-// The agent knows nothing about bans. A ban is stored as a manual block whose reason, here "fail2ban postfix", marks it
-// as the jail's. A manual block would override allowlist entries and replace a longer block, so the commands first ask
-// the agent about the address. Likewise, an unban ends only a block that has the jail's reason.
+// A ban is stored as a manual block whose reason, here "fail2ban postfix", marks it as the jail's. A manual block would
+// override allowlist entries and replace a longer block, so the commands first ask the agent about the address.
+// Likewise, an unban ends only a block that has the jail's reason.
 
 func fail2banCommand(c *ctl) *cli.Command {
 	return &cli.Command{
@@ -71,7 +71,8 @@ type jail struct {
 	ports string // port numbers or service names, separated by commas or spaces
 }
 
-// banReasonPrefix is the start of the block reason of every fail2ban ban.
+// banReasonPrefix is the start of the block reason of every fail2ban ban. The agent recognizes a queued ban by it, and
+// checks the exemptions that are unknown while it is down.
 const banReasonPrefix = "fail2ban "
 
 // reason returns the block reason that identifies this jail's bans.

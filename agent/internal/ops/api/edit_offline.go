@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"net/netip"
+	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -147,7 +148,11 @@ func (o *OfflineCommands) warnRejected(order *offline.Order, p netip.Prefix, err
 	o.warnings.Warn("order "+text, text, err)
 }
 
-// applyToPrefix applies a command to one of its prefixes, unless it has been superseded or has expired.
+// banReasonPrefix is the start of the reason with which "mxshieldctl fail2ban" marks a block as a jail's ban.
+const banReasonPrefix = "fail2ban "
+
+// applyToPrefix applies a command to one of its prefixes, unless it has been superseded, has expired, or is a ban of an
+// exempt client.
 func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (block.Entry, error) {
 	// An operator may have changed the prefix since, for example on a peer. Compare the creation times, because the
 	// logical timestamps of entries may be ahead of the wall clock.
@@ -163,6 +168,14 @@ func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (b
 	hasExpired := !entry.Until.IsZero() && !entry.Until.After(time.Now())
 	if hasExpired && order.Do != offline.Unblock {
 		return entry, fmt.Errorf("it expired at %s", control.LocalTime(entry.Until))
+	}
+
+	// An operator's block overrides DNS-based allowlist entries, but a ban must not. Without the agent, mxshieldctl could
+	// not check that.
+	if order.Do == offline.Block && strings.HasPrefix(order.Reason, banReasonPrefix) {
+		if d := o.table.Decide(p, time.Now()); d.Rule == block.RuleSender {
+			return entry, fmt.Errorf("the client is exempt from blocking (%s)", d.Never.Rule)
+		}
 	}
 
 	result, err := o.editor.ApplyEntry(order.Who, entry, order.Time)

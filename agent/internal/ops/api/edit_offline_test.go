@@ -1,12 +1,15 @@
 package api_test
 
 import (
+	"fmt"
 	"net/netip"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 	"github.com/mxshield/mxshield/agent/offline"
 )
 
@@ -32,5 +35,51 @@ func TestOfflineCommandDoesNotUndoLaterBlock(t *testing.T) {
 
 	if got := agent.Table.Decide(p, time.Now()); got.Rule != block.RuleManualBlock {
 		t.Errorf("after an earlier offline unblock, the decision is %+v, want the manual block", got)
+	}
+}
+
+// While the agent is down, mxshieldctl does not know the DNS-based allowlist entries, so it queues any ban.
+func TestQueuedBanDoesNotOverrideExemption(t *testing.T) {
+	t.Parallel()
+	dns, resolver, _ := resolvetest.Serve(t)
+	agent := agenttest.New(t, agenttest.Resolver(resolver))
+	dns.Set("partner.example.net.", "A", "198.18.0.1")
+	dns.Set("abuser.example.net.", "A", "198.18.0.2")
+	for _, name := range []string{"host:partner.example.net", "host:abuser.example.net"} {
+		if _, err := agent.Server.AllowName(t.Context(), "root", name, time.Hour, temporary, ""); err != nil {
+			t.Fatalf("AllowName(%q): %v", name, err)
+		}
+	}
+	agent = restartWithRules(t, agent)
+
+	for _, test := range []struct {
+		name, prefix, reason string
+		want                 block.Rule
+	}{
+		{"a ban of an exempt client", "198.18.0.1/32", "fail2ban sshd", block.RuleSender},
+		{"an operator's block of an exempt client", "198.18.0.2/32", "spam", block.RuleManualBlock},
+		{"a ban of another client", "198.18.0.3/32", "fail2ban sshd", block.RuleManualBlock},
+	} {
+		p := netip.MustParsePrefix(test.prefix)
+		order := offline.Order{
+			Time:     time.Now(),
+			Who:      "root",
+			Do:       offline.Block,
+			Prefixes: []netip.Prefix{p},
+			Until:    time.Now().Add(time.Hour),
+			Reason:   test.reason,
+		}
+		if err := agent.OfflineCommands.Apply(order); err != nil {
+			t.Fatal(err)
+		}
+
+		if got := agent.Table.Decide(p, time.Now()).Rule; got != test.want {
+			t.Errorf("after %s, the rule is %s, want %s", test.name, got, test.want)
+		}
+	}
+
+	warnings := fmt.Sprint(agent.Warnings.All())
+	if !strings.Contains(warnings, `"block 198.18.0.1"`) || !strings.Contains(warnings, "host:partner.example.net") {
+		t.Errorf("the warnings are %q, want one that names the ban and the allowlist entry", warnings)
 	}
 }
