@@ -80,7 +80,8 @@ var keyDocs = []keyDoc{
 	{key: "block.half_life", typ: "duration", def: "90m", limit: durations("1m", "7d"), example: "1h",
 		meaning: "Time in which penalties decay by half."},
 	{key: "block.ipv6_prefix", def: "64", limit: oneOf("64", "56", "48").rejects("63", "65", "47"), example: "56",
-		meaning: "Prefix length of the IPv6 network that counts as one client."},
+		meaning: "Prefix length of the IPv6 network that counts as one client. " +
+			"[Peers](rules.md#peers) enforce only a /64."},
 	{key: "block.private", def: "false", example: "true",
 		meaning: "Allow automatic blocks of private IP addresses."},
 	{key: "block.probation", typ: "`all`, `known` or `off`", def: "all", example: "known",
