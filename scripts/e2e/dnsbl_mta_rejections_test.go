@@ -35,6 +35,10 @@ const (
 
 	// resolverOnlyConfig is an agent config that sets the resolver but names no DNSBL.
 	resolverOnlyConfig = "dns: {resolvers: [" + agentResolver + "]}\n"
+
+	// noProvidersConfig is for a test that expects no warnings. Without it, the agent warns within seconds that a
+	// resolver which serves only DNSBLs knows no large provider.
+	noProvidersConfig = "big_senders: false\n"
 )
 
 // listings maps a DNSBL zone and a source address to the return code. All other addresses are not listed.
@@ -177,7 +181,7 @@ func (r *rig) expectDNSBLBlock(zone string, a netip.Addr) {
 // agent's config. Only clients that are rejected in a second session are blocked, and the agent queries the DNSBL only
 // about clients that it caused to be rejected.
 func TestRepeatedDNSBLRejectionLeadsToBlock(t *testing.T) {
-	r := newRig(t, postfixWithDNSBL(mtaDNSBL), resolverOnlyConfig)
+	r := newRig(t, postfixWithDNSBL(mtaDNSBL), resolverOnlyConfig+noProvidersConfig)
 	src := lab.Sources(lab.Attack4, 3)
 	twice := src[0]   // is listed, and is the first to have a second session
 	once := src[1]    // is listed, and has only one session at first

@@ -145,7 +145,7 @@ func TestSpamhausDQS(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRig(t, tt.options, sameResolverConfig)
+			r := newRig(t, tt.options, sameResolverConfig+noProvidersConfig)
 			client := lab.Sources(lab.Attack4, 1)[0]
 			r.serveRBLDNSD(map[string]string{
 				zone:          ip4set("127.0.0.4", client),
