@@ -190,3 +190,33 @@ func TestTrialReportsAreRateLimited(t *testing.T) {
 	}
 	wantReport(t, reports, later, synDropped)
 }
+
+// The clients of this test connect to port 25.
+func TestOfferForOnePort(t *testing.T) {
+	for _, prog := range allPrograms {
+		t.Run(prog, func(t *testing.T) {
+			filter := newAdmissionFixture(t, Options{Trials: true}, testRules).onlyProgram(prog)
+			reports := collectTrialSYNs(t, filter.shield)
+			client := &blockedClient{fixture: filter, prog: prog, src: blockedInEachTable[0], port: 40001}
+			source := client.peer().Addr()
+			blocked := client.send(t, tcpSYN)
+			must(t, filter.shield.ActivateTrials(true))
+
+			// Neither an offer nor a wait applies to another port.
+			must(t, filter.shield.OfferTrialOnPort(source, 587, 1, time.Minute))
+			must(t, filter.shield.OfferTrialOnPort(source, 465, 0, time.Minute))
+			client.wantVerdict(t, tcpSYN, blocked)
+			wantReport(t, reports, client, synDropped)
+
+			must(t, filter.shield.OfferTrialOnPort(source, 25, 0, time.Minute))
+			client.wantVerdict(t, tcpSYN, blocked) // not reported
+
+			must(t, filter.shield.OfferTrialOnPort(source, 25, 1, time.Minute))
+			client.wantVerdict(t, tcpSYN, PassHole)
+			wantReport(t, reports, client, synPassed)
+
+			client.port++
+			client.wantVerdict(t, tcpSYN, blocked)
+		})
+	}
+}
