@@ -24,8 +24,7 @@ func mayBeGreylisting(e *maillog.Event) bool {
 
 // observeGreylisted counts a greylisted recipient if it is known to exist and is new for the source.
 func (s *Scorer) observeGreylisted(k sourceKey, e *maillog.Event, t timing) {
-	exists := e.OrigRecipient != noName && s.site.recipients.has(nameKey(e.OrigRecipient), t.at)
-	if !exists || s.site.rejectedNames.isFull() {
+	if !s.site.hasRecipient(e.OrigRecipient, t.at) || s.site.rejectedNames.isFull() {
 		return
 	}
 	isRetry := s.site.recordReject(e.OrigRecipient, uint32(s.keys.hash(k))^greylistedSalt, t.at)

@@ -19,6 +19,8 @@ const (
 	maxDeviceNames = 6
 	// guesserNames is more failing login names than the devices of a small office explain.
 	guesserNames = 15
+	// maxOfficeNames is more than an office explains in which a user has logged in. Five users would make it exempt.
+	maxOfficeNames = 120
 )
 
 // isAmongManyNames reports whether the name of an attempt is new, or has followed more names than a household has.
@@ -42,10 +44,17 @@ func (src offenderState) recordAfterBlock(a attempt) (isPersistent bool) {
 
 // hasGuessedNames reports whether a source has failed under so many login names that a further one is a guess, unless
 // it is that of an account.
-func (site *siteProfile) hasGuessedNames(src offenderState, name uint64) bool {
+func (src offenderState) hasGuessedNames() bool {
 	// Other kinds of names may have displaced the login names from the list, and the counter restarts with a history.
 	names := max(src.history.names.count(loginName, src.updatedAt), int(src.history.loginNames))
-	return names >= guesserNames && !site.logins.has(nameKey(name), src.updatedAt)
+	return names >= guesserNames
+}
+
+// hasTriedTooManyAccounts reports whether a source with logins has failed under more than maxOfficeNames names. Its
+// repeats are free, so lenient trials for any number of accounts would soon let it guess without a limit.
+func (s *Scorer) hasTriedTooManyAccounts(k sourceKey) bool {
+	_, r, hist := s.sources.get(k)
+	return hist != nil && r.loginCount > 0 && hist.loginNames > maxOfficeNames
 }
 
 // RecordTrialOffence records that the source of an address has offended in a trial.

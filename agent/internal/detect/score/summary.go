@@ -111,6 +111,12 @@ func (sm *Summary) IsMainlyForStalls() bool {
 	return len(sm.Rules) == 0 || slices.Contains(stallRules, sm.Rules[0].Rule)
 }
 
+// HasMailCredit reports whether accepted mail has lowered the score.
+func (sm *Summary) HasMailCredit() bool {
+	isForMessage := func(r SummaryRule) bool { return r.Rule == rules.MessageAccepted }
+	return sm.Category != rules.CategoryBruteForce && (sm.Initial < 0 || slices.ContainsFunc(sm.Rules, isForMessage))
+}
+
 const maxReasonRules = 3
 
 // Reason names the three rules that contributed the most points, such as "unknown-recipient 12x, trap 1x". It omits
