@@ -13,13 +13,17 @@ import (
 
 // Probation describes the trials that this node gives a blocked client.
 type Probation struct {
-	Trials int `json:"trials"` // number of trials during this block
+	Trials int `json:"trials"` // number of trials during this block, without the daily ones
 	// LastOutcome is the outcome of the latest trial: `running`, `passed`, `failed` (its budget was used up) or
 	// `expired` (its period ended). It is empty if no outcome is on record.
 	LastOutcome string    `json:"last_outcome,omitempty"`
 	LastEnd     time.Time `json:"last_end,omitzero"` // end of the latest trial; in the future while it is running
 	// Next is the earliest start of the next trial; zero if one is running or none will follow.
 	Next time.Time `json:"next,omitzero"`
+	// NextDaily is the earliest start of the next daily trial, which opens the MX ports to a client that has delivered
+	// mail; zero if it gets none.
+	NextDaily time.Time `json:"next_daily,omitzero"`
+	DailyEnd  time.Time `json:"daily_end,omitzero"` // end of the latest daily trial; in the future while it is running
 }
 
 // DescribeLift returns when and why a lift has ended a block, such as "at 12:05 after it passed a trial".

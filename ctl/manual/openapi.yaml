@@ -3916,7 +3916,7 @@ components:
       required: [trials]
       properties:
         trials:
-          description: number of trials during this block
+          description: number of trials during this block, without the daily ones
           type: integer
           format: int64
         last_outcome:
@@ -3928,6 +3928,14 @@ components:
           format: date-time
         next:
           description: the earliest start of the next trial; zero if one is running or none will follow
+          type: string
+          format: date-time
+        next_daily:
+          description: the earliest start of the next daily trial, which opens the MX ports to a client that has delivered mail; zero if it gets none
+          type: string
+          format: date-time
+        daily_end:
+          description: end of the latest daily trial; in the future while it is running
           type: string
           format: date-time
     PublicList:

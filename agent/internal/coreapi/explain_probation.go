@@ -31,7 +31,9 @@ func (ex *Explainer) addProbation(why *control.Why, now time.Time) {
 	}
 
 	why.Probation = probationFields(&probation)
-	why.Parole = describeLastTrial(&probation) + describeNextTrial(&probation, ex.opts.Probation.IsSuspended(), now)
+	inFlood := ex.opts.Probation.IsSuspended()
+	why.Parole = describeLastTrial(&probation) + describeNextTrial(&probation, inFlood, now) +
+		describeDailyTrial(&probation, inFlood, now)
 }
 
 // outcomeNames holds the values of control.Probation.LastOutcome.
@@ -44,7 +46,13 @@ var outcomeNames = map[trials.Outcome]string{
 
 // probationFields returns the state of the trials for JSON.
 func probationFields(p *engine.Probation) *control.Probation {
-	fields := &control.Probation{Trials: p.Trials, LastOutcome: outcomeNames[p.Last.Outcome], LastEnd: p.Last.End.UTC()}
+	fields := &control.Probation{
+		Trials:      p.Trials,
+		LastOutcome: outcomeNames[p.Last.Outcome],
+		LastEnd:     p.Last.End.UTC(),
+		NextDaily:   p.NextDaily.UTC(),
+		DailyEnd:    p.LastDaily.End.UTC(),
+	}
 	if p.Last.Outcome != trials.Running && noTrialReason(p) == "" {
 		fields.Next = p.Next.UTC()
 	}
@@ -108,6 +116,8 @@ func describeNextTrial(p *engine.Probation, inFlood bool, now time.Time) string 
 		when = "the next trial is allowed at " + control.LocalTime(p.Next)
 	} else if inFlood {
 		when = "a trial is due, but waits for the end of the flood"
+	} else if p.HasLapsed {
+		when = "the client did not use its trial, so the next one is allowed three minutes after its next attempt"
 	}
 	if p.NeedsServerName {
 		when += ", if the client has a mail server's name"
@@ -115,18 +125,46 @@ func describeNextTrial(p *engine.Probation, inFlood bool, now time.Time) string 
 	return when + ending
 }
 
+// describeDailyTrial returns clauses about the daily trials, each after a semicolon, or "" if the client gets none.
+func describeDailyTrial(p *engine.Probation, inFlood bool, now time.Time) (text string) {
+	end := control.LocalTime(p.LastDaily.End)
+	if p.LastDaily.Outcome == trials.Failed {
+		text = fmt.Sprintf("; the last daily trial failed at %s for %s", end, p.LastDaily.Offence.Info().Label.Plural)
+	}
+
+	const subject = "; the daily trial for its mail queue "
+	switch {
+	case p.LastDaily.Outcome == trials.Running:
+		return subject + "is running until " + end
+	case p.NextDaily.IsZero():
+		return ""
+	case !p.NextDaily.Before(p.Until):
+		return text + "; the block ends before the next daily trial"
+	case p.NextDaily.After(now):
+		return text + subject + "is due at " + control.LocalTime(p.NextDaily)
+	case inFlood:
+		return text + subject + "is due, but waits for the end of the flood"
+	}
+	return text + subject + "is due now"
+}
+
 // noTrialReason tells why the client gets no further trial. It returns "" if the client gets one.
 func noTrialReason(p *engine.Probation) string {
+	trial := "trial"
+	if !p.NextDaily.IsZero() {
+		trial = "ordinary trial"
+	}
+
 	switch {
 	case p.IsDenied:
 		history := "accepted mail or logins"
 		if p.NeedsLogin {
 			history = "logins"
 		}
-		return "no trials, because the client had no " + history + " before its first block, " +
+		return "no " + trial + "s, because the client had no " + history + " before its first block, " +
 			"and either block.probation is `known` or the cause is a spamtrap or a DNSBL listing"
 	case !p.Next.Before(p.Until):
-		return "no further trial before the block ends"
+		return "no further " + trial + " before the block ends"
 	}
 	return ""
 }

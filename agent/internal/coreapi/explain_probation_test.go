@@ -70,3 +70,29 @@ func TestProbationShowsLastAndNextTrial(t *testing.T) {
 		}
 	}
 }
+
+func TestProbationShowsDailyTrial(t *testing.T) {
+	now := time.Date(2026, 12, 28, 12, 0, 0, 0, time.UTC)
+	soon := now.Add(time.Hour)
+	until := now.AddDate(0, 0, 1)
+	failed := trials.Trial{Outcome: trials.Failed, End: now, Offence: maillog.UnknownRecipient}
+
+	for want, status := range map[string]trials.Status{
+		"is due at " + control.LocalTime(soon): {NextDaily: soon},
+		"is due now":                           {NextDaily: now},
+		"the block ends before":                {NextDaily: until},
+		"for unknown recipients":               {NextDaily: soon, LastDaily: failed},
+		"is running until " + control.LocalTime(soon): {
+			NextDaily: until,
+			LastDaily: trials.Trial{Outcome: trials.Running, End: soon},
+		},
+	} {
+		p := engine.Probation{Block: trials.Block{Until: until}, Status: status}
+		if got := describeDailyTrial(&p, false, now); !strings.Contains(got, want) {
+			t.Errorf("text = %q, want %q in it", got, want)
+		}
+		if got := probationFields(&p); got.NextDaily != status.NextDaily || got.DailyEnd != status.LastDaily.End {
+			t.Errorf("probationFields = %+v, want the times of %+v", *got, status)
+		}
+	}
+}

@@ -137,7 +137,7 @@ func TestBouncesFailTrialForPeersBlock(t *testing.T) {
 	f := newPeerTrialFixture(t, block.Dictionary, 0)
 
 	bounces := 0
-	for ; f.IsInTrial(addr(client), f.now) && bounces < 100; bounces++ {
+	for ; f.IsInTrial(addr(client), maillog.ServiceMX, f.now) && bounces < 100; bounces++ {
 		f.step(Delivery{Client: addr(client), State: maillog.NoRecipient, Recipient: f.newName()})
 	}
 	f.step(Delivery{Client: addr(client), State: maillog.Completed})

@@ -80,7 +80,7 @@ func (f *fixture) nextPort() int {
 func (f *fixture) connect(from string, n int) (admitted int) {
 	for range n {
 		out := f.step(Attempt{Connection: smtpConnection(from, f.nextPort()), IsOpen: true})
-		if out.Trials.Grants[0].Duration > 0 {
+		if grants := out.Trials.Grants; grants[len(grants)-1].Duration > 0 {
 			admitted++
 		}
 	}
@@ -221,7 +221,7 @@ func TestBudgetOfATrial(t *testing.T) {
 
 			var out Effects
 			offences := 0
-			for ; f.IsInTrial(addr(client), f.now) && offences < 100; offences++ {
+			for ; f.IsInTrial(addr(client), maillog.ServiceMX, f.now) && offences < 100; offences++ {
 				var name uint64
 				if !tt.isNameless {
 					name = f.newName()
@@ -453,7 +453,7 @@ func TestReturningClientsShareTrials(t *testing.T) {
 	for round, want := range []int{20, 20, 10} {
 		admitted := 0
 		for i := range unknownClients {
-			if !f.IsInTrial(addr(host(i)), f.now) {
+			if !f.IsInTrial(addr(host(i)), maillog.ServiceMX, f.now) {
 				admitted += f.connect(host(i), 1)
 			}
 		}

@@ -70,6 +70,12 @@ func (a Activity) HadLoginBefore(t time.Time) bool {
 // skip the pre-accept lookup, and a DNSBL, feed or peer that would block many of them is suspended.
 func (a Activity) HasAcceptedMail() bool { return a.credit.Messages > 0 }
 
+// HasDelivered reports whether the site may have accepted mail from the client, which then gets daily trials. A peer
+// does not report why it knows a client.
+func (a Activity) HasDelivered() bool {
+	return !a.LastMail.IsZero() || a.HasAcceptedMail() || a.Reasons.Peers
+}
+
 // IsKnownSender reports whether this node or a peer has exchanged mail with the client or seen a login from it; package
 // known has the periods. Offences do not end this. A known sender is not delayed in a flood, and complaints alone do
 // not block it.

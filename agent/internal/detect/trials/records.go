@@ -50,7 +50,7 @@ func (s *recordSet) put(p netip.Prefix, r record) {
 	}
 
 	shard[p] = r
-	s.unsaved[n] = s.unsaved[n] || old.stored(p) != r.stored(p)
+	s.unsaved[n] = s.unsaved[n] || old.stored(p) != r.stored(p) || old.extension(p) != r.extension(p)
 }
 
 // earliest returns the prefix of the record whose block ends first.
@@ -106,7 +106,7 @@ func (s *recordSet) expire(now time.Time) {
 	s.removeIf(func(_ netip.Prefix, r record) bool { return now.Sub(r.until) > retention })
 	for _, shard := range s.shards {
 		for p, r := range shard {
-			if len(r.recipients) > 0 && now.After(r.retriesUntil()) {
+			if len(r.recipients) > 0 && now.After(r.until.Add(queueLifetime)) {
 				r.recipients = nil
 				s.put(p, r)
 			}

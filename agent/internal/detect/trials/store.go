@@ -29,6 +29,22 @@ type storedRecord struct {
 	Trials, Names                   uint16
 }
 
+// A storedExtension holds the fields that a record has had since release 0.8.0, if any of them is set. Its shards have
+// other keys, so that earlier releases can still read the records.
+type storedExtension struct {
+	Addr         [16]byte
+	Bits         uint8
+	TriesAccount bool
+	Lapses       uint8
+
+	// These fields are for the daily trials.
+	Next, End            int64 // Unix milliseconds
+	Points               float64
+	Outcome              Outcome
+	Offence              maillog.Kind
+	Messages, Recipients int32
+}
+
 // A legacyRecord is a record of release 0.5.0. Its shards have other keys, so that a downgrade finds no invalid ones.
 type legacyRecord struct {
 	Addr [16]byte
@@ -43,8 +59,9 @@ const storeVersion = 1
 
 var errInvalidRecord = errors.New("invalid probation record")
 
-func shardKey(n int) string  { return fmt.Sprintf("probation/%02x", n) }
-func legacyKey(n int) string { return fmt.Sprintf("trials/%02x", n) }
+func shardKey(n int) string     { return fmt.Sprintf("probation/%02x", n) }
+func extensionKey(n int) string { return fmt.Sprintf("probation-ext/%02x", n) }
+func legacyKey(n int) string    { return fmt.Sprintf("trials/%02x", n) }
 
 func (r *record) stored(p netip.Prefix) storedRecord {
 	return storedRecord{
@@ -67,11 +84,29 @@ func (r *record) stored(p netip.Prefix) storedRecord {
 	}
 }
 
+func (r *record) extension(p netip.Prefix) storedExtension {
+	return storedExtension{
+		Addr:         p.Addr().As16(),
+		Bits:         uint8(p.Bits()),
+		TriesAccount: r.triesAccount,
+		Lapses:       uint8(r.lapses),
+		Next:         r.nextDaily.UnixMilli(),
+		End:          r.daily.End.UnixMilli(),
+		Points:       r.daily.Points,
+		Outcome:      r.daily.Outcome,
+		Offence:      r.daily.Offence,
+		Messages:     int32(r.daily.messages),
+		Recipients:   int32(r.daily.recipients),
+	}
+}
+
 // Save calls put for each shard that has changed. A nil value means that the shard is empty.
 func (s *Schedule) Save(put func(name string, value []byte)) {
 	for n, shard := range s.records.shards {
 		if s.records.unsaved[n] {
-			put(shardKey(n), encodeShard(shard))
+			records, extensions := encodeShard(shard)
+			put(shardKey(n), records)
+			put(extensionKey(n), extensions)
 		}
 		if s.records.isLegacy[n] {
 			put(legacyKey(n), nil)
@@ -82,17 +117,23 @@ func (s *Schedule) Save(put func(name string, value []byte)) {
 	clear(s.records.isLegacy[:])
 }
 
-func encodeShard(shard map[netip.Prefix]record) []byte {
-	if len(shard) == 0 {
-		return nil
+func encodeShard(shard map[netip.Prefix]record) (records, extensions []byte) {
+	for p, r := range shard {
+		records = appendStored(records, r.stored(p))
+		records = appendStored(records, r.recipients)
+		if extension := r.extension(p); extension != new(record).extension(p) {
+			extensions = appendStored(extensions, extension)
+		}
 	}
+	return records, extensions
+}
 
-	b := []byte{storeVersion}
-	for p, r := range shard { // Append cannot fail, because all fields have a fixed size
-		b, _ = binary.Append(b, binary.LittleEndian, r.stored(p))
-		b, _ = binary.Append(b, binary.LittleEndian, r.recipients)
+func appendStored(shard []byte, value any) []byte {
+	if shard == nil {
+		shard = []byte{storeVersion}
 	}
-	return b
+	shard, _ = binary.Append(shard, binary.LittleEndian, value) // cannot fail, because all fields have a fixed size
+	return shard
 }
 
 // Restore loads the shards that Save wrote, and continues their trials. The saved callback returns a shard by name, or
@@ -104,7 +145,8 @@ func (s *Schedule) Restore(saved func(name string) []byte) (err error) {
 
 		currentErr := s.restoreShard(saved(shardKey(n)), readRecord)
 		legacyErr := s.restoreShard(legacy, readLegacyRecord)
-		shardErr := cmp.Or(currentErr, legacyErr)
+		extensionErr := s.restoreShard(saved(extensionKey(n)), s.readExtension)
+		shardErr := cmp.Or(currentErr, legacyErr, extensionErr)
 
 		s.records.isLegacy[n] = legacy != nil
 		s.records.unsaved[n] = legacy != nil || shardErr != nil
@@ -124,13 +166,20 @@ func (s *Schedule) restoreShard(data []byte, read func(io.Reader) (netip.Prefix,
 
 	for in := bytes.NewReader(data[1:]); in.Len() > 0; {
 		client, r, err := read(in)
-		if err != nil || !client.IsValid() || r.last.Offence >= maillog.NumKinds {
+		if err != nil || !client.IsValid() || max(r.last.Offence, r.daily.Offence) >= maillog.NumKinds {
 			return errInvalidRecord
+		}
+
+		if r.until.IsZero() {
+			continue // an earlier release has deleted the record, and left its extension
 		}
 
 		s.records.put(client, r)
 		if r.last.Outcome == Running {
-			s.active[client] = newAccess()
+			s.activate(trialKey{client: client})
+		}
+		if r.daily.Outcome == Running {
+			s.activate(trialKey{client: client, isDaily: true})
 		}
 	}
 	return nil
@@ -163,6 +212,24 @@ func readRecord(in io.Reader) (netip.Prefix, record, error) {
 
 	err := binary.Read(in, binary.LittleEndian, r.recipients)
 	return storedPrefix(stored.Addr, stored.Bits), r, err
+}
+
+// readExtension returns a record that has been restored, with its extension.
+func (s *Schedule) readExtension(in io.Reader) (netip.Prefix, record, error) {
+	var stored storedExtension
+	err := binary.Read(in, binary.LittleEndian, &stored)
+
+	client := storedPrefix(stored.Addr, stored.Bits)
+	r, _ := s.records.get(client)
+	r.triesAccount = stored.TriesAccount
+	r.lapses = int(stored.Lapses)
+	r.nextDaily = time.UnixMilli(stored.Next)
+	r.daily = dailyTrial{
+		Trial:      Trial{stored.Outcome, time.UnixMilli(stored.End), stored.Points, stored.Offence},
+		messages:   int(stored.Messages),
+		recipients: int(stored.Recipients),
+	}
+	return client, r, err
 }
 
 // readLegacyRecord converts a record of release 0.5.0, which counted trials and login names instead of points. It keeps

@@ -30,17 +30,21 @@ func TestRecordsAreRestored(t *testing.T) {
 	// Each field has a value of its own.
 	at := func(ms int64) time.Time { return time.UnixMilli(t0.UnixMilli() + ms) }
 	want := record{
-		Past:        Past{HadMail: true, HadLogin: true},
-		since:       at(1),
-		until:       at(2),
-		pauseEnd:    at(3),
-		needsLogin:  true,
-		isLifted:    true,
-		wasLifted:   true,
-		trials:      3,
-		pausePoints: 62.5,
-		recipients:  []uint32{7, 8},
-		last:        Trial{Outcome: Failed, End: at(4), Points: 52.5, Offence: maillog.AuthFailure},
+		Past:         Past{HadMail: true, HadLogin: true},
+		since:        at(1),
+		until:        at(2),
+		pauseEnd:     at(3),
+		needsLogin:   true,
+		isLifted:     true,
+		wasLifted:    true,
+		lapses:       2,
+		triesAccount: true,
+		nextDaily:    at(5),
+		daily:        dailyTrial{Trial{Running, at(6), 12.5, maillog.Trap}, 4, 9},
+		trials:       3,
+		pausePoints:  62.5,
+		recipients:   []uint32{7, 8},
+		last:         Trial{Outcome: Failed, End: at(4), Points: 52.5, Offence: maillog.AuthFailure},
 	}
 
 	clients := []netip.Prefix{clientNumber(1), netip.MustParsePrefix("2001:db8::/64")}
@@ -64,14 +68,31 @@ func TestRecordsAreRestored(t *testing.T) {
 	}
 	for _, p := range clients {
 		got, _ := s.records.get(p)
-		if diff := cmp.Diff(want, got, cmp.AllowUnexported(record{})); diff != "" {
+		if diff := cmp.Diff(want, got, cmp.AllowUnexported(record{}, dailyTrial{})); diff != "" {
 			t.Errorf("restored record of %s mismatch (-want +got):\n%s", p, diff)
 		}
 	}
 
 	// The next Save deletes the corrupt shard.
-	if diff := cmp.Diff(map[string][]byte{corrupt: nil}, save(s)); diff != "" {
+	if diff := cmp.Diff(map[string][]byte{corrupt: nil, extensionKey(0xff): nil}, save(s)); diff != "" {
 		t.Errorf("Save after Restore mismatch (-want +got):\n%s", diff)
+	}
+}
+
+// After a rollback, release 0.7.0 may delete a record, but leaves its extension.
+func TestExtensionWithoutRecordIsIgnored(t *testing.T) {
+	client := clientNumber(1)
+	s := New(1)
+	s.records.put(client, record{until: t0, nextDaily: t0})
+	saved := save(s)
+	delete(saved, shardKey(shardOf(client)))
+
+	s = New(1)
+	if err := s.Restore(func(name string) []byte { return saved[name] }); err != nil {
+		t.Fatalf("Restore: %v", err)
+	}
+	if r, found := s.records.get(client); found {
+		t.Errorf("Restore has made the record %+v, want none", r)
 	}
 }
 

@@ -19,6 +19,9 @@ const established = 4 * day
 // doublingPauses are the minutes before each trial of a client that fails all of them.
 var doublingPauses = []int{15, 30, 60, 120, 240, 480, 960, 960}
 
+// firstDayPauses are those that come before the first daily trial.
+var firstDayPauses = doublingPauses[:6]
+
 // A probationLog builds the log of a host with one client that gets blocked.
 type probationLog struct {
 	*scenario
@@ -139,8 +142,8 @@ func TestPausesBetweenTrials(t *testing.T) {
 		{
 			name:   "known sender",
 			before: mail, age: established,
-			offence: dictionary, retry: recipient, period: eightTrials,
-			want: doublingPauses,
+			offence: dictionary, retry: recipient, period: 23 * time.Hour,
+			want: firstDayPauses,
 		},
 		{
 			name:    "unknown guesser",
@@ -305,7 +308,7 @@ func TestWhatLiftsABlock(t *testing.T) {
 func TestPausesAfterLifts(t *testing.T) {
 	l := newProbationLog(established)
 	l.deliver()
-	for _, minutes := range doublingPauses {
+	for _, minutes := range firstDayPauses {
 		l.dictionary()
 
 		// It sends a message a minute before the trial is due, and another on time.
@@ -313,13 +316,45 @@ func TestPausesAfterLifts(t *testing.T) {
 		l.everyMinute(time.Minute, l.deliver)
 	}
 
-	blocks := l.replay(t, "", len(doublingPauses))
+	blocks := l.replay(t, "", len(firstDayPauses))
 	for i, b := range blocks {
 		if got, want := pauses(b), []int{doublingPauses[i]}; !slices.Equal(got, want) {
 			t.Errorf("block %d: the pauses are %v minutes, want %v", i+1, got, want)
 		}
 		if b.Lifted.IsZero() {
 			t.Errorf("block %d is not lifted, want a lift", i+1)
+		}
+	}
+}
+
+func TestProbationSettingAppliesToDailyTrials(t *testing.T) {
+	for setting, wantTrials := range map[string]int{"all": 1, "known": 1, "off": 0} {
+		l := newProbationLog(established)
+		l.deliver()
+		l.dictionary()
+		l.wait(day)
+		l.everyMinute(100*time.Minute, l.tryRecipient) // that would fail two ordinary trials
+
+		b := l.replay(t, "block: {probation: "+setting+"}", 1)[0]
+		if len(b.Trials) != wantTrials {
+			t.Errorf("with probation %s, the pauses are %v minutes, want %d trials", setting, pauses(b), wantTrials)
+		}
+	}
+}
+
+// A guesser fails its first trial, and then returns at an interval, after the next one has lapsed.
+func TestGuesserMustClaimItsTrial(t *testing.T) {
+	for interval, wantDropped := range map[time.Duration]int{time.Minute: 3, time.Hour: 1, 6 * time.Hour: 4} {
+		l := newProbationLog(established)
+		l.bruteForce()
+		l.wait(15 * time.Minute)
+		l.guess()
+		l.wait(day)
+		l.repeat(interval, 5, func(int) { l.guess() })
+
+		want := day + time.Duration(wantDropped)*interval
+		if got := pauses(l.replay(t, "", 1)[0]); len(got) < 2 || got[1] != int(want.Minutes()) {
+			t.Errorf("with an attempt every %s, the pauses are %v minutes, want a second one of %s", interval, got, want)
 		}
 	}
 }

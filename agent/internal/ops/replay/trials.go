@@ -123,7 +123,7 @@ func (r *replay) admitForTrial(b *simulatedBlock, e *maillog.Event, at time.Time
 // event begins a session. It reports whether the event's connection is admitted.
 func (r *replay) followSession(b *simulatedBlock, client *blockedClient, e *maillog.Event, at time.Time) bool {
 	// The limit on parallel connections is not simulated, because the others would only open a little later.
-	isTrialRunning := client.trial != nil && r.engine.IsInTrial(e.Source, at)
+	isTrialRunning := client.trial != nil && r.engine.IsInTrial(e.Source, e.Service(), at)
 	isInSession := at.Before(client.sessionUntil) && e.Service() != maillog.ServiceMailbox
 	if e.Kind == maillog.Disconnect && isInSession {
 		client.sessionUntil = at.Add(queueDelay)
@@ -158,9 +158,11 @@ func (r *replay) attempt(b *simulatedBlock, client *blockedClient, e *maillog.Ev
 	response := r.effects.Trials
 
 	// The grant is how long the client may connect now. The offer is how long the kernel would wait before it reports
-	// another attempt.
-	if response.Grants[0].Duration == 0 {
-		client.waitsUntil = at.Add(response.Offers[0].Duration)
+	// another attempt. Any earlier ones make room for this client.
+	grant := response.Grants[len(response.Grants)-1]
+	offer := response.Offers[len(response.Offers)-1]
+	if grant.Duration == 0 {
+		client.waitsUntil = at.Add(offer.Duration)
 		return false
 	}
 

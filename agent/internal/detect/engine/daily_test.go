@@ -1,0 +1,212 @@
+package engine
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/detect/trials"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// A blocked client that has delivered mail also gets port 25 for two hours a day, on up to 12 connections.
+
+const (
+	dailyPeriod      = 2 * time.Hour
+	dailyConnections = 12
+)
+
+// newDailyFixture returns a fixture whose client is blocked for an offence, and has just begun its first daily trial.
+func newDailyFixture(t *testing.T, offence maillog.Kind) *fixture {
+	f := newTrialFixture(t, maillog.Delivered, offence)
+	f.wait(day - firstPause)
+	f.wantConnectionsAdmitted(client, dailyConnections)
+	return f
+}
+
+func (f *fixture) wantDaily(want trials.Outcome) {
+	f.t.Helper()
+	if got := f.probation().LastDaily; got.Outcome != want {
+		f.t.Fatalf("the daily trial is %+v, want the outcome %d", got, want)
+	}
+}
+
+func (f *fixture) logEvents(kind maillog.Kind, n int) {
+	for range n {
+		f.logEvent(kind, client)
+	}
+}
+
+func (f *fixture) connectToIMAP() Effects {
+	c := smtpConnection(client, f.nextPort())
+	c.Port = 993
+	c.Service = maillog.ServiceMailbox
+	return f.step(Attempt{Connection: c, IsOpen: true})
+}
+
+func TestOnlyMailEarnsDailyTrials(t *testing.T) {
+	for _, past := range []maillog.Kind{noHistory, maillog.AuthSuccess, maillog.Delivered} {
+		p := newTrialFixture(t, past, maillog.UnknownRecipient).probation()
+
+		var want time.Time
+		if past == maillog.Delivered {
+			want = p.Since.Add(day)
+		}
+		if !p.NextDaily.Equal(want) {
+			t.Errorf("after an event of kind %s, the daily trial is due at %v, want %v", past, p.NextDaily, want)
+		}
+	}
+}
+
+func TestWhatEndsADailyTrial(t *testing.T) {
+	for _, tt := range []struct {
+		offence maillog.Kind
+		count   int
+		want    trials.Outcome
+	}{
+		{maillog.SpamReject, 2000, trials.Running},
+		{maillog.RelayDenied, 2000, trials.Running},
+		{maillog.UnknownRecipient, 500, trials.Running},
+		{maillog.UnknownRecipient, 510, trials.Failed},
+		{maillog.AuthFailure, 1, trials.Failed},
+		{maillog.Trap, 1, trials.Failed},
+	} {
+		t.Run(fmt.Sprint(tt.count, " ", tt.offence), func(t *testing.T) {
+			f := newDailyFixture(t, maillog.RelayDenied)
+			f.logEvents(tt.offence, tt.count/2)
+			f.restart()
+			f.logEvents(tt.offence, tt.count-tt.count/2)
+
+			f.wantDaily(tt.want)
+			if isAdmitted := f.connect(client, 1) > 0; isAdmitted != (tt.want == trials.Running) {
+				t.Errorf("the next connection is admitted: %t, want %t", isAdmitted, !isAdmitted)
+			}
+		})
+	}
+}
+
+func TestDailyTrialLiftsBlockAtItsEnd(t *testing.T) {
+	for name, tt := range map[string]struct {
+		offence              maillog.Kind
+		messages, recipients int
+		wantLift             bool
+	}{
+		"within the budget": {maillog.RelayDenied, 1, 19, true},
+		"over the budget":   {maillog.RelayDenied, 1, 20, false},
+		"no message":        {maillog.RelayDenied, 0, 0, false},
+		"brute force":       {maillog.AuthFailure, 1, 0, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newDailyFixture(t, tt.offence)
+			f.logEvents(maillog.Delivered, tt.messages)
+			f.logEvents(maillog.UnknownRecipient, tt.recipients)
+			f.restart()
+
+			f.wait(dailyPeriod - time.Second)
+			f.wantBlocked(client)
+			f.wait(time.Second)
+			f.wantBlockedIf(client, !tt.wantLift)
+		})
+	}
+}
+
+func TestDailyTrialContinuesInNextBlock(t *testing.T) {
+	f := newTrialFixture(t, maillog.Delivered, maillog.RelayDenied)
+	f.wait(f.probation().Until.Sub(f.now) - time.Minute)
+	f.wantConnectionsAdmitted(client, dailyConnections)
+	wantNext := f.now.Add(day)
+
+	f.wait(2 * time.Minute)
+	f.wantBlockedIf(client, false)
+	f.repeatUntilBlocked(maillog.RelayDenied, client)
+
+	f.wantConnectionsAdmitted(client, dailyConnections)
+	if got := f.probation().NextDaily; !got.Equal(wantNext) {
+		t.Errorf("the next daily trial is due at %v, want %v", got, wantNext)
+	}
+}
+
+// The events of this test name no port, like those of Exim.
+func TestGuesserDoesNotDisturbDailyTrial(t *testing.T) {
+	f := newDailyFixture(t, maillog.AuthFailure)
+	f.connectToIMAP()
+	f.logEvents(maillog.AuthFailure, 6)
+	f.wantDaily(trials.Running)
+	if got := len(f.OpenTrialConnections()); got != dailyConnections {
+		t.Errorf("%d connections are open, want the %d of the queue", got, dailyConnections)
+	}
+
+	if offer := f.connectToIMAP().Trials.Offers[0]; offer.Count > 0 || offer.Port != 993 {
+		t.Errorf("the guesser's next attempt gets %+v, want a wait for port 993 alone", offer)
+	}
+
+	f.logEvents(maillog.AuthFailure, 20) // its closed connection cannot explain so many
+	f.wantDaily(trials.Failed)
+}
+
+func TestLoginLiftsBlockDuringDailyTrial(t *testing.T) {
+	f := newDailyFixture(t, maillog.AuthFailure)
+	if f.connectToIMAP().Trials.Grants[0].Duration == 0 {
+		t.Fatal("the connection to IMAP is revoked, want an ordinary trial")
+	}
+	f.logEvent(maillog.AuthSuccess, client)
+	f.wantBlockedIf(client, false)
+}
+
+// One message makes no known sender, so the other nodes learn of it only from the block.
+func TestPeerGivesDailyTrials(t *testing.T) {
+	origin := newTrialFixture(t, maillog.Delivered, maillog.UnknownRecipient)
+	entry := *origin.opts.Table.Decide(singleAddress(addr(client)), origin.now).By
+
+	f := newFixture(t)
+	f.opts.Node = "mx2"
+	f.now = entry.Since
+	f.applyEntry(block.Entry{
+		Prefix:  entry.Prefix,
+		Kind:    entry.Kind,
+		Cause:   entry.Cause,
+		Scope:   entry.Scope,
+		Until:   entry.Until,
+		Grounds: entry.Grounds,
+	})
+
+	f.wait(day)
+	f.wantConnectionsAdmitted(client, dailyConnections)
+}
+
+func TestBotsShareTheConnectionsOfDailyTrials(t *testing.T) {
+	f := newTrialFixture(t, maillog.Delivered, maillog.RelayDenied)
+	const unknown = "198.20.0.1"
+	f.repeatUntilBlocked(maillog.RelayDenied, unknown)
+
+	var bots []string
+	for i := range 200 {
+		bots = append(bots, fmt.Sprintf("198.19.%d.1", i))
+		f.logEvent(maillog.Delivered, bots[i])
+		f.repeatUntilBlocked(maillog.RelayDenied, bots[i])
+	}
+	f.wait(day)
+
+	// The bots hold their connections, and always come before the client.
+	for minute := 0; ; minute++ {
+		for _, bot := range bots {
+			f.connect(bot, 3)
+		}
+		if got := len(f.OpenTrialConnections()); got != dailyConnections {
+			t.Fatalf("after %d minutes, the bots have %d connections, want %d", minute, got, dailyConnections)
+		}
+
+		if out := f.step(Attempt{Connection: smtpConnection(unknown, 1)}); out.Trials.Offers[0].Count == 0 {
+			t.Fatalf("after %d minutes, an unknown client gets no offer, want an ordinary trial", minute)
+		}
+		if f.connect(client, 1) > 0 {
+			break
+		}
+		if minute == 90 {
+			t.Fatal("the client is still waiting after 90 minutes, want its daily trial")
+		}
+		f.wait(time.Minute)
+	}
+	f.wantDaily(trials.Running)
+}

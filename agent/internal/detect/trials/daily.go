@@ -1,0 +1,210 @@
+package trials
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// Only a rejection removes bad mail from a queue. An ordinary trial allows few rejections, so a queue can grow faster
+// than such trials drain it, and its good mail would expire. A client that has delivered mail therefore also gets a
+// daily trial, which opens the MX ports for long enough to retry every message.
+//
+// The two kinds of trial are independent. While the daily trial has the MX ports, the ordinary ones continue on the
+// others, so that a mail server and the devices that share its address do not keep each other out.
+
+const (
+	dailyInterval = 24 * time.Hour
+	dailyPeriod   = 2 * time.Hour // Postfix retries each message within 72 minutes
+	// maxDailyRecipients is the number of new unknown recipients beyond which a queue counts as a dictionary attack.
+	maxDailyRecipients = 500
+
+	// dailyConnections is shared equally by the clients that are using their daily trials. A single Postfix queue needs
+	// many connections, but Exim accepts only 20 in all.
+	dailyConnections = 12
+	// minDailyUse is how long a client may use its share without a break before a waiting client can end its trial.
+	minDailyUse = 5 * time.Minute
+
+	// maxLateFailures is the number of failed logins that the closed connections of an ordinary trial may still log.
+	maxLateFailures = 10
+)
+
+// A dailyTrial is a Trial whose Points decide only whether it lifts the block.
+type dailyTrial struct {
+	Trial
+	messages   int // accepted, and not rejected afterwards
+	recipients int // new unknown ones
+}
+
+// hasDelivered reports whether the client has delivered mail, before or during any of its recorded blocks.
+func (r *record) hasDelivered() bool { return !r.nextDaily.IsZero() }
+
+// recordDelivery gives a client daily trials.
+func (s *Schedule) recordDelivery(r *record) {
+	if !r.hasDelivered() {
+		r.nextDaily = r.since.Add(dailyInterval / s.speedup)
+	}
+}
+
+// getsDaily reports whether the client gets daily trials in the block b. The server would reject a listed client's mail.
+func (r *record) getsDaily(b *Block) bool { return r.hasDelivered() && !b.IsListing }
+
+// admitDaily is Admit for a connection to an MX port. It returns false if the ordinary trials must decide instead.
+func (s *Schedule) admitDaily(b *Block, r *record, c Connection, isOpen bool, now time.Time) bool {
+	key := trialKey{client: b.Client, isDaily: true}
+	a := s.active[key]
+	isRunning := r.daily.isRunning(now)
+	isDue := r.getsDaily(b) && (isRunning || !now.Before(r.nextDaily))
+	if !isDue && a == nil {
+		return false
+	}
+
+	// No ordinary trial takes the place of one that must wait, because nothing would limit their number. Nor does one
+	// follow at once, because its log lines would count for the daily trial.
+	hasShare := a != nil && a.isInUse(now)
+	if !isDue || !hasShare && !s.makeRoomForDaily(now) {
+		s.postpone(r, c, isOpen, recentTrialTime/2, now)
+		return true
+	}
+
+	a = s.activate(key)
+	a.isPending = !isRunning
+	a.expectLinesUntil(later(now, r.daily.End))
+	if !hasShare {
+		a.offeredAt = now
+	}
+	if ordinary := s.active[trialKey{client: b.Client}]; ordinary != nil {
+		a.takeMXConnections(ordinary)
+	}
+
+	s.admit(a, r, c, isOpen, now)
+	return true
+}
+
+// takeMXConnections moves the connections to the MX ports from another trial of the client to a.
+func (a *access) takeMXConnections(from *access) {
+	for c, deadline := range from.deadlines {
+		if c.Service != maillog.ServiceMX {
+			continue
+		}
+		a.deadlines[c] = deadline
+		if from.open[c] {
+			a.open[c] = true
+		}
+		delete(from.deadlines, c)
+		delete(from.open, c)
+	}
+}
+
+// isInUse reports whether a daily trial needs a share of the dailyConnections.
+func (a *access) isInUse(now time.Time) bool {
+	return len(a.open) > 0 || now.Sub(a.usedAt) < recentTrialTime
+}
+
+func (s *Schedule) dailyTrialsInUse(now time.Time) (list []*access) {
+	for _, a := range s.active {
+		if a.isDaily && a.isInUse(now) {
+			list = append(list, a)
+		}
+	}
+	return list
+}
+
+// makeRoomForDaily frees a share of the dailyConnections for one more client, and reports whether it has. If all shares
+// are taken, it ends the trial that has held its share for longest. Otherwise, 150 bots would hold them all day.
+func (s *Schedule) makeRoomForDaily(now time.Time) bool {
+	inUse := s.dailyTrialsInUse(now)
+	if len(inUse) >= dailyConnections {
+		oldest := slices.MinFunc(inUse, func(a, b *access) int {
+			return cmp.Or(a.offeredAt.Compare(b.offeredAt), a.client.Compare(b.client))
+		})
+		if now.Sub(oldest.offeredAt) < minDailyUse/s.speedup {
+			return false
+		}
+
+		r, _ := s.records.get(oldest.client)
+		r.pauseEnd = later(r.pauseEnd, r.daily.End) // or it would return with an ordinary trial
+		r.daily.end(Expired, now)
+		s.records.put(oldest.client, r)
+		s.close(oldest, now)
+		return true
+	}
+
+	share := dailyConnections / (len(inUse) + 1)
+	for _, a := range inUse {
+		s.withdrawOffers(a)
+		for c := range a.open {
+			if len(a.open) > share {
+				s.revoke(a, c)
+			}
+		}
+	}
+	return true
+}
+
+// accessFor returns the trial of an active client from which an event comes. The log does not always show the port of a
+// login, so a login belongs to the ordinary trial as long as that can explain it.
+func (s *Schedule) accessFor(b *Block, e *maillog.Event) *access {
+	ordinary := s.active[trialKey{client: b.Client}]
+	daily := s.active[trialKey{client: b.Client, isDaily: true}]
+	if ordinary == nil || daily == nil {
+		return cmp.Or(ordinary, daily)
+	}
+
+	isOrdinary := e.Service() != maillog.ServiceMX
+	if e.Kind == maillog.AuthFailure || e.Kind == maillog.AuthSuccess {
+		isOrdinary = b.AllPorts && ordinary.lateFailures < maxLateFailures
+	}
+	if isOrdinary {
+		return ordinary
+	}
+	return daily
+}
+
+// chargeDaily is Charge for a daily trial, which fails only for what would help an attacker: a failed login, a spamtrap
+// or too many new recipients.
+func (s *Schedule) chargeDaily(b *Block, a *access, r *record, o Offence, now time.Time) {
+	t := &r.daily
+	cost := r.cost(o)
+	t.Points += cost
+	if o.RevokesDelivery {
+		t.messages--
+	}
+	if o.Kind == maillog.UnknownRecipient && !o.IsRepeat && o.Points > 0 {
+		t.recipients += o.Count
+	}
+
+	isTrap := o.Kind == maillog.Trap && cost >= Budget // it costs less if the sender's mail excuses it
+	fails := o.Kind == maillog.AuthFailure || isTrap || t.recipients > maxDailyRecipients
+	if !fails || t.Outcome == Failed {
+		return
+	}
+
+	t.Outcome = Failed
+	t.End = now
+	t.Offence = o.Kind
+	s.close(a, now)
+
+	if !r.paysOnlyForNames() {
+		r.pausePoints += Budget
+	}
+	r.pauseEnd = now.Add(s.pause(r.pausePoints, b))
+}
+
+// finishDaily records the outcome of a daily trial whose period is over, and reports whether it lifts the block. An
+// earlier lift would allow a relapse, which would interrupt the queue.
+func (s *Schedule) finishDaily(a *access, r *record, now time.Time) (hasPassed bool) {
+	t := &r.daily
+	if t.Outcome != Running || now.Before(t.End) {
+		return false
+	}
+
+	t.Outcome = Expired
+	if t.messages > 0 && t.Points < Budget && !r.needsLogin {
+		t.Outcome = Passed
+	}
+	s.records.put(a.client, *r)
+	return t.Outcome == Passed
+}
