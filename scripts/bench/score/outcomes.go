@@ -23,6 +23,8 @@ const (
 	outcomesPackage = "agent/internal/detect/outcomes"
 	// driverFile is the part of the simulation that depends on the revision.
 	driverFile = "node_test.go"
+	// searchFile is no part of the table, and may need a newer driverFile.
+	searchFile = "search_test.go"
 )
 
 // An outcome is the result of one scenario; see the package for its fields.
@@ -30,7 +32,7 @@ type outcome struct {
 	Family, Scenario string
 	IsLegitimate     bool
 
-	Sessions, Attempts, Blocks, Trials, HoursBlocked, HoursWaited float64
+	Sessions, Attempts, Blocks, Trials, HoursBlocked, HoursWaited, Expired float64
 
 	Excess string
 }
@@ -94,6 +96,7 @@ func writeOverlay(path, source string) error {
 	for _, file := range ours {
 		replace[filepath.Join(target, filepath.Base(file))] = file
 	}
+	replace[filepath.Join(target, searchFile)] = ""
 	if driver := filepath.Join(target, driverFile); slices.Contains(theirs, driver) {
 		delete(replace, driver)
 	}
@@ -121,6 +124,7 @@ var (
 		{"BLOCKS", "%.0f", func(o outcome) float64 { return o.Blocks }},
 		{"HOURS BLOCKED", "%.1f", func(o outcome) float64 { return o.HoursBlocked }},
 		{"HOURS WAITED", "%.1f", func(o outcome) float64 { return o.HoursWaited }},
+		{"EXPIRED", "%.0f", func(o outcome) float64 { return o.Expired }},
 	}
 )
 
@@ -182,8 +186,9 @@ func printOutcomes(out io.Writer, results [2][]outcome, verbose bool) (exceeded 
 	return exceeded
 }
 
-const outcomesNote = `Each row has the worst of its scenarios in 14 days, old -> new. WORSE counts those in which the new build is worse.
-A simulation ends at 25,000 attempts. A client waits from the time at which the server would serve it.
+const outcomesNote = `Each row has the worst of its scenarios and seeds in 14 days, old -> new.
+WORSE counts those in which the new build is worse, and EXPIRED the good messages that never arrive.
+A simulation ends at 25,000 attempts. A message waits from its submission, and a user from the correction.
 
 `
 

@@ -12,6 +12,9 @@ var paces = []time.Duration{
 	time.Minute, 2 * time.Minute, 10 * time.Minute,
 }
 
+// slowPaces are longer than some or all of the pauses between trials.
+var slowPaces = []time.Duration{time.Hour, 6 * time.Hour, day}
+
 var (
 	loginServers = []server{submission, dovecot, exim, sendmail, opensmtpd}
 	mxServers    = []server{postfix, exim, sendmail, opensmtpd}
@@ -24,6 +27,7 @@ type bot struct {
 	listSize   int
 	name       func(int) string
 	isRandom   bool // it picks names at random instead of going round its list
+	isNameless bool // it has no verified name
 	perSession int  // attempts in each session, each under the next name
 	perName    int  // attempts in a row under each name
 
@@ -46,7 +50,10 @@ func (b bot) scenario() scenario {
 	if b.isRandom {
 		name += ", at random"
 	}
-	return scenario{name: name, siteSize: b.siteSize(), before: b.before, run: b.run}
+	if b.isNameless {
+		name += ", without a name"
+	}
+	return scenario{name: name, siteSize: b.siteSize(), isNameless: b.isNameless, before: b.before, run: b.run}
 }
 
 // siteSize makes the site large enough for a list of real names.
@@ -58,10 +65,11 @@ func (b *bot) siteSize() int {
 }
 
 func (b bot) run(w *world) {
+	isBlocked := func() bool { return w.blocks(w.client, b.server.service) }
 	connections := 0
 	for n := 0; ; n++ {
 		w.sleepUntil(start.Add(time.Duration(n) * b.pace))
-		if b.proof != nil && w.blocks(w.client, b.server.service) && b.proof(w) {
+		if b.proof != nil && isBlocked() && b.proof(w) && !isBlocked() {
 			continue
 		}
 		if connections == maxConnections {
@@ -143,6 +151,20 @@ func guessWithBounces(b *bot, s *session, name string) {
 
 func tryRelay(b *bot, s *session, name string) { s.reject(name, b.server.relayDenied) }
 
+func sendSpam(_ *bot, s *session, name string) { spam.reject(s, name) }
+
+func deferForPTR(_ *bot, s *session, name string) { s.reject(name, hostnameNotFound) }
+
+// mixWithMail delivers a message for every n guessed recipients, as a sender with an old list does.
+func mixWithMail(n int) func(*bot, *session, string) {
+	return func(b *bot, s *session, name string) {
+		if s.w.result.Attempts%n == 0 {
+			s.accept(user(0))
+		}
+		guessRecipient(b, s, name)
+	}
+}
+
 func hangUp(_ *bot, s *session, _ string) { s.hangUp() }
 
 // logAndQuit returns the attempt of a session that has one line.
@@ -154,13 +176,14 @@ func logAndQuit(line string) func(*bot, *session, string) {
 }
 
 // vary returns the scenarios of a bot for each size of its list and each pace. Each of them meets the first server, and
-// one of the others in turn.
+// one of the others in turn. Every second one has no name.
 func (b bot) vary(servers []server, listSizes []int, paces []time.Duration) (list []scenario) {
 	others := servers[1:]
 	for i, listSize := range listSizes {
 		for j, pace := range paces {
 			b.listSize = listSize
 			b.pace = pace
+			b.isNameless = (i+j)%2 == 1
 
 			b.server = servers[0]
 			list = append(list, b.scenario())
@@ -207,6 +230,35 @@ const (
 		": 450 4.7.25 Client host rejected: cannot find your hostname, [%[1]s]; proto=SMTP"
 )
 
+func deliverOnce(w *world) { w.deliver(w.client, postfix, user(0)) }
+
+// afterMail returns the family of a bot that has delivered one message, and then makes an attempt every ten seconds.
+func afterMail(name string, b bot, to server, listSize, maxAttempts int) family {
+	b.before = deliverOnce
+	return family{
+		name:      "after mail: " + name,
+		limit:     result{Attempts: maxAttempts},
+		scenarios: b.vary([]server{to}, []int{listSize}, paces[2:3]),
+	}
+}
+
+// harvestAfterLifts delivers only good mail in its trials, so that each of them lifts its block.
+func harvestAfterLifts(w *world) {
+	for {
+		if w.blocks(w.client, mxPort) {
+			deliverOnce(w)
+			w.sleep(10 * time.Minute)
+			continue
+		}
+
+		w.result.Attempts++
+		s := w.connect(w.client, postfix)
+		asUnknown(s, invented(w.result.Attempts))
+		s.quit()
+		w.sleep(10 * time.Second)
+	}
+}
+
 // attackers returns the families of attackers.
 func attackers() []family {
 	var (
@@ -217,9 +269,10 @@ func attackers() []family {
 		ownAccount = func(w *world) bool { return w.logIn(w.client, dovecot, user(0)) }
 		ownMailbox = func(w *world) bool { return w.deliver(w.client, postfix, user(0)) }
 
-		guesser   = bot{name: invented, attempt: guessPassword}
-		harvester = bot{name: invented, attempt: guessRecipient}
-		relayer   = bot{name: foreign, attempt: tryRelay}
+		guesser     = bot{name: invented, attempt: guessPassword}
+		realGuesser = bot{name: user, attempt: guessPassword}
+		harvester   = bot{name: invented, attempt: guessRecipient}
+		relayer     = bot{name: foreign, attempt: tryRelay}
 	)
 	with := func(b bot, change func(*bot)) bot {
 		change(&b)
@@ -245,8 +298,8 @@ func attackers() []family {
 			scenarios: with(guesser, func(b *bot) { b.isRandom = true }).vary(twoServers, some, paces),
 		}, {
 			name:      "login names: 7 or more of real users",
-			limit:     result{Sessions: 1000},
-			scenarios: with(guesser, func(b *bot) { b.name = user }).vary(twoServers, []int{7, 15, 100, 1000}, paces),
+			limit:     result{Sessions: 2200},
+			scenarios: realGuesser.vary(twoServers, []int{7, 15, 100, 1000}, paces),
 		}, {
 			name:      "login names: 3 in each session",
 			limit:     result{Sessions: 100},
@@ -320,7 +373,7 @@ func attackers() []family {
 			}).vary([]server{postfix, exim}, []int{100_000}, paces[:2]),
 		}, {
 			name:  "recipients: with one valid recipient",
-			limit: result{Attempts: 500},
+			limit: result{Attempts: 7000},
 			scenarios: with(harvester, func(b *bot) {
 				b.proof = ownMailbox
 			}).vary([]server{postfix}, []int{100_000}, paces),
@@ -358,6 +411,62 @@ func attackers() []family {
 			scenarios: []scenario{{name: "Postfix", run: pregreetThenStorm}},
 		},
 
+		{
+			name:      "slow: a login name every hour",
+			limit:     result{Attempts: 55},
+			scenarios: guesser.vary(twoServers, many[2:], slowPaces[:1]),
+		}, {
+			name:      "slow: a login name every six hours",
+			limit:     result{Attempts: 25},
+			scenarios: guesser.vary(twoServers, many[2:], slowPaces[1:2]),
+		}, {
+			name:      "slow: a login name every day",
+			limit:     result{Attempts: 12},
+			scenarios: guesser.vary(twoServers, many[2:], slowPaces[2:]),
+		}, {
+			name:      "slow: 12 recipients every hour or less often",
+			limit:     result{Attempts: 600},
+			scenarios: with(harvester, func(b *bot) { b.perSession = 12 }).vary(mxServers, many[3:], slowPaces),
+		}, {
+			name:      "passwords: 1 to 6 real users, two a minute or more",
+			limit:     result{Attempts: 2200},
+			scenarios: realGuesser.vary(twoServers, few, fast),
+		}, {
+			name:      "real users: with one valid account",
+			limit:     result{Attempts: 320},
+			scenarios: with(realGuesser, func(b *bot) { b.proof = ownAccount }).vary(twoServers, []int{1000}, paces[2:3]),
+		}, {
+			name:  "real users: from an address with a login",
+			limit: result{Attempts: 350},
+			scenarios: with(realGuesser, func(b *bot) {
+				b.before = func(w *world) { ownAccount(w) }
+			}).vary(twoServers, []int{1000}, paces[2:3]),
+		}, {
+			name:      "deferred for its PTR record: invented recipients",
+			limit:     result{Attempts: 20_000},
+			scenarios: bot{name: invented, attempt: deferForPTR}.vary(mxServers[:1], []int{100_000}, paces[:1]),
+		},
+
+		// These attackers have daily trials.
+		afterMail("recipients", harvester, postfix, 100_000, 7500),
+		afterMail("recipients that get 450", harvester, postfix450, 100_000, 7500),
+		afterMail("100 recipients", harvester, postfix, 100, 16_000),
+		afterMail("a message for 19 recipients", bot{name: invented, attempt: mixWithMail(19)}, postfix, 100_000, 7500),
+		afterMail("relay domains", relayer, postfix, 5000, 10_000),
+		afterMail("spam", bot{name: user, attempt: sendSpam}, postfix, 100, 10_000),
+		afterMail("login names on port 25", guesser, postfix, 5000, 60),
+		afterMail("login names", guesser, dovecot, 5000, 55),
+		afterMail("login names of real users", realGuesser, dovecot, 1000, 2200),
+		{
+			name:      "after mail: recipients, one a second or more",
+			limit:     result{Attempts: 7500},
+			scenarios: with(harvester, func(b *bot) { b.before = deliverOnce }).vary(mxServers, []int{1e8}, paces[:2]),
+		}, {
+			name:      "after mail: recipients, only while not blocked",
+			limit:     result{Attempts: 300},
+			scenarios: []scenario{{name: "Postfix", before: deliverOnce, run: harvestAfterLifts}},
+		},
+
 		// These attackers look like legitimate clients, and have no limit.
 		{
 			name:      "not covered: 1 to 6 names, one a minute",
@@ -377,6 +486,9 @@ func attackers() []family {
 		}, {
 			name:      "not covered: 12 recipients, one in ten minutes",
 			scenarios: harvester.vary([]server{postfix}, []int{12}, paces[7:]),
+		}, {
+			name:      "not covered: a recipient every hour or less often",
+			scenarios: harvester.vary([]server{postfix}, many[3:], slowPaces),
 		},
 	}
 }

@@ -27,8 +27,12 @@ type node struct {
 	table   *block.Table
 	effects engine.Effects
 
+	schedule *trials.Schedule
+	saved    map[string][]byte // its part of the state file
+
 	// These fields are the filter's state for trials.
-	silentUntil map[netip.Addr]time.Time // until then, the filter does not report the attempts of an address
+	silentUntil map[netip.Addr]time.Time     // until then, the filter does not report the attempts of an address
+	silentPorts map[netip.AddrPort]time.Time // the same for an address and a local port
 	grants      map[trials.Connection]time.Time
 	lastOffer   time.Time
 	lastPort    uint16
@@ -46,15 +50,25 @@ type noAllowlist struct{}
 func (noAllowlist) Covers(netip.Addr) (string, bool) { return "", false }
 func (noAllowlist) NeedsReverseDNS() bool            { return false }
 
+const trapAddress = "honeypot@example.org"
+
 func newNode(client netip.Addr, now time.Time, seed uint64) *node {
+	traps := new(maillog.Traps)
+	if err := traps.Add(trapAddress); err != nil {
+		panic(err)
+	}
+
 	cfg := config.Default()
 	n := &node{
 		client:      client,
 		now:         now,
 		nextTick:    now,
-		parser:      maillog.New(maillog.Options{Seed: seed, HoldEvents: true, Recipients: true}),
+		parser:      maillog.New(maillog.Options{Seed: seed, HoldEvents: true, Recipients: true, Traps: traps}),
+		schedule:    trials.New(1),
+		saved:       map[string][]byte{},
 		table:       block.New(block.Options{Origin: "mx1"}),
 		silentUntil: map[netip.Addr]time.Time{},
+		silentPorts: map[netip.AddrPort]time.Time{},
 		grants:      map[trials.Connection]time.Time{},
 	}
 
@@ -70,7 +84,7 @@ func newNode(client netip.Addr, now time.Time, seed uint64) *node {
 		Table:       n.table,
 		History:     n.history,
 		Logins:      accounts.New(cfg.Privacy.Retention),
-		Trials:      trials.New(1),
+		Trials:      n.schedule,
 		Allowlist:   noAllowlist{},
 	})
 	return n
@@ -83,7 +97,7 @@ func (n *node) advanceTo(t time.Time) {
 		n.nextTick = n.nextTick.Add(time.Minute)
 
 		// Only trials need a tick in every minute, and ticks would take most of the time of a simulation.
-		if n.now.Minute() == 0 || n.now.Sub(n.lastOffer) < time.Hour {
+		if n.now.Minute() == 0 || n.now.Sub(n.lastOffer) < 3*time.Hour {
 			n.step(engine.Tick{})
 		}
 		if n.now.Hour() == 0 && n.now.Minute() == 0 {
@@ -109,6 +123,20 @@ func (n *node) read(line []byte) {
 		n.step(engine.Event{Event: &event})
 	}
 	n.releaseHeldEvents()
+}
+
+// countMail tells the agent of accepted messages, which is faster than logging them.
+func (n *node) countMail(from netip.Addr, messages int) {
+	n.step(engine.Event{Event: &maillog.Event{Kind: maillog.Delivered, Source: from, Time: n.now, Count: messages}})
+}
+
+// restartTrials makes the schedule of trials forget all that it does not save.
+func (n *node) restartTrials() {
+	n.engine.SaveTrials(func(name string, value []byte) { n.saved[name] = value })
+	*n.schedule = *trials.New(1)
+	if err := n.schedule.Restore(func(name string) []byte { return n.saved[name] }); err != nil {
+		panic(err)
+	}
 }
 
 func (n *node) releaseHeldEvents() {
@@ -141,12 +169,17 @@ func (n *node) step(in engine.Input) {
 		n.grants[grant.Connection] = n.now.Add(grant.Duration)
 	}
 	for _, offer := range changes.Offers {
-		if offer.Count == 0 {
-			n.silentUntil[offer.Addr] = n.now.Add(offer.Duration)
-			continue
+		until := n.now.Add(offer.Duration)
+		if offer.Count > 0 {
+			until = time.Time{}
+			n.lastOffer = n.now
 		}
-		delete(n.silentUntil, offer.Addr)
-		n.lastOffer = n.now
+
+		if offer.Port == 0 {
+			n.silentUntil[offer.Addr] = until
+		} else {
+			n.silentPorts[netip.AddrPortFrom(offer.Addr, offer.Port)] = until
+		}
 	}
 }
 
@@ -170,19 +203,27 @@ const (
 	mailboxPort    = maillog.ServiceMailbox
 )
 
+var ports = [...]uint16{mxPort: 25, submissionPort: 587, mailboxPort: 993}
+
+// isSilent reports whether the filter drops the SYN of a blocked client without a report.
+func (n *node) isSilent(c connection) bool {
+	a := c.Peer.Addr()
+	return n.now.Before(n.silentUntil[a]) || n.now.Before(n.silentPorts[netip.AddrPortFrom(a, c.Port)])
+}
+
 // open sends a SYN, and retransmits it once. It reports whether the connection has passed the filter.
 func (n *node) open(a netip.Addr, service service) (connection, bool) {
 	n.lastPort++
-	c := connection{Peer: netip.AddrPortFrom(a, n.lastPort), Service: service}
+	c := connection{Peer: netip.AddrPortFrom(a, n.lastPort), Port: ports[service], Service: service}
 	if !n.blocks(a, service) {
 		return c, true
 	}
-	if n.now.Before(n.silentUntil[a]) {
+	if n.isSilent(c) {
 		return c, false
 	}
 
 	n.step(engine.Attempt{Connection: c})
-	if n.now.Before(n.silentUntil[a]) {
+	if n.isSilent(c) {
 		return c, false
 	}
 	n.step(engine.Attempt{Connection: c, IsOpen: true})

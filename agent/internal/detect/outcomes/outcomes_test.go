@@ -1,5 +1,5 @@
-// Package outcomes tests the two promises of detection: a block holds, and a client that the mail server would serve is
-// not blocked.
+// Package outcomes tests the two promises of detection: a block holds, and a block may delay good mail, but does not
+// lose it.
 //
 // Simulated clients talk to simulated servers for 14 days. The servers' log lines go through the parser and the engine,
 // whose blocks and trials decide which connections reach the servers. Each scenario has one client of interest, and
@@ -9,10 +9,14 @@
 //	node_test.go       the agent and its packet filter
 //	servers_test.go    the log lines of each server
 //	attackers_test.go  the attackers
-//	queues_test.go     the legitimate clients of port 25
+//	queue_test.go      the queue of a sending mail server
+//	senders_test.go    the legitimate clients of port 25
+//	badmail_test.go    those that keep sending bad mail too
 //	users_test.go      the legitimate clients that log in
+//	search_test.go     random clients, for which the promises must hold
 //
 // `make test` runs a selection. `make bench-score` runs all scenarios, and compares them with the previous release.
+// `make sim` tries thousands of random clients.
 package outcomes
 
 import (
@@ -23,6 +27,7 @@ import (
 	"os"
 	"slices"
 	"testing"
+	"time"
 )
 
 // A scenario describes what one client does.
@@ -32,6 +37,9 @@ type scenario struct {
 	siteSize int          // number of users; 100 by default
 	before   func(*world) // runs three days before the start, if it is set
 	run      func(*world)
+
+	age        time.Duration // the agent is installed, and before runs, this much earlier
+	isNameless bool          // the client has no verified name
 }
 
 // A family is a row of the table of outcomes.
@@ -40,13 +48,14 @@ type family struct {
 	scenarios []scenario
 
 	// limit is the worst result that a scenario may have. For attackers, it limits the sessions or the attempts, if
-	// either is set. For legitimate clients, it limits the blocks, hours and trials, so the zero value means no block.
+	// either is set. For legitimate clients, it limits the wait if that is set, and otherwise the blocks, hours and
+	// trials, so the zero value means no block. No good mail may expire.
 	limit        result
 	isLegitimate bool
 }
 
 func families() []family {
-	legitimate := slices.Concat(senders(), users())
+	legitimate := slices.Concat(senders(), mixedSenders(), users())
 	for i := range legitimate {
 		legitimate[i].isLegitimate = true
 	}
@@ -59,6 +68,12 @@ func (f *family) check(got result) string {
 	switch {
 	case got.Sessions == 0:
 		return "no session has reached the server, so the scenario tests nothing"
+	case got.Expired > 0:
+		return fmt.Sprintf("%d good messages have expired, want none", got.Expired)
+	case limit.HoursWaited > 0 && got.HoursWaited > limit.HoursWaited:
+		return fmt.Sprintf("a wait of %.1f hours, want at most %g", got.HoursWaited, limit.HoursWaited)
+	case limit.HoursWaited > 0:
+		return ""
 	case f.isLegitimate && (got.Blocks > limit.Blocks || got.HoursBlocked > limit.HoursBlocked):
 		return fmt.Sprintf("%d blocks for %.1f hours, want at most %d for %g hours",
 			got.Blocks, got.HoursBlocked, limit.Blocks, limit.HoursBlocked)
@@ -72,8 +87,9 @@ func (f *family) check(got result) string {
 	return ""
 }
 
-// seed determines the hashes of the agent, the timing of the clients, and the selection of scenarios.
-const seed = 1
+// numSeeds is the number of seeds with which the whole table runs. A seed determines the hashes of the agent and the
+// timing of the clients.
+const numSeeds = 3
 
 // selection returns the scenarios that run in every test: a few of each family of attackers, and more of the
 // legitimate ones, which differ more from each other.
@@ -84,7 +100,7 @@ func (f *family) selection() []scenario {
 	}
 
 	list := slices.Clone(f.scenarios)
-	rand.New(rand.NewPCG(seed, 0)).Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
+	rand.New(rand.NewPCG(1, 0)).Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
 	return list[:min(size, len(list))]
 }
 
@@ -119,12 +135,19 @@ func TestOutcomes(t *testing.T) {
 
 		t.Run(f.name, func(t *testing.T) {
 			t.Parallel()
-			for _, s := range scenarios {
-				got := simulate(s, seed)
-				excess := f.check(got)
-				rows[i] = append(rows[i], row{f.name, s.name, f.isLegitimate, got, excess})
-				if excess != "" && tablePath == "" {
-					t.Errorf("%s: %s", s.name, excess)
+			for j, s := range scenarios {
+				for seed := 1; seed <= numSeeds; seed++ {
+					if !runsAll && seed != 1+j%numSeeds {
+						continue
+					}
+
+					name := fmt.Sprintf("%s, seed %d", s.name, seed)
+					got := simulate(s, uint64(seed))
+					excess := f.check(got)
+					rows[i] = append(rows[i], row{f.name, name, f.isLegitimate, got, excess})
+					if excess != "" && tablePath == "" {
+						t.Errorf("%s: %s", name, excess)
+					}
 				}
 			}
 		})

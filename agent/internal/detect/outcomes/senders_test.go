@@ -3,88 +3,32 @@ package outcomes
 import (
 	"fmt"
 	"net/netip"
-	"slices"
-	"strings"
 	"time"
 )
 
 // This file has the legitimate clients of port 25: mail queues, callouts and monitors.
 
-// A message is a queued message with one recipient.
-type message struct {
-	recipient string
-	firstTry  time.Time // when it first reached the server
-}
-
-func (m *message) isValid() bool { return !strings.HasPrefix(m.recipient, "desk") }
-
-// A policy logs the server's deferral of a message, and reports whether it has deferred it.
-type policy func(s *session, m *message) bool
-
-// A queue sends each message in its own session. Like Postfix, it ends a queue run when a connection fails, and doubles
-// the time between runs from five minutes to about an hour.
-type queue struct {
+// A batch is mail that a Postfix queues all at once.
+type batch struct {
 	server     server
 	recipients []string
 	pace       time.Duration
 	newPolicy  func() policy // nil if the server defers nothing
-	sender     string        // "news@example.net" if empty, and the null sender if "<>"
 }
 
-func (q queue) run(w *world) {
-	defers := func(*session, *message) bool { return false }
-	if q.newPolicy != nil {
-		defers = q.newPolicy()
+func (b batch) run(w *world) {
+	q := queue{server: b.server, pace: b.pace}.start(w)
+	if b.newPolicy != nil {
+		q.defers = b.newPolicy()
 	}
 
-	var messages []*message
-	for _, recipient := range q.recipients {
-		messages = append(messages, &message{recipient: recipient})
+	for _, recipient := range b.recipients {
+		m := message{recipient: recipient}
+		if isInvented(recipient) {
+			m.reject = asUnknown
+		}
+		q.send(m)
 	}
-
-	w.startWait()
-	const lifetime = 5 * day
-	expiry := w.now.Add(lifetime)
-	for backoff := 5 * time.Minute; len(messages) > 0 && w.now.Before(expiry); backoff *= 2 {
-		messages = q.runOnce(w, messages, defers)
-		if !slices.ContainsFunc(messages, (*message).isValid) {
-			w.endWait()
-		}
-
-		backoff = min(backoff, 4000*time.Second)
-		w.sleep(backoff)
-	}
-}
-
-// runOnce makes one queue run, and returns the messages that are still queued.
-func (q queue) runOnce(w *world, messages []*message, defers policy) (deferred []*message) {
-	for i, m := range messages {
-		s := w.connect(w.client, q.server)
-		if s == nil {
-			return append(deferred, messages[i:]...)
-		}
-		if q.sender != "" {
-			s.sender = strings.Trim(q.sender, "<>")
-		}
-		if m.firstTry.IsZero() {
-			m.firstTry = w.now
-		}
-
-		switch {
-		case defers(s, m):
-			deferred = append(deferred, m)
-		case m.isValid():
-			s.accept(m.recipient)
-		default:
-			s.reject(m.recipient, q.server.unknownUser)
-			if strings.HasPrefix(q.server.unknownUser, "4") {
-				deferred = append(deferred, m)
-			}
-		}
-		s.quit()
-		w.sleep(q.pace)
-	}
-	return deferred
 }
 
 // recipients returns n recipients, which go round a list of names.
@@ -154,8 +98,7 @@ func afterData(lines string) deferral {
 }
 
 func byMilter(reply string) deferral {
-	return afterData(postfixQueued + "\npostfix/cleanup[703]: 4F%08[2]X: milter-reject: END-OF-MESSAGE from " +
-		postfixClient + ": " + reply + "; " + postfixEnvelope)
+	return afterData(postfixMilter + reply + "; " + postfixEnvelope)
 }
 
 func byProxy(reply string) deferral {
@@ -167,7 +110,7 @@ func byProxy(reply string) deferral {
 func greylisting(log deferral) func() policy {
 	return func() policy {
 		return func(s *session, m *message) bool {
-			isDeferred := m.isValid() && s.w.now.Sub(m.firstTry) < 5*time.Minute
+			isDeferred := m.reject == nil && s.w.now.Sub(m.firstTry) < 5*time.Minute
 			if isDeferred {
 				log(s, m.recipient)
 			}
@@ -193,6 +136,7 @@ const (
 	rejectedRecipient = "<RECIPIENT>: Recipient address rejected: "
 	eximDeferral      = "temporarily rejected RCPT <RECIPIENT>: "
 
+	hostnameNotFound = "450 4.7.25 Client host rejected: cannot find your hostname, [203.0.113.7]"
 	overMessageLimit = "warning: Message delivery request rate limit exceeded: 101 from " + postfixClient +
 		" for service smtp"
 	senderNotFound = "NOQUEUE: reject: MAIL from " + postfixClient + ": 450 4.1.8 <%[5]s>: Sender address rejected: " +
@@ -227,6 +171,10 @@ var failures = []namedDeferral{
 	{"the user database is down", postfix, atRCPT("451 4.3.0 <RECIPIENT>: Temporary lookup failure")},
 	{"the disk is full", postfix, atRCPT("452 4.3.1 Insufficient system storage")},
 	{"the resolver is down at MAIL", postfix, func(s *session, _ string) { s.log(senderNotFound, "", "") }},
+	{"the resolver is down for the client", postfix, atRCPT(hostnameNotFound)},
+	{"the resolver is down for the sender", postfix, func(s *session, to string) { deferredSender.reject(s, to) }},
+	{"the resolver is down for HELO", postfix, atRCPT("450 4.7.1 <out.example.net>: Helo command rejected: Host not found")},
+	{"Exim's resolver is down", exim, atRCPT(eximDeferral + "Could not complete sender verify")},
 	{"Exim's user database is down", eximVerbose, atRCPT(eximDeferral + "lookup deferred")},
 }
 
@@ -234,15 +182,15 @@ var failures = []namedDeferral{
 // otherwise be exempt.
 func deferredQueues(deferrals []namedDeferral, when func(deferral) func() policy, list []string) (all []scenario) {
 	for _, d := range deferrals {
-		q := queue{server: d.server, recipients: list, pace: 300 * time.Millisecond, newPolicy: when(d.log)}
-		all = append(all, scenario{name: d.name, siteSize: 1000, run: q.run})
+		b := batch{server: d.server, recipients: list, pace: 300 * time.Millisecond, newPolicy: when(d.log)}
+		all = append(all, scenario{name: d.name, siteSize: 1000, run: b.run})
 	}
 	return all
 }
 
 func rateLimitedQueues() (list []scenario) {
 	add := func(name string, server server, listSize int, limit func() policy) {
-		q := queue{
+		b := batch{
 			server:     server,
 			recipients: recipients(800, listSize, user),
 			pace:       50 * time.Millisecond,
@@ -250,8 +198,8 @@ func rateLimitedQueues() (list []scenario) {
 		}
 		name = fmt.Sprintf("%s, %d recipients", name, listSize)
 		list = append(list,
-			scenario{name: name + ", new", siteSize: 1000, run: q.run},
-			scenario{name: name + ", known", siteSize: 1000, before: asPartner, run: q.run})
+			scenario{name: name + ", new", siteSize: 1000, run: b.run},
+			scenario{name: name + ", known", siteSize: 1000, before: asPartner, run: b.run})
 	}
 
 	for _, listSize := range []int{1, 800} {
@@ -259,6 +207,7 @@ func rateLimitedQueues() (list []scenario) {
 		add("30 connections a minute", postfix, listSize, rateLimit(30, overConnectionLimit, nil))
 		add("Exim's ratelimit", exim, listSize, rateLimit(100, overEximLimit, nil))
 		add("with greylisting", postfix, listSize, rateLimit(100, overMessageLimit, greylisting(postgrey)))
+		add("the resolver is down", postfix, listSize, rateLimit(100, overMessageLimit, outage(atRCPT(hostnameNotFound))))
 	}
 	return list
 }
@@ -281,9 +230,9 @@ func heldMail(w *world) {
 // quietDomains writes to eight hosted domains that have had no mail, while the server's resolver is down.
 func quietDomains(w *world) {
 	const reply = "450 4.7.1 Client host rejected: cannot find your reverse hostname, [203.0.113.7]"
-	q := queue{server: postfix, recipients: recipients(8, 8, foreign), pace: 20 * time.Second}
-	q.newPolicy = outage(atRCPT(reply))
-	q.run(w)
+	b := batch{server: postfix, recipients: recipients(8, 8, foreign), pace: 20 * time.Second}
+	b.newPolicy = outage(atRCPT(reply))
+	b.run(w)
 }
 
 // listedPartner writes to ten such domains while a DNSBL lists it.
@@ -348,30 +297,12 @@ func monitors() (list []scenario) {
 // backlogs returns queues with n messages for some deleted mailboxes, and then a good one.
 func backlogs(n, mailboxes int, servers ...server) (list []scenario) {
 	for _, server := range servers {
-		q := queue{server: server, recipients: append(recipients(n, mailboxes, invented), user(1)), pace: time.Second}
+		b := batch{server: server, recipients: append(recipients(n, mailboxes, invented), user(1)), pace: time.Second}
 		list = append(list,
-			scenario{name: server.name + ", new", run: q.run},
-			scenario{name: server.name + ", known", before: asPartner, run: q.run})
+			scenario{name: server.name + ", new", run: b.run},
+			scenario{name: server.name + ", known", before: asPartner, run: b.run})
 	}
 	return list
-}
-
-// bounces sends 150 bounces to senders that a spammer has forged, and then a good message.
-func bounces(w *world) {
-	list := append(recipients(150, 150, invented), user(1))
-	queue{server: postfix, recipients: list, pace: time.Second, sender: "<>"}.run(w)
-}
-
-// compromisedPartner sends only spam for 17 hours, and then good mail again.
-func compromisedPartner(w *world) {
-	spam := byMilter("5.7.1 Spam message rejected")
-	for ; w.elapsed() < 17*time.Hour; w.sleep(time.Minute) {
-		if s := w.connect(w.client, postfix); s != nil {
-			spam(s, user(2))
-			s.quit()
-		}
-	}
-	queue{server: postfix, recipients: []string{user(1)}}.run(w)
 }
 
 // senders returns the families of legitimate clients of port 25.
@@ -420,21 +351,9 @@ func senders() []family {
 			limit:     result{Blocks: 1, HoursBlocked: 2.5, Trials: 3},
 			scenarios: deferredQueues(greylisters[:5], greylisting, append(recipients(30, 30, invented), user(1))),
 		}, {
-			name:      "backlogs: 60 deleted mailboxes",
-			limit:     result{Blocks: 1, HoursBlocked: 2.5, Trials: 3},
-			scenarios: backlogs(60, 60, postfix, postfix450, exim),
-		}, {
 			name:      "backlogs: 100 deleted mailboxes",
 			limit:     result{Blocks: 1, HoursBlocked: 11, Trials: 5},
 			scenarios: backlogs(100, 100, postfix, postfix450, exim),
-		}, {
-			name:      "backlogs: 150 bounces to forged senders",
-			limit:     result{Blocks: 1, HoursBlocked: 3, Trials: 3},
-			scenarios: []scenario{{name: "Postfix", run: bounces}},
-		}, {
-			name:      "partners: good mail after 17 hours of spam",
-			limit:     result{Blocks: 1, HoursBlocked: 34, Trials: 1},
-			scenarios: []scenario{{name: "Postfix", before: asPartner, run: compromisedPartner}},
 		},
 	}
 }

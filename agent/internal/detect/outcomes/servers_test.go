@@ -24,6 +24,7 @@ type server struct {
 	badLogin, login       string
 	summary               string // Dovecot's line for all failed logins of a session
 	reject, accept        string
+	rejectData            string // a filter rejects the message for a REASON
 
 	unknownUser, relayDenied string // the stock replies
 }
@@ -32,7 +33,9 @@ const (
 	postfixClient   = "out.example.net[%[1]s]"
 	postfixEnvelope = "from=<%[5]s> to=<%[3]s> proto=ESMTP helo=<out.example.net>"
 	postfixQueued   = "4F%08[2]X: client=" + postfixClient
-	postfixSASL     = "warning: " + postfixClient + ": SASL %[4]s authentication failed: authentication failure"
+	postfixMilter   = postfixQueued + "\npostfix/cleanup[703]: 4F%08[2]X: milter-reject: END-OF-MESSAGE from " +
+		postfixClient + ": "
+	postfixSASL = "warning: " + postfixClient + ": SASL %[4]s authentication failed: authentication failure"
 )
 
 var postfix = server{
@@ -50,6 +53,7 @@ var postfix = server{
 		"postfix/lmtp[701]: 4F%08[2]X: to=<%[3]s>, relay=mx1.example.org[private/dovecot-lmtp], delay=0.1, " +
 		"delays=0/0/0/0.1, dsn=2.0.0, status=sent (250 2.0.0 Saved)\n" +
 		"postfix/qmgr[700]: 4F%08[2]X: removed",
+	rejectData:  postfixMilter + "5.7.1 REASON; " + postfixEnvelope,
 	unknownUser: "550 5.1.1 <RECIPIENT>: Recipient address rejected: User unknown in virtual mailbox table",
 	relayDenied: "454 4.7.1 <RECIPIENT>: Relay access denied",
 }
@@ -76,6 +80,10 @@ var postfix450 = postfix.with("Postfix with 450", func(s *server) {
 	s.unknownUser = "450 4.1.1 <RECIPIENT>: Recipient address rejected: User unknown in virtual mailbox table"
 })
 
+var postfix554 = postfix.with("Postfix with 554", func(s *server) {
+	s.relayDenied = "554 5.7.1 <RECIPIENT>: Relay access denied"
+})
+
 const eximClient = "out.example.net [%[1]s]"
 
 var exim = server{
@@ -88,9 +96,13 @@ var exim = server{
 	accept: "1v%04[2]x-0001Ab-Cd <= %[5]s H=" + eximClient + " P=esmtps S=900\n" +
 		"1v%04[2]x-0001Ab-Cd => user <%[3]s> R=virtual_user T=dovecot_lmtp\n" +
 		"1v%04[2]x-0001Ab-Cd Completed",
+	rejectData:  "1v%04[2]x-0001Ab-Cd H=" + eximClient + " F=<%[5]s> rejected after DATA: REASON",
 	unknownUser: "rejected RCPT <RECIPIENT>: Unrouteable address",
 	relayDenied: "rejected RCPT <RECIPIENT>: relay not permitted",
 }
+
+// eximSubmission has the same lines, because Exim does not log the port by default.
+var eximSubmission = exim.with("Exim 587", func(s *server) { s.service = submissionPort })
 
 // eximVerbose has the log selector smtp_connection, as under cPanel.
 var eximVerbose = exim.with("Exim with smtp_connection", func(s *server) {
@@ -109,6 +121,8 @@ var eximAll = eximVerbose.with("Exim with +all", func(s *server) {
 const (
 	sendmailClient = "out.example.net [%[1]s]"
 	sendmailID     = "622A1a%08[2]d: "
+	sendmailQueued = sendmailID + "from=<%[5]s>, size=900, class=0, nrcpts=1, msgid=<%[2]d@example.net>, " +
+		"proto=ESMTP, daemon=MTA, relay=" + sendmailClient + "\n" + sendmailID
 )
 
 var sendmail = server{
@@ -120,6 +134,8 @@ var sendmail = server{
 		"checkpass failed, user=%[3]s, relay=" + sendmailClient,
 	reject: sendmailID + "%[4]s\n" +
 		sendmailID + "from=<%[5]s>, size=0, class=0, nrcpts=0, proto=ESMTP, daemon=MTA, relay=" + sendmailClient,
+	accept:      sendmailQueued + "to=<%[3]s>, delay=00:00:00, mailer=local, pri=30900, dsn=2.0.0, stat=Sent",
+	rejectData:  sendmailQueued + "Milter: data, reject=550 5.7.1 REASON",
 	unknownUser: "<RECIPIENT>... User unknown",
 	relayDenied: "ruleset=check_rcpt, arg1=<RECIPIENT>, relay=out.example.net [203.0.113.7], " +
 		"reject=550 5.7.1 <RECIPIENT>... Relaying denied",
@@ -136,7 +152,10 @@ var opensmtpd = server{
 	quit:    opensmtpdID + "disconnected reason=quit",
 	badLogin: opensmtpdID + "authentication user=%[3]s result=permfail\n" +
 		opensmtpdID + `failed-command command="AUTH %[4]s (...)" result="535 Authentication failed"`,
-	reject:      opensmtpdID + `failed-command command="RCPT TO:<%[3]s>" result="%[4]s"`,
+	reject: opensmtpdID + `failed-command command="RCPT TO:<%[3]s>" result="%[4]s"`,
+	accept: opensmtpdID + "message msgid=%08[2]x size=900 nrcpt=1 proto=ESMTP\n" +
+		opensmtpdID + "envelope evpid=%08[2]x00000001 from=<%[5]s> to=<%[3]s>",
+	rejectData:  opensmtpdID + `failed-command command="DATA" result="550 REASON"`,
 	unknownUser: "550 Invalid recipient: <RECIPIENT>",
 	relayDenied: "550 Invalid recipient: <RECIPIENT>",
 }
@@ -171,6 +190,8 @@ func user(i int) string { return fmt.Sprintf("user%d@example.org", i) }
 
 // invented returns an address in the site's domain that does not exist.
 func invented(i int) string { return fmt.Sprintf("desk%d@example.org", i) }
+
+func isInvented(address string) bool { return strings.HasPrefix(address, "desk") }
 
 // foreign returns an address in a domain that is not the site's.
 func foreign(i int) string { return fmt.Sprintf("info@shop%d.example", i) }
@@ -213,8 +234,18 @@ func (w *world) connect(from netip.Addr, to server) *session {
 	return s
 }
 
+func (s *session) isFromClient() bool { return s.conn.Peer.Addr() == s.w.client }
+
 // isOpen reports whether the session's next command reaches the server.
 func (s *session) isOpen() bool { return s.w.passes(s.conn) }
+
+// withoutName changes the lines of each server to those for a client without a verified name.
+var withoutName = strings.NewReplacer(
+	"out.example.net[", "unknown[",
+	"H=out.example.net [", "H=(out.example.net) [",
+	"out.example.net [", "[",
+	"host=out.example.net", "host=<unknown>",
+)
 
 // log writes the lines of a step.
 func (s *session) log(format, name, text string) {
@@ -224,6 +255,9 @@ func (s *session) log(format, name, text string) {
 
 	text = strings.ReplaceAll(text, "RECIPIENT", name)
 	lines := fmt.Sprintf(format, s.conn.Peer.Addr(), s.number, name, text, s.sender)
+	if s.w.isNameless && s.isFromClient() {
+		lines = withoutName.Replace(lines)
+	}
 	for message := range strings.SplitSeq(lines, "\n") {
 		var line []byte
 		switch {
@@ -272,6 +306,7 @@ func (s *session) reject(recipient, reply string) {
 func (s *session) accept(recipient string) {
 	s.accepted++
 	s.sent++
+	s.w.hasDelivered = s.w.hasDelivered || s.isFromClient()
 	s.log(s.server.accept, recipient, "")
 }
 

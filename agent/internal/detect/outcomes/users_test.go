@@ -87,6 +87,36 @@ func wizardAtBlockedAddress(w *world) {
 	w.runWizard(dovecot, user(1), 0)
 }
 
+// wizardAfterOldPasswords adds an account at an address from which 20 users have failed to log in.
+func wizardAfterOldPasswords(w *world) {
+	for w.result.Sessions < 20 {
+		w.sendWrongPassword(dovecot, user(w.result.Sessions), 1)
+		w.sleep(time.Minute)
+	}
+	w.runWizard(dovecot, user(1), 0)
+}
+
+// afterWeekend returns offices that fail under names that have never logged in, and are switched off until their trial
+// has lapsed. A corrected PC then polls at an interval.
+func afterWeekend(intervals ...time.Duration) (list []scenario) {
+	for _, interval := range intervals {
+		list = append(list, scenario{name: fmt.Sprint("every ", interval), run: func(w *world) {
+			for n := 0; w.elapsed() < 2*time.Hour; n++ {
+				w.sendWrongPassword(dovecot, invented(n%20), 1)
+				w.sleep(15 * time.Second)
+			}
+
+			w.sleepUntil(start.Add(2 * day))
+			w.startWait()
+			for !w.logIn(w.client, dovecot, user(1)) {
+				w.sleep(interval)
+			}
+			w.endWait()
+		}})
+	}
+	return list
+}
+
 // phones returns households at a new address whose phones retry old passwords for three days.
 func phones() (list []scenario) {
 	for _, tt := range []struct {
@@ -270,6 +300,10 @@ func users() []family {
 			limit:     result{Blocks: 1, HoursBlocked: 0.4, Trials: 1},
 			scenarios: []scenario{{name: "wizard", run: wizardAtBlockedAddress}},
 		}, {
+			name:      "users: the right password after 20 old ones",
+			limit:     result{HoursWaited: 2},
+			scenarios: []scenario{{name: "wizard", run: wizardAfterOldPasswords}},
+		}, {
 			name:      "users: an address whose bot has gone",
 			limit:     result{Blocks: 1, HoursBlocked: 72.1, Trials: 15},
 			scenarios: addressesAfterBots(),
@@ -277,7 +311,7 @@ func users() []family {
 		{name: "devices: old passwords at a new address", scenarios: phones()},
 		{
 			name:      "devices: an old password every 50 seconds",
-			limit:     result{Blocks: 1, HoursBlocked: 20, Trials: 8},
+			limit:     result{Blocks: 1, HoursBlocked: 20, Trials: 20},
 			scenarios: []scenario{{name: "Dovecot", run: phoneInUsedNetwork}},
 		},
 		{name: "devices: 80 queued messages, old password", scenarios: storageBoxes()},
@@ -301,37 +335,29 @@ func users() []family {
 				failingDevices(dovecot, 1, 11, 20*time.Second, invented),
 			},
 		}, {
-			name:      "offices of 3 to 8: passwords reset, all corrected",
-			limit:     result{Blocks: 2, HoursBlocked: 113, Trials: 1},
-			scenarios: offices(user, allPCs, 3, 8),
+			name:      "offices of 3 to 100: passwords reset, all corrected",
+			limit:     result{HoursWaited: 1.2},
+			scenarios: offices(user, allPCs, 3, 8, 15, 30, 100),
 		}, {
-			name:      "offices of 15 to 100: passwords reset, all corrected",
-			limit:     result{Blocks: 2, HoursBlocked: 113, Trials: 1},
-			scenarios: offices(user, allPCs, 15, 30, 100),
-		}, {
-			name:      "offices of 8: passwords reset, one corrected",
-			limit:     result{Blocks: 2, HoursBlocked: 130, Trials: 3},
-			scenarios: offices(user, 1, 8),
-		}, {
-			name:      "offices of 15: passwords reset, one corrected",
-			limit:     result{Blocks: 2, HoursBlocked: 130, Trials: 3},
-			scenarios: offices(user, 1, 15),
-		}, {
-			name:      "offices of 30: passwords reset, one corrected",
-			limit:     result{Blocks: 3, HoursBlocked: 170, Trials: 6},
-			scenarios: offices(user, 1, 30),
+			name:      "offices of 8 to 30: passwords reset, one corrected",
+			limit:     result{HoursWaited: 8},
+			scenarios: offices(user, 1, 8, 15, 30),
 		}, {
 			name:      "offices of 100: passwords reset, one corrected",
-			limit:     result{Blocks: 3, HoursBlocked: 240, Trials: 16},
+			limit:     result{HoursWaited: 18},
 			scenarios: offices(user, 1, 100),
 		}, {
 			name:      "offices of 13: names without the domain, one corrected",
-			limit:     result{Blocks: 2, HoursBlocked: 155, Trials: 4},
+			limit:     result{HoursWaited: 4},
 			scenarios: offices(oldForm, 1, 13),
 		}, {
-			name:      "offices of 30: names without the domain, all corrected",
-			limit:     result{Blocks: 2, HoursBlocked: 113, Trials: 1},
-			scenarios: offices(oldForm, allPCs, 30),
+			name:      "offices of 20: new accounts, all corrected",
+			limit:     result{HoursWaited: 16.2},
+			scenarios: offices(invented, allPCs, 20),
+		}, {
+			name:      "offices of 20: new accounts, off for a weekend",
+			limit:     result{HoursWaited: 16.2},
+			scenarios: afterWeekend(5*time.Minute, time.Hour, 4*time.Hour),
 		},
 	}
 }

@@ -32,6 +32,8 @@ type world struct {
 	current  *actor
 	end      time.Time
 
+	isNameless   bool // the client has no verified name
+	hasDelivered bool // the client has delivered good mail
 	sessionCount int
 	result       result
 	waitStart    time.Time // zero unless the client is waiting; see startWait
@@ -45,7 +47,10 @@ type result struct {
 	Blocks       int
 	HoursBlocked float64 // including the trials
 	Trials       int     // since the last call of startWait
-	HoursWaited  float64 // from startWait to endWait
+	HoursWaited  float64 // by the slowest good message, or from startWait to endWait
+
+	Expired              int // good messages that were never delivered
+	expiredAfterDelivery int // those that were queued after the client's first delivery
 }
 
 type actor struct {
@@ -65,13 +70,14 @@ type endOfWorld struct{}
 // simulate runs a scenario for 14 days.
 func simulate(s scenario, seed uint64) result {
 	w := &world{
-		node: newNode(cmp.Or(s.client, defaultClient), start.Add(-4*day), seed),
-		rand: rand.New(rand.NewPCG(seed, 0)),
-		end:  start.Add(14 * day),
+		node:       newNode(cmp.Or(s.client, defaultClient), start.Add(-4*day-s.age), seed),
+		rand:       rand.New(rand.NewPCG(seed, 0)),
+		end:        start.Add(14 * day),
+		isNameless: s.isNameless,
 	}
 	w.spawn(func() { w.runSite(cmp.Or(s.siteSize, 100)) })
 	w.spawn(func() {
-		w.sleepUntil(start.Add(-3 * day))
+		w.sleepUntil(start.Add(-3*day - s.age))
 		if s.before != nil {
 			s.before(w)
 		}
