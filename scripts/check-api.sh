@@ -4,9 +4,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 go=${GO:-go}
 
-declare -A releases=(
-	[0.1.0]=7ffe728 [0.2.0]=074afcb [0.3.0]=3087e3ec [0.4.0]=78334caf [0.5.0]=180733ad [0.6.0]=87abd55c
-)
+list=$(grep '^[0-9]' scripts/internal/releases/releases.txt)
+mapfile -t releases <<<"$list"
 
 exceptions=(
 	# The constant is the newest version of the cluster protocol, so its value grows.
@@ -40,9 +39,10 @@ remove_unimportable() {
 "$apidiff" -m -w "$tmp/current.api" "$module"
 
 status=0
-for release in "${!releases[@]}"; do
+for line in "${releases[@]}"; do
+	read -r release commit <<<"$line"
 	mkdir "$tmp/$release"
-	git archive "${releases[$release]}" | tar -x -C "$tmp/$release"
+	git archive "$commit" | tar -x -C "$tmp/$release"
 	(
 		cd "$tmp/$release"
 		remove_unimportable

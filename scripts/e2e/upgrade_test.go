@@ -22,18 +22,19 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/internal/releases"
 	"github.com/mxshield/mxshield/scripts/lab"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// These constants are the Git commits of past releases.
-const (
-	release010 = "7ffe728"
-	release020 = "074afcb"
-	release030 = "3087e3ec"
-	release050 = "180733ad"
+// These are the Git commits of past releases.
+var (
+	release010 = releases.Commit("0.1.0")
+	release020 = releases.Commit("0.2.0")
+	release030 = releases.Commit("0.3.0")
+	release050 = releases.Commit("0.5.0")
 
-	previousRelease = "87abd55c" // 0.6.0
+	previousRelease = releases.LatestCommit()
 )
 
 var releaseBuildMu sync.Mutex

@@ -12,6 +12,8 @@ import (
 	"os/exec"
 	"sync"
 	"testing"
+
+	"github.com/mxshield/mxshield/scripts/internal/releases"
 )
 
 // A Requirement is something without which a test cannot run.
@@ -111,7 +113,7 @@ func probeVariables(names ...string) func() error {
 }
 
 func probeHistory() error {
-	const firstRelease = "7ffe728"
+	firstRelease := releases.Commit("0.1.0")
 	out, err := exec.Command("git", "cat-file", "-e", firstRelease+"^{commit}").CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("git cat-file: %w: %s", err, bytes.TrimSpace(out))

@@ -102,7 +102,7 @@ func parseLine(t *testing.T, agent *agenttest.Agent, message string, now time.Ti
 	return &e
 }
 
-// TestLoadsStateOfRelease060 opens a state file that commit 87abd55c wrote beside a real Postfix, after blocking five
+// TestLoadsStateOfRelease060 opens a state file that the release wrote beside a real Postfix, after blocking five
 // clients, giving four of them a trial, and running block and allow.
 func TestLoadsStateOfRelease060(t *testing.T) {
 	t.Parallel()
@@ -264,7 +264,7 @@ func checkChargedRecipientsOfRelease060(t *testing.T, agent *agenttest.Agent, no
 	}
 }
 
-// TestLoadsStateOfRelease050 opens a state file that commit 180733ad wrote after blocking five clients and giving each
+// TestLoadsStateOfRelease050 opens a state file that the release wrote after blocking five clients and giving each
 // a trial.
 func TestLoadsStateOfRelease050(t *testing.T) {
 	t.Parallel()
@@ -331,7 +331,7 @@ func TestLoadsStateOfRelease050(t *testing.T) {
 	})
 }
 
-// TestLoadsStateOfRelease040 opens a state file that commit 78334caf wrote after reading five days of a synthetic log,
+// TestLoadsStateOfRelease040 opens a state file that the release wrote after reading five days of a synthetic log,
 // running an account hook, and running block, unblock and allow.
 func TestLoadsStateOfRelease040(t *testing.T) {
 	t.Parallel()
@@ -480,7 +480,7 @@ func checkAccountsOfRelease040(t *testing.T, agent *agenttest.Agent, now time.Ti
 	}
 }
 
-// TestLoadsStateOfRelease030 opens a state file that commit 3087e3ec wrote after reading four days of a synthetic log
+// TestLoadsStateOfRelease030 opens a state file that the release wrote after reading four days of a synthetic log
 // and running block, unblock and allow.
 func TestLoadsStateOfRelease030(t *testing.T) {
 	t.Parallel()

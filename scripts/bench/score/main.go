@@ -3,7 +3,7 @@
 // generates synthetic logs of whole sites with loggen, replays them with both builds, and compares the resulting blocks
 // with the ground truth:
 //
-//	go run ./scripts/bench/score                           # release 0.6.0 against the working tree, ten new seeds
+//	go run ./scripts/bench/score                           # latest release against the working tree, ten new seeds
 //	go run ./scripts/bench/score -old HEAD -seeds 20 -v    # effect of uncommitted changes, by scenario and role
 //	go run ./scripts/bench/score -seed 7 -role newsletter  # each newsletter host of seed 7, and why it was blocked
 //	go run ./scripts/bench/score -seed 7 -host 198.18.3.4  # the lines of one host, and its blocks by both builds
@@ -28,13 +28,12 @@ import (
 	"os/signal"
 	"strings"
 	"time"
+
+	"github.com/mxshield/mxshield/scripts/internal/releases"
 )
 
 // errNewBuildWorse is returned if the new build performs worse than the old one.
 var errNewBuildWorse = errors.New("the new build is worse")
-
-// baselineCommit is the commit of release 0.6.0.
-const baselineCommit = "87abd55c"
 
 // options holds the flags, which parseOptions describes.
 type options struct {
@@ -69,7 +68,7 @@ func parseOptions(args []string, stderr io.Writer) (o options, err error) {
 	f := flag.NewFlagSet("bench-score", flag.ContinueOnError)
 	f.SetOutput(stderr)
 
-	f.StringVar(&o.oldBuild, "old", baselineCommit,
+	f.StringVar(&o.oldBuild, "old", releases.LatestCommit(),
 		"baseline build: a git revision, a source directory or an agent binary")
 	f.StringVar(&o.newBuild, "new", ".", "build to evaluate: a git revision, a source directory or an agent binary")
 	f.StringVar(&o.extraConfig, "with", "",
