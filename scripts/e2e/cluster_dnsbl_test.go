@@ -90,7 +90,7 @@ func TestOlderNodesKeepDNSBLBlockForThreeHours(t *testing.T) {
 	testenv.Require(t, testenv.Long)
 	c := startCluster(t, clusterOptions{unusedHosts: 3})
 	sender := c.nextSource()
-	for _, dir := range []string{binDir, requireRelease(t, release050), requireRelease(t, previousRelease)} {
+	for _, dir := range []string{binDir, requireRelease(t, release050), requireRelease(t, release060)} {
 		r := c.addMember(sameResolverConfig)
 		r.binDir = dir
 		r.serveRBLDNSD(map[string]string{mtaDNSBL: ip4set("127.0.0.2", sender)})

@@ -33,6 +33,7 @@ var (
 	release020 = releases.Commit("0.2.0")
 	release030 = releases.Commit("0.3.0")
 	release050 = releases.Commit("0.5.0")
+	release060 = releases.Commit("0.6.0")
 
 	previousRelease = releases.LatestCommit()
 )

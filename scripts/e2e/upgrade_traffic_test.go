@@ -20,6 +20,11 @@ func TestUpgradeFromPreviousReleaseUnderTraffic(t *testing.T) {
 	testUpgradeUnderTraffic(t, previousRelease)
 }
 
+func TestUpgradeFromRelease060UnderTraffic(t *testing.T) {
+	testenv.Require(t, testenv.Long)
+	testUpgradeUnderTraffic(t, release060)
+}
+
 func TestUpgradeFromRelease050UnderTraffic(t *testing.T) {
 	testenv.Require(t, testenv.Long)
 	testUpgradeUnderTraffic(t, release050)
