@@ -90,6 +90,16 @@ func checkPendingMessage(t *testing.T, agent *agenttest.Agent, timestamp string,
 	}
 }
 
+// These are formats of messages for parseLine. They take a client's address and the local part of a name.
+const (
+	failedLoginFormat = "submission/smtpd[7]: warning: unknown[%s]: SASL LOGIN authentication failed: " +
+		"(reason unavailable), sasl_username=%s@example.org"
+
+	unknownRecipientFormat = "smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s@example.org>: " +
+		"Recipient address rejected: User unknown in virtual mailbox table; " +
+		"from=<sender@example.net> to=<%[2]s@example.org> proto=ESMTP helo=<client.example.net>"
+)
+
 // parseLine returns the event of a Postfix log message, with the name hashes of the agent's state file.
 func parseLine(t *testing.T, agent *agenttest.Agent, message string, now time.Time) *maillog.Event {
 	t.Helper()
@@ -100,6 +110,63 @@ func parseLine(t *testing.T, agent *agenttest.Agent, message string, now time.Ti
 		t.Fatalf("Parse(%q) found no event, want one", line)
 	}
 	return &e
+}
+
+// A scoreRecord is a client's rounded score and the counts behind it.
+type scoreRecord struct {
+	Score            float64
+	Counts           map[string]uint32
+	Accepted, Logins uint32
+	LoginNames       int
+}
+
+// checkScores checks the score record of each address.
+func checkScores(t *testing.T, agent *agenttest.Agent, now time.Time, byAddr map[string]scoreRecord) {
+	t.Helper()
+	for addr, want := range byAddr {
+		status, _ := agent.LookupScore(netip.MustParseAddr(addr), now)
+		evidence := status.Evidence
+		got := scoreRecord{
+			Score:      math.Round(evidence.Score),
+			Counts:     evidence.Counts.ByName(),
+			Accepted:   evidence.Accepted,
+			Logins:     evidence.Logins,
+			LoginNames: evidence.LoginNames,
+		}
+		if diff := cmp.Diff(want, got, cmpopts.EquateEmpty()); diff != "" {
+			t.Errorf("score of %s mismatch (-want +got):\n%s", addr, diff)
+		}
+	}
+}
+
+// A firstTrial describes a client's first trial and the start of its next one, in whole seconds.
+type firstTrial struct {
+	Outcome   trials.Outcome
+	Points    float64
+	Offence   maillog.Kind
+	End, Next time.Time
+}
+
+// checkFirstTrials checks that each address has had the given trial and no other.
+func checkFirstTrials(t *testing.T, agent *agenttest.Agent, now time.Time, byAddr map[string]firstTrial) {
+	t.Helper()
+	for addr, want := range byAddr {
+		p, _ := agent.Engine.ProbationOf(netip.MustParseAddr(addr), now)
+		if p.Trials != 1 {
+			t.Errorf("%s has had %d trials, want 1", addr, p.Trials)
+		}
+
+		got := firstTrial{
+			Outcome: p.Last.Outcome,
+			Points:  p.Last.Points,
+			Offence: p.Last.Offence,
+			End:     p.Last.End.Truncate(time.Second),
+			Next:    p.Next.Truncate(time.Second),
+		}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("trial of %s mismatch (-want +got):\n%s", addr, diff)
+		}
+	}
 }
 
 // TestLoadsStateOfRelease060 opens a state file that the release wrote beside a real Postfix, after blocking five
@@ -154,42 +221,20 @@ func checkBlocksOfRelease060(t *testing.T, agent *agenttest.Agent, now time.Time
 }
 
 func checkScoresOfRelease060(t *testing.T, agent *agenttest.Agent, now time.Time) {
-	type record struct {
-		Score            float64
-		Counts           map[string]uint32
-		Accepted, Logins uint32
-		LoginNames       int
-	}
 	type counts = map[string]uint32
 
-	for addr, want := range map[string]record{
+	checkScores(t, agent, now, map[string]scoreRecord{
 		"203.0.113.10":      {Accepted: 5},
 		"203.0.113.20":      {Score: 5, Counts: counts{"auth_failure": 3}, LoginNames: 3, Accepted: 1, Logins: 3},
 		"203.0.113.30":      {Score: 60, Counts: counts{"auth_failure": 4}, LoginNames: 4},
 		"203.0.113.40":      {Score: 11, Counts: counts{"rate_limit": 95}, Accepted: 5},
 		"198.51.100.1":      {Score: 285, Counts: counts{"unknown_recipient": 30}},
 		"2001:db8:bad:3::1": {Score: 107, Counts: counts{"auth_failure": 8}, LoginNames: 8},
-	} {
-		status, _ := agent.LookupScore(netip.MustParseAddr(addr), now)
-		evidence := status.Evidence
-		got := record{
-			Score:      math.Round(evidence.Score),
-			Counts:     evidence.Counts.ByName(),
-			Accepted:   evidence.Accepted,
-			Logins:     evidence.Logins,
-			LoginNames: evidence.LoginNames,
-		}
-		if diff := cmp.Diff(want, got, cmpopts.EquateEmpty()); diff != "" {
-			t.Errorf("score of %s mismatch (-want +got):\n%s", addr, diff)
-		}
-	}
+	})
 }
 
 // checkLoginNamesOfRelease060 checks that the scorer still recognizes the names that have failed or logged in.
 func checkLoginNamesOfRelease060(t *testing.T, agent *agenttest.Agent, now time.Time) {
-	const format = "submission/smtpd[7]: warning: unknown[%s]: SASL LOGIN authentication failed: " +
-		"(reason unavailable), sasl_username=%s@example.org"
-
 	for _, tt := range []struct {
 		addr, name string
 		wantNew    bool
@@ -199,7 +244,7 @@ func checkLoginNamesOfRelease060(t *testing.T, agent *agenttest.Agent, now time.
 		{addr: "203.0.113.20", name: "user1"}, // it has logged in
 		{addr: "203.0.113.20", name: "user3", wantNew: true},
 	} {
-		failure := parseLine(t, agent, fmt.Sprintf(format, tt.addr, tt.name), now)
+		failure := parseLine(t, agent, fmt.Sprintf(failedLoginFormat, tt.addr, tt.name), now)
 		result, _ := agent.History.Observe(failure, now, now, new(score.Verdict))
 		if got := result.Login.IsNew(); got != tt.wantNew {
 			t.Errorf("the name %s from %s is new: %t, want %t", tt.name, tt.addr, got, tt.wantNew)
@@ -211,43 +256,17 @@ func checkTrialsOfRelease060(t *testing.T, agent *agenttest.Agent, now time.Time
 	at := func(hour, minute, second int) time.Time {
 		return time.Date(2026, 12, 29, hour, minute, second, 0, time.UTC)
 	}
-	type trial struct {
-		Outcome   trials.Outcome
-		Points    float64
-		Offence   maillog.Kind
-		End, Next time.Time
-	}
 
-	for addr, want := range map[string]trial{
+	checkFirstTrials(t, agent, now, map[string]firstTrial{
 		"198.51.100.1":      {trials.Failed, 50, maillog.UnknownRecipient, at(20, 54, 34), at(21, 24, 34)},
 		"198.51.100.2":      {trials.Running, 10, maillog.UnknownRecipient, at(21, 24, 36), now},
 		"2001:db8:bad:3::1": {trials.Failed, 50, maillog.AuthFailure, at(20, 54, 37), at(21, 24, 37)},
-	} {
-		p, _ := agent.Engine.ProbationOf(netip.MustParseAddr(addr), now)
-		if p.Trials != 1 {
-			t.Errorf("%s has had %d trials, want 1", addr, p.Trials)
-		}
-
-		got := trial{
-			Outcome: p.Last.Outcome,
-			Points:  p.Last.Points,
-			Offence: p.Last.Offence,
-			End:     p.Last.End.Truncate(time.Second),
-			Next:    p.Next.Truncate(time.Second),
-		}
-		if diff := cmp.Diff(want, got); diff != "" {
-			t.Errorf("trial of %s mismatch (-want +got):\n%s", addr, diff)
-		}
-	}
+	})
 }
 
 // checkChargedRecipientsOfRelease060 checks the recipients of the trials. The failed one has been charged for stale1 to
 // stale20, and the running one for stale1 to stale4.
 func checkChargedRecipientsOfRelease060(t *testing.T, agent *agenttest.Agent, now time.Time) {
-	const format = "smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s@example.org>: " +
-		"Recipient address rejected: User unknown in virtual mailbox table; " +
-		"from=<sender@example.net> to=<%[2]s@example.org> proto=ESMTP helo=<client.example.net>"
-
 	for _, tt := range []struct {
 		addr, recipient string
 		want            bool
@@ -256,7 +275,7 @@ func checkChargedRecipientsOfRelease060(t *testing.T, agent *agenttest.Agent, no
 		{addr: "198.51.100.2", recipient: "stale4", want: true},
 		{addr: "198.51.100.2", recipient: "stale5"},
 	} {
-		rejection := parseLine(t, agent, fmt.Sprintf(format, tt.addr, tt.recipient), now)
+		rejection := parseLine(t, agent, fmt.Sprintf(unknownRecipientFormat, tt.addr, tt.recipient), now)
 		client := netip.MustParsePrefix(tt.addr + "/32")
 		if got := agent.Trials.IsCharged(client, rejection, now); got != tt.want {
 			t.Errorf("IsCharged(%s, %s) = %t, want %t", client, tt.recipient, got, tt.want)
