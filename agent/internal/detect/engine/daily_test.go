@@ -67,8 +67,8 @@ func TestWhatEndsADailyTrial(t *testing.T) {
 	}{
 		{maillog.SpamReject, 2000, trials.Running},
 		{maillog.RelayDenied, 2000, trials.Running},
-		{maillog.UnknownRecipient, 500, trials.Running},
-		{maillog.UnknownRecipient, 510, trials.Failed},
+		{maillog.UnknownRecipient, 1000, trials.Running},
+		{maillog.UnknownRecipient, 1010, trials.Failed},
 		{maillog.AuthFailure, 1, trials.Failed},
 		{maillog.Trap, 1, trials.Failed},
 	} {
@@ -84,6 +84,19 @@ func TestWhatEndsADailyTrial(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestDailyTrialsAllow500RecipientsADay(t *testing.T) {
+	f := newDailyFixture(t, maillog.RelayDenied)
+	f.logEvents(maillog.UnknownRecipient, 900)
+	f.wait(30 * time.Hour)
+	f.wantConnectionsAdmitted(client, dailyConnections)
+
+	const unused, restored = 100, 625
+	f.logEvents(maillog.UnknownRecipient, unused+restored)
+	f.wantDaily(trials.Running)
+	f.logEvents(maillog.UnknownRecipient, 10)
+	f.wantDaily(trials.Failed)
 }
 
 func TestDailyTrialLiftsBlockAtItsEnd(t *testing.T) {

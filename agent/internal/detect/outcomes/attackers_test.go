@@ -373,7 +373,7 @@ func attackers() []family {
 			}).vary([]server{postfix, exim}, []int{100_000}, paces[:2]),
 		}, {
 			name:  "recipients: with one valid recipient",
-			limit: result{Attempts: 7000},
+			limit: result{Attempts: 7300},
 			scenarios: with(harvester, func(b *bot) {
 				b.proof = ownMailbox
 			}).vary([]server{postfix}, []int{100_000}, paces),
@@ -448,10 +448,10 @@ func attackers() []family {
 		},
 
 		// These attackers have daily trials.
-		afterMail("recipients", harvester, postfix, 100_000, 7500),
-		afterMail("recipients that get 450", harvester, postfix450, 100_000, 7500),
+		afterMail("recipients", harvester, postfix, 100_000, 7700),
+		afterMail("recipients that get 450", harvester, postfix450, 100_000, 7700),
 		afterMail("100 recipients", harvester, postfix, 100, 16_000),
-		afterMail("a message for 19 recipients", bot{name: invented, attempt: mixWithMail(19)}, postfix, 100_000, 7500),
+		afterMail("a message for 19 recipients", bot{name: invented, attempt: mixWithMail(19)}, postfix, 100_000, 7700),
 		afterMail("relay domains", relayer, postfix, 5000, 10_000),
 		afterMail("spam", bot{name: user, attempt: sendSpam}, postfix, 100, 10_000),
 		afterMail("login names on port 25", guesser, postfix, 5000, 60),
@@ -459,7 +459,7 @@ func attackers() []family {
 		afterMail("login names of real users", realGuesser, dovecot, 1000, 2200),
 		{
 			name:      "after mail: recipients, one a second or more",
-			limit:     result{Attempts: 7500},
+			limit:     result{Attempts: 7700},
 			scenarios: with(harvester, func(b *bot) { b.before = deliverOnce }).vary(mxServers, []int{1e8}, paces[:2]),
 		}, {
 			name:      "after mail: recipients, only while not blocked",

@@ -90,6 +90,15 @@ func randomSender(r *rand.Rand) mixedSender {
 		c.Backlog = min(c.Backlog, 3*limit)
 	}
 
+	if oneIn(r, 12) { // close to the limit of the promise
+		c.BadKinds = []badKind{deletedMailbox}
+		c.BadShare = 0.6 + 0.39*r.Float64()
+		c.PerDay = int(float64(between(r, 400, 500)) / c.BadShare)
+		c.Recipients = between(r, 1, 10)
+		c.BadNames = 0
+		c.Backlog = 0
+	}
+
 	if oneIn(r, 8) {
 		c.GuessInterval = time.Duration(between(r, 2, 3600)) * time.Second
 		c.GuessServer = oneOf(r, dovecot, submission, eximSubmission)

@@ -18,8 +18,11 @@ import (
 const (
 	dailyInterval = 24 * time.Hour
 	dailyPeriod   = 2 * time.Hour // Postfix retries each message within 72 minutes
-	// maxDailyRecipients is the number of new unknown recipients beyond which a queue counts as a dictionary attack.
-	maxDailyRecipients = 500
+
+	// A queue with more than recipientsPerDay new unknown recipients counts as a dictionary attack. What it does not use
+	// is carried over, up to maxDailyRecipients, because the mailings of two days can meet in one trial.
+	recipientsPerDay   = 500
+	maxDailyRecipients = 2 * recipientsPerDay
 
 	// dailyConnections is shared equally by the clients that are using their daily trials. A single Postfix queue needs
 	// many connections, but Exim accepts only 20 in all.
@@ -35,7 +38,7 @@ const (
 type dailyTrial struct {
 	Trial
 	messages   int // accepted, and not rejected afterwards
-	recipients int // new unknown ones
+	recipients int // the part of maxDailyRecipients that is used up
 }
 
 // hasDelivered reports whether the client has delivered mail, before or during any of its recorded blocks.
@@ -50,6 +53,16 @@ func (s *Schedule) recordDelivery(r *record) {
 
 // getsDaily reports whether the client gets daily trials in the block b. The server would reject a listed client's mail.
 func (r *record) getsDaily(b *Block) bool { return r.hasDelivered() && !b.IsListing }
+
+// renewDaily prepares a record for a daily trial that starts now.
+func (s *Schedule) renewDaily(r *record, now time.Time) {
+	interval := dailyInterval / s.speedup
+	daysSinceLast := 1 + now.Sub(r.nextDaily).Seconds()/interval.Seconds()
+	restored := int(recipientsPerDay * daysSinceLast)
+
+	r.daily = dailyTrial{recipients: max(0, r.daily.recipients-restored)}
+	r.nextDaily = now.Add(interval)
+}
 
 // admitDaily is Admit for a connection to an MX port. It returns false if the ordinary trials must decide instead.
 func (s *Schedule) admitDaily(b *Block, r *record, c Connection, isOpen bool, now time.Time) bool {
