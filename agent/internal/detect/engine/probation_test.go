@@ -610,3 +610,14 @@ func TestBlockOfOtherPortsDoesNotPreventLoginTrial(t *testing.T) {
 		}
 	}
 }
+
+// One device may use up the budget while another one is logging in.
+func TestLateLoginPassesOnlyAtAddressWithLogins(t *testing.T) {
+	for _, past := range []maillog.Kind{noHistory, maillog.AuthSuccess} {
+		f := newTrialFixture(t, past, maillog.AuthFailure)
+		f.connect(client, 2)
+		f.logEvents(maillog.AuthFailure, 5)
+		f.logName(maillog.AuthSuccess, client, ownName)
+		f.wantBlockedIf(client, past == noHistory)
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"strings"
+	"testing"
 	"time"
 )
 
@@ -222,5 +223,23 @@ func mixedSenders() []family {
 			scenarios: partner(1500, formerDomain, 1),
 		},
 		{name: "partners: beside a guesser", limit: result{HoursWaited: 31}, scenarios: besideGuesser.variants()},
+	}
+}
+
+// Whether the spam of a forwarder adds points must not depend on how the server logs its rejection.
+func TestSpamOfRegularSenderAddsNoPoints(t *testing.T) {
+	for _, to := range mxServers {
+		for days, wantBlocks := range map[int]int{1: 1, 2: 0} {
+			c := mixedSender{Server: to, HistoryDays: days, Recipients: 1}
+			s := c.scenario("")
+			s.run = func(w *world) {
+				w.stopAfter(10 * time.Minute)
+				bot{server: to, name: user, attempt: sendSpam, pace: time.Second, listSize: 1}.scenario().run(w)
+			}
+
+			if got := simulate(s, 1).Blocks; got != wantBlocks {
+				t.Errorf("%s, mail on %d days: %d blocks, want %d", to, days, got, wantBlocks)
+			}
+		}
 	}
 }

@@ -3,6 +3,7 @@ package outcomes
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 )
 
@@ -318,6 +319,9 @@ func senders() []family {
 		}, {
 			name:      "queues: 700 messages meet a failure",
 			scenarios: deferredQueues(failures, outage, recipients(700, 700, user)),
+		}, {
+			name:      "queues: 700 messages for a new mailbox meet a failure",
+			scenarios: deferredQueues(failures, outage, slices.Repeat([]string{"new@example.org"}, 700)),
 		}, {
 			name:      "queues: 700 messages are held",
 			scenarios: []scenario{{name: "BDAT", siteSize: 1000, run: heldMail}},
