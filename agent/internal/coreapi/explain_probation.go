@@ -99,6 +99,10 @@ func describeBudget(t *trials.Trial) string {
 // describeNextTrial tells when the client gets its next trial, or why it gets none.
 func describeNextTrial(p *engine.Probation, inFlood bool, now time.Time) string {
 	ending := "; " + describeProof(p) + " in a trial lifts the block"
+	if p.LastDaily.Outcome == trials.Running && !p.NeedsLogin {
+		return describeProof(p) + " lifts the block at the end of the daily trial, if that stays within its budget (" +
+			describeBudget(&p.LastDaily) + ")"
+	}
 	if p.Trials > 0 {
 		ending += "; " + hint.Count(p.Trials, "trial", "trials") + " so far"
 	}

@@ -184,11 +184,12 @@ var Defaults [Count]Def = [...]Def{
 	},
 
 	Spam: {
-		Name:        "spam",
-		Points:      PointsIn(CategorySpam, 10),
-		Kind:        maillog.SpamReject,
-		Cause:       block.ProtocolAbuse,
-		description: "A content filter rejects or discards a message from the client.",
+		Name:   "spam",
+		Points: PointsIn(CategorySpam, 10),
+		Kind:   maillog.SpamReject,
+		Cause:  block.ProtocolAbuse,
+		description: "A content filter discards a message from the client, or rejects one from a client that has not " +
+			"delivered mail on two days.",
 	},
 	DNSBLListed: {
 		Name:   "listed",

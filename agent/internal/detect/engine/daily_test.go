@@ -167,9 +167,43 @@ func TestLoginLiftsBlockDuringDailyTrial(t *testing.T) {
 	f.wantBlockedIf(client, false)
 }
 
+func TestLoginInDailyTrialDoesNotLiftEachRelapse(t *testing.T) {
+	f := newDailyFixture(t, maillog.AuthFailure)
+	f.logName(maillog.AuthSuccess, client, ownName)
+	f.wantBlockedIf(client, false)
+
+	f.wait(time.Second)
+	f.repeatUntilBlocked(maillog.AuthFailure, client)
+	f.wantConnectionsAdmitted(client, dailyConnections)
+	f.logName(maillog.AuthSuccess, client, ownName)
+	f.wantBlocked(client)
+}
+
+func TestOldPasswordOnOpenPortDoesNotEndDailyTrial(t *testing.T) {
+	f := newFixture(t)
+	f.logEvent(maillog.Delivered, client)
+	f.logName(maillog.AuthFailure, client, ownName)
+	f.repeatUntilBlocked(maillog.RelayDenied, client)
+
+	f.wait(day)
+	f.connect(client, 1)
+	f.logName(maillog.AuthFailure, client, ownName)
+	f.wantDaily(trials.Running)
+}
+
+func TestDailyTrialSurvivesClockStepBack(t *testing.T) {
+	f := newDailyFixture(t, maillog.RelayDenied)
+	f.wait(day)
+	f.connect(client, 1)
+
+	f.wait(-6 * time.Hour)
+	f.wantConnectionsAdmitted(client, dailyConnections)
+	f.wantConnectionsRevoked(f.wait(time.Second), 0)
+}
+
 // One message makes no known sender, so the other nodes learn of it only from the block.
 func TestPeerGivesDailyTrials(t *testing.T) {
-	origin := newTrialFixture(t, maillog.Delivered, maillog.UnknownRecipient)
+	origin := newTrialFixture(t, maillog.Delivered, maillog.AuthFailure)
 	entry := *origin.opts.Table.Decide(singleAddress(addr(client)), origin.now).By
 
 	f := newFixture(t)
@@ -222,4 +256,9 @@ func TestBotsShareTheConnectionsOfDailyTrials(t *testing.T) {
 		f.wait(time.Minute)
 	}
 	f.wantDaily(trials.Running)
+
+	// A trial that has yielded its share continues when the others have left.
+	f.disconnect()
+	f.wait(time.Minute)
+	f.wantConnectionsAdmitted(bots[0], dailyConnections)
 }

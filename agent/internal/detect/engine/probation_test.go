@@ -621,3 +621,16 @@ func TestLateLoginPassesOnlyAtAddressWithLogins(t *testing.T) {
 		f.wantBlockedIf(client, past == noHistory)
 	}
 }
+
+// A device fails on IMAP, and then on an SMTP server that does not log the name.
+func TestOldPasswordGetsHourlyTrials(t *testing.T) {
+	f := newTrialFixture(t, noHistory, maillog.AuthFailure)
+	f.logName(maillog.AuthSuccess, "198.19.0.1", ownName)
+	for range 10 {
+		f.wantConnectionsAdmitted(client, 2)
+		f.logName(maillog.AuthFailure, client, ownName)
+		f.logName(maillog.AuthFailure, client, 0)
+		f.restart()
+		f.wait(time.Hour)
+	}
+}

@@ -106,6 +106,12 @@ func (h *History) Standing(a netip.Addr, now time.Time) Standing {
 	return s
 }
 
+// HasDelivered is like Activity.HasDelivered, but also uses the count of messages, unless that includes the mail of
+// users. A message that is discarded after its acceptance can erase the day and the credit of a good one.
+func (s Standing) HasDelivered() bool {
+	return s.Activity.HasDelivered() || s.Evidence.Accepted > 0 && s.Evidence.Logins == 0
+}
+
 // MailVolume rates the client's accepted mail for the circuit breaker that suspends a peer. Mail does not count if the
 // client has reached a quarter of the block threshold here.
 func (s Standing) MailVolume() replica.MailVolume {

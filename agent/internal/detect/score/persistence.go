@@ -19,7 +19,7 @@ const (
 	maxDeviceNames = 6
 	// guesserNames is more failing login names than the devices of a small office explain.
 	guesserNames = 15
-	// maxOfficeNames is more than an office explains in which a user has logged in. Five users would make it exempt.
+	// maxOfficeNames is the most failing login names that are attributed to an office at an address with logins.
 	maxOfficeNames = 120
 )
 

@@ -26,6 +26,8 @@ type Summary struct {
 	Truncated bool          // true if further rules contributed but were omitted
 	Lists     []uint16      // DNSBLs whose listings added points; see dnslist.ListByNumber
 
+	HasDelivered bool // the client has delivered mail, so that every node gives it daily trials
+
 	// A nonzero BruteForceSources or Offenders field is the only reason for the block, and all other fields are then
 	// empty.
 	BruteForceSources int // approximate number of addresses attacking one account
@@ -109,12 +111,6 @@ func roundPoints(points float32) int {
 // block for a flood. That is assumed if the summary has no rules.
 func (sm *Summary) IsMainlyForStalls() bool {
 	return len(sm.Rules) == 0 || slices.Contains(stallRules, sm.Rules[0].Rule)
-}
-
-// HasMailCredit reports whether accepted mail has lowered the score.
-func (sm *Summary) HasMailCredit() bool {
-	isForMessage := func(r SummaryRule) bool { return r.Rule == rules.MessageAccepted }
-	return sm.Category != rules.CategoryBruteForce && (sm.Initial < 0 || slices.ContainsFunc(sm.Rules, isForMessage))
 }
 
 const maxReasonRules = 3

@@ -44,6 +44,9 @@ const (
 
 	flagRuleHasPoints = 1 << 0
 
+	// deliveredRule is no scoring rule, but stands for Summary.HasDelivered. Releases up to 0.7.0 skip it.
+	deliveredRule = 127
+
 	maxSummaryNumber = 1e9
 )
 
@@ -131,6 +134,10 @@ func (sm *Summary) Encode() block.Grounds {
 		body = binary.AppendUvarint(body, uint64(list))
 	}
 
+	if sm.HasDelivered {
+		body = append(body, deliveredRule<<1, 0)
+	}
+
 	// Append as many rules as fit beside the head and the total points.
 	isTruncated := sm.Truncated
 	for _, r := range sm.Rules {
@@ -201,7 +208,9 @@ func readCategoryForm(in *binread.Reader, head byte) Summary {
 
 	for !in.Failed && len(in.Rest) > 0 {
 		r := readSummaryRule(in, sm.Category)
-		if r.Rule == rules.None || r.Rule >= rules.Count {
+		if r.Rule == deliveredRule {
+			sm.HasDelivered = true
+		} else if r.Rule == rules.None || r.Rule >= rules.Count {
 			sm.Truncated = true // the rule comes from a later release
 		} else {
 			sm.Rules = append(sm.Rules, r)

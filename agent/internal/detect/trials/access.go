@@ -33,6 +33,7 @@ type access struct {
 	isPending    bool      // a trial is offered, but has not started
 	linesUntil   time.Time // until when log lines may come from the trial; zero after a restart, until the first Expire
 	lateFailures int       // failed logins since the end of the trial
+	hasYielded   bool      // a daily trial has lost its share of the connections to another
 
 	offers    map[netip.AddrPort]int   // connections that have not been taken yet, by offerKey
 	deadlines map[Connection]time.Time // granted connections
@@ -106,10 +107,9 @@ func (s *Schedule) revokeAll(a *access) {
 	}
 }
 
-// close takes away the connections of a trial that has ended early.
+// close takes away the connections of a trial that has failed.
 func (s *Schedule) close(a *access, now time.Time) {
 	s.revokeAll(a)
-	a.isPending = false
 	a.usedAt = time.Time{}
 	a.linesUntil = now.Add(lateLineTime)
 	s.changes.Closed = append(s.changes.Closed, a.client)

@@ -19,19 +19,21 @@ const (
 	dailyInterval = 24 * time.Hour
 	dailyPeriod   = 2 * time.Hour // Postfix retries each message within 72 minutes
 
-	// A queue with more than recipientsPerDay new unknown recipients counts as a dictionary attack. What it does not use
-	// is carried over, up to maxDailyRecipients, because the mailings of two days can meet in one trial.
+	// A queue with more than recipientsPerDay new unknown recipients counts as a dictionary attack. Its allowance starts
+	// at maxDailyRecipients, because the mailings of two days can meet in one trial, and is refilled at that rate.
 	recipientsPerDay   = 500
 	maxDailyRecipients = 2 * recipientsPerDay
 
 	// dailyConnections is shared equally by the clients that are using their daily trials. A single Postfix queue needs
 	// many connections, but Exim accepts only 20 in all.
 	dailyConnections = 12
-	// minDailyUse is how long a client may use its share without a break before a waiting client can end its trial.
+	// minDailyUse is how long a client may use its share without a break before a waiting client can take it.
 	minDailyUse = 5 * time.Minute
 
-	// maxLateFailures is the number of failed logins that the closed connections of an ordinary trial may still log.
-	maxLateFailures = 10
+	// The closed connections of an ordinary trial may still log maxLateFailures failed logins, or maxLateMXFailures if
+	// the log does not distinguish them from those on an MX port.
+	maxLateFailures   = 60
+	maxLateMXFailures = 10
 )
 
 // A dailyTrial is a Trial whose Points decide only whether it lifts the block.
@@ -77,7 +79,8 @@ func (s *Schedule) admitDaily(b *Block, r *record, c Connection, isOpen bool, no
 	// No ordinary trial takes the place of one that must wait, because nothing would limit their number. Nor does one
 	// follow at once, because its log lines would count for the daily trial.
 	hasShare := a != nil && a.isInUse(now)
-	if !isDue || !hasShare && !s.makeRoomForDaily(now) {
+	hasYielded := a != nil && a.hasYielded && isRunning
+	if !isDue || !hasShare && !s.makeRoomForDaily(hasYielded, now) {
 		s.postpone(r, c, isOpen, recentTrialTime/2, now)
 		return true
 	}
@@ -85,7 +88,8 @@ func (s *Schedule) admitDaily(b *Block, r *record, c Connection, isOpen bool, no
 	a = s.activate(key)
 	a.isPending = !isRunning
 	a.expectLinesUntil(later(now, r.daily.End))
-	if !hasShare {
+	a.hasYielded = hasYielded
+	if !hasShare && !hasYielded {
 		a.offeredAt = now
 	}
 	if ordinary := s.active[trialKey{client: b.Client}]; ordinary != nil {
@@ -126,22 +130,21 @@ func (s *Schedule) dailyTrialsInUse(now time.Time) (list []*access) {
 }
 
 // makeRoomForDaily frees a share of the dailyConnections for one more client, and reports whether it has. If all shares
-// are taken, it ends the trial that has held its share for longest. Otherwise, 150 bots would hold them all day.
-func (s *Schedule) makeRoomForDaily(now time.Time) bool {
+// are taken, the trial that has had its share for longest yields it, or 150 bots could hold them all day. That trial
+// then continues only while a share is free.
+func (s *Schedule) makeRoomForDaily(hasYielded bool, now time.Time) bool {
 	inUse := s.dailyTrialsInUse(now)
 	if len(inUse) >= dailyConnections {
 		oldest := slices.MinFunc(inUse, func(a, b *access) int {
 			return cmp.Or(a.offeredAt.Compare(b.offeredAt), a.client.Compare(b.client))
 		})
-		if now.Sub(oldest.offeredAt) < minDailyUse/s.speedup {
+		if hasYielded || now.Sub(oldest.offeredAt) < minDailyUse/s.speedup {
 			return false
 		}
 
-		r, _ := s.records.get(oldest.client)
-		r.pauseEnd = later(r.pauseEnd, r.daily.End) // or it would return with an ordinary trial
-		r.daily.end(Expired, now)
-		s.records.put(oldest.client, r)
-		s.close(oldest, now)
+		s.revokeAll(oldest)
+		oldest.hasYielded = true
+		oldest.usedAt = time.Time{}
 		return true
 	}
 
@@ -168,7 +171,11 @@ func (s *Schedule) accessFor(b *Block, e *maillog.Event) *access {
 
 	isOrdinary := e.Service() != maillog.ServiceMX
 	if e.Kind == maillog.AuthFailure || e.Kind == maillog.AuthSuccess {
-		isOrdinary = b.AllPorts && ordinary.lateFailures < maxLateFailures
+		limit := maxLateMXFailures
+		if isOrdinary { // Dovecot's auth process also checks the passwords of port 25, so there is still a limit
+			limit = maxLateFailures
+		}
+		isOrdinary = b.AllPorts && ordinary.lateFailures < limit
 	}
 	if isOrdinary {
 		return ordinary
@@ -189,8 +196,10 @@ func (s *Schedule) chargeDaily(b *Block, a *access, r *record, o Offence, now ti
 		t.recipients += o.Count
 	}
 
+	// If the users' ports are open, a repeated login name may come from a device there.
+	isGuess := o.Kind == maillog.AuthFailure && (b.AllPorts || o.Login.IsNew() || o.PasswordUnchecked)
 	isTrap := o.Kind == maillog.Trap && cost >= Budget // it costs less if the sender's mail excuses it
-	fails := o.Kind == maillog.AuthFailure || isTrap || t.recipients > maxDailyRecipients
+	fails := isGuess || isTrap || t.recipients > maxDailyRecipients
 	if !fails || t.Outcome == Failed {
 		return
 	}
