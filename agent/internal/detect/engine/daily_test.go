@@ -99,6 +99,19 @@ func TestDailyTrialsAllow500RecipientsADay(t *testing.T) {
 	f.wantDaily(trials.Failed)
 }
 
+func TestBacklogBeforeFirstDeliveryCanDrain(t *testing.T) {
+	f := newTrialFixture(t, noHistory, maillog.RelayDenied)
+	f.connect(client, 1)
+	f.wait(3 * day)
+	f.logEvent(maillog.Delivered, client)
+	f.repeatUntilBlocked(maillog.RelayDenied, client)
+
+	f.wait(day)
+	f.connect(client, 1)
+	f.logEvents(maillog.UnknownRecipient, 5*500)
+	f.wantDaily(trials.Running)
+}
+
 func TestDailyTrialLiftsBlockAtItsEnd(t *testing.T) {
 	for name, tt := range map[string]struct {
 		offence              maillog.Kind

@@ -6,6 +6,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/detect/known"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/gossip/replica"
 )
 
@@ -106,10 +107,11 @@ func (h *History) Standing(a netip.Addr, now time.Time) Standing {
 	return s
 }
 
-// HasDelivered is like Activity.HasDelivered, but also uses the count of messages, unless that includes the mail of
-// users. A message that is discarded after its acceptance can erase the day and the credit of a good one.
+// HasDelivered is like Activity.HasDelivered, but also uses the count of messages, because spam that is discarded after
+// its acceptance can erase the day and the credit of a good message. The count includes the mail of users.
 func (s Standing) HasDelivered() bool {
-	return s.Activity.HasDelivered() || s.Evidence.Accepted > 0 && s.Evidence.Logins == 0
+	mayBeInbound := s.Evidence.Logins == 0 || s.Evidence.Counts[maillog.SpamReject] > 0
+	return s.Activity.HasDelivered() || s.Evidence.Accepted > 0 && mayBeInbound
 }
 
 // MailVolume rates the client's accepted mail for the circuit breaker that suspends a peer. Mail does not count if the

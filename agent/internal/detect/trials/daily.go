@@ -19,10 +19,10 @@ const (
 	dailyInterval = 24 * time.Hour
 	dailyPeriod   = 2 * time.Hour // Postfix retries each message within 72 minutes
 
-	// A queue with more than recipientsPerDay new unknown recipients counts as a dictionary attack. Its allowance starts
-	// at maxDailyRecipients, because the mailings of two days can meet in one trial, and is refilled at that rate.
-	recipientsPerDay   = 500
-	maxDailyRecipients = 2 * recipientsPerDay
+	// A queue with more than recipientsPerDay new unknown recipients counts as a dictionary attack. Its allowance grows at
+	// that rate, up to what such a queue can hold.
+	recipientsPerDay    = 500
+	maxQueuedRecipients = 6 * recipientsPerDay
 
 	// dailyConnections is shared equally by the clients that are using their daily trials. A single Postfix queue needs
 	// many connections, but Exim accepts only 20 in all.
@@ -39,18 +39,24 @@ const (
 // A dailyTrial is a Trial whose Points decide only whether it lifts the block.
 type dailyTrial struct {
 	Trial
-	messages   int // accepted, and not rejected afterwards
-	recipients int // the part of maxDailyRecipients that is used up
+	messages int // accepted, and not rejected afterwards
 }
 
 // hasDelivered reports whether the client has delivered mail, before or during any of its recorded blocks.
 func (r *record) hasDelivered() bool { return !r.nextDaily.IsZero() }
 
-// recordDelivery gives a client daily trials.
+// recordDelivery gives a client daily trials, unless it has them.
 func (s *Schedule) recordDelivery(r *record) {
 	if !r.hasDelivered() {
 		r.nextDaily = r.since.Add(dailyInterval / s.speedup)
+		r.allowance += recipientsPerDay // for the mailing that has caused the block
 	}
+}
+
+// raiseAllowance allows the unknown recipients that a queue may have collected in the time d.
+func (s *Schedule) raiseAllowance(r *record, d time.Duration) {
+	days := d.Seconds() / (dailyInterval / s.speedup).Seconds()
+	r.allowance = min(r.allowance+int(recipientsPerDay*days), maxQueuedRecipients)
 }
 
 // getsDaily reports whether the client gets daily trials in the block b. The server would reject a listed client's mail.
@@ -59,10 +65,8 @@ func (r *record) getsDaily(b *Block) bool { return r.hasDelivered() && !b.IsList
 // renewDaily prepares a record for a daily trial that starts now.
 func (s *Schedule) renewDaily(r *record, now time.Time) {
 	interval := dailyInterval / s.speedup
-	daysSinceLast := 1 + now.Sub(r.nextDaily).Seconds()/interval.Seconds()
-	restored := int(recipientsPerDay * daysSinceLast)
-
-	r.daily = dailyTrial{recipients: max(0, r.daily.recipients-restored)}
+	s.raiseAllowance(r, interval+now.Sub(r.nextDaily))
+	r.daily = dailyTrial{}
 	r.nextDaily = now.Add(interval)
 }
 
@@ -193,13 +197,13 @@ func (s *Schedule) chargeDaily(b *Block, a *access, r *record, o Offence, now ti
 		t.messages--
 	}
 	if o.Kind == maillog.UnknownRecipient && !o.IsRepeat && o.Points > 0 {
-		t.recipients += o.Count
+		r.allowance -= o.Count
 	}
 
 	// If the users' ports are open, a repeated login name may come from a device there.
 	isGuess := o.Kind == maillog.AuthFailure && (b.AllPorts || o.Login.IsNew() || o.PasswordUnchecked)
 	isTrap := o.Kind == maillog.Trap && cost >= Budget // it costs less if the sender's mail excuses it
-	fails := isGuess || isTrap || t.recipients > maxDailyRecipients
+	fails := isGuess || isTrap || r.allowance < 0
 	if !fails || t.Outcome == Failed {
 		return
 	}

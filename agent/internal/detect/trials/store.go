@@ -38,11 +38,11 @@ type storedExtension struct {
 	Lapses       uint8
 
 	// These fields are for the daily trials.
-	Next, End            int64 // Unix milliseconds
-	Points               float64
-	Outcome              Outcome
-	Offence              maillog.Kind
-	Messages, Recipients int32
+	Next, End           int64 // Unix milliseconds
+	Points              float64
+	Outcome             Outcome
+	Offence             maillog.Kind
+	Messages, Allowance int32
 }
 
 // A legacyRecord is a record of release 0.5.0. Its shards have other keys, so that a downgrade finds no invalid ones.
@@ -96,7 +96,7 @@ func (r *record) extension(p netip.Prefix) storedExtension {
 		Outcome:      r.daily.Outcome,
 		Offence:      r.daily.Offence,
 		Messages:     int32(r.daily.messages),
-		Recipients:   int32(r.daily.recipients),
+		Allowance:    int32(r.allowance),
 	}
 }
 
@@ -224,10 +224,10 @@ func (s *Schedule) readExtension(in io.Reader) (netip.Prefix, record, error) {
 	r.triesAccount = stored.TriesAccount
 	r.lapses = int(stored.Lapses)
 	r.nextDaily = time.UnixMilli(stored.Next)
+	r.allowance = int(stored.Allowance)
 	r.daily = dailyTrial{
-		Trial:      Trial{stored.Outcome, time.UnixMilli(stored.End), stored.Points, stored.Offence},
-		messages:   int(stored.Messages),
-		recipients: int(stored.Recipients),
+		Trial:    Trial{stored.Outcome, time.UnixMilli(stored.End), stored.Points, stored.Offence},
+		messages: int(stored.Messages),
 	}
 	return client, r, err
 }
