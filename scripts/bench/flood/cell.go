@@ -76,6 +76,7 @@ type result struct {
 	Queues         harness.QueueCounts // outcome of the real queues' mail
 	Drained        harness.QueueCounts // after the retries that follow the attack
 	Bots           botCounts
+	Guesses        int // unknown recipients and failed logins that the server has logged
 	SpoofedRate    int // SYNs per second that were sent
 	BlockedBots    int
 	AllBlocked     time.Duration // when all bots were first blocked at once; 0 if they never were
@@ -257,6 +258,8 @@ func (r *rig) measure(ctx context.Context) (result, error) {
 	if r.queues != nil {
 		res.Queues = r.queues.Count()
 	}
+	var guessErr error
+	res.Guesses, guessErr = countLogged(r.server.LogPath(), guessPattern)
 	res.MTAQueries = r.mtaQueries.take()
 	res.AgentQueries = r.agentQueries.take()
 	cpuAfter, cpuErr := lab.MachineCPU()
@@ -274,7 +277,7 @@ func (r *rig) measure(ctx context.Context) (result, error) {
 	res.BlockedBots = countCovered(blocked, sources, f.botAddr)
 	res.BlockedSenders = countCovered(blocked, countSenders(r.messages), f.senderAddr)
 	res.BlockedSenders += countCovered(blocked, f.Backlog.Senders, harness.QueueAddr)
-	return res, errors.Join(spoofErr, watchErr, flushErr, cpuErr, blocksErr, ctx.Err())
+	return res, errors.Join(spoofErr, watchErr, flushErr, guessErr, cpuErr, blocksErr, ctx.Err())
 }
 
 // awaitAllBlocked returns the time since start at which all bots are blocked, or 0 if ctx ends first.

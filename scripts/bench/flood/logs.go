@@ -22,6 +22,16 @@ var logFiles = map[string]string{
 // nameSeparators matches the parts of a cell's name that become a hyphen in the name of its directory.
 var nameSeparators = regexp.MustCompile(`[^\w.=]+`)
 
+// guessPattern matches once in each line that Postfix or Exim logs for a bot's unknown recipient or for a failed login.
+// The legitimate clients cause neither.
+var guessPattern = regexp.MustCompile(`(to=|rejected RCPT )<unknown|authenticat(ion|or) failed`)
+
+// countLogged returns the number of matches of pattern in a log file.
+func countLogged(path string, pattern *regexp.Regexp) (int, error) {
+	log, err := os.ReadFile(path)
+	return len(pattern.FindAllIndex(log, -1)), err
+}
+
 // saveLogs writes the logs and the result of a cell to a subdirectory of its LogDir, if it has one.
 func saveLogs(c cell, labDir string, res result) error {
 	if c.LogDir == "" {

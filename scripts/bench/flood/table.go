@@ -41,6 +41,7 @@ var columns = []column{
 	{"First-time", deliveredColumn(func(d delivery) bool { return !d.Known })},
 	{"With a name", deliveredColumn(func(d delivery) bool { return !d.Known && d.Named })},
 	{"Without a name", deliveredColumn(func(d delivery) bool { return !d.Known && !d.Named })},
+	{"Guesses", countColumn(func(r result) int { return r.Guesses })},
 	{"Bots blocked", formatBlockedBots},
 	{"Legitimate blocked", countColumn(func(r result) int { return r.BlockedSenders })},
 	{"Flood mode", formatFloodMode},
@@ -131,7 +132,7 @@ func formatNotes(rows []row) string {
 	notes := fmt.Sprintf(`Each flood lasted %.0f s, against %s with stock limits.
 The sender columns show the share of messages delivered on the first attempt, and the median / p90 delay of those
 messages in seconds. "Kept out" counts the clients and networks that had the lowest priority at the end. The times of
-flood mode count from the start of the attack.
+flood mode count from the start of the attack. "Guesses" are the unknown recipients and failed logins in the mail log.
 
 As in real logs, %d%% of first-time senders and %d%% of bots have a mail server's FCrDNS name, unless a row gives
 another share. Users on port 587 have none.

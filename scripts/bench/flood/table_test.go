@@ -30,6 +30,7 @@ func TestTableSummarizesResults(t *testing.T) {
 		{{
 			Cell:           cells[2],
 			Deliveries:     deliveries,
+			Guesses:        2500,
 			BlockedBots:    1200,
 			KeptOut:        30,
 			BlockedSenders: 1,
@@ -39,13 +40,13 @@ func TestTableSummarizesResults(t *testing.T) {
 		}},
 	})
 
-	want := "| Flood | Defense | Known | First-time | With a name | Without a name | Bots blocked | " +
+	want := "| Flood | Defense | Known | First-time | With a name | Without a name | Guesses | Bots blocked | " +
 		"Legitimate blocked | Flood mode | DNS, MTA | DNS, agent (peak/s) |\n" +
-		"|---|---|---|---|---|---|---|---|---|---|---|\n" +
-		"| idle, 4,000 sources, 300 concurrent | none | 0% | - | - | - | 0 | 0 | - | 0 | - |\n" +
-		"| | fail2ban | error | | | | | | | | |\n" +
-		"| | mxshield | 100% (0.5 / 0.5) | 66% (1.0 / 9.0) | 100% (1.0 / 9.0) | 0% | 1,200 (30 kept out) | 1 | " +
-		"1 to over 105 s, in 2 periods | 70 | 4,000 (200) |\n"
+		"|---|---|---|---|---|---|---|---|---|---|---|---|\n" +
+		"| idle, 4,000 sources, 300 concurrent | none | 0% | - | - | - | 0 | 0 | 0 | - | 0 | - |\n" +
+		"| | fail2ban | error | | | | | | | | | |\n" +
+		"| | mxshield | 100% (0.5 / 0.5) | 66% (1.0 / 9.0) | 100% (1.0 / 9.0) | 0% | 2,500 | 1,200 (30 kept out) | " +
+		"1 | 1 to over 105 s, in 2 periods | 70 | 4,000 (200) |\n"
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("formatTable() mismatch (-want +got):\n%s", diff)
 	}
