@@ -36,6 +36,9 @@ func startAgent(ctx context.Context, h *lab.Host, dir string, c cell, server *ma
 	if c.Defense.FloodOff {
 		config += "limits: {flood: off}\n"
 	}
+	if c.Flood.Trials != "" {
+		config += "traps: [" + spamtrap + "]\n"
+	}
 	if err := a.Configure(server.LogPath(), agentResolverAddr, config); err != nil {
 		return nil, err
 	}

@@ -95,12 +95,22 @@ type botCounts struct {
 	Attempts  int
 	Connected int // attempts that completed the handshake
 	Greeted   int // attempts that got a 220 greeting
+	Peak      int // highest number of greeted sessions at a time
 }
 
 // runBots attacks the mail host until ctx ends, and then closes all connections.
 func runBots(ctx context.Context, host *lab.Host, f flood) botCounts {
 	if !f.hasBots() {
 		return botCounts{}
+	}
+
+	var mu sync.Mutex
+	var sessions, peak int
+	addSessions := func(n int) {
+		mu.Lock()
+		defer mu.Unlock()
+		sessions += n
+		peak = max(peak, sessions)
 	}
 
 	var attempts, connected, greeted atomic.Int64
@@ -125,6 +135,8 @@ func runBots(ctx context.Context, host *lab.Host, f flood) botCounts {
 		}
 
 		greeted.Add(1)
+		addSessions(1)
+		defer addSessions(-1)
 		attacks[f.Kind].session(s, f, n)
 		return true
 	}
@@ -145,7 +157,12 @@ func runBots(ctx context.Context, host *lab.Host, f flood) botCounts {
 		})
 	}
 	bots.Wait()
-	return botCounts{Attempts: int(attempts.Load()), Connected: int(connected.Load()), Greeted: int(greeted.Load())}
+	return botCounts{
+		Attempts:  int(attempts.Load()),
+		Connected: int(connected.Load()),
+		Greeted:   int(greeted.Load()),
+		Peak:      peak,
+	}
 }
 
 // sendSpoofedSYNs sends the flood's spoofed SYNs until ctx ends, and returns the rate per second that it achieved.

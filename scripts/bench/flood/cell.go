@@ -76,6 +76,7 @@ type result struct {
 	Queues         harness.QueueCounts // outcome of the real queues' mail
 	Drained        harness.QueueCounts // after the retries that follow the attack
 	Bots           botCounts
+	Trials         trialCounts
 	Guesses        int // unknown recipients and failed logins that the server has logged
 	SpoofedRate    int // SYNs per second that were sent
 	BlockedBots    int
@@ -99,6 +100,7 @@ type rig struct {
 	queues       *harness.Queues // nil unless the flood has them
 	mtaQueries   *queryCounter
 	agentQueries *queryCounter
+	setupTrials  trialCounts // those that prepareTrials has used
 }
 
 // run sets up the cell and measures it. It must be called in the process that runIsolated starts.
@@ -211,6 +213,9 @@ func (r *rig) startDefense(ctx context.Context, dir string) (err error) {
 		r.fail2ban, err = startFail2ban(ctx, r.network, filepath.Join(dir, "fail2ban"), r.server.LogPath())
 	case defense.AgentPath != "":
 		r.agent, err = startAgent(ctx, r.network.mx, filepath.Join(dir, "agent"), r.cell, r.server)
+		if err == nil && r.cell.Flood.Trials != "" {
+			err = r.prepareTrials(ctx)
+		}
 		harness.Sleep(ctx, 3*time.Second) // the agent samples the idle server first, as it would in production
 	}
 	return err
@@ -258,7 +263,8 @@ func (r *rig) measure(ctx context.Context) (result, error) {
 	if r.queues != nil {
 		res.Queues = r.queues.Count()
 	}
-	var guessErr error
+	var guessErr, trialErr error
+	res.Trials, trialErr = r.countTrials()
 	res.Guesses, guessErr = countLogged(r.server.LogPath(), guessPattern)
 	res.MTAQueries = r.mtaQueries.take()
 	res.AgentQueries = r.agentQueries.take()
@@ -277,13 +283,13 @@ func (r *rig) measure(ctx context.Context) (result, error) {
 	res.BlockedBots = countCovered(blocked, sources, f.botAddr)
 	res.BlockedSenders = countCovered(blocked, countSenders(r.messages), f.senderAddr)
 	res.BlockedSenders += countCovered(blocked, f.Backlog.Senders, harness.QueueAddr)
-	return res, errors.Join(spoofErr, watchErr, flushErr, guessErr, cpuErr, blocksErr, ctx.Err())
+	return res, errors.Join(spoofErr, watchErr, flushErr, guessErr, trialErr, cpuErr, blocksErr, ctx.Err())
 }
 
 // awaitAllBlocked returns the time since start at which all bots are blocked, or 0 if ctx ends first.
 func (r *rig) awaitAllBlocked(ctx context.Context, start time.Time) time.Duration {
 	f := r.cell.Flood
-	if !f.hasBots() || f.IPv6 {
+	if !f.hasBots() || f.IPv6 || f.Trials != "" {
 		return 0
 	}
 	interval := time.Second
@@ -319,13 +325,17 @@ func (r *rig) blocks(ctx context.Context) (blocked *bart.Lite, keptOut int, err 
 	return blocked, r.agent.floodStatus(status).KeptOut, err
 }
 
-// verifyAttack returns an error if the bots did not reach the server, or did not saturate a server without a defense.
+// verifyAttack returns an error if the bots did not reach the server, did not get their trials, or did not saturate a
+// server without a defense.
 func (r *rig) verifyAttack(res result) error {
 	if !r.cell.Flood.hasBots() {
 		return nil
 	}
 	if res.Bots.Connected == 0 {
 		return fmt.Errorf("none of the bots' %d attempts led to a connection", res.Bots.Attempts)
+	}
+	if r.agent != nil {
+		return res.Trials.verify(r.cell)
 	}
 	if !r.cell.Defense.isNone() {
 		return nil

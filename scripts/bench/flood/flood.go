@@ -53,7 +53,10 @@ Options:
   server=          postfix, exim or container; replaces -servers for this flood
   history=0        days of earlier mail from the known senders in the log, up to 9
   queues=          NxM: N real Postfix senders flush M messages each, 15 s into the flood
-  filter=          time that a content filter takes for each message, such as 3s`
+  filter=          time that a content filter takes for each message, such as 3s
+  trials=          daily or both: up to 500 bots have delivered mail and are blocked by the agent, and their daily
+                   trials are due, or also their ordinary ones; an agent of -agents needs a build PATH-scaled
+                   with a timeScale of 1440`
 
 // A flood describes the attack in a cell (one row of the report), and the conditions under which it takes place.
 type flood struct {
@@ -72,6 +75,7 @@ type flood struct {
 	HistoryDays  int             // days of earlier mail from the known senders in the log
 	Backlog      harness.Backlog // real Postfix senders that flush their queues during the flood
 	Filter       time.Duration   // time that a content filter takes for each message
+	Trials       string          // trialsDaily or trialsBoth if the bots start with a block and with trials due
 }
 
 // floodAliases maps the names of lists, and names that earlier releases used, to floods.
@@ -147,6 +151,9 @@ func parseFlood(text string) (flood, error) {
 			return flood{}, fmt.Errorf("option %q: %w", name, err)
 		}
 	}
+	if f.Trials != "" && (f.IPv6 || f.Sources > 500 || f.isSubmission()) {
+		return flood{}, errors.New("the option trials needs port 25 and at most 500 sources")
+	}
 	return f, nil
 }
 
@@ -170,6 +177,9 @@ func (f *flood) setOption(name, value string) (err error) {
 	case "server":
 		f.Server = value
 		err = checkChoice(value, serverPostfix, serverExim, serverContainer)
+	case "trials":
+		f.Trials = value
+		err = checkChoice(value, trialsDaily, trialsBoth)
 	case "named":
 		f.NamedPercent, err = parseInRange(value, 0, 100)
 	case "domains":
@@ -251,6 +261,7 @@ func (f flood) description() string {
 	add(f.ResolverDown, "resolver down")
 	add(f.SpoofedRate > 0, formatCount(f.SpoofedRate)+" spoofed SYNs/s")
 	add(f.HistoryDays > 0, fmt.Sprintf("%d-day log", f.HistoryDays))
+	add(f.Trials != "", f.Trials+" trials due")
 	add(f.hasQueues(), f.Backlog.String())
 	add(f.Filter > 0, fmt.Sprintf("%g s filter", f.Filter.Seconds()))
 	return strings.Join(parts, ", ")

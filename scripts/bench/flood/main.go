@@ -141,6 +141,10 @@ func prepare(ctx context.Context, cells []cell, progress io.Writer) error {
 			}
 		}
 	}
+
+	if slices.ContainsFunc(cells, func(c cell) bool { return c.Flood.Trials != "" }) {
+		return buildScaledAgent(ctx)
+	}
 	return nil
 }
 

@@ -21,6 +21,7 @@ func TestFloodsAreParsed(t *testing.T) {
 		"none/resolver=down":         "no bots, resolver down",
 		"backlog":                    "no bots, 25 Postfix queues of 12 messages, 3 s filter",
 		"idle/sources=1/history=9":   "idle, one source, 300 concurrent, 9-day log",
+		"idle-200/trials=daily":      "idle, 200 sources, 300 concurrent, daily trials due",
 		"forged":                     "no bots, 5,000 spoofed SYNs/s",
 		"dictionary-9/spoofed=10000": "dictionary, 9 sources, 300 concurrent, 10,000 spoofed SYNs/s",
 	} {
@@ -55,6 +56,7 @@ func TestInvalidSelectionIsRejected(t *testing.T) {
 		{selection{floods: "idle/port=465"}, "25 or 587"},
 		{selection{floods: "idle/queues=3"}, "such as 3x40"},
 		{selection{floods: "idle/queues=65x1"}, "from 1 to 64"},
+		{selection{floods: "idle/trials=daily"}, "at most 500 sources"},
 		{selection{skip: 25 * time.Second}, "less than 25s"},
 		{selection{defenses: "postscreen+old"}, "unknown defense"},
 		{selection{servers: "sendmail"}, "postfix or exim"},

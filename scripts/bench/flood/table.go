@@ -51,6 +51,12 @@ var columns = []column{
 
 var spoofedColumn = column{"Spoofed SYNs/s", countColumn(func(r result) int { return r.SpoofedRate })}
 
+var trialColumns = []column{
+	{"Daily trials", countColumn(func(r result) int { return r.Trials.Daily })},
+	{"Ordinary trials", countColumn(func(r result) int { return r.Trials.Ordinary })},
+	{"Bot sessions, peak", countColumn(func(r result) int { return r.Bots.Peak })},
+}
+
 // queueColumns describe the mail of real Postfix senders, which only some floods have.
 var queueColumns = []column{
 	{"Queues, first attempt", queueColumn(formatPercent, func(r result) int {
@@ -76,6 +82,9 @@ func selectColumns(results []result) []column {
 	}
 	if slices.ContainsFunc(results, func(r result) bool { return r.Cell.Flood.SpoofedRate > 0 }) {
 		shown = append(shown, spoofedColumn)
+	}
+	if slices.ContainsFunc(results, func(r result) bool { return r.Cell.Flood.Trials != "" }) {
+		shown = append(shown, trialColumns...)
 	}
 	return shown
 }
