@@ -10,11 +10,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// A blocked client that has delivered mail also gets port 25 for two hours a day, on up to 12 connections.
+// A blocked client that has delivered mail also gets port 25 for two hours a day.
 
 const (
 	dailyPeriod      = 2 * time.Hour
-	dailyConnections = 12
+	dailyConnections = 12 // without the mail server's process limit
 )
 
 // newDailyFixture returns a fixture whose client is blocked for an offence, and has just begun its first daily trial.
@@ -233,6 +233,17 @@ func TestPeerGivesDailyTrials(t *testing.T) {
 
 	f.wait(day)
 	f.wantConnectionsAdmitted(client, dailyConnections)
+}
+
+func TestDailyTrialsGetHalfOfTheProcesses(t *testing.T) {
+	for limit, want := range map[int]int{0: dailyConnections, 1: 1, 20: 10, 100: 50, 1000: 50} {
+		f := newTrialFixture(t, maillog.Delivered, maillog.RelayDenied)
+		f.wait(day)
+		out := f.step(Attempt{Connection: smtpConnection(client, 1), ProcessLimit: limit})
+		if got := out.Trials.Offers[0].Count; got != want {
+			t.Errorf("with a process limit of %d, %d connections are offered, want %d", limit, got, want)
+		}
+	}
 }
 
 func TestBotsShareTheConnectionsOfDailyTrials(t *testing.T) {

@@ -24,9 +24,10 @@ const (
 	recipientsPerDay    = 500
 	maxQueuedRecipients = 6 * recipientsPerDay
 
-	// dailyConnections is shared equally by the clients that are using their daily trials. A single Postfix queue needs
-	// many connections, but Exim accepts only 20 in all.
-	dailyConnections = 12
+	// The clients that are using their daily trials share half of the mail server's processes. A Postfix queue opens 20
+	// connections for each domain, and defers all mail for a domain that gets none.
+	maxDailyConnections     = 50
+	defaultDailyConnections = 12 // if the limit is unknown; Exim accepts only 20 in all
 	// minDailyUse is how long a client may use its share without a break before a waiting client can take it.
 	minDailyUse = 5 * time.Minute
 
@@ -40,6 +41,11 @@ const (
 type dailyTrial struct {
 	Trial
 	messages int // accepted, and not rejected afterwards
+}
+
+// SetProcessLimit sets the number of clients that the mail server serves at a time. It is 0 if that is unknown.
+func (s *Schedule) SetProcessLimit(limit int) {
+	s.dailyConnections = min(cmp.Or((limit+1)/2, defaultDailyConnections), maxDailyConnections)
 }
 
 // hasDelivered reports whether the client has delivered mail, before or during any of its recorded blocks.
@@ -134,11 +140,11 @@ func (s *Schedule) dailyTrialsInUse(now time.Time) (list []*access) {
 }
 
 // makeRoomForDaily frees a share of the dailyConnections for one more client, and reports whether it has. If all shares
-// are taken, the trial that has had its share for longest yields it, or 150 bots could hold them all day. That trial
+// are taken, the trial that has had its share for longest yields it, or bots could hold them all day. That trial
 // then continues only while a share is free.
 func (s *Schedule) makeRoomForDaily(hasYielded bool, now time.Time) bool {
 	inUse := s.dailyTrialsInUse(now)
-	if len(inUse) >= dailyConnections {
+	if len(inUse) >= s.dailyConnections {
 		oldest := slices.MinFunc(inUse, func(a, b *access) int {
 			return cmp.Or(a.offeredAt.Compare(b.offeredAt), a.client.Compare(b.client))
 		})
@@ -152,7 +158,7 @@ func (s *Schedule) makeRoomForDaily(hasYielded bool, now time.Time) bool {
 		return true
 	}
 
-	share := dailyConnections / (len(inUse) + 1)
+	share := s.dailyConnections / (len(inUse) + 1)
 	for _, a := range inUse {
 		s.withdrawOffers(a)
 		for c := range a.open {

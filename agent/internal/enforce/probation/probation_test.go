@@ -57,6 +57,7 @@ func newFixture() *fixture {
 	f.Listener = New(Options{
 		MXPorts:         config.Default().Ports.MX,
 		Kernel:          f,
+		ProcessLimit:    func() int { return 0 },
 		Floods:          f,
 		Table:           block.New(block.Options{Origin: "mx1"}),
 		Warnings:        health.NewWarnings(slog.New(slog.DiscardHandler)),

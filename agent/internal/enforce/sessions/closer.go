@@ -24,6 +24,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -68,8 +69,9 @@ const (
 
 // A Closer closes sessions. It is safe for concurrent use.
 type Closer struct {
-	opts      Options
-	requested wake.Signal // notified when Close has left a session for Run to finish
+	opts         Options
+	requested    wake.Signal // notified when Close has left a session for Run to finish
+	processLimit atomic.Int64
 
 	mu         sync.Mutex
 	closings   map[ID]*closing // the sessions that are being closed
@@ -88,11 +90,15 @@ func (cl *Closer) SetProcessLimit(limit int) {
 	cl.mu.Lock()
 	defer cl.mu.Unlock()
 
+	cl.processLimit.Store(int64(max(0, limit)))
 	cl.maxWaiting = maxWaiting
 	if limit > 0 {
 		cl.maxWaiting = min(maxWaiting, max(1, limit/processesPerWaiting))
 	}
 }
+
+// ProcessLimit returns the value of the last call of SetProcessLimit.
+func (cl *Closer) ProcessLimit() int { return int(cl.processLimit.Load()) }
 
 // Status holds the statistics of a Closer.
 type Status struct {
