@@ -5,7 +5,8 @@
 //
 // Each comparison is for a situation, which describes a sender, its mail and the receiving site. Most situations are
 // chosen at random from a seed, and have numbers. The busy situations have names: in them, legitimate mail alone fills
-// the server, which mxshield must not mistake for an attack.
+// the server, which mxshield must not mistake for an attack. The expiry situations have names too, and run only if
+// -only selects them: their sender stays blocked for days, and its good mail must arrive before it expires.
 //
 // The command needs root, and runs in the top directory of the checkout. See ctl/manual/testing.md.
 package main
@@ -38,16 +39,17 @@ var (
 	seed  = flag.Uint64("seed", 1, "seed that chooses the situations")
 	count = flag.Int("n", 100, "number of situations that the seed chooses")
 	only  = flag.String("only", "",
-		"run only this comma-separated `list` of numbers and names of situations; busy is all names")
+		"run only this comma-separated `list` of numbers and names of situations; busy and expiry are groups of names")
 	list = flag.Bool("list", false, "print the situations without running them")
 
 	agent = flag.String("agent", ".",
 		"source directory or git revision of the agent, or a binary linked for the same -scale")
-	scale = flag.Int("scale", 150,
-		"divisor of the agent's pauses and the senders' retry intervals; 1 keeps the defaults")
+	scale = flag.Int("scale", 0,
+		"divisor of the agent's pauses and the senders' intervals (default 150, or 720 with an expiry situation)")
+	timeout = flag.Duration("timeout", 0,
+		"how long a sender may retry (default 5m, plus 8h divided by the scale, or 8 days in an expiry situation)")
 
 	runs     = flag.Int("runs", 1, "number of runs of each busy situation")
-	timeout  = flag.Duration("timeout", 0, "how long a sender may retry (default 5m, plus 8h divided by the scale)")
 	logDir   = flag.String("logs", "", "`directory` in which to keep the logs")
 	parallel = flag.Int("parallel", 12*runtime.NumCPU(), "number of situations that run at once")
 )
@@ -71,6 +73,7 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	*scale = cmp.Or(*scale, defaultScale(comparisons))
 	if *list {
 		for _, c := range comparisons {
 			fmt.Printf("%s: %s\n", c.name, c.situation)
@@ -84,7 +87,8 @@ func run(ctx context.Context) error {
 	if os.Geteuid() != 0 {
 		return lab.ErrNotRoot
 	}
-	for _, kind := range delivery.RootKinds { // fetch the packages now, because the runs have no network
+	kinds := slices.AppendSeq([]lab.Kind{lab.KindDovecot}, maps.Values(delivery.RootKinds))
+	for _, kind := range kinds { // fetch the packages now, because the runs have no network
 		if _, err := lab.Root(ctx, lab.CacheDir(), kind, func(s string) { fmt.Fprintln(os.Stderr, s) }); err != nil {
 			return err
 		}
@@ -118,30 +122,43 @@ func run(ctx context.Context) error {
 	return err
 }
 
-// parseFlags returns the selected situations. It also sets the default of -timeout, which depends on -scale.
-func parseFlags() (seeded []*comparison, busy []*busyComparison, err error) {
+// defaultScale returns the default of -scale.
+func defaultScale(comparisons []*comparison) int {
+	if slices.ContainsFunc(comparisons, func(c *comparison) bool { return c.situation.HasStream() }) {
+		return 720 // a day takes two minutes, and must be longer than a trial, which takes at least one
+	}
+	return 150
+}
+
+// parseFlags returns the selected situations.
+func parseFlags() (comparisons []*comparison, busy []*busyComparison, err error) {
 	flag.Parse()
 	if flag.NArg() > 0 {
 		return nil, nil, fmt.Errorf("unexpected argument %q", flag.Arg(0))
 	}
-	if min(*count, *runs, *scale, *parallel) < 1 {
+	if min(*count, *runs, *parallel) < 1 || *scale < 0 {
 		return nil, nil, errors.New("-n, -runs, -scale and -parallel must be at least 1")
 	}
-	// If a connection is dropped without a reset, the sender waits five minutes for the reply to a command.
-	*timeout = cmp.Or(*timeout, 5*time.Minute+8*time.Hour/time.Duration(*scale))
 
 	if *only == "" {
 		for i := range *count {
-			seeded = append(seeded, seededComparison(i+1))
+			comparisons = append(comparisons, seededComparison(i+1))
 		}
-		return seeded, allBusyComparisons(), nil
+		return comparisons, allBusyComparisons(), nil
 	}
 
+	expiry := delivery.ExpirySituations()
 	for item := range strings.SplitSeq(*only, ",") {
 		n, err := strconv.Atoi(item)
 		switch {
 		case err == nil && n > 0:
-			seeded = append(seeded, seededComparison(n))
+			comparisons = append(comparisons, seededComparison(n))
+		case item == "expiry":
+			for _, name := range slices.Sorted(maps.Keys(expiry)) {
+				comparisons = append(comparisons, &comparison{name: name, situation: expiry[name]})
+			}
+		case expiry[item].HasStream():
+			comparisons = append(comparisons, &comparison{name: item, situation: expiry[item]})
 		case item == "busy":
 			busy = append(busy, allBusyComparisons()...)
 		case delivery.BusySituations[item].IsBusy():
@@ -150,7 +167,7 @@ func parseFlags() (seeded []*comparison, busy []*busyComparison, err error) {
 			return nil, nil, fmt.Errorf("-only: %q is not the number or name of a situation (-list prints them)", item)
 		}
 	}
-	return seeded, busy, nil
+	return comparisons, busy, nil
 }
 
 // seededComparison returns the comparison for situation n of -seed.
@@ -227,10 +244,17 @@ func runAll(ctx context.Context, comparisons []*comparison, agentPath string) {
 
 // runIsolated runs the situation once in a process of its own. If agentPath is empty, the site has no mxshield.
 func (c *comparison) runIsolated(ctx context.Context, side, agentPath string) (delivery.Result, error) {
-	ctx, cancel := context.WithTimeout(ctx, *timeout+5*time.Minute)
+	retryTime := 8 * time.Hour
+	if c.situation.HasStream() {
+		retryTime = c.situation.Stream.Duration + delivery.QueueLifetime
+	}
+	// If a connection is dropped without a reset, the sender waits five minutes for the reply to a command.
+	jobTimeout := cmp.Or(*timeout, 5*time.Minute+retryTime/time.Duration(*scale))
+
+	ctx, cancel := context.WithTimeout(ctx, jobTimeout+5*time.Minute)
 	defer cancel()
 
-	job := delivery.Job{Situation: c.situation, AgentPath: agentPath, Scale: *scale, Timeout: *timeout}
+	job := delivery.Job{Situation: c.situation, AgentPath: agentPath, Scale: *scale, Timeout: jobTimeout}
 	if *logDir != "" {
 		job.LogDir = filepath.Join(*logDir, c.name, side)
 	}

@@ -32,7 +32,7 @@ func (c *comparison) failure() string {
 
 	counts := map[string]int{}
 	for recipient, want := range c.without.Outcomes {
-		got := c.with.Outcomes[recipient]
+		got := cmp.Or(c.with.Outcomes[recipient], "not submitted")
 		// The run without mxshield must also be as expected, or two runs that deliver nothing would pass as equal.
 		if want != c.situation.Expected(recipient) {
 			counts[fmt.Sprintf("%s without mxshield", want)]++
@@ -44,6 +44,11 @@ func (c *comparison) failure() string {
 	var differences []string
 	for _, text := range slices.Sorted(maps.Keys(counts)) {
 		differences = append(differences, fmt.Sprint(counts[text], " ", text))
+	}
+
+	// A stream tests nothing unless its sender is blocked. Only the spam of a regular sender must cause no block.
+	if wantBlock := !c.situation.Regular; c.situation.HasStream() && c.with.Blocked != wantBlock {
+		differences = append(differences, fmt.Sprintf("blocked is %t instead of %t", c.with.Blocked, wantBlock))
 	}
 	return strings.Join(differences, ", ")
 }
@@ -62,13 +67,16 @@ func (c *comparison) String() string {
 	if c.with.Blocked {
 		block = fmt.Sprint("trials ", c.with.Trials)
 	}
+	if c.with.DailyTrials > 0 {
+		block += fmt.Sprintf(", of which %d daily", c.with.DailyTrials)
+	}
 	verdict := cmp.Or(c.failure(), "same")
 	return fmt.Sprintf("%s: %s; %s; delay %s (%s)", c.name, verdict, block, formatDelays(c.with.Delays), c.situation)
 }
 
 // report prints the table and the situations that failed. It returns an error if there are any.
 func report(w io.Writer, comparisons []*comparison) error {
-	bySoftware := map[string][]delivery.Result{}
+	byRow := map[string][]delivery.Result{}
 	var with, without []delivery.Result
 	var failures []string
 	for _, c := range comparisons {
@@ -76,8 +84,11 @@ func report(w io.Writer, comparisons []*comparison) error {
 			failures = append(failures, fmt.Sprintln("-", c))
 		}
 		if c.err == nil {
-			software := c.situation.Sender + " to " + c.situation.Receiver
-			bySoftware[software] = append(bySoftware[software], c.with)
+			row := c.situation.Sender + " to " + c.situation.Receiver
+			if c.situation.HasStream() {
+				row = c.name
+			}
+			byRow[row] = append(byRow[row], c.with)
 			with = append(with, c.with)
 			without = append(without, c.without)
 		}
@@ -86,8 +97,8 @@ func report(w io.Writer, comparisons []*comparison) error {
 	fmt.Fprintln(w, "| | Situations | Blocked | Delivered once | Duplicated | Bounced | Still queued | Lost | "+
 		"Delay, median / max | Trials, max |")
 	fmt.Fprintln(w, "|---|"+strings.Repeat("--:|", 9))
-	for _, software := range slices.Sorted(maps.Keys(bySoftware)) {
-		printRow(w, software, bySoftware[software])
+	for _, row := range slices.Sorted(maps.Keys(byRow)) {
+		printRow(w, row, byRow[row])
 	}
 	printRow(w, "all, with mxshield", with)
 	printRow(w, "all, without mxshield", without)

@@ -28,10 +28,11 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// These are messages of the agent's log.
+// These are parts of lines in the agent's log.
 const (
-	blockMessage = "client blocked"
-	trialMessage = "trial started"
+	blockMessage        = `"client blocked"`
+	trialMessage        = `"trial started"`
+	dailyTrialAttribute = "daily=true"
 )
 
 // A Job is one run of a situation.
@@ -41,7 +42,8 @@ type Job struct {
 	Timeout   time.Duration // how long the sender may retry
 	LogDir    string        // empty if the logs are discarded
 
-	// Scale is the timeScale with which the agent was linked. It also divides the sender's retry intervals.
+	// Scale is the timeScale with which the agent was linked. It also divides the sender's retry intervals and queue
+	// lifetime.
 	Scale int
 }
 
@@ -55,17 +57,18 @@ type Outcome string
 const (
 	Once       Outcome = "delivered once"
 	Duplicated Outcome = "duplicated"
-	Bounced    Outcome = "bounced"
+	Bounced    Outcome = "bounced"      // rejected or expired
 	Queued     Outcome = "still queued" // also if a copy has arrived, but the sender will send another
 	Lost       Outcome = "lost"         // accepted, but not in the mailbox
 )
 
 // A Result holds the measurements of a job.
 type Result struct {
-	Outcomes map[string]Outcome // by recipient
-	Delays   []time.Duration    // from submission to the first copy, for each recipient that has one
-	Blocked  bool
-	Trials   int // the most that began on one MX host until every valid recipient had a copy
+	Outcomes    map[string]Outcome // by recipient
+	Delays      []time.Duration    // from submission to the first copy, for each recipient that has one
+	Blocked     bool
+	Trials      int // the most that began on one MX host until every valid recipient had a copy
+	DailyTrials int // the same for daily trials alone
 
 	Busy BusyResult // replaces the other fields if the situation is busy
 }
@@ -99,8 +102,10 @@ type rig struct {
 	logs          map[string]string    // paths, by their names in LogDir
 	submitted     map[string]time.Time // by recipient
 	finished      map[string]string    // the final status in the sender's log, by recipient
+	deferred      map[string]string    // the last deferred recipient, by Postfix's queue ID
 	senderLogRead int                  // in bytes
 	firstAttempts sync.Map             // the time.Time of each recipient, for greylisting
+	streamDue     time.Time            // of the next message of the Stream
 }
 
 // Run runs the job in an empty lab. The servers and agents run until the caller closes the lab.
@@ -114,6 +119,7 @@ func (j Job) Run(ctx context.Context, l *lab.Lab) (result Result, err error) {
 		logs:      map[string]string{},
 		submitted: map[string]time.Time{},
 		finished:  map[string]string{},
+		deferred:  map[string]string{},
 	}
 	defer func() { err = errors.Join(err, r.saveLogs()) }()
 	if err := r.start(ctx); err != nil {
@@ -158,7 +164,11 @@ func (r *rig) start(ctx context.Context) error {
 // startServer starts a mail server. The given files replace those that the lab generates.
 func (r *rig) startServer(ctx context.Context, h *lab.Host, name string, o lab.Options,
 	files map[string]string) (server, error) {
-	root, err := lab.Root(ctx, lab.CacheDir(), RootKinds[name], nil)
+	kind := RootKinds[name]
+	if o.Mailboxes {
+		kind = lab.KindDovecot
+	}
+	root, err := lab.Root(ctx, lab.CacheDir(), kind, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -177,7 +187,7 @@ func (r *rig) startServer(ctx context.Context, h *lab.Host, name string, o lab.O
 	if name == Postfix {
 		s, err = lab.StartPostfix(ctx, h, root, dir, o)
 	} else {
-		s, err = lab.StartDaemon(ctx, h, RootKinds[name], root, dir, o)
+		s, err = lab.StartDaemon(ctx, h, kind, root, dir, o)
 	}
 	if err != nil {
 		return nil, err
@@ -217,6 +227,9 @@ func (r *rig) measure(ctx context.Context) (Result, error) {
 	if err := r.submit(ctx, r.messages()...); err != nil {
 		return Result{}, err
 	}
+	if err := r.startOffences(ctx); err != nil {
+		return Result{}, err
+	}
 	go r.runQueue(ctx)
 
 	var result Result
@@ -243,9 +256,12 @@ func (r *rig) measure(ctx context.Context) (Result, error) {
 				return result, err
 			}
 		}
+		if err := r.submitStream(ctx, result.Blocked); err != nil {
+			return result, err
+		}
 
 		r.updateResult(&result)
-		if needsFollowUp || r.isPending(result) {
+		if needsFollowUp || len(r.submitted) < r.Stream.Good || r.isPending(result) {
 			lastPending = time.Now()
 		}
 		if time.Since(lastPending) > quietTime || time.Since(start) > r.Timeout {
@@ -285,6 +301,7 @@ func (r *rig) updateResult(result *Result) {
 	arrivedCount := len(result.Delays) // as of the previous call
 	if arrivedCount < validCount {
 		result.Trials = r.countLogged(trialMessage)
+		result.DailyTrials = r.countLogged(dailyTrialAttribute)
 	}
 	result.Blocked = r.countLogged(blockMessage) > 0
 	result.Outcomes = map[string]Outcome{}
@@ -329,12 +346,12 @@ func (r *rig) arrivals(recipient string) []time.Time {
 	return times
 }
 
-// countLogged returns the highest number of times that an agent has logged a message.
-func (r *rig) countLogged(message string) int {
+// countLogged returns the highest number of times that an agent has logged a text.
+func (r *rig) countLogged(text string) int {
 	count := 0
 	for _, agent := range r.agents {
 		log, _ := os.ReadFile(agent.LogPath())
-		count = max(count, strings.Count(string(log), `"`+message+`"`))
+		count = max(count, strings.Count(string(log), text))
 	}
 	return count
 }

@@ -15,7 +15,10 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-const senderName = "mail.example.net"
+const (
+	senderName   = "mail.example.net"
+	formerDomain = "former.example" // its MX record still points to the site
+)
 
 // The sender's addresses are not private, because those are never blocked.
 var (
@@ -93,6 +96,7 @@ func (r *rig) serveDNS(ctx context.Context) error {
 	for i := range r.topology.MX {
 		zone += fmt.Sprintf("example.org MX %d %s\n%[2]s %s %s\n", 10*(i+1), mxName(i), addrType, r.mxAddr(i).Addr())
 	}
+	zone += fmt.Sprintf("%s MX 10 %s\n", formerDomain, mxName(0))
 	for n := range r.Backlog.Senders {
 		reverse, _ := dns.ReverseAddr(harness.QueueAddr(n).String())
 		zone += fmt.Sprintf("%s PTR %s\n%[2]s A %s\n", reverse, harness.QueueName(n), harness.QueueAddr(n))

@@ -63,8 +63,20 @@ func (s Situation) receiverOptions(i int) lab.Options {
 			files["conf/master.cf"] = strings.Replace(files["conf/master.cf"], "-  smtpd", limited, 1)
 		}
 	}
+	if s.HasStream() {
+		options.Recipients = 1 + s.Stream.Good
+		options.Main["header_checks"] = "regexp:/etc/postfix/header_checks"
+		options.Edit = func(files map[string]string) {
+			files["conf/header_checks"] = "/^To: " + spamRecipient + "/ REJECT Spam message rejected\n"
+		}
+	}
+	if s.Stream.Guesser {
+		options.Mailboxes = true
+		options.Syslog = "iso" // one log for Postfix and Dovecot
+	}
 	if s.DeferStale {
 		options.Main["unknown_virtual_mailbox_reject_code"] = "450"
+		options.Main["smtpd_relay_restrictions"] = "permit_mynetworks, defer_unauth_destination"
 	}
 	return options
 }
@@ -123,11 +135,16 @@ func (s Situation) history(now time.Time) string {
 	var log strings.Builder
 	for age := 9; age > 0; age-- {
 		client := lab.Legitimate4
-		if s.Known && age == 7 {
+		if (s.Known && age == 7) || (s.Regular && age == 6) {
 			client = s.senderAddr()
 		}
-		day := now.AddDate(0, 0, -age)
-		log.WriteString(harness.LoggedMessage(RootKinds[s.Receiver], day, age, client))
+		date := now.AddDate(0, 0, -age)
+		log.WriteString(harness.LoggedMessage(RootKinds[s.Receiver], date, age, client))
+	}
+
+	// Without recent mail from another client, a stream would exempt its source as a major sender.
+	for n := range 10 * s.Stream.Good {
+		log.WriteString(harness.LoggedMessage(lab.KindPostfix, now.Add(-time.Hour), 10+n, lab.Legitimate4))
 	}
 	return log.String()
 }

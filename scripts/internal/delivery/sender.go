@@ -6,6 +6,8 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"io"
+	"math"
 	"os"
 	"regexp"
 	"time"
@@ -19,7 +21,7 @@ import (
 // retries with commands. The server's log shows when it has finished with a recipient.
 
 // eximSender is the format of a sending Exim's configuration, with the routing and the retry rule of Exim's default.
-// The arguments are the five times in that rule, which is "F,2h,15m; G,16h,1h,1.5; F,4d,6h" without scaling.
+// The arguments are the six times in that rule, which is "F,2h,15m; G,16h,1h,1.5; F,4d,6h" without scaling.
 const eximSender = `primary_hostname = ` + senderName + `
 daemon_smtp_ports = 25 : 587
 log_file_path = /var/log/exim/%%slog
@@ -44,7 +46,7 @@ remote_smtp:
   tls_verify_certificates =
 
 begin retry
-* * F,%s,%s; G,%s,%s,1.5; F,4d,%s
+* * F,%s,%s; G,%s,%s,1.5; F,%s,%s
 `
 
 const openSMTPDSender = `action bounces mda "/bin/cat >/dev/null" virtual { "@" = vmail }
@@ -57,7 +59,8 @@ match for any action send
 const openSMTPDRetry = `smtpctl show routes | while IFS=. read -r id rest; do smtpctl resume route "$id"; done
 smtpctl schedule all`
 
-// startSender starts the sending server, with its stock retry intervals divided by the scale. It discards its bounces.
+// startSender starts the sending server, with its stock retry intervals divided by the scale. So is the queue lifetime
+// of Postfix and Exim. The server discards its bounces.
 func (r *rig) startSender(ctx context.Context) (err error) {
 	if r.Scale > 1 {
 		// OpenSMTPD has no setting for the connect timeout, and Exim ignores its own with TCP Fast Open. The kernel now
@@ -81,10 +84,13 @@ func (r *rig) startSender(ctx context.Context) (err error) {
 			"queue_run_delay":         scaled(300 * time.Second),
 			"minimal_backoff_time":    scaled(300 * time.Second),
 			"maximal_backoff_time":    scaled(4000 * time.Second),
+			"maximal_queue_lifetime":  scaled(QueueLifetime),
+			"bounce_queue_lifetime":   scaled(QueueLifetime),
 		}
 	case Exim:
 		files["conf/exim4.conf"] = fmt.Sprintf(eximSender,
-			scaled(2*time.Hour), scaled(15*time.Minute), scaled(16*time.Hour), scaled(time.Hour), scaled(6*time.Hour))
+			scaled(2*time.Hour), scaled(15*time.Minute), scaled(16*time.Hour), scaled(time.Hour),
+			scaled(4*day), scaled(6*time.Hour))
 	case OpenSMTPD:
 		options.Extra = openSMTPDSender
 	}
@@ -121,9 +127,13 @@ func (r *rig) submit(ctx context.Context, messages ...[]string) error {
 		commands = append(commands, "MAIL FROM:<news@example.net>")
 		for _, address := range recipients {
 			commands = append(commands, "RCPT TO:<"+address+">")
-			r.submitted[address] = time.Now()
+			isGood := isValid(address) && address != spamRecipient
+			if isGood || !r.HasStream() {
+				r.submitted[address] = time.Now()
+			}
 		}
-		commands = append(commands, "DATA", "From: news@example.net\r\nSubject: News\r\n\r\nHello.\r\n.")
+		header := "From: news@example.net\r\nTo: " + recipients[0] + "\r\nSubject: News\r\n"
+		commands = append(commands, "DATA", header+"\r\nHello.\r\n.")
 	}
 	return harness.Submit(ctx, r.senderHost, commands)
 }
@@ -135,21 +145,37 @@ var finalStatusLines = map[string]*regexp.Regexp{
 	OpenSMTPD: regexp.MustCompile(` to=<(?P<to>\S+)>.* result="(?P<status>Ok|PermFail)"`),
 }
 
+// Postfix logs the expiry of a message without a recipient. The deferral before it has the same queue ID.
+var deferralOrExpiryLine = regexp.MustCompile(`\]: (\w+): (?:to=<(user\S+)>.* status=deferred|\S+ status=expired)`)
+
 // bounceStatuses are the statuses in finalStatusLines that mean a bounce, for Postfix, Exim and OpenSMTPD.
 var bounceStatuses = []string{"bounced", "**", "PermFail"}
 
 // readSenderLog adds the new lines of the sender's log to r.finished.
 func (r *rig) readSenderLog() {
-	log, _ := os.ReadFile(r.sender.LogPath())
-	end := bytes.LastIndexByte(log, '\n') + 1 // the last line may be incomplete
-	if end <= r.senderLogRead {
-		return
+	file, err := os.Open(r.sender.LogPath())
+	if err != nil {
+		return // all mail counts as queued
 	}
+	defer file.Close()
+
+	log, _ := io.ReadAll(io.NewSectionReader(file, int64(r.senderLogRead), math.MaxInt32))
+	end := bytes.LastIndexByte(log, '\n') + 1 // the last line may be incomplete
+	lines := string(log[:end])
+	r.senderLogRead += end
 
 	pattern := finalStatusLines[r.Sender]
-	for _, match := range pattern.FindAllStringSubmatch(string(log[r.senderLogRead:end]), -1) {
+	for _, match := range pattern.FindAllStringSubmatch(lines, -1) {
 		recipient := match[pattern.SubexpIndex("to")]
 		r.finished[recipient] = match[pattern.SubexpIndex("status")]
 	}
-	r.senderLogRead = end
+
+	for _, match := range deferralOrExpiryLine.FindAllStringSubmatch(lines, -1) {
+		queueID, recipient := match[1], match[2]
+		if recipient != "" {
+			r.deferred[queueID] = recipient
+		} else {
+			r.finished[r.deferred[queueID]] = "bounced"
+		}
+	}
 }

@@ -42,13 +42,15 @@ type Situation struct {
 
 	Stale, Valid int // numbers of deleted and existing mailboxes
 	Layout       Layout
-	FollowUp     bool // a message to a further valid recipient follows, usually during the block
+	FollowUp     bool   // a message to a further valid recipient follows, usually during the block
+	Stream       Stream // replaces these recipients; see ExpirySituations
 
 	Known         bool // the site has accepted a message from the sender a week ago
+	Regular       bool // it has accepted another one a day later
 	BlockedBefore bool // the sender's address tries unknown recipients before its queue starts
 
-	// DeferStale gives stale recipients 450 instead of 550. It is only for Postfix, because Exim's deferrals add no
-	// points.
+	// DeferStale gives stale recipients 450 instead of 550, and a former domain Postfix's default of 454 instead of
+	// 554. It is only for Postfix, because Exim's deferrals add no points.
 	DeferStale bool
 
 	Greylisting bool
@@ -58,7 +60,7 @@ type Situation struct {
 	Postscreen  bool
 	IPv6        bool
 	TwoMX       bool   // a second MX host, whose agent is in a cluster with the first
-	RestartAt   string // the agents restart when one of them first logs this message
+	RestartAt   string // the agents restart when one of them first logs this text
 
 	Backlog      harness.Backlog // replaces Sender and its mail; see BusySituations
 	ProcessLimit int             // of a receiving Postfix; 0 keeps the default
@@ -115,6 +117,9 @@ func (s Situation) String() string {
 	if s.IsBusy() {
 		text = fmt.Sprintf("%s to %s", s.Backlog, s.Receiver)
 	}
+	if s.HasStream() {
+		text = fmt.Sprintf("%s to %s, %d good messages", s.Sender, s.Receiver, s.Stream.Good)
+	}
 
 	add := func(applies bool, name string) {
 		if applies {
@@ -122,10 +127,14 @@ func (s Situation) String() string {
 		}
 	}
 
+	add(s.Stream.SpamPerGood > 0, fmt.Sprint(s.Stream.SpamPerGood*s.Stream.Good, " spam messages"))
+	add(s.Stream.FormerDomain > 0, fmt.Sprint(s.Stream.FormerDomain, " for a former domain"))
+	add(s.Stream.Guesser, "IMAP guesser")
 	add(s.ProcessLimit > 0, fmt.Sprint("process limit ", s.ProcessLimit))
 	add(s.Users > 0, fmt.Sprint(s.Users, " slow users"))
 	add(s.FollowUp, "follow-up")
 	add(s.Known, "earlier mail")
+	add(s.Regular, "regular sender")
 	add(s.BlockedBefore, "blocked before")
 	add(s.DeferStale, "450")
 	add(s.Greylisting, "greylisting")
@@ -135,7 +144,7 @@ func (s Situation) String() string {
 	add(s.Postscreen, "postscreen")
 	add(s.IPv6, "IPv6")
 	add(s.TwoMX, "two MX hosts")
-	add(s.RestartAt != "", fmt.Sprintf("restart at %q", s.RestartAt))
+	add(s.RestartAt != "", "restart at "+s.RestartAt)
 	return text
 }
 
