@@ -10,6 +10,7 @@ import (
 	"math"
 	"os"
 	"regexp"
+	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/internal/harness"
@@ -76,14 +77,20 @@ func (r *rig) startSender(ctx context.Context) (err error) {
 	files := map[string]string{}
 	switch r.Sender {
 	case Postfix:
+		// With a shorter backoff, the queue manager can find a message still locked, and sets it aside until a wakeup.
+		minBackoff := 2 * time.Second * time.Duration(r.Scale)
+		options.Edit = func(files map[string]string) {
+			wakeup := strings.TrimSuffix(scaled(300*time.Second), "s")
+			files["conf/master.cf"] = strings.Replace(files["conf/master.cf"], "300  1  qmgr", wakeup+" 1 qmgr", 1)
+		}
 		options.Main = map[string]string{
 			"virtual_mailbox_domains": "",
 			"default_transport":       "smtp",
 			"transport_maps":          "inline:{example.net=discard:}",
 			"smtp_tls_security_level": "may",
 			"queue_run_delay":         scaled(300 * time.Second),
-			"minimal_backoff_time":    scaled(300 * time.Second),
-			"maximal_backoff_time":    scaled(4000 * time.Second),
+			"minimal_backoff_time":    scaled(max(300*time.Second, minBackoff)),
+			"maximal_backoff_time":    scaled(max(4000*time.Second, minBackoff)),
 			"maximal_queue_lifetime":  scaled(QueueLifetime),
 			"bounce_queue_lifetime":   scaled(QueueLifetime),
 		}
