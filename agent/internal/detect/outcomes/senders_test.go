@@ -174,7 +174,7 @@ var failures = []namedDeferral{
 	{"the resolver is down at MAIL", postfix, func(s *session, _ string) { s.log(senderNotFound, "", "") }},
 	{"the resolver is down for the client", postfix, atRCPT(hostnameNotFound)},
 	{"the resolver is down for the sender", postfix, func(s *session, to string) { deferredSender.reject(s, to) }},
-	{"the resolver is down for HELO", postfix, atRCPT("450 4.7.1 <out.example.net>: Helo command rejected: Host not found")},
+	{"HELO is not resolved", postfix, atRCPT("450 4.7.1 <out.example.net>: Helo command rejected: Host not found")},
 	{"Exim's resolver is down", exim, atRCPT(eximDeferral + "Could not complete sender verify")},
 	{"Exim's user database is down", eximVerbose, atRCPT(eximDeferral + "lookup deferred")},
 }

@@ -19,8 +19,8 @@ const (
 	dailyInterval = 24 * time.Hour
 	dailyPeriod   = 2 * time.Hour // Postfix retries each message within 72 minutes
 
-	// A queue with more than recipientsPerDay new unknown recipients counts as a dictionary attack. Its allowance grows at
-	// that rate, up to what such a queue can hold.
+	// A queue with more than recipientsPerDay new unknown recipients counts as a dictionary attack. Its allowance grows
+	// at that rate, up to what such a queue can hold.
 	recipientsPerDay    = 500
 	maxQueuedRecipients = 6 * recipientsPerDay
 
