@@ -203,7 +203,7 @@ func (r *rig) startServer(ctx context.Context, h *lab.Host, name string, o lab.O
 // prepareAgents brings the agents into the state in which the situation begins.
 func (r *rig) prepareAgents(ctx context.Context) error {
 	if r.BlockedBefore {
-		const enoughForBlock = 13
+		const enoughForBlock = 15 // with the credit for one message on each MX host
 		tryUnknownRecipients(ctx, r.senderHost, r.senderAddr(), r.mxAddr(0), enoughForBlock)
 	}
 
