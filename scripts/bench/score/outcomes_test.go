@@ -16,7 +16,7 @@ func TestTableShowsWorstScenarioAndExceededLimits(t *testing.T) {
 		newBuild: {
 			{Family: "bots", Sessions: 50, Attempts: 50},
 			{Family: "bots", Sessions: 60, Attempts: 60},
-			{Family: "queues", IsLegitimate: true, Blocks: 1, HoursBlocked: 2, Excess: "want no block"},
+			{Family: "queues", IsLegitimate: true, Blocks: 1, HoursBlocked: 2, Expired: 3, Excess: "want no block"},
 		},
 	}
 
@@ -29,7 +29,7 @@ func TestTableShowsWorstScenarioAndExceededLimits(t *testing.T) {
 	text := strings.Join(strings.Fields(out.String()), " ")
 	for _, want := range []string{
 		"bots 900 -> 60 900 -> 60 1 of 2",
-		"queues 0 -> 1 0.0 -> 2.0 0.0 -> 0.0 1 of 1 want no block",
+		"queues 0 -> 1 0.0 -> 2.0 0.0 -> 0.0 0 -> 3 1 of 1 want no block",
 	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("the table lacks the row %q:\n%s", want, out.String())
