@@ -95,6 +95,15 @@ func describeEvent(e *Event, ok bool) string {
 			s += " failed"
 		}
 	}
+	if e.DNSBLGuessed {
+		s += " guessed"
+	}
+	if e.Unexplained {
+		s += " unexplained"
+	}
+	if e.MentionsDNSBL {
+		s += " mentions-dnsbl"
+	}
 	if e.FromPostscreen && e.Kind == DNSBLReject && e.DNSBLZone == nil {
 		s += " rank"
 	}

@@ -42,17 +42,3 @@ var dnsblErrorPhrases = []string{
 func mentionsDNSBL(text []byte) bool { return containsFold(text, dnsblKeywords...) }
 
 var dnsblKeywords = []string{"spamhaus", "blacklist", "blocklist", "dnsbl", "rbl"}
-
-// isAboutAddressList reports whether the message of a DNSBLReject is about a DNSBL of IP addresses. Such events also
-// cover the server's local blocklists and DNSBLs of domains.
-func isAboutAddressList(msg []byte) bool {
-	return containsFold(msg, addressListPhrases...) && !containsFold(msg, domainListPhrases...)
-}
-
-var (
-	addressListPhrases = []string{
-		" rbl", "dnsbl", "spamhaus", "spamcop", "barracuda", " listed at ", " listed in ", " listed by ", " listed on ",
-		"email blocked by ", "blocked using ", "see http",
-	}
-	domainListPhrases = []string{"dbl.", "zrd.", "uribl", "surbl", "rhsbl", "/domain/"}
-)

@@ -12,7 +12,7 @@ type dnsblTemplate struct{ beforeAddr, beforeZone string }
 
 // These are the texts with which each MTA rejects a client that is on a DNSBL. OpenSMTPD has no fixed text, because
 // only its filters query DNSBLs. Courier has none, because the DNSBL's own text may replace "Blacklisted by ZONE"
-// (tcpd.c). For Exim, see exim_dnsbl.go.
+// (tcpd.c). For Exim and Sendmail, see exim_dnsbl.go.
 var (
 	// The first template is Postfix's default_rbl_reply. Postfix logs the zone without any "=d.d.d.d" reply filter
 	// (rbl_reject_reply in smtpd_check.c), and with reject_rhsbl_client it logs the client's host name instead of its
@@ -25,12 +25,6 @@ var (
 	// This template is from postscreen_early.c, which logs the DNSBL with the largest weight among those that list the
 	// client.
 	postscreenDNSBLTemplates = []dnsblTemplate{{"Service unavailable; client [", "] blocked using "}}
-
-	// These templates are from Sendmail's cf/feature/dnsbl.m4 and enhdnsbl.m4. Versions up to 2001 use the second one.
-	sendmailDNSBLTemplates = []dnsblTemplate{
-		{"Rejected: ", " listed at "},
-		{"Mail from ", " refused by blackhole site "},
-	}
 )
 
 // extractDNSBLZone matches a rejection text against the templates, and returns the DNSBL zone and the text after it.
@@ -56,15 +50,6 @@ func extractDNSBLZone(text []byte, client netip.Addr, templates []dnsblTemplate)
 		return zone, rest
 	}
 	return nil, nil
-}
-
-// sendmailDNSBLZone returns the DNSBL zone at the end of a Sendmail reply, or nil. The zone must end the reply, because
-// a zone that a client forged in a recipient address would be followed by the real reply text.
-func sendmailDNSBLZone(text []byte, client netip.Addr) []byte {
-	if zone, rest := extractDNSBLZone(text, client, sendmailDNSBLTemplates); len(rest) == 0 {
-		return zone
-	}
-	return nil
 }
 
 // postfixDNSBLZone returns the DNSBL zone in the permanent rejection "NNN D.S.N TEXT ZONE; ...". It returns nil if

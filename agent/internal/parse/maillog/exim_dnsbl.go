@@ -7,7 +7,8 @@ import (
 )
 
 // This file finds the DNSBL in an Exim rejection. Exim has no fixed wording: the administrator or the control panel
-// writes the text, and Exim logs its first line (smtp_handle_acl_fail in smtp_in.c).
+// writes the text, and Exim logs its first line (smtp_handle_acl_fail in smtp_in.c). The texts of Sendmail's
+// FEATURE(dnsbl) and FEATURE(enhdnsbl) are read in the same way.
 //
 // These examples both yield the zone dnsbl.example.org:
 //
@@ -17,15 +18,16 @@ import (
 // eximZoneIntroducers are the lower-case phrases after which a rejection names the DNSBL.
 var eximZoneIntroducers = []string{
 	"listed at ", "listed in ", "listed by ", "listed on ", "list at ", "blocked by ", "blocked using ",
-	"found in ", "rbl on ", "rbl at ", "rbl (",
+	"found in ", "rbl on ", "rbl at ", "rbl (", "blackhole site ",
 }
 
 // maxEximSubjectLen limits the length of the text before such a phrase, not counting the client's host.
 const maxEximSubjectLen = 120
 
-// eximDNSBLZone returns the DNSBL zone in the text of an Exim rejection, or nil. host is the client as Exim logs it
-// after "H=", which is also the value of $sender_fullhost.
-func eximDNSBLZone(text, host []byte, client netip.Addr) []byte {
+// customDNSBLZone returns the DNSBL zone in a text that an administrator has written, or nil, and reports whether it
+// is guessed from a link. host is the client as Exim logs it after "H=", which is also the value of $sender_fullhost.
+// It is nil for Sendmail.
+func customDNSBLZone(text, host []byte, client netip.Addr) (zone []byte, guessed bool) {
 	// The host contains the HELO name, in which the client can imitate any phrase. So search only after the host.
 	beforeHost, searched, hasHost := bytes.Cut(text, host)
 	if !hasHost {
@@ -34,7 +36,7 @@ func eximDNSBLZone(text, host []byte, client netip.Addr) []byte {
 	}
 	searched = truncate(searched, maxReasonLen)
 	if !isAboutClient(beforeHost, client) {
-		return nil
+		return nil, false
 	}
 
 	for _, phrase := range eximZoneIntroducers {
@@ -49,14 +51,23 @@ func eximDNSBLZone(text, host []byte, client netip.Addr) []byte {
 		isWholeName := len(name) <= maxHostLen && !hasPrefix(tail, "@")
 		mayBeInHelo := contains(tail, ") [")
 		if isWholeName && isZoneName(zone) && !mayBeInHelo {
-			return zone
+			return zone, false
 		}
 	}
 
 	if hasHost && hasPrefix(searched, " is in an RBL") {
-		return cpanelDNSBLZone(searched)
+		zone = cpanelDNSBLZone(searched)
+	} else if subject, link, _ := cut(searched, "://"); isAboutClient(subject, client) && isSpamCopLink(link) {
+		zone = []byte(spamCopZone)
 	}
-	return nil
+	return zone, zone != nil
+}
+
+const spamCopZone = "bl.spamcop.net"
+
+// isSpamCopLink reports whether a URL without its scheme is that of a listing on SpamCop, which has only one zone.
+func isSpamCopLink(link []byte) bool {
+	return hasPrefix(trimPrefix(link, "www."), "spamcop.net/bl.shtml")
 }
 
 // isAboutClient reports whether the start of a rejection text names nothing but the client's address. Otherwise the
@@ -95,7 +106,7 @@ func cpanelDNSBLZone(text []byte) []byte {
 	case contains(text, ".spamhaus.org/"):
 		return []byte("zen.spamhaus.org")
 	case contains(text, ".spamcop.net/"):
-		return []byte("bl.spamcop.net")
+		return []byte(spamCopZone)
 	}
 	return nil
 }

@@ -306,6 +306,12 @@ func (p *opensmtpdParser) parseFailedCommand(command, result []byte, e *Event) {
 	}
 
 	e.setReply(result)
+	if code, text := splitReply(result); !hasPrefix(result, "50") && !hasPrefix(text, "Invalid ") {
+		isBounce := startsWithCommand(command, "mail") && isAutomatedSender(to)
+		e.setCause(wordedRejection{code: code, text: text, byOwnRule: true, isBounce: isBounce})
+		e.AutomatedSender = isBounce && e.Kind == DNSBLReject
+	}
+
 	p.setRejectedRecipient(to, e)
 	e.ForeignRecipient = e.ForeignRecipient && startsWithCommand(command, "rcpt")
 	if len(to) > 0 && e.isRelayAttempt() {
