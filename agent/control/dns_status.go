@@ -26,8 +26,8 @@ type DNSList struct {
 	IPv6    string `json:"ipv6"`              // state for IPv6: new, ok, suspended or unsupported
 	Refuses bool   `json:"refuses,omitempty"` // whether the list comes from the MTA's config, not the agent's
 	Blocks  bool   `json:"blocks,omitempty"`  // whether clients that the MTA rejects as listed are also blocked
-	Reason  string `json:"reason,omitempty"`  // why queries to the list are suspended
-	Hint    string `json:"hint,omitempty"`    // advice on how to fix the list's problem
+	Reason  string `json:"reason,omitempty"`  // why the list is suspended, or causes no or fewer blocks
+	Hint    string `json:"hint,omitempty"`    // what to do about the reason
 
 	Asked    uint64  `json:"asked"`    // number of clients looked up on this list
 	Listed   uint64  `json:"listed"`   // number of clients that this list reported as blocklisted

@@ -45,22 +45,16 @@ func (c *checker) checkDNSBLs(items []any) {
 	}
 }
 
-// zenParts holds the first labels of the Spamhaus zones that ZEN includes.
-var zenParts = []string{"zen", "sbl", "xbl", "pbl", "css", "sbl-xbl"}
-
 // checkZENOverlap reports the DNSBLs that are configured in addition to Spamhaus ZEN, although it includes them.
 func (c *checker) checkZENOverlap() {
 	lists := c.cfg.DNS.Lists
-	zen := slices.IndexFunc(lists, func(l dnsbl.List) bool {
-		return l.Zone == "zen.spamhaus.org" || l.Zone == "zen.dq.spamhaus.net"
-	})
+	zen := slices.IndexFunc(lists, func(l dnsbl.List) bool { return l.Includes("zen.spamhaus.org") })
 	if zen < 0 {
 		return
 	}
 
 	for i, list := range lists {
-		label, _, _ := strings.Cut(list.Zone, ".")
-		if i != zen && strings.Contains(list.Zone, "spamhaus.") && slices.Contains(zenParts, label) {
+		if i != zen && lists[zen].Includes(list.Zone) {
 			c.errorf(fmt.Sprintf("dns.lists[%d]", i), "remove this entry",
 				"%s is included in %s, so a listed client would be scored twice", list.Name, lists[zen].Name)
 		}

@@ -142,7 +142,7 @@ var keyDocs = []keyDoc{
 			reject: []string{"[198.18.0.0/19, 198.19.0.1]", `["2001:db8::/50"]`},
 		},
 		meaning: "Your own IP addresses or networks, which are [monitored for listings](dnsbl.md#ip-reputation-of-your-own-addresses). " +
-			"Requires `dns.lists`."},
+			"Uses `dns.lists`, or else the mail server's DNSBLs."},
 	{key: "dns.own_hook", with: withDNSBL + ", own: [198.51.100.25]",
 		limit: absolutePath, example: "/usr/local/bin/notify",
 		meaning: "Hook to run when one of `dns.own` is listed or delisted."},

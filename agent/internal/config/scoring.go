@@ -2,6 +2,7 @@ package config
 
 import (
 	"maps"
+	"math"
 	"net/netip"
 	"slices"
 	"time"
@@ -60,14 +61,40 @@ func (s *Scoring) Settings() control.Settings {
 	return settings
 }
 
-// confirmedRejectWeight is the weight of an MTA's DNSBL rejection once the agent's own query has confirmed the listing.
-// Unconfirmed rejections score nothing, because MTAs log DNSBL error codes as listings.
-const confirmedRejectWeight = 20
+// dnsblRejectWeight is the default weight of an MTA's DNSBL rejection. It adds no points, but counts against a trial.
+const dnsblRejectWeight = 20
+
+// ListingWeight returns the factor for the points of a listing on dns.lists.
+func (s *Scoring) ListingWeight() float64 {
+	return float64(rules.Configure(s.Weights, s.RulePoints)[rules.DNSBLListed].Points[rules.CategorySpam])
+}
+
+// A RejectionRule holds what the weights change about the blocks for the MTA's DNSBL rejections.
+type RejectionRule struct {
+	IsOff bool
+	// MinRejections is the number of rejections that a block needs besides two sessions. They decay with HalfLife.
+	MinRejections float64
+	HalfLife      time.Duration
+}
+
+// RejectionRule returns the rule for DNSBL rejections. Up to release 0.7.0, they added points if dns.lists was set. A
+// config that has lowered these points still needs as many rejections as would reach the threshold.
+func (c *Config) RejectionRule() RejectionRule {
+	points := c.Weights[maillog.DNSBLReject]
+	if !c.DNS.DetectLists {
+		points *= c.ListingWeight()
+	}
+
+	if c.DNS.DetectLists || points <= 0 || points >= dnsblRejectWeight {
+		return RejectionRule{IsOff: points <= 0}
+	}
+	return RejectionRule{MinRejections: math.Ceil(c.Block.Threshold / points), HalfLife: c.Block.HalfLife}
+}
 
 // defaultWeights returns the weight of each kind of log event in an empty config.
 func defaultWeights() [maillog.NumKinds]float64 {
 	weights := rules.DefaultWeights()
-	weights[maillog.DNSBLReject] = confirmedRejectWeight
+	weights[maillog.DNSBLReject] = dnsblRejectWeight
 	weights[maillog.RateLimit] = 0 // a queue hits a limit once for each message
 	return weights
 }

@@ -323,6 +323,9 @@ func (p *statusPrinter) printDNS(dns *control.DNS) {
 		} else {
 			p.line("DNSBL", "%s: %s", list.Zone, p.formatConfiguredList(&list))
 		}
+		if list.Hint != "" && list.IPv4 != "suspended" { // the warning about a suspension has the hint
+			p.line("", "%s", list.Hint)
+		}
 	}
 
 	for _, resolver := range dns.Resolvers {
@@ -353,22 +356,38 @@ func (p *statusPrinter) formatConfiguredList(list *control.DNSList) string {
 	items.addIf(p.long || list.Errors > 0, "%s", hint.Count(list.Errors, "error", "errors"))
 	items.addIf(p.long || list.Skipped > 0, "%d skipped", list.Skipped)
 	items.addIf(p.long, "%s left today, %.0f ms", hint.Count(list.Left, "query", "queries"), list.Millis)
-	return strings.Join(items, ", ")
+
+	text := strings.Join(items, ", ")
+	if effect := describeRejections(list); effect != "" {
+		text += "; " + effect
+	}
+	return text
 }
 
-// formatMTAList describes what mxshield does when the MTA rejects a client because of a DNSBL.
+// formatMTAList describes the state of a DNSBL that only the MTA names.
 func (p *statusPrinter) formatMTAList(list *control.DNSList) string {
+	text := cmp.Or(describeRejections(list), "being tested")
+	if list.Blocks && p.long {
+		text += fmt.Sprintf("; %s, %s left today",
+			hint.Count(list.Asked, "lookup", "lookups"), hint.Count(list.Left, "query", "queries"))
+	}
+	return text
+}
+
+// describeRejections describes what mxshield does when the MTA rejects a client because of a DNSBL.
+func describeRejections(list *control.DNSList) string {
 	const policy = "blocks after 2 rejects" // see the agent's package mtareject
 	switch {
-	case list.Blocks && p.long:
-		return fmt.Sprintf("%s; %s, %s left today",
-			policy, hint.Count(list.Asked, "lookup", "lookups"), hint.Count(list.Left, "query", "queries"))
+	case list.Blocks && list.Reason != "":
+		return policy + ", but " + list.Reason
 	case list.Blocks:
 		return policy
-	case list.Reason != "":
+	case list.Reason != "" && list.Refuses:
 		return "not used for blocking: " + list.Reason
+	case list.Reason != "" && list.IPv4 == "ok" && list.IPv6 != "suspended":
+		return "only adds points: " + list.Reason
 	}
-	return "being tested"
+	return ""
 }
 
 // printPreAccept prints the status of the pre-accept lookup, for which the filter delays the first SYN of a client

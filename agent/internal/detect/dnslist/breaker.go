@@ -26,6 +26,10 @@ const (
 	breakerAgreeRatio = 0.5
 )
 
+// mayBeBotnetHint marks the one suspension that a botnet can cause with a working list. It stops the list's points, but
+// not its confirmations, for which checkMTAList tells the two cases apart.
+const mayBeBotnetHint = "add a second DNSBL to find out whether this list is faulty or nearly all clients are bots"
+
 // breakerSample is the circuit breaker's record of one answer about a source.
 type breakerSample struct {
 	listed        bool // the list penalizes the source
@@ -68,7 +72,7 @@ func (z *zone) recordSample(sample breakerSample) (reason, hint string) {
 				"a list that includes your legitimate senders is faulty or unsuitable"
 	case isNearlyAll(listed) && float64(agreed) < breakerAgreeRatio*float64(listed):
 		return fmt.Sprintf("the list includes %d of the last %d clients, and no other list agrees", listed, total),
-			"add a second DNSBL to find out whether this list is faulty or nearly all clients are bots"
+			mayBeBotnetHint
 	case isNearlyAll(allowlisted):
 		return fmt.Sprintf("the list allowlists %d of the last %d clients", allowlisted, total),
 			"register with the list operator; some DNSWLs list every IP address once the query limit is exceeded"

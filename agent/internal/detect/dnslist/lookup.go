@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
@@ -84,6 +85,36 @@ func (e *Engine) addListings(f *Finding, zones []*zone, results []queryResult) {
 			f.TotalPoints += listing.Points
 		}
 	}
+}
+
+// Recheck queries the DNSBLs for a blocked source. It returns their penalties by dnsbl.ListNumber, and the numbers of
+// the lists that gave no answer. A list is not queried once half of its daily budget is used. A nil Engine has no lists.
+func (e *Engine) Recheck(ctx context.Context, a netip.Addr) (points map[uint16]float64, failed []uint16) {
+	if e == nil {
+		return nil, nil
+	}
+
+	points = map[uint16]float64{}
+	for _, z := range *e.zones.Load() {
+		if highest, _ := z.PointsRange(); highest == 0 {
+			continue
+		}
+
+		result := queryResult{err: errOverBudget}
+		if 2*z.status().BudgetLeft >= z.DailyBudget {
+			queryCtx, cancel := context.WithTimeout(ctx, e.opts.Timeout)
+			result = z.lookupSource(queryCtx, a)
+			cancel()
+		}
+
+		number := dnsbl.ListNumber(z.Zone)
+		if result.failure() != "" {
+			failed = append(failed, number)
+			continue
+		}
+		points[number] = max(0, z.listing(result.codes).Points)
+	}
+	return points, failed
 }
 
 // A source may control its own reverse DNS zone, and an unresponsive zone must not delay the DNSBL queries. Reverse

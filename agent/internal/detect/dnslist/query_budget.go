@@ -59,9 +59,22 @@ func (z *zone) tokensLocked(now time.Time) float64 {
 	return min(z.burst(), z.tokens+elapsed*z.Rate)
 }
 
+// budgetOwner returns the same list in Options.Scoring, or z if there is none.
+func (z *zone) budgetOwner() *zone {
+	if scoring := z.engine.opts.Scoring; scoring != nil {
+		for _, other := range *scoring.zones.Load() {
+			if other.QuerySuffix() == z.QuerySuffix() {
+				return other
+			}
+		}
+	}
+	return z
+}
+
 // reserveQuery takes one query from the daily budget and returns how long to wait for the rate limiter. Health check
 // queries are counted but never denied, because a list is not trusted without them.
 func (z *zone) reserveQuery(fam int, kind queryKind) (wait time.Duration, ok bool) {
+	z = z.budgetOwner()
 	z.mu.Lock()
 	defer z.mu.Unlock()
 
@@ -95,6 +108,7 @@ func (z *zone) reserveQuery(fam int, kind queryKind) (wait time.Duration, ok boo
 
 // releaseQuery gives an unused query back to the daily budget and the rate limiter.
 func (z *zone) releaseQuery(fam int) {
+	z = z.budgetOwner()
 	z.mu.Lock()
 	defer z.mu.Unlock()
 	z.tokens++

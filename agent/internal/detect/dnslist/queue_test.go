@@ -47,5 +47,7 @@ func (e *Engine) Enqueue(a netip.Addr) bool {
 
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return e.enqueueLocked(a, e.opts.Now()) != nil
+	pushed := e.queuedCount + e.droppedCount.Load()
+	e.enqueueLocked(a, e.opts.Now())
+	return e.queuedCount+e.droppedCount.Load() > pushed
 }

@@ -51,7 +51,15 @@ func (e *Engine) Status() Status {
 	e.mu.Unlock()
 
 	for _, z := range *e.zones.Load() {
-		s.Zones = append(s.Zones, z.status())
+		status := z.status()
+		scoring := z.budgetOwner().status()
+		status.BudgetLeft = scoring.BudgetLeft
+		status.DailyBudget = scoring.DailyBudget
+		if scoring.IPv4.State == Suspended && scoring.IPv4.Hint != mayBeBotnetHint {
+			status.IPv4 = scoring.IPv4
+			status.Unresponsive = scoring.Unresponsive
+		}
+		s.Zones = append(s.Zones, status)
 	}
 	return s
 }

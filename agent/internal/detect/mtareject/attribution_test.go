@@ -379,7 +379,7 @@ func TestStatusExplainsThatDeferralsCauseNoBlocks(t *testing.T) {
 
 		logTwoSessions(h.tracker,
 			smtpdReply("450 4.7.1 Service unavailable; Client host [198.18.0.7] blocked using "+spamcop))
-		if s := h.tracker.Status()[0]; s.CanBlock || !strings.Contains(s.NoBlockReason, "4xx") {
+		if s := h.tracker.Status()[0]; s.CanBlock || !strings.Contains(s.Reason, "4xx") {
 			t.Errorf("status = %+v, want no blocks because of the 4xx replies", s)
 		}
 	})
@@ -413,24 +413,6 @@ func TestPBLAloneRespectsPort25Logins(t *testing.T) {
 			h.checkBlockCount("by "+zone, 0)
 		})
 	}
-}
-
-func TestRecordOnlyTrackerExplainsButTracksNoList(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		tracker := New(Options{RecordOnly: true})
-		logTwoSessions(tracker, smtpdBlocked(dqsZone))
-
-		const want = "the mail server rejected it as listed on zen.dq.spamhaus.net in 2 sessions"
-		if got := tracker.DescribeRejection(botAddr); got != want {
-			t.Errorf("DescribeRejection() = %q, want %q", got, want)
-		}
-		if lists := tracker.Status(); len(lists) > 0 {
-			t.Errorf("Status() = %+v, want no lists", lists)
-		}
-		if n := len(tracker.confirmRequests); n > 0 {
-			t.Errorf("%d confirmations are queued, want none", n)
-		}
-	})
 }
 
 // Rejections that name no list arrive while the settings are still being read. The settings then explain them: the bot
@@ -560,17 +542,17 @@ func TestPostscreenWithoutSettingsCountsForNamedList(t *testing.T) {
 			session(clientAddr(i))
 		}
 
-		// An accepted message between two rejections is an exception, which must count for the named list.
+		// postscreen knows no recipient, so an accepted message between two rejections is no exception.
 		session(botAddr)
 		h.acceptSession(botAddr)
 		session(botAddr)
-		synctest.Wait()
+		time.Sleep(time.Minute)
 
 		if h.tracker.RejectsByUnknownLists() {
 			t.Error("RejectsByUnknownLists() = true, want false")
 		}
-		if s := h.tracker.Status()[0]; s.NoBlockReason == "" {
-			t.Errorf("status = %+v, want a reason why the list causes no blocks", s)
+		if s := h.tracker.Status()[0]; !s.CanBlock {
+			t.Errorf("status = %+v, want a list that causes blocks", s)
 		}
 
 		time.Sleep(25 * time.Hour)

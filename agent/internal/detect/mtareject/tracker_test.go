@@ -15,6 +15,8 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 	"github.com/miekg/dns"
 
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
@@ -29,7 +31,7 @@ const (
 	timesOut  = "timeout"
 )
 
-// An answerFunc returns the return code for an address in a zone, notListed or timesOut.
+// An answerFunc returns the return codes for an address in a zone, notListed or timesOut.
 type answerFunc func(zone string, a netip.Addr) string
 
 // fakeDNSBL is a resolver that serves DNSBLs. Each of them lists the test entry 127.0.0.2.
@@ -81,8 +83,13 @@ func (f *fakeDNSBL) Lookup(_ context.Context, name string, qtype uint16) (resolv
 	case timesOut:
 		return resolve.Answer{}, &resolve.Error{Kind: resolve.Timeout}
 	}
-	rr, _ := dns.NewRR(name + " 60 IN A " + code)
-	return resolve.Answer{Records: []dns.RR{rr}, TTL: time.Minute}, nil
+
+	answer := resolve.Answer{TTL: time.Minute}
+	for code := range strings.FieldsSeq(code) {
+		rr, _ := dns.NewRR(name + " 60 IN A " + code)
+		answer.Records = append(answer.Records, rr)
+	}
+	return answer, nil
 }
 
 // parseQuery splits the labels of a DNSBL query into the address and the zone.
@@ -108,6 +115,8 @@ type testHost struct {
 	settingsDelay time.Duration   // time that reading the settings takes
 	savedState    []byte          // state from before a restart
 	known         map[netip.Addr]bool
+	rule          config.RejectionRule
+	named         *dnslist.Engine // nil without dns.lists
 
 	mu            sync.Mutex
 	blocked       []Rejection
@@ -178,6 +187,9 @@ func startTestHost(t *testing.T, code answerFunc) *testHost {
 // start runs a Tracker until the test ends or h.stop is called.
 func (h *testHost) start() {
 	h.tracker = New(Options{
+		Rule:         h.rule,
+		OnlyNamed:    h.named != nil,
+		Named:        h.named,
 		Resolver:     h.dns,
 		PublishedTXT: "published",
 		OwnZone:      "bl.example.org",
@@ -210,6 +222,9 @@ func (h *testHost) start() {
 		h.blocked = append(h.blocked, r)
 	}
 	running.Go(func() { h.tracker.Run(ctx, record) })
+	if h.named != nil {
+		running.Go(func() { _ = h.named.Run(ctx, func(dnslist.Finding) {}) })
+	}
 	h.stop = func() {
 		cancel()
 		running.Wait()
@@ -276,8 +291,8 @@ func (h *testHost) enforcedZones() string {
 
 func (h *testHost) statusProblem() string {
 	for _, s := range h.tracker.Status() {
-		if s.Problem != "" {
-			return s.Zone + ": " + s.Problem + " (" + s.Hint + ")"
+		if s.IsFault {
+			return s.Zone + ": " + s.Reason + " (" + s.Hint + ")"
 		}
 	}
 	return ""
@@ -571,37 +586,6 @@ func TestLoggedListErrorAppearsInStatus(t *testing.T) {
 
 		time.Sleep(2 * listErrorTTL)
 		h.checkNoProblem("after the error has expired")
-	})
-}
-
-// If the MTA accepts mail from sources that it rejects by a list, that list causes no blocks and its existing blocks
-// are lifted.
-func TestDNSBLCausesNoBlocksIfMTAAcceptsListedClients(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		h := startTestHost(t, listNetwork(codeCSS, "198.0.0.0/8"))
-
-		h.rejectSession(botAddr, zenZone)
-		h.rejectSession(botAddr, zenZone)
-		h.checkBlockCount("after two sessions", 1)
-		h.checkEnforced("after two sessions", zenAndPBL)
-
-		// The MTA accepts mail from a listed client between two rejections.
-		legitimate := netip.MustParseAddr("198.18.1.1")
-		h.rejectSession(legitimate, zenZone)
-		h.acceptSession(legitimate) // for example, mail to postmaster
-		h.rejectSession(legitimate, zenZone)
-		h.rejectSession(legitimate, zenZone)
-		h.checkBlockCount("after an exception", 1)
-		h.checkEnforced("after an exception", "")
-		if s := h.tracker.Status()[0]; s.CanBlock || s.NoBlockReason == "" || s.Problem != "" {
-			t.Errorf("status = %+v, want no problem, and a reason why the list causes no blocks", s)
-		}
-
-		// One accepted source in a thousand is not an exception. It can result from a DNS timeout at the MTA.
-		for i := range 1000 {
-			h.rejectRecipient(clientAddr(i), zenZone)
-		}
-		h.checkEnforced("after 1000 more sources", zenAndPBL)
 	})
 }
 

@@ -10,12 +10,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
 	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
-	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // checkDNSBLs prints which DNSBLs and DNSWLs are queried.
 func (c *checker) checkDNSBLs(ctx context.Context) {
-	if c.cfg.DNS.DetectLists && c.cfg.Weights[maillog.DNSBLReject] > 0 {
+	if c.cfg.DNS.DetectLists && !c.cfg.RejectionRule().IsOff {
 		c.printMTALists(ctx)
 	}
 	for _, list := range c.cfg.DNS.Lists {

@@ -251,7 +251,9 @@ func collectDNS(emit emitFunc, dns *control.DNS) {
 		emit(dnswlHits, float64(list.Welcomed), list.Zone)
 		emit(dnsblErrors, float64(list.Errors), list.Zone)
 		emit(dnsblSkippedLookups, float64(list.Skipped), list.Zone)
-		emit(dnsblQuotaLeft, float64(list.Left), list.Zone)
+		if list.IPv4 != "" { // a list that is not queried has no quota
+			emit(dnsblQuotaLeft, float64(list.Left), list.Zone)
+		}
 		emit(dnsblLatency, list.Millis/1000, list.Zone)
 		emit(dnsblSuspended, boolToFloat(list.IPv4 == "suspended"), list.Zone, "ipv4")
 		emit(dnsblSuspended, boolToFloat(list.IPv6 == "suspended"), list.Zone, "ipv6")
