@@ -177,8 +177,8 @@ func TestDNSBLReturningErrorCodeIsSuspended(t *testing.T) {
 // connection.
 func TestConfirmedDNSBLListingLeadsToBlock(t *testing.T) {
 	src := lab.Sources(lab.Attack4, 3)
-	persistent := src[0]    // has 60 points for its listing, and tries five recipients
-	brief := src[1]         // has the same listing, and tries one recipient
+	persistent := src[0]    // has 60 points for its listing, and connects twice
+	brief := src[1]         // has the same listing, and tries five recipients in one session
 	heavilyListed := src[2] // has 100 points for its listing
 
 	const heavyList = `{zone: heavy.example.net, codes: {"127.0.0.9": 100}}`
@@ -195,8 +195,8 @@ func TestConfirmedDNSBLListingLeadsToBlock(t *testing.T) {
 	})
 	r.start()
 
-	// A 60-point listing and five rejections of 20 points each exceed the threshold of 100.
-	w := r.blockByGuesses(persistent, 5)
+	r.guessRecipients(persistent, 1)
+	w := r.blockByGuesses(persistent, 1)
 	expectCause(t, w, block.DNSBL)
 	expectScope(t, w, block.ScopeMX)
 	expectContains(t, "why", w.Lists+w.Evidence.Words, "bl.example.net")
@@ -210,8 +210,8 @@ func TestConfirmedDNSBLListingLeadsToBlock(t *testing.T) {
 	expectCause(t, w, block.DNSBL)
 	expectContains(t, "evidence", w.Evidence.Words, "heavy.example.net +100")
 
-	// A 60-point listing and one rejection score 80 points, below the threshold of 100.
-	r.guessRecipients(brief, 1)
+	// The rejections add nothing to the 60 points.
+	r.guessRecipients(brief, 5)
 	r.expectDelivery(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: longTimeouts, Messages: 3})
 	r.awaitLogRead()
 	r.eventually("all DNSBL lookups have finished", func() bool {

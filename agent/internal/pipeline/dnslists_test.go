@@ -181,35 +181,18 @@ func checkBlocked(t *testing.T, agent *agenttest.Agent, when, client string, wan
 	}
 }
 
-// TestDNSBLRejectionsCountOnlyAfterOwnLookup checks that a DNSBL rejection by the MTA counts only if the agent's own
-// query confirms it, whichever comes first.
-func TestDNSBLRejectionsCountOnlyAfterOwnLookup(t *testing.T) {
+func TestDNSBLRejectionsAddNoPoints(t *testing.T) {
 	t.Parallel()
 	resolver := fakeDNSBL{func(n string) string {
-		if n == "1.0.18.198.bl.example.net." || n == "4.0.18.198.bl.example.net." {
+		if n == "1.0.18.198.bl.example.net." {
 			return "127.0.0.3"
 		}
 		return ""
 	}}
 	agent := newAgentWithLists(t, resolver, "bl.example.net=127.0.0.[2..11]")
-	many := func(a string, n int) []string { return slices.Repeat([]string{dnsblRejectLine(a)}, n) }
 
-	// A listing has 35 points, each confirmed rejection 20, and a block needs 100.
-	processAndWait(t, agent, many("198.18.0.1", 4)...)
-	checkBlocked(t, agent, "after confirmed rejections", "198.18.0.1", true)
-
-	for range 9 { // 500 rejections would be a storm
-		processAndWait(t, agent, many("198.18.0.2", 50)...)
-	}
-	checkBlocked(t, agent, "after unconfirmed rejections", "198.18.0.2", false)
-
-	// Here the lookup precedes the rejections.
-	processAndWait(t, agent, "connect from unknown[198.18.0.4]")
-	checkBlocked(t, agent, "with 35 points", "198.18.0.4", false)
-	processAndWait(t, agent, many("198.18.0.4", 3)...)
-	checkBlocked(t, agent, "with 35 points and three rejections", "198.18.0.4", false)
-	processAndWait(t, agent, many("198.18.0.4", 1)...)
-	checkBlocked(t, agent, "with 35 points and four rejections", "198.18.0.4", true)
+	processAndWait(t, agent, slices.Repeat([]string{dnsblRejectLine("198.18.0.1")}, 50)...)
+	checkBlocked(t, agent, "with 35 points and 50 rejections in one session", "198.18.0.1", false)
 }
 
 func TestOldLogLinesCauseNoDNSBLQueries(t *testing.T) {

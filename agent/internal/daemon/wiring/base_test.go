@@ -14,11 +14,13 @@ import (
 func TestNodeWithoutLogsEnforcesItsConfiguredDNSBLs(t *testing.T) {
 	const configured, other = "bl.example.net", "other.example.net"
 	client := netip.MustParsePrefix("198.51.100.7/32")
+	list, err := dnsbl.ParseSite(configured)
+	must(t, err)
 
 	for _, zone := range []string{configured, other} {
 		b := newBase(t, "proxy", func(cfg *config.Config) {
 			cfg.Logs = config.Logs{None: true}
-			cfg.DNS.Lists = []dnsbl.List{{Zone: configured}}
+			cfg.DNS.Lists = []dnsbl.List{list}
 			cfg.DNS.DetectLists = false
 		})
 		now := time.Now()

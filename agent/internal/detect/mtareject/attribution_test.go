@@ -287,7 +287,7 @@ func TestCommonSetups(t *testing.T) {
 		{
 			name:    "Exim's list of domains",
 			session: eximReply("Email blocked by dbl.spamhaus.org"),
-			why:     "dbl.spamhaus.org",
+			why:     "a DNSBL or a local blocklist",
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
