@@ -35,7 +35,8 @@ func (e *Event) setCause(r wordedRejection) {
 	case causeListing:
 		e.setListing(r)
 	case causeUnknown:
-		e.Unexplained = e.hasGeneralKind() && r.code.isGeneral() && !r.isBounce
+		isServerFault := len(r.text) > 0 && isLocalError(r.text)
+		e.Unexplained = e.hasGeneralKind() && r.code.isGeneral() && !r.isBounce && !isServerFault
 	}
 }
 
@@ -81,6 +82,6 @@ func (e *Event) reconcileDNSBLFields() {
 
 	if !e.hasGeneralKind() || e.DNSBLZone != nil || e.Temporary || e.Submission || e.ForeignRecipient {
 		e.Unexplained = false
-		e.MentionsDNSBL = false
 	}
+	e.MentionsDNSBL = e.MentionsDNSBL && e.Unexplained
 }

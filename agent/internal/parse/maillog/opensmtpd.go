@@ -75,6 +75,7 @@ func (p *opensmtpdParser) parseSessionLine(h *header, sessionKey uint64, eventNa
 		return true
 	}
 
+	e.Unexplained = e.Unexplained && !session.submission
 	switch e.Kind {
 	case AuthSuccess:
 		p.recordLogin(session, e)
@@ -313,7 +314,9 @@ func (p *opensmtpdParser) parseFailedCommand(command, result []byte, e *Event) {
 	}
 
 	p.setRejectedRecipient(to, e)
-	e.ForeignRecipient = e.ForeignRecipient && startsWithCommand(command, "rcpt")
+	if !startsWithCommand(command, "rcpt") {
+		e.clearRecipient()
+	}
 	if len(to) > 0 && e.isRelayAttempt() {
 		e.SameMessage = p.lastRelayDenied.matchAndRecord(e, noSession)
 	}

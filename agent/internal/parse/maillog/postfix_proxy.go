@@ -57,6 +57,7 @@ func (p *postfixParser) parseProxyAccept(reply []byte, e *Event) bool {
 // finishProxyRejection completes the event for a message that the filter has not passed on.
 func (p *postfixParser) finishProxyRejection(message *pendingEntry, reply []byte, e *Event) {
 	message.copyClientTo(e)
+	e.excuseUser()
 
 	if p.outgoing.enabled {
 		login := p.outgoing.senderNames.lookup(message.senderHash)
