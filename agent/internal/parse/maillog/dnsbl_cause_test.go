@@ -153,7 +153,7 @@ func TestTextsWithOtherCauseAreExplained(t *testing.T) {
 		"Virus found",
 		"Server configuration error",
 		"example.net is listed at bl.example.org",
-		"listed on dbl.spamhaus.org",
+		"Rejected, see https://www.spamhaus.org/query/domain/example.net",
 		"Bad HELO h.example.net",
 		"Forbidden subject: listed on zen.spamhaus.org",
 		"undeliverable address: host a.example said: 554 blocked using zen.spamhaus.org",
