@@ -2,6 +2,7 @@ package dnslist
 
 import (
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -32,10 +33,11 @@ const mayBeBotnetHint = "add a second DNSBL to find out whether this list is fau
 
 // breakerSample is the circuit breaker's record of one answer about a source.
 type breakerSample struct {
-	listed        bool // the list penalizes the source
-	allowlisted   bool // the list rates the source as trustworthy
-	knownSender   bool // mail from the source was accepted before
-	listedByOther bool // another list penalizes the source too
+	source        uint64 // its netkey, or 0 if it is not known
+	listed        bool   // the list penalizes the source
+	allowlisted   bool   // the list rates the source as trustworthy
+	knownSender   bool   // mail from the source was accepted before
+	listedByOther bool   // another list penalizes the source too
 }
 
 // recordSample adds an answer to the recent answers that the circuit breaker evaluates. If the list must be suspended,
@@ -44,8 +46,15 @@ func (z *zone) recordSample(sample breakerSample) (reason, hint string) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
 
-	z.samples[z.sampleCount%breakerWindow] = sample
-	z.sampleCount++
+	// Each source counts once, or one listed partner that keeps connecting would suspend the list.
+	i := slices.IndexFunc(z.samples[:min(z.sampleCount, breakerWindow)], func(s breakerSample) bool {
+		return s.source != 0 && s.source == sample.source
+	})
+	if i < 0 {
+		i = z.sampleCount % breakerWindow
+		z.sampleCount++
+	}
+	z.samples[i] = sample
 	total := min(z.sampleCount, breakerWindow)
 
 	var listed, allowlisted, known, knownListed, agreed int

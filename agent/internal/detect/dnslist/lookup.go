@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
+	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
@@ -67,6 +68,7 @@ func (e *Engine) addListings(f *Finding, zones []*zone, results []queryResult) {
 
 		listing := listings[i]
 		sample := breakerSample{
+			source:        netkey.Of(f.Source),
 			listed:        listing.Points > 0,
 			allowlisted:   listing.Points < 0,
 			knownSender:   isKnownSender,

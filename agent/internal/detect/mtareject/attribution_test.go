@@ -287,7 +287,7 @@ func TestCommonSetups(t *testing.T) {
 		{
 			name:    "Exim's list of domains",
 			session: eximReply("Email blocked by dbl.spamhaus.org"),
-			why:     "a DNSBL or a local blocklist",
+			why:     "dbl.spamhaus.org",
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

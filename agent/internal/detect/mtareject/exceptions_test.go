@@ -55,3 +55,18 @@ func TestExceptionsFromList(t *testing.T) {
 		}
 	}
 }
+
+func TestOneListedPartnerDoesNotSuspendList(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		partner := clientAddr(1)
+		h := newTestHost(t, listOnly(codeCSS, partner))
+		h.known[partner] = true
+		h.start()
+
+		for range 10 {
+			h.rejectSession(partner, zenZone)
+			h.checkNoProblem("with one listed partner")
+			time.Sleep(2 * time.Hour)
+		}
+	})
+}

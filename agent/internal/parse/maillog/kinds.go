@@ -112,7 +112,7 @@ var kinds [NumKinds]KindInfo = [...]KindInfo{
 		Label:     Label{"DNSBL rejection", "DNSBL rejections"},
 		Rejection: "the sending server is listed on a DNSBL",
 		Meaning: "The mail server rejected the client because of a DNSBL. " +
-			"This counts only if the agent's own query confirms the listing; see [DNSBLs](dnsbl.md).",
+			"This adds no points, but can [cause a block](#dnsbl-rejections).",
 	},
 	RelayDenied: {
 		Name: "relay_denied", Rule: "relay", Weight: 25, Abuse: AbuseRelay,
