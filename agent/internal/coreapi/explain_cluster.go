@@ -20,8 +20,10 @@ import (
 
 // WhyInCluster serves `mxshieldctl why` for an address or prefix.
 func (ex *Explainer) WhyInCluster(ctx context.Context, prefix netip.Prefix) (control.Why, error) {
-	nodes, failures := ex.askPeers(ctx, []netip.Prefix{prefix})
-	why, err := ex.explain(prefix, nodes)
+	prefixes := []netip.Prefix{prefix}
+	replies := ex.opts.Cluster.Ask(ctx, cluster.BlockRequest{Prefixes: prefixes})
+	nodes, failures := readReplies(replies, prefixes)
+	why, err := ex.explain(prefix, nodes, replies)
 	if err != nil {
 		return why, err
 	}
@@ -29,17 +31,18 @@ func (ex *Explainer) WhyInCluster(ctx context.Context, prefix netip.Prefix) (con
 	ex.addFailedLogins(&why, failures)
 	why.Nodes = nodes
 	if len(nodes) > 0 {
-		why.Summary = ex.describeInCluster(&why)
+		why.Summary = appendSentences(ex.describeInCluster(&why), why.DNSBL.Warning())
 	}
+	why.Words = appendSentences(why.Words, why.DNSBL.Warning())
 	return why, nil
 }
 
-// askPeers returns which of the prefixes each peer blocks, and the failed logins of those clients there.
-func (ex *Explainer) askPeers(
-	ctx context.Context, prefixes []netip.Prefix,
+// readReplies returns which of the prefixes each peer blocks, and the failed logins of those clients there.
+func readReplies(
+	replies []cluster.Reply, prefixes []netip.Prefix,
 ) (nodes []control.NodeReport, failures []accounts.HashedFailure) {
 	isUnrelated := func(b control.NodeBlock) bool { return !slices.ContainsFunc(prefixes, b.Prefix.Overlaps) }
-	for _, reply := range ex.opts.Cluster.Ask(ctx, cluster.BlockRequest{Prefixes: prefixes}) {
+	for _, reply := range replies {
 		node := control.NodeReport{Node: reply.Node, Passes: reply.Passes}
 		node.Blocks = slices.DeleteFunc(reply.Blocks, isUnrelated)
 		if reply.Err != nil {
@@ -58,7 +61,8 @@ func (ex *Explainer) AskCluster(ctx context.Context, senders []control.AskSender
 		prefixes = append(prefixes, sender.Prefix)
 	}
 
-	nodes, failures := ex.askPeers(ctx, prefixes)
+	replies := ex.opts.Cluster.Ask(ctx, cluster.BlockRequest{Prefixes: prefixes})
+	nodes, failures := readReplies(replies, prefixes)
 	for _, sender := range senders {
 		if sender.Why != nil {
 			ex.addFailedLogins(sender.Why, failures)

@@ -42,16 +42,21 @@ func (ex *Explainer) answerBlockRequest(peer string, request *cluster.BlockReque
 		query := block.Query{Cause: request.Matching.Cause, Since: request.Matching.Since}
 		response.Remaining = len(ex.opts.Table.Prefixes(query, now))
 	default:
-		for _, p := range request.Prefixes[:min(len(request.Prefixes), maxReportedBlocks)] {
+		prefixes := request.Prefixes[:min(len(request.Prefixes), maxReportedBlocks)]
+		for _, p := range prefixes {
 			ex.addBlocksOf(response, p, now)
 		}
+		response.MTA = ex.mtaResults(prefixes, now)
 	}
 	return response
 }
 
+// isCanonical reports whether a prefix from a peer has the form that the block table expects.
+func isCanonical(p netip.Prefix) bool { return p.IsValid() && p == p.Masked() && !p.Addr().Is4In6() }
+
 // addBlocksOf adds the block of a prefix to a response or, if it is not blocked as a whole, the blocks inside it.
 func (ex *Explainer) addBlocksOf(response *cluster.BlockResponse, p netip.Prefix, now time.Time) {
-	if !p.IsValid() || p != p.Masked() || p.Addr().Is4In6() {
+	if !isCanonical(p) {
 		return
 	}
 	if ex.addBlock(response, p, now) || p.IsSingleIP() {

@@ -95,6 +95,7 @@ func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 		},
 	} {
 		tt.why.Prefix = p
+		tt.why.Entries = []block.Entry{{Prefix: p, Kind: block.Block, Cause: block.Dictionary}}
 		if got := coreapi.DescribeDecision(&tt.why, "mx1", "", now); got != tt.want {
 			t.Errorf("%s: DescribeDecision =\n%s\nwant\n%s", tt.name, got, tt.want)
 		}

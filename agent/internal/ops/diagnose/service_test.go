@@ -85,7 +85,7 @@ func (s fakeShield) Inside(p netip.Prefix, limit int) ([]block.Entry, int) {
 }
 
 func (s fakeShield) Why(p netip.Prefix) (control.Why, error) {
-	return control.Why{Prefix: p, Decision: s.Decide(p)}, nil
+	return control.Why{Prefix: p, Decision: s.Decide(p), Entries: s.CoveringEntries(p)}, nil
 }
 
 var now = time.Date(2026, 12, 23, 10, 30, 0, 0, time.Local)
@@ -473,7 +473,8 @@ func TestDiagnoseReportsSenderDelayedByFlood(t *testing.T) {
 	}
 }
 
-// TestUnblockSupersedesEarlierRejection checks that only a rejection after an unblock affects the result.
+// TestUnblockSupersedesEarlierRejection checks that only a rejection after an unblock affects the result, unless a
+// DNSBL caused it.
 func TestUnblockSupersedesEarlierRejection(t *testing.T) {
 	at := func(minute int, k maillog.Kind) *logsearch.Match {
 		return &logsearch.Match{
@@ -521,6 +522,12 @@ func TestUnblockSupersedesEarlierRejection(t *testing.T) {
 			logs:     logsearch.Result{Rejected: at(2, maillog.UnknownRecipient)},
 			result:   control.ResultRefused,
 			words:    "but your mail server rejected its most recent message at 10:32: user unknown.",
+		},
+		{
+			question: "partner.example",
+			logs:     logsearch.Result{Rejected: at(-5, maillog.DNSBLReject)},
+			result:   control.ResultRefused,
+			words:    "but your mail server rejected its most recent message at 10:25",
 		},
 	} {
 		service := newTestService(t, tt.logs)

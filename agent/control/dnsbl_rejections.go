@@ -1,0 +1,129 @@
+package control
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
+)
+
+// An unblock lets a client connect again, but the mail server may still reject it because of a DNSBL. This file words
+// what the operator can expect, for all commands and the helpdesk page.
+
+// DNSBLReport tells which of the queried clients a mail server of the cluster rejects because of a DNSBL.
+type DNSBLReport struct {
+	// Rejections has the last rejection of each client on each node, unless the client has delivered mail since.
+	Rejections []DNSBLRejection `json:"rejections,omitempty"`
+	// Unchecked lists the peers that were not asked, did not answer, or run a release up to 0.7.0. Their rejections are
+	// known only if they led to a block.
+	Unchecked []string `json:"unchecked,omitempty"`
+}
+
+// DNSBLRejection is a mail server's rejection of a client because of a DNSBL.
+type DNSBLRejection struct {
+	Client netip.Prefix `json:"client"`         // client that was rejected
+	Node   string       `json:"node"`           // node of the mail server
+	List   string       `json:"list,omitempty"` // name of the DNSBL without its access key, if known
+	Time   time.Time    `json:"time"`           // time of the rejection, or of the block that it caused
+}
+
+// Rejects reports whether r has a rejection of a client in p. r may be nil.
+func (r *DNSBLReport) Rejects(p netip.Prefix) bool {
+	return r != nil && slices.ContainsFunc(r.Rejections, func(d DNSBLRejection) bool { return d.Client.Overlaps(p) })
+}
+
+const exemptionHint = `To accept its mail, see "Exempt a sender from a DNSBL" in ` + "`mxshieldctl manual unblock`."
+
+// Warning describes the rejections and their remedy, or returns "" if there are none. r may be nil.
+func (r *DNSBLReport) Warning() string {
+	if r == nil || len(r.Rejections) == 0 {
+		return ""
+	}
+
+	// Describe the first client, and only name the others.
+	client := r.Rejections[0].Client
+	var nodesByList nodeGroups
+	var others []string
+	for _, rejection := range r.Rejections {
+		name := ShortPrefix(rejection.Client)
+		if rejection.Client.Overlaps(client) {
+			nodesByList.add(cmp.Or(rejection.List, "a DNSBL"), rejection.Node)
+		} else if !slices.Contains(others, name) {
+			others = append(others, name)
+		}
+	}
+
+	var clauses []string
+	for _, group := range nodesByList {
+		nodes := SummarizeNames(slices.Compact(slices.Sorted(slices.Values(group.nodes))))
+		clauses = append(clauses, "the mail server on "+nodes+" recently rejected it as listed on "+group.text)
+	}
+	text := fmt.Sprintf("Mail from %s may bounce even without a block: %s. %s",
+		ShortPrefix(client), Printable(hint.JoinWithAnd(clauses)), exemptionHint)
+	if len(others) > 0 {
+		text += " A DNSBL also caused rejections of " + SummarizeNames(others) + "."
+	}
+	return text
+}
+
+// AfterUnblock returns the sentences about what follows the unblocking or allowlisting of a client. entries must
+// include the blocks that no longer apply to it. The result is "" for a network, without such a block, and if
+// [DNSBLReport.Warning] says all that is needed. r is nil if the agent is not running or is too old to report.
+func (r *DNSBLReport) AfterUnblock(client netip.Prefix, entries []block.Entry) string {
+	var wasBlocked, wasForLogins, wasForListing bool
+	for _, e := range entries {
+		if e.Kind == block.Block {
+			wasBlocked = true
+			wasForLogins = wasForLogins || e.Cause == block.AuthBrute
+			wasForListing = wasForListing || e.List != 0
+		}
+	}
+
+	switch {
+	case !wasBlocked || isNetwork(client):
+		return ""
+	case wasForLogins:
+		return "Its users can log in again. " +
+			"Correct any wrong password that a device has saved, or the block may return."
+	case r.Rejects(client):
+		return ""
+	case r == nil && wasForListing:
+		return "The mail server may still reject it because of a DNSBL. " + exemptionHint
+	case r != nil && len(r.Unchecked) > 0:
+		return "The sending server usually retries within an hour. " +
+			"DNSBL rejections on " + SummarizeNames(r.Unchecked) + " were not checked."
+	}
+	return RetryNotice
+}
+
+// A dnsblReporter is an [Agent] that knows the DNSBL rejections on all nodes.
+type dnsblReporter interface {
+	DNSBLRejections(ctx context.Context, clients []netip.Prefix) *DNSBLReport
+}
+
+// addDNSBLReport adds the rejections of the clients that were unblocked or allowlisted to done. Within a network, it
+// covers the clients that were blocked for a listing.
+func (r *request) addDNSBLReport(done *Done) {
+	reporter, ok := r.server.agent.(dnsblReporter)
+	if !ok || len(done.Results) == 0 {
+		return
+	}
+
+	var clients []netip.Prefix
+	for _, result := range done.Results {
+		clients = append(clients, result.Entry.Prefix)
+		for _, ended := range slices.Concat(result.Cancelled, result.Overridden) {
+			if ended.List != 0 && ended.Prefix.Bits() > result.Entry.Prefix.Bits() {
+				clients = append(clients, ended.Prefix)
+			}
+		}
+	}
+
+	slices.SortFunc(clients, netip.Prefix.Compare)
+	done.DNSBL = reporter.DNSBLRejections(r.Context(), slices.Compact(clients))
+}

@@ -1,0 +1,38 @@
+package control
+
+import (
+	"net/netip"
+	"strings"
+	"testing"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+func TestAfterUnblock(t *testing.T) {
+	client := netip.MustParsePrefix("192.0.2.7/32")
+	dictionary := block.Entry{Kind: block.Block, Cause: block.Dictionary}
+	logins := block.Entry{Kind: block.Block, Cause: block.AuthBrute}
+	listing := block.Entry{Kind: block.Block, Cause: block.DNSBL, List: 1}
+	rejected := &DNSBLReport{Rejections: []DNSBLRejection{{Client: client}}}
+
+	for _, tt := range []struct {
+		name   string
+		report *DNSBLReport
+		entry  block.Entry
+		want   string // start of the text; "" for no text
+	}{
+		{"not rejected", &DNSBLReport{}, dictionary, RetryNotice},
+		{"delisted", &DNSBLReport{}, listing, RetryNotice},
+		{"rejected", rejected, dictionary, ""},
+		{"never blocked", &DNSBLReport{}, block.Entry{Kind: block.Allow}, ""},
+		{"office", &DNSBLReport{}, logins, "Its users can log in again."},
+		{"listed office", rejected, logins, "Its users can log in again."},
+		{"no report", nil, listing, "The mail server may still reject it"},
+		{"older peer", &DNSBLReport{Unchecked: []string{"mx2"}}, dictionary, "The sending server usually retries"},
+	} {
+		got := tt.report.AfterUnblock(client, []block.Entry{tt.entry})
+		if !strings.HasPrefix(got, tt.want) || tt.want == "" && got != "" {
+			t.Errorf("%s: AfterUnblock = %q, want %q", tt.name, got, tt.want)
+		}
+	}
+}
