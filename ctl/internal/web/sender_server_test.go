@@ -296,3 +296,20 @@ func TestNegotiateLanguage(t *testing.T) {
 		}
 	}
 }
+
+func TestSenderPagePromisesNoDeliveryAfterDNSBLRejection(t *testing.T) {
+	for _, l := range languages {
+		for _, isBlocked := range []bool{false, true} {
+			page := l.newBlockPage(&control.OwnBlock{
+				Blocked:    isBlocked,
+				Until:      time.Now(),
+				Rejected:   true,
+				RejectedBy: control.PublicList{Name: "Spamhaus"},
+			})
+
+			text := page.Text + page.ExpiryText
+			wantContains(t, l.code+" page", text, "Spamhaus")
+			wantLacks(t, l.code+" page", text, l.afterExpiryText, l.notBlocked.text)
+		}
+	}
+}
