@@ -96,6 +96,13 @@ func (e *Engine) Recheck(ctx context.Context, a netip.Addr) (points map[uint16]f
 		return nil, nil
 	}
 
+	// A few lists have single IPv6 addresses, so prefer the one that was found listed.
+	e.mu.Lock()
+	if s := e.sources.Get(netkey.Of(a)); s != nil && s.finding != nil && s.finding.Listed() {
+		a = s.finding.Source
+	}
+	e.mu.Unlock()
+
 	points = map[uint16]float64{}
 	for _, z := range *e.zones.Load() {
 		if highest, _ := z.PointsRange(); highest == 0 {

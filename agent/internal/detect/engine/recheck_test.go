@@ -28,6 +28,7 @@ func TestRecheckLiftsBlockOnlyAfterDelisting(t *testing.T) {
 	}{
 		"delisted":                {lists: one, counted: 140, now: points{1: 0}, isLifted: true},
 		"peer's block":            {lists: one, counted: 140, isFromPeer: true, now: points{1: 0}, isLifted: true},
+		"peer gives more points":  {lists: one, counted: 100, isFromPeer: true, now: points{1: 40}},
 		"still listed":            {lists: one, counted: 140, now: points{1: 140}},
 		"strong code remains":     {lists: one, counted: 140, now: points{1: 50}},
 		"weak code remains":       {lists: one, counted: 100, now: points{1: 40}, isLifted: true},

@@ -70,3 +70,18 @@ func TestOneListedPartnerDoesNotSuspendList(t *testing.T) {
 		}
 	})
 }
+
+func TestFilterMakesNoExceptionsFromListOfMTA(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newTestHost(t, listNothing)
+		h.startWith(withZEN)
+		h.logEximRejection(botAddr, zenZone)
+
+		for i := range 5 {
+			h.logPostfixRejection(clientAddr(i), byFilter, "")
+			h.acceptSession(clientAddr(i))
+			h.logPostfixRejection(clientAddr(i), byFilter, "")
+		}
+		h.checkEnforced("after a filter's exceptions", zenAndPBL)
+	})
+}

@@ -2,7 +2,10 @@ package mtareject
 
 import (
 	"cmp"
+	"fmt"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -24,6 +27,11 @@ func (h *testHost) startWith(text string) {
 	}
 
 	h.rule = cfg.RejectionRule()
+	for i := range cfg.DNS.Lists {
+		if err := cfg.DNS.Lists[i].LoadKey(); err != nil {
+			h.t.Fatal(err)
+		}
+	}
 	if !cfg.DNS.DetectLists {
 		h.named = dnslist.NewEngine(dnslist.Options{Lists: cfg.DNS.Lists, Resolver: h.dns})
 	}
@@ -62,7 +70,10 @@ func TestSetupBlocksOrSaysWhyNot(t *testing.T) {
 		"part of ZEN":            {config: withZEN, session: smtpdBlocked("xbl.spamhaus.org"), blocks: 1},
 		"mirror":                 {config: withZEN, session: smtpdBlocked("zen.example.org"), blocks: 1},
 
-		"missing list":                 {config: "dns: {lists: [bl.spamcop.net]}", reason: "not in dns.lists"},
+		"missing list": {config: "dns: {lists: [bl.spamcop.net]}", reason: "not in dns.lists"},
+		"missing list and weak listing": {
+			config: withZEN, session: smtpdBlocked(barracuda), code: codePBL, reason: "not in dns.lists",
+		},
 		"no lists":                     {config: "dns: {lists: none}", reason: "not in dns.lists"},
 		"no weight":                    {config: "weights: {dnsbl_reject: 0}", reason: "weight 0"},
 		"no listing points":            {config: withZEN + "weights: {listed: 0}", reason: "weight 0"},
@@ -157,7 +168,11 @@ func TestBotnetDoesNotEndBlocksButFaultyListDoes(t *testing.T) {
 		}
 
 		logTwoSessions(h.tracker, smtpdBlocked(zenZone))
-		h.checkBlockCount("during the botnet's run", 1)
+		for range 2 {
+			h.tracker.Observe(&maillog.Event{Kind: maillog.Other, Source: clientAddr(99), Unexplained: true}, time.Now())
+			time.Sleep(5 * time.Second)
+		}
+		h.checkBlockCount("during the botnet's run", 2)
 
 		time.Sleep(35 * time.Minute)
 		h.dns.answerAllWith(codeOpenResolver)
@@ -192,6 +207,9 @@ func TestScoringAndConfirmingShareOneBudget(t *testing.T) {
 
 		logTwoSessions(h.tracker, smtpdBlocked(zenZone))
 		h.checkBlockCount("without a budget", 0)
+		if s := h.tracker.Status()[0]; s.CanBlock || !strings.Contains(s.Reason, "daily") {
+			t.Errorf("status = %+v, want no blocks because of the daily limit", s)
+		}
 	})
 }
 
@@ -218,5 +236,59 @@ func TestGuessedZoneAsksForTheServersKey(t *testing.T) {
 		logTwoSessions(h.tracker, eximReply(
 			`"JunkMail rejected - (h) [198.18.0.7] is in an RBL: see https://check.spamhaus.org/query/ip/198.18.0.7"`))
 		h.checkProblem("on cPanel", "if the mail server uses DQS", keyedZEN)
+	})
+}
+
+func TestShortKeyOfNamedListIsNotExposed(t *testing.T) {
+	const key = "shortkey"
+	keyFile := filepath.Join(t.TempDir(), "key")
+	if err := os.WriteFile(keyFile, []byte(key), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	synctest.Test(t, func(t *testing.T) {
+		h := newTestHost(t, listOnly(codeXBL, botAddr))
+		h.settings = Settings{Sites: []Site{{Name: key + ".bl.example.net"}}}
+		h.startWith(`dns: {lists: [{zone: bl.example.net, codes: {"127.0.0.4": 9}, key_file: ` + keyFile + `}]}`)
+
+		logTwoSessions(h.tracker, smtpdBlocked(key+".bl.example.net"))
+		h.checkBlockCount("after two sessions", 1)
+		saved, _ := h.tracker.Save()
+		output := fmt.Sprint(h.tracker.Status(), h.tracker.DescribeRejection(botAddr), string(saved))
+		if strings.Contains(output, key) {
+			t.Errorf("output = %s, want it without the key", output)
+		}
+	})
+}
+
+// Answers without a listing point to another resolver. A code that dns.lists leaves out is deliberate.
+func TestContradictedNamedListIsReported(t *testing.T) {
+	for _, code := range []string{notListed, codePBL} {
+		synctest.Test(t, func(t *testing.T) {
+			h := newTestHost(t, listNetwork(code, "198.18.0.0/15"))
+			h.startWith(`dns: {lists: ["zen.spamhaus.org=127.0.0.[2..9]"]}`)
+			for i := range 2 * minUnconfirmedRejections {
+				h.rejectSession(clientAddr(i/2), zenZone)
+			}
+
+			h.checkEnforced("without the PBL's codes", zenZone)
+			if code == notListed {
+				h.checkProblem("without listings", "dns.resolvers")
+			} else {
+				h.checkNoProblem("with ignored codes")
+			}
+		})
+	}
+}
+
+func TestSecondListBlocksPBLClientDespiteUsers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newTestHost(t, listOnly(codePBL, botAddr))
+		h.settings = Settings{Sites: []Site{{Name: zenZone, Weight: 3}, {Name: spamcop, Weight: 2}}, Threshold: 2}
+		h.start()
+		h.logInOnPort25()
+
+		logTwoSessions(h.tracker, postscreenDrop())
+		h.checkBlockCount("after two sessions", 1)
 	})
 }

@@ -48,7 +48,11 @@ func (t *Tracker) Save() ([]byte, bool) {
 		Lists:     map[string]listHistory{},
 	}
 	for zone, list := range t.lists {
-		state.Lists[zone] = list.listHistory
+		saved := list.listHistory
+		if list.isNamed && list.HasKey() {
+			saved.LastRejected = 0 // the MTA may use the public zone, and dns.lists may be removed
+		}
+		state.Lists[zone] = saved
 	}
 
 	data, err := json.Marshal(state)

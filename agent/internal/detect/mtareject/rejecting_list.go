@@ -11,7 +11,7 @@ import (
 func (t *Tracker) RejectingList(a netip.Addr) (name string, at time.Time, isAcceptedSince bool) {
 	source, name, zones := t.lastRejection(a)
 	isSuperseded := source.accepted && source.lastLogged > source.lastRejected // as by a deferral
-	if source.sessionCount == 0 || isSuperseded {
+	if source.sessionCount == 0 || isSuperseded || source.last.kind == awaitsListings {
 		return "", time.Time{}, false
 	}
 

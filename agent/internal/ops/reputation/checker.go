@@ -32,7 +32,6 @@ const (
 	minCheckInterval    = time.Hour              // time between checks of one address, with 5% jitter
 	minQueryDelay       = 200 * time.Millisecond // minimum pause between the checks of two addresses
 	queryTimeout        = 30 * time.Second       // time limit for all DNSBL queries about one address
-	awaitListsDelay     = 2 * time.Second        // pause while there is no DNSBL to query
 	saveInterval        = 5 * time.Minute        // time between saves if only the query times have changed
 	historySaveInterval = 15 * time.Minute       // time between history saves if no DNSBL result has changed
 )
@@ -161,12 +160,6 @@ func (c *Checker) Run(ctx context.Context) {
 		cancel()
 		if ctx.Err() != nil {
 			return
-		}
-
-		// The mail server's DNSBLs may not be known yet.
-		if len(answers) == 0 {
-			task.Sleep(ctx, awaitListsDelay)
-			continue
 		}
 
 		for _, e := range c.applyResults(own, answers) {
