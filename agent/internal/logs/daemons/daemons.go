@@ -107,12 +107,20 @@ var postfixPrograms = []string{
 	"anvil",
 }
 
-// Units returns the systemd units of all mail servers, under the names that the various distributions use, and those of
-// the scanners whose lines show what has become of a message.
-func Units() []string {
-	units := []string{"mailscanner.service", "pmg-smtp-filter.service"}
-	for _, d := range All {
-		units = append(units, d.Units...)
+// scanners describes the programs whose lines show what has become of a message.
+var scanners = Daemon{
+	users: []string{"pmg-smtp-filter"},
+	Units: []string{"mailscanner.service", "pmg-smtp-filter.service"},
+}
+
+// Units returns the systemd units of the scanners and of all mail servers except the given ones, under the names that
+// the various distributions use.
+func Units(except ...int) []string {
+	units := slices.Clone(scanners.Units)
+	for server, d := range All {
+		if !slices.Contains(except, server) {
+			units = append(units, d.Units...)
+		}
 	}
 	return units
 }

@@ -7,8 +7,9 @@ import (
 	"strings"
 )
 
-// Users returns the non-root users under which mail servers log.
-func Users() (users []string) {
+// Users returns the non-root users under which mail servers and scanners log.
+func Users() []string {
+	users := slices.Clone(scanners.users)
 	for _, d := range All {
 		users = append(users, d.users...)
 	}

@@ -39,8 +39,8 @@ type AutoOptions struct {
 // server, syslog may have been removed, or a log may have moved. A log that replaces another is read from the timestamp
 // at which the old one ended.
 //
-// While lines are arriving, logs are added but never replaced. For example, Postfix may have been given its own log
-// file while Dovecot still logs to syslog.
+// While lines are arriving, logs are added, but replaced only by a copiedJournal. For example, Postfix may have been
+// given its own log file while Dovecot still logs to syslog.
 type Auto struct {
 	opts    AutoOptions
 	batches chan stream.Batch // receives the batches of all followed logs
@@ -66,7 +66,13 @@ type autoFollowedLog struct {
 
 // follows reports whether f follows the given log.
 func (f *autoFollowedLog) follows(log Log) bool {
-	return log.File == f.log.File && log.Container == f.log.Container && slices.Equal(log.Units, f.log.Units)
+	isSameJournal := slices.Equal(log.Units, f.log.Units) && slices.Equal(log.Copies, f.log.Copies)
+	return log.File == f.log.File && log.Container == f.log.Container && isSameJournal
+}
+
+// isContinuedBy reports whether a log takes over from f without losing or repeating a line.
+func (f *autoFollowedLog) isContinuedBy(log Log) bool {
+	return slices.Contains(log.Copies, f.log.File) || len(log.Copies) > 0 && log.Name() == f.input.ID()
 }
 
 // NewAuto returns an input that starts by following the logs in found.
@@ -238,7 +244,7 @@ func (a *Auto) startFollowing(ctx context.Context, f *autoFollowedLog) {
 }
 
 // updateFollowedLogs replaces the followed logs with the newly discovered ones. If busy is set because lines are
-// arriving, it never removes a log.
+// arriving, it removes only logs that the journal continues.
 func (a *Auto) updateFollowedLogs(ctx context.Context, found Result, busy bool) {
 	var kept, removed []*autoFollowedLog
 	for _, f := range a.followed {
@@ -248,7 +254,8 @@ func (a *Auto) updateFollowedLogs(ctx context.Context, found Result, busy bool) 
 			removed = append(removed, f)
 		}
 	}
-	if len(removed) > 0 && busy {
+	hasNoSuccessor := func(f *autoFollowedLog) bool { return !slices.ContainsFunc(found.Inputs, f.isContinuedBy) }
+	if busy && slices.ContainsFunc(removed, hasNoSuccessor) {
 		return
 	}
 	if len(removed) == 0 && len(kept) == len(found.Inputs) {

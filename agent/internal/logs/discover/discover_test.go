@@ -146,6 +146,7 @@ func TestDiscoverFindsLogsOnCommonSetups(t *testing.T) {
 
 	t.Run("Debian 11: syslog's file, and its copies", func(t *testing.T) {
 		h := newMailHost(t)
+		h.writeFile("/etc/rsyslog.conf", justNow, "$UDPServerRun 514") // so the journal lacks lines
 		h.writeFile("/var/log/mail.log", justNow, postfixLine, dovecotSyslogLine)
 		h.writeFile("/var/log/mail.info", justNow, postfixLine, dovecotSyslogLine)
 		h.writeFile("/var/log/syslog", justNow, cronLine, postfixLine, dovecotSyslogLine)
@@ -155,8 +156,8 @@ func TestDiscoverFindsLogsOnCommonSetups(t *testing.T) {
 			{"/var/log/syslog", "Dovecot is already read from"},
 			{"journal", "Postfix is already read from"},
 		})
-		if len(found.Warnings) > 0 || len(found.Notes) != 1 {
-			t.Errorf("Warnings = %q, Notes = %q; want no warning and one note", found.Warnings, found.Notes)
+		if len(found.Warnings) > 0 {
+			t.Errorf("Warnings = %q, want none", found.Warnings)
 		}
 	})
 
@@ -174,6 +175,7 @@ func TestDiscoverFindsLogsOnCommonSetups(t *testing.T) {
 
 	t.Run("a quiet host: the file is as new as the journal", func(t *testing.T) {
 		h := newMailHost(t)
+		h.writeFile("/etc/rsyslog.conf", justNow, "$UDPServerRun 514") // so the journal lacks lines
 		h.writeFile("/var/log/mail.log", 3*day, postfixLine)
 		h.fakeJournal(time.Now().Add(-3*day), "postfix@-.service")
 		h.wantDiscovered(selected("file:/var/log/mail.log", anyReason), skipped("journal", anyReason))
@@ -181,6 +183,7 @@ func TestDiscoverFindsLogsOnCommonSetups(t *testing.T) {
 
 	t.Run("Postfix by syslog, Dovecot only in the journal", func(t *testing.T) {
 		h := newMailHost(t)
+		h.writeFile("/etc/rsyslog.conf", justNow, "$UDPServerRun 514") // so the journal lacks lines
 		h.writeFile("/var/log/maillog", justNow, postfixLine)
 		h.fakeJournal(time.Now(), "postfix.service", "dovecot.service")
 		found := h.wantDiscovered([]wantLog{{"file:/var/log/maillog", "Postfix"}, {"journal:mail", "dovecot.service"}},

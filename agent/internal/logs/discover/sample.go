@@ -3,6 +3,7 @@ package discover
 import (
 	"bytes"
 	"io"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -30,9 +31,12 @@ type logSample struct {
 }
 
 // sampleLog reads the end of a log and, if the log is short, also the end of its newest rotated file.
-func sampleLog(path string) *logSample {
+func sampleLog(path string) *logSample { return sampleLogBefore(path, math.MaxInt64) }
+
+// sampleLogBefore is like sampleLog, but ignores what follows an offset.
+func sampleLogBefore(path string, end int64) *logSample {
 	s := &logSample{path: path, lastMessages: map[int][][]byte{}}
-	s.text, s.mtime, s.err = readFileEnd(path)
+	s.text, s.mtime, s.err = readFileEnd(path, end)
 	if s.err != nil {
 		return s
 	}
@@ -55,7 +59,7 @@ func (s *logSample) prependRotated() {
 	if !ok {
 		return
 	}
-	text, mtime, err := readFileEnd(path)
+	text, mtime, err := readFileEnd(path, math.MaxInt64)
 	if err != nil {
 		return
 	}
@@ -66,16 +70,17 @@ func (s *logSample) prependRotated() {
 	s.text = append(text, s.text...)
 }
 
-// readFileEnd returns the lines in the last sampleBytes of a file, and its modification time.
-func readFileEnd(path string) ([]byte, time.Time, error) {
+// readFileEnd returns the lines in the last sampleBytes before an offset in a file, and its modification time.
+func readFileEnd(path string, end int64) ([]byte, time.Time, error) {
 	f, fi, err := tail.OpenRegular(path)
 	if err != nil {
 		return nil, time.Time{}, err
 	}
 	defer f.Close()
 
-	from := max(0, fi.Size()-sampleBytes)
-	text := make([]byte, fi.Size()-from)
+	end = min(end, fi.Size())
+	from := max(0, end-sampleBytes)
+	text := make([]byte, end-from)
 	n, err := f.ReadAt(text, from)
 	if err != nil && err != io.EOF {
 		return nil, time.Time{}, err

@@ -57,6 +57,10 @@ func DiscoverOptions(cfg config.Logs) (opts discover.Options) {
 		}
 		opts.OtherLogs = append(opts.OtherLogs, found)
 	})
+
+	opts.NeedsSyslog = cfg.Formats != nil && slices.ContainsFunc(cfg.Formats.Formats, func(f *format.Format) bool {
+		return !f.Shipped && len(f.Logs) == 0
+	})
 	return opts
 }
 
@@ -80,7 +84,7 @@ func CheckFormats(ctx context.Context, cfg config.Logs, opened []stream.Input, p
 	}
 	for _, in := range opened {
 		// The mail servers' units have built-in parsers, and searching the journal is slow.
-		if in.ID() != "journal:"+discover.MailJournal {
+		if in.ID() != mailJournalID {
 			checkFormatsOf(ctx, cfg, in, printf)
 		}
 	}

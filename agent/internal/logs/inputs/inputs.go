@@ -39,10 +39,13 @@ type Logs struct {
 	// mtaByInput maps an input ID to the MTA configured for it. For other inputs, the MTA is detected from each line.
 	mtaByInput map[string]maillog.MTA
 
-	mu              sync.Mutex           // guards the fields below
-	caughtUp        map[string]bool      // IDs of the inputs whose end has been reached at least once
-	newestEventTime map[string]time.Time // time of the newest event, by input ID
+	mu                sync.Mutex           // guards the fields below
+	caughtUp          map[string]bool      // IDs of the inputs whose end has been reached at least once
+	newestEventTime   map[string]time.Time // time of the newest event, by input ID
+	journalCheckpoint []byte               // of the last batch from mailJournalID
 }
+
+const mailJournalID = "journal:" + discover.MailJournal
 
 // New returns a set without inputs; see Open.
 func New(cfg config.Logs, sockets *fdstore.Sockets, log *slog.Logger, warnings *health.Warnings) *Logs {
@@ -144,7 +147,7 @@ func newTimestampFunc() stream.TimestampFunc {
 // migrateJournalCheckpoint converts the journal checkpoint of version 0.1.0, which read only Postfix's units. Records
 // that other mail servers have written since that checkpoint are read as well.
 func (l *Logs) migrateJournalCheckpoint(checkpoints map[string][]byte) {
-	const oldID, newID = "journal:postfix", "journal:" + discover.MailJournal
+	const oldID, newID = "journal:postfix", mailJournalID
 	isOldIDInUse := slices.ContainsFunc(l.cfg.Inputs, func(log config.Log) bool { return log.Journal == "postfix" })
 	if checkpoints[oldID] != nil && checkpoints[newID] == nil && !isOldIDInUse {
 		checkpoints[newID] = checkpoints[oldID]
@@ -219,6 +222,26 @@ func (l *Logs) RecordBatch(b *stream.Batch, at time.Time) {
 	if b.CaughtUp {
 		l.caughtUp[b.Input] = true
 	}
+	if b.Input == mailJournalID {
+		l.journalCheckpoint = b.Checkpoint
+	}
+}
+
+// FileCheckpoints returns the checkpoints to save after the last batch; see discover.FileCheckpoints.
+func (l *Logs) FileCheckpoints() map[string][]byte {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+	defer cancel()
+
+	l.mu.Lock()
+	checkpoint := l.journalCheckpoint
+	l.mu.Unlock()
+
+	for _, in := range l.ActiveInputs() {
+		if in.ID() == mailJournalID {
+			return discover.FileCheckpoints(ctx, in, checkpoint)
+		}
+	}
+	return nil
 }
 
 // AllCaughtUp reports whether every input has delivered all lines that were written before the agent started.

@@ -97,9 +97,8 @@ func (l *Logs) describeLog(s *stream.Status, parent string, now time.Time) contr
 func addWarnings(warnings map[string]string, s *stream.Status, now time.Time) {
 	if s.Suppressed > 0 {
 		warnings["suppressed "+s.Input] = fmt.Sprintf("%s: %s dropped by syslog or journald rate limiting, "+
-			"so attacks may be missed; "+
-			"raise RateLimitBurst in journald.conf, or the imuxsock rate limit in rsyslog.conf",
-			s.Input, hint.Count(s.Suppressed, "log message was", "log messages were"))
+			"so attacks may be missed; %s",
+			s.Input, hint.Count(s.Suppressed, "log message was", "log messages were"), s.SuppressionHint)
 	}
 
 	if now.Sub(s.LossDetectedAt) < 24*time.Hour {

@@ -48,7 +48,9 @@ func backingLogs(in stream.Input) (files []string, journals []*journal.Input) {
 	switch in := in.(type) {
 	case *journal.Input:
 		return nil, []*journal.Input{in}
-	case *docker.Input:
+	case interface {
+		Logs() ([]string, []*journal.Input)
+	}: // a container, or a journal that syslog copies to files
 		return in.Logs()
 	}
 	if pattern, ok := strings.CutPrefix(in.ID(), "file:"); ok {

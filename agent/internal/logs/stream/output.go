@@ -153,6 +153,7 @@ func (o *Output) ReportProgress(update func(*Status)) {
 		s.Lines += o.deliveredLines
 		s.Truncated += o.TruncatedLines
 		s.Suppressed += o.suppressedMessages
+		s.SuppressionHint = o.suppression.remedy
 		if o.deliveredLines > 0 {
 			s.LastLineAt = time.Now()
 		}

@@ -13,16 +13,18 @@ type suppressionMonitor struct {
 	log             *slog.Logger
 	input           string
 	lastWarning     time.Time
+	remedy          string // for the last notice
 	unreportedDrops uint64 // messages dropped since the last warning
 }
 
 // checkLine returns the number of dropped messages that line reports, and logs a warning at most once a minute.
 func (m *suppressionMonitor) checkLine(line []byte, now time.Time) uint64 {
-	dropped, remedy := parseSuppressionNotice(line)
+	dropped, remedy := ParseSuppressionNotice(line)
 	if dropped == 0 {
 		return 0
 	}
 
+	m.remedy = remedy
 	m.unreportedDrops += dropped
 	if now.Sub(m.lastWarning) >= time.Minute {
 		m.log.Warn("log is incomplete: messages were dropped by rate limiting", "input", m.input,
@@ -33,37 +35,47 @@ func (m *suppressionMonitor) checkLine(line []byte, now time.Time) uint64 {
 	return dropped
 }
 
+// These constants name the settings that end the loss of lines.
 const (
-	journaldRateLimitHint = "set RateLimitBurst=0 in /etc/systemd/journald.conf, " +
-		"or LogRateLimitBurst=0 in the mail server's unit"
-	rsyslogRateLimitHint = "set SysSock.RateLimit.Interval=\"0\" for imuxsock " +
-		"($SystemLogRateLimitInterval 0 in old syntax; RateLimit.Interval for imjournal) in /etc/rsyslog.conf"
+	JournaldLimitHint = "set LogRateLimitIntervalSec=1ms in the mail server's unit, " +
+		"or RateLimitBurst=0 in /etc/systemd/journald.conf"
+	ImjournalLimitHint = `set Ratelimit.Interval="0" for imjournal in /etc/rsyslog.conf`
+	ImuxsockLimitHint  = `set SysSock.RateLimit.Interval="0" for imuxsock in /etc/rsyslog.conf`
+	forwardingHint     = "read the journal with `logs: [{journal: mail}]`, or raise net.unix.max_dgram_qlen"
 )
 
-// parseSuppressionNotice returns the number of dropped messages that line reports, and a hint about the setting to
+// ParseSuppressionNotice returns the number of dropped messages that line reports, and a hint about the setting to
 // change. It returns 0 for any other line. These notices have been observed:
 //
 //	systemd-journald[321]: Suppressed 1432 messages from postfix@-.service
+//	systemd-journald[321]: Forwarding to syslog missed 17 messages.
 //	rsyslogd: imuxsock[pid 4711]: begin to drop messages due to rate-limiting
 //	rsyslogd-2177: imuxsock lost 60 messages from pid 12 due to rate-limiting
 //	rsyslogd: imjournal: 1432 messages lost due to rate-limiting (20000 allowed within 600 seconds)
 //
 // Lines with other tags are not searched, so they cost almost nothing. A local user can forge such a line in a file,
 // but that only causes a warning.
-func parseSuppressionNotice(line []byte) (uint64, string) {
+func ParseSuppressionNotice(line []byte) (uint64, string) {
 	tagged := skipTimeAndHost(line)
 	switch {
 	case bytes.HasPrefix(tagged, []byte("rsyslogd")):
 		if !bytes.Contains(tagged, []byte("rate-limiting")) {
 			return 0, ""
 		}
-		return max(1, numberBefore(tagged, " messages")), rsyslogRateLimitHint
+		remedy := ImuxsockLimitHint
+		if bytes.Contains(tagged, []byte("imjournal")) {
+			remedy = ImjournalLimitHint
+		}
+		return max(1, numberBefore(tagged, " messages")), remedy
 	case bytes.HasPrefix(tagged, []byte("systemd-journal")):
+		if bytes.Contains(tagged, []byte(": Forwarding to syslog missed ")) {
+			return max(1, numberBefore(tagged, " messages")), forwardingHint
+		}
 		_, msg, ok := bytes.Cut(tagged, []byte(": Suppressed "))
 		if !ok {
 			return 0, ""
 		}
-		return max(1, numberBefore(msg, " messages")), journaldRateLimitHint
+		return max(1, numberBefore(msg, " messages")), JournaldLimitHint
 	}
 	return 0, ""
 }

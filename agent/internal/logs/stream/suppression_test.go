@@ -41,12 +41,12 @@ func TestParseSuppressionNotice(t *testing.T) {
 		{0, "Jan  1 12:00:00     "},
 	}
 	for _, tt := range tests {
-		got, hint := parseSuppressionNotice([]byte(tt.line))
+		got, hint := ParseSuppressionNotice([]byte(tt.line))
 		if got != tt.want {
-			t.Errorf("parseSuppressionNotice(%q) = %d, want %d", tt.line, got, tt.want)
+			t.Errorf("ParseSuppressionNotice(%q) = %d, want %d", tt.line, got, tt.want)
 		}
 		if (got > 0) != (hint != "") {
-			t.Errorf("parseSuppressionNotice(%q) = %d, %q; want a hint exactly for a notice", tt.line, got, hint)
+			t.Errorf("ParseSuppressionNotice(%q) = %d, %q; want a hint exactly for a notice", tt.line, got, hint)
 		}
 	}
 }

@@ -64,7 +64,6 @@ func (c *checker) checkInputs(ctx context.Context) {
 		c.printLine(sameSection, "not read: %s: %s", log.Name, log.Reason)
 	}
 	c.printNotes(found.Warnings...)
-	c.printNotes(found.Notes...)
 }
 
 // checkContent prints what is wrong with the lines in the logs.

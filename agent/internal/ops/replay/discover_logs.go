@@ -79,7 +79,7 @@ func (o *options) addMailServerLogs(ctx context.Context, logs *discoveredLogs, c
 			// Select only the systemd units that have written to the journal, because journalctl takes three times as
 			// long to search all possible MTA units.
 			in.Units = in.ActiveUnits
-		} else if in.Units != nil && journal.UnreadableFile(journal.Dirs) == "" {
+		} else if in.Units != nil && len(in.Copies) == 0 && journal.UnreadableFile(journal.Dirs) == "" {
 			continue // the whole journal is readable, and no MTA has written to it
 		}
 		o.addInputLogs(logs, in.Open(tail.FileOptions{}, tail.GlobOptions{}, journal.Options{}))

@@ -1,0 +1,180 @@
+package discover
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/agent/internal/logs/daemons"
+	"github.com/mxshield/mxshield/agent/internal/logs/journal"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+// A log does not show which lines it lacks, and the notices of a rate limit usually go to another one. If both syslog's
+// files and the journal exist, this file therefore compares the one that is read with a sample of the other.
+
+// comparedLines is the size of that sample.
+const comparedLines = 2000
+
+// FindGap returns a warning if the inputs have missed lines since a time, or "". It can take maxSyslogDelay.
+func FindGap(ctx context.Context, opts Options, inputs []stream.Input, parsing maillog.Options, since time.Time) string {
+	opts.setDefaults()
+	c := comparison{opts: &opts, parsing: parsing, since: since}
+
+	var files []string
+	for _, in := range inputs {
+		if copied, ok := in.(*copiedJournal); ok {
+			return c.findGapInJournal(ctx, copied)
+		}
+
+		statuses := []stream.Status{in.Status()}
+		if glob, ok := in.(*tail.Glob); ok {
+			statuses = glob.Parts()
+		}
+		for _, status := range statuses {
+			if path, ok := strings.CutPrefix(status.Input, "file:"); ok {
+				files = append(files, path)
+			}
+		}
+	}
+
+	const maxFiles = 16 // more are the files of other hosts
+	if len(files) == 0 || len(files) > maxFiles {
+		return ""
+	}
+	return c.findGapInFiles(ctx, files)
+}
+
+type comparison struct {
+	opts    *Options
+	parsing maillog.Options
+	since   time.Time
+}
+
+// findGapInJournal looks for lines that only the files of a journal have.
+func (c *comparison) findGapInJournal(ctx context.Context, j *copiedJournal) string {
+	for _, path := range j.files {
+		if info, err := os.Stat(path); err != nil || info.ModTime().Before(c.since) {
+			continue
+		}
+		lines := sampleLog(path).lines()
+		lines = lines[max(0, len(lines)-comparedLines):]
+		lines = slices.DeleteFunc(lines, func(l line) bool { return l.time.Before(c.since) })
+
+		// journald forwards a line before it stores it.
+		if len(lines) == 0 || !task.Sleep(ctx, time.Second) {
+			continue
+		}
+		read, isComplete := journalLines(ctx, j.Input, lines[0].time.Add(-maxSyslogDelay), maxSearchedRecords)
+		if missing, _ := c.countMissing(lines, read); isComplete && missing > 0 {
+			return fmt.Sprintf("%s has lines that are not read, because they bypass the journal or come from an "+
+				"untrusted user; restart the mail server or, to trust the file, set `logs: [{file: %[1]s}]`", path)
+		}
+	}
+	return ""
+}
+
+// findGapInFiles looks for lines of the files' mail servers that only the journal has, or that journald has dropped.
+func (c *comparison) findGapInFiles(ctx context.Context, files []string) string {
+	opts := journal.Options{Command: c.opts.Journalctl}
+	lines, _ := journalLines(ctx, journal.New(daemons.Units(), opts), c.since, comparedLines)
+	if len(lines) == 0 {
+		return ""
+	}
+
+	// Sample each file before and after the wait, because a flood or a rotation can move the lines out of one sample.
+	var samples []*logSample
+	ends := map[string]int64{}
+	for _, path := range files {
+		samples = append(samples, sampleLog(path))
+		if info, err := os.Stat(path); err == nil {
+			ends[path] = info.Size() + sampleBytes - stream.MaxLine
+		}
+	}
+	lines = slices.DeleteFunc(lines, func(l line) bool {
+		return !slices.ContainsFunc(samples, func(s *logSample) bool { return s.lastMessages[l.server()] != nil })
+	})
+	if len(lines) == 0 || !task.Sleep(ctx, maxSyslogDelay) {
+		return ""
+	}
+
+	var read []line
+	for _, sample := range samples {
+		read = slices.Concat(read, sample.lines(), sampleLogBefore(sample.path, ends[sample.path]).lines())
+	}
+
+	// A site may filter out a few harmless lines, such as those of its monitoring.
+	const minLines, minRejections = 100, 5
+	missing, rejections := c.countMissing(lines, read)
+	remedy := c.findRemedy(ctx, missing >= minLines || rejections >= minRejections)
+	if remedy == "" {
+		return ""
+	}
+	return strings.Join(files, ", ") + ": lines were dropped before they were written, so attacks may be missed; " + remedy
+}
+
+// findRemedy returns the setting that ends the loss of lines on their way to a file. It returns "" if there is neither
+// a gap nor a notice of one.
+func (c *comparison) findRemedy(ctx context.Context, hasGap bool) string {
+	config, _ := readConfig(c.opts, "/etc/rsyslog.conf")
+	usesImjournal := imjournalModule.MatchString(config)
+
+	units := []string{"systemd-journald.service", "rsyslog.service"}
+	loggers := journal.New(units, journal.Options{Command: c.opts.Journalctl, Users: []string{"syslog"}})
+	notices, _ := journalLines(ctx, loggers, c.since, comparedLines)
+	for _, notice := range slices.Backward(notices) {
+		_, remedy := stream.ParseSuppressionNotice(notice.text)
+		unit := notice.text[bytes.LastIndexByte(notice.text, ' ')+1:]
+		switch remedy {
+		case "", stream.ImuxsockLimitHint: // that limit is for each process, which may be of another program
+		case stream.JournaldLimitHint: // journald forwards a line before it applies its limit
+			if usesImjournal && daemons.ForUnit(string(unit)) != daemons.None {
+				return remedy
+			}
+		default:
+			return remedy
+		}
+	}
+
+	const useJournal = ", or read the journal with `logs: [{journal: mail}]`"
+	switch {
+	case !hasGap:
+		return ""
+	case usesImjournal:
+		return stream.ImjournalLimitHint + useJournal
+	}
+	return "check that syslog is running and " + stream.ImuxsockLimitHint + useJournal
+}
+
+// countMissing returns how many lines about public clients are not among those that were read, and how many of these
+// are rejections or failed logins.
+func (c *comparison) countMissing(lines, read []line) (missing, rejections int) {
+	times := map[string]time.Time{} // when each message was last read
+	for _, l := range read {
+		times[l.message] = stream.Later(times[l.message], l.time)
+	}
+
+	// Syslog may fold repeated lines for a while.
+	const maxFoldTime = time.Minute
+	parser := maillog.New(c.parsing)
+	for _, l := range lines {
+		var e maillog.Event
+		isPublicEvent := parser.Parse(l.text, l.time, &e) && e.Source.IsGlobalUnicast() && !e.Source.IsPrivate()
+		if !isPublicEvent || l.time.Sub(times[l.message]) < maxFoldTime {
+			continue
+		}
+
+		missing++
+		if e.IsRejection() || e.Kind == maillog.AuthFailure {
+			rejections++
+		}
+	}
+	return missing, rejections
+}
