@@ -129,7 +129,8 @@ func (h *host) checkClient(c *client) {
 
 	switch exemption := h.exemption(c); {
 	case exemption != "" && h.blocks(c.addr):
-		h.t.Errorf("blocked after attempt %d, want no block because %s: %s", attempts, exemption, c)
+		cause := h.decision(c.addr).By.Cause
+		h.t.Errorf("blocked for %s after attempt %d, want no block because %s: %s", cause, attempts, exemption, c)
 	case exemption == "" && attempts == 0:
 		h.t.Errorf("not blocked, want a block: %s", c)
 	case attempts == 1 && c.extraSessions == 0:
