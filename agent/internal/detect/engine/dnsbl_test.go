@@ -278,3 +278,15 @@ func TestOldLinesCauseNoQueries(t *testing.T) {
 		}
 	}
 }
+
+func TestRankLineIsNoRejectionInStorm(t *testing.T) {
+	f := newFixture(t)
+	for range stormLimit - 1 {
+		f.logRejection(postscreenRank)
+		f.logRejection(smtpdRejection)
+	}
+	f.wantNotBlocked(client)
+
+	f.logRejection(smtpdRejection)
+	f.wantBlocked(client)
+}
