@@ -199,7 +199,7 @@ func TestConfirmedDNSBLListingLeadsToBlock(t *testing.T) {
 	w := r.blockByGuesses(persistent, 1)
 	expectCause(t, w, block.DNSBL)
 	expectScope(t, w, block.ScopeMX)
-	expectContains(t, "why", w.Lists+w.Evidence.Words, "bl.example.net")
+	expectContains(t, "why", w.Lists, "bl.example.net")
 	r.expectDroppedOnlyOnMX(persistent)
 
 	// A 100-point listing alone. The client sends no message, whose credit could arrive before the DNSBL's answer.
