@@ -70,15 +70,26 @@ func (p *postfixParser) parseDelivery(msg []byte, e *Event) bool {
 	if !delivery.parse(fields) {
 		return false
 	}
-	reason, discarded := p.discardedByFilter(&delivery)
 
 	if p.outgoing.enabled {
-		p.recordDeliveryResult(message, queueID, &delivery, discarded, e)
+		p.recordDeliveryResult(message, queueID, &delivery, e)
 		if message.senderKind == ByProgram {
 			return false // locally submitted mail has no client address
 		}
 	}
 
+	if p.filter.holder.enabled && message.mayBeCopy() {
+		if first := p.findFirstClient(message.key, delivery.origTo, e.Time); first != nil {
+			return p.emitForFirstClient(first, message, &delivery, e)
+		}
+		p.keepEarlyResult(message, fields, e.Time)
+	}
+	return p.emitResult(message, &delivery, e)
+}
+
+// emitResult fills e with the event that a delivery line causes for the client of a message.
+func (p *postfixParser) emitResult(message *pendingEntry, delivery *postfixDelivery, e *Event) bool {
+	reason, discarded := p.discardedByFilter(delivery)
 	switch {
 	case discarded:
 		return p.revokeDelivery(message, delivery.origTo, reason, e)
@@ -86,10 +97,12 @@ func (p *postfixParser) parseDelivery(msg []byte, e *Event) bool {
 		return p.revokeDelivery(message, delivery.origTo, nil, e)
 	case delivery.isDropped(): // nothing is revoked, because the other recipients may have received the message
 		return p.emitTrap(message, delivery.origTo, e)
+	case delivery.isSent() && p.followHandoff(message, delivery, e.Time):
+		return false
 	case hasPrefix(delivery.status, "sent "):
-		return p.emitSuccess(message, &delivery, e)
+		return p.emitSuccess(message, delivery, e)
 	}
-	return p.emitFailure(message, &delivery, e)
+	return p.emitFailure(message, delivery, e)
 }
 
 // emitSuccess fills e for a message that was delivered. The event is OutboundDelivery if a local user sent it and the
@@ -125,14 +138,13 @@ func (p *postfixParser) emitFailure(message *pendingEntry, d *postfixDelivery, e
 
 // recordDeliveryResult records the result of a delivery line for Parser.Outgoing and Parser.Delivery. It also learns
 // which domains this host receives mail for.
-func (p *postfixParser) recordDeliveryResult(
-	message *pendingEntry, id []byte, delivery *postfixDelivery, discarded bool, e *Event,
-) {
+func (p *postfixParser) recordDeliveryResult(message *pendingEntry, id []byte, delivery *postfixDelivery, e *Event) {
 	if delivery.isSent() && delivery.isLocal() {
 		p.addLocalDomain(delivery.origTo)
 	}
 
 	var result Result
+	_, discarded := p.discardedByFilter(delivery)
 	status := string(firstWord(delivery.status))
 	switch {
 	case discarded || delivery.isDropped():
@@ -150,7 +162,7 @@ func (p *postfixParser) recordDeliveryResult(
 		p.recordDelivery(message, delivery.origTo, Undelivered)
 	case status == "bounced":
 		result = classifyPostfixBounce(delivery.status)
-		p.recordDelivery(message, delivery.origTo, delivery.bounceState())
+		p.recordDelivery(message, delivery.origTo, delivery.state())
 	default: // an address verification probe, whose status is "deliverable" or "undeliverable"
 		return
 	}
@@ -175,10 +187,14 @@ func (p *postfixParser) followFilter(message *pendingEntry, delivery *postfixDel
 	return true
 }
 
-// bounceState returns the state of a message that has bounced. An alias to a former user is not the client's fault.
-func (d *postfixDelivery) bounceState() DeliveryState {
+// state returns how far the message has got. An alias to a former user is not the client's fault.
+func (d *postfixDelivery) state() DeliveryState {
+	if d.isSent() && !d.isDropped() {
+		return Completed
+	}
+
 	isUnknown := d.isLocalUnknownRecipient() || isUnknownRecipientReply(textAfter(d.status, "] said: "))
-	if isUnknown && !d.isAlias {
+	if isUnknown && hasPrefix(d.status, "bounced ") && !d.isAlias {
 		return NoRecipient
 	}
 	return Undelivered

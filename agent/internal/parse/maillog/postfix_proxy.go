@@ -34,8 +34,8 @@ func (p *postfixParser) parseProxyAccept(reply []byte, e *Event) bool {
 
 	// The filter may accept a message only to discard it.
 	filterReply := textBefore(reply, postfixFromMarker)
+	envelope, _ := parseEnvelope(reply)
 	if reason, discarded := p.filterDiscarded(filterReply); discarded {
-		envelope, _ := parseEnvelope(reply)
 		message.trapExempt = message.trapExempt || isAutomatedSender(envelope.from)
 		e.Kind = classifyDiscard(&message, reason)
 		p.finishProxyRejection(&message, reply, e)
@@ -44,12 +44,20 @@ func (p *postfixParser) parseProxyAccept(reply []byte, e *Event) bool {
 
 	// The filter has passed the message to another smtpd, which logs it under a new queue ID.
 	message.fillEvent(Delivered, e)
-	if id := extractQueuedAsID(reply); p.outgoing.enabled && len(id) > 0 {
+	id := extractQueuedAsID(filterReply)
+	if p.outgoing.enabled && len(id) > 0 {
 		p.identifySender(&message, message.loginHash(), nil)
 		p.trackReinjection(p.queueKey(id), &message, e.Time)
 	}
 	if !message.trapExempt && p.traps.matchPostfixReply(reply) {
 		e.Kind = Trap
+		return true
+	}
+
+	e.User = p.hashDomainOf(envelope.from)
+	if len(id) > 0 {
+		message.singleRecipient = true // unless the copy has several
+		p.followCopy(message, p.queueKey(id), nil, e.Time)
 	}
 	return true
 }
