@@ -171,16 +171,15 @@ func filterRotated(
 	return selected
 }
 
-// nonEmptyRotated returns the rotated files of a log that are neither empty nor compressed, oldest first. It omits the
-// inodes in skip.
-func nonEmptyRotated(log string, skip map[uint64]bool) []rotatedFile {
+// nonEmptyRotated returns the rotated files of a log that are neither empty nor compressed, oldest first.
+func nonEmptyRotated(log string) []rotatedFile {
 	hasLines := func(r rotatedFile) bool { return r.size > 0 }
-	return filterRotated(listRotated(log, rotatedNames), time.Time{}, skip, hasLines)
+	return filterRotated(listRotated(log, rotatedNames), time.Time{}, nil, hasLines)
 }
 
 // NewestRotated returns the path of the newest rotated file of a log that is neither empty nor compressed.
 func NewestRotated(path string) (rotated string, ok bool) {
-	files := nonEmptyRotated(path, nil)
+	files := nonEmptyRotated(path)
 	if len(files) == 0 {
 		return "", false
 	}

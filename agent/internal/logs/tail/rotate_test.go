@@ -419,3 +419,52 @@ func TestFileIgnoresCopyFilledDuringPoll(t *testing.T) {
 	logtest.AppendTo(t, path, "three\n")
 	r.wantLines("three")
 }
+
+// The log is empty at a restart, and is written and rotated at each step of the first poll in turn.
+func TestFileReadsLogRotatedDuringFirstPoll(t *testing.T) {
+	for rotateAt := 1; ; rotateAt++ {
+		path := filepath.Join(t.TempDir(), "mail.log")
+		logtest.AppendTo(t, path, "one\n")
+		r := newSteppedFollower(t, path, nil)
+		r.wantLines("one")
+		rename(t, path, path+".1")
+		logtest.AppendTo(t, path, "")
+
+		r = newSteppedFollower(t, path, r.checkpoint)
+		step := 0
+		r.fo.opts.testHook = func() {
+			step++
+			if step == rotateAt {
+				logtest.AppendTo(t, path, "two\n")
+				rename(t, path+".1", path+".2")
+				rename(t, path, path+".1")
+				logtest.AppendTo(t, path, "three\n")
+			}
+		}
+		must(t, r.fo.poll(t.Context()))
+		if step < rotateAt {
+			return
+		}
+		r.wantLines("two", "three")
+	}
+}
+
+// The first poll after a restart gives up its rotation check, because the log is replaced during every attempt.
+func TestFileReadsRotatedLogAfterIncompleteFirstCheck(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "mail.log")
+	logtest.AppendTo(t, path, "one\n")
+	r := newSteppedFollower(t, path, nil)
+	r.wantLines("one")
+	rename(t, path, path+".2")
+	logtest.AppendTo(t, path+".1", "two\n")
+
+	r = newSteppedFollower(t, path, r.checkpoint)
+	r.fo.opts.testHook = func() {
+		logtest.AppendTo(t, path+".new", "")
+		rename(t, path+".new", path)
+	}
+	r.wantNoLines()
+
+	r.fo.opts.testHook = nil
+	r.wantLines("two")
+}
