@@ -49,7 +49,9 @@ func TestCPUFootprint(t *testing.T) {
 		stop()
 	}
 
-	fmt.Printf("CPU usage is measured for %.0f seconds and includes child processes.\n\n", usagePeriod.Seconds())
+	fmt.Printf("CPU usage is measured for %.0f seconds and includes child processes.\n", usagePeriod.Seconds())
+	fmt.Print("journald's rate limit is turned off (RateLimitBurst=0). " +
+		"With the default limit, it drops lines at the higher rates.\n\n")
 	fmt.Println("| Input | Lines per second | CPU % | Wake-ups per second | Resident MB |")
 	fmt.Println("|---|---|---|---|---|")
 	for _, in := range inputs {
