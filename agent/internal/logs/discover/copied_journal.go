@@ -9,6 +9,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/logs/journal"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
@@ -147,8 +148,8 @@ func FileCheckpoints(ctx context.Context, in stream.Input, checkpointData []byte
 	}
 
 	at := checkpoint.Timestamp()
-	read, _ := journalLines(ctx, c.Input, at.Add(-2*time.Second), maxSearchedRecords)
-	read = slices.DeleteFunc(read, func(l line) bool { return l.time.After(at) })
+	read := c.linesUpTo(ctx, at)
+	c.awaitCopies(ctx, at)
 
 	checkpoints := map[string][]byte{}
 	for _, path := range c.files {
@@ -158,6 +159,29 @@ func FileCheckpoints(ctx context.Context, in stream.Input, checkpointData []byte
 		}
 	}
 	return checkpoints
+}
+
+// linesUpTo returns the journal's last lines up to a time. It retries, because systemd stops a service by signaling all
+// of its processes, which can include a journalctl that has just started.
+func (c *copiedJournal) linesUpTo(ctx context.Context, at time.Time) []line {
+	const maxAttempts = 3
+	for attempt := 1; ; attempt++ {
+		lines, isComplete := journalLines(ctx, c.Input, at.Add(-2*time.Second), maxSearchedRecords)
+		if isComplete || attempt == maxAttempts || !task.Sleep(ctx, 100*time.Millisecond) {
+			return slices.DeleteFunc(lines, func(l line) bool { return l.time.After(at) })
+		}
+	}
+}
+
+// awaitCopies gives syslog time to write the journal's lines up to a time, because the agent can read them first.
+func (c *copiedJournal) awaitCopies(ctx context.Context, at time.Time) {
+	const maxWait = 2 * time.Second
+	hasLaterLine := func(path string) bool { return endTime(sampleLog(path).lines()).After(at) }
+	for time.Since(at) < maxWait && !slices.ContainsFunc(c.files, hasLaterLine) {
+		if !task.Sleep(ctx, 200*time.Millisecond) {
+			return
+		}
+	}
 }
 
 // positionAfter returns the position in a file that follows the journal's lines up to a time. It fails if that is not
