@@ -61,14 +61,31 @@ func (s *logSample) lines() (list []line) {
 			continue
 		}
 
-		if at.After(s.mtime.Add(time.Second)) { // syslog uses another time zone
-			at = s.mtime
-		}
 		l := newLine(text, at)
 		l.bytesAfter = left
 		list = append(list, l)
 	}
+
+	offset := zoneOffset(endTime(list), s.mtime)
+	for i := range list {
+		l := &list[i]
+		l.time = l.time.Add(-offset)
+		if l.time.After(s.mtime.Add(time.Second)) {
+			l.time = s.mtime
+		}
+	}
 	return list
+}
+
+// zoneOffset returns how far syslog's time zone is ahead of the agent's, given the timestamp of a line and the time at
+// which it was written. It returns 0 if time zones do not explain the difference.
+func zoneOffset(stamp, written time.Time) time.Duration {
+	difference := stamp.Sub(written)
+	offset := difference.Round(15 * time.Minute)
+	if offset.Abs() >= 24*time.Hour || (difference-offset).Abs() > maxSyslogDelay {
+		return 0
+	}
+	return offset
 }
 
 // journalLines returns the last lines of a journal since a time, oldest first, from at most limit records. isComplete

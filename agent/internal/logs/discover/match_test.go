@@ -46,3 +46,17 @@ func TestFindEndAmongRepeatedMessages(t *testing.T) {
 		}
 	}
 }
+
+func TestLinesInAnotherTimeZoneGetTheirRealTime(t *testing.T) {
+	end := time.Date(2026, time.January, 20, 12, 0, 0, 0, time.Local)
+	want := end.Add(-time.Minute)
+	for _, offset := range []time.Duration{0, -8 * time.Hour, 5*time.Hour + 45*time.Minute} {
+		s := logSample{mtime: end.Add(time.Second)}
+		for _, at := range []time.Time{want, end} {
+			s.text = fmt.Appendf(s.text, "%s mx1 postfix/smtpd[7]: hello\n", at.Add(offset).Format(time.Stamp))
+		}
+		if got := s.lines()[0].time; !got.Equal(want) {
+			t.Errorf("with an offset of %s, the first line is from %s, want %s", offset, got, want)
+		}
+	}
+}
