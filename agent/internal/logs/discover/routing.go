@@ -13,10 +13,14 @@ import (
 // This file decides whether the journal has all the lines of syslog's mail files. It goes by the configuration and not
 // by the files, because any local user can write to those.
 
+const rsyslogConfig = "/etc/rsyslog.conf"
+
+var syslogNGConfigs = []string{"/etc/syslog-ng/syslog-ng.conf", "/etc/syslog-ng/conf.d/*.conf"}
+
 // needsSyslogFiles returns why the journal cannot replace the syslog files, or "" if it can.
 func needsSyslogFiles(opts *Options, inJournal journalState) string {
-	rsyslog, isComplete := readConfig(opts, "/etc/rsyslog.conf")
-	syslogNG, _ := readConfig(opts, "/etc/syslog-ng/syslog-ng.conf", "/etc/syslog-ng/conf.d/*.conf")
+	rsyslog, isComplete := readConfig(opts, rsyslogConfig)
+	syslogNG, _ := readConfig(opts, syslogNGConfigs...)
 
 	switch {
 	case inJournal.err != nil || journal.UnreadableFile(journal.Dirs) != "":

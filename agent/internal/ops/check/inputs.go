@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 	"github.com/mxshield/mxshield/agent/internal/logs/discover"
 	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
@@ -27,21 +28,22 @@ func (c *checker) checkInputs(ctx context.Context) {
 		}
 	}
 
+	found, err := discover.Logs(ctx, inputs.DiscoverOptions(logs))
+	if err != nil {
+		c.addError(err)
+		return
+	}
+	forgery := newForgeryCheck(ctx, found)
+
 	// These are the logs that the config names.
 	var configuredIDs []string
 	var opened []stream.Input
 	for _, log := range append(inputs.CustomFormatLogs(logs), logs.Inputs...) {
 		input := inputs.OpenInput(log, tail.FileOptions{}, journal.Options{}, nil, nil)
 		c.printLine("input", "%s", input.ID())
-		c.checkInput(ctx, input, log.File)
+		c.checkInput(ctx, input, log, forgery)
 		configuredIDs = append(configuredIDs, input.ID())
 		opened = append(opened, input)
-	}
-
-	found, err := discover.Logs(ctx, inputs.DiscoverOptions(logs))
-	if err != nil {
-		c.addError(err)
-		return
 	}
 
 	// The discovered logs are read only if the config lists none.
@@ -55,7 +57,8 @@ func (c *checker) checkInputs(ctx context.Context) {
 
 	for i, input := range found.Open(tail.FileOptions{}, tail.GlobOptions{}, journal.Options{}) {
 		c.printLine("input", "%s (%s)", input.ID(), found.Inputs[i].Reason)
-		c.checkInput(ctx, input, found.Inputs[i].File)
+		log := config.Log{File: found.Inputs[i].File, Journal: strings.Join(found.Inputs[i].Units, ",")}
+		c.checkInput(ctx, input, log, forgery)
 		opened = append(opened, input)
 	}
 	c.checkContent(ctx, opened)
@@ -72,8 +75,8 @@ func (c *checker) checkContent(ctx context.Context, opened []stream.Input) {
 	inputs.CheckFormats(ctx, c.cfg.Logs, opened, c.printLine)
 }
 
-// checkInput warns if the agent could not read a log. path is empty unless the log is a file.
-func (c *checker) checkInput(ctx context.Context, input stream.Input, path string) {
+// checkInput warns if the agent could not read a log, and says whether local users can forge it.
+func (c *checker) checkInput(ctx context.Context, input stream.Input, log config.Log, forgery forgeryCheck) {
 	if checkable, ok := input.(interface{ Check() error }); ok {
 		if err := checkable.Check(); err != nil {
 			c.warn(sameSection, hint.OneLine(err)+"; the agent would wait until this log is available")
@@ -81,9 +84,13 @@ func (c *checker) checkInput(ctx context.Context, input stream.Input, path strin
 	}
 
 	// The user who runs the check may be able to read a home directory that is hidden from the service.
-	home := tail.ProtectedHomeDir(path)
-	if path != "" && home != "" && serviceHidesHomes(ctx) {
+	home := tail.ProtectedHomeDir(log.File)
+	if log.File != "" && home != "" && serviceHidesHomes(ctx) {
 		c.printNotes(tail.ProtectHomeHint(home))
+	}
+
+	for _, line := range forgery.describe(ctx, log) {
+		c.printLine(sameSection, "%s", line)
 	}
 }
 
