@@ -64,8 +64,8 @@ func (c *comparison) findGapInJournal(ctx context.Context, j *copiedJournal) str
 		if info, err := os.Stat(path); err != nil || info.ModTime().Before(c.since) {
 			continue
 		}
-		lines := sampleLog(path).lines()
-		lines = lines[max(0, len(lines)-comparedLines):]
+		sample := sampleLog(path).lines()
+		lines := slices.Clone(sample[max(0, len(sample)-comparedLines):])
 		lines = slices.DeleteFunc(lines, func(l line) bool { return l.time.Before(c.since) })
 
 		// journald forwards a line before it stores it.
@@ -73,12 +73,32 @@ func (c *comparison) findGapInJournal(ctx context.Context, j *copiedJournal) str
 			continue
 		}
 		read, isComplete := journalLines(ctx, j.Input, lines[0].time.Add(-maxSyslogDelay), maxSearchedRecords)
-		if missing, _ := c.countMissing(lines, read); isComplete && missing > 0 {
-			return fmt.Sprintf("%s has lines that are not read, because they bypass the journal or come from an "+
-				"untrusted user; restart the mail server or, to trust the file, set `logs: [{file: %[1]s}]`", path)
+		if missing, _ := c.countMissing(lines, read); !isComplete || missing == 0 {
+			continue
 		}
+
+		if hasReachedJournaldLimit(sample, read) {
+			return "journald has dropped lines that " + path + " has, so attacks may be missed; " +
+				stream.JournaldLimitHint
+		}
+		return fmt.Sprintf("%s has lines that are not read, because they bypass the journal or come from an "+
+			"untrusted user; restart the mail server or, to trust the file, set `logs: [{file: %[1]s}]`", path)
 	}
 	return ""
+}
+
+// hasReachedJournaldLimit reports whether journald's rate limit explains a gap. journald logs a notice only after the
+// limit's interval has ended, so the rate in the file counts too.
+func hasReachedJournaldLimit(inFile, inJournal []line) bool {
+	const defaultBurst, defaultInterval = 10_000, 30 * time.Second
+	if first := len(inFile) - defaultBurst; first >= 0 && endTime(inFile).Sub(inFile[first].time) <= defaultInterval {
+		return true
+	}
+
+	return slices.ContainsFunc(inJournal, func(l line) bool {
+		_, remedy := stream.ParseSuppressionNotice(l.text)
+		return remedy == stream.JournaldLimitHint
+	})
 }
 
 // findGapInFiles looks for lines of the files' mail servers that only the journal has, or that journald has dropped.
@@ -123,7 +143,7 @@ func (c *comparison) findGapInFiles(ctx context.Context, files []string) string 
 // findRemedy returns the setting that ends the loss of lines on their way to a file. It returns "" if there is neither
 // a gap nor a notice of one.
 func (c *comparison) findRemedy(ctx context.Context, hasGap bool) string {
-	config, _ := readConfig(c.opts, "/etc/rsyslog.conf")
+	config, _ := readConfig(c.opts, rsyslogConfig)
 	usesImjournal := imjournalModule.MatchString(config)
 
 	units := []string{"systemd-journald.service", "rsyslog.service"}

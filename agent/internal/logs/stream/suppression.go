@@ -41,7 +41,7 @@ const (
 		"or RateLimitBurst=0 in /etc/systemd/journald.conf"
 	ImjournalLimitHint = `set Ratelimit.Interval="0" for imjournal in /etc/rsyslog.conf`
 	ImuxsockLimitHint  = `set SysSock.RateLimit.Interval="0" for imuxsock in /etc/rsyslog.conf`
-	forwardingHint     = "read the journal with `logs: [{journal: mail}]`, or raise net.unix.max_dgram_qlen"
+	forwardingHint     = "read the journal with `logs: [{journal: mail}]`, because syslog does not keep up"
 )
 
 // ParseSuppressionNotice returns the number of dropped messages that line reports, and a hint about the setting to

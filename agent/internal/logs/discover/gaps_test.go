@@ -1,0 +1,50 @@
+package discover
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/journal"
+	"github.com/mxshield/mxshield/agent/internal/logs/logtest"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
+	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+)
+
+func TestGapInJournalNamesItsCause(t *testing.T) {
+	const message = "lost connection after AUTH from unknown[198.18.0.1]"
+	const notice = "Suppressed 9 messages from postfix.service"
+	for _, tt := range []struct {
+		name        string
+		linesInFile int
+		record      []any
+		want        string
+	}{
+		{"no gap", 1, []any{"MESSAGE", message}, ""},
+		{"bypass", 1, nil, "bypass the journal"},
+		{"untrusted user", 1, []any{"MESSAGE", message, "_UID", "65534"}, "untrusted user"},
+		{"notice", 1, []any{"MESSAGE", notice, "SYSLOG_IDENTIFIER", "systemd-journald"}, stream.JournaldLimitHint},
+		{"flood before the notice", 10_001, nil, stream.JournaldLimitHint},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			now := time.Now()
+			h := newMailHost(t)
+			lines := slices.Repeat([]string{logtest.SyslogLine(now, message)}, tt.linesInFile)
+			h.writeFile("mail.log", justNow, lines...)
+
+			record := logtest.JournalJSON(append(tt.record, "__REALTIME_TIMESTAMP", fmt.Sprint(now.UnixMicro()))...)
+			options := journal.Options{Command: []string{h.commandPrinting(record)}}
+			log := Log{Copies: []string{h.opts.underRoot("mail.log")}}
+			in := newCopiedJournal(log, tail.FileOptions{}, nil, options)
+			t.Parallel()
+
+			got := FindGap(t.Context(), h.opts, []stream.Input{in}, maillog.Options{}, now.Add(-time.Minute))
+			if !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
+				t.Errorf("FindGap = %q, want %q", got, tt.want)
+			}
+		})
+	}
+}
