@@ -62,12 +62,7 @@ func bootMachineWithOptions(t *testing.T, config string, o lab.SystemdOptions) *
 	}
 	maps.Copy(programs, o.Copy)
 
-	units := map[string]string{}
-	for _, name := range []string{
-		"mxshield-agent.service", "mxshield-hook.socket", "mxshield-hook@.service", "mxshield-watch@.service",
-	} {
-		units[name] = strings.ReplaceAll(readFile(t, "../package/systemd/"+name), "@PREFIX@", "/usr/local")
-	}
+	units := packageUnits(t)
 	maps.Copy(units, o.Units)
 
 	files := map[string]string{
@@ -83,13 +78,33 @@ func bootMachineWithOptions(t *testing.T, config string, o lab.SystemdOptions) *
 		files[path] += lines
 	}
 
-	var err error
-	m.systemd, err = lab.StartSystemd(t.Context(), m.host, filepath.Join(m.dir, "systemd"), lab.SystemdOptions{
+	m.boot(lab.SystemdOptions{
 		Units: units,
 		Wants: append(slices.Clone(o.Wants), "mxshield-agent.service"),
 		Files: files,
 		Copy:  programs,
 	})
+	return m
+}
+
+// packageUnits returns the systemd units that `make install` installs for the agent, by name.
+func packageUnits(t *testing.T) map[string]string {
+	t.Helper()
+	units := map[string]string{}
+	for _, name := range []string{
+		"mxshield-agent.service", "mxshield-hook.socket", "mxshield-hook@.service", "mxshield-watch@.service",
+	} {
+		units[name] = strings.ReplaceAll(readFile(t, "../package/systemd/"+name), "@PREFIX@", "/usr/local")
+	}
+	return units
+}
+
+// boot starts systemd. If the test fails, the end of the journal is printed.
+func (m *systemdMachine) boot(o lab.SystemdOptions) {
+	t := m.t
+	t.Helper()
+	var err error
+	m.systemd, err = lab.StartSystemd(t.Context(), m.host, filepath.Join(m.dir, "systemd"), o)
 	testenv.Require(t, testenv.Feature("systemd in a namespace", err))
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -97,7 +112,6 @@ func bootMachineWithOptions(t *testing.T, config string, o lab.SystemdOptions) *
 			t.Logf("the journal:\n%s", out)
 		}
 	})
-	return m
 }
 
 // run runs a command on the machine, and returns its trimmed output. It ends the test if the command fails.

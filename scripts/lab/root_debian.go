@@ -7,6 +7,7 @@ import (
 	_ "embed"
 	"os"
 	"path/filepath"
+	"slices"
 )
 
 // These kinds of root file system are complete Debian installations, for which the maintainer scripts are run. They
@@ -14,13 +15,19 @@ import (
 const (
 	KindDebian12 Kind = "debian12"
 	KindDebian13 Kind = "debian13"
+
+	// These also have rsyslog, with Debian's default settings.
+	KindDebian12Rsyslog Kind = "debian12+rsyslog"
+	KindDebian13Rsyslog Kind = "debian13+rsyslog"
 )
 
 // debianPackages lists the packages of a complete Debian installation. apt expands the pattern ?essential. rpm is
 // needed to test the installation of mxshield's RPM package.
 var debianPackages = []string{"postfix", "?essential", "apt", "passwd", "iproute2", "systemd", "rpm"}
 
-func (k Kind) isFullInstall() bool { return k == KindDebian12 || k == KindDebian13 }
+var debianRsyslogPackages = []string{"postfix", "?essential", "passwd", "iproute2", "systemd", "rsyslog"}
+
+func (k Kind) isFullInstall() bool { return slices.Contains(rootPackages[k], "?essential") }
 
 //go:embed root_debian.sh
 var debianScript string

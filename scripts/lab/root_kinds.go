@@ -65,6 +65,9 @@ var suiteByKind = map[Kind]string{
 	KindQEMU:       "trixie",
 	KindSieve24:    "trixie",
 
+	KindDebian12Rsyslog: "bookworm",
+	KindDebian13Rsyslog: "trixie",
+
 	KindLinux510:      "bullseye",
 	KindLinux61:       "bookworm",
 	KindLinux612:      "trixie",
@@ -110,6 +113,9 @@ var rootPackages = map[Kind][]string{
 	KindLinux7:    linuxPackages,
 	KindDebian12:  debianPackages,
 	KindDebian13:  debianPackages,
+
+	KindDebian12Rsyslog: debianRsyslogPackages,
+	KindDebian13Rsyslog: debianRsyslogPackages,
 
 	KindLinux612ARM64: {linuxMetapackagePrefix + "arm64", "busybox-static"},
 }

@@ -21,8 +21,7 @@ const systemdPath = "/lib/systemd/systemd"
 
 // SystemdOptions configures StartSystemd. All paths are absolute.
 type SystemdOptions struct {
-	// Root is the root file system to boot, of kind KindDebian12 or KindDebian13. If it is empty, the machine's own is
-	// used.
+	// Root is the root file system to boot, of a kind such as KindDebian12. If it is empty, the machine's own is used.
 	Root  string
 	Units map[string]string // unit contents by name; they replace the machine's /etc/systemd/system
 	Wants []string          // units to start in addition to systemd-journald
