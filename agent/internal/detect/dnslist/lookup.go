@@ -90,7 +90,8 @@ func (e *Engine) addListings(f *Finding, zones []*zone, results []queryResult) {
 }
 
 // Recheck queries the DNSBLs for a blocked source. It returns their penalties by dnsbl.ListNumber, and the numbers of
-// the lists that gave no answer. A list is not queried once half of its daily budget is used. A nil Engine has no lists.
+// the lists that gave no answer. A list is not queried once half of its daily budget is used. A nil Engine has no
+// lists.
 func (e *Engine) Recheck(ctx context.Context, a netip.Addr) (points map[uint16]float64, failed []uint16) {
 	if e == nil {
 		return nil, nil

@@ -3,8 +3,8 @@ package mtareject
 import "net/netip"
 
 // A source that the MTA accepts between two rejections is exempt. It is also an exception from the list, which the site
-// may apply only to some recipients. Blocks would delay the mail for the others, so a list with enough exceptions causes
-// none.
+// may apply only to some recipients. Blocks would delay the mail for the others, so a list with enough exceptions
+// causes none.
 
 // An exception has one of these weights. It usually comes from a stale cache, a DNS timeout or mail to postmaster. It
 // says more if the mail was for a domain without any DNSBL rejection.

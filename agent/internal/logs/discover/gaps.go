@@ -24,14 +24,16 @@ import (
 const comparedLines = 2000
 
 // FindGap returns a warning if the inputs have missed lines since a time, or "". It can take maxSyslogDelay.
-func FindGap(ctx context.Context, opts Options, inputs []stream.Input, parsing maillog.Options, since time.Time) string {
+func FindGap(
+	ctx context.Context, opts Options, inputs []stream.Input, parsing maillog.Options, since time.Time,
+) string {
 	opts.setDefaults()
 	c := comparison{opts: &opts, parsing: parsing, since: since}
 
 	var files []string
 	for _, in := range inputs {
 		if copied, ok := in.(*copiedJournal); ok {
-			return c.findGapInJournal(ctx, copied)
+			return c.findGapInJournal(ctx, copied, inputs)
 		}
 
 		statuses := []stream.Status{in.Status()}
@@ -59,7 +61,7 @@ type comparison struct {
 }
 
 // findGapInJournal looks for lines that only the files of a journal have.
-func (c *comparison) findGapInJournal(ctx context.Context, j *copiedJournal) string {
+func (c *comparison) findGapInJournal(ctx context.Context, j *copiedJournal, inputs []stream.Input) string {
 	for _, path := range j.files {
 		if info, err := os.Stat(path); err != nil || info.ModTime().Before(c.since) {
 			continue
@@ -72,7 +74,14 @@ func (c *comparison) findGapInJournal(ctx context.Context, j *copiedJournal) str
 		if len(lines) == 0 || !task.Sleep(ctx, time.Second) {
 			continue
 		}
-		read, isComplete := journalLines(ctx, j.Input, lines[0].time.Add(-maxSyslogDelay), maxSearchedRecords)
+		start := lines[0].time.Add(-maxSyslogDelay)
+		read, isComplete := journalLines(ctx, j.Input, start, maxSearchedRecords)
+		for _, in := range inputs {
+			if other, ok := in.(*journal.Input); ok { // a log format's program, which has its own user
+				more, _ := journalLines(ctx, other, start, maxSearchedRecords)
+				read = append(read, more...)
+			}
+		}
 		if missing, _ := c.countMissing(lines, read); !isComplete || missing == 0 {
 			continue
 		}
@@ -137,7 +146,8 @@ func (c *comparison) findGapInFiles(ctx context.Context, files []string) string 
 	if remedy == "" {
 		return ""
 	}
-	return strings.Join(files, ", ") + ": lines were dropped before they were written, so attacks may be missed; " + remedy
+	return strings.Join(files, ", ") +
+		": lines were dropped before they were written, so attacks may be missed; " + remedy
 }
 
 // findRemedy returns the setting that ends the loss of lines on their way to a file. It returns "" if there is neither

@@ -38,7 +38,8 @@ func newLine(text []byte, at time.Time) line {
 	const maxLength = 400
 	message = bytes.TrimSpace(message)
 	message = message[:min(len(message), maxLength)]
-	if i := slices.IndexFunc(message, func(b byte) bool { return b < ' ' || b > '~' || b == '#' || b == '\\' }); i >= 0 {
+	mayBeEscaped := func(b byte) bool { return b < ' ' || b > '~' || b == '#' || b == '\\' }
+	if i := slices.IndexFunc(message, mayBeEscaped); i >= 0 {
 		message = message[:i]
 	}
 	return line{text: text, message: string(bytes.TrimRight(message, " ]")), time: at}

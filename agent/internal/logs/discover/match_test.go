@@ -42,7 +42,8 @@ func TestFindEndAmongRepeatedMessages(t *testing.T) {
 		afterFile, _ := findEnd(append(inFile[:want+1:want+1], forged), inJournal)
 		afterJournal, _ := findEnd(inJournal[:want+1], inFile)
 		if afterFile.bytesAfter != want || afterJournal.bytesAfter != want {
-			t.Errorf("seed %d: found lines %d and %d, want %d", seed, afterFile.bytesAfter, afterJournal.bytesAfter, want)
+			t.Errorf("seed %d: found lines %d and %d, want %d",
+				seed, afterFile.bytesAfter, afterJournal.bytesAfter, want)
 		}
 	}
 }

@@ -44,9 +44,10 @@ var (
 	include = regexp.MustCompile(`(?i)(?:\$IncludeConfig\s+|\binclude\s*\([^)]*?file\s*=\s*")([^\s"]+)`)
 
 	imjournalModule = regexp.MustCompile(`(?i)(load\s*=\s*"|\$ModLoad\s+)imjournal`)
-	rsyslogInput    = regexp.MustCompile(`\binput\s*\([^)]*\)|\$(\w+serverrun|addunixlistensocket|inputfilefacility)\s+\S+`)
-	boundRuleset    = regexp.MustCompile(`ruleset\s*=\s*"([^"]+)"`)
-	mailFacility    = regexp.MustCompile(`facility[\s="]+(mail|2)\b`)
+	rsyslogInput    = regexp.MustCompile(
+		`\binput\s*\([^)]*\)|\$(\w+serverrun|addunixlistensocket|inputfilefacility)\s+\S+`)
+	boundRuleset = regexp.MustCompile(`ruleset\s*=\s*"([^"]+)"`)
+	mailFacility = regexp.MustCompile(`facility[\s="]+(mail|2)\b`)
 	// The packages of Postfix and HAProxy add these sockets. Postfix connects to journald before it enters its chroot.
 	stockSocket = regexp.MustCompile(`/var/(spool/postfix[^/]*|lib/haproxy)/dev/log`)
 

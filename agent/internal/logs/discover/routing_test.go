@@ -38,7 +38,7 @@ func TestJournalReplacesSyslogFileUnlessItLacksLines(t *testing.T) {
 		h.fakeJournal(time.Now(), "postfix.service")
 
 		// Any user can write the line of a server that the journal lacks.
-		h.writeFile("/var/log/mail.log", justNow, "Jan 31 12:00:00 mx1 postfix/smtpd[7]: a", "Jan 31 12:00:00 mx2 dovecot: b")
+		h.writeFile("/var/log/mail.log", justNow, postfixLine, dovecotSyslogLine)
 
 		found, err := Logs(t.Context(), h.opts)
 		must(t, err)
