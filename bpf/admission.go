@@ -48,7 +48,8 @@ type HeldSYN struct {
 // pinned, so that no client is delayed again after the agent restarts.
 type admission struct {
 	jiffies     *jiffyClock
-	holdEnabled bool // Options.Hold
+	holdEnabled bool       // Options.Hold
+	marks       trialMarks // guarded by the lock of the block tables
 
 	mu      sync.Mutex // guards the fields below
 	closed  bool
@@ -82,6 +83,7 @@ func newAdmission(o Options, jiffies *jiffyClock, maps map[string]*ebpf.Map) (*a
 		allowedPrefixes: map[netip.Prefix]bool{},
 		listed:          listedSources{mmapped: listed, kernel: (*sourceBitmap)(unsafe.Pointer(&listed[0]))},
 	}
+	a.marks = trialMarks{kernel: &a.kernelState.TrialMarks, hz: jiffies.hz, until: map[shieldConnection]uint64{}}
 	a.storeHoldBudget(o.HoldBudget)
 	return a, nil
 }

@@ -58,14 +58,14 @@ static __always_inline __u64 responder_until(void)
 
 /*
  * needs_redirect_check reports whether a packet that is dropped for this reason may belong to a responder, probe or
- * trial connection.
+ * trial connection. mark is the result of read_mark.
  */
-static __always_inline int needs_redirect_check(enum reason reason)
+static __always_inline int needs_redirect_check(enum reason reason, __u64 mark)
 {
 	if (!answers || (reason != DROP_EXACT && reason != DROP_CIDR))
 		return 0;
-	/* Both are 0 unless their feature is enabled. In a flood, trials and the responder are inactive. */
-	return (trial_flags() | responder_until()) != 0;
+	/* In a flood, the responder is inactive. */
+	return needs_trial_check(mark) || responder_until();
 }
 
 /* report_blocked_syn reports a SYN of a blocked source to the agent, unless the rate limit is exceeded. */
@@ -97,12 +97,12 @@ static __always_inline enum reason check_redirect_parsed(const struct packet *p,
 	int is_syn = (p->flags & (TCP_SYN | TCP_ACK)) == TCP_SYN;
 	struct visit *v;
 
-	/* Source port 0 is dropped, because it means "unset" in the map. No legitimate server uses it. */
-	if (!p->src_port)
-		return reason;
 	/* Pass: the agent has admitted this trial connection, or is closing it. */
 	if ((answers & TRIALS_ENABLED) && check_trial(p, is_syn, now))
 		return PASS_HOLE;
+	/* Source port 0 is dropped, because it means "unset" in the map. No legitimate server uses it. */
+	if (!p->src_port)
+		return reason;
 	/* Drop: the agent's heartbeat has expired, or the port is no MX port. */
 	if (now >= responder_until() || port_scope(p->dst_port) != SCOPE_MX)
 		return reason;

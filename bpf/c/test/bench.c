@@ -33,6 +33,7 @@ int mxshield_listed(struct xdp_md *ctx)
 	struct ipv4hdr *ip = data + sizeof(struct ethhdr);
 	struct ipv6hdr *ip6 = (void *)ip;
 	__u64 src = next_listed_source();
+	__u64 mark;
 
 	if ((void *)(ip6 + 1) > end)
 		return XDP_PASS;
@@ -42,5 +43,5 @@ int mxshield_listed(struct xdp_md *ctx)
 	} else {
 		ip->src = src;
 	}
-	return finish_packet(ctx, parse_and_evaluate(data, end));
+	return finish_packet(ctx, parse_and_evaluate(data, end, &mark));
 }

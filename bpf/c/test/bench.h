@@ -19,6 +19,7 @@ int mxshield_bench(struct xdp_md *ctx)
 	void *end = (void *)(long)ctx->data_end;
 	struct ipv4hdr *ip = data + sizeof(struct ethhdr);
 	__u32 run = bench_run;
+	__u64 mark;
 	int dropped;
 
 	if ((void *)(ip + 1) > end)
@@ -28,7 +29,7 @@ int mxshield_bench(struct xdp_md *ctx)
 	else
 		ip->src = permute_source(bench_innocent + random_below((1ULL << 32) - bench_innocent));
 
-	dropped = count_packet(parse_and_evaluate(data, end));
+	dropped = count_packet(parse_and_evaluate(data, end, &mark));
 	if (run & 1 && !dropped)
 		bench_missed++;
 	if (!(run & 1) && dropped)

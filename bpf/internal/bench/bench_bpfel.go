@@ -72,6 +72,7 @@ const (
 	BenchVarPorts             = "ports"
 	BenchVarRetryReportBudget = "retry_report_budget"
 	BenchVarTrialBudget       = "trial_budget"
+	BenchVarTrialCheckBudget  = "trial_check_budget"
 	BenchVarTrialLease        = "trial_lease"
 )
 
@@ -185,6 +186,7 @@ type BenchVariableSpecs struct {
 	Ports             *ebpf.VariableSpec `ebpf:"ports"`
 	RetryReportBudget *ebpf.VariableSpec `ebpf:"retry_report_budget"`
 	TrialBudget       *ebpf.VariableSpec `ebpf:"trial_budget"`
+	TrialCheckBudget  *ebpf.VariableSpec `ebpf:"trial_check_budget"`
 	TrialLease        *ebpf.VariableSpec `ebpf:"trial_lease"`
 }
 
@@ -294,6 +296,7 @@ type BenchVariables struct {
 	Ports             *ebpf.Variable `ebpf:"ports"`
 	RetryReportBudget *ebpf.Variable `ebpf:"retry_report_budget"`
 	TrialBudget       *ebpf.Variable `ebpf:"trial_budget"`
+	TrialCheckBudget  *ebpf.Variable `ebpf:"trial_check_budget"`
 	TrialLease        *ebpf.Variable `ebpf:"trial_lease"`
 }
 

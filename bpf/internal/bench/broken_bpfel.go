@@ -69,6 +69,7 @@ const (
 	BrokenVarPorts             = "ports"
 	BrokenVarRetryReportBudget = "retry_report_budget"
 	BrokenVarTrialBudget       = "trial_budget"
+	BrokenVarTrialCheckBudget  = "trial_check_budget"
 	BrokenVarTrialLease        = "trial_lease"
 )
 
@@ -179,6 +180,7 @@ type BrokenVariableSpecs struct {
 	Ports             *ebpf.VariableSpec `ebpf:"ports"`
 	RetryReportBudget *ebpf.VariableSpec `ebpf:"retry_report_budget"`
 	TrialBudget       *ebpf.VariableSpec `ebpf:"trial_budget"`
+	TrialCheckBudget  *ebpf.VariableSpec `ebpf:"trial_check_budget"`
 	TrialLease        *ebpf.VariableSpec `ebpf:"trial_lease"`
 }
 
@@ -285,6 +287,7 @@ type BrokenVariables struct {
 	Ports             *ebpf.Variable `ebpf:"ports"`
 	RetryReportBudget *ebpf.Variable `ebpf:"retry_report_budget"`
 	TrialBudget       *ebpf.Variable `ebpf:"trial_budget"`
+	TrialCheckBudget  *ebpf.Variable `ebpf:"trial_check_budget"`
 	TrialLease        *ebpf.Variable `ebpf:"trial_lease"`
 }
 
