@@ -20,10 +20,10 @@ import (
 // A fixture is the kernel, the flood control and the engine of a Listener.
 type fixture struct {
 	*Listener
-	Kernel
 
 	counters     bpf.Counters
-	kernelActive bool
+	kernelActive bool // whether new trial connections may begin
+	admittedPass bool // whether those that have begun pass
 	flooded      bool
 	running      bool // whether the trial connection is open
 	hasName      bool
@@ -32,8 +32,16 @@ type fixture struct {
 
 func (f *fixture) ActivateTrials(active bool) error {
 	f.kernelActive = active
+	f.admittedPass = active
 	return nil
 }
+
+func (f *fixture) SuspendTrials() error {
+	f.kernelActive = false
+	return nil
+}
+
+func (f *fixture) TrialSYNs(context.Context, func(netip.AddrPort, uint16, bool)) error { return nil }
 
 func (f *fixture) Counters() (bpf.Counters, error) { return f.counters, nil }
 func (f *fixture) AnyActive() bool                 { return f.flooded }
@@ -103,8 +111,30 @@ func TestFloodSuspendsTrials(t *testing.T) {
 		if f.kernelActive != tt.wantActive {
 			t.Errorf("%s: trials are active in the kernel = %t, want %t", tt.name, f.kernelActive, tt.wantActive)
 		}
+		if !f.admittedPass {
+			t.Errorf("%s: admitted connections are dropped, want them to pass", tt.name)
+		}
 		if got := len(f.attempts) == 1; got != tt.wantAttempt {
 			t.Errorf("%s: got %d attempts; want one: %t", tt.name, len(f.attempts), tt.wantAttempt)
+		}
+	}
+}
+
+// A connection in its handshake may have no socket yet.
+func TestStopLetsAdmittedConnectionsContinue(t *testing.T) {
+	for _, hasSocket := range []bool{false, true} {
+		f := newFixture()
+		f.running = hasSocket
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+
+		f.Run(ctx)
+
+		if !f.admittedPass {
+			t.Errorf("with a socket %t: admitted connections are dropped, want them to pass", hasSocket)
+		}
+		if f.kernelActive {
+			t.Errorf("with a socket %t: new connections may begin, want none without the agent", hasSocket)
 		}
 	}
 }
