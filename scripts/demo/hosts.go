@@ -93,13 +93,12 @@ func (h *mailHost) writeConfig(attach string, peers []string, key []byte) error 
 		return err
 	}
 
-	pins := filepath.Join(filepath.Dir(h.dir), "bpf", h.name)
 	config := h.config + fmt.Sprintf(`attach: %s
 state: %s
 socket: %s
 pins: %s
 cluster: {name: %s, bind: %q, peers: [%s], key_file: %s}
-`, attach, h.filePath("state.db"), h.filePath("control.sock"), pins,
+`, attach, h.filePath("state.db"), h.filePath("control.sock"), h.pinDir(),
 		h.name, h.clusterAddr, strings.Join(peers, ", "), keyFile)
 	return os.WriteFile(h.filePath("mxshield.yaml"), []byte(config), 0o600)
 }
@@ -183,6 +182,8 @@ func (h *mailHost) droppedPackets(ctx context.Context) (uint64, error) {
 	s, err := h.status(ctx)
 	return s.Packets[bpf.DropExact.String()], err
 }
+
+func (h *mailHost) pinDir() string { return filepath.Join(filepath.Dir(h.dir), "bpf", h.name) }
 
 // checkBlocked verifies that this host blocks all of the sources or, if shouldBlock is false, none of them.
 func (h *mailHost) checkBlocked(ctx context.Context, shouldBlock bool, sources []netip.Addr) error {
