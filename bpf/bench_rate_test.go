@@ -27,19 +27,15 @@ const lineRate = 14.88
 //	1-core-1-ip   like program, if all packets come from one blocked address or network
 //	2-cores-1-ip  the same on two cores, which then count the drops of one entry
 //	hot           like program, if all packets come from 1,000 entries of the blocklist
-//	veth          the whole receive path of a veth; see bench.Veth
+//
+// scripts/bench/packets measures the whole receive path.
 //
 // cores-10GbE is the number of cores that the program alone needs for lineRate. A metric with the suffix "-ratio" is
 // mxshield's rate divided by the filter's. The filters take turns, and each rate covers all rounds, so a change in the
 // speed of a shared machine affects them alike.
 //
 // To measure a change of the C code, set MXSHIELD_BENCH_BEFORE to a copy of the earlier shield_bpfel.o. It is
-// measured in the same rounds, as the filters "before" and "before_tc".
-//
-// In a large table, a drop costs little more than the cache miss for its line, and BPF arrays cannot use huge pages.
-// Prefetching the second line, a branchless search, and a non-atomic or sampled counter gain nothing. Without the Bloom
-// filter a drop costs 8% less, but an unblocked source 2.4 times as much. Half of the cost of a spoofed SYN is the cache
-// miss in the table of waiting times, and loading that line earlier gains nothing.
+// measured in the same rounds, as the filters "before" and "before_tc". ctl/manual/benchmarks.md lists what was tried.
 func BenchmarkPacketRate(b *testing.B) {
 	requireBPF(b)
 	for _, size := range benchSizes()[:3] { // up to 1M
@@ -81,7 +77,7 @@ var benchTraffics = []benchTraffic{
 func (t benchTraffic) isV6() bool      { return netip.MustParseAddr(t.packet.src).Is6() }
 func (t benchTraffic) isDropped() bool { return t.isBlocked || t.isFloodMode }
 
-// isMain reports whether the traffic is measured at all sizes, and on a veth.
+// isMain reports whether the traffic is measured at all sizes.
 func (t benchTraffic) isMain() bool { return t.isBlocked && !t.isV6() }
 
 // randomSource returns a function that picks the source of a packet.
@@ -166,9 +162,9 @@ func measurePacketRates(b *testing.B, traffic benchTraffic, blocked []netip.Pref
 	return samples
 }
 
-// prepareMeasurements installs each filter in a namespace of its own, and returns the measurements that apply to it.
+// prepareMeasurements loads each filter, and returns the measurements that apply to it.
 func prepareMeasurements(b *testing.B, traffic benchTraffic, blocked []netip.Prefix) (all []rateMeasurement) {
-	if _, err := bench.ToolsRoot(b); err != nil { // the namespaces of the filters have no network for the download
+	if _, err := bench.ToolsRoot(b); err != nil {
 		b.Skip("skipped:", err)
 	}
 
@@ -178,33 +174,9 @@ func prepareMeasurements(b *testing.B, traffic benchTraffic, blocked []netip.Pre
 	hotEntries := newSourceArray(b, randomAddrIn(blocked[:1000]))
 
 	for _, f := range benchFilters() {
-		pair := newVethPair(b)
-		veth := &bench.Veth{
-			Dev:        hostDev,
-			PeerDev:    peerDev,
-			Host:       pair.host,
-			Peer:       pair.attacker,
-			Socket:     pair.tx,
-			Packet:     synPacket("0.0.0.0"),
-			NextSource: randomAddrIn(blocked),
-		}
-		if err := veth.Prepare(b); err != nil {
-			b.Skip("skipped:", err)
-		}
-
 		installed, err := f.install(b, traffic, blocked)
 		if err != nil {
 			b.Logf("%s: %v", f.name, err)
-			continue
-		}
-
-		if traffic.isMain() {
-			if !installed.dropsAll {
-				pair.checkFilter(b, blocked)
-			}
-			all = append(all, rateMeasurement{f.name, "veth", func() float64 { return veth.Rate(b) }})
-		}
-		if installed.prog == nil {
 			continue
 		}
 

@@ -38,7 +38,7 @@ func sumXDPDrops(stats map[string]uint64) uint64 {
 // readDriverStats returns the counters of `ethtool -S` by name.
 func readDriverStats(name string) (map[string]uint64, error) {
 	info := unix.EthtoolDrvinfo{Cmd: unix.ETHTOOL_GDRVINFO}
-	if err := Ethtool(name, unsafe.Pointer(&info)); err != nil || info.N_stats == 0 {
+	if err := ethtool(name, unsafe.Pointer(&info)); err != nil || info.N_stats == 0 {
 		return nil, err
 	}
 
@@ -60,7 +60,7 @@ func readDriverStats(name string) (map[string]uint64, error) {
 	order.PutUint32(names[4:], statsSet)
 	order.PutUint32(values, unix.ETHTOOL_GSTATS)
 	for _, request := range [][]byte{names, values} {
-		if err := Ethtool(name, unsafe.Pointer(&request[0])); err != nil {
+		if err := ethtool(name, unsafe.Pointer(&request[0])); err != nil {
 			return nil, err
 		}
 	}

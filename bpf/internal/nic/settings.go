@@ -39,7 +39,7 @@ func Read(dev netlink.Link) Settings {
 
 	// The driver is read with ethtool, because /sys shows the devices of the network namespace in which it was mounted.
 	info := unix.EthtoolDrvinfo{Cmd: unix.ETHTOOL_GDRVINFO}
-	if Ethtool(s.name, unsafe.Pointer(&info)) == nil {
+	if ethtool(s.name, unsafe.Pointer(&info)) == nil {
 		s.Driver = unix.ByteSliceToString(info.Driver[:])
 		s.version = unix.ByteSliceToString(info.Version[:])
 	}
@@ -49,7 +49,7 @@ func Read(dev netlink.Link) Settings {
 	channels := struct {
 		cmd, maxRX, maxTX, maxOther, maxCombined, rx, tx, other, combined uint32
 	}{cmd: unix.ETHTOOL_GCHANNELS}
-	if Ethtool(s.name, unsafe.Pointer(&channels)) == nil {
+	if ethtool(s.name, unsafe.Pointer(&channels)) == nil {
 		s.channels = int(channels.combined)
 		s.maxChannels = int(channels.maxCombined)
 		s.rxQueues = int(channels.rx)
@@ -59,15 +59,15 @@ func Read(dev netlink.Link) Settings {
 
 	const flagLRO = 1 << 15 // ETH_FLAG_LRO in <linux/ethtool.h>
 	flags := struct{ cmd, data uint32 }{cmd: unix.ETHTOOL_GFLAGS}
-	if Ethtool(s.name, unsafe.Pointer(&flags)) == nil {
+	if ethtool(s.name, unsafe.Pointer(&flags)) == nil {
 		s.lro = flags.data&flagLRO != 0
 	}
 	return s
 }
 
-// Ethtool issues a SIOCETHTOOL ioctl. cmd points to a struct that starts with the command number and receives the
+// ethtool issues a SIOCETHTOOL ioctl. cmd points to a struct that starts with the command number and receives the
 // result.
-func Ethtool(name string, cmd unsafe.Pointer) error {
+func ethtool(name string, cmd unsafe.Pointer) error {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err

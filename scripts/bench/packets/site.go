@@ -1,0 +1,151 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/mxshield/mxshield/scripts/internal/harness"
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+var smtpAddr = netip.AddrPortFrom(lab.MX4, 25)
+
+// A site is a mail host with Postfix and one filter, and the router in front of it.
+type site struct {
+	sources int // number of blocked addresses
+
+	dir        string
+	mx, router *lab.Host
+	nic        *net.Interface // the mail host's end of the veth
+	postfix    *lab.Postfix
+	tap        int // file descriptor
+	receiver   int // PID of the kernel thread that receives on nic
+
+	dropsAll    bool
+	stateChecks []func() error
+	cleanups    []func() error
+}
+
+// start sets up the site. The caller must call close, also after an error.
+func (s *site) start(ctx context.Context, f filter) error {
+	l, err := lab.New()
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	s.cleanups = append(s.cleanups, func() error {
+		cancel()
+		return l.Close()
+	})
+
+	topology, err := l.StandardTopology()
+	if err != nil {
+		return err
+	}
+	s.dir = l.Dir()
+	s.mx = topology.MX[0]
+	s.router = topology.Net
+
+	if err := s.mx.Do(s.prepareNIC); err != nil {
+		return fmt.Errorf("prepare the veth: %w", err)
+	}
+	if err := s.router.Do(s.openTap); err != nil {
+		return fmt.Errorf("create the tap device: %w", err)
+	}
+	if err := s.startPostfix(ctx); err != nil {
+		return err
+	}
+	if err := f.install(s, ctx); err != nil {
+		return err
+	}
+	return s.startReceiver()
+}
+
+func (s *site) close() (err error) {
+	for _, cleanup := range slices.Backward(s.cleanups) {
+		err = errors.Join(err, cleanup())
+	}
+	return err
+}
+
+// resolverAddr is on the mail host itself, so that the flood does not affect DNS.
+const resolverAddr = "127.0.0.1"
+
+func (s *site) startPostfix(ctx context.Context) error {
+	root, err := lab.PostfixRoot(ctx, lab.CacheDir(), nil)
+	if err != nil {
+		return err
+	}
+	if err := s.mx.StartNXDomainResolver(ctx, netip.MustParseAddr(resolverAddr)); err != nil {
+		return err
+	}
+
+	opts := lab.Options{Resolver: resolverAddr, Main: harness.StockPostfixSettings}
+	s.postfix, err = lab.StartPostfix(ctx, s.mx, root, filepath.Join(s.dir, "postfix"), opts)
+	return err
+}
+
+// measure returns the rate of one round, in million packets per CPU second. It repeats the round unless the filter was
+// in the right state before and after it, and has dropped or passed the packets as it should.
+func (s *site) measure(ctx context.Context, t traffic) (rate float64, err error) {
+	err = harness.Await(ctx, "a round is valid", func() error {
+		before, err := s.tcpSegments()
+		if err := errors.Join(err, s.verifyState()); err != nil {
+			return err
+		}
+		rates, err := s.timeBatches(ctx, t)
+		if err != nil {
+			return err
+		}
+		after, err := s.tcpSegments()
+		if err := errors.Join(err, s.verifyState()); err != nil {
+			return err
+		}
+
+		// The SMTP clients add a few segments of their own.
+		sent := len(rates) * batchSize
+		passed := after - before
+		shouldPass := t.isUnblocked && !s.dropsAll
+		if (shouldPass && passed < sent*9/10) || (!shouldPass && passed > batchSize) {
+			return fmt.Errorf("%d of %d packets reached TCP; want them to pass: %t", passed, sent, shouldPass)
+		}
+		rate = median(rates[len(rates)/2:]) // the first half warms the caches
+		return nil
+	})
+	return rate, err
+}
+
+// verifyState returns an error unless the filter is in the state that its row describes.
+func (s *site) verifyState() (err error) {
+	for _, check := range s.stateChecks {
+		err = errors.Join(err, check())
+	}
+	return err
+}
+
+// tcpSegments returns the number of segments that the mail host's TCP has received.
+func (s *site) tcpSegments() (n int, err error) {
+	err = s.mx.Do(func() error {
+		text, err := os.ReadFile("/proc/thread-self/net/snmp")
+		if err != nil {
+			return err
+		}
+
+		// A line of names is followed by a line of values.
+		_, rest, _ := strings.Cut(string(text), "Tcp:")
+		names, values, _ := strings.Cut(rest, "Tcp:")
+		n, err = strconv.Atoi(strings.Fields(values)[slices.Index(strings.Fields(names), "InSegs")])
+		return err
+	})
+	return n, err
+}

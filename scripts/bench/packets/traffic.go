@@ -1,0 +1,94 @@
+//go:build linux
+
+package main
+
+import (
+	"encoding/binary"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// The blocked sources count down from the end of 198.18.0.0/15, which is reserved for benchmarks. They end above
+// botNetwork.
+const maxSources = 110_000
+
+var botNetwork = netip.MustParsePrefix("198.18.0.0/18")
+
+func blockedSource(i int) netip.Addr {
+	return netip.AddrFrom4([4]byte{198, 19 - byte(i>>16), ^byte(i >> 8), ^byte(i)})
+}
+
+// A traffic is one kind of TCP segments to port 25, from random source ports.
+type traffic struct {
+	name        string
+	flags       byte
+	data        string
+	isOneSource bool
+	isUnblocked bool
+}
+
+const (
+	flagSYN = 0x02
+	flagACK = 0x10
+
+	synColumn = 0 // index in traffics
+)
+
+var traffics = [...]traffic{
+	{name: "SYNs", flags: flagSYN},
+	{name: "Data", flags: flagACK, data: "NOOP\r\n"},
+	{name: "Bare ACKs", flags: flagACK},
+	{name: "SYNs, one source", flags: flagSYN, isOneSource: true},
+	{name: "Data, unblocked", flags: flagACK, data: "NOOP\r\n", isUnblocked: true},
+}
+
+// randomSource picks the source of a packet, given the number of blocked addresses.
+func (t traffic) randomSource(sources int) netip.Addr {
+	switch {
+	case t.isUnblocked:
+		return netip.AddrFrom4([4]byte{198, 51, 100, byte(rand.N(256))})
+	case t.isOneSource:
+		return blockedSource(0)
+	}
+	return blockedSource(rand.N(sources))
+}
+
+// frame returns an Ethernet frame of the minimum size for the mail host, whose interface has the address mac.
+func (t traffic) frame(mac net.HardwareAddr, source netip.Addr) (frame [60]byte) {
+	order := binary.BigEndian
+	copy(frame[:], mac)
+	frame[6] = 2 // a locally administered source address
+	order.PutUint16(frame[12:], unix.ETH_P_IP)
+
+	ip := frame[14:34]
+	tcp := frame[34 : 54+len(t.data)]
+	ip[0] = 0x45 // version and header length
+	order.PutUint16(ip[2:], uint16(len(ip)+len(tcp)))
+	ip[8] = 64 // TTL
+	ip[9] = unix.IPPROTO_TCP
+	copy(ip[12:], source.AsSlice())
+	copy(ip[16:], lab.MX4.AsSlice())
+	order.PutUint16(ip[10:], checksum(0, ip))
+
+	order.PutUint16(tcp, uint16(1024+rand.N(64512)))
+	order.PutUint16(tcp[2:], smtpAddr.Port())
+	tcp[12] = 5 << 4 // header length
+	tcp[13] = t.flags
+	copy(tcp[20:], t.data)
+	order.PutUint16(tcp[16:], checksum(unix.IPPROTO_TCP+len(tcp), frame[26:])) // the addresses precede the segment
+	return frame
+}
+
+// checksum returns the Internet checksum of an even number of bytes, given the sum of any further words.
+func checksum(sum int, data []byte) uint16 {
+	for i := 0; i < len(data); i += 2 {
+		sum += int(binary.BigEndian.Uint16(data[i:]))
+	}
+	sum = sum>>16 + sum&0xffff
+	return ^uint16(sum + sum>>16)
+}
