@@ -19,10 +19,7 @@ import (
 // isForgiven reports whether an event is an offence from before an unblock of its client.
 func (e *Engine) isForgiven(event *maillog.Event) bool {
 	isLate := event.Time.Unix() < e.at.Trusted().Unix()
-	if !isLate || e.at.Backfill {
-		return false
-	}
-	if isOffence := e.opts.Scoring.Weights[event.Kind] > 0; !isOffence {
+	if !isLate || e.at.Backfill || !e.offences[event.Kind] {
 		return false
 	}
 

@@ -6,7 +6,6 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config"
-	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -39,7 +38,7 @@ type Config struct {
 
 // DefaultConfig returns the default scoring configuration.
 func DefaultConfig() Config {
-	return NewConfig(config.Scoring{Block: config.DefaultBlock(), Weights: rules.DefaultWeights()}, 0)
+	return NewConfig(config.Default().Scoring, 0)
 }
 
 // NewConfig returns the configuration for the given settings and hash seed.

@@ -62,6 +62,13 @@ func newServer() *server {
 	return srv
 }
 
+// scoreRateLimits resets the server with a config that gives points for rate limit hits, which have none by default.
+func (srv *server) scoreRateLimits() {
+	cfg := DefaultConfig()
+	cfg.Weights[maillog.RateLimit] = maillog.RateLimit.Info().Weight
+	srv.configure(cfg)
+}
+
 // newServerWithOtherSenders returns a server that has so much mail from other sources that src is not exempt from
 // blocks as a major sender.
 func newServerWithOtherSenders() *server {

@@ -17,7 +17,7 @@ import (
 // kindsWithRule returns the kinds of event for which a scoring rule adds points.
 func kindsWithRule() (list []maillog.Kind) {
 	for k := range maillog.NumKinds {
-		if k.Info().Rule != "" {
+		if k.Info().Rule != "" && k != maillog.RateLimit { // that has no points by default
 			list = append(list, k)
 		}
 	}

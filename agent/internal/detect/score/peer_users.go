@@ -24,14 +24,11 @@ func (p *peerUsers) count() int { return int(max(p.counts[currentPeriod], p.coun
 // mayBeUserOfPeer reports whether the name that has just failed may be that of a user who logs in to a peer. On one
 // host, a user's name does not count as new. Peers report no names, so each of their users stands for any one name.
 func (site *siteProfile) mayBeUserOfPeer(src offenderState) bool {
-	shared := site.currentSharedAddr(src.key, src.updatedAt)
-	if shared == nil {
-		return false
-	}
+	users := site.sharedAddrAt(src.key, src.updatedAt).peerUsers.count()
 
 	// The count includes the name that has just failed, because that has no penalty yet.
 	excused := src.history.names.countIf(loginName, src.updatedAt, func(n triedName) bool { return !n.penalized })
-	return excused <= shared.peerUsers.count()
+	return users > 0 && excused <= users
 }
 
 // LocalUsers returns the number of users who have logged in to this node from the source of a in the last few days.
@@ -40,10 +37,7 @@ func (s *Scorer) LocalUsers(a netip.Addr, now time.Time) int {
 }
 
 func (s *Scorer) localUsers(k sourceKey, at uint32) int {
-	if shared := s.site.currentSharedAddr(k, at); shared != nil {
-		return shared.countDistinct(distinctUsers)
-	}
-	return 0
+	return s.site.sharedAddrAt(k, at).countDistinct(distinctUsers)
 }
 
 // SourcesWithLogins returns the sources that have had a login in the last few days, on this node or on a peer.

@@ -291,7 +291,7 @@ func TestMailThatRelease5SawProtectsNetworkUntilItExpires(t *testing.T) {
 
 func TestLoginsThatRelease5SawExemptOfficeUntilTheyExpire(t *testing.T) {
 	office := netip.MustParseAddr("198.18.1.1")
-	for age, want := range map[time.Duration]bool{recentAge: true, expiredAge: false} {
+	for age, want := range map[time.Duration]bool{2 * day: true, expiredAge: false} {
 		srv := upgradeFromRelease5(t, age)
 		if got := srv.isExemptFromAllPorts(office); got != want {
 			t.Errorf("after %v, the office is exempt: %t, want %t", age, got, want)

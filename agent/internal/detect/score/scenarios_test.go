@@ -111,7 +111,8 @@ func TestAttackScenariosAreBlocked(t *testing.T) {
 		{"spam and nothing else", block.ProtocolAbuse, func(srv *server) {
 			srv.emit(maillog.SpamReject, 20, time.Minute)
 		}},
-		{"over the limit for minutes", block.Flood, func(srv *server) {
+		{"over the limit for minutes, if that has points", block.Flood, func(srv *server) {
+			srv.scoreRateLimits()
 			srv.emit(maillog.RateLimit, 500, time.Second)
 		}},
 		{"senders whose domains do not exist", block.ProtocolAbuse, func(srv *server) {

@@ -82,7 +82,7 @@ func (r *replay) countUsage(e *maillog.Event, preventedBy *simulatedBlock, at ti
 		preventedBy.LoginsWhileBlocked += int(usage.Logins)
 		// A DNSBL rejection is an offence only if the list confirms it, which --trust-lists assumes.
 		isUnconfirmed := e.Kind == maillog.DNSBLReject && !r.opts.trustDNSBLs
-		if r.cfg.Weights[e.Kind] > 0 && !isUnconfirmed {
+		if r.engine.IsOffence(e.Kind) && !isUnconfirmed {
 			preventedBy.LaterOffences += e.Count
 		}
 	}

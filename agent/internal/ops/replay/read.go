@@ -94,7 +94,7 @@ func (r *replay) handleLine(line *oldlogs.Line) bool {
 	r.unclear.observe(r.parser, e)
 
 	// Score every offence, and remember the client's network.
-	isOffence := e.IsRejection() || r.cfg.Weights[e.Kind] > 0
+	isOffence := e.IsRejection() || r.engine.IsOffence(e.Kind)
 	if isOffence || e.IsFruitlessSession() {
 		r.offenders.add(e.Source)
 		return true
