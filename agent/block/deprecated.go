@@ -45,10 +45,10 @@ const (
 // Deprecated: Use Entry.Cursor.
 func (e *Entry) Place() Cursor { return e.Cursor() }
 
-// OwnWish is the former name of [Entry.IsDelisting].
+// OwnWish is the former name of [Entry.IsLift].
 //
-// Deprecated: Use Entry.IsDelisting.
-func (e *Entry) OwnWish() bool { return e.IsDelisting() }
+// Deprecated: Use Entry.IsLift.
+func (e *Entry) OwnWish() bool { return e.IsLift() }
 
 // Opens is the former name of [Entry.CanUnblock].
 //

@@ -64,20 +64,8 @@ const (
 	noSeq   = 0
 )
 
-// Automatic reports whether e is a block that was created from evidence rather than by an operator.
-func (e *Entry) Automatic() bool { return e.Kind == Block && e.Cause != Manual }
-
-// isDNSBLOnly reports whether e is a block whose only reason is a DNSBL listing.
-func (e *Entry) isDNSBLOnly() bool { return e.List != noDNSBL }
-
 // CanUnblock reports whether e is of a kind that can cancel or override blocks.
 func (e *Entry) CanUnblock() bool { return e.Kind == Clear || e.Kind == Allow || e.Kind == OriginClear }
-
-// IsDelisting reports whether e is a lift, an unblock triggered by the blocked sender itself. A lift has no grace
-// period. It carries the cause of the block that it is for, and a scope if that block comes from scoring. It cancels
-// the older blocks of the same class, from all nodes. The classes are blocks for brute force, other blocks from
-// scoring, and blocks for a DNSBL listing. A lift never cancels a manual block or a feed's entry.
-func (e *Entry) IsDelisting() bool { return isLift(e.Kind, e.Cause) }
 
 // Cancels reports whether e cancels the other entry for the addresses that both cover.
 func (e *Entry) Cancels(other *Entry) bool {
@@ -85,10 +73,6 @@ func (e *Entry) Cancels(other *Entry) bool {
 	otherRec := newRecord(other)
 	return rec.cancels(&otherRec)
 }
-
-// SelfService reports whether e is an unblock that the blocked sender requested without any supporting evidence. If an
-// accepted message or a DNSBL response supports an unblock, its Hits field is nonzero.
-func (e *Entry) SelfService() bool { return e.IsDelisting() && e.Hits == 0 }
 
 // MaxAutomatic is the maximum duration of an automatic block, measured from its timestamp. Every node enforces it.
 const MaxAutomatic = 7 * 24 * time.Hour
@@ -130,7 +114,7 @@ func (e *Entry) validate() error {
 	isCompleteBlock := e.Cause != NoCause && (e.Scope == ScopeMX || e.Scope == ScopeAll)
 	mayBeLocal := e.Automatic() && e.Seq == noSeq
 	mayHaveList := e.Automatic() && !e.Local
-	mayHaveGrounds := e.Automatic() && !e.isDNSBLOnly() && e.Reason == ""
+	mayHaveGrounds := e.Automatic() && !e.IsForListing() && e.Reason == ""
 
 	switch {
 	case e.Kind < Block || e.Kind > OriginClear:
@@ -148,9 +132,9 @@ func (e *Entry) validate() error {
 		return malformedf("an unblock must have a grace period")
 	case e.Local && !mayBeLocal:
 		return malformedf("only an automatic block without a sequence number can be local")
-	case e.isDNSBLOnly() && !mayHaveList:
+	case e.IsForListing() && !mayHaveList:
 		return malformedf("only a replicated automatic block can be based on a DNSBL alone")
-	case e.isDNSBLOnly() != isListEpoch(e.Epoch):
+	case e.IsForListing() != isListEpoch(e.Epoch):
 		return malformedf("DNSBL-only blocks, and no other entries, must use a DNSBL epoch")
 	case e.Grounds != "" && !mayHaveGrounds, len(e.Grounds) > MaxGrounds:
 		return malformedf("evidence is limited to %d bytes, "+

@@ -53,7 +53,7 @@ func (e *Entry) AppendBinary(b []byte) ([]byte, error) {
 	}
 
 	version := byte(version1)
-	if e.isDNSBLOnly() {
+	if e.IsForListing() {
 		version = version3
 	} else if e.Epoch != 0 || e.Target != "" {
 		version = version2
@@ -132,7 +132,7 @@ func (e *Entry) UnmarshalBinary(b []byte) error {
 	}
 	if version == version3 {
 		decoded.List = binary.BigEndian.Uint16(next(2))
-		if !decoded.isDNSBLOnly() {
+		if !decoded.IsForListing() {
 			return malformedf("fields do not match the version")
 		}
 	}

@@ -15,7 +15,7 @@ const (
 	// Allow exempts the prefix from blocking, unless a more specific manual block applies.
 	Allow
 	// Clear is an unblock record. For the addresses it covers, it cancels older blocks and automatic blocks created
-	// during its grace period. A lift cancels fewer blocks; see Entry.IsDelisting.
+	// during its grace period. A lift cancels fewer blocks; see Entry.IsLift.
 	Clear
 	// Disallow cancels allows of exactly its prefix whose timestamp is not newer than its own.
 	Disallow

@@ -1,6 +1,6 @@
 package block
 
-// A lift is an unblock record that a client has earned, as opposed to one that an operator made; see Entry.IsDelisting.
+// A lift is an unblock record that a client has earned, as opposed to one that an operator made; see Entry.IsLift.
 // It stands for one kind of proof, and cancels only the older blocks that need this proof. For example, a client is
 // blocked both for guessing passwords and for a DNSBL listing. When it is delisted, the lift cancels the second block.
 // The first one stays until the client has logged in.

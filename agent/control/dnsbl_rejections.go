@@ -80,7 +80,7 @@ func (r *DNSBLReport) AfterUnblock(client netip.Prefix, entries []block.Entry) s
 		if e.Kind == block.Block {
 			wasBlocked = true
 			wasForLogins = wasForLogins || e.Cause == block.AuthBrute
-			wasForListing = wasForListing || e.List != 0
+			wasForListing = wasForListing || e.IsForListing()
 		}
 	}
 
@@ -118,7 +118,7 @@ func (r *request) addDNSBLReport(done *Done) {
 	for _, result := range done.Results {
 		clients = append(clients, result.Entry.Prefix)
 		for _, ended := range slices.Concat(result.Cancelled, result.Overridden) {
-			if ended.List != 0 && ended.Prefix.Bits() > result.Entry.Prefix.Bits() {
+			if ended.IsForListing() && ended.Prefix.Bits() > result.Entry.Prefix.Bits() {
 				clients = append(clients, ended.Prefix)
 			}
 		}

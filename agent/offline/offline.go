@@ -137,7 +137,7 @@ func (a *Agent) loadEntries() error {
 	var rejectingLists []uint16
 	err := a.state.Entries(func(e block.Entry) {
 		_, _ = a.table.Load(e) // Skip invalid entries, as the agent would.
-		isDNSBLOnly := e.List != 0
+		isDNSBLOnly := e.IsForListing()
 		if !isDNSBLOnly || slices.Contains(rejectingLists, e.List) {
 			return
 		}

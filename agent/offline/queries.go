@@ -94,7 +94,7 @@ func (a *Agent) addEvidenceAndHistory(why *control.Why) {
 		why.Grounds = evidence.Explain(deciding, why.Prefix.Addr()) // the summary that the entry carries
 
 		// The state file has evidence only for the blocks that this node made because of a score.
-		isDNSBLOnly := deciding.List != 0
+		isDNSBLOnly := deciding.IsForListing()
 		if deciding.Automatic() && deciding.Origin == a.node && !isDNSBLOnly {
 			_ = a.state.Evidence(func(p netip.Prefix, data []byte) {
 				if p == deciding.Prefix {
@@ -132,7 +132,7 @@ func describeDecision(why *control.Why, now time.Time) string {
 	case d.Rule == block.RuleManualAllow:
 		return fmt.Sprintf("%s is not blocked: %s has been allowlisted since %s",
 			subject, d.By.Prefix, control.FormatClock(d.By.Since, now))
-	case d.Rule == block.RuleCleared && d.Clear.IsDelisting():
+	case d.Rule == block.RuleCleared && d.Clear.IsLift():
 		return subject + " is not blocked: its block was lifted " + control.DescribeLift(d.Clear, now)
 	case d.Rule == block.RuleCleared:
 		return subject + " is not blocked: it was unblocked at " + control.FormatClock(d.Clear.Since, now)

@@ -28,7 +28,7 @@ const (
 func (l *originLog) recordMissingSummaries(list []block.Entry) {
 	for i := range list {
 		e := &list[i]
-		if !e.Automatic() || e.Grounds != "" || isDNSBLBlock(e) {
+		if !e.Automatic() || e.Grounds != "" || e.IsForListing() {
 			continue
 		}
 		l.missingSummaries = l.missingSummaries.add(e.Seq, e.Seq).coalesce()

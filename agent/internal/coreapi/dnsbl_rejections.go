@@ -57,12 +57,12 @@ func (ex *Explainer) rejectionsOf(
 	}
 
 	for _, entry := range ex.opts.Table.CoveringEntries(client) {
-		if entry.List != 0 && byNode[entry.Origin] == nil {
+		if entry.IsForListing() && byNode[entry.Origin] == nil {
 			results[entry.Origin] = cluster.MTAResult{Rejected: entry.Since, List: ex.listName(&entry)}
 		}
 
 		// A lift without a scope ends the blocks for a listing, after a passed trial or a query of the list.
-		if entry.IsDelisting() && entry.Cause == block.DNSBL && entry.Scope == block.ScopeNone && !entry.SelfService() {
+		if entry.EndsListing() {
 			acceptedAfter = later(acceptedAfter, entry.Since)
 		}
 	}
@@ -98,7 +98,7 @@ func (ex *Explainer) mtaResult(client netip.Prefix, now time.Time) cluster.MTARe
 	mailDay := ex.opts.History.Activity(client.Addr(), now).LastMail
 
 	for _, entry := range ex.opts.Table.CoveringEntries(client) {
-		if entry.List == 0 || entry.Origin != ex.opts.Node {
+		if !entry.IsForListing() || entry.Origin != ex.opts.Node {
 			continue
 		}
 		list = cmp.Or(list, ex.listName(&entry))

@@ -97,7 +97,7 @@ func (ex *Explainer) addBlock(response *cluster.BlockResponse, p netip.Prefix, n
 func (ex *Explainer) addEffects(response *cluster.BlockResponse, peer string, change *cluster.LogRange, now time.Time) {
 	var entries []block.Entry
 	ex.opts.Table.Log(peer, change.Epoch, change.First, change.Last, func(e *block.Entry) bool {
-		if e.Kind == block.Allow || e.Kind == block.Clear && !e.IsDelisting() {
+		if e.Kind == block.Allow || e.Kind == block.Clear && !e.IsLift() {
 			entries = append(entries, *e)
 		}
 		return true

@@ -148,7 +148,7 @@ type entryKey struct {
 	target     unique.Handle[string] // for a command that withdraws all of one node's entries, that node
 
 	// An unblock that the blocked sender has triggered applies only to one class of blocks, so each class has its own
-	// entry; see block.Entry.IsDelisting.
+	// entry; see block.Entry.IsLift.
 	liftCause block.Cause
 	liftScope block.Scope
 }
@@ -164,7 +164,7 @@ func entryKeyOf(e *block.Entry) entryKey {
 		listNumber: e.List,
 		target:     unique.Make(e.Target),
 	}
-	if e.IsDelisting() {
+	if e.IsLift() {
 		k.liftCause = e.Cause
 		k.liftScope = e.Scope
 	}

@@ -30,8 +30,8 @@ func (e *Engine) isForgiven(event *maillog.Event) bool {
 // forgives reports whether entry is an operator's unblock that was made after an offence at the given trusted time. It
 // compares whole seconds, which is all that many logs have.
 func (e *Engine) forgives(entry *block.Entry, offence time.Time) bool {
-	isUnblock := entry.Kind == block.Clear && !entry.IsDelisting() // and not a lift, which no operator has made
-	unblockedAt := entry.Since.Add(e.at.Offset)                    // by the trusted clock
+	isUnblock := entry.Kind == block.Clear && !entry.IsLift() // and not a lift, which no operator has made
+	unblockedAt := entry.Since.Add(e.at.Offset)               // by the trusted clock
 	return isUnblock && !offence.IsZero() && offence.Unix() < unblockedAt.Unix()
 }
 
@@ -43,7 +43,7 @@ func (e *Engine) liftForgivenBlocks(unblock *block.Entry) {
 	blocks = append(blocks, e.opts.Table.CoveringBlocks(unblock.Prefix, e.at.Now)...)
 
 	for _, b := range blocks {
-		isOwn := b.Origin == e.opts.Node && isScored(&b)
+		isOwn := b.Origin == e.opts.Node && b.IsScored()
 		isOfClient := b.Prefix.Bits() >= e.sourceOf(b.Prefix.Addr()).Bits() // and not of a whole network
 		isInside := b.Prefix.Bits() >= unblock.Prefix.Bits()
 		if !isOwn || !isOfClient || !isInside {

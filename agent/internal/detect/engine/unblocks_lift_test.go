@@ -26,7 +26,7 @@ func TestLiftThatEndsNothingIsNotRecorded(t *testing.T) {
 		t.Error("lift for a dictionary attack = true, want false for a client that is blocked for brute force")
 	}
 
-	f.step(Delisted(ownPrefix))
+	f.step(Lifted(ownPrefix))
 	if f.opts.Trials.WasLiftedByLogin(ownPrefix, f.now) {
 		t.Error("the schedule has recorded a lift, want none")
 	}

@@ -22,7 +22,7 @@ type ListNamer interface {
 // Explain returns the reason for an automatic block, or nil if the entry does not record one. DNSBL lookup URLs in the
 // result refer to address a. The ListNamers in others supply the names of DNSBLs that are not built in.
 func Explain(e *block.Entry, a netip.Addr, others ...ListNamer) *control.Grounds {
-	if isForListing := e.List != 0; isForListing { // the block does not come from a score
+	if e.IsForListing() { // the block does not come from a score
 		list := blockList(e.List, a, others)
 		text := "listed on " + list.Words() // in the API, Words is the text for the operator
 		return &control.Grounds{Words: text, Reason: text, Lists: []control.BlockList{list}}

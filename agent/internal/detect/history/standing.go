@@ -86,9 +86,9 @@ func (a Activity) IsKnownSender() bool { return a.Reasons.Known() }
 // hold more sessions in a flood.
 func (a Activity) IsLocallyKnownSender() bool { return a.Reasons.KnownLocally() }
 
-// MayDelistItself reports whether the client may use the self-service page: it is a known sender because of its
+// MayUseSelfService reports whether the client may use the self-service page: it is a known sender because of its
 // accepted mail, or a peer knows it. A reply or a stolen password is too easy for an attacker to get.
-func (a Activity) MayDelistItself() bool { return a.Reasons.MailDays > 0 || a.Reasons.Peers }
+func (a Activity) MayUseSelfService() bool { return a.Reasons.MailDays > 0 || a.Reasons.Peers }
 
 // A Standing is a client's activity together with its score. It takes much longer to look up.
 type Standing struct {

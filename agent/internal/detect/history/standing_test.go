@@ -155,7 +155,7 @@ func TestClientStaysKnownDuringItsBlock(t *testing.T) {
 func TestWeakEvidenceGivesNoPrivilege(t *testing.T) {
 	mayRelayWithoutPoints := func(h *host) bool { return h.observe(maillog.Event{Kind: maillog.RelayDenied}) == 0 }
 	holdsMoreSessions := func(h *host) bool { return h.activity().IsLocallyKnownSender() }
-	mayDelistItself := func(h *host) bool { return h.activity().MayDelistItself() }
+	mayDelistItself := func(h *host) bool { return h.activity().MayUseSelfService() }
 	hadLogin := func(h *host) bool { return h.activity().HadLoginBefore(h.now) }
 	regularMail := func(h *host) {
 		mail(h)

@@ -54,7 +54,7 @@ func (r *Reporter) openAbuseIPDB() {
 func (r *Reporter) unblockedSince(addr netip.Addr, since time.Time) bool {
 	entries := r.opts.Table.CoveringEntries(netip.PrefixFrom(addr, addr.BitLen()))
 	return slices.ContainsFunc(entries, func(e block.Entry) bool {
-		return e.CanUnblock() && !e.IsDelisting() && e.Stamp >= block.StampAt(since)
+		return e.CanUnblock() && !e.IsLift() && e.Stamp >= block.StampAt(since)
 	})
 }
 

@@ -157,7 +157,7 @@ func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (b
 	// An operator may have changed the prefix since, for example on a peer. Compare the creation times, because the
 	// logical timestamps of entries may be ahead of the wall clock.
 	for _, e := range o.table.CoveringEntries(p) {
-		isManual := !e.Automatic() && !e.IsDelisting()
+		isManual := !e.Automatic() && !e.IsLift()
 		if isManual && e.Prefix == p && e.Since.After(order.Time) {
 			return e, fmt.Errorf("superseded by a later manual change at %s", control.LocalTime(e.Since))
 		}
@@ -170,8 +170,8 @@ func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (b
 		return entry, fmt.Errorf("it expired at %s", control.LocalTime(entry.Until))
 	}
 
-	// An operator's block overrides DNS-based allowlist entries, but a ban must not. Without the agent, mxshieldctl could
-	// not check that.
+	// An operator's block overrides DNS-based allowlist entries, but a ban must not. Without the agent, mxshieldctl
+	// could not check that.
 	if order.Do == offline.Block && strings.HasPrefix(order.Reason, banReasonPrefix) {
 		if d := o.table.Decide(p, time.Now()); d.Rule == block.RuleSender {
 			return entry, fmt.Errorf("the client is exempt from blocking (%s)", d.Never.Rule)

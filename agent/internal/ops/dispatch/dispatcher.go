@@ -71,6 +71,6 @@ func (d *Dispatcher) OnLift() { d.opts.Alerts.RecordLift() }
 // OnReset discards the spam complaints about sources that were unblocked.
 func (d *Dispatcher) OnReset(unblocked []netip.Prefix) { d.opts.Complaints.Forget(unblocked) }
 
-// OnPeerDelisting is called when a sender has unblocked itself on the self-service page of another host in the cluster.
-// That counts against the limits of this host's page too.
-func (d *Dispatcher) OnPeerDelisting(e *block.Entry) { d.opts.Page.RecordRemoteDelisting(e) }
+// OnPeerSelfServiceLift is called when a sender has unblocked itself on the self-service page of another host in the
+// cluster. That counts against the limits of this host's page too.
+func (d *Dispatcher) OnPeerSelfServiceLift(e *block.Entry) { d.opts.Page.RecordRemoteDelisting(e) }

@@ -414,7 +414,7 @@ func (c *Collector) RecordLift() { c.Notifier.AddCounts(WeeklyCounts{Lifted: 1})
 // self-service page, the summary lists its address. If an operator has removed automatic blocks, each of their prefixes
 // counts as one false positive.
 func (c *Collector) RecordUnblock(result *block.Result) {
-	if result.Entry.IsDelisting() {
+	if result.Entry.IsLift() {
 		c.Notifier.AddCounts(WeeklyCounts{SelfDelisted: []string{control.ShortPrefix(result.Entry.Prefix)}})
 		return
 	}

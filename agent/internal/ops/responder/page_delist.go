@@ -121,7 +121,7 @@ func (p *Page) BlockInfo(sender netip.Prefix, now time.Time) control.OwnBlock {
 		// The block also closes the login ports. d.Scope may not show that, because it omits the ports that a DNS-based
 		// allowlist entry keeps open.
 		info.Stays = control.StaysLogins
-	case !p.opts.History.Activity(source.Addr(), now).MayDelistItself():
+	case !p.opts.History.Activity(source.Addr(), now).MayUseSelfService():
 		info.Stays = control.StaysUnknown
 	default:
 		p.mu.Lock()
