@@ -201,7 +201,7 @@ func (h *testHost) start() {
 			}
 			return h.settings, nil
 		},
-		IsKnown: func(a netip.Addr) bool { return h.known[a] },
+		HasAcceptedMail: func(a netip.Addr) bool { return h.known[a] },
 		HasBlocks: func(zone string) bool {
 			h.mu.Lock()
 			defer h.mu.Unlock()

@@ -28,9 +28,8 @@ type Config struct {
 	// Exempt, if not nil, reports whether all of p is exempt from automatic blocks. The offences of an exempt address
 	// never count against others: they add nothing to a network, or to an IPv6 source that is only partly exempt.
 	Exempt func(p netip.Prefix, now time.Time) bool
-	// IsKnown, if not nil, reports whether a client without credit or users is a known client. Only ObserveInto
-	// calls it.
-	IsKnown func(client netip.Addr) bool
+	// IsKnown reports whether a client is a known client. Only ObserveInto calls it.
+	IsKnown func(netip.Addr, Credit) bool
 	// OnNetworkSuppressed, if not nil, is called when a network reaches its block threshold but is not blocked, because
 	// the installation is younger than NewInstallPeriod.
 	OnNetworkSuppressed func(network netip.Prefix)
@@ -49,6 +48,7 @@ func NewConfig(s config.Scoring, seed uint64) Config {
 		Points:     s.RulePoints,
 		Seed:       seed,
 		MaxSources: 1 << 20,
+		IsKnown:    func(_ netip.Addr, c Credit) bool { return c != Credit{} }, // package history knows more
 	}
 }
 

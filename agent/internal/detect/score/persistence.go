@@ -54,7 +54,7 @@ func (src offenderState) hasGuessedNames() bool {
 // repeats are free, so lenient trials for any number of accounts would soon let it guess without a limit.
 func (s *Scorer) hasTriedTooManyAccounts(k sourceKey) bool {
 	_, r, hist := s.sources.get(k)
-	return hist != nil && r.loginCount > 0 && hist.loginNames > maxOfficeNames
+	return hist != nil && hist.loginNames > maxOfficeNames && s.site.hasHadUsers(k, r)
 }
 
 // RecordTrialOffence records that the source of an address has offended in a trial.
@@ -66,7 +66,8 @@ func (s *Scorer) RecordTrialOffence(a netip.Addr) {
 	}
 }
 
-// clearOffendedInTrial makes all repeats harmless again, for a source that has shown that it is legitimate. h may be nil.
+// clearOffendedInTrial makes all repeats harmless again, for a source that has shown that it is legitimate. h may be
+// nil.
 func (h *offenceHistory) clearOffendedInTrial() {
 	if h == nil || !h.names.offendedInTrial {
 		return
