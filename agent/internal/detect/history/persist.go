@@ -23,8 +23,8 @@ func (h *History) Load(state *store.Writer, reject func(error), now time.Time) (
 		}
 	}
 
-	// The scores are in two parts of the state file: the legacy part, and that for the current format.
-	err = state.LoadScores(reportErrors(h.scorer.LoadLegacy, &records), reportErrors(h.scorer.Load, &records))
+	// The scores are in two parts of the state file: the secondary part, and that for the current format.
+	err = state.LoadScores(reportErrors(h.scorer.LoadSecondary, &records), reportErrors(h.scorer.Load, &records))
 	if err != nil {
 		return 0, err
 	}

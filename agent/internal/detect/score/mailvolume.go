@@ -1,9 +1,6 @@
 package score
 
 import (
-	"encoding/binary"
-
-	"github.com/mxshield/mxshield/agent/internal/lib/binread"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
@@ -94,79 +91,4 @@ func (m *mailVolume) shareOf(k sourceKey, now uint32) mailShare {
 	}
 
 	return share
-}
-
-// The message counts of one hour are stored in the state file as follows (little endian, sizes in bytes): version (1),
-// configured IPv6 prefix length (1), hour (4), total (4), and for each source its key (16) and message count (4). The
-// record's key is 0xff, 'h' and the index in the ring buffer.
-const (
-	volumeKeyTag  = 'h'
-	volumeVersion = 1
-
-	volumeHeaderSize = 10
-	volumeEntrySize  = 20
-	maxVolumeSize    = volumeHeaderSize + volumeEntrySize*maxSourcesPerHour
-)
-
-func (m *mailVolume) save(put saveFunc) {
-	for i := range m.dirty {
-		if m.dirty[i] {
-			m.dirty[i] = false
-			put([]byte{auxKeyPrefix, volumeKeyTag, byte(i)}, m.encode(&m.hours[i]))
-		}
-	}
-}
-
-// encode returns the stored form of an hour, or nil if it is unused.
-func (m *mailVolume) encode(h *hourlyVolume) []byte {
-	if h.bySource == nil {
-		return nil
-	}
-
-	le := binary.LittleEndian
-	b := append(make([]byte, 0, maxVolumeSize), volumeVersion, byte(m.keys.ipv6Bits))
-	b = le.AppendUint32(b, h.hour)
-	b = le.AppendUint32(b, h.total)
-	for _, counter := range h.bySource.Counters() {
-		b = le.AppendUint64(b, counter.Key.hi)
-		b = le.AppendUint64(b, counter.Key.lo)
-		b = le.AppendUint32(b, uint32(counter.Weight))
-	}
-	return b
-}
-
-// load restores the hour at index i of the ring buffer from the output of encode.
-func (m *mailVolume) load(i byte, b []byte) error {
-	hasValidSize := len(b) >= volumeHeaderSize && len(b) <= maxVolumeSize &&
-		(len(b)-volumeHeaderSize)%volumeEntrySize == 0
-	if i >= volumeHours || !hasValidSize || b[0] != volumeVersion {
-		return invalidRecordf("malformed hourly mail volume")
-	}
-	if int(b[1]) != m.keys.ipv6Bits {
-		return invalidRecordf("hourly mail volume uses IPv6 prefix length /%d, but /%d is configured",
-			b[1], m.keys.ipv6Bits)
-	}
-
-	in := binread.New(b[2:])
-	h := newHourlyVolume(in.Uint32())
-	h.total = in.Uint32()
-
-	var sum uint64
-	for len(in.Rest) > 0 {
-		k := sourceKey{in.Uint64(), in.Uint64()}
-		n := in.Uint32()
-		if n == 0 || !m.keys.isValid(k) || h.bySource.Get(k) != nil {
-			return invalidRecordf("invalid client in hourly mail volume")
-		}
-		h.bySource.Add(k, float64(n))
-		sum += uint64(n)
-	}
-
-	if h.hour%volumeHours != uint32(i) || sum != uint64(h.total) {
-		return invalidRecordf("inconsistent totals in hourly mail volume")
-	}
-
-	m.hours[i] = h
-	m.dirty[i] = false
-	return nil
 }

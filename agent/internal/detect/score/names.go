@@ -50,7 +50,7 @@ type triedName struct {
 	runLen       uint8 // recent attempts that no pause has made up for; see recordRepeats
 	penalized    bool  // a loginName has added points that a successful login can cancel
 	counted      bool  // a loginName is included in offenceCounts.loginNames
-	isAfterBlock bool  // the source has tried it after a block that it did not lift; see persistence.go
+	isAfterBlock bool  // the source has tried it after a block that it did not lift; see name_cycling.go
 }
 
 func (n *triedName) hasExpired(now uint32) bool { return hasAge(n.triedAt, n.kind.retention(), now) }

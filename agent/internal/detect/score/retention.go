@@ -53,11 +53,11 @@ func (t *sourceTable) expire(now uint32) {
 			continue
 		}
 
-		hasNames := r.triedNames != 0 || r.recipients != sketch.Hashes128{}
+		hasNames := r.triedNames != 0 || r.acceptedNames != sketch.Hashes128{}
 		if hasNames && hasAge(r.updatedAt, nameRetentionDays*secondsPerDay, now) {
 			// The next event would clear them too.
 			r.triedNames = 0
-			r.recipients = sketch.Hashes128{}
+			r.acceptedNames = sketch.Hashes128{}
 			t.dirty.add(slot)
 		}
 
@@ -133,9 +133,9 @@ func (s *Scorer) ForgetName(hash uint64) {
 		if hist != nil && hist.names.forget(hash) {
 			s.sources.dirty.add(slot)
 		}
-		if r.triedNames.Has(hash) || r.recipients.Has(hash) {
+		if r.triedNames.Has(hash) || r.acceptedNames.Has(hash) {
 			r.triedNames.Remove(hash)
-			r.recipients.Remove(hash)
+			r.acceptedNames.Remove(hash)
 			s.sources.dirty.add(slot)
 		}
 	}

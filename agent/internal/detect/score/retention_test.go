@@ -20,7 +20,7 @@ func storedHasNames(t *testing.T, srv *server, store memStore, a netip.Addr) boo
 
 	details := store.legacy[srv.storedDetailsKey(a)]
 	hasNameList := len(details) > storedCountsSize+storedHistoryDetailsSize
-	return hasNameList || r.triedNames != 0 || r.recipients != sketch.Hashes128{}
+	return hasNameList || r.triedNames != 0 || r.acceptedNames != sketch.Hashes128{}
 }
 
 // The hashes of names are deleted within 28 days of a source's last event, and everything else after 90 days.

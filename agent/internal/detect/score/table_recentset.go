@@ -22,7 +22,7 @@ type recentSet struct {
 	periods        []*periodKeys // normally two
 	len            int           // number of keys in all periods
 	expiredRecords [][]byte      // state file keys to be deleted
-	earlier        bloomView     // keys that releases up to 0.5.0 have stored; see recentset_bloom.go
+	earlier        bloomView     // keys that releases up to 0.5.0 have stored; see store_bloom.go
 }
 
 // periodKeys holds the keys of a recentSet that were last added in one period.
@@ -194,75 +194,4 @@ func (s *recentSet) expire(now uint32) {
 			}
 		}
 	}
-}
-
-// The keys are stored among the legacy records, where earlier releases ignore them. The key of a record is 0xff, 'R',
-// the tag of the set, the period (2) and the record's number (4). Its value lists the hash (4) and the extra bits (2)
-// of each key. All are big endian.
-const (
-	recentSetKeyTag  = 'R'
-	addressSetTag    = 'A' // this set has its tag in place of 'R' too, because release 0.6.0 rejects an unknown set
-	storedKeySize    = 6
-	recentRecordSize = 256 * storedKeySize
-	maxRecentRecords = 2 * maxRecentKeys * storedKeySize / recentRecordSize // of one period
-)
-
-func (s *recentSet) recordKey(period uint16, number uint32) []byte {
-	key := []byte{auxKeyPrefix, recentSetKeyTag, s.tag}
-	if s.tag == addressSetTag {
-		key[1] = addressSetTag
-	}
-	key = binary.BigEndian.AppendUint16(key, period)
-	return binary.BigEndian.AppendUint32(key, number)
-}
-
-// save calls put with the state file key and value of each changed record. The value of an expired record is nil.
-func (s *recentSet) save(put saveFunc) {
-	for _, key := range s.expiredRecords {
-		put(key, nil)
-	}
-	s.expiredRecords = nil
-
-	for _, p := range s.periods {
-		if !p.isUnsaved {
-			continue
-		}
-
-		if !p.isStored {
-			for k := range p.all {
-				p.appendToTail(k)
-			}
-			p.isStored = true
-		}
-
-		// Write the full records, which never change again, and then the last one.
-		for len(p.tail) > recentRecordSize {
-			put(s.recordKey(p.period, p.lastRecord), p.tail[:recentRecordSize])
-			p.tail = p.tail[recentRecordSize:]
-			p.lastRecord++
-		}
-		put(s.recordKey(p.period, p.lastRecord), p.tail)
-		p.tail = slices.Clone(p.tail) // releases the saved records
-		p.isUnsaved = false
-	}
-}
-
-// load restores a record. key is the part of its key that follows the set's tag: the period and the record's number.
-func (s *recentSet) load(key, val []byte) error {
-	be := binary.BigEndian
-	if len(key) != 2+4 || be.Uint32(key[2:]) >= maxRecentRecords || len(val)%storedKeySize != 0 {
-		return invalidRecordf("malformed set of hashes")
-	}
-
-	p := s.keysOf(be.Uint16(key))
-	p.isStored = true
-	if number := be.Uint32(key[2:]); number >= p.lastRecord {
-		p.lastRecord = number
-		p.tail = slices.Clone(val)
-	}
-
-	for stored := range slices.Chunk(val, storedKeySize) {
-		s.insert(recentKey{hash: be.Uint32(stored), extra: be.Uint16(stored[4:])}, p.period)
-	}
-	return nil
 }

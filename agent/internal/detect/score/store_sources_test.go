@@ -44,8 +44,8 @@ func (m memStore) saveSome(s *Scorer, limit int) {
 func (m memStore) load(t interface{ Fatalf(string, ...any) }, cfg Config) *Scorer {
 	s := New(cfg)
 	for k, v := range m.legacy {
-		if err := s.LoadLegacy([]byte(k), []byte(v)); err != nil {
-			t.Fatalf("LoadLegacy(%x): %v", k, err)
+		if err := s.LoadSecondary([]byte(k), []byte(v)); err != nil {
+			t.Fatalf("LoadSecondary(%x): %v", k, err)
 		}
 	}
 	for k, v := range m.current {
@@ -463,7 +463,7 @@ func FuzzLoad(f *testing.F) {
 		s := New(cfg)
 		load := s.Load
 		if isLegacy {
-			load = s.LoadLegacy
+			load = s.LoadSecondary
 		}
 		err := load(k, v)
 		if err != nil && s.Len() > 0 {
@@ -511,7 +511,7 @@ func FuzzLoad(f *testing.F) {
 				}
 			}
 		}
-		s.SaveChanges(math.MaxInt, loadWith(again.Load), loadWith(again.LoadLegacy))
+		s.SaveChanges(math.MaxInt, loadWith(again.Load), loadWith(again.LoadSecondary))
 		s.Reset(netip.PrefixFrom(source, source.BitLen()))
 	})
 }

@@ -17,7 +17,7 @@ import (
 //
 // The tag lets a lookup pass the entries of other sources without reading their records.
 //
-// When the table is full, a new source replaces another; see eviction.go.
+// When the table is full, a new source replaces another; see table_eviction.go.
 type sourceTable struct {
 	keys      keyCodec
 	capacity  int

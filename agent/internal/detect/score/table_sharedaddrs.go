@@ -1,7 +1,6 @@
 package score
 
 import (
-	"encoding/binary"
 	"slices"
 )
 
@@ -131,73 +130,4 @@ func (t *sharedAddrTable) markChanged(entry *sharedAddr) {
 		entry.isUnsaved = true
 		t.unsaved++
 	}
-}
-
-// A sharedAddr is stored in the state file as follows (little endian, sizes in bytes): version (1), period (4), and for
-// each set of distinct values the bitmaps of the current and the previous period (8 each). The record's key is 0xff,
-// 'c', the configured IPv6 prefix length (1) and the key of the source (16, big endian).
-const (
-	sharedAddrKeyTag  = 'c'
-	sharedAddrVersion = 1
-
-	sharedAddrKeySize    = 1 + 16 // without 0xff and the tag
-	sharedAddrHeaderSize = 1 + 4  // version and period
-	storedSharedAddrSize = sharedAddrHeaderSize + numDistinctSets*2*8
-)
-
-func (t *sharedAddrTable) storeKey(k sourceKey) []byte {
-	b := []byte{auxKeyPrefix, sharedAddrKeyTag, byte(t.keys.ipv6Bits)}
-	b = binary.BigEndian.AppendUint64(b, k.hi)
-	return binary.BigEndian.AppendUint64(b, k.lo)
-}
-
-// save calls put for up to limit removed or changed entries. Deletions come first, because a source may have returned.
-func (t *sharedAddrTable) save(limit int, put saveFunc) {
-	deletions := min(limit, len(t.removed))
-	for _, k := range t.removed[:deletions] {
-		put(t.storeKey(k), nil)
-	}
-	t.removed = t.removed[deletions:]
-
-	le := binary.LittleEndian
-	remaining := min(limit-deletions, t.unsaved)
-	t.unsaved -= remaining
-	for i := 0; remaining > 0; i++ {
-		entry := &t.entries[i]
-		if !entry.isUnsaved {
-			continue
-		}
-
-		remaining--
-		entry.isStored = true
-		entry.isUnsaved = false
-
-		b := le.AppendUint32([]byte{sharedAddrVersion}, entry.period)
-		b, _ = binary.Append(b, le, &entry.distinctValues) // it cannot fail
-		put(t.storeKey(entry.key), b)
-	}
-}
-
-// load restores an entry. key is the part of its state file key that follows the tag.
-func (t *sharedAddrTable) load(key, val []byte) error {
-	if len(key) != sharedAddrKeySize || len(val) != storedSharedAddrSize || val[0] != sharedAddrVersion {
-		return invalidRecordf("malformed shared IP address")
-	}
-
-	if int(key[0]) != t.keys.ipv6Bits {
-		return invalidRecordf("shared IP address uses IPv6 prefix length /%d, but /%d is configured",
-			key[0], t.keys.ipv6Bits)
-	}
-
-	k := sourceKey{binary.BigEndian.Uint64(key[1:]), binary.BigEndian.Uint64(key[9:])}
-	if k == (sourceKey{}) || !t.keys.isValid(k) {
-		return invalidRecordf("invalid shared IP address")
-	}
-
-	entry := sharedAddr{key: k, period: binary.LittleEndian.Uint32(val[1:]), isStored: true}
-	_, _ = binary.Decode(val[sharedAddrHeaderSize:], binary.LittleEndian, &entry.distinctValues) // val has the size
-
-	entry.hasLogins = entry.countDistinct(distinctUsers) > 0
-	t.add(entry, entry.period*sharedPeriodSeconds)
-	return nil
 }

@@ -13,9 +13,6 @@ import (
 
 // This file reads score records in the format of release 0.1.0. Releases up to 0.3.0 wrote this format, but the current
 // one does not. A legacy record is deleted when its source is evicted or saved in the current format.
-//
-// The part of the state file that holds these records also has others that are still written: the mail volume, the
-// shared addresses and the recentSets. Their keys start with auxKeyPrefix and a tag.
 
 // A legacyRecord is the fixed part of a stored source, in little endian. The fields have their names of release 0.1.0.
 // If the source has event counts or names, the record continues as follows (sizes in bytes):
@@ -48,27 +45,6 @@ const (
 	legacyNetworkKeyTag  = 'w' // byte that marks a network's record in the state file keys of release 0.1.0
 	minLegacyNetworkSize = 20
 )
-
-// LoadLegacy restores a record from the legacy part of the state file. A source's record there holds its credit, its
-// offences and its number of blocks.
-func (s *Scorer) LoadLegacy(key, val []byte) error {
-	if len(key) < 2 || key[0] != auxKeyPrefix {
-		return s.sources.loadLegacy(key, val)
-	}
-
-	tag, rest := key[1], key[2:]
-	switch {
-	case tag == volumeKeyTag && len(rest) == 1:
-		return s.site.volume.load(rest[0], val)
-	case tag == sharedAddrKeyTag:
-		return s.site.sharedAddrs.load(rest, val)
-	case tag == recentSetKeyTag, tag == addressSetTag:
-		return s.site.loadRecentKeys(rest, val)
-	case tag == legacyNetworkKeyTag && len(rest) == networkKeySize && len(val) >= minLegacyNetworkSize:
-		return s.networks.loadLegacy(rest, val)
-	}
-	return nil // details are read by LoadDetails, and other record types, such as warnings, are no longer used
-}
 
 // loadLegacy restores one source from a record in the format of release 0.1.0.
 func (t *sourceTable) loadLegacy(key, val []byte) error {
@@ -181,7 +157,7 @@ func (r *sourceRecord) parseLegacyHistory(b []byte, numCounts int) (*offenceCoun
 
 	if hasDeliveries {
 		in.Bytes(8) // skip the time and the number of the deliveries
-		r.recipients = sketch.Hashes128{in.Uint64(), in.Uint64()}
+		r.acceptedNames = sketch.Hashes128{in.Uint64(), in.Uint64()}
 	}
 	r.triedNames = sketch.Hashes64(in.Uint64())
 	return counts, nil
