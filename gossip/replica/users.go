@@ -22,7 +22,7 @@ const (
 // These are the values of the first byte of a message of kindUsers.
 const (
 	usersNew      = 0
-	usersComplete = 1
+	usersComplete = 1 // the complete list, or a part of it if it needs several messages
 	usersRequest  = 2
 )
 
@@ -131,11 +131,14 @@ func (n *Node) sendAllUsers(to string, now time.Time) {
 		return // the peer will repeat its request
 	}
 
+	// An empty list takes a message too, which tells the peer not to repeat its request.
 	all := n.opts.Users.All()
-	msg := append(appendHeader(nil, kindUsers), usersComplete)
-	for _, count := range all[:min(len(all), maxUserCounts)] {
-		msg = appendUserCount(msg, count)
+	for first := 0; first == 0 || first < len(all); first += maxUserCounts {
+		msg := append(appendHeader(nil, kindUsers), usersComplete)
+		for _, count := range all[first:min(len(all), first+maxUserCounts)] {
+			msg = appendUserCount(msg, count)
+		}
+		n.replyBytes += len(msg)
+		n.queueMessage(to, msg)
 	}
-	n.replyBytes += len(msg)
-	n.queueMessage(to, msg)
 }
