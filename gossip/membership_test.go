@@ -109,8 +109,8 @@ func TestReusedAddressDoesNotMergeClusters(t *testing.T) {
 		return other.Counters().Streams >= 3 || len(a.Peers()) > 0
 	})
 
-	if len(a.Members()) != 1 || len(other.Members()) != 1 {
-		t.Errorf("after contacting the address, the nodes list %v and %v, want only themselves",
+	if a.member("other").Name != "" || len(other.Members()) != 1 {
+		t.Errorf("after contacting the address, the nodes list %v and %v, want neither to list the other",
 			a.Members(), other.Members())
 	}
 }

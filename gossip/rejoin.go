@@ -92,15 +92,15 @@ func (r *rejoiner) joinMissingPeers(ctx context.Context, firstRound bool) {
 
 	r.resolveNames(ctx)
 	r.members.expireMissing()
+	configured := r.configuredAddrs()
 
-	// Once all configured peers are reached, the members that had left before this node started are not needed.
+	// Once all configured peers are reached, the members that were removed before this node started are not needed.
 	live := slices.DeleteFunc(r.members.snapshot(), func(m Member) bool { return m.State == Failed || m.State == Left })
 	if len(r.unreachedPeers(live)) == 0 {
-		r.members.forgetRestoredLeft()
+		r.members.forgetRemoved(configured)
 	}
 
 	targets := r.joinTargets(firstRound)
-	configured := r.configuredAddrs()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -291,11 +291,21 @@ func (r *rejoiner) collectAddrs(to map[netip.Addr]string) {
 	}
 }
 
-// unreachedPeers lists the configured peers that are not among the members, with the last error. A peer that was a
-// member before this node started has its saved name and address. Any other peer is named by its config entry.
-func (r *rejoiner) unreachedPeers(members []Member) (unreached []Member) {
-	missing := r.members.missing()
+// lastProblem returns the error of the last attempt to contact an address, or "".
+func (r *rejoiner) lastProblem(addr string) string {
+	at, _ := netip.ParseAddrPort(addr) // an invalid address has no attempt
 
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err := r.attempts[at].err; err != nil {
+		return sanitizeForTerminal(err.Error())
+	}
+	return ""
+}
+
+// unreachedPeers lists the configured peers that are not among the members, by their config entries and with the last
+// error.
+func (r *rejoiner) unreachedPeers(members []Member) (unreached []Member) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 
@@ -306,11 +316,6 @@ func (r *rejoiner) unreachedPeers(members []Member) (unreached []Member) {
 		}
 
 		entry := Member{Name: p.configText, State: Unreached}
-		i := slices.IndexFunc(missing, func(s savedMember) bool { return slices.Contains(p.addrs, s.Addr) })
-		if i >= 0 {
-			entry.Name = missing[i].Name
-			entry.Addr = missing[i].Addr.String()
-		}
 		if problem != nil {
 			entry.Problem = sanitizeForTerminal(problem.Error())
 		}

@@ -13,8 +13,9 @@ import (
 	"time"
 )
 
-// This file keeps the addresses of members across restarts, so that a node finds the cluster while its configured
-// peers are down. A saved member is only an address to contact. It is not listed as a member until it responds.
+// This file keeps the members across restarts. A node then finds the cluster while its configured peers are down, and
+// still lists a member that is down, whose filter may be dropping packets. A member that left may have been removed for
+// good, so it is listed after a restart only if it is a configured peer.
 //
 // The config decides to which cluster a node belongs. Saved members are therefore valid only while the node's name and
 // configured peers stay the same. Otherwise, a host that was cloned from a node and given another config would join the
@@ -37,14 +38,23 @@ type savedMember struct {
 	MissingSince time.Time `json:"missing_since,omitzero"`
 	// Config is the configHash of the node that saved the member. Release 0.5.0 did not store it.
 	Config string `json:"config,omitempty"`
+
+	// These fields hold what the member last advertised. Releases up to 0.7.0 did not store them.
+	Keys   []KeyID `json:"keys,omitempty"`
+	DryRun bool    `json:"dry_run,omitempty"`
+	Off    bool    `json:"off,omitempty"`
 }
 
 // isAlive reports whether the member was alive when it was saved.
 func (m savedMember) isAlive() bool { return m.MissingSince.IsZero() }
 
-// State returns the names and addresses of the other members, for Options.State of the next Open. The result changes
-// only when the membership does. Call it before Leave: of two nodes that stop at the same time, at least one then saves
-// the other as alive.
+// wasRemoved reports whether the member has left and is not at any of the addresses of the configured peers.
+func (m savedMember) wasRemoved(configured []netip.AddrPort) bool {
+	return m.Left && !slices.Contains(configured, m.Addr)
+}
+
+// State returns the other members, for Options.State of the next Open. The result changes only when a member does.
+// Call it before Leave: of two nodes that stop at the same time, at least one then saves the other as alive.
 func (c *Cluster) State() []byte {
 	list := c.members.save()
 	for i := range list {
@@ -108,6 +118,9 @@ func (t *memberTable) save() []savedMember {
 				Addr:         m.addr(),
 				Left:         m.state == Left,
 				MissingSince: m.missingSince,
+				Keys:         m.meta.keys,
+				DryRun:       m.meta.features&featureDryRun != 0,
+				Off:          m.meta.features&featureOff != 0,
 			})
 		}
 	}
@@ -159,11 +172,36 @@ func (t *memberTable) expireMissing() {
 	}
 }
 
-// forgetRestoredLeft forgets the members that had left before this node started and have not returned.
-func (t *memberTable) forgetRestoredLeft() {
+// forgetRemoved forgets the members that were removed before this node started.
+func (t *memberTable) forgetRemoved(configured []netip.AddrPort) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	maps.DeleteFunc(t.restored, func(_ string, m savedMember) bool { return m.Left })
+	maps.DeleteFunc(t.restored, func(_ string, m savedMember) bool { return m.wasRemoved(configured) })
+}
+
+// describeRestoredLocked describes the saved members that have neither responded nor been removed.
+func (t *memberTable) describeRestoredLocked(configured []netip.AddrPort) (list []Member) {
+	for _, m := range t.restored {
+		if m.wasRemoved(configured) {
+			continue
+		}
+
+		entry := Member{
+			Name:       m.Name,
+			Addr:       m.Addr.String(),
+			State:      Failed,
+			Since:      m.MissingSince,
+			DryRun:     m.DryRun,
+			Off:        m.Off,
+			isRestored: true,
+		}
+		if m.Left {
+			entry.State = Unreached // it may have been started while this node was stopped
+		}
+		entry.setKeys(m.Keys)
+		list = append(list, entry)
+	}
+	return list
 }
 
 // missing returns the members that failed, left, or have not been seen since this node started.

@@ -71,20 +71,21 @@ func (c *Cluster) addWarnings(report *control.Peers, stats *replica.Stats, warni
 func addPeerProblems(affected map[string][]string, peer *control.Peer) {
 	addProblem := func(problem, description string) { affected[problem] = append(affected[problem], description) }
 
+	reason := ""
+	if peer.Problem != "" {
+		reason = fmt.Sprintf(" (%.200s)", peer.Problem)
+	}
+
 	// A peer has at most one of these problems.
 	switch state := gossip.State(peer.State); {
 	case state == gossip.Unreached:
-		description := fmt.Sprintf("%.100s", peer.Name)
-		if peer.Problem != "" {
-			description += fmt.Sprintf(" (%.200s)", peer.Problem)
-		}
-		addProblem("unreached", description)
+		addProblem("unreached", fmt.Sprintf("%.100s%s", peer.Name, reason))
 	case state == gossip.Incompatible:
 		description := fmt.Sprintf("%s (version %.64s, protocol %d to %d)",
 			peer.Name, peer.Version, peer.WireMin, peer.WireMax)
 		addProblem("incompatible", description)
 	case state == gossip.Failed:
-		addProblem("failed", peer.Name+" since "+control.LocalTime(peer.Since))
+		addProblem("failed", peer.Name+" since "+control.LocalTime(peer.Since)+reason)
 	case state == gossip.Left && !peer.DryRun && !peer.Off:
 		addProblem("stopped", peer.Name+" since "+control.LocalTime(peer.Since))
 	case peer.Problem != "":
@@ -134,7 +135,8 @@ func problemFormats(ports string) map[string]string {
 		"incompatible": "no common protocol version with these peers: %s; " +
 			"nothing is replicated to or from them until you upgrade the older agent",
 		"failed": "these peers have stopped responding: %s; " +
-			"this node keeps retrying, and they catch up when they return",
+			"this node keeps retrying, and they catch up when they return; " +
+			"see `mxshieldctl manual cluster` to remove a node",
 		"stopped": "the agent is stopped on these peers: %s; their filters keep dropping packets, but get no unblocks " +
 			"and give no trials; start the agent there, or see `mxshieldctl manual cluster` to remove the node",
 		"off": "filtering is switched off on these peers: %s; run `mxshieldctl on` there to enforce blocks again",
