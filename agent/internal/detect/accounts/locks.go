@@ -43,20 +43,24 @@ func (tr *Tracker) RecordLock(login, state string, now time.Time) {
 func (tr *Tracker) RecordUnlock(login string, succeeded bool, now time.Time) {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
+
 	latestCase := tr.discardLocks(login)
+	if latestCase == nil && !succeeded { // the closed case has expired while the hook was running
+		tr.openCase(control.AccountCase{Login: login, Kind: control.CaseHacked, Since: now.UTC(), Done: true})
+		latestCase = tr.discardLocks(login)
+	}
 	if latestCase != nil && latestCase.Done && !succeeded {
 		tr.setLock(latestCase, login, control.LockUnlockFailed, now)
 	}
 }
 
-// discardLocks removes the locks of a login from all cases about its compromise, and returns the latest of these cases,
-// or nil.
+// discardLocks removes the locks of a login from all cases, and returns the latest case about its compromise, or nil.
 func (tr *Tracker) discardLocks(login string) (latest *control.AccountCase) {
 	name := tr.canonicalName(login)
 	for i := range tr.cases {
 		c := &tr.cases[i]
+		tr.setLock(c, login, noLock, time.Time{}) // the login may be an alias whose account has expired
 		if c.Kind == control.CaseHacked && c.Of == "" && tr.canonicalName(c.Login) == name {
-			tr.setLock(c, login, noLock, time.Time{})
 			latest = c
 		}
 	}
