@@ -38,12 +38,26 @@ func (c *Cluster) allUserCounts() (list []replica.UserCount) {
 }
 
 func (c *Cluster) mergeUserCounts(list []replica.UserCount, isNew bool) {
-	now := time.Now()
+	now := c.trustedNow()
 	for _, count := range list {
-		if c.opts.Engine.SharesScoreOf(count.Source) {
-			c.opts.History.SetPeerUsers(count.Source, count.Users, isNew, now)
-		}
+		c.setPeerUsers(count, isNew, now)
 	}
+
+	if !isNew && len(list) > 0 {
+		c.opts.OnPeersChanged() // opens the submission ports to an office that was blocked before the list arrived
+	}
+}
+
+func (c *Cluster) setPeerUsers(count replica.UserCount, isNew bool, at time.Time) {
+	if c.opts.Engine.SharesScoreOf(count.Source) {
+		c.opts.History.SetPeerUsers(count.Source, count.Users, isNew, at)
+		c.users.add(count, at)
+	}
+}
+
+func (c *Cluster) forgetPeerReports() {
+	c.opts.History.ForgetPeerReports()
+	c.users.clear()
 }
 
 // knownSendersShard returns shard n of this host's known senders, which are the addresses that it has learned to be

@@ -61,6 +61,8 @@ type Cluster struct {
 
 	membersSignal wake.Signal            // signals that a member has joined or left
 	savedMembers  atomic.Pointer[[]byte] // result of gossip.Cluster.State that was last loaded or saved
+
+	users savedUsers
 }
 
 // Options holds the dependencies and callbacks of a Cluster.
@@ -83,7 +85,7 @@ type Options struct {
 	Submit      func(engine.Input) // passes input to the engine
 	NewEntries  wake.Signal        // signals that this node has new entries or scores to send
 	AwaitsPeers wake.Signal        // signals that a verdict waits for the scores of peers
-	// OnPeersChanged is called when the addresses of the peers have changed.
+	// OnPeersChanged is called when the addresses of the peers, or the clients that they exempt, may have changed.
 	OnPeersChanged func()
 }
 
@@ -98,15 +100,17 @@ func New(opts Options) (*Cluster, error) {
 		state:    opts.State,
 	}
 	if c.cfg == nil {
-		// Delete the saved replication state and members, which would be stale if this node later joined a cluster.
+		// Delete what was saved about the cluster, which would be stale if this node later joined a cluster.
 		c.state.Delete(store.ReplicaKey)
 		c.state.Delete(membersKey)
+		c.state.Delete(usersKey)
 		return c, nil
 	}
 
 	c.transport = opts.Transport
 	c.membersSignal = wake.New()
 	c.loadMembers()
+	c.loadUsers()
 
 	saved := c.state.TakePersistedValue(store.ReplicaKey)
 	replicaOpts := c.replicaOptions(saved)
@@ -160,7 +164,7 @@ func (c *Cluster) replicaOptions(savedState []byte) replica.Options {
 		Users: replica.UserOptions{
 			All:    c.allUserCounts,
 			Heard:  c.mergeUserCounts,
-			Forget: c.opts.History.ForgetPeerReports,
+			Forget: c.forgetPeerReports,
 		},
 	}
 }

@@ -9,7 +9,7 @@ import (
 
 // This file lets the logins on other nodes of the cluster count on this one. A peer reports how many users log in from
 // a source, without their names. The same users may log in on several nodes, so the highest count applies, and not the
-// sum. The counts are not persisted, because the peers send them again after a restart.
+// sum. Package cluster saves the counts, and passes them in again after a restart.
 
 // peerUsers is the part of a sharedAddr that peers have reported.
 type peerUsers struct {
