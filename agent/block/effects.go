@@ -1,6 +1,11 @@
 package block
 
-import "time"
+import (
+	"net/netip"
+	"time"
+)
+
+// This file tells an operator's commands what their entries do to other entries and rules.
 
 // EffectsOf returns what a stored unblock or allowlist entry of any node does on this one, in the form in which Apply
 // reports it. isApplied is false if the table lacks the entry or ignores it; the result then lists only the blocks that
@@ -30,4 +35,26 @@ func (t *Table) EffectsOf(e Entry, now time.Time) (result Result, isApplied bool
 		result = Result{Entry: e, Remaining: result.Remaining, RemainingTotal: result.RemainingTotal}
 	}
 	return result, isApplied
+}
+
+// ExemptInside returns a prefix inside p whose exemption or grace period a manual block of p would override, or the zero
+// Prefix if there is none.
+func (t *Table) ExemptInside(p netip.Prefix, now time.Time) netip.Prefix {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	k := newPrefixKey(p)
+	const isManual = false
+	for _, rule := range t.decider.neverBlock.rulesInside(k, isManual) {
+		if rule.Sender {
+			return rule.Prefix
+		}
+	}
+
+	for inner := range t.records.prefixesInside(k) {
+		if _, found := t.decider.findGracePeriod(inner, StampAt(now)); found {
+			return inner.prefix()
+		}
+	}
+	return netip.Prefix{}
 }

@@ -81,6 +81,9 @@ func (a *Agent) Why(p netip.Prefix) (control.Why, error) {
 	return why, nil
 }
 
+// ExemptInside returns a prefix inside p whose exemption or grace period a manual block of p would override, if any.
+func (a *Agent) ExemptInside(p netip.Prefix) netip.Prefix { return a.table.ExemptInside(p, a.now()) }
+
 // passReason explains why the packets of blocked clients pass. It returns "" unless filtering is switched off.
 func (a *Agent) passReason() string {
 	marker, _ := control.ReadMarker(a.stateDir) // the file that `mxshieldctl off` leaves; nil on error

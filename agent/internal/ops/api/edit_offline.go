@@ -148,9 +148,6 @@ func (o *OfflineCommands) warnRejected(order *offline.Order, p netip.Prefix, err
 	o.warnings.Warn("order "+text, text, err)
 }
 
-// banReasonPrefix is the start of the reason with which "mxshieldctl fail2ban" marks a block as a jail's ban.
-const banReasonPrefix = "fail2ban "
-
 // applyToPrefix applies a command to one of its prefixes, unless it has been superseded, has expired, or is a ban of an
 // exempt client.
 func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (block.Entry, error) {
@@ -170,14 +167,25 @@ func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (b
 		return entry, fmt.Errorf("it expired at %s", control.LocalTime(entry.Until))
 	}
 
-	// An operator's block overrides DNS-based allowlist entries, but a ban must not. Without the agent, mxshieldctl
-	// could not check that.
-	if order.Do == offline.Block && strings.HasPrefix(order.Reason, banReasonPrefix) {
-		if d := o.table.Decide(p, time.Now()); d.Rule == block.RuleSender {
-			return entry, fmt.Errorf("the client is exempt from blocking (%s)", d.Never.Rule)
+	// Without the agent, mxshieldctl did not know all exemptions.
+	if order.Do == offline.Block && strings.HasPrefix(order.Reason, control.BanReasonPrefix) {
+		if err := o.checkBan(p, time.Now()); err != nil {
+			return entry, err
 		}
 	}
 
 	result, err := o.editor.ApplyEntry(order.Who, entry, order.Time)
 	return result.Entry, err
+}
+
+// checkBan returns an error if fail2ban must not ban p.
+func (o *OfflineCommands) checkBan(p netip.Prefix, now time.Time) error {
+	why := control.Why{
+		Prefix:       p,
+		Now:          now,
+		Decision:     o.table.Decide(p, now),
+		Entries:      o.table.CoveringEntries(p),
+		ExemptInside: o.table.ExemptInside(p, now),
+	}
+	return why.CheckBan(control.ShortPrefix(p))
 }

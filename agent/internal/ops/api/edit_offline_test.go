@@ -83,3 +83,27 @@ func TestQueuedBanDoesNotOverrideExemption(t *testing.T) {
 		t.Errorf("the warnings are %q, want one that names the ban and the allowlist entry", warnings)
 	}
 }
+
+func TestQueuedBanDoesNotOverrideExemptionInsideIt(t *testing.T) {
+	t.Parallel()
+	const partner, unblocked, other = "2001:db8:1::25", "2001:db8:2::25", "2001:db8:3::25"
+	dns, resolver, _ := resolvetest.Serve(t)
+	agent := agenttest.New(t, agenttest.Resolver(resolver))
+	dns.Set("example.net.", "TXT", `"v=spf1 ip6:`+partner+` -all"`)
+	if _, err := agent.Server.AllowName(t.Context(), "root", "spf:example.net", time.Hour, temporary, ""); err != nil {
+		t.Fatal(err)
+	}
+	until := time.Now().Add(time.Hour)
+	applyEntry(t, agent, block.Entry{Prefix: netip.MustParsePrefix(unblocked + "/128"), Kind: block.Clear, Until: until})
+
+	ban := offline.Order{Time: time.Now(), Who: "root", Do: offline.Block, Until: until, Reason: "fail2ban sshd"}
+	for _, addr := range []string{partner, unblocked, other} {
+		ban.Prefixes = append(ban.Prefixes, block.SourceOf(netip.MustParseAddr(addr), block.SourceBits6))
+	}
+	if err := agent.OfflineCommands.Apply(ban); err != nil {
+		t.Fatal(err)
+	}
+
+	wantPassed(t, "after the bans", agent, partner, unblocked)
+	wantDropped(t, "after the bans", agent, other)
+}
