@@ -2,10 +2,30 @@ package block
 
 import (
 	"net/netip"
+	"slices"
 	"time"
 )
 
 // This file tells an operator's commands what their entries do to other entries and rules.
+
+// ApplyManual is like Apply, but the result of an unblock omits the wider blocks and the feeds that an earlier unblock
+// had already cancelled for the prefix.
+func (t *Table) ApplyManual(e Entry, now time.Time) (Result, error) {
+	if e.Kind != Clear || !e.Prefix.IsValid() {
+		return t.Apply(e, now)
+	}
+
+	before := t.CoveringBlocks(e.Prefix, now)
+	result, err := t.Apply(e, now)
+
+	listed := len(result.Cancelled)
+	result.Cancelled = slices.DeleteFunc(result.Cancelled, func(b Entry) bool {
+		isSame := func(old Entry) bool { return old.Prefix == b.Prefix && old.Stamp == b.Stamp }
+		return b.Prefix.Bits() <= e.Prefix.Bits() && !slices.ContainsFunc(before, isSame)
+	})
+	result.CancelledTotal -= listed - len(result.Cancelled)
+	return result, err
+}
 
 // EffectsOf returns what a stored unblock or allowlist entry of any node does on this one, in the form in which Apply
 // reports it. isApplied is false if the table lacks the entry or ignores it; the result then lists only the blocks that

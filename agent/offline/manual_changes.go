@@ -83,7 +83,7 @@ func (a *Agent) applyAndSave(order *Order) (results []block.Result, err error) {
 	var errs []error
 	var accepted []netip.Prefix
 	for _, p := range order.Prefixes {
-		result, err := a.table.Apply(order.Entry(p), order.Time)
+		result, err := a.table.ApplyManual(order.Entry(p), order.Time)
 		if err != nil {
 			errs = append(errs, err)
 			continue
@@ -149,7 +149,7 @@ func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSum
 			continue
 		}
 
-		result, err := a.table.Apply(order.Entry(requested.Prefix), now)
+		result, err := a.table.ApplyManual(order.Entry(requested.Prefix), now)
 		if err != nil {
 			summary.Refused++ // rejected by the table; summary.Why lists the reasons
 			if len(summary.Why) < maxRejectionDetails {
@@ -158,8 +158,7 @@ func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSum
 			}
 			continue
 		}
-		summary.Done++
-		summary.Cancelled += result.CancelledTotal
+		summary.AddResult(&result)
 
 		// Consecutive prefixes that get the same change share one order, which keeps the file small.
 		if last := len(orders) - 1; last >= 0 && orders[last].isSameChange(&order) {

@@ -18,7 +18,7 @@ const (
 	maxReportedBlocks   = 100
 	maxBlocksInRange    = 20
 	maxReportedFailures = 100
-	maxReportedRemovals = 3
+	maxReportedRemovals = 50
 )
 
 // AnswerBlockRequest serves a peer that asks about blocks. It returns false for any other request.
