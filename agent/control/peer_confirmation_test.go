@@ -10,3 +10,11 @@ func TestConfirmationCountsPeers(t *testing.T) {
 		}
 	}
 }
+
+func TestOrderSummaryKeepsWarningOfEarlierBatch(t *testing.T) {
+	summary := OrderSummary{Cluster: &Confirmation{Confirmed: 2, Nodes: []NodeChange{{MayDrop: true}, {}}}}
+	summary.Add(&OrderSummary{Cluster: &Confirmation{Confirmed: 1, Nodes: []NodeChange{{}, {}}}})
+	if !summary.Cluster.MayDrop() {
+		t.Error("MayDrop = false after a batch without a warning, want true")
+	}
+}

@@ -46,7 +46,14 @@ func (a *Agent) UnblockAll(_ string, q block.Query, hold time.Duration, reason s
 	if countOnly || len(list) == 0 {
 		return len(list), nil
 	}
-	_, err := a.Unblock("", list, hold, reason)
+
+	results, err := a.Unblock("", list, hold, reason)
+	for _, result := range results {
+		if err == nil && result.Unenforced != "" {
+			return len(list), hint.New("to stop dropping packets now, run `mxshieldctl off`",
+				"the eBPF filter may still drop %s: %s", control.ShortPrefix(result.Entry.Prefix), result.Unenforced)
+		}
+	}
 	return len(list), err
 }
 

@@ -42,7 +42,7 @@ func (ex *Explainer) answerBlockRequest(peer string, request *cluster.BlockReque
 		query := block.Query{Cause: request.Matching.Cause, Since: request.Matching.Since}
 		response.Remaining = len(ex.opts.Table.Prefixes(query, now))
 	default:
-		prefixes := request.Prefixes[:min(len(request.Prefixes), maxReportedBlocks)]
+		prefixes := request.Prefixes[:min(len(request.Prefixes), cluster.MaxRequestPrefixes)]
 		for _, p := range prefixes {
 			ex.addBlocksOf(response, p, now)
 		}

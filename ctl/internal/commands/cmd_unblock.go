@@ -108,6 +108,9 @@ func (c *ctl) unblockAll(cmd *cli.Context, req control.UnblockRequest) (err erro
 		}
 		if !yes {
 			c.notef("Nothing was unblocked.")
+			if cmd.Bool("exit-code") {
+				return exitCode(exitFailed)
+			}
 			return nil
 		}
 	}
@@ -133,7 +136,8 @@ func (c *ctl) showBulkUnblock(cmd *cli.Context, done *control.Done, hold string)
 	if err != nil {
 		return err
 	}
-	return c.checkPeersApplied(cmd, done.Cluster)
+	const isBlockedHere = false // otherwise the request fails
+	return c.checkMayDrop(cmd, isBlockedHere, done.Cluster)
 }
 
 // parseSince parses the value of --since. It is either a duration before now, such as "2h", or a point in time in the
