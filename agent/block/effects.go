@@ -57,8 +57,8 @@ func (t *Table) EffectsOf(e Entry, now time.Time) (result Result, isApplied bool
 	return result, isApplied
 }
 
-// ExemptInside returns a prefix inside p whose exemption or grace period a manual block of p would override, or the zero
-// Prefix if there is none.
+// ExemptInside returns a prefix inside p whose exemption or grace period a manual block of p would override, or the
+// zero Prefix if there is none.
 func (t *Table) ExemptInside(p netip.Prefix, now time.Time) netip.Prefix {
 	t.mu.Lock()
 	defer t.mu.Unlock()

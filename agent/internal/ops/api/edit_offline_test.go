@@ -94,7 +94,8 @@ func TestQueuedBanDoesNotOverrideExemptionInsideIt(t *testing.T) {
 		t.Fatal(err)
 	}
 	until := time.Now().Add(time.Hour)
-	applyEntry(t, agent, block.Entry{Prefix: netip.MustParsePrefix(unblocked + "/128"), Kind: block.Clear, Until: until})
+	single := netip.MustParsePrefix(unblocked + "/128")
+	applyEntry(t, agent, block.Entry{Prefix: single, Kind: block.Clear, Until: until})
 
 	ban := offline.Order{Time: time.Now(), Who: "root", Do: offline.Block, Until: until, Reason: "fail2ban sshd"}
 	for _, addr := range []string{partner, unblocked, other} {
