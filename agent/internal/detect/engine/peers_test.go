@@ -53,7 +53,7 @@ func TestPeerScoreBlocksOffenderInSharedIPv6Network(t *testing.T) {
 func TestForeignRecipientIsSharedWithoutRelayWeight(t *testing.T) {
 	f := newFixture(t)
 	f.opts.Clustered = true
-	f.opts.Scoring.Weights[maillog.RelayDenied] = 0
+	f.offences[maillog.RelayDenied] = false
 
 	out := f.step(Event{&maillog.Event{
 		Kind:             maillog.UnknownRecipient,
