@@ -44,9 +44,7 @@ func (r *Reader) FillReasons(rows []control.Listed) {
 
 // ForEntry returns the stored evidence for a score-based block made by this node, or nil for any other entry.
 func (r *Reader) ForEntry(e *block.Entry) *control.Evidence {
-	isOwnAutomatic := e.Automatic() && e.Origin == r.Node
-	isForListing := e.IsForListing() || e.Local // a local block comes from the pre-accept DNSBL lookup
-	if !isOwnAutomatic || isForListing {
+	if !e.IsScored() || e.Origin != r.Node {
 		return nil
 	}
 	return r.Stored(e.Prefix)

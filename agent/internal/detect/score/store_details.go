@@ -11,10 +11,10 @@ import (
 // This file stores the details of a source: its numbers of messages and logins, and the names for which it was
 // rejected. They are not part of the source's main record (see store_sources.go), so that release 0.4.0 can still read
 // the state file after a downgrade. That release rejects a main record with extra bytes and any unknown key beside it,
-// but it ignores unknown keys among the legacy records, which is the part of the state file that release 0.1.0 used.
+// but it ignores unknown keys in the secondary part of the state file, which release 0.1.0 used.
 //
-// The details are therefore a legacy record. Its key is 0xff, 'd' and the key of the source. Its value is little endian
-// (sizes in bytes):
+// The details are therefore a secondary record. Its key is 0xff, 'd' and the key of the source. Its value is little
+// endian (sizes in bytes):
 //
 //	version (1), updatedAt of the source (4), messageCount (4), loginCount (2)
 //
@@ -94,8 +94,8 @@ func appendDetails(b []byte, r *sourceRecord, hist *offenceHistory) []byte {
 	return b
 }
 
-// LoadDetails completes a source that Load has restored. It must be called for each legacy record, after all calls of
-// Load. It ignores the records that LoadSecondary reads.
+// LoadDetails completes a source that Load has restored. It must be called for each secondary record, after all calls
+// of Load. It ignores the records that LoadSecondary reads.
 func (s *Scorer) LoadDetails(key, val []byte) error {
 	storedKey, ok := bytes.CutPrefix(key, detailsKeyPrefix)
 	if !ok {

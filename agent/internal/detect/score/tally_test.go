@@ -98,3 +98,35 @@ func TestBlockedRelayProtectsOnlyItsNetwork(t *testing.T) {
 	}
 	srv.wantBlocks(t, "after the offences of its neighbors", 1)
 }
+
+func TestRestoredComplaintsDoNotDecayScores(t *testing.T) {
+	srv := newServer()
+	srv.emit(maillog.UnknownRecipient, 9, time.Second)
+	want := srv.status().Evidence.Score
+
+	srv.SetComplaints(src, 1, 1, unknownSender, srv.now.Add(-12*time.Hour))
+	wantEqual(t, "score", srv.status().Evidence.Score, want)
+}
+
+func TestCreditFromPeersDoesNotSelectCauseOfNetworkBlock(t *testing.T) {
+	srv := newServer()
+	for i := 1; i < 100 && len(srv.blocks) == 0; i++ {
+		a := nthAddr(i)
+		srv.ObserveListing(a, 1, "bl.example", srv.now) // creates the record for the peers' score
+		srv.SetPeerScore(a, SharedScore{Accepted: 10}, srv.now)
+		for range 3 {
+			srv.offend(maillog.UnknownRecipient, a)
+		}
+	}
+
+	srv.wantBlocks(t, "after offences from much of a network", 1)
+	wantEqual(t, "cause", srv.blocks[0].Cause, block.Dictionary)
+}
+
+func TestExemptionNeedsNoScore(t *testing.T) {
+	srv := newServer()
+	srv.SetPeerUsers(src, minSharedUsers, false, srv.now)
+
+	status, _ := srv.Lookup(src, srv.now)
+	wantEqual(t, "exempt on the submission ports", status.ExemptReason != "" && status.SubmissionOnly, true)
+}
