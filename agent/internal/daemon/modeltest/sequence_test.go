@@ -6,6 +6,12 @@
 //	check_test.go     the comparison
 //	scenario_test.go  the addresses and their DNS records
 //	node_test.go      an agent with a simulated kernel and network
+//
+// A second test needs no model, and so can use traffic whose result the model cannot predict:
+//
+//	properties_test.go   runs that must have the same blocks
+//	explanation_test.go  the comparison of `why` and `list` with the decision
+//	traffic_test.go      the steps of its sequences
 package modeltest
 
 import (
@@ -13,6 +19,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -23,6 +30,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/scripts/seeds"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
@@ -36,35 +44,38 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-func TestAgentsAgreeWithModel(t *testing.T) {
-	// Each command waits for its write to the disk, so the state files are kept in memory if possible.
+// keepStateInMemory puts the state files in memory if possible, because each command waits for its write to the disk.
+func keepStateInMemory(t *testing.T) {
 	if dir, err := os.MkdirTemp("/dev/shm", "mxshield-model-"); err == nil {
-		defer os.RemoveAll(dir)
+		t.Cleanup(func() { os.RemoveAll(dir) })
 		t.Setenv("TMPDIR", dir)
 	}
+}
 
+func TestAgentsAgreeWithModel(t *testing.T) {
+	keepStateInMemory(t)
 	rapid.Check(t, func(rt *rapid.T) {
 		s := rapid.SampledFrom(scenarios).Draw(rt, "scenario")
-		steps := drawSteps(rt, s)
+		steps := drawSteps(rt, s, actions)
 
 		if err := run(t, s, steps); err != nil {
-			rt.Fatal(shorten(t, s, steps, err))
+			rt.Fatal(shorten(steps, err, func(fewer []step) error { return run(t, s, fewer) }))
 		}
 	})
 }
 
 // run executes a sequence on new agents with a simulated clock, and returns the first disagreement with the model.
 func run(t *testing.T, s *scenario, steps []step) (err error) {
-	synctest.Test(t, func(t *testing.T) { err = newWorld(t, s).run(steps) })
+	synctest.Test(t, func(t *testing.T) { err = newWorld(t, s, twoNodes).run(steps) })
 	return err
 }
 
 // shorten omits the steps that a failure does not need, and returns the resulting failure. rapid cannot do that below
 // the minimum length of a sequence.
-func shorten(t *testing.T, s *scenario, steps []step, failure error) error {
+func shorten(steps []step, failure error, run func([]step) error) error {
 	for i := len(steps) - 1; i >= 0; i-- {
 		fewer := slices.Concat(steps[:i], steps[i+1:])
-		if err := run(t, s, fewer); err != nil {
+		if err := run(fewer); err != nil {
 			steps = fewer
 			failure = err
 		}
@@ -72,21 +83,34 @@ func shorten(t *testing.T, s *scenario, steps []step, failure error) error {
 	return failure
 }
 
-// A world is a cluster of two nodes.
+// A layout says which agents run, and whether their config has a cluster section.
+type layout string
+
+const (
+	twoNodes     layout = "two nodes"
+	clusterOfOne layout = "a cluster of one"
+	oneHost      layout = "one host"
+)
+
+// A world is the agents of one sequence.
 type world struct {
 	*scenario
 	t             *testing.T
-	nodes         [2]*node
+	layout        layout
+	nodes         []*node
 	isPartitioned bool
 	names         int // number of names and queue IDs used
 	usedAttackers int
 }
 
-func newWorld(t *testing.T, s *scenario) *world {
+func newWorld(t *testing.T, s *scenario, l layout) *world {
 	start := time.Date(2027, 1, 4, 9, 0, 0, 0, time.UTC)
 	time.Sleep(time.Until(start)) // sets the simulated clock
 
-	w := &world{scenario: s, t: t}
+	w := &world{scenario: s, t: t, layout: l, nodes: make([]*node, 2)}
+	if l != twoNodes {
+		w.nodes = w.nodes[:1]
+	}
 	for i := range w.nodes {
 		m := newModel(fmt.Sprintf("mx%d", i+1), s.namedRanges())
 		m.lists = []uint16{dnsbl.ListNumber(commonDNSBL)}
@@ -94,17 +118,20 @@ func newWorld(t *testing.T, s *scenario) *world {
 			m.lists = append(m.lists, dnsbl.ListNumber(firstNodesDNSBL))
 		}
 		w.nodes[i] = &node{model: m, world: w, dir: t.TempDir(), filter: filter{}}
+		w.nodes[i].complaints = map[netip.Prefix]engine.Complaints{}
 		w.nodes[i].start()
 	}
-	w.nodes[0].peer = w.nodes[1]
-	w.nodes[1].peer = w.nodes[0]
+	if l == twoNodes {
+		w.nodes[0].peer = w.nodes[1]
+		w.nodes[1].peer = w.nodes[0]
+	}
 
 	w.sleep(3 * day) // a new installation blocks no networks
 	return w
 }
 
 func (w *world) isConnected() bool {
-	return !w.isPartitioned && !w.nodes[0].isDown && !w.nodes[1].isDown
+	return w.layout == twoNodes && !w.isPartitioned && !w.nodes[0].isDown && !w.nodes[1].isDown
 }
 
 // maxAge ends a sequence before the agents can forget accepted mail and logins, which the model never does.

@@ -25,6 +25,7 @@ type step struct {
 	client   netip.Addr
 	prefix   netip.Prefix
 	rule     string
+	count    int           // number of log events
 	duration time.Duration // 0 means forever, or no grace period
 }
 
@@ -60,7 +61,8 @@ var actions = []action{
 }
 
 func (s step) String() string {
-	return fmt.Sprintf("mx%d: %s (%v, %v, %s, %v)", s.node+1, s.action.name, s.client, s.prefix, s.rule, s.duration)
+	return fmt.Sprintf("mx%d: %s (%v, %v, %s, %v, %d)",
+		s.node+1, s.action.name, s.client, s.prefix, s.rule, s.duration, s.count)
 }
 
 // drawAction picks one of the actions, each with about the same probability. rapid prefers small numbers, so the number
@@ -72,7 +74,7 @@ func drawAction(t *rapid.T, from []action) action {
 }
 
 // drawSteps returns a random sequence of 20 to 30 steps.
-func drawSteps(t *rapid.T, s *scenario) []step {
+func drawSteps(t *rapid.T, s *scenario, actions []action) []step {
 	// A sequence with few kinds of steps is more likely to repeat and combine them. The first kind is always used.
 	var weighted []action
 	for i, a := range actions {
@@ -88,6 +90,7 @@ func drawSteps(t *rapid.T, s *scenario) []step {
 			client:   rapid.SampledFrom(s.clients).Draw(t, "client"),
 			prefix:   rapid.SampledFrom(s.prefixes).Draw(t, "prefix"),
 			rule:     rapid.SampledFrom([]string{spfRule, hostRule, domainRule}).Draw(t, "rule"),
+			count:    rapid.SampledFrom([]int{6, 4, 9, 1, 15, 40}).Draw(t, "count"),
 			duration: rapid.SampledFrom([]time.Duration{0, time.Hour, 13 * time.Hour, 4 * day}).Draw(t, "duration"),
 		}
 	})

@@ -1,0 +1,180 @@
+package modeltest
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/cryptotest"
+	"testing/synctest"
+	"time"
+
+	"pgregory.net/rapid"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// TestProperties checks for random traffic and commands that
+//
+//   - the category and the total in `why` and `list` are those of the decision,
+//   - a cluster of one blocks what one host blocks, and
+//   - a restart changes no block, then or later, and no peer's suspension.
+//
+// The sequences avoid the differences that must stay, because the state file has no place for these data (rules.md):
+//
+//   - A relay's rejections since its last delivery; see deliverFromRelays.
+//   - The peers' points; see addPeerPoints.
+//   - The counts towards a storm, a distributed attack and a suspension. No such count spans two steps.
+//   - The itemized points of a verdict that waits for a PTR lookup. Each step waits for its lookups.
+//   - Which of the peers' blocks for a guessed account a client is exempt from. A start decides that again, from the
+//     logins up to then, and the blocks last an hour; see guessAccount.
+func TestProperties(t *testing.T) {
+	keepStateInMemory(t)
+	rapid.Check(t, func(rt *rapid.T) {
+		base := variant{
+			scenario: rapid.SampledFrom(scenarios).Draw(rt, "scenario"),
+			layout:   rapid.SampledFrom([]layout{oneHost, twoNodes}).Draw(rt, "layout"),
+			seed:     rapid.Uint64().Draw(rt, "hash seed"),
+		}
+		traffic := hostTraffic
+		if base.layout == twoNodes {
+			traffic = slices.Concat(hostTraffic, clusterTraffic)
+		}
+
+		steps := drawSteps(rt, base.scenario, traffic)
+		for range 4 {
+			restart := step{action: restartAction, node: rapid.IntRange(0, 1).Draw(rt, "restarted node")}
+			steps = slices.Insert(steps, len(steps)-rapid.IntRange(0, len(steps)).Draw(rt, "later steps"), restart)
+		}
+
+		check := func(steps []step) error { return checkProperties(t, base, steps) }
+		if err := check(steps); err != nil {
+			rt.Fatal(shorten(steps, err, check))
+		}
+	})
+}
+
+// restartAction marks where a variant with restarts has one.
+var restartAction = action{name: "restart", run: (*node).deliverFromRelays}
+
+// A variant is one way to run a sequence.
+type variant struct {
+	scenario *scenario
+	layout   layout
+	seed     uint64 // determines the agents' hash functions, whose collisions affect scores
+	restarts bool
+}
+
+func (v variant) String() string {
+	if v.restarts {
+		return string(v.layout) + " with restarts"
+	}
+	return string(v.layout)
+}
+
+// checkProperties runs a sequence on base and on the variants that must behave like it.
+func checkProperties(t *testing.T, base variant, steps []step) error {
+	restarted := base
+	restarted.restarts = true
+	others := []variant{restarted}
+	if base.layout == oneHost {
+		clustered := base
+		clustered.layout = clusterOfOne
+		others = append(others, clustered)
+	}
+
+	want, err := base.run(t, steps, nil)
+	if err != nil {
+		return err
+	}
+	for _, v := range others {
+		if _, err := v.run(t, steps, want); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// run executes a sequence, and returns the state after each step. These must equal want, unless that is nil.
+func (v variant) run(t *testing.T, steps []step, want []string) (states []string, err error) {
+	cryptotest.SetGlobalRandom(t, v.seed)
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, v.scenario, v.layout)
+		var history strings.Builder
+		for i, s := range steps {
+			s.node %= len(w.nodes)
+			fmt.Fprintf(&history, "\n%s %v", time.Now().Format(time.DateTime), s)
+
+			err = v.runStep(w, s)
+			states = append(states, w.describeState())
+			if err == nil && want != nil && states[i] != want[i] {
+				err = fmt.Errorf("the state on %v is\n%s\nwant\n%s", v, states[i], want[i])
+			}
+			if err != nil {
+				err = fmt.Errorf("%w\nafter these steps on %v, with %v:%s", err, v, v.scenario, &history)
+				return
+			}
+		}
+	})
+	return states, err
+}
+
+// runStep executes a step and the periodic work that follows it, and checks the explanations.
+func (v variant) runStep(w *world, s step) error {
+	n := w.nodes[s.node]
+	if v.restarts && s.action.name == restartAction.name {
+		n.restartWithComplaints()
+	}
+	if err := s.action.run(n, s); err != nil {
+		return err
+	}
+
+	if v.layout == twoNodes {
+		w.replicate()
+	} else {
+		time.Sleep(7 * time.Second)
+		n.maintain()
+	}
+
+	for _, n := range w.nodes {
+		for range 16 { // it takes this many ticks to expire all old logins, and a simulated pause has only one
+			n.Logins.Tick(time.Now())
+		}
+		n.refreshChangedExemptions()
+
+		for _, client := range w.clients {
+			if err := n.checkExplanation(client); err != nil {
+				return err
+			}
+		}
+		if panics := n.Panics.Counts(); len(panics) > 0 {
+			return fmt.Errorf("%s has recovered from panics: %v", n.model.name, panics)
+		}
+	}
+	return nil
+}
+
+// refreshChangedExemptions does the daemon's periodic refresh if it can have an effect. It is too slow for every step.
+func (n *node) refreshChangedExemptions() {
+	current := n.Engine.Exemptions(time.Now())
+	if len(current) > 0 || slices.ContainsFunc(n.Table.Never(), func(rule block.Never) bool { return rule.Sender }) {
+		n.RefreshExemptions(n.world.t.Context(), false)
+	}
+}
+
+// describeState returns each node's suspended peers, and its blocks and closed ports for each client.
+func (w *world) describeState() string {
+	var lines []string
+	for _, n := range w.nodes {
+		lines = append(lines, fmt.Sprintf("%s suspends %v", n.model.name, n.Table.Suspended()))
+		for _, client := range w.clients {
+			lines = append(lines, fmt.Sprintf("%s closes %v to %v", n.model.name, n.filter.closedPorts(client), client))
+			for _, e := range n.Table.CoveringBlocks(single(client), time.Now()) {
+				description := describeBlock(e.Origin, e.Prefix, portsOf(e.Scope), e.Until)
+				lines = append(lines, fmt.Sprintf("%s blocks %s for %v", n.model.name, description, e.Cause))
+			}
+		}
+	}
+	slices.Sort(lines)
+	return strings.Join(slices.Compact(lines), "\n")
+}
