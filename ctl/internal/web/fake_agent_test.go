@@ -26,6 +26,8 @@ const xssPayload = `</code><script>document.title="owned"</script><img src=x one
 type fakeAgent struct {
 	control.Agent // nil; the tests call only the overridden methods
 	table         *block.Table
+	peers         []control.NodeReport // their replies to every lookup
+	filterError   string               // why the filter applies no unblock
 
 	mu      sync.Mutex // guards the fields below
 	history []control.Audit
@@ -162,6 +164,7 @@ func (a *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error) 
 		Now:    time.Now(),
 		Result: control.ResultFree,
 		Words:  "Mail from this sender is not blocked.",
+		Nodes:  a.peers,
 	}
 
 	senders := []control.AskSender{}
@@ -218,6 +221,7 @@ func (a *fakeAgent) Unblock(
 		if err != nil {
 			return res, err
 		}
+		r.Unenforced = a.filterError
 		res = append(res, r)
 	}
 	return res, nil
