@@ -136,7 +136,7 @@ func TestVerdictWaitsForReverseLookup(t *testing.T) {
 func TestVerdictDoesNotWaitForUnreachableResolver(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
-		t.Skip("skipped: long")
+		t.Skip("skipped in short mode: slow")
 	}
 
 	server, resolver, _ := resolvetest.Serve(t)

@@ -495,7 +495,7 @@ func TestCompactNeverResurrectsOlderEntry(t *testing.T) {
 
 func TestAuditTrailSizeIsBounded(t *testing.T) {
 	if testing.Short() {
-		t.Skip("skipped: long")
+		t.Skip("skipped in short mode: slow")
 	}
 
 	s := mustOpen(t, filepath.Join(t.TempDir(), "state.db"))

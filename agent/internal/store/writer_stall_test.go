@@ -157,7 +157,7 @@ func TestOnlyOneReadWaitsForHungDisk(t *testing.T) {
 
 func TestSyncSavesMoreEntriesThanQueueLimit(t *testing.T) {
 	if testing.Short() {
-		t.Skip("skipped: it writes a large state file")
+		t.Skip("skipped in short mode: slow")
 	}
 
 	w := openTestWriter(t)

@@ -83,7 +83,7 @@ func startChromium(t *testing.T) (in, out *os.File) {
 func openBrowser(t *testing.T) *browser {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("skipped: browser tests are slow")
+		t.Skip("skipped in short mode: slow")
 	}
 
 	in, out := startChromium(t)

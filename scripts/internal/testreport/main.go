@@ -19,6 +19,7 @@ import (
 
 const (
 	modulePrefix     = "github.com/mxshield/mxshield/"
+	scenarioPackage  = modulePrefix + "scripts/e2e" // its tests are reported by name
 	progressInterval = 15 * time.Second
 )
 
@@ -89,6 +90,7 @@ type report struct {
 	output map[testID][]string // of the tests and packages that have not ended
 
 	passed  int
+	cached  int // packages whose results are from Go's test cache
 	failed  []failure
 	skipped map[string][]testID // by reason
 }
@@ -128,6 +130,9 @@ func (r *report) endTest(e event) {
 	switch e.Action {
 	case "pass":
 		r.passed++
+		if e.Package == scenarioPackage && !strings.Contains(e.Test, "/") {
+			fmt.Fprintf(r.out, "ok    %s (%.0fs)\n", e.testID, e.Elapsed)
+		}
 	case "fail":
 		r.failed = append(r.failed, failure{e.testID, logLineRE.FindString(output)})
 		fmt.Fprintf(r.out, "FAIL  %s\n%s", e.testID, output)
@@ -141,7 +146,11 @@ func (r *report) endPackage(e event) {
 	output := r.takeOutput(e.testID)
 	switch e.Action {
 	case "pass":
-		fmt.Fprintf(r.out, "ok    %s (%.0fs)\n", e.testID, e.Elapsed)
+		if strings.Contains(output, "\t(cached)") {
+			r.cached++
+		} else {
+			fmt.Fprintf(r.out, "ok    %s (%.0fs)\n", e.testID, e.Elapsed)
+		}
 	case "fail":
 		// After a timeout or a crash, the stack trace is in the output of a test that has not ended.
 		for id := range r.output {
@@ -171,6 +180,10 @@ func skipReason(output string) string {
 	for _, match := range logLineRE.FindAllStringSubmatch(output, -1) {
 		reason, _, _ = strings.Cut(match[1], ": ")
 	}
+
+	if reason == "skipped in short mode" {
+		return "needs more time (sudo make test-slow)" // as testenv.Slow
+	}
 	return cmp.Or(reason, "no reason given")
 }
 
@@ -186,6 +199,9 @@ func (r *report) totals() string {
 
 func (r *report) printSummary() {
 	fmt.Fprintln(r.out)
+	if r.cached > 0 {
+		fmt.Fprintf(r.out, "%4d cached: packages that passed before and are unchanged\n", r.cached)
+	}
 	for _, reason := range slices.Sorted(maps.Keys(r.skipped)) {
 		tests := r.skipped[reason]
 		// A reason from package testenv says what to do. For any other, name one of the tests as an example.

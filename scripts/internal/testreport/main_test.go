@@ -32,6 +32,18 @@ func TestReport(t *testing.T) {
 			wantOK: true,
 		},
 		{
+			name: "a quick run names its scenarios, and counts what did not run",
+			input: `{"Action":"pass","Package":"` + scenarioPackage + `","Test":"TestA/part"}
+{"Action":"pass","Package":"` + scenarioPackage + `","Test":"TestA","Elapsed":3}
+{"Action":"output","Package":"p","Test":"TestB","Output":"    b_test.go:1: skipped in short mode: slow\n"}
+{"Action":"skip","Package":"p","Test":"TestB"}
+{"Action":"output","Package":"p","Output":"ok  \tp\t(cached)\n"}
+{"Action":"pass","Package":"p"}`,
+			want: "ok    scripts/e2e TestA (3s)\n\n   1 cached: packages that passed before and are unchanged\n" +
+				"   1 skipped: needs more time (sudo make test-slow)\n2 passed, 0 failed, 1 skipped in 0s\n",
+			wantOK: true,
+		},
+		{
 			name: "a failed test counts once",
 			input: passingTest + `{"Action":"output","Package":"p","Test":"TestB","Output":"got 1, want 2\n"}
 {"Action":"fail","Package":"p","Test":"TestB"}

@@ -60,7 +60,7 @@ func expected(s setup, c column) (result, reason string) {
 // TestTableOfSetups runs each client against each setup. With -v, it prints the results.
 func TestTableOfSetups(t *testing.T) {
 	if testing.Short() {
-		t.Skip("the table takes too long for a short run")
+		t.Skip("skipped in short mode: slow")
 	}
 
 	var out strings.Builder

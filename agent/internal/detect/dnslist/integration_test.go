@@ -283,7 +283,7 @@ var sources = []string{"198.18.0.1", "198.18.0.2", "198.18.0.3", "198.18.0.9", "
 // through unbound and directly.
 func TestEngineAgainstRealDNSServers(t *testing.T) {
 	if testing.Short() {
-		t.Skip("skipped: long")
+		t.Skip("skipped in short mode: slow")
 	}
 	testenv.Require(t, testenv.Kernel)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)

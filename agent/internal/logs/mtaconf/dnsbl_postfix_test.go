@@ -25,7 +25,7 @@ func must(t *testing.T, err error) {
 // TestDNSBLsAreReadFromRealPostfix queries a real Postfix with two instances. The second uses variables and overrides
 // in master.cf.
 func TestDNSBLsAreReadFromRealPostfix(t *testing.T) {
-	testenv.Require(t, testenv.Kernel)
+	testenv.Require(t, testenv.Slow, testenv.Kernel)
 	root, err := lab.PostfixRoot(t.Context(), lab.CacheDir(), func(s string) { t.Log(s) })
 	testenv.Require(t, testenv.Packages(err))
 

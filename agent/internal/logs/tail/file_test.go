@@ -965,7 +965,7 @@ func TestFileKeepsCheckpointUntilLogReturns(t *testing.T) {
 func TestFileDeliversExactlyOnceAcrossCrashes(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
-		t.Skip("skipped: long")
+		t.Skip("skipped in short mode: slow")
 	}
 	for _, mode := range []string{"rename", "dates", "linger", "copytruncate"} {
 		t.Run(mode, func(t *testing.T) {

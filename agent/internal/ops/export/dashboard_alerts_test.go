@@ -27,7 +27,7 @@ const alertsFile = "share/alerts.yaml"
 // findPromtool returns the path of promtool, or skips the test if it is unavailable.
 func findPromtool(t *testing.T) string {
 	t.Helper()
-	testenv.Require(t, testenv.Root)
+	testenv.Require(t, testenv.Slow, testenv.Root)
 	path, err := lab.Promtool(t.Context(), func(s string) { t.Log(s) })
 	testenv.Require(t, testenv.Packages(err))
 	return path

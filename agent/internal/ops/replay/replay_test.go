@@ -200,7 +200,7 @@ func TestReplayContinuesAfterOverlongLine(t *testing.T) {
 // events.
 func TestSkippingNoOpEventsKeepsResult(t *testing.T) {
 	if testing.Short() {
-		t.Skip("skipped: long")
+		t.Skip("skipped in short mode: slow")
 	}
 
 	seed := seeds.ForTest(t)

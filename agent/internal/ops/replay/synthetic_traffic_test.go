@@ -206,7 +206,7 @@ func shiftTimestamps(t *testing.T, lines []string, from time.Time, shift time.Du
 // minutes. Only the offences in those minutes may be affected.
 func TestDetectionToleratesClockJumps(t *testing.T) {
 	if testing.Short() {
-		t.Skip("skipped: long")
+		t.Skip("skipped in short mode: slow")
 	}
 
 	log, err := traffic.New(traffic.Options{Seed: 5, Lines: 20_000})
