@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
@@ -148,27 +149,32 @@ func (o *OfflineCommands) warnRejected(order *offline.Order, p netip.Prefix, err
 	o.warnings.Warn("order "+text, text, err)
 }
 
-// applyToPrefix applies a command to one of its prefixes, unless it has been superseded, has expired, or is a ban of an
-// exempt client.
+// applyToPrefix applies a command to one of its prefixes, unless it has been superseded, no longer has an effect, or is
+// a ban of an exempt client.
 func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (block.Entry, error) {
 	// An operator may have changed the prefix since, for example on a peer. Compare the creation times, because the
 	// logical timestamps of entries may be ahead of the wall clock.
-	for _, e := range o.table.CoveringEntries(p) {
-		isManual := !e.Automatic() && !e.IsLift()
-		if isManual && e.Prefix == p && e.Since.After(order.Time) {
+	manual := slices.DeleteFunc(o.table.CoveringEntries(p), func(e block.Entry) bool {
+		return e.Prefix != p || e.Automatic() || e.IsLift()
+	})
+	for _, e := range manual {
+		if e.Since.After(order.Time) {
 			return e, fmt.Errorf("superseded by a later manual change at %s", control.LocalTime(e.Since))
 		}
 	}
 
-	// The end of an unblock is that of its grace period, so a past end does not make it obsolete.
+	// An expired entry still ends the entry that it replaces, which is how fail2ban ends a ban. The end of an unblock
+	// is only that of its grace period.
 	entry := order.Entry(p)
 	hasExpired := !entry.Until.IsZero() && !entry.Until.After(time.Now())
-	if hasExpired && order.Do != offline.Unblock {
+	replaces := slices.ContainsFunc(manual, func(e block.Entry) bool { return e.Kind == entry.Kind })
+	if hasExpired && !replaces && order.Do != offline.Unblock {
 		return entry, fmt.Errorf("it expired at %s", control.LocalTime(entry.Until))
 	}
 
 	// Without the agent, mxshieldctl did not know all exemptions.
-	if order.Do == offline.Block && strings.HasPrefix(order.Reason, control.BanReasonPrefix) {
+	isBan := order.Do == offline.Block && strings.HasPrefix(order.Reason, control.BanReasonPrefix)
+	if isBan && !hasExpired {
 		if err := o.checkBan(p, time.Now()); err != nil {
 			return entry, err
 		}

@@ -108,3 +108,41 @@ func TestQueuedBanDoesNotOverrideExemptionInsideIt(t *testing.T) {
 	wantPassed(t, "after the bans", agent, partner, unblocked)
 	wantDropped(t, "after the bans", agent, other)
 }
+
+// fail2ban ends a ban by replacing it with a block for one second, which has expired when the agent starts.
+func TestExpiredQueuedCommandEndsEntryThatItReplaces(t *testing.T) {
+	t.Parallel()
+	const banned, allowed, other = "2001:db8:1::1", "2001:db8:2::1", "2001:db8:3::1"
+	agent := agenttest.New(t)
+	apply := func(order offline.Order, addr string, age, duration time.Duration) {
+		order.Time = time.Now().Add(-age)
+		order.Until = order.Time.Add(duration)
+		order.Prefixes = []netip.Prefix{block.SourceOf(netip.MustParseAddr(addr), block.SourceBits6)}
+		if err := agent.OfflineCommands.Apply(order); err != nil {
+			t.Fatal(err)
+		}
+	}
+	ban := offline.Order{Who: "root", Do: offline.Block, Reason: "fail2ban sshd"}
+	allow := offline.Order{Who: "root", Do: offline.Allow}
+
+	apply(ban, banned, 2*time.Minute, time.Hour)
+	apply(allow, allowed, 2*time.Minute, time.Hour)
+	wantDropped(t, "after the ban", agent, banned)
+
+	// A grace period inside the network prevents a new ban, but must not prevent the unban.
+	neighbor := netip.MustParsePrefix("2001:db8:1::2/128")
+	applyEntry(t, agent, block.Entry{Prefix: neighbor, Kind: block.Clear, Until: time.Now().Add(time.Hour)})
+
+	apply(ban, banned, time.Minute, time.Second)
+	apply(allow, allowed, time.Minute, time.Second)
+	apply(ban, other, time.Minute, time.Second)
+
+	wantPassed(t, "after the unban", agent, banned)
+	wantPassed(t, "after a restart", agent.Restart(t), banned)
+	if got := agent.Table.Decide(netip.MustParsePrefix(allowed+"/128"), time.Now()); got.By != nil {
+		t.Errorf("after the allowlist entry was shortened, %+v decides, want no entry", got.By)
+	}
+	if warnings := fmt.Sprint(agent.Warnings.All()); !strings.Contains(warnings, `"block 2001:db8:3::/64"`) {
+		t.Errorf("the warnings are %q, want one about the expired block that replaces nothing", warnings)
+	}
+}
