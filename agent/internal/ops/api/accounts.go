@@ -166,32 +166,40 @@ func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control
 	if err := h.opts.State.SyncAll(); err != nil {
 		return control.Done{}, err
 	}
-	return control.Done{Words: h.describeClear(logins, wasOwner, hasLock(open))}, nil
+	return control.Done{Words: h.describeClear(logins, wasOwner, open)}, nil
 }
 
 // describeClear returns the response to closing the incidents of the given logins, such as "incident closed for anna;
 // unlock_hook is unlocking the account".
-func (h *AccountHandler) describeClear(logins []string, wasOwner, wasLocked bool) string {
+func (h *AccountHandler) describeClear(logins []string, wasOwner bool, cases []control.AccountCase) string {
 	text := "incident closed for " + hint.JoinFirst(logins, maxNamedLogins)
 	if wasOwner {
 		days := int(h.opts.Retention / (24 * time.Hour))
 		text += "; the same activity will not trigger another alert for " + hint.Count(days, "day", "days")
 	}
 
+	lock := describeRemainingLock(cases)
 	switch {
-	case !wasLocked:
+	case lock == "":
 		return text
 	case h.opts.HasUnlockHook:
 		return text + "; unlock_hook is unlocking the account"
 	}
-	return text + "; the account stays locked until you unlock it, because unlock_hook is not set"
+	return text + "; " + lock + " until you unlock it, because unlock_hook is not set"
 }
 
-// hasLock reports whether the account of any of the incidents is locked, as far as the agent knows.
-func hasLock(cases []control.AccountCase) bool {
-	return slices.ContainsFunc(cases, func(c control.AccountCase) bool {
-		return c.LockState() == control.LockConfirmed || c.LockState() == control.LockUnlockFailed
-	})
+// describeRemainingLock says whether the account of the incidents stays locked if nothing unlocks it. It returns "" if
+// account_hook has not run. A hook that has failed, or has reported no lock, may still have locked the account.
+func describeRemainingLock(cases []control.AccountCase) (text string) {
+	for _, c := range cases {
+		for _, lock := range c.Locks {
+			if lock.State == control.LockConfirmed || lock.State == control.LockUnlockFailed {
+				return "the account stays locked"
+			}
+			text = "the account may stay locked"
+		}
+	}
+	return text
 }
 
 // ForgetAccount serves `mxshieldctl accounts forget`. It also erases the remains of deleted records from the state
@@ -219,10 +227,16 @@ func (h *AccountHandler) ForgetAccount(who, login string) (control.Done, error) 
 		}
 	}
 
+	var deleted []control.AccountCase
+	for _, account := range matches {
+		if !slices.Contains(others, account.Login) {
+			deleted = append(deleted, account.Cases...)
+		}
+	}
+
 	words := "deleted all data about " + control.Printable(login) + "; the mail server's own logs are unchanged"
-	isDeletedAndLocked := func(a control.Account) bool { return !slices.Contains(others, a.Login) && hasLock(a.Cases) }
-	if slices.ContainsFunc(matches, isDeletedAndLocked) {
-		words += "; the account stays locked until you unlock it manually"
+	if lock := describeRemainingLock(deleted); lock != "" {
+		words += "; " + lock + " until you unlock it manually"
 	}
 	if len(others) > 0 {
 		words += "; these similar logins were kept (give the full login to delete one): " +

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
@@ -124,5 +125,38 @@ func TestForgetAccountErasesLoginFromEvidence(t *testing.T) {
 	const linesInEvidence = 5
 	if e := agent.Evidence.Stored(client); e == nil || len(e.Samples) != linesInEvidence {
 		t.Errorf("after ForgetAccount, the evidence is %+v, want all its %d log lines", e, linesInEvidence)
+	}
+}
+
+func TestClearAndForgetMentionLockInEveryState(t *testing.T) {
+	t.Parallel()
+	const login = "anna@example.org"
+	agent := agenttest.New(t)
+	commands := map[string]func() (control.Done, error){
+		"clear":  func() (control.Done, error) { return agent.Server.ClearAccount("root", login, false) },
+		"forget": func() (control.Done, error) { return agent.Server.ForgetAccount("root", login) },
+	}
+
+	for states, want := range map[string]string{
+		"locked":        "stays locked",
+		"failed locked": "stays locked", // the account has two names
+		"unlock_failed": "stays locked",
+		"unconfirmed":   "may stay locked",
+		"failed":        "may stay locked",
+		"used":          "may stay locked",
+	} {
+		for name, run := range commands {
+			incident := control.AccountCase{Login: login, Kind: control.CaseHacked, Since: time.Now()}
+			for i, state := range strings.Fields(states) {
+				lock := control.AccountLock{Login: []string{login, "anna"}[i], State: state}
+				incident.Locks = append(incident.Locks, lock)
+			}
+			agent.Logins.OpenCase(incident)
+
+			done, err := run()
+			if err != nil || !strings.Contains(done.Words, want) {
+				t.Errorf("%s with the locks %q = %q, %v, want a text with %q", name, states, done.Words, err, want)
+			}
+		}
 	}
 }
