@@ -73,9 +73,11 @@ func (c *ctl) runUnblock(cmd *cli.Context) (err error) {
 
 // unblockAll ends all blocks selected by --cause, --since or --all. It prompts for confirmation unless --yes is given.
 func (c *ctl) unblockAll(cmd *cli.Context, req control.UnblockRequest) (err error) {
-	if cmd.NArg() > 0 || req.Allow != "" {
-		return newUsageError(helpHint(cmd), "--cause, --since and --all cannot be combined with PREFIX or --allow")
+	if cmd.NArg() > 0 || cmd.IsSet("file") || req.Allow != "" {
+		return newUsageError(helpHint(cmd),
+			"--cause, --since and --all cannot be combined with PREFIX, --file or --allow")
 	}
+
 	req.Cause = cmd.String("cause")
 	req.All = cmd.Bool("all")
 	if cmd.IsSet("since") {

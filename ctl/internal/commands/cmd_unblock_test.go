@@ -31,3 +31,13 @@ func TestParseSinceAcceptsDurationsAndTimes(t *testing.T) {
 		}
 	}
 }
+
+func TestUnblockRejectsFileWithFilter(t *testing.T) {
+	for _, filter := range []string{"--cause dictionary", "--since 2h", "--all"} {
+		got := runCommandLine(t, serveAgent(t, newFakeAgent()), "unblock --yes --file list.txt "+filter)
+		if got.code != exitUsage {
+			t.Errorf("%s with --file: exit %d, want %d", filter, got.code, exitUsage)
+		}
+		wantContains(t, "error", got.stderr, "cannot be combined with PREFIX, --file")
+	}
+}
