@@ -3,6 +3,7 @@ package score
 import (
 	"math"
 	"math/rand/v2"
+	"net/netip"
 	"testing"
 	"time"
 
@@ -129,4 +130,16 @@ func TestExemptionNeedsNoScore(t *testing.T) {
 
 	status, _ := srv.Lookup(src, srv.now)
 	wantEqual(t, "exempt on the submission ports", status.ExemptReason != "" && status.SubmissionOnly, true)
+}
+
+// A webmail server may share its IPv6 network with an MX host, whose allowlist entry covers only one address.
+func TestMXHostDoesNotHideExemptionOfItsNetwork(t *testing.T) {
+	srv := newServer()
+	webmail := netip.MustParseAddr("2001:db8::80")
+	srv.SetPeerUsers(webmail, minSharedUsers, true, srv.now)
+	srv.SetOwnMX([]netip.Addr{webmail.Next()})
+
+	if got := srv.Exemptions(srv.now); len(got) != 1 || !got[0].Prefix.Contains(webmail) {
+		t.Errorf("exemptions = %v, want one for the network of %v", got, webmail)
+	}
 }
