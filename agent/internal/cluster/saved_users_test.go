@@ -2,11 +2,14 @@ package cluster_test
 
 import (
 	"fmt"
+	"net/netip"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/daemon"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
 )
 
 // An office logs in to mx1. Its failed logins reach mx2 after two restarts, while mx2 has no contact with mx1.
@@ -48,5 +51,31 @@ func TestUserCountsOfPeersSurviveRestarts(t *testing.T) {
 				t.Errorf("%s: the office is blocked: %t, want %t", tt.name, got, tt.wantBlocked)
 			}
 		})
+	}
+}
+
+// The peer is down after the restart, and has made no entry from which the node could know of it.
+func TestExemptionsApplyAfterRestartIfPeerWasSaved(t *testing.T) {
+	c := agenttest.NewCluster(t, daemon.Serve)
+	alone := c.Add(defaultConfig)
+	alone.Stop()
+
+	c = agenttest.NewCluster(t, daemon.Serve)
+	c.Add(defaultConfig)
+	member := c.Add(defaultConfig)
+	c.AwaitMembers()
+	member.Stop()
+
+	for node, want := range map[*agenttest.Node]int{alone: 0, member: 1} {
+		agent := agenttest.New(t, func(o *wiring.Options) {
+			o.Node = node.Name
+			o.Config.Cluster = node.Config().Cluster
+			o.Config.StatePath = node.Path("state.db")
+		})
+		agent.History.SetPeerUsers(netip.MustParseAddr(splitClient), 10, false, time.Now())
+
+		if got := agent.Engine.Exemptions(time.Now()); len(got) != want {
+			t.Errorf("with %d saved peers, the exemptions are %v, want %d", want, got, want)
+		}
 	}
 }
