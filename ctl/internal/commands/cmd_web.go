@@ -1,7 +1,6 @@
 package commands
 
 import (
-	"fmt"
 	"log/slog"
 	"os"
 	"os/user"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/signals"
 	"github.com/mxshield/mxshield/ctl/internal/web"
@@ -82,9 +82,9 @@ func (c *ctl) announceURL(address string) error {
 		return os.WriteFile(file, []byte(address+"\n"), 0o600)
 	}
 
-	_, err := fmt.Fprintf(c.out, "Open %s\nKeep this URL secret, because it grants permission to unblock clients. "+
+	c.printf("Open %s\nKeep this URL secret, because it grants permission to unblock clients. "+
 		"It is valid until this command exits.\n", address)
-	return err
+	return control.OutputError(c.out)
 }
 
 // lookupProxyUIDs returns the UIDs of the named users. If names is empty, it looks up defaultProxyUsers instead and
