@@ -77,8 +77,8 @@ func TestRemediationMatchesSenderType(t *testing.T) {
 		printRemediation(collect, "www-data", &control.AccountCase{Of: tt.senderType, Place: tt.script}, "postfix")
 
 		what := fmt.Sprintf("advice for sender type %q and script %q", tt.senderType, tt.script)
-		if len(steps) != 3 {
-			t.Fatalf("%s = %q, want 3 steps", what, steps)
+		if len(steps) != 4 {
+			t.Fatalf("%s = %q, want 4 lines", what, steps)
 		}
 		wantContains(t, what, steps[0], tt.want)
 		if tt.senderType == login {

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 	"unicode/utf8"
+
+	"github.com/mxshield/mxshield/agent/textwrap"
 )
 
 // A table aligns rows in columns, and prints them on flush. If the table is wider than the terminal, it is "folded": it
@@ -157,6 +159,7 @@ func (t *table) writeFoldedRow(buf *bytes.Buffer, row []string, isHeader bool) {
 		overflow = append(overflow, cell)
 	}
 	if overflow != nil {
-		fmt.Fprintln(buf, foldIndent+strings.Join(overflow, ", "))
+		lines := textwrap.Lines(foldIndent, strings.Join(overflow, ", "), len(foldIndent), t.termWidth)
+		fmt.Fprintln(buf, strings.Join(lines, "\n"))
 	}
 }

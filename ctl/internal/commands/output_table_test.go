@@ -45,7 +45,7 @@ func TestTableFoldsToTerminalWidth(t *testing.T) {
 	}
 	for line := range strings.Lines(format(40)) {
 		width := utf8.RuneCountInString(strings.TrimSuffix(line, "\n"))
-		if width > 40 && !strings.HasPrefix(line, foldIndent) {
+		if width > 40 {
 			t.Errorf("the line %q has %d columns, want at most 40", line, width)
 		}
 	}
@@ -61,9 +61,11 @@ func TestTableWithoutHeaderFoldsWithoutLabels(t *testing.T) {
 	table.flush()
 
 	const want = `unblock  Bounces
-    the first excerpt
+    the first
+    excerpt
 dnsbl    Lists
-    the second excerpt
+    the second
+    excerpt
 `
 	if diff := cmp.Diff(want, out.String()); diff != "" {
 		t.Errorf("table at a width of 20 mismatch (-want +got):\n%s", diff)

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/textwrap"
 )
 
 // terminal holds the output streams of a command, and whether the command prints human-readable text or JSON.
@@ -23,12 +24,18 @@ func newTerminal(stdout, stderr io.Writer) *terminal {
 	return &terminal{out: control.NewTerminalWriter(stdout), err: control.NewTerminalWriter(stderr), file: file}
 }
 
-// printf and println write to standard output. Write errors are checked once, before the program exits.
-func (t *terminal) printf(format string, args ...any) { fmt.Fprintf(t.out, format, args...) }
-func (t *terminal) println(args ...any)               { fmt.Fprintln(t.out, args...) }
+// printf and println write prose to standard output, and wrap it for a terminal. Text that must keep its lines is
+// written directly to t.out. Write errors are checked once, before the program exits.
+func (t *terminal) printf(format string, args ...any) {
+	textwrap.Print(t.out, fmt.Sprintf(format, args...))
+}
+
+func (t *terminal) println(args ...any) { textwrap.Print(t.out, fmt.Sprintln(args...)) }
 
 // notef prints one line to standard error, where it does not disturb a script that parses the output.
-func (t *terminal) notef(format string, args ...any) { fmt.Fprintf(t.err, format+"\n", args...) }
+func (t *terminal) notef(format string, args ...any) {
+	textwrap.Print(t.err, fmt.Sprintf(format+"\n", args...))
+}
 
 func (t *terminal) printLines(lines []string) {
 	for _, line := range lines {
@@ -57,16 +64,7 @@ func (t *terminal) render(v any, printText func()) error {
 func isTerminal(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
 
 // width returns the width of the terminal in columns, or 0 if the output is not a terminal.
-func (t *terminal) width() int {
-	if t.file == nil {
-		return 0
-	}
-	w, _, err := term.GetSize(int(t.file.Fd()))
-	if err != nil {
-		return 0
-	}
-	return w
-}
+func (t *terminal) width() int { return textwrap.Columns(t.out) }
 
 // A fieldPrinter prints one line that consists of a label and a formatted value. The values of successive lines are
 // aligned, and an empty label continues the previous field:
@@ -85,7 +83,7 @@ func (p fieldPrinter) ifSet(label, value string) {
 // newFieldPrinter returns a fieldPrinter that starts each line with indent and pads the label to width.
 func (t *terminal) newFieldPrinter(indent string, width int) fieldPrinter {
 	return func(label, format string, args ...any) {
-		fmt.Fprintf(t.out, "%s%-*s %s\n", indent, width, label, fmt.Sprintf(format, args...))
+		textwrap.PrintField(t.out, fmt.Sprintf("%s%-*s ", indent, width, label), fmt.Sprintf(format, args...))
 	}
 }
 

@@ -2,6 +2,7 @@ package commands
 
 import (
 	"bytes"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -41,5 +42,38 @@ func TestClosedPipeIsNoFailure(t *testing.T) {
 	code := run(t.Context(), []string{"mxshieldctl", "--version"}, failingWriter{syscall.EPIPE}, &stderr)
 	if code != exitOK {
 		t.Errorf("writing to a closed pipe: exit code %d with %q, want 0", code, &stderr)
+	}
+}
+
+// A narrowTerminal collects output, and is 60 columns wide.
+type narrowTerminal struct{ bytes.Buffer }
+
+func (*narrowTerminal) Columns() int { return 60 }
+
+func TestOnlyProseIsWrappedForTerminal(t *testing.T) {
+	socket := serveHostileAgent(t)
+	for command, wantWrapped := range map[string]bool{
+		"status":          true,
+		"why 192.0.2.7":   true,
+		"why --help":      true,
+		"check":           true, // an error with a long hint
+		"status -o json":  false,
+		"status --check":  false,
+		"list -o json":    false,
+		"completion bash": false,
+	} {
+		var terminal narrowTerminal
+		var pipe bytes.Buffer
+		args := append([]string{"mxshieldctl", "--socket", socket}, strings.Fields(command)...)
+
+		run(t.Context(), args, &terminal, &terminal)
+		run(t.Context(), args, &pipe, &pipe)
+
+		if isWrapped := terminal.String() != pipe.String(); isWrapped != wantWrapped {
+			t.Errorf("%s: wrapped = %t, want %t:\n%s", command, isWrapped, wantWrapped, &terminal)
+		}
+		if !slices.Equal(strings.Fields(terminal.String()), strings.Fields(pipe.String())) {
+			t.Errorf("%s: the terminal got\n%s\nwant the words of\n%s", command, &terminal, &pipe)
+		}
 	}
 }

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/urfave/cli/v2"
+
+	"github.com/mxshield/mxshield/agent/textwrap"
 )
 
 // This file has two kinds of confirmation prompt. promptYesNo waits for the user, and defaults to no. warnAndConfirm
@@ -19,7 +21,7 @@ import (
 
 // promptYesNo prints question and reports whether the user replied yes.
 func promptYesNo(term *terminal, question string) (yes bool, err error) {
-	fmt.Fprintf(term.err, "%s [y/N] ", question)
+	textwrap.Print(term.err, question+" [y/N] ")
 	reply, err := readReply(os.Stdin)
 	if err != nil {
 		return false, err
@@ -43,7 +45,7 @@ func (c *ctl) warnAndConfirm(cmd *cli.Context, warning string) bool {
 		return true
 	}
 
-	fmt.Fprint(c.err, warning)
+	textwrap.Print(c.err, warning)
 	if cmd.Bool("yes") || !isInteractive() {
 		return true
 	}

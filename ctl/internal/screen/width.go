@@ -2,38 +2,24 @@ package screen
 
 import (
 	"strings"
-	"unicode"
-
-	"golang.org/x/text/width"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/textwrap"
 )
 
-// Width returns the number of terminal columns that s occupies when drawn.
+// Width returns the number of terminal columns that s occupies when drawn. If a terminal uses more, the line is cut off
+// but the layout stays intact, because Draw disables line wrapping.
 func Width(s string) (n int) {
 	for _, r := range control.Printable(s) {
-		n += runeWidth(r)
+		n += textwrap.RuneWidth(r)
 	}
 	return n
-}
-
-// runeWidth returns the number of columns that most terminals use for r. If a terminal uses more, the line is cut off
-// but the layout stays intact, because Draw disables line wrapping.
-func runeWidth(r rune) int {
-	if unicode.In(r, unicode.Mn, unicode.Me, unicode.Cf) { // combining marks and invisible format characters
-		return 0
-	}
-	switch width.LookupRune(r).Kind() {
-	case width.EastAsianWide, width.EastAsianFullwidth:
-		return 2
-	}
-	return 1
 }
 
 // bytesThatFit returns how many bytes of the printable text s fit into the given number of columns.
 func bytesThatFit(s string, columns int) int {
 	for i, r := range s {
-		columns -= runeWidth(r)
+		columns -= textwrap.RuneWidth(r)
 		if columns < 0 {
 			return i
 		}
@@ -70,18 +56,14 @@ func Wrap(s string, n int) (lines []string) {
 
 	leadingSpaces := len(s) - len(strings.TrimLeft(s, " "))
 	indent := strings.Repeat(" ", min(leadingSpaces+2, maxIndent))
-	for {
-		end := bytesThatFit(s, n)
-		if end == len(s) {
-			return append(lines, s)
+	for _, line := range textwrap.Lines("", s, len(indent), n) {
+		// Split a word or command that is wider than the screen, because Draw would cut it off.
+		for Width(line) > n {
+			end := bytesThatFit(line, n)
+			lines = append(lines, line[:end])
+			line = indent + line[end:]
 		}
-
-		// Break after the last space, unless the first word alone is too long.
-		afterSpace := strings.LastIndexByte(s[:end], ' ') + 1
-		if strings.TrimSpace(s[:afterSpace]) != "" {
-			end = afterSpace
-		}
-		lines = append(lines, strings.TrimRight(s[:end], " "))
-		s = indent + strings.TrimLeft(s[end:], " ")
+		lines = append(lines, line)
 	}
+	return lines
 }
