@@ -23,6 +23,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/enforce/containers"
 	"github.com/mxshield/mxshield/agent/internal/ops/responder"
+	"github.com/mxshield/mxshield/agent/textwrap"
 )
 
 // Run prints what the agent would do with this config and why, followed by the warnings of the running agent. It
@@ -96,7 +97,13 @@ const sameSection = ""
 func (c *checker) printLine(section, format string, args ...any) {
 	line := fmt.Sprintf(format, args...)
 	c.report.add(section, line)
-	fmt.Fprintf(c.out, "%-14s %s\n", cmp.Or(sectionLabels[section], section), line)
+	c.printText(section, line)
+}
+
+// printText prints a line without adding it to the report.
+func (c *checker) printText(section, line string) {
+	heading := cmp.Or(sectionLabels[section], section)
+	textwrap.PrintField(c.out, fmt.Sprintf("%-14s ", heading), line)
 }
 
 // warn is like printLine, and also adds the text to the warnings of the report.

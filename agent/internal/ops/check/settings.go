@@ -23,15 +23,24 @@ func (c *checker) printScoring() {
 			"; this period ends earlier if the agent finds old logs at its first start")
 	}
 
-	c.printLine("points", "%s", settings.PointList(nil))
-	if len(settings.Changed) > 0 {
-		c.printLine(sameSection, "changed in the config: %s", settings.PointList(settings.Changed))
-	}
+	c.printPoints(&settings)
 
 	if n := c.cfg.Traps.Len(); n > 0 {
 		traps := hint.Count(n, "email address or domain", "email addresses or domains")
 		c.printLine("traps", "%s; one hit scores %g (threshold %g)", traps, settings.Points["trap"], settings.Threshold)
 	}
+}
+
+// printPoints prints the points that the config has changed. Only the report lists those of all rules.
+func (c *checker) printPoints(settings *control.Settings) {
+	c.report.add("points", settings.PointList(nil))
+
+	summary := "default weights"
+	if len(settings.Changed) > 0 {
+		summary = "changed in the config: " + settings.PointList(settings.Changed)
+		c.report.add(sameSection, summary)
+	}
+	c.printText("points", summary+"; add `-o json` to list all")
 }
 
 // checkNewInstallation returns the limits of the first days after installation, or nil if those days are over. The
