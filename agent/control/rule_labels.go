@@ -75,7 +75,7 @@ var ruleLabels = map[string]struct{ singular, plural string }{
 	"new-reader":     {"additional valid recipient", "additional valid recipients"},
 	"same-reader":    {"credit cancelled for a repeated recipient", "credits cancelled for repeated recipients"},
 	"regular-reader": {"credit lowered for a repeated recipient", "credits lowered for repeated recipients"},
-	"forgiven":       {singular: "violations cancelled by accepted mail or a login"},
+	"forgiven":       {singular: "violations cancelled by accepted mail"},
 	"taken-back":     {"credit cancelled for a rejected message", "credits cancelled for rejected messages"},
 	"login":          {"login credit", "login credits"},
 	"mistyped":       {"successful login after a failure", "successful logins after failures"},

@@ -110,3 +110,19 @@ func TestDescribeDecisionNamesRejectionByMailServer(t *testing.T) {
 		t.Errorf("DescribeDecision = %q, want %q", got, want)
 	}
 }
+
+func TestWhyNetworkCountsBlocksInside(t *testing.T) {
+	t.Parallel()
+	agent := agenttest.New(t)
+	blockAll(t, agent, block.Manual, "198.18.0.1", "198.18.0.2")
+
+	why, err := agent.Server.Why(netip.MustParsePrefix("198.18.0.0/24"))
+	if err != nil {
+		t.Fatalf("Why: %v", err)
+	}
+
+	want := "198.18.0.0/24 is not blocked as a whole, but it contains 2 blocks (see `mxshieldctl list 198.18.0.0/24`)"
+	if why.Words != want {
+		t.Errorf("Why = %q, want %q", why.Words, want)
+	}
+}

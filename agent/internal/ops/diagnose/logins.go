@@ -147,8 +147,7 @@ func (inq *inquiry) concludeBlockedLogin(logins loginFindings) {
 			text += " because " + reason
 		}
 		if by := why.Decision.By; by != nil && by.Cause == block.AuthBrute {
-			inq.addNote("The failed logins may be those of another user or device at that IP address. "+
-				"`mxshieldctl why %s` names their accounts.", client)
+			inq.addNote("The failed logins may be those of another user or device at that IP address.")
 		}
 		if why.Decision.Scope == block.ScopeMX {
 			text += ". Only the port for incoming mail is closed, so logins on the other ports work"
