@@ -73,6 +73,8 @@ type failingNetwork struct {
 	LastFailure  uint32 `json:"last"`
 	Count        uint32 `json:"times"`
 	HasLogins    bool   `json:"known,omitempty"` // the network also has successful logins
+
+	Clients []failingClient `json:"clients,omitempty"` // empty if all failures came from Source
 }
 
 // findNetwork returns the account's record for the network of s, or nil if there is none.
@@ -110,7 +112,9 @@ func (a *account) recordFailures(s source, n int, at uint32, hasLogins bool) {
 	if at > f.LastFailure+failureStreakGap { // a new streak of failures begins
 		f.FirstFailure = at
 		f.Count = 0
+		f.Clients = nil
 	}
+	f.countForClient(s, n, at)
 	f.Source = s
 	f.LastFailure = max(f.LastFailure, at)
 	f.HasLogins = hasLogins

@@ -222,6 +222,9 @@ func (set *accountSet) sweep(sh *shard, now, retention uint32) {
 		a.FailingNetworks = slices.DeleteFunc(a.FailingNetworks, func(f failingNetwork) bool {
 			return isExpired(f.LastFailure)
 		})
+		if a.expireFailingClients(isExpired) {
+			sh.dirty = true
+		}
 
 		if evicted := a.EvictedNetworks; evicted != nil {
 			periodBefore := evicted.Period

@@ -61,8 +61,10 @@ func (tr *Tracker) FailingSources(isWanted func(key string) bool, now time.Time)
 			continue
 		}
 		for _, f := range a.FailingNetworks {
-			if isRecent(f.LastFailure, unixSeconds(now), failureMemory) {
-				list = append(list, LoginSource{Client: f.Source.prefix(), Address: f.Source.prefix()})
+			for _, c := range f.clients() {
+				if isRecent(c.LastFailure, unixSeconds(now), failureMemory) {
+					list = append(list, LoginSource{Client: c.Source.prefix(), Address: c.Source.prefix()})
+				}
 			}
 		}
 	}
