@@ -53,9 +53,10 @@ func (ps *Ports) RestoreMailboxPorts() {
 	ps.protectMailboxPorts(state)
 }
 
-// DetectMailboxPorts protects the ports of an IMAP/POP3 server that has started since the last call.
+// DetectMailboxPorts protects the ports of an IMAP/POP3 server that has started since the last call. A dry run only
+// reports them.
 func (ps *Ports) DetectMailboxPorts() {
-	if ps.opts.Ports.Explicit || ps.opts.Shield == nil {
+	if ps.opts.Ports.Explicit {
 		return
 	}
 
@@ -70,6 +71,11 @@ func (ps *Ports) DetectMailboxPorts() {
 	slices.Sort(ports)
 	state := mailboxState{Ports: slices.Compact(ports), Since: previous.Since}
 	if len(state.Ports) == len(previous.Ports) {
+		return
+	}
+
+	if ps.opts.Shield == nil {
+		ps.mailboxes.Store(&state)
 		return
 	}
 
