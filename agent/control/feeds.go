@@ -33,6 +33,9 @@ type Feed struct {
 	Next    time.Time      `json:"next,omitzero"`     // time of the next download; zero if the agent polls continuously
 	Problem string         `json:"problem,omitempty"` // error of the last download attempt
 	Waiting *FeedWaiting   `json:"waiting,omitempty"` // new version that awaits an operator's approval, if any
+
+	// SkippedTitle is the text before the first entry of the latest list, if it was skipped as a title.
+	SkippedTitle string `json:"skipped_title,omitempty"`
 }
 
 // FeedWaiting describes a downloaded version of a feed that takes effect only after an operator approves it.

@@ -31,8 +31,9 @@ var errTooManyEntries = fmt.Errorf("the list has more than %d entries", maxPrefi
 
 // entries collects the entries of a list in the order of the file.
 type entries struct {
-	wanted action // reject for a blocklist, permit for an allowlist
-	line   int    // number of the line being read
+	wanted action   // reject for a blocklist, permit for an allowlist
+	line   int      // number of the line being read
+	titles []string // lines before the first entry that were skipped
 
 	// The entries are stored in chunks, because growing one slice would need several times its size in memory.
 	chunks []*[chunkSize]entry
@@ -146,7 +147,10 @@ func (list *entries) apply(start, end int, a action) {
 // result returns the wanted entries without the exceptions.
 func (list *entries) result() (List, error) {
 	exceptions := list.exceptions()
-	result := List{Prefixes: slices.Grow([]netip.Prefix(nil), list.count-exceptions.count)}
+	result := List{
+		Prefixes: slices.Grow([]netip.Prefix(nil), list.count-exceptions.count),
+		Title:    strings.Join(list.titles, "\n"),
+	}
 
 	for i := range list.count {
 		item := list.at(i)

@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode/utf8"
 )
 
 // This file reads the lines that a spreadsheet saves before the first entry. Each of them is optional:
@@ -15,9 +16,8 @@ import (
 //	Blocked senders    a title
 //	date;reason;ip     the header, which names the columns
 
-// A preamble describes the titles before the first entry.
+// A preamble describes the titles that no header has followed yet.
 type preamble struct {
-	titles      int
 	needsHeader bool // the titles may be something else, such as an error page, unless a header follows
 
 	// These fields give the error for the first title, should it turn out to be none.
@@ -25,7 +25,10 @@ type preamble struct {
 	titleLine int
 }
 
-const maxTitles = 10
+const (
+	maxTitles   = 10
+	maxTitleLen = 200 // in characters, without the empty cells after the title
+)
 
 // separatorPattern matches Excel's "sep=" line. A tab after it has been trimmed.
 var separatorPattern = regexp.MustCompile(`(?i)^"?sep=([,;|]?)"?[,;]*$`)
@@ -49,7 +52,7 @@ func (r *textReader) readHeader(line string, indent int) bool {
 	}
 	delimiter := cmp.Or(r.delimiter, firstDelimiter(line))
 	names, err := splitFields(strings.TrimSuffix(line, "|"), delimiter)
-	if err != nil {
+	if err != nil || (delimiter == '\t' && indent > maxFields) {
 		return false
 	}
 
@@ -85,7 +88,12 @@ func mentionsAddress(name string) bool {
 }
 
 func hasAddress(line string) bool {
-	return slices.ContainsFunc(strings.FieldsFunc(line, isSeparator), looksLikeAddress)
+	for word := range strings.FieldsFuncSeq(line, isSeparator) {
+		if looksLikeAddress(word) {
+			return true
+		}
+	}
+	return false
 }
 
 func countFilled(fields []string) (n int) {
@@ -99,21 +107,29 @@ func countFilled(fields []string) (n int) {
 
 // plainTitlePattern matches a title in one cell. It excludes markup, host names, email addresses and partial IP
 // addresses, which would be entries that must not be skipped.
-var plainTitlePattern = regexp.MustCompile(`^("\pL[^"<@]*"|\pL[^,;\t"<@]*)[,;]*$`)
+var plainTitlePattern = regexp.MustCompile(`^("\pL[^"<@]*"|\pL[^,;\t"<@]*)$`)
 
 var hostNamePattern = regexp.MustCompile(`\pL\.\pL`)
+
+// mistypedAddressPattern matches a line whose first word resembles an IP address, such as "l92.0.2.7" or "z001:db8::7".
+var mistypedAddressPattern = regexp.MustCompile(`^"?[\pL\d]+((\.\w+){3}|(:\w*){2})`)
 
 // readTitle reads a line before the first entry that has no known format. notTitle is the error for that line if it is
 // no title.
 func (r *textReader) readTitle(line string, notTitle error) error {
-	if r.titles == 0 {
+	if r.titleErr == nil {
 		r.titleErr = notTitle
 		r.titleLine = r.line
 	}
-	r.titles++
-	if r.titles > maxTitles {
+	if len(r.titles) == maxTitles {
 		return r.titleError()
 	}
+
+	line = strings.TrimRight(line, ",;")
+	if utf8.RuneCountInString(line) > maxTitleLen {
+		return fmt.Errorf("%w, and a title may have at most %d characters", notTitle, maxTitleLen)
+	}
+	r.titles = append(r.titles, strings.Clone(line)) // the copy releases the rest of the line
 
 	asName := strings.NewReplacer(" ", "_", "'", "").Replace(line)
 	if a := actionOfName(asName); r.wanted == reject && (a == permit || a == inactive) {
@@ -122,7 +138,8 @@ func (r *textReader) readTitle(line string, notTitle error) error {
 	}
 
 	_, afterFirstWord := cutWord(line)
-	mayBeEntry := hostNamePattern.MatchString(line) || parseLabel(afterFirstWord).isAccessMap
+	namesHost := hostNamePattern.MatchString(line) || mistypedAddressPattern.MatchString(line)
+	mayBeEntry := namesHost || parseLabel(afterFirstWord).isAccessMap
 	if mayBeEntry || !plainTitlePattern.MatchString(line) {
 		r.needsHeader = true
 	}
@@ -132,7 +149,7 @@ func (r *textReader) readTitle(line string, notTitle error) error {
 
 // checkTitles returns an error at the end of a file if the lines that were taken for titles are not those of a list.
 func (r *textReader) checkTitles() error {
-	if r.titles > 0 && (r.needsHeader || r.count == 0) {
+	if r.titleErr != nil && (r.needsHeader || r.count == 0) {
 		return r.titleError()
 	}
 	return nil

@@ -1,6 +1,10 @@
 package listfile
 
-import "testing"
+import (
+	"runtime"
+	"strings"
+	"testing"
+)
 
 func TestSpreadsheetsAreRead(t *testing.T) {
 	wantPrefixes(t, Read, map[string]string{
@@ -49,4 +53,64 @@ func TestAmbiguousSpreadsheetsAreErrors(t *testing.T) {
 		"host,exempt\n$A,yes":               "line 1: ",
 		"Blocked senders\n$A\nMore of them": "line 3: ",
 	})
+}
+
+func TestSkippedTitleIsReturned(t *testing.T) {
+	longest := strings.Repeat("ä", maxTitleLen)
+	for start, want := range map[string]string{
+		"# Senders\nsep=,\nip,reason":         "",
+		"Senders of 31.12.2026, 10:00:00\nip": "Senders of 31.12.2026, 10:00:00",
+		"Senders: 31.12.2026 10:00:00":        "Senders: 31.12.2026 10:00:00",
+		"Senders,,\nby Anna\nip,reason":       "Senders\nby Anna",
+		"l92.0.2":                             "l92.0.2",
+		"l92.0.2.7\nip":                       "l92.0.2.7",
+		longest + ",,,":                       longest,
+	} {
+		text := start + "\n192.0.2.8\n"
+		if got := mustRead(t, text).Title; got != want {
+			t.Errorf("Read(%q) has the title %q, want %q", text, got, want)
+		}
+	}
+}
+
+func TestMistypedFirstEntryIsAnError(t *testing.T) {
+	wantErrors(t, map[string]string{
+		"l92.0.2.7\n$A":             "line 1: ",
+		"I92.0.2.0/24 spam\n$A":     "line 1: ",
+		"\"x192.0.2.7\"\n$A":        "line 1: ",
+		"z001:db8::7\n$A":           "line 1: ",
+		"l92.0.2.7,bad ip\n$A,spam": "line 2: ",
+	})
+}
+
+func TestOverlongTitleIsAnError(t *testing.T) {
+	wantErrors(t, map[string]string{strings.Repeat("a", maxTitleLen+1) + "\nip\n$A": "line 1: "})
+}
+
+func TestHugeLineTakesLittleMemory(t *testing.T) {
+	for _, tt := range []struct{ start, repeated, end string }{
+		{"", "a,", ""},
+		{"", "a ", ""},
+		{"", "a|", ""},
+		{"ip,", "a,", ""},
+		{"add ", "a ", ""},
+		{"192.0.2.7,", "a,", ""},
+		{"192.0.2.7\n", "a,", ""},
+		{"", "\t\t", "date\tip\nMay"},
+		{"date\tip\n", "\t\t", "May"},
+	} {
+		text := tt.start + strings.Repeat(tt.repeated, 1<<19) + tt.end
+
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		_, err := Read(strings.NewReader(text))
+		runtime.ReadMemStats(&after)
+
+		if err == nil {
+			t.Errorf("Read(%.20q...) succeeded, want an error", text)
+		}
+		if got, limit := after.TotalAlloc-before.TotalAlloc, uint64(6*len(text)); got > limit {
+			t.Errorf("Read(%.20q...) allocated %d bytes, want at most %d", text, got, limit)
+		}
+	}
 }

@@ -227,7 +227,10 @@ func (r *textReader) readIPSetCommand(line string) error {
 		line = line[:start] + line[end+1:]
 	}
 
-	words := strings.Fields(cutComment(line))
+	words, err := splitFields(cutComment(line), whitespace)
+	if err != nil {
+		return err
+	}
 	if len(words) < 3 {
 		return fmt.Errorf("incomplete ipset command %.80q", line)
 	}
@@ -267,7 +270,7 @@ func (s *ipset) configure(options []string) error {
 // addIPSetElement adds the entry of an "add" command. An element may have a second part, as in "192.0.2.7,tcp:25", but
 // only the SMTP port is accepted there.
 func (r *textReader) addIPSetElement(set *ipset, element string, options []string) error {
-	address, condition, _ := strings.Cut(strings.Trim(element, `"`), ",")
+	address, condition, _ := strings.Cut(element, ",")
 	if condition != "" && condition != "tcp:25" && condition != "25" {
 		return fmt.Errorf("ipset element %.80q matches more than a client's IP address", element)
 	}

@@ -12,27 +12,30 @@ import (
 const checkTimeout = 10 * time.Second
 
 // Check verifies that a feed is available without downloading its list. It reads a file feed, connects to the server of
-// a URL feed, or verifies the API key of a CrowdSec feed.
-func Check(ctx context.Context, f Feed, userAgent string) error {
+// a URL feed, or verifies the API key of a CrowdSec feed. For a file, it returns the title that was skipped, if any.
+func Check(ctx context.Context, f Feed, userAgent string) (title string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 
 	if f.File != "" {
-		_, err := readFile(f.File)
-		return err
+		list, err := readFile(f.File)
+		if err != nil {
+			return "", err
+		}
+		return list.title, nil
 	}
 
 	if f.LAPI != "" {
 		key, err := readAPIKey(f)
 		if err != nil {
-			return err
+			return "", err
 		}
-		return newLAPI(f.LAPI, key, userAgent).checkKey(ctx)
+		return "", newLAPI(f.LAPI, key, userAgent).checkKey(ctx)
 	}
 
 	u, err := url.Parse(f.URL)
 	if err != nil {
-		return err // unreachable: config validation rejects invalid URLs
+		return "", err // unreachable: config validation rejects invalid URLs
 	}
-	return fetch.CheckReachable(ctx, u)
+	return "", fetch.CheckReachable(ctx, u)
 }

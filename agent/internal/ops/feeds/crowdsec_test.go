@@ -415,7 +415,10 @@ func TestCrowdSecReceivesUsageMetrics(t *testing.T) {
 
 func TestCheckVerifiesSourceWithoutDownloading(t *testing.T) {
 	l := newLAPIFixture(t)
-	check := func(f Feed) error { return Check(t.Context(), f, "mxshield/1") }
+	check := func(f Feed) error {
+		_, err := Check(t.Context(), f, "mxshield/1")
+		return err
+	}
 
 	// For CrowdSec, one request verifies the key.
 	if err := check(l.feed); err != nil {

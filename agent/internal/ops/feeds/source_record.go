@@ -18,6 +18,7 @@ type sourceRecord struct {
 
 	ETag         string `json:"etag,omitempty"`
 	LastModified string `json:"modified,omitempty"` // value of the Last-Modified header
+	SkippedTitle string `json:"title,omitempty"`    // title of the last list that was parsed
 
 	LastError    string    `json:"problem,omitempty"` // error of the last attempt
 	FailingSince time.Time `json:"since,omitzero"`    // when the current run of failures began

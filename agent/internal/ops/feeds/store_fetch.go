@@ -138,6 +138,7 @@ func (s *Store) Feeds() (list []control.Feed) {
 		feed.Checked = state.LastConfirmed.UTC()
 		feed.Next = state.NextRequest.UTC()
 		feed.Problem = state.LastError
+		feed.SkippedTitle = state.SkippedTitle
 		if pending := state.Pending; pending != nil {
 			feed.Waiting = &control.FeedWaiting{
 				Since:    pending.Since.UTC(),
