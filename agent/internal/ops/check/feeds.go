@@ -13,14 +13,25 @@ import (
 // checkFeeds prints which feeds the agent would download, and whether they are reachable. It does not download them,
 // because that would count against the publishers' rate limits.
 func (c *checker) checkFeeds(ctx context.Context) {
+	type result struct {
+		title string
+		err   error
+	}
+
 	// Check concurrently, so that timeouts do not add up.
-	errs := task.Map(c.cfg.Feeds, func(feed config.Feed) error { return feeds.Check(ctx, feed, control.AgentName()) })
+	results := task.Map(c.cfg.Feeds, func(feed config.Feed) result {
+		title, err := feeds.Check(ctx, feed, control.AgentName())
+		return result{title, err}
+	})
 
 	for i, feed := range c.cfg.Feeds {
-		if err := errs[i]; err != nil {
+		if err := results[i].err; err != nil {
 			c.addError(fmt.Errorf("feed %s: %s: %w", feed.Name, feed.Location(), err))
 			continue
 		}
 		c.printLine("feed", "%s, from %s", feed.Name, feed.Location())
+		if title := results[i].title; title != "" {
+			c.printNotes(fmt.Sprintf("feed %s: skipped the title %q", feed.Name, title))
+		}
 	}
 }
