@@ -84,6 +84,8 @@ func (r *replay) countUsage(e *maillog.Event, preventedBy *simulatedBlock, at ti
 		isUnconfirmed := e.Kind == maillog.DNSBLReject && !r.opts.trustDNSBLs
 		if r.engine.IsOffence(e.Kind) && !isUnconfirmed {
 			preventedBy.LaterOffences += e.Count
+		} else if preventedBy.isStorm && (e.IsRejection() || e.IsFruitlessSession()) {
+			preventedBy.laterStormEvents += e.Count
 		}
 	}
 }

@@ -18,10 +18,10 @@ import (
 )
 
 const columnHelp = "" +
-	"The table has one row for each block. PORTS shows the ports that the block closes. BLOCKED AFTER is the time\n" +
-	"from the client's first penalized event to the block. LINES SAVED counts the later penalized events that the\n" +
-	"block would have prevented. ACCEPTED and LOGINS count the client's accepted messages and successful logins;\n" +
-	"if they are not 0, check for a false positive."
+	"The table has one row for each blocked client or network, with the time, cause and reason of its first block.\n" +
+	"PORTS shows the ports that its blocks close. PREVENTED counts the log lines of penalized events that they\n" +
+	"would have prevented. The output ends with the blocked clients that had accepted mail or logins, which may be\n" +
+	"false positives, and with the totals by cause. With -o json, each block is listed."
 
 // Command returns the replay subcommand of mxshield-agent.
 func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Command {

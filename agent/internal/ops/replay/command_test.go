@@ -248,7 +248,7 @@ func TestSignalCancelsDNSLookupsAndPrintsResult(t *testing.T) {
 		t.Errorf("replay took %s despite the signal, want at most %s", took, dnsTimeout/2)
 	}
 	result.wantExit(t, 0)
-	wantText(t, result.stdout, "; PTR", " exemptions not checked")
+	wantText(t, result.stdout, "PTR", " exemptions not checked")
 }
 
 func TestReplayWithoutBlocksMakesNoDNSQueries(t *testing.T) {

@@ -53,7 +53,7 @@ func blockSetOfReplay(r *replay, name string) *blockSet {
 		source := s.getOrAdd(b.Prefix) // a prefix may have been blocked several times
 		source.accepted = max(source.accepted, int(b.Accepted))
 		source.acceptedWhileBlocked += b.AcceptedWhileBlocked
-		source.reason = control.DescribeCause(b.Cause) + ": " + b.Evidence + b.missingLookupsSuffix()
+		source.reason = control.DescribeCause(b.Cause) + ": " + b.reason + missingLookupsSuffix(b.MissingLookups)
 	}
 	return s
 }

@@ -45,12 +45,10 @@ exit 1
 	if result.stderr != wantNote {
 		t.Errorf("replay printed the notes %q, want %q", result.stderr, wantNote)
 	}
-	const wantEnd = "\nmxshield would have blocked 2 IP addresses in 24 hours of logs. " +
+	const conclusion = "\nmxshield would have blocked 2 IP addresses in 24 hours of logs. " +
 		"1 blocked client also had accepted mail or successful logins, so check whether it is legitimate: " +
 		"198.18.0.1 (1 message).\n"
-	if !strings.HasSuffix(result.stdout, wantEnd) {
-		t.Errorf("replay printed\n%s\nwant it to end with%s", result.stdout, wantEnd)
-	}
+	wantText(t, result.stdout, conclusion)
 }
 
 func TestReplayWithoutLogsPrintsHint(t *testing.T) {

@@ -127,7 +127,7 @@ func TestReplayReportsBlocksAndExemptions(t *testing.T) {
 		wantText(t, runReplay(t, "LOG").stdout,
 			"198.18.0.1  dictionary  25  ",
 			"198.18.8.8: allowlist entry in config line 1 (",
-			"Result: 1 block (1 with accepted mail, 0 with logins), 1 exempt client\n",
+			"; may be legitimate (1 message)\n",
 			"\nmxshield would have blocked 1 IP address in 1 minute of logs. "+
 				"This client also had accepted mail or successful logins, so check whether it is legitimate: "+
 				"198.18.0.1 (1 message). Your mail server rejected 1 more IP address as listed on zen.example; "+

@@ -11,10 +11,10 @@ import (
 // A table prints rows in aligned columns. If it is wider than the terminal, it folds the least important columns: their
 // cells move to indented lines below each row. Programs parse the output to a file or pipe, so that is never folded.
 //
-// With the columns PORTS and EVIDENCE folded, a row looks like this:
+// With the columns PORTS and REASON folded, a row looks like this:
 //
-//	TIME                 PREFIX
-//	2026-03-02 10:00:00  192.0.2.7
+//	FIRST BLOCKED     CLIENT
+//	2026-03-02 10:00  192.0.2.7
 //	    12 unknown recipients
 //	    ports: 25
 type table struct {
