@@ -17,10 +17,11 @@ func TestFeedOutputShowsExemptSendersAndErrors(t *testing.T) {
 	now := time.Now()
 	feeds := []control.Feed{
 		{
-			FeedInfo: block.FeedInfo{Name: "bad", Since: now, Prefixes: 500, Known: 14, Reason: "lists.example.org"},
-			From:     "lists.example.org",
-			Senders:  senders,
-			Checked:  now.Add(-3 * time.Hour),
+			FeedInfo:     block.FeedInfo{Name: "bad", Since: now, Prefixes: 500, Known: 14, Reason: "lists.example.org"},
+			From:         "lists.example.org",
+			Senders:      senders,
+			SkippedTitle: "Bad hosts",
+			Checked:      now.Add(-3 * time.Hour),
 			Waiting: &control.FeedWaiting{
 				Since:    now,
 				Why:      "it lists 60 of the 200 clients with mail credit",
@@ -41,6 +42,7 @@ func TestFeedOutputShowsExemptSendersAndErrors(t *testing.T) {
 	printFeeds(&terminal{out: &list}, &feeds)
 	wantContains(t, "feed list", list.String(),
 		"3h",
+		`bad: skipped the title "Bad hosts"`,
 		"14 clients with mail credit are listed but exempt: 198.18.0.1 198.18.0.2 ...",
 		"an update with 900 prefixes has been on hold since ",
 		"because it lists 60 of the 200 clients with mail credit",
