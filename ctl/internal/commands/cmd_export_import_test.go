@@ -1,6 +1,11 @@
 package commands
 
 import (
+	"bytes"
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -34,17 +39,31 @@ func TestImportErrorsDescribeTheFile(t *testing.T) {
 	}
 }
 
-func TestImportRejectsMoreEntriesThanTheAgentTakes(t *testing.T) {
-	const expired = `{"kind":"block","prefix":"192.0.2.7/32","until":"2020-01-01T00:00:00Z"}` + "\n"
-	const permanent = `{"kind":"block","prefix":"192.0.2.7/32"}` + "\n"
-	atLimit := expired + strings.Repeat(permanent, block.MaxManual)
+func TestImportTakesImportantEntriesFirst(t *testing.T) {
+	// The automatic blocks alone would fill the table. The first one has the same prefix as the manual block.
+	var text bytes.Buffer
+	addr := netip.MustParseAddr("198.18.0.0")
+	for range block.MaxManual + 1 {
+		fmt.Fprintf(&text, `{"kind":"block","prefix":"%s/32","cause":"dictionary"}`+"\n", addr)
+		addr = addr.Next()
+	}
+	text.WriteString(`{"kind":"block","prefix":"198.18.0.0/32","cause":"manual","reason":"ticket 4711"}
+		{"kind":"allow","prefix":"192.0.2.7/32"}`)
+	path := filepath.Join(t.TempDir(), "export")
+	if err := os.WriteFile(path, text.Bytes(), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	socket := serveAgentWithBlocks(t, 0)
 
-	if err := importError(atLimit); err != nil {
-		t.Errorf("importing %d unexpired entries returned %v, want no error", block.MaxManual, err)
+	result := runCtl(t, "--socket", socket, "import", path)
+
+	if result.code == 0 {
+		t.Error("import exited with 0, want a failure")
 	}
-	if err := importError(atLimit + permanent); err == nil || !strings.Contains(err.Error(), "have not expired") {
-		t.Errorf("importing one more returned %v, want an error about the limit", err)
-	}
+	wantContains(t, "import", result.stdout+result.stderr,
+		"100000 prefixes imported", "the limit is 100000", "2 prefixes rejected")
+	wantContains(t, "allow list", mustRunCtl(t, "--socket", socket, "allow", "list"), "192.0.2.7")
+	wantContains(t, "why", mustRunCtl(t, "--socket", socket, "why", "198.18.0.0"), "ticket 4711")
 }
 
 func TestImportRejectsOverlongEntry(t *testing.T) {
