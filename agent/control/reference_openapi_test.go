@@ -64,9 +64,6 @@ func (x *typeIndex) jsonBody(description string, value any) body {
 
 // requestBody describes the request of a routeDoc. It returns nil if there is none.
 func (x *typeIndex) requestBody(request any) *body {
-	x.inRequest = true
-	defer func() { x.inRequest = false }()
-
 	switch request := request.(type) {
 	case nil:
 		return nil
@@ -87,9 +84,9 @@ func parametersOf(doc routeDoc) (all []parameter) {
 	}
 
 	for _, p := range doc.params {
-		value := schema{Type: p.kind}
+		value := schema{Type: p.kind, Enum: paramEnums[p.name]}
 		if p.kind == "flag" {
-			value = schema{Type: "integer", Enum: []int{1}}
+			value = schema{Type: "integer", Enum: []any{1}}
 		}
 		all = append(all, parameter{p.name, "query", p.description, p.required, value})
 	}
@@ -110,12 +107,6 @@ func operationID(method, path string) string {
 func TestReferenceOpenAPI(t *testing.T) {
 	types := newTypeIndex(t)
 
-	// A type that is also used in a request must not have required fields, so the requests are described first.
-	requests := map[string]*body{}
-	for _, doc := range routeDocs {
-		requests[doc.pattern] = types.requestBody(doc.request)
-	}
-
 	paths := map[string]map[string]operation{}
 	for _, doc := range routeDocs {
 		i := slices.IndexFunc(routes, func(r route) bool { return r.pattern == doc.pattern })
@@ -132,7 +123,7 @@ func TestReferenceOpenAPI(t *testing.T) {
 			Summary:     doc.purpose,
 			Sockets:     append([]string{"control.sock"}, otherSockets(routes[i].roles)...),
 			Parameters:  parametersOf(doc),
-			RequestBody: requests[doc.pattern],
+			RequestBody: types.requestBody(doc.request),
 			Responses: map[string]body{
 				"200":     types.jsonBody("success", doc.response),
 				"default": types.jsonBody("error", Error{}),

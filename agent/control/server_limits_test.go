@@ -211,7 +211,7 @@ func TestWriteJSONMatchesEncoder(t *testing.T) {
 		if err := writeJSON(&got, v); err != nil {
 			t.Fatalf("writeJSON(%T): %v", v, err)
 		}
-		if err := json.NewEncoder(&want).Encode(v); err != nil {
+		if err := json.NewEncoder(&want).Encode(withoutNulls(v)); err != nil {
 			t.Fatal(err)
 		}
 
