@@ -11,6 +11,7 @@ import (
 	"net/http/httptest"
 	"net/netip"
 	"path"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -29,6 +30,7 @@ import (
 type apiChecker struct {
 	t      *testing.T
 	client *http.Client
+	spec   *openapi3.T
 	router routers.Router
 	unused map[string]bool // the IDs of the operations that have not been called
 }
@@ -46,6 +48,13 @@ func newAPIChecker(t *testing.T, socket string) *apiChecker {
 	// The file permits the fields of later releases, but those of this release must all be described.
 	for _, schema := range spec.Components.Schemas {
 		schema.Value.WithoutAdditionalProperties()
+
+		// An integer may exceed 2^53 only if its description says so.
+		for _, field := range schema.Value.Properties {
+			if field.Value.Type.Is("integer") && !strings.Contains(field.Value.Description, "2^53") {
+				field.Value.WithMax(1 << 53)
+			}
+		}
 	}
 
 	unused := map[string]bool{}
@@ -60,7 +69,7 @@ func newAPIChecker(t *testing.T, socket string) *apiChecker {
 	}
 	client := &http.Client{Transport: &http.Transport{DialContext: dial}}
 	t.Cleanup(client.CloseIdleConnections)
-	return &apiChecker{t: t, client: client, router: router, unused: unused}
+	return &apiChecker{t: t, client: client, spec: spec, router: router, unused: unused}
 }
 
 // call makes a request such as "GET /v1/status", which must have the given status. It returns the fields of the
@@ -68,11 +77,7 @@ func newAPIChecker(t *testing.T, socket string) *apiChecker {
 func (c *apiChecker) call(status int, line, body string) (fields map[string]any) {
 	t := c.t
 	t.Helper()
-	method, target, _ := strings.Cut(line, " ")
-	request, err := http.NewRequestWithContext(t.Context(), method, "http://localhost"+target, strings.NewReader(body))
-	if err != nil {
-		t.Fatal(err)
-	}
+	request := c.newRequest(line, body)
 
 	route, pathParams, err := c.router.FindRoute(request)
 	if err != nil {
@@ -93,6 +98,10 @@ func (c *apiChecker) call(status int, line, body string) (fields map[string]any)
 	}
 	if err := openapi3filter.ValidateRequest(t.Context(), input); err != nil {
 		t.Errorf("%s: the request does not match the OpenAPI file: %v", line, err)
+	}
+
+	if strings.HasPrefix(body, "{") {
+		c.checkRequiredFields(route, body)
 	}
 
 	response, err := c.client.Do(request)
@@ -120,6 +129,50 @@ func (c *apiChecker) call(status int, line, body string) (fields map[string]any)
 
 	_ = json.Unmarshal(text, &fields) // fails for an array
 	return fields
+}
+
+// statusOf makes a request without validating it, and returns the status of the response.
+func (c *apiChecker) statusOf(line, body string) int {
+	c.t.Helper()
+	response, err := c.client.Do(c.newRequest(line, body))
+	if err != nil {
+		c.t.Fatalf("%s: %v", line, err)
+	}
+	defer response.Body.Close()
+	return response.StatusCode
+}
+
+func (c *apiChecker) newRequest(line, body string) *http.Request {
+	t := c.t
+	t.Helper()
+	method, target, _ := strings.Cut(line, " ")
+	request, err := http.NewRequestWithContext(t.Context(), method, "http://localhost"+target, strings.NewReader(body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return request
+}
+
+// checkRequiredFields checks that the agent rejects a valid body once any required field is removed.
+func (c *apiChecker) checkRequiredFields(route *routers.Route, body string) {
+	c.t.Helper()
+	line := route.Method + " " + route.Path
+	schema := route.Operation.RequestBody.Value.Content.Get("application/json").Schema.Value
+	for _, name := range schema.Required {
+		var fields map[string]any
+		if err := json.Unmarshal([]byte(body), &fields); err != nil {
+			c.t.Fatal(err)
+		}
+		delete(fields, name)
+		incomplete, err := json.Marshal(fields)
+		if err != nil {
+			c.t.Fatal(err)
+		}
+
+		if status := c.statusOf(line, string(incomplete)); status/100 != 4 {
+			c.t.Errorf("%s without the required field %q: status %d, want 4xx", line, name, status)
+		}
+	}
 }
 
 // ok is like call, for a request that must succeed.
@@ -206,5 +259,75 @@ notify: {webhook: %q, smtp: "127.0.0.1:1"}`, remote.URL))
 
 	for id := range api.unused {
 		t.Errorf("the operation %s was not called, want a request for every route", id)
+	}
+}
+
+// TestEmptyAgentMatchesOpenAPIFile queries an agent that has no peers and has read no log line.
+func TestEmptyAgentMatchesOpenAPIFile(t *testing.T) {
+	node := agenttest.Standalone(t, Serve, "blocked_page: https://mx.example.org/blocked/")
+	api := newAPIChecker(t, node.Path("sock"))
+
+	for _, query := range []string{
+		"status", "list", "groups?by=net", "why?prefix=198.18.1.9", "why?prefix=198.18.1.0/24",
+		"lookup?address=198.18.1.9", "writers?prefix=198.18.0.0/16", "summary", "top?newest=5", "history",
+		"watch?wait=0", "feeds", "peers", "accounts", "policy",
+	} {
+		api.ok("GET /v1/"+query, "")
+	}
+	api.call(http.StatusConflict, "GET /v1/cluster/keys", "")
+	api.call(http.StatusNotFound, "GET /v1/reputation", "")
+
+	api.ok("POST /v1/ask", `{"text": "anna@example.org"}`)
+	api.ok("POST /v1/policy/visitor", `{"address": "198.18.1.9"}`)
+	api.ok("POST /v1/policy/message", `{}`)
+	api.ok("POST /v1/watch/failure", `{}`)
+	api.ok("POST /v1/unblock", `{"all": true}`)
+	api.call(http.StatusNotFound, "POST /v1/accounts/clear", `{"login": "anna@example.org"}`)
+}
+
+// TestEnumerationsMatchOpenAPIFile sends the values of all enumerations in each of them. The agent must report a bad
+// request for exactly those that the OpenAPI file does not list there.
+func TestEnumerationsMatchOpenAPIFile(t *testing.T) {
+	node := agenttest.Standalone(t, Serve, "")
+	api := newAPIChecker(t, node.Path("sock"))
+	field := func(schema, name string) []any {
+		return api.spec.Components.Schemas[schema].Value.Properties[name].Value.Enum
+	}
+	param := func(path, name string) []any {
+		return api.spec.Paths.Value(path).Get.Parameters.GetByInAndName("query", name).Schema.Value.Enum
+	}
+
+	tests := []struct {
+		line, body string // $ stands for the value
+		enum       []any
+	}{
+		{"GET /v1/list?kind=$", "", param("/v1/list", "kind")},
+		{"GET /v1/list?cause=$", "", param("/v1/list", "cause")},
+		{"GET /v1/groups?by=$", "", param("/v1/groups", "by")},
+		{"GET /v1/groups?by=net&sort=$", "", param("/v1/groups", "sort")},
+		{"POST /v1/unblock", `{"cause": "$"}`, field("UnblockRequest", "cause")},
+		{"POST /v1/orders", `{"kind": "$", "prefix": "198.18.1.1/32"}`, field("Order", "kind")},
+		{"POST /v1/orders", `{"kind": "block", "prefix": "198.18.1.2/32", "scope": "$"}`, field("Order", "scope")},
+		{"POST /v1/origin", `{"do": "$", "node": "mx2"}`, field("OriginRequest", "do")},
+		{"POST /v1/cluster/key", `{"do": "$", "id": "00000000"}`, field("KeyRequest", "do")},
+	}
+	values := []any{"other", "submission"}
+	for _, tt := range tests {
+		values = append(values, tt.enum...)
+	}
+
+	for _, tt := range tests {
+		for _, value := range values {
+			line := strings.Replace(tt.line, "$", value.(string), 1)
+			body := strings.Replace(tt.body, "$", value.(string), 1)
+			if value == "add" { // this action takes a key instead of an ID
+				body = strings.Replace(body, `"id"`, `"key"`, 1)
+			}
+
+			isAccepted := api.statusOf(line, body) != http.StatusBadRequest
+			if want := slices.Contains(tt.enum, value); isAccepted != want {
+				t.Errorf("%s %s: the value is accepted: %t, want %t", line, body, isAccepted, want)
+			}
+		}
 	}
 }
