@@ -17,11 +17,10 @@ func TestFeedOutputShowsExemptSendersAndErrors(t *testing.T) {
 	now := time.Now()
 	feeds := []control.Feed{
 		{
-			FeedInfo:     block.FeedInfo{Name: "bad", Since: now, Prefixes: 500, Known: 14, Reason: "lists.example.org"},
-			From:         "lists.example.org",
-			Senders:      senders,
-			SkippedTitle: "Bad hosts",
-			Checked:      now.Add(-3 * time.Hour),
+			FeedInfo: block.FeedInfo{Name: "bad", Since: now, Prefixes: 500, Known: 14, Reason: "lists.example.org"},
+			From:     "lists.example.org",
+			Senders:  senders,
+			Checked:  now.Add(-3 * time.Hour),
 			Waiting: &control.FeedWaiting{
 				Since:    now,
 				Why:      "it lists 60 of the 200 clients with mail credit",
@@ -37,6 +36,8 @@ func TestFeedOutputShowsExemptSendersAndErrors(t *testing.T) {
 			Next:     now.Add(time.Hour),
 		},
 	}
+
+	feeds[0].SkippedTitle = "Bad hosts"
 
 	var list bytes.Buffer
 	printFeeds(&terminal{out: &list}, &feeds)
