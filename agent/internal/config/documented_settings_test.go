@@ -20,8 +20,8 @@ var (
 	firstKey = regexp.MustCompile(`^(?:#.*\n)*[-{ ]*([a-z][\w.\[\]-]*):\s`)
 )
 
-// foreignKeys begin the examples that look like settings, but do not belong in the agent's config.
-var foreignKeys = []string{
+// otherProgramKeys begin the examples that look like settings, but do not belong in the agent's config.
+var otherProgramKeys = []string{
 	"services", "networks", "network_mode", "pid", // Docker Compose
 	"externalTrafficPolicy", // Kubernetes
 	"server",                // Unbound
@@ -37,7 +37,7 @@ func documentedSettings(page string) (settings []string) {
 		code := fenced + indented + inline
 
 		key := firstKey.FindStringSubmatch(code)
-		if key != nil && !slices.Contains(foreignKeys, key[1]) {
+		if key != nil && !slices.Contains(otherProgramKeys, key[1]) {
 			settings = append(settings, code)
 		}
 	}
