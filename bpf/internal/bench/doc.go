@@ -3,4 +3,106 @@
 // The stress tests use those objects too. The *_bpfel* files are generated; see bpf/gen.go.
 //
 // The benchmarks themselves are in bpf/bench*_test.go, because they load programs onto the maps of a Shield.
+//
+// The results below guide changes to the programs. ctl/manual/benchmarks.md describes the machine, and has the rates of
+// the whole receive path.
+//
+// # Changes that were tried
+//
+// These are relative rates of "make bench-packets" with 100,000 sources. Only the first change is in use.
+//
+//	Change                                                               Rate
+//	Skip the Bloom filter while the packets come from blocked addresses  1.27
+//	Count an entry's drops without an atomic instruction / not at all    1.10 / 1.07
+//	Load both buckets at once                                            0.98
+//	A table of twice the size                                            0.97
+//
+// Spoofed SYNs in flood mode spend most of their time on the 4 MB table of waiting clients. With an eighth of that
+// size, the program is 2.6 times as fast, but forgets clients before they retransmit, so the table keeps its size. In
+// 90 seconds of the flood idle/concurrent=3000/spoofed=100000, 77% of first-time mail was delivered on the first
+// attempt with the full table, and 23% with the small one.
+//
+// # The program alone
+//
+//	go test -run '^$' -bench PacketRate -benchtime 1x -timeout 30m ./bpf
+//
+// These are millions of packets per CPU second with release 0.7.0, as the median of three runs. In parentheses is
+// mxshield's rate divided by that of the row. From run to run, a rate typically varied by 15% and at most by 74%, and a
+// ratio typically by 7% and at most by 27%. BPF_PROG_TEST_RUN runs only the program, so the rows for tc leave out the
+// cost of a socket buffer. The last column is for one source.
+//
+// The first seven kinds of traffic come from random sources in a blocklist of that size, from 1,000 of its entries
+// ("hot"), or from one entry. The others come from unblocked sources, with 100,000 blocked addresses; in flood mode,
+// there are 300 allowlisted networks and 10,000 known senders. mxshield has the tables of an agent that has grown to
+// that size, and its default config, except that a million networks need a higher limit. "Drop everything" shows the
+// cost of the benchmark itself.
+//
+//	Traffic                     Filter           One core     Two cores    Hot sources  One source   On two cores
+//	1,000 addresses             mxshield         10.6         19.3         10.1         9.7          19.5
+//	                            mxshield at tc   8.3 (1.28)   11.1 (1.74)  7.4 (1.36)   7.5 (1.29)   14.9 (1.31)
+//	                            xdp-filter       9.3 (1.14)   17.7 (1.09)  9.0 (1.12)   10.3 (0.94)  19.6 (0.99)
+//	1,000 networks              mxshield         7.7          14.6         7.3          6.9          15.4
+//	                            mxshield at tc   5.8 (1.33)   9.4 (1.55)   5.9 (1.24)   5.9 (1.17)   12.7 (1.21)
+//	100,000 addresses           drop everything  24.6 (0.31)  46.2 (0.34)  22.8 (0.46)  20.9 (0.51)  43.7 (0.46)
+//	                            mxshield         7.7          15.8         10.6         10.6         20.3
+//	                            mxshield at tc   5.8 (1.33)   11.6 (1.36)  9.0 (1.18)   8.7 (1.22)   16.9 (1.20)
+//	                            xdp-filter       3.1 (2.48)   6.3 (2.51)   8.8 (1.20)   11.4 (0.93)  20.8 (0.98)
+//	100,000 networks            mxshield         4.3          8.5          6.5          7.1          15.3
+//	                            mxshield at tc   3.7 (1.16)   7.8 (1.09)   5.5 (1.18)   5.8 (1.22)   13.5 (1.13)
+//	1,000,000 addresses         mxshield         3.9          8.1          8.5          8.9          17.6
+//	                            mxshield at tc   3.6 (1.08)   7.0 (1.16)   6.3 (1.35)   7.3 (1.22)   13.7 (1.28)
+//	                            xdp-filter       1.7 (2.29)   3.3 (2.45)   6.3 (1.35)   9.8 (0.91)   18.2 (0.97)
+//	1,000,000 networks          mxshield         2.7          5.2          4.2          6.0          12.3
+//	                            mxshield at tc   2.4 (1.13)   4.9 (1.06)   3.9 (1.08)   5.2 (1.15)   10.6 (1.16)
+//	100,000 IPv6 /64s           mxshield         4.9          9.6          7.2          8.6          17.3
+//	                            mxshield at tc   4.3 (1.14)   8.7 (1.10)   6.2 (1.16)   7.2 (1.19)   15.6 (1.11)
+//	                            xdp-filter       2.1 (2.33)   4.3 (2.23)   5.5 (1.31)   6.2 (1.39)   12.7 (1.36)
+//	Spoofed SYNs in flood mode  mxshield         3.1          6.4
+//	                            mxshield at tc   2.9 (1.07)   5.4 (1.19)
+//	Passing, to a mail port     mxshield         10.7         22.4
+//	                            mxshield at tc   8.2 (1.30)   16.1 (1.39)
+//	                            xdp-filter       3.7 (2.89)   7.8 (2.87)
+//	Passing, to another port    mxshield         14.6         28.4
+//	                            mxshield at tc   11.2 (1.30)  21.9 (1.30)
+//	                            xdp-filter       3.7 (3.95)   7.6 (3.74)
+//
+// mxshield leads when the sources are many, because a drop then costs one cache miss instead of several. With one IPv4
+// source, xdp-filter is up to 10% faster. xdp-filter cannot block networks.
+//
+// # Blocked networks
+//
+//	go test -run '^$' -bench Networks -benchtime 1x ./bpf
+//
+// The table shows the cost of a packet from a blocked network / from an unblocked client, relative to a blocklist with
+// as many blocked clients and no networks. The networks have mixed lengths, and are scattered as in a feed or adjacent
+// as in a country's list. MXSHIELD_BENCH_NETWORKS=FILE adds a sample of your own list, here the IPv4 lists of the
+// GitHub repository herrbischoff/country-ip-blocks. The ratios grow as the tables outgrow the CPU's cache. They are
+// medians of three runs of release 0.7.0, which differed by at most 14%.
+//
+//	Networks   IPv4, scattered  IPv4, adjacent  IPv4, country lists  IPv6
+//	1,000      1.30 / 0.97      1.33 / 0.96     1.21 / 1.05          1.16 / 1.06
+//	100,000    1.50 / 1.31      1.60 / 1.17     1.56 / 1.12          1.39 / 1.29
+//	1,000,000  1.78 / 1.73      1.74 / 1.35     -                    1.96 / 2.21
+//
+// # Where the time goes
+//
+// In "make bench-packets" with 100,000 sources, a SYN takes about 230 ns. The receive path takes 35 ns, as dropping
+// everything shows, and the program 20 ns, as one source shows. The rest comes with the size of the table, in which
+// each packet reads another cache line.
+//
+// # Loading a large table
+//
+//	MXSHIELD_BENCH_10M=1 go test -run '^$' -bench 'Table$' -benchtime 1x ./bpf
+//
+// Loading 10 million IPv4 blocks into the kernel takes 4.0 s and 192 MB.
+//
+// # Closing sessions and daily trials
+//
+// The manual shows "make bench-packets" with both at once. These rows of the same run show each alone.
+//
+//	Sources, state             SYNs         Data         Bare ACKs    One source   Unblocked   Mail
+//	1,000, closing sessions    13.3 (1.00)  15.0 (1.03)  14.0 (0.95)  18.9 (1.02)  0.5 (1.01)  40
+//	1,000, daily trial         14.9 (1.02)  15.7 (0.99)  14.7 (1.01)  17.6 (0.99)  0.5 (1.00)  40
+//	100,000, closing sessions  4.4 (1.01)   4.5 (1.09)   4.5 (1.06)   16.8 (0.99)  0.5 (1.00)  29
+//	100,000, daily trial       4.2 (0.99)   4.8 (1.13)   4.7 (0.94)   18.3 (0.98)  0.4 (0.97)  26
 package bench

@@ -47,4 +47,47 @@
 //	config.go, tuning.go, clock.go
 //
 // Storage has no rules. The files table_*.go hold the data in memory, and store_*.go encode it.
+//
+// # Periods and restarts
+//
+// The users, domains and recipients behind an exemption are counted over the last 64 to 128 hours. On a node with
+// peers, the exemption overrides existing blocks from the next refresh of the allowlist, normally within five seconds.
+//
+// Scores, complaints and the evidence for exemptions are stored. A restart of the agent has these effects:
+//
+//   - The count of a relay's unknown recipients since its last delivery starts again. The hour without a delivery,
+//     which ends its exemption, starts with the first of them.
+//   - The peers' points for a source count again with their next report, even for recipients that the source tried on
+//     this node before the restart.
+//   - A block that was waiting for a PTR lookup is made, but its explanation has only counts, and no points by rule.
+//   - Exemptions from the peers' one-hour blocks for a guessed account are decided again, from the logins up to the
+//     restart.
+//
+// # Limits that the manual omits
+//
+//   - A block leaves at most 80 of the slowly decaying points. A lift leaves half of the points, at most 50.
+//   - For a known source, a pause of at least ten seconds restores one free repeat for every three seconds.
+//   - In the score of a network, a name counts once for all its sources, and a new login name counts double.
+//   - A relay loses its exemption after 200 unknown recipients and an hour without a delivery.
+//
+// # The logs that were used for tuning
+//
+// The rules were tuned on eight logs of Postfix, Exim and Dovecot hosts, with 463,699 lines, 722 model-labelled
+// attackers and 45,427 offences. ctl/manual/benchmarks.md has the method. The flags of replay were --no-dns
+// --trust-lists, and it was repeated without the lines that earlier blocks would have prevented. The table shows the
+// offences prevented, in total and as the median of the logs, and the attackers and legitimate clients that were
+// blocked.
+//
+//	                      Prevented  Median  Attackers  Legitimate  Messages lost  Logins lost
+//	mxshield              86%        74%     38%        0           0              0
+//	fail2ban 1.0.2        18%        8%      19%        157         89             130
+//	fail2ban, aggressive  34%        52%     52%        168         328            595
+//	sshguard 2.4.2        36%        39%     43%        17          118            124
+//
+// Most of the hosts are small, and one log has half of the offences. Results for single logs range from 0% to 96%.
+// Nearly all lost messages are in one log that omits ports, so they are an upper bound.
+//
+// The logs come from the GitHub repositories A1essandr0/postfix_log_parser, Artik292/DDoS-aizsardzi-bas-veidi-ak19192,
+// Correba/T206, IchikyOtsu/l2-10.ephec-ti.be, kdent/postfix_log_analysis, louisitvn/pflgviewer, taka19hiro/jivagoo and
+// teliten/log.plemma.
 package score
