@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"github.com/urfave/cli/v2"
-	"golang.org/x/term"
 
 	"github.com/mxshield/mxshield/agent/cmdline"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	"github.com/mxshield/mxshield/agent/textwrap"
 )
 
 const columnHelp = "" +
@@ -42,7 +42,7 @@ func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Comman
 func runCommand(c *cli.Context, opts options, stdout, stderr io.Writer) error {
 	ctx := c.Context
 	opts.startTime = time.Now()
-	opts.termWidth = terminalWidth(stderr)
+	opts.termWidth = textwrap.Columns(stdout)
 	if err := opts.parseFlags(c); err != nil {
 		return err
 	}
@@ -162,19 +162,6 @@ func (opts *options) parseFlags(c *cli.Context) error {
 
 func usageErrorf(format string, args ...any) error {
 	return cmdline.UsageError{Err: fmt.Errorf(format, args...)}
-}
-
-// terminalWidth returns the width of the terminal on standard output, or 0 if that is a file or pipe.
-//
-// The command's stdout is always wrapped in a filter for control characters, so it cannot be measured or compared with
-// os.Stdout. Its stderr is not wrapped. If that is not os.Stderr, the caller has replaced both streams, and the output
-// does not go to the terminal.
-func terminalWidth(stderr io.Writer) int {
-	if stderr != os.Stderr {
-		return 0
-	}
-	width, _, _ := term.GetSize(int(os.Stdout.Fd())) // 0 after an error
-	return width
 }
 
 // exitOnCancel makes the process exit when ctx is canceled, unless stopExit has been called. A replay changes nothing,

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/mxshield/mxshield/agent/textwrap"
 )
 
 // A table prints rows in aligned columns. If it is wider than the terminal, it folds the least important columns: their
@@ -56,7 +58,7 @@ func (t *table) print(w io.Writer, termWidth int) {
 	for _, row := range t.rows {
 		fmt.Fprintln(w, align(row, widths))
 		for _, text := range t.foldedText(row, widths) {
-			fmt.Fprintln(w, wrap(foldIndent+text, foldIndent, termWidth))
+			printWrapped(w, foldIndent, text, termWidth)
 		}
 	}
 }
@@ -116,24 +118,9 @@ func (t *table) foldedText(row []string, widths []int) (paragraphs []string) {
 	return paragraphs
 }
 
-// wrap breaks text at spaces into lines of at most width columns, and begins each further line with indent. It never
-// breaks a word, so that addresses and paths can be copied. A width of 0 means no limit.
-func wrap(text, indent string, width int) string {
-	if width == 0 {
-		return text
+// printWrapped prints label and text within width columns, where 0 means no limit. Further lines are indented.
+func printWrapped(w io.Writer, label, text string, width int) {
+	for _, line := range textwrap.Lines(label, text, len(foldIndent), width) {
+		fmt.Fprintln(w, line)
 	}
-
-	var lines []string
-	words := strings.Split(text, " ")
-	line := words[0]
-	for _, word := range words[1:] {
-		longer := line + " " + word
-		if utf8.RuneCountInString(longer) <= width || strings.TrimSpace(line) == "" {
-			line = longer
-			continue
-		}
-		lines = append(lines, line)
-		line = indent + word
-	}
-	return strings.Join(append(lines, line), "\n")
 }
