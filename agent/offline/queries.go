@@ -97,8 +97,7 @@ func (a *Agent) addEvidenceAndHistory(why *control.Why) {
 		why.Grounds = evidence.Explain(deciding, why.Prefix.Addr()) // the summary that the entry carries
 
 		// The state file has evidence only for the blocks that this node made because of a score.
-		isDNSBLOnly := deciding.IsForListing()
-		if deciding.Automatic() && deciding.Origin == a.node && !isDNSBLOnly {
+		if deciding.IsScored() && deciding.Origin == a.node {
 			_ = a.state.Evidence(func(p netip.Prefix, data []byte) {
 				if p == deciding.Prefix {
 					why.Evidence = decodeEvidence(data)
