@@ -180,8 +180,8 @@ var keyDocs = []keyDoc{
 
 	{key: "cluster", meaning: "Replicate blocks to other nodes. See [Cluster](cluster.md)."},
 	{key: "cluster.peers", with: withClusterKey, limit: maxItems(200, "mx%d.example.org"), example: "[mx2.example.org]",
-		meaning: "Hostnames or IP addresses of peers, each with an optional port. One is enough; " +
-			"the rest are discovered."},
+		meaning: "Hostnames or IP addresses of peers, each with an optional port. List every node: " +
+			"others are discovered, but forgotten when they stop."},
 	{key: "cluster.key_file", needed: true, limit: absolutePath, example: "/etc/mxshield/cluster.key",
 		meaning: "File with the shared key, from `mxshieldctl cluster key new`. " +
 			"Required unless `bind` is a loopback address."},

@@ -20,7 +20,7 @@ import (
 //   - a cluster of one blocks what one host blocks, and
 //   - a restart changes no block, then or later, and no peer's suspension.
 //
-// The sequences avoid the differences that must stay, because the state file has no place for these data (rules.md):
+// The sequences avoid the differences that must stay, because the state file has no place for these data:
 //
 //   - A relay's rejections since its last delivery; see deliverFromRelays.
 //   - The peers' points; see addPeerPoints.
