@@ -734,9 +734,13 @@ func TestWireVersionNegotiation(t *testing.T) {
 
 func TestDuplicateNodeNameIsReported(t *testing.T) {
 	t.Parallel()
-	nodes := startCluster(t, clusterKey, "a", "b")
+	// With probes, b could be declared failed on a busy machine, and its twin would take over the name.
+	nodes := startClusterWithProbeInterval(t, noProbes, clusterKey, "a", "b")
 
-	twin := startNode(t, "b", clusterKey, withPeer(nodes[0]))
+	twin := startNode(t, "b", clusterKey, func(o *Options) {
+		o.Peers = []string{nodes[0].Addr().String()}
+		o.tuning.probeInterval = noProbes
+	})
 	waitFor(t, "a reports the name conflict", func() bool {
 		m := nodes[0].member("b")
 		return strings.Contains(m.Problem, "same name") && strings.Contains(m.Problem, twin.Addr().String())
