@@ -19,9 +19,10 @@ import (
 
 const columnHelp = "" +
 	"The table has one row for each blocked client or network, with the time, cause and reason of its first block.\n" +
-	"PORTS shows the ports that its blocks close. PREVENTED counts the log lines of penalized events that they\n" +
-	"would have prevented. The output ends with the blocked clients that had accepted mail or logins, which may be\n" +
-	"false positives, and with the totals by cause. With -o json, each block is listed."
+	"PORTS shows the ports that its blocks close.\n" +
+	"PREVENTED counts the log lines of penalized events that they would have prevented.\n" +
+	"Blocked clients that had accepted mail or logins may be false positives, and are named before the totals.\n" +
+	"With -o json, each block is listed."
 
 // Command returns the replay subcommand of mxshield-agent.
 func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Command {
