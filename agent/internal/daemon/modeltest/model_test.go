@@ -465,11 +465,13 @@ func (m *model) trial(a netip.Addr) (earned []entry) {
 	}
 
 	// A message also ends the DNSBL blocks, including those that only the peer enforces.
-	isListed := m.has(client, func(e *entry) bool {
-		return e.kind == dnsblBlock && e.isLive() && !m.isCanceled(e, client)
-	})
-	if closed == port25 && isListed {
-		earned = append(earned, entry{kind: delisting, prefix: client})
+	for _, listed := range []netip.Prefix{client, p} {
+		isListed := m.has(listed, func(e *entry) bool {
+			return e.kind == dnsblBlock && e.isLive() && !m.isCanceled(e, listed)
+		})
+		if closed == port25 && isListed {
+			return append(earned, entry{kind: delisting, prefix: listed})
+		}
 	}
 	return earned
 }
