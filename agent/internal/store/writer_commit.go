@@ -51,6 +51,10 @@ const (
 	// block table restores its clock from this time.
 	clockKey = "clock"
 
+	// maxSavedClockAge is how often an idle agent saves that time. If it were an hour old, the next agent would
+	// distrust the clock, and would backdate the events of its first hour.
+	maxSavedClockAge = 15 * time.Minute
+
 	// maxBackpressure is the longest time that log reading waits for one transaction.
 	maxBackpressure = 250 * time.Millisecond
 
@@ -240,11 +244,13 @@ func (w *Writer) enqueue(saved *Batch, resets int) {
 		batch.Put(scoreResetKey, nil)
 		w.scoreResets = nil
 	}
-	if batch.Empty() {
+
+	now := w.opts.Table.TrustedNow(time.Now())
+	if batch.Empty() && now.Sub(w.savedClock) < maxSavedClockAge {
 		return
 	}
-
-	batch.Put(clockKey, encodeTime(w.opts.Table.TrustedNow(time.Now())))
+	batch.Put(clockKey, encodeTime(now))
+	w.savedClock = now
 
 	// Peers can send 100,000 entries at once, which take several transactions. Queue the entries ahead of the rest of
 	// the batch, because the log checkpoints and the replication state must not be ahead of them.

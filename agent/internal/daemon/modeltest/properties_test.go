@@ -54,6 +54,20 @@ func TestProperties(t *testing.T) {
 	})
 }
 
+func TestRestartOfIdleHostTrustsItsClock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, scenarios[0], oneHost)
+		n := w.nodes[0]
+		for range 3 {
+			w.sleep(40 * day)
+			n.start()
+			if problem := n.Table.ClockProblem(); problem != "" {
+				t.Fatalf("after a restart: %s; want no problem", problem)
+			}
+		}
+	})
+}
+
 // restartAction marks where a variant with restarts has one.
 var restartAction = action{name: "restart", run: (*node).deliverFromRelays}
 
