@@ -68,6 +68,28 @@ func TestRestartOfIdleHostTrustsItsClock(t *testing.T) {
 	})
 }
 
+func TestRareSequences(t *testing.T) {
+	s := scenarios[0]
+	on := func(node int, name string) step {
+		all := slices.Concat([]action{restartAction}, actions, hostTraffic)
+		i := slices.IndexFunc(all, func(a action) bool { return a.name == name })
+		return step{action: all[i], node: node, client: s.clients[0], duration: 26 * time.Hour}
+	}
+
+	// The peer's block arrives during its suspension.
+	suspend := on(1, "toggle suspension")
+	steps := []step{suspend, on(0, "guess at an attacked account"), suspend, on(1, "restart")}
+	if err := checkProperties(t, variant{scenario: s, layout: twoNodes}, steps); err != nil {
+		t.Error(err)
+	}
+
+	// The second trial is a daily one.
+	attack := on(1, "dictionary attack")
+	if err := run(t, s, []step{attack, on(1, "trial"), attack, on(1, "wait"), on(1, "trial")}); err != nil {
+		t.Error(err)
+	}
+}
+
 // restartAction marks where a variant with restarts has one.
 var restartAction = action{name: "restart", run: (*node).deliverFromRelays}
 

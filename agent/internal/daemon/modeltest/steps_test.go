@@ -266,6 +266,12 @@ func (n *node) passTrial(s step) error {
 		n.logDelivery()
 	}
 	n.Driver.Submit(engine.ConnectionsEnded{conn})
+
+	// A daily trial lifts the block only at its end.
+	if p, _ := n.Engine.ProbationOf(s.client, time.Now()); closed == port25 && p.LastDaily.Outcome == trials.Running {
+		n.world.sleep(2*time.Hour + 10*time.Minute)
+		earned = n.model.trial(s.client)
+	}
 	for _, e := range earned {
 		n.model.create(e)
 	}
