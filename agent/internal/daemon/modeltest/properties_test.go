@@ -76,11 +76,16 @@ func TestRareSequences(t *testing.T) {
 		return step{action: all[i], node: node, client: s.clients[0], duration: 26 * time.Hour}
 	}
 
-	// The peer's block arrives during its suspension.
+	// The peer's block arrives during its suspension, or before it.
 	suspend := on(1, "toggle suspension")
-	steps := []step{suspend, on(0, "guess at an attacked account"), suspend, on(1, "restart")}
-	if err := checkProperties(t, variant{scenario: s, layout: twoNodes}, steps); err != nil {
-		t.Error(err)
+	guess := on(0, "guess at an attacked account")
+	for _, steps := range [][]step{
+		{suspend, guess, suspend, on(1, "restart")},
+		{guess, suspend, on(1, "restart"), on(1, "long dictionary attack")},
+	} {
+		if err := checkProperties(t, variant{scenario: s, layout: twoNodes}, steps); err != nil {
+			t.Error(err)
+		}
 	}
 
 	// The second trial is a daily one.
