@@ -18,7 +18,7 @@ import (
 var causesByCategory = map[string][]block.Cause{
 	rules.CategoryDictionary.String(): {block.Dictionary},
 	rules.CategorySpam.String():       {block.ProtocolAbuse, block.Complaint},
-	rules.CategoryProtocol.String():   {block.ProtocolAbuse},
+	rules.CategoryProtocol.String():   {block.ProtocolAbuse, block.Flood},
 	rules.CategoryBruteForce.String(): {block.AuthBrute},
 }
 
