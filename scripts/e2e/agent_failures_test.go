@@ -67,7 +67,7 @@ func TestInvalidConfigFailsWithLineNumber(t *testing.T) {
 	r.writeConfig("wieghts: {}\n")
 	r.expectStartFailure("unknown key", agentExitUsage, "conf.yaml, line 4", "wieghts")
 
-	r.writeConfig("dns: {own: [192.0.2.25]}\nattach: quickly\n")
+	r.writeConfig("dns: {lists: [], own: [192.0.2.25]}\nattach: quickly\n")
 	r.expectStartFailure("two errors", agentExitUsage,
 		"conf.yaml, line 4: dns.own: no DNSBL to query", "conf.yaml, line 5: attach")
 
