@@ -16,12 +16,12 @@ import (
 //
 // An account is stored as JSON. Times are Unix times in seconds.
 type account struct {
-	Name            string           `json:"name"`
-	Aliases         []string         `json:"also,omitempty"` // other login names; see aliasDetector
-	FirstLogin      uint32           `json:"first"`
-	LastLogin       uint32           `json:"last"`
-	Networks        []loginNetwork   `json:"places,omitempty"`
-	FailingNetworks []failingNetwork `json:"failing,omitempty"`
+	Name           string          `json:"name"`
+	Aliases        []string        `json:"also,omitempty"` // other login names; see aliasDetector
+	FirstLogin     uint32          `json:"first"`
+	LastLogin      uint32          `json:"last"`
+	Networks       []loginNetwork  `json:"places,omitempty"`
+	FailingClients []failingClient `json:"failing,omitempty"`
 	// EvictedNetworks is the approximate set of the networks that no longer fit in Networks.
 	EvictedNetworks *distinctWindow `json:"more,omitempty"`
 	// Attack is a copy of the ongoing brute-force attack. It is set only while the account is saved or restored.
@@ -66,15 +66,13 @@ func (n *loginNetwork) lastAddress() netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom16(address), 128)
 }
 
-// A failingNetwork is a network with failed logins to an account.
-type failingNetwork struct {
-	Source       source `json:"source"` // most recent source in the network
+// A failingClient is a client with failed logins to an account. Releases up to 0.7.0 kept one for each network.
+type failingClient struct {
+	Source       source `json:"source"`
 	FirstFailure uint32 `json:"since"`
 	LastFailure  uint32 `json:"last"`
 	Count        uint32 `json:"times"`
-	HasLogins    bool   `json:"known,omitempty"` // the network also has successful logins
-
-	Clients []failingClient `json:"clients,omitempty"` // empty if all failures came from Source
+	HasLogins    bool   `json:"known,omitempty"` // its network also has successful logins
 }
 
 // findNetwork returns the account's record for the network of s, or nil if there is none.
@@ -96,51 +94,48 @@ func (a *account) hasEvictedNetwork(s source, at uint32) bool {
 // recordFailures records n failed logins from s. hasLogins is true if the network of s also has successful logins. If
 // the list is full of more important records, the failures are not recorded.
 func (a *account) recordFailures(s source, n int, at uint32, hasLogins bool) {
-	i := slices.IndexFunc(a.FailingNetworks, func(f failingNetwork) bool { return f.Source.network() == s.network() })
+	i := slices.IndexFunc(a.FailingClients, func(f failingClient) bool { return f.Source == s })
 	if i < 0 {
-		if len(a.FailingNetworks) >= maxFailingNetworks {
-			madeRoom := a.evictFailingNetwork(hasLogins)
+		if len(a.FailingClients) >= maxFailureRecords {
+			madeRoom := a.evictFailingClient(hasLogins)
 			if !madeRoom {
 				return
 			}
 		}
-		i = len(a.FailingNetworks)
-		a.FailingNetworks = append(a.FailingNetworks, failingNetwork{FirstFailure: at})
+		i = len(a.FailingClients)
+		a.FailingClients = append(a.FailingClients, failingClient{Source: s, FirstFailure: at})
 	}
 
-	f := &a.FailingNetworks[i]
+	f := &a.FailingClients[i]
 	if at > f.LastFailure+failureStreakGap { // a new streak of failures begins
 		f.FirstFailure = at
 		f.Count = 0
-		f.Clients = nil
 	}
-	f.countForClient(s, n, at)
-	f.Source = s
 	f.LastFailure = max(f.LastFailure, at)
 	f.HasLogins = hasLogins
 	f.Count += uint32(n)
 }
 
-// evictFailingNetwork removes the oldest record of failures from a network without successful logins, and reports
+// evictFailingClient removes the oldest record of failures from a network without successful logins, and reports
 // whether it made room. Failures from a network with successful logins indicate an outdated saved password, so they are
 // evicted only if newHasLogins is true, meaning that the new record is also for such a network.
-func (a *account) evictFailingNetwork(newHasLogins bool) bool {
+func (a *account) evictFailingClient(newHasLogins bool) bool {
 	victim := 0
-	for i, f := range a.FailingNetworks {
-		if f.evictsBefore(a.FailingNetworks[victim]) {
+	for i, f := range a.FailingClients {
+		if f.evictsBefore(a.FailingClients[victim]) {
 			victim = i
 		}
 	}
-	if a.FailingNetworks[victim].HasLogins && !newHasLogins {
+	if a.FailingClients[victim].HasLogins && !newHasLogins {
 		return false
 	}
 
-	a.FailingNetworks = slices.Delete(a.FailingNetworks, victim, victim+1)
+	a.FailingClients = slices.Delete(a.FailingClients, victim, victim+1)
 	return true
 }
 
 // evictsBefore reports whether f is evicted before other: networks without logins go first, and then the oldest.
-func (f failingNetwork) evictsBefore(other failingNetwork) bool {
+func (f failingClient) evictsBefore(other failingClient) bool {
 	if f.HasLogins != other.HasLogins {
 		return other.HasLogins
 	}

@@ -217,14 +217,11 @@ func (set *accountSet) sweep(sh *shard, now, retention uint32) {
 			}
 		}
 
-		recordsBefore := len(a.Networks) + len(a.FailingNetworks)
+		recordsBefore := len(a.Networks) + len(a.FailingClients)
 		a.Networks = slices.DeleteFunc(a.Networks, func(n loginNetwork) bool { return isExpired(n.LastLogin) })
-		a.FailingNetworks = slices.DeleteFunc(a.FailingNetworks, func(f failingNetwork) bool {
+		a.FailingClients = slices.DeleteFunc(a.FailingClients, func(f failingClient) bool {
 			return isExpired(f.LastFailure)
 		})
-		if a.expireFailingClients(isExpired) {
-			sh.dirty = true
-		}
 
 		if evicted := a.EvictedNetworks; evicted != nil {
 			periodBefore := evicted.Period
@@ -240,7 +237,7 @@ func (set *accountSet) sweep(sh *shard, now, retention uint32) {
 
 		if len(a.Networks) == 0 {
 			set.remove(a)
-		} else if len(a.Networks)+len(a.FailingNetworks) != recordsBefore {
+		} else if len(a.Networks)+len(a.FailingClients) != recordsBefore {
 			sh.dirty = true
 		}
 	}

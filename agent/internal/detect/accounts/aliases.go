@@ -91,11 +91,11 @@ func (set *accountSet) mergeAccounts(short, long string) {
 	slices.SortFunc(to.Networks, func(a, b loginNetwork) int { return cmp.Compare(b.LastLogin, a.LastLogin) })
 	to.Networks = to.Networks[:min(len(to.Networks), maxLoginNetworks)]
 
-	to.FailingNetworks = append(to.FailingNetworks, from.FailingNetworks...)
-	slices.SortFunc(to.FailingNetworks, func(a, b failingNetwork) int {
+	to.FailingClients = append(to.FailingClients, from.FailingClients...)
+	slices.SortFunc(to.FailingClients, func(a, b failingClient) int {
 		return cmp.Compare(b.LastFailure, a.LastFailure)
 	})
-	to.FailingNetworks = to.FailingNetworks[:min(len(to.FailingNetworks), maxFailingNetworks)]
+	to.FailingClients = to.FailingClients[:min(len(to.FailingClients), maxFailureRecords)]
 
 	set.add(to)
 }

@@ -72,7 +72,7 @@ const (
 const (
 	maxAccounts          = 1 << 17 // tracked accounts; those with the oldest last login are evicted first
 	maxLoginNetworks     = 32      // networks with successful logins per account
-	maxFailingNetworks   = 16      // networks with failed logins per account
+	maxFailureRecords    = 16      // clients with failed logins per account
 	maxNameLen           = 254     // bytes in a login name
 	maxCountedAccounts   = 2048    // accounts whose failures are counted
 	maxCountedOtherNames = 512     // nonexistent names whose failures are counted

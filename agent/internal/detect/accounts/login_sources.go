@@ -60,11 +60,9 @@ func (tr *Tracker) FailingSources(isWanted func(key string) bool, now time.Time)
 		if a == nil {
 			continue
 		}
-		for _, f := range a.FailingNetworks {
-			for _, c := range f.clients() {
-				if isRecent(c.LastFailure, unixSeconds(now), failureMemory) {
-					list = append(list, LoginSource{Client: c.Source.prefix(), Address: c.Source.prefix()})
-				}
+		for _, f := range a.FailingClients {
+			if isRecent(f.LastFailure, unixSeconds(now), failureMemory) {
+				list = append(list, LoginSource{Client: f.Source.prefix(), Address: f.Source.prefix()})
 			}
 		}
 	}

@@ -108,8 +108,8 @@ func (tr *Tracker) namesNeedingAttention(now uint32) []string {
 
 	for i := range tr.accounts.shards {
 		for name, a := range tr.accounts.shards[i].accounts {
-			for _, f := range a.FailingNetworks {
-				if f.looksLikeSavedPassword() && isRecent(f.LastFailure, now, day) {
+			for _, f := range a.FailingClients {
+				if f.HasLogins && isRecent(f.LastFailure, now, day) && a.looksLikeSavedPassword(f) {
 					record(name, f.LastFailure)
 				}
 			}
@@ -121,11 +121,19 @@ func (tr *Tracker) namesNeedingAttention(now uint32) []string {
 	})
 }
 
-// looksLikeSavedPassword reports whether the failures look like an outdated saved password rather than a user who
-// mistypes.
-func (f *failingNetwork) looksLikeSavedPassword() bool {
-	duration := f.LastFailure - f.FirstFailure
-	return f.HasLogins && f.Count >= savedPasswordMinFailures && duration >= savedPasswordMinDuration
+// looksLikeSavedPassword reports whether the failures from the network of a client look like an outdated saved password
+// rather than a user who mistypes. A device may change its address within the network.
+func (a *account) looksLikeSavedPassword(client failingClient) bool {
+	var count uint32
+	first := client.FirstFailure
+	for _, f := range a.FailingClients {
+		isSameStreak := isRecent(f.LastFailure, client.LastFailure, failureStreakGap)
+		if isSameStreak && f.Source.network() == client.Source.network() {
+			count += f.Count
+			first = min(first, f.FirstFailure)
+		}
+	}
+	return count >= savedPasswordMinFailures && client.LastFailure-first >= savedPasswordMinDuration
 }
 
 // describeAccount returns the API view of an account, or of a name that has only failed logins.
@@ -149,7 +157,7 @@ func (tr *Tracker) describeAccount(name string, now uint32) control.Account {
 		}
 		slices.SortFunc(view.Networks, func(a, b control.AccountNetwork) int { return b.Last.Compare(a.Last) })
 
-		for _, f := range a.FailingNetworks {
+		for _, f := range a.FailingClients {
 			view.Failures = append(view.Failures, control.AccountFailure{
 				Source: f.Source.prefix(),
 				Since:  timeFromUnix(f.FirstFailure),

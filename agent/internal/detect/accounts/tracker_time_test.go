@@ -134,19 +134,19 @@ func TestGuessersDoNotEvictOwnersFailures(t *testing.T) {
 	const home = "203.0.113.7"
 	s.logIn("anna", home)
 	s.failLogin("anna", home)
-	for i := range 3 * maxFailingNetworks {
+	for i := range 3 * maxFailureRecords {
 		s.advance(time.Minute)
 		s.failLogin("anna", attackerInNetwork(i))
 	}
 
-	failing := s.tracker.accounts.find("anna").FailingNetworks
-	if len(failing) != maxFailingNetworks {
-		t.Fatalf("%d networks with failures are recorded, want %d", len(failing), maxFailingNetworks)
+	failing := s.tracker.accounts.find("anna").FailingClients
+	if len(failing) != maxFailureRecords {
+		t.Fatalf("%d clients with failures are recorded, want %d", len(failing), maxFailureRecords)
 	}
 	if got := failing[0].Source.addr().String(); got != home {
 		t.Errorf("the oldest record is of %s, want %s", got, home)
 	}
-	newest := attackerInNetwork(3*maxFailingNetworks - 1)
+	newest := attackerInNetwork(3*maxFailureRecords - 1)
 	if got := failing[len(failing)-1].Source.addr().String(); got != newest {
 		t.Errorf("the newest record is of %s, want %s", got, newest)
 	}
@@ -162,7 +162,7 @@ func TestFailuresAfterLongGapStartNewStreak(t *testing.T) {
 	}{{0, 1}, {3, 2}, {5, 1}} {
 		s.advance(time.Duration(step.gapDays) * 24 * time.Hour)
 		s.failLogin("anna", home)
-		if got := s.tracker.accounts.find("anna").FailingNetworks[0].Count; got != step.want {
+		if got := s.tracker.accounts.find("anna").FailingClients[0].Count; got != step.want {
 			t.Errorf("after a gap of %d days, the streak has %d failures, want %d", step.gapDays, got, step.want)
 		}
 	}
