@@ -99,8 +99,10 @@ func checkCause(t *testing.T, setup rejectionSetup, text, want string) {
 		if got := describeCause(&e); got != want {
 			t.Errorf("%s: %q with the input %q has the cause %q, want %q", setup.name, text, input, got, want)
 		}
-		if want != "" && !e.IsRejection() {
-			t.Errorf("%s: %q is no rejection, want one that counts towards a storm", setup.name, text)
+
+		mayBeAboutContent := want == "unexplained" && strings.HasSuffix(setup.name, "milter after DATA")
+		if got := e.IsRejection(); want != "" && got == mayBeAboutContent {
+			t.Errorf("%s: %q counts towards a storm: %t, want %t", setup.name, text, got, !got)
 		}
 	}
 }
