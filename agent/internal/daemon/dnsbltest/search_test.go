@@ -116,8 +116,13 @@ func (h *host) checkClients(clients []*client) {
 	}
 	h.wait(10 * time.Minute)
 
-	for _, c := range clients {
+	for i, c := range clients {
 		h.checkClient(c)
+
+		// Without other mail, five listed partners would rightly suspend the list.
+		for network := range byte(2) {
+			h.deliver(netip.AddrFrom4([4]byte{198, 19, network, byte(2 + i)}))
+		}
 	}
 }
 
