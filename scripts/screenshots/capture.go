@@ -77,7 +77,7 @@ func (h *mailHost) captureHelpdeskPage(ctx context.Context, image string) error 
 	if err != nil {
 		return err
 	}
-	return h.screenshot(base+"?q="+featuredClient.String(), image, 900, 880)
+	return h.screenshot(base+"?q="+featuredClient.String(), image, 900, 970)
 }
 
 // captureSelfServicePage renders the page that explains the block to the blocked sender.
