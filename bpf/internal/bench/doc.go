@@ -26,10 +26,9 @@
 //
 //	go test -run '^$' -bench PacketRate -benchtime 1x -timeout 30m ./bpf
 //
-// These are millions of packets per CPU second with release 0.7.0, as the median of three runs. In parentheses is
-// mxshield's rate divided by that of the row. From run to run, a rate typically varied by 15% and at most by 74%, and a
-// ratio typically by 7% and at most by 27%. BPF_PROG_TEST_RUN runs only the program, so the rows for tc leave out the
-// cost of a socket buffer. The last column is for one source.
+// These are millions of packets per CPU second, from one run. In parentheses is mxshield's rate divided by that of the
+// row. From run to run, a rate typically varies by 15%, and a ratio by 7%. BPF_PROG_TEST_RUN runs only the program, so
+// the rows for tc leave out the cost of a socket buffer. The last column is for one source.
 //
 // The first seven kinds of traffic come from random sources in a blocklist of that size, from 1,000 of its entries
 // ("hot"), or from one entry. The others come from unblocked sources, with 100,000 blocked addresses; in flood mode,
@@ -38,36 +37,36 @@
 // cost of the benchmark itself.
 //
 //	Traffic                     Filter           One core     Two cores    Hot sources  One source   On two cores
-//	1,000 addresses             mxshield         10.6         19.3         10.1         9.7          19.5
-//	                            mxshield at tc   8.3 (1.28)   11.1 (1.74)  7.4 (1.36)   7.5 (1.29)   14.9 (1.31)
-//	                            xdp-filter       9.3 (1.14)   17.7 (1.09)  9.0 (1.12)   10.3 (0.94)  19.6 (0.99)
-//	1,000 networks              mxshield         7.7          14.6         7.3          6.9          15.4
-//	                            mxshield at tc   5.8 (1.33)   9.4 (1.55)   5.9 (1.24)   5.9 (1.17)   12.7 (1.21)
-//	100,000 addresses           drop everything  24.6 (0.31)  46.2 (0.34)  22.8 (0.46)  20.9 (0.51)  43.7 (0.46)
-//	                            mxshield         7.7          15.8         10.6         10.6         20.3
-//	                            mxshield at tc   5.8 (1.33)   11.6 (1.36)  9.0 (1.18)   8.7 (1.22)   16.9 (1.20)
-//	                            xdp-filter       3.1 (2.48)   6.3 (2.51)   8.8 (1.20)   11.4 (0.93)  20.8 (0.98)
-//	100,000 networks            mxshield         4.3          8.5          6.5          7.1          15.3
-//	                            mxshield at tc   3.7 (1.16)   7.8 (1.09)   5.5 (1.18)   5.8 (1.22)   13.5 (1.13)
-//	1,000,000 addresses         mxshield         3.9          8.1          8.5          8.9          17.6
-//	                            mxshield at tc   3.6 (1.08)   7.0 (1.16)   6.3 (1.35)   7.3 (1.22)   13.7 (1.28)
-//	                            xdp-filter       1.7 (2.29)   3.3 (2.45)   6.3 (1.35)   9.8 (0.91)   18.2 (0.97)
-//	1,000,000 networks          mxshield         2.7          5.2          4.2          6.0          12.3
-//	                            mxshield at tc   2.4 (1.13)   4.9 (1.06)   3.9 (1.08)   5.2 (1.15)   10.6 (1.16)
-//	100,000 IPv6 /64s           mxshield         4.9          9.6          7.2          8.6          17.3
-//	                            mxshield at tc   4.3 (1.14)   8.7 (1.10)   6.2 (1.16)   7.2 (1.19)   15.6 (1.11)
-//	                            xdp-filter       2.1 (2.33)   4.3 (2.23)   5.5 (1.31)   6.2 (1.39)   12.7 (1.36)
-//	Spoofed SYNs in flood mode  mxshield         3.1          6.4
-//	                            mxshield at tc   2.9 (1.07)   5.4 (1.19)
-//	Passing, to a mail port     mxshield         10.7         22.4
-//	                            mxshield at tc   8.2 (1.30)   16.1 (1.39)
-//	                            xdp-filter       3.7 (2.89)   7.8 (2.87)
-//	Passing, to another port    mxshield         14.6         28.4
-//	                            mxshield at tc   11.2 (1.30)  21.9 (1.30)
-//	                            xdp-filter       3.7 (3.95)   7.6 (3.74)
+//	1,000 addresses             mxshield         15.2         28.9         15.7         17.8         31.0
+//	                            mxshield at tc   12.8 (1.19)  18.4 (1.57)  11.8 (1.32)  13.9 (1.28)  24.2 (1.28)
+//	                            xdp-filter       13.8 (1.11)  24.8 (1.17)  13.0 (1.21)  15.6 (1.14)  28.5 (1.09)
+//	1,000 networks              mxshield         9.8          19.8         9.7          12.0         21.9
+//	                            mxshield at tc   8.8 (1.11)   12.9 (1.54)  8.3 (1.17)   10.2 (1.18)  17.6 (1.24)
+//	100,000 addresses           drop everything  28.7 (0.31)  52.6 (0.28)  26.7 (0.56)  28.2 (0.62)  53.2 (0.60)
+//	                            mxshield         8.8          14.7         15.0         17.4         31.7
+//	                            mxshield at tc   7.5 (1.17)   13.4 (1.10)  12.0 (1.25)  12.9 (1.34)  22.9 (1.38)
+//	                            xdp-filter       2.2 (3.92)   4.9 (2.99)   12.2 (1.23)  16.0 (1.08)  30.1 (1.05)
+//	100,000 networks            mxshield         4.6          7.9          8.4          10.8         18.9
+//	                            mxshield at tc   4.5 (1.04)   7.8 (1.02)   7.4 (1.14)   9.1 (1.20)   16.3 (1.16)
+//	1,000,000 addresses         mxshield         3.8          7.5          12.4         17.1         29.0
+//	                            mxshield at tc   3.7 (1.03)   6.9 (1.09)   10.2 (1.22)  13.7 (1.25)  22.1 (1.31)
+//	                            xdp-filter       1.4 (2.70)   2.8 (2.73)   8.0 (1.56)   15.1 (1.13)  27.6 (1.05)
+//	1,000,000 networks          mxshield         2.5          4.7          4.7          8.4          16.2
+//	                            mxshield at tc   2.3 (1.05)   4.5 (1.03)   4.3 (1.10)   7.4 (1.14)   13.6 (1.20)
+//	100,000 IPv6 /64s           mxshield         5.3          8.9          10.7         13.1         24.2
+//	                            mxshield at tc   5.1 (1.05)   8.5 (1.05)   9.4 (1.13)   12.2 (1.07)  20.7 (1.17)
+//	                            xdp-filter       1.8 (2.91)   3.3 (2.69)   6.6 (1.61)   8.8 (1.49)   16.0 (1.51)
+//	Spoofed SYNs in flood mode  mxshield         3.7          7.6
+//	                            mxshield at tc   3.7 (1.01)   7.1 (1.07)
+//	Passing, to a mail port     mxshield         14.6         29.9
+//	                            mxshield at tc   11.4 (1.27)  22.4 (1.33)
+//	                            xdp-filter       4.1 (3.58)   6.5 (4.59)
+//	Passing, to another port    mxshield         23.8         45.4
+//	                            mxshield at tc   17.1 (1.39)  33.5 (1.36)
+//	                            xdp-filter       6.1 (3.87)   11.4 (3.99)
 //
 // mxshield leads when the sources are many, because a drop then costs one cache miss instead of several. With one IPv4
-// source, xdp-filter is up to 10% faster. xdp-filter cannot block networks.
+// source, the two programs are close. xdp-filter cannot block networks.
 //
 // # Blocked networks
 //
