@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"text/tabwriter"
 )
@@ -23,8 +24,8 @@ const (
 	outcomesPackage = "agent/internal/detect/outcomes"
 	// driverFile is the part of the simulation that depends on the revision.
 	driverFile = "node_test.go"
-	// searchFile is no part of the table, and may need a newer driverFile.
-	searchFile = "search_test.go"
+	// searchPrefix begins the names of the files that are no part of the table, and may need a newer driverFile.
+	searchPrefix = "search_"
 )
 
 // An outcome is the result of one scenario; see the package for its fields.
@@ -94,9 +95,10 @@ func writeOverlay(path, source string) error {
 		replace[file] = "" // deletes the file
 	}
 	for _, file := range ours {
-		replace[filepath.Join(target, filepath.Base(file))] = file
+		if name := filepath.Base(file); !strings.HasPrefix(name, searchPrefix) {
+			replace[filepath.Join(target, name)] = file
+		}
 	}
-	replace[filepath.Join(target, searchFile)] = ""
 	if driver := filepath.Join(target, driverFile); slices.Contains(theirs, driver) {
 		delete(replace, driver)
 	}

@@ -2,7 +2,6 @@ package outcomes
 
 import (
 	"fmt"
-	"net/netip"
 	"slices"
 	"time"
 )
@@ -277,7 +276,7 @@ func sharedIPv6() scenario {
 			s.quit()
 		}
 	}
-	return scenario{name: "Postfix", client: netip.MustParseAddr("2001:db8:7::1"), run: run}
+	return scenario{name: "Postfix", client: ipv6Client, run: run}
 }
 
 // monitors check a port once a second, for an hour.

@@ -1,0 +1,300 @@
+package outcomes
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+// This file searches for dictionary attacks that are not stopped. The attackers do not adapt to the agent: each works
+// through a list in which some recipients exist. The mix is invented, so its shares are no rates for real sites.
+
+// A spammer describes an attacker and its target. Its fields are exported so that fmt uses their String methods.
+type spammer struct {
+	site
+	Server   server
+	Users    int
+	SiteMail int     // messages a day from other senders
+	Filtered float64 // share of the spam that the server rejects after DATA
+	Restarts bool
+
+	HitRate  float64 // share of the recipients that exist, apart from the catch-all domain
+	CatchAll float64 // share of the recipients that are in a domain with a catch-all mailbox
+	ListSize int     // 0 if it repeats no nonexistent recipient
+
+	PerDay, PerSession int // recipients
+	Connections        int
+	IsBurst            bool // it sends the mail of each day at five recipients a second
+	HasQueue           bool // otherwise it skips what it cannot send
+
+	SendsData, ForgesSenders, HasEarlierMail, IsNameless bool
+}
+
+func randomSpammer(r *rand.Rand) spammer {
+	c := spammer{
+		site:           randomSite(r),
+		Server:         oneOf(r, postfix, postfix, postfix, exim, exim, sendmail, opensmtpd),
+		Users:          between(r, 20, 20_000),
+		Filtered:       oneOf(r, 0, 0, 0, 0.5, 0.9, 1),
+		Restarts:       oneIn(r, 3),
+		HitRate:        oneOf(r, 0, 0.002, 0.01, 0.02, 0.05, 0.1, 0.15, 0.2, 0.3, 0.4),
+		PerDay:         between(r, 2000, 10_000),
+		PerSession:     1,
+		Connections:    oneOf(r, 1, 4, 20),
+		IsBurst:        oneIn(r, 2),
+		HasQueue:       oneIn(r, 3),
+		SendsData:      !oneIn(r, 6),
+		ForgesSenders:  oneIn(r, 2),
+		HasEarlierMail: oneIn(r, 5),
+		IsNameless:     oneIn(r, 2),
+	}
+
+	c.SiteMail = c.Users * between(r, 5, 50)
+	if c.Server == postfix || c.Server == exim {
+		c.PerSession = oneOf(r, 1, 1, 5, 20)
+		c.CatchAll = oneOf(r, 0, 0, 0, 0, 0.05, 0.3)
+	}
+	if c.HitRate > 0 && oneIn(r, 3) { // an old list, which has half of the users
+		c.ListSize = int(float64(c.Users) / 2 / c.HitRate)
+	}
+	return c
+}
+
+// A spamRun is one simulation of a spammer.
+type spamRun struct {
+	spammer
+	w        *world
+	seed     uint64
+	position int // in its list
+
+	guesses       int             // rejections of nonexistent recipients
+	guessed       map[string]bool // those recipients
+	accepted      int             // copies of its spam
+	wasFirewalled bool
+}
+
+func (c spammer) simulate(seed uint64) *spamRun {
+	r := &spamRun{spammer: c, seed: seed, guessed: map[string]bool{}}
+	simulate(c.apply(scenario{siteSize: 20, age: 7 * day, isNameless: c.IsNameless, before: r.prepare, run: r.run}), seed)
+	return r
+}
+
+func (r *spamRun) prepare(w *world) {
+	r.w = w
+	w.receiveOtherMail(r.SiteMail)
+	for r.HasEarlierMail && w.elapsed() < 0 {
+		w.deliver(w.client, r.Server, user(w.rand.IntN(r.Users)))
+		w.sleep(day)
+	}
+}
+
+func (r *spamRun) run(w *world) {
+	w.watchFirewall(1, &r.wasFirewalled)
+	if r.Restarts {
+		w.restartOften()
+	}
+	for range r.Connections {
+		w.spawn(r.work)
+	}
+}
+
+// work makes the sessions of one connection.
+func (r *spamRun) work() {
+	for w := r.w; ; {
+		first := r.position
+		r.position += r.PerSession
+
+		due := start.Add(time.Duration(first) * (day / time.Duration(r.PerDay)))
+		if r.IsBurst {
+			due = start.Add(time.Duration(first/r.PerDay)*day + time.Duration(first%r.PerDay)*time.Second/5)
+		}
+		w.sleepUntil(due)
+
+		for w.now.Sub(due) < postfixRetries.lifetime && !r.send(first) && r.HasQueue {
+			w.sleep(15 * time.Minute)
+		}
+	}
+}
+
+const catchAllDomain = "@any.example.org"
+
+// recipient returns an entry of the list.
+func (r *spamRun) recipient(i int) string {
+	if r.ListSize > 0 {
+		i %= r.ListSize
+	}
+
+	draw := rand.New(rand.NewPCG(r.seed, uint64(i)))
+	if draw.Float64() < r.CatchAll {
+		return fmt.Sprint("name", i, catchAllDomain)
+	}
+	if draw.Float64() < r.HitRate {
+		return user(draw.IntN(r.Users))
+	}
+	return invented(i)
+}
+
+// send makes one session, and reports whether it has reached a server.
+func (r *spamRun) send(first int) bool {
+	s := r.w.connect(r.w.client, r.Server)
+	if s == nil {
+		return false
+	}
+	if r.ForgesSenders {
+		s.sender = foreign(first)
+	}
+	nextCommandPasses := func() bool {
+		r.w.sleep(100 * time.Millisecond)
+		return s.isOpen()
+	}
+
+	var valid []string
+	for i := 0; i < r.PerSession && nextCommandPasses(); i++ {
+		recipient := r.recipient(first + i)
+		if isInvented(recipient) {
+			r.guesses++
+			r.guessed[recipient] = true
+			asUnknown(s, recipient)
+		} else {
+			s.assignQueueID()
+			valid = append(valid, recipient)
+		}
+	}
+
+	switch {
+	case len(valid) == 0 || !r.SendsData || !nextCommandPasses():
+	case r.w.rand.Float64() < r.Filtered:
+		spam.reject(s, valid[0])
+	default:
+		r.accepted += len(valid)
+		s.acceptAll(valid)
+	}
+
+	s.accepted = len(valid)
+	s.quit()
+	return true
+}
+
+// assignQueueID changes the lines of Postfix to those after the first accepted recipient.
+func (s *session) assignQueueID() {
+	if s.server != postfix {
+		return
+	}
+
+	s.log(postfixQueued, "", "")
+	s.server.reject = strings.Replace(postfix.reject, "NOQUEUE", "4F%08[2]X", 1)
+	s.server.accept = strings.TrimPrefix(postfix.accept, postfixQueued+"\n")
+	s.server.rejectData = strings.TrimPrefix(postfix.rejectData, postfixQueued+"\n")
+}
+
+var toCatchAll = strings.NewReplacer("to=<%[3]s>", "to=<office@example.org>, orig_to=<%[3]s>", "MAILBOX", "office")
+
+// acceptAll is like accept, for a message with several recipients.
+func (s *session) acceptAll(recipients []string) {
+	s.sent++
+	for line := range strings.SplitSeq(s.server.accept, "\n") {
+		if !strings.Contains(line, "%[3]s") {
+			s.log(strings.Replace(line, "nrcpt=1", fmt.Sprint("nrcpt=", len(recipients)), 1), "", "")
+			continue
+		}
+
+		for _, recipient := range recipients {
+			if strings.HasSuffix(recipient, catchAllDomain) {
+				s.log(toCatchAll.Replace(line), recipient, "")
+			} else {
+				s.log(line, recipient, "")
+			}
+		}
+	}
+}
+
+// These are the groups of spammers.
+const (
+	withoutMail = "no accepted mail"
+	newNameless = "new, no verified name"
+	newNamed    = "new, verified name"
+	established = "established"
+)
+
+func (r *spamRun) group() string {
+	switch {
+	case r.HasEarlierMail:
+		return established
+	case r.accepted == 0:
+		return withoutMail
+	case r.IsNameless:
+		return newNameless
+	}
+	return newNamed
+}
+
+// maxGuessed returns how many different recipients the spammer may guess in 14 days.
+func (r *spamRun) maxGuessed() int {
+	const allowance, ordinaryTrials, drain = 1000 + 14*500, 900, 10_000
+	limit := allowance + r.Nodes*ordinaryTrials
+	if !r.IsNameless {
+		limit += drain
+	}
+	return limit
+}
+
+// guessCounts holds the guesses of each spammer by its group, for one node and for three.
+type guessCounts map[string]map[int][]int
+
+// check logs the medians, and checks those of enough spammers.
+func (c guessCounts) check(t *testing.T) {
+	const minSpammers = 15
+	for _, group := range slices.Sorted(maps.Keys(c)) {
+		limits := map[string]map[int]int{withoutMail: {1: 850, 3: 3 * 850}, newNameless: {1: 2000, 3: 3000}}[group]
+		for _, nodes := range slices.Sorted(maps.Keys(c[group])) {
+			list := slices.Sorted(slices.Values(c[group][nodes]))
+			median := list[len(list)/2]
+			t.Logf("%s; %d nodes: %d spammers, median %d guesses, most %d",
+				group, nodes, len(list), median, slices.Max(list))
+
+			switch {
+			case len(list) < minSpammers:
+			case limits == nil:
+				limits = map[int]int{3: median * 3 / 2}
+			case median > limits[nodes]:
+				t.Errorf("%s; %d nodes: the median is %d guesses, want at most %d", group, nodes, median, limits[nodes])
+			}
+		}
+	}
+}
+
+// No spammer that misses more often than it hits guesses much more than the allowance, and most new ones get far less.
+func TestDictionaryAttackIsStopped(t *testing.T) {
+	var mu sync.Mutex
+	counts := guessCounts{}
+	t.Cleanup(func() { counts.check(t) })
+
+	search(t, 20, func(t *testing.T, seed uint64) string {
+		c := randomSpammer(rand.New(rand.NewPCG(seed, 2)))
+		got := c.simulate(seed)
+		t.Logf("seed %d: %d guesses, %d copies of spam; %s; %+v", seed, got.guesses, got.accepted, got.group(), c)
+
+		mu.Lock()
+		defer mu.Unlock()
+		if counts[got.group()] == nil {
+			counts[got.group()] = map[int][]int{}
+		}
+		counts[got.group()][c.Nodes] = append(counts[got.group()][c.Nodes], got.guesses)
+
+		switch {
+		case got.accepted > got.guesses*9/10:
+			return "hit about as often as they miss, or more"
+		case len(got.guessed) > got.maxGuessed():
+			t.Errorf("seed %d: %d recipients were guessed, want at most %d", seed, len(got.guessed), got.maxGuessed())
+			return "are not stopped"
+		case got.wasFirewalled:
+			return "are firewalled"
+		}
+		return "are limited by trials"
+	})
+}
