@@ -78,7 +78,11 @@ func (s *Scorer) HalveScore(p netip.Prefix, now time.Time) {
 	r.dnsblPoints = dnsblPoints
 
 	r.decayFloorPercent = [2]uint8{} // the points that are left decay as usual
-	s.rules.halveScores(r)
+	if p.Bits() > s.keys.sourceBits(p) {
+		s.rules.scaleScores(r, 1) // RecordBlock has halved them
+	} else {
+		s.rules.scaleScores(r, 0.5)
+	}
 
 	delete(s.peerScores, k)
 	if c, ok := s.complaints[k]; ok {
@@ -88,15 +92,15 @@ func (s *Scorer) HalveScore(p netip.Prefix, now time.Time) {
 	s.sources.dirty.add(slot)
 }
 
-// halveScores halves the positive scores of a source, and caps them at half of the threshold.
-func (rs *ruleSet) halveScores(r *sourceRecord) {
-	half := func(points float32) float32 { return min(points, float32(rs.cfg.Threshold)) / 2 }
+// scaleScores multiplies the positive scores of a source by a factor, and caps them at half of the threshold.
+func (rs *ruleSet) scaleScores(r *sourceRecord, factor float32) {
+	scale := func(points float32) float32 { return min(points*factor, float32(rs.cfg.Threshold)/2) }
 	for c, points := range r.scores {
 		if points > 0 {
-			r.scores[c] = half(points)
+			r.scores[c] = scale(points)
 		}
 	}
-	r.dnsblPoints = half(r.dnsblPoints)
+	r.dnsblPoints = scale(r.dnsblPoints)
 	r.burstLen = 0
 }
 
