@@ -54,6 +54,13 @@ func TestExemptionFromPeerBlockForGuessedAccount(t *testing.T) {
 			if rules := f.Exemptions(f.now); len(rules) != tt.wantRules {
 				t.Errorf("exemptions = %v, want %d", rules, tt.wantRules)
 			}
+
+			// The exemption is only from the peer's block.
+			for range 30 {
+				f.must(f.opts.Table.SetNever(f.Exemptions(f.now), f.now))
+				f.logEvent(maillog.AuthFailure, client)
+			}
+			f.wantBlocked(client)
 		})
 	}
 }
