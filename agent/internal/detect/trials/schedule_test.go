@@ -177,3 +177,18 @@ func TestOffersToOneIPv6ClientAreLimited(t *testing.T) {
 		t.Errorf("%d addresses got an offer, want %d", offers, maxOfferedAddrs)
 	}
 }
+
+func TestClientBecomesKnownBetweenBlocks(t *testing.T) {
+	for _, past := range []Past{{HadMail: true}, {HadLogin: true}} {
+		s := New(1)
+		first := blockOf(clientNumber(1))
+		s.RecordLift(first, Past{}, firstTrial)
+
+		second := *first
+		second.Since = first.Until.AddDate(0, 0, 1)
+		second.Until = second.Since.AddDate(0, 0, 3)
+		if !s.Status(&second, past, second.Since).IsKnown {
+			t.Errorf("with %+v, the client is unknown a day after its first block, want it known", past)
+		}
+	}
+}
