@@ -146,14 +146,12 @@ func (c *Cluster) replicaOptions(savedState []byte) replica.Options {
 		News:     c.handleEntries,
 
 		// With these, the replica suspends a peer that blocks senders whose mail this host accepts.
-		Accepted: func(p netip.Prefix) replica.MailVolume {
-			return c.opts.History.Standing(p.Addr(), time.Now()).MailVolume()
-		},
-		Senders: c.opts.History.SenderCount,
+		Accepted: c.mailVolume,
+		Senders:  c.opts.History.SenderCount,
 
 		IsKnown: func(p netip.Prefix) bool { return c.opts.History.Activity(p.Addr(), time.Now()).IsKnown() },
 
-		// These exchange scores, known senders, users and login failures with the peers.
+		// These exchange scores, known senders, users, login failures and allowances with the peers.
 		Evidence:     evidenceOptions(c.opts.Block, c.cfg.SharesBlocks()),
 		Heard:        c.handleScores,
 		Names:        c.triedNames,
@@ -166,6 +164,7 @@ func (c *Cluster) replicaOptions(savedState []byte) replica.Options {
 			Heard:  c.mergeUserCounts,
 			Forget: c.forgetPeerReports,
 		},
+		HeardAllowances: c.mergeAllowances,
 	}
 }
 
@@ -197,6 +196,7 @@ func (c *Cluster) RunReplication(ctx context.Context) {
 		case <-ticks:
 			hasPeers := len(c.transport.Peers()) > 0
 			c.opts.Submit(engine.PeersAlive(hasPeers))
+			c.shareAllowances()
 			c.replica.Tick(time.Now())
 		case <-c.opts.NewEntries:
 			// The first block of an attack is sent immediately. Later blocks are sent in batches.
@@ -206,6 +206,7 @@ func (c *Cluster) RunReplication(ctx context.Context) {
 		case <-publish:
 			publish = nil
 			lastFlush = time.Now()
+			c.shareAllowances()
 			c.replica.Flush(lastFlush)
 		}
 	}

@@ -226,9 +226,7 @@ func (c *Cluster) clearOrigin(user string, node *control.Peer) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if node.Name == c.opts.Node {
-		c.opts.Submit(engine.AllUnblocked())
-	}
+	c.opts.Submit(engine.OriginCleared(node.Name))
 	c.state.RecordManual(user, "origin clear", noPrefix, node.Name)
 
 	outlook := "its new entries will be enforced"

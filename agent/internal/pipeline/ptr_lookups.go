@@ -26,7 +26,8 @@ var retryDelays = [...]time.Duration{10 * time.Second, time.Minute, 10 * time.Mi
 
 // PTRLookups looks up the names of clients that are about to be blocked, because an allowlist entry such as
 // domain:example.org may exempt them. The engine defers its verdict until it receives an engine.PTRResult. That is
-// rarely necessary, because DNSLists has usually looked up the names when the client first appeared.
+// rarely necessary, because DNSLists has usually looked up the names when the client first appeared. The engine also
+// asks whether a client that exceeds its allowance has a verified name.
 //
 // If a lookup fails, the client is blocked and the lookup is retried later. The retry needs a timer, because a blocked
 // client produces no more log lines.
@@ -56,15 +57,15 @@ func NewPTRLookups(lists *DNSLists) *PTRLookups {
 }
 
 // start queues a query. It returns false if the verdict must not wait, because the names are already known or cannot be
-// looked up now.
-func (q *PTRLookups) start(query engine.PTRQuery) bool {
+// looked up now. The state is then the result.
+func (q *PTRLookups) start(query engine.PTRQuery) (state resolve.State, isStarted bool) {
 	// All addresses of an IPv6 /64 share one cache entry, whose names belong to the address seen first.
 	finding, ok := q.lists.recentFinding(query.Client)
 	if ok && finding.Source == query.Client {
 		switch finding.RDNS {
 		case resolve.StateVerified, resolve.StateNone, resolve.StateMismatch:
 			q.lists.learnNames(&finding) // the allowlist may not have received this result yet
-			return false
+			return finding.RDNS, false
 		}
 	}
 
@@ -72,10 +73,10 @@ func (q *PTRLookups) start(query engine.PTRQuery) bool {
 	if pending > MaxPendingLookups || q.opts.Resolver.Unreachable() {
 		q.pending.Add(-1)
 		q.Retry(query.Client)
-		return false
+		return resolve.StateTemporary, false
 	}
 	q.requests <- query // never blocks: the channel has room for MaxPendingLookups queries
-	return true
+	return resolve.StateUnknown, true
 }
 
 // Run performs the lookups and submits their results until ctx is done.
@@ -113,7 +114,7 @@ func (q *PTRLookups) resolve(ctx context.Context, query engine.PTRQuery, submit 
 	if names.State == resolve.StateTemporary {
 		q.Retry(query.Client)
 	}
-	submit(engine.PTRResult(query))
+	submit(engine.PTRResult{PTRQuery: query, State: names.State})
 }
 
 // Retry schedules another lookup for a blocked client whose first one failed.

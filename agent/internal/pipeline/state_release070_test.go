@@ -110,8 +110,8 @@ func checkTrialsOfRelease070(t *testing.T, agent *agenttest.Agent, now time.Time
 		if p.IsKnown != want {
 			t.Errorf("ProbationOf(%s).IsKnown = %t, want %t", addr, p.IsKnown, want)
 		}
-		if got := p.NextDaily.Equal(p.Since.Add(24 * time.Hour)); got != want {
-			t.Errorf("%s gets a daily trial a day after its block: %t, want %t", addr, got, want)
+		if got := p.NextDaily.Equal(p.Since.Add(time.Hour)); got != want {
+			t.Errorf("%s gets a daily trial an hour after its block: %t, want %t", addr, got, want)
 		}
 	}
 }

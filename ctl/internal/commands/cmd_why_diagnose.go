@@ -73,6 +73,9 @@ func printDiagnosis(term *terminal, answer *control.Answer, long bool) {
 		if sender.Why != nil && sender.Why.Parole != "" {
 			field("probation", "%s: %s", control.ShortPrefix(sender.Prefix), sender.Why.Parole)
 		}
+		if sender.Why != nil && sender.Why.Allowance != "" {
+			field("allowance", "%s: %s", control.ShortPrefix(sender.Prefix), sender.Why.Allowance)
+		}
 		if sender.Why != nil {
 			printFailedLogins(sender.Why, field)
 		}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
 // A deferredVerdict is a proposed block that waits for more facts about its client. There are two reasons to wait:
@@ -74,10 +75,17 @@ type PTRQuery struct {
 	Client netip.Addr
 }
 
+// IsForAllowance reports whether no verdict waits for the query, but the engine needs the State of its result.
+func (q PTRQuery) IsForAllowance() bool { return !q.Prefix.IsValid() }
+
 // deferForPTR records that a verdict waits for the PTR lookup of its client, and asks the driver for that lookup.
 func (e *Engine) deferForPTR(v *score.Verdict, client netip.Addr) {
-	if e.deferred.byPrefix[v.Prefix].Verdict != nil {
-		return // the lookup is already running
+	if waiting := e.deferred.byPrefix[v.Prefix].Verdict; waiting != nil { // the lookup is already running
+		if v.Evidence.IsFirewalled && v.Scope >= waiting.Scope {
+			*waiting = *v
+			e.deferred.unsaved = true
+		}
+		return
 	}
 
 	e.deferred.byPrefix[v.Prefix] = deferredVerdict{Verdict: new(*v), Client: client}
@@ -86,9 +94,17 @@ func (e *Engine) deferForPTR(v *score.Verdict, client netip.Addr) {
 }
 
 // PTRResult is the input for a PTRQuery that has ended, with or without an answer.
-type PTRResult PTRQuery
+type PTRResult struct {
+	PTRQuery
+	State resolve.State
+}
 
 func (in PTRResult) apply(e *Engine) {
+	if in.IsForAllowance() {
+		e.recordName(in.Client, in.State)
+		return
+	}
+
 	d := e.deferred.byPrefix[in.Prefix]
 	if d.Verdict == nil {
 		return

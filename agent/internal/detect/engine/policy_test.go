@@ -15,6 +15,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/detect/trials"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -26,6 +27,7 @@ type fixture struct {
 	t   *testing.T
 	now time.Time
 
+	nameState  resolve.State // result of the lookups in answerLookups
 	needsPTR   bool
 	allowRule  string  // if set, this entry covers every client
 	listPoints float64 // points of every client on the DNSBLs
@@ -214,7 +216,7 @@ func TestVerdictWaitsForPeersAndThenForPTR(t *testing.T) {
 
 		f.allowRule = tt.rule
 		for _, q := range out.PTRQueries {
-			f.step(PTRResult(q))
+			f.step(PTRResult{PTRQuery: q})
 		}
 		f.wantBlockedIf(client, tt.blocked)
 	}

@@ -373,7 +373,7 @@ func attackers() []family {
 			}).vary([]server{postfix, exim}, []int{100_000}, paces[:2]),
 		}, {
 			name:  "recipients: with one valid recipient",
-			limit: result{Attempts: 7300},
+			limit: result{Attempts: 13_500}, // with a verified name, it may drain its queue once
 			scenarios: with(harvester, func(b *bot) {
 				b.proof = ownMailbox
 			}).vary([]server{postfix}, []int{100_000}, paces),
@@ -450,10 +450,10 @@ func attackers() []family {
 		// These attackers have daily trials.
 		afterMail("recipients", harvester, postfix, 100_000, 7700),
 		afterMail("recipients that get 450", harvester, postfix450, 100_000, 7700),
-		afterMail("100 recipients", harvester, postfix, 100, 16_000),
+		afterMail("100 recipients", harvester, postfix, 100, 16_500),
 		afterMail("a message for 19 recipients", bot{name: invented, attempt: mixWithMail(19)}, postfix, 100_000, 7700),
-		afterMail("relay domains", relayer, postfix, 5000, 10_000),
-		afterMail("spam", bot{name: user, attempt: sendSpam}, postfix, 100, 10_000),
+		afterMail("relay domains", relayer, postfix, 5000, 16_000), // retries after a 454 are free
+		afterMail("spam", bot{name: user, attempt: sendSpam}, postfix, 100, 10_500),
 		afterMail("login names on port 25", guesser, postfix, 5000, 60),
 		afterMail("login names", guesser, dovecot, 5000, 55),
 		afterMail("login names of real users", realGuesser, dovecot, 1000, 2200),
@@ -463,7 +463,7 @@ func attackers() []family {
 			scenarios: with(harvester, func(b *bot) { b.before = deliverOnce }).vary(mxServers, []int{1e8}, paces[:2]),
 		}, {
 			name:      "after mail: recipients, only while not blocked",
-			limit:     result{Attempts: 300},
+			limit:     result{Attempts: 1000},
 			scenarios: []scenario{{name: "Postfix", before: deliverOnce, run: harvestAfterLifts}},
 		},
 

@@ -15,7 +15,8 @@ import (
 // A member is a node of a cluster.
 type member struct {
 	*node
-	peers []*member
+	peers      []*member
+	lastReport time.Time
 }
 
 // newCluster returns three nodes that are each other's peers.
@@ -44,9 +45,11 @@ func (m *member) share(in engine.Input) {
 		m.refreshExemptions()
 	}
 
+	m.shareAllowances()
+
 	switch in := in.(type) {
 	case engine.Tick:
-		if m.now.Minute() == 0 {
+		if m.now.Minute() == 0 && m.now.After(start.Add(-day)) { // earlier ones would only take time
 			m.refreshExemptions()
 			m.shareKnownSender(m.client)
 		}
@@ -78,6 +81,22 @@ func (m *member) shareEntries(effects *engine.Effects) {
 			}
 			peer.step(engine.PeerEntries{entry})
 		}
+	}
+}
+
+// shareAllowances delays the reports by up to a second while the node is busy. The agent sends them more often.
+func (m *member) shareAllowances() {
+	if m.now.Sub(m.lastReport) < time.Second {
+		return
+	}
+	reports := m.engine.TakeAllowanceReports()
+	if len(reports) == 0 {
+		return
+	}
+
+	m.lastReport = m.now
+	for _, peer := range m.peers {
+		peer.step(engine.AllowanceReports(reports))
 	}
 }
 

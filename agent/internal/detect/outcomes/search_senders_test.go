@@ -88,7 +88,8 @@ func (c *recipientCounter) add(recipient string, now time.Time) {
 // Once a server has delivered a message, its later good mail arrives before it expires, unless it has more than 500
 // nonexistent recipients a day. Queues other than those of Postfix and Exim are also limited to 500 other rejections.
 func TestGoodMailDoesNotExpire(t *testing.T) {
-	for i, retries := range []*retrySchedule{postfixRetries, eximRetries, opensmtpdRetries, mailgunRetries, sesRetries} {
+	schedules := []*retrySchedule{postfixRetries, eximRetries, opensmtpdRetries, mailgunRetries, sesRetries}
+	for i, retries := range schedules {
 		t.Run(retries.name, func(t *testing.T) {
 			search(t, 6, func(t *testing.T, seed uint64) string {
 				return trySender(t, retries, rand.New(rand.NewPCG(seed, uint64(i))), seed)

@@ -80,7 +80,8 @@ type spamRun struct {
 
 func (c spammer) simulate(seed uint64) *spamRun {
 	r := &spamRun{spammer: c, seed: seed, guessed: map[string]bool{}}
-	simulate(c.apply(scenario{siteSize: 20, age: 7 * day, isNameless: c.IsNameless, before: r.prepare, run: r.run}), seed)
+	s := scenario{siteSize: 20, age: 7 * day, isNameless: c.IsNameless, before: r.prepare, run: r.run}
+	simulate(c.apply(s), seed)
 	return r
 }
 

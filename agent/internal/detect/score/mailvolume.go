@@ -66,6 +66,18 @@ func (m *mailVolume) removeMessage(k sourceKey, at, now uint32) {
 	m.dirty[hour%volumeHours] = true
 }
 
+// removeSource subtracts all messages of source k.
+func (m *mailVolume) removeSource(k sourceKey) {
+	for i := range m.hours {
+		counts := &m.hours[i]
+		if counter := counts.bySource.Get(k); counter != nil {
+			counts.total -= min(counts.total, uint32(counter.Weight))
+			counts.bySource.Remove(k, counter.Weight)
+			m.dirty[i] = true
+		}
+	}
+}
+
 // A mailShare compares the messages accepted from one source in the last day with the total.
 type mailShare struct {
 	fromSource, total uint32

@@ -50,7 +50,8 @@ func (s *recordSet) put(p netip.Prefix, r record) {
 	}
 
 	shard[p] = r
-	s.unsaved[n] = s.unsaved[n] || old.stored(p) != r.stored(p) || old.extension(p) != r.extension(p)
+	isSame := old.stored(p) == r.stored(p) && old.extension(p) == r.extension(p) && old.daily.day == r.daily.day
+	s.unsaved[n] = s.unsaved[n] || !isSame
 }
 
 // earliest returns the prefix of the record whose block ends first.

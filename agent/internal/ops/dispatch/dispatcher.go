@@ -51,10 +51,10 @@ func (d *Dispatcher) OnCase(incident *control.AccountCase, now time.Time) {
 	d.opts.Alerts.ReportAccountCase(incident, now)
 }
 
-// OnBlock forwards a block to the alert collector, unless the client was blocked already. It forwards the block to the
-// abuse reporter too, unless the client may be legitimate.
+// OnBlock forwards a block to the alert collector, unless the client was blocked already and keeps its trials. It
+// forwards the block to the abuse reporter too, unless the client may be legitimate.
 func (d *Dispatcher) OnBlock(decision *engine.Decision, now time.Time) {
-	if !decision.Result.Already {
+	if !decision.Result.Already || decision.Verdict.Evidence.IsFirewalled {
 		d.opts.Alerts.RecordBlock(&decision.Verdict, &decision.Result.Entry, decision.MayBeLegitimate, now)
 	}
 	if !decision.MayBeLegitimate {

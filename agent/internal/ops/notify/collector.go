@@ -389,13 +389,21 @@ func (c *Collector) RecordBlock(verdict *score.Verdict, entry *block.Entry, mayB
 	// Without recipients, the block is only counted, so that a recipient added later gets no stale alerts.
 	raisesAlerts := c.Notifier.HasRecipients()
 	countsAsAttack := raisesAlerts && now.Sub(verdict.Evidence.Last) < MaxAttackEventAge
-	c.Notifier.RecordBlock(verdict.Prefix, now, countsAsAttack)
+	isFirewalled := verdict.Evidence.IsFirewalled
+	if !isFirewalled || !verdict.IsRelapse { // otherwise it continues a block that has been counted
+		c.Notifier.RecordBlock(verdict.Prefix, now, countsAsAttack)
+	}
 
 	if mayBeLegitimate && raisesAlerts {
+		key := verdict.Prefix.String()
+		if isFirewalled {
+			key += " firewalled" // the alert about its first block must not suppress this one
+		}
+
 		source := control.ShortPrefix(verdict.Prefix)
 		c.Notifier.AddOneShot(now, Alert{
 			Topic: blockedSenderTopic,
-			Key:   verdict.Prefix.String(),
+			Key:   key,
 			Text: fmt.Sprintf("%s is blocked until %s: %s.",
 				source, control.LocalTime(entry.Until), verdict.Evidence.Describe()),
 			Hint: fmt.Sprintf("Run `mxshieldctl why %s` for details, or `mxshieldctl unblock %s` to unblock it.",

@@ -25,7 +25,7 @@ import (
 //     are looked up concurrently after the last line, and blocks are withdrawn as needed. The agent treats a late
 //     answer in the same way.
 //   - Before a network is blocked, the PTR name of its client is looked up at once, because that block affects later
-//     verdicts.
+//     verdicts. So is the name of a client that exceeds its allowance.
 
 const (
 	dnsTimeout = 10 * time.Second // time limit for each of the three groups of lookups
@@ -94,25 +94,29 @@ func cancelIfUnreachable(ctx context.Context, dns *resolve.Resolver, cancel func
 	}
 }
 
-// lookUpName passes the PTR names of a client to the allowlist, and reports whether the lookup was conclusive.
-func (r *replay) lookUpName(ctx context.Context, client netip.Addr) bool {
+// lookUpName passes the PTR names of a client to the allowlist, and returns the result of the lookup.
+func (r *replay) lookUpName(ctx context.Context, client netip.Addr) resolve.State {
 	names := r.opts.resolver.FCrDNS(ctx, client)
 	r.allowlist.ObserveNames(client, &names)
-	return names.State != resolve.StateTemporary
+	return names.State
 }
 
 // lookUpNameNow is like lookUpName, for a verdict that waits for the result. It does nothing once these waits add up to
-// dnsTimeout.
-func (r *replay) lookUpNameNow(client netip.Addr) {
-	if r.opts.resolver == nil || r.opts.resolver.Unreachable() || r.waitedForNames >= dnsTimeout {
-		return
+// dnsTimeout. With --no-dns, a client has no other name than the log shows.
+func (r *replay) lookUpNameNow(client netip.Addr) resolve.State {
+	if r.opts.resolver == nil {
+		return resolve.StateNone
+	}
+	if r.opts.resolver.Unreachable() || r.waitedForNames >= dnsTimeout {
+		return resolve.StateTemporary
 	}
 
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	start := time.Now()
-	r.lookUpName(ctx, client)
+	state := r.lookUpName(ctx, client)
 	r.waitedForNames += time.Since(start)
+	return state
 }
 
 // lookUpBlocked looks up the names of the blocked clients, and returns those whose lookup was conclusive. Clients with
@@ -143,7 +147,7 @@ func (r *replay) lookUpBlocked(ctx context.Context) map[netip.Addr]bool {
 			return resolved
 		}
 		wg.Go(func() {
-			isConclusive := r.lookUpName(ctx, client)
+			isConclusive := r.lookUpName(ctx, client) != resolve.StateTemporary
 			<-slots
 
 			mu.Lock()

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -19,8 +20,8 @@ const established = 4 * day
 // doublingPauses are the minutes before each trial of a client that fails all of them.
 var doublingPauses = []int{15, 30, 60, 120, 240, 480, 960, 960}
 
-// firstDayPauses are those that come before the first daily trial.
-var firstDayPauses = doublingPauses[:6]
+// firstHourPauses are those that come before the first daily trial.
+var firstHourPauses = doublingPauses[:2]
 
 // A probationLog builds the log of a host with one client that gets blocked.
 type probationLog struct {
@@ -142,8 +143,8 @@ func TestPausesBetweenTrials(t *testing.T) {
 		{
 			name:   "known sender",
 			before: mail, age: established,
-			offence: dictionary, retry: recipient, period: 23 * time.Hour,
-			want: firstDayPauses,
+			offence: dictionary, retry: recipient, period: 59 * time.Minute,
+			want: []int{15},
 		},
 		{
 			name:    "unknown guesser",
@@ -198,14 +199,14 @@ func TestPausesBetweenTrials(t *testing.T) {
 		{
 			name:   "spamtrap while mail credit is left",
 			before: mail, age: 70 * day,
-			offence: spamtrap, retry: recipient, period: 2 * time.Hour,
-			want: []int{15, 30},
+			offence: spamtrap, retry: recipient, period: 59 * time.Minute,
+			want: []int{15},
 		},
 		{
 			name:   "spamtrap after mail credit has decayed",
 			before: mail, age: 84 * day,
 			offence: spamtrap, retry: recipient, period: 2 * time.Hour,
-			want: nil,
+			want: []int{60}, // only the daily trial
 		},
 		{
 			name:    "only known clients, unknown",
@@ -308,7 +309,7 @@ func TestWhatLiftsABlock(t *testing.T) {
 func TestPausesAfterLifts(t *testing.T) {
 	l := newProbationLog(established)
 	l.deliver()
-	for _, minutes := range firstDayPauses {
+	for _, minutes := range firstHourPauses {
 		l.dictionary()
 
 		// It sends a message a minute before the trial is due, and another on time.
@@ -316,7 +317,7 @@ func TestPausesAfterLifts(t *testing.T) {
 		l.everyMinute(time.Minute, l.deliver)
 	}
 
-	blocks := l.replay(t, "", len(firstDayPauses))
+	blocks := l.replay(t, "", len(firstHourPauses))
 	for i, b := range blocks {
 		if got, want := pauses(b), []int{doublingPauses[i]}; !slices.Equal(got, want) {
 			t.Errorf("block %d: the pauses are %v minutes, want %v", i+1, got, want)
@@ -339,6 +340,21 @@ func TestProbationSettingAppliesToDailyTrials(t *testing.T) {
 		if len(b.Trials) != wantTrials {
 			t.Errorf("with probation %s, the pauses are %v minutes, want %d trials", setting, pauses(b), wantTrials)
 		}
+	}
+}
+
+func TestFirewalledClientGetsNoTrials(t *testing.T) {
+	l := newProbationLog(established)
+	l.deliver()
+	l.dictionary()
+	l.repeat(time.Hour, 60, func(int) {
+		l.from("198.51.100.1", l.deliver)
+		l.repeat(0, 3, func(int) { l.dictionary() })
+	})
+
+	last := l.replay(t, "", 2)[1]
+	if !strings.Contains(last.Evidence, "firewalled") || len(last.Trials) > 0 {
+		t.Errorf("the last block is for %q and has %d trials, want it firewalled", last.Evidence, len(last.Trials))
 	}
 }
 
@@ -379,7 +395,7 @@ func TestUnknownClientKeepsHalfItsPoints(t *testing.T) {
 	}
 }
 
-// If the client were known, it would get trials after a later block for a spamtrap.
+// If the client were known, it would get ordinary trials after a later block for a spamtrap.
 func TestMailInATrialDoesNotMakeAClientKnown(t *testing.T) {
 	l := newProbationLog(established)
 	l.bruteForce()
@@ -390,8 +406,8 @@ func TestMailInATrialDoesNotMakeAClientKnown(t *testing.T) {
 	l.everyMinute(2*time.Hour, l.tryRecipient)
 
 	second := l.replay(t, "", 2)[1]
-	if got := pauses(second); len(got) > 0 {
-		t.Errorf("pauses of %v minutes, want no trials after a spamtrap", got)
+	if got := pauses(second); !slices.Equal(got, []int{60}) {
+		t.Errorf("pauses of %v minutes, want only the daily trial after 60", got)
 	}
 }
 

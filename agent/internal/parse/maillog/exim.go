@@ -518,7 +518,8 @@ func (p *eximParser) parseHost(b []byte, e *Event) bool {
 // parseHostText parses Exim's description of a client, "[name ][(helo) ][IP][:PORT]", and stores the address in
 // e.Source. It returns the text that follows.
 func (p *eximParser) parseHostText(text []byte, e *Event) (rest []byte, ok bool) {
-	if name, afterName := cutHostName(text); len(name) > 0 {
+	name, afterName := cutHostName(text)
+	if len(name) > 0 {
 		if text, ok = cutPrefix(afterName, " "); !ok {
 			return nil, false
 		}
@@ -540,6 +541,7 @@ func (p *eximParser) parseHostText(text []byte, e *Event) (rest []byte, ok bool)
 	}
 
 	e.Source = addr
+	e.HasVerifiedName = len(name) > 0
 	return rest, true
 }
 

@@ -42,6 +42,9 @@ func (m MTA) String() string {
 	return "unknown"
 }
 
+// LogsSenderDomains reports whether the server's Delivered events are sure to have the domain of their sender.
+func (m MTA) LogsSenderDomains() bool { return m != OpenSMTPD && m != Courier && m != Format }
+
 // ParseMTA returns the MTA whose String method returns s.
 func ParseMTA(s string) (MTA, bool) {
 	if i := slices.Index(mtaNames[:], s); i >= 0 {

@@ -240,6 +240,34 @@ func TestBlockOfKnownClientIsReported(t *testing.T) {
 	}
 }
 
+// The score blocks a client with mail, which causes one message. Firewalling it causes another.
+func TestFirewallIsReported(t *testing.T) {
+	t.Parallel()
+	agent, hook := newWebhookAgent(t)
+	const client = "198.18.0.7"
+	now := time.Now()
+	agent.History.SetInstallTime(now.AddDate(0, 0, -10))
+	agent.ScoreDeliveries(client, 1, now)
+
+	for round, want := range []string{client + " is blocked until", "firewalled for exceeding its allowance"} {
+		var log agenttest.MailLog
+		for i := range 600 {
+			log.Printf(now, "smtpd[7]: NOQUEUE: reject: RCPT from out.example.net[%s]: 550 5.1.1 <n%d@example.org>: "+
+				"Recipient address rejected: User unknown; from=<a@example.net> to=<n%[2]d@example.org> proto=ESMTP",
+				client, 1000*round+i)
+		}
+		agent.ProcessLog(&log)
+		agent.ScoreDeliveries("198.51.100.1", 10, time.Now())
+
+		for hour := range 3 {
+			agent.Alerts.Collect(agent.AlertSources(), now.Add(time.Duration(3*round+hour)*time.Hour))
+		}
+		agenttest.Eventually(t, "a message has "+want, func() bool {
+			return strings.Contains(strings.Join(hook.take(), "\n"), want)
+		})
+	}
+}
+
 // Password guessing causes a message. A login from a new network during the attack causes another one at once.
 func TestBruteForceOnAccountIsReported(t *testing.T) {
 	t.Parallel()
