@@ -34,6 +34,7 @@ var (
 	release030 = releases.Commit("0.3.0")
 	release050 = releases.Commit("0.5.0")
 	release060 = releases.Commit("0.6.0")
+	release070 = releases.Commit("0.7.0")
 
 	previousRelease = releases.LatestCommit()
 )
