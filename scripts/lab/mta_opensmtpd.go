@@ -3,7 +3,8 @@
 package lab
 
 // opensmtpdRecipe tells StartDaemon how to run OpenSMTPD in a private root file system. The generated files are mounted
-// at /etc/lab. The script builds the table of passwords from them, because it needs smtpctl to compute the hash.
+// at /etc/lab. The script builds the table of passwords from them, because it needs smtpctl to compute the hash. If
+// Options.Edit adds the file conf/preload.so, that library is preloaded into the server.
 var opensmtpdRecipe = daemonRecipe{
 	displayName: "OpenSMTPD",
 	packageName: "opensmtpd",
@@ -16,6 +17,7 @@ var opensmtpdRecipe = daemonRecipe{
 		cp /etc/lab/mx.crt /etc/ssl/certs/ca-certificates.crt
 		hash=$(smtpctl encrypt "$(cat /etc/lab/password)")
 		while read -r name; do echo "$name $hash"; done </etc/lab/names >/etc/lab/passwords
+		[ ! -f /etc/lab/preload.so ] || export LD_PRELOAD=/etc/lab/preload.so
 		exec /usr/sbin/smtpd -F -f /etc/lab/smtpd.conf`,
 }
 

@@ -6,7 +6,8 @@
 // Each comparison is for a situation, which describes a sender, its mail and the receiving site. Most situations are
 // chosen at random from a seed, and have numbers. The busy situations have names: in them, legitimate mail alone fills
 // the server, which mxshield must not mistake for an attack. The expiry situations have names too, and run only if
-// -only selects them: their sender stays blocked for days, and its good mail must arrive before it expires.
+// -only selects them: their sender stays blocked for days, and its good mail must arrive before it expires. The
+// same goes for the retry situations, whose sender gives up early or retries rarely.
 //
 // The command needs root, and runs in the top directory of the checkout. See ctl/manual/testing.md.
 package main
@@ -39,15 +40,16 @@ var (
 	seed  = flag.Uint64("seed", 1, "seed that chooses the situations")
 	count = flag.Int("n", 100, "number of situations that the seed chooses")
 	only  = flag.String("only", "",
-		"run only this comma-separated `list` of numbers and names of situations; busy and expiry are groups of names")
+		"run only this comma-separated `list` of situations: numbers, names, and the groups busy, expiry and retry")
 	list = flag.Bool("list", false, "print the situations without running them")
 
 	agent = flag.String("agent", ".",
 		"source directory or git revision of the agent, or a binary linked for the same -scale")
 	scale = flag.Int("scale", 0,
-		"divisor of the agent's pauses and the senders' intervals (default 150, or 720 with an expiry situation)")
+		"divisor of the agent's pauses and the senders' intervals (default 120 with a retry situation, "+
+			"else 720 with an expiry situation, else 150)")
 	timeout = flag.Duration("timeout", 0,
-		"how long a sender may retry (default 5m, plus 8h divided by the scale, or 8 days in an expiry situation)")
+		"how long a sender may retry (default 5m, plus 8h divided by the scale, or up to 8 days for expiry and retry)")
 
 	runs     = flag.Int("runs", 1, "number of runs of each busy situation")
 	logDir   = flag.String("logs", "", "`directory` in which to keep the logs")
@@ -124,6 +126,10 @@ func run(ctx context.Context) error {
 
 // defaultScale returns the default of -scale.
 func defaultScale(comparisons []*comparison) int {
+	retry := delivery.RetrySituations()
+	if slices.ContainsFunc(comparisons, func(c *comparison) bool { return retry[c.name].HasStream() }) {
+		return delivery.RetryScale
+	}
 	if slices.ContainsFunc(comparisons, func(c *comparison) bool { return c.situation.HasStream() }) {
 		return 720 // a day takes two minutes, and must be longer than a trial, which takes at least one
 	}
@@ -148,17 +154,20 @@ func parseFlags() (comparisons []*comparison, busy []*busyComparison, err error)
 	}
 
 	expiry := delivery.ExpirySituations()
+	retry := delivery.RetrySituations()
 	for item := range strings.SplitSeq(*only, ",") {
 		n, err := strconv.Atoi(item)
 		switch {
 		case err == nil && n > 0:
 			comparisons = append(comparisons, seededComparison(n))
 		case item == "expiry":
-			for _, name := range slices.Sorted(maps.Keys(expiry)) {
-				comparisons = append(comparisons, &comparison{name: name, situation: expiry[name]})
-			}
+			comparisons = append(comparisons, namedComparisons(expiry)...)
 		case expiry[item].HasStream():
 			comparisons = append(comparisons, &comparison{name: item, situation: expiry[item]})
+		case item == "retry":
+			comparisons = append(comparisons, namedComparisons(retry)...)
+		case retry[item].HasStream():
+			comparisons = append(comparisons, &comparison{name: item, situation: retry[item]})
 		case item == "busy":
 			busy = append(busy, allBusyComparisons()...)
 		case delivery.BusySituations[item].IsBusy():
@@ -173,6 +182,14 @@ func parseFlags() (comparisons []*comparison, busy []*busyComparison, err error)
 // seededComparison returns the comparison for situation n of -seed.
 func seededComparison(n int) *comparison {
 	return &comparison{name: strconv.Itoa(n), situation: delivery.Choose(*seed, n)}
+}
+
+// namedComparisons returns a comparison for each situation, sorted by name.
+func namedComparisons(situations map[string]delivery.Situation) (comparisons []*comparison) {
+	for _, name := range slices.Sorted(maps.Keys(situations)) {
+		comparisons = append(comparisons, &comparison{name: name, situation: situations[name]})
+	}
+	return comparisons
 }
 
 func allBusyComparisons() (busy []*busyComparison) {
@@ -246,7 +263,7 @@ func runAll(ctx context.Context, comparisons []*comparison, agentPath string) {
 func (c *comparison) runIsolated(ctx context.Context, side, agentPath string) (delivery.Result, error) {
 	retryTime := 8 * time.Hour
 	if c.situation.HasStream() {
-		retryTime = c.situation.Stream.Duration + delivery.QueueLifetime
+		retryTime = c.situation.Stream.Duration + cmp.Or(c.situation.Lifetime, delivery.QueueLifetime)
 	}
 	// If a connection is dropped without a reset, the sender waits five minutes for the reply to a command.
 	jobTimeout := cmp.Or(*timeout, 5*time.Minute+retryTime/time.Duration(*scale))

@@ -20,7 +20,7 @@ import (
 const (
 	day = 24 * time.Hour
 
-	// QueueLifetime is the time after which a stock Postfix returns a message. Exim does so a day earlier.
+	// QueueLifetime is the time after which a stock Postfix returns a message. Exim and OpenSMTPD take four days.
 	QueueLifetime = 5 * day
 
 	// spamRecipient exists, but the receiver's content filter rejects every message to it.
@@ -88,7 +88,7 @@ func (r *rig) startOffences(ctx context.Context) error {
 
 // guessPasswords tries new names until ctx ends. It connects much more often than the queue, as it would in real time.
 func (r *rig) guessPasswords(ctx context.Context) {
-	const interval = 50 * time.Millisecond
+	interval := max(30*time.Second/time.Duration(r.Scale), 50*time.Millisecond)
 	imap := netip.AddrPortFrom(r.mxAddr(0).Addr(), 143)
 	options := lab.MailboxOptions{Talk: lab.Talk{Connect: interval, Reply: harness.SetupTimeout}, Attempts: 1}
 

@@ -4,6 +4,7 @@ package delivery
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -19,7 +20,7 @@ import (
 
 // This file runs the sending mail server of a delivery test: Postfix, Exim or OpenSMTPD. Their real retry intervals are
 // minutes to hours, so a job divides them by its Scale. Where a server has no setting for that, runQueue starts the
-// retries with commands. The server's log shows when it has finished with a recipient.
+// retries with commands, or the server runs with a scaled clock. Its log shows when it has finished with a recipient.
 
 // eximSender is the format of a sending Exim's configuration, with the routing and the retry rule of Exim's default.
 // The arguments are the six times in that rule, which is "F,2h,15m; G,16h,1h,1.5; F,4d,6h" without scaling.
@@ -83,6 +84,8 @@ func (r *rig) startSender(ctx context.Context) (err error) {
 			wakeup := strings.TrimSuffix(scaled(300*time.Second), "s")
 			files["conf/master.cf"] = strings.Replace(files["conf/master.cf"], "300  1  qmgr", wakeup+" 1 qmgr", 1)
 		}
+
+		lifetime := cmp.Or(r.Lifetime, QueueLifetime)
 		options.Main = map[string]string{
 			"virtual_mailbox_domains": "",
 			"default_transport":       "smtp",
@@ -91,8 +94,8 @@ func (r *rig) startSender(ctx context.Context) (err error) {
 			"queue_run_delay":         scaled(300 * time.Second),
 			"minimal_backoff_time":    scaled(max(300*time.Second, minBackoff)),
 			"maximal_backoff_time":    scaled(max(4000*time.Second, minBackoff)),
-			"maximal_queue_lifetime":  scaled(QueueLifetime),
-			"bounce_queue_lifetime":   scaled(QueueLifetime),
+			"maximal_queue_lifetime":  scaled(lifetime),
+			"bounce_queue_lifetime":   scaled(lifetime),
 		}
 	case Exim:
 		files["conf/exim4.conf"] = fmt.Sprintf(eximSender,
@@ -100,6 +103,16 @@ func (r *rig) startSender(ctx context.Context) (err error) {
 			scaled(4*day), scaled(6*time.Hour))
 	case OpenSMTPD:
 		options.Extra = openSMTPDSender
+		if r.Lifetime > 0 {
+			options.Extra += fmt.Sprintf("queue ttl %.0fs\n", r.Lifetime.Seconds())
+		}
+	}
+
+	if r.hasScaledClock() {
+		files["conf/preload.so"], err = r.buildScaledClock(ctx)
+		if err != nil {
+			return err
+		}
 	}
 
 	r.sender, err = r.startServer(ctx, r.senderHost, r.Sender, options, files)
@@ -109,7 +122,7 @@ func (r *rig) startSender(ctx context.Context) (err error) {
 // runQueue starts the retries that the sender's configuration cannot shorten, until ctx ends. If a command fails, the
 // mail stays queued, which the result shows.
 func (r *rig) runQueue(ctx context.Context) {
-	if r.Scale == 1 {
+	if r.Scale == 1 || r.hasScaledClock() {
 		return
 	}
 
@@ -149,14 +162,14 @@ func (r *rig) submit(ctx context.Context, messages ...[]string) error {
 var finalStatusLines = map[string]*regexp.Regexp{
 	Postfix:   regexp.MustCompile(` to=<(?P<to>\S+)>.* status=(?P<status>sent|bounced)`),
 	Exim:      regexp.MustCompile(` (?P<status>=>|->|\*\*) (?P<to>[\w@.]+)`),
-	OpenSMTPD: regexp.MustCompile(` to=<(?P<to>\S+)>.* result="(?P<status>Ok|PermFail)"`),
+	OpenSMTPD: regexp.MustCompile(` to=<(?P<to>\S+)>.* (?:result="|stat=Envelope )(?P<status>Ok|PermFail|expired)`),
 }
 
 // Postfix logs the expiry of a message without a recipient. The deferral before it has the same queue ID.
 var deferralOrExpiryLine = regexp.MustCompile(`\]: (\w+): (?:to=<(user\S+)>.* status=deferred|\S+ status=expired)`)
 
 // bounceStatuses are the statuses in finalStatusLines that mean a bounce, for Postfix, Exim and OpenSMTPD.
-var bounceStatuses = []string{"bounced", "**", "PermFail"}
+var bounceStatuses = []string{"bounced", "**", "PermFail", "expired"}
 
 // readSenderLog adds the new lines of the sender's log to r.finished.
 func (r *rig) readSenderLog() {

@@ -43,7 +43,10 @@ type Situation struct {
 	Stale, Valid int // numbers of deleted and existing mailboxes
 	Layout       Layout
 	FollowUp     bool   // a message to a further valid recipient follows, usually during the block
-	Stream       Stream // replaces these recipients; see ExpirySituations
+	Stream       Stream // replaces these recipients; see ExpirySituations and RetrySituations
+
+	// Lifetime replaces the stock queue lifetime of a Postfix or OpenSMTPD that sends a Stream. It is before scaling.
+	Lifetime time.Duration
 
 	Known         bool // the site has accepted a message from the sender a week ago
 	Regular       bool // it has accepted another one a day later
@@ -130,6 +133,7 @@ func (s Situation) String() string {
 	add(s.Stream.SpamPerGood > 0, fmt.Sprint(s.Stream.SpamPerGood*s.Stream.Good, " spam messages"))
 	add(s.Stream.FormerDomain > 0, fmt.Sprint(s.Stream.FormerDomain, " for a former domain"))
 	add(s.Stream.Guesser, "IMAP guesser")
+	add(s.Lifetime > 0, fmt.Sprintf("queue lifetime of %.0f hours", s.Lifetime.Hours()))
 	add(s.ProcessLimit > 0, fmt.Sprint("process limit ", s.ProcessLimit))
 	add(s.Users > 0, fmt.Sprint(s.Users, " slow users"))
 	add(s.FollowUp, "follow-up")
