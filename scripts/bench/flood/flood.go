@@ -56,7 +56,7 @@ Options:
   filter=          time that a content filter takes for each message, such as 3s
   trials=          daily or both: up to 500 bots have delivered mail and are blocked by the agent, and their daily
                    trials are due, or also their ordinary ones; an agent of -agents needs a build PATH-scaled
-                   with a timeScale of 1440`
+                   with a timeScale of 60, or 1440 up to release 0.8.0`
 
 // A flood describes the attack in a cell (one row of the report), and the conditions under which it takes place.
 type flood struct {

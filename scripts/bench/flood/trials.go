@@ -27,8 +27,12 @@ const (
 	trialsBoth  = "both"
 
 	scaledSuffix = "-scaled" // follows an agent's path in the path of its build with scaled time
-	scaledDay    = time.Minute
 	spamtrap     = "trap@example.org"
+
+	// With scaled time, a client's first trials are due this long after its block.
+	timeScale          = 60
+	ordinaryTrialDelay = 15 * time.Minute / timeScale
+	dailyTrialDelay    = time.Hour / timeScale
 )
 
 var (
@@ -39,7 +43,7 @@ var (
 // buildScaledAgent builds the checkout's agent with scaled time.
 func buildScaledAgent(ctx context.Context) error {
 	const variable = "github.com/mxshield/mxshield/agent/internal/enforce/probation.timeScale"
-	ldflags := fmt.Sprintf("-ldflags=-w -X %s=%d", variable, 24*time.Hour/scaledDay)
+	ldflags := fmt.Sprintf("-ldflags=-w -X %s=%d", variable, timeScale)
 	args := []string{"build", "-buildvcs=false", ldflags, "-o", defaultAgentPath + scaledSuffix, "./agent"}
 	output, err := exec.CommandContext(ctx, cmp.Or(os.Getenv("GO"), "go"), args...).CombinedOutput()
 	if err != nil {
@@ -71,7 +75,7 @@ func (r *rig) prepareTrials(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	due := time.Now().Add(scaledDay)
+	lastBlock := time.Now()
 
 	// The agent schedules a client's trials at its first dropped SYN. These attempts time out before a retransmission
 	// can start a trial.
@@ -82,11 +86,12 @@ func (r *rig) prepareTrials(ctx context.Context) error {
 	}
 
 	if f.Trials == trialsDaily {
+		harness.Sleep(ctx, ordinaryTrialDelay-time.Since(lastBlock))
 		if err := r.connectEachBot(ctx, botConnectTimeout, hitSpamtrap); err != nil {
 			return fmt.Errorf("fail the ordinary trials: %w", err)
 		}
 	}
-	harness.Sleep(ctx, time.Until(due))
+	harness.Sleep(ctx, dailyTrialDelay-time.Since(lastBlock))
 
 	r.setupTrials, err = r.countTrials()
 	if r.setupTrials.Daily > 0 {
