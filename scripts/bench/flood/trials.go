@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -42,14 +41,7 @@ var (
 
 // buildScaledAgent builds the checkout's agent with scaled time.
 func buildScaledAgent(ctx context.Context) error {
-	const variable = "github.com/mxshield/mxshield/agent/internal/enforce/probation.timeScale"
-	ldflags := fmt.Sprintf("-ldflags=-w -X %s=%d", variable, timeScale)
-	args := []string{"build", "-buildvcs=false", ldflags, "-o", defaultAgentPath + scaledSuffix, "./agent"}
-	output, err := exec.CommandContext(ctx, cmp.Or(os.Getenv("GO"), "go"), args...).CombinedOutput()
-	if err != nil {
-		return fmt.Errorf("build the agent with scaled time: %w\n%s", err, output)
-	}
-	return nil
+	return harness.Scale(timeScale).BuildAgent(ctx, ".", defaultAgentPath+scaledSuffix)
 }
 
 // prepareTrials has the bots blocked, and returns when their trials are due.

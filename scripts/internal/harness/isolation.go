@@ -1,7 +1,7 @@
 //go:build linux
 
-// Package harness has the parts that the flood and delivery benchmarks share: an isolated process for each lab, an
-// agent with the default config, the stock settings of the mail servers, a slow filter, and real sending queues.
+// Package harness has the parts that the benchmarks share: an isolated process for each lab, an agent with the default
+// config, the stock settings of the mail servers, a DNS server, a slow filter, real sending queues, and scaled time.
 package harness
 
 import (
