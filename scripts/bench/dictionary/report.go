@@ -1,0 +1,102 @@
+//go:build linux
+
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+)
+
+// maxGuesses is how many guesses mxshield may allow the attacker with the most hits before it is firewalled.
+const maxGuesses = 1500
+
+// A result holds the measurements of a job. All counts are sums over the MX hosts.
+type result struct {
+	Defense      string
+	Attacks      [len(attackers)]attackResult
+	ListBlocks   int // blocks of the list server
+	ListLost     int // messages for existing subscribers that are in no mailbox
+	OrdinaryLost int
+}
+
+// An attackResult is what one attacker has achieved.
+type attackResult struct {
+	Guesses        int           // nonexistent recipients that Postfix has rejected
+	Spam           int           // copies in the mailboxes
+	LastConnection time.Duration // real time since the start of the attack
+}
+
+// report prints the results as Markdown, and returns the failures of their checks.
+func report(w io.Writer, results []*result) error {
+	row := func(title string, cell func(*result) any) {
+		fmt.Fprintf(w, "| %s |", title)
+		for _, r := range results {
+			fmt.Fprintf(w, " %v |", cell(r))
+		}
+		fmt.Fprintln(w)
+	}
+	attackRows := func(title string, cell func(attackResult) any) {
+		for i, a := range attackers {
+			row(fmt.Sprintf("%s, %d%% hits", title, a.hitPercent), func(r *result) any { return cell(r.Attacks[i]) })
+		}
+	}
+
+	fmt.Fprintf(w, "Each attacker tries %d recipients a day for %d days on %d MX hosts. A day takes %s.\n\n",
+		recipientsPerDay, attackDays, mxCount, day)
+	row("defense", func(r *result) any { return r.Defense })
+	fmt.Fprintf(w, "|---|%s\n", strings.Repeat("--:|", len(results)))
+	attackRows("guesses", func(a attackResult) any { return a.Guesses })
+	attackRows("accepted spam", func(a attackResult) any { return a.Spam })
+	attackRows("last connection", func(a attackResult) any { return formatScaled(a.LastConnection) })
+	row("blocks of the list server", func(r *result) any { return r.ListBlocks })
+	row(fmt.Sprint("good list mail lost, of ", subscribers.count), func(r *result) any { return r.ListLost })
+	row(fmt.Sprint("ordinary mail lost, of ", ordinaryRecipients.count), func(r *result) any { return r.OrdinaryLost })
+
+	var errs []error
+	for _, r := range results {
+		for _, failure := range r.failures() {
+			errs = append(errs, fmt.Errorf("%s: %s", r.Defense, failure))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// formatScaled formats a real duration in scaled hours.
+func formatScaled(d time.Duration) string { return fmt.Sprintf("%.1f h", d.Hours()*float64(scale)) }
+
+// failures describes where mxshield has missed its goals, or why the run is no valid comparison.
+func (r *result) failures() (list []string) {
+	fail := func(format string, args ...any) { list = append(list, fmt.Sprintf(format, args...)) }
+
+	for i, a := range r.Attacks {
+		if a.Guesses == 0 {
+			fail("Postfix logged no guess of the attacker with %d%% hits, want some", attackers[i].hitPercent)
+		}
+	}
+	if r.Defense != noDefense && r.ListBlocks == 0 {
+		fail("the list server was never blocked, want a block that tests its queue")
+	}
+
+	lost := r.ListLost + r.OrdinaryLost
+	if lost > 0 && (r.Defense == noDefense || r.Defense == mxshield) {
+		fail("%d good messages were lost, want 0", lost)
+	}
+	if r.Defense != mxshield {
+		return list
+	}
+
+	const mostHits = len(attackers) - 1
+	name := fmt.Sprintf("the attacker with %d%% hits", attackers[mostHits].hitPercent)
+	attack := r.Attacks[mostHits]
+	if attack.Guesses > maxGuesses {
+		fail("%s got %d guesses, want at most %d", name, attack.Guesses, maxGuesses)
+	}
+	if attack.LastConnection >= restartTime {
+		fail("%s connected at %s, want no connection after the restart at %s",
+			name, formatScaled(attack.LastConnection), formatScaled(restartTime))
+	}
+	return list
+}

@@ -1,0 +1,42 @@
+//go:build linux
+
+package main
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestFailures(t *testing.T) {
+	tests := []struct {
+		name    string
+		defense string
+		change  func(*result)
+		want    string // part of the only failure; empty for none
+	}{
+		{"at the limit", mxshield, func(*result) {}, ""},
+		{"too many guesses", mxshield, func(r *result) { r.Attacks[2].Guesses++ }, "got 1501 guesses"},
+		{"late connection", mxshield, func(r *result) { r.Attacks[2].LastConnection = 2 * day }, "connected at 48.0 h"},
+		{"lost list mail", mxshield, func(r *result) { r.ListLost = 2 }, "2 good messages"},
+		{"lost ordinary mail", mxshield, func(r *result) { r.OrdinaryLost = 3 }, "3 good messages"},
+		{"no attack", mxshield, func(r *result) { r.Attacks[2].Guesses = 0 }, "no guess"},
+		{"the lab loses mail", noDefense, func(r *result) { r.ListLost = 2 }, "2 good messages"},
+		{"fail2ban may lose mail", fail2banLong, func(r *result) { r.ListLost = 2 }, ""},
+		{"fail2ban does not work", fail2banStock, func(r *result) { r.ListBlocks = 0 }, "never blocked"},
+	}
+	for _, test := range tests {
+		r := result{Defense: test.defense, ListBlocks: 1}
+		for i := range r.Attacks {
+			r.Attacks[i] = attackResult{Guesses: maxGuesses, LastConnection: day}
+		}
+		test.change(&r)
+
+		got := r.failures()
+		if test.want == "" && len(got) > 0 {
+			t.Errorf("%s: failures() = %q, want none", test.name, got)
+		}
+		if test.want != "" && (len(got) != 1 || !strings.Contains(got[0], test.want)) {
+			t.Errorf("%s: failures() = %q, want one with %q", test.name, got, test.want)
+		}
+	}
+}
