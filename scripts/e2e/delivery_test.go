@@ -59,7 +59,7 @@ func TestPartnerBesideAGuesserDeliversInDailyTrial(t *testing.T) {
 	requireRootFS(t, lab.KindDovecot)
 	const scale = 3600 // a day takes 24 seconds
 
-	// The last message follows the block by 27 hours, so the queue has mail when the daily trial is due.
+	// The last message follows the block by 27 hours, so the daily trial must stay open for over a day.
 	situation := delivery.ExpirySituations()["guesser-postfix"]
 	situation.Stream.Duration = 30 * time.Hour
 	situation.Stream.Good = 10

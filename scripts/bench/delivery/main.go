@@ -215,19 +215,15 @@ func buildAgent(ctx context.Context, source, dir string) (string, error) {
 		source = dir
 	}
 
-	path := filepath.Join(dir, "mxshield-agent")
-	goTool := cmp.Or(os.Getenv("GO"), "go")
-	const scaleVariable = "github.com/mxshield/mxshield/agent/internal/enforce/probation.timeScale"
-	ldflags := fmt.Sprintf("-ldflags=-w -X %s=%d", scaleVariable, *scale)
-	steps = append(steps, []string{goTool, "build", "-C", source, "-buildvcs=false", ldflags, "-o", path, "./agent"})
-
 	for _, step := range steps {
 		output, err := exec.CommandContext(ctx, step[0], step[1:]...).CombinedOutput()
 		if err != nil {
 			return "", fmt.Errorf("build the agent: %s: %w\n%s", step[0], err, output)
 		}
 	}
-	return path, nil
+
+	path := filepath.Join(dir, "mxshield-agent")
+	return path, harness.Scale(*scale).BuildAgent(ctx, source, path)
 }
 
 // runAll runs each situation with and without the agent, and prints a line when both runs have ended.

@@ -121,7 +121,7 @@ func (j Job) Run(ctx context.Context, l *lab.Lab) (result Result, err error) {
 		finished:  map[string]string{},
 		deferred:  map[string]string{},
 	}
-	defer func() { err = errors.Join(err, r.saveLogs()) }()
+	defer func() { err = errors.Join(err, harness.SaveLogs(r.LogDir, r.logs)) }()
 	if err := r.start(ctx); err != nil {
 		return result, err
 	}
@@ -354,18 +354,4 @@ func (r *rig) countLogged(text string) int {
 		count = max(count, strings.Count(string(log), text))
 	}
 	return count
-}
-
-func (r *rig) saveLogs() error {
-	if r.LogDir == "" {
-		return nil
-	}
-
-	errs := []error{os.MkdirAll(r.LogDir, 0o755)}
-	for name, path := range r.logs {
-		text, readErr := os.ReadFile(path)
-		writeErr := os.WriteFile(filepath.Join(r.LogDir, name), text, 0o644)
-		errs = append(errs, readErr, writeErr)
-	}
-	return errors.Join(errs...)
 }

@@ -7,9 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"strings"
-
-	"github.com/miekg/dns"
 
 	"github.com/mxshield/mxshield/scripts/internal/harness"
 	"github.com/mxshield/mxshield/scripts/lab"
@@ -85,51 +82,13 @@ func (r *rig) serveDNS(ctx context.Context) error {
 		addrType = "AAAA"
 	}
 
-	// Write the records as a zone file, such as:
-	//
-	//	2.100.51.198.in-addr.arpa. PTR mail.example.net
-	//	mail.example.net A 198.51.100.2
-	//	example.org MX 10 mx1.example.org
-	//	mx1.example.org A 192.0.2.25
-	reverse, _ := dns.ReverseAddr(r.senderAddr().String())
-	zone := fmt.Sprintf("%s PTR %s\n%[2]s %s %s\n", reverse, senderName, addrType, r.senderAddr())
+	zone := harness.VerifiedName(r.senderAddr(), senderName)
 	for i := range r.topology.MX {
 		zone += fmt.Sprintf("example.org MX %d %s\n%[2]s %s %s\n", 10*(i+1), mxName(i), addrType, r.mxAddr(i).Addr())
 	}
 	zone += fmt.Sprintf("%s MX 10 %s\n", formerDomain, mxName(0))
 	for n := range r.Backlog.Senders {
-		reverse, _ := dns.ReverseAddr(harness.QueueAddr(n).String())
-		zone += fmt.Sprintf("%s PTR %s\n%[2]s A %s\n", reverse, harness.QueueName(n), harness.QueueAddr(n))
+		zone += harness.VerifiedName(harness.QueueAddr(n), harness.QueueName(n))
 	}
-
-	records := map[string][]dns.RR{}
-	for line := range strings.Lines(zone) {
-		record, err := dns.NewRR(line)
-		if err != nil {
-			return err
-		}
-		name := record.Header().Name
-		records[name] = append(records[name], record)
-	}
-
-	// An unknown name gets NXDOMAIN. A known name without a record of the requested type gets an empty answer.
-	handler := func(w dns.ResponseWriter, query *dns.Msg) {
-		reply := new(dns.Msg).SetRcode(query, dns.RcodeNameError)
-		reply.RecursionAvailable = true
-		for _, record := range records[strings.ToLower(query.Question[0].Name)] {
-			reply.Rcode = dns.RcodeSuccess
-			if record.Header().Rrtype == query.Question[0].Qtype {
-				reply.Answer = append(reply.Answer, record)
-			}
-		}
-		_ = w.WriteMsg(reply) // the client may have given up
-	}
-
-	conn, err := r.topology.Net.ListenPacket(ctx, lab.Router4.String()+":53")
-	if err != nil {
-		return err
-	}
-	context.AfterFunc(ctx, func() { conn.Close() })
-	go func() { _ = dns.ActivateAndServe(nil, conn, dns.HandlerFunc(handler)) }()
-	return nil
+	return harness.ServeZone(ctx, r.topology.Net, zone)
 }

@@ -11,7 +11,6 @@ import (
 	"math"
 	"os"
 	"regexp"
-	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/internal/harness"
@@ -78,25 +77,7 @@ func (r *rig) startSender(ctx context.Context) (err error) {
 	files := map[string]string{}
 	switch r.Sender {
 	case Postfix:
-		// With a shorter backoff, the queue manager can find a message still locked, and sets it aside until a wakeup.
-		minBackoff := 2 * time.Second * time.Duration(r.Scale)
-		options.Edit = func(files map[string]string) {
-			wakeup := strings.TrimSuffix(scaled(300*time.Second), "s")
-			files["conf/master.cf"] = strings.Replace(files["conf/master.cf"], "300  1  qmgr", wakeup+" 1 qmgr", 1)
-		}
-
-		lifetime := cmp.Or(r.Lifetime, QueueLifetime)
-		options.Main = map[string]string{
-			"virtual_mailbox_domains": "",
-			"default_transport":       "smtp",
-			"transport_maps":          "inline:{example.net=discard:}",
-			"smtp_tls_security_level": "may",
-			"queue_run_delay":         scaled(300 * time.Second),
-			"minimal_backoff_time":    scaled(max(300*time.Second, minBackoff)),
-			"maximal_backoff_time":    scaled(max(4000*time.Second, minBackoff)),
-			"maximal_queue_lifetime":  scaled(lifetime),
-			"bounce_queue_lifetime":   scaled(lifetime),
-		}
+		options = harness.Scale(r.Scale).PostfixSender(senderName, cmp.Or(r.Lifetime, QueueLifetime))
 	case Exim:
 		files["conf/exim4.conf"] = fmt.Sprintf(eximSender,
 			scaled(2*time.Hour), scaled(15*time.Minute), scaled(16*time.Hour), scaled(time.Hour),
