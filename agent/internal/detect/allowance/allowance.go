@@ -81,8 +81,9 @@ type Counts struct {
 	FirewalledBy                             uint32 // hash of the name of the node
 
 	Traits
-	Domains  sketch.Hashes64 // sender domains of its accepted mail on this node
-	Baseline score.Baseline  // of this node, before its misses began
+	Domains    sketch.Hashes64 // sender domains of its accepted mail on this node
+	Baseline   score.Baseline  // of this node, before its misses began
+	IsBypassed bool            // a whole day since the Baseline has had too much direct mail for a gateway
 }
 
 // A Ledger holds the allowance of one client.
@@ -124,7 +125,9 @@ func (l *Ledger) CountHits(e *maillog.Event) int16 {
 
 // IsHarmless reports whether most of the client's recipients exist, or it does not need its allowance.
 func (c *Counts) IsHarmless() bool {
-	return c.MissesMinusHits <= 0 && c.FirewalledUntil == 0 || c.Left == Max
+	mostlyHits := c.MissesMinusHits <= 0 && c.FirewalledUntil == 0
+	isUnused := c.Left == Max && c.DrainsUntil == 0
+	return mostlyHits || isUnused
 }
 
 // IsFirewalled reports whether a block of the client gets no trials on the MX ports. That ends if a peer reports,

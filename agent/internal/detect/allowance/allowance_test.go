@@ -145,3 +145,12 @@ func TestWireFormatOfReports(t *testing.T) {
 		t.Errorf("DecodeReports = %v, want %v", got, reports)
 	}
 }
+
+func TestDrainingQueueIsNotHarmless(t *testing.T) {
+	table := newTable()
+	table.Record(client, Update{StartsDrain: true}, t0)
+	table.Record(client, Update{Misses: drainAllowance - Max}, t0)
+	if table.Get(client, t0).IsHarmless() {
+		t.Error("IsHarmless = true after 7,000 misses, want false")
+	}
+}

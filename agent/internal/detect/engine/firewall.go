@@ -51,8 +51,16 @@ func (e *Engine) gatewaySignOf(a netip.Addr, l *allowance.Ledger) gatewaySign {
 		share = maxDirectShareWithName
 	}
 
-	switch seen, expected := e.opts.History.DirectMail(a, l.Baseline, e.at.Now); {
-	case seen > share*expected+strayMessages:
+	seen, expected := e.opts.History.DirectMail(a, l.Baseline, e.at.Now)
+	isBypassed := seen > share*expected+strayMessages
+
+	// The result of a whole day is final, or each quiet day of a long attack would make a gateway.
+	if isBypassed && e.at.Trusted().Sub(l.Baseline.Time()) >= maxTimeInDoubt {
+		l.IsBypassed = true
+	}
+
+	switch {
+	case isBypassed || l.IsBypassed:
 		return noGateway
 	case expected >= minExpectedMail:
 		return isGateway

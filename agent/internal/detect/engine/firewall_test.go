@@ -8,6 +8,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowance"
+	"github.com/mxshield/mxshield/agent/internal/detect/trials"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -169,6 +170,21 @@ func TestAttackOnBackupMXIsFirewalledOnSecondDay(t *testing.T) {
 	f.connect(client, 1)
 	f.logEvents(maillog.UnknownRecipient, 600)
 	f.wantState(client, firewalled)
+}
+
+func TestQuietDayMakesNoGatewayOfAnAttacker(t *testing.T) {
+	f := newFixture(t)
+	otherMail := mailing{from: "198.19.0.1"}
+	f.send(otherMail, 50)
+	f.send(mailing{hasName: true, hasDomains: true}, 2000)
+
+	for _, messages := range []int{50, 0} {
+		f.wait(26 * time.Hour)
+		f.send(otherMail, messages)
+		f.connect(client, 1)
+		f.logEvents(maillog.UnknownRecipient, 600)
+		f.wantDaily(trials.Failed)
+	}
 }
 
 // A peer of release 0.8.0 gives trials to a firewalled client.

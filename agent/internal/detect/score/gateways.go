@@ -19,6 +19,9 @@ type Baseline struct {
 	DirectInHour uint32 // result of directMail for the hour of At
 }
 
+// Time returns when the baseline was taken.
+func (b Baseline) Time() time.Time { return timeFromUnix(b.At) }
+
 // Baseline returns the current baseline of the source that contains a, and the sender domains of its recent mail.
 func (s *Scorer) Baseline(a netip.Addr, now time.Time) (Baseline, sketch.Hashes64) {
 	k := s.keys.sourceKey(a)
