@@ -56,10 +56,8 @@ func TestExemptionFromPeerBlockForGuessedAccount(t *testing.T) {
 			}
 
 			// The exemption is only from the peer's block.
-			for range 30 {
-				f.must(f.opts.Table.SetNever(f.Exemptions(f.now), f.now))
-				f.logEvent(maillog.AuthFailure, client)
-			}
+			f.must(f.opts.Table.SetNever(f.Exemptions(f.now), f.now))
+			f.logEvents(maillog.AuthFailure, 30)
 			f.wantBlocked(client)
 		})
 	}
