@@ -463,9 +463,14 @@ func (r *rig) serveTCP(addr string, serve func(net.Conn)) {
 // eventually polls ok until it returns true. It fails the test after waitTimeout, or if the agent exits.
 func (r *rig) eventually(what string, ok func() bool) {
 	r.t.Helper()
+	r.eventuallyWithin(waitTimeout, what, ok)
+}
+
+func (r *rig) eventuallyWithin(timeout time.Duration, what string, ok func() bool) {
+	r.t.Helper()
 	for start := time.Now(); !ok(); time.Sleep(pollInterval(start)) {
-		if time.Since(start) > waitTimeout {
-			r.t.Fatalf("timed out after %s waiting until %s", waitTimeout, what)
+		if time.Since(start) > timeout {
+			r.t.Fatalf("timed out after %s waiting until %s", timeout, what)
 		}
 		if r.agent != nil && r.agent.Process.Signal(nullSignal) != nil {
 			r.t.Fatalf("the agent exited while the test was waiting until %s", what)

@@ -66,7 +66,11 @@ func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
 			took := time.Since(startTime).Round(time.Second)
 			t.Logf("after %v, which stands for %v", took, probationTimeScale*took)
 
-			r.eventually("the block has ended", func() bool { return !r.why(from).Decision.Drop })
+			// On a slow machine, the message comes after the first scaled hour. It is then part of the daily trial,
+			// which lifts the block only at the end of its period.
+			const dailyPeriod = time.Minute
+			hasEnded := func() bool { return !r.why(from).Decision.Drop }
+			r.eventuallyWithin(dailyPeriod+waitTimeout, "the block has ended", hasEnded)
 			w = r.why(from)
 			if len(w.History) == 0 || !strings.Contains(w.History[0].Detail, "accepted on probation") {
 				t.Errorf("the history is %+v, want it to begin with mail accepted on probation", w.History)
