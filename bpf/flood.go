@@ -198,7 +198,11 @@ func (s *Shield) ChangeKnownSenders(removed, added []netip.Addr) error {
 				return fmt.Errorf("remove known sender: %w", err)
 			}
 		}
+
 		listed := &s.admission.listed
+		if err := listed.countRemovedSenders(len(removed), senders, s.admission.maps[shieldMapPriorities]); err != nil {
+			return err
+		}
 		return listed.addSenders(senders, listed.senders, added)
 	})
 }

@@ -15,8 +15,9 @@ import (
 const (
 	listedBits = 20 // LISTED_BITS in c/flood_admission.h
 	// maxRemovedPriorities is the number of priorities after whose removal the bitmap is rebuilt. Their bits are under
-	// 2% of all. Those of removed senders stay until the next call of SetKnownSenders.
+	// 2% of all.
 	maxRemovedPriorities = 1 << 14
+	maxRemovedSenders    = 1 << 15 // the same for known senders, of which there are more to read
 )
 
 type sourceBitmap [1 << listedBits / 64]uint64
@@ -27,12 +28,24 @@ func (b *sourceBitmap) set(key *shieldSource) {
 	atomic.OrUint64(&b[bit/64], 1<<(bit%64))
 }
 
+// setKeys sets the bits of the sources in a map.
+func (b *sourceBitmap) setKeys(m *ebpf.Map) error {
+	var key shieldSource
+	value := make([]byte, m.ValueSize())
+	entries := m.Iterate()
+	for entries.Next(&key, &value) {
+		b.set(&key)
+	}
+	return entries.Err()
+}
+
 // listedSources maintains the bitmap. admission.mu guards it.
 type listedSources struct {
 	mmapped           []byte
 	kernel            *sourceBitmap // points into mmapped
 	senders           *sourceBitmap // the bits of the known senders alone; nil until there is a list of them
 	removedPriorities int           // since the last rebuild
+	removedSenders    int           // whose bits are still in senders
 }
 
 // rebuild clears the bits that neither a known sender nor an entry of priorities needs. The programs may read the
@@ -43,13 +56,7 @@ func (l *listedSources) rebuild(priorities *ebpf.Map) error {
 		*needed = *l.senders
 	}
 
-	var key shieldSource
-	var value shieldPriorityValue
-	entries := priorities.Iterate()
-	for entries.Next(&key, &value) {
-		needed.set(&key)
-	}
-	if err := entries.Err(); err != nil {
+	if err := needed.setKeys(priorities); err != nil {
 		return fmt.Errorf("read the admission priorities: %w", err)
 	}
 
@@ -58,4 +65,20 @@ func (l *listedSources) rebuild(priorities *ebpf.Map) error {
 	}
 	l.removedPriorities = 0
 	return nil
+}
+
+// countRemovedSenders records that n known senders have been removed, and rebuilds the bitmap if that is due.
+func (l *listedSources) countRemovedSenders(n int, senders, priorities *ebpf.Map) error {
+	l.removedSenders += n
+	if l.removedSenders < maxRemovedSenders {
+		return nil
+	}
+
+	needed := new(sourceBitmap)
+	if err := needed.setKeys(senders); err != nil {
+		return fmt.Errorf("read the known senders: %w", err)
+	}
+	l.senders = needed
+	l.removedSenders = 0
+	return l.rebuild(priorities)
 }

@@ -30,6 +30,18 @@ func addAndRemovePriorities(t *testing.T, s *Shield) {
 	must(t, s.RemovePenalties(list))
 }
 
+// addAndRemoveSenders adds and removes so many known senders that their bits must be cleared.
+func addAndRemoveSenders(t *testing.T, s *Shield) {
+	batch := make([]netip.Addr, 256)
+	for first := 0; first < maxRemovedSenders; first += len(batch) {
+		for i := range batch {
+			batch[i] = nthAddr("10.0.0.0", first+i)
+		}
+		must(t, s.ChangeKnownSenders(nil, batch))
+		must(t, s.ChangeKnownSenders(batch, nil))
+	}
+}
+
 func TestBitmapKeepsKnownSendersAndPriorities(t *testing.T) {
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
 	s := filter.shield
@@ -50,6 +62,7 @@ func TestBitmapKeepsKnownSendersAndPriorities(t *testing.T) {
 	}{
 		{"adding them", func() {}},
 		{"removing many other priorities", func() { addAndRemovePriorities(t, s) }},
+		{"removing many other senders", func() { addAndRemoveSenders(t, s) }},
 		{"replacing the known senders", func() { filter.setKnownSenders(t, known...) }},
 		{"a new generation", func() { filter.forceNewGeneration(t) }},
 	} {
