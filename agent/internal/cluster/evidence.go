@@ -30,12 +30,6 @@ const (
 	minAcceptedToReply = 0.5 // the smallest count of messages that does not round to zero
 )
 
-// These are the values of engine.PeerScore.JustAsked.
-const (
-	justAsked    = true // this node has just reported the client, so replies may follow
-	notJustAsked = false
-)
-
 // ShareScore sends the score of a client to the peers if it has changed enough.
 func (c *Cluster) ShareScore(client netip.Addr, now time.Time) {
 	local, ok := c.opts.History.LocalScore(client, now)
@@ -46,7 +40,8 @@ func (c *Cluster) ShareScore(client netip.Addr, now time.Time) {
 	queued := c.replica.ShareEvidence(sharedPrefix(client), roundPoints(local.Points), roundPoints(local.Accepted))
 	if queued {
 		c.opts.NewEntries.Notify()
-		c.submitPeerScore(client, justAsked) // peers may have reported the client before this node saw it
+		// Peers may have reported the client before this node saw it.
+		c.submitPeerScore(engine.PeerScore{Client: client, JustAsked: true})
 	}
 }
 
@@ -70,7 +65,7 @@ func (c *Cluster) handleScores(list []replica.EvidenceUpdate) {
 				c.opts.NewEntries.Notify()
 			}
 		}
-		c.submitPeerScore(client, notJustAsked)
+		c.submitPeerScore(engine.PeerScore{Client: client})
 	}
 }
 
@@ -89,7 +84,7 @@ func (c *Cluster) RunDeferredVerdicts(ctx context.Context) {
 
 		clients, untilNext := c.opts.Engine.DueVerdicts(time.Now())
 		for _, client := range clients {
-			c.submitPeerScore(client, notJustAsked)
+			c.submitPeerScore(engine.PeerScore{Client: client, EndsWait: true})
 		}
 
 		// While verdicts are pending, a new one cannot be due before them. Ignore the signal then, and use the timer.
@@ -102,10 +97,10 @@ func (c *Cluster) RunDeferredVerdicts(ctx context.Context) {
 }
 
 // submitPeerScore gives the engine the sum of what the peers have reported about a client.
-func (c *Cluster) submitPeerScore(client netip.Addr, asked bool) {
-	points, accepted, names := c.replica.RemoteNamedEvidence(sharedPrefix(client))
-	sum := score.SharedScore{Points: points, Accepted: float64(accepted), Names: sketch.Hashes64(names)}
-	c.opts.Submit(engine.PeerScore{Client: client, SharedScore: sum, JustAsked: asked})
+func (c *Cluster) submitPeerScore(in engine.PeerScore) {
+	points, accepted, names := c.replica.RemoteNamedEvidence(sharedPrefix(in.Client))
+	in.SharedScore = score.SharedScore{Points: points, Accepted: float64(accepted), Names: sketch.Hashes64(names)}
+	c.opts.Submit(in)
 }
 
 // triedNames returns the bitmap of the unknown recipients behind a client's points on this node.

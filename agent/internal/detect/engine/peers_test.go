@@ -204,3 +204,39 @@ func TestDistributedAttackBlocksGuesserInSharedIPv6Network(t *testing.T) {
 	f.wantBlocked(guesser)
 	f.wantNotBlocked(sender)
 }
+
+// A node that reads its log late must block what one host with all lines would.
+func TestLateLinesInCluster(t *testing.T) {
+	for _, tt := range []struct {
+		late       time.Duration
+		recipients int
+		peerPoints float64 // for offences that have just happened
+		want       bool
+	}{
+		{time.Minute, 10, 0, true},
+		{80 * time.Minute, 10, 0, true},
+		{time.Minute, 9, 0, false},
+		{2 * time.Hour, 10, 0, false},
+		{80 * time.Minute, 6, 50, false},
+		{10 * time.Minute, 6, 50, true},
+	} {
+		f := newFixture(t)
+		f.step(PeersAlive(true))
+		report := score.SharedScore{Points: tt.peerPoints}
+		for range tt.recipients {
+			event := maillog.Event{Kind: maillog.UnknownRecipient, Source: addr(client), Count: 1, User: f.newName()}
+			event.Time = f.now.Add(-tt.late)
+			f.step(Event{&event})
+			f.step(PeerScore{Client: addr(client), SharedScore: report, JustAsked: true})
+		}
+
+		f.now = f.now.Add(replyTimeout)
+		due, _ := f.DueVerdicts(f.now)
+		for _, a := range due {
+			f.step(PeerScore{Client: a, SharedScore: report, EndsWait: true})
+		}
+		if got := f.isBlocked(client); got != tt.want {
+			t.Errorf("%+v: blocked is %t, want %t", tt, got, tt.want)
+		}
+	}
+}
