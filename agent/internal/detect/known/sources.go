@@ -214,10 +214,10 @@ func (s *Sources) LookupActivity(a netip.Addr, now time.Time) (reasons Reasons, 
 
 	reasons = s.knownReasons(&r)
 	r.clearDaysAfter(s.today + 1)
-	if days := r.mailDays & mailDaysMask; days != 0 {
+	if days := r.mailDays & mailDaysMask; days != 0 && isWithinDays(r.lastMailDay, s.today, retentionDays) {
 		mail = startOfDay(r.lastMailDay - uint16(bits.TrailingZeros32(days)))
 	}
-	if r.lastLoginDay != 0 && !s.hasTooManySources(r.account) {
+	if isWithinDays(r.lastLoginDay, s.today, retentionDays) && !s.hasTooManySources(r.account) {
 		login = startOfDay(r.lastLoginDay)
 	}
 	return reasons, mail, login
