@@ -9,6 +9,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
@@ -33,6 +34,8 @@ type scenario struct {
 
 	// In a network scenario, only the addresses in attackers offend, and the one client is their neighbor in network.
 	network, attackers netip.Prefix
+
+	tuneScores func(*score.Config) // may be nil
 }
 
 var scenarios = []*scenario{

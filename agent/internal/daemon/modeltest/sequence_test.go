@@ -12,6 +12,11 @@
 //	properties_test.go   runs that must have the same blocks
 //	explanation_test.go  the comparison of `why` and `list` with the decision
 //	traffic_test.go      the steps of its sequences
+//
+// A third compares old agents with young ones:
+//
+//	age_test.go          the histories and the comparison
+//	age_clients_test.go  what the clients do, and how they are then probed
 package modeltest
 
 import (

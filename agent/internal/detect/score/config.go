@@ -18,6 +18,7 @@ type Config struct {
 	Points  map[string]float64        // overrides the points of rules, by rule name
 
 	MaxSources int    // maximum number of tracked sources; each takes about 90 bytes
+	MaxNames   int    // capacity of each set of recent names
 	Seed       uint64 // hash seed; secret, so that attackers cannot force collisions
 
 	// TrustedNow, if not nil, converts a reading of the system clock to the time by which records are dated and aged;
@@ -48,6 +49,7 @@ func NewConfig(s config.Scoring, seed uint64) Config {
 		Points:     s.RulePoints,
 		Seed:       seed,
 		MaxSources: 1 << 20,
+		MaxNames:   maxRecentKeys,
 		IsKnown:    func(_ netip.Addr, c Credit) bool { return c != Credit{} }, // package history knows more
 	}
 }

@@ -8,7 +8,7 @@ import (
 // A sender earns credit for each valid recipient, which offsets the points for its unknown ones. Greylisting upsets
 // this: the valid recipients of a new sender are deferred and earn nothing yet, but its unknown ones are rejected at
 // once. A greylisted recipient that is known to exist therefore offsets about as many unknown ones as its credit would.
-// Unlike credit, the offset does not make the sender a known client.
+// The offset decays like credit, but does not make the sender a known client.
 
 // offsetsPerRecipient is the number of unknown recipients that one greylisted recipient excuses.
 const offsetsPerRecipient = 2
@@ -24,7 +24,7 @@ func mayBeGreylisting(e *maillog.Event) bool {
 
 // observeGreylisted counts a greylisted recipient if it is known to exist and is new for the source.
 func (s *Scorer) observeGreylisted(k sourceKey, e *maillog.Event, t timing) {
-	if !s.site.hasRecipient(e.OrigRecipient, t.at) || s.site.rejectedNames.isFull() {
+	if e.OrigRecipient == noName || !s.site.recipients.mayHave(nameKey(e.OrigRecipient), t.at) {
 		return
 	}
 	isRetry := s.site.recordReject(e.OrigRecipient, uint32(s.keys.hash(k))^greylistedSalt, t.at)
@@ -34,6 +34,7 @@ func (s *Scorer) observeGreylisted(k sourceKey, e *maillog.Event, t timing) {
 
 	// The count is kept in the offence history. The rule has no points.
 	slot, r, _ := s.sources.getOrCreate(k, t.at)
+	s.sources.setUse(r, useProtected)
 	s.rules.decay(r, t)
 	hist := s.recordOffence(slot, t.at)
 	hist.addRule(rules.GreylistedRecipient, 1)
@@ -42,4 +43,10 @@ func (s *Scorer) observeGreylisted(k sourceKey, e *maillog.Event, t timing) {
 // unusedOffsets returns the number of further unknown recipients that do not count.
 func (h *offenceCounts) unusedOffsets() int {
 	return offsetsPerRecipient*int(h.ruleCounts[rules.GreylistedRecipient]) - int(h.ruleCounts[rules.OffsetRecipient])
+}
+
+// setUnusedOffsets changes the count of greylisted recipients so that at most n offsets are left.
+func (h *offenceCounts) setUnusedOffsets(n int) {
+	offsets := int(h.ruleCounts[rules.OffsetRecipient]) + max(0, n)
+	h.ruleCounts[rules.GreylistedRecipient] = uint16(offsets / offsetsPerRecipient)
 }

@@ -25,8 +25,11 @@ type offenceHistory struct {
 	lastAddress uint64 // last 64 bits of the IPv6 address that offended last, if hasAddress is set
 	hasAddress  bool
 
-	decayFloor uint8  // sourceRecord.highestFloor before the last offence; it ranks the history for eviction
-	slot       uint32 // position of the source in the sourceTable
+	// These are copies from before the last offence, which rank the history for eviction.
+	decayFloor  uint8 // sourceRecord.highestFloor
+	isProtected bool  // see useProtected
+
+	slot uint32 // position of the source in the sourceTable
 }
 
 // offenceCounts holds the scores of a source at the start of a period of offences, and what has happened since.
@@ -39,8 +42,10 @@ type offenceCounts struct {
 }
 
 const (
-	// periodGapSeconds is the time without an offence that ends a period of offences, unless points are left.
+	// A period of offences ends after a pause of periodGapSeconds, or when it has lasted periodSeconds. While points are
+	// left, it continues for up to scoreRetentionSeconds.
 	periodGapSeconds = secondsPerDay
+	periodSeconds    = 7 * secondsPerDay
 	// minVisiblePoints is the lowest score that is not displayed as zero.
 	minVisiblePoints = 0.5
 )
@@ -71,17 +76,30 @@ func (s *Scorer) recordOffence(slot int, at uint32) *offenceHistory {
 	switch {
 	case hist == nil:
 		hist = s.sources.addHistory(slot, at)
-	case hist.lastOffence+periodGapSeconds >= at: // the period continues
-	case r.highestScore() < minVisiblePoints: // the earlier offences have decayed
-		hist.restart(r, at)
-	default: // some points have outlasted the pause
-		hist.dropDecayedRules(r)
+	case at/secondsPerDay > hist.lastOffence/secondsPerDay:
+		hist.startDay(r, at, &s.rules.creditDecay)
 	}
 
 	hist.firstOffence = min(hist.firstOffence, at)
 	hist.lastOffence = max(hist.lastOffence, at)
-	hist.decayFloor = r.highestFloor()
+	hist.rankBy(r)
 	return hist
+}
+
+// startDay ages the history before the first offence of a day.
+func (h *offenceHistory) startDay(r *sourceRecord, at uint32, creditDecay *decayTable) {
+	days := at/secondsPerDay - h.lastOffence/secondsPerDay
+	offsets := float64(h.unusedOffsets()) * creditDecay.factor(days*secondsPerDay)
+
+	hasPaused := h.lastOffence+periodGapSeconds < at
+	switch {
+	case !hasPaused && !hasAge(h.firstOffence, periodSeconds, at): // the period continues
+	case r.highestScore() < minVisiblePoints, hasAge(h.firstOffence, scoreRetentionSeconds, at):
+		h.restart(r, at)
+	default:
+		h.dropDecayedRules(r)
+	}
+	h.setUnusedOffsets(int(offsets))
 }
 
 // restart starts a new period of offences.

@@ -79,6 +79,7 @@ func (s *Scorer) SetPeerUsers(a netip.Addr, users uint8, isNew bool, now time.Ti
 	s.sources.setUse(r, useProtected)
 	s.rules.decay(r, t)
 	s.rules.creditUsers(r, s.sources.history(r), int(users-reported.credited))
+	r.renew(loginsAge)
 	reported.credited = users
 }
 

@@ -94,15 +94,6 @@ func TestEvidenceCountsDistinctLoginNames(t *testing.T) {
 	wantEqual(t, "number of login names", srv.status().Evidence.LoginNames, names)
 }
 
-func TestRepeatedLoginNameIsToleratedWhenSetIsFull(t *testing.T) {
-	srv := newServer()
-	srv.site.rejectedNames.len = maxRecentKeys // pretend that the set is full
-	srv.repeat(200, 5*time.Minute, func(int) { srv.failLoginAs(1) })
-
-	wantEqual(t, "the set of rejected names is full", srv.site.rejectedNames.isFull(), true)
-	srv.wantBlocks(t, "after 200 failed logins under one name", 0)
-}
-
 func TestPasswordSprayingBlocksNetwork(t *testing.T) {
 	for _, tt := range []struct {
 		name    string

@@ -112,7 +112,7 @@ func (s *Scorer) LoadDetails(key, val []byte) error {
 	}
 
 	r := table.recordAt(slot)
-	r.hasStoredDetails = true
+	r.flags |= flagHasStoredDetails
 	if !isValidDetails(val) {
 		table.dirty.add(slot) // the next save replaces the details
 		return invalidRecordf("malformed details")

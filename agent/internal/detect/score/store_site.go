@@ -178,16 +178,19 @@ func (t *sharedAddrTable) load(key, val []byte) error {
 // of each key. All are big endian.
 const (
 	recentSetKeyTag  = 'R'
-	addressSetTag    = 'A' // this set has its tag in place of 'R' too, because release 0.6.0 rejects an unknown set
 	storedKeySize    = 6
 	recentRecordSize = 256 * storedKeySize
 	maxRecentRecords = 2 * maxRecentKeys * storedKeySize / recentRecordSize // of one period
+
+	// These sets have their tag in place of 'R' too, because earlier releases reject an unknown set.
+	addressSetTag    = 'A'
+	secondNameSetTag = 'L'
 )
 
 func (s *recentSet) recordKey(period uint16, number uint32) []byte {
 	key := []byte{auxKeyPrefix, recentSetKeyTag, s.tag}
-	if s.tag == addressSetTag {
-		key[1] = addressSetTag
+	if s.tag == addressSetTag || s.tag == secondNameSetTag {
+		key[1] = s.tag
 	}
 	key = binary.BigEndian.AppendUint16(key, period)
 	return binary.BigEndian.AppendUint32(key, number)

@@ -9,8 +9,8 @@ import (
 // This file selects the source (an IPv4 address or an IPv6 network) that a full sourceTable evicts. It uses the clock
 // algorithm: a hand circles over the slots, and evicts the first source that was not used since the hand last passed.
 //
-// A source with accepted mail or a login is protected. Only unprotected sources are evicted, so offenders cannot
-// displace the history of a legitimate client, however many there are.
+// A source with accepted mail, a login or a greylisted valid recipient is protected. Only unprotected sources are
+// evicted, so offenders cannot displace the history of a legitimate client, however many there are.
 //
 // An attacker can earn protection too, with one message from each of many addresses. Protected sources may therefore
 // take only three quarters of the table, and the rest stays available for offenders. Above that limit, some sources

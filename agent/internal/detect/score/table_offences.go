@@ -64,11 +64,21 @@ func (c *historyCache) leastNeeded(now uint32) (victim *offenceHistory) {
 	return victim
 }
 
-// evictionPriority ranks a history; higher values are kept longer. Active offenders come first. The others are ranked
-// by the time at which their points will be gone. That is days later if they have a decay floor; see slow_decay.go.
+// rankBy copies what evictionPriority needs from the source's record.
+func (h *offenceHistory) rankBy(r *sourceRecord) {
+	h.decayFloor = r.highestFloor()
+	h.isProtected = r.use() == useProtected
+}
+
+// evictionPriority ranks a history; higher values are kept longer. Protected sources come first, because the retries of
+// a queue or a device would count again without it, and then active offenders. The others are ranked by the time at
+// which their points will be gone. That is days later if they have a decay floor; see slow_decay.go.
 func (h *offenceHistory) evictionPriority(now uint32) uint64 {
 	const activePriority = 1 << 33 // exceeds any time
-	if !hasAge(h.lastOffence, activeSeconds, now) {
+	switch {
+	case h.isProtected && !hasAge(h.lastOffence, nameRetentionDays*secondsPerDay, now):
+		return 2*activePriority + uint64(h.lastOffence)
+	case !hasAge(h.lastOffence, activeSeconds, now):
 		return activePriority + uint64(h.lastOffence)
 	}
 	return uint64(h.lastOffence) + uint64(h.decayFloor)*secondsPerDay/floorDecayPerDay
@@ -84,7 +94,7 @@ func (t *sourceTable) addHistory(slot int, at uint32) *offenceHistory {
 		victimSlot := int(t.histories.leastNeeded(at).slot)
 		victim := t.recordAt(victimSlot)
 		t.removeHistory(victim)
-		if victim.hasStoredDetails {
+		if victim.flags&flagHasStoredDetails != 0 {
 			t.dirty.add(victimSlot) // otherwise, the hashes of its names would never expire in the state file
 		}
 		id = t.histories.allocate()

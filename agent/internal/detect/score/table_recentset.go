@@ -7,7 +7,7 @@ import (
 
 const (
 	recentPeriodSeconds = 14 * secondsPerDay
-	maxRecentKeys       = 1 << 22 // capacity of a recentSet; a key takes about 5 bytes
+	maxRecentKeys       = 1 << 22 // usual capacity of a recentSet; a key takes about 5 bytes
 	recentShards        = 1024
 )
 
@@ -21,6 +21,7 @@ type recentSet struct {
 	tag            byte          // identifies the set in the state file
 	periods        []*periodKeys // normally two
 	len            int           // number of keys in all periods
+	capacity       int           // limit of len
 	expiredRecords [][]byte      // state file keys to be deleted
 	earlier        bloomView     // keys that releases up to 0.5.0 have stored; see store_bloom.go
 }
@@ -121,6 +122,9 @@ func (s *recentSet) has(k recentKey, at uint32) bool {
 	return s.find(k, recentPeriod(at)) != nil || s.earlier.has(k.hash, at)
 }
 
+// mayHave is like has, but is also true if the set is full and may have ignored the key.
+func (s *recentSet) mayHave(k recentKey, at uint32) bool { return s.isFull() || s.has(k, at) }
+
 // add inserts or renews a key that was seen at the given time.
 func (s *recentSet) add(k recentKey, at uint32) {
 	period := recentPeriod(at)
@@ -167,7 +171,7 @@ func (s *recentSet) insert(k recentKey, period uint16) bool {
 	return true
 }
 
-func (s *recentSet) isFull() bool { return s.len >= maxRecentKeys }
+func (s *recentSet) isFull() bool { return s.len >= s.capacity }
 
 // expire deletes the keys from before the previous period. A key that is dated in the future, because the system clock
 // was wrong, is moved to the current period.
@@ -175,23 +179,31 @@ func (s *recentSet) expire(now uint32) {
 	period := recentPeriod(now)
 	isOutdated := func(p *periodKeys) bool { return !p.isNear(period) }
 
-	// Remove the outdated periods first, so that add does not find their keys.
-	all := slices.Clone(s.periods)
-	s.periods = slices.DeleteFunc(s.periods, isOutdated)
-
-	for _, p := range all {
-		if !isOutdated(p) {
-			continue
-		}
-
-		for number := range p.lastRecord + 1 {
-			s.expiredRecords = append(s.expiredRecords, s.recordKey(p.period, number))
-		}
-		for k := range p.all {
-			s.len--
-			if p.period > period {
+	for _, p := range s.removePeriods(isOutdated) {
+		if p.period > period {
+			for k := range p.all {
 				s.add(k, now)
 			}
 		}
 	}
+}
+
+// removePeriods deletes the periods that match, also from the state file, and returns them.
+func (s *recentSet) removePeriods(matches func(*periodKeys) bool) (removed []*periodKeys) {
+	for _, p := range s.periods {
+		if !matches(p) {
+			continue
+		}
+
+		removed = append(removed, p)
+		for number := range p.lastRecord + 1 {
+			s.expiredRecords = append(s.expiredRecords, s.recordKey(p.period, number))
+		}
+		for _, shard := range p.shards {
+			s.len -= len(shard)
+		}
+	}
+
+	s.periods = slices.DeleteFunc(s.periods, matches)
+	return removed
 }

@@ -152,18 +152,18 @@ func TestFullRecentSetRenewsItsKeys(t *testing.T) {
 
 func TestFullSetIsReported(t *testing.T) {
 	srv := newServer()
-	srv.site.rejectedNames.len = maxRecentKeys
+	srv.site.recipients.len = maxRecentKeys
 	srv.site.checkFullSets(unixSeconds(t0))
 	srv.site.checkFullSets(unixSeconds(t0) + 1)
 
-	const want = "password spraying from many addresses is not detected"
+	const want = "new recipients, logins or senders are not remembered"
 	for what, notices := range map[string][]Notice{"queued": srv.DrainNotices(), "current": srv.Notices(t0)} {
 		if len(notices) != 1 || !strings.Contains(notices[0].Text, want) {
 			t.Errorf("the %s notices are %v, want one with %q", what, notices, want)
 		}
 	}
 
-	srv.site.rejectedNames.len = 0
+	srv.site.recipients.len = 0
 	if notices := srv.Notices(t0); len(notices) > 0 {
 		t.Errorf("the notices are %v once the set has room, want none", notices)
 	}

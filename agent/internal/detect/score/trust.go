@@ -44,7 +44,7 @@ func (site *siteProfile) hasUsers(k sourceKey, r *sourceRecord) bool {
 	return r.loginCredit() > 0 || site.sharedAddrAt(k, r.updatedAt).users() > 0
 }
 
-// hasHadUsers is like hasUsers, but does not lapse. An office stays one while all of its passwords are wrong.
+// hasHadUsers is like hasUsers, but lasts for months. An office stays one while all of its passwords are wrong.
 func (site *siteProfile) hasHadUsers(k sourceKey, r *sourceRecord) bool {
 	return r.loginCount > 0 || site.hasUsers(k, r)
 }
