@@ -169,3 +169,20 @@ func TestListLimitReturnsNewestEntriesAndTotal(t *testing.T) {
 		}
 	}
 }
+
+func TestListMarksUnblockThatOverridesFeed(t *testing.T) {
+	tab, _ := newTable(t)
+	listed := mustPrefix("198.51.100.1")
+	feed := FeedList{Name: "drop", Until: t0.Add(24 * time.Hour)}
+	mustAdd(t, &feed.List, listed)
+	mustSetFeed(t, tab, feed, t0)
+	mustApply(t, tab, manualBlock("198.51.100.2", forever), t0)
+	mustApply(t, tab, manualUnblock("198.51.100.1", t0), t0)
+	mustApply(t, tab, manualUnblock("198.51.100.2", t0), t0)
+
+	rows, total := tab.List(Query{Kinds: []Kind{Clear}, All: true}, t0.Add(time.Hour))
+	wantEqual(t, "unblocks", total, 2)
+	for _, row := range rows {
+		wantEqual(t, "Exception of "+row.Prefix.String(), row.Exception, row.Prefix == listed)
+	}
+}
