@@ -27,7 +27,7 @@ func TestUnblockRecordIsRetainedWhileItCancelsBlock(t *testing.T) {
 	mustApply(t, tab, manualUnblock("198.51.100.7", t0.Add(time.Hour)), t0.Add(time.Second))
 	mustApply(t, tab, manualUnblock("203.0.113.7", t0.Add(time.Hour)), t0.Add(time.Second))
 
-	now := t0.Add(60 * 24 * time.Hour)
+	now := t0.Add(100 * 24 * time.Hour)
 	removed := tab.Expire(now)
 	wantEqual(t, "unblock records removed below the retention limit", removed, 0)
 
@@ -77,6 +77,29 @@ func TestExpireLimitsRemovalsPerCall(t *testing.T) {
 	for i, want := range []int{maxExpirePerCall, 10, 0} {
 		if got := tab.Expire(end); got != want {
 			t.Errorf("call %d of Expire removed %d entries, want %d", i+1, got, want)
+		}
+	}
+}
+
+// fail2ban ends a ban by shortening it. A peer that is down needs that entry when it returns.
+func TestShortenedBlockIsRetainedForAbsentPeers(t *testing.T) {
+	for _, tt := range []struct{ limit, days, wantRemoved int }{
+		{limit: 0, days: 89, wantRemoved: 0},
+		{limit: 0, days: 91, wantRemoved: 1},
+		{limit: 1, days: 1000, wantRemoved: 0}, // the blocks in force do not count
+	} {
+		tab, sink := newTable(t)
+		tab.maxRetainedManual = tt.limit
+		for i := range 3 {
+			mustApply(t, tab, manualBlock(hostAddr(i), forever), t0)
+		}
+		mustApply(t, tab, manualBlock(hostAddr(0), t0.Add(time.Second)), t0)
+
+		removed := tab.Expire(t0.Add(time.Minute))
+		wantRuleCount(t, sink, 2)
+		removed += tab.Expire(t0.AddDate(0, 0, tt.days))
+		if removed != tt.wantRemoved {
+			t.Errorf("limit %d: %d entries removed in %d days, want %d", tt.limit, removed, tt.days, tt.wantRemoved)
 		}
 	}
 }

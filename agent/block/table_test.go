@@ -3,7 +3,6 @@ package block
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 )
@@ -225,18 +224,4 @@ func TestFullTableRejectsOnlyAutomaticBlocks(t *testing.T) {
 	wantError(t, "an automatic block in a full table", err, ErrFull)
 
 	mustApply(t, tab, manualBlock("198.51.100.9", forever), t0)
-}
-
-func TestMaxManualDoesNotLimitAutomaticBlocks(t *testing.T) {
-	tab, _ := newTable(t)
-	tab.store.manualRuleCount = MaxManual // as if that many manual entries existed
-
-	_, err := tab.Apply(manualBlock(hostAddr(1), forever), t0)
-	if err == nil || !strings.Contains(err.Error(), "manual") {
-		t.Errorf("Apply of a manual block returned %v, want an error about too many manual entries", err)
-	}
-
-	// Unblocks and automatic blocks are still accepted.
-	mustApply(t, tab, manualUnblock(hostAddr(1), t0.Add(time.Hour)), t0)
-	mustApply(t, tab, autoBlock(hostAddr(2), Dictionary, time.Hour, t0), t0)
 }

@@ -108,6 +108,9 @@ func (h *StatusHandler) Collect() (control.Status, map[string]string) {
 		warnings["unenforced"] = fmt.Sprintf("%s missing from the eBPF filter and not enforced: %s",
 			hint.Count(n, "blocklist entry is", "blocklist entries are"), status.Blocks.WhyUnenforced)
 	}
+	if err := h.opts.Table.CapacityError(now); err != nil {
+		warnings["blocklist full"] = "new blocks are rejected: " + hint.Text(err)
+	}
 
 	// Some limits apply only in the first days after installation.
 	settings := h.opts.Settings

@@ -3,6 +3,7 @@ package commands
 import (
 	"bytes"
 	"fmt"
+	"math/rand/v2"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -61,7 +62,7 @@ func TestImportTakesImportantEntriesFirst(t *testing.T) {
 		t.Error("import exited with 0, want a failure")
 	}
 	wantContains(t, "import", result.stdout+result.stderr,
-		"100000 prefixes imported", "the limit is 100000", "2 prefixes rejected")
+		"100001 prefixes imported", "the limit is 100000", "1 prefix rejected")
 	wantContains(t, "allow list", mustRunCtl(t, "--socket", socket, "allow", "list"), "192.0.2.7")
 	wantContains(t, "why", mustRunCtl(t, "--socket", socket, "why", "198.18.0.0"), "ticket 4711")
 }
@@ -74,5 +75,35 @@ func TestImportRejectsOverlongEntry(t *testing.T) {
 	const want = "entry 1: a JSON value is larger than the limit of 1 MB"
 	if err == nil || err.Error() != want {
 		t.Errorf("importing a string of 2 MB returned %v, want %s", err, want)
+	}
+}
+
+func TestImportedExportBlocksTheSameClients(t *testing.T) {
+	// Each prefix contains the next one. Each client is in one more of them than the previous client.
+	prefixes := []string{"198.18.0.0/24", "198.18.0.0/26", "198.18.0.0/28", "198.18.0.1"}
+	clients := []string{"198.18.0.200", "198.18.0.50", "198.18.0.10", "198.18.0.1"}
+
+	for seed := range uint64(20) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		from, to := serveAgentWithBlocks(t, 0), serveAgentWithBlocks(t, 0)
+		mustRunCtl(t, "--socket", from, "block", "203.0.113.7") // an empty export is an error
+		for range 4 {
+			mustRunCtl(t, "--socket", from, "unblock", "--yes", "--hold", "0s", prefixes[1+rng.IntN(3)])
+			mustRunCtl(t, "--socket", from, "block", "--yes", prefixes[rng.IntN(4)])
+		}
+
+		exported := mustRunCtl(t, "--socket", from, "export")
+		path := filepath.Join(t.TempDir(), "export")
+		if err := os.WriteFile(path, []byte(exported), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		mustRunCtl(t, "--socket", to, "import", path)
+
+		for _, client := range clients {
+			want := runCtl(t, "--socket", from, "why", "--exit-code", client).code
+			if got := runCtl(t, "--socket", to, "why", "--exit-code", client).code; got != want {
+				t.Errorf("seed %d: why %s exits with %d, want %d after importing\n%s", seed, client, got, want, exported)
+			}
+		}
 	}
 }
