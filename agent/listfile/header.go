@@ -7,7 +7,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"unicode/utf8"
 )
 
 // This file reads the lines that a spreadsheet saves before the first entry. Each of them is optional:
@@ -26,8 +25,9 @@ type preamble struct {
 }
 
 const (
-	maxTitles   = 10
-	maxTitleLen = 200 // in characters, without the empty cells after the title
+	maxTitles        = 10
+	maxTitleLen      = 64 << 10 // in bytes, without the empty cells after the title
+	reportedTitleLen = 200      // in characters
 )
 
 // separatorPattern matches Excel's "sep=" line. A tab after it has been trimmed.
@@ -112,7 +112,8 @@ var plainTitlePattern = regexp.MustCompile(`^("\pL[^"<@]*"|\pL[^,;\t"<@]*)$`)
 var hostNamePattern = regexp.MustCompile(`\pL\.\pL`)
 
 // mistypedAddressPattern matches a line whose first word resembles an IP address, such as "l92.0.2.7" or "z001:db8::7".
-var mistypedAddressPattern = regexp.MustCompile(`^"?[\pL\d]+((\.\w+){3}|(:\w*){2})`)
+// An IPv6 address has "::" or many groups, unlike the time in "Updated:10:30".
+var mistypedAddressPattern = regexp.MustCompile(`^"?([\pL\d]+(\.\w{1,3}){3}\b|[\pL\d]{1,5}((:\w+)*::|(:\w+){5}))`)
 
 // readTitle reads a line before the first entry that has no known format. notTitle is the error for that line if it is
 // no title.
@@ -126,10 +127,10 @@ func (r *textReader) readTitle(line string, notTitle error) error {
 	}
 
 	line = strings.TrimRight(line, ",;")
-	if utf8.RuneCountInString(line) > maxTitleLen {
-		return fmt.Errorf("%w, and a title may have at most %d characters", notTitle, maxTitleLen)
+	if len(line) > maxTitleLen {
+		return fmt.Errorf("%w, and a title may have at most %d bytes", notTitle, maxTitleLen)
 	}
-	r.titles = append(r.titles, strings.Clone(line)) // the copy releases the rest of the line
+	r.titles = append(r.titles, fmt.Sprintf("%.*s", reportedTitleLen, line))
 
 	asName := strings.NewReplacer(" ", "_", "'", "").Replace(line)
 	if a := actionOfName(asName); r.wanted == reject && (a == permit || a == inactive) {

@@ -56,7 +56,7 @@ func TestAmbiguousSpreadsheetsAreErrors(t *testing.T) {
 }
 
 func TestSkippedTitleIsReturned(t *testing.T) {
-	longest := strings.Repeat("ä", maxTitleLen)
+	longest := strings.Repeat("ä", reportedTitleLen)
 	for start, want := range map[string]string{
 		"# Senders\nsep=,\nip,reason":         "",
 		"Senders of 31.12.2026, 10:00:00\nip": "Senders of 31.12.2026, 10:00:00",
@@ -64,6 +64,10 @@ func TestSkippedTitleIsReturned(t *testing.T) {
 		"Senders,,\nby Anna\nip,reason":       "Senders\nby Anna",
 		"l92.0.2":                             "l92.0.2",
 		"l92.0.2.7\nip":                       "l92.0.2.7",
+		"Updated:10:30":                       "Updated:10:30",
+		"Stand:10:30:00":                      "Stand:10:30:00",
+		"Export.2026.12.31":                   "Export.2026.12.31",
+		longest + " and more":                 longest,
 		longest + ",,,":                       longest,
 	} {
 		text := start + "\n192.0.2.8\n"
@@ -78,6 +82,7 @@ func TestMistypedFirstEntryIsAnError(t *testing.T) {
 		"l92.0.2.7\n$A":             "line 1: ",
 		"I92.0.2.0/24 spam\n$A":     "line 1: ",
 		"\"x192.0.2.7\"\n$A":        "line 1: ",
+		"z001:db8:0:0:0:0:0:7\n$A":  "line 1: ",
 		"z001:db8::7\n$A":           "line 1: ",
 		"l92.0.2.7,bad ip\n$A,spam": "line 2: ",
 	})
