@@ -122,7 +122,11 @@ func isDiskFull(err error) bool {
 
 // RemoveMarker removes the marker file from dir. It is not an error if there is none.
 func RemoveMarker(dir string) error {
-	err := os.Remove(filepath.Join(dir, MarkerName))
+	path := filepath.Join(dir, MarkerName)
+	_, err := os.Lstat(path) // on a read-only file system, Remove fails even for a missing file
+	if err == nil {
+		err = os.Remove(path)
+	}
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("cannot remove the marker file that keeps filtering off: %w", err)
 	}
