@@ -78,6 +78,16 @@ func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 			want: "198.18.1.165 is not blocked: it was unblocked on node mx2 at 02:10 on 2026-12-22. " + checkLog,
 		},
 		{
+			name: "unblock of a feed's entry",
+			why: control.Why{Decision: block.Decision{
+				Rule:  block.RuleCleared,
+				Clear: oldUnblock,
+				By:    &block.Entry{Kind: block.Block, Cause: block.Feed, Reason: "drop"},
+			}},
+			want: "198.18.1.165 is not blocked: it was unblocked on node mx2 at 02:10 on 2026-12-22; " +
+				`the feed "drop" lists it, but the unblock overrides that feed. ` + checkLog,
+		},
+		{
 			name: "passed trial",
 			why:  control.Why{Decision: block.Decision{Rule: block.RuleCleared, Clear: liftAfterTrial}},
 			want: "198.18.1.165 is not blocked: its block was lifted on node mx2 at 02:10 after it passed a trial. " +
