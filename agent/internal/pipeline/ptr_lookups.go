@@ -19,6 +19,7 @@ const (
 	maxRetrySources   = 10_000 // maximum number of blocked sources whose PTR lookup awaits a retry
 	retryPollInterval = 2 * time.Second
 	maxRetriesPerTick = 16
+	maxRecheckLookups = 64 // concurrent lookups of LookUpBlocked
 )
 
 // retryDelays holds the delay before each retry of a failed PTR lookup.
@@ -191,14 +192,32 @@ func (q *PTRLookups) retryLookup(ctx context.Context, a netip.Addr) {
 }
 
 // maxRecheckedBlocks is the number of blocked sources, newest first, whose PTR names are looked up when an operator
-// adds a domain to the allowlist. That many lookups take two minutes.
+// adds a domain to the allowlist.
 const maxRecheckedBlocks = 1000
 
-// LookUpBlocked schedules PTR lookups for blocked sources, because an operator may have allowlisted a domain in order
-// to unblock one of them.
-func (q *PTRLookups) LookUpBlocked(now time.Time) {
+// LookUpBlocked looks up the names of blocked sources, because an operator may have allowlisted a domain in order to
+// unblock one of them. It leaves the lookups that have not finished when ctx is done to Run.
+func (q *PTRLookups) LookUpBlocked(ctx context.Context, now time.Time) {
+	var lookups sync.WaitGroup
+	defer lookups.Wait()
+
+	slots := make(chan struct{}, maxRecheckLookups)
+	for _, a := range q.scheduleBlocked(now) {
+		slots <- struct{}{}
+		if ctx.Err() != nil {
+			return
+		}
+		lookups.Go(func() {
+			q.retryLookup(ctx, a)
+			<-slots
+		})
+	}
+}
+
+// scheduleBlocked schedules PTR lookups for the newest blocked sources, and returns these.
+func (q *PTRLookups) scheduleBlocked(now time.Time) (sources []netip.Addr) {
 	if !q.opts.Allowlist.NeedsReverseDNS() {
-		return
+		return nil
 	}
 	blocks, _ := q.opts.Table.List(block.Query{Limit: maxRecheckedBlocks}, now)
 
@@ -208,6 +227,8 @@ func (q *PTRLookups) LookUpBlocked(now time.Time) {
 		a := b.Prefix.Addr()
 		if b.Prefix.IsSingleIP() && b.Automatic() && q.hasRoomLocked(a) {
 			q.retries[a] = retryState{nextAttempt: now}
+			sources = append(sources, a)
 		}
 	}
+	return sources
 }

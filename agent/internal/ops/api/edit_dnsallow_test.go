@@ -253,3 +253,22 @@ func TestAllowlistedPrefixRecordsUsageCount(t *testing.T) {
 	}
 	wantEqual(t, "registry size after Disallow", agent.AllowlistRegistry.Len(), 1)
 }
+
+func TestDomainEntryIsConfirmedDespiteUnrelatedBlocks(t *testing.T) {
+	t.Parallel()
+	dns, resolver, _ := resolvetest.Serve(t)
+	agent := agenttest.New(t, agenttest.Resolver(resolver))
+	dns.Set("1.0.18.198.in-addr.arpa.", "PTR", "mx.partner.test.")
+	dns.Set("mx.partner.test.", "A", "198.18.0.1")
+	agent.ProcessDictionaryAttack("198.18.0.1", attackSize)
+	agent.ProcessDictionaryAttack("198.18.9.1", attackSize)
+
+	entry, err := agent.Server.AllowName(t.Context(), "root", "domain:partner.test", 0, permanent, "")
+	if err != nil {
+		t.Fatalf("AllowName: %v", err)
+	}
+
+	wantPassed(t, "after AllowName", agent, "198.18.0.1")
+	warning, _ := agent.Server.ConfirmName(t.Context(), &entry)
+	wantEqual(t, "warning", warning, "")
+}
