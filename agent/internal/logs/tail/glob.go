@@ -44,6 +44,7 @@ type GlobOptions struct {
 //
 // Each File has its own ID and checkpoint (its saved read position), so it keeps its position if the config later names
 // it directly or by another pattern. If more than MaxFiles files match, the most recently written ones are followed.
+// Among many files, those that have not been written for a week are closed until they change.
 //
 // Rotated files that match are read as part of their original log, not separately. These are compressed files, and
 // files such as mail.log.1 if mail.log exists. If a file is renamed to another matching name, reading continues at the
@@ -197,9 +198,10 @@ type globRunner struct {
 	finalPositions map[uint64]stream.Position
 	checkpoints    map[string][]byte          // checkpoints of the files that are not followed at present, by input ID
 	savedPositions map[uint64][]savedPosition // positions in checkpoints by inode; built on first use
-	// excessFiles holds the IDs of the matching files that are not followed because MaxFiles has been reached. Their
-	// checkpoints are kept while the files exist.
+	// excessFiles holds the IDs of the matching files that are not followed, because MaxFiles has been reached or they
+	// are dormant. Their checkpoints are kept while the files exist.
 	excessFiles map[string]bool
+	dormant     map[string]fs.FileInfo // the state in which closeDormant left each file, by path
 
 	isFirstScan        bool // true until the first scan is complete
 	caughtUp           bool // the glob's own CaughtUp batch has been sent
@@ -215,6 +217,7 @@ func (g *Glob) newRunner(out chan<- stream.Batch) *globRunner {
 		finalPositions: map[uint64]stream.Position{},
 		checkpoints:    map[string][]byte{},
 		excessFiles:    map[string]bool{},
+		dormant:        map[string]fs.FileInfo{},
 		isFirstScan:    true,
 	}
 	maps.Copy(r.checkpoints, g.opts.Checkpoints)

@@ -46,6 +46,8 @@ func (r *globRunner) scan(ctx context.Context) bool {
 		return false
 	}
 
+	r.closeDormant()
+
 	found, numRotated := r.newMatches(paths)
 	if r.isFirstScan {
 		found = append(found, r.missingLogs(present)...)
@@ -67,7 +69,7 @@ func (g *Glob) paths() []string {
 	return paths
 }
 
-// forgetDeletedExcess deletes the checkpoints of files that were not followed because of MaxFiles and no longer exist.
+// forgetDeletedExcess deletes the checkpoints of files that were not followed and no longer exist.
 // It returns false when ctx is done.
 func (r *globRunner) forgetDeletedExcess(ctx context.Context, present map[string]bool) bool {
 	for id := range r.excessFiles {
@@ -77,6 +79,7 @@ func (r *globRunner) forgetDeletedExcess(ctx context.Context, present map[string
 
 		hasCheckpoint := r.checkpoints[id] != nil
 		delete(r.excessFiles, id)
+		delete(r.dormant, strings.TrimPrefix(id, fileIDPrefix))
 		delete(r.checkpoints, id)
 		if hasCheckpoint && !stream.SendDeletion(ctx, r.out, id, r.ID()) {
 			return false
@@ -138,17 +141,21 @@ func (r *globRunner) newMatches(paths []string) (found []globMatch, ignored int)
 	isLink := map[string]bool{}
 	for _, path := range paths {
 		fi, err := os.Lstat(path)
+		if old := r.dormant[path]; old != nil && (err != nil || !isUnchanged(old, fi)) {
+			delete(r.dormant, path)
+		}
+
 		switch {
 		case err != nil: // the file has just been removed
 		case fi.Mode()&fs.ModeSymlink != 0:
 			isLink[path] = true
-		case fi.Mode().IsRegular() && !r.isRotated(path):
+		case r.dormant[path] != nil, fi.Mode().IsRegular() && !r.isRotated(path):
 			directInodes[sysStat(fi).Ino] = true
 		}
 	}
 
 	for _, path := range paths {
-		if r.files[path] != nil {
+		if r.files[path] != nil || r.dormant[path] != nil {
 			continue
 		}
 		if r.isRotated(path) {
@@ -233,7 +240,7 @@ func (r *globRunner) startFiles(ctx context.Context, found []globMatch) {
 
 // updateStatus updates the status of the glob itself. Its Detail is, for example, "3 files; 2 rotated files ignored".
 func (r *globRunner) updateStatus(numRotated, excess int) {
-	followed := len(r.files)
+	followed := len(r.files) + len(r.dormant)
 	r.status.Update(func(s *stream.Status) {
 		s.State = stream.Following
 		s.Detail = hint.Count(followed, "file", "files")
@@ -320,12 +327,7 @@ func (r *globRunner) makeRoom(found []globMatch) []globMatch {
 	idle := map[*globFile]time.Time{} // modification times of the files that may be stopped
 	for _, f := range r.files {
 		fi, err := os.Stat(f.path)
-		if err != nil {
-			continue
-		}
-		status := f.input.Status()
-		hasNoRotatedFiles := status.Detail == "" // otherwise it says how many are still being read
-		if isReadToEnd(status) && hasNoRotatedFiles && f.checkpoint != nil {
+		if err == nil && f.isIdle() {
 			idle[f] = fi.ModTime()
 		}
 	}
@@ -347,12 +349,53 @@ func (r *globRunner) makeRoom(found []globMatch) []globMatch {
 		}
 
 		delete(idle, oldest)
-		r.stopFile(oldest)
-		id := oldest.input.ID()
-		r.checkpoints[id] = oldest.checkpoint
-		r.excessFiles[id] = true
+		r.suspendFile(oldest)
 	}
 	return found
+}
+
+// A file is dormant if it has not been written for dormantAfter. A pattern for daily files matches ever more of them.
+// They are closed if more than minOpenFiles files are followed.
+const (
+	dormantAfter = 7 * 24 * time.Hour
+	minOpenFiles = 64
+)
+
+// closeDormant stops following dormant files. newMatches returns such a file again once it has changed.
+func (r *globRunner) closeDormant() {
+	for path, f := range r.files {
+		if len(r.files) <= minOpenFiles {
+			return
+		}
+
+		fi, err := os.Lstat(path)
+		if err == nil && fi.Mode().IsRegular() && time.Since(fi.ModTime()) >= dormantAfter && f.isIdle() {
+			r.suspendFile(f)
+			r.dormant[path] = fi
+		}
+	}
+}
+
+func isUnchanged(old, current fs.FileInfo) bool {
+	return os.SameFile(old, current) && old.Size() == current.Size() && old.ModTime().Equal(current.ModTime())
+}
+
+// isIdle reports whether f has been read to the end, and can be resumed from its checkpoint.
+func (f *globFile) isIdle() bool {
+	status := f.input.Status()
+	hasNoRotatedFiles := status.Detail == "" // otherwise it says how many are still being read
+	return isReadToEnd(status) && hasNoRotatedFiles && f.checkpoint != nil
+}
+
+// suspendFile stops following an idle file, and keeps its checkpoint.
+func (r *globRunner) suspendFile(f *globFile) {
+	r.stopFile(f)
+	lines := f.input.Status().Lines
+	r.status.Update(func(s *stream.Status) { s.Lines += lines }) // the total must not decrease
+
+	id := f.input.ID()
+	r.checkpoints[id] = f.checkpoint
+	r.excessFiles[id] = true
 }
 
 // inodesInUse returns the inodes of the files being read. It includes the inodes currently at their paths, because a

@@ -637,3 +637,25 @@ func TestGlobCheckReportsNoMatchOrTooManyFiles(t *testing.T) {
 	}
 	logtest.WantContains(t, "error with three logs", hint.Text(err), "too many files (1 over the limit of 2)")
 }
+
+func TestGlobClosesDormantFilesUntilTheyChange(t *testing.T) {
+	dir := t.TempDir()
+	old := time.Now().Add(-dormantAfter)
+	var names []string
+	for i := range minOpenFiles + 5 {
+		name := fmt.Sprintf("day%03dx.log", i)
+		names = append(names, name)
+		logtest.AppendTo(t, filepath.Join(dir, name), "old\n")
+		must(t, os.Chtimes(filepath.Join(dir, name), old, old))
+	}
+
+	r := startGlob(t, filepath.Join(dir, "*.log"))
+	r.waitFor("dormant files to be closed", func() bool { return r.caughtUp && len(r.g.Parts()) == minOpenFiles })
+
+	for _, name := range names {
+		logtest.AppendTo(t, filepath.Join(dir, name), "new\n")
+	}
+	for _, name := range names {
+		r.wantLines(name, "old", "new")
+	}
+}

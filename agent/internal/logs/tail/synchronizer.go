@@ -81,6 +81,7 @@ func (s *Synchronizer) wait(ctx context.Context, id string, t time.Time) error {
 		for other, reached := range s.progress {
 			if other != id && t.Sub(reached) > maxSyncSkew {
 				mustWait = true
+				break
 			}
 		}
 		changed := s.progressChanged
