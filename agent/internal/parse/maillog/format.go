@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/lib/recent"
 	"github.com/mxshield/mxshield/agent/internal/parse/format"
 )
 
@@ -28,13 +29,8 @@ type formatParser struct {
 	match     format.Match // result for the current line
 	isSample  bool         // the lines are the samples of a format file
 
-	matchCounts map[string]*matchCount // by the name of the format
-}
-
-// A matchCount holds the numbers of lines that have matched the patterns of a format.
-type matchCount struct {
-	partial int // only the start of a pattern matched
-	full    int
+	// matchCounts counts lines by the name of the format. A failure is a line that matches only the start of a pattern.
+	matchCounts map[string]*recent.Outcomes
 }
 
 // FormatKindNumber returns the numeric value of the named event kind, and whether a format file may use that kind. It
@@ -177,7 +173,7 @@ func (p *formatParser) parse(h *header, stream *logStream, e *Event) bool {
 		source = p.findSource(match, now)
 	} else if match.Format != "" && len(h.msg) <= maxUntruncatedLen {
 		// A long line may be truncated, so it does not show that the format is wrong.
-		p.countsOf(match.Format).partial++
+		p.countsOf(match.Format).Add(false, 1, now)
 	}
 
 	// A client may have supplied the start of this line, or the end of the previous one; see format_split.go.
@@ -195,7 +191,7 @@ func (p *formatParser) parse(h *header, stream *logStream, e *Event) bool {
 	if match.IP != nil && match.Session != nil {
 		p.sessions.add(p.queueKey(match.Session), source, now)
 	}
-	p.countsOf(match.Format).full++
+	p.countsOf(match.Format).Add(true, 1, now)
 
 	e.Kind = Kind(match.Kind)
 	e.Source = source
@@ -236,7 +232,7 @@ func (p *formatParser) findSource(match *format.Match, now time.Time) netip.Addr
 	if match.IP != nil {
 		addr, ok := parseMaybeBracketedAddr(match.IP)
 		if !ok {
-			p.countsOf(match.Format).partial++
+			p.countsOf(match.Format).Add(false, 1, now)
 			return netip.Addr{}
 		}
 		return addr
@@ -284,9 +280,9 @@ func (p *formatParser) setEventUser(match *format.Match, e *Event) {
 }
 
 // countsOf returns the counters of the named format.
-func (p *formatParser) countsOf(name string) *matchCount {
+func (p *formatParser) countsOf(name string) *recent.Outcomes {
 	if p.matchCounts[name] == nil {
-		p.matchCounts[name] = new(matchCount)
+		p.matchCounts[name] = new(recent.Outcomes)
 	}
 	return p.matchCounts[name]
 }
@@ -295,11 +291,11 @@ func (p *formatParser) countsOf(name string) *matchCount {
 // the format file is reported as unsuitable for the log.
 const minMismatches = 20
 
-// MismatchedFormats returns the formats for which most lines match only the prefix of a pattern. This suggests that the
-// format was written for another version of the program.
+// MismatchedFormats returns the formats for which most recent lines match only the prefix of a pattern. This suggests
+// that the format was written for another version of the program.
 func (p *Parser) MismatchedFormats() (names []string) {
 	for name, count := range p.formats.matchCounts {
-		if count.partial >= minMismatches && count.partial > count.full {
+		if count.MostlyFails(minMismatches) {
 			names = append(names, name)
 		}
 	}
@@ -310,7 +306,7 @@ func (p *Parser) MismatchedFormats() (names []string) {
 // MatchedFormat reports whether a line has matched a pattern of the named format.
 func (p *Parser) MatchedFormat(name string) bool {
 	count := p.formats.matchCounts[name]
-	return count != nil && count.full > 0
+	return count != nil && count.Successes > 0
 }
 
 // selectPatterns sets the patterns that apply to the log of an input, apart from those that a syslog tag selects.

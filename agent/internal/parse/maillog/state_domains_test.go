@@ -1,6 +1,10 @@
 package maillog
 
-import "testing"
+import (
+	"fmt"
+	"testing"
+	"time"
+)
 
 // Some replies can mean an unknown recipient or denied relaying, depending on whether the domain is local. The parser
 // learns the local domains from accepted mail, and must keep them across the restart that follows each line.
@@ -44,4 +48,43 @@ func TestRecipientDomainDecidesAmbiguousRejections(t *testing.T) {
 		wantEvent(t, p, timedLine{i, step.line}.String(), step.want)
 		p = restart(t, p, o)
 	}
+}
+
+func TestLearnedDomainsAreSavedUntilTheyAge(t *testing.T) {
+	o := Options{Recipients: true, Domains: []string{"configured.example"}}
+	p := New(o)
+	accept := func(day int, domain string) {
+		at := time.Date(2026, 1, 1+day, 10, 0, 0, 0, time.UTC)
+		for _, text := range []string{
+			"connected address=192.0.2.7 host=<unknown>",
+			"envelope evpid=0a0b0c0d11223344 from=<a@example.com> to=<info@" + domain + ">",
+		} {
+			line := at.Format(time.RFC3339) + " mx smtpd[5]: 1b2c3d4e5f607182 smtp " + text
+			p.Parse([]byte(line), at, new(Event))
+		}
+	}
+	wantKnown := func(domains map[string]bool) {
+		t.Helper()
+		for domain, want := range domains {
+			if got := p.isAcceptedDomain([]byte("x@" + domain)); got != want {
+				t.Errorf("isAcceptedDomain(%s) = %t, want %t", domain, got, want)
+			}
+		}
+	}
+
+	// Release 0.8.0 saves no day.
+	legacy := uint32(p.domainHash([]byte("@legacy.example")))
+	p.acceptedDomains.restore(string(le.AppendUint32([]byte(domainRecordPrefix), legacy)))
+	for i := range 1100 {
+		accept(0, fmt.Sprintf("d%d.example", i))
+	}
+	accept(80, "d7.example")
+	p = restart(t, p, o)
+	wantKnown(map[string]bool{"legacy.example": true, "d0.example": true, "d1099.example": true})
+
+	accept(91, "new.example")
+	wantKnown(map[string]bool{"legacy.example": false, "d0.example": false, "d7.example": true})
+
+	accept(300, "new.example")
+	wantKnown(map[string]bool{"d7.example": false, "configured.example": true})
 }
