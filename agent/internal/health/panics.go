@@ -21,6 +21,7 @@ type Panics struct {
 
 	mu         sync.Mutex        // guards the fields below; no other lock is taken while it is held
 	counts     map[string]uint64 // number of panics by kind of input, such as a log line
+	lastPanic  time.Time
 	lastLogged time.Time
 }
 
@@ -65,6 +66,7 @@ func (p *Panics) Add(kind string, now time.Time) (shouldLog bool) {
 	defer p.mu.Unlock()
 
 	p.counts[kind]++
+	p.lastPanic = now
 	shouldLog = now.Sub(p.lastLogged) >= panicLogInterval
 	if shouldLog {
 		p.lastLogged = now
@@ -82,10 +84,13 @@ func (p *Panics) Counts() map[string]uint64 {
 	return maps.Clone(p.counts)
 }
 
-// Status adds the panic counts and a warning about them to the status.
+// Status adds the panic counts to the status, and a warning if the last panic is recent.
 func (p *Panics) Status(status *control.Status, warnings map[string]string) {
 	status.Skipped = p.Counts()
-	if len(status.Skipped) == 0 {
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(status.Skipped) == 0 || time.Since(p.lastPanic) >= EventLifetime {
 		return
 	}
 

@@ -125,14 +125,14 @@ func findKey(pkg string, node ast.Node) (prefix string, key ast.Expr) {
 		method, ok := node.Fun.(*ast.SelectorExpr)
 		onWarnings := ok && isWarnings(method.X)
 		switch {
-		case onWarnings && slices.Contains([]string{"Warn", "Set", "Check"}, method.Sel.Name):
+		case onWarnings && slices.Contains([]string{"Warn", "WarnEvent", "Set", "Check"}, method.Sel.Name):
 			return "", node.Args[0]
 		case onWarnings && method.Sel.Name == "WarnAll":
 			anySuffix := &ast.BadExpr{} // the argument is only the start of the keys
 			return "", &ast.BinaryExpr{X: node.Args[0], Op: token.ADD, Y: anySuffix}
 		case onWarnings && method.Sel.Name == "ServeWithRetry":
 			return "", node.Args[1]
-		case pkg == "wiring" && name == "serveSocket", pkg == "health" && name == "w.Warn":
+		case pkg == "wiring" && name == "serveSocket", pkg == "health" && name == "w.WarnEvent":
 			return "", node.Args[0]
 		case strings.HasSuffix(name, "alarms.raise"), pkg == "cluster" && name == "addProblem":
 			return "cluster ", node.Args[0]

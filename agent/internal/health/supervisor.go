@@ -18,8 +18,8 @@ const (
 )
 
 // Supervise calls run and returns its result. It keeps a bug in a nonessential background task from crashing the agent:
-// if run panics, Supervise logs the stack, raises a warning that stays until the agent restarts, and calls run again
-// after a delay. It returns nil if ctx is canceled during the delay.
+// if run panics, Supervise logs the stack, raises a warning, and calls run again after a delay.
+// It returns nil if ctx is canceled during the delay.
 func Supervise(ctx context.Context, warnings *Warnings, name string, run func(context.Context) error) error {
 	backoff := minBackoff
 	for count := 1; ; count++ {
@@ -29,7 +29,7 @@ func Supervise(ctx context.Context, warnings *Warnings, name string, run func(co
 			return err
 		}
 
-		warnings.Set("task "+name, fmt.Sprintf("task %q was restarted after an internal error (%d so far); "+
+		warnings.WarnEvent("task "+name, fmt.Sprintf("task %q was restarted after an internal error (%d so far); "+
 			"blocking is not affected; please report this bug with the details from the agent's log", name, count), nil)
 
 		if time.Since(start) >= maxBackoff {

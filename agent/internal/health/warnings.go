@@ -17,12 +17,14 @@ import (
 //
 // A warning describes a problem that still exists. It has a key, such as "config", under which a component raises it,
 // updates its text and finally removes it. A component may thus report the same problem at every check, and it is
-// logged only once. Every key needs a row in catalog.txt.
+// logged only once. A warning about a single event, which no later check can remove, ends by itself; see WarnEvent.
+// Every key needs a row in catalog.txt.
 type Warnings struct {
 	log *slog.Logger
 
 	mu         sync.Mutex           // guards the fields below; no other lock is taken while it is held
 	warnings   map[string]string    // text of each current warning, by key
+	eventTimes map[string]time.Time // when each warning about an event was last raised, by key
 	lastLogged map[string]time.Time // time at which each rate-limited message was last logged
 	lastSweep  time.Time            // time at which old entries were last removed from lastLogged
 
@@ -34,7 +36,12 @@ type Warnings struct {
 
 // NewWarnings returns an empty set of warnings that logs new ones to log.
 func NewWarnings(log *slog.Logger) *Warnings {
-	return &Warnings{log: log, warnings: map[string]string{}, lastLogged: map[string]time.Time{}}
+	return &Warnings{
+		log:        log,
+		warnings:   map[string]string{},
+		eventTimes: map[string]time.Time{},
+		lastLogged: map[string]time.Time{},
+	}
 }
 
 // Warn raises a warning in the status, and logs it if its text has changed. If err is not nil, it is shown after the
@@ -55,11 +62,23 @@ func (w *Warnings) Warn(key, text string, err error) {
 	w.log.Warn(text, args...)
 }
 
+// EventLifetime is how long the status warns of an event, such as a failed write or the loss of log lines.
+const EventLifetime = 24 * time.Hour
+
+// WarnEvent is like Warn, but the warning ends EventLifetime after the last call.
+func (w *Warnings) WarnEvent(key, text string, err error) {
+	w.mu.Lock()
+	w.eventTimes[key] = time.Now()
+	w.mu.Unlock()
+
+	w.Warn(key, text, err)
+}
+
 // WarnUnenforced raises the warning for a failed update of the BPF maps, unless err is nil. The block table retries
 // such an update, so the caller need not fail.
 func (w *Warnings) WarnUnenforced(err error) {
 	if err != nil {
-		w.Warn("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
+		w.WarnEvent("kernel", "some blocks could not be written to the BPF maps and are not enforced", err)
 	}
 }
 
@@ -113,6 +132,13 @@ func (w *Warnings) WarnAll(prefix string, all map[string]string) {
 func (w *Warnings) All() map[string]string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
+	for key, at := range w.eventTimes {
+		if time.Since(at) >= EventLifetime {
+			delete(w.warnings, key)
+			delete(w.eventTimes, key)
+		}
+	}
 	return maps.Clone(w.warnings)
 }
 

@@ -140,6 +140,8 @@ func (p *Pipeline) applyLocalDomains(o *maillog.Options, traps *maillog.Traps, o
 	}
 	if len(localDomains) > 0 {
 		p.opts.Warnings.Warn("traps", allowlist.TrapWarning(localDomains), nil)
+	} else {
+		p.opts.Warnings.Clear("traps")
 	}
 }
 

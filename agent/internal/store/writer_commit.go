@@ -416,7 +416,7 @@ func (w *Writer) write(batch *Batch) error {
 			text = "the state file was corrupt and has been moved to " + quarantined + "; " +
 				w.file.lossSummary + "; no blocks were lost"
 		}
-		w.warnings.Warn("state", text, nil)
+		w.warnings.WarnEvent("state", text, nil)
 		if err := w.rewriteAll(); err != nil {
 			return err
 		}

@@ -47,7 +47,7 @@ func (w *Writer) compact() {
 
 	removed, err := w.file.Compact(liveEntries, table.Contains, isBlocked)
 	if err != nil {
-		w.warnings.Warn("compact", "cannot compact the state file, so it may keep growing", err)
+		w.warnings.WarnEvent("compact", "cannot compact the state file, so it may keep growing", err)
 		return
 	}
 	if removed > 0 {

@@ -34,6 +34,8 @@ const (
 	// maxUnparsedLines is the number of lines that a log may deliver without a single parsed event. After that, the log
 	// is assumed to belong to another program or to have an unknown format.
 	maxUnparsedLines = 300
+	// inputMemory is how long an event shows that a log is understood, and how long an idle log is remembered.
+	inputMemory = 24 * time.Hour
 )
 
 // BypassDetector detects traffic that bypasses the BPF program and logs that yield no events. It is not safe for
@@ -53,8 +55,8 @@ type bypass struct {
 
 // inputStats describes a log input.
 type inputStats struct {
-	lines     int
-	hasEvents bool // its format is recognized
+	lines               int // number of lines since the last event
+	lastLine, lastEvent time.Time
 }
 
 // ObserveSession records a session of a blocked source. at is the session's log timestamp, and blockedSince is the time
@@ -79,14 +81,21 @@ func (d *BypassDetector) expireBypasses(now time.Time) {
 }
 
 // CountLines records that the log input id delivered some lines, and how many of them were parsed as events.
-func (d *BypassDetector) CountLines(id string, lines, events int) {
+func (d *BypassDetector) CountLines(id string, lines, events int, now time.Time) {
+	if lines == 0 {
+		return
+	}
 	if d.inputs == nil {
 		d.inputs = map[string]inputStats{}
 	}
 
 	stats := d.inputs[id]
 	stats.lines += lines
-	stats.hasEvents = stats.hasEvents || events > 0
+	stats.lastLine = now
+	if events > 0 {
+		stats.lines = 0
+		stats.lastEvent = now
+	}
 	d.inputs[id] = stats
 }
 
@@ -105,7 +114,10 @@ func (d *BypassDetector) Warnings(now time.Time) map[string]string {
 	}
 
 	for id, stats := range d.inputs {
-		if !stats.hasEvents && stats.lines >= maxUnparsedLines {
+		switch {
+		case now.Sub(stats.lastLine) >= inputMemory:
+			delete(d.inputs, id)
+		case now.Sub(stats.lastEvent) >= inputMemory && stats.lines >= maxUnparsedLines:
 			all["unread "+id] = id + ": hundreds of lines were read, but none is a mail server event; " +
 				"set `logs` in the config to the mail server's log " +
 				"(`mxshield-agent check` lists the logs that it finds)"

@@ -50,20 +50,25 @@ func TestWarnsWhenThreeBlockedSourcesGetThrough(t *testing.T) {
 	checkWarning(t, &d, t0.Add(2*time.Hour), "passed", "")
 }
 
-// A log that has yielded at least one event raises no warning, however many unparsed lines follow.
+// A log that has yielded an event raises no warning for a day, however many unparsed lines follow.
 func TestWarnsAboutLogWithoutParsedEvents(t *testing.T) {
 	var d BypassDetector
-	d.CountLines("file:/var/log/mail.log", 10_000, 1)
-	d.CountLines("file:/var/log/mail.log", 10_000, 0)
-	d.CountLines("file:/var/log/syslog", maxUnparsedLines-1, 0)
+	d.CountLines("file:/var/log/mail.log", 10_000, 1, t0)
+	d.CountLines("file:/var/log/mail.log", 10_000, 0, t0)
+	d.CountLines("file:/var/log/syslog", maxUnparsedLines-1, 0, t0)
 	checkWarning(t, &d, t0, "unread file:/var/log/syslog", "")
 
-	d.CountLines("file:/var/log/syslog", 1, 0)
+	d.CountLines("file:/var/log/syslog", 1, 0, t0)
 	checkWarning(t, &d, t0, "unread file:/var/log/syslog", "hundreds of lines")
 	checkWarning(t, &d, t0, "unread file:/var/log/mail.log", "")
 
-	d.CountLines("file:/var/log/syslog", 1, 1)
+	d.CountLines("file:/var/log/syslog", 1, 1, t0)
 	checkWarning(t, &d, t0, "unread file:/var/log/syslog", "")
+
+	nextDay := t0.Add(inputMemory)
+	d.CountLines("file:/var/log/mail.log", 1, 0, nextDay)
+	checkWarning(t, &d, nextDay, "unread file:/var/log/mail.log", "hundreds of lines")
+	checkWarning(t, &d, nextDay.Add(inputMemory), "unread file:/var/log/mail.log", "")
 }
 
 // traffic holds the packets of one minute: those that the interfaces received, and those that the BPF program saw.

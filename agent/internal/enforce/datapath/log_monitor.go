@@ -34,8 +34,9 @@ type logMonitor struct {
 	// The MX ports have their own detector, which ignores Dovecot's events, so that those do not hide that the MTA's
 	// log has stopped. On the other ports, any program may be the server.
 	mx, other silenceDetector
-	// The detector for the IMAP and POP3 ports runs only until a log has shown a login there.
-	mailbox silenceDetector
+	// The detector for the IMAP and POP3 ports pauses for mailboxPause after each event of their server.
+	mailbox          silenceDetector
+	lastMailboxEvent time.Time
 
 	// watcher reports the connections that have ended. It is nil unless a detector needs it, because it slows the
 	// closing of every TCP socket.
@@ -50,7 +51,8 @@ type logMonitor struct {
 type eventSummary struct {
 	total, dovecot uint64                       // numbers of all events, and of Dovecot's
 	showsMailboxes bool                         // a server of IMAP or POP3 has logged an event
-	showsLogins    bool                         // a log is read that shows the logins on the IMAP and POP3 ports
+	mailbox        uint64                       // number of events that show that the IMAP/POP3 server's log is read
+	hasCustomLogin bool                         // a log with a format file has shown a login
 	connects       uint64                       // number of the MTA's connect events
 	loggedClients  [maxLoggedClients]netip.Addr // ring buffer with the clients of the last connect events
 }
@@ -63,9 +65,11 @@ func (m *logMonitor) observeEvent(e *maillog.Event) {
 	summary.total++
 
 	// A format file does not tell the service, so any login in such a log may be one with IMAP.
-	isCustomLogin := e.MTA == maillog.Format && e.Kind == maillog.AuthSuccess
+	// After the first one, its other events show that the log continues.
+	isCustomLogin := e.MTA == maillog.Format && (e.Kind == maillog.AuthSuccess || summary.hasCustomLogin)
+	summary.hasCustomLogin = summary.hasCustomLogin || isCustomLogin
 	if e.Service() == maillog.ServiceMailbox || isCustomLogin {
-		summary.showsLogins = true
+		summary.mailbox++
 	}
 
 	switch e.MTA {
@@ -101,7 +105,7 @@ func (m *logMonitor) check(now time.Time) (hasStopped, lacksLogins bool) {
 	mxNeedsScan := m.mx.recordEvents(events.total - events.dovecot)
 	otherNeedsScan := m.other.recordEvents(events.total)
 	mailboxPorts := m.ports.protectedMailboxPorts()
-	mailboxNeedsScan := len(mailboxPorts) > 0 && !events.showsLogins && !m.mailbox.confirmed
+	mailboxNeedsScan := m.recordMailboxEvents(events.mailbox, now) && len(mailboxPorts) > 0
 
 	switch {
 	case !mxNeedsScan && !otherNeedsScan && !mailboxNeedsScan:
@@ -128,8 +132,18 @@ func (m *logMonitor) check(now time.Time) (hasStopped, lacksLogins bool) {
 	}
 
 	hasStopped = m.mx.confirmed || m.other.confirmed
-	lacksLogins = m.mailbox.confirmed && !events.showsLogins
-	return hasStopped, lacksLogins
+	return hasStopped, m.mailbox.confirmed
+}
+
+// mailboxPause keeps a host with a busy MTA from watching its connections between any two IMAP logins.
+const mailboxPause = 10 * time.Minute
+
+// recordMailboxEvents is like silenceDetector.recordEvents, for the IMAP and POP3 ports.
+func (m *logMonitor) recordMailboxEvents(events uint64, now time.Time) (needsScan bool) {
+	if events != m.mailbox.events {
+		m.lastMailboxEvent = now
+	}
+	return m.mailbox.recordEvents(events) && now.Sub(m.lastMailboxEvent) >= mailboxPause
 }
 
 // groupConnections returns the connections that the mail server has served, by group of ports.

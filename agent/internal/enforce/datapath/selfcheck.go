@@ -48,7 +48,7 @@ func (s *SelfCheck) withLock(f func()) {
 
 // CountLines records that a log input delivered some lines, and how many of them were parsed as events.
 func (s *SelfCheck) CountLines(input string, lines, events int) {
-	s.withLock(func() { s.detector.CountLines(input, lines, events) })
+	s.withLock(func() { s.detector.CountLines(input, lines, events, time.Now()) })
 }
 
 // ObserveSession records an event from the log. A connect event from a blocked source means that packets bypass the BPF

@@ -91,11 +91,9 @@ func (l *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journalP
 	// The config names no logs, so search for them now, and again while the agent runs.
 	discoverOpts := DiscoverOptions(l.cfg)
 	found, err := discover.Logs(ctx, discoverOpts)
-	if err != nil {
-		l.warnings.Warn("input", "mail log discovery failed", err)
-	}
 	report := l.newDiscoveryReporter()
 	report(found)
+	l.warnings.Check("input", "mail log discovery failed", err)
 	l.All = append(l.All, discover.NewAuto(found, discover.AutoOptions{
 		Discover:    discoverOpts,
 		File:        fileOpts,
@@ -111,6 +109,9 @@ func (l *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journalP
 func (l *Logs) newDiscoveryReporter() func(discover.Result) {
 	previous := 0 // number of warnings in the previous result
 	return func(found discover.Result) {
+		if len(found.Inputs) > 0 {
+			l.warnings.Clear("input")
+		}
 		for i := range max(previous, len(found.Warnings)) {
 			key := fmt.Sprintf("input %d", i)
 			if i < len(found.Warnings) {

@@ -3,6 +3,7 @@ package inputs
 import (
 	"context"
 
+	"github.com/mxshield/mxshield/agent/internal/lib/recent"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -10,31 +11,10 @@ import (
 // LoginNameStats counts, per MTA, how many recent logins were logged without a user name. Without the names of failed
 // logins, a brute-force attack cannot be distinguished from a phone with an outdated password, so each such failure
 // adds only a small penalty. Without those of successful logins, no account is tracked.
-type LoginNameStats [maillog.NumMTAs]struct{ failed, succeeded nameCounts }
+type LoginNameStats [maillog.NumMTAs]struct{ failed, succeeded recent.Outcomes }
 
-type nameCounts struct{ all, nameless int }
-
-const (
-	minNamelessLogins = 10  // number of logins without a user name that triggers a warning
-	loginWindow       = 200 // approximate number of recent logins that are counted
-)
-
-func (c *nameCounts) add(e *maillog.Event) {
-	c.all += e.Count
-	if e.User == 0 { // the line has no user name
-		c.nameless += e.Count
-	}
-
-	// Halve both counts, so that old logins matter less and less.
-	for c.all > loginWindow {
-		c.all /= 2
-		c.nameless /= 2
-	}
-}
-
-func (c nameCounts) isMostlyNameless() bool {
-	return c.nameless >= minNamelessLogins && 2*c.nameless > c.all
-}
+// minNamelessLogins is the number of logins without a user name that triggers a warning.
+const minNamelessLogins = 10
 
 // loginNameHints explains, per MTA, how to enable the logging of user names. The manual has details in postfix.md and
 // platforms.md.
@@ -47,14 +27,17 @@ var loginNameHints = [maillog.NumMTAs]string{
 
 // Observe counts an event if it is about a login.
 func (s *LoginNameStats) Observe(e *maillog.Event) {
+	hasName := e.User != 0
 	switch {
 	case e.Kind == maillog.AuthFailure && !e.PasswordUnchecked:
-		s[e.MTA].failed.add(e)
+		s[e.MTA].failed.Add(hasName, e.Count, e.Time)
 	case e.Kind == maillog.AuthSuccess && e.WithMessage: // Postfix cannot log the name of a login without a message
-		s[e.MTA].succeeded.add(e)
+		s[e.MTA].succeeded.Add(hasName, e.Count, e.Time)
 	case e.Kind == maillog.Other && e.Login != nil: // another program logged the user name that the MTA omitted
 		for i := range s {
-			s[i].failed.nameless = max(0, s[i].failed.nameless-e.Count)
+			named := min(e.Count, s[i].failed.Failures)
+			s[i].failed.Failures -= named
+			s[i].failed.Successes += named
 		}
 	}
 }
@@ -68,10 +51,10 @@ func (s *LoginNameStats) Warnings() (texts []string) {
 
 		advice := loginNameHints[mta] + " (see `mxshieldctl manual platforms`)"
 		switch {
-		case counts.succeeded.isMostlyNameless():
+		case counts.succeeded.MostlyFails(minNamelessLogins):
 			texts = append(texts, "successful logins are logged without a user name, "+
 				"so compromised accounts are not detected; "+advice)
-		case counts.failed.isMostlyNameless():
+		case counts.failed.MostlyFails(minNamelessLogins):
 			texts = append(texts, "failed logins are logged without a user name, "+
 				"so brute-force attacks are blocked late; "+advice)
 		}

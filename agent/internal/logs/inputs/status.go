@@ -8,6 +8,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
@@ -95,13 +96,13 @@ func (l *Logs) describeLog(s *stream.Status, parent string, now time.Time) contr
 
 // addWarnings adds a warning for each reason why lines of a single log were lost or ignored.
 func addWarnings(warnings map[string]string, s *stream.Status, now time.Time) {
-	if s.Suppressed > 0 {
+	if now.Sub(s.SuppressedAt) < health.EventLifetime {
 		warnings["suppressed "+s.Input] = fmt.Sprintf("%s: %s dropped by syslog or journald rate limiting, "+
 			"so attacks may be missed; %s",
 			s.Input, hint.Count(s.Suppressed, "log message was", "log messages were"), s.SuppressionHint)
 	}
 
-	if now.Sub(s.LossDetectedAt) < 24*time.Hour {
+	if now.Sub(s.LossDetectedAt) < health.EventLifetime {
 		warnings["lost "+s.Input] = s.Input + ": lines logged while the agent was stopped may have been missed, " +
 			"because the rotated file was deleted or cannot be decompressed; add delaycompress to the logrotate config"
 	}
@@ -112,7 +113,7 @@ func addWarnings(warnings map[string]string, s *stream.Status, now time.Time) {
 			"in Mailu, write info_log_path = /proc/1/fd/1 to overrides/nginx/dovecot/proxy.conf and restart front"
 	}
 
-	if s.Dropped > 0 {
+	if now.Sub(s.DroppedAt) < health.EventLifetime {
 		warnings["dropped "+s.Input] = fmt.Sprintf("%s: the kernel dropped %s because the receive buffer was full, "+
 			"so log lines were lost; raise net.core.rmem_max, or use a Unix socket",
 			s.Input, hint.Count(s.Dropped, "datagram", "datagrams"))

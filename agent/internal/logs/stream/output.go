@@ -154,6 +154,9 @@ func (o *Output) ReportProgress(update func(*Status)) {
 		s.Truncated += o.TruncatedLines
 		s.Suppressed += o.suppressedMessages
 		s.SuppressionHint = o.suppression.remedy
+		if o.suppressedMessages > 0 {
+			s.SuppressedAt = time.Now()
+		}
 		if o.deliveredLines > 0 {
 			s.LastLineAt = time.Now()
 		}

@@ -320,7 +320,10 @@ func (r *reader) updateStatus() {
 
 	r.ReportProgress(func(s *stream.Status) {
 		s.State = stream.Following
-		s.Dropped += r.dropped
+		if r.dropped > 0 {
+			s.Dropped += r.dropped
+			s.DroppedAt = time.Now()
+		}
 		s.Untrusted += r.untrusted
 		r.dropped = 0
 		r.untrusted = 0

@@ -84,13 +84,14 @@ func (o *OfflineCommands) applyFile(file *offline.OrderFile) {
 	if err := o.Apply(file.Orders...); err != nil {
 		// Skip the file from now on, but leave it on disk to be applied again after a restart.
 		o.processedFiles[file.Path] = true
-		o.warnings.Warn("order "+file.Path, "a queued command was applied but cannot be saved to the state file", err)
+		o.warnings.WarnEvent("order "+file.Path,
+			"a queued command was applied but cannot be saved to the state file", err)
 		return
 	}
 
 	if err := file.Remove(); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		o.processedFiles[file.Path] = true
-		o.warnings.Warn("order "+file.Path, "a queued command was applied but its file cannot be removed", err)
+		o.warnings.WarnEvent("order "+file.Path, "a queued command was applied but its file cannot be removed", err)
 	}
 }
 
@@ -103,7 +104,7 @@ func (o *OfflineCommands) quarantineFile(file *offline.OrderFile) {
 	}
 
 	text := "a queued command is unreadable and was not applied; run it again. The file is " + newPath
-	o.warnings.Warn("order "+file.Path, text, file.Err)
+	o.warnings.WarnEvent("order "+file.Path, text, file.Err)
 }
 
 // maxLoggedCommands limits how many commands of one file are logged individually, because a file may hold 200,000.
@@ -146,7 +147,7 @@ func (o *OfflineCommands) Apply(orders ...offline.Order) error {
 func (o *OfflineCommands) warnRejected(order *offline.Order, p netip.Prefix, err error) {
 	text := fmt.Sprintf(`queued command "%s %s" (run by %s at %s while the agent was down) was not applied`,
 		order.Do, control.ShortPrefix(p), order.Who, control.LocalTime(order.Time))
-	o.warnings.Warn("order "+text, text, err)
+	o.warnings.WarnEvent("order "+text, text, err)
 }
 
 // applyToPrefix applies a command to one of its prefixes, unless it has been superseded, no longer has an effect, or is
