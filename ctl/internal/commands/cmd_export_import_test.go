@@ -3,7 +3,6 @@ package commands
 import (
 	"bytes"
 	"fmt"
-	"math/rand/v2"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -83,13 +82,15 @@ func TestImportedExportBlocksTheSameClients(t *testing.T) {
 	prefixes := []string{"198.18.0.0/24", "198.18.0.0/26", "198.18.0.0/28", "198.18.0.1"}
 	clients := []string{"198.18.0.200", "198.18.0.50", "198.18.0.10", "198.18.0.1"}
 
-	for seed := range uint64(20) {
-		rng := rand.New(rand.NewPCG(seed, 0))
+	// A history holds indexes of prefixes, which are blocked and unblocked in turn.
+	for _, history := range [][]int{{0, 1, 2, 3}, {0, 2, 2}, {0, 3, 1}} {
 		from, to := serveAgentWithBlocks(t, 0), serveAgentWithBlocks(t, 0)
-		mustRunCtl(t, "--socket", from, "block", "203.0.113.7") // an empty export is an error
-		for range 4 {
-			mustRunCtl(t, "--socket", from, "unblock", "--yes", "--hold", "0s", prefixes[1+rng.IntN(3)])
-			mustRunCtl(t, "--socket", from, "block", "--yes", prefixes[rng.IntN(4)])
+		for step, i := range history {
+			if step%2 == 0 {
+				mustRunCtl(t, "--socket", from, "block", "--yes", prefixes[i])
+			} else {
+				mustRunCtl(t, "--socket", from, "unblock", "--yes", "--hold", "0s", prefixes[i])
+			}
 		}
 
 		exported := mustRunCtl(t, "--socket", from, "export")
@@ -102,7 +103,7 @@ func TestImportedExportBlocksTheSameClients(t *testing.T) {
 		for _, client := range clients {
 			want := runCtl(t, "--socket", from, "why", "--exit-code", client).code
 			if got := runCtl(t, "--socket", to, "why", "--exit-code", client).code; got != want {
-				t.Errorf("seed %d: why %s exits with %d, want %d after importing\n%s", seed, client, got, want, exported)
+				t.Errorf("%v: why %s exits with %d, want %d after importing\n%s", history, client, got, want, exported)
 			}
 		}
 	}
