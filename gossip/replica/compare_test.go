@@ -180,8 +180,8 @@ func TestPrunedManualEntriesAreNoDifference(t *testing.T) {
 	sim := newSimCluster(2)
 	sim.startAll()
 
-	const permanent = block.MaxManual/2 + 1 // just beyond the limit
-	const temporary = 100
+	const permanent = 100
+	const temporary = block.MaxManual/2 + 1 // just beyond the limit
 	for i := range permanent + temporary {
 		e := block.Entry{Prefix: testPrefix(i), Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll}
 		if i >= permanent {
@@ -191,7 +191,8 @@ func TestPrunedManualEntriesAreNoDifference(t *testing.T) {
 	}
 	sim.run(10 * time.Second)
 
-	// Compare when the temporary entries have expired only on the second host.
+	// Compare when the temporary entries have been kept for 90 days only on the second host.
+	sim.fastForwardInSteps(90*24*time.Hour-5*time.Second, 2)
 	sim.hosts[1].skew = 20 * time.Second
 	sim.run(45 * time.Second)
 	for _, h := range sim.hosts {
