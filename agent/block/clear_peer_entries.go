@@ -90,7 +90,10 @@ type originClearSet struct {
 	list    []originClear
 }
 
-const maxOriginClears = 4096
+const (
+	keptOriginClears = 4096 // beyond this number, which is the limit of releases up to 0.8.0, old ones are removed
+	maxOriginClears  = 2 * keptOriginClears
+)
 
 // originClearBit distinguishes the two kinds of IDs in a replication log. If it is set, the remaining bits are an index
 // into originClearSet.list. Otherwise they are a record ID.
@@ -129,9 +132,7 @@ func (set *originClearSet) merge(e *Entry, author uint16, isFutureDated bool) (u
 	}
 
 	// Append the entry, or replace an older one with the same author and target.
-	i := slices.IndexFunc(set.list, func(stored originClear) bool {
-		return stored.targetID == target && stored.authorID == author
-	})
+	i := set.index(author, target)
 	if i < 0 {
 		if len(set.list) >= maxOriginClears {
 			return noRecord, fmt.Errorf("%w: %d origin_clear entries", ErrFull, len(set.list))
@@ -155,6 +156,51 @@ func (set *originClearSet) merge(e *Entry, author uint16, isFutureDated bool) (u
 
 	set.addToLog(i)
 	return originClearBit | uint32(i), nil
+}
+
+// index returns the position of the entry with the given author and target, or -1.
+func (set *originClearSet) index(author, target uint16) int {
+	for i := range set.list {
+		if set.list[i].authorID == author && set.list[i].targetID == target {
+			return i
+		}
+	}
+	return -1
+}
+
+// prune removes the oldest entries beyond keptOriginClears, if they have reached manualRetention and void nothing.
+func (set *originClearSet) prune(now time.Time) {
+	for len(set.list) > keptOriginClears {
+		hasEntries := map[uint16]bool{}
+		for _, log := range set.origins.logs {
+			hasEntries[log.origin] = hasEntries[log.origin] || log.entryCount > 0
+		}
+
+		oldest := -1
+		limit := StampAt(now.Add(-manualRetention * time.Second))
+		for i := range set.list {
+			if c := &set.list[i]; c.Stamp < limit && !hasEntries[c.targetID] {
+				oldest = i
+				limit = c.Stamp
+			}
+		}
+		if oldest < 0 {
+			return
+		}
+		set.remove(oldest)
+	}
+}
+
+// remove deletes the entry at index i. The last entry takes its place.
+func (set *originClearSet) remove(i int) {
+	last := len(set.list) - 1
+	set.removeFromLog(i)
+	if i != last {
+		set.removeFromLog(last)
+		set.list[i] = set.list[last]
+		set.addToLog(i)
+	}
+	set.list = set.list[:last]
 }
 
 // addToLog adds the entry at index i to its replication log.

@@ -118,6 +118,7 @@ func (t *Table) applyOriginClearsLocked(now time.Time) {
 		return
 	}
 
+	t.store.originClears.prune(now)
 	cutoffs, nextDue := t.store.originClears.activateDue(now)
 	t.store.nextSweep.schedule(uint32(nextDue))
 
