@@ -55,17 +55,19 @@ func (p peerClock) isRecent(now time.Time) bool {
 // recordPeerClock records a peer's clock reading. An on-path attacker can replay old packets, which must not make this
 // node distrust its own clock. A reading that is not later than the stored one is therefore ignored, unless the stored
 // one is older than clockSampleTTL. That exception lets a peer recover after its clock was set back.
-func (c *clockMonitor) recordPeerClock(name string, peerTime, now time.Time) {
+//
+// arrivedAt is when the message arrived. The time that it then waited in the inbox is no difference between the clocks.
+func (c *clockMonitor) recordPeerClock(name string, peerTime, arrivedAt time.Time) {
 	previous, isKnown := c.peers[name]
 	isFull := !isKnown && len(c.peers) >= maxOriginLogs
 	if isFull || name == c.selfName {
 		return
 	}
-	if previous.isRecent(now) && !peerTime.After(previous.peerTime) {
+	if previous.isRecent(arrivedAt) && !peerTime.After(previous.peerTime) {
 		return // possibly a replay
 	}
 
-	c.peers[name] = peerClock{offset: peerTime.Sub(now), receivedAt: now, peerTime: peerTime}
+	c.peers[name] = peerClock{offset: peerTime.Sub(arrivedAt), receivedAt: arrivedAt, peerTime: peerTime}
 }
 
 // medianOffset returns the median of the members' clocks minus the local clock. For an even number of members it

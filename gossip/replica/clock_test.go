@@ -106,3 +106,26 @@ func TestReplayedPacketsDoNotAffectClockOffset(t *testing.T) {
 		t.Errorf("after the peer's clock was set back, the node has the offset %s, want it muted", s.Offset)
 	}
 }
+
+// All clocks are right, but mx1 handles its messages up to a minute after they have arrived.
+func TestBacklogIsNoClockSkew(t *testing.T) {
+	sim := newSimCluster(3)
+	sim.startAll()
+	slow := sim.hosts[0]
+	slow.costPerKiB = 2 * time.Second
+	for _, h := range sim.hosts[1:] {
+		h.addBlocks(t, 1000)
+	}
+
+	var backlog time.Duration
+	for range 120 {
+		sim.run(time.Second)
+		backlog = max(backlog, slow.Behind())
+		if reason := slow.node.Stats().Muted; reason != "" {
+			t.Fatalf("mx1 is muted (%s), want it to keep sending", reason)
+		}
+	}
+	if backlog <= maxClockSkew {
+		t.Errorf("the longest backlog was %s, want more than %s", backlog, maxClockSkew)
+	}
+}

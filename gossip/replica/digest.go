@@ -44,7 +44,7 @@ func (n *Node) onHello(from string, r *reader, now time.Time) error {
 	}
 
 	n.knownSenders.addRecipient(from, now)
-	n.clock.recordPeerClock(from, peerTime, now)
+	n.clock.recordPeerClock(from, peerTime, n.msgArrivedAt)
 	if list := n.digestEntries(n.msgFromV3); hashDigest(list) != hash {
 		n.queueMessage(from, n.encodeDigest(list, digestWantsReply, now))
 	}
@@ -60,7 +60,7 @@ func (n *Node) onDigest(from string, r *reader, now time.Time) error {
 		return errMalformed
 	}
 
-	n.clock.recordPeerClock(from, peerTime, now)
+	n.clock.recordPeerClock(from, peerTime, n.msgArrivedAt)
 
 	// Pull the entries that only the peer has.
 	theirs := make(map[logKey]rangeSet, len(list))
@@ -99,7 +99,7 @@ func (n *Node) onDigest(from string, r *reader, now time.Time) error {
 }
 
 // digestEntries returns this node's digest. It includes the epochs that still have entries, and the newest epoch of
-// each origin. DNSBL blocks have epochs of their own, which only peers with protocol version 3 understand.
+// each member. DNSBL blocks have epochs of their own, which only peers with protocol version 3 understand.
 func (n *Node) digestEntries(includeDNSBL bool) []digestEntry {
 	var list []digestEntry
 	for _, l := range n.logs.sorted() {
@@ -109,8 +109,7 @@ func (n *Node) digestEntries(includeDNSBL bool) []digestEntry {
 		if len(l.known) == 0 {
 			continue
 		}
-		isNewest := n.isOwnLog(l) || l.baseEpoch() == n.newestEpoch[l.origin]
-		if isNewest || n.table.LogLen(l.origin, l.epoch) > 0 {
+		if n.isOwnLog(l) || n.isOriginRunning(l) || n.table.LogLen(l.origin, l.epoch) > 0 {
 			list = append(list, digestEntry{l.origin, l.epoch, l.known})
 		}
 	}
@@ -128,12 +127,8 @@ func (n *Node) encodeDigest(list []digestEntry, flags byte, now time.Time) []byt
 		return b
 	}
 
-	// The digest does not fit into one message, so send a part that starts at a random position. Move that position
-	// back to an origin's first epoch, so that its epochs are not split.
+	// The digest does not fit into one message, so send a part that starts at a random position.
 	start := n.opts.Rand.IntN(len(list))
-	for start > 0 && list[start].origin == list[start-1].origin {
-		start--
-	}
 	rotated := slices.Concat(list[start:], list[:start])
 	b, _ = appendDigest(head(flags|digestPartial), rotated, maxDigest)
 	return b

@@ -16,8 +16,9 @@ import (
 // The origin numbers these entries 1, 2, 3 and so on. The entries themselves are in the block table. The log records
 // only which numbers this node has, and the state of its requests (pulls) for the others.
 type originLog struct {
-	origin string
-	epoch  uint64
+	origin  string
+	epoch   uint64
+	namedAt time.Time // when a peer last named the log in a message, or else when the epoch began
 
 	known rangeSet // sequence numbers received, even if their entries have expired or been replaced
 	// skipped holds the sequence numbers of entries that this node cannot use. They are neither requested again nor
@@ -125,36 +126,29 @@ func (n *Node) getOrCreateLog(origin string, epoch uint64) *originLog {
 	k := logKey{origin, epoch}
 	l := n.logs[k]
 	if l == nil {
-		l = &originLog{origin: origin, epoch: epoch}
+		l = &originLog{origin: origin, epoch: epoch, namedAt: block.EpochTime(epoch)}
 		n.logs[k] = l
+		n.newLogs++
 		n.newestEpoch[origin] = max(n.newestEpoch[origin], l.baseEpoch())
 	}
 	return l
 }
 
 // admitLog returns the log for the origin and epoch named in a peer's message, creating it if necessary. It raises an
-// alarm and returns nil if the epoch's start time is in the future or maxOriginLogs has been reached.
+// alarm and returns nil if the epoch's start time is in the future.
 func (n *Node) admitLog(origin string, epoch uint64, now time.Time) *originLog {
-	if l := n.logs[logKey{origin, epoch}]; l != nil {
-		return l
-	}
-
-	if at := block.EpochTime(epoch); at.After(now.Add(block.MaxAhead)) {
+	isNew := n.logs[logKey{origin, epoch}] == nil
+	if at := block.EpochTime(epoch); isNew && at.After(now.Add(block.MaxAhead)) {
 		n.stats.Refused++
 		text := fmt.Sprintf("node %.64q reports a start time in the future (%s), so its entries are rejected "+
 			"until then; check the clocks of both nodes", origin, at.Format(time.RFC3339))
 		n.alarms.raise("epoch "+origin, text, now)
 		return nil
 	}
-	if len(n.logs) >= maxOriginLogs {
-		n.stats.Refused++
-		text := fmt.Sprintf("the limit of %d replication epochs is reached; "+
-			"entries from new or restarted nodes are rejected", len(n.logs))
-		n.alarms.raise("lanes", text, now) // the key uses an older name for logs
-		return nil
-	}
 
-	return n.getOrCreateLog(origin, epoch)
+	l := n.getOrCreateLog(origin, epoch)
+	l.namedAt = now
+	return l
 }
 
 // handleAnnouncedSeq records the highest sequence number of l that a peer has announced. If that is a number of this

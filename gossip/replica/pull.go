@@ -186,7 +186,7 @@ func (n *Node) onReply(from string, r *reader, now time.Time) error {
 	}
 
 	// Merge the entries, even if the reply matches no request.
-	n.clock.recordPeerClock(from, peerTime, now)
+	n.clock.recordPeerClock(from, peerTime, n.msgArrivedAt)
 	isEmpty := len(records.entries) == 0 && records.knownCount == 0
 	l.recordMissingSummaries(records.entries)
 	requested, matched := n.endMatchingPull(l, id, from)

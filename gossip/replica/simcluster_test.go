@@ -69,6 +69,9 @@ type simCluster struct {
 	neverBlock   []block.Never
 	legitimate   map[netip.Prefix]bool // sources whose mail the hosts have accepted
 
+	forgetsEagerly bool // the hosts keep no empty log when they prune their logs
+	discardsWrites bool // nothing is saved, which makes a large cluster faster
+
 	addedBlocks int // number of test prefixes that addBlocks has used
 	sentBytes   uint64
 	onWire      func(from, to string, msg []byte) // if set, it is called for every message that is sent
@@ -234,6 +237,9 @@ func (h *simHost) start() {
 	if err != nil {
 		panic(err)
 	}
+	if h.sim.forgetsEagerly {
+		h.node.emptyLogLimit = 0
+	}
 
 	h.table.Expire(h.clock())
 	h.tickLoop(h.incarnation)
@@ -302,6 +308,10 @@ type simBatch struct {
 func (h *simHost) commit() {
 	state := h.node.State()
 	entries := h.table.Drain()
+	if h.sim.discardsWrites {
+		return
+	}
+
 	const batchSize = 4
 	for ; len(entries) > batchSize; entries = entries[batchSize:] {
 		h.unsaved = append(h.unsaved, simBatch{entries: entries[:batchSize]})

@@ -111,7 +111,7 @@ func (n *Node) Stats() Stats {
 	stats.EvidenceDropped = n.evidence.droppedCount
 	n.evidence.mu.Unlock()
 
-	// List each node's current run, and the other logs only while they have or lack entries.
+	// List each member's current run, and the other logs only while they have or lack entries.
 	suspended := n.table.Suspended()
 	for _, l := range n.logs.sorted() {
 		origin := OriginStats{
@@ -126,7 +126,7 @@ func (n *Node) Stats() Stats {
 			origin.LagSince = l.lag.since
 		}
 
-		isCurrent := !l.isDNSBL() && l.epoch == n.newestEpoch[l.origin]
+		isCurrent := !l.isDNSBL() && (n.isOwnLog(l) || n.isOriginRunning(l))
 		if origin.Live > 0 || origin.Lag > 0 || isCurrent {
 			stats.Origins = append(stats.Origins, origin)
 		}
