@@ -102,7 +102,7 @@ func (n *Node) onDigest(from string, r *reader, now time.Time) error {
 // each member. DNSBL blocks have epochs of their own, which only peers with protocol version 3 understand.
 func (n *Node) digestEntries(includeDNSBL bool) []digestEntry {
 	var list []digestEntry
-	for _, l := range n.logs.sorted() {
+	for _, l := range n.sortedLogs {
 		if l.isDNSBL() && !includeDNSBL {
 			continue
 		}

@@ -43,7 +43,7 @@ func (n *Node) requestSummaries(now time.Time) {
 		return
 	}
 
-	for _, l := range n.logs.sorted() {
+	for _, l := range n.sortedLogs {
 		paused := !hasReached(l.nextSummaryRequest, summaryRetryInterval, now)
 		if len(l.missingSummaries) == 0 || paused {
 			continue

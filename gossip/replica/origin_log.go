@@ -3,7 +3,6 @@ package replica
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -66,13 +65,9 @@ type logKey struct {
 	epoch  uint64
 }
 
-type originLogMap map[logKey]*originLog
-
-// sorted returns the logs ordered by origin and epoch, so that iteration is deterministic.
-func (m originLogMap) sorted() []*originLog {
-	return slices.SortedFunc(maps.Values(m), func(a, b *originLog) int {
-		return cmp.Or(strings.Compare(a.origin, b.origin), cmp.Compare(a.epoch, b.epoch))
-	})
+// compareLogs orders logs by origin and epoch.
+func compareLogs(a, b *originLog) int {
+	return cmp.Or(strings.Compare(a.origin, b.origin), cmp.Compare(a.epoch, b.epoch))
 }
 
 // baseEpoch returns the epoch of l without the flag that marks DNSBL blocks. One run of a node numbers its regular
@@ -128,6 +123,8 @@ func (n *Node) getOrCreateLog(origin string, epoch uint64) *originLog {
 	if l == nil {
 		l = &originLog{origin: origin, epoch: epoch, namedAt: block.EpochTime(epoch)}
 		n.logs[k] = l
+		i, _ := slices.BinarySearchFunc(n.sortedLogs, l, compareLogs)
+		n.sortedLogs = slices.Insert(n.sortedLogs, i, l)
 		n.newLogs++
 		n.newestEpoch[origin] = max(n.newestEpoch[origin], l.baseEpoch())
 	}

@@ -27,7 +27,7 @@ const (
 // pruneLogs forgets the empty logs that are old, have never had an entry, or exceed the limit. A message handler must
 // not call it, because the handler's log may be among them.
 func (n *Node) pruneLogs(now time.Time) {
-	empty := slices.DeleteFunc(n.logs.sorted(), func(l *originLog) bool {
+	empty := slices.DeleteFunc(slices.Clone(n.sortedLogs), func(l *originLog) bool {
 		isInUse := n.isOwnLog(l) || n.isOriginRunning(l) && len(l.known) > 0
 		return isInUse || l.pull.isActive() || n.table.LogLen(l.origin, l.epoch) > 0
 	})
@@ -42,6 +42,7 @@ func (n *Node) pruneLogs(now time.Time) {
 			kept++
 		}
 	}
+	n.sortedLogs = slices.SortedFunc(maps.Values(n.logs), compareLogs)
 	n.newLogs = 0
 
 	clear(n.newestEpoch)

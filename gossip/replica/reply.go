@@ -116,7 +116,7 @@ func (n *Node) writeRanges(w *recordWriter, key logKey, wanted rangeSet, write f
 
 // relatedLogs returns l and the other logs of its origin whose entries may have replaced those of l.
 func (n *Node) relatedLogs(l *originLog) []*originLog {
-	return slices.DeleteFunc(n.logs.sorted(), func(other *originLog) bool {
+	return slices.DeleteFunc(slices.Clone(n.sortedLogs), func(other *originLog) bool {
 		isSameKind := other.origin == l.origin && other.isDNSBL() == l.isDNSBL()
 		mayHaveReplacements := isSameKind && n.table.LogLen(other.origin, other.epoch) > 0
 		return other != l && !mayHaveReplacements

@@ -113,7 +113,7 @@ func (n *Node) Stats() Stats {
 
 	// List each member's current run, and the other logs only while they have or lack entries.
 	suspended := n.table.Suspended()
-	for _, l := range n.logs.sorted() {
+	for _, l := range n.sortedLogs {
 		origin := OriginStats{
 			Origin:    l.origin,
 			Epoch:     l.epoch,

@@ -122,8 +122,10 @@ func (sim *simCluster) replaceDaily(days int, work func(*simHost)) {
 			work(h)
 			sim.run(100 * time.Millisecond)
 		}
+		h.crashAndLoseDisk()
 		sim.fastForwardInSteps(oneDay, 1)
 	}
+	h.start()
 }
 
 func TestTurnoverByNewNames(t *testing.T) {
@@ -164,7 +166,11 @@ func TestTurnoverByNewNamesThatLeaveUnblocks(t *testing.T) {
 	const days = 450
 	sim := newSimCluster(3)
 	sim.startAll()
-	sim.replaceDaily(days, func(h *simHost) { h.addUnblock(t, sim.nextPrefix()) })
+	sim.replaceDaily(days, func(h *simHost) {
+		h.addUnblock(t, sim.nextPrefix())
+		h.node.Flush(h.clock())
+		h.crash() // saves the time of its join
+	})
 
 	elapsed := sim.runUntilConverged(t, sim.hosts[0].entryCount(), 10*time.Minute)
 	t.Logf("the last node has all %d entries after %s", sim.hosts[0].entryCount(), elapsed)
