@@ -375,7 +375,7 @@ func TestLastingListDifferenceCausesOneExchange(t *testing.T) {
 
 func TestStateChangesOnlyWithMembership(t *testing.T) {
 	now := time.Now()
-	c := &Cluster{members: newMemberTable("self", wireV1, func() time.Time { return now })}
+	c := openOffline(t, Options{Name: "self", Now: func() time.Time { return now }})
 	for i := range 20 {
 		state := Alive
 		if i%2 == 1 {

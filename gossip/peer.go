@@ -25,6 +25,9 @@ type configuredPeer struct {
 	resolveErr error            // error of the last lookup
 }
 
+// id identifies the peer, however the config spells it.
+func (p *configuredPeer) id() string { return fmt.Sprint(strings.ToLower(p.host), " ", p.port) }
+
 // parsePeer parses a peer such as "192.0.2.7", "mx2.example.org", "mx2:7946" or "[2001:db8::7]:7946".
 func parsePeer(text string, defaultPort uint16) (*configuredPeer, error) {
 	invalid := func(err error) error {

@@ -39,14 +39,18 @@ type rejoiner struct {
 	lookupHost  func(ctx context.Context, host string) ([]netip.Addr, error)
 	join        func(peer string, at netip.AddrPort) error
 	ping        func(peer string, at netip.AddrPort) error // returns nil if the node at the address has this name
+	clearedAt   func() map[string]time.Time
 	members     *memberTable
 
 	wg           sync.WaitGroup
 	joinSlots    chan struct{} // semaphore for maxConcurrentJoins
 	resyncSignal chan struct{} // signals that a live member must be contacted
+	peersSignal  chan struct{} // signals that the configured peers have changed
 
 	mu              sync.Mutex
 	configuredPeers []*configuredPeer
+	peersChangedAt  time.Time
+	listedBy        map[string]string // savedMember.ListedBy, by the name of the member
 	attempts        map[netip.AddrPort]joinAttempt
 }
 
@@ -73,6 +77,8 @@ func (r *rejoiner) run(ctx context.Context) {
 			return
 		case <-r.resyncSignal:
 			r.joinUnsyncedMembers(ctx)
+		case <-r.peersSignal:
+			r.joinMissingPeers(ctx, laterRound)
 		case <-nextRound:
 			r.joinMissingPeers(ctx, laterRound)
 			wait = min(2*wait, r.interval)
@@ -92,6 +98,7 @@ func (r *rejoiner) joinMissingPeers(ctx context.Context, firstRound bool) {
 
 	r.resolveNames(ctx)
 	r.members.expireMissing()
+	r.forgetUnlisted()
 	configured := r.configuredAddrs()
 
 	// Once all configured peers are reached, the members that were removed before this node started are not needed.
@@ -124,12 +131,7 @@ func (r *rejoiner) joinMissingPeers(ctx context.Context, firstRound bool) {
 }
 
 // scheduleResync wakes the rejoiner so that it contacts the unsynced members immediately.
-func (r *rejoiner) scheduleResync() {
-	select {
-	case r.resyncSignal <- struct{}{}:
-	default:
-	}
-}
+func (r *rejoiner) scheduleResync() { notify(r.resyncSignal) }
 
 func (r *rejoiner) joinUnsyncedMembers(ctx context.Context) {
 	for _, n := range r.members.takeUnsyncedMembers(r.interval) {
@@ -227,7 +229,8 @@ func (r *rejoiner) configuredAddrs() (list []netip.AddrPort) {
 }
 
 // resolveNames looks up the configured host names concurrently. A name is looked up on every call while one of its
-// addresses does not belong to a live member, and otherwise once per resolveInterval.
+// addresses does not belong to a live member, after a member has joined or gone down, and otherwise once per
+// resolveInterval.
 func (r *rejoiner) resolveNames(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
@@ -235,6 +238,7 @@ func (r *rejoiner) resolveNames(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait() // runs after the unlock below, since resolve needs the lock
 
+	members := r.members.snapshot()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, p := range r.configuredPeers {
@@ -242,7 +246,8 @@ func (r *rejoiner) resolveNames(ctx context.Context) {
 			continue
 		}
 		missing := len(p.addrs) == 0 || slices.ContainsFunc(p.addrs, r.isMissing)
-		if !missing && time.Since(p.resolvedAt) < resolveInterval {
+		hasChanged := slices.ContainsFunc(members, func(m Member) bool { return m.Since.After(p.resolvedAt) })
+		if !missing && !hasChanged && time.Since(p.resolvedAt) < resolveInterval {
 			continue
 		}
 

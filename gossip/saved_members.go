@@ -9,7 +9,6 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 )
 
@@ -17,9 +16,9 @@ import (
 // still lists a member that is down, whose filter may be dropping packets. A member that left may have been removed for
 // good, so it is listed after a restart only if it is a configured peer.
 //
-// The config decides to which cluster a node belongs. Saved members are therefore valid only while the node's name and
-// configured peers stay the same. Otherwise, a host that was cloned from a node and given another config would join the
-// original's cluster.
+// The config decides to which cluster a node belongs. Saved members are therefore valid only if the node starts with
+// the name and configured peers that it last had. Otherwise, a host that was cloned from a node and given another
+// config would join the original's cluster.
 
 const (
 	// missingMemberTTL is how long a member that failed or left is contacted before it is forgotten. All automatic
@@ -38,6 +37,8 @@ type savedMember struct {
 	MissingSince time.Time `json:"missing_since,omitzero"`
 	// Config is the configHash of the node that saved the member. Release 0.5.0 did not store it.
 	Config string `json:"config,omitempty"`
+	// ListedBy is the ID of the configured peer that last listed the member. Releases up to 0.8.0 did not store it.
+	ListedBy string `json:"listed_by,omitempty"`
 
 	// These fields hold what the member last advertised. Releases up to 0.7.0 did not store them.
 	Keys   []KeyID `json:"keys,omitempty"`
@@ -53,10 +54,13 @@ func (m savedMember) wasRemoved(configured []netip.AddrPort) bool {
 	return m.Left && !slices.Contains(configured, m.Addr)
 }
 
-// State returns the other members, for Options.State of the next Open. The result changes only when a member does.
+// State returns the other members, for Options.State of the next Open. The result changes only with them or the config.
 // Call it before Leave: of two nodes that stop at the same time, at least one then saves the other as alive.
 func (c *Cluster) State() []byte {
-	list := c.members.save()
+	c.rejoiner.mu.Lock()
+	defer c.rejoiner.mu.Unlock()
+
+	list := c.rejoiner.updateListingsLocked()
 	for i := range list {
 		list[i].Config = c.configHash
 	}
@@ -87,6 +91,9 @@ func (c *Cluster) restoreMembers(peers []*configuredPeer) {
 	}
 	if slices.ContainsFunc(list, matchesConfig) {
 		c.members.restore(list)
+		for _, m := range list {
+			c.rejoiner.listedBy[m.Name] = m.ListedBy
+		}
 	} else if len(list) > 0 {
 		c.log.Info("the saved members do not match the node name and peers in the config; " +
 			"contacting only the configured peers")
@@ -97,7 +104,7 @@ func (c *Cluster) restoreMembers(peers []*configuredPeer) {
 func configHash(name string, peers []*configuredPeer) string {
 	var list []string
 	for _, p := range peers {
-		list = append(list, fmt.Sprint(strings.ToLower(p.host), " ", p.port))
+		list = append(list, p.id())
 	}
 	slices.Sort(list)
 

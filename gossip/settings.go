@@ -127,6 +127,9 @@ func (o *Options) setDefaults() {
 	if o.TrustedNow == nil {
 		o.TrustedNow = time.Now
 	}
+	if o.ClearedAt == nil {
+		o.ClearedAt = func() map[string]time.Time { return nil }
+	}
 	if o.ListenTCP == nil {
 		o.ListenTCP = net.ListenTCP
 	}
@@ -257,6 +260,9 @@ func (c *Cluster) newRejoiner(peers []*configuredPeer, defaultPort uint16) *rejo
 		join:            c.joinPeer,
 		joinSlots:       make(chan struct{}, maxConcurrentJoins),
 		resyncSignal:    make(chan struct{}, 1),
+		peersSignal:     make(chan struct{}, 1),
+		clearedAt:       c.opts.ClearedAt,
+		listedBy:        map[string]string{},
 		attempts:        map[netip.AddrPort]joinAttempt{},
 	}
 }
