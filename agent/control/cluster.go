@@ -2,6 +2,7 @@ package control
 
 import (
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -124,9 +125,10 @@ type KeyRequest struct {
 	Force bool   `json:"force,omitempty"` // whether to proceed even if a peer may become unreachable
 }
 
-// OriginRequest suspends, resumes or voids the blocks, unblocks and allows that another node created.
+// OriginRequest suspends, resumes or voids the blocks, unblocks and allows that another node created, or forgets that
+// node.
 type OriginRequest struct {
-	Do   string `json:"do"`   // action: suspend, resume or clear
+	Do   string `json:"do"`   // action: suspend, resume, clear or forget
 	Node string `json:"node"` // name of the node whose entries are affected
 }
 
@@ -162,8 +164,9 @@ func handleChangeKey(agent Agent, r *request, body KeyRequest) (any, error) {
 func handleChangeOrigin(agent Agent, r *request, body OriginRequest) (any, error) {
 	const maxNodeNameLen = 255
 
-	if body.Do != "suspend" && body.Do != "resume" && body.Do != "clear" {
-		return nil, badRequest(fmt.Sprintf("unknown node operation %.20q", body.Do), "specify suspend, resume or clear")
+	if !slices.Contains([]string{"suspend", "resume", "clear", "forget"}, body.Do) {
+		return nil, badRequest(fmt.Sprintf("unknown node operation %.20q", body.Do),
+			"specify suspend, resume, clear or forget")
 	}
 	if body.Node == "" || len(body.Node) > maxNodeNameLen {
 		return nil, badRequest("node name is missing or too long", "run `mxshieldctl peers` to list the nodes")

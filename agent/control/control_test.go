@@ -215,6 +215,7 @@ func TestValidClusterRequestsReachAgent(t *testing.T) {
 		{"/v1/origin", OriginRequest{Do: "suspend", Node: "mx2"}, "origin suspend mx2"},
 		{"/v1/origin", OriginRequest{Do: "resume", Node: "mx2"}, "origin resume mx2"},
 		{"/v1/origin", OriginRequest{Do: "clear", Node: "mx2"}, "origin clear mx2"},
+		{"/v1/origin", OriginRequest{Do: "forget", Node: "mx2"}, "origin forget mx2"},
 	} {
 		err := client.Post(t.Context(), tt.path, tt.req, new(Done))
 		wantAccepted(t, fmt.Sprintf("POST %s %+v", tt.path, tt.req), agent, err, tt.wantCall)
@@ -235,7 +236,7 @@ func TestInvalidClusterRequestsAreRejected(t *testing.T) {
 		{"unknown key action", "/v1/cluster/key", KeyRequest{Do: "new"}},
 		{"no node", "/v1/origin", OriginRequest{Do: "clear"}},
 		{"long node name", "/v1/origin", OriginRequest{Do: "clear", Node: strings.Repeat("x", 256)}},
-		{"unknown origin action", "/v1/origin", OriginRequest{Do: "forget", Node: "mx2"}},
+		{"unknown origin action", "/v1/origin", OriginRequest{Do: "erase", Node: "mx2"}},
 	} {
 		err := client.Post(t.Context(), tt.path, tt.req, new(Done))
 		wantBadRequest(t, tt.name, agent, err)

@@ -152,7 +152,7 @@ var routeDocs = []routeDoc{
 	{"DELETE /v1/feeds/{name}", nil, nil, Done{}, "Remove a feed."},
 	{"POST /v1/feeds/{name}/accept", nil, nil, Done{}, "Accept a feed download that was held back."},
 	{"GET /v1/peers", nil, nil, Peers{}, "List the nodes of the cluster."},
-	{"POST /v1/origin", nil, OriginRequest{}, Done{}, "Suspend or resume a peer, or clear its entries."},
+	{"POST /v1/origin", nil, OriginRequest{}, Done{}, "Suspend, resume or forget a peer, or clear its entries."},
 	{"GET /v1/cluster/keys", nil, nil, Keys{}, "List the IDs of the cluster keys."},
 	{
 		"POST /v1/cluster/key", nil, KeyRequest{}, Done{},

@@ -17,6 +17,7 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -59,8 +60,10 @@ type Cluster struct {
 	// state writer calls changedState.
 	savedState []byte
 
-	membersSignal wake.Signal            // signals that a member has joined or left
-	savedMembers  atomic.Pointer[[]byte] // result of gossip.Cluster.State that was last loaded or saved
+	membersMu       sync.Mutex               // serializes calls of syncMembers
+	configuredPeers atomic.Pointer[[]string] // cfg.Peers as of the last reload
+	membersSignal   wake.Signal              // signals that a member has joined or left
+	savedMembers    atomic.Pointer[[]byte]   // result of gossip.Cluster.State that was last loaded or saved
 
 	users savedUsers
 }
@@ -108,6 +111,7 @@ func New(opts Options) (*Cluster, error) {
 	}
 
 	c.transport = opts.Transport
+	c.configuredPeers.Store(&c.cfg.Peers)
 	c.membersSignal = wake.New()
 	c.loadMembers()
 	c.loadUsers()
@@ -232,7 +236,7 @@ func (c *Cluster) PeerRules() (list []block.Never) {
 
 	conn := c.transport.Gossip.Load()
 	if conn == nil {
-		return allowlist.PeerRules(c.cfg) // only the configured peers are known
+		return allowlist.PeerRules(&config.Cluster{Peers: *c.configuredPeers.Load()}) // only the configured peers are known
 	}
 	for addr, name := range conn.Addrs() {
 		list = append(list, allowlist.PeerRule(addr, name))

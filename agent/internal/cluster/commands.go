@@ -156,29 +156,20 @@ func describeKeyChange(conn *gossip.Cluster, action string, id gossip.KeyID) str
 }
 
 // ChangeOrigin implements `mxshieldctl origin suspend`, `resume` and `clear`, which stop enforcing, enforce again, or
-// undo the entries that one node has created.
+// undo the entries that one node has created, and `origin forget`.
 func (c *Cluster) ChangeOrigin(user string, req control.OriginRequest) (string, error) {
 	if c.replica == nil {
 		return "", errNoCluster
 	}
 
-	members := c.Peers().Members
-	i := slices.IndexFunc(members, func(m control.Peer) bool {
-		// A configured peer that was never reached is listed under its entry in cluster.peers, which may be an address.
-		// Its name is a node name only if it was a member before, and so has an address or entries.
-		hasReplicated := m.Entries > 0 || m.Lag > 0 || m.Suspended
-		isConfigEntry := m.State == string(gossip.Unreached) && m.Addr == "" && !hasReplicated
-		return m.Name == req.Node && !isConfigEntry
-	})
-	if i < 0 {
-		return "", &control.Error{
-			Status: http.StatusNotFound,
-			Text:   fmt.Sprintf("unknown node %.64q", req.Node),
-			Hint:   "run `mxshieldctl peers` to see the node names",
-		}
+	if req.Do == "forget" {
+		return c.forgetEverywhere(user, req.Node)
 	}
 
-	node := &members[i]
+	node := c.findOrigin(req.Node)
+	if node == nil {
+		return "", unknownNodeError(req.Node)
+	}
 	switch req.Do {
 	case "suspend":
 		return c.suspendOrigin(user, node)
@@ -186,6 +177,28 @@ func (c *Cluster) ChangeOrigin(user string, req control.OriginRequest) (string, 
 		return c.resumeOrigin(user, node)
 	}
 	return c.clearOrigin(user, node)
+}
+
+// findOrigin returns the node that `mxshieldctl peers` lists under a name, or nil.
+func (c *Cluster) findOrigin(name string) *control.Peer {
+	for _, m := range c.Peers().Members {
+		// A configured peer that was never reached is listed under its entry in cluster.peers, which may be an address.
+		// Its name is a node name only if it was a member before, and so has an address or entries.
+		hasReplicated := m.Entries > 0 || m.Lag > 0 || m.Suspended
+		isConfigEntry := m.State == string(gossip.Unreached) && m.Addr == "" && !hasReplicated
+		if m.Name == name && !isConfigEntry {
+			return &m
+		}
+	}
+	return nil
+}
+
+func unknownNodeError(name string) error {
+	return &control.Error{
+		Status: http.StatusNotFound,
+		Text:   fmt.Sprintf("unknown node %.64q", name),
+		Hint:   "run `mxshieldctl peers` to see the node names",
+	}
 }
 
 // suspendOrigin stops enforcing a peer's entries on this node.

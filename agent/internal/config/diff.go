@@ -12,6 +12,13 @@ import (
 // comparedValues returns, for each config key, a value that is deeply equal in two configs if the key is unchanged. The
 // keys are always in the same order, and are named as the operator sees them in messages.
 func (c *Config) comparedValues() []keyValue {
+	var cluster Cluster
+	if c.Cluster != nil {
+		cluster = *c.Cluster
+	}
+	peers := cluster.Peers
+	cluster.Peers = nil
+
 	return []keyValue{
 		{"interfaces", c.Interfaces},
 		{"attach", c.Attach},
@@ -34,7 +41,8 @@ func (c *Config) comparedValues() []keyValue {
 		{"limits", c.Limits},
 		{"tell_blocked", c.TellBlocked.Enabled},
 		{"contact", c.TellBlocked.Contact},
-		{"cluster", c.Cluster},
+		{"cluster", []any{c.Cluster != nil, cluster}},
+		{"cluster.peers", peers},
 		{"metrics", c.Metrics},
 		{"notify", c.Notify},
 		{"feeds", c.Feeds},
@@ -86,6 +94,13 @@ func (c *Config) Reloaded(onDisk *Config) *Config {
 	// Turning the pre-accept lookup on or off needs a restart, but its threshold can change.
 	if onDisk.DNS.BeforeAccept == c.DNS.BeforeAccept {
 		next.DNS.BeforeAcceptPoints = onDisk.DNS.BeforeAcceptPoints
+	}
+
+	// Joining or leaving a cluster needs a restart, but the peers can change.
+	if c.Cluster != nil && onDisk.Cluster != nil {
+		cluster := *c.Cluster
+		cluster.Peers = onDisk.Cluster.Peers
+		next.Cluster = &cluster
 	}
 	return &next
 }

@@ -36,6 +36,10 @@ func (ex *Explainer) answerBlockRequest(peer string, request *cluster.BlockReque
 	now := time.Now()
 	response := &cluster.BlockResponse{Passes: ex.PassReason()}
 	switch {
+	case request.Forget != nil:
+		*response = ex.opts.Cluster.Forget("node "+peer, *request.Forget)
+	case request.Rechecks:
+		response.RecheckProfile = ex.opts.Lists.RecheckProfile()
 	case request.Change != nil:
 		ex.addEffects(response, peer, request.Change, now)
 	case request.Matching != nil:

@@ -215,6 +215,7 @@ func commandArguments(t *testing.T) map[string]string {
 		"off":                locations,
 		"on":                 locations,
 		"origin clear":       "x",
+		"origin forget":      "x",
 		"origin resume":      "x",
 		"origin suspend":     "x",
 		"report":             "192.0.2.7",

@@ -25,7 +25,8 @@ var commandSynonyms = map[string]string{
 	"ls": "list", "blocks": "list", "blocked": "list", "banned": "list", "bans": "list",
 	"decisions": "list", "dump": "list",
 	"members": "peers", "nodes": "peers", "suspend": "origin suspend", "resume": "origin resume", "key": "cluster key",
-	"stop": "off", "disable": "off", "pause": "off", "kill": "off", "shutdown": "off", "start": "on", "enable": "on",
+	"forget": "origin forget",
+	"stop":   "off", "disable": "off", "pause": "off", "kill": "off", "shutdown": "off", "start": "on", "enable": "on",
 	"dnsbl": "lookup", "rbl": "lookup", "stats": "status", "ping": "status", "health": "status", "metrics": "status",
 	"docs": "manual", "config": "manual config", "spam": "complain", "abuse": "report",
 }
