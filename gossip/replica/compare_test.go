@@ -289,3 +289,28 @@ func wantEmptyAndInSync(t *testing.T, sim *simCluster) {
 		h.wantInSync(t)
 	}
 }
+
+// A node that is catching up ignores comparisons. The checksums of all buckets would only add to its backlog.
+func TestBusyPeerIsNotSentChecksumsOfBuckets(t *testing.T) {
+	sim := newSimCluster(3)
+	joining := sim.hosts[0]
+	for _, h := range sim.hosts[1:] {
+		h.start()
+		h.addBlocks(t, 1000)
+	}
+	sim.run(5 * time.Second)
+
+	large := 0
+	sim.onWire = func(_, to string, msg []byte) {
+		kind, r, _ := parseHeader(msg, WireVersion)
+		if to == joining.name && kind == kindChecksums && len(r.readChecksums().sums) > 1 {
+			large++
+		}
+	}
+	joining.costPerKiB = time.Second
+	joining.start()
+	sim.runUntilConverged(t, 2000, 2*time.Minute)
+	if large > 2 {
+		t.Errorf("the joining node was sent the checksums of buckets %d times, want at most once by each peer", large)
+	}
+}
