@@ -236,7 +236,7 @@ func (c *Cluster) PeerRules() (list []block.Never) {
 
 	conn := c.transport.Gossip.Load()
 	if conn == nil {
-		return allowlist.PeerRules(&config.Cluster{Peers: *c.configuredPeers.Load()}) // only the configured peers are known
+		return allowlist.PeerRules(&config.Cluster{Peers: *c.configuredPeers.Load()}) // no others are known
 	}
 	for addr, name := range conn.Addrs() {
 		list = append(list, allowlist.PeerRule(addr, name))
