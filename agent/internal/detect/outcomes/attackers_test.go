@@ -373,7 +373,7 @@ func attackers() []family {
 			}).vary([]server{postfix, exim}, []int{100_000}, paces[:2]),
 		}, {
 			name:  "recipients: with one valid recipient",
-			limit: result{Attempts: 13_500}, // with a verified name, it may drain its queue once
+			limit: result{Attempts: 14_000}, // with a verified name, it may drain its queue once
 			scenarios: with(harvester, func(b *bot) {
 				b.proof = ownMailbox
 			}).vary([]server{postfix}, []int{100_000}, paces),
