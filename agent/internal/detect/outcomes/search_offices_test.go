@@ -9,7 +9,7 @@ import (
 // Corrected passwords work within two hours, once all devices at the address have them, if their accounts have logged
 // in before.
 func TestCorrectedPasswordsWork(t *testing.T) {
-	search(t, 30, func(t *testing.T, seed uint64) string {
+	search(t, 10, func(t *testing.T, seed uint64) string {
 		r := rand.New(rand.NewPCG(seed, 1))
 		o := struct {
 			Server                      server

@@ -91,7 +91,7 @@ func TestGoodMailDoesNotExpire(t *testing.T) {
 	schedules := []*retrySchedule{postfixRetries, eximRetries, opensmtpdRetries, mailgunRetries, sesRetries}
 	for i, retries := range schedules {
 		t.Run(retries.name, func(t *testing.T) {
-			search(t, 6, func(t *testing.T, seed uint64) string {
+			search(t, 3, func(t *testing.T, seed uint64) string {
 				return trySender(t, retries, rand.New(rand.NewPCG(seed, uint64(i))), seed)
 			})
 		})

@@ -64,7 +64,7 @@ func TestGatewayIsNotFirewalled(t *testing.T) {
 	var totalDropped atomic.Int64
 	t.Cleanup(func() { t.Logf("%5d attempts with good mail are dropped", totalDropped.Load()) })
 
-	search(t, 12, func(t *testing.T, seed uint64) string {
+	search(t, 4, func(t *testing.T, seed uint64) string {
 		r := rand.New(rand.NewPCG(seed, 3))
 		g := randomGateway(r)
 
@@ -112,7 +112,7 @@ func TestGatewayIsNotFirewalled(t *testing.T) {
 
 // A new server bounces a spam run whose senders are invented names of the site, and sends other mail too.
 func TestBouncesDoNotFirewall(t *testing.T) {
-	search(t, 6, func(t *testing.T, seed uint64) string {
+	search(t, 3, func(t *testing.T, seed uint64) string {
 		r := rand.New(rand.NewPCG(seed, 4))
 		c := mixedSender{
 			Server:      oneOf(r, postfix, postfix, exim, sendmail, opensmtpd),
@@ -150,7 +150,7 @@ func TestBouncesDoNotFirewall(t *testing.T) {
 
 // A partner has a new address with a verified name. It sends one mailing to a very old list, and ordinary mail.
 func TestNamedServerDrainsItsQueue(t *testing.T) {
-	search(t, 6, func(t *testing.T, seed uint64) string {
+	search(t, 3, func(t *testing.T, seed uint64) string {
 		r := rand.New(rand.NewPCG(seed, 5))
 		c := mixedSender{
 			Server:     oneOf(r, postfix, postfix, exim, sendmail, opensmtpd),

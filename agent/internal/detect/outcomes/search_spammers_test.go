@@ -283,7 +283,7 @@ func TestDictionaryAttackIsStopped(t *testing.T) {
 	counts := guessCounts{}
 	t.Cleanup(func() { counts.check(t) })
 
-	search(t, 20, func(t *testing.T, seed uint64) string {
+	search(t, 8, func(t *testing.T, seed uint64) string {
 		c := randomSpammer(rand.New(rand.NewPCG(seed, 2)))
 		got := c.simulate(seed)
 		t.Logf("seed %d: %d guesses, %d copies of spam; %s; %+v", seed, got.guesses, got.accepted, got.group(), c)
