@@ -65,7 +65,8 @@ type Cluster struct {
 	membersSignal   wake.Signal              // signals that a member has joined or left
 	savedMembers    atomic.Pointer[[]byte]   // result of gossip.Cluster.State that was last loaded or saved
 
-	users savedUsers
+	users   savedUsers
+	skipped watchedCounter // messages and entries of later versions
 }
 
 // Options holds the dependencies and callbacks of a Cluster.
@@ -121,7 +122,7 @@ func New(opts Options) (*Cluster, error) {
 	var err error
 	c.replica, err = replica.New(replicaOpts)
 	if err != nil && saved != nil {
-		c.warnings.Warn("replica", "cannot read the saved replication state; "+
+		c.warnings.WarnEvent("replica", "cannot read the saved replication state; "+
 			"entries are fetched from the peers again, and suspended peers are no longer suspended", err)
 		replicaOpts.State = nil
 		c.replica, err = replica.New(replicaOpts)

@@ -5,10 +5,12 @@ import (
 	"math"
 	"net/netip"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/gossip"
 	"github.com/mxshield/mxshield/gossip/replica"
 )
@@ -60,11 +62,31 @@ func (c *Cluster) addWarnings(report *control.Peers, stats *replica.Stats, warni
 		}
 	}
 
-	if n := stats.UnknownVersion + stats.UnknownKind + stats.UnknownRecords; n > 0 {
+	n := stats.UnknownVersion + stats.UnknownKind + stats.UnknownRecords
+	if c.skipped.hasGrownRecently(n, time.Now()) {
 		skipped := hint.Count(n, "cluster message or entry", "cluster messages or entries")
 		warnings["cluster unknown"] = "skipped " + skipped +
 			" of a type that this version does not support; upgrade this agent"
 	}
+}
+
+// A watchedCounter remembers when a counter of events has last grown.
+type watchedCounter struct {
+	mu      sync.Mutex
+	value   uint64
+	grownAt time.Time
+}
+
+// hasGrownRecently records the current value, and reports whether the last event still deserves a warning.
+func (c *watchedCounter) hasGrownRecently(value uint64, now time.Time) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	if value > c.value {
+		c.value = value
+		c.grownAt = now
+	}
+	return now.Sub(c.grownAt) < health.EventLifetime
 }
 
 // addPeerProblems adds a description of the peer to affected, under each problem that it has.
