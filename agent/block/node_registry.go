@@ -55,9 +55,6 @@ type logKey struct {
 	epoch  uint64
 }
 
-// maxEpochs is the maximum number of replication logs, one per epoch, that the table keeps for one node.
-const maxEpochs = 256
-
 func newOriginRegistry(self string, epoch uint64, budget Budget) originRegistry {
 	const mainLog, dnsblLog = 0, 1
 	return originRegistry{
@@ -165,12 +162,10 @@ func (reg *originRegistry) addLog(origin uint16, epoch uint64) (uint16, error) {
 	}
 
 	// Reuse an empty log of the node, if it has one.
-	logCount := 0
 	for i, log := range slices.Backward(reg.logs) {
 		if log.origin != origin {
 			continue
 		}
-		logCount++
 
 		if id := uint16(i); log.entryCount == 0 && !reg.isWritableLog(id) {
 			delete(reg.logIDs, logKey{origin, log.epoch})
@@ -181,7 +176,7 @@ func (reg *originRegistry) addLog(origin uint16, epoch uint64) (uint16, error) {
 		}
 	}
 
-	if logCount >= maxEpochs || len(reg.logs) >= math.MaxUint16 {
+	if len(reg.logs) >= math.MaxUint16 {
 		return 0, fmt.Errorf("%w: node %.40q has too many epochs", errMalformedEntry, reg.origins[origin].name)
 	}
 	id := uint16(len(reg.logs))

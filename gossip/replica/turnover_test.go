@@ -288,3 +288,20 @@ func TestTurnoverCostsAJoiningNodeLittle(t *testing.T) {
 		}
 	}
 }
+
+// A node without a persistent disk cannot renumber its entries, so each of its runs leaves an epoch with entries.
+func TestTurnoverByStartsWithoutADisk(t *testing.T) {
+	sim := newSimCluster(3)
+	sim.startAll()
+	h := sim.hosts[2]
+	starts := byScale(1000, 270)
+	for range starts {
+		h.addBlocks(t, 1)
+		h.node.Flush(h.clock())
+		h.crashAndLoseDisk()
+		sim.run(100 * time.Millisecond)
+		h.start()
+	}
+	sim.wantReplication(t)
+	sim.runUntilConverged(t, starts+2, 5*time.Minute)
+}
