@@ -40,8 +40,9 @@ func TestOldAgentDecidesLikeYoungOne(t *testing.T) {
 	if testenv.Long.IsMet() {
 		numSeeds, days = 4, 730
 	}
+	firstSeed := seeds.ForTest(t)
 	for i := range uint64(numSeeds) {
-		h := history{seed: seeds.ForTest(t) + i, days: days}
+		h := history{seed: firstSeed + i, days: days}
 		t.Run(fmt.Sprint("seed=", h.seed), func(t *testing.T) {
 			old := h.run(t, 0)
 			young := h.run(t, days-memoryDays)

@@ -52,9 +52,11 @@ func (c *historyCache) allocate() historyID {
 	return historyID(c.used)
 }
 
-// leastNeeded returns the history with the lowest priority among the next few of a full cache.
+// leastNeeded returns the history with the lowest priority among the next few of a full cache. It searches further if
+// all of these await a retry, because such histories collect over time.
 func (c *historyCache) leastNeeded(now uint32) (victim *offenceHistory) {
-	for range evictionSampleSize {
+	const maxSampleSize = 64
+	for i := 0; i < evictionSampleSize || (i < maxSampleSize && victim.awaitsRetry(now)); i++ {
 		c.clockHand = c.clockHand%c.used + 1
 		hist := c.get(historyID(c.clockHand))
 		if victim == nil || hist.evictionPriority(now) < victim.evictionPriority(now) {
@@ -70,13 +72,19 @@ func (h *offenceHistory) rankBy(r *sourceRecord) {
 	h.isProtected = r.use() == useProtected
 }
 
-// evictionPriority ranks a history; higher values are kept longer. Protected sources come first, because the retries of
-// a queue or a device would count again without it, and then active offenders. The others are ranked by the time at
-// which their points will be gone. That is days later if they have a decay floor; see slow_decay.go.
+// awaitsRetry reports whether the source may be a legitimate queue or device, whose retries would count again without
+// the history.
+func (h *offenceHistory) awaitsRetry(now uint32) bool {
+	return h.isProtected && !hasAge(h.lastOffence, nameRetentionDays*secondsPerDay, now)
+}
+
+// evictionPriority ranks a history; higher values are kept longer. Those that await a retry come first, and then those
+// of active offenders. The others are ranked by the time at which their points will be gone. That is days later if they
+// have a decay floor; see slow_decay.go.
 func (h *offenceHistory) evictionPriority(now uint32) uint64 {
 	const activePriority = 1 << 33 // exceeds any time
 	switch {
-	case h.isProtected && !hasAge(h.lastOffence, nameRetentionDays*secondsPerDay, now):
+	case h.awaitsRetry(now):
 		return 2*activePriority + uint64(h.lastOffence)
 	case !hasAge(h.lastOffence, activeSeconds, now):
 		return activePriority + uint64(h.lastOffence)
