@@ -29,6 +29,7 @@ const memoryDays = 90
 //     before a block may therefore differ by a fifth, or by five.
 //   - A full set forgets unused names early. Clients therefore repeat a name either daily or after a month.
 //   - The blocks of a persistent attacker begin on other days, so attackers pause for the last week.
+//   - Trials keep their terms for a month, because a peer may have supplied them. Attackers begin that much earlier.
 //   - A client's numbers of messages, logins and blocks keep counting while it keeps having them.
 func TestOldAgentDecidesLikeYoungOne(t *testing.T) {
 	if testing.Short() {
@@ -36,7 +37,7 @@ func TestOldAgentDecidesLikeYoungOne(t *testing.T) {
 	}
 	keepStateInMemory(t)
 
-	numSeeds, days := 1, 120
+	numSeeds, days := 1, 140
 	if testenv.Long.IsMet() {
 		numSeeds, days = 4, 730
 	}
@@ -70,7 +71,7 @@ type site struct {
 	rand     *rand.Rand // the same for old and young agents on the same day
 }
 
-// A regular is an address that stays in use, but changes its role shortly before the young agents begin to see it.
+// A regular is an address that stays in use, but changes its role before the young agents begin to see it.
 type regular struct {
 	addr          netip.Addr
 	node          int
@@ -128,12 +129,16 @@ func (h history) newSite(t *testing.T, hasSmallTables bool) *site {
 
 	for _, before := range roles {
 		for _, after := range roles {
+			changeDay := h.days - memoryDays - r.IntN(5)
+			if after.isAttacker {
+				changeDay -= 30
+			}
 			s.regulars = append(s.regulars, regular{
 				addr:      ownNetwork(len(s.regulars), r.IntN(2) == 0),
 				node:      r.IntN(2),
 				before:    before,
 				after:     after,
-				changeDay: h.days - memoryDays - r.IntN(5),
+				changeDay: changeDay,
 			})
 		}
 	}
