@@ -26,11 +26,15 @@ func (r *sourceRecord) renew(c countAge) { r.countAges &^= c.highest << c.shift 
 func (r *sourceRecord) advance(c countAge, at uint32) (hasExpired bool) {
 	highest := uint32(c.highest)
 	interval := countRetentionSeconds / (highest + 1)
-	age := uint32(r.countAges>>c.shift)&highest + at/interval - r.updatedAt/interval
+	before := uint32(r.countAges>>c.shift) & highest
+	age := before + at/interval - r.updatedAt/interval
 
 	r.renew(c)
 	r.countAges |= uint8(min(age, highest)) << c.shift
-	return age > highest
+
+	// A source that has been idle since keeps the count for as long as its record.
+	isKept := before == 0 && at-r.updatedAt < scoreRetentionSeconds
+	return age > highest && !isKept
 }
 
 // ageCounts clears the counts that have expired by a later time than that of the record. It also clears the rest of
