@@ -21,7 +21,8 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// SyslogLine returns a line from Postfix with a traditional timestamp in UTC.
+// SyslogLine returns a line from Postfix with a traditional timestamp in UTC. In January,
+// December is that of the year before.
 func SyslogLine(at time.Time, text string) string {
 	return at.UTC().Format(time.Stamp) + " mail postfix/smtpd[7]: " + text
 }
@@ -115,6 +116,9 @@ func ParseTimestamp(line []byte, ref time.Time) (time.Time, bool) {
 
 	withYear := fmt.Sprint(ref.Year(), " ", string(line[:15]))
 	t, err := time.ParseInLocation("2006 "+time.Stamp, withYear, ref.Location())
+	if t.Month() == time.December && ref.Month() == time.January {
+		t = t.AddDate(-1, 0, 0)
+	}
 	return t, err == nil
 }
 
