@@ -178,6 +178,12 @@ func (c *jiffyClock) read() (jiffies, mono uint64, err error) {
 	return binary.NativeEndian.Uint64(out), binary.NativeEndian.Uint64(out[8:]), nil
 }
 
+// currentUnit returns the time of the programs that use the given state. Only tests set its Skew.
+func (c *jiffyClock) currentUnit(state *shieldStateValue) (uint32, error) {
+	jiffies, _, err := c.read()
+	return uint32((jiffies-bootJiffies(c.hz))>>c.shift + state.Skew), err
+}
+
 // hzFromUptime solves jiffies = 2^32 - 300*HZ + HZ*uptime for HZ; see bootJiffies. It also returns the possible
 // relative error. The error arises because jiffies start counting at an unknown point in the first five seconds of the
 // boot.

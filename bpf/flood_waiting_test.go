@@ -2,6 +2,7 @@ package bpf
 
 import (
 	"context"
+	"maps"
 	"net/netip"
 	"testing"
 	"time"
@@ -137,5 +138,53 @@ func TestSpoofedSYNsDoNotHideWaitingClient(t *testing.T) {
 	}
 	if last := got[len(got)-1]; last.Waited != 3*time.Second {
 		t.Errorf("last report = %+v, want a wait of 3s", last)
+	}
+}
+
+// Beyond the limit of new waits, the same share of the clients is tracked each time, and another share minutes later.
+func TestSpoofedSYNsLeaveStableShareTracked(t *testing.T) {
+	const clients = 2000
+	filter := newAdmissionFixture(t, Options{Flood: true}, nil)
+	state := filter.shield.admission.kernelState
+	hz := filter.shield.jiffies.hz
+	budget := tokenBucketParams(waitTokenRate, waitTokenRate/2, hz)
+	filter.advanceJiffies(256*hz - state.Frozen%(256*hz))
+
+	// sendSYNs returns the clients that pass, which are those whose SYN is recognized as a retransmission.
+	sendSYNs := func() map[int]bool {
+		filter.advanceClock(time.Second)
+		limits := [Priorities]AdmissionLimit{PriorityLow: {Share: 1, Retries: clients}}
+		filter.admitByPriority(t, ScopeMX, limits, 10*time.Second)
+
+		passed := map[int]bool{}
+		tokens := 0
+		for i := range clients {
+			level := state.Frozen<<rateShift + budget.Ahead*3/4 // as twice the limit leaves it
+			state.NewWaits = level
+			if !filter.runProgram(t, "xdp", synFromSource(i)).Drop() {
+				passed[i] = true
+			}
+			tokens += int((state.NewWaits - level) / budget.Each)
+		}
+		if len(passed) == 0 && tokens == 0 {
+			t.Errorf("%d first SYNs took no token, want one for %d tracked clients", clients, waitsPerToken)
+		}
+		return passed
+	}
+	for i := 0; i < clients; i += 256 {
+		filter.setPriority(t, netip.PrefixFrom(nthAddr("198.18.0.0", i), 24), PriorityLow, time.Hour)
+	}
+
+	sendSYNs()
+	tracked := sendSYNs()
+	if n := len(tracked); n < clients*4/10 || n > clients*6/10 {
+		t.Errorf("%d of %d clients are tracked, want half", n, clients)
+	}
+
+	filter.advanceClock(256 * time.Second)
+	sendSYNs()
+	maps.Copy(tracked, sendSYNs())
+	if n := len(tracked); n < clients*8/10 {
+		t.Errorf("%d of %d clients are tracked in one of two delivery attempts, want 88%%", n, clients)
 	}
 }

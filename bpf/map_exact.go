@@ -26,6 +26,7 @@ type exactTable struct {
 	v6          []shieldLineV6 // lines of an IPv6 table; only one of v4 and v6 is set
 	bloom       []uint64       // Bloom filter, with one 64-bit word per hash bucket
 	regions     exactRegions   // bitmap of the CIDR index, which is checked before the Bloom filter
+	dense       denseSet       // copy of an IPv4 table for packet floods
 	seeds       shieldSeeds
 	moveCounter *uint64 // a lookup in the kernel retries if this changes meanwhile
 
@@ -120,7 +121,10 @@ func (t *exactTable) get(line, slot int) (key uint64, word uint32) {
 // set writes an entry into a slot that is empty or already holds this key.
 func (t *exactTable) set(line, slot int, key uint64, word uint32) {
 	if t.v6 == nil {
+		// Wherever the process is killed, the dense set has no block that the table lacks.
+		t.dense.update(key, emptyWord)
 		atomic.StoreUint64(&t.v4[line].Slot[slot], uint64(word)<<32|key)
+		t.dense.update(key, word)
 		return
 	}
 
@@ -137,6 +141,7 @@ func (t *exactTable) set(line, slot int, key uint64, word uint32) {
 func (t *exactTable) erase(line, slot int) {
 	if t.v6 != nil {
 		atomic.StoreUint32(&t.v6[line].Until[slot], emptyWord)
+		atomic.StoreUint64(&t.v6[line].Key[slot], 0) // c/fast_drop.h could otherwise miss the key in another slot
 		return
 	}
 	atomic.StoreUint64(&t.v4[line].Slot[slot], 0)
@@ -327,7 +332,8 @@ func (t *exactTable) remove(key uint64) bool {
 		return false
 	}
 
-	// Erase every copy of the key from both of its lines.
+	// Erase the key from the dense set, and every copy of it from both of its lines.
+	t.dense.update(key, emptyWord)
 	found := false
 	for _, line := range []int{at.firstLine, at.secondLine} {
 		for i := t.findInLine(line, key); i >= 0; i = t.findInLine(line, key) {

@@ -178,11 +178,13 @@ func (s *Shield) Each(f func(Rule) bool) error {
 // early or too late by the size of the step.
 //
 // Call it about once a minute. It also performs maintenance: it drains the drop counters of busy entries before they
-// overflow, and shrinks tables that have been mostly empty for some time.
+// overflow, renews the copy of the table that speeds up drops in a packet flood, and shrinks tables that have been
+// mostly empty for some time.
 func (s *Shield) ClockStepped() bool {
 	var offset int64
 	measureErr := s.withTables(func(t *blockTables) (err error) {
 		t.collectDrops(time.Now())
+		t.renewDenseSet()
 		offset, err = t.jiffies.measureOffset()
 		return err
 	})

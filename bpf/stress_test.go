@@ -174,6 +174,7 @@ func runStress(t *testing.T, load specLoader, opts stressOptions) (missed, false
 		const batch = 50_000
 		gen := generation()
 		for generation() == gen && !isDone() {
+			startPacketFlood(s) // half of the packets try the short path
 			missed, falseDrops = prog.run(t, batch)
 			packets += batch
 		}

@@ -33,6 +33,7 @@ type verdictFixture struct {
 	ref          referenceFilter
 	progs        map[string]*ebpf.Program
 	lastCounters Counters
+	isFlooded    bool    // each packet arrives in a packet flood, and tries the short path
 	firstBuffer  *uint32 // if set, the number of bytes in the first buffer of an XDP packet
 }
 
@@ -113,6 +114,9 @@ func (f *verdictFixture) tryProgram(t testing.TB, name string, pkt []byte) (Reas
 	options := &ebpf.RunOptions{Data: pkt}
 	if name == "xdp" && f.firstBuffer != nil {
 		options.Context = [6]uint32{1: min(*f.firstBuffer, uint32(len(pkt)))} // data_end in struct xdp_md
+	}
+	if f.isFlooded {
+		startPacketFlood(f.shield)
 	}
 	ret, err := f.progs[name].Run(options)
 	if name != "xdp" && errors.Is(err, unix.EINVAL) && tooShortForTC(pkt) {
@@ -449,6 +453,7 @@ func TestVerdictMatchesModelForRandomPackets(t *testing.T) {
 		n = 200_000
 	}
 	for i := 0; i < n && !t.Failed(); i++ {
+		filter.isFlooded = i >= n/2
 		seen[filter.checkAgainstModel(t, randomPacket(r))]++
 	}
 

@@ -193,6 +193,11 @@ static __always_inline int region_has(volatile struct cidr_regions *regions, __u
 	return regions->bitmap[n / 4 % sizeof(regions->bitmap)] >> n % 4 * 2 & bit;
 }
 
+static __always_inline __u32 region_classes(volatile struct cidr_regions *regions, __u32 region)
+{
+	return regions->classes[region >> (32 - CIDR_CLASSES_BITS)];
+}
+
 /*
  * lookup_cidr_index returns what search_cidr_classes does. It reads the bitmap after the exact table was searched,
  * because a CIDR entry may have replaced an exact entry in the meantime.
@@ -204,7 +209,7 @@ static __always_inline enum reason lookup_cidr_index(__u64 source, __u32 region,
 
 	if (!region_has(regions, region, REGION_HAS_CIDR))
 		return PASS_NOT_BLOCKED;
-	classes = regions->classes[region >> (32 - CIDR_CLASSES_BITS)];
+	classes = region_classes(regions, region);
 	/* Most IPv4 networks in feeds are in the class of /22 to /25, and many IPv6 networks are /32s. */
 	if (cidr_index.shift < MAX_PREFETCH_SHIFT)
 		prefetch_cidr_line(source, source & CIDR_BLOCK_IPV4 ? 2 : 4);

@@ -20,6 +20,7 @@ int mxshield_bench(struct xdp_md *ctx)
 	struct ipv4hdr *ip = data + sizeof(struct ethhdr);
 	__u32 run = bench_run;
 	__u64 mark;
+	enum reason reason;
 	int dropped;
 
 	if ((void *)(ip + 1) > end)
@@ -29,7 +30,9 @@ int mxshield_bench(struct xdp_md *ctx)
 	else
 		ip->src = permute_source(bench_innocent + random_below((1ULL << 32) - bench_innocent));
 
-	dropped = count_packet(parse_and_evaluate(data, end, &mark));
+	admission.use_fast_drop = run >> 1 & 1; /* effective if the test has started a packet flood */
+	reason = parse_and_evaluate(data, end, &mark);
+	dropped = reason == COUNTED_DROP || count_packet(reason);
 	if (run & 1 && !dropped)
 		bench_missed++;
 	if (!(run & 1) && dropped)

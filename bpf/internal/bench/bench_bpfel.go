@@ -26,16 +26,17 @@ const (
 	BenchMapCidrV4            = "cidr_v4"
 	BenchMapCidrV6            = "cidr_v6"
 	BenchMapCounters          = "counters"
+	BenchMapDenseV4           = "dense_v4"
 	BenchMapExactV4           = "exact_v4"
 	BenchMapExactV6           = "exact_v6"
 	BenchMapFirsts            = "firsts"
+	BenchMapFloodDrops        = "flood_drops"
 	BenchMapKnocks            = "knocks"
 	BenchMapKnownSenders      = "known_senders"
 	BenchMapPriorities        = "priorities"
 	BenchMapSamples           = "samples"
 	BenchMapSamplesLost       = "samples_lost"
 	BenchMapSeen              = "seen"
-	BenchMapTallies           = "tallies"
 	BenchMapTrialSyns         = "trial_syns"
 	BenchMapTrials            = "trials"
 	BenchMapVisits            = "visits"
@@ -74,6 +75,7 @@ const (
 	BenchVarTrialBudget       = "trial_budget"
 	BenchVarTrialCheckBudget  = "trial_check_budget"
 	BenchVarTrialLease        = "trial_lease"
+	BenchVarWaitBudget        = "wait_budget"
 )
 
 // LoadBench returns the embedded CollectionSpec for Bench.
@@ -140,16 +142,17 @@ type BenchMapSpecs struct {
 	CidrV4       *ebpf.MapSpec `ebpf:"cidr_v4"`
 	CidrV6       *ebpf.MapSpec `ebpf:"cidr_v6"`
 	Counters     *ebpf.MapSpec `ebpf:"counters"`
+	DenseV4      *ebpf.MapSpec `ebpf:"dense_v4"`
 	ExactV4      *ebpf.MapSpec `ebpf:"exact_v4"`
 	ExactV6      *ebpf.MapSpec `ebpf:"exact_v6"`
 	Firsts       *ebpf.MapSpec `ebpf:"firsts"`
+	FloodDrops   *ebpf.MapSpec `ebpf:"flood_drops"`
 	Knocks       *ebpf.MapSpec `ebpf:"knocks"`
 	KnownSenders *ebpf.MapSpec `ebpf:"known_senders"`
 	Priorities   *ebpf.MapSpec `ebpf:"priorities"`
 	Samples      *ebpf.MapSpec `ebpf:"samples"`
 	SamplesLost  *ebpf.MapSpec `ebpf:"samples_lost"`
 	Seen         *ebpf.MapSpec `ebpf:"seen"`
-	Tallies      *ebpf.MapSpec `ebpf:"tallies"`
 	TrialSyns    *ebpf.MapSpec `ebpf:"trial_syns"`
 	Trials       *ebpf.MapSpec `ebpf:"trials"`
 	Visits       *ebpf.MapSpec `ebpf:"visits"`
@@ -188,6 +191,7 @@ type BenchVariableSpecs struct {
 	TrialBudget       *ebpf.VariableSpec `ebpf:"trial_budget"`
 	TrialCheckBudget  *ebpf.VariableSpec `ebpf:"trial_check_budget"`
 	TrialLease        *ebpf.VariableSpec `ebpf:"trial_lease"`
+	WaitBudget        *ebpf.VariableSpec `ebpf:"wait_budget"`
 }
 
 // BenchObjects contains all objects after they have been loaded into the kernel.
@@ -220,16 +224,17 @@ type BenchMaps struct {
 	CidrV4       *ebpf.Map `ebpf:"cidr_v4"`
 	CidrV6       *ebpf.Map `ebpf:"cidr_v6"`
 	Counters     *ebpf.Map `ebpf:"counters"`
+	DenseV4      *ebpf.Map `ebpf:"dense_v4"`
 	ExactV4      *ebpf.Map `ebpf:"exact_v4"`
 	ExactV6      *ebpf.Map `ebpf:"exact_v6"`
 	Firsts       *ebpf.Map `ebpf:"firsts"`
+	FloodDrops   *ebpf.Map `ebpf:"flood_drops"`
 	Knocks       *ebpf.Map `ebpf:"knocks"`
 	KnownSenders *ebpf.Map `ebpf:"known_senders"`
 	Priorities   *ebpf.Map `ebpf:"priorities"`
 	Samples      *ebpf.Map `ebpf:"samples"`
 	SamplesLost  *ebpf.Map `ebpf:"samples_lost"`
 	Seen         *ebpf.Map `ebpf:"seen"`
-	Tallies      *ebpf.Map `ebpf:"tallies"`
 	TrialSyns    *ebpf.Map `ebpf:"trial_syns"`
 	Trials       *ebpf.Map `ebpf:"trials"`
 	Visits       *ebpf.Map `ebpf:"visits"`
@@ -249,16 +254,17 @@ func (m *BenchMaps) Close() error {
 		m.CidrV4,
 		m.CidrV6,
 		m.Counters,
+		m.DenseV4,
 		m.ExactV4,
 		m.ExactV6,
 		m.Firsts,
+		m.FloodDrops,
 		m.Knocks,
 		m.KnownSenders,
 		m.Priorities,
 		m.Samples,
 		m.SamplesLost,
 		m.Seen,
-		m.Tallies,
 		m.TrialSyns,
 		m.Trials,
 		m.Visits,
@@ -298,6 +304,7 @@ type BenchVariables struct {
 	TrialBudget       *ebpf.Variable `ebpf:"trial_budget"`
 	TrialCheckBudget  *ebpf.Variable `ebpf:"trial_check_budget"`
 	TrialLease        *ebpf.Variable `ebpf:"trial_lease"`
+	WaitBudget        *ebpf.Variable `ebpf:"wait_budget"`
 }
 
 // BenchPrograms contains all programs after they have been loaded into the kernel.

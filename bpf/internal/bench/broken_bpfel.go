@@ -25,16 +25,17 @@ const (
 	BrokenMapCidrV4            = "cidr_v4"
 	BrokenMapCidrV6            = "cidr_v6"
 	BrokenMapCounters          = "counters"
+	BrokenMapDenseV4           = "dense_v4"
 	BrokenMapExactV4           = "exact_v4"
 	BrokenMapExactV6           = "exact_v6"
 	BrokenMapFirsts            = "firsts"
+	BrokenMapFloodDrops        = "flood_drops"
 	BrokenMapKnocks            = "knocks"
 	BrokenMapKnownSenders      = "known_senders"
 	BrokenMapPriorities        = "priorities"
 	BrokenMapSamples           = "samples"
 	BrokenMapSamplesLost       = "samples_lost"
 	BrokenMapSeen              = "seen"
-	BrokenMapTallies           = "tallies"
 	BrokenMapTrialSyns         = "trial_syns"
 	BrokenMapTrials            = "trials"
 	BrokenMapVisits            = "visits"
@@ -71,6 +72,7 @@ const (
 	BrokenVarTrialBudget       = "trial_budget"
 	BrokenVarTrialCheckBudget  = "trial_check_budget"
 	BrokenVarTrialLease        = "trial_lease"
+	BrokenVarWaitBudget        = "wait_budget"
 )
 
 // LoadBroken returns the embedded CollectionSpec for Broken.
@@ -135,16 +137,17 @@ type BrokenMapSpecs struct {
 	CidrV4       *ebpf.MapSpec `ebpf:"cidr_v4"`
 	CidrV6       *ebpf.MapSpec `ebpf:"cidr_v6"`
 	Counters     *ebpf.MapSpec `ebpf:"counters"`
+	DenseV4      *ebpf.MapSpec `ebpf:"dense_v4"`
 	ExactV4      *ebpf.MapSpec `ebpf:"exact_v4"`
 	ExactV6      *ebpf.MapSpec `ebpf:"exact_v6"`
 	Firsts       *ebpf.MapSpec `ebpf:"firsts"`
+	FloodDrops   *ebpf.MapSpec `ebpf:"flood_drops"`
 	Knocks       *ebpf.MapSpec `ebpf:"knocks"`
 	KnownSenders *ebpf.MapSpec `ebpf:"known_senders"`
 	Priorities   *ebpf.MapSpec `ebpf:"priorities"`
 	Samples      *ebpf.MapSpec `ebpf:"samples"`
 	SamplesLost  *ebpf.MapSpec `ebpf:"samples_lost"`
 	Seen         *ebpf.MapSpec `ebpf:"seen"`
-	Tallies      *ebpf.MapSpec `ebpf:"tallies"`
 	TrialSyns    *ebpf.MapSpec `ebpf:"trial_syns"`
 	Trials       *ebpf.MapSpec `ebpf:"trials"`
 	Visits       *ebpf.MapSpec `ebpf:"visits"`
@@ -182,6 +185,7 @@ type BrokenVariableSpecs struct {
 	TrialBudget       *ebpf.VariableSpec `ebpf:"trial_budget"`
 	TrialCheckBudget  *ebpf.VariableSpec `ebpf:"trial_check_budget"`
 	TrialLease        *ebpf.VariableSpec `ebpf:"trial_lease"`
+	WaitBudget        *ebpf.VariableSpec `ebpf:"wait_budget"`
 }
 
 // BrokenObjects contains all objects after they have been loaded into the kernel.
@@ -213,16 +217,17 @@ type BrokenMaps struct {
 	CidrV4       *ebpf.Map `ebpf:"cidr_v4"`
 	CidrV6       *ebpf.Map `ebpf:"cidr_v6"`
 	Counters     *ebpf.Map `ebpf:"counters"`
+	DenseV4      *ebpf.Map `ebpf:"dense_v4"`
 	ExactV4      *ebpf.Map `ebpf:"exact_v4"`
 	ExactV6      *ebpf.Map `ebpf:"exact_v6"`
 	Firsts       *ebpf.Map `ebpf:"firsts"`
+	FloodDrops   *ebpf.Map `ebpf:"flood_drops"`
 	Knocks       *ebpf.Map `ebpf:"knocks"`
 	KnownSenders *ebpf.Map `ebpf:"known_senders"`
 	Priorities   *ebpf.Map `ebpf:"priorities"`
 	Samples      *ebpf.Map `ebpf:"samples"`
 	SamplesLost  *ebpf.Map `ebpf:"samples_lost"`
 	Seen         *ebpf.Map `ebpf:"seen"`
-	Tallies      *ebpf.Map `ebpf:"tallies"`
 	TrialSyns    *ebpf.Map `ebpf:"trial_syns"`
 	Trials       *ebpf.Map `ebpf:"trials"`
 	Visits       *ebpf.Map `ebpf:"visits"`
@@ -241,16 +246,17 @@ func (m *BrokenMaps) Close() error {
 		m.CidrV4,
 		m.CidrV6,
 		m.Counters,
+		m.DenseV4,
 		m.ExactV4,
 		m.ExactV6,
 		m.Firsts,
+		m.FloodDrops,
 		m.Knocks,
 		m.KnownSenders,
 		m.Priorities,
 		m.Samples,
 		m.SamplesLost,
 		m.Seen,
-		m.Tallies,
 		m.TrialSyns,
 		m.Trials,
 		m.Visits,
@@ -289,6 +295,7 @@ type BrokenVariables struct {
 	TrialBudget       *ebpf.Variable `ebpf:"trial_budget"`
 	TrialCheckBudget  *ebpf.Variable `ebpf:"trial_check_budget"`
 	TrialLease        *ebpf.Variable `ebpf:"trial_lease"`
+	WaitBudget        *ebpf.Variable `ebpf:"wait_budget"`
 }
 
 // BrokenPrograms contains all programs after they have been loaded into the kernel.
