@@ -6,6 +6,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"net/netip"
+	"runtime"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -101,7 +102,10 @@ type floodHistory struct {
 	sources []netip.Addr
 }
 
-const contestedWord = 0xabcd << 16
+const (
+	contestedWord = 0xabcd << 16
+	trialPort     = 40001 // the source port of trial connections
+)
 
 // change applies one change, as the agent, mxshieldctl or time would, and returns its description.
 func (h *floodHistory) change(isAgentAlive bool) string {
@@ -110,7 +114,7 @@ func (h *floodHistory) change(isAgentAlive bool) string {
 	client := clientPrefix(source)
 	address := netip.PrefixFrom(source, source.BitLen())
 	network := netip.PrefixFrom(source, client.Bits()-16).Masked()
-	peer := netip.AddrPortFrom(source, 40001)
+	peer := netip.AddrPortFrom(source, trialPort)
 
 	// The real clock must not end a block between two packets, so a block ends in the middle of a step of the skew.
 	const step = 1000
@@ -155,7 +159,7 @@ func (h *floodHistory) comparePaths(change string) (drops int) {
 		if source.Is6() {
 			tcp = ethHeaderLen + ipv6HeaderLen
 		}
-		binary.BigEndian.PutUint16(packet[tcp:], 40001)
+		binary.BigEndian.PutUint16(packet[tcp:], pick[uint16](h.r, trialPort, 40002, 40003))
 
 		startPacketFlood(h.filter.shield)
 		got := h.filter.runProgram(h.t, program, packet)
@@ -189,11 +193,12 @@ func TestShortPathMatchesPlainPath(t *testing.T) {
 
 	neighbor := clientPrefix(addrWithDenseHash(contestedWord | 0xffff))
 	stop := repeatInBackground(func() error {
+		runtime.Gosched() // on one CPU, the test would otherwise wait a time slice for each lock
 		return errors.Join(s.Set(neighbor, ScopeAll, noExpiry), s.Remove(neighbor))
 	})
 	defer func() { must(t, stop()) }()
 
-	changes := 600
+	changes := 400
 	if testenv.Long.IsMet() {
 		changes = 10_000
 	}
