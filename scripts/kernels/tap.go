@@ -41,6 +41,7 @@ func tapNICArgs(fd int) []string {
 //
 //	GET /data?size=N  returns the first N bytes of tapData
 //	GET /offloads     turns on the offloads that the guest has turned off, like a hypervisor that ignores the guest
+//	GET /checksums    does the same only for checksum offload
 type tapServer struct {
 	tap  *os.File
 	http http.Server
@@ -72,12 +73,15 @@ func startTapServer() (*tapServer, error) {
 		size, _ := strconv.ParseInt(r.FormValue("size"), 10, 64)
 		_, _ = io.CopyN(w, tapData(), size) // the guest notices missing data
 	})
-	routes.HandleFunc("GET /offloads", func(w http.ResponseWriter, _ *http.Request) {
-		const offloads = unix.TUN_F_CSUM | unix.TUN_F_TSO4
-		if err := unix.IoctlSetInt(fd, unix.TUNSETOFFLOAD, offloads); err != nil {
-			http.Error(w, err.Error(), http.StatusInternalServerError)
+	turnOn := func(offloads int) http.HandlerFunc {
+		return func(w http.ResponseWriter, _ *http.Request) {
+			if err := unix.IoctlSetInt(fd, unix.TUNSETOFFLOAD, offloads); err != nil {
+				http.Error(w, err.Error(), http.StatusInternalServerError)
+			}
 		}
-	})
+	}
+	routes.Handle("GET /offloads", turnOn(unix.TUN_F_CSUM|unix.TUN_F_TSO4))
+	routes.Handle("GET /checksums", turnOn(unix.TUN_F_CSUM))
 
 	s.http.Handler = routes
 	go func() { _ = s.http.Serve(listener) }() // ends with close

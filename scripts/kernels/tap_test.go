@@ -27,6 +27,7 @@ func TestVirtioWithOffloads(t *testing.T) {
 	p := newPrograms(t)
 	nic := setUpTapNIC(t)
 	p.startAgent(fmt.Sprintf("interfaces: [%s]", nic.Attrs().Name), nil)
+	defer p.mustCtl("off") // frees the NIC for other tests
 	p.mustCtl("block", tapServerIP)
 
 	status := func() (s control.Status) {
@@ -112,6 +113,28 @@ func TestVirtioWithOffloads(t *testing.T) {
 	if !isPort25Dropped() {
 		t.Error("packets of the blocked server pass after the agent has left native XDP, want them dropped")
 	}
+}
+
+// If a hypervisor keeps only checksum offload, no connection succeeds, but older kernels count no drop in the driver.
+func TestVirtioWithChecksumOffload(t *testing.T) {
+	p := newPrograms(t)
+	nic := setUpTapNIC(t)
+	p.startAgent(fmt.Sprintf("interfaces: [%s]", nic.Attrs().Name), nil)
+	defer p.mustCtl("off")
+	p.mustCtl("on")                                           // returns when the filter is attached
+	_ = download(t.Context(), "/checksums", 0, 5*time.Second) // the response is lost
+
+	deadline := time.Now().Add(6 * time.Minute)
+	for download(t.Context(), "/data?size=100", 100, 2*time.Second) != nil {
+		if time.Now().After(deadline) {
+			t.Fatal("connections still fail, want the agent to leave native XDP")
+		}
+	}
+
+	t.Logf("the driver has dropped %d frames", receiveStats(t, nic).RxDropped)
+	eventually(t, "status warns about the lost packets", func() bool {
+		return bytes.Contains(p.mustCtl("--output", "json", "status"), []byte("the driver dropped packets"))
+	})
 }
 
 // setUpTapNIC gives the NIC on the tap device its address until the test ends.

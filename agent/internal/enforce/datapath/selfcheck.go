@@ -185,7 +185,20 @@ func (s *SelfCheck) readDropSamples() (map[string]dropSample, error) {
 		if err != nil {
 			return nil, err
 		}
-		samples[a.Interface] = dropSample{linkID: a.LinkID, byDriver: byDriver, byFilter: counters.Drops()}
+
+		sample := dropSample{
+			linkID:   a.LinkID,
+			byDriver: byDriver,
+			byFilter: counters.Drops(),
+			packets:  counters.Packets(),
+		}
+		if mayBreakChecksums(a.Interface) {
+			sample.checksumErrors, err = s.opts.Sessions.ChecksumErrors()
+			if err != nil {
+				return nil, err
+			}
+		}
+		samples[a.Interface] = sample
 	}
 	return samples, nil
 }

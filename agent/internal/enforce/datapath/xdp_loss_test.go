@@ -12,6 +12,7 @@ func TestLossDetector(t *testing.T) {
 	// A minute gives the growth of the counters.
 	type minute struct {
 		byDriver, byFilter uint64
+		packets, invalid   uint64
 		isNewLink          bool
 	}
 	loss := minute{byDriver: 40, byFilter: 25}
@@ -20,6 +21,9 @@ func TestLossDetector(t *testing.T) {
 	filtered := minute{byDriver: 25, byFilter: 25}
 	filteredElsewhere := minute{byDriver: 25, byFilter: 900}
 	attach := minute{byDriver: 40, isNewLink: true}
+	broken := minute{packets: 90, invalid: 30}
+	noise := minute{packets: 9000, invalid: 30}
+	invalidFlood := minute{packets: 6_000_000, invalid: 5_000_000}
 	idleFor := func(minutes int) []minute { return make([]minute, minutes) }
 
 	for _, tt := range []struct {
@@ -31,6 +35,9 @@ func TestLossDetector(t *testing.T) {
 		{"only the filter drops", []minute{filtered, filtered}, 0, false},
 		{"the filter also drops elsewhere", []minute{filteredElsewhere, filteredElsewhere}, 0, false},
 		{"counters read apart in a flood", []minute{flood, flood, flood}, 0, false},
+		{"broken checksums", []minute{broken, broken}, 1, true},
+		{"a few invalid packets", []minute{noise, noise}, 0, false},
+		{"a flood of invalid packets", []minute{invalidFlood, invalidFlood}, 0, false},
 		{"one loss", []minute{loss, idle, idle}, 0, false},
 		{"loss at each attach", []minute{attach, attach, attach}, 0, false},
 		{"two losses", []minute{loss, idle, idle, loss}, 1, true},
@@ -47,6 +54,8 @@ func TestLossDetector(t *testing.T) {
 			now = now.Add(time.Minute)
 			sample.byDriver += m.byDriver
 			sample.byFilter += m.byFilter
+			sample.packets += m.packets
+			sample.checksumErrors += m.invalid
 			if m.isNewLink {
 				sample.linkID++
 			}

@@ -10,12 +10,12 @@ Tcp: 1 -1 7 42
 Udp: InDatagrams
 Udp: 3
 `
-	got, err := parsePassiveOpens(text)
+	got, err := parseTCPCounter(text, "PassiveOpens")
 	if err != nil {
-		t.Fatalf("parsePassiveOpens: %v", err)
+		t.Fatalf("parseTCPCounter: %v", err)
 	}
 	if got != 42 {
-		t.Errorf("parsePassiveOpens = %d, want 42", got)
+		t.Errorf("parseTCPCounter = %d, want 42", got)
 	}
 
 	for _, text := range []string{
@@ -24,8 +24,8 @@ Udp: 3
 		"Tcp: ActiveOpens\nTcp: 7\n",
 		"Tcp: PassiveOpens\nTcp:\n",
 	} {
-		if got, err := parsePassiveOpens(text); err == nil {
-			t.Errorf("parsePassiveOpens(%q) = %d, want an error", text, got)
+		if got, err := parseTCPCounter(text, "PassiveOpens"); err == nil {
+			t.Errorf("parseTCPCounter(%q) = %d, want an error", text, got)
 		}
 	}
 

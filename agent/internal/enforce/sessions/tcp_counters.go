@@ -1,7 +1,7 @@
 package sessions
 
 import (
-	"errors"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -11,13 +11,18 @@ const snmpPath = "/proc/thread-self/net/snmp"
 
 // PassiveOpens returns the total number of incoming TCP connections to any port. It is cheap to call. The total jumps
 // when a container starts or stops.
-func (set *Set) PassiveOpens() (total uint64, err error) {
+func (set *Set) PassiveOpens() (uint64, error) { return set.sumTCPCounter("PassiveOpens") }
+
+// ChecksumErrors returns the total number of TCP segments that were received with a wrong checksum.
+func (set *Set) ChecksumErrors() (uint64, error) { return set.sumTCPCounter("InCsumErrors") }
+
+func (set *Set) sumTCPCounter(name string) (total uint64, err error) {
 	for _, m := range set.members(servingMembers) {
 		b, err := m.readSNMP()
 		if err != nil {
 			return 0, err
 		}
-		n, err := parsePassiveOpens(string(b))
+		n, err := parseTCPCounter(string(b), name)
 		if err != nil {
 			return 0, err
 		}
@@ -26,14 +31,12 @@ func (set *Set) PassiveOpens() (total uint64, err error) {
 	return total, nil
 }
 
-var errNoPassiveOpens = errors.New("no TCP PassiveOpens counter in /proc/net/snmp")
-
-// parsePassiveOpens extracts the TCP counter PassiveOpens (RFC 4022) from /proc/net/snmp, where one line has the
+// parseTCPCounter extracts the named TCP counter (RFC 4022) from /proc/net/snmp, where one line has the
 // counter names and the next their values:
 //
 //	Tcp: RtoAlgorithm RtoMin RtoMax MaxConn ActiveOpens PassiveOpens ...
 //	Tcp: 1 200 120000 -1 5210 88412 ...
-func parsePassiveOpens(text string) (uint64, error) {
+func parseTCPCounter(text, name string) (uint64, error) {
 	var names []string
 	for line := range strings.Lines(text) {
 		fields := strings.Fields(line)
@@ -44,9 +47,9 @@ func parsePassiveOpens(text string) (uint64, error) {
 			names = fields
 			continue
 		}
-		if i := slices.Index(names, "PassiveOpens"); i >= 0 && i < len(fields) {
+		if i := slices.Index(names, name); i >= 0 && i < len(fields) {
 			return strconv.ParseUint(fields[i], 10, 64)
 		}
 	}
-	return 0, errNoPassiveOpens
+	return 0, fmt.Errorf("no TCP %s counter in /proc/net/snmp", name)
 }
