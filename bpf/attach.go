@@ -13,7 +13,6 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/mxshield/mxshield/bpf/internal/iface"
-	"github.com/mxshield/mxshield/bpf/internal/nic"
 	"github.com/mxshield/mxshield/bpf/internal/route"
 )
 
@@ -29,7 +28,7 @@ import (
 type Mode string
 
 const (
-	Auto    Mode = "auto"    // native XDP if it is known to be safe with the driver, else tcx, else clsact
+	Auto    Mode = "auto"    // native XDP if it is known to be safe and to keep the link up, else tcx, else clsact
 	Native  Mode = "native"  // XDP in the network driver
 	TCX     Mode = "tcx"     // tcx ingress hook, ahead of other programs; needs Linux 6.6
 	Clsact  Mode = "clsact"  // traffic control (tc) filter; available on every kernel
@@ -298,11 +297,8 @@ func (m *interfaceManager) staysProtected(selected selection, at Attachment) boo
 	}
 
 	if dev := selected.devices.ByIndex(at.Index); dev != nil {
-		if m.mode == Auto && at.Mode == Native {
-			drawback := nic.Read(dev).Drawback()
-			if drawback != "" && drawback != nic.UnreadableDriver {
-				return false
-			}
+		if m.mode == Auto && at.Mode == Native && reasonToLeaveNative(dev) != "" {
+			return false
 		}
 		if parent := selected.devices.VLANParent(dev); parent != nil && selected.has(parent.Attrs().Name) {
 			return false

@@ -19,16 +19,12 @@ import (
 	"github.com/mxshield/mxshield/bpf/internal/iface"
 	"github.com/mxshield/mxshield/bpf/internal/kernel"
 	"github.com/mxshield/mxshield/bpf/internal/nettest"
-	"github.com/mxshield/mxshield/bpf/internal/nic"
 )
 
 // Real drivers differ in when they lose an XDP program, and in which packets they drop because of it. scripts/kernels
 // boots machines with the NICs and sets MXSHIELD_TEST_CARDS. The test does not touch real NICs anywhere else.
 func TestRealDriversKeepDroppingAfterNICChanges(t *testing.T) {
-	if os.Getenv("MXSHIELD_TEST_CARDS") == "" {
-		t.Skip("needs an emulated machine (sudo make kernels)")
-	}
-	requireBPF(t)
+	requireEmulatedNICs(t)
 
 	for _, tt := range []struct {
 		name         string
@@ -42,7 +38,7 @@ func TestRealDriversKeepDroppingAfterNICChanges(t *testing.T) {
 		{name: "virtio_net", index: 1, mtu: 1500, wantNative: true},
 		{name: "virtio_net with jumbo frames", index: 1, mtu: 9000, wantNative: kernel.AtLeast(6, 3)},
 		{name: "virtio_net without mergeable buffers", index: 2, mtu: 1500},
-		{name: "igb", index: 3, mtu: 1500, wantNative: true},
+		{name: "igb", index: 3, mtu: 1500},
 		{name: "igb with jumbo frames", index: 3, mtu: 9000},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -77,6 +73,89 @@ func TestRealDriversKeepDroppingAfterNICChanges(t *testing.T) {
 	}
 }
 
+func requireEmulatedNICs(t *testing.T) {
+	t.Helper()
+	if os.Getenv("MXSHIELD_TEST_CARDS") == "" {
+		t.Skip("needs an emulated machine (sudo make kernels)")
+	}
+	requireBPF(t)
+}
+
+func TestAutoKeepsCarrierOfIgb(t *testing.T) {
+	requireEmulatedNICs(t)
+	pair := newNICPair(t, emulatedNIC(t, 3, testedEnd), emulatedNIC(t, 3, peerEnd))
+	name := pair.dev.Attrs().Name
+	opts := Options{Pins: testPins(t), Interfaces: []string{name}}
+
+	var s *Shield
+	start := func() {
+		s = openTestShield(t, opts)
+		must(t, s.Attach())
+	}
+	carrierLosses := func() string {
+		count, err := os.ReadFile("/sys/class/net/" + name + "/carrier_down_count")
+		must(t, err)
+		return string(count)
+	}
+
+	for _, step := range []struct {
+		what     string
+		do       func()
+		wantLoss bool
+	}{
+		{"start", start, false},
+		{"stop", func() { s.Close() }, false},
+		{"restart", start, false},
+		{"off", func() { must(t, s.Detach()) }, false},
+		{"on", func() { must(t, s.Attach()) }, false},
+		{"second stop", func() { s.Close() }, false},
+		{"attach: native", func() { leaveNativeLink(t, opts) }, true},
+		{"start with a native link", start, false},
+		{"table growth", func() { forceNewGeneration(t, s) }, false},
+		{"filtering", func() {
+			if pair.passes(t, attackerIP) {
+				t.Error("with native XDP, a packet of the blocked source passed")
+			}
+		}, false},
+		{"off with a native link", func() { must(t, s.Detach()) }, true},
+		{"second on", func() { must(t, s.Attach()) }, false},
+	} {
+		eventually(t, "the link is up", func() bool {
+			return nettest.Link(t, name).Attrs().RawFlags&unix.IFF_LOWER_UP != 0
+		})
+		before := carrierLosses()
+		step.do()
+		if isLost := carrierLosses() != before; isLost != step.wantLoss {
+			t.Errorf("%s: the carrier was lost: %t, want %t", step.what, isLost, step.wantLoss)
+		}
+	}
+}
+
+// Before Linux 6.3, virtio_net accepts a large MTU while a program is attached, and then rejects the next program.
+func TestStartAfterMTUOfVirtioWasRaised(t *testing.T) {
+	requireEmulatedNICs(t)
+	pair := newNICPair(t, emulatedNIC(t, 1, testedEnd), emulatedNIC(t, 1, peerEnd))
+	opts := Options{Pins: testPins(t), Interfaces: []string{pair.dev.Attrs().Name}}
+	must(t, pair.setMTU(t, 1500))
+	leaveNativeLink(t, opts)
+	must(t, pair.setMTU(t, 9000))
+
+	want := Native
+	if !kernel.AtLeast(6, 3) {
+		want = Clsact
+	}
+	s := openTestShield(t, opts)
+	must(t, s.Attach())
+	wantMode(t, s, want)
+
+	if pair.passes(t, attackerIP) {
+		t.Error("a packet of the blocked source passed")
+	}
+	if err := pair.transfer(t); err != nil {
+		t.Errorf("transfer to another port: %v", err)
+	}
+}
+
 // These are the last bytes of the MAC addresses of a NIC under test and of its peer.
 const testedEnd, peerEnd = 1, 2
 
@@ -108,11 +187,7 @@ func checkFilterAcrossNICChanges(t *testing.T, pair *linkPair, s *Shield, largeM
 		{fmt.Sprint("MTU ", largeMTU), func() error { return pair.setMTU(t, largeMTU) }},
 	} {
 		if err := step.do(); err != nil {
-			isDocumented := nic.Read(pair.dev).Driver == "igb" && singleAttachment(t, s).Mode == Native
-			if !isDocumented {
-				t.Fatalf("step %q failed: %v", step.what, err)
-			}
-			t.Logf("%s: rejected by the driver, as documented: %v", step.what, err)
+			t.Fatalf("step %q failed: %v", step.what, err)
 		}
 
 		pair.bringUpNIC(t)
@@ -130,11 +205,8 @@ func checkFilterAcrossNICChanges(t *testing.T, pair *linkPair, s *Shield, largeM
 
 	must(t, s.Detach())
 	pair.bringUpNIC(t)
-	// igb resets the NIC on a detach, and loses packets until the link has settled.
-	for deadline := time.Now().Add(10 * time.Second); !pair.passes(t, attackerIP); {
-		if time.Now().After(deadline) {
-			t.Fatal("still dropping 10 s after Detach")
-		}
+	if !pair.passes(t, attackerIP) {
+		t.Error("still dropping after Detach")
 	}
 }
 

@@ -82,6 +82,12 @@ func (b *generationBuilder) switchHooks(g *generation) error {
 		return err
 	}
 
+	a := &attacher{
+		pinDir:  b.opts.Pins,
+		log:     b.log,
+		program: func(pin string) (*ebpf.Program, error) { return b.program(g, pin) },
+		states:  map[int]*interfaceState{},
+	}
 	return forEachHook(b.opts.Pins, func(h hook) error {
 		ids, err := mapIDs(h, b.opts.Pins)
 		if err != nil {
@@ -104,12 +110,8 @@ func (b *generationBuilder) switchHooks(g *generation) error {
 			return err
 		}
 
-		prog, err := b.program(g, programPin(dev, at.Mode))
-		if err != nil {
-			return err
-		}
-		err = h.Update(prog)
-		if errors.Is(err, unix.ENOLINK) {
+		err = a.switchProgram(dev, b.opts.Attach, existingHook{h, at})
+		if errors.Is(err, unix.ENOLINK) || errors.Is(err, errInterfaceRemoved) {
 			return nil // the interface has just been removed
 		}
 		if err != nil {
@@ -118,6 +120,28 @@ func (b *generationBuilder) switchHooks(g *generation) error {
 		testHookStep()
 		return nil
 	})
+}
+
+// switchProgram replaces the program of a hook. Unless the config requests native XDP, it moves a native hook to tc if
+// the driver rejects the program or has a drawback. The next Attach reviews that choice.
+func (a *attacher) switchProgram(dev netlink.Link, want Mode, old existingHook) error {
+	if old.Mode != Native || want == Native {
+		_, err := a.updateProgram(dev, old)
+		return err
+	}
+
+	// Check for a drawback first, because some drivers would reset the link for the update and again for the move.
+	reason := reasonToLeaveNative(dev)
+	if reason == "" {
+		_, err := a.updateProgram(dev, old)
+		if _, isAttached := old.attachment(); err == nil || !isAttached {
+			return err // a hook that Off has just detached must not be replaced
+		}
+		reason = fallbackNote([]error{err})
+	}
+
+	_, err := a.attachAuto(dev, skbModes(), reason, old)
+	return err
 }
 
 // removeHooks detaches all programs of a pin directory and returns their former attachments.

@@ -235,6 +235,9 @@ func (a *attacher) switchXDPMode(dev netlink.Link, want Mode, old existingHook) 
 // recordAttached stores the note for the status report, and logs the attachment if its mode has changed. oldMode is
 // empty if the interface was not protected before.
 func (a *attacher) recordAttached(dev netlink.Link, oldMode Mode, at Attachment, note string) {
+	if at.Mode == Native && note == "" {
+		note = nic.Read(dev).ResetWarning()
+	}
 	a.notes.Store(at.Index, note)
 	if at.Mode == oldMode {
 		return

@@ -1,6 +1,7 @@
 package bpf
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -51,12 +52,20 @@ func Plans(interfaces []string, attach Mode) ([]Plan, error) {
 			continue
 		}
 
+		// For a VLAN device, the driver of its parent decides.
+		settings := nic.Read(dev)
+		if parent := devices.VLANParent(dev); parent != nil && isAutoSelected[name] && drawback != "" {
+			settings = nic.Read(parent)
+			drawback = settings.Drawback()
+		}
+
 		// Attach would simply try native XDP. A plan must not attach, so it predicts the result.
-		if drawback == "" && modes[0] == Native {
-			drawback = predictNativeRejection(dev)
-			if drawback != "" && attach == Auto {
+		if modes[0] == Native {
+			rejection := predictNativeRejection(dev)
+			if rejection != "" && attach == Auto {
 				modes = modes[1:]
 			}
+			drawback = cmp.Or(rejection, drawback, settings.ResetWarning())
 		}
 
 		plan := Plan{Interface: name, Ways: modes, Why: drawback}
@@ -109,6 +118,14 @@ func candidateModes(dev netlink.Link, want Mode) (modes []Mode, drawback string,
 		return skbModes(), drawback, nil
 	}
 	return append([]Mode{Native}, skbModes()...), "", nil
+}
+
+// reasonToLeaveNative returns why a device that has native XDP should move to another mode, or "".
+func reasonToLeaveNative(dev netlink.Link) string {
+	if drawback := nic.Read(dev).Drawback(); drawback != nic.UnreadableDriver {
+		return drawback
+	}
+	return ""
 }
 
 // nativeVLANParent returns the parent of a VLAN device if native XDP should be tried on it, or nil. A device that the

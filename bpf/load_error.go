@@ -68,10 +68,14 @@ func explainAttachError(dev netlink.Link, mode Mode, err error) error {
 		return withHint(err, commands)
 	}
 
-	// The text of err starts with "native XDP", which completes the sentences below.
-	if !nic.IsUnsupported(err) {
-		return err
+	if errors.Is(err, unix.EPERM) {
+		return err // the caller adds the hint for EPERM
 	}
+	if !nic.IsUnsupported(err) {
+		return withAutoHint(err, useAnotherMode+"; `dmesg` may show why the driver rejected the program")
+	}
+
+	// The text of err starts with "native XDP", which completes the sentences below.
 	if dev.Type() == "vlan" {
 		return withAutoHint(fmt.Errorf("VLAN interfaces do not support %w", err),
 			useAnotherMode+", or protect the parent interface, which receives the tagged packets")

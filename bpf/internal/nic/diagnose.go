@@ -32,6 +32,10 @@ const lroCause = "LRO is enabled, which is incompatible with XDP"
 // Diagnose returns the settings that make the driver reject native XDP, and any commands that fix them. err is the
 // driver's error, or nil to predict a rejection. The cause is empty if no such setting is found.
 func (s Settings) Diagnose(err error) (cause, commands string) {
+	if s.lacksXDP() {
+		return "", ""
+	}
+
 	// The limits of virtio_net are those of virtnet_xdp_set in drivers/net/virtio_net.c. Two of its causes can be fixed
 	// only on the hypervisor, and are returned alone.
 	isVirtio := s.Driver == "virtio_net"
@@ -125,8 +129,8 @@ func IsUnsupported(err error) bool {
 }
 
 // mayBeMTUError reports whether err is one of the errors with which drivers reject XDP because the MTU is too large.
+// It excludes EOPNOTSUPP, which far more often means that the driver has no XDP.
 func mayBeMTUError(err error) bool {
-	return IsUnsupported(err) ||
-		errors.Is(err, unix.ERANGE) || errors.Is(err, unix.EINVAL) ||
+	return errors.Is(err, unix.ERANGE) || errors.Is(err, unix.EINVAL) ||
 		errors.Is(err, unix.EFAULT) || errors.Is(err, unix.E2BIG)
 }

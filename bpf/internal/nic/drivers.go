@@ -3,6 +3,7 @@ package nic
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/vishvananda/netlink"
 
@@ -10,8 +11,8 @@ import (
 )
 
 // This file holds what is known about native XDP in each network driver. Automatic mode selection uses native XDP only
-// with a driver that is listed here without a drawback. The facts come from the sources of Linux 5.10, 6.1, 6.12 and
-// 7.2, and the MTU limits are those for pages of 4 kB.
+// with a driver that is listed here, keeps the link up and has no other drawback. The facts come from the sources of
+// Linux 5.10, 6.1, 6.12 and 7.2, and the MTU limits are those for pages of 4 kB.
 
 // A kernelVersion is a Linux release. The zero value precedes all releases.
 type kernelVersion struct{ major, minor uint32 }
@@ -21,6 +22,11 @@ func (v kernelVersion) isReached() bool { return kernel.AtLeast(v.major, v.minor
 
 // A Driver describes native XDP in one network driver. The fields Requires and Effect only appear in the manual.
 type Driver struct {
+	AddedIn kernelVersion // first kernel in which the driver has native XDP
+
+	// ResetsLink is set if an attach or a detach stops the port or turns off the carrier, however briefly.
+	ResetsLink bool
+
 	Drawback string         // why native XDP is harmful; empty if it is not
 	FixedIn  *kernelVersion // first kernel that is known not to have the drawback
 
@@ -31,32 +37,44 @@ type Driver struct {
 	Effect   string // what attaching and detaching do, and what else changes
 }
 
+// resetsAtUpdate is the drawback of a driver that also resets the link when one program replaces another.
+const resetsAtUpdate = "with native XDP, the driver takes the link down whenever the agent starts or resizes a table"
+
+// driversWithoutXDP lists common drivers that have no native XDP in any kernel.
+var driversWithoutXDP = []string{"e1000", "e1000e", "r8169", "tg3"}
+
 // Drivers is indexed by the name that ethtool reports. The comments name the functions that attach the program. Only
 // tests change it.
 var Drivers = map[string]Driver{
 	// bnxt_xdp_set
 	"bnxt_en": {
-		MTU:      3502,
-		JumboIn:  &kernelVersion{5, 19},
-		Requires: "Combined channels, and a free TX ring for each RX ring",
-		Effect: "Restarts the queues, also when the agent starts or enlarges its tables. " +
-			"Turns off LRO and hardware GRO.",
+		ResetsLink: true,
+		Drawback:   resetsAtUpdate,
+		MTU:        3502,
+		JumboIn:    &kernelVersion{5, 19},
+		Requires:   "Combined channels, and a free TX ring for each RX ring",
+		Effect:     "Turns off LRO and hardware GRO.",
 	},
 	// bond_xdp_set and bond_enslave
 	"bonding": {Drawback: "native XDP on a bond would prevent adding member interfaces that do not support it"},
 	// ena_xdp_set; see also Settings.mtuLimit
 	"ena": {
-		MTU: 3498,
+		ResetsLink: true,
+		MTU:        3498,
 		Requires: "At most half of the channels in use. " +
 			"Amazon's own driver lifts the MTU limit in 2.14, and this one in 2.17.",
-		Effect: "Restarts the queues. Rejects an MTU above the limit later.",
+		Effect: "Rejects an MTU above the limit later.",
 	},
-	// gve_verify_xdp_configuration
+	// gve_set_xdp and gve_verify_xdp_configuration; the fix may be older than 7.2, but 6.12 lacks it
 	"gve": {
-		MTU: 2032,
+		AddedIn:    kernelVersion{6, 4},
+		ResetsLink: true,
+		Drawback:   resetsAtUpdate,
+		FixedIn:    &kernelVersion{7, 2},
+		MTU:        2032,
 		Requires: "No LRO, hardware GRO or header split, and equal RX and TX queue counts of at most half " +
 			"the maximum. Older drivers reject XDP with DQO queues.",
-		Effect: "Restarts the queues. Packets bypass the filter if you enable header split later.",
+		Effect: "Packets bypass the filter if you enable header split later.",
 	},
 	// netvsc_bpf; netvsc_register_vf ignores the result of netvsc_vf_setxdp
 	"hv_netvsc": {
@@ -67,42 +85,51 @@ var Drivers = map[string]Driver{
 	},
 	// i40e_xdp_setup
 	"i40e": {
-		MTU:     3046,
-		JumboIn: &kernelVersion{6, 4},
-		Effect:  "Resets the NIC and its virtual functions.",
+		ResetsLink: true,
+		MTU:        3046,
+		JumboIn:    &kernelVersion{6, 4},
+		Effect:     "Resets the NIC and its virtual functions.",
 	},
 	// ice_xdp_setup_prog
 	"ice": {
-		MTU:      3046,
-		JumboIn:  &kernelVersion{6, 3},
-		Requires: "Free TX queues for half of the CPUs",
-		Effect:   "Restarts the queues.",
+		ResetsLink: true,
+		Drawback:   resetsAtUpdate,
+		FixedIn:    &kernelVersion{6, 1},
+		MTU:        3046,
+		JumboIn:    &kernelVersion{6, 3},
+		Requires:   "Free TX queues for half of the CPUs",
 	},
-	// igb_xdp_setup
-	"igb": {MTU: 3046, Effect: "Resets the NIC, which takes the link down. Rejects a larger MTU later."},
+	// igb_xdp_setup; igb_change_mtu compares the new MTU with the buffers that were allocated for the old one
+	"igb": {ResetsLink: true, MTU: 3046, Effect: "Rejects raising the MTU from 1500 later, even within the limit."},
 	// igc_xdp_set_prog; the fix may be older than 7.2, but 6.12 lacks it
 	"igc": {
-		Drawback: "igc takes the link down whenever a native XDP program is updated",
+		AddedIn:  kernelVersion{5, 13},
+		Drawback: resetsAtUpdate,
 		FixedIn:  &kernelVersion{7, 2},
 		MTU:      1500,
 		Effect:   "Restarts the queues.",
 	},
 	// ixgbe_xdp_setup
 	"ixgbe": {
-		MTU:      3046,
-		Requires: "No LRO, SR-IOV or DCB",
-		Effect:   "Resets the NIC, which takes the link down.",
+		ResetsLink: true,
+		MTU:        3046,
+		Requires:   "No LRO, SR-IOV or DCB",
 	},
 	// ixgbevf_xdp_setup and ixgbevf_change_mtu
-	"ixgbevf": {Drawback: "ixgbevf rejects every change of the MTU while native XDP is attached", MTU: 3050},
+	"ixgbevf": {
+		ResetsLink: true,
+		Drawback:   "ixgbevf rejects every change of the MTU while native XDP is attached",
+		MTU:        3050,
+	},
 	// mlx4_xdp_set
-	"mlx4_en": {MTU: 3498, Effect: "Restarts the port."},
+	"mlx4_en": {ResetsLink: true, MTU: 3498},
 	// mlx5e_xdp_set; c/packet_copy.h handles the empty first buffer of its jumbo frames
 	"mlx5_core": {
-		MTU:      3498,
-		JumboIn:  &kernelVersion{6, 4},
-		Requires: "No LRO or hardware GRO",
-		Effect:   "Replaces the queues.",
+		ResetsLink: true,
+		MTU:        3498,
+		JumboIn:    &kernelVersion{6, 4},
+		Requires:   "No LRO or hardware GRO",
+		Effect:     "Turns off the carrier only while it replaces the queues.",
 	},
 	// tun_xdp_set, for tap devices
 	"tun": {Effect: "Copies large packets, as generic XDP does."},
@@ -120,9 +147,11 @@ var Drivers = map[string]Driver{
 	},
 	// vmxnet3_reset_work and vmxnet3_change_mtu recreate the receive rings without the program
 	"vmxnet3": {
-		Drawback: "vmxnet3 stops running native XDP after a link reset or an MTU change",
-		MTU:      3494,
-		Effect:   "QEMU's emulation of this NIC then loses jumbo frames, even after a detach.",
+		AddedIn:    kernelVersion{6, 6},
+		ResetsLink: true,
+		Drawback:   "vmxnet3 stops running native XDP after a link reset or an MTU change",
+		MTU:        3494,
+		Effect:     "QEMU's emulation of this NIC then loses jumbo frames, even after a detach.",
 	},
 }
 
@@ -131,7 +160,43 @@ var Drivers = map[string]Driver{
 const UnreadableDriver = "native XDP is not known to be safe with the driver of this interface"
 
 // Drawback returns why native XDP should not be used even if the kernel accepts it, or "" if there is no reason.
+//
+// A link reset is no reason while native XDP is attached, because leaving that mode would cause one.
 func (s Settings) Drawback() string {
+	if s.lacksXDP() {
+		return "the driver " + s.Driver + " has no native XDP in this kernel"
+	}
+
+	drawback := s.drawbackWhileAttached()
+	warning := s.ResetWarning()
+	switch {
+	case warning == "" || s.isNativeAttached:
+		return drawback
+	case drawback == "":
+		return warning
+	}
+	return drawback + "; " + warning
+}
+
+// ResetWarning returns what native XDP gains and costs if the driver resets the link for it, and otherwise "".
+func (s Settings) ResetWarning() string {
+	if !Drivers[s.Driver].ResetsLink {
+		return ""
+	}
+	return s.Driver + " takes the link down to attach or detach native XDP, and the host may then lose its addresses " +
+		"and routes; `attach: native` drops packets faster, at that cost at each boot, `off` and `on`"
+}
+
+// lacksXDP reports whether the driver is known to have no native XDP.
+func (s Settings) lacksXDP() bool {
+	if s.isNativeAttached {
+		return false // the distribution may have backported it
+	}
+	return slices.Contains(driversWithoutXDP, s.Driver) || !Drivers[s.Driver].AddedIn.isReached()
+}
+
+// drawbackWhileAttached returns the harm that native XDP does for as long as it is attached, or "".
+func (s Settings) drawbackWhileAttached() string {
 	driver, isListed := Drivers[s.Driver]
 	isFixed := driver.FixedIn != nil && driver.FixedIn.isReached()
 
@@ -139,7 +204,8 @@ func (s Settings) Drawback() string {
 	case s.Driver == "":
 		return UnreadableDriver
 	case !isListed:
-		return "native XDP is not known to be safe with the driver " + s.Driver
+		return "native XDP is not known to be safe with the driver " + s.Driver +
+			", which may not support it or may take the link down"
 	case driver.Drawback != "" && !isFixed:
 		return driver.Drawback
 	case s.lacksMergeableBuffers:

@@ -20,9 +20,12 @@ func TestAutoUsesNativeXDPOnlyWhereItIsKnownToBeSafe(t *testing.T) {
 		{Settings{Driver: "virtio_net", mtu: 1500}, true, ""},
 		{Settings{Driver: "virtio_net", mtu: 3487}, kernel.AtLeast(6, 3), "ip link set dev eth0 mtu 3486"},
 		{Settings{Driver: "virtio_net", mtu: 1500, lacksMergeableBuffers: true}, false, "mrg_rxbuf=on"},
-		{Settings{Driver: "mlx5_core", mtu: 9000}, kernel.AtLeast(6, 4), "MTU 9000"},
-		{Settings{Driver: "igb", mtu: 1500}, true, ""},
-		{Settings{Driver: "igc", mtu: 1500}, kernel.AtLeast(7, 2), "link down"},
+		{Settings{Driver: "mlx5_core", mtu: 1500}, false, "link down"},
+		{Settings{Driver: "igb", mtu: 1500}, false, "`attach: native`"},
+		{Settings{Driver: "igb", mtu: 1500, isNativeAttached: true}, true, ""},
+		{Settings{Driver: "bnxt_en", mtu: 1500, isNativeAttached: true}, false, "resizes a table"},
+		{Settings{Driver: "tg3", mtu: 1500}, false, "has no native XDP"},
+		{Settings{Driver: "igc", mtu: 1500, isNativeAttached: true}, kernel.AtLeast(7, 2), "link down"},
 		{
 			Settings{Driver: "ena", mtu: 9001, channels: 2, maxChannels: 2},
 			false, "mtu 3498 && ethtool -L eth0 combined 1",
@@ -117,6 +120,8 @@ func TestDriverRejectionIsDiagnosed(t *testing.T) {
 		},
 
 		// No setting explains these errors.
+		{settings: Settings{Driver: "r8169", mtu: 9000}, err: unix.EOPNOTSUPP},
+		{settings: Settings{Driver: "sky2", mtu: 9000}, err: unix.EOPNOTSUPP},
 		{settings: Settings{Driver: "hv_netvsc", mtu: 1500, lro: true}, err: unix.ENODEV},
 		{settings: Settings{Driver: "bridge", mtu: 1500}, err: unix.EOPNOTSUPP},
 
@@ -131,6 +136,9 @@ func TestDriverRejectionIsDiagnosed(t *testing.T) {
 		{settings: Settings{Driver: "sfc", mtu: 9000}},
 	} {
 		tt.settings.name = "eth0"
+		if tt.settings.Driver == "gve" && !kernel.AtLeast(6, 4) {
+			tt.cause, tt.commands = "", "" // no setting helps, because the driver has no XDP
+		}
 		cause, commands := tt.settings.Diagnose(tt.err)
 
 		if !strings.Contains(cause, tt.cause) || (cause == "") != (tt.cause == "") {

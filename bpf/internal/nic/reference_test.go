@@ -20,6 +20,14 @@ func TestReferenceDrivers(t *testing.T) {
 		driver := Drivers[name]
 		mode := "native"
 		switch {
+		case driver.ResetsLink && driver.FixedIn != nil:
+			mode = fmt.Sprintf("tc: link reset, before Linux %s also at updates", driver.FixedIn)
+		case driver.ResetsLink && driver.Drawback == resetsAtUpdate:
+			mode = "tc: link reset, also at updates"
+		case driver.ResetsLink && driver.Drawback != "":
+			mode = "tc: link reset, and " + driver.Drawback
+		case driver.ResetsLink:
+			mode = "tc: link reset"
 		case driver.FixedIn != nil:
 			mode = fmt.Sprintf("native from Linux %s; before, %s", driver.FixedIn, driver.Drawback)
 		case driver.Drawback != "":
@@ -27,6 +35,9 @@ func TestReferenceDrivers(t *testing.T) {
 		}
 
 		var requires []string
+		if driver.AddedIn.major > 0 {
+			requires = append(requires, fmt.Sprintf("Linux %s.", driver.AddedIn))
+		}
 		switch {
 		case driver.JumboIn != nil:
 			requires = append(requires, fmt.Sprintf("MTU up to %d before Linux %s.", driver.MTU, driver.JumboIn))

@@ -10,6 +10,7 @@ import (
 	"unsafe"
 
 	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 )
 
@@ -22,6 +23,7 @@ type Settings struct {
 	lro     bool // large receive offload is on
 
 	lacksMergeableBuffers bool // set only for virtio_net
+	isNativeAttached      bool // the interface has a native XDP program
 
 	// These are the NIC's current and maximum numbers of channels and queues, as ethtool reports them. Zero means
 	// unknown.
@@ -35,6 +37,9 @@ func Read(dev netlink.Link) Settings {
 	if dev.Attrs().EncapType == "loopback" {
 		// Ignore the large MTU of a loopback interface, which is harmless.
 		s.mtu = 0
+	}
+	if xdp := dev.Attrs().Xdp; xdp != nil {
+		s.isNativeAttached = xdp.AttachMode == nl.XDP_ATTACHED_DRV
 	}
 
 	// The driver is read with ethtool, because /sys shows the devices of the network namespace in which it was mounted.

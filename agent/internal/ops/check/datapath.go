@@ -75,12 +75,7 @@ func describePlan(plan bpf.Plan) string {
 	if len(modes) > 1 {
 		text += ", falling back to " + strings.Join(modes[1:], ", then ")
 	}
-	text += control.Parenthesize(plan.Why)
-	triesNative := plan.Under != "" || plan.Ways[0] == bpf.Native
-	if triesNative {
-		text += "; with some drivers, the first native attach briefly takes the link down"
-	}
-	return text
+	return text + control.Parenthesize(plan.Why)
 }
 
 // checkKernel warns if this process could not load the BPF program. That is not an error, because the check may run as
