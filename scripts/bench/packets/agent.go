@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,7 +11,6 @@ import (
 	"path/filepath"
 
 	"github.com/cilium/ebpf"
-	"github.com/vishvananda/netlink"
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/internal/harness"
@@ -32,6 +32,7 @@ func (setup agentSetup) install(s *site, ctx context.Context) error {
 		return err
 	}
 	config := fmt.Sprintf("feeds: [{name: flood, file: %q}]\ntraps: [%s]\n", feed, spamtrap)
+	config += "big_senders: false\n" // a few sources are in their networks
 	if !setup.isAtTC { // tc is the default on a veth
 		config += "attach: native\n"
 	}
@@ -70,19 +71,14 @@ func (s *site) verifyAgentReady(status control.Status) error {
 	return fmt.Errorf("it has the tables %+v, want an attached filter with %d addresses", status.Kernel, s.sources)
 }
 
-// verifyDraining returns an error unless the agent is closing a session, according to the flags of its XDP program. It
-// must be called in the mail host's namespace.
+// verifyDraining returns an error unless the agent is closing a session, according to the flags of its XDP program.
 func (s *site) verifyDraining() error {
 	const flagsOffset = 112  // of trial_flags in bpf/c/admission.h
 	const drainingActive = 2 // see bpf/c/trials.h
 
-	nic, err := netlink.LinkByIndex(s.nic.Index)
-	if err != nil {
-		return err
-	}
-	program, err := ebpf.NewProgramFromID(ebpf.ProgramID(nic.Attrs().Xdp.ProgId))
-	if err != nil {
-		return err
+	program, err := s.xdpFilter()
+	if err != nil || program == nil {
+		return cmp.Or(err, errors.New("the agent has no XDP program"))
 	}
 	defer program.Close()
 

@@ -53,7 +53,7 @@ func (s *site) startAttack(ctx context.Context) {
 		}
 	})
 
-	s.stateChecks = append(s.stateChecks, func() error { return s.mx.Do(s.verifyDraining) })
+	s.stateChecks = append(s.stateChecks, s.verifyDraining)
 	s.cleanups = append(s.cleanups, func() error {
 		cancel()
 		bots.Wait()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/asm"
+	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/scripts/lab"
 )
@@ -130,7 +131,8 @@ func (s *site) installXDPFilter(ctx context.Context) error {
 	for _, m := range spec.Maps {
 		m.Pinning = ebpf.PinNone
 	}
-	const flagSource = 1 // MAP_FLAG_SRC in xdp-filter
+	spec.Programs["xdpfilt_alw_ip"].Flags = unix.BPF_F_XDP_HAS_FRAGS // see xdpSpec
+	const flagSource = 1                                             // MAP_FLAG_SRC in xdp-filter
 	value := slices.Repeat([]uint64{flagSource}, ebpf.MustPossibleCPU())
 	table := spec.Maps["filter_ipv4"]
 	table.MaxEntries = max(table.MaxEntries, uint32(s.sources))
@@ -150,11 +152,7 @@ func (s *site) installXDPFilter(ctx context.Context) error {
 
 // installDropAll shows the upper limit for any filter.
 func (s *site) installDropAll(context.Context) error {
-	const xdpDrop = 1
-	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{
-		Type:         ebpf.XDP,
-		Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, xdpDrop), asm.Return()},
-	})
+	program, err := ebpf.NewProgram(xdpSpec(asm.Instructions{asm.Mov.Imm(asm.R0, xdpDrop), asm.Return()}))
 	if err != nil {
 		return err
 	}

@@ -37,7 +37,7 @@ func (s *site) countMail(ctx context.Context, load float64) (int, error) {
 	}
 
 	floodCtx, stopFlood := context.WithCancel(ctx)
-	flood := startSender(func() error {
+	flood := s.startOnCPU(receiverCPU, func() error {
 		for floodCtx.Err() == nil {
 			if err := s.sendWithClients(1 + int(load*batchSize)); err != nil {
 				return err

@@ -3,8 +3,8 @@
 // Command packets measures how many packets a mail host's receive path handles per second of CPU time, with mxshield
 // and with other filters, and how much mail arrives during a packet flood. Run it with `make bench-packets`.
 //
-// Each filter has a lab of its own, without an uplink. The command needs root, /dev/net/tun, Linux 6.2, and the host's
-// PID namespace. ctl/manual/testing.md describes the method.
+// Each filter has a lab of its own, without an uplink. The command needs root, two CPUs, /dev/net/tun, Linux 6.3, and
+// the host's PID namespace. ctl/manual/testing.md describes the method.
 package main
 
 import (

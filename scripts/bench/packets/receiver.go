@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strconv"
 	"time"
 
@@ -21,6 +20,13 @@ import (
 
 // batchSize frames always fit into the ring of a veth, whose 256 slots are released 16 at a time.
 const batchSize = 240
+
+const (
+	receiverCPU, secondCPU = 0, 1
+
+	leadIn     = 100 * time.Millisecond // the flood has lasted this long when a round begins
+	warmUpTime = 2 * time.Millisecond   // the generator runs this long before each batch
+)
 
 // startReceiver moves the receive path to a kernel thread that does not preempt the sender.
 func (s *site) startReceiver() error {
@@ -37,28 +43,29 @@ func (s *site) startReceiver() error {
 		if bytes.HasPrefix(name, []byte("napi/"+s.nic.Name)) {
 			s.receiver, _ = strconv.Atoi(filepath.Base(filepath.Dir(path)))
 			policy := &unix.SchedAttr{Policy: unix.SCHED_BATCH}
-			return errors.Join(pinToFirstCPU(s.receiver), unix.SchedSetAttr(s.receiver, policy, 0))
+			return errors.Join(pinToCPU(s.receiver, receiverCPU), unix.SchedSetAttr(s.receiver, policy, 0))
 		}
 	}
 	return errors.New("cannot find the receiving kernel thread; run the benchmark outside a container")
 }
 
-func pinToFirstCPU(pid int) error {
+func pinToCPU(pid, cpu int) error {
 	var cpus unix.CPUSet
-	cpus.Set(0)
+	cpus.Set(cpu)
 	return unix.SchedSetaffinity(pid, &cpus)
 }
 
-// startSender runs send on the receiver's CPU, and returns a channel for its result.
-func startSender(send func() error) <-chan error {
+// startOnCPU runs f on a CPU and in the mail host's namespace, and returns a channel for its result.
+func (s *site) startOnCPU(cpu int, f func() error) <-chan error {
 	done := make(chan error, 1)
 	go func() {
-		runtime.LockOSThread() // never unlocked, so the pinned thread exits with the goroutine
-		err := pinToFirstCPU(0)
-		if err == nil {
-			err = send()
-		}
-		done <- err
+		done <- s.mx.Do(func() error {
+			var previous unix.CPUSet
+			if err := errors.Join(unix.SchedGetaffinity(0, &previous), pinToCPU(0, cpu)); err != nil {
+				return fmt.Errorf("use CPU %d: %w", cpu, err)
+			}
+			return errors.Join(f(), unix.SchedSetaffinity(0, &previous))
+		})
 	}()
 	return done
 }
@@ -94,14 +101,24 @@ func (s *site) awaitReceiver(interval time.Duration) (u usage, err error) {
 // timeBatches sends batches, and returns the rate of each that the receiver has handled in a single run. The rates
 // include one context switch.
 func (s *site) timeBatches(ctx context.Context, t traffic) (rates []float64, err error) {
-	batches := 200
-	if t.isUnblocked {
-		batches = 50 // they take much longer
-	} else if !t.isOneSource {
-		batches += 2 * s.sources / batchSize // a large table takes longer to get into the cache
+	batches := 60
+	if t.isCold && !t.isOneSource {
+		batches += 2 * s.sources / batchSize // the effect of the lead-in on the cache must end
 	}
 
-	err = <-startSender(func() error {
+	if t.usesTwoCores {
+		secondCtx, stop := context.WithCancel(ctx)
+		second := s.startOnCPU(secondCPU, func() error { return s.generate(secondCtx, time.Minute) })
+		defer func() {
+			stop()
+			err = errors.Join(err, <-second)
+		}()
+	}
+
+	err = <-s.startOnCPU(receiverCPU, func() error {
+		if err := s.generate(ctx, leadIn); err != nil {
+			return err
+		}
 		interval := time.Microsecond
 		before, err := s.awaitReceiver(interval)
 		if err != nil {
@@ -109,6 +126,11 @@ func (s *site) timeBatches(ctx context.Context, t traffic) (rates []float64, err
 		}
 
 		for range batches {
+			if !t.isCold {
+				if err := s.generate(ctx, warmUpTime); err != nil {
+					return err
+				}
+			}
 			sendErr := s.send(t, batchSize)
 			after, err := s.awaitReceiver(interval)
 			if err := errors.Join(sendErr, err, ctx.Err()); err != nil {

@@ -31,6 +31,7 @@ type site struct {
 	tap        int // file descriptor
 	receiver   int // PID of the kernel thread that receives on nic
 
+	generator   generator
 	dropsAll    bool
 	stateChecks []func() error
 	cleanups    []func() error
@@ -68,6 +69,9 @@ func (s *site) start(ctx context.Context, f filter) error {
 	if err := f.install(s, ctx); err != nil {
 		return err
 	}
+	if err := s.loadGenerator(); err != nil {
+		return fmt.Errorf("load the generator: %w", err)
+	}
 	return s.startReceiver()
 }
 
@@ -100,7 +104,7 @@ func (s *site) startPostfix(ctx context.Context) error {
 func (s *site) measure(ctx context.Context, t traffic) (rate float64, err error) {
 	err = harness.Await(ctx, "a round is valid", func() error {
 		before, err := s.tcpSegments()
-		if err := errors.Join(err, s.verifyState()); err != nil {
+		if err := errors.Join(err, s.verifyState(), s.updateGenerator()); err != nil {
 			return err
 		}
 		rates, err := s.timeBatches(ctx, t)
@@ -119,7 +123,7 @@ func (s *site) measure(ctx context.Context, t traffic) (rate float64, err error)
 		if (shouldPass && passed < sent*9/10) || (!shouldPass && passed > batchSize) {
 			return fmt.Errorf("%d of %d packets reached TCP; want them to pass: %t", passed, sent, shouldPass)
 		}
-		rate = median(rates[len(rates)/2:]) // the first half warms the caches
+		rate = median(rates[len(rates)/2:]) // the caches settle in the first half
 		return nil
 	})
 	return rate, err

@@ -13,23 +13,35 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// The blocked sources count down from the end of 198.18.0.0/15, which is reserved for benchmarks. They end above
-// botNetwork.
-const maxSources = 110_000
+const maxSources = 1_000_000
 
 var botNetwork = netip.MustParsePrefix("198.18.0.0/18")
 
+// The blocked sources are scattered from 11.0.0.0 to 74.255.255.255. The ranges that are reserved for tests are too
+// small for that, and no packet can leave the lab.
+const (
+	firstSource   = 11 << 24
+	sourceMask    = 1<<30 - 1
+	scatterFactor = 0x2c9277b5
+	scatterShift  = 15
+)
+
+// blockedSource returns another address for each i. It must match site.chooseSource.
 func blockedSource(i int) netip.Addr {
-	return netip.AddrFrom4([4]byte{198, 19 - byte(i>>16), ^byte(i >> 8), ^byte(i)})
+	n := uint32(i+1) * scatterFactor & sourceMask
+	n = (n ^ n>>scatterShift) * scatterFactor & sourceMask
+	return netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, firstSource+n)))
 }
 
 // A traffic is one kind of TCP segments to port 25, from random source ports.
 type traffic struct {
-	name        string
-	flags       byte
-	data        string
-	isOneSource bool
-	isUnblocked bool
+	name         string
+	flags        byte
+	data         string
+	isOneSource  bool
+	isUnblocked  bool
+	isCold       bool // the generator does not run between the batches
+	usesTwoCores bool // the generator also runs on a second core, all the time
 }
 
 const (
@@ -40,11 +52,11 @@ const (
 )
 
 var traffics = [...]traffic{
-	{name: "SYNs", flags: flagSYN},
-	{name: "Data", flags: flagACK, data: "NOOP\r\n"},
-	{name: "Bare ACKs", flags: flagACK},
-	{name: "SYNs, one source", flags: flagSYN, isOneSource: true},
-	{name: "Data, unblocked", flags: flagACK, data: "NOOP\r\n", isUnblocked: true},
+	{name: "Warm", flags: flagSYN},
+	{name: "Each of two cores", flags: flagSYN, usesTwoCores: true},
+	{name: "Cold", flags: flagSYN, isCold: true},
+	{name: "One source", flags: flagSYN, isOneSource: true, isCold: true},
+	{name: "Unblocked", flags: flagACK, data: "NOOP\r\n", isUnblocked: true},
 }
 
 // randomSource picks the source of a packet, given the number of blocked addresses.
