@@ -84,6 +84,7 @@ func requireEmulatedNICs(t *testing.T) {
 func TestAutoKeepsCarrierOfIgb(t *testing.T) {
 	requireEmulatedNICs(t)
 	pair := newNICPair(t, emulatedNIC(t, 3, testedEnd), emulatedNIC(t, 3, peerEnd))
+	must(t, pair.setMTU(t, 1500)) // other tests leave another MTU
 	name := pair.dev.Attrs().Name
 	opts := Options{Pins: testPins(t), Interfaces: []string{name}}
 
