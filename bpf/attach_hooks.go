@@ -11,6 +11,8 @@ import (
 	"github.com/cilium/ebpf"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/bpf/internal/nic"
 )
 
 // This file finds the hooks of a pin directory, also those that an earlier process created, and switches them from one
@@ -128,6 +130,13 @@ func (a *attacher) switchProgram(dev netlink.Link, want Mode, old existingHook) 
 	if old.Mode != Native || want == Native {
 		_, err := a.updateProgram(dev, old)
 		return err
+	}
+
+	// After Off, such an interface gets the tc program, which On cannot load without the agent.
+	if nic.Read(dev).ResetWarning() != "" {
+		if _, err := a.program(tcProgramPin); err != nil {
+			return err
+		}
 	}
 
 	// Check for a drawback first, because some drivers would reset the link for the update and again for the move.

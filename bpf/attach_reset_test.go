@@ -67,6 +67,29 @@ func TestAutoKeepsNativeXDPThatItWouldNotAttach(t *testing.T) {
 	}
 }
 
+func TestOnWithoutAgentResetsLinkOnlyIfConfigured(t *testing.T) {
+	for mode, want := range map[Mode]Mode{Auto: fallbackMode(), Native: Native} {
+		t.Run(string(mode), func(t *testing.T) {
+			pair := newVethPair(t)
+			simulateDriver(t, "igb")
+			opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}, Attach: mode}
+			leaveNativeLink(t, opts)
+			openTestShield(t, opts).Close()
+
+			detached, err := Off(opts.Pins, withoutPurge)
+			must(t, err)
+			attached, err := On(opts.Pins, detached)
+			must(t, err)
+			if len(attached) != 1 || attached[0].Mode != want {
+				t.Errorf("On = %+v, want one attachment with %s", attached, want)
+			}
+			if pair.passes(t, attackerIP) {
+				t.Error("a packet of the blocked source passed")
+			}
+		})
+	}
+}
+
 // If each update resets the link, Open moves the interface to tc instead of updating it.
 func TestOpenLeavesDriverThatResetsAtEachUpdate(t *testing.T) {
 	pair := newVethPair(t)

@@ -10,6 +10,9 @@ import (
 	"path/filepath"
 
 	"github.com/cilium/ebpf"
+	"github.com/vishvananda/netlink"
+
+	"github.com/mxshield/mxshield/bpf/internal/nic"
 )
 
 // Off and On let an operator stop and resume filtering when the agent is dead or hung. They work directly on the pin
@@ -84,7 +87,7 @@ func purgePins(pins string) error {
 
 // On reattaches the pinned programs without an agent. The second argument is the result of Off, or any list with
 // Interface and Mode set; an empty Mode means [Auto]. The programs protect the ports with which the agent loaded them.
-// Existing attachments are kept.
+// Existing attachments are kept. If the agent had the mode Auto, On does not reset a link to restore native XDP.
 func On(pins string, want []Attachment) ([]Attachment, error) {
 	pins = pinDir(pins)
 	if err := checkCapabilities(); err != nil {
@@ -130,7 +133,12 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 	var attached []Attachment
 	var errs []error
 	for _, wanted := range want {
-		at, err := a.attach(wanted.Interface, cmp.Or(wanted.Mode, Auto))
+		mode := cmp.Or(wanted.Mode, Auto)
+		if mode == Native && mustKeepLinkUp(dir, wanted.Interface) {
+			mode = Auto
+		}
+
+		at, err := a.attach(wanted.Interface, mode)
 		if err != nil {
 			errs = append(errs, err)
 			continue
@@ -138,6 +146,24 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 		attached = append(attached, at)
 	}
 	return attached, errors.Join(errs...)
+}
+
+// mustKeepLinkUp reports whether native XDP would reset the link of an interface, although the agent that has pinned
+// the generation in dir had the mode Auto.
+func mustKeepLinkUp(dir, name string) bool {
+	dev, err := netlink.LinkByName(name)
+	if err != nil || nic.Read(dev).ResetWarning() == "" {
+		return false
+	}
+
+	m, err := ebpf.LoadPinnedMap(filepath.Join(dir, pinName(stateMap)), nil)
+	if err != nil {
+		return false
+	}
+	defer m.Close()
+
+	var state shieldStateValue
+	return m.Lookup(uint32(0), &state) == nil && state.Strangers.IsAttachAuto != 0
 }
 
 // openProgram opens a pinned program and checks its type.

@@ -29,7 +29,7 @@ func TestReferenceDrivers(t *testing.T) {
 		case driver.ResetsLink:
 			mode = "tc: link reset"
 		case driver.FixedIn != nil:
-			mode = fmt.Sprintf("native from Linux %s; before, %s", driver.FixedIn, driver.Drawback)
+			mode = fmt.Sprintf("native from Linux %s; tc on older kernels, because %s", driver.FixedIn, driver.Drawback)
 		case driver.Drawback != "":
 			mode = "tc, because " + driver.Drawback
 		}

@@ -247,9 +247,6 @@ func (att *Attachment) SwitchOff(user, reason string) (names []string, markerErr
 			marker.Interfaces = nil
 		}
 		for _, a := range attached {
-			if a.Mode == bpf.Native && att.opts.Attach == bpf.Auto {
-				a.Mode = bpf.Auto // `on` must choose again, because a new native attach may take the link down
-			}
 			marker.Interfaces = append(marker.Interfaces, control.Interface{Name: a.Interface, Mode: string(a.Mode)})
 			names = append(names, a.Interface)
 		}
