@@ -22,7 +22,7 @@ type List struct {
 // Listed is one block table entry in a /v1/list response, together with its usage statistics.
 type Listed struct {
 	block.Listed
-	Drops uint64 `json:"drops"` // packets dropped since the prefix was installed in the kernel
+	Drops uint64 `json:"drops"` // packets dropped since the prefix was installed; estimated in a packet flood
 
 	// By is the user who created an allowlist entry. It is empty for other kinds of entries, and for allowlist entries
 	// created on another host or by an older agent.

@@ -51,7 +51,7 @@ type Group struct {
 	Cause block.Cause `json:"cause,omitzero"` // cause of the group's blocks, when grouping by cause
 
 	Blocks int    `json:"blocks"` // number of blocks in the group
-	Drops  uint64 `json:"drops"`  // packets dropped because of these blocks
+	Drops  uint64 `json:"drops"`  // packets dropped because of these blocks; estimated in a packet flood
 	// Known is the number of clients in the group whose mail was accepted in the last four weeks, whether blocked or
 	// not. When grouping by cause, only blocked ones are counted.
 	Known int     `json:"known_senders"`

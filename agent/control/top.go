@@ -30,7 +30,7 @@ type Talker struct {
 	Last    time.Time          `json:"last"`            // time of the last observed drop
 	Block   netip.Prefix       `json:"block,omitzero"`  // blocked prefix that causes the drops, if any
 	Cause   string             `json:"cause,omitempty"` // cause of that block, such as dictionary
-	Drops   uint64             `json:"drops,omitempty"` // number of packets that the blocking entry dropped
+	Drops   uint64             `json:"drops,omitempty"` // packets that the block dropped; estimated in a packet flood
 }
 
 // A LiveAgent is an [Agent] with a status summary that is cheap enough to poll every second.
