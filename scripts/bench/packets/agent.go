@@ -33,7 +33,7 @@ func (setup agentSetup) install(s *site, ctx context.Context) error {
 	}
 	config := fmt.Sprintf("feeds: [{name: flood, file: %q}]\ntraps: [%s]\n", feed, spamtrap)
 	config += "big_senders: false\n" // a few sources are in their networks
-	if !setup.isAtTC { // tc is the default on a veth
+	if !setup.isAtTC {               // tc is the default on a veth
 		config += "attach: native\n"
 	}
 	agent := &harness.Agent{Host: s.mx, Dir: filepath.Join(s.dir, "agent"), ServerBin: s.postfix.Bin()}
