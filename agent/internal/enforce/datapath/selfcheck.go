@@ -133,7 +133,13 @@ func (s *SelfCheck) CompareCounters() {
 
 	var remedy Remedy
 	var interfaces []string
-	s.withLock(func() { remedy, interfaces = s.detector.ObserveCounters(time.Now(), counts) })
+	s.withLock(func() {
+		// The filter cannot see what the driver drops. Reattaching it would only restart the detection of that loss.
+		for _, name := range s.losses.losing {
+			delete(counts.Received, name)
+		}
+		remedy, interfaces = s.detector.ObserveCounters(time.Now(), counts)
+	})
 
 	switch remedy {
 	case Reattach:

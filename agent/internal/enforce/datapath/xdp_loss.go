@@ -74,6 +74,7 @@ type lossDetector struct {
 	lastSamples map[string]dropSample // by interface name, as are the other maps
 	lastLoss    map[string]time.Time
 	lossy       map[string]bool // interfaces that have lost packets twice
+	losing      []string        // interfaces that have lost packets between the last two samples
 }
 
 // observe compares the samples of all interfaces with native XDP with the previous ones. It returns the interfaces
@@ -84,6 +85,7 @@ func (d *lossDetector) observe(now time.Time, samples map[string]dropSample) (ne
 		d.lossy = map[string]bool{}
 	}
 
+	d.losing = nil
 	for name, sample := range samples {
 		hadRecentLoss := now.Sub(d.lastLoss[name]) <= stallRepeatWindow
 		if !hadRecentLoss {
@@ -93,6 +95,7 @@ func (d *lossDetector) observe(now time.Time, samples map[string]dropSample) (ne
 			continue
 		}
 
+		d.losing = append(d.losing, name)
 		d.lastLoss[name] = now
 		if hadRecentLoss && !d.lossy[name] {
 			d.lossy[name] = true

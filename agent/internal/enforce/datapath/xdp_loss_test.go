@@ -60,6 +60,10 @@ func TestLossDetector(t *testing.T) {
 				sample.linkID++
 			}
 			found += len(d.observe(now, map[string]dropSample{"eth0": sample}))
+
+			if got, want := slices.Contains(d.losing, "eth0"), m == loss || m == broken; got != want {
+				t.Errorf("%s: eth0 is losing packets after %+v: %t, want %t", tt.name, m, got, want)
+			}
 		}
 
 		if found != tt.wantFound {
