@@ -73,7 +73,7 @@ func run(ctx context.Context) error {
 	flag.StringVar(&kernelList, "kernels", "", "comma-separated kernels to test, such as 5.10,arm64 (default: all)")
 	flag.StringVar(&runPattern, "run", "", "run only the tests that match this regular expression, as in go test")
 	flag.StringVar(&logDir, "log-dir", "bin/kernels", "directory for the logs")
-	flag.DurationVar(&timeout, "timeout", time.Hour, "time limit for each kernel")
+	flag.DurationVar(&timeout, "timeout", 2*time.Hour, "time limit for each kernel")
 	flag.BoolVar(&verbose, "v", false, "show the output of the virtual machines")
 	flag.StringVar(&logDir, "keep", logDir, "alias for -log-dir")
 	flag.DurationVar(&timeout, "limit", timeout, "alias for -timeout")
