@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"net"
 	"net/netip"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -408,4 +410,34 @@ func TestFiftyNodesFormCluster(t *testing.T) {
 	waitFor(t, "all nodes list each other", func() bool {
 		return !slices.ContainsFunc(nodes, func(n *testNode) bool { return len(n.Peers()) < len(nodes)-1 })
 	})
+}
+
+// Peers still gossip about the previous run of a node that restarts. It must not read that before it lists itself.
+func TestNodeReadsNoPacketBeforeItListsItself(t *testing.T) {
+	t.Parallel()
+	previous := startNode(t, "a", clusterKey, nil)
+	previous.Close()
+	conn, err := net.Dial("udp", previous.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+
+	var recorder packetRecorder
+	sendPacket := sync.OnceFunc(func() {
+		_, _ = conn.Write([]byte("gossip"))
+		time.Sleep(100 * time.Millisecond)
+		if got := len(recorder.packets()); got != 0 {
+			t.Errorf("the node read %d packets before it listed itself, want none", got)
+		}
+	})
+	startNode(t, "a", clusterKey, func(o *Options) {
+		o.Bind = previous.Addr().String()
+		o.tuning.onPacket = recorder.record
+		o.Now = func() time.Time { // first called to store the node's own record
+			sendPacket()
+			return time.Now()
+		}
+	})
+	waitFor(t, "the node has read the packet", func() bool { return len(recorder.packets()) == 1 })
 }

@@ -145,6 +145,7 @@ func TestTransportRecoversFromPanic(t *testing.T) {
 		isKnownAddr:     func(netip.Addr) bool { return false },
 		onAuthenticated: func(netip.Addr) {},
 	}
+	tr.init()
 	tr.start()
 	defer tr.Shutdown()
 

@@ -103,15 +103,19 @@ func (o *Options) listen(bind netip.AddrPort) (tcp *net.TCPListener, udp *net.UD
 	return nil, nil, err
 }
 
-// start launches the UDP and TCP read loops. The codec, callbacks and sockets of the transport must already be set.
-func (t *transport) start() {
+// init makes the transport ready for memberlist. Its codec, callbacks and sockets must already be set.
+func (t *transport) init() {
 	t.packets = make(chan *memberlist.Packet, 64)
 	t.streams = make(chan net.Conn)
 	t.conns = map[*streamConn]struct{}{}
 	t.memberSlots = door.New(maxMemberStreams)
 	t.nonMemberSlots = door.New(maxNonMemberStreams)
 	t.ctx, t.cancel = context.WithCancel(context.Background())
+}
 
+// start launches the UDP and TCP read loops. Call it only after memberlist has created this node's own record. Gossip
+// about a previous run could otherwise take the place of that record, and the node would consider itself dead.
+func (t *transport) start() {
 	t.wg.Go(t.readPackets)
 	t.wg.Go(t.acceptLoop)
 }
