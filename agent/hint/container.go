@@ -46,6 +46,7 @@ var containerAdvice = []struct{ onHost, inImage string }{
 	{"systemctl restart mxshield-agent", "RUNTIME restart NAME"},
 	{"systemctl reload mxshield-agent", "RUNTIME restart NAME"},
 	{"systemctl status mxshield-agent", "RUNTIME ps --all"},
+	{"systemctl set-property mxshield-agent CPUWeight=1000", "RUNTIME update --cpu-shares 10240 NAME"},
 	{"journalctl -u mxshield-agent", "RUNTIME logs NAME"},
 	{"`journalctl -u 'mxshield-watch@*'`", "the output of `mxshieldctl watch`"},
 	{"stop them with `systemctl stop 'mxshield-watch@*'`", "stop each `mxshieldctl watch` process"},

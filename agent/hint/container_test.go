@@ -83,7 +83,7 @@ func stringLiterals(path string, src []byte) (literals []string) {
 func TestContainerAdviceMatchesMessages(t *testing.T) {
 	t.Setenv("MXSHIELD_CONTAINER", "mxshield")
 	systemdCommand := regexp.MustCompile(`systemctl \w|journalctl -u`)
-	notInImage := regexp.MustCompile(`ProtectHome=|mxshield-hook@`) // these messages need the systemd units
+	notInImage := regexp.MustCompile(`ProtectHome=|mxshield-hook@|LogRateLimit`) // these are about the host's units
 
 	messages := programStrings(t)
 	for _, message := range messages {

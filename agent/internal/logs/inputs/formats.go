@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/logs/daemons"
 	"github.com/mxshield/mxshield/agent/internal/logs/discover"
 	"github.com/mxshield/mxshield/agent/internal/logs/journal"
 	"github.com/mxshield/mxshield/agent/internal/logs/reread"
@@ -41,6 +42,16 @@ func CustomFormatLogs(cfg config.Logs) (list []config.Log) {
 		list = append(list, in)
 	})
 	return list
+}
+
+// withFormatUser makes a configured unit trust the user that a log format names for it, as a discovered one does.
+func withFormatUser(cfg config.Logs, in config.Log) config.Log {
+	forEachFormatLog(cfg, func(_ *format.Format, log format.Log) {
+		if log.User != "" && log.Unit == in.Journal {
+			in.Users = append(daemons.Users(), log.User)
+		}
+	})
+	return in
 }
 
 // DiscoverOptions returns the options for log discovery. They make it search also for the logs that the built-in log

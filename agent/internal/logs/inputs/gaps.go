@@ -22,7 +22,7 @@ func (l *Logs) WatchGaps(ctx context.Context) {
 	since := time.Now()
 	for task.Sleep(ctx, gapCheckInterval) {
 		now := time.Now()
-		text := discover.FindGap(ctx, discover.Options{}, l.ActiveInputs(), parsing, since)
+		text := discover.FindGap(ctx, DiscoverOptions(l.cfg), l.ActiveInputs(), parsing, since)
 		since = now
 
 		if text != "" {

@@ -42,6 +42,7 @@ type Logs struct {
 	mu                sync.Mutex           // guards the fields below
 	caughtUp          map[string]bool      // IDs of the inputs whose end has been reached at least once
 	newestEventTime   map[string]time.Time // time of the newest event, by input ID
+	backlogSince      map[string]time.Time // since when an input has not reached its end, by input ID
 	journalCheckpoint []byte               // of the last batch from mailJournalID
 }
 
@@ -57,6 +58,7 @@ func New(cfg config.Logs, sockets *fdstore.Sockets, log *slog.Logger, warnings *
 		mtaByInput:      map[string]maillog.MTA{},
 		caughtUp:        map[string]bool{},
 		newestEventTime: map[string]time.Time{},
+		backlogSince:    map[string]time.Time{},
 	}
 }
 
@@ -73,7 +75,7 @@ func (l *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journalP
 	l.migrateJournalCheckpoint(checkpoints)
 
 	for _, log := range l.cfg.Inputs {
-		in := OpenInput(log, fileOpts, journalOpts, checkpoints, l.sockets)
+		in := OpenInput(withFormatUser(l.cfg, log), fileOpts, journalOpts, checkpoints, l.sockets)
 		l.All = append(l.All, in)
 		l.mtaByInput[in.ID()] = log.MTA
 	}
@@ -222,6 +224,11 @@ func (l *Logs) RecordBatch(b *stream.Batch, at time.Time) {
 	}
 	if b.CaughtUp {
 		l.caughtUp[b.Input] = true
+	}
+	if b.CaughtUp || b.Checkpoint == nil {
+		delete(l.backlogSince, b.Input)
+	} else if l.backlogSince[b.Input].IsZero() {
+		l.backlogSince[b.Input] = b.ReadTime
 	}
 	if b.Input == mailJournalID {
 		l.journalCheckpoint = b.Checkpoint

@@ -16,13 +16,21 @@ import (
 // have a problem.
 const maxListedFiles = 64
 
+// maxLag is how far behind an input can be before the status warns.
+const maxLag = 30 * time.Second
+
 // AddStatus appends the status of each input to the agent's status, and adds any problems to warnings. The key of a
 // warning is the kind of problem and the input's ID, such as "unread file:/var/log/mail.log". The files that match a
 // glob pattern are listed after the pattern.
 func (l *Logs) AddStatus(status *control.Status, warnings map[string]string) {
 	addLog := func(s stream.Status, parent string) {
-		status.Inputs = append(status.Inputs, l.describeLog(&s, parent, status.Now))
+		in, isBehind := l.describeLog(&s, parent, status.Now)
+		status.Inputs = append(status.Inputs, in)
 		addWarnings(warnings, &s, status.Now)
+		if isBehind {
+			warnings["behind "+s.Input] = s.Input + ": reading is at least 30 seconds behind, so attacks are blocked " +
+				"late; if the host is short of CPU time, run `systemctl set-property mxshield-agent CPUWeight=1000`"
+		}
 	}
 
 	for _, in := range l.ActiveInputs() {
@@ -70,9 +78,10 @@ func summarize(s *stream.Status) control.Input {
 	}
 }
 
-// describeLog returns the full status of a single log. parent is the ID of the input that it is a part of, if any.
-func (l *Logs) describeLog(s *stream.Status, parent string, now time.Time) control.Input {
-	in := summarize(s)
+// describeLog returns the full status of a single log, and whether it is maxLag behind. parent is the ID of the input
+// that it is a part of, if any.
+func (l *Logs) describeLog(s *stream.Status, parent string, now time.Time) (in control.Input, isBehind bool) {
+	in = summarize(s)
 	in.Of = parent
 	in.Truncated = s.Truncated
 	in.Suppressed = s.Suppressed
@@ -84,14 +93,19 @@ func (l *Logs) describeLog(s *stream.Status, parent string, now time.Time) contr
 
 	l.mu.Lock()
 	newestEvent := l.newestEventTime[s.Input]
+	backlogSince, hasBacklog := l.backlogSince[s.Input]
 	l.mu.Unlock()
 
+	lag := s.Delay
 	hasUnreadLines := s.State == stream.Reading || s.Lag > 0
 	if hasUnreadLines && !newestEvent.IsZero() {
-		lag := max(0, now.Sub(newestEvent))
-		in.LagSeconds = lag.Round(time.Millisecond).Seconds()
+		lag = max(0, now.Sub(newestEvent))
 	}
-	return in
+	in.LagSeconds = lag.Round(time.Millisecond).Seconds()
+
+	// After an idle period or a restart, the newest event is old although the backlog is read at once.
+	hasLastingBacklog := hasBacklog && min(lag, now.Sub(backlogSince)) >= maxLag
+	return in, hasLastingBacklog || s.Delay >= maxLag
 }
 
 // addWarnings adds a warning for each reason why lines of a single log were lost or ignored.

@@ -98,3 +98,35 @@ func TestStatusWarnsOfIgnoredLoginsForOneHour(t *testing.T) {
 		}
 	}
 }
+
+func TestStatusWarnsOfReaderThatIsBehind(t *testing.T) {
+	t.Parallel()
+	log := slog.New(slog.DiscardHandler)
+	now := time.Now()
+
+	for _, tt := range []struct {
+		name                        string
+		backlogAge, eventAge, delay time.Duration
+		hasCaughtUp, want           bool
+	}{
+		{name: "lasting backlog", backlogAge: time.Minute, eventAge: 30 * time.Second, want: true},
+		{name: "small backlog", backlogAge: time.Hour, eventAge: 29 * time.Second},
+		{name: "burst after an idle period", backlogAge: time.Second, eventAge: time.Hour},
+		{name: "earlier backlog", backlogAge: time.Hour, eventAge: time.Hour, hasCaughtUp: true},
+		{name: "stalled journalctl", delay: 30 * time.Second, hasCaughtUp: true, want: true},
+	} {
+		logs := inputs.New(config.Default().Logs, nil, log, health.NewWarnings(log))
+		logs.All = []stream.Input{fixedInput{Input: "log", State: stream.Reading, Delay: tt.delay}}
+		batch := stream.Batch{Input: "log", Checkpoint: []byte("{}"), ReadTime: now.Add(-tt.backlogAge)}
+		logs.RecordBatch(&batch, time.Time{})
+		batch.ReadTime = now
+		batch.CaughtUp = tt.hasCaughtUp
+		logs.RecordBatch(&batch, now.Add(-tt.eventAge))
+
+		warnings := map[string]string{}
+		logs.AddStatus(&control.Status{Now: now}, warnings)
+		if got := warnings["behind log"] != ""; got != tt.want {
+			t.Errorf("%s: the status warns: %t, want %t", tt.name, got, tt.want)
+		}
+	}
+}

@@ -300,6 +300,33 @@ exec sleep 1000`)
 	}
 }
 
+// The fake omits the record of an earlier boot with --follow, as systemd 252 does.
+func TestJournalReadsEarlierBoots(t *testing.T) {
+	printOld := "echo '" + logtest.JournalJSON("MESSAGE", "old", "__CURSOR", "s=1") + "'"
+	printNew := "echo '" + logtest.JournalJSON("MESSAGE", "new", "__CURSOR", "s=2") + "'"
+	saved := func(cursor string) []byte { return stream.Checkpoint{Time: 1, Cursor: cursor}.Encode() }
+	for _, tt := range []struct {
+		name          string
+		checkpoint    []byte
+		withoutFollow string
+		want          []string
+	}{
+		{"first start", nil, printOld, []string{"old", "new"}},
+		{"cursor of an earlier boot", saved(logtest.SampleCursor), printOld, []string{"old", "new"}},
+		{"rejected cursor", saved("s=bogus"), printOld, []string{"old", "new"}},
+		{"damaged file", nil, "exit 1", []string{"new"}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			command := logtest.FakeCommand(t, `case "$*" in
+*bogus*) echo 'Failed to seek to cursor' >&2; exit 1;;
+*--follow*) `+printNew+`; exec sleep 1000;;
+*) `+tt.withoutFollow+`;;
+esac`)
+			wantMessages(logtest.Start(t, newFastInput(command), tt.checkpoint), tt.want...)
+		})
+	}
+}
+
 func TestJournalCursorComparisonIgnoresSequenceID(t *testing.T) {
 	const rest = ";b=eb9d18;m=31170de6;t=660d4c55c8fb2;x=36e846a2247fd1da"
 	tests := []struct {

@@ -102,6 +102,26 @@ func (j *Input) Backward(ctx context.Context, onError func(error)) iter.Seq[reco
 	}
 }
 
+// RetainedSince returns the time of the system journal's oldest record of any unit, or the current time if it has none.
+func (j *Input) RetainedSince(ctx context.Context) time.Time {
+	allUnits := New(nil, Options{Command: j.opts.Command})
+	return firstTimeAfter(ctx, allUnits.commandLine("--system"), time.Time{})
+}
+
+// firstTimeAfter runs journalctl until it prints a record that is newer than start. It returns the time of that record,
+// or the current time if there is none.
+func firstTimeAfter(ctx context.Context, args []string, start time.Time) time.Time {
+	command := startJournalctl(ctx, args)
+	defer command.stop()
+
+	for r := range command.records {
+		if r.Time.After(start) {
+			return r.Time
+		}
+	}
+	return time.Now()
+}
+
 // NewDecoder returns a function that converts records, given oldest first, to the lines that Run would deliver. It
 // returns an error for a record from an untrusted user.
 func (j *Input) NewDecoder() func(record.Record) (record.Line, error) {
