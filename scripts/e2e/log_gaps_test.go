@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"regexp"
 	"testing"
 
 	"github.com/mxshield/mxshield/scripts/lab"
@@ -23,6 +24,11 @@ type logGapTest struct {
 
 const lowerJournaldLimitScript = `echo RateLimitBurst=20 >>/etc/systemd/journald.conf
 	systemctl restart systemd-journald`
+
+const raiseJournaldLimitScript = `mkdir /etc/systemd/system/postfix@-.service.d
+	printf '[Service]\nLogRateLimitIntervalSec=1ms\n' >/etc/systemd/system/postfix@-.service.d/override.conf
+	systemctl daemon-reload
+	systemctl try-restart postfix@-.service`
 
 var logGapTests = []logGapTest{
 	{
@@ -56,18 +62,15 @@ var logGapTests = []logGapTest{
 		routing:   rhelRouting,
 		readsFile: true,
 		cause:     lowerJournaldLimitScript,
-		advice:    "RateLimitBurst=0",
-		fix:       "echo RateLimitBurst=0 >>/etc/systemd/journald.conf; systemctl restart systemd-journald",
+		advice:    "`systemctl edit postfix@-.service`",
+		fix:       raiseJournaldLimitScript,
 	},
 	{
 		name:    "journald",
 		routing: debian12Routing,
 		cause:   lowerJournaldLimitScript,
-		advice:  "LogRateLimitIntervalSec=1ms",
-		fix: `mkdir /etc/systemd/system/postfix@.service.d
-			printf '[Service]\nLogRateLimitIntervalSec=1ms\n' >/etc/systemd/system/postfix@.service.d/log.conf
-			systemctl daemon-reload
-			systemctl restart postfix@-`,
+		advice:  "`systemctl edit postfix@-.service`",
+		fix:     raiseJournaldLimitScript,
 	},
 	{
 		// A process that has lost its connection to journald reconnects inside the chroot, where rsyslog listens.
@@ -131,6 +134,7 @@ func TestLinesOnlyInFileDoNotChangeInput(t *testing.T) {
 
 		h.runAsNobody(rejectLogScript(forgedClient))
 		h.awaitGapWarning("untrusted user")
+		setting := regexp.MustCompile("logs: [^`]+").FindString(h.warningsExceptDNS())
 		h.awaitOnlyInput(mailJournalID)
 
 		h.startAgentFrom(binDir, mailJournalID)
@@ -138,6 +142,12 @@ func TestLinesOnlyInFileDoNotChangeInput(t *testing.T) {
 		if n := h.countedGuesses(forgedClient); n > 0 {
 			t.Errorf("the agent counted %d lines of an unprivileged user, want 0", n)
 		}
+
+		// With the advised setting, such lines count, as a container that logs to /dev/log needs.
+		h.appendToConfig(setting)
+		h.startAgentFrom(binDir, "file:"+h.mailLog)
+		h.runAsNobody(rejectLogScript(secondGuesser))
+		h.eventually("the file's lines cause a block", func() bool { return h.isBlocked(secondGuesser) })
 	})
 }
 
@@ -148,13 +158,13 @@ func TestStalledSyslogIsReported(t *testing.T) {
 	h.appendToConfig("logs: [{file: " + h.mailLog + "}]")
 	h.startAgentFrom(binDir, "file:"+h.mailLog)
 
-	const advice = "logs: [{journal: mail}]"
+	const advice = "{journal: mail}"
 	h.run("systemctl", "kill", "--signal=STOP", "rsyslog")
 	h.runBots(lab.Sources(botNetwork, 100), 5)
 	h.awaitGapWarning(advice)
 
 	h.run("rm", "/etc/mxshield/mxshield.yaml")
-	h.appendToConfig(advice)
+	h.appendToConfig("logs: [" + advice + "]")
 	h.startAgentFrom(binDir, mailJournalID)
 	h.expectBlockWithin20Guesses(firstGuesser)
 }

@@ -23,13 +23,14 @@ import (
 type copiedJournal struct {
 	*journal.Input
 	files       []string
+	activeUnits []string
 	uncopied    []*journal.Input // for the past lines of the servers that the files lack
 	fileOpts    tail.FileOptions
 	checkpoints map[string][]byte // by input ID
 }
 
 func newCopiedJournal(l Log, file tail.FileOptions, checkpoints map[string][]byte, o journal.Options) *copiedJournal {
-	c := &copiedJournal{files: l.Copies, fileOpts: file, checkpoints: checkpoints}
+	c := &copiedJournal{files: l.Copies, activeUnits: l.ActiveUnits, fileOpts: file, checkpoints: checkpoints}
 	if len(l.uncopiedUnits) > 0 {
 		c.uncopied = []*journal.Input{journal.New(l.uncopiedUnits, o)}
 	}

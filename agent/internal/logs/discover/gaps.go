@@ -3,7 +3,6 @@ package discover
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -82,33 +81,43 @@ func (c *comparison) findGapInJournal(ctx context.Context, j *copiedJournal, inp
 				read = append(read, more...)
 			}
 		}
+
+		// A vacuum may have deleted the records since they were read.
+		oldest := j.RetainedSince(ctx)
+		lines = slices.DeleteFunc(lines, func(l line) bool { return l.time.Before(oldest) })
 		if missing, _ := c.countMissing(lines, read); !isComplete || missing == 0 {
 			continue
 		}
 
-		if hasReachedJournaldLimit(sample, read) {
+		if units := j.rateLimitedUnits(sample, read); units != "" {
 			return "journald has dropped lines that " + path + " has, so attacks may be missed; " +
-				stream.JournaldLimitHint
+				stream.JournaldLimitHint(units)
 		}
-		return fmt.Sprintf("%s has lines that are not read, because they bypass the journal or come from an "+
-			"untrusted user; restart the mail server or, to trust the file, set `logs: [{file: %[1]s}]`", path)
+		return path + " has lines that are not read, because they bypass the journal or come from an untrusted user; " +
+			"restart the mail server or, to trust the file, set `" + settingWithFiles(ctx, *c.opts) +
+			"` and restart the agent"
 	}
 	return ""
 }
 
-// hasReachedJournaldLimit reports whether journald's rate limit explains a gap. journald logs a notice only after the
-// limit's interval has ended, so the rate in the file counts too.
-func hasReachedJournaldLimit(inFile, inJournal []line) bool {
-	const defaultBurst, defaultInterval = 10_000, 30 * time.Second
-	if first := len(inFile) - defaultBurst; first >= 0 && endTime(inFile).Sub(inFile[first].time) <= defaultInterval {
-		return true
+// rateLimitedUnits returns the units whose rate limit in journald explains a gap, or "". journald logs a notice only
+// after the limit's interval has ended, so the rate in the file counts too.
+func (c *copiedJournal) rateLimitedUnits(inFile, inJournal []line) string {
+	for _, l := range inJournal {
+		if dropped, _ := stream.ParseSuppressionNotice(l.text); dropped > 0 {
+			return l.lastWord()
+		}
 	}
 
-	return slices.ContainsFunc(inJournal, func(l line) bool {
-		_, remedy := stream.ParseSuppressionNotice(l.text)
-		return remedy == stream.JournaldLimitHint
-	})
+	const defaultBurst, defaultInterval = 10_000, 30 * time.Second
+	if first := len(inFile) - defaultBurst; first >= 0 && endTime(inFile).Sub(inFile[first].time) <= defaultInterval {
+		return strings.Join(c.activeUnits, " ")
+	}
+	return ""
 }
+
+// lastWord returns the last word of a line. In journald's notice of its rate limit, that is the unit.
+func (l line) lastWord() string { return string(l.text[bytes.LastIndexByte(l.text, ' ')+1:]) }
 
 // findGapInFiles looks for lines of the files' mail servers that only the journal has, or that journald has dropped.
 func (c *comparison) findGapInFiles(ctx context.Context, files []string) string {
@@ -161,11 +170,11 @@ func (c *comparison) findRemedy(ctx context.Context, hasGap bool) string {
 	notices, _ := journalLines(ctx, loggers, c.since, comparedLines)
 	for _, notice := range slices.Backward(notices) {
 		_, remedy := stream.ParseSuppressionNotice(notice.text)
-		unit := notice.text[bytes.LastIndexByte(notice.text, ' ')+1:]
+		unit := notice.lastWord()
 		switch remedy {
 		case "", stream.ImuxsockLimitHint: // that limit is for each process, which may be of another program
-		case stream.JournaldLimitHint: // journald forwards a line before it applies its limit
-			if usesImjournal && daemons.ForUnit(string(unit)) != daemons.None {
+		case stream.JournaldLimitHint(unit): // journald forwards a line before it applies its limit
+			if usesImjournal && daemons.ForUnit(unit) != daemons.None {
 				return remedy
 			}
 		default:
@@ -173,14 +182,14 @@ func (c *comparison) findRemedy(ctx context.Context, hasGap bool) string {
 		}
 	}
 
-	const useJournal = ", or read the journal with `logs: [{journal: mail}]`"
+	const useJournal = "; or, if `logs` names the file, replace that entry with `{journal: mail}`"
 	switch {
 	case !hasGap:
 		return ""
 	case usesImjournal:
 		return stream.ImjournalLimitHint + useJournal
 	}
-	return "check that syslog is running and " + stream.ImuxsockLimitHint + useJournal
+	return "check that syslog is running, " + stream.ImuxsockLimitHint + useJournal
 }
 
 // countMissing returns how many lines about public clients are not among those that were read, and how many of these

@@ -17,6 +17,7 @@ import (
 func TestGapInJournalNamesItsCause(t *testing.T) {
 	const message = "lost connection after AUTH from unknown[198.18.0.1]"
 	const notice = "Suppressed 9 messages from postfix.service"
+	now := time.Now().Truncate(time.Second)
 	for _, tt := range []struct {
 		name        string
 		linesInFile int
@@ -26,18 +27,19 @@ func TestGapInJournalNamesItsCause(t *testing.T) {
 		{"no gap", 1, []any{"MESSAGE", message}, ""},
 		{"bypass", 1, nil, "bypass the journal"},
 		{"untrusted user", 1, []any{"MESSAGE", message, "_UID", "65534"}, "untrusted user"},
-		{"notice", 1, []any{"MESSAGE", notice, "SYSLOG_IDENTIFIER", "systemd-journald"}, stream.JournaldLimitHint},
-		{"flood before the notice", 10_001, nil, stream.JournaldLimitHint},
+		{"notice", 1, []any{"MESSAGE", notice, "SYSLOG_IDENTIFIER", "systemd-journald"}, "edit postfix.service`"},
+		{"flood before the notice", 10_001, nil, "edit postfix@-.service`"},
+		{"vacuum", 1, []any{"__REALTIME_TIMESTAMP", fmt.Sprint(now.Add(time.Second).UnixMicro())}, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			now := time.Now()
 			h := newMailHost(t)
 			lines := slices.Repeat([]string{logtest.SyslogLine(now, message)}, tt.linesInFile)
 			h.writeFile("mail.log", justNow, lines...)
 
-			record := logtest.JournalJSON(append(tt.record, "__REALTIME_TIMESTAMP", fmt.Sprint(now.UnixMicro()))...)
+			fields := append([]any{"__REALTIME_TIMESTAMP", fmt.Sprint(now.UnixMicro())}, tt.record...)
+			record := logtest.JournalJSON(fields...)
 			options := journal.Options{Command: []string{h.commandPrinting(record)}}
-			log := Log{Copies: []string{h.opts.underRoot("mail.log")}}
+			log := Log{Copies: []string{h.opts.underRoot("mail.log")}, ActiveUnits: []string{"postfix@-.service"}}
 			in := newCopiedJournal(log, tail.FileOptions{}, nil, options)
 			t.Parallel()
 

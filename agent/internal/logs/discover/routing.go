@@ -1,6 +1,7 @@
 package discover
 
 import (
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -31,9 +32,9 @@ func needsSyslogFiles(opts *Options, inJournal journalState) string {
 		return "rsyslog's configuration cannot be read"
 	case hasOtherMailInput(rsyslog) || syslogNGInput.MatchString(syslogNG):
 		return "syslog also receives lines that the journal lacks"
-	case imjournalModule.MatchString(rsyslog):
-		return ""
-	case len(inJournal.units) == 0 || !storesSyslog(opts):
+	case len(inJournal.units) == 0: // as with a rootless container, whose user is not trusted
+		return "the journal has no unit of a mail server"
+	case !imjournalModule.MatchString(rsyslog) && !storesSyslog(opts):
 		return "the mail server does not log through journald"
 	}
 	return ""
@@ -129,11 +130,31 @@ func storesSyslog(opts *Options) bool {
 		return false
 	}
 
-	config, _ := readConfig(opts, "/etc/systemd/journald.conf", "/etc/systemd/journald.conf.d/*.conf")
+	config, _ := readConfig(opts, journaldConfigs(opts)...)
 	settings := map[string]string{}
 	for _, match := range journaldLimit.FindAllStringSubmatch(config, -1) {
 		settings[match[1]] = match[2]
 	}
 	storesInfo := slices.Contains([]string{"", "info", "debug", "6", "7"}, settings["MaxLevelStore"])
 	return storesInfo && settings["Storage"] != "none"
+}
+
+// journaldConfigs returns journald's configuration files in the order in which it reads them. A file replaces those of
+// the same name in the directories of lower priority; see journald.conf(5).
+func journaldConfigs(opts *Options) (paths []string) {
+	pathByName := map[string]string{}
+	for _, prefix := range []string{"/lib", "/usr/lib", "/usr/local/lib", "/run", "/etc"} {
+		root := opts.underRoot(prefix)
+		dropIns, _ := filepath.Glob(root + "/systemd/journald.conf.d/*.conf")
+		main, _ := filepath.Glob(root + "/systemd/journald.conf")
+		for _, path := range append(main, dropIns...) {
+			name := strings.TrimPrefix(path, root)
+			pathByName[name] = prefix + name
+		}
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(pathByName)) {
+		paths = append(paths, pathByName[name])
+	}
+	return paths
 }

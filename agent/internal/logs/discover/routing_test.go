@@ -48,3 +48,40 @@ func TestJournalReplacesSyslogFileUnlessItLacksLines(t *testing.T) {
 		}
 	}
 }
+
+func TestSyslogFileIsKeptWithoutMailUnit(t *testing.T) {
+	h := newMailHost(t)
+	h.writeFile("/etc/rsyslog.conf", justNow, `module(load="imjournal")`)
+	h.writeFile("/var/log/maillog", justNow, postfixLine)
+	h.fakeJournal(time.Now(), "user@1003.service")
+
+	found, err := Logs(t.Context(), h.opts)
+	must(t, err)
+	if len(found.Inputs) != 1 || found.Inputs[0].File == "" {
+		t.Errorf("inputs = %+v, want only the file", found.Inputs)
+	}
+}
+
+func TestJournaldSettingsFollowSystemdPrecedence(t *testing.T) {
+	const main, a, b = "/systemd/journald.conf", "/systemd/journald.conf.d/a.conf", "/systemd/journald.conf.d/b.conf"
+	for _, tt := range []struct {
+		files map[string]string
+		want  bool
+	}{
+		{map[string]string{"/usr/lib" + main: "Storage=none"}, false},
+		{map[string]string{"/usr/local/lib" + a: "MaxLevelStore=notice"}, false},
+		{map[string]string{"/usr/lib" + main: "Storage=none", "/etc" + main: ""}, true},
+		{map[string]string{"/usr/lib" + a: "Storage=none", "/etc" + main: "Storage=auto"}, false},
+		{map[string]string{"/usr/lib" + a: "Storage=none", "/run" + a: ""}, true},
+		{map[string]string{"/run" + b: "Storage=none", "/etc" + a: "Storage=auto"}, false},
+		{map[string]string{"/usr/lib" + b: "Storage=auto", "/etc" + a: "Storage=none"}, true},
+	} {
+		h := newMailHost(t)
+		for path, text := range tt.files {
+			h.writeFile(path, justNow, text)
+		}
+		if got := storesSyslog(&h.opts); got != tt.want {
+			t.Errorf("with %q: storesSyslog = %t, want %t", tt.files, got, tt.want)
+		}
+	}
+}

@@ -2,7 +2,9 @@ package stream
 
 import (
 	"bytes"
+	"fmt"
 	"log/slog"
+	"regexp"
 	"strconv"
 	"time"
 )
@@ -37,12 +39,20 @@ func (m *suppressionMonitor) checkLine(line []byte, now time.Time) uint64 {
 
 // These constants name the settings that end the loss of lines.
 const (
-	JournaldLimitHint = "set LogRateLimitIntervalSec=1ms in the mail server's unit, " +
-		"or RateLimitBurst=0 in /etc/systemd/journald.conf"
-	ImjournalLimitHint = `set Ratelimit.Interval="0" for imjournal in /etc/rsyslog.conf`
-	ImuxsockLimitHint  = `set SysSock.RateLimit.Interval="0" for imuxsock in /etc/rsyslog.conf`
-	forwardingHint     = "read the journal with `logs: [{journal: mail}]`, because syslog does not keep up"
+	ImjournalLimitHint = `set Ratelimit.Interval="0" for imjournal in /etc/rsyslog.conf and restart rsyslog`
+	ImuxsockLimitHint  = `set SysSock.RateLimit.Interval="0" for imuxsock in /etc/rsyslog.conf and restart rsyslog`
+	forwardingHint     = "syslog does not keep up; if `logs` names its file, replace that entry with `{journal: mail}`"
 )
+
+// JournaldLimitHint returns how to end journald's rate limit for some units, which are separated by spaces. A burst in
+// journald.conf would not override that of the packaged drop-ins, and systemd ignores a unit's interval of 0.
+func JournaldLimitHint(units string) string {
+	return fmt.Sprintf("run `systemctl edit %s`, add LogRateLimitIntervalSec=1ms under [Service], "+
+		"and run `systemctl try-restart %[1]s`", units)
+}
+
+// finalUnitName matches only characters that are safe in a shell command, because a notice in a file can be forged.
+var finalUnitName = regexp.MustCompile(`\w[\w@.-]*$`)
 
 // ParseSuppressionNotice returns the number of dropped messages that line reports, and a hint about the setting to
 // change. It returns 0 for any other line. These notices have been observed:
@@ -75,7 +85,7 @@ func ParseSuppressionNotice(line []byte) (uint64, string) {
 		if !ok {
 			return 0, ""
 		}
-		return max(1, numberBefore(msg, " messages")), JournaldLimitHint
+		return max(1, numberBefore(msg, " messages")), JournaldLimitHint(string(finalUnitName.Find(msg)))
 	}
 	return 0, ""
 }

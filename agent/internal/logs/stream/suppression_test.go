@@ -63,10 +63,17 @@ func TestRateLimitNoticesAreCountedAndLogged(t *testing.T) {
 	}
 
 	logged := logOutput.String()
-	if got := strings.Count(logged, "journald.conf"); got != 2 {
+	if got := strings.Count(logged, "`systemctl edit postfix@-.service`"); got != 2 {
 		t.Errorf("got %d warnings with the hint, want 2:\n%s", got, logged)
 	}
 	if !strings.Contains(logged, "dropped=600") {
 		t.Errorf("got the log\n%s\nwant a warning with dropped=600", logged)
+	}
+}
+
+func TestAdviceOmitsShellSyntaxOfNotice(t *testing.T) {
+	_, got := ParseSuppressionNotice([]byte(iso + "systemd-journald[1]: Suppressed 1 messages from a;$(b) --c.service"))
+	if want := JournaldLimitHint("c.service"); got != want {
+		t.Errorf("the hint is %q, want %q", got, want)
 	}
 }

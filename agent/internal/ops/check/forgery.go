@@ -23,6 +23,7 @@ const (
 
 	useJournal = "; to prevent this, read the journal instead (`{journal: mail}` under logs), " +
 		"or a file that the mail server writes itself"
+	useDirectLog    = "; to prevent this, read a file that the mail server writes itself"
 	removeArguments = "; to prevent this, append -arguments to log_selector"
 )
 
@@ -100,7 +101,11 @@ func (f forgeryCheck) describeWriter(ctx context.Context, path string) string {
 	}
 
 	if discover.IsSyslogFile(discover.Options{}, path) {
-		return canForge + "through syslog (logger -p mail.info)" + useJournal
+		remedy := useJournal
+		if slices.ContainsFunc(f.found.Inputs, func(log discover.Log) bool { return log.File == path }) {
+			remedy = useDirectLog // discovery has found that the journal cannot replace the file
+		}
+		return canForge + "through syslog (logger -p mail.info)" + remedy
 	}
 	return "note: the writer of this log is unknown; local users can forge lines if syslog writes it, " +
 		"or Exim with log_selector = +arguments (see `mxshieldctl manual security`)"

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/logs/discover"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -21,6 +22,7 @@ func TestForgeryByKindOfLog(t *testing.T) {
 		t.Fatal(err)
 	}
 	f := forgeryCheck{postlogByFile: map[string]string{"/var/log/maillog": plain, "/srv/postfix.log": setgid}}
+	f.found.Inputs = []discover.Log{{File: "/var/log/mail.info"}}
 
 	for _, tt := range []struct {
 		log  config.Log
@@ -30,6 +32,7 @@ func TestForgeryByKindOfLog(t *testing.T) {
 		{config.Log{Syslog: "127.0.0.1:5514", Network: "udp"}, "UDP port"},
 		{config.Log{Syslog: "/run/mxshield/log", Network: "unixgram"}, "if a syslog daemon forwards"},
 		{config.Log{File: "/var/log/mail.log"}, "through syslog"},
+		{config.Log{File: "/var/log/mail.info"}, useDirectLog},
 		{config.Log{File: "/var/log/maillog"}, cannotForge},
 		{config.Log{File: "/srv/postfix.log"}, "chmod g-s " + setgid},
 		{config.Log{File: "/srv/other/*.log"}, "if syslog writes it"},
