@@ -82,6 +82,8 @@ func TestMakeInstallSetsConfigPermissions(t *testing.T) {
 				"usr/local/sbin/mxshield-agent",
 				"usr/local/bin/mxshieldctl",
 				"usr/local/lib/systemd/system/mxshield-agent.service",
+				"usr/local/lib/systemd/system/postfix@.service.d/00-mxshield.conf",
+				"usr/local/lib/systemd/system-generators/mxshield-log-limits",
 				"usr/local/share/mxshield/mxshield.cil",
 				"usr/local/share/mxshield/openapi.yaml",
 			} {

@@ -71,6 +71,8 @@ tarball() {
 	install -m 0644 -t "$work/$name" "$work/LICENSE" ctl/manual/mxshield.yaml ctl/manual/openapi.yaml \
 		scripts/package/systemd/* scripts/package/selinux/* agent/internal/ops/export/share/*
 	sed -i 's|@PREFIX@|/usr/local|g' "$work/$name"/*.service
+	mkdir "$work/$name/systemd"
+	(cd "$work/$1/usr/lib/systemd" && cp -r --parents system/*.service.d system-generators "$work/$name/systemd")
 	install -m 0644 ctl/manual/install.md "$work/$name/INSTALL.md"
 	install -D -m 0644 -t "$work/$name/fail2ban/action.d" scripts/package/fail2ban/mxshield.conf
 	install -D -m 0755 -t "$work/$name/hooks" scripts/package/hooks/*

@@ -134,9 +134,23 @@ remove_action() {
 	rmdir "$1/etc/fail2ban/action.d" "$1/etc/fail2ban" 2>/dev/null || true # empty if fail2ban is not installed
 }
 
+# install_log_limits DIRECTORY installs the drop-ins that raise journald's rate limit, and their generator, from the
+# source tree into a directory such as /usr/lib/systemd.
+install_log_limits() {
+	for name in postfix postfix@ dovecot exim exim4 opensmtpd smtpd sendmail cyrus-imapd courier courier-mta \
+		courier-mta-ssl courier-msa courier-imap courier-imap-ssl courier-pop courier-pop-ssl; do
+		install -D -m 0644 -t "$1/system/$name.service.d" scripts/package/journald/00-mxshield.conf
+	done
+	install -D -m 0755 -t "$1/system-generators" scripts/package/journald/mxshield-log-limits
+}
+
 # remove_files PREFIX removes the files that `make install` of any release has installed.
 remove_files() {
-	rm -rf "$1/share/mxshield"
+	for drop_in in "$1"/lib/systemd/system/*.service.d/00-mxshield.conf; do
+		rm -f "$drop_in"
+		rmdir "${drop_in%/*}" 2>/dev/null || true
+	done
+	rm -rf "$1/share/mxshield" "$1/lib/systemd/system-generators/mxshield-log-limits"
 	rm -f "$1/sbin/mxshield-agent" "$1/bin/mxshieldctl" "$1/lib/systemd/system/$unit" "$1/lib/systemd/system/$web" \
 		"$1/lib/systemd/system/$sender" "$1/lib/systemd/system/$hook" "$1"/lib/systemd/system/mxshield-*@.service \
 		"$1"/share/man/man?/mxshield* "$1"/share/bash-completion/completions/mxshield* \

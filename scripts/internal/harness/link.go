@@ -20,11 +20,11 @@ import (
 // linkQueueLength is the number of packets that a delayed link holds in each direction.
 const linkQueueLength = 10_000
 
-// linkWithDelay connects a host, which owns an IPv4 prefix, to a router until ctx ends. The link has the round-trip
+// LinkWithDelay connects a host, which owns an IPv4 prefix, to a router until ctx ends. The link has the round-trip
 // time rtt. Not every kernel has netem, so each end is a TUN device, and this process delays the packets between them:
 //
 //	host -- TUN -- relayPackets -- TUN -- router
-func linkWithDelay(ctx context.Context, host, router *lab.Host, prefix netip.Prefix, rtt time.Duration) error {
+func LinkWithDelay(ctx context.Context, host, router *lab.Host, prefix netip.Prefix, rtt time.Duration) error {
 	hostEnd, hostErr := openTUN(ctx, host, "eth0")
 	routerEnd, routerErr := openTUN(ctx, router, host.Name())
 	if err := errors.Join(hostErr, routerErr); err != nil {

@@ -77,7 +77,7 @@ func (b Backlog) Start(ctx context.Context, l *lab.Lab, router *lab.Host, receiv
 	if err != nil {
 		return nil, err
 	}
-	if err := linkWithDelay(ctx, host, router, queuePrefix, queueRTT); err != nil {
+	if err := LinkWithDelay(ctx, host, router, queuePrefix, queueRTT); err != nil {
 		return nil, err
 	}
 	// Retransmit a SYN after 1, 3, 7 and 15 s, as kernels without this setting do.

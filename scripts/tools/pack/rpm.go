@@ -50,8 +50,8 @@ func (p packageSpec) buildRPM() ([]byte, error) {
 	for _, f := range p.files {
 		mode := uint(f.mode.Perm())
 		if f.mode.IsDir() {
-			// Skip directories that belong to other packages.
-			if !strings.Contains(f.path, "/"+name) {
+			// Skip directories that belong to other packages. Those of drop-ins can have several owners.
+			if !strings.Contains(f.path, "/"+name) && !strings.HasSuffix(f.path, ".service.d") {
 				continue
 			}
 			mode |= 0o40000 // S_IFDIR
