@@ -6,15 +6,19 @@ import (
 	"strings"
 )
 
-// settingWithFiles returns a line for the config that selects the syslog files instead of the journal. It names all
-// other logs too, because the setting disables discovery.
+// settingWithFiles returns a line for the config that selects the syslog files instead of the journal.
 func settingWithFiles(ctx context.Context, opts Options) string {
 	opts.NeedsSyslog = true
 	found, _ := Logs(ctx, opts) // fails only if ctx is done
+	return found.setting()
+}
 
+// setting returns a line for the config that selects the lines of all discovered logs once. It must name every log,
+// because the setting disables discovery.
+func (r Result) setting() string {
 	var entries []string
-	for i, log := range found.Inputs {
-		if log.File != "" && !slices.ContainsFunc(found.Inputs[i+1:], sampleLog(log.File).isPartOf) {
+	for i, log := range r.Inputs {
+		if log.File != "" && !slices.ContainsFunc(r.Inputs[i+1:], sampleLog(log.File).isPartOf) {
 			entries = append(entries, "file: "+log.File)
 		}
 		if log.Container != "" {
@@ -25,6 +29,18 @@ func settingWithFiles(ctx context.Context, opts Options) string {
 		}
 	}
 	return "logs: [{" + strings.Join(entries, "}, {") + "}]"
+}
+
+// warnAboutOverlap reports a selected syslog file whose lines are also in one that was selected for another server.
+// Discovery keeps both, because it finds the second only while that server's lines are near its end.
+func (d *discoverer) warnAboutOverlap() {
+	for _, sample := range d.samples {
+		i := d.indexOfFile(sample.path)
+		if i >= 0 && slices.ContainsFunc(d.Inputs[i+1:], sample.isPartOf) {
+			d.Warnings = append(d.Warnings, "the lines of "+sample.path+" count twice, because another log has them "+
+				"too; set `"+d.setting()+"` and restart the agent")
+		}
+	}
 }
 
 // isPartOf reports whether another log receives the lines of all mail servers in s, as /var/log/syslog may.

@@ -29,3 +29,17 @@ func TestAdvisedSettingReadsEachLogOnce(t *testing.T) {
 		}
 	}
 }
+
+// Dovecot has a syslog facility that only the catch-all file receives.
+func TestOverlappingFilesAreReported(t *testing.T) {
+	h := newMailHost(t)
+	h.writeFile("/var/log/mail.log", justNow, postfixLine)
+	h.writeFile("/var/log/syslog", justNow, postfixLine, dovecotSyslogLine)
+
+	both := []wantLog{{"file:/var/log/mail.log", "Postfix"}, {"file:/var/log/syslog", "Dovecot"}}
+	got := h.wantDiscovered(both, noneSkipped).Warnings
+	want := "`logs: [{file: " + h.opts.Root + "/var/log/syslog}]`"
+	if len(got) != 1 || !strings.Contains(got[0], want) {
+		t.Errorf("Warnings = %q, want one that advises %s", got, want)
+	}
+}
