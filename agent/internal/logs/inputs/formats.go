@@ -21,9 +21,9 @@ import (
 // a program that is not a supported mail server, and can name the file or systemd unit that the program logs to. A
 // built-in definition's logs are read if discovery finds them. Those of a custom definition need no discovery.
 
-// CustomFormatLogs returns the logs that custom log format definitions refer to, except those already listed under
+// customFormatLogs returns the logs that custom log format definitions refer to, except those already listed under
 // `logs` in the config.
-func CustomFormatLogs(cfg config.Logs) (list []config.Log) {
+func customFormatLogs(cfg config.Logs) (list []config.Log) {
 	forEachFormatLog(cfg, func(definition *format.Format, log format.Log) {
 		isSame := func(other config.Log) bool {
 			match, _ := filepath.Match(other.File, log.File)
@@ -41,6 +41,15 @@ func CustomFormatLogs(cfg config.Logs) (list []config.Log) {
 		}
 		list = append(list, in)
 	})
+	return list
+}
+
+// Configured returns the logs that the config and the custom log formats name.
+func Configured(cfg config.Logs) []config.Log {
+	list := customFormatLogs(cfg)
+	for _, log := range cfg.Inputs {
+		list = append(list, withFormatUser(cfg, log))
+	}
 	return list
 }
 

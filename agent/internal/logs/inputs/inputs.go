@@ -83,7 +83,7 @@ func (l *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journalP
 		return
 	}
 
-	for _, log := range CustomFormatLogs(l.cfg) {
+	for _, log := range customFormatLogs(l.cfg) {
 		l.All = append(l.All, OpenInput(log, fileOpts, journalOpts, checkpoints, l.sockets))
 	}
 	if len(l.cfg.Inputs) > 0 {

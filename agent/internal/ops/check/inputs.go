@@ -38,7 +38,7 @@ func (c *checker) checkInputs(ctx context.Context) {
 	// These are the logs that the config names.
 	var configuredIDs []string
 	var opened []stream.Input
-	for _, log := range append(inputs.CustomFormatLogs(logs), logs.Inputs...) {
+	for _, log := range inputs.Configured(logs) {
 		input := inputs.OpenInput(log, tail.FileOptions{}, journal.Options{}, nil, nil)
 		c.printLine("input", "%s", input.ID())
 		c.checkInput(ctx, input, log, forgery)

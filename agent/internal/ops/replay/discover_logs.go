@@ -35,7 +35,7 @@ type discoveredLogs struct {
 // the logs that the config lists, or else those of the installed mail servers.
 func (o *options) discoverLogs(ctx context.Context, cfg *config.Config, stderr io.Writer) error {
 	var logs discoveredLogs
-	for _, configured := range append(inputs.CustomFormatLogs(cfg.Logs), cfg.Logs.Inputs...) {
+	for _, configured := range inputs.Configured(cfg.Logs) {
 		in := inputs.OpenInput(configured, tail.FileOptions{}, journal.Options{}, nil, nil)
 		o.addInputLogs(&logs, in)
 	}
