@@ -36,7 +36,9 @@ func (e *Event) setCause(r wordedRejection) {
 		e.setListing(r)
 	case causeUnknown:
 		isServerFault := len(r.text) > 0 && isLocalError(r.text)
-		e.Unexplained = e.hasGeneralKind() && r.code.isGeneral() && !r.isBounce && !isServerFault
+		// Postfix says "Sender address rejected" or "Helo command rejected". Other servers show only the stage.
+		blamesName := !r.byOwnRule && (e.Kind == SenderReject || e.Kind == HeloReject)
+		e.Unexplained = e.mayBeForListing() && r.code.isGeneral() && !r.isBounce && !isServerFault && !blamesName
 	}
 }
 
@@ -66,6 +68,12 @@ func (e *Event) hasGeneralKind() bool {
 	return e.Kind == DNSBLReject || e.Kind == SenderReject || e.Kind == HeloReject
 }
 
+// mayBeForListing reports whether the kind of e leaves open that a DNSBL has contributed to the rejection. A filter
+// such as Rspamd counts listings towards its spam score.
+func (e *Event) mayBeForListing() bool {
+	return e.hasGeneralKind() || e.Kind == SpamReject && !e.RevokesDelivery
+}
+
 // isGeneral reports whether the enhanced status code is absent or does not show the cause of a rejection.
 func (c replyCode) isGeneral() bool {
 	return c.subject == 0 || c.subject == subjectPolicy || c.detail == '0' && c.subject != subjectContent
@@ -80,7 +88,7 @@ func (e *Event) reconcileDNSBLFields() {
 	e.DNSBLGuessed = e.DNSBLGuessed && e.DNSBLZone != nil
 	e.DNSBLUnnamed = e.DNSBLUnnamed && e.Kind == DNSBLReject && e.DNSBLZone == nil
 
-	if !e.hasGeneralKind() || e.DNSBLZone != nil || e.Temporary || e.Submission || e.ForeignRecipient {
+	if !e.mayBeForListing() || e.DNSBLZone != nil || e.Temporary || e.Submission || e.ForeignRecipient {
 		e.Unexplained = false
 	}
 	e.MentionsDNSBL = e.MentionsDNSBL && e.Unexplained

@@ -113,6 +113,11 @@ func TestTextsThatMentionDNSBL(t *testing.T) {
 		"Your address is listed by Spamhaus",
 		"Your MTA is listed in too many DNSBLs; check http://lookup.example/?ip=192.0.2.7",
 		"blocked using 3 dnsbls, INFO: [rbl:bl.example.org:<spam source>]",
+		"blocked using 2 dnsbls, INFO: [rhsbl:dbl.spamhaus.org:<>; rbl:bl.example.org:<>]",
+		"blocked using 0 RHSBLs and 2 RBLs",
+		"blocked using 1 RBLs and 1 RHSBLs",
+		"Blocked - contact postmaster@example.net for help - RHSBL and DNSBL",
+		"combined RBL+RHSBL check",
 		"Spam blocked see: http://spamcop.net/bl.shtml?192.0.2.7",
 		"Spam source 192.0.2.7 found in bl.example.org",
 		"Sender address 192.0.2.7 is blacklisted at bl.example.org",
@@ -137,10 +142,13 @@ func TestTextsWithoutCauseAreUnexplained(t *testing.T) {
 		"Blacklisted",
 		"Command rejected",
 		"No mail from <s@example.net> to r@example.org",
-		"SPF fail for s@example.net",
 	} {
 		for _, setup := range rejectionSetups {
-			checkCause(t, setup, text, "unexplained")
+			if setup.name == "sender policy" || setup.name == "HELO policy" { // Postfix's prefix gives the cause
+				checkCause(t, setup, text, "")
+			} else {
+				checkCause(t, setup, text, "unexplained")
+			}
 		}
 	}
 }
@@ -153,6 +161,14 @@ func TestTextsWithOtherCauseAreExplained(t *testing.T) {
 		"Quota exceeded",
 		"Message too large",
 		"Virus found",
+		"SPF fail for s@example.net",
+		"Message rejected due to: SPF fail - not authorized",
+		"[SPF] 192.0.2.7 is not allowed to send mail from example.net",
+		"Reject, id=31619-02 - BANNED: .exe,invoice.exe",
+		"No reverse DNS",
+		"Listed by Spamhaus DBL",
+		"blocked using 2 RHSBLs and 0 RBLs [INFO: rhsbl:dbl.spamhaus.org:<>]",
+		"blocked using 0 RBLs and 2 RHSBLs",
 		"Server configuration error",
 		"example.net is listed at bl.example.org",
 		"Rejected, see https://www.spamhaus.org/query/domain/example.net",

@@ -33,7 +33,7 @@ func TestEximDNSBLWordings(t *testing.T) {
 		rcpt + "Email blocked by SPAMHAUS - to unblock see http://www.example.org/": unnamed,
 		rcpt + "192.0.2.7 is listed at https://bl.example/":                         unnamed,
 		rcpt + "192.0.2.8 is listed at evil.example":                                unnamed,
-		rcpt + "SPF check failed: 192.0.2.7 is listed at evil.example":              unnamed,
+		rcpt + "SPF check failed: 192.0.2.7 is listed at evil.example":              "",
 
 		rcpt + "example.net is listed at dbl.spamhaus.org":                                                    "",
 		rcpt + "sender IP address 192.0.2.7 is locally blacklisted here":                                      "",
