@@ -29,6 +29,8 @@ type DNSList struct {
 	Reason  string `json:"reason,omitempty"`  // why the list is suspended, or causes no or fewer blocks
 	Hint    string `json:"hint,omitempty"`    // what to do about the reason
 
+	ConfirmOnly bool `json:"confirm_only,omitempty"` // whether the list only confirms rejections, and adds no points
+
 	Asked    uint64  `json:"asked"`    // number of clients looked up on this list
 	Listed   uint64  `json:"listed"`   // number of clients that this list reported as blocklisted
 	Welcomed uint64  `json:"welcomed"` // number of clients that this list reported as allowlisted

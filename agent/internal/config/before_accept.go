@@ -38,12 +38,16 @@ func (c *checker) checkBeforeAccept(value any) {
 	dns.BeforeAcceptPoints = points
 
 	// The setting is useless unless the DNSBLs can reach the threshold.
-	maxPoints := dnsbl.MaxTotalPoints(dns.Lists)
+	lists := dnsbl.Scoring(dns.Lists)
+	maxPoints := dnsbl.MaxTotalPoints(lists)
 	threshold := dns.BeforeAcceptThreshold(c.cfg.Block.Threshold)
 	switch {
 	case len(dns.Lists) == 0:
 		c.errorf("dns.before_accept", "add DNSBLs to dns.lists, or remove before_accept",
 			"no DNSBL to query: dns.lists is empty")
+	case len(lists) == 0:
+		c.errorf("dns.before_accept", "remove confirm_only from a DNSBL, or remove before_accept",
+			"no DNSBL to query: all of dns.lists only confirm rejections")
 	case maxPoints < threshold:
 		c.errorf("dns.before_accept",
 			"add DNSBLs, give their return codes more points, or set a lower score such as before_accept: 60",

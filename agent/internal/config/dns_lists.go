@@ -19,6 +19,7 @@ import (
 //	  - zen.spamhaus.org
 //	  - "bl.example.net=127.0.0.[2..11]*2"
 //	  - {zone: bl.example.org, codes: {"127.0.0.2": 60}, rate: 10}
+//	  - {zone: bl.spamcop.net, confirm_only: true}  # adds no points
 //
 // The parse methods record their errors in the checker, and report whether the item is valid.
 
@@ -86,7 +87,7 @@ func (c *checker) parseDNSBL(at string, item any) (list dnsbl.List, ok bool) {
 }
 
 // dnsblKeys holds the keys of a dns.lists item.
-var dnsblKeys = []string{"zone", "codes", "key_file", "rate", "daily"}
+var dnsblKeys = []string{"zone", "codes", "key_file", "rate", "daily", "confirm_only"}
 
 // parseDNSBLMapping parses a dns.lists item that is a mapping with the keys in dnsblKeys.
 func (c *checker) parseDNSBLMapping(at string, mapping map[string]any) (list dnsbl.List, ok bool) {
@@ -108,14 +109,23 @@ func (c *checker) parseDNSBLMapping(at string, mapping map[string]any) (list dns
 		return list, false
 	}
 
-	// A list needs codes unless it is a preset. One that was shut down is accepted here, and is reported when the agent
-	// loads it.
+	if value, isSet := mapping["confirm_only"]; isSet && value != false {
+		list = c.parseConfirmOnly(at+".confirm_only", value, zone)
+	}
+
+	// A list that adds points needs codes unless it is a preset. One that was shut down is accepted here, and is
+	// reported when the agent loads it.
 	if value, isSet := mapping["codes"]; isSet {
 		list.Codes = c.parseDNSBLCodes(at, value)
 	} else if len(list.Codes) == 0 && list.DefunctReason() == "" {
 		advice := `assign points to its return codes, as in codes: {"127.0.0.2": 60}, or use a preset: ` +
 			strings.Join(dnsbl.Presets(), ", ")
 		c.errorf(at, advice, "codes is required because %s is not a preset", list.Name)
+	}
+
+	if list.ConfirmOnly && len(list.Codes) > 0 && !slices.ContainsFunc(list.Codes, dnsbl.Code.IsListing) {
+		c.errorf(at, "remove confirm_only, or give points to a return code",
+			"%s has no return code that can confirm a rejection", list.Name)
 	}
 
 	if value, isSet := mapping["key_file"]; isSet {
@@ -137,6 +147,21 @@ func (c *checker) parseDNSBLMapping(at string, mapping map[string]any) (list dns
 	}
 
 	return list, len(c.errs) == errsBefore
+}
+
+// parseConfirmOnly returns the list for a valid zone that only confirms rejections. Unless it is a preset, each return
+// code counts as with a weight of 1 in postscreen's syntax.
+func (c *checker) parseConfirmOnly(at string, value any, zone string) dnsbl.List {
+	if value != true {
+		c.errorf(at, "write confirm_only: true", "expected true or false, got %s", describeValue(value))
+	}
+
+	list, _ := dnsbl.ParseSite(zone)
+	list.ConfirmOnly = true
+	if _, err := list.ForMTA(); err != nil && list.DefunctReason() == "" {
+		c.errorf(at, "remove this entry, because it cannot confirm a rejection", "%v", err)
+	}
+	return list
 }
 
 // parseQueryLimit returns v if it is a number from 1 to upper.

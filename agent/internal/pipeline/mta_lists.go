@@ -16,7 +16,7 @@ func (p *Pipeline) MTARejectStatus(s *control.Status, warnings map[string]string
 	if p.opts.MTARejects.RejectsByUnknownLists() {
 		warnings["unknown lists"] = "the mail server rejects clients by DNSBL, " +
 			"but mxshield cannot tell which lists it uses and adds no blocks for them; " +
-			"copy the lists from its configuration to dns.lists"
+			"name each of them in the config, as in dns: {lists: [{zone: zen.spamhaus.org, confirm_only: true}]}"
 	}
 
 	for _, zone := range p.opts.MTARejects.Status() {
@@ -30,6 +30,11 @@ func (p *Pipeline) MTARejectStatus(s *control.Status, warnings map[string]string
 
 		list := &s.DNS.Lists[i]
 		list.Blocks = zone.CanBlock
+		if list.ConfirmOnly { // the tracker makes its queries
+			list.Asked = zone.Queried
+			list.Listed = zone.Listed
+			list.Errors += zone.Errors
+		}
 		if list.Reason != "" {
 			continue // it is suspended, and has a warning
 		}

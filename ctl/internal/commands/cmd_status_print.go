@@ -349,6 +349,7 @@ func (p *statusPrinter) printDNS(dns *control.DNS) {
 // formatConfiguredList describes the state of a DNSBL or DNSWL in dns.lists, such as "ok, 120 lookups, 7 listed".
 func (p *statusPrinter) formatConfiguredList(list *control.DNSList) string {
 	items := phrases{displayName(listStateNames, list.IPv4)}
+	items.addIf(list.ConfirmOnly, "only confirms rejections")
 	showIPv6 := p.long || list.IPv6 == "suspended"
 	items.addIf(showIPv6 && list.IPv6 != list.IPv4, "IPv6 %s", displayName(listStateNames, list.IPv6))
 	items.addIf(p.long || list.Asked > 0, "%s, %d listed",
@@ -382,7 +383,7 @@ func describeRejections(list *control.DNSList) string {
 		return policy + ", but " + list.Reason
 	case list.Blocks:
 		return policy
-	case list.Reason != "" && list.Refuses:
+	case list.Reason != "" && (list.Refuses || list.ConfirmOnly):
 		return "not used for blocking: " + list.Reason
 	case list.Reason != "" && list.IPv4 == "ok" && list.IPv6 != "suspended":
 		return "only adds points: " + list.Reason

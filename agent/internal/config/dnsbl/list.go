@@ -35,6 +35,10 @@ type List struct {
 	Rate        float64 // maximum number of queries per second
 	DailyBudget int     // maximum number of queries per day (UTC)
 
+	// ConfirmOnly means that the list only confirms the MTA's rejections. The points of its codes then tell how strong
+	// a listing is, but are added to no score.
+	ConfirmOnly bool
+
 	UsedByMTA              bool   // the MTA uses this list to reject clients; see NewMTAList
 	LacksUnlistedTestEntry bool   // no address is guaranteed to be unlisted, as 127.0.0.1 is by RFC 5782
 	LacksListedTestEntry   bool   // no address is guaranteed to be listed, as 127.0.0.2 is by RFC 5782
@@ -169,6 +173,11 @@ func (l *List) PointsRange() (highest, lowest float64) {
 		lowest = min(lowest, c.Points)
 	}
 	return highest, lowest
+}
+
+// Scoring returns the lists that add points.
+func Scoring(lists []List) []List {
+	return slices.DeleteFunc(slices.Clone(lists), func(l List) bool { return l.ConfirmOnly })
 }
 
 // MaxTotalPoints returns the highest score that the lists together can give a source.

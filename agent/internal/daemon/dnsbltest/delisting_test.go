@@ -30,6 +30,48 @@ func TestBlockForPointsEndsOnlyAfterDelisting(t *testing.T) {
 	}
 }
 
+func TestResolverThatAnswersNXDOMAINLiftsNoBlock(t *testing.T) {
+	for _, address := range []string{"203.0.113.7", "2001:db8::25"} {
+		synctest.Test(t, func(t *testing.T) {
+			h := startHost(t, setup{server: servers[0], setting: settings[1]})
+			c := h.newClient(address, sbl, css)
+			h.attempt(c)
+			h.wait(block.DNSBLTrialInterval - 35*time.Second) // until just before the recheck
+
+			h.dnsbl.mu.Lock()
+			clear(h.dnsbl.codes)
+			h.dnsbl.mu.Unlock()
+			for _, d := range []time.Duration{time.Minute, block.DNSBLTrialInterval} {
+				h.wait(d)
+				if !h.blocks(c.addr) {
+					t.Errorf("%s is not blocked after %v, want its block to remain", address, d)
+				}
+			}
+		})
+	}
+}
+
+// The rejection is logged after the block. A bot must not get an unlimited trial, whatever the server's wording.
+func TestTrialOfBlockForPointsIsLimited(t *testing.T) {
+	for _, server := range []server{servers[1], servers[5], rspamd} {
+		synctest.Test(t, func(t *testing.T) {
+			h := startHost(t, setup{server: server, setting: settings[1]})
+			c := h.newClient("203.0.113.7", sbl, css)
+			h.attempt(c)
+			h.wait(time.Hour)
+
+			sessions := 0
+			for sessions < 10 && h.attempt(c) {
+				sessions++
+				h.wait(time.Second)
+			}
+			if sessions < 1 || sessions > 4 {
+				t.Errorf("%s: the trial has %d sessions, want 1 to 4", server.name, sessions)
+			}
+		})
+	}
+}
+
 // The agent learns Exim's lists only from its log.
 func TestOwnAddressesWarnUntilListIsKnown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -85,6 +85,10 @@ func (z *zone) report(ctx context.Context, a netip.Addr) Answer {
 		answer.Result = Neutral
 		answer.Description = cmp.Or(answer.Description, "unknown return code")
 	}
+
+	if z.ConfirmOnly {
+		answer.Points = 0
+	}
 	return answer
 }
 

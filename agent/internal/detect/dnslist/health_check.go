@@ -109,21 +109,12 @@ const testEntryNotListed = "the list's test entry 127.0.0.2 is not listed (RFC 5
 // checkTestEntries queries the list's test entries. It returns the reason if a test fails, or reports that the list
 // does not support the address family.
 func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint string, unsupported bool) {
-	if !z.LacksListedTestEntry {
-		result := z.testQuery(ctx, testAddr(listedTestAddr, fam), "the query for the list's test entry")
-		switch {
-		case result.reason != "":
-			return result.reason, result.hint, false
-		case result.unlisted && fam == ipv6:
-			return "", "", true
-		case len(result.codes) == 0:
-			return testEntryNotListed, "check the zone name, that the list is still in operation, " +
-				"and that it accepts queries from your resolver", false
-		}
+	reason, hint = z.checkListed(ctx, fam)
+	if reason == testEntryNotListed && fam == ipv6 {
+		return "", "", true
 	}
-
-	if z.LacksUnlistedTestEntry {
-		return "", "", false
+	if reason != "" || z.LacksUnlistedTestEntry {
+		return reason, hint, false
 	}
 
 	reason, hint = z.checkCanary(ctx, fam)
@@ -135,6 +126,34 @@ func (z *zone) checkTestEntries(ctx context.Context, fam int) (reason, hint stri
 			"the list includes 127.0.0.1, which must never be listed (RFC 5782)")
 	}
 	return reason, hint, false
+}
+
+// checkListed queries the test entry that must be listed. It returns a reason if the query fails or it is not listed.
+func (z *zone) checkListed(ctx context.Context, fam int) (reason, hint string) {
+	if z.LacksListedTestEntry {
+		return "", ""
+	}
+
+	result := z.testQuery(ctx, testAddr(listedTestAddr, fam), "the query for the list's test entry")
+	if result.reason == "" && len(result.codes) == 0 {
+		return testEntryNotListed, "check the zone name, that the list is still in operation, " +
+			"and that it accepts queries from your resolver"
+	}
+	return result.reason, result.hint
+}
+
+// confirmDelisting reports whether a list that has just stopped listing a source still has its test entry, and suspends
+// the list if not. An earlier test would prove nothing, because a resolver can begin to answer NXDOMAIN at any time.
+func (z *zone) confirmDelisting(ctx context.Context, fam int) bool {
+	if z.state(fam) != OK {
+		return false // such a resolver also makes a list seem not to support IPv6
+	}
+
+	reason, hint := z.checkListed(ctx, fam)
+	if reason != "" && ctx.Err() == nil {
+		z.suspend(fam, reason, hint, withBackoff)
+	}
+	return reason == ""
 }
 
 // checkCanary queries a random address in 127/8. It returns a reason if the query fails or the address is listed.

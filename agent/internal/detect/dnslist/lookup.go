@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
@@ -22,7 +23,7 @@ func (e *Engine) queryAll(ctx context.Context, a netip.Addr) Finding {
 	ctx, cancel := context.WithTimeout(ctx, e.opts.Timeout)
 	defer cancel()
 
-	zones := *e.zones.Load()
+	zones := e.scoringZones()
 	results := make([]queryResult, len(zones))
 	var lookups sync.WaitGroup
 	for i, z := range zones {
@@ -90,9 +91,11 @@ func (e *Engine) addListings(f *Finding, zones []*zone, results []queryResult) {
 }
 
 // Recheck queries the DNSBLs for a blocked source. It returns their penalties by dnsbl.ListNumber, and the numbers of
-// the lists that gave no answer. A list is not queried once half of its daily budget is used. A nil Engine has no
-// lists.
-func (e *Engine) Recheck(ctx context.Context, a netip.Addr) (points map[uint16]float64, failed []uint16) {
+// the lists that gave no answer. A list is not queried once half of its daily budget is used. counted holds the
+// lists that have caused the block, if they are known. A nil Engine has no lists.
+func (e *Engine) Recheck(
+	ctx context.Context, a netip.Addr, counted []uint16,
+) (points map[uint16]float64, failed []uint16) {
 	if e == nil {
 		return nil, nil
 	}
@@ -105,7 +108,7 @@ func (e *Engine) Recheck(ctx context.Context, a netip.Addr) (points map[uint16]f
 	e.mu.Unlock()
 
 	points = map[uint16]float64{}
-	for _, z := range *e.zones.Load() {
+	for _, z := range e.scoringZones() {
 		if highest, _ := z.PointsRange(); highest == 0 {
 			continue
 		}
@@ -118,7 +121,13 @@ func (e *Engine) Recheck(ctx context.Context, a netip.Addr) (points map[uint16]f
 		}
 
 		number := dnsbl.ListNumber(z.Zone)
-		if result.failure() != "" {
+		hasCounted := slices.Contains(counted, number)
+		if result.unsupported && !hasCounted {
+			continue
+		}
+
+		seemsDelisted := result.unlisted && (hasCounted || len(counted) == 0)
+		if result.failure() != "" || seemsDelisted && !z.confirmDelisting(ctx, familyIndex(a)) {
 			failed = append(failed, number)
 			continue
 		}

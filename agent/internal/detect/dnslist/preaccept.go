@@ -44,7 +44,7 @@ func (e *Engine) CheckBeforeAccept(
 		z *zone
 		queryResult
 	}
-	zones := *e.zones.Load()
+	zones := e.scoringZones()
 	answers := make(chan answer, len(zones))
 	var lookups sync.WaitGroup
 	defer lookups.Wait()
@@ -103,7 +103,7 @@ func (e *Engine) PointsBeforeAccept(ctx context.Context, a netip.Addr) float64 {
 	ctx, cancel := context.WithTimeout(ctx, e.opts.Timeout)
 	defer cancel()
 
-	zones := *e.zones.Load()
+	zones := e.scoringZones()
 	results := make([]queryResult, len(zones))
 	var lookups sync.WaitGroup
 	for i, z := range zones {
@@ -150,7 +150,7 @@ func (z *zone) hasPreAcceptBudgetLocked(fam int) bool {
 // a source a score of at least threshold. If they could for neither, it also returns the reason.
 func (e *Engine) CanCheckBeforeAccept(threshold float64) (v4, v6 bool, reason string) {
 	var highest4, highest6 float64
-	for _, z := range *e.zones.Load() {
+	for _, z := range e.scoringZones() {
 		listHighest, _ := z.PointsRange()
 
 		z.mu.Lock()

@@ -26,6 +26,7 @@ type ZoneStatus struct {
 	LatencyMillis float64 // moving average of the response time
 	DailyBudget   int
 	Unresponsive  bool // the last IPv4 query failed; earlier answers remain valid
+	ConfirmOnly   bool // see dnsbl.List
 }
 
 // FamilyStatus is the state of a list for IPv4 or IPv6.
@@ -80,6 +81,7 @@ func (z *zone) status() ZoneStatus {
 		DailyBudget:   z.DailyBudget,
 		LatencyMillis: z.latencyMillis,
 		Unresponsive:  z.lastQueryFailed[ipv4],
+		ConfirmOnly:   z.ConfirmOnly,
 	}
 }
 

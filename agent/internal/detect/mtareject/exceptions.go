@@ -21,7 +21,8 @@ func (l *trackedList) hasExceptions() bool {
 
 // exceptionWeightLocked returns the weight of a source that has just been rejected as an exception from its lists.
 func (t *Tracker) exceptionWeightLocked(source *rejectedSource) float32 {
-	if !source.exempt || source.last.kind == byPostscreen { // postscreen decides before it knows the recipient
+	// postscreen decides before it knows the recipient, and a spam filter decides by the content.
+	if !source.exempt || source.last.kind == byPostscreen || source.last.isSpam {
 		return 0
 	}
 

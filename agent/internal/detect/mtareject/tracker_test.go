@@ -252,12 +252,12 @@ func (h *testHost) rejectRecipient(a netip.Addr, list string) {
 
 func (h *testHost) logPostfixRejection(a netip.Addr, kind rejectionKind, list string) {
 	const logsSessionEnd = true
-	h.tracker.recordRejection(a, loggedRejection{kind, list}, logsSessionEnd, time.Now(), time.Now())
+	h.tracker.recordRejection(a, loggedRejection{kind: kind, name: list}, logsSessionEnd, time.Now(), time.Now())
 }
 
 func (h *testHost) logEximRejection(a netip.Addr, list string) {
 	const logsSessionEnd = false
-	h.tracker.recordRejection(a, loggedRejection{byOtherMTA, list}, logsSessionEnd, time.Now(), time.Now())
+	h.tracker.recordRejection(a, loggedRejection{kind: byOtherMTA, name: list}, logsSessionEnd, time.Now(), time.Now())
 	synctest.Wait()
 }
 

@@ -128,7 +128,7 @@ func New(o Options) *Checker {
 // capped by the query rate of the DNSBLs, because any further sources would be delayed without being checked.
 func HoldBudget(lists []dnsbl.List) int {
 	rate := 0.0
-	for _, l := range lists {
+	for _, l := range dnsbl.Scoring(lists) {
 		rate = max(rate, l.Rate)
 	}
 	return int(min(maxHoldRate, max(1, rate)))
@@ -545,6 +545,6 @@ func (c *Checker) Status(to *control.Status, warnings map[string]string) {
 func Describe(points float64, lists []dnsbl.List) string {
 	return fmt.Sprintf("a client's first connection of the day is delayed by a second to query %s; "+
 		"at %g points or more, the client is blocked for as long as it is listed; at most %s delayed per second",
-		hint.Count(len(lists), "list", "lists"), points,
+		hint.Count(len(dnsbl.Scoring(lists)), "list", "lists"), points,
 		hint.Count(HoldBudget(lists), "connection is", "connections are"))
 }

@@ -3,6 +3,7 @@ package check
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -20,6 +21,39 @@ func (c *checker) checkDNSBLs(ctx context.Context) {
 	for _, list := range c.cfg.DNS.Lists {
 		c.printLine("list", "%s, at most %s per day", list.Name, hint.Count(list.DailyBudget, "query", "queries"))
 		c.addError(list.LoadKey())
+		if list.ConfirmOnly {
+			c.printNotes("only confirms the mail server's rejections, and adds no points")
+		}
+	}
+	c.printBlockingListings()
+}
+
+// printBlockingListings prints the listings whose points block a client that the mail server has not rejected.
+func (c *checker) printBlockingListings() {
+	threshold := c.cfg.Block.Threshold
+	var strong, weak []string
+	weakPoints := 0.0
+	for _, list := range dnsbl.Scoring(c.cfg.DNS.Lists) {
+		for _, code := range list.Codes {
+			points := code.Points * c.cfg.ListingWeight()
+			text := fmt.Sprintf("%s %s (%.0f)", list.Name, cmp.Or(code.Description, code.Pattern.String()), points)
+			if points >= threshold {
+				strong = append(strong, text)
+			} else if points > 0 {
+				weak = append(weak, text)
+				weakPoints += points
+			}
+		}
+	}
+
+	if len(strong) > 0 {
+		c.printLine("listings", "each of these blocks a client by itself: %s", strings.Join(strong, ", "))
+	}
+	if weakPoints >= threshold {
+		c.printLine("listings", "these block a client if they add up to %g: %s", threshold, strings.Join(weak, ", "))
+	}
+	if len(strong) > 0 || weakPoints >= threshold {
+		c.printNotes("to block only clients that the mail server rejects, write {zone: ZONE, confirm_only: true}")
 	}
 }
 
