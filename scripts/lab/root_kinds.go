@@ -24,6 +24,7 @@ const (
 	KindPromtool  Kind = "promtool" // promtool, which checks Prometheus metrics, rules and queries
 	KindCrowdSec  Kind = "crowdsec"
 	KindHAProxy   Kind = "haproxy"
+	KindRspamd    Kind = "rspamd"
 	KindHooks     Kind = "hooks"   // nft and sqlite3, for testing hooks
 	KindConfigs   Kind = "configs" // nginx, Apache and syslog-ng, to validate config files written for them
 
@@ -103,6 +104,7 @@ var rootPackages = map[Kind][]string{
 	KindPromtool:  {"prometheus"},
 	KindCrowdSec:  {"crowdsec"},
 	KindHAProxy:   {"haproxy"},
+	KindRspamd:    {"rspamd"},
 	KindHooks:     {"nftables", "sqlite3"},
 	KindDocker:    {"docker.io", "docker-cli", "docker-compose", "iptables", "util-linux", "sed", "tar"},
 	KindQEMU:      {"qemu-system-x86", "qemu-system-arm"},
