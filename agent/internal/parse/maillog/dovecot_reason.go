@@ -15,12 +15,18 @@ type loginEnd struct {
 
 // classifyLoginEnd classifies a message of a login process. head is the part of msg before the user name or, if there
 // is none, before the client's address.
-func classifyLoginEnd(msg, head []byte) loginEnd {
+func classifyLoginEnd(msg, head, user []byte) loginEnd {
 	var end loginEnd
-	if code, ok := findReasonCode(msg, head); ok {
+	code, hasCode := findReasonCode(msg, head)
+	if hasCode {
 		end = classifyReasonCode(code, head)
 	} else {
 		end = classifyReasonText(head)
+	}
+
+	// The reason describes only the last attempt. If that had no password, the user name is left from an earlier one.
+	if failures := earlierFailures(code, head); failures > 0 && len(user) > 0 {
+		return loginEnd{kind: AuthFailure, failures: failures}
 	}
 
 	// These causes of a disconnection have no code.
@@ -31,6 +37,23 @@ func classifyLoginEnd(msg, head []byte) loginEnd {
 		end.fault = ServerFault
 	}
 	return end
+}
+
+// earlierFailures returns the number of attempts before a last one that the client has left unfinished or made invalid.
+// It returns 0 for a session with any other end.
+func earlierFailures(code, head []byte) int {
+	// Dovecot 2.3 logs no number with these reasons. It logs an unfinished attempt after a failed one as "auth failed".
+	if code == nil && containsAny(head, "(tried to use unsupported auth mechanism)", "(sent invalid base64") {
+		return 1
+	}
+
+	attempts, seconds := parseAttempts(head)
+	endsWithoutPassword := isOneOf(code, "auth_waiting_client", "auth_aborted_by_client", "anonymous_auth_disabled",
+		"invalid_mech", "invalid_base64", "invalid_credentials")
+	if !endsWithoutPassword || seconds == 0 { // a wrong password would have caused a delay
+		return 0
+	}
+	return attempts - 1
 }
 
 // findReasonCode returns the reason code of a message. It takes the first one, which precedes the user name.

@@ -62,3 +62,30 @@ func TestDovecotCountsFailuresDespiteForgedCode(t *testing.T) {
 		}
 	}
 }
+
+func TestDovecotCountsFailuresBeforeTheLastAttempt(t *testing.T) {
+	for _, tt := range []struct {
+		reason, user string
+		want         int
+	}{
+		{"(tried to use unsupported auth mechanism, 3 attempts in 8 secs) (invalid_mech)", "anna", 2},
+		{"(client didn't finish SASL auth, 3 attempts in 16 secs) (auth_waiting_client)", "anna", 2},
+		{"(auth aborted by client, 3 attempts in 16 secs) (auth_aborted_by_client)", "anna", 2},
+		{"(tried to use unsupported auth mechanism)", "anna", 1},
+
+		{"(tried to use unsupported auth mechanism)", "", 0},
+		{"(tried to use unsupported auth mechanism, 2 attempts in 0 secs) (invalid_mech)", "anna", 0},
+		{"(auth aborted by client, 2 attempts in 10 secs) (auth_aborted_by_client)", "", 0},
+		{"(client didn't finish SASL auth, 1 attempts in 9 secs) (auth_waiting_client)", "anna", 0},
+		{"(auth service reported temporary failure, 3 attempts in 6 secs) (temp_fail)", "anna", 0},
+		{"(password expired, 3 attempts in 6 secs) (password_expired)", "anna", 0},
+	} {
+		got := 0
+		if e := parseLoginEnd("Login aborted: Connection closed "+tt.reason, tt.user); e.Kind == AuthFailure {
+			got = e.Count
+		}
+		if got != tt.want {
+			t.Errorf("%q for the user %q yields %d failed logins, want %d", tt.reason, tt.user, got, tt.want)
+		}
+	}
+}

@@ -6,12 +6,20 @@ package maillog
 // The log does not show passwords. Up to maxMechanisms failures in a row count as one password if they have the same
 // name and session, and each has another mechanism than the one before. Dovecot, OpenSMTPD and Courier's IMAP
 // server do not log each mechanism, so their failures need not show one.
+//
+// Dovecot's delays tell guesses from fallbacks. It rejects the different passwords of an address after 2, 6, 10 and
+// then always 17 seconds. A repeated password does not raise the delay, and 15 seconds without a new one reset it (see
+// src/auth/auth-penalty.c and src/anvil/penalty.c). A mail client thus never gets the full delay for three attempts
+// with one password, unless other clients at its address fail too.
 
 const (
 	maxMechanisms = 3
-	// maxFallbackSeconds is the longest time between two attempts with one password. Dovecot delays a reply by up to 17
-	// seconds.
+	// maxFallbackSeconds is the longest time between two attempts with one password. It allows for Dovecot's full
+	// delay, and for the two seconds that PAM adds.
 	maxFallbackSeconds = 20
+
+	fullDelaySeconds = 17
+	penaltySeconds   = 15 // the part of the full delay that precedes an attempt, and the pause that ends it
 )
 
 // passwordAttempts describes the latest failures of a source that count as one password.
@@ -19,6 +27,8 @@ type passwordAttempts struct {
 	count                    int
 	user, session, mechanism uint64
 	lastAt                   int64 // Unix time
+
+	fullDelays int // failures of the name in a row that came a full delay or more after the one before
 }
 
 // add records the failures of an event, and returns how many of them are fallbacks.
@@ -36,20 +46,56 @@ func (p *passwordAttempts) add(report loginReport, e *Event) (fallbacks int) {
 	isOtherMechanism := report.mechanism != p.mechanism || report.mechanism == noName
 	isSoonAfter := isWithin(maxFallbackSeconds, p.lastAt, e.Time.Unix())
 
+	fullDelays := p.fullDelays
+	switch {
+	case e.User != p.user || e.User == noName:
+		fullDelays = 0
+	case e.Time.Unix()-p.lastAt > penaltySeconds:
+		fullDelays++
+	case isSameSession:
+		fullDelays = 0
+	}
+	mayContinue := !isSummary && fullDelays < maxMechanisms
+
 	earlier := 0
-	if !isSummary && e.User == p.user && isSameSession && isOtherMechanism && isSoonAfter {
+	if mayContinue && e.User == p.user && isSameSession && isOtherMechanism && isSoonAfter {
 		earlier = p.count
 	}
 
+	// A last attempt without a password is delayed too, unless its mechanism is not offered.
 	total := earlier + e.Count
-	*p = passwordAttempts{
-		count:     total % maxMechanisms,
-		user:      e.User,
-		session:   report.session,
-		mechanism: report.mechanism,
-		lastAt:    e.Time.Unix(),
+	if !p.hasDelaysOfGuesses(e, e.Count) && !p.hasDelaysOfGuesses(e, report.attempts) {
+		fallbacks = e.Count - (passwordsIn(total) - passwordsIn(earlier))
 	}
-	return e.Count - (passwordsIn(total) - passwordsIn(earlier))
+
+	*p = passwordAttempts{
+		count:      total % maxMechanisms,
+		user:       e.User,
+		session:    report.session,
+		mechanism:  report.mechanism,
+		lastAt:     e.Time.Unix(),
+		fullDelays: fullDelays,
+	}
+	return fallbacks
+}
+
+// hasDelaysOfGuesses reports whether the session of e has lasted as long as Dovecot delays n different passwords. A
+// longer session shows nothing, because a mail client may leave its connection open.
+func (p *passwordAttempts) hasDelaysOfGuesses(e *Event, n int) bool {
+	// After a pause, the first three delays are shorter. Dovecot sends its rejections twice a second.
+	afterPause := 2 + 6 + 10 + (n-3)*fullDelaySeconds
+	if n > maxMechanisms && isWithin(int64(n/2), int64(e.Seconds), int64(afterPause)) {
+		return true
+	}
+
+	// An account wizard alternates between two names. Dovecot takes CRAM-MD5 and PLAIN for two passwords.
+	if n < maxMechanisms && e.User != p.user {
+		return false
+	}
+
+	pause := e.Time.Unix() - int64(e.Seconds) - p.lastAt
+	shortest := (n-1)*fullDelaySeconds + penaltySeconds
+	return pause < penaltySeconds && e.Seconds >= shortest && e.Seconds < n*maxFallbackSeconds
 }
 
 // passwordsIn returns the number of passwords in a series of attempts.

@@ -73,3 +73,29 @@ func TestDovecotLogsTheTimeOfItsFailures(t *testing.T) {
 		t.Errorf("Parse(%q) yields %d seconds, want 68", line, e.Seconds)
 	}
 }
+
+func TestDovecotsDelaysShowDifferentPasswords(t *testing.T) {
+	for _, tt := range []struct {
+		name                           string
+		pause, attempts, seconds, want int
+	}{
+		{"full delays", 0, 3, 51, 3},
+		{"full delays and PAM", 0, 3, 57, 3},
+		{"two guesses", 5, 2, 34, 2},
+		{"rising delays", 60, 10, 137, 10},
+		{"a repeated password", 0, 3, 26, 1},
+		{"a repeated password with CRAM-MD5", 0, 3, 44, 1},
+		{"an idle connection", 0, 3, 180, 1},
+		{"an idle connection after the penalty has ended", 22, 2, 38, 1},
+		{"a user who types four passwords", 0, 12, 180, 4},
+	} {
+		p := passwordAttempts{user: 1, lastAt: 1000}
+		end := time.Unix(p.lastAt+int64(tt.pause+tt.seconds), 0)
+		e := Event{MTA: Dovecot, User: p.user, Time: end, Count: tt.attempts, Seconds: tt.seconds}
+
+		e.Fallbacks = p.add(loginReport{attempts: tt.attempts}, &e)
+		if e.Passwords() != tt.want {
+			t.Errorf("%s: %d passwords, want %d", tt.name, e.Passwords(), tt.want)
+		}
+	}
+}
