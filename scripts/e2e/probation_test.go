@@ -198,14 +198,6 @@ func TestWrongBlocksEndOnBothNodesAfterATrial(t *testing.T) {
 func TestOfficeWithAFailingDevicePassesATrial(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	testenv.Require(t, testenv.Program("curl"))
-	stockDelays := func(files map[string]string) {
-		for name, text := range files {
-			if strings.Contains(text, "auth_failure_delay = 0") {
-				files[name] += "auth_failure_delay = 2s\n" +
-					"service anvil {\n unix_listener anvil-auth-penalty {\n mode = 0600\n }\n}\n"
-			}
-		}
-	}
 
 	const nodes = 1
 	r := newProbationCluster(t, nodes, probationTimeScale, stockDelays).nodes[0]

@@ -117,11 +117,11 @@ func (b *bot) runSession(s *session, position int) {
 }
 
 func guessPassword(b *bot, s *session, name string) {
-	var delay time.Duration
 	if b.waitsForReplies {
-		delay = s.loginDelay()
+		s.tryPassword(name, s.w.result.Attempts, "LOGIN")
+	} else {
+		s.failLogin(name, "LOGIN")
 	}
-	s.failLogin(name, "LOGIN", delay)
 }
 
 // guessAndRelay also tries three new relay domains, which compete with its login names for the scorer's memory.
@@ -345,6 +345,10 @@ func attackers() []family {
 			name:      "passwords: 1 to 6 names, 3 in each session",
 			limit:     result{Attempts: 2400},
 			scenarios: with(guesser, func(b *bot) { b.perSession = 3 }).vary(twoServers, few, fast),
+		}, {
+			name:      "passwords: one name, with Dovecot's delays",
+			limit:     result{Attempts: 1200},
+			scenarios: delayedGuessers(),
 		}, {
 			name:      "passwords: names not logged, two a minute or more",
 			limit:     result{Attempts: 100},

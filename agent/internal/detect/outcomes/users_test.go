@@ -11,16 +11,21 @@ import (
 // mechanisms are the SASL mechanisms with which Thunderbird tries one password.
 var mechanisms = []string{"CRAM-MD5", "PLAIN", "LOGIN"}
 
-// sendWrongPassword makes one session that tries a wrong password with the last n mechanisms.
+// sendWrongPassword makes one session that tries an outdated password with the last n mechanisms.
 func (w *world) sendWrongPassword(to server, name string, n int) {
+	w.sendPassword(to, name, 0, mechanisms[len(mechanisms)-n:])
+}
+
+// sendPassword makes one session that tries the wrong password of the given number with each mechanism.
+func (w *world) sendPassword(to server, name string, password int, mechanisms []string) {
 	s := w.connect(w.client, to)
 	if s == nil {
 		return
 	}
 
-	for _, mechanism := range mechanisms[len(mechanisms)-n:] {
+	for _, mechanism := range mechanisms {
 		if s.isOpen() {
-			s.failLogin(name, mechanism, s.loginDelay())
+			s.tryPassword(name, password, mechanism)
 		}
 	}
 	s.quit()
@@ -32,9 +37,9 @@ func shortForm(name string) string { return strings.TrimSuffix(name, "@example.o
 // runWizard tries wrong passwords in Thunderbird's account wizard, and then the right one until it works. The wizard
 // tries the short form of the name first.
 func (w *world) runWizard(to server, name string, wrongPasswords int) {
-	for range wrongPasswords {
-		w.sendWrongPassword(to, shortForm(name), 3)
-		w.sendWrongPassword(to, name, 3)
+	for i := range wrongPasswords {
+		w.sendPassword(to, shortForm(name), 1+i, mechanisms)
+		w.sendPassword(to, name, 1+i, mechanisms)
 		w.sleep(10 * time.Second)
 	}
 
@@ -344,7 +349,7 @@ func users() []family {
 			scenarios: offices(user, 1, 8, 15, 30),
 		}, {
 			name:      "offices of 100: passwords reset, one corrected",
-			limit:     result{HoursWaited: 18},
+			limit:     result{HoursWaited: 121}, // the corrected PC must happen to poll early in a trial
 			scenarios: offices(user, 1, 100),
 		}, {
 			name:      "offices of 13: names without the domain, one corrected",
