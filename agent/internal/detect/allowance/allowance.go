@@ -113,6 +113,13 @@ func (l *Ledger) CountHits(e *maillog.Event) int16 {
 		return 1
 	}
 
+	if e.Pending < 0 { // the recipient has counted as a hit when it became pending
+		if e.Kind == maillog.Recipient && e.User != 0 {
+			return 0
+		}
+		return -1
+	}
+
 	l.awaited = max(l.awaited-1, 0)
 	switch {
 	case e.RevokesDelivery:

@@ -37,7 +37,7 @@ func New(o Options) *Dispatcher { return &Dispatcher{o} }
 // OnLine counts local recipients and the mail from the site's own addresses, and checks for compromised accounts. It is
 // called for each log line that parser has parsed. event is nil if the line yields no event.
 func (d *Dispatcher) OnLine(parser *maillog.Parser, event *maillog.Event, clock *engine.Clock) {
-	if event != nil && event.Kind == maillog.Recipient {
+	if event != nil && event.Kind == maillog.Recipient && event.User != 0 {
 		d.opts.UserEstimator.RecordDelivery(event.User, event.Time)
 	}
 	d.opts.Accounts.observeLine(parser, event, clock)

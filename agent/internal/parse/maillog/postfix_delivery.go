@@ -2,6 +2,7 @@ package maillog
 
 import (
 	"bytes"
+	"math"
 	"time"
 )
 
@@ -71,78 +72,73 @@ func (p *postfixParser) parseDelivery(msg []byte, e *Event) bool {
 		return false
 	}
 
-	if p.outgoing.enabled {
-		p.recordDeliveryResult(message, queueID, &delivery, e)
-		if message.senderKind == ByProgram {
-			return false // locally submitted mail has no client address
+	var first *pendingEntry
+	if p.filter.holder.enabled && message.mayBeCopy() {
+		first = p.findFirstClient(message, &delivery, e.Time)
+		if first == nil {
+			p.keepEarlyResult(message, fields, e.Time)
 		}
 	}
 
-	if p.filter.holder.enabled && message.mayBeCopy() {
-		if first := p.findFirstClient(message.key, delivery.origTo, e.Time); first != nil {
-			return p.emitForFirstClient(first, message, &delivery, e)
+	if p.outgoing.enabled {
+		if first != nil {
+			p.trackReinjection(message.key, first, e.Time)
 		}
-		p.keepEarlyResult(message, fields, e.Time)
+		p.recordDeliveryResult(message, queueID, &delivery, e)
+	}
+
+	switch {
+	case first != nil && first.isInbound():
+		return p.emitForFirstClient(first, message, &delivery, e)
+	case message.senderKind == ByProgram:
+		return false // locally submitted mail has no client address
 	}
 	return p.emitResult(message, &delivery, e)
 }
 
 // emitResult fills e with the event that a delivery line causes for the client of a message.
-func (p *postfixParser) emitResult(message *pendingEntry, delivery *postfixDelivery, e *Event) bool {
-	reason, discarded := p.discardedByFilter(delivery)
+func (p *postfixParser) emitResult(message *pendingEntry, d *postfixDelivery, e *Event) bool {
+	isPending := false
+	reason, discarded := p.discardedByFilter(d)
+
 	switch {
 	case discarded:
-		return p.revokeDelivery(message, delivery.origTo, reason, e)
-	case delivery.isDropped() && message.singleRecipient:
-		return p.revokeDelivery(message, delivery.origTo, nil, e)
-	case delivery.isDropped(): // nothing is revoked, because the other recipients may have received the message
-		return p.emitTrap(message, delivery.origTo, e)
-	case delivery.isSent() && p.followHandoff(message, delivery, e.Time):
-		return false
-	case hasPrefix(delivery.status, "sent "):
-		return p.emitSuccess(message, delivery, e)
+		p.emitTrap(message, d.origTo, e)
+		p.failRecipients(message, allRecipients, reason, e)
+	case d.isDropped():
+		p.emitTrap(message, d.origTo, e)
+		p.failRecipients(message, 1, nil, e)
+	case hasPrefix(d.status, "sent "):
+		isHandoff, hasResult := p.followHandoff(message, d, e.Time)
+		if hasResult {
+			return false
+		}
+		isPending = isHandoff
+		if !isHandoff {
+			p.emitSuccess(message, d, e)
+		}
+	case p.emitTrap(message, d.origTo, e):
+	case d.isLocalUnknownRecipient() && len(d.to) > 0 && !message.submission && !isRenamed(d.to, d.origTo):
+		p.fillUnknownRecipient(message, d.origTo, e)
+		p.failRecipients(message, 1, nil, e)
+	default: // with soft_bounce, an unknown recipient is deferred with the status 4.1.1
+		isPending = hasPrefix(d.status, "deferred ") && !hasSuffix(d.route, "dsn=4.1.1")
 	}
-	return p.emitFailure(message, delivery, e)
+
+	return p.emitPending(message, d.to, d.origTo, isPending, e)
 }
 
 // emitSuccess fills e for a message that was delivered. The event is OutboundDelivery if a local user sent it and the
 // line quotes a public host's reply. Otherwise it is about the recipient.
-func (p *postfixParser) emitSuccess(message *pendingEntry, d *postfixDelivery, e *Event) bool {
-	if d.isSent() && p.emitOutboundDelivery(message, d.relay, d.to, e) {
-		return true
+func (p *postfixParser) emitSuccess(message *pendingEntry, d *postfixDelivery, e *Event) {
+	if !d.isSent() || !p.emitOutboundDelivery(message, d.relay, d.to, e) {
+		p.emitRecipient(message, d.to, d.origTo, e)
 	}
-	return p.emitRecipient(message, d.to, d.origTo, e)
-}
-
-// emitFailure fills e for a message that was deferred or has bounced, if its recipient is a spamtrap or does not exist.
-func (p *postfixParser) emitFailure(message *pendingEntry, d *postfixDelivery, e *Event) bool {
-	if p.emitTrap(message, d.origTo, e) {
-		return true
-	}
-
-	// An alias may point to a former user, which is not the client's fault.
-	isExempt := message.trapExempt || d.isAlias
-	if isExempt || len(d.to) == 0 || !d.isLocalUnknownRecipient() {
-		return false
-	}
-
-	p.delivery.State = 0 // the event stands for the bounce
-	message.fillEvent(UnknownRecipient, e)
-	e.User = p.recipientHash(d.to)
-	if message.singleRecipient {
-		e.RevokesDelivery = true
-		p.transit.remove(message.key)
-	}
-	return true
 }
 
 // recordDeliveryResult records the result of a delivery line for Parser.Outgoing and Parser.Delivery. It also learns
 // which domains this host receives mail for.
 func (p *postfixParser) recordDeliveryResult(message *pendingEntry, id []byte, delivery *postfixDelivery, e *Event) {
-	if delivery.isSent() && delivery.isLocal() {
-		p.addLocalDomain(delivery.origTo)
-	}
-
 	var result Result
 	_, discarded := p.discardedByFilter(delivery)
 	status := string(firstWord(delivery.status))
@@ -150,8 +146,8 @@ func (p *postfixParser) recordDeliveryResult(message *pendingEntry, id []byte, d
 	case discarded || delivery.isDropped():
 		result = Rejected
 	case status == "sent":
-		isReinjected := p.followFilter(message, delivery, e.Time)
-		if isReinjected {
+		isPipeFilter := delivery.isUnknownPipe() && p.isFilter(delivery, e.Time)
+		if isPipeFilter || p.followFilter(message, delivery, e.Time) {
 			p.recordDelivery(message, delivery.origTo, Undelivered)
 			return
 		}
@@ -167,6 +163,11 @@ func (p *postfixParser) recordDeliveryResult(message *pendingEntry, id []byte, d
 		return
 	}
 	p.recordOutgoing(message, id, delivery.origTo, result, e.Time)
+
+	// An unknown pipe may also be a filter whose copies the log does not show.
+	if result == Sent && delivery.isLocal() && (!delivery.isUnknownPipe() || p.outgoing.originOf(message).isInbound()) {
+		p.recordMailbox(message, delivery.to, delivery.origTo)
+	}
 }
 
 // followFilter reports whether a message went to a local content filter, which has passed it back to Postfix under a
@@ -194,7 +195,7 @@ func (d *postfixDelivery) state() DeliveryState {
 	}
 
 	isUnknown := d.isLocalUnknownRecipient() || isUnknownRecipientReply(textAfter(d.status, "] said: "))
-	if isUnknown && hasPrefix(d.status, "bounced ") && !d.isAlias {
+	if isUnknown && hasPrefix(d.status, "bounced ") && !isRenamed(d.to, d.origTo) {
 		return NoRecipient
 	}
 	return Undelivered
@@ -224,16 +225,16 @@ func (d *postfixDelivery) isLocal() bool {
 }
 
 // isLocalUnknownRecipient reports whether a local delivery agent or an internal host bounced a message because its
-// recipient does not exist. The text is `unknown user: "X"` (local, virtual), "user unknown" (pipe), or "host H[A]
-// said: 550 ... (in reply to RCPT TO command)" from an internal host or socket. Replies from external hosts are
-// ignored.
+// recipient does not exist. The text is `unknown user: "X"` (local, virtual), "user unknown" (pipe), "User unknown in
+// virtual alias table" (error), or "host H[A] said: 550 ... (in reply to RCPT TO command)" from an internal host or
+// socket. Replies from external hosts are ignored.
 func (d *postfixDelivery) isLocalUnknownRecipient() bool {
 	text, bounced := cutPrefix(d.status, "bounced (")
 	switch {
 	case !bounced || d.relay == nil:
 		return false
 	case !contains(textBefore(d.relay, ","), "["):
-		return hasAnyPrefix(text, `unknown user: "`, "user unknown")
+		return hasAnyPrefix(text, `unknown user: "`, "user unknown", "User unknown in ")
 	case !isPrivateSocket(d.relay) && !isInternalHost(d.relay):
 		return false
 	}
@@ -302,14 +303,22 @@ func classifyDiscard(message *pendingEntry, reason []byte) Kind {
 	return Other // the message is a bounce, is from a local user, or has a forbidden attachment
 }
 
-// revokeDelivery fills e with an event that cancels the Delivered event of a message that a filter discarded. Only the
-// message's first recipient yields this event.
-func (p *postfixParser) revokeDelivery(message *pendingEntry, origTo, reason []byte, e *Event) bool {
-	isTrap := p.emitTrap(message, origTo, e)
-	if !isTrap {
+// allRecipients is the count for failRecipients if a filter has discarded a message.
+const allRecipients = math.MaxInt32
+
+// failRecipients records that count recipients of a message are unknown, or were discarded for the given reason. Once
+// none is left, it makes e an event that cancels the message's Delivered event.
+func (p *postfixParser) failRecipients(message *pendingEntry, count int, reason []byte, e *Event) {
+	// The results of a copy count only for its first client, which may not be known yet.
+	if left := message.unfailed; left != nil && message.isInbound() {
+		e.RevokesDelivery = 0 < *left && *left <= count
+		*left = max(0, *left-count)
+	} else if message.singleRecipient || count == allRecipients {
+		e.RevokesDelivery = true
+		p.transit.remove(message.key)
+	}
+
+	if e.RevokesDelivery && e.Kind == None {
 		message.fillEvent(classifyDiscard(message, reason), e)
 	}
-	e.RevokesDelivery = true
-	p.transit.remove(message.key)
-	return true
 }

@@ -2,6 +2,8 @@ package maillog
 
 import (
 	"bytes"
+	"cmp"
+	"math"
 	"slices"
 	"time"
 
@@ -19,20 +21,36 @@ import (
 // followed separately, because only their handoff lines show which of them result from an alias. A before-queue filter
 // runs before aliases are expanded, and has one "proxy-accept" line for all recipients.
 //
+// The handoff does not always name the right copy. amavis may split a message and name only the first copy, and a
+// pipe(8) filter names none. A copy with the same sender and recipient then gives the result. If that is the copy of
+// another message, no harm is done, because the recipient exists for both or for neither.
+//
 // Postfix may deliver the copy before it logs the handoff. Such early results are kept until the handoff, which can
 // then cause several events. Copies are therefore followed only with Options.HoldEvents.
 
 // filterState holds what is known about copies before their handoff. It is not saved across restarts.
 type filterState struct {
 	holder *eventHolder
-	early  []*earlyResult             // oldest first
-	copies recent.LRU[uint64, uint64] // key of the copy by that of the original, from XFORWARD; at most maxSessions
+	early  []*earlyResult // oldest first
+
+	// Each of these maps has at most maxSessions entries.
+	copies     recent.LRU[uint64, uint64]  // key of the copy by that of the original, from XFORWARD
+	nextCopies recent.LRU[uint64, uint64]  // key of a copy by that of the previous one in its SMTP session
+	awaited    recent.LRU[uint64, handoff] // by envelopeKey
+	relays     recent.LRU[uint64, int64]   // Unix time until which a relay counts as a filter, by relayKey
+}
+
+// A handoff is a recipient that was passed to a filter, and whose copy has had no delivery line.
+type handoff struct {
+	key   uint64 // of the first client in p.transit
+	relay uint64
 }
 
 // An earlyResult is a delivery line of a message that may turn out to be a copy.
 type earlyResult struct {
 	message  pendingEntry
 	delivery postfixDelivery
+	envelope uint64 // see envelopeKey
 	line     []byte
 	loggedAt time.Time
 }
@@ -45,7 +63,37 @@ const (
 
 // mayBeCopy reports whether a message, which may be nil, has a client that can be a content filter.
 func (message *pendingEntry) mayBeCopy() bool {
-	return message != nil && !message.submission && isInternalAddr(message.source())
+	return message != nil && !message.submission && !message.isInbound()
+}
+
+// isUnknownPipe reports whether pipe(8) has passed a message to a service that is not named after a delivery agent.
+func (d *postfixDelivery) isUnknownPipe() bool {
+	return hasPrefix(d.status, "sent (delivered via ") &&
+		!hasAnyPrefix(d.relay, "dovecot", "maildrop", "procmail", "cyrus", "plesk_virtual")
+}
+
+func (p *postfixParser) relayKey(d *postfixDelivery) uint64 {
+	return p.queueKey(textBefore(d.relay, ","))
+}
+
+// markFilter records that mail has come back from a relay.
+func (p *postfixParser) markFilter(relay uint64) {
+	*p.filter.relays.Touch(relay, maxSessions) = math.MaxInt64
+}
+
+// isFilter reports whether mail has come back from the relay of a delivery. An unknown pipe also counts as a filter
+// while the copy of its first message may still arrive.
+func (p *postfixParser) isFilter(d *postfixDelivery, now time.Time) bool {
+	until := p.filter.relays.Touch(p.relayKey(d), maxSessions)
+	if *until == 0 && d.isUnknownPipe() && p.filter.holder.enabled {
+		*until = now.Add(maxEarlyResultAge).Unix()
+	}
+	return now.Unix() < *until
+}
+
+// envelopeKey returns a hash of the sender of a message and one recipient.
+func (p *postfixParser) envelopeKey(message *pendingEntry, recipient []byte) uint64 {
+	return p.handoffKey(uint64(message.envelopeHash), recipient)
 }
 
 // handoffKey returns the key of the first client in p.transit. A nil recipient stands for all recipients of the copy.
@@ -54,27 +102,49 @@ func (p *postfixParser) handoffKey(copyKey uint64, recipient []byte) uint64 {
 }
 
 // findFirstClient returns the entry that a handoff has stored for a recipient of a copy, or nil.
-func (p *postfixParser) findFirstClient(copyKey uint64, recipient []byte, now time.Time) *pendingEntry {
-	if first := p.transit.getUnexpired(p.handoffKey(copyKey, recipient), now); first != nil {
+func (p *postfixParser) findFirstClient(copied *pendingEntry, d *postfixDelivery, now time.Time) *pendingEntry {
+	key := p.handoffKey(copied.key, d.origTo)
+	first := cmp.Or(p.transit.getUnexpired(key, now), p.transit.getUnexpired(p.handoffKey(copied.key, nil), now))
+
+	// A copy does not return to the relay that has made it.
+	envelope := p.envelopeKey(copied, d.origTo)
+	awaited := p.filter.awaited.Get(envelope)
+	if awaited == nil || awaited.relay == p.relayKey(d) || first != nil && awaited.key != key {
 		return first
 	}
-	return p.transit.getUnexpired(p.handoffKey(copyKey, nil), now)
+
+	if original, ok := p.transit.take(awaited.key, now); ok {
+		p.markFilter(awaited.relay)
+		p.transit.put(key, original)
+	}
+	p.filter.awaited.Delete(envelope)
+	return p.transit.get(key)
 }
 
 // emitForFirstClient is like emitResult for a copy. The source of the event is the client in first.
 func (p *postfixParser) emitForFirstClient(first, copied *pendingEntry, d *postfixDelivery, e *Event) bool {
+	message := *first
+	message.key = copied.key
+	message.trapExempt = first.trapExempt || copied.trapExempt
+	if first.singleRecipient { // an alias or a before-queue filter may still give the copy several
+		message.singleRecipient = copied.singleRecipient
+		message.unfailed = copied.unfailed
+	}
+	isEvent := p.emitResult(&message, d, e)
+
+	// Report the address that the client gave.
+	switch e.Kind {
+	case Recipient:
+		e.OrigRecipient = cmp.Or(first.aliasHash, e.OrigRecipient)
+	case UnknownRecipient:
+		e.User = cmp.Or(first.aliasHash, e.User)
+	}
+
+	first.trapExempt = message.trapExempt // count at most one spamtrap hit
 	isLastResult := !d.isAlias && !hasPrefix(d.status, "deferred ")
 	if isLastResult {
 		p.transit.remove(p.handoffKey(copied.key, d.origTo))
 	}
-
-	message := *first
-	message.key = copied.key
-	message.singleRecipient = first.singleRecipient && copied.singleRecipient
-	message.trapExempt = first.trapExempt || copied.trapExempt
-	isEvent := p.emitResult(&message, d, e)
-
-	first.trapExempt = message.trapExempt // count at most one spamtrap hit
 	return isEvent
 }
 
@@ -89,6 +159,7 @@ func (p *postfixParser) keepEarlyResult(message *pendingEntry, fields []byte, no
 		loggedAt: now,
 	}
 	result.delivery.parse(bytes.Clone(fields))
+	result.envelope = p.envelopeKey(message, result.delivery.origTo)
 
 	early := append(p.filter.early, result)
 	for len(early) > maxEarlyResults || now.Sub(early[0].loggedAt) > maxEarlyResultAge {
@@ -102,45 +173,101 @@ func (p *postfixParser) keepEarlyResult(message *pendingEntry, fields []byte, no
 func (p *postfixParser) forgetCopy(key uint64) {
 	p.filter.early = slices.DeleteFunc(p.filter.early, func(r *earlyResult) bool { return r.message.key == key })
 	p.filter.copies.Delete(key)
+	p.filter.nextCopies.Delete(key)
 	p.transit.remove(p.handoffKey(key, nil))
 }
 
-// followHandoff reports whether a successful delivery is a handoff whose copy will give the recipient's result. Aliases
-// and spamtraps are not followed, because they count by the address that the client gave.
-func (p *postfixParser) followHandoff(message *pendingEntry, d *postfixDelivery, now time.Time) bool {
-	mayBeFilter := isInternalHost(d.relay) || isPrivateSocket(d.relay)
-	if !mayBeFilter || d.isAlias || len(d.to) == 0 || p.traps.match(d.to) {
-		return false
+// followHandoff reports whether a successful delivery is a handoff whose copy gives the recipient's result, and whether
+// it has already done so. Spamtraps and renamed recipients count at once, by the address that the client gave. Local
+// mail is followed only through a pipe, and only for Parser.Outgoing.
+func (p *postfixParser) followHandoff(
+	message *pendingEntry, d *postfixDelivery, now time.Time,
+) (isHandoff, hasResult bool) {
+	isPipe := d.isUnknownPipe()
+	isInbound := message.isInbound()
+	mayBeFilter := isPipe || isInbound && (isInternalHost(d.relay) || isPrivateSocket(d.relay))
+	countsAtOnce := isInbound && (isRenamed(d.to, d.origTo) || p.traps.match(d.origTo) || p.traps.match(d.to))
+	if !p.filter.holder.enabled || !mayBeFilter || countsAtOnce || len(d.to) == 0 {
+		return false, false
 	}
 
+	copyKey := ^message.key // stands for a copy that is not named
 	if id := extractQueuedAsID(d.status); len(id) > 0 {
-		return p.followCopy(*message, p.queueKey(id), d.to, now)
+		copyKey = p.queueKey(id)
+	} else if key := p.filter.copies.Get(message.key); key != nil {
+		copyKey = *key
 	}
-	copyKey := p.filter.copies.Get(message.key)
-	return copyKey != nil && p.followCopy(*message, *copyKey, d.to, now)
+	isHandoff = p.isFilter(d, now) || copyKey != ^message.key && p.hasCopy(copyKey)
+	if !isHandoff && !isPipe {
+		return false, false
+	}
+
+	original := *message
+	if d.isAlias {
+		original.aliasHash = p.relayRecipientHash(d.origTo)
+	}
+	relay := p.relayKey(d)
+	envelope := p.envelopeKey(message, d.to)
+	copyKey = p.findDeliveredCopy(copyKey, envelope, relay, now)
+
+	hasResult = p.followCopy(original, copyKey, d.to, now)
+	if !hasResult {
+		*p.filter.awaited.Touch(envelope, maxSessions) = handoff{p.handoffKey(copyKey, d.to), relay}
+	}
+	return isHandoff, hasResult
 }
 
-// followCopy attributes a recipient of a copy to the client of the original; see handoffKey. It returns false if this
-// host has no such copy, or if the original is not from an external client.
-func (p *postfixParser) followCopy(original pendingEntry, copyKey uint64, recipient []byte, now time.Time) bool {
-	isInbound := !original.submission && !isInternalAddr(original.source())
-	if !p.filter.holder.enabled || !isInbound || copyKey == original.key {
-		return false
+// findDeliveredCopy returns the key of a copy from a relay that has an early result for an envelope. It prefers the
+// named copy, which it also returns if there is none.
+func (p *postfixParser) findDeliveredCopy(named, envelope, relay uint64, now time.Time) uint64 {
+	key := named
+	for _, r := range p.filter.early {
+		if r.envelope == envelope && now.Sub(r.loggedAt) <= maxEarlyResultAge && p.relayKey(&r.delivery) != relay {
+			p.markFilter(relay)
+			key = r.message.key
+			if key == named {
+				break
+			}
+		}
 	}
+	return key
+}
+
+// hasCopy reports whether this host has a message with the given key that may be a copy, or has just delivered one.
+func (p *postfixParser) hasCopy(key uint64) bool {
+	return p.clientsByQueueID.get(key).mayBeCopy() || p.transit.get(key).mayBeCopy() ||
+		slices.ContainsFunc(p.filter.early, func(r *earlyResult) bool { return r.message.key == key })
+}
+
+// followProxyCopies follows the copy that a before-queue filter has named. If the filter has split the message, it has
+// sent the other copies after that one, in the same session.
+func (p *postfixParser) followProxyCopies(original pendingEntry, key uint64, now time.Time) {
+	original.singleRecipient = true // unless the named copy has several
+	for p.filter.holder.enabled && original.isInbound() && p.hasCopy(key) {
+		p.followCopy(original, key, nil, now)
+		original.singleRecipient = false // the other copies must not revoke the message again
+
+		next := p.filter.nextCopies.Get(key)
+		if next == nil {
+			break
+		}
+		p.filter.nextCopies.Delete(key)
+		key = *next
+	}
+}
+
+// followCopy attributes a recipient of a copy to the client of the original; see handoffKey. It reports whether the
+// recipient has early results.
+func (p *postfixParser) followCopy(original pendingEntry, copyKey uint64, recipient []byte, now time.Time) bool {
+	p.transit.put(p.handoffKey(copyKey, recipient), original)
 
 	results := p.takeEarlyResults(copyKey, recipient, now)
-	isQueued := p.clientsByQueueID.get(copyKey).mayBeCopy() || p.transit.get(copyKey).mayBeCopy()
-	if !isQueued && len(results) == 0 {
-		return false
+	if original.isInbound() {
+		for _, result := range results {
+			p.releaseEarlyResult(&original, result, now)
+		}
 	}
-
-	if isQueued {
-		p.transit.put(p.handoffKey(copyKey, recipient), original)
-	}
-	for _, result := range results {
-		p.releaseEarlyResult(&original, result, now)
-	}
-	return true
+	return len(results) > 0
 }
 
 // takeEarlyResults removes and returns the early results for a recipient of a copy, or for all if recipient is nil.

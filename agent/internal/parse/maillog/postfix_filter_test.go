@@ -36,6 +36,14 @@ func (m testMail) relayed(id, relay, reply string) (lines []string) {
 	return append(lines, "qmgr[2]: "+id+": removed")
 }
 
+func (m testMail) piped(id, service string) (lines []string) {
+	const format = "pipe[3]: %s: to=<%s@example.org>, relay=%s, status=sent (delivered via %[3]s service)"
+	for _, to := range m.to {
+		lines = append(lines, fmt.Sprintf(format, id, to, service))
+	}
+	return append(lines, "qmgr[2]: "+id+": removed")
+}
+
 func (m testMail) delivered(id string) (lines []string) {
 	results := map[byte]string{
 		'm': `to=<%s@example.org>, relay=virtual, status=sent (delivered to maildir)`,
@@ -51,13 +59,15 @@ func (m testMail) delivered(id string) (lines []string) {
 	return append(lines, "qmgr[2]: "+id+": removed")
 }
 
-// firstClientEvents returns the sorted events of firstClient, one in each line.
+// firstClientEvents returns the sorted events of firstClient, one in each line, and its number of pending
+// recipients.
 func firstClientEvents(t *testing.T, lines []string) string {
 	t.Helper()
 	options := Options{Recipients: true, HoldEvents: true}
 	p := New(options)
 
 	var events []string
+	pending := 0
 	for _, line := range lines {
 		if line == restartHere {
 			p = restart(t, p, options)
@@ -65,13 +75,17 @@ func firstClientEvents(t *testing.T, lines []string) string {
 		}
 		e := parseEvent(p, syslogLine("postfix/%s", line))
 		for more := true; more; more = p.ReleaseAt(time.Time{}, &e) != nil {
-			if e.Source.String() == firstClient {
+			if e.Source.String() != firstClient {
+				continue
+			}
+			pending += int(e.Pending)
+			if e.Kind != Recipient || e.User != noName {
 				events = append(events, fmt.Sprintln(e.Kind, e.Count, e.User, e.OrigRecipient, e.RevokesDelivery))
 			}
 		}
 	}
 	slices.Sort(events)
-	return strings.Join(events, "")
+	return strings.Join(events, "") + fmt.Sprintln(pending, "pending")
 }
 
 // allOrders returns every merge of a and b that keeps the order of each.
@@ -107,9 +121,16 @@ func checkFilters(t *testing.T, m testMail) {
 	for name, tt := range map[string]struct {
 		arrival, handoff []string
 		xforward         string
+		isUnnamed        bool // such a copy is not followed across a restart
 	}{
 		"TCP":         {arrival: arrival, handoff: m.relayed("4AB001", filterRelay, reply)},
 		"Unix socket": {arrival: arrival, handoff: m.relayed("4AB001", "mx[private/filter]", reply)},
+		"other copy named": {
+			arrival:   slices.Concat(arrival, m.queued("4AB003", filterClient)),
+			handoff:   m.relayed("4AB001", filterRelay, "Ok: queued as 4AB003"),
+			isUnnamed: true,
+		},
+		"pipe": {arrival: arrival, handoff: m.piped("4AB001", "scanner"), isUnnamed: true},
 		"XFORWARD": {
 			arrival:  arrival,
 			handoff:  m.relayed("4AB001", filterRelay, "Ok"),
@@ -128,8 +149,10 @@ func checkFilters(t *testing.T, m testMail) {
 	} {
 		copied := slices.Concat(m.queued("4AB002", filterClient+tt.xforward), m.delivered("4AB002"))
 		orders := allOrders(tt.handoff, copied[1:])
-		orders = append(orders, slices.Concat(tt.handoff, []string{restartHere}, copied[1:]))
-		if tt.xforward == "" {
+		if !tt.isUnnamed {
+			orders = append(orders, slices.Concat(tt.handoff, []string{restartHere}, copied[1:]))
+		}
+		if tt.xforward == "" && !tt.isUnnamed {
 			orders = append(orders, slices.Concat([]string{restartHere}, copied[1:], tt.handoff))
 		}
 

@@ -56,8 +56,7 @@ func (p *postfixParser) parseProxyAccept(reply []byte, e *Event) bool {
 
 	e.User = p.hashDomainOf(envelope.from)
 	if len(id) > 0 {
-		message.singleRecipient = true // unless the copy has several
-		p.followCopy(message, p.queueKey(id), nil, e.Time)
+		p.followProxyCopies(message, p.queueKey(id), e.Time)
 	}
 	return true
 }
