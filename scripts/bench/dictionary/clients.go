@@ -20,6 +20,7 @@ const (
 	attackTime           = attackDays * day
 	recipientsPerDay     = 6000 // of each attacker
 	recipientsPerSession = 10
+	attackSessions       = attackDays * recipientsPerDay / recipientsPerSession
 
 	ordinaryPerDay = 200 // messages for the whole site
 
@@ -34,6 +35,7 @@ const (
 
 var (
 	listAddr        = lab.Legitimate4
+	listedBot       = netip.MustParseAddr("198.18.60.1") // see dnsblRecords
 	ordinaryPrefix  = netip.MustParsePrefix("198.19.0.0/16")
 	ordinarySenders = lab.Sources(ordinaryPrefix, 25) // each in its own /24
 )
@@ -74,6 +76,9 @@ func spread(ctx context.Context, count int, period time.Duration, f func(n int))
 // target returns the server for a client's n-th session. The MX hosts take turns.
 func target(n int) netip.AddrPort { return netip.AddrPortFrom(lab.MXAddr4(n%mxCount), 25) }
 
+// A bot gives up before TCP retransmits its SYN, which would be 15 scaled minutes later.
+var botTimeouts = lab.Talk{Connect: 900 * time.Millisecond, Reply: replyTimeout}
+
 // An attacker tries recipients at a steady rate, and sends spam with forged senders to those that exist. It never
 // repeats a guess, and does not retry a failed session.
 type attacker struct {
@@ -84,15 +89,11 @@ type attacker struct {
 
 // attack runs the whole attack. It returns the time from the start to the last completed TCP handshake.
 func (a attacker) attack(ctx context.Context, from *lab.Host) time.Duration {
-	const sessions = attackDays * recipientsPerDay / recipientsPerSession
-
-	// A session gives up before TCP retransmits its SYN, which would be 15 scaled minutes later.
-	timeouts := lab.Talk{Connect: 900 * time.Millisecond, Reply: replyTimeout}
-	connectedAt := make([]time.Duration, sessions)
+	connectedAt := make([]time.Duration, attackSessions)
 	start := time.Now()
-	spread(ctx, sessions, attackTime, func(n int) {
+	spread(ctx, attackSessions, attackTime, func(n int) {
 		at := time.Since(start)
-		if replies := lab.SendCommands(ctx, from, a.addr, target(n), timeouts, a.commands(n)); replies != nil {
+		if replies := lab.SendCommands(ctx, from, a.addr, target(n), botTimeouts, a.commands(n)); replies != nil {
 			connectedAt[n] = at
 		}
 	})
@@ -118,6 +119,18 @@ func (a attacker) commands(session int) []string {
 		commands = append(commands, "DATA", message)
 	}
 	return append(commands, "QUIT")
+}
+
+// sendFromListedBot tries an existing recipient in each session, which Postfix rejects because of the DNSBL.
+func sendFromListedBot(ctx context.Context, from *lab.Host) {
+	spread(ctx, attackSessions, attackTime, func(n int) {
+		lab.SendCommands(ctx, from, listedBot, target(n), botTimeouts, []string{
+			"EHLO mail.offers.example",
+			"MAIL FROM:<info@offers.example>",
+			"RCPT TO:<" + ordinaryRecipients.address(n) + ">",
+			"QUIT",
+		})
+	})
 }
 
 func ordinaryDomain(sender int) string { return fmt.Sprintf("partner%d.example", sender) }

@@ -1,10 +1,10 @@
 //go:build linux
 
 // Command dictionary runs a dictionary attack of three scaled days on a site with two Postfix MX hosts: without a
-// defense, with fail2ban, and with mxshield. Meanwhile, the site receives ordinary mail, and a real Postfix queue sends
-// a mailing to an old list. The command prints a Markdown table of the guesses (attempts for nonexistent recipients),
-// the accepted spam and the lost good mail. It fails if mxshield loses good mail, or does not firewall the attacker
-// with the most hits.
+// defense, with fail2ban, and with mxshield. A further bot is on the site's DNSBL. Meanwhile, the site receives
+// ordinary mail, and a real Postfix queue sends a mailing to an old list. The command prints a Markdown table of the
+// guesses (attempts for nonexistent recipients), the accepted spam, the DNSBL hits and the lost good mail. It fails if
+// mxshield loses good mail, or does not firewall the attacker with the most hits.
 //
 // Not everything can be scaled, which distorts the results:
 //

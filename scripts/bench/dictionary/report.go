@@ -17,6 +17,7 @@ const maxGuesses = 1500
 type result struct {
 	Defense      string
 	Attacks      [len(attackers)]attackResult
+	DNSBLHits    int // sessions of the listed bot that Postfix has rejected
 	ListBlocks   int // blocks of the list server
 	ListLost     int // messages for existing subscribers that are in no mailbox
 	OrdinaryLost int
@@ -51,6 +52,7 @@ func report(w io.Writer, results []*result) error {
 	attackRows("guesses", func(a attackResult) any { return a.Guesses })
 	attackRows("accepted spam", func(a attackResult) any { return a.Spam })
 	attackRows("last connection", func(a attackResult) any { return formatScaled(a.LastConnection) })
+	row(fmt.Sprint("DNSBL hits, of ", attackSessions), func(r *result) any { return r.DNSBLHits })
 	row("blocks of the list server", func(r *result) any { return r.ListBlocks })
 	row(fmt.Sprint("good list mail lost, of ", subscribers.count), func(r *result) any { return r.ListLost })
 	row(fmt.Sprint("ordinary mail lost, of ", ordinaryRecipients.count), func(r *result) any { return r.OrdinaryLost })
@@ -75,6 +77,9 @@ func (r *result) failures() (list []string) {
 		if a.Guesses == 0 {
 			fail("Postfix logged no guess of the attacker with %d%% hits, want some", attackers[i].hitPercent)
 		}
+	}
+	if r.DNSBLHits == 0 {
+		fail("Postfix logged no DNSBL hit, want some")
 	}
 	if r.Defense != noDefense && r.ListBlocks == 0 {
 		fail("the list server was never blocked, want a block that tests its queue")

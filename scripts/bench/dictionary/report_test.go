@@ -20,12 +20,13 @@ func TestFailures(t *testing.T) {
 		{"lost list mail", mxshield, func(r *result) { r.ListLost = 2 }, "2 good messages"},
 		{"lost ordinary mail", mxshield, func(r *result) { r.OrdinaryLost = 3 }, "3 good messages"},
 		{"no attack", mxshield, func(r *result) { r.Attacks[2].Guesses = 0 }, "no guess"},
+		{"no DNSBL", mxshield, func(r *result) { r.DNSBLHits = 0 }, "no DNSBL hit"},
 		{"the lab loses mail", noDefense, func(r *result) { r.ListLost = 2 }, "2 good messages"},
 		{"fail2ban may lose mail", fail2banLong, func(r *result) { r.ListLost = 2 }, ""},
 		{"fail2ban does not work", fail2banStock, func(r *result) { r.ListBlocks = 0 }, "never blocked"},
 	}
 	for _, test := range tests {
-		r := result{Defense: test.defense, ListBlocks: 1}
+		r := result{Defense: test.defense, DNSBLHits: 1, ListBlocks: 1}
 		for i := range r.Attacks {
 			r.Attacks[i] = attackResult{Guesses: maxGuesses, LastConnection: day}
 		}

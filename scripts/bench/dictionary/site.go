@@ -69,9 +69,15 @@ func (s *site) path(host *lab.Host, name string) string {
 
 func mxName(i int) string { return fmt.Sprintf("mx%d.example.org", i+1) }
 
+// The site's DNSBL has its test entry and listedBot.
+const (
+	dnsbl        = "bl.example.net"
+	dnsblRecords = "2.0.0.127." + dnsbl + " A 127.0.0.2\n1.60.18.198." + dnsbl + " A 127.0.0.2\n"
+)
+
 // zone returns the DNS records. Every host but the attackers has a verified name.
 func zone() string {
-	records := harness.VerifiedName(listAddr, listName)
+	records := dnsblRecords + harness.VerifiedName(listAddr, listName)
 	for i := range mxCount {
 		records += fmt.Sprintf("example.org MX %d %s\n", 10*(i+1), mxName(i))
 		records += harness.VerifiedName(lab.MXAddr4(i), mxName(i))
@@ -96,6 +102,7 @@ func (s *site) start(ctx context.Context) error {
 
 	settings := maps.Clone(harness.StockPostfixSettings)
 	settings["smtpd_timeout"] = replyTimeout.String()
+	settings["smtpd_client_restrictions"] = "reject_rbl_client " + dnsbl
 	clusterKey := gossip.NewKey()
 	for i, host := range s.MX {
 		options := lab.Options{Hostname: mxName(i), Recipients: accountCount, Main: settings}
@@ -144,6 +151,7 @@ func (s *site) measure(ctx context.Context) (*result, error) {
 	for i, a := range attackers {
 		clients.Go(func() { r.Attacks[i].LastConnection = a.attack(ctx, s.Net) })
 	}
+	clients.Go(func() { sendFromListedBot(ctx, s.Net) })
 	clients.Go(func() { sendOrdinaryMail(ctx, s.Net) })
 	clients.Go(func() { mailingErr = sendMailing(ctx, s.Net) })
 
@@ -168,6 +176,7 @@ func (s *site) measure(ctx context.Context) (*result, error) {
 		r.Attacks[i].Guesses = s.countLogged("mail", `reject: RCPT from \S+\[%s\].* User unknown`, a.addr)
 		r.Attacks[i].Spam, _ = s.countMail(a.victims)
 	}
+	r.DNSBLHits = s.countLogged("mail", `reject: RCPT from \S+\[%s\].* blocked using`, listedBot)
 	r.ListBlocks = s.countLogged("defense", blockPattern, listAddr)
 	_, r.ListLost = s.countMail(subscribers)
 	_, r.OrdinaryLost = s.countMail(ordinaryRecipients)
