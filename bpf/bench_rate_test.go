@@ -35,7 +35,7 @@ const lineRate = 14.88
 // speed of a shared machine affects them alike.
 //
 // To measure a change of the C code, set MXSHIELD_BENCH_BEFORE to a copy of the earlier shield_bpfel.o. It is
-// measured in the same rounds, as the filters "before" and "before_tc". internal/bench/doc.go lists what was tried.
+// measured in the same rounds, as the filters "before" and "before_tc".
 func BenchmarkPacketRate(b *testing.B) {
 	requireBPF(b)
 	for _, size := range benchSizes()[:3] { // up to 1M

@@ -4,8 +4,7 @@
 //
 // The benchmarks themselves are in bpf/bench*_test.go, because they load programs onto the maps of a Shield.
 //
-// The results below guide changes to the programs. ctl/manual/benchmarks.md describes the machine, and has the rates of
-// the whole receive path.
+// ctl/manual/benchmarks.md has the rates of the whole receive path.
 //
 // # The program alone
 //
@@ -19,23 +18,17 @@
 //
 //	go test -run '^$' -bench Networks -benchtime 1x ./bpf
 //
-// The table shows the cost of a packet from a blocked network / from an unblocked client, relative to a blocklist with
+// This prints the cost of a packet from a blocked network and from an unblocked client, relative to a blocklist with
 // as many blocked clients and no networks. The networks have mixed lengths, and are scattered as in a feed or adjacent
-// as in a country's list. MXSHIELD_BENCH_NETWORKS=FILE adds a sample of your own list, here the IPv4 lists of the
-// GitHub repository herrbischoff/country-ip-blocks. The ratios grow as the tables outgrow the CPU's cache. They are
-// medians of three runs of release 0.7.0, which differed by at most 14%.
-//
-//	Networks   IPv4, scattered  IPv4, adjacent  IPv4, country lists  IPv6
-//	1,000      1.30 / 0.97      1.33 / 0.96     1.21 / 1.05          1.16 / 1.06
-//	100,000    1.50 / 1.31      1.60 / 1.17     1.56 / 1.12          1.39 / 1.29
-//	1,000,000  1.78 / 1.73      1.74 / 1.35     -                    1.96 / 2.21
+// as in a country's list. MXSHIELD_BENCH_NETWORKS=FILE adds a sample of your own list, such as the IPv4 lists of the
+// GitHub repository herrbischoff/country-ip-blocks. The ratios grow as the tables outgrow the CPU's cache.
 //
 // # Where the time goes
 //
-// In "make bench-packets" with 100,000 sources and warm tables, the receive path takes 63% of a SYN's time, as dropping
-// everything shows. The program's instructions take about 28%, as one source shows: the parser, the checks of the port
-// and of trials, the clock, the dense set and the total. The rest comes with the size of the dense set, and with the
-// few addresses that it lacks. IPv6 sources and networks are in no such set, so each packet reads a line of a table.
+// In "make bench-packets", the row that drops everything shows the cost of the receive path. The column for one source
+// adds the program's instructions: the parser, the checks of the port and of trials, the clock, the dense set and the
+// drop counter. The remaining cost with many sources comes from the size of the dense set, and from the few addresses
+// that it lacks. IPv6 sources and networks are in no such set, so each packet reads a line of a table.
 //
 // A spoofed SYN in flood mode is parsed twice, and may read the 4 MB table of waiting clients. A smaller table would be
 // faster, but would forget clients before they retransmit.
@@ -44,5 +37,5 @@
 //
 //	MXSHIELD_BENCH_10M=1 go test -run '^$' -bench 'Table$' -benchtime 1x ./bpf
 //
-// Loading 10 million IPv4 blocks into the kernel takes 4.0 s and 192 MB.
+// This prints the CPU time and the memory per entry for loading up to 10 million IPv4 blocks into the kernel.
 package bench

@@ -74,19 +74,11 @@
 // # The logs that were used for tuning
 //
 // The rules were tuned on eight logs of Postfix, Exim and Dovecot hosts, with 463,699 lines, 722 model-labelled
-// attackers and 45,427 offences. ctl/manual/benchmarks.md has the method. The flags of replay were --no-dns
-// --trust-lists, and it was repeated without the lines that earlier blocks would have prevented. The table shows the
-// offences prevented, in total and as the median of the logs, and the attackers and legitimate clients that were
-// blocked.
+// attackers and 45,427 offences. Most of the hosts are small, and one log has half of the offences. One log omits
+// ports, so its count of lost messages is an upper bound.
 //
-//	                      Prevented  Median  Attackers  Legitimate  Messages lost  Logins lost
-//	mxshield              86%        74%     38%        0           0              0
-//	fail2ban 1.0.2        18%        8%      19%        157         89             130
-//	fail2ban, aggressive  34%        52%     52%        168         328            595
-//	sshguard 2.4.2        36%        39%     43%        17          118            124
-//
-// Most of the hosts are small, and one log has half of the offences. Results for single logs range from 0% to 96%.
-// Nearly all lost messages are in one log that omits ports, so they are an upper bound.
+// To evaluate the rules on a log, run replay with --no-dns --trust-lists, and repeat it without the lines that earlier
+// blocks would have prevented. ctl/manual/benchmarks.md has the rest of the method.
 //
 // The logs come from the GitHub repositories A1essandr0/postfix_log_parser, Artik292/DDoS-aizsardzi-bas-veidi-ak19192,
 // Correba/T206, IchikyOtsu/l2-10.ephec-ti.be, kdent/postfix_log_analysis, louisitvn/pflgviewer, taka19hiro/jivagoo and
