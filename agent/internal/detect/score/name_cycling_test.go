@@ -113,3 +113,11 @@ func TestIPv6SenderIsBlockedForItsNeighborOnlyAtTwiceTheThreshold(t *testing.T) 
 	srv.offend(maillog.UnknownRecipient, sender)
 	srv.wantBlocks(t, "at 206 points", 1)
 }
+
+func TestOnlyGuessesShareThePauseOfASession(t *testing.T) {
+	phone := maillog.Event{Kind: maillog.AuthFailure, Count: 4, Fallbacks: 2, Seconds: 20}
+	wantEqual(t, "the pause of a phone that polls each minute", pauseBetweenPasswords(&phone, 60), 60)
+
+	guesser := maillog.Event{Kind: maillog.AuthFailure, Count: 4, Seconds: 68}
+	wantEqual(t, "the pause of a guesser that reconnects at once", pauseBetweenPasswords(&guesser, 68), 0)
+}
