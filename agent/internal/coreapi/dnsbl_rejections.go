@@ -96,7 +96,7 @@ func (ex *Explainer) mtaResult(client netip.Prefix, now time.Time) cluster.MTARe
 	list, rejected, isAcceptedSince := ex.opts.MTARejects.RejectingList(client.Addr())
 	isRemembered := !rejected.IsZero()
 	mailDay := ex.opts.History.Activity(client.Addr(), now).LastMail
-	if ex.opts.MTARejects.RejectsAsSpam(client.Addr()) { // its block for a listing shows no DNSBL rejection
+	if ex.opts.MTARejects.IsUnexplained(client.Addr()) { // its block for a listing shows no DNSBL rejection
 		return cluster.MTAResult{AcceptedAfter: mailDay}
 	}
 

@@ -41,9 +41,9 @@ func TestConfirmOnlyListFollowsRuleOnEveryServer(t *testing.T) {
 }
 
 func TestSpamRejectionsOfListedClientFollowRule(t *testing.T) {
-	for address, setting := range map[string]setting{"203.0.113.7": settings[1], "2001:db8::25": confirmOnly} {
+	for _, address := range []string{"203.0.113.7", "2001:db8::25"} {
 		synctest.Test(t, func(t *testing.T) {
-			h := startHost(t, setup{server: rspamd, setting: setting})
+			h := startHost(t, setup{server: rspamd, setting: confirmOnly})
 			o := &observation{column: column{client: *h.newClient(address, xbl), isDelisted: true}}
 			h.observeBlock(o)
 			h.wait(3 * time.Hour)
@@ -52,10 +52,10 @@ func TestSpamRejectionsOfListedClientFollowRule(t *testing.T) {
 			h.observeDelisting(o)
 
 			if got := o.result(); got != lifted {
-				t.Errorf("%s: got %q, want %q", setting.name, got, lifted)
+				t.Errorf("%s: got %q, want %q", address, got, lifted)
 			}
 			if _, at, _ := h.agent.MTARejects.RejectingList(o.addr); !at.IsZero() {
-				t.Errorf("%s: a DNSBL rejection is reported at %v, want none", setting.name, at)
+				t.Errorf("%s: a DNSBL rejection is reported at %v, want none", address, at)
 			}
 		})
 	}

@@ -2,6 +2,7 @@ package mtareject
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"net/netip"
 	"os"
@@ -49,6 +50,10 @@ func (h *testHost) score(a netip.Addr) {
 // Each setup either blocks the bot, or gives the same reason in the status and for the client, without a warning.
 func TestSetupBlocksOrSaysWhyNot(t *testing.T) {
 	const policy = "554 5.7.1 <b@example.org>: Recipient address rejected: "
+	spam := smtpdReply("554 5.7.1 Spam message rejected")
+	for i, line := range spam {
+		spam[i] = strings.Replace(line, "reject: RCPT", "milter-reject: END-OF-MESSAGE", 1)
+	}
 	rank := postscreenDrop()
 	deferred := postscreenEnforce(zenZone)
 	deferred[1] = strings.Replace(deferred[1], "550 5.7.1", "450 4.7.1", 1)
@@ -57,6 +62,7 @@ func TestSetupBlocksOrSaysWhyNot(t *testing.T) {
 	for name, tt := range map[string]struct {
 		config   string
 		settings Settings
+		readErr  error    // of the settings
 		session  []string // default: smtpd rejects by ZEN
 		code     string   // on ZEN; default: XBL
 		hasUsers bool
@@ -99,6 +105,13 @@ func TestSetupBlocksOrSaysWhyNot(t *testing.T) {
 		"unexplained without lists": {session: smtpdReply(policy + "No")},
 		"unexplained and weak":      {config: withZEN, session: smtpdReply(policy + "No"), code: codePBL},
 		"unexplained and served":    {config: withZEN, settings: weighted, session: smtpdReply(policy + "No")},
+		"postconf times out":        {config: withZEN, readErr: context.DeadlineExceeded, session: smtpdReply(policy + "No")},
+		"postconf fails":            {config: withZEN, readErr: os.ErrPermission, session: smtpdReply(policy + "No"), blocks: 1},
+
+		"spam and a list with points": {config: withZEN, session: spam},
+		"spam and confirm_only": {
+			config: "dns: {lists: [{zone: zen.spamhaus.org, confirm_only: true}]}", session: spam, blocks: 1,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -109,6 +122,7 @@ func TestSetupBlocksOrSaysWhyNot(t *testing.T) {
 					return notListed
 				})
 				h.settings = tt.settings
+				h.settingsErr = tt.readErr
 				h.startWith(tt.config)
 				if tt.hasUsers {
 					h.logInOnPort25()

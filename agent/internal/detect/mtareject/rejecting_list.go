@@ -21,8 +21,8 @@ func (t *Tracker) RejectingList(a netip.Addr) (name string, at time.Time, isAcce
 	return name, time.Unix(source.lastRejected, 0), source.accepted
 }
 
-// RejectsAsSpam reports whether the last rejection of a client that the Tracker remembers was one of spam.
-func (t *Tracker) RejectsAsSpam(a netip.Addr) bool {
+// IsUnexplained reports whether the last rejection of a client that the Tracker remembers mentions no DNSBL.
+func (t *Tracker) IsUnexplained(a netip.Addr) bool {
 	source, _, _ := t.lastRejection(a)
-	return source.last.isSpam
+	return source.last.isUnexplained()
 }

@@ -112,8 +112,9 @@ type testHost struct {
 	tracker       *Tracker
 	settings      Settings
 	readSettings  func() Settings // overrides settings
-	settingsDelay time.Duration   // time that reading the settings takes
-	savedState    []byte          // state from before a restart
+	settingsErr   error
+	settingsDelay time.Duration // time that reading the settings takes
+	savedState    []byte        // state from before a restart
 	known         map[netip.Addr]bool
 	rule          config.RejectionRule
 	named         *dnslist.Engine // nil without dns.lists
@@ -199,7 +200,7 @@ func (h *testHost) start() {
 			if h.readSettings != nil {
 				return h.readSettings(), nil
 			}
-			return h.settings, nil
+			return h.settings, h.settingsErr
 		},
 		HasAcceptedMail: func(a netip.Addr) bool { return h.known[a] },
 		HasBlocks: func(zone string) bool {
