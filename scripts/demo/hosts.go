@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -34,10 +35,10 @@ type mailHost struct {
 	clusterAddr string                                         // the agent's cluster address
 	config      string                                         // host-specific part of the agent's config
 
-	mtaName             string // name of the MTA
-	logPath             string // path of the MTA's log
-	sessionsWritten     int    // number of sessions that writeSession has added to the log
-	simulatesRejections bool   // whether the demo itself writes DNSBL rejections to the log, because the MTA cannot
+	mtaName             string       // name of the MTA
+	logPath             string       // path of the MTA's log
+	sessionsWritten     atomic.Int64 // number of sessions that the demo has added to the log
+	simulatesRejections bool         // whether the demo itself logs DNSBL rejections, because the MTA cannot
 
 	client      *control.Client // for the agent's control socket
 	agent       *exec.Cmd
@@ -93,7 +94,9 @@ func (h *mailHost) writeConfig(attach string, peers []string, key []byte) error 
 		return err
 	}
 
-	config := h.config + fmt.Sprintf(`attach: %s
+	// The demo's DNS server has no SPF records of large providers, about which the agent would warn.
+	config := h.config + fmt.Sprintf(`big_senders: false
+attach: %s
 state: %s
 socket: %s
 pins: %s

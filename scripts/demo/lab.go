@@ -87,7 +87,7 @@ func startServers(ctx context.Context, l *lab.Lab, topology *lab.Topology) ([]*m
 
 		explainOnce.Do(func() {
 			reason, _, _ := strings.Cut(err.Error(), "\n")
-			fmt.Printf("Postfix cannot run here, so the demo uses a minimal built-in SMTP server (%s).\n", reason)
+			fmt.Printf("Postfix cannot run here, so the hosts use a minimal built-in SMTP server (%s).\n", reason)
 		})
 		h.simulatesRejections = true
 		return lab.StartFallback(ctx, host, h.filePath("small"), opts)

@@ -53,16 +53,37 @@ const (
 
 // writeSession appends to the log an SMTP session in which the MTA rejects n recipients with the given reply.
 func (h *mailHost) writeSession(from netip.Addr, n int, reply string) error {
-	h.sessionsWritten++
-	header := fmt.Sprintf("%s %s postfix/smtpd[%d]: ", time.Now().Format(time.Stamp), h.name, 1000+h.sessionsWritten)
-	text := header + "connect from unknown[SOURCE]\n"
+	session := h.sessionsWritten.Add(1)
+	lines := []string{"connect from unknown[SOURCE]"}
 	for i := range n {
-		line := header + "NOQUEUE: reject: RCPT from unknown[SOURCE]: " + reply +
-			"; from=<info@example.com> to=<RECIPIENT> proto=ESMTP helo=<mail.example.com>\n"
-		text += strings.ReplaceAll(line, "RECIPIENT", fmt.Sprintf("guess%d@example.org", i))
+		line := "NOQUEUE: reject: RCPT from unknown[SOURCE]: " + reply +
+			"; from=<info@example.com> to=<RECIPIENT> proto=ESMTP helo=<mail.example.com>"
+		lines = append(lines, strings.ReplaceAll(line, "RECIPIENT", fmt.Sprintf("guess%d.%d@example.org", i, session)))
 	}
-	text += header + fmt.Sprintf("disconnect from unknown[SOURCE] ehlo=1 mail=1 rcpt=0/%d quit=1 commands=3/%d\n",
-		n, n+3)
+	lines = append(lines,
+		fmt.Sprintf("disconnect from unknown[SOURCE] ehlo=1 mail=1 rcpt=0/%d quit=1 commands=3/%d", n, n+3))
+	return h.writeLines("smtpd", session, from, lines...)
+}
+
+// writeDelivery appends to the log an SMTP session in which the MTA accepts a message, and its delivery.
+func (h *mailHost) writeDelivery(from netip.Addr) error {
+	session := h.sessionsWritten.Add(1)
+	queueID := fmt.Sprintf("4A%08X", session)
+	return errors.Join(
+		h.writeLines("smtpd", session, from, "connect from unknown[SOURCE]", queueID+": client=unknown[SOURCE]"),
+		h.writeLines("qmgr", session, from, queueID+": from=<sender@example.net>, size=412, nrcpt=1 (queue active)"),
+		h.writeLines("smtpd", session, from,
+			"disconnect from unknown[SOURCE] ehlo=1 mail=1 rcpt=1 data=1 quit=1 commands=5"),
+		h.writeLines("virtual", session, from, queueID+": to=<user1@example.org>, relay=virtual, delay=0.1, "+
+			"delays=0.1/0/0/0, dsn=2.0.0, status=sent (delivered to maildir)"),
+		h.writeLines("qmgr", session, from, queueID+": removed"),
+	)
+}
+
+// writeLines appends lines of a Postfix daemon to the log. It adds their syslog headers and fills in SOURCE.
+func (h *mailHost) writeLines(daemon string, session int64, from netip.Addr, lines ...string) error {
+	header := fmt.Sprintf("%s %s postfix/%s[%d]: ", time.Now().Format(time.Stamp), h.name, daemon, 1000+session)
+	text := header + strings.Join(lines, "\n"+header) + "\n"
 
 	f, err := os.OpenFile(h.logPath, os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {

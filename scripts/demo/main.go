@@ -10,6 +10,9 @@
 // privileges, the demo writes the mail logs itself and the agents run in dry-run mode. In both cases it does not change
 // the machine's network, services or packages, and leaves only the cached Postfix packages behind.
 //
+// With the argument "playground", as in `make playground`, it starts the same cluster and opens a shell instead of
+// running the checks. That shell runs "demo traffic" for its commands attack and send.
+//
 // The demo expects mxshield-agent and mxshieldctl in the directory of its executable. It exits with status 0 if all
 // checks pass, and 1 otherwise.
 package main
@@ -34,7 +37,7 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer stop()
 
-	err := runDemo(ctx)
+	err := run(ctx, os.Args[1:])
 	if ctx.Err() != nil {
 		err = errors.New("interrupted")
 	}
@@ -42,4 +45,16 @@ func main() {
 		fmt.Fprintln(os.Stderr, "error:", err)
 		os.Exit(1)
 	}
+}
+
+func run(ctx context.Context, args []string) error {
+	switch {
+	case len(args) == 0:
+		return withCluster(ctx, "demo", runDemo)
+	case len(args) == 1 && args[0] == "playground":
+		return withCluster(ctx, "playground", runPlayground)
+	case len(args) > 1 && args[0] == "traffic":
+		return requestTraffic(ctx, args[1], args[2:])
+	}
+	return errors.New("usage: demo [playground]")
 }

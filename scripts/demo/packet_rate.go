@@ -16,9 +16,6 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// lineRate is the packet rate of 10 Gigabit Ethernet with frames of the minimum size, in millions per second.
-const lineRate = 14.88
-
 // printFilterRate prints how fast the host's filter drops the SYNs of a blocked address. The figure depends on the
 // machine, so it is not one of the demo's checks.
 func (h *mailHost) printFilterRate(source netip.Addr) {
@@ -27,8 +24,10 @@ func (h *mailHost) printFilterRate(source netip.Addr) {
 		fmt.Printf("      The speed of the filter cannot be measured here (%v).\n", err)
 		return
 	}
-	fmt.Printf("      The XDP program alone drops %.1f million such packets per CPU second; "+
-		"10 GbE carries at most %.1f million.\n", rate, lineRate)
+	fmt.Printf("      Run in a loop on one such packet, the XDP program drops it %.1f million times per CPU second.\n",
+		rate)
+	fmt.Println("      That excludes the NIC, its driver and cache misses, so the rate in a real flood is much lower.")
+	fmt.Println("      To measure received packets from many addresses, use: sudo make bench-packets")
 }
 
 // filterRate returns millions of packets per CPU second. The demo cannot send that many, so the kernel runs the agent's

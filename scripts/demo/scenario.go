@@ -7,9 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"os"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -20,9 +18,7 @@ import (
 
 // This file has the steps of the demo, each of which prints what happens and verifies the result. Three mail hosts run
 // the mxshield agent and share their blocks. The attacks go to mx1, and the commands are run on mx3.
-//
-// Without the privileges for network namespaces, the demo runs in log-only mode: there are no mail servers and no
-// connections, the demo writes the mail logs itself, and the steps that need real packets are skipped.
+// In log-only mode, the steps that need real packets are skipped.
 
 // These are the indexes of the hosts that have a part in the demo.
 const (
@@ -30,70 +26,22 @@ const (
 	mx3 = 2
 )
 
-// These are the states for which waitForBlockState waits.
-const (
-	wantBlocked   = true
-	wantUnblocked = false
-)
-
-// demoTimeout limits the whole scenario. Only a very busy machine needs this long.
+// demoTimeout limits the start of the agents, and then the scenario. Only a very busy machine needs this long.
 const demoTimeout = 3 * time.Minute
 
 var attackers = lab.Sources(lab.Attack4, 100)
 
-// scenario holds the state of a running demo.
-type scenario struct {
-	hosts      []*mailHost
-	clientHost *lab.Host // network namespace of all clients; nil in log-only mode
-	labErr     error     // reason for log-only mode, or nil
-}
+// scenario is the demo on a running cluster.
+type scenario struct{ *cluster }
 
-func (s *scenario) isLogOnly() bool { return s.clientHost == nil }
-
-// runDemo creates the mail hosts, runs the scenario and cleans up.
-func runDemo(ctx context.Context) (err error) {
-	start := time.Now()
-	l, topology, labErr := newLab()
-	if labErr != nil {
-		return runLogOnlyDemo(ctx, start, labErr)
-	}
-	defer func() { err = errors.Join(err, l.Close()) }()
-
-	hosts, err := startServers(ctx, l, topology)
-	if err != nil {
-		return err
-	}
-	s := &scenario{hosts: hosts, clientHost: topology.Net}
-	return s.run(ctx, start)
-}
-
-// runLogOnlyDemo is the variant of runDemo without a lab. labErr is the reason why there is none.
-func runLogOnlyDemo(ctx context.Context, start time.Time, labErr error) error {
-	dir, err := os.MkdirTemp("", "mxshield-demo-")
-	if err != nil {
-		return err
-	}
-	defer os.RemoveAll(dir)
-
-	hosts, err := newLogOnlyHosts(dir)
-	if err != nil {
-		return err
-	}
-	s := &scenario{hosts: hosts, labErr: labErr}
-	return s.run(ctx, start)
-}
-
-// run starts the agents, shows each part of the demo, and stops the agents. start is the time when the demo began.
-func (s *scenario) run(ctx context.Context, start time.Time) error {
+// runDemo shows each part of the demo.
+func runDemo(ctx context.Context, c *cluster) error {
 	ctx, cancel := context.WithTimeout(ctx, demoTimeout)
 	defer cancel()
-	defer stopAgents(syscall.SIGTERM, s.hosts...)
-	if err := s.startAgents(ctx); err != nil {
-		return err
-	}
 
+	s := &scenario{c}
 	parts := []func(context.Context) error{
-		s.printIntro, s.showAttack, s.showPacketFlood, s.showDNSBL, s.showUnblock, s.showAgentCrash,
+		s.showAttack, s.showPacketFlood, s.showDNSBL, s.showUnblock, s.showAgentCrash,
 	}
 	for _, part := range parts {
 		if err := part(ctx); err != nil {
@@ -101,51 +49,12 @@ func (s *scenario) run(ctx context.Context, start time.Time) error {
 		}
 	}
 
-	fmt.Printf("\nAll checks passed in %d seconds.\n", int(time.Since(start).Seconds()))
+	fmt.Printf("\nAll checks passed in %d seconds.\n", int(time.Since(c.createdAt).Seconds()))
 	return nil
-}
-
-// startAgents starts the agents with native XDP, which they would choose on a NIC but avoid on a veth. If the kernel
-// does not allow that, the agents choose the attach mode.
-func (s *scenario) startAgents(ctx context.Context) error {
-	if !s.isLogOnly() {
-		if err := startAgents(ctx, s.hosts, "native"); err == nil {
-			return nil
-		}
-	}
-
-	// Stop any agents that the first attempt has left running.
-	stopAgents(syscall.SIGTERM, s.hosts...)
-	return startAgents(ctx, s.hosts, "auto")
 }
 
 // printOK prints a result that the demo has verified.
 func printOK(format string, args ...any) { fmt.Printf("  ok  "+format+"\n", args...) }
-
-// printIntro says in which mode the demo runs.
-func (s *scenario) printIntro(ctx context.Context) error {
-	const dryRunIntro = "This demo runs a cluster of three mxshield agents (mx1, mx2, mx3) " +
-		"in dry-run mode on synthetic logs"
-
-	switch {
-	case !s.isLogOnly():
-		status, err := s.hosts[mx1].status(ctx)
-		if err != nil || len(status.Interfaces) == 0 {
-			return errors.Join(errors.New("the eBPF filter is not attached to any interface"), err)
-		}
-		mode := strings.Replace(status.Interfaces[0].Mode, "native", "native XDP", 1)
-		fmt.Println("This demo runs a cluster of three mail servers (mx1, mx2, mx3) in private network namespaces.")
-		fmt.Printf("Each runs %s and mxshield, with the eBPF filter attached via %s.\n", s.hosts[mx1].mtaName, mode)
-	case os.Getuid() != 0:
-		fmt.Println(dryRunIntro + ".")
-		fmt.Println("To run it with real mail servers and packet drops, use: sudo make demo")
-	default:
-		fmt.Println(dryRunIntro + ",")
-		fmt.Printf("because the eBPF filter cannot be used here (%v).\n", s.labErr)
-		fmt.Println("To see real packet drops, run it as root outside a container, or in a privileged container.")
-	}
-	return nil
-}
 
 // showAttack runs a dictionary attack against mx1 and checks that all hosts block the attackers.
 func (s *scenario) showAttack(ctx context.Context) error {
@@ -154,6 +63,8 @@ func (s *scenario) showAttack(ctx context.Context) error {
 	if s.isLogOnly() {
 		return s.showLoggedAttack(ctx)
 	}
+
+	fmt.Println("Until they are blocked, they compete with a legitimate sender for the mail server.")
 
 	// Attack, and send legitimate mail, until all attackers are blocked.
 	start := time.Now()
@@ -182,7 +93,7 @@ func (s *scenario) showAttack(ctx context.Context) error {
 	}
 	printOK("After %.1f seconds, every attacker is blocked on mx1, mx2 and mx3 and can no longer connect.",
 		took.Seconds())
-	printOK("Legitimate mail was delivered during the attack (%s).", describeDeliveries(times))
+	fmt.Println(describeDeliveries("attack", times))
 	return s.hosts[mx3].runCtl(ctx, 3, "list")
 }
 
@@ -232,20 +143,30 @@ func (s *scenario) showPacketFlood(ctx context.Context) error {
 		return err
 	}
 	dropped := after - before
-	if sent > 0 && dropped == 0 { // a busy machine can lose most packets before the filter
+	if dropped == 0 { // a busy machine can lose most packets before the filter
 		return fmt.Errorf("the filter dropped %d of %d packets", dropped, sent)
 	}
 	printOK("The filter counted %d dropped packets; the flood had %d.", dropped, sent)
 	s.hosts[mx1].printFilterRate(source)
-	printOK("Legitimate mail was delivered during the flood (%s).\n", describeDeliveries(times))
+	fmt.Printf("%s\n\n", describeDeliveries("flood", times))
 	return nil
 }
 
-// describeDeliveries returns the number of messages and their median latency.
-func describeDeliveries(times []time.Duration) string {
-	slices.Sort(times)
-	median := times[len(times)/2]
-	return fmt.Sprintf("%s, median latency %d ms", hint.Count(len(times), "message", "messages"), median.Milliseconds())
+// describeDeliveries returns the result line for the messages that were sent during an event. It begins with "ok" only
+// if none was delayed. A delay does not fail the demo, because attackers occupy the MTA until they are blocked, and
+// because the machine may be busy.
+func describeDeliveries(event string, times []time.Duration) string {
+	if len(times) == 0 { // the demo was interrupted or has timed out
+		return fmt.Sprintf("      No legitimate mail was delivered during the %s.", event)
+	}
+
+	slowest := slices.Max(times)
+	details := fmt.Sprintf("%s, maximum latency %d ms",
+		hint.Count(len(times), "message", "messages"), slowest.Milliseconds())
+	if slowest >= time.Second {
+		return fmt.Sprintf("      Legitimate mail was delayed during the %s, but all of it arrived (%s).", event, details)
+	}
+	return fmt.Sprintf("  ok  Legitimate mail was delivered during the %s (%s).", event, details)
 }
 
 // showDNSBL demonstrates a block based on a DNSBL that is configured in the MTAs but not in mxshield.
@@ -340,18 +261,6 @@ func (s *scenario) showAgentCrash(ctx context.Context) error {
 	}
 	printOK("The eBPF filter keeps dropping packets from the remaining attackers.")
 	return nil
-}
-
-// waitForBlockState waits until all hosts block the sources or, if blocked is false, until none does.
-func (s *scenario) waitForBlockState(ctx context.Context, blocked bool, sources ...netip.Addr) error {
-	return waitUntil(ctx, func() error {
-		for _, h := range s.hosts {
-			if err := h.checkBlocked(ctx, blocked, sources); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
 }
 
 // waitForAnsweredConnects repeatedly connects from each source to each host until the number of attempts that get a
