@@ -86,6 +86,7 @@ func TestMakeInstallSetsConfigPermissions(t *testing.T) {
 				"usr/local/lib/systemd/system-generators/mxshield-log-limits",
 				"usr/local/share/mxshield/mxshield.cil",
 				"usr/local/share/mxshield/openapi.yaml",
+				"usr/local/share/mxshield/sample.log",
 			} {
 				if _, err := os.Stat(filepath.Join(root, path)); err != nil {
 					t.Errorf("make install did not install %s: %v", path, err)

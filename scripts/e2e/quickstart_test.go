@@ -144,8 +144,8 @@ func TestDocumentedInstallationsWorkAsTyped(t *testing.T) {
 	m.apt("purge", "mxshield")
 	m.followDocument("../../README.md", []documentedStep{
 		{command: "replay", output: replaySummary},
-		{command: "apt install", output: installSummary, dropped: true},
-		{command: "why", output: "BLOCKED", dropped: true},
+		{command: "apt install", output: installSummary},
+		{command: "why", output: "would be BLOCKED"},
 		{command: "unblock"},
 	})
 }

@@ -69,7 +69,7 @@ tarball() {
 	name=mxshield-$VERSION-linux-$1
 	install -D -m 0755 -t "$work/$name" "$bin/mxshield-agent" "$bin/mxshieldctl"
 	install -m 0644 -t "$work/$name" "$work/LICENSE" ctl/manual/mxshield.yaml ctl/manual/openapi.yaml \
-		scripts/package/systemd/* scripts/package/selinux/* agent/internal/ops/export/share/*
+		scripts/package/systemd/* scripts/package/selinux/* agent/internal/ops/export/share/* scripts/demo/sample.log
 	sed -i 's|@PREFIX@|/usr/local|g' "$work/$name"/*.service
 	mkdir "$work/$name/systemd"
 	(cd "$work/$1/usr/lib/systemd" && cp -r --parents system/*.service.d system-generators "$work/$name/systemd")

@@ -31,7 +31,8 @@ func writeExampleFiles(t *testing.T, dir string) (conf string) {
 
 // withExampleFiles splits the arguments of a documented command, and makes them refer to the files in dir.
 func withExampleFiles(arguments, dir string) []string {
-	replacer := strings.NewReplacer("/var/log/", dir+"/", "new.yaml", dir+"/new.yaml", ".log*", ".log")
+	replacer := strings.NewReplacer("/var/log/", dir+"/", "new.yaml", dir+"/new.yaml", ".log*", ".log",
+		"scripts/", "../../../scripts/")
 	arguments = replacer.Replace(arguments)
 
 	// Without an argument, --against would read this host's fail2ban settings.

@@ -48,12 +48,12 @@ func (o *options) discoverLogs(ctx context.Context, cfg *config.Config, stderr i
 	if len(logs.names) == 0 {
 		switch {
 		case len(logs.unreadable) > 0:
-			return logs.permissionError("mxshield-agent replay")
+			return logs.permissionError("mxshield-agent replay", sampleHint())
 		case len(o.discoveryErrors) > 0:
 			return o.discoveryErrors[0]
 		}
 		return hint.Add(usageErrorf("no mail server log found, either as a file or in the journal"),
-			"specify a log: `mxshield-agent replay FILE`, or - for standard input")
+			"specify a log: `mxshield-agent replay FILE`, or - for standard input; "+sampleHint())
 	}
 
 	fmt.Fprintf(stderr, "note: reading %s\n", hint.JoinWithAnd(logs.descriptions))
@@ -165,12 +165,16 @@ func (d *discoveredLogs) recordIfUnreadable(path, description string) bool {
 	return true
 }
 
-// permissionError returns the error for the case that no log is readable. Its hint suggests running command with sudo.
-func (d *discoveredLogs) permissionError(command string) error {
+// permissionError returns the error for the case that no log is readable. Its hint suggests running command with sudo,
+// and then the alternatives.
+func (d *discoveredLogs) permissionError(command string, alternatives ...string) error {
 	remedy := fmt.Sprintf("run `sudo %s`", command)
 	if d.readGroup != "" {
 		remedy += ", join the group " + d.readGroup
 	}
 	remedy += ", or specify a readable log: " + command + " FILE"
+	for _, alternative := range alternatives {
+		remedy += "; " + alternative
+	}
 	return hint.New(remedy, "cannot read %s: %w", hint.JoinWithAnd(d.unreadable), os.ErrPermission)
 }

@@ -58,7 +58,7 @@ func TestReplayWithoutLogsPrintsHint(t *testing.T) {
 	result := runWithConfig(t.Context(), h.configPath)
 
 	result.wantExit(t, usageExitCode)
-	wantText(t, result.stderr, "no mail server log found", "hint: ")
+	wantText(t, result.stderr, "no mail server log found", "hint: ", sampleArgs, "sample.log")
 }
 
 func TestReplayWithoutReadableLogsPrintsHint(t *testing.T) {
