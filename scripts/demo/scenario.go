@@ -164,7 +164,8 @@ func describeDeliveries(event string, times []time.Duration) string {
 	details := fmt.Sprintf("%s, maximum latency %d ms",
 		hint.Count(len(times), "message", "messages"), slowest.Milliseconds())
 	if slowest >= time.Second {
-		return fmt.Sprintf("      Legitimate mail was delayed during the %s, but all of it arrived (%s).", event, details)
+		return fmt.Sprintf("      Legitimate mail was delayed during the %s, but all of it arrived (%s).",
+			event, details)
 	}
 	return fmt.Sprintf("  ok  Legitimate mail was delivered during the %s (%s).", event, details)
 }

@@ -63,7 +63,8 @@ func TestSampleTimestampsHaveYearAndNoZone(t *testing.T) {
 // The newsletter is an example only if its stale addresses alone would get it blocked.
 func TestSampleNewsletterIsBlockedWithoutItsAcceptedMail(t *testing.T) {
 	t.Setenv("PATH", "")
-	rejections := regexp.MustCompile(`.*reject: RCPT from news\..*`).FindAllString(readRepositoryFile(t, samplePath), -1)
+	sample := readRepositoryFile(t, samplePath)
+	rejections := regexp.MustCompile(`.*reject: RCPT from news\..*`).FindAllString(sample, -1)
 	if len(rejections) != 12 {
 		t.Errorf("the newsletter has %d stale addresses, want 12 as in the README", len(rejections))
 	}
