@@ -146,7 +146,7 @@ func (w *wallClock) describeProblem(now time.Time, uptime time.Duration) string 
 	}
 
 	if w.isBehindStateFile(now) {
-		newest := w.newestPersistedTime.Format(time.RFC3339)
+		newest := hint.Time(w.newestPersistedTime.Local())
 		return fmt.Sprintf("the system clock is behind the newest blocklist entry (%s)", newest)
 	}
 	lead := hint.Duration(now.Sub(w.newestPersistedTime))

@@ -116,8 +116,13 @@ func Brief(d time.Duration) string { return FormatDuration(d) }
 
 // Clock is the former name of [FormatClock].
 //
-// Deprecated: Use FormatClock.
-func Clock(t, now time.Time) string { return FormatClock(t, now) }
+// Deprecated: Use [LocalTime].
+func Clock(t, _ time.Time) string { return LocalTime(t) }
+
+// FormatClock formats t for use in a sentence.
+//
+// Deprecated: Use [LocalTime].
+func FormatClock(t, _ time.Time) string { return LocalTime(t) }
 
 // PassWords is the former name of [PassReason].
 //

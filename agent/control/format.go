@@ -21,12 +21,12 @@ func ShortPrefix(p netip.Prefix) string {
 	return p.String()
 }
 
-// LocalTime formats t in the local time zone, to the second, for comparison with log files. The zero time is "never".
+// LocalTime formats t with [hint.Time] in the local time zone. The zero time is "never".
 func LocalTime(t time.Time) string {
 	if t.IsZero() {
 		return "never"
 	}
-	return t.Local().Format("2006-01-02 15:04:05 MST")
+	return hint.Time(t.Local())
 }
 
 // FormatDuration formats d rounded to its two largest units, and omits a zero unit. Examples are "5s", "1h30m" and
@@ -47,15 +47,6 @@ func FormatDuration(d time.Duration) string {
 		return hint.Duration(d)
 	}
 	return hint.Duration(d-hours) + hint.Duration(hours)
-}
-
-// FormatClock formats t for use in a sentence: to the minute, and without the date if that is today.
-func FormatClock(t, now time.Time) string {
-	t, now = t.Local(), now.Local()
-	if t.Format(time.DateOnly) == now.Format(time.DateOnly) {
-		return t.Format("15:04")
-	}
-	return t.Format("15:04 on 2006-01-02")
 }
 
 // DescribeScope describes in words the ports that a block of scope s closes. Use [Ports.ClosedBy] instead if the port

@@ -84,8 +84,8 @@ func isNetwork(p netip.Prefix) bool {
 	return p.Bits() < block.SourceOf(p.Addr(), block.SourceBits6).Bits()
 }
 
-// DescribeBlock returns a sentence about a blocked source, such as "192.0.2.7 is BLOCKED on port 25 until 10:30 on
-// 2026-12-26 (2d23h left) because it ...". It says "would be BLOCKED" if no node enforces the block, because a user who
+// DescribeBlock returns a sentence about a blocked source, such as "192.0.2.7 is BLOCKED on port 25 until <time>
+// (2d23h left) because it ...". It says "would be BLOCKED" if no node enforces the block, because a user who
 // reads only the first words would otherwise blame the block for missing mail.
 func (w *Why) DescribeBlock(now time.Time) string {
 	decision := &w.Decision
@@ -95,7 +95,7 @@ func (w *Why) DescribeBlock(now time.Time) string {
 	}
 	end := "indefinitely"
 	if until := decision.Until; !until.IsZero() {
-		end = fmt.Sprintf("until %s (%s left)", FormatClock(until, now), FormatDuration(until.Sub(now)))
+		end = fmt.Sprintf("until %s (%s left)", LocalTime(until), FormatDuration(until.Sub(now)))
 	}
 
 	verb := "is"

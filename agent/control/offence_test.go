@@ -48,15 +48,16 @@ func TestBlockDescriptionListsClosedPorts(t *testing.T) {
 		By:    &block.Entry{Kind: block.Block, Prefix: why.Prefix, Cause: block.AuthBrute},
 	}
 
-	want := "192.0.2.7 is BLOCKED on ports 25, 465, 587, 143 and 993 until 11:00 (1h left) " +
-		"because it repeatedly failed to log in"
+	end := "2026-12-24 11:00:00 " + now.Format("MST")
+	want := "192.0.2.7 is BLOCKED on ports 25, 465, 587, 143 and 993 until " +
+		end + " (1h left) because it repeatedly failed to log in"
 	if got := why.DescribeBlock(now); got != want {
 		t.Errorf("DescribeBlock = %q, want %q", got, want)
 	}
 
 	why.Decision.By.Prefix = netip.MustParsePrefix("192.0.2.0/24")
-	want = "192.0.2.7 is BLOCKED as part of 192.0.2.0/24 on ports 25, 465, 587, 143 and 993 until 11:00 (1h left) " +
-		"because attacks came from several IP addresses in this network"
+	want = "192.0.2.7 is BLOCKED as part of 192.0.2.0/24 on ports 25, 465, 587, 143 and 993 until " +
+		end + " (1h left) because attacks came from several IP addresses in this network"
 	if got := why.DescribeBlock(now); got != want {
 		t.Errorf("DescribeBlock in a blocked network = %q, want %q", got, want)
 	}

@@ -72,8 +72,8 @@ func PlacementOf(p netip.Prefix, nodes []NodeReport) (placement Placement) {
 }
 
 // DescribeElsewhere returns the predicate of a sentence about an address that only peers block, such as "is not blocked
-// here, but BLOCKED on mx1 until 10:30 because it is listed on bl.example.net". p.Block must not be nil.
-func (p Placement) DescribeElsewhere(now time.Time) string {
+// here, but BLOCKED on mx1 until <time> because it is listed on bl.example.net". p.Block must not be nil.
+func (p Placement) DescribeElsewhere(_ time.Time) string {
 	where := "BLOCKED on " + SummarizeNames(p.Dropping)
 	if len(p.Dropping) == 0 {
 		where = "would be BLOCKED on " + SummarizeNames(p.Passing) + " (dry run or off)"
@@ -81,7 +81,7 @@ func (p Placement) DescribeElsewhere(now time.Time) string {
 
 	end := "indefinitely"
 	if !p.Block.Until.IsZero() {
-		end = "until " + FormatClock(p.Block.Until, now)
+		end = "until " + LocalTime(p.Block.Until)
 	}
 	return fmt.Sprintf("is not blocked here, but %s %s because %s", where, end, p.Block.Reason)
 }

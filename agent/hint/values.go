@@ -30,6 +30,10 @@ func Duration(d time.Duration) string {
 	return strings.Replace(s, "h0m", "h", 1)
 }
 
+// Time formats t in its own time zone, as in "2026-12-23 14:05:09 CET". It is the format of every point in time in
+// messages and on the web pages. It has seconds, for comparison with log files. A day is written as [time.DateOnly].
+func Time(t time.Time) string { return t.Format(time.DateTime + " MST") }
+
 // List formats values separated by commas, as in "465, 587".
 func List[T any](values []T) string {
 	texts := make([]string, len(values))

@@ -130,14 +130,14 @@ func describeDecision(why *control.Why, now time.Time) string {
 		return fmt.Sprintf("%s is not blocked at the moment: the state file has a block of %s from %s, "+
 			"but the eBPF filter does not. The agent will enforce it at its next start, "+
 			"unless the config allowlists the IP address",
-			subject, control.ShortPrefix(d.By.Prefix), control.FormatClock(d.By.Since, now))
+			subject, control.ShortPrefix(d.By.Prefix), control.LocalTime(d.By.Since))
 	case d.Rule == block.RuleManualAllow:
 		return fmt.Sprintf("%s is not blocked: %s has been allowlisted since %s",
-			subject, d.By.Prefix, control.FormatClock(d.By.Since, now))
+			subject, d.By.Prefix, control.LocalTime(d.By.Since))
 	case d.Rule == block.RuleCleared && d.Clear.IsLift():
 		return subject + " is not blocked: its block was lifted " + control.DescribeLift(d.Clear, now)
 	case d.Rule == block.RuleCleared:
-		return subject + " is not blocked: it was unblocked at " + control.FormatClock(d.Clear.Since, now)
+		return subject + " is not blocked: it was unblocked at " + control.LocalTime(d.Clear.Since)
 	}
 	return subject + " is not blocked"
 }

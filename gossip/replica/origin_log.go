@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // originLog tracks the replication of the entries that one node (the origin) created during one of its runs (an epoch).
@@ -138,7 +139,7 @@ func (n *Node) admitLog(origin string, epoch uint64, now time.Time) *originLog {
 	if at := block.EpochTime(epoch); isNew && at.After(now.Add(block.MaxAhead)) {
 		n.stats.Refused++
 		text := fmt.Sprintf("node %.64q reports a start time in the future (%s), so its entries are rejected "+
-			"until then; check the clocks of both nodes", origin, at.Format(time.RFC3339))
+			"until then; check the clocks of both nodes", origin, hint.Time(at.Local()))
 		n.alarms.raise("epoch "+origin, text, now)
 		return nil
 	}

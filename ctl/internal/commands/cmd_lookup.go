@@ -7,6 +7,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 func lookupCommand(c *ctl) *cli.Command {
@@ -43,7 +44,7 @@ func (c *ctl) runLookup(cmd *cli.Context) error {
 func printLookup(term *terminal, lookup *control.Lookup) {
 	field := term.newFieldPrinter("", 10)
 	field("client", "%s, looked up by %s at %s",
-		lookup.Address, lookup.Node, lookup.Now.UTC().Format("2006-01-02 15:04:05 UTC"))
+		lookup.Address, lookup.Node, hint.Time(lookup.Now.UTC()))
 	field("status", "%s", lookup.Words)
 	field.ifSet("allowlist", lookup.Allowed)
 	if lookup.Owner != nil {

@@ -70,21 +70,8 @@ func backticksToHTML(s string) template.HTML {
 	return template.HTML(backtickedText.ReplaceAllString(escaped, "<code>${1}</code>"))
 }
 
-// formatTime formats a time in the host's time zone, with the year only if it is not the current one. The zero time is
-// the expiry of a permanent block, and completes the phrase "until further notice".
-func formatTime(t time.Time) string {
-	if t.IsZero() {
-		return "further notice"
-	}
-	t = t.Local()
-	if t.Year() != time.Now().Year() {
-		return t.Format("2 January 2006, 15:04")
-	}
-	return t.Format("Mon 2 January, 15:04")
-}
-
 // formatDate formats a date for display in the host's time zone.
-func formatDate(t time.Time) string { return t.Local().Format("2 January 2006") }
+func formatDate(t time.Time) string { return t.Local().Format(time.DateOnly) }
 
 // formatDuration formats d approximately, in one unit: "5 minutes", "26 hours" or "3 days".
 func formatDuration(d time.Duration) string {

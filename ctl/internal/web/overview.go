@@ -105,7 +105,7 @@ func (c *statusCache) outageText() string {
 	}
 
 	status := &c.lastSnapshot.status
-	checked := formatTime(c.lastSnapshot.fetchedAt)
+	checked := control.LocalTime(c.lastSnapshot.fetchedAt)
 	if status.Off != nil || status.DryRun {
 		return fmt.Sprintf("Blocking was not in effect at the last check (%s), so all mail arrives as usual.", checked)
 	}
@@ -136,7 +136,7 @@ func newOverview(snapshot *statusSnapshot) *overview {
 	switch {
 	case status.Off != nil:
 		o.CSSClass = "bad"
-		o.Headline = "Blocking has been OFF since " + formatTime(status.Off.Since) + ": all senders can connect"
+		o.Headline = "Blocking has been OFF since " + control.LocalTime(status.Off.Since) + ": all senders can connect"
 	case status.DryRun:
 		o.CSSClass = "warn"
 		o.Headline = "This is a dry run: all senders can connect to this host"
@@ -176,12 +176,11 @@ type barGraph struct{ CSSClass, Name, Caption, Path string }
 type chartPeriod struct {
 	name      string
 	span, bar time.Duration // duration of the whole chart and of one bar
-	layout    string        // time format for the captions
 }
 
 var (
-	lastDay   = chartPeriod{"24 hours", 24 * time.Hour, 15 * time.Minute, "at 15:04"}
-	lastMonth = chartPeriod{"31 days", 31 * 24 * time.Hour, 6 * time.Hour, "on 2 Jan"}
+	lastDay   = chartPeriod{"24 hours", 24 * time.Hour, 15 * time.Minute}
+	lastMonth = chartPeriod{"31 days", 31 * 24 * time.Hour, 6 * time.Hour}
 )
 
 // newChart aggregates samples into bars of equal duration. A bar of the first graph is the sum of the dropped packets,
@@ -211,15 +210,15 @@ func newChart(period chartPeriod, samples []control.HistorySample, now time.Time
 		}
 	}
 
-	// The captions read "1,200, peaking at 14:05" and "17 now, peaking at 52 on 3 Jan".
+	// The captions read "1,200, peaking on <time>" and "17 now, peaking at 52 on <time>".
 	dropsCaption, blocksCaption := "none", "none"
 	if totalDrops > 0 {
-		dropsCaption = fmt.Sprintf("%s, peaking %s",
-			formatCount(totalDrops), mostDrops.Time.Local().Format(period.layout))
+		dropsCaption = fmt.Sprintf("%s, peaking on %s",
+			formatCount(totalDrops), control.LocalTime(mostDrops.Time))
 	}
 	if mostBlocks.Blocks > 0 {
-		blocksCaption = fmt.Sprintf("%s now, peaking at %s %s",
-			formatCount(newest.Blocks), formatCount(mostBlocks.Blocks), mostBlocks.Time.Local().Format(period.layout))
+		blocksCaption = fmt.Sprintf("%s now, peaking at %s on %s",
+			formatCount(newest.Blocks), formatCount(mostBlocks.Blocks), control.LocalTime(mostBlocks.Time))
 	}
 	c.Graphs = []barGraph{
 		{"drops", "Dropped packets", dropsCaption, barsPath(drops)},

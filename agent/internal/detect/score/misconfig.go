@@ -3,6 +3,7 @@ package score
 import (
 	"fmt"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 )
 
@@ -122,7 +123,7 @@ func (d *strayDomainMonitor) buildNotice() Notice {
 		Key:   fmt.Sprintf("stray %08x", d.domainHash),
 		Since: since,
 		Text: "the mail server has been denying clients with mail credit relay access to one domain " +
-			"since " + since.Format("2006-01-02 15:04 MST") + ` (search its log for "relay"); ` +
+			"since " + control.LocalTime(since) + ` (search its log for "relay"); ` +
 			"accept mail for that domain, or point its MX record elsewhere (the senders are not penalized)",
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 )
 
@@ -141,5 +142,5 @@ func (d *BypassDetector) bypassWarning() string {
 	last := slices.MaxFunc(d.bypasses, func(a, b bypass) int { return a.at.Compare(b.at) })
 	return fmt.Sprintf("%s reached the mail server in the last hour, most recently %s at %s: %s",
 		hint.Count(len(d.bypasses), "blocked client", "blocked clients"),
-		last.source, last.at.Local().Format(time.TimeOnly), byFrequency[0])
+		last.source, control.LocalTime(last.at), byFrequency[0])
 }

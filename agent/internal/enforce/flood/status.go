@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net/netip"
 	"strings"
-	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/bpf"
@@ -42,15 +41,14 @@ func (ctl *controller) addStatus(to *control.Status, warnings map[string]string)
 }
 
 // explainDelay describes how the flood affects an address, or returns "" if it does not. The result follows the address
-// in a sentence, as in "may be delayed: the submission service has been flooded by unknown clients since 14:05".
+// in a sentence, as in "may be delayed: the submission service has been flooded by unknown clients since <time>".
 func (ctl *controller) explainDelay(addr netip.Addr) string {
-	now := time.Now()
 	state := ctl.currentState()
 	if !state.Active() || ctl.classify(addr) != unknownClient {
 		return ""
 	}
 
-	since := control.FormatClock(state.FloodStart, now)
+	since := control.LocalTime(state.FloodStart)
 	flooded := ctl.group.name + " has been flooded by unknown clients since " + since
 	rank := ctl.priorities.explain(addr)
 	switch {

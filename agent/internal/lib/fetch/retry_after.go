@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // RetryAfterError is returned if a server responds with 429, or with 503 and a retry time.
@@ -14,7 +16,7 @@ type RetryAfterError struct {
 }
 
 func (e *RetryAfterError) Error() string {
-	return "the server returned " + e.Status + "; retry after " + e.Until.UTC().Format("2006-01-02 15:04 MST")
+	return "the server returned " + e.Status + "; retry after " + hint.Time(e.Until.Local())
 }
 
 // Limits for the retry delay that a server may request.

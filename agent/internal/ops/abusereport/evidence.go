@@ -117,4 +117,4 @@ func (e *Evidence) timeRange() string {
 }
 
 // formatUTC formats t in UTC, for recipients in other time zones.
-func formatUTC(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
+func formatUTC(t time.Time) string { return hint.Time(t.UTC()) }

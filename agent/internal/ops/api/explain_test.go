@@ -69,13 +69,15 @@ func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 		{
 			name: "recent unblock",
 			why:  control.Why{Decision: block.Decision{Rule: block.RuleCleared, Clear: recentUnblock}},
-			want: "198.18.1.165 is not blocked: it was unblocked at 02:09 " +
-				"and is exempt from automatic blocks until 03:10. " + retryNotice,
+			want: "198.18.1.165 is not blocked: it was unblocked at " + control.LocalTime(recentUnblock.Since) +
+				" and is exempt from automatic blocks until " + control.LocalTime(recentUnblock.Until) + ". " +
+				retryNotice,
 		},
 		{
 			name: "old unblock",
 			why:  control.Why{Decision: block.Decision{Rule: block.RuleCleared, Clear: oldUnblock}},
-			want: "198.18.1.165 is not blocked: it was unblocked on node mx2 at 02:10 on 2026-12-22. " + checkLog,
+			want: "198.18.1.165 is not blocked: it was unblocked on node mx2 at " + control.LocalTime(oldUnblock.Since) +
+				". " + checkLog,
 		},
 		{
 			name: "unblock of a feed's entry",
@@ -84,14 +86,14 @@ func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 				Clear: oldUnblock,
 				By:    &block.Entry{Kind: block.Block, Cause: block.Feed, Reason: "drop"},
 			}},
-			want: "198.18.1.165 is not blocked: it was unblocked on node mx2 at 02:10 on 2026-12-22; " +
-				`the feed "drop" lists it, but the unblock overrides that feed. ` + checkLog,
+			want: "198.18.1.165 is not blocked: it was unblocked on node mx2 at " + control.LocalTime(oldUnblock.Since) +
+				`; the feed "drop" lists it, but the unblock overrides that feed. ` + checkLog,
 		},
 		{
 			name: "passed trial",
 			why:  control.Why{Decision: block.Decision{Rule: block.RuleCleared, Clear: liftAfterTrial}},
-			want: "198.18.1.165 is not blocked: its block was lifted on node mx2 at 02:10 after it passed a trial. " +
-				retryNotice,
+			want: "198.18.1.165 is not blocked: its block was lifted on node mx2 at " + control.LocalTime(now) +
+				" after it passed a trial. " + retryNotice,
 		},
 		{
 			name: "flood",

@@ -122,6 +122,11 @@ func (s fakeShield) block(t *testing.T, p string) {
 	}
 }
 
+// today returns a time on the day of now, as an answer writes it.
+func today(hour, minute int) string {
+	return control.LocalTime(time.Date(now.Year(), now.Month(), now.Day(), hour, minute, 0, 0, time.Local))
+}
+
 // wantAnswer checks the result of the answer to a question, and that its text contains words.
 func wantAnswer(t *testing.T, question string, got *control.Answer, result control.AskResult, words string) {
 	t.Helper()
@@ -255,7 +260,8 @@ func TestDiagnoseHandlesNamesAndAddresses(t *testing.T) {
 			question: "partner.example",
 			result:   control.ResultBlocked,
 			words: "Mail from partner.example is BLOCKED: its server 192.0.2.20 (1 of 4) is on the blocklist " +
-				"because it tried to send mail to nonexistent recipients. The block expires at 10:30 on 2026-12-26. " +
+				"because it tried to send mail to nonexistent recipients. The block expires at " +
+				control.LocalTime(now.Add(72*time.Hour)) + ". " +
 				"To unblock it, run: mxshieldctl unblock 192.0.2.20",
 		},
 		{
@@ -285,19 +291,19 @@ func TestDiagnoseHandlesNamesAndAddresses(t *testing.T) {
 			logs:     logsearch.Result{Accepted: accepted},
 			result:   control.ResultFree,
 			words: "Mail from friend.example is not blocked (1 server checked); " +
-				"its most recent message was accepted at 10:12.",
+				"its most recent message was accepted at " + today(10, 12) + ".",
 		},
 		{
 			question: "orders@friend.example",
 			logs:     logsearch.Result{Accepted: accepted, Rejected: rejected},
 			result:   control.ResultRefused,
-			words:    "but your mail server rejected its most recent message at 10:20: user unknown.",
+			words:    "but your mail server rejected its most recent message at " + today(10, 20) + ": user unknown.",
 		},
 		{
 			question: "orders@friend.example",
 			logs:     logsearch.Result{Accepted: accepted, FromOtherMailbox: true},
 			result:   control.ResultFree,
-			words:    "; the most recent message from friend.example was accepted at 10:12.",
+			words:    "; the most recent message from friend.example was accepted at " + today(10, 12) + ".",
 		},
 		{
 			question: "friend.example",
@@ -325,7 +331,7 @@ func TestDiagnoseHandlesNamesAndAddresses(t *testing.T) {
 			question: "198.51.100.7",
 			logs:     logsearch.Result{Accepted: accepted},
 			result:   control.ResultFree,
-			words:    "198.51.100.7 is not blocked; its most recent message was accepted at 10:12.",
+			words:    "198.51.100.7 is not blocked; its most recent message was accepted at " + today(10, 12) + ".",
 		},
 		{
 			question: "192.0.2.0/24",
@@ -483,7 +489,7 @@ func TestUnblockSupersedesEarlierRejection(t *testing.T) {
 			Kind:   k,
 		}
 	}
-	const unblockedSuffix = ": it was allowlisted at 10:30. " +
+	unblockedSuffix := ": it was allowlisted at " + today(10, 30) + ". " +
 		"Queued mail will arrive when the sending server retries, usually within an hour."
 
 	for _, tt := range []struct {
@@ -509,25 +515,25 @@ func TestUnblockSupersedesEarlierRejection(t *testing.T) {
 			logs:     logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient)},
 			result:   control.ResultFree,
 			words: "Mail from partner.example is not blocked (4 servers checked): " +
-				"192.0.2.20 was allowlisted at 10:30.",
+				"192.0.2.20 was allowlisted at " + today(10, 30) + ".",
 		},
 		{
 			question: "192.0.2.20",
 			logs:     logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient), Accepted: at(2, maillog.Delivered)},
 			result:   control.ResultFree,
-			words:    "192.0.2.20 is not blocked; its most recent message was accepted at 10:32.",
+			words:    "192.0.2.20 is not blocked; its most recent message was accepted at " + today(10, 32) + ".",
 		},
 		{
 			question: "192.0.2.20",
 			logs:     logsearch.Result{Rejected: at(2, maillog.UnknownRecipient)},
 			result:   control.ResultRefused,
-			words:    "but your mail server rejected its most recent message at 10:32: user unknown.",
+			words:    "but your mail server rejected its most recent message at " + today(10, 32) + ": user unknown.",
 		},
 		{
 			question: "partner.example",
 			logs:     logsearch.Result{Rejected: at(-5, maillog.DNSBLReject)},
 			result:   control.ResultRefused,
-			words:    "but your mail server rejected its most recent message at 10:25",
+			words:    "but your mail server rejected its most recent message at " + today(10, 25),
 		},
 	} {
 		service := newTestService(t, tt.logs)
@@ -560,7 +566,7 @@ func TestTimeoutBounceMentionsEarlierBlock(t *testing.T) {
 
 	got := service.Diagnose(t.Context(), bounce)
 
-	const want = "Your mail server did not respond at the time: 198.51.100.7 was blocked at 09:50. " +
+	want := "Your mail server did not respond at the time: 198.51.100.7 was blocked at " + today(9, 50) + ". " +
 		"Current status: Mail from news@friend.example is not blocked (1 server checked). " +
 		"Any message that bounced must be sent again."
 	if got.Words != want {
@@ -661,7 +667,7 @@ func TestDiagnosisMentionsALiftOnce(t *testing.T) {
 		for _, query := range []string{"192.0.2.20", "partner.example", "anna@partner.example"} {
 			answer := service.Diagnose(t.Context(), query)
 			got := answer.Words + " " + strings.Join(answer.Notes, " ")
-			const want = "The block of 192.0.2.20 was lifted at 10:30 after it passed a trial."
+			want := "The block of 192.0.2.20 was lifted at " + today(10, 30) + " after it passed a trial."
 			if strings.Count(got, want) != 1 {
 				t.Errorf("Diagnose(%s) = %q, want it to contain %q once", query, got, want)
 			}

@@ -67,7 +67,7 @@ func (s *State) Warning(now time.Time) string {
 	}
 
 	return fmt.Sprintf("feed %s %s since %s: %s: %s",
-		s.Name, problem, since.Local().Format("2006-01-02 15:04 MST"), s.Location(), s.LastError)
+		s.Name, problem, control.LocalTime(since), s.Location(), s.LastError)
 }
 
 // formatKnownSenders formats the known senders on a pending list for a warning, as in " (192.0.2.1, 192.0.2.7, ...)".

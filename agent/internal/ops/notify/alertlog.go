@@ -321,7 +321,7 @@ func firingMessage(now time.Time, topic *Topic, records []*alertRecord) Message 
 		m.Subject = "action required: " + m.Subject
 	}
 
-	m.Lines = append(alertLines(records, withHints), "Started: "+formatTime(records[0].Since)+".")
+	m.Lines = append(alertLines(records, withHints), "Started: "+control.LocalTime(records[0].Since)+".")
 	if topic.Impact != "" {
 		m.Lines = append(m.Lines, topic.Impact)
 	}
@@ -353,7 +353,7 @@ func resolvedMessage(now time.Time, topic *Topic, records []*alertRecord) Messag
 	}
 
 	summary := fmt.Sprintf("Resolved. This lasted %s, from %s to %s. No action is needed.",
-		lasted, formatTime(start), formatTime(end))
+		lasted, control.LocalTime(start), control.LocalTime(end))
 	m.Lines = append([]string{summary, "Original alert:"}, alertLines(records, withoutHints)...)
 	return m
 }

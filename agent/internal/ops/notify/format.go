@@ -1,14 +1,8 @@
 package notify
 
-import (
-	"fmt"
-	"time"
-)
+import "fmt"
 
-// Notifications are read by people, often on a phone, so they round large counts and leave out years and seconds.
-
-// formatTime formats t for display in the local time zone.
-func formatTime(t time.Time) string { return t.Local().Format("Mon 2 Jan 15:04 MST") }
+// Notifications are read by people, often on a phone, so they round large counts.
 
 // formatQuantity is like hint.Count, but formats the number with formatCount.
 func formatQuantity(n uint64, singular, plural string) string {

@@ -102,7 +102,7 @@ func (w *weeklySummary) takeDueSummary(now time.Time, nextStep string, dryRun bo
 // summarize adds up the given periods, of which there must be at least one. nextStep is the action to recommend to the
 // operator, or "". The text of the summary starts like this:
 //
-//	Since Mon 21 Dec 07:00 UTC:
+//	Since 2026-12-21 07:00:00 UTC:
 //	1.2 million packets dropped
 //	3,456 clients blocked
 //	2 manually unblocked (false positives)
@@ -130,7 +130,7 @@ func summarize(periods []period, now time.Time, nextStep string, dryRun bool) co
 		blockedLabel = "blocked (dry run: not enforced on this host)"
 	}
 	summary.Lines = []string{
-		"Since " + formatTime(summary.Since) + ":",
+		"Since " + control.LocalTime(summary.Since) + ":",
 		formatQuantity(total.Dropped, "packet", "packets") + " dropped",
 		formatQuantity(total.Blocked, "client", "clients") + " " + blockedLabel,
 		formatCount(total.Unblocked) + " manually unblocked (false positives)",

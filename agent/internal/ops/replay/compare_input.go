@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
@@ -189,8 +190,8 @@ func (r *replay) warnAboutBans(files []string) {
 	}
 
 	logNames := strings.Join(files, " ")
-	bansStart, bansEnd := formatLocalTime(bans.startTime), formatLocalTime(bans.endTime)
-	mailStart, mailEnd := formatLocalTime(r.firstEventAt), formatLocalTime(r.now)
+	bansStart, bansEnd := control.LocalTime(bans.startTime), control.LocalTime(bans.endTime)
+	mailStart, mailEnd := control.LocalTime(r.firstEventAt), control.LocalTime(r.now)
 	switch {
 	case len(bans.hosts) == 0:
 		r.notef("%s contains no bans by the selected jails", logNames)

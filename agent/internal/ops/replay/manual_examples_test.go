@@ -19,8 +19,8 @@ var evidenceExampleClaims = []claim{
 		were repeats.`,
 		whyExampleStart, atOnce(8, newUnknownRcpt), showsEvidence("18 unknown recipients, 1 message accepted")),
 
-	says(`198.51.100.7 is BLOCKED on port 25 until 04:20 on 2026-12-31 (3d left) because it tried to send mail to
-		nonexistent recipients
+	says(`198.51.100.7 is BLOCKED on port 25 until 2026-12-31 04:20:36 UTC (3d left) because it tried to send mail
+		to nonexistent recipients
 		entry block 198.51.100.7/32 (dictionary attack, ports: 25) by node mx1, since 2026-12-28 04:20:36 UTC, until
 		2026-12-31 04:20:36 UTC
 		drops 0 packets

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
@@ -60,7 +61,7 @@ func (row clientRow) reason() string {
 	}
 	switch {
 	case lifts == 1 && len(row) == 1:
-		text += "; lifted by a trial at " + formatLocalTime(first.Lifted)
+		text += "; lifted by a trial at " + first.Lifted.Local().Format(time.DateTime)
 	case lifts > 0:
 		text += "; " + hint.Count(lifts, "block", "blocks") + " lifted by a trial"
 	}

@@ -4,17 +4,17 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
-	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 // buildRejection returns the SMTP reply for a blocked sender. The reply states which host rejects the mail, why, since
 // and until when, and whom to contact:
 //
-//	mx.example.org has blocked mail from 192.0.2.7 since 2026-12-23 12:00 UTC because it tried to send mail to
-//	nonexistent recipients; the block expires at 2026-12-26 12:00 UTC; for help: help@example.org
+//	mx.example.org has blocked mail from 192.0.2.7 since 2026-12-23 12:00:00 UTC because it tried to send mail to
+//	nonexistent recipients; the block expires at 2026-12-26 12:00:00 UTC; for help: help@example.org
 //
 // d is the block table's decision for source, rules names the scoring rules that caused the block, and help is the
 // result of helpText. An unknown client is one from which no mail has been accepted.
@@ -37,13 +37,13 @@ func buildRejection(
 	}
 	expiry := "the block does not expire"
 	if !d.Until.IsZero() {
-		expiry = "the block expires at " + formatUTC(d.Until)
+		expiry = "the block expires at " + hint.Time(d.Until.UTC())
 	}
 
 	return Rejection{
 		Permanent: isUnknownClient && entry.Prefix.IsSingleIP() && entry.Cause == block.Manual,
 		Text: fmt.Sprintf("%s has blocked mail from %s since %s because %s; %s; %s",
-			mxName, blocked, formatUTC(entry.Since), control.Offence(entry.Cause, rules), expiry, help),
+			mxName, blocked, hint.Time(entry.Since.UTC()), control.Offence(entry.Cause, rules), expiry, help),
 	}
 }
 
@@ -60,5 +60,3 @@ func helpText(link, contact, domain string) string {
 	}
 	return "for help, write to the postmaster from another server"
 }
-
-func formatUTC(t time.Time) string { return t.UTC().Format("2006-01-02 15:04 UTC") }
