@@ -72,8 +72,8 @@ func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
 			hasEnded := func() bool { return !r.why(from).Decision.Drop }
 			r.eventuallyWithin(dailyPeriod+waitTimeout, "the block has ended", hasEnded)
 			w = r.why(from)
-			if len(w.History) == 0 || !strings.Contains(w.History[0].Detail, "accepted on probation") {
-				t.Errorf("the history is %+v, want it to begin with mail accepted on probation", w.History)
+			if len(w.History) == 0 || !strings.Contains(w.History[0].Detail, "accepted in a trial") {
+				t.Errorf("the history is %+v, want it to begin with mail accepted in a trial", w.History)
 			}
 			if n := r.responderSessions() - attackSessions; n > 0 {
 				t.Errorf("the sender also reached the responder %d times, want never", n)
@@ -225,7 +225,7 @@ func TestOfficeWithAFailingDevicePassesATrial(t *testing.T) {
 
 	r.eventually("a colleague logs in", func() bool { return poll("user2@example.org:secret") == nil })
 	r.eventually("the block is lifted", func() bool {
-		return countLines(t, r.agentLogPath, "logged in on probation") > 0
+		return countLines(t, r.agentLogPath, "logged in in a trial") > 0
 	})
 	if trials := countLines(t, r.agentLogPath, "trial started"); trials > 2 {
 		t.Errorf("the office needed %d trials, want at most 2", trials)

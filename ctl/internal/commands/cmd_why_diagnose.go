@@ -71,7 +71,7 @@ func printDiagnosis(term *terminal, answer *control.Answer, long bool) {
 	printSenders(answer, long, field)
 	for _, sender := range answer.Senders {
 		if sender.Why != nil && sender.Why.Parole != "" {
-			field("probation", "%s: %s", control.ShortPrefix(sender.Prefix), sender.Why.Parole)
+			field("trial", "%s: %s", control.ShortPrefix(sender.Prefix), sender.Why.Parole)
 		}
 		if sender.Why != nil && sender.Why.Allowance != "" {
 			field("allowance", "%s: %s", control.ShortPrefix(sender.Prefix), sender.Why.Allowance)

@@ -104,7 +104,7 @@ func TestWhyDoesNotRepeatSummaryAsWarning(t *testing.T) {
 	}
 }
 
-func TestDiagnosisShowsProbation(t *testing.T) {
+func TestDiagnosisShowsTrials(t *testing.T) {
 	sender := control.AskSender{
 		Prefix:  netip.MustParsePrefix("192.0.2.7/32"),
 		Blocked: true,
@@ -115,5 +115,5 @@ func TestDiagnosisShowsProbation(t *testing.T) {
 	const long = false
 	printDiagnosis(&terminal{out: &out}, &control.Answer{Senders: []control.AskSender{sender}}, long)
 
-	wantContains(t, "diagnosis", out.String(), "probation  192.0.2.7: the last trial failed")
+	wantContains(t, "diagnosis", out.String(), "trial      192.0.2.7: the last trial failed")
 }

@@ -38,7 +38,7 @@ var evidenceExampleClaims = []claim{
 		not counted
 		activity 1 message accepted (last on 2026-12-28)
 		DNS PTR lookup failed temporarily
-		probation the next trial is allowed at 2026-12-28 04:35:36 UTC; an accepted message in a trial
+		trial the next trial is allowed at 2026-12-28 04:35:36 UTC; an accepted message in a trial
 		lifts the block
 		history 2026-12-28 04:20:36 UTC block 198.51.100.7/32 by agent ("dictionary attack: 15 unknown recipients, 1
 		message accepted, in 1 s")
