@@ -117,3 +117,21 @@ func TestDiagnosisShowsTrials(t *testing.T) {
 
 	wantContains(t, "diagnosis", out.String(), "trial      192.0.2.7: the last trial failed")
 }
+
+func TestWhyLongDoesNotMergeMaskedRecipients(t *testing.T) {
+	const rejection = " mx1 postfix/smtpd[7]: 550 5.1.1 <a***@example.org>"
+	const first, later = "Dec 28 04:20:35" + rejection, "Dec 28 04:20:36" + rejection
+	why := &control.Why{
+		Evidence: &control.Evidence{Samples: []string{first, first}},
+		Known:    &control.Evidence{Samples: []string{first, first, later}},
+	}
+
+	var out bytes.Buffer
+	printWhyLong(newTerminal(&out, &out), why)
+
+	for line, want := range map[string]int{first: 2, later: 1} {
+		if got := strings.Count(out.String(), line+"\n"); got != want {
+			t.Errorf("%q is printed %d times, want %d:\n%s", line, got, want, &out)
+		}
+	}
+}

@@ -29,7 +29,7 @@ var evidenceExampleClaims = []claim{
 		dictionary attack, 106 points: earlier credit -24, 13 unknown recipients [unknown-recipient] +130, 2 repeats
 		not counted
 		| Dec 28 04:20:35 mx1 postfix/smtpd[812]: NOQUEUE: reject: RCPT from unknown[198.51.100.7]: 550 5.1.1
-		<a***@example.org>: ... (4 times)
+		<a***@example.org>: ...
 		| Dec 28 04:20:36 mx1 postfix/smtpd[812]: NOQUEUE: reject: RCPT from unknown[198.51.100.7]: 550 5.1.1
 		<b***@example.org>: ...
 		now 18 unknown recipients, 1 message accepted, in 1 s
