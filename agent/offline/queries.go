@@ -129,7 +129,7 @@ func describeDecision(why *control.Why, now time.Time) string {
 	case d.Unenforced != "":
 		return fmt.Sprintf("%s is not blocked at the moment: the state file has a block of %s from %s, "+
 			"but the eBPF filter does not. The agent will enforce it at its next start, "+
-			"unless the config allowlists the IP address",
+			"unless that is a dry run or the config allowlists the IP address",
 			subject, control.ShortPrefix(d.By.Prefix), control.LocalTime(d.By.Since))
 	case d.Rule == block.RuleManualAllow:
 		return fmt.Sprintf("%s is not blocked: %s has been allowlisted since %s",

@@ -219,7 +219,7 @@ func (f *configFile) warnIfOutdated(warnings *health.Warnings) {
 
 	command := "`systemctl reload mxshield-agent`"
 	if _, needRestart := f.runningConfig.SplitChanges(cfg); len(needRestart) > 0 {
-		command = "`systemctl restart mxshield-agent` (blocks stay in force)"
+		command = "`systemctl restart mxshield-agent` (blocks are kept)"
 	}
 	const format = "the config file has changes that are not in effect: %s; run %s"
 	warnings.Warn("config on disk", fmt.Sprintf(format, hint.List(changed), command), nil)

@@ -147,7 +147,7 @@ metrics: 127.0.0.1:19725
 	})
 	wantContains(t, "log", agent.log.String(),
 		"applied: traps, allow, allow (DNS-based entries or big_senders), own_domains",
-		"restart required (blocks stay in force): metrics")
+		"restart required (blocks are kept): metrics")
 
 	agent.awaitWarning("are not in effect: metrics")
 
@@ -234,7 +234,7 @@ func TestDescribeReload(t *testing.T) {
 	}{
 		{want: "config reloaded; no changes"},
 		{applied: []string{"traps", "allow"}, want: "config reloaded; applied: traps, allow"},
-		{needRestart: []string{"metrics"}, want: "config reloaded; restart required (blocks stay in force): metrics"},
+		{needRestart: []string{"metrics"}, want: "config reloaded; restart required (blocks are kept): metrics"},
 	} {
 		if got := describeReload(tt.applied, tt.needRestart); got != tt.want {
 			t.Errorf("describeReload(%q, %q) = %q, want %q", tt.applied, tt.needRestart, got, tt.want)

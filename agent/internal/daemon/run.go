@@ -180,11 +180,17 @@ func (inst *instance) newOptions(cfg *config.Config) wiring.Options {
 		node = cfg.Cluster.Name
 	}
 
+	// Warnings also logs each block. Scripts match that message, so a dry run only adds an attribute.
+	warningsLog := inst.log
+	if cfg.DryRun {
+		warningsLog = warningsLog.With("dry_run", true)
+	}
+
 	return wiring.Options{
 		Config:   cfg,
 		Node:     cmp.Or(node, "localhost"),
 		Log:      inst.log,
-		Warnings: health.NewWarnings(inst.log),
+		Warnings: health.NewWarnings(warningsLog),
 		Panics:   health.NewPanics(inst.log),
 		Sockets:  inst.sockets,
 	}
@@ -257,6 +263,7 @@ func (inst *instance) runTasks(
 
 	ops.Flush()
 	err = errors.Join(err, core.Save())
-	log.Info("agent stopped; blocks stay in force", "pins", cfg.Pins)
+	passReason := control.PassReason(core.Attachment.OffMarker() != nil, cfg.DryRun)
+	log.Info("agent stopped; "+cmp.Or(passReason, "blocks stay in force"), "pins", cfg.Pins)
 	return err
 }

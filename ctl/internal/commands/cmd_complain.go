@@ -94,7 +94,10 @@ func (c *ctl) runComplain(cmd *cli.Context) (err error) {
 		return err
 	}
 
-	return c.render(result, func() { c.println(result.Words) })
+	return c.render(result, func() {
+		c.println(result.Words)
+		c.noteIfNotDropping(cmd.Context)
+	})
 }
 
 // isConnectionDropped reports whether a running agent closed the connection. That happens when a user moves hundreds of

@@ -130,7 +130,7 @@ func (p *statusPrinter) printFilter() {
 func (p *statusPrinter) printBlocks() {
 	s := p.status
 	total := fmt.Sprintf("%d active", s.Blocks.Blocks)
-	if s.DryRun {
+	if passReason(s) != "" {
 		total = fmt.Sprintf("%d would be active", s.Blocks.Blocks)
 	}
 

@@ -76,3 +76,26 @@ func TestExitCodeFlagFailsIfPeerMayStillDrop(t *testing.T) {
 		}
 	}
 }
+
+// A fixedStatusAgent reports the given status.
+type fixedStatusAgent struct {
+	*fakeAgent
+	status control.Status
+}
+
+func (a fixedStatusAgent) Status() control.Status { return a.status }
+
+func TestCommandsNoteThatBlocksHaveNoEffect(t *testing.T) {
+	for want, status := range map[string]control.Status{
+		"note: this is a dry run": {DryRun: true},
+		"note: filtering is OFF":  {Off: new(control.Marker)},
+	} {
+		passing := serveAgent(t, fixedStatusAgent{newFakeAgent(), status})
+		dropping := serveAgent(t, newFakeAgent())
+		for _, line := range []string{"list", "list --by cause", "block --for 1h 198.18.7.1 198.18.7.2"} {
+			wantContains(t, line, runCommandLine(t, passing, line).stderr, want)
+			wantLacks(t, line+" as JSON", runCommandLine(t, passing, line+" -o json").stderr, want)
+			wantLacks(t, line+" while dropping", runCommandLine(t, dropping, line).stderr, want)
+		}
+	}
+}

@@ -32,7 +32,7 @@ func (c *checker) printAgentStatus(err error) {
 	case errors.Is(err, fs.ErrPermission):
 		c.printLine("agent", "permission denied on the control socket; use sudo, or join the mxshield group")
 	case err != nil && control.IsListening(c.cfg.Socket):
-		c.printLine("agent", "not responding: %v; run `%s` (blocks stay in force)",
+		c.printLine("agent", "not responding: %v; run `%s` (blocks are kept)",
 			err, hint.Adapt("systemctl restart mxshield-agent"))
 	case err != nil:
 		c.printLine("agent", "not running; start it with `%s`", hint.Adapt("systemctl start mxshield-agent"))

@@ -49,7 +49,7 @@ func (s *Store) Load(now time.Time) {
 	case saved := <-result:
 		s.restoreLocked(saved, now)
 	case <-time.After(loadTimeout):
-		s.opts.Log.Info("saved feeds are loading in the background; their blocks stay in force")
+		s.opts.Log.Info("saved feeds are loading in the background; their blocks are kept")
 		s.adopt(placeholders, now)
 		s.loading.Store(&result)
 	}

@@ -57,6 +57,7 @@ type CollectorOptions struct {
 	Destinations Destinations
 
 	Node     string
+	DryRun   bool
 	State    *store.Writer
 	Table    *block.Table
 	Accounts *accounts.Tracker
@@ -401,11 +402,13 @@ func (c *Collector) RecordBlock(verdict *score.Verdict, entry *block.Entry, mayB
 		}
 
 		source := control.ShortPrefix(verdict.Prefix)
+		const isOff = false // that has an alert of its own
+		caveat := control.Parenthesize(control.PassReason(isOff, c.opts.DryRun))
 		c.Notifier.AddOneShot(now, Alert{
 			Topic: blockedSenderTopic,
 			Key:   key,
-			Text: fmt.Sprintf("%s is blocked until %s: %s.",
-				source, control.LocalTime(entry.Until), verdict.Evidence.Describe()),
+			Text: fmt.Sprintf("%s is blocked until %s%s: %s.",
+				source, control.LocalTime(entry.Until), caveat, verdict.Evidence.Describe()),
 			Hint: fmt.Sprintf("Run `mxshieldctl why %s` for details, or `mxshieldctl unblock %s` to unblock it.",
 				source, source),
 		})
