@@ -352,7 +352,12 @@ func TestFirewalledClientGetsNoTrials(t *testing.T) {
 		l.repeat(0, 3, func(int) { l.dictionary() })
 	})
 
-	last := l.replay(t, "", 2)[1]
+	row := clientRow(l.replay(t, "", 2))
+	if row.blockCount() != 1 || !strings.Contains(row.reason(), "later firewalled") {
+		t.Errorf("the report has %d blocks for %q, want one that is later firewalled", row.blockCount(), row.reason())
+	}
+
+	last := row[1]
 	if !strings.Contains(last.Evidence, "firewalled") || len(last.Trials) > 0 {
 		t.Errorf("the last block is for %q and has %d trials, want it firewalled", last.Evidence, len(last.Trials))
 	}

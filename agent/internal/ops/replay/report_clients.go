@@ -34,6 +34,16 @@ func (r *replay) clientRows() (rows []clientRow) {
 	return rows
 }
 
+// blockCount returns how often the client was blocked. Firewalling a blocked client does not count.
+func (row clientRow) blockCount() (n int) {
+	for _, b := range row {
+		if !b.isContinuation {
+			n++
+		}
+	}
+	return n
+}
+
 func (row clientRow) linesPrevented() (n int) {
 	for _, b := range row {
 		n += b.LaterOffences + b.laterStormEvents
@@ -58,6 +68,9 @@ func (row clientRow) reason() string {
 	text := first.reason
 	if len(laterCauses) > 0 {
 		text += "; later blocked for " + hint.JoinWithAnd(laterCauses)
+	}
+	if row.blockCount() < len(row) {
+		text += "; later firewalled"
 	}
 	switch {
 	case lifts == 1 && len(row) == 1:
@@ -89,7 +102,7 @@ func (r *replay) printClients(rows []clientRow) {
 			reason += missingLookupsSuffix(first.MissingLookups)
 		}
 		t.addRow(first.BlockedAt.Local().Format("2006-01-02 15:04"), control.ShortPrefix(first.Prefix), first.Cause,
-			r.blockedPorts(row), len(row), row.linesPrevented(), reason)
+			r.blockedPorts(row), row.blockCount(), row.linesPrevented(), reason)
 	}
 	t.print(r.stdout, r.opts.termWidth)
 
