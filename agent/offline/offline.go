@@ -20,6 +20,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -51,6 +52,7 @@ type Agent struct {
 	state   *store.Reader // nil if there is no state file
 	kernel  *kernelSink   // nil if no BPF maps are pinned
 	table   *block.Table
+	lists   evidence.SavedLists
 	reasons map[netip.Prefix]string // why each prefix was blocked automatically; loaded on first use
 }
 
@@ -125,6 +127,7 @@ func (a *Agent) loadState() {
 			break
 		}
 	}
+	a.lists = evidence.ReadSavedLists(a.state)
 	a.Saved = a.state.ModTime()
 }
 

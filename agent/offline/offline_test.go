@@ -55,8 +55,12 @@ func newStateDir(t *testing.T, peerEntries ...block.Entry) (dir string) {
 
 	const evidence = `{"words": "10 unknown recipients", "reason": "unknown-recipient 10x"}`
 	batch := store.Batch{
-		Entries:  table.Drain(),
-		Extra:    map[string][]byte{"own_mx": []byte(`{"ours.example": ["203.0.113.5"]}`)},
+		Entries: table.Drain(),
+		Extra: map[string][]byte{
+			"own_mx":             []byte(`{"ours.example": ["203.0.113.5"]}`),
+			store.MTARejectsKey:  []byte(`{"lists": {"mta.example.net": {}}}`),
+			store.QueryCountsKey: []byte(`{"named.example.net": {"used": [1, 0]}}`),
+		},
 		Evidence: map[netip.Prefix][]byte{blocked: []byte(evidence)},
 		Audit:    []store.Audit{{Time: now, Who: "agent", Action: "block", Prefix: blocked}},
 	}
@@ -154,6 +158,31 @@ func TestPeerBlocksIncludeReasons(t *testing.T) {
 	const want = "dictionary attack, 100 points: 10 unknown recipients [unknown-recipient] +100"
 	if got := mustWhy(t, agent, p).Grounds; got == nil || got.Words != want {
 		t.Errorf("Why returned the grounds %+v, want %q", got, want)
+	}
+}
+
+func TestDNSBLsAreNamedFromStateFile(t *testing.T) {
+	now := time.Now()
+	p := mustPrefix("198.18.0.9/32")
+	for number, want := range map[uint16]string{ // the number of a list is a hash of its zone
+		62442: "listed on mta.example.net",
+		29555: "listed on named.example.net",
+		300:   "listed on an unidentified DNSBL (ID 300)",
+	} {
+		agent := openAgent(t, newStateDir(t, block.Entry{
+			Origin: "mx2",
+			Epoch:  7,
+			Seq:    1,
+			Stamp:  block.StampAt(now),
+			Prefix: p,
+			Kind:   block.Block,
+			Cause:  block.DNSBL,
+			Scope:  block.ScopeMX,
+			Since:  now,
+			Until:  now.Add(time.Hour),
+			List:   number,
+		}))
+		wantOnlyEntry(t, agent, block.Query{Origin: "mx2", All: true}, p.String(), want)
 	}
 }
 

@@ -28,7 +28,7 @@ func (a *Agent) List(q block.Query) control.List {
 	entries := make([]control.Listed, len(rows))
 	for i, row := range rows {
 		// Prefer the evidence summary in the entry. For this node's own blocks, fall back on the saved evidence.
-		if grounds := evidence.Explain(&row.Entry, row.Prefix.Addr()); grounds != nil {
+		if grounds := evidence.Explain(&row.Entry, row.Prefix.Addr(), a.lists); grounds != nil {
 			row.Reason = grounds.Reason
 		} else if row.Reason == "" && row.Automatic() && row.Origin == a.node {
 			row.Reason = a.reasons[row.Prefix]
@@ -94,7 +94,7 @@ func (a *Agent) passReason() string {
 // addEvidenceAndHistory adds the evidence and the audit history from the state file to why.
 func (a *Agent) addEvidenceAndHistory(why *control.Why) {
 	if deciding := why.Decision.By; deciding != nil {
-		why.Grounds = evidence.Explain(deciding, why.Prefix.Addr()) // the summary that the entry carries
+		why.Grounds = evidence.Explain(deciding, why.Prefix.Addr(), a.lists) // the summary that the entry carries
 
 		// The state file has evidence only for the blocks that this node made because of a score.
 		if deciding.IsScored() && deciding.Origin == a.node {

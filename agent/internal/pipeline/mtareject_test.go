@@ -13,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
 // TestBlockAfterDNSBLRejectionSurvivesRestart checks that a block for a DNSBL rejection still applies after a restart,
@@ -24,7 +25,7 @@ func TestBlockAfterDNSBLRejectionSurvivesRestart(t *testing.T) {
 
 	// The state file says that the MTA has just rejected a client because of this DNSBL.
 	lists := fmt.Appendf(nil, `{"lists":{"zen.spamhaus.org":{"last":%d,"ok":true}}}`, time.Now().Unix())
-	agent.State.Put(wiring.MTARejectsKey, lists)
+	agent.State.Put(store.MTARejectsKey, lists)
 	agent.Commit(t)
 	agent = agent.Restart(t)
 

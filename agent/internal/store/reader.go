@@ -107,8 +107,12 @@ func (r *Reader) History(p netip.Prefix, limit int) ([]Audit, error) {
 	return list, firstErr
 }
 
-// ReplicaKey is the name under which a node of a cluster stores its replication state.
-const ReplicaKey = "replica"
+// These are the names of component states that mxshieldctl reads while no agent is running.
+const (
+	ReplicaKey     = "replica"     // replication state of a cluster node
+	MTARejectsKey  = "refusals"    // history of the DNSBLs that the MTA uses
+	QueryCountsKey = "dns_budgets" // daily query counts of the configured DNSBLs
+)
 
 // ComponentState returns the value that a component of the agent has stored under name, or nil if there is none.
 func (r *Reader) ComponentState(name string) (value []byte, err error) {
