@@ -137,6 +137,7 @@ func (a *Agent) loadEntries() error {
 
 	// A block that is based only on a DNSBL applies only if the local MTA rejects clients on that list. Which lists
 	// those are is inferred from the kernel: if it has a rule for such a block, the block's list is one of them.
+	// Without BPF maps, as after a dry run or a reboot, they are inferred from this node's own blocks.
 	var rejectingLists []uint16
 	err := a.state.Entries(func(e block.Entry) {
 		_, _ = a.table.Load(e) // Skip invalid entries, as the agent would.
@@ -144,7 +145,9 @@ func (a *Agent) loadEntries() error {
 		if !isDNSBLOnly || slices.Contains(rejectingLists, e.List) {
 			return
 		}
-		if _, found := a.kernel.lookup(e.Prefix); found {
+		_, isEnforced := a.kernel.lookup(e.Prefix)
+		isOwnWithoutMaps := a.kernel == nil && e.Origin == a.node
+		if isEnforced || isOwnWithoutMaps {
 			rejectingLists = append(rejectingLists, e.List)
 		}
 	})

@@ -20,8 +20,8 @@ import (
 func mustPrefix(s string) netip.Prefix { return netip.MustParsePrefix(s) }
 
 // newStateDir creates the state directory of a still running agent that has blocked 198.18.0.1 and unblocked
-// 198.18.0.2. The state file also gets peerEntries, which come from other nodes.
-func newStateDir(t *testing.T, peerEntries ...block.Entry) (dir string) {
+// 198.18.0.2. The state file also gets entries, which are from peers if they have an origin.
+func newStateDir(t *testing.T, entries ...block.Entry) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
 	now := time.Now()
@@ -35,8 +35,13 @@ func newStateDir(t *testing.T, peerEntries ...block.Entry) (dir string) {
 	}
 
 	table := block.New(block.Options{Origin: "mx1"})
-	for _, e := range peerEntries {
-		if _, err := table.Merge(e, now); err != nil {
+	for _, e := range entries {
+		if e.Origin == "" {
+			_, err = table.Apply(e, now)
+		} else {
+			_, err = table.Merge(e, now)
+		}
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -170,10 +175,6 @@ func TestDNSBLsAreNamedFromStateFile(t *testing.T) {
 		300:   "listed on an unidentified DNSBL (ID 300)",
 	} {
 		agent := openAgent(t, newStateDir(t, block.Entry{
-			Origin: "mx2",
-			Epoch:  7,
-			Seq:    1,
-			Stamp:  block.StampAt(now),
 			Prefix: p,
 			Kind:   block.Block,
 			Cause:  block.DNSBL,
@@ -182,7 +183,7 @@ func TestDNSBLsAreNamedFromStateFile(t *testing.T) {
 			Until:  now.Add(time.Hour),
 			List:   number,
 		}))
-		wantOnlyEntry(t, agent, block.Query{Origin: "mx2", All: true}, p.String(), want)
+		wantOnlyEntry(t, agent, block.Query{Cause: block.DNSBL}, p.String(), want)
 	}
 }
 
