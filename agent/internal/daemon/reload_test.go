@@ -62,6 +62,9 @@ func startReloadableAgent(t *testing.T, more string) *reloadableAgent {
 		if err := <-done; err != nil {
 			r.t.Errorf("serve = %v, want a clean stop", err)
 		}
+		if strings.Contains(r.log.String(), "in force") {
+			r.t.Errorf("the log says that blocks are in force, want no such claim in a dry run:\n%s", r.log.String())
+		}
 	})
 
 	r.await("the agent is running", func(*control.Status) bool {

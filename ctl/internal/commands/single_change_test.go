@@ -88,7 +88,7 @@ func (a fixedStatusAgent) Status() control.Status { return a.status }
 func TestCommandsNoteThatBlocksHaveNoEffect(t *testing.T) {
 	for want, status := range map[string]control.Status{
 		"note: this is a dry run": {DryRun: true},
-		"note: filtering is OFF":  {Off: new(control.Marker)},
+		"note: filtering is OFF":  {Off: new(control.Off)},
 	} {
 		passing := serveAgent(t, fixedStatusAgent{newFakeAgent(), status})
 		dropping := serveAgent(t, newFakeAgent())

@@ -76,8 +76,8 @@ func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 		{
 			name: "old unblock",
 			why:  control.Why{Decision: block.Decision{Rule: block.RuleCleared, Clear: oldUnblock}},
-			want: "198.18.1.165 is not blocked: it was unblocked on node mx2 at " + control.LocalTime(oldUnblock.Since) +
-				". " + checkLog,
+			want: "198.18.1.165 is not blocked: it was unblocked on node mx2 at " +
+				control.LocalTime(oldUnblock.Since) + ". " + checkLog,
 		},
 		{
 			name: "unblock of a feed's entry",
@@ -86,7 +86,8 @@ func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 				Clear: oldUnblock,
 				By:    &block.Entry{Kind: block.Block, Cause: block.Feed, Reason: "drop"},
 			}},
-			want: "198.18.1.165 is not blocked: it was unblocked on node mx2 at " + control.LocalTime(oldUnblock.Since) +
+			want: "198.18.1.165 is not blocked: it was unblocked on node mx2 at " +
+				control.LocalTime(oldUnblock.Since) +
 				`; the feed "drop" lists it, but the unblock overrides that feed. ` + checkLog,
 		},
 		{

@@ -137,14 +137,16 @@ func TestRejectionTextExplainsBlock(t *testing.T) {
 		{
 			decision: blocked("198.18.0.7/32", block.Dictionary, blockedSince.AddDate(0, 0, 3)),
 			wantText: "mx.example.org has blocked mail from 198.18.0.7 since 2026-12-23 12:00:00 UTC " +
-				"because it tried to send mail to nonexistent recipients; the block expires at 2026-12-26 12:00:00 UTC; " +
+				"because it tried to send mail to nonexistent recipients; " +
+				"the block expires at 2026-12-26 12:00:00 UTC; " +
 				"for help, write to postmaster@example.org from another server",
 		},
 		{
 			decision: blocked("198.18.0.0/24", block.Manual, never),
 			contact:  "https://example.org/mail",
 			wantText: "mx.example.org has blocked mail from 198.18.0.0/24 (the network of 198.18.0.7) " +
-				"since 2026-12-23 12:00:00 UTC because an administrator blocked it manually; the block does not expire; " +
+				"since 2026-12-23 12:00:00 UTC because an administrator blocked it manually; " +
+				"the block does not expire; " +
 				"for help: https://example.org/mail",
 		},
 		{
