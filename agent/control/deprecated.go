@@ -117,12 +117,18 @@ func Brief(d time.Duration) string { return FormatDuration(d) }
 // Clock is the former name of [FormatClock].
 //
 // Deprecated: Use [LocalTime].
-func Clock(t, _ time.Time) string { return LocalTime(t) }
+func Clock(t, now time.Time) string { return FormatClock(t, now) }
 
-// FormatClock formats t for use in a sentence.
+// FormatClock formats t to the minute, and without the date if that is today.
 //
 // Deprecated: Use [LocalTime].
-func FormatClock(t, _ time.Time) string { return LocalTime(t) }
+func FormatClock(t, now time.Time) string {
+	t = t.Local()
+	if t.Format(time.DateOnly) == now.Local().Format(time.DateOnly) {
+		return t.Format("15:04")
+	}
+	return t.Format("15:04 on 2006-01-02")
+}
 
 // PassWords is the former name of [PassReason].
 //
