@@ -54,9 +54,13 @@ func checkCapabilities() error {
 	if err != nil {
 		executable = "PROGRAM"
 	}
+	remedy := "run as root"
+	if os.Geteuid() == 0 {
+		remedy = "use a privileged container or the host"
+	}
 	return withHint(fmt.Errorf("cannot load BPF programs: %w: missing %s", ErrPermission, strings.Join(missing, ", ")),
-		fmt.Sprintf("run as root, set AmbientCapabilities=CAP_BPF CAP_NET_ADMIN CAP_PERFMON in the systemd unit, "+
-			"or run `setcap cap_bpf,cap_net_admin,cap_perfmon+ep %s`", executable))
+		fmt.Sprintf("%s, set AmbientCapabilities=CAP_BPF CAP_NET_ADMIN CAP_PERFMON in the systemd unit, "+
+			"or run `setcap cap_bpf,cap_net_admin,cap_perfmon+ep %s`", remedy, executable))
 }
 
 // check64BitKernel rejects 32-bit kernels. On them the programs would read the address and the expiry of an entry in

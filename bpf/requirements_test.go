@@ -51,7 +51,7 @@ func TestErrorNamesMissingCapability(t *testing.T) {
 			restore() // for the cleanup
 
 			for _, err := range []error{openErr, offErr, onErr} {
-				wantHint(t, err, "missing "+names[missing], "AmbientCapabilities", "setcap")
+				wantHint(t, err, "missing "+names[missing], "privileged container", "AmbientCapabilities", "setcap")
 				for capability, name := range names {
 					if capability != missing && strings.Contains(err.Error(), name) {
 						t.Errorf("error = %q, want no mention of %s", err, name)
