@@ -78,7 +78,7 @@ func manPage(app *cli.App) *cmdline.Page {
 // it.
 func flagValues(r *cmdline.Request) []cmdline.Value {
 	switch r.Wants {
-	case "FILE", "FILE...|-":
+	case "DIR", "FILE", "FILE...|-":
 		return cmdline.Files
 	case "FORMAT":
 		return cmdline.Words("table", "json")

@@ -27,6 +27,7 @@ type configFile struct {
 	path         string
 	explicitPath bool   // the path was given on the command line
 	backupPath   string // path of the backup; empty if none is kept
+	flags        config.Flags
 
 	fallbackReason string         // why the agent is not using the file on disk; empty if it is
 	lastStat       fileState      // modification time and size of the config file when it was last checked
@@ -34,6 +35,9 @@ type configFile struct {
 	previousConfig *config.Config // config in use before the last reload
 	reloadFailure  string         // why the reloaded config is not in use; empty if it is
 }
+
+// backupName is the name of the backup in the state directory.
+const backupName = "config.good"
 
 // mustExist is the argument of config.Read that makes a missing file an error.
 const mustExist = true
@@ -44,7 +48,7 @@ const mustExist = true
 func newConfigFile(path string, explicit bool) *configFile {
 	f := &configFile{path: path, explicitPath: explicit}
 	if dir := stateDirectory(); filepath.IsAbs(dir) && isUnattended() {
-		f.backupPath = filepath.Join(dir, "config.good")
+		f.backupPath = filepath.Join(dir, backupName)
 	}
 	return f
 }
@@ -60,12 +64,19 @@ func isUnattended() bool {
 	return os.Getenv("NOTIFY_SOCKET") != "" || os.Getenv("MXSHIELD_CONTAINER") != ""
 }
 
-func (f *configFile) read() (*config.Config, error) { return config.Read(f.path, f.explicitPath) }
+// read returns the config on disk, overridden by the flags.
+func (f *configFile) read() (*config.Config, error) {
+	cfg, err := config.Read(f.path, f.explicitPath)
+	if err != nil {
+		return nil, err
+	}
+	return cfg, f.flags.Apply(cfg)
+}
 
 // loadForStart returns the config to start the agent with. If the config file is invalid, it returns a fallback config
 // and records the reason in f.fallbackReason.
 func (f *configFile) loadForStart() (*config.Config, error) {
-	cfg, err := f.read()
+	cfg, err := config.Read(f.path, f.explicitPath)
 	if _, isInvalid := errors.AsType[*config.Error](err); isInvalid {
 		cfg, f.fallbackReason, err = f.chooseSubstitute(err)
 	}
@@ -73,9 +84,8 @@ func (f *configFile) loadForStart() (*config.Config, error) {
 		return nil, err
 	}
 
-	running := *cfg // a copy, because the caller applies command line flags to cfg
-	f.runningConfig = &running
-	return cfg, nil
+	f.runningConfig = cfg
+	return cfg, f.flags.Apply(cfg)
 }
 
 // chooseSubstitute returns a substitute for a config file that has failed with readErr, and the warning that explains

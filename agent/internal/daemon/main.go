@@ -7,6 +7,7 @@
 // # Files
 //
 //	cli.go             command line
+//	flags.go           a start from flags, apart from an installed agent
 //	check.go           the check command
 //	completion.go      shell completion and the man page
 //	privileged.go      commands that run as root

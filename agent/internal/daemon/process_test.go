@@ -19,14 +19,14 @@ import (
 
 // TestAgentChild is not a real test. Other tests run it to get an agent in a separate process that they can kill.
 func TestAgentChild(t *testing.T) {
-	conf := os.Getenv("AGENT_TEST_RUN")
-	if conf == "" {
+	args := os.Getenv("AGENT_TEST_RUN") // one argument on each line
+	if args == "" {
 		return // this is not the child process of another test
 	}
 
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	if code := run(ctx, []string{"mxshield-agent", "--config", conf, "run"}, os.Stdout, os.Stderr); code != 0 {
+	if code := run(ctx, strings.Split("mxshield-agent\nrun\n"+args, "\n"), os.Stdout, os.Stderr); code != 0 {
 		t.Errorf("the agent exited with code %d, want 0", code)
 	}
 }
@@ -65,7 +65,7 @@ func wantContains(t *testing.T, what, text string, parts ...string) {
 // An agentProcess is an agent in dry-run mode that runs in a child process.
 type agentProcess struct {
 	t      *testing.T
-	dir    string
+	socket string
 	state  string
 	cmd    *exec.Cmd
 	output tailBuffer
@@ -97,13 +97,20 @@ func startAgentWithConfig(t *testing.T, dir, text string) *agentProcess {
 	t.Helper()
 	conf := filepath.Join(dir, "conf.yaml")
 	writeFile(t, conf, text)
+	return startAgentWithFlags(t, filepath.Join(dir, "sock"), "--config", conf)
+}
+
+// startAgentWithFlags starts an agent whose flags must result in the given control socket.
+func startAgentWithFlags(t *testing.T, socket string, flags ...string) *agentProcess {
+	t.Helper()
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	a := &agentProcess{t: t, dir: dir, cmd: exec.Command(self, "-test.run=^TestAgentChild$", "-test.timeout=0")}
-	a.cmd.Env = append(os.Environ(), "AGENT_TEST_RUN="+conf)
+	a := &agentProcess{t: t, socket: socket}
+	a.cmd = exec.Command(self, "-test.run=^TestAgentChild$", "-test.timeout=0")
+	a.cmd.Env = append(os.Environ(), "AGENT_TEST_RUN="+strings.Join(flags, "\n"))
 	a.cmd.Stdout = &a.output
 	a.cmd.Stderr = &a.output
 	if err := a.cmd.Start(); err != nil {
@@ -131,7 +138,7 @@ func (a *agentProcess) stop() {
 }
 
 func (a *agentProcess) client() *control.Client {
-	return control.NewClient(filepath.Join(a.dir, "sock"), 30*time.Second)
+	return control.NewClient(a.socket, 30*time.Second)
 }
 
 func (a *agentProcess) status() (s control.Status, err error) {

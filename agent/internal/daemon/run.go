@@ -31,14 +31,14 @@ import (
 
 // Serve runs an agent with cfg until ctx is done. The agent has no config file, so it cannot reload.
 func Serve(ctx context.Context, cfg *config.Config, log *slog.Logger) error {
-	return serve(ctx, cfg, nil, log)
+	return serve(ctx, cfg, nil, log, func() {})
 }
 
-// serve runs the agent until ctx is done. file is nil if the agent cannot reload.
+// serve runs the agent until ctx is done. file is nil if the agent cannot reload. onReady is called after each start.
 //
 // Some changes to the config can only be applied by constructing all components again. The running instance then stops,
 // and serve starts another one with the new config. If that fails to start, serve reverts to the previous config.
-func serve(ctx context.Context, cfg *config.Config, file *configFile, log *slog.Logger) error {
+func serve(ctx context.Context, cfg *config.Config, file *configFile, log *slog.Logger, onReady func()) error {
 	defer signals.DelayExit()() // saving the state can take longer than a second
 
 	hup := make(chan os.Signal, 1)
@@ -49,7 +49,7 @@ func serve(ctx context.Context, cfg *config.Config, file *configFile, log *slog.
 	sockets := fdstore.Receive(log, listenAddrs(cfg)...)
 	var previous *config.Config // the config to revert to; nil unless cfg comes from a reload
 	for {
-		inst := instance{log: log, configFile: file, sighup: hup, sockets: sockets}
+		inst := instance{log: log, configFile: file, sighup: hup, sockets: sockets, onReady: onReady}
 		err := inst.run(ctx, cfg)
 		switch {
 		case ctx.Err() != nil:
@@ -98,6 +98,7 @@ type instance struct {
 	configFile *configFile // nil if the agent cannot reload
 	sighup     <-chan os.Signal
 	sockets    *fdstore.Sockets // listening sockets that outlive the instance
+	onReady    func()
 
 	// The run method sets these fields, from which serve decides what to do next.
 	started    bool           // startup succeeded
@@ -119,6 +120,12 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config) error {
 	opts.OffMarker, err = control.ReadMarker(filepath.Dir(cfg.StatePath))
 	if err != nil {
 		return err
+	}
+
+	if inst.configFile != nil && inst.configFile.flags.Dir != "" && !cfg.DryRun {
+		if err := prepareSeparateFilter(cfg.Pins); err != nil {
+			return err
+		}
 	}
 
 	// Load the eBPF filter. It is attached to the interfaces below.
@@ -243,6 +250,7 @@ func (inst *instance) runTasks(
 	blocks := core.Table.Count(time.Now()).Blocks
 	log.Info("agent started", "node", core.Node, "version", control.Version(), "blocks", blocks, "dry_run", cfg.DryRun)
 	inst.started = true
+	inst.onReady()
 
 	// Wait for a reason to stop.
 	select {

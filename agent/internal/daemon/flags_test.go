@@ -1,0 +1,236 @@
+package daemon
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/bpf"
+	"github.com/mxshield/mxshield/scripts/testenv"
+)
+
+// wantRunError checks that the run command fails with the given flags.
+func wantRunError(t *testing.T, flags string, wantCode int, wantText string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second) // stops an agent that starts nevertheless
+	defer cancel()
+
+	var out agenttest.LogBuffer
+	if code := run(ctx, strings.Fields("mxshield-agent run "+flags), &out, &out); code != wantCode {
+		t.Errorf("run %s: exit code %d, want %d", flags, code, wantCode)
+	}
+	wantContains(t, "output of run "+flags, out.String(), wantText)
+}
+
+func TestRunRejectsInvalidFlags(t *testing.T) {
+	t.Chdir(t.TempDir())
+	for flags, want := range map[string]string{
+		"--dir=":                           "--dir needs a path",
+		"--dir --stdin":                    "--dir needs a path",
+		"--dir " + strings.Repeat("d", 93): "longer than 93 bytes",
+		"--dir d --log=":                   "--log needs a path",
+		"--dir d --log a --log ./a":        "duplicate log input",
+		"--dir d --log a --log *":          "is also matched by",
+		"--dir d --interface a/b":          "invalid interface name",
+	} {
+		// The invalid level is checked last. It keeps an agent from starting if the flags are wrongly accepted.
+		wantRunError(t, "--log-level none "+flags, exitUsage, want)
+	}
+}
+
+func TestFlagsOverrideConfig(t *testing.T) {
+	dir := t.TempDir()
+	t.Chdir(dir)
+	text := fmt.Sprintf("dry_run: false\nlogs: none\ndns: {resolvers: [%q]}\n", agenttest.EmptyDNS(t))
+	writeFile(t, "conf.yaml", text)
+	writeFile(t, "a,b.log", "line\n")
+	writeFile(t, "c.log", "line\n")
+
+	args := strings.Fields("mxshield-agent run --config conf.yaml --dry-run --interface nosuch0 " +
+		"--log a,b.log --log c.log --dir new/it's$x")
+	var out agenttest.LogBuffer
+	agenttest.Go(t, func(ctx context.Context) { run(ctx, args, &out, &out) })
+	awaitOutput := func(want string) {
+		agenttest.Eventually(t, "the agent prints "+want, func() bool { return strings.Contains(out.String(), want) })
+	}
+	awaitOutput(" status\n")
+
+	// A shell must pass the paths in the printed command unchanged.
+	_, command, _ := strings.Cut(out.String(), "mxshieldctl --socket")
+	command, _, _ = strings.Cut(command, "\n")
+	got, err := exec.Command("sh", "-c", "echo"+command).Output()
+	own := filepath.Join(dir, "new/it's$x")
+	want := fmt.Sprintf("%[1]s/control.sock --state-dir %[1]s --pins %[1]s/bpf/pins status\n", own)
+	if string(got) != want {
+		t.Errorf("the printed command has the arguments %q (error %v), want %q", got, err, want)
+	}
+
+	// A reload reports no change of an overridden key.
+	writeFile(t, "conf.yaml", text+"allow: [192.0.2.1]\ninterfaces: [nosuch1]\n")
+	if err := syscall.Kill(os.Getpid(), syscall.SIGHUP); err != nil {
+		t.Fatal(err)
+	}
+	awaitOutput("config reloaded")
+	wantContains(t, "log", out.String(), `"config reloaded; applied: allow"`)
+
+	agent := agentProcess{t: t, socket: filepath.Join(own, "control.sock")}
+	agent.awaitStatus("a dry run that has read both logs", func(s *control.Status) bool {
+		return s.DryRun && len(s.Inputs) == 2 && s.Inputs[0].Lines == 1 && s.Inputs[1].Lines == 1
+	})
+}
+
+func TestPermissionErrorsSuggestFlags(t *testing.T) {
+	for _, cause := range []error{os.ErrPermission, hint.Add(bpf.ErrPermission, "run as root")} {
+		err := suggestSeparateAgent(cause)
+		wantContains(t, "hint", hint.Of(err), hint.Of(cause), "run --dry-run --log FILE --dir DIR")
+		if code := exitCodeOf(err); code != exitPermission {
+			t.Errorf("exit code for %q = %d, want %d", err, code, exitPermission)
+		}
+	}
+}
+
+// enterEmptyHost reruns the test in new mount and network namespaces, where the default paths are empty. It returns
+// true in that process, and false in the original one after the other has ended.
+func enterEmptyHost(t *testing.T) bool {
+	testenv.Require(t, testenv.Kernel)
+	if os.Getenv("AGENT_TEST_EMPTY_HOST") == "" {
+		cmd := exec.Command("/proc/self/exe", "-test.run=^"+t.Name()+"$")
+		cmd.Env = append(os.Environ(), "AGENT_TEST_EMPTY_HOST=1")
+		cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS | unix.CLONE_NEWNET}
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Errorf("the test failed in its namespaces: %v\n%s", err, out)
+		}
+		return false
+	}
+
+	mounts := map[string]string{"/etc": "tmpfs", "/run": "tmpfs", "/var/lib": "tmpfs", "/sys/fs/bpf": "bpf"}
+	for dir, kind := range mounts {
+		if err := unix.Mount(kind, dir, kind, 0, ""); err != nil {
+			t.Fatalf("mount %s: %v", dir, err)
+		}
+	}
+	t.Chdir("/run")
+	writeFile(t, "/etc/resolv.conf", "nameserver 127.0.0.1\n")
+	agenttest.LinkUp(t, "lo")
+	agenttest.Veth(t, "mx0")
+	agenttest.LinkUp(t, "mx0")
+	return true
+}
+
+// onlyAttachment returns the attachment of a pin directory, which must have exactly one.
+func onlyAttachment(t *testing.T, pins string) bpf.Attachment {
+	t.Helper()
+	list, err := bpf.Attachments(pins)
+	if len(list) != 1 {
+		t.Fatalf("Attachments(%s) = %v, %v, want one", pins, list, err)
+	}
+	return list[0]
+}
+
+func TestDirHoldsPins(t *testing.T) {
+	if !enterEmptyHost(t) {
+		return
+	}
+
+	const pins = "/run/own/bpf/pins"
+	runOnce := func() uint32 {
+		agent := startAgentWithFlags(t, "own/control.sock", "--dir=own", "--log=mail.log", "--interface=mx0")
+		agent.awaitRunning()
+		agent.stop()
+		return onlyAttachment(t, pins).LinkID
+	}
+	first := runOnce()
+	if second := runOnce(); second != first {
+		t.Errorf("the link after a restart is %d, want %d as before", second, first)
+	}
+
+	if _, err := bpf.Off(pins, true); err != nil {
+		t.Errorf("cannot purge the pins: %v", err)
+	}
+}
+
+func TestFlagsDoNotDisturbInstalledAgent(t *testing.T) {
+	if !enterEmptyHost(t) {
+		return
+	}
+
+	// Start an agent as systemd does.
+	if err := os.Mkdir(filepath.Dir(config.DefaultPath), 0o750); err != nil {
+		t.Fatal(err)
+	}
+	writeFile(t, "cluster.key", "MDEyMzQ1Njc4OWFiY2RlZmdoaWprbG1ub3BxcnN0dXY=\n")
+	writeFile(t, config.DefaultPath, `interfaces: [mx0]
+logs: [{syslog: "udp:127.0.0.1:5514"}]
+metrics: 127.0.0.1:9725
+cluster: {name: installed, bind: 127.0.0.1, key_file: /run/cluster.key}
+`)
+	t.Setenv("STATE_DIRECTORY", control.DefaultStateDir)
+	t.Setenv("NOTIFY_SOCKET", "/run/notify")
+	installed := startAgentWithFlags(t, control.DefaultSocket, "--log-level=warn")
+	installed.awaitRunning()
+	attachment := onlyAttachment(t, bpf.DefaultPins)
+
+	tryFlags := func() {
+		t.Setenv("NOTIFY_SOCKET", "")
+		for _, flags := range []string{
+			"--dry-run",
+			"--log mail.log",
+			"--dry-run --dir " + control.DefaultStateDir,
+			"--dry-run --dir own --config ../etc/mxshield/mxshield.yaml",
+			"--interface mx0 --dir own",
+		} {
+			wantRunError(t, flags, exitUsage, "the installed agent")
+		}
+
+		t.Setenv("NOTIFY_SOCKET", "/run/notify") // a shell in a container has the environment of its service
+		separate := startAgentWithFlags(t, "own/control.sock",
+			"--dry-run", "--dir=own", "--log=mail.log", "--interface=mx0")
+		if status := separate.awaitRunning(); status.Cluster != nil {
+			t.Errorf("the separate agent has the cluster %+v, want none", status.Cluster)
+		}
+		if err := separate.client().Post(t.Context(), "/v1/off", control.OffRequest{}, &control.Done{}); err != nil {
+			t.Errorf("cannot switch the separate agent off: %v", err)
+		}
+		separate.stop()
+
+		if diff := cmp.Diff(attachment, onlyAttachment(t, bpf.DefaultPins)); diff != "" {
+			t.Errorf("the installed filter has changed (-want +got):\n%s", diff)
+		}
+	}
+	snapshot := func() string {
+		out, err := exec.Command("find", control.DefaultStateDir, "/run/mxshield", "-printf", `%p %i %T@\n`).Output()
+		if err != nil {
+			t.Fatalf("cannot list the installed agent's files: %v", err)
+		}
+		return string(out)
+	}
+
+	agenttest.Eventually(t, "the config has a backup", func() bool {
+		return exists(filepath.Join(control.DefaultStateDir, backupName))
+	})
+	tryFlags()
+	if status := installed.awaitRunning(); status.Off != nil || status.Cluster == nil {
+		t.Errorf("the installed agent has the status %+v, want it on and in its cluster", status)
+	}
+
+	// A stopped agent holds no locks, and its filter remains attached.
+	installed.stop()
+	before := snapshot()
+	tryFlags()
+	if diff := cmp.Diff(before, snapshot()); diff != "" {
+		t.Errorf("the installed agent's files have changed (-want +got):\n%s", diff)
+	}
+}
