@@ -33,6 +33,7 @@ type heldEvent struct {
 	// Later lines are compared with the remaining fields.
 	reason    holdReason
 	session   uint64 // noSession if unknown
+	message   uint64 // queue key, for heldBounce
 	name      nameKey
 	mechanism uint64 // hash of the SASL mechanism; noName if unknown
 	report    loginReport
@@ -50,6 +51,7 @@ const (
 	heldUserFailure                        // the server rejected a user who has recently logged in from the address
 	heldGreeting                           // see stepEarlyGreeting
 	heldWizardGreeting                     // see stepWizardGreeting
+	heldBounce                             // other recipients of the message may exist
 )
 
 // A heldQueue stores held events in the order of their release, and finds them by client.

@@ -63,7 +63,8 @@ func (p *postfixParser) parseDelivery(msg []byte, e *Event) bool {
 		return false
 	}
 
-	message := p.transit.getUnexpired(p.queueKey(queueID), e.Time)
+	key := p.queueKey(queueID)
+	message := p.transit.getUnexpired(key, e.Time)
 	if message == nil {
 		return false // the message was generated or forwarded locally
 	}
@@ -87,13 +88,14 @@ func (p *postfixParser) parseDelivery(msg []byte, e *Event) bool {
 		p.recordDeliveryResult(message, queueID, &delivery, e)
 	}
 
+	isEvent := false
 	switch {
 	case first != nil && first.isInbound():
-		return p.emitForFirstClient(first, message, &delivery, e)
-	case message.senderKind == ByProgram:
-		return false // locally submitted mail has no client address
+		isEvent = p.emitForFirstClient(first, message, &delivery, e)
+	case message.senderKind != ByProgram: // locally submitted mail has no client address
+		isEvent = p.emitResult(message, &delivery, e)
 	}
-	return p.emitResult(message, &delivery, e)
+	return isEvent && !p.filter.holder.holdBounce(key, p.currentLine, e)
 }
 
 // emitResult fills e with the event that a delivery line causes for the client of a message.

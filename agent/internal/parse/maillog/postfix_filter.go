@@ -286,13 +286,14 @@ func (p *postfixParser) takeEarlyResults(copyKey uint64, recipient []byte, now t
 	return results
 }
 
-// releaseEarlyResult makes the event of an early result due before the next line.
+// releaseEarlyResult makes the event of an early result due before the next line, unless it is a held bounce.
 func (p *postfixParser) releaseEarlyResult(first *pendingEntry, result *earlyResult, now time.Time) {
 	d := &result.delivery
 	p.recordDelivery(first, d.origTo, d.state())
 
 	e := Event{MTA: Postfix, Time: now}
-	if !p.emitForFirstClient(first, &result.message, d, &e) {
+	isEvent := p.emitForFirstClient(first, &result.message, d, &e)
+	if !isEvent || p.filter.holder.holdBounce(result.message.key, result.line, &e) {
 		return
 	}
 	if e.Kind == Recipient {

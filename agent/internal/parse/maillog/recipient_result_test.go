@@ -21,15 +21,17 @@ func tallyRecipients(t *testing.T, prefix string, lines []string) (sum recipient
 		}
 
 		e := parseEvent(p, prefix+line)
-		sum.pending += int(e.Pending)
-		if e.Kind == Recipient && e.User != noName {
-			sum.delivered++
-		}
-		if e.Kind == UnknownRecipient {
-			sum.unknown++
-		}
-		if e.RevokesDelivery {
-			sum.revoked++
+		for more := true; more; more = p.ReleaseAt(time.Time{}, &e) != nil {
+			sum.pending += int(e.Pending)
+			if e.Kind == Recipient && e.User != noName {
+				sum.delivered++
+			}
+			if e.Kind == UnknownRecipient {
+				sum.unknown++
+			}
+			if e.RevokesDelivery {
+				sum.revoked++
+			}
 		}
 	}
 	return sum
