@@ -55,6 +55,10 @@ func TestRecipientCountsOnceByItsResult(t *testing.T) {
 			`to=<former@example.org>, orig_to=<X@example.org>, ` + unknown,
 			`** former@example.org <X@example.org>: Unrouteable address`,
 		},
+		"nested": {
+			`to=<former@example.org>, orig_to=<X@example.org>, ` + unknown,
+			`** former@example.org (team@example.org, staff@example.org) <X@example.org>: Unrouteable address`,
+		},
 		"full": {
 			`to=<X@example.org>, relay=virtual, status=bounced (over quota)`,
 			`** X@example.org ` + store + `552 5.2.2 Over quota`,
@@ -72,6 +76,7 @@ func TestRecipientCountsOnceByItsResult(t *testing.T) {
 		"a:domain b:unknown":                             {unknown: 2, revoked: 1},
 		"a:stale b:unknown":                              {unknown: 1},
 		"a:deferred a:full b:full":                       {},
+		"a:nested b:unknown":                             {unknown: 1},
 		"a:soft b:soft":                                  {},
 	} {
 		postfix := testMail{"s@example.com", []string{"a", "b"}}.queued("4AB001", "unknown[192.0.2.7]")
