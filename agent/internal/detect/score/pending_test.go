@@ -1,7 +1,9 @@
 package score
 
 import (
+	"fmt"
 	"testing"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -35,5 +37,27 @@ func TestPendingCreditIsTakenBack(t *testing.T) {
 			srv.observe(e)
 		}
 		srv.wantBlocks(t, tt.name, tt.wantBlocks)
+	}
+}
+
+func TestMailingIsNotBlockedAfterItsPendingCreditHasDecayed(t *testing.T) {
+	for _, recipients := range []int{40, 100, 200, 1000} {
+		srv := newServer()
+		srv.observe(maillog.Event{Kind: maillog.Delivered})
+		for range recipients {
+			srv.observe(maillog.Event{Kind: maillog.Recipient, Pending: 1})
+		}
+		srv.wait(5 * 24 * time.Hour)
+
+		for i := 1; i <= recipients; i++ {
+			// Only 20 deliveries earn credit, because the others are to the same mailboxes.
+			e := maillog.Event{Kind: maillog.Recipient, User: nameHash(1 + i%20), Pending: -1}
+			if i > recipients-15 {
+				e.User = nameHash(i)
+				e.Kind = maillog.UnknownRecipient
+			}
+			srv.observe(e)
+		}
+		srv.wantBlocks(t, fmt.Sprint(recipients, " recipients"), 0)
 	}
 }

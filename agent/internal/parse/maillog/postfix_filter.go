@@ -141,9 +141,17 @@ func (p *postfixParser) emitForFirstClient(first, copied *pendingEntry, d *postf
 	}
 
 	first.trapExempt = message.trapExempt // count at most one spamtrap hit
-	isLastResult := !d.isAlias && !hasPrefix(d.status, "deferred ")
-	if isLastResult {
-		p.transit.remove(p.handoffKey(copied.key, d.origTo))
+
+	recipientKey := p.handoffKey(copied.key, d.origTo)
+	if hasPrefix(d.status, "deferred ") {
+		// For an early result, first and copied are not the entries in the table.
+		for _, key := range []uint64{copied.key, recipientKey, p.handoffKey(copied.key, nil)} {
+			if entry := p.transit.get(key); entry != nil {
+				entry.isDeferred = true
+			}
+		}
+	} else if !d.isAlias { // an alias may have further results
+		p.transit.remove(recipientKey)
 	}
 	return isEvent
 }

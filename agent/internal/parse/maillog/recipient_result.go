@@ -27,6 +27,8 @@ func (s *commonState) emitPending(message *pendingEntry, to, origTo []byte, isPe
 		return e.Kind != None
 	}
 
+	message.isDeferred = message.isDeferred || isPending
+
 	// The recipient may have become pending before an alias was expanded.
 	client := message.source()
 	key := s.addrKey(client, s.mailboxHash(origTo))
@@ -39,9 +41,12 @@ func (s *commonState) emitPending(message *pendingEntry, to, origTo []byte, isPe
 	case wasPending && !isPending:
 		s.transit.remove(key)
 		e.Pending = -1
-	case isPending && !wasPending && !message.trapExempt:
-		s.transit.add(key, client, e.Time)
-		e.Pending = 1
+	case isPending && !message.trapExempt:
+		mark := s.transit.add(key, client, e.Time) // each deferral renews it
+		mark.isDeferred = true
+		if !wasPending {
+			e.Pending = 1
+		}
 	}
 
 	if e.Pending != 0 && e.Kind == None {

@@ -148,3 +148,35 @@ func TestRemoteDomainIsNotLearnedAsLocal(t *testing.T) {
 		}
 	}
 }
+
+func TestDeferredRecipientIsFollowedForDays(t *testing.T) {
+	m := testMail{"a@example.net", []string{"full"}}
+	arrival := m.queued("4AB001", "unknown[192.0.2.7]")
+	deferred := slices.Concat(arrival, m.delivered("4AB001")[:1])
+	copied := slices.Concat(arrival, m.queued("4AB002", filterClient))
+	copyDeferred := m.delivered("4AB002")[:1]
+	handoff := m.relayed("4AB001", filterRelay, "Ok: queued as 4AB002")
+	bounceAfter := func(pause, id string) []string {
+		const result = `to=<full@example.org>, relay=virtual, status=bounced (unknown user: "x")`
+		return []string{pause, "virtual[4]: " + id + ": " + result}
+	}
+
+	for name, tt := range map[string]struct {
+		lines [][]string
+		want  string
+	}{
+		"full mailbox": {[][]string{deferred, {"100h"}, deferred, {"100h"}, deferred}, "pending"},
+		"late bounce":  {[][]string{deferred, bounceAfter("120h", "4AB001")}, "pending unknown"},
+		"expired":      {[][]string{deferred, bounceAfter("145h", "4AB001")}, "pending"},
+		"filter":       {[][]string{copied, handoff, copyDeferred, bounceAfter("120h", "4AB002")}, "pending unknown"},
+		"early copy":   {[][]string{copied, copyDeferred, handoff, bounceAfter("120h", "4AB002")}, "pending unknown"},
+		"Exim": {
+			[][]string{{eximArrival, "== u@example.org R=store defer (-1): down", "96h", eximBounce, "Completed"}},
+			"pending unknown",
+		},
+	} {
+		if got := recipientEvents(tt.lines...); got != tt.want {
+			t.Errorf("%s: got the events %q, want %q", name, got, tt.want)
+		}
+	}
+}
