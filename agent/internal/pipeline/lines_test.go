@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
@@ -86,4 +87,27 @@ func TestHeldFailuresCountWithoutFurtherLines(t *testing.T) {
 	batches <- stream.Batch{Input: batch.Input, Checkpoint: batch.Checkpoint} // starts the timer, but releases nothing
 	agenttest.Go(t, func(ctx context.Context) { agent.Pipeline.Run(ctx, batches, nil) })
 	agenttest.Eventually(t, "the client is blocked", func() bool { return agent.Drops("198.18.0.7") })
+}
+
+func TestPendingRecipientsAreNotCountedAsEvents(t *testing.T) {
+	t.Parallel()
+	agent := agenttest.New(t)
+	batch := stream.Batch{Input: "file:/log", ReadTime: time.Now(), Checkpoint: []byte("1")}
+	for _, line := range []string{
+		"smtpd[1]: 4AB001: client=unknown[192.0.2.7]",
+		"qmgr[2]: 4AB001: from=<a@example.net>, size=9, nrcpt=2 (queue active)",
+		"virtual[3]: 4AB001: to=<a@example.org>, relay=virtual, status=deferred (over quota)",
+		"virtual[3]: 4AB001: to=<b@example.org>, relay=virtual, status=deferred (over quota)",
+		"virtual[3]: 4AB001: to=<a@example.org>, relay=virtual, status=bounced (over quota)",
+		"virtual[3]: 4AB001: to=<b@example.org>, relay=virtual, status=sent (delivered to maildir)",
+	} {
+		batch.Lines = append(batch.Lines, []byte(batch.ReadTime.Format(time.RFC3339)+" mx postfix/"+line))
+	}
+	agent.Pipeline.Process(&batch)
+
+	var status control.Status
+	agent.Pipeline.Status(&status, map[string]string{})
+	if n := status.Events["recipient"]; n != 1 {
+		t.Errorf("the status has %d recipient events, want 1", n)
+	}
 }

@@ -85,7 +85,10 @@ func (r *replay) handleLine(line *oldlogs.Line) bool {
 		return false
 	}
 
-	r.eventCount++
+	isPendingMarker := e.Kind == maillog.Recipient && e.Pending != 0 && e.User == 0
+	if !isPendingMarker {
+		r.eventCount++
+	}
 	if r.opts.printEvents {
 		r.printEvent(line)
 		return false

@@ -56,3 +56,20 @@ func TestVerdictsDoNotDependOnDeliverySetup(t *testing.T) {
 		})
 	}
 }
+
+func TestPendingRecipientsAreNotCountedAsEvents(t *testing.T) {
+	var lines []string
+	for _, line := range []string{
+		"smtpd[1]: 4AB001: client=unknown[192.0.2.7]",
+		"qmgr[2]: 4AB001: from=<a@example.net>, size=9, nrcpt=2 (queue active)",
+		"virtual[3]: 4AB001: to=<a@example.org>, relay=virtual, status=deferred (over quota)",
+		"virtual[3]: 4AB001: to=<b@example.org>, relay=virtual, status=deferred (over quota)",
+		"virtual[3]: 4AB001: to=<a@example.org>, relay=virtual, status=bounced (over quota)",
+		"virtual[3]: 4AB001: to=<b@example.org>, relay=virtual, status=sent (delivered to maildir)",
+	} {
+		lines = append(lines, "2026-03-02T10:00:00Z mx postfix/"+line)
+	}
+
+	result := runReplay(t, "-o", "json", writeTempFile(t, "mail.log", joinLines(lines)))
+	wantText(t, result.stdout, `"events":2,`)
+}
