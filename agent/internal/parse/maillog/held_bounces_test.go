@@ -61,7 +61,7 @@ func TestBouncesCountAfterDeliveries(t *testing.T) {
 		want  string
 	}{
 		"Postfix":    {[][]string{arrival, results}, "sent unknown"},
-		"Exim":       {[][]string{{eximArrival, eximBounce, "=> m <m@example.org> R=u T=t", "Completed"}}, "sent unknown"},
+		"Exim":       {[][]string{{eximArrival, eximBounce, "=> m@example.org T=t", "Completed"}}, "sent unknown"},
 		"slow store": {[][]string{arrival, results[:1], {"20s"}, results[1:]}, "sent unknown"},
 		"timeout":    {[][]string{arrival, results[:1], {"30s"}}, "unknown"},
 		"guesses":    {[][]string{arrival, guesses.delivered("4AB001")[:2]}, "unknown unknown"},
