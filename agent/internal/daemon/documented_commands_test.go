@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"bytes"
+	"context"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -42,6 +43,20 @@ func withExampleFiles(arguments, dir string) []string {
 	return strings.Fields(arguments)
 }
 
+// wantAgentStarts runs an agent until it has started.
+func wantAgentStarts(t *testing.T, args []string) {
+	t.Helper()
+	var out agenttest.LogBuffer
+	stop := agenttest.Go(t, func(ctx context.Context) {
+		if code := run(ctx, args, &out, &out); code != exitOK {
+			t.Errorf("%s: exit code %d, want 0\n%s", args, code, &out)
+		}
+	})
+	defer stop()
+
+	agenttest.Eventually(t, "the agent starts", func() bool { return strings.Contains(out.String(), "agent started") })
+}
+
 // The test runs every mxshield-agent command shown in the README and the manual against synthetic files.
 func TestDocumentedCommandsSucceed(t *testing.T) {
 	dir := t.TempDir()
@@ -63,6 +78,11 @@ func TestDocumentedCommandsSucceed(t *testing.T) {
 			commands++
 			arguments := match[1]
 			args := slices.Concat([]string{"mxshield-agent", "--config", conf}, withExampleFiles(arguments, dir))
+
+			if strings.HasPrefix(arguments, "run ") {
+				wantAgentStarts(t, append(args, "--dry-run", "--dir", t.TempDir()))
+				continue
+			}
 
 			var out, errs bytes.Buffer
 			code := run(t.Context(), args, &out, &errs)

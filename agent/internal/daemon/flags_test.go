@@ -218,10 +218,11 @@ cluster: {name: installed, bind: 127.0.0.1, key_file: /run/cluster.key}
 		return string(out)
 	}
 
-	agenttest.Eventually(t, "the config has a backup", func() bool {
-		return exists(filepath.Join(control.DefaultStateDir, backupName))
-	})
+	backupPath := filepath.Join(control.DefaultStateDir, backupName)
+	agenttest.Eventually(t, "the config has a backup", func() bool { return exists(backupPath) })
 	tryFlags()
+	backup, _ := os.ReadFile(backupPath)
+	wantContains(t, "backup of the installed config", string(backup), "name: installed")
 	if status := installed.awaitRunning(); status.Off != nil || status.Cluster == nil {
 		t.Errorf("the installed agent has the status %+v, want it on and in its cluster", status)
 	}
