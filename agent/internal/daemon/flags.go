@@ -1,9 +1,12 @@
 package daemon
 
 import (
-	"cmp"
+	"context"
+	"errors"
 	"fmt"
+	"io"
 	"os"
+	"os/signal"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -12,14 +15,10 @@ import (
 	"github.com/urfave/cli/v2"
 	"golang.org/x/sys/unix"
 
-	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
 )
 
-// This file starts an agent from the flags of the run command, and keeps it apart from an installed agent. An agent
-// with --dir shares no file with that one. In particular, it never reads the installed config, with which it would take
-// over the listeners and the cluster membership, and repeat the notifications and reports.
+// This file starts an agent from the flags of the run command.
 
 // separateAgentHint describes a start that needs no privileges and works next to another agent.
 const separateAgentHint = "for a separate dry run, which needs no privileges, " +
@@ -34,6 +33,11 @@ func startsFromFlags(c *cli.Context) bool {
 func parseRunFlags(c *cli.Context) (flags config.Flags, err error) {
 	flags.Stdin = c.Bool("stdin")
 	flags.Interfaces = c.StringSlice("interface")
+	for _, name := range flags.Interfaces {
+		if isMissingValue(name) {
+			return flags, usageErrorf("--interface needs a name, not %q", name)
+		}
+	}
 	if c.IsSet("dry-run") {
 		flags.DryRun = new(c.Bool("dry-run"))
 	}
@@ -51,26 +55,25 @@ func parseRunFlags(c *cli.Context) (flags config.Flags, err error) {
 	return flags, err
 }
 
-// absolutePath resolves the value of a flag. It rejects a missing value, for which the parser takes the next flag:
+// isMissingValue reports whether the value of a flag was omitted, in which case the parser takes the next flag for it.
 // "--dir --dry-run" must not start an agent that drops packets.
+func isMissingValue(value string) bool { return value == "" || value[0] == '-' }
+
+// absolutePath resolves the value of a flag.
 func absolutePath(flag, path string) (string, error) {
-	if path == "" || path[0] == '-' {
+	if isMissingValue(path) {
 		return "", usageErrorf("%s needs a path, not %q", flag, path)
 	}
 	return filepath.Abs(path)
 }
 
-// configFileForRun returns the config of the run command, with the flags that override it.
+// configFileForRun returns the config of the run command, with the flags that override it. An agent with --dir never
+// runs with the installed config, with which it would take over the listeners and the cluster membership, and repeat
+// the notifications and reports.
 func configFileForRun(c *cli.Context) (*configFile, error) {
 	flags, err := parseRunFlags(c)
 	if err != nil {
 		return nil, err
-	}
-
-	// Only a service keeps a backup of its config. While the service is stopped, no lock protects its state and filter.
-	stateDir := cmp.Or(flags.Dir, control.DefaultStateDir)
-	if startsFromFlags(c) && !isUnattended() && exists(filepath.Join(stateDir, backupName)) {
-		return nil, usageErrorf("%s belongs to the installed agent: pass another directory with --dir", stateDir)
 	}
 
 	file := newConfigFile(c.String("config"), c.IsSet("config"))
@@ -83,44 +86,53 @@ func configFileForRun(c *cli.Context) (*configFile, error) {
 	if !file.explicitPath {
 		file.path = os.DevNull
 	}
-	given, _ := os.Stat(file.path) // SameFile is false if a file is missing
-	installed, _ := os.Stat(config.DefaultPath)
-	if os.SameFile(given, installed) {
+	if isSamePath(file.path, config.DefaultPath) {
 		return nil, usageErrorf("%s belongs to the installed agent: with --dir, omit --config, "+
 			"or pass a copy without the cluster, listeners, feeds, hooks, reports and notifications", file.path)
 	}
 	return file, nil
 }
 
-// prepareSeparateFilter mounts a BPF file system for the pins of an agent with --dir. It fails if an agent is
-// installed, even on other interfaces: this one would drop packets and close connections that the other allows.
-func prepareSeparateFilter(pins string) error {
-	fallback := config.ReadFallback(config.DefaultPath) // finds the paths even in an invalid file
-	installed := fallback.FrozenConfig()
-	for _, path := range []string{installed.Socket, installed.Pins} {
-		if exists(path) {
-			return usageErrorf("cannot drop packets next to the installed agent (%s exists): add --dry-run", path)
-		}
-	}
+// stopWithTerminal returns a context that is canceled when the agent's terminal is closed. The resulting SIGHUP would
+// otherwise only reload the config, and the agent would keep running unseen.
+func stopWithTerminal(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	hup := make(chan os.Signal, 1)
+	signal.Notify(hup, unix.SIGHUP)
 
-	dir := filepath.Dir(pins)
-	var stat unix.Statfs_t
-	if unix.Statfs(dir, &stat) == nil && uint32(stat.Type) == unix.BPF_FS_MAGIC {
-		return nil
-	}
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return err
-	}
-	if err := unix.Mount("bpf", dir, "bpf", 0, "mode=0700"); err != nil {
-		return hint.New("dropping packets with --dir needs CAP_SYS_ADMIN, which root has outside a container",
-			"cannot mount a BPF file system on %s: %w", dir, err)
-	}
-	return nil
+	go func() {
+		defer signal.Stop(hup)
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-hup:
+			}
+
+			// A closed terminal returns EIO, whereas a file or a pipe returns ENOTTY.
+			if _, err := unix.IoctlGetTermios(unix.Stderr, unix.TCGETS); errors.Is(err, unix.EIO) {
+				cancel()
+			}
+		}
+	}()
+	return ctx, cancel
 }
 
-// statusCommand returns a shell command that shows the agent's status. It includes the state and the pins, because
-// mxshieldctl would otherwise act on those of the installed agent once this agent has stopped.
-func statusCommand(cfg *config.Config) string {
+// printInstructions says how to control an agent that was started from flags. The hints of both programs are written
+// for the installed agent, so it offers an alias with which they reach this one. It does not use the log, whose quoting
+// would break the commands.
+func printInstructions(w io.Writer, cfg *config.Config) {
+	command := controlCommand(cfg)
+	fmt.Fprintf(w, "To reach this agent, run:\n  %s status\n", command)
+	fmt.Fprintf(w, "The commands in hints reach an installed agent, unless you first run:\n  alias mxshieldctl=%s\n",
+		shellWord(command))
+	fmt.Fprintf(w, "Instead of systemctl, use `kill -HUP %d` to reload this agent, and Ctrl-C to stop it.\n",
+		os.Getpid())
+}
+
+// controlCommand returns a shell command that runs mxshieldctl for this agent. It includes the state and the pins,
+// because mxshieldctl would otherwise act on those of the installed agent once this agent has stopped.
+func controlCommand(cfg *config.Config) string {
 	program := "mxshieldctl"
 	self, _ := os.Executable()
 	if sibling := filepath.Join(filepath.Dir(self), program); exists(sibling) {
@@ -130,7 +142,7 @@ func statusCommand(cfg *config.Config) string {
 		program = "sudo " + program
 	}
 
-	return fmt.Sprintf("%s --socket %s --state-dir %s --pins %s status",
+	return fmt.Sprintf("%s --socket %s --state-dir %s --pins %s",
 		program, shellWord(cfg.Socket), shellWord(filepath.Dir(cfg.StatePath)), shellWord(cfg.Pins))
 }
 
@@ -140,9 +152,4 @@ func shellWord(s string) string {
 		return s
 	}
 	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
-}
-
-func exists(path string) bool {
-	_, err := os.Stat(path)
-	return err == nil
 }

@@ -1,11 +1,14 @@
 package daemon
 
 import (
+	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -44,6 +47,7 @@ func TestRunRejectsInvalidFlags(t *testing.T) {
 		"--dir d --log=":                   "--log needs a path",
 		"--dir d --log a --log ./a":        "duplicate log input",
 		"--dir d --log a --log *":          "is also matched by",
+		"--dir d --interface --dry-run":    "--interface needs a name",
 		"--dir d --interface a/b":          "invalid interface name",
 	} {
 		// The invalid level is checked last. It keeps an agent from starting if the flags are wrongly accepted.
@@ -51,9 +55,18 @@ func TestRunRejectsInvalidFlags(t *testing.T) {
 	}
 }
 
+func TestMisplacedFlagGetsHint(t *testing.T) {
+	var out agenttest.LogBuffer
+	if code := run(t.Context(), []string{"mxshield-agent", "--dry-run"}, &out, &out); code != exitUsage {
+		t.Errorf("exit code %d, want %d", code, exitUsage)
+	}
+	wantContains(t, "output", out.String(), "mxshield-agent run --dry-run")
+}
+
 func TestFlagsOverrideConfig(t *testing.T) {
 	dir := t.TempDir()
 	t.Chdir(dir)
+	t.Setenv("SUDO_USER", "")
 	text := fmt.Sprintf("dry_run: false\nlogs: none\ndns: {resolvers: [%q]}\n", agenttest.EmptyDNS(t))
 	writeFile(t, "conf.yaml", text)
 	writeFile(t, "a,b.log", "line\n")
@@ -66,7 +79,7 @@ func TestFlagsOverrideConfig(t *testing.T) {
 	awaitOutput := func(want string) {
 		agenttest.Eventually(t, "the agent prints "+want, func() bool { return strings.Contains(out.String(), want) })
 	}
-	awaitOutput(" status\n")
+	awaitOutput(fmt.Sprintf("`kill -HUP %d`", os.Getpid()))
 
 	// A shell must pass the paths in the printed command unchanged.
 	_, command, _ := strings.Cut(out.String(), "mxshieldctl --socket")
@@ -76,6 +89,14 @@ func TestFlagsOverrideConfig(t *testing.T) {
 	want := fmt.Sprintf("%[1]s/control.sock --state-dir %[1]s --pins %[1]s/bpf/pins status\n", own)
 	if string(got) != want {
 		t.Errorf("the printed command has the arguments %q (error %v), want %q", got, err, want)
+	}
+
+	// With the alias, a command from a hint gets the same arguments.
+	alias := regexp.MustCompile(`alias .*`).FindString(out.String())
+	script := `mxshieldctl() { shift; echo "$@"; }` + "\n" + alias + "\nmxshieldctl status"
+	got, err = exec.Command("sh", "-c", script).Output()
+	if string(got) != want {
+		t.Errorf("%q passes the arguments %q (error %v), want %q", alias, got, err, want)
 	}
 
 	// A reload reports no change of an overridden key.
@@ -90,6 +111,55 @@ func TestFlagsOverrideConfig(t *testing.T) {
 	agent.awaitStatus("a dry run that has read both logs", func(s *control.Status) bool {
 		return s.DryRun && len(s.Inputs) == 2 && s.Inputs[0].Lines == 1 && s.Inputs[1].Lines == 1
 	})
+}
+
+func TestAgentStopsWhenItsTerminalCloses(t *testing.T) {
+	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
+	if err != nil {
+		t.Skipf("no pseudoterminals: %v", err)
+	}
+	defer screen.Close()
+	unlockErr := unix.IoctlSetPointerInt(int(screen.Fd()), unix.TIOCSPTLCK, 0)
+	number, numberErr := unix.IoctlGetUint32(int(screen.Fd()), unix.TIOCGPTN)
+	terminal, err := os.OpenFile(fmt.Sprint("/dev/pts/", number), os.O_RDWR|unix.O_NOCTTY, 0)
+	if err := errors.Join(unlockErr, numberErr, err); err != nil {
+		t.Fatalf("cannot open a terminal: %v", err)
+	}
+	defer terminal.Close()
+
+	t.Chdir(t.TempDir())
+	writeFile(t, "conf.yaml", fmt.Sprintf("logs: none\ndns: {resolvers: [%q]}\n", agenttest.EmptyDNS(t)))
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	agent := exec.CommandContext(ctx, "/proc/self/exe", "-test.run=^TestAgentChild$")
+	agent.Env = append(os.Environ(), "AGENT_TEST_RUN=--config=conf.yaml\n--dry-run\n--dir=.")
+	agent.Stderr = terminal
+	agent.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true, Ctty: unix.Stderr}
+	if err := agent.Start(); err != nil {
+		t.Fatal(err)
+	}
+	terminal.Close() // so that reading ends if the agent exits
+
+	lines := bufio.NewScanner(screen)
+	awaitLine := func(want string) {
+		for !strings.Contains(lines.Text(), want) {
+			if !lines.Scan() {
+				t.Fatalf("the agent exited, want it to print %q", want)
+			}
+		}
+	}
+
+	// While the terminal is open, SIGHUP reloads the config.
+	awaitLine("kill -HUP")
+	if err := agent.Process.Signal(unix.SIGHUP); err != nil {
+		t.Fatal(err)
+	}
+	awaitLine("config reloaded")
+
+	screen.Close()
+	if err := agent.Wait(); err != nil {
+		t.Errorf("after its terminal was closed, the agent ended with %v, want a clean stop", err)
+	}
 }
 
 func TestPermissionErrorsSuggestFlags(t *testing.T) {
@@ -183,6 +253,8 @@ cluster: {name: installed, bind: 127.0.0.1, key_file: /run/cluster.key}
 	installed.awaitRunning()
 	attachment := onlyAttachment(t, bpf.DefaultPins)
 
+	writeFile(t, "listener.yaml", "metrics: 127.0.0.1:9725\n")
+	writeFile(t, "default-pins.yaml", "state: /run/own/state.db\nsocket: /run/own/control.sock\n")
 	tryFlags := func() {
 		t.Setenv("NOTIFY_SOCKET", "")
 		for _, flags := range []string{
@@ -190,6 +262,8 @@ cluster: {name: installed, bind: 127.0.0.1, key_file: /run/cluster.key}
 			"--log mail.log",
 			"--dry-run --dir " + control.DefaultStateDir,
 			"--dry-run --dir own --config ../etc/mxshield/mxshield.yaml",
+			"--dry-run --dir own --config listener.yaml",
+			"--dry-run --config default-pins.yaml",
 			"--interface mx0 --dir own",
 		} {
 			wantRunError(t, flags, exitUsage, "the installed agent")
@@ -234,4 +308,29 @@ cluster: {name: installed, bind: 127.0.0.1, key_file: /run/cluster.key}
 	if diff := cmp.Diff(before, snapshot()); diff != "" {
 		t.Errorf("the installed agent's files have changed (-want +got):\n%s", diff)
 	}
+}
+
+// Without systemd, an installed agent is one that has run without flags.
+func TestInstalledAgentIsRecognizedByItsState(t *testing.T) {
+	if !enterEmptyHost(t) {
+		return
+	}
+	runOnce := func(socket string, flags ...string) {
+		agent := startAgentWithFlags(t, socket, flags...)
+		agent.awaitRunning()
+		agent.stop()
+	}
+
+	// As long as none is installed, flags may use the default paths again and again.
+	runOnce(control.DefaultSocket, "--dry-run", "--log=mail.log")
+	runOnce(control.DefaultSocket, "--dry-run", "--log=mail.log")
+
+	// A stopped dry run has neither pins nor a socket, like any agent after a reboot.
+	writeFile(t, "service.yaml", "dry_run: true\nlogs: none\n")
+	runOnce(control.DefaultSocket, "--config=service.yaml")
+	wantRunError(t, "--dry-run --log mail.log", exitUsage, "belongs to the installed agent")
+	wantRunError(t, "--interface mx0 --dir own", exitUsage, "next to the installed agent")
+
+	writeFile(t, "own.yaml", "state: /run/own/state.db\nsocket: /run/own/sock\npins: /run/own/pins\n")
+	runOnce("own/sock", "--config=own.yaml", "--dry-run", "--log=mail.log")
 }

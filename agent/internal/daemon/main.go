@@ -7,7 +7,8 @@
 // # Files
 //
 //	cli.go             command line
-//	flags.go           a start from flags, apart from an installed agent
+//	flags.go           a start from flags
+//	installed.go       keeps such an agent apart from an installed one
 //	check.go           the check command
 //	completion.go      shell completion and the man page
 //	privileged.go      commands that run as root

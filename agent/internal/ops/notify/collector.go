@@ -376,7 +376,7 @@ func recommendedAction(status *control.Status, alerts []Alert) string {
 
 	if status.DryRun {
 		return "This is a dry run. Review `mxshieldctl list --known`, " +
-			"then remove dry_run from the config to start dropping packets."
+			"then remove dry_run from the config, or the --dry-run flag, to start dropping packets."
 	}
 	if len(status.Warnings) > 0 {
 		return status.Warnings[0]
