@@ -8,6 +8,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 func unblockCommand(c *ctl) *cli.Command {
@@ -151,6 +152,14 @@ func parseSince(text string, now time.Time) (time.Time, error) {
 
 	for _, layout := range []string{time.RFC3339, time.DateTime, "2006-01-02 15:04", time.DateOnly} {
 		if t, err := time.ParseInLocation(layout, text, now.Location()); err == nil {
+			return t, nil
+		}
+	}
+
+	// A time that is copied from the output ends with its zone. Package time would take an unknown zone for UTC.
+	withoutZone := text[:min(len(text), len(time.DateTime))]
+	for _, zone := range []*time.Location{now.Location(), time.UTC} {
+		if t, err := time.ParseInLocation(time.DateTime, withoutZone, zone); err == nil && hint.Time(t) == text {
 			return t, nil
 		}
 	}

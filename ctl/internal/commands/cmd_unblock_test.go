@@ -3,6 +3,8 @@ package commands
 import (
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/hint"
 )
 
 func TestParseSinceAcceptsDurationsAndTimes(t *testing.T) {
@@ -39,5 +41,21 @@ func TestUnblockRejectsFileWithFilter(t *testing.T) {
 			t.Errorf("%s with --file: exit %d, want %d", filter, got.code, exitUsage)
 		}
 		wantContains(t, "error", got.stderr, "cannot be combined with PREFIX, --file")
+	}
+}
+
+func TestParseSinceAcceptsPrintedTimes(t *testing.T) {
+	for _, zone := range []*time.Location{time.FixedZone("CET", 3600), time.FixedZone("+0545", 20700)} {
+		now := time.Date(2026, 11, 22, 14, 30, 5, 0, zone)
+		for _, text := range []string{hint.Time(now), hint.Time(now.UTC())} {
+			if got, err := parseSince(text, now); !got.Equal(now) {
+				t.Errorf("parseSince(%q) = %v, %v, want %v", text, got, err, now)
+			}
+		}
+
+		const otherZone = "2026-11-22 14:30:05 PST"
+		if got, err := parseSince(otherZone, now); err == nil {
+			t.Errorf("parseSince(%q) in %v = %v, want an error", otherZone, zone, got)
+		}
 	}
 }
