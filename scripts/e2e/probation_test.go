@@ -225,7 +225,7 @@ func TestOfficeWithAFailingDevicePassesATrial(t *testing.T) {
 
 	r.eventually("a colleague logs in", func() bool { return poll("user2@example.org:secret") == nil })
 	r.eventually("the block is lifted", func() bool {
-		return countLines(t, r.agentLogPath, "logged in in a trial") > 0
+		return countLines(t, r.agentLogPath, "logged in during a trial") > 0
 	})
 	if trials := countLines(t, r.agentLogPath, "trial started"); trials > 2 {
 		t.Errorf("the office needed %d trials, want at most 2", trials)
