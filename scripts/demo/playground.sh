@@ -34,7 +34,13 @@ send() { "$PLAYGROUND_PROGRAM" traffic send "$@"; }
 sudo() {
 	case ${1-} in
 	mxshieldctl | */mxshieldctl | on | attack | send) "$@" ;;
-	*) command sudo "$@" ;;
+	*)
+		if [[ $* == *mxshieldctl* ]]; then
+			echo 'error: this would reach an installed agent; in the playground, run mxshieldctl without sudo' >&2
+			return 2
+		fi
+		command sudo "$@"
+		;;
 	esac
 }
 

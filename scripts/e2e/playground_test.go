@@ -97,7 +97,7 @@ func (p *playground) followSuggestions() {
 	}
 
 	p.expect(suggestions[0], "All three nodes block it")
-	p.expect(suggestions[1], "nonexistent recipients")
+	p.expect(suggestions[1], "(?s)nonexistent recipients.* dropped on this node")
 	p.expect("on mx3 send 198.18.1.9", "timed? out")
 
 	// Ctrl-C ends a command, but not the cluster.
@@ -112,6 +112,7 @@ func (p *playground) followSuggestions() {
 	expectLacks(p.t, "status", p.run(suggestions[4]), "SPF")
 	p.expect("on mx2", "playground mx2>")
 	p.expect("sudo mxshieldctl status", "/mx2/")
+	p.expect("sudo -n mxshieldctl status", "error: this would reach an installed agent")
 	p.expect("attack mx1", "error: expected one client address")
 }
 
