@@ -87,6 +87,7 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	mx1 := c.Add(defaultConfig)
 	mx1.LogDictionaryAttack("198.18.0.1", enoughToBlock)
 	mx1.AwaitRule("198.18.0.1", block.RuleBlock)
+	mx1.AwaitLog(`"client blocked" dry_run=true prefix=198.18.0.1/32`)
 	mx2 := c.Add("allow: [198.18.9.0/24]")
 	mx3 := c.Add(defaultConfig)
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
@@ -102,6 +103,7 @@ func TestBlocksAndUnblocksAreReplicated(t *testing.T) {
 	mx1.Await("records the unblock by mx3 in its history", func() bool {
 		return slices.ContainsFunc(mx1.Why("198.18.0.1").History, isUnblock)
 	})
+	mx1.AwaitLog(`"manual change replicated from peer" node=mx3`)
 
 	// The grace period after an unblock also applies on the other nodes.
 	const recipientsInGracePeriod = 30

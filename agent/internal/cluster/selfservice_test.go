@@ -139,6 +139,7 @@ func TestSelfServiceUnblockAppliesOnAllNodes(t *testing.T) {
 	mx2.Await("records the unblock in its history", func() bool {
 		return slices.ContainsFunc(mx2.Why(sender).History, isDelistingOnMX1)
 	})
+	mx2.AwaitLog(`"lift replicated from peer" node=mx1`)
 
 	// The network has used up its delisting for the month.
 	wantBlockOnPage(t, mx1, neighbor, tokens[neighbor], control.StaysMonth)

@@ -401,3 +401,9 @@ func (n *Node) HasWarning(text string) bool {
 	s, err := n.TryStatus()
 	return err == nil && slices.ContainsFunc(s.Warnings, func(w string) bool { return strings.Contains(w, text) })
 }
+
+// AwaitLog waits until the agent has logged text.
+func (n *Node) AwaitLog(text string) {
+	n.t.Helper()
+	n.Await("logs "+text, func() bool { return strings.Contains(n.log.String(), text) })
+}

@@ -21,6 +21,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
@@ -422,4 +423,33 @@ func TestFloodIsReported(t *testing.T) {
 		"flood begins: connection flood from unknown clients; known senders unaffected, no action needed\n",
 		"full begins: action required: mail server saturated\n",
 		"packets begins: action required: blocks are not being enforced\n")
+}
+
+func TestAlertAboutBlockMentionsDryRun(t *testing.T) {
+	t.Parallel()
+	for _, isDryRun := range []bool{false, true} {
+		hook, url := serveWebhook(t)
+		agent := agenttest.New(t, agenttest.Config(func(c *config.Config) {
+			c.Notify.Webhook = url
+			c.DryRun = isDryRun
+		}))
+		agenttest.Go(t, agent.Alerts.Notifier.Run)
+
+		const mayBeLegitimate = true
+		now := time.Now()
+		verdict := score.Verdict{Prefix: netip.MustParsePrefix("198.18.0.7/32")}
+		agent.Alerts.RecordBlock(&verdict, &block.Entry{Until: now.AddDate(0, 0, 3)}, mayBeLegitimate, now)
+		for hour := range 3 {
+			agent.Alerts.Collect(agent.AlertSources(), now.Add(time.Duration(hour)*time.Hour))
+		}
+
+		var alert string
+		agenttest.Eventually(t, "the alert arrives", func() bool {
+			_, alert, _ = strings.Cut(strings.Join(hook.take(), "\n"), "198.18.0.7 is blocked until")
+			return alert != ""
+		})
+		if got := strings.Contains(alert, "(this is a dry run"); got != isDryRun {
+			t.Errorf("the alert %q mentions a dry run: %t, want %t", alert, got, isDryRun)
+		}
+	}
 }
