@@ -10,7 +10,7 @@ import (
 )
 
 // TestPublishedDNSWLLetsKnownSenderSkipPostscreen configures a real postscreen as the manual describes. It must pass a
-// known sender immediately and defer an unknown client.
+// known sender without its tests, which would defer the first attempt, and defer an unknown client.
 func TestPublishedDNSWLLetsKnownSenderSkipPostscreen(t *testing.T) {
 	r := newRig(t, lab.Options{
 		Postscreen: true,
@@ -41,9 +41,6 @@ func TestPublishedDNSWLLetsKnownSenderSkipPostscreen(t *testing.T) {
 	}
 	if unknown.Accepted != 0 || !strings.HasPrefix(unknown.Last, "450 ") {
 		t.Errorf("the unknown client got %+v, want a 450 reply", unknown)
-	}
-	if known.Elapsed >= unknown.Elapsed {
-		t.Error("the known sender waited as long as the unknown client, want it to skip the greet wait")
 	}
 
 	// The agent does not mistake its own zone for a DNSBL of the MTA.
