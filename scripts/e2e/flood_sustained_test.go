@@ -249,6 +249,23 @@ func TestOnlySessionsWithoutProgressAreClosed(t *testing.T) {
 	}
 }
 
+// TestFloodBehindPostscreenIsDetectedLate starts the agent when idle bots hold all smtpd processes, and as many bots
+// have passed postscreen and wait for one.
+func TestFloodBehindPostscreenIsDetectedLate(t *testing.T) {
+	testenv.Require(t, testenv.Long)
+	const processes = 20
+	r := newRig(t, lab.Options{ProcessLimit: processes, Postscreen: true}, "weights: {stalled-no-name: 100}\n")
+
+	bots := lab.Sources(lab.Attack4, 2*processes)
+	r.startBots(bots, mxAddr, stayIdle)
+	r.eventually("all bots have passed postscreen", func() bool {
+		return countLines(t, r.mta.LogPath(), "PASS NEW") >= len(bots)
+	})
+
+	r.start()
+	r.eventually("a bot is blocked", func() bool { return r.hasFloodBlock(bots) })
+}
+
 // hasFloodBlock reports whether any of the sources is blocked for flooding. An IPv6 source is blocked with its /64.
 func (r *rig) hasFloodBlock(sources []netip.Addr) bool {
 	r.t.Helper()

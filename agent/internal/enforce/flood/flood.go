@@ -192,7 +192,7 @@ func (ctl *controller) manageSessions(ctx context.Context, now time.Time, sample
 		return ctl.priorities.of(source, now).priority
 	})
 	ended := ctl.progress.settle(now)
-	ctl.usage = ctl.progress.usage(list, debts)
+	ctl.usage = ctl.progress.usage(without(list, ctl.detector.awaitingSMTPD(list)), debts)
 	sample.OnlyBusy = !ctl.isWasted()
 	sample.MayBeFlood = ctl.isBurstOfNewClients(list, now)
 	isFlooded := ctl.detector.isConfirmed

@@ -37,6 +37,29 @@ func (s *session) isWasteful(isPaid bool) bool {
 	return s.screened || s.wasted() >= wastefulWait || isEndless
 }
 
+// awaitingSMTPD returns the sessions that have passed postscreen and wait for a free smtpd process. Like those in an
+// accept queue, they occupy no process and cannot show whether they bring mail. They look like sessions whose smtpd is
+// about to greet, so only as many are returned as exceed the process limit.
+func (d *Detector) awaitingSMTPD(list []*session) (waiting []*session) {
+	if !d.Screens {
+		return nil
+	}
+
+	passed := 0
+	for _, s := range list {
+		if !s.Accepted || s.screened {
+			continue
+		}
+		passed++
+		if s.turn != clientTurn && s.SentSegments <= 1 { // at most postscreen's line of the greeting
+			waiting = append(waiting, s)
+		}
+	}
+
+	surplus := max(0, passed-d.ProcessLimit)
+	return waiting[:min(len(waiting), surplus)]
+}
+
 // usage counts the accepted sessions of a sample. A session that has neither paid nor shown that it is wasteful is
 // expected to end like the recent ones: if 80% of their time was unpaid, it counts as 0.8 wasteful sessions.
 func (t *progressTracker) usage(list []*session, d *debts) (u usage) {
