@@ -96,8 +96,14 @@ func TestClusterFallsBackToTCPWithoutUDP(t *testing.T) {
 			warns := func() bool { return strings.Contains(strings.Join(first.tryStatus().Warnings, "\n"), tt.warning) }
 			c.eventually("status warns", warns)
 			t.Logf("the warning appears after %s", time.Since(start).Round(time.Second))
-			expectContains(t, "peers", first.mustCtl("peers"), "alive, TCP only", "mx3 (192.0.2.27:7946)")
-			first.expectCtl(ctlExitFailed, tt.warning, "status", "--check")
+			c.eventually("peers shows that mx3 uses only TCP", func() bool {
+				out := first.mustCtl("peers")
+				return strings.Contains(out, "alive, TCP only") && strings.Contains(out, "mx3 (192.0.2.27:7946)")
+			})
+			c.eventually("status --check fails with the warning", func() bool {
+				out, code := first.ctl("status", "--check")
+				return code == ctlExitFailed && strings.Contains(out, tt.warning)
+			})
 			c.eventually("an unblock is confirmed over TCP", func() bool {
 				out := c.runAndAwaitReplication(first, "unblock", src[2])
 				return strings.Contains(out, "confirmed by 2 of 2 peers")

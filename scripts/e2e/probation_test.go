@@ -52,7 +52,7 @@ func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
 			// The sender's history is a credit, so a block takes many unknown recipients.
 			r.guessRecipients(from, 200)
 			w := r.awaitBlock(from)
-			if !strings.Contains(w.Parole, "an accepted message in a trial") {
+			if !strings.Contains(w.Parole, "an accepted message") || !strings.Contains(w.Parole, "lifts the block") {
 				t.Fatalf("why says %q about probation, want an accepted message to end the block", w.Parole)
 			}
 
