@@ -92,7 +92,8 @@ func TestClusterFallsBackToTCPWithoutUDP(t *testing.T) {
 			c.awaitConvergence(c.nodes...)
 			c.runAndAwaitReplication(first, "unblock", src[1])
 
-			// The operator is told about the problem.
+			// The operator is told about the problem. Each check is retried, because one late TCP ping makes mx3 a
+			// suspect. It would learn that by UDP, so it cannot refute it, and is shown as failed until it has rejoined.
 			warns := func() bool { return strings.Contains(strings.Join(first.tryStatus().Warnings, "\n"), tt.warning) }
 			c.eventually("status warns", warns)
 			t.Logf("the warning appears after %s", time.Since(start).Round(time.Second))
