@@ -155,6 +155,11 @@ func TestOnlyOneNodeNotifiesAboutSuspendedPeer(t *testing.T) {
 	c.startAll(c.nodes...)
 	c.awaitMembership(c.nodes...)
 
+	// A node announces at its first poll that it can notify. The time scale shortens the polls but not the gossip, so
+	// the announcement needs longer than the one poll that the agent allows for it.
+	const poll = 30 * time.Second / timeScale
+	time.Sleep(3 * poll)
+
 	suspended := c.nodes[3]
 	for _, r := range c.nodes[:3] {
 		r.mustCtl("origin", "suspend", suspended.host.Name())
