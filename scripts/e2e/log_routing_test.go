@@ -111,7 +111,10 @@ func TestUpgradeToJournalCountsEachLineOnce(t *testing.T) {
 func TestSyslogFileIsHistoryOfJournal(t *testing.T) {
 	forEachRouting(t, "", func(t *testing.T, routing logRouting) {
 		h := bootLoggingHost(t, routing)
-		h.guess(firstGuesser, 20)
+		attack := lab.DictionaryOptions{Talk: longTimeouts, Domain: stockDomain, Recipients: 20}
+		if got := h.runDictionaryAttack(firstGuesser, mxAddr, attack).Rejected; got != attack.Recipients {
+			t.Fatalf("Postfix rejected %d recipients, want %d", got, attack.Recipients)
+		}
 		talk := lab.Talk{From: "<anna@partner.example>"}
 		h.mustDeliver(lab.Legitimate4, mxAddr, lab.LegitimateOptions{Talk: talk, To: []string{"root@" + stockDomain}})
 		h.eventually("the file has the delivery", func() bool { return h.countInFile("status=sent") > 0 })

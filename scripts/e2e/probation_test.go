@@ -50,8 +50,7 @@ func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
 			tt.start(r)
 
 			// The sender's history is a credit, so a block takes many unknown recipients.
-			r.guessRecipients(from, 200)
-			w := r.awaitBlock(from)
+			w := r.blockByGuesses(from, 200)
 			if !strings.Contains(w.Parole, "an accepted message") || !strings.Contains(w.Parole, "lifts the block") {
 				t.Fatalf("why says %q about probation, want an accepted message to end the block", w.Parole)
 			}

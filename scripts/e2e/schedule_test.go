@@ -13,15 +13,16 @@ import (
 // machine has processors. There are three classes:
 //
 //   - A test that calls runAlone runs before all parallel tests, with nothing beside it.
-//   - A test that calls runFirst starts as soon as the serial tests have finished.
-//   - Any other test that creates a lab waits for one of maxParallel slots.
+//   - A test that calls runFirst waits for one of firstSlots, so that the many short tests do not delay it.
+//   - Any other test that creates a lab waits for one of labSlots.
 //
 // A test that creates labs only in its subtests must call one of these functions or t.Parallel. Otherwise no other test
 // starts until its subtests have finished.
 //
 // The -parallel flag cannot do this, because the testing package starts parallel tests in no particular order.
 
-// maxParallel is the number of labs that exist at a time, not counting those of tests that call runFirst.
+// maxParallel is the number of labs that each parallel class has at a time. Without a limit, the tests' own clients get
+// so little processor time that they time out before they have attacked.
 const maxParallel = 10
 
 type scheduleClass int
@@ -32,6 +33,7 @@ const (
 )
 
 var (
+	firstSlots  = make(chan struct{}, maxParallel)
 	labSlots    = make(chan struct{}, maxParallel)
 	classByTest sync.Map // maps the name of a top-level test to its scheduleClass
 )
@@ -40,7 +42,7 @@ var (
 func runAlone(t *testing.T) { classByTest.Store(t.Name(), classAlone) }
 
 // runFirst marks a top-level test that takes so long that a late start would delay the end of the run. The test
-// and those of its subtests that create a lab are parallel, and need no slot.
+// and those of its subtests that create a lab are parallel.
 func runFirst(t *testing.T) {
 	classByTest.Store(t.Name(), classFirst)
 	t.Parallel()
@@ -51,20 +53,23 @@ func schedule(t *testing.T) {
 	t.Helper()
 	top, _, isSubtest := strings.Cut(t.Name(), "/")
 	class, _ := classByTest.Load(top)
+	if class == classAlone {
+		return
+	}
+
 	isParallelAlready := class == classFirst && !isSubtest
-	if class == classAlone || isParallelAlready {
-		return
+	if !isParallelAlready {
+		t.Parallel()
 	}
 
-	t.Parallel()
+	slots := labSlots
 	if class == classFirst {
-		return
+		slots = firstSlots
 	}
-
-	labSlots <- struct{}{}
+	slots <- struct{}{}
 	start := time.Now()
 	t.Cleanup(func() {
-		<-labSlots
+		<-slots
 		if !t.Skipped() { // the last message of a skipped test is its reason
 			t.Logf("ran for %s after waiting for a slot", time.Since(start).Round(10*time.Millisecond))
 		}

@@ -149,8 +149,7 @@ func TestNewBlockResetsOpenSessions(t *testing.T) {
 	// An automatic IPv6 block covers the whole /64 on the MX port, but leaves the submission session open.
 	mx := r.openIdleSessions(3, attacker6, mxAddr6)
 	submission := r.openIdleSessions(1, attacker6, netip.AddrPortFrom(lab.MX6, 587))
-	r.guessRecipients(attacker6, 40)
-	r.awaitBlock(attacker6)
+	r.blockByDictionaryAttack(attacker6)
 	expectSessionsReset(t, "the IPv6 attacker on the MX port", mx)
 	expectSessionsAlive(t, "the IPv6 attacker on the submission port", submission)
 

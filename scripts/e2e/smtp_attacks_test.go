@@ -448,8 +448,7 @@ func TestNeverBlockAddressesStayReachable(t *testing.T) {
 		}
 	}
 	attacker := netip.MustParseAddr("198.18.9.9")
-	r.guessRecipients(attacker, 30)
-	r.awaitBlock(attacker)
+	r.blockByGuesses(attacker, 30)
 
 	// Manual blocks are rejected with the reason and a hint.
 	const exitRejected = 4

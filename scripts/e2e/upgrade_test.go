@@ -150,8 +150,7 @@ func (c *cluster) testReplication(origin, peer *rig, manual, attacker netip.Addr
 	origin.mustCtl("unblock", manual.String())
 	c.awaitDropping(c.nodes, notDropped, manual)
 
-	origin.guessRecipients(attacker, 40)
-	origin.awaitBlock(attacker)
+	origin.blockByDictionaryAttack(attacker)
 	c.awaitDropping(c.nodes, dropped, attacker)
 	if w := peer.why(attacker); w.Decision.By == nil || w.Decision.By.Origin != origin.host.Name() {
 		c.t.Errorf("%s did not learn the block: %s", peer.host.Name(), w.Words)
