@@ -1,13 +1,16 @@
 package notify
 
 import (
+	"context"
 	"log/slog"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/store/storetest"
 	"github.com/mxshield/mxshield/gossip"
@@ -32,6 +35,35 @@ func TestPeerStateIgnoresSuspendedAndFailedNodes(t *testing.T) {
 	want := PeerState{Notified: map[uint32]bool{1: true, 5: true}, Delay: time.Minute}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("peerStateFrom mismatch (-want +got):\n%s", diff)
+	}
+}
+
+// After a restart of the whole cluster, a node must learn which peers can notify before it reports an alert.
+func TestFirstPollOnlyAnnouncesTheNode(t *testing.T) {
+	announcements := 0
+	c := NewCollector(CollectorOptions{
+		Destinations: Destinations{Notify: config.Notify{Command: "/bin/true"}},
+		State:        storetest.Open(t, t.TempDir()),
+		Table:        block.New(block.Options{Origin: "mx1"}),
+		Log:          slog.New(slog.DiscardHandler),
+		Cluster: func() *gossip.Cluster {
+			announcements++
+			return nil
+		},
+	})
+
+	synctest.Test(t, func(t *testing.T) {
+		status := func() (control.Status, map[string]string) {
+			t.Fatal("the first poll collects alerts, want only an announcement")
+			return control.Status{}, nil
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 2*pollInterval-time.Second)
+		defer cancel()
+		c.pollLoop(ctx, Sources{Status: status})
+	})
+
+	if announcements != 1 {
+		t.Errorf("the node made %d announcements, want 1", announcements)
 	}
 }
 
