@@ -115,12 +115,12 @@ func makeWithDestDir(t *testing.T, target, destDir string) string {
 }
 
 // TestPackageVersionsSortInCommitOrder checks that dpkg sorts the version of each commit after earlier commits and the
-// last release, and before the next release.
+// last release, and before the next release. As text, the two releases would sort in the wrong order.
 func TestPackageVersionsSortInCommitOrder(t *testing.T) {
 	testenv.Require(t, testenv.Program("dpkg"), testenv.Program("git"))
 
 	// Create a repository that has only version.sh and a changelog.
-	const changelog = "# Changelog\n\n## 0.2.0 (unreleased)\n\n## 0.1.0\n"
+	const changelog = "# Changelog\n\n## 0.10.0 (unreleased)\n\n## 0.9.0 (2026-12-22)\n"
 	dir := t.TempDir()
 	subdir := filepath.Join(dir, "scripts/package")
 	script := readFile(t, "../package/version.sh")
@@ -150,19 +150,19 @@ func TestPackageVersionsSortInCommitOrder(t *testing.T) {
 	// Collect the versions of three commits, the release, and a later commit.
 	git("", "init", "-q")
 	git("", "add", "-A")
-	versions := []string{"0.1.0"}
+	versions := []string{"0.9.0"}
 	for _, date := range []string{"2026-12-23T09:59:00Z", "2026-12-23T10:00:00Z", "2027-01-02T08:00:00Z"} {
 		git(date, "commit", "-q", "--allow-empty", "-m", date)
 		versions = append(versions, version())
 	}
-	git("", "tag", "v0.2.0")
+	git("", "tag", "v0.10.0")
 	release := version()
 	versions = append(versions, release)
 	git("2027-01-03T08:00:00Z", "commit", "-q", "--allow-empty", "-m", "after the release")
-	versions = append(versions, version(), "0.2.1")
+	versions = append(versions, version(), "0.10.1")
 
-	if release != "0.2.0" {
-		t.Errorf("the release has the version %s, want 0.2.0", release)
+	if release != "0.10.0" {
+		t.Errorf("the release has the version %s, want 0.10.0", release)
 	}
 	for i := 1; i < len(versions); i++ {
 		const revision = "-1" // of the Debian package
