@@ -14,7 +14,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/scripts/internal/releases"
 	"github.com/mxshield/mxshield/scripts/lab"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
@@ -128,7 +127,7 @@ func TestTwoOfTenNodesAreReplaced(t *testing.T) {
 
 func TestRollingUpgradeFromRelease080AndRollback(t *testing.T) {
 	testenv.Require(t, testenv.Long)
-	old := requireRelease(t, releases.Commit("0.8.0"))
+	old := requireRelease(t, release080)
 	c := startCluster(t, clusterOptions{unusedHosts: 3})
 	for range 3 {
 		c.addMember("logs: none\nbig_senders: false\n").binDir = old

@@ -35,6 +35,7 @@ var (
 	release050 = releases.Commit("0.5.0")
 	release060 = releases.Commit("0.6.0")
 	release070 = releases.Commit("0.7.0")
+	release080 = releases.Commit("0.8.0")
 
 	previousRelease = releases.LatestCommit()
 )
