@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
@@ -76,24 +75,10 @@ func (s *site) addAgent(i int, postfix *lab.Postfix, clusterKey string) error {
 	if err := os.WriteFile(keyPath, []byte(clusterKey), 0o600); err != nil {
 		return err
 	}
-	return os.WriteFile(postfix.LogPath(), []byte(history(i, time.Now())), 0o644)
-}
 
-// history returns the log of MX host i for ten real days of ordinary mail, so that the agent's rules for a new
-// installation do not apply. On the primary host, one message of a week ago is from the list server.
-func history(i int, now time.Time) string {
-	const perDay = ordinaryPerDay / mxCount
-
-	var log strings.Builder
-	for n := 10 * perDay; n > 0; n-- {
-		client := ordinarySenders[n%len(ordinarySenders)]
-		if i == 0 && n == 7*perDay {
-			client = listAddr
-		}
-		age := time.Duration(n) * 24 * time.Hour / perDay
-		log.WriteString(harness.LoggedMessage(lab.KindPostfix, now.Add(-age), n, client))
-	}
-	return log.String()
+	oldLog := history(s.Defense, i, time.Now())
+	s.historySizes[postfix.LogPath()] = len(oldLog)
+	return os.WriteFile(postfix.LogPath(), []byte(oldLog), 0o644)
 }
 
 // startAgents starts the agents, if the site has any, and waits until they form a cluster.

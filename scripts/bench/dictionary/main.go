@@ -1,10 +1,11 @@
 //go:build linux
 
 // Command dictionary runs a dictionary attack of three scaled days on a site with two Postfix MX hosts: without a
-// defense, with fail2ban, and with mxshield. A further bot is on the site's DNSBL. Meanwhile, the site receives
-// ordinary mail, and a real Postfix queue sends a mailing to an old list. The command prints a Markdown table of the
-// guesses (attempts for nonexistent recipients), the accepted spam, the DNSBL hits and the lost good mail. It fails if
-// mxshield loses good mail, or does not firewall the attacker with the most hits.
+// defense, with fail2ban, and with mxshield, which is installed either before or during the attack. A further bot is on
+// the site's DNSBL. Meanwhile, the site receives ordinary mail, and a real Postfix queue sends a mailing to an old
+// list. The command prints a Markdown table of the guesses (attempts for nonexistent recipients), the accepted spam,
+// the DNSBL hits and the lost good mail. It fails if mxshield loses good mail, allows an attacker too many guesses, or
+// was installed before the attack and does not firewall the attacker with the most hits.
 //
 // Not everything can be scaled, which distorts the results:
 //
@@ -14,6 +15,8 @@
 //     which it counts failures to 75. Both make it stricter.
 //   - mxshield's scores decay in real time, and a trial lasts a real minute unless it fails. Its blocks do not expire,
 //     so the attack ends when the first one would.
+//   - mxshield's allowances grow back in real time, and it counts a client's days of mail in real days. Compared with
+//     the old logs, which are not scaled, ordinary mail arrives 900 times as fast as usual.
 //
 // The command needs root, and runs in the top directory of the checkout.
 package main
@@ -49,9 +52,12 @@ const (
 	fail2banStock = "fail2ban"
 	fail2banLong  = "fail2ban-3d"
 	mxshield      = "mxshield"
+	mxshieldLate  = "mxshield-late" // installed during the attack
 )
 
-var allDefenses = []string{noDefense, fail2banStock, fail2banLong, mxshield}
+var allDefenses = []string{noDefense, fail2banStock, fail2banLong, mxshield, mxshieldLate}
+
+func usesAgent(defense string) bool { return defense == mxshield || defense == mxshieldLate }
 
 var (
 	defenseList = flag.String("defenses", strings.Join(allDefenses, ","), "comma-separated `list` of defenses")
@@ -95,7 +101,7 @@ func run(ctx context.Context) error {
 	}
 	defer os.RemoveAll(dir)
 	agentPath := filepath.Join(dir, "mxshield-agent")
-	if slices.Contains(defenses, mxshield) {
+	if slices.ContainsFunc(defenses, usesAgent) {
 		if err := scale.BuildAgent(ctx, *agentSource, agentPath); err != nil {
 			return err
 		}

@@ -10,9 +10,6 @@ import (
 	"time"
 )
 
-// maxGuesses is how many guesses mxshield may allow the attacker with the most hits before it is firewalled.
-const maxGuesses = 1500
-
 // A result holds the measurements of a job. All counts are sums over the MX hosts.
 type result struct {
 	Defense      string
@@ -41,7 +38,7 @@ func report(w io.Writer, results []*result) error {
 	}
 	attackRows := func(title string, cell func(attackResult) any) {
 		for i, a := range attackers {
-			row(fmt.Sprintf("%s, %d%% hits", title, a.hitPercent), func(r *result) any { return cell(r.Attacks[i]) })
+			row(title+", "+a.label(), func(r *result) any { return cell(r.Attacks[i]) })
 		}
 	}
 
@@ -56,6 +53,11 @@ func report(w io.Writer, results []*result) error {
 	row("blocks of the list server", func(r *result) any { return r.ListBlocks })
 	row(fmt.Sprint("good list mail lost, of ", subscribers.count), func(r *result) any { return r.ListLost })
 	row(fmt.Sprint("ordinary mail lost, of ", ordinaryRecipients.count), func(r *result) any { return r.OrdinaryLost })
+
+	fmt.Fprint(w, "\nThe counts begin when the defense has started. At that time, the mail logs hold this history:\n\n")
+	for _, r := range results {
+		fmt.Fprintf(w, "- %s: %s\n", r.Defense, describeHistory(r.Defense))
+	}
 
 	var errs []error
 	for _, r := range results {
@@ -73,9 +75,13 @@ func formatScaled(d time.Duration) string { return fmt.Sprintf("%.1f h", d.Hours
 func (r *result) failures() (list []string) {
 	fail := func(format string, args ...any) { list = append(list, fmt.Sprintf(format, args...)) }
 
-	for i, a := range r.Attacks {
-		if a.Guesses == 0 {
-			fail("Postfix logged no guess of the attacker with %d%% hits, want some", attackers[i].hitPercent)
+	for i, a := range attackers {
+		guesses := r.Attacks[i].Guesses
+		if guesses == 0 && r.Defense != mxshieldLate { // which can block an attacker for its history alone
+			fail("Postfix logged no guess of the attacker with %s, want some", a.label())
+		}
+		if limit, ok := a.maxGuesses[r.Defense]; ok && guesses > limit {
+			fail("the attacker with %s got %d guesses, want at most %d", a.label(), guesses, limit)
 		}
 	}
 	if r.DNSBLHits == 0 {
@@ -86,22 +92,14 @@ func (r *result) failures() (list []string) {
 	}
 
 	lost := r.ListLost + r.OrdinaryLost
-	if lost > 0 && (r.Defense == noDefense || r.Defense == mxshield) {
+	if lost > 0 && (r.Defense == noDefense || usesAgent(r.Defense)) {
 		fail("%d good messages were lost, want 0", lost)
 	}
-	if r.Defense != mxshield {
-		return list
-	}
 
-	const mostHits = len(attackers) - 1
-	name := fmt.Sprintf("the attacker with %d%% hits", attackers[mostHits].hitPercent)
-	attack := r.Attacks[mostHits]
-	if attack.Guesses > maxGuesses {
-		fail("%s got %d guesses, want at most %d", name, attack.Guesses, maxGuesses)
-	}
-	if attack.LastConnection >= restartTime {
-		fail("%s connected at %s, want no connection after the restart at %s",
-			name, formatScaled(attack.LastConnection), formatScaled(restartTime))
+	lastConnection := r.Attacks[mostHits].LastConnection
+	if r.Defense == mxshield && lastConnection >= restartTime {
+		fail("the attacker with %s connected at %s, want no connection after the restart at %s",
+			attackers[mostHits].label(), formatScaled(lastConnection), formatScaled(restartTime))
 	}
 	return list
 }

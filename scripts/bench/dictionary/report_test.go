@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"strings"
 	"testing"
 )
@@ -15,7 +16,13 @@ func TestFailures(t *testing.T) {
 		want    string // part of the only failure; empty for none
 	}{
 		{"at the limit", mxshield, func(*result) {}, ""},
-		{"too many guesses", mxshield, func(r *result) { r.Attacks[2].Guesses++ }, "got 1501 guesses"},
+		{"too many guesses", mxshield, func(r *result) { r.Attacks[2].Guesses++ }, "got 1301 guesses"},
+		{"no hits", mxshield, func(r *result) { r.Attacks[0].Guesses++ }, "0% hits got 151 guesses"},
+		{"named attacker", mxshield, func(r *result) { r.Attacks[3].Guesses++ }, "name got 2601 guesses"},
+		{"late: at the limit", mxshieldLate, func(*result) {}, ""},
+		{"late: too many guesses", mxshieldLate, func(r *result) { r.Attacks[1].Guesses++ }, "got 501 guesses"},
+		{"late: blocked at once", mxshieldLate, func(r *result) { r.Attacks[0].Guesses = 0 }, ""},
+		{"late: lost mail", mxshieldLate, func(r *result) { r.ListLost = 2 }, "2 good messages"},
 		{"late connection", mxshield, func(r *result) { r.Attacks[2].LastConnection = 2 * day }, "connected at 48.0 h"},
 		{"lost list mail", mxshield, func(r *result) { r.ListLost = 2 }, "2 good messages"},
 		{"lost ordinary mail", mxshield, func(r *result) { r.OrdinaryLost = 3 }, "3 good messages"},
@@ -27,8 +34,9 @@ func TestFailures(t *testing.T) {
 	}
 	for _, test := range tests {
 		r := result{Defense: test.defense, DNSBLHits: 1, ListBlocks: 1}
-		for i := range r.Attacks {
-			r.Attacks[i] = attackResult{Guesses: maxGuesses, LastConnection: day}
+		for i, a := range attackers {
+			guesses := cmp.Or(a.maxGuesses[test.defense], attackDays*recipientsPerDay)
+			r.Attacks[i] = attackResult{Guesses: guesses, LastConnection: day}
 		}
 		test.change(&r)
 

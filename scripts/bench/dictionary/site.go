@@ -42,6 +42,8 @@ type site struct {
 	servers []*lab.Postfix // the list server, and then the MX hosts
 	agents  []*harness.Agent
 	logs    map[string]string // paths, by their names in LogDir
+
+	historySizes map[string]int // bytes of history at the start of each log, by path
 }
 
 // runJob runs in the isolated process, whose end removes the lab.
@@ -55,7 +57,7 @@ func runJob(ctx context.Context, j job) (_ *result, err error) {
 		return nil, err
 	}
 
-	s := &site{job: j, Topology: topology, dir: l.Dir(), logs: map[string]string{}}
+	s := &site{job: j, Topology: topology, dir: l.Dir(), logs: map[string]string{}, historySizes: map[string]int{}}
 	defer func() { err = errors.Join(err, harness.SaveLogs(j.LogDir, s.logs)) }()
 	if err := s.start(ctx); err != nil {
 		return nil, err
@@ -75,7 +77,7 @@ const (
 	dnsblRecords = "2.0.0.127." + dnsbl + " A 127.0.0.2\n1.60.18.198." + dnsbl + " A 127.0.0.2\n"
 )
 
-// zone returns the DNS records. Every host but the attackers has a verified name.
+// zone returns the DNS records. Every legitimate host has a verified name, and so has an attacker with a domain.
 func zone() string {
 	records := dnsblRecords + harness.VerifiedName(listAddr, listName)
 	for i := range mxCount {
@@ -84,6 +86,11 @@ func zone() string {
 	}
 	for i, addr := range ordinarySenders {
 		records += harness.VerifiedName(addr, "mail."+ordinaryDomain(i))
+	}
+	for _, a := range attackers {
+		if a.isNamed() {
+			records += harness.VerifiedName(a.addr, a.hostname())
+		}
 	}
 	return records
 }
@@ -116,7 +123,7 @@ func (s *site) start(ctx context.Context) error {
 			err = s.startFail2ban(ctx, host, postfix, stockBanTime)
 		case fail2banLong:
 			err = s.startFail2ban(ctx, host, postfix, longBanTime)
-		case mxshield:
+		case mxshield, mxshieldLate:
 			err = s.addAgent(i, postfix, clusterKey)
 		}
 		if err != nil {
@@ -206,13 +213,19 @@ func awaitEmptyQueues(ctx context.Context, servers []*lab.Postfix) error {
 	return nil
 }
 
-// countLogged counts the matches of a pattern in the "mail" or "defense" logs of the MX hosts. In the pattern, %s
-// stands for the client.
+// countLogged counts the matches of a pattern in the "mail" or "defense" logs of the MX hosts, without their history.
+// In the pattern, %s stands for the client.
 func (s *site) countLogged(kind, pattern string, client netip.Addr) (n int) {
 	re := regexp.MustCompile(fmt.Sprintf(pattern, regexp.QuoteMeta(client.String())))
 	for _, host := range s.MX {
-		log, _ := os.ReadFile(s.logs[host.Name()+"-"+kind+".log"]) // a site without a defense has only the mail logs
-		n += len(re.FindAllIndex(log, -1))
+		path := s.logs[host.Name()+"-"+kind+".log"]
+		log, err := os.ReadFile(path)
+		if err != nil {
+			continue // a site without a defense has only the mail logs
+		}
+
+		newLines := log[s.historySizes[path]:]
+		n += len(re.FindAllIndex(newLines, -1))
 	}
 	return n
 }
