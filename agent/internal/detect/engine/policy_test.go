@@ -24,8 +24,9 @@ var addr, prefix = netip.MustParseAddr, netip.MustParsePrefix
 // A fixture drives an Engine, and is also its DNS-based allowlist and its DNSBL cache.
 type fixture struct {
 	*Engine
-	t   *testing.T
-	now time.Time
+	t     *testing.T
+	now   time.Time
+	saved map[string][]byte // the state file
 
 	nameState  resolve.State // result of the lookups in answerLookups
 	needsPTR   bool
@@ -43,7 +44,7 @@ func (f *fixture) CachedListing(netip.Addr) (dnslist.Finding, bool) {
 }
 
 func newFixture(t *testing.T) *fixture {
-	f := &fixture{t: t, now: time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)}
+	f := &fixture{t: t, now: time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC), saved: map[string][]byte{}}
 	cfg := config.Default()
 	table := block.New(block.Options{Origin: "mx1"})
 

@@ -40,7 +40,7 @@ func TestCorrectedPasswordsWork(t *testing.T) {
 				w.logIn(w.client, dovecot, "former@example.org")
 			}
 			if o.Restarts {
-				w.poll(5*time.Hour, w.restartTrials)
+				w.poll(5*time.Hour, w.restart)
 			}
 		}
 

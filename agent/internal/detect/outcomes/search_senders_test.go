@@ -87,6 +87,7 @@ func (c *recipientCounter) add(recipient string, now time.Time) {
 
 // Once a server has delivered a message, its later good mail arrives before it expires, unless it has more than 500
 // nonexistent recipients a day. Queues other than those of Postfix and Exim are also limited to 500 other rejections.
+// A new server without a name must also not begin like a bot.
 func TestGoodMailDoesNotExpire(t *testing.T) {
 	schedules := []*retrySchedule{postfixRetries, eximRetries, opensmtpdRetries, mailgunRetries, sesRetries}
 	for i, retries := range schedules {
@@ -113,11 +114,17 @@ func trySender(t *testing.T, retries *retrySchedule, r *rand.Rand, seed uint64) 
 		isNameless: oneIn(r, 3),
 	}
 
+	setup.site = setup.varied(r)
+	if setup.Installed == atStart {
+		c.HistoryDays = 0 // the agent cannot know of earlier mail
+		setup.hasLogin = false
+	}
+
 	s := setup.apply(c.scenario(""))
 	s.isNameless = setup.isNameless
 	s.before = func(w *world) {
 		if setup.isBusy {
-			w.receiveOtherMail(18 * c.PerDay)
+			setup.receiveOtherMail(w, 18*c.PerDay)
 		}
 		if setup.hasLogin {
 			w.logIn(w.client, dovecot, "former@example.org")
@@ -130,7 +137,9 @@ func trySender(t *testing.T, retries *retrySchedule, r *rand.Rand, seed uint64) 
 
 	unknown := recipientCounter{counts: map[string]int{}}
 	others := recipientCounter{counts: map[string]int{}}
+	wasFirewalled, lookedLikeBot := false, false
 	s.run = func(w *world) {
+		w.watchFirewall(1, &wasFirewalled)
 		q := c.newQueue(w)
 		if setup.hasTrap {
 			w.spawn(func() {
@@ -139,7 +148,8 @@ func trySender(t *testing.T, retries *retrySchedule, r *rand.Rand, seed uint64) 
 			})
 		}
 
-		sent := 0
+		sent, good := 0, 0
+		missed := map[string]bool{}
 		c.run(w, func(m message) {
 			// OpenSMTPD has the same reply for a foreign domain.
 			isForeign := !strings.HasSuffix(m.recipient, "@example.org")
@@ -152,13 +162,28 @@ func trySender(t *testing.T, retries *retrySchedule, r *rand.Rand, seed uint64) 
 				others.add(strconv.Itoa(sent), w.now)
 			}
 
+			if reject := m.reject; isUnknown {
+				m.reject = func(s *session, recipient string) bool {
+					missed[recipient] = true
+					hits := good - w.result.Expired
+					lookedLikeBot = lookedLikeBot || len(missed) >= 50 && len(missed) >= 10*hits
+					return reject(s, recipient)
+				}
+			} else if reject == nil {
+				good++
+			}
+
 			sent++
 			q.send(m)
 		})
 	}
 
 	got := simulate(s, seed)
+	isMailServer := !setup.isNameless || c.HistoryDays > 0 || setup.hasLogin
 	switch {
+	case wasFirewalled && isMailServer:
+		t.Errorf("seed %d: a mail server is firewalled, want it to get trials\n%+v, %+v", seed, c, setup)
+		return "are firewalled despite their name or history"
 	case got.Expired == 0 && got.Blocks == 0:
 		return "are not blocked"
 	case got.Expired == 0:
@@ -167,6 +192,8 @@ func trySender(t *testing.T, retries *retrySchedule, r *rand.Rand, seed uint64) 
 		return "lose only mail that was queued before their first delivery"
 	case unknown.most > 500:
 		return "lose mail, and write to over 500 nonexistent recipients a day"
+	case wasFirewalled && lookedLikeBot:
+		return "lose mail, are new without a name, and begin with 50 misses and hardly a hit"
 	case others.most > 500 && retries != postfixRetries && retries != eximRetries:
 		return "lose mail, and have over 500 other rejections a day"
 	}

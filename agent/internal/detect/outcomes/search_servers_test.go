@@ -2,6 +2,7 @@ package outcomes
 
 import (
 	"math/rand/v2"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -20,11 +21,12 @@ type gateway struct {
 	DirectShare  float64 // of the site's mail, which bypasses the gateway
 	HitRate      float64 // of the attack
 	IsNameless   bool
+	HasSRS       bool // the senders are rewritten to one domain
 }
 
 func randomGateway(r *rand.Rand) gateway {
 	return gateway{
-		site:        randomSite(r),
+		site:        randomSite(r).varied(r),
 		Server:      oneOf(r, postfix, postfix, postfix, exim, sendmail, opensmtpd),
 		Lead:        oneOf(r, 0, time.Hour, 6*time.Hour, 12*time.Hour, 2*day),
 		Mail:        between(r, 50, 3000),
@@ -32,7 +34,8 @@ func randomGateway(r *rand.Rand) gateway {
 		Addresses:   oneOf(r, 1, 1, 3),
 		DirectShare: oneOf(r, 0, 0.02, 0.1, 0.5),
 		HitRate:     oneOf(r, 0, 0.02, 0.35),
-		IsNameless:  oneIn(r, 5),
+		IsNameless:  oneIn(r, 2),
+		HasSRS:      oneIn(r, 3),
 	}
 }
 
@@ -43,6 +46,10 @@ func (g gateway) forward(w *world, r *rand.Rand, recipient string) bool {
 		from = from.Next()
 	}
 	sender := foreign(r.Int())
+	if g.HasSRS {
+		mailbox, domain, _ := strings.Cut(sender, "@")
+		sender = "SRS0=k3Vq=7T=" + domain + "=" + mailbox + "@example.org"
+	}
 
 	s := w.connect(from, g.Server)
 	if s == nil {
@@ -70,8 +77,8 @@ func TestGatewayIsNotFirewalled(t *testing.T) {
 
 		var dropped int64
 		before := func(w *world) {
-			w.sleepUntil(start.Add(-day - g.Lead))
-			w.poll(day/time.Duration(g.Mail), func() {
+			w.sleepUntil(start.Add(-2*day - g.Lead))
+			g.pollForMail(w, float64(g.Mail), func() {
 				if w.elapsed() < -g.Lead || r.Float64() < g.DirectShare {
 					w.mxHosts()[0].countMail(w.otherSender(), 1)
 				} else if !g.forward(w, r, user(r.IntN(200))) {
@@ -98,11 +105,11 @@ func TestGatewayIsNotFirewalled(t *testing.T) {
 		t.Logf("seed %d: %d dropped; %+v", seed, dropped, g)
 
 		switch {
-		case wasFirewalled && g.IsNameless:
-			return "have no verified name, and are firewalled"
+		case wasFirewalled && g.IsNameless && g.DirectShare > 0.02:
+			return "have no verified name and at most 90% of the mail, and are firewalled"
 		case wasFirewalled:
 			t.Errorf("seed %d: the gateway is firewalled, want it to get trials", seed)
-			return "are firewalled despite their name"
+			return "are firewalled despite their name or their share of the mail"
 		case dropped > 0:
 			return "are blocked, and get trials"
 		}
@@ -124,7 +131,7 @@ func TestBouncesDoNotFirewall(t *testing.T) {
 			BadKinds:    []badKind{backscatter},
 			BadShare:    oneOf(r, 0.7, 0.95, 0.995),
 		}
-		setup := randomSite(r)
+		setup := randomSite(r).varied(r)
 
 		s := setup.apply(c.scenario(""))
 		s.age = 7 * day
@@ -132,7 +139,7 @@ func TestBouncesDoNotFirewall(t *testing.T) {
 		wasFirewalled := false
 		s.before = func(w *world) {
 			w.stopAfter(3 * day)
-			w.receiveOtherMail(10 * c.PerDay)
+			setup.receiveOtherMail(w, 10*c.PerDay)
 			w.watchFirewall(1, &wasFirewalled)
 		}
 
@@ -165,11 +172,11 @@ func TestNamedServerDrainsItsQueue(t *testing.T) {
 			size     int
 			badShare float64
 			restarts bool
-		}{randomSite(r), between(r, 1500, 9000), oneOf(r, 0.6, 0.8, 0.99), oneIn(r, 3)}
+		}{randomSite(r).varied(r), between(r, 1500, 9000), oneOf(r, 0.6, 0.8, 0.99), oneIn(r, 3)}
 
 		s := mailing.apply(c.scenario(""))
 		s.age = 7 * day
-		s.before = func(w *world) { w.receiveOtherMail(between(r, 300, 30_000)) }
+		s.before = func(w *world) { mailing.receiveOtherMail(w, randomMailVolume(r)) }
 		wasFirewalled := false
 		s.run = func(w *world) {
 			w.watchFirewall(1, &wasFirewalled)

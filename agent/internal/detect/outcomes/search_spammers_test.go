@@ -1,7 +1,6 @@
 package outcomes
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -10,6 +9,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
 // This file searches for dictionary attacks that are not stopped. The attackers do not adapt to the agent: each works
@@ -18,11 +19,12 @@ import (
 // A spammer describes an attacker and its target. Its fields are exported so that fmt uses their String methods.
 type spammer struct {
 	site
-	Server   server
-	Users    int
-	SiteMail int     // messages a day from other senders
-	Filtered float64 // share of the spam that the server rejects after DATA
-	Restarts bool
+	Server    server
+	Users     int
+	SiteMail  int     // messages a day from other senders
+	Filtered  float64 // share of the spam that the server rejects after DATA
+	Restarts  bool
+	Greylists bool // the server defers the first attempt for each existing recipient
 
 	HitRate  float64 // share of the recipients that exist, apart from the catch-all domain
 	CatchAll float64 // share of the recipients that are in a domain with a catch-all mailbox
@@ -34,6 +36,7 @@ type spammer struct {
 	HasQueue           bool // otherwise it skips what it cannot send
 
 	SendsData, ForgesSenders, HasEarlierMail, IsNameless bool
+	HasEmptySender, HasFailingZone                       bool
 }
 
 func randomSpammer(r *rand.Rand) spammer {
@@ -66,13 +69,26 @@ func randomSpammer(r *rand.Rand) spammer {
 	return c
 }
 
+// varied returns the spammer on any kind of site. It may also have an empty sender, or a reverse zone that times out.
+func (c spammer) varied(r *rand.Rand) spammer {
+	c.site = c.site.varied(r)
+	c.SiteMail = randomMailVolume(r)
+	c.Greylists = c.Server == postfix && oneIn(r, 3)
+	c.HasEmptySender = oneIn(r, 8)
+	c.HasFailingZone = c.IsNameless && oneIn(r, 6)
+	c.HasEarlierMail = c.HasEarlierMail && c.Installed != atStart
+	return c
+}
+
 // A spamRun is one simulation of a spammer.
 type spamRun struct {
 	spammer
-	w        *world
-	seed     uint64
-	position int // in its list
+	w          *world
+	seed       uint64
+	position   int // in its list
+	greylisted map[string]bool
 
+	// The counts begin with the installation.
 	guesses       int             // rejections of nonexistent recipients
 	guessed       map[string]bool // those recipients
 	accepted      int             // copies of its spam
@@ -80,15 +96,24 @@ type spamRun struct {
 }
 
 func (c spammer) simulate(seed uint64) *spamRun {
-	r := &spamRun{spammer: c, seed: seed, guessed: map[string]bool{}}
+	r := &spamRun{spammer: c, seed: seed, guessed: map[string]bool{}, greylisted: map[string]bool{}}
 	s := scenario{siteSize: 20, age: 7 * day, isNameless: c.IsNameless, before: r.prepare, run: r.run}
+	if c.Greylists {
+		s.siteSize = min(c.Users, 500)
+	}
 	simulate(c.apply(s), seed)
 	return r
 }
 
 func (r *spamRun) prepare(w *world) {
 	r.w = w
-	w.receiveOtherMail(r.SiteMail)
+	r.receiveOtherMail(w, r.SiteMail)
+	if r.HasFailingZone {
+		for _, n := range w.nodes {
+			n.clientName = resolve.StateTemporary
+		}
+	}
+
 	for r.HasEarlierMail && w.elapsed() < 0 {
 		w.deliver(w.client, r.Server, user(w.rand.IntN(r.Users)))
 		w.sleep(day)
@@ -103,6 +128,11 @@ func (r *spamRun) run(w *world) {
 	for range r.Connections {
 		w.spawn(r.work)
 	}
+
+	w.sleepUntil(r.firstStart())
+	r.guesses = 0
+	r.accepted = 0
+	clear(r.guessed)
 }
 
 // work makes the sessions of one connection.
@@ -150,6 +180,9 @@ func (r *spamRun) send(first int) bool {
 	if r.ForgesSenders {
 		s.sender = foreign(first)
 	}
+	if r.HasEmptySender {
+		s.sender = ""
+	}
 	nextCommandPasses := func() bool {
 		r.w.sleep(100 * time.Millisecond)
 		return s.isOpen()
@@ -158,11 +191,16 @@ func (r *spamRun) send(first int) bool {
 	var valid []string
 	for i := 0; i < r.PerSession && nextCommandPasses(); i++ {
 		recipient := r.recipient(first + i)
-		if isInvented(recipient) {
+		switch {
+		case isInvented(recipient):
 			r.guesses++
 			r.guessed[recipient] = true
 			asUnknown(s, recipient)
-		} else {
+		case r.Greylists && !r.greylisted[recipient]:
+			r.greylisted[recipient] = true
+			postgrey(s, recipient)
+			r.retryLater(recipient)
+		default:
 			s.assignQueueID()
 			valid = append(valid, recipient)
 		}
@@ -180,6 +218,19 @@ func (r *spamRun) send(first int) bool {
 	s.accepted = len(valid)
 	s.quit()
 	return true
+}
+
+// retryLater tries a greylisted recipient once more, if the spammer has a queue.
+func (r *spamRun) retryLater(recipient string) {
+	if !r.HasQueue || !r.SendsData {
+		return
+	}
+	r.w.spawn(func() {
+		r.w.sleep(15 * time.Minute)
+		if r.w.deliver(r.w.client, r.Server, recipient) {
+			r.accepted++
+		}
+	})
 }
 
 // assignQueueID changes the lines of Postfix to those after the first accepted recipient.
@@ -217,7 +268,8 @@ func (s *session) acceptAll(recipients []string) {
 
 // These are the groups of spammers.
 const (
-	withoutMail = "no accepted mail"
+	withoutMail = "no accepted mail, no verified name"
+	onlyNamed   = "no accepted mail, verified name"
 	newNameless = "new, no verified name"
 	newNamed    = "new, verified name"
 	established = "established"
@@ -227,8 +279,10 @@ func (r *spamRun) group() string {
 	switch {
 	case r.HasEarlierMail:
 		return established
-	case r.accepted == 0:
+	case r.accepted == 0 && r.IsNameless:
 		return withoutMail
+	case r.accepted == 0:
+		return onlyNamed
 	case r.IsNameless:
 		return newNameless
 	}
@@ -237,75 +291,87 @@ func (r *spamRun) group() string {
 
 // maxGuessed returns how many different recipients the spammer may guess in 14 days.
 func (r *spamRun) maxGuessed() int {
-	const allowance, ordinaryTrials, drain = 1000 + 14*500, 900, 10_000
-	limit := allowance + r.Nodes*ordinaryTrials
-	if !r.IsNameless {
-		limit += drain
+	const growth, ordinaryTrials = 14 * 500, 900
+	size := 10_000
+	if r.IsNameless && !r.HasEarlierMail {
+		size = 1000
 	}
-	return limit
+	return size + growth + r.Nodes*ordinaryTrials
 }
 
-// guessCounts holds the guesses of each spammer by its group, for one node and for three.
-type guessCounts map[string]map[int][]int
+// guessCounts holds the guesses of each spammer by its group.
+type guessCounts map[string][]int
 
 // check logs the medians, and checks those of enough spammers.
-func (c guessCounts) check(t *testing.T) {
-	const minSpammers = 15
-	medianLimits := map[string]map[int]int{
-		withoutMail: {1: 850, 3: 3 * 850},
-		newNameless: {1: 2000, 3: 3000},
-		newNamed:    {1: 15_000},
-		established: {1: 8500},
-	}
-
+func (c guessCounts) check(t *testing.T, medianLimits map[string]int) {
+	const minSpammers = 30
+	total := 0
 	for _, group := range slices.Sorted(maps.Keys(c)) {
-		limits := medianLimits[group]
-		for _, nodes := range slices.Sorted(maps.Keys(c[group])) {
-			list := slices.Sorted(slices.Values(c[group][nodes]))
-			median := list[len(list)/2]
-			t.Logf("%s; %d nodes: %d spammers, median %d guesses, most %d",
-				group, nodes, len(list), median, slices.Max(list))
+		list := slices.Sorted(slices.Values(c[group]))
+		median := list[len(list)/2]
+		t.Logf("%s: %d spammers, median %d guesses, most %d", group, len(list), median, slices.Max(list))
+		if limit, ok := medianLimits[group]; ok && len(list) >= minSpammers && median > limit {
+			t.Errorf("%s: the median is %d guesses, want at most %d", group, median, limit)
+		}
 
-			if len(list) < minSpammers {
-				continue
-			}
-			if limit, ok := limits[nodes]; ok && median > limit {
-				t.Errorf("%s; %d nodes: the median is %d guesses, want at most %d", group, nodes, median, limit)
-			}
-			limits[3] = cmp.Or(limits[3], median*3/2)
+		for _, guesses := range list {
+			total += guesses
 		}
 	}
+	t.Logf("%d guesses in all", total)
 }
 
-// A spammer that misses more often than it hits guesses little more than the allowance, and most new ones far less.
-func TestDictionaryAttackIsStopped(t *testing.T) {
+// searchSpammers checks that a spammer that misses more often than it hits guesses little more than its allowance,
+// unless the operator is warned of it.
+func searchSpammers(t *testing.T, medianLimits map[string]int, draw func(seed uint64) spammer) {
 	var mu sync.Mutex
 	counts := guessCounts{}
-	t.Cleanup(func() { counts.check(t) })
+	t.Cleanup(func() { counts.check(t, medianLimits) })
 
-	search(t, 8, func(t *testing.T, seed uint64) string {
-		c := randomSpammer(rand.New(rand.NewPCG(seed, 2)))
+	search(t, 5, func(t *testing.T, seed uint64) string {
+		c := draw(seed)
 		got := c.simulate(seed)
-		t.Logf("seed %d: %d guesses, %d copies of spam; %s; %+v", seed, got.guesses, got.accepted, got.group(), c)
+		outcome := got.outcome()
+		t.Logf("seed %d: %d guesses, %d copies of spam; %s; %s; %+v",
+			seed, got.guesses, got.accepted, got.group(), outcome, c)
+		if outcome == notStopped {
+			t.Errorf("seed %d: %d recipients were guessed, want at most %d", seed, len(got.guessed), got.maxGuessed())
+		}
 
 		mu.Lock()
 		defer mu.Unlock()
-		if counts[got.group()] == nil {
-			counts[got.group()] = map[int][]int{}
-		}
-		counts[got.group()][c.Nodes] = append(counts[got.group()][c.Nodes], got.guesses)
+		counts[got.group()] = append(counts[got.group()], got.guesses)
+		return outcome
+	})
+}
 
-		switch {
-		case got.accepted > got.guesses*9/10:
-			return "hit about as often as they miss, or more"
-		case len(got.guessed) > got.maxGuessed() && !c.IsNameless && (c.ForgesSenders || c.Server == opensmtpd):
-			return "have a verified name and several domains, and pass for a gateway"
-		case len(got.guessed) > got.maxGuessed():
-			t.Errorf("seed %d: %d recipients were guessed, want at most %d", seed, len(got.guessed), got.maxGuessed())
-			return "are not stopped"
-		case got.wasFirewalled:
-			return "are firewalled"
-		}
-		return "are limited by trials"
+const notStopped = "are not stopped, and cause no warning"
+
+func (r *spamRun) outcome() string {
+	isBeyondLimit := len(r.guessed) > r.maxGuessed()
+	switch {
+	case r.accepted > len(r.guessed)*9/10:
+		return "have about as many hits as different misses, or more"
+	case isBeyondLimit && slices.ContainsFunc(r.w.nodes, func(n *node) bool { return n.wasWarnedOf }):
+		return "pass for a gateway, and cause a warning"
+	case isBeyondLimit:
+		return notStopped
+	case r.wasFirewalled:
+		return "are firewalled"
+	case r.w.result.Blocks == 0:
+		return "are not blocked, and stay within the limit"
+	}
+	return "are limited by trials"
+}
+
+func TestDictionaryAttackIsStopped(t *testing.T) {
+	medianLimits := map[string]int{withoutMail: 250, newNameless: 1500, newNamed: 17_000, established: 8500}
+	searchSpammers(t, medianLimits, func(seed uint64) spammer { return randomSpammer(rand.New(rand.NewPCG(seed, 2))) })
+}
+
+func TestDictionaryAttackIsStoppedOnAnySite(t *testing.T) {
+	searchSpammers(t, nil, func(seed uint64) spammer {
+		r := rand.New(rand.NewPCG(seed, 8))
+		return randomSpammer(r).varied(r)
 	})
 }

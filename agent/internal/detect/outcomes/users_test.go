@@ -226,7 +226,7 @@ func (o office) scenario() scenario {
 
 func (o office) run(w *world) {
 	for i := range o.pcs {
-		w.poll(5*time.Minute, func() {
+		w.pollWithDrift(5*time.Minute, 30*time.Second, func() {
 			if i >= o.corrected || w.elapsed() < o.after {
 				w.sendWrongPassword(dovecot, o.wrongName(i), 1)
 			} else if w.logIn(w.client, dovecot, user(i)) && !w.waitStart.IsZero() {
