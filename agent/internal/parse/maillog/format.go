@@ -270,7 +270,7 @@ func (p *formatParser) setEventUser(match *format.Match, e *Event) {
 			e.User = p.relayRecipientHash(to)
 		}
 	case Delivered:
-		e.User = p.hashDomainOf(from)
+		e.User = p.senderDomainHash(from)
 	}
 
 	if !automated && len(to) > 0 && p.traps.match(to) {

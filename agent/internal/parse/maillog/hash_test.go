@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 )
 
@@ -71,6 +72,42 @@ func TestHashAvoidsCollisionsAndFoldsCase(t *testing.T) {
 		upper, lower := bytes.ToUpper(text), bytes.ToLower(text)
 		if hashFold(seed, upper) != hashFold(seed, lower) {
 			t.Fatalf("hashFold differs for %q and %q, want the same hash", upper, lower)
+		}
+	}
+}
+
+func TestSenderDomainIsReadThroughSRS(t *testing.T) {
+	arrivals := map[MTA][]string{
+		Postfix: {
+			"postfix/smtpd[1]: 4AB001: client=unknown[192.0.2.7]",
+			"postfix/qmgr[2]: 4AB001: from=<SENDER>, size=9, nrcpt=1 (queue active)",
+		},
+		Exim: {"exim[1]: 1vAAAA-000001-AA <= SENDER H=(h) [192.0.2.7] P=esmtp S=9"},
+		Sendmail: {"sm-mta[1]: 622A1abC012345: from=<SENDER>, size=9, class=0, nrcpts=1, msgid=<1@example.net>, " +
+			"proto=ESMTP, daemon=MTA, relay=[192.0.2.7]"},
+	}
+
+	for sender, want := range map[string]string{
+		"SRS0=Hx7a=TT=example.net=joe@example.org":                   "@example.net",
+		"srs0++x/a=tt=Example.NET=joe=x=y@example.org":               "@example.net",
+		"SRS0-Hx7a=TT=my-shop.example=joe@example.org":               "@my-shop.example",
+		`"SRS0=Hx7a=TT=example.net=joe:x"@example.org`:               "@example.net",
+		"SRS1=+bcd=example.com==Hx7a=TT=example.net=joe@example.org": "@example.net",
+		"SRS1-abcd=example.com=+Hx7a=TT=example.net=joe@example.org": "@example.net",
+		"anna+SRS=Hx7ab=TT=example.net=joe@example.org":              "@example.net",
+		"bounces+SRS=Hx7ab=TT@example.org":                           "@example.org",
+		"SRS0=Hx7a=TT==joe@example.org":                              "@example.org",
+		"list=1=2=example.net=joe@example.org":                       "@example.org",
+	} {
+		for mta, lines := range arrivals {
+			p := New(Options{})
+			var e Event
+			for _, line := range lines {
+				e = parseEvent(p, syslogLine("%s", strings.ReplaceAll(line, "SENDER", sender)))
+			}
+			if e.User != p.domainHash([]byte(want)) {
+				t.Errorf("%s: the domain of %s has the hash %#x, want that of %s", mta, sender, e.User, want)
+			}
 		}
 	}
 }

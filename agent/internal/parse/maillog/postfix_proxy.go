@@ -54,7 +54,7 @@ func (p *postfixParser) parseProxyAccept(reply []byte, e *Event) bool {
 		return true
 	}
 
-	e.User = p.hashDomainOf(envelope.from)
+	e.User = p.senderDomainHash(envelope.from)
 	if len(id) > 0 {
 		p.followProxyCopies(message, p.queueKey(id), e.Time)
 	}

@@ -108,7 +108,7 @@ func (p *postfixParser) takeOriginal(key uint64, sender []byte, now time.Time) (
 	if i < 0 {
 		scanner.unclaimed.put(key, pendingEntry{
 			addedAt:      now.Unix(),
-			envelopeHash: uint32(p.hashDomainOf(sender)),
+			envelopeHash: uint32(p.senderDomainHash(sender)),
 			trapExempt:   isAutomatedSender(sender),
 		})
 		return pendingEntry{}, false
