@@ -103,31 +103,24 @@ func (l *Ledger) HasCounted(recipient uint32) bool {
 	return recipient != 0 && slices.Contains(l.recipients, recipient)
 }
 
-// CountHits returns the hits that an event adds. An accepted message counts at once, in place of its first recipient,
-// which the log may show late or never.
+// CountHits returns the hits that an event adds. A pending recipient counts until its result is known. An accepted
+// message without pending recipients counts in place of its first recipient, which the log may show late or never.
 func (l *Ledger) CountHits(e *maillog.Event) int16 {
-	const maxAwaited = 100
-	wasAwaited := l.awaited > 0
-	if e.Kind == maillog.Delivered {
+	const maxAwaited = 1000
+	if e.Kind == maillog.Delivered && e.Pending == 0 {
 		l.awaited = min(l.awaited+1, maxAwaited)
 		return 1
 	}
 
-	if e.Pending < 0 { // the recipient has counted as a hit when it became pending
-		if e.Kind == maillog.Recipient && e.User != 0 {
-			return 0
-		}
-		return -1
+	hits := e.Pending
+	if e.Kind == maillog.Recipient && (e.User != 0 || e.Pending == 0) {
+		hits++
 	}
-
-	l.awaited = max(l.awaited-1, 0)
-	switch {
-	case e.RevokesDelivery:
-		return -1
-	case wasAwaited:
-		return 0
+	if l.awaited > 0 && e.Kind != maillog.Delivered && e.Pending >= 0 {
+		l.awaited--
+		hits--
 	}
-	return 1
+	return hits
 }
 
 // IsHarmless reports whether most of the client's recipients exist, or it does not need its allowance.

@@ -48,7 +48,7 @@ func (t *Tracker) recordServedDomain(a netip.Addr, domain uint32) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	hasRejections, _ := t.rejectedDomains.Get(domain)
-	if source := t.sources.get(a); source != nil && !hasRejections {
+	if source := t.sources.get(a); source != nil && domain != 0 && !hasRejections {
 		source.servedDomain = domain
 	}
 }

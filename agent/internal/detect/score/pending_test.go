@@ -61,3 +61,21 @@ func TestMailingIsNotBlockedAfterItsPendingCreditHasDecayed(t *testing.T) {
 		srv.wantBlocks(t, fmt.Sprint(recipients, " recipients"), 0)
 	}
 }
+
+func TestPendingListMembersLeaveEarlierCredit(t *testing.T) {
+	srv := newServer()
+	for i := 1; i <= 10; i++ {
+		srv.observe(maillog.Event{Kind: maillog.Delivered})
+		srv.observe(maillog.Event{Kind: maillog.Recipient, User: nameHash(i)})
+	}
+
+	srv.observe(maillog.Event{Kind: maillog.Delivered, Pending: 300})
+	for range 300 {
+		srv.observe(maillog.Event{Kind: maillog.Recipient, User: nameHash(1), Pending: -1})
+	}
+
+	for i := range 20 {
+		srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, User: nameHash(100 + i)})
+	}
+	srv.wantBlocks(t, "10 valid and 20 unknown recipients", 0)
+}

@@ -31,10 +31,12 @@ func (holder *eventHolder) holdBounce(key uint64, line []byte, e *Event) bool {
 	return true
 }
 
-// releaseBounces makes the held bounces of a client's message due.
+// releaseBounces makes the held bounces of a client's message due, after the deliveries that are due already.
 func (holder *eventHolder) releaseBounces(key uint64, client netip.Addr, now time.Time) {
 	for held := range holder.queue.undecided(client) {
 		if held.message == key {
+			holder.queue.added++
+			held.sequence = holder.queue.added
 			holder.queue.confirm(held, now)
 		}
 	}

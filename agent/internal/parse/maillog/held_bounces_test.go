@@ -29,7 +29,7 @@ func recipientEvents(lines ...[]string) string {
 
 		for more := true; more; more = p.ReleaseAt(now, &e) != nil {
 			switch {
-			case e.Source.String() != firstClient:
+			case e.Source.String() != firstClient, e.Kind == Delivered:
 			case e.Pending > 0:
 				events = append(events, "pending")
 			case e.Kind == Recipient:
@@ -65,7 +65,7 @@ func TestBouncesCountAfterDeliveries(t *testing.T) {
 		"slow store": {[][]string{arrival, results[:1], {"20s"}, results[1:]}, "sent unknown"},
 		"timeout":    {[][]string{arrival, results[:1], {"30s"}}, "unknown"},
 		"guesses":    {[][]string{arrival, guesses.delivered("4AB001")[:2]}, "unknown unknown"},
-		"filter":     {[][]string{copied, handoff, m.delivered("4AB002"), {"30s"}}, "pending pending sent unknown"},
+		"filter":     {[][]string{copied, handoff, m.delivered("4AB002"), {"30s"}}, "sent unknown"},
 		"early copy": {[][]string{copied, m.delivered("4AB002"), handoff, {"30s"}}, "sent unknown"},
 		"early copy of guesses": {
 			[][]string{copied, guesses.delivered("4AB002"), guesses.relayed("4AB001", filterRelay, reply)},

@@ -305,7 +305,7 @@ func classifyDiscard(message *pendingEntry, reason []byte) Kind {
 	return Other // the message is a bounce, is from a local user, or has a forbidden attachment
 }
 
-// allRecipients is the count for failRecipients if a filter has discarded a message.
+// allRecipients is a count that stands for all remaining recipients of a message.
 const allRecipients = math.MaxInt32
 
 // failRecipients records that count recipients of a message are unknown, or were discarded for the given reason. Once

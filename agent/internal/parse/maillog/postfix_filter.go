@@ -300,14 +300,9 @@ func (p *postfixParser) releaseEarlyResult(first *pendingEntry, result *earlyRes
 	p.recordDelivery(first, d.origTo, d.state())
 
 	e := Event{MTA: Postfix, Time: now}
-	isEvent := p.emitForFirstClient(first, &result.message, d, &e)
-	if !isEvent || p.filter.holder.holdBounce(result.message.key, result.line, &e) {
-		return
+	p.emitForFirstClient(first, &result.message, d, &e)
+	isEvent := p.settleUnnamed(first, 1, &e)
+	if isEvent && !p.filter.holder.holdBounce(result.message.key, result.line, &e) {
+		p.filter.holder.addDue(&e, result.line)
 	}
-	if e.Kind == Recipient {
-		p.learnAcceptedDomain(&e)
-	}
-
-	queue := &p.filter.holder.queue
-	queue.confirm(queue.add(&e, result.line, now, now), now)
 }

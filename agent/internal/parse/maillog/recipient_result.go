@@ -4,7 +4,50 @@ import "bytes"
 
 // Each recipient of an accepted message counts once, by its final result. Until the log shows that result, because the
 // recipient is deferred or with a content filter, it is pending, and is assumed to exist. This file applies that rule
-// for Postfix and Exim.
+// for Postfix, Exim and Sendmail.
+//
+// Before their first delivery lines, only the number of a message's recipients is known. These are called unnamed. They
+// are not counted for Sendmail, which does not log that a message has left the queue.
+
+// maxUnnamedRecipients is the default of Postfix's smtpd_recipient_limit.
+const maxUnnamedRecipients = 1000
+
+// unnamedKey returns the key of the entry in the transit table that counts the unnamed recipients of a message. Unlike
+// a field of the message, such an entry is saved across restarts.
+func unnamedKey(messageKey uint64) uint64 { return messageKey + 1 }
+
+// addUnnamed makes the recipients of a new message pending. The Delivered event e itself stands for a single one.
+func (s *commonState) addUnnamed(message *pendingEntry, count int, e *Event) {
+	if count > 1 && s.emitRecipients && message.isInbound() && !message.trapExempt {
+		count = min(count, maxUnnamedRecipients)
+		message.isDeferred = true
+		s.transit.addCountPair(unnamedKey(message.key), count, 0, e.Time)
+		e.Pending = int16(count)
+	}
+}
+
+// settleUnnamed subtracts up to count unnamed recipients of a message from e.Pending, or all if e revokes the message.
+// It reports whether e is an event, which it may have been before.
+func (s *commonState) settleUnnamed(message *pendingEntry, count int, e *Event) bool {
+	if unnamed := s.transit.get(unnamedKey(message.key)); unnamed != nil {
+		left, _ := unnamed.countPair()
+		if count >= left || e.RevokesDelivery {
+			count = left
+			s.transit.remove(unnamed.key)
+		} else {
+			unnamed.setCountPair(left-count, 0)
+		}
+		e.Pending -= int16(count)
+	}
+
+	if e.Kind == Recipient && e.User == noName && e.Pending == 0 {
+		s.learnAcceptedDomain(e)
+		e.Kind = None // the recipient remains pending, under its name
+	} else if e.Kind == None && e.Pending != 0 {
+		message.fillEvent(Recipient, e)
+	}
+	return e.Kind != None
+}
 
 // isInbound reports whether a message is from an external client that has not logged in.
 func (message *pendingEntry) isInbound() bool {
@@ -53,7 +96,7 @@ func (s *commonState) emitPending(message *pendingEntry, to, origTo []byte, isPe
 		message.fillEvent(Recipient, e)
 		e.OrigRecipient = s.relayRecipientHash(origTo)
 	}
-	return e.Kind != None
+	return s.settleUnnamed(message, 1, e)
 }
 
 // fillUnknownRecipient fills e for a recipient that has bounced as unknown, unless the message is exempt.
@@ -62,5 +105,6 @@ func (s *commonState) fillUnknownRecipient(message *pendingEntry, origTo []byte,
 		s.delivery.State = 0 // the event stands for the bounce
 		message.fillEvent(UnknownRecipient, e)
 		e.User = s.recipientHash(origTo)
+		e.QueuedSeconds = uint32(max(0, e.Time.Unix()-message.addedAt))
 	}
 }

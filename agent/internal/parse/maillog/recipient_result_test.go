@@ -77,6 +77,8 @@ func TestRecipientCountsOnceByItsResult(t *testing.T) {
 		"a:stale b:unknown":                              {unknown: 1},
 		"a:deferred a:full b:full":                       {},
 		"a:nested b:unknown":                             {unknown: 1},
+		"a:sent":                                         {delivered: 1},
+		"restart a:sent b:unknown":                       {delivered: 1, unknown: 1},
 		"a:soft b:soft":                                  {},
 	} {
 		postfix := testMail{"s@example.com", []string{"a", "b"}}.queued("4AB001", "unknown[192.0.2.7]")
@@ -92,7 +94,7 @@ func TestRecipientCountsOnceByItsResult(t *testing.T) {
 			exim = append(exim, strings.ReplaceAll(results[result].exim, "X", name))
 		}
 
-		if got := tallyRecipients(t, syslogLine("postfix/"), postfix); got != want {
+		if got := tallyRecipients(t, syslogLine("postfix/"), append(postfix, "qmgr[2]: 4AB001: removed")); got != want {
 			t.Errorf("Postfix, %s: got %+v, want %+v", steps, got, want)
 		}
 		if got := tallyRecipients(t, "2026-03-02 10:00:00 1vAAAA-000001-AA ", append(exim, "Completed")); got != want {
@@ -178,5 +180,26 @@ func TestDeferredRecipientIsFollowedForDays(t *testing.T) {
 		if got := recipientEvents(tt.lines...); got != tt.want {
 			t.Errorf("%s: got the events %q, want %q", name, got, tt.want)
 		}
+	}
+}
+
+func TestClientCannotForgeFurtherRecipients(t *testing.T) {
+	const arrival = "from=<a@example.net>, size=9, class=0, nrcpts=2, msgid=<1@example.net>, relay=[192.0.2.7]"
+	for list, want := range map[string]int{
+		`<a@example.org>,<b@example.org>`:         2,
+		`<a@example.org>,<b@example.org>, [more]`: 2,
+		`<"a+,<b@example.org>,"@example.org>`:     1,
+		`<a(,<b@example.org>,)@example.org>`:      1,
+		`member1@example.org,member2@example.org`: 1,
+	} {
+		lines := []string{arrival, "to=" + list + ", mailer=esmtp, dsn=2.0.0, stat=Sent"}
+		if got := tallyRecipients(t, syslogLine("sm-mta[1]: 622A1abC012345: "), lines); got.delivered != want {
+			t.Errorf("Sendmail, %s: got %d recipients, want %d", list, got.delivered, want)
+		}
+	}
+
+	lines := []string{`<= s@example.com H=(h) [192.0.2.7] P=esmtp S=9 T="x for a@example.org b@example.org"`}
+	if got := tallyRecipients(t, "2026-03-02 10:00:00 1vAAAA-000001-AA ", lines); got.pending != 0 {
+		t.Errorf("Exim: the subject makes %d recipients pending, want 0", got.pending)
 	}
 }
