@@ -30,3 +30,23 @@ func TestOnlyVerifiedNamesCount(t *testing.T) {
 		}
 	}
 }
+
+func TestLaterLinesOfAMessageHaveTheNameOfItsClient(t *testing.T) {
+	for name, want := range map[string]bool{"out.example.net": true, "unknown": false} {
+		p := New(Options{Recipients: true})
+		var e Event
+		for _, line := range []string{
+			"smtpd[7]: 4F00001000: client=" + name + "[192.0.2.7]",
+			"qmgr[8]: 4F00001000: from=<a@example.net>, size=900, nrcpt=1 (queue active)",
+			"smtp[9]: 4F00001000: to=<x@example.org>, relay=10.0.0.5[10.0.0.5]:25, delay=1, dsn=5.1.1, " +
+				"status=bounced (host 10.0.0.5[10.0.0.5] said: 550 5.1.1 User unknown (in reply to RCPT TO command))",
+		} {
+			p.Parse([]byte("Mar  2 10:00:00 mx postfix/"+line), time.Now(), &e)
+		}
+
+		if e.Kind != UnknownRecipient || e.HasVerifiedName != want {
+			t.Errorf("%s: the bounce is %s with HasVerifiedName = %t, want an unknown recipient with %t",
+				name, e.Kind, e.HasVerifiedName, want)
+		}
+	}
+}
