@@ -170,9 +170,14 @@ func (l *alertLog) add(now time.Time, alert *Alert) (id string) {
 		since = now
 	}
 
+	limit := maxAlertRecords
+	if alert.Topic == blockedSenderTopic { // a botnet must leave room for other alerts
+		limit /= 2
+	}
+
 	record := l.Records[id]
 	switch {
-	case record == nil && len(l.Records) >= maxAlertRecords:
+	case record == nil && len(l.Records) >= limit:
 		return id
 	case record == nil:
 		record = &alertRecord{Topic: alert.Topic.Name, Since: since, OneShot: alert.Topic.OneShot}
