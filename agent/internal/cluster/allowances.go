@@ -34,7 +34,8 @@ func (c *Cluster) mergeAllowances(message []byte) {
 func (c *Cluster) mailVolume(client netip.Prefix) replica.MailVolume {
 	now := time.Now()
 	counts, _ := c.opts.Engine.AllowanceOf(client.Addr(), now)
-	if counts.MissesMinusHits > 0 && counts.Left < allowance.Initial/2 && counts.MayBeFirewalled() {
+	mayBeAttacking := !counts.IsMailServer() || counts.HasMostlyMisses()
+	if mayBeAttacking && counts.Spent() > counts.Size()/2 {
 		return replica.NoMail
 	}
 	return c.opts.History.Standing(client.Addr(), now).MailVolume()

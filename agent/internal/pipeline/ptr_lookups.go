@@ -28,7 +28,7 @@ var retryDelays = [...]time.Duration{10 * time.Second, time.Minute, 10 * time.Mi
 // PTRLookups looks up the names of clients that are about to be blocked, because an allowlist entry such as
 // domain:example.org may exempt them. The engine defers its verdict until it receives an engine.PTRResult. That is
 // rarely necessary, because DNSLists has usually looked up the names when the client first appeared. The engine also
-// asks whether a client that exceeds its allowance has a verified name.
+// asks whether a client that exceeds its allowance has a verified name, and whether another sender has one.
 //
 // If a lookup fails, the client is blocked and the lookup is retried later. The retry needs a timer, because a blocked
 // client produces no more log lines.

@@ -1,6 +1,7 @@
 package pipeline_test
 
 import (
+	"math"
 	"net/netip"
 	"testing"
 	"testing/synctest"
@@ -9,6 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/trials"
 )
 
@@ -58,11 +60,12 @@ func checkBlocksOfRelease090(t *testing.T, agent *agenttest.Agent, now time.Time
 }
 
 func checkFirewallsOfRelease090(t *testing.T, agent *agenttest.Agent, now time.Time) {
+	agent.Driver.Submit(engine.Tick{})
 	for addr, want := range map[string]bool{
 		"198.18.1.1":   true,
 		"198.18.3.1":   true,
 		"198.18.5.1":   false,
-		"198.18.160.1": true,
+		"198.18.160.1": false, // a mail server gets its trials back
 		"203.0.113.10": false,
 	} {
 		p, _ := agent.Engine.ProbationOf(netip.MustParseAddr(addr), now)
@@ -81,7 +84,7 @@ func checkAllowancesOfRelease090(t *testing.T, agent *agenttest.Agent, now time.
 		"203.0.113.10": 240,
 	} {
 		counts, _ := agent.Engine.AllowanceOf(netip.MustParseAddr(addr), now)
-		if int(counts.Used) != want {
+		if int(math.Round(counts.Used)) != want {
 			t.Errorf("AllowanceOf(%s).Used = %v, want %d", addr, counts.Used, want)
 		}
 	}

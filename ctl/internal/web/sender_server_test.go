@@ -313,3 +313,14 @@ func TestSenderPagePromisesNoDeliveryAfterDNSBLRejection(t *testing.T) {
 		}
 	}
 }
+
+func TestSenderPageExplainsAllowance(t *testing.T) {
+	for _, l := range languages {
+		bot := l.newBlockPage(&control.OwnBlock{Blocked: true, Allowance: 50, Firewalled: true})
+		wantContains(t, l.code+" page of a firewalled client", bot.Text+bot.Advice, " 50 ", "PTR")
+
+		server := l.newBlockPage(&control.OwnBlock{Blocked: true, Allowance: 10000})
+		wantContains(t, l.code+" page of a mail server", server.Text, " 10000 ")
+		wantLacks(t, l.code+" page of a mail server", server.Advice, l.firewallAdvice)
+	}
+}

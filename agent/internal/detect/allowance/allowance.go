@@ -1,40 +1,55 @@
-// Package allowance counts the nonexistent recipients of the clients that deliver mail. The score cannot limit them:
-// accepted spam earns credit, and a blocked mail queue needs its bad mail rejected. Package engine decides what happens
-// to a client that exceeds its allowance.
+// Package allowance limits the nonexistent recipients of a client. The score cannot do that: accepted spam earns
+// credit, and a blocked mail queue needs its bad mail rejected.
 //
-// A miss is a rejected nonexistent recipient, and a hit is an accepted recipient. In a cluster, each node has a copy of
-// a client's Ledger, and applies the Updates of all nodes to it.
+// A miss is a nonexistent recipient, and a hit is a valid one. A client with mostly misses may have this many:
+//
+//	                  ten or more misses for each hit   fewer    beyond that
+//	a mail server     1,000                             10,000   blocked, with trials
+//	any other client  50                                1,000    firewalled
+//
+// This package counts, and package engine acts. In a cluster, each node has a copy of a client's Ledger, and applies
+// the Updates of all nodes to it.
 package allowance
 
 import (
-	"cmp"
+	"math"
 	"slices"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// An allowance starts at Initial misses, and grows by PerDay up to Max, which a mail queue collects in six days.
+// These are the sizes of an allowance. Medium and Large grow back by PerDay.
 const (
-	Initial = 1000
-	PerDay  = 500
-	Max     = 3000
+	Small  = 50
+	Medium = 1000
+	Large  = 10_000
+	PerDay = 500
 )
 
+// MaxRecipients is the number of recent misses whose repeats are recognized. A mail queue collects as many in six days.
+const MaxRecipients = 3000
+
+// MaxBacklog limits Counts.Backlog.
+const MaxBacklog = MaxRecipients - Medium
+
+// MessageTime is how long the hits of a message may be logged after its misses.
+const MessageTime = 5 * time.Minute
+
 const (
-	// repeatCost is the cost of a recipient that was rejected before. At a quarter, legitimate senders lose mail.
+	missesPerHit = 10
+	// minExcess is how many more misses than hits make "mostly misses", so that the order of a list does not decide.
+	minExcess = 40
+	// halfLifeDays applies to the numbers of hits and misses, and thus to the use of a Small allowance.
+	halfLifeDays = 7
+	// repeatCost is the cost of a recipient that is among the last PerDay that were charged in full. At a quarter,
+	// legitimate senders lose mail. A longer list costs in full each time, or its rounds would get ten times the allowance.
 	repeatCost = 0.1
-	// afterFirewall is the allowance at the end of a firewalling block, so that one typo does not cause the next.
-	afterFirewall = 10
+	// afterFirewall is what is left at the end of a firewall, so that a few typos do not cause the next.
+	afterFirewall = 25
 
-	// A queue that may drain gets drainAllowance for drainTime. Exim and OpenSMTPD retry old mail within seven hours.
-	drainAllowance = 10_000
-	drainTime      = 8 * time.Hour
-
-	// maxDifference limits how long earlier hits outweigh misses, and the reverse.
-	maxDifference = Initial
+	secondsPerDay = 24 * 60 * 60
 )
 
 // Traits are the signs that a client is a real mail server. The values are stored, and sent to peers.
@@ -50,52 +65,71 @@ const (
 // Has reports whether t includes all of the given traits.
 func (t Traits) Has(traits Traits) bool { return t&traits == traits }
 
-// MayBeFirewalled reports whether a client with these traits is neither established nor a possible gateway.
-func (t Traits) MayBeFirewalled() bool {
-	return !t.Has(Established) && !t.Has(VerifiedName|SeveralDomains)
-}
+// IsMailServer reports whether a client with these traits is in the first row of the table.
+func (t Traits) IsMailServer() bool { return t.Has(Established) || t.Has(VerifiedName) }
 
 // An Update is a change of a Ledger. It is sent to peers in this form.
 type Update struct {
-	Recipient   uint32 // hash of the recipient of the misses; 0 if the log does not show it
-	Misses      uint16
-	Hits        int16 // negative if accepted mail was rejected afterwards
-	IsBounce    bool  // the misses are those of bounces or callouts
-	IsDeferred  bool  // they have got a 4xx reply
-	StartsDrain bool
+	Recipient  uint32 // hash of the recipient of the misses; 0 if the log does not show it
+	Misses     uint16
+	Hits       int16 // negative if accepted mail was rejected afterwards
+	IsBounce   bool  // the misses are those of bounces or callouts
+	IsDeferred bool  // they have got a 4xx reply
+	_          bool  // only release 0.9.0 uses it
 	Traits
 }
 
+// IsFreeIfRepeated reports whether a repeat of the misses costs nothing. A queue must retry a deferral, and all bounces
+// of a mailing go to one address.
+func (u Update) IsFreeIfRepeated() bool { return u.IsDeferred || u.IsBounce }
+
 // Counts is the part of a Ledger that has a fixed size. It is stored in this form, with Unix times.
 type Counts struct {
-	Left float64 // negative if the last miss has exceeded the allowance
-	Used float64 // since the allowance was last at Max
+	Used float64 // cost of the misses, less what has grown back
+	// Backlog is what the client could not use in earlier blocks, or before its first hit. Without daily trials, its
+	// queue may have collected the bad mail of days.
+	Backlog float64
 
-	MissesMinusHits    int32
-	BouncesMinusOthers int32 // among the misses
+	// These numbers decay. They include old log lines.
+	Hits, Greylisted float64 // a greylisted recipient is known to exist, and counts until a hit takes its place
+	Guesses, Bounces float64 // the different misses with a sender, and those without
+	Repeats          float64 // they count for the share of hits, as repeated hits do
 
 	GrowsFrom, UpdatedAt int64
 
-	// These times are 0 unless the client has exceeded its allowance since that was last at Max.
-	ExceededAt, FirewalledUntil, DrainsUntil int64
-	FirewalledBy                             uint32 // hash of the name of the node
+	// The block table knows whether a client is firewalled. These fields only stop the growth during a firewall.
+	FirewalledUntil int64
+	FirewalledBy    uint32 // hash of the name of the node
 
 	Traits
-	Domains    sketch.Hashes64 // sender domains of its accepted mail on this node
-	Baseline   score.Baseline  // of this node, before its misses began
-	IsBypassed bool            // a whole day since the Baseline has had too much direct mail for a gateway
+
+	// The remaining fields are about this node only.
+	Domains   sketch.Hashes64 // sender domains of its accepted mail
+	WasExempt bool            // as a major sender or relay, before its misses began
+	HistoryAt int64           // when WasExempt was determined
+	Traffic   Traffic
+	LastMiss  LastMiss
+	WarnedAt  int64 // when it was last let through as a gateway
+}
+
+// LastMiss holds the counts just after a client's latest miss. A decision can wait for minutes, and what grows back
+// meanwhile must not cancel it.
+type LastMiss struct {
+	Addr          [16]byte
+	At            int64
+	Used, Guesses float64
+
+	ExceededAt      int64 // time of the first miss beyond the allowance; 0 if this one is within it
+	HasMessageEnded bool  // the log has since shown all hits of a message
+	IsUndecided     bool  // the client has been neither blocked nor let through for it
 }
 
 // A Ledger holds the allowance of one client.
 type Ledger struct {
 	Counts
 	recipients []uint32 // the latest ones that have counted
-	unsentHits int16
-	awaited    int // accepted messages whose first recipient has not been logged
-
-	// These fields are about the last lookup of the client's name, and are not stored.
-	IsLookingUp, HasLookupFailed bool
-	LookupAt                     time.Time
+	unsentHits int
+	Awaited    int // accepted messages whose first recipient has not been logged
 }
 
 // HasCounted reports whether a recipient has recently counted against the client.
@@ -108,7 +142,7 @@ func (l *Ledger) HasCounted(recipient uint32) bool {
 func (l *Ledger) CountHits(e *maillog.Event) int16 {
 	const maxAwaited = 1000
 	if e.Kind == maillog.Delivered && e.Pending == 0 {
-		l.awaited = min(l.awaited+1, maxAwaited)
+		l.Awaited = min(l.Awaited+1, maxAwaited)
 		return 1
 	}
 
@@ -116,93 +150,150 @@ func (l *Ledger) CountHits(e *maillog.Event) int16 {
 	if e.Kind == maillog.Recipient && (e.User != 0 || e.Pending == 0) {
 		hits++
 	}
-	if l.awaited > 0 && e.Kind != maillog.Delivered && e.Pending >= 0 {
-		l.awaited--
+	if l.Awaited > 0 && e.Kind != maillog.Delivered && e.Pending >= 0 {
+		l.Awaited--
 		hits--
 	}
 	return hits
 }
 
-// IsHarmless reports whether most of the client's recipients exist, or it does not need its allowance.
-func (c *Counts) IsHarmless() bool {
-	mostlyHits := c.MissesMinusHits <= 0 && c.FirewalledUntil == 0
-	isUnused := c.Left == Max && c.DrainsUntil == 0
-	return mostlyHits || isUnused
-}
+func (c *Counts) valid() float64 { return c.Hits + c.Greylisted }
 
-// IsFirewalled reports whether a block of the client gets no trials on the MX ports. That ends if a peer reports,
-// however late, a trait that prevents it.
-func (c *Counts) IsFirewalled(now time.Time) bool {
-	return now.Unix() < c.FirewalledUntil && c.MayBeFirewalled()
-}
+func (c *Counts) misses() float64 { return c.Guesses + c.Bounces + c.Repeats }
 
-// MayDrain reports whether the client is a new server with a verified name, which may drain its queue once after a
-// block. Otherwise, the bad mail in it would cause one block after another, until the good mail has expired.
-func (c *Counts) MayDrain() bool {
-	return c.Has(VerifiedName) && !c.Has(Established) && c.DrainsUntil == 0
-}
+// excess returns how many more misses than hits the client has.
+func (c *Counts) excess() float64 { return c.misses() - c.valid() }
 
-// apply makes a change that this node or a peer has seen.
-func (l *Ledger) apply(u Update, now time.Time) {
-	l.Traits |= u.Traits
-	l.MissesMinusHits = addLimited(l.MissesMinusHits, -int32(u.Hits))
-	if u.Misses > 0 {
-		l.charge(u, now)
+// HasMostlyMisses reports whether the allowance can cause a block.
+func (c *Counts) HasMostlyMisses() bool { return c.excess() > minExcess }
+
+// HasHardlyAnyHits reports whether the client is in the first column of the table. A server does not choose the
+// recipients of its bounces, so these do not count.
+func (c *Counts) HasHardlyAnyHits() bool {
+	misses := c.Guesses
+	if c.IsMailServer() { // repeats must not firewall any other client
+		misses += c.Repeats
 	}
-
-	if u.StartsDrain && l.DrainsUntil == 0 {
-		l.Left = drainAllowance
-		l.DrainsUntil = now.Add(drainTime).Unix()
-		l.GrowsFrom = l.DrainsUntil
-	}
+	return misses >= missesPerHit*c.valid() && misses > c.Bounces
 }
 
-func (l *Ledger) charge(u Update, now time.Time) {
-	cost := float64(u.Misses)
+// Size returns the client's cell of the table.
+func (c *Counts) Size() float64 {
 	switch {
-	case !l.HasCounted(u.Recipient):
-		l.recipients = append(l.recipients[max(0, len(l.recipients)+1-Max):], u.Recipient)
-	case u.IsDeferred || u.IsBounce:
-		return // a queue must retry a deferral, and all bounces of a mailing go to one address
-	default:
-		cost *= repeatCost
+	case c.IsMailServer() && !c.HasHardlyAnyHits():
+		return Large
+	case !c.IsMailServer() && c.HasHardlyAnyHits():
+		return Small
 	}
-
-	l.Used += cost
-	l.Left = max(l.Left-cost, -1)
-	if l.Left < 0 {
-		l.ExceededAt = cmp.Or(l.ExceededAt, now.Unix())
-	}
-
-	misses := int32(u.Misses)
-	l.MissesMinusHits = addLimited(l.MissesMinusHits, misses)
-	if u.IsBounce {
-		l.BouncesMinusOthers = addLimited(l.BouncesMinusOthers, misses)
-	} else {
-		l.BouncesMinusOthers = addLimited(l.BouncesMinusOthers, -misses)
-	}
+	return Medium
 }
 
-func addLimited(a, b int32) int32 { return min(max(a+b, -maxDifference), maxDifference) }
+// Spent returns how much of its Size the client has used.
+func (c *Counts) Spent() float64 {
+	if c.Size() == Small {
+		return c.Guesses
+	}
+	return c.Used
+}
 
-// grow brings the allowance up to the time now. Once it is at Max, the client's earlier misses are forgotten.
+// IsUsedUp reports whether the last miss was beyond an allowance that grows back. That ends a daily trial. It needs at
+// least Medium misses, and Large ones unless the client has mostly misses.
+func (c *Counts) IsUsedUp() bool {
+	return c.LastMiss.Used > Large || c.HasMostlyMisses() && c.LastMiss.Used > max(c.Size(), Medium)
+}
+
+// MayBeFirewalled reports whether the client is no mail server, and has too many misses even without repeats and
+// bounces.
+func (c *Counts) MayBeFirewalled() bool {
+	hasTooMany := c.LastMiss.Guesses > c.Size() && c.Guesses-c.valid() > minExcess
+	return !c.IsMailServer() && hasTooMany && (c.Size() == Small || c.IsUsedUp())
+}
+
+// IsExceeded reports whether the client's last miss was beyond its allowance.
+func (c *Counts) IsExceeded() bool { return c.IsUsedUp() || c.MayBeFirewalled() }
+
+// IsFrozen reports whether the period of a firewall is running.
+func (c *Counts) IsFrozen() bool { return c.GrowsFrom < c.FirewalledUntil && !c.IsMailServer() }
+
+// HasWarning reports whether the client was let through as a gateway within the last day.
+func (c *Counts) HasWarning() bool { return c.GrowsFrom-c.WarnedAt < secondsPerDay }
+
+// NeedsHistory reports whether the client's past counts for it at the time t. It does while at least half of its
+// recipients exist: at its first few misses, and then once a day. An attack thus earns nothing.
+func (c *Counts) NeedsHistory(t time.Time) bool {
+	return c.excess() <= 0 && (c.misses() < fewMisses || c.IsNewDay(t))
+}
+
+// IsNewDay reports whether t is on a later day than HistoryAt.
+func (c *Counts) IsNewDay(t time.Time) bool {
+	return t.Unix()/secondsPerDay > c.HistoryAt/secondsPerDay
+}
+
+// count enters an update in the traits and the numbers of hits and misses. It returns the cost of the misses.
+func (l *Ledger) count(u Update, isRepeat bool) (cost float64) {
+	l.Traits |= u.Traits
+
+	hits, misses := float64(u.Hits), float64(u.Misses)
+	l.Hits = min(max(0, l.Hits+hits), l.misses()+Large) // earlier hits must not pay for an endless attack
+	l.Greylisted = max(0, l.Greylisted-max(0, hits))
+
+	isRepeat = isRepeat || l.HasCounted(u.Recipient)
+	switch {
+	case misses == 0, isRepeat && u.IsFreeIfRepeated():
+		return 0
+	case isRepeat:
+		l.Repeats += misses
+		if older := len(l.recipients) - PerDay; older <= 0 || slices.Contains(l.recipients[older:], u.Recipient) {
+			return misses * repeatCost
+		}
+		l.recipients = slices.DeleteFunc(l.recipients, func(r uint32) bool { return r == u.Recipient })
+	case u.IsBounce:
+		l.Bounces += misses
+	default:
+		l.Guesses += misses
+	}
+	l.recipients = append(l.recipients[max(0, len(l.recipients)+1-MaxRecipients):], u.Recipient)
+	return misses
+}
+
+func (c *Counts) charge(cost float64) {
+	fromBacklog := min(cost, c.Backlog)
+	c.Backlog -= fromBacklog
+	c.Used = min(c.Used+cost-fromBacklog, Large+1)
+}
+
+// grow brings the ledger up to the time now.
 func (l *Ledger) grow(now time.Time, day time.Duration) {
-	l.GrowsFrom = min(l.GrowsFrom, max(now.Unix(), l.FirewalledUntil, l.DrainsUntil)) // the clock may have been ahead
-	seconds := now.Unix() - l.GrowsFrom
-	if seconds <= 0 {
+	from := l.GrowsFrom
+	wasFrozen := l.IsFrozen()
+	l.GrowsFrom = now.Unix()
+	if l.GrowsFrom <= from || l.IsFrozen() { // the clock may have been ahead
 		return
 	}
-	if l.GrowsFrom == l.DrainsUntil {
-		l.Left = min(l.Left, Initial)
+
+	if wasFrozen {
+		from = l.FirewalledUntil
+		limit := l.Size() - afterFirewall
+		l.Used = min(l.Used, limit)
+		l.scale(limit / max(limit, l.Guesses))
+	}
+	if l.GrowsFrom-l.LastMiss.At > secondsPerDay || wasFrozen {
+		l.LastMiss = LastMiss{}
 	}
 
-	l.Left = min(l.Left+PerDay*float64(seconds)/day.Seconds(), Max)
-	l.GrowsFrom = now.Unix()
-	if l.Left == Max {
-		l.Used = 0
-		l.ExceededAt = 0
-		l.FirewalledUntil = 0
-		l.DrainsUntil = 0
-		l.recipients = nil
+	days := float64(l.GrowsFrom-from) / day.Seconds()
+	if l.Hits == 0 {
+		l.Backlog = min(l.Backlog+max(0, PerDay*days-l.Used), MaxBacklog)
 	}
+	l.Used = max(0, l.Used-PerDay*days)
+	l.scale(math.Exp2(-days / halfLifeDays))
+}
+
+// scale multiplies the numbers of hits and misses by a factor, which keeps their ratio.
+func (c *Counts) scale(factor float64) {
+	c.Hits *= factor
+	c.Greylisted *= factor
+	c.Guesses *= factor
+	c.Bounces *= factor
+	c.Repeats *= factor
 }

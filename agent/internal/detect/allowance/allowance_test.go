@@ -1,9 +1,11 @@
 package allowance
 
 import (
+	"maps"
 	"math"
 	"net/netip"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -19,22 +21,91 @@ var (
 
 func newTable() *Table {
 	table := NewTable(day)
-	table.Open(client, 0, t0)
+	table.Open(client, t0)
 	return table
 }
 
-func wantLeft(t *testing.T, table *Table, after time.Duration, want float64) {
+func (t *Table) add(u Update, after time.Duration) *Ledger {
+	t.Record(client, LocalUpdate{Update: u, Addr: client.Addr()}, t0.Add(after))
+	return t.Get(client, t0.Add(after))
+}
+
+func wantUsed(t *testing.T, table *Table, after time.Duration, want float64) {
 	t.Helper()
-	if got := table.Get(client, t0.Add(after)).Left; math.Abs(got-want) > 0.01 {
-		t.Errorf("after %v, %g misses are left, want %g", after, got, want)
+	if got := table.Get(client, t0.Add(after)).Used; math.Abs(got-want) > 0.01 {
+		t.Errorf("after %v, %g misses are used, want %g", after, got, want)
 	}
 }
 
-func TestAllowanceGrowsUpToMax(t *testing.T) {
+func TestSizes(t *testing.T) {
+	for name, tt := range map[string]struct {
+		Update
+		wantFirewall bool
+	}{
+		"server with hardly a hit": {Update: Update{Traits: VerifiedName, Hits: 100, Misses: 1000}},
+		"server with hits":         {Update: Update{Traits: Established, Hits: 1001, Misses: 10_000}},
+		"server with bounces":      {Update: Update{Traits: VerifiedName, IsBounce: true, Misses: 10_000}},
+		"other with hardly a hit":  {Update{Hits: 5, Misses: 50}, true},
+		"other with hits":          {Update{Hits: 101, Misses: 1000}, true},
+		"other with bounces":       {Update: Update{IsBounce: true, Misses: 1000}},
+	} {
+		table := newTable()
+		if table.add(tt.Update, 0).IsExceeded() {
+			t.Errorf("%s: %d misses exceed the allowance, want them within it", name, tt.Misses)
+		}
+
+		table.add(Update{Misses: 1, IsBounce: tt.IsBounce}, 0)
+		l := table.Get(client, t0.Add(time.Minute))
+		if !l.IsExceeded() || l.MayBeFirewalled() != tt.wantFirewall {
+			t.Errorf("%s: after one more miss, IsExceeded = %t and MayBeFirewalled = %t, want true and %t",
+				name, l.IsExceeded(), l.MayBeFirewalled(), tt.wantFirewall)
+		}
+	}
+}
+
+func TestRepeatsFirewallNobody(t *testing.T) {
 	table := newTable()
-	wantLeft(t, table, 0, 1000)
-	wantLeft(t, table, 36*time.Hour, 1750)
-	wantLeft(t, table, 20*day, 3000)
+	table.add(Update{Recipient: 7, Misses: 1}, 0)
+	if l := table.add(Update{Recipient: 7, Misses: 20_000}, 0); !l.IsUsedUp() || l.MayBeFirewalled() {
+		t.Errorf("IsUsedUp = %t and MayBeFirewalled = %t, want true and false", l.IsUsedUp(), l.MayBeFirewalled())
+	}
+}
+
+func TestOnlyAShortListIsCheapToRepeat(t *testing.T) {
+	for size, want := range map[uint32]float64{500: 550, 1000: 2000, 4000: 8000} {
+		table := newTable()
+		for i := range 2 * size {
+			table.Record(client, LocalUpdate{Update: Update{Recipient: 1 + i%size, Misses: 1}, IsRepeat: i >= size}, t0)
+		}
+		wantUsed(t, table, 0, want)
+	}
+}
+
+func TestAllowanceGrowsBack(t *testing.T) {
+	table := newTable()
+	table.add(Update{Hits: 500, Misses: 1000}, 0)
+	wantUsed(t, table, 36*time.Hour, 250)
+	wantUsed(t, table, 20*day, 0)
+
+	table.add(Update{Misses: 100}, 20*day)
+	wantUsed(t, table, 20*day, 100)
+}
+
+func TestRareMissesNeverAddUpToAFirewall(t *testing.T) {
+	table := newTable()
+	for days := range time.Duration(365) {
+		if table.add(Update{Misses: 3}, days*day).IsExceeded() {
+			t.Fatalf("three misses a day exceed the allowance on day %d, want them within it", days)
+		}
+	}
+}
+
+func TestQueueMayDrainAfterItsFirstDelivery(t *testing.T) {
+	table := newTable()
+	table.add(Update{Misses: 20, Traits: VerifiedName}, 0)
+	if table.add(Update{Hits: 1, Misses: 4 * PerDay}, 4*day).IsExceeded() {
+		t.Error("the misses of four days without a daily trial exceed the allowance, want them within it")
+	}
 }
 
 // Each of two nodes rejects a recipient before it gets the report of the other.
@@ -50,13 +121,13 @@ func TestCostOfTwoRejections(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			a, b := newTable(), newTable()
-			fromA, _ := a.Record(client, tt.Update, t0)
-			fromB, _ := b.Record(client, tt.Update, t0)
+			fromA, _ := a.Record(client, LocalUpdate{Update: tt.Update}, t0)
+			fromB, _ := b.Record(client, LocalUpdate{Update: tt.Update}, t0)
 			a.Merge(client, fromB, t0)
 			b.Merge(client, fromA, t0)
 
-			wantLeft(t, a, 0, Initial-tt.want)
-			wantLeft(t, b, 0, Initial-tt.want)
+			wantUsed(t, a, 0, tt.want)
+			wantUsed(t, b, 0, tt.want)
 		})
 	}
 }
@@ -82,33 +153,82 @@ func TestEachAcceptedRecipientIsOneHit(t *testing.T) {
 	}
 }
 
+type stateFile map[string][]byte
+
+func (f stateFile) put(name string, value []byte) {
+	name = strings.TrimPrefix(name, KeyPrefix)
+	f[name] = value
+	if value == nil {
+		delete(f, name)
+	}
+}
+
+func (f stateFile) restore(t *testing.T) *Table {
+	t.Helper()
+	table := NewTable(day)
+	if err := table.Restore(f); err != nil {
+		t.Fatal(err)
+	}
+	return table
+}
+
 func TestLedgerIsRestored(t *testing.T) {
 	table := newTable()
-	table.Firewall(client, "mx1", day, t0)
-	table.Record(client, Update{Recipient: 7, Misses: 1, Traits: VerifiedName}, t0)
-	saved := map[string][]byte{shardKey(0): {1, 2, 3}}
-	table.Save(func(name string, value []byte) { saved[name] = value })
+	table.Freeze(client, "mx1", day, t0)
+	want := table.add(Update{Recipient: 7, Misses: 1, Traits: VerifiedName}, 0)
 
-	restored := NewTable(day)
-	if err := restored.Restore(func(name string) []byte { return saved[name] }); err == nil {
-		t.Error("Restore accepts a corrupt shard, want an error")
+	for _, corrupt := range []string{shardKey(0), "192.0.2.8/32"} {
+		saved := stateFile{corrupt: {1, 2, 3}}
+		table.Touch(client, t0)
+		table.CountMessages(nil, 1, t0)
+		table.Save(saved.put)
+
+		restored := NewTable(day)
+		if err := restored.Restore(saved); err == nil {
+			t.Errorf("Restore accepts a corrupt value for %s, want an error", corrupt)
+		}
+		got := restored.Get(client, t0)
+		if got == nil || got.Counts != want.Counts || !got.HasCounted(7) || restored.site != table.site {
+			t.Errorf("restored %+v and %+v, want %+v and %+v", got, restored.site, want, table.site)
+		}
 	}
-	got, want := restored.Get(client, t0), table.Get(client, t0)
-	if got == nil || got.Counts != want.Counts || !got.HasCounted(7) {
-		t.Errorf("the restored ledger is %+v, want %+v", got, want)
+}
+
+func TestRollbackKeepsCountsAndUnblocks(t *testing.T) {
+	table := newTable()
+	want := table.add(Update{Recipient: 7, Hits: 200, Misses: 600}, 0).Counts
+	saved := stateFile{}
+	table.PrepareRollback()
+	table.Save(saved.put)
+
+	onlyShards := maps.Clone(saved)
+	delete(onlyShards, client.String())
+	if l := onlyShards.restore(t).Get(client, t0); l == nil || l.Used != 600 || l.Hits != 200 {
+		t.Errorf("the copy for release 0.9.0 has %+v, want 600 misses and 200 hits", l)
+	}
+
+	unblocked := stateFile{client.String(): saved[client.String()], copyKey: saved[copyKey]}
+	if l := unblocked.restore(t).Get(client, t0); l != nil {
+		t.Errorf("after an unblock under release 0.9.0, the ledger is %+v, want none", l)
+	}
+
+	restarted := saved.restore(t)
+	restarted.Save(saved.put)
+	if got := restarted.Get(client, t0).Counts; got != want || len(saved) != 1 {
+		t.Errorf("a restart leaves %d keys and %+v, want one key and %+v", len(saved), got, want)
 	}
 }
 
 func TestLedgerIsForgotten(t *testing.T) {
 	table := newTable()
-	table.Firewall(client, "mx1", 3*day, t0)
-	table.Record(client, Update{Recipient: 7, Misses: 1}, t0)
-
+	table.add(Update{Recipient: 7, Hits: 2, Misses: 1}, 0)
 	if l := table.Get(client, t0.Add(-day)); l != nil {
 		t.Errorf("a day before it was written, the ledger is %+v, want none", l)
 	}
-	if l := table.Get(client, t0.Add(10*day)); !l.IsHarmless() || l.HasCounted(7) || l.FirewalledUntil != 0 {
-		t.Errorf("a week after the block, the ledger is %+v, want it without the earlier misses", l)
+
+	table.Expire(t0.Add(day))
+	if table.Get(client, t0.Add(day)).HasCounted(7) {
+		t.Error("the ledger has a recipient after the allowance has grown back, want none")
 	}
 
 	table.Expire(t0.Add(31 * day))
@@ -117,19 +237,40 @@ func TestLedgerIsForgotten(t *testing.T) {
 	}
 }
 
+// fillShard opens twice as many ledgers as the client's shard holds.
+func (t *Table) fillShard() {
+	for i := range byte(255) {
+		a := client.Addr().As4()
+		a[2] += i + 1
+		a[3] -= 31 * (i + 1)
+		t.Open(netip.PrefixFrom(netip.AddrFrom4(a), 32), t0)
+	}
+}
+
 func TestFullShardKeepsTheAttacker(t *testing.T) {
 	table := newTable()
-	table.Record(client, Update{Misses: 900}, t0)
-	for i := range 1 << 16 {
-		other := netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, byte(i >> 8), byte(i)}), 32)
-		if table.shardOf(other) == table.shardOf(client) {
-			table.Open(other, 0, t0)
-		}
+	table.add(Update{Misses: 900}, 0)
+	table.fillShard()
+
+	wantUsed(t, table, 0, 900)
+	if got := len(table.shardOf(client)); got != maxLedgersPerShard {
+		t.Errorf("the shard has %d ledgers, want %d", got, maxLedgersPerShard)
+	}
+}
+
+func TestSavingAMissCostsNoMoreWithMoreClients(t *testing.T) {
+	bytesForMiss := func(table *Table) (n int) {
+		table.Save(func(string, []byte) {})
+		table.add(Update{Misses: 1}, 0)
+		table.Save(func(name string, value []byte) { n += len(name) + len(value) })
+		return n
 	}
 
-	wantLeft(t, table, 0, 100)
-	if got := len(table.shardOf(client).ledgers); got != maxLedgersPerShard {
-		t.Errorf("the shard has %d ledgers, want %d", got, maxLedgersPerShard)
+	full := NewTable(day)
+	full.fillShard()
+	full.Open(client, t0)
+	if got, want := bytesForMiss(full), bytesForMiss(newTable()); got != want {
+		t.Errorf("a miss saves %d bytes in a full shard, want %d as in an empty one", got, want)
 	}
 }
 
@@ -143,14 +284,5 @@ func TestWireFormatOfReports(t *testing.T) {
 	}
 	if got := DecodeReports(append(want, 1, 2, 3)); !slices.Equal(got, reports) {
 		t.Errorf("DecodeReports = %v, want %v", got, reports)
-	}
-}
-
-func TestDrainingQueueIsNotHarmless(t *testing.T) {
-	table := newTable()
-	table.Record(client, Update{StartsDrain: true}, t0)
-	table.Record(client, Update{Misses: drainAllowance - Max}, t0)
-	if table.Get(client, t0).IsHarmless() {
-		t.Error("IsHarmless = true after 7,000 misses, want false")
 	}
 }

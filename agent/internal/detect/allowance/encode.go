@@ -1,11 +1,9 @@
 package allowance
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"net/netip"
 )
 
@@ -13,61 +11,67 @@ import (
 // little endian, so a change of their fields needs new keys or a new protocol version. Encoding them cannot fail,
 // because all fields have a fixed size. IPv4 addresses are mapped.
 
-// A storedLedger is followed by the hashes of its recipients.
-type storedLedger struct {
-	Addr [16]byte
-	Bits uint8
-	Counts
-	Recipients uint16
-}
+// KeyPrefix begins the keys of the state file. It is followed by siteKey or by a client, whose value has its Counts and
+// then the hashes of its recipients. legacy.go has further keys.
+const KeyPrefix = "allowance/"
+
+const siteKey = "site"
 
 var errInvalidLedger = errors.New("invalid allowance record")
 
-func shardKey(n int) string { return fmt.Sprintf("allowance/%02x", n) }
+func encode(values ...any) (data []byte) {
+	for _, v := range values {
+		data, _ = binary.Append(data, binary.LittleEndian, v)
+	}
+	return data
+}
 
-// Save calls put for each shard that has changed. A nil value means that the shard is empty.
+// Save calls put for each ledger that has changed. A nil value means that it is deleted.
 func (t *Table) Save(put func(name string, value []byte)) {
-	for n := range t.shards {
-		s := &t.shards[n]
-		if !s.isUnsaved {
-			continue
-		}
-
+	for client := range t.unsaved {
 		var data []byte
-		for client, l := range s.ledgers {
-			stored := storedLedger{client.Addr().As16(), uint8(client.Bits()), l.Counts, uint16(len(l.recipients))}
-			data, _ = binary.Append(data, binary.LittleEndian, stored)
-			data, _ = binary.Append(data, binary.LittleEndian, l.recipients)
+		if l := t.shardOf(client)[client]; l != nil {
+			data = encode(&l.Counts, l.recipients)
 		}
-		put(shardKey(n), data)
-		s.isUnsaved = false
+		put(KeyPrefix+client.String(), data)
 	}
+	t.unsaved = map[netip.Prefix]bool{}
+
+	if t.isSiteUnsaved {
+		put(KeyPrefix+siteKey, encode(&t.site))
+		t.isSiteUnsaved = false
+	}
+	t.saveLegacy(put)
 }
 
-// Restore loads the shards that Save wrote. If one is corrupt, it skips the rest of that one and returns an error.
-func (t *Table) Restore(saved func(name string) []byte) (err error) {
-	for n := range t.shards {
-		shardErr := t.restoreShard(bytes.NewReader(saved(shardKey(n))))
-		t.shards[n].isUnsaved = shardErr != nil
-		err = cmp.Or(err, shardErr)
+// Restore loads the values that Save wrote, by their keys without KeyPrefix. It skips those that are corrupt, and then
+// returns an error.
+func (t *Table) Restore(saved map[string][]byte) (err error) {
+	for key, data := range saved {
+		if client, parseErr := netip.ParsePrefix(key); parseErr == nil {
+			err = cmp.Or(err, t.restoreLedger(client, data))
+		}
 	}
-	return err
+
+	if data := saved[siteKey]; data != nil {
+		_, siteErr := binary.Decode(data, binary.LittleEndian, &t.site)
+		err = cmp.Or(err, siteErr)
+	}
+	return cmp.Or(err, t.restoreLegacy(saved))
 }
 
-func (t *Table) restoreShard(in *bytes.Reader) error {
-	for in.Len() > 0 {
-		var stored storedLedger
-		headErr := binary.Read(in, binary.LittleEndian, &stored)
-		l := &Ledger{Counts: stored.Counts, recipients: make([]uint32, stored.Recipients)}
-		tailErr := binary.Read(in, binary.LittleEndian, l.recipients)
-
-		client := netip.PrefixFrom(netip.AddrFrom16(stored.Addr).Unmap(), int(stored.Bits))
-		isInRange := l.Left >= -1 && l.Left <= drainAllowance
-		if headErr != nil || tailErr != nil || !client.IsValid() || !isInRange {
-			return errInvalidLedger
-		}
-		t.shardOf(client).put(client, l)
+func (t *Table) restoreLedger(client netip.Prefix, data []byte) error {
+	l := new(Ledger)
+	n, err := binary.Decode(data, binary.LittleEndian, &l.Counts)
+	isInRange := min(l.Used, l.Backlog, l.Hits, l.Greylisted, l.Guesses, l.Bounces, l.Repeats) >= 0 // false for NaN
+	if err != nil || !isInRange {
+		t.unsaved[client] = true
+		return errInvalidLedger
 	}
+
+	l.recipients = make([]uint32, len(data[n:])/4)
+	_, _ = binary.Decode(data[n:], binary.LittleEndian, l.recipients) // the data is long enough
+	t.shardOf(client)[client] = l
 	return nil
 }
 
@@ -81,10 +85,7 @@ type Report struct {
 const MaxReports = 2000
 
 // EncodeReports returns the message for a list of reports.
-func EncodeReports(list []Report) []byte {
-	message, _ := binary.Append(nil, binary.LittleEndian, list)
-	return message
-}
+func EncodeReports(list []Report) []byte { return encode(list) }
 
 // DecodeReports returns the complete reports in a message, up to MaxReports.
 func DecodeReports(message []byte) []Report {

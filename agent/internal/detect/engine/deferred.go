@@ -80,12 +80,8 @@ func (q PTRQuery) IsForAllowance() bool { return !q.Prefix.IsValid() }
 
 // deferForPTR records that a verdict waits for the PTR lookup of its client, and asks the driver for that lookup.
 func (e *Engine) deferForPTR(v *score.Verdict, client netip.Addr) {
-	if waiting := e.deferred.byPrefix[v.Prefix].Verdict; waiting != nil { // the lookup is already running
-		if v.Evidence.IsFirewalled && v.Scope >= waiting.Scope {
-			*waiting = *v
-			e.deferred.unsaved = true
-		}
-		return
+	if e.deferred.byPrefix[v.Prefix].Verdict != nil {
+		return // the lookup is already running
 	}
 
 	e.deferred.byPrefix[v.Prefix] = deferredVerdict{Verdict: new(*v), Client: client}
@@ -101,7 +97,7 @@ type PTRResult struct {
 
 func (in PTRResult) apply(e *Engine) {
 	if in.IsForAllowance() {
-		e.recordName(in.Client, in.State)
+		e.finishLookup(in.Client, in.State)
 		return
 	}
 

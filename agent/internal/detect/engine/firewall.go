@@ -7,229 +7,104 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowance"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
-	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// A sanction is what happens to a client that exceeds its allowance. Each includes those before it.
-type sanction int
+// A firewalled client gets no trials on the MX ports. That follows from the entries of the block table alone, so nodes
+// with the same entries agree on it: one of the client's blocks firewalls it, and none says that it is a mail server.
+// Any node that learns that it is one adds such a block.
 
-const (
-	noSanction  sanction = iota
-	endTrial             // if it is blocked, it waits for its next daily trial
-	blockClient          // it loses the credit and the exemptions that its mail has earned, and is blocked
-	firewall             // no node gives it a trial on the MX ports until that block expires
-)
-
-// A gatewaySign tells how likely it is that a client has taken the place of the site's other senders.
-type gatewaySign int
-
-const (
-	noGateway    gatewaySign = iota // too much mail bypasses it
-	unprovable                      // this node has too little direct mail to tell, like a backup MX
-	mayBeGateway                    // it is too early to tell
-	isGateway
-)
-
-// The mail that bypasses a gateway is at most a share of the expected mail, plus strayMessages. That shows nothing
-// until minExpectedMail should have come.
-const (
-	maxDirectShare         = 0.25
-	maxDirectShareWithName = 0.75
-	strayMessages          = 2
-	minExpectedMail        = 12
-
-	maxTimeInDoubt  = 24 * time.Hour
-	timeToEstablish = 7 * 24 * time.Hour // for a gateway whose misses never pause
-
-	// maxNameAge is how long a verified name in the log shows that the mail server can look up names.
-	maxNameAge = 10 * time.Minute
-)
-
-func (e *Engine) gatewaySignOf(a netip.Addr, l *allowance.Ledger) gatewaySign {
-	share := maxDirectShare
-	if l.Has(allowance.VerifiedName) {
-		share = maxDirectShareWithName
-	}
-
-	seen, expected := e.opts.History.DirectMail(a, l.Baseline, e.at.Now)
-	isBypassed := seen > share*expected+strayMessages
-
-	// The result of a whole day is final, or each quiet day of a long attack would make a gateway.
-	if isBypassed && e.at.Trusted().Sub(l.Baseline.Time()) >= maxTimeInDoubt {
-		l.IsBypassed = true
-	}
-
-	switch {
-	case isBypassed || l.IsBypassed:
-		return noGateway
-	case expected >= minExpectedMail:
-		return isGateway
-	case e.sinceExceeded(l) < maxTimeInDoubt:
-		return mayBeGateway
-	}
-	return unprovable
-}
-
-func (e *Engine) sinceExceeded(l *allowance.Ledger) time.Duration {
-	return e.at.Trusted().Sub(time.Unix(l.ExceededAt, 0))
-}
-
-// sanctionFor returns the sanction for a client that has exceeded its allowance.
-func (e *Engine) sanctionFor(a netip.Addr, l *allowance.Ledger) sanction {
-	hasName := l.Has(allowance.VerifiedName)
-	hasDomains := l.Has(allowance.SeveralDomains)
-	isNameUnknown := l.HasLookupFailed && e.at.Now.Sub(e.lastVerifiedName) > maxNameAge
-	isBackscatter := l.BouncesMinusOthers > 0
-	sign := e.gatewaySignOf(a, l)
-
-	switch {
-	case hasDomains && sign == isGateway, hasDomains && hasName && sign == mayBeGateway:
-		return noSanction
-	case l.MissesMinusHits <= 0, e.isNewInstall(e.at.Now), l.Baseline.IsExempt && e.isExemptForMail(a):
-		return endTrial
-	case hasName && isBackscatter, hasName && sign != noGateway && (hasDomains || e.isExemptForMail(a)):
-		return endTrial
-	case !l.MayBeFirewalled(), isBackscatter, sign >= mayBeGateway, isNameUnknown && hasDomains:
-		return blockClient
-	}
-	return firewall
-}
-
-func (e *Engine) isExemptForMail(a netip.Addr) bool {
-	standing := e.standing(a)
-	return standing.ExemptReason != "" && !standing.SubmissionOnly
-}
-
-// enforceAllowance acts on a client that has exceeded its allowance, and reports whether that ends its daily trial.
-func (e *Engine) enforceAllowance(a netip.Addr, l *allowance.Ledger) (endsTrial bool) {
-	if e.awaitsName(a, l) {
-		return false
-	}
-
-	isFirewalled := l.IsFirewalled(e.at.Trusted())
-	hasServedBlock := l.FirewalledUntil != 0 || e.sinceExceeded(l) >= e.opts.Scoring.Block.Duration
-	if l.MayDrain() && hasServedBlock && !isFirewalled {
-		e.updateLedger(a, l, allowance.Update{StartsDrain: true})
-		return false
-	}
-
-	s := e.sanctionFor(a, l)
-	if s == noSanction && e.sinceExceeded(l) > timeToEstablish {
-		e.updateLedger(a, l, allowance.Update{Traits: allowance.Established})
-	}
-	if s == blockClient && l.MayBeFirewalled() {
-		e.possibleGateways[e.sourceOf(a)] = a
-	}
-
-	isBlocked := e.opts.Table.Blocks(singleAddress(a), block.ScopeMX, e.at.Now)
-	needsBlock := s >= blockClient && !isBlocked
-	needsFirewall := s == firewall && !isFirewalled
-	if needsBlock || needsFirewall {
-		v := e.forfeitCredit(a)
-		v.Evidence.IsFirewalled = s == firewall
-		v.IsRelapse = isBlocked || isFirewalled // it continues a block, so it does not lengthen the next
-		v.Until = e.allowanceBlockEnd(&v, a, l).Truncate(time.Second)
-		e.decide(&v, a, mayWaitForPTR)
-	}
-	return s >= endTrial
-}
-
-// allowanceBlockEnd returns the expiry of a block for exceeding the allowance. A block for the client's score usually
-// precedes the first one, and must not make it outlast the mail in a queue.
-func (e *Engine) allowanceBlockEnd(v *score.Verdict, a netip.Addr, l *allowance.Ledger) time.Time {
-	first := e.opts.Scoring.Block.Duration
-	switch {
-	case l.IsFirewalled(e.at.Trusted()): // a login or an older peer has lifted its block
-		return e.firewalledUntil(a, e.at.Now)
-	case l.MayDrain():
-		return v.Since.Add(first - e.sinceExceeded(l))
-	case v.Evidence.IsFirewalled && l.FirewalledUntil == 0:
-		return v.Since.Add(first)
-	}
-	return v.Until
-}
-
-// reviewSanctions firewalls the clients that were only blocked because they might have been gateways. A burst can
-// exceed the allowance before any other mail shows that they are not.
-func (e *Engine) reviewSanctions() {
-	for source, a := range e.possibleGateways {
-		switch l := e.ledgerOf(a); {
-		case l == nil || l.ExceededAt == 0 || l.Left >= allowance.PerDay:
-			delete(e.possibleGateways, source)
-		case e.sanctionFor(a, l) == firewall:
-			delete(e.possibleGateways, source)
-			e.enforceAllowance(a, l)
+// allowanceResultOf combines the results in the blocks that cover an address.
+func (e *Engine) allowanceResultOf(blocks []block.Entry, now time.Time) (all score.AllowanceResult) {
+	for i := range blocks {
+		if result := score.AllowanceResultOf(&blocks[i], now); result.ExceedsAllowance && !e.isIgnoredHere(&blocks[i]) {
+			all = all.Merge(result)
 		}
 	}
+
+	if all.IsFirewalled && all.AllowanceSize == 0 {
+		all.AllowanceSize = allowance.Medium // the only size of release 0.9.0
+	}
+	return all
 }
 
-// forfeitCredit takes from a client what its mail has earned, and returns a verdict on it. In a cluster, the block
-// table keeps an exemption until the allowlist is refreshed, so only a later verdict becomes a block.
-func (e *Engine) forfeitCredit(a netip.Addr) score.Verdict {
-	wasExempt := e.isExemptForMail(a)
-	v := e.opts.History.ForfeitCredit(a, e.at.Now)
-	e.out.ExemptionsChanged = e.out.ExemptionsChanged || wasExempt && !e.isExemptForMail(a)
-	return v
+// firewall firewalls a client.
+func (e *Engine) firewall(a netip.Addr, l *allowance.Ledger) {
+	e.reviews.Delete(e.sourceOf(a))
+	v := e.forfeitCredit(a, l)
+	v.IsRelapse = l.IsFrozen() || e.isBlockedOnMX(a) // it continues a block, so it does not lengthen the next
+	switch {
+	case l.IsFrozen():
+		v.Until = time.Unix(l.FirewalledUntil, 0).Add(-e.at.Offset).Round(time.Second)
+	case l.FirewalledUntil == 0: // earlier blocks must not make the first firewall outlast the mail in a queue
+		v.Until = v.Since.Add(e.opts.Scoring.Block.Duration).Truncate(time.Second)
+	}
+
+	v.Evidence.IsFirewalled = true
+	v.Evidence.FirewalledUntil = v.Until
+	e.decide(&v, a, neverWait) // its name has been looked up
 }
 
-// nameLookupInterval is the time after which a client without a verified name is looked up again.
-const nameLookupInterval = time.Hour
-
-// awaitsName reports whether the decision on a client must wait for the lookup of its name, which it requests.
-func (e *Engine) awaitsName(a netip.Addr, l *allowance.Ledger) bool {
-	if l.Has(allowance.VerifiedName) {
-		return false
+// reviewFirewall reports whether a client is firewalled, and if so checks whether it has turned out to be a mail server.
+func (e *Engine) reviewFirewall(a netip.Addr, l *allowance.Ledger) (wasFirewalled bool) {
+	result := e.allowanceResultOf(e.opts.Table.CoveringBlocks(singleAddress(a), e.at.Now), e.at.Now)
+	switch {
+	case result.IsMailServer && !l.IsMailServer(): // this node has missed the report
+		e.opts.Trials.Allowances.Merge(e.sourceOf(a), allowance.Update{Traits: allowance.Established}, e.at.Trusted())
+	case !result.IsFirewalled:
+	case l.IsMailServer():
+		v := e.newVerdict(e.sourceOf(a), block.Dictionary, result.FirewalledUntil.Sub(e.at.Now))
+		v.IsRelapse = true
+		v.Evidence = e.standing(a).Evidence
+		v.Evidence.AllowanceResult = score.AllowanceResult{ExceedsAllowance: true, IsMailServer: true}
+		e.decide(&v, a, neverWait)
+	default:
+		e.lookUpName(a, l)
 	}
-	if e.at.Now.Sub(l.LookupAt).Abs() >= nameLookupInterval {
-		l.IsLookingUp = true
-		l.LookupAt = e.at.Now
-		e.out.PTRQueries = append(e.out.PTRQueries, PTRQuery{Client: a})
-	}
-	return l.IsLookingUp
+	return result.IsFirewalled
 }
 
-// recordName continues enforceAllowance after the lookup of a client's name.
-func (e *Engine) recordName(a netip.Addr, state resolve.State) {
-	l := e.ledgerOf(a)
-	if l == nil || l.ExceededAt == 0 {
-		return // an operator has unblocked the client meanwhile
-	}
+// keepAllowanceResult prepares an entry with a summary to replace this node's block of the same prefix, if there is
+// one. A firewall and a block for brute force then share one entry, and neither may erase the other.
+func (e *Engine) keepAllowanceResult(entry *block.Entry, summary *score.Summary) {
+	for _, old := range e.opts.Table.CoveringBlocks(entry.Prefix, e.at.Now) {
+		if old.Origin != e.opts.Node || old.Prefix != entry.Prefix || !old.IsScored() || entry.List != 0 {
+			continue
+		}
 
-	l.IsLookingUp = false
-	l.HasLookupFailed = state == resolve.StateTemporary
-	if state == resolve.StateVerified {
-		e.updateLedger(a, l, allowance.Update{Traits: allowance.VerifiedName})
+		result := summary.Merge(score.AllowanceResultOf(&old, e.at.Now))
+		if old.Cause == block.AuthBrute && summary.ExceedsAllowance {
+			entry.Cause = old.Cause
+			*summary, _ = score.DecodeSummary(old.Grounds)
+		}
+		summary.AllowanceResult = result
 	}
-	e.enforceAllowance(a, l)
 }
 
-// firewalledUntil returns the time until which the blocks of an address get no trials on the MX ports, or the zero
-// time. The ledger has the answer, because a block for brute force replaces the summary in the entry.
-func (e *Engine) firewalledUntil(a netip.Addr, now time.Time) time.Time {
-	trusted := e.opts.Table.TrustedNow(now)
-	l := e.opts.Trials.Allowances.Get(e.sourceOf(a), trusted)
-	if l == nil || !l.IsFirewalled(trusted) {
-		return time.Time{}
-	}
-	return time.Unix(l.FirewalledUntil, 0).Add(now.Sub(trusted)).Round(time.Second)
-}
-
-// recordFirewall records a block with which this node or a peer has firewalled a client, and ends its trials.
+// recordFirewall is called for a new block of this node or a peer. If that firewalls a client, it ends the client's
+// trials, credit and exemptions, or has the firewall ended if this node knows the client as a mail server.
 func (e *Engine) recordFirewall(b *block.Entry) {
-	a := b.Prefix.Addr()
-	l := e.ensureLedger(a)
-	if l == nil || !l.MayBeFirewalled() {
+	if !score.AllowanceResultOf(b, e.at.Now).IsFirewalled {
+		return
+	}
+	result := e.allowanceResultOf(e.opts.Table.CoveringBlocks(b.Prefix, e.at.Now), e.at.Now)
+	if !result.IsFirewalled {
 		return
 	}
 
-	e.forfeitCredit(a)
-	e.opts.Trials.Allowances.Firewall(e.sourceOf(a), b.Origin, b.Until.Sub(e.at.Now), e.at.Trusted())
-	e.opts.Trials.FailWithin(e.sourceOf(a), e.at.Now)
-}
+	a := b.Prefix.Addr()
+	l := e.ledgerOf(a)
+	if l == nil && e.hasPast(a) {
+		l = e.openLedger(a, nil)
+	}
+	if l != nil && l.IsMailServer() {
+		e.queueReport(a, allowance.Update{Traits: l.Traits})
+		e.scheduleReview(a)
+		return
+	}
 
-// isPeerFirewall reports whether a peer's block firewalls its client, and is in force.
-func (e *Engine) isPeerFirewall(b *block.Entry) bool {
-	summary, _ := score.DecodeSummary(b.Grounds)
-	return summary.IsFirewalled && b.Until.After(e.at.Now) && !e.isIgnoredHere(b) &&
-		e.opts.Table.ClearedAt(b.Prefix) < b.Stamp
+	e.opts.Trials.FailWithin(b.Prefix, e.at.Now)
+	if l != nil {
+		e.forfeitCredit(a, l)
+		e.opts.Trials.Allowances.Freeze(e.sourceOf(a), b.Origin, result.FirewalledUntil.Sub(e.at.Now), e.at.Trusted())
+	}
 }

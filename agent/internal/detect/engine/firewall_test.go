@@ -2,7 +2,7 @@ package engine
 
 import (
 	"fmt"
-	"net/netip"
+	"strings"
 	"testing"
 	"time"
 
@@ -13,11 +13,34 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
-// answerLookups answers the PTR queries of a step with nameState.
+// answerLookups answers the PTR queries of a step with nameState. The other senders have names, unless DNS is broken.
 func (f *fixture) answerLookups(out Effects) {
 	for _, query := range out.PTRQueries {
-		f.step(PTRResult{PTRQuery: query, State: f.nameState})
+		state := f.nameState
+		if prefix("198.51.100.0/24").Contains(query.Client) && !f.isDNSBroken {
+			state = resolve.StateVerified
+		}
+		f.answerLookups(f.step(PTRResult{PTRQuery: query, State: state}))
 	}
+}
+
+// receiveOtherMail logs messages of other senders.
+func (f *fixture) receiveOtherMail(messages int) {
+	for i := range messages {
+		f.logEvent(maillog.Delivered, fmt.Sprint("198.51.100.", 1+i%50))
+	}
+}
+
+// settle waits for as long as a firewall may, and answers the lookups.
+func (f *fixture) settle() { f.answerLookups(f.wait(allowance.MessageTime)) }
+
+// guess logs a batch of misses without a hit, and then other mail.
+func (f *fixture) guess(misses int) {
+	for range misses {
+		f.answerLookups(f.logEvent(maillog.UnknownRecipient, client))
+	}
+	f.receiveOtherMail(10)
+	f.settle()
 }
 
 // A mailing has two hits for three misses, so that its score stays at zero.
@@ -54,6 +77,10 @@ func (f *fixture) send(m mailing, maxMisses int) (misses int) {
 
 			AfterAcceptedRecipient: true,
 		}}))
+	}
+
+	if misses < maxMisses {
+		f.settle()
 	}
 	return misses
 }
@@ -98,24 +125,40 @@ func TestWhoIsFirewalled(t *testing.T) {
 	}{
 		"new client":               {want: firewalled},
 		"forged senders":           {mailing: mailing{hasDomains: true}, want: firewalled},
-		"name and one domain":      {mailing: mailing{hasName: true}, want: firewalled},
-		"name and domains":         {mailing: mailing{hasName: true, hasDomains: true}, want: blocked},
-		"name only in DNS":         {mailing{hasDomains: true}, lookup(resolve.StateVerified), blocked},
-		"no names, and no DNS":     {mailing{hasDomains: true}, lookup(resolve.StateTemporary), blocked},
-		"gateway":                  {mailing: mailing{hasName: true, hasDomains: true, isAlone: true}, want: free},
+		"name":                     {mailing: mailing{hasName: true}, want: free},
+		"name only in DNS":         {before: lookup(resolve.StateVerified), want: free},
+		"unconfirmed name":         {before: lookup(resolve.StateMismatch), want: firewalled},
+		"failed lookup":            {before: lookup(resolve.StateTemporary), want: blocked},
+		"load balancer":            {mailing: mailing{hasDomains: true, isAlone: true}, want: free},
 		"site without other mail":  {mailing: mailing{isAlone: true}, want: blocked},
 		"more hits than misses":    {mailing: mailing{extraHits: 2}, want: free},
+		"as many hits as misses":   {mailing: mailing{extraHits: 1}, want: free},
 		"bounces":                  {mailing: mailing{isBounce: true}, want: blocked},
 		"bounces of a mail server": {mailing: mailing{isBounce: true, hasName: true}, want: free},
 
-		"new installation": {want: free, before: func(f *fixture) { f.opts.History.SetInstallTime(f.now) }},
+		"new installation": {want: firewalled, before: func(f *fixture) { f.opts.History.SetInstallTime(f.now) }},
 		"allowlisted":      {want: free, before: func(f *fixture) { f.allowRule = "domain:example.net" }},
-		"mail yesterday": {want: blocked, before: func(f *fixture) {
+		"login":            {want: free, before: func(f *fixture) { f.logEvent(maillog.AuthSuccess, client) }},
+		"mail yesterday": {want: free, before: func(f *fixture) {
 			f.logName(maillog.Delivered, client, ownName)
 			f.wait(day)
 		}},
-		"known to a peer": {want: blocked, before: func(f *fixture) {
-			f.opts.History.Senders.MergeFromPeer([]netip.Addr{addr(client)}, f.now)
+		"monthly list": {want: free, before: func(f *fixture) {
+			f.logName(maillog.Delivered, client, ownName)
+			f.wait(31 * day)
+		}},
+		"mail yesterday, of which the last was discarded": {want: free, before: func(f *fixture) {
+			f.logEvents(maillog.Delivered, 2)
+			f.step(Event{&maillog.Event{Kind: maillog.Other, Source: addr(client), Time: f.now, RevokesDelivery: true}})
+			f.wait(day)
+		}},
+		"attack yesterday": {want: firewalled, before: func(f *fixture) {
+			f.send(mailing{}, 100)
+			f.wait(day)
+		}},
+		"only localhost has a name": {want: blocked, before: func(f *fixture) {
+			f.isDNSBroken = true
+			f.step(Event{&maillog.Event{Kind: maillog.Connect, Source: addr("127.0.0.1"), HasVerifiedName: true}})
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -124,7 +167,7 @@ func TestWhoIsFirewalled(t *testing.T) {
 				tt.before(f)
 			}
 
-			f.send(tt.mailing, allowance.Initial-10)
+			f.send(tt.mailing, allowance.Medium-10)
 			f.wantState(client, free)
 			f.restart()
 			f.send(tt.mailing, 100)
@@ -145,8 +188,8 @@ func TestFirewallHoldsUntilItsBlockExpires(t *testing.T) {
 
 		f.wait(time.Hour)
 		f.wantState(from, free)
-		if got := f.send(mailing{from: from}, 2000); got > 12 {
-			t.Errorf("%s gets %d misses after its block, want at most 12", from, got)
+		if got := f.send(mailing{from: from}, 2000); got > 30 {
+			t.Errorf("%s gets %d misses after its block, want at most 30", from, got)
 		}
 		f.wantState(from, firewalled)
 	}
@@ -155,32 +198,151 @@ func TestFirewallHoldsUntilItsBlockExpires(t *testing.T) {
 func TestBurstIsFirewalledOnceOtherMailArrives(t *testing.T) {
 	f := newFixture(t)
 	f.send(mailing{isAlone: true}, 2000)
-	for range 3 {
+	for range 5 {
 		f.wantState(client, blocked)
-		f.logEvent(maillog.Delivered, "198.51.100.1")
-		f.wait(time.Minute)
+		f.restart()
+		f.receiveOtherMail(1)
+		f.settle()
 	}
 	f.wantState(client, firewalled)
 }
 
-func TestAttackOnBackupMXIsFirewalledOnSecondDay(t *testing.T) {
+func TestBotIsFirewalledBeyond50Guesses(t *testing.T) {
+	for misses, want := range map[int]string{50: blocked, 51: firewalled} {
+		f := newFixture(t)
+		f.guess(misses)
+		f.wantState(client, want)
+	}
+}
+
+func TestEndOfResolverOutageFirewallsNoNamedServer(t *testing.T) {
+	for _, inOutage := range []resolve.State{resolve.StateTemporary, resolve.StateNone} {
+		f := newFixture(t)
+		f.isDNSBroken = true
+		f.nameState = inOutage
+		f.guess(100)
+
+		f.nameState = resolve.StateVerified
+		f.step(Event{&maillog.Event{Kind: maillog.Connect, Source: addr("198.51.100.1"), HasVerifiedName: true}})
+		out := f.wait(time.Second)
+		f.wantState(client, blocked)
+		f.answerLookups(out)
+		f.settle()
+		f.wantState(client, blocked)
+	}
+}
+
+func TestNameEndsFirewall(t *testing.T) {
+	for _, from := range []string{client, "2001:db8::1"} {
+		f := newFixture(t)
+		f.send(mailing{from: from}, 2000)
+		f.wait(2 * day)
+		f.wantState(from, firewalled)
+
+		f.nameState = resolve.StateVerified
+		f.answerLookups(f.step(Attempt{Connection: smtpConnection(from, f.nextPort())}))
+		f.wantState(from, blocked)
+		f.wantConnectionsAdmitted(from, dailyConnections)
+	}
+}
+
+func TestFirstFirewallLastsThreeDaysInALongerBlock(t *testing.T) {
 	f := newFixture(t)
-	f.send(mailing{isAlone: true}, 2000)
-	f.wait(25 * time.Hour)
-	f.connect(client, 1)
-	f.logEvents(maillog.UnknownRecipient, 600)
+	f.repeatUntilBlocked(maillog.UnknownRecipient, client)
+	f.wait(10 * day)
+	f.guess(100)
+
+	f.wait(3*day - time.Minute)
 	f.wantState(client, firewalled)
+	f.answerLookups(f.wait(time.Minute))
+	f.connect(client, 1)
+	f.wantState(client, blocked)
+}
+
+// The server logs the misses of a message at once, and its hits only after a scanner has run.
+func TestHitsOfAMessageEndTheBlockForItsMisses(t *testing.T) {
+	for name, tt := range map[string]struct {
+		misses, hits int
+		delay        time.Duration
+		want         string
+	}{
+		"few misses":    {10, 40, time.Second, free},
+		"many misses":   {100, 400, 4 * time.Minute, free},
+		"too few hits":  {100, 20, 4 * time.Minute, blocked},
+		"hardly a hit":  {100, 2, 4 * time.Minute, firewalled},
+		"hits too late": {10, 40, 6 * time.Minute, blocked},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			f.logEvents(maillog.UnknownRecipient, tt.misses)
+			f.receiveOtherMail(10)
+			f.answerLookups(f.wait(tt.delay))
+			f.wantState(client, blocked)
+
+			f.logEvents(maillog.Delivered, 1)
+			f.logEvents(maillog.Recipient, tt.hits)
+			f.settle()
+			f.wantState(client, tt.want)
+		})
+	}
+}
+
+func TestHitsOfAMessageCancelAWaitingVerdict(t *testing.T) {
+	f := newFixture(t)
+	f.needsPTR = true
+	out := f.attack(client)
+	f.logEvents(maillog.Delivered, 1)
+	f.logEvents(maillog.Recipient, 40)
+	f.answerLookups(out)
+	f.wantState(client, free)
+}
+
+func TestGatewayRaisesOneWarning(t *testing.T) {
+	manual := block.Entry{Prefix: prefix(client + "/32"), Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll}
+	for name, end := range map[string]func(*fixture){
+		"block":             func(f *fixture) { f.applyEntry(manual) },
+		"allow add":         func(f *fixture) { f.applyEntry(block.Entry{Prefix: manual.Prefix, Kind: block.Allow}) },
+		"end of the attack": func(f *fixture) { f.wait(day) },
+	} {
+		f := newFixture(t)
+		f.send(mailing{hasDomains: true, isAlone: true}, 1100)
+		f.logEvents(maillog.UnknownRecipient, 600) // its score reaches the threshold too
+		f.restart()
+
+		got := f.Notices(f.now)
+		if len(got) != 1 || !strings.Contains(got[0].Text, "`mxshieldctl allow add "+client+"`") {
+			t.Errorf("the warnings are %v, want one with the commands", got)
+		}
+		end(f)
+		if got := f.Notices(f.now); len(got) > 0 {
+			t.Errorf("after %s, the warnings are %v, want none", name, got)
+		}
+	}
+}
+
+func TestBotnetCausesFewLookupsAtATime(t *testing.T) {
+	f := newFixture(t)
+	lookups := 0
+	for i := range 200 {
+		for range 60 {
+			lookups += len(f.logEvent(maillog.UnknownRecipient, fmt.Sprintf("198.18.%d.1", i)).PTRQueries)
+		}
+	}
+	lookups += len(f.wait(time.Second).PTRQueries)
+	if lookups == 0 || lookups > maxReviewsPerTick {
+		t.Errorf("200 bots cause %d lookups in a second, want 1 to %d", lookups, maxReviewsPerTick)
+	}
 }
 
 func TestQuietDayMakesNoGatewayOfAnAttacker(t *testing.T) {
 	f := newFixture(t)
-	otherMail := mailing{from: "198.19.0.1"}
-	f.send(otherMail, 50)
-	f.send(mailing{hasName: true, hasDomains: true}, 2000)
+	f.receiveOtherMail(50)
+	f.wait(day)
+	f.send(mailing{hasName: true, hasDomains: true}, 11_000)
 
 	for _, messages := range []int{50, 0} {
 		f.wait(26 * time.Hour)
-		f.send(otherMail, messages)
+		f.receiveOtherMail(messages)
 		f.connect(client, 1)
 		f.logEvents(maillog.UnknownRecipient, 600)
 		f.wantDaily(trials.Failed)
@@ -210,10 +372,9 @@ func TestFirewallClosesTheDailyTrial(t *testing.T) {
 	f.logEvent(maillog.Delivered, client)
 	f.repeatUntilBlocked(maillog.UnknownRecipient, client)
 	f.wait(time.Hour)
-	f.send(mailing{from: "198.19.0.1"}, 10)
 	f.wantConnectionsAdmitted(client, dailyConnections)
 
-	f.logEvents(maillog.UnknownRecipient, 1100)
+	f.guess(50)
 	f.logEvents(maillog.Delivered, 1)
 	if open := f.OpenTrialConnections(); len(open) > 0 {
 		t.Errorf("%d connections are open, want none", len(open))
@@ -240,23 +401,12 @@ func TestBruteForceKeepsFirewallAndTrialsForUsers(t *testing.T) {
 	f.wantState(client, blocked)
 }
 
-func TestNamedServerDrainsOnce(t *testing.T) {
+func TestNamedServerIsBlockedBeyondItsAllowance(t *testing.T) {
 	f := newFixture(t)
-	named := mailing{hasName: true}
-	f.send(named, 2000)
-	f.wantState(client, firewalled)
-
-	f.wait(3 * day)
-	f.send(named, 4000)
+	f.send(mailing{hasName: true}, allowance.Large)
 	f.wantState(client, free)
-
-	f.wait(9 * time.Hour)
-	f.send(named, 1100)
-	f.wantState(client, firewalled)
-
-	f.wait(6 * day)
-	f.send(named, 20)
-	f.wantState(client, firewalled)
+	f.send(mailing{hasName: true}, 10)
+	f.wantState(client, blocked)
 }
 
 func TestUnblockResetsAllowance(t *testing.T) {
@@ -271,7 +421,7 @@ func TestUnblockResetsAllowance(t *testing.T) {
 		f.step(Unblocked{prefix(unblocked)})
 
 		f.wait(time.Minute)
-		f.send(mailing{from: from}, allowance.Initial)
+		f.send(mailing{from: from}, allowance.Medium)
 		f.wantState(from, free)
 	}
 }
@@ -290,34 +440,5 @@ func TestOutageAndOldLinesUseNoAllowance(t *testing.T) {
 
 	if counts, _ := f.AllowanceOf(addr(client), f.now); counts.Used != 1 {
 		t.Errorf("the client has used %g of its allowance, want 1", counts.Used)
-	}
-}
-
-func TestPeerFirewallsWithoutReports(t *testing.T) {
-	origin := newFixture(t)
-	origin.send(mailing{}, 2000)
-	entry := *origin.opts.Table.Decide(singleAddress(addr(client)), origin.now).By
-	entry.Origin = "mx2"
-	entry.Epoch = 1
-
-	report := func(traits allowance.Traits) Input {
-		return AllowanceReports{{Addr: addr(client).As16(), Update: allowance.Update{Traits: traits}}}
-	}
-	for name, ending := range map[string]Input{
-		"established elsewhere": report(allowance.Established),
-		"gateway elsewhere":     report(allowance.VerifiedName | allowance.SeveralDomains),
-		"origin clear":          OriginCleared("mx2"),
-	} {
-		t.Run(name, func(t *testing.T) {
-			f := newFixture(t)
-			_, err := f.opts.Table.Merge(entry, f.now)
-			f.must(err)
-			f.step(PeerEntries{entry})
-			f.step(OriginCleared("mx3"))
-			f.wantState(client, firewalled)
-
-			f.step(ending)
-			f.wantState(client, blocked)
-		})
 	}
 }

@@ -28,10 +28,11 @@ type fixture struct {
 	now   time.Time
 	saved map[string][]byte // the state file
 
-	nameState  resolve.State // result of the lookups in answerLookups
-	needsPTR   bool
-	allowRule  string  // if set, this entry covers every client
-	listPoints float64 // points of every client on the DNSBLs
+	nameState   resolve.State // result of the lookups in answerLookups
+	isDNSBroken bool
+	needsPTR    bool
+	allowRule   string  // if set, this entry covers every client
+	listPoints  float64 // points of every client on the DNSBLs
 
 	names      int // number of the last name from newName
 	sourcePort int // port of the last connection
@@ -43,15 +44,18 @@ func (f *fixture) CachedListing(netip.Addr) (dnslist.Finding, bool) {
 	return dnslist.Finding{TotalPoints: f.listPoints}, f.listPoints != 0
 }
 
-func newFixture(t *testing.T) *fixture {
+func newFixture(t *testing.T) *fixture { return newNamedFixture(t, "mx1") }
+
+func newNamedFixture(t *testing.T, node string) *fixture {
 	f := &fixture{t: t, now: time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC), saved: map[string][]byte{}}
+	f.nameState = resolve.StateNone
 	cfg := config.Default()
-	table := block.New(block.Options{Origin: "mx1"})
+	table := block.New(block.Options{Origin: node, Epoch: 1})
 
 	f.Engine = New(Options{
 		Scoring:     cfg.Scoring,
 		GivesTrials: cfg.GivesTrials(),
-		Node:        "mx1",
+		Node:        node,
 		Table:       table,
 		History:     history.New(Scoring(cfg.Scoring, table, 0)),
 		Logins:      accounts.New(cfg.Privacy.Retention),

@@ -69,7 +69,7 @@ func New(seed uint64) *Sources { return &Sources{seed: seed, shardCapacity: MaxS
 //
 // The days with accepted mail are a bitmap. If lastMailDay is a Friday, a mailDays of 0b101 means Friday and Wednesday.
 type record struct {
-	mailDays          uint32 // bit n is set if mail was accepted n days before lastMailDay; bit 31 is flagReported
+	mailDays          uint32 // bit n is set if mail was accepted n days before lastMailDay; see also the flags
 	account           uint32 // hash of the account and the day of the last login; see loginKey
 	lastMailDay       uint16
 	lastOutboundDay   uint16 // last day on which a local user sent mail to the source
@@ -79,6 +79,8 @@ type record struct {
 
 const (
 	mailDaysMask = 1<<historyDays - 1
+	// flagOlderMail is set in record.mailDays if the previous day with mail has left the bitmap, as for a monthly list.
+	flagOlderMail = 1 << 30
 	// flagReported is set in record.mailDays once Changes has reported the source as known, for the BPF map.
 	flagReported = 1 << 31
 )
@@ -88,7 +90,11 @@ func (r *record) isReported() bool { return r.mailDays&flagReported != 0 }
 // addMailDay records that mail was accepted on day.
 func (r *record) addMailDay(day uint16) {
 	if day > r.lastMailDay { // shift the bitmap so that bit 0 is the new day
-		r.mailDays = r.mailDays&flagReported | r.mailDaysAt(day)
+		days := r.mailDaysAt(day)
+		if days == 0 && r.mailDays&mailDaysMask != 0 && isWithinDays(r.lastMailDay, day, retentionDays) {
+			days = flagOlderMail
+		}
+		r.mailDays = r.mailDays&flagReported | days
 		r.lastMailDay = day
 	}
 	if ago := r.lastMailDay - day; ago < historyDays {
@@ -121,7 +127,7 @@ func (r *record) mailDaysAt(day uint16) uint32 {
 	if day <= r.lastMailDay {
 		return r.mailDays & mailDaysMask
 	}
-	return r.mailDays << (day - r.lastMailDay) & mailDaysMask // the mask also discards flagReported
+	return r.mailDays << (day - r.lastMailDay) & mailDaysMask // the mask also discards the flags
 }
 
 // isWithinDays reports whether day is one of the last n days. A day later than tomorrow comes from a wrong clock and
@@ -221,6 +227,19 @@ func (s *Sources) LookupActivity(a netip.Addr, now time.Time) (reasons Reasons, 
 		login = startOfDay(r.lastLoginDay)
 	}
 	return reasons, mail, login
+}
+
+// IsEstablished reports whether the source of a has had a reply or a login, or accepted mail before the day of t.
+func (s *Sources) IsEstablished(a netip.Addr, t time.Time) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	r, _ := s.find(netkey.Of(a))
+	reasons := s.knownReasons(&r)
+	days := r.mailDays & (mailDaysMask | flagOlderMail)
+	firstDay := r.lastMailDay + 1 - uint16(bits.Len32(days))
+	hadMail := days != 0 && firstDay < unixDay(t) && unixDay(t) < r.lastMailDay+retentionDays
+	return hadMail || reasons.Outbound || reasons.Login
 }
 
 func startOfDay(day uint16) time.Time { return time.Unix(int64(day)*secondsPerDay, 0).UTC() }

@@ -96,7 +96,7 @@ func (s *Sources) encodeShard(n int) []byte {
 func appendRecord(b []byte, k uint64, r *record) []byte {
 	le := binary.LittleEndian
 	b = le.AppendUint64(b, k)
-	b = le.AppendUint32(b, r.mailDays&mailDaysMask)
+	b = le.AppendUint32(b, r.mailDays&^flagReported)
 	b = le.AppendUint32(b, r.account)
 	for _, day := range [...]uint16{r.lastMailDay, r.lastOutboundDay, r.lastLoginDay, r.lastPeerReportDay} {
 		b = le.AppendUint16(b, day)
@@ -106,7 +106,7 @@ func appendRecord(b []byte, k uint64, r *record) []byte {
 
 func readRecord(in *binread.Reader) (k uint64, r record) {
 	return in.Uint64(), record{
-		mailDays:          in.Uint32() & mailDaysMask,
+		mailDays:          in.Uint32() &^ flagReported,
 		account:           in.Uint32(),
 		lastMailDay:       in.Uint16(),
 		lastOutboundDay:   in.Uint16(),

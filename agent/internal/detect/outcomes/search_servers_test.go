@@ -194,12 +194,12 @@ func TestNamedServerDrainsItsQueue(t *testing.T) {
 
 		got := simulate(s, seed)
 		switch {
-		case got.Expired > 0:
-			t.Errorf("seed %d: %d good messages have expired, want none (firewalled: %t)\n%+v, %+v",
+		case got.Expired > 0 && !wasFirewalled && mailing.badShare > 0.9:
+			return "lose mail, and have over 1,000 misses with hardly a hit"
+		case got.Expired > 0 || wasFirewalled:
+			t.Errorf("seed %d: %d good messages have expired, firewalled: %t; want neither\n%+v, %+v",
 				seed, got.Expired, wasFirewalled, c, mailing)
-			return "lose mail"
-		case wasFirewalled:
-			return "are firewalled, and lose no mail"
+			return "lose mail, or are firewalled"
 		}
 		return "are not firewalled, and lose no mail"
 	})

@@ -29,7 +29,7 @@
 //	repeats.go, name_cycling.go        when a repeated name counts again
 //	credit.go                          accepted mail and logins; senderactivity.go lists who has credit
 //	greylisting.go, correspondents.go  unknown recipients that are excused
-//	gateways.go                        the mail that bypasses a source, for package allowance
+//	recipients.go                      the judgement of recipients, for the allowance and storms
 //	networks.go, ipv6.go               networks of sources, and single addresses within a source
 //	peers.go, peer_users.go            what other nodes report
 //	complaints.go, dnsresults.go, stalls.go  points that come from no single log line

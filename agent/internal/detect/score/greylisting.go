@@ -22,14 +22,15 @@ func mayBeGreylisting(e *maillog.Event) bool {
 	return e.Kind == maillog.Greylisted || e.Kind == maillog.Other && e.Temporary
 }
 
-// observeGreylisted counts a greylisted recipient if it is known to exist and is new for the source.
-func (s *Scorer) observeGreylisted(k sourceKey, e *maillog.Event, t timing) {
+// observeGreylisted counts a greylisted recipient if it is known to exist and is new for the source, and reports
+// whether it has.
+func (s *Scorer) observeGreylisted(k sourceKey, e *maillog.Event, t timing) bool {
 	if e.OrigRecipient == noName || !s.site.recipients.mayHave(nameKey(e.OrigRecipient), t.at) {
-		return
+		return false
 	}
 	isRetry := s.site.recordReject(e.OrigRecipient, uint32(s.keys.hash(k))^greylistedSalt, t.at)
 	if isRetry {
-		return
+		return false
 	}
 
 	// The count is kept in the offence history. The rule has no points.
@@ -38,6 +39,7 @@ func (s *Scorer) observeGreylisted(k sourceKey, e *maillog.Event, t timing) {
 	s.rules.decay(r, t)
 	hist := s.recordOffence(slot, t.at)
 	hist.addRule(rules.GreylistedRecipient, 1)
+	return true
 }
 
 // unusedOffsets returns the number of further unknown recipients that do not count.

@@ -54,6 +54,10 @@ func (d *Dispatcher) OnCase(incident *control.AccountCase, now time.Time) {
 // OnBlock forwards a block to the alert collector, unless the client was blocked already and keeps its trials. It
 // forwards the block to the abuse reporter too, unless the client may be legitimate.
 func (d *Dispatcher) OnBlock(decision *engine.Decision, now time.Time) {
+	if decision.Verdict.Evidence.IsMailServer {
+		return // it only ends a firewall
+	}
+
 	if !decision.Result.Already || decision.Verdict.Evidence.IsFirewalled {
 		d.opts.Alerts.RecordBlock(&decision.Verdict, &decision.Result.Entry, decision.MayBeLegitimate, now)
 	}

@@ -352,6 +352,12 @@ func TestFirewalledClientGetsNoTrials(t *testing.T) {
 		l.repeat(0, 3, func(int) { l.dictionary() })
 	})
 
+	for i, line := range l.lines {
+		if !strings.Contains(line, "198.51.100.1]") {
+			l.lines[i] = strings.ReplaceAll(line, "host.example.net[", "unknown[")
+		}
+	}
+
 	row := clientRow(l.replay(t, "", 2))
 	if row.blockCount() != 1 || !strings.Contains(row.reason(), "later firewalled") {
 		t.Errorf("the report has %d blocks for %q, want one that is later firewalled", row.blockCount(), row.reason())

@@ -9,6 +9,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/store"
@@ -58,6 +59,7 @@ type PageOptions struct {
 	State    *store.Writer
 	History  *history.History
 	Warnings *health.Warnings
+	Engine   *engine.Engine
 }
 
 // NewPage returns a Page that is restored from the state file, or nil if blocked_page is not set.

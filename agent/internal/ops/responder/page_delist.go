@@ -113,6 +113,10 @@ func (p *Page) BlockInfo(sender netip.Prefix, now time.Time) control.OwnBlock {
 		info.Network = entry.Prefix
 	}
 
+	probation, _ := p.opts.Engine.ProbationOf(sender.Addr(), now)
+	info.Allowance = probation.AllowanceSize
+	info.Firewalled = probation.IsFirewalled
+
 	// Stays is the reason why the sender may not lift the block, or empty if it may.
 	switch {
 	case p.opts.Table.OverlapsManual(source, now) || entry.Cause == block.Feed:

@@ -21,8 +21,10 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/ops/api"
@@ -252,13 +254,20 @@ func TestFirewallIsReported(t *testing.T) {
 
 	for round, want := range []string{client + " is blocked until", "firewalled for exceeding its allowance"} {
 		var log agenttest.MailLog
-		for i := range 600 {
-			log.Printf(now, "smtpd[7]: NOQUEUE: reject: RCPT from out.example.net[%s]: 550 5.1.1 <n%d@example.org>: "+
+		for i := range 40 {
+			log.Printf(now, "smtpd[7]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <n%d@example.org>: "+
 				"Recipient address rejected: User unknown; from=<a@example.net> to=<n%[2]d@example.org> proto=ESMTP",
 				client, 1000*round+i)
 		}
+		log.Printf(now, "smtpd[7]: disconnect from unknown[%s] ehlo=1 mail=1 rcpt=0/40 commands=2/42", client)
 		agent.ProcessLog(&log)
-		agent.ScoreDeliveries("198.51.100.1", 10, time.Now())
+
+		otherMail := maillog.Event{Kind: maillog.Delivered, Count: 10, HasVerifiedName: true}
+		otherMail.Source = netip.MustParseAddr("198.51.100.1")
+		agent.Driver.Submit(engine.Event{Event: &otherMail})
+		agent.Driver.Submit(engine.Tick{})
+		query := engine.PTRQuery{Client: netip.MustParseAddr(client)}
+		agent.Driver.Submit(engine.PTRResult{PTRQuery: query, State: resolve.StateNone})
 
 		for hour := range 3 {
 			agent.Alerts.Collect(agent.AlertSources(), now.Add(time.Duration(3*round+hour)*time.Hour))

@@ -1,0 +1,109 @@
+package engine
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/detect/allowance"
+	"github.com/mxshield/mxshield/agent/internal/lib/recent"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+)
+
+// This file finds out whether a client beyond its allowance has a verified name. A broken resolver can answer NXDOMAIN
+// for every client, so that answer counts only if another client has just had a name.
+
+// A nameResult is the outcome of a lookup that has found no name.
+type nameResult int
+
+const (
+	namePending  nameResult = iota
+	nameFailed              // the lookup has got no answer
+	nameUnproven            // the answer was negative, but nothing shows that the resolver works
+	nameMissing
+)
+
+const (
+	nameLookupInterval = time.Hour
+	nameRetryInterval  = 5 * time.Minute
+)
+
+type nameLookup struct {
+	addr   netip.Addr
+	at     time.Time
+	result nameResult
+}
+
+type nameLookups struct {
+	bySource recent.LRU[netip.Prefix, nameLookup]
+
+	lastVerified time.Time  // trusted time at which a public client last had a verified name
+	otherSender  netip.Addr // a recent sender whose lookup can show that the resolver works
+}
+
+// named is what a verified name gives a client. Release 0.9.0 would firewall one that is not Established too.
+const named = allowance.VerifiedName | allowance.Established
+
+// isPublic reports whether an address is on the Internet. The name of any other may come from /etc/hosts.
+func isPublic(a netip.Addr) bool { return a.IsGlobalUnicast() && !a.IsPrivate() }
+
+// recordVerifiedName records that a client had a verified name at the time t, which shows that DNS works.
+func (e *Engine) recordVerifiedName(a netip.Addr, t time.Time) {
+	if isPublic(a) && !slices.Contains(e.ownAddrs, a) {
+		e.names.lastVerified = t
+	}
+}
+
+// resolverWorks reports whether another client has recently had a name, since the attack of the client with ledger l.
+func (e *Engine) resolverWorks(l *allowance.Ledger) bool {
+	verified := e.names.lastVerified
+	return verified.Unix() >= l.Traffic.Since && e.at.Trusted().Sub(verified) < nameLookupInterval
+}
+
+// lookUpName returns the result of the latest lookup for a client without a verified name, or requests another one.
+func (e *Engine) lookUpName(a netip.Addr, l *allowance.Ledger) nameResult {
+	last := e.names.bySource.Touch(e.sourceOf(a), allowance.MaxLedgers)
+	interval := nameRetryInterval
+	switch {
+	case last.result == nameUnproven && e.resolverWorks(l):
+		interval = 0
+	case last.result == nameMissing && last.addr == a: // a mail server may share its IPv6 network with a bot
+		interval = nameLookupInterval
+	}
+	if e.at.Now.Sub(last.at).Abs() < interval {
+		return last.result
+	}
+
+	if other := e.names.otherSender; other.IsValid() && !e.resolverWorks(l) {
+		e.out.PTRQueries = append(e.out.PTRQueries, PTRQuery{Client: other})
+		e.names.otherSender = netip.Addr{}
+	}
+	e.out.PTRQueries = append(e.out.PTRQueries, PTRQuery{Client: a})
+	*last = nameLookup{addr: a, at: e.at.Now}
+	return namePending
+}
+
+// finishLookup records the result of a query from lookUpName, and continues enforceAllowance.
+func (e *Engine) finishLookup(a netip.Addr, state resolve.State) {
+	if state == resolve.StateVerified {
+		e.recordVerifiedName(a, e.at.Trusted())
+	}
+
+	l := e.ledgerOf(a)
+	last := e.names.bySource.Get(e.sourceOf(a))
+	switch {
+	case l == nil || last == nil: // it is another sender, or an operator has unblocked the client meanwhile
+		e.names.bySource.Delete(e.sourceOf(a))
+		return
+	case state == resolve.StateVerified:
+		e.updateLedger(l, allowance.LocalUpdate{Addr: a, Update: allowance.Update{Traits: named}})
+		e.names.bySource.Delete(e.sourceOf(a))
+	case state != resolve.StateNone && state != resolve.StateMismatch:
+		last.result = nameFailed
+	case e.resolverWorks(l):
+		last.result = nameMissing
+	default:
+		last.result = nameUnproven
+	}
+	e.enforceAllowance(a, l)
+}
