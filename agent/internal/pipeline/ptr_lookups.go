@@ -62,7 +62,7 @@ func NewPTRLookups(lists *DNSLists) *PTRLookups {
 func (q *PTRLookups) start(query engine.PTRQuery) (state resolve.State, isStarted bool) {
 	// All addresses of an IPv6 /64 share one cache entry, whose names belong to the address seen first.
 	finding, ok := q.lists.recentFinding(query.Client)
-	if ok && finding.Source == query.Client {
+	if ok && finding.Source == query.Client && !query.IsForAllowance() {
 		switch finding.RDNS {
 		case resolve.StateVerified, resolve.StateNone, resolve.StateMismatch:
 			q.lists.learnNames(&finding) // the allowlist may not have received this result yet
@@ -107,6 +107,12 @@ func (q *PTRLookups) Run(ctx context.Context, submit func(engine.Input)) {
 // resolve looks up the names of a client, passes them to the allowlist, and lets the engine decide the verdict.
 func (q *PTRLookups) resolve(ctx context.Context, query engine.PTRQuery, submit func(engine.Input)) {
 	defer q.pending.Add(-1)
+	if query.IsForAllowance() { // an answer from before or during an outage of DNS must not lead to a firewall
+		limited, cancel := context.WithTimeout(ctx, 2*ptrLookupTimeout)
+		q.opts.Resolver.RefreshPTR(limited, query.Client)
+		cancel()
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, ptrLookupTimeout)
 	defer cancel()
 

@@ -283,3 +283,31 @@ func FuzzHeld(f *testing.F) {
 		}
 	})
 }
+
+// The resolver has cached an NXDOMAIN from an outage.
+func TestLookupForAllowanceIgnoresCache(t *testing.T) {
+	t.Parallel()
+	server, resolver, _ := resolvetest.Serve(t)
+	agent := agenttest.New(t, agenttest.Resolver(resolver))
+	client := netip.MustParseAddr("198.18.0.1")
+	agenttest.Eventually(t, "the client has no name", func() bool {
+		return resolver.FCrDNS(t.Context(), client).State == resolve.StateNone
+	})
+
+	server.Set(resolvetest.ReverseName(t, client.String()), "PTR", "mail.example.test.")
+	server.Set("mail.example.test.", "A", client.String())
+	if _, err := resolver.Lookup(t.Context(), "mail.example.test.", dns.TypeA); err != nil {
+		t.Fatal(err)
+	}
+
+	agent.RunLookups(t)
+	for i := range 60 {
+		line := agenttest.UnknownRecipient(client.String())
+		agent.ProcessSMTPD(strings.ReplaceAll(line, "<x@", fmt.Sprintf("<guess%d@", i)))
+	}
+	agent.Driver.Submit(engine.Tick{})
+	agenttest.Eventually(t, "the client is a mail server", func() bool {
+		counts, _ := agent.Engine.AllowanceOf(client, time.Now())
+		return counts.IsMailServer()
+	})
+}

@@ -83,9 +83,18 @@ type Update struct {
 // of a mailing go to one address.
 func (u Update) IsFreeIfRepeated() bool { return u.IsDeferred || u.IsBounce }
 
+// Use is the cost of a client's misses, less what has grown back. Each size has its own count, which stops just above
+// it. A client whose size shrinks thus has no debt, and one whose size grows gets no refund.
+type Use struct{ Used, UsedOfMedium float64 }
+
+func (u *Use) add(cost float64) {
+	u.Used = min(max(0, u.Used+cost), Large+1)
+	u.UsedOfMedium = min(max(0, u.UsedOfMedium+cost), Medium+1)
+}
+
 // Counts is the part of a Ledger that has a fixed size. It is stored in this form, with Unix times.
 type Counts struct {
-	Used float64 // cost of the misses, less what has grown back
+	Use
 	// Backlog is what the client could not use in earlier blocks, or before its first hit. Without daily trials, its
 	// queue may have collected the bad mail of days.
 	Backlog float64
@@ -115,9 +124,10 @@ type Counts struct {
 // LastMiss holds the counts just after a client's latest miss. A decision can wait for minutes, and what grows back
 // meanwhile must not cancel it.
 type LastMiss struct {
-	Addr          [16]byte
-	At            int64
-	Used, Guesses float64
+	Addr    [16]byte
+	At      int64
+	Guesses float64
+	Use
 
 	ExceededAt      int64 // time of the first miss beyond the allowance; 0 if this one is within it
 	HasMessageEnded bool  // the log has since shown all hits of a message
@@ -129,7 +139,8 @@ type Ledger struct {
 	Counts
 	recipients []uint32 // the latest ones that have counted
 	unsentHits int
-	Awaited    int // accepted messages whose first recipient has not been logged
+	isStored   bool // the state file has it
+	Awaited    int  // accepted messages whose first recipient has not been logged
 }
 
 // HasCounted reports whether a recipient has recently counted against the client.
@@ -190,8 +201,11 @@ func (c *Counts) Size() float64 {
 
 // Spent returns how much of its Size the client has used.
 func (c *Counts) Spent() float64 {
-	if c.Size() == Small {
+	switch c.Size() {
+	case Small:
 		return c.Guesses
+	case Medium:
+		return c.UsedOfMedium
 	}
 	return c.Used
 }
@@ -199,7 +213,10 @@ func (c *Counts) Spent() float64 {
 // IsUsedUp reports whether the last miss was beyond an allowance that grows back. That ends a daily trial. It needs at
 // least Medium misses, and Large ones unless the client has mostly misses.
 func (c *Counts) IsUsedUp() bool {
-	return c.LastMiss.Used > Large || c.HasMostlyMisses() && c.LastMiss.Used > max(c.Size(), Medium)
+	if c.HasMostlyMisses() && c.Size() != Large {
+		return c.LastMiss.UsedOfMedium > Medium
+	}
+	return c.LastMiss.Used > Large
 }
 
 // MayBeFirewalled reports whether the client is no mail server, and has too many misses even without repeats and
@@ -230,10 +247,10 @@ func (c *Counts) IsNewDay(t time.Time) bool {
 }
 
 // count enters an update in the traits and the numbers of hits and misses. It returns the cost of the misses.
-func (l *Ledger) count(u Update, isRepeat bool) (cost float64) {
+func (l *Ledger) count(u Update, isRepeat bool, weight float64) (cost float64) {
 	l.Traits |= u.Traits
 
-	hits, misses := float64(u.Hits), float64(u.Misses)
+	hits, misses := weight*float64(u.Hits), weight*float64(u.Misses)
 	l.Hits = min(max(0, l.Hits+hits), l.misses()+Large) // earlier hits must not pay for an endless attack
 	l.Greylisted = max(0, l.Greylisted-max(0, hits))
 
@@ -259,7 +276,7 @@ func (l *Ledger) count(u Update, isRepeat bool) (cost float64) {
 func (c *Counts) charge(cost float64) {
 	fromBacklog := min(cost, c.Backlog)
 	c.Backlog -= fromBacklog
-	c.Used = min(c.Used+cost-fromBacklog, Large+1)
+	c.add(cost - fromBacklog)
 }
 
 // grow brings the ledger up to the time now.
@@ -274,7 +291,7 @@ func (l *Ledger) grow(now time.Time, day time.Duration) {
 	if wasFrozen {
 		from = l.FirewalledUntil
 		limit := l.Size() - afterFirewall
-		l.Used = min(l.Used, limit)
+		l.UsedOfMedium = min(l.UsedOfMedium, limit)
 		l.scale(limit / max(limit, l.Guesses))
 	}
 	if l.GrowsFrom-l.LastMiss.At > secondsPerDay || wasFrozen {
@@ -285,9 +302,12 @@ func (l *Ledger) grow(now time.Time, day time.Duration) {
 	if l.Hits == 0 {
 		l.Backlog = min(l.Backlog+max(0, PerDay*days-l.Used), MaxBacklog)
 	}
-	l.Used = max(0, l.Used-PerDay*days)
+	l.add(-PerDay * days)
 	l.scale(math.Exp2(-days / halfLifeDays))
 }
+
+// WeightAt returns what is left of a hit or a miss at the given age.
+func WeightAt(age time.Duration) float64 { return math.Exp2(-max(0, age.Hours()) / 24 / halfLifeDays) }
 
 // scale multiplies the numbers of hits and misses by a factor, which keeps their ratio.
 func (c *Counts) scale(factor float64) {

@@ -286,3 +286,29 @@ func TestWireFormatOfReports(t *testing.T) {
 		t.Errorf("DecodeReports = %v, want %v", got, reports)
 	}
 }
+
+func TestFewMissesOnAPeerAreSavedOnlyAtAStop(t *testing.T) {
+	table := newTable()
+	table.Merge(client, Update{Misses: 10}, t0)
+	saved := stateFile{}
+	table.Save(saved.put)
+	if len(saved) > 0 {
+		t.Errorf("Save has written %d keys, want none", len(saved))
+	}
+
+	table.PrepareRollback()
+	table.Save(saved.put)
+	wantUsed(t, saved.restore(t), 0, 10)
+}
+
+func TestUnblockIsSavedEvenIfTheClientReturnsAtOnce(t *testing.T) {
+	table := newTable()
+	table.add(Update{Misses: 900}, 0)
+	saved := stateFile{}
+	table.Save(saved.put)
+
+	table.Forget([]netip.Prefix{client}, func(netip.Addr) netip.Prefix { return client })
+	table.Open(client, t0)
+	table.Save(saved.put)
+	wantUsed(t, saved.restore(t), 0, 0)
+}

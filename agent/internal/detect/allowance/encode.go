@@ -29,11 +29,13 @@ func encode(values ...any) (data []byte) {
 // Save calls put for each ledger that has changed. A nil value means that it is deleted.
 func (t *Table) Save(put func(name string, value []byte)) {
 	for client := range t.unsaved {
-		var data []byte
-		if l := t.shardOf(client)[client]; l != nil {
-			data = encode(&l.Counts, l.recipients)
+		switch l := t.shardOf(client)[client]; {
+		case l == nil:
+			put(KeyPrefix+client.String(), nil)
+		case l.isStored || t.legacy != noCopy || l.isWorthSaving():
+			put(KeyPrefix+client.String(), encode(&l.Counts, l.recipients))
+			l.isStored = true
 		}
-		put(KeyPrefix+client.String(), data)
 	}
 	t.unsaved = map[netip.Prefix]bool{}
 
@@ -42,6 +44,11 @@ func (t *Table) Save(put func(name string, value []byte)) {
 		t.isSiteUnsaved = false
 	}
 	t.saveLegacy(put)
+}
+
+// isWorthSaving reports whether a crash must not lose the ledger. A botnet gives each peer many with a few misses.
+func (c *Counts) isWorthSaving() bool {
+	return c.LastMiss.At != 0 || c.IsMailServer() || c.FirewalledUntil != 0 || c.misses()+c.Hits >= Small/2
 }
 
 // Restore loads the values that Save wrote, by their keys without KeyPrefix. It skips those that are corrupt, and then
@@ -61,9 +68,9 @@ func (t *Table) Restore(saved map[string][]byte) (err error) {
 }
 
 func (t *Table) restoreLedger(client netip.Prefix, data []byte) error {
-	l := new(Ledger)
+	l := &Ledger{isStored: true}
 	n, err := binary.Decode(data, binary.LittleEndian, &l.Counts)
-	isInRange := min(l.Used, l.Backlog, l.Hits, l.Greylisted, l.Guesses, l.Bounces, l.Repeats) >= 0 // false for NaN
+	isInRange := min(l.Used, l.UsedOfMedium, l.Backlog, l.Hits, l.Greylisted, l.Guesses, l.Bounces, l.Repeats) >= 0 // false for NaN
 	if err != nil || !isInRange {
 		t.unsaved[client] = true
 		return errInvalidLedger

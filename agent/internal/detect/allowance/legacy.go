@@ -47,8 +47,15 @@ type legacyLedger struct {
 	Recipients uint16
 }
 
-// PrepareRollback makes the next Save write the ledgers in the form of release 0.9.0 too.
-func (t *Table) PrepareRollback() { t.legacy = writeCopy }
+// PrepareRollback makes the next Save write all ledgers, and in the form of release 0.9.0 too.
+func (t *Table) PrepareRollback() {
+	t.legacy = writeCopy
+	for client, l := range t.All() {
+		if !l.isStored {
+			t.unsaved[client] = true
+		}
+	}
+}
 
 func (t *Table) saveLegacy(put func(name string, value []byte)) {
 	if t.legacy == noCopy {
@@ -74,7 +81,7 @@ func (c *Counts) toLegacy(client netip.Prefix) *legacyLedger {
 	return &legacyLedger{
 		Addr:               client.Addr().As16(),
 		Bits:               uint8(client.Bits()),
-		Left:               max(-1, Medium+c.Backlog-c.Used),
+		Left:               max(-1, Medium+c.Backlog-c.UsedOfMedium),
 		Used:               c.Used,
 		MissesMinusHits:    int32(c.excess()),
 		BouncesMinusOthers: int32(c.Bounces - c.Guesses),
@@ -94,7 +101,7 @@ func (old *legacyLedger) toCounts() Counts {
 	misses := max(old.Used, float64(old.MissesMinusHits))
 	used := min(old.Used, Medium)
 	c := Counts{
-		Used:            used,
+		Use:             Use{used, used},
 		Backlog:         min(max(0, old.Left+used-Medium), MaxBacklog),
 		Hits:            misses - float64(old.MissesMinusHits),
 		GrowsFrom:       min(old.GrowsFrom, old.UpdatedAt),
@@ -106,6 +113,9 @@ func (old *legacyLedger) toCounts() Counts {
 		HistoryAt:       int64(old.HistoryAt),
 		WasExempt:       old.WasExempt,
 	}
+	if !c.IsMailServer() { // its hits before its first miss are unknown, so it keeps its size for now
+		c.Hits = max(c.Hits, 2*misses/missesPerHit)
+	}
 	if old.BouncesMinusOthers > 0 {
 		c.Bounces = misses
 	} else {
@@ -113,10 +123,10 @@ func (old *legacyLedger) toCounts() Counts {
 	}
 
 	if c.GrowsFrom < c.FirewalledUntil { // the firewall has reset the counts that led to it
-		c.Used = min(max(old.Used, Medium+1), MaxRecipients)
+		c.Use = Use{min(max(old.Used, Medium+1), MaxRecipients), Medium + 1}
 		c.Guesses = max(c.Guesses, c.Used)
 		c.Hits = c.Guesses / 2
-		c.LastMiss = LastMiss{Addr: old.Addr, Used: c.Used, Guesses: c.Guesses}
+		c.LastMiss = LastMiss{Addr: old.Addr, Use: c.Use, Guesses: c.Guesses}
 	}
 	return c
 }

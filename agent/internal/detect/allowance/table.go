@@ -91,14 +91,17 @@ func (t *Table) Open(client netip.Prefix, now time.Time) *Ledger {
 		t.remove(victim)
 	}
 
-	shard[client] = &Ledger{Counts: Counts{GrowsFrom: now.Unix()}}
+	replacesStored := t.unsaved[client] || shard[client] != nil
+	shard[client] = &Ledger{Counts: Counts{GrowsFrom: now.Unix()}, isStored: replacesStored}
 	return t.Touch(client, now)
 }
 
 func (t *Table) remove(client netip.Prefix) {
 	if shard := t.shardOf(client); shard[client] != nil {
+		if shard[client].isStored {
+			t.unsaved[client] = true
+		}
 		delete(shard, client)
-		t.unsaved[client] = true
 	}
 }
 
@@ -114,8 +117,9 @@ func (t *Table) Touch(client netip.Prefix, now time.Time) *Ledger {
 type LocalUpdate struct {
 	Update
 	Addr     netip.Addr
-	IsRepeat bool // the recipient has been rejected before, even if the ledger does not have it
-	IsOld    bool // it counts only for the share of hits, or the misses of many days would be charged at once
+	IsRepeat bool          // the recipient has been rejected before, even if the ledger does not have it
+	IsOld    bool          // it counts only for the share of hits, or the misses of many days would be charged at once
+	Age      time.Duration // if it is old
 }
 
 // Record applies an update to a client that has a ledger. It returns what the peers must apply, if anything.
@@ -123,12 +127,12 @@ func (t *Table) Record(client netip.Prefix, u LocalUpdate, now time.Time) (forPe
 	l := t.Get(client, now)
 	traits := l.Traits
 	isUnknownRepeat := u.IsRepeat && !l.HasCounted(u.Recipient)
-	cost := l.count(u.Update, isUnknownRepeat)
+	cost := l.count(u.Update, isUnknownRepeat, WeightAt(u.Age))
 	l.unsentHits += int(u.Hits)
 
 	if u.IsOld { // the peers later get the hits that exceed the misses
 		t.Touch(client, now)
-		l.unsentHits = max(0, l.unsentHits-int(cost))
+		l.unsentHits = max(0, l.unsentHits-int(u.Misses))
 		return Update{Traits: l.Traits}, l.Traits != traits
 	}
 
@@ -156,7 +160,7 @@ func (t *Table) Record(client netip.Prefix, u LocalUpdate, now time.Time) (forPe
 
 func (c *Counts) recordLastMiss(a netip.Addr, now time.Time) {
 	previous := c.LastMiss
-	c.LastMiss = LastMiss{Addr: a.As16(), At: now.Unix(), Used: c.Used, Guesses: c.Guesses, IsUndecided: true}
+	c.LastMiss = LastMiss{Addr: a.As16(), At: now.Unix(), Use: c.Use, Guesses: c.Guesses, IsUndecided: true}
 	if c.IsExceeded() {
 		c.LastMiss.ExceededAt = cmp.Or(previous.ExceededAt, now.Unix())
 		c.LastMiss.HasMessageEnded = previous.HasMessageEnded && previous.ExceededAt != 0
@@ -172,7 +176,7 @@ func (t *Table) AwaitsHits(l *Ledger, now time.Time) bool {
 // Merge applies the update of a peer to a client that has a ledger.
 func (t *Table) Merge(client netip.Prefix, u Update, now time.Time) {
 	l := t.Touch(client, now)
-	l.charge(l.count(u, false))
+	l.charge(l.count(u, false, 1))
 }
 
 // Freeze records that a node has firewalled a client with a ledger for the time d.

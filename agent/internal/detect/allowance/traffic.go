@@ -85,7 +85,8 @@ func (t *Table) StartComparison(l *Ledger, at time.Time) {
 // A Comparison describes the site's mail since a client's attack began.
 type Comparison struct {
 	HasOtherMail    bool // other clients have delivered more than a few messages
-	UsualMailGoesOn bool // the site's usual mail is known, and they still deliver it
+	KnowsUsualMail  bool
+	UsualMailGoesOn bool // it is known, and they still deliver it
 	HasMostMail     bool // the client has delivered more than they have
 }
 
@@ -98,6 +99,7 @@ func (t *Table) Compare(l *Ledger, now time.Time) Comparison {
 	hasOtherMail := other >= max(minOtherMail, minOtherShare*usual)
 	return Comparison{
 		HasOtherMail:    hasOtherMail,
+		KnowsUsualMail:  usual >= minUsualMail,
 		UsualMailGoesOn: hasOtherMail && usual >= minUsualMail && other >= minUsualShare*expected,
 		HasMostMail:     float64(l.Traffic.OwnMail) > other,
 	}

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -46,21 +47,36 @@ func (e *Engine) firewall(a netip.Addr, l *allowance.Ledger) {
 
 // reviewFirewall reports whether a client is firewalled, and if so checks whether it has turned out to be a mail server.
 func (e *Engine) reviewFirewall(a netip.Addr, l *allowance.Ledger) (wasFirewalled bool) {
-	result := e.allowanceResultOf(e.opts.Table.CoveringBlocks(singleAddress(a), e.at.Now), e.at.Now)
+	blocks := e.opts.Table.CoveringBlocks(singleAddress(a), e.at.Now)
+	result := e.allowanceResultOf(blocks, e.at.Now)
 	switch {
 	case result.IsMailServer && !l.IsMailServer(): // this node has missed the report
 		e.opts.Trials.Allowances.Merge(e.sourceOf(a), allowance.Update{Traits: allowance.Established}, e.at.Trusted())
 	case !result.IsFirewalled:
 	case l.IsMailServer():
-		v := e.newVerdict(e.sourceOf(a), block.Dictionary, result.FirewalledUntil.Sub(e.at.Now))
+		widest := slices.IndexFunc(blocks, func(b block.Entry) bool {
+			return e.allowanceResultOf([]block.Entry{b}, e.at.Now).IsFirewalled
+		})
+		v := e.newVerdict(blocks[widest].Prefix, block.Dictionary, result.FirewalledUntil.Sub(e.at.Now))
 		v.IsRelapse = true
 		v.Evidence = e.standing(a).Evidence
 		v.Evidence.AllowanceResult = score.AllowanceResult{ExceedsAllowance: true, IsMailServer: true}
 		e.decide(&v, a, neverWait)
+		e.queueReport(a, allowance.Update{Traits: l.Traits})
 	default:
 		e.lookUpName(a, l)
 	}
 	return result.IsFirewalled
+}
+
+// adoptFirewalled opens a ledger for a firewalled client that has none here, and looks up its name. It does so at most
+// once a second, because a botnet can have more clients than there are ledgers.
+func (e *Engine) adoptFirewalled(a netip.Addr) {
+	if e.ledgerOf(a) == nil && e.at.Now.Sub(e.names.lastAdoption).Abs() >= time.Second {
+		e.names.lastAdoption = e.at.Now
+		e.openLedger(a, nil)
+		e.review(a)
+	}
 }
 
 // keepAllowanceResult prepares an entry with a summary to replace this node's block of the same prefix, if there is

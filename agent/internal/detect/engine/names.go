@@ -18,7 +18,7 @@ type nameResult int
 
 const (
 	namePending  nameResult = iota
-	nameFailed              // the lookup has got no answer
+	nameFailed              // the latest lookup has got no answer
 	nameUnproven            // the answer was negative, but nothing shows that the resolver works
 	nameMissing
 )
@@ -39,10 +39,8 @@ type nameLookups struct {
 
 	lastVerified time.Time  // trusted time at which a public client last had a verified name
 	otherSender  netip.Addr // a recent sender whose lookup can show that the resolver works
+	lastAdoption time.Time  // see adoptFirewalled
 }
-
-// named is what a verified name gives a client. Release 0.9.0 would firewall one that is not Established too.
-const named = allowance.VerifiedName | allowance.Established
 
 // isPublic reports whether an address is on the Internet. The name of any other may come from /etc/hosts.
 func isPublic(a netip.Addr) bool { return a.IsGlobalUnicast() && !a.IsPrivate() }
@@ -79,8 +77,13 @@ func (e *Engine) lookUpName(a netip.Addr, l *allowance.Ledger) nameResult {
 		e.names.otherSender = netip.Addr{}
 	}
 	e.out.PTRQueries = append(e.out.PTRQueries, PTRQuery{Client: a})
-	*last = nameLookup{addr: a, at: e.at.Now}
-	return namePending
+
+	if !last.at.IsZero() { // only the first lookup delays a block
+		last.result = nameFailed
+	}
+	last.addr = a
+	last.at = e.at.Now
+	return last.result
 }
 
 // finishLookup records the result of a query from lookUpName, and continues enforceAllowance.
@@ -96,7 +99,7 @@ func (e *Engine) finishLookup(a netip.Addr, state resolve.State) {
 		e.names.bySource.Delete(e.sourceOf(a))
 		return
 	case state == resolve.StateVerified:
-		e.updateLedger(l, allowance.LocalUpdate{Addr: a, Update: allowance.Update{Traits: named}})
+		e.updateLedger(l, allowance.LocalUpdate{Addr: a, Update: allowance.Update{Traits: allowance.VerifiedName}})
 		e.names.bySource.Delete(e.sourceOf(a))
 	case state != resolve.StateNone && state != resolve.StateMismatch:
 		last.result = nameFailed

@@ -45,16 +45,24 @@ func (e *Engine) enforceAllowance(a netip.Addr, l *allowance.Ledger) (endsTrial 
 		return false
 	}
 
+	return e.applySanction(a, l, isBot, isBlocked)
+}
+
+// applySanction is the rest of enforceAllowance, once it is known whether the client may be firewalled.
+func (e *Engine) applySanction(a netip.Addr, l *allowance.Ledger, isBot, isBlocked bool) (endsTrial bool) {
 	l.LastMiss.IsUndecided = false
 	ledgers := e.opts.Trials.Allowances
 	mail := ledgers.Compare(l, e.at.Trusted())
-	mayReplaceOthers := mail.HasMostMail && l.Has(allowance.SeveralDomains) && !mail.UsualMailGoesOn
-	isCertain := mail.HasOtherMail && !mayReplaceOthers && !ledgers.AwaitsHits(l, e.at.Trusted())
+
+	mayReplaceOthers := l.Has(allowance.SeveralDomains) && !mail.UsualMailGoesOn
+	isBlockedGateway := isBlocked && mayReplaceOthers && mail.HasMostMail // mail in a trial earns no exemption
+	isOnDNSWL := !isBlocked && e.cachedListings(a).TotalPoints < 0
+	mayBeNeeded := !mail.HasOtherMail || mayReplaceOthers && (mail.HasMostMail || mail.KnowsUsualMail)
 
 	switch {
-	case e.isGateway(a, l, mail), isBlocked && mayReplaceOthers: // mail in a trial earns no exemption
+	case e.isGateway(a, l, mail), isBlockedGateway, isOnDNSWL:
 		e.warnOfGateway(a, l)
-	case isBot && isCertain:
+	case isBot && !mayBeNeeded && !ledgers.AwaitsHits(l, e.at.Trusted()):
 		e.firewall(a, l)
 	default:
 		l.WarnedAt = 0

@@ -75,6 +75,13 @@ func (r *Resolver) LookupPTR(
 	return names, total, ans.TTL, nil
 }
 
+// RefreshPTR replaces the cached answer for the PTR names of an address with a new answer or failure.
+func (r *Resolver) RefreshPTR(ctx context.Context, a netip.Addr) {
+	if name, err := dns.ReverseAddr(netkey.Untranslate(a).WithZone("").String()); err == nil {
+		_, _ = r.Fresh(ctx, name, dns.TypePTR)
+	}
+}
+
 // FCrDNS looks up the PTR names of an address and checks which of them resolve to it. The owner of 192.0.2.1 can claim
 // any name, such as mail.example.org. The name is verified only if example.org confirms it with an A record for
 // 192.0.2.1. FCrDNS treats IPv4-mapped and NAT64 addresses as IPv4.
