@@ -22,7 +22,7 @@ type DeliveryState uint8
 // These are the states.
 const (
 	// Undelivered means that the message is deferred, is with a content filter, or has bounced for a reason that is not
-	// the client's fault. OpenSMTPD, Courier and format files report no other state.
+	// the client's fault. Courier and format files report no other state, and OpenSMTPD only local deliveries.
 	Undelivered DeliveryState = iota + 1
 	// Completed means that a mailbox or the next hop has accepted the message.
 	Completed

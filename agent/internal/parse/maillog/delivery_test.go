@@ -3,6 +3,7 @@ package maillog
 import (
 	"net/netip"
 	"testing"
+	"time"
 )
 
 func TestDeliveryStates(t *testing.T) {
@@ -95,6 +96,36 @@ func TestDeliveryStates(t *testing.T) {
 		if ok && (got.Client != netip.MustParseAddr("192.0.2.7") || got.Domain != rejected.RejectedDomain) {
 			t.Errorf("%s: the delivery is %+v, want the client 192.0.2.7 and the domain %d",
 				name, got, rejected.RejectedDomain)
+		}
+	}
+}
+
+func TestLocalDeliveryOfOpenSMTPDIsCompleted(t *testing.T) {
+	const (
+		session  = "7f3a90bc5e1d0022 smtp "
+		envelope = "evpid=f6e94209918f7e7b from=<a@example.net> to=<joe@example.org>"
+		tls      = "tls ciphers=TLSv1.3:TLS_AES_256_GCM_SHA384:256"
+	)
+	for _, tt := range []struct {
+		step, result string
+		want         DeliveryState
+	}{
+		{tls, "Ok", Completed},
+		{tls, "TempFail", 0},
+		{"authentication user=joe result=ok", "Ok", 0},
+	} {
+		p := New(Options{Recipients: true, Outgoing: true, Clustered: true})
+		for _, line := range []string{
+			session + "connected address=198.18.0.7 host=out.example.net",
+			session + tt.step,
+			session + "envelope " + envelope,
+			"7f3a90bc5e1d0023 mda delivery " + envelope + " rcpt=<joe@example.org> user=joe delay=0s result=" + tt.result,
+		} {
+			p.Parse([]byte("Mar  2 10:00:00 mx smtpd[1]: "+line), time.Now(), new(Event))
+		}
+
+		if got, _ := p.Delivery(); got.State != tt.want {
+			t.Errorf("after %q, the result %s has the state %d, want %d", tt.step, tt.result, got.State, tt.want)
 		}
 	}
 }

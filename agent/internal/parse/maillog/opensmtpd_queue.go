@@ -79,6 +79,9 @@ func (p *opensmtpdParser) parseDeliveryResult(fields []byte, e *Event) {
 		result = Sent
 		if isLocal {
 			p.addLocalDomain(to)
+			inbound := *message
+			inbound.submission = false // it is set for all messages; senderKind shows those of users
+			p.recordDelivery(&inbound, to, Completed)
 		}
 	case hasPrefix(status, "TempFail"):
 		result = Deferred
