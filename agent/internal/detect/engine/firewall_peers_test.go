@@ -155,3 +155,18 @@ func TestNamedServerIsReportedAsEstablished(t *testing.T) {
 		t.Errorf("the reports are %+v, want the last with the trait Established", reports)
 	}
 }
+
+func TestMissesWithoutMailAreReportedUntilTheBlock(t *testing.T) {
+	for pause, want := range map[time.Duration]bool{time.Hour: true, 0: false} {
+		f := newFixture(t)
+		f.opts.Clustered = true
+		for range 45 {
+			f.logEvent(maillog.UnknownRecipient, client)
+			f.wait(pause)
+		}
+
+		if got := len(f.TakeAllowanceReports()) > 0; got != want {
+			t.Errorf("misses that are %v apart are reported: %t, want %t", pause, got, want)
+		}
+	}
+}
