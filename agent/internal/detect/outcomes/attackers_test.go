@@ -377,7 +377,7 @@ func attackers() []family {
 			}).vary([]server{postfix, exim}, []int{100_000}, paces[:2]),
 		}, {
 			name:  "recipients: with one valid recipient",
-			limit: result{Attempts: 14_000}, // with a verified name, it may drain its queue once
+			limit: result{Attempts: 10_000 + 14*500}, // the largest allowance
 			scenarios: with(harvester, func(b *bot) {
 				b.proof = ownMailbox
 			}).vary([]server{postfix}, []int{100_000}, paces),

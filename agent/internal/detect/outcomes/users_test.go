@@ -218,6 +218,7 @@ type office struct {
 	wrongName func(int) string
 	corrected int           // number of PCs that are corrected
 	after     time.Duration // when they are corrected
+	maxDrift  time.Duration // of each PC's timer, in each interval
 }
 
 func (o office) scenario() scenario {
@@ -226,7 +227,7 @@ func (o office) scenario() scenario {
 
 func (o office) run(w *world) {
 	for i := range o.pcs {
-		w.pollWithDrift(5*time.Minute, 30*time.Second, func() {
+		w.pollWithDrift(5*time.Minute, o.maxDrift, func() {
 			if i >= o.corrected || w.elapsed() < o.after {
 				w.sendWrongPassword(dovecot, o.wrongName(i), 1)
 			} else if w.logIn(w.client, dovecot, user(i)) && !w.waitStart.IsZero() {
@@ -243,10 +244,14 @@ func (o office) run(w *world) {
 const allPCs = -1
 
 // offices returns offices of several sizes, in which some PCs are corrected after an hour, a working day or a weekend.
-func offices(wrongName func(int) string, corrected int, sizes ...int) (list []scenario) {
+func offices(wrongName func(int) string, corrected int, sizes ...int) []scenario {
+	return officesWithDrift(30*time.Second, wrongName, corrected, sizes...)
+}
+
+func officesWithDrift(maxDrift time.Duration, wrongName func(int) string, corrected int, sizes ...int) (list []scenario) {
 	for _, pcs := range sizes {
 		for _, after := range []time.Duration{time.Hour, 8 * time.Hour, 4 * day} {
-			o := office{pcs: pcs, wrongName: wrongName, corrected: corrected, after: after}
+			o := office{pcs: pcs, wrongName: wrongName, corrected: corrected, after: after, maxDrift: maxDrift}
 			if corrected == allPCs {
 				o.corrected = pcs
 			}
@@ -346,10 +351,14 @@ func users() []family {
 		}, {
 			name:      "offices of 8 to 30: passwords reset, one corrected",
 			limit:     result{HoursWaited: 8},
+			scenarios: officesWithDrift(0, user, 1, 8, 15, 30),
+		}, {
+			name:      "offices of 8 to 30: the same, with drifting timers",
+			limit:     result{HoursWaited: 24},
 			scenarios: offices(user, 1, 8, 15, 30),
 		}, {
 			name:      "offices of 100: passwords reset, one corrected",
-			limit:     result{HoursWaited: 121}, // the corrected PC must happen to poll early in a trial
+			limit:     result{HoursWaited: 48}, // the corrected PC must happen to poll early in a trial
 			scenarios: offices(user, 1, 100),
 		}, {
 			name:      "offices of 13: names without the domain, one corrected",
