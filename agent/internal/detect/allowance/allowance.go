@@ -44,7 +44,8 @@ const (
 	// halfLifeDays applies to the numbers of hits and misses, and thus to the use of a Small allowance.
 	halfLifeDays = 7
 	// repeatCost is the cost of a recipient that is among the last PerDay that were charged in full. At a quarter,
-	// legitimate senders lose mail. A longer list costs in full each time, or its rounds would get ten times the allowance.
+	// legitimate senders lose mail. A longer list costs in full each time, or its rounds would get ten times the
+	// allowance.
 	repeatCost = 0.1
 	// afterFirewall is what is left at the end of a firewall, so that a few typos do not cause the next.
 	afterFirewall = 25

@@ -70,8 +70,8 @@ func (t *Table) Restore(saved map[string][]byte) (err error) {
 func (t *Table) restoreLedger(client netip.Prefix, data []byte) error {
 	l := &Ledger{isStored: true}
 	n, err := binary.Decode(data, binary.LittleEndian, &l.Counts)
-	isInRange := min(l.Used, l.UsedOfMedium, l.Backlog, l.Hits, l.Greylisted, l.Guesses, l.Bounces, l.Repeats) >= 0 // false for NaN
-	if err != nil || !isInRange {
+	isInRange := min(l.Used, l.UsedOfMedium, l.Backlog, l.Hits, l.Greylisted, l.Guesses, l.Bounces, l.Repeats) >= 0
+	if err != nil || !isInRange { // NaN is not in range either
 		t.unsaved[client] = true
 		return errInvalidLedger
 	}

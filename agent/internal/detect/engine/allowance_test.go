@@ -67,7 +67,7 @@ func TestOldMissesDecayLikeOthers(t *testing.T) {
 				f.logMissAt(at, false)
 				if i%15 == 2 {
 					f.step(Event{&maillog.Event{Kind: maillog.Delivered, Source: addr(client), Time: at, Count: 1}})
-					f.step(Event{&maillog.Event{Kind: maillog.Recipient, Source: addr(client), Time: at, Count: 1, User: ownName}})
+					f.step(Event{&maillog.Event{Kind: maillog.Recipient, Source: addr(client), Time: at, User: ownName}})
 				}
 			}
 

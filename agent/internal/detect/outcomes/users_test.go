@@ -248,10 +248,10 @@ func offices(wrongName func(int) string, corrected int, sizes ...int) []scenario
 	return officesWithDrift(30*time.Second, wrongName, corrected, sizes...)
 }
 
-func officesWithDrift(maxDrift time.Duration, wrongName func(int) string, corrected int, sizes ...int) (list []scenario) {
+func officesWithDrift(drift time.Duration, wrongName func(int) string, corrected int, sizes ...int) (list []scenario) {
 	for _, pcs := range sizes {
 		for _, after := range []time.Duration{time.Hour, 8 * time.Hour, 4 * day} {
-			o := office{pcs: pcs, wrongName: wrongName, corrected: corrected, after: after, maxDrift: maxDrift}
+			o := office{pcs: pcs, wrongName: wrongName, corrected: corrected, after: after, maxDrift: drift}
 			if corrected == allPCs {
 				o.corrected = pcs
 			}
