@@ -261,7 +261,7 @@ func TestFullShardKeepsTheAttacker(t *testing.T) {
 func TestSavingAMissCostsNoMoreWithMoreClients(t *testing.T) {
 	bytesForMiss := func(table *Table) (n int) {
 		table.Save(func(string, []byte) {})
-		table.add(Update{Misses: 1}, 0)
+		table.add(Update{Hits: 1, Misses: 1}, 0)
 		table.Save(func(name string, value []byte) { n += len(name) + len(value) })
 		return n
 	}
@@ -269,7 +269,7 @@ func TestSavingAMissCostsNoMoreWithMoreClients(t *testing.T) {
 	full := NewTable(day)
 	full.fillShard()
 	full.Open(client, t0)
-	if got, want := bytesForMiss(full), bytesForMiss(newTable()); got != want {
+	if got, want := bytesForMiss(full), bytesForMiss(newTable()); got != want || got == 0 {
 		t.Errorf("a miss saves %d bytes in a full shard, want %d as in an empty one", got, want)
 	}
 }

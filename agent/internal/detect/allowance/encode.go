@@ -46,9 +46,12 @@ func (t *Table) Save(put func(name string, value []byte)) {
 	t.saveLegacy(put)
 }
 
-// isWorthSaving reports whether a crash must not lose the ledger. A botnet gives each peer many with a few misses.
+// isWorthSaving reports whether a crash must not lose the ledger. A botnet causes many that have only one batch of
+// misses, or a few from a peer.
 func (c *Counts) isWorthSaving() bool {
-	return c.LastMiss.At != 0 || c.IsMailServer() || c.FirewalledUntil != 0 || c.misses()+c.Hits >= Small/2
+	const maxBatch = 100
+	hasMailAndMissHere := c.Hits > 0 && c.LastMiss.At != 0
+	return hasMailAndMissHere || c.IsMailServer() || c.FirewalledUntil != 0 || c.misses()+c.Hits > maxBatch
 }
 
 // Restore loads the values that Save wrote, by their keys without KeyPrefix. It skips those that are corrupt, and then

@@ -324,6 +324,7 @@ func TestBotnetCausesFewLookupsAtATime(t *testing.T) {
 	f := newFixture(t)
 	lookups := 0
 	for i := range 200 {
+		f.step(PeersAlive(i%2 == 0)) // every other verdict waits for the peers
 		for range 60 {
 			lookups += len(f.logEvent(maillog.UnknownRecipient, fmt.Sprintf("198.18.%d.1", i)).PTRQueries)
 		}
