@@ -153,7 +153,7 @@ func checkBlockedNetworks(t *testing.T, r *replay) {
 }
 
 // checkNotices checks that the replay has noticed at least half of sharedAddrs, and the one domain that has moved away,
-// whose mail is stray.
+// whose mail is stray. Only a shared address may pass for a gateway.
 func checkNotices(t *testing.T, r *replay) {
 	var shared, stray int
 	for _, notice := range r.notices {
@@ -161,6 +161,7 @@ func checkNotices(t *testing.T, r *replay) {
 		switch {
 		case kind == "share" && slices.Contains(sharedAddrs, subject):
 			shared++
+		case kind == "gateway" && slices.Contains(sharedAddrs, subject):
 		case kind == "stray":
 			stray++
 		default:
