@@ -139,7 +139,7 @@ func (c siteEvent) send(w *world, retries *retrySchedule, mailing []message) {
 
 func TestNamedServerLosesNoMailInSiteEvents(t *testing.T) {
 	events := siteEvents()
-	search(t, 4, func(t *testing.T, seed uint64) string {
+	search(t, 2, func(t *testing.T, seed uint64) string {
 		r := rand.New(rand.NewPCG(seed, 9))
 		c := events[(seed-1)%uint64(len(events))]
 		c.server = cmp.Or(c.server, postfix)

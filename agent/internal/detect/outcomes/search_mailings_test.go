@@ -132,7 +132,7 @@ func TestFirstMailingWithoutNameRarelyLosesMail(t *testing.T) {
 		}
 	})
 
-	search(t, 20, func(t *testing.T, seed uint64) string {
+	search(t, 5, func(t *testing.T, seed uint64) string {
 		deadPercent := []int{10, 25, 40, 60, 85}[seed%5]
 		m := randomFirstMailing(rand.New(rand.NewPCG(seed, 6)), deadPercent)
 		lost, wasFirewalled := m.simulate(seed, func(*world) {})

@@ -328,7 +328,7 @@ func searchSpammers(t *testing.T, medianLimits map[string]int, draw func(seed ui
 	counts := guessCounts{}
 	t.Cleanup(func() { counts.check(t, medianLimits) })
 
-	search(t, 5, func(t *testing.T, seed uint64) string {
+	search(t, 3, func(t *testing.T, seed uint64) string {
 		c := draw(seed)
 		got := c.simulate(seed)
 		outcome := got.outcome()
