@@ -113,7 +113,7 @@ func (old *legacyLedger) toCounts() Counts {
 		HistoryAt:       int64(old.HistoryAt),
 		WasExempt:       old.WasExempt,
 	}
-	if !c.IsMailServer() { // its hits before its first miss are unknown, so it keeps its size for now
+	if !c.IsMailServer() { // its hits before its first miss are unknown, so assume enough for Medium
 		c.Hits = max(c.Hits, 2*misses/missesPerHit)
 	}
 	if old.BouncesMinusOthers > 0 {
