@@ -4,6 +4,8 @@ import (
 	"context"
 	"crypto/hmac"
 	"crypto/sha256"
+	"hash"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -21,7 +23,7 @@ import (
 // from the cluster key, so all nodes compute the same hash.
 type LoginHasher struct {
 	keyFile string
-	key     atomic.Pointer[[]byte] // nil until the key file has been read
+	macs    atomic.Pointer[sync.Pool] // of HMACs with the key; nil until the key file has been read
 }
 
 // NewLoginHasher returns a LoginHasher for the cluster key in keyFile, which may be empty.
@@ -45,20 +47,22 @@ func (h *LoginHasher) refresh() {
 		}
 		key = keys[0] // derived from the active cluster key
 	}
-	h.key.Store(&key)
+	h.macs.Store(&sync.Pool{New: func() any { return hmac.New(sha256.New, key) }})
 }
 
 // Hash returns the hash of a login name, or the zero value if the key file could never be read.
-func (h *LoginHasher) Hash(login string) (hash accounts.LoginHash) {
-	key := h.key.Load()
-	if key == nil {
-		return hash
+func (h *LoginHasher) Hash(login string) (sum accounts.LoginHash) {
+	macs := h.macs.Load()
+	if macs == nil {
+		return sum
 	}
 
-	mac := hmac.New(sha256.New, *key)
+	mac := macs.Get().(hash.Hash)
+	defer macs.Put(mac)
+	mac.Reset()
 	mac.Write([]byte(login))
-	copy(hash[:], mac.Sum(nil))
-	return hash
+	copy(sum[:], mac.Sum(nil))
+	return sum
 }
 
 // Run rereads the cluster key once a minute until ctx is done.
