@@ -73,10 +73,12 @@ func (e *Engine) DueVerdicts(now time.Time) (clients []netip.Addr, next time.Dur
 type PTRQuery struct {
 	Prefix netip.Prefix
 	Client netip.Addr
+
+	attempt *Attempt // it is answered again if Client has a name
 }
 
-// IsForAllowance reports whether no verdict waits for the query, but the engine needs the State of its result.
-func (q PTRQuery) IsForAllowance() bool { return !q.Prefix.IsValid() }
+// IsForAllowance reports whether the State of the result may decide on a firewall.
+func (q PTRQuery) IsForAllowance() bool { return !q.Prefix.IsValid() && q.attempt == nil }
 
 // deferForPTR records that a verdict waits for the PTR lookup of its client, and asks the driver for that lookup.
 func (e *Engine) deferForPTR(v *score.Verdict, client netip.Addr) {
@@ -86,7 +88,7 @@ func (e *Engine) deferForPTR(v *score.Verdict, client netip.Addr) {
 
 	e.deferred.byPrefix[v.Prefix] = deferredVerdict{Verdict: new(*v), Client: client}
 	e.deferred.unsaved = true
-	e.out.PTRQueries = append(e.out.PTRQueries, PTRQuery{v.Prefix, client})
+	e.out.PTRQueries = append(e.out.PTRQueries, PTRQuery{Prefix: v.Prefix, Client: client})
 }
 
 // PTRResult is the input for a PTRQuery that has ended, with or without an answer.
@@ -96,6 +98,12 @@ type PTRResult struct {
 }
 
 func (in PTRResult) apply(e *Engine) {
+	if in.State == resolve.StateVerified {
+		e.recordVerifiedName(in.Client, e.at.Trusted())
+		if in.attempt != nil {
+			in.attempt.apply(e)
+		}
+	}
 	if in.IsForAllowance() {
 		e.finishLookup(in.Client, in.State)
 		return

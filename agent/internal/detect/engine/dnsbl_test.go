@@ -51,7 +51,7 @@ func newListedFixture(t *testing.T) *fixture {
 	f := newFixture(t)
 	f.confirmListing(client)
 
-	f.wait(listingPause)
+	f.waitWithRetry(client, listingPause)
 	if f.connect(client, 1) != 1 {
 		t.Fatal("the listed client gets no trial after three hours, want one")
 	}
@@ -105,7 +105,7 @@ func TestListedClientGetsATrialEveryThreeHours(t *testing.T) {
 
 			for trial := 1; trial <= 30; trial++ {
 				f.wantPause(listingPause)
-				f.wait(listingPause - time.Second)
+				f.waitWithRetry(client, listingPause-time.Second)
 				f.wantConnectionsAdmitted(client, 0)
 				f.wait(time.Second)
 				f.wantConnectionsAdmitted(client, 2)
@@ -197,7 +197,7 @@ func TestListingDoesNotCountInALaterBlock(t *testing.T) {
 		f.logRejection(smtpdRejection)
 	}
 
-	f.wait(listingPause)
+	f.waitWithRetry(client, listingPause)
 	f.connect(client, 1)
 	f.logEvent(maillog.Delivered, client)
 	f.logEvent(maillog.Delivered, client)
@@ -240,7 +240,7 @@ func TestIgnoredBlocksOfPeersDoNotPreventTrials(t *testing.T) {
 			f.opts.Table.Suspend("mx2", tt.isSuspended, f.now)
 
 			f.confirmListing(client)
-			f.wait(listingPause)
+			f.waitWithRetry(client, listingPause)
 			f.wantConnectionsAdmitted(client, 2)
 		})
 	}

@@ -10,8 +10,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 )
 
-// This file finds out whether a client beyond its allowance has a verified name. A broken resolver can answer NXDOMAIN
-// for every client, so that answer counts only if another client has just had a name.
+// This file finds out whether a client has a verified name, which prevents a firewall and replaces the retry for a
+// trial. A broken resolver can answer NXDOMAIN for every client, so that answer leads to a firewall only if another
+// client has just had a name.
 
 // A nameResult is the outcome of a lookup that has found no name.
 type nameResult int
@@ -26,6 +27,10 @@ const (
 const (
 	nameLookupInterval = time.Hour
 	nameRetryInterval  = 5 * time.Minute
+
+	maxVerifiedSources = 4096
+	// attemptLookupInterval keeps the attempts of a botnet from crowding out the lookups for the allowlist.
+	attemptLookupInterval = 100 * time.Millisecond
 )
 
 type nameLookup struct {
@@ -36,10 +41,12 @@ type nameLookup struct {
 
 type nameLookups struct {
 	bySource recent.LRU[netip.Prefix, nameLookup]
+	verified recent.LRU[netip.Prefix, time.Time] // trusted time at which each source last had a verified name
 
 	lastVerified time.Time  // trusted time at which a public client last had a verified name
 	otherSender  netip.Addr // a recent sender whose lookup can show that the resolver works
 	lastAdoption time.Time  // see adoptFirewalled
+	lastAttempt  time.Time  // see lookUpForAttempt
 }
 
 // isPublic reports whether an address is on the Internet. The name of any other may come from /etc/hosts.
@@ -47,8 +54,24 @@ func isPublic(a netip.Addr) bool { return a.IsGlobalUnicast() && !a.IsPrivate() 
 
 // recordVerifiedName records that a client had a verified name at the time t, which shows that DNS works.
 func (e *Engine) recordVerifiedName(a netip.Addr, t time.Time) {
+	*e.names.verified.Touch(e.sourceOf(a), maxVerifiedSources) = t
 	if isPublic(a) && !slices.Contains(e.ownAddrs, a) {
 		e.names.lastVerified = t
+	}
+}
+
+// hasVerifiedName reports whether a log line or a lookup has shown the name of a client within a day.
+func (e *Engine) hasVerifiedName(a netip.Addr, now time.Time) bool {
+	at := e.names.verified.Get(e.sourceOf(a))
+	return at != nil && e.opts.Table.TrustedNow(now).Sub(*at) < 24*time.Hour
+}
+
+// lookUpForAttempt requests the name of a client that lacks only a retry for its trial. The log has not shown it if the
+// client's network is blocked, or if the server is OpenSMTPD. With a name, the retransmitted SYN still passes.
+func (e *Engine) lookUpForAttempt(in Attempt) {
+	if e.at.Now.Sub(e.names.lastAttempt).Abs() >= attemptLookupInterval {
+		e.names.lastAttempt = e.at.Now
+		e.out.PTRQueries = append(e.out.PTRQueries, PTRQuery{Client: in.Peer.Addr(), attempt: &in})
 	}
 }
 
@@ -88,10 +111,6 @@ func (e *Engine) lookUpName(a netip.Addr, l *allowance.Ledger) nameResult {
 
 // finishLookup records the result of a query from lookUpName, and continues enforceAllowance.
 func (e *Engine) finishLookup(a netip.Addr, state resolve.State) {
-	if state == resolve.StateVerified {
-		e.recordVerifiedName(a, e.at.Trusted())
-	}
-
 	l := e.ledgerOf(a)
 	last := e.names.bySource.Get(e.sourceOf(a))
 	switch {

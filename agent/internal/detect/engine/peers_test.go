@@ -98,7 +98,7 @@ func newPeerTrialFixture(t *testing.T, cause block.Cause, list uint16) *fixture 
 	f.opts.Table.SetRejectingLists([]uint16{list}, f.now)
 	f.mergePeerBlock(cause, list)
 
-	f.wait(block.DNSBLTrialInterval)
+	f.waitWithRetry(client, block.DNSBLTrialInterval)
 	f.wantConnectionsAdmitted(client, 2)
 	f.logEvent(maillog.Delivered, client)
 	return f

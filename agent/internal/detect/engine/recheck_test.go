@@ -111,7 +111,7 @@ func TestPassedTrialOfIPv6NetworkLiftsDNSBLBlockOfItsAddress(t *testing.T) {
 		Until:  f.now.Add(3 * day),
 	})
 
-	f.wait(day)
+	f.waitWithRetry(sender, day)
 	f.connect(sender, 1)
 	f.logEvent(maillog.Delivered, sender)
 	f.wantNotBlocked(sender)

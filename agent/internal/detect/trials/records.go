@@ -51,7 +51,7 @@ func (s *recordSet) put(p netip.Prefix, r record) {
 
 	shard[p] = r
 	isSame := old.stored(p) == r.stored(p) && old.extension(p) == r.extension(p) && old.daily.day == r.daily.day
-	s.unsaved[n] = s.unsaved[n] || !isSame
+	s.unsaved[n] = s.unsaved[n] || !isSame || old.attempts != r.attempts
 }
 
 // earliest returns the prefix of the record whose block ends first.

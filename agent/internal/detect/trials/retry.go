@@ -1,0 +1,50 @@
+package trials
+
+import "time"
+
+// A bot that comes every few hours would find a trial waiting at each visit. Mail queues and mail clients retry, so a
+// client without mail or logins gets an ordinary trial only if it has retried since its last one. A retry during the
+// pause stays valid, because a queue retries ever more rarely.
+const (
+	minRetryGap = 3 * time.Minute  // TCP retransmits a SYN for about two minutes
+	maxRetryGap = 90 * time.Minute // Postfix retries within 72 minutes
+	maxDrops    = 4                // after as many attempts any gap counts, so that the slowest queue gets a trial too
+)
+
+// attempts describes what a client has done since its block or its last ordinary trial began. It is the zero value once
+// the client has retried.
+type attempts struct {
+	last  time.Time // the latest dropped attempt, or that beginning
+	drops int
+}
+
+// mustRetry reports whether the client has yet to retry for its next ordinary trial.
+func (r *record) mustRetry(b *Block) bool {
+	isExempt := b.NeedsNoRetry || r.isKnown() || r.hasDelivered() || r.triesAccount
+	return !isExempt && !r.attempts.last.IsZero()
+}
+
+// retryWindow returns the times between which an attempt is a retry. If until is zero, there is no limit.
+func (s *Schedule) retryWindow(a attempts) (from, until time.Time) {
+	from = a.last.Add(minRetryGap / s.speedup)
+	if a.drops < maxDrops {
+		until = a.last.Add(maxRetryGap / s.speedup)
+	}
+	return from, until
+}
+
+// recordAttempt records a connection attempt outside of a trial.
+func (s *Schedule) recordAttempt(b *Block, r *record, now time.Time) {
+	if !r.mustRetry(b) || r.last.isRunning(now) {
+		return
+	}
+
+	from, until := s.retryWindow(r.attempts)
+	switch {
+	case now.Before(from) && r.attempts.drops > 0 && !now.Before(r.attempts.last): // the same attempt goes on
+	case now.Before(from), !until.IsZero() && now.After(until):
+		r.attempts = attempts{last: now, drops: r.attempts.drops + 1}
+	default:
+		r.attempts = attempts{}
+	}
+}
