@@ -102,7 +102,7 @@ func wizardAfterOldPasswords(w *world) {
 }
 
 // afterWeekend returns offices that fail under names that have never logged in, and are switched off until their trial
-// has lapsed. A corrected PC then polls at an interval.
+// needs a retry. A corrected PC then polls at an interval.
 func afterWeekend(intervals ...time.Duration) (list []scenario) {
 	for _, interval := range intervals {
 		list = append(list, scenario{name: fmt.Sprint("every ", interval), run: func(w *world) {
