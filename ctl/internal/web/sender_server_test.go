@@ -324,3 +324,14 @@ func TestSenderPageExplainsAllowance(t *testing.T) {
 		wantLacks(t, l.code+" page of a mail server", server.Advice, l.firewallAdvice)
 	}
 }
+
+func TestSenderPageSaysWhenToTryAgain(t *testing.T) {
+	now := time.Now()
+	for _, l := range languages {
+		page := l.newBlockPage(&control.OwnBlock{Blocked: true, Now: now, NextTrial: now.Add(14 * time.Minute)})
+		wantContains(t, l.code+" page", page.Advice, l.inMinutes.format(14), " 90 ")
+
+		page = l.newBlockPage(&control.OwnBlock{Blocked: true, Now: now})
+		wantLacks(t, l.code+" page of a client without trials", page.Advice, " 90 ")
+	}
+}

@@ -113,9 +113,12 @@ func (p *Page) BlockInfo(sender netip.Prefix, now time.Time) control.OwnBlock {
 		info.Network = entry.Prefix
 	}
 
-	probation, _ := p.opts.Engine.ProbationOf(sender.Addr(), now)
+	probation, getsTrials := p.opts.Engine.ProbationOf(sender.Addr(), now)
 	info.Allowance = probation.AllowanceSize
 	info.Firewalled = probation.IsFirewalled
+	if getsTrials {
+		info.NextTrial = probation.NextMailTrial().UTC()
+	}
 
 	// Stays is the reason why the sender may not lift the block, or empty if it may.
 	switch {
