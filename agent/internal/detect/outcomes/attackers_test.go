@@ -79,7 +79,7 @@ func (b bot) run(w *world) {
 		s := w.connect(w.client, b.server)
 		if s == nil {
 			// Skip the sessions that the filter would drop without telling the agent.
-			n += max(0, int(w.silentUntil[w.client].Sub(w.now)/b.pace)-1)
+			n += max(0, int(b.silence(w)/b.pace)-1)
 			continue
 		}
 
@@ -95,6 +95,17 @@ func (b bot) run(w *world) {
 			connections--
 		})
 	}
+}
+
+// silence returns for how long the filter reports no attempt of the bot.
+func (b *bot) silence(w *world) time.Duration {
+	d := w.silentUntil[w.client].Sub(w.now)
+
+	// The nodes of releases up to 0.9.0 lack this method. A bot with a proof may use another port meanwhile.
+	if filter, ok := any(w.node).(interface{ portSilence(service) time.Duration }); ok && b.proof == nil {
+		d = max(d, filter.portSilence(b.server.service))
+	}
+	return d
 }
 
 // runSession makes the attempts of one session, beginning at the given position in the list.
