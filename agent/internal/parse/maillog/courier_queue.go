@@ -1,6 +1,6 @@
 package maillog
 
-// This file follows the mail of local users through Courier's queue, for Options.Outgoing. The first line names the
+// This file follows each accepted message through Courier's queue, until its final results. The first line names the
 // sender, and the second the result for one recipient:
 //
 //	courierd: newmsg,id=ID, auth=anna: dns; laptop (host.example.net [::ffff:192.0.2.7])
@@ -32,21 +32,22 @@ func (p *courierParser) recordSender(queueKey uint64, afterID []byte, e *Event) 
 }
 
 // parseDeliveryResult parses "id=ID,from=<S>,addr=<R>[,size=N],RESULT". RESULT is "success: TEXT" from courierlocal, or
-// "status: success", "status: deferred" or "status: failure" from either delivery module. Earlier lines that
-// courieresmtp logs for the delivery are ignored.
-func (p *courierParser) parseDeliveryResult(msg []byte, e *Event) {
+// "status: success", "status: deferred" or "status: failure" from either delivery module. An earlier line of
+// courieresmtp has the reply, after "addr=<R>: ". It fills e and reports whether the line is an event.
+func (p *courierParser) parseDeliveryResult(msg []byte, isRelayed bool, e *Event) bool {
 	rest, ok := cutPrefix(msg, "id=")
 	id, rest, hasSender := cut(rest, ",from=<")
 	_, to, hasRecipient := cut(rest, ">,addr=<")
 	if !ok || !hasSender || !hasRecipient {
-		return
+		return false
 	}
 
-	to, rest, ok = cut(to, ">,")
+	to, rest, ok = cut(to, ">")
 	message := p.transit.getUnexpired(p.queueKey(id), e.Time)
 	if !ok || message == nil {
-		return
+		return false
 	}
+	rest = trimPrefix(rest, ",")
 	if hasPrefix(rest, "size=") {
 		rest = textAfter(rest, ",")
 	}
@@ -55,12 +56,23 @@ func (p *courierParser) parseDeliveryResult(msg []byte, e *Event) {
 	switch {
 	case hasPrefix(rest, "success: Message delivered"), string(rest) == "status: success":
 		result = Sent
+		message.keepsCredit = true
 	case string(rest) == "status: deferred":
 		result = Deferred
 	case string(rest) == "status: failure":
 		result = Bounced
+		message.hasFailure = true
 	default:
-		return
+		message.keepsCredit = message.keepsCredit || hasPrefix(rest, ": 5") && isExcusedBounce(rest, false)
+		return false
 	}
 	p.recordOutgoing(message, id, to, result, e.Time)
+
+	if !isRelayed || !p.holder.enabled || !message.isInbound() {
+		return false
+	}
+	if result == Sent && !p.traps.match(to) {
+		p.emitRecipient(message, to, to, e)
+	}
+	return p.emitPending(message, to, to, result == Deferred, e)
 }

@@ -29,7 +29,6 @@ import (
 // followed by NAME=value fields and the verdict.
 type eximParser struct {
 	*commonState
-	holder            *eventHolder
 	readsMultipleLogs bool // whether more than one log is read; from Options.MultipleLogs
 
 	// lineIsComplete and pid describe the current line. parse sets them for the other methods.

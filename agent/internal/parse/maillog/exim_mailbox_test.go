@@ -23,7 +23,9 @@ func TestEximCatchAllIsOneMailbox(t *testing.T) {
 	}{
 		{"office <a@example.org>", "office <b@example.org>", true},
 		{"info <info@example.org>", "info <info@example.com>", false},
-		{"|/bin/deliver <a@example.org>", "|/bin/deliver <b@example.org>", false},
+		{"|/bin/deliver <a@example.org>", "|/bin/deliver <b@example.org>", true},
+		{"|/bin/deliver <a@example.org> R=userforward", "|/bin/deliver <b@example.org> R=userforward", false},
+		{"/srv/my-site/a <a@example.org>", "/srv/my-site/b <b@example.org>", false},
 	} {
 		if got := mailboxOf(tt.first) == mailboxOf(tt.second); got != tt.wantSame {
 			t.Errorf("%q and %q have the same mailbox: %t, want %t", tt.first, tt.second, got, tt.wantSame)

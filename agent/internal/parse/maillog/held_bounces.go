@@ -2,6 +2,7 @@ package maillog
 
 import (
 	"net/netip"
+	"slices"
 	"time"
 )
 
@@ -38,6 +39,16 @@ func (holder *eventHolder) releaseBounces(key uint64, client netip.Addr, now tim
 			holder.queue.added++
 			held.sequence = holder.queue.added
 			holder.queue.confirm(held, now)
+		}
+	}
+}
+
+// excuseCopies makes the held bounces of a message harmless if it was delivered to the same name in another domain.
+// That is the only sign of a copy from recipient_bcc_maps, which Postfix logs like a recipient that the client gave.
+func (holder *eventHolder) excuseCopies(message *pendingEntry) {
+	for held := range holder.queue.undecided(message.source()) {
+		if held.message == message.key && slices.Contains(message.deliveredNames, held.event.localPart) {
+			held.event.Kind = Other
 		}
 	}
 }

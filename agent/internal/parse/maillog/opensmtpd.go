@@ -33,10 +33,7 @@ func (p *opensmtpdParser) parse(h *header, e *Event) bool {
 		return false
 	}
 	if text, ok = cutPrefix(text, " smtp "); !ok { // mta and mda lines describe deliveries
-		if p.outgoing.enabled {
-			p.parseDeliveryResult(text, e)
-		}
-		return false
+		return p.parseDeliveryResult(text, e)
 	}
 	if rest, ok := cutPrefix(text, "event="); ok {
 		return p.parseV6(h, rest, e)
@@ -175,9 +172,7 @@ func cutSessionID(b []byte) (id, rest []byte, ok bool) {
 // parseEnvelope parses the "evpid=ID from=<SENDER> to=<RECIPIENT>" that OpenSMTPD logs for an accepted recipient. It
 // may yield a Recipient or a Trap event.
 func (p *opensmtpdParser) parseEnvelope(sessionKey uint64, text []byte, e *Event) bool {
-	if p.outgoing.enabled {
-		p.trackOutgoingEnvelope(sessionKey, text, e.Time)
-	}
+	queued := p.trackEnvelope(sessionKey, text, e.Time)
 
 	_, envelope, ok := cut(text, " from=<")
 	if !ok {
@@ -193,7 +188,12 @@ func (p *opensmtpdParser) parseEnvelope(sessionKey uint64, text []byte, e *Event
 	message.trapExempt = message.trapExempt || isAutomatedSender(untilClosingAngle(envelope))
 	to = untilClosingAngle(to)
 	p.recordDelivery(&message, to, Undelivered)
-	return p.emitRecipient(&message, to, to, e)
+	if queued == nil || queued.unfailed == nil {
+		return p.emitRecipient(&message, to, to, e)
+	}
+
+	*queued.unfailed++
+	return p.emitTrap(&message, to, e) || p.emitPending(&message, to, to, true, e)
 }
 
 // parseSessionEvent classifies a session's log line by its event name, the word after "smtp". The caller has already

@@ -2,7 +2,7 @@ package maillog
 
 import "time"
 
-// This file follows the mail of local users through the queue of OpenSMTPD 6.4 and later, for Options.Outgoing. It
+// This file follows each accepted message through the queue of OpenSMTPD 6.4 and later, until its final results. It
 // links the line that accepts a recipient to the line of the delivery, which does not name the client. Both have an
 // envelope ID (evpid), whose first half is the ID of the message:
 //
@@ -17,15 +17,15 @@ func cutEnvelopeID(b []byte) (id, rest []byte, ok bool) {
 	return id[:len(id)/2], rest, ok && isID
 }
 
-// trackOutgoingEnvelope records the sender of a message when its first recipient is logged.
-func (p *opensmtpdParser) trackOutgoingEnvelope(sessionKey uint64, fields []byte, now time.Time) {
+// trackEnvelope records the sender of a message when its first recipient is logged. It returns the message, or nil.
+func (p *opensmtpdParser) trackEnvelope(sessionKey uint64, fields []byte, now time.Time) *pendingEntry {
 	id, _, ok := cutEnvelopeID(fields)
 	if !ok {
-		return
+		return nil
 	}
 	messageKey := p.queueKey(id)
-	if p.transit.get(messageKey) != nil {
-		return
+	if message := p.transit.get(messageKey); message != nil {
+		return message
 	}
 
 	// The session of a local program is in the transit table, because it has no client.
@@ -33,7 +33,7 @@ func (p *opensmtpdParser) trackOutgoingEnvelope(sessionKey uint64, fields []byte
 	if session == nil {
 		session = p.transit.get(sessionKey)
 		if session == nil || session.senderKind != ByProgram {
-			return
+			return nil
 		}
 	}
 	sender := *session // a copy, because the new entry may evict it
@@ -47,40 +47,44 @@ func (p *opensmtpdParser) trackOutgoingEnvelope(sessionKey uint64, fields []byte
 	if sender.senderKind == ExternalSender && isTrustedClient(sender.source()) {
 		message.senderKind = ByAddress
 	}
+	if p.holder.enabled && sender.isInbound() { // its recipients are pending until their results
+		message.submission = false
+		message.isDeferred = true
+		message.unfailed = new(0)
+	}
+	return message
 }
 
 // parseDeliveryResult parses OpenSMTPD's line for a remote (mta) or local (mda) delivery, starting after the session
-// ID.
-func (p *opensmtpdParser) parseDeliveryResult(fields []byte, e *Event) {
+// ID. It fills e and reports whether the line is an event.
+func (p *opensmtpdParser) parseDeliveryResult(fields []byte, e *Event) bool {
 	isLocal := hasPrefix(fields, " mda ")
 	fields, isDelivery := cutAnyPrefix(fields, " mta delivery ", " mda delivery ")
 	id, fields, ok := cutEnvelopeID(fields)
 	if !isDelivery || !ok {
-		return
+		return false
 	}
 
 	message := p.transit.getUnexpired(p.queueKey(id), e.Time)
 	if message == nil {
-		return
+		return false
 	}
 	fields = textAfter(fields, " to=<")
 	to := untilClosingAngle(fields)
 	status := trimPrefix(textAfter(fields, " result="), `"`)
 
 	var result Result
+	isReinjected := false
 	switch {
 	case hasPrefix(status, "Ok"):
 		// If a signing or filtering proxy has passed the message back to this host, the result is not final.
 		nextID := extractQueuedAsID(status)
-		isReinjected := len(nextID) == len(id) && p.followReinjection(message, nextID, e.Time)
-		if isReinjected {
-			return
-		}
+		isReinjected = len(nextID) == len(id) && p.followReinjection(message, nextID, e.Time)
 		result = Sent
 		if isLocal {
 			p.addLocalDomain(to)
 			inbound := *message
-			inbound.submission = false // it is set for all messages; senderKind shows those of users
+			inbound.submission = false // it may be set for any message; senderKind shows those of users
 			p.recordDelivery(&inbound, to, Completed)
 		}
 	case hasPrefix(status, "TempFail"):
@@ -88,7 +92,20 @@ func (p *opensmtpdParser) parseDeliveryResult(fields []byte, e *Event) {
 	case hasPrefix(status, "PermFail"):
 		result = classifyRemoteRejection(textAfter(status, ` stat="`))
 	default:
-		return
+		return false
 	}
-	p.recordOutgoing(message, id, to, result, e.Time)
+	if !isReinjected {
+		p.recordOutgoing(message, id, to, result, e.Time)
+	}
+	if !message.isInbound() {
+		return false
+	}
+
+	isForwarded := !isLocal && !contains(fields, " rcpt=<-> ")
+	if result == Sent && !p.traps.match(to) {
+		p.emitRecipient(message, to, to, e)
+	} else if hasPrefix(status, "PermFail") && !isForwarded && !isExcusedBounce(status, isLocal) {
+		p.failRecipients(message, 1, nil, e)
+	}
+	return p.emitPending(message, to, to, result == Deferred, e)
 }

@@ -2,7 +2,7 @@ package maillog
 
 import (
 	"bytes"
-	"math"
+	"net/netip"
 	"time"
 )
 
@@ -52,8 +52,10 @@ func (d *postfixDelivery) parse(text []byte) (ok bool) {
 func (d *postfixDelivery) isSent() bool { return hasPrefix(d.status, "sent (") }
 
 // isDropped reports whether Postfix's discard service has dropped the mail for this recipient. That service logs
-// "relay=none" and "status=sent".
-func (d *postfixDelivery) isDropped() bool { return d.isSent() && hasPrefix(d.relay, "none,") }
+// "relay=none" and "status=sent". An alias for /dev/null has the same effect.
+func (d *postfixDelivery) isDropped() bool {
+	return d.isSent() && hasPrefix(d.relay, "none,") || string(d.status) == "sent (delivered to file: /dev/null)"
+}
 
 // parseDelivery parses a line from a delivery agent. The event's source is the client that submitted the message.
 func (p *postfixParser) parseDelivery(msg []byte, e *Event) bool {
@@ -74,7 +76,7 @@ func (p *postfixParser) parseDelivery(msg []byte, e *Event) bool {
 	}
 
 	var first *pendingEntry
-	if p.filter.holder.enabled && message.mayBeCopy() {
+	if p.holder.enabled && message.mayBeCopy() {
 		first = p.findFirstClient(message, &delivery, e.Time)
 		if first == nil {
 			p.keepEarlyResult(message, fields, e.Time)
@@ -95,7 +97,7 @@ func (p *postfixParser) parseDelivery(msg []byte, e *Event) bool {
 	case message.senderKind != ByProgram: // locally submitted mail has no client address
 		isEvent = p.emitResult(message, &delivery, e)
 	}
-	return isEvent && !p.filter.holder.holdBounce(key, p.currentLine, e)
+	return isEvent && !p.holder.holdBounce(key, p.currentLine, e)
 }
 
 // emitResult fills e with the event that a delivery line causes for the client of a message.
@@ -106,10 +108,16 @@ func (p *postfixParser) emitResult(message *pendingEntry, d *postfixDelivery, e 
 	switch {
 	case discarded:
 		p.emitTrap(message, d.origTo, e)
-		p.failRecipients(message, allRecipients, reason, e)
+		count := allRecipients
+		if message.unfailed != nil && message.isInbound() {
+			count = 1 // over LMTP, the filter may pass the message on for another recipient
+		}
+		p.failRecipients(message, count, reason, e)
 	case d.isDropped():
 		p.emitTrap(message, d.origTo, e)
-		p.failRecipients(message, 1, nil, e)
+		if len(message.deliveredNames) == 0 { // the count of recipients omits the members of a local alias
+			p.failRecipients(message, 1, nil, e)
+		}
 	case hasPrefix(d.status, "sent "):
 		isHandoff, hasResult := p.followHandoff(message, d, e.Time)
 		if hasResult {
@@ -119,10 +127,9 @@ func (p *postfixParser) emitResult(message *pendingEntry, d *postfixDelivery, e 
 		if !isHandoff {
 			p.emitSuccess(message, d, e)
 		}
+	case hasPrefix(d.status, "bounced "):
+		p.emitBounce(message, d, e)
 	case p.emitTrap(message, d.origTo, e):
-	case d.isLocalUnknownRecipient() && len(d.to) > 0 && !message.submission && !isRenamed(d.to, d.origTo):
-		p.fillUnknownRecipient(message, d.origTo, e)
-		p.failRecipients(message, 1, nil, e)
 	default: // with soft_bounce, an unknown recipient is deferred with the status 4.1.1
 		isPending = hasPrefix(d.status, "deferred ") && !hasSuffix(d.route, "dsn=4.1.1")
 	}
@@ -130,11 +137,34 @@ func (p *postfixParser) emitResult(message *pendingEntry, d *postfixDelivery, e 
 	return p.emitPending(message, d.to, d.origTo, isPending, e)
 }
 
+// emitBounce fills e for a recipient that has bounced.
+func (p *postfixParser) emitBounce(message *pendingEntry, d *postfixDelivery, e *Event) {
+	p.emitTrap(message, d.origTo, e)
+
+	isUnknown := d.isLocalUnknownRecipient(message.singleRecipient)
+	byAgent := d.isLocal() && !contains(d.route, "dsn=5.1.")
+	if isUnknown && len(d.to) > 0 && !message.submission && !isRenamed(d.to, d.origTo) {
+		p.fillUnknownRecipient(message, p.recipientHash(d.origTo), e)
+		e.localPart = p.localPartHash(d.to)
+	} else if !message.isInbound() || p.isForwarded(d.to, d.origTo) || isExcusedBounce(d.status, byAgent) {
+		return
+	}
+	p.failRecipients(message, 1, nil, e)
+}
+
+// localPartHash returns a hash of an address without its domain.
+func (p *postfixParser) localPartHash(address []byte) uint32 {
+	return shortHash(p.recipientHash(textBefore(address, "@")))
+}
+
 // emitSuccess fills e for a message that was delivered. The event is OutboundDelivery if a local user sent it and the
 // line quotes a public host's reply. Otherwise it is about the recipient.
 func (p *postfixParser) emitSuccess(message *pendingEntry, d *postfixDelivery, e *Event) {
 	if !d.isSent() || !p.emitOutboundDelivery(message, d.relay, d.to, e) {
 		p.emitRecipient(message, d.to, d.origTo, e)
+		if message.isInbound() && len(message.deliveredNames) < maxUnnamedRecipients {
+			message.deliveredNames = append(message.deliveredNames, p.localPartHash(d.to))
+		}
 	}
 }
 
@@ -196,7 +226,7 @@ func (d *postfixDelivery) state() DeliveryState {
 		return Completed
 	}
 
-	isUnknown := d.isLocalUnknownRecipient() || isUnknownRecipientReply(textAfter(d.status, "] said: "))
+	isUnknown := d.isLocalUnknownRecipient(false) || isUnknownRecipientReply(textAfter(d.status, "] said: "))
 	if isUnknown && hasPrefix(d.status, "bounced ") && !isRenamed(d.to, d.origTo) {
 		return NoRecipient
 	}
@@ -214,45 +244,49 @@ func classifyPostfixBounce(status []byte) Result {
 	return Bounced
 }
 
-// isLocal reports whether the destination is a mailbox: "relay=virtual", "relay=mx[private/dovecot-lmtp]", or port 24
-// of an internal host, which the Dovecot and Cyrus manuals use for LMTP.
+// isLocal reports whether the destination is a mailbox: "relay=virtual", "relay=mx[private/dovecot-lmtp]", or port 24,
+// which the Dovecot and Cyrus manuals use for LMTP.
 func (d *postfixDelivery) isLocal() bool {
 	if d.relay == nil || hasPrefix(d.relay, "none,") {
 		return false
 	}
 
 	relay := textBefore(d.relay, ",")
-	isLMTPPort := hasSuffix(relay, "]:24") && isInternalHost(relay)
-	return !contains(relay, "[") || isPrivateSocket(relay) || isLMTPPort
+	return !contains(relay, "[") || isPrivateSocket(relay) || hasSuffix(relay, "]:24")
 }
 
 // isLocalUnknownRecipient reports whether a local delivery agent or an internal host bounced a message because its
 // recipient does not exist. The text is `unknown user: "X"` (local, virtual), "user unknown" (pipe), "User unknown in
 // virtual alias table" (error), or "host H[A] said: 550 ... (in reply to RCPT TO command)" from an internal host or
-// socket. Replies from external hosts are ignored.
-func (d *postfixDelivery) isLocalUnknownRecipient() bool {
+// socket. Replies from external hosts are ignored. After DATA, only LMTP has a reply for each of several recipients.
+func (d *postfixDelivery) isLocalUnknownRecipient(isOnlyRecipient bool) bool {
 	text, bounced := cutPrefix(d.status, "bounced (")
 	switch {
 	case !bounced || d.relay == nil:
 		return false
 	case !contains(textBefore(d.relay, ","), "["):
 		return hasAnyPrefix(text, `unknown user: "`, "user unknown", "User unknown in ")
-	case !isPrivateSocket(d.relay) && !isInternalHost(d.relay):
+	case !d.isLocal() && !isInternalHost(d.relay):
 		return false
 	}
 
 	remoteReply := textAfter(text, "] said: ")
-	return hasSuffix(remoteReply, "(in reply to RCPT TO command))") && isUnknownRecipientReply(remoteReply)
+	isAboutRecipient := hasSuffix(remoteReply, "(in reply to RCPT TO command))") ||
+		hasSuffix(remoteReply, " DATA command))") && (isOnlyRecipient || d.isLocal())
+	return isAboutRecipient && isUnknownRecipientReply(remoteReply)
 }
 
 // isPrivateSocket reports whether the first brackets in relay name a Unix socket, such as "private/dovecot-lmtp".
 func isPrivateSocket(relay []byte) bool { return hasAnyPrefix(textAfter(relay, "["), "private/", "/") }
 
-// isInternalHost reports whether the first brackets in relay hold a loopback or private address.
+// sharedAddressSpace is the range of RFC 6598, which VPNs such as Tailscale use.
+var sharedAddressSpace = netip.MustParsePrefix("100.64.0.0/10")
+
+// isInternalHost reports whether the first brackets in relay hold a loopback, private or VPN address.
 func isInternalHost(relay []byte) bool {
 	name := textBefore(relay, "[")
 	addr, _, ok := parseBracketedAddr(relay[len(name):])
-	return ok && isInternalAddr(addr)
+	return ok && (isInternalAddr(addr) || sharedAddressSpace.Contains(addr))
 }
 
 // discardedByFilter reports whether an after-queue content filter on an internal host discarded or rejected a message.
@@ -285,6 +319,11 @@ func cutDiscardReply(reply []byte) (reason []byte, ok bool) {
 		return nil, false
 	}
 
+	// Over LMTP, amavis replies "250 2.5.0 Ok <R>, DSN suppressed (554 5.7.0 Bounce, id=19-9 - spam)".
+	if _, bounce, ok := cutLast(text, ">, DSN "); ok && hasPrefix(reply, "250 2.5.0 Ok <") {
+		return bounce, true
+	}
+
 	// Search only the filter's verdict, which is at the start. The client controls later text, such as the name of an
 	// attachment or an address in angle brackets, and could put "blocked" there.
 	const maxVerdictLen = 48
@@ -303,24 +342,4 @@ func classifyDiscard(message *pendingEntry, reason []byte) Kind {
 		return SpamReject
 	}
 	return Other // the message is a bounce, is from a local user, or has a forbidden attachment
-}
-
-// allRecipients is a count that stands for all remaining recipients of a message.
-const allRecipients = math.MaxInt32
-
-// failRecipients records that count recipients of a message are unknown, or were discarded for the given reason. Once
-// none is left, it makes e an event that cancels the message's Delivered event.
-func (p *postfixParser) failRecipients(message *pendingEntry, count int, reason []byte, e *Event) {
-	// The results of a copy count only for its first client, which may not be known yet.
-	if left := message.unfailed; left != nil && message.isInbound() {
-		e.RevokesDelivery = 0 < *left && *left <= count
-		*left = max(0, *left-count)
-	} else if message.singleRecipient || count == allRecipients {
-		e.RevokesDelivery = true
-		p.transit.remove(message.key)
-	}
-
-	if e.RevokesDelivery && e.Kind == None {
-		message.fillEvent(classifyDiscard(message, reason), e)
-	}
 }

@@ -30,8 +30,7 @@ import (
 
 // filterState holds what is known about copies before their handoff. It is not saved across restarts.
 type filterState struct {
-	holder *eventHolder
-	early  []*earlyResult // oldest first
+	early []*earlyResult // oldest first
 
 	// Each of these maps has at most maxSessions entries.
 	copies     recent.LRU[uint64, uint64]  // key of the copy by that of the original, from XFORWARD
@@ -85,7 +84,7 @@ func (p *postfixParser) markFilter(relay uint64) {
 // while the copy of its first message may still arrive.
 func (p *postfixParser) isFilter(d *postfixDelivery, now time.Time) bool {
 	until := p.filter.relays.Touch(p.relayKey(d), maxSessions)
-	if *until == 0 && d.isUnknownPipe() && p.filter.holder.enabled {
+	if *until == 0 && d.isUnknownPipe() && p.holder.enabled {
 		*until = now.Add(maxEarlyResultAge).Unix()
 	}
 	return now.Unix() < *until
@@ -195,7 +194,7 @@ func (p *postfixParser) followHandoff(
 	isInbound := message.isInbound()
 	mayBeFilter := isPipe || isInbound && (isInternalHost(d.relay) || isPrivateSocket(d.relay))
 	countsAtOnce := isInbound && (isRenamed(d.to, d.origTo) || p.traps.match(d.origTo) || p.traps.match(d.to))
-	if !p.filter.holder.enabled || !mayBeFilter || countsAtOnce || len(d.to) == 0 {
+	if !p.holder.enabled || !mayBeFilter || countsAtOnce || len(d.to) == 0 {
 		return false, false
 	}
 
@@ -251,7 +250,7 @@ func (p *postfixParser) hasCopy(key uint64) bool {
 // sent the other copies after that one, in the same session.
 func (p *postfixParser) followProxyCopies(original pendingEntry, key uint64, now time.Time) {
 	original.singleRecipient = true // unless the named copy has several
-	for p.filter.holder.enabled && original.isInbound() && p.hasCopy(key) {
+	for p.holder.enabled && original.isInbound() && p.hasCopy(key) {
 		p.followCopy(original, key, nil, now)
 		original.singleRecipient = false // the other copies must not revoke the message again
 
@@ -302,7 +301,7 @@ func (p *postfixParser) releaseEarlyResult(first *pendingEntry, result *earlyRes
 	e := Event{MTA: Postfix, Time: now}
 	p.emitForFirstClient(first, &result.message, d, &e)
 	isEvent := p.settleUnnamed(first, 1, &e)
-	if isEvent && !p.filter.holder.holdBounce(result.message.key, result.line, &e) {
-		p.filter.holder.addDue(&e, result.line)
+	if isEvent && !p.holder.holdBounce(result.message.key, result.line, &e) {
+		p.holder.addDue(&e, result.line)
 	}
 }

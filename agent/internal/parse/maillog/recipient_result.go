@@ -4,7 +4,7 @@ import "bytes"
 
 // Each recipient of an accepted message counts once, by its final result. Until the log shows that result, because the
 // recipient is deferred or with a content filter, it is pending, and is assumed to exist. This file applies that rule
-// for Postfix, Exim and Sendmail.
+// for all servers.
 //
 // Before their first delivery lines, only the number of a message's recipients is known. These are called unnamed. They
 // are not counted for Sendmail, which does not log that a message has left the queue.
@@ -100,11 +100,11 @@ func (s *commonState) emitPending(message *pendingEntry, to, origTo []byte, isPe
 }
 
 // fillUnknownRecipient fills e for a recipient that has bounced as unknown, unless the message is exempt.
-func (s *commonState) fillUnknownRecipient(message *pendingEntry, origTo []byte, e *Event) {
+func (s *commonState) fillUnknownRecipient(message *pendingEntry, recipient uint64, e *Event) {
 	if !message.trapExempt {
 		s.delivery.State = 0 // the event stands for the bounce
 		message.fillEvent(UnknownRecipient, e)
-		e.User = s.recipientHash(origTo)
-		e.QueuedSeconds = uint32(max(0, e.Time.Unix()-message.addedAt))
+		e.User = recipient
+		e.QueuedSeconds = message.secondsUntil(e.Time)
 	}
 }

@@ -1,0 +1,58 @@
+package maillog
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestPostfixRevokesUnlessRecipientWasReached(t *testing.T) {
+	const (
+		lmtp    = "relay=mx[private/dovecot-lmtp], status=bounced (host mx[private/dovecot-lmtp] said: "
+		remote  = "relay=mx[198.51.100.1]:25, status=bounced (host mx[198.51.100.1] said: "
+		amavis  = "relay=127.0.0.1[127.0.0.1]:10024, status=sent (250 "
+		spam    = amavis + "2.5.0 Ok <a@example.org>, DSN suppressed (554 5.7.0 Bounce, id=1-1 - spam))"
+		atRCPT  = " (in reply to RCPT TO command))"
+		atData  = " (in reply to end of DATA command))"
+		unknown = "550 5.1.1 User unknown"
+	)
+	ownStore := strings.Replace(remote, ":25", ":24", 1)
+
+	for name, tt := range map[string]struct {
+		results []string
+		want    recipientTally
+	}{
+		"Sieve":            {[]string{lmtp + "550 5.7.1 Not from you" + atData}, recipientTally{}},
+		"remote quota":     {[]string{remote + "552 Mailbox is full" + atRCPT}, recipientTally{}},
+		"forward":          {[]string{"orig_to=<a@example.org>, " + remote + unknown + atRCPT}, recipientTally{}},
+		"any text":         {[]string{lmtp + "550 No" + atRCPT}, recipientTally{revoked: 1}},
+		"echoed address":   {[]string{remote + "550 <quota@example.org>: No" + atRCPT}, recipientTally{revoked: 1}},
+		"public LMTP port": {[]string{ownStore + unknown + atRCPT}, recipientTally{unknown: 1, revoked: 1}},
+		"spam for all":     {[]string{spam, spam}, recipientTally{revoked: 1}},
+		"spam for one":     {[]string{spam, amavis + "2.0.0 Ok: queued as 4AB002)"}, recipientTally{delivered: 1}},
+	} {
+		lines := testMail{"s@example.com", tt.results}.queued("4AB001", "unknown[192.0.2.7]")
+		for _, result := range tt.results {
+			lines = append(lines, "lmtp[4]: 4AB001: to=<a@example.net>, "+result)
+		}
+		if got := tallyRecipients(t, syslogLine("postfix/"), append(lines, "qmgr[2]: 4AB001: removed")); got != tt.want {
+			t.Errorf("%s: got %+v, want %+v", name, got, tt.want)
+		}
+	}
+}
+
+func TestEximKeepsCreditIfClientIsNotAtFault(t *testing.T) {
+	for _, results := range [][]string{
+		{"** a@example.org: retry timeout exceeded"},
+		{"** a@example.org R=store T=smtp: all hosts for 'example.org' have been failing for a long time"},
+		{"** a@example.org R=user T=lda: Child process of lda transport returned 77 from command: /bin/lda"},
+		{"** a@example.com <a@example.org> R=dns T=smtp H=mx [198.51.100.1]: SMTP error: 550 SPF failed"},
+		{"=> /dev/null <a@example.org> R=userforward T=**bypassed**"},
+		{"=> :blackhole: <noreply@example.org> R=aliases", "=> a <a@example.org> R=user T=maildir"},
+	} {
+		lines := append([]string{"<= s@example.com H=(h) [192.0.2.7] P=esmtp S=9"}, results...)
+		got := tallyRecipients(t, "2026-03-02 10:00:00 1vAAAA-000001-AA ", append(lines, "Completed"))
+		if got.revoked != 0 || got.unknown != 0 {
+			t.Errorf("%q: got %+v, want nothing revoked or unknown", results, got)
+		}
+	}
+}
