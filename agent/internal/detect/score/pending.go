@@ -98,7 +98,7 @@ func (d *decayingSum) add(points float64, at uint32, decay *decayTable) float64 
 func (s *Scorer) lateBounceFactor(src offenderState, e *maillog.Event, penalty float64, t timing) float64 {
 	const category = rules.CategoryDictionary
 	owed := s.pendingCredit.Get(src.key)
-	if e.QueuedSeconds < minLateSeconds || owed == nil || penalty == 0 {
+	if e.Kind != maillog.UnknownRecipient || e.QueuedSeconds < minLateSeconds || owed == nil || penalty == 0 {
 		return 1
 	}
 

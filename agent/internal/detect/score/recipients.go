@@ -58,7 +58,8 @@ func (s *Scorer) hasOffsetMisses(k sourceKey, r *sourceRecord, hist *offenceHist
 type Recipients struct {
 	Hits, Greylisted, Guesses, Bounces int
 
-	Awaited int // the hits that are messages whose first recipient has not been logged
+	Awaited    int  // the hits that are messages whose first recipient has not been logged
+	HasMailbox bool // in the last days, mail of the source has reached a mailbox, or a user has logged in
 }
 
 // Recipients returns the recipients of the source that contains a.
@@ -71,6 +72,7 @@ func (s *Scorer) Recipients(a netip.Addr) (n Recipients) {
 
 	n.Hits = int(r.messageCount)
 	n.Awaited = int(r.mailAwaitingRecipient)
+	n.HasMailbox = r.acceptedNames.Len() > 0
 	if n.Hits > 0 { // a message may have had many recipients
 		n.Hits = max(n.Hits, int(creditedEvents(r.scores[category], rules.Defaults[rules.NewRecipient].Points[category])))
 	}
