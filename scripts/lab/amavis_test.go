@@ -22,7 +22,7 @@ import (
 // This file records the logs in agent/internal/ops/replay/testdata/recipients. The same clients send the same mail to
 // each setup of Postfix, amavis and Dovecot.
 
-var recordDir = flag.String("record", "", "directory to which TestRecordRecipientLogs writes its logs")
+var recordDir = flag.String("record", "", "directory to which the TestRecord tests write their logs")
 
 const kindAmavis Kind = "amavis"
 
@@ -224,14 +224,15 @@ func sendToRange(t *testing.T, top *Topology, client netip.Addr, format string, 
 	}
 }
 
-// saveQueueLines compresses Postfix's lines about sessions, messages and recipients.
+// saveQueueLines compresses the MTA's lines about sessions, messages and recipients.
 func saveQueueLines(t *testing.T, logPath, target string) {
 	t.Helper()
 	text, err := os.ReadFile(logPath)
 	if err != nil {
 		t.Fatal(err)
 	}
-	lines := regexp.MustCompile(`.* postfix/.*(connect from|client=|from=<|to=<|: removed).*\n`).FindAll(text, -1)
+	const postfix = `postfix/.*(connect from|client=|from=<|to=<|: removed)`
+	lines := regexp.MustCompile(`.* (`+postfix+`|(exim|sendmail|sm-mta|smtpd)\[|courier).*\n`).FindAll(text, -1)
 
 	var compressed bytes.Buffer
 	w := gzip.NewWriter(&compressed)
