@@ -375,3 +375,21 @@ func TestDictionaryAttackIsStoppedOnAnySite(t *testing.T) {
 		return randomSpammer(r).varied(r)
 	})
 }
+
+// Sendmail logs a message as accepted before a milter rejects it.
+func TestRejectedSpamEarnsNoDailyTrials(t *testing.T) {
+	search(t, 4, func(t *testing.T, seed uint64) string {
+		c := randomSpammer(rand.New(rand.NewPCG(seed, 2)))
+		c.Server = sendmail
+		c.SendsData = true
+		c.Filtered = 1
+		c.HitRate = 0.15
+		c.CatchAll = 0
+		c.HasEarlierMail = false
+
+		if got, limit := len(c.simulate(seed).guessed), 1000*c.Nodes; got > limit {
+			t.Errorf("seed %d: %d recipients were guessed, want at most %d; %+v", seed, got, limit, c)
+		}
+		return "spammers"
+	})
+}
