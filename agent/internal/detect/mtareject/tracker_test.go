@@ -18,6 +18,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // Return codes of Spamhaus ZEN, and two special answers of a fakeDNSBL.
@@ -252,13 +253,13 @@ func (h *testHost) rejectRecipient(a netip.Addr, list string) {
 }
 
 func (h *testHost) logPostfixRejection(a netip.Addr, kind rejectionKind, list string) {
-	const logsSessionEnd = true
-	h.tracker.recordRejection(a, loggedRejection{kind: kind, name: list}, logsSessionEnd, time.Now(), time.Now())
+	e := &maillog.Event{Source: a, MTA: maillog.Postfix}
+	h.tracker.recordRejection(e, loggedRejection{kind: kind, name: list}, time.Now(), time.Now())
 }
 
 func (h *testHost) logEximRejection(a netip.Addr, list string) {
-	const logsSessionEnd = false
-	h.tracker.recordRejection(a, loggedRejection{kind: byOtherMTA, name: list}, logsSessionEnd, time.Now(), time.Now())
+	e := &maillog.Event{Source: a, MTA: maillog.Exim}
+	h.tracker.recordRejection(e, loggedRejection{kind: byOtherMTA, name: list}, time.Now(), time.Now())
 	synctest.Wait()
 }
 
