@@ -303,7 +303,8 @@ func TestDiscardedMessageIsNotCountedAsAccepted(t *testing.T) {
 		discard(i, i)
 	}
 	for i := range recipients {
-		logf(60, "ruleset=check_rcpt, arg1=<x%d@example.org>, relay=[198.18.0.1], "+
+		minute := 60 + i/recipientsUntilBlock // the second batch follows the block
+		logf(minute, "ruleset=check_rcpt, arg1=<x%d@example.org>, relay=[198.18.0.1], "+
 			"reject=550 5.1.1 <x%[1]d@example.org>... User unknown", i)
 	}
 	for i := range 5 {

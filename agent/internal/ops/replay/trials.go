@@ -95,11 +95,12 @@ func (r *replay) clientOf(b *simulatedBlock, a netip.Addr) *blockedClient {
 	return client
 }
 
-// admitForTrial follows the sessions and trials of a client that b blocks. It reports whether the event would have
-// reached the mail server in a trial.
-func (r *replay) admitForTrial(b *simulatedBlock, e *maillog.Event, at time.Time) bool {
+// reachesServer follows the sessions and trials of a client that b blocks. It reports whether the event would have
+// reached the mail server, in a trial or in the rest of a batch.
+func (r *replay) reachesServer(b *simulatedBlock, e *maillog.Event, at time.Time) bool {
+	isInBatch := r.continuesBatch(e, at)
 	if !r.cfg.GivesTrials() {
-		return false
+		return isInBatch
 	}
 
 	client := r.clientOf(b, e.Source)
@@ -107,9 +108,9 @@ func (r *replay) admitForTrial(b *simulatedBlock, e *maillog.Event, at time.Time
 		return false
 	}
 
-	isAdmitted := r.followSession(b, client, e, at)
+	isAdmitted := isInBatch || r.followSession(b, client, e, at)
 	if !isAdmitted || client.trial == nil {
-		return false
+		return isInBatch
 	}
 
 	// The trial lasts until its last event.
