@@ -85,6 +85,14 @@ func pastAttack(mx int) (sessions []pastSession) {
 		unusedSession := func(n int) session { return a.session(attackSessions + n) }
 		sessions = append(sessions, spreadOverPast(mx, loggedAttackTime, sessionsPerDay, unusedSession)...)
 	}
+	if mx != 0 {
+		return sessions
+	}
+
+	for _, v := range visits(loggedAttackTime, "past") {
+		v.recipients = v.recipients[:hardErrorLimit]
+		sessions = append(sessions, pastSession{v.session, loggedAttackTime - v.at})
+	}
 	return sessions
 }
 

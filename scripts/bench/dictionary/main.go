@@ -7,6 +7,8 @@
 // the DNSBL hits and the lost good mail. It fails if mxshield loses good mail, allows an attacker too many guesses, or
 // was installed before the attack and does not firewall the attacker with the most hits.
 //
+// Four attackers guess at a steady rate. Another sends pipelined batches from five addresses; see batches.go.
+//
 // Not everything can be scaled, which distorts the results:
 //
 //   - Both defenses react in real time, and a second stands for 15 minutes. More guesses precede each block than in
@@ -17,6 +19,7 @@
 //     so the attack ends when the first one would.
 //   - mxshield's allowances grow back in real time, and it counts a client's days of mail in real days. Compared with
 //     the old logs, which are not scaled, ordinary mail arrives 900 times as fast as usual.
+//   - Postfix delays its replies after ten errors in real time, so a batch takes 2.5 scaled hours.
 //
 // The command needs root, and runs in the top directory of the checkout.
 package main

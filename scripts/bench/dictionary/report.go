@@ -14,6 +14,7 @@ import (
 type result struct {
 	Defense      string
 	Attacks      [len(attackers)]attackResult
+	BatchGuesses int // guesses of the batch attacker that Postfix has rejected
 	DNSBLHits    int // sessions of the listed bot that Postfix has rejected
 	ListBlocks   int // blocks of the list server
 	ListLost     int // messages for existing subscribers that are in no mailbox
@@ -42,11 +43,12 @@ func report(w io.Writer, results []*result) error {
 		}
 	}
 
-	fmt.Fprintf(w, "Each attacker tries %d recipients a day for %d days on %d MX hosts. A day takes %s.\n\n",
+	fmt.Fprintf(w, "Each steady attacker tries %d recipients a day for %d days on %d MX hosts. A day takes %s.\n\n",
 		recipientsPerDay, attackDays, mxCount, day)
 	row("defense", func(r *result) any { return r.Defense })
 	fmt.Fprintf(w, "|---|%s\n", strings.Repeat("--:|", len(results)))
 	attackRows("guesses", func(a attackResult) any { return a.Guesses })
+	row(fmt.Sprint("guesses, in batches of ", batchSize), func(r *result) any { return r.BatchGuesses })
 	attackRows("accepted spam", func(a attackResult) any { return a.Spam })
 	attackRows("last connection", func(a attackResult) any { return formatScaled(a.LastConnection) })
 	row(fmt.Sprint("DNSBL hits, of ", attackSessions), func(r *result) any { return r.DNSBLHits })
@@ -83,6 +85,12 @@ func (r *result) failures() (list []string) {
 		if limit, ok := a.maxGuesses[r.Defense]; ok && guesses > limit {
 			fail("the attacker with %s got %d guesses, want at most %d", a.label(), guesses, limit)
 		}
+	}
+	if r.BatchGuesses == 0 && r.Defense != mxshieldLate {
+		fail("Postfix logged no guess of the batch attacker, want some")
+	}
+	if r.BatchGuesses > maxBatchGuesses && usesAgent(r.Defense) {
+		fail("the batch attacker got %d guesses, want at most %d", r.BatchGuesses, maxBatchGuesses)
 	}
 	if r.DNSBLHits == 0 {
 		fail("Postfix logged no DNSBL hit, want some")

@@ -27,13 +27,15 @@ func TestFailures(t *testing.T) {
 		{"lost list mail", mxshield, func(r *result) { r.ListLost = 2 }, "2 good messages"},
 		{"lost ordinary mail", mxshield, func(r *result) { r.OrdinaryLost = 3 }, "3 good messages"},
 		{"no attack", mxshield, func(r *result) { r.Attacks[2].Guesses = 0 }, "no guess"},
+		{"too many batches", mxshield, func(r *result) { r.BatchGuesses++ }, "batch attacker got"},
+		{"no batches", fail2banStock, func(r *result) { r.BatchGuesses = 0 }, "no guess of the batch attacker"},
 		{"no DNSBL", mxshield, func(r *result) { r.DNSBLHits = 0 }, "no DNSBL hit"},
 		{"the lab loses mail", noDefense, func(r *result) { r.ListLost = 2 }, "2 good messages"},
 		{"fail2ban may lose mail", fail2banLong, func(r *result) { r.ListLost = 2 }, ""},
 		{"fail2ban does not work", fail2banStock, func(r *result) { r.ListBlocks = 0 }, "never blocked"},
 	}
 	for _, test := range tests {
-		r := result{Defense: test.defense, DNSBLHits: 1, ListBlocks: 1}
+		r := result{Defense: test.defense, BatchGuesses: maxBatchGuesses, DNSBLHits: 1, ListBlocks: 1}
 		for i, a := range attackers {
 			guesses := cmp.Or(a.maxGuesses[test.defense], attackDays*recipientsPerDay)
 			r.Attacks[i] = attackResult{Guesses: guesses, LastConnection: day}

@@ -158,6 +158,7 @@ func (s *site) measure(ctx context.Context) (*result, error) {
 	for i, a := range attackers {
 		clients.Go(func() { r.Attacks[i].LastConnection = a.attack(ctx, s.Net) })
 	}
+	clients.Go(func() { sendBatches(ctx, s.Net) })
 	clients.Go(func() { sendFromListedBot(ctx, s.Net) })
 	clients.Go(func() { sendOrdinaryMail(ctx, s.Net) })
 	clients.Go(func() { mailingErr = sendMailing(ctx, s.Net) })
@@ -179,9 +180,13 @@ func (s *site) measure(ctx context.Context) (*result, error) {
 		return nil, err
 	}
 
+	const guessPattern = `reject: RCPT from \S+\[%s\].* User unknown`
 	for i, a := range attackers {
-		r.Attacks[i].Guesses = s.countLogged("mail", `reject: RCPT from \S+\[%s\].* User unknown`, a.addr)
+		r.Attacks[i].Guesses = s.countLogged("mail", guessPattern, a.addr)
 		r.Attacks[i].Spam, _ = s.countMail(a.victims)
+	}
+	for _, addr := range batchAddrs {
+		r.BatchGuesses += s.countLogged("mail", guessPattern, addr)
 	}
 	r.DNSBLHits = s.countLogged("mail", `reject: RCPT from \S+\[%s\].* blocked using`, listedBot)
 	r.ListBlocks = s.countLogged("defense", blockPattern, listAddr)
