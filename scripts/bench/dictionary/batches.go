@@ -26,8 +26,9 @@ const (
 	// hardErrorLimit is the number of rejections after which a stock Postfix closes the session.
 	hardErrorLimit = 20
 
-	// maxBatchGuesses is the pass limit for mxshield: the first visit of each address, and two more.
-	maxBatchGuesses = (len(batchAddrs) + 2) * hardErrorLimit
+	// maxBatchGuesses is the pass limit for mxshield. Each address exceeds its allowance in its third visit, and may
+	// make one more before it is firewalled.
+	maxBatchGuesses = 4 * len(batchAddrs) * hardErrorLimit
 )
 
 var (
