@@ -55,3 +55,24 @@ func TestBounceKeepsDayOfDeliveredMail(t *testing.T) {
 		t.Errorf("the activity is %+v, want a regular sender with credit", a)
 	}
 }
+
+func TestLateBounceKeepsEarlierDayOfDeliveredMail(t *testing.T) {
+	h := newHost()
+	for range 2 {
+		h.observe(maillog.Event{Kind: maillog.Delivered}) // it stays in the queue
+		h.observe(maillog.Event{Kind: maillog.Delivered})
+		h.observe(maillog.Event{Kind: maillog.Recipient})
+		h.now = h.now.Add(day)
+	}
+
+	for _, wait := range []time.Duration{2 * day, day} {
+		h.observe(maillog.Event{
+			Kind:            maillog.UnknownRecipient,
+			RevokesDelivery: true,
+			QueuedSeconds:   uint32(wait.Seconds()),
+		})
+	}
+	if a := h.Activity(client, h.now); !a.IsRegularSender() {
+		t.Errorf("the activity is %+v, want a regular sender", a)
+	}
+}
