@@ -22,6 +22,7 @@ type postfixDelivery struct {
 	to      []byte
 	origTo  []byte // the same as to, unless isAlias is set
 	isAlias bool
+	isLMTP  bool
 	route   []byte // the fields from relay= up to status=
 	relay   []byte // the same without "relay="; nil if that field does not come first
 	status  []byte
@@ -58,8 +59,8 @@ func (d *postfixDelivery) isDropped() bool {
 }
 
 // parseDelivery parses a line from a delivery agent. The event's source is the client that submitted the message.
-func (p *postfixParser) parseDelivery(msg []byte, e *Event) bool {
-	queueID, fields, hasID := cutQueueID(msg)
+func (p *postfixParser) parseDelivery(h *header, e *Event) bool {
+	queueID, fields, hasID := cutQueueID(h.msg)
 	fields, hasRecipient := cutPrefix(fields, "to=<")
 	if !hasID || !hasRecipient {
 		return false
@@ -70,7 +71,7 @@ func (p *postfixParser) parseDelivery(msg []byte, e *Event) bool {
 	if message == nil {
 		return false // the message was generated or forwarded locally
 	}
-	var delivery postfixDelivery
+	delivery := postfixDelivery{isLMTP: h.role.daemon == daemonLMTP}
 	if !delivery.parse(fields) {
 		return false
 	}
@@ -142,7 +143,7 @@ func (p *postfixParser) emitBounce(message *pendingEntry, d *postfixDelivery, e 
 	p.emitTrap(message, d.origTo, e)
 
 	isUnknown := d.isLocalUnknownRecipient(message.singleRecipient)
-	byAgent := d.isLocal() && !contains(d.route, "dsn=5.1.")
+	byAgent := (d.isLocal() || d.isLMTP) && !contains(d.route, "dsn=5.1.")
 	if isUnknown && len(d.to) > 0 && !message.submission && !isRenamed(d.to, d.origTo) {
 		p.fillUnknownRecipient(message, p.recipientHash(d.origTo), e)
 		e.localPart = p.localPartHash(d.to)

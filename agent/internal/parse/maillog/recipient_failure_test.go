@@ -22,6 +22,7 @@ func TestPostfixRevokesUnlessRecipientWasReached(t *testing.T) {
 		want    recipientTally
 	}{
 		"Sieve":            {[]string{lmtp + "550 5.7.1 Not from you" + atData}, recipientTally{}},
+		"Sieve over TCP":   {[]string{remote + "550 5.7.1 Not from you" + atData}, recipientTally{}},
 		"remote quota":     {[]string{remote + "552 Mailbox is full" + atRCPT}, recipientTally{}},
 		"forward":          {[]string{"orig_to=<a@example.org>, " + remote + unknown + atRCPT}, recipientTally{}},
 		"any text":         {[]string{lmtp + "550 No" + atRCPT}, recipientTally{revoked: 1}},
