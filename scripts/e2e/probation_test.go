@@ -81,11 +81,12 @@ func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
 	}
 }
 
-// awaitTrial waits until the next connection of a blocked client starts a trial.
+// awaitTrial waits until the next connection of a blocked client starts a trial. In scaled time, its retransmitted SYN
+// counts as a retry.
 func (r *rig) awaitTrial(a netip.Addr) {
 	r.t.Helper()
 	r.eventually("a trial is due", func() bool {
-		return strings.Contains(r.why(a).Parole, "with the client's next connection")
+		return strings.Contains(r.why(a).Parole, "the next trial begins")
 	})
 }
 

@@ -31,10 +31,11 @@ func TestStormStaysBlockedAfterItsFirstTrial(t *testing.T) {
 	r.start()
 	client := netip.MustParseAddr("198.18.1.1")
 
-	// The storm causes a block. The first dropped SYN schedules the trial.
+	// The storm causes a block. A dropped SYN schedules the trial, and is late enough to be a retry.
 	beforeBlock := r.stormUntil(client, func(w control.Why) bool { return w.Decision.Drop })
 	w := r.awaitBlock(client)
 	expectContains(t, "the rules of the block", w.Rules(), "storm")
+	time.Sleep(5 * time.Minute / probationTimeScale)
 	if !r.connectTimesOut(client, mxAddr) {
 		t.Fatal("the client can connect after its block, want it to be dropped")
 	}
