@@ -70,8 +70,8 @@ func TestFilterReportsRetryDuringPause(t *testing.T) {
 	}
 }
 
-// A retry is used up by the start of a trial. An offer that the client has missed, or a connection in the trial, changes
-// nothing.
+// A retry is used up by the start of a trial. An offer that the client has missed, or a connection in the trial,
+// changes nothing.
 func TestEachTrialNeedsItsOwnRetry(t *testing.T) {
 	f := newFixture(t)
 	f.repeatUntilBlocked(maillog.RelayDenied, client)
@@ -163,5 +163,18 @@ func TestSenderIsToldOnlyOfTrialsThatMailCanPass(t *testing.T) {
 		if got := max(0, p.NextMailTrial().Sub(p.Since)); got != tt.want {
 			t.Errorf("after %v and %v, the trial is announced after %v, want %v", tt.past, tt.offence, got, tt.want)
 		}
+	}
+}
+
+func TestFloodCountsAsOneRetry(t *testing.T) {
+	f := newFixture(t)
+	f.confirmListing(client)
+	f.wait(2 * time.Hour)
+	f.step(AttemptsMissed{})
+
+	for _, want := range []int{2, 0} {
+		f.wait(4 * time.Hour)
+		f.wantConnectionsAdmitted(client, want)
+		f.disconnect()
 	}
 }

@@ -173,10 +173,11 @@ func TestDelistedSendersDeliver(t *testing.T) {
 
 		// A message that just misses a trial waits for its own next attempt, which some queues make only after hours.
 		limit := cmp.Or(map[*retrySchedule]time.Duration{
-			hourlyEximRetries: 6 * time.Hour,
-			mailgunRetries:    7 * time.Hour,
-			everyFourHours:    21 * time.Hour,
-		}[c.Retries], 270*time.Minute)
+			postfixRetries: 270 * time.Minute,
+			eximRetries:    270 * time.Minute,
+			sesRetries:     270 * time.Minute,
+			everyFourHours: 21 * time.Hour,
+		}[c.Retries], 7*time.Hour)
 		lost, waited := c.simulate(seed)
 		if lost > 0 || waited > limit {
 			t.Errorf("seed %d: %d messages are lost, and one waits %v; want none and %v; %+v", seed, lost, waited, limit, c)

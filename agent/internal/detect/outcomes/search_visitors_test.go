@@ -220,7 +220,8 @@ func TestRounds(t *testing.T) {
 // A message that is accepted in a trial lifts the block. If it then bounces, the client must retry as before.
 func TestBouncedMessageEarnsNoTrials(t *testing.T) {
 	for _, nodes := range []int{1, 3} {
-		v := visitor{site: site{Nodes: nodes}, Pool: 1, Names: 12, IsNameless: true, RepeatsNames: true, IsAcceptedFirst: true}
+		v := visitor{site: site{Nodes: nodes}, Pool: 1, Names: 12, IsNameless: true, RepeatsNames: true}
+		v.IsAcceptedFirst = true
 		visits := v.simulate(1, func(int) time.Duration { return 2 * time.Hour })
 		if visits.servedInBlock == 0 || visits.servedInBlock > visits.inBlock/4 {
 			t.Errorf("%d nodes: the visits are %+v, want some trials, and at most a quarter served in a block", nodes, visits)

@@ -19,10 +19,13 @@ type attempts struct {
 }
 
 // mustRetry reports whether the client has yet to retry for its next ordinary trial.
-func (r *record) mustRetry(b *Block) bool {
+func (s *Schedule) mustRetry(b *Block, r *record) bool {
 	isExempt := b.NeedsNoRetry || r.isKnown() || r.hasDelivered() || r.triesAccount
-	return !isExempt && !r.attempts.last.IsZero()
+	return !isExempt && r.attempts.last.After(s.missedAttemptsUntil)
 }
+
+// RecordMissedAttempts records that attempts have not been reported for a while. Any client may have retried meanwhile.
+func (s *Schedule) RecordMissedAttempts(now time.Time) { s.missedAttemptsUntil = now }
 
 // retryWindow returns the times between which an attempt is a retry. If until is zero, there is no limit.
 func (s *Schedule) retryWindow(a attempts) (from, until time.Time) {
@@ -35,7 +38,7 @@ func (s *Schedule) retryWindow(a attempts) (from, until time.Time) {
 
 // recordAttempt records a connection attempt outside of a trial.
 func (s *Schedule) recordAttempt(b *Block, r *record, now time.Time) {
-	if !r.mustRetry(b) || r.last.isRunning(now) {
+	if !s.mustRetry(b, r) || r.last.isRunning(now) {
 		return
 	}
 

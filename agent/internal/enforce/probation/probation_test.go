@@ -168,3 +168,24 @@ func TestNameIsLookedUpForStalledClients(t *testing.T) {
 		}
 	}
 }
+
+func TestEngineLearnsOfAttemptsMissedInFlood(t *testing.T) {
+	for seconds, want := range map[int]int{0: 0, 5: 0, 60: 1} {
+		f := newFixture()
+		got := 0
+		f.opts.Submit = func(in engine.Input) {
+			if in == (engine.AttemptsMissed{}) {
+				got++
+			}
+		}
+
+		start := time.Now()
+		for i := range 100 {
+			f.flooded = i < seconds
+			f.update(start.Add(time.Duration(i) * time.Second))
+		}
+		if got != want {
+			t.Errorf("after a flood of %d s, the engine is told %d times, want %d", seconds, got, want)
+		}
+	}
+}
