@@ -20,7 +20,7 @@ import (
 const columnHelp = "" +
 	"The table has one row for each blocked client or network, with the time, cause and reason of its first block.\n" +
 	"PORTS shows the ports that its blocks close.\n" +
-	"PREVENTED counts the log lines of penalized events that they would have prevented.\n" +
+	"PREVENTED counts the log lines of penalized events that they would have prevented, after any pipelined batch.\n" +
 	"Blocked clients that had accepted mail or logins may be false positives, and are named before the totals.\n" +
 	"With -o json, each block is listed."
 
