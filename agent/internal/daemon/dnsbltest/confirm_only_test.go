@@ -46,9 +46,9 @@ func TestSpamRejectionsOfListedClientFollowRule(t *testing.T) {
 			h := startHost(t, setup{server: rspamd, setting: confirmOnly})
 			o := &observation{column: column{client: *h.newClient(address, xbl), isDelisted: true}}
 			h.observeBlock(o)
-			h.wait(3 * time.Hour)
+			h.retryAndAwaitTrial(o)
 			h.observeTrial(o)
-			h.wait(3 * time.Hour)
+			h.retryAndAwaitTrial(o)
 			h.observeDelisting(o)
 
 			if got := o.result(); got != lifted {

@@ -156,7 +156,7 @@ func (h *host) runColumns() (results []string) {
 	}
 	for _, phase := range []func(*observation){h.observeTrial, h.observeDelisting} {
 		if slices.ContainsFunc(all, func(o *observation) bool { return o.wasBlocked }) {
-			h.wait(3*time.Hour + time.Minute)
+			h.retryAndAwaitTrial(all...)
 		}
 		for _, o := range all {
 			phase(o)
@@ -187,6 +187,17 @@ func (h *host) observeBlock(o *observation) {
 	o.faultIf(decision.Scope != block.ScopeMX, "wrong ports")
 	o.faultIf(time.Until(decision.Until).Round(time.Hour) != 72*time.Hour, "wrong duration")
 	o.faultIf(h.attempt(&o.client), "early trial")
+}
+
+// retryAndAwaitTrial lets the blocked clients retry during their pause, and waits for its end.
+func (h *host) retryAndAwaitTrial(all ...*observation) {
+	h.wait(5 * time.Minute)
+	for _, o := range all {
+		if o.wasBlocked && !o.isKnown {
+			o.faultIf(h.attempt(&o.client), "early trial")
+		}
+	}
+	h.wait(3 * time.Hour)
 }
 
 // observeTrial lets a blocked client fail its first trial.

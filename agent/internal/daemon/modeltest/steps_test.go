@@ -246,6 +246,15 @@ func (n *node) passTrial(s step) error {
 		conn.Service = maillog.ServiceSubmission
 	}
 
+	// The model has no schedule, so the client retries if it must.
+	if p, _ := n.Engine.ProbationOf(s.client, time.Now()); p.Ordinary == trials.NeedsRetry {
+		n.Engine.Step(&engine.Clock{Now: time.Now()}, engine.Attempt{Connection: conn}, new(engine.Effects))
+		if p, _ = n.Engine.ProbationOf(s.client, time.Now()); p.Ordinary == trials.Paused {
+			n.world.sleep(5 * time.Minute)
+			return n.passTrial(s)
+		}
+	}
+
 	// Compare the agent's decision with the model's.
 	var effects engine.Effects
 	n.Engine.Step(&engine.Clock{Now: time.Now()}, engine.Attempt{Connection: conn, IsOpen: true}, &effects)

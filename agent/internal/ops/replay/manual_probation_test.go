@@ -58,10 +58,11 @@ var probationClaims = []claim{
 		elapse(30*time.Minute), atOnce(10, newUnknownRcpt), mailTo("anna"),
 		blockHasTrials(15, 30), blockIsLifted(true)),
 
-	says(`One every three hours. It succeeds when the client has been delisted.`,
+	says(`One every three hours. It succeeds when the client has been delisted, and retries.`,
 		atOnce(2, dnsblSession),
 		branch(elapse(3*time.Hour-time.Minute), mailTo("anna"), blockIsLifted(false)),
-		branch(elapse(3*time.Hour), mailTo("anna"), blockIsLifted(true))),
+		elapse(3*time.Hour), mailTo("anna"), blockIsLifted(false),
+		elapse(10*time.Minute), mailTo("anna"), blockIsLifted(true)),
 
 	says(`| For a spamtrap, or for the points of listings on dns.lists | Only for a known client.`,
 		withSpamtraps,
