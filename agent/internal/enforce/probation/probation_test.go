@@ -22,6 +22,7 @@ type fixture struct {
 	*Listener
 
 	counters     bpf.Counters
+	attachments  []bpf.Attachment
 	kernelActive bool // whether new trial connections may begin
 	admittedPass bool // whether those that have begun pass
 	flooded      bool
@@ -42,6 +43,8 @@ func (f *fixture) SuspendTrials() error {
 }
 
 func (f *fixture) TrialSYNs(context.Context, func(netip.AddrPort, uint16, bool)) error { return nil }
+
+func (f *fixture) Attachments() ([]bpf.Attachment, error) { return f.attachments, nil }
 
 func (f *fixture) Counters() (bpf.Counters, error) { return f.counters, nil }
 func (f *fixture) AnyActive() bool                 { return f.flooded }
@@ -66,6 +69,7 @@ func newFixture() *fixture {
 		MXPorts:         config.Default().Ports.MX,
 		Kernel:          f,
 		ProcessLimit:    func() int { return 0 },
+		Drops:           &DropMeter{Kernel: f, GivesTrials: true},
 		Floods:          f,
 		Table:           block.New(block.Options{Origin: "mx1"}),
 		Warnings:        health.NewWarnings(slog.New(slog.DiscardHandler)),

@@ -52,6 +52,13 @@ var (
 		Impact:  "Some connections from unknown clients are delayed. Legitimate mail servers retry automatically.",
 		Command: "`mxshieldctl status`",
 	}
+	packetFloodTopic = &Topic{
+		Name:        "drops",
+		Subject:     "packet flood",
+		NeedsAction: true,
+		Impact:      "Blocks stay in effect, but a wrong block may last until it expires or you remove it.",
+		Command:     "`mxshieldctl top`",
+	}
 	serverFullTopic = &Topic{
 		Name:        "full",
 		Subject:     "mail server saturated",
@@ -145,6 +152,7 @@ var (
 		unreadLogsTopic,
 		unenforcedTopic,
 		floodTopic,
+		packetFloodTopic,
 		serverFullTopic,
 		openRelayTopic,
 		bruteForceTopic,

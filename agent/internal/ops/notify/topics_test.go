@@ -1,6 +1,7 @@
 package notify
 
 import (
+	"fmt"
 	"log/slog"
 	"strings"
 	"testing"
@@ -30,6 +31,7 @@ func TestWarningsAreRoutedByKey(t *testing.T) {
 		"blind unread /var/log/mail": "logs",
 		"input 0":                    "logs",
 		"flood few the mail server":  "full",
+		"packet flood":               "drops",
 		"flood room":                 "",
 		"cluster":                    "agent",
 		"cluster 000":                "",
@@ -60,5 +62,22 @@ func TestRepeatedPanicsNotifyOnce(t *testing.T) {
 
 	if len(sent) != 1 || sent[0].Event != "agent" {
 		t.Errorf("hourly panics for three days sent %+v, want one message with the event agent", sent)
+	}
+}
+
+func TestIntermittentPacketFloodNotifiesOnce(t *testing.T) {
+	var log alertLog
+	var sent []Message
+	for minute := range 12 * 60 {
+		warnings := map[string]string{}
+		if minute%15 == 0 {
+			warnings["packet flood"] = fmt.Sprint(30_000+minute, " packets per second")
+		}
+		now := time.Date(2026, 3, 2, 0, minute, 0, 0, time.UTC)
+		sent = append(sent, log.update(now, topics, alertsFromStatus(&control.Status{}, warnings), PeerState{})...)
+	}
+
+	if len(sent) != 1 || sent[0].Event != "drops" {
+		t.Errorf("a warning every 15 minutes for 12 hours sent %+v, want one message with the event drops", sent)
 	}
 }
