@@ -235,9 +235,15 @@ func (a *attacher) switchXDPMode(dev netlink.Link, want Mode, old existingHook) 
 // recordAttached stores the note for the status report, and logs the attachment if its mode has changed. oldMode is
 // empty if the interface was not protected before.
 func (a *attacher) recordAttached(dev netlink.Link, oldMode Mode, at Attachment, note string) {
-	if at.Mode == Native && note == "" {
-		note = nic.Read(dev).ResetWarning()
+	settings := nic.Read(dev)
+	isChoice := note == "" || note == settings.Drawback() // any other note tells why native XDP has failed
+	switch {
+	case at.Mode == Native && note == "":
+		note = settings.ResetWarning()
+	case !isXDP(at.Mode) && hasEthernet(dev) && isChoice:
+		note = settings.TCNote()
 	}
+
 	a.notes.Store(at.Index, note)
 	if at.Mode == oldMode {
 		return

@@ -136,3 +136,16 @@ func TestDriverRejectsProgramOfGrownTable(t *testing.T) {
 		})
 	}
 }
+
+func TestNoteAtTCNamesNativeXDPAndItsCost(t *testing.T) {
+	for _, mode := range []Mode{Auto, Clsact} {
+		t.Run(string(mode), func(t *testing.T) {
+			newVethPair(t)
+			restoreVethDrawback(t)
+			s := openTestShield(t, Options{Pins: testPins(t), Interfaces: []string{hostDev}, Attach: mode})
+			must(t, s.Attach())
+
+			wantNote(t, singleAttachment(t, s), "`attach: native` drops packets faster, at a cost: native XDP")
+		})
+	}
+}

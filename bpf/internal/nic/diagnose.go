@@ -35,6 +35,9 @@ func (s Settings) Diagnose(err error) (cause, commands string) {
 	if s.lacksXDP() {
 		return "", ""
 	}
+	if s.exceedsCPULimit() {
+		return cpuLimitCause, ""
+	}
 
 	// The limits of virtio_net are those of virtnet_xdp_set in drivers/net/virtio_net.c. Two of its causes can be fixed
 	// only on the hypervisor, and are returned alone.

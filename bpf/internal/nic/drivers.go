@@ -1,6 +1,7 @@
 package nic
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -20,7 +21,7 @@ type kernelVersion struct{ major, minor uint32 }
 func (v kernelVersion) String() string  { return fmt.Sprintf("%d.%d", v.major, v.minor) }
 func (v kernelVersion) isReached() bool { return kernel.AtLeast(v.major, v.minor) }
 
-// A Driver describes native XDP in one network driver. The fields Requires and Effect only appear in the manual.
+// A Driver describes native XDP in one network driver. The field Requires only appears in the manual.
 type Driver struct {
 	AddedIn kernelVersion // first kernel in which the driver has native XDP
 
@@ -113,7 +114,7 @@ var Drivers = map[string]Driver{
 	"ixgbe": {
 		ResetsLink: true,
 		MTU:        3046,
-		Requires:   "No LRO, SR-IOV or DCB",
+		Requires:   "No LRO, SR-IOV or DCB. At most 128 CPUs, or 64 before Linux 5.16",
 	},
 	// ixgbevf_xdp_setup and ixgbevf_change_mtu
 	"ixgbevf": {
@@ -166,6 +167,9 @@ func (s Settings) Drawback() string {
 	if s.lacksXDP() {
 		return "the driver " + s.Driver + " has no native XDP in this kernel"
 	}
+	if s.exceedsCPULimit() {
+		return cpuLimitCause
+	}
 
 	drawback := s.drawbackWhileAttached()
 	warning := s.ResetWarning()
@@ -185,6 +189,28 @@ func (s Settings) ResetWarning() string {
 	}
 	return s.Driver + " takes the link down to attach or detach native XDP, and the host may then lose its addresses " +
 		"and routes; `attach: native` drops packets faster, at that cost at each boot, `off` and `on`"
+}
+
+// TCNote returns the note for an interface that uses tc: what `attach: native` would cost, or why it is no option.
+func (s Settings) TCNote() string {
+	s.isNativeAttached = false // the settings may have been read before the move to tc
+
+	driver, isListed := Drivers[s.Driver]
+	if !isListed || s.lacksXDP() || driver.ResetsLink { // ResetWarning already names the option
+		return s.Drawback()
+	}
+	return "`attach: native` drops packets faster, at a cost: " + cmp.Or(s.Drawback(), driver.Effect)
+}
+
+const cpuLimitCause = "ixgbe has no native XDP with more than 128 possible CPUs, or 64 before Linux 5.16"
+
+// exceedsCPULimit reports whether ixgbe_xdp_setup would return ENOMEM because it lacks TX queues for all CPUs.
+func (s Settings) exceedsCPULimit() bool {
+	limit := 64
+	if kernel.AtLeast(5, 16) {
+		limit = 128
+	}
+	return s.Driver == "ixgbe" && s.cpus > limit && !s.isNativeAttached
 }
 
 // lacksXDP reports whether the driver is known to have no native XDP.

@@ -199,3 +199,45 @@ func TestXDPDropsAreCountedOnce(t *testing.T) {
 		}
 	}
 }
+
+func TestTCNoteNamesNativeXDPOnlyIfDriverHasIt(t *testing.T) {
+	for _, tt := range []struct {
+		settings   Settings
+		wantOption bool
+		want       string
+	}{
+		{Settings{Driver: "igb"}, true, "takes the link down"},
+		{Settings{Driver: "igb", isNativeAttached: true}, true, "takes the link down"},
+		{Settings{Driver: "veth"}, true, "halves throughput"},
+		{Settings{Driver: "virtio_net"}, true, "receive offloads"},
+		{Settings{Driver: "ixgbe", cpus: 64}, true, "takes the link down"},
+		{Settings{Driver: "ixgbe", cpus: 129}, false, "CPUs"},
+		{Settings{Driver: "e1000"}, false, "no native XDP"},
+		{Settings{Driver: "bridge"}, false, "not known to be safe"},
+	} {
+		note := tt.settings.TCNote()
+
+		if got := strings.Contains(note, "`attach: native`"); got != tt.wantOption {
+			t.Errorf("%+v: %q names the option = %t, want %t", tt.settings, note, got, tt.wantOption)
+		}
+		if !strings.Contains(note, tt.want) {
+			t.Errorf("%+v: the note is %q, want it to contain %q", tt.settings, note, tt.want)
+		}
+	}
+}
+
+func TestDiagnoseFindsCPULimitOfIxgbe(t *testing.T) {
+	for settings, want := range map[Settings]bool{
+		{Driver: "ixgbe", cpus: 64}:                          false,
+		{Driver: "ixgbe", cpus: 128}:                         !kernel.AtLeast(5, 16),
+		{Driver: "ixgbe", cpus: 129}:                         true,
+		{Driver: "ixgbe", cpus: 129, isNativeAttached: true}: false,
+		{Driver: "i40e", cpus: 129}:                          false,
+	} {
+		for _, err := range []error{nil, unix.ENOMEM} {
+			if cause, _ := settings.Diagnose(err); strings.Contains(cause, "CPUs") != want {
+				t.Errorf("%+v: Diagnose(%v) = %q; mention of CPUs: want %t", settings, err, cause, want)
+			}
+		}
+	}
+}

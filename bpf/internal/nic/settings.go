@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"unsafe"
 
+	"github.com/cilium/ebpf"
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
@@ -20,6 +21,7 @@ type Settings struct {
 	Driver  string // empty if it cannot be determined
 	version string // of the driver; an in-tree driver reports the kernel release
 	mtu     int
+	cpus    int  // possible CPUs of the host, including those that are offline
 	lro     bool // large receive offload is on
 
 	lacksMergeableBuffers bool // set only for virtio_net
@@ -34,6 +36,7 @@ type Settings struct {
 // Read returns the settings of a device. Those that cannot be read are zero.
 func Read(dev netlink.Link) Settings {
 	s := Settings{name: dev.Attrs().Name, mtu: dev.Attrs().MTU}
+	s.cpus, _ = ebpf.PossibleCPU()
 	if dev.Attrs().EncapType == "loopback" {
 		// Ignore the large MTU of a loopback interface, which is harmless.
 		s.mtu = 0
