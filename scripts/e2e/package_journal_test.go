@@ -146,6 +146,8 @@ func TestOwnLogRateLimitOverridesPackage(t *testing.T) {
 		{etc + "postfix@.service", unit + burst, "7"},
 		{etc + "postfix@-.service", unit + burst, "7"},
 		{etc + "postfix@.service.d/override.conf", "[Service]\nLogRateLimitIntervalSec=1h\n", "0"},
+		{etc + "postfix@.service.d/override.conf", "[Service]\nLogRateLimitIntervalSec=0\n", "300000"},
+		{etc + "postfix@.service.d/override.conf", "[Service]\nLogRateLimitBurst=0\n", "300000"},
 		{etc + "postfix@.service.d/00-mxshield.conf", "", "0"},
 		{etc + "postfix@.service", unit + "#LogRateLimitBurst=7\n", "300000"},
 		{etc + "postfix@other.service.d/override.conf", burst, "300000"},
