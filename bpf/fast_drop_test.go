@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cilium/ebpf"
+
 	"github.com/mxshield/mxshield/scripts/seeds"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
@@ -21,36 +23,96 @@ func startPacketFlood(s *Shield) {
 	atomic.StoreUint32(&s.admission.kernelState.UseFastDrop, 1)
 }
 
+func stopAdmissionClock(t *testing.T, s *Shield) {
+	now, err := s.admission.nowJiffies()
+	must(t, err)
+	s.admission.kernelState.Frozen = now
+}
+
 // addrWithDenseHash inverts the hash of c/dense_set.h. In a small set, the upper half of a hash selects the word.
 func addrWithDenseHash(hash uint32) netip.Addr {
 	const inverse = 0x0e8b2f51 // of the multiplier, modulo 2^32
 	return netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, hash*inverse)))
 }
 
-// The programs turn the short path on in a flood, and off for an unblocked source and when the flood ends.
+// In a flood, the short path follows the majority of the drops. It ends with the flood.
 func TestShortPathFollowsTraffic(t *testing.T) {
-	hot, _ := newDropCounters(t, dropCountKinds["IPv4 address"])
-	state := hot.shield.admission.kernelState
-	flood := func() {
-		eventually(t, "the short path is on", func() bool {
-			state.SampleCount = floodDrops/SampleEvery - 2 // an emulator may be too slow for a whole flood
-			hot.send(4 * SampleEvery)
-			return state.UseFastDrop == 1
-		})
+	const blocked = "198.18.0.1"
+	s := openTestShield(t, Options{})
+	setPermanent(t, s, blocked+"/32", ScopeMX)
+	setPermanent(t, s, "198.19.0.0/24", ScopeMX)
+	setPermanent(t, s, "2001:db8:1::/48", ScopeMX)
+	pinToOneCPU(t) // the samples are then evenly spaced
+	state := s.admission.kernelState
+	state.PacketFloodUntil = math.MaxUint32 // an emulator may be too slow for a real flood
+
+	send := func(packet []byte, samples uint32) {
+		state.SampleCount = 0 // the programs would otherwise set the end of the flood
+		_, err := xdpProgram(s).Run(&ebpf.RunOptions{Data: packet, Repeat: samples * SampleEvery})
+		must(t, err)
+	}
+	wantShortPath := func(want bool, after string) {
+		t.Helper()
+		if got := state.UseFastDrop == 1; got != want {
+			t.Errorf("after %s, the short path is on: %t, want %t", after, got, want)
+		}
 	}
 
-	flood()
-	newXDPFixture(t, hot.shield).wantSYNVerdict(t, PassNotBlocked, "192.0.2.1")
-	if state.UseFastDrop != 0 {
-		t.Error("the short path is on after a packet that passed, want off")
+	for name, packet := range map[string][]byte{
+		"an unblocked IPv4 source": synPacket("192.0.2.1"),
+		"an unblocked IPv6 source": synPacket("2001:db8::1"),
+		"another mail port":        frame{src: blocked, port: 587, flags: tcpSYN}.bytes(),
+		"a blocked IPv4 network":   synPacket("198.19.0.1"),
+		"a blocked IPv6 network":   synPacket("2001:db8:1::1"),
+	} {
+		send(synPacket(blocked), 12)
+		send(packet, 4)
+		wantShortPath(true, "some packets of "+name)
 	}
 
-	flood()
-	skipClockUnits(hot.shield, 2)
-	hot.send(1)
-	if state.UseFastDrop != 0 {
-		t.Error("the short path is on after the flood, want off")
+	send(synPacket("198.19.0.1"), 12)
+	send(synPacket(blocked), 4)
+	wantShortPath(false, "a flood that is mostly from a network")
+
+	send(synPacket(blocked), 12)
+	state.PacketFloodUntil = 0
+	newXDPFixture(t, s).wantSYNVerdict(t, PassNotBlocked, "192.0.2.1")
+	wantShortPath(false, "the flood")
+}
+
+// The SMTP responder examines only a limited share of a flood, and its connections continue.
+func TestResponderKeepsShortPath(t *testing.T) {
+	const packets = 3 * trialCheckBurst
+	peer := netip.AddrPortFrom(netip.MustParseAddr("198.18.0.2"), trialPort)
+	s := openTestShield(t, Options{Answers: true})
+	setPermanent(t, s, "198.18.0.1/32", ScopeMX)
+	setPermanent(t, s, "198.18.0.2/32", ScopeMX)
+	stopAdmissionClock(t, s)
+	must(t, errors.Join(s.Answering(time.Now().Add(time.Minute)), s.Prolong(peer, time.Minute, time.Hour)))
+
+	startPacketFlood(s)
+	_, err := xdpProgram(s).Run(&ebpf.RunOptions{Data: synPacket("198.18.0.1"), Repeat: packets})
+	must(t, err)
+
+	var perCPU []uint32
+	must(t, s.tables.gen.maps[shieldMapFloodDrops].Lookup(uint32(0), &perCPU))
+	var plainDrops uint32
+	for _, n := range perCPU {
+		plainDrops += n
 	}
+	if plainDrops > trialCheckBurst+1 {
+		t.Errorf("%d of %d packets took the plain path, want at most %d", plainDrops, packets, trialCheckBurst+1)
+	}
+	if got := newXDPFixture(t, s).runProgram(t, "xdp", ackPacket(peer, 25)); got != PassAnswered {
+		t.Errorf("the connection to the responder gets %s, want %s", got, PassAnswered)
+	}
+}
+
+// ackPacket returns a segment of the connection from peer to a local port.
+func ackPacket(peer netip.AddrPort, port uint16) []byte {
+	packet := frame{src: peer.Addr().String(), port: port, flags: tcpACK}.bytes()
+	binary.BigEndian.PutUint16(packet[len(packet)-tcpHeaderLen:], peer.Port())
+	return packet
 }
 
 // The set drops a member without the table, in each generation and after each renewal. It drops no similar address.
@@ -105,7 +167,7 @@ type floodHistory struct {
 
 const (
 	contestedWord = 0xabcd << 16
-	trialPort     = 40001 // the source port of trial connections
+	trialPort     = 40001 // the source port of trial connections, and of those to the SMTP responder
 )
 
 // change applies one change, as the agent, mxshieldctl or time would, and returns its description.
@@ -125,18 +187,23 @@ func (h *floodHistory) change(isAgentAlive bool) string {
 
 	name := pick(h.r, "end offline", "pass offline")
 	if isAgentAlive {
-		name = pick(h.r, "block", "block", "block", "block", "remove", "exception", "trial", "maintain", "wait")
+		name = pick(h.r, "block", "block", "block", "block", "remove", "exception", "maintain", "wait",
+			"trial", "reject message", "heartbeat")
 	}
 	switch name {
 	case "block":
 		prefix := pick(h.r, client, client, client, network)
-		err = s.Set(prefix, pick(h.r, ScopeMX, ScopeSubmission), pick(h.r, until, noExpiry))
+		err = s.Set(prefix, pick(h.r, ScopeMX, ScopeSubmission, ScopeAll), pick(h.r, until, noExpiry))
 	case "remove":
 		err = s.Remove(pick(h.r, client, address, network))
 	case "exception":
 		err = s.Set(address, scopeException, noExpiry)
 	case "trial":
 		err = s.AdmitTrial(peer, 25, pick(h.r, 0, 0, time.Hour))
+	case "reject message":
+		err = s.Prolong(peer, pick(h.r, 0, time.Hour), time.Hour)
+	case "heartbeat":
+		err = s.Answering(time.Now().Add(pick(h.r, 0, time.Minute, time.Minute)))
 	case "maintain":
 		runMaintenance(s)
 	case "wait":
@@ -152,19 +219,22 @@ func (h *floodHistory) change(isAgentAlive bool) string {
 
 // comparePaths sends the same packets in a flood and outside one. It returns the number of exact drops.
 func (h *floodHistory) comparePaths(change string) (drops int) {
+	state := h.filter.shield.admission.kernelState
 	for _, source := range h.sources {
 		program := pick(h.r, "xdp", "tc")
-		port := pick[uint16](h.r, 25, 25, 587)
-		packet := frame{src: source.String(), port: port, flags: tcpACK}.bytes()
-		tcp := ethHeaderLen + ipv4HeaderLen
-		if source.Is6() {
-			tcp = ethHeaderLen + ipv6HeaderLen
-		}
-		binary.BigEndian.PutUint16(packet[tcp:], pick[uint16](h.r, trialPort, 40002, 40003))
+		port := pick[uint16](h.r, 25, 25, 25, 587, 143)
+		packet := ackPacket(netip.AddrPortFrom(source, pick[uint16](h.r, trialPort, 40002, 40003)), port)
 
 		startPacketFlood(h.filter.shield)
+		state.NextTrialCheck = math.MaxUint64 // the flood has used up the checks of unmarked packets
 		got := h.filter.runProgram(h.t, program, packet)
-		atomic.StoreUint32(&h.filter.shield.admission.kernelState.UseFastDrop, 0)
+		if got != DropCIDR && state.UseFastDrop != 1 { // networks may have the majority
+			h.t.Fatalf("after %q, the short path is off after %s for %s, want on", change, got, source)
+		}
+
+		state.UseFastDrop = 0
+		state.NextTrialCheck = 0
+		state.TrialChecks = 0
 		want := h.filter.runProgram(h.t, program, packet)
 		if got != want {
 			h.t.Fatalf("after %q, %s gives %s to port %d %s in a flood, want %s", change, program, source, port, got, want)
@@ -181,14 +251,15 @@ func (h *floodHistory) comparePaths(change string) (drops int) {
 func TestShortPathMatchesPlainPath(t *testing.T) {
 	seed := seeds.ForTest(t)
 	h := &floodHistory{t: t, r: rand.New(rand.NewPCG(seed, 0))}
-	h.filter = newVerdictFixtureWith(t, Options{Trials: true}, nil)
+	h.filter = newVerdictFixtureWith(t, Options{Trials: true, Answers: true}, nil)
 	s := h.filter.shield
+	stopAdmissionClock(t, s) // no heartbeat ends between two packets
 	must(t, errors.Join(s.ActivateTrials(true), s.SuspendTrials()))
 
 	for tag := range uint32(6) {
 		h.sources = append(h.sources, addrWithDenseHash(contestedWord|tag))
 	}
-	for _, text := range []string{"0.0.0.0", "::1", "2001:db8::1", "2001:db8:0:80::1"} {
+	for _, text := range []string{"0.0.0.0", "198.18.0.1", "::1", "2001:db8::1", "2001:db8:0:80::1"} {
 		h.sources = append(h.sources, netip.MustParseAddr(text))
 	}
 

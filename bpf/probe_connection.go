@@ -23,7 +23,9 @@ func (s *Shield) AllowProbe(source netip.Addr, d time.Duration) error {
 	return s.withResponder(func(g *generation, now uint64) error {
 		key := sourceKey(source)
 		until := now + s.toJiffies(d)
-		return g.maps[shieldMapVisits].Put(&key, &shieldVisit{Until: until, Quiet: until, Chance: 1})
+		visit := shieldVisit{Until: until, Quiet: until, Chance: 1}
+		s.admission.marks.recordVisit(netip.AddrPortFrom(source, 0), visit)
+		return g.maps[shieldMapVisits].Put(&key, &visit)
 	})
 }
 

@@ -281,6 +281,7 @@ func (s *Shield) putRedirectEntry(peer netip.AddrPort, isRedirected bool, d, qui
 		if isRedirected {
 			visit.Steered = visit.Port // the mark that the sk_lookup program sets
 		}
+		s.admission.marks.recordVisit(peer, visit)
 		return g.maps[shieldMapVisits].Put(&key, &visit)
 	})
 }
@@ -294,13 +295,15 @@ func (s *Shield) withResponder(f func(g *generation, now uint64) error) error {
 	return s.withJiffies(f)
 }
 
-// withJiffies calls f with s.mu held, and passes the current BPF maps and the time in jiffies.
+// withJiffies calls f with s.mu held, and passes the current BPF maps and the time in jiffies. It also clears the marks
+// that have expired.
 func (s *Shield) withJiffies(f func(g *generation, now uint64) error) error {
 	return s.withTables(func(t *blockTables) error {
 		now, err := s.admission.nowJiffies()
 		if err != nil {
 			return err
 		}
+		s.admission.marks.sweepIfDue(now)
 		return f(t.gen, now)
 	})
 }

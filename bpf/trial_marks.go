@@ -2,12 +2,13 @@ package bpf
 
 import (
 	"math"
+	"net/netip"
 	"sync/atomic"
 )
 
-// A bitmap lets the programs skip the map of trials for nearly all packets; see c/trial_marks.h. A bit that is
-// set in vain costs only time, but a missing one would interrupt a connection. Each bit is therefore set before its
-// entry is written, and is cleared only after the entry has ended.
+// A bitmap lets the programs skip the maps of trials and of the SMTP responder for nearly all packets; see
+// c/trial_marks.h. A bit that is set in vain costs only time, but a missing one would interrupt a connection. Each bit
+// is therefore set before its entry is written, and is cleared only after the entry has ended.
 
 const markWordBits = 11 // MARK_WORD_BITS in c/admission.h
 
@@ -22,7 +23,7 @@ func markOf(key shieldConnection) (word uint32, mask uint64) {
 	return word, 1 << (key.SrcPort >> 8 % 64)
 }
 
-// trialMarks maintains the bitmap. Its times are in jiffies. It is used only within Shield.withTrials.
+// trialMarks maintains the bitmap. Its times are in jiffies. It is used only within Shield.withJiffies.
 type trialMarks struct {
 	kernel    *markBitmap
 	hz        uint64
@@ -37,15 +38,27 @@ func (m *trialMarks) record(key shieldConnection, entry shieldTrial, now uint64)
 	lease := 2 * trialLeaseSeconds * m.hz
 	switch {
 	case key.SrcPort != 0:
-		m.until[key] = entry.Until
+		m.mark(key, entry.Until)
 	case entry.Offers > 0:
-		m.until[key] = entry.Until + lease
+		m.mark(key, entry.Until+lease)
 	case m.until[key] > now+lease: // an offer is withdrawn
-		m.until[key] = now + lease
-	default:
-		return
+		m.mark(key, now+lease)
+	}
+}
+
+// recordVisit must be called before an entry is written to the map of the SMTP responder.
+func (m *trialMarks) recordVisit(peer netip.AddrPort, visit shieldVisit) {
+	if visit.Until == 0 {
+		return // the entry only suppresses reports
 	}
 
+	key := connectionKey(peer, 0)
+	key.IsOpen = 1 // distinguishes it from the keys of trials
+	m.mark(key, visit.Until)
+}
+
+func (m *trialMarks) mark(key shieldConnection, until uint64) {
+	m.until[key] = until
 	word, mask := markOf(key)
 	atomic.OrUint64(&m.kernel[word], mask)
 }

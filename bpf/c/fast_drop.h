@@ -6,8 +6,8 @@
  * It never passes a packet. Whatever it does not drop takes the plain path of blocklist.h, so it needs no retries, no
  * Bloom filter and no CIDR index.
  *
- * For other sources it only adds work. Each sampled DROP_EXACT in a flood therefore turns it on, and the next lookup
- * that finds no block turns it off. At most one packet per CPU and 1,024 drops thus searches in vain.
+ * For other sources it only adds work. packet_flood.h therefore turns it on only in a flood whose drops are mostly from
+ * exact entries. The first packet after the flood turns it off.
  */
 #pragma once
 #include "dense_set.h"
@@ -84,20 +84,25 @@ static __always_inline enum reason fast_drop(const struct packet *p, __u8 scope)
 	if (unlikely(!admission.use_fast_drop || p->ports_hidden || needs_redirect_check(DROP_EXACT, read_mark(p))))
 		return UNDECIDED;
 
-	if (!p->ipv6 && likely(scope == SCOPE_MX)) {
-		__u64 lease = find_in_dense_set(p->src[0]);
-
-		now = clock_now();
-		if (likely(now < lease) && likely(is_packet_flood(now)) && count_in_total())
-			return COUNTED_DROP;
-	}
-
-	until = guess_entry(p, &drops);
 	now = clock_now();
-	if (unlikely(!drops || !scope_covers(until, scope) || is_expired(until, now) || !is_packet_flood(now))) {
+	if (unlikely(!is_packet_flood(now))) {
 		admission.use_fast_drop = 0;
 		return UNDECIDED;
 	}
+
+	if (!p->ipv6 && likely(scope == SCOPE_MX)) {
+		__u64 lease = find_in_dense_set(p->src[0]);
+
+		if (likely(now < lease) && count_in_total())
+			return COUNTED_DROP;
+		/* The source is probably not in the table, which the plain path's Bloom filter finds out faster. */
+		if (!lease && dense_set_has_room(p->src[0], now))
+			return UNDECIDED;
+	}
+
+	until = guess_entry(p, &drops);
+	if (unlikely(!drops || !scope_covers(until, scope) || is_expired(until, now)))
+		return UNDECIDED;
 	if (count_in_total())
 		return COUNTED_DROP;
 	__sync_fetch_and_add(drops, DROP_STEP);

@@ -22,8 +22,8 @@
  * The blocklist is checked first, so the drop counter of the blocking entry includes these packets. The counters by
  * reason are correct.
  *
- * If the feature is disabled, the verifier removes this code, because answers is a constant. While it is active, each
- * dropped packet to an MX port costs a second pass of the parser and a map lookup.
+ * If the feature is disabled, the verifier removes this code, because answers is a constant. While it is active,
+ * trial_marks.h limits the dropped packets that cost a second pass of the parser and a map lookup.
  *
  * This file also implements Shield.AllowProbe, which the agent does not use; its trial connections are in trials.h.
  * The caller writes an entry with the field chance set. The source's next connection then reaches the MTA, but a second
@@ -64,8 +64,12 @@ static __always_inline int needs_redirect_check(enum reason reason, __u64 mark)
 {
 	if (!answers || (reason != DROP_EXACT && reason != DROP_CIDR))
 		return 0;
-	/* In a flood, the responder is inactive. */
-	return needs_trial_check(mark) || responder_until();
+	if (unlikely(is_marked(mark)))
+		return 1;
+	/* No SYN is reported. */
+	if (likely(!((trial_flags() & OFFERS_ACTIVE) | responder_until())))
+		return 0;
+	return admission_jiffies() >= *(volatile __u64 *)&admission.next_trial_check;
 }
 
 /* report_blocked_syn reports a SYN of a blocked source to the agent, unless the rate limit is exceeded. */
@@ -97,6 +101,8 @@ static __always_inline enum reason check_redirect_parsed(const struct packet *p,
 	int is_syn = (p->flags & (TCP_SYN | TCP_ACK)) == TCP_SYN;
 	struct visit *v;
 
+	if (!is_marked(read_mark(p)) && !take_unmarked_check(now))
+		return reason;
 	/* Pass: the agent has admitted this trial connection, or is closing it. */
 	if ((answers & TRIALS_ENABLED) && check_trial(p, is_syn, now))
 		return PASS_HOLE;

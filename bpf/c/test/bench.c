@@ -14,6 +14,8 @@ static __always_inline int finish_packet(struct xdp_md *ctx, enum reason reason)
 	enum reason drop_reason = 0;
 	__u64 drop_count;
 
+	if (reason == COUNTED_DROP)
+		return XDP_DROP;
 	if (needs_admission_check(reason))
 		drop_reason = check_admission(ctx, RELOAD_PTR(ctx->data), RELOAD_PTR(ctx->data_end));
 	if (drop_reason)
