@@ -30,6 +30,7 @@ const maxChainRules = 1000
 func filters(sources int) []filter {
 	list := []filter{
 		{"mxshield", agentSetup{path: agentPath}.install},
+		{"mxshield, control", agentSetup{path: agentPath}.install},
 		{"mxshield, closing sessions", agentSetup{path: agentPath, isAttacked: true}.install},
 		{"mxshield, daily trial", agentSetup{path: agentPath, hasTrial: true}.install},
 		{"mxshield, both", agentSetup{path: agentPath, isAttacked: true, hasTrial: true}.install},
@@ -55,7 +56,7 @@ func filters(sources int) []filter {
 func (s *site) formatSources(format string) string {
 	var text strings.Builder
 	for i := range s.sources {
-		fmt.Fprintf(&text, format, blockedSource(i))
+		fmt.Fprintf(&text, format, floodSource(i))
 	}
 	return text.String()
 }
@@ -137,7 +138,7 @@ func (s *site) installXDPFilter(ctx context.Context) error {
 	table := spec.Maps["filter_ipv4"]
 	table.MaxEntries = max(table.MaxEntries, uint32(s.sources))
 	for i := range s.sources {
-		table.Contents = append(table.Contents, ebpf.MapKV{Key: blockedSource(i).As4(), Value: value})
+		table.Contents = append(table.Contents, ebpf.MapKV{Key: floodSource(i).As4(), Value: value})
 	}
 
 	var loaded struct {

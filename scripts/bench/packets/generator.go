@@ -4,10 +4,12 @@ package main
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
 	"net/netip"
+	"sync/atomic"
 	"time"
 
 	"github.com/cilium/ebpf"
@@ -18,13 +20,17 @@ import (
 
 // The tap delivers only half a million frames per second, at which a large table leaves the CPU's cache. The generator
 // supplies the rest of a flood, which is not timed. It is a program that BPF_PROG_TEST_RUN repeats, and that gives a
-// SYN a random blocked source. It then calls the XDP filter or, if there is none, puts a copy into the receive path.
+// SYN a random source. It then calls the XDP filter or, if there is none, puts a copy into the receive path.
 type generator struct {
-	program *ebpf.Program
-	filter  *ebpf.Map // holds the XDP filter; nil if there is none
+	program  *ebpf.Program
+	filter   *ebpf.Map    // holds the XDP filter; nil if there is none
+	received atomic.Int64 // packets that it has put into the receive path
 }
 
-const xdpDrop = 1
+const xdpDrop, xdpPass = 1, 2
+
+// countOffset is the position in the generator's packet that holds the number of sources: the TCP sequence number.
+const countOffset = 38
 
 // xdpSpec returns a program that can call the agent's filter, or be called like it.
 func xdpSpec(code asm.Instructions) *ebpf.ProgramSpec {
@@ -36,14 +42,21 @@ func xdpSpec(code asm.Instructions) *ebpf.ProgramSpec {
 	}
 }
 
-// chooseSource returns code that saves the context in R6 and writes a random blockedSource into the packet, whose
+// chooseSource returns code that saves the context in R6 and writes a random floodSource into the packet, whose
 // pointers are at the given offset of the context. For a short packet it jumps to "fail".
-func (s *site) chooseSource(dataOffset int16) asm.Instructions {
+func chooseSource(dataOffset int16) asm.Instructions {
 	const idOffset, sourceOffset = 18, 26
 	return asm.Instructions{
 		asm.Mov.Reg(asm.R6, asm.R1),
 		asm.FnGetPrandomU32.Call(),
-		asm.Mul.Imm(asm.R0, int32(s.sources)),
+		asm.LoadMem(asm.R2, asm.R6, dataOffset, asm.Word),
+		asm.LoadMem(asm.R3, asm.R6, dataOffset+4, asm.Word),
+		asm.Mov.Reg(asm.R1, asm.R2),
+		asm.Add.Imm(asm.R1, countOffset+4),
+		asm.JGT.Reg(asm.R1, asm.R3, "fail"),
+
+		asm.LoadMem(asm.R1, asm.R2, countOffset, asm.Word),
+		asm.Mul.Reg(asm.R0, asm.R1),
 		asm.RSh.Imm(asm.R0, 32),
 		asm.Add.Imm(asm.R0, 1),
 
@@ -56,12 +69,6 @@ func (s *site) chooseSource(dataOffset int16) asm.Instructions {
 		asm.And.Imm32(asm.R0, sourceMask),
 		asm.Add.Imm32(asm.R0, firstSource),
 		asm.HostTo(asm.BE, asm.R0, asm.Word),
-
-		asm.LoadMem(asm.R2, asm.R6, dataOffset, asm.Word),
-		asm.LoadMem(asm.R3, asm.R6, dataOffset+4, asm.Word),
-		asm.Mov.Reg(asm.R1, asm.R2),
-		asm.Add.Imm(asm.R1, sourceOffset+4),
-		asm.JGT.Reg(asm.R1, asm.R3, "fail"),
 		asm.StoreMem(asm.R2, sourceOffset, asm.R0, asm.Word),
 
 		// The IP checksum is that for the source 0.0.0.0. It stays right if the ID cancels the source, modulo 0xffff.
@@ -71,7 +78,7 @@ func (s *site) chooseSource(dataOffset int16) asm.Instructions {
 	}
 }
 
-// loadGenerator loads the generator for the installed filter. Either kind returns xdpDrop if it succeeds.
+// loadGenerator loads the generator for the installed filter. Either kind returns 0 if it fails.
 func (s *site) loadGenerator() error {
 	filter, err := s.xdpFilter()
 	if err != nil {
@@ -86,7 +93,7 @@ func (s *site) loadGenerator() error {
 	if err != nil {
 		return err
 	}
-	program, err := ebpf.NewProgram(xdpSpec(append(s.chooseSource(0),
+	program, err := ebpf.NewProgram(xdpSpec(append(chooseSource(0),
 		asm.Mov.Reg(asm.R1, asm.R6),
 		asm.LoadMapPtr(asm.R2, array.FD()),
 		asm.Mov.Imm(asm.R3, 0),
@@ -94,7 +101,8 @@ func (s *site) loadGenerator() error {
 		asm.Mov.Imm(asm.R0, 0).WithSymbol("fail"),
 		asm.Return(),
 	)))
-	s.generator = generator{program, array}
+	s.generator.program = program
+	s.generator.filter = array
 	s.cleanups = append(s.cleanups, array.Close, program.Close)
 	if err != nil {
 		return err
@@ -110,7 +118,7 @@ func (s *site) loadGenerator() error {
 
 func (s *site) loadSKBGenerator() (err error) {
 	const dataOffset = 76 // in struct __sk_buff
-	code := append(s.chooseSource(dataOffset),
+	code := append(chooseSource(dataOffset),
 		asm.Mov.Reg(asm.R1, asm.R6),
 		asm.Mov.Imm(asm.R2, int32(s.nic.Index)),
 		asm.Mov.Imm(asm.R3, unix.BPF_F_INGRESS),
@@ -149,15 +157,21 @@ func (s *site) updateGenerator() error {
 }
 
 // generate runs the generator for the given time, or until ctx is done. It must be called in the mail host's namespace.
-func (s *site) generate(ctx context.Context, d time.Duration) error {
+func (s *site) generate(ctx context.Context, t traffic, d time.Duration) error {
+	const repeat = 500
 	frame := traffics[synColumn].frame(s.nic.HardwareAddr, netip.IPv4Unspecified())
+	binary.NativeEndian.PutUint32(frame[countOffset:], uint32(t.generatedSources(s.sources)))
+
 	for start := time.Now(); time.Since(start) < d && ctx.Err() == nil; {
-		result, err := s.generator.program.Run(&ebpf.RunOptions{Data: frame[:], Repeat: 500})
+		result, err := s.generator.program.Run(&ebpf.RunOptions{Data: frame[:], Repeat: repeat})
 		if err != nil {
 			return fmt.Errorf("run the generator: %w", err)
 		}
-		if result != xdpDrop {
-			return errors.New("a packet of the generator did not reach the filter, or was not dropped")
+		if result != xdpDrop && result != xdpPass {
+			return errors.New("a packet of the generator did not reach the filter")
+		}
+		if s.generator.filter == nil {
+			s.generator.received.Add(repeat)
 		}
 	}
 	return nil

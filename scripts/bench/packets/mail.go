@@ -39,7 +39,7 @@ func (s *site) countMail(ctx context.Context, load float64) (int, error) {
 	floodCtx, stopFlood := context.WithCancel(ctx)
 	flood := s.startOnCPU(receiverCPU, func() error {
 		for floodCtx.Err() == nil {
-			if err := s.sendWithClients(1 + int(load*batchSize)); err != nil {
+			if err := s.sendWithClients(1 + int(load*ringSize)); err != nil {
 				return err
 			}
 			if _, err := s.awaitReceiver(50 * time.Microsecond); err != nil {

@@ -27,7 +27,7 @@ var (
 	sourceCounts = flag.String("sources", "1000,100000", "numbers of blocked addresses; each gets a table")
 	only         = flag.String("only", "", "measure only the filters that match this regular expression")
 	otherAgents  = flag.String("agents", "", "comma-separated paths of further agents to measure")
-	rounds       = flag.Int("rounds", 9, "rounds for each rate")
+	rounds       = flag.Int("rounds", 41, "rounds for each rate")
 	floodRate    = flag.Float64("flood", 10, "million packets per second during the mail; 0 sends no mail")
 )
 
@@ -69,72 +69,98 @@ func run(ctx context.Context) error {
 	return nil
 }
 
-// A row holds the results of one filter.
-type row struct {
-	name  string
-	site  *site
-	rates [len(traffics)][]float64 // for each round
+// compare prints the table for one size of the blocklist. The first filter is the base, with which each other one
+// takes turns.
+func compare(ctx context.Context, filters []filter, sources int) (err error) {
+	base := &site{sources: sources}
+	defer func() { err = errors.Join(err, base.close()) }()
+	if err := base.start(ctx, filters[0]); err != nil {
+		return fmt.Errorf("set up %s: %w", filters[0].name, err)
+	}
+	measured, err := measureInTurns(ctx, base)
+	if err != nil {
+		return fmt.Errorf("%s: %w", filters[0].name, err)
+	}
+
+	var baseRates []float64
+	baseRow := []string{filters[0].name}
+	for _, rates := range measured[0] {
+		baseRates = append(baseRates, median(rates))
+		baseRow = append(baseRow, fmt.Sprintf("%.1f", median(rates)))
+	}
+
+	var rows [][]string
+	for _, f := range filters[1:] {
+		row, err := compareWithBase(ctx, f, base, baseRates)
+		if err != nil {
+			return fmt.Errorf("%s: %w", f.name, err)
+		}
+		rows = append(rows, row)
+	}
+
+	mail, err := base.mailCell(ctx, baseRates[synColumn])
+	if err != nil {
+		return fmt.Errorf("%s: %w", filters[0].name, err)
+	}
+	printTable(sources, slices.Insert(rows, 0, append(baseRow, mail)))
+	return nil
 }
 
-// compare prints the table for one size of the blocklist.
-func compare(ctx context.Context, filters []filter, sources int) (err error) {
-	var rows []*row
-	for _, f := range filters {
-		s := &site{sources: sources}
-		defer func() { err = errors.Join(err, s.close()) }()
-		if err := s.start(ctx, f); err != nil {
-			return fmt.Errorf("set up %s: %w", f.name, err)
-		}
-		rows = append(rows, &row{name: f.name, site: s})
+// compareWithBase returns the cells of a filter's row. Its rates are those of the base times the measured ratios, so
+// that all rows refer to the same speed of the machine.
+func compareWithBase(ctx context.Context, f filter, base *site, baseRates []float64) (row []string, err error) {
+	s := &site{sources: base.sources}
+	defer func() { err = errors.Join(err, s.close()) }()
+	if err := s.start(ctx, f); err != nil {
+		return nil, fmt.Errorf("set up: %w", err)
+	}
+	measured, err := measureInTurns(ctx, base, s)
+	if err != nil {
+		return nil, err
 	}
 
-	// The speed of a virtual CPU changes within seconds, so the measurements that are compared follow one another.
-	for range *rounds {
-		for column, t := range traffics {
-			for _, r := range rows {
-				rate, err := r.site.measure(ctx, t)
-				if err != nil {
-					return fmt.Errorf("%s, %s: %w", r.name, t.name, err)
-				}
-				r.rates[column] = append(r.rates[column], rate)
-			}
-		}
+	var rates []float64
+	row = []string{f.name}
+	for column, baseRate := range baseRates {
+		ratio := medianRatio(measured[1][column], measured[0][column])
+		rates = append(rates, baseRate*ratio)
+		row = append(row, fmt.Sprintf("%.1f (%.2f)", baseRate*ratio, ratio))
 	}
 
+	mail, err := s.mailCell(ctx, rates[synColumn])
+	return append(row, mail), err
+}
+
+// mailCell returns the last cell of a row, given the filter's rate. The site is unusable afterwards.
+func (s *site) mailCell(ctx context.Context, rate float64) (string, error) {
+	if *floodRate <= 0 {
+		return "-", nil
+	}
+	accepted, err := s.countMail(ctx, *floodRate/rate)
+	if err != nil {
+		return "", fmt.Errorf("mail: %w", err)
+	}
+	return strconv.Itoa(accepted), nil
+}
+
+func printTable(sources int, rows [][]string) {
 	fmt.Printf("\n| %d sources |", sources)
 	for _, t := range traffics {
 		fmt.Printf(" %s |", t.name)
 	}
 	fmt.Printf(" Mail, of %d |\n|---|%s\n", messages, strings.Repeat("--:|", len(traffics)+1))
-	for _, r := range rows {
-		mail := "-"
-		if *floodRate > 0 {
-			accepted, err := r.site.countMail(ctx, *floodRate/median(r.rates[synColumn]))
-			if err != nil {
-				return fmt.Errorf("%s, mail: %w", r.name, err)
-			}
-			mail = strconv.Itoa(accepted)
-		}
-		fmt.Printf("| %s | %s | %s |\n", r.name, r.formatRates(rows[0]), mail)
+	for _, row := range rows {
+		fmt.Printf("| %s |\n", strings.Join(row, " | "))
 	}
-	return nil
 }
 
-// formatRates returns the cells with the median rates, and the median ratios to the same rounds of another row.
-func (r *row) formatRates(base *row) string {
-	var cells []string
-	for column, rates := range r.rates {
-		cell := fmt.Sprintf("%.1f", median(rates))
-		if r != base {
-			var ratios []float64
-			for round, rate := range rates {
-				ratios = append(ratios, rate/base.rates[column][round])
-			}
-			cell += fmt.Sprintf(" (%.2f)", median(ratios))
-		}
-		cells = append(cells, cell)
+// medianRatio returns the median of rates[i] / baseRates[i].
+func medianRatio(rates, baseRates []float64) float64 {
+	var ratios []float64
+	for i, rate := range rates {
+		ratios = append(ratios, rate/baseRates[i])
 	}
-	return strings.Join(cells, " | ")
+	return median(ratios)
 }
 
 func median(values []float64) float64 { return harness.Median(slices.Sorted(slices.Values(values))) }

@@ -124,7 +124,8 @@ func (s *site) attachXDP(h *lab.Host, dev *net.Interface, program *ebpf.Program)
 // send writes n frames of the traffic to the tap. Those that do not fit into the receive ring are lost.
 func (s *site) send(t traffic, n int) error {
 	for range n {
-		frame := t.frame(s.nic.HardwareAddr, t.randomSource(s.sources))
+		s.frames++
+		frame := t.frame(s.nic.HardwareAddr, t.randomSource(s.frames, s.sources))
 		if _, err := unix.Write(s.tap, frame[:]); err != nil {
 			return fmt.Errorf("write to the tap device: %w", err)
 		}

@@ -18,15 +18,21 @@ import (
 // This file measures the CPU time of the receive path. The sender is much slower than the receiver, so they take turns
 // on one CPU: the sender fills the ring, and the receiver empties it in one run, as it would behind a saturated NIC.
 
-// batchSize frames always fit into the ring of a veth, whose 256 slots are released 16 at a time.
-const batchSize = 240
-
 const (
+	// ringSize frames always fit into the ring of a veth, whose 256 slots are released 16 at a time.
+	ringSize = 240
+
+	batchSize      = 200 // a multiple of 100, so that all batches have the same number of unblocked packets
+	batchesPerTurn = 7
+
 	receiverCPU, secondCPU = 0, 1
 
-	leadIn     = 100 * time.Millisecond // the flood has lasted this long when a round begins
-	warmUpTime = 2 * time.Millisecond   // the generator runs this long before each batch
+	turnLeadIn  = 12 * time.Millisecond // the generator runs this long before each turn
+	batchLeadIn = time.Millisecond      // and this long before each batch
 )
+
+// Reading cacheFiller replaces the contents of a core's own caches.
+var cacheFiller = bytes.Repeat([]byte{1}, 4<<20)
 
 // startReceiver moves the receive path to a kernel thread that does not preempt the sender.
 func (s *site) startReceiver() error {
@@ -101,14 +107,9 @@ func (s *site) awaitReceiver(interval time.Duration) (u usage, err error) {
 // timeBatches sends batches, and returns the rate of each that the receiver has handled in a single run. The rates
 // include one context switch.
 func (s *site) timeBatches(ctx context.Context, t traffic) (rates []float64, err error) {
-	batches := 60
-	if t.isCold && !t.isOneSource {
-		batches += 2 * s.sources / batchSize // the effect of the lead-in on the cache must end
-	}
-
 	if t.usesTwoCores {
 		secondCtx, stop := context.WithCancel(ctx)
-		second := s.startOnCPU(secondCPU, func() error { return s.generate(secondCtx, time.Minute) })
+		second := s.startOnCPU(secondCPU, func() error { return s.generate(secondCtx, t, time.Minute) })
 		defer func() {
 			stop()
 			err = errors.Join(err, <-second)
@@ -116,7 +117,10 @@ func (s *site) timeBatches(ctx context.Context, t traffic) (rates []float64, err
 	}
 
 	err = <-s.startOnCPU(receiverCPU, func() error {
-		if err := s.generate(ctx, leadIn); err != nil {
+		if t.isCold {
+			_ = bytes.Count(cacheFiller, []byte{0})
+		}
+		if err := s.generate(ctx, t, turnLeadIn); err != nil {
 			return err
 		}
 		interval := time.Microsecond
@@ -125,11 +129,9 @@ func (s *site) timeBatches(ctx context.Context, t traffic) (rates []float64, err
 			return err
 		}
 
-		for range batches {
-			if !t.isCold {
-				if err := s.generate(ctx, warmUpTime); err != nil {
-					return err
-				}
+		for range batchesPerTurn {
+			if err := s.generate(ctx, t, batchLeadIn); err != nil {
+				return err
 			}
 			sendErr := s.send(t, batchSize)
 			after, err := s.awaitReceiver(interval)
@@ -146,8 +148,8 @@ func (s *site) timeBatches(ctx context.Context, t traffic) (rates []float64, err
 		}
 		return nil
 	})
-	if err == nil && len(rates) < batches/10 {
-		err = fmt.Errorf("only %d of %d batches were not interrupted; the machine is too busy", len(rates), batches)
+	if err == nil && len(rates) == 0 {
+		err = errors.New("all batches were interrupted; the machine is too busy")
 	}
 	return rates, err
 }

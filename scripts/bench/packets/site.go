@@ -31,6 +31,8 @@ type site struct {
 	tap        int // file descriptor
 	receiver   int // PID of the kernel thread that receives on nic
 
+	frames int // number of frames that were written to the tap
+
 	generator   generator
 	dropsAll    bool
 	stateChecks []func() error
@@ -97,36 +99,6 @@ func (s *site) startPostfix(ctx context.Context) error {
 	opts := lab.Options{Resolver: resolverAddr, Main: harness.StockPostfixSettings}
 	s.postfix, err = lab.StartPostfix(ctx, s.mx, root, filepath.Join(s.dir, "postfix"), opts)
 	return err
-}
-
-// measure returns the rate of one round, in million packets per CPU second. It repeats the round unless the filter was
-// in the right state before and after it, and has dropped or passed the packets as it should.
-func (s *site) measure(ctx context.Context, t traffic) (rate float64, err error) {
-	err = harness.Await(ctx, "a round is valid", func() error {
-		before, err := s.tcpSegments()
-		if err := errors.Join(err, s.verifyState(), s.updateGenerator()); err != nil {
-			return err
-		}
-		rates, err := s.timeBatches(ctx, t)
-		if err != nil {
-			return err
-		}
-		after, err := s.tcpSegments()
-		if err := errors.Join(err, s.verifyState()); err != nil {
-			return err
-		}
-
-		// The SMTP clients add a few segments of their own.
-		sent := len(rates) * batchSize
-		passed := after - before
-		shouldPass := t.isUnblocked && !s.dropsAll
-		if (shouldPass && passed < sent*9/10) || (!shouldPass && passed > batchSize) {
-			return fmt.Errorf("%d of %d packets reached TCP; want them to pass: %t", passed, sent, shouldPass)
-		}
-		rate = median(rates[len(rates)/2:]) // the caches settle in the first half
-		return nil
-	})
-	return rate, err
 }
 
 // verifyState returns an error unless the filter is in the state that its row describes.

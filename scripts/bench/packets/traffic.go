@@ -15,7 +15,10 @@ import (
 
 const maxSources = 1_000_000
 
-var botNetwork = netip.MustParsePrefix("198.18.0.0/18")
+var (
+	botNetwork       = netip.MustParsePrefix("198.18.0.0/18")
+	unblockedNetwork = netip.MustParsePrefix("198.51.100.0/24")
+)
 
 // The blocked sources are scattered from 11.0.0.0 to 74.255.255.255. The ranges that are reserved for tests are too
 // small for that, and no packet can leave the lab.
@@ -26,8 +29,8 @@ const (
 	scatterShift  = 15
 )
 
-// blockedSource returns another address for each i. It must match site.chooseSource.
-func blockedSource(i int) netip.Addr {
+// floodSource returns another address for each i, of which the first are blocked. It must match chooseSource.
+func floodSource(i int) netip.Addr {
 	n := uint32(i+1) * scatterFactor & sourceMask
 	n = (n ^ n>>scatterShift) * scatterFactor & sourceMask
 	return netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, firstSource+n)))
@@ -35,13 +38,13 @@ func blockedSource(i int) netip.Addr {
 
 // A traffic is one kind of TCP segments to port 25, from random source ports.
 type traffic struct {
-	name         string
-	flags        byte
-	data         string
-	isOneSource  bool
-	isUnblocked  bool
-	isCold       bool // the generator does not run between the batches
-	usesTwoCores bool // the generator also runs on a second core, all the time
+	name           string
+	flags          byte
+	data           string
+	unblockedEvery int // one in this many packets has an unblocked source; 0 for none
+	isOneSource    bool
+	isCold         bool // the tables are not in the core's cache
+	usesTwoCores   bool // the generator also runs on a second core, all the time
 }
 
 const (
@@ -52,22 +55,36 @@ const (
 )
 
 var traffics = [...]traffic{
-	{name: "Warm", flags: flagSYN},
-	{name: "Each of two cores", flags: flagSYN, usesTwoCores: true},
+	{name: "1% unblocked", flags: flagSYN, unblockedEvery: 100},
+	{name: "Each of two cores", flags: flagSYN, unblockedEvery: 100, usesTwoCores: true},
+	{name: "All blocked", flags: flagSYN},
 	{name: "Cold", flags: flagSYN, isCold: true},
-	{name: "One source", flags: flagSYN, isOneSource: true, isCold: true},
-	{name: "Unblocked", flags: flagACK, data: "NOOP\r\n", isUnblocked: true},
+	{name: "One source", flags: flagSYN, isOneSource: true},
+	{name: "Unblocked", flags: flagACK, data: "NOOP\r\n", unblockedEvery: 1},
 }
 
-// randomSource picks the source of a packet, given the number of blocked addresses.
-func (t traffic) randomSource(sources int) netip.Addr {
+// generatedSources returns the number of sources that the generator uses, given the number of blocked addresses.
+func (t traffic) generatedSources(blocked int) int {
 	switch {
-	case t.isUnblocked:
-		return netip.AddrFrom4([4]byte{198, 51, 100, byte(rand.N(256))})
-	case t.isOneSource:
-		return blockedSource(0)
+	case t.isOneSource || t.isCold:
+		return 1
+	case t.unblockedEvery > 1:
+		return blocked + blocked/(t.unblockedEvery-1)
 	}
-	return blockedSource(rand.N(sources))
+	return blocked
+}
+
+// randomSource picks the source of the nth packet, given the number of blocked addresses.
+func (t traffic) randomSource(n, blocked int) netip.Addr {
+	switch {
+	case t.unblockedEvery > 0 && n%t.unblockedEvery == 0:
+		addr := unblockedNetwork.Addr().As4()
+		addr[3] = byte(rand.N(256))
+		return netip.AddrFrom4(addr)
+	case t.isOneSource:
+		return floodSource(0)
+	}
+	return floodSource(rand.N(blocked))
 }
 
 // frame returns an Ethernet frame of the minimum size for the mail host, whose interface has the address mac.
@@ -93,6 +110,11 @@ func (t traffic) frame(mac net.HardwareAddr, source netip.Addr) (frame [60]byte)
 	tcp[13] = t.flags
 	copy(tcp[20:], t.data)
 	order.PutUint16(tcp[16:], checksum(unix.IPPROTO_TCP+len(tcp), frame[26:])) // the addresses precede the segment
+
+	// TCP discards a SYN that passes, so that half-open connections change the state of neither Postfix nor an agent.
+	if t.flags == flagSYN && unblockedNetwork.Contains(source) {
+		tcp[16]++
+	}
 	return frame
 }
 
