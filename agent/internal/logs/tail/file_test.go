@@ -117,6 +117,35 @@ func TestFileLimitsBackfill(t *testing.T) {
 	}
 }
 
+func TestFileExceedsMaxBackfillForRecentLines(t *testing.T) {
+	for _, format := range []string{"plain", "container"} {
+		t.Run(format, func(t *testing.T) {
+			now := time.Now()
+			path := filepath.Join(t.TempDir(), "mail.log")
+			for hours := 100; hours > 0; hours-- {
+				at := now.Add(-time.Duration(hours) * time.Hour)
+				line := logtest.SyslogLine(at, "text") + "\n"
+				if format == "container" {
+					line = logtest.JSONLine(line, "stdout", at)
+				}
+				logtest.AppendTo(t, path, line)
+			}
+
+			r := logtest.Start(t, NewFile(path, FileOptions{
+				MaxBackfill:    400,
+				BackfillSince:  now.Add(-30 * time.Hour),
+				ParseTimestamp: logtest.ParseTimestamp,
+			}), nil)
+			for !r.Last.CaughtUp {
+				r.CommitNext()
+			}
+			if got := len(r.Lines); got < 30 || got > 64 {
+				t.Errorf("read the last %d hours, want from 30 to about twice as many", got)
+			}
+		})
+	}
+}
+
 // MaxBackfill applies only to a file that exists at startup.
 func TestFileReadsLogThatAppearsLaterInFull(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "prepared")
