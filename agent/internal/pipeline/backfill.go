@@ -16,20 +16,21 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
-const (
-	maxBackfillBytes = 512 << 20        // bytes of rotated logs to read; this takes a few seconds
-	backfillTimeout  = 30 * time.Second // limits the backfill on a slow disk
-)
+// maxJournalBytes limits the part of the journal that the first start reads. Unlike the lines of a file, its records
+// are slow to skip.
+const maxJournalBytes = 512 << 20
 
-// These state file keys record how far the agent has read the rotated logs at its first start.
+// These state file keys record how far the agent has read the logs at its first start.
 const (
-	backfillKey          = "past"           // one byte: backfillBegun or backfillFinished
+	backfillKey          = "past"           // one byte: one of the stages below
 	backfillPositionsKey = "past positions" // a list of oldlogs.Position until it has finished
+	backfillOmissionsKey = "past omissions" // see omissions
 )
 
 const (
-	backfillBegun    = 0
-	backfillFinished = 1
+	backfillBegun         = 0 // the rotated logs are being read
+	backfillFinished      = 1
+	backfillInCurrentLogs = 2 // releases up to 0.9.0 treat it as backfillFinished
 )
 
 // JournalBackfillPeriod returns how far back to read a journal that has no checkpoint. Zero means the default.
@@ -37,24 +38,30 @@ func (l *LoadedState) JournalBackfillPeriod() time.Duration {
 	if l.FirstStart.IsZero() {
 		return 0
 	}
-	return journal.BackfillPeriod(journal.Dirs, inputs.BackfillPeriod, maxBackfillBytes)
+	return journalPeriod()
 }
 
-// Backfill reads the rotated logs on the agent's first start. (The current log files are read from their beginning by
-// the regular inputs.) Without the rotated logs, a new agent would treat long-standing senders as unknown clients. Old
-// lines cause no blocks, but their offences count if the attacker returns. Backfill must be called before Run.
+func journalPeriod() time.Duration {
+	return max(alwaysReadPeriod, journal.BackfillPeriod(journal.Dirs, inputs.BackfillPeriod, maxJournalBytes))
+}
+
+// Backfill reads the rotated logs on the agent's first start; Run continues with the current ones. Without the old
+// lines, a new agent would treat long-standing senders as unknown clients. They cause no blocks, but their offences
+// count if the attacker returns. Backfill must be called before Run, and answers the same probe.
 //
 // The positions in the logs are saved in the same transaction as the results of their lines. If ctx is done or the
 // agent is killed, the next start counts as the first one too, and continues at those positions.
-func (p *Pipeline) Backfill(ctx context.Context) {
-	if p.opts.FirstStart.IsZero() {
+func (p *Pipeline) Backfill(ctx context.Context, probe <-chan struct{}) {
+	if p.opts.FirstStart.IsZero() || p.opts.HasReadRotatedLogs {
 		return
 	}
+	p.readsRotatedLogs.Store(true)
+	defer p.readsRotatedLogs.Store(false)
 
 	state := p.opts.State
 	state.Put(backfillKey, []byte{backfillBegun})
 
-	// The state writer commits nothing between BeginLines and EndLines. Read first measures the logs, which can take
+	// The state writer commits nothing between BeginLines and EndLines. Read first opens the logs, which can take
 	// seconds, so BeginLines is put off until OnStart. It must be called exactly once before the final EndLines, even
 	// if Read never starts.
 	beginLines := sync.OnceFunc(state.BeginLines)
@@ -62,7 +69,7 @@ func (p *Pipeline) Backfill(ctx context.Context) {
 	defer func() {
 		beginLines()
 		if !isInterrupted {
-			state.Put(backfillKey, []byte{backfillFinished})
+			state.Put(backfillKey, []byte{backfillInCurrentLogs})
 			state.Put(backfillPositionsKey, nil)
 		}
 		state.EndLines(backfillKey, nil)
@@ -81,14 +88,15 @@ func (p *Pipeline) Backfill(ctx context.Context) {
 		state.Put(backfillPositionsKey, saved)
 		state.EndLines(backfillKey, nil)
 		defer state.BeginLines()
-		if p.opts.History.Unsaved() > store.MaxTransactionRecords/2 { // more might not fit into one transaction
-			state.WaitForDisk(ctx)
+		p.limitUnsaved(ctx)
+
+		select {
+		case <-probe:
+		default:
 		}
 	}
 
-	limited, stop := context.WithTimeout(ctx, backfillTimeout)
-	defer stop()
-	lines, err := oldlogs.Read(limited, opts)
+	lines, err := oldlogs.Read(ctx, opts)
 	isInterrupted = err != nil && ctx.Err() != nil
 	if isInterrupted {
 		p.opts.Log.Info("reading of rotated logs interrupted; the next start continues it", "lines", lines)
@@ -100,16 +108,53 @@ func (p *Pipeline) Backfill(ctx context.Context) {
 		"files", len(opts.Files), "lines", lines, "senders", p.opts.History.SenderCount())
 }
 
+// limitUnsaved waits for the disk only if more changes might not fit into one transaction. Large transactions make the
+// first start faster.
+func (p *Pipeline) limitUnsaved(ctx context.Context) {
+	if p.opts.History.Unsaved() > store.MaxTransactionRecords/2 {
+		p.opts.State.WaitForDisk(ctx)
+	}
+}
+
+// skipBefore records that a log has been read up to lineTime, and returns the time before which lines are left out.
+func (p *Pipeline) skipBefore(log string, lineTime time.Time) time.Time {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.budget.advance(log, lineTime, p.now())
+}
+
+// omitsLocked reports whether the first start has no time to score an event.
+func (p *Pipeline) omitsLocked(e *maillog.Event, clock *engine.Clock) bool {
+	omitsOffences := !p.budget.omitted.OffencesAt.IsZero()
+	return omitsOffences && p.opts.Engine.IsOffence(e.Kind) && !e.RevokesDelivery && clock.IsStale(e.Time)
+}
+
+func (p *Pipeline) saveOmissions() ([]byte, bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.savedOmissions == p.budget.omitted {
+		return nil, false
+	}
+
+	p.savedOmissions = p.budget.omitted
+	saved, _ := json.Marshal(p.savedOmissions)
+	return saved, true
+}
+
 // backfillOptions returns the rotated logs, with the callbacks that process their lines.
 func (p *Pipeline) backfillOptions() oldlogs.Options {
 	opts := oldlogs.Options{
 		Opener:     oldlogs.Opener{Programs: map[string]string{}},
 		Discovered: true,
-		MaxBytes:   maxBackfillBytes,
+		SkipBefore: func(reached time.Time) time.Time { return p.skipBefore("rotated", reached) },
 		OnError:    p.warnAboutRotatedLog,
 		OnNote:     func(text string) { p.warnAboutRotatedLog(errors.New(text)) },
 	}
+	readsJournal := false
 	for _, input := range p.opts.Inputs.ActiveInputs() {
+		_, journals, _ := reread.RetainedLogs(input, p.opts.FirstStart)
+		readsJournal = readsJournal || len(journals) > 0
+
 		files, err := reread.RotatedLogs(input, p.opts.FirstStart.Add(-inputs.BackfillPeriod))
 		p.warnAboutRotatedLog(err)
 		opts.Files = append(opts.Files, files...)
@@ -119,6 +164,9 @@ func (p *Pipeline) backfillOptions() oldlogs.Options {
 	}
 
 	p.mu.Lock()
+	if readsJournal {
+		p.budget.omitted.JournalBefore = p.opts.FirstStart.Add(-journalPeriod())
+	}
 	parsing := p.parserOptions
 	p.mu.Unlock()
 	parsing.MultipleLogs = len(opts.Files) > 1
@@ -148,7 +196,10 @@ func (p *Pipeline) backfillOptions() oldlogs.Options {
 			e = &dated
 		}
 		p.driver.notify(func(observer Observer) { observer.OnLine(parser, e, clock) })
-		return true
+
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		return e != nil && !p.omitsLocked(e, clock)
 	}
 	return opts
 }

@@ -4,15 +4,12 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"os"
-	"path/filepath"
 	"runtime"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
@@ -32,11 +29,7 @@ func newBackfillAgent(t *testing.T) *agenttest.Agent {
 		fmt.Fprintf(&text, "%s mx postfix/qmgr[8]: 4B%08X: removed\n", at, i)
 	}
 
-	log := filepath.Join(t.TempDir(), "mail.log")
-	if err := os.WriteFile(log+".1", []byte(text.String()), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	return agenttest.New(t, agenttest.Config(func(c *config.Config) { c.Logs.Inputs = []config.Log{{File: log}} }))
+	return newAgentWithLog(t, "mail.log.1", text.String())
 }
 
 func acceptedMessages(a *agenttest.Agent) uint32 {
@@ -52,7 +45,7 @@ func stopBackfill(t *testing.T, a *agenttest.Agent) {
 	before := acceptedMessages(a)
 
 	a.Pipeline.OnLine(cancel)
-	a.Pipeline.Backfill(ctx)
+	a.Pipeline.Backfill(ctx, nil)
 	a.Commit(t)
 
 	if got := acceptedMessages(a); got <= before || got >= backfillMessages {
@@ -65,8 +58,7 @@ func checkBackfillFinishes(t *testing.T, a *agenttest.Agent) {
 	t.Helper()
 	for restart := 1; restart <= 2; restart++ {
 		a = a.Restart(t)
-		a.Pipeline.Backfill(t.Context())
-		a.Commit(t)
+		readLogs(t.Context(), t, a)
 		if got := acceptedMessages(a); got != backfillMessages {
 			t.Errorf("after restart %d, %d messages are counted, want %d", restart, got, backfillMessages)
 		}
@@ -101,7 +93,7 @@ func TestBackfillContinuesAfterKill(t *testing.T) {
 		}
 	})
 
-	a.Pipeline.Backfill(t.Context())
+	a.Pipeline.Backfill(t.Context(), nil)
 	if err := <-committed; err != nil {
 		t.Fatal(err)
 	}

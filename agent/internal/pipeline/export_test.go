@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -41,6 +42,21 @@ func (p *Pipeline) Parse(input, line string, read time.Time, e *maillog.Event) b
 	defer p.mu.Unlock()
 	p.parser.SwitchLog(input, maillog.Auto)
 	return p.parser.Parse([]byte(line), read, e)
+}
+
+// SetLineCost makes the clock of the first start's budget advance by cost for each parsed line. It also calls hook.
+func (p *Pipeline) SetLineCost(cost time.Duration, hook func()) {
+	now := time.Now()
+	p.now = func() time.Time { return now }
+	p.OnLine(func() {
+		now = now.Add(cost)
+		hook()
+	})
+}
+
+// BackfillCurrent is the part of Run that ends the first start.
+func (p *Pipeline) BackfillCurrent(ctx context.Context, lines <-chan stream.Batch) {
+	p.backfillCurrent(ctx, lines, nil)
 }
 
 // lineHook is an Observer that calls a function for each line.

@@ -3,14 +3,16 @@
 //
 //	driver.go       carries out effects and notifies the operator features
 //	lines.go        processes each log line
-//	backfill.go     reads the rotated logs at the first start
+//	backfill*.go    reads the old lines of the logs at the first start
 //	dnslists.go     queries DNSBLs and DNSWLs
 //	ptr_lookups.go  looks up the names of clients that are about to be blocked
 //	state.go        loads the state file
 package pipeline
 
 import (
+	"encoding/json"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/cluster"
@@ -32,6 +34,8 @@ type Options struct {
 	Traps             *maillog.Traps // spamtraps until SetTraps replaces them
 	OwnDomains        []string
 	AbuseReportSender string // address from which the agent sends abuse reports
+
+	HasReadRotatedLogs bool // see LoadedState
 
 	Inputs     *inputs.Logs
 	DNSLists   *DNSLists
@@ -55,6 +59,8 @@ type Pipeline struct {
 	}
 
 	backfillPositions []byte // saved value of backfillPositionsKey
+	readsRotatedLogs  atomic.Bool
+	now               func() time.Time // clock of the budget; replaced in tests
 
 	mu            sync.Mutex // guards the fields below
 	parser        *maillog.Parser
@@ -64,6 +70,9 @@ type Pipeline struct {
 	effects       engine.Effects // effects of the current event
 	loginNames    inputs.LoginNameStats
 	eventCounts   EventCounts
+
+	budget         backfillBudget
+	savedOmissions omissions
 }
 
 // parserKey is the state file key of the parser's open sessions and messages.
@@ -71,7 +80,7 @@ const parserKey = "parser"
 
 // New returns a Pipeline that continues with the saved state of the parser. The inputs must be open.
 func New(d *Driver, o Options) *Pipeline {
-	p := &Pipeline{driver: d}
+	p := &Pipeline{driver: d, now: time.Now}
 	p.opts.Options = o
 	p.opts.DriverOptions = d.opts
 	state := d.opts.State
@@ -91,7 +100,11 @@ func New(d *Driver, o Options) *Pipeline {
 
 	p.newParserLocked(state.TakePersistedValue(parserKey))
 	state.Register(parserKey, p.saveParser)
+
 	p.backfillPositions = state.TakePersistedValue(backfillPositionsKey)
+	_ = json.Unmarshal(state.TakePersistedValue(backfillOmissionsKey), &p.savedOmissions) // usually there are none
+	p.budget = backfillBudget{omitted: p.savedOmissions, samples: map[string]speedSample{}}
+	state.Register(backfillOmissionsKey, p.saveOmissions)
 	return p
 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/logs/inputs"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -17,10 +18,15 @@ func (p *Pipeline) Events() EventCounts {
 	return p.eventCounts
 }
 
-// Status adds the event counters to s, and the warnings of the parser to warnings.
+// Status adds the event counters and the notes about the first start to s, and any problems to warnings.
 func (p *Pipeline) Status(s *control.Status, warnings map[string]string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+
+	s.Notes = append(s.Notes, p.budget.omitted.notes(s.Now)...)
+	if p.readsRotatedLogs.Load() && p.budget.spent > backfillTarget {
+		warnings["behind rotated"] = "rotated logs" + inputs.BehindWarning
+	}
 
 	for i, text := range p.loginNames.Warnings() {
 		warnings[fmt.Sprintf("unnamed %d", i)] = text

@@ -64,12 +64,16 @@ func New(cfg config.Logs, sockets *fdstore.Sockets, log *slog.Logger, warnings *
 
 // Open opens the configured logs or, if there are none, the discovered logs. checkpoints holds the log positions from
 // the state file. journalPeriod is how far back to read a journal that has no checkpoint; 0 means one hour.
+// It is set only at the first start, when files are read back to BackfillPeriod whatever their size.
 func (l *Logs) Open(ctx context.Context, checkpoints map[string][]byte, journalPeriod time.Duration) {
 	parseTimestamp := newTimestampFunc()
 	fileOpts := tail.FileOptions{
 		Synchronizer:   tail.NewSynchronizer(parseTimestamp),
 		ParseTimestamp: parseTimestamp,
 		Log:            l.log,
+	}
+	if journalPeriod > 0 {
+		fileOpts.BackfillSince = time.Now().Add(-BackfillPeriod)
 	}
 	journalOpts := journal.Options{ParseTimestamp: parseTimestamp, Since: journalPeriod, Log: l.log}
 	l.migrateJournalCheckpoint(checkpoints)

@@ -19,6 +19,10 @@ const maxListedFiles = 64
 // maxLag is how far behind an input can be before the status warns.
 const maxLag = 30 * time.Second
 
+// BehindWarning follows the name of a log that is read too slowly.
+const BehindWarning = ": reading is at least 30 seconds behind, so attacks are blocked late; " +
+	"if the host is short of CPU time, run `systemctl set-property mxshield-agent CPUWeight=1000`"
+
 // AddStatus appends the status of each input to the agent's status, and adds any problems to warnings. The key of a
 // warning is the kind of problem and the input's ID, such as "unread file:/var/log/mail.log". The files that match a
 // glob pattern are listed after the pattern.
@@ -28,8 +32,7 @@ func (l *Logs) AddStatus(status *control.Status, warnings map[string]string) {
 		status.Inputs = append(status.Inputs, in)
 		addWarnings(warnings, &s, status.Now)
 		if isBehind {
-			warnings["behind "+s.Input] = s.Input + ": reading is at least 30 seconds behind, so attacks are blocked " +
-				"late; if the host is short of CPU time, run `systemctl set-property mxshield-agent CPUWeight=1000`"
+			warnings["behind "+s.Input] = s.Input + BehindWarning
 		}
 	}
 

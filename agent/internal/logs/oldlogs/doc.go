@@ -14,7 +14,6 @@
 //	log.go          one open log; line_reader.go splits it into lines
 //	read.go         Read and its options
 //	positions.go    resuming an interrupted Read
-//	size_limit.go   selecting the newest logs up to a size
 //	align_years.go  choosing the year for timestamps that lack one
 //	merge.go        putting the lines of several logs in chronological order
 //	event_queue.go  passing events to a second goroutine; clock_steps.go corrects their times

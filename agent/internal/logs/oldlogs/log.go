@@ -34,7 +34,6 @@ type Log struct {
 
 	openText func() (io.Reader, error) // returns the decompressed text from its start
 	onRead   func(n int)               // called with the number of raw bytes after each read; may be nil
-	maxBytes int64                     // limits the decompressed text unless it is 0
 
 	lines      *lineReader // nil until the first line is read
 	lineNumber int         // number of the last line read
@@ -146,9 +145,6 @@ func (l *Log) Next() ([]byte, error) {
 		if err != nil {
 			return nil, l.wrapError(err)
 		}
-		if l.maxBytes > 0 {
-			text = &limitedReader{io.LimitedReader{R: text, N: l.maxBytes}}
-		}
 		l.lines = newLineReader(text)
 	}
 
@@ -157,7 +153,7 @@ func (l *Log) Next() ([]byte, error) {
 	case nil:
 		l.lineNumber++
 		return l.unwrap(line), nil
-	case io.EOF, errLimitReached:
+	case io.EOF:
 		return nil, io.EOF
 	}
 	return nil, l.wrapError(err)

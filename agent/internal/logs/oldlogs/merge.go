@@ -18,9 +18,10 @@ type cursor struct {
 	firstTime time.Time // first timestamp in the log's head, or zero
 	position  *Position // how many of its lines have been passed to the callbacks
 
-	line     []byte // line that has been read but not parsed, if hasLine is true
-	hasLine  bool
-	lineTime time.Time // latest timestamp up to and including line
+	line      []byte // line that has been read but not parsed, if hasLine is true
+	hasLine   bool
+	lineTime  time.Time // latest timestamp up to and including line
+	isSkipped bool      // all remaining lines are left out
 
 	notedCR    bool    // a CR within a line has been reported
 	notedSkips []error // reasons for skipped records that have been reported
@@ -64,7 +65,7 @@ func (r *reader) merge(ctx context.Context, waiting []*cursor) error {
 		}
 
 		nextIsDated := len(waiting) > 0 && !waiting[0].firstTime.IsZero()
-		needsTime := nextIsDated || len(active) > 1
+		needsTime := nextIsDated || len(active) > 1 || r.opts.SkipBefore != nil
 		if ended, err := r.readAhead(active, needsTime); err != nil {
 			if err != io.EOF && !r.tryReportError(ctx, err) {
 				return err
@@ -82,7 +83,11 @@ func (r *reader) merge(ctx context.Context, waiting []*cursor) error {
 		}
 
 		oldest.hasLine = false
-		r.parseLine(oldest)
+		r.lineCount++
+		if !r.skipLine(oldest) {
+			r.parseLine(oldest)
+		}
+
 		isProgressDue := r.opts.OnProgress != nil && r.lineCount%progressInterval == 0
 		if isProgressDue {
 			if allHandled := r.events.drain(); allHandled {
@@ -93,6 +98,19 @@ func (r *reader) merge(ctx context.Context, waiting []*cursor) error {
 	return nil
 }
 
+// skipLine reports whether Options.SkipBefore leaves out c.line. If the log was last written before that time too, it
+// ends the log, which saves decompressing the rest.
+func (r *reader) skipLine(c *cursor) bool {
+	if r.opts.SkipBefore == nil || c.lineTime.IsZero() {
+		return false
+	}
+
+	limit := r.opts.SkipBefore(c.lineTime)
+	isTooOld := c.lineTime.Before(limit)
+	c.isSkipped = isTooOld && c.RefTime.Before(limit)
+	return isTooOld
+}
+
 // readAhead reads the next line of each log that has no unparsed line. If a log has ended, it returns that log with
 // io.EOF or the read error. Timestamps are parsed only if needsTime is true. A line with a missing or out-of-order
 // timestamp gets the time of the previous line.
@@ -100,6 +118,10 @@ func (r *reader) readAhead(logs []*cursor, needsTime bool) (ended *cursor, err e
 	for _, c := range logs {
 		if c.hasLine {
 			continue
+		}
+
+		if c.isSkipped {
+			return c, io.EOF
 		}
 
 		c.line, err = c.Next()

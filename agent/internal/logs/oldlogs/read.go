@@ -24,8 +24,8 @@ type Options struct {
 	// file then causes only a note, and a file that is found under two names is read once.
 	Discovered bool
 
-	// MaxBytes limits the total size of the decompressed text, unless it is 0. The newest files are preferred.
-	MaxBytes int64
+	// SkipBefore receives the time of each dated line, and returns a time before which lines are left out unparsed.
+	SkipBefore func(reached time.Time) time.Time
 
 	// Resume holds the last positions that OnProgress received in an earlier call of Read. The lines up to them are
 	// parsed for the parser's state, but are not passed to OnLine and OnEvent again.
@@ -44,7 +44,7 @@ type Options struct {
 	// is nil, Read returns the first such error.
 	OnError func(error)
 
-	// OnNote receives messages for the operator, for example about a log that exceeds MaxBytes.
+	// OnNote receives messages for the operator, for example about a log that no longer exists.
 	OnNote func(text string)
 
 	// OnStart is called before the first line, with the logs in chronological order and their total size on disk.
@@ -75,7 +75,7 @@ type reader struct {
 	current   *cursor     // log of the last parsed line
 	line      Line        // argument of OnLine, reused for each line
 	isRepeat  bool        // an earlier call of Read has passed the current line to the callbacks
-	lineCount int         // lines parsed, in all logs
+	lineCount int         // lines read, in all logs
 	positions []*Position // what OnProgress receives
 }
 
@@ -97,9 +97,6 @@ func Read(ctx context.Context, opts Options) (lines int, err error) {
 	}
 
 	logs := r.opened
-	if opts.MaxBytes > 0 {
-		logs = r.limitSize(ctx, logs)
-	}
 	if err := ctx.Err(); err != nil {
 		return 0, err
 	}
@@ -177,8 +174,6 @@ func (r *reader) startProgress(logs []*cursor) {
 
 // parseLine parses c.line and passes it to the callbacks.
 func (r *reader) parseLine(c *cursor) {
-	r.lineCount++
-
 	// A line that an earlier call has passed to the callbacks is parsed only for the parser's state.
 	r.isRepeat = c.lineNumber <= c.position.Lines
 	c.position.Lines = max(c.position.Lines, c.lineNumber)

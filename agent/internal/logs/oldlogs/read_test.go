@@ -79,42 +79,35 @@ func TestReadContinuesAfterUnreadableLogs(t *testing.T) {
 	}
 	readable := []string{writeLog(t, dir, "plain.gz", logText(3, 5)), writeLog(t, dir, "log", logText(1, 4))}
 
-	const unlimited, ample = 0, 1 << 20
-	for _, maxBytes := range []int64{unlimited, ample} {
-		o := Options{Files: slices.Concat(unreadable, readable), MaxBytes: maxBytes}
-		if _, err := readText(t.Context(), o); err == nil {
-			t.Error("Read without OnError succeeded, want an error")
-		}
+	o := Options{Files: slices.Concat(unreadable, readable)}
+	if _, err := readText(t.Context(), o); err == nil {
+		t.Error("Read without OnError succeeded, want an error")
+	}
 
-		var errs []error
-		o.OnError = func(err error) { errs = append(errs, err) }
-		wantRead(t, o, logText(1, 2, 3, 4, 5))
-		namesFile := func(err error, path string) bool { return strings.Contains(err.Error(), path) }
-		if !slices.EqualFunc(errs, unreadable, namesFile) {
-			t.Errorf("OnError received %q, want one error for each of %q", errs, unreadable)
-		}
+	var errs []error
+	o.OnError = func(err error) { errs = append(errs, err) }
+	wantRead(t, o, logText(1, 2, 3, 4, 5))
+	namesFile := func(err error, path string) bool { return strings.Contains(err.Error(), path) }
+	if !slices.EqualFunc(errs, unreadable, namesFile) {
+		t.Errorf("OnError received %q, want one error for each of %q", errs, unreadable)
 	}
 }
 
-// MaxBytes has room for four lines, which are taken from the newest logs. The log that is cut and the one that is left
-// out each get a note.
-func TestReadLimitsDecompressedSize(t *testing.T) {
+// The oldest file is damaged at its end, so Read fails if it decompresses more of it than necessary.
+func TestReadSkipsOldestLines(t *testing.T) {
+	const day = 24 * 60 * 60
 	dir := t.TempDir()
-	var notes []string
+	oldest := compress(t, "gzip", logText(1, 2, 3))
 	o := Options{
 		Files: []string{
-			writeLogOnDay(t, dir, "log.3", logText(1), 1),
-			writeLogOnDay(t, dir, "log.2.gz", compress(t, "gzip", strings.Repeat(logText(2), 10_000)), 2),
-			writeLogOnDay(t, dir, "log.1", strings.TrimSpace(logText(3, 4)), 3),
+			writeLogOnDay(t, dir, "log.3.gz", oldest[:len(oldest)-1], 1),
+			writeLogOnDay(t, dir, "log.2.gz", compress(t, "gzip", logText(day-1, day, day+2)), 2),
+			writeLogOnDay(t, dir, "other.1", logText(4, day+1), 2),
 		},
-		MaxBytes: int64(4*len(logText(0)) + 20), // four lines and a part of a fifth
-		OnNote:   func(text string) { notes = append(notes, text) },
+		SkipBefore: func(time.Time) time.Time { return time.Date(2026, 3, 2, 0, 0, 0, 0, time.UTC) },
 	}
 
-	wantRead(t, o, logText(2, 2, 3, 4))
-	if want := []string{"log.2.gz", "log.3"}; !slices.EqualFunc(notes, want, strings.Contains) {
-		t.Errorf("got the notes %q, want one for each of %q", notes, want)
-	}
+	wantRead(t, o, logText(day, day+1, day+2))
 }
 
 func TestReadReportsCancellation(t *testing.T) {
