@@ -30,6 +30,9 @@
 // drop counter. The remaining cost with many sources comes from the size of the dense set, and from the few addresses
 // that it lacks. IPv6 sources and networks are in no such set, so each packet reads a line of a table.
 //
+// Two changes gain less than a tenth in a flood with 1% of unblocked sources: a separate parser for plain IPv4 ahead of
+// the general one, and omitting the dense set's check for changes by mxshieldctl.
+//
 // A spoofed SYN in flood mode is parsed twice, and may read the 4 MB table of waiting clients. A smaller table would be
 // faster, but would forget clients before they retransmit.
 //
