@@ -245,7 +245,7 @@ func (c *fileCopy) copyRecords(ctx context.Context, bucket []byte, read chunkRea
 		records = records[:0]
 		chunkEnd := c.copiedBytes + copyChunkSize
 		add := func(k, v []byte) bool {
-			if c.copiedBytes >= chunkEnd {
+			if c.copiedBytes >= chunkEnd || len(records) >= partSize { // each record may change another page
 				return false
 			}
 			records = append(records, copiedRecord{bytes.Clone(k), bytes.Clone(v)})

@@ -119,6 +119,10 @@ type Batch struct {
 	OmitsScores bool
 	// moreEntries yields the entries that AddEntries has not put into Entries. Only a Writer handles it.
 	moreEntries func(limit int) []block.Entry
+	// isBacklog is set if changed scores have accumulated because the disk was behind.
+	isBacklog bool
+	// size is a Writer's estimate of the memory of the records, in bytes.
+	size int
 }
 
 // AddEntries adds the entries that next returns; see block.Table.DrainInParts. It takes only the first part. If that

@@ -9,7 +9,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// A backlog is a fake source of changed scores, which fills each batch up to MaxTransactionRecords.
+// A backlog is a fake source of changed scores, which fills each batch up to its limit.
 type backlog struct {
 	scores int
 }
@@ -18,7 +18,7 @@ func (s *backlog) Unsaved() int { return s.scores }
 
 func (s *backlog) SaveChanges(b *Batch, _ time.Time) {
 	b.ScoreRecords = map[string][]byte{}
-	for ; s.scores > 0 && len(b.ScoreRecords) < MaxTransactionRecords; s.scores-- {
+	for ; s.scores > 0 && len(b.ScoreRecords) < b.MaxScores(); s.scores-- {
 		b.ScoreRecords[fmt.Sprint(s.scores)] = []byte{1}
 	}
 	b.OmitsScores = s.scores > 0

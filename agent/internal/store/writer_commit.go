@@ -31,13 +31,10 @@ const (
 	blockCommitInterval = time.Second            // minimum time between two commits that only new blocks have requested
 	idleCommitInterval  = 5 * time.Second        // interval at which checkpoints and scores are written
 
-	// batchSize is the number of changed sources that fill a batch, and maxQueuedBatches is the number of batches that
-	// can wait to be written. The changes of one source take about 1,500 bytes.
-	batchSize        = 500
-	maxQueuedBatches = 40
+	// batchSize is the number of changed sources that fill a batch.
+	batchSize = 500
 
-	// MaxTransactionRecords limits the scores in a batch, and the batches that are merged. bbolt holds every page that
-	// a transaction changes in memory, which is up to 10 kB for each score.
+	// MaxTransactionRecords limits the scores in a batch, and the batches that are merged. See also writer_limits.go.
 	MaxTransactionRecords = 10_000
 
 	// maxCatchUpTime is how long Commit keeps writing scores that did not fit into the previous batch.
@@ -58,10 +55,9 @@ const (
 	// maxBackpressure is the longest time that log reading waits for one transaction.
 	maxBackpressure = 250 * time.Millisecond
 
-	// These constants limit the records that wait for a place in the queue. Beyond them, the oldest audit records are
-	// dropped, as an audit bucket would do, and new blocks have only the summary of their evidence.
-	maxPendingRecords  = maxAuditRecords
-	maxPendingEvidence = 20_000
+	// maxPendingRecords limits the manual changes that wait for the disk. Beyond it, the oldest are dropped, as an
+	// audit bucket would do.
+	maxPendingRecords = maxAuditRecords
 )
 
 // Run commits changes to the state file until ctx is canceled.
@@ -156,7 +152,9 @@ func (w *Writer) WaitForDisk(ctx context.Context) {
 	if w.scores.Unsaved() < batchSize {
 		return
 	}
-	if !w.isQueueFull() {
+	if w.isQueueFull() {
+		w.scoresOmitted.Store(true)
+	} else {
 		w.QueueBatch()
 	}
 
@@ -173,22 +171,6 @@ func (w *Writer) WaitForDisk(ctx context.Context) {
 		case <-time.After(timeout):
 		}
 	}
-}
-
-// isQueueFull reports whether the queue has reached its limit in batches or in scores. Entries that are still to be
-// fetched (see Batch.AddEntries) count as a full queue, because their number is unknown.
-func (w *Writer) isQueueFull() bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-
-	scores := 0
-	for _, b := range w.queue {
-		scores += len(b.ScoreRecords)
-		if b.moreEntries != nil {
-			return true
-		}
-	}
-	return len(w.queue) >= maxQueuedBatches || scores >= maxQueuedBatches*batchSize
 }
 
 // appendPending appends records to a list of unwritten ones. If the list grows too long, it drops the oldest.
@@ -209,7 +191,7 @@ func (w *Writer) QueueBatch() {
 
 	// Count the resets before collecting the scores, so that enqueue can tell whether the scores reflect all of them.
 	resets := len(w.PendingScoreResets())
-	var saved Batch
+	saved := Batch{isBacklog: w.scoresOmitted.Load()}
 	for _, save := range w.savers {
 		w.opts.Panics.Guard(savePanicLabel, func() { save(saved.Put) })
 	}
@@ -236,7 +218,7 @@ func (w *Writer) enqueue(saved *Batch, resets int) {
 	batch.ScoreRecords = saved.ScoreRecords
 	batch.LegacyScores = saved.LegacyScores
 	batch.OmitsScores = saved.OmitsScores
-	w.scoresOmitted = batch.OmitsScores
+	w.scoresOmitted.Store(batch.OmitsScores)
 
 	// Once the reset scores are saved, the next agent need not repeat the resets.
 	savesAllResets := resets > 0 && resets == len(w.scoreResets) && !batch.OmitsScores
@@ -251,15 +233,7 @@ func (w *Writer) enqueue(saved *Batch, resets int) {
 	}
 	batch.Put(clockKey, encodeTime(now))
 	w.savedClock = now
-
-	// Peers can send 100,000 entries at once, which take several transactions. Queue the entries ahead of the rest of
-	// the batch, because the log checkpoints and the replication state must not be ahead of them.
-	if batch.moreEntries != nil {
-		w.queue = append(w.queue, &Batch{Entries: batch.Entries}, &Batch{moreEntries: batch.moreEntries})
-		batch.Entries = nil
-		batch.moreEntries = nil
-	}
-	w.queue = append(w.queue, &batch)
+	w.pushInPartsLocked(&batch)
 }
 
 // Commit writes all changes so far. If it fails, the next commit retries them. On a slow disk, it leaves the scores
@@ -288,10 +262,7 @@ func (w *Writer) commitOnce() (done bool, err error) {
 
 	w.QueueBatch()
 	err = w.writeQueue()
-
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return !w.scoresOmitted, err
+	return !w.scoresOmitted.Load(), err
 }
 
 // writeQueue writes batches until the queue is empty. The caller must hold commitMu.
@@ -341,7 +312,7 @@ func (w *Writer) mergeQueueHeadLocked() (*Batch, int) {
 	// On a disk on which even a small transaction misses the target, most of the time does not depend on the size, so
 	// smaller transactions would gain nothing.
 	target := max(targetCommitTime, 2*w.smallCommitTime)
-	batchCount, records := 0, 0
+	var batchCount, records, keys int
 
 	for batchCount < len(w.queue) {
 		// Fetch the next part of a large set of entries, and queue it ahead of the remainder; see Batch.AddEntries.
@@ -354,9 +325,11 @@ func (w *Writer) mergeQueueHeadLocked() (*Batch, int) {
 			w.queue = slices.Insert(w.queue, batchCount, &Batch{Entries: part})
 		}
 
-		records += countRecords(w.queue[batchCount])
+		next := w.queue[batchCount]
+		records += countRecords(next)
+		keys += len(next.ScoreRecords) + len(next.LegacyScores) + len(next.Evidence)
 		expectedTime := time.Duration(records) * w.timePerRecord
-		isTooLarge := expectedTime > target || records > MaxTransactionRecords
+		isTooLarge := expectedTime > target || records > MaxTransactionRecords || keys > maxMergedKeys
 		if batchCount > 0 && isTooLarge { // the first batch is taken whatever its size
 			break
 		}

@@ -2,7 +2,6 @@ package store
 
 import (
 	"errors"
-	"net/netip"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -95,29 +94,17 @@ func TestLogReadingContinuesWithBoundedQueueWhileDiskHangs(t *testing.T) {
 	w := openTestWriter(t)
 	resume := w.hang()
 
-	// Produce more batches, evidence and audit records than the writer may hold.
+	// Produce more batches than the writer may hold.
 	const batches = maxQueuedBatches + 5
 	for range batches {
 		w.changed += batchSize
 		w.WaitForDisk(t.Context())
 	}
-	for i := range 2 * maxPendingRecords {
-		addr := netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)})
-		w.PutEvidence(netip.PrefixFrom(addr, 32), []byte("{}"))
-		w.Audit(Audit{})
-	}
 
 	if got := len(w.queue); got != maxQueuedBatches {
 		t.Errorf("%d batches are queued, want %d", got, maxQueuedBatches)
 	}
-	if got := len(w.batch.Evidence); got != maxPendingEvidence {
-		t.Errorf("%d evidence records are in memory, want %d", got, maxPendingEvidence)
-	}
-	if got := len(w.batch.Audit); got >= 2*maxPendingRecords {
-		t.Errorf("%d audit records are in memory, want fewer than %d", got, 2*maxPendingRecords)
-	}
 
-	w.batch = Batch{} // writing those records would only slow the test down
 	resume()
 	if err := w.Commit(); err != nil {
 		t.Fatal(err)

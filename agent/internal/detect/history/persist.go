@@ -70,7 +70,7 @@ func (h *History) SaveChanges(b *store.Batch, now time.Time) {
 	put := func(to map[string][]byte) func(k, v []byte) {
 		return func(k, v []byte) { to[string(k)] = slices.Clone(v) }
 	}
-	h.scorer.SaveChanges(store.MaxTransactionRecords, put(b.ScoreRecords), put(b.LegacyScores))
+	h.scorer.SaveChanges(b.MaxScores(), put(b.ScoreRecords), put(b.LegacyScores))
 	b.OmitsScores = h.scorer.Unsaved() > 0 // the rest follows in later transactions
 
 	if at := h.scorer.InstallTime(); !at.Equal(h.savedInstallTime) {
