@@ -29,10 +29,10 @@ func (g *gcTuner) adjust() {
 	}
 }
 
-// gcPercent returns the value of GOGC, from 20 to 100, that comes closest to allowing 64 MB of garbage. For example, it
-// returns 100 up to 64 MB of live data, 50 at 128 MB, and 20 from 320 MB on.
+// gcPercent returns the value of GOGC, from 20 to 100, that comes closest to allowing 32 MB of garbage. For example, it
+// returns 100 up to 32 MB of live data, 50 at 64 MB, and 20 from 160 MB on.
 func gcPercent(liveBytes uint64) int {
-	const garbage = 64 << 20
+	const garbage = 32 << 20
 	percent := 100 * garbage / max(liveBytes, garbage)
 	return max(int(percent), 20)
 }
