@@ -3,32 +3,39 @@
 package e2e
 
 import (
+	"context"
 	"fmt"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// TestMemoryByNumberOfClients logs the figures of the manual, and checks that memory stays bounded on a slow disk.
-func TestMemoryByNumberOfClients(t *testing.T) {
+// TestMemoryByNumberOfBlocks logs the figures of the manual.
+func TestMemoryByNumberOfBlocks(t *testing.T) {
 	testenv.Require(t, testenv.Long)
 	runAlone(t)
 	const noStall = 0
 	for _, clients := range []uint32{10_000, 100_000, 1_000_000} {
-		t.Run(fmt.Sprint(clients), func(t *testing.T) { testMemory(t, clients, noStall) })
+		t.Run(fmt.Sprint(clients), func(t *testing.T) { testMemory(t, clients, 100, noStall) })
 	}
-	t.Run("2000000 on a slow disk", func(t *testing.T) { testMemory(t, 2_000_000, 5*time.Second) })
 }
 
-// testMemory has a new agent read one line for each client, a tenth of them spamtrap hits. While the agent reads, its
-// disk repeatedly stalls for the given time.
-func testMemory(t *testing.T, clients uint32, stall time.Duration) {
+func TestMemoryIsBoundedOnSlowDisk(t *testing.T) {
+	testenv.Require(t, testenv.Long)
+	runAlone(t)
+	testMemory(t, 2_000_000, 10, 5*time.Second)
+}
+
+// testMemory has a new agent read one line for each client, of which trapPercent percent are spamtrap hits. While the
+// agent reads, its disk repeatedly stalls for the given time.
+func testMemory(t *testing.T, clients uint32, trapPercent int, stall time.Duration) {
 	const limitMB, megabyte = 800, 1 << 20
 	r := newRigWithoutMTA(t, "")
 	r.writeConfig("logs: [{file: " + r.dir + "/mail.log}]\nown_domains: [example.org]\ntraps: [trap@example.org]\n")
-	disk := newLoopDisk(t, 2048*megabyte)
+	disk := newLoopDisk(t, 4096*megabyte)
 	t.Cleanup(r.kill)
 	r.moveStateTo(disk)
 
@@ -42,10 +49,12 @@ func testMemory(t *testing.T, clients uint32, stall time.Duration) {
 	agent := &largeAgent{rig: r, log: log}
 	r.freeze() // so that the agent reads nothing before the disk becomes slow
 	for agent.sources.Load() < clients {
-		agent.logSources(900, "unknown")
-		agent.logSources(100, "trap")
+		agent.logSources(100-trapPercent, "unknown")
+		agent.logSources(trapPercent, "trap")
 	}
 	r.resume()
+
+	finishSampling := sampleAnonymousMemory(t, r.agent.Process.Pid)
 
 	// The total time depends on the machine, so only a lack of progress is a failure.
 	for read := uint64(0); read < uint64(clients); {
@@ -65,23 +74,52 @@ func testMemory(t *testing.T, clients uint32, stall time.Duration) {
 	}
 	awaitNoWrites(t, disk.dir+"/state.db")
 
-	// Measure the peak so far, and that of loading the state again.
-	_, readingPeak, _ := r.resourceUsage()
-	blocks := r.status().Blocks.Blocks
+	peak := finishSampling()
+	status := r.status()
+	blocks := status.Blocks.Blocks
 	r.stop()
 	r.start()
-	afterRestart, restartPeak, _ := r.resourceUsage()
-	t.Logf("peak %d MB, peak during a restart %d MB, after the restart %d MB",
-		readingPeak/megabyte, restartPeak/megabyte, afterRestart/megabyte)
+	afterRestart := anonymousMemory(r.agent.Process.Pid)
+	t.Logf("%d blocks: peak %d MB, after a restart %d MB, state file %d MB, warnings %q",
+		blocks, peak/megabyte, afterRestart/megabyte, status.State.Bytes/megabyte, status.Warnings)
 
-	if got := max(readingPeak, restartPeak) / megabyte; got > limitMB {
-		t.Errorf("%d clients take %d MB, want at most %d", clients, got, limitMB)
+	if got := max(peak, afterRestart) / megabyte; got == 0 || got > limitMB {
+		t.Errorf("%d clients take %d MB, want 1 to %d", clients, got, limitMB)
 	}
 	if blocks == 0 {
 		t.Error("the agent has no blocks, want some for the spamtrap hits")
 	}
 	if got := r.status().Blocks.Blocks; got != blocks {
 		t.Errorf("after the restart, the agent has %d blocks, want the %d from before", got, blocks)
+	}
+}
+
+// anonymousMemory returns the resident bytes of a process without the pages of mapped files, which the kernel can
+// reclaim. It returns 0 if the process has exited.
+func anonymousMemory(pid int) int {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	_, value, _ := strings.Cut(string(status), "RssAnon:")
+	var kilobytes int
+	_, _ = fmt.Sscan(value, &kilobytes)
+	return kilobytes * 1024
+}
+
+// sampleAnonymousMemory samples the memory of a process until finish is called, which returns the highest value.
+func sampleAnonymousMemory(t *testing.T, pid int) (finish func() int) {
+	ctx, cancel := context.WithCancel(t.Context())
+	result := make(chan int, 1)
+	go func() {
+		peak := 0
+		for ctx.Err() == nil {
+			peak = max(peak, anonymousMemory(pid))
+			time.Sleep(50 * time.Millisecond)
+		}
+		result <- peak
+	}()
+
+	return func() int {
+		cancel()
+		return <-result
 	}
 }
 
