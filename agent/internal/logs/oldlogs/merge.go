@@ -98,11 +98,21 @@ func (r *reader) merge(ctx context.Context, waiting []*cursor) error {
 	return nil
 }
 
+// maxUndatedLines limits the search for the first timestamp of a log if Options.SkipBefore is set.
+const maxUndatedLines = 100_000
+
 // skipLine reports whether Options.SkipBefore leaves out c.line. If the log was last written before that time too, it
 // ends the log, which saves decompressing the rest.
 func (r *reader) skipLine(c *cursor) bool {
-	if r.opts.SkipBefore == nil || c.lineTime.IsZero() {
+	if r.opts.SkipBefore == nil {
 		return false
+	}
+	if c.lineTime.IsZero() {
+		c.isSkipped = c.lineNumber > maxUndatedLines
+		if c.isSkipped {
+			r.notef("skipping the rest of %s because its first %d lines have no valid time", c.Name, maxUndatedLines)
+		}
+		return c.isSkipped
 	}
 
 	limit := r.opts.SkipBefore(c.lineTime)
@@ -131,7 +141,10 @@ func (r *reader) readAhead(logs []*cursor, needsTime bool) (ended *cursor, err e
 		c.hasLine = true
 		if needsTime {
 			if at, ok := r.opts.Parser.Timestamp(c.line, c.lineRef); ok && at.After(c.lineTime) {
-				c.lineTime = at
+				// A time long after the last write would hide the times of all later lines from SkipBefore.
+				if r.opts.SkipBefore == nil || at.Sub(c.RefTime) < 24*time.Hour {
+					c.lineTime = at
+				}
 			}
 		}
 	}

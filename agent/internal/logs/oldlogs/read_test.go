@@ -197,3 +197,29 @@ func TestRotatedFindsPleskLogs(t *testing.T) {
 		t.Errorf("Rotated = %q, %v; want %q", got, err, want)
 	}
 }
+
+func TestReadSkipsOldLinesAfterFutureTimestamp(t *testing.T) {
+	const day = 24 * 60 * 60
+	text := logText(1) + "2099-01-01T00:00:00Z mx cron[1]: started\n" + logText(2, day)
+	o := Options{
+		Files:      []string{writeLogOnDay(t, t.TempDir(), "log.1", text, 2)},
+		SkipBefore: func(time.Time) time.Time { return time.Date(2026, 3, 2, 0, 0, 0, 0, time.UTC) },
+	}
+
+	wantRead(t, o, logText(day))
+}
+
+func TestReadSkipsLongLogWithoutTimestamps(t *testing.T) {
+	const total = 200_000
+	var notes []string
+	lines, err := Read(t.Context(), Options{
+		Files:      []string{writeLog(t, t.TempDir(), "log.1", strings.Repeat("x\n", total))},
+		Parser:     maillog.New(maillog.Options{}),
+		SkipBefore: func(time.Time) time.Time { return time.Time{} },
+		OnNote:     func(text string) { notes = append(notes, text) },
+	})
+
+	if lines == total || err != nil || len(notes) != 1 {
+		t.Errorf("Read = %d, %v with the notes %q; want fewer than %d lines and one note", lines, err, notes, total)
+	}
+}
