@@ -67,13 +67,13 @@ func (s dirSet) isSubsetOf(old dirSet) bool {
 
 // BackfillPeriod returns how far back the journal can be read without exceeding maxPeriod or about maxBytes. It
 // assumes that the size of the journal files is proportional to the period that they cover. For example, files of twice
-// maxBytes yield half of maxPeriod. A shortened period is at least one hour.
+// maxBytes yield half of maxPeriod. Files that were last written before maxPeriod do not count.
 func BackfillPeriod(dirs []string, maxPeriod time.Duration, maxBytes int64) time.Duration {
 	var size int64
 	for _, dir := range dirs {
 		files, _ := filepath.Glob(filepath.Join(dir, "*", "*.journal"))
 		for _, name := range files {
-			if fi, err := os.Stat(name); err == nil {
+			if fi, err := os.Stat(name); err == nil && time.Since(fi.ModTime()) < maxPeriod {
 				size += fi.Size()
 			}
 		}
@@ -82,8 +82,7 @@ func BackfillPeriod(dirs []string, maxPeriod time.Duration, maxBytes int64) time
 	if size <= maxBytes {
 		return maxPeriod
 	}
-	share := float64(maxPeriod) * float64(maxBytes) / float64(size)
-	return max(time.Hour, time.Duration(share))
+	return time.Duration(float64(maxPeriod) * float64(maxBytes) / float64(size))
 }
 
 // UnreadableFile returns a system journal file that the caller has no permission to read, or "" if there is
