@@ -89,7 +89,8 @@ func (p *Pipeline) Backfill(ctx context.Context, probe <-chan struct{}) {
 		state.EndLines(backfillKey, nil)
 		defer state.BeginLines()
 		p.limitUnsaved(ctx)
-
+	}
+	opts.OnRead = func(int) { // unlike OnProgress, it is also called within a huge line
 		select {
 		case <-probe:
 		default:
@@ -123,10 +124,12 @@ func (p *Pipeline) skipBefore(log string, lineTime time.Time) time.Time {
 	return p.budget.advance(log, lineTime, p.now())
 }
 
-// omitsLocked reports whether the first start has no time to score an event.
+// omitsLocked reports whether the first start has no time to score an event. The offences of a known client always
+// count, because its accepted mail or logins alone would make an attacker look legitimate.
 func (p *Pipeline) omitsLocked(e *maillog.Event, clock *engine.Clock) bool {
-	omitsOffences := !p.budget.omitted.OffencesAt.IsZero()
-	return omitsOffences && p.opts.Engine.IsOffence(e.Kind) && !e.RevokesDelivery && clock.IsStale(e.Time)
+	isOld := e.Time.Before(p.budget.omitted.OffencesAt) && clock.IsStale(e.Time)
+	isOffence := p.opts.Engine.IsOffence(e.Kind) && !e.RevokesDelivery
+	return isOld && isOffence && !p.opts.History.Activity(e.Source, clock.Now).IsKnown()
 }
 
 func (p *Pipeline) saveOmissions() ([]byte, bool) {
@@ -164,8 +167,8 @@ func (p *Pipeline) backfillOptions() oldlogs.Options {
 	}
 
 	p.mu.Lock()
-	if readsJournal {
-		p.budget.omitted.JournalBefore = p.opts.FirstStart.Add(-journalPeriod())
+	if period := journalPeriod(); readsJournal && period < inputs.BackfillPeriod {
+		p.budget.omitted.JournalBefore = p.opts.FirstStart.Add(-period)
 	}
 	parsing := p.parserOptions
 	p.mu.Unlock()
@@ -183,6 +186,14 @@ func (p *Pipeline) backfillOptions() oldlogs.Options {
 		}
 		defer p.opts.Panics.Recover("log line", nil)
 		e.Time = clock.LineTime(e.Time)
+
+		p.mu.Lock()
+		isOmitted := p.omitsLocked(e, clock)
+		p.mu.Unlock()
+		if isOmitted {
+			return
+		}
+
 		p.opts.MTARejects.Observe(e, clock.Trusted())
 		p.opts.Engine.Step(clock, engine.Event{Event: e}, &ignored)
 	}
@@ -196,10 +207,7 @@ func (p *Pipeline) backfillOptions() oldlogs.Options {
 			e = &dated
 		}
 		p.driver.notify(func(observer Observer) { observer.OnLine(parser, e, clock) })
-
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		return e != nil && !p.omitsLocked(e, clock)
+		return true
 	}
 	return opts
 }

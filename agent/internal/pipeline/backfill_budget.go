@@ -48,7 +48,7 @@ func (o *omissions) notes(now time.Time) (notes []string) {
 		notes = append(notes, "to save time, the first start skipped some offences of the last two days")
 	}
 	if o.JournalBefore.After(oldest) {
-		notes = append(notes, "the journal is large, so the first start skipped it before "+hint.Time(o.JournalBefore))
+		notes = append(notes, "the journal is large, so the first start read it only from "+hint.Time(o.JournalBefore))
 	}
 	return notes
 }

@@ -32,21 +32,22 @@ func (p *Pipeline) backfillCurrent(ctx context.Context, lines <-chan stream.Batc
 	}
 	defer release(allLogs)
 
-	behind := slices.Clone(p.opts.Inputs.All)
+	caughtUp := map[string]bool{} // by input ID
+	isBehind := func(in stream.Input) bool { return !caughtUp[in.ID()] }
+	hasTimedOut := false
 	timeout := time.NewTimer(oldLinesTimeout)
-	for len(behind) > 0 && ctx.Err() == nil {
+	for slices.ContainsFunc(p.opts.Inputs.All, isBehind) && !hasTimedOut && ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
 		case <-probe:
 		case <-timeout.C:
-			if len(lines) == 0 { // otherwise, the process has only been suspended
-				behind = nil
-			}
+			hasTimedOut = len(lines) == 0 // otherwise, the process has only been suspended
 			timeout.Reset(oldLinesTimeout)
 		case b := <-lines:
-			behind = slices.DeleteFunc(behind, func(in stream.Input) bool { return b.CaughtUp && in.ID() == b.Input })
+			isLive := caughtUp[b.Input] // even if a wrong clock makes its lines look old
+			caughtUp[b.Input] = isLive || b.CaughtUp
 
-			if p.driver.clock().IsStale(p.endTime(&b)) {
+			if !isLive && p.driver.clock().IsStale(p.endTime(&b)) {
 				release(b.Input) // the batches of one log must stay in order
 				p.processBacklog(ctx, &b)
 				timeout.Reset(oldLinesTimeout)
@@ -81,14 +82,14 @@ func (p *Pipeline) processBacklog(ctx context.Context, b *stream.Batch) {
 	p.limitUnsaved(ctx)
 }
 
-// endTime returns the last timestamp in a batch, or the zero time.
-func (p *Pipeline) endTime(b *stream.Batch) time.Time {
+// endTime returns the latest timestamp in a batch, or the zero time.
+func (p *Pipeline) endTime(b *stream.Batch) (end time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, line := range slices.Backward(b.Lines) {
-		if t, ok := p.parser.Timestamp(line, b.ReadTime); ok {
-			return t
+	for _, line := range b.Lines {
+		if t, ok := p.parser.Timestamp(line, b.ReadTime); ok && t.After(end) {
+			end = t
 		}
 	}
-	return time.Time{}
+	return end
 }

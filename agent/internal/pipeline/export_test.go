@@ -69,3 +69,8 @@ func (h lineHook) OnLine(*maillog.Parser, *maillog.Event, *engine.Clock) { h.hoo
 
 // OnLine makes p call hook for each line, in place of its observer.
 func (p *Pipeline) OnLine(hook func()) { p.driver.opts.Observer = lineHook{p.opts.Observer, hook} }
+
+// SetOmissions makes the first start skip all lines before one time, and the offences before another.
+func (p *Pipeline) SetOmissions(lines, offences time.Time) {
+	p.budget.omitted = omissions{Before: lines, OffencesAt: offences}
+}

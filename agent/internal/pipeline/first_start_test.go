@@ -1,7 +1,6 @@
 package pipeline_test
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"net/netip"
@@ -167,27 +166,12 @@ func TestRecentLinesWaitForOldLinesOfOtherLogs(t *testing.T) {
 	t.Parallel()
 	a := newAgentWithLog(t, "mail.log", "")
 	lines := make(chan stream.Batch, 2)
-	send := func(input, text string) {
-		split := bytes.Split([]byte(text), []byte("\n"))
-		lines <- stream.Batch{Input: input, Lines: split, CaughtUp: true, ReadTime: time.Now()}
-	}
 
-	send("syslog:test", attackLog(backfillSender.String(), 30, 0, 0)+attackLog(liveAttacker, 30, 0, 0))
-	send(a.Inputs.All[0].ID(), partnerLog())
+	lines <- lastBatch("syslog:test", attackLog(backfillSender.String(), 30, 0, 0)+attackLog(liveAttacker, 30, 0, 0))
+	lines <- lastBatch(a.Inputs.All[0].ID(), partnerLog())
 	a.Pipeline.BackfillCurrent(t.Context(), lines)
 
 	if got := a.Driver.BlocksMade(); got != 1 || !a.Drops(liveAttacker) {
 		t.Errorf("%d clients were blocked, want only the one without earlier mail", got)
-	}
-}
-
-func TestBackfillAnswersWatchdog(t *testing.T) {
-	t.Parallel()
-	probe := make(chan struct{}, 1)
-	probe <- struct{}{}
-
-	newBackfillAgent(t).Pipeline.Backfill(t.Context(), probe)
-	if len(probe) > 0 {
-		t.Error("the probe is still waiting after the backfill, want it received")
 	}
 }

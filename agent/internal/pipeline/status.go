@@ -24,7 +24,7 @@ func (p *Pipeline) Status(s *control.Status, warnings map[string]string) {
 	defer p.mu.Unlock()
 
 	s.Notes = append(s.Notes, p.budget.omitted.notes(s.Now)...)
-	if p.readsRotatedLogs.Load() && p.budget.spent > backfillTarget {
+	if p.readsRotatedLogs.Load() && s.Now.Sub(p.opts.FirstStart) > backfillTarget {
 		warnings["behind rotated"] = "rotated logs" + inputs.BehindWarning
 	}
 
