@@ -34,6 +34,8 @@ func (p *Pipeline) backfillCurrent(ctx context.Context, lines <-chan stream.Batc
 
 	caughtUp := map[string]bool{} // by input ID
 	isBehind := func(in stream.Input) bool { return !caughtUp[in.ID()] }
+	isReading := func(in stream.Input) bool { return isBehind(in) && in.Status().State == stream.Reading }
+	start := time.Now()
 	hasTimedOut := false
 	timeout := time.NewTimer(oldLinesTimeout)
 	for slices.ContainsFunc(p.opts.Inputs.All, isBehind) && !hasTimedOut && ctx.Err() == nil {
@@ -41,7 +43,9 @@ func (p *Pipeline) backfillCurrent(ctx context.Context, lines <-chan stream.Batc
 		case <-ctx.Done():
 		case <-probe:
 		case <-timeout.C:
-			hasTimedOut = len(lines) == 0 // otherwise, the process has only been suspended
+			isSlow := time.Since(start) < backfillTarget && slices.ContainsFunc(p.opts.Inputs.All, isReading)
+			wasSuspended := len(lines) > 0
+			hasTimedOut = !isSlow && !wasSuspended
 			timeout.Reset(oldLinesTimeout)
 		case b := <-lines:
 			isLive := caughtUp[b.Input] // even if a wrong clock makes its lines look old

@@ -176,3 +176,22 @@ func TestFirstStartNotesOnlyLargeJournal(t *testing.T) {
 		}
 	}
 }
+
+// A slowInput claims to be reading its backlog.
+type slowInput struct{ stream.Input }
+
+func (slowInput) Status() stream.Status { return stream.Status{State: stream.Reading} }
+
+func TestFirstStartWaitsForSlowInputWithinLimit(t *testing.T) {
+	t.Parallel()
+	a := newAgentWithLog(t, "mail.log", "")
+	a.Inputs.All[0] = slowInput{a.Inputs.All[0]}
+
+	synctest.Test(t, func(t *testing.T) {
+		start := time.Now()
+		a.Pipeline.BackfillCurrent(t.Context(), nil)
+		if waited := time.Since(start); waited < 15*time.Second || waited > time.Minute {
+			t.Errorf("the first start waited %s for the old lines, want 15 to 60 seconds", waited)
+		}
+	})
+}

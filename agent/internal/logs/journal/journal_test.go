@@ -379,11 +379,12 @@ func TestJournalRestartsFailingJournalctl(t *testing.T) {
 	args := filepath.Join(dir, "args")
 
 	// The fake writes a lot to stderr in each run. The first run prints a record and a broken one, and fails. The
-	// second prints both records, and fails. The third keeps running, and ignores SIGTERM.
+	// second prints both records, and fails. The third reaches the end. The fourth follows, and ignores SIGTERM.
 	command := logtest.FakeCommand(t, `echo "$*" >> `+args+`
 head -c 100000 /dev/zero | tr '\0' x >&2; echo "the end" >&2
 case "$*" in
-*--cursor=s=2*) echo '`+two+`'; trap '' TERM; while :; do sleep 1; done;;
+*--follow*) echo '`+two+`'; trap '' TERM; while :; do sleep 1; done;;
+*--cursor=s=2*) echo '`+two+`';;
 *--cursor=*) echo '`+one+`'; echo '`+two+`'; exit 3;;
 *) echo '`+one+`'; echo '{"broken'; echo '-- No entries --'; exit 3;;
 esac`)
@@ -403,12 +404,15 @@ esac`)
 	}
 
 	r.WaitState(stream.Following)
+	var b []byte
+	r.WaitStatus("journalctl follows the journal", func(stream.Status) bool {
+		b, _ = os.ReadFile(args)
+		return strings.Contains(string(b), "--follow")
+	})
 	r.Stop()
-	b, err := os.ReadFile(args)
-	must(t, err)
 	lines := strings.Split(strings.TrimSpace(string(b)), "\n")
-	if len(lines) != 3 {
-		t.Fatalf("journalctl ran %d times, want 3:\n%s", len(lines), b)
+	if len(lines) != 4 {
+		t.Fatalf("journalctl ran %d times, want 4:\n%s", len(lines), b)
 	}
 	logtest.WantContains(t, "first command line", lines[0], "--since=@")
 	logtest.WantContains(t, "second command line", lines[1], "--cursor="+logtest.SampleCursor)
@@ -529,3 +533,21 @@ func TestJournalSavesStartingPointBeforeFirstRecord(t *testing.T) {
 }
 
 func TestJournalSenderHelperProcess(t *testing.T) { logtest.RunJournalSender(t) }
+
+// On a slow host, journalctl takes seconds to open a large journal.
+func TestSlowJournalctlIsNotCaughtUp(t *testing.T) {
+	t.Parallel()
+	command := logtest.FakeCommand(t, `case "$*" in
+*--follow*) exec sleep 1000;;
+*) sleep 1.5; echo '`+logtest.JournalJSON("MESSAGE", "old", "__CURSOR", "s=1")+`';;
+esac`)
+
+	run := logtest.Start(t, newFastInput(command), nil)
+	lines := 0
+	for !run.Last.CaughtUp {
+		lines += len(run.CommitNext().Lines)
+	}
+	if lines != 1 {
+		t.Errorf("the end of the journal was reported after %d lines, want 1", lines)
+	}
+}
