@@ -14,6 +14,7 @@ import (
 
 // The delay is enabled per address family. Sources marked as seen are not held, and forgotten ones are held again.
 func TestFirstSYNDelaySkipsSeenSources(t *testing.T) {
+	t.Parallel()
 	filter := newAdmissionFixture(t, Options{Hold: true, HoldBudget: 1 << 10}, nil).onlyProgram("xdp")
 	enabled := time.Now().Add(10 * time.Second)
 	disabled := time.Time{}
@@ -57,6 +58,7 @@ func TestFirstSYNDelaySkipsSeenSources(t *testing.T) {
 // A source that is held while the tables grow stays held and passes after its delay. The agent can still release or
 // block it.
 func TestFirstSYNDelaySurvivesTableGrowth(t *testing.T) {
+	t.Parallel()
 	filter := newAdmissionFixture(t, Options{Hold: true, HoldBudget: 16}, nil).onlyProgram("xdp")
 	filter.renewHoldLease(t, 5*time.Second)
 	const waits, released, blocked = "192.0.2.1", "192.0.2.2", "192.0.2.3"
@@ -78,6 +80,7 @@ func TestFirstSYNDelaySurvivesTableGrowth(t *testing.T) {
 
 // The reported end of the delay is correct even if the agent reads the event late.
 func TestHeldSYNReportsEndOfDelay(t *testing.T) {
+	t.Parallel()
 	filter := newAdmissionFixture(t, Options{Hold: true}, nil).onlyProgram("xdp")
 
 	// Make the low 32 bits of jiffies wrap half a second after the SYN, during its delay.
@@ -109,6 +112,7 @@ func TestHeldSYNReportsEndOfDelay(t *testing.T) {
 // No source is evicted within a day, and so none is delayed twice, during a spoofed flood at the maximum rate with the
 // map full of older entries. The flood is written directly to the map, or sent as packets if MXSHIELD_TEST_LONG=1.
 func TestSeenSourcesAreNotEvictedWithinADay(t *testing.T) {
+	t.Parallel()
 	testenv.Require(t, testenv.Slow)
 	if testing.Short() {
 		t.Skip("skipped in short mode: too slow for an emulated machine")

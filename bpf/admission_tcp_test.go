@@ -191,6 +191,7 @@ func spoofedAddr(i int) string {
 
 // A flooding source is rate limited, but its open session continues and other sources connect without delay.
 func TestSourceRateLimitWithRealTCP(t *testing.T) {
+	t.Parallel()
 	bed := newTCPTestbed(t, Options{SYNPerSource: 2})
 	bed.shield.admission.freeze(frozenJiffies) // stops token refills, so that a slow machine cannot affect the result
 	open, err := bed.dial(t, attackerIP, 10*time.Second)
@@ -220,6 +221,7 @@ func TestSourceRateLimitWithRealTCP(t *testing.T) {
 
 // A flood from spoofed sources exhausts the total limit without affecting open sessions or allowlisted sources.
 func TestTotalRateLimitWithRealTCP(t *testing.T) {
+	t.Parallel()
 	bed := newTCPTestbed(t, Options{SYNTotal: 20})
 	must(t, bed.shield.SetAllowed(prefixes(clientIP+"/32")))
 	open, err := bed.dial(t, otherIP, 10*time.Second)
@@ -248,6 +250,7 @@ func TestTotalRateLimitWithRealTCP(t *testing.T) {
 
 // The first connection of a source needs a second SYN, and later ones do not. Without an agent, no SYN is held.
 func TestFirstSYNDelayWithRealTCP(t *testing.T) {
+	t.Parallel()
 	bed := newTCPTestbed(t, Options{Hold: true})
 	ctx, cancel := context.WithCancel(t.Context())
 	var reported atomic.Int32

@@ -225,6 +225,7 @@ func (f *admissionFixture) onlyProgram(name string) *admissionFixture {
 
 // The burst size is exact, tokens refill at the configured rate, and only SYNs to protected ports consume one.
 func TestSourceRateLimitBurstAndRefill(t *testing.T) {
+	t.Parallel()
 	for _, name := range allPrograms {
 		t.Run(name, func(t *testing.T) {
 			const perSecond = 5
@@ -292,6 +293,7 @@ func TestSourceRateLimitBurstAndRefill(t *testing.T) {
 
 // An IPv4 address and an IPv6 /64 with the same leading bytes are separate sources.
 func TestSourceRateLimitSeparatesIPv4AndIPv6(t *testing.T) {
+	t.Parallel()
 	filter := newAdmissionFixture(t, Options{SYNPerSource: 1}, nil).onlyProgram("xdp")
 	for range SourceBurst {
 		filter.wantVerdict(t, PassNotBlocked, synPacket("32.1.13.184")) // same bytes as 2001:db8
@@ -302,6 +304,7 @@ func TestSourceRateLimitSeparatesIPv4AndIPv6(t *testing.T) {
 
 // A spoofed flood that exhausts the total limit affects only new connections of sources that are not allowlisted.
 func TestTotalRateLimitDropsOnlyNewConnections(t *testing.T) {
+	t.Parallel()
 	const total, perSource = 32, 4 // SYNs per second
 	const totalBurst, sourceBurst = TotalBurst * total, SourceBurst * perSource
 	filter := newAdmissionFixture(t, Options{SYNTotal: total, SYNPerSource: perSource}, nil).onlyProgram("xdp")
@@ -334,6 +337,7 @@ func TestTotalRateLimitDropsOnlyNewConnections(t *testing.T) {
 
 // Allowlisted addresses and CIDRs are not rate limited until they are removed from the allowlist.
 func TestAllowlistBypassesRateLimit(t *testing.T) {
+	t.Parallel()
 	filter := newAdmissionFixture(t, Options{SYNPerSource: 1}, testRules).onlyProgram("xdp")
 	filter.setAllowlist(t,
 		"192.0.2.1/32", "203.0.113.0/24", "203.0.113.64/26", "2001:db8:600d::/48", "2001:db8:ffff::7/128")
@@ -382,6 +386,7 @@ func randomMailPacket(r *rand.Rand) []byte {
 
 // Random packets at random times must match the reference model, with rate limits, delay and blocklist combined.
 func TestAdmissionMatchesModel(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
@@ -451,6 +456,7 @@ func TestAdmissionMatchesModel(t *testing.T) {
 
 // A new source is held once, for 0.9 s, and then passes without delay for a day.
 func TestFirstSYNIsDelayedOncePerDay(t *testing.T) {
+	t.Parallel()
 	filter := newAdmissionFixture(t, Options{Hold: true, HoldBudget: 16}, testRules).onlyProgram("xdp")
 	filter.setAllowlist(t, "203.0.113.0/24")
 	hz := filter.model.hz
@@ -520,6 +526,7 @@ func TestFirstSYNIsDelayedOncePerDay(t *testing.T) {
 
 // SYNs pass if they exceed the budget or do not fit into the ring buffer.
 func TestFirstSYNIsNotDelayedOverRateLimitOrWithFullRingBuffer(t *testing.T) {
+	t.Parallel()
 	t.Run("full ring buffer", testHoldWithFullRingBuffer)
 	t.Run("budget", testHoldBudget)
 }
@@ -598,6 +605,7 @@ func testHoldBudget(t *testing.T) {
 
 // Seen sources survive a new generation and a restart. Pins from a version or config without that map are accepted.
 func TestSeenSourcesSurviveRestart(t *testing.T) {
+	t.Parallel()
 	opts := Options{Hold: true, Pins: testPins(t)}
 	s := openTestShield(t, opts)
 	isHeldAt := func(second uint64, src string) bool {
@@ -651,6 +659,7 @@ func TestSeenSourcesSurviveRestart(t *testing.T) {
 
 // The allowlist and the token buckets are preserved when the tables grow.
 func TestRateLimitStateSurvivesTableGrowth(t *testing.T) {
+	t.Parallel()
 	filter := newAdmissionFixture(t, Options{SYNPerSource: 1}, nil).onlyProgram("xdp")
 	filter.setAllowlist(t, "203.0.113.7/32")
 	for range SourceBurst {
@@ -666,6 +675,7 @@ func TestRateLimitStateSurvivesTableGrowth(t *testing.T) {
 }
 
 func TestCheckLimitsRejectsInvalidRates(t *testing.T) {
+	t.Parallel()
 	must(t, CheckLimits(0, 0))
 	must(t, CheckLimits(maxSYNRate, maxSYNRate))
 	must(t, CheckLimits(5, 0))
@@ -692,6 +702,7 @@ func TestCheckLimitsRejectsInvalidRates(t *testing.T) {
 
 // With rate limits and the delay disabled, all SYNs pass and the related maps have the minimum size.
 func TestDisabledRateLimitsPassAllSYNs(t *testing.T) {
+	t.Parallel()
 	filter := newVerdictFixture(t, nil)
 	for range 100 {
 		filter.wantVerdict(t, PassNotBlocked, synPacket("192.0.2.1"))

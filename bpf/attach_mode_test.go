@@ -17,6 +17,7 @@ import (
 
 // No packet of a blocked source passes while a new agent changes the attach mode.
 func TestModeChangeLeaksNoPackets(t *testing.T) {
+	t.Parallel()
 	for _, tt := range []struct{ from, to, want Mode }{
 		{from: Generic, to: Auto, want: Native},
 		{from: Generic, to: Clsact, want: Clsact},
@@ -107,6 +108,7 @@ func TestAutoLeavesNativeXDPWhenMTUExceedsLimit(t *testing.T) {
 
 // After LeaveNative, an interface switches to the fallback mode and keeps it, unless the config requests native XDP.
 func TestLeaveNativeSwitchesToFallbackMode(t *testing.T) {
+	t.Parallel()
 	pair := newVethPair(t)
 	for _, tt := range []struct {
 		attach, want Mode
@@ -135,6 +137,7 @@ func TestLeaveNativeSwitchesToFallbackMode(t *testing.T) {
 
 // A tun device with the default route, as VPNs create, is protected although it has no Ethernet header.
 func TestTunDeviceIsProtected(t *testing.T) {
+	t.Parallel()
 	nettest.Enter(t)
 	tun := &netlink.Tuntap{
 		LinkAttrs:  netlink.LinkAttrs{Name: "ppp0"},
@@ -209,6 +212,7 @@ func wantDrops(t *testing.T, s *Shield, sources []string, send func(src string))
 
 // Kernel tunnels are protected, including those that leave the outer header at the start of the skb.
 func TestGREAnd6in4TunnelsAreProtected(t *testing.T) {
+	t.Parallel()
 	local, remote := net.IPv4(198, 18, 255, 1), net.IPv4(198, 18, 0, 9)
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = "tunnel0"
@@ -287,6 +291,7 @@ func (p *linkPair) encapsulate(proto byte, src, dst net.IP, payload []byte) []by
 
 // Filters of other software are kept, and run after mxshield's filter where possible.
 func TestClsactKeepsForeignFilters(t *testing.T) {
+	t.Parallel()
 	pair := newVethPair(t)
 	index := pair.dev.Attrs().Index
 	must(t, netlink.QdiscAdd(&netlink.Ingress{QdiscAttrs: netlink.QdiscAttrs{
@@ -339,6 +344,7 @@ func TestClsactKeepsForeignFilters(t *testing.T) {
 
 // A priority can be shared only with BPF filters for all protocols.
 func TestLowestUsablePrioritySkipsIncompatibleFilters(t *testing.T) {
+	t.Parallel()
 	const ethPIPNetOrder = 0x0008
 	others := []*tcFilter{
 		{priority: 1, kind: "u32"},
@@ -366,6 +372,7 @@ func filterNames(t *testing.T, index int) (names []string) {
 
 // Off finds the clsact filter even if the pin directory is gone, for example after bpffs was remounted.
 func TestOffFindsClsactFilterWithoutPins(t *testing.T) {
+	t.Parallel()
 	pair := newVethPair(t)
 	s := openTestShield(t, Options{Interfaces: []string{hostDev}, Attach: Clsact})
 	blockAttacker(t, s)
@@ -389,6 +396,7 @@ func TestOffFindsClsactFilterWithoutPins(t *testing.T) {
 
 // The note is shown when the mode is already auto, so it keeps every hint except the advice to use that mode.
 func TestFallbackNoteDoesNotRecommendAuto(t *testing.T) {
+	t.Parallel()
 	rejected := errors.New("rejected")
 	for want, err := range map[string]error{
 		"rejected":               withAutoHint(rejected, useAnotherMode),

@@ -106,6 +106,7 @@ func TestOpenLeavesDriverThatResetsAtEachUpdate(t *testing.T) {
 
 // With jumbo frames, veth rejects a program that cannot read packets with several buffers.
 func TestDriverRejectsProgramOfGrownTable(t *testing.T) {
+	t.Parallel()
 	for _, mode := range []Mode{Auto, Native} {
 		t.Run(string(mode), func(t *testing.T) {
 			pair := newVethPair(t)

@@ -70,6 +70,7 @@ func wantNote(t *testing.T, at Attachment, want string) {
 // Every mode drops packets, and each mode change leaves exactly one program. TestModeChangeLeaksNoPackets covers the
 // other transitions.
 func TestEveryAttachModeDropsPackets(t *testing.T) {
+	t.Parallel()
 	pair := newVethPair(t)
 	pins := testPins(t)
 	// Each mode takes over from the one before it.
@@ -179,6 +180,7 @@ func (b *backgroundTraffic) awaitFlow(t *testing.T) {
 // A new process with different ports takes over under traffic. The link is kept, the program is replaced, and no packet
 // of the blocked source passes.
 func TestRestartLeaksNoPackets(t *testing.T) {
+	t.Parallel()
 	for _, mode := range []Mode{Native, TCX, Clsact} {
 		t.Run(string(mode), func(t *testing.T) {
 			if mode == TCX {
@@ -254,6 +256,7 @@ func loadForeignXDP(t *testing.T, name string) *ebpf.Program {
 
 // While other software has an XDP program on the interface, the XDP modes fail and name it, and Auto uses tc.
 func TestAttachAlongsideForeignXDPProgram(t *testing.T) {
+	t.Parallel()
 	pair := newVethPair(t)
 	other := loadForeignXDP(t, "somebody_else")
 	index := pair.dev.Attrs().Index
@@ -292,12 +295,14 @@ func TestAttachAlongsideForeignXDPProgram(t *testing.T) {
 
 // A second agent with a different pin directory cannot attach to the same interface.
 func TestAttachRejectsInterfaceOfAnotherAgent(t *testing.T) {
+	t.Parallel()
 	newVethPair(t)
 	must(t, openTestShield(t, Options{Interfaces: []string{hostDev}}).Attach())
 	wantHint(t, openTestShield(t, Options{Interfaces: []string{hostDev}}).Attach(), "different pin directory")
 }
 
 func TestOpenRejectsLockedPinDirectory(t *testing.T) {
+	t.Parallel()
 	pins := testPins(t)
 	openTestShield(t, Options{Pins: pins})
 	_, err := Open(Options{Pins: pins})
@@ -306,6 +311,7 @@ func TestOpenRejectsLockedPinDirectory(t *testing.T) {
 
 // Open rejects a foreign object in place of one of its maps, and tolerates one that has another name.
 func TestOpenHandlesForeignPins(t *testing.T) {
+	t.Parallel()
 	pins := testPins(t)
 	openTestShield(t, Options{Pins: pins}).Close()
 	gen := filepath.Join(pins, generationDirName(1))
@@ -367,6 +373,7 @@ func TestOpenHandlesForeignPins(t *testing.T) {
 }
 
 func TestOpenRequiresBPFFileSystem(t *testing.T) {
+	t.Parallel()
 	requireBPF(t)
 	for _, dir := range []string{t.TempDir(), filepath.Join(t.TempDir(), "not", "yet")} {
 		_, err := Open(Options{Pins: dir})
@@ -379,6 +386,7 @@ func TestOpenRequiresBPFFileSystem(t *testing.T) {
 
 // After an interface is deleted and recreated, the old link is defunct and Attach creates a new one.
 func TestAttachAfterInterfaceIsRecreated(t *testing.T) {
+	t.Parallel()
 	for _, mode := range []Mode{Native, TCX, Clsact} {
 		t.Run(string(mode), func(t *testing.T) {
 			if mode == TCX {
@@ -419,6 +427,7 @@ func TestAttachAfterInterfaceIsRecreated(t *testing.T) {
 
 // Off works while an agent holds the link open, and On works without an agent.
 func TestOffDetachesAndOnReattaches(t *testing.T) {
+	t.Parallel()
 	for _, mode := range []Mode{Native, Generic, TCX, Clsact} {
 		t.Run(string(mode), func(t *testing.T) {
 			if mode == TCX {
@@ -510,6 +519,7 @@ func TestOffDetachesAndOnReattaches(t *testing.T) {
 
 // If the driver has no native XDP, Auto uses tcx or clsact, never generic XDP, and reports the reason.
 func TestAutoFallsBackWithoutNativeXDP(t *testing.T) {
+	t.Parallel()
 	nettest.Enter(t)
 	// Neither a bridge nor lo supports native XDP.
 	must(t, netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "plain0"}}))
@@ -570,6 +580,7 @@ func TestAutoFallsBackWithoutNativeXDP(t *testing.T) {
 
 // The interfaces of the config are given as names, as globs, or as "auto" for those with a default route.
 func TestResolveInterfaceNamesAndGlobs(t *testing.T) {
+	t.Parallel()
 	nettest.Enter(t)
 	_, err := DefaultInterfaces()
 	wantHint(t, err, "bring up the network") // lo must not be selected, as no mail arrives on it
@@ -630,6 +641,7 @@ func TestResolveInterfaceNamesAndGlobs(t *testing.T) {
 
 // Jumbo frames arrive in several buffers. The kernel would reject a native program without xdp.frags here.
 func TestNativeXDPDropsJumboFrames(t *testing.T) {
+	t.Parallel()
 	pair := newVethPair(t)
 	must(t, netlink.LinkSetMTU(pair.dev, 9000))
 	must(t, netns.Set(pair.attacker))
@@ -669,6 +681,7 @@ func TestNativeXDPDropsJumboFrames(t *testing.T) {
 
 // Attach recovers if a process died between attaching a new link and removing the old one.
 func TestAttachRecoversFromInterruptedLinkSwap(t *testing.T) {
+	t.Parallel()
 	requireTCX(t)
 	pair := newVethPair(t)
 	opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}, Attach: Native}
@@ -715,6 +728,7 @@ func pinTCXLink(t *testing.T, s *Shield, dev netlink.Link, path string) {
 }
 
 func TestAddressesIncludesThoseOfAllInterfaces(t *testing.T) {
+	t.Parallel()
 	nettest.Enter(t)
 	nettest.AddBridges(t, "eth0")
 	addr, err := netlink.ParseAddr("192.0.2.2/24")

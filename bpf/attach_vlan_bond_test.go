@@ -45,6 +45,7 @@ func fallbackMode() Mode {
 // For a VLAN device with the default route, the program is attached natively to the parent. It is attached to the VLAN
 // device itself if the config names it, or if the parent also carries traffic of other hosts.
 func TestAttachChoosesVLANDeviceOrParent(t *testing.T) {
+	t.Parallel()
 	pair := newVethPair(t)
 	vlan := func(name string, id int) netlink.Link {
 		attrs := netlink.NewLinkAttrs()
@@ -129,6 +130,7 @@ func TestAttachChoosesVLANDeviceOrParent(t *testing.T) {
 
 // When a protected interface joins a bond, the program moves to the bond. A glob that matches both selects the bond.
 func TestAttachMovesFromPortToBond(t *testing.T) {
+	t.Parallel()
 	pair := newVethPair(t)
 	s := openTestShield(t, Options{Interfaces: []string{"auto"}})
 	blockAttacker(t, s)

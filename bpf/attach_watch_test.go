@@ -228,6 +228,7 @@ func TestWatchFollowsAddedRemovedAndRenamedInterfaces(t *testing.T) {
 
 // An interface can be deleted and recreated after Attach has looked it up. The next Attach then protects the new one.
 func TestInterfaceReplacedDuringAttachIsNoError(t *testing.T) {
+	t.Parallel()
 	pair := newVethPair(t)
 	s := openTestShield(t, Options{Interfaces: []string{hostDev}})
 	blockAttacker(t, s)
@@ -258,6 +259,7 @@ func TestInterfaceReplacedDuringAttachIsNoError(t *testing.T) {
 
 // Two interfaces swap their names between two calls of Attach.
 func TestAttachFollowsSwappedInterfaceNames(t *testing.T) {
+	t.Parallel()
 	nettest.Enter(t)
 	for _, name := range []string{"a0", "b0"} {
 		must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}, PeerName: "peer-" + name}))
@@ -298,6 +300,7 @@ func addDefaultRoute(t *testing.T, dev string, metric int) *netlink.Route {
 
 // An interface stays protected if it loses its default route, and an interface that gains one is added.
 func TestInterfaceStaysProtectedWithoutDefaultRoute(t *testing.T) {
+	t.Parallel()
 	nettest.Enter(t)
 	host, err := netns.Get()
 	must(t, err)
@@ -352,6 +355,7 @@ func TestInterfaceStaysProtectedWithoutDefaultRoute(t *testing.T) {
 }
 
 func TestRestartDetachesUnconfiguredInterface(t *testing.T) {
+	t.Parallel()
 	nettest.Enter(t)
 	for _, name := range []string{"eth0", "eth1"} {
 		must(t, netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}, PeerName: "peer-" + name}))
@@ -370,6 +374,7 @@ func TestRestartDetachesUnconfiguredInterface(t *testing.T) {
 
 // After Auto has chosen a fallback mode, later calls of Attach neither retry nor log it again.
 func TestFallbackModeIsLoggedOnce(t *testing.T) {
+	t.Parallel()
 	nettest.Enter(t)
 	must(t, netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "plain0"}}))
 	var log logBuffer
@@ -385,6 +390,7 @@ func TestFallbackModeIsLoggedOnce(t *testing.T) {
 
 // After the socket fails to open, overflows or is closed, the watcher opens a new one and reports a change.
 func TestWatcherResubscribes(t *testing.T) {
+	t.Parallel()
 	nettest.Enter(t)
 	host, err := netns.Get()
 	must(t, err)
@@ -479,6 +485,7 @@ func shrinkReceiveBuffer(socket *os.File) error {
 }
 
 func TestWatcherIgnoresNonDefaultRoutes(t *testing.T) {
+	t.Parallel()
 	nettest.Enter(t)
 	socket, err := subscribeToLinkChanges()
 	must(t, err)
@@ -530,6 +537,7 @@ func discardNotifications(t *testing.T, socket *os.File) {
 }
 
 func TestWatcherTreatsUnparsableDatagramAsChange(t *testing.T) {
+	t.Parallel()
 	if !isRelevantChange(bytes.Repeat([]byte{0xff}, 40)) {
 		t.Error("an unparsable datagram was ignored")
 	}

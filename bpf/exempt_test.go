@@ -19,6 +19,7 @@ func prefixes(list ...string) (out []netip.Prefix) {
 // Packets of a blocked source pass if they are addressed to an exempt prefix, but not to the addresses on either side
 // of it. Packets that pass at an earlier check keep that reason.
 func TestExemptDestinationPassesBlockedSource(t *testing.T) {
+	t.Parallel()
 	exempt := prefixes(
 		"198.18.255.7/32", "198.18.240.0/22",
 		"2001:db8:25::7/128", "2001:db8:26::/47", "2001:db8:99:8000::/49",
@@ -63,6 +64,7 @@ func TestExemptDestinationPassesBlockedSource(t *testing.T) {
 }
 
 func TestUnfilteredListenerLeavesOtherAddressesAndPortsFiltered(t *testing.T) {
+	t.Parallel()
 	const blocked4, blocked6 = "198.18.0.2", "2001:db8:0:2::1"
 	s := openTestShield(t, Options{})
 	for _, p := range prefixes(blocked4+"/32", "2001:db8:0:2::/64") {
@@ -102,6 +104,7 @@ func TestUnfilteredListenerLeavesOtherAddressesAndPortsFiltered(t *testing.T) {
 
 // All exempt slots of both address families work, and one more prefix is rejected.
 func TestExemptListCapacity(t *testing.T) {
+	t.Parallel()
 	var list []netip.Prefix
 	for i := range maxExemptPrefixes {
 		v4 := fmt.Sprintf("198.18.%d.0/24", 100+i)
@@ -122,6 +125,7 @@ func TestExemptListCapacity(t *testing.T) {
 }
 
 func TestCheckExemptRejectsInvalidPrefixes(t *testing.T) {
+	t.Parallel()
 	wantHint(t, CheckExempt(prefixes("0.0.0.0/0")), "mxshieldctl off")
 	for _, p := range []netip.Prefix{
 		{},
@@ -136,6 +140,7 @@ func TestCheckExemptRejectsInvalidPrefixes(t *testing.T) {
 
 // The verifier removes the code for unused exempt slots, and the whole check if there are no exempt addresses.
 func TestUnusedExemptSlotsAddNoInstructions(t *testing.T) {
+	t.Parallel()
 	size := func(list []netip.Prefix) int {
 		s := openTestShield(t, Options{Exempt: list})
 		defer s.Close()
@@ -160,6 +165,7 @@ func TestUnusedExemptSlotsAddNoInstructions(t *testing.T) {
 }
 
 func TestExemptConstantsMatchCLayout(t *testing.T) {
+	t.Parallel()
 	spec, err := loadShield()
 	must(t, err)
 	for name, want := range map[string]uintptr{

@@ -37,6 +37,7 @@ func addrWithDenseHash(hash uint32) netip.Addr {
 
 // In a flood, the short path follows the majority of the drops. It ends with the flood.
 func TestShortPathFollowsTraffic(t *testing.T) {
+	t.Parallel()
 	const blocked = "198.18.0.1"
 	s := openTestShield(t, Options{})
 	setPermanent(t, s, blocked+"/32", ScopeMX)
@@ -82,6 +83,7 @@ func TestShortPathFollowsTraffic(t *testing.T) {
 
 // The SMTP responder examines only a limited share of a flood, and its connections continue.
 func TestResponderKeepsShortPath(t *testing.T) {
+	t.Parallel()
 	const packets = 3 * trialCheckBurst
 	peer := netip.AddrPortFrom(netip.MustParseAddr("198.18.0.2"), trialPort)
 	s := openTestShield(t, Options{Answers: true})
@@ -117,6 +119,7 @@ func ackPacket(peer netip.AddrPort, port uint16) []byte {
 
 // The set drops a member without the table, in each generation and after each renewal. It drops no similar address.
 func TestDenseSetHoldsExactlyItsMembers(t *testing.T) {
+	t.Parallel()
 	const hash = 0x12340100 // one of the similar hashes has the value of an empty lane
 	member := clientPrefix(addrWithDenseHash(hash))
 	s := openTestShield(t, Options{MaxExact: 1 << 18})
@@ -249,6 +252,7 @@ func (h *floodHistory) comparePaths(change string) (drops int) {
 // After any history, the short path gives the verdicts of the plain one. Another writer changes the same word of the
 // dense set meanwhile.
 func TestShortPathMatchesPlainPath(t *testing.T) {
+	t.Parallel()
 	seed := seeds.ForTest(t)
 	h := &floodHistory{t: t, r: rand.New(rand.NewPCG(seed, 0))}
 	h.filter = newVerdictFixtureWith(t, Options{Trials: true, Answers: true}, nil)
@@ -299,6 +303,7 @@ func TestShortPathMatchesPlainPath(t *testing.T) {
 
 // With the agent dead, a block ends in its clock unit, whether that is before, at or after the end of the lease.
 func TestBlockExpiresOnTimeInPacketFlood(t *testing.T) {
+	t.Parallel()
 	s := openTestShield(t, Options{})
 	filter := newXDPFixture(t, s)
 	filter.isFlooded = true

@@ -14,6 +14,7 @@ import (
 
 // While four connections are in the accept queue, unknown clients are dropped on that port and known senders pass.
 func TestFullAcceptQueueAdmitsOnlyKnownSenders(t *testing.T) {
+	t.Parallel()
 	const knownSender, queueLimit, noQueueLimit = "192.0.2.7", 4, 0
 	nettest.Enter(t)
 	fd, err := unix.Socket(unix.AF_INET6, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
@@ -69,6 +70,7 @@ func TestFullAcceptQueueAdmitsOnlyKnownSenders(t *testing.T) {
 
 // The accept queue of a mail server in a container is found through the ID of its network namespace.
 func TestAcceptQueueInOtherNamespaceLimitsUnknownClients(t *testing.T) {
+	t.Parallel()
 	nettest.Enter(t)
 	if kernelOffsets().acceptBacklog == 0 {
 		t.Skip("skipped: this kernel has no BTF")

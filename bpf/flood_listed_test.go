@@ -43,6 +43,7 @@ func addAndRemoveSenders(t *testing.T, s *Shield) {
 }
 
 func TestBitmapKeepsKnownSendersAndPriorities(t *testing.T) {
+	t.Parallel()
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
 	s := filter.shield
 
@@ -84,6 +85,7 @@ func TestBitmapKeepsKnownSendersAndPriorities(t *testing.T) {
 }
 
 func TestKnownSenderPassesWhileBitmapIsRebuilt(t *testing.T) {
+	t.Parallel()
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
 	s := filter.shield
 	sender := netip.MustParseAddr("192.0.2.1")
@@ -116,6 +118,7 @@ func TestKnownSenderPassesWhileBitmapIsRebuilt(t *testing.T) {
 }
 
 func TestKnownSenderPassesAfterRestart(t *testing.T) {
+	t.Parallel()
 	opts := Options{Flood: true, Pins: testPins(t)}
 	for _, known := range []string{"192.0.2.1", "192.0.2.2"} {
 		s := openTestShield(t, opts)

@@ -227,6 +227,7 @@ func (f *admissionFixture) syncPriority(t testing.TB, p netip.Prefix, priority P
 // A penalized source is dropped during a flood even if all others are admitted, until its penalty expires or is
 // removed.
 func TestPenalizedSourceIsNotAdmitted(t *testing.T) {
+	t.Parallel()
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
 	const almostAll = 1 - 1e-9 // the share of unknown clients that is admitted
 	prefix := netip.MustParsePrefix
@@ -267,6 +268,7 @@ func TestPenalizedSourceIsNotAdmitted(t *testing.T) {
 
 // With a share of 0, exactly the SYNs of unknown clients are dropped.
 func TestZeroAdmissionRateDropsOnlyUnknownClients(t *testing.T) {
+	t.Parallel()
 	for _, name := range allPrograms {
 		t.Run(name, func(t *testing.T) {
 			filter := newAdmissionFixture(t, Options{Flood: true}, testRules).onlyProgram(name)
@@ -306,6 +308,7 @@ func TestZeroAdmissionRateDropsOnlyUnknownClients(t *testing.T) {
 
 // The configured share of sources is admitted each second. The probability grows with each retransmission.
 func TestAdmissionProbabilityGrowsWithRetries(t *testing.T) {
+	t.Parallel()
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
 	const sources, baseShare = 2000, 1. / 100
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
@@ -359,6 +362,7 @@ func TestAdmissionProbabilityGrowsWithRetries(t *testing.T) {
 // Random packets at random times must match the reference model, with admission control, rate limits and delay
 // combined.
 func TestFloodAdmissionMatchesModel(t *testing.T) {
+	t.Parallel()
 	opts := Options{Flood: true, SYNPerSource: 2, Hold: true, HoldBudget: 1, Exempt: testExempt}
 	filter := newAdmissionFixture(t, opts, testRules)
 	filter.setAllowlist(t, "192.0.2.1/32", "2001:db8:1::/48")
@@ -412,6 +416,7 @@ func (f *admissionFixture) maybeChangeAdmission(t *testing.T, r *rand.Rand) {
 // Admission control lasts until the given time, for at most ten seconds, and survives a new generation. It does not
 // survive a restart of the agent.
 func TestAdmissionControlExpires(t *testing.T) {
+	t.Parallel()
 	pins := testPins(t)
 	filter := newAdmissionFixture(t, Options{Flood: true, Pins: pins}, nil).onlyProgram("xdp")
 	hz := filter.model.hz
@@ -509,6 +514,7 @@ func TestAdmissionControlRejectsInvalidArguments(t *testing.T) {
 
 // Known senders can be added and removed individually, and a full map is replaced by a larger one.
 func TestKnownSenderMapGrows(t *testing.T) {
+	t.Parallel()
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
 	s := filter.shield
 	if err := s.ChangeKnownSenders(nil, nil); !errors.Is(err, ErrFull) {

@@ -32,6 +32,7 @@ func (f *admissionFixture) waitingClientsUntil(t *testing.T, last string) (list 
 
 // Three mail servers retransmit their SYNs, but the limit admits only two. The third passes once the limit is renewed.
 func TestPriorityAdmitsRetransmissionsUpToLimit(t *testing.T) {
+	t.Parallel()
 	for _, name := range allPrograms {
 		filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram(name)
 		filter.admitByPriority(t, ScopeMX, onlyMailServers(2), 10*time.Second)
@@ -57,6 +58,7 @@ func TestPriorityAdmitsRetransmissionsUpToLimit(t *testing.T) {
 
 // A mail server with the highest priority passes whenever it sends its SYNs, also several in one second.
 func TestPriorityAppliesToAnyScheduleAndToParallelConnections(t *testing.T) {
+	t.Parallel()
 	const server = "192.0.2.1"
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
 	filter.setPriority(t, netip.MustParsePrefix(server+"/32"), PriorityHighest, time.Minute)
@@ -74,6 +76,7 @@ func TestPriorityAppliesToAnyScheduleAndToParallelConnections(t *testing.T) {
 
 // Clients that began to wait together retransmit together, so a high share must not let them exceed the limit.
 func TestEveryRetransmissionCountsTowardsLimit(t *testing.T) {
+	t.Parallel()
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
 	filter.admitMX(t, admitNone, 10*time.Second)
 	filter.wantVerdict(t, DropStranger, synPacket("192.0.2.1"))
@@ -88,6 +91,7 @@ func TestEveryRetransmissionCountsTowardsLimit(t *testing.T) {
 }
 
 func TestDroppedSYNsAreReportedOncePerSecond(t *testing.T) {
+	t.Parallel()
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
 	filter.admitMX(t, admitNone, 10*time.Second)
 	filter.admitSubmission(t, admitNone, 10*time.Second)
@@ -111,6 +115,7 @@ func TestDroppedSYNsAreReportedOncePerSecond(t *testing.T) {
 
 // Spoofed SYNs use at most half of the reports, and do not displace a client that has retransmitted its SYN.
 func TestSpoofedSYNsDoNotHideWaitingClient(t *testing.T) {
+	t.Parallel()
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil).onlyProgram("xdp")
 	const server = "192.0.2.1"
 	filter.admitMX(t, admitNone, 10*time.Second)
@@ -143,6 +148,7 @@ func TestSpoofedSYNsDoNotHideWaitingClient(t *testing.T) {
 
 // Beyond the limit of new waits, the same share of the clients is tracked each time, and another share minutes later.
 func TestSpoofedSYNsLeaveStableShareTracked(t *testing.T) {
+	t.Parallel()
 	const clients = 2000
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil)
 	state := filter.shield.admission.kernelState

@@ -43,6 +43,9 @@ var noExpiry time.Time
 // permanentBlock is the packed expiry and scope of a permanent block of all ports, as the tables store it.
 const permanentBlock = timeNoExpiry<<timeShift | uint32(ScopeAll)
 
+// The tests are parallel, unless they change a global variable such as nic.Drivers, start a process, or depend on the
+// packet rate or the clock.
+
 // TestMain provides a bpf file system. If none is mounted, it reruns the tests in a private mount namespace and mounts
 // one there, leaving the host unchanged.
 func TestMain(m *testing.M) {

@@ -62,6 +62,7 @@ func entriesOf(rules []Rule) func(yield func(netip.Prefix, uint8, time.Time) boo
 // SetMany produces the same tables and errors as Set, including for growth, moves between tables, a full table and
 // invalid entries.
 func TestSetManyMatchesSet(t *testing.T) {
+	t.Parallel()
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	one := openTestShield(t, Options{MaxExact: 1500})
 	many := openTestShield(t, Options{MaxExact: 1500})
@@ -100,6 +101,7 @@ func TestSetManyMatchesSet(t *testing.T) {
 
 // A large batch grows the table only once, and a closed shield rejects every entry.
 func TestSetManyGrowsTableOnce(t *testing.T) {
+	t.Parallel()
 	s := openTestShield(t, Options{MaxExact: 1 << 20})
 	gen := s.tables.gen.number
 	rules := make([]Rule, 3*initialCapacity)

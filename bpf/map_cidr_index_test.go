@@ -53,6 +53,7 @@ func lastAddr(p netip.Prefix) netip.Addr {
 
 // For each prefix length, the first and last address of a blocked CIDR are dropped, and their neighbors pass.
 func TestCIDROfAnyLengthCoversExactlyItsAddresses(t *testing.T) {
+	t.Parallel()
 	filter := newVerdictFixture(t, nil)
 	s := filter.shield
 	for _, text := range []string{"170.170.170.170", "aaaa:aaaa:aaaa:aaaa:aaaa:aaaa:aaaa:aaaa"} {
@@ -98,6 +99,7 @@ func TestCIDROfAnyLengthCoversExactlyItsAddresses(t *testing.T) {
 
 // Nested prefixes of even length are blocks, and those of odd length are exceptions.
 func TestLongestOfNestedCIDRsDecides(t *testing.T) {
+	t.Parallel()
 	filter := newVerdictFixture(t, nil)
 	prefix := func(length int) netip.Prefix { return netip.PrefixFrom(netip.MustParseAddr("198.18.0.0"), length) }
 	for length := 18; length < 32; length += 2 {
@@ -119,6 +121,7 @@ func TestLongestOfNestedCIDRsDecides(t *testing.T) {
 
 // A removed CIDR leaves its marks in the index until about 256 regions are stale. Then all stale marks are cleared.
 func TestMarksOfRemovedCIDRsAreCleared(t *testing.T) {
+	t.Parallel()
 	filter := newVerdictFixture(t, nil)
 	s := filter.shield
 	setPermanent(t, s, "198.18.3.0/24", ScopeAll)
@@ -146,6 +149,7 @@ func TestMarksOfRemovedCIDRsAreCleared(t *testing.T) {
 
 // While there are CIDR entries, an exact entry is found only if its region is marked.
 func TestExactEntriesAreFoundBesideCIDRs(t *testing.T) {
+	t.Parallel()
 	filter := newVerdictFixtureWith(t, Options{MaxExact: 4 * initialCapacity, MaxCIDRs: 10_000}, nil)
 	var clients []netip.Prefix
 	r := rand.New(rand.NewPCG(1, 2))
@@ -197,6 +201,7 @@ func TestExactEntriesAreFoundBesideCIDRs(t *testing.T) {
 }
 
 func TestCIDRIndexKeepsVerdictsAndDropsAcrossResizesAndRestarts(t *testing.T) {
+	t.Parallel()
 	filter := newVerdictFixtureWith(t, Options{MaxCIDRs: 10_000}, nil)
 	first := netip.MustParsePrefix("198.18.0.0/22")
 	must(t, filter.shield.Set(first, ScopeAll, noExpiry))
@@ -268,6 +273,7 @@ func TestCIDRIndexKeepsVerdictsAndDropsAcrossResizesAndRestarts(t *testing.T) {
 
 // Exceptions that find no slot in the index must still apply, and they must survive its later resize.
 func TestTrieDecidesWhereCIDRIndexIsFull(t *testing.T) {
+	t.Parallel()
 	filter := newVerdictFixtureWith(t, Options{MaxCIDRs: 10_000}, nil)
 	s := filter.shield
 	s.tables.cidrIndexFailed = true // prevents the resize
@@ -304,6 +310,7 @@ func TestTrieDecidesWhereCIDRIndexIsFull(t *testing.T) {
 
 // Deleted prefixes keep their slots, so a table that never has many entries must be rebuilt too.
 func TestCIDRIndexIsRebuiltAfterManyDeletions(t *testing.T) {
+	t.Parallel()
 	s := openTestShield(t, Options{})
 	// The index is rebuilt twice, and about 100 prefixes follow.
 	for i := range 2*minCIDRIndexCapacity + 100 {
@@ -320,6 +327,7 @@ func TestCIDRIndexIsRebuiltAfterManyDeletions(t *testing.T) {
 // While an exception replaces another of the same class, a lookup must find one of them, or the wider block would
 // apply.
 func TestExceptionHoldsDuringHandover(t *testing.T) {
+	t.Parallel()
 	s := openTestShield(t, Options{})
 	wide := netip.MustParsePrefix("10.0.0.0/8")
 	outer := netip.MustParsePrefix("10.1.0.0/22")
@@ -356,6 +364,7 @@ func TestExceptionHoldsDuringHandover(t *testing.T) {
 
 // A /64 can be left in the trie by a kill. The earlier program stays attached during the next start, and must drop it.
 func TestStartKeepsEntryOfTrieVisibleToEarlierProgram(t *testing.T) {
+	t.Parallel()
 	client := netip.MustParsePrefix("2001:db8:1:2::/64")
 	filter := newVerdictFixture(t, []Rule{{Prefix: netip.MustParsePrefix("3fff::/32"), Scope: ScopeAll}})
 	word := filter.shield.tables.cidrs.prefixes[netip.MustParsePrefix("3fff::/32")]
@@ -374,6 +383,7 @@ func TestStartKeepsEntryOfTrieVisibleToEarlierProgram(t *testing.T) {
 
 // Pinned.Pass unblocks an address without the agent, even if the CIDR index is missing or disagrees with the trie.
 func TestOfflineUnblockWithDamagedIndex(t *testing.T) {
+	t.Parallel()
 	p := netip.MustParsePrefix("10.0.0.0/8")
 	for _, tt := range []struct {
 		name   string

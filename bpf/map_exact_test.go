@@ -50,6 +50,7 @@ func (t *exactTable) wantContents(tb testing.TB, want map[uint64]uint32) {
 
 // Random inserts and removals keep a nearly full table consistent, and so does a repair after a simulated kill.
 func TestExactTableInsertRemoveAndRepair(t *testing.T) {
+	t.Parallel()
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	for family, v6 := range map[string]bool{"IPv4": false, "IPv6": true} {
 		t.Run(family, func(t *testing.T) {
@@ -151,6 +152,7 @@ func duplicateEntries(table *exactTable, entries map[uint64]uint32) (duplicates 
 // The owner of an IPv6 /32 can choose any of its 2^32 networks as sources. Without the seeds, no pattern of keys may
 // make an insert fail.
 func TestExactTableResistsHashCollisionAttack(t *testing.T) {
+	t.Parallel()
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
@@ -204,6 +206,7 @@ func TestExactTableResistsHashCollisionAttack(t *testing.T) {
 
 // An empty shield and a table that has grown to 10 million entries stay within their memory limits.
 func TestTableGrowthStaysWithinMemoryLimits(t *testing.T) {
+	t.Parallel()
 	const perLine = 64 + 8 // a line and its word of the Bloom filter
 	bytes := func(entries, slots int) int { return linesFor(entries, slots) * perLine }
 

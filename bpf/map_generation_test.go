@@ -46,6 +46,7 @@ func checkSingleGeneration(t *testing.T, pins string) {
 
 // In every attach mode, growing the tables preserves blocks, CIDRs, drop counts and totals.
 func TestTableGrowthPreservesBlocksAndCounters(t *testing.T) {
+	t.Parallel()
 	for _, mode := range []Mode{Native, TCX, Clsact} {
 		t.Run(string(mode), func(t *testing.T) {
 			if mode == TCX {
@@ -125,6 +126,7 @@ func TestTableGrowthPreservesBlocksAndCounters(t *testing.T) {
 // A table shrinks after it has been mostly empty for a while, and no packet of a blocked source passes during the
 // change.
 func TestMostlyEmptyTableShrinks(t *testing.T) {
+	t.Parallel()
 	testenv.Require(t, testenv.Slow)
 	pair := newVethPair(t)
 	opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}, Attach: Native, MaxExact: 1_000_000}
@@ -211,6 +213,7 @@ func TestMostlyEmptyTableShrinks(t *testing.T) {
 
 // Large 32-bit drop counts are drained into a 64-bit total, so they do not wrap.
 func TestDropCountExceeds32Bits(t *testing.T) {
+	t.Parallel()
 	s := openTestShield(t, Options{})
 	p := netip.MustParsePrefix("198.18.0.1/32")
 	must(t, s.Set(p, ScopeMX, noExpiry))
@@ -471,6 +474,7 @@ func checkRecovery(t *testing.T, s *Shield, blocks int) {
 
 // A new mailbox port is protected from the next packet on, and the other ports stay protected.
 func TestPortChangesTakeEffectImmediately(t *testing.T) {
+	t.Parallel()
 	s := openTestShield(t, Options{})
 	setPermanent(t, s, "198.18.0.1/32", ScopeAll)
 	verdict := func(port uint16) Reason {

@@ -33,6 +33,7 @@ func checkReasonEnum(t *testing.T, spec *ebpf.CollectionSpec) {
 
 // The structs that Go and C share must have the same sizes.
 func TestGoStructsMatchCLayout(t *testing.T) {
+	t.Parallel()
 	spec, err := loadShield()
 	must(t, err)
 

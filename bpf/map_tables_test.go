@@ -51,6 +51,7 @@ func randomPrefix(r *rand.Rand) netip.Prefix {
 
 // Random prefixes are set and removed. Verdicts, stored rules and drop counts must agree with the model throughout.
 func TestLongestMatchingPrefixDeterminesVerdict(t *testing.T) {
+	t.Parallel()
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	filter := newVerdictFixture(t, nil)
 	s := filter.shield
@@ -193,6 +194,7 @@ func checkTablePlacement(t *testing.T, s *Shield) {
 
 // A blocked /64 stays blocked throughout its moves between the tables.
 func TestMoveBetweenTablesLeaksNoPackets(t *testing.T) {
+	t.Parallel()
 	filter := newVerdictFixture(t, nil)
 	s := filter.shield
 	p := netip.MustParsePrefix("2001:db8:0:1::/64")
@@ -227,6 +229,7 @@ func TestMoveBetweenTablesLeaksNoPackets(t *testing.T) {
 
 // Open repairs a prefix that a kill during a move left in both tables.
 func TestOpenRepairsInterruptedMoveBetweenTables(t *testing.T) {
+	t.Parallel()
 	filter := newVerdictFixture(t, nil)
 	s := filter.shield
 
@@ -259,6 +262,7 @@ func TestOpenRepairsInterruptedMoveBetweenTables(t *testing.T) {
 }
 
 func TestInvalidPrefixIsRejected(t *testing.T) {
+	t.Parallel()
 	s := openTestShield(t, Options{})
 	for _, p := range []netip.Prefix{
 		{},
@@ -298,6 +302,7 @@ func TestInvalidPrefixIsRejected(t *testing.T) {
 }
 
 func TestFullTableReturnsErrFull(t *testing.T) {
+	t.Parallel()
 	s := openTestShield(t, Options{MaxExact: 4, MaxCIDRs: 4})
 	// fill blocks consecutive prefixes, and returns the first error.
 	fill := func(bits int, base string) error {
@@ -339,6 +344,7 @@ func TestFullTableReturnsErrFull(t *testing.T) {
 
 // This test exercises concurrent reads and writes for the race detector, and checks Each while the tables change.
 func TestConcurrentReadsAndWrites(t *testing.T) {
+	t.Parallel()
 	filter := newVerdictFixture(t, nil)
 	s := filter.shield
 	fixed := netip.MustParsePrefix("192.0.2.1/32")
@@ -382,6 +388,7 @@ func TestConcurrentReadsAndWrites(t *testing.T) {
 
 // The last 1/64 of a CIDR table is reserved for exceptions.
 func TestFullCIDRTableStillAcceptsExceptions(t *testing.T) {
+	t.Parallel()
 	const capacity = 1 << 16
 	const reserved = capacity / 64
 	s := openTestShield(t, Options{MaxCIDRs: capacity})

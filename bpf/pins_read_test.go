@@ -11,6 +11,7 @@ import (
 
 // Pinned can unblock sources while an idle Shield is open, as with a hung agent.
 func TestPinnedTablesCanBeUnblockedWithoutAgent(t *testing.T) {
+	t.Parallel()
 	until := time.Now().Add(time.Hour)
 	pins := testPins(t)
 	filter := newVerdictFixtureWith(t, Options{Pins: pins}, []Rule{
@@ -77,6 +78,7 @@ func TestPinnedTablesCanBeUnblockedWithoutAgent(t *testing.T) {
 }
 
 func TestOpenPinnedFailsWithoutPins(t *testing.T) {
+	t.Parallel()
 	requireBPF(t)
 	if _, err := OpenPinned(filepath.Join(bpffs, "mxshield-test-none")); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("OpenPinned without pins: %v, want fs.ErrNotExist", err)

@@ -10,6 +10,7 @@ import (
 
 // A probe lets exactly one connection of a blocked source pass, from its SYN to its FIN.
 func TestProbeAllowsOneConnection(t *testing.T) {
+	t.Parallel()
 	for _, prog := range allPrograms {
 		for _, src := range blockedInEachTable {
 			t.Run(prog+" "+src, func(t *testing.T) {
@@ -63,6 +64,7 @@ func TestProbeAllowsOneConnection(t *testing.T) {
 
 // Of a hundred simultaneous connections, exactly one reaches the MTA.
 func TestProbeAllowsOneOfManyConcurrentConnections(t *testing.T) {
+	t.Parallel()
 	bed := newTCPTestbed(t, Options{Chances: true})
 	must(t, bed.shield.Set(netip.MustParsePrefix(attackerIP+"/32"), ScopeMX, futureTime))
 	must(t, bed.shield.Answering(time.Now().Add(time.Minute)))

@@ -32,6 +32,7 @@ func dropCapabilities(t *testing.T, capabilities ...int) (restore func()) {
 
 // The errors of Open, Off and On name exactly the missing capability.
 func TestErrorNamesMissingCapability(t *testing.T) {
+	t.Parallel()
 	requireBPF(t)
 	names := map[int]string{
 		unix.CAP_BPF:       "CAP_BPF",
@@ -111,6 +112,7 @@ func TestOpenWorksWithMinimalCapabilities(t *testing.T) {
 }
 
 func TestCheckMachineRejects32BitKernels(t *testing.T) {
+	t.Parallel()
 	for _, machine := range []string{"x86_64", "aarch64", "armv8l", "riscv64", "mips64"} {
 		if err := checkMachineIs64Bit(machine); err != nil {
 			t.Errorf("checkMachineIs64Bit(%s) = %v, want no error", machine, err)

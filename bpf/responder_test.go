@@ -71,6 +71,7 @@ func collectBlockedSYNs(t *testing.T, s *Shield) <-chan netip.AddrPort {
 // The first SYN is reported and dropped, the retransmission passes if the connection was permitted, and later packets
 // pass only after the connection was redirected to the responder.
 func TestResponderConnectionLifecycle(t *testing.T) {
+	t.Parallel()
 	for _, prog := range allPrograms {
 		for _, src := range blockedInEachTable {
 			t.Run(prog+" "+src, func(t *testing.T) {
@@ -133,6 +134,7 @@ func TestResponderConnectionLifecycle(t *testing.T) {
 
 // SYNs are reported only for blocked sources, only on MX ports, and only while the agent's heartbeat is current.
 func TestBlockedSYNReportsRequireHeartbeatAndMXPort(t *testing.T) {
+	t.Parallel()
 	filter := newAdmissionFixture(t, Options{Answers: true}, testRules).onlyProgram("xdp")
 	client := &blockedClient{fixture: filter, prog: "xdp", src: "198.18.0.2", port: 40001}
 
@@ -171,6 +173,7 @@ func TestBlockedSYNReportsRequireHeartbeatAndMXPort(t *testing.T) {
 
 // At most 20 SYNs of blocked sources are reported per second.
 func TestBlockedSYNReportsAreRateLimited(t *testing.T) {
+	t.Parallel()
 	rules := []Rule{rule("198.19.0.0/16", ScopeMX, futureTime)}
 	filter := newAdmissionFixture(t, Options{Answers: true}, rules).onlyProgram("xdp")
 	filter.advanceClock(time.Second) // lets the token bucket fill up
@@ -200,6 +203,7 @@ func TestBlockedSYNReportsAreRateLimited(t *testing.T) {
 }
 
 func TestResponderMethodsFailWhenDisabled(t *testing.T) {
+	t.Parallel()
 	s := openTestShield(t, Options{})
 	for method, err := range map[string]error{
 		"Answering":   s.Answering(time.Now()),

@@ -8,6 +8,7 @@ import (
 // An IPv4 entry must be found, and its drop counted, in every slot of both its lines, whether the other slots are empty
 // or in use. 0.0.0.0 is a special case, because empty slots have that address too.
 func TestVerdictFindsIPv4EntryInEverySlot(t *testing.T) {
+	t.Parallel()
 	for _, src := range []string{"0.0.0.0", "192.0.2.1", "255.255.255.255"} {
 		filter := newVerdictFixture(t, []Rule{rule(src+"/32", ScopeAll, noExpiry)})
 		table := filter.shield.tables.gen.exact[familyV4]

@@ -32,6 +32,7 @@ func (f *verdictFixture) splitPackets(t *testing.T) *uint32 {
 
 // With jumbo frames, mlx5 leaves the first buffer empty, and other drivers can end it after any header.
 func TestVerdictDoesNotDependOnFirstBuffer(t *testing.T) {
+	t.Parallel()
 	filter := newVerdictFixtureWith(t, Options{Exempt: testExempt}, testRules)
 	length := filter.splitPackets(t)
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
@@ -55,6 +56,7 @@ func TestVerdictDoesNotDependOnFirstBuffer(t *testing.T) {
 
 // Flags in the second buffer must not make a packet of an admitted session look like a SYN.
 func TestAdmissionDoesNotDependOnFirstBuffer(t *testing.T) {
+	t.Parallel()
 	filter := newAdmissionFixture(t, Options{Flood: true}, nil)
 	length := filter.splitPackets(t)
 	filter.admitMX(t, admitNone, 10*time.Second)

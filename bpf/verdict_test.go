@@ -65,12 +65,21 @@ func newVerdictFixtureWith(t testing.TB, opts Options, rules []Rule) *verdictFix
 
 	filter := newXDPFixture(t, s)
 	filter.ref = referenceFilter{ports: testPorts, exempt: opts.Exempt, rules: rules, now: time.Now()}
-	for name, pin := range map[string]string{"tc": tcProgramPin, "ip": rawIPProgramPin} {
-		prog, err := s.program(pin)
-		must(t, err)
-		filter.progs[name] = prog
-	}
+	filter.progs["tc"] = nil
+	filter.progs["ip"] = nil
 	return filter
+}
+
+// program returns one of the fixture's programs. It loads those for tc on first use, because loading is slow.
+func (f *verdictFixture) program(t testing.TB, name string) *ebpf.Program {
+	t.Helper()
+	if f.progs[name] == nil {
+		pins := map[string]string{"tc": tcProgramPin, "ip": rawIPProgramPin}
+		prog, err := f.shield.program(pins[name])
+		must(t, err)
+		f.progs[name] = prog
+	}
+	return f.progs[name]
 }
 
 // tooShortForTC reports whether BPF_PROG_TEST_RUN cannot build an skb from pkt, because it has no payload after the
@@ -118,7 +127,7 @@ func (f *verdictFixture) tryProgram(t testing.TB, name string, pkt []byte) (Reas
 	if f.isFlooded {
 		startPacketFlood(f.shield)
 	}
-	ret, err := f.progs[name].Run(options)
+	ret, err := f.program(t, name).Run(options)
 	if name != "xdp" && errors.Is(err, unix.EINVAL) && tooShortForTC(pkt) {
 		return 0, false
 	}
@@ -234,6 +243,7 @@ var tagSets = [][]uint16{nil, {tag8021Q}, {tag8021AD}, {tagQinQ}, {tag8021AD, ta
 
 // Every combination of source, port and VLAN tags must be counted under the same reason as in the reference model.
 func TestVerdictMatchesModelForSourcesPortsAndVLANs(t *testing.T) {
+	t.Parallel()
 	filter := newVerdictFixture(t, testRules)
 	seen := map[Reason]bool{}
 	for _, src := range testSources {
@@ -256,6 +266,7 @@ func TestVerdictMatchesModelForSourcesPortsAndVLANs(t *testing.T) {
 // maybe_protected() in the C code compares only the low six bits of a port. The test covers all ports that pass this
 // first check, and a sample of the others.
 func TestVerdictPassesUnprotectedPorts(t *testing.T) {
+	t.Parallel()
 	filter := newVerdictFixture(t, testRules)
 	seen := map[Reason]int{}
 	for port := range 1 << 16 {
@@ -282,6 +293,7 @@ func TestVerdictPassesUnprotectedPorts(t *testing.T) {
 // The cases are valid and malformed packets. Their expected reasons are explicit, so they also check the reference
 // model.
 func TestVerdictForValidAndMalformedPackets(t *testing.T) {
+	t.Parallel()
 	filter := newVerdictFixture(t, testRules)
 	const v4, v6, legitimate4, legitimate6 = blockedIPv4, blockedIPv6, "192.0.2.1", "2001:db8:ffff::1"
 
@@ -380,6 +392,7 @@ func TestVerdictForValidAndMalformedPackets(t *testing.T) {
 
 // Packets are truncated to every length from the Ethernet header to the full packet.
 func TestVerdictForTruncatedPackets(t *testing.T) {
+	t.Parallel()
 	filter := newVerdictFixture(t, testRules)
 	chain := []extHeader{{typ: protoHopByHop, size: 16}, {typ: protoFragment, frag: 1}, {typ: protoAH, size: 12}}
 
@@ -445,6 +458,7 @@ func randomPacket(r *rand.Rand) []byte {
 }
 
 func TestVerdictMatchesModelForRandomPackets(t *testing.T) {
+	t.Parallel()
 	filter := newVerdictFixtureWith(t, Options{Exempt: testExempt}, testRules)
 	r := rand.New(rand.NewPCG(seeds.ForTest(t), 0))
 	seen := map[Reason]int{}
@@ -484,6 +498,7 @@ func FuzzVerdict(f *testing.F) {
 
 // The verifier accepts all programs, and its work stays well below the limit.
 func TestVerifierAcceptsAllPrograms(t *testing.T) {
+	t.Parallel()
 	t.Run("no features", func(t *testing.T) { checkVerifierWork(t, Options{}) })
 	t.Run("all features", func(t *testing.T) {
 		opts := Options{SYNPerSource: 2, SYNTotal: 64, Hold: true, Flood: true, Answers: true, Trials: true}
@@ -529,6 +544,7 @@ func checkVerifierWork(t *testing.T, opts Options) {
 }
 
 func TestReasonNamesMatchCEnum(t *testing.T) {
+	t.Parallel()
 	seen := map[string]bool{}
 	for i := range reasonCount {
 		name := Reason(i).String()

@@ -61,7 +61,7 @@ output=/dev/%s
 stty -F $output raw 2>/dev/null
 for t in /tests/*.test; do
 	echo "PACKAGE ${t##*/}"
-	(cd /tmp && "$t" -test.v -test.short -test.skip '^TestReference' -test.timeout %s %s) 2>&1
+	(cd /tmp && "$t" -test.v -test.short -test.parallel 1 -test.skip '^TestReference' -test.timeout %s %s) 2>&1
 	echo "EXIT $?"
 done >$output
 echo "%s" >$output
