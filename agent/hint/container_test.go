@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // The image sets MXSHIELD_CONTAINER to the container's name, and Podman sets the variable "container".

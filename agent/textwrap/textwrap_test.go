@@ -3,6 +3,8 @@ package textwrap
 import (
 	"strings"
 	"testing"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // A fakeTerminal collects output, and is 30 columns wide.

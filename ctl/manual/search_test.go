@@ -9,6 +9,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // firstTopics returns the topics of the first n results of a search.

@@ -25,6 +25,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/internal/download"
 	"github.com/mxshield/mxshield/scripts/lab"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
@@ -67,7 +68,7 @@ func runTests(m *testing.M) int {
 	binDir = dir
 
 	// Linking is faster without debug information (-w).
-	build := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-w", "-o", dir+"/",
+	build := buildCommand("go", "build", "-buildvcs=false", "-ldflags=-w", "-o", dir+"/",
 		"github.com/mxshield/mxshield/agent/mxshield-agent", "github.com/mxshield/mxshield/ctl/mxshieldctl")
 	if out, err := build.CombinedOutput(); err != nil {
 		fmt.Fprintf(os.Stderr, "build the programs: %v\n%s", err, out)
@@ -76,6 +77,13 @@ func runTests(m *testing.M) int {
 
 	_ = flag.Set("test.parallel", "1000") // schedule limits the number of parallel tests
 	return m.Run()
+}
+
+// buildCommand returns a command that may download Go modules, and therefore uses the user's proxy.
+func buildCommand(name string, args ...string) *exec.Cmd {
+	cmd := exec.Command(name, args...)
+	cmd.Env = download.Environ()
+	return cmd
 }
 
 // requireRootFS returns the root file system of the given kind, and skips the test if the lab cannot build or use it.

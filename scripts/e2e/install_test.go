@@ -134,6 +134,7 @@ func TestPackageVersionsSortInCommitOrder(t *testing.T) {
 		options := []string{"-C", dir, "-c", "user.name=test", "-c", "user.email=test@example.org"}
 		cmd := exec.Command("git", append(options, args...)...)
 		cmd.Env = append(os.Environ(), "GIT_COMMITTER_DATE="+date)
+		cmd.Env = append(cmd.Env, "GIT_CONFIG_GLOBAL=/dev/null") // the user may have hooks, or sign commits
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("git %s: %v\n%s", args, err, out)
 		}

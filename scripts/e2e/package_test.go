@@ -26,7 +26,7 @@ import (
 // buildPackages builds the deb and rpm packages of this source tree once, and returns their directory.
 var buildPackages = sync.OnceValues(func() (string, error) {
 	dir := filepath.Join(binDir, "packages")
-	cmd := exec.Command("make", "-s", "-C", "../..", "packages",
+	cmd := buildCommand("make", "-s", "-C", "../..", "packages",
 		"PACKAGES="+dir, "ARCHES="+runtime.GOARCH, "KINDS=deb rpm")
 	out, err := cmd.CombinedOutput()
 	if err != nil {
@@ -40,7 +40,7 @@ var buildPackages = sync.OnceValues(func() (string, error) {
 func requirePackaging(t *testing.T) {
 	t.Helper()
 	testenv.Require(t, testenv.History, testenv.Program("make"))
-	err := exec.Command("go", "-C", "../tools", "list", "-deps", "./...").Run()
+	err := buildCommand("go", "-C", "../tools", "list", "-deps", "./...").Run()
 	testenv.Require(t, testenv.Feature("the modules of scripts/tools", err))
 }
 

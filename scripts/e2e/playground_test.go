@@ -134,7 +134,7 @@ func (p *playground) waitForCleanup() {
 func TestPlaygroundWorksInTerminal(t *testing.T) {
 	testenv.Require(t, testenv.Slow, testenv.Kernel, testenv.Program("tmux"), testenv.Program("setpriv"))
 	schedule(t)
-	build := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-w", "-o", binDir+"/", "../demo")
+	build := buildCommand("go", "build", "-buildvcs=false", "-ldflags=-w", "-o", binDir+"/", "../demo")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build the demo: %v\n%s", err, out)
 	}

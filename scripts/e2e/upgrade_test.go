@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/internal/download"
 	"github.com/mxshield/mxshield/scripts/internal/releases"
 	"github.com/mxshield/mxshield/scripts/lab"
 	"github.com/mxshield/mxshield/scripts/testenv"
@@ -100,7 +101,9 @@ func buildRelease(commit, dir string) error {
 		{"find", src, "-name", "mxshield.yaml", "-exec", "cp", "{}", dir, ";"},
 		{"rm", "-r", src, dir + "/src.tar"},
 	} {
-		if out, err := exec.CommandContext(ctx, command[0], command[1:]...).CombinedOutput(); err != nil {
+		cmd := exec.CommandContext(ctx, command[0], command[1:]...)
+		cmd.Env = download.Environ()
+		if out, err := cmd.CombinedOutput(); err != nil {
 			return fmt.Errorf("build release %s: %s: %w\n%s", commit, strings.Join(command, " "), err, out)
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/mxshield/mxshield/agent/control"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // With native XDP, virtio_net drops the frames that use a receive offload, so it turns the offloads off.

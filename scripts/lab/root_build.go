@@ -19,6 +19,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/mxshield/mxshield/scripts/internal/download"
 )
 
 // A rootBuilder builds one private root file system, a directory from which the lab can run servers that are not
@@ -253,7 +255,7 @@ Acquire::Retries::Delay "false";
 // run runs a command in its own process group, so that canceling apt-get also kills its download helpers.
 func (b *rootBuilder) run(ctx context.Context, name string, args ...string) error {
 	cmd := exec.CommandContext(ctx, name, args...)
-	cmd.Env = append(os.Environ(), "APT_CONFIG="+filepath.Join(b.tempDir, "apt.conf"),
+	cmd.Env = append(download.Environ(), "APT_CONFIG="+filepath.Join(b.tempDir, "apt.conf"),
 		"LC_ALL=C", "DEBIAN_FRONTEND=noninteractive")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }

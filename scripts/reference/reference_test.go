@@ -1,6 +1,10 @@
 package reference
 
-import "testing"
+import (
+	"testing"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
+)
 
 func TestReplaceSectionKeepsSurroundingText(t *testing.T) {
 	const begin, end = "<!-- begin generated: keys -->\n", "<!-- end generated: keys -->\n"

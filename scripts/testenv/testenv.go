@@ -2,6 +2,8 @@
 //
 // The message of a skip has the form "needs WHAT (REMEDY): DETAILS", by which make test groups the skipped tests. With
 // MXSHIELD_TEST_STRICT=1, a test fails instead, unless it only needs more time.
+//
+// A test program that imports this package also gets the fixed environment of package hermetic.
 package testenv
 
 import (
@@ -14,6 +16,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/scripts/internal/releases"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // A Requirement is something without which a test cannot run.

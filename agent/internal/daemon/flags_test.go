@@ -66,7 +66,6 @@ func TestMisplacedFlagGetsHint(t *testing.T) {
 func TestFlagsOverrideConfig(t *testing.T) {
 	dir := t.TempDir()
 	t.Chdir(dir)
-	t.Setenv("SUDO_USER", "")
 	text := fmt.Sprintf("dry_run: false\nlogs: none\ndns: {resolvers: [%q]}\n", agenttest.EmptyDNS(t))
 	writeFile(t, "conf.yaml", text)
 	writeFile(t, "a,b.log", "line\n")

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/vishvananda/netlink"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // linkSpec describes a link. The parent and the master are indexes of other links.

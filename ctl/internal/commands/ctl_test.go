@@ -71,6 +71,7 @@ func TestCommandScripts(t *testing.T) {
 // setUpScript starts the agents of one script, and creates its files and environment variables.
 func setUpScript(t *testing.T, env *testscript.Env) error {
 	socket := filepath.Join(env.WorkDir, "sock")
+	env.Setenv("MXSHIELD_TEST_KEEP_ENV", "1") // the commands of a script are copies of the test program
 	env.Setenv("TZ", "UTC")
 	env.Setenv("MXSHIELD_SOCKET", socket)
 	env.Setenv("MXSHIELD_PINS", filepath.Join(env.WorkDir, "pins")) // Never use the host's real pins.

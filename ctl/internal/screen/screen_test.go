@@ -7,6 +7,8 @@ import (
 	"testing"
 	"unicode"
 	"unicode/utf8"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func TestDecodeKeysParsesEscapeSequences(t *testing.T) {

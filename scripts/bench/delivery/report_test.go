@@ -8,6 +8,7 @@ import (
 
 	"github.com/mxshield/mxshield/scripts/internal/delivery"
 	"github.com/mxshield/mxshield/scripts/internal/harness"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func TestReportFailsUnlessBothRunsDeliverOnce(t *testing.T) {

@@ -6,6 +6,8 @@ import (
 	"cmp"
 	"strings"
 	"testing"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func TestFailures(t *testing.T) {

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 const passingTest = `{"Action":"output","Package":"p","Test":"TestA","Output":"    a_test.go:1: hidden\n"}

@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/miekg/dns"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func addr(s string) netip.Addr { return netip.MustParseAddr(s) }

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // A RuleDoc describes a rule for the reference test. That test is in the external test package because it imports

@@ -22,6 +22,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/agent/internal/store/storetest"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // Names for the boolean arguments of Rules.Refresh and Registry.Save.

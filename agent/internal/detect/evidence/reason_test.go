@@ -11,6 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // TestExplainNamesDNSBL checks that a block based on one DNSBL names the list and its delisting page, and that an entry

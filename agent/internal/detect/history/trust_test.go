@@ -9,6 +9,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/gossip/replica"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 const day = 24 * time.Hour

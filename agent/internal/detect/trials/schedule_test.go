@@ -7,6 +7,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // firstTrial is the time at which the first trial of a block from blockOf is due.

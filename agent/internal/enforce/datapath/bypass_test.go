@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 var t0 = time.Date(2026, 12, 18, 12, 0, 0, 0, time.UTC)

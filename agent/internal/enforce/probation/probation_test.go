@@ -15,6 +15,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/bpf"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // A fixture is the kernel, the flood control and the engine of a Listener.

@@ -21,6 +21,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/agent/internal/store/storetest"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 const (

@@ -3,6 +3,8 @@ package binread
 import (
 	"bytes"
 	"testing"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // A sample has one field of each type.

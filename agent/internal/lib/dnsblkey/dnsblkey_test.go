@@ -3,6 +3,8 @@ package dnsblkey
 import (
 	"strings"
 	"testing"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 const key = "abcdefgh0123456789abcdefgh"

@@ -14,6 +14,8 @@ import (
 
 	"github.com/maxmind/mmdbwriter"
 	"github.com/maxmind/mmdbwriter/mmdbtype"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 var buildTime = time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC)

@@ -1,6 +1,10 @@
 package recent
 
-import "testing"
+import (
+	"testing"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
+)
 
 func TestMapKeepsTwoGenerations(t *testing.T) {
 	const limit = 2

@@ -17,6 +17,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 	"github.com/miekg/dns"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // fakeServer is a scripted DNS server that listens on one port over UDP and TCP.

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 var start = time.Date(2026, 3, 2, 12, 0, 0, 0, time.UTC)

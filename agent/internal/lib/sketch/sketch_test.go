@@ -3,6 +3,8 @@ package sketch
 import (
 	"math/rand/v2"
 	"testing"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // For any mix of additions and removals, no weight is underestimated, none is overestimated by more than its Error, and

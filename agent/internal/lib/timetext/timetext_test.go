@@ -3,6 +3,8 @@ package timetext
 import (
 	"testing"
 	"time"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func TestUnitBoundaries(t *testing.T) {

@@ -3,6 +3,8 @@ package wake
 import (
 	"testing"
 	"testing/synctest"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func TestNotificationsCoalesce(t *testing.T) {

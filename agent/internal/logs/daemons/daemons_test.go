@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // noServer is the index that ForLine and ForUnit return for any other program.

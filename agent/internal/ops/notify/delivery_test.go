@@ -25,6 +25,7 @@ import (
 	"github.com/emersion/go-smtp"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/retry"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // smtpSink is an SMTP server that records messages. It rejects recipients that start with "no" and defers those that

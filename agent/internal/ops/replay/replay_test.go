@@ -65,7 +65,6 @@ func sampleLog() string {
 // copy.
 func runReplay(t *testing.T, args ...string) commandResult {
 	t.Helper()
-	t.Setenv("TZ", "UTC")
 	dir := t.TempDir()
 	t.Setenv("PATH", dir) // hide any installed Postfix
 	configPath := filepath.Join(dir, "conf.yaml")

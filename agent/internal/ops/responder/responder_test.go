@@ -18,6 +18,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/health"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // fakeDNS is a resolver whose records are keyed by name and type. A key with an empty value simulates a failed lookup.

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 const authFailure, unknownRecipient = 1, 2

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // testTime is the time of the records that journalJSON returns.

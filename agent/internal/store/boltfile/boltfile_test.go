@@ -8,6 +8,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	bolt "go.etcd.io/bbolt"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // The tests of package store cover random bit flips and destroyed pages in a real state file.

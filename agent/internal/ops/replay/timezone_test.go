@@ -1,6 +1,0 @@
-package replay
-
-import "time"
-
-// The time zone is set once, because every timer reads time.Local and a later assignment would race with it.
-func init() { time.Local = time.UTC }
