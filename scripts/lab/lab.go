@@ -45,6 +45,9 @@ var (
 
 const namePrefix = "mxshield-lab-"
 
+// serverUmask lets the unprivileged users of the servers read the files that the lab and its child processes create.
+const serverUmask = 0o022
+
 var labCounter atomic.Uint32
 
 // Lab is a simulated network for tests. It owns all hosts and servers that are created in it. Its methods are safe for
@@ -64,11 +67,12 @@ type stopper interface{ Stop() error }
 
 // New creates an empty lab with a private directory. It also removes the leftovers of labs whose process has died. If
 // that fails, it only prints a note on stderr, because each lab uses unique names and cannot conflict with the
-// leftovers.
+// leftovers. It sets the umask of the process to 022.
 func New() (*Lab, error) {
 	if os.Geteuid() != 0 {
 		return nil, ErrNotRoot
 	}
+	unix.Umask(serverUmask)
 	if err := RemoveOrphanedLabs(); err != nil {
 		fmt.Fprintf(os.Stderr, "note: cannot clean up after an earlier lab: %v\n", err)
 	}

@@ -629,6 +629,16 @@ func statNamespaces(hosts ...*Host) (out []unix.Stat_t) {
 	return out
 }
 
+func TestPostfixDeliversDespitePrivateUmask(t *testing.T) {
+	previous := unix.Umask(0o077)
+	defer unix.Umask(previous)
+
+	l, top := newTopology(t)
+	mta := startPostfix(t, l, top, Options{})
+	deliverOne(t, top.Net, Legitimate4, mx25)
+	awaitLog(t, mta, 1, `queue active`)
+}
+
 func TestCloseRemovesAllResources(t *testing.T) {
 	before := findLeftovers(t, os.Getpid(), nil)
 	if len(before) != 0 {

@@ -46,7 +46,7 @@ func CacheDir() string {
 //
 // and do not check for updates; remove the directory to get newer packages. A finished root is never modified.
 // Concurrent callers, including other processes, wait for a single download. If log is not nil, it receives progress
-// messages.
+// messages. A download sets the umask of the process to 022.
 func PostfixRoot(ctx context.Context, cacheDir string, log func(string)) (string, error) {
 	return Root(ctx, cacheDir, KindPostfix, log)
 }
@@ -73,6 +73,7 @@ func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (st
 	if os.Geteuid() != 0 {
 		return "", ErrNotRoot
 	}
+	unix.Umask(serverUmask)
 	if err := os.MkdirAll(cacheDir, 0o755); err != nil {
 		return "", err
 	}
