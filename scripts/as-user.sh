@@ -5,8 +5,8 @@
 set -eu
 as_nobody() { setpriv --reuid=65534 --regid=65534 --clear-groups "$@"; }
 
-# The caller may be unable to change its user, or the source may be in a private directory such as /root.
-if ! as_nobody test -r "$PWD" 2>/dev/null; then
+# The caller may be unable to change its user, or the source or TMPDIR may be in a private directory such as /root.
+if ! { as_nobody test -r "$PWD" && as_nobody test -x "${TMPDIR:-/tmp}"; } 2>/dev/null; then
 	setpriv --bounding-set=-sys_admin true 2>/dev/null || exec "$@"
 	exec setpriv --bounding-set=-sys_admin "$@"
 fi
