@@ -232,7 +232,21 @@ func TestIdleConnectionsReleaseTheirSlots(t *testing.T) {
 // none is declared failed and a new member can join.
 func TestMembershipSurvivesUDPFlood(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	const probe = time.Second // the production default
+
+	// The first interval is the production default. The others are for a machine that is too busy to keep it.
+	for _, probe := range []time.Duration{time.Second, 3 * time.Second, 9 * time.Second} {
+		hasStalled := false
+		t.Run(probe.String(), func(t *testing.T) { hasStalled = checkMembershipInUDPFlood(t, probe) })
+		if !hasStalled {
+			return
+		}
+	}
+	t.Error("a member was declared failed at every probe interval, want both to stay alive")
+}
+
+// checkMembershipInUDPFlood floods a cluster with the given probe interval. It returns true instead of failing the test
+// if a member was declared failed and the test process itself stalled for longer than the probe timeout.
+func checkMembershipInUDPFlood(t *testing.T, probe time.Duration) (hasStalled bool) {
 	nodes := startClusterWithProbeInterval(t, probe, clusterKey, "a", "b")
 	a, b := nodes[0], nodes[1]
 
@@ -281,9 +295,11 @@ func TestMembershipSurvivesUDPFlood(t *testing.T) {
 			continue
 		}
 		if longestStall > probe/2 { // memberlist's probe timeout
-			t.Skipf("this machine is too busy: a sleep of 10ms took %s", longestStall)
+			t.Logf("inconclusive: a sleep of 10ms took %s", longestStall)
+			return true
 		}
 		t.Errorf("%s declared a member failed, want both to stay alive", n.Name())
 	}
 	t.Logf("%d packets were rejected", a.Counters().Refused)
+	return false
 }

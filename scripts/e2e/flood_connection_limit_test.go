@@ -132,20 +132,36 @@ func TestKnownSenderIsServedAtMTAConnectionLimit(t *testing.T) {
 // while postscreen makes it wait. The greet wait is longer than the time for which a client may be idle, and the agent
 // learns it from a reload.
 func TestFloodDoesNotDisconnectClientInGreetWait(t *testing.T) {
-	testenv.Require(t, testenv.Slow)
+	testenv.Require(t, testenv.Slow, testenv.Kernel)
 	runAlone(t)
+
+	// On a busy machine, the shorter greet wait can end before the flood is detected.
+	for _, greetWait := range []string{"6s", "30s"} {
+		tooLate := false
+		t.Run(greetWait, func(t *testing.T) { tooLate = checkFloodInGreetWait(t, greetWait) })
+		if !tooLate {
+			return
+		}
+	}
+	t.Error("the flood was detected after the greet wait, want it detected while the client waits")
+}
+
+// checkFloodInGreetWait starts a flood while a client waits, and checks that its message is accepted. It reports
+// whether the greet wait ended before the flood was detected.
+func checkFloodInGreetWait(t *testing.T, greetWait string) (tooLate bool) {
 	r := newPostscreenRig(t, autoFloodConfig)
 	r.startWithKnownSender() // the agent reads the greet wait before the known senders
 
-	// Raise the greet wait from one second to six.
-	for _, command := range [][]string{{"postconf", "-e", "postscreen_greet_wait=6s"}, {"postfix", "reload"}} {
+	// Raise the greet wait from one second.
+	setting := "postscreen_greet_wait=" + greetWait
+	for _, command := range [][]string{{"postconf", "-e", setting}, {"postfix", "reload"}} {
 		_, err := r.mta.(*lab.Postfix).Run(command...)
 		mustSucceed(t, err)
 	}
 	mustSucceed(t, r.agent.Process.Signal(syscall.SIGHUP))
 	r.eventually("Postfix and the agent have the new greet wait", func() bool {
 		return countLines(t, r.mta.LogPath(), "reload -- version") > 0 &&
-			countLines(t, r.agentLogPath, "greet_wait=6s") > 0
+			countLines(t, r.agentLogPath, "greet_wait="+greetWait) > 0
 	})
 
 	ctx, cancel := context.WithCancel(t.Context())
@@ -173,12 +189,11 @@ func TestFloodDoesNotDisconnectClientInGreetWait(t *testing.T) {
 	r.eventually("the flood is detected", func() bool { return r.status().Flood.Floods > 0 })
 
 	// postscreen logs PASS NEW at the end of the greet wait.
-	tooLate := isLogged("PASS NEW")
+	tooLate = isLogged("PASS NEW")
 	if got := <-result; got.Accepted != 1 {
 		t.Errorf("the message was not accepted: %+v", got)
-	} else if tooLate {
-		t.Skip("skipped: the machine is so busy that the greet wait ended before the flood was detected")
 	}
+	return tooLate
 }
 
 // TestMissingListenerYieldsNoteNotWarning checks the case that nothing listens on a protected port. A note, not a
