@@ -181,7 +181,5 @@ func attachPassAllTCX(t *testing.T, host *lab.Host) {
 		}
 		return err
 	})
-	if err != nil {
-		t.Skip("skipped: no tcx: ", err)
-	}
+	testenv.Require(t, testenv.KernelFeature("tcx", err, ebpf.ErrNotSupported))
 }

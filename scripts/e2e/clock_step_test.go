@@ -6,12 +6,14 @@ import (
 	"bytes"
 	"debug/elf"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -120,7 +122,10 @@ func (r *rig) setClockOffset(offset time.Duration) {
 	r.t.Helper()
 	address := findEpochConstant(r.t, filepath.Join(r.binDir, "mxshield-agent"))
 	memory, err := os.OpenFile(fmt.Sprintf("/proc/%d/mem", r.agent.Process.Pid), os.O_WRONLY, 0)
-	testenv.Require(r.t, testenv.Feature("access to the agent's memory", err))
+	if errors.Is(err, os.ErrPermission) {
+		testenv.Require(r.t, testenv.Feature("access to the agent's memory", err))
+	}
+	mustSucceed(r.t, err)
 	defer memory.Close()
 
 	epoch := uint32(epochSeconds + offset/time.Second)
@@ -128,7 +133,10 @@ func (r *rig) setClockOffset(offset time.Duration) {
 	r.freeze()
 	_, err = memory.WriteAt(constant, address)
 	r.resume()
-	testenv.Require(r.t, testenv.Feature("access to the agent's memory", err))
+	if errors.Is(err, syscall.EIO) { // the kernel forbids writes to read-only pages
+		testenv.Require(r.t, testenv.Feature("access to the agent's memory", err))
+	}
+	mustSucceed(r.t, err)
 }
 
 // findEpochConstant returns the virtual address of epochSeconds in the program's time.Now.
@@ -138,7 +146,7 @@ func findEpochConstant(t *testing.T, program string) int64 {
 	mustSucceed(t, err)
 	defer f.Close()
 	if f.Machine != elf.EM_X86_64 || f.Type != elf.ET_EXEC {
-		t.Skip("skipped: stepping the clock needs an x86-64 program with fixed addresses")
+		t.Skip("needs an x86-64 program with fixed addresses (an amd64 machine, without -buildmode=pie)")
 	}
 
 	// Read the machine code of time.Now.

@@ -25,7 +25,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/scripts/internal/download"
 	"github.com/mxshield/mxshield/scripts/lab"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
@@ -79,14 +78,8 @@ func runTests(m *testing.M) int {
 	return m.Run()
 }
 
-// buildCommand returns a command that may download Go modules, and therefore uses the user's proxy.
-func buildCommand(name string, args ...string) *exec.Cmd {
-	cmd := exec.Command(name, args...)
-	cmd.Env = download.Environ()
-	return cmd
-}
-
-// requireRootFS returns the root file system of the given kind, and skips the test if the lab cannot build or use it.
+// requireRootFS returns the root file system of the given kind. It skips the test if the machine lacks the privileges
+// or cannot download the packages.
 func requireRootFS(t *testing.T, kind lab.Kind) string {
 	t.Helper()
 	testenv.Require(t, testenv.Kernel)

@@ -24,9 +24,8 @@ import (
 func TestLogIsFollowedWhenContainerIsRecreated(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	const zone = "Asia/Kolkata"
-	if _, err := time.LoadLocation(zone); err != nil {
-		t.Skip("skipped: ", err)
-	}
+	_, err := time.LoadLocation(zone)
+	testenv.Require(t, testenv.Feature("time zone data", err))
 
 	options := lab.Options{Main: map[string]string{"import_environment": "MAIL_CONFIG MAIL_DEBUG MAIL_LOGTAG TZ=UTC"}}
 	r := newRig(t, options, "logs: [{docker: mailserver}]\n")

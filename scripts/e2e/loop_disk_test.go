@@ -36,9 +36,14 @@ fsfreeze --unfreeze "$2" 2>/dev/null
 umount --lazy "$2"
 `
 
-// newLoopDisk mounts a file system of size bytes until the test ends. It skips the test if that is not possible.
+// newLoopDisk mounts a file system of size bytes until the test ends. It skips the test without loop devices.
 func newLoopDisk(t *testing.T, size int64) *loopDisk {
 	t.Helper()
+	testenv.Require(t, testenv.Program("mkfs.ext4"), testenv.Program("fsfreeze"), testenv.Program("losetup"))
+	// In a container, the device file of a free loop device may be missing.
+	err := exec.Command("sh", "-c", `test -w "$(losetup --find)"`).Run()
+	testenv.Require(t, testenv.Feature("a loop device", err))
+
 	top, err := os.MkdirTemp("", "mxshield-disk-") // other users cannot enter t.TempDir
 	mustSucceed(t, err)
 	t.Cleanup(func() { os.RemoveAll(top) })
@@ -60,7 +65,7 @@ func newLoopDisk(t *testing.T, size int64) *loopDisk {
 	mustSucceed(t, cmd.Start())
 	t.Cleanup(func() {
 		in.Close()
-		if err := cmd.Wait(); err != nil && !t.Skipped() {
+		if err := cmd.Wait(); err != nil {
 			t.Errorf("unmount %s: %v", d.dir, err)
 		}
 	})
@@ -69,7 +74,7 @@ func newLoopDisk(t *testing.T, size int64) *loopDisk {
 	d.commands = in
 	d.replies = bufio.NewReader(out)
 	if _, err := d.replies.ReadString('\n'); err != nil {
-		testenv.Require(t, testenv.Feature("ext4 on a loop device", err))
+		t.Fatalf("mount ext4 on a loop device: %v", err)
 	}
 	return d
 }

@@ -220,7 +220,7 @@ func expectedMetrics(s control.Status) map[string]float64 {
 
 // TestIdleHostFiresNoPrometheusAlerts evaluates the shipped alerting rules against the metrics of an idle host.
 func TestIdleHostFiresNoPrometheusAlerts(t *testing.T) {
-	testenv.Require(t, testenv.Slow)
+	testenv.Require(t, testenv.Slow, testenv.Kernel)
 	tool, err := lab.Promtool(t.Context(), func(s string) { t.Log(s) })
 	testenv.Require(t, testenv.Packages(err))
 	r := newRig(t, lab.Options{}, "metrics: \""+metricsAddr.String()+"\"\nbig_senders: false\nlimits: {flood: auto}\n")

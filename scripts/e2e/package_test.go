@@ -40,8 +40,9 @@ var buildPackages = sync.OnceValues(func() (string, error) {
 func requirePackaging(t *testing.T) {
 	t.Helper()
 	testenv.Require(t, testenv.History, testenv.Program("make"))
-	err := buildCommand("go", "-C", "../tools", "list", "-deps", "./...").Run()
-	testenv.Require(t, testenv.Feature("the modules of scripts/tools", err))
+	if out, err := buildCommand("go", "-C", "../tools", "list", "-deps", "./...").CombinedOutput(); err != nil {
+		endAfterBuildError(t, fmt.Errorf("list the packages of scripts/tools: %w\n%s", err, out))
+	}
 }
 
 // bootDebian boots a Debian system with its stock Postfix, as the installer leaves them. The map more lists additional

@@ -24,9 +24,7 @@ const effectiveBurstScript = `mount --bind "$0/etc" /etc/systemd/system
 		systemd-analyze verify postfix@-.service 2>&1 | sed -n 's/.*LogRateLimitBurst: //p'`
 
 func TestZeroIsNoOwnLogRateLimit(t *testing.T) {
-	testenv.Require(t, testenv.Kernel)
-	_, err := exec.LookPath("systemd-analyze")
-	testenv.Require(t, testenv.Packages(err))
+	testenv.Require(t, testenv.Kernel, testenv.Program("systemd-analyze"))
 
 	const burst, interval = "LogRateLimitBurst=", "LogRateLimitIntervalSec="
 	const template, instance = "postfix@.service.d/limit.conf", "postfix@-.service.d/override.conf"

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -99,13 +100,27 @@ func packageUnits(t *testing.T) map[string]string {
 	return units
 }
 
+// probeOverlayScript mounts an overlay of the machine's root below $1. That fails in some containers.
+const probeOverlayScript = `
+	mount -t tmpfs tmpfs "$1"
+	cd "$1"
+	mkdir upper work root
+	mount -t overlay -o lowerdir=/,upperdir=upper,workdir=work overlay root`
+
 // boot starts systemd. If the test fails, the end of the journal is printed.
 func (m *systemdMachine) boot(o lab.SystemdOptions) {
 	t := m.t
 	t.Helper()
+	testenv.Require(t, testenv.Cgroups)
+	if o.Root == "" {
+		testenv.Require(t, testenv.Program("/lib/systemd/systemd"))
+		err := exec.Command("unshare", "--mount", "sh", "-ec", probeOverlayScript, "sh", t.TempDir()).Run()
+		testenv.Require(t, testenv.Feature("an overlay of the root file system", err))
+	}
+
 	var err error
 	m.systemd, err = lab.StartSystemd(t.Context(), m.host, filepath.Join(m.dir, "systemd"), o)
-	testenv.Require(t, testenv.Feature("systemd in a namespace", err))
+	mustSucceed(t, err)
 	t.Cleanup(func() {
 		if t.Failed() {
 			out, _ := m.systemd.Run("journalctl", "--no-pager", "-n", "60")

@@ -50,11 +50,9 @@ func (r *rig) newMacvlanContainer(l *lab.Lab) *lab.Host {
 		}
 		return netlink.LinkAdd(&netlink.Macvlan{LinkAttrs: attrs})
 	})
-	if errors.Is(err, unix.EOPNOTSUPP) {
-		r.t.Skip("skipped: the kernel has no macvlan")
-	}
+	testenv.Require(r.t, testenv.KernelFeature("macvlan", err, unix.EOPNOTSUPP))
 
-	err = errors.Join(err, container.SetLinkState("net0", true),
+	err = errors.Join(container.SetLinkState("net0", true),
 		container.AddAddr("net0", netip.PrefixFrom(lab.MXAddr4(1), 24)),
 		container.AddAddr("net0", netip.PrefixFrom(lab.MXAddr6(1), 64)),
 		container.AddRoute("net0", netip.MustParsePrefix("0.0.0.0/0"), lab.Router4),

@@ -110,12 +110,15 @@ func buildRelease(commit, dir string) error {
 	return nil
 }
 
-// requireRelease returns the directory with the binaries of a release, and skips the test if it cannot build them.
+// requireRelease returns the directory with the binaries of a release. It skips the test if the machine lacks the
+// source or cannot download its modules.
 func requireRelease(t *testing.T, commit string) string {
 	t.Helper()
 	testenv.Require(t, testenv.Kernel, testenv.History)
 	dir, err := cachedReleaseDir(commit)
-	testenv.Require(t, testenv.Feature("builds of earlier releases, which download modules", err))
+	if err != nil {
+		endAfterBuildError(t, err)
+	}
 	return dir
 }
 

@@ -186,7 +186,11 @@ func connectWithTunTap(t *testing.T, mode netlink.TuntapMode, a *lab.Host, aName
 // addTunTap adds a device to a host until the test ends, and returns the file that carries its packets.
 func addTunTap(t *testing.T, mode netlink.TuntapMode, host *lab.Host, name string) (file *os.File) {
 	t.Helper()
-	err := host.Do(func() error {
+	device, err := os.OpenFile("/dev/net/tun", os.O_RDWR, 0)
+	testenv.Require(t, testenv.Feature("tun devices", err))
+	device.Close()
+
+	err = host.Do(func() error {
 		dev := &netlink.Tuntap{
 			LinkAttrs:  netlink.LinkAttrs{Name: name},
 			Mode:       mode,
@@ -195,7 +199,7 @@ func addTunTap(t *testing.T, mode netlink.TuntapMode, host *lab.Host, name strin
 			Queues:     1,
 		}
 		if err := netlink.LinkAdd(dev); err != nil {
-			testenv.Require(t, testenv.Feature("tun devices", err))
+			return err
 		}
 		file = dev.Fds[0]
 		t.Cleanup(func() { file.Close() })

@@ -137,6 +137,7 @@ func TestRecordRecipientLogs(t *testing.T) {
 	if *recordDir == "" {
 		t.Skip("needs -record DIRECTORY")
 	}
+	testenv.Require(t, testenv.Kernel)
 	root, err := Root(t.Context(), CacheDir(), kindAmavis, func(s string) { t.Log(s) })
 	testenv.Require(t, testenv.Packages(err))
 

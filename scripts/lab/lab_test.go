@@ -640,9 +640,10 @@ func TestPostfixDeliversDespitePrivateUmask(t *testing.T) {
 }
 
 func TestCloseRemovesAllResources(t *testing.T) {
+	testenv.Require(t, testenv.Kernel)
 	before := findLeftovers(t, os.Getpid(), nil)
 	if len(before) != 0 {
-		t.Skip("skipped: lab resources already exist: ", before)
+		t.Fatalf("earlier tests have left %q, want no lab resources", before)
 	}
 
 	l, top := newTopology(t)

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -15,6 +16,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/scripts/internal/download"
 )
 
 // This file manages the cache of private root file systems. Such a file system is a directory into which Debian
@@ -74,10 +77,10 @@ func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (st
 		return "", ErrNotRoot
 	}
 	unix.Umask(serverUmask)
-	if err := os.MkdirAll(cacheDir, 0o755); err != nil {
-		return "", err
+	unlock, err := lockCache(ctx, cacheDir, log)
+	if errors.Is(err, unix.EROFS) || errors.Is(err, os.ErrPermission) {
+		return "", fmt.Errorf("%w: %w; set MXSHIELD_LAB_CACHE to a writable directory", download.ErrUnavailable, err)
 	}
-	unlock, err := lockFile(ctx, filepath.Join(cacheDir, "lock"), log)
 	if err != nil {
 		return "", err
 	}
@@ -144,6 +147,14 @@ func newestRoot(cacheDir string, kind Kind, rel osRelease) string {
 	return newest
 }
 
+// lockCache creates the cache directory if necessary, and waits for its lock.
+func lockCache(ctx context.Context, cacheDir string, log func(string)) (unlock func(), err error) {
+	if err := os.MkdirAll(cacheDir, 0o755); err != nil {
+		return nil, err
+	}
+	return lockFile(ctx, filepath.Join(cacheDir, "lock"), log)
+}
+
 // lockFile waits for an exclusive flock on path. The kernel releases the lock if its owner dies.
 func lockFile(ctx context.Context, path string, log func(string)) (unlock func(), err error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o644)
@@ -183,16 +194,17 @@ func (r osRelease) cacheKey() string {
 }
 
 func hostRelease() (osRelease, error) {
-	text, err := os.ReadFile("/etc/os-release")
-	if err != nil {
-		return osRelease{}, err
-	}
-
 	for _, tool := range []string{"apt-get", "apt-config", "dpkg", "dpkg-deb", "tar"} {
 		if _, err := exec.LookPath(tool); err != nil {
 			return osRelease{}, fmt.Errorf(
-				"%s not found: root file systems are built with the package tools of Debian or Ubuntu", tool)
+				"%w: %s not found: root file systems are built with the package tools of Debian or Ubuntu",
+				download.ErrUnavailable, tool)
 		}
+	}
+
+	text, err := os.ReadFile("/etc/os-release")
+	if err != nil {
+		return osRelease{}, err
 	}
 
 	arch, err := exec.Command("dpkg", "--print-architecture").Output()

@@ -262,10 +262,16 @@ func (b *rootBuilder) run(ctx context.Context, name string, args ...string) erro
 	cmd.WaitDelay = 5 * time.Second
 
 	out, err := cmd.CombinedOutput()
-	if err != nil {
-		return fmt.Errorf("%s %s: %w: %s", name, strings.Join(args, " "), err, lastBytes(out, 600))
+	if err == nil {
+		return nil
 	}
-	return nil
+
+	// apt-get has the same exit status for all errors. It prints these words if the network or the mirror fails, but
+	// not for an unknown package, suite or signing key.
+	if bytes.Contains(out, []byte("E: Failed to fetch ")) {
+		err = fmt.Errorf("%w: %w", download.ErrUnavailable, err)
+	}
+	return fmt.Errorf("%s %s: %w: %s", name, strings.Join(args, " "), err, lastBytes(out, 600))
 }
 
 // lastBytes returns the end of a program's output, at most n bytes, for an error message.

@@ -6,11 +6,12 @@ import (
 	"bytes"
 	"cmp"
 	_ "embed"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
+
+	"github.com/mxshield/mxshield/scripts/internal/download"
 )
 
 // debianKeys holds the archive and security signing keys of Debian 11 to 13, as https://ftp-master.debian.org/keys.html
@@ -74,14 +75,16 @@ func (b *rootBuilder) copySources() error {
 			matchingTexts[path] = text
 		}
 	}
-	if len(texts) == 0 {
-		return errors.New("no apt sources are configured on this host")
-	}
 
 	isReleaseMentioned := b.release.codename != "" && len(matchingTexts) > 0
 	if isReleaseMentioned || b.suite != "" {
 		texts = matchingTexts
 	}
+	if len(texts) == 0 {
+		return fmt.Errorf("%w: this host has no apt sources for Debian %s; set MXSHIELD_LAB_MIRROR",
+			download.ErrUnavailable, cmp.Or(b.suite, b.release.codename))
+	}
+
 	for path, text := range texts {
 		if b.suite != "" {
 			text = bytes.ReplaceAll(text, []byte(b.release.codename), []byte(b.suite))

@@ -3,6 +3,7 @@
 package lab
 
 import (
+	"errors"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -10,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/mxshield/mxshield/scripts/internal/download"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
@@ -103,5 +105,41 @@ func TestUnsignedMirrorIsRejected(t *testing.T) {
 	err := b.run(t.Context(), "apt-get", "-o", "Acquire::http::Proxy::127.0.0.1=DIRECT", "update")
 	if err == nil || !strings.Contains(err.Error(), "is not signed") {
 		t.Errorf("apt-get update: got %v, want an error about the missing signature", err)
+	}
+}
+
+// Tests are skipped for download.ErrUnavailable, so a mistake of the lab must not yield it.
+func TestOnlyMirrorFailureIsUnavailable(t *testing.T) {
+	const noServer = 0
+	for _, tt := range []struct {
+		name            string
+		status          int // of every response
+		command         string
+		wantUnavailable bool
+	}{
+		{"unreachable mirror", noServer, "update", true},
+		{"failing mirror", http.StatusServiceUnavailable, "update", true},
+		{"access denied", http.StatusForbidden, "update", true},
+		{"unknown suite", http.StatusNotFound, "update", false},
+		{"unknown package", noServer, "--download-only install no-such-package", false},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			mirror := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				w.WriteHeader(tt.status)
+			}))
+			defer mirror.Close()
+			b := ubuntuBuilder(t, "", mirror.URL)
+			if tt.status == noServer {
+				mirror.Close()
+			}
+
+			args := []string{"-o", "Acquire::http::Proxy::127.0.0.1=DIRECT", "-o", "APT::Update::Error-Mode=any"}
+			args = append(args, strings.Fields(tt.command)...)
+			err := b.run(t.Context(), "apt-get", args...)
+
+			if err == nil || errors.Is(err, download.ErrUnavailable) != tt.wantUnavailable {
+				t.Errorf("apt-get %s: got %v, want an error with unavailable = %v", tt.command, err, tt.wantUnavailable)
+			}
+		})
 	}
 }

@@ -68,8 +68,8 @@ func probeNamespaces() error {
 	if err := unix.Unshare(unix.CLONE_NEWNET | unix.CLONE_NEWNS); err != nil {
 		return fmt.Errorf("create namespaces: %w", err)
 	}
-	if err := os.WriteFile("/proc/sys/net/ipv6/conf/all/accept_dad", []byte("0"), 0); err != nil {
-		return fmt.Errorf("configure IPv6 in a namespace: %w", err)
+	if err := probeIPv6("/proc/sys/net/ipv6/conf"); err != nil {
+		return err
 	}
 
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
@@ -79,6 +79,42 @@ func probeNamespaces() error {
 		return fmt.Errorf("mount a BPF file system: %w", err)
 	}
 	return nil
+}
+
+var errNoIPv6 = errors.New("a new network namespace has no IPv6")
+
+// probeIPv6 checks that IPv6 is enabled and can be configured. dir has the IPv6 settings of a network namespace.
+func probeIPv6(dir string) error {
+	disabled, err := os.ReadFile(dir + "/default/disable_ipv6")
+	if errors.Is(err, os.ErrNotExist) || string(disabled) == "1\n" {
+		return errNoIPv6
+	}
+	if err := os.WriteFile(dir+"/all/accept_dad", []byte("0"), 0); err != nil {
+		return fmt.Errorf("configure IPv6 in a namespace: %w", err)
+	}
+	return nil
+}
+
+// probeCgroups checks the Cgroups requirement. It tries to create a cgroup.
+func probeCgroups() error {
+	if err := Kernel.probe(); err != nil {
+		return err
+	}
+
+	return onDisposableThread(func() error {
+		if err := probeNamespaces(); err != nil {
+			return err
+		}
+		if err := unix.Mount("cgroup2", os.TempDir(), "cgroup2", 0, ""); err != nil {
+			return fmt.Errorf("mount a cgroup2 file system: %w", err)
+		}
+
+		group, err := os.MkdirTemp("", "mxshield-probe-")
+		if err != nil {
+			return fmt.Errorf("create a cgroup: %w", err)
+		}
+		return os.Remove(group)
+	})
 }
 
 // onDisposableThread calls f on a thread that exits afterwards, so that f may change the thread's namespaces. The

@@ -1,7 +1,7 @@
 // Package testenv probes what tests need from the machine, and skips a test if something is missing.
 //
 // The message of a skip has the form "needs WHAT (REMEDY): DETAILS", by which make test groups the skipped tests. With
-// MXSHIELD_TEST_STRICT=1, a test fails instead, unless it only needs more time.
+// MXSHIELD_TEST_STRICT=1, a test fails instead, unless it only needs more time or another kernel.
 //
 // A test program that imports this package also gets the fixed environment of package hermetic.
 package testenv
@@ -12,9 +12,11 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"sync"
 	"testing"
 
+	"github.com/mxshield/mxshield/scripts/internal/download"
 	"github.com/mxshield/mxshield/scripts/internal/releases"
 	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
@@ -24,17 +26,29 @@ type Requirement struct {
 	name, remedy string
 	probe        func() error
 	isOptional   bool // even a strict run skips the test
+
+	// causes lists the errors of probe that show a lack of the machine. Any other error fails the test. If the list is
+	// empty, every error shows a lack.
+	causes []error
 }
 
 var (
 	// Root is the privilege to own files and to run processes as any user, which root has in a plain container.
 	Root = Requirement{name: "root", remedy: "sudo make test", probe: sync.OnceValue(probeRoot)}
 
-	// Kernel includes Root, and adds the privileges to create namespaces, mounts and BPF objects.
+	// Kernel includes Root, and adds the privileges to create namespaces, mounts and BPF objects. The namespaces
+	// must have IPv6.
 	Kernel = Requirement{
 		name:   "kernel privileges",
 		remedy: "sudo make test, on a host or in a privileged container",
 		probe:  sync.OnceValue(probeKernel),
+	}
+
+	// Cgroups includes Kernel, and adds a writable cgroup2 hierarchy, as systemd needs it.
+	Cgroups = Requirement{
+		name:   "writable cgroups",
+		remedy: "sudo make test, on a host or in a privileged container",
+		probe:  sync.OnceValue(probeCgroups),
 	}
 
 	// History is git, and a repository with the commits of all releases.
@@ -70,18 +84,33 @@ func Program(name string) Requirement {
 	return Requirement{name: name, remedy: "install it", probe: probe}
 }
 
-// Packages requires that the lab has obtained Debian's packages. err is the result of that attempt.
+// Packages requires that the lab has obtained Debian's packages. err is the result of that attempt. The test is skipped
+// only if the machine cannot download them. Any other error, such as one in building a root file system, fails it.
 func Packages(err error) Requirement {
 	return Requirement{
 		name:   "Debian's packages",
 		remedy: "sudo make test, on Debian or Ubuntu with a network",
 		probe:  func() error { return err },
+		causes: []error{download.ErrUnavailable},
 	}
 }
 
-// Feature requires something that a test can probe only by using it. err is the result of that attempt.
+// Feature requires something that a test can probe only by using it. err is the result of that attempt. Every error
+// skips the test, so the attempt must not involve the product or the lab.
 func Feature(name string, err error) Requirement {
 	return Requirement{name: name, remedy: "go test -v shows the cause", probe: func() error { return err }}
+}
+
+// KernelFeature requires something that a supported kernel may lack, so even a strict run skips the test. err is the
+// result of an attempt to use it, and causes are the errors of a kernel without it. Any other error fails the test.
+func KernelFeature(name string, err error, causes ...error) Requirement {
+	return Requirement{
+		name:       name,
+		remedy:     "a kernel with this feature",
+		probe:      func() error { return err },
+		isOptional: true,
+		causes:     causes,
+	}
 }
 
 // IsMet reports whether the machine meets the requirement.
@@ -94,6 +123,15 @@ func Require(t testing.TB, requirements ...Requirement) {
 		err := r.probe()
 		if err == nil {
 			continue
+		}
+
+		isCause := func(cause error) bool { return errors.Is(err, cause) }
+		if len(r.causes) > 0 && !slices.ContainsFunc(r.causes, isCause) {
+			t.Fatalf("unexpected error in using %s: %v", r.name, err)
+		}
+		if errors.Is(err, errNoIPv6) { // more privileges would not help
+			r.name = "IPv6"
+			r.remedy = "a kernel with IPv6, booted without ipv6.disable and ipv6.disable_ipv6"
 		}
 
 		if os.Getenv("MXSHIELD_TEST_STRICT") != "" && !r.isOptional {

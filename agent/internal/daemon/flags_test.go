@@ -114,9 +114,7 @@ func TestFlagsOverrideConfig(t *testing.T) {
 
 func TestAgentStopsWhenItsTerminalCloses(t *testing.T) {
 	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
-	if err != nil {
-		t.Skipf("no pseudoterminals: %v", err)
-	}
+	testenv.Require(t, testenv.Feature("pseudo-terminals", err))
 	defer screen.Close()
 	unlockErr := unix.IoctlSetPointerInt(int(screen.Fd()), unix.TIOCSPTLCK, 0)
 	number, numberErr := unix.IoctlGetUint32(int(screen.Fd()), unix.TIOCGPTN)

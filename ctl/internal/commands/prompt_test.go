@@ -12,15 +12,15 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // openPTY creates a pseudo-terminal. A program uses tty, and the test types into and reads from screen.
 func openPTY(t *testing.T) (screen, tty *os.File) {
 	t.Helper()
 	screen, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)
-	if err != nil {
-		t.Skip("skipped: cannot create a pseudo-terminal: ", err)
-	}
+	testenv.Require(t, testenv.Feature("pseudo-terminals", err))
 	t.Cleanup(func() { screen.Close() })
 
 	// Get the number of the other end, unlock it and open it.
@@ -33,7 +33,7 @@ func openPTY(t *testing.T) (screen, tty *os.File) {
 	}
 	tty, err = os.OpenFile(fmt.Sprintf("/dev/pts/%d", number), os.O_RDWR|syscall.O_NOCTTY, 0)
 	if err != nil {
-		t.Skip("skipped: cannot create a pseudo-terminal: ", err)
+		t.Fatal(err)
 	}
 	return screen, tty
 }

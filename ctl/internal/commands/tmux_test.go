@@ -81,10 +81,13 @@ func (p *tmuxPane) waitForText(text string) string {
 // sendSignal sends a signal to the program that runs in the pane.
 func (p *tmuxPane) sendSignal(name string) {
 	p.Helper()
+	_, err := os.Stat("/proc/thread-self/children")
+	testenv.Require(p, testenv.KernelFeature("child processes in /proc", err, os.ErrNotExist))
+
 	shell := strings.TrimSpace(p.tmux("display-message", "-p", "#{pane_pid}"))
 	children, err := os.ReadFile(filepath.Join("/proc", shell, "task", shell, "children"))
 	if err != nil {
-		p.Skip("skipped: the kernel does not list child processes in /proc:", err)
+		p.Fatal(err)
 	}
 	if out, err := exec.Command("kill", "-"+name, strings.TrimSpace(string(children))).CombinedOutput(); err != nil {
 		p.Fatalf("sending SIG%s: %v: %s", name, err, out)

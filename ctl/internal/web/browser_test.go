@@ -3,6 +3,7 @@ package web
 import (
 	"bufio"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -94,9 +95,11 @@ func openBrowser(t *testing.T) *browser {
 
 	// Check that the browser responds at all.
 	_, _ = in.WriteString(`{"id":0,"method":"Browser.getVersion"}` + "\x00")
-	if _, err := b.out.Peek(1); err != nil {
-		testenv.Require(t, testenv.Feature("a browser that starts, unlike a snap", err))
+	_, err := b.out.Peek(1)
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Fatalf("the browser runs but does not respond: %v", err)
 	}
+	testenv.Require(t, testenv.Feature("a browser that starts, unlike a snap", err))
 
 	// Open a tab and attach to it.
 	var target struct{ TargetID string }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/enforce/sessions"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // servePostfix starts a master process on port 25, and returns the path of its main.cf.
@@ -44,9 +45,8 @@ func blockOpen(t *testing.T, path string) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { f.Close() })
-	if _, err := unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_WRLCK); err != nil {
-		t.Skip("skipped: cannot take a lease: ", err)
-	}
+	_, err = unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_WRLCK)
+	testenv.Require(t, testenv.KernelFeature("file leases", err, unix.EINVAL))
 }
 
 // If the containers were read one after another, the hung ones would exceed inspectTimeout.

@@ -9,6 +9,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 type clientCounts struct{ all, sentData int }
@@ -83,9 +85,10 @@ func TestFindAttributeRejectsTruncatedInput(t *testing.T) {
 // translated.
 func TestForwardedListsOnlyTranslatedConnections(t *testing.T) {
 	newTestNet(t)
-	if _, err := os.Stat("/proc/sys/net/netfilter/nf_conntrack_count"); err != nil {
-		t.Skip("skipped: this kernel has no connection tracking:", err)
-	}
+	_, err := os.Stat("/proc/sys/net/netfilter/nf_conntrack_count")
+	testenv.Require(t, testenv.KernelFeature("connection tracking", err, os.ErrNotExist))
+	_, err = netlink.ConntrackTableList(netlink.ConntrackTable, unix.AF_INET)
+	testenv.Require(t, testenv.KernelFeature("ctnetlink", err, unix.EPROTONOSUPPORT, unix.EINVAL))
 
 	// track adds a connection from source to the host, which is forwarded to container.
 	track := func(source, container string, port uint16, state uint8) {
@@ -109,9 +112,7 @@ func TestForwardedListsOnlyTranslatedConnections(t *testing.T) {
 			Forward:    netlink.IPTuple{SrcIP: from, DstIP: to, SrcPort: 1025, DstPort: port, Protocol: tcp},
 			Reverse:    netlink.IPTuple{SrcIP: in, DstIP: from, SrcPort: port, DstPort: 1025, Protocol: tcp},
 		})
-		if err != nil {
-			t.Skip("skipped: cannot make entries of connection tracking:", err)
-		}
+		testenv.Require(t, testenv.KernelFeature("new entries through ctnetlink", err, unix.EOPNOTSUPP))
 	}
 
 	const synSent = 1

@@ -35,9 +35,7 @@ func rootOnlyDir(t *testing.T) string {
 	t.Helper()
 	testenv.Require(t, testenv.Root)
 	dir, err := os.MkdirTemp("/var/lib", "mxshield-test-")
-	if err != nil {
-		t.Skip("skipped: ", err)
-	}
+	testenv.Require(t, testenv.Feature("a writable /var/lib", err))
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	return dir
 }

@@ -5,7 +5,6 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -75,7 +74,6 @@ RateLimitIntervalSec=2s
 RateLimitBurst=100
 END
 echo 0123456789abcdef0123456789abcdef > /run/id/machine-id
-[ -e /etc/machine-id ] || exit 9
 mount --bind /run/id/machine-id /etc/machine-id
 mount -t tmpfs log /var/log
 mount -t tmpfs cg /sys/fs/cgroup
@@ -91,7 +89,7 @@ cleanup() {
 	for i in $(seq 9); do rmdir "$slice/postfix@-.service" "$slice" && break; sleep 0.2; done 2>/dev/null
 }
 trap cleanup EXIT
-for i in $(seq 100); do [ -S /run/systemd/journal/dev-log ] && break; sleep 0.05; done
+for i in $(seq 1200); do [ -S /run/systemd/journal/dev-log ] && break; sleep 0.05; done
 [ -S /run/systemd/journal/dev-log ]
 echo ready
 set +e
@@ -104,10 +102,12 @@ func StartJournald(t *testing.T) *Journald { return StartJournaldWith(t, "volati
 // StartJournaldWith starts journald with the given Storage= setting.
 func StartJournaldWith(t *testing.T, storage string) *Journald {
 	t.Helper()
-	testenv.Require(t, testenv.Kernel)
+	testenv.Require(t, testenv.Kernel, testenv.Cgroups)
 	for _, program := range []string{"/lib/systemd/systemd-journald", "journalctl", "unshare", "nsenter"} {
 		testenv.Require(t, testenv.Program(program))
 	}
+	_, err := os.Stat("/etc/machine-id")
+	testenv.Require(t, testenv.Feature("/etc/machine-id", err))
 
 	slice := fmt.Sprintf("logtest%d.slice", os.Getpid())
 	cmd := exec.Command("unshare", "--mount", "bash", "-c", journaldScript, "journald", slice, storage)
@@ -127,7 +127,7 @@ func StartJournaldWith(t *testing.T, storage string) *Journald {
 	line, _ := bufio.NewReader(stdout).ReadString('\n')
 	if line != "ready\n" {
 		stdin.Close()
-		testenv.Require(t, testenv.Feature("journald in a namespace", errors.New(stderr.String())))
+		t.Fatalf("journald did not start: %s", stderr.String())
 	}
 
 	return &Journald{

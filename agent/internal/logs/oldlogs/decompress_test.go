@@ -6,17 +6,17 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // compress compresses text with the named program. It skips the test if the program is not installed.
 func compress(t *testing.T, program, text string) string {
 	t.Helper()
+	testenv.Require(t, testenv.Program(program))
 	cmd := exec.Command(program, "-c", "-1")
 	cmd.Stdin = strings.NewReader(text)
 	out, err := cmd.Output()
-	if errors.Is(err, exec.ErrNotFound) {
-		t.Skipf("%s is not installed", program)
-	}
 	must(t, err)
 	return string(out)
 }

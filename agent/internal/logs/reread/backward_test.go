@@ -19,6 +19,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/logtest"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // paddedLines returns the lines with the numbers first to last, inclusive. Each has width bytes of padding.
@@ -123,26 +124,24 @@ func TestReadBackwardYieldsEveryLineOnce(t *testing.T) {
 // TestReadBackwardDecompressesOtherFormats covers xz, zstd and bzip2.
 func TestReadBackwardDecompressesOtherFormats(t *testing.T) {
 	for _, tt := range []struct{ tool, ext string }{{"xz", ".xz"}, {"zstd", ".zst"}, {"bzip2", ".bz2"}} {
-		path, err := exec.LookPath(tt.tool)
-		if err != nil {
-			t.Logf("%s is not installed", tt.tool)
-			continue
-		}
+		t.Run(tt.tool, func(t *testing.T) {
+			testenv.Require(t, testenv.Program(tt.tool))
 
-		log := filepath.Join(t.TempDir(), "mail.log")
-		cmd := exec.Command(path, "-c")
-		cmd.Stdin = bytes.NewReader(paddedLines(1, 10, 1))
-		data, err := cmd.Output()
-		if err != nil {
-			t.Fatal(err)
-		}
-		logtest.WriteAgedFile(t, log, paddedLines(11, 11, 1), 0)
-		logtest.WriteAgedFile(t, log+"-20261201"+tt.ext, data, time.Hour)
+			log := filepath.Join(t.TempDir(), "mail.log")
+			cmd := exec.Command(tt.tool, "-c")
+			cmd.Stdin = bytes.NewReader(paddedLines(1, 10, 1))
+			data, err := cmd.Output()
+			if err != nil {
+				t.Fatal(err)
+			}
+			logtest.WriteAgedFile(t, log, paddedLines(11, 11, 1), 0)
+			logtest.WriteAgedFile(t, log+"-20261201"+tt.ext, data, time.Hour)
 
-		blocks, _ := readAllBackward(t, tail.NewFile(log, tail.FileOptions{}))
-		if len(blocks) != 2 || len(blocks[1].text) != 10 {
-			t.Errorf("%s: got the blocks %v, want two, the second with 10 lines", tt.tool, blocks)
-		}
+			blocks, _ := readAllBackward(t, tail.NewFile(log, tail.FileOptions{}))
+			if len(blocks) != 2 || len(blocks[1].text) != 10 {
+				t.Errorf("%s: got the blocks %v, want two, the second with 10 lines", tt.tool, blocks)
+			}
+		})
 	}
 }
 

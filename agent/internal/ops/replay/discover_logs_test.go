@@ -63,7 +63,7 @@ func TestReplayWithoutLogsPrintsHint(t *testing.T) {
 
 func TestReplayWithoutReadableLogsPrintsHint(t *testing.T) {
 	if os.Getuid() == 0 {
-		return // root can read any file
+		t.Skip("needs an ordinary user (make check): root can read any file")
 	}
 	h := newTestHost(t)
 	log := h.writeFile("mail.log", "x\n")

@@ -121,7 +121,7 @@ func TestReplayMemoryIsBounded(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	info, ok := debug.ReadBuildInfo()
 	if ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
-		t.Skip("the race detector increases memory use")
+		t.Skip("needs a build without the race detector (sudo make test-slow): it increases memory use")
 	}
 
 	// The limits include the garbage that tuneGC allows, and a margin for the timing of the collector.

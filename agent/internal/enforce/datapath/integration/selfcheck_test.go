@@ -15,12 +15,14 @@ import (
 	"github.com/cilium/ebpf/asm"
 	"github.com/cilium/ebpf/link"
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/bpf"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 const (
@@ -265,6 +267,12 @@ func TestReattachesWhenProgramSeesNoPackets(t *testing.T) {
 // checkRecovery makes eth0 lose its program, and checks that the agent announces and applies the remedy.
 func (s *stallFixture) checkRecovery(remedy string) {
 	s.t.Helper()
+	if s.attachment("eth0").Mode != bpf.Native { // without tcx, a tc program has no link
+		loopback := link.QueryOptions{Target: 1, Attach: ebpf.AttachTCXIngress}
+		_, err := link.QueryPrograms(loopback)
+		testenv.Require(s.t, testenv.KernelFeature("tcx", err, unix.EINVAL, ebpf.ErrNotSupported))
+	}
+
 	simulateLostProgram(s.t, s.pin)
 	s.runMinute()
 	if got := s.stallWarning(); got != "" {
@@ -419,9 +427,8 @@ func newTapDevice(t *testing.T, name string) (send func([]byte) error) {
 		NonPersist: true,
 		Queues:     1,
 	}
-	if err := netlink.LinkAdd(dev); err != nil {
-		t.Skip("skipped: cannot make a tap device:", err)
-	}
+	err := netlink.LinkAdd(dev)
+	testenv.Require(t, testenv.KernelFeature("tun and tap devices", err, os.ErrNotExist, os.ErrPermission, unix.ENODEV))
 	t.Cleanup(func() { dev.Fds[0].Close() })
 	return func(frame []byte) error {
 		_, err := dev.Fds[0].Write(frame)
@@ -435,7 +442,7 @@ func simulateLostProgram(t *testing.T, pin string) {
 	t.Helper()
 	l, err := link.LoadPinnedLink(pin, nil)
 	if err != nil {
-		t.Skip("skipped: not attached by a link:", err)
+		t.Fatal(err)
 	}
 	defer l.Close()
 	info, err := l.Info()
