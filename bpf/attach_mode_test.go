@@ -13,6 +13,7 @@ import (
 
 	"github.com/mxshield/mxshield/bpf/internal/nettest"
 	"github.com/mxshield/mxshield/bpf/internal/nic"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // No packet of a blocked source passes while a new agent changes the attach mode.
@@ -146,9 +147,8 @@ func TestTunDeviceIsProtected(t *testing.T) {
 		Flags:      netlink.TUNTAP_NO_PI | netlink.TUNTAP_ONE_QUEUE,
 		Queues:     1,
 	}
-	if err := netlink.LinkAdd(tun); err != nil {
-		t.Skip("skipped: cannot make a tun device:", err)
-	}
+	addErr := netlink.LinkAdd(tun)
+	testenv.Require(t, testenv.KernelFeature("tun devices", addErr, os.ErrNotExist, os.ErrPermission, unix.ENODEV))
 	wire := tun.Fds[0]
 	defer wire.Close()
 	must(t, netlink.LinkSetUp(nettest.Link(t, "ppp0")))

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/bpf/internal/bench"
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 // lineRate is the packet rate of 10 Gigabit Ethernet with frames of the minimum size, in millions per second.
@@ -165,7 +166,7 @@ func measurePacketRates(b *testing.B, traffic benchTraffic, blocked []netip.Pref
 // prepareMeasurements loads each filter, and returns the measurements that apply to it.
 func prepareMeasurements(b *testing.B, traffic benchTraffic, blocked []netip.Prefix) (all []rateMeasurement) {
 	if _, err := bench.ToolsRoot(b); err != nil {
-		b.Skip("skipped:", err)
+		testenv.Require(b, testenv.Packages(err))
 	}
 
 	sources := newSourceArray(b, traffic.randomSource(b, blocked))

@@ -7,6 +7,10 @@ import (
 	"slices"
 	"testing"
 	"unsafe"
+
+	"github.com/cilium/ebpf"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 func prefixes(list ...string) (out []netip.Prefix) {
@@ -147,9 +151,8 @@ func TestUnusedExemptSlotsAddNoInstructions(t *testing.T) {
 		info, err := xdpProgram(s).Info()
 		must(t, err)
 		insns, err := info.Instructions()
-		if err != nil {
-			t.Skip("skipped: the kernel does not show the translated program:", err)
-		}
+		testenv.Require(t, testenv.KernelFeature("access to translated programs", err,
+			ebpf.ErrRestrictedKernel, ebpf.ErrNotSupported))
 		return len(insns)
 	}
 

@@ -24,6 +24,7 @@ import (
 	"github.com/mxshield/mxshield/bpf/internal/nettest"
 	"github.com/mxshield/mxshield/bpf/internal/nic"
 	"github.com/mxshield/mxshield/scripts/testenv"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 const bpffs = "/sys/fs/bpf"

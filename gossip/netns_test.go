@@ -24,6 +24,7 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 	"github.com/mxshield/mxshield/scripts/lab"
 	"github.com/mxshield/mxshield/scripts/testenv"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // TestMain runs the test binary as a cluster node if MXSHIELD_TEST_NODE is set. Each such node is a separate process in

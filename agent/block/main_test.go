@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/scripts/seeds"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func TestMain(m *testing.M) {

@@ -21,6 +21,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/hint"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // fakeAgent is an Agent that records the calls it receives.

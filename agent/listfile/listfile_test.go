@@ -13,6 +13,7 @@ import (
 	"unicode/utf16"
 
 	"github.com/mxshield/mxshield/scripts/testenv"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // formatPrefixes joins the prefixes with spaces.

@@ -15,6 +15,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/store"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func mustPrefix(s string) netip.Prefix { return netip.MustParsePrefix(s) }

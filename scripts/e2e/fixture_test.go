@@ -27,6 +27,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/lab"
 	"github.com/mxshield/mxshield/scripts/testenv"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // waitTimeout limits every wait. It is long because the machine may be busy, and a passing test never waits this long.

@@ -57,6 +57,14 @@ func PostfixRoot(ctx context.Context, cacheDir string, log func(string)) (string
 // Root returns the directory of a private root file system of the given kind, and builds it on first use as PostfixRoot
 // describes. Except for KindPostfix, the directory name begins with the kind.
 func Root(ctx context.Context, cacheDir string, kind Kind, log func(string)) (string, error) {
+	dir, err := findOrBuildRoot(ctx, cacheDir, kind, log)
+	if err != nil && !errors.Is(err, ErrNotRoot) {
+		return "", fmt.Errorf("%w: %w", download.ErrLab, err)
+	}
+	return dir, err
+}
+
+func findOrBuildRoot(ctx context.Context, cacheDir string, kind Kind, log func(string)) (string, error) {
 	if rootPackages[kind] == nil {
 		return "", fmt.Errorf("unknown root file system kind %q", kind)
 	}

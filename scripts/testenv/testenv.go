@@ -2,8 +2,6 @@
 //
 // The message of a skip has the form "needs WHAT (REMEDY): DETAILS", by which make test groups the skipped tests. With
 // MXSHIELD_TEST_STRICT=1, a test fails instead, unless it only needs more time or another kernel.
-//
-// A test program that imports this package also gets the fixed environment of package hermetic.
 package testenv
 
 import (
@@ -18,7 +16,6 @@ import (
 
 	"github.com/mxshield/mxshield/scripts/internal/download"
 	"github.com/mxshield/mxshield/scripts/internal/releases"
-	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // A Requirement is something without which a test cannot run.
@@ -27,9 +24,7 @@ type Requirement struct {
 	probe        func() error
 	isOptional   bool // even a strict run skips the test
 
-	// causes lists the errors of probe that show a lack of the machine. Any other error fails the test. If the list is
-	// empty, every error shows a lack.
-	causes []error
+	isFault bool // the error of probe shows no lack of the machine, so it fails the test
 }
 
 var (
@@ -85,13 +80,13 @@ func Program(name string) Requirement {
 }
 
 // Packages requires that the lab has obtained Debian's packages. err is the result of that attempt. The test is skipped
-// only if the machine cannot download them. Any other error, such as one in building a root file system, fails it.
+// if the machine cannot download them. Any other error of the lab, such as one in unpacking them, fails it.
 func Packages(err error) Requirement {
 	return Requirement{
-		name:   "Debian's packages",
-		remedy: "sudo make test, on Debian or Ubuntu with a network",
-		probe:  func() error { return err },
-		causes: []error{download.ErrUnavailable},
+		name:    "Debian's packages",
+		remedy:  "sudo make test, on Debian or Ubuntu with a network",
+		probe:   func() error { return err },
+		isFault: errors.Is(err, download.ErrLab) && !errors.Is(err, download.ErrUnavailable),
 	}
 }
 
@@ -109,7 +104,7 @@ func KernelFeature(name string, err error, causes ...error) Requirement {
 		remedy:     "a kernel with this feature",
 		probe:      func() error { return err },
 		isOptional: true,
-		causes:     causes,
+		isFault:    !slices.ContainsFunc(causes, func(cause error) bool { return errors.Is(err, cause) }),
 	}
 }
 
@@ -125,8 +120,7 @@ func Require(t testing.TB, requirements ...Requirement) {
 			continue
 		}
 
-		isCause := func(cause error) bool { return errors.Is(err, cause) }
-		if len(r.causes) > 0 && !slices.ContainsFunc(r.causes, isCause) {
+		if r.isFault {
 			t.Fatalf("unexpected error in using %s: %v", r.name, err)
 		}
 		if errors.Is(err, errNoIPv6) { // more privileges would not help

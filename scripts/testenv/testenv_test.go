@@ -12,6 +12,7 @@ import (
 	"testing/fstest"
 
 	"github.com/mxshield/mxshield/scripts/internal/download"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // recorder records how Require ends a test.
@@ -43,7 +44,7 @@ func record(t *testing.T, requirements ...Requirement) *recorder {
 }
 
 func TestRequireSkipsUnlessTheRunIsStrict(t *testing.T) {
-	offline := Packages(fmt.Errorf("%w: no network", download.ErrUnavailable))
+	offline := Packages(fmt.Errorf("%w: %w: no network", download.ErrLab, download.ErrUnavailable))
 	for _, tt := range []struct {
 		requirement Requirement
 		variable    string // the one MXSHIELD_TEST_ variable that is set
@@ -52,7 +53,8 @@ func TestRequireSkipsUnlessTheRunIsStrict(t *testing.T) {
 		{Packages(nil), "STRICT", "ran"},
 		{offline, "LONG", "skipped"},
 		{offline, "STRICT", "failed"},
-		{Packages(errors.New("a bug in the lab")), "LONG", "failed"},
+		{Packages(fmt.Errorf("%w: a bug", download.ErrLab)), "LONG", "failed"},
+		{Packages(errors.New("the caller's own download has failed")), "LONG", "skipped"},
 		{KernelFeature("macvlan", nil, syscall.EOPNOTSUPP), "STRICT", "ran"},
 		{KernelFeature("macvlan", syscall.EOPNOTSUPP, syscall.EOPNOTSUPP), "STRICT", "skipped"},
 		{KernelFeature("macvlan", syscall.EEXIST, syscall.EOPNOTSUPP), "LONG", "failed"},

@@ -9,6 +9,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/daemon"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func awaitAllowance(node *agenttest.Node, client, want string) {

@@ -13,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/scripts/testenv"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // New attackers keep appearing in the log while operators unblock addresses. In the end all other attackers must be

@@ -3,6 +3,8 @@ package pipeline
 import (
 	"testing"
 	"time"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func TestBackfillBudget(t *testing.T) {

@@ -18,6 +18,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 
 	"github.com/mxshield/mxshield/agent/block"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 var t0 = time.Date(2026, 11, 22, 12, 0, 0, 0, time.UTC)

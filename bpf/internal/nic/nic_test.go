@@ -9,6 +9,7 @@ import (
 
 	"github.com/mxshield/mxshield/bpf/internal/kernel"
 	"github.com/mxshield/mxshield/bpf/internal/nettest"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func TestAutoUsesNativeXDPOnlyWhereItIsKnownToBeSafe(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/mxshield/mxshield/bpf/internal/nettest"
 	"github.com/mxshield/mxshield/scripts/testenv"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 var must = nettest.Must

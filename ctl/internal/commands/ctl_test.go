@@ -23,6 +23,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/testenv"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 var update = flag.Bool("update", false, "rewrite the expected output in testdata")

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // wantContains checks that text, which what describes, contains all parts.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 	"github.com/mxshield/mxshield/scripts/testenv"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func TestDifferenceSignRequiresTwoStandardErrors(t *testing.T) {

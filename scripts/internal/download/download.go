@@ -11,6 +11,9 @@ import (
 // cache or access to the mirror. Only such an error is a reason to skip a test.
 var ErrUnavailable = errors.New("cannot download")
 
+// ErrLab marks the errors of lab.Root, except for a lack of privileges.
+var ErrLab = errors.New("lab")
+
 var proxyVariables = []string{
 	"ALL_PROXY", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY",
 	"all_proxy", "http_proxy", "https_proxy", "no_proxy",

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/scripts/testenv"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // The same seed must give the same log, sorted by time, and the log must contain the spam listed in the ground truth.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/scripts/testenv"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // timedFirewall blocks a set of hosts for a fixed period.

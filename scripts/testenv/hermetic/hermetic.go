@@ -1,5 +1,5 @@
 // Package hermetic makes a test program independent of its user's environment. The tests of every package import it for
-// this side effect, directly or through testenv. It has no effect on other programs.
+// this side effect. It has no effect on other programs.
 //
 // The tests and their child processes get umask 022, UTC, the C.UTF-8 locale and /tmp as the temporary directory. They
 // see no proxy, and none of the variables that configure the product. A test that needs another value sets it itself.

@@ -22,6 +22,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func TestMain(m *testing.M) {

@@ -38,6 +38,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/scripts/seeds"
 	"github.com/mxshield/mxshield/scripts/testenv"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func TestMain(m *testing.M) {

@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func TestForgettingInvalidLoginRedactsNothing(t *testing.T) {

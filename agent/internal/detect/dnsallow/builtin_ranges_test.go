@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func TestBuiltinRangesBelongToBuiltinRules(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/scripts/seeds"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 var testStart = time.Date(2026, 11, 2, 9, 0, 0, 0, time.UTC)

@@ -20,6 +20,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/scripts/seeds"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 var testExpiry = time.Date(2026, 11, 23, 18, 0, 0, 0, time.UTC)

@@ -7,6 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/mxshield/mxshield/agent/control"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // While the shield is off, the status must not show stale statistics or warnings.

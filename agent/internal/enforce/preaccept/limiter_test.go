@@ -7,6 +7,7 @@ import (
 
 	"github.com/mxshield/mxshield/bpf"
 	"github.com/mxshield/mxshield/scripts/testenv"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // These are rates in SYNs per second. A rate that stays above half of the budget counts as a flood.

@@ -28,6 +28,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/scripts/seeds"
 	"github.com/mxshield/mxshield/scripts/testenv"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func must(t testing.TB, err error) {

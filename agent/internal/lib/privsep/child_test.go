@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/scripts/testenv"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 const childEnvVar = "MXSHIELD_TEST_INSIDE"

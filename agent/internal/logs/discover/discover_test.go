@@ -12,6 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/journal"
 	"github.com/mxshield/mxshield/agent/internal/logs/logtest"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func must(t testing.TB, err error) {

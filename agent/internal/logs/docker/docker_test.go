@@ -11,6 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/logtest"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func must(t testing.TB, err error) {

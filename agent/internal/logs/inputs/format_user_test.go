@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func TestConfiguredUnitTrustsUserOfItsFormat(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/logtest"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/scripts/seeds"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func must(t testing.TB, err error) {

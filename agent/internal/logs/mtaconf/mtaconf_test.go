@@ -4,6 +4,8 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // fakeCommand writes a shell script that replaces a command, and returns its path.

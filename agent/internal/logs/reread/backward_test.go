@@ -20,6 +20,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/scripts/testenv"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // paddedLines returns the lines with the numbers first to last, inclusive. Each has width bytes of padding.

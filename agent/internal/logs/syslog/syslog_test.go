@@ -22,6 +22,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/record"
 	"github.com/mxshield/mxshield/scripts/testenv"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func must(t testing.TB, err error) {

@@ -21,6 +21,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/scripts/seeds"
 	"github.com/mxshield/mxshield/scripts/testenv"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func must(t testing.TB, err error) {

@@ -19,6 +19,7 @@ import (
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/lib/fetch"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 const testKey = "q7secretq7secretq7"

@@ -8,6 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // sendMailing sends a message to each of 300 recipients, starting with the number first. Every fifth bounces.

@@ -11,6 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func readStateFile(t *testing.T, agent *agenttest.Agent) []byte {

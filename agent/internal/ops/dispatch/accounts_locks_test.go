@@ -15,6 +15,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // The tests in this file are not parallel: a fork while a hook is being written would make it fail with ETXTBSY.

@@ -22,6 +22,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 var testStart = time.Date(2026, 12, 23, 12, 0, 0, 0, time.UTC)

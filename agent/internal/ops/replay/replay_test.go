@@ -20,6 +20,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 	"github.com/mxshield/mxshield/scripts/seeds"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // sampleLog returns a log of 41 lines, one a second, that begins ten seconds before the new year:

@@ -15,6 +15,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // fakeLists is a ListQuerier that returns preset results and counts the queries.

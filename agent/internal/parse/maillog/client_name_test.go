@@ -3,6 +3,8 @@ package maillog
 import (
 	"testing"
 	"time"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func TestOnlyVerifiedNamesCount(t *testing.T) {

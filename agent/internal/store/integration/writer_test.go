@@ -10,6 +10,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // blockAttackers makes the agent read log lines that block the attackers with the numbers from to to-1.

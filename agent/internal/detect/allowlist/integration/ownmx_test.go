@@ -11,6 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // TestOwnMXIsNotBlocked checks that the MX hosts of local domains can relay a dictionary attack without being blocked,

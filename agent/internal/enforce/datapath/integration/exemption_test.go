@@ -15,6 +15,7 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 	"github.com/mxshield/mxshield/scripts/seeds"
 	"github.com/mxshield/mxshield/scripts/testenv"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // An exemptionFixture is a block table on a real filter with tiny CIDR tables. It is the table's Sink, and sends a SYN

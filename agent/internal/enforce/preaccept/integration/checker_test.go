@@ -17,6 +17,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/enforce/preaccept"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 	"github.com/mxshield/mxshield/bpf"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // The SYNs of two new sources are held. The source that is listed in the DNSBL is blocked, and the other is admitted.

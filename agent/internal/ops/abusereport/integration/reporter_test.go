@@ -24,6 +24,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 	"github.com/mxshield/mxshield/agent/internal/ops/abusereport"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // remoteServers is a fake mail server, AbuseIPDB and registry. It records what it receives.

@@ -14,6 +14,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/scripts/testenv"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // testHost is a running agent whose users submit complaints.

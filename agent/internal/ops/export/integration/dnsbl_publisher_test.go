@@ -14,6 +14,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // startDNSBLClient runs the agent's own DNSBL client against the zone bl.mx.example on a server, and waits until the

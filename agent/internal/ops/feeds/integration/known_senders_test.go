@@ -6,6 +6,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func TestFeedDoesNotBlockSingleIPv6AddressWithMailCredit(t *testing.T) {

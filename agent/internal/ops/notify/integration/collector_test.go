@@ -33,6 +33,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/agent/internal/store"
 	"github.com/mxshield/mxshield/gossip"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // A webhook records the messages that it receives.

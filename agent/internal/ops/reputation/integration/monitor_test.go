@@ -19,6 +19,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 	"github.com/mxshield/mxshield/agent/internal/ops/reputation"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // writeScript writes a shell script and returns its path.

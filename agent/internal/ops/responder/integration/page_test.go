@@ -13,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/ops/responder"
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // newPageAgent returns an agent that has a page for blocked senders and no cluster.
