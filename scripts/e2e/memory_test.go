@@ -77,11 +77,16 @@ func testMemory(t *testing.T, clients uint32, trapPercent int, stall time.Durati
 	peak := finishSampling()
 	status := r.status()
 	blocks := status.Blocks.Blocks
+	t.Logf("%d blocks: peak %d MB, state file %d MB, warnings %q",
+		blocks, peak/megabyte, status.State.Bytes/megabyte, status.Warnings)
+
+	const startTimeout = 10 * time.Minute // as in the systemd unit
 	r.stop()
-	r.start()
+	stopped := time.Now()
+	r.launch()
+	r.eventuallyWithin(startTimeout, "the agent responds", func() bool { return len(r.tryStatus().Inputs) > 0 })
 	afterRestart := anonymousMemory(r.agent.Process.Pid)
-	t.Logf("%d blocks: peak %d MB, after a restart %d MB, state file %d MB, warnings %q",
-		blocks, peak/megabyte, afterRestart/megabyte, status.State.Bytes/megabyte, status.Warnings)
+	t.Logf("after a restart of %s: %d MB", time.Since(stopped).Round(time.Second), afterRestart/megabyte)
 
 	if got := max(peak, afterRestart) / megabyte; got == 0 || got > limitMB {
 		t.Errorf("%d clients take %d MB, want 1 to %d", clients, got, limitMB)
