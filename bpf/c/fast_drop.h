@@ -91,13 +91,13 @@ static __always_inline enum reason fast_drop(const struct packet *p, __u8 scope)
 	}
 
 	if (!p->ipv6 && likely(scope == SCOPE_MX)) {
-		__u64 lease = find_in_dense_set(p->src[0]);
-
-		if (likely(now < lease) && count_in_total())
-			return COUNTED_DROP;
-		/* The source is probably not in the table, which the plain path's Bloom filter finds out faster. */
-		if (!lease && dense_set_has_room(p->src[0], now))
+		if (likely(now < find_in_dense_set(p->src[0]))) {
+			if (likely(count_in_total()))
+				return COUNTED_DROP;
+		} else if (dense_set_has_room(p->src[0], now)) {
+			/* The source is probably not in the table, which the Bloom filter finds out faster. */
 			return UNDECIDED;
+		}
 	}
 
 	until = guess_entry(p, &drops);
