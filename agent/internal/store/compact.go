@@ -2,6 +2,7 @@ package store
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"hash/maphash"
 	"net/netip"
@@ -37,16 +38,16 @@ func (s *Store) isCompactionDue(liveEntries int) bool {
 //   - Expired entries for which inTable returns false.
 //   - The evidence of prefixes for which keepEvidence returns false.
 //
-// liveEntries is the number of entries in the block table.
+// liveEntries is the number of entries in the block table. If ctx is done, the rest is left for the next call.
 func (s *Store) Compact(
-	liveEntries int, inTable func(*block.Entry) bool, keepEvidence func(netip.Prefix) bool,
+	ctx context.Context, liveEntries int, inTable func(*block.Entry) bool, keepEvidence func(netip.Prefix) bool,
 ) (removed int, err error) {
 	s.compactMu.Lock()
 	defer s.compactMu.Unlock()
 	countAtStart := s.entryRecords.Load()
 
 	partitions := uint64(max(countAtStart, 0))/s.maxCompactKeys + 1
-	superseded, err := s.removeSuperseded(partitions)
+	superseded, err := s.removeSuperseded(ctx, partitions)
 	if err != nil {
 		return 0, err
 	}
@@ -54,7 +55,7 @@ func (s *Store) Compact(
 	// Remove expired records last, when only the newest record of each key remains. Otherwise a crash right after
 	// removing an expired record could resurrect an older one.
 	now := s.now()
-	expired, err := s.removeIf(bucketEntries, func(_, v []byte) bool {
+	expired, err := s.removeIf(ctx, bucketEntries, func(_, v []byte) bool {
 		var e block.Entry
 		if e.UnmarshalBinary(v) != nil {
 			return true
@@ -66,7 +67,7 @@ func (s *Store) Compact(
 		return 0, err
 	}
 
-	evidence, err := s.removeIf(bucketEvidence, func(k, _ []byte) bool {
+	evidence, err := s.removeIf(ctx, bucketEvidence, func(k, _ []byte) bool {
 		prefix, err := netip.ParsePrefix(string(k))
 		return err != nil || !keepEvidence(prefix)
 	})
@@ -81,7 +82,7 @@ func (s *Store) Compact(
 
 // removeSuperseded removes all but the newest record of each block entry. It processes the keys in the given number of
 // hash partitions, so that memory use does not grow with the file.
-func (s *Store) removeSuperseded(partitions uint64) (removed int, err error) {
+func (s *Store) removeSuperseded(ctx context.Context, partitions uint64) (removed int, err error) {
 	seed := maphash.MakeSeed()
 	for partition := range partitions {
 		// Find the newest version of each entry in this partition.
@@ -102,7 +103,7 @@ func (s *Store) removeSuperseded(partitions uint64) (removed int, err error) {
 
 		// A record committed after the scan above is at least as new as any version that the scan found, so it is not
 		// deleted here. Keys outside the partition are not in the map, so their records are kept too.
-		n, err := s.removeIf(bucketEntries, func(k, v []byte) bool {
+		n, err := s.removeIf(ctx, bucketEntries, func(k, v []byte) bool {
 			key, version, ok := decodeVersion(k, v)
 			return !ok || version.before(newest[key])
 		})
@@ -115,12 +116,14 @@ func (s *Store) removeSuperseded(partitions uint64) (removed int, err error) {
 }
 
 // removeIf deletes the obsolete records of a bucket, and returns their number.
-func (s *Store) removeIf(bucket []byte, isObsolete func(k, v []byte) bool) (removed int, err error) {
+func (s *Store) removeIf(
+	ctx context.Context, bucket []byte, isObsolete func(k, v []byte) bool,
+) (removed int, err error) {
 	removed, err = s.rewrite(bucket, bolt.DefaultFillPercent, func(k, v []byte, changes map[string][]byte) error {
 		if isObsolete(k, v) {
 			changes[string(k)] = nil
 		}
-		return nil
+		return ctx.Err()
 	})
 	if err != nil {
 		return removed, fmt.Errorf("cannot compact state file %s: %w", s.path, err)

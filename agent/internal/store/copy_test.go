@@ -41,7 +41,7 @@ func makeMostlyFreeFile(t *testing.T) (path string, size int64, contents fileCon
 	// Keep only the few entries whose address ends in 0 to 9.
 	inTable := func(e *block.Entry) bool { return e.Prefix.Addr().As4()[3] < 10 }
 	keepNoEvidence := func(netip.Prefix) bool { return false }
-	if _, err := s.Compact(100, inTable, keepNoEvidence); err != nil {
+	if _, err := s.Compact(t.Context(), 100, inTable, keepNoEvidence); err != nil {
 		t.Fatal(err)
 	}
 

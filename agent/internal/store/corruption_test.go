@@ -78,7 +78,7 @@ func openAndExercise(t *testing.T, file []byte) (s *Store, contents fileContents
 		Audit:        []Audit{{Time: t0, Who: "root"}},
 	})
 
-	_, err = s.Compact(0, keepAllEntries, keepAllEvidence)
+	_, err = s.Compact(t.Context(), 0, keepAllEntries, keepAllEvidence)
 	if err != nil {
 		t.Fatal(err)
 	}

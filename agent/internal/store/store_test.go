@@ -3,6 +3,7 @@ package store
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -382,7 +383,7 @@ func TestCompactRemovesSupersededAndExpiredRecords(t *testing.T) {
 	const superseded = (garbageVersions - 1) * garbageEntries
 	inTable := func(e *block.Entry) bool { return e.Prefix != testEntry(3).Prefix }
 	keepEvidence := func(p netip.Prefix) bool { return p != testEntry(7).Prefix }
-	removed, err := s.Compact(garbageEntries, inTable, keepEvidence)
+	removed, err := s.Compact(t.Context(), garbageEntries, inTable, keepEvidence)
 	if err != nil {
 		t.Fatalf("Compact: %v", err)
 	}
@@ -411,6 +412,22 @@ func TestCompactRemovesSupersededAndExpiredRecords(t *testing.T) {
 
 	if s.isCompactionDue(garbageEntries) {
 		t.Error("after Compact, isCompactionDue = true, want false")
+	}
+}
+
+// A stopping agent must not wait for the compaction of a large file.
+func TestCompactStopsWhenCanceled(t *testing.T) {
+	s := mustOpen(t, filepath.Join(t.TempDir(), "state.db"))
+	commitVersions(t, s, 10, 2)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+
+	if _, err := s.Compact(ctx, 10, keepAllEntries, keepAllEvidence); !errors.Is(err, context.Canceled) {
+		t.Errorf("Compact = %v, want %v", err, context.Canceled)
+	}
+	removed, err := s.Compact(t.Context(), 10, keepAllEntries, keepAllEvidence)
+	if removed != 10 || err != nil {
+		t.Errorf("the next Compact = %d, %v; want 10 removed records", removed, err)
 	}
 }
 
@@ -446,7 +463,7 @@ func TestCompactIgnoresUncommittedEntries(t *testing.T) {
 		{"a newer version", table.Contains},
 		{"no version", func(*block.Entry) bool { return false }},
 	} {
-		if _, err := s.Compact(100, tt.inTable, keepAllEvidence); err != nil {
+		if _, err := s.Compact(t.Context(), 100, tt.inTable, keepAllEvidence); err != nil {
 			t.Fatal(err)
 		}
 
@@ -477,7 +494,7 @@ func TestCompactNeverResurrectsOlderEntry(t *testing.T) {
 
 	// Compact asks whether the table has an entry only when it is about to remove that entry as expired.
 	ended := 0
-	_, err := s.Compact(1, func(e *block.Entry) bool {
+	_, err := s.Compact(t.Context(), 1, func(e *block.Entry) bool {
 		ended++
 		if *e != newer {
 			t.Errorf("superseded entry %+v still existed when expired ones were removed", e)
@@ -607,7 +624,7 @@ func TestCompactKeepsUnblockBesideLifts(t *testing.T) {
 	}
 	commitEntries(t, s, table.Drain()...)
 
-	if _, err := s.Compact(3, table.Contains, nil); err != nil {
+	if _, err := s.Compact(t.Context(), 3, table.Contains, nil); err != nil {
 		t.Fatal(err)
 	}
 	if got := loadAll(t, s).entries; len(got) != 3 {

@@ -27,7 +27,7 @@ func (w *Writer) RunHousekeeping(ctx context.Context) {
 	}
 	task.Every(ctx, compactInterval, func(now time.Time) {
 		if w.file.isCompactionDue(w.opts.Table.Count(time.Now()).Entries) {
-			w.compact()
+			w.compact(ctx)
 		}
 		w.PurgeIfDue(ctx, w.opts.Table.TrustedNow(now))
 	})
@@ -40,12 +40,15 @@ func (w *Writer) Erase(edit func(string) string) error {
 }
 
 // compact removes the records that the block table no longer needs, and raises a warning if that fails.
-func (w *Writer) compact() {
+func (w *Writer) compact(ctx context.Context) {
 	table := w.opts.Table
 	isBlocked := func(p netip.Prefix) bool { return table.Decide(p, table.TrustedNow(time.Now())).Drop }
 	liveEntries := table.Count(time.Now()).Entries
 
-	removed, err := w.file.Compact(liveEntries, table.Contains, isBlocked)
+	removed, err := w.file.Compact(ctx, liveEntries, table.Contains, isBlocked)
+	if ctx.Err() != nil {
+		return
+	}
 	if err != nil {
 		w.warnings.WarnEvent("compact", "cannot compact the state file, so it may keep growing", err)
 		return
@@ -66,7 +69,7 @@ func (w *Writer) PurgeIfDue(ctx context.Context, now time.Time) {
 	err := w.Commit()
 	if err == nil {
 		// A quiet host may never reach the threshold for a compaction, and would keep the log lines of ended blocks.
-		w.compact()
+		w.compact(ctx)
 		err = w.file.Purge(ctx, now.Add(-auditRetention))
 	}
 
