@@ -56,11 +56,26 @@ jobs:
       - run: apt-get -q update && apt-get -q -y --no-install-recommends install clang-19 llvm-19
       - run: MXSHIELD_TEST_STRICT=1 make check-generated
 
-  soak:
-    name: long tests
+  soak-parts:
+    name: list the parts of the soak
     if: startsWith(github.ref, 'refs/tags/v') || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    outputs:
+      parts: ${{ steps.list.outputs.parts }}
+    steps:
+      - uses: actions/checkout@v6
+      - id: list
+        run: echo "parts=$(scripts/soak.sh -list | jq -cnR '[inputs]')" >>"$GITHUB_OUTPUT"
+
+  soak:
+    name: soak ${{ matrix.part }}
+    needs: soak-parts
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90 # an hour for the part, and time for the build and the lab's downloads
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.soak-parts.outputs.parts) }}
     steps:
       - uses: actions/checkout@v6
         with:
@@ -70,7 +85,7 @@ jobs:
           go-version-file: go.mod
           cache: false
       - run: sudo .ci/run tools
-      - run: sudo env "PATH=$PATH" MXSHIELD_TEST_STRICT=1 make soak footprint bench-housekeeping
+      - run: sudo env "PATH=$PATH" MXSHIELD_TEST_STRICT=1 make soak SOAK=${{ matrix.part }}
 
   kernels:
     name: kernel ${{ matrix.kernel }}

@@ -1,0 +1,78 @@
+#!/usr/bin/env bash
+# soak.sh [PART... | PACKAGE...] runs tests with their long variants. The default is all parts, which together contain every
+# test and every benchmark. Each part must pass within an hour on two cores. With -list, it prints their names.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+go=${GO:-go}
+
+parts=(filter gossip agent models outcomes tools e2e-1 e2e-2 benchmarks)
+
+models=./agent/internal/daemon/modeltest
+outcomes=./agent/internal/detect/outcomes
+first_scenarios='^Test[A-L]'
+
+# run_tests runs go test on one package at a time, because many long tests need all processors.
+run_tests() {
+	MXSHIELD_TEST_LONG=1 "$go" test -json -vet=off -p 1 -count 1 -timeout 3h "$@" | "$go" run ./scripts/internal/testreport
+}
+
+# run_tests_except PATTERN EXCLUDED... tests the packages of a pattern that no other part contains.
+run_tests_except() {
+	local excluded list packages
+	excluded=$("$go" list "${@:2}") || return
+	list=$("$go" list "$1" | grep -vxF "$excluded") || return
+	mapfile -t packages <<<"$list"
+	run_tests "${packages[@]}"
+}
+
+# run_benchmarks runs each benchmark at its smallest size. That shows that it works, but its figures mean little.
+run_benchmarks() {
+	make --keep-going \
+		bench BENCHTIME=1x FAIL2BAN_FLAGS='-lines 10000 -sources 20' \
+		bench-delivery DELIVERY_FLAGS='-only 1' \
+		bench-dictionary DICTIONARY_FLAGS='-defenses mxshield' \
+		bench-flood FLOODS=idle DEFENSES=mxshield SERVERS=postfix DURATION=1m \
+		bench-packets PACKETS_FLAGS='-sources 1000 -rounds 3' \
+		bench-score SCORE_FLAGS='-old bin/mxshield-agent -new bin/mxshield-agent -seeds 1 -days 4' \
+		bench-housekeeping footprint
+}
+
+run_part() {
+	case $1 in
+	filter) run_tests ./bpf/... ;;
+	gossip) run_tests ./gossip/... ;;
+	agent) run_tests_except ./agent/... "$models" "$outcomes" ;;
+	models) run_tests "$models" ;;
+	outcomes) run_tests "$outcomes" ;;
+	tools) run_tests_except ./... ./bpf/... ./gossip/... ./agent/... ./scripts/e2e ;;
+	e2e-1) run_tests -run "$first_scenarios" ./scripts/e2e ;;
+	e2e-2) run_tests -skip "$first_scenarios" ./scripts/e2e ;;
+	benchmarks) run_benchmarks ;;
+	*)
+		echo "error: unknown part $1; use ${parts[*]}, or packages such as ./bpf" >&2
+		exit 2
+		;;
+	esac
+}
+
+case ${1:-} in
+'') set -- "${parts[@]}" ;;
+-list)
+	printf '%s\n' "${parts[@]}"
+	exit
+	;;
+-* | */*) # arguments of go test
+	run_tests "$@"
+	exit
+	;;
+esac
+
+failed=()
+for part; do
+	echo "Part $part:"
+	run_part "$part" || failed+=("$part")
+done
+if [ ${#failed[@]} -gt 0 ]; then
+	echo "error: parts have failed; repeat them with: make soak SOAK='${failed[*]}'" >&2
+	exit 1
+fi
