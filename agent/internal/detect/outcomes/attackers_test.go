@@ -283,6 +283,7 @@ func attackers() []family {
 		guesser     = bot{name: invented, attempt: guessPassword}
 		realGuesser = bot{name: user, attempt: guessPassword}
 		harvester   = bot{name: invented, attempt: guessRecipient}
+		oldList     = bot{name: invented, attempt: mixWithMail(19)}
 		relayer     = bot{name: foreign, attempt: tryRelay}
 	)
 	with := func(b bot, change func(*bot)) bot {
@@ -309,7 +310,7 @@ func attackers() []family {
 			scenarios: with(guesser, func(b *bot) { b.isRandom = true }).vary(twoServers, some, paces),
 		}, {
 			name:      "login names: 7 or more of real users",
-			limit:     result{Sessions: 2200},
+			limit:     result{Attempts: maxPasswordsOfRealUsers},
 			scenarios: realGuesser.vary(twoServers, []int{7, 15, 100, 1000}, paces),
 		}, {
 			name:      "login names: 3 in each session",
@@ -370,15 +371,15 @@ func attackers() []family {
 			scenarios: harvester.vary(append(mxServers, postfix450), []int{1000, 100_000}, paces),
 		}, {
 			name:      "recipients: 12 to 100",
-			limit:     result{Attempts: 8000},
+			limit:     result{Attempts: maxGuesses},
 			scenarios: harvester.vary(mxServers, []int{12, 100}, paces[:7]),
 		}, {
 			name:      "recipients: 1 to 6, two a minute or more",
-			limit:     result{Attempts: 8000},
+			limit:     result{Attempts: maxGuesses},
 			scenarios: harvester.vary(mxServers, few, fast),
 		}, {
 			name:      "recipients: 12 in each session",
-			limit:     result{Attempts: 8000},
+			limit:     result{Attempts: maxGuesses},
 			scenarios: with(harvester, func(b *bot) { b.perSession = 12 }).vary(mxServers, []int{12, 5000}, paces),
 		}, {
 			name:  "recipients: as bounces, one a second or more",
@@ -388,7 +389,7 @@ func attackers() []family {
 			}).vary([]server{postfix, exim}, []int{100_000}, paces[:2]),
 		}, {
 			name:  "recipients: with one valid recipient",
-			limit: result{Attempts: 10_000 + 14*500}, // the largest allowance
+			limit: result{Attempts: maxGuessesWithHits},
 			scenarios: with(harvester, func(b *bot) {
 				b.proof = ownMailbox
 			}).vary([]server{postfix}, []int{100_000}, paces),
@@ -444,7 +445,7 @@ func attackers() []family {
 			scenarios: with(harvester, func(b *bot) { b.perSession = 12 }).vary(mxServers, many[3:], slowPaces),
 		}, {
 			name:      "passwords: 1 to 6 real users, two a minute or more",
-			limit:     result{Attempts: 2200},
+			limit:     result{Attempts: maxPasswordsOfRealUsers},
 			scenarios: realGuesser.vary(twoServers, few, fast),
 		}, {
 			name:      "real users: with one valid account",
@@ -463,18 +464,18 @@ func attackers() []family {
 		},
 
 		// These attackers have daily trials.
-		afterMail("recipients", harvester, postfix, 100_000, 7700),
-		afterMail("recipients that get 450", harvester, postfix450, 100_000, 7700),
-		afterMail("100 recipients", harvester, postfix, 100, 16_500),
-		afterMail("a message for 19 recipients", bot{name: invented, attempt: mixWithMail(19)}, postfix, 100_000, 7700),
-		afterMail("relay domains", relayer, postfix, 5000, 16_000), // retries after a 454 are free
-		afterMail("spam", bot{name: user, attempt: sendSpam}, postfix, 100, 10_500),
+		afterMail("recipients", harvester, postfix, 100_000, maxGuesses),
+		afterMail("recipients that get 450", harvester, postfix450, 100_000, maxGuesses),
+		afterMail("100 recipients", harvester, postfix, 100, maxRepeatedGuesses),
+		afterMail("a message for 19 recipients", oldList, postfix, 100_000, maxGuesses),
+		afterMail("relay domains", relayer, postfix, 5000, maxOtherRejections),
+		afterMail("spam", bot{name: user, attempt: sendSpam}, postfix, 100, maxOtherRejections),
 		afterMail("login names on port 25", guesser, postfix, 5000, 60),
 		afterMail("login names", guesser, dovecot, 5000, 55),
-		afterMail("login names of real users", realGuesser, dovecot, 1000, 2200),
+		afterMail("login names of real users", realGuesser, dovecot, 1000, maxPasswordsOfRealUsers),
 		{
 			name:      "after mail: recipients, one a second or more",
-			limit:     result{Attempts: 7700},
+			limit:     result{Attempts: maxGuesses},
 			scenarios: with(harvester, func(b *bot) { b.before = deliverOnce }).vary(mxServers, []int{1e8}, paces[:2]),
 		}, {
 			name:      "after mail: recipients, only while not blocked",

@@ -291,12 +291,12 @@ func (r *spamRun) group() string {
 
 // maxGuessed returns how many different recipients the spammer may guess in 14 days.
 func (r *spamRun) maxGuessed() int {
-	const growth, ordinaryTrials = 14 * 500, 900
-	size := 10_000
+	const ordinaryTrials = 900
+	size := largeAllowance
 	if r.IsNameless && !r.HasEarlierMail {
-		size = 1000
+		size = mediumAllowance
 	}
-	return size + growth + r.Nodes*ordinaryTrials
+	return size + allowanceGrowth + r.Nodes*ordinaryTrials
 }
 
 // guessCounts holds the guesses of each spammer by its group.

@@ -232,7 +232,7 @@ func (o office) run(w *world) {
 				w.sendWrongPassword(dovecot, o.wrongName(i), 1)
 			} else if w.logIn(w.client, dovecot, user(i)) && !w.waitStart.IsZero() {
 				w.endWait()
-				w.stopAfter(min(w.elapsed()+6*time.Hour, 14*day))
+				w.stopAfter(min(w.elapsed()+6*time.Hour, simulatedDays*day))
 			}
 		})
 	}
@@ -346,7 +346,7 @@ func users() []family {
 			},
 		}, {
 			name:      "offices of 3 to 100: passwords reset, all corrected",
-			limit:     result{HoursWaited: 1.2},
+			limit:     result{HoursWaited: maxHoursOfOffice},
 			scenarios: offices(user, allPCs, 3, 8, 15, 30, 100),
 		}, {
 			name:      "offices of 8 to 30: passwords reset, one corrected",
@@ -366,11 +366,11 @@ func users() []family {
 			scenarios: offices(oldForm, 1, 13),
 		}, {
 			name:      "offices of 20: new accounts, all corrected",
-			limit:     result{HoursWaited: 16.2},
+			limit:     result{HoursWaited: maxHoursOfNewOffice},
 			scenarios: offices(invented, allPCs, 20),
 		}, {
 			name:      "offices of 20: new accounts, off for a weekend",
-			limit:     result{HoursWaited: 16.2},
+			limit:     result{HoursWaited: maxHoursOfNewOffice},
 			scenarios: afterWeekend(5*time.Minute, time.Hour, 4*time.Hour),
 		},
 	}
