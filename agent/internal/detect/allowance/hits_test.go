@@ -21,3 +21,28 @@ func TestPendingRecipientIsAtMostOneHit(t *testing.T) {
 		}
 	}
 }
+
+func TestHitsWhileAnotherMessageAwaitsItsRecipient(t *testing.T) {
+	for name, tt := range map[string]struct {
+		event maillog.Event
+		want  int16
+	}{
+		"message with three recipients":   {maillog.Event{Kind: maillog.Delivered, Pending: 3}, 3},
+		"delivery of a pending recipient": {maillog.Event{Kind: maillog.Recipient, User: 1, Pending: -1}, 0},
+		"bounce of a pending recipient":   {maillog.Event{Kind: maillog.UnknownRecipient, User: 1, Pending: -1}, -1},
+	} {
+		var l Ledger
+		l.CountHits(&maillog.Event{Kind: maillog.Delivered})
+		if got := l.CountHits(&tt.event); got != tt.want {
+			t.Errorf("%s: CountHits = %d, want %d", name, got, tt.want)
+		}
+	}
+}
+
+func TestHitReplacesGreylistedRecipient(t *testing.T) {
+	table := newTable()
+	table.Get(client, t0).Greylisted = 5
+	if l := table.add(Update{Hits: 3}, 0); l.Hits != 3 || l.Greylisted != 2 {
+		t.Errorf("the ledger has %g hits and %g greylisted recipients, want 3 and 2", l.Hits, l.Greylisted)
+	}
+}

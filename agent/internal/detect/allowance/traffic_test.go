@@ -1,0 +1,100 @@
+package allowance
+
+import (
+	"math"
+	"testing"
+	"time"
+)
+
+// receiveHourly counts messages of other clients in each of the given hours before t0.
+func (t *Table) receiveHourly(messages, hours int) {
+	for h := range hours {
+		t.CountMessages(nil, messages, t0.Add(time.Duration(h-hours)*time.Hour))
+	}
+}
+
+func TestUsualMailIsTheDailyAverage(t *testing.T) {
+	for hours, want := range map[int]float64{12: 0, 36: 2400, 500: 2400} {
+		table := newTable()
+		table.receiveHourly(100, hours)
+		l := table.Get(client, t0)
+		table.StartComparison(l, t0)
+
+		if got := l.Traffic.UsualMail; math.Abs(got-want) > want/20 {
+			t.Errorf("after %d hours with 100 messages each, the usual mail is %g, want about %g", hours, got, want)
+		}
+	}
+}
+
+func TestComparisonWithTheSitesMail(t *testing.T) {
+	goesOn := Comparison{HasOtherMail: true, KnowsUsualMail: true, UsualMailGoesOn: true}
+	for name, tt := range map[string]struct {
+		usual      int // messages an hour before the attack
+		own, other int // messages during the attack
+		duration   time.Duration
+		want       Comparison
+	}{
+		"usual mail goes on":     {100, 10, 100, time.Hour, goesOn},
+		"usual mail has dropped": {100, 10, 100, day, Comparison{HasOtherMail: true, KnowsUsualMail: true}},
+		"client has all mail":    {100, 100, 0, time.Hour, Comparison{KnowsUsualMail: true, HasMostMail: true}},
+		"too early to tell":      {100, 0, 1, time.Second, Comparison{KnowsUsualMail: true}},
+		"little at a large site": {100_000, 0, 100, time.Second, Comparison{KnowsUsualMail: true}},
+		"new site":               {0, 10, 100, time.Hour, Comparison{HasOtherMail: true}},
+	} {
+		table := newTable()
+		table.receiveHourly(tt.usual, 48)
+		table.StartComparison(table.Get(client, t0), t0)
+		l := table.add(Update{Misses: 100}, 0)
+
+		end := t0.Add(tt.duration)
+		table.CountMessages(l, tt.own, end)
+		table.CountMessages(nil, tt.other, end)
+		if got := table.Compare(l, end); got != tt.want {
+			t.Errorf("%s: Compare = %+v, want %+v", name, got, tt.want)
+		}
+	}
+}
+
+func TestWhoseMailIsOtherMail(t *testing.T) {
+	for name, tt := range map[string]struct {
+		Update
+		after time.Duration
+		want  bool
+	}{
+		"no misses":             {Update{Hits: 100}, 0, true},
+		"recent miss":           {Update{Hits: 100, Misses: 1}, 0, false},
+		"earlier miss":          {Update{Hits: 100, Misses: 1}, recentMissTime, true},
+		"more misses than hits": {Update{Hits: 1, Misses: 100}, recentMissTime, false},
+	} {
+		table := newTable()
+		table.StartComparison(table.Get(client, t0), t0)
+		if got := table.CountMessages(table.add(tt.Update, 0), 1, t0.Add(tt.after)); got != tt.want {
+			t.Errorf("%s: CountMessages = %t, want %t", name, got, tt.want)
+		}
+	}
+}
+
+func TestOnlyMailSinceTheAttackBeganIsCompared(t *testing.T) {
+	for name, tt := range map[string]struct {
+		misses     uint16 // before the other mail
+		hasStarted bool
+		want       bool
+	}{
+		"typo":                       {1, true, false},
+		"attack":                     {2 * fewMisses, true, true},
+		"attack under release 0.9.0": {2 * fewMisses, false, false},
+	} {
+		table := newTable()
+		l := table.Get(client, t0)
+		if tt.hasStarted {
+			table.StartComparison(l, t0)
+		}
+		table.add(Update{Misses: tt.misses}, 0)
+		table.CountMessages(nil, 100, t0)
+
+		table.StartComparison(l, t0)
+		if got := table.Compare(l, t0).HasOtherMail; got != tt.want {
+			t.Errorf("%s: at the next miss, HasOtherMail = %t, want %t", name, got, tt.want)
+		}
+	}
+}
