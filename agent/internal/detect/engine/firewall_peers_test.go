@@ -170,3 +170,83 @@ func TestMissesWithoutMailAreReportedUntilTheBlock(t *testing.T) {
 		}
 	}
 }
+
+// pullNewFirewall lets another node firewall the client now, and gives f its entry. It returns that node.
+func (f *fixture) pullNewFirewall() *fixture {
+	origin := newNamedFixture(f.t, "mx3")
+	origin.now = f.now
+	origin.guess(60)
+
+	f.now = origin.now
+	f.pull(origin)
+	return origin
+}
+
+func TestFirewallOfASuspendedPeerDeniesNoTrials(t *testing.T) {
+	f := newFixture(t)
+	origin := f.pullNewFirewall()
+	f.logEvents(maillog.AuthFailure, 20)
+	f.wantState(client, firewalled)
+
+	f.opts.Table.Suspend(origin.opts.Node, true, f.now)
+	f.wantState(client, blocked)
+}
+
+func TestPeersFirewallOpensALedgerOnlyForAClientWithAPast(t *testing.T) {
+	for name, tt := range map[string]struct {
+		before func(*fixture)
+		want   bool
+	}{
+		"unknown client": {func(*fixture) {}, false},
+		"one message after the first week": {func(f *fixture) {
+			f.wait(10 * day)
+			f.logEvent(maillog.Delivered, client)
+		}, true},
+		"login": {func(f *fixture) { f.logEvent(maillog.AuthSuccess, client) }, true},
+		"daily trials for mail on a peer": {func(f *fixture) {
+			f.wait(day)
+			f.pull(newTrialFixture(t, maillog.Delivered, maillog.RelayDenied))
+			f.wait(day)
+			f.connect(client, 1)
+		}, true},
+	} {
+		f := newNamedFixture(t, "mx2")
+		f.receiveOtherMail(1)
+		tt.before(f)
+		f.pullNewFirewall()
+		if got := f.clientHasLedger(); got != tt.want {
+			t.Errorf("%s: the client has a ledger: %t, want %t", name, got, tt.want)
+		}
+	}
+}
+
+func TestPeersFirewallEndsTheExemptionForMail(t *testing.T) {
+	f := newFixture(t)
+	f.send(mailing{isAlone: true}, allowance.Medium/2)
+	if !f.isExemptForMail(addr(client)) {
+		t.Fatal("the site's only sender is not exempt, want it exempt")
+	}
+
+	f.pullNewFirewall()
+	if f.isExemptForMail(addr(client)) {
+		t.Error("the firewalled client is exempt, want no exemption")
+	}
+}
+
+func TestOriginOfAFirewallLearnsOfAMailServerEvenIfTheReportIsLost(t *testing.T) {
+	f := newFixture(t)
+	f.opts.Clustered = true
+	f.send(mailing{hasName: true}, 1)
+	f.TakeAllowanceReports()
+
+	origin := f.pullNewFirewall()
+	f.wantMailServerReported()
+
+	f.settle()
+	origin.settle()
+	origin.pull(f)
+	origin.sendSYN(client)
+	if !origin.clientLedger().IsMailServer() {
+		t.Error("the client is no mail server on the node that has firewalled it, want it to be one")
+	}
+}
