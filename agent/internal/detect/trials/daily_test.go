@@ -115,6 +115,23 @@ func TestRestartDoesNotShortenDraining(t *testing.T) {
 	check(t, "lifts after drainedAfter", len(c.passed), 1)
 }
 
+// The offences that cause a relapse are not charged to the trial, but show that the queue has not drained.
+func TestRelapseRestartsDraining(t *testing.T) {
+	c := inDailyTrial(t, sender)
+	c.offend(offence(maillog.RelayDenied, Budget))
+	c.lift()
+
+	c.wait(time.Minute)
+	c.blockAgain()
+	c.connect(smtp)
+	c.pass(message)
+
+	c.wait(time.Second)
+	check(t, "lifts a second after the relapse", len(c.passed), 0)
+	c.wait(drainedAfter)
+	check(t, "lifts after drainedAfter", len(c.passed), 1)
+}
+
 func TestMailBeforeLiftDoesNotLiftRelapse(t *testing.T) {
 	c := inDailyTrial(t, sender)
 	c.pass(message)
