@@ -2,10 +2,14 @@ package engine
 
 import (
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/config/rules"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/detect/trials"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -27,6 +31,8 @@ func TestBlockForPointsHasTrialsOnlyAfterRejection(t *testing.T) {
 		"connection":   {maillog.Event{Kind: maillog.Connect}, false},
 		"deferral":     {maillog.Event{Kind: maillog.DNSBLReject, Temporary: true}, false},
 		"failed login": {maillog.Event{Kind: maillog.AuthFailure}, false},
+		"submission":   {maillog.Event{Kind: maillog.SpamReject, Submission: true}, false},
+		"old line":     {maillog.Event{Kind: maillog.DNSBLReject, Time: time.Unix(1e9, 0)}, false},
 	} {
 		for _, isLoggedFirst := range []bool{true, false} {
 			f := newFixture(t)
@@ -50,6 +56,56 @@ func TestBlockForPointsHasTrialsOnlyAfterRejection(t *testing.T) {
 				t.Errorf("%s, logged first: %t: trials: %t, expiry %v; want %t, %v",
 					name, isLoggedFirst, got, p.Until, tt.wantTrials, until)
 			}
+		}
+	}
+}
+
+func TestBlockForPointsHasTrialsIfPeersBlockShowsRejection(t *testing.T) {
+	spam := score.Summary{Points: 140, Rules: []score.SummaryRule{{Rule: rules.Spam, Times: 1, Points: 10}}}
+	for name, tt := range map[string]struct {
+		entry      block.Entry
+		wantTrials bool
+	}{
+		"only points":            {blockForListPoints, false},
+		"DNSBL rejections":       {blockForRejections, true},
+		"spam, by release 0.8.0": {blockWithSummary(block.DNSBL, spam), true},
+	} {
+		f := newFixture(t)
+		f.addBlockBy("mx1", blockForListPoints)
+		f.addBlockBy("mx2", tt.entry)
+
+		if got := f.probation().Ordinary != trials.Denied; got != tt.wantTrials {
+			t.Errorf("%s: the client gets trials: %t, want %t", name, got, tt.wantTrials)
+		}
+	}
+}
+
+// Each update of a block is stored, and sent to all peers.
+func TestRejectionUpdatesOnlyOwnBlockThatLacksIt(t *testing.T) {
+	network := blockWithSummary(block.DNSBL, score.Summary{Offenders: 20})
+	network.Prefix = prefix("198.18.0.0/24")
+	for name, tt := range map[string]struct {
+		node       string
+		entry      block.Entry
+		wantUpdate bool
+	}{
+		"first rejection": {"mx1", blockForListPoints, true},
+		"next rejection":  {"mx1", blockWithSummary(block.DNSBL, score.Summary{Points: 140, WasRejected: true}), false},
+		"another cause":   {"mx1", blockWithSummary(block.Dictionary, score.Summary{Points: 140}), false},
+		"network":         {"mx1", network, false},
+		"on a peer":       {"mx2", blockForListPoints, false},
+	} {
+		f := newFixture(t)
+		f.addBlockBy(tt.node, tt.entry)
+		before := f.opts.Table.CoveringEntries(prefix(client + "/32"))
+
+		f.logRejection(smtpdRejection)
+		after := f.opts.Table.CoveringEntries(prefix(client + "/32"))
+		if got := !slices.Equal(before, after); got != tt.wantUpdate {
+			t.Errorf("%s: the block table is updated: %t, want %t", name, got, tt.wantUpdate)
+		}
+		if f.probation().Ordinary == trials.Denied {
+			t.Errorf("%s: the rejected client gets no trials, want trials", name)
 		}
 	}
 }

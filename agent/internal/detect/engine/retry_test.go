@@ -178,3 +178,35 @@ func TestFloodCountsAsOneRetry(t *testing.T) {
 		f.disconnect()
 	}
 }
+
+func TestNameIsLookedUpOnlyForDroppedSYNThatNeedsRetry(t *testing.T) {
+	for name, tt := range map[string]struct {
+		after       time.Duration
+		isOpen      bool
+		wantLookups int
+	}{
+		"during the pause":      {after: time.Minute},
+		"retry":                 {after: firstPause},
+		"late":                  {after: day, wantLookups: 1},
+		"late, open connection": {after: day, isOpen: true},
+	} {
+		f := newFixture(t)
+		f.repeatUntilBlocked(maillog.RelayDenied, client)
+		f.wait(tt.after)
+
+		out := f.step(Attempt{Connection: smtpConnection(client, 1), IsOpen: tt.isOpen})
+		if got := len(out.PTRQueries); got != tt.wantLookups {
+			t.Errorf("%s: the attempt causes %d lookups, want %d", name, got, tt.wantLookups)
+		}
+	}
+}
+
+func TestStalledMailServerNeedsNoRetry(t *testing.T) {
+	f := newFixture(t)
+	f.addBlockBy("mx1", block.Entry{Cause: block.Flood})
+	f.wait(day / 2)
+
+	if !hasOffer(f.step(Attempt{Connection: smtpConnection(client, 1), HasServerName: true})) {
+		t.Error("the first attempt gets no offer, want one")
+	}
+}
