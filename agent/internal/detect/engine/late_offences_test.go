@@ -83,3 +83,68 @@ func TestLateUnblockOfOneAddressLeavesBlockOfItsNetwork(t *testing.T) {
 	f.step(PeerEntries{{Prefix: prefix("2001:db8::25/128"), Kind: block.Clear, Since: at, Until: at}})
 	f.wantBlocked(attacker)
 }
+
+func TestOnlyUnblockForgivesEarlierOffences(t *testing.T) {
+	for name, entry := range map[string]block.Entry{
+		"lift":                       block.NewLift(prefix(client+"/32"), block.Dictionary, block.ScopeMX, ""),
+		"removal from the allowlist": {Prefix: prefix(client + "/32"), Kind: block.Disallow},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			f.applyEntry(entry)
+			f.wait(time.Minute)
+
+			f.readAttack(f.now.Add(-2 * time.Minute))
+			f.wantBlocked(client)
+		})
+	}
+}
+
+func TestUnblockDoesNotForgiveLinesWithoutTimestamp(t *testing.T) {
+	f := newFixture(t)
+	f.unblock(prefix(client+"/32"), 0)
+	f.wait(time.Minute)
+
+	f.readAttack(time.Time{})
+	f.wantBlocked(client)
+}
+
+func TestUnblockByClockThatIsAheadDoesNotForgiveCurrentOffences(t *testing.T) {
+	f := newFixture(t)
+	f.applyEntry(block.Entry{Prefix: prefix(client + "/32"), Kind: block.Clear, Since: f.now.Add(time.Hour)})
+	f.wait(time.Minute)
+
+	f.readAttack(f.now)
+	f.wantBlocked(client)
+}
+
+func TestMailFromBeforeUnblockEarnsCredit(t *testing.T) {
+	f := newFixture(t)
+	f.unblock(prefix(client+"/32"), 0)
+
+	f.step(f.completeEvent(maillog.Event{Kind: maillog.Delivered, Time: f.now.Add(-time.Minute)}))
+	if !f.activity(addr(client)).HasAcceptedMail() {
+		t.Error("the client has no mail credit, want that of its message")
+	}
+}
+
+// The time of the client's last offence says nothing about these blocks.
+func TestLateUnblockLeavesBlocksThatAreNotForClientsScore(t *testing.T) {
+	const offender = "198.18.0.0" // the first address of the network
+	network := prefix(offender + "/24")
+	for name, entry := range map[string]block.Entry{
+		"manual":  {Prefix: prefix(offender + "/32"), Cause: block.Manual},
+		"network": {Prefix: network, Cause: block.Dictionary},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			f.logEvent(maillog.UnknownRecipient, offender)
+			f.wait(2 * time.Minute)
+			f.addBlock(entry)
+
+			at := f.now.Add(-time.Minute)
+			f.step(PeerEntries{{Prefix: network, Kind: block.Clear, Since: at, Until: at}})
+			f.wantBlocked(offender)
+		})
+	}
+}
