@@ -209,3 +209,17 @@ func TestAttackOnAccountEndsLoginExemptionOfSingleIPv6Address(t *testing.T) {
 	}
 	f.wantBlocked(guesser)
 }
+
+func TestIPv6AddressWithLoginExemptionIsScored(t *testing.T) {
+	const offender = "2001:db8::1"
+	for _, offence := range []maillog.Kind{maillog.AuthFailure, maillog.UnknownRecipient} {
+		f := newFixture(t)
+		f.receiveBlockForOneGuess(prefix(offender + "/128"))
+		f.wantNotBlocked(offender)
+
+		for range 100 {
+			f.logEvent(offence, offender)
+		}
+		f.wantBlocked(offender)
+	}
+}
