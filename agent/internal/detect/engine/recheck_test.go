@@ -42,6 +42,7 @@ func TestRecheckLiftsBlockOnlyAfterDelisting(t *testing.T) {
 		"only the peer has it":    {lists: one, counted: 100, isFromPeer: true, now: points{2: 0}},
 		"lists not recorded":      {now: points{1: 0}, isLifted: true},
 		"not recorded, one fails": {now: points{2: 0}, failed: one},
+		"not recorded, no answer": {},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
@@ -115,4 +116,25 @@ func TestPassedTrialOfIPv6NetworkLiftsDNSBLBlockOfItsAddress(t *testing.T) {
 	f.connect(sender, 1)
 	f.logEvent(maillog.Delivered, sender)
 	f.wantNotBlocked(sender)
+}
+
+// The peers have contributed more points than the listing, which must not be mistaken for the end of a return code.
+func TestRecheckComparesOnlyPointsOfListing(t *testing.T) {
+	f := newFixture(t)
+	f.step(DNSResult{&dnslist.Finding{Source: addr(client), TotalPoints: 40}})
+	out := f.step(PeerScore{Client: addr(client), SharedScore: score.SharedScore{Points: 70}})
+	entry := f.wantBlockDecision(out).Result.Entry
+
+	f.wait(time.Minute)
+	f.step(Recheck{Block: entry, Points: map[uint16]float64{1: 40}})
+	f.wantBlocked(client)
+}
+
+func TestBlockForDNSBLRejectionsNeedsNoRecheck(t *testing.T) {
+	f := newFixture(t)
+	entry := f.wantBlockDecision(f.confirmListing(client)).Result.Entry
+
+	if NeedsRecheck(&entry) {
+		t.Error("NeedsRecheck = true, want false for a block that a trial can end")
+	}
 }

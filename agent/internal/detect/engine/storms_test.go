@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"testing"
 	"time"
 
@@ -107,5 +108,125 @@ func TestLimitHitsAreStormOnlyWithHeldConnections(t *testing.T) {
 			}})
 		}
 		f.wantBlockedIf(client, holdsConnections)
+	}
+}
+
+func TestWhichSessionsMakeStorm(t *testing.T) {
+	type events = []maillog.Event
+	var (
+		closed          = maillog.Event{Kind: maillog.Disconnect}
+		closedElsewhere = maillog.Event{Kind: maillog.Disconnect, Listener: 1}
+		lost            = maillog.Event{Kind: maillog.LostConnection}
+		callout         = maillog.Event{Kind: maillog.Disconnect, MayBeCallout: true}
+		greylisted      = maillog.Event{Kind: maillog.Greylisted}
+		limitHit        = maillog.Event{Kind: maillog.RateLimit}
+		overLimit       = maillog.Event{Kind: maillog.RateLimit, HoldsConnections: true}
+
+		rejected     = maillog.Event{Kind: maillog.DNSBLReject, OrigRecipient: ownName}
+		byPostscreen = maillog.Event{Kind: maillog.DNSBLReject, FromPostscreen: true, DNSBLZone: []byte(mtaDNSBL)}
+		bounce       = maillog.Event{Kind: maillog.DNSBLReject, OrigRecipient: ownName, AutomatedSender: true}
+
+		deferredClient    = maillog.Event{Kind: maillog.NoRDNS, Temporary: true}
+		deferredRecipient = maillog.Event{Kind: maillog.NoRDNS, Temporary: true, OrigRecipient: ownName}
+		deferredRelay     = maillog.Event{Kind: maillog.RelayDenied, Temporary: true, User: ownName}
+		deferredSender    = maillog.Event{Kind: maillog.SenderReject, Temporary: true}
+	)
+
+	for name, tt := range map[string]struct {
+		events   events
+		times    int // stormLimit by default
+		interval time.Duration
+		want     uint32 // storms
+	}{
+		"lost sessions":            {events: events{lost}, want: 1},
+		"continuing storm":         {events: events{closed}, times: 2 * stormLimit, want: 1},
+		"sessions with two lines":  {events: events{lost, closed}, times: stormLimit - 1},
+		"monitor of two listeners": {events: events{closed, closedElsewhere}, times: stormLimit - 1},
+		"check every second":       {events: events{closed}, times: 2 * stormLimit, interval: time.Second},
+		"callouts":                 {events: events{callout}},
+		"flood of callouts":        {events: events{callout}, times: calloutFactor * stormLimit, want: 1},
+		"greylisted queue":         {events: events{greylisted, closed}},
+
+		"rejected recipient":       {events: events{rejected}, want: 1},
+		"rejections by postscreen": {events: events{byPostscreen}, want: 1},
+		"bounces to one address":   {events: events{bounce, closed}},
+		"deferred connections":     {events: events{deferredClient}, want: 1},
+		"retries of a recipient":   {events: events{deferredRecipient, closed}},
+		"retries of relaying":      {events: events{deferredRelay, closed}},
+		"retries of a sender":      {events: events{deferredSender, closed}},
+
+		"rate limit":                       {events: events{limitHit}, want: 1},
+		"rate limit and greylisting":       {events: events{greylisted, closed, limitHit, closed}},
+		"connection limit":                 {events: events{overLimit}, interval: 7 * time.Second, want: 1},
+		"connection limit and greylisting": {events: events{greylisted, overLimit}, interval: 7 * time.Second},
+	} {
+		f := newFixture(t)
+		for range cmp.Or(tt.times, stormLimit) {
+			f.now = f.now.Add(tt.interval)
+			for _, event := range tt.events {
+				f.logWithDefaults(event)
+			}
+		}
+
+		if got := f.currentEvidence(client).Storms; got != tt.want {
+			t.Errorf("%s: %d storms are scored, want %d", name, got, tt.want)
+		}
+	}
+}
+
+func TestDeferralsMakeStormUnlessRecipientsAreValid(t *testing.T) {
+	for _, areValid := range []bool{false, true} {
+		f := newFixture(t)
+		for range stormLimit {
+			recipient := f.newName()
+			if areValid {
+				f.logName(maillog.Recipient, "198.51.100.7", recipient)
+			}
+			f.logWithDefaults(maillog.Event{Kind: maillog.NoRDNS, Temporary: true, OrigRecipient: recipient})
+		}
+		f.wantBlockedIf(client, !areValid)
+	}
+}
+
+func TestGreylistedMailingWithOutdatedRecipientsIsNoStorm(t *testing.T) {
+	f := newFixture(t)
+	for range stormLimit {
+		valid := f.newName()
+		f.logName(maillog.Recipient, "198.51.100.7", valid)
+
+		f.logName(maillog.Greylisted, client, valid)
+		f.logEvent(maillog.UnknownRecipient, client)
+	}
+	f.wantNotBlocked(client)
+}
+
+// The client is already blocked, so its storm needs no further decision.
+func TestCalloutsGetNoHigherLimitInTrial(t *testing.T) {
+	f := newTrialFixture(t, noHistory, maillog.UnknownRecipient)
+	f.connect(client, 1)
+
+	out := f.logWithDefaults(maillog.Event{Kind: maillog.Disconnect, MayBeCallout: true, Count: stormLimit})
+
+	if got := f.probation().Last.Outcome; got != trials.Failed {
+		t.Errorf("the outcome is %v, want %v", got, trials.Failed)
+	}
+	if len(out.Decisions) > 0 {
+		t.Errorf("the decisions are %+v, want none", out.Decisions)
+	}
+}
+
+func TestLostSessionsWithAcceptedRecipientAreNoStorm(t *testing.T) {
+	const smtpd, host = "postfix/smtpd[100]: ", "unknown[" + client + "]"
+	for _, hasRecipient := range []bool{false, true} {
+		f := newFixture(t)
+		parser := maillog.New(maillog.Options{})
+		for range stormLimit {
+			f.parseAndLog(parser, smtpd+"connect from "+host)
+			if hasRecipient {
+				f.parseAndLog(parser, smtpd+"4A1B2C3D4E: client="+host)
+			}
+			f.parseAndLog(parser, smtpd+"lost connection after RCPT from "+host)
+		}
+		f.wantBlockedIf(client, !hasRecipient)
 	}
 }
