@@ -223,3 +223,23 @@ func TestIPv6AddressWithLoginExemptionIsScored(t *testing.T) {
 		f.wantBlocked(offender)
 	}
 }
+
+func TestOfficeIsExemptFromPeerBlockForOneGuessOnAllPorts(t *testing.T) {
+	office := prefix(client + "/32")
+	f := newFixture(t)
+	for range 3 {
+		for user := range 20 {
+			f.logName(maillog.AuthSuccess, client, nthName(user))
+		}
+		f.wait(day)
+	}
+
+	f.receiveBlockForOneGuess(office)
+	f.wantNotBlocked(client)
+
+	// Its own attack ends that exemption, but not the one for its users.
+	f.repeatUntilBlocked(maillog.UnknownRecipient, client)
+	if got := f.opts.Table.Decide(office, f.now).Scope; got != block.ScopeMX {
+		t.Errorf("the office's blocked ports are %v, want %v", got, block.ScopeMX)
+	}
+}
