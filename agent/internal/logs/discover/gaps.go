@@ -67,7 +67,8 @@ func (c *comparison) findGapInJournal(ctx context.Context, j *copiedJournal, inp
 		}
 		sample := sampleLog(path).lines()
 		lines := slices.Clone(sample[max(0, len(sample)-comparedLines):])
-		lines = slices.DeleteFunc(lines, func(l line) bool { return l.time.Before(c.since) })
+		since := c.since.Truncate(time.Second) // traditional timestamps have no fractions
+		lines = slices.DeleteFunc(lines, func(l line) bool { return l.time.Before(since) })
 
 		// journald forwards a line before it stores it.
 		if len(lines) == 0 || !task.Sleep(ctx, time.Second) {

@@ -2,6 +2,7 @@ package discover
 
 import (
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -43,7 +44,13 @@ func TestGapInJournalNamesItsCause(t *testing.T) {
 			in := newCopiedJournal(log, tail.FileOptions{}, nil, options)
 			t.Parallel()
 
-			got := FindGap(t.Context(), h.opts, []stream.Input{in}, maillog.Options{}, now.Add(-time.Minute))
+			// The previous check was in the second of the lines' timestamps, but before they were written.
+			since := now.Add(time.Second / 2)
+			if err := os.Chtimes(log.Copies[0], since, now.Add(time.Second)); err != nil {
+				t.Fatal(err)
+			}
+
+			got := FindGap(t.Context(), h.opts, []stream.Input{in}, maillog.Options{}, since)
 			if !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
 				t.Errorf("FindGap = %q, want %q", got, tt.want)
 			}
