@@ -52,6 +52,8 @@ func (m testMail) delivered(id string) (lines []string) {
 		'd': `to=<%s@example.org>, relay=none, dsn=2.0.0, status=sent (discarded)`,
 		'c': `to=<all@example.org>, orig_to=<%s@example.org>, relay=virtual, status=sent (delivered to maildir)`,
 		'a': `to=<former@example.org>, orig_to=<%s@example.org>, relay=virtual, status=bounced (unknown user: "x")`,
+		'r': `to=<%s@example.org>, relay=store[10.0.0.2]:25, status=bounced (host store[10.0.0.2] said: ` +
+			`550 5.1.1 User unknown (in reply to end of DATA command))`,
 	}
 	for _, to := range m.to {
 		lines = append(lines, "virtual[4]: "+id+": "+fmt.Sprintf(results[to[0]], to))
@@ -63,7 +65,7 @@ func (m testMail) delivered(id string) (lines []string) {
 // recipients.
 func firstClientEvents(t *testing.T, lines []string) string {
 	t.Helper()
-	options := Options{Recipients: true, HoldEvents: true}
+	options := Options{Recipients: true, HoldEvents: true, Traps: corpusTraps}
 	p := New(options)
 
 	var events []string
@@ -80,6 +82,9 @@ func firstClientEvents(t *testing.T, lines []string) string {
 			}
 			pending += int(e.Pending)
 			if e.Kind != Recipient || e.User != noName {
+				if e.Kind == UnknownRecipient {
+					e.User = uint64(shortHash(e.User)) // the part that identifies the recipient
+				}
 				events = append(events, fmt.Sprintln(e.Kind, e.Count, e.User, e.OrigRecipient, e.RevokesDelivery))
 			}
 		}
@@ -106,6 +111,7 @@ func TestContentFilterDoesNotChangeEvents(t *testing.T) {
 	for _, from := range []string{"a@example.net", ""} {
 		for _, to := range []string{
 			"mailbox", "unknown", "full", "discarded", "alias", "catchall1 catchall2", "unknown1 mailbox unknown2",
+			"rejected",
 		} {
 			checkFilters(t, testMail{from, strings.Fields(to)})
 		}
@@ -188,6 +194,101 @@ func TestUnrelatedBounceIsNotChargedToFirstClient(t *testing.T) {
 			if strings.Contains(got, UnknownRecipient.String()) {
 				t.Errorf("%s: %q yields\n%swant no unknown recipient", name, order, got)
 			}
+		}
+	}
+}
+
+func TestResultOfCopyCountsForFirstClient(t *testing.T) {
+	const reply = "2.0.0 Ok: queued as 4AB002"
+	m := testMail{"a@example.net", []string{"unknown"}}
+	notification := testMail{"", m.to}
+	arrival := m.queued("4AB001", "unknown["+firstClient+"]")
+	copied := m.queued("4AB002", filterClient)
+	handoff := m.relayed("4AB001", filterRelay, reply)
+	bounce := m.delivered("4AB002")
+
+	// A before-queue filter logs only one recipient, and a reply to DATA does not show which of two is unknown.
+	proxied := []string{
+		"smtpd[5]: NOQUEUE: client=unknown[" + firstClient + "]",
+		"smtpd[5]: proxy-accept: END-OF-MESSAGE: 250 " + reply +
+			"; from=<a@example.net> to=<x@example.org> proto=ESMTP helo=<h>",
+	}
+	two := testMail{m.from, []string{"rejected1", "rejected2"}}
+	bothRejected := slices.Concat(two.queued("4AB002", filterClient), proxied, two.delivered("4AB002"))
+
+	const toTrap = "virtual[4]: 4AB002: to=<honeypot@example.org>, relay=virtual, status="
+	for name, tt := range map[string]struct {
+		lines []string
+		kind  Kind
+		want  int
+	}{
+		"rejection after DATA names no recipient":   {bothRejected, UnknownRecipient, 0},
+		"rejection after DATA revokes the delivery": {bothRejected, Other, 1},
+		"original has a null sender": {
+			slices.Concat(notification.queued("4AB001", "unknown["+firstClient+"]"), copied, handoff, bounce),
+			UnknownRecipient, 0,
+		},
+		"copy has a null sender": {
+			slices.Concat(arrival, notification.queued("4AB002", filterClient), handoff, bounce), UnknownRecipient, 0,
+		},
+		"local mail reuses the queue ID of the copy": {
+			slices.Concat(arrival, copied, handoff, testMail{to: m.to}.piped("4AB002", "dovecot"), copied, bounce),
+			UnknownRecipient, 0,
+		},
+		"second filter with XFORWARD": {
+			slices.Concat(arrival, copied, handoff,
+				m.queued("4AB003", filterClient+", orig_queue_id=4AB002, orig_client=unknown[192.0.2.99]"),
+				m.relayed("4AB002", "127.0.0.1[127.0.0.1]:10026", "Ok"), m.delivered("4AB003")),
+			UnknownRecipient, 1,
+		},
+		"two attempts to deliver to a spamtrap": {
+			slices.Concat(copied, proxied, []string{toTrap + "deferred (full)", toTrap + "sent (ok)"}),
+			Trap, 1,
+		},
+	} {
+		got := firstClientEvents(t, tt.lines)
+		if strings.Count(got, tt.kind.String()) != tt.want {
+			t.Errorf("%s: the events are\n%swant %d of the kind %s", name, got, tt.want, tt.kind)
+		}
+	}
+}
+
+// If an alias domain is expanded before the filter, only the handoff shows the address that the client gave.
+func TestResultOfCopyNamesAddressInAliasDomain(t *testing.T) {
+	for _, name := range []string{"mailbox", "unknown"} {
+		m := testMail{"a@example.net", []string{name}}
+		given := name + "@example.com"
+		handoff := m.relayed("4AB001", filterRelay, "Ok: queued as 4AB002")
+		handoff[0] = strings.Replace(handoff[0], "relay=", "orig_to=<"+given+">, relay=", 1)
+		arrival := m.queued("4AB001", "unknown["+firstClient+"]")
+
+		direct := m.delivered("4AB001")
+		direct[0] = strings.Replace(direct[0], "relay=", "orig_to=<"+given+">, relay=", 1)
+		want := firstClientEvents(t, slices.Concat(arrival, direct))
+
+		lines := slices.Concat(arrival, m.queued("4AB002", filterClient), handoff, m.delivered("4AB002"))
+		if got := firstClientEvents(t, lines); got != want {
+			t.Errorf("mail to %s yields\n%swant the same as without a filter:\n%s", given, got, want)
+		}
+	}
+}
+
+// A pipe counts as a delivery agent once its first message has not come back.
+func TestDeliveryToPipeIsCompletedUnlessMailComesBack(t *testing.T) {
+	m := testMail{"a@example.net", []string{"mailbox"}}
+	handoff := slices.Concat(m.queued("4AB001", "unknown["+firstClient+"]"), m.piped("4AB001", "custom")[:1])
+	copied := append([]string{"pickup[5]: 4AB002: uid=5001 from=<a@example.net>"}, m.delivered("4AB002")...)
+
+	for want, between := range map[DeliveryState][]string{Completed: nil, Undelivered: copied} {
+		p := New(Options{Recipients: true, Outgoing: true, Clustered: true, HoldEvents: true})
+		for i, lines := range [][]string{slices.Concat(handoff, between), handoff} {
+			at := corpusRef.Add(time.Duration(i) * 2 * maxEarlyResultAge).Format(time.RFC3339)
+			for _, line := range lines {
+				parseEvent(p, at+" mx1 postfix/"+line)
+			}
+		}
+		if got, _ := p.Delivery(); got.State != want {
+			t.Errorf("after %q, the state of the next delivery is %d, want %d", between, got.State, want)
 		}
 	}
 }

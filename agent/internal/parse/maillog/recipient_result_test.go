@@ -151,6 +151,39 @@ func TestRemoteDomainIsNotLearnedAsLocal(t *testing.T) {
 	}
 }
 
+func TestDomainIsLearnedOnlyFromDeliveryToMailbox(t *testing.T) {
+	const (
+		external = "unknown[192.0.2.8]"
+		user     = "unknown[192.0.2.7], sasl_method=PLAIN, sasl_username=bob"
+	)
+	m := testMail{"bob@example.net", []string{"unknown"}}
+	later := slices.Concat(m.queued("4AB002", user), m.relayed("4AB002", "mx[198.51.100.1]:25", "Ok")[:1])
+
+	for name, tt := range map[string]struct {
+		client    string
+		result    []string
+		wantLocal bool
+	}{
+		"user's mail to a delivery agent": {user, m.piped("4AB001", "dovecot"), true},
+		"user's mail to an unknown pipe":  {user, m.piped("4AB001", "custom"), false},
+		"inbound mail to an unknown pipe": {external, m.piped("4AB001", "custom"), true},
+		"user's mail that bounces":        {user, m.delivered("4AB001"), false},
+	} {
+		p := New(Options{Outgoing: true})
+		for _, line := range slices.Concat(m.queued("4AB001", tt.client), tt.result, later) {
+			parseEvent(p, syslogLine("postfix/%s", line))
+		}
+
+		var out Outgoing
+		if !p.Outgoing(&out) {
+			t.Fatalf("%s: the later message has no result, want one", name)
+		}
+		if out.LocalDomain != tt.wantLocal {
+			t.Errorf("%s: LocalDomain = %t, want %t", name, out.LocalDomain, tt.wantLocal)
+		}
+	}
+}
+
 func TestDeferredRecipientIsFollowedForDays(t *testing.T) {
 	m := testMail{"a@example.net", []string{"full"}}
 	arrival := m.queued("4AB001", "unknown[192.0.2.7]")
