@@ -21,7 +21,8 @@ import (
 // file in the state directory. The command normally calls SwitchOff through the control socket. If the agent does not
 // respond, the command writes the file itself, and Reconcile finds it later.
 type Attachment struct {
-	opts *Options
+	opts   *Options
+	shield attacher // nil in a dry run
 
 	offMarker    atomic.Pointer[control.Marker] // nil while the shield is on
 	activatedAt  atomic.Pointer[time.Time]      // when the shield was last switched on or reattached; never nil
@@ -34,10 +35,22 @@ type Attachment struct {
 	markerUnsaved bool             // the shield is off, but the marker file could not be written
 }
 
+// attacher is the part of bpf.Shield that an Attachment uses.
+type attacher interface {
+	Attach() error
+	Attachments() ([]bpf.Attachment, error)
+	Detach() error
+	DetachFrom(interfaces []string) error
+}
+
 // newAttachment returns an Attachment. It starts switched off if o.OffMarker is set, which means that the shield was
 // switched off before the agent started.
 func newAttachment(o *Options) *Attachment {
 	att := &Attachment{opts: o}
+	if o.Shield != nil {
+		att.shield = o.Shield
+	}
+
 	att.activatedAt.Store(new(time.Time))
 	att.setOffMarker(o.OffMarker)
 	return att
@@ -47,7 +60,7 @@ func newAttachment(o *Options) *Attachment {
 // control clients that watch the block table are told that nothing is blocked.
 func (att *Attachment) setOffMarker(m *control.Marker) {
 	att.offMarker.Store(m)
-	att.opts.Table.PauseWatch(m != nil || att.opts.Shield == nil)
+	att.opts.Table.PauseWatch(m != nil || att.shield == nil)
 	if m == nil {
 		err := control.ResumeWatchers(att.opts.Socket)
 		att.opts.Warnings.Check("watchers off", "cannot resume the watch clients, "+
@@ -72,7 +85,7 @@ func (att *Attachment) markAttached() {
 // Attach attaches the BPF program to the interfaces unless an operator has switched the shield off. It returns an error
 // if no interface could be protected.
 func (att *Attachment) Attach() error {
-	if att.opts.Shield == nil {
+	if att.shield == nil {
 		return nil
 	}
 
@@ -81,7 +94,7 @@ func (att *Attachment) Attach() error {
 	if m := att.OffMarker(); m != nil {
 		att.opts.Log.Warn("mxshield is OFF; no packets are dropped until you run `mxshieldctl on`",
 			"since", m.Since, "by", m.By, "reason", m.Reason)
-		return att.opts.Shield.Detach()
+		return att.shield.Detach()
 	}
 
 	protected, err := att.attachLocked()
@@ -106,7 +119,7 @@ const idleFactor = 200
 // Reconcile switches the shield off or on according to the marker file that `mxshieldctl off` writes. It also scans the
 // interfaces if linksChanged is set or a periodic scan is due.
 func (att *Attachment) Reconcile(linksChanged bool) {
-	if att.opts.Shield == nil {
+	if att.shield == nil {
 		return
 	}
 
@@ -144,7 +157,7 @@ func (att *Attachment) Reconcile(linksChanged bool) {
 func (att *Attachment) detachLateLocked(m *control.Marker) {
 	att.opts.Log.Warn("mxshield was switched OFF while the agent was not responding",
 		"since", m.Since, "by", m.By, "reason", m.Reason)
-	if err := att.opts.Shield.Detach(); err != nil {
+	if err := att.shield.Detach(); err != nil {
 		att.opts.Warnings.Warn("attach",
 			"cannot detach the eBPF filter after `mxshieldctl off`, so it may still drop packets", err)
 	}
@@ -156,7 +169,7 @@ const maxScanAge = time.Minute
 
 // isIntactLocked reports whether the last scan succeeded and the program is still attached as that scan left it.
 func (att *Attachment) isIntactLocked() bool {
-	attached, err := att.opts.Shield.Attachments()
+	attached, err := att.shield.Attachments()
 	return err == nil && len(attached) > 0 && slices.Equal(attached, att.attached)
 }
 
@@ -178,8 +191,8 @@ func (att *Attachment) readOffMarkerLocked() *control.Marker {
 
 // attachLocked attaches the program, raises warnings for any problems, and returns the number of protected interfaces.
 func (att *Attachment) attachLocked() (int, error) {
-	attachErr := att.opts.Shield.Attach()
-	attached, listErr := att.opts.Shield.Attachments()
+	attachErr := att.shield.Attach()
+	attached, listErr := att.shield.Attachments()
 	err := errors.Join(attachErr, listErr)
 
 	att.scannedAt = time.Now()
@@ -214,7 +227,7 @@ func (att *Attachment) Reattach(interfaces []string) {
 		return // the shield has just been switched off
 	}
 
-	if err := att.opts.Shield.DetachFrom(interfaces); err != nil {
+	if err := att.shield.DetachFrom(interfaces); err != nil {
 		att.opts.Log.Warn("cannot detach the eBPF filter", "interfaces", hint.List(interfaces), "error", err)
 	}
 	_, _ = att.attachLocked() // attachLocked reports the error as a warning
@@ -238,8 +251,8 @@ func (att *Attachment) SwitchOff(user, reason string) (names []string, markerErr
 	}
 
 	// Record the interfaces that are about to be detached.
-	if att.opts.Shield != nil {
-		attached, err := att.opts.Shield.Attachments()
+	if att.shield != nil {
+		attached, err := att.shield.Attachments()
 		if err != nil {
 			return nil, nil, err
 		}
@@ -260,8 +273,8 @@ func (att *Attachment) SwitchOff(user, reason string) (names []string, markerErr
 	att.markerUnsaved = markerErr != nil
 	att.setOffMarker(marker)
 
-	if att.opts.Shield != nil {
-		if err := att.opts.Shield.Detach(); err != nil {
+	if att.shield != nil {
+		if err := att.shield.Detach(); err != nil {
 			return nil, markerErr, err
 		}
 	}
