@@ -78,6 +78,9 @@ type testNode struct {
 }
 
 // startNode starts a test node. If configure is not nil, it can modify the options first.
+//
+// The node probes its peers, but does not declare them failed, because on a busy machine that would also happen to a
+// running peer. A test that needs a failure uses reportFailure or withFailureDetection.
 func startNode(t testing.TB, name string, key string, configure func(*Options)) *testNode {
 	t.Helper()
 
@@ -93,6 +96,7 @@ func startNode(t testing.TB, name string, key string, configure func(*Options)) 
 		Join:    func(peer string) { n.recordEvent(peer + " joined") },
 		Leave:   n.recordLeave,
 	}
+	opts.tuning.suspicionMult = int(time.Hour / fastTuning.probeInterval)
 
 	if key != "" {
 		opts.KeyFile = writeKeyFile(t, key)
@@ -116,6 +120,23 @@ func startNode(t testing.TB, name string, key string, configure func(*Options)) 
 // withPeer returns an option for startNode that makes the node join peer.
 func withPeer(peer *testNode) func(*Options) {
 	return func(o *Options) { o.Peers = []string{peer.Addr().String()} }
+}
+
+// withFailureDetection is an option for startNode that makes the node declare unresponsive peers failed. That can
+// happen to a running peer at any time, so the test must wait for each state that it expects.
+func withFailureDetection(o *Options) { o.tuning.suspicionMult = 0 }
+
+// withoutProbes is an option for startNode. A busy member may abort a probe, which its peer counts as rejected input,
+// so tests that count rejections need it.
+func withoutProbes(o *Options) { o.tuning.probeInterval = noProbes }
+
+// reportFailure tells the node that a stopped member has failed, as a peer would after detecting that. It waits until
+// the node lists the member as failed.
+func (n *testNode) reportFailure(name string) {
+	n.t.Helper()
+	const incarnation = 1000 // higher than in any message of the member that is still in flight
+	n.injectMessage(typeDead, map[string]any{"Incarnation": incarnation, "Node": name, "From": "other"})
+	waitFor(n.t, n.Name()+" lists "+name+" as failed", func() bool { return n.member(name).State == Failed })
 }
 
 func (n *testNode) recordMessage(peer string, msg []byte) {
@@ -188,18 +209,16 @@ func waitForMembership(t testing.TB, nodes ...*testNode) {
 // startCluster starts the named nodes, with the first one as the configured peer of the others.
 func startCluster(t testing.TB, key string, names ...string) []*testNode {
 	t.Helper()
-	return startClusterWithProbeInterval(t, fastTuning.probeInterval, key, names...)
+	return startClusterWith(t, func(*Options) {}, key, names...)
 }
 
-// startClusterWithProbeInterval is like startCluster, but with a custom probe interval. A busy member may abort a
-// probe, which its peer counts as rejected input. Tests that count rejections therefore use an interval so long that no
-// probe is sent.
-func startClusterWithProbeInterval(t testing.TB, interval time.Duration, key string, names ...string) []*testNode {
+// startClusterWith is like startCluster, but configure can modify the options of each node.
+func startClusterWith(t testing.TB, configure func(*Options), key string, names ...string) []*testNode {
 	t.Helper()
 	var nodes []*testNode
 	for _, name := range names {
 		nodes = append(nodes, startNode(t, name, key, func(o *Options) {
-			o.tuning.probeInterval = interval
+			configure(o)
 			if len(nodes) > 0 {
 				o.Peers = []string{nodes[0].Addr().String()}
 			}
@@ -227,7 +246,7 @@ func (n *testNode) mustStream(peer, msg string) {
 
 func TestMembersExchangeMessagesAndDigests(t *testing.T) {
 	for _, key := range []string{clusterKey, noKey} {
-		nodes := startClusterWithProbeInterval(t, noProbes, key, "a", "b", "c")
+		nodes := startClusterWith(t, withoutProbes, key, "a", "b", "c")
 		a, b := nodes[0], nodes[1]
 
 		checkDatagrams(t, a, b)
@@ -346,9 +365,8 @@ func TestLeftAndFailedMembersRejoin(t *testing.T) {
 	// c fails.
 	at := c.Addr().String()
 	c.Close()
-	waitFor(t, "a sees that c failed", func() bool {
-		return a.member("c").State == Failed && a.sawEvent("c failed")
-	})
+	a.reportFailure("c")
+	waitFor(t, "a reports that c failed", func() bool { return a.sawEvent("c failed") })
 	waitFor(t, "memberlist forgets c", func() bool { return a.memberlist.NumMembers() == 1 })
 	if a.Send("c", []byte("x")) {
 		t.Error("Send to the failed member c = true, want false")
@@ -367,13 +385,22 @@ func TestLeftAndFailedMembersRejoin(t *testing.T) {
 	waitFor(t, "a has b's new address", func() bool { return a.member("b").Addr == b.Addr().String() })
 }
 
+func TestCrashOfMemberIsDetected(t *testing.T) {
+	t.Parallel()
+	nodes := startClusterWith(t, withFailureDetection, clusterKey, "a", "b")
+	a, b := nodes[0], nodes[1]
+
+	b.Close()
+	waitFor(t, "a sees that b failed", func() bool { return a.member("b").State == Failed && a.sawEvent("b failed") })
+}
+
 func TestFailedMemberRejoinsAtNewAddress(t *testing.T) {
 	t.Parallel()
 	nodes := startCluster(t, clusterKey, "a", "b")
 	a := nodes[0]
 
 	nodes[1].Close()
-	waitFor(t, "b is marked as failed", func() bool { return a.member("b").State == Failed })
+	a.reportFailure("b")
 
 	b := startNode(t, "b", clusterKey, withPeer(a))
 	waitForMembership(t, a, b)
@@ -559,7 +586,7 @@ func TestPeerHostNamesAreResolvedRepeatedly(t *testing.T) {
 
 	// b moves to a new address, and its DNS record is updated.
 	b.Close()
-	waitFor(t, "b is marked as failed", func() bool { return a.member("b").State == Failed })
+	a.reportFailure("b")
 	hostB = nextLoopbackAddr()
 	mu.Lock()
 	dns["mx2.example.org"] = []netip.Addr{netip.MustParseAddr(hostB)}
@@ -688,9 +715,12 @@ func TestWireVersionNegotiation(t *testing.T) {
 	}
 	b := start("b", Wire{2, 3})
 	c := start("c", Wire{3, 3})
-	waitFor(t, "all nodes list three members", func() bool {
-		return len(a.Members()) == 3 && len(b.Members()) == 3 && len(c.Members()) == 3
-	})
+	for _, n := range []*testNode{a, b, c} {
+		// Members also lists a configured peer that has not been reached yet.
+		waitFor(t, n.Name()+" lists three members", func() bool {
+			return n.memberlist.NumMembers() == 3 && len(n.Members()) == 3
+		})
+	}
 
 	for _, tt := range []struct {
 		n    *testNode
@@ -726,7 +756,11 @@ func TestWireVersionNegotiation(t *testing.T) {
 	if err := c.memberlist.SendBestEffort(&target, packet); err != nil {
 		t.Fatal(err)
 	}
-	waitFor(t, "a rejects the message", func() bool { return a.Counters().Stranger == before+1 })
+	waitFor(t, "a rejects the message", func() bool { return a.Counters().Stranger > before })
+
+	// The counter also includes c's digests, so wait until a later message has been handled.
+	b.mustSend("a", "later")
+	waitFor(t, "a receives b's message", func() bool { return a.receivedCount("b: later") > 0 })
 	if a.receivedCount("c: x") != 0 {
 		t.Error("the message reached the handler")
 	}
@@ -734,13 +768,9 @@ func TestWireVersionNegotiation(t *testing.T) {
 
 func TestDuplicateNodeNameIsReported(t *testing.T) {
 	t.Parallel()
-	// With probes, b could be declared failed on a busy machine, and its twin would take over the name.
-	nodes := startClusterWithProbeInterval(t, noProbes, clusterKey, "a", "b")
+	nodes := startCluster(t, clusterKey, "a", "b")
 
-	twin := startNode(t, "b", clusterKey, func(o *Options) {
-		o.Peers = []string{nodes[0].Addr().String()}
-		o.tuning.probeInterval = noProbes
-	})
+	twin := startNodeJoining(t, "b", nodes[0])
 	waitFor(t, "a reports the name conflict", func() bool {
 		m := nodes[0].member("b")
 		return strings.Contains(m.Problem, "same name") && strings.Contains(m.Problem, twin.Addr().String())
@@ -812,7 +842,7 @@ func TestCloseIsIdempotentUnderTraffic(t *testing.T) {
 				select {
 				case <-stop:
 					return
-				default:
+				case <-time.After(100 * time.Microsecond): // leave CPU time for the nodes
 					a.Stream("b", make([]byte, 1000))
 					b.Stream("a", make([]byte, 1000))
 					a.Members()

@@ -132,7 +132,7 @@ func TestMemberSurvivesFloodFromItsOwnAddress(t *testing.T) {
 
 // If a stream is closed unread because no slot is free, the sender notices and retries.
 func TestStreamIsRetriedWhenPeerHasNoFreeSlot(t *testing.T) {
-	nodes := startCluster(t, clusterKey, "a", "b")
+	nodes := startClusterWith(t, withoutProbes, clusterKey, "a", "b")
 	a, b := nodes[0], nodes[1]
 
 	// Occupy all slots of a.
@@ -247,7 +247,11 @@ func TestMembershipSurvivesUDPFlood(t *testing.T) {
 // checkMembershipInUDPFlood floods a cluster with the given probe interval. It returns true instead of failing the test
 // if a member was declared failed and the test process itself stalled for longer than the probe timeout.
 func checkMembershipInUDPFlood(t *testing.T, probe time.Duration) (hasStalled bool) {
-	nodes := startClusterWithProbeInterval(t, probe, clusterKey, "a", "b")
+	configure := func(o *Options) {
+		withFailureDetection(o)
+		o.tuning.probeInterval = probe
+	}
+	nodes := startClusterWith(t, configure, clusterKey, "a", "b")
 	a, b := nodes[0], nodes[1]
 
 	// Flood a until the test ends.

@@ -217,7 +217,7 @@ func sendUntilStopped(t *testing.T, from, to *testNode, sent *atomic.Int64, stop
 
 // The key is rotated while all nodes exchange messages. Every premature step is rejected, and no message is lost.
 func TestKeyRotationLosesNoMessages(t *testing.T) {
-	nodes := startClusterWithProbeInterval(t, noProbes, clusterKey, "a", "b", "c")
+	nodes := startClusterWith(t, withoutProbes, clusterKey, "a", "b", "c")
 	a, b, c := nodes[0], nodes[1], nodes[2]
 	oldID := keyID(mustParseKey(t, clusterKey))
 
@@ -307,7 +307,10 @@ func TestPacketsWithRemovedKeyAreRejected(t *testing.T) {
 	t.Parallel()
 	var rec packetRecorder
 	a := startNode(t, "a", clusterKey, func(o *Options) { o.tuning.onPacket = rec.record })
-	b := startNodeJoining(t, "b", a)
+	b := startNode(t, "b", clusterKey, func(o *Options) {
+		withoutProbes(o)
+		o.Peers = []string{a.Addr().String()}
+	})
 	waitForMembership(t, a, b)
 
 	for i := range 20 {
@@ -368,7 +371,7 @@ func TestKeyRotationWaitsForUnreachableMembers(t *testing.T) {
 	wantKeyError(t, a.UseKey(id, withoutForce), unreachedPeer)
 
 	b.Close()
-	waitFor(t, "b is marked as failed", func() bool { return a.member("b").State == Failed })
+	a.reportFailure("b")
 	if err := a.UseKey(id, withForce); err != nil {
 		t.Fatal(err)
 	}

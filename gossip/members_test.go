@@ -1,7 +1,6 @@
 package gossip
 
 import (
-	"bytes"
 	"fmt"
 	"net"
 	"net/netip"
@@ -9,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/hashicorp/go-msgpack/v2/codec"
 	"github.com/hashicorp/memberlist"
 )
 
@@ -41,7 +39,7 @@ func TestGoodbyeOfEndedSessionIsIgnoredAfterReplayedAliveMessage(t *testing.T) {
 }
 
 // announceFakeMembers passes count alive messages to a node, for members that are numbered from first.
-func announceFakeMembers(t *testing.T, to *testNode, first, count int) {
+func announceFakeMembers(to *testNode, first, count int) {
 	type aliveMessage struct {
 		Incarnation uint32
 		Node        string
@@ -61,18 +59,14 @@ func announceFakeMembers(t *testing.T, to *testNode, first, count int) {
 			Meta:        meta,
 			Vsn:         []uint8{1, 5, 2, 0, 0, 0}, // memberlist's lowest, highest and current version
 		}
-		msg := bytes.NewBuffer([]byte{typeAlive})
-		if err := codec.NewEncoder(msg, &codec.MsgpackHandle{}).Encode(alive); err != nil {
-			t.Fatal(err)
-		}
-		to.injectPacket(encryptedPacket(clusterKey, encryptionVersion, msg.Bytes()))
+		to.injectMessage(typeAlive, alive)
 	}
 }
 
 // An attacker with the key announces thousands of fake members. The table stays bounded and no real member is evicted.
 // Real members can rejoin and new hosts can join, even while the flood continues.
 func TestFakeMemberFloodDoesNotLockOutRealHosts(t *testing.T) {
-	t.Parallel()
+	// This test is not parallel, because the flood would starve the nodes of other tests.
 	a := startNode(t, "a", clusterKey, nil)
 	b := startNodeJoining(t, "b", a)
 	waitForMembership(t, a, b)
@@ -80,7 +74,7 @@ func TestFakeMemberFloodDoesNotLockOutRealHosts(t *testing.T) {
 
 	fakes := 0
 	flood := func(count int) {
-		announceFakeMembers(t, a, fakes, count)
+		announceFakeMembers(a, fakes, count)
 		fakes += count
 	}
 	wantAtMost := func(when string, limit int) {

@@ -20,7 +20,7 @@ import (
 // stop stops a node as the agent does, and returns the state for its next run.
 func (n *testNode) stop() []byte {
 	state := n.State()
-	_ = n.Leave(time.Second) // a timeout only means that the peers must detect the failure
+	_ = n.Leave(10 * time.Second) // a timeout only means that the peers must detect the failure
 	n.Close()
 	return state
 }
@@ -64,7 +64,7 @@ func hasConflicts(n *testNode) bool {
 func TestRestartedNodesFindEachOtherWithoutConfiguredPeer(t *testing.T) {
 	t.Parallel()
 	for _, key := range []string{clusterKey, noKey} {
-		nodes := startCluster(t, key, "seed", "b", "c")
+		nodes := startClusterWith(t, withFailureDetection, key, "seed", "b", "c")
 		seed, b, c := nodes[0], nodes[1], nodes[2]
 
 		seed.stop()
@@ -245,7 +245,7 @@ func TestDamagedStateIsIgnored(t *testing.T) {
 func TestNodeReclaimsNameAtNewAddress(t *testing.T) {
 	t.Parallel()
 	for _, key := range []string{clusterKey, noKey} {
-		nodes := startClusterWithProbeInterval(t, noProbes, key, "a", "b", "c")
+		nodes := startClusterWith(t, withoutProbes, key, "a", "b", "c")
 		a, oldC := nodes[0], nodes[2]
 		oldC.AdvertiseAlerts([]uint32{1}) // raises the incarnation number above that of a new node
 		waitFor(t, "a has the new metadata of c", func() bool { return a.member("c").Told != nil })
@@ -298,7 +298,7 @@ func TestNodeReclaimsNameFromAnotherAddressOfItsHost(t *testing.T) {
 // A node of release 0.4.0 announces its new address once and does not reclaim its name.
 func TestNewAddressIsContactedAfterOldOneFails(t *testing.T) {
 	t.Parallel()
-	nodes := startCluster(t, clusterKey, "a", "b")
+	nodes := startClusterWith(t, withFailureDetection, clusterKey, "a", "b")
 	a := nodes[0]
 
 	nodes[1].Close()

@@ -67,16 +67,11 @@ func TestCallbackPanicLosesOnlyOneMessage(t *testing.T) {
 		b.mustStream("a", "bad")
 		b.mustStream("a", fmt.Sprintf("good %d", i))
 	}
-	waitFor(t, "later messages are delivered", func() bool { return a.receivedCount("b: good 9") > 0 })
-
-	for i := range 10 {
-		if a.receivedCount(fmt.Sprintf("b: good %d", i)) == 0 {
-			t.Errorf("message %d after a panic was not delivered", i)
-		}
+	for i := range 10 { // one batch may overtake another
+		good := fmt.Sprintf("b: good %d", i)
+		waitFor(t, "a has "+good, func() bool { return a.receivedCount(good) > 0 })
 	}
-	if n := a.Counters().Crashed - before; n < 10 {
-		t.Errorf("%d panics counted, want at least 10", n)
-	}
+	waitFor(t, "10 more panics are counted", func() bool { return a.Counters().Crashed >= before+10 })
 
 	// A new member can still join.
 	c := startNodeJoining(t, "c", a)
@@ -99,6 +94,7 @@ func TestPanicInDelegateReleasesLocks(t *testing.T) {
 	t.Parallel()
 	var broken atomic.Bool
 	a := startNode(t, "a", clusterKey, func(o *Options) {
+		withFailureDetection(o)
 		o.Now = func() time.Time {
 			if broken.Load() {
 				panic("clock")

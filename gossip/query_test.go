@@ -10,12 +10,8 @@ func TestQueryReturnsResponseOrError(t *testing.T) {
 	started := make(chan struct{})
 	release := make(chan struct{})
 
-	// Use the default interval, so that a busy machine does not make a member fail.
-	slowProbes := func(o *Options) { o.tuning.probeInterval = 0 }
-
 	// The server echoes each request. It holds the request "wait" until release is closed.
 	server := startNode(t, "server", clusterKey, func(o *Options) {
-		slowProbes(o)
 		o.Query = func(_ context.Context, peer string, request []byte) []byte {
 			if string(request) == "wait" {
 				started <- struct{}{}
@@ -24,10 +20,7 @@ func TestQueryReturnsResponseOrError(t *testing.T) {
 			return []byte(peer + " asked " + string(request))
 		}
 	})
-	client := startNode(t, "client", clusterKey, func(o *Options) {
-		slowProbes(o)
-		o.Peers = []string{server.Addr().String()}
-	})
+	client := startNodeJoining(t, "client", server)
 	waitForMembership(t, server, client)
 
 	ctx := t.Context()

@@ -354,6 +354,7 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 	config.PushPullInterval = c.tuning.pushPullInterval
 	config.ProbeInterval = c.tuning.probeInterval
 	config.ProbeTimeout = c.tuning.probeInterval / 2
+	config.SuspicionMult = cmp.Or(c.tuning.suspicionMult, config.SuspicionMult)
 	config.GossipInterval = min(config.GossipInterval, c.tuning.probeInterval/4)
 	config.GossipToTheDeadTime = c.tuning.gossipToDeadTime
 

@@ -23,6 +23,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/hashicorp/go-msgpack/v2/codec"
 	"github.com/hashicorp/memberlist"
 
 	"github.com/mxshield/mxshield/scripts/seeds"
@@ -222,6 +223,16 @@ func (n *testNode) injectPacket(packet []byte) {
 	n.transport.handlePacket(packet, make([]byte, 0, maxUDPPayload), from)
 }
 
+// injectMessage passes one of memberlist's messages to the node.
+func (n *testNode) injectMessage(messageType byte, body any) {
+	n.t.Helper()
+	msg := bytes.NewBuffer([]byte{messageType})
+	if err := codec.NewEncoder(msg, &codec.MsgpackHandle{}).Encode(body); err != nil {
+		n.t.Fatal(err)
+	}
+	n.injectPacket(encryptedPacket(clusterKey, encryptionVersion, msg.Bytes()))
+}
+
 // packetRecorder captures the first 5000 incoming packets.
 type packetRecorder struct {
 	mu   sync.Mutex
@@ -286,7 +297,7 @@ func TestCorruptedAndReplayedPacketsAreHarmless(t *testing.T) {
 		total = 1_000_000
 	}
 
-	// The default probe interval keeps a busy machine from triggering failure detection.
+	// The default probe interval keeps a busy machine from triggering the TCP fallback.
 	var rec packetRecorder
 	a := startNode(t, "a", clusterKey, func(o *Options) {
 		o.tuning.probeInterval = 0
@@ -305,10 +316,11 @@ func TestCorruptedAndReplayedPacketsAreHarmless(t *testing.T) {
 		b.Send("a", fmt.Appendf(nil, "message %d", i))
 		c.Send("a", fmt.Appendf(nil, "message %d", i))
 	}
-	waitFor(t, "the messages have arrived", func() bool {
-		return a.receivedCount("b: message 49") > 0 && a.receivedCount("c: message 49") > 0
-	})
 	const messages = 2 * 50
+	waitFor(t, "the messages have arrived", func() (ok bool) {
+		a.withLock(func() { ok = len(a.received) == messages })
+		return ok
+	})
 	waitFor(t, "some pings have been recorded too", func() bool { return len(rec.packets()) > messages+5 })
 	recorded := rec.packets()
 	before := stableMembers(a)
@@ -391,7 +403,7 @@ func TestReplayedGoodbyeIsIgnored(t *testing.T) {
 	// Nor does the replay turn a later failure into a graceful leave.
 	waitForMembership(t, a, b)
 	b.Close()
-	waitFor(t, "b is marked as failed", func() bool { return a.member("b").State == Failed })
+	a.reportFailure("b")
 	replay()
 	if state := a.member("b").State; state == Left {
 		t.Errorf("after a replayed goodbye, the failed member b is %q, want any other state", state)
