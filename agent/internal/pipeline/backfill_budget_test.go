@@ -55,3 +55,24 @@ func TestBackfillBudget(t *testing.T) {
 		})
 	}
 }
+
+func TestBudgetMeasuresLogBeforeSkippingIt(t *testing.T) {
+	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+	budget := backfillBudget{spent: backfillTarget - time.Second, samples: map[string]speedSample{}}
+	if limit := budget.advance("second log", now.AddDate(0, 0, -10), now); !limit.IsZero() {
+		t.Errorf("the first line of a log sets the limit %v, want none", limit)
+	}
+}
+
+func TestBudgetIgnoresSpeedOfSkippedLines(t *testing.T) {
+	now := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
+	want := omissions{Before: now.AddDate(0, 0, -7)}
+	budget := backfillBudget{omitted: want, spent: backfillGrace, samples: map[string]speedSample{}}
+
+	lineTime := now.AddDate(0, 0, -10)
+	budget.advance("log", lineTime, now)
+	budget.advance("log", lineTime, now.Add(speedInterval))
+	if budget.omitted != want {
+		t.Errorf("the omissions are %+v, want %+v", budget.omitted, want)
+	}
+}

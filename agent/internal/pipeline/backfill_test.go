@@ -12,6 +12,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
+	"github.com/mxshield/mxshield/agent/internal/pipeline"
 )
 
 const backfillMessages = 10_000
@@ -64,6 +65,7 @@ func checkBackfillFinishes(t *testing.T, a *agenttest.Agent) {
 		}
 	}
 
+	wantEqual(t, "the saved positions", savedValue(t, a, pipeline.BackfillPositionsKey), nil)
 	if !a.FirstStart.IsZero() {
 		t.Error("the start after the finished backfill counts as the first one, want an ordinary start")
 	}

@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"context"
+	"net/netip"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
@@ -73,4 +74,33 @@ func (p *Pipeline) OnLine(hook func()) { p.driver.opts.Observer = lineHook{p.opt
 // SetOmissions makes the first start skip all lines before one time, and the offences before another.
 func (p *Pipeline) SetOmissions(lines, offences time.Time) {
 	p.budget.omitted = omissions{Before: lines, OffencesAt: offences}
+}
+
+// The tests refer to these limits and state file keys.
+const (
+	BacklogWarnThreshold = backlogWarnThreshold
+	FirstRecheckDelay    = firstRecheckDelay
+	MaxDeferredBytes     = maxDeferredBytes
+	MaxRecheckLookups    = maxRecheckLookups
+	MaxRetries           = len(retryDelays)
+	MaxRetriesPerTick    = maxRetriesPerTick
+	MaxRetrySources      = maxRetrySources
+	OldLinesTimeout      = oldLinesTimeout
+
+	BackfillPositionsKey = backfillPositionsKey
+	ParserKey            = parserKey
+)
+
+// SetObserver replaces the observer of d.
+func (d *Driver) SetObserver(o Observer) { d.opts.Observer = o }
+
+// Options returns the dependencies of d.
+func (d *Driver) Options() DriverOptions { return d.opts }
+
+// ClaimDueRetries returns the clients that Run would look up at now.
+func (q *PTRLookups) ClaimDueRetries(now time.Time) []netip.Addr { return q.claimDueRetries(now) }
+
+// RecheckSharers returns the nodes that divide the blocks of absent nodes among them.
+func (p *Pipeline) RecheckSharers(ctx context.Context) []string {
+	return p.findRecheckDuty(ctx).sharing
 }

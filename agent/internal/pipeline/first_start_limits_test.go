@@ -145,11 +145,13 @@ func TestFirstStartNotesOnlyLargeJournal(t *testing.T) {
 		name      string
 		size      int64
 		age       time.Duration
+		isRead    bool
 		wantNotes int
 	}{
-		{"small", 1 << 20, 0, 0},
-		{"large", 1 << 30, 0, 1},
-		{"large but old", 1 << 30, 20 * oneDay, 0},
+		{"small", 1 << 20, 0, true, 0},
+		{"large", 1 << 30, 0, true, 1},
+		{"large but old", 1 << 30, 20 * oneDay, true, 0},
+		{"large but unused", 1 << 30, 0, false, 0},
 	} {
 		dir := t.TempDir()
 		journal.Dirs = []string{dir}
@@ -166,7 +168,9 @@ func TestFirstStartNotesOnlyLargeJournal(t *testing.T) {
 		}
 
 		a := newAgentWithLog(t, "mail.log", "")
-		a.Inputs.All[0] = journal.New([]string{"postfix"}, journal.Options{})
+		if tt.isRead {
+			a.Inputs.All = []stream.Input{journal.New([]string{"postfix"}, journal.Options{}), a.Inputs.All[0]}
+		}
 		a.Pipeline.Backfill(t.Context(), nil)
 
 		status := control.Status{Now: time.Now().Add(-time.Hour)} // the clock has been set back
