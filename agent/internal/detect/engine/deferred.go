@@ -86,7 +86,11 @@ func (e *Engine) deferForPTR(v *score.Verdict, client netip.Addr) {
 		return // the lookup is already running
 	}
 
-	e.deferred.byPrefix[v.Prefix] = deferredVerdict{Verdict: new(*v), Client: client}
+	waiting := *v
+	summary := v.Evidence.Summary()
+	waiting.Evidence.SavedSummary = []byte(summary.Encode())
+
+	e.deferred.byPrefix[v.Prefix] = deferredVerdict{Verdict: &waiting, Client: client}
 	e.deferred.unsaved = true
 	e.out.PTRQueries = append(e.out.PTRQueries, PTRQuery{Prefix: v.Prefix, Client: client})
 }

@@ -4,12 +4,17 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/netip"
+	"reflect"
 	"slices"
 	"testing"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/internal/detect/allowance"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/detect/trials"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
@@ -181,4 +186,82 @@ func TestLookupForConnectionAttemptCannotDecideOnFirewall(t *testing.T) {
 	if len(queries) != 1 || queries[0].IsForAllowance() {
 		t.Errorf("the attempt leads to the queries %v, want one that is not for the allowance", queries)
 	}
+}
+
+// The summary determines the client's trials on all nodes, and the lists that a recheck queries.
+func TestRestartDuringLookupKeepsSummaryOfBlock(t *testing.T) {
+	for name, offend := range map[string]func(*fixture){
+		"dictionary attack": func(f *fixture) { f.attack(client) },
+		"listing":           (*fixture).scoreListing,
+		"storm":             func(f *fixture) { f.hangUp(client, 10*stormLimit) },
+		"allowance": func(f *fixture) {
+			f.countOnPeer(allowance.Update{Misses: allowance.Large, Traits: allowance.VerifiedName})
+			f.logEvent(maillog.UnknownRecipient, client)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			uninterrupted := newFixture(t)
+			offend(uninterrupted)
+
+			f := newFixture(t)
+			f.needsPTR = true
+			offend(f)
+			f.restartDuringLookup()
+			f.answerLookups(f.restartDuringLookup())
+
+			if got, want := f.blockSummary(), uninterrupted.blockSummary(); !reflect.DeepEqual(got, want) {
+				t.Errorf("the summary after two restarts is %+v, want %+v", got, want)
+			}
+		})
+	}
+}
+
+func TestRejectedClientGetsTrialsAfterRestartDuringLookup(t *testing.T) {
+	f := newFixture(t)
+	f.needsPTR = true
+	f.scoreListing()
+	f.answerLookups(f.restartDuringLookup())
+	f.logRejection(smtpdRejection)
+
+	f.restart() // only the block shows the rejection now, as on a peer
+	if f.probation().Ordinary == trials.Denied {
+		t.Error("the rejected client gets no trials, want trials")
+	}
+}
+
+// Releases up to 0.9.0 save no summary.
+func TestSavedVerdictNeedsNoValidSummary(t *testing.T) {
+	for _, summary := range [][]byte{nil, {0xff}} {
+		saved := savedAttackVerdict(t)
+		saved[0].Verdict.Evidence.SavedSummary = summary
+
+		f := newFixture(t)
+		f.step(saved)
+		f.wantBlocked(client)
+	}
+}
+
+// scoreListing submits a listing of the client that suffices for a block.
+func (f *fixture) scoreListing() {
+	finding := dnslist.Finding{Source: addr(client), TotalPoints: 140}
+	finding.Listings = []dnslist.Listing{{Zone: "bl.example.net", Points: 140}}
+	f.opts.Listings = cachedFinding(finding)
+	f.step(DNSResult{&finding})
+}
+
+// restartDuringLookup restarts the engine with an empty DNSBL cache, and resumes its deferred verdict.
+func (f *fixture) restartDuringLookup() Effects {
+	f.t.Helper()
+	saved := f.wantSavedVerdicts(1)
+	f.opts.Listings = noCachedListings{}
+	f.restart()
+	return f.step(saved)
+}
+
+// blockSummary returns the summary of the client's block.
+func (f *fixture) blockSummary() score.Summary {
+	f.t.Helper()
+	f.wantState(client, blocked)
+	summary, _ := score.DecodeSummary(f.opts.Table.Decide(singleAddress(addr(client)), f.now).By.Grounds)
+	return summary
 }
