@@ -117,3 +117,18 @@ func TestProbationNamesTheExceededAllowance(t *testing.T) {
 		}
 	}
 }
+
+func TestFailedLoginsReplaceTheGroundsOfBlockForOneGuess(t *testing.T) {
+	f := newFixture(t)
+	f.needsPTR = true
+	for range 20 {
+		f.logEvent(maillog.AuthFailure, client)
+	}
+	f.wantSavedVerdicts(1)
+	f.addBlockBy("mx1", blockWithSummary(block.AuthBrute, score.Summary{BruteForceSources: 100}))
+
+	f.step(PTRResult{PTRQuery: PTRQuery{Prefix: prefix(client + "/32"), Client: addr(client)}})
+	if got := f.blockSummary(); got.BruteForceSources > 0 || got.Points == 0 {
+		t.Errorf("the summary of the extended block is %+v, want the points of the failed logins", got)
+	}
+}

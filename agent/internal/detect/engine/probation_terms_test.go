@@ -202,3 +202,26 @@ func TestListingIsBlockedBrieflyOnNodeWithoutTrials(t *testing.T) {
 	f.confirmListing(client)
 	f.wantBlockLeft(client, block.DNSBLTrialInterval)
 }
+
+func TestBlockFromFeedIsNoRelapseIntoBruteForce(t *testing.T) {
+	nextTrial := func(isOnFeed bool) time.Time {
+		f := newFixture(t)
+		f.repeatUntilBlocked(maillog.AuthFailure, client)
+		f.beginTrial(client)
+		f.logEvent(maillog.AuthSuccess, client)
+		f.wait(time.Minute)
+		f.wantNotBlocked(client)
+
+		if isOnFeed {
+			f.addBlockBy("mx2", block.Entry{Cause: block.Feed, Until: f.now.Add(time.Hour)})
+		}
+		f.logEvent(maillog.AuthFailure, client)
+		f.wait(day)
+		f.addBlockBy("mx1", block.Entry{Cause: block.AuthBrute})
+		return f.probation().Next
+	}
+
+	if got, want := nextTrial(true), nextTrial(false); !got.Equal(want) {
+		t.Errorf("the first trial after the relapse is at %v, want %v as without the feed", got, want)
+	}
+}

@@ -323,3 +323,36 @@ func TestHitsOfAMessageCancelOnlySavedVerdictForMisses(t *testing.T) {
 		}
 	}
 }
+
+func TestGatewayThatIsExemptFromPeersFirewallCausesWarning(t *testing.T) {
+	gateway := suspect{own: 10, others: 2, hasName: true}
+	f := newFixture(t)
+	f.opts.Clustered = true
+	f.beginSuspectAttack(gateway)
+	f.addBlockBy("mx2", blockWithFirewall)
+	f.installPeerExemptions()
+
+	f.logExcessMiss(gateway)
+	f.wantState(client, free)
+	f.wantSuspectWarningIf(true)
+}
+
+func TestHitsOfAMessageLeaveBlockAndScoreForFailedLogins(t *testing.T) {
+	f := newFixture(t)
+	f.logEvents(maillog.UnknownRecipient, 2)
+	f.logEvents(maillog.AuthFailure, 5)
+	f.applyEntry(block.Entry{
+		Prefix: prefix(client + "/32"),
+		Kind:   block.Block,
+		Cause:  block.Dictionary,
+		Scope:  block.ScopeAll, // it continues a block for brute force
+		Until:  f.now.Add(day),
+	})
+	want := f.currentEvidence(client).Score
+
+	f.logOffsettingHits()
+	f.wantBlocked(client)
+	if got := f.currentEvidence(client).Score; got != want {
+		t.Errorf("the score is %v, want still %v", got, want)
+	}
+}
