@@ -61,8 +61,8 @@ func NewPTRLookups(lists *DNSLists) *PTRLookups {
 // looked up now. The state is then the result.
 func (q *PTRLookups) start(query engine.PTRQuery) (state resolve.State, isStarted bool) {
 	// All addresses of an IPv6 /64 share one cache entry, whose names belong to the address seen first.
-	finding, ok := q.lists.recentFinding(query.Client)
-	if ok && finding.Source == query.Client && !query.IsForAllowance() {
+	finding, _ := q.lists.recentFinding(query.Client)
+	if finding.Source == query.Client && !query.IsForAllowance() {
 		switch finding.RDNS {
 		case resolve.StateVerified, resolve.StateNone, resolve.StateMismatch:
 			q.lists.learnNames(&finding) // the allowlist may not have received this result yet

@@ -83,7 +83,7 @@ func (e *Engine) adoptFirewalled(a netip.Addr) {
 // one. A firewall and a block for brute force then share one entry, and neither may erase the other.
 func (e *Engine) keepAllowanceResult(entry *block.Entry, summary *score.Summary) {
 	for _, old := range e.opts.Table.CoveringBlocks(entry.Prefix, e.at.Now) {
-		if old.Origin != e.opts.Node || old.Prefix != entry.Prefix || !old.IsScored() || entry.List != 0 {
+		if old.Origin != e.opts.Node || old.Prefix != entry.Prefix || entry.List != 0 {
 			continue
 		}
 
