@@ -3,6 +3,7 @@ package pipeline_test
 import (
 	"bytes"
 	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -114,5 +115,28 @@ func TestStoppedFirstStartReadsNoFurther(t *testing.T) {
 		lines <- lastBatch(s.Inputs.All[0].ID(), logText(0, connected))
 		s.Pipeline.Run(canceledContext(), lines, nil)
 		wantEqual(t, "the parsed lines", s.observer.lines, 0)
+	})
+}
+
+// A lateInput calls send when it is asked for its status.
+type lateInput struct {
+	stubInput
+	send func()
+}
+
+func (in lateInput) Status() stream.Status {
+	in.send()
+	return in.stubInput.Status()
+}
+
+// After the host was suspended, the timeout expires although lines are waiting.
+func TestFirstStartReadsLinesThatArriveAtTimeout(t *testing.T) {
+	simulate(t, func(t *testing.T, s *simulation) {
+		lines := make(chan stream.Batch, 1)
+		send := sync.OnceFunc(func() { lines <- lastBatch("late", logText(oneDay, connected)) })
+		s.Inputs.All = []stream.Input{lateInput{stubInput{id: "late", state: stream.Waiting}, send}}
+
+		s.Pipeline.BackfillCurrent(t.Context(), lines)
+		wantEqual(t, "the events", s.observer.kinds(), []maillog.Kind{maillog.Connect})
 	})
 }

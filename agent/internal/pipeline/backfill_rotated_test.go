@@ -1,16 +1,20 @@
 package pipeline_test
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/logs/docker"
 	"github.com/mxshield/mxshield/agent/internal/logs/logtest"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/agent/internal/store"
 )
@@ -146,6 +150,34 @@ func TestRejectionInTwoRotatedLogsCountsOnce(t *testing.T) {
 			"F=<s@example.net> rejected RCPT <x@example.org>: Unrouteable address\n"
 		s.writeRotated(".1", line)
 		s.writeRotated(".2", logText(2*time.Hour, "cron[1]: started")+line)
+		s.Pipeline.Backfill(t.Context(), nil)
+		wantEqual(t, "the unknown recipients", s.count(maillog.UnknownRecipient), 1)
+	})
+}
+
+func TestStopAtLastRotatedLineCountsItOnce(t *testing.T) {
+	simulate(t, func(t *testing.T, s *simulation) {
+		s.writeRotated(".1", attackLog(clientIP, 1, time.Minute, time.Minute))
+		ctx, stop := context.WithCancel(t.Context())
+		s.Pipeline.OnLine(stop)
+		s.Pipeline.Backfill(ctx, nil)
+
+		s.restart()
+		s.Pipeline.Backfill(t.Context(), nil)
+		wantEqual(t, "the unknown recipients", s.count(maillog.UnknownRecipient), 1)
+	})
+}
+
+// The line does not name its program, so only the container tells which parser it needs.
+func TestBackfillReadsRotatedLogOfContainer(t *testing.T) {
+	simulate(t, func(t *testing.T, s *simulation) {
+		host := logtest.DockerHost{T: t, Root: t.TempDir()}
+		log := host.CreateContainer(strings.Repeat("a", 64), "mail", `,"Path":"/usr/sbin/exim"`, "")
+		const line = "H=(h) [" + clientIP + "] F=<s@example.net> rejected RCPT <x@example.org>: Unrouteable address\n"
+		logtest.WriteAgedFile(t, log+".1", []byte(logtest.JSONLine(line, "stdout", time.Now().Add(-time.Hour))), 0)
+		logtest.WriteAgedFile(t, log, nil, 0)
+		s.Inputs.All = []stream.Input{docker.New("mail", docker.Options{Root: host.Root})}
+
 		s.Pipeline.Backfill(t.Context(), nil)
 		wantEqual(t, "the unknown recipients", s.count(maillog.UnknownRecipient), 1)
 	})

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/cluster"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
@@ -97,4 +98,24 @@ func TestOnlyPeersWithSameListsShareRechecks(t *testing.T) {
 		return len(nodes) > 1
 	})
 	wantEqual(t, "the nodes that share the rechecks", nodes, []string{"mx1", "mx3"})
+}
+
+func TestBlockOfLivePeerIsNotRechecked(t *testing.T) {
+	t.Parallel()
+	dns := newMemoryDNS()
+	useDNS := func(o *wiring.Options) { o.Resolver = dns.newResolver(t) }
+	mx1, addr := startMember(t, asMember(t, "mx1"), withLists(newList(listZone)), useDNS)
+	startMember(t, asMember(t, "mx2", addr))
+	mx1.RunLookups(t)
+
+	s := simulation{Agent: mx1, t: t}
+	s.apply(newBlock(clientPrefix, block.DNSBL))
+	s.receive(newBlock(netip.MustParsePrefix(otherIP+"/32"), block.DNSBL))
+	agenttest.Eventually(t, "mx2 has joined", func() bool { return len(mx1.Cluster.RecheckingPeers()) == 1 })
+
+	agenttest.Eventually(t, "mx1 rechecks its own block", func() bool {
+		mx1.Pipeline.RecheckBlocks(t.Context())
+		return dns.wasQueried(listName(clientIP))
+	})
+	wantEqual(t, "a query for the block of mx2", dns.wasQueried(listName(otherIP)), false)
 }

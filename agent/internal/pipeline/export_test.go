@@ -104,3 +104,6 @@ func (q *PTRLookups) ClaimDueRetries(now time.Time) []netip.Addr { return q.clai
 func (p *Pipeline) RecheckSharers(ctx context.Context) []string {
 	return p.findRecheckDuty(ctx).sharing
 }
+
+// RecheckBlocks runs one round of RunRechecks.
+func (p *Pipeline) RecheckBlocks(ctx context.Context) { p.recheckBlocks(ctx) }

@@ -12,6 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // TestPanicSkipsOnlyOffendingLogLine checks that a line that causes a panic is skipped and counted, and that later
@@ -110,4 +111,17 @@ func TestPendingRecipientsAreNotCountedAsEvents(t *testing.T) {
 	if n := status.Events["recipient"]; n != 1 {
 		t.Errorf("the status has %d recipient events, want 1", n)
 	}
+}
+
+func TestDiscardOfLastPendingRecipientIsCounted(t *testing.T) {
+	simulate(t, func(t *testing.T, s *simulation) {
+		s.process(logText(0, messageReceived,
+			"postfix/qmgr[8]: 4AB001: from=<s@example.net>, size=9, nrcpt=2 (queue active)",
+			"postfix/discard[9]: 4AB001: to=<a@example.org>, relay=none, dsn=2.0.0, status=sent (example.org)",
+			"postfix/discard[9]: 4AB001: to=<b@example.org>, relay=none, dsn=2.0.0, status=sent (example.org)",
+			"postfix/qmgr[8]: 4AB001: removed"))
+
+		status, _ := s.status()
+		wantEqual(t, "the events for the discarded message", status.Events[maillog.Other.String()], 1)
+	})
 }

@@ -1,6 +1,7 @@
 package pipeline_test
 
 import (
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -111,4 +112,23 @@ func TestLoadAppliesTuneScores(t *testing.T) {
 		s.attack(clientIP)
 		checkBlocked(t, s.Agent, "with a tenfold threshold", clientIP, false)
 	}, func(o *wiring.Options) { o.TuneScores = func(c *score.Config) { c.Threshold *= 10 } })
+}
+
+func TestEntriesBeyondLimitOfTableAreReported(t *testing.T) {
+	simulate(t, func(t *testing.T, s *simulation) {
+		// Save the entries of ever more nodes, up to the first for which a table has no room.
+		table := block.New(block.Options{Origin: s.Node})
+		entry := block.Entry{Kind: block.OriginClear, Target: "mx2", Stamp: block.StampAt(time.Now()), Epoch: 1, Seq: 1}
+		var entries []block.Entry
+		for isFull := false; !isFull; {
+			entry.Origin = fmt.Sprint("peer", len(entries))
+			entries = append(entries, entry)
+			_, err := table.Load(entry)
+			isFull = err != nil
+		}
+		must(t, s.State.Sync(entries...))
+
+		s.restart()
+		s.wantWarnings("skipped 1 invalid record in the state file: " + block.ErrFull.Error())
+	})
 }
