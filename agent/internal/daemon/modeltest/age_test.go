@@ -6,11 +6,14 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"slices"
 	"testing"
 	"testing/cryptotest"
 	"testing/synctest"
 	"time"
+
+	bolt "go.etcd.io/bbolt"
 
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/scripts/seeds"
@@ -84,7 +87,7 @@ func (h history) run(t *testing.T, firstDay int) (results map[string]probeResult
 	cryptotest.SetGlobalRandom(t, h.seed)
 	synctest.Test(t, func(t *testing.T) {
 		s := h.newSite(t, firstDay == 0)
-		var settledSize int64
+		var settledSize int
 		for s.today = range h.days {
 			tomorrow := time.Now().Add(day)
 			s.rand = rand.New(rand.NewPCG(h.seed, uint64(s.today)))
@@ -226,10 +229,29 @@ func (s *site) doHousekeeping() {
 	}
 }
 
-// stateSize returns the bytes that the first node stores. That node is never replaced.
-func (s *site) stateSize() int64 {
+// stateSize returns the bytes that the first node stores. That node is never replaced. The size of its file would say
+// little, because bbolt doubles that whenever it lacks a page.
+func (s *site) stateSize() int {
 	n := s.nodes[0]
-	info, err := os.Stat(n.Config.StatePath)
+
+	// The agent has locked its file, so open a copy.
+	content, err := os.ReadFile(n.Config.StatePath)
 	must(s.t, err)
-	return info.Size() + int64(len(n.replica.State()))
+	path := filepath.Join(s.t.TempDir(), "copy.db")
+	must(s.t, os.WriteFile(path, content, 0o600))
+	db, err := bolt.Open(path, 0o600, &bolt.Options{ReadOnly: true})
+	must(s.t, err)
+	defer db.Close()
+
+	size := len(n.replica.State())
+	must(s.t, db.View(func(tx *bolt.Tx) error {
+		return tx.ForEach(func(name []byte, bucket *bolt.Bucket) error {
+			stats := bucket.Stats()
+			used := stats.LeafInuse + stats.InlineBucketInuse
+			s.t.Logf("day %d: bucket %s has %d bytes", s.today, name, used)
+			size += used
+			return nil
+		})
+	}))
+	return size
 }
