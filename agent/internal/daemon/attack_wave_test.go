@@ -80,7 +80,10 @@ func runAttackWave(t *testing.T, attackers int) {
 	// After a restart, exactly the attackers that were not unblocked are blocked.
 	agent = startAgent(t, dir, conf)
 	want := attackers - len(unblocked)
-	agent.awaitStatus(fmt.Sprintf("%d blocks", want), func(s *control.Status) bool { return s.Blocks.Blocks == want })
+	timeout := 30*time.Second + readTime // the start verifies the whole state file
+	agent.awaitStatusWithin(timeout, fmt.Sprintf("%d blocks", want), func(s *control.Status) bool {
+		return s.Blocks.Blocks == want
+	})
 }
 
 // appendAttackLines appends one spamtrap hit for each of n attackers to a log, in writes of 1,000 lines.

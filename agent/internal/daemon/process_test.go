@@ -154,14 +154,22 @@ func (a *agentProcess) why(prefix string) (w control.Why, err error) {
 // awaitStatus polls the status until ok returns true.
 func (a *agentProcess) awaitStatus(what string, ok func(*control.Status) bool) control.Status {
 	a.t.Helper()
-	deadline := time.Now().Add(30 * time.Second)
+	return a.awaitStatusWithin(30*time.Second, what, ok)
+}
+
+func (a *agentProcess) awaitStatusWithin(
+	timeout time.Duration, what string, ok func(*control.Status) bool,
+) control.Status {
+	a.t.Helper()
+	deadline := time.Now().Add(timeout)
 	for {
 		s, err := a.status()
 		if err == nil && ok(&s) {
 			return s
 		}
 		if time.Now().After(deadline) {
-			a.t.Fatalf("timed out waiting for status (%s): %v, %+v\n%s", what, err, s.Inputs, a.output.b)
+			a.t.Fatalf("timed out waiting for status (%s): %v, %d blocks, %+v\n%s",
+				what, err, s.Blocks.Blocks, s.Inputs, a.output.b)
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
