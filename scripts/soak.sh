@@ -5,8 +5,9 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 go=${GO:-go}
 
-parts=(filter gossip agent models outcomes tools e2e-1 e2e-2 benchmarks)
+parts=(filter gossip agent daemon models outcomes tools e2e-1 e2e-2 benchmarks)
 
+daemon=./agent/internal/daemon/...
 models=./agent/internal/daemon/modeltest
 outcomes=./agent/internal/detect/outcomes
 first_scenarios='^Test[A-L]'
@@ -41,7 +42,8 @@ run_part() {
 	case $1 in
 	filter) run_tests ./bpf/... ;;
 	gossip) run_tests ./gossip/... ;;
-	agent) run_tests_except ./agent/... "$models" "$outcomes" ;;
+	agent) run_tests_except ./agent/... "$daemon" "$outcomes" ;;
+	daemon) run_tests_except "$daemon" "$models" ;;
 	models) run_tests "$models" ;;
 	outcomes) run_tests "$outcomes" ;;
 	tools) run_tests_except ./... ./bpf/... ./gossip/... ./agent/... ./scripts/e2e ;;
