@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 go=${GO:-go}
 
-parts=(filter gossip agent daemon models outcomes tools e2e-1 e2e-2 benchmarks)
+parts=(filter gossip agent daemon models properties outcomes tools e2e-1 e2e-2 benchmarks)
 
 daemon=./agent/internal/daemon/...
 models=./agent/internal/daemon/modeltest
@@ -44,7 +44,8 @@ run_part() {
 	gossip) run_tests ./gossip/... ;;
 	agent) run_tests_except ./agent/... "$daemon" "$outcomes" ;;
 	daemon) run_tests_except "$daemon" "$models" ;;
-	models) run_tests "$models" ;;
+	models) run_tests -skip '^TestProperties$' "$models" ;;
+	properties) run_tests -run '^TestProperties$' "$models" ;;
 	outcomes) run_tests "$outcomes" ;;
 	tools) run_tests_except ./... ./bpf/... ./gossip/... ./agent/... ./scripts/e2e ;;
 	e2e-1) run_tests -run "$first_scenarios" ./scripts/e2e ;;

@@ -64,9 +64,10 @@ func (n *node) checkGrounds(why *control.Why) error {
 
 	entry := why.Decision.By
 	sum := why.Grounds.Sum
-	if !slices.Contains(causesByCategory[sum.Charge], entry.Cause) || sum.Points < n.Config.Block.Threshold-1 {
-		return fmt.Errorf("a block for %v is explained by %q, want its category at the threshold",
-			entry.Cause, sum.Words)
+	isJustified := sum.Points >= n.Config.Block.Threshold-1 || strings.Contains(why.Grounds.Words, "its allowance")
+	if !slices.Contains(causesByCategory[sum.Charge], entry.Cause) || !isJustified {
+		return fmt.Errorf("a block for %v is explained by %q, want its category, and the threshold or the allowance",
+			entry.Cause, why.Grounds.Words)
 	}
 
 	if e := why.Evidence; e != nil {

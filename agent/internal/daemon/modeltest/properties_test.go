@@ -25,6 +25,7 @@ import (
 //   - A relay's rejections since its last delivery; see deliverFromRelays.
 //   - The peers' points; see addPeerPoints.
 //   - The counts towards a storm, a distributed attack and a suspension. No such count spans two steps.
+//   - The evidence that the resolver works, without which a firewall waits; see proveResolver.
 //   - The itemized points of a verdict that waits for a PTR lookup. Each step waits for its lookups.
 //   - Which of the peers' blocks for a guessed account a client is exempt from. A start decides that again, from the
 //     logins up to then, and the blocks last an hour; see guessAccount.
@@ -95,6 +96,24 @@ func TestRareSequences(t *testing.T) {
 	}
 }
 
+func TestMessageInDailyTrialOfIPv6NetworkEndsDNSBLBlockOfItsAddress(t *testing.T) {
+	s := scenarios[1]
+	on := func(node int, name string) step {
+		i := slices.IndexFunc(actions, func(a action) bool { return a.name == name })
+		return step{action: actions[i], node: node, client: s.clients[1], count: 6, duration: 96 * time.Hour}
+	}
+
+	partition := on(1, "toggle partition")
+	trial := on(0, "trial")
+	steps := []step{
+		partition, on(0, "dictionary attack"), trial, // its next trial is a daily one
+		on(0, "DNSBL rejections"), on(1, "dictionary attack"), partition, trial,
+	}
+	if err := run(t, s, steps); err != nil {
+		t.Error(err)
+	}
+}
+
 // restartAction marks where a variant with restarts has one.
 var restartAction = action{name: "restart", run: (*node).deliverFromRelays}
 
@@ -141,6 +160,7 @@ func (v variant) run(t *testing.T, steps []step, want []string) (states []string
 	cryptotest.SetGlobalRandom(t, v.seed)
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, v.scenario, v.layout)
+		w.hasNamedClient = true
 		var history strings.Builder
 		for i, s := range steps {
 			s.node %= len(w.nodes)

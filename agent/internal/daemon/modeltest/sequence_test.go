@@ -107,6 +107,8 @@ type world struct {
 	isPartitioned bool
 	names         int // number of names and queue IDs used
 	usedAttackers int
+
+	hasNamedClient bool // see proveResolver
 }
 
 func newWorld(t *testing.T, s *scenario, l layout) *world {
