@@ -223,11 +223,14 @@ func splitScalar(n ast.Node) (list []ast.Node) {
 	// Origin is the text as written, with the white space before it. Value has its newlines folded into spaces.
 	text := strings.TrimLeft(scalar.Origin, " \t\n")
 	line := scalar.Position.Line
-	if scalar.Prev != nil && scalar.Prev.Type == token.MappingValueType {
+	if previous := scalar.Prev; previous != nil {
 		// If a line of the scalar starts with a hyphen, the library may give the position of the last line. So count
-		// the lines from the colon after the key instead.
+		// the lines from the previous token instead.
 		leadingSpace := strings.TrimSuffix(scalar.Origin, text)
-		line = scalar.Prev.Position.Line + strings.Count(leadingSpace, "\n")
+		line = previous.Position.Line + strings.Count(leadingSpace, "\n")
+		if previous.Type == token.CommentType { // it includes its newline
+			line++
+		}
 	}
 
 	for lineText := range strings.Lines(text) {

@@ -220,6 +220,10 @@ func TestErrorInListOfSeveralLinesNamesItsLine(t *testing.T) {
 		"allow: 192.0.2.1\n  -192.0.2.2\n  192.0.2.3":   2,
 		"allow:\n\n  192.0.2.1\n  - 192.0.2.2\n":        4,
 		"allow:\n  192.0.2.1\n  bad\n\ndry_run: true\n": 3,
+		"allow: # office\n  192.0.2.1\n  - 192.0.2.2":   3,
+		"allow:\n # a\n\n # b\n  192.0.2.1\n  - x\n":    6,
+		"allow: # a\r\n\r\n  192.0.2.1\r\n  - x\r\n":    4,
+		"allow: &office\n  192.0.2.1\n  - 192.0.2.2":    3,
 	} {
 		wantErrorAt(t, src, wantLine, "")
 	}
