@@ -12,6 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config/rules"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
 )
 
 // causesByCategory has the causes of the blocks that the generated traffic can lead to.
@@ -64,13 +65,18 @@ func (n *node) checkGrounds(why *control.Why) error {
 
 	entry := why.Decision.By
 	sum := why.Grounds.Sum
-	isJustified := sum.Points >= n.Config.Block.Threshold-1 || strings.Contains(why.Grounds.Words, "its allowance")
+	isForAllowance := score.AllowanceResultOf(entry, time.Now()).ExceedsAllowance
+	namesAllowance := strings.Contains(why.Grounds.Words, "its allowance") ||
+		strings.Contains(why.Grounds.Words, "it is a mail server")
+	isJustified := sum.Points >= n.Config.Block.Threshold-1 || isForAllowance && namesAllowance
 	if !slices.Contains(causesByCategory[sum.Charge], entry.Cause) || !isJustified {
 		return fmt.Errorf("a block for %v is explained by %q, want its category, and the threshold or the allowance",
 			entry.Cause, why.Grounds.Words)
 	}
 
-	if e := why.Evidence; e != nil {
+	// A firewall shares the entry of a block for brute force, whose evidence is then that of the later decision.
+	isShared := isForAllowance && entry.Cause == block.AuthBrute
+	if e := why.Evidence; e != nil && !isShared {
 		if math.Round(e.Score) != sum.Points || e.Sums[0].Charge != sum.Charge || e.Sums[0].Points != sum.Points {
 			return fmt.Errorf("the evidence has score %.1f and %q, want %q", e.Score, e.Sums[0].Words, sum.Words)
 		}
