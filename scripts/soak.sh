@@ -28,8 +28,9 @@ run_tests_except() {
 
 # run_benchmarks runs each benchmark at its smallest size. That shows that it works, but its figures mean little.
 run_benchmarks() {
+	local larger='./(size=100k|size=.*M|nodes=..)|././(size=100k|size=.*M)'
 	make --keep-going \
-		bench BENCHTIME=1x FAIL2BAN_FLAGS='-lines 10000 -sources 20' \
+		bench BENCHTIME=1x BENCH_FLAGS="-skip '$larger'" FAIL2BAN_FLAGS='-lines 20000 -sources 20' \
 		bench-delivery DELIVERY_FLAGS='-only 1' \
 		bench-dictionary DICTIONARY_FLAGS='-defenses mxshield' \
 		bench-flood FLOODS=idle DEFENSES=mxshield SERVERS=postfix DURATION=1m \

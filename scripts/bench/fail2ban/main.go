@@ -35,6 +35,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/internal/download"
 	"github.com/mxshield/mxshield/scripts/lab"
 	"github.com/mxshield/mxshield/scripts/loggen/traffic"
 )
@@ -78,9 +79,12 @@ func run() error {
 		return nil
 	}
 	root, err := lab.Root(ctx, lab.CacheDir(), lab.KindFail2ban, func(s string) { fmt.Fprintln(os.Stderr, s) })
-	if err != nil {
+	if errors.Is(err, download.ErrUnavailable) {
 		fmt.Printf("note: skipping the comparison with fail2ban: %v\n", err)
 		return nil
+	}
+	if err != nil {
+		return err
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, benchmarkTimeout)
