@@ -96,21 +96,31 @@ func TestRareSequences(t *testing.T) {
 	}
 }
 
-func TestMessageInDailyTrialOfIPv6NetworkEndsDNSBLBlockOfItsAddress(t *testing.T) {
+func TestDailyTrialOfIPv6NetworkEndsTheBlocksOfItsSender(t *testing.T) {
 	s := scenarios[1]
 	on := func(node int, name string) step {
 		i := slices.IndexFunc(actions, func(a action) bool { return a.name == name })
-		return step{action: actions[i], node: node, client: s.clients[1], count: 6, duration: 96 * time.Hour}
+		return step{action: actions[i], node: node, client: s.clients[1], prefix: sourceOf(s.clients[1]), count: 6}
 	}
 
 	partition := on(1, "toggle partition")
+	attack := on(0, "dictionary attack")
 	trial := on(0, "trial")
-	steps := []step{
-		partition, on(0, "dictionary attack"), trial, // its next trial is a daily one
-		on(0, "DNSBL rejections"), on(1, "dictionary attack"), partition, trial,
-	}
-	if err := run(t, s, steps); err != nil {
-		t.Error(err)
+	unblockSender := on(1, "unblock")
+	unblockSender.prefix = single(s.clients[1])
+
+	// In each sequence, the second trial is a daily one.
+	for name, steps := range map[string][]step{
+		"only the sender is on a DNSBL": {
+			partition, attack, trial, on(0, "DNSBL rejections"), on(1, "dictionary attack"), partition, trial,
+		},
+		"a feed blocks the other addresses": {
+			on(1, "feed set"), unblockSender, attack, trial, attack, on(1, "trial"),
+		},
+	} {
+		if err := run(t, s, steps); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
 	}
 }
 

@@ -26,10 +26,11 @@ type host struct {
 	state    map[string][]byte
 	clients  int
 
-	offers         map[netip.AddrPort]Offer     // the latest one for each address and local port
-	grants         map[Connection]time.Duration // 0 if revoked
-	started        []Start
-	closed, passed []netip.Prefix
+	offers  map[netip.AddrPort]Offer     // the latest one for each address and local port
+	grants  map[Connection]time.Duration // 0 if revoked
+	started []Start
+	closed  []netip.Prefix
+	passed  []netip.Addr
 }
 
 func newHost(t *testing.T) *host {
