@@ -89,6 +89,33 @@ func TestRareSequences(t *testing.T) {
 		}
 	}
 
+	ofNameless := func(name string) step {
+		nameless := on(0, name)
+		nameless.client = s.clients[1]
+		nameless.prefix = single(nameless.client)
+		nameless.duration = 13 * time.Hour
+		return nameless
+	}
+
+	// Other mail makes a firewall due during a manual block.
+	steps := []step{
+		ofNameless("long dictionary attack"), ofNameless("block"), on(0, "relay"), ofNameless("wait"), on(0, "restart"),
+	}
+	if err := checkProperties(t, variant{scenario: s, layout: oneHost}, steps); err != nil {
+		t.Error(err)
+	}
+
+	// A client beyond its allowance passes a trial before another client's name shows that the resolver works.
+	steps = slices.Concat(
+		[]step{on(0, "dictionary attack")},
+		slices.Repeat([]step{ofNameless("dictionary attack")}, 3),
+		[]step{ofNameless("trial")},
+		slices.Repeat([]step{on(0, "dictionary attack")}, 4),
+	)
+	if err := run(t, s, steps); err != nil {
+		t.Error(err)
+	}
+
 	// The second trial is a daily one.
 	attack := on(1, "dictionary attack")
 	if err := run(t, s, []step{attack, on(1, "trial"), attack, on(1, "wait"), on(1, "trial")}); err != nil {

@@ -17,6 +17,10 @@ import (
 func (e *Engine) enforceAllowance(a netip.Addr, l *allowance.Ledger) (endsTrial bool) {
 	e.reviews.Delete(e.sourceOf(a))
 	isBlocked := e.isBlockedOnMX(a)
+	if isBlocked { // after a lift, only a new miss may block it again
+		l.LastMiss.IsUndecided = false
+	}
+
 	if isBlocked && e.reviewFirewall(a, l) {
 		return false
 	}
@@ -59,10 +63,13 @@ func (e *Engine) applySanction(a netip.Addr, l *allowance.Ledger, isBot, isBlock
 	isOnDNSWL := !isBlocked && e.cachedListings(a).TotalPoints < 0
 	mayBeNeeded := !mail.HasOtherMail || mayReplaceOthers && (mail.HasMostMail || mail.KnowsUsualMail)
 
+	// The table would not replace a manual block with a firewall.
+	mustWait := ledgers.AwaitsHits(l, e.at.Trusted()) || e.opts.Table.OverlapsManual(singleAddress(a), e.at.Now)
+
 	switch {
 	case e.isGateway(a, l, mail), isBlockedGateway, isOnDNSWL:
 		e.warnOfGateway(a, l)
-	case isBot && !mayBeNeeded && !ledgers.AwaitsHits(l, e.at.Trusted()):
+	case isBot && !mayBeNeeded && !mustWait:
 		e.firewall(a, l)
 	default:
 		l.WarnedAt = 0
