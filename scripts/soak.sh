@@ -5,8 +5,9 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 go=${GO:-go}
 
-parts=(filter gossip agent daemon models properties outcomes tools e2e-1 e2e-2 benchmarks)
+parts=(filter gossip agent ops daemon models properties outcomes tools e2e-1 e2e-2 benchmarks)
 
+ops=./agent/internal/ops/...
 daemon=./agent/internal/daemon/...
 models=./agent/internal/daemon/modeltest
 outcomes=./agent/internal/detect/outcomes
@@ -43,7 +44,8 @@ run_part() {
 	case $1 in
 	filter) run_tests ./bpf/... ;;
 	gossip) run_tests ./gossip/... ;;
-	agent) run_tests_except ./agent/... "$daemon" "$outcomes" ;;
+	agent) run_tests_except ./agent/... "$ops" "$daemon" "$outcomes" ;;
+	ops) run_tests "$ops" ;;
 	daemon) run_tests_except "$daemon" "$models" ;;
 	models) run_tests -skip '^TestProperties$' "$models" ;;
 	properties) run_tests -run '^TestProperties$' "$models" ;;
