@@ -26,6 +26,15 @@ func readDeveloperGuide(t *testing.T) string {
 	return string(page)
 }
 
+func readRepoFile(t *testing.T, path string) string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(repoRoot, path))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
 // listGoFiles returns the paths of the Go files below dir.
 func listGoFiles(t *testing.T, dir string) (paths []string) {
 	t.Helper()
@@ -59,40 +68,120 @@ func fileExists(path string) bool {
 // TestDeveloperGuidePathsExist checks that every file and directory named in development.md exists, which catches stale
 // paths after a rename.
 func TestDeveloperGuidePathsExist(t *testing.T) {
-	pathRE := regexp.MustCompile("`([a-z0-9_]+/[a-z0-9_/]*(?:\\.go)?)`")
+	pathRE := regexp.MustCompile("`([\\w.-]+(?:/[\\w./-]*|\\.(?:go|md|txt|yaml)))`")
 	matches := pathRE.FindAllStringSubmatch(readDeveloperGuide(t), -1)
 	if len(matches) < 30 {
 		t.Errorf("found %d paths in development.md, want at least 30", len(matches))
 	}
 
-	// Paths on the page may be relative to any of these directories.
-	parents := []string{"", "agent", "agent/internal", "ctl/internal"}
 	for _, m := range matches {
-		path := m[1]
-		existsIn := func(parent string) bool { return fileExists(filepath.Join(repoRoot, parent, path)) }
-		if !slices.ContainsFunc(parents, existsIn) {
-			t.Errorf("development.md names %s, which does not exist", path)
+		if path := m[1]; !fileExists(filepath.Join(repoRoot, path)) {
+			t.Errorf("development.md names %s, want an existing path from the repository root", path)
 		}
 	}
 }
 
-func TestDeveloperGuideDescribesEveryPackage(t *testing.T) {
+// TestDeveloperGuideNamesFileOfIdentifier checks phrases such as "`checkAll` in `validate.go`", which become wrong when
+// code moves to another file.
+func TestDeveloperGuideNamesFileOfIdentifier(t *testing.T) {
+	phraseRE := regexp.MustCompile("(\\w+)` in `([\\w/]+\\.go)`")
+	matches := phraseRE.FindAllStringSubmatch(readDeveloperGuide(t), -1)
+	if len(matches) < 5 {
+		t.Errorf("found %d identifiers with a file in development.md, want at least 5", len(matches))
+	}
+
+	for _, m := range matches {
+		name, path := m[1], m[2]
+		declarationRE := regexp.MustCompile(`(?m)^(type|func|func \(.*?\)) ` + name + `\b`)
+		if !declarationRE.MatchString(readRepoFile(t, path)) {
+			t.Errorf("development.md says that %s declares %s, but it does not", path, name)
+		}
+	}
+}
+
+// A terminal shows only the text of a link to a source file, so that text must be the whole path.
+func TestTourLinksShowTheirPaths(t *testing.T) {
+	stepRE := regexp.MustCompile(`(?m)^\| \d+ \| (\S+) \|`)
+	page := Page{Text: readDeveloperGuide(t)}
+	steps := stepRE.FindAllStringSubmatch(page.Text, -1)
+	if len(steps) < 10 {
+		t.Errorf("found %d steps in the tour, want at least 10", len(steps))
+	}
+
+	rendered := page.Terminal(80)
+	for _, step := range steps {
+		link := step[1]
+		path := strings.Trim(linkRE.ReplaceAllString(link, "$1"), "`")
+		if want := "[`" + path + "`](" + repoRoot + "/" + path + ")"; link != want {
+			t.Errorf("the tour has %s, want %s", link, want)
+		}
+		if !strings.Contains(rendered, sgrBold+path+sgrReset) {
+			t.Errorf("the rendered tour lacks the path %s", path)
+		}
+	}
+}
+
+func TestDirectoryReadmesAreShortAndTheirLinksResolve(t *testing.T) {
+	for _, dir := range []string{"agent", "bpf", "ctl", "gossip", "scripts"} {
+		t.Run(dir, func(t *testing.T) {
+			readme := readRepoFile(t, dir+"/README.md")
+			if lines := strings.Count(readme, "\n"); lines > 20 {
+				t.Errorf("the README has %d lines, want at most 20", lines)
+			}
+
+			links := linkRE.FindAllStringSubmatch(readme, -1)
+			if len(links) < 3 {
+				t.Errorf("found %d links, want at least 3", len(links))
+			}
+			for _, link := range links {
+				checkLinkTarget(t, filepath.Join(dir, link[2]))
+			}
+		})
+	}
+}
+
+// checkLinkTarget checks a path from the repository root, and the heading that its optional fragment names.
+func checkLinkTarget(t *testing.T, target string) {
+	t.Helper()
+	path, fragment, hasFragment := strings.Cut(target, "#")
+	if !fileExists(filepath.Join(repoRoot, path)) {
+		t.Errorf("a link leads to %s, which does not exist", path)
+		return
+	}
+
+	heading := "# " + strings.ReplaceAll(fragment, "-", " ") + "\n"
+	if hasFragment && !strings.Contains(strings.ToLower(readRepoFile(t, path)), heading) {
+		t.Errorf("a link leads to %s, but that file has no such heading", target)
+	}
+}
+
+// TestEveryPackageIsDescribed checks that the source tree in development.md names each package of agent/internal, and
+// that any other package is in the README of its top-level directory.
+func TestEveryPackageIsDescribed(t *testing.T) {
 	_, sourceTree, _ := strings.Cut(readDeveloperGuide(t), "\n## Source tree\n")
 	sourceTree, _, _ = strings.Cut(sourceTree, "\n## ")
-	named := regexp.MustCompile(`[a-z0-9-]+`).FindAllString(sourceTree, -1)
+	nameRE := regexp.MustCompile(`[a-z0-9-]+`)
 
 	packages := map[string]bool{}
 	for _, path := range listGoFiles(t, repoRoot) {
-		packages[filepath.Dir(path)] = true
+		packages[strings.TrimPrefix(filepath.Dir(path), repoRoot+"/")] = true
 	}
 	if len(packages) < 30 {
 		t.Errorf("found %d packages in the repository, want at least 30", len(packages))
 	}
 
 	for dir := range packages {
+		document, text := "development.md", sourceTree
+		if !strings.HasPrefix(dir, "agent/internal/") {
+			top, _, _ := strings.Cut(dir, "/")
+			document = top + "/README.md"
+			text = readRepoFile(t, document)
+		}
+
 		// Packages named *test are test helpers of their parent package and need no description.
+		named := nameRE.FindAllString(text, -1)
 		if !slices.Contains(named, filepath.Base(dir)) && !strings.HasSuffix(dir, "test") {
-			t.Errorf("development.md does not describe %s", dir)
+			t.Errorf("%s does not describe %s", document, dir)
 		}
 	}
 }
