@@ -46,9 +46,18 @@ func filterName(pins string) string {
 	return filterPrefix + pins[max(0, len(pins)-room):]
 }
 
-// listOwnFilters returns the tc filters whose name contains the given pin directory, from all interfaces in this
-// network namespace.
+// pins returns the pin directory in the name of one of mxshield's filters.
+func (f *tcFilter) pins() string { return strings.TrimPrefix(f.name, filterPrefix) }
+
+// listOwnFilters returns the tc filters of a pin directory, which their names may reach through a symbolic link.
 func listOwnFilters(pins string) ([]*tcFilter, error) {
+	filters, err := listShieldFilters()
+	isOther := func(f *tcFilter) bool { return f.name != filterName(pins) && !isSameDir(f.pins(), pins) }
+	return slices.DeleteFunc(filters, isOther), err
+}
+
+// listShieldFilters returns the tc filters of all agents, from all interfaces in this network namespace.
+func listShieldFilters() ([]*tcFilter, error) {
 	qdiscs, err := rtnl.List(unix.RTM_GETQDISC, make([]byte, nl.SizeofTcMsg))
 	if err != nil {
 		return nil, fmt.Errorf("list qdiscs: %w", err)
@@ -66,7 +75,7 @@ func listOwnFilters(pins string) ([]*tcFilter, error) {
 			return nil, err
 		}
 		for _, f := range all {
-			if f.name == filterName(pins) {
+			if strings.HasPrefix(f.name, filterPrefix) {
 				own = append(own, f)
 			}
 		}

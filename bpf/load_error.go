@@ -26,8 +26,8 @@ var (
 	errNoEthernet = errors.New("native and generic XDP require an interface with Ethernet headers")
 )
 
-const otherAgentHint = "the other agent uses a different pin directory; " +
-	"run `mxshieldctl off` for that agent, or stop it"
+const otherAgentHint = "the other agent uses a different pin directory, and its filter stays when it stops; " +
+	"run `mxshieldctl off` with its --pins or --dir (`sudo mxshieldctl status` shows the latter)"
 
 // A modeError is an error whose hint recommends `attach: auto`. fallbackNote omits that hint, because it is used when
 // the mode is already Auto.
@@ -99,7 +99,7 @@ func otherProgramError(dev netlink.Link, err error) error {
 	}
 
 	const advice = "to run alongside the other program, or detach it with `ip link set dev %s xdp off`, " +
-		"or stop the software that attached it"
+		"or stop the software that attached it; `sudo mxshieldctl status` shows if that was an agent with --dir"
 	return withAutoHint(fmt.Errorf("%w: %q (id %d): %w", errOtherProgram, progName, id, err),
 		fmt.Sprintf(advice, dev.Attrs().Name))
 }

@@ -22,13 +22,27 @@ import (
 // agent, and succeeds if nothing is attached.
 //
 // If purge is set, it also removes the pins, and the kernel frees the blocks and counters once no process uses them.
-// Objects that do not belong to mxshield are left in place.
+// Objects that do not belong to mxshield are left in place. The file system of an agent with --dir is unmounted.
 func Off(pins string, purge bool) ([]Attachment, error) {
 	pins = pinDir(pins)
-	hasNoPins := isMissing(pins)
-	if hasNoPins {
+	detached, err := detachAll(pins)
+	if err != nil || !purge {
+		return detached, err
+	}
+
+	if !isMissing(pins) {
+		if err := purgePins(pins); err != nil {
+			return detached, err
+		}
+	}
+	return detached, unmountDirPins(pins)
+}
+
+// detachAll is Off without a purge. It needs no privileges if there are neither pins nor filters.
+func detachAll(pins string) ([]Attachment, error) {
+	if isMissing(pins) {
 		// Even without a pin directory there may be clsact filters, which need no pins.
-		if filters, err := listOwnFilters(pins); err != nil || filters == nil {
+		if filters, err := listOwnFilters(pins); len(filters) == 0 {
 			return nil, err
 		}
 	}
@@ -37,14 +51,7 @@ func Off(pins string, purge bool) ([]Attachment, error) {
 		return nil, err
 	}
 	detached, err := removeHooks(pins)
-	if err != nil {
-		return detached, explainEPERM(err)
-	}
-
-	if hasNoPins || !purge {
-		return detached, nil
-	}
-	return detached, purgePins(pins)
+	return detached, explainEPERM(err)
 }
 
 // purgePins removes mxshield's pins, and the directory if it has no others.

@@ -38,7 +38,8 @@ func InUse(pins string) error {
 	}
 	defer dir.Close() // also releases the lock
 
-	err = unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+	// The lock is shared, so that concurrent callers do not take each other for an agent.
+	err = unix.Flock(int(dir.Fd()), unix.LOCK_SH|unix.LOCK_NB)
 	if errors.Is(err, unix.EWOULDBLOCK) {
 		return withHint(fmt.Errorf("%s: %w", pins, ErrInUse), pinsInUseHint)
 	}
