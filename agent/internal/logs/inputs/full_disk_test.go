@@ -107,6 +107,14 @@ func warningAfterReading(t *testing.T, text string) string {
 	return statusWarnings(in)["unread "+in.ID()]
 }
 
+func TestStatusWarnsOfCompressedFile(t *testing.T) {
+	for _, text := range []string{"\x1f\x8b\x08\ra\n", "\x1f\x8b\x08", "\xfd7zXZ\x00\n"} {
+		if warning := warningAfterReading(t, text); !strings.Contains(warning, "a compressed file") {
+			t.Errorf("the warning for the log %q is %q, want one about compression", text, warning)
+		}
+	}
+}
+
 func TestStatusWarnsOfCRLineEnds(t *testing.T) {
 	for text, want := range map[string]bool{
 		"one\rtwo\r":             true,

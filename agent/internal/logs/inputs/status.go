@@ -159,6 +159,9 @@ func describeProblem(s *stream.Status) string {
 			s.Input, hint.Count(s.ExcessFiles, "file is", "files are"))
 	case s.HiddenByProtectHome:
 		return s.Input + ": " + s.Detail
+	case s.Compressed:
+		return s.Input + ": a compressed file cannot be followed; " +
+			"follow the current log, or read this one with `mxshield-agent replay FILE`"
 	case s.CRLineEnds:
 		return s.Input + ": lines end in a carriage return (CR) without a line feed (LF), so they are not read; " +
 			"make the program that writes the log end its lines in LF or CRLF"

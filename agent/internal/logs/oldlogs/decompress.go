@@ -89,6 +89,11 @@ func detectCompression(name string, head []byte) *compression {
 // IsCompressed reports whether name has the extension of a compression format, supported or not.
 func IsCompressed(name string) bool { return detectCompression(name, nil) != nil }
 
+// HasCompressedData reports whether a file that begins with head is compressed, whatever its name.
+func HasCompressedData(head []byte) bool {
+	return detectCompression("", head[:min(len(head), maxMagicLength)]) != nil
+}
+
 // CheckExtension returns an error if name has the extension of an unsupported compression format.
 func CheckExtension(name string) error {
 	c := detectCompression(name, nil)

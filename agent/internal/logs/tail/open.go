@@ -292,6 +292,8 @@ func (f *openFile) hasCRLineEnds() bool {
 	return f.startsWithCRLines || oldlogs.HasInnerCR(f.partialLine)
 }
 
+func (f *openFile) isCompressed() bool { return oldlogs.HasCompressedData(f.head) }
+
 // advance moves pos past a line of size bytes and reports whether the line was truncated.
 func (f *openFile) advance(size int64) (truncated bool) {
 	truncated = f.skippedBytes > 0

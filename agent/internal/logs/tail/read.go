@@ -364,6 +364,7 @@ func (fo *follower) updateStatus(lag int64, atEnd bool) {
 		s.Lag = lag
 		s.TimeZoneNote = fo.zoneDetector.Describe(time.Now())
 		s.CRLineEnds = slices.ContainsFunc(fo.files, (*openFile).hasCRLineEnds)
+		s.Compressed = slices.ContainsFunc(fo.files, (*openFile).isCompressed)
 		if fo.hasNoFile() {
 			return
 		}
