@@ -74,7 +74,8 @@ func Open(stateDir, pins, user string) (*Agent, error) {
 	}
 	if a.state == nil && a.kernel == nil {
 		return nil, hint.New(
-			"if the config sets state or pins to other paths, give their directories with --state-dir and --pins",
+			"if the agent was started with --dir, add the same flag; "+
+				"if the config sets state or pins to other paths, give their directories with --state-dir and --pins",
 			"no agent state found: neither %s nor %s exists", statePath, pins)
 	}
 

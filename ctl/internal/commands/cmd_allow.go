@@ -39,6 +39,7 @@ func allowCommand(c *ctl) *cli.Command {
 					"the domain) or host:home.example.org (the host's current IP addresses). " +
 					"DNS-based entries apply only to this node.",
 				Flags:  []cli.Flag{durationFlag, reasonFlag, fileFlag, exitCodeFlag},
+				Before: c.checkOtherFilters,
 				Action: c.addAllow,
 			},
 			{

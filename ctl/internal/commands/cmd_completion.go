@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"net/url"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -73,8 +74,11 @@ func newCompleter(ctx context.Context) func(*cmdline.Request) []cmdline.Value {
 		}
 
 		// The other candidates come from the agent.
-		socket := cmp.Or(req.Flags["socket"], os.Getenv("MXSHIELD_SOCKET"), control.DefaultSocket)
-		client := control.NewClient(socket, time.Second)
+		socket := cmp.Or(os.Getenv("MXSHIELD_SOCKET"), control.DefaultSocket)
+		if dir := req.Flags["dir"]; dir != "" {
+			socket = filepath.Join(dir, dirSocket)
+		}
+		client := control.NewClient(cmp.Or(req.Flags["socket"], socket), time.Second)
 		get := func(path string, query url.Values, response any) { _ = client.Get(ctx, path, query, response) }
 		return agentCompleter(get).complete(req)
 	}

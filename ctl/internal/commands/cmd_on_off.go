@@ -1,10 +1,12 @@
 package commands
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
 	"strings"
 	"time"
 
@@ -39,6 +41,7 @@ func offCommand(c *ctl) *cli.Command {
 		Usage: "stop dropping packets on this node until `on` (works without the agent)",
 		Description: "Detaches the eBPF filter from all interfaces. " +
 			"The filter stays detached even if the agent restarts.\n" +
+			"Also removes the filters that stopped agents with --dir have left, and fails if such a filter remains.\n" +
 			"Watch hooks receive an empty blocklist. " +
 			"Other nodes of the cluster keep dropping packets. Blocks are kept.\n" +
 			"With --purge, the pinned BPF maps are also removed unless an agent is using them; " +
@@ -57,11 +60,26 @@ func onCommand(c *ctl) *cli.Command {
 	}
 }
 
-// switchOff implements the off command. It asks the agent first. A purge is always done by this process.
+// switchOff implements the off command.
 func (c *ctl) switchOff(cmd *cli.Context) error {
+	ownErr := c.switchOwnFilterOff(cmd)
+	return errors.Join(ownErr, c.removeOtherFilters())
+}
+
+// switchOwnFilterOff asks the agent first. A purge is always done by this process.
+func (c *ctl) switchOwnFilterOff(cmd *cli.Context) error {
 	c.client = control.NewClient(c.socket, offCommandTimeout)
 	wantsPurge := cmd.Bool("purge")
 	reason := cmd.String("reason")
+
+	// A clsact filter outlasts a deleted --dir. Do not create the directory again for the marker file.
+	if _, err := os.Stat(c.dir); c.dir != "" && errors.Is(err, fs.ErrNotExist) {
+		detached, detachErr := bpf.Off(c.pins, wantsPurge)
+		if len(detached) == 0 || detachErr != nil {
+			return cmp.Or(detachErr, err)
+		}
+		return c.renderDone(control.Done{Words: formatAttachments("detached from", detached)})
+	}
 
 	var done control.Done
 	agentErr := c.post(cmd.Context, "/v1/off", control.OffRequest{Reason: reason}, &done)
@@ -95,7 +113,7 @@ func (c *ctl) switchOff(cmd *cli.Context) error {
 	done.Words = fmt.Sprintf("filtering is off: %s; %s; run `mxshieldctl on` to resume\n"+
 		"this applies only to this node; other nodes of a cluster keep dropping packets",
 		formatAttachments("detached from", detached), agentState)
-	if len(detached) == 0 && agentErr != nil {
+	if len(detached) == 0 && agentErr != nil && c.dir == "" {
 		done.Words += "\nno attached filter was found in " + c.pins +
 			"; if the config sets another pins directory, pass it with --pins"
 	}

@@ -20,6 +20,7 @@ func statusCommand(c *ctl) *cli.Command {
 			boolFlag("long", "also show settings, idle features and internal counters"),
 			boolFlag("check", "run as a Nagios plugin: exit with 0 (OK), 1 (WARNING), 2 (CRITICAL) or 3 (UNKNOWN)"),
 		},
+		Before: c.checkOtherFilters,
 		Action: checkArgs("status [--long] [--check]", c.showStatus),
 	}
 }
@@ -31,9 +32,12 @@ func (c *ctl) showStatus(cmd *cli.Context) error {
 		return c.checkHealth(cmd.Context)
 	}
 
-	agentErr := show(cmd.Context, c, "/v1/status", nil, func(term *terminal, s *control.Status) {
-		printStatus(term, s, cmd.Bool("long"))
-	})
+	var status control.Status
+	agentErr := c.get(cmd.Context, "/v1/status", nil, &status)
+	if agentErr == nil {
+		c.moveFilterWarnings(&status)
+		return c.render(status, func() { printStatus(c.terminal, &status, cmd.Bool("long")) })
+	}
 	if !isAgentDown(agentErr) || c.jsonMode { // The JSON output has no fields for the offline status.
 		return agentErr
 	}
@@ -46,6 +50,12 @@ func (c *ctl) showStatus(cmd *cli.Context) error {
 	c.printOfflineStatus(offlineAgent)
 	c.noticeShown = true // The status has already said how many clients stay blocked.
 	return agentErr
+}
+
+// moveFilterWarnings makes the warnings about other filters part of status, where monitoring systems see them.
+func (c *ctl) moveFilterWarnings(status *control.Status) {
+	status.Warnings = append(status.Warnings, c.filterWarnings...)
+	c.filterWarnings = nil
 }
 
 // printOfflineStatus prints the status that is available while the agent is unreachable.

@@ -30,6 +30,7 @@ func unblockCommand(c *ctl) *cli.Command {
 			boolFlag("all", "remove all blocks, including manual blocks"),
 			boolFlag("yes", "do not prompt for confirmation"),
 		},
+		Before: c.checkOtherFilters,
 		Action: c.runUnblock,
 	}
 }

@@ -35,6 +35,7 @@ func whyCommand(c *ctl) *cli.Command {
 			boolFlag("long", "show all details: entries, scores, log lines, DNSBL results and history"),
 			boolFlag("exit-code", "exit with status 5 if this node blocks any sender"),
 		},
+		Before: c.checkOtherFilters,
 		Action: checkArgs("why SENDER...", c.runWhy),
 	}
 }

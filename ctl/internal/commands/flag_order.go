@@ -8,10 +8,11 @@ import (
 )
 
 // moveFlagsBeforeArgs moves the flags of a command before its positional arguments, because the cli library stops
-// parsing flags at the first argument. For example:
+// parsing flags at the first argument. It also moves global flags before the command. For example:
 //
 //	block 192.0.2.7 --for 3h    becomes    block --for 3h 192.0.2.7
 //	manual --log-level          becomes    manual -- --log-level
+//	list --dir test             becomes    --dir test list
 //
 // The second line shows the exception for the manual command: its arguments are a search text, which may look like a
 // flag. Arguments after `--` are never reordered.
@@ -22,8 +23,9 @@ func moveFlagsBeforeArgs(app *cli.App, args []string) ([]string, error) {
 
 	var (
 		front      = []string{args[0]} // command names and flags
+		globalEnd  = 1                 // index in front after the global flags
 		positional []string
-		current    = &cli.Command{Flags: app.Flags, Subcommands: app.Commands} // innermost command so far
+		current    = &cli.Command{Subcommands: app.Commands} // innermost command so far
 	)
 	for i := 1; i < len(args); i++ {
 		arg := args[i]
@@ -35,21 +37,28 @@ func moveFlagsBeforeArgs(app *cli.App, args []string) ([]string, error) {
 		case arg == "--":
 			return slices.Concat(front, positional, args[i:]), nil
 
-		case isSearch && !isCompleteFlag(current.Flags, args[i:]):
+		case isSearch && !isCompleteFlag(slices.Concat(current.Flags, app.Flags), args[i:]):
 			positional = append(positional, arg)
 
 		case len(arg) > 1 && arg[0] == '-':
 			// A flag takes the next argument with it if that is its value. A lone "-" means standard input.
-			front = append(front, arg)
-			if _, needsValue := parseFlag(current.Flags, arg); !needsValue {
-				continue
+			words := []string{arg}
+			isKnown, needsValue := parseFlag(slices.Concat(current.Flags, app.Flags), arg)
+			if needsValue {
+				i++
+				if i == len(args) {
+					const help = "add --help to the command to list its flags"
+					return nil, newUsageError(help, "flag %s requires a value", arg)
+				}
+				words = append(words, args[i])
 			}
-			i++
-			if i == len(args) {
-				const help = "add --help to the command to list its flags"
-				return nil, newUsageError(help, "flag %s requires a value", arg)
+
+			if isOwn, _ := parseFlag(current.Flags, arg); isOwn || !isKnown {
+				front = append(front, words...)
+			} else {
+				front = slices.Insert(front, globalEnd, words...)
+				globalEnd += len(words)
 			}
-			front = append(front, args[i])
 
 		case len(positional) == 0 && current.Command(arg) != nil:
 			// The name of a command selects the flags that apply from here on.
