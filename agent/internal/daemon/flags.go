@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/bpf"
 )
 
 // This file starts an agent from the flags of the run command.
@@ -118,21 +119,25 @@ func stopWithTerminal(ctx context.Context) (context.Context, context.CancelFunc)
 	return ctx, cancel
 }
 
-// printInstructions says how to control an agent that was started from flags. The hints of both programs are written
-// for the installed agent, so it offers an alias with which they reach this one. It does not use the log, whose quoting
-// would break the commands.
-func printInstructions(w io.Writer, cfg *config.Config) {
-	command := controlCommand(cfg)
-	fmt.Fprintf(w, "To reach this agent, run:\n  %s status\n", command)
-	fmt.Fprintf(w, "The commands in hints reach an installed agent, unless you first run:\n  alias mxshieldctl=%s\n",
-		shellWord(command))
+// printInstructions says how to control an agent that was started from flags. dir is the value of --dir. It does not
+// use the log, whose quoting would break the commands.
+func printInstructions(w io.Writer, cfg *config.Config, dir string) {
+	fmt.Fprintf(w, "To reach this agent, run:\n  %s status\n", controlCommand(cfg, dir))
 	fmt.Fprintf(w, "Instead of systemctl, use `kill -HUP %d` to reload this agent, and Ctrl-C to stop it.\n",
 		os.Getpid())
 }
 
+// printRemainingFilter says how to remove the filter, if it stays attached without an agent.
+func printRemainingFilter(w io.Writer, cfg *config.Config, dir string) {
+	if attached, _ := bpf.Attachments(cfg.Pins); len(attached) > 0 && bpf.InUse(cfg.Pins) == nil {
+		fmt.Fprintf(w, "The filter stays attached and keeps dropping packets. To remove it, run:\n  %s off --purge\n",
+			controlCommand(cfg, dir))
+	}
+}
+
 // controlCommand returns a shell command that runs mxshieldctl for this agent. It includes the state and the pins,
 // because mxshieldctl would otherwise act on those of the installed agent once this agent has stopped.
-func controlCommand(cfg *config.Config) string {
+func controlCommand(cfg *config.Config, dir string) string {
 	program := "mxshieldctl"
 	self, _ := os.Executable()
 	if sibling := filepath.Join(filepath.Dir(self), program); exists(sibling) {
@@ -142,6 +147,9 @@ func controlCommand(cfg *config.Config) string {
 		program = "sudo " + program
 	}
 
+	if dir != "" {
+		return program + " --dir " + shellWord(dir)
+	}
 	return fmt.Sprintf("%s --socket %s --state-dir %s --pins %s",
 		program, shellWord(cfg.Socket), shellWord(filepath.Dir(cfg.StatePath)), shellWord(cfg.Pins))
 }

@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -41,6 +40,7 @@ func wantRunError(t *testing.T, flags string, wantCode int, wantText string) {
 func TestRunRejectsInvalidFlags(t *testing.T) {
 	t.Chdir(t.TempDir())
 	for flags, want := range map[string]string{
+		"mail.log":                         "use --log mail.log",
 		"--dir=":                           "--dir needs a path",
 		"--dir --stdin":                    "--dir needs a path",
 		"--dir " + strings.Repeat("d", 93): "longer than 93 bytes",
@@ -81,21 +81,13 @@ func TestFlagsOverrideConfig(t *testing.T) {
 	awaitOutput(fmt.Sprintf("`kill -HUP %d`", os.Getpid()))
 
 	// A shell must pass the paths in the printed command unchanged.
-	_, command, _ := strings.Cut(out.String(), "mxshieldctl --socket")
+	_, command, _ := strings.Cut(out.String(), "mxshieldctl --dir")
 	command, _, _ = strings.Cut(command, "\n")
 	got, err := exec.Command("sh", "-c", "echo"+command).Output()
 	own := filepath.Join(dir, "new/it's$x")
-	want := fmt.Sprintf("%[1]s/control.sock --state-dir %[1]s --pins %[1]s/bpf/pins status\n", own)
+	want := own + " status\n"
 	if string(got) != want {
 		t.Errorf("the printed command has the arguments %q (error %v), want %q", got, err, want)
-	}
-
-	// With the alias, a command from a hint gets the same arguments.
-	alias := regexp.MustCompile(`alias .*`).FindString(out.String())
-	script := `mxshieldctl() { shift; echo "$@"; }` + "\n" + alias + "\nmxshieldctl status"
-	got, err = exec.Command("sh", "-c", script).Output()
-	if string(got) != want {
-		t.Errorf("%q passes the arguments %q (error %v), want %q", alias, got, err, want)
 	}
 
 	// A reload reports no change of an overridden key.
@@ -321,6 +313,9 @@ func TestInstalledAgentIsRecognizedByItsState(t *testing.T) {
 	// As long as none is installed, flags may use the default paths again and again.
 	runOnce(control.DefaultSocket, "--dry-run", "--log=mail.log")
 	runOnce(control.DefaultSocket, "--dry-run", "--log=mail.log")
+
+	// The state of those dry runs does not keep an agent with --dir from dropping packets.
+	runOnce("first/control.sock", "--dir=first", "--log=mail.log", "--interface=mx0")
 
 	// A stopped dry run has neither pins nor a socket, like any agent after a reboot.
 	writeFile(t, "service.yaml", "dry_run: true\nlogs: none\n")

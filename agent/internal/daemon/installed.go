@@ -10,6 +10,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/bpf"
 )
 
 // This file keeps an agent that is started by hand from flags apart from an installed agent. Locks do not suffice,
@@ -70,7 +71,11 @@ func checkConflicts(cfg, installed *config.Config) error {
 // installed, even on other interfaces: this one would drop packets and close connections that the other allows.
 func prepareSeparateFilter(pins string) error {
 	installed := installedConfig()
-	for _, path := range []string{installed.Socket, installed.Pins, installed.StatePath} {
+	paths := []string{installed.Pins}
+	if !exists(flagsMarker(installed)) { // otherwise a dry run from flags may have created these files
+		paths = append(paths, installed.Socket, installed.StatePath)
+	}
+	for _, path := range paths {
 		if exists(path) {
 			return usageErrorf("cannot drop packets next to the installed agent (%s exists): add --dry-run", path)
 		}
@@ -84,7 +89,7 @@ func prepareSeparateFilter(pins string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	if err := unix.Mount("bpf", dir, "bpf", 0, "mode=0700"); err != nil {
+	if err := unix.Mount(bpf.DirMountSource, dir, "bpf", 0, "mode=0700"); err != nil {
 		return hint.New("dropping packets with --dir needs CAP_SYS_ADMIN, which root has outside a container",
 			"cannot mount a BPF file system on %s: %w", dir, err)
 	}
