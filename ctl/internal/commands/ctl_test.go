@@ -44,6 +44,7 @@ func TestMain(m *testing.M) {
 		},
 		// This variant of mxshieldctl runs unprivileged, even if root runs the tests.
 		"nobody": func() {
+			os.Args[0] = "mxshieldctl" // hints repeat this name
 			if testenv.Root.IsMet() {
 				err := errors.Join(syscall.Setgroups(nil), syscall.Setgid(nobodyID), syscall.Setuid(nobodyID))
 				if err != nil {
