@@ -12,7 +12,7 @@ func TestDescribeLiftPrefersTheRecordedReason(t *testing.T) {
 	now := time.Now()
 	for reason, want := range map[string]string{
 		"client that was unblocked after its offences": "(client that was unblocked after its offences)",
-		"": "after it passed a trial",
+		"": "after it passed a trial or had enough valid recipients",
 	} {
 		lift := block.Entry{
 			Kind:   block.Clear,

@@ -83,8 +83,8 @@ func (ex *Explainer) describeInCluster(why *control.Why) string {
 		return local + silent // it names the peers that drop the packets
 	case why.Decision.Drop:
 		return local + placement.DescribePeers() + silent
-	case placement.Block != nil && why.Decision.Rule == block.RuleNone:
-		return subject + " " + placement.DescribeElsewhere(why.Now) + "." + silent
+	case placement.Block != nil && why.NotBlocked == "":
+		return subject + " " + placement.DescribeElsewhere(why.Now) + "." + silent + " This node does not have that block."
 	case placement.Block != nil:
 		return subject + " " + placement.DescribeElsewhere(why.Now) + "." + silent + " On this node, " + local
 	}

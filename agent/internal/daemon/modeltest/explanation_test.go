@@ -30,8 +30,28 @@ func (n *node) checkExplanation(client netip.Addr) error {
 		return err
 	}
 
-	if err := cmp.Or(checkCurrentScore(why.Known), n.checkGrounds(&why), n.checkExemption(&why)); err != nil {
+	err = cmp.Or(checkReason(&why), checkCurrentScore(why.Known), n.checkGrounds(&why), n.checkExemption(&why))
+	if err != nil {
 		return fmt.Errorf("why %v on %s: %w", client, n.model.name, err)
+	}
+	return nil
+}
+
+// checkReason checks that "not blocked" begins with the engine's reason, and that the rest of the answer agrees with it.
+func checkReason(why *control.Why) error {
+	_, rest, isNotBlocked := strings.Cut(why.Words, " blocked: ")
+	hasPoints := why.Known != nil && math.Round(why.Known.Score) > 0
+	switch {
+	case why.Decision.Drop && why.NotBlocked != "":
+		return fmt.Errorf("a blocked client has the reason %q, want none", why.NotBlocked)
+	case why.Decision.Drop:
+		return nil
+	case !isNotBlocked || !strings.HasPrefix(rest, why.NotBlocked):
+		return fmt.Errorf("the answer is %q, want it to begin with the reason %q", why.Words, why.NotBlocked)
+	case why.NotBlocked == "" && (hasPoints || why.Allowance != ""):
+		return fmt.Errorf("the answer is %q, want a reason for %+v and %q", why.Words, why.Known, why.Allowance)
+	case strings.Contains(why.NotBlocked, "below the threshold") && hasPoints && why.Known.Score >= why.Known.Threshold:
+		return fmt.Errorf("the answer is %q, want another reason for the score %.0f", why.Words, why.Known.Score)
 	}
 	return nil
 }
@@ -74,9 +94,7 @@ func (n *node) checkGrounds(why *control.Why) error {
 			entry.Cause, why.Grounds.Words)
 	}
 
-	// A firewall shares the entry of a block for brute force, whose evidence is then that of the later decision.
-	isShared := isForAllowance && entry.Cause == block.AuthBrute
-	if e := why.Evidence; e != nil && !isShared {
+	if e := why.Evidence; e != nil {
 		if math.Round(e.Score) != sum.Points || e.Sums[0].Charge != sum.Charge || e.Sums[0].Points != sum.Points {
 			return fmt.Errorf("the evidence has score %.1f and %q, want %q", e.Score, e.Sums[0].Words, sum.Words)
 		}
@@ -94,7 +112,7 @@ func (n *node) checkGrounds(why *control.Why) error {
 func (n *node) checkExemption(why *control.Why) error {
 	var got, want string
 	for _, warning := range why.Warnings {
-		if strings.HasPrefix(warning, "exempt from") {
+		if strings.HasPrefix(warning, "exempt from") || strings.HasPrefix(warning, "the block may affect") {
 			got, _, _ = strings.Cut(warning, ":")
 		}
 	}
@@ -103,9 +121,13 @@ func (n *node) checkExemption(why *control.Why) error {
 		if !e.Prefix.Overlaps(why.Prefix) {
 			continue
 		}
-		want = "exempt from automatic blocks"
-		if e.SubmissionOnly {
-			want += " of the submission ports"
+		switch {
+		case why.Decision.Scope == block.ScopeAll, why.Decision.Drop && !e.SubmissionOnly:
+			want = "the block may affect other senders or users"
+		case e.SubmissionOnly:
+			want = "exempt from automatic blocks of the submission ports"
+		default:
+			want = "exempt from automatic blocks"
 		}
 	}
 

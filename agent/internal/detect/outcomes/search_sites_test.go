@@ -64,6 +64,7 @@ func (c site) apply(s scenario) scenario {
 		}
 
 		for _, n := range nodes {
+			n.watchReasons(seed)
 			n.firstStart = c.firstStart()
 			n.hasOldLogs = c.Installed == midway
 			if c.Installed == atStart {

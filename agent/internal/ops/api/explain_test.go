@@ -56,6 +56,11 @@ func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 		Until:  now,
 	}
 
+	cleared := func(by *block.Entry) control.Why {
+		decision := block.Decision{Rule: block.RuleCleared, Clear: by}
+		return control.Why{Decision: decision, NotBlocked: "the engine's reason"}
+	}
+
 	const (
 		retryNotice = "Queued mail will arrive when the sending server retries, usually within an hour"
 		checkLog    = "If its mail is being rejected, check the mail server's log"
@@ -68,33 +73,18 @@ func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 	}{
 		{
 			name: "recent unblock",
-			why:  control.Why{Decision: block.Decision{Rule: block.RuleCleared, Clear: recentUnblock}},
-			want: "198.18.1.165 is not blocked: it was unblocked at " + control.LocalTime(recentUnblock.Since) +
-				" and is exempt from automatic blocks until " + control.LocalTime(recentUnblock.Until) + ". " +
-				retryNotice,
+			why:  cleared(recentUnblock),
+			want: "198.18.1.165 is not blocked: the engine's reason. " + retryNotice,
 		},
 		{
 			name: "old unblock",
-			why:  control.Why{Decision: block.Decision{Rule: block.RuleCleared, Clear: oldUnblock}},
-			want: "198.18.1.165 is not blocked: it was unblocked on node mx2 at " +
-				control.LocalTime(oldUnblock.Since) + ". " + checkLog,
-		},
-		{
-			name: "unblock of a feed's entry",
-			why: control.Why{Decision: block.Decision{
-				Rule:  block.RuleCleared,
-				Clear: oldUnblock,
-				By:    &block.Entry{Kind: block.Block, Cause: block.Feed, Reason: "drop"},
-			}},
-			want: "198.18.1.165 is not blocked: it was unblocked on node mx2 at " +
-				control.LocalTime(oldUnblock.Since) +
-				`; the feed "drop" lists it, but the unblock overrides that feed. ` + checkLog,
+			why:  cleared(oldUnblock),
+			want: "198.18.1.165 is not blocked: the engine's reason. " + checkLog,
 		},
 		{
 			name: "passed trial",
-			why:  control.Why{Decision: block.Decision{Rule: block.RuleCleared, Clear: liftAfterTrial}},
-			want: "198.18.1.165 is not blocked: its block was lifted on node mx2 at " + control.LocalTime(now) +
-				" after it passed a trial. " + retryNotice,
+			why:  cleared(liftAfterTrial),
+			want: "198.18.1.165 is not blocked: the engine's reason. " + retryNotice,
 		},
 		{
 			name: "flood",
@@ -104,7 +94,7 @@ func TestDescribeDecisionAfterUnblockAndDuringFlood(t *testing.T) {
 		},
 		{
 			name: "no evidence",
-			want: "198.18.1.165 is not blocked: there is no evidence against it. " + checkLog,
+			want: "198.18.1.165 is not blocked: this node has no evidence against it. " + checkLog,
 		},
 	} {
 		tt.why.Prefix = p
@@ -119,7 +109,8 @@ func TestDescribeDecisionNamesRejectionByMailServer(t *testing.T) {
 	t.Parallel()
 	why := control.Why{Prefix: netip.MustParsePrefix("198.18.0.1/32")}
 	got := coreapi.DescribeDecision(&why, "mx1", "the mail server rejects it", time.Now())
-	if want := "198.18.0.1 is not blocked; however, the mail server rejects it"; got != want {
+	want := "198.18.0.1 is not blocked: it has no points on this node; however, the mail server rejects it"
+	if got != want {
 		t.Errorf("DescribeDecision = %q, want %q", got, want)
 	}
 }

@@ -668,7 +668,7 @@ func TestDiagnosisMentionsALiftOnce(t *testing.T) {
 		for _, query := range []string{"192.0.2.20", "partner.example", "anna@partner.example"} {
 			answer := service.Diagnose(t.Context(), query)
 			got := answer.Words + " " + strings.Join(answer.Notes, " ")
-			want := "The block of 192.0.2.20 was lifted at " + today(10, 30) + " after it passed a trial."
+			want := "The block of 192.0.2.20 was lifted at " + today(10, 30) + " after it passed a trial"
 			if strings.Count(got, want) != 1 {
 				t.Errorf("Diagnose(%s) = %q, want it to contain %q once", query, got, want)
 			}

@@ -1,0 +1,211 @@
+package engine
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/history"
+	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
+)
+
+// This file tells why a client is not blocked, for `why` and for `replay`. Each function returns a clause that can
+// follow "is not blocked: ", or "" if its reason does not apply.
+
+// WhyNotBlocked returns the deciding reason why an address or network is not blocked. It returns "" if p is blocked,
+// or if this node has no evidence against it. rejections may be nil.
+func (e *Engine) WhyNotBlocked(p netip.Prefix, rejections *mtareject.Tracker, now time.Time) string {
+	decision := e.opts.Table.Decide(p, now)
+	if decision.Drop {
+		return ""
+	}
+
+	a := p.Addr()
+	ofEntries := cmp.Or(e.reasonOfDecision(p, &decision, now), e.reasonOfIgnoredBlock(p, now))
+	if isNetwork := p.Bits() < e.sourceOf(a).Bits(); isNetwork {
+		return cmp.Or(ofEntries, e.reasonOfExpiry(p, time.Time{}, now), "no block covers the whole network")
+	}
+
+	standing := e.opts.History.Standing(a, now)
+	rejection, lastOffence := rejections.WhyNotBlocked(a, standing.IsKnown())
+	if standing.Evidence.Last.After(lastOffence) {
+		rejection = ""
+		lastOffence = standing.Evidence.Last
+	}
+
+	return cmp.Or(
+		ofEntries,
+		e.reasonOfExemption(a, &standing, now),
+		e.reasonOfWait(a),
+		e.reasonOfExpiry(p, lastOffence, now),
+		e.reasonOfAllowance(a, &standing, now),
+		rejection,
+		e.reasonOfScore(&standing, now),
+	)
+}
+
+// reasonOfDecision describes the allowlist entry, exemption or unblock that decides on p in the block table.
+func (e *Engine) reasonOfDecision(p netip.Prefix, d *block.Decision, now time.Time) string {
+	switch d.Rule {
+	case block.RuleNever, block.RuleConfig:
+		return fmt.Sprintf("%s (%s)", d.Never.Rule, d.Never.Prefix)
+	case block.RuleSender:
+		if config.IsDNSAllow(d.Never.Rule) {
+			return fmt.Sprintf("allowlisted by %s (%s)", d.Never.Rule, d.Never.Prefix)
+		}
+		return fmt.Sprintf("exempt because of %s (%s)", d.Never.Rule, d.Never.Prefix)
+	case block.RuleManualAllow:
+		subject := "it"
+		if d.By.Prefix != p {
+			subject = control.ShortPrefix(d.By.Prefix)
+		}
+		return subject + " has been allowlisted" + e.onNode(d.By) + " since " + control.LocalTime(d.By.Since)
+	case block.RuleCleared:
+		text := e.describeUnblock(d.Clear, now)
+		if d.By.Cause == block.Feed {
+			text += fmt.Sprintf("; the feed %q lists it, but the unblock overrides that feed", d.By.Reason)
+		}
+		return text
+	}
+
+	// A grace period also applies if there is no block that the unblock cancels.
+	if held, ok := errors.AsType[*block.HeldError](e.opts.Table.CheckExemption(p, now)); ok {
+		return e.describeUnblock(&held.Clear, now)
+	}
+	return ""
+}
+
+func (e *Engine) describeUnblock(unblock *block.Entry, now time.Time) string {
+	if unblock.IsLift() {
+		return "its block was lifted" + e.onNode(unblock) + " " + control.DescribeLift(unblock, now)
+	}
+
+	text := "it was unblocked" + e.onNode(unblock) + " at " + control.LocalTime(unblock.Since)
+	// Even an unblock without a grace period may end up to a second from now, because its end is rounded up.
+	if unblock.Until.Sub(now) > time.Second {
+		text += " and is exempt from automatic blocks until " + control.LocalTime(unblock.Until)
+	}
+	return text
+}
+
+// onNode names the node of an entry, unless it is this one.
+func (e *Engine) onNode(entry *block.Entry) string {
+	if entry.Origin == e.opts.Node {
+		return ""
+	}
+	return fmt.Sprintf(" on node %.64s", entry.Origin)
+}
+
+// ignoredBlocks has a predicate for each value of block.Listed.Ignored.
+var ignoredBlocks = map[string]string{
+	"unused_dnsbl": "is for a DNSBL that this node does not use, or that causes no blocks here",
+	"known_client": "is for a DNSBL, and the client has had mail or logins here",
+	"network":      "covers a network, and such blocks are not shared",
+	"suspended":    "is ignored while that node is suspended",
+	"voided":       "was withdrawn with all blocks of that node",
+	"future":       "is dated in the future",
+	"over_budget":  "exceeds the limit for the blocks of one peer",
+}
+
+// reasonOfIgnoredBlock describes a block of p that this node stores but does not enforce.
+func (e *Engine) reasonOfIgnoredBlock(p netip.Prefix, now time.Time) string {
+	for _, b := range e.opts.Table.CoveringBlocks(p, now) {
+		rows, _ := e.opts.Table.List(block.Query{Within: singleAddress(p.Addr()), Origin: b.Origin, All: true}, now)
+		for _, row := range rows {
+			if row.Stamp == b.Stamp && row.Ignored != "" {
+				return fmt.Sprintf("its block by node %.64s %s", b.Origin, ignoredBlocks[row.Ignored])
+			}
+		}
+	}
+	return ""
+}
+
+// reasonOfExemption describes the exemptions of checkGates that the block table does not hold.
+func (e *Engine) reasonOfExemption(a netip.Addr, s *history.Standing, now time.Time) string {
+	if rule, ok := e.opts.Allowlist.Covers(a); ok {
+		return "allowlisted by " + rule
+	}
+
+	switch {
+	case s.ExemptReason == "":
+	case !s.SubmissionOnly:
+		return "exempt from automatic blocks: " + s.ExemptReason
+	case s.Scope == block.ScopeAll:
+		return "exempt from automatic blocks of the submission ports: " + s.ExemptReason
+	}
+
+	listings := e.cachedListings(a)
+	if _, isLetThrough := e.GatewayWarning(a, now); listings.TotalPoints < 0 && (s.HasReachedThreshold || isLetThrough) {
+		return "it is listed on a DNSWL: " + listings.Describe()
+	}
+	return ""
+}
+
+func (e *Engine) reasonOfWait(a netip.Addr) string {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+
+	for _, p := range [...]netip.Prefix{singleAddress(a), e.sourceOf(a)} {
+		if _, isWaiting := e.deferred.byPrefix[p]; isWaiting {
+			return "its block waits for a PTR lookup or for the peers, which may exempt it"
+		}
+	}
+	return ""
+}
+
+// reasonOfExpiry describes a block that has expired since the last offence.
+func (e *Engine) reasonOfExpiry(p netip.Prefix, lastOffence, now time.Time) string {
+	expiry := e.opts.Table.LastExpiry(p, now)
+	if !expiry.After(lastOffence) {
+		return ""
+	}
+	return "its block expired at " + control.LocalTime(expiry)
+}
+
+// reasonOfAllowance applies if a client's ledger has more against it than its score shows.
+func (e *Engine) reasonOfAllowance(a netip.Addr, s *history.Standing, now time.Time) string {
+	counts, _ := e.AllowanceOf(a, now)
+	isBeyond := counts.HasMostlyMisses() && counts.Spent() > counts.Size()
+	switch {
+	case isBeyond && counts.IsExceeded() && counts.LastMiss.IsUndecided:
+		return "it has exceeded its allowance, but the lookup of its reverse DNS has no result yet"
+	case isBeyond:
+		return "it has exceeded its allowance, but only a new nonexistent recipient on this node can cause a block"
+	case math.Round(counts.Spent()) > 0 && s.Evidence.Last.IsZero():
+		return "it has no points on this node, and too few nonexistent recipients for a block"
+	}
+	return ""
+}
+
+func (e *Engine) reasonOfScore(s *history.Standing, now time.Time) string {
+	evidence := &s.Evidence
+	hasPoints := math.Round(evidence.Score) > 0
+	if !hasPoints && evidence.Last.IsZero() {
+		return ""
+	}
+
+	age := now.Sub(evidence.Last)
+	isOld := s.HasReachedThreshold && age > ongoingAttackWindow || !hasPoints && age > e.opts.Scoring.Block.HalfLife
+
+	var text string
+	switch {
+	case isOld && !evidence.Last.IsZero():
+		text = "its last offence was logged at " + control.LocalTime(evidence.Last) + ", too long ago to cause a block"
+	case s.HasReachedThreshold: // as after the end of an exemption
+		text = "it could not be blocked at its last offence, and only a new one can cause a block"
+	default:
+		text = fmt.Sprintf("its score of %.0f is below the threshold of %.0f%s",
+			min(evidence.Score, evidence.Threshold-1), evidence.Threshold, evidence.DescribeReductions())
+	}
+
+	if s.HasReachedThreshold && s.PriorBlocks > 0 { // the block table no longer knows when
+		text = "its block has ended, and only a new offence can cause another"
+	}
+	return text + control.Parenthesize(evidence.Describe())
+}
