@@ -111,7 +111,7 @@ func (l *queueLog) wantVerdict(t *testing.T, name string, want bool) {
 	t.Helper()
 	result := runReplay(t, "--no-dns", writeTempFile(t, "mail.log", joinLines(l.sorted())))
 	result.wantExit(t, 0)
-	if got := strings.Contains(result.stdout+result.stderr, queueClient); got != want {
+	if got := strings.Contains(result.stdout, queueClient); got != want {
 		t.Errorf("%s, %s: the client reaches the threshold: %t, want %t", l.mta, name, got, want)
 	}
 }

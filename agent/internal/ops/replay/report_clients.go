@@ -74,9 +74,9 @@ func (row clientRow) reason() string {
 	}
 	switch {
 	case lifts == 1 && len(row) == 1:
-		text += "; lifted by a trial at " + first.Lifted.Local().Format(time.DateTime)
+		text += "; lifted at " + first.Lifted.Local().Format(time.DateTime)
 	case lifts > 0:
-		text += "; " + hint.Count(lifts, "block", "blocks") + " lifted by a trial"
+		text += "; " + hint.Count(lifts, "block", "blocks") + " lifted"
 	}
 	if usage := first.describeUsage(); usage != "" {
 		text += "; may be legitimate (" + usage + ")"

@@ -74,7 +74,7 @@ func TestReasonMentionsLaterBlocks(t *testing.T) {
 		{Cause: block.AuthBrute},
 		{Cause: block.AuthBrute},
 	}
-	const want = "2 pregreets; later blocked for auth_brute; 1 block lifted by a trial"
+	const want = "2 pregreets; later blocked for auth_brute; 1 block lifted"
 	if got := row.reason(); got != want {
 		t.Errorf("reason() = %q, want %q", got, want)
 	}
