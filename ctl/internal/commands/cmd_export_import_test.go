@@ -2,6 +2,7 @@ package commands
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"net/netip"
 	"os"
@@ -10,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
 )
 
 // importError returns the error from importing text.
@@ -49,10 +51,7 @@ func TestImportTakesImportantEntriesFirst(t *testing.T) {
 	}
 	text.WriteString(`{"kind":"block","prefix":"198.18.0.0/32","cause":"manual","reason":"ticket 4711"}
 		{"kind":"allow","prefix":"192.0.2.7/32"}`)
-	path := filepath.Join(t.TempDir(), "export")
-	if err := os.WriteFile(path, text.Bytes(), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	path := writeExport(t, text.String())
 	socket := serveAgentWithBlocks(t, 0)
 
 	result := runCtl(t, "--socket", socket, "import", path)
@@ -87,24 +86,92 @@ func TestImportedExportBlocksTheSameClients(t *testing.T) {
 		from, to := serveAgentWithBlocks(t, 0), serveAgentWithBlocks(t, 0)
 		for step, i := range history {
 			if step%2 == 0 {
-				mustRunCtl(t, "--socket", from, "block", "--yes", prefixes[i])
+				mustRunCtl(t, "--socket", from, "block", "--yes", "--for", "forever", prefixes[i])
 			} else {
 				mustRunCtl(t, "--socket", from, "unblock", "--yes", "--hold", "0s", prefixes[i])
 			}
 		}
 
 		exported := mustRunCtl(t, "--socket", from, "export")
-		path := filepath.Join(t.TempDir(), "export")
-		if err := os.WriteFile(path, []byte(exported), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		mustRunCtl(t, "--socket", to, "import", path)
+		for range 2 { // the second import finds the blocks of the first
+			mustRunCtl(t, "--socket", to, "import", writeExport(t, exported))
 
-		for _, client := range clients {
-			want := runCtl(t, "--socket", from, "why", "--exit-code", client).code
-			if got := runCtl(t, "--socket", to, "why", "--exit-code", client).code; got != want {
-				t.Errorf("%v: why %s exits with %d, want %d after importing\n%s", history, client, got, want, exported)
+			for _, client := range clients {
+				want := runCtl(t, "--socket", from, "why", "--exit-code", client).code
+				if got := runCtl(t, "--socket", to, "why", "--exit-code", client).code; got != want {
+					t.Errorf("%v: why %s exits with %d, want %d after importing\n%s", history, client, got, want, exported)
+				}
 			}
 		}
 	}
+}
+
+func TestImportKeepsManualBlocks(t *testing.T) {
+	line := func(kind, prefix, more string) string {
+		return fmt.Sprintf(`{"kind":%q,"prefix":%q%s}`, kind, prefix, more)
+	}
+	const own, inner, outer = "198.18.0.0/28", "198.18.0.1/32", "198.18.0.0/24"
+	const until, mx = `,"until":"2100-01-01T00:00:00Z"`, `,"scope":"mx"`
+
+	for name, tt := range map[string]struct {
+		file      string
+		conflicts bool
+	}{
+		"unblock":            {line("clear", own, until), true},
+		"narrower unblock":   {line("clear", inner, until), true},
+		"wider unblock":      {line("block", "198.18.0.0/16", "") + line("clear", outer, until), true},
+		"allow":              {line("allow", own, ""), true},
+		"narrower allow":     {line("allow", inner, ""), true},
+		"wider allow":        {line("allow", outer, ""), false},
+		"shorter block":      {line("block", own, until), true},
+		"fewer ports":        {line("block", own, mx), true},
+		"fewer ports inside": {line("block", inner, mx), true},
+		"equal block":        {line("block", own, `,"reason":"other"`), false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			socket := serveAgentWithBlocks(t, 0)
+			mustRunCtl(t, "--socket", socket, "block", "--yes", "--for", "forever", "--reason", "ticket 4711", own)
+
+			result := runCtl(t, "--socket", socket, "import", writeExport(t, tt.file))
+
+			if result.code != 0 {
+				t.Fatalf("import exited with %d, want 0: %s", result.code, result.stderr)
+			}
+			if got := strings.Contains(result.stderr, own); got != tt.conflicts {
+				t.Errorf("import names the block: %t, want %t: %s", got, tt.conflicts, result.stderr)
+			}
+
+			var why control.Why
+			text := mustRunCtl(t, "--socket", socket, "why", "-o", "json", inner)
+			if err := json.Unmarshal([]byte(text), &why); err != nil {
+				t.Fatal(err)
+			}
+			d := why.Decision
+			if !d.Drop || d.Scope != block.ScopeAll || !d.Until.IsZero() || d.By.Reason != "ticket 4711" {
+				t.Errorf("why = %s, want the permanent block of all ports with its reason", text)
+			}
+			if code := runCtl(t, "--socket", socket, "why", "--exit-code", "198.18.0.16").code; code != 0 {
+				t.Errorf("why exits with %d for the address after the block, want 0", code)
+			}
+		})
+	}
+}
+
+func TestImportDoesNotSplitInvalidUnblock(t *testing.T) {
+	socket := serveAgentWithBlocks(t, 0)
+	mustRunCtl(t, "--socket", socket, "block", "--for", "forever", "198.18.0.1")
+
+	result := runCtl(t, "--socket", socket, "import", writeExport(t,
+		`{"kind":"clear","prefix":"198.18.0.0/15"} {"kind":"clear","prefix":"198.18.0.9/24"}`))
+
+	wantContains(t, "import", result.stdout+result.stderr, "0 prefixes imported", "2 prefixes rejected")
+}
+
+func writeExport(t *testing.T, text string) (path string) {
+	t.Helper()
+	path = filepath.Join(t.TempDir(), "export")
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
 }
