@@ -38,6 +38,13 @@ func (c *Cluster) forgetEverywhere(user, name string) (string, error) {
 	replies := c.Ask(context.Background(), BlockRequest{Forget: &request})
 	replies = append(replies, Reply{Node: c.opts.Node, BlockResponse: own})
 	if !slices.ContainsFunc(replies, func(r Reply) bool { return r.KnewNode }) {
+		if slices.ContainsFunc(c.Peers().Members, func(p control.Peer) bool { return p.Name == name }) {
+			return "", &control.Error{
+				Status: http.StatusNotFound,
+				Text:   fmt.Sprintf("%.100q was never reached, and is listed only because it is in the config", name),
+				Hint:   "remove it from cluster.peers and reload the agent, on each node that lists it",
+			}
+		}
 		return "", unknownNodeError(name)
 	}
 

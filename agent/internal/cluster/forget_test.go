@@ -31,6 +31,10 @@ func TestForgetReachesAllNodes(t *testing.T) {
 	mx1.Post("/v1/origin", request, &done)
 	wantContains(t, "result", done.Words, "NOT confirmed by mx4:", `lists it on mx3 (as "`+mx2.Bind+`"):`)
 
+	// mx3 now shows its config entry as a peer that was never reached.
+	rejection := mustReject(t, mx3, "/v1/origin", control.OriginRequest{Do: "forget", Node: mx2.Bind})
+	wantContains(t, "hint", rejection.Hint, "remove it from cluster.peers")
+
 	// The command is repeated for the node that has missed it.
 	mx4.Start()
 	mx1.Await("mx4 is back", func() bool { return mx1.Peer("mx4").State == "alive" && mx4.Peer("mx1").State == "alive" })
