@@ -24,6 +24,9 @@ type Listed struct {
 	block.Listed
 	Drops uint64 `json:"drops"` // packets dropped since the prefix was installed; estimated in a packet flood
 
+	// FirewalledUntil is the time until which the block gets no trials on the MX ports. Only /v1/list sets it.
+	FirewalledUntil time.Time `json:"firewalled_until,omitzero"`
+
 	// By is the user who created an allowlist entry. It is empty for other kinds of entries, and for allowlist entries
 	// created on another host or by an older agent.
 	By       string    `json:"by,omitempty"`

@@ -7,8 +7,10 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/enforce/datapath"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -18,6 +20,7 @@ type ListOptions struct {
 	Block config.Block
 
 	Table    *block.Table
+	Engine   *engine.Engine
 	History  *history.History
 	Shield   *bpf.Shield // nil in dry-run mode
 	Evidence *evidence.Reader
@@ -74,6 +77,15 @@ func (h *ListHandler) List(q block.Query) control.List {
 			Listed:   row,
 			Drops:    datapath.DropCount(h.opts.Shield, row.Prefix),
 			Activity: activity[row.Prefix],
+		}
+
+		summary, _ := score.DecodeSummary(row.Grounds)
+		if summary.Offenders > 0 { // the block of a network names no rules
+			entries[i].Reason = summary.Describe()
+		}
+		if summary.IsFirewalled && row.Effective { // the firewall may have ended
+			probation, _ := h.opts.Engine.ProbationOf(row.Prefix.Addr(), now)
+			entries[i].FirewalledUntil = probation.FirewalledUntil.UTC()
 		}
 	}
 

@@ -33,3 +33,17 @@ func TestOnlyRulesAreDescribedInWords(t *testing.T) {
 		}
 	}
 }
+
+func TestListReasonNamesFirewall(t *testing.T) {
+	for reason, want := range map[string]string{
+		"unknown-recipient 60x": "60 unknown recipients; firewalled",
+		"":                      "over its allowance; firewalled",
+	} {
+		e := &control.Listed{FirewalledUntil: fixedNow}
+		e.Reason = reason
+
+		if got := describeEntryReason(e); got != want {
+			t.Errorf("list shows the reason %q as %q, want %q", reason, got, want)
+		}
+	}
+}
