@@ -158,7 +158,14 @@ func newOverview(snapshot *statusSnapshot) *overview {
 		}
 	}
 
-	o.Charts = []chart{newChart(lastDay, history.Day, history.Now), newChart(lastMonth, history.Month, history.Now)}
+	// An hourly sample has only the blocks at the end of its hour, so add the peaks that the minutes show.
+	var month []control.HistorySample
+	for _, sample := range history.Day {
+		month = append(month, control.HistorySample{Time: sample.Time, Blocks: sample.Blocks})
+	}
+	month = append(month, history.Month...)
+
+	o.Charts = []chart{newChart(lastDay, history.Day, history.Now), newChart(lastMonth, month, history.Now)}
 	return o
 }
 

@@ -387,6 +387,22 @@ func TestOverviewWarnsAboutSubmissionFlood(t *testing.T) {
 	wantContains(t, "headline", got.Headline, "log in")
 }
 
+func TestPeakOfMonthIncludesPeakOfDay(t *testing.T) {
+	noon := time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
+	history := control.History{
+		Now:   noon.Add(90 * time.Second),
+		Day:   []control.HistorySample{{Time: noon, Drops: 700, Blocks: 52}, {Time: noon.Add(time.Minute), Blocks: 17}},
+		Month: []control.HistorySample{{Time: noon, Drops: 700, Blocks: 17}},
+	}
+
+	charts := newOverview(&statusSnapshot{history: history}).Charts
+
+	for _, c := range charts {
+		wantContains(t, c.Title, c.Graphs[0].Caption, "700, peaking")
+		wantContains(t, c.Title, c.Graphs[1].Caption, "17 now, peaking at 52")
+	}
+}
+
 func TestListenAcceptsOnlyLoopbackAndUnixSockets(t *testing.T) {
 	for _, at := range []string{"0.0.0.0:0", "192.0.2.1:80", ":8025", "localhost:1", "", "web.sock"} {
 		if l, err := listen(at); err == nil {
