@@ -45,6 +45,13 @@ const (
 	withEditedAction = withOldAction + "sed -i s/10s/60s/ " + installedAction + "\n"
 )
 
+// withStatus returns the commands for a system with systemd, whose agent reports one JSON field as its status.
+func withStatus(field string) string {
+	return `mkdir -p /run/systemd/system
+		printf '{\n  %s\n}\n' '` + field + `' >/run/status
+		printf '#!/bin/sh\ncat /run/status\n' >"$0/mxshieldctl"`
+}
+
 // maintainerScriptTests run with stubs of mxshieldctl and semodule. Each stub writes its arguments to a file of its
 // name in /run, and fails if /run/busy exists.
 var maintainerScriptTests = []struct {
@@ -71,6 +78,26 @@ var maintainerScriptTests = []struct {
 		before: "touch /etc/mxshield",
 		call:   "postinstall configure",
 		after:  "[ -f /etc/mxshield ]",
+	},
+
+	// The last line of a first installation.
+	{
+		name:   "an enforcing agent",
+		before: withStatus(`"dry_run": false`),
+		call:   "postinstall configure >/run/output",
+		after:  "grep -qF 'is running. Next' /run/output",
+	},
+	{
+		name:   "a dry run",
+		before: withStatus(`"dry_run": true`),
+		call:   "postinstall configure >/run/output",
+		after:  "grep -qF 'is running as a dry run' /run/output",
+	},
+	{
+		name:   "filtering is off",
+		before: withStatus(`"off": {}`),
+		call:   "postinstall configure >/run/output",
+		after:  "grep -qF 'filtering is off' /run/output",
 	},
 
 	// The fail2ban action.
@@ -234,7 +261,7 @@ func writeScriptAndStubs(t *testing.T, script string) (dir string) {
 	write("script", readFile(t, "../package/common.sh")+readFile(t, "../package/"+script+".sh"))
 	for _, name := range []string{
 		"systemctl", "deb-systemd-helper", "deb-systemd-invoke", "start-stop-daemon",
-		"groupadd", "groupdel", "useradd", "userdel",
+		"groupadd", "groupdel", "useradd", "userdel", "mxshield-agent",
 	} {
 		write(name, "#!/bin/sh\n")
 	}

@@ -49,6 +49,11 @@ systemctl try-restart "$web" "$sender" "$watch" || true # only if they are runni
 # needed because systemctl always succeeds in a chroot.
 if { [ "$1" = 1 ] || [ "$1$2" = configure ]; } && ! ischroot 2>/dev/null && systemctl --quiet is-active "$unit"; then
 	print_replay_summary
-	echo 'mxshield is running. Next: mxshieldctl status, mxshieldctl list'
+	case $(mxshieldctl --timeout 5s status -o json 2>/dev/null | grep '^  "') in # the top-level fields
+	*'"dry_run": true'*) mode=' as a dry run, and drops no packets' ;;
+	*'"off": {'*) mode=', but filtering is off' ;;
+	*) mode= ;;
+	esac
+	echo "mxshield is running$mode. Next: mxshieldctl status, mxshieldctl list"
 fi
 exit 0
