@@ -240,14 +240,26 @@ func TestNewInstallationBlocksNoNetworks(t *testing.T) {
 	}
 }
 
-func TestOldLogsEndNewInstallPeriod(t *testing.T) {
-	srv := newServer()
-	srv.SetInstallTime(t0)
+func TestOldLogsCountOnlyDaysWithEvents(t *testing.T) {
+	for _, tt := range []struct {
+		ages []time.Duration // of the events, at the installation
+		want time.Duration
+	}{
+		{[]time.Duration{time.Hour}, time.Hour},
+		{[]time.Duration{14 * day, 14*day + time.Hour}, day},
+		{[]time.Duration{14 * day, time.Hour}, 2 * day},
+		{[]time.Duration{14 * day, 2 * day, day}, NewInstallPeriod},
+		{[]time.Duration{day, 2 * day, 14 * day}, NewInstallPeriod},
+	} {
+		srv := newServer()
+		srv.SetInstallTime(t0)
 
-	old := maillog.Event{Kind: maillog.Delivered, Source: src, Time: t0.Add(-14 * day), Count: 1}
-	srv.Observe(&old, t0) // an event from a log that predates the installation
+		for _, age := range tt.ages {
+			srv.Observe(&maillog.Event{Kind: maillog.Delivered, Source: src, Time: t0.Add(-age), Count: 1}, t0)
+		}
 
-	if srv.isNewInstall(unixSeconds(t0)) {
-		t.Error("after reading two weeks of logs, isNewInstall = true, want false")
+		if got := t0.Sub(srv.InstallTime()); got != tt.want {
+			t.Errorf("events of the ages %v count as %v of logs, want %v", tt.ages, got, tt.want)
+		}
 	}
 }
