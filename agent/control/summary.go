@@ -18,7 +18,7 @@ type Summary struct {
 
 	Dropped   uint64 `json:"dropped"`   // packets dropped
 	Blocked   uint64 `json:"blocked"`   // clients that this node blocked automatically
-	Unblocked uint64 `json:"unblocked"` // automatic blocks that an operator removed on this node
+	Unblocked uint64 `json:"unblocked"` // automatic blocks that an operator removed here, or this node's on a peer
 	Lifted    uint64 `json:"lifted"`    // blocks that this node lifted by itself, such as after a passed trial
 	// Exempted counts the clients that reached the threshold but were exempt, each at most once an hour.
 	Exempted     uint64   `json:"exempted"`

@@ -91,6 +91,7 @@ type Options struct {
 	AwaitsPeers wake.Signal        // signals that a verdict waits for the scores of peers
 	// OnPeersChanged is called when the addresses of the peers, or the clients that they exempt, may have changed.
 	OnPeersChanged func()
+	OnPeerUnblock  func(*block.Entry) // receives the manual unblocks and allowlist entries of peers
 }
 
 // New creates the Cluster and its replica, which starts to assign sequence numbers to local entries. It does not open

@@ -206,6 +206,7 @@ func (r *recorder) OnExempt()                              { r.add("OnExempt") }
 func (r *recorder) OnLift()                                { r.add("OnLift") }
 func (r *recorder) OnReset([]netip.Prefix)                 { r.add("OnReset") }
 func (r *recorder) OnCase(*control.AccountCase, time.Time) { r.add("OnCase") }
+func (r *recorder) OnPeerUnblock(*block.Entry)             { r.add("OnPeerUnblock") }
 func (r *recorder) OnPeerSelfServiceLift(*block.Entry)     { r.add("OnPeerSelfServiceLift") }
 
 func (r *recorder) add(call string) {

@@ -72,6 +72,9 @@ func (d *Dispatcher) OnExempt() { d.opts.Alerts.RecordExemption() }
 // OnLift counts a lifted block for the weekly summary.
 func (d *Dispatcher) OnLift() { d.opts.Alerts.RecordLift() }
 
+// OnPeerUnblock counts a peer's unblock for the weekly summary.
+func (d *Dispatcher) OnPeerUnblock(e *block.Entry) { d.opts.Alerts.RecordPeerUnblock(e, time.Now()) }
+
 // OnReset discards the spam complaints about sources that were unblocked.
 func (d *Dispatcher) OnReset(unblocked []netip.Prefix) { d.opts.Complaints.Forget(unblocked) }
 

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -24,6 +25,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/lib/recent"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/ops/reputation"
@@ -77,6 +79,9 @@ type Collector struct {
 	Notifier *Notifier
 
 	destinations atomic.Pointer[Destinations] // opts.Destinations with the current own domains
+
+	mu            sync.Mutex
+	peerUnblocked recent.LRU[netip.Prefix, block.Stamp] // blocks that RecordPeerUnblock has counted
 }
 
 // NewCollector returns a Collector that restores its notification history from the state file.
@@ -439,6 +444,27 @@ func (c *Collector) RecordUnblock(result *block.Result) {
 	if len(automatic) > 0 {
 		c.Notifier.AddCounts(WeeklyCounts{Unblocked: uint64(len(automatic))})
 	}
+}
+
+// RecordPeerUnblock counts the automatic blocks of this node that a peer's unblock or allowlist entry has ended.
+func (c *Collector) RecordPeerUnblock(e *block.Entry, now time.Time) {
+	result, _ := c.opts.Table.EffectsOf(*e, now)
+	skip := func(b block.Entry) bool { return b.Origin != c.opts.Node || !c.markUnblocked(&b) }
+	result.Cancelled = slices.DeleteFunc(result.Cancelled, skip)
+	result.Overridden = slices.DeleteFunc(result.Overridden, skip)
+	c.RecordUnblock(&result)
+}
+
+// markUnblocked reports whether b was not marked before. A repeated unblock replaces the first, and cancels b again.
+func (c *Collector) markUnblocked(b *block.Entry) (isNew bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	const maxMarks = 10_000
+	stamp := c.peerUnblocked.Touch(b.Prefix, maxMarks)
+	isNew = b.Stamp > *stamp
+	*stamp = max(*stamp, b.Stamp)
+	return isNew
 }
 
 // Redact erases personal data by passing every stored notification text through the function redact.
