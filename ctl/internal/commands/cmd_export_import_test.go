@@ -99,7 +99,8 @@ func TestImportedExportBlocksTheSameClients(t *testing.T) {
 			for _, client := range clients {
 				want := runCtl(t, "--socket", from, "why", "--exit-code", client).code
 				if got := runCtl(t, "--socket", to, "why", "--exit-code", client).code; got != want {
-					t.Errorf("%v: why %s exits with %d, want %d after importing\n%s", history, client, got, want, exported)
+					t.Errorf("%v: why %s exits with %d, want %d after importing\n%s",
+						history, client, got, want, exported)
 				}
 			}
 		}
