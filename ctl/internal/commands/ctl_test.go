@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/bpf"
 	"github.com/mxshield/mxshield/scripts/testenv"
 	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
@@ -32,6 +33,8 @@ var update = flag.Bool("update", false, "rewrite the expected output in testdata
 const nobodyID = 65534
 
 func TestMain(m *testing.M) {
+	findDirFilters = func(string) []bpf.DirFilter { return nil }
+
 	program := func() { os.Exit(run(context.Background(), os.Args, os.Stdout, os.Stderr)) }
 	testscript.Main(m, map[string]func(){
 		"mxshieldctl":   program,

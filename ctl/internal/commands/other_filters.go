@@ -16,10 +16,13 @@ import (
 // An agent with --dir has its own filter, which no other agent's commands affect. This program looks for such filters,
 // because the installed agent lacks the privileges, and may not be running.
 
+// findDirFilters is a variable so that tests neither report nor remove the filters of their host.
+var findDirFilters = bpf.OtherDirFilters
+
 // otherFilters returns the filters of agents with --dir, except that of the agent which the command addresses.
 func (c *ctl) otherFilters() []bpf.DirFilter {
 	socket, _ := os.Stat(c.socket)
-	return slices.DeleteFunc(bpf.OtherDirFilters(c.pins), func(f bpf.DirFilter) bool {
+	return slices.DeleteFunc(findDirFilters(c.pins), func(f bpf.DirFilter) bool {
 		other, _ := os.Stat(filepath.Join(f.Dir, dirSocket))
 		return !f.IsStopped && os.SameFile(socket, other) // --socket suffices to address a running agent
 	})
