@@ -139,5 +139,5 @@ func describeDecision(why *control.Why, now time.Time) string {
 	case d.Rule == block.RuleCleared:
 		return subject + " is not blocked: it was unblocked at " + control.LocalTime(d.Clear.Since)
 	}
-	return subject + " is not blocked"
+	return subject + " is not blocked: no block applies to it, and only a running agent makes new ones"
 }
