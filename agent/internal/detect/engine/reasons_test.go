@@ -68,6 +68,10 @@ func TestWhyNotBlocked(t *testing.T) {
 			},
 			"its score of 10 is below the threshold of 100 after 2 repeats not counted (",
 		},
+		"minor offences": {
+			func(f *fixture) { f.logEvents(maillog.SenderReject, 20) },
+			"its score of 20 is below the threshold of 100 after few points for 20 rejected sender addresses (",
+		},
 		"few offences after a block": {
 			func(f *fixture) { f.attack(client); f.expireAfter(4 * day); misses(f, 1) },
 			"its score of 10 is below",

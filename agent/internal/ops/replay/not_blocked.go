@@ -52,7 +52,7 @@ func (r *replay) countOffence(e *maillog.Event, at time.Time) {
 // explainOffenders asks the engine about the clients that have offended since the last call.
 func (r *replay) explainOffenders() {
 	for _, o := range r.notBlocked.unexplained {
-		reason := r.engine.WhyNotBlocked(netip.PrefixFrom(o.Client, o.Client.BitLen()), r.dnsblRejects, r.now)
+		reason := r.engine.WhyNotBlocked(netip.PrefixFrom(o.Client, o.Client.BitLen()), r.dnsblRejects, r.clock.Now)
 		o.Reason = cmp.Or(reason, "its offences add no points")
 		o.isQueued = false
 	}

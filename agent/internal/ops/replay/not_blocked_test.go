@@ -45,6 +45,8 @@ func TestOffendersWithoutBlockGetTheReasonOfTheirLastOffence(t *testing.T) {
 	log.elapsed += 72 * time.Hour
 	log.rejectAsListed("198.18.4.1")
 	log.guess("198.18.4.1", 1)
+	log.elapsed -= 48 * time.Hour // as in logs that were joined in the wrong order
+	log.guess("198.18.5.1", 2)
 
 	var got []string
 	for _, o := range replayLines(t, log.lines).topOffenders() {
@@ -58,6 +60,7 @@ func TestOffendersWithoutBlockGetTheReasonOfTheirLastOffence(t *testing.T) {
 		"198.18.3.1 2: the mail server rejected it as listed on bl.example.net in 1 session, " +
 			"but a block needs a second session",
 		"198.18.4.1 2: its score of 10 is below the threshold of 100",
+		"198.18.5.1 2: its score of 20 is below the threshold of 100",
 	}
 	if joinLines(got) != joinLines(want) {
 		t.Errorf("the offenders are\n%swant\n%s", joinLines(got), joinLines(want))
