@@ -123,6 +123,28 @@ func TestRareSequences(t *testing.T) {
 	}
 }
 
+// The offences of an unblocked address must not end the exemption of its network from a peer's block.
+func TestGracePeriodAppliesWithinExemptNetwork(t *testing.T) {
+	s := scenarios[1]
+	client := s.clients[1]
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, s, twoNodes)
+		for _, next := range []step{
+			{action: action{run: (*node).guessAccount}, node: 1, client: client},
+			{action: action{run: (*node).unblock}, client: client, prefix: single(client), duration: time.Hour},
+			{action: action{run: (*node).tryManyRecipients}, client: client},
+		} {
+			must(t, variant{layout: twoNodes}.runStep(w, next))
+		}
+
+		neighbor := s.clients[0]
+		here, onPeer := w.nodes[0].filter.closedPorts(neighbor), w.nodes[1].filter.closedPorts(neighbor)
+		if here != noPorts || onPeer != allPorts {
+			t.Errorf("mx1 closes %v to the neighbor and mx2 %v, want no ports and all ports", here, onPeer)
+		}
+	})
+}
+
 func TestDailyTrialOfIPv6NetworkEndsTheBlocksOfItsSender(t *testing.T) {
 	s := scenarios[1]
 	on := func(node int, name string) step {
