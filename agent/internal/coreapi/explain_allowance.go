@@ -34,7 +34,7 @@ func describeAllowance(c *allowance.Counts) string {
 	case c.HasHardlyAnyHits():
 		text += " that has ten or more of them for each valid one"
 	case !c.HasMostlyMisses():
-		text += "; this causes no block while about half of its recipients exist"
+		text += "; this causes no block while about half of its recipients or more exist"
 	}
 	if c.Size() != allowance.Small && !c.IsFrozen() {
 		text += fmt.Sprintf("; %d grow back each day", allowance.PerDay)

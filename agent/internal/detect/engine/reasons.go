@@ -132,8 +132,12 @@ func (e *Engine) reasonOfExemption(a netip.Addr, s *history.Standing, now time.T
 		return "allowlisted by " + rule
 	}
 
+	counts, _ := e.AllowanceOf(a, now)
+	isWithinAllowance := !counts.IsExceeded() && counts.Spent() <= counts.Size()
 	switch {
 	case s.ExemptReason == "":
+	case !s.SubmissionOnly && counts.HasMostlyMisses() && isWithinAllowance: // the allowance can end the exemption
+		return "it is within its allowance, and otherwise exempt from automatic blocks: " + s.ExemptReason
 	case !s.SubmissionOnly:
 		return "exempt from automatic blocks: " + s.ExemptReason
 	case s.Scope == block.ScopeAll:

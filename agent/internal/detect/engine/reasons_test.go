@@ -164,6 +164,21 @@ func TestWhyNotBlocked(t *testing.T) {
 			func(f *fixture) { f.logSuspectMail(suspect{own: 20, hasDomains: true}) },
 			"exempt from automatic blocks: it sent all of the mail",
 		},
+		"gateway with mostly misses": {
+			func(f *fixture) {
+				f.logSuspectMail(suspect{own: 20, hasDomains: true})
+				f.countOnPeer(allowance.Update{Misses: 400})
+			},
+			"it is within its allowance, and otherwise exempt",
+		},
+		"gateway beyond its allowance": {
+			func(f *fixture) {
+				gateway := suspect{own: 20, hasName: true, hasDomains: true}
+				f.beginSuspectAttack(gateway)
+				f.logExcessMiss(gateway)
+			},
+			"exempt from automatic blocks",
+		},
 		"office with failed logins": {
 			func(f *fixture) { f.logEvents(maillog.AuthSuccess, 12); f.logEvents(maillog.AuthFailure, 200) },
 			"exempt from automatic blocks of the submission ports",

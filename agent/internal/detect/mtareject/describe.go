@@ -46,6 +46,8 @@ func (t *Tracker) WhyNotBlocked(a netip.Addr, isKnownClient bool) (reason string
 		text += ", but that was logged at " + control.LocalTime(last) + ", too long ago to cause a block"
 	case !source.last.mayCauseBlock():
 		text += ", and that causes no block"
+	case limits != "" && source.sessionCount < minSessions:
+		text += " (a block needs a second session)" + limits
 	case limits != "":
 		text += limits
 	case isKnownClient:

@@ -59,6 +59,8 @@ func (n *node) isTrueReason(client netip.Prefix, reason string) bool {
 	switch {
 	case says("was lifted"):
 		return decision.Clear != nil && decision.Clear.IsLift()
+	case says("within its allowance"):
+		return isExempt && !isBeyondAllowance
 	case strings.HasPrefix(reason, "exempt"):
 		return isExempt
 	case says("its block by node"):
