@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
@@ -155,6 +156,38 @@ func TestImportKeepsManualBlocks(t *testing.T) {
 				t.Errorf("why exits with %d for the address after the block, want 0", code)
 			}
 		})
+	}
+}
+
+func TestNewerExportFreesClientsOfEarlierImport(t *testing.T) {
+	const network = `{"kind":"block","prefix":"198.18.0.0/24","until":"2100-01-01T00:00:00Z","origin":"mx1","reason":%q}`
+	const allow = `{"kind":"allow","prefix":"198.18.0.1/32"}`
+	const unblock = `{"kind":"clear","prefix":"198.18.0.1/32","until":"2100-01-01T00:00:00Z"}`
+
+	for reason, newer := range map[string]string{
+		"":                      allow,
+		"unknown-recipient 10x": allow,
+		"ticket 4711":           fmt.Sprintf(network, "ticket 4711") + unblock,
+	} {
+		socket := serveAgentWithBlocks(t, 0)
+		mustRunCtl(t, "--socket", socket, "import", writeExport(t, fmt.Sprintf(network, reason)))
+		mustRunCtl(t, "--socket", socket, "import", writeExport(t, newer))
+
+		if result := runCtl(t, "--socket", socket, "why", "--exit-code", "198.18.0.1"); result.code != 0 {
+			t.Errorf("with the reason %q, why says %q, want no block", reason, result.stdout)
+		}
+	}
+}
+
+func TestImportKeepsBlockWhoseReasonIsTheNameOfARule(t *testing.T) {
+	client := netip.MustParsePrefix("198.18.0.1/32")
+	var own control.Listed
+	own.Entry = block.Entry{Prefix: client, Kind: block.Block, Until: time.Now().Add(time.Hour), Reason: "spam"}
+
+	orders, kept := keepManualBlocks([]*control.Order{{Kind: block.Allow, Prefix: client}}, []control.Listed{own})
+
+	if len(orders) != 0 || len(kept) != 1 {
+		t.Errorf("keepManualBlocks = %v, %v; want no order, and the block", orders, kept)
 	}
 }
 

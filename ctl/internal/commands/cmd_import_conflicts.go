@@ -3,6 +3,7 @@ package commands
 import (
 	"cmp"
 	"net/netip"
+	"regexp"
 	"slices"
 
 	"github.com/gaissmai/bart"
@@ -15,6 +16,8 @@ import (
 // keepManualBlocks returns the orders of an import without those that would weaken a block among the existing manual
 // entries, and the prefixes of those blocks. An unblock still applies to its addresses outside them.
 func keepManualBlocks(orders []*control.Order, existing []control.Listed) (safe []*control.Order, kept []netip.Prefix) {
+	existing = omitImported(existing, orders)
+
 	var index manualIndex
 	for i := range existing {
 		entries, _ := index.Get(existing[i].Prefix)
@@ -41,6 +44,27 @@ func keepManualBlocks(orders []*control.Order, existing []control.Listed) (safe 
 
 	slices.SortFunc(kept, netip.Prefix.Compare)
 	return safe, slices.Compact(kept)
+}
+
+// generatedReason matches the reasons that export and import give to a block, such as "unknown-recipient 10x".
+var generatedReason = regexp.MustCompile(`^imported: |^[a-z-]+ \d+x(, |$)|^\d+ offending hosts`)
+
+// omitImported removes the blocks that come from an earlier import, so that a newer export can still unblock or
+// allowlist their clients. Such a block expires and has a generated reason, or is also among the orders.
+func omitImported(existing []control.Listed, orders []*control.Order) []control.Listed {
+	inFile := map[netip.Prefix]*control.Order{}
+	for _, order := range orders {
+		if order.Kind == block.Block {
+			inFile[order.Prefix] = order
+		}
+	}
+
+	return slices.DeleteFunc(existing, func(e control.Listed) bool {
+		order := inFile[e.Prefix]
+		isInFile := order != nil && e.Reason != "" && order.Reason == e.Reason && !weakens(order, &e)
+		hasGeneratedReason := generatedReason.MatchString(e.Reason)
+		return e.Kind == block.Block && (isInFile || hasGeneratedReason && !e.Until.IsZero())
+	})
 }
 
 type manualIndex struct{ bart.Table[[]*control.Listed] }
