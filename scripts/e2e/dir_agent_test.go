@@ -128,12 +128,14 @@ func TestFilterOfDirAgentIsReportedAndRemoved(t *testing.T) {
 			expectContains(t, "status without an agent", r.run(3, "mxshieldctl status"), warning)
 			r.start()
 			for command, code := range map[string]int{
-				"status -o json 2>/dev/null":       0,
-				"status --check 2>/dev/null":       2,
-				"why 198.18.1.1":                   0,
-				"unblock 198.18.1.1":               0,
-				"unblock --exit-code 198.18.1.1":   1,
-				"allow add --exit-code 198.18.1.1": 1,
+				"status -o json 2>/dev/null":         0,
+				"status --check 2>/dev/null":         2,
+				"list":                               0,
+				"why -o json 198.18.1.1 2>/dev/null": 0,
+				"why 198.18.1.1":                     0,
+				"unblock 198.18.1.1":                 0,
+				"unblock --exit-code 198.18.1.1":     1,
+				"allow add --exit-code 198.18.1.1":   1,
 			} {
 				expectContains(t, command, r.run(code, "mxshieldctl "+command), warning)
 			}

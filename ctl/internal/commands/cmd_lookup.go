@@ -20,6 +20,7 @@ func lookupCommand(c *ctl) *cli.Command {
 			"the IP address is blocked or allowlisted. " +
 			"Queries the DNSBLs in dns.lists or, if none are configured, the DNSBLs\n" +
 			"that the mail server uses to reject clients.",
+		Before: c.checkOtherFilters,
 		Action: checkArgs("lookup ADDR...", c.runLookup),
 	}
 }

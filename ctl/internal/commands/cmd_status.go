@@ -35,7 +35,7 @@ func (c *ctl) showStatus(cmd *cli.Context) error {
 	var status control.Status
 	agentErr := c.get(cmd.Context, "/v1/status", nil, &status)
 	if agentErr == nil {
-		c.moveFilterWarnings(&status)
+		status.Warnings = append(status.Warnings, c.takeFilterWarnings()...)
 		return c.render(status, func() { printStatus(c.terminal, &status, cmd.Bool("long")) })
 	}
 	if !isAgentDown(agentErr) || c.jsonMode { // The JSON output has no fields for the offline status.
@@ -50,12 +50,6 @@ func (c *ctl) showStatus(cmd *cli.Context) error {
 	c.printOfflineStatus(offlineAgent)
 	c.noticeShown = true // The status has already said how many clients stay blocked.
 	return agentErr
-}
-
-// moveFilterWarnings makes the warnings about other filters part of status, where monitoring systems see them.
-func (c *ctl) moveFilterWarnings(status *control.Status) {
-	status.Warnings = append(status.Warnings, c.filterWarnings...)
-	c.filterWarnings = nil
 }
 
 // printOfflineStatus prints the status that is available while the agent is unreachable.

@@ -29,6 +29,7 @@ func topCommand(c *ctl) *cli.Command {
 			"They are counted for blocks, and estimated from a sample of about 1 in 1024\n" +
 			"packets for rate limits and floods. DROPS is the total for the whole block.",
 		Flags:  []cli.Flag{&cli.IntFlag{Name: "limit", Value: 20, Usage: "print at most `N` rows"}},
+		Before: c.checkOtherFilters,
 		Action: checkArgs("top", c.runTop),
 	}
 }

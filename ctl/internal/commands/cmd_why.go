@@ -84,6 +84,7 @@ func (c *ctl) explainAddress(ctx context.Context, addr string, answer *control.A
 		return false, err
 	}
 
+	why.Warnings = append(why.Warnings, c.takeFilterWarnings()...)
 	err = c.render(whyOutput{why, answer}, func() {
 		if c.longOutput {
 			printWhyLong(c.terminal, why)

@@ -34,13 +34,13 @@ const nobodyID = 65534
 
 func TestMain(m *testing.M) {
 	findDirFilters = func(string) []bpf.DirFilter { return nil }
+	livenessTimeout = time.Minute // on a busy machine, the agents of parallel tests can stall for seconds
 
 	program := func() { os.Exit(run(context.Background(), os.Args, os.Stdout, os.Stderr)) }
 	testscript.Main(m, map[string]func(){
 		"mxshieldctl":   program,
 		"panicking-top": runPanickingTop,
-		// This variant of mxshieldctl has short timeouts, for tests with a hung agent. The others keep the normal
-		// timeouts, because the test machine may be busy.
+		// This variant of mxshieldctl has short timeouts, for tests with a hung agent.
 		"impatient": func() {
 			slowRequestTimeout, livenessTimeout = 50*time.Millisecond, 50*time.Millisecond
 			program()

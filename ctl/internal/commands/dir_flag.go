@@ -48,7 +48,7 @@ func (c *ctl) adaptHints(cmd *cli.Context) {
 	pairs := []string{
 		sudoCommandLine(), sudoCommandLine(), // already has --dir
 		startAgentHint, "repeat its `mxshield-agent run` command",
-		" (`systemctl status mxshield-agent`), or select another socket with --socket", " with this --dir",
+		"`systemctl status mxshield-agent`", "with this --dir",
 		"systemctl stop mxshield-agent;", "press Ctrl-C in its terminal, and run",
 		"`journalctl -u mxshield-agent`", "its output",
 	}

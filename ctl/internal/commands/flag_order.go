@@ -37,7 +37,7 @@ func moveFlagsBeforeArgs(app *cli.App, args []string) ([]string, error) {
 		case arg == "--":
 			return slices.Concat(front, positional, args[i:]), nil
 
-		case isSearch && !isCompleteFlag(slices.Concat(current.Flags, app.Flags), args[i:]):
+		case isSearch && !isCompleteFlag(slices.Concat(current.Flags, locationFlags()), args[i:]):
 			positional = append(positional, arg)
 
 		case len(arg) > 1 && arg[0] == '-':

@@ -43,6 +43,13 @@ func (c *ctl) checkOtherFilters(*cli.Context) error {
 	return nil
 }
 
+// takeFilterWarnings returns the warnings to a command that includes them in its result, where programs see them.
+func (c *ctl) takeFilterWarnings() []string {
+	warnings := c.filterWarnings
+	c.filterWarnings = nil
+	return warnings
+}
+
 // removeOtherFilters removes the filters that stopped agents have left. It returns an error for each that remains.
 func (c *ctl) removeOtherFilters() (err error) {
 	for _, f := range c.otherFilters() {
