@@ -73,7 +73,7 @@ func (a *Agent) Why(p netip.Prefix) (control.Why, error) {
 			"the agent records the change at its next start"
 	}
 
-	why.Words = describeDecision(&why, now) // the summary sentence
+	why.Words = a.describeDecision(&why, now) // the summary sentence
 	if why.PassReason != "" {
 		why.Words += "; " + why.PassReason
 		why.Warnings = append(why.Warnings, why.PassReason)
@@ -115,7 +115,7 @@ func (a *Agent) addEvidenceAndHistory(why *control.Why) {
 }
 
 // describeDecision returns the decision in why as a sentence, such as "192.0.2.7 is not blocked".
-func describeDecision(why *control.Why, now time.Time) string {
+func (a *Agent) describeDecision(why *control.Why, now time.Time) string {
 	d := &why.Decision
 	subject := control.ShortPrefix(why.Prefix)
 
@@ -139,5 +139,9 @@ func describeDecision(why *control.Why, now time.Time) string {
 	case d.Rule == block.RuleCleared:
 		return subject + " is not blocked: it was unblocked at " + control.LocalTime(d.Clear.Since)
 	}
-	return subject + " is not blocked: no block applies to it, and only a running agent makes new ones"
+
+	if expiry := a.table.LastExpiry(why.Prefix, now); !expiry.IsZero() {
+		return subject + " is not blocked: its block expired at " + control.LocalTime(expiry)
+	}
+	return subject + " is not blocked: no saved block applies to it, and only a running agent can tell why"
 }

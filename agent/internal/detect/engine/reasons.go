@@ -33,21 +33,39 @@ func (e *Engine) WhyNotBlocked(p netip.Prefix, rejections *mtareject.Tracker, no
 	}
 
 	standing := e.opts.History.Standing(a, now)
-	rejection, lastOffence := rejections.WhyNotBlocked(a, standing.IsKnown())
-	if standing.Evidence.Last.After(lastOffence) {
-		rejection = ""
-		lastOffence = standing.Evidence.Last
-	}
-
-	return cmp.Or(
-		ofEntries,
+	ofOffences, lastOffence := e.reasonOfOffences(a, &standing, rejections, now)
+	ofClient := cmp.Or(
 		e.reasonOfExemption(a, &standing, now),
 		e.reasonOfWait(a),
 		e.reasonOfExpiry(p, lastOffence, now),
-		e.reasonOfAllowance(a, &standing, now),
-		rejection,
-		e.reasonOfScore(&standing, now),
+		ofOffences,
 	)
+
+	// An unblock does not explain why offences after its grace period have caused no block.
+	if decision.Clear != nil && lastOffence.After(decision.Clear.Until) {
+		return joinReasons(ofClient, ofEntries)
+	}
+	return cmp.Or(ofEntries, ofClient)
+}
+
+// reasonOfOffences covers a client's score, allowance and DNSBL rejections, and returns the time of its last offence.
+// The reason for that offence comes first.
+func (e *Engine) reasonOfOffences(
+	a netip.Addr, s *history.Standing, rejections *mtareject.Tracker, now time.Time,
+) (reason string, last time.Time) {
+	ofScore := cmp.Or(e.reasonOfAllowance(a, s, now), e.reasonOfScore(s, now))
+	ofRejections, lastRejection := rejections.WhyNotBlocked(a, s.IsKnown())
+	if s.Evidence.Last.After(lastRejection) {
+		return joinReasons(ofScore, ofRejections), s.Evidence.Last
+	}
+	return joinReasons(ofRejections, ofScore), lastRejection
+}
+
+func joinReasons(first, second string) string {
+	if first == "" || second == "" {
+		return first + second
+	}
+	return first + "; " + second
 }
 
 // reasonOfDecision describes the allowlist entry, exemption or unblock that decides on p in the block table.
@@ -179,6 +197,8 @@ func (e *Engine) reasonOfAllowance(a netip.Addr, s *history.Standing, now time.T
 	switch {
 	case isBeyond && counts.IsExceeded() && counts.LastMiss.IsUndecided:
 		return "it has exceeded its allowance, but the lookup of its reverse DNS has no result yet"
+	case isBeyond && hasOnlyOldOffences(s, now):
+		return describeOldOffence(s) + ", although it has exceeded its allowance"
 	case isBeyond:
 		return "it has exceeded its allowance, but only a new nonexistent recipient on this node can cause a block"
 	case math.Round(counts.Spent()) > 0 && s.Evidence.Last.IsZero():
@@ -194,22 +214,27 @@ func (e *Engine) reasonOfScore(s *history.Standing, now time.Time) string {
 		return ""
 	}
 
-	age := now.Sub(evidence.Last)
-	isOld := s.HasReachedThreshold && age > ongoingAttackWindow || !hasPoints && age > e.opts.Scoring.Block.HalfLife
+	hasDecayed := !hasPoints && now.Sub(evidence.Last) > e.opts.Scoring.Block.HalfLife
 
 	var text string
 	switch {
-	case isOld && !evidence.Last.IsZero():
-		text = "its last offence was logged at " + control.LocalTime(evidence.Last) + ", too long ago to cause a block"
+	case s.HasReachedThreshold && s.PriorBlocks > 0: // the block table no longer knows when
+		text = "its block has ended, and only a new offence can cause another"
+	case s.HasReachedThreshold && hasOnlyOldOffences(s, now), hasDecayed:
+		text = describeOldOffence(s)
 	case s.HasReachedThreshold: // as after the end of an exemption
 		text = "it could not be blocked at its last offence, and only a new one can cause a block"
 	default:
 		text = fmt.Sprintf("its score of %.0f is below the threshold of %.0f%s",
 			min(evidence.Score, evidence.Threshold-1), evidence.Threshold, evidence.DescribeReductions())
 	}
-
-	if s.HasReachedThreshold && s.PriorBlocks > 0 { // the block table no longer knows when
-		text = "its block has ended, and only a new offence can cause another"
-	}
 	return text + control.Parenthesize(evidence.Describe())
+}
+
+func hasOnlyOldOffences(s *history.Standing, now time.Time) bool {
+	return !s.Evidence.Last.IsZero() && now.Sub(s.Evidence.Last) > ongoingAttackWindow
+}
+
+func describeOldOffence(s *history.Standing) string {
+	return "its last offence was logged at " + control.LocalTime(s.Evidence.Last) + ", too long ago to cause a block"
 }

@@ -81,6 +81,14 @@ func TestWhyNotBlocked(t *testing.T) {
 			func(f *fixture) { f.readAttack(start.Add(-2 * time.Hour)) },
 			"its last offence was logged at " + at(-2*time.Hour) + ", too long ago to cause a block (30 unknown",
 		},
+		"old lines beyond the allowance": {
+			func(f *fixture) {
+				for range 3 {
+					f.readAttack(start.Add(-2 * time.Hour))
+				}
+			},
+			"its last offence was logged at " + at(-2*time.Hour) + ", too long ago to cause a block, although",
+		},
 		"old lines without points": {
 			func(f *fixture) { misses(f, 3); f.wait(2 * day) },
 			"its last offence was logged at " + at(0) + ", too long ago",
@@ -110,6 +118,11 @@ func TestWhyNotBlocked(t *testing.T) {
 		"after the grace period": {
 			func(f *fixture) { f.attack(client); f.unblock(single, time.Hour); f.wait(day) },
 			"it was unblocked at " + at(0) + "$",
+		},
+		"offences after the grace period": {
+			func(f *fixture) { f.attack(client); f.unblock(single, time.Hour); f.wait(day); misses(f, 2) },
+			"its score of 20 is below the threshold of 100 (2 unknown recipients, 0 messages accepted, in 0 s); " +
+				"it was unblocked at " + at(0) + "$",
 		},
 		"grace period without a block": {
 			func(f *fixture) { f.unblock(single, time.Hour); misses(f, 15) },

@@ -47,7 +47,7 @@ func (t *Tracker) WhyNotBlocked(a netip.Addr, isKnownClient bool) (reason string
 	case !source.last.mayCauseBlock():
 		text += ", and that causes no block"
 	case limits != "" && source.sessionCount < minSessions:
-		text += " (a block needs a second session)" + limits
+		text += limits + ", and a block also needs a second session"
 	case limits != "":
 		text += limits
 	case isKnownClient:
@@ -57,7 +57,7 @@ func (t *Tracker) WhyNotBlocked(a netip.Addr, isKnownClient bool) (reason string
 	case source.sessionCount < minSessions:
 		text += ", but a block needs a second session"
 	case source.confirmedBy == nil:
-		text += ", but no query has confirmed the listing"
+		text += ", but a block needs a query that confirms the listing (in a replay, --trust-lists)"
 	default:
 		text += ", but only a new rejection can cause a block"
 	}

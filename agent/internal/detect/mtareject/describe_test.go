@@ -21,7 +21,7 @@ func TestWhyNotBlocked(t *testing.T) {
 		"accepted since": {history: func(h *testHost) { once(h); h.acceptSession(botAddr) }},
 		"one session":    {history: once, want: "in 1 session, but a block needs a second session"},
 		"known client":   {history: once, isKnown: true, want: "does not block a client that has had mail or logins"},
-		"delisted":       {history: twice, isDelisted: true, want: "no query has confirmed the listing"},
+		"delisted":       {history: twice, isDelisted: true, want: "a block needs a query that confirms the listing"},
 		"confirmed":      {history: twice, want: "only a new rejection can cause a block"},
 		"old lines": {
 			history: func(h *testHost) { twice(h); time.Sleep(2 * day) },

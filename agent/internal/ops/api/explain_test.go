@@ -11,6 +11,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/coreapi"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 func TestWhyCommandMentionsDryRunInFirstLine(t *testing.T) {
@@ -112,6 +114,25 @@ func TestDescribeDecisionNamesRejectionByMailServer(t *testing.T) {
 	want := "198.18.0.1 is not blocked: it has no points on this node; however, the mail server rejects it"
 	if got != want {
 		t.Errorf("DescribeDecision = %q, want %q", got, want)
+	}
+}
+
+func TestDiagnosisOfAddressGivesTheReasonOnce(t *testing.T) {
+	t.Parallel()
+	agent := agenttest.New(t)
+	allow := block.Entry{Prefix: netip.MustParsePrefix("198.18.0.1/32"), Kind: block.Allow}
+	if _, err := agent.Table.Apply(allow, time.Now()); err != nil {
+		t.Fatal(err)
+	}
+
+	miss := maillog.Event{Kind: maillog.UnknownRecipient, Source: netip.MustParseAddr("198.18.0.2"), Count: 3}
+	agent.Driver.Submit(engine.Event{Event: &miss})
+
+	for client, want := range map[string]string{"198.18.0.1": "allowlisted", "198.18.0.2": "its score of 30"} {
+		answer, err := agent.Server.Ask(t.Context(), client)
+		if err != nil || strings.Count(answer.Words, want) != 1 {
+			t.Errorf("Ask(%s) = %q, %v; want %q once", client, answer.Words, err, want)
+		}
 	}
 }
 
