@@ -27,8 +27,6 @@ import (
 //   - The counts towards a storm, a distributed attack and a suspension. No such count spans two steps.
 //   - The evidence that the resolver works, without which a firewall waits; see proveResolver.
 //   - The itemized points of a verdict that waits for a PTR lookup. Each step waits for its lookups.
-//   - Which of the peers' blocks for a guessed account a client is exempt from. A start decides that again, from the
-//     logins up to then, and the blocks last an hour; see guessAccount.
 func TestProperties(t *testing.T) {
 	keepStateInMemory(t)
 	rapid.Check(t, func(rt *rapid.T) {
@@ -123,26 +121,31 @@ func TestRareSequences(t *testing.T) {
 	}
 }
 
-// The offences of an unblocked address must not end the exemption of its network from a peer's block.
-func TestGracePeriodAppliesWithinExemptNetwork(t *testing.T) {
+// mx1 exempts a network from a peer's block for one failed login. An address that is unblocked must not end that.
+func TestUnblockedAddressLeavesItsNetworkExempt(t *testing.T) {
 	s := scenarios[1]
-	client := s.clients[1]
-	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, s, twoNodes)
-		for _, next := range []step{
-			{action: action{run: (*node).guessAccount}, node: 1, client: client},
-			{action: action{run: (*node).unblock}, client: client, prefix: single(client), duration: time.Hour},
-			{action: action{run: (*node).tryManyRecipients}, client: client},
-		} {
-			must(t, variant{layout: twoNodes}.runStep(w, next))
-		}
+	neighbor, client := s.clients[0], s.clients[1]
+	do := func(on int, run func(*node, step) error) step {
+		return step{action: action{run: run}, node: on, client: client, prefix: single(client), duration: time.Hour}
+	}
+	guess := do(1, (*node).guessAccount)
+	unblock := do(0, (*node).unblock)
+	attack := do(0, (*node).tryManyRecipients)
 
-		neighbor := s.clients[0]
-		here, onPeer := w.nodes[0].filter.closedPorts(neighbor), w.nodes[1].filter.closedPorts(neighbor)
-		if here != noPorts || onPeer != allPorts {
-			t.Errorf("mx1 closes %v to the neighbor and mx2 %v, want no ports and all ports", here, onPeer)
-		}
-	})
+	for name, steps := range map[string][]step{"before": {guess, attack, unblock}, "after": {guess, unblock, attack}} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newWorld(t, s, twoNodes)
+			for _, next := range steps {
+				must(t, variant{layout: twoNodes}.runStep(w, next))
+			}
+
+			here, onPeer := w.nodes[0].filter.closedPorts(neighbor), w.nodes[1].filter.closedPorts(neighbor)
+			if here != noPorts || onPeer != allPorts {
+				t.Errorf("with an attack %s the unblock, mx1 closes %v to the neighbor and mx2 %v, want none and all",
+					name, here, onPeer)
+			}
+		})
+	}
 }
 
 func TestDailyTrialOfIPv6NetworkEndsTheBlocksOfItsSender(t *testing.T) {
