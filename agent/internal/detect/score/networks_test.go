@@ -240,16 +240,18 @@ func TestNewInstallationBlocksNoNetworks(t *testing.T) {
 	}
 }
 
-func TestOldLogsCountOnlyDaysWithEvents(t *testing.T) {
+func TestStrayLinesDoNotCountAsOldLogs(t *testing.T) {
+	stray := []time.Duration{14 * day, 9 * day, 5 * day}
+	many := func(age time.Duration) []time.Duration { return slices.Repeat([]time.Duration{age}, 50) }
+
 	for _, tt := range []struct {
 		ages []time.Duration // of the events, at the installation
 		want time.Duration
 	}{
-		{[]time.Duration{time.Hour}, time.Hour},
-		{[]time.Duration{14 * day, 14*day + time.Hour}, day},
-		{[]time.Duration{14 * day, time.Hour}, 2 * day},
-		{[]time.Duration{14 * day, 2 * day, day}, NewInstallPeriod},
-		{[]time.Duration{day, 2 * day, 14 * day}, NewInstallPeriod},
+		{stray, 0},
+		{slices.Concat(stray, many(time.Hour)), time.Hour},
+		{slices.Concat(many(time.Hour), stray), time.Hour},
+		{slices.Concat(many(day), many(14*day), many(2*day)), 14 * day},
 	} {
 		srv := newServer()
 		srv.SetInstallTime(t0)
