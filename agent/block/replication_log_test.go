@@ -44,13 +44,14 @@ func TestRenumberMovesEntriesToNewEpoch(t *testing.T) {
 	wantEqual(t, "length of the old log", tab.LogLen("mx1", oldEpoch), kept)
 	wantEqual(t, "length of the new log", tab.LogLen("mx1", newEpoch), renumbered)
 
-	// A peer that has the old entries replaces them with the renumbered ones.
+	// A peer that has the old entries replaces them with the renumbered ones. Only the one that it lacks is new.
 	for _, e := range moved {
 		isNew, err := peer.Merge(e, t0)
-		if !isNew || err != nil {
-			t.Errorf("Merge(%+v) = %t, %v, want true and no error", e, isNew, err)
+		if want := e.Kind == OriginClear; isNew != want || err != nil {
+			t.Errorf("Merge(%+v) = %t, %v, want %t and no error", e, isNew, err, want)
 		}
 	}
+	wantEqual(t, "length of the peer's new log", peer.LogLen("mx1", newEpoch), renumbered)
 }
 
 // A seqIndex maps sequence numbers to record IDs. After random changes, it must agree with a plain map.

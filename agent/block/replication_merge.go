@@ -9,7 +9,7 @@ import (
 // nodes end up with the same entries in any order of arrival.
 
 // Merge adds an entry created by a peer and reports whether it was new. An entry older than the stored one changes
-// nothing. An operator's entry or a lift is not new either if its node has only renumbered it, as after a restart.
+// nothing. An entry is not new either if its node has only renumbered it, as after a restart.
 // Merge returns an error for an invalid entry.
 func (t *Table) Merge(e Entry, now time.Time) (isNew bool, err error) {
 	t.MergeAll([]Entry{e}, now, func(_ int, mergedIsNew bool, mergeErr error) {
@@ -55,7 +55,7 @@ func (t *Table) mergeBatch(list []Entry, now time.Time, done func(isNew bool, er
 	for i := range list {
 		e := &list[i]
 		// After a restart, a node sends some of its entries again under the sequence numbers of its new epoch.
-		isRenumbered := !e.Automatic() && t.store.hasInOtherEpoch(e)
+		isRenumbered := t.store.hasInOtherEpoch(e)
 		if e.CanUnblock() {
 			flush()
 			isStored, err := t.mergeUnblockingEntry(e, now)

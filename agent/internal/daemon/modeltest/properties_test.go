@@ -103,6 +103,20 @@ func TestRareSequences(t *testing.T) {
 		t.Error(err)
 	}
 
+	// After a restart, a node sends its firewall again. The client has meanwhile become a relay on the other node.
+	onPeer := func(next step) step {
+		next.node = 1
+		next.count = 15
+		return next
+	}
+	steps = []step{
+		ofNameless("long dictionary attack"), on(0, "relay"),
+		onPeer(ofNameless("unknown recipients")), onPeer(ofNameless("relay")), on(0, "restart"),
+	}
+	if err := checkProperties(t, variant{scenario: s, layout: twoNodes}, steps); err != nil {
+		t.Error(err)
+	}
+
 	// A client beyond its allowance passes a trial before another client's name shows that the resolver works.
 	steps = slices.Concat(
 		[]step{on(0, "dictionary attack")},
