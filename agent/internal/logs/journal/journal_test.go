@@ -145,9 +145,7 @@ func TestJournalDeliversTrustedRecordsAndResumes(t *testing.T) {
 
 	// journald's notice about rate limiting is counted.
 	r = logtest.Start(t, in, r.Checkpoint)
-	for i := range 1000 { // far more than the test's journald accepts at once
-		mta.SendSyslog(strconv.Itoa(i))
-	}
+	mta.SendBurst(5000) // far more than the test's journald accepts at once
 	deadline := time.Now().Add(logtest.Timeout)
 	for r.Input.Status().Suppressed == 0 {
 		if time.Now().After(deadline) {

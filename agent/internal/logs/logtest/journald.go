@@ -192,6 +192,13 @@ func (s *JournalSender) SendSyslog(text string) {
 	s.SendDatagram("dev-log", "<22>Jan  1 00:00:00 postfix/smtpd[12345]: "+text)
 }
 
+// SendBurst writes many messages to journald's stream socket at once, so that they arrive quickly on a busy machine too.
+func (s *JournalSender) SendBurst(messages int) {
+	s.t.Helper()
+	const header = "postfix/smtpd\n\n6\n0\n0\n0\n0\n" // tag, unit, priority, and four options
+	s.SendDatagram("stdout", header+strings.Repeat("x\n", messages))
+}
+
 // SendNative sends fields using journald's native protocol, which allows arbitrary values.
 func (s *JournalSender) SendNative(fields ...string) {
 	s.t.Helper()
@@ -222,7 +229,11 @@ func RunJournalSender(t *testing.T) {
 		b, err := base64.StdEncoding.DecodeString(text)
 		must(t, err)
 
-		c, err := net.Dial("unixgram", "/run/systemd/journal/"+socket)
+		network := "unixgram"
+		if socket == "stdout" {
+			network = "unix"
+		}
+		c, err := net.Dial(network, "/run/systemd/journal/"+socket)
 		must(t, err)
 		_, err = c.Write(b)
 		must(t, err)
