@@ -159,6 +159,18 @@ func TestImportKeepsManualBlocks(t *testing.T) {
 	}
 }
 
+func TestImportKeepsManualBlockBehindNAT64(t *testing.T) {
+	for _, client := range []string{"64:ff9b::198.18.0.1", "64:ff9b:1:5::198.18.0.1"} {
+		socket := serveAgentWithBlocks(t, 0)
+		mustRunCtl(t, "--socket", socket, "block", "--for", "forever", client)
+		mustRunCtl(t, "--socket", socket, "import", writeExport(t, `{"kind":"allow","prefix":"198.18.0.1/32"}`))
+
+		if result := runCtl(t, "--socket", socket, "why", "--exit-code", client); result.code != 5 {
+			t.Errorf("why exits with %d, want 5 for a block: %s", result.code, result.stdout)
+		}
+	}
+}
+
 func TestNewerExportFreesClientsOfEarlierImport(t *testing.T) {
 	const network = `{"kind":"block","prefix":"198.18.0.0/24","until":"2100-01-01T00:00:00Z","origin":"mx1","reason":%q}`
 	const allow = `{"kind":"allow","prefix":"198.18.0.1/32"}`
@@ -167,6 +179,7 @@ func TestNewerExportFreesClientsOfEarlierImport(t *testing.T) {
 	for reason, newer := range map[string]string{
 		"":                      allow,
 		"unknown-recipient 10x": allow,
+		"guessed-account":       allow,
 		"ticket 4711":           fmt.Sprintf(network, "ticket 4711") + unblock,
 	} {
 		socket := serveAgentWithBlocks(t, 0)

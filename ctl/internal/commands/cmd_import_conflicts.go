@@ -20,8 +20,7 @@ func keepManualBlocks(orders []*control.Order, existing []control.Listed) (safe 
 
 	var index manualIndex
 	for i := range existing {
-		entries, _ := index.Get(existing[i].Prefix)
-		index.Insert(existing[i].Prefix, append(entries, &existing[i]))
+		index.add(&existing[i])
 	}
 
 	for _, order := range orders {
@@ -47,7 +46,7 @@ func keepManualBlocks(orders []*control.Order, existing []control.Listed) (safe 
 }
 
 // generatedReason matches the reasons that export and import give to a block, such as "unknown-recipient 10x".
-var generatedReason = regexp.MustCompile(`^imported: |^[a-z-]+ \d+x(, |$)|^\d+ offending hosts`)
+var generatedReason = regexp.MustCompile(`^imported: |^[a-z-]+ \d+x(, |$)|^\d+ offending hosts|^guessed-account$`)
 
 // omitImported removes the blocks that come from an earlier import, so that a newer export can still unblock or
 // allowlist their clients. Such a block expires and has a generated reason, or is also among the orders.
@@ -67,10 +66,25 @@ func omitImported(existing []control.Listed, orders []*control.Order) []control.
 	})
 }
 
-type manualIndex struct{ bart.Table[[]*control.Listed] }
+type manualIndex struct {
+	bart.Table[[]*control.Listed]
+	translated bart.Table[[]*control.Listed] // entries for clients behind NAT64, by their IPv4 address
+}
 
-// affectedBlocks returns the blocks over which an order would take precedence: those that cover its prefix, and for an
-// unblock also those inside it.
+func (m *manualIndex) add(e *control.Listed) {
+	entries, _ := m.Get(e.Prefix)
+	m.Insert(e.Prefix, append(entries, e))
+
+	// Among IPv6 addresses, only a translated one is a source by itself.
+	if a := e.Prefix.Addr(); a.Is6() && block.SourceOf(a, block.SourceBits6).IsSingleIP() {
+		ipv4 := netip.PrefixFrom(netip.AddrFrom4([4]byte(a.AsSlice()[12:])), 32)
+		entries, _ = m.translated.Get(ipv4)
+		m.translated.Insert(ipv4, append(entries, e))
+	}
+}
+
+// affectedBlocks returns the blocks over which an order would take precedence: those that cover its prefix, for an
+// unblock also those inside it, and for an allowlist entry also those of its NAT64 forms.
 func (m *manualIndex) affectedBlocks(order *control.Order) (blocks []*control.Listed) {
 	minBits := block.MinBits6
 	if order.Prefix.Addr().Is4() {
@@ -93,6 +107,12 @@ func (m *manualIndex) affectedBlocks(order *control.Order) (blocks []*control.Li
 	if order.Kind == block.Clear {
 		for inner, entries := range m.Subnets(order.Prefix) {
 			add(entries, inner)
+		}
+	}
+	if order.Kind == block.Allow {
+		entries, _ := m.translated.Get(order.Prefix)
+		for _, e := range entries {
+			add([]*control.Listed{e}, e.Prefix)
 		}
 	}
 	return blocks
