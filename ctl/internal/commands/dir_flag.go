@@ -43,7 +43,7 @@ func dirCommand(dir string) string {
 }
 
 // adaptHints makes the suggested commands, which are written for the installed agent, address the agent in c.dir. Data,
-// such as JSON, lists and exports, is not changed.
+// such as JSON, lists of blocks and exports, is not changed.
 func (c *ctl) adaptHints(cmd *cli.Context) {
 	pairs := []string{
 		sudoCommandLine(), sudoCommandLine(), // already has --dir
@@ -58,7 +58,10 @@ func (c *ctl) adaptHints(cmd *cli.Context) {
 	replacer := strings.NewReplacer(pairs...)
 
 	c.err = replacingWriter{c.err, replacer}
-	proseCommands := []string{"status", "why", "summary", "block", "unblock", "allow add", "off", "on"}
+	proseCommands := []string{
+		"status", "why", "summary", "block", "unblock", "allow add", "allow remove", "off", "on",
+		"top", "peers", "import", "feed list", "feed set",
+	}
 	if !c.jsonMode && slices.Contains(proseCommands, commandPath(cmd)) {
 		c.out = control.NewTerminalWriter(replacingWriter{c.out, replacer})
 	}
