@@ -80,9 +80,6 @@ func (h *ListHandler) List(q block.Query) control.List {
 		}
 
 		summary, _ := score.DecodeSummary(row.Grounds)
-		if summary.Offenders > 0 { // the block of a network names no rules
-			entries[i].Reason = summary.Describe()
-		}
 		if summary.IsFirewalled && row.Effective { // the firewall may have ended
 			probation, _ := h.opts.Engine.ProbationOf(row.Prefix.Addr(), now)
 			entries[i].FirewalledUntil = probation.FirewalledUntil.UTC()

@@ -34,6 +34,9 @@ func Explain(e *block.Entry, a netip.Addr, others ...ListNamer) *control.Grounds
 	}
 
 	grounds := &control.Grounds{Words: summary.Describe(), Reason: summary.Reason()}
+	if summary.Offenders > 0 { // the block of a network names no rules
+		grounds.Reason = grounds.Words
+	}
 	if breakdown := summary.Breakdown(); breakdown.Points != 0 {
 		grounds.Sum = new(Breakdown(&breakdown))
 	}

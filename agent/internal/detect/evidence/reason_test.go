@@ -11,6 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
@@ -61,5 +62,15 @@ func TestExplainNamesDNSBL(t *testing.T) {
 		if got := Explain(&entry, a); got != nil {
 			t.Errorf("Explain for the summary %q = %+v, want nil", grounds, got)
 		}
+	}
+}
+
+func TestExplainGivesReasonForNetwork(t *testing.T) {
+	summary := score.Summary{Offenders: 14}
+	entry := block.Entry{Prefix: netip.MustParsePrefix("198.18.1.0/24"), Kind: block.Block, Grounds: summary.Encode()}
+
+	const want = "14 offending hosts or subnets in this network"
+	if got := Explain(&entry, entry.Prefix.Addr()).Reason; got != want {
+		t.Errorf("the reason is %q, want %q", got, want)
 	}
 }
