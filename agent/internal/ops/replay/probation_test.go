@@ -369,6 +369,22 @@ func TestFirewalledClientGetsNoTrials(t *testing.T) {
 	}
 }
 
+func TestReportNamesLaterFirewall(t *testing.T) {
+	for name, tt := range map[string]struct {
+		row  clientRow
+		want bool
+	}{
+		"firewall after a lift":     {clientRow{{Lifted: time.Unix(1, 0)}, {isFirewalled: true}}, true},
+		"firewall during a block":   {clientRow{{}, {isFirewalled: true, isContinuation: true}}, true},
+		"end of the first firewall": {clientRow{{isFirewalled: true}, {isContinuation: true}}, false},
+		"two plain blocks":          {clientRow{{}, {}}, false},
+	} {
+		if got := strings.Contains(tt.row.reason(), "later firewalled"); got != tt.want {
+			t.Errorf("%s: the reason is %q, want a later firewall: %t", name, tt.row.reason(), tt.want)
+		}
+	}
+}
+
 // A guesser fails its first trial, and then returns at an interval, after the next one has lapsed.
 func TestGuesserMustClaimItsTrial(t *testing.T) {
 	for interval, wantDropped := range map[time.Duration]int{time.Minute: 3, time.Hour: 1, 6 * time.Hour: 4} {

@@ -69,7 +69,8 @@ func (row clientRow) reason() string {
 	if len(laterCauses) > 0 {
 		text += "; later blocked for " + hint.JoinWithAnd(laterCauses)
 	}
-	if row.blockCount() < len(row) {
+	isFirewalled := func(b *simulatedBlock) bool { return b.isFirewalled }
+	if slices.IndexFunc(row, isFirewalled) > 0 {
 		text += "; later firewalled"
 	}
 	switch {
