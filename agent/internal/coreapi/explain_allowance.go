@@ -37,7 +37,7 @@ func describeAllowance(c *allowance.Counts) string {
 		text += "; this causes no block while about half of its recipients or more exist"
 	}
 	if c.Size() != allowance.Small && !c.IsFrozen() {
-		text += fmt.Sprintf("; %d grow back each day", allowance.PerDay)
+		text += fmt.Sprintf("; old log lines use none, and %d grow back each day", allowance.PerDay)
 	}
 	return text
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/allowance"
 	"github.com/mxshield/mxshield/agent/internal/detect/history"
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
 )
@@ -152,12 +153,18 @@ func (e *Engine) reasonOfExemption(a netip.Addr, s *history.Standing, now time.T
 
 	counts, _ := e.AllowanceOf(a, now)
 	isWithinAllowance := !counts.IsExceeded() && counts.Spent() <= counts.Size()
+	var ofScore string // a client below the threshold does not need its exemption, so the score comes first
+	if isWithinAllowance && !s.HasReachedThreshold {
+		ofScore = e.reasonOfScore(s, now)
+	}
+
 	switch {
 	case s.ExemptReason == "":
 	case !s.SubmissionOnly && counts.HasMostlyMisses() && isWithinAllowance: // the allowance can end the exemption
-		return "it is within its allowance, and otherwise exempt from automatic blocks: " + s.ExemptReason
+		const text = "it is within its allowance, and otherwise exempt from automatic blocks: "
+		return joinReasons(ofScore, text+s.ExemptReason)
 	case !s.SubmissionOnly:
-		return "exempt from automatic blocks: " + s.ExemptReason
+		return joinReasons(ofScore, "exempt from automatic blocks: "+s.ExemptReason)
 	case s.Scope == block.ScopeAll:
 		return "exempt from automatic blocks of the submission ports: " + s.ExemptReason
 	}
@@ -196,13 +203,20 @@ func (e *Engine) reasonOfAllowance(a netip.Addr, s *history.Standing, now time.T
 	isBeyond := counts.HasMostlyMisses() && counts.Spent() > counts.Size()
 	switch {
 	case isBeyond && counts.IsExceeded() && counts.LastMiss.IsUndecided:
-		return "it has exceeded its allowance, but the lookup of its reverse DNS has no result yet"
+		return "it has exceeded its allowance, but the lookup of its reverse DNS is pending or has failed"
 	case isBeyond && hasOnlyOldOffences(s, now):
 		return describeOldOffence(s) + ", although it has exceeded its allowance"
 	case isBeyond:
 		return "it has exceeded its allowance, but only a new nonexistent recipient on this node can cause a block"
 	case math.Round(counts.Spent()) > 0 && s.Evidence.Last.IsZero():
 		return "it has no points on this node, and too few nonexistent recipients for a block"
+	case counts.HasMostlyMisses() && min(counts.Guesses, counts.Size()) > allowance.Small && !s.Evidence.Last.IsZero():
+		// With the smallest allowance, it would be blocked by now.
+		text := fmt.Sprintf("its allowance is %.0f nonexistent recipients", counts.Size())
+		if counts.IsMailServer() {
+			text += ", because it has verified reverse DNS or earlier mail"
+		}
+		return joinReasons(e.reasonOfScore(s, now), text)
 	}
 	return ""
 }

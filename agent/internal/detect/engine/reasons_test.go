@@ -177,6 +177,10 @@ func TestWhyNotBlocked(t *testing.T) {
 			func(f *fixture) { f.logSuspectMail(suspect{own: 20, hasDomains: true}) },
 			"exempt from automatic blocks: it sent all of the mail",
 		},
+		"exempt but below the threshold": {
+			func(f *fixture) { f.logSuspectMail(suspect{own: 20, hasDomains: true}); misses(f, 1) },
+			"its score of",
+		},
 		"gateway with mostly misses": {
 			func(f *fixture) {
 				f.logSuspectMail(suspect{own: 20, hasDomains: true})
@@ -243,6 +247,15 @@ func TestWhyNotBlocked(t *testing.T) {
 		"misses and more hits on a peer": {
 			func(f *fixture) { f.countOnPeer(allowance.Update{Hits: 6000, Misses: 5000}) },
 			"it has no points on this node",
+		},
+		"allowance of a mail server": {
+			func(f *fixture) {
+				f.countOnPeer(allowance.Update{Misses: 400, Traits: allowance.VerifiedName})
+				f.wait(day) // the allowance grows back
+				misses(f, 2)
+			},
+			"its score of 20 is below the threshold of 100 (2 unknown recipients, 0 messages accepted, in 0 s); " +
+				"its allowance is 1000 nonexistent recipients, because it has verified reverse DNS or earlier mail$",
 		},
 		"many misses on a peer": {exceedOnPeer, "it has exceeded its allowance, but only a new nonexistent recipient"},
 		"name unknown": {

@@ -57,11 +57,14 @@ func (n *node) isTrueReason(client netip.Prefix, reason string) bool {
 
 	says := func(text string) bool { return strings.Contains(reason, text) }
 	switch {
+	case says("below the threshold") && evidence.Score >= evidence.Threshold,
+		says("its allowance is") && !says(fmt.Sprintf("is %.0f nonexistent", ledger.Size())):
+		return false
 	case says("was lifted"):
 		return decision.Clear != nil && decision.Clear.IsLift()
 	case says("within its allowance"):
 		return isExempt && !isBeyondAllowance
-	case strings.HasPrefix(reason, "exempt"):
+	case strings.HasPrefix(reason, "exempt"), says("; exempt"):
 		return isExempt
 	case says("its block by node"):
 		return len(n.table.CoveringBlocks(client, n.now)) > 0
@@ -84,7 +87,7 @@ func (n *node) isTrueReason(client netip.Prefix, reason string) bool {
 	case says("could not be blocked"):
 		return evidence.Score > 0.9*evidence.Threshold
 	case says("below the threshold"):
-		return evidence.Score < evidence.Threshold && says(evidence.Describe())
+		return says(evidence.Describe())
 	}
 	return reason == "" && evidence.Last.IsZero() && math.Round(evidence.Score) == 0 && math.Round(ledger.Spent()) == 0
 }
