@@ -70,7 +70,12 @@ func (c *ctl) explainSender(ctx context.Context, sender string) (blocked bool, e
 		return c.explainText(ctx, text)
 	case isAddress(sender):
 		return c.explainAddress(ctx, sender, nil)
-	case needsDiagnosis(sender):
+	}
+
+	if info, err := os.Stat(sender); err == nil && info.Mode().IsRegular() {
+		c.notef("note: %s is taken as a name; to read that file, run `mxshieldctl why - < %[1]s`", quoteShellWord(sender))
+	}
+	if needsDiagnosis(sender) {
 		return c.explainText(ctx, sender)
 	}
 	return c.explainAddressOrLogin(ctx, sender)

@@ -63,7 +63,11 @@ func (c *ctl) diagnose(ctx context.Context, text string) (*control.Answer, error
 func printDiagnosis(term *terminal, answer *control.Answer, long bool) {
 	term.println(answer.Words)
 	field := term.newFieldPrinter("  ", 10)
-	if rejection := answer.Refusal; rejection != nil && rejection.Reply != "" {
+	switch rejection := answer.Refusal; {
+	case rejection == nil || rejection.Reply == "":
+	case rejection.Silent:
+		field("reply", "none; the sending server reported %s", quoteText(rejection.Reply))
+	default:
 		server := cmp.Or(quoteIfUnsafe(rejection.By), "an unnamed server")
 		field("reply", "%s replied %s", server, quoteText(rejection.Reply))
 	}

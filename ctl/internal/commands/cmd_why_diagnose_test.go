@@ -108,3 +108,13 @@ func TestReadPastedTextHandlesEncodings(t *testing.T) {
 		}
 	}
 }
+
+func TestTimeoutIsNotShownAsReplyOfServer(t *testing.T) {
+	const long = false
+	timeout := &control.Rejection{By: "mx1.example.org", Reply: "4.4.1 Connection timed out", Silent: true}
+
+	var out strings.Builder
+	printDiagnosis(&terminal{out: &out}, &control.Answer{Refusal: timeout}, long)
+
+	wantContains(t, "the diagnosis", out.String(), `none; the sending server reported "4.4.1 Connection timed out"`)
+}
