@@ -136,6 +136,8 @@ func explainYAMLError(err error) *Error {
 	case errors.As(err, &unknownErr) && unknownErr.Token != nil:
 		result.Text = fmt.Sprintf("unknown key %.40q", unknownErr.Token.Value)
 		result.Hint = unknownKeyHint(unknownErr.Token.Value)
+	case strings.Contains(result.Text, "already defined"): // the parser has no type for this error
+		result.Hint = "a key may appear only once, so remove one of the two or merge their values"
 	}
 	return result
 }
