@@ -154,7 +154,7 @@ func (e *Engine) reasonOfExemption(a netip.Addr, s *history.Standing, now time.T
 	counts, _ := e.AllowanceOf(a, now)
 	isWithinAllowance := !counts.IsExceeded() && counts.Spent() <= counts.Size()
 	var ofScore string // a client below the threshold does not need its exemption, so the score comes first
-	if isWithinAllowance && !s.HasReachedThreshold {
+	if s.ExemptReason != "" && isWithinAllowance && !s.HasReachedThreshold {
 		ofScore = e.reasonOfScore(s, now)
 	}
 
