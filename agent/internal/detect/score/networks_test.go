@@ -242,6 +242,7 @@ func TestNewInstallationBlocksNoNetworks(t *testing.T) {
 
 func TestStrayLinesDoNotCountAsOldLogs(t *testing.T) {
 	stray := []time.Duration{14 * day, 9 * day, 5 * day}
+	dailySessions := slices.Repeat([]time.Duration{5 * day, 4 * day, 3 * day, 2 * day, day}, 3) // three events each
 	many := func(age time.Duration) []time.Duration { return slices.Repeat([]time.Duration{age}, 50) }
 
 	for _, tt := range []struct {
@@ -249,6 +250,7 @@ func TestStrayLinesDoNotCountAsOldLogs(t *testing.T) {
 		want time.Duration
 	}{
 		{stray, 0},
+		{dailySessions, 4 * day},
 		{slices.Concat(stray, many(time.Hour)), time.Hour},
 		{slices.Concat(many(time.Hour), stray), time.Hour},
 		{slices.Concat(many(day), many(14*day), many(2*day)), 14 * day},
