@@ -37,6 +37,7 @@ var (
 	release060 = releases.Commit("0.6.0")
 	release070 = releases.Commit("0.7.0")
 	release080 = releases.Commit("0.8.0")
+	release090 = releases.Commit("0.9.0")
 
 	previousRelease = releases.LatestCommit()
 )
