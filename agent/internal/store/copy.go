@@ -31,30 +31,6 @@ const (
 	maxCatchUpPasses = 8
 )
 
-// minShrinkSize is the file size in bytes below which the file is never shrunk.
-var minShrinkSize = int64(4 << 20)
-
-// Shrink replaces the file with a copy if more than half of a large file is free. bbolt reuses free pages but never
-// shrinks the file.
-func (s *Store) Shrink(ctx context.Context) error {
-	s.compactMu.Lock()
-	defer s.compactMu.Unlock()
-
-	var free int64
-	err := s.view(func(*bolt.Tx) error {
-		free = int64(s.db.Stats().FreePageN) * int64(s.db.Info().PageSize)
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-
-	if size := s.Size(); size < minShrinkSize || free <= size/2 {
-		return nil
-	}
-	return s.replaceWithCopy(ctx)
-}
-
 // replaceWithCopy copies the database to a new file and replaces the old file with it. The copy is synced before it is
 // renamed, so one complete file exists whenever the process is killed. If the copy fails, for example on a full disk,
 // the old file stays in use. The caller must hold compactMu, so that only Commit changes the database.

@@ -21,9 +21,9 @@ import (
 // makeMostlyFreeFile creates a closed state file in which most pages are free. It returns the path, size and records.
 func makeMostlyFreeFile(t *testing.T) (path string, size int64, contents fileContents) {
 	t.Helper()
-	was := minShrinkSize
-	minShrinkSize = 256 << 10 // so that a small file qualifies
-	t.Cleanup(func() { minShrinkSize = was })
+	was := minFreeSize
+	minFreeSize = 256 << 10 // so that a small file qualifies
+	t.Cleanup(func() { minFreeSize = was })
 
 	path = filepath.Join(t.TempDir(), "state.db")
 	s := mustOpen(t, path)

@@ -22,7 +22,7 @@
 //	extra        name -> data of other components of the agent
 //
 // Entries are appended, because random keys would rewrite a page for each block. Compact removes a record once its
-// prefix has a newer one. Free pages are reused, and Shrink shrinks a file if more than half of it is free.
+// prefix has a newer one. Free pages are reused, and Shrink returns them to the file system.
 package store
 
 import (
@@ -91,6 +91,7 @@ type Store struct {
 	compactMu      sync.Mutex   // held during a compaction or a copy; taken before commitMu
 	entryRecords   atomic.Int64 // estimated number of records in the entries bucket, both live and obsolete
 	maxCompactKeys uint64       // keys that one pass of Compact holds in memory; tests override it
+	freelistWrites atomic.Int64 // bytes of the lists of free pages that commits have written since the last Shrink
 }
 
 // Audit is one record of the audit trail.
@@ -160,6 +161,7 @@ func (s *Store) Commit(batch *Batch) error {
 	var auditCounts [2]int
 	now := s.now()
 	err := s.update(func(tx *bolt.Tx) (err error) {
+		s.freelistWrites.Add(countFreePages(tx) * freelistEntrySize)
 		if err := appendEntries(tx.Bucket(bucketEntries), batch.Entries); err != nil {
 			return err
 		}

@@ -532,7 +532,7 @@ func TestAuditTrailSizeIsBounded(t *testing.T) {
 }
 
 // A child process commits batches and is killed at a random moment. Every acknowledged batch must be in the file, and
-// no batch may be partial.
+// no batch may be partial. Meanwhile, the child shrinks the file again and again.
 func TestCommitsAreAtomicAndDurableAcrossKill(t *testing.T) {
 	if path := os.Getenv("MXSHIELD_STORE_CHILD"); path != "" {
 		err := commitUntilKilled(path)
@@ -572,6 +572,13 @@ func commitUntilKilled(path string) error {
 	if err != nil {
 		return err
 	}
+
+	minFreeSize = 0
+	go func() {
+		for s.Shrink(context.Background()) == nil {
+		}
+		os.Exit(1)
+	}()
 
 	for i := 0; ; i++ {
 		b := Batch{Checkpoints: map[string][]byte{"file:/x": []byte(strconv.Itoa(i))}}

@@ -20,17 +20,26 @@ const (
 	auditRetention = 365 * 24 * time.Hour // a purge deletes older audit records
 )
 
-// RunHousekeeping shrinks the state file if necessary, and then compacts and purges it periodically until ctx is done.
+// RunHousekeeping compacts, shrinks and purges the state file as necessary, until ctx is done.
 func (w *Writer) RunHousekeeping(ctx context.Context) {
-	if err := w.file.Shrink(ctx); err != nil && ctx.Err() == nil {
-		w.log.Info("cannot shrink the state file", "error", err)
-	}
+	w.shrink(ctx)
 	task.Every(ctx, compactInterval, func(now time.Time) {
-		if w.file.isCompactionDue(w.opts.Table.Count(time.Now()).Entries) {
-			w.compact(ctx)
-		}
 		w.PurgeIfDue(ctx, w.opts.Table.TrustedNow(now))
+		switch {
+		case w.file.isCompactionDue(w.opts.Table.Count(time.Now()).Entries):
+			w.compact(ctx)
+			w.shrink(ctx)
+		case w.file.isShrinkDue():
+			w.shrink(ctx)
+		}
 	})
+}
+
+// shrink only logs a failure, because the old file stays in use.
+func (w *Writer) shrink(ctx context.Context) {
+	if err := w.file.Shrink(ctx); err != nil && ctx.Err() == nil {
+		w.log.Warn("cannot shrink the state file", "error", err)
+	}
 }
 
 // Erase rewrites the state file so that no deleted record remains in it, and applies the edit function to the detail of

@@ -15,7 +15,7 @@ import (
 func (w *Writer) Evidence(p netip.Prefix) []byte {
 	w.mu.Lock()
 	for _, batch := range w.unwrittenLocked() {
-		if evidence := batch.Evidence[p]; evidence != nil {
+		if evidence, ok := batch.Evidence[p]; ok {
 			w.mu.Unlock()
 			return evidence
 		}
