@@ -103,6 +103,7 @@ func (a *Agent) addEvidenceAndHistory(why *control.Why) {
 					why.Evidence = decodeEvidence(data)
 				}
 			})
+			why.SummaryOnly = why.Decision.Drop && why.Evidence == nil
 		}
 	}
 

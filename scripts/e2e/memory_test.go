@@ -32,7 +32,7 @@ func TestMemoryIsBoundedOnSlowDisk(t *testing.T) {
 // testMemory has a new agent read one line for each client, of which trapPercent percent are spamtrap hits. While the
 // agent reads, its disk repeatedly stalls for the given time.
 func testMemory(t *testing.T, clients uint32, trapPercent int, stall time.Duration) {
-	const limitMB, megabyte = 800, 1 << 20
+	const limitMB, fileLimitMB, megabyte = 800, 400, 1 << 20
 	r := newRigWithoutMTA(t, "")
 	r.writeConfig("logs: [{file: " + r.dir + "/mail.log}]\nown_domains: [example.org]\ntraps: [trap@example.org]\n")
 	disk := newLoopDisk(t, 4096*megabyte)
@@ -79,6 +79,10 @@ func testMemory(t *testing.T, clients uint32, trapPercent int, stall time.Durati
 	blocks := status.Blocks.Blocks
 	t.Logf("%d blocks: peak %d MB, state file %d MB, warnings %q",
 		blocks, peak/megabyte, status.State.Bytes/megabyte, status.Warnings)
+
+	if got := status.State.Bytes / megabyte; clients <= 1_000_000 && got > fileLimitMB {
+		t.Errorf("the state file of %d clients has %d MB, want at most %d", clients, got, fileLimitMB)
+	}
 
 	const startTimeout = 10 * time.Minute // as in the systemd unit
 	r.stop()

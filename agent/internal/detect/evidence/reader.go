@@ -15,7 +15,7 @@ import (
 // A Reader retrieves the evidence that a running agent has against a client. There are three kinds:
 //
 //   - The full evidence for a block, with sample log lines. Only the node that made the block has it, in its state
-//     file.
+//     file. It is omitted for the unknown clients of a very large attack.
 //   - A summary of that evidence, which is part of the block's entry, so that every node has it.
 //   - The client's current score, which it has whether or not it is blocked.
 type Reader struct {
