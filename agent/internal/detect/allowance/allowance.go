@@ -7,8 +7,8 @@
 //	a mail server     1,000                             10,000   blocked, with trials
 //	any other client  50                                1,000    firewalled
 //
-// This package counts, and package engine acts. In a cluster, each node has a copy of a client's Ledger, and applies
-// the Updates of all nodes to it.
+// This package counts and decides, and package engine acts. In a cluster, each node has a copy of a client's Ledger,
+// and applies the Updates of all nodes to it.
 package allowance
 
 import (
@@ -201,8 +201,10 @@ func (c *Counts) Size() float64 {
 }
 
 // Spent returns how much of its Size the client has used.
-func (c *Counts) Spent() float64 {
-	switch c.Size() {
+func (c *Counts) Spent() float64 { return c.spentOf(c.Size()) }
+
+func (c *Counts) spentOf(size float64) float64 {
+	switch size {
 	case Small:
 		return c.Guesses
 	case Medium:

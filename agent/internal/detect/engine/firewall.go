@@ -30,8 +30,7 @@ func (e *Engine) allowanceResultOf(blocks []block.Entry, now time.Time) (all sco
 
 // firewall firewalls a client.
 func (e *Engine) firewall(a netip.Addr, l *allowance.Ledger) {
-	e.reviews.Delete(e.sourceOf(a))
-	v := e.forfeitCredit(a, l)
+	v := e.forfeitCredit(a, l.Size())
 	v.IsRelapse = l.IsFrozen() || e.isBlockedOnMX(a) // it continues a block, so it does not lengthen the next
 	switch {
 	case l.IsFrozen():
@@ -45,28 +44,36 @@ func (e *Engine) firewall(a netip.Addr, l *allowance.Ledger) {
 	e.decide(&v, a, neverWait) // its name has been looked up
 }
 
-// reviewFirewall reports whether a client is firewalled, and if so checks whether it has turned out to be a mail server.
-func (e *Engine) reviewFirewall(a netip.Addr, l *allowance.Ledger) (wasFirewalled bool) {
+// learnFromBlocks records that a block names its client a mail server, in case this node has missed the report.
+func (e *Engine) learnFromBlocks(a netip.Addr, l *allowance.Ledger) {
 	blocks := e.opts.Table.CoveringBlocks(singleAddress(a), e.at.Now)
-	result := e.allowanceResultOf(blocks, e.at.Now)
-	switch {
-	case result.IsMailServer && !l.IsMailServer(): // this node has missed the report
+	if !l.IsMailServer() && e.allowanceResultOf(blocks, e.at.Now).IsMailServer {
 		e.opts.Trials.Allowances.Merge(e.sourceOf(a), allowance.Update{Traits: allowance.Established}, e.at.Trusted())
-	case !result.IsFirewalled:
-	case l.IsMailServer():
-		widest := slices.IndexFunc(blocks, func(b block.Entry) bool {
-			return e.allowanceResultOf([]block.Entry{b}, e.at.Now).IsFirewalled
-		})
-		v := e.newVerdict(blocks[widest].Prefix, block.Dictionary, result.FirewalledUntil.Sub(e.at.Now))
-		v.IsRelapse = true
-		v.Evidence = e.standing(a).Evidence
-		v.Evidence.AllowanceResult = score.AllowanceResult{ExceedsAllowance: true, IsMailServer: true}
-		e.decide(&v, a, neverWait)
-		e.queueReport(a, allowance.Update{Traits: l.Traits})
-	default:
-		e.lookUpName(a, l)
 	}
-	return result.IsFirewalled
+}
+
+// reviewFirewall ends the firewall of a client that has turned out to be a mail server, or else looks up its name.
+func (e *Engine) reviewFirewall(a netip.Addr, l *allowance.Ledger) {
+	if !l.IsMailServer() {
+		e.lookUpName(a, l)
+		return
+	}
+
+	blocks := e.opts.Table.CoveringBlocks(singleAddress(a), e.at.Now)
+	widest := slices.IndexFunc(blocks, func(b block.Entry) bool {
+		return e.allowanceResultOf([]block.Entry{b}, e.at.Now).IsFirewalled
+	})
+	if widest < 0 { // an operator has just unblocked it
+		return
+	}
+
+	until := e.allowanceResultOf(blocks, e.at.Now).FirewalledUntil
+	v := e.newVerdict(blocks[widest].Prefix, block.Dictionary, until.Sub(e.at.Now))
+	v.IsRelapse = true
+	v.Evidence = e.standing(a).Evidence
+	v.Evidence.AllowanceResult = score.AllowanceResult{ExceedsAllowance: true, IsMailServer: true}
+	e.decide(&v, a, neverWait)
+	e.queueReport(a, allowance.Update{Traits: l.Traits})
 }
 
 // adoptFirewalled opens a ledger for a firewalled client that has none here, and looks up its name. It does so at most
@@ -120,7 +127,7 @@ func (e *Engine) recordFirewall(b *block.Entry) {
 
 	e.opts.Trials.FailWithin(b.Prefix, e.at.Now)
 	if l != nil {
-		e.forfeitCredit(a, l)
+		e.forfeitCredit(a, l.Size())
 		e.opts.Trials.Allowances.Freeze(e.sourceOf(a), b.Origin, result.FirewalledUntil.Sub(e.at.Now), e.at.Trusted())
 	}
 }

@@ -223,12 +223,12 @@ func TestPeersFirewallOpensALedgerOnlyForAClientWithAPast(t *testing.T) {
 func TestPeersFirewallEndsTheExemptionForMail(t *testing.T) {
 	f := newFixture(t)
 	f.send(mailing{isAlone: true}, allowance.Medium/2)
-	if !f.isExemptForMail(addr(client)) {
+	if !f.isExemptForMail(addr(client), f.now) {
 		t.Fatal("the site's only sender is not exempt, want it exempt")
 	}
 
 	f.pullNewFirewall()
-	if f.isExemptForMail(addr(client)) {
+	if f.isExemptForMail(addr(client), f.now) {
 		t.Error("the firewalled client is exempt, want no exemption")
 	}
 }

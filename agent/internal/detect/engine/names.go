@@ -14,16 +14,6 @@ import (
 // trial. A broken resolver can answer NXDOMAIN for every client, so that answer leads to a firewall only if another
 // client has just had a name.
 
-// A nameResult is the outcome of a lookup that has found no name.
-type nameResult int
-
-const (
-	namePending  nameResult = iota
-	nameFailed              // the latest lookup has got no answer
-	nameUnproven            // the answer was negative, but nothing shows that the resolver works
-	nameMissing
-)
-
 const (
 	nameLookupInterval = time.Hour
 	nameRetryInterval  = 5 * time.Minute
@@ -36,7 +26,7 @@ const (
 type nameLookup struct {
 	addr   netip.Addr
 	at     time.Time
-	result nameResult
+	result allowance.NameState
 }
 
 type nameLookups struct {
@@ -81,18 +71,39 @@ func (e *Engine) resolverWorks(l *allowance.Ledger) bool {
 	return verified.Unix() >= l.Traffic.Since && e.at.Trusted().Sub(verified) < nameLookupInterval
 }
 
-// lookUpName returns the result of the latest lookup for a client without a verified name, or requests another one.
-func (e *Engine) lookUpName(a netip.Addr, l *allowance.Ledger) nameResult {
-	last := e.names.bySource.Touch(e.sourceOf(a), allowance.MaxLedgers)
+// lastLookup returns the latest lookup for a client, which is zero if there was none.
+func (e *Engine) lastLookup(a netip.Addr) nameLookup {
+	if last := e.names.bySource.Get(e.sourceOf(a)); last != nil {
+		return *last
+	}
+	return nameLookup{}
+}
+
+// currentName returns the result of the latest lookup, and reports whether another is due. An old result counts as a
+// failure, so that it causes no firewall.
+func (e *Engine) currentName(a netip.Addr, l *allowance.Ledger) (state allowance.NameState, isDue bool) {
+	last := e.lastLookup(a)
 	interval := nameRetryInterval
 	switch {
-	case last.result == nameUnproven && e.resolverWorks(l):
+	case last.at.IsZero(): // only the first lookup delays a block
+		return allowance.NamePending, true
+	case last.result == allowance.NameUnproven && e.resolverWorks(l):
 		interval = 0
-	case last.result == nameMissing && last.addr == a: // a mail server may share its IPv6 network with a bot
+	case last.result == allowance.NameMissing && last.addr == a: // a mail server may share its IPv6 network with a bot
 		interval = nameLookupInterval
 	}
-	if e.at.Now.Sub(last.at).Abs() < interval {
-		return last.result
+
+	if e.at.Now.Sub(last.at).Abs() >= interval {
+		return allowance.NameFailed, true
+	}
+	return last.result, false
+}
+
+// lookUpName requests the name of a client if a lookup is due.
+func (e *Engine) lookUpName(a netip.Addr, l *allowance.Ledger) {
+	state, isDue := e.currentName(a, l)
+	if !isDue {
+		return
 	}
 
 	if other := e.names.otherSender; other.IsValid() && !e.resolverWorks(l) {
@@ -100,13 +111,7 @@ func (e *Engine) lookUpName(a netip.Addr, l *allowance.Ledger) nameResult {
 		e.names.otherSender = netip.Addr{}
 	}
 	e.out.PTRQueries = append(e.out.PTRQueries, PTRQuery{Client: a})
-
-	if !last.at.IsZero() { // only the first lookup delays a block
-		last.result = nameFailed
-	}
-	last.addr = a
-	last.at = e.at.Now
-	return last.result
+	*e.names.bySource.Touch(e.sourceOf(a), allowance.MaxLedgers) = nameLookup{addr: a, at: e.at.Now, result: state}
 }
 
 // finishLookup records the result of a query from lookUpName, and continues enforceAllowance.
@@ -121,11 +126,11 @@ func (e *Engine) finishLookup(a netip.Addr, state resolve.State) {
 		e.updateLedger(l, allowance.LocalUpdate{Addr: a, Update: allowance.Update{Traits: allowance.VerifiedName}})
 		e.names.bySource.Delete(e.sourceOf(a))
 	case state != resolve.StateNone && state != resolve.StateMismatch:
-		last.result = nameFailed
+		last.result = allowance.NameFailed
 	case e.resolverWorks(l):
-		last.result = nameMissing
+		last.result = allowance.NameMissing
 	default:
-		last.result = nameUnproven
+		last.result = allowance.NameUnproven
 	}
 	e.enforceAllowance(a, l)
 }

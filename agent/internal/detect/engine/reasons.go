@@ -151,8 +151,8 @@ func (e *Engine) reasonOfExemption(a netip.Addr, s *history.Standing, now time.T
 		return "allowlisted by " + rule
 	}
 
-	counts, _ := e.AllowanceOf(a, now)
-	isWithinAllowance := !counts.IsExceeded() && counts.Spent() <= counts.Size()
+	facts, decision := e.AllowanceDecision(a, now)
+	isWithinAllowance := decision.Outcome == allowance.Within
 	var ofScore string // a client below the threshold does not need its exemption, so the score comes first
 	if s.ExemptReason != "" && isWithinAllowance && !s.HasReachedThreshold {
 		ofScore = e.reasonOfScore(s, now)
@@ -160,7 +160,7 @@ func (e *Engine) reasonOfExemption(a netip.Addr, s *history.Standing, now time.T
 
 	switch {
 	case s.ExemptReason == "":
-	case !s.SubmissionOnly && counts.HasMostlyMisses() && isWithinAllowance: // the allowance can end the exemption
+	case !s.SubmissionOnly && facts.HasMostlyMisses() && isWithinAllowance: // the allowance can end the exemption
 		const text = "it is within its allowance, and otherwise exempt from automatic blocks: "
 		return joinReasons(ofScore, text+s.ExemptReason)
 	case !s.SubmissionOnly:
@@ -199,21 +199,23 @@ func (e *Engine) reasonOfExpiry(p netip.Prefix, lastOffence, now time.Time) stri
 
 // reasonOfAllowance applies if a client's ledger has more against it than its score shows.
 func (e *Engine) reasonOfAllowance(a netip.Addr, s *history.Standing, now time.Time) string {
-	counts, _ := e.AllowanceOf(a, now)
-	isBeyond := counts.HasMostlyMisses() && counts.Spent() > counts.Size()
+	facts, decision := e.AllowanceDecision(a, now)
+	isBeyond := decision.IsBeyond()
 	switch {
-	case isBeyond && counts.IsExceeded() && counts.LastMiss.IsUndecided:
-		return "it has exceeded its allowance, but the lookup of its reverse DNS is pending or has failed"
+	case decision.Outcome == allowance.WithinMedium:
+		return "it is within an allowance of 1000 nonexistent recipients; " + allowance.Explain(facts, decision)
+	case decision.Outcome == allowance.AwaitsName && facts.LastMiss.IsUndecided:
+		return "it has exceeded its allowance, but " + allowance.Explain(facts, decision)
 	case isBeyond && hasOnlyOldOffences(s, now):
 		return describeOldOffence(s) + ", although it has exceeded its allowance"
 	case isBeyond:
 		return "it has exceeded its allowance, but only a new nonexistent recipient on this node can cause a block"
-	case math.Round(counts.Spent()) > 0 && s.Evidence.Last.IsZero():
+	case math.Round(facts.Spent()) > 0 && s.Evidence.Last.IsZero():
 		return "it has no points on this node, and too few nonexistent recipients for a block"
-	case counts.HasMostlyMisses() && min(counts.Guesses, counts.Size()) > allowance.Small && !s.Evidence.Last.IsZero():
+	case facts.HasMostlyMisses() && min(facts.Guesses, decision.Size) > allowance.Small && !s.Evidence.Last.IsZero():
 		// With the smallest allowance, it would be blocked by now.
-		text := fmt.Sprintf("its allowance is %.0f nonexistent recipients", counts.Size())
-		if counts.IsMailServer() {
+		text := fmt.Sprintf("its allowance is %.0f nonexistent recipients", decision.Size)
+		if facts.IsMailServer() {
 			text += ", because it has verified reverse DNS or earlier mail"
 		}
 		return joinReasons(e.reasonOfScore(s, now), text)

@@ -260,7 +260,7 @@ func TestWhyNotBlocked(t *testing.T) {
 		"many misses on a peer": {exceedOnPeer, "it has exceeded its allowance, but only a new nonexistent recipient"},
 		"name unknown": {
 			func(f *fixture) { exceedOnPeer(f); f.logEvent(maillog.UnknownRecipient, client) },
-			"it has exceeded its allowance, but the lookup",
+			"it has exceeded its allowance, but its reverse DNS has yet",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -2,6 +2,7 @@ package engine
 
 import (
 	"net/netip"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowance"
@@ -9,107 +10,122 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/trials"
 )
 
-// This file decides what happens to a client beyond its allowance: it is let through as a gateway, blocked, or
-// firewalled. A firewall waits for a lookup, for the rest of a message and for the site's other mail, so the decision
-// is reviewed until it is final.
+// This file collects the facts for allowance.Decide, and acts on its outcome. Some facts change without a miss of the
+// client, such as the result of a lookup, so a decision is reviewed until it is final.
 
-// enforceAllowance acts on a client's ledger, and reports whether its last miss ends its daily trial.
-func (e *Engine) enforceAllowance(a netip.Addr, l *allowance.Ledger) (endsTrial bool) {
-	e.reviews.Delete(e.sourceOf(a))
-	isBlocked := e.isBlockedOnMX(a)
-	if isBlocked { // after a lift, only a new miss may block it again
-		l.LastMiss.IsUndecided = false
-	}
+// factsOf returns what is known about a client with a ledger.
+func (e *Engine) factsOf(a netip.Addr, l *allowance.Ledger, at *Clock) *allowance.Facts {
+	table := e.opts.Table
+	ledgers := e.opts.Trials.Allowances
+	client := singleAddress(a)
+	isBlocked := table.Blocks(client, block.ScopeMX, at.Now)
 
-	if isBlocked && e.reviewFirewall(a, l) {
-		return false
+	return &allowance.Facts{
+		Counts:         l.Counts,
+		Name:           e.lastLookup(a).result,
+		Mail:           ledgers.Compare(l, at.Trusted()),
+		IsBlocked:      isBlocked,
+		IsFirewalled:   isBlocked && e.allowanceResultOf(table.CoveringBlocks(client, at.Now), at.Now).IsFirewalled,
+		IsExempt:       e.isExemptForMail(a, at.Now),
+		IsOnDNSWL:      e.cachedListings(a).TotalPoints < 0,
+		HasManualEntry: table.OverlapsManual(client, at.Now),
+		AwaitsHits:     ledgers.AwaitsHits(l, at.Trusted()),
 	}
-	if !l.IsExceeded() || !isBlocked && !l.LastMiss.IsUndecided {
-		return false
-	}
-	if !l.HasMostlyMisses() {
-		return true
-	}
-
-	if l.IsFrozen() && l.MayBeFirewalled() { // a login or an older peer has lifted its firewall
-		e.firewall(a, l)
-		return false
-	}
-
-	var name nameResult
-	if !l.Has(allowance.VerifiedName) {
-		e.scheduleReview(a)
-		name = e.lookUpName(a, l)
-		if name == namePending {
-			return false
-		}
-	}
-	isBot := l.MayBeFirewalled() && name == nameMissing
-	if !isBot && !l.IsUsedUp() {
-		return false
-	}
-
-	return e.applySanction(a, l, isBot, isBlocked)
 }
 
-// applySanction is the rest of enforceAllowance, once it is known whether the client may be firewalled.
-func (e *Engine) applySanction(a netip.Addr, l *allowance.Ledger, isBot, isBlocked bool) (endsTrial bool) {
-	l.LastMiss.IsUndecided = false
-	ledgers := e.opts.Trials.Allowances
-	mail := ledgers.Compare(l, e.at.Trusted())
+// AllowanceDecision returns the current decision on a client, and its facts. A client without a ledger has used nothing.
+func (e *Engine) AllowanceDecision(a netip.Addr, now time.Time) (*allowance.Facts, allowance.Decision) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
 
-	mayReplaceOthers := l.Has(allowance.SeveralDomains) && !mail.UsualMailGoesOn
-	isBlockedGateway := isBlocked && mayReplaceOthers && mail.HasMostMail // mail in a trial earns no exemption
-	isOnDNSWL := !isBlocked && e.cachedListings(a).TotalPoints < 0
-	mayBeNeeded := !mail.HasOtherMail || mayReplaceOthers && (mail.HasMostMail || mail.KnowsUsualMail)
+	at := &Clock{Now: now, Offset: e.opts.Table.TrustedNow(now).Sub(now)}
+	facts := new(allowance.Facts)
+	if l := e.opts.Trials.Allowances.Get(e.sourceOf(a), at.Trusted()); l != nil {
+		facts = e.factsOf(a, l, at)
+	}
+	return facts, allowance.Decide(facts)
+}
 
-	// The table would not replace a manual block with a firewall.
-	mustWait := ledgers.AwaitsHits(l, e.at.Trusted()) || e.opts.Table.OverlapsManual(singleAddress(a), e.at.Now)
+// enforceAllowance acts on the decision on a client, and reports whether its last miss ends its daily trial.
+func (e *Engine) enforceAllowance(a netip.Addr, l *allowance.Ledger) (endsTrial bool) {
+	e.reviews.Delete(e.sourceOf(a))
+	if e.isBlockedOnMX(a) {
+		l.LastMiss.IsUndecided = false
+		e.learnFromBlocks(a, l)
+	} else if !l.LastMiss.IsUndecided {
+		return false // after a lift, only a new miss may block it again
+	}
 
-	switch {
-	case e.isGateway(a, l, mail), isBlockedGateway, isOnDNSWL:
+	facts := e.factsOf(a, l, e.at)
+	facts.Name, _ = e.currentName(a, l)
+	decision := allowance.Decide(facts)
+
+	switch decision.Outcome {
+	case allowance.Within, allowance.AwaitsMiss:
+		return false
+	case allowance.HalfExist:
+		return l.IsUsedUp()
+	case allowance.StillFirewalled:
+		e.reviewFirewall(a, l)
+		return false
+	case allowance.AwaitsName, allowance.WithinMedium:
+		e.awaitName(a, l)
+		return false
+	case allowance.Gateway:
+		e.awaitName(a, l)
 		e.warnOfGateway(a, l)
-	case isBot && !mayBeNeeded && !mustWait:
+	case allowance.Firewalled, allowance.FirewallResumed:
 		e.firewall(a, l)
 	default:
-		l.WarnedAt = 0
-		if !isBlocked {
-			v := e.forfeitCredit(a, l)
-			e.decide(&v, a, mayWaitForPTR)
-		}
-		return l.IsUsedUp()
+		e.awaitName(a, l)
+		e.limit(a, l, decision.Size)
+		endsTrial = l.IsUsedUp()
 	}
-	return false
+	e.out.Sanctioned = append(e.out.Sanctioned, a)
+
+	// In a cluster, the block table keeps an exemption until the allowlist is refreshed, and has rejected the block.
+	hasLostExemption := facts.IsExempt && !e.isExemptForMail(a, e.at.Now)
+	l.LastMiss.IsUndecided = hasLostExemption && e.opts.Clustered
+	if hasLostExemption {
+		e.scheduleReview(a)
+	}
+	return endsTrial
+}
+
+// awaitName keeps a client without a verified name under review, and repeats its lookup when that is due.
+func (e *Engine) awaitName(a netip.Addr, l *allowance.Ledger) {
+	if !l.Has(allowance.VerifiedName) {
+		e.scheduleReview(a)
+		e.lookUpName(a, l)
+	}
+}
+
+// limit blocks a client that has exceeded an allowance of the given size, but keeps its trials.
+func (e *Engine) limit(a netip.Addr, l *allowance.Ledger, size float64) {
+	l.WarnedAt = 0
+	if !e.isBlockedOnMX(a) {
+		v := e.forfeitCredit(a, size)
+		e.decide(&v, a, mayWaitForPTR)
+	}
 }
 
 func (e *Engine) isBlockedOnMX(a netip.Addr) bool {
 	return e.opts.Table.Blocks(singleAddress(a), block.ScopeMX, e.at.Now)
 }
 
-// isGateway reports whether a client keeps its exemption. It does if it had that before its misses. Otherwise it needs
-// two of three signs, and the site's usual mail must not go on without it.
-func (e *Engine) isGateway(a netip.Addr, l *allowance.Ledger, mail allowance.Comparison) bool {
-	hasName, hasDomains := l.Has(allowance.VerifiedName), l.Has(allowance.SeveralDomains)
-	hasTwoSigns := hasName && hasDomains || mail.HasMostMail && (hasName || hasDomains)
-	return (l.WasExempt || hasTwoSigns && !mail.UsualMailGoesOn) && e.isExemptForMail(a)
-}
-
-func (e *Engine) isExemptForMail(a netip.Addr) bool {
-	standing := e.standing(a)
+func (e *Engine) isExemptForMail(a netip.Addr, now time.Time) bool {
+	standing := e.opts.History.Standing(a, now)
 	return standing.ExemptReason != "" && !standing.SubmissionOnly
 }
 
-// forfeitCredit takes from a client what its mail has earned, and returns a verdict on it.
-func (e *Engine) forfeitCredit(a netip.Addr, l *allowance.Ledger) score.Verdict {
-	wasExempt := e.isExemptForMail(a)
+// forfeitCredit takes from a client what its mail has earned, and returns a verdict for an allowance of the given size.
+func (e *Engine) forfeitCredit(a netip.Addr, size float64) score.Verdict {
+	wasExempt := e.isExemptForMail(a, e.at.Now)
 	v := e.opts.History.ForfeitCredit(a, e.at.Now)
-	v.Evidence.AllowanceSize = int(l.Size())
+	v.Evidence.AllowanceSize = int(size)
 
-	// In a cluster, the block table keeps an exemption until the allowlist is refreshed, and rejects this verdict.
-	if wasExempt && !e.isExemptForMail(a) {
+	if wasExempt && !e.isExemptForMail(a, e.at.Now) {
 		e.out.ExemptionsChanged = true
-		l.LastMiss.IsUndecided = e.opts.Clustered
-		e.scheduleReview(a)
 	}
 	return v
 }

@@ -74,6 +74,8 @@ func (n *node) isTrueReason(client netip.Prefix, reason string) bool {
 		return slices.ContainsFunc(n.table.CoveringEntries(client), func(e block.Entry) bool {
 			return e.Kind == block.Block && says(control.LocalTime(e.Until)) && e.Until.After(evidence.Last)
 		})
+	case says("within an allowance of 1000"):
+		return ledger.Size() == 50 && !ledger.IsUsedUp()
 	case says("exceeded its allowance"):
 		return isBeyondAllowance
 	case isBeyondAllowance:

@@ -1,0 +1,85 @@
+package allowance
+
+import (
+	"os"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// withMisses gives the client n different misses, the last of them on this node.
+func (f *Facts) withMisses(n float64) {
+	f.Guesses = n
+	f.Use = Use{Used: n, UsedOfMedium: min(n, Medium+1)}
+	f.LastMiss = LastMiss{Guesses: n, Use: f.Use}
+}
+
+// decisionSteps leads up the list of outcomes. Each step adds to the facts of those before it, so its outcome must take
+// precedence over theirs.
+var decisionSteps = []struct {
+	change func(*Facts)
+	want   Decision
+	text   string
+}{
+	{func(f *Facts) { f.withMisses(1200); f.Name = NameMissing; f.Mail.HasOtherMail = true },
+		Decision{Firewalled, Small}, "1200 used of 50, the size for a client without verified"},
+	{func(f *Facts) { f.AwaitsHits = true }, Decision{LimitedAwaitsHits, Small}, "may still have valid recipients"},
+	{func(f *Facts) { f.HasManualEntry = true }, Decision{LimitedManualEntry, Small}, "a manual entry"},
+	{func(f *Facts) { f.Traits = SeveralDomains; f.Mail.KnowsUsualMail = true },
+		Decision{LimitedNoUsualMail, Small}, "your usual mail"},
+	{func(f *Facts) { f.Mail.HasOtherMail = false }, Decision{LimitedNoOtherMail, Small}, "too little mail"},
+	{func(f *Facts) { f.Name = NameFailed },
+		Decision{LimitedDNS, Medium}, "1001 used of 1000; it is not firewalled, because the lookup"},
+	{func(f *Facts) { f.Guesses = 30; f.Repeats = 12_000 }, Decision{LimitedRepeats, Medium}, "repeats or bounces"},
+	{func(f *Facts) { f.Traits |= Established },
+		Decision{LimitedMailServer, Medium}, "1001 used of 1000, the size for a mail server that has ten"},
+	{func(f *Facts) { f.IsBlocked = true; f.Mail.HasMostMail = true }, Decision{Gateway, Medium}, "may be your gateway"},
+	{func(f *Facts) { f.withMisses(125); f.Traits = SeveralDomains; f.Name = NameUnproven },
+		Decision{WithinMedium, Medium}, "125 used of 1000; the allowance of 50 does not apply, because no other client"},
+	{func(f *Facts) { f.Name = NamePending }, Decision{AwaitsName, Small}, "yet to be looked up"},
+	{func(f *Facts) { f.FirewalledUntil = 1 }, Decision{FirewallResumed, Small}, "firewall has not ended"},
+	{func(f *Facts) { f.LastMiss = LastMiss{} }, Decision{AwaitsMiss, Small}, "its next nonexistent recipient"},
+	{func(f *Facts) { f.withMisses(1200); f.Hits = 20_000 },
+		Decision{HalfExist, Large}, "1200 used of 10000; this causes no block"},
+	{func(f *Facts) { f.withMisses(90) }, Decision{Within, Medium}, "90 used of 1000, the size for a client without"},
+	{func(f *Facts) { f.IsFirewalled = true }, Decision{StillFirewalled, Medium}, "it is firewalled"},
+}
+
+func TestFirstMatchingOutcomeDecides(t *testing.T) {
+	var facts Facts
+	for _, step := range decisionSteps {
+		step.change(&facts)
+		before := facts
+
+		got := Decide(&facts)
+		if got != step.want {
+			t.Errorf("Decide = %v, want %v", got, step.want)
+		}
+		if text := Describe(&facts, got); !strings.Contains(text, step.text) {
+			t.Errorf("Describe(%v) = %q, want it to contain %q", got, text, step.text)
+		}
+		if facts != before {
+			t.Errorf("%v has changed the facts", got)
+		}
+	}
+}
+
+func TestManualListsOutcomesInOrder(t *testing.T) {
+	page, err := os.ReadFile("../../../../ctl/manual/rules.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, table, _ := strings.Cut(string(page), "| Outcome | Condition | Result |\n|---|---|---|\n")
+	table, _, _ = strings.Cut(table, "\n\n")
+
+	var got, want []Outcome
+	for row := range strings.Lines(table) {
+		got = append(got, Outcome(strings.TrimSpace(strings.Split(row, "|")[1])))
+	}
+	for _, step := range slices.Backward(decisionSteps) {
+		want = append(want, step.want.Outcome)
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("rules.md lists the outcomes\n%q, want\n%q", got, want)
+	}
+}
