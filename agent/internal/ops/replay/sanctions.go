@@ -1,0 +1,22 @@
+package replay
+
+import (
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/detect/allowance"
+)
+
+// recordSanctions keeps the decisions on the last clients that have exceeded their allowance. By the end of the logs,
+// the allowance may have grown back.
+func (r *replay) recordSanctions() {
+	for _, client := range r.effects.Sanctioned {
+		text := allowance.Describe(r.engine.AllowanceDecision(client, r.clock.Now))
+		*r.sanctions.Touch(r.sourcePrefix(client), maxReportedOffenders) = text
+	}
+}
+
+// noteSanctions prints those decisions on standard error.
+func (r *replay) noteSanctions() {
+	for source, text := range r.sanctions.All() {
+		r.notef("%s exceeded its allowance of %s", control.ShortPrefix(source), *text)
+	}
+}
