@@ -14,6 +14,7 @@ func TestOnlyVerifiedNamesCount(t *testing.T) {
 		rejected = " F=<a@example.net> rejected RCPT <x@example.org>: Unrouteable address"
 		sendmail = "Mar  2 10:00:00 mx sm-mta[7]: 622A1a00001000: from=<a@example.net>, size=0, class=0, nrcpts=0, " +
 			"proto=ESMTP, daemon=MTA, relay="
+		pregreet = "Mar  2 10:00:00 mx sm-mta[7]: 622A1a00001000: rejecting "
 	)
 	for line, want := range map[string]bool{
 		postfix + "out.example.net[192.0.2.7]":                   true,
@@ -23,6 +24,9 @@ func TestOnlyVerifiedNamesCount(t *testing.T) {
 		sendmail + "out.example.net [192.0.2.7]":                 true,
 		sendmail + "out.example.net [192.0.2.7] (may be forged)": false,
 		sendmail + "root@[192.0.2.7]":                            false,
+
+		pregreet + "commands from out.example.net [192.0.2.7] due to pre-greeting traffic after 0 seconds": false,
+		pregreet + "server EHLO from out.example.net [192.0.2.7] due to traffic before response":           false,
 	} {
 		var e Event
 		if !New(Options{}).Parse([]byte(line), time.Now(), &e) {

@@ -80,7 +80,7 @@ func (p *postfixParser) parseDelivery(h *header, e *Event) bool {
 	if p.holder.enabled && message.mayBeCopy() {
 		first = p.findFirstClient(message, &delivery, e.Time)
 		if first == nil {
-			p.keepEarlyResult(message, fields, e.Time)
+			p.keepEarlyResult(message, delivery, fields, e.Time)
 		}
 	}
 
@@ -143,7 +143,7 @@ func (p *postfixParser) emitBounce(message *pendingEntry, d *postfixDelivery, e 
 	p.emitTrap(message, d.origTo, e)
 
 	isUnknown := d.isLocalUnknownRecipient(message.singleRecipient)
-	byAgent := (d.isLocal() || d.isLMTP) && !contains(d.route, "dsn=5.1.")
+	byAgent := d.isLocal() && !contains(d.route, "dsn=5.1.")
 	if isUnknown && len(d.to) > 0 && !message.submission && !isRenamed(d.to, d.origTo) {
 		p.fillUnknownRecipient(message, p.recipientHash(d.origTo), e)
 		e.localPart = p.localPartHash(d.to)
@@ -159,9 +159,9 @@ func (p *postfixParser) localPartHash(address []byte) uint32 {
 }
 
 // emitSuccess fills e for a message that was delivered. The event is OutboundDelivery if a local user sent it and the
-// line quotes a public host's reply. Otherwise it is about the recipient.
+// line quotes the reply of a public SMTP server. Otherwise it is about the recipient.
 func (p *postfixParser) emitSuccess(message *pendingEntry, d *postfixDelivery, e *Event) {
-	if !d.isSent() || !p.emitOutboundDelivery(message, d.relay, d.to, e) {
+	if !d.isSent() || d.isLMTP || !p.emitOutboundDelivery(message, d.relay, d.to, e) {
 		p.emitRecipient(message, d.to, d.origTo, e)
 		if message.isInbound() && len(message.deliveredNames) < maxUnnamedRecipients {
 			message.deliveredNames = append(message.deliveredNames, p.localPartHash(d.to))
@@ -197,17 +197,29 @@ func (p *postfixParser) recordDeliveryResult(message *pendingEntry, id []byte, d
 	}
 	p.recordOutgoing(message, id, delivery.origTo, result, e.Time)
 
-	// An unknown pipe may also be a filter whose copies the log does not show.
-	if result == Sent && delivery.isLocal() && (!delivery.isUnknownPipe() || p.outgoing.originOf(message).isInbound()) {
+	if result == Sent && p.isMailbox(message, delivery, e.Time) {
 		p.recordMailbox(message, delivery.to, delivery.origTo)
 	}
+}
+
+// isMailbox reports whether a successful delivery went to a mailbox. A content filter is none, because it also accepts
+// mail for remote domains.
+func (p *postfixParser) isMailbox(message *pendingEntry, d *postfixDelivery, now time.Time) bool {
+	switch {
+	case d.isUnknownPipe(): // it may be a filter whose copies the log does not show
+		return p.outgoing.originOf(message).isInbound()
+	case d.isLMTP:
+		hasCopy := p.filter.copies.Get(message.key) != nil
+		return !hasCopy && !isFilterReply(d.status) && !p.isFilter(d, now)
+	}
+	return d.isLocal()
 }
 
 // followFilter reports whether a message went to a local content filter, which has passed it back to Postfix under a
 // new queue ID. If so, it tracks the new ID, whose lines give the final result.
 func (p *postfixParser) followFilter(message *pendingEntry, delivery *postfixDelivery, now time.Time) bool {
 	nextID := extractQueuedAsID(delivery.status)
-	if len(nextID) == 0 || !isInternalHost(delivery.route) {
+	if len(nextID) == 0 || !delivery.isInternal() {
 		return false
 	}
 
@@ -245,16 +257,19 @@ func classifyPostfixBounce(status []byte) Result {
 	return Bounced
 }
 
-// isLocal reports whether the destination is a mailbox: "relay=virtual", "relay=mx[private/dovecot-lmtp]", or port 24,
-// which the Dovecot and Cyrus manuals use for LMTP.
+// isLocal reports whether the destination is a delivery agent such as "relay=virtual", a Unix socket or an LMTP server.
 func (d *postfixDelivery) isLocal() bool {
 	if d.relay == nil || hasPrefix(d.relay, "none,") {
 		return false
 	}
 
 	relay := textBefore(d.relay, ",")
-	return !contains(relay, "[") || isPrivateSocket(relay) || hasSuffix(relay, "]:24")
+	return d.isLMTP || !contains(relay, "[") || isPrivateSocket(relay)
 }
+
+// isInternal reports whether the destination is a server of this site. An LMTP server is one at any address, because
+// LMTP is not used between sites (RFC 2033).
+func (d *postfixDelivery) isInternal() bool { return d.isLMTP || isInternalHost(d.relay) }
 
 // isLocalUnknownRecipient reports whether a local delivery agent or an internal host bounced a message because its
 // recipient does not exist. The text is `unknown user: "X"` (local, virtual), "user unknown" (pipe), "User unknown in
@@ -267,7 +282,7 @@ func (d *postfixDelivery) isLocalUnknownRecipient(isOnlyRecipient bool) bool {
 		return false
 	case !contains(textBefore(d.relay, ","), "["):
 		return hasAnyPrefix(text, `unknown user: "`, "user unknown", "User unknown in ")
-	case !d.isLocal() && !isInternalHost(d.relay):
+	case !d.isLocal() && !d.isInternal():
 		return false
 	}
 
@@ -293,7 +308,7 @@ func isInternalHost(relay []byte) bool {
 // discardedByFilter reports whether an after-queue content filter on an internal host discarded or rejected a message.
 // The status is "sent (REPLY)", or "bounced (host H[A] said: 554 5.7.0 Reject, id=19-9 - spam ..." for amavis.
 func (p *postfixParser) discardedByFilter(d *postfixDelivery) (reason []byte, ok bool) {
-	if !isInternalHost(d.relay) {
+	if !d.isInternal() {
 		return nil, false
 	}
 	if reply, isSent := cutPrefix(d.status, "sent ("); isSent {

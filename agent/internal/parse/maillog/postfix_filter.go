@@ -155,17 +155,18 @@ func (p *postfixParser) emitForFirstClient(first, copied *pendingEntry, d *postf
 	return isEvent
 }
 
-// keepEarlyResult stores the current line, whose text after "to=<" is fields.
-func (p *postfixParser) keepEarlyResult(message *pendingEntry, fields []byte, now time.Time) {
+// keepEarlyResult stores the current line, whose text after "to=<" is fields and has been parsed into d.
+func (p *postfixParser) keepEarlyResult(message *pendingEntry, d postfixDelivery, fields []byte, now time.Time) {
 	if len(fields) > maxHeldLineLen {
 		return
 	}
 	result := &earlyResult{
 		message:  *message,
+		delivery: d,
 		line:     bytes.Clone(truncate(p.currentLine, maxHeldLineLen)),
 		loggedAt: now,
 	}
-	result.delivery.parse(bytes.Clone(fields))
+	result.delivery.parse(bytes.Clone(fields)) // d refers to the buffer of the current line
 	result.envelope = p.envelopeKey(message, result.delivery.origTo)
 
 	early := append(p.filter.early, result)
@@ -192,7 +193,7 @@ func (p *postfixParser) followHandoff(
 ) (isHandoff, hasResult bool) {
 	isPipe := d.isUnknownPipe()
 	isInbound := message.isInbound()
-	mayBeFilter := isPipe || isInbound && (isInternalHost(d.relay) || isPrivateSocket(d.relay))
+	mayBeFilter := isPipe || isInbound && (d.isInternal() || isPrivateSocket(d.relay))
 	countsAtOnce := isInbound && (isRenamed(d.to, d.origTo) || p.traps.match(d.origTo) || p.traps.match(d.to))
 	if !p.holder.enabled || !mayBeFilter || countsAtOnce || len(d.to) == 0 {
 		return false, false

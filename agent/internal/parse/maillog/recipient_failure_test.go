@@ -33,7 +33,11 @@ func TestPostfixRevokesUnlessRecipientWasReached(t *testing.T) {
 	} {
 		lines := testMail{"s@example.com", tt.results}.queued("4AB001", "unknown[192.0.2.7]")
 		for _, result := range tt.results {
-			lines = append(lines, "lmtp[4]: 4AB001: to=<a@example.net>, "+result)
+			daemon := "lmtp"
+			if name == "forward" {
+				daemon = "smtp"
+			}
+			lines = append(lines, daemon+"[4]: 4AB001: to=<a@example.net>, "+result)
 		}
 		if got := tallyRecipients(t, syslogLine("postfix/"), append(lines, "qmgr[2]: 4AB001: removed")); got != tt.want {
 			t.Errorf("%s: got %+v, want %+v", name, got, tt.want)
