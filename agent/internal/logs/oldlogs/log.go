@@ -48,7 +48,7 @@ type Log struct {
 func (l *Log) readHead(ctx context.Context) error {
 	text, err := l.decode(ctx)
 	if err != nil {
-		return err
+		return fmt.Errorf("cannot read %s: %w", l.Name, err)
 	}
 
 	head, _ := text.Peek(headSize) // an error recurs when the log is read

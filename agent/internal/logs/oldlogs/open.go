@@ -33,6 +33,19 @@ type Opener struct {
 // Open opens a log and reads its first bytes, which become Log.Head. Reading the log fails once ctx is done. The caller
 // must close the log.
 func (o *Opener) Open(ctx context.Context, name string) (*Log, error) {
+	l, err := o.openUnread(name)
+	if err != nil {
+		return nil, err
+	}
+	if err := l.readHead(ctx); err != nil {
+		l.Close()
+		return nil, err
+	}
+	return l, nil
+}
+
+// openUnread opens a log without reading from it.
+func (o *Opener) openUnread(name string) (*Log, error) {
 	l := &Log{Name: name, RefTime: o.Now}
 	l.records = record.Options{Program: o.Programs[name], Trusted: o.Streams[name] != nil}
 	if err := o.openRaw(l); err != nil {
@@ -45,11 +58,6 @@ func (o *Opener) Open(ctx context.Context, name string) (*Log, error) {
 	if o.Year != 0 {
 		// Timestamps without a year are placed up to one day after RefTime, so December 30 puts all of them in o.Year.
 		l.RefTime = time.Date(o.Year, 12, 30, 23, 59, 59, 0, time.Local)
-	}
-
-	if err := l.readHead(ctx); err != nil {
-		l.Close()
-		return nil, fmt.Errorf("cannot read %s: %w", name, err)
 	}
 	return l, nil
 }

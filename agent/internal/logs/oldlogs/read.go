@@ -90,13 +90,27 @@ func Read(ctx context.Context, opts Options) (lines int, err error) {
 		}
 	}()
 
+	// Open all logs before reading any. Decompressing their heads can take seconds, and a rotation in that time would
+	// give the remaining names to other files.
 	for _, name := range opts.Files {
-		if err := r.open(ctx, name); err != nil && !r.tryReportError(ctx, err) {
+		if err := r.open(name); err != nil && !r.tryReportError(ctx, err) {
 			return 0, err
 		}
 	}
 
-	logs := r.opened
+	var logs []*cursor
+	for _, c := range r.opened {
+		err := c.readHead(ctx)
+		if err == nil {
+			err = c.CheckEncoding()
+		}
+		if err == nil {
+			r.inspectHead(c)
+			logs = append(logs, c)
+		} else if !r.tryReportError(ctx, err) {
+			return 0, err
+		}
+	}
 	if err := ctx.Err(); err != nil {
 		return 0, err
 	}
@@ -130,8 +144,8 @@ func (r *reader) parseAll(ctx context.Context, logs []*cursor) error {
 }
 
 // open adds the named log to r.opened.
-func (r *reader) open(ctx context.Context, name string) error {
-	log, err := r.opts.Open(ctx, name)
+func (r *reader) open(name string) error {
+	log, err := r.opts.openUnread(name)
 	if r.opts.Discovered && errors.Is(err, os.ErrNotExist) {
 		r.notef("skipping %s because it no longer exists", name)
 		return nil
@@ -145,14 +159,8 @@ func (r *reader) open(ctx context.Context, name string) error {
 		log.Close()
 		return nil
 	}
-	if err := log.CheckEncoding(); err != nil {
-		log.Close()
-		return err
-	}
 
-	c := &cursor{Log: log}
-	r.inspectHead(c)
-	r.opened = append(r.opened, c)
+	r.opened = append(r.opened, &cursor{Log: log})
 	return nil
 }
 

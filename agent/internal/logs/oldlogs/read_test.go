@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -65,6 +67,30 @@ func wantRead(t *testing.T, o Options, want string) {
 	if got, err := readText(t.Context(), o); got != want || err != nil {
 		t.Errorf("Read(%q) = %.1000q, %v; want %q", o.Files, got, err, want)
 	}
+}
+
+// A hookReader is an empty log that calls a function whenever it is read.
+type hookReader func()
+
+func (r hookReader) Read([]byte) (int, error) {
+	r()
+	return 0, io.EOF
+}
+
+func TestRotationWhileHeadsAreReadChangesNothing(t *testing.T) {
+	dir := t.TempDir()
+	current := writeLog(t, dir, "mail.log", logText(2))
+	rotated := writeLog(t, dir, "mail.log.1", logText(1))
+	rotate := sync.OnceFunc(func() {
+		must(t, os.Rename(rotated, current+".2"))
+		must(t, os.Rename(current, rotated))
+	})
+
+	opts := Options{Files: []string{"slow", rotated}, Discovered: true}
+	opts.Streams = map[string]func() (io.ReadCloser, error){
+		"slow": func() (io.ReadCloser, error) { return io.NopCloser(hookReader(rotate)), nil },
+	}
+	wantRead(t, opts, logText(1))
 }
 
 func TestReadContinuesAfterUnreadableLogs(t *testing.T) {
