@@ -79,6 +79,37 @@ func TestAutoAvoidsNativeXDPOnVeth(t *testing.T) {
 	}
 }
 
+// A tap device accepts a native program, but runs it in generic XDP. Auto also replaces an existing native attachment.
+func TestAutoAvoidsXDPOnTap(t *testing.T) {
+	t.Parallel()
+	nettest.Enter(t)
+	tap := &netlink.Tuntap{
+		LinkAttrs:  netlink.LinkAttrs{Name: "tap0"},
+		Mode:       netlink.TUNTAP_MODE_TAP,
+		NonPersist: true,
+		Flags:      netlink.TUNTAP_NO_PI,
+		Queues:     1,
+	}
+	addErr := netlink.LinkAdd(tap)
+	testenv.Require(t, testenv.KernelFeature("tap devices", addErr, os.ErrNotExist, os.ErrPermission, unix.ENODEV))
+	defer tap.Fds[0].Close()
+	must(t, netlink.LinkSetUp(tap))
+
+	pins := testPins(t)
+	for _, tt := range []struct{ mode, want Mode }{{Auto, fallbackMode()}, {Native, Native}, {Auto, fallbackMode()}} {
+		s := openTestShield(t, Options{Pins: pins, Interfaces: []string{"tap0"}, Attach: tt.mode})
+		blockAttacker(t, s)
+		must(t, s.Attach())
+		wantNote(t, wantMode(t, s, tt.want), "generic XDP")
+
+		before := mustCounters(t, s).Drops()
+		_, err := tap.Fds[0].Write(synPacket(attackerIP))
+		must(t, err)
+		eventually(t, "the attacker's packet is dropped", func() bool { return mustCounters(t, s).Drops() > before })
+		s.Close()
+	}
+}
+
 // Some drivers accept an MTU at which native XDP drops packets. The interface then changes its mode and keeps the MTU.
 func TestAutoLeavesNativeXDPWhenMTUExceedsLimit(t *testing.T) {
 	pair := newVethPair(t)

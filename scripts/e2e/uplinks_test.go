@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -75,12 +74,6 @@ func TestAllUplinksAreProtectedAutomatically(t *testing.T) {
 	second := netip.MustParseAddr("198.51.100.25")
 	addSecondUplink(t, top, second)
 	expectProtected("eth1", second)
-	// Only eth1 gets the note, because eth0 is a veth, on which the agent would not choose native XDP anyway.
-	notes := r.status().Notes
-	explainsEth1 := func(note string) bool { return strings.HasPrefix(note, "eth1: another XDP program is attached") }
-	if !slices.ContainsFunc(notes, explainsEth1) {
-		t.Errorf("no note explains why eth1 does not use native XDP: %q", notes)
-	}
 
 	// A VPN takes over the default route.
 	vpn := netip.MustParseAddr("203.0.113.25")
@@ -124,8 +117,7 @@ func attachForeignXDP(t *testing.T, host *lab.Host, name string) {
 	mustSucceed(t, err)
 }
 
-// addSecondUplink adds the interface eth1 with the given address and a separate routing table for its replies. With
-// attach: auto, the agent would normally choose native XDP on this kind of device.
+// addSecondUplink adds the interface eth1 with the given address and a separate routing table for its replies.
 func addSecondUplink(t *testing.T, top *lab.Topology, at netip.Addr) {
 	t.Helper()
 	host := top.MX[0]

@@ -132,8 +132,8 @@ var Drivers = map[string]Driver{
 		Requires:   "No LRO or hardware GRO",
 		Effect:     "Turns off the carrier only while it replaces the queues.",
 	},
-	// tun_xdp_set, for tap devices
-	"tun": {Effect: "Copies large packets, as generic XDP does."},
+	// tun_xdp_set, for tap devices; tun_get_user calls do_xdp_generic for large packets and for blocking writes
+	"tun": {Drawback: "a tap device runs generic XDP for large packets, which copies them and can crash some kernels"},
 	// veth_xdp_set clears NETIF_F_GSO_SOFTWARE on the peer
 	"veth": {Drawback: "native XDP on a veth disables segmentation offload, which halves throughput"},
 	// xennet_xdp_set and xennet_get_responses in xen-netfront

@@ -22,8 +22,11 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/bpf"
+	"github.com/mxshield/mxshield/bpf/testdata/nictest"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
+
+func init() { nictest.TreatTapAsNIC() }
 
 const (
 	postfixLine = "postfix/smtpd[7]: connect from unknown[198.18.0.1]"
@@ -339,7 +342,7 @@ func newStallFixture(t *testing.T, kind string, attach bpf.Mode) *stallFixture {
 	}
 
 	s := &stallFixture{t: t, pin: dir + "/pins/link-eth0"}
-	if kind == "tap" { // attach mode auto uses native XDP on a tap device
+	if kind == "tap" { // stands for a NIC on which attach mode auto uses native XDP
 		s.busy = newTapDevice(t, "eth0")
 		s.quiet = newTapDevice(t, "eth1")
 	} else {
