@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
 )
 
 // This file identifies and rate-limits the visitors of the page for blocked senders.
@@ -85,12 +87,19 @@ var limitLevels = [...]struct {
 	{-1, -1, 40, reduced}, // all visitors: an invalid length yields the zero Prefix for every address
 }
 
-// rateLimiter counts the admitted requests of the current minute. The limit for all visitors bounds its size, so it
-// never has to evict or share a counter.
+// maxReducedCounters bounds the memory for requests with reduced service, which can come from any number of addresses.
+// The value was chosen.
+const maxReducedCounters = 20_000
+
+// rateLimiter counts the requests that were served in the current minute.
 type rateLimiter struct {
-	mu     sync.Mutex // guards the fields below
-	minute int64      // Unix time, in minutes, to which the counts belong
-	counts map[limitKey]int
+	mu     sync.Mutex       // guards the fields below
+	minute int64            // Unix time, in minutes, to which the counts belong
+	counts map[limitKey]int // admitted requests; the limit for all visitors bounds its size
+
+	// reducedCounts has the requests with reduced service. It is emptied when it is full, because a new visitor would
+	// otherwise be locked out or have no limit.
+	reducedCounts map[limitKey]int
 }
 
 type limitKey struct {
@@ -99,10 +108,16 @@ type limitKey struct {
 	prefix  netip.Prefix
 }
 
-// admit decides on a request, and counts it if it is admitted.
+// admit decides on a request, and counts it unless it is over the limit.
 func (l *rateLimiter) admit(kind requestKind, v publicVisitor, now time.Time) admission {
 	if !v.addr.IsValid() {
 		return reduced
+	}
+
+	// All visitors behind NAT64 share one /64, so count each by its IPv4 address.
+	if block.SourceOf(v.addr, block.SourceBits6).IsSingleIP() {
+		b := v.addr.As16()
+		v.addr = netip.AddrFrom4([4]byte(b[12:]))
 	}
 
 	l.mu.Lock()
@@ -111,9 +126,13 @@ func (l *rateLimiter) admit(kind requestKind, v publicVisitor, now time.Time) ad
 	if minute := now.Unix() / 60; minute != l.minute || l.counts == nil {
 		l.minute = minute
 		l.counts = map[limitKey]int{}
+		l.reducedCounts = map[limitKey]int{}
+	}
+	if len(l.reducedCounts) >= maxReducedCounters {
+		clear(l.reducedCounts)
 	}
 
-	// Check all levels before counting, so that a request that is not admitted uses up no limit.
+	// Check all levels before counting, so that a rejected request uses up no limit.
 	var keys [len(limitLevels)]limitKey
 	for i, level := range limitLevels {
 		bits := level.bits6
@@ -122,9 +141,17 @@ func (l *rateLimiter) admit(kind requestKind, v publicVisitor, now time.Time) ad
 		}
 		prefix, _ := v.addr.Prefix(bits)
 		keys[i] = limitKey{kind, v.trusted, prefix}
-		if l.counts[keys[i]] >= level.factor*maxRequests[kind] {
-			return level.exceeded
+		if l.counts[keys[i]]+l.reducedCounts[keys[i]] < level.factor*maxRequests[kind] {
+			continue
 		}
+
+		// A request with reduced service still counts toward the narrower limits.
+		if level.exceeded == reduced {
+			for _, key := range keys[:i] {
+				l.reducedCounts[key]++
+			}
+		}
+		return level.exceeded
 	}
 
 	for _, key := range keys {

@@ -60,6 +60,14 @@ func TestRateLimiterCountsNetworksTogether(t *testing.T) {
 			wantOther:    admitted,
 		},
 		{
+			name:         "a /24 behind NAT64",
+			addr:         func(i int) string { return fmt.Sprint("64:ff9b::192.0.2.", i%256) },
+			wantAdmitted: 4 * perVisitor,
+			wantRest:     overLimit,
+			other:        "64:ff9b::192.0.3.1",
+			wantOther:    admitted,
+		},
+		{
 			name:         "a /32",
 			addr:         func(i int) string { return fmt.Sprintf("2001:db8:%x::1", i) },
 			wantAdmitted: 10 * perVisitor,
@@ -107,6 +115,52 @@ func TestRateLimiterCountsNetworksTogether(t *testing.T) {
 	}
 }
 
+// Other visitors use up a limit that leads to reduced service. An address and its /48 must still have their own limits.
+func TestOwnLimitsApplyDuringReducedService(t *testing.T) {
+	for _, tt := range []struct {
+		name   string
+		format string // of the other visitors' addresses
+		others int
+	}{
+		{"the same /32", "2001:db8:%x::1", 2000},
+		{"everywhere", "2400:%x::1", 2000},
+		{"more visitors than counters", "2400:%x::1", maxReducedCounters},
+	} {
+		for kind, limit := range maxRequests {
+			var limiter rateLimiter
+			now := time.Unix(60, 0)
+
+			// send makes one request from each of n addresses, and counts the decisions.
+			send := func(format string, n int) map[admission]int {
+				decisions := map[admission]int{}
+				for i := range n {
+					v := publicVisitor{addr: netip.MustParseAddr(fmt.Sprintf(format, i))}
+					decisions[limiter.admit(requestKind(kind), v, now)]++
+				}
+				return decisions
+			}
+			expect := func(format string, decision admission, served int) {
+				t.Helper()
+				const requests = 200
+				want := map[admission]int{decision: served, overLimit: requests - served}
+				if got := send(format, requests); !maps.Equal(got, want) {
+					t.Errorf("%s, kind %d: decisions for %s = %v, want %v", tt.name, kind, format, got, want)
+				}
+			}
+
+			send(tt.format, tt.others)
+			expect("2001:db8:ffff:ffff::%x", reduced, limit)
+			expect("2001:db8:ffff:%x::1", reduced, 3*limit) // the rest of the limit of that /48
+			if got, want := len(limiter.reducedCounts), maxReducedCounters+len(limitLevels); got > want {
+				t.Errorf("%s, kind %d: the limiter has %d counters, want at most %d", tt.name, kind, got, want)
+			}
+
+			now = now.Add(time.Minute)
+			expect("2001:db8:ffff:ffff::%x", admitted, limit)
+		}
+	}
+}
+
 // viaProxy returns the response to a request from the trusted user 0. from is its X-Forwarded-For header, if any.
 func viaProxy(s *SenderServer, method, path, from string) *httptest.ResponseRecorder {
 	ctx := context.WithValue(context.Background(), peerUIDKey{}, uint32(0))
@@ -148,12 +202,12 @@ func TestForgedAddressesAreLimitedAndLockNobodyOut(t *testing.T) {
 	}
 	wantContains(t, "landing page", w.Body.String(), landingEnglish.visitorUnchecked)
 
-	// No request is rejected, with or without an address.
+	// A visitor is served within its own limits. Requests without an address have none.
 	requests := []struct{ method, path string }{
 		{http.MethodGet, "/"}, {http.MethodPost, "/"}, {http.MethodGet, "/known"},
 	}
-	for _, from := range []string{"198.51.100.7", ""} {
-		for range 2 * maxRequests[linkView] {
+	for from, rounds := range map[string]int{"198.51.100.7": maxRequests[pastedBounce], "": 2 * maxRequests[linkView]} {
+		for range rounds {
 			for _, r := range requests {
 				if w := viaProxy(s, r.method, r.path, from); w.Code != http.StatusOK {
 					t.Fatalf("%s %s from %q: status %d, want %d", r.method, r.path, from, w.Code, http.StatusOK)
