@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
@@ -79,8 +80,19 @@ func (w *Why) BlockReason() string {
 	return Offence(entry.Cause, w.Rules())
 }
 
-// isNetwork reports whether p is wider than a single client, which is an IPv4 address or an IPv6 /64.
+// embeddedIPv4Ranges are the IPv6 ranges in which one /64 can contain every IPv4 address.
+var embeddedIPv4Ranges = []netip.Prefix{
+	netip.MustParsePrefix("::/64"),          // IPv4-mapped addresses (RFC 4291)
+	netip.MustParsePrefix("64:ff9b::/64"),   // NAT64 (RFC 6052)
+	netip.MustParsePrefix("64:ff9b:1::/48"), // local-use NAT64 (RFC 8215)
+}
+
+// isNetwork reports whether p is wider than a single client. A client is an IPv4 address, an address in
+// embeddedIPv4Ranges, or any other IPv6 /64.
 func isNetwork(p netip.Prefix) bool {
+	if slices.ContainsFunc(embeddedIPv4Ranges, p.Overlaps) {
+		return !p.IsSingleIP()
+	}
 	return p.Bits() < block.SourceOf(p.Addr(), block.SourceBits6).Bits()
 }
 

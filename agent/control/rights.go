@@ -63,7 +63,7 @@ func checkHelpdeskUnblock(req *UnblockRequest) error {
 	}
 	if isNetwork(prefix) {
 		return forbidden(fmt.Sprintf("%s is a network, and the helpdesk can only unblock a single IP address", prefix),
-			"give the sender's IP address, or its /64 for IPv6")
+			"give the sender's IP address, or its /64 for IPv6 without NAT64")
 	}
 
 	if strings.TrimSpace(req.Ticket) == "" {

@@ -134,6 +134,29 @@ func TestHelpdeskUnblockRequiresTicketAndSingleSource(t *testing.T) {
 	}
 }
 
+// A /64 that embeds IPv4 addresses contains many clients, and so does every network inside it.
+func TestHelpdeskUnblocksOnlyOneClientBehindNAT64(t *testing.T) {
+	agent := &fakeAgent{}
+	client := serveHelpdesk(t, agent)
+	unblock := func(prefix string) error {
+		req := UnblockRequest{Prefixes: []string{prefix}, Ticket: "4711", Allow: "30d"}
+		return client.Post(t.Context(), "/v1/unblock", req, new(Done))
+	}
+
+	for _, network := range []string{
+		"64:ff9b::/64", "64:ff9b::/80", "64:ff9b::/96", "64:ff9b::128.0.0.0/97", "64:ff9b::198.0.0.0/104",
+		"64:ff9b::198.0.0.0/127", "64:ff9b::198.51.100.0/120",
+		"64:ff9b:1::/64", "64:ff9b:1:ffff::/96", "64:ff9b:1:0:c6::/80",
+		"::/64", "::/80", "::ffff:0:0/96", "::ffff:198.51.100.0/120",
+	} {
+		wantForbidden(t, network, agent, unblock(network))
+	}
+
+	for _, single := range []string{"64:ff9b::c633:6407/128", "64:ff9b:1:5::c633:6407/128", "64:ff9b:2::/64"} {
+		wantAccepted(t, single, agent, unblock(single), "unblock "+single+" 1h0m0s", "allow "+single)
+	}
+}
+
 // allowlistAgent is an agent whose List returns a fixed set of allows.
 type allowlistAgent struct {
 	fakeAgent
