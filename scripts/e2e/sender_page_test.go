@@ -24,12 +24,12 @@ import (
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 
-// startSenderPage starts the web page for blocked senders, and returns an HTTP client that sends every request to it.
-func (r *rig) startSenderPage() *http.Client {
+// startWeb runs `mxshieldctl web` on a Unix socket until the test ends.
+func (r *rig) startWeb(socket string, flags ...string) {
 	r.t.Helper()
-	socket := filepath.Join(r.dir, "web.sock")
 	page := r.host.Command(filepath.Join(r.binDir, "mxshieldctl"), "--socket", filepath.Join(r.dir, "sock"),
-		"web", "--senders", "--listen", socket, "--proxy-user", "root")
+		"web", "--listen", socket)
+	page.Args = append(page.Args, flags...)
 	if err := page.Start(); err != nil {
 		r.t.Fatal(err)
 	}
@@ -41,6 +41,13 @@ func (r *rig) startSenderPage() *http.Client {
 	})
 
 	r.eventually("the page is served", func() bool { return control.IsListening(socket) })
+}
+
+// startSenderPage starts the web page for blocked senders, and returns an HTTP client that sends every request to it.
+func (r *rig) startSenderPage() *http.Client {
+	r.t.Helper()
+	socket := filepath.Join(r.dir, "web.sock")
+	r.startWeb(socket, "--senders", "--proxy-user", "root")
 	return &http.Client{
 		Timeout: waitTimeout,
 		Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {

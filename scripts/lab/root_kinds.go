@@ -26,7 +26,7 @@ const (
 	KindHAProxy   Kind = "haproxy"
 	KindRspamd    Kind = "rspamd"
 	KindHooks     Kind = "hooks"   // nft and sqlite3, for testing hooks
-	KindConfigs   Kind = "configs" // nginx, Apache and syslog-ng, to validate config files written for them
+	KindConfigs   Kind = "configs" // nginx, Apache and syslog-ng, to test the config examples written for them
 
 	// The following root file systems are built from a newer Debian release; see suiteByKind.
 	KindDocker     Kind = "docker"     // Docker Engine and Compose; the Docker of Debian 12 does not know CAP_BPF
