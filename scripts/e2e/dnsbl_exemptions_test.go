@@ -21,30 +21,26 @@ func TestDNSBLExemptionRecipes(t *testing.T) {
 	addLine := func(file, line string) func(map[string]string) {
 		return func(files map[string]string) { files[file] += line + "\n" }
 	}
+	toLab := strings.NewReplacer("192.0.2.7", exempt.String(), "zen.spamhaus.org", mtaDNSBL)
+	recipe := func(first string) string { return toLab.Replace(manualExample(t, "unblock", first)) }
 
 	for _, d := range []daemon{
-		{name: "postfix", kind: lab.KindPostfix, options: lab.Options{Main: map[string]string{
-			"smtpd_relay_restrictions": "", // the recipe alone must prevent relaying
-			"smtpd_recipient_restrictions": "permit_mynetworks, permit_sasl_authenticated, " +
-				"reject_unauth_destination, check_client_access inline:{" + exempt.String() + "=OK}, " +
-				"reject_rbl_client " + mtaDNSBL + "=127.0.0.[2..11]",
-		}}},
+		{name: "postfix", kind: lab.KindPostfix, options: lab.Options{
+			// The recipe alone must prevent relaying.
+			Main: postfixSettings(recipe("smtpd_recipient_restrictions") + "smtpd_relay_restrictions ="),
+		}},
 		{name: "postscreen", kind: lab.KindPostfix, options: lab.Options{
 			Postscreen: true,
-			Main: map[string]string{
-				"postscreen_dnsbl_sites":  mtaDNSBL,
-				"postscreen_dnsbl_action": "enforce",
-				"postscreen_access_list":  "permit_mynetworks, cidr:/etc/postfix/postscreen_access.cidr",
-			},
+			Main: postfixSettings(recipe("postscreen_access_list") +
+				"postscreen_dnsbl_action = enforce\npostscreen_dnsbl_sites = " + mtaDNSBL),
 			Edit: addLine("conf/postscreen_access.cidr", exempt.String()+" permit"),
 		}},
 		{name: "exim", kind: lab.KindExim, logPath: eximLog, options: lab.Options{
-			Extra: strings.Replace(eximDNSBLConfig,
-				"dnslists", "!hosts = <; "+exempt.String()+" ; 2001:db8::7\n dnslists", 1),
+			Extra: strings.Replace(eximDNSBLConfig, "deny    dnslists = "+mtaDNSBL+"\n", recipe("deny "), 1),
 		}},
 		{name: "sendmail", kind: lab.KindSendmail, logPath: syslogLog, options: lab.Options{
 			Extra: "FEATURE(`dnsbl', `" + mtaDNSBL + "')dnl\n",
-			Edit:  addLine("conf/access", "Connect:"+exempt.String()+"  OK"),
+			Edit:  addLine("conf/access", recipe("Connect:")),
 		}},
 	} {
 		t.Run(d.name, func(t *testing.T) {

@@ -35,6 +35,16 @@ func manualExample(t *testing.T, page, first string) string {
 	return example.String()
 }
 
+// postfixSettings parses an excerpt of main.cf, in which an indented line continues the previous one.
+func postfixSettings(text string) map[string]string {
+	settings := map[string]string{}
+	for line := range strings.Lines(strings.ReplaceAll(text, "\n ", " ")) {
+		name, value, _ := strings.Cut(line, "=")
+		settings[strings.TrimSpace(name)] = strings.TrimSpace(value)
+	}
+	return settings
+}
+
 // dovecotCheckScript validates a config on top of Debian's default Dovecot setup, which uses system accounts and has no
 // vmail user. It also starts Dovecot, because doveconf does not check that users exist.
 const dovecotCheckScript = `
@@ -47,22 +57,6 @@ const dovecotCheckScript = `
 	mkdir -p /run/dovecot
 	dovecot || exit
 	doveadm stop`
-
-// apacheModules begins an Apache config with the modules that the examples need.
-const apacheModules = `ServerName mx.example
-PidFile /tmp/pid
-ErrorLog /tmp/errors
-Listen 127.0.0.1:8080
-LoadModule mpm_event_module /usr/lib/apache2/modules/mod_mpm_event.so
-LoadModule authn_core_module /usr/lib/apache2/modules/mod_authn_core.so
-LoadModule authn_file_module /usr/lib/apache2/modules/mod_authn_file.so
-LoadModule authz_core_module /usr/lib/apache2/modules/mod_authz_core.so
-LoadModule authz_user_module /usr/lib/apache2/modules/mod_authz_user.so
-LoadModule auth_basic_module /usr/lib/apache2/modules/mod_auth_basic.so
-LoadModule headers_module /usr/lib/apache2/modules/mod_headers.so
-LoadModule proxy_module /usr/lib/apache2/modules/mod_proxy.so
-LoadModule proxy_http_module /usr/lib/apache2/modules/mod_proxy_http.so
-`
 
 // A serverExample is a configuration example in the manual, and the way to have its server check it.
 type serverExample struct {
@@ -77,12 +71,6 @@ type serverExample struct {
 
 // serverExamples returns the examples to check.
 func serverExamples(t *testing.T) []serverExample {
-	const (
-		nginxBefore = "pid /tmp/pid;\nevents {}\nhttp {\naccess_log off;\nserver {\nlisten 127.0.0.1:8080;\n"
-		nginxAfter  = "}\n}\n"
-		nginxCheck  = "mkdir -p /var/log/nginx /var/lib/nginx && nginx -t -c /etc/snippet"
-		apacheCheck = "apache2 -t -f /etc/snippet"
-	)
 	sieveScripts := map[string]string{
 		"etc/dovecot/complain/junk.sieve":     complaintsExample(t, "`/etc/dovecot/complain/junk.sieve`"),
 		"etc/dovecot/complain/not-junk.sieve": complaintsExample(t, "`/etc/dovecot/complain/not-junk.sieve`"),
@@ -108,40 +96,6 @@ func serverExamples(t *testing.T) []serverExample {
 			checkCommand: dovecotCheckScript,
 		},
 		{
-			name:         "nginx, helpdesk",
-			kind:         lab.KindConfigs,
-			page:         "web",
-			first:        "location /mxshield/",
-			before:       nginxBefore,
-			after:        nginxAfter,
-			checkCommand: nginxCheck,
-		},
-		{
-			name:         "nginx, senders",
-			kind:         lab.KindConfigs,
-			page:         "web",
-			first:        "location /blocked/",
-			before:       nginxBefore,
-			after:        nginxAfter,
-			checkCommand: nginxCheck,
-		},
-		{
-			name:         "Apache, helpdesk",
-			kind:         lab.KindConfigs,
-			page:         "web",
-			first:        "<Location /mxshield/>",
-			before:       apacheModules,
-			checkCommand: apacheCheck,
-		},
-		{
-			name:         "Apache, senders",
-			kind:         lab.KindConfigs,
-			page:         "web",
-			first:        "<Location /blocked/>",
-			before:       apacheModules,
-			checkCommand: apacheCheck,
-		},
-		{
 			name:         "syslog-ng",
 			kind:         lab.KindConfigs,
 			page:         "logs",
@@ -164,23 +118,11 @@ func serverExamples(t *testing.T) []serverExample {
 			after:        "server:\n    chroot: \"\"\n    username: \"\"\n    directory: \"/tmp\"\n",
 			checkCommand: "unbound-checkconf /etc/snippet",
 		},
-		{
-			name:  "fail2ban",
-			kind:  lab.KindFail2ban,
-			page:  "fail2ban",
-			first: "[sshd]\n",
-			file:  "etc/fail2ban/jail.local",
-			otherFiles: map[string]string{
-				"etc/fail2ban/action.d/mxshield.conf": readFile(t, "../package/fail2ban/mxshield.conf"),
-				"var/log/auth.log":                    "",
-			},
-			checkCommand: "fail2ban-client -t",
-		},
 	}
 }
 
-// TestManualExamplesAreValidServerConfigs checks that each configuration example in the manual is accepted unchanged by
-// the server that it is written for.
+// TestManualExamplesAreValidServerConfigs checks that configuration examples in the manual are accepted unchanged by
+// their servers. An example that grants or restricts access needs a test that runs it instead.
 func TestManualExamplesAreValidServerConfigs(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	t.Parallel()
