@@ -94,6 +94,8 @@ func (s selection) has(name string) bool { return slices.Contains(s.names, name)
 // attachAll attaches the BPF programs to the configured interfaces and detaches them from interfaces that should not be
 // protected; see [Shield.Attach].
 func (m *interfaceManager) attachAll() error {
+	defer publishDirState(m.pinDir)
+
 	devices, err := iface.All()
 	if err != nil {
 		return err

@@ -155,6 +155,8 @@ func (a *attacher) switchProgram(dev netlink.Link, want Mode, old existingHook) 
 
 // removeHooks detaches all programs of a pin directory and returns their former attachments.
 func removeHooks(pins string) ([]Attachment, error) {
+	defer publishDirState(pins)
+
 	var detached []Attachment
 	var errs []error
 	err := forEachHook(pins, func(h hook) error {

@@ -137,6 +137,8 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 		states:  map[int]*interfaceState{},
 	}
 
+	defer publishDirState(pins)
+
 	var attached []Attachment
 	var errs []error
 	for _, wanted := range want {

@@ -67,6 +67,8 @@ func lockPins(pins string) (*os.File, error) {
 		}
 		return nil, fmt.Errorf("cannot lock %s: %w", pins, err)
 	}
+
+	publishDirState(pins)
 	return dir, nil
 }
 

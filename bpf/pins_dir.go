@@ -30,7 +30,7 @@ type DirFilter struct {
 }
 
 // OtherDirFilters returns the filters of agents with --dir that are attached in this network namespace, except that of
-// ownPins. It includes those that this process is not permitted to inspect.
+// ownPins. For those that this process is not permitted to inspect, it relies on the mount table.
 func OtherDirFilters(ownPins string) (found []DirFilter) {
 	mounts := bpfMounts()
 	var candidates []string
@@ -51,39 +51,90 @@ func OtherDirFilters(ownPins string) (found []DirFilter) {
 		}
 		seen = append(seen, pins)
 
+		mount := mounts[filepath.Dir(pins)]
 		attached, err := Attachments(pins)
-		mayBeAttached := errors.Is(err, fs.ErrPermission) && mounts[filepath.Dir(pins)] == DirMountSource
-		if len(attached) > 0 || mayBeAttached {
-			found = append(found, DirFilter{Dir: dir, IsStopped: !isMissing(pins) && InUse(pins) == nil})
+		mayBeAttached := errors.Is(err, fs.ErrPermission) && mount.isOwn && !mount.isDetached
+		if len(attached) == 0 && !mayBeAttached {
+			continue
+		}
+
+		f := DirFilter{Dir: dir, IsStopped: !isMissing(pins) && InUse(pins) == nil}
+		if mount.isOwn || isMissing(pins) || f.hasAgentFiles() {
+			found = append(found, f)
 		}
 	}
 	return found
 }
 
-// bpfMounts maps the mount point of each bpf file system to its source. It is empty if /proc is unavailable.
-func bpfMounts() map[string]string {
+// hasAgentFiles tells an agent with --dir from one whose config names a similar pin directory. The mount does not show
+// the difference if an operator or a release up to 0.9.0 has created it.
+func (f DirFilter) hasAgentFiles() bool {
+	name := "control.sock"
+	if f.IsStopped {
+		name = "state.db"
+	}
+	return !isMissing(filepath.Join(f.Dir, name))
+}
+
+// publishDirState shows all users whether the filter of an agent with --dir is attached. They may have no access to its
+// directory, but the mount table has the mode of the mount. The setuid bit, which has no effect on a directory, means
+// that the filter is detached.
+func publishDirState(pins string) {
+	mount := findDirMount(pins)
+	if mount == "" {
+		return
+	}
+
+	mode := fs.FileMode(0o700)
+	if attached, err := Attachments(pins); err == nil && len(attached) == 0 {
+		mode |= fs.ModeSetuid
+	}
+	_ = os.Chmod(mount, mode) // only a warning depends on it
+}
+
+type bpfMount struct {
+	isOwn      bool // an agent with --dir has created it
+	isDetached bool // see publishDirState
+}
+
+// bpfMounts returns the bpf file systems by mount point. It is empty if /proc is unavailable.
+func bpfMounts() map[string]bpfMount {
 	table, _ := os.ReadFile("/proc/self/mounts")
 	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`) // see getmntent(3)
 
-	mounts := map[string]string{}
+	mounts := map[string]bpfMount{}
 	for line := range strings.Lines(string(table)) {
-		if fields := strings.Split(line, " "); len(fields) > 2 && fields[2] == "bpf" {
-			mounts[unescape.Replace(fields[1])] = fields[0]
+		if fields := strings.Split(line, " "); len(fields) > 3 && fields[2] == "bpf" {
+			mounts[unescape.Replace(fields[1])] = bpfMount{
+				isOwn:      fields[0] == DirMountSource,
+				isDetached: strings.Contains(fields[3], "mode=4700"),
+			}
 		}
 	}
 	return mounts
 }
 
+// findDirMount returns the mount point that an agent with --dir has created for pins, or "".
+func findDirMount(pins string) string {
+	if filepath.Base(pins) != filepath.Base(DirPins) {
+		return ""
+	}
+	for path, mount := range bpfMounts() {
+		if mount.isOwn && isSameDir(path, filepath.Dir(pins)) {
+			return path
+		}
+	}
+	return ""
+}
+
 // unmountDirPins unmounts the file system of an agent with --dir, if pins was its pin directory and has been removed.
 func unmountDirPins(pins string) error {
-	for mount, source := range bpfMounts() {
-		isOwn := source == DirMountSource && isSameDir(mount, filepath.Dir(pins))
-		if !isOwn || !isMissing(filepath.Join(mount, filepath.Base(DirPins))) {
-			continue
-		}
-		if err := unix.Unmount(mount, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil {
-			return fmt.Errorf("unmount %s: %w", mount, err)
-		}
+	mount := findDirMount(pins)
+	if mount == "" || !isMissing(pins) {
+		return nil
+	}
+	if err := unix.Unmount(mount, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil {
+		return fmt.Errorf("unmount %s: %w", mount, err)
 	}
 	return nil
 }

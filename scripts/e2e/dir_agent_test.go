@@ -119,7 +119,9 @@ func TestFilterOfDirAgentIsReportedAndRemoved(t *testing.T) {
 			// The filter of a running agent is reported to others, and stays.
 			stop := r.startDirAgent()
 			expectLacks(t, "its status", r.run(0, `mxshieldctl --socket "$DIR/control.sock" status`), warning)
-			expectContains(t, "off", r.run(1, "mxshieldctl off"), warning)
+			out := r.run(1, "mxshieldctl off")
+			expectContains(t, "off", out, warning)
+			expectLacks(t, "off", out, "filtering is off")
 			stop()
 			r.expectDropped("after the agent has stopped", true)
 			expectLacks(t, "its offline status", r.run(3, `mxshieldctl --dir "$DIR" status`), warning)
@@ -151,6 +153,43 @@ func TestFilterOfDirAgentIsReportedAndRemoved(t *testing.T) {
 			r.run(0, `rm -r "$DIR"`)
 		})
 	}
+
+	t.Run("unprivileged user and restart", func(t *testing.T) {
+		r := newDirRig(t, "auto")
+		r.run(0, `mkdir -m 700 "$DIR"; install "$(command -v mxshieldctl)" /run/ctl`)
+		expectWarning := func(after string, want bool) {
+			t.Helper()
+			out := r.run(0, after+"; setpriv --reuid=65534 --regid=65534 --clear-groups /run/ctl status || true")
+			if got := strings.Contains(out, warning); got != want {
+				t.Errorf("after %q, the user is warned: %t, want %t\n%s", after, got, want, out)
+			}
+		}
+
+		stop := r.startDirAgent()
+		expectWarning(`mxshieldctl --dir "$DIR" off`, false)
+		expectWarning(`mxshieldctl --dir "$DIR" on`, true)
+		stop()
+		expectWarning(`mxshieldctl --dir "$DIR" off`, false)
+		expectWarning(`mxshieldctl --dir "$DIR" on`, true)
+
+		r.run(0, "mxshieldctl off")
+		stop = r.startDirAgent()
+		r.expectDropped("after off and a restart", false)
+		expectWarning("true", false)
+		stop()
+	})
+
+	t.Run("similar pins", func(t *testing.T) {
+		r := newDirRig(t, "auto")
+		r.run(0, `mkdir -p "$DIR/bpf"; mount -t bpf bpf "$DIR/bpf"`)
+		stop := r.startDirAgent()
+		expectContains(t, "status", r.run(3, "mxshieldctl status"), warning)
+
+		// With its socket elsewhere, it is like an agent whose config names these pins.
+		r.run(0, `mv "$DIR/control.sock" /run/sock`)
+		expectLacks(t, "its status", r.run(0, "mxshieldctl --socket /run/sock status"), warning)
+		stop()
+	})
 
 	t.Run("deleted directory", func(t *testing.T) {
 		r := newDirRig(t, "clsact")

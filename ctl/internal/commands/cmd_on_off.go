@@ -42,6 +42,7 @@ func offCommand(c *ctl) *cli.Command {
 		Description: "Detaches the eBPF filter from all interfaces. " +
 			"The filter stays detached even if the agent restarts.\n" +
 			"Also removes the filters that stopped agents with --dir have left, and fails if such a filter remains.\n" +
+			"Those agents stay off until `mxshieldctl --dir DIR on`.\n" +
 			"Watch hooks receive an empty blocklist. " +
 			"Other nodes of the cluster keep dropping packets. Blocks are kept.\n" +
 			"With --purge, the pinned BPF maps are also removed unless an agent is using them; " +
@@ -62,12 +63,20 @@ func onCommand(c *ctl) *cli.Command {
 
 // switchOff implements the off command.
 func (c *ctl) switchOff(cmd *cli.Context) error {
-	ownErr := c.switchOwnFilterOff(cmd)
-	return errors.Join(ownErr, c.removeOtherFilters())
+	done, err := c.switchOwnFilterOff(cmd)
+	othersErr := c.removeOtherFilters(cmd.String("reason"))
+	if othersErr != nil { // the agent does not know the other filters
+		done.Words = strings.Replace(done.Words, "filtering is off", "another filter remains, but this one is off", 1)
+	}
+
+	if err == nil {
+		err = c.renderDone(done)
+	}
+	return errors.Join(err, othersErr)
 }
 
 // switchOwnFilterOff asks the agent first. A purge is always done by this process.
-func (c *ctl) switchOwnFilterOff(cmd *cli.Context) error {
+func (c *ctl) switchOwnFilterOff(cmd *cli.Context) (done control.Done, _ error) {
 	c.client = control.NewClient(c.socket, offCommandTimeout)
 	wantsPurge := cmd.Bool("purge")
 	reason := cmd.String("reason")
@@ -76,20 +85,19 @@ func (c *ctl) switchOwnFilterOff(cmd *cli.Context) error {
 	if _, err := os.Stat(c.dir); c.dir != "" && errors.Is(err, fs.ErrNotExist) {
 		detached, detachErr := bpf.Off(c.pins, wantsPurge)
 		if len(detached) == 0 || detachErr != nil {
-			return cmp.Or(detachErr, err)
+			return done, cmp.Or(detachErr, err)
 		}
-		return c.renderDone(control.Done{Words: formatAttachments("detached from", detached)})
+		return control.Done{Words: formatAttachments("detached from", detached)}, nil
 	}
 
-	var done control.Done
 	agentErr := c.post(cmd.Context, "/v1/off", control.OffRequest{Reason: reason}, &done)
 	if agentErr == nil && !wantsPurge {
-		return c.renderDone(done)
+		return done, nil
 	}
 
 	// Skip the purge if an agent is using the pinned BPF objects, because the agent would pin them again.
 	purge := wantsPurge && !errors.Is(bpf.InUse(c.pins), bpf.ErrInUse)
-	detached, markerErr, detachErr := c.detachWithoutAgent(reason, purge)
+	detached, markerErr, detachErr := detachWithoutAgent(c.stateDir, c.pins, reason, purge)
 
 	// Pause the watchers in place of the agent. Their hooks must stop dropping even if detaching has failed.
 	var pauseErr error
@@ -98,11 +106,11 @@ func (c *ctl) switchOwnFilterOff(cmd *cli.Context) error {
 	}
 
 	if detachErr != nil {
-		return wrapPermissionError("turn filtering off while the agent is unreachable", detachErr)
+		return done, wrapPermissionError("turn filtering off while the agent is unreachable", detachErr)
 	}
 	if wantsPurge && !purge {
-		return newRejectedError("stop the agent first: systemctl stop mxshield-agent; mxshieldctl off --purge",
-			"filtering is off, but the pinned BPF objects were not removed because an agent is using them")
+		return done, newRejectedError("stop the agent first: systemctl stop mxshield-agent; mxshieldctl off --purge",
+			"the filter is detached, but the pinned BPF objects were not removed because an agent is using them")
 	}
 
 	// Filtering is off. Report anything that may still drop packets or turn it on again.
@@ -128,7 +136,7 @@ func (c *ctl) switchOwnFilterOff(cmd *cli.Context) error {
 		done.Words += "\nthe pinned BPF objects were removed; " +
 			"the agent rebuilds them from the state file when it starts"
 	}
-	return c.renderDone(done)
+	return done, nil
 }
 
 // pauseWatchers creates the file that pauses all running watch commands, and returns once they have had time to notice
@@ -154,15 +162,15 @@ func pauseWatchers(ctx context.Context, socket string) error {
 // detachWithoutAgent detaches the eBPF programs directly, and removes their pins if purge is set. It first writes the
 // marker file, so that an agent that starts at the same moment stays detached. A failure to write that file is returned
 // as markerErr and does not prevent detaching, because a full disk must not keep an operator locked out.
-func (c *ctl) detachWithoutAgent(reason string, purge bool) (detached []bpf.Attachment, markerErr, err error) {
+func detachWithoutAgent(stateDir, pins, reason string, purge bool) (detached []bpf.Attachment, markerErr, err error) {
 	marker := &control.Marker{Off: control.Off{Since: time.Now(), By: currentUser(), Reason: reason}}
-	if old, err := control.ReadMarker(c.stateDir); err == nil && old != nil {
+	if old, err := control.ReadMarker(stateDir); err == nil && old != nil {
 		marker.Interfaces = old.Interfaces // An earlier `off` has already detached these.
 	}
-	markerErr = control.WriteMarker(c.stateDir, marker)
+	markerErr = control.WriteMarker(stateDir, marker)
 
 	// Detach, and record the interfaces to which `on` must reattach the programs.
-	detached, err = bpf.Off(c.pins, purge)
+	detached, err = bpf.Off(pins, purge)
 	for _, a := range detached {
 		marker.Interfaces = append(marker.Interfaces, control.Interface{Name: a.Interface, Mode: string(a.Mode)})
 	}
@@ -171,7 +179,7 @@ func (c *ctl) detachWithoutAgent(reason string, purge bool) (detached []bpf.Atta
 		marker.Interfaces = nil
 	}
 	if markerErr == nil && (len(detached) > 0 || purge) {
-		markerErr = control.WriteMarker(c.stateDir, marker)
+		markerErr = control.WriteMarker(stateDir, marker)
 	}
 
 	// A permission error on the marker file means that the user is not root, so report it as a failure. bpf.Off returns

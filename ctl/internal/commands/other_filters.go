@@ -9,6 +9,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -50,8 +51,9 @@ func (c *ctl) takeFilterWarnings() []string {
 	return warnings
 }
 
-// removeOtherFilters removes the filters that stopped agents have left. It returns an error for each that remains.
-func (c *ctl) removeOtherFilters() (err error) {
+// removeOtherFilters removes the filters that stopped agents have left, and keeps those agents off. It returns an
+// error for each filter that remains.
+func (c *ctl) removeOtherFilters(reason string) (err error) {
 	for _, f := range c.otherFilters() {
 		if !f.IsStopped {
 			err = errors.Join(err, otherFilterError(f))
@@ -59,11 +61,17 @@ func (c *ctl) removeOtherFilters() (err error) {
 		}
 
 		const purge = true
-		if _, offErr := bpf.Off(filepath.Join(f.Dir, bpf.DirPins), purge); offErr != nil {
+		_, markerErr, offErr := detachWithoutAgent(f.Dir, filepath.Join(f.Dir, bpf.DirPins), reason, purge)
+		if offErr != nil {
 			err = errors.Join(err, offErr, otherFilterError(f))
 			continue
 		}
-		c.notef("note: removed the filter of a stopped agent with --dir %s", quoteShellWord(f.Dir))
+
+		c.notef("note: removed the filter of a stopped agent with --dir %s; run `%s on` to resume",
+			quoteShellWord(f.Dir), dirCommand(f.Dir))
+		if markerErr != nil {
+			c.notef("WARNING: %s: %v", control.OffNotSavedWarning, markerErr)
+		}
 	}
 	return err
 }
