@@ -38,6 +38,7 @@ type Entry struct {
 
 	// Hits is the number of log events that led to the block. It is capped at 65,535 for a block based only on a DNSBL.
 	// In an unblock that the sender triggered, it is nonzero if evidence supports the unblock; see SelfService.
+	// In a manual block, it is 1 if the block was imported.
 	Hits uint32 `json:"hits,omitempty"`
 
 	// List is the ID of the DNSBL whose listing is the only reason for an automatic block; it is 0 for all other

@@ -49,6 +49,8 @@ func (m *referenceModel) scope(addr netip.Addr, now time.Time) Scope {
 
 		switch {
 		case isExpired, isCancelled, e.Kind == Clear, e.Kind == Disallow:
+		case e.IsImported() && (isSender || portLimited.Ports&e.Scope != 0):
+			automatic = max(automatic, e.Scope)
 		case !e.Automatic():
 			if manual == nil || referenceOverrides(e, *manual) {
 				manual = &e
@@ -189,6 +191,9 @@ func drawEntry(t *rapid.T, now time.Time) Entry {
 	switch e.Kind {
 	case Block:
 		e.Cause = rapid.SampledFrom([]Cause{Dictionary, AuthBrute, Manual, DNSBL}).Draw(t, "cause")
+		if e.Cause == Manual && !rapid.Bool().Draw(t, "imported") {
+			e.Hits = 0
+		}
 		if e.Cause == DNSBL {
 			e.List = uint16(rapid.IntRange(0, 3).Draw(t, "list"))
 		}

@@ -150,6 +150,7 @@ func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSum
 			Until:    requested.End(now, defaultBlockDuration).UTC(),
 			Reason:   requested.Reason,
 			Scope:    requested.Scope,
+			Imported: requested.Imported,
 		}
 		if order.Do != Unblock && isExpired(order.Until, now) { // for an unblock, Until only ends the grace period
 			summary.Ended++ // already expired
@@ -184,7 +185,7 @@ func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSum
 // isSameChange reports whether two orders of one command differ only in their prefixes.
 func (o *Order) isSameChange(other *Order) bool {
 	isSameEntry := o.Do == other.Do && o.Scope == other.Scope && o.Until.Equal(other.Until)
-	return isSameEntry && o.Reason == other.Reason
+	return isSameEntry && o.Reason == other.Reason && o.Imported == other.Imported
 }
 
 // actionForKind is the inverse of kindByAction. It returns "" for a kind that cannot be queued.

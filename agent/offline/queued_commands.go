@@ -41,6 +41,8 @@ type Order struct {
 	Until  time.Time   `json:"until,omitzero"`
 	Reason string      `json:"reason,omitempty"`
 	Scope  block.Scope `json:"scope,omitzero"` // ports that a block covers; zero means all
+
+	Imported bool `json:"imported,omitempty"` // whether the command was `import`
 }
 
 // Action is the kind of a queued manual change, such as "block" or "unblock". The audit history uses the same names.
@@ -70,6 +72,9 @@ func (o *Order) Entry(p netip.Prefix) block.Entry {
 		e.Scope = cmp.Or(o.Scope, block.Manual.Scope())
 	case Allow:
 		e.Cause = block.Manual
+	}
+	if o.Imported {
+		e.MarkImported()
 	}
 	return e
 }

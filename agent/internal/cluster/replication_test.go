@@ -481,3 +481,18 @@ func TestSenderLookupSearchesLogsOfPeers(t *testing.T) {
 	}
 	wantContains(t, "notes with mx1 stopped", strings.Join(got.Notes, ""), "mx1 were not searched")
 }
+
+func TestMarkOfImportedBlockIsReplicated(t *testing.T) {
+	t.Parallel()
+	c := agenttest.NewCluster(t, daemon.Serve)
+	mx1 := c.Add(defaultConfig)
+	mx2 := c.Add(defaultConfig)
+
+	order := control.Order{Kind: block.Block, Prefix: netip.MustParsePrefix("198.18.0.1/32"), Imported: true}
+	mx1.Post("/v1/orders", order, new(control.OrderSummary))
+
+	mx2.AwaitRule("198.18.0.1", block.RuleManualBlock)
+	if got := mx2.Why("198.18.0.1").Decision.By; !got.IsImported() {
+		t.Errorf("mx2 has %+v, want an imported block", got)
+	}
+}

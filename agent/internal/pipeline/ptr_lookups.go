@@ -19,7 +19,7 @@ const (
 	maxRetrySources   = 10_000 // maximum number of blocked sources whose PTR lookup awaits a retry
 	retryPollInterval = 2 * time.Second
 	maxRetriesPerTick = 16
-	maxRecheckLookups = 64 // concurrent lookups of LookUpBlocked
+	maxRecheckLookups = 64 // concurrent lookups of LookUp
 )
 
 // retryDelays holds the delay before each retry of a failed PTR lookup.
@@ -204,11 +204,32 @@ const maxRecheckedBlocks = 1000
 // LookUpBlocked looks up the names of blocked sources, because an operator may have allowlisted a domain in order to
 // unblock one of them. It leaves the lookups that have not finished when ctx is done to Run.
 func (q *PTRLookups) LookUpBlocked(ctx context.Context, now time.Time) {
+	q.LookUp(ctx, q.scheduleBlocked(now))
+}
+
+// LookUpLater schedules a lookup for the client of an imported block, if the allowlist has domains. It leaves half of
+// the queue to automatic blocks.
+func (q *PTRLookups) LookUpLater(a netip.Addr) {
+	q.mu.Lock()
+	hasRoom := len(q.retries) < maxRetrySources/2
+	q.mu.Unlock()
+
+	if hasRoom && q.opts.Allowlist.NeedsReverseDNS() {
+		q.Retry(a)
+	}
+}
+
+// LookUp passes the names of clients to the allowlist, if it has domains. It stops when ctx is done.
+func (q *PTRLookups) LookUp(ctx context.Context, clients []netip.Addr) {
+	if !q.opts.Allowlist.NeedsReverseDNS() {
+		return
+	}
+
 	var lookups sync.WaitGroup
 	defer lookups.Wait()
 
 	slots := make(chan struct{}, maxRecheckLookups)
-	for _, a := range q.scheduleBlocked(now) {
+	for _, a := range clients {
 		slots <- struct{}{}
 		if ctx.Err() != nil {
 			return
@@ -231,7 +252,7 @@ func (q *PTRLookups) scheduleBlocked(now time.Time) (sources []netip.Addr) {
 	defer q.mu.Unlock()
 	for _, b := range blocks {
 		a := b.Prefix.Addr()
-		if b.Prefix.IsSingleIP() && b.Automatic() && q.hasRoomLocked(a) {
+		if b.Prefix.IsSingleIP() && (b.Automatic() || b.IsImported()) && q.hasRoomLocked(a) {
 			q.retries[a] = retryState{nextAttempt: now}
 			sources = append(sources, a)
 		}

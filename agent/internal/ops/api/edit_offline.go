@@ -151,7 +151,7 @@ func (o *OfflineCommands) warnRejected(order *offline.Order, p netip.Prefix, err
 }
 
 // applyToPrefix applies a command to one of its prefixes, unless it has been superseded, no longer has an effect, or is
-// a ban of an exempt client.
+// a ban or an imported block of an exempt client.
 func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (block.Entry, error) {
 	// An operator may have changed the prefix since, for example on a peer. Compare the creation times, because the
 	// logical timestamps of entries may be ahead of the wall clock.
@@ -178,6 +178,11 @@ func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (b
 	if isBan && !hasExpired {
 		if err := o.checkBan(p, time.Now()); err != nil {
 			return entry, err
+		}
+	}
+	if entry.IsImported() {
+		if rule := o.table.ImportConflict(p, entry.Scope); rule != nil {
+			return entry, fmt.Errorf("it conflicts with %s", rule.Rule)
 		}
 	}
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve/resolvetest"
 	"github.com/mxshield/mxshield/agent/offline"
@@ -144,5 +145,47 @@ func TestExpiredQueuedCommandEndsEntryThatItReplaces(t *testing.T) {
 	}
 	if warnings := fmt.Sprint(agent.Warnings.All()); !strings.Contains(warnings, `"block 2001:db8:3::/64"`) {
 		t.Errorf("the warnings are %q, want one about the expired block that replaces nothing", warnings)
+	}
+}
+
+func TestImportSkipsDNSAllowlistAndKeepsMark(t *testing.T) {
+	t.Parallel()
+	partner := netip.MustParsePrefix("198.18.0.1/32")
+	bot := netip.MustParsePrefix("198.18.0.2/32")
+	queuedBot := netip.MustParsePrefix("198.18.0.3/32")
+	dns, resolver, _ := resolvetest.Serve(t)
+	dns.Set("partner.example.net.", "A", "198.18.0.1")
+	dns.Set("1.0.18.198.in-addr.arpa.", "PTR", "partner.example.net.")
+	agent := agenttest.New(t, agenttest.Resolver(resolver))
+	_, err := agent.Server.AllowName(t.Context(), "root", "domain:example.net", time.Hour, temporary, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	sum, err := agent.Server.Orders("root", []control.Order{
+		{Kind: block.Block, Prefix: partner, Imported: true},
+		{Kind: block.Block, Prefix: bot, Imported: true},
+	})
+	if err != nil || sum.Done != 1 || sum.Conflicts != 1 {
+		t.Errorf("Orders = %+v, %v; want one block and one conflict", sum, err)
+	}
+	queued := offline.Order{
+		Time:     time.Now(),
+		Do:       offline.Block,
+		Prefixes: []netip.Prefix{partner, queuedBot},
+		Imported: true,
+	}
+	if err := agent.OfflineCommands.Apply(queued); err != nil {
+		t.Fatal(err)
+	}
+
+	agent = restartWithRules(t, agent)
+	if got := agent.Table.CoveringEntries(partner); len(got) > 0 {
+		t.Errorf("the partner has the entries %+v, want none", got)
+	}
+	for _, p := range []netip.Prefix{bot, queuedBot} {
+		if got := agent.Table.Decide(p, time.Now()).By; got == nil || !got.IsImported() {
+			t.Errorf("%s is blocked by %+v, want an imported block", p, got)
+		}
 	}
 }
