@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
@@ -18,7 +17,7 @@ import (
 // importError returns the error from importing text.
 func importError(text string) error {
 	const skipKnown = false
-	_, err := convertExportToOrders(strings.NewReader(text), skipKnown)
+	_, err := convertExportToOrders(strings.NewReader(text), skipKnown, new(control.OrderSummary))
 	return err
 }
 
@@ -189,18 +188,6 @@ func TestNewerExportFreesClientsOfEarlierImport(t *testing.T) {
 		if result := runCtl(t, "--socket", socket, "why", "--exit-code", "198.18.0.1"); result.code != 0 {
 			t.Errorf("with the reason %q, why says %q, want no block", reason, result.stdout)
 		}
-	}
-}
-
-func TestImportKeepsBlockWhoseReasonIsTheNameOfARule(t *testing.T) {
-	client := netip.MustParsePrefix("198.18.0.1/32")
-	var own control.Listed
-	own.Entry = block.Entry{Prefix: client, Kind: block.Block, Until: time.Now().Add(time.Hour), Reason: "spam"}
-
-	orders, kept := keepManualBlocks([]*control.Order{{Kind: block.Allow, Prefix: client}}, []control.Listed{own})
-
-	if len(orders) != 0 || len(kept) != 1 {
-		t.Errorf("keepManualBlocks = %v, %v; want no order, and the block", orders, kept)
 	}
 }
 

@@ -3,8 +3,9 @@ package commands
 import (
 	"cmp"
 	"net/netip"
-	"regexp"
 	"slices"
+	"strings"
+	"time"
 
 	"github.com/gaissmai/bart"
 	"go4.org/netipx"
@@ -13,116 +14,99 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// keepManualBlocks returns the orders of an import without those that would weaken a block among the existing manual
-// entries, and the prefixes of those blocks. An unblock still applies to its addresses outside them.
-func keepManualBlocks(orders []*control.Order, existing []control.Listed) (safe []*control.Order, kept []netip.Prefix) {
-	existing = omitImported(existing, orders)
-
-	var index manualIndex
+// skipConflicts returns the orders of an import without those that conflict with the existing manual entries, which it
+// adds to skipped. An unblock still applies to its addresses outside an operator's blocks.
+func skipConflicts(
+	orders []*control.Order, existing []control.Listed, skipped *control.OrderSummary,
+) (safe []*control.Order) {
+	index := manualIndex{now: time.Now(), repeated: map[netip.Prefix]bool{}}
 	for i := range existing {
 		index.add(&existing[i])
 	}
+	for _, order := range orders {
+		if order.Kind == block.Clear && index.weakenedBlocks(order) == nil {
+			index.repeated[order.Prefix] = true
+		}
+	}
 
 	for _, order := range orders {
-		var conflicts []netip.Prefix
-		for _, b := range index.affectedBlocks(order) {
-			if weakens(order, b) {
-				conflicts = append(conflicts, b.Prefix)
-			} else if b.Prefix == order.Prefix {
-				order.Reason = cmp.Or(b.Reason, order.Reason)
+		isExpired := order.Kind != block.Clear && endsBefore(order.Until, index.now)
+		if isExpired || !isAcceptedPrefix(order.Prefix) {
+			safe = append(safe, order) // the agent reports it
+		} else if blocks := index.weakenedBlocks(order); blocks != nil {
+			skipped.AddConflict(order, "the manual block of "+formatFirstPrefixes(blocks, len(blocks)))
+			if order.Kind == block.Clear {
+				safe = append(safe, excludePrefixes(order, blocks)...)
 			}
-		}
-
-		kept = append(kept, conflicts...)
-		if len(conflicts) == 0 {
+		} else if e := index.overriddenExemption(order); e != nil {
+			skipped.AddConflict(order, "an earlier `"+manualCommandNames[e.Kind]+" "+control.ShortPrefix(e.Prefix)+"`")
+		} else {
+			index.inherit(order)
 			safe = append(safe, order)
-		} else if order.Kind == block.Clear {
-			safe = append(safe, excludePrefixes(order, conflicts)...)
 		}
 	}
-
-	slices.SortFunc(kept, netip.Prefix.Compare)
-	return safe, slices.Compact(kept)
+	return safe
 }
 
-// generatedReason matches the reasons that export and import give to a block, such as "unknown-recipient 10x".
-var generatedReason = regexp.MustCompile(`^imported: |^[a-z-]+ \d+x(, |$)|^\d+ offending hosts|^guessed-account$`)
-
-// omitImported removes the blocks that come from an earlier import, so that a newer export can still unblock or
-// allowlist their clients. Such a block expires and has a generated reason, or is also among the orders.
-func omitImported(existing []control.Listed, orders []*control.Order) []control.Listed {
-	inFile := map[netip.Prefix]*control.Order{}
-	for _, order := range orders {
-		if order.Kind == block.Block {
-			inFile[order.Prefix] = order
-		}
+// isAcceptedPrefix reports whether the agent accepts p in a manual entry.
+func isAcceptedPrefix(p netip.Prefix) bool {
+	minBits := block.MinBits6
+	if p.Addr().Is4() {
+		minBits = block.MinBits4
 	}
-
-	return slices.DeleteFunc(existing, func(e control.Listed) bool {
-		order := inFile[e.Prefix]
-		isInFile := order != nil && e.Reason != "" && order.Reason == e.Reason && !weakens(order, &e)
-		hasGeneratedReason := generatedReason.MatchString(e.Reason)
-		return e.Kind == block.Block && (isInFile || hasGeneratedReason && !e.Until.IsZero())
-	})
+	return p.Bits() >= minBits && p == p.Masked() && !p.Addr().Is4In6()
 }
 
+// A manualIndex holds the manual entries that the agent had before the import.
 type manualIndex struct {
 	bart.Table[[]*control.Listed]
 	translated bart.Table[[]*control.Listed] // entries for clients behind NAT64, by their IPv4 address
+	repeated   map[netip.Prefix]bool         // prefixes that the import unblocks after it has blocked the wider ones
+	now        time.Time
 }
 
 func (m *manualIndex) add(e *control.Listed) {
 	entries, _ := m.Get(e.Prefix)
 	m.Insert(e.Prefix, append(entries, e))
 
-	// Among IPv6 addresses, only a translated one is a source by itself.
-	if a := e.Prefix.Addr(); a.Is6() && block.SourceOf(a, block.SourceBits6).IsSingleIP() {
-		ipv4 := netip.PrefixFrom(netip.AddrFrom4([4]byte(a.AsSlice()[12:])), 32)
+	if ipv4 := untranslate(e.Prefix); ipv4.IsValid() {
 		entries, _ = m.translated.Get(ipv4)
 		m.translated.Insert(ipv4, append(entries, e))
 	}
 }
 
-// affectedBlocks returns the blocks over which an order would take precedence: those that cover its prefix, for an
-// unblock also those inside it, and for an allowlist entry also those of its NAT64 forms.
-func (m *manualIndex) affectedBlocks(order *control.Order) (blocks []*control.Listed) {
-	minBits := block.MinBits6
-	if order.Prefix.Addr().Is4() {
-		minBits = block.MinBits4
+// untranslate returns the IPv4 address of a client behind NAT64, and the zero Prefix for other clients.
+func untranslate(p netip.Prefix) netip.Prefix {
+	// Among IPv6 addresses, only a translated one is a source by itself.
+	if a := p.Addr(); a.Is6() && block.SourceOf(a, block.SourceBits6).IsSingleIP() {
+		return netip.PrefixFrom(netip.AddrFrom4([4]byte(a.AsSlice()[12:])), 32)
 	}
-	if order.Prefix.Bits() < minBits || order.Prefix != order.Prefix.Masked() {
-		return nil // the agent rejects the order
-	}
-
-	add := func(entries []*control.Listed, overlap netip.Prefix) {
-		for _, e := range entries {
-			if e.Kind == block.Block && !m.isUnblocked(e, overlap) {
-				blocks = append(blocks, e)
-			}
-		}
-	}
-	for _, entries := range m.Supernets(order.Prefix) {
-		add(entries, order.Prefix)
-	}
-	if order.Kind == block.Clear {
-		for inner, entries := range m.Subnets(order.Prefix) {
-			add(entries, inner)
-		}
-	}
-	if order.Kind == block.Allow {
-		entries, _ := m.translated.Get(order.Prefix)
-		for _, e := range entries {
-			add([]*control.Listed{e}, e.Prefix)
-		}
-	}
-	return blocks
+	return netip.Prefix{}
 }
 
-// isUnblocked reports whether the block b is already canceled for all of p.
-func (m *manualIndex) isUnblocked(b *control.Listed, p netip.Prefix) bool {
+// covering returns the entries that cover p and are not canceled for it.
+func (m *manualIndex) covering(p netip.Prefix) (list []*control.Listed) {
+	for _, entries := range m.Supernets(p) {
+		list = append(list, entries...)
+	}
+	return slices.DeleteFunc(list, func(e *control.Listed) bool { return m.isCanceled(e, p) })
+}
+
+// inside returns the entries of the narrower prefixes in p.
+func (m *manualIndex) inside(p netip.Prefix) (list []*control.Listed) {
+	for inner, entries := range m.Subnets(p) {
+		if inner != p {
+			list = append(list, entries...)
+		}
+	}
+	return list
+}
+
+// isCanceled reports whether a block or an allowlist entry is canceled for all of p.
+func (m *manualIndex) isCanceled(entry *control.Listed, p netip.Prefix) bool {
 	for _, entries := range m.Supernets(p) {
 		for _, e := range entries {
-			if e.Ignored == "" && e.Cancels(&b.Entry) {
+			if e.Ignored == "" && e.Cancels(&entry.Entry) {
 				return true
 			}
 		}
@@ -130,12 +114,90 @@ func (m *manualIndex) isUnblocked(b *control.Listed, p netip.Prefix) bool {
 	return false
 }
 
-// weakens reports whether an order that takes precedence over the block b would open a port, or end b sooner.
-func weakens(order *control.Order, b *control.Listed) bool {
-	opensPorts := order.Kind != block.Block || b.Scope&^cmp.Or(order.Scope, block.Manual.Scope()) != 0
-	endsSooner := !order.Until.IsZero() && (b.Until.IsZero() || order.Until.Before(b.Until))
-	return opensPorts || endsSooner && order.Prefix == b.Prefix
+// weakenedBlocks returns the prefixes of the operator's own blocks that an order must not override. It considers those
+// that cover its prefix, for an unblock also those inside it, and for an allowlist entry also those of its NAT64 forms.
+func (m *manualIndex) weakenedBlocks(order *control.Order) (blocks []netip.Prefix) {
+	var others []*control.Listed
+	switch order.Kind {
+	case block.Clear:
+		others = m.inside(order.Prefix)
+	case block.Allow:
+		others, _ = m.translated.Get(order.Prefix)
+	}
+
+	for _, e := range append(m.covering(order.Prefix), others...) {
+		isOwnBlock := e.Kind == block.Block && !e.IsImported()
+		if isOwnBlock && weakens(order, e) && !m.isCanceled(e, e.Prefix) {
+			blocks = append(blocks, e.Prefix)
+		}
+	}
+	return blocks
 }
+
+// weakens reports whether an order that takes precedence over the block b would open a port, or end b sooner. An
+// allowlist entry may override a block that expires.
+func weakens(order *control.Order, b *control.Listed) bool {
+	if order.Kind == block.Allow {
+		return b.Until.IsZero()
+	}
+	opensPorts := order.Kind == block.Clear || b.Scope&^cmp.Or(order.Scope, block.Manual.Scope()) != 0
+	return opensPorts || order.Prefix == b.Prefix && endsBefore(order.Until, b.Until)
+}
+
+// overriddenExemption returns an allowlist entry or an unblock that a block would override, or nil. An unblock counts
+// during its grace period, and while it is an exception.
+func (m *manualIndex) overriddenExemption(order *control.Order) *control.Listed {
+	if order.Kind != block.Block {
+		return nil
+	}
+
+	// If the same block is in effect, it has already overridden the entries that cover it.
+	entries := append(m.covering(order.Prefix), m.covering(untranslate(order.Prefix))...)
+	if slices.ContainsFunc(entries, func(e *control.Listed) bool { return repeatsBlock(order, e) }) {
+		entries = nil
+	}
+
+	// A narrower allowlist entry takes precedence over the block, but a narrower unblock does not.
+	for _, e := range m.inside(order.Prefix) {
+		if e.Kind == block.Clear && !m.repeated[e.Prefix] {
+			entries = append(entries, e)
+		}
+	}
+
+	for _, e := range entries {
+		inGracePeriod := e.Kind == block.Clear && e.Until.After(m.now)
+		if e.Ignored == "" && (e.Kind == block.Allow || e.Exception || inGracePeriod) {
+			return e
+		}
+	}
+	return nil
+}
+
+// repeatsBlock reports whether e is a block in effect to which an order adds neither addresses, ports nor time.
+func repeatsBlock(order *control.Order, e *control.Listed) bool {
+	hasSameReach := e.Prefix == order.Prefix && e.Scope == cmp.Or(order.Scope, block.Manual.Scope())
+	return e.Kind == block.Block && e.Effective && hasSameReach && !endsBefore(e.Until, order.Until)
+}
+
+// inherit gives an order the reason of the operator's entry that it replaces, and its expiry if that is later. The
+// reason of a ban is not kept, because fail2ban would then end the imported block.
+func (m *manualIndex) inherit(order *control.Order) {
+	for _, e := range m.covering(order.Prefix) {
+		if e.Prefix != order.Prefix || e.Kind != order.Kind || e.IsImported() || e.Ignored != "" {
+			continue
+		}
+
+		if !strings.HasPrefix(e.Reason, control.BanReasonPrefix) {
+			order.Reason = cmp.Or(e.Reason, order.Reason)
+		}
+		if endsBefore(order.Until, e.Until) {
+			order.Until = e.Until // an allowlist entry is permanent by default
+		}
+	}
+}
+
+// endsBefore compares two expiry times, of which the zero time means never.
+func endsBefore(a, b time.Time) bool { return !a.IsZero() && (b.IsZero() || a.Before(b)) }
 
 // excludePrefixes splits an order into orders for its addresses outside the excluded prefixes.
 func excludePrefixes(order *control.Order, excluded []netip.Prefix) (parts []*control.Order) {

@@ -374,6 +374,9 @@ func (fa *fakeAgent) Orders(_ string, list []control.Order) (sum control.OrderSu
 		if o.Kind == block.Block {
 			e.Scope = cmp.Or(o.Scope, block.ScopeAll)
 		}
+		if o.Imported {
+			e.MarkImported()
+		}
 
 		r, err := fa.table.Apply(e, fixedNow)
 		if err != nil {
