@@ -18,13 +18,13 @@ bad=$(sources '*.go' | xargs -0 "$("$go" env GOROOT)/bin/gofmt" -l)
 [ -z "$bad" ] || { printf 'not formatted:\n%s\n' "$bad"; exit 1; }
 
 step go vet
-"$go" vet ./...
+"$go" vet ./... ./bpf/testdata/nictest
 
 if [ "${1:-}" != quick ]; then
 	"$go" -C scripts/tools vet ./...
 
 	step staticcheck
-	"$go" tool -modfile=scripts/tools/go.mod staticcheck ./...
+	"$go" tool -modfile=scripts/tools/go.mod staticcheck ./... ./bpf/testdata/nictest
 	"$go" -C scripts/tools tool staticcheck ./...
 fi
 
