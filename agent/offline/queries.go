@@ -95,16 +95,7 @@ func (a *Agent) passReason() string {
 func (a *Agent) addEvidenceAndHistory(why *control.Why) {
 	if deciding := why.Decision.By; deciding != nil {
 		why.Grounds = evidence.Explain(deciding, why.Prefix.Addr(), a.lists) // the summary that the entry carries
-
-		// The state file has evidence only for the blocks that this node made because of a score.
-		if deciding.IsScored() && deciding.Origin == a.node {
-			_ = a.state.Evidence(func(p netip.Prefix, data []byte) {
-				if p == deciding.Prefix {
-					why.Evidence = decodeEvidence(data)
-				}
-			})
-			why.SummaryOnly = why.Decision.Drop && why.Evidence == nil
-		}
+		evidence.AddStored(why, a.table, a.node, a.storedEvidence)
 	}
 
 	const maxRecords = 20
@@ -113,6 +104,16 @@ func (a *Agent) addEvidenceAndHistory(why *control.Why) {
 		why.Warnings = append(why.Warnings, "the block history may be incomplete: "+err.Error())
 	}
 	why.History = history
+}
+
+// storedEvidence returns the evidence for this node's block of a prefix, or nil.
+func (a *Agent) storedEvidence(prefix netip.Prefix) (found *control.Evidence) {
+	_ = a.state.Evidence(func(p netip.Prefix, data []byte) {
+		if p == prefix {
+			found = decodeEvidence(data)
+		}
+	})
+	return found
 }
 
 // describeDecision returns the decision in why as a sentence, such as "192.0.2.7 is not blocked".

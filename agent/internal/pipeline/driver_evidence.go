@@ -34,6 +34,10 @@ func (d *Driver) storeEvidence(decision *engine.Decision, record control.Evidenc
 	}
 
 	record.Samples = d.opts.History.Samples(d.opts.Scoring.Block.SourceOf(verdict.Source.Addr()))
+	addsNothing := verdict.Evidence.IsFirewalled && decision.Result.Already && len(record.Samples) == 0
+	if verdict.Evidence.IsMailServer || addsNothing { // the block keeps its log lines through a firewall and its end
+		return
+	}
 	if encoded, err := json.Marshal(record); err == nil {
 		d.opts.State.PutEvidence(verdict.Prefix, encoded)
 	}

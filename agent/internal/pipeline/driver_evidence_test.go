@@ -5,10 +5,13 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/internal/detect/allowance"
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 )
 
@@ -90,4 +93,22 @@ func TestBlocksWithoutEvidenceAreNoAttack(t *testing.T) {
 			checkStoredEvidence(t, agent, "198.18.1.1", true)
 		})
 	}
+}
+
+func TestLogLinesOutlastAFirewall(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		time.Sleep(time.Until(time.Date(2027, 1, 3, 0, 0, 0, 0, time.UTC)))
+		agent := openFixture(t, "testdata/state-0.10.0.db.gz")
+		client := netip.MustParseAddr("198.18.1.1")
+
+		report := allowance.Report{Addr: client.As16(), Update: allowance.Update{Traits: allowance.VerifiedName}}
+		agent.Driver.Submit(engine.AllowanceReports{report})
+		agent.Driver.Submit(engine.Tick{})
+
+		if p, _ := agent.Engine.ProbationOf(client, time.Now()); p.IsFirewalled {
+			t.Fatal("the client is firewalled despite its name")
+		}
+		checkStoredEvidence(t, agent, client.String(), true)
+	})
 }

@@ -86,6 +86,24 @@ func (e *Engine) adoptFirewalled(a netip.Addr) {
 	}
 }
 
+// keepReason gives an entry that begins or ends a firewall the reason of the block that it continues. The score no
+// longer has that reason when a firewall ends, and a peer may never have had it.
+func (e *Engine) keepReason(entry *block.Entry, summary *score.Summary) {
+	needsReason := summary.IsMailServer || summary.IsFirewalled && summary.Reason() == ""
+	if !needsReason {
+		return
+	}
+
+	for _, old := range e.opts.Table.CoveringBlocks(entry.Prefix, e.at.Now) {
+		earlier, _ := score.DecodeSummary(old.Grounds)
+		if earlier.Reason() != "" && (old.Cause == entry.Cause || earlier.ExceedsAllowance) {
+			earlier.AllowanceResult = summary.AllowanceResult
+			*summary = earlier
+			return
+		}
+	}
+}
+
 // keepAllowanceResult prepares an entry with a summary to replace this node's block of the same prefix, if there is
 // one. A firewall and a block for brute force then share one entry, and neither may erase the other.
 func (e *Engine) keepAllowanceResult(entry *block.Entry, summary *score.Summary) {

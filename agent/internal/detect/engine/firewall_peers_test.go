@@ -4,11 +4,13 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowance"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
@@ -248,5 +250,28 @@ func TestOriginOfAFirewallLearnsOfAMailServerEvenIfTheReportIsLost(t *testing.T)
 	origin.sendSYN(client)
 	if !origin.clientLedger().IsMailServer() {
 		t.Error("the client is no mail server on the node that has firewalled it, want it to be one")
+	}
+}
+
+func TestEndOfFirewallKeepsTheReasonOnEveryNode(t *testing.T) {
+	peer := newFixture(t)
+	origin := peer.pullNewFirewall()
+	reasons := func(f *fixture) (list []string) {
+		for _, b := range f.opts.Table.CoveringBlocks(prefix(client+"/32"), f.now) {
+			summary, _ := score.DecodeSummary(b.Grounds)
+			list = append(list, summary.Reason())
+		}
+		return slices.Compact(list)
+	}
+	want := reasons(origin)
+
+	for _, f := range []*fixture{origin, peer} {
+		f.wait(day)
+		f.nameState = resolve.StateVerified
+		f.answerLookups(f.sendSYN(client))
+		f.wantState(client, blocked)
+		if got := reasons(f); !slices.Equal(got, want) || got[0] == "" {
+			t.Errorf("the blocks on %s have the reasons %q, want %q", f.opts.Node, got, want)
+		}
 	}
 }
