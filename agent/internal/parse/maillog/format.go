@@ -261,6 +261,7 @@ func (p *formatParser) setEventUser(match *format.Match, e *Event) {
 		return
 	case UnknownRecipient:
 		e.User = p.recipientHash(to)
+		e.UnknownDomain = HashDomain(to)
 		e.AutomatedSender = automated
 	case RelayDenied:
 		if match.From != nil {

@@ -145,7 +145,7 @@ func (p *postfixParser) emitBounce(message *pendingEntry, d *postfixDelivery, e 
 	isUnknown := d.isLocalUnknownRecipient(message.singleRecipient)
 	byAgent := d.isLocal() && !contains(d.route, "dsn=5.1.")
 	if isUnknown && len(d.to) > 0 && !message.submission && !isRenamed(d.to, d.origTo) {
-		p.fillUnknownRecipient(message, p.recipientHash(d.origTo), e)
+		p.fillUnknownRecipient(message, p.recipientHash(d.origTo), HashDomain(d.origTo), e)
 		e.localPart = p.localPartHash(d.to)
 	} else if !message.isInbound() || p.isForwarded(d.to, d.origTo) || isExcusedBounce(d.status, byAgent) {
 		return

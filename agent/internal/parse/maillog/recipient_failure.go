@@ -67,7 +67,7 @@ func (s *commonState) completeMessage(key uint64, e *Event) bool {
 
 	if message.hasFailure && !message.keepsCredit && message.isInbound() {
 		if message.soleUnknown != noName {
-			s.fillUnknownRecipient(&message, message.soleUnknown, e)
+			s.fillUnknownRecipient(&message, message.soleUnknown, message.unknownDomain, e)
 		}
 		s.failRecipients(&message, allRecipients, nil, e)
 	}

@@ -100,11 +100,12 @@ func (s *commonState) emitPending(message *pendingEntry, to, origTo []byte, isPe
 }
 
 // fillUnknownRecipient fills e for a recipient that has bounced as unknown, unless the message is exempt.
-func (s *commonState) fillUnknownRecipient(message *pendingEntry, recipient uint64, e *Event) {
+func (s *commonState) fillUnknownRecipient(message *pendingEntry, recipient uint64, domain uint32, e *Event) {
 	if !message.trapExempt {
 		s.delivery.State = 0 // the event stands for the bounce
 		message.fillEvent(UnknownRecipient, e)
 		e.User = recipient
+		e.UnknownDomain = domain
 		e.QueuedSeconds = message.secondsUntil(e.Time)
 	}
 }
