@@ -11,6 +11,7 @@ const (
 	NamePending  NameState = iota
 	NameFailed             // the lookup has got no answer
 	NameUnproven           // the answer was negative, but nothing shows that the resolver works
+	NameOutdated           // the answer was negative, and another lookup is due
 	NameMissing
 )
 
@@ -18,6 +19,7 @@ const (
 type Facts struct {
 	Counts
 	Name NameState
+	Site SiteAtMiss
 	Mail Comparison
 
 	IsBlocked      bool // on the MX ports
@@ -90,7 +92,7 @@ func Decide(f *Facts) Decision {
 		return Decision{LimitedRepeats, Medium}
 	case f.Name != NameMissing:
 		return Decision{LimitedDNS, Medium}
-	case !f.Mail.HasOtherMail:
+	case !f.Site.HadOtherMail:
 		return Decision{LimitedNoOtherMail, size}
 	case f.mayCarryUsualMail():
 		return Decision{LimitedNoUsualMail, size}
@@ -122,5 +124,9 @@ func (f *Facts) mayCarryUsualMail() bool {
 	return f.mayBeNewGateway() && f.Has(SeveralDomains) && (f.Mail.HasMostMail || f.Mail.KnowsUsualMail)
 }
 
-// mayBeNewGateway reports whether the site may have moved behind the client.
-func (f *Facts) mayBeNewGateway() bool { return !f.Mail.UsualMailGoesOn }
+// mayBeNewGateway reports whether the site may have moved behind the client. A direct domain has no gateway,
+// but it can get most of its mail from a forwarder, which has a name.
+func (f *Facts) mayBeNewGateway() bool {
+	isRuledOutByDNS := f.Site.IsDirect && !f.Has(VerifiedName) && f.Name != NameFailed
+	return !isRuledOutByDNS && !f.Mail.UsualMailGoesOn
+}

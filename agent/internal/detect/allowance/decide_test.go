@@ -21,13 +21,13 @@ var decisionSteps = []struct {
 	want   Decision
 	text   string
 }{
-	{func(f *Facts) { f.withMisses(1200); f.Name = NameMissing; f.Mail.HasOtherMail = true },
+	{func(f *Facts) { f.withMisses(1200); f.Name = NameMissing; f.Site.HadOtherMail = true },
 		Decision{Firewalled, Small}, "1200 used of 50, the size for a client without verified"},
 	{func(f *Facts) { f.AwaitsHits = true }, Decision{LimitedAwaitsHits, Small}, "may still have valid recipients"},
 	{func(f *Facts) { f.HasManualEntry = true }, Decision{LimitedManualEntry, Small}, "a manual entry"},
 	{func(f *Facts) { f.Traits = SeveralDomains; f.Mail.KnowsUsualMail = true },
 		Decision{LimitedNoUsualMail, Small}, "your usual mail"},
-	{func(f *Facts) { f.Mail.HasOtherMail = false }, Decision{LimitedNoOtherMail, Small}, "too little mail"},
+	{func(f *Facts) { f.Site.HadOtherMail = false }, Decision{LimitedNoOtherMail, Small}, "too little mail"},
 	{func(f *Facts) { f.Name = NameFailed },
 		Decision{LimitedDNS, Medium}, "1001 used of 1000; it is not firewalled, because the lookup"},
 	{func(f *Facts) { f.Guesses = 30; f.Repeats = 12_000 }, Decision{LimitedRepeats, Medium}, "repeats or bounces"},
@@ -81,5 +81,31 @@ func TestManualListsOutcomesInOrder(t *testing.T) {
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("rules.md lists the outcomes\n%q, want\n%q", got, want)
+	}
+}
+
+func TestGatewayOfDirectDomain(t *testing.T) {
+	for name, tt := range map[string]struct {
+		change func(*Facts)
+		want   Outcome
+	}{
+		"no name":           {func(*Facts) {}, Firewalled},
+		"no other mail":     {func(f *Facts) { f.Site.HadOtherMail = false }, LimitedNoOtherMail},
+		"no other name":     {func(f *Facts) { f.Name = NameUnproven }, LimitedDNS},
+		"lookup is due":     {func(f *Facts) { f.Name = NameOutdated }, LimitedDNS},
+		"lookup has failed": {func(f *Facts) { f.Name = NameFailed }, Gateway},
+		"forwarder":         {func(f *Facts) { f.Traits |= VerifiedName }, Gateway},
+		"exempt before":     {func(f *Facts) { f.WasExempt = true }, Gateway},
+		"other domain":      {func(f *Facts) { f.Site.IsDirect = false }, Gateway},
+	} {
+		facts := Facts{Name: NameMissing, Site: SiteAtMiss{HadOtherMail: true, IsDirect: true}, IsExempt: true}
+		facts.Traits = SeveralDomains
+		facts.Mail.HasMostMail = true
+		facts.withMisses(1200)
+
+		tt.change(&facts)
+		if got := Decide(&facts).Outcome; got != tt.want {
+			t.Errorf("%s: the outcome is %q, want %q", name, got, tt.want)
+		}
 	}
 }

@@ -26,6 +26,7 @@ const notFirewalled = "it is not firewalled, because "
 // doubts completes the explanations of WithinMedium and LimitedDNS.
 var doubts = map[NameState]string{
 	NameFailed:   "the lookup of its reverse DNS has failed",
+	NameOutdated: "its reverse DNS is being looked up again",
 	NameUnproven: "no other client has recently had reverse DNS, so the resolver may be broken",
 }
 

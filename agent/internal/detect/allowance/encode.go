@@ -11,8 +11,9 @@ import (
 // little endian, so a change of their fields needs new keys or a new protocol version. Encoding them cannot fail,
 // because all fields have a fixed size. IPv4 addresses are mapped.
 
-// KeyPrefix begins the keys of the state file. It is followed by siteKey or by a client, whose value has its Counts and
-// then the hashes of its recipients. legacy.go has further keys.
+// KeyPrefix begins the keys of the state file. It is followed by siteKey or by a client, whose value has its Counts,
+// the hashes of its recipients, and its SiteAtMiss. Release 0.10.0 ignores that, because it is shorter than a hash.
+// legacy.go has further keys.
 const KeyPrefix = "allowance/"
 
 const siteKey = "site"
@@ -33,7 +34,7 @@ func (t *Table) Save(put func(name string, value []byte)) {
 		case l == nil:
 			put(KeyPrefix+client.String(), nil)
 		case l.isStored || t.legacy != noCopy || l.isWorthSaving():
-			put(KeyPrefix+client.String(), encode(&l.Counts, l.recipients))
+			put(KeyPrefix+client.String(), encode(&l.Counts, l.recipients, l.Site))
 			l.isStored = true
 		}
 	}
@@ -80,7 +81,8 @@ func (t *Table) restoreLedger(client netip.Prefix, data []byte) error {
 	}
 
 	l.recipients = make([]uint32, len(data[n:])/4)
-	_, _ = binary.Decode(data[n:], binary.LittleEndian, l.recipients) // the data is long enough
+	size, _ := binary.Decode(data[n:], binary.LittleEndian, l.recipients) // the data is long enough
+	_, _ = binary.Decode(data[n+size:], binary.LittleEndian, &l.Site)     // release 0.10.0 does not write it
 	t.shardOf(client)[client] = l
 	return nil
 }

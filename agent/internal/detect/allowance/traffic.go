@@ -18,7 +18,7 @@ const (
 	// averageDays is the time constant of the average that gives the site's usual mail.
 	averageDays = 3
 	// minUsualMail is the number of messages a day below which the usual mail shows nothing.
-	minUsualMail = 10
+	minUsualMail = 2
 
 	// The mail of other clients counts once it has minOtherMail messages, and minOtherShare of a usual day.
 	minOtherMail  = 5
@@ -79,12 +79,32 @@ func (t *Table) CountMessages(l *Ledger, n int, at time.Time) (isOtherMail bool)
 func (t *Table) StartComparison(l *Ledger, at time.Time) {
 	if l.excess() < fewMisses || l.Traffic.Since == 0 {
 		l.Traffic = Traffic{Since: at.Unix(), SiteTotal: t.site.Total, UsualMail: t.site.perDay(at.Unix())}
+		l.domain = 0
 	}
+}
+
+// SiteAtMiss holds what was known about the site at a client's last miss. It is stored in this form.
+type SiteAtMiss struct {
+	// HadOtherMail shows that the user table worked. Later mail does not, because the table may have been repaired.
+	HadOtherMail bool
+	IsDirect     bool // the MX records of the attacked domains name only this host and its peers
+}
+
+// RecordSite is called after a miss in a domain, which is 0 if it is unknown. direct has the direct domains.
+func (t *Table) RecordSite(l *Ledger, domain uint32, direct map[uint32]bool) {
+	if l.domain == 0 || direct[l.domain] {
+		l.domain = cmp.Or(domain, l.domain)
+	}
+	l.Site = SiteAtMiss{HadOtherMail: t.hasOtherMail(l), IsDirect: direct[l.domain]}
+}
+
+// hasOtherMail reports whether other clients have delivered more than a few messages since a client's attack began.
+func (t *Table) hasOtherMail(l *Ledger) bool {
+	return float64(t.site.Total-l.Traffic.SiteTotal) >= max(minOtherMail, minOtherShare*l.Traffic.UsualMail)
 }
 
 // A Comparison describes the site's mail since a client's attack began.
 type Comparison struct {
-	HasOtherMail    bool // other clients have delivered more than a few messages
 	KnowsUsualMail  bool
 	UsualMailGoesOn bool // it is known, and they still deliver it
 	HasMostMail     bool // the client has delivered more than they have
@@ -96,11 +116,9 @@ func (t *Table) Compare(l *Ledger, now time.Time) Comparison {
 	other := float64(t.site.Total - l.Traffic.SiteTotal)
 	expected := usual * float64(now.Unix()-l.Traffic.Since) / secondsPerDay
 
-	hasOtherMail := other >= max(minOtherMail, minOtherShare*usual)
 	return Comparison{
-		HasOtherMail:    hasOtherMail,
 		KnowsUsualMail:  usual >= minUsualMail,
-		UsualMailGoesOn: hasOtherMail && usual >= minUsualMail && other >= minUsualShare*expected,
+		UsualMailGoesOn: t.hasOtherMail(l) && usual >= minUsualMail && other >= minUsualShare*expected,
 		HasMostMail:     float64(l.Traffic.OwnMail) > other,
 	}
 }

@@ -27,7 +27,7 @@ func TestUsualMailIsTheDailyAverage(t *testing.T) {
 }
 
 func TestComparisonWithTheSitesMail(t *testing.T) {
-	goesOn := Comparison{HasOtherMail: true, KnowsUsualMail: true, UsualMailGoesOn: true}
+	goesOn := Comparison{KnowsUsualMail: true, UsualMailGoesOn: true}
 	for name, tt := range map[string]struct {
 		usual      int // messages an hour before the attack
 		own, other int // messages during the attack
@@ -35,11 +35,11 @@ func TestComparisonWithTheSitesMail(t *testing.T) {
 		want       Comparison
 	}{
 		"usual mail goes on":     {100, 10, 100, time.Hour, goesOn},
-		"usual mail has dropped": {100, 10, 100, day, Comparison{HasOtherMail: true, KnowsUsualMail: true}},
+		"usual mail has dropped": {100, 10, 100, day, Comparison{KnowsUsualMail: true}},
 		"client has all mail":    {100, 100, 0, time.Hour, Comparison{KnowsUsualMail: true, HasMostMail: true}},
 		"too early to tell":      {100, 0, 1, time.Second, Comparison{KnowsUsualMail: true}},
 		"little at a large site": {100_000, 0, 100, time.Second, Comparison{KnowsUsualMail: true}},
-		"new site":               {0, 10, 100, time.Hour, Comparison{HasOtherMail: true}},
+		"new site":               {0, 10, 100, time.Hour, Comparison{}},
 	} {
 		table := newTable()
 		table.receiveHourly(tt.usual, 48)
@@ -93,8 +93,32 @@ func TestOnlyMailSinceTheAttackBeganIsCompared(t *testing.T) {
 		table.CountMessages(nil, 100, t0)
 
 		table.StartComparison(l, t0)
-		if got := table.Compare(l, t0).HasOtherMail; got != tt.want {
-			t.Errorf("%s: at the next miss, HasOtherMail = %t, want %t", name, got, tt.want)
+		if got := table.hasOtherMail(l); got != tt.want {
+			t.Errorf("%s: at the next miss, hasOtherMail = %t, want %t", name, got, tt.want)
+		}
+	}
+}
+
+func TestAllAttackedDomainsMustBeDirect(t *testing.T) {
+	const unknown, direct, filtered = 0, 1, 2
+	for _, tt := range []struct {
+		domains []uint32
+		want    bool
+	}{
+		{[]uint32{direct}, true},
+		{[]uint32{unknown}, false},
+		{[]uint32{unknown, direct, unknown}, true},
+		{[]uint32{direct, filtered}, false},
+		{[]uint32{filtered, direct, direct}, false},
+	} {
+		table := newTable()
+		l := table.Get(client, t0)
+		table.RecordSite(l, tt.domains[0], nil) // DNS has not answered yet
+		for _, domain := range tt.domains {
+			table.RecordSite(l, domain, map[uint32]bool{direct: true})
+		}
+		if l.Site.IsDirect != tt.want {
+			t.Errorf("after misses in the domains %v, IsDirect = %t, want %t", tt.domains, l.Site.IsDirect, tt.want)
 		}
 	}
 }

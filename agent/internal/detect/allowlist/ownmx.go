@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"net/netip"
@@ -33,13 +34,15 @@ import (
 // next owner can exempt any host by publishing an MX record.
 
 const (
-	ownMXRefreshInterval   = time.Hour
-	ownMXRetryInterval     = 5 * time.Minute // delay after a refresh in which a lookup failed
-	maxConcurrentMXLookups = 4               // maximum number of concurrent DNS lookups
-	maxOwnMXAddrs          = 1000            // maximum number of MX addresses across all domains
-	MaxMXHosts             = 10              // maximum number of MX hosts per domain
-	maxAddrsPerDomain      = 16              // maximum number of MX addresses per domain
-	ownMXKey               = "own_mx"        // key of addrsByDomain in the state file
+	// ownMXRefreshInterval is short, because a domain must soon cease to be direct when it moves behind a gateway. The
+	// resolver caches the records for their TTL.
+	ownMXRefreshInterval = 5 * time.Minute
+
+	maxConcurrentMXLookups = 4        // maximum number of concurrent DNS lookups
+	maxOwnMXAddrs          = 1000     // maximum number of MX addresses across all domains
+	MaxMXHosts             = 10       // maximum number of MX hosts per domain
+	maxAddrsPerDomain      = 16       // maximum number of MX addresses per domain
+	ownMXKey               = "own_mx" // key of addrsByDomain in the state file
 )
 
 // OwnMXs tracks the addresses of the MX hosts of the local domains.
@@ -47,7 +50,7 @@ type OwnMXs struct {
 	mta      mtaconf.Locator
 	resolver Resolver
 	state    *store.Writer
-	onChange func() // called when the never-block rules change
+	onChange func() // called when the never-block rules or the answers change
 	log      *slog.Logger
 
 	refreshSignal wake.Signal // triggers a refresh after the configured domains change
@@ -57,6 +60,7 @@ type OwnMXs struct {
 	domains           []string                // all local domains, as of the last refresh
 	addrsByDomain     map[string][]netip.Addr // MX addresses by domain; replaced, never modified in place
 	hosts             []string                // MX host names, as of the last refresh
+	answers           MXAnswers               // of the last refresh; not saved, because only fresh ones count
 }
 
 // NewOwnMXs returns an OwnMXs that starts with the addresses saved in the state file.
@@ -101,17 +105,12 @@ func globalUnicastAddrs(list []netip.Addr) (out []netip.Addr) {
 // Run refreshes the MX addresses periodically until ctx is done.
 func (o *OwnMXs) Run(ctx context.Context) {
 	for {
-		wait := ownMXRefreshInterval
-		complete := o.Refresh(ctx)
-		if !complete {
-			wait = ownMXRetryInterval
-		}
-
+		o.Refresh(ctx)
 		select {
 		case <-ctx.Done():
 			return
 		case <-o.refreshSignal:
-		case <-time.After(wait):
+		case <-time.After(ownMXRefreshInterval):
 		}
 	}
 }
@@ -162,7 +161,7 @@ func LocalDomains(ctx context.Context, mta mtaconf.Locator, configured []string)
 	return domains, notes, err
 }
 
-// Refresh looks up the MXs of all domains. If their addresses have changed, it saves them and calls onChange. It
+// Refresh looks up the MXs of all domains. If they have changed, it saves their addresses and calls onChange. It
 // reports whether all lookups succeeded.
 func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 	o.mu.Lock()
@@ -181,12 +180,14 @@ func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 	o.domains = domains
 	o.mu.Unlock()
 
-	current, hosts, complete := LookUpMXs(ctx, o.resolver, domains, previous)
-	if len(hosts) > 0 {
-		o.mu.Lock()
+	current, answers, complete := LookUpMXs(ctx, o.resolver, domains, previous)
+	o.mu.Lock()
+	hasNewAnswers := !maps.EqualFunc(o.answers, answers, mxAnswer.equal)
+	o.answers = answers
+	if hosts := answers.hostNames(); len(hosts) > 0 {
 		o.hosts = hosts
-		o.mu.Unlock()
 	}
+	o.mu.Unlock()
 
 	// Without Postfix's answer the list of domains is incomplete, so the missing ones keep their addresses.
 	if postfixErr != nil {
@@ -199,6 +200,9 @@ func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 	}
 
 	if ctx.Err() != nil || maps.EqualFunc(previous, current, slices.Equal) {
+		if hasNewAnswers {
+			o.onChange()
+		}
 		return complete
 	}
 
@@ -218,7 +222,8 @@ func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 // domain's addresses from previous and sets complete to false.
 func LookUpMXs(
 	ctx context.Context, r Resolver, domains []string, previous map[string][]netip.Addr,
-) (current map[string][]netip.Addr, hosts []string, complete bool) {
+) (current map[string][]netip.Addr, answers MXAnswers, complete bool) {
+	answers = MXAnswers{}
 	current = map[string][]netip.Addr{}
 	complete = true
 	var mu sync.Mutex
@@ -229,15 +234,16 @@ func LookUpMXs(
 		slots <- struct{}{}
 		lookups.Go(func() {
 			defer func() { <-slots }()
-			addrs, domainHosts, err := lookUpMX(ctx, r, domain)
+			addrs, answer, err := lookUpMX(ctx, r, domain)
 
 			mu.Lock()
 			defer mu.Unlock()
-			hosts = append(hosts, domainHosts...)
 			if err != nil {
+				answer.doubt = fmt.Errorf("the lookup has failed: %w", err)
 				complete = false
 				addrs = append(addrs, previous[domain]...)
 			}
+			answers[domain] = answer
 			addrs = globalUnicastAddrs(addrs)
 			if len(addrs) > 0 {
 				current[domain] = addrs
@@ -246,7 +252,7 @@ func LookUpMXs(
 	}
 
 	lookups.Wait()
-	return current, hosts, complete
+	return current, answers, complete
 }
 
 // Resolver is the subset of the DNS resolver that this package uses.
@@ -254,30 +260,46 @@ type Resolver = dnsallow.Resolver
 
 // lookUpMX resolves the MX hosts of a domain and their addresses. A domain without MX records is its own implicit MX
 // (RFC 5321, section 5.1). If err is not nil, the list may be incomplete.
-func lookUpMX(ctx context.Context, r Resolver, domain string) (list []netip.Addr, hosts []string, err error) {
+func lookUpMX(ctx context.Context, r Resolver, domain string) (list []netip.Addr, answer mxAnswer, err error) {
 	ans, err := r.Lookup(ctx, domain, dns.TypeMX)
 	if err != nil {
-		return nil, nil, err
+		return nil, answer, err
 	}
 
+	var hosts []string
 	for _, rr := range ans.Records {
 		if mx, ok := rr.(*dns.MX); ok && len(hosts) < MaxMXHosts {
 			hosts = append(hosts, resolve.NormalizeName(mx.Mx))
 		}
 	}
+	if len(hosts) == 0 {
+		answer.doubt = errors.New("it has no MX record")
+	} else if len(hosts) < len(ans.Records) {
+		answer.doubt = fmt.Errorf("it has more than %d MX records", MaxMXHosts)
+	}
 	if len(hosts) == 0 && !ans.NXDomain {
 		hosts = []string{domain}
 	}
 
+	answer.hosts = map[string][]netip.Addr{}
 	var firstErr error
 	recordFailure := func(err error) { firstErr = cmp.Or(firstErr, err) }
 	for _, host := range hosts {
 		if host == "" {
-			continue // null MX: the domain accepts no mail (RFC 7505)
+			answer.doubt = errors.New("it has a null MX, so it accepts no mail") // RFC 7505
+			continue
 		}
-		list = append(list, dnsallow.LookupAddresses(ctx, r, host, recordFailure)...)
+		answer.hosts[host] = dnsallow.LookupAddresses(ctx, r, host, recordFailure)
+		list = append(list, answer.hosts[host]...)
 	}
-	return list, hosts, firstErr
+	return list, answer, firstErr
+}
+
+// Answers returns the answers of the last refresh.
+func (o *OwnMXs) Answers() MXAnswers {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.answers
 }
 
 // Rules returns the never-block rules for the MX addresses. Like the rules for DNS-based allowlist entries, they

@@ -1,10 +1,13 @@
 package allowlist
 
 import (
+	"context"
 	"net/netip"
+	"strings"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 	"github.com/mxshield/mxshield/gossip"
 )
 
@@ -17,6 +20,25 @@ func PeerRules(cluster *config.Cluster) (list []block.Never) {
 	for _, peer := range cluster.Peers {
 		if a, ok := gossip.PeerAddr(peer); ok {
 			list = append(list, PeerRule(a, peer))
+		}
+	}
+	return list
+}
+
+// ResolvePeers is like PeerRules, but also looks up the peers that are configured by name.
+func ResolvePeers(ctx context.Context, r Resolver, cluster *config.Cluster) []block.Never {
+	if cluster == nil {
+		return nil
+	}
+
+	list := PeerRules(cluster)
+	for _, peer := range cluster.Peers {
+		if _, isAddr := gossip.PeerAddr(peer); isAddr {
+			continue
+		}
+		host, _, _ := strings.Cut(peer, ":")
+		for _, a := range dnsallow.LookupAddresses(ctx, r, host, func(error) {}) {
+			list = append(list, PeerRule(a, host))
 		}
 	}
 	return list

@@ -180,7 +180,7 @@ func TestUnusableSavedVerdictIsDiscarded(t *testing.T) {
 func TestLookupForConnectionAttemptCannotDecideOnFirewall(t *testing.T) {
 	f := newFixture(t)
 	f.attack(client)
-	f.wait(day)
+	f.wait(day / 2)
 
 	queries := f.sendSYN(client).PTRQueries
 	if len(queries) != 1 || queries[0].IsForAllowance() {

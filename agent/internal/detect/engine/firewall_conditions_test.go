@@ -21,6 +21,7 @@ func TestFirewallWaitsForTheEndOfTheMessage(t *testing.T) {
 			f := newFixture(t)
 			f.logEvents(maillog.UnknownRecipient, 60)
 			f.receiveOtherMail(10)
+			f.logEvents(maillog.UnknownRecipient, 1)
 
 			f.logForLedger(tt.next)
 			f.answerLookups(f.wait(time.Second))
@@ -45,6 +46,7 @@ func TestFirewallNeedsOtherMailFromTheInternet(t *testing.T) {
 			f.logVerifiedNameOf("198.51.100.2")
 
 			f.logForLedger(maillog.Event{Kind: tt.kind, Source: addr(tt.from), Count: 10})
+			f.logEvents(maillog.UnknownRecipient, 1)
 			f.settle()
 			f.wantState(client, tt.want)
 		})

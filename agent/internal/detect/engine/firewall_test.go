@@ -34,12 +34,14 @@ func (f *fixture) receiveOtherMail(messages int) {
 // settle waits for as long as a firewall may, and answers the lookups.
 func (f *fixture) settle() { f.answerLookups(f.wait(allowance.MessageTime)) }
 
-// guess logs a batch of misses without a hit, and then other mail.
+// guess logs a batch of misses without a hit. Other mail arrives before the last one.
 func (f *fixture) guess(misses int) {
-	for range misses {
+	for i := range misses {
+		if i == misses-1 {
+			f.receiveOtherMail(10)
+		}
 		f.answerLookups(f.logEvent(maillog.UnknownRecipient, client))
 	}
-	f.receiveOtherMail(10)
 	f.settle()
 }
 
@@ -195,7 +197,7 @@ func TestFirewallHoldsUntilItsBlockExpires(t *testing.T) {
 	}
 }
 
-func TestBurstIsFirewalledOnceOtherMailArrives(t *testing.T) {
+func TestBurstIsFirewalledForAMissAfterOtherMail(t *testing.T) {
 	f := newFixture(t)
 	f.send(mailing{isAlone: true}, 2000)
 	for range 5 {
@@ -204,6 +206,15 @@ func TestBurstIsFirewalledOnceOtherMailArrives(t *testing.T) {
 		f.receiveOtherMail(1)
 		f.settle()
 	}
+	f.wantState(client, blocked)
+	for source := range f.reviews.All() {
+		t.Errorf("%s is under review, want no review without another miss", source)
+	}
+
+	f.logEvents(maillog.UnknownRecipient, 20)
+	f.restart() // before the decision
+	f.receiveOtherMail(1)
+	f.settle()
 	f.wantState(client, firewalled)
 }
 
@@ -274,8 +285,9 @@ func TestHitsOfAMessageEndTheBlockForItsMisses(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
-			f.logEvents(maillog.UnknownRecipient, tt.misses)
+			f.logEvents(maillog.UnknownRecipient, tt.misses-1)
 			f.receiveOtherMail(10)
+			f.logEvents(maillog.UnknownRecipient, 1)
 			f.answerLookups(f.wait(tt.delay))
 			f.wantState(client, blocked)
 

@@ -79,8 +79,7 @@ func (e *Engine) lastLookup(a netip.Addr) nameLookup {
 	return nameLookup{}
 }
 
-// currentName returns the result of the latest lookup, and reports whether another is due. An old result counts as a
-// failure, so that it causes no firewall.
+// currentName returns the result of the latest lookup, and reports whether another is due.
 func (e *Engine) currentName(a netip.Addr, l *allowance.Ledger) (state allowance.NameState, isDue bool) {
 	last := e.lastLookup(a)
 	interval := nameRetryInterval
@@ -93,10 +92,13 @@ func (e *Engine) currentName(a netip.Addr, l *allowance.Ledger) (state allowance
 		interval = nameLookupInterval
 	}
 
-	if e.at.Now.Sub(last.at).Abs() >= interval {
-		return allowance.NameFailed, true
+	switch {
+	case e.at.Now.Sub(last.at).Abs() < interval:
+		return last.result, false
+	case last.result == allowance.NameUnproven, last.result == allowance.NameMissing:
+		return allowance.NameOutdated, true
 	}
-	return last.result, false
+	return allowance.NameFailed, true
 }
 
 // lookUpName requests the name of a client if a lookup is due.

@@ -73,6 +73,7 @@ func TestLookupIsRepeatedAsSoonAsTheResolverWorks(t *testing.T) {
 	f.wantNameLookups(f.wait(nameRetryInterval), client)
 
 	f.receiveOtherMail(10)
+	f.logEvent(maillog.UnknownRecipient, client)
 	f.logVerifiedNameOf(sender)
 	unanswered := f.wait(time.Second)
 	f.wantNameLookups(f.wait(time.Second))
@@ -89,6 +90,7 @@ func TestNameOfAFirewalledAddressIsLookedUpHourly(t *testing.T) {
 		f.logEvent(maillog.UnknownRecipient, bot)
 	}
 	f.receiveOtherMail(10)
+	f.logEvent(maillog.UnknownRecipient, bot)
 	f.settle()
 	f.wantState(bot, firewalled)
 
@@ -164,9 +166,10 @@ func TestSenderWithoutANameIsNotBlockedForTestingTheResolver(t *testing.T) {
 func TestVerifiedNameReplacesTheRetryForADay(t *testing.T) {
 	for age, want := range map[time.Duration]bool{day - time.Hour: true, day + time.Hour: false} {
 		f := newFixture(t)
+		f.wait(day / 2)
 		f.repeatUntilBlocked(maillog.RelayDenied, client)
-		f.logVerifiedNameOf(client)
-		f.wait(age)
+		f.logForLedger(maillog.Event{Kind: maillog.Connect, Time: f.now.Add(-day / 2), HasVerifiedName: true})
+		f.wait(age - day/2)
 		if got := hasOffer(f.sendSYN(client)); got != want {
 			t.Errorf("%v after its name was logged, the client gets an offer: %t, want %t", age, got, want)
 		}

@@ -225,3 +225,34 @@ func TestBlockFromFeedIsNoRelapseIntoBruteForce(t *testing.T) {
 		t.Errorf("the first trial after the relapse is at %v, want %v as without the feed", got, want)
 	}
 }
+
+func TestBlockForComplaintsHasNoTrialOnItsFirstDay(t *testing.T) {
+	origin := newFixture(t)
+	origin.logEvents(maillog.Delivered, 3)
+	firstTrial := origin.now.Add(day)
+	origin.step(Complaints{Client: addr(client), Reporters: 20, Weight: 20, IsNew: true, Time: origin.now})
+	origin.wantBlocked(client)
+	peer := newNamedFixture(t, "mx2")
+	peer.pull(origin)
+
+	for _, f := range []*fixture{origin, peer} {
+		for range 23 {
+			f.wait(time.Hour)
+			f.wantConnectionsAdmitted(client, 0)
+			f.restart()
+		}
+		if p := f.probation(); !p.NextMailTrial().Equal(firstTrial) {
+			t.Errorf("on %s, the next trial is at %v, want %v", f.opts.Node, p.NextMailTrial(), firstTrial)
+		}
+
+		f.wait(time.Hour)
+		if f.connect(client, 1) != 1 {
+			t.Errorf("%s gives no trial after a day, want one", f.opts.Node)
+		}
+	}
+
+	origin.logEvents(maillog.Delivered, 1)
+	origin.disconnect()
+	origin.wait(3 * time.Hour)
+	origin.wantNotBlocked(client)
+}

@@ -72,18 +72,20 @@ func TestFilterReportsRetryDuringPause(t *testing.T) {
 
 // A retry is used up by the start of a trial. An offer that the client has missed, or a connection in the trial,
 // changes nothing.
-func TestEachTrialNeedsItsOwnRetry(t *testing.T) {
+func TestOnlyAnOffenceUsesUpARetry(t *testing.T) {
 	f := newFixture(t)
 	f.repeatUntilBlocked(maillog.RelayDenied, client)
 	f.wait(time.Hour)
 	f.sendSYN(client)
 
-	for _, gap := range []time.Duration{5 * time.Hour, 10 * time.Minute} {
+	for _, gap := range []time.Duration{5 * time.Hour, 10 * time.Minute, 5 * time.Hour} {
 		f.wait(gap)
 		f.wantConnectionsAdmitted(client, 2)
+		f.logEvent(maillog.Greylisted, client)
 		f.disconnect()
 	}
 
+	f.logEvent(maillog.RelayDenied, client)
 	f.wait(5 * time.Hour)
 	f.wantConnectionsAdmitted(client, 0)
 }
@@ -106,7 +108,7 @@ func TestLoggedNameReplacesRetryOnAllNodes(t *testing.T) {
 		origin.restart()
 
 		for _, f := range []*fixture{origin, peer} {
-			f.wait(2 * day)
+			f.wait(day / 2)
 			if got := hasOffer(f.sendSYN(client)); got != want {
 				t.Errorf("%v on %s: the first attempt gets an offer: %t, want %t", kind, f.opts.Node, got, want)
 			}
@@ -175,6 +177,7 @@ func TestFloodCountsAsOneRetry(t *testing.T) {
 	for _, want := range []int{2, 0} {
 		f.wait(4 * time.Hour)
 		f.wantConnectionsAdmitted(client, want)
+		f.logEvent(maillog.DNSBLReject, client)
 		f.disconnect()
 	}
 }
@@ -187,8 +190,8 @@ func TestNameIsLookedUpOnlyForDroppedSYNThatNeedsRetry(t *testing.T) {
 	}{
 		"during the pause":      {after: time.Minute},
 		"retry":                 {after: firstPause},
-		"late":                  {after: day, wantLookups: 1},
-		"late, open connection": {after: day, isOpen: true},
+		"late":                  {after: day / 2, wantLookups: 1},
+		"late, open connection": {after: day / 2, isOpen: true},
 	} {
 		f := newFixture(t)
 		f.repeatUntilBlocked(maillog.RelayDenied, client)
@@ -208,5 +211,20 @@ func TestStalledMailServerNeedsNoRetry(t *testing.T) {
 
 	if !hasOffer(f.step(Attempt{Connection: smtpConnection(client, 1), HasServerName: true})) {
 		t.Error("the first attempt gets no offer, want one")
+	}
+}
+
+func TestAttemptAfter20HoursIsARetry(t *testing.T) {
+	for silence, want := range map[time.Duration]bool{19 * time.Hour: false, 20 * time.Hour: true} {
+		f := newFixture(t)
+		f.confirmListing(client)
+		f.wait(5 * time.Hour)
+		f.sendSYN(client)
+
+		f.wait(silence)
+		isDue := f.IsTrialDue(addr(client), f.now)
+		if got := hasOffer(f.sendSYN(client)); got != want || isDue != want {
+			t.Errorf("after %v, a trial is due: %t, and offered: %t; want %t", silence, isDue, got, want)
+		}
 	}
 }

@@ -23,6 +23,7 @@ func (e *Engine) factsOf(a netip.Addr, l *allowance.Ledger, at *Clock) *allowanc
 	return &allowance.Facts{
 		Counts:         l.Counts,
 		Name:           e.lastLookup(a).result,
+		Site:           l.Site,
 		Mail:           ledgers.Compare(l, at.Trusted()),
 		IsBlocked:      isBlocked,
 		IsFirewalled:   isBlocked && e.allowanceResultOf(table.CoveringBlocks(client, at.Now), at.Now).IsFirewalled,
@@ -76,10 +77,11 @@ func (e *Engine) enforceAllowance(a netip.Addr, l *allowance.Ledger) (endsTrial 
 		e.warnOfGateway(a, l)
 	case allowance.Firewalled, allowance.FirewallResumed:
 		e.firewall(a, l)
+	case allowance.LimitedNoOtherMail: // only another miss can change that
+		endsTrial = e.limit(a, l, decision.Size)
 	default:
 		e.awaitName(a, l)
-		e.limit(a, l, decision.Size)
-		endsTrial = l.IsUsedUp()
+		endsTrial = e.limit(a, l, decision.Size)
 	}
 	e.out.Sanctioned = append(e.out.Sanctioned, a)
 
@@ -101,12 +103,13 @@ func (e *Engine) awaitName(a netip.Addr, l *allowance.Ledger) {
 }
 
 // limit blocks a client that has exceeded an allowance of the given size, but keeps its trials.
-func (e *Engine) limit(a netip.Addr, l *allowance.Ledger, size float64) {
+func (e *Engine) limit(a netip.Addr, l *allowance.Ledger, size float64) (endsTrial bool) {
 	l.WarnedAt = 0
 	if !e.isBlockedOnMX(a) {
 		v := e.forfeitCredit(a, size)
 		e.decide(&v, a, mayWaitForPTR)
 	}
+	return l.IsUsedUp()
 }
 
 func (e *Engine) isBlockedOnMX(a netip.Addr) bool {

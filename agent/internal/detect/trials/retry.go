@@ -3,25 +3,27 @@ package trials
 import "time"
 
 // A bot that comes every few hours would find a trial waiting at each visit. Mail queues and mail clients retry, so a
-// client without mail or logins gets an ordinary trial only if it has retried since its last one. A retry during the
-// pause stays valid, because a queue retries ever more rarely.
+// client without mail or logins gets an ordinary trial only if it has retried since its last offence. A retry stays
+// valid during the pause and after greylisting, because a queue retries ever more rarely.
 const (
 	minRetryGap = 3 * time.Minute  // TCP retransmits a SYN for about two minutes
 	maxRetryGap = 90 * time.Minute // Postfix retries within 72 minutes
 	maxDrops    = 4                // after as many attempts any gap counts, so that the slowest queue gets a trial too
+	minSilence  = 20 * time.Hour   // an attempt after it counts, because a daily report may have no queue
 )
 
-// attempts describes what a client has done since its block or its last ordinary trial began. It is the zero value once
-// the client has retried.
+// attempts describes what a client has done since its block began, or since its last offence in an ordinary trial. It
+// is the zero value once the client has retried.
 type attempts struct {
-	last  time.Time // the latest dropped attempt, or that beginning
+	last  time.Time // the latest dropped attempt, or else that block or offence
 	drops int
 }
 
 // mustRetry reports whether the client has yet to retry for its next ordinary trial.
-func (s *Schedule) mustRetry(b *Block, r *record) bool {
+func (s *Schedule) mustRetry(b *Block, r *record, now time.Time) bool {
 	isExempt := b.NeedsNoRetry || r.isKnown() || r.hasDelivered() || r.triesAccount
-	return !isExempt && r.attempts.last.After(s.missedAttemptsUntil)
+	wasSilent := now.Sub(r.attempts.last) >= minSilence/s.speedup
+	return !isExempt && !wasSilent && r.attempts.last.After(s.missedAttemptsUntil)
 }
 
 // RecordMissedAttempts records that attempts have not been reported for a while. Any client may have retried meanwhile.
@@ -38,7 +40,7 @@ func (s *Schedule) retryWindow(a attempts) (from, until time.Time) {
 
 // recordAttempt records a connection attempt outside of a trial.
 func (s *Schedule) recordAttempt(b *Block, r *record, now time.Time) {
-	if !s.mustRetry(b, r) || r.last.isRunning(now) {
+	if !s.mustRetry(b, r, now) || r.last.isRunning(now) {
 		return
 	}
 

@@ -3,11 +3,13 @@ package check
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/enforce/proxies"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
 )
 
@@ -65,6 +67,41 @@ func (c *checker) checkOwnDomains(ctx context.Context) {
 
 	c.printLine("own MXs", "%s", describeOwnDomains(domains))
 	c.printNotes(notes...)
+	c.checkGateways(ctx, domains)
+}
+
+// checkGateways prints for which domains the MX records rule out a gateway without a name, and why not for the others.
+func (c *checker) checkGateways(ctx context.Context, domains []string) {
+	const maxListed = 10
+	direct, reasons := c.findDirectDomains(ctx, domains)
+	if len(direct) > 0 {
+		c.printLine(sameSection, "the MX records rule out a gateway without reverse DNS for %s",
+			hint.JoinFirst(direct, maxListed))
+	}
+
+	if len(reasons) > maxListed {
+		reasons = append(reasons[:maxListed], hint.Count(len(reasons)-maxListed, "more domain", "more domains"))
+	}
+	for _, reason := range reasons {
+		c.printLine(sameSection, "a gateway without reverse DNS is not ruled out for %s", reason)
+	}
+}
+
+// findDirectDomains returns the result of allowlist.MXAnswers.Direct for the configured peers.
+func (c *checker) findDirectDomains(ctx context.Context, domains []string) (direct, reasons []string) {
+	if len(domains) == 0 {
+		return nil, []string{"any domain, because none is known"}
+	}
+	resolver, err := resolve.New(resolve.Options{Servers: c.cfg.DNS.Resolvers})
+	if err != nil {
+		return nil, []string{"any domain: " + hint.OneLine(err)}
+	}
+	defer resolver.Close()
+
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	_, answers, _ := allowlist.LookUpMXs(ctx, resolver, domains, nil)
+	return answers.Direct(allowlist.ResolvePeers(ctx, resolver, c.cfg.Cluster))
 }
 
 // describeOwnDomains lists the domains whose MX hosts are exempt from automatic blocks.

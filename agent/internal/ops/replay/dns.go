@@ -57,7 +57,7 @@ type lazyAllowlist struct {
 func (a *lazyAllowlist) NeedsReverseDNS() bool { return !a.isResolved || a.Set.NeedsReverseDNS() }
 
 // resolveAllowlist resolves the DNS-based allowlist entries, and returns the addresses of the local domains' MX hosts.
-// It records the lookups that were skipped or have failed in r.missingLookups.
+// It tells the engine the direct domains, and records the lookups that were skipped or have failed in r.missingLookups.
 func (r *replay) resolveAllowlist() (mxs map[string][]netip.Addr) {
 	ctx, cancel := context.WithTimeout(context.Background(), dnsTimeout)
 	defer cancel()
@@ -66,12 +66,16 @@ func (r *replay) resolveAllowlist() (mxs map[string][]netip.Addr) {
 	// If Postfix cannot be queried for its local domains, only the domains in mxshield's config are used.
 	domains, _, _ := allowlist.LocalDomains(ctx, r.opts.mailServer, r.cfg.OwnDomains)
 	var hasRanges, hasMXs bool
+	var answers allowlist.MXAnswers
 	if dns := r.opts.resolver; dns != nil {
 		go cancelIfUnreachable(ctx, dns, cancel)
 		var wg sync.WaitGroup
-		wg.Go(func() { mxs, _, hasMXs = allowlist.LookUpMXs(ctx, dns, domains, nil) })
+		wg.Go(func() { mxs, answers, hasMXs = allowlist.LookUpMXs(ctx, dns, domains, nil) })
 		hasRanges = r.allowlist.RefreshAll(ctx)
 		wg.Wait()
+
+		direct, _ := answers.Direct(allowlist.ResolvePeers(ctx, dns, r.cfg.Cluster))
+		r.step(engine.DirectDomains(direct))
 	}
 
 	if !hasRanges && r.allowlist.HasRangeRules() {

@@ -392,10 +392,10 @@ func TestGuesserMustClaimItsTrial(t *testing.T) {
 		l.bruteForce()
 		l.wait(15 * time.Minute)
 		l.guess()
-		l.wait(day)
+		l.wait(day / 2)
 		l.repeat(interval, 5, func(int) { l.guess() })
 
-		want := day + time.Duration(wantDropped)*interval
+		want := day/2 + time.Duration(wantDropped)*interval
 		if got := pauses(l.replay(t, "", 1)[0]); len(got) < 2 || got[1] != int(want.Minutes()) {
 			t.Errorf("with an attempt every %s, the pauses are %v minutes, want a second one of %s", interval, got, want)
 		}
