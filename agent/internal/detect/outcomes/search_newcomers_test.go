@@ -16,16 +16,16 @@ var hourlyEximRetries = &retrySchedule{"Exim with hourly queue runs", 4 * day, t
 
 var newcomerRetries = []*retrySchedule{
 	postfixRetries, eximRetries, opensmtpdRetries, mailgunRetries, sesRetries, everyFourHours, hourlyEximRetries,
-	{"qmail", 7 * day, 5 * time.Minute, quadraticBackoff, false},
+	{"qmail", 7 * day, 5 * time.Minute, quadraticBackoff, false}, moxRetries, stalwartRetries, kumoRetries,
 }
 
-// A newcomer has five good messages behind some for deleted mailboxes.
+// A newcomer has a few good messages behind some for deleted mailboxes.
 type newcomer struct {
 	site
-	Server       server
-	Retries      *retrySchedule
-	Dead, Copies int
-	Age          time.Duration // of its messages; after an outage, its retries are rare from the start
+	Server             server
+	Retries            *retrySchedule
+	Dead, Copies, Good int
+	Age                time.Duration // of its messages; after an outage, its retries are rare from the start
 
 	IsNameless, IsShuffled, IsGreylisted bool
 	Restarts                             bool // of the agents
@@ -47,6 +47,7 @@ func randomNewcomer(r *rand.Rand) newcomer {
 	if oneIn(r, 4) {
 		c.Age = min(20*time.Hour, c.Retries.lifetime/4)
 	}
+	c.Good = oneOf(r, 1, 5, 5)
 	return c
 }
 
@@ -68,7 +69,7 @@ func (c newcomer) simulate(seed uint64) result {
 		for _, to := range recipients(c.Dead*c.Copies, c.Dead, invented) {
 			q.try(&message{recipient: to, reject: asUnknown, queued: w.now.Add(-c.Age)})
 		}
-		for i := range 5 {
+		for i := range c.Good {
 			w.result.Expired++ // until it is delivered
 			q.try(&message{recipient: user(i), queued: w.now.Add(-c.Age)})
 		}
@@ -76,8 +77,8 @@ func (c newcomer) simulate(seed uint64) result {
 	return simulate(s, seed)
 }
 
-// A trial has room for 20 unknown recipients, so a queue that is kept for only hours can expire first. A server without
-// a name is firewalled after 50.
+// A trial has room for 20 unknown recipients, so a queue that is kept for only hours can expire first. So can
+// KumoMTA's, which makes nine attempts in all. A server without a name is firewalled after 50.
 func TestNewcomersDeliver(t *testing.T) {
 	search(t, 16, func(t *testing.T, seed uint64) string {
 		c := randomNewcomer(rand.New(rand.NewPCG(seed, 10)))
@@ -92,18 +93,35 @@ func TestNewcomersDeliver(t *testing.T) {
 		}
 
 		t.Logf("seed %d: %d good messages have expired; %+v", seed, got.Expired, c)
-		if c.Retries.lifetime >= 4*day && (!c.IsNameless || c.Dead <= 50 && c.Age == 0) {
+		isRetriedOften := c.Retries.lifetime >= 4*day && c.Retries != kumoRetries
+		if isRetriedOften && (!c.IsNameless || c.Dead <= 50 && c.Age == 0) {
 			t.Errorf("seed %d: the newcomer loses mail, want none lost", seed)
 		}
 		return group + ", and lose mail"
 	})
 }
 
+// A greylist defers a sender for five minutes from its first attempt. The nodes of a site share it.
+type greylist struct {
+	isOn  bool
+	first time.Time
+}
+
+func (g *greylist) defers(s *session, to string) bool {
+	g.first = cmp.Or(g.first, s.w.now)
+	if !g.isOn || s.w.now.Sub(g.first) >= 5*time.Minute {
+		return false
+	}
+	postgrey(s, to)
+	return true
+}
+
 // A delistedSender is on the site's DNSBL for some hours.
 type delistedSender struct {
 	site
 	Retries       *retrySchedule
-	PerDay, Hours int
+	PerDay, Hours int // with 0 a day, it is delisted at once, and then sends one message
+	IsGreylisted  bool
 	Restarts      bool // of the agents
 }
 
@@ -111,6 +129,7 @@ type delistedSender struct {
 func (c delistedSender) simulate(seed uint64) (lost int, waited time.Duration) {
 	delistedAt := start.Add(time.Duration(c.Hours) * time.Hour)
 	listed := listing{}
+	grey := greylist{isOn: c.IsGreylisted}
 	send := func(q *queue) {
 		waitStart := delistedAt
 		isLater := q.w.now.After(delistedAt)
@@ -123,6 +142,9 @@ func (c delistedSender) simulate(seed uint64) (lost int, waited time.Duration) {
 			if s.w.now.Before(delistedAt) {
 				listed.reject(s, to)
 				return false
+			}
+			if grey.defers(s, to) {
+				return true
 			}
 
 			s.accept(to)
@@ -141,11 +163,18 @@ func (c delistedSender) simulate(seed uint64) (lost int, waited time.Duration) {
 		}
 		q := queue{server: postfix, pace: time.Second, retries: c.Retries}.start(w)
 		for range 3 * c.Nodes {
-			send(q)
+			if c.PerDay > 0 || !w.blocks(w.client, mxPort) {
+				send(q)
+			}
 			w.sleep(10 * time.Minute)
 		}
 
 		r := rand.New(rand.NewPCG(seed, 12))
+		if c.PerDay == 0 {
+			delistedAt = w.now
+			w.sleep(time.Duration(between(r, 1, 1200)) * time.Minute)
+			send(q)
+		}
 		for !w.now.After(delistedAt) {
 			w.sleep(time.Duration(r.ExpFloat64() * float64(day) / float64(c.PerDay)))
 			send(q)
@@ -160,6 +189,30 @@ func (c delistedSender) simulate(seed uint64) (lost int, waited time.Duration) {
 	return lost, waited
 }
 
+// maxWait allows for a message that just misses a trial, or is greylisted in it. That waits for its own next attempt,
+// which some queues make only after hours.
+func (c delistedSender) maxWait() time.Duration {
+	limit := 7 * time.Hour
+	switch c.Retries {
+	case postfixRetries, eximRetries, sesRetries:
+		limit = 270 * time.Minute
+	case everyFourHours:
+		limit = 21 * time.Hour
+	case moxRetries, stalwartRetries, kumoRetries:
+		if c.PerDay > 0 { // a message from before the delisting may have pauses of days
+			return c.Retries.lifetime
+		}
+	}
+
+	switch {
+	case c.IsGreylisted && c.Retries == stalwartRetries:
+		limit += day
+	case c.IsGreylisted:
+		limit += 7 * time.Hour
+	}
+	return limit
+}
+
 func TestDelistedSendersDeliver(t *testing.T) {
 	search(t, 16, func(t *testing.T, seed uint64) string {
 		r := rand.New(rand.NewPCG(seed, 11))
@@ -170,14 +223,12 @@ func TestDelistedSendersDeliver(t *testing.T) {
 			Hours:    between(r, 2, 48),
 			Restarts: oneIn(r, 3),
 		}
+		c.IsGreylisted = oneIn(r, 2)
+		if oneIn(r, 3) {
+			c.PerDay = 0
+		}
 
-		// A message that just misses a trial waits for its own next attempt, which some queues make only after hours.
-		limit := cmp.Or(map[*retrySchedule]time.Duration{
-			postfixRetries: 270 * time.Minute,
-			eximRetries:    270 * time.Minute,
-			sesRetries:     270 * time.Minute,
-			everyFourHours: 21 * time.Hour,
-		}[c.Retries], 7*time.Hour)
+		limit := c.maxWait()
 		lost, waited := c.simulate(seed)
 		if lost > 0 || waited > limit {
 			t.Errorf("seed %d: %d messages are lost, and one waits %v; want none and %v; %+v", seed, lost, waited, limit, c)

@@ -89,7 +89,9 @@ func (c *recipientCounter) add(recipient string, now time.Time) {
 // nonexistent recipients a day. Queues other than those of Postfix and Exim are also limited to 500 other rejections.
 // A new server without a name must also not begin like a bot.
 func TestGoodMailDoesNotExpire(t *testing.T) {
-	schedules := []*retrySchedule{postfixRetries, eximRetries, opensmtpdRetries, mailgunRetries, sesRetries}
+	schedules := []*retrySchedule{
+		postfixRetries, eximRetries, opensmtpdRetries, mailgunRetries, sesRetries, moxRetries, stalwartRetries, kumoRetries,
+	}
 	for i, retries := range schedules {
 		t.Run(retries.name, func(t *testing.T) {
 			search(t, 3, func(t *testing.T, seed uint64) string {
@@ -125,6 +127,8 @@ func trySender(t *testing.T, retries *retrySchedule, r *rand.Rand, seed uint64) 
 	s.before = func(w *world) {
 		if setup.isBusy {
 			setup.receiveOtherMail(w, 18*c.PerDay)
+		} else {
+			setup.receiveOtherMail(w, int(seed%20))
 		}
 		if setup.hasLogin {
 			w.logIn(w.client, dovecot, "former@example.org")

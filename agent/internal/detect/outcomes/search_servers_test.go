@@ -3,7 +3,7 @@ package outcomes
 import (
 	"math/rand/v2"
 	"strings"
-	"sync/atomic"
+	"sync"
 	"testing"
 	"time"
 )
@@ -67,13 +67,33 @@ func (g gateway) forward(w *world, r *rand.Rand, recipient string) bool {
 }
 
 // The score may block a gateway that is too new to be exempt, but it keeps its trials.
-func TestGatewayIsNotFirewalled(t *testing.T) {
-	var totalDropped atomic.Int64
-	t.Cleanup(func() { t.Logf("%5d attempts with good mail are dropped", totalDropped.Load()) })
+func TestGatewayIsNotFirewalled(t *testing.T) { searchGateways(t, 6, randomGateway) }
 
-	search(t, 4, func(t *testing.T, seed uint64) string {
-		r := rand.New(rand.NewPCG(seed, 3))
+func TestGatewayOfSmallSiteIsNotFirewalled(t *testing.T) {
+	searchGateways(t, noSiteTraffic, func(r *rand.Rand) gateway {
 		g := randomGateway(r)
+		g.Mail = 1 + r.IntN(maxSmallSiteMail)
+		g.Attack /= 3
+		return g
+	})
+}
+
+func (g gateway) group() string {
+	if g.IsNameless {
+		return "no name, " + string(g.MX)
+	}
+	return "named"
+}
+
+func searchGateways(t *testing.T, siteSize int, draw func(*rand.Rand) gateway) {
+	var mu sync.Mutex
+	totalDropped := map[string]int64{}
+	t.Cleanup(func() { t.Logf("dropped attempts with good mail: %v", totalDropped) })
+
+	search(t, 3, func(t *testing.T, seed uint64) string {
+		r := rand.New(rand.NewPCG(seed, 3))
+		g := draw(r)
+		g.MX = mxRecordsOf(seed)
 
 		var dropped int64
 		before := func(w *world) {
@@ -100,11 +120,16 @@ func TestGatewayIsNotFirewalled(t *testing.T) {
 			})
 		}
 
-		simulate(g.apply(scenario{siteSize: 6, age: 7 * day, isNameless: g.IsNameless, before: before, run: run}), seed)
-		totalDropped.Add(dropped)
+		s := scenario{siteSize: siteSize, age: 7 * day, isNameless: g.IsNameless, before: before, run: run}
+		simulate(g.apply(s), seed)
+		mu.Lock()
+		totalDropped[g.group()] += dropped
+		mu.Unlock()
 		t.Logf("seed %d: %d dropped; %+v", seed, dropped, g)
 
 		switch {
+		case wasFirewalled && g.IsNameless && g.MX == mxOfNodes:
+			return "have no verified name on a site that gets its mail directly, and are firewalled"
 		case wasFirewalled && g.IsNameless && g.DirectShare > 0.02:
 			return "have no verified name and at most 90% of the mail, and are firewalled"
 		case wasFirewalled:
@@ -173,6 +198,7 @@ func TestNamedServerDrainsItsQueue(t *testing.T) {
 			badShare float64
 			restarts bool
 		}{randomSite(r).varied(r), between(r, 1500, 9000), oneOf(r, 0.6, 0.8, 0.99), oneIn(r, 3)}
+		c.IsGreylisted = c.Server == postfix && seed%4 == 0
 
 		s := mailing.apply(c.scenario(""))
 		s.age = 7 * day

@@ -1,6 +1,7 @@
 package outcomes
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"net/netip"
 	"time"
@@ -17,10 +18,27 @@ const (
 	midway  installation = "six hours after the start, with logs"
 )
 
+// mxRecords tells where the MX records of the site's domain point.
+type mxRecords string
+
+const (
+	mxOfNodes  mxRecords = "MX records name the nodes"
+	mxOfFilter mxRecords = "MX records name a filter"
+	mxUnknown  mxRecords = "MX records are unknown"
+)
+
+func mxRecordsOf(seed uint64) mxRecords { return []mxRecords{mxUnknown, mxOfNodes, mxOfFilter}[seed%3] }
+
+// directDomains has the domains whose MX records name only the nodes. A site with a filter has a second domain.
+var directDomains = map[mxRecords][]string{mxOfNodes: {"example.org"}, mxOfFilter: {"example.com"}}
+
 // A site holds what every search draws. Its fields are exported so that fmt prints them.
 type site struct {
 	Nodes  int
 	IsIPv6 bool
+
+	MX          mxRecords // by default, mxRecordsOf the seed
+	HasBackupMX bool      // the last node gets no other mail
 
 	Installed installation
 	HasNights bool // the site gets a tenth of its mail from 20:00 to 6:00
@@ -43,7 +61,7 @@ func randomMailVolume(r *rand.Rand) int {
 	if oneIn(r, 8) {
 		return 0
 	}
-	return between(r, 10, 20_000)
+	return between(r, 1, 20_000)
 }
 
 // firstStart returns the time of the installation, or the zero time if that was long ago.
@@ -65,6 +83,7 @@ func (c site) apply(s scenario) scenario {
 
 		for _, n := range nodes {
 			n.watchReasons(seed)
+			n.setDirectDomains(directDomains[cmp.Or(c.MX, mxRecordsOf(seed))])
 			n.firstStart = c.firstStart()
 			n.hasOldLogs = c.Installed == midway
 			if c.Installed == atStart {
@@ -97,8 +116,16 @@ func (c site) pollForMail(w *world, perDay float64, f func()) {
 // receiveOtherMail gives the site about perDay messages a day from other senders, spread over its nodes.
 func (c site) receiveOtherMail(w *world, perDay int) {
 	batch := 1 + perDay/300
-	c.pollForMail(w, float64(perDay)/float64(batch), func() { w.mxHosts()[0].countMail(w.otherSender(), batch) })
+	c.pollForMail(w, float64(perDay)/float64(batch), func() {
+		hosts := w.mxHosts()
+		if c.HasBackupMX && hosts[0] == w.backupMX() {
+			hosts = hosts[1:]
+		}
+		hosts[0].countMail(w.otherSender(), batch)
+	})
 }
+
+func (w *world) backupMX() *node { return w.nodes[len(w.nodes)-1] }
 
 // restartOften restarts each node every five hours.
 func (w *world) restartOften() {

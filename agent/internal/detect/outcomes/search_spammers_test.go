@@ -32,6 +32,7 @@ type spammer struct {
 
 	PerDay, PerSession int // recipients
 	Connections        int
+	Days               int  // 0 for the whole simulation
 	IsBurst            bool // it sends the mail of each day at five recipients a second
 	HasQueue           bool // otherwise it skips what it cannot send
 
@@ -101,6 +102,9 @@ func (c spammer) simulate(seed uint64) *spamRun {
 	if c.Greylists {
 		s.siteSize = min(c.Users, 500)
 	}
+	if c.SiteMail <= maxSmallSiteMail || c.HasBackupMX {
+		s.siteSize = noSiteTraffic
+	}
 	simulate(c.apply(s), seed)
 	return r
 }
@@ -122,6 +126,9 @@ func (r *spamRun) prepare(w *world) {
 
 func (r *spamRun) run(w *world) {
 	w.watchFirewall(1, &r.wasFirewalled)
+	if r.Days > 0 {
+		w.stopAfter(time.Duration(r.Days) * day)
+	}
 	if r.Restarts {
 		w.restartOften()
 	}
@@ -171,9 +178,17 @@ func (r *spamRun) recipient(i int) string {
 	return invented(i)
 }
 
+// connect opens a session. Bots prefer a backup MX.
+func (r *spamRun) connect() *session {
+	if r.HasBackupMX {
+		return r.w.connectAt(r.w.backupMX(), r.w.client, r.Server)
+	}
+	return r.w.connect(r.w.client, r.Server)
+}
+
 // send makes one session, and reports whether it has reached a server.
 func (r *spamRun) send(first int) bool {
-	s := r.w.connect(r.w.client, r.Server)
+	s := r.connect()
 	if s == nil {
 		return false
 	}

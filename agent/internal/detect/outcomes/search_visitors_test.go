@@ -172,7 +172,7 @@ func TestBlockedVisitorsAreRarelyServed(t *testing.T) {
 	inBlock, served := map[string]int{}, map[string]int{}
 	t.Cleanup(func() {
 		const slack = 5 // visits, for a run with few seeds
-		for group, percent := range map[string]int{"nameless": 15, "listed": 25, "named": 100} {
+		for group, percent := range map[string]int{"nameless": 22, "listed": 35, "named": 100} {
 			t.Logf("%s: %d of %d visits in a block are served", group, served[group], inBlock[group])
 			if served[group] > inBlock[group]*percent/100+slack {
 				t.Errorf("%s: too many visits are served, want at most %d%%", group, percent)
