@@ -26,18 +26,18 @@ func (d *Driver) storeEvidence(decision *engine.Decision, record control.Evidenc
 		return
 	}
 
-	if d.isVeryLargeAttack(verdict.Cause, now) && !d.mayBeLegitimate(verdict, now) {
-		if !decision.Result.Already {
+	record.Samples = d.opts.History.Samples(d.opts.Scoring.Block.SourceOf(verdict.Source.Addr()))
+
+	// A block keeps its stored log lines through a firewall and its end.
+	isContinued := decision.Result.Already
+	addsNothing := verdict.Evidence.IsMailServer || verdict.Evidence.IsFirewalled && isContinued && len(record.Samples) == 0
+	if addsNothing || d.isVeryLargeAttack(verdict.Cause, now) && !d.mayBeLegitimate(verdict, now) {
+		if !isContinued {
 			d.opts.State.PutEvidence(verdict.Prefix, nil) // the evidence for an ended block may still be stored
 		}
 		return
 	}
 
-	record.Samples = d.opts.History.Samples(d.opts.Scoring.Block.SourceOf(verdict.Source.Addr()))
-	addsNothing := verdict.Evidence.IsFirewalled && decision.Result.Already && len(record.Samples) == 0
-	if verdict.Evidence.IsMailServer || addsNothing { // the block keeps its log lines through a firewall and its end
-		return
-	}
 	if encoded, err := json.Marshal(record); err == nil {
 		d.opts.State.PutEvidence(verdict.Prefix, encoded)
 	}

@@ -14,11 +14,11 @@ import (
 const (
 	freelistEntrySize = 8 // bytes for each free page
 
-	// minFreeShare is the free part of the file at which a copy saves its own writes within a day.
+	// minFreeShare is the free part of the file that causes as many writes in a day as one copy does.
 	minFreeShare = 1.0 / 32
 )
 
-// minFreeSize is the free space in bytes below which the file is never shrunk. Its list fits into one page.
+// minFreeSize is the free space in bytes below which the file is never shrunk.
 var minFreeSize = int64(2 << 20)
 
 // Shrink replaces the file with a copy if enough of it is free.

@@ -139,7 +139,6 @@ type LastMiss struct {
 type Ledger struct {
 	Counts
 	Site       SiteAtMiss
-	domain     uint32   // hash of a domain that it attacks; one that is not direct, if there is any
 	recipients []uint32 // the latest ones that have counted
 	unsentHits int
 	isStored   bool // the state file has it

@@ -15,7 +15,7 @@ const (
 	NameMissing
 )
 
-// Facts holds all that decides on a client.
+// Facts holds the inputs of Decide.
 type Facts struct {
 	Counts
 	Name NameState
@@ -61,7 +61,7 @@ type Decision struct {
 	Size    float64
 }
 
-// IsBeyond reports whether the client has more misses than a size that can cause a block.
+// IsBeyond reports whether the client has exceeded its allowance with mostly misses.
 func (d Decision) IsBeyond() bool {
 	return d.Outcome != Within && d.Outcome != WithinMedium && d.Outcome != HalfExist
 }
@@ -69,6 +69,7 @@ func (d Decision) IsBeyond() bool {
 // Decide returns the first outcome that applies. It has no side effects.
 func Decide(f *Facts) Decision {
 	size := f.Size()
+	isSizeInDoubt := size == Small && (f.Name == NameFailed || f.Name == NameUnproven)
 	switch {
 	case f.IsFirewalled:
 		return Decision{StillFirewalled, size}
@@ -76,7 +77,7 @@ func Decide(f *Facts) Decision {
 		return Decision{Within, size}
 	case !f.HasMostlyMisses():
 		return Decision{HalfExist, Large}
-	case !f.IsExceeded():
+	case !f.IsExceeded() && !isSizeInDoubt:
 		return Decision{AwaitsMiss, size}
 	case f.IsFrozen() && f.MayBeFirewalled(): // a login or an older peer has lifted its firewall
 		return Decision{FirewallResumed, size}
@@ -125,7 +126,8 @@ func (f *Facts) mayCarryUsualMail() bool {
 }
 
 // mayBeNewGateway reports whether the site may have moved behind the client. A direct domain has no gateway,
-// but it can get most of its mail from a forwarder, which has a name.
+// but it can get most of its mail from a forwarder, which has a name. NameUnproven is no doubt here: the resolver has
+// answered for the MX records, and a backup MX has no other clients whose names could prove more.
 func (f *Facts) mayBeNewGateway() bool {
 	isRuledOutByDNS := f.Site.IsDirect && !f.Has(VerifiedName) && f.Name != NameFailed
 	return !isRuledOutByDNS && !f.Mail.UsualMailGoesOn

@@ -109,3 +109,10 @@ func TestGatewayOfDirectDomain(t *testing.T) {
 		}
 	}
 }
+
+func TestSmallSizeStaysInDoubtAfterTheLastMissIsForgotten(t *testing.T) {
+	facts := Facts{Counts: Counts{Guesses: 113}, Name: NameUnproven}
+	if got, want := Decide(&facts), (Decision{WithinMedium, Medium}); got != want {
+		t.Errorf("Decide = %v, want %v", got, want)
+	}
+}

@@ -15,7 +15,7 @@ var explanations = map[Outcome]string{
 	LimitedMailServer:  notFirewalled + "it has verified reverse DNS or earlier mail",
 	LimitedRepeats:     notFirewalled + "many of them were repeats or bounces",
 	LimitedDNS:         notFirewalled,
-	LimitedNoOtherMail: notFirewalled + "other clients have delivered too little mail to show that your user table works",
+	LimitedNoOtherMail: notFirewalled + "other clients delivered too little mail before the last of them",
 	LimitedNoUsualMail: notFirewalled + "your usual mail may now come through it",
 	LimitedManualEntry: notFirewalled + "a manual entry covers it",
 	LimitedAwaitsHits:  notFirewalled + "its last message may still have valid recipients",

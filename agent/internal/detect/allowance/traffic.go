@@ -79,7 +79,6 @@ func (t *Table) CountMessages(l *Ledger, n int, at time.Time) (isOtherMail bool)
 func (t *Table) StartComparison(l *Ledger, at time.Time) {
 	if l.excess() < fewMisses || l.Traffic.Since == 0 {
 		l.Traffic = Traffic{Since: at.Unix(), SiteTotal: t.site.Total, UsualMail: t.site.perDay(at.Unix())}
-		l.domain = 0
 	}
 }
 
@@ -88,14 +87,30 @@ type SiteAtMiss struct {
 	// HadOtherMail shows that the user table worked. Later mail does not, because the table may have been repaired.
 	HadOtherMail bool
 	IsDirect     bool // the MX records of the attacked domains name only this host and its peers
+	Doubt        int8 // rises with each miss in another domain, and falls with each in a direct one
 }
 
-// RecordSite is called after a miss in a domain, which is 0 if it is unknown. direct has the direct domains.
-func (t *Table) RecordSite(l *Ledger, domain uint32, direct map[uint32]bool) {
-	if l.domain == 0 || direct[l.domain] {
-		l.domain = cmp.Or(domain, l.domain)
+// A client's attack is not direct if about a tenth of its misses are in other domains. A stray miss must not count,
+// because the host's own name is usually a local domain without MX records.
+const (
+	doubtPerMiss = 10
+	maxDoubt     = 5 * doubtPerMiss
+)
+
+// RecordSite is called after a miss. Domains are given by their hashes, and 0 means that the log shows none.
+func (t *Table) RecordSite(l *Ledger, domain uint32, directDomains map[uint32]bool) {
+	site := &l.Site
+	site.HadOtherMail = t.hasOtherMail(l)
+	switch {
+	case len(directDomains) == 0:
+		site.IsDirect = false
+	case directDomains[domain]:
+		site.Doubt = max(0, site.Doubt-1)
+		site.IsDirect = site.IsDirect || site.Doubt == 0
+	default:
+		site.Doubt = min(site.Doubt+doubtPerMiss, maxDoubt)
+		site.IsDirect = site.IsDirect && site.Doubt < maxDoubt
 	}
-	l.Site = SiteAtMiss{HadOtherMail: t.hasOtherMail(l), IsDirect: direct[l.domain]}
 }
 
 // hasOtherMail reports whether other clients have delivered more than a few messages since a client's attack began.

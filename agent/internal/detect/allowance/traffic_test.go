@@ -2,6 +2,7 @@ package allowance
 
 import (
 	"math"
+	"slices"
 	"testing"
 	"time"
 )
@@ -99,26 +100,32 @@ func TestOnlyMailSinceTheAttackBeganIsCompared(t *testing.T) {
 	}
 }
 
-func TestAllAttackedDomainsMustBeDirect(t *testing.T) {
+func TestWhichAttacksAreDirect(t *testing.T) {
 	const unknown, direct, filtered = 0, 1, 2
-	for _, tt := range []struct {
+	for name, tt := range map[string]struct {
 		domains []uint32
 		want    bool
 	}{
-		{[]uint32{direct}, true},
-		{[]uint32{unknown}, false},
-		{[]uint32{unknown, direct, unknown}, true},
-		{[]uint32{direct, filtered}, false},
-		{[]uint32{filtered, direct, direct}, false},
+		"direct domain":  {[]uint32{direct}, true},
+		"unknown domain": {[]uint32{unknown}, false},
+		"other domain":   {[]uint32{filtered}, false},
+		"stray misses":   {slices.Repeat(append(slices.Repeat([]uint32{direct}, 20), filtered), 50), true},
+		"both domains":   {slices.Repeat([]uint32{direct, direct, filtered, direct, direct}, 10), false},
 	} {
 		table := newTable()
 		l := table.Get(client, t0)
-		table.RecordSite(l, tt.domains[0], nil) // DNS has not answered yet
+		table.RecordSite(l, direct, nil) // DNS has not answered yet
 		for _, domain := range tt.domains {
 			table.RecordSite(l, domain, map[uint32]bool{direct: true})
 		}
 		if l.Site.IsDirect != tt.want {
-			t.Errorf("after misses in the domains %v, IsDirect = %t, want %t", tt.domains, l.Site.IsDirect, tt.want)
+			t.Errorf("%s: IsDirect = %t, want %t", name, l.Site.IsDirect, tt.want)
 		}
+	}
+}
+
+func TestRelease0100IgnoresTheStoredSite(t *testing.T) {
+	if size := len(encode(SiteAtMiss{})); size == 0 || size >= 4 {
+		t.Errorf("a SiteAtMiss takes %d bytes, want fewer than the hash of a recipient", size)
 	}
 }

@@ -65,6 +65,8 @@ func (answers MXAnswers) direct(own []netip.Addr, peers []block.Never) (domains,
 // sharedAddresses is the range of RFC 6598, which carrier-grade NAT and some VPNs use.
 var sharedAddresses = netip.MustParsePrefix("100.64.0.0/10")
 
+func isInternal(a netip.Addr) bool { return a.IsPrivate() || sharedAddresses.Contains(a) }
+
 // checkHost returns an error unless an MX host is this host or a peer.
 func (answers MXAnswers) checkHost(name string, addrs, own []netip.Addr, peers []block.Never) error {
 	if len(addrs) == 0 {
@@ -75,11 +77,12 @@ func (answers MXAnswers) checkHost(name string, addrs, own []netip.Addr, peers [
 		isPeer := func(peer block.Never) bool {
 			// The cluster may use only one of a peer's address families, or a private network.
 			hasOtherFamily := slices.ContainsFunc(addrs, peer.Prefix.Contains) && peer.Prefix.Addr().Is4() != a.Is4()
-			return peer.Prefix.Contains(a) || hasOtherFamily || answers.isNameOfNode(name, peer.Peer)
+			hasItsName := isInternal(peer.Prefix.Addr()) && answers.isNameOfNode(name, peer.Peer)
+			return peer.Prefix.Contains(a) || hasOtherFamily || hasItsName
 		}
 
 		switch {
-		case a.IsPrivate(), sharedAddresses.Contains(a):
+		case isInternal(a):
 			return fmt.Errorf("has the private address %s, so senders may see other records", a)
 		case !slices.Contains(own, a) && !slices.ContainsFunc(peers, isPeer):
 			return fmt.Errorf("has the address %s, which is not known to be on this host or a peer", a)

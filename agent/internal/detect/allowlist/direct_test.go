@@ -25,6 +25,7 @@ func TestWhichDomainsAreDirect(t *testing.T) {
 		"peer":               {secondMX + "b.example.; b.example. A 192.0.2.2; b.example. AAAA 2001:db8::2", ""},
 		"peer by its name":   {secondMX + "mx3.example.org.; mx3.example.org. A 192.0.2.3", ""},
 		"filter":             {secondMX + "mx3.filter.example.; mx3.filter.example. A 192.0.2.9", "192.0.2.9"},
+		"peer has moved":     {secondMX + "mx2.example.org.; mx2.example.org. A 192.0.2.9", "192.0.2.9"},
 		"peer and other":     {secondMX + "b.example.; b.example. A 192.0.2.2; b.example. A 192.0.2.9", "192.0.2.9"},
 		"other IPv6 address": {ownMX + "; a.example.org. AAAA 2001:db8::9", "2001:db8::9"},
 		"no address":         {secondMX + "b.example.", "no public address"},

@@ -47,7 +47,7 @@ func (e *Engine) AllowanceDecision(a netip.Addr, now time.Time) (*allowance.Fact
 	return facts, allowance.Decide(facts)
 }
 
-// enforceAllowance acts on the decision on a client, and reports whether its last miss ends its daily trial.
+// enforceAllowance carries out the decision, and reports whether the client's last miss ends its daily trial.
 func (e *Engine) enforceAllowance(a netip.Addr, l *allowance.Ledger) (endsTrial bool) {
 	e.reviews.Delete(e.sourceOf(a))
 	if e.isBlockedOnMX(a) {
@@ -96,7 +96,7 @@ func (e *Engine) enforceAllowance(a netip.Addr, l *allowance.Ledger) (endsTrial 
 
 // awaitName keeps a client without a verified name under review, and repeats its lookup when that is due.
 func (e *Engine) awaitName(a netip.Addr, l *allowance.Ledger) {
-	if !l.Has(allowance.VerifiedName) {
+	if !l.Has(allowance.VerifiedName) && l.IsExceeded() {
 		e.scheduleReview(a)
 		e.lookUpName(a, l)
 	}

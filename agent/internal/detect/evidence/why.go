@@ -20,7 +20,8 @@ func AddStored(why *control.Why, table *block.Table, node string, stored func(ne
 	hasOwnBlock := deciding.Origin == node
 	if score.AllowanceResultOf(deciding, why.Now).ExceedsAllowance {
 		for _, b := range table.CoveringBlocks(deciding.Prefix, why.Now) {
-			if b.Prefix != deciding.Prefix || b.Cause != deciding.Cause {
+			isRelated := b.Cause == deciding.Cause || score.AllowanceResultOf(&b, why.Now).ExceedsAllowance
+			if b.Prefix != deciding.Prefix || !isRelated {
 				continue
 			}
 			hasOwnBlock = hasOwnBlock || b.Origin == node

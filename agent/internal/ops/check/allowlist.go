@@ -83,18 +83,18 @@ func (c *checker) checkGateways(ctx context.Context, domains []string) {
 		reasons = append(reasons[:maxListed], hint.Count(len(reasons)-maxListed, "more domain", "more domains"))
 	}
 	for _, reason := range reasons {
-		c.printLine(sameSection, "a gateway without reverse DNS is not ruled out for %s", reason)
+		c.printLine(sameSection, "the MX records cannot rule out a gateway for %s", reason)
 	}
 }
 
 // findDirectDomains returns the result of allowlist.MXAnswers.Direct for the configured peers.
 func (c *checker) findDirectDomains(ctx context.Context, domains []string) (direct, reasons []string) {
 	if len(domains) == 0 {
-		return nil, []string{"any domain, because none is known"}
+		return nil, []string{"your domains: they are unknown"}
 	}
 	resolver, err := resolve.New(resolve.Options{Servers: c.cfg.DNS.Resolvers})
 	if err != nil {
-		return nil, []string{"any domain: " + hint.OneLine(err)}
+		return nil, []string{"your domains: " + hint.OneLine(err)}
 	}
 	defer resolver.Close()
 

@@ -9,11 +9,13 @@ import (
 	"sync"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/detect/allowance"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnsallow"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
 	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // This file makes the DNS lookups that can exempt a client from a block. A verdict is the scorer's finding that a
@@ -50,6 +52,7 @@ var lookupDisplayNames = map[string]string{missingPTRLookup: "PTR", missingSPFLo
 type lazyAllowlist struct {
 	*dnsallow.Set
 	isResolved bool
+	misses     int // unknown recipients until then
 }
 
 // NeedsReverseDNS makes the engine query the driver before a block. Until the entries are resolved it returns true,
@@ -201,4 +204,18 @@ func (r *replay) applyLateNames(ctx context.Context) {
 		}
 	}
 	r.blocks = kept
+}
+
+// resolveBeforeAllowance makes the lookups before any client can exceed its allowance, because each miss records
+// whether its domain is direct.
+func (r *replay) resolveBeforeAllowance(in engine.Input) {
+	event, ok := in.(engine.Event)
+	if !ok || event.Kind != maillog.UnknownRecipient || r.allowlist.isResolved || r.opts.resolver == nil {
+		return
+	}
+
+	r.allowlist.misses += event.Count
+	if r.allowlist.misses >= allowance.Small {
+		r.installExemptions(r.resolveAllowlist())
+	}
 }
