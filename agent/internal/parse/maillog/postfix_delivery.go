@@ -274,7 +274,7 @@ func (d *postfixDelivery) isInternal() bool { return d.isLMTP || isInternalHost(
 // isLocalUnknownRecipient reports whether a local delivery agent or an internal host bounced a message because its
 // recipient does not exist. The text is `unknown user: "X"` (local, virtual), "user unknown" (pipe), "User unknown in
 // virtual alias table" (error), or "host H[A] said: 550 ... (in reply to RCPT TO command)" from an internal host or
-// socket. Replies from external hosts are ignored. After DATA, only LMTP has a reply for each of several recipients.
+// socket. Replies from external hosts are ignored.
 func (d *postfixDelivery) isLocalUnknownRecipient(isOnlyRecipient bool) bool {
 	text, bounced := cutPrefix(d.status, "bounced (")
 	switch {
@@ -288,8 +288,14 @@ func (d *postfixDelivery) isLocalUnknownRecipient(isOnlyRecipient bool) bool {
 
 	remoteReply := textAfter(text, "] said: ")
 	isAboutRecipient := hasSuffix(remoteReply, "(in reply to RCPT TO command))") ||
-		hasSuffix(remoteReply, " DATA command))") && (isOnlyRecipient || d.isLocal())
+		hasSuffix(remoteReply, " DATA command))") && (isOnlyRecipient || d.hasOwnDataReply())
 	return isAboutRecipient && isUnknownRecipientReply(remoteReply)
+}
+
+// hasOwnDataReply reports whether the server replies to the end of DATA for each recipient. Only LMTP does. A server on
+// port 25 is not relied on, because RFC 2033 reserves that port for SMTP.
+func (d *postfixDelivery) hasOwnDataReply() bool {
+	return d.isLocal() && !hasSuffix(textBefore(d.relay, ","), "]:25")
 }
 
 // isPrivateSocket reports whether the first brackets in relay name a Unix socket, such as "private/dovecot-lmtp".

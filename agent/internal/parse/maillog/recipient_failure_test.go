@@ -16,20 +16,23 @@ func TestPostfixRevokesUnlessRecipientWasReached(t *testing.T) {
 		unknown = "550 5.1.1 User unknown"
 	)
 	ownStore := strings.Replace(remote, ":25", ":24", 1)
+	twice := func(result string) []string { return []string{result, result} }
 
 	for name, tt := range map[string]struct {
 		results []string
 		want    recipientTally
 	}{
-		"Sieve":            {[]string{lmtp + "550 5.7.1 Not from you" + atData}, recipientTally{}},
-		"Sieve over TCP":   {[]string{remote + "550 5.7.1 Not from you" + atData}, recipientTally{}},
-		"remote quota":     {[]string{remote + "552 Mailbox is full" + atRCPT}, recipientTally{}},
-		"forward":          {[]string{"orig_to=<a@example.org>, " + remote + unknown + atRCPT}, recipientTally{}},
-		"any text":         {[]string{lmtp + "550 No" + atRCPT}, recipientTally{revoked: 1}},
-		"echoed address":   {[]string{remote + "550 <quota@example.org>: No" + atRCPT}, recipientTally{revoked: 1}},
-		"public LMTP port": {[]string{ownStore + unknown + atRCPT}, recipientTally{unknown: 1, revoked: 1}},
-		"spam for all":     {[]string{spam, spam}, recipientTally{revoked: 1}},
-		"spam for one":     {[]string{spam, amavis + "2.0.0 Ok: queued as 4AB002)"}, recipientTally{delivered: 1}},
+		"Sieve":              {[]string{lmtp + "550 5.7.1 Not from you" + atData}, recipientTally{}},
+		"Sieve over TCP":     {[]string{remote + "550 5.7.1 Not from you" + atData}, recipientTally{}},
+		"remote quota":       {[]string{remote + "552 Mailbox is full" + atRCPT}, recipientTally{}},
+		"forward":            {[]string{"orig_to=<a@example.org>, " + remote + unknown + atRCPT}, recipientTally{}},
+		"any text":           {[]string{lmtp + "550 No" + atRCPT}, recipientTally{revoked: 1}},
+		"echoed address":     {[]string{remote + "550 <quota@example.org>: No" + atRCPT}, recipientTally{revoked: 1}},
+		"public LMTP port":   {[]string{ownStore + unknown + atRCPT}, recipientTally{unknown: 1, revoked: 1}},
+		"LMTP after DATA":    {twice(ownStore + unknown + atData), recipientTally{unknown: 2, revoked: 1}},
+		"port 25 after DATA": {twice(remote + unknown + atData), recipientTally{revoked: 1}},
+		"spam for all":       {[]string{spam, spam}, recipientTally{revoked: 1}},
+		"spam for one":       {[]string{spam, amavis + "2.0.0 Ok: queued as 4AB002)"}, recipientTally{delivered: 1}},
 	} {
 		lines := testMail{"s@example.com", tt.results}.queued("4AB001", "unknown[192.0.2.7]")
 		for _, result := range tt.results {
