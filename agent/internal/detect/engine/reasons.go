@@ -200,7 +200,7 @@ func (e *Engine) reasonOfExpiry(p netip.Prefix, lastOffence, now time.Time) stri
 // reasonOfAllowance applies if a client's ledger has more against it than its score shows.
 func (e *Engine) reasonOfAllowance(a netip.Addr, s *history.Standing, now time.Time) string {
 	facts, decision := e.AllowanceDecision(a, now)
-	isBeyond := decision.IsBeyond()
+	isBeyond := decision.IsBeyond() && facts.Spent() > facts.Size() // it may have grown back since the last miss
 	switch {
 	case decision.Outcome == allowance.WithinMedium:
 		return "it is within an allowance of 1000 nonexistent recipients; " + allowance.Explain(facts, decision)

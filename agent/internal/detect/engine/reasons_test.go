@@ -258,6 +258,13 @@ func TestWhyNotBlocked(t *testing.T) {
 				"its allowance is 1000 nonexistent recipients, because it has verified reverse DNS or earlier mail$",
 		},
 		"many misses on a peer": {exceedOnPeer, "it has exceeded its allowance, but only a new nonexistent recipient"},
+		"allowance grown back": {
+			func(f *fixture) {
+				f.countOnPeer(allowance.Update{Misses: 1100, Traits: allowance.VerifiedName})
+				f.wait(day)
+			},
+			"it has no points on this node, and too few nonexistent recipients",
+		},
 		"name unknown": {
 			func(f *fixture) { exceedOnPeer(f); f.logEvent(maillog.UnknownRecipient, client) },
 			"it has exceeded its allowance, but its reverse DNS has yet",
