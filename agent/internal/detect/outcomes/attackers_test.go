@@ -437,7 +437,7 @@ func attackers() []family {
 			scenarios: guesser.vary(twoServers, many[2:], slowPaces[1:2]),
 		}, {
 			name:      "slow: a login name every day",
-			limit:     result{Attempts: 12},
+			limit:     result{Attempts: 14}, // all of them, because a client that comes once a day gets trials
 			scenarios: guesser.vary(twoServers, many[2:], slowPaces[2:]),
 		}, {
 			name:      "slow: 12 recipients every hour or less often",

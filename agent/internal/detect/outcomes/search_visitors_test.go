@@ -204,14 +204,15 @@ func TestBlockedVisitorsAreRarelyServed(t *testing.T) {
 	})
 }
 
-// This bot visits five domains in about four hours, as that of a public log does.
+// This bot visits five domains in about four hours, as that of a public log does. It has five addresses, so each is
+// sometimes silent for so long that its next attempt counts as a retry.
 func TestRounds(t *testing.T) {
 	gap := func(n int) time.Duration { return []time.Duration{4900, 8200, 1100, 1000, 45}[n%5] * time.Second }
 	search(t, 4, func(t *testing.T, seed uint64) string {
 		v := visitor{site: site{Nodes: 1}, Pool: 5, Names: 100, IsNameless: true}
 		visits := v.simulate(seed, gap)
-		if visits.served > 8 {
-			t.Errorf("seed %d: %d of %d visits are served, want at most 8", seed, visits.served, visits.all)
+		if visits.served > 14 {
+			t.Errorf("seed %d: %d of %d visits are served, want at most 14", seed, visits.served, visits.all)
 		}
 		return fmt.Sprint("get ", visits.served*v.Names, " guesses")
 	})
