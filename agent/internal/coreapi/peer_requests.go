@@ -49,6 +49,9 @@ func (ex *Explainer) answerBlockRequest(peer string, request *cluster.BlockReque
 		prefixes := request.Prefixes[:min(len(request.Prefixes), cluster.MaxRequestPrefixes)]
 		for _, p := range prefixes {
 			ex.addBlocksOf(response, p, now)
+			if p.IsSingleIP() && ex.opts.History.Activity(p.Addr(), now).IsKnown() {
+				response.Known = append(response.Known, p)
+			}
 		}
 		response.MTA = ex.mtaResults(prefixes, now)
 	}

@@ -2,7 +2,6 @@ package pipeline_test
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"net/netip"
 	"os"
@@ -12,7 +11,6 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/internal/cluster"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/daemon/wiring"
@@ -29,14 +27,11 @@ func asMember(t *testing.T, name string, peers ...string) agenttest.Option {
 	}
 }
 
-// startMember returns a running member and its gossip address. It answers every request with its recheck profile.
+// startMember returns a running member and its gossip address.
 func startMember(t *testing.T, options ...agenttest.Option) (a *agenttest.Agent, addr string) {
 	a = agenttest.New(t, options...)
-	respond := func(context.Context, string, []byte) []byte {
-		response, _ := json.Marshal(cluster.BlockResponse{RecheckProfile: a.DNSLists.RecheckProfile()})
-		return response
-	}
-	agenttest.Go(t, a.Cluster.RunReplication, func(ctx context.Context) { _ = a.Cluster.RunMembership(ctx, respond) })
+	runMembership := func(ctx context.Context) { _ = a.Cluster.RunMembership(ctx, a.RespondToPeer) }
+	agenttest.Go(t, a.Cluster.RunReplication, runMembership)
 
 	agenttest.Eventually(t, a.Node+" is listening", func() bool {
 		conn, err := a.Cluster.Gossip()
@@ -83,6 +78,26 @@ func TestPeerLearnsAboutClients(t *testing.T) {
 		_, isScored := mx2.LookupScore(netip.MustParseAddr("198.51.100.4"), time.Now())
 		return isScored
 	})
+}
+
+func TestAbuseReporterAsksPeersAboutClient(t *testing.T) {
+	t.Parallel()
+	mx1, addr := startMember(t, asMember(t, "mx1"))
+	mx2, _ := startMember(t, asMember(t, "mx2", addr))
+	isKnown := func(client string) bool {
+		return mx2.AbuseReporter.IsKnownToPeer(t.Context(), netip.MustParseAddr(client))
+	}
+
+	var log agenttest.MailLog
+	log.Login(time.Now(), "anna@example.org", "2001:db8:7::4")
+	mx1.ProcessLog(&log)
+	mx1.ScoreDeliveries("203.0.113.4", 1, time.Now())
+	mx1.ProcessDictionaryAttack("198.51.100.4", 5)
+
+	for _, client := range []string{"2001:db8:7::4", "203.0.113.4"} {
+		agenttest.Eventually(t, "mx1 says that it knows "+client, func() bool { return isKnown(client) })
+	}
+	wantEqual(t, "whether mx1 knows the attacker", isKnown("198.51.100.4"), false)
 }
 
 func TestOnlyPeersWithSameListsShareRechecks(t *testing.T) {

@@ -43,6 +43,8 @@ func (e *Engine) AllowanceDecision(a netip.Addr, now time.Time) (*allowance.Fact
 	facts := new(allowance.Facts)
 	if l := e.opts.Trials.Allowances.Get(e.sourceOf(a), at.Trusted()); l != nil {
 		facts = e.factsOf(a, l, at)
+	} else if e.hasVerifiedName(a, now) {
+		facts.Traits = allowance.VerifiedName
 	}
 	return facts, allowance.Decide(facts)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/evidence"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+	"github.com/mxshield/mxshield/agent/internal/lib/resolve"
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/ops/notify"
 )
@@ -39,14 +40,35 @@ func (r *Reporter) openAbuseIPDB() {
 		return
 	}
 
-	policy := Policy{
-		MayReport: func(a netip.Addr) bool {
-			return !r.opts.IsFilteringOff() && r.checkReportable(a, time.Now()) == nil
-		},
-		UnblockedSince: r.unblockedSince,
-	}
+	policy := Policy{MayReport: r.mayReport, UnblockedSince: r.unblockedSince}
 	r.Outbox = NewOutbox(r.abuseIPDB, policy, r.opts.State.TakePersistedValue(outboxKey))
 	r.opts.State.Register(outboxKey, r.Outbox.Save)
+}
+
+// mayReport reports whether a queued report may be sent. No operator reviews it, so it has more conditions than a mail.
+func (r *Reporter) mayReport(ctx context.Context, addr netip.Addr) bool {
+	now := time.Now()
+	if r.opts.IsFilteringOff() || r.checkReportable(addr, now) != nil {
+		return false
+	}
+	return !r.mayHaveStaleList(ctx, addr, now) && !r.IsKnownToPeer(ctx, addr)
+}
+
+// mayHaveStaleList reports whether a client is blocked for unknown recipients, but may be a mail server within its
+// allowance. Such a client is expected to pass a trial.
+func (r *Reporter) mayHaveStaleList(ctx context.Context, addr netip.Addr, now time.Time) bool {
+	entries := r.opts.Table.CoveringEntries(netip.PrefixFrom(addr, addr.BitLen()))
+	facts, decision := r.opts.Engine.AllowanceDecision(addr, now)
+	switch {
+	case FirstBlock(entries, now).Cause != block.Dictionary:
+		return false
+	case facts.IsMailServer():
+		return !decision.IsBeyond()
+	}
+
+	// Not every log shows names, and the engine looks one up only beyond the smallest allowance.
+	name := r.opts.Resolver.FCrDNS(ctx, addr).State
+	return name == resolve.StateVerified || name == resolve.StateTemporary
 }
 
 // unblockedSince reports whether an operator has unblocked or allowlisted addr since the given time. It ignores

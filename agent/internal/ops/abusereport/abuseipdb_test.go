@@ -397,7 +397,10 @@ func (r serviceFunc) Withdraw(context.Context, netip.Addr) error { return r() }
 
 // policyWithoutUnblocks returns a Policy under which no source counts as unblocked.
 func policyWithoutUnblocks(may func(netip.Addr) bool) Policy {
-	return Policy{MayReport: may, UnblockedSince: func(netip.Addr, time.Time) bool { return false }}
+	return Policy{
+		MayReport:      func(_ context.Context, a netip.Addr) bool { return may(a) },
+		UnblockedSince: func(netip.Addr, time.Time) bool { return false },
+	}
 }
 
 // A report is withdrawn once after an operator unblocks the source, even if the first request is rate-limited.

@@ -75,7 +75,7 @@ type ReportService interface {
 // Policy decides which reports an Outbox sends or withdraws.
 type Policy struct {
 	// MayReport is called just before a report is sent. If it returns false, the report is dropped.
-	MayReport func(netip.Addr) bool
+	MayReport func(context.Context, netip.Addr) bool
 	// UnblockedSince reports whether an operator has unblocked the source since it was reported.
 	UnblockedSince func(a netip.Addr, reported time.Time) bool
 }
@@ -149,12 +149,11 @@ func (o *Outbox) ProcessNext(ctx context.Context, now time.Time) bool {
 	if report == nil {
 		return false
 	}
-	if !o.policy.MayReport(report.Source) {
-		o.recordResult(report, errNoLongerReportable, now)
-		return true
-	}
 
-	err := o.service.Report(ctx, report)
+	err := errNoLongerReportable
+	if o.policy.MayReport(ctx, report.Source) {
+		err = o.service.Report(ctx, report)
+	}
 	if ctx.Err() != nil {
 		return false // the agent is shutting down
 	}

@@ -32,7 +32,7 @@ func TestRunRestartsAfterPanic(t *testing.T) {
 
 		service := new(faultyService)
 		r.Outbox = NewOutbox(service, Policy{
-			MayReport:      func(netip.Addr) bool { return true },
+			MayReport:      func(context.Context, netip.Addr) bool { return true },
 			UnblockedSince: func(netip.Addr, time.Time) bool { return false },
 		}, nil)
 		r.Outbox.Add(&IPReport{Source: netip.MustParseAddr("198.18.0.1"), SendAfter: time.Now()}, time.Now())

@@ -1,6 +1,7 @@
 package integration_test
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -111,10 +112,16 @@ func newReportingAgent(t *testing.T) (*agenttest.Agent, *remoteServers, *resolve
 // guessUntilBlocked logs a dictionary attack from a that is long enough to get it blocked.
 func guessUntilBlocked(t *testing.T, agent *agenttest.Agent, a string) {
 	t.Helper()
-	for i := range 20 {
-		agent.ProcessSMTPD(fmt.Sprintf("NOQUEUE: reject: RCPT from host%[1]d.secret.example[%[2]s]:4711: 550 5.1.1 "+
+	guessAs(t, agent, "host.secret.example", a, 20)
+}
+
+// guessAs logs n unknown recipients from a client with the given name, and checks that it is blocked.
+func guessAs(t *testing.T, agent *agenttest.Agent, name, a string, n int) {
+	t.Helper()
+	for i := range n {
+		agent.ProcessSMTPD(fmt.Sprintf("NOQUEUE: reject: RCPT from %[3]s[%[2]s]:4711: 550 5.1.1 "+
 			"<secret%[1]d@secret.example>: Recipient address rejected: User unknown in local recipient table; "+
-			"from=<s@example.net> to=<secret%[1]d@secret.example> proto=ESMTP helo=<secret>", i, a))
+			"from=<s@example.net> to=<secret%[1]d@secret.example> proto=ESMTP helo=<secret>", i, a, name))
 	}
 	if !agent.Drops(a) {
 		t.Fatalf("%s is not blocked", a)
@@ -319,8 +326,8 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 // API key.
 func TestAttackerIsReportedToAbuseIPDBOnce(t *testing.T) {
 	agent, servers, _ := newReportingAgent(t)
-	guessUntilBlocked(t, agent, "198.18.0.1")
-	guessUntilBlocked(t, agent, "198.18.0.2")
+	guessAs(t, agent, "unknown", "198.18.0.1", 20)
+	guessAs(t, agent, "unknown", "198.18.0.2", 20)
 	unblock(t, agent, "198.18.0.2", time.Hour, "")
 
 	later := time.Now().Add(5 * time.Minute)
@@ -359,9 +366,9 @@ func TestAttackerIsReportedToAbuseIPDBOnce(t *testing.T) {
 	servers.requests = nil
 	agent.AbuseReporter.Outbox.ProcessNext(t.Context(), time.Now()) // clamps the time of the sent report to now
 	unblock(t, agent, "198.18.0.1", 0, "it was the printer")
-	guessUntilBlocked(t, agent, "198.18.0.3")
+	guessAs(t, agent, "unknown", "198.18.0.3", 20)
 	agent.Attachment.SwitchOff("root", "")
-	guessUntilBlocked(t, agent, "198.18.0.4") // filtering is off, and 198.18.0.3 is still queued
+	guessAs(t, agent, "unknown", "198.18.0.4", 20) // filtering is off, and 198.18.0.3 is still queued
 	for agent.AbuseReporter.Outbox.ProcessNext(t.Context(), later.Add(time.Hour)) {
 	}
 	if len(servers.requests) != 1 || servers.requests[0] != "/clear-address ipAddress=198.18.0.1" {
@@ -407,5 +414,40 @@ func TestFirstBlockIsIndependentOfOrder(t *testing.T) {
 		if got := abusereport.FirstBlock(tt.about, now).Origin; got != tt.want {
 			t.Errorf("FirstBlock(%v) is from %q, want %q", tt.about, got, tt.want)
 		}
+	}
+}
+
+func TestClientsThatMayBeLegitimateAreNotReported(t *testing.T) {
+	const client, name = "198.18.0.1", "mail.example.net"
+	for title, tt := range map[string]struct {
+		loggedName                        string
+		misses                            int
+		hasPTR, hasAddress, isKnownToPeer bool
+		wantReports                       int
+	}{
+		"bot":                      {loggedName: "unknown", misses: 11, wantReports: 1},
+		"bot with a false name":    {loggedName: "unknown", misses: 11, hasPTR: true, wantReports: 1},
+		"name in the log":          {loggedName: name, misses: 11},
+		"name only in DNS":         {loggedName: "unknown", misses: 11, hasPTR: true, hasAddress: true},
+		"within a large allowance": {loggedName: name, misses: 900},
+		"beyond that allowance":    {loggedName: name, misses: 1100, wantReports: 1},
+		"known to a peer":          {loggedName: "unknown", misses: 11, isKnownToPeer: true},
+	} {
+		t.Run(title, func(t *testing.T) {
+			agent, servers, dns := newReportingAgent(t)
+			agent.AbuseReporter.IsKnownToPeer = func(context.Context, netip.Addr) bool { return tt.isKnownToPeer }
+			if tt.hasPTR {
+				dns.Set(resolvetest.ReverseName(t, client), "PTR", name+".")
+			}
+			if tt.hasAddress {
+				dns.Set(name+".", "A", client)
+			}
+
+			guessAs(t, agent, tt.loggedName, client, tt.misses)
+			agent.AbuseReporter.Outbox.ProcessNext(t.Context(), time.Now().Add(5*time.Minute))
+			if len(servers.requests) != tt.wantReports {
+				t.Errorf("requests = %q, want %d", servers.requests, tt.wantReports)
+			}
+		})
 	}
 }
