@@ -46,6 +46,16 @@ type Complaints struct {
 	Reports uint64            `json:"reports,omitempty"` // feedback loop reports about local users since startup
 	Refused map[string]uint64 `json:"refused,omitempty"` // rejected complaints by reason, since the agent started
 	Waiting int               `json:"waiting,omitempty"` // complaints queued for a log search
+
+	Forwarded   int              `json:"forwarded,omitempty"`   // complaints and reports that wait for a peer
+	Unreachable []string         `json:"unreachable,omitempty"` // peers that they cannot reach, with the reasons
+	Rejected    []RejectedReport `json:"rejected,omitempty"`    // last 100 rejected reports of a week, oldest first
+}
+
+// A RejectedReport is a report that no node could attribute to an account or a client.
+type RejectedReport struct {
+	Time   time.Time `json:"time"`   // when the report was rejected
+	Reason string    `json:"reason"` // why it was rejected
 }
 
 // A ComplaintAgent is an [Agent] that accepts spam complaints.

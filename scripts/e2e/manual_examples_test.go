@@ -53,10 +53,11 @@ const dovecotCheckScript = `
 	rm -f /etc/dovecot/conf.d/10-ssl.conf
 	said=$(doveconf -n 2>&1 >/dev/null)
 	[ -z "$said" ] || { echo "doveconf: $said"; exit 1; }
-	sievec /etc/dovecot/complain/junk.sieve && sievec /etc/dovecot/complain/not-junk.sieve || exit
 	mkdir -p /run/dovecot
 	dovecot || exit
-	doveadm stop`
+	sievec /etc/dovecot/complain/junk.sieve && sievec /etc/dovecot/complain/not-junk.sieve
+	status=$?
+	doveadm stop && exit $status`
 
 // A serverExample is a configuration example in the manual, and the way to have its server check it.
 type serverExample struct {

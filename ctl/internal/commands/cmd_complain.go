@@ -1,6 +1,7 @@
 package commands
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -34,7 +35,7 @@ func complainCommand(c *ctl) *cli.Command {
 		Description: "Takes an IP address, or a message with its headers from FILE or standard input: " +
 			"the spam itself, a message with the spam\n" +
 			"attached or quoted, or a feedback loop (ARF) report. " +
-			"The complaint counts only if the message is found in the mail log.",
+			"The complaint counts only if the message is in the mail log of a node.",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name:    "reporter",
@@ -180,5 +181,23 @@ func formatComplaintStats(stats *control.Complaints) string {
 	if stats.Waiting > 0 {
 		text += fmt.Sprintf("; %d queued for a log search", stats.Waiting)
 	}
+	if stats.Forwarded > 0 {
+		text += fmt.Sprintf("; %d waiting for %s", stats.Forwarded,
+			cmp.Or(strings.Join(stats.Unreachable, ", "), "the peers"))
+	}
 	return text
+}
+
+// formatRejectedReports returns a line for each of the latest rejected reports, for the status command.
+func formatRejectedReports(reports []control.RejectedReport) (lines []string) {
+	const maxShown = 5
+	if hidden := len(reports) - maxShown; hidden > 0 {
+		lines = append(lines, fmt.Sprintf("%d more rejected earlier (see mxshieldctl status -o json)", hidden))
+		reports = reports[hidden:]
+	}
+
+	for _, report := range reports {
+		lines = append(lines, fmt.Sprintf("rejected at %s: %s", control.LocalTime(report.Time), report.Reason))
+	}
+	return lines
 }

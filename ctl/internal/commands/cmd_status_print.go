@@ -485,6 +485,9 @@ func (p *statusPrinter) printFeatures() {
 	}
 	if s.Complaints != nil {
 		p.line("complaints", "%s", formatComplaintStats(s.Complaints))
+		for _, line := range formatRejectedReports(s.Complaints.Rejected) {
+			p.line("feedback", "%s", line)
+		}
 	}
 
 	for _, watcher := range s.Watchers {

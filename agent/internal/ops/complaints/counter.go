@@ -29,11 +29,24 @@ type Counter struct {
 	changed    bool // sources has changed since the last Save
 }
 
+// A Reporter identifies a complaining user by two keyed hashes of its name.
+type Reporter struct {
+	// NodeHash has the key of the node on which the user complained. It outlasts a change of the cluster key.
+	NodeHash uint64 `json:"r"`
+	// ClusterHash is the same on all nodes. It is zero without a cluster, and in the state of releases up to 0.10.0.
+	ClusterHash uint64 `json:"c,omitempty"`
+}
+
+// made reports whether r made the complaint.
+func (r Reporter) made(c complaintRecord) bool {
+	return r.NodeHash == c.NodeHash || r.ClusterHash != 0 && r.ClusterHash == c.ClusterHash
+}
+
 // A complaintRecord is one user's spam complaint about a source.
 type complaintRecord struct {
-	Reporter uint64    `json:"r"`
-	At       time.Time `json:"t"`
-	Weight   float64   `json:"w"`
+	Reporter
+	At     time.Time `json:"t"`
+	Weight float64   `json:"w"`
 }
 
 // reporterActivity is the number of sources that one user has complained about since windowStart.
@@ -64,15 +77,15 @@ func NewCounter() *Counter {
 }
 
 // Check returns the reason why a complaint would be rejected, or nil if it would count.
-func (c *Counter) Check(source netip.Prefix, reporter uint64, now time.Time) *RejectError {
+func (c *Counter) Check(source netip.Prefix, reporter Reporter, now time.Time) *RejectError {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.checkLocked(source, reporter, now)
 }
 
-func (c *Counter) checkLocked(source netip.Prefix, reporter uint64, now time.Time) *RejectError {
+func (c *Counter) checkLocked(source netip.Prefix, reporter Reporter, now time.Time) *RejectError {
 	for _, complaint := range c.sources[source] {
-		if complaint.Reporter == reporter && isRecent(complaint.At, now) {
+		if reporter.made(complaint) && isRecent(complaint.At, now) {
 			return rejectf(CauseDuplicate, "", "this user already complained about %s in the last 24 hours", source)
 		}
 	}
@@ -89,8 +102,8 @@ func isRecent(at, now time.Time) bool { return now.Sub(at) < day && at.Sub(now) 
 
 // recentActivity returns the activity of a reporter in its current 24-hour window, which starts now if the last one has
 // ended.
-func (c *Counter) recentActivity(reporter uint64, now time.Time) reporterActivity {
-	if a := c.reporters[reporter]; isRecent(a.windowStart, now) {
+func (c *Counter) recentActivity(reporter Reporter, now time.Time) reporterActivity {
+	if a := c.reporters[reporter.NodeHash]; isRecent(a.windowStart, now) {
 		return a
 	}
 	return reporterActivity{windowStart: now}
@@ -98,7 +111,7 @@ func (c *Counter) recentActivity(reporter uint64, now time.Time) reporterActivit
 
 // Add records a complaint and returns the source's new totals. If Check would reject the complaint, Add returns the
 // reason with the unchanged totals.
-func (c *Counter) Add(source netip.Prefix, reporter uint64, now time.Time) (Totals, *RejectError) {
+func (c *Counter) Add(source netip.Prefix, reporter Reporter, now time.Time) (Totals, *RejectError) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
@@ -112,7 +125,7 @@ func (c *Counter) Add(source netip.Prefix, reporter uint64, now time.Time) (Tota
 
 	activity := c.recentActivity(reporter, now)
 	activity.sourceCount++
-	c.reporters[reporter] = activity
+	c.reporters[reporter.NodeHash] = activity
 	c.changed = true
 
 	if len(c.sources[source]) < maxReportersPerSource {
@@ -125,11 +138,11 @@ func (c *Counter) Add(source netip.Prefix, reporter uint64, now time.Time) (Tota
 
 // Withdraw removes a complaint that the reporter has retracted. It returns false if there was no such complaint in the
 // last day.
-func (c *Counter) Withdraw(source netip.Prefix, reporter uint64, now time.Time) (Totals, bool) {
+func (c *Counter) Withdraw(source netip.Prefix, reporter Reporter, now time.Time) (Totals, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	countBefore := c.entryCount
-	c.deleteFunc(source, func(complaint complaintRecord) bool { return complaint.Reporter == reporter })
+	c.deleteFunc(source, reporter.made)
 	return c.totalsLocked(source, now), c.entryCount < countBefore
 }
 
@@ -159,13 +172,27 @@ func (c *Counter) Totals(source netip.Prefix, now time.Time) Totals {
 	return c.totalsLocked(source, now)
 }
 
-func (c *Counter) totalsLocked(source netip.Prefix, now time.Time) (totals Totals) {
-	for _, complaint := range c.sources[source] {
-		if isRecent(complaint.At, now) {
-			totals.Reporters++
-			totals.Weight += complaint.Weight
-			totals.LastComplaintAt = complaint.At
-		}
+func (c *Counter) totalsLocked(source netip.Prefix, now time.Time) Totals {
+	return totalsOf(c.recentLocked(source, now))
+}
+
+// recent returns a copy of the last day's complaints about a source.
+func (c *Counter) recent(source netip.Prefix, now time.Time) []complaintRecord {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.recentLocked(source, now)
+}
+
+func (c *Counter) recentLocked(source netip.Prefix, now time.Time) []complaintRecord {
+	isOld := func(complaint complaintRecord) bool { return !isRecent(complaint.At, now) }
+	return slices.DeleteFunc(slices.Clone(c.sources[source]), isOld)
+}
+
+func totalsOf(complaints []complaintRecord) (totals Totals) {
+	for _, complaint := range complaints {
+		totals.Reporters++
+		totals.Weight += complaint.Weight
+		totals.LastComplaintAt = complaint.At
 	}
 	return totals
 }
@@ -270,7 +297,7 @@ func (c *Counter) Load(data []byte, now time.Time) error {
 				activity.windowStart = complaint.At
 			}
 			activity.sourceCount++
-			c.reporters[complaint.Reporter] = activity
+			c.reporters[complaint.NodeHash] = activity
 		}
 	}
 	c.expireLocked(now)

@@ -7,6 +7,9 @@
 // Reporting Format (RFC 5965). All of it is untrusted. Parse therefore only extracts what the input claims: a client
 // address and the queue IDs under which a local MTA accepted the message. Package logsearch verifies that claim against
 // the log.
+//
+// In a cluster, a complaint that the local log does not confirm goes to the peers (forward.go, peers.go), and the
+// complaints of all nodes add up (tally.go).
 package complaints
 
 import "fmt"
@@ -28,6 +31,26 @@ const (
 	CauseTooMany         Cause = "too_many"     // the user's daily complaint limit is reached, or the queue is full
 )
 
+// These ranks order the rejections of one complaint by several nodes. The submitter gets the highest.
+const (
+	rankNotFound = iota
+	rankNotSearched
+	rankRelayed // the node has found the message, but another may know its sender
+	rankFinal   // no other node needs to be asked
+)
+
+func (c Cause) rank() int {
+	switch c {
+	case CauseLocalSender, CauseMailingList, CauseDuplicate, CauseTooMany:
+		return rankFinal
+	case CauseForwarded:
+		return rankRelayed
+	case CauseOlderThanLog:
+		return rankNotSearched
+	}
+	return rankNotFound
+}
+
 // These hints accompany several rejections.
 const (
 	hintCheckAccounts = "run `mxshieldctl accounts` to check for compromised accounts"
@@ -38,9 +61,9 @@ const (
 
 // A RejectError explains why a complaint does not count.
 type RejectError struct {
-	Cause Cause
-	Text  string
-	Hint  string
+	Cause Cause  `json:"cause"`
+	Text  string `json:"text"`
+	Hint  string `json:"hint,omitempty"`
 }
 
 func (r *RejectError) Error() string { return r.Text }

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math/rand/v2"
 	"net/http"
 	"net/netip"
 	"slices"
@@ -41,33 +42,29 @@ import (
 // The Inbox also accepts feedback loop reports, in which another provider complains about mail from this host. Such a
 // report blocks no client, but opens an incident about the local account that sent the mail.
 type Inbox struct {
-	opts   InboxOptions
-	wakeup wake.Signal
+	opts          InboxOptions
+	wakeup        wake.Signal // wakes Run
+	forwardWakeup wake.Signal // wakes RunForwarding
 
 	mu           sync.Mutex // guards the fields below
 	queue        []*pendingComplaint
-	currentBatch []*pendingComplaint // complaints in the current log search
+	currentBatch []*pendingComplaint          // complaints in the current log search
+	forwarded    []*pendingComplaint          // complaints that wait for peers, oldest first
+	fromPeers    map[uint64]*pendingComplaint // complaints that peers have forwarded, by ID
+	queueChanged bool                         // saveQueue has something to save
 	stats        control.Complaints
 }
 
-// A pendingComplaint is a complaint that awaits verification against the log.
-type pendingComplaint struct {
-	*Complaint
-	query     logsearch.Message // finds the message in the log
-	reporter  uint64            // identifies the complaining user; see reporterID
-	withdrawn bool              // the user has retracted the complaint; guarded by Inbox.mu
-	done      chan struct{}     // closed when response and err are set
-	response  control.ComplaintResult
-	err       error
-}
-
 const (
-	complaintsKey    = "complaints" // key in the state file
-	userEstimatorKey = "readers"
-	saveInterval     = 5 * time.Minute // time between saves; a crash loses the complaints since the last save
+	complaintsKey     = "complaints" // key in the state file
+	userEstimatorKey  = "readers"
+	queueKey          = "complaint queue"
+	queueSaveInterval = 5 * time.Second
+	saveInterval      = 5 * time.Minute // time between saves; a crash loses the complaints since the last save
 
 	maxPendingComplaints = 20_000 // limits the queue of unverified complaints
 	maxBatchSize         = 2000   // complaints per log search
+	maxRejectedReports   = 100    // rejected reports in the status
 
 	maxMessageAge   = 30 * 24 * time.Hour
 	addressLookback = 7 * 24 * time.Hour // how far back the log is searched if a complaint gives only an IP address
@@ -96,11 +93,16 @@ type InboxOptions struct {
 	UserName func(logged string) string
 	// Submit passes the current totals of a client to the engine.
 	Submit func(engine.Input)
+
+	Cluster      Cluster                               // may be nil without a cluster
+	HashLogin    func(login string) accounts.LoginHash // nil without a cluster
+	SharesBlocks bool                                  // peers may add this node's complaints to theirs
 }
 
 // NewInbox returns an Inbox and restores the complaints from the state file.
 func NewInbox(o InboxOptions) *Inbox {
-	in := &Inbox{opts: o, wakeup: wake.New()}
+	in := &Inbox{opts: o, wakeup: wake.New(), forwardWakeup: wake.New()}
+	in.fromPeers = map[uint64]*pendingComplaint{}
 	in.stats.Refused = map[string]uint64{}
 	now := in.trustedNow()
 
@@ -115,12 +117,13 @@ func NewInbox(o InboxOptions) *Inbox {
 				"error", err)
 		}
 	}
-
-	// Tell the engine about the restored complaints.
-	for _, source := range o.Counter.Sources() {
-		totals := o.Counter.Totals(source, now)
-		o.Submit(in.engineInput(source.Addr(), &totals, totals.LastComplaintAt))
+	if saved := o.State.TakePersistedValue(queueKey); saved != nil {
+		if err := in.loadQueue(saved); err != nil {
+			o.Log.Warn("cannot restore queued complaints from the state file; discarding them", "error", err)
+		}
 	}
+
+	in.scoreLocalComplaints()
 	return in
 }
 
@@ -132,7 +135,7 @@ func (in *Inbox) trustedNow() time.Time { return in.opts.Table.TrustedNow(time.N
 // the request names none.
 func (in *Inbox) Complain(ctx context.Context, caller string, req control.Complaint) (control.ComplaintResult, error) {
 	response, err := in.submit(ctx, caller, req)
-	err = in.recordRejection(err)
+	err = in.recordRejection(err, isReport(req))
 
 	// Report success for an asynchronous complaint. The script that submitted it cannot act on an error, and the MTA
 	// that runs the script might bounce the mail.
@@ -142,8 +145,11 @@ func (in *Inbox) Complain(ctx context.Context, caller string, req control.Compla
 	return response, err
 }
 
+// isReport reports whether a request has a message but names no user. The script that runs on a move to Junk names one.
+func isReport(req control.Complaint) bool { return req.Reporter == "" && !req.Address.IsValid() }
+
 // submit queues a complaint and, unless req.Later is set, waits for the result of its verification. A complaint that
-// marks a message as not spam is not queued, but withdraws the user's earlier complaint.
+// marks a message as not spam withdraws the user's earlier complaint.
 func (in *Inbox) submit(
 	ctx context.Context, caller string, req control.Complaint,
 ) (result control.ComplaintResult, err error) {
@@ -152,60 +158,74 @@ func (in *Inbox) submit(
 		return result, err
 	}
 
-	now := in.trustedNow()
-	if !pending.IsFeedbackReport {
-		source := in.opts.Block.SourceOf(pending.Client)
-		if req.NotSpam || pending.NotSpam {
-			return in.withdraw(source, pending.reporter, now), nil
+	result.Words = "complaint queued; it will be counted if the message is found in the mail log"
+	switch {
+	case pending.isWithdrawal():
+		in.withdraw(pending)
+		result = pending.result
+		if len(in.peerNames()) == 0 {
+			return result, nil
 		}
-		if rejection := in.opts.Counter.Check(source, pending.reporter, now); rejection != nil {
+		if !pending.foundComplaint {
+			result.Words = "withdrawal queued for the peers"
+		}
+	case !pending.IsFeedbackReport && pending.Alternative == nil:
+		source := in.opts.Block.SourceOf(pending.Client)
+		if rejection := in.opts.Counter.Check(source, pending.Reporter, pending.At); rejection != nil {
 			return result, rejection
 		}
 	}
 
-	if err := in.enqueue(pending); err != nil {
+	if err := in.enqueue(pending); err != nil || req.Later {
 		return result, err
 	}
-
-	const queued = "complaint queued; it will be counted if the message is found in the mail log"
-	if req.Later {
-		return control.ComplaintResult{Words: queued}, nil
-	}
 	select {
-	case <-pending.done:
+	case <-pending.answered:
 		return pending.response, pending.err
 	case <-ctx.Done():
-		return control.ComplaintResult{Words: queued + " (the search is still running)"}, nil
+		result.Words += " (the search is still running)"
+		return result, nil
 	}
 }
 
 // parseRequest determines which client and message a complaint is about.
 func (in *Inbox) parseRequest(caller string, req control.Complaint) (*pendingComplaint, error) {
 	name := cmp.Or(strings.ToLower(req.Reporter), caller)
-	pending := &pendingComplaint{done: make(chan struct{}), reporter: in.reporterID(name)}
+	s := submission{ID: rand.Uint64(), At: in.trustedNow(), Reporter: in.reporter(name), IsReport: isReport(req)}
 
 	if req.Address.IsValid() {
 		if in.isInternal(req.Address) {
 			return nil, rejectf(CauseLocalSender, hintCheckAccounts, "%s is one of your own IP addresses", req.Address)
 		}
-		pending.Complaint = &Complaint{Client: req.Address}
-		pending.query = logsearch.Message{Client: req.Address, From: time.Now().Add(-addressLookback)}
-		return pending, nil
+		s.Complaint = Complaint{Client: req.Address, NotSpam: req.NotSpam}
+		return newPending(s), nil
 	}
 
-	isFromJunk := req.Reporter != "" // the script that runs on a move to Junk names the user
+	isFromJunk := !s.IsReport
 	complaint, err := Parse(req.Text, in.isInternal, isFromJunk)
 	if err != nil {
 		return nil, err
 	}
-	pending.Complaint = complaint
-	pending.query = logQueryFor(complaint)
-	return pending, nil
+	if isFromJunk {
+		if complaint.IsFeedbackReport {
+			return nil, rejectf(CauseNotComplaint, "to submit it as a report, omit --reporter",
+				"the message is a feedback loop report, which does not count when a user moves it to Junk")
+		}
+		complaint.Alternative = nil
+	}
+
+	s.Complaint = *complaint
+	s.NotSpam = s.NotSpam || req.NotSpam
+	return newPending(s), nil
 }
 
 // logQueryFor returns the log query that finds the message that a complaint is about. The query covers the arrival
 // times in the message, if it has any, but goes back at most maxMessageAge.
 func logQueryFor(c *Complaint) logsearch.Message {
+	if !c.identifiesMessage() {
+		return logsearch.Message{Client: c.Client, From: time.Now().Add(-addressLookback)}
+	}
+
 	query := logsearch.Message{
 		IDs:       c.QueueIDs,
 		MessageID: c.MessageID,
@@ -221,10 +241,19 @@ func logQueryFor(c *Complaint) logsearch.Message {
 	return query
 }
 
-// reporterID returns the seeded hash that identifies a complaining user. The name cannot be recovered from the hash
-// without the state file.
-func (in *Inbox) reporterID(name string) uint64 {
+// reporter returns the hashes that identify a complaining user. The name cannot be recovered from them without the
+// state file or the cluster key.
+func (in *Inbox) reporter(name string) Reporter {
 	sum := sha256.Sum256(binary.BigEndian.AppendUint64([]byte(name), in.opts.State.Seed()))
+	return Reporter{NodeHash: binary.BigEndian.Uint64(sum[:]), ClusterHash: in.clusterHash(name)}
+}
+
+// clusterHash returns the keyed hash by which all nodes refer to a name, or 0 without a cluster.
+func (in *Inbox) clusterHash(name string) uint64 {
+	if in.opts.HashLogin == nil {
+		return 0
+	}
+	sum := in.opts.HashLogin(strings.ToLower(name))
 	return binary.BigEndian.Uint64(sum[:])
 }
 
@@ -235,59 +264,43 @@ func (in *Inbox) isInternal(addr netip.Addr) bool {
 	return addr.IsLoopback() || in.opts.Table.Decide(host, time.Now()).Rule == block.RuleNever
 }
 
-// withdraw retracts a reporter's complaint about a source.
-func (in *Inbox) withdraw(source netip.Prefix, reporter uint64, now time.Time) control.ComplaintResult {
-	wasPending := in.withdrawPending(source, reporter)
-	totals, wasCounted := in.opts.Counter.Withdraw(source, reporter, now)
+// withdraw applies a withdrawal on this node, and sets its result.
+func (in *Inbox) withdraw(withdrawal *pendingComplaint) {
+	source := in.opts.Block.SourceOf(withdrawal.Client)
+	wasPending := in.withdrawPending(source, withdrawal.Reporter)
+	totals, wasCounted := in.opts.Counter.Withdraw(source, withdrawal.Reporter, withdrawal.At)
+	withdrawal.foundComplaint = wasPending || wasCounted
+
 	name := control.ShortPrefix(source)
-	if !wasPending && !wasCounted {
-		return control.ComplaintResult{
-			Source: source,
-			Words:  "this user has no complaint about " + name + " to withdraw",
-		}
+	withdrawal.result.Source = source
+	if !withdrawal.foundComplaint {
+		withdrawal.result.Words = "this user has no complaint about " + name + " to withdraw"
+		return
 	}
 
-	in.opts.Submit(in.engineInput(source.Addr(), &totals, now))
-	return control.ComplaintResult{
-		Source:    source,
-		Reporters: totals.Reporters,
-		Words:     "complaint about " + name + " withdrawn",
-	}
+	in.opts.Submit(in.engineInput(withdrawal.Client, in.localTally(withdrawal.Client), withdrawal.At))
+	withdrawal.result.Reporters = totals.Reporters
+	withdrawal.result.Words = "complaint about " + name + " withdrawn"
 }
 
 // withdrawPending retracts complaints that have not been verified yet. A user may move a message to Junk by mistake and
 // move it back immediately.
-func (in *Inbox) withdrawPending(source netip.Prefix, reporter uint64) (found bool) {
+func (in *Inbox) withdrawPending(source netip.Prefix, reporter Reporter) (found bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 
-	for _, pending := range slices.Concat(in.queue, in.currentBatch) {
-		isMatch := !pending.IsFeedbackReport && pending.reporter == reporter && source.Contains(pending.Client)
-		if isMatch && !pending.withdrawn {
-			pending.withdrawn = true
+	for _, pending := range slices.Concat(in.queue, in.currentBatch, in.forwarded) {
+		isMatch := source.Contains(pending.Client) && reporter.made(complaintRecord{Reporter: pending.Reporter})
+		if isMatch && !pending.isWithdrawal() && !pending.withdrawn.Swap(true) {
 			found = true
 		}
 	}
 	return found
 }
 
-func (in *Inbox) enqueue(pending *pendingComplaint) error {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-
-	if len(in.queue) >= maxPendingComplaints {
-		return rejectf(CauseTooMany, "try again in a few minutes",
-			"the queue is full (%d complaints)", maxPendingComplaints)
-	}
-
-	in.queue = append(in.queue, pending)
-	in.wakeup.Notify()
-	return nil
-}
-
 // recordRejection counts and logs a *RejectError, and converts it to the error for the API client. It returns any other
-// error, and nil, unchanged.
-func (in *Inbox) recordRejection(err error) error {
+// error, and nil, unchanged. For a report, it keeps the reason for the status.
+func (in *Inbox) recordRejection(err error, isReport bool) error {
 	rejection, ok := errors.AsType[*RejectError](err)
 	if !ok {
 		return err
@@ -295,6 +308,12 @@ func (in *Inbox) recordRejection(err error) error {
 
 	in.mu.Lock()
 	in.stats.Refused[string(rejection.Cause)]++
+	if isReport {
+		report := control.RejectedReport{Time: in.trustedNow().UTC(), Reason: rejection.Text}
+		in.stats.Rejected = append(in.stats.Rejected, report)
+		in.stats.Rejected = in.stats.Rejected[max(0, len(in.stats.Rejected)-maxRejectedReports):]
+		in.queueChanged = true
+	}
 	in.mu.Unlock()
 	if in.opts.Warnings.ShouldLog("complaint "+string(rejection.Cause), time.Minute, time.Now()) {
 		in.opts.Log.Info("complaint not counted", "cause", rejection.Cause, "why", hint.Text(rejection))
@@ -312,6 +331,8 @@ func (in *Inbox) Run(ctx context.Context) {
 	in.wakeup.Notify() // an earlier Run may have left complaints in the queue
 	saveTicks := time.Tick(saveInterval)
 	defer in.save()
+	var suspended []string
+	queueTicks := task.NextTick(queueSaveInterval)
 
 	for {
 		select {
@@ -320,13 +341,26 @@ func (in *Inbox) Run(ctx context.Context) {
 		case <-saveTicks:
 			in.opts.Counter.Expire(in.trustedNow())
 			in.save()
+		case <-queueTicks:
+			queueTicks = task.NextTick(queueSaveInterval)
+			in.expireOutcomes(in.trustedNow())
+			in.saveQueue()
+
+			// The scores may include the complaints of a peer that has been suspended since.
+			current := in.opts.Table.Suspended()
+			slices.Sort(current)
+			if !slices.Equal(current, suspended) {
+				suspended = current
+				in.scoreLocalComplaints()
+			}
 		case <-in.wakeup:
-			in.verifyQueue(ctx)
+			in.verifyNextBatch(ctx)
 		}
 	}
 }
 
 func (in *Inbox) save() {
+	in.saveQueue()
 	if data, changed := in.opts.Counter.Save(); changed {
 		in.opts.State.Put(complaintsKey, data)
 	}
@@ -335,89 +369,124 @@ func (in *Inbox) save() {
 	}
 }
 
-// verifyQueue verifies batches of complaints until the queue is empty or ctx is done.
-func (in *Inbox) verifyQueue(ctx context.Context) {
-	for batch := in.nextBatch(); len(batch) > 0 && ctx.Err() == nil; batch = in.nextBatch() {
-		start := time.Now()
-		in.verifyBatch(ctx, batch)
-
-		// Pause, so that searching takes at most a fifth of a CPU. A busy host writes gigabytes of log a day and
-		// receives complaints every minute. Those that arrive during the pause share the next search.
-		task.Sleep(ctx, 4*time.Since(start))
+// verifyNextBatch searches the log for the messages of the oldest complaints, and counts those that it finds. It
+// completes or forwards each complaint. If ctx is done first, the batch remains for saveQueue.
+func (in *Inbox) verifyNextBatch(ctx context.Context) {
+	if ctx.Err() != nil {
+		return
 	}
-}
-
-// nextBatch dequeues the complaints for the next log search.
-func (in *Inbox) nextBatch() []*pendingComplaint {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-
-	n := min(len(in.queue), maxBatchSize)
-	in.currentBatch = in.queue[:n:n]
-	in.queue = in.queue[n:]
-	if len(in.queue) == 0 {
-		in.queue = nil // releases the array
+	batch := in.nextBatch()
+	if len(batch) == 0 {
+		return
 	}
-	return in.currentBatch
-}
+	in.wakeup.Notify() // there may be another batch
 
-// verifyBatch searches the log for the messages of a batch of complaints, and counts those that it finds. It completes
-// each complaint with a response or an error, unless it queues the complaint again.
-func (in *Inbox) verifyBatch(ctx context.Context, batch []*pendingComplaint) {
 	handled := 0
 	defer func() { // after a panic, fail the rest of the batch: a retry might panic again
-		for _, pending := range batch[handled:] {
-			pending.err = errInternal
-			close(pending.done)
+		if ctx.Err() == nil {
+			for _, pending := range batch[handled:] {
+				pending.answer(control.ComplaintResult{}, errInternal)
+			}
 		}
 	}()
 
-	queries := make([]logsearch.Message, len(batch))
-	for i, pending := range batch {
-		queries[i] = pending.query
+	start := time.Now()
+	found, evidence := in.search(ctx, batch)
+	searchTime := time.Since(start)
+	if ctx.Err() != nil {
+		return
 	}
-	found := logsearch.FindMessages(ctx, in.opts.Logs(), queries)
 
-	for i, pending := range batch {
-		proof := &found.Evidence[i]
-		switch {
-		case proof.Found:
-			response, err := in.handleLogged(pending, proof)
-			pending.response = response
-			in.complete(pending, err)
-		case pending.Alternative != nil: // the report has a second interpretation, which a later batch tries
-			if err := in.requeueAsFeedback(pending); err != nil {
-				in.complete(pending, err)
-			}
-		default:
-			in.complete(pending, notFoundError(pending.Complaint, &found))
-		}
+	for _, pending := range batch {
+		in.verify(ctx, pending, found, evidence)
 		handled++
 	}
+	in.mu.Lock()
+	in.currentBatch = nil
+	in.queueChanged = true
+	in.mu.Unlock()
+
+	// Pause, so that searching takes at most a fifth of a CPU. A busy host writes gigabytes of log a day and
+	// receives complaints every minute. Those that arrive during the pause share the next search.
+	task.Sleep(ctx, 4*searchTime)
 }
 
-// complete ends the verification of a complaint, and wakes the request that waits for it. err is nil on success.
-func (in *Inbox) complete(pending *pendingComplaint, err error) {
-	pending.err = in.recordRejection(err)
-	close(pending.done)
-}
+// batchEvidence holds what the log shows about each interpretation of the complaints in a batch.
+type batchEvidence map[*Complaint]*logsearch.MessageEvidence
 
-// handleLogged acts on a complaint whose message was found in the log.
-func (in *Inbox) handleLogged(
-	pending *pendingComplaint, proof *logsearch.MessageEvidence,
-) (result control.ComplaintResult, err error) {
-	switch {
-	case pending.IsFeedbackReport:
-		return in.handleFeedback(pending.Complaint, proof)
-	case proof.Outbound:
-		return result, rejectf(CauseLocalSender, hintCheckAccounts, "the message was sent by one of your own users")
-	case pending.WasResent(proof.Sender):
-		return result, rejectf(CauseMailingList, hintContactList,
-			"the message was resent by a local mailing list or program; %s did not send it to this user",
-			pending.Client)
+// search looks up the messages of a batch in one pass over the log.
+func (in *Inbox) search(ctx context.Context, batch []*pendingComplaint) (*logsearch.MessageResults, batchEvidence) {
+	var wanted []*Complaint
+	var queries []logsearch.Message
+	for _, pending := range batch {
+		for c := &pending.Complaint; c != nil && !pending.isWithdrawal(); c = c.Alternative {
+			wanted = append(wanted, c)
+			queries = append(queries, logQueryFor(c))
+		}
 	}
-	return in.countVerifiedComplaint(pending)
+
+	found := logsearch.FindMessages(ctx, in.opts.Logs(), queries)
+	evidence := batchEvidence{}
+	for i, c := range wanted {
+		evidence[c] = &found.Evidence[i]
+	}
+	return &found, evidence
 }
+
+// verify acts on the result of the log search for one complaint, and then completes or forwards the complaint.
+func (in *Inbox) verify(
+	ctx context.Context, pending *pendingComplaint, found *logsearch.MessageResults, evidence batchEvidence,
+) {
+	c := &pending.Complaint
+	if c.Alternative != nil && !pending.isWithdrawal() && (!evidence[c].Found || evidence[c].Outbound) {
+		c = c.Alternative
+	}
+
+	switch proof := evidence[c]; {
+	case pending.isWithdrawal():
+		in.rescore(ctx, pending)
+	case !proof.Found:
+		pending.rejection = notFoundError(c, found)
+	case c.IsFeedbackReport, proof.Outbound && pending.IsReport: // a Received field need not show the login
+		pending.result, pending.rejection = in.handleFeedback(c, proof)
+	case proof.Outbound:
+		pending.rejection = rejectf(CauseLocalSender, hintCheckAccounts,
+			"the message was sent by one of your own users")
+	case in.wasResent(pending, proof.Sender):
+		pending.rejection = rejectf(CauseMailingList, hintContactList,
+			"the message was resent by a local mailing list or program; %s did not send it to this user", c.Client)
+	default:
+		pending.result, pending.rejection = in.countVerifiedComplaint(ctx, pending)
+	}
+
+	if pending.needsPeers() && !pending.isFromPeer && len(in.peerNames()) > 0 {
+		in.forward(pending)
+	} else {
+		in.complete(pending)
+	}
+}
+
+// wasResent is like Complaint.WasResent, but also works for a complaint that a peer has forwarded.
+func (in *Inbox) wasResent(pending *pendingComplaint, senderOnArrival string) bool {
+	if pending.SenderHash == 0 {
+		return pending.WasResent(senderOnArrival)
+	}
+	return isPlainAddress(senderOnArrival) && in.clusterHash(senderOnArrival) != pending.SenderHash
+}
+
+// complete ends the verification of a complaint. Only the node on which it was submitted records a rejection.
+func (in *Inbox) complete(pending *pendingComplaint) {
+	switch {
+	case pending.rejection == nil:
+		pending.answer(pending.result, nil)
+	case pending.isFromPeer:
+		pending.answer(pending.result, pending.rejection)
+	default:
+		pending.answer(pending.result, in.recordRejection(pending.rejection, pending.IsReport))
+	}
+}
+
+const wordsWithdrawn = "the complaint was withdrawn"
 
 var errInternal = &control.Error{
 	Status: http.StatusInternalServerError,
@@ -425,19 +494,8 @@ var errInternal = &control.Error{
 	Hint:   "try again, and see the agent's log for details",
 }
 
-// requeueAsFeedback queues a report again after the log did not confirm it as a complaint about incoming mail. This
-// time it is verified as a provider's feedback about outgoing mail.
-func (in *Inbox) requeueAsFeedback(pending *pendingComplaint) error {
-	query := logQueryFor(pending.Alternative)
-	in.mu.Lock()
-	pending.Complaint = pending.Alternative
-	pending.query = query
-	in.mu.Unlock()
-	return in.enqueue(pending)
-}
-
 // notFoundError explains why the log does not confirm a complaint.
-func notFoundError(c *Complaint, found *logsearch.MessageResults) error {
+func notFoundError(c *Complaint, found *logsearch.MessageResults) *RejectError {
 	// Describe the message, as in "message 4Bx1Zk2Yq from 192.0.2.7".
 	description := "message"
 	if len(c.QueueIDs) > 0 {
@@ -464,22 +522,25 @@ func notFoundError(c *Complaint, found *logsearch.MessageResults) error {
 			"no mail log is available to search for the %s", description)
 	case isBeforeLog && !found.Complete:
 		return rejectf(CauseOlderThanLog, "",
-			"the message arrived at %s, but the mail log is too large and was searched only back to %s", arrival, since)
+			"the %s arrived at %s, but the mail log is too large and was searched only back to %s",
+			description, arrival, since)
 	case isBeforeLog:
 		return rejectf(CauseOlderThanLog, "keep logs longer by raising `rotate` in the logrotate config",
-			"the message arrived at %s, but the mail log only goes back to %s", arrival, since)
+			"the %s arrived at %s, but the mail log only goes back to %s", description, arrival, since)
 	}
 
 	remedy := ""
 	if c.ReceivedBy != "" {
 		remedy = fmt.Sprintf("the message was received by %.100q; "+
-			"if that is another of your hosts, submit the complaint there", c.ReceivedBy)
+			"if that is a host of yours outside the cluster, submit the complaint there", c.ReceivedBy)
 	}
 	return rejectf(CauseNotInLog, remedy, "the mail log has no accepted %s since %s", description, since)
 }
 
 // countVerifiedComplaint counts a complaint that the log has confirmed, and updates the source's score.
-func (in *Inbox) countVerifiedComplaint(pending *pendingComplaint) (control.ComplaintResult, error) {
+func (in *Inbox) countVerifiedComplaint(
+	ctx context.Context, pending *pendingComplaint,
+) (control.ComplaintResult, *RejectError) {
 	now := time.Now()
 	source := in.opts.Block.SourceOf(pending.Client)
 	trustedNow := in.opts.Table.TrustedNow(now)
@@ -490,11 +551,12 @@ func (in *Inbox) countVerifiedComplaint(pending *pendingComplaint) (control.Comp
 
 	response := control.ComplaintResult{Source: source, Reporters: totals.Reporters}
 	if withdrawn {
-		response.Words = "the complaint was withdrawn"
+		response.Words = wordsWithdrawn
 		return response, nil
 	}
 
-	complaints := in.engineInput(pending.Client, &totals, now)
+	tally, missing := in.clusterTally(ctx, pending.Client)
+	complaints := in.engineInput(pending.Client, tally, now)
 	complaints.IsNew = true
 	in.opts.Submit(complaints)
 	in.mu.Lock()
@@ -502,28 +564,18 @@ func (in *Inbox) countVerifiedComplaint(pending *pendingComplaint) (control.Comp
 	in.mu.Unlock()
 
 	response.Blocked = in.opts.Table.Decide(source, now).Drop
-	users := hint.Count(totals.Reporters, "user has", "users have")
+	response.Reporters = complaints.Reporters
+	users := hint.Count(response.Reporters, "user has", "users have")
 	response.Words = fmt.Sprintf("%s complained about %s in the last 24 hours", users, control.ShortPrefix(source))
 	switch {
 	case response.Blocked:
 		response.Words += "; the client is blocked"
 	case complaints.IsTrusted:
-		response.Words += "; complaints alone do not block this client, because " + in.exemptionReason(pending.Client)
+		reason := cmp.Or(in.exemptionReason(pending.Client), "few of its messages draw a complaint")
+		response.Words += "; complaints alone do not block this client, because " + reason
 	}
+	response.Words += couldNotAsk(missing)
 	return response, nil
-}
-
-// engineInput returns the engine's input for the complaints about a client. It takes a weight of MaxReporters to block
-// a client. A host with few mailboxes requires fewer reporters than that, so the weight is scaled up accordingly.
-func (in *Inbox) engineInput(client netip.Addr, totals *Totals, at time.Time) engine.Complaints {
-	requiredReporters := in.opts.UserEstimator.RequiredReporters(in.trustedNow())
-	return engine.Complaints{
-		Client:    client,
-		Reporters: totals.Reporters,
-		Weight:    totals.Weight * MaxReporters / float64(requiredReporters),
-		IsTrusted: in.exemptionReason(client) != "",
-		Time:      at,
-	}
 }
 
 // exemptionReason returns why complaints alone must not block a client, or "" if they may. Known senders, which have a
@@ -547,21 +599,23 @@ func (in *Inbox) addUnlessWithdrawn(
 	in.mu.Lock()
 	defer in.mu.Unlock()
 
-	if pending.withdrawn {
+	if pending.withdrawn.Load() {
 		return in.opts.Counter.Totals(source, now), true, nil
 	}
-	totals, err = in.opts.Counter.Add(source, pending.reporter, now)
+	totals, err = in.opts.Counter.Add(source, pending.Reporter, now)
 	return totals, false, err
 }
 
 // handleFeedback processes a provider's feedback loop report by opening an incident for the local account that sent the
 // mail. It blocks nothing, because the report may be forged.
-func (in *Inbox) handleFeedback(c *Complaint, proof *logsearch.MessageEvidence) (control.ComplaintResult, error) {
+func (in *Inbox) handleFeedback(
+	c *Complaint, proof *logsearch.MessageEvidence,
+) (control.ComplaintResult, *RejectError) {
 	switch {
 	case c.NotSpam:
 		const words = "the feedback loop report marks the message as not spam; no action taken"
 		return control.ComplaintResult{Words: words}, nil
-	case !proof.Outbound:
+	case !proof.Outbound, in.isPeerAddress(proof.Login):
 		return control.ComplaintResult{}, rejectf(CauseForwarded,
 			"filter spam before forwarding, because providers treat forwarded spam as yours",
 			"the message came from %s and was only forwarded by this host (queue ID %s)", proof.Source, proof.ID)
@@ -601,11 +655,14 @@ func (in *Inbox) Status(s *control.Status, _ map[string]string) {
 
 	stats := in.stats
 	stats.Sources = in.opts.Counter.Len()
-	if stats.Sources == 0 && stats.Counted+stats.Reports == 0 && len(stats.Refused) == 0 {
+	stats.Waiting = len(in.queue)
+	stats.Forwarded = len(in.forwarded)
+	hasEntries := stats.Sources+stats.Waiting+stats.Forwarded+len(stats.Refused)+len(stats.Rejected) > 0
+	if !hasEntries && stats.Counted+stats.Reports == 0 {
 		return
 	}
 
-	stats.Waiting = len(in.queue)
+	stats.Rejected = slices.Clone(stats.Rejected)
 	stats.Refused = maps.Clone(stats.Refused)
 	s.Complaints = &stats
 }

@@ -3,6 +3,7 @@ package complaints
 import (
 	"bytes"
 	"cmp"
+	"net/mail"
 	"net/netip"
 	"regexp"
 	"slices"
@@ -27,32 +28,36 @@ import (
 // A Complaint holds the unverified claims that were parsed from a submitted message.
 type Complaint struct {
 	// Client is the SMTP client that delivered the message here. It is zero for a provider's feedback report.
-	Client netip.Addr
+	Client netip.Addr `json:"client,omitzero"`
 	// QueueIDs are the queue IDs that the local MTA assigned. There are several if a content filter reinjected the
 	// message.
-	QueueIDs []string
+	QueueIDs []string `json:"queue_ids,omitempty"`
 	// MessageID is the Message-ID without angle brackets. It is set only for feedback reports, because some providers
 	// omit this host's Received fields.
-	MessageID string
+	MessageID string `json:"message_id,omitempty"`
 	// EarliestArrival and LatestArrival are the earliest and latest arrival times recorded in the message, or zero if
 	// it has none. They differ in a feedback report if the message was delayed in transit.
-	EarliestArrival, LatestArrival time.Time
-	ReceivedBy                     string // host that added the Received field
+	EarliestArrival time.Time `json:"earliest,omitzero"`
+	LatestArrival   time.Time `json:"latest,omitzero"`
+	ReceivedBy      string    `json:"-"` // host that added the Received field
 	// Sender is the envelope sender at final delivery, or "" if the message does not record it. See WasResent.
-	Sender string
+	Sender string `json:"sender,omitempty"`
 	// IsFeedbackReport is set if the complaint is a provider's report about mail that this host sent. QueueIDs then
 	// holds the queue IDs of all hops.
-	IsFeedbackReport bool
-	NotSpam          bool // the report's feedback type is not-spam
+	IsFeedbackReport bool `json:"feedback,omitempty"`
+	NotSpam          bool `json:"not_spam,omitempty"` // the report's feedback type is not-spam
 	// Alternative is the same report interpreted as a provider's feedback about outgoing mail. That interpretation
 	// applies if the Client field turns out to be this site's own address, such as the public address of a NAT.
 	// Alternative is nil if the report is unambiguous.
-	Alternative *Complaint
+	Alternative *Complaint `json:"alternative,omitempty"`
+
+	from string // From address of the message that a feedback report is about
 }
 
 const (
 	maxInternalHops = 10 // maximum number of Received fields from internal servers
 	maxQueueIDs     = 20
+	maxQueueIDLen   = 100
 	maxHostNameLen  = 255 // maximum length of a host name in bytes
 	maxSenderLen    = 320 // maximum length of an email address in bytes
 	maxMessageIDLen = 250 // maximum length of a Message-ID in bytes
@@ -81,7 +86,9 @@ func Parse(text []byte, isInternal func(netip.Addr) bool, isFromJunk bool) (*Com
 	// attached message.
 	isOldMicrosoftReport := !isFromJunk && parts.attachedHeader.get("x-hmxmroriginalrecipient") != ""
 	if parts.feedbackFields != nil || isOldMicrosoftReport {
-		return parseReport(&parts, isInternal)
+		_, originErr := findClient(h, isInternal)
+		isExternal := originErr == nil
+		return parseReport(&parts, isInternal, isExternal)
 	}
 	return parseInformal(h, &parts, isInternal, isFromJunk)
 }
@@ -103,13 +110,13 @@ func parseInformal(h header, parts *mimeParts, isInternal func(netip.Addr) bool,
 		}
 		if quoted != nil {
 			parts.attachedHeader = quoted
-			report, err := parseReport(parts, isInternal)
-			if err == nil && isExternal && report.Alternative != nil {
-				report = report.Alternative // an outsider's text is taken only as feedback about outgoing mail
-			}
-			return report, err
+			return parseReport(parts, isInternal, isExternal)
 		}
 	}
+
+	// A saved copy of a user's message is a report about that message, unless the user is writing to the abuse desk.
+	savedCopy := parseFeedback(&mimeParts{attachedHeader: h})
+	mayBeSavedCopy := !isFromJunk && savedCopy.identifiesMessage() && !isMailbox(h.get("to"), reportMailboxes)
 
 	switch {
 	case !isMail(h):
@@ -119,20 +126,29 @@ func parseInformal(h header, parts *mimeParts, isInternal func(netip.Addr) bool,
 			"the input is not an email message (no headers found)")
 	case isLocal && hasAttachment: // a local user forwarded the spam
 		forwarded, err := findClient(parts.attachedHeader, isInternal)
+		if err != nil && err.Cause == CauseLocalSender && !isFromJunk {
+			return parseReport(parts, isInternal, isExternal)
+		}
 		if err != nil {
 			return nil, err
 		}
 		return forwarded, nil
+	case !isExternal && wasDeliveredHere && mayBeSavedCopy && !hasAttachment:
+		return savedCopy, nil
 	case !isExternal:
 		return nil, originErr
 	case isFromJunk:
 		return complaint, nil
 	case hasAttachment && sentTo(h, reportMailboxes, isInternal):
-		return parseReport(parts, isInternal)
-	case sentTo(h, abuseMailbox, isInternal):
+		return parseReport(parts, isInternal, isExternal)
+	case sentTo(h, reportOnlyMailboxes, isInternal):
 		return nil, rejectf(CauseNotComplaint, hintPassAddress,
-			"the message is addressed to the abuse mailbox, "+
+			"the message is addressed to the abuse mailbox or a feedback mailbox, "+
 				"but has no attached message and quotes no Received or Message-ID header in plain text")
+	case mayBeSavedCopy && passedThroughSite(h, isInternal): // the client may be a server of the recipient's provider
+		savedCopy.ReceivedBy = complaint.ReceivedBy
+		complaint.Alternative = savedCopy
+		complaint.from = savedCopy.from
 	}
 	return complaint, nil
 }
@@ -184,8 +200,9 @@ func passedThroughSite(h header, isInternal func(netip.Addr) bool) bool {
 
 // These are the local parts of the mailboxes that receive reports (RFC 2142), and usual names for feedback loops.
 var (
-	abuseMailbox    = []string{"abuse"}
-	reportMailboxes = []string{"abuse", "postmaster", "hostmaster", "noc", "security", "feedback", "fbl"}
+	abuseMailbox        = []string{"abuse"}
+	reportOnlyMailboxes = []string{"abuse", "feedback", "fbl"}
+	reportMailboxes     = []string{"abuse", "postmaster", "hostmaster", "noc", "security", "feedback", "fbl"}
 )
 
 // sentTo reports whether the message was addressed to one of the mailboxes. Fields below the first external Received
@@ -222,7 +239,10 @@ func isMailbox(address string, mailboxes []string) bool {
 // user's spam button concern incoming mail. Reports from a provider concern outgoing mail, and most of them name one of
 // this site's addresses. Since June 2026, Microsoft's reports name no address: they have only the fields Feedback-Type,
 // User-Agent and Version.
-func parseReport(parts *mimeParts, isInternal func(netip.Addr) bool) (*Complaint, error) {
+//
+// isExternal is true if the report came from an external client. It is then taken only as feedback about outgoing mail,
+// so that an outsider cannot add to the score of a client.
+func parseReport(parts *mimeParts, isInternal func(netip.Addr) bool, isExternal bool) (*Complaint, error) {
 	feedbackType := strings.ToLower(parts.feedbackFields.get("feedback-type"))
 	if feedbackType == "auth-failure" { // an authentication failure report (RFC 6591)
 		return nil, rejectf(CauseNotComplaint, "", "the report is about an SPF, DKIM or DMARC failure, not about spam")
@@ -239,7 +259,7 @@ func parseReport(parts *mimeParts, isInternal func(netip.Addr) bool) (*Complaint
 
 	feedback := parseFeedback(parts)
 	feedback.NotSpam = feedbackType == "not-spam"
-	if len(feedback.QueueIDs) == 0 && feedback.MessageID == "" {
+	if !feedback.identifiesMessage() {
 		return nil, rejectf(CauseNotMail, "",
 			"the message in the report has neither a queue ID in a Received header nor a Message-ID")
 	}
@@ -247,7 +267,7 @@ func parseReport(parts *mimeParts, isInternal func(netip.Addr) bool) (*Complaint
 	// The report is about incoming mail only if the attached message came from an external client.
 	source, hasSource := received.ParseAddr(parts.feedbackFields.get("source-ip"))
 	isFromThisSite := hasSource && isInternal(source)
-	if quotedOnly || isFromThisSite {
+	if quotedOnly || isFromThisSite || isExternal {
 		return feedback, nil
 	}
 	incoming, err := findClient(parts.attachedHeader, isInternal)
@@ -256,6 +276,7 @@ func parseReport(parts *mimeParts, isInternal func(netip.Addr) bool) (*Complaint
 	}
 	incoming.NotSpam = feedback.NotSpam
 	incoming.Alternative = feedback
+	incoming.from = feedback.from
 	return incoming, nil
 }
 
@@ -265,6 +286,10 @@ func parseFeedback(parts *mimeParts) *Complaint {
 	messageID := strings.Trim(parts.attachedHeader.get("message-id"), "<> ")
 	if len(messageID) <= maxMessageIDLen && !strings.ContainsAny(messageID, " <>") {
 		c.MessageID = strings.Clone(messageID)
+	}
+	from, err := mail.ParseAddress(parts.attachedHeader.get("from"))
+	if err == nil && len(from.Address) <= maxSenderLen {
+		c.from = strings.Clone(strings.ToLower(from.Address))
 	}
 
 	// Received-Date is the older name of the Arrival-Date field.
@@ -280,9 +305,11 @@ func parseFeedback(parts *mimeParts) *Complaint {
 	return c
 }
 
-// addTime extends the range of arrival times to include at, unless that is zero.
+func (c *Complaint) identifiesMessage() bool { return len(c.QueueIDs) > 0 || c.MessageID != "" }
+
+// addTime extends the range of arrival times to include at, unless that is zero or cannot be encoded as JSON.
 func (c *Complaint) addTime(at time.Time) {
-	if at.IsZero() {
+	if _, err := at.MarshalJSON(); err != nil || at.IsZero() {
 		return
 	}
 	if c.EarliestArrival.IsZero() || at.Before(c.EarliestArrival) {
@@ -348,7 +375,7 @@ func findClient(h header, isInternal func(netip.Addr) bool) (*Complaint, *Reject
 // addID adds a copy of a queue ID. The copy avoids keeping the whole header field in memory for each of the thousands
 // of complaints that may be queued.
 func (c *Complaint) addID(id string) {
-	if id != "" && !slices.Contains(c.QueueIDs, id) {
+	if id != "" && len(id) <= maxQueueIDLen && !slices.Contains(c.QueueIDs, id) {
 		c.QueueIDs = append(c.QueueIDs, strings.Clone(id))
 	}
 }
@@ -357,8 +384,12 @@ func (c *Complaint) addID(id string) {
 // arrival, as the log shows it, with the envelope sender at final delivery. The complaint about a resent message
 // concerns the list: the original client sent mail to the list, not to its subscribers.
 func (c *Complaint) WasResent(senderOnArrival string) bool {
-	canCompare := isPlainAddress(senderOnArrival) && isPlainAddress(c.Sender) && !srsAddress.MatchString(c.Sender)
+	canCompare := isPlainAddress(senderOnArrival) && c.hasComparableSender()
 	return canCompare && !strings.EqualFold(senderOnArrival, c.Sender)
+}
+
+func (c *Complaint) hasComparableSender() bool {
+	return isPlainAddress(c.Sender) && !srsAddress.MatchString(c.Sender)
 }
 
 // srsAddress matches an email address that the Sender Rewriting Scheme has produced, such as

@@ -111,7 +111,7 @@ func TestParseFindsClientInReceivedFields(t *testing.T) {
 			"odd lines and 8-bit text": oddLines,
 			"forwarded":                forwardedMessage("message/rfc822", "7bit", message),
 			"forwarded by Outlook":     forwardedMessage(outlookType, "base64", encodeBase64(message)),
-			"reported":                 arfReport("198.51.100.7", message),
+			"reported by a user":       strings.Replace(arfReport("198.51.100.7", message), "ESMTPS", "ESMTPSA", 1),
 		} {
 			c, err := Parse([]byte(text), isInternal, notInJunk)
 			if err != nil {
@@ -298,7 +298,8 @@ func TestParseReturnsCauseForInvalidComplaints(t *testing.T) {
 		{"fetched from another server", fetched + messageTail, CauseNotReceivedHere},
 		{"too many internal hops", manyHops + messageTail, CauseNotReceivedHere},
 	} {
-		_, err := Parse([]byte(tt.text), isInternal, notInJunk)
+		isFromJunk := tt.want == CauseLocalSender // otherwise, a local message is a report about its sender
+		_, err := Parse([]byte(tt.text), isInternal, isFromJunk)
 		rejection, ok := errors.AsType[*RejectError](err)
 		if !ok || rejection.Cause != tt.want || rejection.Text == "" {
 			t.Errorf("%s: Parse = %v, want an explained rejection with the cause %s", tt.name, err, tt.want)

@@ -1,0 +1,90 @@
+package complaints
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
+	"github.com/mxshield/mxshield/agent/internal/store/storetest"
+	"github.com/mxshield/mxshield/gossip"
+)
+
+// oldPeer is a cluster whose only peer responds as release 0.10.0 does.
+type oldPeer struct {
+	Cluster
+	lastRequest string
+}
+
+func (*oldPeer) IsMember() bool                   { return true }
+func (*oldPeer) Gossip() (*gossip.Cluster, error) { return nil, nil }
+func (*oldPeer) PeerNames() []string              { return []string{"mx2"} }
+
+func (p *oldPeer) Query(_ context.Context, _ string, request []byte) ([]byte, error) {
+	p.lastRequest = string(request)
+	return []byte(`{"error":"peer cannot parse the request"}`), nil
+}
+
+func TestQueueForPeerIsBoundedAndExpires(t *testing.T) {
+	state := storetest.Open(t, t.TempDir())
+	synctest.Test(t, func(t *testing.T) {
+		log := slog.New(slog.DiscardHandler)
+		peer := new(oldPeer)
+		inbox := NewInbox(InboxOptions{
+			Block:    config.DefaultBlock(),
+			Table:    block.New(block.Options{Origin: "mx1"}),
+			State:    state,
+			Counter:  NewCounter(),
+			Warnings: health.NewWarnings(log),
+			Log:      log,
+			Logs:     func() []stream.Input { return nil },
+			Cluster:  peer,
+		})
+		submit := func(n int, user, text string) {
+			for range n {
+				request := control.Complaint{Reporter: user, Text: []byte(text), Later: true}
+				if _, err := inbox.Complain(t.Context(), "root", request); err != nil {
+					t.Fatal(err)
+				}
+			}
+			inbox.verifyNextBatch(t.Context())
+		}
+		check := func(wantWaiting int, wantReason string) {
+			t.Helper()
+			inbox.forwardOnce(t.Context())
+
+			var s control.Status
+			inbox.Status(&s, nil)
+			if got := s.Complaints.Forwarded; got != wantWaiting {
+				t.Errorf("%d complaints wait, want %d", got, wantWaiting)
+			}
+			if got := s.Complaints.Rejected[0].Reason; !strings.Contains(got, wantReason) {
+				t.Errorf("reason = %q, want %q", got, wantReason)
+			}
+		}
+
+		const spam = "Return-Path: <bounce-anna@shop.example>\n" +
+			"Received: from x (x [45.9.20.7]) by mx2 with ESMTP id 4A9F0\nFrom: anna@example.org\n\n"
+		report := strings.Replace(spam, "ESMTP", "ESMTPSA", 1)
+		submit(1, "anna", spam)
+		submit(maxWaiting, "", report)
+		submit(1, "", report)
+		submit(1, "ben", spam)
+		check(maxWaiting+2, "could not ask mx2 (peer runs an older release); the queue is full")
+		if !strings.Contains(peer.lastRequest, "4A9F0") || strings.Contains(peer.lastRequest, "anna") {
+			t.Errorf("request = %.500s, want the queue ID and no user's name", peer.lastRequest)
+		}
+
+		time.Sleep(day + time.Second)
+		check(maxWaiting, "the queue is full")
+		time.Sleep(reportLifetime - day)
+		check(0, "expired")
+	})
+}

@@ -1,0 +1,145 @@
+package complaints
+
+import (
+	"encoding/json"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+// This file holds the complaints that are not complete yet, and saves them in the state file.
+
+// A submission is the part of a pendingComplaint that is saved, and sent to peers. It does not change once queued.
+type submission struct {
+	Complaint
+	ID       uint64    `json:"id"` // random
+	At       time.Time `json:"at"`
+	Reporter Reporter  `json:"reporter"`
+	// IsReport is set for a message that was submitted without a user's name, as those from the feedback mailbox are.
+	IsReport   bool   `json:"report,omitempty"`
+	SenderHash uint64 `json:"sender_hash,omitempty"` // replaces Sender in a request to a peer
+}
+
+func (s *submission) isWithdrawal() bool { return s.NotSpam && !s.IsFeedbackReport }
+
+// A pendingComplaint is a complaint that awaits verification against the log of this node or a peer, or a withdrawal
+// that the peers have yet to receive.
+type pendingComplaint struct {
+	submission
+	isFromPeer     bool
+	foundComplaint bool        // the withdrawal has retracted a complaint on this node
+	withdrawn      atomic.Bool // the user has retracted the complaint
+
+	// These fields hold the outcome so far. They belong to Run, and then to RunForwarding.
+	result     control.ComplaintResult
+	rejection  *RejectError
+	answeredBy map[string]bool // by the name of the peer
+
+	answerOnce sync.Once
+	answered   chan struct{} // closed when response and err are set
+	response   control.ComplaintResult
+	err        error
+}
+
+func newPending(s submission) *pendingComplaint {
+	return &pendingComplaint{submission: s, answered: make(chan struct{})}
+}
+
+// needsPeers reports whether the answer of another node can change the outcome.
+func (p *pendingComplaint) needsPeers() bool {
+	return p.isWithdrawal() || p.rejection != nil && p.rejection.Cause.rank() < rankFinal
+}
+
+// answer wakes the request that waits for the complaint. Only the first call has an effect.
+func (p *pendingComplaint) answer(response control.ComplaintResult, err error) {
+	p.answerOnce.Do(func() {
+		p.response = response
+		p.err = err
+		close(p.answered)
+	})
+}
+
+func (in *Inbox) enqueue(pending *pendingComplaint) error {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+
+	if len(in.queue)+len(in.forwarded) >= maxPendingComplaints {
+		return rejectf(CauseTooMany, "try again in a few minutes",
+			"the queue is full (%d complaints)", maxPendingComplaints)
+	}
+
+	in.queue = append(in.queue, pending)
+	in.queueChanged = true
+	in.wakeup.Notify()
+	return nil
+}
+
+// nextBatch dequeues the complaints for the next log search.
+func (in *Inbox) nextBatch() []*pendingComplaint {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+
+	n := min(len(in.queue), maxBatchSize)
+	in.currentBatch = in.queue[:n:n]
+	in.queue = in.queue[n:]
+	if len(in.queue) == 0 {
+		in.queue = nil // releases the array
+	}
+	return in.currentBatch
+}
+
+// savedQueue is the value of queueKey in the state file.
+type savedQueue struct {
+	Pending  []submission             `json:"pending,omitempty"`
+	Rejected []control.RejectedReport `json:"rejected,omitempty"`
+}
+
+// saveQueue saves the incomplete complaints, except those that a peer will send again.
+func (in *Inbox) saveQueue() {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if !in.queueChanged {
+		return
+	}
+
+	saved := savedQueue{Rejected: in.stats.Rejected}
+	for _, pending := range slices.Concat(in.forwarded, in.currentBatch, in.queue) {
+		if !pending.isFromPeer && !pending.withdrawn.Load() {
+			saved.Pending = append(saved.Pending, pending.submission)
+		}
+	}
+
+	data, _ := json.Marshal(saved) // addTime keeps out the times that do not encode
+	in.opts.State.Put(queueKey, data)
+	in.queueChanged = false
+}
+
+// loadQueue restores what saveQueue has saved. The complaints start again with a search of the local log.
+func (in *Inbox) loadQueue(data []byte) error {
+	var saved savedQueue
+	if err := json.Unmarshal(data, &saved); err != nil {
+		return err
+	}
+
+	in.stats.Rejected = saved.Rejected
+	for _, s := range saved.Pending {
+		in.queue = append(in.queue, newPending(s))
+	}
+	return nil
+}
+
+// expireOutcomes discards the old outcomes that were kept for the peers and for the status.
+func (in *Inbox) expireOutcomes(now time.Time) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+
+	maps.DeleteFunc(in.fromPeers, func(_ uint64, p *pendingComplaint) bool { return now.Sub(p.At) > outcomeLifetime })
+	for len(in.stats.Rejected) > 0 && now.Sub(in.stats.Rejected[0].Time) > reportLifetime {
+		in.stats.Rejected = in.stats.Rejected[1:]
+		in.queueChanged = true
+	}
+}

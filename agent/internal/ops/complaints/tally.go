@@ -1,0 +1,97 @@
+package complaints
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/detect/engine"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
+)
+
+// This file adds up the complaints about a client. A node stores only those that its own log confirms, and asks its
+// peers for theirs whenever it counts one.
+
+// A nodeTally holds what one or more nodes know about a client.
+type nodeTally struct {
+	Complaints []complaintRecord `json:"complaints,omitempty"`
+	Messages   int               `json:"messages,omitempty"` // recent messages from the client
+}
+
+// localTally returns this node's tally. It takes a weight of MaxReporters to block a client. A host with few mailboxes
+// requires fewer reporters than that, so the weights are scaled up accordingly.
+func (in *Inbox) localTally(client netip.Addr) nodeTally {
+	now := in.trustedNow()
+	scale := MaxReporters / float64(in.opts.UserEstimator.RequiredReporters(now))
+
+	complaints := in.opts.Counter.recent(in.opts.Block.SourceOf(client), now)
+	for i := range complaints {
+		complaints[i].Weight *= scale
+	}
+	return nodeTally{Complaints: complaints, Messages: in.opts.History.RecentMessages(client, time.Now())}
+}
+
+// clusterTally adds up the tallies of all nodes that are not suspended, with each user once. It also describes the
+// peers that it could not ask.
+func (in *Inbox) clusterTally(ctx context.Context, client netip.Addr) (sum nodeTally, missing []string) {
+	suspended := in.opts.Table.Suspended()
+	peers := slices.DeleteFunc(in.peerNames(), func(peer string) bool { return slices.Contains(suspended, peer) })
+	replies := task.Map(peers, func(peer string) reply { return in.ask(ctx, peer, peerRequest{Client: client}) })
+
+	sum = in.localTally(client)
+	for _, r := range replies {
+		if r.err != nil {
+			missing = append(missing, r.err.Error())
+		}
+		sum.Messages += r.Tally.Messages
+		for _, complaint := range r.Tally.Complaints {
+			if len(sum.Complaints) < maxReportersPerSource && !slices.ContainsFunc(sum.Complaints, complaint.made) {
+				sum.Complaints = append(sum.Complaints, complaint)
+			}
+		}
+	}
+	return sum, missing
+}
+
+// couldNotAsk returns a clause about the peers that an answer lacks, or "" if there are none.
+func couldNotAsk(missing []string) string {
+	if len(missing) == 0 {
+		return ""
+	}
+	return "; could not ask " + strings.Join(missing, ", ")
+}
+
+// engineInput returns the engine's input for the complaints about a client.
+func (in *Inbox) engineInput(client netip.Addr, tally nodeTally, at time.Time) engine.Complaints {
+	totals := totalsOf(tally.Complaints)
+	return engine.Complaints{
+		Client:    client,
+		Reporters: totals.Reporters,
+		Weight:    totals.Weight,
+		IsTrusted: in.exemptionReason(client) != "" || score.HasLowComplaintRate(tally.Messages, totals.Reporters),
+		Time:      at,
+	}
+}
+
+// scoreLocalComplaints sets the scores of all sources from this node's complaints alone.
+func (in *Inbox) scoreLocalComplaints() {
+	for _, source := range in.opts.Counter.Sources() {
+		tally := in.localTally(source.Addr())
+		in.opts.Submit(in.engineInput(source.Addr(), tally, totalsOf(tally.Complaints).LastComplaintAt))
+	}
+}
+
+// rescore updates a client's score after a withdrawal, which some peers may not have received yet.
+func (in *Inbox) rescore(ctx context.Context, withdrawal *pendingComplaint) {
+	local := in.opts.Counter.Totals(in.opts.Block.SourceOf(withdrawal.Client), in.trustedNow())
+	if local.Reporters == 0 {
+		return
+	}
+
+	tally, _ := in.clusterTally(ctx, withdrawal.Client)
+	tally.Complaints = slices.DeleteFunc(tally.Complaints, withdrawal.Reporter.made)
+	in.opts.Submit(in.engineInput(withdrawal.Client, tally, local.LastComplaintAt))
+}
