@@ -56,6 +56,10 @@ func (s *search) matchesSender(line []byte, e *maillog.Event) (matches, otherMai
 	if s.isQueriedClient(e.Source) {
 		return true, false
 	}
+	if s.query.Recipient != "" {
+		hasRecipient := bytes.Contains(bytes.ToLower(line), []byte("<"+s.query.Recipient+">"))
+		return hasRecipient && s.query.HasReply(string(line)), false
+	}
 
 	// For the query example.org, both anna@example.org and anna@lists.example.org match.
 	sender := strings.ToLower(string(envelopeSender(line)))
@@ -74,7 +78,10 @@ func (s *search) matchesSender(line []byte, e *maillog.Event) (matches, otherMai
 // "F=<" or "<= " for Exim. A client can inject a forged field into the line but gains nothing, because it can use any
 // sender address anyway.
 func envelopeSender(line []byte) []byte {
-	for _, prefix := range []string{"from=<", "F=<", "command=\"MAIL FROM:<"} {
+	for _, prefix := range []string{
+		"from=<", "F=<",
+		`command="MAIL FROM:<`, "rejected MAIL <", "check_mail, arg1=<", // a rejected MAIL command
+	} {
 		if i := bytes.LastIndex(line, []byte(prefix)); i >= 0 {
 			sender, _, _ := bytes.Cut(line[i+len(prefix):], []byte(">"))
 			return sender

@@ -149,9 +149,9 @@ func parseResponse(data []byte, node string, q *Query) (found Result, err error)
 
 		unauthorized := !s.isAuthorized(e.Source)
 		s.recordSource(Source{e.Source, e.Time, e.Accepted, unauthorized})
-		if !unauthorized && s.result.isLatest(e.Time, e.Accepted) {
+		if field := s.result.fieldToUpdate(e.Time, e.Accepted, unauthorized); field != nil {
 			kind, _ := maillog.ParseKind(e.Kind)
-			s.result.setLatest(e.Accepted, &Match{Time: e.Time, Source: e.Source, Kind: kind, Node: node})
+			*field = &Match{Time: e.Time, Source: e.Source, Kind: kind, Node: node}
 		}
 	}
 

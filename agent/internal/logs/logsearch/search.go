@@ -29,7 +29,7 @@ const (
 	maxPendingSessions      = 1 << 14                 // see maillog.Options.MaxPending
 )
 
-// Query selects mail by its MAIL FROM address or by its client address. Names must be in lower case.
+// Query selects mail by its MAIL FROM address, its client address or its recipient. Names must be in lower case.
 type Query struct {
 	// Mailbox is the MAIL FROM address to search for; if it is empty, any address in Domain matches. Note that the MAIL
 	// FROM address of a newsletter differs from the From header that recipients see.
@@ -39,6 +39,10 @@ type Query struct {
 	// IsAuthorized reports whether a host is authorized to use the domain; nil authorizes all hosts. Mail from
 	// unauthorized hosts is not attributed to the sender, but those hosts are still listed in Result.Sources.
 	IsAuthorized func(netip.Addr) bool
+
+	// Recipient selects the lines that contain this email address and satisfy HasReply, whoever the sender is.
+	Recipient string
+	HasReply  func(line string) bool
 }
 
 // Match is a log line that records the acceptance or rejection of mail from the sender being searched for.
@@ -67,6 +71,8 @@ type Result struct {
 	// FromOtherMailbox is set if the logs have no mail from Query.Mailbox itself. The Accepted and Rejected fields then
 	// describe mail from other addresses in the same domain.
 	FromOtherMailbox bool
+	// Unauthorized is the most recent rejection of a host that is not authorized to use the domain.
+	Unauthorized *Match
 
 	Sources []Source // newest first; at most 50 authorized and 10 unauthorized hosts
 
@@ -88,6 +94,9 @@ func Search(ctx context.Context, inputs []stream.Input, q Query) Result {
 	if q.Domain != "" {
 		s.needles = append(s.needles, []byte(q.Domain))
 	}
+	if q.Recipient != "" {
+		s.needles = append(s.needles, []byte(q.Recipient))
+	}
 	for _, p := range q.Clients {
 		s.needles = append(s.needles, addressNeedle(p))
 	}
@@ -95,7 +104,8 @@ func Search(ctx context.Context, inputs []stream.Input, q Query) Result {
 	s.scanLogs(ctx, inputs, s.isRelevant, s.searchBlock)
 
 	// Without mail from the mailbox itself, report that from other addresses in its domain.
-	if s.result.Accepted == nil && s.result.Rejected == nil {
+	if s.result.Accepted == nil && s.result.Rejected == nil && s.result.Unauthorized == nil {
+		s.result.Unauthorized = s.otherMailboxes.Unauthorized
 		s.result.Accepted = s.otherMailboxes.Accepted
 		s.result.Rejected = s.otherMailboxes.Rejected
 		s.result.FromOtherMailbox = s.result.Accepted != nil || s.result.Rejected != nil
@@ -119,7 +129,7 @@ type search struct {
 	oldestTimestamps map[string]time.Time // oldest timestamp reached, by input ID
 
 	result         Result
-	otherMailboxes Result // holds only Accepted and Rejected, for other addresses in the mailbox's domain
+	otherMailboxes Result // holds only the matches, for other addresses in the mailbox's domain
 }
 
 // isRelevant reports whether an undecoded block of a log contains the sender's domain or IP address.
@@ -168,6 +178,9 @@ func (s *search) searchBlock(b *reread.Block) bool {
 		}
 	}
 
+	if s.query.Recipient != "" {
+		return s.result.Rejected == nil
+	}
 	foundAccepted := s.result.Accepted != nil || s.otherMailboxes.Accepted != nil
 	return !foundAccepted || time.Since(s.startedAt) < searchTimeoutAfterMatch
 }
@@ -218,42 +231,40 @@ func (s *search) addEvent(b *reread.Block, line []byte, e *maillog.Event) {
 	if isListed {
 		s.result.recordPeerEvent(e, accepted)
 	}
-	if unauthorized {
-		return
-	}
 
 	result := &s.result
 	if otherMailbox {
 		result = &s.otherMailboxes
 	}
-	if result.isLatest(e.Time, accepted) {
-		result.setLatest(accepted, &Match{
+	if field := result.fieldToUpdate(e.Time, accepted, unauthorized); field != nil {
+		*field = &Match{
 			Time:        e.Time,
 			Source:      e.Source,
 			Kind:        e.Kind,
 			DNSBLFailed: e.DNSBLFailed,
 			Line:        maillog.Redact(line),
 			Log:         b.InputID,
-		})
+		}
 	}
 }
 
-// isLatest reports whether an acceptance or a rejection at the given time is more recent than the one in r.
-func (r *Result) isLatest(at time.Time, accepted bool) bool {
-	latest := r.Rejected
-	if accepted {
-		latest = r.Accepted
+// fieldToUpdate returns the field of r in which to store an event. It returns nil if that field has an event that is
+// at least as recent, and for accepted mail from an unauthorized host.
+func (r *Result) fieldToUpdate(at time.Time, accepted, unauthorized bool) **Match {
+	field := &r.Rejected
+	switch {
+	case accepted && unauthorized:
+		return nil
+	case accepted:
+		field = &r.Accepted
+	case unauthorized:
+		field = &r.Unauthorized
 	}
-	return latest == nil || at.After(latest.Time)
-}
 
-// setLatest stores m as the most recent acceptance or rejection.
-func (r *Result) setLatest(accepted bool, m *Match) {
-	if accepted {
-		r.Accepted = m
-	} else {
-		r.Rejected = m
+	if *field != nil && !at.After((*field).Time) {
+		return nil
 	}
+	return field
 }
 
 // isAuthorized reports whether mail from a counts as the sender's. That from a queried client always does.

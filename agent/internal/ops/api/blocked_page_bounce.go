@@ -66,8 +66,10 @@ func (site *mailSite) explainRejections(bounce *diagnose.Question) control.Messa
 			continue
 		}
 
-		// If the bounce does not name the rejecting server, it is presumably that of the recipient.
-		presumablyOurs := !r.By.Known() && isToSite
+		// A reply without a server's name may be from any server on the path. The verdict for an unknown recipient
+		// does not say who rejected the message.
+		mayBeAnyServer := r.IsUnattributed() && !diagnose.IsUnknownRecipient(r.Kind, r.Reply)
+		presumablyOurs := !r.By.Known() && isToSite && !mayBeAnyServer
 		if presumablyOurs || site.hasServer(r.By.Name, r.By.Addr) {
 			return explainOwnRejection(r)
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -71,11 +72,12 @@ func TestDiagnoseSearchesPeerLogs(t *testing.T) {
 			peers:  fakePeers{"mx2": rejected},
 			result: control.ResultRefused,
 			words:  "greylisting",
+			note:   "may be forged",
 		},
 		{
 			text:   "friend.example",
 			peers:  fakePeers{"mx2": blocked},
-			result: control.ResultFree,
+			result: control.ResultRefused,
 			words:  "is not blocked",
 			note:   "probably forged",
 		},
@@ -142,4 +144,39 @@ func TestDiagnoseReportsLaterRejectionOnPeer(t *testing.T) {
 	if !strings.Contains(strings.Join(got.Notes, ""), want) {
 		t.Errorf("notes = %q, want them to contain %q", got.Notes, want)
 	}
+}
+
+func TestRejectionOutsideSPFRecordMayBeForged(t *testing.T) {
+	const (
+		sender   = "joe@friend.example"
+		exim     = "2026-12-23 10:16:00 H=(pc) [198.18.0.1] "
+		accepted = " 1tPabc-000123-4X <= joe@friend.example H=out.friend.example [198.51.100.7] P=esmtps S=1200"
+		rejected = exim + "F=<joe@friend.example> rejected RCPT <ann@ours.example>: SPF check failed"
+	)
+	withPeer := serviceWithLog(t)
+	withPeer.Peers = fakePeers{
+		"mx2": `{"events": [{"source": "198.18.0.1", "time": "2026-12-23T08:00:00Z", "kind": "other"}]}`,
+	}
+
+	for name, service := range map[string]*Service{
+		"peer":             withPeer,
+		"after a delivery": serviceWithLog(t, "2026-12-23 10:10:00"+accepted, rejected),
+		"Exim at MAIL":     serviceWithLog(t, exim+"rejected MAIL <joe@friend.example>: SPF check failed"),
+		"Postfix": serviceWithLog(t, postfixReject+"550 5.7.23 <ann@ours.example>: Recipient address rejected: "+
+			"SPF fail; from=<joe@friend.example> to=<ann@ours.example> proto=ESMTP helo=<pc>"),
+		"Sendmail": serviceWithLog(t, "Dec 23 10:16:00 mx1 sm-mta[7]: 622A1abC012345: ruleset=check_mail, "+
+			"arg1=<joe@friend.example>, relay=[198.18.0.1], reject=550 5.7.1 <joe@friend.example>... Access denied"),
+	} {
+		service.DelayReason = func(a netip.Addr) string {
+			return map[string]string{"198.18.0.1": "may be delayed"}[a.String()]
+		}
+		got := service.Diagnose(t.Context(), sender)
+		wantAnswer(t, name, &got, control.ResultRefused, "may be forged")
+		if strings.Contains(got.Words, "allow") || len(got.Notes) > 0 {
+			t.Errorf("%s: got %q and the notes %q, want no allowlisting and no note", name, got.Words, got.Notes)
+		}
+	}
+
+	got := serviceWithLog(t, rejected, "2026-12-23 10:20:00"+accepted).Diagnose(t.Context(), sender)
+	wantAnswer(t, sender, &got, control.ResultFree, "was accepted")
 }

@@ -158,6 +158,7 @@ var (
 	headerFrom = lazyRegexp(`(?im)^(?:from|von|de|da|van): *(?:[^\n<]*<)?` + mailboxExpr)
 	headerTo   = lazyRegexp(`(?im)^to: *(?:[^\n<]*<)?` + mailboxExpr)
 	envelopeTo = lazyRegexp(`(?im)(?:^(?:final|original)-recipient: *rfc822; *|\brcpt to: ?<|\bto=<|` +
+		`\binvalid recipient: <|\b[45]\.\d{1,3}\.\d{1,3} <|` +
 		`\brejected RCPT <|\b[45]\d\d(?:[ -][45]\.\d{1,3}\.\d{1,3})? <|(?:=>|->|\*\*|==) |^\s*"?<)` + mailboxExpr)
 
 	// rejectedSenderPattern matches the reply of Postfix and other MTAs to a rejected MAIL FROM address.

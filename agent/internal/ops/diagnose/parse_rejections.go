@@ -151,6 +151,8 @@ var remoteHostPatterns = lazyRegexpsIgnoreCase(
 	// qmail bounces for a failed session
 	`\bconnected to `+addrExpr+` but `,
 	`\bgiving up on `+addrExpr,
+	// The greeting in a session transcript
+	`\b220[ -]`+hostNameExpr+` E?SMTP\b`,
 	// Exim delivery log lines
 	`(?:=>|->|\*\*|==) \S+ (?:[A-Z]+=\S+ |<\S+> )*H=`+hostNameExpr+` \[`+addrExpr+`\]`,
 	// Postfix and Sendmail delivery log lines
@@ -209,6 +211,8 @@ func parseReportedRejections(flatText, reporter string) (rejections []Rejection)
 			rejections = []Rejection{{By: Host{Name: reporter}, Reply: cmp.Or(firstReply, localError)}}
 		case firstReply != "":
 			rejections = []Rejection{{Reply: firstReply}}
+		case relayDenialPattern.MatchString(flatText): // mail clients may omit the reply code
+			rejections = []Rejection{{Reply: relayDenialPattern.FindString(flatText)}}
 		case connectionFailurePattern().MatchString(flatText):
 			rejections = []Rejection{{NoResponse: true}}
 		}

@@ -17,13 +17,17 @@ import (
 //
 //   - If it is a server of this site, the answer explains the rejection and checks whether the sender is blocked.
 //   - If it is another site's server, the answer states that, since mxshield is not the cause.
-//   - If the text has no rejection, or does not show whose it is, the most likely sender in the text is looked up as if
-//     it had been entered by itself.
+//   - If a reply names no server, the logs decide; see unattributed_reply.go.
+//   - If the text has no rejection, the most likely sender in it is looked up as if it had been entered by itself.
 
 // diagnoseText diagnoses a helpdesk query that consists of a pasted bounce, SMTP reply, message header or log line.
 func (inq *inquiry) diagnoseText(q *Question) {
 	if len(q.Rejections) == 0 {
 		inq.diagnoseWithoutRejection(q)
+		return
+	}
+
+	if inq.diagnoseUnattributedReply(q) {
 		return
 	}
 
@@ -127,7 +131,7 @@ func (inq *inquiry) isOwnMailRejected(r Rejection) bool {
 // diagnoseExternalRejection writes the diagnosis for mail that another site's server rejected.
 func (inq *inquiry) diagnoseExternalRejection(q *Question, r Rejection) {
 	server := r.By.String()
-	if server == "" && len(q.To) > 0 {
+	if server == "" && r.NoResponse && len(q.To) > 0 {
 		if domain, ok := DomainOf(q.To[0]); ok {
 			server = "the mail server for " + domain
 			inq.answer.Refusal.By = domain

@@ -16,8 +16,16 @@ func describeKind(k maillog.Kind) string {
 	if k == maillog.Delivered || k == maillog.Recipient {
 		return "accepted"
 	}
+	if k == maillog.RelayDenied {
+		return k.Info().Rejection + ". To send mail to other domains, a user must log in: " +
+			"turn on SMTP authentication in the mail client"
+	}
 	return k.Info().Rejection
 }
+
+// relayDenialPattern matches the phrases with which MTAs deny relaying.
+var relayDenialPattern = regexp.MustCompile(`(?i)\brelay(?:ing)? (?:\w+ )?` +
+	`(?:denied|prohibited|not (?:permitted|allowed))|\b(?:unable to|not(?: permitted to| allowed to)?) relay\b`)
 
 var dnsblReplyPattern = regexp.MustCompile(`(?i)blocked using|black ?list|block ?list|listed (?:at|by|in|on) |` +
 	`\b(?:rbl|dnsbl)\b|spamhaus|blocked by [\w-]+\.[\w.-]*[a-z]{2}\b`)
@@ -32,7 +40,7 @@ var replyKinds = []struct {
 		`(?:user|recipient|mailbox|address)(?: is)? (?:unknown|not found)|` +
 		`unknown (?:user|recipient|mailbox)|no such (?:user|recipient|mailbox)|RecipNotFound`)},
 	{maillog.DNSBLReject, dnsblReplyPattern},
-	{maillog.RelayDenied, regexp.MustCompile(`(?i)relay`)},
+	{maillog.RelayDenied, relayDenialPattern},
 	{maillog.NoRDNS, regexp.MustCompile(`(?i)find your (?:reverse )?hostname|reverse (?:dns|lookup)|\bptr\b`)},
 	{maillog.SenderReject, regexp.MustCompile(`(?i)sender address rejected|\bSPF\b|\bDMARC\b`)},
 	{maillog.SpamReject, regexp.MustCompile(`(?i)\bspam\b|virus|malware`)},

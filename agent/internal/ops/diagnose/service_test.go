@@ -415,7 +415,7 @@ func TestDNSTimeoutMakesResultUnclear(t *testing.T) {
 			words: "mx.silent.example accepted this message. " + uncertainOwner,
 		},
 		{
-			question: "<joe@silent.example>: 550 5.1.1 User unknown",
+			question: "<joe@silent.example>: Connection timed out",
 			words:    uncertainOwner,
 		},
 	} {
