@@ -37,13 +37,18 @@ const unwantedMailText = "it sent unwanted mail"
 
 // Offence returns the reason for a block as a clause that is safe to show to the blocked sender. The parameter rules
 // names the scoring rules that led to the block, as in [Grounds].Reason, and may be empty. In a list such as
-// "spam 3x, trap 1x", the rule that added the most points comes first.
+// "spam 3x, trap 1x", the rule that added the most points comes first. For a manual block, rules is the reason in its
+// entry, which is never disclosed.
 func Offence(c block.Cause, rules string) string {
 	switch {
 	case c == block.AuthBrute && rules == GuessedAccount:
 		// The source may have failed to log in only once, and may be the account's owner on an unfamiliar network, such
 		// as in a hotel.
 		return "it failed to log in to an account that is under attack"
+	case c == block.Manual && strings.HasPrefix(rules, BanReasonPrefix):
+		return "fail2ban banned it"
+	case c == block.Manual && rules == "": // the reason is not replicated, so this may be a peer's ban
+		return "an administrator or a tool blocked it"
 	case c == block.ProtocolAbuse && strings.HasPrefix(rules, "spam "):
 		return unwantedMailText
 	case c == block.Flood && strings.HasPrefix(rules, "stalled"):
@@ -61,6 +66,9 @@ func (w *Why) BlockReason() string {
 		return ""
 	}
 
+	if entry.Cause == block.Manual {
+		return Offence(entry.Cause, entry.Reason)
+	}
 	if isNetwork(entry.Prefix) && entry.Automatic() && entry.Cause != block.Feed {
 		return "attacks came from several IP addresses in this network"
 	}

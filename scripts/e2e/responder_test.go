@@ -260,7 +260,7 @@ func TestBlockedMTAReceivesBlockReason(t *testing.T) {
 				return strings.Contains(sender.logAndQueue(), want)
 			})
 			expectContains(t, "the sender's log and queue", sender.logAndQueue(),
-				"because an administrator blocked it manually; the block expires at ",
+				"because an administrator or a tool blocked it; the block expires at ",
 				" UTC; for help: https://example.org/mail")
 			if b, _ := os.ReadFile(r.mta.LogPath()); strings.Contains(string(b), from.String()) {
 				t.Error("the mail server has seen the blocked source")

@@ -31,6 +31,9 @@ func buildRejection(
 	}
 
 	entry := d.By
+	if entry.Cause == block.Manual {
+		rules = entry.Reason
+	}
 	blocked := source.String()
 	if !entry.Prefix.IsSingleIP() { // another host in the network may have caused the block
 		blocked = fmt.Sprintf("%s (the network of %s)", entry.Prefix, blocked)

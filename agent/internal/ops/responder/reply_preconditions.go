@@ -180,11 +180,25 @@ func (m *mxClassifier) isPeer(name string, addrs []netip.Addr) bool {
 	})
 }
 
+// rankName rates how certain it is that a local MX is this host, from 1 to 3. The prefixes in the config may include
+// the site's other MX hosts.
+func (m *mxClassifier) rankName(name string, addrs []netip.Addr) int {
+	hasOwnAddr := slices.ContainsFunc(addrs, func(a netip.Addr) bool { return slices.Contains(m.ownAddrs, a) })
+	switch {
+	case hasOwnAddr || name == m.host || strings.HasPrefix(name, m.host+"."):
+		return 3
+	case !m.isPeer(name, addrs):
+		return 2
+	}
+	return 1
+}
+
 // checkDomains inspects the MX records of each domain. It returns this host's MX name if it is safe to reply to blocked
 // senders, and otherwise the first reason why it is not.
 func (m *mxClassifier) checkDomains(
 	ctx context.Context, resolver allowlist.Resolver, domains []string,
 ) (mx localMX, risk string) {
+	bestRank := 0
 	for _, domain := range domains {
 		hosts, err := lookupMXHosts(ctx, resolver, domain)
 		if err != nil {
@@ -199,6 +213,10 @@ func (m *mxClassifier) checkDomains(
 				return localMX{}, fmt.Sprintf("cannot resolve %s, an MX of %s: %v", host, domain, err)
 			case m.isLocal(host, addrs):
 				local = append(local, host)
+				if rank := m.rankName(host, addrs); rank > bestRank {
+					mx = localMX{name: host, domain: domain}
+					bestRank = rank
+				}
 			case len(addrs) > 0 && !m.isPeer(host, addrs):
 				unrelated = append(unrelated, host)
 			}
@@ -212,9 +230,6 @@ func (m *mxClassifier) checkDomains(
 		}
 		if risk := detectCertVerification(ctx, resolver, domain, local); risk != "" {
 			return localMX{}, risk
-		}
-		if mx.name == "" {
-			mx = localMX{name: local[0], domain: domain}
 		}
 	}
 

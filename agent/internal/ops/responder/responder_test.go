@@ -146,19 +146,19 @@ func TestRejectionTextExplainsBlock(t *testing.T) {
 			decision: blocked("198.18.0.0/24", block.Manual, never),
 			contact:  "https://example.org/mail",
 			wantText: "mx.example.org has blocked mail from 198.18.0.0/24 (the network of 198.18.0.7) " +
-				"since 2026-12-23 12:00:00 UTC because an administrator blocked it manually; " +
+				"since 2026-12-23 12:00:00 UTC because an administrator or a tool blocked it; " +
 				"the block does not expire; " +
 				"for help: https://example.org/mail",
 		},
 		{
 			decision:      blocked("198.18.0.7/32", block.Manual, never),
 			wantPermanent: true,
-			wantText:      "an administrator blocked it manually",
+			wantText:      "an administrator or a tool blocked it",
 		},
 		{
 			decision: blocked("198.18.0.7/32", block.Manual, never),
 			isKnown:  true,
-			wantText: "an administrator blocked it manually",
+			wantText: "an administrator or a tool blocked it",
 		},
 		{
 			decision: blocked("198.18.0.7/32", block.Trap, never),
@@ -324,6 +324,38 @@ func TestHelpText(t *testing.T) {
 	} {
 		if got := helpText(tt.link, tt.contact, tt.domain); got != tt.want {
 			t.Errorf("helpText(%q, %q, %q) = %q, want %q", tt.link, tt.contact, tt.domain, got, tt.want)
+		}
+	}
+}
+
+func TestMXNameIsThisHostsAmongOwnPrefixes(t *testing.T) {
+	records := fakeDNS{
+		"example.org. MX":    {"10 mx1.example.org.", "20 mx2.example.org."},
+		"mx1.example.org. A": {"198.18.0.1"},
+		"mx2.example.org. A": {"198.18.0.2"},
+	}
+	for clue, classifier := range map[string]*mxClassifier{
+		"address":   {ownAddrs: []netip.Addr{netip.MustParseAddr("198.18.0.2")}},
+		"host name": {host: "mx2"},
+		"peer":      {peers: []block.Never{allowlist.PeerRule(netip.MustParseAddr("10.0.0.1"), "mx1")}},
+	} {
+		classifier.ownPrefixes = []netip.Prefix{netip.MustParsePrefix("198.18.0.0/24")}
+		mx, risk := classifier.checkDomains(t.Context(), records, []string{"example.org"})
+		if mx.name != "mx2.example.org" {
+			t.Errorf("by %s: checkDomains = %+v, %q; want mx2.example.org", clue, mx, risk)
+		}
+	}
+}
+
+func TestBanIsNotDescribedAsManual(t *testing.T) {
+	decision := blocked("192.0.2.7/32", block.Manual, time.Time{})
+	decision.By.Reason = control.BanReasonPrefix + "postfix-sasl"
+	why := control.Why{Decision: *decision}
+	rejection := buildRejection(decision, "", decision.By.Prefix.Addr(), "mx", "", false)
+
+	for _, text := range []string{why.BlockReason(), rejection.Text} {
+		if !strings.Contains(text, "fail2ban banned it") || strings.Contains(text, "sasl") {
+			t.Errorf("got %q, want it to name fail2ban, but not the jail", text)
 		}
 	}
 }
