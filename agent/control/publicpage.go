@@ -101,7 +101,7 @@ type SenderCheck struct {
 	Helo   string       `json:"helo,omitempty"`   // HELO name, as found in the log
 	Domain string       `json:"domain,omitempty"` // sender domain that was used for the SPF check
 	SPF    string       `json:"spf,omitempty"`    // SPF result for the sender domain (RFC 7208, section 2.6)
-	Tries  bool         `json:"tries,omitempty"`  // whether the server has retried since it was blocked
+	Tries  bool         `json:"tries,omitempty"`  // whether packets of the blocked server have been dropped
 	Ended  bool         `json:"ended,omitempty"`  // whether the block was lifted because its DNSBL listing has ended
 
 	Address    netip.Addr `json:"address,omitzero"`     // IP address that was checked; zero if only its /64 is known

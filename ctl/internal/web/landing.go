@@ -40,6 +40,7 @@ type landingBanner struct {
 	Code           string // text for the visitor to copy
 	NextStep       string
 	Link           string // token that serves as the relative URL of the block details page
+	LinkText       string
 }
 
 const maxPastedSize = 16 << 10 // size limit of a pasted bounce, in bytes
@@ -118,17 +119,18 @@ func (s *SenderServer) servePastedBounce(
 }
 
 // servePlainText writes a plain-text report on the client's own address, for use with curl on a mail server. For a
-// blocked address, it has the text of the banner, a table of DNS checks and the link to the details.
+// blocked or rejected address, it has the text of the banner, a table of DNS checks and the link to the details.
 func (s *SenderServer) servePlainText(
 	w http.ResponseWriter, r *http.Request, lang *language, page *landingPage, own *control.VisitorAnswer,
 ) {
-	// The checks need the token of a block. They may lift that block, which makes the banner obsolete.
+	// The checks need a token. They may lift a block, which makes the banner obsolete.
 	var checks []senderCheckRow
 	if own.Link != "" {
 		var isLifted bool
 		checks, isLifted = s.checkSender(r.Context(), lang, own.Link, "", &own.OwnBlock)
 		if isLifted {
 			lifted := lang.blockLiftedPage(&own.OwnBlock)
+			checks = nil
 			page.Banner = nil
 			page.VisitorStatus = lifted.Headline + "\n" + lifted.Text
 		}
@@ -137,20 +139,23 @@ func (s *SenderServer) servePlainText(
 	var body bytes.Buffer
 	switch banner := page.Banner; {
 	case banner != nil:
-		fmt.Fprintf(&body, "%s\n%s\n%s\n", banner.Headline, banner.Text, banner.NextStep)
-		if own.Link != "" {
-			fmt.Fprintln(&body)
-			table := tabwriter.NewWriter(&body, 0, 0, 3, ' ', 0)
-			for _, row := range checks {
-				fmt.Fprintf(table, "%s\t%s\n", row.Name, row.plainText())
-			}
-			table.Flush()
-			fmt.Fprintf(&body, "\n%s:\n%s%s\n", lang.landing.DetailsLink, page.Policy.Page, own.Link)
-		}
+		fmt.Fprintln(&body, strings.TrimSpace(banner.Headline+"\n"+banner.Text+"\n"+banner.NextStep))
 	case page.VisitorStatus != "":
 		fmt.Fprintln(&body, page.VisitorStatus)
 	default:
 		fmt.Fprintf(&body, "%s\n%s\n", lang.landing.Title, page.Policy.Page)
+	}
+
+	if len(checks) > 0 {
+		fmt.Fprintln(&body)
+		table := tabwriter.NewWriter(&body, 0, 0, 3, ' ', 0)
+		for _, row := range checks {
+			fmt.Fprintf(table, "%s\t%s\n", row.Name, row.plainText())
+		}
+		table.Flush()
+	}
+	if own.Link != "" && page.Banner != nil {
+		fmt.Fprintf(&body, "\n%s:\n%s%s\n", page.Banner.LinkText, page.Policy.Page, own.Link)
 	}
 	fmt.Fprintf(&body, "\n%s\n", lang.landing.curlTip)
 
@@ -194,9 +199,9 @@ func (l *language) formatBlockDuration(hours int) string {
 	return l.landing.hours.format(hours)
 }
 
-// setVisitorStatus makes page say whether the visitor's own address is blocked.
+// setVisitorStatus makes page say whether the visitor's own address is blocked, or rejected because of a DNSBL.
 func (l *language) setVisitorStatus(page *landingPage, own *control.VisitorAnswer) {
-	if !isEnforced(&own.OwnBlock) {
+	if !isEnforced(&own.OwnBlock) && !own.Rejected {
 		page.VisitorStatus = fmt.Sprintf(l.landing.visitorNotBlocked, control.ShortPrefix(own.Source))
 		return
 	}
@@ -209,6 +214,10 @@ func (l *language) setVisitorStatus(page *landingPage, own *control.VisitorAnswe
 		Text:        l.landing.visitorBlocked + " " + blockPage.Text,
 		NextStep:    blockPage.ExpiryText,
 		Link:        own.Link,
+		LinkText:    l.landing.DetailsLink,
+	}
+	if !isEnforced(&own.OwnBlock) { // the linked page adds only the checks
+		page.Banner.LinkText = l.landing.checksTitle
 	}
 	page.Title = blockPage.Headline
 }

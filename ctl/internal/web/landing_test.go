@@ -89,7 +89,7 @@ func (a *landingAgent) ReadMessage(text string) (control.MessageAnswer, error) {
 	return m, nil
 }
 
-// AboutVisitor records the query. Only the visitor 198.51.100.7 is blocked.
+// AboutVisitor records the query. Only the visitor 198.51.100.7 is blocked, and 198.51.100.66 is rejected.
 func (a *landingAgent) AboutVisitor(from netip.Addr) (v control.VisitorAnswer, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -100,6 +100,10 @@ func (a *landingAgent) AboutVisitor(from netip.Addr) (v control.VisitorAnswer, e
 		v.OwnBlock = a.cases["stranger"]
 		v.Link = "stranger"
 		v.Contact = a.policy.Contact
+	}
+	if from == netip.MustParseAddr("198.51.100.66") {
+		v.Rejected = true
+		v.Link = "rejected"
 	}
 	return v, nil
 }
@@ -474,5 +478,17 @@ func TestLandingTranslationsAreComplete(t *testing.T) {
 			wantContains(t, l.code+" subject", subject, "198.18.0.1")
 			wantLacks(t, l.code+" request", subject+body, "%!")
 		}
+	}
+}
+
+func TestLandingPageShowsChecksToRejectedVisitor(t *testing.T) {
+	agent := newLandingAgent()
+	agent.cases["rejected"] = control.OwnBlock{Source: netip.MustParsePrefix("198.51.100.66/32"), Rejected: true}
+	proxy := serveLandingSite(t, agent).forwardedFor("198.51.100.66")
+
+	for _, path := range []string{"/blocked/", "/blocked/rejected"} {
+		text := proxy.get(path).text
+		wantContains(t, path, text, "recently rejected", "Spamhaus", "Reverse DNS", "HELO name")
+		wantLacks(t, path, text, "retries")
 	}
 }

@@ -44,16 +44,16 @@ type landingTexts struct {
 	urgentContact string // format string that takes the contact address
 	BackLink      string
 
-	checksTitle                                                      string // heading of the check results
-	dnsblLabel, notListed, ptrLabel, heloLabel, spfLabel, retryLabel string
-	addressLabel, listedUnnamed, listingUnknown, noCurrentListing    string
+	checksTitle                                                   string // heading of the check results
+	dnsblLabel, notListed, ptrLabel, heloLabel, spfLabel          string
+	addressLabel, listedUnnamed, listingUnknown, noCurrentListing string
 
 	// Several of these texts are format strings: ptrMismatch takes the PTR name, heloMismatch takes the HELO and PTR
 	// names, and spfPass and spfFail take the domain.
 	ptrMissing, ptrMismatch, heloMismatch, spfPass, spfFail string
 
 	// blockEnded is a format string that takes the IP address.
-	retriesDeliveryText, blockEnded string
+	blockEnded string
 
 	// These texts make up the email with which a sender requests delisting. delistRequestSubject and
 	// delistRequestServerLine are format strings that take the IP address, and delistRequestSinceLine takes the start
@@ -151,23 +151,21 @@ var landingEnglish = landingTexts{
 	urgentContact: "If it is urgent, contact us: %s",
 	BackLink:      "Check another error message",
 
-	checksTitle:         "How your server appears to others",
-	dnsblLabel:          "Blocklists",
-	notListed:           "not listed",
-	ptrLabel:            "Reverse DNS",
-	heloLabel:           "HELO name",
-	spfLabel:            "SPF",
-	retryLabel:          "Retries",
-	addressLabel:        "IP address",
-	listedUnnamed:       "on a list that we use",
-	listingUnknown:      "could not be checked; please try again later",
-	noCurrentListing:    "we found no current entry for this IP address, but the block still applies",
-	ptrMissing:          "missing; many servers reject mail without it",
-	ptrMismatch:         "%s, which does not resolve back to the IP address",
-	heloMismatch:        "%s (should be %s)",
-	spfPass:             "authorized to send for %s",
-	spfFail:             "not authorized to send for %s",
-	retriesDeliveryText: "your server retries, so queued mail can still arrive",
+	checksTitle:      "How your server appears to others",
+	dnsblLabel:       "Blocklists",
+	notListed:        "not listed",
+	ptrLabel:         "Reverse DNS",
+	heloLabel:        "HELO name",
+	spfLabel:         "SPF",
+	addressLabel:     "IP address",
+	listedUnnamed:    "on a list that we use",
+	listingUnknown:   "could not be checked; please try again later",
+	noCurrentListing: "we found no current entry for this IP address, but the block still applies",
+	ptrMissing:       "missing; many servers reject mail without it",
+	ptrMismatch:      "%s, which does not resolve back to the IP address",
+	heloMismatch:     "%s (should be %s)",
+	spfPass:          "authorized to send for %s",
+	spfFail:          "not authorized to send for %s",
 	blockEnded: "The blocklist entry that caused the block of %s has been removed, " +
 		"so we have lifted the block.",
 
@@ -274,18 +272,16 @@ var landingGerman = landingTexts{
 	ptrLabel:       "Reverse DNS",
 	heloLabel:      "HELO-Name",
 	spfLabel:       "SPF",
-	retryLabel:     "Zustellversuche",
 	addressLabel:   "IP-Adresse",
 	listedUnnamed:  "auf einer Liste, die wir verwenden",
 	listingUnknown: "Prüfung nicht möglich; bitte versuchen Sie es später erneut",
 	noCurrentListing: "für diese IP-Adresse haben wir keinen aktuellen Eintrag gefunden, " +
 		"die Sperre gilt aber weiter",
-	ptrMissing:          "fehlt; viele Server lehnen E-Mails ohne diesen Eintrag ab",
-	ptrMismatch:         "%s (löst nicht zur IP-Adresse auf)",
-	heloMismatch:        "%s (sollte %s lauten)",
-	spfPass:             "darf für %s senden",
-	spfFail:             "darf nicht für %s senden",
-	retriesDeliveryText: "Ihr Server versucht es erneut, wartende E-Mails können also noch ankommen",
+	ptrMissing:   "fehlt; viele Server lehnen E-Mails ohne diesen Eintrag ab",
+	ptrMismatch:  "%s (löst nicht zur IP-Adresse auf)",
+	heloMismatch: "%s (sollte %s lauten)",
+	spfPass:      "darf für %s senden",
+	spfFail:      "darf nicht für %s senden",
 	blockEnded: "Der Sperrlisteneintrag, der zur Sperre von %s geführt hat, wurde entfernt. " +
 		"Wir haben die Sperre aufgehoben.",
 
@@ -390,19 +386,17 @@ var landingFrench = landingTexts{
 	ptrLabel:       "DNS inverse",
 	heloLabel:      "Nom HELO",
 	spfLabel:       "SPF",
-	retryLabel:     "Nouvelles tentatives",
 	addressLabel:   "Adresse IP",
 	listedUnnamed:  "sur une liste que nous utilisons",
 	listingUnknown: "vérification impossible ; réessayez plus tard",
 	noCurrentListing: "aucune inscription actuelle trouvée pour cette adresse IP, " +
 		"mais le blocage reste en vigueur",
-	ptrMissing:          "absent ; de nombreux serveurs refusent les messages dans ce cas",
-	ptrMismatch:         "%s, qui ne pointe pas vers l’adresse IP",
-	heloMismatch:        "%s (devrait être %s)",
-	spfPass:             "autorisé à envoyer pour %s",
-	spfFail:             "non autorisé à envoyer pour %s",
-	retriesDeliveryText: "votre serveur réessaie, les messages en attente peuvent donc encore arriver",
-	blockEnded:          "L’inscription à l’origine du blocage de %s a été retirée : le blocage a été levé.",
+	ptrMissing:   "absent ; de nombreux serveurs refusent les messages dans ce cas",
+	ptrMismatch:  "%s, qui ne pointe pas vers l’adresse IP",
+	heloMismatch: "%s (devrait être %s)",
+	spfPass:      "autorisé à envoyer pour %s",
+	spfFail:      "non autorisé à envoyer pour %s",
+	blockEnded:   "L’inscription à l’origine du blocage de %s a été retirée : le blocage a été levé.",
 
 	delistRequestIntro:      "Une fois la cause corrigée, demandez-nous de débloquer votre serveur :",
 	delistRequestSubject:    "Merci de débloquer %s",

@@ -213,6 +213,9 @@ func newTimeline(r *control.Reputation, results []control.OwnListStatus) *timeli
 				total += l.Until.Sub(l.From)
 			}
 		}
+		if resultByZone[zone] == resultListed { // the history may not have a new listing yet
+			row.ListedPath += periodPath(timelineWidth, timelineWidth, listedTop)
+		}
 		row.Caption = timelineCaption(count, total, resultByZone[zone])
 		t.Rows = append(t.Rows, row)
 	}

@@ -174,3 +174,13 @@ func TestUnansweredDNSBLIsNotShownAsClean(t *testing.T) {
 		}
 	}
 }
+
+func TestTimelineDrawsNewListing(t *testing.T) {
+	reputation := &control.Reputation{Now: time.Now(), About: new(control.OwnAddressDetails)}
+	for result, want := range map[string]bool{resultListed: true, "clean": false} {
+		lists := []control.OwnListStatus{{ListAnswer: control.ListAnswer{Zone: "bl.example", Says: result}}}
+		if path := newTimeline(reputation, lists).Rows[0].ListedPath; (path != "") != want {
+			t.Errorf("the bar for the result %s is %q, want one: %t", result, path, want)
+		}
+	}
+}

@@ -109,7 +109,7 @@ func TestSelfServiceDelistingInBrowser(t *testing.T) {
 			"We are blocking mail from 198.51.100.7", "(in 3 days)", "unwanted mail to our users",
 			"What you can do", "by phone",
 		},
-		"hand":    {"blocked it manually", "does not expire", "Only we can lift this block"},
+		"hand":    {"An administrator or a tool", "does not expire", "Only we can lift this block"},
 		"month":   {"We are blocking mail from 2001:db8:1234:5678::/64", "less than a month ago"},
 		"today":   {"try again tomorrow"},
 		"later":   {"like a spam source", "by phone"},
@@ -328,10 +328,16 @@ func TestSenderPageExplainsAllowance(t *testing.T) {
 func TestSenderPageSaysWhenToTryAgain(t *testing.T) {
 	now := time.Now()
 	for _, l := range languages {
-		page := l.newBlockPage(&control.OwnBlock{Blocked: true, Now: now, NextTrial: now.Add(14 * time.Minute)})
-		wantContains(t, l.code+" page", page.Advice, l.inMinutes.format(14), " 90 ")
+		page := l.newBlockPage(&control.OwnBlock{
+			Blocked:   true,
+			Now:       now,
+			Until:     now.Add(72 * time.Hour),
+			NextTrial: now.Add(14 * time.Minute),
+		})
+		wantContains(t, l.code+" page", page.ExpiryText, l.inMinutes.format(14), " 90 ")
+		wantLacks(t, l.code+" page", page.ExpiryText+page.Advice, l.inDays.format(3), l.afterExpiryText)
 
 		page = l.newBlockPage(&control.OwnBlock{Blocked: true, Now: now})
-		wantLacks(t, l.code+" page of a client without trials", page.Advice, " 90 ")
+		wantLacks(t, l.code+" page of a client without trials", page.ExpiryText, " 90 ")
 	}
 }

@@ -142,7 +142,7 @@ func TestPolicyFollowsReloadedFeeds(t *testing.T) {
 	}
 }
 
-func TestOnlyBlockedVisitorGetsLink(t *testing.T) {
+func TestBlockedVisitorGetsLink(t *testing.T) {
 	t.Parallel()
 	agent := newPageAgent(t)
 	blockAll(t, agent, block.Dictionary, "198.18.0.1", "2001:db8:1:2::/64")
@@ -166,6 +166,38 @@ func TestOnlyBlockedVisitorGetsLink(t *testing.T) {
 		info := ownBlock(t, agent, visitor.Link)
 		if !info.Blocked || info.Source != visitor.Source {
 			t.Errorf("OwnBlock for the link of %s = %+v, want a block of %s", addr, info, visitor.Source)
+		}
+	}
+}
+
+func TestRejectedVisitorGetsChecks(t *testing.T) {
+	t.Parallel()
+	agent, _ := newDNSBLAgent(t, psblZone)
+	const envelope = "; from=<a@example.net> to=<b@example.org> proto=ESMTP helo=<out.example.net>"
+	agent.ProcessSMTPD(
+		"NOQUEUE: reject: RCPT from unknown[198.18.0.1]: 554 5.7.1 Service unavailable; "+
+			"Client host [198.18.0.1] blocked using "+psblZone+envelope,
+		"NOQUEUE: reject: RCPT from unknown[198.18.0.2]: 450 4.7.1 Client host rejected: "+
+			"cannot find your reverse hostname, [198.18.0.2]"+envelope,
+		agenttest.UnknownRecipient("198.18.0.4"),
+	)
+	agent.History.AddSample(netip.MustParsePrefix("198.18.0.3/32"), []byte(
+		"2026-12-23 10:16:00 H=(out.example.net) [198.18.0.3] F=<a@example.net> rejected RCPT <b@example.org>: "+
+			"198.18.0.3 is in a black list at "+psblZone))
+
+	for addr, want := range map[string]bool{
+		"198.18.0.1": true, "198.18.0.2": true, "198.18.0.3": true, "198.18.0.4": false,
+	} {
+		visitor, err := agent.Server.AboutVisitor(netip.MustParseAddr(addr))
+		if err != nil {
+			t.Fatalf("AboutVisitor(%s): %v", addr, err)
+		}
+		wantEqual(t, addr+" is blocked", visitor.Blocked, false)
+		wantEqual(t, addr+" gets a link", visitor.Link != "", want)
+		if visitor.Link != "" {
+			check := checkSender(t, agent, visitor.Link, "")
+			wantEqual(t, addr+": reverse DNS", check.RDNS, "none")
+			wantEqual(t, addr+": HELO name", check.Helo, "out.example.net")
 		}
 	}
 }
