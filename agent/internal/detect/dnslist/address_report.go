@@ -51,6 +51,13 @@ func (e *Engine) Report(ctx context.Context, a netip.Addr) []Answer {
 	return task.Map(zones, func(z *zone) Answer { return z.report(ctx, a) })
 }
 
+type freshAnswersKey struct{}
+
+// WithFreshAnswers returns a context with which Report does not take return codes from the resolver's cache.
+func WithFreshAnswers(ctx context.Context) context.Context {
+	return context.WithValue(ctx, freshAnswersKey{}, true)
+}
+
 // report queries one list for an address and describes its answer.
 func (z *zone) report(ctx context.Context, a netip.Addr) Answer {
 	result := z.lookupSource(ctx, a)

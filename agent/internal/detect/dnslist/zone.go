@@ -207,7 +207,7 @@ func (z *zone) query(ctx context.Context, a netip.Addr, kind queryKind) queryRes
 	}
 
 	lookup := z.engine.opts.Resolver.Lookup
-	if kind == healthCheckQuery {
+	if kind == healthCheckQuery || ctx.Value(freshAnswersKey{}) != nil {
 		lookup = z.engine.opts.Resolver.Fresh
 	}
 	ans, err := lookup(ctx, dnsbl.QueryName(a, z.QuerySuffix()), dns.TypeA)

@@ -22,6 +22,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/detect/dnslist"
@@ -32,6 +34,7 @@ const (
 	minCheckInterval    = time.Hour              // time between checks of one address, with 5% jitter
 	minQueryDelay       = 200 * time.Millisecond // minimum pause between the checks of two addresses
 	queryTimeout        = 30 * time.Second       // time limit for all DNSBL queries about one address
+	refreshTimeout      = 5 * time.Second        // replaces queryTimeout while an operator waits for the result
 	saveInterval        = 5 * time.Minute        // time between saves if only the query times have changed
 	historySaveInterval = 15 * time.Minute       // time between history saves if no DNSBL result has changed
 )
@@ -39,6 +42,7 @@ const (
 // These limits bound the query volume and the event log.
 const (
 	MaxDailyChecks   = 12_288               // address checks per day, each against all DNSBLs
+	refreshBurst     = 20                   // checks that operators can request in quick succession
 	eventRetention   = 365 * 24 * time.Hour // how long events are kept
 	maxEvents        = 20_000
 	maxEventsPerPair = 100 // events kept for each combination of address and DNSBL
@@ -81,7 +85,7 @@ type OwnAddress struct {
 type Options struct {
 	Own        []netip.Prefix // the site's own addresses and networks
 	Lists      ListQuerier
-	DailyLimit int // address checks per day, from 1 to MaxDailyChecks
+	DailyLimit int // scheduled checks per day, from 1 to MaxDailyChecks; operators can request as many again
 
 	Saved        []byte // data that Save returned before the restart
 	SavedHistory []byte // data that SaveHistory returned before the restart
@@ -95,6 +99,11 @@ type Options struct {
 type Checker struct {
 	opts          Options
 	checkInterval time.Duration // time between checks of one address
+
+	// checking is held during a check, so that an older answer cannot replace a newer one.
+	checking chan struct{}
+	// refreshLimit keeps a script that polls an address from exhausting the query budgets of the DNSBLs.
+	refreshLimit *rate.Limiter
 
 	// jitter varies the time between two checks. Tests that assert dates replace it.
 	jitter func(time.Duration) time.Duration
@@ -122,6 +131,8 @@ func NewChecker(o Options) (*Checker, error) {
 	c := &Checker{
 		opts:          o,
 		checkInterval: max(minCheckInterval, intervalAtLimit),
+		checking:      make(chan struct{}, 1),
+		refreshLimit:  rate.NewLimiter(rate.Every(24*time.Hour/time.Duration(o.DailyLimit)), refreshBurst),
 		jitter:        randomJitter,
 		byAddress:     map[netip.Addr]*OwnAddress{},
 	}
@@ -155,16 +166,39 @@ func (c *Checker) Run(ctx context.Context) {
 			continue
 		}
 
-		queryCtx, cancel := context.WithTimeout(ctx, queryTimeout)
-		answers := c.opts.Lists.Report(queryCtx, own.Address)
-		cancel()
-		if ctx.Err() != nil {
-			return
-		}
+		c.check(ctx, own, queryTimeout)
+	}
+}
 
-		for _, e := range c.applyResults(own, answers) {
-			c.opts.OnEvent(e)
-		}
+// refresh checks a monitored address ahead of its schedule, unless too many such checks have been requested.
+func (c *Checker) refresh(ctx context.Context, addr netip.Addr) {
+	c.mu.Lock()
+	own := c.byAddress[addr]
+	c.mu.Unlock()
+
+	if own != nil && c.refreshLimit.Allow() {
+		c.check(dnslist.WithFreshAnswers(ctx), own, refreshTimeout)
+	}
+}
+
+// check queries the DNSBLs for an address, records their answers and reports the changes.
+func (c *Checker) check(ctx context.Context, own *OwnAddress, timeout time.Duration) {
+	queryCtx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	select {
+	case c.checking <- struct{}{}:
+		defer func() { <-c.checking }()
+	case <-queryCtx.Done():
+		return
+	}
+
+	answers := c.opts.Lists.Report(queryCtx, own.Address)
+	if ctx.Err() != nil {
+		return
+	}
+	for _, e := range c.applyResults(own, answers) {
+		c.opts.OnEvent(e)
 	}
 }
 

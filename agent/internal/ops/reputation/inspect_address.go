@@ -39,6 +39,11 @@ func (m *Monitor) InspectAddress(ctx context.Context, addr netip.Addr) (control.
 		return control.OwnAddressDetails{}, errNeverMonitored(addr)
 	}
 
+	// The last scheduled check may predate a listing or a delisting.
+	if len(m.lists.Lists()) > 0 {
+		m.Checker.refresh(ctx, monitored)
+	}
+
 	history := m.Checker.History(monitored)[0]
 	details := control.OwnAddressDetails{
 		Address: monitored,
