@@ -37,6 +37,8 @@ type Status struct {
 	Sources int               `json:"sources"`          // number of clients that have a score
 	// KnownSenders is the number of clients with mail credit.
 	KnownSenders int `json:"known_senders"`
+	// CompromisedAccounts is the number of possibly compromised accounts that have an open incident on this node.
+	CompromisedAccounts int `json:"compromised_accounts,omitempty"`
 
 	EventsByMTA map[string]map[string]uint64 `json:"events_by_mta"` // event counts by MTA and kind
 	SamplesLost uint64                       `json:"samples_lost"`  // packet samples lost because the agent was busy
@@ -168,6 +170,9 @@ type OwnCount struct {
 	Unknown int            `json:"unknown,omitempty"` // number of addresses that lack a recent result from some DNSBL
 	Listed  int            `json:"listed"`            // number of addresses on at least one DNSBL
 	Lists   map[string]int `json:"lists"`             // number of listed addresses per DNSBL
+
+	// SenderScores holds the score, from 0 to 100, of each address that score.senderscore.com has recently rated.
+	SenderScores map[string]int `json:"sender_scores,omitempty"`
 }
 
 // Publish is the status of dns.publish, which serves the block table as a DNSBL.

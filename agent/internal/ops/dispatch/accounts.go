@@ -56,6 +56,11 @@ func (m *AccountMonitor) ForceSave() {
 	m.opts.Anomalies.ForceSave()
 }
 
+// CountCompromised adds the number of possibly compromised accounts, locked or not, to the status.
+func (m *AccountMonitor) CountCompromised(status *control.Status, _ map[string]string) {
+	status.CompromisedAccounts = len(m.opts.Logins.OpenCases(control.CaseHacked, time.Time{}))
+}
+
 // Run calls Tick once a minute until ctx ends.
 func (m *AccountMonitor) Run(ctx context.Context) {
 	task.Every(ctx, time.Minute, func(now time.Time) { m.Tick(m.opts.Table.TrustedNow(now)) })

@@ -16,9 +16,9 @@ import (
 //	mxshield_packets_total{verdict="drop",reason="drop_exact"} 123456
 //	mxshield_blocks{cause="dictionary",family="ipv4"} 214
 //
-// Cardinality is bounded. Label values are constants, names from the config (inputs, DNSBLs, resolvers, interfaces) or
-// names of cluster nodes. SMTP clients cannot create a label value, and there are no per-source series. A scrape is
-// cheap because it only reads counters that the agent maintains anyway.
+// Cardinality is bounded. Label values are constants, names from the config (inputs, DNSBLs, resolvers, interfaces, own
+// addresses) or names of cluster nodes. SMTP clients cannot create a label value, and there are no per-source series. A
+// scrape is cheap because it only reads counters that the agent maintains anyway.
 
 // A collector exports the agent's status. It is called for each scrape, so it must be safe for concurrent use.
 type collector func() control.Status
@@ -143,6 +143,7 @@ func collectDetection(emit emitFunc, s *control.Status) {
 		}
 	}
 	emit(scoredSources, float64(s.Sources))
+	emit(compromisedAccounts, float64(s.CompromisedAccounts))
 
 	failing := 0
 	for _, rule := range s.Senders {
@@ -280,6 +281,9 @@ func collectOwnAddresses(emit emitFunc, own *control.OwnCount) {
 	emit(ownAddressesListed, float64(own.Listed))
 	for zone, n := range own.Lists {
 		emit(ownListingsByDNSBL, float64(n), zone)
+	}
+	for address, score := range own.SenderScores {
+		emit(ownSenderScore, float64(score), address)
 	}
 }
 

@@ -164,6 +164,12 @@ var (
 	ownAddresses       = newGauge("own_addresses", "Own IP addresses that are monitored for DNSBL listings.")
 	ownAddressesListed = newGauge("own_addresses_listed", "Own IP addresses listed on at least one DNSBL.")
 	ownListingsByDNSBL = newGauge("own_listings", "Own IP addresses listed, by DNSBL.", "zone")
+	ownSenderScore     = newGauge("own_sender_score",
+		"Sender Score of an own IP address, from 0 (worst) to 100, if score.senderscore.com has recently rated it.",
+		"address")
+
+	compromisedAccounts = newGauge("compromised_accounts",
+		"Possibly compromised accounts, locked or not, that have an open incident on this node.")
 
 	publishedDNSBLQueries = newCounter("publish_queries", "Queries received by the published DNSBL.")
 	publishedDNSBLHits    = newCounter("publish_listed",

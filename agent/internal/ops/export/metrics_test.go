@@ -61,7 +61,12 @@ func fullStatus() control.Status {
 			Resolvers: []control.DNSServer{{Server: "127.0.0.1:53", Down: true, Millis: 250}},
 			Lists:     []control.DNSList{{Zone: "bl.example", IPv4: "ok", IPv6: "suspended", Left: 5}},
 		},
-		Own:     &control.OwnCount{Watched: 2, Listed: 1, Lists: map[string]int{"bl.example": 1}},
+		Own: &control.OwnCount{
+			Watched:      2,
+			Listed:       1,
+			Lists:        map[string]int{"bl.example": 1},
+			SenderScores: map[string]int{"192.0.2.25": 97},
+		},
 		Publish: &control.Publish{Queries: 4},
 		Hold:    &control.PreAcceptStatus{IPv4: true, Held: 8, Listed: 1, Millis: 500},
 		Limits:  &control.Limits{SYNPerSource: 20},
@@ -81,6 +86,8 @@ func fullStatus() control.Status {
 			Lag:      4,
 		},
 		Notify: []control.NotifyChannel{{Way: "mail", Sent: 2}},
+
+		CompromisedAccounts: 3,
 	}
 }
 
@@ -161,6 +168,8 @@ func TestCollectorExportsStatusAsMetrics(t *testing.T) {
 		`mxshield_dns_list_suspended{family=ipv6,zone=bl.example}`:    1,
 		`mxshield_dns_list_queries_left{zone=bl.example}`:             5,
 		`mxshield_hold_results_total{result=listed}`:                  1,
+		`mxshield_compromised_accounts{}`:                             3,
+		`mxshield_own_sender_score{address=192.0.2.25}`:               97,
 		`mxshield_own_listings{zone=bl.example}`:                      1,
 
 		`mxshield_cluster_refused_total{}`:      3,

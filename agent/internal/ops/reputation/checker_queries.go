@@ -34,12 +34,15 @@ func (c *Checker) Listed() (counts *control.OwnCount, listed []OwnAddress) {
 
 	now := c.opts.Now()
 	isUnresponsive := func(s ListStatus) bool { return c.history.isUnresponsive(s, now) }
-	counts = &control.OwnCount{Watched: len(c.addresses), Lists: map[string]int{}}
+	counts = &control.OwnCount{Watched: len(c.addresses), Lists: map[string]int{}, SenderScores: map[string]int{}}
 	for _, own := range c.addresses {
 		for _, s := range own.Lists {
 			counts.Lists[s.List] += 0 // a DNSBL without listings has an entry too
 			if s.Result == dnslist.Listed {
 				counts.Lists[s.List]++
+			}
+			if score, ok := s.senderScore(); ok && !isUnresponsive(s) {
+				counts.SenderScores[own.Address.String()] = score
 			}
 		}
 		if len(own.Lists) == 0 || slices.ContainsFunc(own.Lists, isUnresponsive) {
@@ -53,6 +56,18 @@ func (c *Checker) Listed() (counts *control.OwnCount, listed []OwnAddress) {
 
 	slices.SortStableFunc(listed, mostListedFirst)
 	return counts, listed
+}
+
+// senderScoreCodes contains the return codes of Sender Score whose last octet is a score.
+var senderScoreCodes = netip.MustParsePrefix("127.0.4.0/25")
+
+// senderScore returns the score of the address, if the list is Sender Score and has rated it.
+func (s ListStatus) senderScore() (score int, ok bool) {
+	i := slices.IndexFunc(s.Answer.Codes, senderScoreCodes.Contains)
+	if s.List != "score.senderscore.com" || i < 0 {
+		return 0, false
+	}
+	return int(s.Answer.Codes[i].As4()[3]), true
 }
 
 func (o OwnAddress) clone() OwnAddress {
