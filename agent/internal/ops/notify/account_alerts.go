@@ -1,11 +1,13 @@
 package notify
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/internal/lib/task"
 )
 
 // This file turns incidents about the accounts of local users into alerts for the operator. An incident
@@ -18,17 +20,14 @@ import (
 func (c *Collector) ReportAccountCase(incident *control.AccountCase, now time.Time) {
 	if incident.Kind == control.CaseNewNetwork && c.Notifier.HasRecipients() {
 		c.Notifier.AddOneShot(now, Alert{
-			Topic: suspiciousLoginTopic,
-			Key:   incident.Login,
-			Text:  "Account " + incident.Login + ": " + incident.Text + ".",
-			Hint:  "If the owner does not recognize this login, reset the account's password and close its sessions.",
+			Topic:  suspiciousLoginTopic,
+			Key:    incident.Login,
+			Text:   "Account " + incident.Login + ": " + incident.Text + ".",
+			Hint:   "If the owner does not recognize this login, reset the account's password and close its sessions.",
+			Opened: incident.Since,
 		})
 	}
 }
-
-// maxBruteForceAlerts limits the number of alerts about accounts under attack. The notifier tracks at most 1,000
-// alerts, so an attack on that many accounts would otherwise displace all other alerts.
-const maxBruteForceAlerts = 100
 
 // BruteForceAlerts returns an alert for each account under a distributed brute force attack, oldest attack first, and
 // then for each one with rapid failures from an address of its owner.
@@ -36,7 +35,7 @@ func (c *Collector) BruteForceAlerts(now time.Time) (list []Alert) {
 	attacked := c.opts.Accounts.AccountsUnderAttack(c.opts.Table.TrustedNow(now))
 	slices.SortStableFunc(attacked, func(a, b control.Account) int { return a.Guessed.Since.Compare(b.Guessed.Since) })
 
-	for _, account := range attacked[:min(len(attacked), maxBruteForceAlerts)] {
+	for _, account := range attacked[:min(len(attacked), maxAlertRecords)] {
 		list = append(list, Alert{
 			Topic: bruteForceTopic,
 			Key:   account.Login,
@@ -47,7 +46,7 @@ func (c *Collector) BruteForceAlerts(now time.Time) (list []Alert) {
 
 	for _, incident := range c.opts.Accounts.OpenCases(control.CaseGuessed, time.Time{}) {
 		hasAlert := func(a Alert) bool { return a.Key == incident.Login }
-		if len(list) < maxBruteForceAlerts && !slices.ContainsFunc(list, hasAlert) {
+		if len(list) < maxAlertRecords && !slices.ContainsFunc(list, hasAlert) {
 			text := "Account " + incident.Login + ": " + incident.Text + "."
 			list = append(list, Alert{Topic: bruteForceTopic, Key: incident.Login, Text: text, Since: incident.Since})
 		}
@@ -60,7 +59,13 @@ func (c *Collector) CompromisedAlerts() (list []Alert) {
 	for _, incident := range c.opts.Accounts.OpenCases(control.CaseHacked, time.Time{}) {
 		containment := describeContainment(&incident)
 		text := fmt.Sprintf("Account %s may be compromised: %s. %s", incident.Login, incident.Text, containment)
-		list = append(list, Alert{Topic: compromisedTopic, Key: incident.Login, Text: text, Since: incident.Since})
+		list = append(list, Alert{
+			Topic:  compromisedTopic,
+			Key:    incident.Login,
+			Text:   text,
+			Since:  incident.Since,
+			Opened: incident.Since,
+		})
 	}
 	return list
 }
@@ -77,6 +82,37 @@ func (c *Collector) settledCompromisedAlerts(now time.Time) []Alert {
 		}
 	}
 	return slices.DeleteFunc(c.CompromisedAlerts(), func(a Alert) bool { return slices.Contains(locking, a.Key) })
+}
+
+// addMissingLocks adds the nodes on which a compromised account is not locked to its alert. That takes a request to
+// each peer, so it is done only for the alerts that the next message describes.
+func (c *Collector) addMissingLocks(alerts []Alert, missingLocks func(login string) string) {
+	var pending []*Alert
+	for i := range alerts {
+		if alert := &alerts[i]; alert.Topic == compromisedTopic && !c.Notifier.hasReported(alert) {
+			pending = append(pending, alert)
+		}
+	}
+	slices.SortFunc(pending, func(a, b *Alert) int { // the order of advanceTopic
+		return cmp.Or(a.Since.Compare(b.Since), cmp.Compare(a.Text, b.Text))
+	})
+	pending = pending[:min(len(pending), maxAlertsPerMessage)]
+
+	texts := task.Map(pending, func(alert *Alert) string { return missingLocks(alert.Key) })
+	for i, text := range texts {
+		if text != "" {
+			pending[i].Hint = text + " To lock an account on every node, see `mxshieldctl manual abuse`."
+		}
+	}
+}
+
+// hasReported reports whether a message about the incident of the alert has been queued.
+func (n *Notifier) hasReported(alert *Alert) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	record := n.AlertLog.Records[alert.id()]
+	return record != nil && record.MessageID != notSent && record.Opened.Equal(alert.Opened)
 }
 
 // describeContainment returns a sentence that states whether a compromised account can still send mail.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
@@ -18,6 +19,7 @@ type Topic struct {
 	Delay       time.Duration // how long an alert must last before it is reported
 	OneShot     bool          // alerts are single events, so no "resolved" message follows
 	ClusterWide bool          // all nodes see the same problem, so only one sends a message
+	KeyIsLogin  bool          // a message lists the keys of the alerts that it does not describe
 
 	// Impact describes the consequences of the problem and what mxshield does until it is fixed.
 	Impact  string
@@ -32,18 +34,28 @@ type Alert struct {
 	Hint    string    // remedy that is specific to this alert
 	Subject string    // overrides the topic's subject if set
 	Since   time.Time // start of the problem; zero means now
+
+	// Opened is the start of the incident that the alert is about, or zero. A later incident with the same key is a new
+	// alert, even if the earlier one has not been resolved yet.
+	Opened time.Time
 }
+
+// id returns the key of the alert in alertLog.Records.
+func (a *Alert) id() string { return a.Topic.Name + " " + a.Key }
 
 const (
 	resolveTimeout = 30 * time.Minute // an alert that is absent for this long is resolved
 
-	// minNotifyInterval is the minimum time between the first two messages on an alert topic. The interval doubles with
-	// each further message, up to a day.
-	minNotifyInterval = time.Hour
+	// minNotifyInterval is the minimum time between the first two messages on a topic. The interval doubles with each
+	// further message, so that a series of alerts shares a few messages. These values were chosen, not measured.
+	minNotifyInterval = 20 * time.Second
+	maxNotifyInterval = 5 * time.Minute
+	backoffResetTime  = time.Hour // time without a message after which the interval starts over
 
 	day                 = 24 * time.Hour
-	maxAlertRecords     = 1000
-	maxAlertsPerMessage = 3 // alerts listed in one message; further alerts are only counted
+	maxAlertRecords     = 1000 // for each topic, so that a botnet cannot displace the alerts of other topics
+	maxAlertsPerMessage = 3    // alerts described in one message
+	maxLoginListLength  = 5000 // characters for the logins of the further alerts
 )
 
 // alertLog decides when the operator gets a message about an alert. It is given the list of all current alerts again
@@ -55,6 +67,7 @@ const (
 //	10:50  it has been absent for resolveTimeout, so it is resolved: a second message says so
 //
 // Alerts of one topic that fire at the same time share one message, and so do alerts that resolve at the same time.
+// Earlier messages delay an alert by at most maxNotifyInterval. Repeats are limited for each alert; see resolveDelay.
 //
 // All hosts (nodes) of a cluster see a cluster-wide alert, but only one should report it. Each node announces to the
 // others, its peers, which alerts it has reported, and they then stay silent; see deferToPeers.
@@ -74,8 +87,11 @@ type alertRecord struct {
 	ResolvedAt  time.Time `json:"ended,omitzero"`
 	Recurrences int       `json:"again,omitempty"` // number of times the alert fired again within a day of resolving
 	OneShot     bool      `json:"once,omitempty"`
-	Hash        uint32    `json:"mark,omitempty"` // identifies a cluster-wide alert to the other nodes
+	Hash        uint32    `json:"mark,omitempty"`  // identifies a cluster-wide alert to the other nodes
+	Opened      time.Time `json:"opened,omitzero"` // see Alert.Opened; zero in the records of releases up to 0.10.0
 
+	// login is the account that the alert is about, if any. advanceTopic derives it from the key of the record.
+	login string
 	// peerStoppedAt is when another node, which had already notified the operator of this alert, stopped announcing the
 	// alert to the cluster.
 	peerStoppedAt time.Time
@@ -157,29 +173,24 @@ func (l *alertLog) observe(now time.Time, alerts []Alert) {
 	}
 }
 
-// add creates or updates the record of an alert that is present, and returns its key in Records. If the log is full, a
-// new alert gets no record.
+// add creates or updates the record of an alert that is present, and returns its key in Records. If its topic is full,
+// a new alert gets no record.
 func (l *alertLog) add(now time.Time, alert *Alert) (id string) {
 	if l.Records == nil {
 		l.Records = map[string]*alertRecord{}
 	}
 
-	id = alert.Topic.Name + " " + alert.Key
+	id = alert.id()
 	since := alert.Since
 	if since.IsZero() || since.After(now) {
 		since = now
 	}
 
-	limit := maxAlertRecords
-	if alert.Topic == blockedSenderTopic { // a botnet must leave room for other alerts
-		limit /= 2
-	}
-
 	record := l.Records[id]
 	switch {
-	case record == nil && len(l.Records) >= limit:
+	case record == nil && !l.makeRoom(alert.Topic):
 		return id
-	case record == nil:
+	case record == nil, !record.Opened.IsZero() && !record.Opened.Equal(alert.Opened):
 		record = &alertRecord{Topic: alert.Topic.Name, Since: since, OneShot: alert.Topic.OneShot}
 		l.Records[id] = record
 	case !record.ResolvedAt.IsZero(): // a resolved alert has recurred, and must be reported again
@@ -194,11 +205,33 @@ func (l *alertLog) add(now time.Time, alert *Alert) (id string) {
 	if alert.Topic.ClusterWide {
 		record.Hash = alertHash(id)
 	}
+	record.Opened = alert.Opened
 	record.absentSince = time.Time{}
 	record.Text = Sanitize(alert.Text, maxLineLength)
 	record.Hint = Sanitize(alert.Hint, maxLineLength)
 	record.Subject = Sanitize(alert.Subject, maxSubjectLength)
 	return id
+}
+
+// makeRoom reports whether the topic can have another record. If the topic is full, it deletes a resolved one.
+func (l *alertLog) makeRoom(topic *Topic) bool {
+	count := 0
+	resolvedID := ""
+	for id, record := range l.Records {
+		if record.Topic != topic.Name {
+			continue
+		}
+		count++
+		if !record.ResolvedAt.IsZero() {
+			resolvedID = id
+		}
+	}
+
+	if count < maxAlertRecords {
+		return true
+	}
+	delete(l.Records, resolvedID)
+	return resolvedID != ""
 }
 
 // alertHash returns the hash by which nodes identify a cluster-wide alert. It is never 0.
@@ -234,9 +267,12 @@ func (l *alertLog) advanceTopic(now time.Time, topic *Topic, peers PeerState) (f
 		delay += peers.Delay
 	}
 
-	for _, record := range l.Records {
+	for id, record := range l.Records {
 		if record.Topic != topic.Name {
 			continue
+		}
+		if topic.KeyIsLogin {
+			_, record.login, _ = strings.Cut(id, " ")
 		}
 
 		// An unreported alert fires once it has lasted for the delay.
@@ -272,15 +308,15 @@ func (r *alertRecord) resolveDelay() time.Duration {
 // isActive reports whether the rate limit forbids a message now. It does not after the clock was set back.
 func (b topicBackoff) isActive(now time.Time) bool {
 	elapsed := now.Sub(b.LastSent)
-	return elapsed >= 0 && elapsed < b.Interval
+	return elapsed >= 0 && elapsed < min(b.Interval, maxNotifyInterval) // older releases saved up to a day
 }
 
-// extendBackoff records that a message on the topic is sent now, and doubles the interval until the next one. After two
-// days without a message, or after the clock was set back, the interval starts over.
+// extendBackoff records that a message on the topic is sent now, and doubles the interval until the next one. After
+// backoffResetTime without a message, or after the clock was set back, the interval starts over.
 func (l *alertLog) extendBackoff(now time.Time, topic string) {
 	previous := l.Backoffs[topic]
-	interval := min(2*previous.Interval, day)
-	if elapsed := now.Sub(previous.LastSent); elapsed < 0 || elapsed >= 2*day {
+	interval := min(2*previous.Interval, maxNotifyInterval)
+	if elapsed := now.Sub(previous.LastSent); elapsed < 0 || elapsed >= backoffResetTime {
 		interval = minNotifyInterval
 	}
 
@@ -366,7 +402,7 @@ func resolvedMessage(now time.Time, topic *Topic, records []*alertRecord) Messag
 // These are the values of the second argument of alertLines.
 const withHints, withoutHints = true, false
 
-// alertLines formats the first few alerts, optionally with their hints, and adds a count of the rest.
+// alertLines formats the first few alerts, optionally with their hints, and adds the count and logins of the rest.
 func alertLines(records []*alertRecord, addHints bool) (lines []string) {
 	for _, r := range records[:min(len(records), maxAlertsPerMessage)] {
 		line := r.Text
@@ -375,8 +411,19 @@ func alertLines(records []*alertRecord, addHints bool) (lines []string) {
 		}
 		lines = append(lines, line)
 	}
-	if omitted := len(records) - maxAlertsPerMessage; omitted > 0 {
-		lines = append(lines, fmt.Sprintf("And %d more.", omitted))
+
+	rest := records[len(lines):]
+	if len(rest) == 0 {
+		return lines
 	}
-	return lines
+
+	more := fmt.Sprintf("And %d more", len(rest))
+	if rest[0].login != "" {
+		var logins []string
+		for _, r := range rest {
+			logins = append(logins, r.login)
+		}
+		more += ": " + Sanitize(strings.Join(logins, ", "), maxLoginListLength)
+	}
+	return append(lines, more+".")
 }

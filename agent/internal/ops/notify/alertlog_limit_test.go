@@ -2,6 +2,7 @@ package notify
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 )
@@ -17,5 +18,88 @@ func TestBotnetCausesOneMessageAndHidesNoOtherAlert(t *testing.T) {
 	got := log.update(now, topics, []Alert{{Topic: ownAddressListedTopic}}, PeerState{})
 	if len(got) != 2 || got[0].Event == got[1].Event {
 		t.Errorf("the messages are %+v, want one for each topic", got)
+	}
+}
+
+func TestNewSubjectIsReportedWithinMinutes(t *testing.T) {
+	for _, topic := range topics {
+		t.Run(topic.Name, func(t *testing.T) {
+			f := newNotifierFixture(t)
+			f.AlertLog.Backoffs = map[string]topicBackoff{topic.Name: {f.now, day}} // as release 0.10.0 saved it
+
+			var alerts []Alert
+			for i := range 10 {
+				f.restart()
+				f.opts.Topics = topics
+				alerts = append(alerts, Alert{Topic: topic, Key: fmt.Sprint(i)})
+				if got := f.advance(topic.Delay+5*time.Minute, alerts...); len(got) != 1 {
+					t.Fatalf("subject %d caused the messages %q, want one", i, got)
+				}
+			}
+		})
+	}
+}
+
+func TestHundredAccountsAreNamedOnceInFewMessages(t *testing.T) {
+	var log alertLog
+	var alerts []Alert
+	var texts []string
+	for i := range 200 {
+		if i < 100 {
+			login := fmt.Sprintf("user%d@example.org", i)
+			alerts = append(alerts, Alert{Topic: compromisedTopic, Key: login, Text: login})
+		}
+		now := testStart.Add(time.Duration(i) * 3 * time.Second)
+		for _, m := range log.update(now, topics, alerts, PeerState{}) {
+			texts = append(texts, m.Text())
+		}
+	}
+
+	if len(texts) > 5 {
+		t.Errorf("got %d messages, want at most 5", len(texts))
+	}
+	for _, alert := range alerts {
+		if n := strings.Count(strings.Join(texts, ""), alert.Key); n != 1 {
+			t.Errorf("%s was named %d times, want once", alert.Key, n)
+		}
+	}
+}
+
+func TestSecondIncidentOfAccountIsReported(t *testing.T) {
+	const subject = "action required: own IP address listed on a DNSBL"
+	f := newNotifierFixture(t)
+	alert := Alert{Topic: testListedTopic, Key: "anna"} // release 0.10.0 did not save Opened
+	f.wantSubjects(f.advance(time.Minute, alert), subject)
+
+	alert.Opened = testStart
+	f.wantSilence(time.Minute, alert)
+	f.restart()
+	f.wantSilence(time.Minute, alert)
+
+	f.restart()
+	alert.Opened = f.now
+	f.wantSubjects(f.advance(time.Minute, alert), subject)
+}
+
+func TestResolvedAlertsMakeRoomForNewSubject(t *testing.T) {
+	f := newNotifierFixture(t)
+	for i := range maxAlertRecords + 1 {
+		f.AddOneShot(f.now, Alert{Topic: testSenderTopic, Key: fmt.Sprint(i)})
+	}
+	f.wantSubjects(f.advance(time.Hour), "action required: previously accepted sender blocked (1000)")
+
+	f.AddOneShot(f.now, Alert{Topic: testSenderTopic, Key: "new"})
+	f.wantSubjects(f.advance(time.Minute), "action required: previously accepted sender blocked")
+}
+
+func TestFrequentEventDoesNotDisplaceQueuedAlert(t *testing.T) {
+	box := newNotifierFixture(t).outboxes[0]
+	box.addLocked(&Message{Event: "hacked"})
+	for range 2 * maxQueuedMessages {
+		box.addLocked(&Message{Event: "sender"})
+	}
+
+	if first := box.queue[0].Event; first != "hacked" || len(box.queue) != maxQueuedMessages {
+		t.Errorf("the queue has %d messages and starts with %q, want a full one with hacked", len(box.queue), first)
 	}
 }

@@ -157,7 +157,7 @@ func TestFlappingAlertSendsFewMessages(t *testing.T) {
 	}
 }
 
-// Alerts that fire together share one message, and those that follow shortly afterwards share one an hour later.
+// Alerts that fire together share one message, and those that follow shortly afterwards share the next.
 func TestSimultaneousAlertsAreGrouped(t *testing.T) {
 	f := newNotifierFixture(t)
 	var many []Alert
@@ -166,8 +166,8 @@ func TestSimultaneousAlertsAreGrouped(t *testing.T) {
 	}
 
 	f.wantSubjects(f.advance(time.Minute, many[:200]...), "action required: own IP address listed on a DNSBL (200)")
-	f.wantSilence(58*time.Minute, many...)
-	f.wantSubjects(f.advance(2*time.Minute, many...), "action required: own IP address listed on a DNSBL (100)")
+	f.wantSubjects(f.advance(time.Minute, many...), "action required: own IP address listed on a DNSBL (100)")
+	f.wantSilence(59*time.Minute, many...)
 	f.wantSubjects(f.advance(time.Hour), "resolved after 1h1m: own IP address listed on a DNSBL")
 }
 

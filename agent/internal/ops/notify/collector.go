@@ -71,6 +71,7 @@ type CollectorOptions struct {
 type Sources struct {
 	Status          func() (status control.Status, warningsByKey map[string]string)
 	ListedAddresses func() []reputation.OwnAddress // returns the site's own addresses that are listed on a DNSBL
+	MissingLocks    func(login string) string      // says on which nodes an account is not locked; may be nil
 }
 
 // Collector gathers alerts from the agent's components and passes them to a Notifier.
@@ -209,7 +210,12 @@ func (c *Collector) pollLoop(ctx context.Context, sources Sources) {
 
 // Collect gathers the current alerts and passes them to the Notifier.
 func (c *Collector) Collect(sources Sources, now time.Time) {
-	c.Notifier.Update(now, c.snapshot(sources, now))
+	snapshot := c.snapshot(sources, now)
+	if sources.MissingLocks != nil && c.Notifier.HasRecipients() {
+		c.addMissingLocks(snapshot.Alerts, sources.MissingLocks)
+	}
+
+	c.Notifier.Update(now, snapshot)
 	c.announceToPeers()
 }
 
@@ -230,7 +236,7 @@ func (c *Collector) snapshot(sources Sources, now time.Time) Snapshot {
 		alertsFromStatus(&status, warnings),
 		listingAlerts(sources.ListedAddresses()),
 		c.BruteForceAlerts(now),
-		c.settledCompromisedAlerts(now),
+		c.settledCompromisedAlerts(c.opts.Table.TrustedNow(time.Now())), // the clock that dates the hook calls
 	)
 
 	// An alert about an attack must not claim that the attack is mitigated while blocks are not enforced.

@@ -47,7 +47,7 @@ type outbox struct {
 	failingSince              time.Time
 }
 
-// addLocked queues a message. If the queue is full, the oldest message is discarded.
+// addLocked queues a message. If the queue is full, the oldest message of the most frequent event is discarded.
 func (b *outbox) addLocked(m *Message) {
 	b.queue = append(b.queue, m)
 
@@ -56,10 +56,26 @@ func (b *outbox) addLocked(m *Message) {
 		limit = maxQueuedHookCalls
 	}
 	if len(b.queue) > limit {
-		b.queue = b.queue[1:]
+		i := oldestOfMostFrequentEvent(b.queue)
+		b.queue = slices.Delete(b.queue, i, i+1)
 		b.discardedCount++
 	}
 	b.wakeup.Notify()
+}
+
+// oldestOfMostFrequentEvent returns the index of the message to discard, so that one event cannot displace the others.
+func oldestOfMostFrequentEvent(queue []*Message) (index int) {
+	counts := map[string]int{}
+	for _, m := range queue {
+		counts[m.Event]++
+	}
+
+	for i, m := range queue {
+		if counts[m.Event] > counts[queue[index].Event] {
+			index = i
+		}
+	}
+	return index
 }
 
 // dropResolvedLocked removes the undelivered messages on a topic whose alerts have all resolved. The message that

@@ -75,14 +75,16 @@ var (
 		Command:     "`mxshield-agent check`",
 	}
 	bruteForceTopic = &Topic{
-		Name:    "guess",
-		Subject: "brute-force attack on an account",
+		Name:       "guess",
+		KeyIsLogin: true,
+		Subject:    "brute-force attack on an account",
 		Impact: "In a distributed attack, each attacking IP address is limited to one attempt per hour. " +
 			"The account owner can still log in, but is blocked for an hour after mistyping the password on a new network.",
 		Command: "`mxshieldctl accounts`",
 	}
 	suspiciousLoginTopic = &Topic{
 		Name:        "login",
+		KeyIsLogin:  true,
 		Subject:     "login from a new network during a brute-force attack",
 		NeedsAction: true,
 		OneShot:     true,
@@ -90,6 +92,7 @@ var (
 	}
 	compromisedTopic = &Topic{
 		Name:        "hacked",
+		KeyIsLogin:  true,
 		Subject:     "possibly compromised account",
 		NeedsAction: true,
 		Command:     "`mxshieldctl accounts`",

@@ -51,6 +51,9 @@ type webhookPayload struct {
 	Attachments []any  `json:"attachments,omitempty"`
 }
 
+// maxDiscordLength is the length limit of a Discord message, in characters.
+const maxDiscordLength = 2000
+
 // send posts m and returns the HTTP status. Redirects and most 4xx statuses are permanent failures.
 func (w *webhook) send(ctx context.Context, m *Message) (string, error) {
 	lines := chatLines(w.node, m)
@@ -63,6 +66,9 @@ func (w *webhook) send(ctx context.Context, m *Message) (string, error) {
 		Subject:     m.Subject,
 		Time:        m.Time.UTC(),
 		ID:          m.ID,
+	}
+	if text := []rune(payload.Text); len(text) > maxDiscordLength && strings.HasSuffix(w.url.Path, "/slack") {
+		payload.Text = string(text[:maxDiscordLength-1]) + "…"
 	}
 	if w.chat == teamsChat {
 		payload.Type = "message"

@@ -307,7 +307,7 @@ func TestBruteForceOnAccountIsReported(t *testing.T) {
 }
 
 // The number of guessed accounts in messages is limited, to leave room for other problems. The earliest are kept.
-func TestBruteForceAlertCountIsLimited(t *testing.T) {
+func TestEarlierAttacksDoNotHideBruteForceAlerts(t *testing.T) {
 	t.Parallel()
 	agent := agenttest.New(t)
 	now := time.Now().Truncate(time.Second)
@@ -331,13 +331,13 @@ func TestBruteForceAlertCountIsLimited(t *testing.T) {
 		}
 	}
 
-	// Ninety accounts are attacked, and a minute later ninety others. At most 100 get an alert.
+	// Ninety accounts are attacked, and a minute later ninety others.
 	guess(500, 90, now.Add(-time.Minute))
 	guess(0, 90, now)
 
 	list := agent.Alerts.BruteForceAlerts(now)
-	if len(list) != 100 {
-		t.Fatalf("BruteForceAlerts returned %d alerts, want 100", len(list))
+	if len(list) != 180 {
+		t.Fatalf("BruteForceAlerts returned %d alerts, want 180", len(list))
 	}
 	if list[0].Key != "user500" {
 		t.Errorf("the first alert is about %s, want user500", list[0].Key)
