@@ -34,6 +34,9 @@ type Accounts struct {
 	// under a brute-force attack, have an open finding, or have a saved password that keeps failing.
 	Accounts []Account `json:"accounts"`
 	Server   string    `json:"server,omitempty"` // this host's MTA: postfix, exim, sendmail, opensmtpd or courier
+	// Summary describes the open incidents and the locks of `login` on all nodes, and names the nodes that could not be
+	// checked. The other fields are about this node.
+	Summary string `json:"summary,omitempty"`
 }
 
 // Account describes a login name and the login activity recorded for it.

@@ -23,8 +23,9 @@ func accountsCommand(c *ctl) *cli.Command {
 		Usage:     "show compromised or attacked accounts, or the login history of one account",
 		ArgsUsage: "[LOGIN]",
 		Description: "Without LOGIN, lists the accounts that need attention. " +
-			"With LOGIN, shows the networks from which the account logs in\n" +
-			"and its failed logins. A LOGIN without a domain matches that user name in every domain.",
+			"With LOGIN, shows the account's incidents and locks on all nodes,\n" +
+			"and its logins and failed logins on this node. " +
+			"A LOGIN without a domain matches that user name in every domain.",
 		Action: checkArgs("accounts [LOGIN]", c.showAccounts),
 		Subcommands: []*cli.Command{
 			accountsClearCommand(c),
@@ -134,6 +135,11 @@ func formatLoginFailure(failure *control.AccountFailure) string {
 
 // printMatchingAccounts prints the details of every account that matches login.
 func printMatchingAccounts(term *terminal, response *control.Accounts, login string) {
+	if response.Summary != "" {
+		term.println(response.Summary)
+		term.println()
+	}
+
 	if len(response.Accounts) == 0 {
 		term.printf("no logins as %s on this node in the last %s\n",
 			quoteLogin(login), hint.Count(response.Days, "day", "days"))

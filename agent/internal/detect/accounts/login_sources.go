@@ -74,14 +74,46 @@ func (tr *Tracker) wantedNames(isWanted func(key string) bool) (names []string) 
 	for i := range numShards {
 		// isWanted may compute a hash, so it runs without the lock.
 		for _, name := range tr.namesInShard(i) {
-			local, _, hasDomain := strings.Cut(name, "@")
-			matches := isWanted(name) || (hasDomain && isWanted(local+"@"))
-			if matches {
+			if hasWantedKey(name, isWanted) {
 				names = append(names, name)
 			}
 		}
 	}
 	return names
+}
+
+func hasWantedKey(name string, isWanted func(key string) bool) bool {
+	local, _, hasDomain := strings.Cut(name, "@")
+	return isWanted(name) || (hasDomain && isWanted(local+"@"))
+}
+
+// CasesNeedingAttention returns the cases that need attention and are about an account with a wanted key.
+func (tr *Tracker) CasesNeedingAttention(isWanted func(key string) bool) (list []control.AccountCase) {
+	tr.mu.Lock()
+	cases := slices.Clone(tr.cases)
+	tr.mu.Unlock()
+
+	matches := func(name string) bool { return hasWantedKey(name, isWanted) }
+	for _, c := range cases {
+		if c.NeedsAttention() && slices.ContainsFunc(tr.namesOfCase(&c), matches) {
+			list = append(list, c)
+		}
+	}
+	return list
+}
+
+// namesOfCase returns all names of the account that a case is about. A case can outlast the record of its account.
+func (tr *Tracker) namesOfCase(c *control.AccountCase) []string {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+
+	if a := tr.accounts.find(c.Login); a != nil {
+		return append([]string{a.Name}, a.Aliases...)
+	}
+	if c.Kind == control.CaseGuessed { // an attacker can try any name, which does not make it an account
+		return nil
+	}
+	return []string{c.Login}
 }
 
 func (tr *Tracker) namesInShard(i int) (names []string) {

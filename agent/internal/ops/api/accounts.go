@@ -45,7 +45,16 @@ type AccountHandler struct{ opts AccountOptions }
 // NewAccountHandler returns a new AccountHandler that uses the dependencies in o.
 func NewAccountHandler(o AccountOptions) *AccountHandler { return &AccountHandler{o} }
 
-// Accounts serves `mxshieldctl accounts`.
+// Accounts serves `mxshieldctl accounts`. For one login, it adds the incidents on all nodes to this node's records.
+func (s *Server) Accounts(login string) (control.Accounts, error) {
+	response, err := s.AccountHandler.Accounts(login)
+	if login != "" {
+		response.Summary = s.lookUpAccount(login).Describe()
+	}
+	return response, err
+}
+
+// Accounts returns this node's records about a login, or about all accounts that need attention if login is empty.
 func (h *AccountHandler) Accounts(login string) (control.Accounts, error) {
 	now := h.opts.Table.TrustedNow(time.Now())
 	// Update the incidents first, so that `mxshieldctl accounts queue` also lists the messages of the last minute.
@@ -148,7 +157,7 @@ func (h *AccountHandler) ClearAccount(who, login string, wasOwner bool) (control
 	if len(open) == 0 {
 		return control.Done{}, apiError(http.StatusNotFound,
 			"no open incident for "+control.Printable(login),
-			"run `mxshieldctl accounts` to list open incidents")
+			"run `mxshieldctl accounts` to list open incidents; in a cluster, close each on the node that has it")
 	}
 
 	names := map[string]bool{}

@@ -13,7 +13,7 @@ import (
 )
 
 // This file asks the peers about a login name. The request has only keyed hashes of the name, and the response has only
-// blocked addresses, so it does not even show whether the account exists.
+// blocked addresses and incidents. Without those, it does not show whether the account exists.
 
 const (
 	loginQueryTimeout = 4 * time.Second
@@ -32,6 +32,9 @@ type loginResponse struct {
 	Error   string         `json:"error,omitempty"`
 	Blocked []netip.Prefix `json:"blocked,omitempty"`
 	Failing []netip.Prefix `json:"failing,omitempty"` // blocked addresses from which logins to the account have failed
+
+	// Incidents is nil in the response of a release up to 0.10.0, and empty if there are none.
+	Incidents []incident `json:"incidents"`
 }
 
 // AnswerLoginRequest returns the response to a peer's request about a login name. It returns false if the request is
@@ -52,12 +55,13 @@ func (s *Service) AnswerLoginRequest(request []byte) ([]byte, bool) {
 		isWanted := func(key string) bool { return slices.Contains(req.Logins, s.HashLogin(key)) }
 		sources, hasAccount := s.Logins.LoginSources(isWanted)
 		resp.Blocked = s.blockedAmong(sources)
+		resp.Incidents = s.localIncidents(isWanted)
 		if hasAccount {
 			resp.Failing = s.blockedAmong(s.Logins.FailingSources(isWanted, s.Now()))
 		}
 	}
 
-	encoded, _ := json.Marshal(resp) // strings and prefixes always encode
+	encoded, _ := json.Marshal(resp) // these types always encode
 	return encoded, true
 }
 
@@ -80,28 +84,29 @@ func (s *Service) blockedAmong(sources []accounts.LoginSource) (blocked []netip.
 type peerLogins struct {
 	node             string
 	blocked, failing []netip.Prefix
+	incidents        []incident
 	err              error
 }
 
-// askPeersAboutLogin asks all peers at once for the blocked addresses of an account. keys are the forms of its login
-// name that accounts.LoginKeys returns. The result has one element for each peer.
-func (inq *inquiry) askPeersAboutLogin(keys []string) []peerLogins {
-	if inq.Peers == nil || inq.HashLogin == nil {
+// askPeersAboutLogin asks all peers at once for the blocked addresses and the incidents of an account. keys are the
+// forms of its login name that accounts.LoginKeys returns. The result has one element for each peer.
+func (s *Service) askPeersAboutLogin(ctx context.Context, keys []string) []peerLogins {
+	if s.Peers == nil || s.HashLogin == nil || len(keys) == 0 {
 		return nil
 	}
 
-	req := loginRequest{KeyCheck: inq.HashLogin("")}
+	req := loginRequest{KeyCheck: s.HashLogin("")}
 	for _, key := range keys {
-		req.Logins = append(req.Logins, inq.HashLogin(key))
+		req.Logins = append(req.Logins, s.HashLogin(key))
 	}
 	request, _ := json.Marshal(req) // arrays always encode
 
-	ctx, cancel := context.WithTimeout(inq.ctx, loginQueryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, loginQueryTimeout)
 	defer cancel()
 
-	return task.Map(inq.Peers.PeerNames(), func(name string) peerLogins {
-		resp, err := inq.queryLogins(ctx, name, request)
-		return peerLogins{node: name, blocked: resp.Blocked, failing: resp.Failing, err: err}
+	return task.Map(s.Peers.PeerNames(), func(name string) peerLogins {
+		resp, err := s.queryLogins(ctx, name, request)
+		return peerLogins{node: name, blocked: resp.Blocked, failing: resp.Failing, incidents: resp.Incidents, err: err}
 	})
 }
 
@@ -110,8 +115,8 @@ func isInvalidPrefix(p netip.Prefix) bool {
 }
 
 // queryLogins sends an encoded loginRequest to a peer and returns its response.
-func (inq *inquiry) queryLogins(ctx context.Context, peer string, request []byte) (none loginResponse, err error) {
-	encoded, err := inq.Peers.Query(ctx, peer, request)
+func (s *Service) queryLogins(ctx context.Context, peer string, request []byte) (none loginResponse, err error) {
+	encoded, err := s.Peers.Query(ctx, peer, request)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return none, errors.New("request timed out")
 	}
@@ -121,7 +126,7 @@ func (inq *inquiry) queryLogins(ctx context.Context, peer string, request []byte
 
 	var resp loginResponse
 	err = json.Unmarshal(encoded, &resp)
-	isTooLong := max(len(resp.Blocked), len(resp.Failing)) > maxBlockedLogins
+	isTooLong := max(len(resp.Blocked), len(resp.Failing)) > maxBlockedLogins || len(resp.Incidents) > maxIncidents
 	switch {
 	case err != nil, isTooLong, slices.ContainsFunc(slices.Concat(resp.Blocked, resp.Failing), isInvalidPrefix):
 		return none, errors.New("malformed response from peer")

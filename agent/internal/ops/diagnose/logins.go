@@ -28,7 +28,7 @@ const notLocal = false
 
 // loginFindings is what the nodes know about the addresses of an account.
 type loginFindings struct {
-	hasAccount bool // this node has seen a login of the account
+	hasAccount bool // this node has seen a login of the account, or a node has an incident about it
 	askedPeers bool
 	blocked    []control.AskSender     // those that are blocked on the login ports come first
 	blockedOn  map[netip.Prefix]string // for an address that this node does not block, a peer that does
@@ -36,7 +36,7 @@ type loginFindings struct {
 	failures   []peerLogins            // peers that did not respond
 }
 
-// isAccount reports whether the name is known to be a login name. Peers reveal that only if an address is blocked.
+// isAccount reports whether the name is known to be a login name. Peers reveal that only by a block or an incident.
 func (f loginFindings) isAccount() bool { return f.hasAccount || len(f.blocked)+len(f.failing) > 0 }
 
 // isLoginSource reports whether the account logs in from the client, and is blocked there.
@@ -55,7 +55,7 @@ func (inq *inquiry) checkLogins(login string, isLocal bool) (findings loginFindi
 
 	isWanted := func(key string) bool { return slices.Contains(keys, key) }
 	sources, hasAccount := inq.Logins.LoginSources(isWanted)
-	findings = loginFindings{hasAccount: hasAccount, blockedOn: map[netip.Prefix]string{}}
+	findings = loginFindings{blockedOn: map[netip.Prefix]string{}}
 	for _, source := range sources {
 		inq.noteLift(source.Address)
 		inq.loginSources = append(inq.loginSources, source.Address)
@@ -64,7 +64,10 @@ func (inq *inquiry) checkLogins(login string, isLocal bool) (findings loginFindi
 	findings.failing = inq.blockedAmong(inq.Logins.FailingSources(isWanted, inq.now))
 
 	// The account may log in on other nodes too, and a peer may have a block that this node has not.
-	for _, peer := range inq.askPeersAboutLogin(keys) {
+	peers := inq.askPeersAboutLogin(inq.ctx, keys)
+	inq.account = inq.accountState(login, keys, peers)
+	findings.hasAccount = hasAccount || len(inq.account.incidents) > 0
+	for _, peer := range peers {
 		findings.askedPeers = true
 		findings.failing = append(findings.failing, peer.failing...)
 		if peer.err != nil {
@@ -227,7 +230,7 @@ func (inq *inquiry) diagnoseWord(word string) {
 	inq.addAccountCaveats(logins)
 	inq.answer.About = control.Printable(word)
 	inq.answer.Words = logins.noneBlockedText(name) + " This node has seen no login under that name, " +
-		"and peers report only blocked addresses, so the name may also be misspelled."
+		"and peers report only blocked addresses and incidents, so the name may also be misspelled."
 }
 
 // isMistypedAddress reports whether word looks more like an IP address or network than like a login name.

@@ -228,18 +228,15 @@ func TestLockNoticeStartsWordsAndSummary(t *testing.T) {
 	s := newTestService(t, logsearch.Result{})
 	s.Logins = accounts.New(30 * 24 * time.Hour)
 	login := maillog.Event{Kind: maillog.AuthSuccess, Login: []byte("anna"), Source: netip.MustParseAddr("192.0.2.20")}
-	s.Logins.Observe(&login, now)
-	s.LockNotice = func(_ string, isLocal bool) (notice, state string) {
-		if !isLocal {
-			return "", ""
-		}
-		return "It is locked.", control.LockConfirmed
-	}
+	s.Logins.Observe(&login, now.Add(-48*time.Hour)) // a more recent address may be the attacker's
+	s.Logins.OpenCase(control.AccountCase{Login: "anna", Kind: control.CaseHacked, Since: now})
+	s.Logins.RecordLock("anna", control.LockConfirmed, now)
 
 	a := s.Diagnose(t.Context(), "anna@ours.example")
 
 	checkAdvice(t, &a, "192.0.2.20")
-	if !strings.HasPrefix(a.Summary, "It is locked. ") || a.Lock != control.LockConfirmed {
+	const want = "Account anna@ours.example may be compromised and was locked"
+	if !strings.HasPrefix(a.Summary, want) || a.Lock != control.LockConfirmed {
 		t.Errorf("got the lock %q and the summary %q, want both to show the lock", a.Lock, a.Summary)
 	}
 }

@@ -1,7 +1,6 @@
 package dispatch
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -72,37 +71,4 @@ func (m *AccountMonitor) hasUncertainLock(login string, now time.Time) bool {
 	return slices.ContainsFunc(m.findAccount(login, now).Cases, func(c control.AccountCase) bool {
 		return !c.Done && len(c.Locks) > 0 && c.LockState() != control.LockConfirmed
 	})
-}
-
-// LockNotice returns a sentence for the helpdesk if the account with the given email address is or may be locked, and
-// the state of the lock. Both are empty if account_hook has not run. If isLocal is true, the address is in a local
-// domain, and its local part is also tried as a login name.
-func (m *AccountMonitor) LockNotice(address string, isLocal bool, now time.Time) (notice, state string) {
-	local, _, ok := strings.Cut(address, "@")
-	if !ok {
-		return "", ""
-	}
-	names := []string{address}
-	if isLocal {
-		names = append(names, local)
-	}
-
-	for _, name := range names {
-		account := m.findAccount(name, now)
-		for _, incident := range account.Cases {
-			if state := incident.LockState(); state != "" {
-				return lockNotice(account.Login, &incident), state
-			}
-		}
-	}
-	return "", ""
-}
-
-func lockNotice(login string, incident *control.AccountCase) string {
-	format := "Account %s was reported as compromised (%s); see `%s`."
-	if incident.LockState() == control.LockConfirmed {
-		format = "Account %s may be compromised and was %s. " +
-			"Its owner cannot log in until an administrator unlocks it; see `%s`."
-	}
-	return fmt.Sprintf(format, login, incident.DescribeLock(), accountsCommand([]string{login}))
 }
