@@ -1,0 +1,282 @@
+//go:build linux
+
+package e2e
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/scripts/internal/releases"
+	"github.com/mxshield/mxshield/scripts/lab"
+	"github.com/mxshield/mxshield/scripts/testenv"
+)
+
+// A submissionNode is a cluster node with Postfix and Dovecot, the shipped account hooks and a webhook.
+type submissionNode struct {
+	accountHookHost
+	name   string
+	alerts *subjectLog // texts of the alerts about compromised accounts
+}
+
+// addSubmissionNode sets up a node that runs the programs in the given directory, without starting its agent.
+func (c *cluster) addSubmissionNode(programs string) submissionNode {
+	t := c.t
+	name := c.topology.MX[len(c.nodes)].Name()
+	dir := filepath.Join(c.dir, name)
+	r := c.addMember(fmt.Sprintf(`own_domains: [example.org]
+logs: [{file: %[1]s/mta/%[2]s}]
+notify: {webhook: "http://127.0.0.1:8080/"}
+account_hook: %[1]s/lock-account
+unlock_hook: %[1]s/unlock-account
+`, dir, syslogLog))
+	r.binDir = programs
+
+	options := lab.Options{
+		Hostname:  name + ".example.org",
+		Syslog:    "iso",
+		Mailboxes: true,
+		Main: map[string]string{
+			"default_transport": "virtual:",                                        // bounces all recipients
+			"transport_maps":    "inline:{ { example.com = smtp:[127.0.0.1]:1 } }", // defers: no listener
+		},
+	}
+	postfix, err := lab.StartPostfix(t.Context(), r.host, requireRootFS(t, lab.KindDovecot), dir+"/mta", options)
+	mustSucceed(t, err)
+	r.mta = postfix
+
+	n := submissionNode{accountHookHost{r, postfix}, name, new(subjectLog)}
+	n.setUpHooks()
+	n.serveWebhook()
+	return n
+}
+
+// setUpHooks follows the instructions in lock-account. The agent calls the hooks through scripts that enter the
+// namespaces of the mail server.
+func (n submissionNode) setUpHooks() {
+	const hookDir = "usr/share/mxshield/hooks/"
+	n.sh("mkdir -p /" + hookDir)
+	for _, name := range []string{"lock-account", "unlock-account"} {
+		n.sh(installHookScript, hookDir+name, readFile(n.t, "../package/hooks/"+name))
+		wrapper := fmt.Sprintf("#!/bin/sh\nexec nsenter --target=%s --mount --pid --net -- /%s \"$@\"\n",
+			n.masterPID(), hookDir+name)
+		mustSucceed(n.t, os.WriteFile(filepath.Join(n.dir, name), []byte(wrapper), 0o755))
+	}
+
+	hook := readFile(n.t, "../package/hooks/lock-account")
+	n.sh(hookExample(n.t, hook, "First create the list"))
+	n.sh(addLockedPassdbScript, hookExample(n.t, hook, "For Dovecot 2.3"))
+	n.sh("cd /etc/dovecot/conf.d; mv 99-locked.conf 00-locked.conf; doveadm reload")
+}
+
+// masterPID returns the ID that the node's Postfix master process has outside its namespaces.
+func (n submissionNode) masterPID() string {
+	want := strings.TrimSpace(n.sh("readlink /proc/self/ns/mnt"))
+	processes, _ := filepath.Glob("/proc/[0-9]*") // the pattern is valid
+	for _, dir := range processes {
+		if namespace, _ := os.Readlink(dir + "/ns/mnt"); namespace != want {
+			continue
+		}
+		if name, _ := os.ReadFile(dir + "/comm"); string(name) == "master\n" {
+			return filepath.Base(dir)
+		}
+	}
+
+	n.t.Fatal("the Postfix master process is not running")
+	return ""
+}
+
+func (n submissionNode) serveWebhook() {
+	listener, err := n.host.Listen(n.t.Context(), "127.0.0.1:8080")
+	mustSucceed(n.t, err)
+	server := &http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, req *http.Request) {
+		var m struct{ Event, State, Text string }
+		if json.NewDecoder(req.Body).Decode(&m) == nil && m.Event == "hacked" && m.State == "begins" {
+			n.alerts.add(m.Text)
+		}
+	})}
+	go server.Serve(listener)
+	n.t.Cleanup(func() { server.Close() })
+}
+
+// submit reports whether the owner of the account can send a message to an external recipient. It stays in the queue.
+func (n submissionNode) submit(login string) bool {
+	o := lab.LegitimateOptions{Talk: longTimeouts, User: login, Password: "secret", To: []string{"reader@example.com"}}
+	return n.sendMail(lab.Legitimate4, n.port(587), o).Accepted == 1
+}
+
+// sendSpam sends mail from many networks with a stolen password, until the node rejects the login.
+func (c *cluster) sendSpam(n submissionNode, login string) {
+	for i, from := range c.nextSources(60) {
+		to := fmt.Sprintf("victim%d@example.net", i)
+		o := lab.LegitimateOptions{Talk: longTimeouts, User: login, Password: "secret", To: []string{to}}
+		if n.sendMail(from, n.port(587), o).Accepted == 0 {
+			return
+		}
+	}
+}
+
+// awaitAlert returns the text of the node's alert about an account.
+func (n submissionNode) awaitAlert(login string) string {
+	n.t.Helper()
+	namesLogin := func(text string) bool { return strings.Contains(text, login) }
+	n.eventually(n.name+" reports "+login, func() bool { return slices.ContainsFunc(n.alerts.all(), namesLogin) })
+
+	alerts := n.alerts.all()
+	return alerts[slices.IndexFunc(alerts, namesLogin)]
+}
+
+// expectFirstLine checks the first line of `why LOGIN` and of `accounts LOGIN`.
+func (n submissionNode) expectFirstLine(login string, want ...string) {
+	n.t.Helper()
+	for _, command := range []string{"why", "accounts"} {
+		line, _, _ := strings.Cut(n.mustCtl(command, login), "\n")
+		n.t.Logf("%s on %s: %s", command, n.name, line)
+		expectContains(n.t, command+" "+login+" on "+n.name, line, want...)
+	}
+}
+
+// runManualHook runs the manual's command for lock-account or unlock-account.
+func (n submissionNode) runManualHook(hook, login string) {
+	command := manualExample(n.t, "abuse", "/usr/share/mxshield/hooks/"+hook)
+	n.sh(strings.ReplaceAll(command, "anna@example.org", login))
+}
+
+// feedbackReportFormat is an ARF report (RFC 5965). Its argument is the reported message.
+const feedbackReportFormat = `From: fbl@example.com
+To: feedback@example.org
+Content-Type: multipart/report; report-type=feedback-report; boundary=b
+
+--b
+Content-Type: message/feedback-report
+
+Feedback-Type: abuse
+
+--b
+Content-Type: message/rfc822
+
+%s
+--b--
+`
+
+// receiveFeedback puts a report about message into a Maildir, and runs the manual's command for the feedback loop.
+func (n submissionNode) receiveFeedback(message string) {
+	maildir := n.t.TempDir()
+	mustSucceed(n.t, os.Mkdir(maildir+"/new", 0o755))
+	mustSucceed(n.t, os.Mkdir(maildir+"/cur", 0o755))
+	mustSucceed(n.t, os.WriteFile(maildir+"/new/1", fmt.Appendf(nil, feedbackReportFormat, message), 0o644))
+
+	const manualMaildir = "/var/vmail/feedback@example.org/Maildir"
+	ctl := n.binDir + "/mxshieldctl --socket " + n.dir + "/sock"
+	script := manualExample(n.t, "abuse", "cd "+manualMaildir)
+	script = strings.NewReplacer(manualMaildir, maildir, "mxshieldctl", ctl).Replace(script)
+	if out, err := exec.Command("sh", "-ec", script).CombinedOutput(); err != nil {
+		n.t.Fatalf("%s: %v\n%s", script, err, out)
+	}
+}
+
+// TestAbuseDeskCoversBothNodes has two accounts compromised on different nodes, and follows the manual from there.
+func TestAbuseDeskCoversBothNodes(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
+	runFirst(t)
+	fast := buildWithTimeScale(t, 10)
+	c := startCluster(t, clusterOptions{unusedHosts: 2})
+	mx1, mx2 := c.addSubmissionNode(fast), c.addSubmissionNode(fast)
+	c.startAll(c.nodes...)
+	c.awaitMembership(c.nodes...)
+
+	const first, second, third = "user1@example.org", "user2@example.org", "user3@example.org"
+	const locked = "was locked by account_hook"
+	c.runSubtest("both accounts are announced", func() {
+		c.sendSpam(mx1, first)
+		expectContains(c.t, "the first alert", mx1.awaitAlert(first), locked, "not locked on mx2,")
+		if testenv.Long.IsMet() {
+			time.Sleep(5 * time.Minute)
+		}
+		c.sendSpam(mx2, second)
+		expectContains(c.t, "the second alert", mx2.awaitAlert(second), locked, "not locked on mx1,")
+	})
+
+	c.runSubtest("either node finds both", func() {
+		for _, n := range []submissionNode{mx1, mx2} {
+			n.expectFirstLine(first, locked, "on mx1. It is not locked on mx2,")
+			n.expectFirstLine(second, locked, "on mx2. It is not locked on mx1,")
+		}
+	})
+
+	c.runSubtest("a restarted node announces only its next account", func() {
+		mx1.mustStop()
+		mx2.expectFirstLine(first, "Incidents and locks on mx1 could not be checked")
+		mx1.start()
+		c.awaitMembership(c.nodes...)
+
+		c.sendSpam(mx1, second)
+		expectLacks(c.t, "the alert about an account that both nodes have locked", mx1.awaitAlert(second), "not locked")
+		if alerts := mx1.alerts.all(); len(alerts) != 2 || strings.Count(fmt.Sprint(alerts), first) != 1 {
+			c.t.Errorf("mx1 sent the alerts %q, want one for each account", alerts)
+		}
+	})
+
+	c.runSubtest("the manual locks and unlocks an account everywhere", func() {
+		if !mx2.submit(first) {
+			c.t.Error("the account cannot send through mx2, which has not locked it")
+		}
+		mx2.runManualHook("lock-account", first)
+		c.eventually("both nodes reject the account", func() bool { return !mx1.submit(first) && !mx2.submit(first) })
+
+		mx1.mustCtl("accounts", "clear", first, "--fixed")
+		mx2.runManualHook("unlock-account", first)
+		c.eventually("both nodes accept the account", func() bool { return mx1.submit(first) && mx2.submit(first) })
+		expectLacks(c.t, "why on mx2", mx2.mustCtl("why", first), "compromised")
+	})
+
+	c.runSubtest("a feedback report on the wrong node names the login", func() {
+		if !mx2.submit(third) {
+			c.t.Fatal("the message was not accepted")
+		}
+		var message []byte
+		mx2.eventually("the message is in the deferred queue", func() bool {
+			message, _ = mx2.postfix.Run("sh", "-c",
+				`grep -rl "sasl_username=$1" /var/spool/postfix/deferred | xargs -r postcat -bh`, "sh", third)
+			return strings.HasPrefix(string(message), "Received:")
+		})
+		mx2.awaitLogRead()
+
+		mx1.receiveFeedback(string(message))
+		mx2.eventually("the login is listed", func() bool { return strings.Contains(mx2.mustCtl("accounts"), third) })
+		mx1.expectFirstLine(third, "has an open incident on mx2 (a complaint about its mail)")
+	})
+}
+
+// TestAccountAnswersNameNodeOfRelease0100 has a peer that answers requests about logins, but without its incidents.
+func TestAccountAnswersNameNodeOfRelease0100(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
+	runFirst(t)
+	old := requireRelease(t, releases.Commit("0.10.0"))
+	fast := buildWithTimeScale(t, 10)
+	c := startCluster(t, clusterOptions{unusedHosts: 2})
+	mx1 := c.addSubmissionNode(fast)
+	mx2 := c.addMember(noLogConfig + "own_domains: [example.org]\n")
+	mx2.binDir = old
+	c.startAll(c.nodes...)
+	c.awaitMembership(c.nodes...)
+
+	const login = "user1@example.org"
+	const unchecked = "Incidents and locks on mx2 could not be checked (older release)."
+	mx1.expectFirstLine(login, unchecked)
+
+	c.sendSpam(mx1, login)
+	expectContains(t, "the alert", mx1.awaitAlert(login), unchecked)
+	mx1.expectFirstLine(login, "was locked by account_hook", unchecked)
+
+	// The old node accepts a response with incidents.
+	expectContains(t, "why on mx2", mx2.mustCtl("why", login), "No IP address from which "+login+" logs in is blocked.")
+	mx2.mustCtl("accounts", login)
+}
