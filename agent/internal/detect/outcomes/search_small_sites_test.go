@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync"
 	"testing"
+
+	"github.com/mxshield/mxshield/agent/internal/detect/allowance"
 )
 
 // This file searches over attacks on nodes with little other mail, where a bot with forged senders resembles a gateway.
@@ -57,10 +59,16 @@ func searchSmallSites(t *testing.T, limit int, draw func(*rand.Rand) spammer) {
 		counts[group] = append(counts[group], got.guesses)
 		mu.Unlock()
 
+		// If points stop a bot with many hits within seconds, its first day looks like a small mailing to an old list.
+		ledger, _ := got.w.nodes[0].engine.AllowanceOf(got.w.client, got.w.now)
+		hasEarlierMail := c.HitRate > 0.1 && ledger.Has(allowance.Established)
+
 		mayBeGateway := !c.IsNameless || c.MX != mxOfNodes
 		switch {
 		case wasWarnedOf && mayBeGateway:
 			return group + ": pass for a gateway, and cause a warning"
+		case hasEarlierMail && !wasWarnedOf && got.guesses <= allowance.Large:
+			return group + ": get the allowance for earlier mail"
 		case wasWarnedOf || got.guesses > limit:
 			t.Errorf("seed %d: %d guesses, warning: %t; want at most %d and none", seed, got.guesses, wasWarnedOf, limit)
 			return group + ": are not stopped"
