@@ -28,7 +28,10 @@ const enterCheckoutScript = `cd /root/checkout && sudo() { "$@"; } && `
 // `make build` and `make packages`. It skips make itself. After each command, it calls after with the output.
 func (m *systemdMachine) runDocumentedCommands(path string, after func(command, output string)) {
 	m.t.Helper()
-	for _, match := range documentedCommandRE.FindAllStringSubmatch(readFile(m.t, path), -1) {
+
+	// The README shows the commands at work before it explains the installation, so those examples run last.
+	before, rest, _ := strings.Cut(readFile(m.t, path), "\n## Install\n")
+	for _, match := range documentedCommandRE.FindAllStringSubmatch(rest+before, -1) {
 		command := match[1]
 		if strings.HasPrefix(command, "sudo make ") {
 			continue
