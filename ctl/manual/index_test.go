@@ -44,7 +44,7 @@ func TestLookupAcceptsReleasedTopicNames(t *testing.T) {
 		comparison complaints conditions config containers datapath developing development dns dnsbl
 		fail2ban feeds figures flood flood-rules formats glossary install integrations interfaces
 		limitations limits links lists log-formats log-rules logs messages metrics monitoring
-		notifications platforms privacy probation probation-rules quickstart replication reports
+		notifications platforms postfix privacy probation probation-rules quickstart replication reports
 		reputation rules score scoring security selinux status testing troubleshooting unblock upgrade
 		verify warnings watch web`
 	pages := loadPages(t)

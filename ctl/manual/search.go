@@ -40,6 +40,9 @@ const (
 	referenceFactor = 0.2
 	// pairFactor reduces the weight of a pair of words, because each word also counts on its own.
 	pairFactor = 0.5
+	// otherFormFactor reduces the weight of a subject that is only another form of a search word. It is so low that the
+	// text of a page cannot make up the difference.
+	otherFormFactor = 0.25
 	// weightSubstring is the weight of a section that contains the search text, if only as part of a word.
 	weightSubstring = 0.01
 )
@@ -107,7 +110,22 @@ func (d *document) weighSubjects(q query) map[string]float64 {
 			weights[t.text] = max(weights[t.text], weight)
 		}
 	}
+
+	// Words with one stem can have different meanings, such as "firewall" and "firewalled". Prefer the exact match.
+	for _, word := range q.exactSubjects {
+		if d.hasOnlyOtherForm(word) {
+			for _, term := range splitWords(word) {
+				weights[term] *= otherFormFactor
+			}
+		}
+	}
 	return weights
+}
+
+// hasOnlyOtherForm reports whether another form of word is a subject of d, and word itself is not.
+func (d *document) hasOnlyOtherForm(word string) bool {
+	hasSameStem := func(subject string) bool { return stem(subject) == stem(word) }
+	return slices.ContainsFunc(d.oneWordSubjects, hasSameStem) && !slices.Contains(d.oneWordSubjects, word)
 }
 
 // weigh returns the relevance of the section s of d. subjectWeights is the result of weighSubjects.

@@ -31,6 +31,8 @@ type document struct {
 	subjects []termCounts // phrases that say what the page is about; the first is the topic
 	body     termCounts   // terms of the whole page
 	sections []section
+
+	oneWordSubjects []string // in lower case, but not reduced to terms
 }
 
 // A section is the part of a page from one heading to the next.
@@ -55,6 +57,11 @@ func newCorpus(pages []Page) *corpus {
 
 	slices.SortStableFunc(c.documents, func(a, b document) int { return cmp.Compare(a.position, b.position) })
 	return c
+}
+
+// hasSubject reports whether word, exactly as it is written, is a subject of any page.
+func (c *corpus) hasSubject(word string) bool {
+	return slices.ContainsFunc(c.documents, func(d document) bool { return slices.Contains(d.oneWordSubjects, word) })
 }
 
 // subjectSeparatorRE splits a list such as "logs, rotation and the journal" into its phrases.
@@ -87,6 +94,9 @@ func newDocument(page Page, index []Group) document {
 	phrases := subjectSeparatorRE.Split(subjects, -1)
 	for _, phrase := range phrases {
 		doc.subjects = append(doc.subjects, countTerms(phrase))
+		if words := literalWords(phrase); len(words) == 1 {
+			doc.oneWordSubjects = append(doc.oneWordSubjects, words[0])
+		}
 	}
 
 	// The body has the terms of the subjects and of all sections.

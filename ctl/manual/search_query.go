@@ -14,6 +14,8 @@ type query struct {
 	text  string // in lower case, with single spaces
 	terms []queryTerm
 	name  *regexp.Regexp // matches a table cell that has text as its name
+
+	exactSubjects []string // the words of text that are a subject of some page, exactly as they are written
 }
 
 // A queryTerm is a word of a query, or a pair of adjacent words.
@@ -34,6 +36,12 @@ func (c *corpus) newQuery(text string) query {
 	q.name = regexp.MustCompile("^`(.*[ .]|mxshield_)?" + regexp.QuoteMeta(q.text) + "[` ,]")
 	if strings.HasPrefix(q.text, "-") && !strings.Contains(q.text, " ") {
 		return q // A flag matches only literally.
+	}
+
+	for _, word := range literalWords(text) {
+		if c.hasSubject(word) && !slices.Contains(q.exactSubjects, word) {
+			q.exactSubjects = append(q.exactSubjects, word)
+		}
 	}
 
 	words := splitWords(text)

@@ -91,11 +91,15 @@ func stem(word string) string {
 	return word
 }
 
+// literalWords returns the words of text in lower case, but otherwise as they are written.
+func literalWords(text string) []string {
+	isSeparator := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) && r != '\'' }
+	return strings.FieldsFunc(strings.ToLower(text), isSeparator)
+}
+
 // splitWords returns the normalized words of text, without stop words.
 func splitWords(text string) (words []string) {
-	isSeparator := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) && r != '\'' }
-	fields := strings.FieldsFunc(strings.ToLower(text), isSeparator)
-	text = spellings.Replace(strings.Join(fields, " ") + " ")
+	text = spellings.Replace(strings.Join(literalWords(text), " ") + " ")
 	text = strings.ReplaceAll(text, "'", " ")
 
 	for w := range strings.FieldsSeq(text) {

@@ -76,6 +76,31 @@ func TestFindRanksPageOfStandardTermFirst(t *testing.T) {
 	}
 }
 
+// If two pages have different forms of a word as their subjects, each form must find its own page before the other.
+func TestFindRanksExactSubjectAboveOtherForms(t *testing.T) {
+	manual := newCorpus(loadPages(t))
+
+	pairs := 0
+	for _, exact := range manual.documents {
+		for _, word := range exact.oneWordSubjects {
+			for _, other := range manual.documents {
+				if !other.hasOnlyOtherForm(word) {
+					continue
+				}
+				pairs++
+
+				got := firstTopics(manual, word, len(manual.documents))
+				if slices.Index(got, other.topic) < slices.Index(got, exact.topic) {
+					t.Errorf("find(%q) = %q, want %q before %q", word, got, exact.topic, other.topic)
+				}
+			}
+		}
+	}
+	if pairs == 0 {
+		t.Error("no two pages have different forms of a word as their subjects")
+	}
+}
+
 func TestFindMatchesPhrasesAndRowNames(t *testing.T) {
 	pages := []Page{
 		{Topic: "a", Text: "# A\n\n## First\n\nStops a brute\nforce attack with `max`.\n\n```text\n# max\n```\n"},
