@@ -140,12 +140,13 @@ func (h *mailHost) attack(ctx context.Context) error {
 	for i, attacker := range []struct {
 		client string
 		attack func(netip.Addr)
+		target netip.AddrPort
 	}{
-		{featuredClient.String(), dictionary},
-		{"198.18.40.113", bruteForce},
-		{"198.18.92.8", dictionary},
-		{"198.18.130.64", relayProbe},
-		{"198.18.201.17", bruteForce},
+		{featuredClient.String(), dictionary, smtpAddr},
+		{"198.18.40.113", bruteForce, submissionAddr},
+		{"198.18.92.8", dictionary, smtpAddr},
+		{"198.18.130.64", relayProbe, smtpAddr},
+		{"198.18.201.17", bruteForce, submissionAddr},
 	} {
 		client := netip.MustParseAddr(attacker.client)
 
@@ -161,7 +162,8 @@ func (h *mailHost) attack(ctx context.Context) error {
 
 		// Give each client a different rate of dropped packets for top to show.
 		packetsPerSecond := 1200 / (i + 1)
-		go func() { _, _ = clients.SendSpoofedSYNs(ctx, netip.PrefixFrom(client, 32), smtpAddr, packetsPerSecond) }()
+		source := netip.PrefixFrom(client, 32)
+		go func() { _, _ = clients.SendSpoofedSYNs(ctx, source, attacker.target, packetsPerSecond) }()
 	}
 	return nil
 }
