@@ -155,17 +155,20 @@ func (r *report) endPackage(e event) {
 		// After a timeout or a crash, the stack trace is in the output of a test that has not ended.
 		for id := range r.output {
 			if id.Package == e.Package {
-				fmt.Fprintf(r.out, "UNFINISHED  %s\n%s", id, r.takeOutput(id))
+				output = fmt.Sprintf("UNFINISHED  %s\n%s", id, r.takeOutput(id)) + output
 			}
 		}
 		fmt.Fprint(r.out, output)
 
 		hasFailedTest := slices.ContainsFunc(r.failed, func(f failure) bool { return f.Package == e.Package })
 		if !hasFailedTest {
-			r.failed = append(r.failed, failure{testID: e.testID})
+			r.failed = append(r.failed, failure{e.testID, crashRE.FindString(output)})
 		}
 	}
 }
+
+// crashRE matches the reason why a test program has ended early, and the top of its stack trace.
+var crashRE = regexp.MustCompile(`(?m)^(?:panic:|fatal error:|signal:|exit status) .*(?:\n+.+){0,8}`)
 
 // logLineRE matches a line that a test has logged, and captures the message.
 var logLineRE = regexp.MustCompile(`(?m)^ +\S+\.go:\d+: (?:skipped: )?(.*)`)

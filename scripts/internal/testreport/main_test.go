@@ -63,7 +63,8 @@ func TestReport(t *testing.T) {
 			name: "a timeout shows its stack trace",
 			input: passingTest + `{"Action":"output","Package":"p","Test":"TestB","Output":"panic: test timed out\n"}
 {"Action":"fail","Package":"p"}`,
-			want: "UNFINISHED  p TestB\npanic: test timed out\n\nFAIL  p\n1 passed, 1 failed, 0 skipped in 0s\n",
+			want: "UNFINISHED  p TestB\npanic: test timed out\n\nFAIL  p\npanic: test timed out\n" +
+				"1 passed, 1 failed, 0 skipped in 0s\n",
 		},
 		{
 			name: "a build error is shown",
