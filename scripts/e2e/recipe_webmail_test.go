@@ -46,6 +46,14 @@ const recipeAccount = "anna@example.org"
 
 const addRecipeAccountScript = "echo '" + recipeAccount + ":{PLAIN}secret' >>/etc/dovecot/users"
 
+// deliverScript delivers a message to the account $1, and looks the account up as the other delivery services do.
+const deliverScript = `doveadm auth cache flush
+printf 'Subject: Hello\n\nHello.\n' | /usr/lib/dovecot/dovecot-lda -d "$1"
+for service in lmtp quota-status; do
+	doveadm auth cache flush
+	doveadm user -u -x service=$service -x protocol=$service "$1"
+done`
+
 func (h accountHookHost) testWebmailOnly() {
 	t := h.t
 	const everything = "remote IMAP, remote SMTP, webmail IMAP, webmail SMTP"
@@ -65,12 +73,10 @@ func (h accountHookHost) testWebmailOnly() {
 	expectAccess(strings.ToUpper(recipeAccount), "webmail IMAP, webmail SMTP")
 	expectAccess("user2@example.org", everything)
 
-	// Dovecot still delivers to the account.
-	const deliverScript = `printf 'Subject: Hello\n\nHello.\n' | /usr/lib/dovecot/dovecot-lda -d "$1"`
-	h.sh("doveadm auth cache flush")
+	// Neither the restriction nor a lock stops incoming mail.
 	h.sh(deliverScript, recipeAccount)
-
 	h.lock(recipeAccount)
+	h.sh(deliverScript, recipeAccount)
 	expectAccess(recipeAccount, "")
 	h.sh(`/unlock-account "$1"`, recipeAccount)
 
