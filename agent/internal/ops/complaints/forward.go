@@ -136,22 +136,28 @@ func (in *Inbox) recordOutcome(pending *pendingComplaint, peer string, o outcome
 				"on %s, %.500s", peer, o.Rejection.Text)
 		}
 	case o.LoginHash != 0:
-		login := in.loginWithHash(o.LoginHash, pending.from)
-		sender := "an account"
-		if login != "" {
-			sender = fmt.Sprintf("%q", login)
-		}
 		pending.rejection = nil
-		pending.result = control.ComplaintResult{
-			Login: login,
-			Words: fmt.Sprintf("the message was sent by %s on %s; run `mxshieldctl accounts` there for details",
-				sender, peer),
+		pending.result = sentOnPeer(in.loginWithHash(o.LoginHash, pending.from), peer)
+
+		// With --later, nobody reads the result.
+		if in.opts.Warnings.ShouldLog("report for "+peer, time.Minute, time.Now()) {
+			in.opts.Log.Info("a peer sent the reported message; run `mxshieldctl accounts` there", "peer", peer)
 		}
 	case o.Result.Words != "":
 		pending.rejection = nil
 		pending.result = o.Result
 		pending.result.Words = "on " + peer + ", " + o.Result.Words
 	}
+}
+
+// sentOnPeer returns the result of a report about a peer's account. login is empty if this node does not know the name.
+func sentOnPeer(login, peer string) control.ComplaintResult {
+	words := fmt.Sprintf("the message was sent by %q on %s; run `mxshieldctl accounts` there for details", login, peer)
+	if login == "" {
+		words = "the message was sent by an account on " + peer +
+			"; to see its login, run `mxshieldctl accounts` there, or submit the report there"
+	}
+	return control.ComplaintResult{Login: login, Words: words}
 }
 
 // loginWithHash returns the name that has the given hash, or "". It tries the From address of the reported message and

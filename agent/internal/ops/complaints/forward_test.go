@@ -3,6 +3,7 @@ package complaints
 import (
 	"context"
 	"log/slog"
+	"net/netip"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -12,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/health"
+	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/store/storetest"
 	"github.com/mxshield/mxshield/gossip"
@@ -26,6 +28,10 @@ type oldPeer struct {
 func (*oldPeer) IsMember() bool                   { return true }
 func (*oldPeer) Gossip() (*gossip.Cluster, error) { return nil, nil }
 func (*oldPeer) PeerNames() []string              { return []string{"mx2"} }
+
+func (*oldPeer) PeerRules() []block.Never {
+	return []block.Never{{Prefix: netip.MustParsePrefix("10.0.0.2/32")}}
+}
 
 func (p *oldPeer) Query(_ context.Context, _ string, request []byte) ([]byte, error) {
 	p.lastRequest = string(request)
@@ -87,4 +93,31 @@ func TestQueueForPeerIsBoundedAndExpires(t *testing.T) {
 		time.Sleep(reportLifetime - day)
 		check(0, "expired")
 	})
+}
+
+// The log search names a private host as the sender of its mail. If that host is a peer, only it knows the login.
+func TestReportAboutMailFromPrivatePeerIsForwarded(t *testing.T) {
+	inbox := &Inbox{opts: InboxOptions{Cluster: new(oldPeer)}}
+	proof := &logsearch.MessageEvidence{Found: true, Outbound: true, Login: "10.0.0.2"}
+
+	pending := newPending(submission{})
+	_, pending.rejection = inbox.handleFeedback(&pending.Complaint, proof)
+	if !pending.needsPeers() {
+		t.Errorf("rejection = %+v, want one that sends the report to the peers", pending.rejection)
+	}
+}
+
+func TestReportsLeaveRoomForComplaints(t *testing.T) {
+	inbox := new(Inbox)
+	var err error
+	for range maxPendingComplaints {
+		err = inbox.enqueue(newPending(submission{IsReport: true}))
+	}
+	if err == nil {
+		t.Error("the last report was queued, want an error")
+	}
+
+	if err := inbox.enqueue(newPending(submission{})); err != nil {
+		t.Errorf("a user's complaint was rejected: %v", err)
+	}
 }

@@ -63,6 +63,7 @@ const (
 	saveInterval      = 5 * time.Minute // time between saves; a crash loses the complaints since the last save
 
 	maxPendingComplaints = 20_000 // limits the queue of unverified complaints
+	reservedForUsers     = 2000   // places in that queue that reports cannot take, because anybody can send those
 	maxBatchSize         = 2000   // complaints per log search
 	maxRejectedReports   = 100    // rejected reports in the status
 
@@ -135,7 +136,7 @@ func (in *Inbox) trustedNow() time.Time { return in.opts.Table.TrustedNow(time.N
 // the request names none.
 func (in *Inbox) Complain(ctx context.Context, caller string, req control.Complaint) (control.ComplaintResult, error) {
 	response, err := in.submit(ctx, caller, req)
-	err = in.recordRejection(err, isReport(req))
+	err = in.recordRejection(err, isReport(req) || errors.Is(err, errReportInJunk))
 
 	// Report success for an asynchronous complaint. The script that submitted it cannot act on an error, and the MTA
 	// that runs the script might bounce the mail.
@@ -188,6 +189,9 @@ func (in *Inbox) submit(
 	}
 }
 
+var errReportInJunk = rejectf(CauseNotComplaint, "",
+	"a feedback loop report does not count when a user moves it to Junk; to count it, omit --reporter")
+
 // parseRequest determines which client and message a complaint is about.
 func (in *Inbox) parseRequest(caller string, req control.Complaint) (*pendingComplaint, error) {
 	name := cmp.Or(strings.ToLower(req.Reporter), caller)
@@ -201,20 +205,22 @@ func (in *Inbox) parseRequest(caller string, req control.Complaint) (*pendingCom
 		return newPending(s), nil
 	}
 
-	isFromJunk := !s.IsReport
-	complaint, err := Parse(req.Text, in.isInternal, isFromJunk)
+	namesUser := req.Reporter != ""
+	complaint, err := Parse(req.Text, in.isInternal, namesUser)
 	if err != nil {
 		return nil, err
 	}
-	if isFromJunk {
+
+	// A move to Junk is no report. Its script does not wait, unlike an operator who names the author of a report.
+	if namesUser && req.Later {
 		if complaint.IsFeedbackReport {
-			return nil, rejectf(CauseNotComplaint, "to submit it as a report, omit --reporter",
-				"the message is a feedback loop report, which does not count when a user moves it to Junk")
+			return nil, errReportInJunk
 		}
 		complaint.Alternative = nil
 	}
 
 	s.Complaint = *complaint
+	s.IsReport = s.IsReport || s.IsFeedbackReport
 	s.NotSpam = s.NotSpam || req.NotSpam
 	return newPending(s), nil
 }
@@ -583,10 +589,10 @@ func (in *Inbox) countVerifiedComplaint(
 // newsletter services and large providers have many adjacent hosts, some of which connect for the first time each day.
 func (in *Inbox) exemptionReason(client netip.Addr) string {
 	if activity := in.opts.History.Activity(client, time.Now()); activity.IsKnownSender() {
-		return "it is a known sender" + control.Parenthesize(activity.Reasons.String())
+		return "it is a known client" + control.Parenthesize(activity.Reasons.String())
 	}
 	if n := in.opts.History.Senders.CountNeighbours(client, in.trustedNow()); n >= minKnownSendersToExemptNetwork {
-		return fmt.Sprintf("its network has %d known senders", n)
+		return fmt.Sprintf("its network has %d known clients", n)
 	}
 	return ""
 }
@@ -636,7 +642,7 @@ func (in *Inbox) handleFeedback(
 		Kind:  control.CaseComplaint,
 		Since: in.trustedNow().UTC(),
 		Queue: []string{proof.ID},
-		Text:  "a feedback loop (ARF) report marked mail from this account as spam",
+		Text:  "mail from this account was reported as spam",
 	})
 
 	in.mu.Lock()

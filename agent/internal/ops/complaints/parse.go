@@ -75,6 +75,12 @@ func Parse(text []byte, isInternal func(netip.Addr) bool, isFromJunk bool) (*Com
 
 	text = trimPreamble(text[:min(len(text), MaxSize)])
 	h, body := splitMail(text)
+	if !isFromJunk && isMarkedCopy(h, isInternal) {
+		if report := parseFeedback(&mimeParts{attachedHeader: h}); report.identifiesMessage() {
+			return report, nil
+		}
+	}
+
 	var parts mimeParts
 	if isMail(h) {
 		parts.collectParts(h, bytes.NewReader(body), 0)
@@ -91,6 +97,15 @@ func Parse(text []byte, isInternal func(netip.Addr) bool, isFromJunk bool) (*Com
 		return parseReport(&parts, isInternal, isExternal)
 	}
 	return parseInformal(h, &parts, isInternal, isFromJunk)
+}
+
+// isMarkedCopy reports whether a local user's message was copied to a report mailbox because Rspamd marked it as spam.
+// Such a copy is a report about the message itself, whatever that attaches or quotes.
+func isMarkedCopy(h header, isInternal func(netip.Addr) bool) bool {
+	_, originErr := findClient(h, isInternal)
+	isLocal := originErr != nil && originErr.Cause == CauseLocalSender
+	isCopy := sentTo(h, reportMailboxes, isInternal) && !isMailbox(h.get("to"), reportMailboxes)
+	return isLocal && isCopy && strings.EqualFold(h.get("x-spam"), "yes")
 }
 
 // parseInformal parses a message that is not a formal report. Where it came from and whom it is addressed to decide

@@ -19,7 +19,7 @@ type submission struct {
 	ID       uint64    `json:"id"` // random
 	At       time.Time `json:"at"`
 	Reporter Reporter  `json:"reporter"`
-	// IsReport is set for a message that was submitted without a user's name, as those from the feedback mailbox are.
+	// IsReport is set for a feedback report, and for any message that was submitted without a user's name.
 	IsReport   bool   `json:"report,omitempty"`
 	SenderHash uint64 `json:"sender_hash,omitempty"` // replaces Sender in a request to a peer
 }
@@ -67,9 +67,12 @@ func (in *Inbox) enqueue(pending *pendingComplaint) error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 
-	if len(in.queue)+len(in.forwarded) >= maxPendingComplaints {
-		return rejectf(CauseTooMany, "try again in a few minutes",
-			"the queue is full (%d complaints)", maxPendingComplaints)
+	limit := maxPendingComplaints
+	if pending.IsReport {
+		limit -= reservedForUsers
+	}
+	if len(in.queue)+len(in.forwarded) >= limit {
+		return rejectf(CauseTooMany, "try again in a few minutes", "the queue is full (%d complaints)", limit)
 	}
 
 	in.queue = append(in.queue, pending)

@@ -55,12 +55,52 @@ func TestSavedCopyIsReportUnlessMovedToJunk(t *testing.T) {
 		received("4Xk1ZW2cJh", "198.18.0.5"),
 		"Received: from in (in [198.18.7.7]) by store.provider.example with ESMTP id zzz1234567\n" + saved,
 		"From: carl@ours.example\nSubject: Offer\nMessage-ID: <m4Xk1ZW2cJh@ours.example>\n\nBuy.\n",
-		feedbackReport("4Xk1ZW2cJh", "198.18.0.5"),
 	} {
 		host.wantAnswer("not counted", "anna", text)
 		host.wantAnswer(`sent by "carl@ours.example"`, "", text)
 	}
 	host.wantAnswer("not counted", "", "To: abuse@ours.example\n"+saved)
+}
+
+func TestReportWithReporterCountsUnlessMovedToJunk(t *testing.T) {
+	t.Parallel()
+	host := newTestHost(t)
+	host.send("4Xk1ZW2cJh", "carl@ours.example")
+	report := feedbackReport("4Xk1ZW2cJh", "198.18.0.5")
+
+	host.wantAnswer(`sent by "carl@ours.example"`, "provider", report)
+	host.wantAnswer("omit --reporter", "anna", report, "later")
+	if got := host.Status().Complaints; got.Reports != 1 || len(got.Rejected) != 1 {
+		t.Errorf("status = %+v, want one counted and one rejected report", got)
+	}
+}
+
+func TestMarkedCopyCountsAgainstItsOwnSender(t *testing.T) {
+	t.Parallel()
+	host := newTestHost(t)
+	header := "Delivered-To: feedback@ours.example\n" +
+		strings.TrimSuffix(host.send("4Xk1ZW2cJh", "carl@ours.example"), "\nBuy.\n") + "X-Spam: Yes\n"
+	incoming := host.deliver(time.Now(), "4Xk1ZW2222", "198.18.0.1")
+	outgoing := host.send("4Xk1ZW3333", "dora@ours.example")
+	const attachment = "Content-Type: message/rfc822\n\n"
+
+	for _, rest := range []string{attachment + incoming, attachment + outgoing, "\n" + incoming} {
+		host.wantAnswer(`sent by "carl@ours.example"`, "", header+"To: pat@far.example\n"+rest)
+	}
+
+	// Rspamd may also mark the spam that a user forwards to the abuse desk.
+	host.wantAnswer("complained about 198.18.0.1", "", header+"To: abuse@ours.example\n"+attachment+incoming)
+}
+
+func TestReportAboutRelayedMailNamesLogin(t *testing.T) {
+	t.Parallel()
+	origin, relay := newPair(t)
+	lastHop, _, _ := strings.Cut(relay.deliver(time.Now(), "4Xk1ZW2222", "198.18.0.25"), "From:")
+	message := lastHop + origin.send("4Xk1ZW2cJh", "carl@ours.example")
+	report := strings.Replace(feedbackReport("4Xk1ZW2cJh", "198.18.0.5"), "rfc822\n\n", "rfc822\n\n"+message, 1)
+
+	origin.wantAnswer(`sent by "carl@ours.example"`, "", report)
+	relay.wantAnswer(`sent by "carl@ours.example" on `+origin.Name, "", report)
 }
 
 func TestOutsiderCannotComplainThroughFeedbackMailbox(t *testing.T) {

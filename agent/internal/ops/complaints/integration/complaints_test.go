@@ -170,7 +170,7 @@ func TestNeighbourOfKnownSendersIsNotBlocked(t *testing.T) {
 	newsletter := host.deliver(time.Now(), "4Xk1ZW2cJh", "198.18.0.1")
 	for i := range 200 {
 		got, err := host.complain(fmt.Sprint(i), newsletter)
-		if err != nil || got.Blocked || !strings.Contains(got.Words, "its network has 5 known senders") {
+		if err != nil || got.Blocked || !strings.Contains(got.Words, "its network has 5 known clients") {
 			t.Fatalf("complaint %d = %+v, %v, want no block because of 5 known neighbors", i+1, got, err)
 		}
 	}
