@@ -76,6 +76,9 @@ type alertLog struct {
 	Backoffs map[string]topicBackoff `json:"pauses,omitempty"` // rate limit for messages, keyed by topic name
 }
 
+// resolvedSuffix follows a topic's name in the key of the separate rate limit for its "resolved" messages.
+const resolvedSuffix = " resolved"
+
 // alertRecord is the state of an alert that is active or was resolved within the last day.
 type alertRecord struct {
 	Topic       string    `json:"topic"`
@@ -130,6 +133,7 @@ func (l *alertLog) update(now time.Time, topics []*Topic, alerts []Alert, peers 
 	for _, topic := range topics {
 		firing, resolved := l.advanceTopic(now, topic, peers)
 		if len(resolved) > 0 {
+			l.extendBackoff(now, topic.Name+resolvedSuffix)
 			messages = append(messages, resolvedMessage(now, topic, resolved))
 		}
 
@@ -267,6 +271,8 @@ func (l *alertLog) advanceTopic(now time.Time, topic *Topic, peers PeerState) (f
 		delay += peers.Delay
 	}
 
+	mayResolve := !l.Backoffs[topic.Name+resolvedSuffix].isActive(now)
+
 	for id, record := range l.Records {
 		if record.Topic != topic.Name {
 			continue
@@ -285,7 +291,8 @@ func (l *alertLog) advanceTopic(now time.Time, topic *Topic, peers PeerState) (f
 		}
 
 		// A reported alert resolves once it has been absent for long enough. Only the node that reported it says so.
-		if record.ResolvedAt.IsZero() && !isPresent && now.Sub(record.absentSince) >= record.resolveDelay() {
+		hasEnded := !isPresent && now.Sub(record.absentSince) >= record.resolveDelay()
+		if mayResolve && hasEnded && record.ResolvedAt.IsZero() {
 			record.ResolvedAt = record.absentSince
 			if !topic.OneShot && record.MessageID != sentByPeer {
 				resolved = append(resolved, record)

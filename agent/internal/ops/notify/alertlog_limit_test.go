@@ -103,3 +103,26 @@ func TestFrequentEventDoesNotDisplaceQueuedAlert(t *testing.T) {
 		t.Errorf("the queue has %d messages and starts with %q, want a full one with hacked", len(box.queue), first)
 	}
 }
+
+func TestAccountsThatAreClearedInTurnShareResolvedMessages(t *testing.T) {
+	var alerts []Alert
+	for i := range 100 {
+		login := fmt.Sprintf("user%d@example.org", i)
+		alerts = append(alerts, Alert{Topic: compromisedTopic, Key: login, Text: login})
+	}
+
+	var log alertLog
+	var texts []string
+	for i := range 200 {
+		now := testStart.Add(time.Duration(i) * pollInterval)
+		for _, m := range log.update(now, topics, alerts[min(i, len(alerts)):], PeerState{}) {
+			if m.State == StateEnds {
+				texts = append(texts, m.Text())
+			}
+		}
+	}
+
+	if named := strings.Count(strings.Join(texts, ""), "@"); len(texts) > 15 || named != len(alerts) {
+		t.Errorf("%d messages name %d accounts, want all accounts in at most 15", len(texts), named)
+	}
+}

@@ -17,6 +17,7 @@ const (
 	genericChat       chatService = iota
 	teamsChat                     // Microsoft Teams accepts any message but displays only cards
 	discordNativeChat             // Discord's own API rejects a message without a "content" key
+	discordSlackChat              // Discord's Slack-compatible API; see maxDiscordLength
 )
 
 // errDiscordNeedsSlackSuffix is returned for a Discord webhook URL that lacks the /slack suffix, without which Discord
@@ -33,6 +34,8 @@ func detectChatService(u *url.URL) chatService {
 		return teamsChat
 	case isDiscord && !strings.HasSuffix(u.Path, "/slack"):
 		return discordNativeChat
+	case isDiscord:
+		return discordSlackChat
 	}
 	return genericChat
 }

@@ -168,3 +168,23 @@ func TestWebhookFormatsMessageForChatService(t *testing.T) {
 		}
 	}
 }
+
+func TestWebhookTruncatesOnlyForDiscord(t *testing.T) {
+	m := &Message{Subject: "up", Lines: []string{strings.Repeat("ä", 2990)}} // 3,000 characters in all
+	for host, want := range map[string]int{"discord.com": 2000, "hooks.example.org": 3000} {
+		var chat fakeChat
+		srv := httptest.NewServer(http.HandlerFunc(chat.serveDiscord))
+		w := webhook{
+			url:    mustURL(t, srv.URL+"/slack"),
+			node:   "mx1",
+			client: fetch.New(fetch.Options{}),
+			chat:   detectChatService(mustURL(t, "https://"+host+"/slack")),
+		}
+
+		_, err := w.send(t.Context(), m)
+		srv.Close()
+		if got := len([]rune(strings.Join(chat.displayed, ""))); err != nil || got != want {
+			t.Errorf("%s: sent %d characters, %v, want %d", host, got, err, want)
+		}
+	}
+}

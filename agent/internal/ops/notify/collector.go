@@ -325,7 +325,7 @@ func alertsFromStatus(status *control.Status, warnings map[string]string) (alert
 				Topic: suspendedPeerTopic,
 				Key:   name,
 				Text: "Peer " + name + " was suspended, " +
-					"either manually or because it would have blocked clients with mail credit.",
+					"either manually or because it would have blocked known clients.",
 				Hint: "To trust it again, run `mxshieldctl origin resume " + name + "`.",
 			})
 		}
@@ -350,7 +350,7 @@ func floodAlerts(flood *control.Flood, service string) []Alert {
 		Key:     service,
 		Text:    "Unknown clients are saturating " + service + ".",
 		Since:   flood.Since,
-		Subject: floodTopic.Subject + "; known senders unaffected, no action needed",
+		Subject: floodTopic.Subject + "; known clients unaffected, no action needed",
 	}}
 }
 

@@ -19,7 +19,7 @@ var (
 		ClusterWide: true,
 		Subject:     "own IP address listed on a DNSBL",
 		NeedsAction: true,
-		Impact:      "Other mail servers may reject your mail. mxshield checks the DNSBL again every hour.",
+		Impact:      "Receiving servers may reject your mail. mxshield checks the DNSBL again every hour.",
 		Command:     "`mxshieldctl reputation`",
 	}
 	blockedSenderTopic = &Topic{
@@ -49,7 +49,7 @@ var (
 		Name:    "flood",
 		Subject: "connection flood from unknown clients",
 		Delay:   2 * time.Minute,
-		Impact:  "Some connections from unknown clients are delayed. Legitimate mail servers retry automatically.",
+		Impact:  "Some connections from unknown clients are delayed. Legitimate sending servers retry automatically.",
 		Command: "`mxshieldctl status`",
 	}
 	packetFloodTopic = &Topic{
@@ -71,7 +71,7 @@ var (
 		Name:        "relay",
 		Subject:     "mail server is an open relay",
 		NeedsAction: true,
-		Impact:      "If spammers abuse it, other mail servers will reject your mail.",
+		Impact:      "If spammers abuse it, receiving servers will reject your mail.",
 		Command:     "`mxshield-agent check`",
 	}
 	bruteForceTopic = &Topic{

@@ -67,7 +67,7 @@ func (w *webhook) send(ctx context.Context, m *Message) (string, error) {
 		Time:        m.Time.UTC(),
 		ID:          m.ID,
 	}
-	if text := []rune(payload.Text); len(text) > maxDiscordLength && strings.HasSuffix(w.url.Path, "/slack") {
+	if text := []rune(payload.Text); w.chat == discordSlackChat && len(text) > maxDiscordLength {
 		payload.Text = string(text[:maxDiscordLength-1]) + "…"
 	}
 	if w.chat == teamsChat {
