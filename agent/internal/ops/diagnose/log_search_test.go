@@ -106,7 +106,7 @@ func TestDiagnoseSearchesPeerLogs(t *testing.T) {
 			text:   "nospf.example",
 			peers:  fakePeers{"mx2": `{"events": [{"source": ""}]}`},
 			result: control.ResultUnclear,
-			words:  "No mail servers were found",
+			words:  "No sending servers were found",
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -179,4 +179,16 @@ func TestRejectionOutsideSPFRecordMayBeForged(t *testing.T) {
 
 	got := serviceWithLog(t, rejected, "2026-12-23 10:20:00"+accepted).Diagnose(t.Context(), sender)
 	wantAnswer(t, sender, &got, control.ResultFree, "was accepted")
+
+	got = serviceWithLog(t, "2026-12-23 10:10:00"+accepted, rejected).Diagnose(t.Context(), sender)
+	wantAnswer(t, sender, &got, control.ResultRefused, "was accepted")
+
+	// A peer searches by domain, so its rejection may concern any other address.
+	service := serviceWithLog(t, "2026-12-22 10:10:00"+accepted)
+	service.Peers = withPeer.Peers
+	got = service.Diagnose(t.Context(), sender)
+	wantAnswer(t, sender, &got, control.ResultFree, "was accepted")
+	if !strings.Contains(strings.Join(got.Notes, " "), "may be forged") {
+		t.Errorf("notes = %q, want the peer's rejection", got.Notes)
+	}
 }

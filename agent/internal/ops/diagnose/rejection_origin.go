@@ -133,7 +133,7 @@ func (inq *inquiry) diagnoseExternalRejection(q *Question, r Rejection) {
 	server := r.By.String()
 	if server == "" && r.NoResponse && len(q.To) > 0 {
 		if domain, ok := DomainOf(q.To[0]); ok {
-			server = "the mail server for " + domain
+			server = "the receiving server for " + domain
 			inq.answer.Refusal.By = domain
 		}
 	}

@@ -344,7 +344,7 @@ func TestDiagnoseHandlesNamesAndAddresses(t *testing.T) {
 			question: "silent.example",
 			logs:     logsearch.Result{SearchedSince: now.Add(-time.Hour)},
 			result:   control.ResultUnclear,
-			words: "The mail servers for silent.example could not be determined from DNS. " +
+			words: "The sending servers for silent.example could not be determined from DNS. " +
 				"Try again, or look up the IP address of the sending server.",
 		},
 		{
@@ -376,7 +376,7 @@ func TestDiagnoseHandlesNamesAndAddresses(t *testing.T) {
 			question: "parked.example",
 			logs:     logsearch.Result{Sources: forger},
 			result:   control.ResultUnclear,
-			words: "The SPF record of parked.example authorizes no mail servers, " +
+			words: "The SPF record of parked.example authorizes no sending servers, " +
 				"so any mail from it is probably forged.",
 		},
 		{
@@ -398,12 +398,12 @@ func TestDNSTimeoutMakesResultUnclear(t *testing.T) {
 	for _, tt := range []struct{ question, words string }{
 		{
 			question: "silent.example",
-			words: "The mail servers for silent.example could not be determined from DNS. " +
+			words: "The sending servers for silent.example could not be determined from DNS. " +
 				"Try again, or look up the IP address of the sending server.",
 		},
 		{
 			question: "news@silent.example",
-			words:    "The mail servers for news@silent.example could not be determined from DNS.",
+			words:    "The sending servers for news@silent.example could not be determined from DNS.",
 		},
 		{
 			question: "<joe@far.example>: host mx.silent.example[198.51.100.99] said: 550 5.1.1 User unknown",
@@ -437,7 +437,7 @@ func TestDNSTimeoutMakesResultUnclear(t *testing.T) {
 func TestSPFMacrosMakeSenderListIncomplete(t *testing.T) {
 	got := newTestService(t, logsearch.Result{}).Diagnose(t.Context(), "macro.example")
 	const want = "Mail from macro.example is not blocked (1 server checked). " +
-		"DNS does not list all of its mail servers, so if mail is still missing, " +
+		"DNS does not list all of its sending servers, so if mail is still missing, " +
 		"look up the IP address of the sending server."
 	if got.Words != want {
 		t.Errorf("answer = %q with the notes %q, want %q", got.Words, got.Notes, want)
