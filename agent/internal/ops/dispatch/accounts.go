@@ -56,11 +56,6 @@ func (m *AccountMonitor) ForceSave() {
 	m.opts.Anomalies.ForceSave()
 }
 
-// CountCompromised adds the number of possibly compromised accounts, locked or not, to the status.
-func (m *AccountMonitor) CountCompromised(status *control.Status, _ map[string]string) {
-	status.CompromisedAccounts = len(m.opts.Logins.OpenCases(control.CaseHacked, time.Time{}))
-}
-
 // Run calls Tick once a minute until ctx ends.
 func (m *AccountMonitor) Run(ctx context.Context) {
 	task.Every(ctx, time.Minute, func(now time.Time) { m.Tick(m.opts.Table.TrustedNow(now)) })
@@ -72,7 +67,10 @@ const (
 )
 
 // Status warns about accounts that are compromised or under a brute-force attack.
-func (m *AccountMonitor) Status(_ *control.Status, warnings map[string]string) {
+// It also counts the possibly compromised accounts, locked or not.
+func (m *AccountMonitor) Status(status *control.Status, warnings map[string]string) {
+	status.CompromisedAccounts = len(m.opts.Logins.OpenCases(control.CaseHacked, time.Time{}))
+
 	m.warnCompromised(warnings)
 	now := m.opts.Table.TrustedNow(time.Now())
 

@@ -130,7 +130,7 @@ func (r *lockRig) wantLockState(want string) {
 	}
 
 	warnings := map[string]string{}
-	r.Accounts.Status(nil, warnings)
+	r.Accounts.Status(new(control.Status), warnings)
 	alerts := ""
 	for _, alert := range r.Alerts.CompromisedAlerts() {
 		alerts += alert.Text + alert.Hint + alert.Topic.Impact

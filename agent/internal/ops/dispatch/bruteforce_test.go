@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
 	"github.com/mxshield/mxshield/agent/internal/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/internal/detect/engine"
@@ -72,7 +73,7 @@ func TestBruteForceSourcesAreBlocked(t *testing.T) {
 	}
 
 	warnings := map[string]string{}
-	agent.Accounts.Status(nil, warnings)
+	agent.Accounts.Status(new(control.Status), warnings)
 	wantContains(t, "warning", warnings["accounts guessed"], "anna@example.org (from about ")
 }
 

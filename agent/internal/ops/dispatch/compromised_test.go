@@ -111,7 +111,7 @@ func TestCompromisedAccountIsReportedOnce(t *testing.T) {
 	agent.ProcessLog(&log)
 
 	warnings := map[string]string{}
-	agent.Accounts.Status(nil, warnings)
+	agent.Accounts.Status(new(control.Status), warnings)
 	wantContains(t, "warning", warnings["accounts hacked"],
 		"is sending mail: -rf (", "; run `mxshieldctl accounts` for", "in one hour, usually at most 5")
 	if alerts := agent.Alerts.CompromisedAlerts(); len(alerts) != 1 || !strings.Contains(alerts[0].Text, login) {
