@@ -38,8 +38,8 @@ type Listed struct {
 	Activity *Activity `json:"activity,omitempty"`
 }
 
-// Activity is the accepted mail and the successful logins of a client. The counts cover the time for which the agent
-// has had a score for the client, and may be 0 if only a date is known.
+// Activity is the accepted mail and the successful logins of a client. Their counts cover the time for which the
+// agent has had a score for the client, and may be 0 if only a date is known.
 type Activity struct {
 	Accepted  uint32    `json:"accepted"`            // number of accepted messages
 	Logins    uint32    `json:"logins"`              // number of successful logins
@@ -47,6 +47,14 @@ type Activity struct {
 	LastLogin time.Time `json:"last_login,omitzero"` // start of the last UTC day with a successful login
 
 	KnownToPeers bool `json:"known_to_peers,omitempty"` // whether a peer has reported the client as a known sender
+
+	// Review compares the client's offences on this node with its mail over the same period, up to now. For a network,
+	// it and the following fields describe one client, preferably one that may be legitimate.
+	Review          string    `json:"review,omitempty"`
+	Offences        int       `json:"offences,omitempty"`          // number of offences in the review
+	Since           time.Time `json:"since,omitzero"`              // time of the first of those offences
+	MayBeLegitimate bool      `json:"may_be_legitimate,omitempty"` // whether its mail or logins explain its offences
+	Assessment      string    `json:"assessment,omitempty"`        // result of the review in words
 }
 
 // maxListRows is the maximum number of entries in a List.

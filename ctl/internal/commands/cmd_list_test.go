@@ -1,6 +1,9 @@
 package commands
 
 import (
+	"io"
+	"net/netip"
+	"strings"
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -31,6 +34,45 @@ func TestOnlyRulesAreDescribedInWords(t *testing.T) {
 		if got := formatEntryReason(e); got != tt.inWatch {
 			t.Errorf("watch shows the %s reason %q as %q, want %q", tt.cause, tt.reason, got, tt.inWatch)
 		}
+	}
+}
+
+// reviewedAgent lists an attacker, and then a client that may be legitimate.
+type reviewedAgent struct{ *fakeAgent }
+
+func (reviewedAgent) List(block.Query) control.List {
+	rows := []control.Listed{
+		{Activity: &control.Activity{Assessment: "looks like an attacker", Review: "600 unknown recipients"}},
+		{Activity: &control.Activity{MayBeLegitimate: true}},
+	}
+	for i, prefix := range []string{"192.0.2.1/32", "192.0.2.2/32"} {
+		rows[i].Entry = block.Entry{
+			Prefix: netip.MustParsePrefix(prefix),
+			Kind:   block.Block,
+			Cause:  block.Dictionary,
+			Scope:  block.ScopeMX,
+		}
+	}
+	return control.List{Entries: rows, Total: len(rows)}
+}
+
+func TestListKnownReordersOnlyOnTerminal(t *testing.T) {
+	socket := serveAgent(t, reviewedAgent{&fakeAgent{table: block.New(block.Options{Origin: "mx1"})}})
+
+	piped := splitLines(mustRunCtl(t, "--socket", socket, "list", "--known"))
+	wantContains(t, "first piped row", piped[1], "192.0.2.1", "an attacker (up to now: 600 unknown recipients)")
+
+	for line, wantFirst := range map[string]string{
+		"list --known":              "192.0.2.2",
+		"list --known --limit 1":    "192.0.2.2",
+		"list --known --sort since": "192.0.2.1",
+	} {
+		var screen narrowTerminal
+		args := append([]string{"mxshieldctl", "--socket", socket}, strings.Fields(line)...)
+		if code := run(t.Context(), args, &screen, io.Discard); code != exitOK {
+			t.Fatalf("%s: exit %d, want success", line, code)
+		}
+		wantContains(t, line, splitLines(screen.String())[1], wantFirst)
 	}
 }
 

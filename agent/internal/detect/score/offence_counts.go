@@ -29,6 +29,8 @@ type offenceHistory struct {
 	decayFloor  uint8 // sourceRecord.highestFloor
 	isProtected bool  // see useProtected
 
+	trialMessages uint16 // messages accepted in trials in this period, which match no rule; not persisted
+
 	slot uint32 // position of the source in the sourceTable
 }
 
@@ -105,6 +107,7 @@ func (h *offenceHistory) startDay(r *sourceRecord, at uint32, creditDecay *decay
 // restart starts a new period of offences.
 func (h *offenceHistory) restart(r *sourceRecord, at uint32) {
 	h.offenceCounts = offenceCounts{firstOffence: at, lastOffence: at, initialScores: r.scores}
+	h.trialMessages = 0
 	for i := range h.names.all() {
 		h.names.names[i].counted = false
 	}

@@ -71,11 +71,13 @@ func (r *replay) countUsage(e *maillog.Event, preventedBy *simulatedBlock, at ti
 		if isTracked || hasRoom || r.latestBlocks.Contains(e.Source) {
 			counts.add(usage)
 			r.clientUsage[key] = counts
+			r.startReview(e.Source)
 		}
 		if r.bans != nil && usage.Accepted != 0 { // for the comparison with fail2ban
 			r.bans.countAccepted(e.Source, at, int(usage.Accepted))
 		}
 	}
+	r.countForReview(e, usage)
 
 	if preventedBy != nil {
 		preventedBy.AcceptedWhileBlocked = max(0, preventedBy.AcceptedWhileBlocked+int(usage.Accepted))
@@ -107,6 +109,7 @@ func (r *replay) estimateUsage(a netip.Addr, evidence *score.Evidence) {
 	_, isTracked := r.clientUsage[a.As16()]
 	if !isTracked && len(r.clientUsage) >= maxClients && evidence.Accepted+evidence.Logins > 0 {
 		r.clientUsage[a.As16()] = usageCounts{Accepted: int32(evidence.Accepted), Logins: int32(evidence.Logins)}
+		r.startReview(a)
 	}
 }
 
@@ -149,6 +152,9 @@ func (r *replay) sumUsage() {
 type sourceWithUsage struct {
 	Source netip.Prefix `json:"source"`
 	usageCounts
+	Review          string `json:"review"` // its offences and its mail, in words
+	Offences        int    `json:"offences"`
+	MayBeLegitimate bool   `json:"may_be_legitimate"`
 }
 
 // blockedSourcesWithUsage returns the blocked sources with accepted mail or logins, most active first.
@@ -160,7 +166,8 @@ func (r *replay) blockedSourcesWithUsage() []sourceWithUsage {
 
 	var list []sourceWithUsage
 	for p, u := range all {
-		list = append(list, sourceWithUsage{p, u})
+		review := r.reviews[r.sourcePrefix(p.Addr())]
+		list = append(list, sourceWithUsage{p, u, review.Describe(), review.Offences(), review.MayBeLegitimate()})
 	}
 
 	slices.SortFunc(list, func(a, b sourceWithUsage) int {

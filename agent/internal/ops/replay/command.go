@@ -18,19 +18,20 @@ import (
 )
 
 const columnHelp = "" +
-	"The table has one row for each blocked client or network, with the time, cause and reason of its first block.\n" +
-	"PORTS shows the ports that its blocks close.\n" +
-	"PREVENTED counts the log lines of penalized events that they would have prevented, after any pipelined batch.\n" +
-	"Blocked clients that had accepted mail or logins may be false positives, and are named before the totals.\n" +
+	"Replay reads each FILE, or this host's mail logs if none is given. It changes nothing.\n" +
+	"The table has one row for each client or network that would have been blocked.\n" +
+	"The time, cause and reason are those of its first block. PORTS shows the ports that would have been closed.\n" +
+	"PREVENTED counts the later offences that its blocks would have stopped.\n" +
+	"If a client also delivered mail or logged in, REASON compares that with its offences.\n" +
+	"On a terminal, the clients that may be legitimate come first.\n" +
 	"With -o json, each block is listed."
 
 // Command returns the replay subcommand of mxshield-agent.
 func Command(stdout, stderr io.Writer, onUsage cli.OnUsageErrorFunc) *cli.Command {
 	var opts options
 	return &cli.Command{
-		Name: "replay",
-		Usage: "show which clients would have been blocked, based on this host's existing logs or on FILE; " +
-			"changes nothing",
+		Name:         "replay",
+		Usage:        "show which clients in existing logs would have been blocked",
 		ArgsUsage:    "[FILE...|-]",
 		Description:  columnHelp,
 		OnUsageError: onUsage,
@@ -105,7 +106,7 @@ func (opts *options) flags() []cli.Flag {
 		},
 		&cli.BoolFlag{
 			Name:        "trust-lists",
-			Usage:       "take each DNSBL rejection in the log as confirmed by the list",
+			Usage:       "assume that the DNSBL rejections in the log were correct",
 			Destination: &opts.trustDNSBLs,
 		},
 		&cli.BoolFlag{

@@ -248,7 +248,7 @@ func TestSignalCancelsDNSLookupsAndPrintsResult(t *testing.T) {
 		t.Errorf("replay took %s despite the signal, want at most %s", took, dnsTimeout/2)
 	}
 	result.wantExit(t, 0)
-	wantText(t, result.stdout, "PTR", " exemptions not checked")
+	wantText(t, result.stdout, "PTR", " lookups were skipped or failed")
 }
 
 func TestReplayWithoutBlocksMakesNoDNSQueries(t *testing.T) {
@@ -381,7 +381,7 @@ func TestReplayExplainsUnusableComparisonInput(t *testing.T) {
 		{"empty.log", "", 0, "contains no bans by the selected jails"},
 		{"empty.yaml", "", 0, ""},
 		{"ssh.log", sshBan, 0, "not mail-related: sshd (1); use --jail NAME to include a jail"},
-		{"old.log", oldBans, 0, "the periods do not overlap"},
+		{"old.log", oldBans, 0, "The periods do not overlap"},
 		{"mail.log.1", strings.Join(h.lines, "\n"), usageExitCode, "neither a fail2ban log nor a config"},
 		{"wrong.yaml", "allow: [198.18.0.300]\n", usageExitCode, "wrong.yaml, line 1"},
 		{"a.log.xz", "\xfd7zXZ\x00", failureExitCode, "unexpected EOF"},

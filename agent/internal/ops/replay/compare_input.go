@@ -197,11 +197,11 @@ func (r *replay) warnAboutBans(files []string) {
 		r.notef("%s contains no bans by the selected jails", logNames)
 	case bans.startTime.IsZero() || r.firstEventAt.IsZero(): // one of the periods is unknown
 	case bans.endTime.Before(r.firstEventAt) || bans.startTime.After(r.now):
-		r.notef("%s covers %s to %s, but the mail logs cover %s to %s; "+
-			"the periods do not overlap, so the comparison is meaningless",
+		r.notef("%s covers %s to %s, but the mail logs cover %s to %s. "+
+			"The periods do not overlap, so the comparison is meaningless.",
 			logNames, bansStart, bansEnd, mailStart, mailEnd)
 	case bans.startTime.Sub(r.firstEventAt) > time.Hour:
-		r.notef("%s starts at %s, but the mail logs start at %s; earlier fail2ban bans are missing from the comparison",
+		r.notef("%s starts at %s, but the mail logs start at %s. The comparison lacks the earlier bans.",
 			logNames, bansStart, mailStart)
 	}
 }

@@ -6,6 +6,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/config"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
 )
 
 // blocksWithUsage returns two blocks for each of the addresses from 198.18.0.1. The first addresses have the given
@@ -20,6 +23,16 @@ func blocksWithUsage(addresses int, usage ...usageCounts) (list []*simulatedBloc
 		list = append(list, b, b)
 	}
 	return list
+}
+
+// addReviews gives each blocked client a review with its usage and two unknown recipients.
+func (r *replay) addReviews() {
+	r.cfg = new(config.Config)
+	r.reviews = map[netip.Prefix]*score.Review{}
+	for _, b := range r.blocks {
+		usage := b.usageBySource[b.Prefix]
+		r.reviews[b.Prefix] = &score.Review{UnknownRecipients: 2, Messages: int(usage.Accepted)}
+	}
 }
 
 // listedClients returns the first n addresses from 198.18.9.1.
@@ -54,8 +67,7 @@ func TestConclusionHandlesSingularAndPlural(t *testing.T) {
 			blocks: blocksWithUsage(1, usageCounts{Accepted: 1}),
 			period: time.Hour,
 			want: "mxshield would have blocked 1 IP address in 60 minutes of logs. " +
-				"This client also had accepted mail or successful logins, so check whether it is legitimate: " +
-				"198.18.0.1 (1 message).",
+				"1 client had some accepted mail or logins, but not enough to explain its offences.",
 		},
 		{
 			blocks: blocksWithUsage(4),
@@ -64,18 +76,17 @@ func TestConclusionHandlesSingularAndPlural(t *testing.T) {
 				"No blocked client had accepted mail or successful logins in that period.",
 		},
 		{
-			blocks: append(blocksWithUsage(4, usageCounts{Accepted: 1}), network),
+			blocks: append(blocksWithUsage(4, usageCounts{Accepted: 2}), network),
 			period: 2 * day,
 			want: "mxshield would have blocked 4 IP addresses and 1 network in 2 days of logs. " +
-				"1 blocked client also had accepted mail or successful logins, so check whether it is legitimate: " +
-				"198.18.0.1 (1 message).",
+				"Check 1 client that may be legitimate: 198.18.0.1 (2 unknown recipients, 2 messages accepted).",
 		},
 		{
-			blocks: blocksWithUsage(4, usageCounts{Accepted: 2}, usageCounts{Accepted: 1, Logins: 1}),
+			blocks: blocksWithUsage(4, usageCounts{Accepted: 2}, usageCounts{Accepted: 1}, usageCounts{Accepted: 1}),
 			period: 2 * day,
 			want: "mxshield would have blocked 4 IP addresses in 2 days of logs. " +
-				"2 blocked clients also had accepted mail or successful logins, " +
-				"so check whether they are legitimate: 198.18.0.1 (2 messages) and 198.18.0.2 (1 message, 1 login).",
+				"Check 1 client that may be legitimate: 198.18.0.1 (2 unknown recipients, 2 messages accepted). " +
+				"2 clients had some accepted mail or logins, but not enough to explain their offences.",
 		},
 		{
 			lists:  map[string]map[netip.Addr]bool{"zen.example": listedClients(1)},
@@ -101,16 +112,18 @@ func TestConclusionHandlesSingularAndPlural(t *testing.T) {
 			firstEventAt:            time.Unix(0, 0),
 			now:                     time.Unix(0, 0).Add(tt.period),
 		}
+		r.addReviews()
 		if got := r.conclusion("mxshield"); got != tt.want {
 			t.Errorf("conclusion() =\n%s\nwant\n%s", got, tt.want)
 		}
 	}
 }
 
-func TestConclusionListsEveryClientWithAcceptedMail(t *testing.T) {
+func TestConclusionListsEveryClientThatMayBeLegitimate(t *testing.T) {
 	const blocked, withMail = 40, 30
-	usage := slices.Repeat([]usageCounts{{Accepted: 1}}, withMail)
+	usage := slices.Repeat([]usageCounts{{Accepted: 2}}, withMail)
 	r := &replay{eventCount: 1, blocks: blocksWithUsage(blocked, usage...)}
+	r.addReviews()
 
 	got := r.conclusion("mxshield")
 

@@ -46,8 +46,7 @@ exit 1
 		t.Errorf("replay printed the notes %q, want %q", result.stderr, wantNote)
 	}
 	const conclusion = "\nmxshield would have blocked 2 IP addresses in 24 hours of logs. " +
-		"1 blocked client also had accepted mail or successful logins, so check whether it is legitimate: " +
-		"198.18.0.1 (1 message).\n"
+		"1 client had some accepted mail or logins, but not enough to explain its offences.\n"
 	wantText(t, result.stdout, conclusion)
 }
 

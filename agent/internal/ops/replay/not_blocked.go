@@ -79,7 +79,7 @@ func (r *replay) topOffenders() (list []offender) {
 func (r *replay) noteOffenders(list []offender) {
 	_ = r.stdout.Flush() // the last call reports any write error
 	for _, o := range list {
-		r.notef("%s was not blocked: %s; %s up to %s",
+		r.notef("%s was not blocked: %s. It had %s, the last at %s.",
 			o.Client, o.Reason, hint.Count(o.Offences, "offence", "offences"), control.LocalTime(o.Last))
 	}
 }

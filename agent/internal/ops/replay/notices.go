@@ -30,11 +30,12 @@ func (r *replay) newInstallationNotice() []score.Notice {
 		names = append(names, p.String())
 	}
 
-	const text = "replay treats the first three days of the logs as a new installation, which prevented blocking "
+	const text = "Replay treats the first three days of the logs as a new installation. " +
+		"It therefore did not block "
 	return []score.Notice{{
 		Key:   "new installation",
 		Since: slices.MinFunc(slices.Collect(maps.Values(r.withheldBlocks)), time.Time.Compare).UTC(),
-		Text:  text + hint.JoinFirst(names, 20),
+		Text:  text + hint.JoinFirst(names, 20) + ".",
 	}}
 }
 
@@ -45,8 +46,8 @@ const minProxyFailures = 50
 // proxyNotices reports the private addresses that would have been blocked for brute force if they were not exempt.
 func (r *replay) proxyNotices() (notices []score.Notice) {
 	const format = "%s is a private IP address with %d failed logins. " +
-		"It is probably a proxy, NAT gateway or webmail server that hides the clients' IP addresses, " +
-		"so they cannot be blocked here: enable the PROXY protocol, and run mxshield on that host"
+		"It is probably a proxy, NAT gateway or webmail server that hides the clients' IP addresses. " +
+		"To block those clients, enable the PROXY protocol and run mxshield on that host."
 
 	for _, p := range slices.SortedFunc(maps.Keys(r.exemptSources), netip.Prefix.Compare) {
 		exempt := r.exemptSources[p]
@@ -137,7 +138,7 @@ func (u *unclearRejections) describe() string {
 	for _, reason := range reasons[:min(len(reasons), shownUnclearTexts)] {
 		shown = append(shown, fmt.Sprintf("%.100q (%d)", reason, u.counts[reason]))
 	}
-	return fmt.Sprintf("%d rejections of recipients were not understood; the commonest texts are %s. "+
+	return fmt.Sprintf("%d rejections of recipients were not understood. The most common replies are %s. "+
 		"If one of them means that the recipient does not exist, dictionary attacks are not detected "+
 		"(see `mxshieldctl manual platforms`)", u.total, strings.Join(shown, ", "))
 }

@@ -359,8 +359,9 @@ func TestFirewalledClientGetsNoTrials(t *testing.T) {
 	}
 
 	row := clientRow(l.replay(t, "", 2))
-	if row.blockCount() != 1 || !strings.Contains(row.reason(), "later firewalled") {
-		t.Errorf("the report has %d blocks for %q, want one that is later firewalled", row.blockCount(), row.reason())
+	if row.blockCount() != 1 || !strings.Contains(row.reason(nil), "later firewalled") {
+		t.Errorf("the report has %d blocks for %q, want one that is later firewalled",
+			row.blockCount(), row.reason(nil))
 	}
 
 	last := row[1]
@@ -379,8 +380,8 @@ func TestReportNamesLaterFirewall(t *testing.T) {
 		"end of the first firewall": {clientRow{{isFirewalled: true}, {isContinuation: true}}, false},
 		"two plain blocks":          {clientRow{{}, {}}, false},
 	} {
-		if got := strings.Contains(tt.row.reason(), "later firewalled"); got != tt.want {
-			t.Errorf("%s: the reason is %q, want a later firewall: %t", name, tt.row.reason(), tt.want)
+		if got := strings.Contains(tt.row.reason(nil), "later firewalled"); got != tt.want {
+			t.Errorf("%s: the reason is %q, want a later firewall: %t", name, tt.row.reason(nil), tt.want)
 		}
 	}
 }

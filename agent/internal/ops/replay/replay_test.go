@@ -127,10 +127,10 @@ func TestReplayReportsBlocksAndExemptions(t *testing.T) {
 		wantText(t, runReplay(t, "LOG").stdout,
 			"198.18.0.1  dictionary  25  ",
 			"198.18.8.8: allowlist entry in config line 1 (",
-			"; may be legitimate (1 message)\n",
+			"; has too little traffic to assess (in total: 14 unknown recipients, 1 message accepted)\n",
 			"\nmxshield would have blocked 1 IP address in 1 minute of logs. "+
-				"This client also had accepted mail or successful logins, so check whether it is legitimate: "+
-				"198.18.0.1 (1 message). Your mail server rejected 1 more IP address as listed on zen.example; "+
+				"1 client had some accepted mail or logins, but not enough to explain its offences. "+
+				"Your mail server rejected 1 more IP address as listed on zen.example; "+
 				"mxshield would block it if the DNSBL confirms the listing.\n")
 	})
 

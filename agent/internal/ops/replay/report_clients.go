@@ -12,6 +12,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/detect/score"
 )
 
 // This file prints the two tables of the text output: the blocked clients, and their totals by cause.
@@ -51,8 +52,8 @@ func (row clientRow) linesPrevented() (n int) {
 	return n
 }
 
-// reason returns the reason for the first block, what happened later, and the client's mail and logins.
-func (row clientRow) reason() string {
+// reason returns the reason for the first block, what happened later, and the review, which may be nil.
+func (row clientRow) reason(review *score.Review) string {
 	first := row[0]
 	var laterCauses []string
 	lifts := 0
@@ -79,16 +80,37 @@ func (row clientRow) reason() string {
 	case lifts > 0:
 		text += "; " + hint.Count(lifts, "block", "blocks") + " lifted"
 	}
-	if usage := first.describeUsage(); usage != "" {
-		text += "; may be legitimate (" + usage + ")"
+	if review == nil {
+		return text
 	}
-	return text
+
+	text += "; "
+	if first.isNetwork {
+		text += "one of its clients "
+	}
+	return text + review.Assessment() + " (in total: " + review.Describe() + ")"
+}
+
+// legitimateFirst returns the rows with those first whose client may be legitimate.
+func (r *replay) legitimateFirst(rows []clientRow) []clientRow {
+	var legitimate, others []clientRow
+	for _, row := range rows {
+		if review := r.reviewOf(row[0]); review != nil && review.MayBeLegitimate() {
+			legitimate = append(legitimate, row)
+		} else {
+			others = append(others, row)
+		}
+	}
+	return append(legitimate, others...)
 }
 
 // printClients prints the table of blocked clients.
 func (r *replay) printClients(rows []clientRow) {
 	if len(rows) == 0 {
 		return
+	}
+	if r.opts.termWidth > 0 { // scripts rely on the order by time
+		rows = r.legitimateFirst(rows)
 	}
 
 	t := table{
@@ -98,7 +120,7 @@ func (r *replay) printClients(rows []clientRow) {
 	commonLookups := commonMissingLookups(rows)
 	for _, row := range rows {
 		first := row[0]
-		reason := row.reason()
+		reason := row.reason(r.reviewOf(first))
 		if len(first.MissingLookups) > len(commonLookups) {
 			reason += missingLookupsSuffix(first.MissingLookups)
 		}
@@ -108,7 +130,8 @@ func (r *replay) printClients(rows []clientRow) {
 	t.print(r.stdout, r.opts.termWidth)
 
 	if len(commonLookups) > 0 {
-		r.printLinef("note: %s for these clients", describeMissingLookups(commonLookups))
+		r.printLinef("note: Some of these clients may be exempt. The %s lookups were skipped or failed.",
+			joinLookups(commonLookups))
 	}
 	fmt.Fprintln(r.stdout)
 }

@@ -50,7 +50,8 @@ FIRST BLOCKED     CLIENT        CAUSE       PORTS  BLOCKS  PREVENTED
     10 unknown recipients
 2026-03-02 10:03  192.0.2.66    flood       25     1       200
     1 storm of sessions or rejections
-note: PTR and SPF exemptions not checked for these clients
+note: Some of these clients may be exempt. The PTR and SPF lookups were skipped
+    or failed.
 
 Read 1527 lines: 1527 events, 0 logins, 0 authenticated messages
 
@@ -75,7 +76,7 @@ func TestReasonMentionsLaterBlocks(t *testing.T) {
 		{Cause: block.AuthBrute},
 	}
 	const want = "2 pregreets; later blocked for auth_brute; 1 block lifted"
-	if got := row.reason(); got != want {
+	if got := row.reason(nil); got != want {
 		t.Errorf("reason() = %q, want %q", got, want)
 	}
 }

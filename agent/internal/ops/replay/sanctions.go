@@ -17,6 +17,6 @@ func (r *replay) recordSanctions() {
 // noteSanctions prints those decisions on standard error.
 func (r *replay) noteSanctions() {
 	for source, text := range r.sanctions.All() {
-		r.notef("%s exceeded its allowance; %s", control.ShortPrefix(source), *text)
+		r.notef("%s tried too many unknown recipients: %s", control.ShortPrefix(source), *text)
 	}
 }
