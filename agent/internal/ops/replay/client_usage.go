@@ -71,6 +71,8 @@ func (r *replay) countUsage(e *maillog.Event, preventedBy *simulatedBlock, at ti
 		if isTracked || hasRoom || r.latestBlocks.Contains(e.Source) {
 			counts.add(usage)
 			r.clientUsage[key] = counts
+		}
+		if r.latestBlocks.Contains(e.Source) {
 			r.startReview(e.Source)
 		}
 		if r.bans != nil && usage.Accepted != 0 { // for the comparison with fail2ban
@@ -109,7 +111,6 @@ func (r *replay) estimateUsage(a netip.Addr, evidence *score.Evidence) {
 	_, isTracked := r.clientUsage[a.As16()]
 	if !isTracked && len(r.clientUsage) >= maxClients && evidence.Accepted+evidence.Logins > 0 {
 		r.clientUsage[a.As16()] = usageCounts{Accepted: int32(evidence.Accepted), Logins: int32(evidence.Logins)}
-		r.startReview(a)
 	}
 }
 
@@ -124,6 +125,7 @@ func (r *replay) sumUsage() {
 
 		addr := netip.AddrFrom16(key).Unmap()
 		for _, b := range r.coveringBlocks(addr) {
+			r.startReview(addr) // a client in a blocked network may have none yet
 			source := b.Prefix
 			if b.isNetwork {
 				source = r.sourcePrefix(addr)

@@ -12,7 +12,7 @@ import (
 // This file compares the offences and the mail of clients up to the end of the logs. The scorer's counts do not
 // suffice, because they restart after a pause.
 
-// startReview starts to count the events of a client with mail or logins. The scorer supplies its earlier offences.
+// startReview starts to count the events of a blocked client with mail or logins. The scorer supplies the earlier ones.
 func (r *replay) startReview(a netip.Addr) {
 	source := r.sourcePrefix(a)
 	if r.reviews[source] == nil {
