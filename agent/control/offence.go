@@ -51,6 +51,8 @@ func Offence(c block.Cause, rules string) string {
 		return "an administrator or a tool blocked it"
 	case c == block.ProtocolAbuse && strings.HasPrefix(rules, "spam "):
 		return unwantedMailText
+	case c == block.Flood && strings.HasPrefix(rules, "storm"):
+		return "it caused too many rejections or sessions without mail"
 	case c == block.Flood && strings.HasPrefix(rules, "stalled"):
 		return "it kept connections open without sending mail while the server was flooded"
 	}

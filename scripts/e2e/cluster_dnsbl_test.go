@@ -53,7 +53,7 @@ func TestDNSBLBlockIsOneBlockInCluster(t *testing.T) {
 		peer.runRejectedSession(mtaDNSBL, sender)
 		peer.eventually("the trial has failed", func() bool {
 			parole := peer.why(sender).Parole
-			return strings.Contains(parole, "still listed") && strings.Contains(parole, "is allowed at")
+			return strings.Contains(parole, "still listed") && strings.Contains(parole, ". From ")
 		})
 	}
 

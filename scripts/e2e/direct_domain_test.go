@@ -61,7 +61,7 @@ func TestMXRecordsRuleOutGateway(t *testing.T) {
 		return r.why(netip.MustParseAddr("203.0.113.80")).Decision.Never != nil
 	})
 
-	const limited, gateway = "it is not firewalled, because no other client", "it may be your gateway"
+	const limited, gateway = "does not lose its trials, because no other client", "it may be your gateway"
 	bots := lab.Sources(lab.Attack4, 2)
 	log := forgedSpamLog(bots[0], "example.com") + forgedSpamLog(bots[1], "example.org")
 	mustSucceed(t, os.WriteFile(logPath, []byte(log), 0o644))

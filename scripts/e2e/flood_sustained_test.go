@@ -113,7 +113,7 @@ func TestMailServersAreAdmittedFirstInFlood(t *testing.T) {
 	})
 
 	for _, a := range senders {
-		want := "admitted before most of them, because it has a mail server's name"
+		want := "admitted before most of them, because it has non-generic reverse DNS"
 		switch a {
 		case listed:
 			want = "admitted last, because it is listed on a DNSBL"

@@ -88,7 +88,7 @@ dns:
 		return zen.IPv4 == "ok" && zen.IPv6 == "ok" && dead.IPv4 == "suspended"
 	})
 	r.eventually("the address is allowlisted by its verified host name", func() bool {
-		return strings.Contains(r.mustCtl("lookup", "198.18.0.1"), "is not blocked: allowlisted by")
+		return strings.Contains(r.mustCtl("lookup", "198.18.0.1"), "is not blocked: it is allowlisted by")
 	})
 
 	// The points are the built-in ones of these DNSBLs.
@@ -97,8 +97,8 @@ dns:
 		"198.18.0.1": {
 			"client     198.18.0.1, looked up by ",
 			"allowlist  domain:example.net",
-			"mail.example.net, forward-confirmed",
-			`"evil\027name.example.org", NOT forward-confirmed`,
+			"mail.example.net, verified",
+			`"evil\027name.example.org", NOT verified`,
 			"zen.spamhaus.org: LISTED, 127.0.0.2 127.0.0.4 127.0.0.10 (SBL, XBL, PBL), +140 points",
 			`"see \"here\" \x1b[31m\nx"`,
 			"see https://check.spamhaus.org/results/?query=198.18.0.1",
@@ -109,7 +109,7 @@ dns:
 		},
 		"::ffff:198.18.0.1": {
 			"client     198.18.0.1, looked up by ",
-			"status     198.18.0.1 is not blocked: allowlisted by domain:example.net",
+			"status     198.18.0.1 is not blocked: it is allowlisted by domain:example.net",
 			"(SBL, XBL, PBL)",
 		},
 		"2001:db8:bad::1": {

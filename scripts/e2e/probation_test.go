@@ -51,7 +51,7 @@ func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
 
 			// The sender's history is a credit, so a block takes many unknown recipients.
 			w := r.blockByGuesses(from, 200)
-			if !strings.Contains(w.Parole, "an accepted message") || !strings.Contains(w.Parole, "lifts the block") {
+			if !strings.Contains(w.Parole, "deliver") || !strings.Contains(w.Parole, "the block") {
 				t.Fatalf("why says %q about probation, want an accepted message to end the block", w.Parole)
 			}
 
@@ -86,7 +86,7 @@ func TestBlockedKnownSenderDeliversOnProbation(t *testing.T) {
 func (r *rig) awaitTrial(a netip.Addr) {
 	r.t.Helper()
 	r.eventually("a trial is due", func() bool {
-		return strings.Contains(r.why(a).Parole, "the next trial begins")
+		return strings.Contains(r.why(a).Parole, "A trial is due, so it is let in once more")
 	})
 }
 

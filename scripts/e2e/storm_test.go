@@ -57,7 +57,7 @@ func TestStormStaysBlockedAfterItsFirstTrial(t *testing.T) {
 	}
 
 	why := r.mustCtl("why", "--long", client.String())
-	expectContains(t, "why", why, "is BLOCKED", "the last trial failed", "1 trial so far")
+	expectContains(t, "why", why, "is BLOCKED", "Its last trial failed", "1 trial so far")
 	if t.Failed() {
 		return
 	}

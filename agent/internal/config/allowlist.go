@@ -52,7 +52,7 @@ func (c *checker) checkDNSAllow(at, entry string) {
 	switch {
 	case err != nil:
 		const hint = "use spf:example.org (the networks in its SPF record), " +
-			"domain:example.org (clients with a verified hostname in that domain) " +
+			"domain:example.org (clients with verified reverse DNS in that domain) " +
 			"or host:mx.example.org (its IP addresses)"
 		c.errorf(at, hint, "%v", err)
 	case slices.Contains(c.cfg.DNSAllows, allow):

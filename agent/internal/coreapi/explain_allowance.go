@@ -16,7 +16,11 @@ import (
 func (ex *Explainer) addAllowance(why *control.Why, now time.Time) {
 	a := why.Prefix.Addr()
 	if facts, decision := ex.opts.Engine.AllowanceDecision(a, now); math.Round(facts.Spent()) > 0 {
-		why.Allowance = allowance.Describe(facts, decision)
+		text := allowance.Describe(facts, decision)
+		why.Allowance = text + allowance.DescribeRefill(facts, decision)
+		if why.Decision.Drop && decision.IsBeyond() {
+			why.ExceededAllowance = text
+		}
 	}
 	if warning, ok := ex.opts.Engine.GatewayWarning(a, now); ok {
 		why.Warnings = append(why.Warnings, warning.Text)
@@ -25,11 +29,11 @@ func (ex *Explainer) addAllowance(why *control.Why, now time.Time) {
 
 // describeFirewall tells why a firewalled client gets no trials on the MX ports, and which it gets on the others.
 func describeFirewall(p *engine.Probation, inFlood bool, now time.Time) string {
-	text := fmt.Sprintf("firewalled: no trial on port 25 until %s, because it has exceeded its allowance of %d "+
-		"nonexistent recipients; forward-confirmed reverse DNS for its address would end the firewall",
+	text := fmt.Sprintf("It is firewalled, which means that it gets no trial on port 25 until %s. "+
+		"It tried more than %d unknown recipients. Verified reverse DNS for its address would end the firewall.",
 		control.LocalTime(p.FirewalledUntil), p.AllowanceSize)
 	if p.Ordinary != trials.Firewalled {
-		text += "; on the users' ports, " + describeNextTrial(p, inFlood, now)
+		text += " The users' ports have their own trials. " + describeNextTrial(p, inFlood, now)
 	}
 	return text
 }

@@ -105,7 +105,7 @@ func (p *Pipeline) Backfill(ctx context.Context, probe <-chan struct{}) {
 	}
 
 	p.warnAboutRotatedLog(err)
-	p.opts.Log.Info("clients with mail credit learned from rotated logs",
+	p.opts.Log.Info("known clients learned from rotated logs",
 		"files", len(opts.Files), "lines", lines, "senders", p.opts.History.SenderCount())
 }
 

@@ -35,7 +35,7 @@ func allowCommand(c *ctl) *cli.Command {
 				Usage:     "add IP addresses, CIDR ranges or a DNS-based entry to the allowlist",
 				ArgsUsage: "PREFIX...|NAME",
 				Description: "NAME is spf:example.org (the IP addresses in the domain's SPF record), " +
-					"domain:example.org (clients whose FCrDNS name is in\n" +
+					"domain:example.org (clients whose verified reverse DNS is in\n" +
 					"the domain) or host:home.example.org (the host's current IP addresses). " +
 					"DNS-based entries apply only to this node.",
 				Flags:  []cli.Flag{durationFlag, reasonFlag, fileFlag, exitCodeFlag},

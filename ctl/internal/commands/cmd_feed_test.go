@@ -23,7 +23,7 @@ func TestFeedOutputShowsExemptSendersAndErrors(t *testing.T) {
 			Checked:  now.Add(-3 * time.Hour),
 			Waiting: &control.FeedWaiting{
 				Since:    now,
-				Why:      "it lists 60 of the 200 clients with mail credit",
+				Why:      "it lists 60 of the 200 known clients",
 				Prefixes: 900,
 				Known:    60,
 				Senders:  senders,
@@ -44,14 +44,14 @@ func TestFeedOutputShowsExemptSendersAndErrors(t *testing.T) {
 	wantContains(t, "feed list", list.String(),
 		"3h",
 		`bad: skipped the title "Bad hosts"`,
-		"14 clients with mail credit are listed but exempt: 198.18.0.1 198.18.0.2 ...",
+		"14 known clients are listed but exempt: 198.18.0.1 198.18.0.2 ...",
 		"an update with 900 prefixes has been on hold since ",
-		"because it lists 60 of the 200 clients with mail credit",
+		"because it lists 60 of the 200 known clients",
 		"`mxshieldctl feed accept bad`",
 		"the server returned 404 Not Found; next attempt at ")
 
 	// The status command reports the other details as warnings.
 	wantContains(t, "status", shortStatus(&control.Status{Feeds: feeds, Now: now}),
-		"bad, 500 prefixes, checked 3h ago, 14 clients with mail credit exempt",
+		"bad, 500 prefixes, checked 3h ago, 14 known clients exempt",
 		"the server returned 404 Not Found; next attempt at ")
 }

@@ -16,7 +16,7 @@ func lookupCommand(c *ctl) *cli.Command {
 		Usage:     "look up IP addresses on DNSBLs and in reverse DNS",
 		ArgsUsage: "ADDR...",
 		Description: "Shows each DNSBL's return code, its meaning and the delisting page, " +
-			"the PTR records and their FCrDNS result, and whether\n" +
+			"the PTR records and whether they are verified, and whether\n" +
 			"the IP address is blocked or allowlisted. " +
 			"Queries the DNSBLs in dns.lists or, if none are configured, the DNSBLs\n" +
 			"that the mail server uses to reject clients.",
@@ -101,9 +101,9 @@ func printListAnswer(field fieldPrinter, answer *control.ListAnswer, result stri
 func printPTRNames(field fieldPrinter, names []control.Name, lookupState string) {
 	label := "PTR"
 	for _, name := range names {
-		confirmation := "forward-confirmed"
+		confirmation := "verified"
 		if !name.Verified {
-			confirmation = "NOT forward-confirmed"
+			confirmation = "NOT verified"
 		}
 		field(label, "%s, %s", quoteIfUnsafe(name.Name), confirmation)
 		label = ""

@@ -106,7 +106,7 @@ func (c *ctl) switchOwnFilterOff(cmd *cli.Context) (done control.Done, _ error) 
 	}
 
 	if detachErr != nil {
-		return done, wrapPermissionError("turn filtering off while the agent is unreachable", detachErr)
+		return done, wrapPermissionError("turn filtering off", detachErr)
 	}
 	if wantsPurge && !purge {
 		return done, newRejectedError("stop the agent first: systemctl stop mxshield-agent; mxshieldctl off --purge",
@@ -227,7 +227,7 @@ func (c *ctl) switchOn(cmd *cli.Context) error {
 
 	done.Words, err = c.attachWithoutAgent()
 	if err != nil {
-		return wrapPermissionError("turn filtering on while the agent is unreachable", err)
+		return wrapPermissionError("turn filtering on", err)
 	}
 	return c.renderDone(done)
 }

@@ -196,7 +196,7 @@ func (p *statusPrinter) printAllowlist() {
 	}
 
 	parts := phrases{strings.Join(items, ", ")}
-	parts.addIf(failed > 0, "DNS lookup failed for %d", failed)
+	parts.addIf(failed > 0, "the DNS lookup failed for %d of them", failed)
 	parts.addIf(p.long && len(s.Senders) > 0, "%s resolved", hint.Count(ranges, "range", "ranges"))
 	p.printItems("allowlist", parts, "; ")
 }
@@ -270,7 +270,7 @@ func (p *statusPrinter) printConnectionHandling() {
 // (config key limits.flood). Known senders, which have a history of legitimate mail or logins, are never delayed.
 // portLabel starts the line, and is empty for port 25.
 func (p *statusPrinter) printFlood(portLabel string, flood *control.Flood) {
-	exempt := hint.Count(flood.Known, "known sender", "known senders") + " exempt"
+	exempt := hint.Count(flood.Known, "known client", "known clients") + " exempt"
 	if flood.Since.IsZero() { // No flood is in progress.
 		state := "none"
 		if flood.Floods > 0 {
@@ -284,7 +284,7 @@ func (p *statusPrinter) printFlood(portLabel string, flood *control.Flood) {
 	}
 
 	p.line("flood", "%sACTIVE for %s: admitting %.1f%% of unknown clients at once; "+
-		"the others retry, and mail servers go first",
+		"the others retry, and those with non-generic reverse DNS go first",
 		portLabel, p.age(flood.Since), 100*flood.Share)
 	connections := hint.Count(flood.Served+flood.Waiting, "connection", "connections")
 	details := phrases{fmt.Sprintf("unknown clients hold %d of %s", flood.Strangers, connections), exempt}

@@ -78,7 +78,7 @@ node         mx1, agent 0.3.0, up 2d2h
 interface    eth0 (tcx)
 ports        SMTP 25; submission 465, 587; IMAP/POP3 110, 143, 993, 995
 blocks       1234 active (2 manual); 1 recently unblocked
-allowlist    1 manual, 15 large providers; DNS lookup failed for 14
+allowlist    1 manual, 15 large providers; the DNS lookup failed for 14 of them
 packets      90000 dropped, 15 passed
 connections  3 open connections of blocked clients closed
 log          file:/var/log/mail.log, following, 123456 lines, last 3s ago
@@ -98,7 +98,7 @@ func TestLongStatusShowsInternals(t *testing.T) {
 	got := longStatus(typicalStatus())
 	wantContains(t, "long status", got,
 		"pid 7", "attach mode tcx", "no native XDP", "pass_not_ip", "state.db", "127.0.0.1:53, ok, 3 ms",
-		"rate limit", "none; 2 known senders exempt", "on, 0 sent", "for 3d, repeat offenders for up to 7d")
+		"rate limit", "none; 2 known clients exempt", "on, 0 sent", "for 3d, repeat offenders for up to 7d")
 }
 
 func TestShortStatusShowsProblems(t *testing.T) {

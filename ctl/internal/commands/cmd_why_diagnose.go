@@ -74,13 +74,8 @@ func printDiagnosis(term *terminal, answer *control.Answer, long bool) {
 
 	printSenders(answer, long, field)
 	for _, sender := range answer.Senders {
-		if sender.Why != nil && sender.Why.Parole != "" {
-			field("trial", "%s: %s", control.ShortPrefix(sender.Prefix), sender.Why.Parole)
-		}
-		if sender.Why != nil && sender.Why.Allowance != "" {
-			field("allowance", "%s: %s", control.ShortPrefix(sender.Prefix), sender.Why.Allowance)
-		}
 		if sender.Why != nil {
+			printTrialAndAllowance(&sender, long, field)
 			printFailedLogins(sender.Why, field)
 		}
 	}
@@ -90,6 +85,24 @@ func printDiagnosis(term *terminal, answer *control.Answer, long bool) {
 	for _, note := range answer.Notes {
 		field(label, "%s", note)
 		label = ""
+	}
+}
+
+// printTrialAndAllowance prints those two lines for a sender, whose Why must not be nil.
+func printTrialAndAllowance(sender *control.AskSender, long bool, field fieldPrinter) {
+	why := sender.Why
+	subject := control.ShortPrefix(sender.Prefix)
+	if why.Parole != "" {
+		field("trial", "%s: %s", subject, why.Parole)
+	}
+
+	allowance := why.ExceededAllowance
+	if long {
+		field.ifSet("", why.TrialDetails)
+		allowance = why.Allowance
+	}
+	if allowance != "" {
+		field("allowance", "%s: %s", subject, allowance)
 	}
 }
 

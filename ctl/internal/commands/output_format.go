@@ -54,7 +54,7 @@ func formatBlockCount(n int) string  { return hint.Count(n, "block", "blocks") }
 func formatPrefixCount(n int) string { return hint.Count(n, "prefix", "prefixes") }
 
 func formatKnownCount(n int) string {
-	return hint.Count(n, "client with mail credit", "clients with mail credit")
+	return hint.Count(n, "known client", "known clients")
 }
 
 // join formats values with sep between them.

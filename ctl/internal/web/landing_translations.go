@@ -77,7 +77,7 @@ var landingEnglish = landingTexts{
 
 	OperatorHeading: "Do you run the mail server?",
 	CurlIntro: "Run this command on the server. " +
-		"It shows whether we are blocking it and how it appears to other mail servers:",
+		"It shows whether we are blocking it and how it appears to other sites:",
 	visitorNotBlocked:  "You are visiting from %s. We are not blocking that IP address.",
 	visitorBlocked:     "You are visiting from that IP address.",
 	DetailsLink:        "What you can do and how to contact us",
@@ -85,7 +85,7 @@ var landingEnglish = landingTexts{
 	OtherServerHeading: "Is this about a different mail server?",
 
 	PolicyHeading: "What we block",
-	PolicyIntro:   "We block a mail server if it",
+	PolicyIntro:   "We block a sending server if it",
 	BlockCriteria: [4]string{
 		"sends mail to addresses that do not exist here",
 		"sends spam or mail that our users complain about",

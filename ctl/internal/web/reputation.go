@@ -53,7 +53,7 @@ var suitabilityBanners = map[string]banner{
 	control.FitYes: {styleGood, "Yes, this IP address is suitable for sending mail", ""},
 	control.FitWait: {
 		styleWarning, "Not yet: this IP address was listed recently",
-		"Other mail servers remember a listing for several weeks, and the IP address may be listed again.",
+		"Other sites remember a listing for several weeks, and the IP address may be listed again.",
 	},
 	control.FitNo: {
 		styleBad, "No, this IP address is on a spam blocklist",
@@ -107,7 +107,7 @@ func summarizeReputation(r *control.Reputation) *reputationView {
 	case listed > 0:
 		view.banner = banner{
 			styleWarning, "Our own IP addresses on spam blocklists: " + share(listed),
-			"Other mail servers may reject our mail. Select an IP address to see where to request removal.",
+			"Other sites may reject our mail. Select an IP address to see where to request removal.",
 		}
 	case unknown > 0:
 		view.banner = banner{

@@ -87,7 +87,7 @@ func (n *node) checkGrounds(why *control.Why) error {
 	sum := why.Grounds.Sum
 	isForAllowance := score.AllowanceResultOf(entry, time.Now()).ExceedsAllowance
 	namesAllowance := strings.Contains(why.Grounds.Words, "its allowance") ||
-		strings.Contains(why.Grounds.Words, "it is a mail server")
+		strings.Contains(why.Grounds.Words, "it gets trials again")
 	isJustified := sum.Points >= n.Config.Block.Threshold-1 || isForAllowance && namesAllowance
 	if !slices.Contains(causesByCategory[sum.Charge], entry.Cause) || !isJustified {
 		return fmt.Errorf("a block for %v is explained by %q, want its category, and the threshold or the allowance",

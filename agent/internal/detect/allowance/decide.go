@@ -44,7 +44,7 @@ const (
 	WithinMedium    Outcome = "within 1,000"
 	Gateway         Outcome = "gateway"
 
-	LimitedMailServer  Outcome = "limited: mail server"
+	LimitedIdentified  Outcome = "limited: identified sender"
 	LimitedRepeats     Outcome = "limited: repeats or bounces"
 	LimitedDNS         Outcome = "limited: DNS in doubt"
 	LimitedNoOtherMail Outcome = "limited: no other mail"
@@ -88,7 +88,7 @@ func Decide(f *Facts) Decision {
 	case f.isGateway():
 		return Decision{Gateway, size}
 	case f.IsMailServer():
-		return Decision{LimitedMailServer, size}
+		return Decision{LimitedIdentified, size}
 	case !f.MayBeFirewalled():
 		return Decision{LimitedRepeats, Medium}
 	case f.Name != NameMissing:

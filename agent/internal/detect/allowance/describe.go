@@ -1,27 +1,30 @@
 package allowance
 
-import "fmt"
+import (
+	"fmt"
+	"math"
 
-// explanations has a clause for each outcome that needs one.
+	"github.com/mxshield/mxshield/agent/hint"
+)
+
+// explanations has a sentence, without its period, for each outcome that needs one.
 var explanations = map[Outcome]string{
-	StillFirewalled: "it is firewalled",
-	HalfExist:       "this causes no block while about half of its recipients or more exist",
-	AwaitsMiss:      "this has no effect until its next nonexistent recipient on this node",
-	FirewallResumed: "the period of its firewall has not ended",
-	AwaitsName:      "its reverse DNS has yet to be looked up",
-	WithinMedium:    "the allowance of 50 does not apply, because ",
-	Gateway:         "it is let through, because it may be your gateway",
+	HalfExist:       "This causes no block while about half of its recipients or more exist",
+	AwaitsMiss:      "This has no effect until its next unknown recipient on this node",
+	FirewallResumed: "The period of its firewall has not ended",
+	AwaitsName:      "Its reverse DNS has yet to be looked up",
+	WithinMedium:    "The limit of 50 does not apply, because ",
+	Gateway:         "It is let through, because it may be your gateway",
 
-	LimitedMailServer:  notFirewalled + "it has verified reverse DNS or earlier mail",
-	LimitedRepeats:     notFirewalled + "many of them were repeats or bounces",
-	LimitedDNS:         notFirewalled,
-	LimitedNoOtherMail: notFirewalled + "other clients delivered too little mail before the last of them",
-	LimitedNoUsualMail: notFirewalled + "your usual mail may now come through it",
-	LimitedManualEntry: notFirewalled + "a manual entry covers it",
-	LimitedAwaitsHits:  notFirewalled + "its last message may still have valid recipients",
+	LimitedRepeats:     keepsTrials + "many of those recipients were repeats or bounces",
+	LimitedDNS:         keepsTrials,
+	LimitedNoOtherMail: keepsTrials + "other clients delivered too little mail to show that your user table works",
+	LimitedNoUsualMail: keepsTrials + "your usual mail may now come through it",
+	LimitedManualEntry: "It is not firewalled, because a manual entry covers it",
+	LimitedAwaitsHits:  keepsTrials + "its last message may still have valid recipients",
 }
 
-const notFirewalled = "it is not firewalled, because "
+const keepsTrials = "It does not lose its trials, because "
 
 // doubts completes the explanations of WithinMedium and LimitedDNS.
 var doubts = map[NameState]string{
@@ -30,7 +33,7 @@ var doubts = map[NameState]string{
 	NameUnproven: "no other client has recently had reverse DNS, so the resolver may be broken",
 }
 
-// Explain returns a clause about the outcome of a decision, or "" if the numbers explain it.
+// Explain returns a sentence about the outcome of a decision, without its period, or "" if the numbers explain it.
 func Explain(f *Facts, d Decision) string {
 	switch {
 	case d.Outcome == WithinMedium, d.Outcome == LimitedDNS:
@@ -43,28 +46,34 @@ func Explain(f *Facts, d Decision) string {
 
 // Describe tells how much of its allowance a client has used, and explains the decision.
 func Describe(f *Facts, d Decision) string {
-	text := fmt.Sprintf("nonexistent recipients: %.0f used of %.0f", f.spentOf(d.Size), d.Size)
+	spent := hint.Count(int(math.Round(f.spentOf(d.Size))), "unknown recipient counts", "unknown recipients count")
+	text := fmt.Sprintf("%s against it. The limit is %.0f", spent, d.Size)
 	if d.Size == f.Size() {
-		text += ", the size for " + f.describeCell()
+		text += ", because " + f.describeCell()
 	}
 	if explanation := Explain(f, d); explanation != "" {
-		text += "; " + explanation
+		text += ". " + explanation
 	}
-
-	if d.Size != Small && !f.IsFrozen() {
-		text += fmt.Sprintf("; old log lines use none, and %d grow back each day", PerDay)
-	}
-	return text
+	return text + "."
 }
 
-// describeCell describes the clients that have the same Size.
+// DescribeRefill returns sentences to follow those of Describe, or "" if the allowance does not grow back.
+func DescribeRefill(f *Facts, d Decision) string {
+	if d.Size == Small || f.IsFrozen() {
+		return ""
+	}
+	return fmt.Sprintf(" The count falls by %d a day. Old log lines do not add to it.", PerDay)
+}
+
+// describeCell returns the reason for the client's Size.
 func (c *Counts) describeCell() string {
-	text := "a client without verified reverse DNS or earlier mail"
-	if c.IsMailServer() {
-		text = "a mail server"
+	switch {
+	case c.Size() == Large:
+		return "it has verified reverse DNS or earlier mail"
+	case c.Size() == Small:
+		return "hardly any of its recipients exist and it has neither verified reverse DNS nor earlier mail"
+	case c.HasHardlyAnyHits():
+		return "hardly any of its recipients exist"
 	}
-	if c.HasHardlyAnyHits() {
-		text += " that has ten or more of them for each valid one"
-	}
-	return text
+	return "it has neither verified reverse DNS nor earlier mail"
 }

@@ -83,7 +83,7 @@ func (d *DNSEntries) Status(to *control.Status, _ map[string]string) {
 // senders may be blocked. It returns "" if there are none.
 func (d *DNSEntries) unresolvedWarning() string {
 	if d.Set.PresetsHaveNoRecords() {
-		return "the resolver finds the SPF record of no large mail provider, so most of them can be blocked; " +
+		return "most large mail providers are not allowlisted, because the resolver cannot find their SPF records; " +
 			"check that it resolves public names"
 	}
 

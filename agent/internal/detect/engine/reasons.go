@@ -16,8 +16,8 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/detect/mtareject"
 )
 
-// This file tells why a client is not blocked, for `why` and for `replay`. Each function returns a clause that can
-// follow "is not blocked: ", or "" if its reason does not apply.
+// This file tells why a client is not blocked, for `why` and for `replay`. Each function returns a text that can
+// follow "is not blocked: " and has no final period, or "" if its reason does not apply.
 
 // WhyNotBlocked returns the deciding reason why an address or network is not blocked. It returns "" if p is blocked,
 // or if this node has no evidence against it. rejections may be nil.
@@ -66,7 +66,7 @@ func joinReasons(first, second string) string {
 	if first == "" || second == "" {
 		return first + second
 	}
-	return first + "; " + second
+	return first + ". Also, " + second
 }
 
 // reasonOfDecision describes the allowlist entry, exemption or unblock that decides on p in the block table.
@@ -76,9 +76,9 @@ func (e *Engine) reasonOfDecision(p netip.Prefix, d *block.Decision, now time.Ti
 		return fmt.Sprintf("%s (%s)", d.Never.Rule, d.Never.Prefix)
 	case block.RuleSender:
 		if config.IsDNSAllow(d.Never.Rule) {
-			return fmt.Sprintf("allowlisted by %s (%s)", d.Never.Rule, d.Never.Prefix)
+			return fmt.Sprintf("it is allowlisted by %s (%s)", d.Never.Rule, d.Never.Prefix)
 		}
-		return fmt.Sprintf("exempt because of %s (%s)", d.Never.Rule, d.Never.Prefix)
+		return fmt.Sprintf("it is exempt because of %s (%s)", d.Never.Rule, d.Never.Prefix)
 	case block.RuleManualAllow:
 		subject := "it"
 		if d.By.Prefix != p {
@@ -124,7 +124,7 @@ func (e *Engine) onNode(entry *block.Entry) string {
 // ignoredBlocks has a predicate for each value of block.Listed.Ignored.
 var ignoredBlocks = map[string]string{
 	"unused_dnsbl": "is for a DNSBL that this node does not use, or that causes no blocks here",
-	"known_client": "is for a DNSBL, and the client has had mail or logins here",
+	"known_client": "is for a DNSBL, and the client has delivered mail or logged in here",
 	"network":      "covers a network, and such blocks are not shared",
 	"suspended":    "is ignored while that node is suspended",
 	"voided":       "was withdrawn with all blocks of that node",
@@ -148,7 +148,7 @@ func (e *Engine) reasonOfIgnoredBlock(p netip.Prefix, now time.Time) string {
 // reasonOfExemption describes the exemptions of checkGates that the block table does not hold.
 func (e *Engine) reasonOfExemption(a netip.Addr, s *history.Standing, now time.Time) string {
 	if rule, ok := e.opts.Allowlist.Covers(a); ok {
-		return "allowlisted by " + rule
+		return "it is allowlisted by " + rule
 	}
 
 	facts, decision := e.AllowanceDecision(a, now)
@@ -164,9 +164,9 @@ func (e *Engine) reasonOfExemption(a netip.Addr, s *history.Standing, now time.T
 		const text = "it is within its allowance, and otherwise exempt from automatic blocks: "
 		return joinReasons(ofScore, text+s.ExemptReason)
 	case !s.SubmissionOnly:
-		return joinReasons(ofScore, "exempt from automatic blocks: "+s.ExemptReason)
+		return joinReasons(ofScore, "it is exempt from automatic blocks: "+s.ExemptReason)
 	case s.Scope == block.ScopeAll:
-		return "exempt from automatic blocks of the submission ports: " + s.ExemptReason
+		return "it is exempt from automatic blocks of the submission ports: " + s.ExemptReason
 	}
 
 	listings := e.cachedListings(a)
@@ -182,7 +182,7 @@ func (e *Engine) reasonOfWait(a netip.Addr) string {
 
 	for _, p := range [...]netip.Prefix{singleAddress(a), e.sourceOf(a)} {
 		if _, isWaiting := e.deferred.byPrefix[p]; isWaiting {
-			return "its block waits for a PTR lookup or for the peers, which may exempt it"
+			return "its block waits for a reverse DNS lookup or for the peers, which may exempt it"
 		}
 	}
 	return ""
@@ -203,22 +203,18 @@ func (e *Engine) reasonOfAllowance(a netip.Addr, s *history.Standing, now time.T
 	isBeyond := decision.IsBeyond() && facts.Spent() > facts.Size() // it may have grown back since the last miss
 	switch {
 	case decision.Outcome == allowance.WithinMedium:
-		return "it is within an allowance of 1000 nonexistent recipients; " + allowance.Explain(facts, decision)
+		return "it is within an allowance of 1000 unknown recipients. " + allowance.Explain(facts, decision)
 	case decision.Outcome == allowance.AwaitsName && facts.LastMiss.IsUndecided:
-		return "it has exceeded its allowance, but " + allowance.Explain(facts, decision)
+		return "it has exceeded its allowance of unknown recipients. " + allowance.Explain(facts, decision)
 	case isBeyond && hasOnlyOldOffences(s, now):
 		return describeOldOffence(s) + ", although it has exceeded its allowance"
 	case isBeyond:
-		return "it has exceeded its allowance, but only a new nonexistent recipient on this node can cause a block"
+		return "it has exceeded its allowance, but only a new unknown recipient on this node can cause a block"
 	case math.Round(facts.Spent()) > 0 && s.Evidence.Last.IsZero():
-		return "it has no points on this node, and too few nonexistent recipients for a block"
+		return "it has no points on this node, and too few unknown recipients for a block"
 	case facts.HasMostlyMisses() && min(facts.Guesses, decision.Size) > allowance.Small && !s.Evidence.Last.IsZero():
 		// With the smallest allowance, it would be blocked by now.
-		text := fmt.Sprintf("its allowance is %.0f nonexistent recipients", decision.Size)
-		if facts.IsMailServer() {
-			text += ", because it has verified reverse DNS or earlier mail"
-		}
-		return joinReasons(e.reasonOfScore(s, now), text)
+		return joinReasons(e.reasonOfScore(s, now), "it has not used up its allowance of unknown recipients")
 	}
 	return ""
 }
@@ -232,7 +228,7 @@ func (e *Engine) reasonOfScore(s *history.Standing, now time.Time) string {
 
 	hasDecayed := !hasPoints && now.Sub(evidence.Last) > e.opts.Scoring.Block.HalfLife
 
-	var text string
+	var text, reductions string
 	switch {
 	case s.HasReachedThreshold && s.PriorBlocks > 0: // the block table no longer knows when
 		text = "its block has ended, and only a new offence can cause another"
@@ -241,10 +237,11 @@ func (e *Engine) reasonOfScore(s *history.Standing, now time.Time) string {
 	case s.HasReachedThreshold: // as after the end of an exemption
 		text = "it could not be blocked at its last offence, and only a new one can cause a block"
 	default:
-		text = fmt.Sprintf("its score of %.0f is below the threshold of %.0f%s",
-			min(evidence.Score, evidence.Threshold-1), evidence.Threshold, evidence.DescribeReductions())
+		text = fmt.Sprintf("its score of %.0f is below the threshold of %.0f",
+			min(evidence.Score, evidence.Threshold-1), evidence.Threshold)
+		reductions = evidence.DescribeReductions()
 	}
-	return text + control.Parenthesize(evidence.Describe())
+	return text + control.Parenthesize(evidence.Describe()) + reductions
 }
 
 func hasOnlyOldOffences(s *history.Standing, now time.Time) bool {

@@ -54,11 +54,13 @@ func TestWhyNotBlocked(t *testing.T) {
 		},
 		"decay": {
 			func(f *fixture) { misses(f, 8); f.wait(3 * time.Hour) },
-			"its score of 20 is below the threshold of 100 after decay (",
+			"its score of 20 is below the threshold of 100 (8 unknown recipients, 0 messages accepted, in 0 s). " +
+				"The score has fallen over time$",
 		},
 		"credit": {
 			func(f *fixture) { f.send(mailing{extraHits: 1}, 12) },
-			"its score of 0 is below the threshold of 100 after credit for mail or logins (12 unknown",
+			"its score of 0 is below the threshold of 100 (12 unknown recipients, 12 messages accepted, in 0 s). " +
+				"Its mail or logins have lowered the score$",
 		},
 		"repeats": {
 			func(f *fixture) {
@@ -66,11 +68,13 @@ func TestWhyNotBlocked(t *testing.T) {
 					f.logName(maillog.UnknownRecipient, client, nthName(1))
 				}
 			},
-			"its score of 10 is below the threshold of 100 after 2 repeats not counted (",
+			"its score of 10 is below the threshold of 100 (3 unknown recipients, 0 messages accepted, in 0 s). " +
+				"It got no points for 2 repeats$",
 		},
 		"minor offences": {
 			func(f *fixture) { f.logEvents(maillog.SenderReject, 20) },
-			"its score of 20 is below the threshold of 100 after few points for 20 rejected sender addresses (",
+			"its score of 20 is below the threshold of 100 (20 rejected sender addresses, 0 messages accepted, " +
+				"in 0 s). It got few points for 20 rejected sender addresses$",
 		},
 		"few offences after a block": {
 			func(f *fixture) { f.attack(client); f.expireAfter(4 * day); misses(f, 1) },
@@ -121,8 +125,8 @@ func TestWhyNotBlocked(t *testing.T) {
 		},
 		"offences after the grace period": {
 			func(f *fixture) { f.attack(client); f.unblock(single, time.Hour); f.wait(day); misses(f, 2) },
-			"its score of 20 is below the threshold of 100 (2 unknown recipients, 0 messages accepted, in 0 s); " +
-				"it was unblocked at " + at(0) + "$",
+			"its score of 20 is below the threshold of 100 (2 unknown recipients, 0 messages accepted, in 0 s). " +
+				"Also, it was unblocked at " + at(0) + "$",
 		},
 		"grace period without a block": {
 			func(f *fixture) { f.unblock(single, time.Hour); misses(f, 15) },
@@ -163,11 +167,11 @@ func TestWhyNotBlocked(t *testing.T) {
 			network.String() + " has been allowlisted since",
 		},
 		"never blocked": {neverBlock("own address", false), "own address (" + network.String() + ")$"},
-		"SPF":           {neverBlock("spf:example.org", true), "allowlisted by spf:example.org ("},
-		"known on peer": {neverBlock("its mail", true), "exempt because of its mail ("},
+		"SPF":           {neverBlock("spf:example.org", true), "it is allowlisted by spf:example.org ("},
+		"known on peer": {neverBlock("its mail", true), "it is exempt because of its mail ("},
 		"PTR name": {
 			func(f *fixture) { f.allowRule = "domain:example.org"; f.attack(client) },
-			"allowlisted by domain:example.org$",
+			"it is allowlisted by domain:example.org$",
 		},
 		"former exemption": {
 			func(f *fixture) { f.allowRule = "domain:example.org"; f.attack(client); f.allowRule = "" },
@@ -175,7 +179,7 @@ func TestWhyNotBlocked(t *testing.T) {
 		},
 		"gateway": {
 			func(f *fixture) { f.logSuspectMail(suspect{own: 20, hasDomains: true}) },
-			"exempt from automatic blocks: it sent all of the mail",
+			"it is exempt from automatic blocks: it sent all of the mail",
 		},
 		"exempt but below the threshold": {
 			func(f *fixture) { f.logSuspectMail(suspect{own: 20, hasDomains: true}); misses(f, 1) },
@@ -194,11 +198,11 @@ func TestWhyNotBlocked(t *testing.T) {
 				f.beginSuspectAttack(gateway)
 				f.logExcessMiss(gateway)
 			},
-			"exempt from automatic blocks",
+			"it is exempt from automatic blocks",
 		},
 		"office with failed logins": {
 			func(f *fixture) { f.logEvents(maillog.AuthSuccess, 12); f.logEvents(maillog.AuthFailure, 200) },
-			"exempt from automatic blocks of the submission ports",
+			"it is exempt from automatic blocks of the submission ports",
 		},
 		"office with a miss on port 25": {
 			func(f *fixture) { f.logEvents(maillog.AuthSuccess, 12); misses(f, 1) },
@@ -219,7 +223,7 @@ func TestWhyNotBlocked(t *testing.T) {
 
 		"PTR lookup": {
 			func(f *fixture) { f.needsPTR = true; f.attack(client) },
-			"its block waits for a PTR lookup",
+			"its block waits for a reverse DNS lookup",
 		},
 		"unused DNSBL": {
 			func(f *fixture) {
@@ -242,7 +246,7 @@ func TestWhyNotBlocked(t *testing.T) {
 
 		"few misses on a peer": {
 			func(f *fixture) { f.countOnPeer(allowance.Update{Misses: 20}) },
-			"it has no points on this node, and too few nonexistent recipients for a block",
+			"it has no points on this node, and too few unknown recipients for a block",
 		},
 		"misses and more hits on a peer": {
 			func(f *fixture) { f.countOnPeer(allowance.Update{Hits: 6000, Misses: 5000}) },
@@ -254,20 +258,20 @@ func TestWhyNotBlocked(t *testing.T) {
 				f.wait(day) // the allowance grows back
 				misses(f, 2)
 			},
-			"its score of 20 is below the threshold of 100 (2 unknown recipients, 0 messages accepted, in 0 s); " +
-				"its allowance is 1000 nonexistent recipients, because it has verified reverse DNS or earlier mail$",
+			"its score of 20 is below the threshold of 100 (2 unknown recipients, 0 messages accepted, in 0 s). " +
+				"Also, it has not used up its allowance of unknown recipients$",
 		},
-		"many misses on a peer": {exceedOnPeer, "it has exceeded its allowance, but only a new nonexistent recipient"},
+		"many misses on a peer": {exceedOnPeer, "it has exceeded its allowance, but only a new unknown recipient"},
 		"allowance grown back": {
 			func(f *fixture) {
 				f.countOnPeer(allowance.Update{Misses: 1100, Traits: allowance.VerifiedName})
 				f.wait(day)
 			},
-			"it has no points on this node, and too few nonexistent recipients",
+			"it has no points on this node, and too few unknown recipients",
 		},
 		"name unknown": {
 			func(f *fixture) { exceedOnPeer(f); f.logEvent(maillog.UnknownRecipient, client) },
-			"it has exceeded its allowance, but its reverse DNS has yet",
+			"it has exceeded its allowance of unknown recipients. Its reverse DNS has yet",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

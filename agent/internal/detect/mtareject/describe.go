@@ -51,7 +51,7 @@ func (t *Tracker) WhyNotBlocked(a netip.Addr, isKnownClient bool) (reason string
 	case limits != "":
 		text += limits
 	case isKnownClient:
-		text += ", but that does not block a client that has had mail or logins"
+		text += ", but that does not block a client that has delivered mail or logged in"
 	case len(zones) == 0:
 		text += ", but this node uses no DNSBL that can confirm that; see dns.lists"
 	case source.sessionCount < minSessions:

@@ -20,7 +20,7 @@ func TestWhyNotBlocked(t *testing.T) {
 		"no rejection":   {history: func(*testHost) {}},
 		"accepted since": {history: func(h *testHost) { once(h); h.acceptSession(botAddr) }},
 		"one session":    {history: once, want: "in 1 session, but a block needs a second session"},
-		"known client":   {history: once, isKnown: true, want: "does not block a client that has had mail or logins"},
+		"known client":   {history: once, isKnown: true, want: "does not block a client that has delivered mail"},
 		"delisted":       {history: twice, isDelisted: true, want: "a block needs a query that confirms the listing"},
 		"confirmed":      {history: twice, want: "only a new rejection can cause a block"},
 		"old lines": {

@@ -58,13 +58,13 @@ func (n *node) isTrueReason(client netip.Prefix, reason string) bool {
 	says := func(text string) bool { return strings.Contains(reason, text) }
 	switch {
 	case says("below the threshold") && evidence.Score >= evidence.Threshold,
-		says("its allowance is") && !says(fmt.Sprintf("is %.0f nonexistent", ledger.Size())):
+		says("has not used up its allowance") && isBeyondAllowance:
 		return false
 	case says("was lifted"):
 		return decision.Clear != nil && decision.Clear.IsLift()
 	case says("within its allowance"):
 		return isExempt && !isBeyondAllowance
-	case strings.HasPrefix(reason, "exempt"), says("; exempt"):
+	case says("it is exempt"):
 		return isExempt
 	case says("its block by node"):
 		return len(n.table.CoveringBlocks(client, n.now)) > 0
@@ -80,7 +80,7 @@ func (n *node) isTrueReason(client netip.Prefix, reason string) bool {
 		return isBeyondAllowance
 	case isBeyondAllowance:
 		return false
-	case says("too few nonexistent"):
+	case says("too few unknown"):
 		return ledger.Spent() > 0 && evidence.Last.IsZero()
 	case says("too long ago"):
 		return says(control.LocalTime(evidence.Last)) && n.now.Sub(evidence.Last) > 10*time.Minute

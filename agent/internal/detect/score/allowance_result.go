@@ -54,11 +54,11 @@ func (r AllowanceResult) ChangesFirewall() bool { return r.IsFirewalled || r.IsM
 func (r AllowanceResult) describeAllowance() string {
 	switch {
 	case r.IsMailServer:
-		return "; it gets trials again, because it is a mail server"
+		return "; it gets trials again, because it has verified reverse DNS or earlier mail"
 	case r.IsFirewalled:
-		return "; firewalled for exceeding its allowance of nonexistent recipients"
+		return "; firewalled for exceeding its allowance of unknown recipients"
 	case r.ExceedsAllowance:
-		return "; it has exceeded its allowance of nonexistent recipients"
+		return "; it has exceeded its allowance of unknown recipients"
 	}
 	return ""
 }

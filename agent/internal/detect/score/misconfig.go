@@ -122,7 +122,7 @@ func (d *strayDomainMonitor) buildNotice() Notice {
 	return Notice{
 		Key:   fmt.Sprintf("stray %08x", d.domainHash),
 		Since: since,
-		Text: "the mail server has been denying clients with mail credit relay access to one domain " +
+		Text: "the mail server has been denying known clients relay access to one domain " +
 			"since " + control.LocalTime(since) + ` (search its log for "relay"); ` +
 			"accept mail for that domain, or point its MX record elsewhere (the senders are not penalized)",
 	}

@@ -46,10 +46,10 @@ func (ctl *controller) syncKnownSenders() {
 		err = ctl.opts.Shield.SetKnownSenders(appendExempt(known, exempt))
 	}
 	ctl.opts.Warnings.Check("flood known",
-		"cannot write the known senders to the eBPF filter, so they may be delayed in a flood", err)
+		"cannot write the known clients to the eBPF filter, so they may be delayed in a flood", err)
 
 	if n := senders.EvictedToday(); n > 0 {
-		text := fmt.Sprintf("the table of known senders is full: %s evicted today and may be delayed in a flood",
+		text := fmt.Sprintf("the table of known clients is full: %s evicted today and may be delayed in a flood",
 			hint.Count(n, "sender was", "senders were"))
 		ctl.opts.Warnings.Warn("flood room", text, nil)
 	} else {

@@ -78,7 +78,7 @@ func newPriorities(o *Options) *priorities {
 	}, o.Lists)
 	if err != nil {
 		o.Warnings.Warn("flood priorities",
-			"cannot look up unknown clients, so mail servers get no priority in a flood", err)
+			"cannot look up unknown clients, so sending servers get no priority in a flood", err)
 	}
 
 	return &priorities{
@@ -98,7 +98,7 @@ func (ps *priorities) run(ctx context.Context, capacity func() int) {
 	})
 	if err != nil {
 		ps.opts.Warnings.Warn("flood priorities",
-			"cannot read the waiting clients, so mail servers get no priority in a flood", err)
+			"cannot read the waiting clients, so sending servers get no priority in a flood", err)
 	}
 }
 
@@ -147,7 +147,7 @@ func (ps *priorities) rankOf(source netip.Prefix, id identity) rank {
 	goodSign := ""
 	switch {
 	case id.name == serverName:
-		goodSign = "it has a mail server's name"
+		goodSign = "it has non-generic reverse DNS"
 	case id.listPoints < 0:
 		goodSign = "it is listed on a DNSWL"
 	case !ps.debts.of(source).paidAt.IsZero():

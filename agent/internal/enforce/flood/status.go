@@ -61,12 +61,12 @@ func (ctl *controller) explainDelay(addr netip.Addr) string {
 	case rank.priority < bpf.PriorityNormal: // higher priorities have smaller values
 		return fmt.Sprintf("may be delayed: %s; it is admitted before most of them, because %s", flooded, rank.reason)
 	}
-	return fmt.Sprintf("may be delayed: %s, and those with a mail server's name are admitted first", flooded)
+	return fmt.Sprintf("may be delayed: %s, and those with non-generic reverse DNS are admitted first", flooded)
 }
 
 // Describe explains the limits.flood setting for `mxshield-agent check`. It reads files with readFile.
 func Describe(readFile func(string) ([]byte, error)) string {
-	text := "when unknown clients overload the mail server, some of them are delayed; known senders are not"
+	text := "when unknown clients overload the mail server, some of them are delayed; known clients are not"
 	setting, err := readFile("/proc/sys/net/ipv4/tcp_syncookies")
 	if err == nil && strings.TrimSpace(string(setting)) == "0" {
 		text += "; set net.ipv4.tcp_syncookies = 1, or spoofed SYNs can fill the mail server's queue"

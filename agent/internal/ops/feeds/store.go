@@ -263,5 +263,5 @@ func firstPrefixes(all *block.Prefixes, limit int) (list []netip.Prefix) {
 }
 
 func countKnownSenders(n int) string {
-	return hint.Count(n, "client with mail credit", "clients with mail credit")
+	return hint.Count(n, "known client", "known clients")
 }

@@ -58,7 +58,7 @@ func TestOffendersWithoutBlockGetTheReasonOfTheirLastOffence(t *testing.T) {
 		"2001:db8::2 8: its score of 80 is below the threshold of 100",
 		"198.18.1.1 3: its score of 30 is below the threshold of 100",
 		"198.18.3.1 2: the mail server rejected it as listed on bl.example.net in 1 session, " +
-			"but a block needs a second session; its score of 10 is below the threshold of 100",
+			"but a block needs a second session. Also, its score of 10 is below the threshold of 100",
 		"198.18.4.1 2: its score of 10 is below the threshold of 100",
 		"198.18.5.1 2: its score of 20 is below the threshold of 100",
 	}

@@ -85,7 +85,7 @@ func TestFeedIsAddedAndRemovedWithConfig(t *testing.T) {
 		t.Fatalf("the status has the feeds %+v, want two", status.Feeds)
 	}
 	if got := status.Feeds[0]; got.From != path || len(got.Senders) != 1 {
-		t.Errorf("the configured feed is %+v, want it from %s with one known sender", got, path)
+		t.Errorf("the configured feed is %+v, want it from %s with one known client", got, path)
 	}
 	if got := status.Feeds[1].From; got != "" {
 		t.Errorf("the manual feed is from %q, want no source", got)
@@ -176,7 +176,7 @@ func TestFeedWithKnownSendersNeedsApproval(t *testing.T) {
 	if err != nil {
 		t.Fatalf("AcceptFeed: %v", err)
 	}
-	if want := "4 clients with mail credit on the list will not be blocked"; !strings.HasSuffix(done.Words, want) {
+	if want := "4 known clients on the list will not be blocked"; !strings.HasSuffix(done.Words, want) {
 		t.Errorf("AcceptFeed() = %q, want it to end with %q", done.Words, want)
 	}
 	wantBlocked(t, agent, "198.18.0.9")
