@@ -13,7 +13,7 @@ import (
 )
 
 func awaitAllowance(node *agenttest.Node, client, want string) {
-	node.Await("the allowance has "+want, func() bool { return strings.Contains(node.Why(client).Allowance, want) })
+	node.Await("the allowance has "+want, func() bool { return strings.HasPrefix(node.Why(client).Allowance, want) })
 }
 
 // Each node rejects its own recipients, and all defer the same ones. The count survives a restart, but no unblock.
@@ -29,13 +29,13 @@ func TestClusterHasOneAllowance(t *testing.T) {
 		node.AppendLog(unknownRecipients(client, 0, 3))
 		node.LogDictionaryAttack(client, 100)
 	}
-	awaitAllowance(mx1, client, " 203 used")
-	awaitAllowance(mx2, client, " 203 used")
+	awaitAllowance(mx1, client, "203 unknown recipients")
+	awaitAllowance(mx2, client, "203 unknown recipients")
 
 	mx2.Stop()
 	mx2.Start()
 	c.AwaitMembers()
-	awaitAllowance(mx2, client, " 203 used")
+	awaitAllowance(mx2, client, "203 unknown recipients")
 
 	mx1.Unblock(client)
 	for _, node := range c.Nodes {
@@ -63,7 +63,7 @@ func TestBlockedSpammersSuspendNoPeer(t *testing.T) {
 		mx1.AppendLog(unknownRecipients(bot, 0, 450))
 		mx1.Deliver(bot, 100)
 		mx1.AppendLog(unknownRecipients(bot, 450, 550))
-		awaitAllowance(mx2, bot, " 550 used")
+		awaitAllowance(mx2, bot, "550 unknown recipients")
 
 		mx1.AppendLog(unknownRecipients(bot, 550, 750))
 		c.AwaitRule(bot, block.RuleBlock)
