@@ -48,7 +48,7 @@ func formatActivity(activity *control.Activity) string {
 	add(activity.Accepted, activity.LastMail, "message accepted", "messages accepted")
 	add(activity.Logins, activity.LastLogin, "successful login", "successful logins")
 	if activity.KnownToPeers {
-		parts = append(parts, "a known sender on a peer")
+		parts = append(parts, "a known client on a peer")
 	}
 	return cmp.Or(strings.Join(parts, ", "), "it has had accepted mail, logins, or mail from your users")
 }

@@ -30,7 +30,7 @@ const (
 	maxEarlierMessages      = 100  // earlier mail must not hide a large attack
 	mistakesPerUser         = 10
 	failuresPerName         = 5  // assumed if the log shows no names
-	minAttackOffences       = 30 // with fewer, the start of a stale list looks the same
+	minAttackOffences       = 50 // with fewer, the start of a stale list looks the same
 )
 
 // review returns the Review for the period of the evidence e. hist may be nil.

@@ -64,7 +64,7 @@ func TestDiagnoseSearchesPeerLogs(t *testing.T) {
 			text:   "joe@friend.example",
 			peers:  fakePeers{"mx2": accepted},
 			result: control.ResultFree,
-			words:  "the most recent message from friend.example was accepted",
+			words:  "accepted the most recent message from friend.example",
 		},
 		// A forger's later event must not hide the greylisting.
 		{
@@ -178,16 +178,16 @@ func TestRejectionOutsideSPFRecordMayBeForged(t *testing.T) {
 	}
 
 	got := serviceWithLog(t, rejected, "2026-12-23 10:20:00"+accepted).Diagnose(t.Context(), sender)
-	wantAnswer(t, sender, &got, control.ResultFree, "was accepted")
+	wantAnswer(t, sender, &got, control.ResultFree, "Your mail server accepted")
 
 	got = serviceWithLog(t, "2026-12-23 10:10:00"+accepted, rejected).Diagnose(t.Context(), sender)
-	wantAnswer(t, sender, &got, control.ResultRefused, "was accepted")
+	wantAnswer(t, sender, &got, control.ResultRefused, "Your mail server accepted")
 
 	// A peer searches by domain, so its rejection may concern any other address.
 	service := serviceWithLog(t, "2026-12-22 10:10:00"+accepted)
 	service.Peers = withPeer.Peers
 	got = service.Diagnose(t.Context(), sender)
-	wantAnswer(t, sender, &got, control.ResultFree, "was accepted")
+	wantAnswer(t, sender, &got, control.ResultFree, "Your mail server accepted")
 	if !strings.Contains(strings.Join(got.Notes, " "), "may be forged") {
 		t.Errorf("notes = %q, want the peer's rejection", got.Notes)
 	}

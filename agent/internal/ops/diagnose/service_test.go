@@ -291,8 +291,8 @@ func TestDiagnoseHandlesNamesAndAddresses(t *testing.T) {
 			question: "friend.example",
 			logs:     logsearch.Result{Accepted: accepted},
 			result:   control.ResultFree,
-			words: "Mail from friend.example is not blocked (1 server checked); " +
-				"its most recent message was accepted at " + today(10, 12) + ".",
+			words: "Mail from friend.example is not blocked (1 server checked). " +
+				"Your mail server accepted its most recent message at " + today(10, 12) + ".",
 		},
 		{
 			question: "orders@friend.example",
@@ -304,7 +304,7 @@ func TestDiagnoseHandlesNamesAndAddresses(t *testing.T) {
 			question: "orders@friend.example",
 			logs:     logsearch.Result{Accepted: accepted, FromOtherMailbox: true},
 			result:   control.ResultFree,
-			words:    "; the most recent message from friend.example was accepted at " + today(10, 12) + ".",
+			words:    ". Your mail server accepted the most recent message from friend.example at " + today(10, 12) + ".",
 		},
 		{
 			question: "friend.example",
@@ -332,7 +332,7 @@ func TestDiagnoseHandlesNamesAndAddresses(t *testing.T) {
 			question: "198.51.100.7",
 			logs:     logsearch.Result{Accepted: accepted},
 			result:   control.ResultFree,
-			words:    "198.51.100.7 is not blocked; its most recent message was accepted at " + today(10, 12) + ".",
+			words:    "198.51.100.7 is not blocked. Your mail server accepted its most recent message at " + today(10, 12) + ".",
 		},
 		{
 			question: "192.0.2.0/24",
@@ -522,7 +522,7 @@ func TestUnblockSupersedesEarlierRejection(t *testing.T) {
 			question: "192.0.2.20",
 			logs:     logsearch.Result{Rejected: at(-5, maillog.UnknownRecipient), Accepted: at(2, maillog.Delivered)},
 			result:   control.ResultFree,
-			words:    "192.0.2.20 is not blocked; its most recent message was accepted at " + today(10, 32) + ".",
+			words:    "192.0.2.20 is not blocked. Your mail server accepted its most recent message at " + today(10, 32) + ".",
 		},
 		{
 			question: "192.0.2.20",

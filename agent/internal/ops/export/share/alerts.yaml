@@ -42,7 +42,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: One of your IP addresses is listed on a DNSBL, so other mail servers may reject your mail.
+          summary: One of your IP addresses is listed on a DNSBL, so other sites may reject your mail.
           description: Run `mxshieldctl reputation` on {{ $labels.instance }} to see the DNSBL and where to request delisting.
 
       - alert: MxshieldFloodLasts
