@@ -181,7 +181,7 @@ func TestRejectionOutsideSPFRecordMayBeForged(t *testing.T) {
 	wantAnswer(t, sender, &got, control.ResultFree, "Your mail server accepted")
 
 	got = serviceWithLog(t, "2026-12-23 10:10:00"+accepted, rejected).Diagnose(t.Context(), sender)
-	wantAnswer(t, sender, &got, control.ResultRefused, "Your mail server accepted")
+	wantAnswer(t, sender, &got, control.ResultRefused, "was accepted")
 
 	// A peer searches by domain, so its rejection may concern any other address.
 	service := serviceWithLog(t, "2026-12-22 10:10:00"+accepted)
