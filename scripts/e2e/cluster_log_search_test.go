@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/scripts/internal/releases"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
@@ -14,7 +13,7 @@ import (
 func TestLogSearchWithRelease0110(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	runFirst(t)
-	old := requireRelease(t, releases.Commit("0.11.0"))
+	old := requireRelease(t, release0110)
 	c := startCluster(t, clusterOptions{unusedHosts: 3})
 
 	mx1 := c.addLogNode(binDir, mailboxDelivery(time.Hour, "4Xk1ZW2cJ1", "198.18.1.1", "ann@one.example"))

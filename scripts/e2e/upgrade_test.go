@@ -39,6 +39,7 @@ var (
 	release080  = releases.Commit("0.8.0")
 	release090  = releases.Commit("0.9.0")
 	release0100 = releases.Commit("0.10.0")
+	release0110 = releases.Commit("0.11.0")
 
 	previousRelease = releases.LatestCommit()
 )
