@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -53,6 +54,11 @@ func newAgentWithLog(t *testing.T, name, text string) *agenttest.Agent {
 	log := filepath.Join(dir, "mail.log")
 	logtest.AppendTo(t, log, "")
 	logtest.AppendTo(t, filepath.Join(dir, name), text)
+
+	// A rotated log that is only milliseconds older than a checkpoint may have new lines, and would be read again.
+	if err := os.Chtimes(filepath.Join(dir, name), time.Time{}, time.Now().Add(-time.Second)); err != nil {
+		t.Fatal(err)
+	}
 	return agenttest.New(t, agenttest.Config(func(c *config.Config) { c.Logs.Inputs = []config.Log{{File: log}} }))
 }
 
