@@ -2,6 +2,7 @@ package pipeline_test
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"strings"
@@ -55,7 +56,8 @@ const (
 		"Relay access denied; from=<s@example.com> to=<%[2]s> proto=ESMTP helo=<h>"
 	failedSMTPLogin = "postfix/smtpd[7]: warning: unknown[%s]: SASL LOGIN authentication failed: " +
 		"(reason unavailable), sasl_username=%s"
-	failedIMAPLogin = "dovecot: imap-login: Disconnected: Connection closed (auth failed, 1 attempts in 2 secs): " +
+	unnamedSMTPLogin = "postfix/smtpd[7]: warning: unknown[%s]: SASL LOGIN authentication failed: UGFzc3dvcmQ6%.0s"
+	failedIMAPLogin  = "dovecot: imap-login: Disconnected: Connection closed (auth failed, 1 attempts in 2 secs): " +
 		"user=<%[2]s>, method=PLAIN, rip=%[1]s, lip=192.0.2.25, session=<a>"
 )
 
@@ -73,6 +75,20 @@ func (s *smallSite) warnsOf(client string) bool {
 	})
 }
 
+// These are the results of reportOf.
+const nothing, note, warning = "nothing", "a note", "a warning"
+
+func (s *smallSite) reportOf(client string) string {
+	isNote := func(text string) bool { return strings.Contains(text, "internal address "+client+" ") }
+	switch {
+	case s.warnsOf(client):
+		return warning
+	case slices.ContainsFunc(s.Server.Status().Notes, isNote):
+		return note
+	}
+	return nothing
+}
+
 const publicClient = "198.18.0.1"
 
 func TestWarningAboutHiddenClients(t *testing.T) {
@@ -80,56 +96,69 @@ func TestWarningAboutHiddenClients(t *testing.T) {
 	tests := []struct {
 		name string
 		run  func(s *smallSite, internal string)
-		want bool
+		want string
 	}{
-		{"tunnel on its first day", func(s *smallSite, a string) { s.fail(unknownRecipient, a, 300) }, true},
+		{"tunnel on its first day", func(s *smallSite, a string) { s.fail(unknownRecipient, a, 300) }, warning},
 		{"tunnel with five messages, recipients", func(s *smallSite, a string) {
 			s.deliver(a, 5, 5)
 			s.fail(unknownRecipient, a, 300)
-		}, true},
+		}, warning},
 		{"tunnel with five messages, SMTP passwords", func(s *smallSite, a string) {
 			s.deliver(a, 5, 5)
 			s.fail(failedSMTPLogin, a, 300)
-		}, true},
+		}, warning},
 		{"tunnel with five messages, IMAP passwords", func(s *smallSite, a string) {
 			s.deliver(a, 5, 5)
 			s.fail(failedIMAPLogin, a, 300)
-		}, true},
+		}, note},
 		{"busy tunnel", func(s *smallSite, a string) {
 			s.deliver(a, 2000, 300)
 			s.fail(unknownRecipient, a, 300)
-		}, true},
+		}, warning},
+		{"busy tunnel, few guesses", func(s *smallSite, a string) {
+			s.deliver(a, 2000, 300)
+			s.fail(unknownRecipient, a, 20)
+		}, warning},
+		{"tunnel whose log has no login names", func(s *smallSite, a string) {
+			s.deliver(a, 60, 60)
+			s.fail(unnamedSMTPLogin, a, 1)
+		}, warning},
+		{"tunnel with too few guesses", func(s *smallSite, a string) { s.fail(unknownRecipient, a, 19) }, nothing},
+		{"program behind a gateway on the LAN", func(s *smallSite, a string) {
+			s.deliver("192.168.1.5", 60, 60)
+			s.fail(unknownRecipient, a, 300)
+		}, note},
 		{"tunnel beside a direct port", func(s *smallSite, a string) {
 			s.deliver(a, 5, 5)
 			s.log(unknownRecipient, publicClient, "x@example.org")
 			s.fail(unknownRecipient, a, 300)
-		}, true},
+		}, note},
 
-		{"tunnel without an attack", func(s *smallSite, a string) { s.deliver(a, 60, 60) }, false},
+		{"tunnel without an attack", func(s *smallSite, a string) { s.deliver(a, 60, 60) }, nothing},
 		{"webmail on a host without other clients", func(s *smallSite, a string) {
 			s.deliver(a, 20, 2)
 			s.fail(failedIMAPLogin, a, 300)
-		}, false},
+		}, note},
 		{"webmail of many domains", func(s *smallSite, a string) {
 			s.deliver(a, 20, 10)
 			s.log(unknownRecipient, publicClient, "x@example.org")
 			s.fail(failedIMAPLogin, a, 300)
-		}, false},
+		}, note},
 		{"content filter that reinjects an attack", func(s *smallSite, a string) {
 			s.deliver(publicClient, 5, 5)
 			s.fail(unknownRecipient, a, 300)
-		}, false},
+		}, note},
 		{"fetchmail with a deleted mailbox", func(s *smallSite, a string) {
 			s.deliver(a, 60, 60)
 			s.fail(unknownRecipient, a, 1)
-		}, false},
-		{"device with a wrong password", func(s *smallSite, a string) { s.fail(failedSMTPLogin, a, 1) }, false},
-		{"device that may not relay", func(s *smallSite, a string) { s.fail(relayDenied, a, 30) }, false},
+		}, nothing},
+		{"device with a wrong password", func(s *smallSite, a string) { s.fail(failedSMTPLogin, a, 1) }, nothing},
+		{"device that may not relay", func(s *smallSite, a string) { s.fail(relayDenied, a, 30) }, note},
 		{"application with an old list", func(s *smallSite, a string) {
 			s.deliver(a, 20, 1)
 			s.log(unknownRecipient, publicClient, "x@example.org")
 			s.fail(unknownRecipient, a, 300)
-		}, false},
+		}, note},
 	}
 	for _, tt := range tests {
 		for _, internal := range []string{"10.8.0.1", "127.0.0.1", "100.64.0.9", "::1", "fd00::1"} {
@@ -137,8 +166,8 @@ func TestWarningAboutHiddenClients(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					s := newSmallSite(t)
 					tt.run(s, internal)
-					if got := s.warnsOf(internal); got != tt.want {
-						t.Errorf("warning = %t, want %t; warnings: %q", got, tt.want, s.Server.Status().Warnings)
+					if got := s.reportOf(internal); got != tt.want {
+						t.Errorf("got %s, want %s; warnings: %q", got, tt.want, s.Server.Status().Warnings)
 					}
 				})
 			})
@@ -189,10 +218,48 @@ func TestWarningAboutHiddenClientsEnds(t *testing.T) {
 				}
 
 				tt.act(t, s)
-				if got := s.warnsOf(tunnel); got != tt.stays {
-					t.Errorf("warning = %t, want %t", got, tt.stays)
+				want := nothing
+				if tt.stays {
+					want = warning
+				}
+				if got := s.reportOf(tunnel); got != want {
+					t.Errorf("got %s, want %s", got, want)
 				}
 			})
+		})
+	}
+}
+
+// Mail, logins and other offences pass through a tunnel before and during an attack of three days.
+func TestWarningAboutHiddenClientsStaysAmidOtherTraffic(t *testing.T) {
+	t.Parallel()
+	const login = "dovecot: imap-login: Login: user=<user%d@example.org>, method=PLAIN, rip=%s, lip=192.0.2.25, " +
+		"mpid=9, TLS, session=<a>"
+
+	for seed, tunnel := range []string{"10.8.0.1", "fd00::1", "100.64.0.9", "127.0.0.1"} {
+		synctest.Test(t, func(t *testing.T) {
+			random := rand.New(rand.NewPCG(uint64(seed), 0))
+			s := newSmallSite(t)
+			failWithNewNames := func(format string, n int) {
+				for range n {
+					s.log(format, tunnel, fmt.Sprintf("n%x@example.org", random.Uint64()))
+				}
+			}
+
+			want := nothing
+			for day := range 4 {
+				s.deliver(tunnel, 1+random.IntN(100), 1+random.IntN(10))
+				for range random.IntN(200) {
+					s.log(login, random.IntN(10), tunnel)
+				}
+				if got := s.reportOf(tunnel); got != want {
+					t.Fatalf("seed %d, day %d: got %s, want %s", seed, day, got, want)
+				}
+
+				failWithNewNames(unknownRecipient, 20+random.IntN(10))
+				failWithNewNames(failedIMAPLogin, 600)
+				want = warning
+			}
 		})
 	}
 }

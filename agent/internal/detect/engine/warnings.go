@@ -59,8 +59,7 @@ func (e *Engine) Notices(now time.Time) []score.Notice {
 	}
 	e.mu.Unlock()
 
-	list := append(e.opts.History.Notices(now), e.hiddenClientsNotices(now)...)
-	list = slices.DeleteFunc(list, func(n score.Notice) bool {
+	list := slices.DeleteFunc(e.opts.History.Notices(now), func(n score.Notice) bool {
 		return n.ExemptSource.IsValid() && e.hasOperatorDecided(n.ExemptSource.Addr(), now)
 	})
 	for _, a := range gateways {

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
 	"github.com/mxshield/mxshield/agent/internal/detect/score"
 	"github.com/mxshield/mxshield/agent/internal/lib/sketch"
@@ -39,40 +38,21 @@ func (r *replay) newInstallationNotice() []score.Notice {
 	}}
 }
 
-// minProxyFailures is the number of failed logins after which a private IP address is reported as probably being a
-// proxy.
-const minProxyFailures = 50
-
-// proxyNotices reports the private addresses that would have been blocked for brute force if they were not exempt.
-func (r *replay) proxyNotices() (notices []score.Notice) {
-	const format = "%s is a private IP address with %d failed logins. " +
-		"It is probably a proxy, NAT gateway or webmail server that hides the clients' IP addresses. " +
-		"To block those clients, enable the PROXY protocol and run mxshield on that host."
-
-	for _, p := range slices.SortedFunc(maps.Keys(r.exemptSources), netip.Prefix.Compare) {
-		exempt := r.exemptSources[p]
-		if exempt.failedLogins < minProxyFailures {
-			continue
+// recordHiddenAttacks keeps the worst day of each internal address.
+func (r *replay) recordHiddenAttacks() {
+	for _, attack := range r.engine.HiddenAttacks(&r.clock) {
+		if a := attack.Note.Client; attack.Offences > r.hiddenAttacks[a].Offences {
+			r.hiddenAttacks[a] = attack
 		}
-		notices = append(notices, score.Notice{
-			Key:   "proxy " + p.String(),
-			Since: exempt.ExemptedAt,
-			Text:  fmt.Sprintf(format, control.ShortPrefix(p), exempt.failedLogins),
-		})
 	}
-	return notices
 }
 
-// isInternal reports whether an address is private, loopback or link-local.
-func isInternal(a netip.Addr) bool { return a.IsPrivate() || a.IsLoopback() || a.IsLinkLocalUnicast() }
-
-// countProxyFailures counts the failed logins of a private address that has been exempted from a block for brute force.
-// recordExemption starts the count, by setting it to a positive value.
-func (r *replay) countProxyFailures(e *maillog.Event) {
-	exempt := r.exemptSources[r.sourcePrefix(e.Source)]
-	if exempt != nil && exempt.failedLogins > 0 {
-		exempt.failedLogins += e.Count
+// proxyNotices returns the notes about those days. The engine reports its warnings as effects.
+func (r *replay) proxyNotices() (notices []score.Notice) {
+	for _, a := range slices.SortedFunc(maps.Keys(r.hiddenAttacks), netip.Addr.Compare) {
+		notices = append(notices, r.hiddenAttacks[a].Note)
 	}
+	return notices
 }
 
 // blindnessNotices reports what the logs have but the replay could not use.
