@@ -76,6 +76,6 @@ func TestLoginsAfterFailuresOmitEarlierLoginsAndNeighbors(t *testing.T) {
 	s.logIn("guessed", client)
 	s.logIn("neighbor", "203.0.113.8")
 
-	wantLogins(nil, "guessed", "colleague")
+	wantLogins(nil, "guessed")
 	wantLogins([]time.Time{start.Add(-time.Minute)}, "guessed", "before", "colleague")
 }
