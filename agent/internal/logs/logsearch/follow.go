@@ -2,6 +2,7 @@ package logsearch
 
 import (
 	"bytes"
+	"fmt"
 	"net/netip"
 	"regexp"
 	"strings"
@@ -29,6 +30,9 @@ type queued struct {
 
 	isDelivered, isRemoved, isCopy bool
 	next                           *queued // the copy that a content filter has passed back
+
+	rejection     *maillog.Event // see addSenderToRejection
+	rejectionLine []byte
 
 	failure                 maillog.Failure
 	reason, line, localPart string // of the failure, not redacted
@@ -67,13 +71,29 @@ func (f *follower) observe(progress *maillog.Progress, line []byte) *queued {
 	return m
 }
 
-// finish returns the accepted messages without the copies. One that has failed keeps the time of its arrival.
+// addSenderToRejection handles an event of Sendmail, which logs a rejected recipient before the sender. At the sender's
+// line of a message that was not accepted, it replaces e with the rejection, and returns that line with the sender.
+func (m *queued) addSenderToRejection(line []byte, e *maillog.Event) []byte {
+	switch sender := envelopeSender(line); {
+	case sender == nil && isRejection(e, line):
+		m.rejection = new(*e)
+		m.rejectionLine = line
+	case sender != nil && m.rejection != nil && e.Kind == maillog.Other:
+		*e = *m.rejection
+		return fmt.Appendf(nil, "%s; from=<%s>", m.rejectionLine, sender)
+	}
+	return line
+}
+
+// finish returns the accepted messages without the copies. One that has failed keeps the time of its arrival. One that
+// was both bounced and delivered yields both matches.
 func (f *follower) finish() (matches []Match) {
 	for _, m := range f.accepted {
 		if m.message.isCopy {
 			continue
 		}
 
+		accepted := m.Match
 		step := m.message
 		for i := 0; step != nil && i <= maxFilters; i++ {
 			// An alias can drop one copy of a message that reaches the mailbox too.
@@ -83,9 +103,15 @@ func (f *follower) finish() (matches []Match) {
 				m.Reason = maillog.Redact([]byte(step.maskRecipient(step.reason)))
 				m.Line = step.maskRecipient(step.line)
 			}
+			// The last step decides, because the earlier ones have only delivered the message to a filter.
+			m.IsPartial = m.Failure == maillog.Undeliverable && step.isDelivered
 			step = step.next
 		}
+
 		matches = append(matches, m.Match)
+		if m.IsPartial {
+			matches = append(matches, accepted)
+		}
 	}
 	return matches
 }

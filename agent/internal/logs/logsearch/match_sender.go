@@ -62,20 +62,32 @@ func (s *search) matchesSender(line []byte, e *maillog.Event) (matches, otherMai
 		return hasRecipient && s.query.HasReply(string(line)), false
 	}
 
-	// For the query example.org, both anna@example.org and anna@lists.example.org match.
-	sender := strings.ToLower(string(envelopeSender(line)))
-	at := strings.LastIndexByte(sender, '@')
-	if at < 0 || s.query.Domain == "" {
+	address := bytes.ToLower(envelopeSender(line))
+	if s.isRewrittenHere(address) {
+		address = maillog.UndoSRS(address)
+	}
+	if !s.isInDomain(address) {
 		return false, false
 	}
 
-	subdomain, hasSuffix := strings.CutSuffix(sender[at+1:], s.query.Domain)
-	matches = hasSuffix && (subdomain == "" || strings.HasSuffix(subdomain, "."))
-	if matches && s.query.isHashed {
+	sender := string(address)
+	if s.query.isHashed {
 		sender = s.query.Hash(sender)
 	}
-	otherMailbox = s.query.Mailbox != "" && sender != s.query.Mailbox
-	return matches, otherMailbox
+	return true, s.query.Mailbox != "" && sender != s.query.Mailbox
+}
+
+// isRewrittenHere reports whether this site has applied SRS to a sender, as postsrsd does before Postfix logs it. The mail
+// of another forwarder has that forwarder's domain, or SRS1.
+func (s *search) isRewrittenHere(address []byte) bool {
+	_, domain, _ := bytes.Cut(address, []byte("@"))
+	return bytes.HasPrefix(address, []byte("srs0")) && s.query.IsOwnDomain != nil && s.query.IsOwnDomain(string(domain))
+}
+
+// isInDomain reports whether an email address is in Query.Domain or in one of its subdomains.
+func (s *search) isInDomain(address []byte) bool {
+	at := bytes.LastIndexByte(address, '@')
+	return at >= 0 && s.query.Domain != "" && strings.HasSuffix("."+string(address[at+1:]), "."+s.query.Domain)
 }
 
 // envelopeSender returns the MAIL FROM address in a line. It follows "from=<" for Postfix, Sendmail and OpenSMTPD, and
@@ -107,7 +119,7 @@ func isRejection(e *maillog.Event, line []byte) bool {
 		return !bytes.Contains(line, []byte("no host name found for IP address")) // Exim may accept the message anyway
 	case e.Kind == maillog.Other: // includes local errors such as a full disk or a failed lookup
 		return bytes.Contains(line, []byte("reject: ")) || bytes.Contains(line, []byte("rejected ")) ||
-			isDiscard(line)
+			bytes.Contains(line, []byte(": ruleset=")) || isDiscard(line)
 	}
 	return false
 }

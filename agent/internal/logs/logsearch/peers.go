@@ -60,6 +60,7 @@ type peerEvent struct {
 
 	Temporary    bool            `json:"temporary,omitempty"`
 	Failure      maillog.Failure `json:"failure,omitempty"`
+	Partial      bool            `json:"partial,omitempty"`
 	Reason       string          `json:"reason,omitempty"` // a fixed phrase, and never text from the log
 	DNSBLFailed  bool            `json:"dnsbl_failed,omitempty"`
 	Submission   bool            `json:"submission,omitempty"`
@@ -103,8 +104,9 @@ func (r *Result) peerEvents() []Match {
 
 // A Responder answers the log searches of peers.
 type Responder struct {
-	Inputs []stream.Input
-	Hash   func(mailbox string) string // see Query.Hash
+	Inputs      []stream.Input
+	Hash        func(mailbox string) string // see Query.Hash
+	IsOwnDomain func(name string) bool      // see Query.IsOwnDomain
 	// Recognize returns the kind of a match and a fixed phrase for its reason, as far as its text decides them.
 	Recognize func(*Match) (maillog.Kind, string)
 }
@@ -124,7 +126,7 @@ func (r *Responder) search(ctx context.Context, request []byte) peerResponse {
 		return peerResponse{Error: "peer cannot parse the request", ByClient: true}
 	}
 
-	query := Query{Clients: clients, Hash: r.Hash}
+	query := Query{Clients: clients, Hash: r.Hash, IsOwnDomain: r.IsOwnDomain}
 	if hasDomain {
 		query.Domain = domain
 	}
@@ -151,6 +153,7 @@ func (r *Responder) search(ctx context.Context, request []byte) peerResponse {
 			Kind:         kind.String(),
 			Temporary:    m.IsTemporary,
 			Failure:      m.Failure,
+			Partial:      m.IsPartial,
 			Reason:       reason,
 			DNSBLFailed:  m.DNSBLFailed,
 			Submission:   m.isSubmission,
@@ -233,6 +236,7 @@ func parseResponse(data []byte, node string, q *Query) PeerResult {
 			Node:           node,
 			IsTemporary:    e.Temporary,
 			Failure:        e.Failure,
+			IsPartial:      e.Partial,
 			Reason:         e.Reason,
 			isSubmission:   e.Submission,
 			isOtherMailbox: e.OtherMailbox,

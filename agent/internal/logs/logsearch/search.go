@@ -39,6 +39,8 @@ type Query struct {
 	// IsAuthorized reports whether a host is authorized to use the domain; nil authorizes all hosts. Mail from
 	// unauthorized hosts is not attributed to the sender, but those hosts are still listed in Result.Sources.
 	IsAuthorized func(netip.Addr) bool
+	// IsOwnDomain reports whether a domain belongs to this site, which may use it for SRS. It may be nil.
+	IsOwnDomain func(name string) bool
 	// Hash returns the keyed hash that stands for Mailbox in a request to a peer. It is nil without a cluster.
 	Hash     func(mailbox string) string
 	isHashed bool // Mailbox is such a hash
@@ -61,6 +63,7 @@ type Match struct {
 
 	IsTemporary bool            // the client was told to try again
 	Failure     maillog.Failure // set if the message was accepted, and has failed later
+	IsPartial   bool            // the message has bounced for one recipient, but was delivered to another
 	// Reason is the redacted text of a Failure. For a peer's match, it is the peer's explanation of any rejection.
 	Reason string
 
@@ -165,6 +168,7 @@ type search struct {
 
 	parser           *maillog.Parser
 	oldestTimestamps map[string]time.Time // oldest timestamp reached, by input ID
+	coveredSince     map[string]time.Time // the same, without a compressed file that has been read only in part
 
 	result Result
 }
@@ -182,6 +186,7 @@ func (s *search) scanLogs(
 ) {
 	s.parser = maillog.New(maillog.Options{})
 	s.oldestTimestamps = map[string]time.Time{}
+	s.coveredSince = map[string]time.Time{}
 	onError := func(err error) { s.result.ReadErrors = append(s.result.ReadErrors, err) }
 	blocks, unread := reread.Backward(ctx, inputs, isRelevant, onError)
 	s.result.Unsearchable = unread
@@ -197,7 +202,7 @@ func (s *search) scanLogs(
 }
 
 // searchBlock searches one block of a log and reports whether the search should continue. It continues for a short time
-// after an accepted message has been found, because older lines can show further sources.
+// after an accepted message of the sender itself has been found, because older lines can show further sources.
 func (s *search) searchBlock(b *reread.Block) bool {
 	if b.Relevant {
 		s.searchLines(b)
@@ -206,8 +211,7 @@ func (s *search) searchBlock(b *reread.Block) bool {
 	if s.query.Recipient != "" {
 		return s.result.Rejected == nil
 	}
-	foundAccepted := s.result.Accepted != nil || s.result.Others.Accepted != nil
-	return !foundAccepted || time.Since(s.startedAt) < searchTimeoutAfterMatch
+	return s.result.Accepted == nil || b.HasNewerRest || time.Since(s.startedAt) < searchTimeoutAfterMatch
 }
 
 // searchLines adds the sender's messages in a block to the result.
@@ -234,6 +238,9 @@ func (s *search) searchLines(b *reread.Block) {
 		if !hasEvent {
 			continue
 		}
+		if e.MTA == maillog.Sendmail {
+			line = message.addSenderToRejection(line, &e)
+		}
 
 		m, ok := s.matchOf(b, line, &e)
 		if ok && m.IsAccepted() {
@@ -259,15 +266,18 @@ func (s *search) recordProgress(b *reread.Block) {
 		if oldest, known := s.oldestTimestamps[b.InputID]; !known || at.Before(oldest) {
 			s.oldestTimestamps[b.InputID] = at
 		}
+		if !b.HasNewerRest {
+			s.coveredSince[b.InputID] = s.oldestTimestamps[b.InputID]
+		}
 		return
 	}
 }
 
 // searchedSince returns the time after which the lines of all logs have been searched, or zero if that is unknown.
 func (s *search) searchedSince() time.Time {
-	reached := slices.SortedFunc(maps.Values(s.oldestTimestamps), time.Time.Compare)
+	reached := slices.SortedFunc(maps.Values(s.coveredSince), time.Time.Compare)
 	switch {
-	case len(reached) == 0:
+	case len(reached) == 0 || len(reached) < len(s.oldestTimestamps):
 		return time.Time{}
 	case s.result.Complete: // no log has older lines
 		return reached[0]

@@ -1,6 +1,9 @@
 package logsearch
 
 import (
+	"bytes"
+	"compress/gzip"
+	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -9,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/internal/logs/reread"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/logs/tail"
 	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
@@ -303,5 +307,52 @@ func TestSearchDatesContainerLinesByTheirRecords(t *testing.T) {
 	got := Search(t.Context(), []stream.Input{in}, Query{Domain: "partner.example"})
 	if got.Accepted == nil || !got.Accepted.Time.Equal(want) {
 		t.Errorf("Search found %+v, want a message at %s", got.Accepted, want)
+	}
+}
+
+func TestSearchCoversCompressedFileOnlyAtItsEnd(t *testing.T) {
+	lineAt := func(at time.Time) string { return at.Format(time.RFC3339) + " mx postfix/anvil[7]: statistics\n" }
+	oldest := testDay.Add(-48 * time.Hour)
+	path := filepath.Join(t.TempDir(), "mail.log")
+
+	var compressed bytes.Buffer
+	w := gzip.NewWriter(&compressed)
+	fmt.Fprint(w, lineAt(oldest), strings.Repeat(lineAt(oldest.Add(time.Hour)), 100_000)) // two blocks
+	err := errors.Join(w.Close(),
+		os.WriteFile(path+".1.gz", compressed.Bytes(), 0o600),
+		os.WriteFile(path, []byte(lineAt(testDay)), 0o600))
+	if err != nil {
+		t.Fatal(err)
+	}
+	inputs := []stream.Input{tail.NewFile(path, tail.FileOptions{})}
+
+	for limit, want := range map[int]time.Time{1: testDay, 2: testDay, 3: oldest, 4: oldest} {
+		var s search
+		blocks := 0
+		s.scanLogs(t.Context(), inputs, s.isRelevant, func(*reread.Block) bool {
+			blocks++
+			return blocks < limit
+		})
+		if got := s.searchedSince(); !got.Equal(want) {
+			t.Errorf("a search of %d blocks covers the time since %s, want %s", limit, got, want)
+		}
+	}
+}
+
+func TestOnlyOwnAcceptedMailEndsSearchEarly(t *testing.T) {
+	accepted := Latest{Accepted: new(Match)}
+	for name, tt := range map[string]struct {
+		found        Result
+		hasNewerRest bool
+		continues    bool
+	}{
+		"own mail":                      {found: Result{Latest: accepted}},
+		"own mail in a compressed file": {found: Result{Latest: accepted}, hasNewerRest: true, continues: true},
+		"mail of a colleague":           {found: Result{Others: accepted}, continues: true},
+	} {
+		s := search{result: tt.found, startedAt: time.Now().Add(-searchTimeoutAfterMatch)}
+		if got := s.searchBlock(&reread.Block{HasNewerRest: tt.hasNewerRest}); got != tt.continues {
+			t.Errorf("%s: the search continues = %t, want %t", name, got, tt.continues)
+		}
 	}
 }

@@ -24,6 +24,9 @@ type Block struct {
 	Size      int  // size of the block in the log, in bytes
 	Relevant  bool // the block may contain a match; see Backward
 
+	// HasNewerRest is set in a compressed file if newer lines may follow the block.
+	HasNewerRest bool
+
 	// A reference time supplies the year and the zone for a timestamp that lacks them, such as "Jan 31 12:00:00".
 	refTime time.Time // time of the last write to the log
 	// If the lines were decoded from the records of a container or the journal, each has its own reference time.

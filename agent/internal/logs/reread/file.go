@@ -85,7 +85,7 @@ func (f *reverseFileReader) scanFile(path string, yield func(Block) bool) error 
 
 	isCompressed := oldlogs.IsCompressed(path)
 	var format *record.Format // plain lines or a container's records; detected with the first block
-	yieldBlock := func(preceding, text []byte) bool {
+	yieldBlock := func(preceding, text []byte, hasNewerRest bool) bool {
 		if format == nil {
 			head := text // a compressed file is read from its start
 			if !isCompressed {
@@ -104,6 +104,8 @@ func (f *reverseFileReader) scanFile(path string, yield func(Block) bool) error 
 			Size:      len(text),
 			Relevant:  f.isRelevant(text),
 			refTime:   fi.ModTime(),
+
+			HasNewerRest: hasNewerRest,
 		}
 		if *format != record.Plain {
 			f.decode(&b, *format)
@@ -131,13 +133,16 @@ func (f *reverseFileReader) decode(b *Block, format record.Format) {
 	b.Text, b.textRefTimes = decodeAll(bytes.Lines(b.Text), decode)
 }
 
+// A blockFunc receives the fields of a Block, and reports whether the scan should continue.
+type blockFunc = func(preceding, text []byte, hasNewerRest bool) bool
+
 // scanBackward reads f backwards from the offset end, and calls yield for each block of whole lines. preceding holds
 // the lines before the block. They are read again as the end of the next block:
 //
 //	| partial line | preceding | text |
 //	^ start                    ^      ^ end
 //	                           the next block's end
-func scanBackward(f io.ReaderAt, end int64, yield func(preceding, text []byte) bool) error {
+func scanBackward(f io.ReaderAt, end int64, yield blockFunc) error {
 	buf := make([]byte, min(end, precedingContextSize+blockSize))
 	for end > 0 {
 		start := max(0, end-int64(len(buf)))
@@ -153,7 +158,7 @@ func scanBackward(f io.ReaderAt, end int64, yield func(preceding, text []byte) b
 			precedingSize = nextLineStart(lines, precedingContextSize)
 		}
 		text := lines[precedingSize:]
-		if !yield(lines[:precedingSize], text) {
+		if !yield(lines[:precedingSize], text, false) {
 			return errScanStopped
 		}
 
@@ -176,7 +181,7 @@ func nextLineStart(b []byte, at int) int {
 }
 
 // scanCompressed decompresses f from the start and calls yield for each block of whole lines, and the lines before it.
-func scanCompressed(ctx context.Context, f *os.File, name string, yield func(preceding, text []byte) bool) error {
+func scanCompressed(ctx context.Context, f *os.File, name string, yield blockFunc) error {
 	in, err := oldlogs.Decompress(ctx, f, name)
 	if err != nil {
 		return err
@@ -197,7 +202,7 @@ func scanCompressed(ctx context.Context, f *os.File, name string, yield func(pre
 			textEnd = filled
 		}
 
-		if textEnd > precedingSize && !yield(buf[:precedingSize], buf[precedingSize:textEnd]) {
+		if textEnd > precedingSize && !yield(buf[:precedingSize], buf[precedingSize:textEnd], !atEnd) {
 			return errScanStopped
 		}
 		if atEnd {
