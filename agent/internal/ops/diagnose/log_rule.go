@@ -34,7 +34,7 @@ const (
 	foundServerRejected          // a server of the sender is rejected, whatever it sends
 	foundOnlyOutside             // the sender's last message came from outside its SPF record, and may be forged
 	foundOthersAccepted          // the sender has no mail, but another address in its domain has
-	doubtOutsideRejected         // a host outside the SPF record was rejected, and another one has sent mail too
+	doubtOutsideRejected         // two hosts have sent mail, one from outside the SPF record, and one was rejected
 	doubtOthersRejected          // the rejected message is, or may be, from another address
 	doubtIncomplete              // the sender's mail may be in a log that was not searched
 )
@@ -43,6 +43,8 @@ const (
 func (f finding) result(m *logsearch.Match) control.AskResult {
 	switch {
 	case f >= doubtOutsideRejected:
+		return control.ResultUnclear
+	case m != nil && m.IsPartial: // the delivered copy may be the caller's, or only that of an archive
 		return control.ResultUnclear
 	case m == nil || m.IsAccepted():
 		return control.ResultFree
@@ -54,28 +56,39 @@ func (f finding) result(m *logsearch.Match) control.AskResult {
 // chosen, not measured.
 const sameIncident = 24 * time.Hour
 
-// weigh returns what the evidence decides, and the message that the finding is about, if any.
+// weigh returns what the evidence decides, and the message that the finding is about, if any. The first of these cases
+// applies:
+//
+//  1. A server of the sender is rejected for all mail. The sender's last message from inside its SPF record, if there
+//     is one, came earlier and from that server.
+//  2. The sender has no mail; see weighOthers.
+//  3. A peer that cannot tell addresses apart has rejected a later message of the domain.
+//  4. The last message came from outside a strict SPF record, and not within sameIncident of a rejection from inside.
+//     It decides if there is no other message, or if both were accepted.
+//  5. The last message from inside was accepted.
+//  6. It was rejected. That is in doubt if it came from outside a lax record, and another host's mail was accepted.
 func weigh(e *logEvidence) (finding, *logsearch.Match) {
 	inside := logsearch.Later(e.own.Rejected, e.own.Accepted)
 	last := logsearch.Later(inside, e.own.Unauthorized)
-	isNewest := func(m *logsearch.Match) bool { return m != nil && logsearch.Later(last, m) == m }
 
-	if m := e.rejectedServer(); isNewest(m) && (last == nil || last.Source == m.Source) {
-		return foundServerRejected, m
+	if m := e.rejectedServer(); m != nil && logsearch.Later(inside, m) == m {
+		if inside == nil || inside.Source == m.Source {
+			return foundServerRejected, m
+		}
 	}
 
 	if last == nil {
 		return weighOthers(e)
 	}
-	if isNewest(e.unattributed.Rejected) {
-		return doubtOthersRejected, e.unattributed.Rejected
+	if m := e.unattributed.Rejected; logsearch.Later(last, m) != last {
+		return doubtOthersRejected, m
 	}
 
 	// A host outside a strict SPF record may be a forger, or a server that the sender has forgotten to add.
 	isInsideRejected := inside != nil && !inside.IsAccepted()
 	isOutside := last != inside && !(isInsideRejected && last.Time.Sub(inside.Time) < sameIncident)
 	switch {
-	case isOutside && (inside == nil || last.IsAccepted()):
+	case isOutside && inside == nil, isOutside && last.IsAccepted() && !isInsideRejected:
 		return foundOnlyOutside, last
 	case isOutside:
 		return doubtOutsideRejected, last

@@ -137,7 +137,7 @@ func TestWeigh(t *testing.T) {
 		{
 			name: "accepted outside the SPF record",
 			own:  latest{Rejected: oldTypo, Unauthorized: outsideAccepted},
-			want: foundOnlyOutside, about: outsideAccepted, result: free,
+			want: doubtOutsideRejected, about: outsideAccepted, result: unclear,
 		},
 		{
 			name: "an older peer has a later rejection",

@@ -55,6 +55,9 @@ func (inq *inquiry) concludeFromLogs(hasReason bool) {
 		}
 	}
 	inq.answer.Words += text
+	if inq.answer.Result == control.ResultRefused && m.Failure != maillog.Undeliverable && matchVerb(m) == "deferred" {
+		inq.answer.Words += " The sender's server normally retries after a deferral."
+	}
 
 	// The message that the caller misses need not be the last one.
 	earlier := inq.logs.own.Rejected
@@ -77,6 +80,9 @@ func (inq *inquiry) eventText(m *logsearch.Match, message string) string {
 	switch {
 	case m.IsAccepted():
 		return fmt.Sprintf("%s accepted %s for delivery at %s.", server, message, at)
+	case m.IsPartial:
+		return fmt.Sprintf("%s accepted %s at %s, and then delivered it to at least one address and bounced it for "+
+			"another: %s.", server, message, at, describeLogEvent(m))
 	case m.Failure == maillog.Undeliverable:
 		return fmt.Sprintf("%s accepted %s at %s, and then bounced it for a recipient: %s.",
 			server, message, at, describeLogEvent(m))

@@ -1,8 +1,10 @@
 package diagnose
 
 import (
+	"net/netip"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
 )
@@ -72,6 +74,80 @@ func TestBounceIsAboutOwnServer(t *testing.T) {
 		got := serviceWithLog(t).Diagnose(t.Context(), bounce)
 		if got.Refusal == nil || got.Refusal.AboutOwnServer != want {
 			t.Errorf("%s: got the rejection %+v, want AboutOwnServer = %t", reply, got.Refusal, want)
+		}
+	}
+}
+
+func TestPartlyDeliveredMessageIsNotCalledUndelivered(t *testing.T) {
+	server := netip.MustParseAddr("198.51.100.70")
+	for _, f := range []fate{
+		{postfix: postfixReceived + "lmtp[10]: {id}: " + postfixSaved + "lmtp[10]: {id}: " + postfixFull},
+		{postfix: postfixFiltered + "lmtp[12]: {copy}: " + postfixFull + "lmtp[12]: {copy}: " + postfixSaved},
+		{exim: eximReceived + "{id} ** ann@ours.example R=local_user T=maildir_home: mailbox is full\n" + eximSaved},
+	} {
+		for _, node := range []string{"mx1", "mx2"} {
+			m := invented{&f, "joe@firm.example", server, node, now.Add(-time.Hour)}
+			c := call{question: m.sender, message: m, server: server, isExim: f.exim != ""}
+
+			got := c.ask(t, t.TempDir())
+
+			wantAnswer(t, c.logOf(node), &got, control.ResultUnclear, "delivered it to at least one address")
+			if got.Passed == nil || got.Refused == nil {
+				t.Errorf("on %s, got the acceptance %v and the bounce %v, want both", node, got.Passed, got.Refused)
+			}
+		}
+	}
+}
+
+func TestOnlyDeferralMentionsRetry(t *testing.T) {
+	for reply, want := range map[string]bool{"450 4.3.2 Service currently unavailable": true, "554 5.7.1 No": false} {
+		line := postfixReject + reply + "; from=<joe@friend.example> to=<pat@ours.example> proto=ESMTP helo=<h>"
+		got := serviceWithLog(t, line).Diagnose(t.Context(), "joe@friend.example")
+		if strings.Contains(got.Words, "normally retries") != want {
+			t.Errorf("%s: got %q, want a sentence about retries: %t", reply, got.Words, want)
+		}
+	}
+}
+
+func TestSendmailRejectionIsFoundBySender(t *testing.T) {
+	const start, relay = "Dec 23 10:16:00 mx1 sm-mta[5]: 0BNAG0aa012345: ", "relay=out.friend.example [198.51.100.7]"
+	service := serviceWithLog(t,
+		start+"ruleset=check_rcpt, arg1=<pat@ours.example>, "+relay+", reject=550 5.7.1 <pat@ours.example>... Go away",
+		start+"from=<joe@friend.example>, size=0, class=0, nrcpts=0, proto=ESMTP, daemon=MTA, "+relay)
+
+	got := service.Diagnose(t.Context(), "joe@friend.example")
+
+	wantAnswer(t, "Sendmail's rejection", &got, control.ResultRefused, "Go away")
+}
+
+// The sender's own message was rejected. A later one with an SRS address counts only if this site has rewritten it.
+func TestOnlySRSOfThisSiteIsUndone(t *testing.T) {
+	server := netip.MustParseAddr("198.51.100.70")
+	forwarder := netip.MustParseAddr("198.18.7.7")
+	rejected := fate{postfix: "smtpd[7]: NOQUEUE: reject: RCPT from unknown[{ip}]: 554 5.7.1 No; " +
+		"from=<{from}> to=<pat@ours.example> proto=ESMTP helo=<h>\n"}
+
+	for _, tt := range []struct {
+		sender string
+		source netip.Addr
+		want   control.AskResult
+	}{
+		{"SRS0=aB3d=XY=firm.example=joe@ours.example", server, control.ResultFree},
+		{"SRS0+aB3d=XY=Firm.Example=Joe@srs.ours.example", server, control.ResultFree},
+		{"SRS0=aB3d=XY=otherfirm.example=joe@ours.example", server, control.ResultRefused},
+		{"SRS0=aB3d=XY=firm.example=joe@alumni.example", forwarder, control.ResultRefused},
+		{"SRS1=cD4e=alumni.example==aB3d=XY=firm.example=joe@ours.example", forwarder, control.ResultRefused},
+	} {
+		for _, node := range []string{"mx1", "mx2"} {
+			for _, question := range []string{"joe@firm.example", "firm.example"} {
+				c := call{
+					question: question,
+					server:   server,
+					message:  invented{&rejected, "joe@firm.example", server, node, now.Add(-72 * time.Hour)},
+					others:   []invented{{&fates[0], tt.sender, tt.source, node, now.Add(-time.Hour)}},
+				}
+				wantAnswer(t, c.logOf(node), new(c.ask(t, t.TempDir())), tt.want, "its most recent message")
+			}
 		}
 	}
 }
