@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mxshield/mxshield/scripts/internal/releases"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
@@ -41,5 +42,29 @@ func TestLogSearchWithRelease0110(t *testing.T) {
 		}
 		tt.asked.mustCtl("why", tt.question)
 		tt.asked.mustCtl("list", "--known")
+	}
+}
+
+// Each node has the mail of one sender.
+func TestLogSearchWithRelease0120(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
+	runFirst(t)
+	old := requireRelease(t, releases.Commit("0.12.0"))
+	c := startCluster(t, clusterOptions{unusedHosts: 2})
+
+	mx1 := c.addLogNode(binDir, mailboxDelivery(time.Hour, "4Xk1ZW2cJ1", "198.18.1.1", "ann@one.example"))
+	mx2 := c.addLogNode(old, mailboxDelivery(time.Hour, "4Xk1ZW2cJ2", "198.18.2.1", "ben@two.example"))
+	c.startAll(c.nodes...)
+	c.awaitMembership(c.nodes...)
+
+	for asked, questions := range map[*rig][]string{
+		mx1: {"ben@two.example", "two.example", "mail from 198.18.2.1"},
+		mx2: {"ann@one.example", "one.example", "mail from 198.18.1.1"},
+	} {
+		for _, question := range questions {
+			answer := asked.mustCtl("why", "-o", "json", question)
+			expectContains(t, "why "+question, answer, `"result": "free"`)
+			expectContains(t, "why "+question, answer, "accepted its most recent message")
+		}
 	}
 }

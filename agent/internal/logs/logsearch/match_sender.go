@@ -46,15 +46,23 @@ func (s *search) toLower(text []byte) []byte {
 	return low
 }
 
-// isQueriedClient reports whether a is in one of the client networks being searched for (Query.Clients).
-func (s *search) isQueriedClient(a netip.Addr) bool {
-	return slices.ContainsFunc(s.query.Clients, func(p netip.Prefix) bool { return p.Contains(a) })
+func isInNetworks(a netip.Addr, networks []netip.Prefix) bool {
+	return slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Contains(a) })
+}
+
+func containsAny(text []byte, needles [][]byte) bool {
+	return slices.ContainsFunc(needles, func(n []byte) bool { return bytes.Contains(text, n) })
+}
+
+// connectRejections mark the lines in which Exim, Postfix and Sendmail reject a client before its first command.
+var connectRejections = [][]byte{
+	[]byte("rejected connection in "), []byte("reject: CONNECT from "), []byte("ruleset=check_relay, "),
 }
 
 // matchesSender reports whether an event matches the query. otherMailbox is true if the MAIL FROM address is in the
 // queried domain but differs from Query.Mailbox.
 func (s *search) matchesSender(line []byte, e *maillog.Event) (matches, otherMailbox bool) {
-	if s.isQueriedClient(e.Source) {
+	if isInNetworks(e.Source, s.query.Clients) {
 		return true, false
 	}
 	if s.query.Recipient != "" {

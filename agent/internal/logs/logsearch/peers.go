@@ -32,12 +32,16 @@ const (
 type peerRequest struct {
 	Domain   string         `json:"domain"`
 	Clients  []netip.Prefix `json:"mail_of,omitempty"`
+	Servers  []netip.Prefix `json:"mail_servers,omitempty"`
 	Mailbox  string         `json:"mailbox_hash,omitempty"`
 	KeyCheck string         `json:"mailbox_key_check,omitempty"` // the hash of "", which shows whether the keys are equal
 }
 
-// MaxClients limits Query.Clients, because the search for each takes time.
-const MaxClients = 4
+// These constants limit Query.Clients and Query.Servers, because the search for each takes time.
+const (
+	MaxClients = 4
+	MaxServers = 256
+)
 
 // peerResponse is a peer's search result. It contains no log lines or email addresses. It lists the events of each
 // client address separately, because only the requesting node knows which addresses the domain's SPF record authorizes.
@@ -49,6 +53,7 @@ type peerResponse struct {
 
 	ByClient  bool `json:"by_client,omitempty"`  // the peer can search for clients; releases up to 0.11.0 cannot
 	ByMailbox bool `json:"by_mailbox,omitempty"` // the events tell the requested mailbox from others
+	ByServer  bool `json:"by_server,omitempty"`  // the peer can search for servers; releases up to 0.12.0 cannot
 }
 
 // A peerEvent is the last acceptance or the last rejection of mail from one source.
@@ -59,6 +64,7 @@ type peerEvent struct {
 	Kind     string     `json:"kind"`
 
 	Temporary    bool            `json:"temporary,omitempty"`
+	AtConnect    bool            `json:"at_connect,omitempty"`
 	Failure      maillog.Failure `json:"failure,omitempty"`
 	Partial      bool            `json:"partial,omitempty"`
 	Reason       string          `json:"reason,omitempty"` // a fixed phrase, and never text from the log
@@ -121,12 +127,14 @@ func (r *Responder) search(ctx context.Context, request []byte) peerResponse {
 	var q peerRequest
 	err := json.Unmarshal(request, &q)
 	domain, hasDomain := resolve.NormalizeHostName(q.Domain)
-	clients := slices.DeleteFunc(q.Clients, func(p netip.Prefix) bool { return !p.IsValid() })
-	if err != nil || !hasDomain && len(clients) == 0 || len(clients) > MaxClients {
+	isInvalid := func(p netip.Prefix) bool { return !p.IsValid() }
+	clients := slices.DeleteFunc(q.Clients, isInvalid)
+	servers := slices.DeleteFunc(q.Servers, isInvalid)
+	if err != nil || !hasDomain && len(clients) == 0 || len(clients) > MaxClients || len(servers) > MaxServers {
 		return peerResponse{Error: "peer cannot parse the request", ByClient: true}
 	}
 
-	query := Query{Clients: clients, Hash: r.Hash, IsOwnDomain: r.IsOwnDomain}
+	query := Query{Clients: clients, Servers: servers, Hash: r.Hash, IsOwnDomain: r.IsOwnDomain}
 	if hasDomain {
 		query.Domain = domain
 	}
@@ -139,7 +147,13 @@ func (r *Responder) search(ctx context.Context, request []byte) peerResponse {
 	defer cancel()
 	found := Search(ctx, r.Inputs, query)
 
-	response := peerResponse{Since: found.SearchedSince, Whole: found.Complete, ByClient: true, ByMailbox: query.isHashed}
+	response := peerResponse{
+		Since:     found.SearchedSince,
+		Whole:     found.Complete,
+		ByClient:  true,
+		ByMailbox: query.isHashed,
+		ByServer:  true,
+	}
 	if len(found.Unsearchable) > 0 || len(found.ReadErrors) > 0 {
 		response.Error = "peer reads a log that cannot be searched"
 	}
@@ -152,6 +166,7 @@ func (r *Responder) search(ctx context.Context, request []byte) peerResponse {
 			Accepted:     m.IsAccepted(),
 			Kind:         kind.String(),
 			Temporary:    m.IsTemporary,
+			AtConnect:    m.IsAtConnect,
 			Failure:      m.Failure,
 			Partial:      m.IsPartial,
 			Reason:       reason,
@@ -178,14 +193,16 @@ type PeerResult struct {
 	// IsByDomain is set if the peer could not tell Query.Mailbox from other addresses. Result.Latest then has the mail of
 	// the whole domain.
 	IsByDomain bool
+	IsByServer bool // the peer has searched for Query.Servers
 }
 
-// SearchPeers runs a query on all peers. It sends them the domain, the clients and a keyed hash of the mailbox.
+// SearchPeers runs a query on all peers. It sends them the domain, the clients, the servers and a keyed hash of the
+// mailbox.
 func SearchPeers(ctx context.Context, peers Peers, q Query) []PeerResult {
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 
-	fields := peerRequest{Domain: q.Domain, Clients: q.Clients}
+	fields := peerRequest{Domain: q.Domain, Clients: q.Clients, Servers: q.Servers}
 	if q.Mailbox != "" && q.Hash != nil {
 		fields.Mailbox = q.Hash(q.Mailbox)
 		fields.KeyCheck = q.Hash("")
@@ -235,6 +252,7 @@ func parseResponse(data []byte, node string, q *Query) PeerResult {
 			DNSBLFailed:    e.DNSBLFailed,
 			Node:           node,
 			IsTemporary:    e.Temporary,
+			IsAtConnect:    e.AtConnect,
 			Failure:        e.Failure,
 			IsPartial:      e.Partial,
 			Reason:         e.Reason,
@@ -246,6 +264,7 @@ func parseResponse(data []byte, node string, q *Query) PeerResult {
 	found := PeerResult{Node: node, Result: s.result, IsByDomain: q.Mailbox != "" && !response.ByMailbox}
 	found.SearchedSince = response.Since
 	found.Complete = response.Whole
+	found.IsByServer = response.ByServer
 	switch {
 	case len(q.Clients) > 0 && !response.ByClient:
 		found.Err = errors.New("peer runs an older release, which cannot search for an IP address")

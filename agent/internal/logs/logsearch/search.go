@@ -36,6 +36,9 @@ type Query struct {
 	Mailbox string
 	Domain  string // the MAIL FROM domain or one of its parent domains
 	Clients []netip.Prefix
+	// Servers send the mail of Domain. If one is rejected on connecting, the line names no sender. It then counts as the
+	// mail of another address.
+	Servers []netip.Prefix
 	// IsAuthorized reports whether a host is authorized to use the domain; nil authorizes all hosts. Mail from
 	// unauthorized hosts is not attributed to the sender, but those hosts are still listed in Result.Sources.
 	IsAuthorized func(netip.Addr) bool
@@ -62,6 +65,7 @@ type Match struct {
 	Node        string // peer that logged the line; if set, Line and Log are empty
 
 	IsTemporary bool            // the client was told to try again
+	IsAtConnect bool            // one of Query.Servers was rejected on connecting
 	Failure     maillog.Failure // set if the message was accepted, and has failed later
 	IsPartial   bool            // the message has bounced for one recipient, but was delivered to another
 	// Reason is the redacted text of a Failure. For a peer's match, it is the peer's explanation of any rejection.
@@ -173,10 +177,13 @@ type search struct {
 	result Result
 }
 
-// isRelevant reports whether an undecoded block of a log contains the sender's domain or IP address.
+// isRelevant reports whether an undecoded block of a log contains the sender's domain or IP address, or may have a
+// rejected connection of one of its servers.
 func (s *search) isRelevant(raw []byte) bool {
 	low := s.toLower(raw)
-	return slices.ContainsFunc(s.needles, func(n []byte) bool { return bytes.Contains(low, n) })
+	hasServer := func(p netip.Prefix) bool { return bytes.Contains(low, addressNeedle(p)) }
+	return containsAny(low, s.needles) ||
+		containsAny(raw, connectRejections) && slices.ContainsFunc(s.query.Servers, hasServer)
 }
 
 // scanLogs passes the blocks of the logs to searchBlock, newest first, until that returns false or a limit is reached.
@@ -288,6 +295,7 @@ func (s *search) searchedSince() time.Time {
 // matchOf returns the match for an event, if that accepts or rejects mail from the sender. Its line is not redacted yet.
 func (s *search) matchOf(b *reread.Block, line []byte, e *maillog.Event) (Match, bool) {
 	matches, otherMailbox := s.matchesSender(line, e)
+	isAtConnect := !matches && containsAny(line, connectRejections) && isInNetworks(e.Source, s.query.Servers)
 
 	// Exim and Courier log a user's login and message in one line.
 	if e.Kind == maillog.AuthSuccess && e.WithMessage {
@@ -298,7 +306,7 @@ func (s *search) matchOf(b *reread.Block, line []byte, e *maillog.Event) (Match,
 	// OpenSMTPD logs the sender only together with the recipient.
 	isOpenSMTPDEnvelope := e.Kind == maillog.Recipient && e.MTA == maillog.OpenSMTPD
 	isAccepted := e.Kind == maillog.Delivered || isOpenSMTPDEnvelope
-	if !matches || !isAccepted && !isRejection(e, line) {
+	if !matches && !isAtConnect || !isAccepted && !isRejection(e, line) {
 		return Match{}, false
 	}
 
@@ -310,8 +318,9 @@ func (s *search) matchOf(b *reread.Block, line []byte, e *maillog.Event) (Match,
 		Line:           string(line),
 		Log:            b.InputID,
 		IsTemporary:    e.Temporary,
+		IsAtConnect:    isAtConnect,
 		isSubmission:   e.Submission,
-		isOtherMailbox: otherMailbox,
+		isOtherMailbox: otherMailbox || isAtConnect,
 	}
 	if isDiscard(line) {
 		m.Failure = maillog.Discarded
@@ -321,9 +330,10 @@ func (s *search) matchOf(b *reread.Block, line []byte, e *maillog.Event) (Match,
 
 // addMatch records the source of a message, and keeps the message if it is the most recent one of its kind.
 func (s *search) addMatch(m Match) {
-	isAuthorized := s.query.IsAuthorized == nil || s.isQueriedClient(m.Source) || !m.IsFromPublicServer() ||
+	isAuthorized := s.query.IsAuthorized == nil || isInNetworks(m.Source, s.query.Clients) || !m.IsFromPublicServer() ||
 		s.query.IsAuthorized(m.Source)
-	if isListed := s.recordSource(Source{m.Source, m.Time, m.IsAccepted(), !isAuthorized}); isListed {
+	isListed := !m.IsAtConnect && s.recordSource(Source{m.Source, m.Time, m.IsAccepted(), !isAuthorized})
+	if isListed {
 		s.result.recordPeerEvent(m)
 	}
 

@@ -19,6 +19,7 @@ type logEvidence struct {
 	others       logsearch.Latest // mail of other addresses in the mailbox's domain
 	unattributed logsearch.Latest // mail of the domain on peers that cannot tell its addresses apart
 	isComplete   bool             // every log of every node was searched
+	omitsServers bool             // a node has not searched for the rejected connections of all servers
 
 	isListed func(netip.Addr) bool // the sender's DNS names the host
 	hasSPF   bool
@@ -134,5 +135,5 @@ func (e *logEvidence) rejectedServer() *logsearch.Match {
 // affectsAllMail reports whether a rejection is about the sending server, and not about one of its messages.
 func affectsAllMail(m *logsearch.Match) bool {
 	kind, _ := recognizeMatch(m)
-	return m.Failure == "" && (m.DNSBLFailed || kind == maillog.DNSBLReject || kind == maillog.NoRDNS)
+	return m.Failure == "" && (m.IsAtConnect || m.DNSBLFailed || kind == maillog.DNSBLReject || kind == maillog.NoRDNS)
 }

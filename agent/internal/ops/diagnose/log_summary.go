@@ -3,6 +3,7 @@ package diagnose
 import (
 	"cmp"
 	"fmt"
+	"strings"
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/logs/logsearch"
@@ -52,6 +53,10 @@ func (inq *inquiry) concludeFromLogs(hasReason bool) {
 		text = "." + inq.noMailText()
 		if m != nil {
 			text += " Your " + inq.eventText(m, inq.otherMessage(m))
+		}
+		if inq.logs.omitsServers {
+			inq.addNote("A server that is rejected on connecting names no sender, and may have been missed. " +
+				"To check that, look up the IP address of the sending server.")
 		}
 	}
 	inq.answer.Words += text
@@ -123,10 +128,16 @@ func (inq *inquiry) noMailText() string {
 func (inq *inquiry) outsideText(m *logsearch.Match) string {
 	text := "Your " + inq.eventText(m, "a message that used this domain") +
 		" It came from " + m.Source.String() + ", which is not in the domain's SPF record, so it may be forged."
+
+	// A user's mail client does not belong in the record.
+	_, reason := recognizeMatch(m)
+	namesSPF := strings.Contains(reason+loggedReply(m), "SPF")
+	isOwn := inq.answer.Result == control.ResultOwn || inq.answer.Account
+	mayBeUser := m.Kind == maillog.RelayDenied || isOwn && !namesSPF
 	switch {
 	case m.IsAccepted():
 		return text + " Look for it in the Junk folder."
-	case m.Kind == maillog.RelayDenied || m.Failure != "": // a user's mail client does not belong in the record
+	case mayBeUser || m.Failure != "":
 		return text
 	}
 	return text + " If the host belongs to the sender, the sender must add it to that record."

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/miekg/dns"
+
 	"github.com/mxshield/mxshield/agent/control"
 )
 
@@ -148,6 +150,20 @@ func TestOnlySRSOfThisSiteIsUndone(t *testing.T) {
 				}
 				wantAnswer(t, c.logOf(node), new(c.ask(t, t.TempDir())), tt.want, "its most recent message")
 			}
+		}
+	}
+}
+
+func TestOwnUserGetsSPFAdviceOnlyForSPFRejection(t *testing.T) {
+	const start = "2026-12-23 10:16:00 H=(pc) [198.18.0.1] F=<ann@ours.example> rejected RCPT <pat@ours.example>: "
+	for reason, want := range map[string]bool{"smtp auth required": false, "SPF check failed": true, "SPF: no": true} {
+		service := serviceWithLog(t, start+reason)
+		service.Resolver = zoneResolver{"ours.example.TXT": {&dns.TXT{Txt: []string{"v=spf1 ip4:192.0.2.25 -all"}}}}
+
+		notes := strings.Join(service.Diagnose(t.Context(), "ann@ours.example").Notes, " ")
+
+		if strings.Contains(notes, "add it to that record") != want {
+			t.Errorf("%s: got the notes %q, want SPF advice: %t", reason, notes, want)
 		}
 	}
 }

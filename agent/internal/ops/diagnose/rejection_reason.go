@@ -114,7 +114,7 @@ func recognizeMatch(m *logsearch.Match) (maillog.Kind, string) {
 }
 
 // eximReasonPattern matches the reason in a rejection of Exim, which logs no reply code.
-var eximReasonPattern = regexp.MustCompile(` rejected [A-Za-z ]+(?:<[^>]*>|[^: ]*): (.+)`)
+var eximReasonPattern = regexp.MustCompile(` rejected [A-Za-z" ]+(?:<[^>]*>|[^: ]*): (.+)`)
 
 // contentCheckPattern matches the reply in a rejection by Postfix's header or body checks. The text before it is from
 // the message. The reply is missing if the line was truncated.

@@ -1,0 +1,80 @@
+package diagnose
+
+import (
+	"net"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/mxshield/mxshield/agent/control"
+)
+
+const eximRejectsConnection = `H=out.firm.example [{ip}] rejected connection in "connect" ACL: Host in blacklist`
+
+func TestServerRejectedOnConnectingIsFoundOnEveryNode(t *testing.T) {
+	rejected := fate{
+		exim: eximRejectsConnection + "\n",
+		postfix: "smtpd[7]: NOQUEUE: reject: CONNECT from unknown[{ip}]: 554 5.7.1 <unknown[{ip}]>: " +
+			"Client host rejected: Access denied; proto=SMTP\n",
+	}
+	for _, tt := range []struct {
+		question, server string
+		isExim           bool
+	}{
+		{"joe@firm.example", "198.51.100.70", true},
+		{"joe@firm.example", "2001:db8:70::25", false},
+		{"firm.example", "2001:db8:70::25", true},
+		{"firm.example", "198.51.100.70", false},
+	} {
+		for _, node := range []string{"mx1", "mx2"} {
+			c := call{question: tt.question, server: netip.MustParseAddr(tt.server), isExim: tt.isExim}
+			c.message = invented{&rejected, "", c.server, node, now.Add(-time.Hour)}
+
+			got := c.ask(t, t.TempDir())
+			wantAnswer(t, c.logOf(node), &got, control.ResultRefused, node+" rejected mail from its server "+tt.server)
+			if strings.Contains(got.Words, "DNSBL") {
+				t.Errorf("a local list is called a DNSBL: %s", got.Words)
+			}
+
+			c.message.source = c.server.Next()
+			wantAnswer(t, c.logOf(node), new(c.ask(t, t.TempDir())), control.ResultFree, "no mail from it")
+		}
+	}
+}
+
+func TestRejectedConnectionCountsOnlyForMailServers(t *testing.T) {
+	const (
+		exim     = "2026-12-23 10:16:00 " + eximRejectsConnection
+		sendmail = "Dec 23 10:16:00 mx1 sm-mta[5]: ruleset=check_relay, arg1=out.firm.example, arg2={ip}, " +
+			"relay=out.firm.example [{ip}], reject=550 5.7.1 Access denied"
+		spf       = "v=spf1 ip4:198.18.64.0/18 -all"
+		webServer = "198.18.1.80"
+	)
+	for _, tt := range []struct {
+		line, client, record string
+		want                 control.AskResult
+		hasCaveat            bool
+	}{
+		{exim, "198.18.99.7", spf, control.ResultRefused, false},
+		{sendmail, "198.18.99.7", spf, control.ResultRefused, false},
+		{exim, webServer, spf, control.ResultFree, false},
+		{exim, "198.18.99.7", "no SPF record", control.ResultFree, true},
+	} {
+		line := strings.ReplaceAll(tt.line, "{ip}", tt.client)
+		service := serviceWithLog(t, line)
+		service.Resolver = zoneResolver{
+			"firm.example.TXT": {&dns.TXT{Txt: []string{tt.record}}},
+			"firm.example.A":   {&dns.A{A: net.ParseIP(webServer)}},
+		}
+
+		got := service.Diagnose(t.Context(), "joe@firm.example")
+
+		wantAnswer(t, line, &got, tt.want, "")
+		if strings.Contains(strings.Join(got.Notes, " "), "may have been missed") != tt.hasCaveat {
+			t.Errorf("%s: got the notes %q, want a caveat: %t", line, got.Notes, tt.hasCaveat)
+		}
+	}
+}
