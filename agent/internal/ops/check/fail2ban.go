@@ -26,5 +26,9 @@ func (c *checker) checkFail2ban(ctx context.Context) {
 func mailJails(status string) []string {
 	_, list, _ := strings.Cut(status, "Jail list:")
 	jails := strings.Fields(strings.ReplaceAll(list, ",", " "))
-	return slices.DeleteFunc(jails, func(jail string) bool { return !replay.IsMailJail(jail) })
+
+	// recidive also bans the attackers of SSH and other services, so it must stay enabled.
+	return slices.DeleteFunc(jails, func(jail string) bool {
+		return strings.Contains(strings.ToLower(jail), "recidive") || !replay.IsMailJail(jail)
+	})
 }
