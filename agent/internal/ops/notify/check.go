@@ -12,9 +12,9 @@ import (
 // Check verifies that each notification channel and hook is usable, without sending a message. It calls print for each
 // one that is, and returns the problems of the others. configPath is the path of the config file.
 func Check(
-	ctx context.Context, cfg Destinations, configPath string, print func(name, format string, a ...any),
+	ctx context.Context, cfg Destinations, node, configPath string, print func(name, format string, a ...any),
 ) []error {
-	channels := configuredChannels(func() *Destinations { return &cfg }, "localhost")
+	channels := configuredChannels(func() *Destinations { return &cfg }, node)
 
 	// The checks run concurrently, because each may run into its timeout.
 	errs := task.Map(channels, func(channel Channel) error { return channel.Check(ctx) })

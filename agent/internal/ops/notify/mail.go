@@ -21,6 +21,7 @@ import (
 type mailSender struct {
 	server     string // SMTP server as host:port
 	node       string // name of this host, for the header and EHLO; may be empty
+	hidesNode  bool   // EHLO has that name only on a loopback address
 	from, to   string
 	prefersTLS tlsPolicy // applies to the first attempt; see withSession
 }
@@ -56,9 +57,9 @@ func (s *mailSender) compose(m *Message) []byte {
 }
 
 // Deliver makes one attempt to submit a complete message over SMTP. The server, given as host:port, must accept the
-// message without authentication. Deliver does not send this host's name in EHLO.
-func Deliver(ctx context.Context, server, from, to string, raw []byte) (reply string, err error) {
-	s := &mailSender{server: server, from: from, to: to, prefersTLS: isRemote}
+// message without authentication. Deliver sends the name of the node in EHLO only to a server on a loopback address.
+func Deliver(ctx context.Context, server, node, from, to string, raw []byte) (reply string, err error) {
+	s := &mailSender{server: server, node: node, hidesNode: true, from: from, to: to, prefersTLS: isRemote}
 	return s.deliver(ctx, raw)
 }
 
@@ -169,12 +170,16 @@ func (s *mailSender) dial(ctx context.Context) (net.Conn, error) {
 	return d.DialContext(ctx, "tcp", s.server)
 }
 
-// heloName returns the EHLO argument. If the node name is not an FQDN, RFC 5321, section 4.1.1.1, requires an address
-// literal, such as [192.0.2.25] or [IPv6:2001:db8::25].
+// heloName returns the EHLO argument. Without an FQDN, RFC 5321, section 4.1.1.1, requires an address literal, such as
+// [192.0.2.25] or [IPv6:2001:db8::25]. On loopback, that is the server's own address, which HestiaCP's Exim rejects. The
+// sender's domain is used there instead.
 func (s *mailSender) heloName(conn net.Conn) string {
-	const hostNameChars = "-.0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
-	if strings.Contains(s.node, ".") && strings.Trim(s.node, hostNameChars) == "" {
+	isLocal := !isRemote(conn.RemoteAddr())
+	if isFQDN(s.node) && (isLocal || !s.hidesNode) {
 		return s.node
+	}
+	if _, domain, _ := strings.Cut(s.from, "@"); isLocal && isFQDN(domain) {
+		return domain
 	}
 
 	host, _, _ := net.SplitHostPort(conn.LocalAddr().String())
@@ -182,6 +187,11 @@ func (s *mailSender) heloName(conn net.Conn) string {
 		host = "IPv6:" + host
 	}
 	return "[" + host + "]"
+}
+
+func isFQDN(name string) bool {
+	const hostNameChars = "-.0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
+	return strings.Contains(name, ".") && strings.Trim(name, hostNameChars) == ""
 }
 
 // A tlsPolicy reports whether to use STARTTLS with a server that offers it.
