@@ -47,7 +47,7 @@ func bootWithResolved(t *testing.T, config string) *systemdMachine {
 			"/usr/sbin/postconf":         postconfWrapper(requireRootFS(t, lab.KindPostfix)),
 			"/etc/postfix/main.cf":       "myhostname = mail.example.org\nmydestination = example.org\n",
 			"/etc/postfix/master.cf":     "",
-			"/etc/systemd/resolved.conf": "[Resolve]\nDNS=127.0.0.1\nDNSSEC=no\nLLMNR=no\nMulticastDNS=no\n",
+			"/etc/systemd/resolved.conf": "[Resolve]\nDNS=127.0.0.1 127.0.0.3\nDNSSEC=no\nLLMNR=no\nMulticastDNS=no\n",
 			"/etc/passwd":                "root:x:0:0::/root:/bin/sh\nsystemd-resolve:x:960:960::/:/bin/false\n",
 			"/etc/hosts":                 "127.0.0.1 localhost\n127.0.1.1 mail.example.org example.net\n",
 		},

@@ -129,6 +129,7 @@ func TestPublicFollowsSettingsOfResolved(t *testing.T) {
 		"all domains":          {files{vpn: "SERVERS=10.0.0.1\nDOMAINS=~."}, stubAddr, "link"},
 		"other domain":         {files{vpn: "SERVERS=10.0.0.1\nDOMAINS=~ample.org"}, upstreamAddr, ""},
 		"link without servers": {files{networkd: "DNS=\nDOMAINS=example.org\nDNS_OVER_TLS=yes"}, upstreamAddr, ""},
+		"only link":            {files{networkd: "DNS=" + upstreamAddr + "\nDOMAINS=example.org"}, upstreamAddr, ""},
 		"unreadable links":     {files{filepath.Dir(vpn): "not a directory"}, stubAddr, "cannot be read"},
 	} {
 		t.Run(name, func(t *testing.T) {

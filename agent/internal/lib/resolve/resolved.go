@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -47,7 +48,8 @@ func (s stubRouting) checkBypass(name string) error {
 }
 
 func readStubRouting(root string) stubRouting {
-	if servers, _ := readServers(filepath.Join(root, upstreamConfPath)); len(servers) == 0 {
+	servers, _ := readServers(filepath.Join(root, upstreamConfPath))
+	if len(servers) == 0 {
 		return stubRouting{err: errors.New("its upstream servers are unknown")}
 	}
 
@@ -64,6 +66,14 @@ func readStubRouting(root string) stubRouting {
 			}
 
 			usesTLS = usesTLS || isTrue(link["DNS_OVER_TLS"]) || isTrue(link["DNSOVERTLS"])
+
+			linkServers := strings.Fields(link["DNS"] + " " + link["SERVERS"])
+			isOfOtherLink := func(s netip.AddrPort) bool {
+				return !slices.Contains(linkServers, s.Addr().WithZone("").String())
+			}
+			if !slices.ContainsFunc(servers, isOfOtherLink) {
+				continue // the upstream servers are those of this link, so the stub would ask them too
+			}
 			for domain := range strings.FieldsSeq(link["DOMAINS"] + " " + link["ROUTE_DOMAINS"]) {
 				routing.linkDomains = append(routing.linkDomains, NormalizeName(strings.TrimPrefix(domain, "~")))
 			}
