@@ -63,7 +63,20 @@ func parseNetworks(value string, readFile func(path string) ([]byte, error)) (ne
 			}
 		}
 	}
-	return append(nets, prefixesOf(&trusted)...), list.notes
+	set, _ := trusted.IPSet() // all prefixes are valid
+	for _, p := range set.Prefixes() {
+		nets = appendUnmerged(nets, p)
+	}
+	return nets, list.notes
+}
+
+// appendUnmerged appends p, or its parts if it has become overbroad by merging, as 10.0.0.0/8 and 11.0.0.0/8 do.
+func appendUnmerged(nets []netip.Prefix, p netip.Prefix) []netip.Prefix {
+	if !IsOverbroadNetwork(p) {
+		return append(nets, p)
+	}
+	nets = appendUnmerged(nets, netip.PrefixFrom(p.Addr(), p.Bits()+1))
+	return appendUnmerged(nets, netip.PrefixFrom(netipx.PrefixLastIP(p), p.Bits()+1).Masked())
 }
 
 // A networkList collects the items of mynetworks, and of its files.
@@ -188,7 +201,6 @@ func parseAddressTable(lines []string) (nets []netip.Prefix, err error) {
 // parseCIDRTable returns the addresses for which a table has a result (see cidr_table(5)). Postfix trusts them all, even
 // if the result is REJECT.
 func parseCIDRTable(lines []string) (nets []netip.Prefix, err error) {
-	var matched netipx.IPSetBuilder
 	var conditions []*netipx.IPSet // of the enclosing "if" lines
 	for _, line := range lines {
 		line = strings.ToLower(line)
@@ -221,15 +233,10 @@ func parseCIDRTable(lines []string) (nets []netip.Prefix, err error) {
 		if isCondition {
 			conditions = append(conditions, set)
 		} else {
-			matched.AddSet(set)
+			nets = append(nets, set.Prefixes()...)
 		}
 	}
-	return prefixesOf(&matched), err
-}
-
-func prefixesOf(builder *netipx.IPSetBuilder) []netip.Prefix {
-	set, _ := builder.IPSet() // all prefixes are valid
-	return set.Prefixes()
+	return nets, err
 }
 
 // parseTrustedNetwork returns the network that an address or network matches in Postfix. An IPv4-mapped one matches

@@ -27,6 +27,16 @@ func IsOverbroadNetwork(p netip.Prefix) bool {
 	return p.Bits() < 16 && !isUniqueLocal && !isLinkLocal
 }
 
+// trustsPublicClients reports whether p is overbroad, or wider than the private range in it, as 172.0.0.0/8 is. The
+// latter stays exempt from blocks, because some sites use such addresses internally.
+func trustsPublicClients(p netip.Prefix) bool {
+	exceeds := func(private string) bool {
+		r := netip.MustParsePrefix(private)
+		return p.Bits() < r.Bits() && p.Overlaps(r)
+	}
+	return IsOverbroadNetwork(p) || exceeds("172.16.0.0/12") || exceeds("192.168.0.0/16")
+}
+
 // CheckOpenRelay inspects the Postfix or Exim configuration and describes the setting that makes this host an open
 // relay. It returns "" if it finds no such setting.
 func CheckOpenRelay(ctx context.Context, opts DiscoverOptions) string {
@@ -48,7 +58,7 @@ const openRelayWarning = "this mail server is an open relay, which spammers will
 // checkPostfixRelay evaluates the relay and recipient restrictions as Postfix does (see smtpd_relay_restrictions in
 // postconf(5)). A message must pass both lists.
 func checkPostfixRelay(nets []netip.Prefix, relayRestrictions, recipientRestrictions string) string {
-	overbroad := slices.IndexFunc(nets, IsOverbroadNetwork)
+	overbroad := slices.IndexFunc(nets, trustsPublicClients)
 	trustsAll := overbroad >= 0
 
 	switch {
@@ -112,7 +122,7 @@ func checkRelayFromHosts(value string) string {
 	_, list, _ := strings.Cut(value, "=")
 	for _, word := range splitEximList(list) {
 		p, ok := parseNetwork(word)
-		isOverbroad := ok && IsOverbroadNetwork(p)
+		isOverbroad := ok && trustsPublicClients(p)
 		if word == "*" || isOverbroad {
 			return fmt.Sprintf(openRelayWarning+"relay_from_hosts in the Exim config contains %s; "+
 				"restrict it to your own networks", word)
