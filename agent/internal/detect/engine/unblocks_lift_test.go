@@ -64,3 +64,26 @@ func TestLoginLiftsBruteForceBlockWithAnotherCause(t *testing.T) {
 	f.logEvent(maillog.AuthSuccess, client)
 	f.wantNotBlocked(client)
 }
+
+// The table rejects a lift under a manual block, and the agent would log each failure.
+func TestWithdrawalWaitsForEndOfManualBlock(t *testing.T) {
+	f := newFixture(t)
+	source := prefix(client + "/32")
+	f.addBlock(block.Entry{Prefix: source, Cause: block.Complaint})
+	f.applyEntry(block.Entry{
+		Prefix: prefix("198.18.0.0/24"),
+		Kind:   block.Block,
+		Cause:  block.Manual,
+		Scope:  block.ScopeAll,
+		Until:  f.now.Add(time.Minute),
+	})
+
+	if lifts := f.step(Withdrawn(source)).Lifts; len(lifts) != 0 {
+		t.Errorf("got the lifts %+v under a manual block, want none", lifts)
+	}
+
+	f.wait(2 * time.Minute)
+	if lifts := f.step(Withdrawn(source)).Lifts; len(lifts) != 1 || lifts[0].Err != nil {
+		t.Errorf("got the lifts %+v after the manual block, want one", lifts)
+	}
+}

@@ -58,6 +58,7 @@ type complaintRecord struct {
 type reporterActivity struct {
 	windowStart time.Time
 	sourceCount int
+	withdrawn   map[netip.Prefix]float64 // weights of withdrawn complaints, which they regain if they are made again
 }
 
 // Totals summarizes the complaints about a source.
@@ -133,12 +134,15 @@ func (c *Counter) Add(source netip.Prefix, reporter Reporter, submittedAt, now t
 	}
 
 	activity := c.recentActivity(reporter, now)
-	activity.sourceCount++
+	weight, wasWithdrawn := activity.withdrawn[source]
+	if !wasWithdrawn {
+		activity.sourceCount++
+		weight = min(1, maxFullWeightComplaints/float64(activity.sourceCount))
+	}
 	c.reporters[reporter.NodeHash] = activity
 	c.changed = true
 
 	if len(c.sources[source]) < maxReportersPerSource {
-		weight := min(1, maxFullWeightComplaints/float64(activity.sourceCount))
 		record := complaintRecord{Reporter: reporter, At: now, Weight: weight, SubmittedAt: submittedAt}
 		c.sources[source] = append(c.sources[source], record)
 		c.entryCount++
@@ -151,6 +155,19 @@ func (c *Counter) Add(source netip.Prefix, reporter Reporter, submittedAt, now t
 func (c *Counter) Withdraw(source netip.Prefix, isRetracted func(complaintRecord) bool, now time.Time) (Totals, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+
+	for _, complaint := range c.recentLocked(source, now) {
+		if !isRetracted(complaint) {
+			continue
+		}
+		activity := c.recentActivity(complaint.Reporter, now)
+		if activity.withdrawn == nil {
+			activity.withdrawn = map[netip.Prefix]float64{}
+		}
+		activity.withdrawn[source] = complaint.Weight
+		c.reporters[complaint.NodeHash] = activity
+	}
+
 	countBefore := c.entryCount
 	c.deleteFunc(source, isRetracted)
 	return c.totalsLocked(source, now), c.entryCount < countBefore

@@ -1,6 +1,8 @@
 package complaints
 
 import (
+	"fmt"
+	"math/rand/v2"
 	"net/netip"
 	"testing"
 	"time"
@@ -123,4 +125,34 @@ func TestCounterSurvivesSaveAndLoad(t *testing.T) {
 	if err := restored.Check(source(1), Reporter{NodeHash: 2}, now); err == nil || err.Cause != CauseDuplicate {
 		t.Errorf("Check after a restart = %v, want a duplicate error", err)
 	}
+}
+
+// A user moves spam from ten sources to the inbox and back to Junk, in any order and any number of times.
+func TestRepeatedComplaintRegainsItsWeight(t *testing.T) {
+	now := time.Date(2026, 3, 2, 10, 0, 0, 0, time.UTC)
+	user := Reporter{NodeHash: 1}
+	counter := NewCounter()
+	nthSource := func(n int) netip.Prefix { return netip.MustParsePrefix(fmt.Sprintf("198.18.%d.1/32", n)) }
+	complain := func(n int) {
+		t.Helper()
+		totals, rejection := counter.Add(nthSource(n), user, now, now)
+		if want := min(1, 3/float64(n)); rejection != nil || totals.Weight != want {
+			t.Fatalf("complaint %d weighs %v with the rejection %v, want %v", n, totals.Weight, rejection, want)
+		}
+	}
+	for n := 1; n <= 10; n++ {
+		complain(n)
+	}
+
+	random := rand.New(rand.NewPCG(1, 1))
+	for range 50 {
+		moved := random.Perm(10)[:1+random.IntN(10)]
+		for _, i := range moved {
+			counter.Withdraw(nthSource(i+1), user.made, now)
+		}
+		for _, i := range moved {
+			complain(i + 1)
+		}
+	}
+	complain(11)
 }
