@@ -125,13 +125,33 @@ func printNameAllowed(term *terminal, entry *control.Sender) {
 	}
 }
 
+// fetchAllows returns the manual entries that are in effect, and those for addresses that are exempt anyway.
+func (c *ctl) fetchAllows(cmd *cli.Context) ([]control.Listed, error) {
+	rows := map[string][]control.Listed{"allow": {}, "disallow": {}}
+	for kind := range rows {
+		query := url.Values{"kind": {kind}, "all": {"1"}}
+		_, err := c.fetchEntries(cmd.Context, query, noLimit, func(page []control.Listed) error {
+			rows[kind] = append(rows[kind], page...)
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+
+	return slices.DeleteFunc(rows["allow"], func(e control.Listed) bool {
+		if e.Rule != block.RuleNever {
+			return !e.Effective
+		}
+		removes := func(r control.Listed) bool { return r.Cancels(&e.Entry) }
+		hasExpired := !e.Until.IsZero() && e.Until.Before(time.Now())
+		return hasExpired || e.Ignored != "" || slices.ContainsFunc(rows["disallow"], removes)
+	}), nil
+}
+
 // listAllows implements `allow list`.
 func (c *ctl) listAllows(cmd *cli.Context) error {
-	manual := []control.Listed{}
-	_, err := c.fetchEntries(cmd.Context, url.Values{"kind": {"allow"}}, noLimit, func(page []control.Listed) error {
-		manual = append(manual, page...)
-		return nil
-	})
+	manual, err := c.fetchAllows(cmd)
 	if err != nil {
 		return err
 	}
