@@ -42,7 +42,9 @@ func TestUnblockWorksWithoutAgent(t *testing.T) {
 	r.kill()
 	expectOutput("is BLOCKED", "why", first.String())
 	expectOutput("198.18.2.0/24", "list")
-	expectOutput("is unblocked", "unblock", first.String(), inNetwork.String())
+	out := r.mustCtlWithPaths("unblock", first.String(), inNetwork.String())
+	expectContains(t, "unblock", out, "is unblocked")
+	expectLacks(t, "unblock", out, "stay blocked")
 	wantDropped := map[netip.Addr]bool{first: false, inNetwork: false, second: true, neighbor: true}
 	expectDrops("without an agent", wantDropped)
 
