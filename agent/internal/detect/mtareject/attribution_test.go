@@ -261,7 +261,7 @@ func TestCommonSetups(t *testing.T) {
 			session: smtpdReply("554 5.7.1 Service unavailable; " +
 				"Sender address [a@example.net] blocked using dbl.spamhaus.org"),
 			answers: answers{spamcop: "127.0.0.2"},
-			why:     "because of a DNSBL",
+			why:     "may be a list of clients, domains",
 		},
 
 		// Exim
@@ -282,7 +282,7 @@ func TestCommonSetups(t *testing.T) {
 		{
 			name:    "Exim's local blocklist",
 			session: eximReply("sender IP address 198.18.0.7 is locally blacklisted here"),
-			why:     "local blocklist",
+			why:     "because of a blocklist",
 		},
 		{
 			name:    "Exim's list of domains",

@@ -82,7 +82,7 @@ func (s *rejectedSource) describe(name string) string {
 	case postscreenIgnored:
 		return "it failed postscreen's DNSBL test, whose result Postfix is set to ignore"
 	case noEvidence:
-		cause := cmp.Or(s.last.name, "a DNSBL or a local blocklist")
+		cause := cmp.Or(s.last.name, "a blocklist, which may be a list of clients, domains or file types")
 		return "the mail server rejected mail from it because of " + cause
 	}
 

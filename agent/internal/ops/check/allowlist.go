@@ -96,7 +96,7 @@ func (c *checker) checkGateways(ctx context.Context, domains []string) {
 // about the answers.
 func (c *checker) findDirectDomains(ctx context.Context, domains []string) (direct, reasons, notes []string) {
 	if len(domains) == 0 {
-		return nil, []string{"your domains: they are unknown"}, nil
+		return nil, nil, nil // describeOwnDomains asks for own_domains
 	}
 	resolver, err := resolve.New(resolve.Options{Servers: c.cfg.DNS.Resolvers})
 	if err != nil {

@@ -71,7 +71,7 @@ func (c *checker) printMTALists(ctx context.Context) {
 	slices.Sort(zones)
 	text := strings.Join(slices.Compact(zones), ", ")
 
-	const none = "none in its configuration; DNSBLs that appear in its log will be used"
+	const none = "DNSBLs that appear in its log will be used; check can list only those in a Postfix configuration"
 	c.printLine("lists", "from the mail server: %s", cmp.Or(text, none))
 }
 

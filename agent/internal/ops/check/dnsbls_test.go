@@ -31,3 +31,16 @@ func TestListingsThatBlockArePrinted(t *testing.T) {
 		}
 	}
 }
+
+func TestCheckClaimsNothingAboutUnknownSettings(t *testing.T) {
+	t.Setenv("PATH", t.TempDir())
+	var out strings.Builder
+	c := &checker{cfg: config.Default(), out: &out}
+
+	c.printMTALists(t.Context())
+	c.checkGateways(t.Context(), nil)
+
+	if got := out.String(); strings.Contains(got, "none") || strings.Contains(got, "gateway") {
+		t.Errorf("without Postfix and domains, check prints %q", got)
+	}
+}

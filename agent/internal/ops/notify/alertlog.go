@@ -24,6 +24,8 @@ type Topic struct {
 	// Impact describes the consequences of the problem and what mxshield does until it is fixed.
 	Impact  string
 	Command string // command that shows or fixes the problem
+
+	afterwards string // what remains to be done when an alert is resolved
 }
 
 // Alert is a problem that currently exists.
@@ -400,8 +402,8 @@ func resolvedMessage(now time.Time, topic *Topic, records []*alertRecord) Messag
 		Subject:   fmt.Sprintf("resolved after %s: %s", lasted, topic.Subject),
 	}
 
-	summary := fmt.Sprintf("Resolved. This lasted %s, from %s to %s. No action is needed.",
-		lasted, control.LocalTime(start), control.LocalTime(end))
+	summary := fmt.Sprintf("Resolved. This lasted %s, from %s to %s. %s",
+		lasted, control.LocalTime(start), control.LocalTime(end), cmp.Or(topic.afterwards, "No action is needed."))
 	m.Lines = append([]string{summary, "Original alert:"}, alertLines(records, withoutHints)...)
 	return m
 }

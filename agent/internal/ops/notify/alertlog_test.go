@@ -428,3 +428,11 @@ func TestResolvedAlertIsRemovedFromQueue(t *testing.T) {
 	f.wantSubjects(advance(time.Hour),
 		"resolved after 1h: own IP address listed on a DNSBL", "resolved after 2h: own IP address listed on a DNSBL")
 }
+
+func TestResolvedCompromiseStillAsksForNewPassword(t *testing.T) {
+	for topic, want := range map[*Topic]string{compromisedTopic: "Change its password", shieldOffTopic: "No action"} {
+		if got := resolvedMessage(time.Now(), topic, []*alertRecord{{}}).Lines[0]; !strings.Contains(got, want) {
+			t.Errorf("%s ends with %q, want it to contain %q", topic.Name, got, want)
+		}
+	}
+}

@@ -96,6 +96,7 @@ var (
 		Subject:     "possibly compromised account",
 		NeedsAction: true,
 		Command:     "`mxshieldctl accounts`",
+		afterwards:  "The account may still be compromised. Change its password, unless you have already dealt with it.",
 	}
 	shieldOffTopic = &Topic{
 		Name:        "off",
