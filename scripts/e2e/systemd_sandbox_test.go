@@ -210,3 +210,17 @@ func TestSystemdAgentReadsLogsThroughGroups(t *testing.T) {
 	// A reload must succeed with these permissions too.
 	m.run("systemctl", "reload", "mxshield-agent")
 }
+
+func TestRecipeForDockerBelowHomeExposesOnlyContainers(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
+	m := bootMachine(t, "", nil)
+	recipe := manualExample(t, "containers", "[Service]")
+	m.writeFile("/etc/systemd/system/mxshield-agent.service.d/override.conf", "644", recipe)
+
+	const log = "/home/docker/containers/1/1-json.log"
+	readable := m.restartAndRead([]string{log, "/home/docker/volumes/mail/1", "/home/ann/Maildir/1"})
+
+	if !slices.Equal(readable, []string{log}) {
+		t.Errorf("the agent can read %q, want only %s", readable, log)
+	}
+}

@@ -35,6 +35,9 @@ func unknownKeyHint(key string) string {
 			return k.hint
 		}
 	}
+	if strings.Contains(key, ".") {
+		return "a dot in the manual stands for nesting: write block.for as block: {for: 24h}"
+	}
 	if isNestedKey(key) {
 		return keysHint
 	}

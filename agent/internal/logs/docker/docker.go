@@ -146,7 +146,8 @@ func (c *Input) lookupError() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.matchingContainers) == 0 {
-		notFound := hint.New("run `docker ps` to list the container names", "no container named %s", c.name)
+		notFound := hint.New("run `docker ps` to list the container names; if Docker's data directory was moved, "+
+			"see `mxshieldctl manual containers`", "no container named %s", c.name)
 		return cmp.Or(c.listErr, notFound)
 	}
 
