@@ -34,7 +34,7 @@ func trustsPublicClients(p netip.Prefix) bool {
 		r := netip.MustParsePrefix(private)
 		return p.Bits() < r.Bits() && p.Overlaps(r)
 	}
-	return IsOverbroadNetwork(p) || exceeds("172.16.0.0/12") || exceeds("192.168.0.0/16")
+	return IsOverbroadNetwork(p) || exceeds("172.16.0.0/12") || exceeds("192.168.0.0/16") || exceeds("100.64.0.0/10")
 }
 
 // CheckOpenRelay inspects the Postfix or Exim configuration and describes the setting that makes this host an open

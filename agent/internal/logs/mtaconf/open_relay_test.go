@@ -22,6 +22,7 @@ func TestOpenRelayDetection(t *testing.T) {
 		{"0.0.0.0/0", defaultValue, "", "contains 0.0.0.0/0"},
 		{"127.0.0.0/8, [::]/0", defaultValue, "", "contains ::/0"},
 		{"127.0.0.0/8 172.0.0.0/8", defaultValue, "", "contains 172.0.0.0/8"},
+		{"100.0.0.0/8", defaultValue, "", "contains 100.0.0.0/8"},
 		{"192.0.0.0/8", defaultValue, "", "contains 192.0.0.0/8"},
 		{"10.0.0.0/8 11.0.0.0/8 172.16.0.0/12 192.168.0.0/16", defaultValue, "", ""},
 		{"0.0.0.0/0", "permit_sasl_authenticated, reject", "", ""},
