@@ -56,6 +56,10 @@ func (f *follower) observe(progress *maillog.Progress, line []byte) *queued {
 	}
 	m.isRemoved = progress.IsLast
 	m.isDelivered = m.isDelivered || progress.IsDelivered
+	if bytes.Contains(line, sendmailRejection) {
+		m.rejectionLine = line
+		m.rejection = nil
+	}
 
 	if progress.Failure != "" && m.failure != maillog.Undeliverable {
 		localPart, _, _ := bytes.Cut(progress.Recipient, []byte("@"))
@@ -74,16 +78,21 @@ func (f *follower) observe(progress *maillog.Progress, line []byte) *queued {
 // addSenderToRejection handles an event of Sendmail, which logs a rejected recipient before the sender. At the sender's
 // line of a message that was not accepted, it replaces e with the rejection, and returns that line with the sender.
 func (m *queued) addSenderToRejection(line []byte, e *maillog.Event) []byte {
-	switch sender := envelopeSender(line); {
-	case sender == nil && isRejection(e, line):
+	if bytes.Contains(line, sendmailRejection) {
 		m.rejection = new(*e)
-		m.rejectionLine = line
-	case sender != nil && m.rejection != nil && e.Kind == maillog.Other:
-		*e = *m.rejection
-		return fmt.Appendf(nil, "%s; from=<%s>", m.rejectionLine, sender)
 	}
-	return line
+	if m.rejectionLine == nil || e.Kind != maillog.Other || !bytes.Contains(line, []byte(", nrcpts=0, ")) {
+		return line
+	}
+
+	if m.rejection != nil { // the rejection by a milter is no event
+		*e = *m.rejection
+	}
+	e.Temporary = bytes.Contains(m.rejectionLine, []byte(", reject=4"))
+	return fmt.Appendf(nil, "%s; from=<%s>", m.rejectionLine, envelopeSender(line))
 }
+
+var sendmailRejection = []byte(", reject=")
 
 // finish returns the accepted messages without the copies. One that has failed keeps the time of its arrival. One that
 // was both bounced and delivered yields both matches.

@@ -127,7 +127,7 @@ func isRejection(e *maillog.Event, line []byte) bool {
 		return !bytes.Contains(line, []byte("no host name found for IP address")) // Exim may accept the message anyway
 	case e.Kind == maillog.Other: // includes local errors such as a full disk or a failed lookup
 		return bytes.Contains(line, []byte("reject: ")) || bytes.Contains(line, []byte("rejected ")) ||
-			bytes.Contains(line, []byte(": ruleset=")) || isDiscard(line)
+			bytes.Contains(line, sendmailRejection) || isDiscard(line)
 	}
 	return false
 }

@@ -317,7 +317,7 @@ func (s *search) matchOf(b *reread.Block, line []byte, e *maillog.Event) (Match,
 		DNSBLFailed:    e.DNSBLFailed,
 		Line:           string(line),
 		Log:            b.InputID,
-		IsTemporary:    e.Temporary,
+		IsTemporary:    e.Temporary || bytes.Contains(line, []byte("CONNECT from [")), // postscreen logs no reply code
 		IsAtConnect:    isAtConnect,
 		isSubmission:   e.Submission,
 		isOtherMailbox: otherMailbox || isAtConnect,

@@ -135,5 +135,6 @@ func (e *logEvidence) rejectedServer() *logsearch.Match {
 // affectsAllMail reports whether a rejection is about the sending server, and not about one of its messages.
 func affectsAllMail(m *logsearch.Match) bool {
 	kind, _ := recognizeMatch(m)
-	return m.Failure == "" && (m.IsAtConnect || m.DNSBLFailed || kind == maillog.DNSBLReject || kind == maillog.NoRDNS)
+	isDeniedAccess := m.IsAtConnect && !m.IsTemporary
+	return m.Failure == "" && (isDeniedAccess || m.DNSBLFailed || kind == maillog.DNSBLReject || kind == maillog.NoRDNS)
 }

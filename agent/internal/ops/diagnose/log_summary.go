@@ -42,7 +42,7 @@ func (inq *inquiry) concludeFromLogs(hasReason bool) {
 		text = start + inq.eventText(m, "its most recent message")
 	case foundServerRejected:
 		text = start + inq.eventText(m, "mail from its server "+m.Source.String()) +
-			" That affects all mail from this server."
+			" Such a rejection affects all mail from this server."
 	case foundOnlyOutside:
 		text = ". " + inq.outsideText(m)
 	case doubtOutsideRejected:
@@ -103,6 +103,9 @@ func (inq *inquiry) hasPeers() bool {
 
 // otherMessage describes a message that is not known to be from the queried mailbox.
 func (inq *inquiry) otherMessage(m *logsearch.Match) string {
+	if m.IsAtConnect {
+		return "a connection from its server " + m.Source.String()
+	}
 	if u := &inq.logs.unattributed; m == u.Accepted || m == u.Rejected || m == u.Unauthorized {
 		return "a message from this domain"
 	}

@@ -113,13 +113,18 @@ func TestOnlyDeferralMentionsRetry(t *testing.T) {
 
 func TestSendmailRejectionIsFoundBySender(t *testing.T) {
 	const start, relay = "Dec 23 10:16:00 mx1 sm-mta[5]: 0BNAG0aa012345: ", "relay=out.friend.example [198.51.100.7]"
-	service := serviceWithLog(t,
-		start+"ruleset=check_rcpt, arg1=<pat@ours.example>, "+relay+", reject=550 5.7.1 <pat@ours.example>... Go away",
-		start+"from=<joe@friend.example>, size=0, class=0, nrcpts=0, proto=ESMTP, daemon=MTA, "+relay)
+	const sender = "from=<joe@friend.example>, size=0, class=0, nrcpts=0, proto=ESMTP, daemon=MTA, " + relay
 
-	got := service.Diagnose(t.Context(), "joe@friend.example")
-
-	wantAnswer(t, "Sendmail's rejection", &got, control.ResultRefused, "Go away")
+	for _, tt := range []struct{ line, want string }{
+		{"ruleset=check_rcpt, arg1=<pat@ours.example>, " + relay + ", reject=550 5.7.1 Go away", "Go away"},
+		{"<pat@ours.example>... User unknown", "user unknown"},
+		{"Milter: to=<pat@ours.example>, reject=451 4.7.1 Greylisting in action", "deferred"},
+		{"Milter: to=<pat@ours.example>, reject=550 5.7.1 Go away", "Go away"},
+		{"Milter: from=<joe@friend.example>, reject=550 5.7.1 SPF check failed", spfFailedText},
+	} {
+		got := serviceWithLog(t, start+tt.line, start+sender).Diagnose(t.Context(), "joe@friend.example")
+		wantAnswer(t, tt.line, &got, control.ResultRefused, tt.want)
+	}
 }
 
 // The sender's own message was rejected. A later one with an SRS address counts only if this site has rewritten it.
