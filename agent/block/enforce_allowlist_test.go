@@ -146,3 +146,14 @@ func TestAllowlistIncludesOnlyActivePeerAllows(t *testing.T) {
 	tab.Expire(ahead.Add(time.Minute))
 	sink.wantAllowed(t, "192.0.2.7/32", "192.0.2.8/32")
 }
+
+func TestAllowlistIsSentAgainWithoutFurtherChange(t *testing.T) {
+	tab, sink := newTableWithAllower()
+	sink.err = errors.New("out of memory")
+	_, _ = tab.Apply(manualAllow("192.0.2.7", forever), t0) // the entry is stored despite the error
+	sink.wantAllowed(t)
+
+	sink.err = nil
+	tab.Expire(t0)
+	sink.wantAllowed(t, "192.0.2.7/32")
+}

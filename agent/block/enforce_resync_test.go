@@ -181,3 +181,16 @@ func TestResyncRemovesUnknownPrefixesOnlyOnRequest(t *testing.T) {
 	changes = mustResync(t, tab, sink, t0)
 	wantEqual(t, "changes to an up-to-date Sink", changes, 0)
 }
+
+func TestResyncCorrectsExpiry(t *testing.T) {
+	for _, wrong := range []time.Time{t0.Add(time.Hour), t0.Add(5 * time.Hour), forever} {
+		tab, sink := newTable(t)
+		mustApply(t, tab, autoBlock(hostAddr(1), Dictionary, 3*time.Hour, t0), t0)
+		sink.set[mustPrefix(hostAddr(1))] = mxRule(hostAddr(1), wrong)
+
+		mustResync(t, tab, sink, t0)
+
+		wantKernelScope(t, sink, hostAddr(1), t0.Add(2*time.Hour), ScopeMX)
+		wantKernelScope(t, sink, hostAddr(1), t0.Add(4*time.Hour), ScopeNone)
+	}
+}

@@ -103,3 +103,17 @@ func TestShortenedBlockIsRetainedForAbsentPeers(t *testing.T) {
 		}
 	}
 }
+
+// The entry of a peer whose clock is ahead takes effect when its time has come.
+func TestDeferredBlockReachesKernel(t *testing.T) {
+	tab, sink := newTable(t)
+	mx2 := fakePeer{name: "mx2"}
+	ahead := t0.Add(10 * time.Minute)
+	mustMerge(t, tab, mx2.create(autoBlock(hostAddr(1), Dictionary, time.Hour, ahead), ahead), t0)
+
+	tab.Expire(t0)
+	wantKernelScope(t, sink, hostAddr(1), t0, ScopeNone)
+
+	tab.Expire(ahead)
+	wantKernelScope(t, sink, hostAddr(1), ahead, ScopeMX)
+}

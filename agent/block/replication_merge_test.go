@@ -264,3 +264,25 @@ func TestReplicatedStateConvergesInAnyMergeOrder(t *testing.T) {
 		}
 	})
 }
+
+func TestUnblockFromPeerSurvivesRestart(t *testing.T) {
+	tab, _ := newTable(t)
+	mx2 := fakePeer{name: "mx2"}
+	later := t0.Add(time.Minute)
+	mustApply(t, tab, manualBlock(hostAddr(1), forever), t0)
+	mustMerge(t, tab, mx2.create(manualUnblock(hostAddr(1), later), later), later)
+
+	restarted := New(Options{Origin: "mx1"})
+	mustLoad(t, restarted, tab.Drain()...)
+	wantDecidedScope(t, restarted, hostAddr(1), later, ScopeNone)
+}
+
+func TestUnblockCancelsBlockOfPeerWithFastClock(t *testing.T) {
+	tab, sink := newTable(t)
+	mx2 := fakePeer{name: "mx2"}
+	mustMerge(t, tab, mx2.create(manualBlock(hostAddr(1), forever), t0.Add(20*time.Second)), t0)
+	wantKernelScope(t, sink, hostAddr(1), t0, ScopeAll)
+
+	mustApply(t, tab, manualUnblock(hostAddr(1), noGracePeriod), t0)
+	wantKernelScope(t, sink, hostAddr(1), t0, ScopeNone)
+}
