@@ -401,8 +401,22 @@ func TestFullCIDRTableStillAcceptsExceptions(t *testing.T) {
 		t.Errorf("a block in the reserved part: %v, want ErrFull", err)
 	}
 	for i := range reserved {
-		exception := netip.PrefixFrom(network(i).Addr().Next(), 32)
+		exception := netip.PrefixFrom(network(i).Addr(), 32-i%4) // addresses and networks
 		must(t, s.Set(exception, scopeException, noExpiry))
 	}
 	must(t, s.Set(network(0), ScopeAll, noExpiry)) // an existing block can still be changed
+}
+
+func TestSetManyKeepsExceptionInside64(t *testing.T) {
+	filter := newVerdictFixture(t, nil)
+	must(t, filter.shield.Set(netip.MustParsePrefix("2001:db8::25/128"), scopeException, noExpiry))
+	rules := []Rule{{Prefix: netip.MustParsePrefix("2001:db8::/64"), Scope: ScopeMX}}
+	filter.shield.SetMany(len(rules), entriesOf(rules), func(_ netip.Prefix, err error) { t.Fatal(err) })
+
+	if got := filter.runProgram(t, "xdp", frame{src: "2001:db8::25", port: 25}.bytes()); got.Drop() {
+		t.Errorf("the exception gets %s, want it to pass", got)
+	}
+	if got := filter.runProgram(t, "xdp", frame{src: "2001:db8::26", port: 25}.bytes()); !got.Drop() {
+		t.Errorf("its neighbor gets %s, want a drop", got)
+	}
 }
