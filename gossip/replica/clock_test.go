@@ -129,3 +129,18 @@ func TestBacklogIsNoClockSkew(t *testing.T) {
 		t.Errorf("the longest backlog was %s, want more than %s", backlog, maxClockSkew)
 	}
 }
+
+// Peers take the highest epoch of a node for its current run.
+func TestEpochIncreasesAfterClockWasSetBack(t *testing.T) {
+	sim := newSimCluster(1)
+	h := sim.hosts[0]
+	h.skew = 20 * time.Second
+	h.start()
+	before := h.node.Position().epoch
+
+	h.skew = 0
+	h.restart()
+	if after := h.node.Position().epoch; after <= before {
+		t.Errorf("epoch %d follows %d, want a higher one", after, before)
+	}
+}

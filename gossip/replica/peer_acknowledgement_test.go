@@ -90,3 +90,33 @@ func TestLagAgeGrowsOnlyWhileReplicationStalls(t *testing.T) {
 		t.Errorf("a lag of %s remains after streams work again, want 0", age)
 	}
 }
+
+func TestReceiptOfEarlierEpochConfirmsNothing(t *testing.T) {
+	const client = "192.0.2.7/32"
+	sim := newSimCluster(2)
+	sim.startAll()
+	sim.run(3 * time.Second)
+	origin, peer := sim.hosts[0], sim.hosts[1]
+
+	// The peer confirms five sequence numbers. Each of these blocks replaces the one before.
+	start := origin.node.Position()
+	for i := range 5 {
+		origin.addBlock(t, client, time.Duration(i+1)*time.Hour)
+	}
+	if got := origin.pollConfirmed(start, origin.node.Position()); len(got) != 1 {
+		t.Fatalf("the blocks are confirmed by %q, want the peer", got)
+	}
+
+	// A number that the origin has never assigned makes it begin a new epoch, in which the unblock has a low number.
+	origin.node.Receive(peer.name, digestMessage([]digestEntry{{origin.name, start.epoch, rangeSet{{1, 99}}}}, sim.now))
+	start = origin.node.Position()
+	origin.unblock(t, client)
+
+	if got := origin.node.Confirmed(start, origin.node.Position()); len(got) > 0 {
+		t.Errorf("the unblock is confirmed by %q before it was sent", got)
+	}
+	if got := origin.pollConfirmed(start, origin.node.Position()); len(got) != 1 {
+		t.Errorf("the unblock is finally confirmed by %q, want the peer", got)
+	}
+	peer.wantNotBlocked(t, "after its confirmation", client)
+}

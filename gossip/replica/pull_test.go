@@ -31,12 +31,13 @@ func replyMessage(id uint64, e block.Entry, now time.Time) []byte {
 // A puller is a node whose peers offer it the log of a node that is down.
 type puller struct {
 	*Node
+	net *recordingNet
 	now time.Time
 }
 
 func newPuller(t *testing.T) *puller {
 	p := &puller{now: simStart}
-	p.Node, _ = newStandaloneNode(t, "mx2", &p.now, Options{})
+	p.Node, p.net = newStandaloneNode(t, "mx2", &p.now, Options{})
 	p.Tick(p.now) // the first tick would prune a log that has only been offered
 	return p
 }
@@ -145,4 +146,54 @@ func TestLateReplyExtendsNextTimeout(t *testing.T) {
 	if got := p.waitForTimeout(t); got <= rtt {
 		t.Errorf("the pull timed out after %s, want more than the round-trip time of %s", got, rtt)
 	}
+}
+
+// A peer must not take this node's reply as complete for an entry that this node has rejected, or it never fetches it.
+func TestReplyDoesNotCoverRejectedEntry(t *testing.T) {
+	for cause, want := range map[block.Cause]bool{block.Dictionary: true, block.Feed: false} { // feeds are not shared
+		p := newPuller(t)
+		e := offeredBlock(2)
+		e.Cause = cause
+		p.pullFrom(t, "mx8", e)
+		p.Receive("mx8", replyMessage(1, e, p.now))
+
+		p.Receive("mx9", encodePull(7, e.Origin, e.Epoch, rangeSet{{1, e.Seq}}))
+
+		reply := p.net.msgs[len(p.net.msgs)-1]
+		if got := completeRanges(t, reply).contains(e.Seq); got != want {
+			t.Errorf("%s: the reply covers the entry = %t, want %t", cause, got, want)
+		}
+	}
+}
+
+// mx2 fetches a large log from mx1, which fails after its first reply. The last entry of that log replaces the first
+// block, and only mx1 has it. mx2 must therefore get the first block from mx3, which cannot compare tables.
+func TestReplacedBlockIsFetchedAfterPeerFailsMidway(t *testing.T) {
+	const client = "192.0.2.7/32"
+	sim := newSimCluster(3)
+	mx1, mx2, mx3 := sim.hosts[0], sim.hosts[1], sim.hosts[2]
+	mx3.wireVersion = compareVersion - 1
+	mx1.start()
+	mx3.start()
+	mx1.addBlock(t, client, 24*time.Hour)
+	mx1.addBlocks(t, 20_000)
+	sim.run(10 * time.Second)
+
+	mx3.partition = 1
+	mx1.addBlock(t, client, 48*time.Hour)
+	sim.run(10 * time.Second)
+
+	mx2.start()
+	for deadline := sim.now.Add(time.Minute); mx2.entryCount() == 0; sim.run(time.Millisecond) {
+		if sim.now.After(deadline) {
+			t.Fatal("mx2 gets no reply from mx1")
+		}
+	}
+	mx1.crash()
+	mx1.partition = 2
+	mx2.wantNotBlocked(t, "after the first reply", client)
+
+	mx3.partition = 0
+	sim.run(20 * time.Second)
+	mx2.wantBlocked(t, "after mx3 has returned", client)
 }

@@ -305,3 +305,22 @@ func TestTurnoverByStartsWithoutADisk(t *testing.T) {
 	sim.wantReplication(t)
 	sim.runUntilConverged(t, starts+2, 5*time.Minute)
 }
+
+func TestOldManualBlockOfRemovedNodeReachesNewNode(t *testing.T) {
+	const client = "198.51.100.7/32"
+	sim := newSimCluster(3)
+	removed, remaining, added := sim.hosts[0], sim.hosts[1], sim.hosts[2]
+	added.wireVersion = compareVersion - 1 // a comparison of the tables would find the entry too
+	removed.start()
+	remaining.start()
+	removed.applyEntry(t,
+		block.Entry{Prefix: mustPrefix(client), Kind: block.Block, Cause: block.Manual, Scope: block.ScopeMX})
+	sim.run(10 * time.Second)
+
+	removed.crash()
+	sim.fastForwardInSteps(2*emptyLogTTL, 10)
+	added.start()
+	sim.run(10 * time.Second)
+
+	added.wantBlocked(t, "after joining", client)
+}
