@@ -3,6 +3,7 @@ package gossip
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"io"
 	"slices"
 	"strings"
@@ -190,6 +191,45 @@ func TestOnlyFlatMsgpackMapsAreAccepted(t *testing.T) {
 	} {
 		if isSingleMap([]byte(b)) {
 			t.Errorf("isSingleMap(%q) = true, want false", b)
+		}
+	}
+}
+
+func newCodec(t *testing.T, key string) *frameCodec {
+	c := &frameCodec{label: defaultLabel}
+	if err := c.setKeys([][]byte{mustParseKey(t, key)}); err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// With AES-GCM, one repeated nonce lets an observer forge messages. All nodes share the key, so a counter would repeat.
+func TestEqualMessagesAreEncryptedDifferently(t *testing.T) {
+	seen := map[string]bool{}
+	for range 2 {
+		node := newCodec(t, clusterKey)
+		for range 1000 {
+			frame := string(node.encodeFrame([]byte("hi")))
+			if seen[frame] {
+				t.Fatalf("frame %d repeats an earlier one, want a new nonce for each", len(seen)+1)
+			}
+			seen[frame] = true
+		}
+	}
+}
+
+func TestResponseNeedsClusterKey(t *testing.T) {
+	ack := plainMessage(typeAck, seqNoMap)
+	for name, tt := range map[string]struct {
+		frame []byte
+		want  error
+	}{
+		"cluster key": {encryptedStream(clusterKey, encryptionVersion, ack), nil},
+		"other key":   {encryptedStream(testKey(99), encryptionVersion, ack), errDecrypt},
+		"unencrypted": {ack, errDecrypt},
+	} {
+		if _, err := newCodec(t, clusterKey).openResponse(tt.frame); !errors.Is(err, tt.want) {
+			t.Errorf("%s: got the error %v, want %v", name, err, tt.want)
 		}
 	}
 }

@@ -109,3 +109,20 @@ func wantOldestAge(t *testing.T, box *inbox, when string, want time.Duration) {
 		t.Errorf("oldestAge %s = %s, want %s", when, got, want)
 	}
 }
+
+// If a handled message kept even one byte reserved, a node would stop receiving after some weeks.
+func TestHandledMessagesFreeWholeInbox(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		box := newInbox()
+		defer box.close()
+		go box.run(func(delivery) {})
+
+		largest := messageFrom("a", make([]byte, maxInboxBytes-deliveryOverhead))
+		for i, d := range []delivery{largest, messageFrom("a", nil), {kind: kindJoin, peer: "a"}, largest} {
+			if !box.push(d, failIfFull) {
+				t.Fatalf("the inbox is full after %d handled deliveries", i)
+			}
+			synctest.Wait()
+		}
+	})
+}

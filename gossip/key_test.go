@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"os"
@@ -422,4 +423,22 @@ func FuzzKeyFile(f *testing.F) {
 			t.Fatalf("parseKeys returned %d keys, want 1 to %d", len(keys), maxKeys)
 		}
 	})
+}
+
+// Nodes of different releases must derive the same keys. The expected values are HMAC-SHA256 of "mxshield PURPOSE", from
+// an independent implementation.
+func TestDerivedKeysAreStable(t *testing.T) {
+	path := writeKeyFile(t, "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=")
+	for purpose, want := range map[string]string{
+		"one": "9e22e3614b7dd0a28e783d5ffed214ca7133816de5d3d25fc89cf331828f7d39",
+		"two": "609602f9ffdd86355fcb6aaf0efb82e00c2a0e8f42f559f8d4ca4ab5ad130571",
+	} {
+		keys, err := DeriveKeys(path, purpose)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := hex.EncodeToString(keys[0]); got != want {
+			t.Errorf("the key for %q is %s, want %s", purpose, got, want)
+		}
+	}
 }

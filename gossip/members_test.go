@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -177,5 +178,44 @@ func TestFullMemberTableAdmitsAuthenticatedHosts(t *testing.T) {
 	}
 	if got := len(table.authenticatedAt); got > maxAuthenticatedHosts {
 		t.Errorf("the table has %d authenticated hosts, want at most %d", got, maxAuthenticatedHosts)
+	}
+}
+
+func fillMemberTable(table *memberTable) {
+	for i := range maxMembers {
+		tryToAdmit(table, fmt.Sprintf("fake%d", i), "127.255.0.1")
+	}
+}
+
+func TestAuthenticationOfHostExpires(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const host = "198.51.100.1"
+		table := newMemberTable("me", wireV1, time.Now)
+		fillMemberTable(table)
+		table.recordAuthenticated(netip.MustParseAddr(host))
+
+		time.Sleep(authenticatedHostTTL)
+		if !tryToAdmit(table, "early", host) {
+			t.Error("a full table rejects a host that has just used the key")
+		}
+		time.Sleep(time.Second)
+		if tryToAdmit(table, "late", host) {
+			t.Error("a full table admits a host that has not used the key recently")
+		}
+	})
+}
+
+func TestOnlyClusterKeyAuthenticatesHost(t *testing.T) {
+	node := startNode(t, "me", clusterKey, nil)
+	fillMemberTable(node.members)
+	message := append(encodeMessage(typeUser, userHeader{1}), 0)
+
+	for _, key := range []string{testKey(99), clusterKey} {
+		request := withLabel(defaultLabel, encryptedStream(key, encryptionVersion, message))
+		sendTo(t, "tcp", node.transport.advertiseAddr.String(), request)
+
+		if got, want := tryToAdmit(node.members, "new", "127.0.0.1"), key == clusterKey; got != want {
+			t.Errorf("a full table admits the sender = %t, want %t", got, want)
+		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"time"
 )
 
 func TestQueryReturnsResponseOrError(t *testing.T) {
@@ -61,4 +62,20 @@ func TestQueryReturnsResponseOrError(t *testing.T) {
 		}
 	}
 	close(release)
+}
+
+func TestAnsweredQueriesDoNotCountTowardsLimit(t *testing.T) {
+	server := startNode(t, "server", clusterKey, func(o *Options) {
+		o.Query = func(_ context.Context, _ string, request []byte) []byte { return request }
+	})
+	client := startNodeJoining(t, "client", server)
+	waitForMembership(t, server, client)
+
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	for i := range 2 * maxQueryResponders {
+		if _, err := client.Query(ctx, "server", nil); err != nil {
+			t.Fatalf("query %d: %v", i+1, err)
+		}
+	}
 }
