@@ -20,37 +20,33 @@ import (
 
 // The shield stays off even if the off marker cannot be written, until `mxshieldctl on` clears it.
 func TestShieldStaysOffWhenMarkerCannotBeWritten(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "file")
-	if err := os.WriteFile(file, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	log := slog.New(slog.DiscardHandler)
-	// The marker cannot be written, because its directory is a regular file.
-	att := newAttachment(&Options{
-		StateDir: file,
-		Table:    block.New(block.Options{Origin: "mx1"}),
-		Warnings: health.NewWarnings(log),
-		Log:      log,
+	synctest.Test(t, func(t *testing.T) {
+		att, shield := attachToEth0(t)
+
+		// The marker cannot be written, because a directory has its name.
+		path := filepath.Join(att.opts.StateDir, control.MarkerName)
+		if err := os.Mkdir(path, 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if _, markerErr, err := att.SwitchOff("ann", "locked out"); markerErr == nil || err != nil {
+			t.Fatalf("SwitchOff = %v, %v, want only an error about the marker", markerErr, err)
+		}
+		synctest.Wait()
+		att.Rescan()
+		shield.wantAttached(t, "with an unreadable marker")
+
+		if err := os.Remove(path); err != nil {
+			t.Fatal(err)
+		}
+		att.Rescan()
+		shield.wantAttached(t, "without a marker, as on a full disk")
+
+		if _, err := att.ClearOffMarker(); err != nil {
+			t.Fatal(err)
+		}
+		att.Rescan()
+		shield.wantAttached(t, "after on", "eth0")
 	})
-
-	_, markerErr, err := att.SwitchOff("ann", "locked out")
-	if err != nil {
-		t.Fatalf("SwitchOff: %v", err)
-	}
-	if markerErr == nil {
-		t.Fatal("SwitchOff wrote the marker below a regular file, want an error")
-	}
-	if m := att.readOffMarkerLocked(); m == nil || m.By != "ann" {
-		t.Errorf("after SwitchOff, the marker is %+v, want one by ann", m)
-	}
-
-	att.opts.StateDir = t.TempDir() // the marker directory is writable again
-	if _, err := att.ClearOffMarker(); err != nil {
-		t.Fatal(err)
-	}
-	if m := att.readOffMarkerLocked(); m != nil {
-		t.Errorf("after ClearOffMarker, the marker is %+v, want none", m)
-	}
 }
 
 // scanDuration is how long fakeShield takes to attach, and scanPause the resulting pause between periodic scans.
@@ -199,6 +195,8 @@ func TestSwitchingOnTakesEffectAtOnceEvenIfDiskHangs(t *testing.T) {
 				t.Errorf("%s: Attach() = %v, want nil", name, err)
 			}
 			shield.wantAttached(t, name+": after on", "eth0")
+			att.Rescan()
+			shield.wantAttached(t, name+": after on and a scan", "eth0")
 
 			time.Sleep(2 * time.Hour)
 			att.Rescan()
@@ -218,5 +216,21 @@ func TestShieldStaysOffWhenMarkerCannotBeRemoved(t *testing.T) {
 		}
 		att.Rescan()
 		shield.wantAttached(t, "after a failed on")
+	})
+}
+
+// An agent can be killed after it has written the marker, and before it has detached the program.
+func TestStartWithMarkerDetachesProgramOfEarlierRun(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		earlier, shield := attachToEth0(t)
+		options := *earlier.opts
+		options.OffMarker = new(control.Marker)
+		att := newAttachment(&options)
+		att.shield = shield
+
+		if err := att.Attach(); err != nil {
+			t.Fatal(err)
+		}
+		shield.wantAttached(t, "after the start")
 	})
 }
