@@ -1,10 +1,12 @@
 package tail
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/logs/logtest"
@@ -467,4 +469,29 @@ func TestFileReadsRotatedLogAfterIncompleteFirstCheck(t *testing.T) {
 
 	r.fo.opts.testHook = nil
 	r.wantLines("two")
+}
+
+// A mail server that does not reopen its log keeps writing to the rotated file.
+func TestWritesKeepRotatedFileOpenBeyondLinger(t *testing.T) {
+	fileTime := time.Now()
+	synctest.Test(t, func(t *testing.T) {
+		time.Sleep(time.Until(fileTime)) // the kernel dates the files by the real clock
+		path := filepath.Join(t.TempDir(), "mail.log")
+		logtest.AppendTo(t, path, "old\n")
+		r := newSteppedFollower(t, path, nil)
+		r.wantLines("old")
+
+		rename(t, path, path+".1")
+		logtest.AppendTo(t, path, "new\n")
+		r.wantLines("new")
+
+		for i := range 6 {
+			time.Sleep(r.fo.opts.Linger / 2)
+			r.wantNoLines()
+
+			line := fmt.Sprint("late ", i)
+			logtest.AppendTo(t, path+".1", line+"\n")
+			r.wantLines(line)
+		}
+	})
 }
