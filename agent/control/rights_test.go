@@ -4,9 +4,11 @@ import (
 	"fmt"
 	"net/http"
 	"net/netip"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -127,6 +129,7 @@ func TestHelpdeskUnblockRequiresTicketAndSingleSource(t *testing.T) {
 		"IPv6 network":      {Prefixes: []string{"2001:db8::/63"}, Ticket: ticket},
 		"two addresses":     {Prefixes: []string{"192.0.2.7", "192.0.2.8"}, Ticket: ticket},
 		"all blocks":        {All: true, Ticket: ticket},
+		"address and all":   {Prefixes: []string{"192.0.2.7"}, All: true, Ticket: ticket},
 		"count by cause":    {Cause: "dnsbl", Count: true, Ticket: ticket},
 	} {
 		err := client.Post(t.Context(), "/v1/unblock", req, new(Done))
@@ -253,5 +256,49 @@ func TestInvalidAuditFieldsAreRejected(t *testing.T) {
 		if err == nil || actor != "" {
 			t.Errorf("%s: auditFields = %q, %v, want only an error", name, actor, err)
 		}
+	}
+}
+
+// The reference of the API is generated from the routes, so it follows a wrong role. These lists do not.
+func TestRestrictedSocketsPermitOnlyTheirRoutes(t *testing.T) {
+	for socket, want := range map[Socket][]string{
+		HelpdeskSocket(DefaultSocket): {
+			"GET /v1/status", "GET /v1/list", "GET /v1/groups", "GET /v1/why", "POST /v1/ask", "GET /v1/lookup",
+			"GET /v1/writers", "GET /v1/summary", "GET /v1/top", "GET /v1/history", "GET /v1/watch",
+			"POST /v1/unblock", "GET /v1/peers", "GET /v1/accounts", "GET /v1/reputation",
+		},
+		WatchSocket(DefaultSocket):    {"GET /v1/watch", "POST /v1/watch/failure"},
+		ComplainSocket(DefaultSocket): {"POST /v1/complain"},
+		SenderSocket(DefaultSocket): {
+			"GET /v1/policy", "POST /v1/policy/message", "POST /v1/policy/visitor",
+			"POST /v1/own-block", "POST /v1/own-block/check", "POST /v1/own-block/end",
+		},
+	} {
+		for _, route := range routes {
+			got := socket.Rights == nil || socket.Rights.has(route.roles)
+			if got != slices.Contains(want, route.pattern) {
+				t.Errorf("%s permits %s = %t, want %t", socket.Path, route.pattern, got, !got)
+			}
+		}
+	}
+}
+
+// Another user must not be able to connect before Listen has set the group and the final mode.
+func TestNewSocketIsPrivateWithAnyUmask(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "control.sock")
+	defer syscall.Umask(syscall.Umask(0))
+
+	listener, err := listenPrivate(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+
+	info, err := os.Stat(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := info.Mode().Perm(); got != 0o600 {
+		t.Errorf("the new socket has the mode %#o, want 0600", got)
 	}
 }

@@ -167,6 +167,7 @@ func TestRolesAreEnforced(t *testing.T) {
 
 	// An admin can make the same changes, and is named in the history, which has the newest change first.
 	admin.post("/block", block).want(http.StatusSeeOther)
+	network.Set("person", "eve") // the proxy's name takes precedence
 	admin.post("/let-in", network).want(http.StatusSeeOther)
 	if len(agent.history) != 3 {
 		t.Fatalf("history = %+v, want a block, an unblock and an allowlist entry", agent.history)
@@ -192,6 +193,7 @@ func TestReverseProxyMustIdentifyUser(t *testing.T) {
 	page.get("/").want(http.StatusForbidden, "exactly one Mxshield-Role header")
 	page.asUser("root", "eve").get("/").want(http.StatusForbidden, "must be helpdesk or admin")
 	page.asUser("admin", "").get("/").want(http.StatusForbidden, "did not authenticate the user")
+	page.withHeader(http.Header{roleHeader: {"admin"}, userHeader: {"bob", "eve"}}).get("/").want(http.StatusForbidden)
 
 	twice := page.asUser("helpdesk", "alice")
 	twice.header.Add(roleHeader, "admin")
@@ -260,6 +262,16 @@ func TestLoopbackPortRequiresAccessKey(t *testing.T) {
 	}
 	if c := cookies[0]; !c.HttpOnly || c.SameSite != http.SameSiteStrictMode {
 		t.Errorf("cookie = %v, want HttpOnly and SameSite=Strict", c)
+	}
+
+	// The key grants only the helpdesk role, which cannot block.
+	resp, err = browser.PostForm("http://"+at+"/block", form)
+	if err != nil {
+		t.Fatal(err)
+	}
+	resp.Body.Close()
+	if resp.StatusCode != http.StatusForbidden {
+		t.Errorf("a block with the key gets the status %d, want %d", resp.StatusCode, http.StatusForbidden)
 	}
 }
 
