@@ -73,7 +73,7 @@ func TestMXRecordsRuleOutGateway(t *testing.T) {
 	r.awaitBlock(bots[1])
 
 	mustSucceed(t, os.WriteFile(logPath+".direct", []byte(forgedSpamLog(bots[1], "example.org")), 0o644))
-	for flag, want := range map[string]string{"--no-dns=false": limited, "--no-dns": gateway} {
+	for flag, want := range map[string]string{"--no-dns=false": limited, "--no-dns": "may be a gateway"} {
 		replay := r.host.Command(filepath.Join(binDir, "mxshield-agent"),
 			"--config", filepath.Join(r.dir, "conf.yaml"), "replay", flag, logPath+".direct")
 		out, err := replay.CombinedOutput()

@@ -55,6 +55,7 @@ func runCommand(c *cli.Context, opts options, stdout, stderr io.Writer) error {
 		return err
 	}
 
+	opts.hasAgent = hasState(cfg.StatePath)
 	if len(opts.files) == 0 {
 		if err := opts.discoverLogs(ctx, cfg, stderr); err != nil {
 			return err

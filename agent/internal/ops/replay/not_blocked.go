@@ -2,6 +2,7 @@ package replay
 
 import (
 	"cmp"
+	"fmt"
 	"net/netip"
 	"slices"
 	"time"
@@ -74,12 +75,22 @@ func (r *replay) topOffenders() (list []offender) {
 	return list[:min(len(list), maxReportedOffenders)]
 }
 
-// noteOffenders prints the list after the report. It uses standard error, because a script may take each address on
-// standard output for one that has reached the threshold.
+// noteOffenders explains the first client of the list, and names the others. It uses standard error, because a script
+// may take each address on standard output for one that has reached the threshold.
 func (r *replay) noteOffenders(list []offender) {
-	_ = r.stdout.Flush() // the last call reports any write error
-	for _, o := range list {
-		r.notef("%s was not blocked: %s. It had %s, the last at %s.",
-			o.Client, o.Reason, hint.Count(o.Offences, "offence", "offences"), control.LocalTime(o.Last))
+	if len(list) == 0 {
+		return
+	}
+
+	first := list[0]
+	r.notef("%s was not blocked: %s. It had %s, the last at %s.",
+		first.Client, first.Reason, hint.Count(first.Offences, "offence", "offences"), control.LocalTime(first.Last))
+
+	var others []string
+	for _, o := range list[1:] {
+		others = append(others, fmt.Sprintf("%s (%d)", o.Client, o.Offences))
+	}
+	if others != nil {
+		r.notef("Also not blocked, with their offences: %s. The JSON output has the reasons.", hint.JoinWithAnd(others))
 	}
 }

@@ -90,3 +90,28 @@ func TestOffendersAreNamedOnlyOnStandardError(t *testing.T) {
 	wantText(t, result.stderr, "note: 198.18.1.1 was not blocked: its score of 30 is below", "3 offences")
 	wantNoText(t, result.stdout, "198.18.1.1")
 }
+
+func TestReportEndsWithConclusionAndSaysEverythingOnce(t *testing.T) {
+	var log offenderLog
+	for range 3 { // on three days
+		log.guess("10.0.0.1", 30)
+		log.guess("10.0.0.2", 30)
+		log.elapsed += 25 * time.Hour
+	}
+	log.guess("198.18.1.1", 3)
+	log.guess("198.18.1.2", 2)
+
+	var out strings.Builder
+	args := []string{"mxshield-agent", "--config", os.DevNull, "replay", "--no-dns"}
+	runProgram(t.Context(), append(args, writeTempFile(t, "mail.log", joinLines(log.lines))), &out, &out)
+
+	for _, part := range []string{"address 10.0.0.1,", "10.0.0.2", "198.18.1.1", "198.18.1.2 (2)", "PROXY protocol"} {
+		if n := strings.Count(out.String(), part); n != 1 {
+			t.Errorf("%q appears %d times, want once:\n%s", part, n, &out)
+		}
+	}
+	_, end, _ := strings.Cut(out.String(), "\nmxshield would have blocked no clients")
+	if strings.Count(end, "\n") != 2 || !strings.Contains(end, "\nNext: check whether a tunnel") {
+		t.Errorf("the report does not end with the conclusion and the next step:\n%s", &out)
+	}
+}

@@ -183,6 +183,6 @@ func (r *replay) printTotals(rows []clientRow) {
 	}
 	t.addRow("total", len(rows), totalLines)
 
-	fmt.Fprintln(r.stdout)
 	t.print(r.stdout, r.opts.termWidth)
+	fmt.Fprintln(r.stdout)
 }

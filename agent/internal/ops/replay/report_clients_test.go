@@ -53,16 +53,16 @@ FIRST BLOCKED     CLIENT        CAUSE       PORTS  BLOCKS  PREVENTED
 note: Some of these clients may be exempt. The PTR and SPF lookups were skipped
     or failed.
 
-Read 1527 lines: 1527 events, 0 logins, 0 authenticated messages
-
-mxshield would have blocked 3 IP addresses in 9 days of logs. No blocked client
-had accepted mail or successful logins in that period.
-
 CAUSE       CLIENTS  LINES PREVENTED
 dictionary  2        97
 flood       1        200
 total       3        297
-`
+
+Read 1527 lines: 1527 events, 0 logins, 0 authenticated messages
+
+mxshield would have blocked 3 IP addresses in 9 days of logs. No blocked client
+had accepted mail or successful logins in that period.
+` + "Next: if mxshield is not installed yet, continue with\n    `mxshieldctl manual quickstart`.\n"
 	got := regexp.MustCompile(` in \S+ s:`).ReplaceAllString(out.String(), ":")
 	if diff := cmp.Diff(want, "\n"+got); diff != "" {
 		t.Errorf("report mismatch (-want +got):\n%s", diff)

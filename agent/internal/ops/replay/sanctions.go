@@ -1,6 +1,8 @@
 package replay
 
 import (
+	"net/netip"
+
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/detect/allowance"
 )
@@ -15,9 +17,11 @@ func (r *replay) recordSanctions() {
 	}
 }
 
-// noteSanctions prints those decisions on standard error.
-func (r *replay) noteSanctions() {
+// noteSanctions prints those decisions on standard error, for the clients that have no other note.
+func (r *replay) noteSanctions(isNew func(netip.Addr) bool, given givenAdvice) {
 	for source, text := range r.sanctions.All() {
-		r.notef("%s tried too many unknown recipients: %s", control.ShortPrefix(source), *text)
+		if isNew(source.Addr()) {
+			r.notef("%s tried too many unknown recipients: %s", control.ShortPrefix(source), given.trim(*text, ". "))
+		}
 	}
 }
