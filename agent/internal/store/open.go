@@ -49,7 +49,7 @@ func Open(path string, now time.Time) (s *Store, quarantined string, err error) 
 
 	s.lossSummary = lost
 	if err := copyPermissions(s.file, quarantined); err != nil {
-		s.lossSummary += fmt.Sprintf("; %s (%v)", permissionsLost, err)
+		s.lossSummary += fmt.Sprintf("; %s (error: %v)", permissionsLost, err)
 	}
 	return s, quarantined, nil
 }

@@ -7,8 +7,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// permissionsLost is the message for an error from copyPermissions.
-const permissionsLost = "the new state file has mode 0600, because its owner, group or mode could not be kept"
+// permissionsLost is the message for an error from copyPermissions. The packaged agent can keep only a group of which
+// it is a member.
+const permissionsLost = "the new state file has mode 0600, because its owner, group or mode could not be kept; " +
+	"to keep the group, add it to SupplementaryGroups= in the systemd unit, restart the agent, " +
+	"and set the file's group and mode again"
 
 // copyPermissions gives dst the owner, group and mode of the file at path. dst must have been created with mode 0600.
 // It keeps that mode after an error, because the original mode would grant access to a different group.

@@ -68,7 +68,7 @@ var fates = []fate{
 		reason:  "discarded",
 	},
 	{postfix: postfixReceived + postfixToFilter + "dsn=2.5.0, status=sent (250 2.5.0 Ok, id=19-9, BOUNCE)\n", reason: "bounced"},
-	{postfix: stoppedOnArrival("milter-discard"), reason: "discarded"},
+	{postfix: stoppedOnArrival("milter-discard"), reason: "discarded.*the filter's log"},
 	{
 		postfix: postfixReceived + "smtp[10]: {id}: to=<pat@far.example>, orig_to=<pat@ours.example>, " +
 			"relay=mx.far.example[198.18.8.8]:25, delay=1, delays=1/0/0/0, dsn=5.7.23, status=bounced " +

@@ -92,7 +92,9 @@ func (inq *inquiry) eventText(m *logsearch.Match, message string) string {
 		return fmt.Sprintf("%s accepted %s at %s, and then bounced it for a recipient: %s.",
 			server, message, at, describeLogEvent(m))
 	case m.Failure == maillog.Discarded:
-		return fmt.Sprintf("%s accepted %s at %s, and then discarded it: %s.", server, message, at, describeLogEvent(m))
+		return fmt.Sprintf("%s accepted %s at %s, and then discarded it: %s. "+
+			"If a content filter discarded it, the filter's log has the details.",
+			server, message, at, describeLogEvent(m))
 	}
 	return fmt.Sprintf("%s %s %s at %s: %s.", server, matchVerb(m), message, at, describeLogEvent(m))
 }
