@@ -88,7 +88,9 @@ var keyDocs = []keyDoc{
 		meaning: "Which blocked clients get [trial connections](scoring.md#trials): " +
 			"all, only those with accepted mail or logins, or none."},
 	{key: "weights", def: "{}", limit: numbers(0, 10_000).each("{pregreet: %s}"), example: "{pregreet: 1}",
-		meaning: "Points by event kind or [rule](rules.md), replacing the built-in points."},
+		meaning: "Points by event kind or [rule](rules.md), replacing the built-in points. " +
+			"With `dns.lists`, the weight of `dnsbl_reject` is multiplied by that of `listed`. " +
+			"If the product is below 20, a client's recent rejections must add up to the threshold to block it."},
 	{key: "traps", def: "[]", example: "[honeypot@example.org]",
 		meaning: "[Spamtraps](rules.md#spamtraps): " +
 			"email addresses, patterns such as `box-*@example.org`, or domains such as `\"@old.example.org\"`."},

@@ -30,7 +30,8 @@ func whyCommand(c *ctl) *cli.Command {
 			"message headers or a log line from standard input. " +
 			"The first line of the output is a summary to pass on to the user.\n" +
 			"For the email address or login name of one of your users, " +
-			"shows whether an IP address from which it logs in is blocked.",
+			"shows whether an IP address from which it logs in is blocked.\n" +
+			"A reply that a peer has logged is quoted only if you run the command on that peer.",
 		Flags: []cli.Flag{
 			boolFlag("long", "show all details: entries, scores, log lines, DNSBL results and history"),
 			boolFlag("exit-code", "exit with status 5 if this node blocks any sender"),
