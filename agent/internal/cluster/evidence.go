@@ -21,6 +21,9 @@ import (
 //  3. The verdict on the client waits briefly for these replies. RunDeferredVerdicts then gives the engine their sum.
 //
 // A score has two values: the penalty points, and the number of accepted messages, which counts in the client's favor.
+//
+// With share_blocks turned off, both values are zero in the report of step 1. It only requests the peers' counts of
+// accepted mail.
 
 const (
 	// Verdicts whose waits for the peers end within verdictBatchWindow of each other are decided together.

@@ -9,6 +9,9 @@
 // -only selects them: their sender stays blocked for days, and its good mail must arrive before it expires. The
 // same goes for the retry situations, whose sender gives up early or retries rarely.
 //
+// With a scale above 1, a connection attempt times out after about 4 seconds. Error delays, content filters and the
+// decay of points are not scaled. With two MX hosts, the reported number of trials is that of the host with the most.
+//
 // The command needs root, and runs in the top directory of the checkout. See ctl/manual/testing.md.
 package main
 

@@ -4,7 +4,7 @@
 // and with other filters, and how much mail arrives during a packet flood. Run it with `make bench-packets`.
 //
 // Each filter has a lab of its own, without an uplink. The command needs root, two CPUs, /dev/net/tun, Linux 6.3, and
-// the host's PID namespace. ctl/manual/testing.md describes the method.
+// the host's PID namespace. ctl/manual/testing.md has an overview of the method.
 package main
 
 import (

@@ -16,6 +16,9 @@ import (
 
 // This file measures whether good mail expires in the queue of a sender whose address keeps offending for days. Only
 // the good messages have an Outcome. The receiver must be Postfix.
+//
+// At the default scale of the expiry situations, a day takes two minutes, but a trial still lasts one minute. A trial
+// therefore has more retries and fewer rejections than in real time.
 
 const (
 	day = 24 * time.Hour

@@ -7,7 +7,7 @@ import (
 )
 
 // This file is the reference model. It follows the pages of the manual that its comments name, and uses no code of the
-// product.
+// product. It also covers rare cases that the manual omits.
 
 const (
 	day              = 24 * time.Hour

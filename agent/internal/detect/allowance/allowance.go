@@ -58,9 +58,12 @@ type Traits uint8
 
 // These are the traits.
 const (
-	Established    Traits = 1 << iota // it was known before its misses began
-	VerifiedName                      // it has forward-confirmed reverse DNS
-	SeveralDomains                    // it has delivered mail from more than one sender domain
+	Established  Traits = 1 << iota // it was known before its misses began
+	VerifiedName                    // it has forward-confirmed reverse DNS
+
+	// SeveralDomains means that it has delivered mail from more than one sender domain. With OpenSMTPD, Courier and
+	// format files, any mail sets this trait, because their events may lack the sender's domain.
+	SeveralDomains
 )
 
 // Has reports whether t includes all of the given traits.

@@ -70,6 +70,8 @@
 //   - For a known source, a pause of at least ten seconds restores one free repeat for every three seconds.
 //   - In the score of a network, a name counts once for all its sources, and a new login name counts double.
 //   - A relay loses its exemption after 200 unknown recipients and an hour without a delivery.
+//   - An unknown recipient that the server accepts has credit until it bounces. It can keep the credit if the agent
+//     restarts, or if it is the only recipient and its first delivery attempt takes over 30 minutes.
 //
 // # The logs that were used for tuning
 //

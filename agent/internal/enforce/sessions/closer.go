@@ -11,6 +11,9 @@
 // Linux cannot reset a Multipath TCP connection, only its subflows. The client can then send nothing, but the server's
 // process notices the end only after net.mptcp.close_timeout, which is a minute by default.
 //
+// A client that is still connecting when its block begins may get no reset. It then waits for its own timeout. Postfix
+// waits five minutes for the greeting.
+//
 // Only connections to the protected local ports are closed, never the mail server's outgoing connections. A Set selects
 // the network namespaces that are searched: that of the calling thread, and those of containers.
 package sessions

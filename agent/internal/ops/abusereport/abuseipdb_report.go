@@ -56,6 +56,8 @@ func (r *Reporter) mayReport(ctx context.Context, addr netip.Addr) bool {
 
 // mayHaveStaleList reports whether a client is blocked for unknown recipients, but may be a mail server within its
 // allowance. Such a client is expected to pass a trial.
+//
+// If the lookup of its name fails temporarily, the client is assumed to have verified reverse DNS.
 func (r *Reporter) mayHaveStaleList(ctx context.Context, addr netip.Addr, now time.Time) bool {
 	entries := r.opts.Table.CoveringEntries(netip.PrefixFrom(addr, addr.BitLen()))
 	facts, decision := r.opts.Engine.AllowanceDecision(addr, now)

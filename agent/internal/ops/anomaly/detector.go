@@ -13,6 +13,10 @@
 //
 // An account's data is deleted after Options.Retention. Its activity joins the baseline only on the next day, and not
 // during an alarm.
+//
+// An alarm ends when the score has decayed, normally one to three days after the last suspicious message. If such mail
+// continues for a week, it starts to join the baseline, which can also end the alarm. Package dispatch then closes the
+// incident, unless a hook has locked the account or unlock_hook has yet to run.
 package anomaly
 
 import (

@@ -37,6 +37,9 @@ type Reporter struct {
 	// NodeHash has the key of the node on which the user complained. It outlasts a change of the cluster key.
 	NodeHash uint64 `json:"r"`
 	// ClusterHash is the same on all nodes. It is zero without a cluster, and in the state of releases up to 0.10.0.
+	//
+	// It changes with the cluster key, and with an upgrade from 0.10.0. A user who complains on one node before such a
+	// change, and on another node after it, can therefore count twice.
 	ClusterHash uint64 `json:"c,omitempty"`
 }
 

@@ -210,6 +210,7 @@ func notOutgoingError() *RejectError {
 
 // parseRequest determines which client and message a complaint is about.
 func (in *Inbox) parseRequest(caller string, req control.Complaint) (*pendingComplaint, error) {
+	// Login names that differ only in case are one user.
 	name := cmp.Or(strings.ToLower(req.Reporter), caller)
 	s := submission{ID: rand.Uint64(), At: in.trustedNow(), Reporter: in.reporter(name), IsReport: isReport(req)}
 

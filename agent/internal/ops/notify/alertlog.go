@@ -70,6 +70,7 @@ const (
 //
 // Alerts of one topic that fire at the same time share one message, and so do alerts that resolve at the same time.
 // Earlier messages delay an alert by at most maxNotifyInterval. Repeats are limited for each alert; see resolveDelay.
+// The alerts of the OneShot topics, "sender" and "login", are never reported as resolved.
 //
 // All hosts (nodes) of a cluster see a cluster-wide alert, but only one should report it. Each node announces to the
 // others, its peers, which alerts it has reported, and they then stay silent; see deferToPeers.

@@ -62,6 +62,9 @@ func (a *lazyAllowlist) NeedsReverseDNS() bool { return !a.isResolved || a.Set.N
 
 // resolveAllowlist resolves the DNS-based allowlist entries, and returns the addresses of the local domains' MX hosts.
 // It tells the engine the direct domains, and records the lookups that were skipped or have failed in r.missingLookups.
+//
+// Replay knows only the peers in cluster.peers, so it may find fewer direct domains than the running agent. With
+// --no-dns, it finds none.
 func (r *replay) resolveAllowlist() (mxs map[string][]netip.Addr) {
 	ctx, cancel := context.WithTimeout(context.Background(), dnsTimeout)
 	defer cancel()

@@ -11,8 +11,9 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/config"
 )
 
-// These tests check the numbers and promises of the manual's page on probation. A blocked client gets a trial after a
-// pause of 15 minutes. The trial fails when its offences have cost 50 points, which doubles the pause, up to 16 hours.
+// These tests check the rules for trials, including some that scoring.md and rules.md omit. A blocked client gets a
+// trial after a pause of 15 minutes. The trial fails when its offences have cost 50 points, which doubles the pause, up
+// to 16 hours.
 
 // established is the age of an installation that is no longer new. In the first three days, other limits apply.
 const established = 4 * day

@@ -11,6 +11,13 @@ package maillog
 // then always 17 seconds. A repeated password does not raise the delay, and 15 seconds without a new one reset it (see
 // src/auth/auth-penalty.c and src/anvil/penalty.c). A mail client thus never gets the full delay for three attempts
 // with one password, unless other clients at its address fail too.
+//
+// Some guesses are not counted:
+//
+//   - Guesses on parallel connections can look like fallbacks if the log does not separate the sessions.
+//   - An attacker with an account can hide one guess per mechanism before it logs in; see held_logins.go.
+//   - Dovecot 2.3 omits the number of failures if a session ends with an unsupported mechanism. That line counts as one
+//     failure.
 
 const (
 	maxMechanisms = 3
