@@ -66,7 +66,7 @@ type Status struct {
 	// Skipped counts the work that the agent skipped after recovering from an internal error.
 	Skipped  map[string]uint64 `json:"skipped,omitempty"`
 	Warnings []string          `json:"warnings,omitempty"` // current problems that need the operator's attention
-	Notes    []string          `json:"notes,omitempty"`    // informational messages that need no action
+	Notes    []string          `json:"notes,omitempty"`    // messages that raise no alert; some need action
 
 	// AttachNotes lists those of the `notes` that explain the attach mode of an interface.
 	AttachNotes []string `json:"attach_notes,omitempty"`
