@@ -50,7 +50,8 @@ func TestRejectedConnectionCountsOnlyForMailServers(t *testing.T) {
 		exim     = "2026-12-23 10:16:00 " + eximRejectsConnection
 		sendmail = "Dec 23 10:16:00 mx1 sm-mta[5]: ruleset=check_relay, arg1=out.firm.example, arg2={ip}, " +
 			"relay=out.firm.example [{ip}], reject=550 5.7.1 Access denied"
-		busy      = "Dec 23 10:16:00 mx1 postfix/postscreen[5]: NOQUEUE: reject: CONNECT from [{ip}]:4000: too many connections"
+		busy = "Dec 23 10:16:00 mx1 postfix/postscreen[5]: NOQUEUE: reject: CONNECT from [{ip}]:4000: " +
+			"too many connections"
 		spf       = "v=spf1 ip4:198.18.64.0/18 -all"
 		webServer = "198.18.1.80"
 	)

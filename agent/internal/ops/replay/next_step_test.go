@@ -24,7 +24,8 @@ func TestNextStepFollowsWhatLogShows(t *testing.T) {
 		"the log does not show": func(s *scenario) {
 			s.repeat(time.Second, 30, func(i int) {
 				s.logf("postfix/smtpd[7]", "NOQUEUE: reject: RCPT from CLIENT: 550 5.7.1 <r%d@example.org>: "+
-					"Recipient address rejected: Nein; from=<a@example.net> to=<r%[1]d@example.org> proto=ESMTP helo=<h>", i)
+					"Recipient address rejected: Nein; from=<a@example.net> to=<r%[1]d@example.org> "+
+					"proto=ESMTP helo=<h>", i)
 			})
 		},
 	} {
