@@ -42,7 +42,7 @@ type internalClient struct {
 // A HiddenAttack describes an internal address that has had many different offences in the last day.
 type HiddenAttack struct {
 	Offences int
-	Note     score.Notice
+	Note     score.Notice  // without a key
 	Warning  *score.Notice // nil unless the address stands for all public clients
 }
 
@@ -139,7 +139,6 @@ func (e *Engine) HiddenAttacks(clock *Clock) (list []HiddenAttack) {
 		}
 
 		attack := HiddenAttack{Offences: count, Note: score.Notice{
-			Key:   "proxy " + e.sourceOf(a).String(),
 			Since: client.lastOffence.UTC(),
 			Text: fmt.Sprintf("the internal address %s had at least %d offences in one day, and cannot be blocked"+
 				hiddenClientsRemedy, a, count),

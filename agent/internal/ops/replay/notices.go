@@ -50,7 +50,9 @@ func (r *replay) recordHiddenAttacks() {
 // proxyNotices returns the notes about those days. The engine reports its warnings as effects.
 func (r *replay) proxyNotices() (notices []score.Notice) {
 	for _, a := range slices.SortedFunc(maps.Keys(r.hiddenAttacks), netip.Addr.Compare) {
-		notices = append(notices, r.hiddenAttacks[a].Note)
+		note := r.hiddenAttacks[a].Note
+		note.Key = "proxy " + r.sourcePrefix(a).String()
+		notices = append(notices, note)
 	}
 	return notices
 }
