@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/scripts/internal/releases"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
@@ -45,11 +44,20 @@ func TestLogSearchWithRelease0110(t *testing.T) {
 	}
 }
 
-// Each node has the mail of one sender.
 func TestLogSearchWithRelease0120(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
+	testLogSearchInBothDirections(t, release0120)
+}
+
+func TestLogSearchWithPreviousRelease(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
+	testLogSearchInBothDirections(t, previousRelease)
+}
+
+// testLogSearchInBothDirections asks a current node and a node of the release about the mail that the other has received.
+func testLogSearchInBothDirections(t *testing.T, release string) {
 	runFirst(t)
-	old := requireRelease(t, releases.Commit("0.12.0"))
+	old := requireRelease(t, release)
 	c := startCluster(t, clusterOptions{unusedHosts: 2})
 
 	mx1 := c.addLogNode(binDir, mailboxDelivery(time.Hour, "4Xk1ZW2cJ1", "198.18.1.1", "ann@one.example"))

@@ -40,6 +40,7 @@ var (
 	release090  = releases.Commit("0.9.0")
 	release0100 = releases.Commit("0.10.0")
 	release0110 = releases.Commit("0.11.0")
+	release0120 = releases.Commit("0.12.0")
 
 	previousRelease = releases.LatestCommit()
 )
