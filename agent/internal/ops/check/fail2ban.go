@@ -2,6 +2,7 @@ package check
 
 import (
 	"context"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -22,13 +23,15 @@ func (c *checker) checkFail2ban(ctx context.Context) {
 	}
 }
 
-// mailJails returns the mail-related jails in the output of `fail2ban-client status`.
+// mailJails returns the jails for mail ports in the output of `fail2ban-client status`.
 func mailJails(status string) []string {
 	_, list, _ := strings.Cut(status, "Jail list:")
 	jails := strings.Fields(strings.ReplaceAll(list, ",", " "))
-
-	// recidive also bans the attackers of SSH and other services, so it must stay enabled.
 	return slices.DeleteFunc(jails, func(jail string) bool {
-		return strings.Contains(strings.ToLower(jail), "recidive") || !replay.IsMailJail(jail)
+		return neededJails.MatchString(jail) || !replay.IsMailJail(jail)
 	})
 }
+
+// neededJails matches the jails that must stay enabled although their names suggest mail. recidive also bans the
+// attackers of SSH, and the others protect web applications.
+var neededJails = regexp.MustCompile(`(?i)recidive|web|snappymail|squirrelmail|mailman|postfix-?admin`)
