@@ -16,6 +16,9 @@ import (
 // recover.
 var ErrDamaged = boltfile.ErrDamaged
 
+// errRepairPostponed indicates that a corrupt file was left in place, because a later repair may succeed.
+var errRepairPostponed = errors.New("it is corrupt, and cannot be repaired yet")
+
 // isCorruption reports whether err proves that the file is not a valid state file. Errors that the host may have
 // caused, such as I/O errors, do not count, because quarantining a good file would lose all blocks, scores and log
 // checkpoints.

@@ -59,9 +59,9 @@ func isReadOnly(err error) bool {
 	return errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.EACCES) || errors.Is(err, syscall.EPERM)
 }
 
-// OpenCopy opens a temporary copy of a read-only state file, or an empty database if there is no file. The copy is
-// unlinked and disappears on Close. Every Commit fails with ErrDamaged, as if the file had been replaced, until Repair
-// can open the original.
+// OpenCopy opens a temporary copy of a state file that cannot be written, or an empty database if there is no file. The
+// copy of a corrupt file has its readable records. The copy is unlinked and disappears on Close. Every Commit fails
+// with ErrDamaged, as if the file had been replaced, until Repair can open the original.
 func OpenCopy(path string) (*Store, error) {
 	temp, err := os.CreateTemp("", "mxshield-state")
 	if err != nil {
@@ -80,6 +80,11 @@ func OpenCopy(path string) (*Store, error) {
 	}
 
 	s, err := open(temp.Name())
+	if isCorruption(err, temp.Name()) {
+		if _, err = salvage(temp, temp.Name()); err == nil {
+			s, err = open(temp.Name())
+		}
+	}
 	if err != nil {
 		return nil, withHint(err)
 	}
@@ -105,8 +110,8 @@ func repairFile(path string, now time.Time) (lost, quarantined string, err error
 	lost, err = salvage(file, repairedPath)
 	if err != nil {
 		os.Remove(repairedPath)
-		if errors.Is(err, syscall.EIO) { // the file may become readable again, so leave it in place
-			return "", "", fmt.Errorf("cannot read state file %s: %w", path, err)
+		if _, isHostError := errors.AsType[syscall.Errno](err); isHostError { // such as a full disk
+			return "", "", fmt.Errorf("state file %s: %w: %w", path, errRepairPostponed, err)
 		}
 
 		lost = fmt.Sprintf("no records could be recovered (%v), "+
