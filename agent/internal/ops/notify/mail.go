@@ -21,9 +21,9 @@ import (
 type mailSender struct {
 	server     string // SMTP server as host:port
 	node       string // name of this host, for the header and EHLO; may be empty
-	hidesNode  bool   // EHLO has that name only on a loopback address
+	hidesNode  bool   // EHLO has that name only as a fallback; see heloNames
 	from, to   string
-	prefersTLS tlsPolicy // applies to the first attempt; see withSession
+	prefersTLS tlsPolicy // applies to the first attempt; see negotiateTLS
 }
 
 // MailChannel returns a channel that sends email to one recipient. The server, given as host:port, must accept mail for
@@ -57,7 +57,8 @@ func (s *mailSender) compose(m *Message) []byte {
 }
 
 // Deliver makes one attempt to submit a complete message over SMTP. The server, given as host:port, must accept the
-// message without authentication. Deliver sends the name of the node in EHLO only to a server on a loopback address.
+// message without authentication. EHLO has the name of the node only if a server on loopback rejects an attempt
+// without it.
 func Deliver(ctx context.Context, server, node, from, to string, raw []byte) (reply string, err error) {
 	s := &mailSender{server: server, node: node, hidesNode: true, from: from, to: to, prefersTLS: isRemote}
 	return s.deliver(ctx, raw)
@@ -91,19 +92,21 @@ func (s *mailSender) check(ctx context.Context) error {
 
 // withSession opens an SMTP session, sends MAIL and RCPT, and calls transact to finish the transaction.
 //
-// TLS is opportunistic, as between MTAs, so the certificate is not verified. The first attempt follows s.prefersTLS. If
-// the handshake fails, a second attempt is made in plaintext. If the server insists on TLS, one is made with TLS.
+// A server can reject the EHLO name in its reply to any command. So after any error reply, withSession tries the
+// fallback name, if there is one.
 func (s *mailSender) withSession(ctx context.Context, transact func(*smtp.Client) error) error {
-	err := s.runSession(ctx, s.prefersTLS, transact)
+	var fallback string
+	firstName := func(conn net.Conn) (name string) {
+		name, fallback = s.heloNames(conn)
+		return name
+	}
+	err := s.negotiateTLS(ctx, firstName, transact)
 
-	// Try again if the first choice about TLS was wrong.
-	_, handshakeFailed := errors.AsType[tlsError](err)
-	reply, hasReply := errors.AsType[*smtp.SMTPError](err)
-	switch {
-	case handshakeFailed:
-		err = s.runSession(ctx, neverTLS, transact)
-	case hasReply && reply.Code == 530: // the server requires STARTTLS (RFC 3207, section 4)
-		err = s.runSession(ctx, alwaysTLS, transact)
+	if reply, ok := errors.AsType[*smtp.SMTPError](err); ok && fallback != "" {
+		secondErr := s.negotiateTLS(ctx, func(net.Conn) string { return fallback }, transact)
+		if secondErr == nil || !reply.Temporary() { // a deferred message must stay queued
+			err = secondErr
+		}
 	}
 
 	if err != nil && (ctx.Err() != nil || errors.Is(err, os.ErrDeadlineExceeded)) {
@@ -112,13 +115,32 @@ func (s *mailSender) withSession(ctx context.Context, transact func(*smtp.Client
 	return classifySMTPError(err)
 }
 
+// negotiateTLS runs a session with opportunistic TLS, as between MTAs, so the certificate is not verified. The first
+// attempt follows s.prefersTLS. If the handshake fails, a second attempt is made in plaintext. If the server insists on
+// TLS, one is made with TLS.
+func (s *mailSender) negotiateTLS(ctx context.Context, helo heloPolicy, transact func(*smtp.Client) error) error {
+	err := s.runSession(ctx, helo, s.prefersTLS, transact)
+
+	_, handshakeFailed := errors.AsType[tlsError](err)
+	reply, hasReply := errors.AsType[*smtp.SMTPError](err)
+	switch {
+	case handshakeFailed:
+		return s.runSession(ctx, helo, neverTLS, transact)
+	case hasReply && reply.Code == 530: // the server requires STARTTLS (RFC 3207, section 4)
+		return s.runSession(ctx, helo, alwaysTLS, transact)
+	}
+	return err
+}
+
 // tlsError indicates that the server offered STARTTLS but no TLS session could be established.
 type tlsError struct{ error }
 
 func (e tlsError) Unwrap() error { return e.error }
 
-// runSession makes one attempt for withSession. It uses STARTTLS if the server offers it and useTLS returns true.
-func (s *mailSender) runSession(ctx context.Context, useTLS tlsPolicy, transact func(*smtp.Client) error) error {
+// runSession makes one attempt for negotiateTLS. It uses STARTTLS if the server offers it and useTLS returns true.
+func (s *mailSender) runSession(
+	ctx context.Context, helo heloPolicy, useTLS tlsPolicy, transact func(*smtp.Client) error,
+) error {
 	conn, err := s.dial(ctx)
 	if err != nil {
 		return err
@@ -127,7 +149,7 @@ func (s *mailSender) runSession(ctx context.Context, useTLS tlsPolicy, transact 
 	defer func() { client.Close() }() // a closure, because STARTTLS replaces client
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 
-	if err := client.Hello(s.heloName(conn)); err != nil {
+	if err := client.Hello(helo(conn)); err != nil {
 		return err
 	}
 
@@ -147,7 +169,7 @@ func (s *mailSender) runSession(ctx context.Context, useTLS tlsPolicy, transact 
 			client = smtp.NewClient(tlsConn) // the deferred Close needs a non-nil client
 			return tlsError{err}
 		}
-		if err := client.Hello(s.heloName(tlsConn)); err != nil { // this call performs the TLS handshake
+		if err := client.Hello(helo(tlsConn)); err != nil { // this call performs the TLS handshake
 			return tlsError{err}
 		}
 	}
@@ -170,23 +192,30 @@ func (s *mailSender) dial(ctx context.Context) (net.Conn, error) {
 	return d.DialContext(ctx, "tcp", s.server)
 }
 
-// heloName returns the EHLO argument. Without an FQDN, RFC 5321, section 4.1.1.1, requires an address literal, such as
-// [192.0.2.25] or [IPv6:2001:db8::25]. On loopback, that is the server's own address, which HestiaCP's Exim rejects. The
-// sender's domain is used there instead.
-func (s *mailSender) heloName(conn net.Conn) string {
-	isLocal := !isRemote(conn.RemoteAddr())
-	if isFQDN(s.node) && (isLocal || !s.hidesNode) {
-		return s.node
-	}
-	if _, domain, _ := strings.Cut(s.from, "@"); isLocal && isFQDN(domain) {
-		return domain
+// A heloPolicy returns the EHLO argument for a connection.
+type heloPolicy = func(net.Conn) string
+
+// heloNames returns the EHLO argument, and a fallback or "". Without an FQDN, RFC 5321, section 4.1.1.1, requires an
+// address literal, such as [192.0.2.25] or [IPv6:2001:db8::25]. On loopback, that is the server's own address, which
+// HestiaCP's Exim rejects. Other servers reject their own domains, so the sender's domain is only a fallback.
+func (s *mailSender) heloNames(conn net.Conn) (name, fallback string) {
+	if isFQDN(s.node) && !s.hidesNode {
+		return s.node, ""
 	}
 
 	host, _, _ := net.SplitHostPort(conn.LocalAddr().String())
 	if strings.Contains(host, ":") {
 		host = "IPv6:" + host
 	}
-	return "[" + host + "]"
+	literal := "[" + host + "]"
+
+	_, domain, _ := strings.Cut(s.from, "@")
+	for _, fallback := range []string{s.node, domain} {
+		if isFQDN(fallback) && !isRemote(conn.RemoteAddr()) {
+			return literal, fallback
+		}
+	}
+	return literal, ""
 }
 
 func isFQDN(name string) bool {
