@@ -59,6 +59,22 @@ var connectRejections = [][]byte{
 	[]byte("rejected connection in "), []byte("reject: CONNECT from "), []byte("ruleset=check_relay, "),
 }
 
+// namesServer reports whether a line with the marker has the address of one of Query.Servers in brackets.
+func (s *search) namesServer(text, marker []byte) bool {
+	for at := bytes.Index(text, marker); at >= 0; at = bytes.Index(text, marker) {
+		var line []byte
+		line, text, _ = bytes.Cut(text[bytes.LastIndexByte(text[:at], '\n')+1:], []byte("\n"))
+		for part := range bytes.SplitSeq(line, []byte("[")) {
+			inside, _, _ := bytes.Cut(part, []byte("]"))
+			a, err := netip.ParseAddr(strings.TrimPrefix(string(inside), "IPv6:"))
+			if err == nil && isInNetworks(a.Unmap(), s.query.Servers) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // matchesSender reports whether an event matches the query. otherMailbox is true if the MAIL FROM address is in the
 // queried domain but differs from Query.Mailbox.
 func (s *search) matchesSender(line []byte, e *maillog.Event) (matches, otherMailbox bool) {

@@ -177,13 +177,12 @@ type search struct {
 	result Result
 }
 
-// isRelevant reports whether an undecoded block of a log contains the sender's domain or IP address, or may have a
-// rejected connection of one of its servers.
+// isRelevant reports whether an undecoded block of a log contains the sender's domain or IP address, or a rejected
+// connection of one of its servers.
 func (s *search) isRelevant(raw []byte) bool {
-	low := s.toLower(raw)
-	hasServer := func(p netip.Prefix) bool { return bytes.Contains(low, addressNeedle(p)) }
-	return containsAny(low, s.needles) ||
-		containsAny(raw, connectRejections) && slices.ContainsFunc(s.query.Servers, hasServer)
+	hasServer := func(marker []byte) bool { return s.namesServer(raw, marker) }
+	return containsAny(s.toLower(raw), s.needles) ||
+		len(s.query.Servers) > 0 && slices.ContainsFunc(connectRejections, hasServer)
 }
 
 // scanLogs passes the blocks of the logs to searchBlock, newest first, until that returns false or a limit is reached.

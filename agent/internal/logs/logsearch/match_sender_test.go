@@ -1,0 +1,32 @@
+package logsearch
+
+import (
+	"net/netip"
+	"testing"
+)
+
+// Nearly every block of a log has mail from a big provider. Parsing them all would make the search ten times slower.
+func TestBlockIsParsedOnlyForRejectedConnectionOfServer(t *testing.T) {
+	const (
+		accepted = "<= kim@other.example H=out.provider.example [198.18.70.1] P=esmtps S=900\n"
+		exim     = ` rejected connection in "connect" ACL` + "\n"
+	)
+	s := search{query: Query{Servers: []netip.Prefix{
+		netip.MustParsePrefix("198.18.0.0/15"), netip.MustParsePrefix("2001:db8:70::/48"),
+	}}}
+
+	for rejection, want := range map[string]bool{
+		"":                           false,
+		"H=[203.0.113.9]" + exim:     false,
+		"H=[198.51.100.9]" + exim:    false,
+		"H=[2001:db8:71::25]" + exim: false,
+
+		"H=[203.0.113.9]" + exim + "H=[198.19.0.9]:4000" + exim:                           true,
+		"postfix/smtpd[7]: NOQUEUE: reject: CONNECT from unknown[2001:db8:70::25]: 554\n": true,
+		"sm-mta[5]: ruleset=check_relay, relay=[IPv6:2001:db8:70:0:0:0:0:25], reject=550": true,
+	} {
+		if got := s.isRelevant([]byte(accepted + rejection + accepted)); got != want {
+			t.Errorf("with %q, the block is parsed: %t, want %t", rejection, got, want)
+		}
+	}
+}
