@@ -22,6 +22,7 @@ type logEvidence struct {
 	omitsServers bool             // a node has not searched for the rejected connections of all servers
 
 	isListed func(netip.Addr) bool // the sender's DNS names the host
+	isInPool func(netip.Addr) bool // it names the host only as part of a wide network
 	hasSPF   bool
 }
 
@@ -61,7 +62,8 @@ const sameIncident = 24 * time.Hour
 // applies:
 //
 //  1. A server of the sender is rejected for all mail. The sender's last message from inside its SPF record, if there
-//     is one, came earlier and from that server.
+//     is one, came earlier and from that server. If there is none, no message from outside came sameIncident later,
+//     and the rejection is not that of a connection from a provider's pool.
 //  2. The sender has no mail; see weighOthers.
 //  3. A peer that cannot tell addresses apart has rejected a later message of the domain.
 //  4. The last message came from outside a strict SPF record, and not within sameIncident of a rejection from inside.
@@ -73,7 +75,9 @@ func weigh(e *logEvidence) (finding, *logsearch.Match) {
 	last := logsearch.Later(inside, e.own.Unauthorized)
 
 	if m := e.rejectedServer(); m != nil && logsearch.Later(inside, m) == m {
-		if inside == nil || inside.Source == m.Source {
+		isOld := last != nil && last.Time.Sub(m.Time) >= sameIncident
+		isShared := m.IsAtConnect && e.isInPool(m.Source) // the connection was probably for another customer
+		if inside == nil && !isOld && !isShared || inside != nil && inside.Source == m.Source {
 			return foundServerRejected, m
 		}
 	}

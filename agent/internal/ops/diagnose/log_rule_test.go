@@ -156,6 +156,7 @@ func TestWeigh(t *testing.T) {
 			unattributed: tt.unattributed,
 			isComplete:   !tt.isIncomplete,
 			isListed:     func(a netip.Addr) bool { return a == server },
+			isInPool:     func(netip.Addr) bool { return false },
 			hasSPF:       !tt.lacksSPF,
 		})
 		if got != tt.want || about != tt.about || got.result(about) != tt.result {

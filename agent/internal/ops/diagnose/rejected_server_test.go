@@ -52,7 +52,7 @@ func TestRejectedConnectionCountsOnlyForMailServers(t *testing.T) {
 			"relay=out.firm.example [{ip}], reject=550 5.7.1 Access denied"
 		busy = "Dec 23 10:16:00 mx1 postfix/postscreen[5]: NOQUEUE: reject: CONNECT from [{ip}]:4000: " +
 			"too many connections"
-		spf       = "v=spf1 ip4:198.18.64.0/18 -all"
+		spf       = "v=spf1 ip4:198.18.99.0/24 -all"
 		webServer = "198.18.1.80"
 	)
 	for _, tt := range []struct {
@@ -62,6 +62,10 @@ func TestRejectedConnectionCountsOnlyForMailServers(t *testing.T) {
 	}{
 		{exim, "198.18.99.7", spf, control.ResultRefused, false},
 		{sendmail, "198.18.99.7", spf, control.ResultRefused, false},
+		{exim, "198.18.99.7", "v=spf1 ip4:198.18.64.0/18 -all", control.ResultUnclear, false},
+		{exim, "198.18.1.7", "v=spf1 ip4:198.18.1.7 ip4:198.18.64.0/18 -all", control.ResultRefused, false},
+		{exim, "2001:db8::7", "v=spf1 ip6:2001:db8::/64 ip4:198.18.64.0/18 -all", control.ResultRefused, false},
+		{exim, "2001:db8::7", "v=spf1 ip6:2001:db8::/48 -all", control.ResultUnclear, false},
 		{busy, "198.18.99.7", spf, control.ResultUnclear, false},
 		{strings.Replace(exim, "rejected", "temporarily rejected", 1), "198.18.99.7", spf, control.ResultUnclear, false},
 		{exim, webServer, spf, control.ResultFree, false},
@@ -79,6 +83,36 @@ func TestRejectedConnectionCountsOnlyForMailServers(t *testing.T) {
 		wantAnswer(t, line, &got, tt.want, "")
 		if strings.Contains(strings.Join(got.Notes, " "), "may have been missed") != tt.hasCaveat {
 			t.Errorf("%s: got the notes %q, want a caveat: %t", line, got.Notes, tt.hasCaveat)
+		}
+	}
+}
+
+func TestRejectedServerOfProviderDecidesIfSenderHasUsedIt(t *testing.T) {
+	for used, want := range map[string]control.AskResult{
+		"198.18.99.7": control.ResultRefused,
+		"198.18.99.8": control.ResultFree,
+	} {
+		service := serviceWithLog(t,
+			"2026-12-23 08:00:00 1tPabc-000123-4X <= joe@firm.example H=out.firm.example ["+used+"] P=esmtps S=1200",
+			"2026-12-23 10:16:00 "+strings.ReplaceAll(eximRejectsConnection, "{ip}", "198.18.99.7"))
+		service.Resolver = zoneResolver{"firm.example.TXT": {&dns.TXT{Txt: []string{"v=spf1 ip4:198.18.64.0/18 -all"}}}}
+
+		wantAnswer(t, used, new(service.Diagnose(t.Context(), "joe@firm.example")), want, "")
+	}
+}
+
+// The sender's message comes from a new server, which its SPF record lacks.
+func TestOldRejectionOfServerDoesNotOutweighAcceptedMail(t *testing.T) {
+	for day, isRefused := range map[string]bool{"2026-12-03": false, "2026-12-23": true} {
+		service := serviceWithLog(t,
+			day+" 08:00:00 "+strings.ReplaceAll(eximRejectsConnection, "{ip}", "198.18.99.7"),
+			"2026-12-23 10:16:00 1tPabc-000123-4X <= joe@firm.example H=new.firm.example [198.18.5.5] P=esmtps S=1200")
+		service.Resolver = zoneResolver{"firm.example.TXT": {&dns.TXT{Txt: []string{"v=spf1 ip4:198.18.99.7 -all"}}}}
+
+		got := service.Diagnose(t.Context(), "joe@firm.example")
+
+		if (got.Result == control.ResultRefused) != isRefused {
+			t.Errorf("after a rejection on %s, got %s: %q, want refused: %t", day, got.Result, got.Words, isRefused)
 		}
 	}
 }
