@@ -133,6 +133,12 @@ func TestWarningAboutHiddenClients(t *testing.T) {
 			s.log(unknownRecipient, publicClient, "x@example.org")
 			s.fail(unknownRecipient, a, 300)
 		}, note},
+		{"tunnel beside direct logins whose port is not logged", func(s *smallSite, a string) {
+			s.deliver(a, 5, 5)
+			s.log("exim[7]: 1aBcDe-000009-2b <= al@example.org H=(pc) [%s] P=esmtpsa A=plain:al S=500", publicClient)
+			s.log("exim[7]: plain authenticator failed for (pc) [%s]: 535 Incorrect authentication data", publicClient)
+			s.fail(unknownRecipient, a, 300)
+		}, warning},
 
 		{"tunnel without an attack", func(s *smallSite, a string) { s.deliver(a, 60, 60) }, nothing},
 		{"webmail on a host without other clients", func(s *smallSite, a string) {

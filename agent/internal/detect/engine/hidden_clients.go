@@ -57,7 +57,10 @@ func (e *Engine) recordClient(event *maillog.Event) {
 		return
 	}
 
-	if !event.Submission && event.Service() == maillog.ServiceMX && event.Kind != maillog.OutboundDelivery {
+	// A login may have used a submission port that the log does not name. A failed one is first reported as Other.
+	mayBeLogin := event.Kind == maillog.AuthSuccess || event.Kind == maillog.AuthFailure || event.Kind == maillog.Other
+	isOnMXPort := !event.Submission && !mayBeLogin && event.Service() == maillog.ServiceMX
+	if isOnMXPort && event.Kind != maillog.OutboundDelivery {
 		e.lastPublicClient = e.timeOf(event)
 		if event.Source.Is4() {
 			e.lastPublicIPv4Client = e.lastPublicClient
