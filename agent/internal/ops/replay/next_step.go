@@ -23,7 +23,7 @@ func (r *replay) nextStep(summary *replaySummary) string {
 		return "correct the error below, and repeat the replay"
 	case r.eventCount == 0:
 		return "replay a log that has mail events (see `mxshieldctl manual logs`)"
-	case hasNotice("hidden "):
+	case hasNotice("hidden "), len(r.hiddenAttacks) > 0 && len(r.blocks) == 0:
 		return "check whether a tunnel or proxy still hides the clients; see the note above"
 	case len(r.blindnessNotices()) > 0:
 		return "check what the log does not show, because this result may be wrong; see the note above"

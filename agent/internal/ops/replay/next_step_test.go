@@ -17,6 +17,13 @@ func TestNextStepFollowsWhatLogShows(t *testing.T) {
 		"manual quickstart": func(s *scenario) { s.guessRecipients(30) },
 		"has mail events":   func(s *scenario) { s.logf("cron[7]", "session opened") },
 		"a tunnel or proxy": func(s *scenario) { s.from("fd00::1", func() { s.guessRecipients(30) }) },
+		"still hides": func(s *scenario) { // scanners guess no names, so they cause only the note
+			s.from("fd00::1", func() {
+				s.repeat(time.Second, 30, func(int) {
+					s.logf("postfix/smtpd[7]", "warning: non-SMTP command from CLIENT: GET / HTTP/1.1")
+				})
+			})
+		},
 		"add it to `allow`": func(s *scenario) {
 			s.guessRecipients(12)
 			s.repeat(time.Hour, 15, s.deliverMessage)
