@@ -29,6 +29,13 @@ func (inq *inquiry) checkSenders(known []Sender, logged []logsearch.Source) {
 	for _, s := range known {
 		inq.addSender(s.Prefix, s.Name, s.FoundBy)
 	}
+
+	// The host of the sender's own last message precedes those that have only used its domain.
+	if own := inq.logs.own.Last(); own != nil {
+		if i := slices.IndexFunc(logged, func(s logsearch.Source) bool { return s.Addr == own.Source }); i > 0 {
+			logged = slices.Concat(logged[i:i+1], logged[:i], logged[i+1:])
+		}
+	}
 	for _, s := range logged {
 		foundBy := []string{foundByMailFrom}
 		if i := slices.IndexFunc(known, func(k Sender) bool { return k.Prefix.Contains(s.Addr) }); i >= 0 {

@@ -116,3 +116,18 @@ func TestOldRejectionOfServerDoesNotOutweighAcceptedMail(t *testing.T) {
 		}
 	}
 }
+
+func TestBlockedHostOfMailboxPrecedesThatOfItsDomain(t *testing.T) {
+	const rejected = " rejected RCPT <ann@ours.example>: Unrouteable address"
+	service := serviceWithLog(t,
+		"2026-12-23 10:16:00 H=(out) [198.18.52.5] F=<list@firm.example>"+rejected,
+		"2026-12-23 10:20:00 H=(bot) [198.18.2.2] F=<x@firm.example>"+rejected)
+	service.Resolver = zoneResolver{}
+	service.Blocklist.(fakeShield).block(t, "198.18.52.5/32")
+	service.Blocklist.(fakeShield).block(t, "198.18.2.2/32")
+
+	for question, host := range map[string]string{"list@firm.example": "198.18.52.5", "firm.example": "198.18.2.2"} {
+		got := service.Diagnose(t.Context(), question)
+		wantAnswer(t, question, &got, control.ResultBlocked, "mxshieldctl unblock "+host)
+	}
+}
