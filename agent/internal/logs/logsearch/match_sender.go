@@ -120,7 +120,8 @@ func (s *search) isInDomain(address []byte) bool {
 func envelopeSender(line []byte) []byte {
 	for _, prefix := range []string{
 		"from=<", "F=<",
-		`command="MAIL FROM:<`, "rejected MAIL <", "check_mail, arg1=<", // a rejected MAIL command
+		// These precede the sender of a rejected MAIL command.
+		`command="MAIL FROM:<`, "rejected MAIL <", "rejected MAIL FROM:<", "check_mail, arg1=<",
 	} {
 		if i := bytes.LastIndex(line, []byte(prefix)); i >= 0 {
 			sender, _, _ := bytes.Cut(line[i+len(prefix):], []byte(">"))

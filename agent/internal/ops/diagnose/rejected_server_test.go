@@ -131,3 +131,14 @@ func TestBlockedHostOfMailboxPrecedesThatOfItsDomain(t *testing.T) {
 		wantAnswer(t, question, &got, control.ResultBlocked, "mxshieldctl unblock "+host)
 	}
 }
+
+func TestEximRejectionForSizeIsFound(t *testing.T) {
+	const host = "H=out.friend.example [198.51.100.7]"
+	service := serviceWithLog(t,
+		"2026-12-23 10:10:00 1tPabc-000123-4X <= joe@friend.example "+host+" P=esmtps S=1200",
+		"2026-12-23 10:16:00 rejected MAIL FROM:<joe@friend.example> "+host+": message too big: size=9000 max=5000")
+
+	got := service.Diagnose(t.Context(), "joe@friend.example")
+
+	wantAnswer(t, "joe@friend.example", &got, control.ResultRefused, "rejected its most recent message")
+}

@@ -464,6 +464,12 @@ func (p *eximParser) parseRareMessage(msg []byte, e *Event) bool {
 		return ok && p.parseHostAfterMarker(rest, "> H=", e)
 	}
 
+	// The line is "rejected MAIL FROM:<SENDER> H=HOSTTEXT: message too big: ...".
+	if rest, ok := cutPrefix(msg, "rejected MAIL FROM:<"); ok {
+		e.Kind = Other
+		return p.parseHostAfterMarker(rest, "> H=", e)
+	}
+
 	// Only the per-address limit counts against the client. Other rejections are due to the global smtp_accept_max.
 	if rest, ok := cutPrefix(msg, "Connection from "); ok {
 		rest, ok = p.parseHostText(rest, e)

@@ -173,6 +173,7 @@ var lineTemplates = map[MTA][]lineTemplate{
 		{tag: "exim", msg: "VRFY failed for <@> H=(@) [192.0.2.1]:4000 I=[192.0.2.99]:25 U=@"},
 		{tag: "exim", msg: `rejected "EHLO @" from (@) [192.0.2.1]`},
 		{tag: "exim", msg: `rejected "HELO @" from [192.0.2.1]`},
+		{tag: "exim", msg: "rejected MAIL FROM:<@> H=(@) [192.0.2.1]: message too big: size=9000 max=5000"},
 		{tag: "exim", msg: "H=(h) [192.0.2.1] F=<@> RCPT <@>: discarded by RCPT ACL"},
 		{tag: "exim", msg: "DSH=h (@) [192.0.2.1] F=<@> rejected RCPT <@>: @"},
 		{
