@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/emersion/go-smtp"
+
+	"github.com/mxshield/mxshield/agent/internal/lib/retry"
 )
 
 // connAt is a connection that has the same IP address at both ends.
@@ -140,6 +142,30 @@ func TestMailIsSentIfServerAcceptsEitherHeloName(t *testing.T) {
 					}
 				})
 			}
+		}
+	}
+}
+
+// One reply may be about the HELO name, and the other about the recipient. The operator needs the latter.
+func TestErrorQuotesBothRepliesIfTheyDiffer(t *testing.T) {
+	const both = "the mail server replied: %d Helo command rejected; " +
+		"with another HELO name: the mail server replied: %d Helo command rejected"
+	for _, tt := range []struct {
+		first, second int
+		want          string
+		isPermanent   bool
+	}{
+		{550, 550, "the mail server replied: 550 Helo command rejected", true},
+		{550, 554, fmt.Sprintf(both, 550, 554), true},
+		{450, 554, fmt.Sprintf(both, 450, 554), false},
+		{550, 450, fmt.Sprintf(both, 550, 450), false},
+	} {
+		h := &heloChecker{codes: map[string]int{"[127.0.0.1]": tt.first, "example.org": tt.second}, command: "RCPT"}
+
+		_, err := Deliver(t.Context(), h.serve(t, nil), "mx1", "a@example.org", "b@example.net", []byte("text\r\n"))
+
+		if fmt.Sprint(err) != tt.want || retry.IsPermanent(err) != tt.isPermanent {
+			t.Errorf("Deliver = %q, permanent: %t; want %q, %t", err, retry.IsPermanent(err), tt.want, tt.isPermanent)
 		}
 	}
 }

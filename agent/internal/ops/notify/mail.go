@@ -102,17 +102,27 @@ func (s *mailSender) withSession(ctx context.Context, transact func(*smtp.Client
 	}
 	err := s.negotiateTLS(ctx, firstName, transact)
 
-	if reply, ok := errors.AsType[*smtp.SMTPError](err); ok && fallback != "" {
+	if _, hasReply := errors.AsType[*smtp.SMTPError](err); hasReply && fallback != "" {
 		secondErr := s.negotiateTLS(ctx, func(net.Conn) string { return fallback }, transact)
-		if secondErr == nil || !reply.Temporary() { // a deferred message must stay queued
-			err = secondErr
-		}
+		err = combineAttempts(classifySMTPError(err), classifySMTPError(secondErr))
 	}
 
 	if err != nil && (ctx.Err() != nil || errors.Is(err, os.ErrDeadlineExceeded)) {
 		return errors.New("timed out waiting for the mail server")
 	}
 	return classifySMTPError(err)
+}
+
+// combineAttempts returns the result of a failed attempt and a second one with another EHLO name. It quotes both errors,
+// because one of them may be only about the name.
+func combineAttempts(first, second error) error {
+	switch {
+	case second == nil || second.Error() == first.Error():
+		return second
+	case IsDeferred(first): // the message must stay queued
+		return fmt.Errorf("%w; with another HELO name: %v", first, second)
+	}
+	return fmt.Errorf("%v; with another HELO name: %w", first, second)
 }
 
 // negotiateTLS runs a session with opportunistic TLS, as between MTAs, so the certificate is not verified. The first
