@@ -30,7 +30,7 @@ func TestHeloNames(t *testing.T) {
 		isReport       bool
 		name, fallback string
 	}{
-		{"mx1.example.org", "127.0.0.1", false, "mx1.example.org", ""},
+		{"mx1.example.org", "127.0.0.1", false, "mx1.example.org", "[127.0.0.1]"},
 		{"mx1.example.org", "192.0.2.25", false, "mx1.example.org", ""},
 		{"mx1.example.org", "127.0.0.1", true, "[127.0.0.1]", "mx1.example.org"},
 		{"mx1.example.org", "192.0.2.25", true, "[192.0.2.25]", ""},
@@ -143,6 +143,25 @@ func TestMailIsSentIfServerAcceptsEitherHeloName(t *testing.T) {
 				})
 			}
 		}
+	}
+}
+
+// By default, a domain in an access table of Postfix also matches its subdomains, and so the name of the node.
+func TestNotificationIsSentIfServerAcceptsEitherHeloName(t *testing.T) {
+	const literal, node = "[127.0.0.1]", "mx1.example.org"
+	for rejected, want := range map[string]string{"other.example": node, literal: node, node: literal} {
+		h := &heloChecker{codes: map[string]int{rejected: 554}, command: "RCPT"}
+		channel := MailChannel(h.serve(t, nil), node, func() string { return "a@example.org" }, "b@example.org")
+
+		if _, err := channel.send(t.Context(), &Message{}); err != nil {
+			t.Errorf("with %s rejected, send = %v, want success", rejected, err)
+		}
+
+		h.mu.Lock()
+		if !slices.Equal(h.accepted, []string{want}) {
+			t.Errorf("with %s rejected, messages were accepted after EHLO %q, want %q", rejected, h.accepted, want)
+		}
+		h.mu.Unlock()
 	}
 }
 

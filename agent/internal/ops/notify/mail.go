@@ -207,12 +207,9 @@ type heloPolicy = func(net.Conn) string
 
 // heloNames returns the EHLO argument, and a fallback or "". Without an FQDN, RFC 5321, section 4.1.1.1, requires an
 // address literal, such as [192.0.2.25] or [IPv6:2001:db8::25]. On loopback, that is the server's own address, which
-// HestiaCP's Exim rejects. Other servers reject their own domains, so the sender's domain is only a fallback.
+// HestiaCP's Exim rejects. Other servers reject their own domains and the names in them. So a server on loopback gets
+// an attempt with each form.
 func (s *mailSender) heloNames(conn net.Conn) (name, fallback string) {
-	if isFQDN(s.node) && !s.hidesNode {
-		return s.node, ""
-	}
-
 	host, _, _ := net.SplitHostPort(conn.LocalAddr().String())
 	if strings.Contains(host, ":") {
 		host = "IPv6:" + host
@@ -220,12 +217,21 @@ func (s *mailSender) heloNames(conn net.Conn) (name, fallback string) {
 	literal := "[" + host + "]"
 
 	_, domain, _ := strings.Cut(s.from, "@")
-	for _, fallback := range []string{s.node, domain} {
-		if isFQDN(fallback) && !isRemote(conn.RemoteAddr()) {
-			return literal, fallback
-		}
+	switch {
+	case isFQDN(s.node) && !s.hidesNode:
+		name, fallback = s.node, literal
+	case isFQDN(s.node):
+		name, fallback = literal, s.node
+	case isFQDN(domain):
+		name, fallback = literal, domain
+	default:
+		name = literal
 	}
-	return literal, ""
+
+	if isRemote(conn.RemoteAddr()) {
+		return name, ""
+	}
+	return name, fallback
 }
 
 func isFQDN(name string) bool {
