@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/internal/health"
 )
@@ -44,6 +46,39 @@ func TestHostErrorDuringSalvageDoesNotQuarantineFile(t *testing.T) {
 			defer s.Close()
 			wantSmallLoss(t, s, loadAll(t, s), before)
 		})
+	}
+}
+
+// openFixedSizeFile returns a file in memory with the given contents. It can be written, but it cannot grow.
+func openFixedSizeFile(t *testing.T, contents []byte) *os.File {
+	t.Helper()
+	fd, err := unix.MemfdCreate("state", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
+	mustSucceed(t, err)
+	f := os.NewFile(uintptr(fd), "state")
+
+	_, err = f.Write(contents)
+	mustSucceed(t, err)
+	_, err = unix.FcntlInt(f.Fd(), unix.F_ADD_SEALS, unix.F_SEAL_GROW)
+	mustSucceed(t, err)
+	return f
+}
+
+// A file system can report a lack of space when bbolt extends or syncs the new file, instead of when it writes a page.
+func TestFailureToExtendNewFileDoesNotQuarantineFile(t *testing.T) {
+	corrupt, _ := makeCorruptFile(t)
+	path := writeStateFile(t, corrupt)
+	small, _ := makePopulatedFile(t, 1)
+
+	t.Cleanup(func() { openFile = os.OpenFile })
+	openFile = func(name string, flag int, perm os.FileMode) (*os.File, error) {
+		if strings.HasSuffix(name, ".new") {
+			return openFixedSizeFile(t, small), nil
+		}
+		return os.OpenFile(name, flag, perm)
+	}
+
+	if err := wantOpenFails(t, path); !errors.Is(err, errRepairPostponed) {
+		t.Errorf("Open = %v, want %v", err, errRepairPostponed)
 	}
 }
 

@@ -25,6 +25,7 @@ func salvage(f *os.File, path string) (lost string, err error) {
 			Timeout:      time.Second,
 			FreelistType: bolt.FreelistMapType,
 			NoSync:       true,
+			NoGrowSync:   true, // bbolt drops the errno if it cannot extend the file, and repairFile needs that
 			OpenFile:     openFile,
 		})
 	})
