@@ -49,6 +49,11 @@ func TestLogSearchWithRelease0120(t *testing.T) {
 	testLogSearchInBothDirections(t, release0120)
 }
 
+func TestLogSearchWithRelease0130(t *testing.T) {
+	testenv.Require(t, testenv.Long)
+	testLogSearchInBothDirections(t, release0130)
+}
+
 func TestLogSearchWithPreviousRelease(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	testLogSearchInBothDirections(t, previousRelease)

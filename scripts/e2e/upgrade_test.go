@@ -41,6 +41,7 @@ var (
 	release0100 = releases.Commit("0.10.0")
 	release0110 = releases.Commit("0.11.0")
 	release0120 = releases.Commit("0.12.0")
+	release0130 = releases.Commit("0.13.0")
 
 	previousRelease = releases.LatestCommit()
 )
