@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"sync"
 	"syscall"
@@ -117,6 +118,12 @@ const runRsyslogScript = `mount --bind "$2" "$1/var/log" && ` +
 // startForwardingRsyslog runs the rsyslogd of a root file system, with dir as its /var/log, and waits until it listens.
 func (r *rig) startForwardingRsyslog(root, dir string) (stop func()) {
 	r.t.Helper()
+
+	// Pdeathsig fires when the thread that started the child exits. The lock keeps parallel tests off that thread, because
+	// some of them end the thread that they run on.
+	runtime.LockOSThread()
+	r.t.Cleanup(runtime.UnlockOSThread)
+
 	cmd := exec.Command("unshare", "-m", "sh", "-c", runRsyslogScript, "rsyslog", root, dir)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	mustSucceed(r.t, cmd.Start())
