@@ -269,7 +269,8 @@ func inNamespaces(pid int, ids []unix.Stat_t) bool {
 // removeTree unmounts everything below dir and then removes dir. RemoveAll alone would descend into the mounts. The lab
 // itself only mounts in private mount namespaces, but a test may have added its own mounts.
 func removeTree(dir string) error {
-	info, err := os.ReadFile("/proc/self/mountinfo")
+	// /proc/self shows the main thread, which removeShadowedNetns may have left in another mount namespace.
+	info, err := os.ReadFile("/proc/thread-self/mountinfo")
 	if err != nil {
 		return err
 	}
