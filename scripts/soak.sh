@@ -73,7 +73,7 @@ run_part() {
 	models) run_tests -skip '^TestProperties$' "$models" ;;
 	properties) run_tests -run '^TestProperties$' "$models" ;;
 	outcomes) run_tests "$outcomes" ;;
-	tools) run_tests_except ./... ./bpf/... ./gossip/... ./agent/... ./scripts/e2e && scripts/check-api.sh all ;;
+	tools) run_tests_except ./... ./bpf/... ./gossip/... ./agent/... ./scripts/e2e ;;
 	dates) run_dates ;;
 	e2e-1) run_tests -run "$first_scenarios" ./scripts/e2e ;;
 	e2e-2) run_tests -skip "$first_scenarios" ./scripts/e2e ;;

@@ -1,5 +1,4 @@
-// Package releases provides the git commits of past releases to tests and benchmarks. They are listed in releases.txt,
-// which scripts/check-api.sh also reads.
+// Package releases provides the git commits of past releases to tests and benchmarks. They are listed in releases.txt.
 package releases
 
 import (
