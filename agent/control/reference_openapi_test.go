@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/goccy/go-yaml"
+	"go.yaml.in/yaml/v4"
 
 	"github.com/mxshield/mxshield/scripts/reference"
 )
@@ -131,10 +131,10 @@ func TestReferenceOpenAPI(t *testing.T) {
 		}
 	}
 
-	text, err := yaml.Marshal(yaml.MapSlice{
-		{Key: "paths", Value: paths},
-		{Key: "components", Value: map[string]any{"schemas": types.schemas}},
-	})
+	var file orderedMapping
+	file.add(t, "paths", paths)
+	file.add(t, "components", map[string]any{"schemas": types.schemas})
+	text, err := yaml.Dump(file, yaml.WithLineWidth(-1), yaml.WithQuotePreference(yaml.QuoteDouble))
 	if err != nil {
 		t.Fatal(err)
 	}

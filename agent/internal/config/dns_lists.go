@@ -109,8 +109,15 @@ func (c *checker) parseDNSBLMapping(at string, mapping map[string]any) (list dns
 		return list, false
 	}
 
-	if value, isSet := mapping["confirm_only"]; isSet && value != false {
-		list = c.parseConfirmOnly(at+".confirm_only", value, zone)
+	if value, isSet := mapping["confirm_only"]; isSet {
+		confirmOnly, isBool := parseBool(fmt.Sprint(value))
+		if !isBool {
+			c.errorf(at+".confirm_only", "write confirm_only: true",
+				"expected true or false, got %s", describeValue(value))
+		}
+		if confirmOnly || !isBool {
+			list = c.parseConfirmOnly(at+".confirm_only", zone)
+		}
 	}
 
 	// A list that adds points needs codes unless it is a preset. One that was shut down is accepted here, and is
@@ -151,11 +158,7 @@ func (c *checker) parseDNSBLMapping(at string, mapping map[string]any) (list dns
 
 // parseConfirmOnly returns the list for a valid zone that only confirms rejections. Unless it is a preset, each return
 // code counts as with a weight of 1 in postscreen's syntax.
-func (c *checker) parseConfirmOnly(at string, value any, zone string) dnsbl.List {
-	if value != true {
-		c.errorf(at, "write confirm_only: true", "expected true or false, got %s", describeValue(value))
-	}
-
+func (c *checker) parseConfirmOnly(at, zone string) dnsbl.List {
 	list, _ := dnsbl.ParseSite(zone)
 	list.ConfirmOnly = true
 	if _, err := list.ForMTA(); err != nil && list.DefunctReason() == "" {
@@ -201,19 +204,4 @@ func (c *checker) parseDNSBLCodes(at string, v any) (codes []dnsbl.Code) {
 		codes = append(codes, dnsbl.Code{Pattern: pattern, Points: points})
 	}
 	return codes
-}
-
-// asNumber converts a number of any type that the YAML library produces, and reports whether v is one.
-func asNumber(v any) (float64, bool) {
-	switch n := v.(type) {
-	case int:
-		return float64(n), true
-	case int64:
-		return float64(n), true
-	case uint64:
-		return float64(n), true
-	case float64:
-		return n, true
-	}
-	return 0, false
 }

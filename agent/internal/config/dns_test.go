@@ -95,7 +95,7 @@ func TestParseRejectsInvalidDNSSection(t *testing.T) {
 		{"dns:\n  lists:\n    - zen.spamhaus.org\n    - zen.spamhaus.org\n", 4, "duplicate"},
 		{"dns:\n  lists:\n    - zen.spamhaus.org\n    - {zone: xbl.spamhaus.org, codes: {\"127.0.0.4\": 1}}\n",
 			4, "is included in"},
-		{"dns:\n  lists: [5]\n", 2, "expected a string or a mapping"},
+		{"dns:\n  lists: [[5]]\n", 2, "expected a string or a mapping"},
 		{"dns:\n  lists: [\"bl.example.net*x\"]\n", 2, "invalid weight"},
 	} {
 		wantErrorAt(t, tt.text, tt.line, tt.want)
