@@ -39,7 +39,7 @@ type ClusterStatus struct {
 	ClockOffset float64           `json:"clock_offset"` // seconds by which this node's clock is ahead of its peers
 	Counters    map[string]uint64 `json:"counters"`     // message, connection and error totals since startup
 
-	Unshared bool `json:"unshared,omitempty"` // whether `cluster.share_blocks` is false
+	Unshared bool `json:"unshared,omitempty"` // whether automatic blocks stay on this node, as in a dry run
 }
 
 // Peers describes the cluster and its nodes. It is the response to GET /v1/peers.
@@ -175,3 +175,6 @@ func handleChangeOrigin(agent Agent, r *request, body OriginRequest) (any, error
 	message, err := agent.ChangeOrigin(r.actor(), body)
 	return Done{Words: message}, err
 }
+
+// UnsharedNote describes a node that does not share its blocks.
+const UnsharedNote = "automatic blocks stay on this node; to send them to the peers, set cluster.share_blocks to true"

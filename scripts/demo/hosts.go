@@ -100,7 +100,7 @@ attach: %s
 state: %s
 socket: %s
 pins: %s
-cluster: {name: %s, bind: %q, peers: [%s], key_file: %s}
+cluster: {name: %s, bind: %q, peers: [%s], key_file: %s, share_blocks: true}
 `, attach, h.filePath("state.db"), h.filePath("control.sock"), h.pinDir(),
 		h.name, h.clusterAddr, strings.Join(peers, ", "), keyFile)
 	return os.WriteFile(h.filePath("mxshield.yaml"), []byte(config), 0o600)

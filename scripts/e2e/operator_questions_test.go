@@ -50,9 +50,8 @@ func TestEverydayQuestionsAreAnsweredByOneCommand(t *testing.T) {
 	partner := netip.MustParseAddr("198.18.2.1")
 	bot := netip.MustParseAddr("198.18.3.1")
 
-	// Is the dry run harmless?
-	restartInDryRun("")
-	dry.awaitWarning("dry run", enforcing.host.Name())
+	// Who enforces the blocks of a log server?
+	restartInDryRun(", share_blocks: true")
 	if !dry.logIn(ctx, office, "user1@example.org", "secret") {
 		t.Fatal("the office cannot log in before its block")
 	}
@@ -64,8 +63,8 @@ func TestEverydayQuestionsAreAnsweredByOneCommand(t *testing.T) {
 	dry.expectCtlOutput("why 198.18.1.1", "is BLOCKED .*dropped on "+enforcing.host.Name())
 	enforcing.start()
 
-	// The dry run keeps its later blocks to itself.
-	restartInDryRun(", share_blocks: false")
+	// By default, a dry run keeps its blocks to itself.
+	restartInDryRun("")
 	dry.mustDeliver(partner, dry.port(25), lab.LegitimateOptions{Talk: longTimeouts})
 	attack(partner, 24) // its accepted message is a credit, so it needs more recipients than the bot
 	attack(bot, 16)
@@ -93,7 +92,7 @@ func TestEverydayQuestionsAreAnsweredByOneCommand(t *testing.T) {
 	out, _ := enforcing.ctl("why", "user1")
 	expectPrefix(t, "why user1 on the peer", out, "No IP address from which")
 	expectLacks(t, "why user1 on the peer", out, "error:")
-	enforcing.expectNoBlockEntry("on the peer of a node with share_blocks: false", partner, bot)
+	enforcing.expectNoBlockEntry("on the peer of a dry run", partner, bot)
 
 	// What did it do last week? The first block was made before a restart.
 	summary := ctlJSON[control.Summary](dry, "summary")

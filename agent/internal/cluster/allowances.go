@@ -17,7 +17,7 @@ func (c *Cluster) shareAllowances() {
 		return
 	}
 
-	if !c.cfg.SharesBlocks() {
+	if !c.opts.SharesBlocks {
 		for i := range reports {
 			reports[i].Update = allowance.Update{Traits: reports[i].Traits}
 		}

@@ -74,6 +74,8 @@ type Options struct {
 	Config *config.Cluster // nil for a standalone node
 	Block  config.Block
 	DryRun bool
+	// SharesBlocks is whether peers receive the automatic blocks and scores of this node.
+	SharesBlocks bool
 
 	Node      string // name of this node
 	Sockets   *fdstore.Sockets
@@ -158,7 +160,7 @@ func (c *Cluster) replicaOptions(savedState []byte) replica.Options {
 		IsKnown: func(p netip.Prefix) bool { return c.opts.History.Activity(p.Addr(), time.Now()).IsKnown() },
 
 		// These exchange scores, known senders, users, login failures and allowances with the peers.
-		Evidence:     evidenceOptions(c.opts.Block, c.cfg.SharesBlocks()),
+		Evidence:     evidenceOptions(c.opts.Block, c.opts.SharesBlocks),
 		Heard:        c.handleScores,
 		Names:        c.triedNames,
 		Known:        c.knownSendersShard,

@@ -73,7 +73,7 @@ func (h *LoginHasher) Run(ctx context.Context) {
 // loginFailures returns the logins that fail from many addresses, for replication to the peers. A node that does not
 // share its blocks reports none, because the counts could cause a block on a peer.
 func (c *Cluster) loginFailures() (list []replica.LoginFailures) {
-	if !c.cfg.SharesBlocks() {
+	if !c.opts.SharesBlocks {
 		return nil
 	}
 	for _, failures := range c.opts.Logins.LoginFailures(c.trustedNow()) {

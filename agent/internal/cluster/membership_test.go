@@ -214,9 +214,7 @@ func appendOrigin(msg []byte, name string) []byte {
 func TestNodesWithDifferentWireVersionsInteroperate(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
-	mx1, mx2 := c.Add(defaultConfig), c.NewNode(defaultConfig)
-	mx2.ShareBlocks = new(true) // avoids the warning about a dry run
-	mx2.Start()
+	mx1, mx2 := c.Add(defaultConfig), c.Add(defaultConfig)
 
 	// Add a peer that also supports the next wire version. Entries are replicated in both directions.
 	newer := c.AddReplica("mx8", gossip.Wire{Min: 1, Max: replica.WireVersion + 1}, mx1.Bind)

@@ -51,9 +51,6 @@ func (c *Cluster) addWarnings(report *control.Peers, stats *replica.Stats, warni
 			affected["differs"] = append(affected["differs"], peer.Name)
 		}
 	}
-	if c.opts.DryRun && c.cfg.ShareBlocks == nil { // the operator has not decided whether to share the blocks
-		affected["dry run"] = c.EnforcingPeers()
-	}
 
 	ports := describePorts(report.Members)
 	for problem, format := range problemFormats(ports) {
@@ -150,9 +147,6 @@ func addSuspensionWarning(warnings map[string]string, peer *control.Peer) {
 // problemFormats returns the warning for each problem of peers. Its %s stands for the affected peers.
 func problemFormats(ports string) map[string]string {
 	return map[string]string{
-		"dry run": "this node is in a dry run, but these peers enforce its automatic blocks: %s; " +
-			"set cluster.share_blocks to false to keep new blocks on this node, or to true to accept this, " +
-			"and restart the agent",
 		"unreached": "cannot reach these configured peers: %s",
 		"incompatible": "no common protocol version with these peers: %s; " +
 			"nothing is replicated to or from them until you upgrade the older agent",

@@ -29,12 +29,21 @@ type Cluster struct {
 	Peers     []string `yaml:"peers"`     // IP addresses or hostnames, each with an optional port
 	KeyFile   string   `yaml:"key_file"`  // path of the key file; may be empty only if Bind is a loopback address
 	Label     string   `yaml:"label"`     // cluster label; defaults to "mxshield"
-	// ShareBlocks is whether peers receive this node's automatic blocks and scores. If it is nil, they do.
+	// ShareBlocks is whether peers receive this node's automatic blocks and scores. See Config.SharesBlocks.
 	ShareBlocks *bool `yaml:"share_blocks"`
 }
 
-// SharesBlocks reports whether the automatic blocks and scores of this node are replicated. c may be nil.
-func (c *Cluster) SharesBlocks() bool { return c == nil || c.ShareBlocks == nil || *c.ShareBlocks }
+// SharesBlocks reports whether the automatic blocks and scores of this node are replicated. By default, those of a dry
+// run are not, because the peers would enforce them.
+func (c *Config) SharesBlocks() bool {
+	switch {
+	case c.Cluster == nil:
+		return true
+	case c.Cluster.ShareBlocks != nil:
+		return *c.Cluster.ShareBlocks
+	}
+	return !c.DryRun
+}
 
 // checkCluster validates the cluster section and fills in its defaults. The section is nil for a standalone host.
 func (c *checker) checkCluster(cluster *Cluster) {

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"fmt"
 	"os"
 	"strings"
 	"testing"
@@ -61,5 +62,29 @@ func TestParseRejectsInvalidClusterSection(t *testing.T) {
 	} {
 		const line = 1
 		wantErrorAt(t, tt.src, line, tt.wantText)
+	}
+}
+
+func TestDryRunDoesNotShareBlocksByDefault(t *testing.T) {
+	for _, tt := range []struct {
+		setting string
+		dryRun  bool
+		want    bool
+	}{
+		{"", false, true},
+		{"", true, false},
+		{"share_blocks: true", true, true},
+		{"share_blocks: false", false, false},
+	} {
+		cluster := "cluster: {bind: '127.0.0.1:7946', " + tt.setting + "}\n"
+		onDisk := mustParse(t, fmt.Sprintf("dry_run: %t\n%s", tt.dryRun, cluster))
+		running := mustParse(t, fmt.Sprintf("dry_run: %t\n%s", !tt.dryRun, cluster))
+
+		for name, cfg := range map[string]*Config{"a start": onDisk, "a reload": running.Reloaded(onDisk)} {
+			if got := cfg.SharesBlocks(); got != tt.want {
+				t.Errorf("after %s with %q and dry_run: %t, SharesBlocks = %t, want %t",
+					name, tt.setting, tt.dryRun, got, tt.want)
+			}
+		}
 	}
 }

@@ -198,9 +198,9 @@ var keyDocs = []keyDoc{
 		meaning: "IP address, with an optional port, at which peers reach this node."},
 	{key: "cluster.label", with: withClusterKey, unset: "`mxshield`", limit: maxBytes(32, ""), example: "staging",
 		meaning: "Name of the cluster. Nodes with different labels ignore each other."},
-	{key: "cluster.share_blocks", with: withClusterKey, unset: "shared, with a warning in a dry run", example: "false",
+	{key: "cluster.share_blocks", with: withClusterKey, unset: "`true`, but `false` in a dry run", example: "false",
 		meaning: "Whether peers receive this node's automatic blocks and scores. " +
-			"Set it to `false` during a [dry run](cluster.md#add-a-node)."},
+			"A [log server](cluster.md#add-a-node) in a dry run needs `true`."},
 
 	{key: "tell_blocked", def: "false", example: "true",
 		meaning: "Send blocked clients a [reject message](web.md) that explains the block."},

@@ -447,7 +447,7 @@ func (p *statusPrinter) printCluster(cluster *control.ClusterStatus) {
 	items.addIf(p.long, "%s from peers", hint.Count(cluster.Learned, "entry", "entries"))
 	p.printItems("cluster", items, "; ")
 	if cluster.Unshared {
-		p.line("", "automatic blocks stay on this node (cluster.share_blocks is false)")
+		p.line("", "%s", control.UnsharedNote)
 	}
 }
 

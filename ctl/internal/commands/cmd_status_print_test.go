@@ -121,5 +121,5 @@ func TestShortStatusShowsProblems(t *testing.T) {
 func TestStatusShowsUnsharedBlocks(t *testing.T) {
 	s := typicalStatus()
 	s.Cluster.Unshared = true
-	wantContains(t, "status", shortStatus(s), "cluster.share_blocks is false")
+	wantContains(t, "status", shortStatus(s), "set cluster.share_blocks to true")
 }

@@ -57,7 +57,7 @@ type Node struct {
 	Name string
 	Bind string // host:port for gossip; the port is assigned on the first start
 
-	ShareBlocks *bool // cluster.share_blocks at the next start
+	ShareBlocks *bool // cluster.share_blocks at the next start; true unless a test changes it
 
 	t           *testing.T
 	cluster     *Cluster
@@ -119,6 +119,7 @@ func (c *Cluster) NewNode(extraConfig string) *Node {
 	n := &Node{
 		Name:        fmt.Sprintf("mx%d", i),
 		Bind:        c.Addr(10+i) + ":0",
+		ShareBlocks: new(true),
 		t:           c.t,
 		cluster:     c,
 		extraConfig: extraConfig,
