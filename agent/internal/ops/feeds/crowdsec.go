@@ -186,7 +186,7 @@ func (p *crowdSecPoller) feedList(now time.Time) *block.FeedList {
 	start := p.expiry(now, 0) // now, unless the system clock is behind
 	list.Expiries = make([]int64, 0, list.List.Len())
 	for prefix := range list.List.Each {
-		remaining := p.decisionSet.decisions[prefix].expiresAt.Sub(now)
+		remaining := p.decisionSet.decisions[prefix].expiresAt().Sub(now)
 		list.Expiries = append(list.Expiries, start.Add(remaining).Unix())
 	}
 	return list
@@ -200,71 +200,4 @@ func (p *crowdSecPoller) removeDeleted() {
 		_, found := p.decisionSet.decisions[prefix]
 		return !found
 	})
-}
-
-// decisionSet is the local copy of CrowdSec's active bans.
-type decisionSet struct {
-	// decisions is nil until the first full sync. Until then, the enforced list may be stale.
-	decisions map[netip.Prefix]decision
-	// changed is set when the decisions change. The poller clears it once it has submitted them.
-	changed bool
-}
-
-// decision is an active CrowdSec ban.
-type decision struct {
-	origin        string // where the ban came from, as reported in CrowdSec's usage metrics
-	expiresAt     time.Time
-	reportedDrops uint64 // dropped packets already reported in the usage metrics
-}
-
-// apply merges a response from CrowdSec's local API into the set, and removes the expired decisions. The response to a
-// full sync replaces the set.
-func (set *decisionSet) apply(stream *decisionStream, isFullSync bool, now time.Time) {
-	old := set.decisions
-	if isFullSync {
-		set.decisions = make(map[netip.Prefix]decision, len(stream.bans))
-	} else { // deletions come first, because the same address may have a new ban
-		for _, p := range stream.deleted {
-			set.remove(p)
-		}
-	}
-
-	for _, ban := range stream.bans {
-		// Of several bans of one prefix, the one that expires last counts.
-		until := now.Add(ban.duration)
-		if duplicate := set.decisions[ban.prefix]; duplicate.expiresAt.After(until) {
-			until = duplicate.expiresAt
-		}
-
-		// A full sync repeats the known bans, which is no change.
-		previous, found := old[ban.prefix]
-		isRepeated := isFullSync && found && until.Sub(previous.expiresAt).Abs() <= expiryTolerance
-		if !isRepeated {
-			set.changed = true
-		}
-		set.decisions[ban.prefix] = decision{
-			origin:        ban.origin,
-			expiresAt:     until,
-			reportedDrops: previous.reportedDrops,
-		}
-	}
-
-	if isFullSync {
-		// The loop above has noticed new bans. A different size reveals those that have disappeared.
-		isFirstSync := old == nil
-		set.changed = set.changed || isFirstSync || len(old) != len(set.decisions)
-	}
-
-	for p, d := range set.decisions {
-		if now.After(d.expiresAt) {
-			set.remove(p)
-		}
-	}
-}
-
-func (set *decisionSet) remove(p netip.Prefix) {
-	if _, found := set.decisions[p]; found {
-		delete(set.decisions, p)
-		set.changed = true
-	}
 }

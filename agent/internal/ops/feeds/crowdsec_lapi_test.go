@@ -51,7 +51,7 @@ func FuzzDecisionStream(f *testing.F) {
 			if err := new(block.Prefixes).Add(p); err != nil {
 				t.Errorf("ban of %s, which a list rejects: %v", p, err)
 			}
-			if expiry := set.decisions[p].expiresAt; !expiry.After(testStart) {
+			if expiry := set.decisions[p].expiresAt(); !expiry.After(testStart) {
 				t.Errorf("ban of %s for %s expires at %s, want a time after %s", p, ban.duration, expiry, testStart)
 			}
 		}
@@ -59,7 +59,7 @@ func FuzzDecisionStream(f *testing.F) {
 		// The same decisions must ban nothing if they have another type or are only deletions.
 		hasEscapes := bytes.Contains(value, []byte(`\`))
 		for old, replacement := range map[string]string{`"ban"`: `"captcha"`, `"new"`: `"deleted"`} {
-			changed := strings.ReplaceAll(string(value), old, replacement)
+			changed := strings.ReplaceAll(strings.ToLower(string(value)), old, replacement)
 			var other decisionStream
 			isValid := other.decode(strings.NewReader(changed)) == nil
 			if isValid && !hasEscapes && len(other.bans) > 0 { // an escape may hide a word from the replacement
@@ -68,9 +68,11 @@ func FuzzDecisionStream(f *testing.F) {
 		}
 
 		set.apply(&decisionStream{deleted: stream.deleted}, incremental, testStart)
-		for _, p := range stream.deleted {
-			if _, ok := set.decisions[p]; ok {
-				t.Errorf("the ban of %s remains after its deletion", p)
+		for _, id := range stream.deleted {
+			for _, ban := range set.decisions[id.prefix].bans {
+				if ban.spelling == id.spelling {
+					t.Errorf("the ban of %s remains after its deletion", id.prefix)
+				}
 			}
 		}
 	})
