@@ -3,6 +3,7 @@ package check
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
@@ -10,8 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/ops/feeds"
 )
 
-// checkFeeds prints which feeds the agent would download, and whether they are reachable. It does not download them,
-// because that would count against the publishers' rate limits.
+// checkFeeds prints which feeds the agent would download, and whether they are usable.
 func (c *checker) checkFeeds(ctx context.Context) {
 	type result struct {
 		title string
@@ -20,7 +20,7 @@ func (c *checker) checkFeeds(ctx context.Context) {
 
 	// Check concurrently, so that timeouts do not add up.
 	results := task.Map(c.cfg.Feeds, func(feed config.Feed) result {
-		title, err := feeds.Check(ctx, feed, control.AgentName())
+		title, err := feeds.Check(ctx, feed, filepath.Dir(c.cfg.StatePath), control.AgentName())
 		return result{title, err}
 	})
 

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/http/httptest"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -118,6 +117,26 @@ func streamJSON(added, deleted string) string {
 // bansJSON returns a response that has only new decisions.
 func bansJSON(bans ...string) string { return streamJSON(strings.Join(bans, ","), "") }
 
+// CrowdSec stores a ban as it was typed, and keeps two spellings of one prefix apart.
+func TestCrowdSecPrefixIsBlockedUntilItsLastBanEnds(t *testing.T) {
+	l := newLAPIFixture(t)
+	asAddress := addrBanJSON("198.18.0.1")
+	asRange := banJSON("Range", "198.18.0.1/32", "")
+	capitalized := strings.Replace(addrBanJSON("198.18.0.2"), `"ban"`, `"Ban"`, 1)
+	withHostBits := addrBanJSON("198.18.7.9/24")
+	shortRange := strings.Replace(banJSON("Range", "198.18.7.0/24", ""), "4h0m0s", "10m", 1)
+
+	l.fullResponse = bansJSON(asAddress, asRange, capitalized, withHostBits, shortRange)
+	l.wantBlockedAfterPoll(testStart, "198.18.0.1 198.18.0.2 198.18.7.0/24")
+
+	l.deltaResponse = streamJSON("", asAddress+","+withHostBits)
+	l.wantBlockedAfterPoll(testStart.Add(time.Minute), "198.18.0.1 198.18.0.2 198.18.7.0/24")
+	l.wantBlockedAfterPoll(testStart.Add(11*time.Minute), "198.18.0.1 198.18.0.2")
+
+	l.deltaResponse = streamJSON("", asRange)
+	l.wantBlockedAfterPoll(testStart.Add(12*time.Minute), "198.18.0.2")
+}
+
 func TestCrowdSecBansApplyUntilDeleted(t *testing.T) {
 	l := newLAPIFixture(t)
 	now := testStart
@@ -143,7 +162,7 @@ func TestCrowdSecBansApplyUntilDeleted(t *testing.T) {
 
 	// Later polls fetch only the changes. A ban that is both deleted and added stays.
 	newBans := addrBanJSON("198.18.0.9") + "," + addrBanJSON("198.18.0.1")
-	deletions := addrBanJSON("198.18.0.1") + "," + banJSON("Range", "198.18.7.0/24", "")
+	deletions := addrBanJSON("198.18.0.1") + "," + banJSON("Range", "198.18.7.9/24", "")
 	l.deltaResponse = streamJSON(newBans, deletions)
 	for range 2 { // the second poll has no changes
 		now = now.Add(pollInterval)
@@ -413,14 +432,14 @@ func TestCrowdSecReceivesUsageMetrics(t *testing.T) {
 	}
 }
 
-func TestCheckVerifiesSourceWithoutDownloading(t *testing.T) {
+func TestCheckVerifiesCrowdSecKey(t *testing.T) {
 	l := newLAPIFixture(t)
 	check := func(f Feed) error {
-		_, err := Check(t.Context(), f, "mxshield/1")
+		_, err := Check(t.Context(), f, t.TempDir(), "mxshield/1")
 		return err
 	}
 
-	// For CrowdSec, one request verifies the key.
+	// One request verifies the key.
 	if err := check(l.feed); err != nil {
 		t.Errorf("Check with a valid key: %v", err)
 	}
@@ -431,21 +450,6 @@ func TestCheckVerifiesSourceWithoutDownloading(t *testing.T) {
 	if err := check(l.feed); err == nil || !strings.Contains(err.Error(), "rejected the API key") {
 		t.Errorf("Check with an invalid key returned %v, want an error about the key", err)
 	}
-
-	// For a URL, Check only connects.
-	l.requests.Store(0)
-	if err := check(Feed{Name: "bad", URL: l.url + "/" + secret}); err != nil {
-		t.Errorf("Check of a reachable URL: %v", err)
-	}
-	stopped := httptest.NewServer(nil)
-	stopped.Close()
-	err := check(Feed{Name: "bad", URL: stopped.URL + "/" + secret})
-	if err == nil || strings.Contains(err.Error(), "s3cret") {
-		t.Errorf("Check of an unreachable URL returned %v, want an error without the secret", err)
-	}
-	if n := l.requests.Load(); n != 0 {
-		t.Errorf("got %d requests, want 0", n)
-	}
 }
 
 // The widest range that a list accepts is a /11 for IPv4 and a /24 for IPv6.
@@ -455,7 +459,7 @@ func TestCrowdSecIgnoresTooWideRanges(t *testing.T) {
 		"198.0.0.0/10":  false,
 		"2001:d00::/24": true,
 		"2001::/23":     false,
-		"198.18.0.1":    false,
+		"198.18.0.1":    true,
 		"":              false,
 	} {
 		decision := lapiDecision{Scope: "Range", Type: "ban", Value: value}

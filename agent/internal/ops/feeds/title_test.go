@@ -40,7 +40,7 @@ func TestTitleOfFileIsReported(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if got, err := Check(t.Context(), feed, "mxshield/1"); got != want || err != nil {
+	if got, err := Check(t.Context(), feed, t.TempDir(), "mxshield/1"); got != want || err != nil {
 		t.Errorf("Check = %q, %v, want %q, nil", got, err, want)
 	}
 
