@@ -4,7 +4,9 @@ import (
 	"context"
 	"net"
 	"net/http"
+	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -71,5 +73,34 @@ func TestClientDoesNotWaitForStoppedAgent(t *testing.T) {
 	}
 	if attempts != 1 {
 		t.Errorf("request to a stopped agent took %d attempts, want 1", attempts)
+	}
+}
+
+// An agent that answers the probe will carry out the slow request, so the command must not queue it too.
+func TestSlowRequestIsNotRepeatedWithoutAgent(t *testing.T) {
+	dir := t.TempDir()
+	l, err := net.Listen("unix", filepath.Join(dir, "control.sock"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/v1/alive" {
+			<-t.Context().Done()
+		}
+		http.NotFound(w, r)
+	})}
+	go func() { _ = server.Serve(l) }()
+	t.Cleanup(func() { server.Close() })
+
+	for _, command := range []string{"unblock 198.18.0.1", "block 198.18.0.1 198.18.0.2", "list", "status"} {
+		got := runCtl(t, append([]string{"--dir", dir, "--timeout", "50ms"}, strings.Fields(command)...)...)
+		if got.code != exitNoAgent || got.stdout != "" || strings.Contains(got.stderr, "note:") {
+			t.Errorf("%s: got %+v, want exit code %d and only an error", command, got, exitNoAgent)
+		}
+		wantContains(t, command, got.stderr, "the agent is running, but has not answered")
+	}
+
+	if files, _ := os.ReadDir(dir); len(files) != 1 {
+		t.Errorf("the state directory has %v, want only the socket", files)
 	}
 }
