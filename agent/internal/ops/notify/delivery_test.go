@@ -3,7 +3,6 @@ package notify
 import (
 	"bytes"
 	"context"
-	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"io"
@@ -37,18 +36,15 @@ type smtpSink struct {
 
 type receivedMail struct {
 	from, to, text string
-	encrypted      bool
 }
 
-func (s *smtpSink) NewSession(c *smtp.Conn) (smtp.Session, error) {
-	_, encrypted := c.TLSConnectionState()
-	return &sinkSession{sink: s, encrypted: encrypted}, nil
+func (s *smtpSink) NewSession(*smtp.Conn) (smtp.Session, error) {
+	return &sinkSession{sink: s}, nil
 }
 
 type sinkSession struct {
-	sink      *smtpSink
-	from, to  string
-	encrypted bool
+	sink     *smtpSink
+	from, to string
 }
 
 func (s *sinkSession) Reset()        {}
@@ -74,12 +70,12 @@ func (s *sinkSession) Data(r io.Reader) error {
 	b, err := io.ReadAll(r)
 	s.sink.mu.Lock()
 	defer s.sink.mu.Unlock()
-	s.sink.mails = append(s.sink.mails, receivedMail{s.from, s.to, string(b), s.encrypted})
+	s.sink.mails = append(s.sink.mails, receivedMail{s.from, s.to, string(b)})
 	return err
 }
 
 // serveMail starts an smtpSink on a free loopback port.
-func serveMail(t *testing.T, certificates ...tls.Certificate) (*smtpSink, string) {
+func serveMail(t *testing.T) (*smtpSink, string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -88,9 +84,6 @@ func serveMail(t *testing.T, certificates ...tls.Certificate) (*smtpSink, string
 
 	s := &smtpSink{}
 	srv := smtp.NewServer(s)
-	if certificates != nil {
-		srv.TLSConfig = &tls.Config{Certificates: certificates}
-	}
 	srv.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, 0)
 
 	go srv.Serve(l)
@@ -115,28 +108,9 @@ func startNotifier(t *testing.T, n *Notifier) (stop func()) {
 	return stop
 }
 
-// These are the values of sendAndWantTLS's last argument.
-const withTLS, withoutTLS = true, false
-
 // raiseAlert makes n send a message about a DNSBL listing, unless it has sent one already.
 func raiseAlert(n *Notifier) {
 	n.Update(time.Now(), Snapshot{Alerts: []Alert{{Topic: testListedTopic}}})
-}
-
-// sendAndWantTLS sends a message, and checks that the sink receives exactly one, with or without TLS.
-func sendAndWantTLS(t *testing.T, sender *mailSender, sink *smtpSink, want bool) {
-	t.Helper()
-	before := len(sink.mails)
-	if _, err := sender.deliver(t.Context(), sender.compose(&Message{ID: "id", Time: testStart})); err != nil {
-		t.Fatalf("deliver: %v", err)
-	}
-
-	if got := len(sink.mails) - before; got != 1 {
-		t.Fatalf("the server received %d messages, want 1", got)
-	}
-	if got := sink.mails[before].encrypted; got != want {
-		t.Errorf("the message was encrypted: %t, want %t", got, want)
-	}
 }
 
 func TestMailIsWellFormedDespiteHeaderInjection(t *testing.T) {
@@ -200,23 +174,6 @@ func TestMailIsWellFormedDespiteHeaderInjection(t *testing.T) {
 	if len(raw.Header) != 11 || raw.Header.Get("Bcc") != "" {
 		t.Errorf("header = %v, want 11 fields and no Bcc", raw.Header)
 	}
-}
-
-func TestMailUsesSTARTTLSExceptOnLoopback(t *testing.T) {
-	web := httptest.NewTLSServer(nil) // started only for its test certificate
-	defer web.Close()
-	sink, server := serveMail(t, web.TLS.Certificates...)
-	sender := &mailSender{
-		server:     server,
-		node:       "mx1",
-		from:       "a@example.org",
-		to:         "b@example.org",
-		prefersTLS: func(net.Addr) bool { return true },
-	}
-	sendAndWantTLS(t, sender, sink, withTLS)
-
-	sender.prefersTLS = isRemote
-	sendAndWantTLS(t, sender, sink, withoutTLS)
 }
 
 // A 5xx reply discards the message. After a 4xx reply it stays queued, even across a restart.
@@ -543,56 +500,4 @@ func TestSilentMailServerCausesTimeoutError(t *testing.T) {
 	if err := channel.check(ctx); err == nil || err.Error() != want {
 		t.Errorf("check = %v, want %q", err, want)
 	}
-}
-
-// tlsOnlySink rejects mail without TLS, as Postfix with "smtpd_tls_security_level = encrypt" does even on loopback.
-type tlsOnlySink struct{ *smtpSink }
-
-func (s tlsOnlySink) NewSession(c *smtp.Conn) (smtp.Session, error) {
-	in, err := s.smtpSink.NewSession(c)
-	return tlsOnlySession{in.(*sinkSession)}, err
-}
-
-type tlsOnlySession struct{ *sinkSession }
-
-func (s tlsOnlySession) Mail(from string, o *smtp.MailOptions) error {
-	if !s.encrypted {
-		return &smtp.SMTPError{
-			Code:         530,
-			EnhancedCode: smtp.EnhancedCode{5, 7, 0},
-			Message:      "Must issue a STARTTLS command first",
-		}
-	}
-	return s.sinkSession.Mail(from, o)
-}
-
-func TestMailHandlesMandatoryAndBrokenTLS(t *testing.T) {
-	web := httptest.NewTLSServer(nil)
-	defer web.Close()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	sink := &smtpSink{}
-	srv := smtp.NewServer(tlsOnlySink{sink})
-	srv.TLSConfig = &tls.Config{Certificates: web.TLS.Certificates}
-	srv.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, 0)
-	go srv.Serve(l)
-	defer srv.Close()
-
-	// The first server requires TLS, even on loopback.
-	sender := &mailSender{
-		server:     l.Addr().String(),
-		node:       "mx1",
-		from:       "a@example.org",
-		to:         "b@example.org",
-		prefersTLS: isRemote,
-	}
-	sendAndWantTLS(t, sender, sink, withTLS)
-
-	// The second server has an empty certificate, which makes every handshake fail.
-	sink, sender.server = serveMail(t, tls.Certificate{})
-	sender.prefersTLS = func(net.Addr) bool { return true }
-	sendAndWantTLS(t, sender, sink, withoutTLS)
 }

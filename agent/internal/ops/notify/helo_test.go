@@ -70,7 +70,7 @@ func (s heloSession) replyTo(command string) error {
 		return &smtp.SMTPError{Code: 530, Message: "Must issue a STARTTLS command first"}
 	}
 	if code := s.codes[s.conn.Hostname()]; code != 0 && command == s.command {
-		return &smtp.SMTPError{Code: code, Message: "Helo command rejected"}
+		return &smtp.SMTPError{Code: code, EnhancedCode: smtp.NoEnhancedCode, Message: "Helo command rejected"}
 	}
 	return nil
 }

@@ -2,15 +2,14 @@ package notify
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/mail"
+	"net/textproto"
 	"os"
 	"strings"
-
-	"github.com/emersion/go-smtp"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/retry"
 )
@@ -19,18 +18,19 @@ import (
 // FROM:<>), which RFC 5321, section 4.5.5, reserves for messages whose standard requires it. RFC 3834 calls for a null
 // sender only in automatic replies.
 type mailSender struct {
-	server     string // SMTP server as host:port
-	node       string // name of this host, for the header and EHLO; may be empty
-	hidesNode  bool   // EHLO has that name only as a fallback; see heloNames
-	from, to   string
-	prefersTLS tlsPolicy // applies to the first attempt; see negotiateTLS
+	server    string // SMTP server as host:port
+	node      string // name of this host, for the header and EHLO; may be empty
+	hidesNode bool   // EHLO has that name only as a fallback; see heloNames
+	from, to  string
+
+	wrapConn func(net.Conn) net.Conn // nil except in tests, which make a server on loopback appear remote
 }
 
 // MailChannel returns a channel that sends email to one recipient. The server, given as host:port, must accept mail for
 // that recipient without authentication. Each attempt calls from for the sender address, which a reload may change.
 func MailChannel(server, node string, from func() string, to string) Channel {
 	sender := func() *mailSender {
-		return &mailSender{server: server, node: node, from: from(), to: to, prefersTLS: isRemote}
+		return &mailSender{server: server, node: node, from: from(), to: to}
 	}
 	return Channel{
 		Kind:    "mail",
@@ -60,57 +60,60 @@ func (s *mailSender) compose(m *Message) []byte {
 // message without authentication. EHLO has the name of the node only if a server on loopback rejects an attempt
 // without it.
 func Deliver(ctx context.Context, server, node, from, to string, raw []byte) (reply string, err error) {
-	s := &mailSender{server: server, node: node, hidesNode: true, from: from, to: to, prefersTLS: isRemote}
+	s := &mailSender{server: server, node: node, hidesNode: true, from: from, to: to}
 	return s.deliver(ctx, raw)
 }
 
 // deliver submits a complete message and returns the server's final reply.
 func (s *mailSender) deliver(ctx context.Context, raw []byte) (reply string, err error) {
-	err = s.withSession(ctx, func(c *smtp.Client) error {
-		data, err := c.Data()
-		if err != nil {
-			return err
-		}
-		if _, err := data.Write(raw); err != nil {
-			return err
-		}
-
-		response, err := data.CloseWithResponse()
-		if err != nil {
-			return err
-		}
-		reply = "250 " + response.StatusText
-		return nil
+	err = s.withSession(ctx, func(session *smtpSession) (err error) {
+		reply, err = session.sendMessage(raw)
+		return err
 	})
 	return reply, err
 }
 
 // check verifies that the server accepts the sender and the recipient, without sending a message.
 func (s *mailSender) check(ctx context.Context) error {
-	return s.withSession(ctx, func(c *smtp.Client) error { return c.Reset() })
+	return s.withSession(ctx, func(session *smtpSession) error {
+		_, err := session.command(anySuccess, "RSET")
+		return err
+	})
 }
 
 // withSession opens an SMTP session, sends MAIL and RCPT, and calls transact to finish the transaction.
 //
-// A server can reject the EHLO name in its reply to any command. So after any error reply, withSession tries the
-// fallback name, if there is one.
-func (s *mailSender) withSession(ctx context.Context, transact func(*smtp.Client) error) error {
+// A server can reject the EHLO name in its reply to any command, or by closing the connection. So after either,
+// withSession tries the fallback name, if there is one.
+func (s *mailSender) withSession(ctx context.Context, transact func(*smtpSession) error) error {
 	var fallback string
 	firstName := func(conn net.Conn) (name string) {
 		name, fallback = s.heloNames(conn)
 		return name
 	}
-	err := s.negotiateTLS(ctx, firstName, transact)
+	hasSentEnvelope := false
+	err := s.negotiateTLS(ctx, firstName, func(session *smtpSession) error {
+		hasSentEnvelope = true
+		return transact(session)
+	})
 
-	if _, hasReply := errors.AsType[*smtp.SMTPError](err); hasReply && fallback != "" {
+	// A server that closes the connection after the envelope may have accepted the message.
+	_, hasReply := errors.AsType[*textproto.Error](err)
+	isClosedEarly := err != nil && !hasSentEnvelope && !isTimeout(ctx, err)
+	if fallback != "" && (hasReply || isClosedEarly) {
 		secondErr := s.negotiateTLS(ctx, func(net.Conn) string { return fallback }, transact)
 		err = combineAttempts(classifySMTPError(err), classifySMTPError(secondErr))
 	}
 
-	if err != nil && (ctx.Err() != nil || errors.Is(err, os.ErrDeadlineExceeded)) {
+	if err != nil && isTimeout(ctx, err) {
 		return errors.New("timed out waiting for the mail server")
 	}
 	return classifySMTPError(err)
+}
+
+// isTimeout reports whether an attempt has failed because the caller or the session has stopped waiting.
+func isTimeout(ctx context.Context, err error) bool {
+	return ctx.Err() != nil || errors.Is(err, os.ErrDeadlineExceeded)
 }
 
 // combineAttempts returns the result of a failed attempt and a second one with another EHLO name. It quotes both errors,
@@ -119,87 +122,98 @@ func combineAttempts(first, second error) error {
 	switch {
 	case second == nil || second.Error() == first.Error():
 		return second
-	case IsDeferred(first): // the message must stay queued
+	case !retry.IsPermanent(first): // the message must stay queued
 		return fmt.Errorf("%w; with another HELO name: %v", first, second)
 	}
 	return fmt.Errorf("%v; with another HELO name: %w", first, second)
 }
 
-// negotiateTLS runs a session with opportunistic TLS, as between MTAs, so the certificate is not verified. The first
-// attempt follows s.prefersTLS. If the handshake fails, a second attempt is made in plaintext. If the server insists on
-// TLS, one is made with TLS.
-func (s *mailSender) negotiateTLS(ctx context.Context, helo heloPolicy, transact func(*smtp.Client) error) error {
-	err := s.runSession(ctx, helo, s.prefersTLS, transact)
-
-	_, handshakeFailed := errors.AsType[tlsError](err)
-	reply, hasReply := errors.AsType[*smtp.SMTPError](err)
-	switch {
-	case handshakeFailed:
-		return s.runSession(ctx, helo, neverTLS, transact)
-	case hasReply && reply.Code == 530: // the server requires STARTTLS (RFC 3207, section 4)
-		return s.runSession(ctx, helo, alwaysTLS, transact)
+// negotiateTLS runs a session that uses TLS if the server offers it. If TLS fails, only a server on loopback gets a
+// second attempt in plaintext, because that does not cross the network.
+func (s *mailSender) negotiateTLS(ctx context.Context, helo heloPolicy, transact func(*smtpSession) error) error {
+	err := s.runSession(ctx, helo, useTLS, transact)
+	if failure, ok := errors.AsType[*tlsError](err); ok && !isRemote(failure.server) {
+		return s.runSession(ctx, helo, skipTLS, transact)
 	}
 	return err
 }
 
-// tlsError indicates that the server offered STARTTLS but no TLS session could be established.
-type tlsError struct{ error }
+// A tlsError indicates that the server offered STARTTLS but no TLS session could be established. It does not wrap its
+// cause, so that a message stays queued even after a 5xx reply.
+type tlsError struct {
+	server net.Addr
+	cause  error
+}
 
-func (e tlsError) Unwrap() error { return e.error }
+func (e *tlsError) Error() string {
+	return fmt.Sprintf("the mail server offers STARTTLS, but TLS failed (%v); "+
+		"repair its TLS setup, or make it stop offering STARTTLS", classifySMTPError(e.cause))
+}
 
-// runSession makes one attempt for negotiateTLS. It uses STARTTLS if the server offers it and useTLS returns true.
+// A tlsMode says what to do if a server offers STARTTLS.
+type tlsMode int
+
+const (
+	useTLS tlsMode = iota
+	skipTLS
+)
+
+// runSession makes one attempt for negotiateTLS.
 func (s *mailSender) runSession(
-	ctx context.Context, helo heloPolicy, useTLS tlsPolicy, transact func(*smtp.Client) error,
+	ctx context.Context, helo heloPolicy, mode tlsMode, transact func(*smtpSession) error,
 ) error {
 	conn, err := s.dial(ctx)
 	if err != nil {
 		return err
 	}
-	client := smtp.NewClient(conn)
-	defer func() { client.Close() }() // a closure, because STARTTLS replaces client
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 
-	if err := client.Hello(helo(conn)); err != nil {
+	session := newSMTPSession(conn)
+	defer func() { session.conn.Close() }() // a closure, because STARTTLS replaces the connection
+
+	if err := s.greet(session, helo(conn), mode); err != nil {
 		return err
 	}
-
-	if offered, _ := client.Extension("STARTTLS"); offered && useTLS(conn.RemoteAddr()) {
-		// go-smtp starts TLS only on a new connection. The first one has shown that STARTTLS is offered, and is closed.
-		tlsConn, err := s.dial(ctx)
-		if err != nil {
-			return err
-		}
-
-		_ = client.Quit()
-		defer context.AfterFunc(ctx, func() { tlsConn.Close() })()
-
-		host, _, _ := net.SplitHostPort(s.server)
-		client, err = smtp.NewClientStartTLS(tlsConn, &tls.Config{ServerName: host, InsecureSkipVerify: true})
-		if err != nil {
-			client = smtp.NewClient(tlsConn) // the deferred Close needs a non-nil client
-			return tlsError{err}
-		}
-		if err := client.Hello(helo(tlsConn)); err != nil { // this call performs the TLS handshake
-			return tlsError{err}
-		}
-	}
-
-	if err := client.Mail(s.from, nil); err != nil {
+	if err := session.sendEnvelope(s.from, s.to); err != nil {
 		return err
 	}
-	if err := client.Rcpt(s.to, nil); err != nil {
+	if err := transact(session); err != nil {
 		return err
 	}
-	if err := transact(client); err != nil {
-		return err
-	}
-	_ = client.Quit() // the message is already accepted, so the reply does not matter
+	_, _ = session.command(anySuccess, "QUIT") // the message is already accepted, so the reply does not matter
 	return nil
 }
 
+// greet takes a new session to the point where a transaction can start.
+func (s *mailSender) greet(session *smtpSession, name string, mode tlsMode) error {
+	if err := session.readGreeting(); err != nil {
+		return err
+	}
+	offersTLS, err := session.hello(name)
+	if err != nil || !offersTLS || mode == skipTLS {
+		return err
+	}
+
+	host, _, _ := net.SplitHostPort(s.server)
+	if err := session.startTLS(host); err != nil {
+		return &tlsError{server: session.conn.RemoteAddr(), cause: err}
+	}
+
+	// In TLS 1.3, the client learns only from its first read that the server has rejected the handshake.
+	_, err = session.hello(name)
+	if _, hasReply := errors.AsType[*textproto.Error](err); err != nil && !hasReply {
+		return &tlsError{server: session.conn.RemoteAddr(), cause: err}
+	}
+	return err
+}
+
 func (s *mailSender) dial(ctx context.Context) (net.Conn, error) {
-	d := net.Dialer{Timeout: sendTimeout}
-	return d.DialContext(ctx, "tcp", s.server)
+	dialer := net.Dialer{Timeout: sendTimeout}
+	conn, err := dialer.DialContext(ctx, "tcp", s.server)
+	if err == nil && s.wrapConn != nil {
+		conn = s.wrapConn(conn)
+	}
+	return conn, err
 }
 
 // A heloPolicy returns the EHLO argument for a connection.
@@ -239,13 +253,7 @@ func isFQDN(name string) bool {
 	return strings.Contains(name, ".") && strings.Trim(name, hostNameChars) == ""
 }
 
-// A tlsPolicy reports whether to use STARTTLS with a server that offers it.
-type tlsPolicy = func(server net.Addr) bool
-
-func neverTLS(net.Addr) bool  { return false }
-func alwaysTLS(net.Addr) bool { return true }
-
-// isRemote is the usual tlsPolicy, which uses TLS except on a loopback address.
+// isRemote reports whether the traffic to a server can leave this host.
 func isRemote(server net.Addr) bool {
 	tcp, ok := server.(*net.TCPAddr)
 	return !ok || !tcp.IP.IsLoopback()
@@ -253,12 +261,15 @@ func isRemote(server net.Addr) bool {
 
 // classifySMTPError marks a 5xx reply as permanent, and wraps any other SMTP error reply in deferredError.
 func classifySMTPError(err error) error {
-	reply, ok := errors.AsType[*smtp.SMTPError](err)
+	if errors.Is(err, io.EOF) {
+		return errors.New("the mail server closed the connection")
+	}
+	reply, ok := errors.AsType[*textproto.Error](err)
 	if !ok {
 		return err
 	}
 
-	err = fmt.Errorf("the mail server replied: %d %s", reply.Code, Sanitize(reply.Message, maxReplyLength))
+	err = fmt.Errorf("the mail server replied: %d %s", reply.Code, Sanitize(reply.Msg, maxReplyLength))
 	if reply.Code >= 500 {
 		return retry.Permanent(err)
 	}

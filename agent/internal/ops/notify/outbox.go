@@ -14,7 +14,7 @@ import (
 
 const (
 	sendTimeout = 20 * time.Second // time limit for one delivery attempt
-	// mailTimeout is the time limit for one attempt to deliver an email. It is longer than go-smtp's own reply timeout,
+	// mailTimeout is the time limit for one attempt to deliver an email. It is longer than finalReplyTimeout,
 	// because an overloaded server replies late, and disconnecting before its final reply causes duplicate delivery
 	// (RFC 5321, section 4.5.3.2.6).
 	mailTimeout = 20 * time.Minute
