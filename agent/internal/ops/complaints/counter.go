@@ -1,8 +1,6 @@
 package complaints
 
 import (
-	"encoding/json"
-	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
@@ -10,7 +8,6 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
-	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
 // A Counter records for one day which users (reporters) complained about spam from which sources. A source is the IP
@@ -25,11 +22,10 @@ type Counter struct {
 	mu         sync.Mutex
 	sources    map[netip.Prefix][]complaintRecord // oldest complaint first
 	reporters  map[uint64]reporterActivity
-	entryCount int  // number of complaints about all sources
-	changed    bool // sources has changed since the last Save
+	entryCount int // number of complaints about all sources
 
-	history        map[netip.Prefix][]pastComplaint // see history.go
-	historyChanged bool
+	history map[netip.Prefix][]pastComplaint // see history.go
+	unsaved map[netip.Prefix]bool            // sources whose complaints or history have changed; see save.go
 }
 
 // A Reporter identifies a complaining user by two keyed hashes of its name.
@@ -86,6 +82,7 @@ func NewCounter() *Counter {
 		sources:   map[netip.Prefix][]complaintRecord{},
 		reporters: map[uint64]reporterActivity{},
 		history:   map[netip.Prefix][]pastComplaint{},
+		unsaved:   map[netip.Prefix]bool{},
 	}
 }
 
@@ -123,11 +120,16 @@ func (c *Counter) recentActivity(reporter Reporter, now time.Time) reporterActiv
 }
 
 // Add records a complaint and returns the source's new totals. If Check would reject the complaint, Add returns the
-// reason with the unchanged totals.
+// reason with the unchanged totals. It succeeds without a change if it has recorded this very submission before, which
+// is verified again after a crash.
 func (c *Counter) Add(source netip.Prefix, reporter Reporter, submittedAt, now time.Time) (Totals, *RejectError) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
+	isSame := func(r complaintRecord) bool { return reporter.made(r) && r.SubmittedAt.Equal(submittedAt) }
+	if slices.ContainsFunc(c.recentLocked(source, now), isSame) {
+		return c.totalsLocked(source, now), nil
+	}
 	if rejection := c.checkLocked(source, reporter, now); rejection != nil {
 		return c.totalsLocked(source, now), rejection
 	}
@@ -143,7 +145,7 @@ func (c *Counter) Add(source netip.Prefix, reporter Reporter, submittedAt, now t
 		weight = min(1, maxFullWeightComplaints/float64(activity.sourceCount))
 	}
 	c.reporters[reporter.NodeHash] = activity
-	c.changed = true
+	c.unsaved[source] = true
 
 	if len(c.sources[source]) < maxReportersPerSource {
 		record := complaintRecord{Reporter: reporter, At: now, Weight: weight, SubmittedAt: submittedAt}
@@ -196,7 +198,7 @@ func (c *Counter) Forget(prefixes []netip.Prefix) {
 	for source := range c.history {
 		if _, ok := unblocked.Covering(source); ok {
 			delete(c.history, source)
-			c.historyChanged = true
+			c.unsaved[source] = true
 		}
 	}
 }
@@ -274,7 +276,7 @@ func (c *Counter) deleteFunc(source netip.Prefix, del func(complaintRecord) bool
 	}
 
 	c.entryCount -= len(before) - len(remaining)
-	c.changed = true
+	c.unsaved[source] = true
 	c.sources[source] = remaining
 	if len(remaining) == 0 {
 		delete(c.sources, source)
@@ -304,38 +306,4 @@ func (c *Counter) evict(now time.Time) {
 		}
 		c.deleteSource(source)
 	}
-}
-
-// Save returns the encoded complaints for Load. It returns false if nothing has changed since the last call.
-func (c *Counter) Save() ([]byte, bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return store.EncodeIfDirty(c.sources, &c.changed)
-}
-
-// Load fills an empty Counter from the output of Save.
-func (c *Counter) Load(data []byte, now time.Time) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-
-	sources := map[netip.Prefix][]complaintRecord{}
-	if err := json.Unmarshal(data, &sources); err != nil {
-		return fmt.Errorf("cannot decode saved complaints: %w", err)
-	}
-
-	// The activity of the reporters is not saved, so derive it from their complaints.
-	c.sources = sources
-	for _, list := range sources {
-		c.entryCount += len(list)
-		for _, complaint := range list {
-			activity := c.recentActivity(complaint.Reporter, now)
-			if complaint.At.Before(activity.windowStart) {
-				activity.windowStart = complaint.At
-			}
-			activity.sourceCount++
-			c.reporters[complaint.NodeHash] = activity
-		}
-	}
-	c.expireLocked(now)
-	return nil
 }

@@ -6,8 +6,6 @@ import (
 	"net/netip"
 	"testing"
 	"time"
-
-	"github.com/google/go-cmp/cmp"
 )
 
 var now = time.Date(2026, 12, 23, 12, 0, 0, 0, time.UTC)
@@ -28,7 +26,8 @@ func TestCounterLimitsSingleReporter(t *testing.T) {
 
 	// It repeats its complaint.
 	for i := range 10_000 {
-		_, err := counter.Add(source(0), Reporter{NodeHash: reporter}, now, now)
+		later := now.Add(time.Duration(i+1) * time.Millisecond)
+		_, err := counter.Add(source(0), Reporter{NodeHash: reporter}, later, later)
 		if err == nil || err.Cause != CauseDuplicate {
 			t.Fatalf("repetition %d of Add = %v, want a duplicate error", i+1, err)
 		}
@@ -93,37 +92,6 @@ func TestCounterSizeIsBounded(t *testing.T) {
 	if counter.entryCount != 0 || len(counter.reporters) != 0 || len(counter.sources) != 0 {
 		t.Errorf("a day later: %d entries, %d reporters and %d sources, want none",
 			counter.entryCount, len(counter.reporters), len(counter.sources))
-	}
-}
-
-func TestCounterSurvivesSaveAndLoad(t *testing.T) {
-	counter := NewCounter()
-	// Nine reporters have complained four hours apart, so six of them within the last day.
-	for reporter := range uint64(9) {
-		age := time.Duration(reporter) * 4 * time.Hour
-		counter.Add(source(1), Reporter{NodeHash: reporter}, now, now.Add(-age))
-	}
-
-	text, ok := counter.Save()
-	if !ok {
-		t.Error("first Save reported no change, want one")
-	}
-	if _, changed := counter.Save(); changed {
-		t.Error("second Save reported a change, want none")
-	}
-
-	restored := NewCounter()
-	if err := restored.Load(text, now); err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(counter.Totals(source(1), now), restored.Totals(source(1), now)); diff != "" {
-		t.Errorf("Totals after Load mismatch (-want +got):\n%s", diff)
-	}
-	if restored.entryCount != 6 {
-		t.Errorf("Load restored %d entries, want the 6 of the last day", restored.entryCount)
-	}
-	if err := restored.Check(source(1), Reporter{NodeHash: 2}, now); err == nil || err.Cause != CauseDuplicate {
-		t.Errorf("Check after a restart = %v, want a duplicate error", err)
 	}
 }
 

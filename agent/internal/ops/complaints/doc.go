@@ -10,6 +10,7 @@
 //
 // In a cluster, a complaint that the local log does not confirm goes to the peers (forward.go, peers.go), and the
 // complaints of all nodes add up (tally.go). A user can withdraw a complaint, which may end a block (withdrawal.go).
+// A complaint is on disk before it is acknowledged (save.go).
 package complaints
 
 import "fmt"

@@ -32,7 +32,6 @@ func (in *Inbox) forward(pending *pendingComplaint) {
 
 	pending.answeredBy = map[string]bool{}
 	in.forwarded = append(in.forwarded, pending)
-	in.queueChanged = true
 	in.forwardWakeup.Notify()
 }
 
@@ -97,7 +96,6 @@ func (in *Inbox) forwardOnce(ctx context.Context) bool {
 
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	in.queueChanged = in.queueChanged || len(remaining) < len(list)
 	in.forwarded = append(remaining, in.forwarded[len(list):]...)
 	in.stats.Unreachable = unreachable
 	return len(list) > 0

@@ -39,24 +39,24 @@ func (p *oldPeer) Query(_ context.Context, _ string, request []byte) ([]byte, er
 }
 
 func TestQueueForPeerIsBoundedAndExpires(t *testing.T) {
-	state := storetest.Open(t, t.TempDir())
 	synctest.Test(t, func(t *testing.T) {
 		log := slog.New(slog.DiscardHandler)
 		peer := new(oldPeer)
 		inbox := NewInbox(InboxOptions{
-			Block:    config.DefaultBlock(),
-			Table:    block.New(block.Options{Origin: "mx1"}),
-			State:    state,
-			Counter:  NewCounter(),
-			Warnings: health.NewWarnings(log),
-			Log:      log,
-			Logs:     func() []stream.Input { return nil },
-			Cluster:  peer,
+			Block:         config.DefaultBlock(),
+			Table:         block.New(block.Options{Origin: "mx1"}),
+			State:         storetest.Open(t, t.TempDir()),
+			UserEstimator: new(UserEstimator),
+			Counter:       NewCounter(),
+			Warnings:      health.NewWarnings(log),
+			Log:           log,
+			Logs:          func() []stream.Input { return nil },
+			Cluster:       peer,
 		})
 		submit := func(n int, user, text string) {
 			for range n {
 				request := control.Complaint{Reporter: user, Text: []byte(text), Later: true}
-				if _, err := inbox.Complain(t.Context(), "root", request); err != nil {
+				if _, err := inbox.submit(t.Context(), "root", request); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -108,7 +108,7 @@ func TestReportAboutMailFromPrivatePeerIsForwarded(t *testing.T) {
 }
 
 func TestReportsLeaveRoomForComplaints(t *testing.T) {
-	inbox := new(Inbox)
+	inbox := &Inbox{unsaved: map[string]*submission{}}
 	var err error
 	for range maxPendingComplaints {
 		err = inbox.enqueue(newPending(submission{IsReport: true}))

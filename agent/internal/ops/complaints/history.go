@@ -1,12 +1,9 @@
 package complaints
 
 import (
-	"encoding/json"
 	"net/netip"
 	"slices"
 	"time"
-
-	"github.com/mxshield/mxshield/agent/internal/store"
 )
 
 // This file keeps the history of complaints, from which withdrawal.go decides whether a block ends. The history affects
@@ -33,7 +30,7 @@ func (c *Counter) remember(source netip.Prefix, complaints []complaintRecord) {
 		isFull := len(past) >= maxHistoryPerSource || past == nil && len(c.history) >= maxEntries
 		if !isFull && !slices.ContainsFunc(past, isSame) {
 			c.history[source] = append(past, pastComplaint{complaintRecord: complaint})
-			c.historyChanged = true
+			c.unsaved[source] = true
 		}
 	}
 }
@@ -46,7 +43,7 @@ func (c *Counter) markWithdrawn(source netip.Prefix, withdrawal *pendingComplain
 	for i, past := range c.history[source] {
 		if past.WithdrawnAt.IsZero() && withdrawal.retracts(past.complaintRecord) {
 			c.history[source][i].WithdrawnAt = withdrawal.At
-			c.historyChanged = true
+			c.unsaved[source] = true
 			found = true
 		}
 	}
@@ -82,19 +79,5 @@ func (c *Counter) pruneHistory(source netip.Prefix, del func(pastComplaint) bool
 	if len(c.history[source]) == 0 {
 		delete(c.history, source)
 	}
-	c.historyChanged = true
-}
-
-// saveHistory is like Save, for the history.
-func (c *Counter) saveHistory() ([]byte, bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return store.EncodeIfDirty(c.history, &c.historyChanged)
-}
-
-// loadHistory restores what saveHistory has returned.
-func (c *Counter) loadHistory(data []byte) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return json.Unmarshal(data, &c.history)
+	c.unsaved[source] = true
 }

@@ -46,24 +46,25 @@ type Inbox struct {
 	opts          InboxOptions
 	wakeup        wake.Signal // wakes Run
 	forwardWakeup wake.Signal // wakes RunForwarding
-	mustSave      atomic.Bool // a withdrawal, or a complaint that supports a block, must not wait for saveInterval
+
+	syncMu       sync.Mutex    // held while sync waits for the disk
+	syncsStarted atomic.Uint64 // number of commits that sync has started
+	syncErr      error         // result of the last one; guarded by syncMu
 
 	mu           sync.Mutex // guards the fields below
 	queue        []*pendingComplaint
 	currentBatch []*pendingComplaint          // complaints in the current log search
 	forwarded    []*pendingComplaint          // complaints that wait for peers, oldest first
 	fromPeers    map[uint64]*pendingComplaint // complaints that peers have forwarded, by ID
-	queueChanged bool                         // saveQueue has something to save
 	stats        control.Complaints
+
+	unsaved         map[string]*submission // changed records by key; nil deletes a record
+	rejectedChanged bool                   // stats.Rejected has changed since the last commit
 }
 
 const (
-	complaintsKey     = "complaints" // key in the state file
-	historyKey        = "complaint history"
-	userEstimatorKey  = "readers"
-	queueKey          = "complaint queue"
-	queueSaveInterval = 5 * time.Second
-	saveInterval      = 5 * time.Minute // time between saves; a crash loses the complaints since the last save
+	recheckInterval = 5 * time.Second // how often Run looks for new blocks and suspended peers
+	expiryInterval  = 5 * time.Minute // how often Run removes old complaints
 
 	maxPendingComplaints = 20_000 // limits the queue of unverified complaints
 	reservedForUsers     = 2000   // places in that queue that reports cannot take, because anybody can send those
@@ -108,29 +109,12 @@ func NewInbox(o InboxOptions) *Inbox {
 	in := &Inbox{opts: o, wakeup: wake.New(), forwardWakeup: wake.New()}
 	in.fromPeers = map[uint64]*pendingComplaint{}
 	in.stats.Refused = map[string]uint64{}
-	now := in.trustedNow()
+	in.unsaved = map[string]*submission{}
 
-	if saved := o.State.TakePersistedValue(complaintsKey); saved != nil {
-		if err := o.Counter.Load(saved, now); err != nil {
-			o.Log.Warn("cannot restore spam complaints from the state file; discarding them", "error", err)
-		}
-	}
-	if saved := o.State.TakePersistedValue(historyKey); saved != nil {
-		if err := o.Counter.loadHistory(saved); err != nil {
-			o.Log.Warn("cannot restore the history of complaints from the state file; discarding it", "error", err)
-		}
-	}
-	if saved := o.State.TakePersistedValue(userEstimatorKey); saved != nil {
-		if err := o.UserEstimator.Load(saved); err != nil {
-			o.Log.Warn("cannot restore the count of active users from the state file; starting a new count",
-				"error", err)
-		}
-	}
-	if saved := o.State.TakePersistedValue(queueKey); saved != nil {
-		if err := in.loadQueue(saved); err != nil {
-			o.Log.Warn("cannot restore queued complaints from the state file; discarding them", "error", err)
-		}
-	}
+	in.restore()
+	o.State.RegisterMany(in.save)
+	o.State.Register(userEstimatorKey, o.UserEstimator.Save)
+	o.State.OnRecreate(in.markAllUnsaved)
 
 	in.scoreLocalComplaints()
 	return in
@@ -141,13 +125,24 @@ func NewInbox(o InboxOptions) *Inbox {
 func (in *Inbox) trustedNow() time.Time { return in.opts.Table.TrustedNow(time.Now()) }
 
 // Complain serves `mxshieldctl complain`, which submits a spam complaint. caller stands in for the complaining user if
-// the request names none.
+// the request names none. It reports success only when the complaint or its effects are on disk.
 func (in *Inbox) Complain(ctx context.Context, caller string, req control.Complaint) (control.ComplaintResult, error) {
 	response, err := in.submit(ctx, caller, req)
-	err = in.recordRejection(err, isReport(req) || errors.Is(err, errReportInJunk))
+	rejection, isRejected := errors.AsType[*RejectError](err)
+	isDuplicate := isRejected && rejection.Cause == CauseDuplicate
+	appearsInStatus := isReport(req) || errors.Is(err, errReportInJunk)
+	err = in.recordRejection(err, appearsInStatus)
 
-	// Report success for an asynchronous complaint. The script that submitted it cannot act on an error, and the MTA
-	// that runs the script might bounce the mail.
+	// The reply to a duplicate confirms the first complaint, whose request may have timed out. After --later, only the
+	// status shows why a report was rejected.
+	if err == nil || isDuplicate || appearsInStatus && req.Later {
+		if err := in.sync(); err != nil {
+			return control.ComplaintResult{}, err
+		}
+	}
+
+	// Report success for an asynchronous complaint that was rejected. The script that submitted it cannot act on a
+	// rejection, and the MTA that runs the script might bounce the mail.
 	if apiErr, ok := errors.AsType[*control.Error](err); ok && req.Later {
 		return control.ComplaintResult{Words: apiErr.Text}, nil // Words is the message for the user
 	}
@@ -173,7 +168,6 @@ func (in *Inbox) submit(
 		in.withdraw(pending)
 		if len(in.peerNames()) == 0 {
 			in.finishWithdrawal(ctx, pending)
-			in.wakeup.Notify() // Run saves the change
 			return pending.result, nil
 		}
 		result = pending.result
@@ -311,7 +305,7 @@ func (in *Inbox) recordRejection(err error, isReport bool) error {
 		report := control.RejectedReport{Time: in.trustedNow().UTC(), Reason: rejection.Text}
 		in.stats.Rejected = append(in.stats.Rejected, report)
 		in.stats.Rejected = in.stats.Rejected[max(0, len(in.stats.Rejected)-maxRejectedReports):]
-		in.queueChanged = true
+		in.rejectedChanged = true
 	}
 	in.mu.Unlock()
 	if in.opts.Warnings.ShouldLog("complaint "+string(rejection.Cause), time.Minute, time.Now()) {
@@ -328,23 +322,20 @@ func (in *Inbox) recordRejection(err error, isReport bool) error {
 // Run verifies queued complaints until ctx is done. It may be called again after a panic.
 func (in *Inbox) Run(ctx context.Context) {
 	in.wakeup.Notify() // an earlier Run may have left complaints in the queue
-	saveTicks := time.Tick(saveInterval)
-	defer in.save()
+	expiryTicks := time.Tick(expiryInterval)
+	recheckTick := task.NextTick(recheckInterval)
 	var suspended []string
-	queueTicks := task.NextTick(queueSaveInterval)
 
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-saveTicks:
+		case <-expiryTicks:
 			in.opts.Counter.Expire(in.trustedNow())
 			in.expireHistory(in.trustedNow())
-			in.save()
-		case <-queueTicks:
-			queueTicks = task.NextTick(queueSaveInterval)
+		case <-recheckTick:
+			recheckTick = task.NextTick(recheckInterval)
 			in.expireOutcomes(in.trustedNow())
-			in.saveQueue()
 			in.liftWithdrawnBlocks()
 
 			// The scores may include the complaints of a peer that has been suspended since.
@@ -357,28 +348,11 @@ func (in *Inbox) Run(ctx context.Context) {
 		case <-in.wakeup:
 			in.verifyNextBatch(ctx)
 		}
-
-		if in.mustSave.Swap(false) {
-			in.save()
-		}
-	}
-}
-
-func (in *Inbox) save() {
-	in.saveQueue()
-	if data, changed := in.opts.Counter.Save(); changed {
-		in.opts.State.Put(complaintsKey, data)
-	}
-	if data, changed := in.opts.Counter.saveHistory(); changed {
-		in.opts.State.Put(historyKey, data)
-	}
-	if data, changed := in.opts.UserEstimator.Save(); changed {
-		in.opts.State.Put(userEstimatorKey, data)
 	}
 }
 
 // verifyNextBatch searches the log for the messages of the oldest complaints, and counts those that it finds. It
-// completes or forwards each complaint. If ctx is done first, the batch remains for saveQueue.
+// completes or forwards each complaint. If ctx is done first, the batch remains in the state file.
 func (in *Inbox) verifyNextBatch(ctx context.Context) {
 	if ctx.Err() != nil {
 		return
@@ -393,7 +367,7 @@ func (in *Inbox) verifyNextBatch(ctx context.Context) {
 	defer func() { // after a panic, fail the rest of the batch: a retry might panic again
 		if ctx.Err() == nil {
 			for _, pending := range batch[handled:] {
-				pending.answer(control.ComplaintResult{}, errInternal)
+				in.finish(pending, errInternal)
 			}
 		}
 	}()
@@ -411,7 +385,6 @@ func (in *Inbox) verifyNextBatch(ctx context.Context) {
 	}
 	in.mu.Lock()
 	in.currentBatch = nil
-	in.queueChanged = true
 	in.mu.Unlock()
 
 	// Pause, so that searching takes at most a fifth of a CPU. A busy host writes gigabytes of log a day and
@@ -484,16 +457,31 @@ func (in *Inbox) wasResent(pending *pendingComplaint, senderOnArrival string) bo
 	return isPlainAddress(senderOnArrival) && in.clusterHash(senderOnArrival) != pending.SenderHash
 }
 
-// complete ends the verification of a complaint. Only the node on which it was submitted records a rejection.
+// complete ends the verification of a complaint with its outcome so far.
 func (in *Inbox) complete(pending *pendingComplaint) {
-	switch {
-	case pending.rejection == nil:
-		pending.answer(pending.result, nil)
-	case pending.isFromPeer:
-		pending.answer(pending.result, pending.rejection)
-	default:
-		pending.answer(pending.result, in.recordRejection(pending.rejection, pending.IsReport))
+	if pending.rejection == nil {
+		in.finish(pending, nil)
+	} else {
+		in.finish(pending, pending.rejection)
 	}
+}
+
+// finish deletes a complaint from the state file and answers it. Only the node on which it was submitted records a
+// rejection.
+func (in *Inbox) finish(pending *pendingComplaint, err error) {
+	// A commit asks one component after another for its changes. One that is under way may have missed the effects of
+	// this complaint, such as an incident, so it must not include the deletion.
+	in.opts.State.BeginChange()
+	defer in.opts.State.EndChange()
+
+	if !pending.isFromPeer {
+		err = in.recordRejection(err, pending.IsReport)
+	}
+
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.deleteLocked(pending)
+	pending.answer(pending.result, err)
 }
 
 const wordsWithdrawn = "the complaint was withdrawn"
@@ -569,9 +557,6 @@ func (in *Inbox) countVerifiedComplaint(
 	complaints := in.engineInput(pending.Client, tally, now)
 	complaints.IsNew = true
 	in.opts.Submit(complaints)
-	if complaints.Weight >= MaxReporters {
-		in.mustSave.Store(true)
-	}
 
 	in.mu.Lock()
 	in.stats.Counted++

@@ -149,6 +149,7 @@ func (in *Inbox) AnswerPeer(peer string, encoded []byte) ([]byte, bool) {
 
 // verifyForPeer queues the complaints that are new, and returns the outcomes of those that are complete.
 func (in *Inbox) verifyForPeer(list []submission) (outcomes []outcome) {
+	var complete []*pendingComplaint
 	for _, s := range list {
 		pending := in.acceptFromPeer(s)
 		if pending == nil {
@@ -157,9 +158,21 @@ func (in *Inbox) verifyForPeer(list []submission) (outcomes []outcome) {
 
 		select {
 		case <-pending.answered:
-			outcomes = append(outcomes, in.outcomeOf(pending))
+			complete = append(complete, pending)
 		default:
 		}
+	}
+
+	// The peer deletes a complaint when it gets the outcome, so the effects must be on disk first. A rejection has none.
+	// On a slow disk, this request may time out, but the peer's next one need not wait again.
+	isUnsaved := func(p *pendingComplaint) bool { return p.err == nil && !p.isOutcomeSaved.Load() }
+	if slices.ContainsFunc(complete, isUnsaved) && in.sync() != nil {
+		complete = slices.DeleteFunc(complete, isUnsaved)
+	}
+
+	for _, pending := range complete {
+		pending.isOutcomeSaved.Store(true)
+		outcomes = append(outcomes, in.outcomeOf(pending))
 	}
 	return outcomes
 }

@@ -89,18 +89,19 @@ func (n *testNode) start() {
 	synctest.Wait()
 }
 
-// shutDown saves the state of a node that has not been started, as if it were stopped before its next log search.
-func (n *testNode) shutDown() {
-	ctx, cancel := context.WithCancel(n.t.Context())
-	cancel()
-	n.Run(ctx)
-}
-
 // restart shuts down a node that has not been started, and loads its state again.
 func (n *testNode) restart() {
 	n.t.Helper()
-	n.shutDown()
-	if err := errors.Join(n.options.State.Commit(), n.options.State.Close()); err != nil {
+	if err := n.options.State.Commit(); err != nil {
+		n.t.Fatal(err)
+	}
+	n.crash()
+}
+
+// crash loads the state of a node that has not been started, and so discards what has not been committed.
+func (n *testNode) crash() {
+	n.t.Helper()
+	if err := n.options.State.Close(); err != nil {
 		n.t.Fatal(err)
 	}
 	n.load()
@@ -299,10 +300,9 @@ func TestWithdrawnComplaintIsNotRestored(t *testing.T) {
 		spam := node.deliver("4Xk1ZW2cJh")
 		node.complainLater("anna", spam)
 		node.complainLater("ben", spam)
-		node.shutDown() // saves both
 		node.withdrawLater("anna")
 
-		node.restart()
+		node.crash()
 		node.start()
 
 		if got := node.statusAfter(time.Minute).Counted; got != 1 {

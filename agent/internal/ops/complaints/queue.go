@@ -1,9 +1,7 @@
 package complaints
 
 import (
-	"encoding/json"
 	"maps"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -11,7 +9,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// This file holds the complaints that are not complete yet, and saves them in the state file.
+// This file holds the complaints that are not complete yet.
 
 // A submission is the part of a pendingComplaint that is saved, and sent to peers. It does not change once queued.
 type submission struct {
@@ -36,6 +34,8 @@ type pendingComplaint struct {
 	isFromPeer     bool
 	foundComplaint bool        // the withdrawal has retracted a complaint on this node
 	withdrawn      atomic.Bool // the user has retracted the complaint
+	isDeleted      bool        // the state file no longer needs the submission; guarded by Inbox.mu
+	isOutcomeSaved atomic.Bool // the effects of a peer's submission are on disk
 
 	// These fields hold the outcome so far. They belong to Run, and then to RunForwarding.
 	result     control.ComplaintResult
@@ -79,7 +79,7 @@ func (in *Inbox) enqueue(pending *pendingComplaint) error {
 	}
 
 	in.queue = append(in.queue, pending)
-	in.queueChanged = true
+	in.storeLocked(pending)
 	in.wakeup.Notify()
 	return nil
 }
@@ -98,46 +98,6 @@ func (in *Inbox) nextBatch() []*pendingComplaint {
 	return in.currentBatch
 }
 
-// savedQueue is the value of queueKey in the state file.
-type savedQueue struct {
-	Pending  []submission             `json:"pending,omitempty"`
-	Rejected []control.RejectedReport `json:"rejected,omitempty"`
-}
-
-// saveQueue saves the incomplete complaints, except those that a peer will send again.
-func (in *Inbox) saveQueue() {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	if !in.queueChanged {
-		return
-	}
-
-	saved := savedQueue{Rejected: in.stats.Rejected}
-	for _, pending := range slices.Concat(in.forwarded, in.currentBatch, in.queue) {
-		if !pending.isFromPeer && !pending.withdrawn.Load() {
-			saved.Pending = append(saved.Pending, pending.submission)
-		}
-	}
-
-	data, _ := json.Marshal(saved) // addTime keeps out the times that do not encode
-	in.opts.State.Put(queueKey, data)
-	in.queueChanged = false
-}
-
-// loadQueue restores what saveQueue has saved. The complaints start again with a search of the local log.
-func (in *Inbox) loadQueue(data []byte) error {
-	var saved savedQueue
-	if err := json.Unmarshal(data, &saved); err != nil {
-		return err
-	}
-
-	in.stats.Rejected = saved.Rejected
-	for _, s := range saved.Pending {
-		in.queue = append(in.queue, newPending(s))
-	}
-	return nil
-}
-
 // expireOutcomes discards the old outcomes that were kept for the peers and for the status.
 func (in *Inbox) expireOutcomes(now time.Time) {
 	in.mu.Lock()
@@ -146,6 +106,6 @@ func (in *Inbox) expireOutcomes(now time.Time) {
 	maps.DeleteFunc(in.fromPeers, func(_ uint64, p *pendingComplaint) bool { return now.Sub(p.At) > outcomeLifetime })
 	for len(in.stats.Rejected) > 0 && now.Sub(in.stats.Rejected[0].Time) > reportLifetime {
 		in.stats.Rejected = in.stats.Rejected[1:]
-		in.queueChanged = true
+		in.rejectedChanged = true
 	}
 }

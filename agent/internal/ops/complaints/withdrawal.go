@@ -64,7 +64,7 @@ func (in *Inbox) withdrawPending(source netip.Prefix, withdrawal *pendingComplai
 		isMatch := source.Contains(pending.Client) && withdrawal.retracts(record)
 		if isMatch && !pending.isWithdrawal() && !pending.withdrawn.Swap(true) {
 			found = true
-			in.queueChanged = true
+			in.deleteLocked(pending)
 		}
 	}
 	return found
@@ -86,7 +86,6 @@ func (in *Inbox) finishWithdrawal(ctx context.Context, withdrawal *pendingCompla
 	if in.opts.Counter.markWithdrawn(source, withdrawal) {
 		withdrawal.result.Source = source
 		withdrawal.confirm()
-		in.mustSave.Store(true)
 		in.liftIfWithdrawn(source)
 	}
 }
