@@ -61,6 +61,10 @@ type AbuseIPDBStatus struct {
 	Waiting int       `json:"waiting"`           // number of reports queued for sending
 	Problem string    `json:"problem,omitempty"` // why reports cannot be sent, if they cannot
 	Next    time.Time `json:"next,omitzero"`     // time of the next retry
+
+	Withdrawals       []netip.Addr `json:"withdrawals,omitempty"`        // addresses whose reports are queued for withdrawal
+	WithdrawalProblem string       `json:"withdrawal_problem,omitempty"` // why withdrawals cannot be sent, if they cannot
+	NextWithdrawal    time.Time    `json:"next_withdrawal,omitzero"`     // time of the next retry of a withdrawal
 }
 
 // reportTimeout limits the time that an abuse report request waits for the Internet registries and the MTA. It is

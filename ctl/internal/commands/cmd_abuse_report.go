@@ -125,11 +125,32 @@ func formatAbuseIPDBResult(record *control.AbuseIPDB) string {
 		hint.Count(record.Reporters, "reporter", "reporters"), formatTime(record.Last))
 }
 
-// printAbuseIPDBStatus prints how many reports were sent to AbuseIPDB and how many are queued.
+// printAbuseIPDBStatus prints how many reports were sent to AbuseIPDB and how many are queued. A second line
+// shows the queued withdrawals.
 func printAbuseIPDBStatus(status *control.AbuseIPDBStatus, field fieldPrinter) {
 	text := fmt.Sprintf("%d reported in the last 24 hours, %d queued", status.Sent, status.Waiting)
 	if status.Problem != "" {
 		text += "; next attempt at " + formatTime(status.Next) + ": " + status.Problem
 	}
 	field("AbuseIPDB", "%s", text)
+
+	if len(status.Withdrawals) > 0 {
+		field("", "%s", formatWithdrawals(status))
+	}
+}
+
+// formatWithdrawals describes the queued withdrawals, as in "2 withdrawals queued: 192.0.2.7, 192.0.2.8".
+func formatWithdrawals(status *control.AbuseIPDBStatus) string {
+	const maxShown = 5
+	count := len(status.Withdrawals)
+	shown := status.Withdrawals[:min(count, maxShown)]
+
+	text := hint.Count(count, "withdrawal", "withdrawals") + " queued: " + hint.List(shown)
+	if count > maxShown {
+		text += fmt.Sprintf(" and %d more (see mxshieldctl status -o json)", count-maxShown)
+	}
+	if status.WithdrawalProblem != "" {
+		text += "; next attempt at " + formatTime(status.NextWithdrawal) + ": " + status.WithdrawalProblem
+	}
+	return text
 }

@@ -36,19 +36,32 @@ func (r *Reporter) openAbuseIPDB() {
 	}
 	r.abuseIPDB = NewAbuseIPDB(AbuseIPDBURL, key, control.AgentName())
 
-	if !cfg.Report || r.opts.DryRun {
-		return
+	policy := Policy{
+		MayReport:            r.mayReport,
+		UnblockedSince:       r.unblockedSince,
+		OnWithdrawalRejected: r.warnOfRejectedWithdrawal,
 	}
+	outbox := NewOutbox(r.abuseIPDB, policy, r.opts.State.TakePersistedValue(outboxKey))
 
-	policy := Policy{MayReport: r.mayReport, UnblockedSince: r.unblockedSince}
-	r.Outbox = NewOutbox(r.abuseIPDB, policy, r.opts.State.TakePersistedValue(outboxKey))
-	r.opts.State.Register(outboxKey, r.Outbox.Save)
+	// An operator may turn reporting off because of wrong reports, which must still be withdrawn.
+	if r.sendsReports() || outbox.mayNeedWithdrawals() {
+		r.Outbox = outbox
+		r.opts.State.Register(outboxKey, outbox.Save)
+	}
+}
+
+// sendsReports reports whether new reports may go to AbuseIPDB.
+func (r *Reporter) sendsReports() bool { return r.opts.AbuseIPDB.Report && !r.opts.DryRun }
+
+func (r *Reporter) warnOfRejectedWithdrawal(addr netip.Addr) {
+	r.opts.Warnings.WarnEvent("abuseipdb rejection", fmt.Sprintf(
+		"AbuseIPDB rejected the withdrawal of the report about %s; delete it in your account at abuseipdb.com", addr), nil)
 }
 
 // mayReport reports whether a queued report may be sent. No operator reviews it, so it has more conditions than a mail.
 func (r *Reporter) mayReport(ctx context.Context, addr netip.Addr) bool {
 	now := time.Now()
-	if r.opts.IsFilteringOff() || r.checkReportable(addr, now) != nil {
+	if !r.sendsReports() || r.opts.IsFilteringOff() || r.checkReportable(addr, now) != nil {
 		return false
 	}
 	return !r.mayHaveStaleList(ctx, addr, now) && !r.IsKnownToPeer(ctx, addr)
@@ -89,7 +102,7 @@ var reportableCauses = []block.Cause{block.Dictionary, block.RelayProbe, block.A
 // ReportBlock queues a report about a source that this host has just blocked, unless the block was only renewed or is
 // based on old log lines.
 func (r *Reporter) ReportBlock(verdict *score.Verdict, client netip.Addr, result *block.Result, now time.Time) {
-	if r == nil || r.Outbox == nil || r.opts.IsFilteringOff() {
+	if r == nil || r.Outbox == nil || !r.sendsReports() || r.opts.IsFilteringOff() {
 		return
 	}
 	if result.Already || !slices.Contains(reportableCauses, verdict.Cause) {
@@ -110,7 +123,7 @@ func (r *Reporter) ReportBlock(verdict *score.Verdict, client netip.Addr, result
 	}
 }
 
-// Run sends the queued reports to AbuseIPDB until ctx is done.
+// Run sends the queued reports and withdrawals to AbuseIPDB until ctx is done.
 func (r *Reporter) Run(ctx context.Context) {
 	if r.Outbox == nil {
 		return
@@ -136,6 +149,12 @@ func (r *Reporter) Status(status *control.Status, warnings map[string]string) {
 		warnings["abuseipdb reports"] = fmt.Sprintf(
 			"cannot send reports to AbuseIPDB (%s queued, next attempt at %s): %s",
 			hint.Count(outbox.Waiting, "report", "reports"), control.LocalTime(outbox.Next), outbox.Problem)
+	}
+	if outbox.WithdrawalsFail {
+		warnings["abuseipdb withdrawals"] = fmt.Sprintf(
+			"cannot withdraw reports from AbuseIPDB (%s queued, next attempt at %s): %s",
+			hint.Count(len(outbox.Withdrawals), "withdrawal", "withdrawals"),
+			control.LocalTime(outbox.NextWithdrawal), outbox.WithdrawalProblem)
 	}
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -78,6 +77,8 @@ type Policy struct {
 	MayReport func(context.Context, netip.Addr) bool
 	// UnblockedSince reports whether an operator has unblocked the source since it was reported.
 	UnblockedSince func(a netip.Addr, reported time.Time) bool
+	// OnWithdrawalRejected is called if AbuseIPDB has rejected a withdrawal as invalid, so that it is not repeated.
+	OnWithdrawalRejected func(netip.Addr)
 }
 
 // errNoLongerReportable is the result of a report that Policy.MayReport has rejected.
@@ -87,17 +88,20 @@ var errNoLongerReportable = retry.Permanent(errors.New("the source may no longer
 //
 // A report waits in the queue for reportDelay. ProcessNext then sends it, unless the Policy no longer allows that. The
 // Outbox remembers each reported address for a day, so that it reports the address only once, and so that it can
-// withdraw the report if an operator unblocks the address. After a failure, the whole queue waits for the retry.
+// withdraw the report if an operator unblocks the address; see withdrawals.go. After a failure, the whole queue waits
+// for the retry.
 type Outbox struct {
 	service ReportService
 	policy  Policy
 
-	mu               sync.Mutex // guards the fields below
-	state            outboxState
-	backoff          retry.Backoff // not persisted, because the problem may have been fixed before a restart
-	lastError        string        // the failure that started the current backoff delay
-	nextWithdrawalAt time.Time     // earliest time for the next withdrawal
-	dirty            bool          // state has changed since the last Save
+	mu        sync.Mutex // guards the fields below
+	state     outboxState
+	backoff   retry.Backoff // not persisted, because the problem may have been fixed before a restart
+	lastError string        // the failure that started the current backoff delay
+	dirty     bool          // state has changed since the last Save
+
+	withdrawalBackoff   retry.Backoff
+	lastWithdrawalError string
 }
 
 // outboxState is the persistent part of an Outbox.
@@ -105,11 +109,15 @@ type outboxState struct {
 	Queue            []*IPReport              `json:"waiting,omitempty"` // queued reports, oldest first
 	ReportedAt       map[netip.Addr]time.Time `json:"done,omitempty"`
 	RateLimitedUntil time.Time                `json:"limit,omitzero"` // end of AbuseIPDB's rate limit
+
+	Withdrawals             []netip.Addr `json:"withdrawals,omitempty"` // queued withdrawals, in the order of sending
+	WithdrawalsLimitedUntil time.Time    `json:"withdrawal_limit,omitzero"`
 }
 
 // NewOutbox returns an Outbox. saved is the result of Save before the last restart.
 func NewOutbox(service ReportService, policy Policy, saved []byte) *Outbox {
-	o := &Outbox{service: service, policy: policy, backoff: retry.Backoff{Min: minBackoff, Max: maxBackoff}}
+	backoff := retry.Backoff{Min: minBackoff, Max: maxBackoff}
+	o := &Outbox{service: service, policy: policy, backoff: backoff, withdrawalBackoff: backoff}
 	if json.Unmarshal(saved, &o.state) != nil {
 		o.state = outboxState{}
 	}
@@ -119,12 +127,16 @@ func NewOutbox(service ReportService, policy Policy, saved []byte) *Outbox {
 	return o
 }
 
-// Add queues a report. It drops the report if the address is already queued or was reported in the last day.
+// Add queues a report. It drops the report if the address is already queued or was reported in the last day. It
+// also does so while a withdrawal for the address is queued, because that deletes all reports about it.
 func (o *Outbox) Add(report *IPReport, now time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 
 	if at, ok := o.state.ReportedAt[report.Source]; ok && now.Sub(at) < minReportInterval {
+		return
+	}
+	if slices.Contains(o.state.Withdrawals, report.Source) {
 		return
 	}
 	isQueued := slices.ContainsFunc(o.state.Queue, func(r *IPReport) bool { return r.Source == report.Source })
@@ -136,15 +148,17 @@ func (o *Outbox) Add(report *IPReport, now time.Time) {
 	o.dirty = true
 }
 
-// ProcessNext makes at most one request. It withdraws the report about a source that an operator has since unblocked,
-// or else processes the next report that is due. It returns true if the state may have changed and should be saved.
+// ProcessNext sends the next withdrawal and processes the next report, if they are due. It returns true if the state may
+// have changed and should be saved.
 func (o *Outbox) ProcessNext(ctx context.Context, now time.Time) bool {
-	if source, ok := o.nextWithdrawal(now); ok {
-		err := o.service.Withdraw(ctx, source)
-		o.recordWithdrawal(source, err, now)
-		return err == nil
-	}
+	queued := o.queueWithdrawals() // before reportNext removes the records of old reports
+	withdrew := o.withdrawNext(ctx, now)
+	reported := o.reportNext(ctx, now)
+	return queued || withdrew || reported
+}
 
+// reportNext sends or drops the next report that is due. It returns false if it has done neither.
+func (o *Outbox) reportNext(ctx context.Context, now time.Time) bool {
 	report := o.pruneAndPeek(now)
 	if report == nil {
 		return false
@@ -159,42 +173,6 @@ func (o *Outbox) ProcessNext(ctx context.Context, now time.Time) bool {
 	}
 	o.recordResult(report, err, now)
 	return true
-}
-
-// nextWithdrawal returns a source that was reported in the last day and that an operator has since unblocked.
-func (o *Outbox) nextWithdrawal(now time.Time) (netip.Addr, bool) {
-	o.mu.Lock()
-	reported := maps.Clone(o.state.ReportedAt) // a copy, so that the policy is called without the lock
-	wait := o.nextWithdrawalAt.Sub(now)
-	o.mu.Unlock()
-
-	// An implausibly long wait results from a wrong clock, and is ignored.
-	if wait > 0 && wait <= maxRateLimitWait {
-		return netip.Addr{}, false
-	}
-	for source, reportedAt := range reported {
-		if o.policy.UnblockedSince(source, reportedAt) {
-			return source, true
-		}
-	}
-	return netip.Addr{}, false
-}
-
-// recordWithdrawal records the result of a withdrawal request. AbuseIPDB allows only a few of them a day.
-func (o *Outbox) recordWithdrawal(addr netip.Addr, err error, now time.Time) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-
-	rateLimit, isRateLimited := errors.AsType[*fetch.RetryAfterError](err)
-	switch {
-	case err == nil:
-		delete(o.state.ReportedAt, addr)
-		o.dirty = true
-	case isRateLimited:
-		o.nextWithdrawalAt = rateLimit.Until
-	default:
-		o.nextWithdrawalAt = now.Add(minBackoff)
-	}
 }
 
 // pruneAndPeek drops what has expired. It then returns the head of the queue without removing it, or nil if no report
@@ -225,6 +203,7 @@ func (o *Outbox) expireLocked(now time.Time) {
 			o.dirty = true
 		} else if now.Sub(reportedAt) >= minReportInterval {
 			delete(o.state.ReportedAt, source)
+			o.dirty = true
 		}
 	}
 
@@ -278,8 +257,11 @@ func (o *Outbox) dropLocked(report *IPReport) {
 // OutboxStatus summarizes the delivery of reports to AbuseIPDB.
 type OutboxStatus struct {
 	control.AbuseIPDBStatus
-	RateLimited bool // sending is paused by AbuseIPDB's daily rate limit, not by an error
+	RateLimited     bool // sending is paused by AbuseIPDB's daily rate limit, not by an error
+	WithdrawalsFail bool // withdrawals are paused by an error
 }
+
+const rateLimitProblem = "daily rate limit reached"
 
 // Status returns the counters of the outbox and the reason for any pause.
 func (o *Outbox) Status(now time.Time) (s OutboxStatus) {
@@ -296,7 +278,7 @@ func (o *Outbox) Status(now time.Time) (s OutboxStatus) {
 		s.Problem = o.lastError
 		s.Next = backoffEnd
 	case now.Before(limitEnd):
-		s.Problem = "daily rate limit reached"
+		s.Problem = rateLimitProblem
 		s.Next = limitEnd
 		s.RateLimited = true
 	}
@@ -306,7 +288,15 @@ func (o *Outbox) Status(now time.Time) (s OutboxStatus) {
 			s.Sent++
 		}
 	}
+	o.addWithdrawalStatusLocked(&s, now)
 	return s
+}
+
+// mayNeedWithdrawals reports whether a withdrawal is queued, or a report can still be withdrawn.
+func (o *Outbox) mayNeedWithdrawals() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return len(o.state.Withdrawals)+len(o.state.ReportedAt) > 0
 }
 
 // Save returns the encoded state of the outbox. It returns false if the state has not changed since the last call.

@@ -451,3 +451,49 @@ func TestClientsThatMayBeLegitimateAreNotReported(t *testing.T) {
 		})
 	}
 }
+
+func TestReportIsWithdrawnAfterReportingIsTurnedOff(t *testing.T) {
+	agent, servers, _ := newReportingAgent(t)
+	guessAs(t, agent, "unknown", "198.18.0.1", 20)
+	agent.AbuseReporter.Outbox.ProcessNext(t.Context(), time.Now().Add(5*time.Minute))
+	agent.AbuseReporter.Outbox.ProcessNext(t.Context(), time.Now()) // clamps the time of the sent report to now
+	guessAs(t, agent, "unknown", "198.18.0.2", 20)
+	agent.Commit(t)
+
+	agent = agent.Restart(t, agenttest.Config(func(c *config.Config) { c.AbuseIPDB.Report = false }))
+	if agent.AbuseReporter.Outbox == nil {
+		t.Fatal("the agent has no outbox, want one for the withdrawal")
+	}
+	servers.requests = nil
+	unblock(t, agent, "198.18.0.1", 0, "")
+	guessAs(t, agent, "unknown", "198.18.0.3", 20)
+	for agent.AbuseReporter.Outbox.ProcessNext(t.Context(), time.Now().Add(time.Hour)) {
+	}
+
+	if len(servers.requests) != 1 || servers.requests[0] != "/clear-address ipAddress=198.18.0.1" {
+		t.Errorf("requests = %q, want only the withdrawal of 198.18.0.1", servers.requests)
+	}
+}
+
+func TestSentReportSurvivesCrash(t *testing.T) {
+	agent, _, _ := newReportingAgent(t)
+	guessUntilBlocked(t, agent, "198.18.0.1")
+	agent.Commit(t)
+	send := func() error {
+		source := netip.MustParseAddr("198.18.0.1")
+		draft, err := agent.AbuseReporter.DraftReport(t.Context(), source, "abuse@example.net", time.Now())
+		if err == nil {
+			_, err = agent.AbuseReporter.Send(t.Context(), "root", draft.Draft, time.Now())
+		}
+		return err
+	}
+	if err := send(); err != nil {
+		t.Fatal(err)
+	}
+
+	agent = agent.Restart(t)
+
+	if err := send(); !isConflict(err, "already sent") {
+		t.Errorf("a second report after the crash returned %v, want a conflict", err)
+	}
+}
