@@ -83,6 +83,14 @@ func (h accountHookHost) expectList(want string) {
 	}
 }
 
+// expectPrivateList checks that only root and Dovecot can read a list of accounts.
+func (h accountHookHost) expectPrivateList(path string) {
+	h.t.Helper()
+	if got, want := h.sh(`stat -c '%a %U:%G' "$1"`, path), "640 root:dovecot\n"; got != want {
+		h.t.Errorf("mode and owner of %s are %q, want %q", path, got, want)
+	}
+}
+
 // canSend reports whether the account can log in and submit a message.
 func (h accountHookHost) canSend(login string) bool {
 	o := lab.LegitimateOptions{Talk: longTimeouts, User: login, Password: "secret", To: []string{"user3@example.org"}}
@@ -183,6 +191,7 @@ func (h accountHookHost) installHooks(dovecotVersion string) {
 	hook := h.sh("cat /lock-account")
 	createListScript := hookExample(h.t, hook, "First create the list")
 	h.sh("umask 077\n" + createListScript)
+	h.expectPrivateList("/etc/dovecot/locked")
 	lockedPassdb := hookExample(h.t, hook, "For Dovecot "+dovecotVersion)
 	h.sh(addLockedPassdbScript, lockedPassdb)
 
@@ -229,10 +238,7 @@ func (h accountHookHost) testLockAndUnlock() {
 	h.sh("/unlock-account uSer1@example.org")
 	h.expectList("# comment\nuser4@example.org\nuser5@example.org\n")
 	h.eventually("the account is unlocked", func() bool { return h.canSend("user1@example.org") })
-	modeAndGroup := h.sh("stat -c '%a %G' /etc/dovecot/locked")
-	if want := "640 dovecot\n"; modeAndGroup != want {
-		t.Errorf("mode and group of the list are %q, want %q", modeAndGroup, want)
-	}
+	h.expectPrivateList("/etc/dovecot/locked")
 }
 
 // missingListScript deletes the list and runs unlock-account without it. It then leaves the lock file of a killed hook,
@@ -261,6 +267,7 @@ func (h accountHookHost) testUnusualInput() {
 	h.sh(missingListScript)
 	h.lock("o'brien@example.org")
 	h.expectList("o'brien@example.org\n")
+	h.expectPrivateList("/etc/dovecot/locked")
 
 	// Concurrent hooks neither lose a change nor add a duplicate.
 	h.sh(concurrentHooksScript)

@@ -169,6 +169,69 @@ func testJunkFolder(t *testing.T, kind lab.Kind, config string) {
 	expectQuickMove("INBOX", "Junk")
 }
 
+// useSystemUserScript makes user1 a system user with a shell, who owns the mailbox.
+const useSystemUserScript = `echo 'user1@example.org:x:1500:1500::/var/vmail/user1@example.org:/bin/sh' >>/etc/passwd
+chmod 711 /var/vmail
+chown -R 1500:1500 /var/vmail/user1@example.org
+sed -i '/^userdb/,/^}/d' /etc/dovecot/dovecot.conf
+printf '%s {\n  driver = passwd\n}\n' "$1" >>/etc/dovecot/dovecot.conf
+doveadm reload`
+
+// TestOnlyDovecotCanUseItsComplaintSocket checks that a system user can complain over IMAP, but not from a shell. It
+// starts with a socket that is open to all, and follows the remedy that the check command gives.
+func TestOnlyDovecotCanUseItsComplaintSocket(t *testing.T) {
+	testenv.Require(t, testenv.Slow)
+	t.Parallel()
+	for _, tt := range []struct {
+		title  string
+		kind   lab.Kind
+		userdb string // start of the section for system users
+	}{
+		{complainConfigTitle23, lab.KindSieve, "userdb"},
+		{complainConfigTitle24, lab.KindSieve24, "userdb passwd"},
+	} {
+		t.Run(string(tt.kind), func(t *testing.T) {
+			// The comments keep the manual's settings for later.
+			openConfig := strings.NewReplacer(
+				"group = dovecot", "#later group = dovecot",
+				"mode = 0660", "mode = 0666 #later mode = 0660",
+			).Replace(complainConfig(t, tt.title))
+			d := daemon{kind: tt.kind, logPath: "log/mail.log", options: lab.Options{Mailboxes: true, Extra: openConfig}}
+			r := d.newRig(t)
+			r.start()
+			r.installComplaintScripts()
+			h := accountHookHost{r, r.mta.(*lab.Postfix)}
+
+			agent := readFile(t, filepath.Join(binDir, "mxshield-agent"))
+			mustSucceed(t, os.WriteFile(filepath.Join(r.dir, "mta/dovecot/mxshield-agent"), []byte(agent), 0o755))
+			check := func() string { return h.sh("/etc/dovecot/mxshield-agent check 2>&1 | tr -s ' \\n' ' '") }
+			const warning = "any local user can complain in any name through /run/dovecot/complain"
+			expectContains(t, "check with an open socket", check(), warning)
+
+			sender := netip.MustParseAddr("198.18.7.7")
+			r.receiveSpam(sender)
+			r.eventually("the message has been delivered", func() bool {
+				return h.sh("find /var/vmail -path '*/new/*'") != ""
+			})
+
+			h.sh("sed -i 's/.*#later//' /etc/dovecot/dovecot.conf")
+			h.sh(useSystemUserScript, tt.userdb)
+			r.eventually("the user's shell cannot use the socket", func() bool {
+				_, err := h.postfix.Run("chroot", "--userspec=user1@example.org", "/",
+					"sh", "-c", "[ -S $0 ] && [ ! -w $0 ]", "/run/dovecot/complain")
+				return err == nil
+			})
+			expectLacks(t, "check with the manual's socket", check(), warning)
+
+			reader := openMailbox(t, r)
+			reader.command("CREATE Junk")
+			reader.command("SELECT INBOX")
+			reader.command("MOVE 1 Junk")
+			r.eventually("the complaint counts", func() bool { return eventCount(r.why(sender), "complaint") == 1 })
+		})
+	}
+}
+
 // imapClient is a minimal IMAP client.
 type imapClient struct {
 	t       *testing.T

@@ -37,6 +37,7 @@ func TestWebmailOnlyRecipe(t *testing.T) {
 			h.sh(`printf %s "$1" >/etc/dovecot/conf.d/01-webmail-only.conf`, manualExample(t, "recipes", tt.passdb))
 			h.sh(manualExample(t, "recipes", "doveadm reload"))
 			h.testWebmailOnly()
+			h.expectPrivateList("/etc/dovecot/webmail-only")
 		})
 	}
 }

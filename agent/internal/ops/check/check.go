@@ -61,6 +61,7 @@ func Run(ctx context.Context, cfg *config.Config, path string, out io.Writer) (R
 	}
 	c.printPaths()
 	c.checkFail2ban(ctx)
+	c.checkDovecot(ctx)
 	c.printAgentStatus(statusErr)
 
 	switch n := len(c.errs); {
