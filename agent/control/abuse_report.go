@@ -62,8 +62,8 @@ type AbuseIPDBStatus struct {
 	Problem string    `json:"problem,omitempty"` // why reports cannot be sent, if they cannot
 	Next    time.Time `json:"next,omitzero"`     // time of the next retry
 
-	Withdrawals       []netip.Addr `json:"withdrawals,omitempty"`        // addresses whose reports are queued for withdrawal
-	WithdrawalProblem string       `json:"withdrawal_problem,omitempty"` // why withdrawals cannot be sent, if they cannot
+	Withdrawals       []netip.Addr `json:"withdrawals,omitempty"`        // addresses with a queued withdrawal
+	WithdrawalProblem string       `json:"withdrawal_problem,omitempty"` // why withdrawals must wait, if they must
 	NextWithdrawal    time.Time    `json:"next_withdrawal,omitzero"`     // time of the next retry of a withdrawal
 }
 

@@ -54,8 +54,9 @@ func (r *Reporter) openAbuseIPDB() {
 func (r *Reporter) sendsReports() bool { return r.opts.AbuseIPDB.Report && !r.opts.DryRun }
 
 func (r *Reporter) warnOfRejectedWithdrawal(addr netip.Addr) {
-	r.opts.Warnings.WarnEvent("abuseipdb rejection", fmt.Sprintf(
-		"AbuseIPDB rejected the withdrawal of the report about %s; delete it in your account at abuseipdb.com", addr), nil)
+	text := fmt.Sprintf("AbuseIPDB rejected the withdrawal of the report about %s; "+
+		"delete it in your account at abuseipdb.com", addr)
+	r.opts.Warnings.WarnEvent("abuseipdb rejection", text, nil)
 }
 
 // mayReport reports whether a queued report may be sent. No operator reviews it, so it has more conditions than a mail.

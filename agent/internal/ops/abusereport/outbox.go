@@ -148,8 +148,8 @@ func (o *Outbox) Add(report *IPReport, now time.Time) {
 	o.dirty = true
 }
 
-// ProcessNext sends the next withdrawal and processes the next report, if they are due. It returns true if the state may
-// have changed and should be saved.
+// ProcessNext sends the next withdrawal and processes the next report, if they are due. It returns true if the state
+// may have changed and should be saved.
 func (o *Outbox) ProcessNext(ctx context.Context, now time.Time) bool {
 	queued := o.queueWithdrawals() // before reportNext removes the records of old reports
 	withdrew := o.withdrawNext(ctx, now)

@@ -14,8 +14,8 @@ import (
 // This file saves the complaints in the state file, so that none is lost or counted twice after a crash.
 //
 // Each submission has a record of its own, and so has each source. A commit therefore writes only what has changed.
-// A submission is on disk before it is acknowledged, and stays there until its effects are. After a crash in between, it
-// is verified again, which has the same effects.
+// A submission is on disk before it is acknowledged, and stays there until its effects are. After a crash in between,
+// it is verified again, which has the same effects.
 
 // These are the keys of the records.
 const (

@@ -13,9 +13,9 @@ import (
 	"time"
 )
 
-// This file has the client side of an SMTP session (RFC 5321). The usual libraries can end up in plaintext with a server
-// that offers TLS. go-smtp can send STARTTLS only after greeting as "localhost", which many servers reject. net/smtp
-// repeats a deferred EHLO as HELO, and so never sees the offer.
+// This file has the client side of an SMTP session (RFC 5321). The usual libraries can end up in plaintext with a
+// server that offers TLS. go-smtp can send STARTTLS only after greeting as "localhost", which many servers reject.
+// net/smtp repeats a deferred EHLO as HELO, and so never sees the offer.
 
 const (
 	// These are at least the timeouts of RFC 5321, section 4.5.3.2.

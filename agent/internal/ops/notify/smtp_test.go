@@ -172,8 +172,9 @@ func TestMailUsesTLSIfOfferedAndArrivesOnce(t *testing.T) {
 
 func TestAddressCannotInjectSMTPCommand(t *testing.T) {
 	server := new(scriptedServer)
+	const to = "b@example.org>\r\nNOOP <"
 
-	_, err := Deliver(t.Context(), server.start(t), "mx1", "a@example.org", "b@example.org>\r\nNOOP <", []byte("text\r\n"))
+	_, err := Deliver(t.Context(), server.start(t), "mx1", "a@example.org", to, []byte("text\r\n"))
 
 	if err == nil || len(server.received()) > 0 {
 		t.Errorf("Deliver = %v with %d messages, want an error and no message", err, len(server.received()))
