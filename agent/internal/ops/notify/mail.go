@@ -22,8 +22,6 @@ type mailSender struct {
 	node      string // name of this host, for the header and EHLO; may be empty
 	hidesNode bool   // EHLO has that name only as a fallback; see heloNames
 	from, to  string
-
-	wrapConn func(net.Conn) net.Conn // nil except in tests, which make a server on loopback appear remote
 }
 
 // MailChannel returns a channel that sends email to one recipient. The server, given as host:port, must accept mail for
@@ -128,27 +126,18 @@ func combineAttempts(first, second error) error {
 	return fmt.Errorf("%v; with another HELO name: %w", first, second)
 }
 
-// negotiateTLS runs a session that uses TLS if the server offers it. If TLS fails, only a server on loopback gets a
-// second attempt in plaintext, because that does not cross the network.
+// negotiateTLS runs a session with opportunistic TLS, as between MTAs. If a server offers TLS but cannot provide it, a
+// second attempt is made in plaintext, because the mail would otherwise never arrive.
 func (s *mailSender) negotiateTLS(ctx context.Context, helo heloPolicy, transact func(*smtpSession) error) error {
 	err := s.runSession(ctx, helo, useTLS, transact)
-	if failure, ok := errors.AsType[*tlsError](err); ok && !isRemote(failure.server) {
+	if _, hasFailed := errors.AsType[tlsError](err); hasFailed {
 		return s.runSession(ctx, helo, skipTLS, transact)
 	}
 	return err
 }
 
-// A tlsError indicates that the server offered STARTTLS but no TLS session could be established. It does not wrap its
-// cause, so that a message stays queued even after a 5xx reply.
-type tlsError struct {
-	server net.Addr
-	cause  error
-}
-
-func (e *tlsError) Error() string {
-	return fmt.Sprintf("the mail server offers STARTTLS, but TLS failed (%v); "+
-		"repair its TLS setup, or make it stop offering STARTTLS", classifySMTPError(e.cause))
-}
+// tlsError indicates that the server offered STARTTLS but no TLS session could be established.
+type tlsError struct{ error }
 
 // A tlsMode says what to do if a server offers STARTTLS.
 type tlsMode int
@@ -196,24 +185,20 @@ func (s *mailSender) greet(session *smtpSession, name string, mode tlsMode) erro
 
 	host, _, _ := net.SplitHostPort(s.server)
 	if err := session.startTLS(host); err != nil {
-		return &tlsError{server: session.conn.RemoteAddr(), cause: err}
+		return tlsError{err}
 	}
 
 	// In TLS 1.3, the client learns only from its first read that the server has rejected the handshake.
 	_, err = session.hello(name)
 	if _, hasReply := errors.AsType[*textproto.Error](err); err != nil && !hasReply {
-		return &tlsError{server: session.conn.RemoteAddr(), cause: err}
+		return tlsError{err}
 	}
 	return err
 }
 
 func (s *mailSender) dial(ctx context.Context) (net.Conn, error) {
 	dialer := net.Dialer{Timeout: sendTimeout}
-	conn, err := dialer.DialContext(ctx, "tcp", s.server)
-	if err == nil && s.wrapConn != nil {
-		conn = s.wrapConn(conn)
-	}
-	return conn, err
+	return dialer.DialContext(ctx, "tcp", s.server)
 }
 
 // A heloPolicy returns the EHLO argument for a connection.

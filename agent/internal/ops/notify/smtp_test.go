@@ -108,36 +108,29 @@ func TestMailUsesTLSIfOfferedAndArrivesOnce(t *testing.T) {
 	noCertificate := new(tls.Config)
 
 	const ehlo = "EHLO mx1.example.org"
-	const tlsFailed = "offers STARTTLS, but TLS failed"
 	tests := []struct {
 		name           string
-		isRemote       bool
 		tlsConfig      *tls.Config
 		command, reply string
 		want           string // how the message arrives, if it does
 		wantError      string
 	}{
-		{name: "relay", isRemote: true, tlsConfig: working, want: encrypted},
-		{name: "relay without TLS", isRemote: true, want: plaintext},
-		{name: "relay with TLS 1.0", isRemote: true, tlsConfig: outdated, want: encrypted},
-		{name: "relay without ESMTP", isRemote: true, command: ehlo, reply: "502 unknown command", want: plaintext},
-		{name: "relay rejects localhost", isRemote: true, tlsConfig: working,
+		{name: "working TLS", tlsConfig: working, want: encrypted},
+		{name: "without TLS", want: plaintext},
+		{name: "with TLS 1.0", tlsConfig: outdated, want: encrypted},
+		{name: "without ESMTP", command: ehlo, reply: "502 unknown command", want: plaintext},
+		{name: "rejects localhost", tlsConfig: working,
 			command: "EHLO localhost", reply: "504 need a fully qualified name", want: encrypted},
-		{name: "relay defers EHLO", isRemote: true, tlsConfig: working,
-			command: ehlo, reply: "451 try again", wantError: "451 try again"},
-		{name: "relay rejects STARTTLS", isRemote: true, tlsConfig: working,
-			command: "STARTTLS", reply: "554 no TLS", wantError: tlsFailed},
-		{name: "relay fails the handshake", isRemote: true, tlsConfig: noCertificate, wantError: tlsFailed},
+		{name: "defers EHLO", tlsConfig: working,
+			command: ehlo, reply: "451 try again", want: encrypted},
 
-		{name: "local server", tlsConfig: working, want: encrypted},
-		{name: "local server without TLS", want: plaintext},
-		{name: "local server fails the handshake", tlsConfig: noCertificate, want: plaintext},
-		{name: "local server needs a client certificate", tlsConfig: needsClientCert, want: plaintext},
-		{name: "local server defers STARTTLS", tlsConfig: working,
+		{name: "fails the handshake", tlsConfig: noCertificate, want: plaintext},
+		{name: "needs a client certificate", tlsConfig: needsClientCert, want: plaintext},
+		{name: "defers STARTTLS", tlsConfig: working,
 			command: "STARTTLS", reply: "454 TLS not available", want: plaintext},
-		{name: "local server hangs up on the name", command: ehlo, reply: hangUp, want: plaintext},
-		{name: "local server accepts with 251", command: ".", reply: "251 will forward", want: plaintext},
-		{name: "local server hangs up after the message", command: ".", reply: hangUp,
+		{name: "hangs up on the name", command: ehlo, reply: hangUp, want: plaintext},
+		{name: "accepts with 251", command: ".", reply: "251 will forward", want: plaintext},
+		{name: "hangs up after the message", command: ".", reply: hangUp,
 			want: plaintext, wantError: "closed the connection"},
 	}
 	for _, tt := range tests {
@@ -148,9 +141,6 @@ func TestMailUsesTLSIfOfferedAndArrivesOnce(t *testing.T) {
 				node:   "mx1.example.org",
 				from:   "a@example.org",
 				to:     "b@example.org",
-			}
-			if tt.isRemote {
-				sender.wrapConn = func(conn net.Conn) net.Conn { return connAt{conn, "192.0.2.25"} }
 			}
 
 			_, err := sender.deliver(t.Context(), []byte("text\r\n"))
