@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"net"
 	"net/http"
 	"net/netip"
 	"path/filepath"
@@ -310,4 +311,15 @@ func runUntilCleanup(t *testing.T, at string, run func(context.Context) error) {
 			t.Fatalf("the server at %s did not start: %v", at, err)
 		}
 	}
+}
+
+// freePort returns a loopback address with an unused port.
+func freePort(t *testing.T) string {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	return l.Addr().String()
 }

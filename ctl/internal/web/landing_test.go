@@ -23,6 +23,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/scripts/testenv"
+	"github.com/mxshield/mxshield/scripts/testenv/browser"
 )
 
 // landingAgent is a fake agent for the landing page. It interprets a pasted message as the name of the verdict to
@@ -119,13 +120,13 @@ func (a *landingAgent) CheckSender(_ context.Context, _, domain string) (control
 // keyboard and without JavaScript.
 func TestLandingPageExplainsPastedBounce(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	b := openBrowser(t)
+	b := browser.Start(t)
 	agent := newLandingAgent()
 	unknownClient := agent.cases["stranger"]
 	unknownClient.Contact = agent.policy.Contact
 	agent.cases["stranger"] = unknownClient
 	at, _ := serveSender(t, agent)
-	b.disableJavaScript()
+	b.DisableJavaScript()
 	page := "http://" + at + "/blocked/"
 
 	wantWords := map[string][]string{
@@ -141,47 +142,47 @@ func TestLandingPageExplainsPastedBounce(t *testing.T) {
 		control.VerdictReply, control.VerdictUnclear,
 	}
 	for _, l := range languages {
-		b.setLanguage(l.code)
+		b.SetLanguage(l.code)
 
 		// The form is visible without scrolling.
 		for _, width := range []int{390, 1000} {
-			b.setWidth(width)
-			b.open(page)
-			b.wantText(wantWords[l.code]...)
-			end, _ := b.eval("document.querySelector('form.message button').getBoundingClientRect().bottom").(float64)
+			b.SetWidth(width)
+			b.Open(page)
+			b.WantText(wantWords[l.code]...)
+			end, _ := b.Eval("document.querySelector('form.message button').getBoundingClientRect().bottom").(float64)
 			if end > 600 {
 				t.Errorf("language %s, width %d: the button ends at y=%v, want at most 600", l.code, width, end)
 			}
 		}
-		b.screenshot("front-" + l.code)
+		b.Screenshot("front-" + l.code)
 
 		// Each kind of bounce gets its own explanation.
 		for _, verdict := range verdicts {
-			b.open(page)
-			b.fill("#message", string(verdict))
-			b.pressTab()
-			b.waitForFocus("form.message button")
-			b.pressEnter()
-			b.wantText(l.landing.bounceTexts[verdict].headline, l.landing.BackLink)
-			b.screenshot("front-" + l.code + "-" + string(verdict))
+			b.Open(page)
+			b.Fill("#message", string(verdict))
+			b.PressTab()
+			b.WaitForFocus("form.message button")
+			b.PressEnter()
+			b.WantText(l.landing.bounceTexts[verdict].headline, l.landing.BackLink)
+			b.Screenshot("front-" + l.code + "-" + string(verdict))
 		}
 	}
 
 	// A bounce with a link leads to the page of that block.
-	b.setLanguage("en")
-	b.open(page)
-	b.fill("#message", string(control.VerdictLink))
-	b.pressTab()
-	b.pressEnter()
-	b.wantText("We are blocking mail from 198.51.100.7", "How your server appears to others", "Spamhaus",
+	b.SetLanguage("en")
+	b.Open(page)
+	b.Fill("#message", string(control.VerdictLink))
+	b.PressTab()
+	b.PressEnter()
+	b.WantText("We are blocking mail from 198.51.100.7", "How your server appears to others", "Spamhaus",
 		"not authorized to send for partner.example", "Please unblock 198.51.100.7", "What caused the problem")
-	b.screenshot("front-link")
+	b.Screenshot("front-link")
 	if agent.domain != "partner.example" {
 		t.Errorf("checked domain %q, want partner.example", agent.domain)
 	}
 
 	// That page offers a delisting request.
-	href, _ := b.eval("document.querySelector('a[href^=mailto]').href").(string)
+	href, _ := b.Eval("document.querySelector('a[href^=mailto]').href").(string)
 	mailto, err := url.Parse(href)
 	if err != nil {
 		t.Fatalf("parsing the mailto link: %v", err)

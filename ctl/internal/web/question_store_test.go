@@ -3,6 +3,8 @@ package web
 import (
 	"fmt"
 	"testing"
+
+	"github.com/mxshield/mxshield/scripts/testenv/browser"
 )
 
 func TestQuestionStoreEvictsOldest(t *testing.T) {
@@ -32,27 +34,27 @@ func TestQuestionStoreEvictsOldest(t *testing.T) {
 // TestBackButtonWorksWithoutEmailAddressInURL looks up an email address, opens one of its senders and navigates back.
 // No URL may contain the email address.
 func TestBackButtonWorksWithoutEmailAddressInURL(t *testing.T) {
-	b := openBrowser(t)
+	b := browser.Start(t)
 	socket, _ := runAgent(t, newFakeAgent(t))
 	at := freePort(t)
 	wantPage := func(words string) {
 		t.Helper()
-		wantContains(t, "page", b.text(), words)
-		wantLacks(t, "URL", fmt.Sprint(b.eval("location.href")), "partner")
+		wantContains(t, "page", b.Text(), words)
+		wantLacks(t, "URL", fmt.Sprint(b.Eval("location.href")), "partner")
 	}
 	const blocked = "Yes, we are blocking this sender"
 
-	b.open(startServer(t, Options{Listen: at, Socket: socket}))
-	b.fill("#text", "news@partner.example")
-	b.pressEnter()
+	b.Open(startServer(t, Options{Listen: at, Socket: socket}))
+	b.Fill("#text", "news@partner.example")
+	b.PressEnter()
 	wantPage(blocked)
 
-	b.open("http://" + at + "/?q=192.0.2.25")
+	b.Open("http://" + at + "/?q=192.0.2.25")
 	wantPage("No, we are not blocking this sender")
 
 	// The first page is shown again, and can also be reloaded.
-	b.back()
-	b.waitUntil(`document.readyState == "complete" && document.body.innerText.includes("` + blocked + `")`)
-	b.callAndWaitForLoad("Page.reload", nil)
+	b.Back()
+	b.WaitUntil(`document.readyState == "complete" && document.body.innerText.includes("` + blocked + `")`)
+	b.Reload()
 	wantPage(blocked)
 }

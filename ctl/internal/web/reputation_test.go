@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/testenv/browser"
 )
 
 // Reputation returns 300 addresses from 198.51.100.0 on, of which two are listed now and many were listed before.
@@ -108,29 +109,29 @@ func (a *fakeAgent) AboutOwn(_ context.Context, addr netip.Addr) (control.OwnAdd
 
 // TestReputationPageShowsListingHistory also checks that untrusted DNS data is escaped.
 func TestReputationPageShowsListingHistory(t *testing.T) {
-	b := openBrowser(t)
+	b := browser.Start(t)
 	socket, _ := runAgent(t, newFakeAgent(t))
 	at := freePort(t)
-	b.open(startServer(t, Options{Listen: at, Socket: socket}))
+	b.Open(startServer(t, Options{Listen: at, Socket: socket}))
 
 	// All addresses.
-	b.open("http://" + at + "/own")
-	b.wantText("Our own IP addresses on spam blocklists: 2 of 300", "198.51.100.25", "Listed IP addresses per month")
-	b.screenshot("own")
+	b.Open("http://" + at + "/own")
+	b.WantText("Our own IP addresses on spam blocklists: 2 of 300", "198.51.100.25", "Listed IP addresses per month")
+	b.Screenshot("own")
 
 	// An address with four past listings, two on each list.
-	b.fill("[name=address]", "198.51.100.49")
-	b.pressEnter()
-	b.wantText("Not yet", "should not be used until", "old-customer.", "<script>", "12,345 in 2026",
+	b.Fill("[name=address]", "198.51.100.49")
+	b.PressEnter()
+	b.WantText("Not yet", "should not be used until", "old-customer.", "<script>", "12,345 in 2026",
 		"old.example.org: listed 2 times", "bl.example.net: never listed")
-	b.screenshot("own-customer")
+	b.Screenshot("own-customer")
 
 	// An address that sends mail and is listed now.
-	b.fill("[name=address]", "198.51.100.25")
-	b.pressEnter()
-	b.wantText("No, this IP address is on a spam blocklist", "Request removal", "does not resolve to the IP address",
+	b.Fill("[name=address]", "198.51.100.25")
+	b.PressEnter()
+	b.WantText("No, this IP address is on a spam blocklist", "Request removal", "does not resolve to the IP address",
 		"still listed at the last check", "example.com: permerror")
-	b.screenshot("own-sender")
+	b.Screenshot("own-sender")
 }
 
 func TestReputationPageShowsTablesAndInputErrors(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/testenv/browser"
 )
 
 // senderAgent is a fake agent that interprets each token as the name of a test case.
@@ -92,18 +93,18 @@ func serveSender(t *testing.T, a control.Agent) (at string, stop func()) {
 // TestSelfServiceDelistingInBrowser opens the link of a blocked server, reads the reason and lifts the block, by
 // keyboard and without JavaScript.
 func TestSelfServiceDelistingInBrowser(t *testing.T) {
-	b := openBrowser(t)
+	b := browser.Start(t)
 	at, stop := serveSender(t, newSenderAgent())
-	b.disableJavaScript()
+	b.DisableJavaScript()
 	wantText := func(words ...string) {
 		t.Helper()
-		text := b.text()
+		text := b.Text()
 		wantContains(t, "page", text, words...)
 		wantLacks(t, "page", text, "mxshield")
 	}
 
 	// These blocks cannot be lifted from the page.
-	b.setLanguage("en")
+	b.SetLanguage("en")
 	for token, words := range map[string][]string{
 		"stranger": {
 			"We are blocking mail from 198.51.100.7", "(in 3 days)", "unwanted mail to our users",
@@ -115,36 +116,36 @@ func TestSelfServiceDelistingInBrowser(t *testing.T) {
 		"later":   {"like a spam source", "by phone"},
 		"unknown": {"This link is not valid"},
 	} {
-		b.open("http://" + at + "/blocked/" + token)
+		b.Open("http://" + at + "/blocked/" + token)
 		wantText(words...)
-		if b.eval("document.querySelector('button')") != nil {
+		if b.Eval("document.querySelector('button')") != nil {
 			t.Errorf("the page for the token %s has a delisting button, want none", token)
 		}
-		b.screenshot("sender-" + token)
+		b.Screenshot("sender-" + token)
 	}
 
 	// The page follows the browser's language, and ignores punctuation after the token.
-	b.setLanguage("de-CH,de;q=0.9,en;q=0.8")
-	b.open("http://" + at + "/blocked/known.")
+	b.SetLanguage("de-CH,de;q=0.9,en;q=0.8")
+	b.Open("http://" + at + "/blocked/known.")
 	wantText("Wir nehmen keine E-Mails von 198.51.100.7 an", "(in 3 Tagen)")
-	b.screenshot("sender-german")
-	b.setLanguage("nl, fr;q=0.5, en;q=0.3")
-	b.open("http://" + at + "/blocked/known")
+	b.Screenshot("sender-german")
+	b.SetLanguage("nl, fr;q=0.5, en;q=0.3")
+	b.Open("http://" + at + "/blocked/known")
 	wantText("Nous bloquons les e-mails de 198.51.100.7", "(dans 3 jours)")
-	b.screenshot("sender-french")
+	b.Screenshot("sender-french")
 
 	// A known sender lifts its block.
-	b.setLanguage("en")
-	b.open("http://" + at + "/blocked/known")
-	b.screenshot("sender-known")
-	b.pressTab()
-	b.waitForFocus("button")
-	b.pressEnter()
+	b.SetLanguage("en")
+	b.Open("http://" + at + "/blocked/known")
+	b.Screenshot("sender-known")
+	b.PressTab()
+	b.WaitForFocus("button")
+	b.PressEnter()
 	wantText("We are not blocking 198.51.100.7", "Send your message again")
-	b.screenshot("sender-unblocked")
+	b.Screenshot("sender-unblocked")
 
 	stop()
-	b.open("http://" + at + "/blocked/known")
+	b.Open("http://" + at + "/blocked/known")
 	wantText("temporarily unavailable")
 }
 

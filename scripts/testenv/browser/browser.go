@@ -1,11 +1,11 @@
-package web
+// Package browser lets a test use web pages in a real browser.
+package browser
 
 import (
 	"bufio"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,9 +16,9 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// browser drives a headless Chromium with the DevTools protocol, as NUL-terminated JSON messages over two pipes
+// Browser drives a headless Chromium with the DevTools protocol, as NUL-terminated JSON messages over two pipes
 // (--remote-debugging-pipe, content/browser/devtools/devtools_pipe_handler.cc).
-type browser struct {
+type Browser struct {
 	t        *testing.T
 	in       *os.File
 	out      *bufio.Reader
@@ -42,7 +42,7 @@ func findChromium(t *testing.T) string {
 
 // startChromium runs Chromium until the test ends, and returns the pipes to and from it. The browser can reach only
 // loopback.
-func startChromium(t *testing.T) (in, out *os.File) {
+func startChromium(t *testing.T, command Command) (in, out *os.File) {
 	t.Helper()
 	args := []string{
 		"--headless", "--disable-gpu", "--no-first-run",
@@ -53,7 +53,7 @@ func startChromium(t *testing.T) (in, out *os.File) {
 	if os.Getuid() == 0 {
 		args = append(args, "--no-sandbox") // Chromium does not start as root with its sandbox
 	}
-	cmd := exec.Command(findChromium(t), append(args, "about:blank")...)
+	cmd := command(findChromium(t), append(args, "about:blank")...)
 
 	theirIn, in, err := os.Pipe()
 	if err != nil {
@@ -80,18 +80,27 @@ func startChromium(t *testing.T) (in, out *os.File) {
 	return in, out
 }
 
-// openBrowser starts Chromium with one empty tab, or skips the test if it is not installed.
-func openBrowser(t *testing.T) *browser {
+// A Command is like [exec.Command], but may run the program elsewhere, such as in a network namespace.
+type Command func(name string, args ...string) *exec.Cmd
+
+// Start starts Chromium with one empty tab, or skips the test if it is not installed.
+func Start(t *testing.T) *Browser {
+	t.Helper()
+	return StartWith(t, exec.Command)
+}
+
+// StartWith is like Start, but runs Chromium with the given function.
+func StartWith(t *testing.T, command Command) *Browser {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("skipped in short mode: slow")
 	}
 
-	in, out := startChromium(t)
+	in, out := startChromium(t, command)
 	if err := out.SetReadDeadline(time.Now().Add(3 * time.Minute)); err != nil {
 		t.Fatal(err)
 	}
-	b := &browser{t: t, in: in, out: bufio.NewReaderSize(out, 1<<20)}
+	b := &Browser{t: t, in: in, out: bufio.NewReaderSize(out, 1<<20)}
 
 	// Check that the browser responds at all.
 	_, _ = in.WriteString(`{"id":0,"method":"Browser.getVersion"}` + "\x00")
@@ -131,7 +140,7 @@ type devToolsMessage struct {
 }
 
 // call sends a DevTools command and waits for its response. It fails the test on an error.
-func (b *browser) call(method string, params, result any) {
+func (b *Browser) call(method string, params, result any) {
 	b.t.Helper()
 	if callErr := b.tryCall(method, params, result); callErr != nil {
 		b.t.Fatalf("the browser rejected %s: %s", method, callErr)
@@ -139,7 +148,7 @@ func (b *browser) call(method string, params, result any) {
 }
 
 // tryCall is like call, but returns the browser's error instead of failing the test.
-func (b *browser) tryCall(method string, params, result any) (callErr json.RawMessage) {
+func (b *Browser) tryCall(method string, params, result any) (callErr json.RawMessage) {
 	b.t.Helper()
 	b.send(method, params)
 	response := b.await(func(m *devToolsMessage) bool { return m.ID == b.lastID })
@@ -152,7 +161,7 @@ func (b *browser) tryCall(method string, params, result any) (callErr json.RawMe
 	return response.Error
 }
 
-func (b *browser) send(method string, params any) {
+func (b *Browser) send(method string, params any) {
 	b.t.Helper()
 	b.lastID++
 	message := map[string]any{"id": b.lastID, "method": method}
@@ -173,7 +182,7 @@ func (b *browser) send(method string, params any) {
 }
 
 // await returns the next message for which ok is true, and discards those before it.
-func (b *browser) await(ok func(*devToolsMessage) bool) *devToolsMessage {
+func (b *Browser) await(ok func(*devToolsMessage) bool) *devToolsMessage {
 	b.t.Helper()
 	for {
 		text, err := b.out.ReadBytes(0)
@@ -192,7 +201,7 @@ func (b *browser) await(ok func(*devToolsMessage) bool) *devToolsMessage {
 }
 
 // callAndWaitForLoad sends a command that causes a navigation, and waits for the new page to load.
-func (b *browser) callAndWaitForLoad(method string, params any) {
+func (b *Browser) callAndWaitForLoad(method string, params any) {
 	b.t.Helper()
 	b.send(method, params)
 	loaded := b.await(func(m *devToolsMessage) bool {
@@ -201,32 +210,40 @@ func (b *browser) callAndWaitForLoad(method string, params any) {
 	b.loaderID = loaded.Params.LoaderID
 }
 
-func (b *browser) open(url string) {
+// Open loads a page.
+func (b *Browser) Open(url string) {
 	b.t.Helper()
 	b.callAndWaitForLoad("Page.navigate", map[string]any{"url": url})
 }
 
-func (b *browser) disableJavaScript() {
+// Reload loads the current page again.
+func (b *Browser) Reload() {
+	b.t.Helper()
+	b.callAndWaitForLoad("Page.reload", nil)
+}
+
+// DisableJavaScript keeps the following pages from running scripts.
+func (b *Browser) DisableJavaScript() {
 	b.t.Helper()
 	b.call("Emulation.setScriptExecutionDisabled", map[string]any{"value": true}, nil)
 }
 
-// setLanguage sets the Accept-Language header of the following requests.
-func (b *browser) setLanguage(header string) {
+// SetLanguage sets the Accept-Language header of the following requests.
+func (b *Browser) SetLanguage(header string) {
 	b.t.Helper()
 	b.call("Network.enable", nil, nil)
 	b.call("Network.setExtraHTTPHeaders", map[string]any{"headers": map[string]string{"Accept-Language": header}}, nil)
 }
 
-// setWidth sets the width of the window in pixels. A narrow window behaves like that of a phone.
-func (b *browser) setWidth(width int) {
+// SetWidth sets the width of the window in pixels. A narrow window behaves like that of a phone.
+func (b *Browser) SetWidth(width int) {
 	b.t.Helper()
 	metrics := map[string]any{"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": width < 600}
 	b.call("Emulation.setDeviceMetricsOverride", metrics, nil)
 }
 
-// back navigates to the previous history entry.
-func (b *browser) back() {
+// Back navigates to the previous history entry.
+func (b *Browser) Back() {
 	b.t.Helper()
 	var history struct {
 		CurrentIndex int
@@ -236,8 +253,8 @@ func (b *browser) back() {
 	b.call("Page.navigateToHistoryEntry", map[string]any{"entryId": history.Entries[history.CurrentIndex-1].ID}, nil)
 }
 
-// eval evaluates JavaScript, even if the page has scripts disabled, and returns its value.
-func (b *browser) eval(format string, args ...any) any {
+// Eval evaluates JavaScript, even if the page has scripts disabled, and returns its value.
+func (b *Browser) Eval(format string, args ...any) any {
 	b.t.Helper()
 	var r struct {
 		Result           struct{ Value any }
@@ -250,9 +267,9 @@ func (b *browser) eval(format string, args ...any) any {
 	return r.Result.Value
 }
 
-// waitUntil polls until a JavaScript expression is true. It ignores the errors that occur during a navigation. The read
+// WaitUntil polls until a JavaScript expression is true. It ignores the errors that occur during a navigation. The read
 // deadline of the pipe limits the wait.
-func (b *browser) waitUntil(expression string) {
+func (b *Browser) WaitUntil(expression string) {
 	b.t.Helper()
 	var r struct{ Result struct{ Value any } }
 	for r.Result.Value != true {
@@ -260,50 +277,58 @@ func (b *browser) waitUntil(expression string) {
 	}
 }
 
-func (b *browser) text() string {
+// Text returns the visible text of the page.
+func (b *Browser) Text() string {
 	b.t.Helper()
-	text, _ := b.eval("document.body.innerText").(string)
+	text, _ := b.Eval("document.body.innerText").(string)
 	return text
 }
 
-// wantText fails the test unless the page contains all the given strings and xssPayload had no effect.
-func (b *browser) wantText(words ...string) {
+// WantText fails the test unless the page contains all the given strings. It also fails if injected HTML has added an
+// image, or has changed the title to "owned".
+func (b *Browser) WantText(words ...string) {
 	b.t.Helper()
-	wantContains(b.t, "page", b.text(), words...)
+	text := b.Text()
+	for _, word := range words {
+		if !strings.Contains(text, word) {
+			b.t.Errorf("want %q in the page:\n%s", word, text)
+		}
+	}
 
-	title := fmt.Sprint(b.eval("document.title"))
-	if strings.Contains(title, "owned") || b.eval("document.querySelector('img')") != nil {
+	title := fmt.Sprint(b.Eval("document.title"))
+	if strings.Contains(title, "owned") || b.Eval("document.querySelector('img')") != nil {
 		b.t.Error("attacker input was interpreted as HTML")
 	}
 }
 
-// fill focuses a form field and replaces its text, as a user would.
-func (b *browser) fill(field, text string) {
+// Fill focuses a form field and replaces its text, as a user would.
+func (b *Browser) Fill(field, text string) {
 	b.t.Helper()
-	b.eval("document.querySelector(%q).focus(); document.querySelector(%[1]q).select?.()", field)
-	b.typeText(text)
+	b.Eval("document.querySelector(%q).focus(); document.querySelector(%[1]q).select?.()", field)
+	b.TypeText(text)
 }
 
-// typeText types into the focused field.
-func (b *browser) typeText(text string) {
+// TypeText types into the focused field.
+func (b *Browser) TypeText(text string) {
 	b.t.Helper()
 	b.call("Input.insertText", map[string]any{"text": text}, nil)
 }
 
-// waitForFocus waits until an element has the focus, which a page may set after it has loaded.
-func (b *browser) waitForFocus(selector string) {
+// WaitForFocus waits until an element has the focus, which a page may set after it has loaded.
+func (b *Browser) WaitForFocus(selector string) {
 	b.t.Helper()
-	b.waitUntil(fmt.Sprintf("document.activeElement.matches(%q)", selector))
+	b.WaitUntil(fmt.Sprintf("document.activeElement.matches(%q)", selector))
 }
 
-// pressEnter presses Enter and waits for the next page to load.
-func (b *browser) pressEnter() {
+// PressEnter presses Enter and waits for the next page to load.
+func (b *Browser) PressEnter() {
 	b.t.Helper()
 	key := map[string]any{"type": "keyDown", "key": "Enter", "code": "Enter", "text": "\r", "windowsVirtualKeyCode": 13}
 	b.callAndWaitForLoad("Input.dispatchKeyEvent", key)
 }
 
-func (b *browser) pressTab() {
+// PressTab moves the focus to the next element.
+func (b *Browser) PressTab() {
 	b.t.Helper()
 	key := map[string]any{"type": "keyDown", "key": "Tab", "code": "Tab", "windowsVirtualKeyCode": 9}
 	b.call("Input.dispatchKeyEvent", key, nil)
@@ -312,8 +337,8 @@ func (b *browser) pressTab() {
 // screenshotDir is the directory for screenshots. If it is empty, none are taken.
 var screenshotDir = os.Getenv("MXSHIELD_SCREENSHOTS")
 
-// screenshot saves the page at desktop and phone widths, and in dark mode.
-func (b *browser) screenshot(name string) {
+// Screenshot saves the page at desktop and phone widths, and in dark mode.
+func (b *Browser) Screenshot(name string) {
 	b.t.Helper()
 	if screenshotDir == "" {
 		return
@@ -328,10 +353,10 @@ func (b *browser) screenshot(name string) {
 		{"phone", 390, "light"},
 		{"dark", 1200, "dark"},
 	} {
-		b.setWidth(view.width)
+		b.SetWidth(view.width)
 		scheme := map[string]any{"name": "prefers-color-scheme", "value": view.scheme}
 		b.call("Emulation.setEmulatedMedia", map[string]any{"features": []any{scheme}}, nil)
-		if b.eval("document.documentElement.scrollWidth > document.documentElement.clientWidth") != false {
+		if b.Eval("document.documentElement.scrollWidth > document.documentElement.clientWidth") != false {
 			b.t.Errorf("%s overflows horizontally in the %s view", name, view.name)
 		}
 
@@ -343,15 +368,4 @@ func (b *browser) screenshot(name string) {
 		}
 	}
 	b.call("Emulation.clearDeviceMetricsOverride", nil, nil)
-}
-
-// freePort returns a loopback address with an unused port.
-func freePort(t *testing.T) string {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().String()
 }
