@@ -37,14 +37,38 @@ func (c *ctl) resolveNames(ctx context.Context, args []string) (addrs []string, 
 			continue
 		}
 
-		found, err := c.resolve(ctx, arg)
+		answer, err := c.diagnose(ctx, arg)
 		if err != nil {
-			return nil, newUsageError("for a mail domain, give the IP address or host name of its mail server",
-				"%q is not an IP address or a resolvable host name: %v", arg, err)
+			return nil, err
 		}
-		c.notef("%s resolves to %s", arg, strings.Join(found, ", "))
+		found, err := c.resolveHost(ctx, arg, answer)
+		if err != nil {
+			return nil, err
+		}
 		addrs = append(addrs, found...)
 	}
+	return addrs, nil
+}
+
+// mayBeLoginName reports whether a name such as john.doe must be kept from the resolver. answer is the agent's
+// diagnosis of the name, and may be nil.
+func mayBeLoginName(name string, answer *control.Answer) bool {
+	return answer != nil && answer.Account || !control.HasTopLevelDomain(name)
+}
+
+// resolveHost returns the addresses of a host name, and prints them to standard error. answer is as for mayBeLoginName.
+func (c *ctl) resolveHost(ctx context.Context, name string, answer *control.Answer) ([]string, error) {
+	if mayBeLoginName(name, answer) {
+		return nil, newUsageError(fmt.Sprintf("give an IP address, or run `mxshieldctl why %s`", name),
+			"%q is not an IP address, and is not resolved because it may be a login name", name)
+	}
+
+	addrs, err := c.resolve(ctx, name)
+	if err != nil {
+		return nil, newUsageError("for a mail domain, give the IP address or host name of its mail server",
+			"%q is not an IP address or a resolvable host name: %v", name, err)
+	}
+	c.notef("%s resolves to %s", name, strings.Join(addrs, ", "))
 	return addrs, nil
 }
 
@@ -62,29 +86,43 @@ func (c *ctl) requireAddrs(ctx context.Context, command string, args []string) (
 			help := fmt.Sprintf("run `mxshieldctl allow add %.80s`", arg)
 			return nil, newUsageError(help, "%.80q is a DNS-based entry and must be added in a separate command", arg)
 		case command == "unblock" && strings.Contains(arg, "@"):
-			help := cmp.Or(c.suggestUnblock(ctx, arg),
+			answer, _ := c.diagnose(ctx, arg) // it only improves the hint
+			help := cmp.Or(suggestUnblock(arg, answer),
 				fmt.Sprintf("run `mxshieldctl why %.80s` to find its IP addresses", quoteShellWord(arg)))
 			return nil, newUsageError(help, "%.80q is an email address, not an IP address", arg)
 		case isDomainName(arg):
-			help := fmt.Sprintf("run `mxshieldctl why %s` to find the IP addresses that send its mail", arg)
-			if command == "unblock" {
-				help = cmp.Or(c.suggestUnblock(ctx, arg), help)
-			}
-			if found, err := c.resolve(ctx, arg); err == nil {
-				help += fmt.Sprintf("; to use the IP addresses that it resolves to now, run `mxshieldctl %s %s`",
-					command, strings.Join(found, " "))
-			}
-			return nil, newUsageError(help, "%q is a host name, not an IP address", arg)
+			return nil, newUsageError(c.hintForName(ctx, command, arg), "%q is a host name, not an IP address", arg)
 		}
 		addrs = append(addrs, arg)
 	}
 	return addrs, nil
 }
 
-// suggestUnblock returns a hint with the blocked addresses that `why` finds for a name, or "" if there are none.
-func (c *ctl) suggestUnblock(ctx context.Context, name string) string {
+// hintForName returns the hint for a name that was given to a command that takes only addresses.
+func (c *ctl) hintForName(ctx context.Context, command, name string) string {
+	help := fmt.Sprintf("run `mxshieldctl why %s` to find the IP addresses that send its mail", name)
 	answer, err := c.diagnose(ctx, name)
-	if err != nil || answer == nil {
+	if err != nil {
+		return help
+	}
+
+	if command == "unblock" {
+		help = cmp.Or(suggestUnblock(name, answer), help)
+	}
+	if mayBeLoginName(name, answer) {
+		return help
+	}
+	if found, err := c.resolve(ctx, name); err == nil {
+		help += fmt.Sprintf("; to use the IP addresses that it resolves to now, run `mxshieldctl %s %s`",
+			command, strings.Join(found, " "))
+	}
+	return help
+}
+
+// suggestUnblock returns a hint with the blocked addresses in the diagnosis of a name, or "" if there are none. answer
+// may be nil.
+func suggestUnblock(name string, answer *control.Answer) string {
+	if answer == nil {
 		return ""
 	}
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -87,4 +88,24 @@ func TestUnblockOfNameSuggestsBlockedAddresses(t *testing.T) {
 		t.Errorf("exit code %d, want %d", got.code, exitUsage)
 	}
 	wantContains(t, "error", got.stderr, "run `mxshieldctl unblock 198.18.0.1`")
+}
+
+// The fake agent knows the account john.li, and does not know john.doe. It is too old to diagnose john.roe.
+func TestNoCommandResolvesLoginName(t *testing.T) {
+	socket := serveAgent(t, newFakeAgent())
+	for _, command := range []string{"why", "-o json why", "lookup", "block", "unblock", "allow add", "allow remove"} {
+		for _, login := range []string{"john.li", "john.doe", "john.roe"} {
+			var output bytes.Buffer
+			c := newCtl(&output, &output)
+			c.resolve = func(_ context.Context, name string) ([]string, error) {
+				t.Errorf("`%s %s` has resolved %s", command, login, name)
+				return nil, errors.New("no such host")
+			}
+
+			args := slices.Concat([]string{"mxshieldctl", "--socket", socket}, strings.Fields(command), []string{login})
+			err := c.newApp().RunContext(t.Context(), args)
+
+			wantContains(t, command, fmt.Sprint(&output, err), login)
+		}
+	}
 }

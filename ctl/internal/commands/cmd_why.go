@@ -194,14 +194,19 @@ type whyOutput struct {
 // explainHost runs the why command for each address of a host name, as release 0.1.0 did. If answer is not nil, it is
 // the agent's diagnosis of the name and is printed with the first address.
 func (c *ctl) explainHost(ctx context.Context, name string, answer *control.Answer) (anyBlocked bool, err error) {
-	addrs, err := c.resolveNames(ctx, []string{name})
+	var addrs []string
+	if answer == nil { // The agent is too old, and name may be any text.
+		addrs, err = c.resolveNames(ctx, []string{name})
+	} else {
+		addrs, err = c.resolveHost(ctx, name, answer)
+	}
 	if err != nil {
 		if answer == nil {
 			return false, err
 		}
 		// The name does not resolve here, so use the agent's addresses.
 		addrs = resolvedAddrs(answer)
-		if len(addrs) == 0 { // The name is a domain without an address record.
+		if len(addrs) == 0 { // The name is a login name, or a domain without an address record.
 			return c.showDiagnosis(name, answer)
 		}
 	}

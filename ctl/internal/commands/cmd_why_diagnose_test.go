@@ -44,9 +44,14 @@ func (fa *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error)
 		}
 		a.Logs = &control.LogSearchExtent{Since: fixedNow.AddDate(0, 0, -7), Whole: true}
 
-	case text == "nobody.example":
+	case text == "john.li":
+		a.Result = control.ResultOwn
+		a.Words = "No IP address from which john.li logs in is blocked."
+		a.Account = true
+
+	case text == "nobody.example" || text == "john.doe":
 		a.Result = control.ResultUnclear
-		a.Words = "No mail servers were found for nobody.example."
+		a.Words = "No mail servers were found for " + text + "."
 		a.About = text
 
 	default:

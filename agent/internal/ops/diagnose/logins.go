@@ -8,8 +8,6 @@ import (
 	"strings"
 	"unicode"
 
-	"golang.org/x/net/publicsuffix"
-
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
@@ -250,10 +248,17 @@ func (inq *inquiry) concludeLogin(login string, logins loginFindings) {
 	}
 }
 
-// hasTopLevelDomain reports whether name ends in a top-level domain that exists or that RFC 2606 reserves.
-func hasTopLevelDomain(name string) bool {
-	last := name[strings.LastIndexByte(name, '.')+1:]
-	// A suffix that is not in the list is returned as the last label.
-	suffix, isDelegated := publicsuffix.PublicSuffix(name)
-	return isDelegated || suffix != last || slices.Contains([]string{"example", "invalid", "localhost", "test"}, last)
+// mayBeLoginName reports whether a name that has the form of a domain may be a login name, such as john.doe. Such a
+// name must reach neither the resolver nor the peers.
+func (inq *inquiry) mayBeLoginName(name string) bool {
+	if !control.HasTopLevelDomain(name) && !inq.Site.hasName(name) {
+		return true
+	}
+	if inq.Logins == nil {
+		return false
+	}
+
+	keys := accounts.LoginKeys(name, notLocal)
+	_, hasAccount := inq.Logins.LoginSources(func(key string) bool { return slices.Contains(keys, key) })
+	return hasAccount
 }

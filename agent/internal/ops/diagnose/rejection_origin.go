@@ -244,7 +244,8 @@ func (inq *inquiry) pickSender(q *Question) (name, mailbox, ownName string) {
 	lookups := 0
 	for _, word := range slices.Concat(q.From, q.Unclassified, q.To, q.Names) {
 		domain, ok := DomainOf(word)
-		if !ok {
+		isMailbox := strings.Contains(word, "@")
+		if !ok || !isMailbox && inq.mayBeLoginName(domain) {
 			continue
 		}
 		if inq.Site.hasName(domain) || inq.acceptsMailFor(domain) {
@@ -261,7 +262,7 @@ func (inq *inquiry) pickSender(q *Question) (name, mailbox, ownName string) {
 		stop()
 
 		wordMailbox := "" // stays empty if the word is only a name
-		if strings.Contains(word, "@") {
+		if isMailbox {
 			wordMailbox = word
 		}
 		if inq.anyBlocked(found.All) {
@@ -270,7 +271,7 @@ func (inq *inquiry) pickSender(q *Question) (name, mailbox, ownName string) {
 
 		// Keep the first plausible sender, in case no later one is blocked.
 		mayExist := len(found.All)+len(found.LookupErrors) > 0
-		if name == "" && (wordMailbox != "" || mayExist) {
+		if name == "" && (isMailbox || mayExist) {
 			name = domain
 			mailbox = wordMailbox
 		}
