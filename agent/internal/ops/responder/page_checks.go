@@ -13,6 +13,9 @@ import (
 // A blocked sender can open a web page that checks its DNSBL listings, reverse DNS and SPF record. Each check makes the
 // agent send DNS queries on behalf of an untrusted client, so this file caches the results and limits the rate. One
 // list of recent checks serves both purposes.
+//
+// The customers of a shared mail server all get the page for its address. The cache therefore holds only what depends
+// on that address, and never the domain that a visitor has supplied.
 
 const (
 	checkCacheTTL       = 10 * time.Minute // how long the result of a check is cached
@@ -38,17 +41,16 @@ type checkLimiter struct {
 // A senderCheck is one running or finished check.
 type senderCheck struct {
 	sender    netip.Prefix
-	domain    string // for the SPF check; may be empty
 	startedAt time.Time
 	done      bool
-	result    control.SenderCheck
+	result    control.SenderCheck // without the domain and its SPF result
 }
 
 // CheckSender returns the result of the DNS checks for the sender that t names. It uses the first of these:
 //
-//   - a cached result for the same domain (for any, if domain is empty) that is not older than blockedAt
+//   - a cached result that is not older than blockedAt, if there is no domain for an SPF check
 //   - the result of calling check, if the rate limits allow that
-//   - a cached result for another domain, without its SPF fields
+//   - a cached result that is not older than blockedAt, which lacks the SPF check
 //
 // If there is none, it returns an error with status 429.
 func (p *Page) CheckSender(
@@ -59,8 +61,8 @@ func (p *Page) CheckSender(
 		limiter = &p.visitorChecks
 	}
 
-	c := &senderCheck{sender: t.Source, domain: domain, startedAt: now}
-	cached, started := limiter.startUnlessCached(c, blockedAt)
+	c := &senderCheck{sender: t.Source, startedAt: now}
+	cached, started := limiter.startUnlessCached(c, domain, blockedAt)
 	if started {
 		defer func() { limiter.finish(c, result) }() // deferred so that a panic does not leave the check running
 		return check(), nil
@@ -72,20 +74,14 @@ func (p *Page) CheckSender(
 			Hint:   "try again later",
 		}
 	}
-
-	// The SPF result is valid only for the domain that was checked. The rest depends only on the sender.
-	result = cached.result
-	if domain != "" && domain != cached.domain {
-		result.Domain = ""
-		result.SPF = ""
-	}
-	return result, nil
+	return cached.result, nil
 }
 
 // startUnlessCached records c as started, unless a cached result makes it unnecessary or a limit forbids it. It also
-// returns the sender's newest reusable check for any domain, or nil. That check has finished, so it can be read without
-// the lock.
-func (l *checkLimiter) startUnlessCached(c *senderCheck, blockedAt time.Time) (cached *senderCheck, started bool) {
+// returns the sender's newest reusable check, or nil. That check has finished, so it can be read without the lock.
+func (l *checkLimiter) startUnlessCached(
+	c *senderCheck, domain string, blockedAt time.Time,
+) (cached *senderCheck, started bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
@@ -97,7 +93,7 @@ func (l *checkLimiter) startUnlessCached(c *senderCheck, blockedAt time.Time) (c
 		}
 	}
 
-	isCacheHit := cached != nil && (c.domain == "" || c.domain == cached.domain)
+	isCacheHit := cached != nil && domain == ""
 	if isCacheHit || l.isLimitedLocked(c.sender.Addr(), now) {
 		return cached, false
 	}
@@ -116,6 +112,9 @@ func (c *senderCheck) isCached(now time.Time) bool {
 
 // finish records the result of a check that was started.
 func (l *checkLimiter) finish(c *senderCheck, result control.SenderCheck) {
+	result.Domain = ""
+	result.SPF = ""
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c.done = true

@@ -8,6 +8,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
+
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/internal/config"
@@ -157,6 +160,38 @@ func TestOneVisitorCannotUseUpSenderChecks(t *testing.T) {
 			t.Errorf("%s: no check on the next day, want one", name)
 		}
 	}
+}
+
+// The customers of a shared server all get the page for its address. None may learn the domain of another, not even by
+// guessing it.
+func TestSenderCheckRevealsNoDomainOfOtherVisitor(t *testing.T) {
+	t.Parallel()
+	page := newPageAgent(t).BlockedSenderPage
+	token := responder.Token{Source: netip.MustParsePrefix("198.18.0.1/32")}
+	now := time.Now()
+
+	withoutDomain := control.SenderCheck{Name: "shared.example"}
+	withDomain := control.SenderCheck{Name: "shared.example", Domain: "clinic.example", SPF: "pass"}
+	visit := func(domain string, want control.SenderCheck) {
+		t.Helper()
+		got, err := page.CheckSender(token, domain, time.Time{}, now, func() control.SenderCheck { return withDomain })
+		if err != nil {
+			t.Fatalf("CheckSender(%q): %v", domain, err)
+		}
+		if diff := cmp.Diff(want, got, cmpopts.EquateComparable(netip.Addr{})); diff != "" {
+			t.Errorf("CheckSender(%q) mismatch (-want +got):\n%s", domain, diff)
+		}
+	}
+
+	const checksPerMinute = 4
+	for range checksPerMinute {
+		visit("clinic.example", withDomain)
+		visit("", withoutDomain)
+	}
+
+	// Only cached results remain, which are the same for a right and a wrong guess.
+	visit("clinic.example", withoutDomain)
+	visit("florist.example", withoutDomain)
 }
 
 // startSlowCheck starts a check for a sender that does not end before the test does. It reports whether the check runs.
