@@ -176,11 +176,11 @@ func (m *systemdMachine) testHelpdeskPage() {
 	}
 
 	m.run("systemctl", "enable", "--now", "mxshield-web")
-	const socket = "/run/mxshield-web/web.sock"
+	user := "Mxshield-User: alice\r\nMxshield-Key: " + m.proxyKey() + "\r\n"
 	post := func(path, role, form string) string {
-		const format = "POST %s HTTP/1.0\r\nHost: mx1.example.org\r\nMxshield-Role: %s\r\nMxshield-User: alice\r\n" +
+		const format = "POST %s HTTP/1.0\r\nHost: mx1.example.org\r\nMxshield-Role: %s\r\n%s" +
 			"Content-Type: application/x-www-form-urlencoded\r\nContent-Length: %d\r\n\r\n%s"
-		return m.requestAsWebServer(socket, fmt.Sprintf(format, path, role, len(form), form))
+		return m.requestAsWebServer(helpdeskSocket, fmt.Sprintf(format, path, role, user, len(form), form))
 	}
 
 	// A helpdesk user can unblock an address and see the status.
@@ -188,7 +188,7 @@ func (m *systemdMachine) testHelpdeskPage() {
 	m.eventually("the helpdesk page unblocks an address", func() bool {
 		return strings.Contains(post("/let-in", "helpdesk", "prefix=198.18.9.9&for=30d&ticket=4711"), done)
 	})
-	page := m.requestAsWebServer(socket, "GET / HTTP/1.0\r\nMxshield-Role: helpdesk\r\nMxshield-User: alice\r\n\r\n")
+	page := m.requestAsWebServer(helpdeskSocket, "GET / HTTP/1.0\r\nMxshield-Role: helpdesk\r\n"+user+"\r\n")
 	expectContains(m.t, "the helpdesk page", page, "Blocking is on")
 
 	// For a member of the helpdesk group, mxshieldctl finds the helpdesk socket without a flag.
@@ -451,7 +451,7 @@ func TestMakeUninstallDetachesFilter(t *testing.T) {
 	}
 
 	// Follow the instructions that uninstall prints.
-	m.run("sh", "-c", "rm -r /etc/mxshield /var/lib/mxshield*; . /root/common.sh && remove_users")
+	m.run("sh", "-c", "rm -r /etc/mxshield* /var/lib/mxshield*; . /root/common.sh && remove_users")
 	m.expectNoLeftovers()
 }
 

@@ -102,6 +102,7 @@ const startWebServerScript = `
 	mount --bind /dev dev
 	mount -t proc proc proc
 	mount --bind ../../app run/app
+	cp -r ../../keys etc/mxshield-web
 	mount --bind ../../helpdesk run/mxshield-web
 	mount --bind "../../$3" run/mxshield-sender
 
@@ -143,6 +144,16 @@ func newWebRig(t *testing.T) *webRig {
 	}
 	r.startWeb(socketIn("helpdesk"), "--proxy-user", "nobody")
 	r.startWeb(socketIn("senders"), "--proxy-user", "nobody", "--senders")
+
+	// The helpdesk trusts the proxy's user, which is the harder case. This key only shows where the proxy sends it.
+	keys := filepath.Join(r.dir, "keys")
+	mustSucceed(t, os.Mkdir(keys, 0o755))
+	for name, text := range map[string]string{
+		"nginx-key.conf":  "proxy_set_header Mxshield-Key secret;\n",
+		"apache-key.conf": "RequestHeader set Mxshield-Key secret\n",
+	} {
+		mustSucceed(t, os.WriteFile(filepath.Join(keys, name), []byte(text), 0o600))
+	}
 
 	// The other application responds with the headers that it has received.
 	socket := socketIn("app")

@@ -19,6 +19,9 @@ const (
 	// These also have rsyslog, with Debian's default settings.
 	KindDebian12Rsyslog Kind = "debian12+rsyslog"
 	KindDebian13Rsyslog Kind = "debian13+rsyslog"
+
+	// This one also has nginx and Apache, neither of which is started.
+	KindDebian12Web Kind = "debian12+web"
 )
 
 // debianPackages lists the packages of a complete Debian installation. apt expands the pattern ?essential. rpm is
@@ -26,6 +29,8 @@ const (
 var debianPackages = []string{"postfix", "?essential", "apt", "passwd", "iproute2", "systemd", "rpm"}
 
 var debianRsyslogPackages = []string{"postfix", "?essential", "passwd", "iproute2", "systemd", "rsyslog"}
+
+var debianWebPackages = slices.Concat(debianPackages, []string{"nginx", "apache2"})
 
 func (k Kind) isFullInstall() bool { return slices.Contains(rootPackages[k], "?essential") }
 

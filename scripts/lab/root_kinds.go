@@ -70,6 +70,7 @@ var suiteByKind = map[Kind]string{
 
 	KindDebian12Rsyslog: "bookworm",
 	KindDebian13Rsyslog: "trixie",
+	KindDebian12Web:     "bookworm",
 
 	KindLinux510:      "bullseye",
 	KindLinux61:       "bookworm",
@@ -121,6 +122,7 @@ var rootPackages = map[Kind][]string{
 
 	KindDebian12Rsyslog: debianRsyslogPackages,
 	KindDebian13Rsyslog: debianRsyslogPackages,
+	KindDebian12Web:     debianWebPackages,
 
 	KindLinux612ARM64: {linuxMetapackagePrefix + "arm64", "busybox-static"},
 }

@@ -219,7 +219,7 @@ uninstall() {
 	remove_action "$1"
 	[ -n "$1" ] || [ ! -d /run/systemd/system ] || systemctl daemon-reload
 	echo 'mxshield is uninstalled. To also delete its config, state, users and groups, run:' \
-		'rm -r /etc/mxshield /var/lib/mxshield*;' \
+		'rm -r /etc/mxshield* /var/lib/mxshield*;' \
 		'userdel mxshield-agent; userdel mxshield-web; userdel mxshield-sender; userdel mxshield-watch;' \
 		'groupdel mxshield; groupdel mxshield-desk; groupdel mxshield-complain'
 }

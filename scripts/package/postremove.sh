@@ -13,7 +13,7 @@ purge)
 	[ ! -e /usr/local/sbin/mxshield-agent ] || exit 0
 	remove_action '' purge
 	disable_watchers
-	rm -rf /etc/mxshield /var/lib/mxshield /var/lib/mxshield-hook /var/lib/mxshield-watch
+	rm -rf /etc/mxshield /etc/mxshield-web /var/lib/mxshield /var/lib/mxshield-hook /var/lib/mxshield-watch
 	remove_users
 	;;
 esac

@@ -15,7 +15,8 @@ import (
 	"github.com/mxshield/mxshield/ctl/internal/web"
 )
 
-// defaultProxyUsers are the user names under which Linux distributions run web servers.
+// defaultProxyUsers are the user names under which Linux distributions run web servers. Websites run as these
+// users too, so only the public page trusts them.
 var defaultProxyUsers = []string{"www-data", "nginx", "apache", "caddy"}
 
 func webCommand(c *ctl) *cli.Command {
@@ -36,10 +37,11 @@ func webCommand(c *ctl) *cli.Command {
 				"--listen then defaults to "+web.DefaultSenderListen),
 			&cli.StringSliceFlag{
 				Name: "proxy-user",
-				Usage: "trust the login names passed by a reverse proxy that runs as `USER` " +
-					"(default: www-data, nginx, apache and caddy)",
+				Usage: "trust every program that runs as `USER` to be the reverse proxy, without a key " +
+					"(default: none; with --senders, www-data, nginx, apache and caddy)",
 				EnvVars: []string{"MXSHIELD_WEB_PROXY_USER"},
 			},
+			boolFlag("create-key", "create the reverse proxy's key in "+web.DefaultKeyDir+" unless it exists, and exit"),
 		},
 		Action: checkArgs("web", c.runWeb),
 	}
@@ -47,11 +49,19 @@ func webCommand(c *ctl) *cli.Command {
 
 // runWeb serves one of the two pages until the command is interrupted. Package web implements both.
 func (c *ctl) runWeb(cmd *cli.Context) error {
+	if cmd.Bool("create-key") {
+		if err := web.CreateProxyKey(web.DefaultKeyDir); err != nil {
+			return hint.Add(err, "run this command as root, and check that "+web.DefaultKeyDir+" can be written")
+		}
+		return nil
+	}
+
 	// Do not exit at once on a signal, because requests in progress have two seconds to complete.
 	release := signals.DelayExit()
 	defer release()
 
-	proxyUIDs, err := lookupProxyUIDs(cmd.StringSlice("proxy-user"))
+	isPublic := cmd.Bool("senders")
+	proxyUIDs, err := lookupProxyUIDs(cmd.StringSlice("proxy-user"), isPublic)
 	if err != nil {
 		return err
 	}
@@ -62,13 +72,18 @@ func (c *ctl) runWeb(cmd *cli.Context) error {
 		Log:       slog.New(slog.NewTextHandler(c.err, nil)),
 	}
 
-	if cmd.Bool("senders") {
+	if isPublic {
 		if !cmd.IsSet("listen") {
 			opts.Listen = web.DefaultSenderListen
 		}
 		return web.NewSenderServer(opts).Run(cmd.Context)
 	}
+
+	opts.KeyDir = web.DefaultKeyDir
 	opts.OnListen = c.announceURL
+	if os.Getenv("RUNTIME_DIRECTORY") == filepath.Dir(control.LockoutMarker) {
+		opts.LockoutMarker = control.LockoutMarker // systemd removes the directory when the service stops
+	}
 	return web.New(opts).Run(cmd.Context)
 }
 
@@ -87,10 +102,10 @@ func (c *ctl) announceURL(address string) error {
 	return control.OutputError(c.out)
 }
 
-// lookupProxyUIDs returns the UIDs of the named users. If names is empty, it looks up defaultProxyUsers instead and
-// skips the users that do not exist.
-func lookupProxyUIDs(names []string) (uids []uint32, err error) {
-	useDefaults := len(names) == 0
+// lookupProxyUIDs returns the UIDs of the named users. If names is empty and the page is the public one, it looks up
+// defaultProxyUsers instead and skips the users that do not exist.
+func lookupProxyUIDs(names []string, isPublic bool) (uids []uint32, err error) {
+	useDefaults := len(names) == 0 && isPublic
 	if useDefaults {
 		names = defaultProxyUsers
 	}

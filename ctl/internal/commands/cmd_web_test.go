@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 )
 
@@ -35,5 +36,26 @@ func TestWebURLSecretIsNotLoggedToJournal(t *testing.T) {
 	}
 	if want := address + "\n"; string(saved) != want {
 		t.Errorf("the address file contains %q, want %q", saved, want)
+	}
+}
+
+func TestHelpdeskPageTrustsNoUserByDefault(t *testing.T) {
+	saved := defaultProxyUsers
+	t.Cleanup(func() { defaultProxyUsers = saved })
+	defaultProxyUsers = []string{"root"} // it exists on every machine
+
+	for _, tt := range []struct {
+		names    []string
+		isPublic bool
+		want     []uint32
+	}{
+		{isPublic: false, want: nil},
+		{isPublic: true, want: []uint32{0}},
+		{names: []string{"root"}, isPublic: false, want: []uint32{0}},
+	} {
+		got, err := lookupProxyUIDs(tt.names, tt.isPublic)
+		if err != nil || !slices.Equal(got, tt.want) {
+			t.Errorf("lookupProxyUIDs(%q, %t) = %v, %v; want %v", tt.names, tt.isPublic, got, err, tt.want)
+		}
 	}
 }

@@ -14,7 +14,7 @@ import (
 // This file finds out who is using the helpdesk UI. The method depends on the listener:
 //
 //   - On a Unix socket, a reverse proxy has authenticated the user and names the user and the role in headers. The
-//     kernel reports which local user has connected, so no other process can pose as the proxy.
+//     proxy identifies itself by a key (proxy_key.go), or by a user ID that the operator has named.
 //   - On a loopback port, the user opens a URL with a random access key, which the server prints at startup. The key is
 //     then kept in a cookie, and grants the helpdesk role.
 
@@ -73,9 +73,14 @@ func (s *Server) authenticate(r *http.Request) (visitor, error) {
 	}
 
 	// On a Unix socket, only the reverse proxy may say who the user is.
-	if !slices.Contains(s.ProxyUIDs, uid) {
-		return reject("set the reverse proxy's user with `mxshieldctl web --proxy-user`",
-			"%s is not a trusted reverse proxy user", control.DescribeUser(uid))
+	isProxy := slices.Contains(s.ProxyUIDs, uid) || s.hasProxyKey(r)
+	if r.Header.Get(roleHeader) != "" { // a request without a role, such as a health check, says nothing about the setup
+		if err := s.lockout.record(isProxy); err != nil {
+			s.Log.Warn("cannot tell the agent whether the reverse proxy has the key", "error", err)
+		}
+	}
+	if !isProxy {
+		return visitor{}, errNoProxyKey
 	}
 
 	const headerHelp = "see `mxshieldctl manual web` for the headers that the reverse proxy must send"

@@ -7,7 +7,7 @@
 // Users are authenticated in one of two ways (auth.go):
 //
 //   - On a Unix socket, a reverse proxy identifies the user in the headers Mxshield-Role and Mxshield-User. They are
-//     trusted if the socket's peer credentials are those of the proxy.
+//     trusted if the request has the proxy's key, or comes from a user in [Options.ProxyUIDs].
 //   - On a loopback port, the access key in the URL printed at startup grants the helpdesk role.
 //
 // All text from the agent passes through html/template and [control.Printable], because attackers control much of it.
@@ -56,6 +56,10 @@ type Options struct {
 	ProxyUIDs []uint32 // user IDs of the reverse proxies that are trusted on a Unix socket
 	Log       *slog.Logger
 
+	// These apply only to the helpdesk UI, which also trusts any user that sends the reverse proxy's key.
+	KeyDir        string // directory that CreateProxyKey has filled
+	LockoutMarker string // path of the file that reports a proxy without the key; may be empty
+
 	// OnListen is called with the login URL if the server listens on a TCP port. The URL contains the access key and
 	// must not be logged.
 	OnListen func(address string) error
@@ -69,6 +73,7 @@ type Server struct {
 	questions                   questionStore
 	requestSlots                chan struct{} // semaphore for requests to the agent
 	accessKey                   string        // secret that authenticates users on a loopback port
+	lockout                     lockoutMarker
 }
 
 // New returns a server for the helpdesk UI. Call Run to start it.
@@ -82,6 +87,7 @@ func New(o Options) *Server {
 		status:         &statusCache{client: helpdesk, log: o.Log, timeout: statusTimeout},
 		requestSlots:   make(chan struct{}, maxAgentRequests),
 		accessKey:      rand.Text(),
+		lockout:        lockoutMarker{path: o.LockoutMarker},
 	}
 }
 
@@ -100,8 +106,8 @@ func (s *Server) Run(ctx context.Context) error {
 	return runHTTPServer(ctx, l, s.Log, s.Handler())
 }
 
-// listen opens a loopback port or a Unix socket. The socket is world-writable, because clients are identified by their
-// peer credentials.
+// listen opens a loopback port or a Unix socket. The socket is world-writable, because the server identifies its
+// clients by a key or by their peer credentials.
 func listen(address string) (net.Listener, error) {
 	if !strings.HasPrefix(address, "/") {
 		addrPort, err := netip.ParseAddrPort(address)

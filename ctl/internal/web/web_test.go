@@ -83,7 +83,7 @@ func (c *testClient) asUser(role, user string) *testClient {
 }
 
 // do posts form to path, or sends a GET request if form is nil.
-func (c *testClient) do(path string, form url.Values) (status int, text string) {
+func (c *testClient) do(path string, form url.Values) response {
 	c.t.Helper()
 	method := http.MethodGet
 	if form != nil {
@@ -110,29 +110,34 @@ func (c *testClient) do(path string, form url.Values) (status int, text string) 
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	return resp.StatusCode, string(page)
+	return response{
+		t:        c.t,
+		request:  fmt.Sprintf("%s %s %.200s", method, path, form.Encode()),
+		status:   resp.StatusCode,
+		location: resp.Header.Get("Location"),
+		text:     string(page),
+	}
 }
 
 // A response is the answer to a testClient's request.
 type response struct {
-	t       *testing.T
-	request string // describes the request in failures
-	status  int
-	text    string
+	t        *testing.T
+	request  string // describes the request in failures
+	status   int
+	location string // target of a redirect
+	text     string
 }
 
 // get requests a page.
 func (c *testClient) get(path string) response {
 	c.t.Helper()
-	status, text := c.do(path, nil)
-	return response{c.t, "GET " + path, status, text}
+	return c.do(path, nil)
 }
 
 // post submits a form.
 func (c *testClient) post(path string, form url.Values) response {
 	c.t.Helper()
-	status, text := c.do(path, form)
-	return response{c.t, fmt.Sprintf("POST %s with %.200q", path, form.Encode()), status, text}
+	return c.do(path, form)
 }
 
 // want checks that the response has the given status and contains all parts.
@@ -200,7 +205,7 @@ func TestReverseProxyMustIdentifyUser(t *testing.T) {
 	twice.get("/").want(http.StatusForbidden, "exactly one Mxshield-Role header")
 
 	untrusted := serveBehindProxy(t, socket, os.Getuid()+1).asUser("admin", "eve")
-	untrusted.get("/").want(http.StatusForbidden, "not a trusted reverse proxy user")
+	untrusted.get("/").want(http.StatusForbidden, "did not send the correct key")
 }
 
 // TestLongOrNonUTF8UserNameIsAccepted covers reverse proxies that send a certificate subject or use another character
