@@ -101,13 +101,9 @@ func (s *SenderServer) servePastedBounce(
 		return
 	}
 
-	// If the bounce contains the link to a block, show that block.
+	// If the bounce contains the link to a block, show that block. A redirect would need the visitor's domain in its URL.
 	if answer.Verdict == control.VerdictLink {
-		location := "./" + answer.Link
-		if answer.Domain != "" {
-			location += "?from=" + url.QueryEscape(answer.Domain)
-		}
-		redirect(w, location)
+		s.serveBlockPage(w, r, lang, policy, control.CheckRequest{Token: answer.Link, Domain: answer.Domain})
 		return
 	}
 

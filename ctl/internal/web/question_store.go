@@ -10,8 +10,8 @@ import (
 )
 
 // questionStore keeps the texts that were recently entered in the helpdesk's lookup form, under unguessable IDs. A page
-// URL carries only the ID, because the text may be an email address or a message, which must not appear in web server
-// logs. With the ID in the URL, the browser can reload the page and navigate back to it.
+// URL carries only the ID, because the text may be a login name, an email address or a message, which must not appear
+// in web server logs. With the ID in the URL, the browser can reload the page and navigate back to it.
 type questionStore struct {
 	mu     sync.Mutex
 	recent []question // oldest first

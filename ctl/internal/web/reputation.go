@@ -61,6 +61,17 @@ var suitabilityBanners = map[string]banner{
 	},
 }
 
+// serveReputationForm handles the form that asks about one address. It redirects only if the text is an IP address,
+// because nothing else may appear in a URL.
+func (s *Server) serveReputationForm(w http.ResponseWriter, r *http.Request, page pageData) {
+	address := strings.TrimSpace(r.PostForm.Get("address"))
+	if isIPOrNetwork(address) {
+		redirect(w, "./own?address="+url.QueryEscape(address))
+		return
+	}
+	s.serveReputation(w, r, page)
+}
+
 // serveReputation shows the DNSBL status of the site's own addresses.
 func (s *Server) serveReputation(w http.ResponseWriter, r *http.Request, page pageData) {
 	address := strings.TrimSpace(r.Form.Get("address"))

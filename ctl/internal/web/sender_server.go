@@ -111,37 +111,51 @@ func (s *SenderServer) serveRequest(w http.ResponseWriter, r *http.Request) {
 func (s *SenderServer) serveLink(
 	w http.ResponseWriter, r *http.Request, lang *language, policy *control.Policy, token string,
 ) {
-	route := "/v1/own-block"
-	if r.Method == http.MethodPost {
-		route += "/end"
+	if r.Method != http.MethodPost {
+		domain := r.URL.Query().Get("from") // a visitor may add a domain for the SPF check
+		s.serveBlockPage(w, r, lang, policy, control.CheckRequest{Token: token, Domain: domain})
+		return
 	}
 
-	// This limit only delays a request, because the visitor may share its address with a client that guesses tokens.
-	// Only requests with a valid token can be rejected, further down.
-	from := s.visitorOf(r)
-	decision := s.limiter.admit(tokenLookup, from, s.now())
-	var own control.OwnBlock
-	err := s.post(r.Context(), decision, route, control.TokenRequest{Token: token}, &own)
-	switch {
-	case isNotFound(err):
-		s.renderNotice(w, http.StatusNotFound, lang, lang.invalidLink)
-		return
-	case err != nil:
-		s.renderAgentError(w, lang, err)
-		return
-	case r.Method == http.MethodPost:
+	if _, ok := s.postToken(w, r, lang, "/v1/own-block/end", token); ok {
 		redirect(w, "./"+token) // so that a reload does not resubmit the form
+	}
+}
+
+// serveBlockPage shows the block that the token in check refers to, with the results of the DNS checks.
+func (s *SenderServer) serveBlockPage(
+	w http.ResponseWriter, r *http.Request, lang *language, policy *control.Policy, check control.CheckRequest,
+) {
+	own, ok := s.postToken(w, r, lang, "/v1/own-block", check.Token)
+	if !ok {
 		return
 	}
 
 	// The token is valid, so the limit on views applies.
-	decision = s.limiter.admit(linkView, from, s.now())
-	if decision == overLimit {
+	if s.limiter.admit(linkView, s.visitorOf(r), s.now()) == overLimit {
 		s.renderRateLimited(w, lang)
 		return
 	}
-	page := s.checkAndDescribeBlock(r, lang, policy, token, &own)
+	page := s.checkAndDescribeBlock(r.Context(), lang, policy, check, &own)
 	s.renderTemplate(w, http.StatusOK, "sender.html", lang, page)
+}
+
+// postToken sends a token to a route of the agent, and returns the block that it refers to. If that fails, postToken
+// renders an error page and returns false.
+func (s *SenderServer) postToken(
+	w http.ResponseWriter, r *http.Request, lang *language, route, token string,
+) (own control.OwnBlock, ok bool) {
+	// This limit only delays a request, because the visitor may share its address with a client that guesses tokens.
+	// Only requests with a valid token can be rejected.
+	decision := s.limiter.admit(tokenLookup, s.visitorOf(r), s.now())
+	err := s.post(r.Context(), decision, route, control.TokenRequest{Token: token}, &own)
+	switch {
+	case isNotFound(err):
+		s.renderNotice(w, http.StatusNotFound, lang, lang.invalidLink)
+	case err != nil:
+		s.renderAgentError(w, lang, err)
+	}
+	return own, err == nil
 }
 
 // post sends a request to the agent as soon as a slot is free. All requests that the limiter has not admitted share
