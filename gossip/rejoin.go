@@ -3,6 +3,7 @@ package gossip
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
@@ -39,8 +40,11 @@ type rejoiner struct {
 	lookupHost  func(ctx context.Context, host string) ([]netip.Addr, error)
 	join        func(peer string, at netip.AddrPort) error
 	ping        func(peer string, at netip.AddrPort) error // returns nil if the node at the address has this name
+	identify    func(at netip.AddrPort) (identity, error)
 	clearedAt   func() map[string]time.Time
 	members     *memberTable
+	session     sessionID      // this node's session
+	advertised  netip.AddrPort // this node's address if it comes from Options.Advertise, or else the zero value
 
 	wg           sync.WaitGroup
 	joinSlots    chan struct{} // semaphore for maxConcurrentJoins
@@ -56,9 +60,10 @@ type rejoiner struct {
 
 // joinAttempt is the state of the last attempt to join an address.
 type joinAttempt struct {
-	inProgress  bool
-	aliasSeenAt time.Time // when the attempt found the address to be an alias, or zero
-	err         error
+	inProgress bool
+	endedAt    time.Time
+	aliasOf    string // name of the member that responded, if the address is an alias
+	err        error
 }
 
 // run contacts missing peers immediately and then periodically, until ctx is done.
@@ -120,7 +125,7 @@ func (r *rejoiner) joinMissingPeers(ctx context.Context, firstRound bool) {
 
 	for _, target := range targets {
 		attempt := r.attempts[target.at]
-		isRecentAlias := time.Since(attempt.aliasSeenAt) < aliasRetryInterval
+		isRecentAlias := attempt.aliasOf != "" && time.Since(attempt.endedAt) < aliasRetryInterval
 		if attempt.inProgress || isRecentAlias {
 			continue
 		}
@@ -180,6 +185,11 @@ func (r *rejoiner) joinTargets(firstRound bool) (list []joinTarget) {
 	}
 
 	for _, at := range r.configuredAddrs() {
+		// Options.Advertise may have been copied from the peer. This node would then take that peer for itself, and
+		// might never join the cluster.
+		if at == r.advertised && !hasTarget(list, at) {
+			list = append(list, joinTarget{at: at})
+		}
 		add("", at)
 	}
 	for _, m := range r.members.missing() {
@@ -193,29 +203,63 @@ func (r *rejoiner) joinTargets(firstRound bool) (list []joinTarget) {
 
 // attemptJoin contacts a target and records the result.
 func (r *rejoiner) attemptJoin(ctx context.Context, target joinTarget) {
-	err := r.contact(ctx, target)
-	// Only an alias is retried less often. A member that has joined and fails again must be retried without delay.
-	isAlias := err == nil && target.isConfigured() && !r.members.isAliveAt(target.at)
-	result := joinAttempt{err: err}
-	if isAlias {
-		result.aliasSeenAt = time.Now()
+	var result joinAttempt
+	switch {
+	case !target.isConfigured():
+		result.err = r.joinMember(ctx, target)
+	case target.at == r.advertised:
+		result.aliasOf, result.err = r.joinUnlessSelf(ctx, target.at)
+	default:
+		result.aliasOf, result.err = r.joinConfigured(ctx, target.at)
 	}
+	result.endedAt = time.Now()
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.attempts[target.at] = result
 }
 
-// contact joins the node at a target's address. The address of a missing member may have been assigned to a node of
-// another cluster, which may even have the same key, so the node there must first respond to the member's name.
-func (r *rejoiner) contact(ctx context.Context, target joinTarget) error {
-	if target.isConfigured() {
-		return r.joinWithLimit(ctx, "peer", target.at) // the name is unknown, and memberlist accepts any
-	}
+// joinMember joins a missing member. Its address may have been assigned to a node of another cluster, which may even
+// have the same key, so the node there must first respond to the member's name.
+func (r *rejoiner) joinMember(ctx context.Context, target joinTarget) error {
 	if err := r.ping(target.name, target.at); err != nil {
 		return err
 	}
 	return r.joinWithLimit(ctx, target.name, target.at)
+}
+
+// joinUnlessSelf joins the node at an address, unless that is this node. It returns the name of the node.
+func (r *rejoiner) joinUnlessSelf(ctx context.Context, at netip.AddrPort) (name string, err error) {
+	node, err := r.identify(at)
+	if err != nil || node.session == r.session {
+		return node.name, err
+	}
+	return node.name, r.joinWithLimit(ctx, node.name, at)
+}
+
+// joinConfigured joins a configured peer. If the address is an alias, it returns the name of the member.
+func (r *rejoiner) joinConfigured(ctx context.Context, at netip.AddrPort) (aliasOf string, err error) {
+	const anyName = "peer" // the name is unknown, and memberlist accepts any
+	if err := r.joinWithLimit(ctx, anyName, at); err != nil {
+		return "", err
+	}
+	if r.members.isAliveAt(at) {
+		return "", nil
+	}
+
+	node, err := r.identify(at)
+	if err != nil {
+		return "", err
+	}
+
+	// Two nodes with the same name and the same advertised address appear as one member, and conflict.go does not
+	// notice them. Only one of them receives that member's messages.
+	other, err := r.identify(node.addr)
+	if err == nil && other.name == node.name && other.session != node.session {
+		return "", fmt.Errorf("it uses the name and the address of %s at %s; correct its cluster settings",
+			other.name, node.addr)
+	}
+	return node.name, nil
 }
 
 // configuredAddrs returns the known addresses of the configured peers, in the order of the config.
@@ -340,10 +384,9 @@ func (r *rejoiner) unreachedPeers(members []Member) (unreached []Member) {
 // error, which is nil before the first attempt.
 func (r *rejoiner) contactResultLocked(p *configuredPeer, members []Member) (reached bool, problem error) {
 	for _, at := range p.addrs {
-		isMember := slices.ContainsFunc(members, func(m Member) bool { return m.Addr == at.String() })
 		attempt := r.attempts[at]
-		isAlias := !attempt.aliasSeenAt.IsZero()
-		if isMember || r.isSelf(at) || isAlias {
+		isAtAddr := func(m Member) bool { return m.Addr == at.String() || m.Name == attempt.aliasOf }
+		if r.isSelf(at) || slices.ContainsFunc(members, isAtAddr) {
 			return true, nil
 		}
 		problem = cmp.Or(attempt.err, problem)

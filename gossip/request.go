@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"errors"
 	"io"
 	"net/netip"
 	"time"
@@ -76,34 +77,72 @@ func (t *transport) ping(name string, at netip.AddrPort) error {
 	return nil
 }
 
-// fetchRecord returns what the node at an address has recorded about the named member. The result is the zero value if
-// that node does not know the member.
-func (t *transport) fetchRecord(at netip.AddrPort, name string) (nodeRecord, error) {
-	// In a state exchange (push/pull), the node responds with all its records. Sending none leaves its list unchanged.
+// remoteState is what a node sends in a state exchange (push/pull).
+type remoteState struct {
+	name    string                // name of that node; empty if it has no Options.Digest
+	records map[string]nodeRecord // by the name of the member
+}
+
+// fetchState returns the state of the node at an address.
+func (t *transport) fetchState(at netip.AddrPort) (remoteState, error) {
+	// The node responds with all its records. Sending none leaves its list unchanged.
 	response, err := t.request(at, typePushPull, pushPullHeader{})
 	if err != nil {
-		return nodeRecord{}, err
+		return remoteState{}, err
 	}
 
 	var header pushPullHeader
 	msgType, body := response[0], response[1:]
 	if msgType != typePushPull || !decodeMap(body, &header) {
-		return nodeRecord{}, errMalformed
+		return remoteState{}, errMalformed
 	}
 
 	// The records follow the header. skipMap cannot fail, because request has validated all of them.
-	records, _ := skipMap(body)
+	state := remoteState{records: map[string]nodeRecord{}}
+	rest, _ := skipMap(body)
 	for range header.Nodes {
 		var record nodeRecord
-		if !decodeMap(records, &record) {
-			return nodeRecord{}, errMalformed
+		if !decodeMap(rest, &record) {
+			return remoteState{}, errMalformed
 		}
-		if record.Name == name {
-			return record, nil
-		}
-		records, _ = skipMap(records)
+		state.records[record.Name] = record
+		rest, _ = skipMap(rest)
 	}
-	return nodeRecord{}, nil
+
+	// The records do not show which of them is the node's own, but the envelope of its digest names the sender.
+	if digest, err := parseEnvelope(rest); err == nil {
+		state.name = digest.from
+	}
+	return state, nil
+}
+
+// fetchRecord returns what the node at an address has recorded about the named member. The result is the zero value if
+// that node does not know the member.
+func (t *transport) fetchRecord(at netip.AddrPort, name string) (nodeRecord, error) {
+	state, err := t.fetchState(at)
+	return state.records[name], err
+}
+
+// identity is what a node reports about itself.
+type identity struct {
+	name    string
+	addr    netip.AddrPort // the address that it advertises
+	session sessionID      // distinguishes two nodes that have the same name and address
+}
+
+// identify returns the identity of the node at an address.
+func (t *transport) identify(at netip.AddrPort) (identity, error) {
+	state, err := t.fetchState(at)
+	if err != nil {
+		return identity{}, err
+	}
+
+	record := state.records[state.name]
+	meta, err := parseMeta(record.Meta)
+	if err != nil {
+		return identity{}, errors.New("the node at this address does not identify itself")
+	}
+	return identity{name: record.Name, addr: record.addr(), session: meta.session}, nil
 }
 
 // sendRecord makes the node at an address merge one record into its member list.

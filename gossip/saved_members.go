@@ -39,6 +39,8 @@ type savedMember struct {
 	Config string `json:"config,omitempty"`
 	// ListedBy is the ID of the configured peer that last listed the member. Releases up to 0.8.0 did not store it.
 	ListedBy string `json:"listed_by,omitempty"`
+	// SharesAddr is member.sharesAddr.
+	SharesAddr bool `json:"shares_addr,omitempty"`
 
 	// These fields hold what the member last advertised. Releases up to 0.7.0 did not store them.
 	Keys   []KeyID `json:"keys,omitempty"`
@@ -125,6 +127,7 @@ func (t *memberTable) save() []savedMember {
 				Addr:         m.addr(),
 				Left:         m.state == Left,
 				MissingSince: m.missingSince,
+				SharesAddr:   m.sharesAddr,
 				Keys:         m.meta.keys,
 				DryRun:       m.meta.features&featureDryRun != 0,
 				Off:          m.meta.features&featureOff != 0,

@@ -202,6 +202,10 @@ func (c *Cluster) listen() (err error) {
 
 	c.transport = c.newTransport(tcp, udp, advertise)
 	c.rejoiner.ping = c.transport.ping
+	c.rejoiner.identify = c.transport.identify
+	if c.opts.Advertise != "" {
+		c.rejoiner.advertised = advertise
+	}
 	c.udpMonitor = &udpMonitor{
 		baseInterval: c.tuning.probeInterval,
 		peers:        c.Peers,
@@ -255,6 +259,7 @@ func (c *Cluster) newRejoiner(peers []*configuredPeer, defaultPort uint16) *rejo
 		defaultPort:     defaultPort,
 		configuredPeers: peers,
 		members:         c.members,
+		session:         c.session,
 		lookupHost:      c.tuning.lookupHost,
 		isSelf:          c.isOwnAddr,
 		join:            c.joinPeer,

@@ -60,3 +60,25 @@ func TestBulkAllowCountsBlocksThatRemain(t *testing.T) {
 		}
 	}
 }
+
+// A second node with the name of a member receives no unblocks.
+func TestUnblockIsNotConfirmedForNodeWithDuplicateName(t *testing.T) {
+	t.Parallel()
+	c := agenttest.NewCluster(t, daemon.Serve)
+	mx1 := c.Add(defaultConfig)
+	c.Add(defaultConfig)
+	c.AwaitMembers()
+
+	clone := c.NewNode(defaultConfig)
+	cfg := clone.Config()
+	cfg.Cluster.Name = "mx2"
+	clone.Serve(cfg)
+	mx1.Await("the duplicate is reported", func() bool { return mx1.HasWarning("has the same name") })
+
+	mx1.Block("198.18.0.1")
+	confirmation := mx1.Unblock("198.18.0.1").Cluster
+	if !confirmation.MayDrop() {
+		t.Errorf("the confirmation is %v, want a warning", confirmation)
+	}
+	wantContains(t, "confirmation", confirmation.String(), c.Addr(13))
+}
