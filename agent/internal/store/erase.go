@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"time"
@@ -10,8 +11,17 @@ import (
 
 // Erase removes personal data, such as an account name. It replaces the Detail field of each audit record, and each log
 // line in the evidence, with the result of edit. It then copies the database to a new file, because bbolt leaves
-// deleted data in free pages until it reuses them. Commits and reads continue meanwhile.
+// deleted data in free pages until it reuses them. Commits and reads continue meanwhile. Finally, it deletes the
+// damaged files that repairs have left.
 func (s *Store) Erase(ctx context.Context, edit func(text string) string) error {
+	// The damaged files are deleted last, because a repair may add one during the copy. They are deleted even if the
+	// copy fails, which may make room for the next attempt.
+	eraseErr := s.eraseRecords(ctx, edit)
+	removeErr := s.removeQuarantined(func(time.Time) bool { return true })
+	return cmp.Or(eraseErr, removeErr)
+}
+
+func (s *Store) eraseRecords(ctx context.Context, edit func(text string) string) error {
 	if err := s.editEvidence(ctx, edit); err != nil {
 		return err
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -69,29 +68,4 @@ func describeLoss(incomplete []string, recovered int) string {
 
 	summary := cmp.Or(strings.Join(descriptions, ", "), "internal state")
 	return fmt.Sprintf("recovered %s; possibly incomplete: %s", hint.Count(recovered, "record", "records"), summary)
-}
-
-// maxQuarantinedFiles is the number of damaged files that are retained. Each may be as large as the state file.
-const maxQuarantinedFiles = 3
-
-// quarantine renames a damaged file and removes the oldest quarantined files beyond maxQuarantinedFiles.
-func quarantine(path string, now time.Time) (quarantined string, err error) {
-	quarantined = path + ".corrupt-" + now.UTC().Format("20060102T150405.000Z")
-	if err := os.Rename(path, quarantined); err != nil {
-		return "", fmt.Errorf("cannot rename corrupt state file %s: %w", path, err)
-	}
-
-	// The names sort by time. A file that cannot be removed only wastes space.
-	old, _ := filepath.Glob(escapeGlob(path) + ".corrupt-*")
-	slices.Sort(old)
-	excess := max(0, len(old)-maxQuarantinedFiles)
-	for _, name := range old[:excess] {
-		os.Remove(name)
-	}
-	return quarantined, nil
-}
-
-// escapeGlob returns a glob pattern that matches only s.
-func escapeGlob(s string) string {
-	return strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`).Replace(s)
 }

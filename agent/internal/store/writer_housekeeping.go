@@ -20,10 +20,13 @@ const (
 	auditRetention = 365 * 24 * time.Hour // a purge deletes older audit records
 )
 
-// RunHousekeeping compacts, shrinks and purges the state file as necessary, until ctx is done.
+// RunHousekeeping compacts, shrinks and purges the state file as necessary, until ctx is done. It also deletes old
+// damaged files.
 func (w *Writer) RunHousekeeping(ctx context.Context) {
+	w.expireQuarantined(w.opts.Table.TrustedNow(time.Now()))
 	w.shrink(ctx)
 	task.Every(ctx, compactInterval, func(now time.Time) {
+		w.expireQuarantined(w.opts.Table.TrustedNow(now))
 		w.PurgeIfDue(ctx, w.opts.Table.TrustedNow(now))
 		switch {
 		case w.file.isCompactionDue(w.opts.Table.Count(time.Now()).Entries):
@@ -43,7 +46,7 @@ func (w *Writer) shrink(ctx context.Context) {
 }
 
 // Erase rewrites the state file so that no deleted record remains in it, and applies the edit function to the detail of
-// each audit record and to the log lines in the evidence.
+// each audit record and to the log lines in the evidence. It also deletes the damaged files that repairs have left.
 func (w *Writer) Erase(edit func(string) string) error {
 	return w.await(diskio.Go(func() error { return w.file.Erase(context.Background(), edit) }))
 }
