@@ -21,7 +21,8 @@ type AccountCleaner interface {
 type AccountAgent interface {
 	// Accounts returns the data recorded for a login. If login is empty, it returns the accounts that need attention.
 	Accounts(login string) (Accounts, error)
-	// ForgetAccount deletes all data recorded for a login, including the copy on disk.
+	// ForgetAccount deletes all data recorded for a login, on all nodes and also from their disks. It returns an error
+	// that names the nodes on which the data may remain.
 	ForgetAccount(actor, login string) (Done, error)
 }
 

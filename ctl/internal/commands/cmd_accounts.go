@@ -31,8 +31,10 @@ func accountsCommand(c *ctl) *cli.Command {
 			accountsClearCommand(c),
 			{
 				Name:      "forget",
-				Usage:     "delete all stored data about an account",
+				Usage:     "delete all stored data about an account, on all nodes",
 				ArgsUsage: "LOGIN",
+				Description: "Also deletes the damaged copies of the state file. " +
+					"Fails with the name of each node on which the account may remain.",
 				Action: checkArgs("accounts forget LOGIN", func(cmd *cli.Context) error {
 					req := control.AccountRequest{Login: cmd.Args().First()}
 					return c.postChange(cmd, "/v1/accounts/forget", req)

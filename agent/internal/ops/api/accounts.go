@@ -12,7 +12,9 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/internal/cluster"
 	"github.com/mxshield/mxshield/agent/internal/detect/accounts"
+	"github.com/mxshield/mxshield/agent/internal/ops/complaints"
 	"github.com/mxshield/mxshield/agent/internal/ops/diagnose"
 	"github.com/mxshield/mxshield/agent/internal/ops/dispatch"
 	"github.com/mxshield/mxshield/agent/internal/ops/notify"
@@ -23,6 +25,7 @@ import (
 
 // AccountOptions holds the dependencies of AccountHandler.
 type AccountOptions struct {
+	Node          string
 	Retention     time.Duration // time after which account data is deleted
 	HasUnlockHook bool
 
@@ -33,6 +36,9 @@ type AccountOptions struct {
 	Monitor  *dispatch.AccountMonitor
 	Logins   *accounts.Tracker
 	Blocks   diagnose.BlockChecker
+
+	Cluster    *cluster.Cluster
+	Complaints *complaints.Inbox
 }
 
 // AccountHandler serves the API requests about mail accounts.
@@ -40,10 +46,13 @@ type AccountOptions struct {
 // The agent records the logins and the outgoing mail of each account. If an account is under attack or seems to be
 // compromised, the agent opens an incident (a control.AccountCase), and may lock the account through the operator's
 // account_hook. The operator closes the incident after dealing with it.
-type AccountHandler struct{ opts AccountOptions }
+type AccountHandler struct {
+	opts     AccountOptions
+	erasures erasureJobs
+}
 
 // NewAccountHandler returns a new AccountHandler that uses the dependencies in o.
-func NewAccountHandler(o AccountOptions) *AccountHandler { return &AccountHandler{o} }
+func NewAccountHandler(o AccountOptions) *AccountHandler { return &AccountHandler{opts: o} }
 
 // Accounts serves `mxshieldctl accounts`. For one login, it adds the incidents on all nodes to this node's records.
 func (s *Server) Accounts(login string) (control.Accounts, error) {
@@ -209,60 +218,4 @@ func describeRemainingLock(cases []control.AccountCase) (text string) {
 		}
 	}
 	return text
-}
-
-// ForgetAccount serves `mxshieldctl accounts forget`. It also erases the remains of deleted records from the state
-// file. The audit trail records that an account was forgotten, but not which one.
-func (h *AccountHandler) ForgetAccount(who, login string) (control.Done, error) {
-	now := h.opts.Table.TrustedNow(time.Now())
-	matches := h.opts.Monitor.QueryAccounts(login, now).Accounts
-	others := otherMatchingLogins(matches, login)
-
-	// Remove the account's names from everything that is in memory.
-	names := h.opts.Monitor.Forget(login)
-	redact := func(text string) string { return accounts.RedactLogins(text, names) }
-	h.opts.Pipeline.ForgetLogins(names, redact)
-	h.opts.Alerts.Redact(redact)
-
-	// Then remove them from the disk.
-	h.opts.State.RecordManual(who, "forget account", netip.Prefix{}, "")
-	if err := h.opts.State.SyncAll(); err != nil {
-		return control.Done{}, err
-	}
-	if err := h.opts.State.Erase(redact); err != nil {
-		return control.Done{}, &control.Error{
-			Text: "the account data was deleted, but the login may remain in the state file: " + err.Error(),
-			Hint: "check that the disk responds and has room for a copy of the state file, " +
-				"and that the agent can write to the file's directory; then run the command again",
-		}
-	}
-
-	var deleted []control.AccountCase
-	for _, account := range matches {
-		if !slices.Contains(others, account.Login) {
-			deleted = append(deleted, account.Cases...)
-		}
-	}
-
-	words := "deleted all data about " + control.Printable(login) + "; the mail server's own logs are unchanged"
-	if lock := describeRemainingLock(deleted); lock != "" {
-		words += "; " + lock + " until you unlock it manually"
-	}
-	if len(others) > 0 {
-		words += "; these similar logins were kept (give the full login to delete one): " +
-			hint.JoinFirst(others, maxNamedLogins)
-	}
-	return control.Done{Words: words}, nil
-}
-
-// otherMatchingLogins returns the logins among matches that are neither the given login nor an alias of it. For
-// example, a query for "anna" may match both anna@example.org and anna@example.net.
-func otherMatchingLogins(matches []control.Account, login string) (others []string) {
-	login = strings.ToLower(strings.TrimSpace(login))
-	for _, account := range matches {
-		if account.Login != login && !slices.Contains(account.Also, login) {
-			others = append(others, account.Login)
-		}
-	}
-	return others
 }
