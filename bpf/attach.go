@@ -51,8 +51,27 @@ type Attachment struct {
 // Attachments returns the interfaces to which the programs of a pin directory are attached. An empty pins means
 // [DefaultPins]. It does not need an open Shield.
 func Attachments(pins string) ([]Attachment, error) {
+	dirs := findPinDirs(pinDir(pins))
+	defer dirs.close()
+
 	var all []Attachment
-	err := forEachHook(pinDir(pins), func(h hook) error {
+	var errs []error
+	for _, dir := range dirs {
+		attached, err := listAttachments(dir)
+		errs = append(errs, err)
+		for _, at := range attached {
+			if !slices.Contains(all, at) { // each directory reports the same clsact filters
+				all = append(all, at)
+			}
+		}
+	}
+	return all, errors.Join(errs...)
+}
+
+// listAttachments returns the attachments of one directory.
+func listAttachments(pins pinDirectory) ([]Attachment, error) {
+	var all []Attachment
+	err := forEachHook(pins, func(h hook) error {
 		l, isLink := h.(*pinnedLink)
 		if isLink && strings.HasPrefix(filepath.Base(l.path), tempPinPrefix) {
 			return nil // skip a temporary link that is about to replace another
@@ -74,9 +93,11 @@ type interfaceManager struct {
 	routes       route.Finder
 }
 
-func newInterfaceManager(o Options, program func(pin string) (*ebpf.Program, error)) *interfaceManager {
+func newInterfaceManager(
+	o Options, pins pinDirectory, program func(pin string) (*ebpf.Program, error),
+) *interfaceManager {
 	return &interfaceManager{
-		attacher:     attacher{pinDir: o.Pins, log: o.Log, program: program, states: map[int]*interfaceState{}},
+		attacher:     attacher{pins: pins, log: o.Log, program: program, states: map[int]*interfaceState{}},
 		namePatterns: o.Interfaces,
 		mode:         o.Attach,
 	}
@@ -94,7 +115,7 @@ func (s selection) has(name string) bool { return slices.Contains(s.names, name)
 // attachAll attaches the BPF programs to the configured interfaces and detaches them from interfaces that should not be
 // protected; see [Shield.Attach].
 func (m *interfaceManager) attachAll() error {
-	defer publishDirState(m.pinDir)
+	defer publishDirState(m.pins.name)
 
 	devices, err := iface.All()
 	if err != nil {
@@ -144,7 +165,8 @@ func (m *interfaceManager) attachAll() error {
 // followRenames renames the link pins of interfaces that have been renamed. If eth0 has become wan0, the pin link-eth0
 // becomes link-wan0.
 func (m *interfaceManager) followRenames() error {
-	names, err := pinnedInterfaces(m.pinDir)
+	pins := m.pins.path()
+	names, err := pinnedInterfaces(pins)
 	if err != nil {
 		return err
 	}
@@ -153,7 +175,7 @@ func (m *interfaceManager) followRenames() error {
 	var moves []move
 	var errs []error
 	for _, name := range names {
-		l, err := openLink(linkPinPath(m.pinDir, name))
+		l, err := openLink(linkPinPath(pins, name))
 		if err != nil {
 			errs = append(errs, err)
 			continue
@@ -167,10 +189,10 @@ func (m *interfaceManager) followRenames() error {
 	// Two interfaces may have swapped names, so all pins get a temporary name first. If the process dies before the
 	// second rename, the next Attach recovers the pins.
 	for _, rename := range moves {
-		errs = append(errs, os.Rename(linkPinPath(m.pinDir, rename.from), tempLinkPinPath(m.pinDir, rename.to)))
+		errs = append(errs, os.Rename(linkPinPath(pins, rename.from), tempLinkPinPath(pins, rename.to)))
 	}
 	for _, rename := range moves {
-		if err := os.Rename(tempLinkPinPath(m.pinDir, rename.to), linkPinPath(m.pinDir, rename.to)); err != nil {
+		if err := os.Rename(tempLinkPinPath(pins, rename.to), linkPinPath(pins, rename.to)); err != nil {
 			errs = append(errs, err)
 			continue
 		}
@@ -239,7 +261,7 @@ func isLinkNotFound(err error) bool { return errors.As(err, &netlink.LinkNotFoun
 
 // detachUnwanted removes the BPF links and clsact filters from the interfaces that should not be protected.
 func (m *interfaceManager) detachUnwanted(selected selection) error {
-	pinned, err := pinnedInterfaces(m.pinDir)
+	pinned, err := pinnedInterfaces(m.pins.path())
 	errs := []error{err}
 	for _, name := range pinned {
 		if !selected.has(name) {
@@ -247,7 +269,7 @@ func (m *interfaceManager) detachUnwanted(selected selection) error {
 		}
 	}
 
-	filters, err := listOwnFilters(m.pinDir)
+	filters, err := listOwnFilters(m.pins.name)
 	errs = append(errs, err)
 	for _, f := range filters {
 		at, ok := f.attachment()
@@ -264,7 +286,7 @@ func (m *interfaceManager) detachUnwanted(selected selection) error {
 
 // detachIfUnwanted removes the pinned link of one interface if the interface is gone or should not be protected.
 func (m *interfaceManager) detachIfUnwanted(selected selection, name string) error {
-	pinned, err := openLink(linkPinPath(m.pinDir, name))
+	pinned, err := openLink(linkPinPath(m.pins.path(), name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -311,7 +333,7 @@ func (m *interfaceManager) staysProtected(selected selection, at Attachment) boo
 
 // detachFrom detaches the programs from the named interfaces. It reports whether any of them had a program.
 func (m *interfaceManager) detachFrom(names ...string) (wasAttached bool, err error) {
-	err = forEachHook(m.pinDir, func(h hook) error {
+	err = forEachHook(m.pins, func(h hook) error {
 		at, ok := h.attachment()
 		if !ok || !slices.Contains(names, at.Interface) {
 			return nil
@@ -339,6 +361,6 @@ func (m *interfaceManager) detach() error {
 	for _, state := range m.states {
 		state.isNativeRejected = false // lets the next Attach try native XDP again
 	}
-	_, err := removeHooks(m.pinDir)
+	_, err := removeHooks(m.pins)
 	return err
 }

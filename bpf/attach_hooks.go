@@ -37,8 +37,9 @@ type hook interface {
 
 // forEachHook calls f for each BPF link and clsact filter that belongs to a pin directory, including temporary links
 // that are about to replace existing ones.
-func forEachHook(pins string, f func(h hook) error) error {
-	entries, err := readPinDir(pins)
+func forEachHook(pins pinDirectory, f func(h hook) error) error {
+	path := pins.path()
+	entries, err := readPinDir(path)
 	if err != nil {
 		return err
 	}
@@ -49,7 +50,7 @@ func forEachHook(pins string, f func(h hook) error) error {
 			continue
 		}
 
-		l, err := openLink(filepath.Join(pins, entry.Name()))
+		l, err := openLink(filepath.Join(path, entry.Name()))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue // the pin was removed after the directory was read
 		}
@@ -64,7 +65,7 @@ func forEachHook(pins string, f func(h hook) error) error {
 		}
 	}
 
-	filters, err := listOwnFilters(pins)
+	filters, err := listOwnFilters(pins.name)
 	if err != nil {
 		return err
 	}
@@ -85,13 +86,13 @@ func (b *generationBuilder) switchHooks(g *generation) error {
 	}
 
 	a := &attacher{
-		pinDir:  b.opts.Pins,
+		pins:    b.pins,
 		log:     b.log,
 		program: func(pin string) (*ebpf.Program, error) { return b.program(g, pin) },
 		states:  map[int]*interfaceState{},
 	}
-	return forEachHook(b.opts.Pins, func(h hook) error {
-		ids, err := mapIDs(h, b.opts.Pins)
+	return forEachHook(b.pins, func(h hook) error {
+		ids, err := mapIDs(h, b.pins.path())
 		if err != nil {
 			return err
 		}
@@ -154,8 +155,8 @@ func (a *attacher) switchProgram(dev netlink.Link, want Mode, old existingHook) 
 }
 
 // removeHooks detaches all programs of a pin directory and returns their former attachments.
-func removeHooks(pins string) ([]Attachment, error) {
-	defer publishDirState(pins)
+func removeHooks(pins pinDirectory) ([]Attachment, error) {
+	defer publishDirState(pins.name)
 
 	var detached []Attachment
 	var errs []error
@@ -170,10 +171,10 @@ func removeHooks(pins string) ([]Attachment, error) {
 }
 
 // countHooksByMap returns, for each BPF map, the number of hooks whose program uses it.
-func countHooksByMap(pins string) (map[ebpf.MapID]int, error) {
+func countHooksByMap(pins pinDirectory) (map[ebpf.MapID]int, error) {
 	counts := map[ebpf.MapID]int{}
 	err := forEachHook(pins, func(h hook) error {
-		ids, err := mapIDs(h, pins)
+		ids, err := mapIDs(h, pins.path())
 		for _, id := range ids {
 			counts[id]++
 		}
@@ -215,7 +216,8 @@ func mapIDs(h hook, pins string) ([]ebpf.MapID, error) {
 // directory.
 func pinnedMapIDs(pins string, id ebpf.ProgramID) []ebpf.MapID {
 	var found []ebpf.MapID
-	_ = filepath.WalkDir(pins, func(path string, entry fs.DirEntry, err error) error {
+	root := pins + "/" // with the slash, WalkDir follows a symbolic link, such as the path of a covered directory
+	_ = filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		// A pin that cannot be opened is not an mxshield program, or has just been removed.
 		name := strings.TrimPrefix(filepath.Base(path), tempPinPrefix)
 		if err != nil || entry.IsDir() || !strings.HasPrefix(name, "prog-") {

@@ -28,7 +28,7 @@ import (
 
 // attacher attaches the BPF programs to a single interface. It is used by Shield and by the function On.
 type attacher struct {
-	pinDir  string
+	pins    pinDirectory
 	log     *slog.Logger
 	program func(pin string) (*ebpf.Program, error) // returns the current program with the given pin name
 	states  map[int]*interfaceState                 // by interface index
@@ -277,7 +277,7 @@ func (a *attacher) findAndRepairHook(dev netlink.Link) (_ existingHook, err erro
 		return existingHook{}, err
 	}
 	for _, filter := range filters {
-		if filter.name != filterName(a.pinDir) {
+		if filter.name != filterName(a.pins.name) {
 			continue
 		}
 		if pinned.hook == nil {
@@ -295,8 +295,8 @@ func (a *attacher) findAndRepairHook(dev netlink.Link) (_ existingHook, err erro
 // reverts a replacement of the link that a killed process has begun; see pinLink.
 func (a *attacher) findAndRepairLink(dev netlink.Link) (existingHook, error) {
 	name := dev.Attrs().Name
-	path := linkPinPath(a.pinDir, name)
-	tmp := tempLinkPinPath(a.pinDir, name)
+	path := linkPinPath(a.pins.path(), name)
+	tmp := tempLinkPinPath(a.pins.path(), name)
 
 	old, err := openLink(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -340,7 +340,7 @@ func (a *attacher) createHook(dev netlink.Link, mode Mode, old hook) (Attachment
 
 	name := dev.Attrs().Name
 	if mode == Clsact {
-		filter, err := addFilter(dev, a.pinDir, prog)
+		filter, err := addFilter(dev, a.pins.name, prog)
 		if err != nil {
 			return Attachment{}, err
 		}
@@ -398,8 +398,8 @@ func (a *attacher) createLink(dev netlink.Link, mode Mode, prog *ebpf.Program) (
 // temporary pin first, because the old link may still occupy the final path. If the process is killed between these
 // steps, findAndRepairLink cleans up at the next start.
 func (a *attacher) pinLink(newLink link.Link, old hook, name string) (Attachment, error) {
-	path := linkPinPath(a.pinDir, name)
-	tmp := tempLinkPinPath(a.pinDir, name)
+	path := linkPinPath(a.pins.path(), name)
+	tmp := tempLinkPinPath(a.pins.path(), name)
 	defer newLink.Close() // the pin keeps the link alive
 
 	if err := newLink.Pin(tmp); err != nil {

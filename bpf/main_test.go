@@ -122,7 +122,7 @@ func testPins(t testing.TB) string {
 
 	dir := filepath.Join(bpffs, fmt.Sprintf("mxshield-test-%d-%d", os.Getpid(), pinCount.Add(1)))
 	t.Cleanup(func() {
-		if _, err := removeHooks(dir); err != nil {
+		if _, err := removeHooks(pinDirectory{name: dir}); err != nil {
 			t.Logf("detach: %v", err)
 		}
 		if err := os.RemoveAll(dir); err != nil {

@@ -45,7 +45,7 @@ func readPinnedCIDRDrops(pins string, object *ebpf.CollectionSpec) (map[uint64]u
 
 // pinCIDRHash pins the hash table of g's CIDR index in place of the previous one.
 func (g *generation) pinCIDRHash() error {
-	path := filepath.Join(filepath.Dir(g.dir), cidrHashPin)
+	path := filepath.Join(g.pins.path(), cidrHashPin)
 	if err := removeIfExists(path); err != nil {
 		return fmt.Errorf("pin map %s: %w", path, err)
 	}

@@ -430,7 +430,7 @@ func stateAfterKill(t *testing.T, pins string) killState {
 	must(t, err)
 	tempGens, err := filepath.Glob(filepath.Join(pins, tempPinPrefix+generationDirPrefix+"*"))
 	must(t, err)
-	links, err := countHooksByMap(pins)
+	links, err := countHooksByMap(pinDirectory{name: pins})
 	must(t, err)
 
 	if len(tempGens) > 0 {
@@ -461,9 +461,9 @@ func checkRecovery(t *testing.T, s *Shield, blocks int) {
 		t.Errorf("the shield has %d rules, want %d or %d", n, blocks+1, blocks+2)
 	}
 
-	links, err := countHooksByMap(pins)
+	links, err := countHooksByMap(pinDirectory{name: pins})
 	must(t, err)
-	if n := links[stateMapID(s.tables.gen.dir)]; n != 2 {
+	if n := links[stateMapID(s.tables.gen.dir())]; n != 2 {
 		t.Errorf("%d links use the current generation, want 2", n)
 	}
 	must(t, s.Attach())

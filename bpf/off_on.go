@@ -25,11 +25,28 @@ import (
 // Objects that do not belong to mxshield are left in place. The file system of an agent with --dir is unmounted.
 func Off(pins string, purge bool) ([]Attachment, error) {
 	pins = pinDir(pins)
-	detached, err := detachAll(pins)
-	if err != nil || !purge {
+
+	// On looks only in the visible directory. An error must not prevent the detach, which also reaches covered pins.
+	_ = Uncover(pins)
+	dirs := findPinDirs(pins)
+	defer dirs.close()
+
+	var detached []Attachment
+	var errs []error
+	for _, dir := range dirs {
+		attached, err := detachAll(dir)
+		detached = append(detached, attached...)
+		errs = append(errs, err)
+	}
+	if err := errors.Join(errs...); err != nil || !purge {
 		return detached, err
 	}
 
+	for _, covered := range dirs[1:] {
+		if _, err := removePins(covered.path()); err != nil {
+			return detached, err
+		}
+	}
 	if !isMissing(pins) {
 		if err := purgePins(pins); err != nil {
 			return detached, err
@@ -38,11 +55,11 @@ func Off(pins string, purge bool) ([]Attachment, error) {
 	return detached, unmountDirPins(pins)
 }
 
-// detachAll is Off without a purge. It needs no privileges if there are neither pins nor filters.
-func detachAll(pins string) ([]Attachment, error) {
-	if isMissing(pins) {
+// detachAll is Off for one directory, without a purge. It needs no privileges if there are neither pins nor filters.
+func detachAll(pins pinDirectory) ([]Attachment, error) {
+	if isMissing(pins.path()) {
 		// Even without a pin directory there may be clsact filters, which need no pins.
-		if filters, err := listOwnFilters(pins); len(filters) == 0 {
+		if filters, err := listOwnFilters(pins.name); len(filters) == 0 {
 			return nil, err
 		}
 	}
@@ -56,12 +73,23 @@ func detachAll(pins string) ([]Attachment, error) {
 
 // purgePins removes mxshield's pins, and the directory if it has no others.
 func purgePins(pins string) error {
-	entries, err := os.ReadDir(pins)
+	foreignPins, err := removePins(pins)
+	if err != nil || foreignPins > 0 {
+		return err
+	}
+	if err := os.Remove(pins); err != nil {
+		return fmt.Errorf("remove pin directory: %w", err)
+	}
+	return nil
+}
+
+// removePins removes mxshield's pins from a directory, and returns the number of entries that remain.
+func removePins(pins string) (foreignPins int, err error) {
+	entries, err := readPinDir(pins)
 	if err != nil {
-		return fmt.Errorf("read pin directory: %w", err)
+		return 0, err
 	}
 
-	foreignPins := 0
 	for _, entry := range entries {
 		if !IsPin(entry.Name()) {
 			foreignPins++
@@ -71,25 +99,18 @@ func purgePins(pins string) error {
 		path := filepath.Join(pins, entry.Name())
 		if !entry.IsDir() {
 			if err := os.Remove(path); err != nil {
-				return fmt.Errorf("remove pin: %w", err)
+				return 0, fmt.Errorf("remove pin: %w", err)
 			}
 			continue
 		}
 		if err := removeGeneration(path); err != nil {
-			return err
+			return 0, err
 		}
 		if _, err := os.Lstat(path); err == nil {
 			foreignPins++ // the directory remains because it has pins of other software
 		}
 	}
-
-	if foreignPins > 0 {
-		return nil
-	}
-	if err := os.Remove(pins); err != nil {
-		return fmt.Errorf("remove pin directory: %w", err)
-	}
-	return nil
+	return foreignPins, nil
 }
 
 // On reattaches the pinned programs without an agent. The second argument is the result of Off, or any list with
@@ -101,7 +122,7 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 		return nil, err
 	}
 
-	current, err := currentGeneration(pins)
+	current, err := currentGeneration(pinDirectory{name: pins})
 	if err != nil {
 		return nil, err
 	}
@@ -131,7 +152,7 @@ func On(pins string, want []Attachment) ([]Attachment, error) {
 
 	// Discard the attacher's log, because the caller can see the outcome in the returned attachments.
 	a := &attacher{
-		pinDir:  pins,
+		pins:    pinDirectory{name: pins},
 		log:     slog.New(slog.DiscardHandler),
 		program: program,
 		states:  map[int]*interfaceState{},

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"iter"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -97,21 +99,31 @@ type bpfMount struct {
 	isDetached bool // see publishDirState
 }
 
-// bpfMounts returns the bpf file systems by mount point. It is empty if /proc is unavailable.
-func bpfMounts() map[string]bpfMount {
+// bpfMounts returns the uppermost bpf file system of each mount point.
+func bpfMounts() map[string]bpfMount { return maps.Collect(allBPFMounts()) }
+
+// allBPFMounts yields the bpf file systems with their mount points, including those that another mount covers. It
+// yields nothing if /proc is unavailable.
+func allBPFMounts() iter.Seq2[string, bpfMount] {
 	table, _ := os.ReadFile("/proc/self/mounts")
 	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`) // see getmntent(3)
 
-	mounts := map[string]bpfMount{}
-	for line := range strings.Lines(string(table)) {
-		if fields := strings.Split(line, " "); len(fields) > 3 && fields[2] == "bpf" {
-			mounts[unescape.Replace(fields[1])] = bpfMount{
+	return func(yield func(string, bpfMount) bool) {
+		for line := range strings.Lines(string(table)) {
+			fields := strings.Split(line, " ")
+			if len(fields) <= 3 || fields[2] != "bpf" {
+				continue
+			}
+
+			mount := bpfMount{
 				isOwn:      fields[0] == DirMountSource,
 				isDetached: strings.Contains(fields[3], "mode=4700"),
 			}
+			if !yield(unescape.Replace(fields[1]), mount) {
+				return
+			}
 		}
 	}
-	return mounts
 }
 
 // findDirMount returns the mount point that an agent with --dir has created for pins, or "".

@@ -29,7 +29,24 @@ func lockDir(dir *os.File) (err error) {
 // InUse returns ErrInUse, with a hint, if an agent is using a pin directory. It returns nil if none does, or if there
 // are no pins.
 func InUse(pins string) error {
-	dir, err := os.Open(pins)
+	dirs := findPinDirs(pins)
+	defer dirs.close()
+
+	for _, dir := range dirs {
+		err := checkUnlocked(dir.path())
+		if errors.Is(err, ErrInUse) {
+			return withHint(fmt.Errorf("%s: %w", pins, err), pinsInUseHint)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkUnlocked returns ErrInUse if an agent has locked the directory at path.
+func checkUnlocked(path string) error {
+	dir, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -41,7 +58,7 @@ func InUse(pins string) error {
 	// The lock is shared, so that concurrent callers do not take each other for an agent.
 	err = unix.Flock(int(dir.Fd()), unix.LOCK_SH|unix.LOCK_NB)
 	if errors.Is(err, unix.EWOULDBLOCK) {
-		return withHint(fmt.Errorf("%s: %w", pins, ErrInUse), pinsInUseHint)
+		return ErrInUse
 	}
 	return nil
 }

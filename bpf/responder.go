@@ -167,7 +167,7 @@ func putSocket(sockets *ebpf.Map, index uint32, listener *net.TCPListener) error
 
 // attachResponder attaches the sk_lookup program and pins its link.
 func (s *Shield) attachResponder(prog *ebpf.Program) error {
-	pins := s.builder.opts.Pins
+	pins := s.builder.pins.path()
 	if err := detachResponder(pins); err != nil {
 		return err
 	}

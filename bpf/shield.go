@@ -18,9 +18,9 @@ import (
 // the programs filter the packets of the network interfaces. An entry of the blocklist has a prefix, an expiry, and a
 // scope, which selects the ports that it blocks.
 type Shield struct {
-	log          *slog.Logger
-	lockedPinDir *os.File    // pin directory, held open for its lock
-	jiffies      *jiffyClock // the clock of the programs
+	log     *slog.Logger
+	pins    pinDirectory // held open, and locked
+	jiffies *jiffyClock  // the clock of the programs
 
 	// attachMu is held while programs are attached or detached, and while the set of maps and programs is replaced.
 	// Acquire it before mu.
@@ -54,7 +54,15 @@ func (s *Shield) Close() {
 	if s.jiffies != nil {
 		s.jiffies.prog.Close()
 	}
-	s.lockedPinDir.Close()
+
+	// The next agent may lack the privileges to reach a covered directory.
+	if s.pins.isCovered() {
+		if err := movePins(s.pins); err != nil {
+			s.log.Warn("another mount covers the pin directory; only root can move the pins, "+
+				"which `systemctl restart mxshield-agent` does", "pins", s.pins.name, "err", err)
+		}
+	}
+	s.pins.file.Close()
 }
 
 // Set blocks a prefix: packets from p to the ports of scope are dropped until the given time. The zero time means no
@@ -324,7 +332,7 @@ func (s *Shield) LeaveNative(interfaces []string) {
 
 // Attachments returns the attachments that the kernel reports, which may differ from the configured ones.
 func (s *Shield) Attachments() ([]Attachment, error) {
-	all, err := Attachments(s.interfaces.pinDir)
+	all, err := listAttachments(s.pins)
 	for i := range all {
 		all[i].Note = s.interfaces.note(all[i].Index)
 	}

@@ -74,12 +74,17 @@ func chownAgentFiles(configPath string, explicit bool) error {
 		configErr = saveRootConfigBackup(validText)
 	}
 
-	mkdirErr := privsep.MkdirAll(cfg.Pins, 0o700) // the agent lacks permission to create this directory
+	// The agent lacks permission to create the pin directory, and to reach pins that another mount has covered.
+	pinDirErr := privsep.MkdirAll(cfg.Pins, 0o700)
+	if pinDirErr == nil {
+		pinDirErr = bpf.Uncover(cfg.Pins)
+	}
+
 	pinsErr := privsep.ChownTree(cfg.Pins, uid, gid, bpf.IsPin)
 	stateDirErr := privsep.ChownTree(unitStateDir, uid, gid, nil)
 	syslogErr := makeSyslogGroupDirs(cfg.Logs.Inputs, uid)
 	stateFileErr := chownExternalState(cfg.StatePath, unitStateDir, uid, gid)
-	return errors.Join(configErr, mkdirErr, pinsErr, stateDirErr, syslogErr, stateFileErr)
+	return errors.Join(configErr, pinDirErr, pinsErr, stateDirErr, syslogErr, stateFileErr)
 }
 
 // chownExternalState changes the owner of the state file if that is outside the unit's state directory. If the file's

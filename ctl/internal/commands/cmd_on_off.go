@@ -92,7 +92,8 @@ func (c *ctl) switchOwnFilterOff(cmd *cli.Context) (done control.Done, _ error) 
 
 	agentErr := c.post(cmd.Context, "/v1/off", control.OffRequest{Reason: reason}, &done)
 	if agentErr == nil && !wantsPurge {
-		return done, nil
+		// An unprivileged agent cannot reach the filter of an earlier one whose pins are below another mount.
+		return done, bpf.Uncover(c.pins)
 	}
 
 	// Skip the purge if an agent is using the pinned BPF objects, because the agent would pin them again.
