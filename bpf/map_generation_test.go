@@ -31,11 +31,12 @@ func checkSingleGeneration(t *testing.T, pins string) {
 	entries, err := os.ReadDir(pins)
 	must(t, err)
 
+	otherPins := []string{cidrHashPin, portChangesPin}
 	gens := 0
 	for _, e := range entries {
 		if _, ok := parseGenerationDirName(e.Name()); ok {
 			gens++
-		} else if !strings.HasPrefix(e.Name(), linkPinPrefix) && e.Name() != cidrHashPin {
+		} else if !strings.HasPrefix(e.Name(), linkPinPrefix) && !slices.Contains(otherPins, e.Name()) {
 			t.Errorf("unexpected pin %s", e.Name())
 		}
 	}

@@ -35,6 +35,10 @@ type Options struct {
 	Trials          bool           // enables [Shield.OfferTrial] and [Shield.Drain]
 	HoldBudget      int            // maximum number of first SYNs delayed per second; default 200
 	Log             *slog.Logger   // logger; by default, log output is discarded
+
+	// DetectMailboxPorts is set if the caller chooses the mailbox ports with [Shield.SetMailboxPorts]. Open then keeps
+	// those of the pinned programs. It calls the function only if these programs have no record of their ports.
+	DetectMailboxPorts func() []uint16
 }
 
 // withDefaults returns o with the defaults applied to its zero fields.

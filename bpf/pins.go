@@ -86,8 +86,8 @@ func cleanPinDir(dir *os.File, log *slog.Logger) error {
 		case strings.HasPrefix(name, tempPinPrefix+linkPinPrefix):
 			// Keep the temporary pin of a link. Attach later determines whether the temporary or the original link is
 			// in use.
-		case name == cidrHashPin:
-			// This pin only has the name of a temporary one. Open reads the drop counts from it.
+		case name == cidrHashPin || name == portChangesPin:
+			// These pins only have the names of temporary ones. Open reads the drop counts and the ports from them.
 		case strings.HasPrefix(name, tempPinPrefix):
 			log.Info("removing leftover pin", "pin", path)
 			if err := removeLeftoverPin(path); err != nil {

@@ -209,6 +209,13 @@ func (s *Shield) ClockStepped() bool {
 	return stepped
 }
 
+// MailboxPorts returns the protected IMAP and POP3 ports.
+func (s *Shield) MailboxPorts() []uint16 {
+	s.attachMu.Lock()
+	defer s.attachMu.Unlock()
+	return slices.Clone(s.builder.opts.MailboxPorts)
+}
+
 // SetMailboxPorts changes the protected IMAP and POP3 ports. It atomically replaces each BPF program with one that has
 // the new ports, so no packet of a blocked source passes during the change.
 func (s *Shield) SetMailboxPorts(ports []uint16) error {
@@ -249,12 +256,18 @@ func replacePorts[T comparable](s *Shield, list *[]T, ports []T) error {
 		return table.capacity()
 	})
 
-	if err != nil && changed {
-		s.attachMu.Lock()
-		defer s.attachMu.Unlock()
-		*list = previous
+	if !changed {
+		return err
 	}
-	return err
+
+	s.attachMu.Lock()
+	defer s.attachMu.Unlock()
+	if err != nil {
+		*list = previous
+		return err
+	}
+	s.builder.recordPorts()
+	return nil
 }
 
 // Counters returns the packet counts by reason, summed over all CPUs.

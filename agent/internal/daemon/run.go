@@ -128,10 +128,23 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config) error {
 		}
 	}
 
+	opts.Containers = containers.Start(ctx, containers.Options{
+		Ports:         cfg.Ports,
+		Interfaces:    cfg.Interfaces,
+		OwnDomains:    cfg.OwnDomains,
+		DiscoversLogs: cfg.Logs.AreDiscovered(),
+	})
+	defer opts.Containers.Close()
+
 	// Load the eBPF filter. It is attached to the interfaces below.
 	filter := filterOptions(cfg)
 	filter.Log = opts.Log
 	filter.HoldBudget = preaccept.HoldBudget(cfg.DNS.Lists)
+	if !cfg.Ports.Explicit {
+		filter.DetectMailboxPorts = func() []uint16 {
+			return datapath.PlanPorts(cfg.Ports, opts.Containers.Sessions()).Mailbox
+		}
+	}
 	opts.Shield, err = datapath.OpenShield(filter, cfg.DryRun, opts.Warnings)
 	if err != nil {
 		return err
@@ -149,13 +162,6 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config) error {
 		return err
 	}
 	opts.Querier = opts.Resolver
-	opts.Containers = containers.Start(ctx, containers.Options{
-		Ports:         cfg.Ports,
-		Interfaces:    cfg.Interfaces,
-		OwnDomains:    cfg.OwnDomains,
-		DiscoversLogs: cfg.Logs.AreDiscovered(),
-	})
-	defer opts.Containers.Close()
 
 	base, err := wiring.NewBase(opts)
 	if err != nil {

@@ -37,7 +37,8 @@ func keepMailboxPorts(ports []uint16) []uint16 {
 	return slices.DeleteFunc(ports, func(p uint16) bool { return !slices.Contains(config.MailboxPorts, p) })
 }
 
-// RestoreMailboxPorts protects the IMAP/POP3 ports that a previous agent detected.
+// RestoreMailboxPorts protects the IMAP/POP3 ports that a previous agent detected. Except after a reboot, the BPF
+// program has them already, so it must be called before manual blocks are written to the BPF maps.
 func (ps *Ports) RestoreMailboxPorts() {
 	saved := ps.opts.State.TakePersistedValue(mailboxKey)
 	if ps.opts.Ports.Explicit || ps.opts.Shield == nil {
@@ -46,11 +47,23 @@ func (ps *Ports) RestoreMailboxPorts() {
 
 	var state mailboxState
 	if json.Unmarshal(saved, &state) != nil {
-		return
+		// The state file may have been lost. Treat the ports of the previous program as newly detected.
+		state = mailboxState{Ports: ps.opts.Shield.MailboxPorts(), Since: time.Now()}
+		if len(state.Ports) == 0 {
+			return
+		}
+		ps.saveMailboxState(state)
 	}
+
 	state.Ports = keepMailboxPorts(state.Ports)
 	ps.opts.Table.ShieldMailboxes(state.Since)
 	ps.protectMailboxPorts(state)
+}
+
+func (ps *Ports) saveMailboxState(state mailboxState) {
+	if b, err := json.Marshal(state); err == nil {
+		ps.opts.State.Put(mailboxKey, b)
+	}
 }
 
 // DetectMailboxPorts protects the ports of an IMAP/POP3 server that has started since the last call. A dry run only
@@ -92,9 +105,7 @@ func (ps *Ports) DetectMailboxPorts() {
 
 	ps.opts.Log.Info("IMAP/POP3 server detected; brute-force blocks now cover its ports",
 		"ports", hint.List(state.Ports))
-	if b, err := json.Marshal(state); err == nil {
-		ps.opts.State.Put(mailboxKey, b)
-	}
+	ps.saveMailboxState(state)
 	ps.CloseBlockedSessions()
 }
 
