@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/vishvananda/netlink"
-	"golang.org/x/sys/unix"
 
 	"github.com/mxshield/mxshield/bpf/internal/iface"
 	"github.com/mxshield/mxshield/bpf/internal/route"
@@ -72,31 +71,27 @@ func joinInterfaceErrors(errs []error) error {
 	return errors.Join(errs...)
 }
 
-// explainInterfaceError adds a hint that lists the interfaces from which the operator can choose.
+// pppoeAdvice is part of the hints for a missing interface or route. While a PPPoE line is down, only the Ethernet
+// interface beneath it exists. The programs cannot read PPPoE frames, so they would drop nothing there.
+const pppoeAdvice = "with PPPoE, bring up the line, because nothing is dropped on its Ethernet interface"
+
+// explainInterfaceError adds a hint to the error for a missing interface or default route.
 func explainInterfaceError(err error) error {
-	isNotFound := errors.Is(err, iface.ErrNotFound)
-	if !isNotFound && !errors.Is(err, iface.ErrNoDefaultRoute) {
-		return err
-	}
-
-	var all, candidates []string
-	links, _ := iface.All()
-	for _, link := range links {
-		attrs := link.Attrs()
-		all = append(all, attrs.Name)
-		if attrs.RawFlags&(unix.IFF_UP|unix.IFF_LOOPBACK) == unix.IFF_UP { // up, and not a loopback interface
-			candidates = append(candidates, attrs.Name)
-		}
-	}
-
 	switch {
-	case isNotFound:
-		return withHint(err, "available interfaces: "+joinFirstNames(all))
-	case candidates == nil:
-		return withHint(err, "bring up the network; the agent retries automatically")
+	case errors.Is(err, iface.ErrNoDefaultRoute):
+		// Without the route, nothing shows on which interface mail will arrive, so none is suggested.
+		return withHint(err, "bring up the network, and the agent retries automatically; "+
+			"set `interfaces` only if this host never has a default route; "+pppoeAdvice)
+
+	case errors.Is(err, iface.ErrNotFound):
+		var names []string
+		links, _ := iface.All()
+		for _, link := range links {
+			names = append(names, link.Attrs().Name)
+		}
+		return withHint(err, pppoeAdvice+"; otherwise choose from the available interfaces: "+joinFirstNames(names))
 	}
-	return withHint(err,
-		"list the interfaces that receive mail in the config, such as interfaces: ["+joinFirstNames(candidates)+"]")
+	return err
 }
 
 // joinFirstNames joins the first ten names. A host with containers can have hundreds of interfaces.

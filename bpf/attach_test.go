@@ -578,6 +578,22 @@ func TestAutoFallsBackWithoutNativeXDP(t *testing.T) {
 	}
 }
 
+// While a PPPoE line is down, the host has only the Ethernet interface beneath it, on which the filter drops nothing.
+func TestHintDoesNotAdviseTheInterfaceBeneathPPPoE(t *testing.T) {
+	t.Parallel()
+	nettest.Enter(t)
+	nettest.AddBridges(t, "eth0")
+
+	_, err := ResolveInterfaces([]string{"auto"})
+	wantHint(t, err, "bring up the network", "PPPoE")
+	if hinted, ok := errors.AsType[*HintError](err); !ok || strings.Contains(hinted.Hint, "eth0") {
+		t.Errorf("the hint for %q names eth0, want no interface", err)
+	}
+
+	_, err = ResolveInterfaces([]string{"ppp0"})
+	wantHint(t, err, "with PPPoE, bring up the line")
+}
+
 // The interfaces of the config are given as names, as globs, or as "auto" for those with a default route.
 func TestResolveInterfaceNamesAndGlobs(t *testing.T) {
 	t.Parallel()
@@ -586,8 +602,6 @@ func TestResolveInterfaceNamesAndGlobs(t *testing.T) {
 	wantHint(t, err, "bring up the network") // lo must not be selected, as no mail arrives on it
 
 	nettest.AddBridges(t, "eth-a", "eth-b", "other0")
-	_, err = DefaultInterfaces()
-	wantHint(t, err, "interfaces: [eth-a, eth-b, other0]")
 
 	// Only default routes select an interface, whatever their metric.
 	nettest.AddRoute(t, netlink.Route{Priority: 1}, "eth-b", "0.0.0.0/0")
