@@ -3,6 +3,7 @@ package control
 import (
 	"context"
 	"fmt"
+	"net/netip"
 	"strconv"
 	"time"
 
@@ -23,6 +24,14 @@ type WatchResponse struct {
 	Changes []Change  `json:"changes"` // changes after the cursor, in the order in which to apply them
 	Place   string    `json:"place"`   // cursor at which to continue watching
 	Now     time.Time `json:"now"`     // time of the response, by the agent's clock
+
+	Ports *WatchPorts `json:"ports,omitempty"` // where the blocks apply; present in each response that has WatchAll
+}
+
+// WatchPorts holds the settings that a firewall needs to apply blocks as the agent does.
+type WatchPorts struct {
+	MX     []uint16       `json:"mx"`               // ports that every block closes
+	Exempt []netip.Prefix `json:"exempt,omitempty"` // local addresses to which no block applies
 }
 
 // Change is the JSON form of a [block.Change]. Its entry has the same fields as in a /v1/list response.

@@ -104,6 +104,71 @@ block 198.18.1.0/24 60 mx manual mx1 -
 	}
 }
 
+// TestNftHookFollowsPortsAndExempt runs nft.sh behind mxshieldctl watch, while the agent restarts with other settings.
+// The agent's own filter is on an unused interface, so that only nftables can drop packets.
+func TestNftHookFollowsPortsAndExempt(t *testing.T) {
+	const config = noLogConfig + "interfaces: [lo]\nattach: generic\n"
+	r := newRigWithoutMTA(t, config)
+	nft := r.nftRunner()
+	root := requireRootFS(t, lab.KindHooks)
+	r.start()
+	r.startWatchHook("nft.sh", "unshare", "-m", "sh", "-c", chrootNftScript, "sh", root)
+
+	client4 := netip.MustParseAddr("198.18.1.7")
+	client6 := netip.MustParseAddr("2001:db8:bad::1")
+	r.mustCtl("block", client4.String(), client6.String())
+	r.eventually("the hook runs", func() bool { return strings.Contains(nft("list", "ruleset"), " drop") })
+
+	for _, tt := range []struct {
+		settings    string
+		rule        string // shows that nftables has the settings
+		wantDropped string
+	}{
+		{"", "dport 25 ", "IPv4:25 IPv6:25"},
+		{"ports: {mx: [2525, 26]}", "dport 2525 ", "IPv4:26 IPv4:2525 IPv6:26 IPv6:2525"},
+		{"exempt: [" + lab.MX4.String() + "]", "ip daddr", "IPv6:25"},
+		{"exempt: ['" + lab.MX6.String() + "']", "ip6 daddr", "IPv4:25"},
+	} {
+		r.mustStop()
+		r.writeConfig(config + tt.settings + "\n")
+		r.start()
+		r.eventually("nftables has the settings and both blocks", func() bool {
+			rules := nft("list", "ruleset")
+			return strings.Contains(rules, tt.rule) && strings.Count(rules, " drop") == 2
+		})
+
+		var dropped []string
+		probe := func(family string, client, server netip.Addr) {
+			for _, port := range []uint16{25, 26, 587, 2525} {
+				if r.connectTimesOut(client, netip.AddrPortFrom(server, port)) {
+					dropped = append(dropped, fmt.Sprintf("%s:%d", family, port))
+				}
+			}
+		}
+		probe("IPv4", client4, lab.MX4)
+		probe("IPv6", client6, lab.MX6)
+		if got := strings.Join(dropped, " "); got != tt.wantDropped {
+			t.Errorf("with %q, the closed ports are %q, want %q", tt.settings, got, tt.wantDropped)
+		}
+	}
+}
+
+// TestWatchHookReadsThePortsInItsSandbox runs a hook under the packaged unit.
+func TestWatchHookReadsThePortsInItsSandbox(t *testing.T) {
+	const hook = "#!/bin/sh\nread -r all && cat \"$MXSHIELD_PORTS_FILE\" >ports && exec cat >/dev/null\n"
+	m := bootMachineWithOptions(t, noLogConfig+"ports: {mx: [25, 2525]}\n", lab.SystemdOptions{
+		Files: map[string]string{"/etc/mxshield/hooks/ports.sh": hook},
+		Copy:  map[string]string{"/usr/local/bin/mxshieldctl": filepath.Join(binDir, "mxshieldctl")},
+	})
+	m.awaitAgent()
+
+	m.run("systemctl", "start", "mxshield-watch@ports.sh")
+	m.eventually("the hook has read the ports", func() bool {
+		text, _ := m.systemd.Run("cat", "/var/lib/mxshield-watch/ports")
+		return string(text) == "mx 25 2525\nexempt\n"
+	})
+}
+
 // nftFiles returns the files that add nft to the lab's Debian.
 func nftFiles(t *testing.T) map[string]string {
 	t.Helper()

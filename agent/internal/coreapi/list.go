@@ -18,6 +18,7 @@ import (
 // ListOptions holds the dependencies of ListHandler.
 type ListOptions struct {
 	Block config.Block
+	Ports config.Ports
 
 	Node     string
 	Table    *block.Table
@@ -55,6 +56,9 @@ func (h *ListHandler) Watch(after string) (control.WatchResponse, <-chan struct{
 			Place: change.Place,
 			At:    change.At.UTC(),
 			Feed:  change.Feed,
+		}
+		if change.What == block.WatchAll {
+			response.Ports = &control.WatchPorts{MX: h.opts.Ports.MX, Exempt: h.opts.Ports.Exempt}
 		}
 		if change.Entry.Prefix.IsValid() { // some changes, such as those of feeds, have no entry
 			response.Changes[i].Listed = &rows[i]

@@ -50,7 +50,8 @@ func watchCommand(c *ctl) *cli.Command {
 			if cmd.NArg() > 0 {
 				return c.watchWithHook(cmd.Context, cmd.String("after"), cmd.Args().Slice())
 			}
-			return c.streamChanges(cmd.Context, cmd.String("after"), "", c.out)
+			streamer := changeStreamer{ctl: c, out: bufio.NewWriter(c.out)}
+			return streamer.stream(cmd.Context, cmd.String("after"))
 		},
 	}
 }
@@ -64,8 +65,15 @@ func (c *ctl) watchWithHook(ctx context.Context, cursor string, args []string) e
 		_ = client.Post(ctx, "/v1/watch/failure", failure, new(control.Done)) // The reason is also printed.
 	}
 
+	ports, err := createPortsFile()
+	if err != nil {
+		return err
+	}
+	defer ports.Close()
+
 	hook := watchHook{
 		args:         args,
+		ports:        ports,
 		stdout:       c.out,
 		stderr:       c.err,
 		stallTimeout: hookStallTimeout,
@@ -74,8 +82,9 @@ func (c *ctl) watchWithHook(ctx context.Context, cursor string, args []string) e
 			reportFailure("the hook is not reading its input, so its blocklist is out of date")
 		},
 	}
-	err := hook.run(ctx, func(ctx context.Context, hookInput io.Writer) error {
-		return c.streamChanges(ctx, cursor, program, hookInput)
+	err = hook.run(ctx, func(ctx context.Context, hookInput io.Writer) error {
+		streamer := changeStreamer{ctl: c, out: bufio.NewWriter(hookInput), program: program, ports: ports}
+		return streamer.stream(ctx, cursor)
 	})
 
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
@@ -92,15 +101,13 @@ const (
 	pauseCheckInterval = 250 * time.Millisecond // how often to check whether `off` has paused watching
 )
 
-// streamChanges writes blocklist changes until ctx is done or a write fails. program is the name of the hook program,
-// which the agent shows in its status; it is empty if there is none.
+// stream writes the blocklist changes after cursor until ctx is done or a write fails.
 //
 // `mxshieldctl off` must empty the hook's blocklist even if the agent is unreachable. It then creates a file that
-// pauses watching. While that file exists, streamChanges reports that nothing is blocked.
-func (c *ctl) streamChanges(ctx context.Context, cursor, program string, out io.Writer) error {
-	streamer := changeStreamer{ctl: c, out: bufio.NewWriter(out), program: program}
+// pauses watching. While that file exists, stream reports that nothing is blocked.
+func (s *changeStreamer) stream(ctx context.Context, cursor string) error {
 	for ctx.Err() == nil {
-		if err := streamer.streamPhase(ctx, cursor); err != nil {
+		if err := s.streamPhase(ctx, cursor); err != nil {
 			return err
 		}
 		cursor = "" // The next phase starts with the whole blocklist.
@@ -122,8 +129,9 @@ func sleepContext(ctx context.Context, d time.Duration) bool {
 type changeStreamer struct {
 	*ctl
 	out        *bufio.Writer
-	program    string
-	hasWritten bool // whether any output was written; from then on, failed connections to the agent are retried
+	program    string     // name of the hook, which the agent shows in its status; empty without a hook
+	ports      *portsFile // nil without a hook
+	hasWritten bool       // whether any output was written; from then on, failed connections to the agent are retried
 }
 
 // streamPhase writes the changes after cursor or, while watching is paused, an empty blocklist. It returns when
@@ -182,6 +190,9 @@ func (s *changeStreamer) poll(ctx context.Context, cursor string) error {
 			return err
 		}
 
+		if err := s.ports.update(response.Ports); err != nil {
+			return err
+		}
 		if err := s.writeChanges(response.Changes, response.Now); err != nil {
 			return err
 		}

@@ -25,7 +25,8 @@ const hookStallTimeout = 30 * time.Second
 // copy the blocklist to a firewall. A program that stops reading would silently leave that copy out of date, so run
 // watches for such a stall.
 type watchHook struct {
-	args           []string // the program and its arguments
+	args           []string   // the program and its arguments
+	ports          *portsFile // may be nil
 	stdout, stderr io.Writer
 	stallTimeout   time.Duration
 	onStall        func() // called from another goroutine
@@ -43,6 +44,7 @@ func (h *watchHook) run(ctx context.Context, write func(context.Context, io.Writ
 	running, cancel := context.WithCancel(ctx)
 	defer cancel()
 	cmd := exec.CommandContext(running, h.args[0], h.args[1:]...)
+	h.ports.passTo(cmd)
 	cmd.Stdin = readEnd
 	cmd.Stdout = h.stdout
 	cmd.Stderr = h.stderr

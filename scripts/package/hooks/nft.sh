@@ -1,5 +1,5 @@
 #!/bin/sh
-# Drops TCP packets from blocked sources to port 25 with nftables, on this host or on a router:
+# Drops TCP packets from blocked sources to the MX ports with nftables, on this host or on a router:
 #
 #     mxshieldctl watch -- ./nft.sh ssh router nft -f -
 #
@@ -7,6 +7,7 @@
 [ $# -gt 0 ] || set -- nft -f -
 
 # Other ports stay open, because a user who shares an address with an infected machine must still be able to submit mail.
+# mxshieldctl passes the agent's `ports.mx` and `exempt` in a file. Without it, port 25 is closed on all addresses.
 #
 # There is one set per action, address family and prefix length, such as block4_24. Unlike an interval set, these take nested networks, a
 # timeout per network, and single updates. The rules test the longest prefixes first, so the most specific entry decides.
@@ -40,6 +41,29 @@ make_mask() {
 	done
 }
 
+# write_port_rules adds the rules that select the packets to which blocks apply.
+write_port_rules() {
+	ports=25 exempt=''
+	if [ -f "${MXSHIELD_PORTS_FILE:-}" ]; then
+		while read -r key values; do
+			case $key in
+			mx) ports=$values ;;
+			exempt) exempt=$values ;;
+			esac
+		done <"$MXSHIELD_PORTS_FILE"
+	fi
+
+	for network in $exempt; do
+		case $network in
+		*:*) echo "add rule inet mxshield mail ip6 daddr $network accept" ;;
+		*) echo "add rule inet mxshield mail ip daddr $network accept" ;;
+		esac
+	done
+	for port in $ports; do
+		echo "add rule inet mxshield mail tcp dport $port jump clients"
+	done
+}
+
 # write_rules replaces the rules with a lookup in each set of $in_use.
 write_rules() {
 	echo 'flush chain inet mxshield clients'
@@ -63,7 +87,7 @@ while [ $status = 0 ] && read -r what prefix seconds scope _; do
 		echo 'add table inet mxshield'
 		echo 'add chain inet mxshield clients'
 		echo 'add chain inet mxshield mail { type filter hook prerouting priority -10; }'
-		echo 'add rule inet mxshield mail tcp dport 25 jump clients'
+		write_port_rules
 		in_use=' ' new_sets='' initial=1
 		continue
 		;;
