@@ -53,11 +53,11 @@ make_config() {
 	if [ -e "$file" ]; then restrict_mode "$file" 0644 0640; else install -m 0640 "$2" "$file" && set_group "$file"; fi
 }
 
-# update_hooks DIRECTORY replaces unedited copies of the hooks of release 0.3.0 with those in DIRECTORY. That release's
-# manual put the account hooks in /usr/local/bin.
+# update_hooks DIRECTORY replaces unedited copies of the hooks of earlier releases with those in DIRECTORY. The manual
+# of release 0.3.0 put the account hooks in /usr/local/bin.
 update_hooks() {
-	for shipped in 'nft.sh 3632637132 2566' 'database.sh 1066938785 1366' 'syslog.sh 483792412 395' \
-		'lock-account 2457491616 1038' 'unlock-account 2116068035 288'; do
+	for shipped in 'nft.sh 3632637132 2566' 'nft.sh 3327992381 3774' 'database.sh 1066938785 1366' \
+		'syslog.sh 483792412 395' 'lock-account 2457491616 1038' 'unlock-account 2116068035 288'; do
 		for copy in "/etc/mxshield/hooks/${shipped%% *}" "/usr/local/bin/${shipped%% *}"; do
 			if [ -f "$copy" ] && [ "$(cksum <"$copy")" = "${shipped#* }" ]; then
 				cat "$1/${shipped%% *}" >"$copy.new" &&
