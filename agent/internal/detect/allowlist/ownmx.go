@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"os/exec"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -44,6 +45,8 @@ const (
 	MaxMXHosts             = 10       // maximum number of MX hosts per domain
 	maxAddrsPerDomain      = 16       // maximum number of MX addresses per domain
 	ownMXKey               = "own_mx" // key of addrsByDomain in the state file
+
+	ownMXConfiguredKey = "own_mx_configured" // key of lastConfigured in the state file
 )
 
 // OwnMXs tracks the addresses of the MX hosts of the local domains.
@@ -58,6 +61,7 @@ type OwnMXs struct {
 
 	mu                sync.Mutex              // guards the fields below
 	configuredDomains []string                // domains listed in the config
+	lastConfigured    []string                // configuredDomains as of the last refresh, even before a restart
 	domains           []string                // all local domains, as of the last refresh
 	addrsByDomain     map[string][]netip.Addr // MX addresses by domain; replaced, never modified in place
 	hosts             []string                // MX host names, as of the last refresh
@@ -76,6 +80,7 @@ func NewOwnMXs(
 		onChange:          onChange,
 		log:               log,
 		refreshSignal:     wake.New(),
+		lastConfigured:    strings.Fields(string(state.TakePersistedValue(ownMXConfiguredKey))),
 		addrsByDomain:     map[string][]netip.Addr{},
 	}
 
@@ -170,9 +175,11 @@ func LocalDomains(ctx context.Context, mta mtaconf.Locator, configured []string)
 func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 	o.mu.Lock()
 	configured := o.configuredDomains
+	lastConfigured := o.lastConfigured
 	previous := o.addrsByDomain
 	o.mu.Unlock()
 
+	awaitsContainer := o.mta.Options().NotFoundYet // read first, because the container may be found during the query
 	domains, notes, postfixErr := LocalDomains(ctx, o.mta, configured)
 	if postfixErr != nil {
 		o.log.Info("cannot get the local domains from Postfix; keeping the previous MX hosts", "error", postfixErr)
@@ -193,14 +200,19 @@ func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 	}
 	o.mu.Unlock()
 
-	// Without Postfix's answer the list of domains is incomplete, so the missing ones keep their addresses.
-	if postfixErr != nil {
+	// Without Postfix's answer the list of domains is incomplete, so the missing ones keep their addresses. That does not
+	// apply to a domain that was removed from the config, because a host without a mail server awaits one forever.
+	if postfixErr != nil || awaitsContainer {
 		complete = false
 		for name, list := range previous {
-			if _, queried := current[name]; !queried {
+			wasRemoved := awaitsContainer && slices.Contains(lastConfigured, name)
+			if !slices.Contains(domains, name) && !wasRemoved {
 				current[name] = list
 			}
 		}
+	}
+	if ctx.Err() == nil && !slices.Equal(configured, lastConfigured) {
+		o.setLastConfigured(configured)
 	}
 
 	if ctx.Err() != nil || maps.EqualFunc(previous, current, slices.Equal) {
@@ -220,6 +232,13 @@ func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 		"domains", len(domains), "with_mx", len(current))
 	o.onChange()
 	return complete
+}
+
+func (o *OwnMXs) setLastConfigured(configured []string) {
+	o.mu.Lock()
+	o.lastConfigured = configured
+	o.mu.Unlock()
+	o.state.Put(ownMXConfiguredKey, []byte(strings.Join(configured, " ")))
 }
 
 // LookUpMXs resolves the MX host names and addresses of all domains. If the lookup for a domain fails, it keeps that
