@@ -16,6 +16,15 @@ func fakeCommand(t *testing.T, script string) string {
 	return path
 }
 
+// writeUnderRoot writes the lines of a file at path below root, and returns its full path.
+func writeUnderRoot(t *testing.T, root, path, text string) string {
+	t.Helper()
+	path = filepath.Join(root, path)
+	must(t, os.MkdirAll(filepath.Dir(path), 0o755))
+	must(t, os.WriteFile(path, []byte(text+"\n"), 0o644))
+	return path
+}
+
 func must(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {

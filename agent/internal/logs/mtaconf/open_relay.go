@@ -6,13 +6,12 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-
-	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
 )
 
 // An open relay forwards mail from any client to any domain. This file recognizes the usual mistakes that make one: a
-// trusted network that covers much of the Internet, and Postfix restrictions that permit before they reject. If the
-// configuration is too complex to judge, the host is assumed not to be an open relay.
+// trusted network that covers much of the Internet, a relay domain of Exim that matches every domain, and Postfix
+// restrictions that permit before they reject. If the configuration is too complex to judge, the host is assumed not to
+// be an open relay.
 
 // IsOverbroadNetwork reports whether p is too large to belong to one organization. With 0.0.0.0/0 in mynetworks, for
 // example, Postfix trusts every client.
@@ -44,7 +43,7 @@ func CheckOpenRelay(ctx context.Context, opts DiscoverOptions) string {
 	for _, name := range []string{"smtpd_relay_restrictions", "smtpd_recipient_restrictions"} {
 		value, err := opts.postfixValues(ctx, name)
 		if err != nil { // this host probably runs another mail server
-			return checkEximRelay(ctx, opts.eximPrograms())
+			return checkEximRelay(ctx, &opts)
 		}
 		values = append(values, value)
 	}
@@ -106,27 +105,23 @@ func isRestrictionClass(word string) bool {
 	return !strings.ContainsAny(word, ":/.=[{}") && strings.Trim(word, "0123456789") != ""
 }
 
-// checkEximRelay checks relay_from_hosts, the host list that permits relaying in Exim's example config and in Debian's
-// config. `exim -bP +NAME` prints a named list.
-func checkEximRelay(ctx context.Context, programs []string) string {
-	for _, program := range programs {
-		if v, err := privsep.Output(ctx, program, "-bP", "+relay_from_hosts"); err == nil {
-			return checkRelayFromHosts(v)
+// checkEximRelay checks the two named lists that permit relaying in Exim's example config and in Debian's config:
+// relay_from_hosts has the clients that may send to any domain, and relay_to_domains has the domains to which any
+// client may send.
+func checkEximRelay(ctx context.Context, o *DiscoverOptions) string {
+	hosts, _ := eximList(ctx, o, "+relay_from_hosts", 0) // after a timeout, the items come from the config file
+	for _, item := range hosts {
+		p, ok := parseNetwork(item)
+		isOverbroad := ok && trustsPublicClients(p)
+		if item == "*" || isOverbroad {
+			return fmt.Sprintf(openRelayWarning+"relay_from_hosts in the Exim config contains %s; "+
+				"restrict it to your own networks", item)
 		}
 	}
-	return ""
-}
 
-// checkRelayFromHosts checks a line such as "hostlist relay_from_hosts = 127.0.0.1 : 192.0.2.0/24".
-func checkRelayFromHosts(value string) string {
-	_, list, _ := strings.Cut(value, "=")
-	for _, word := range splitEximList(list) {
-		p, ok := parseNetwork(word)
-		isOverbroad := ok && trustsPublicClients(p)
-		if word == "*" || isOverbroad {
-			return fmt.Sprintf(openRelayWarning+"relay_from_hosts in the Exim config contains %s; "+
-				"restrict it to your own networks", word)
-		}
+	domains, _ := eximList(ctx, o, "+relay_to_domains", 0)
+	if slices.Contains(domains, "*") {
+		return openRelayWarning + "relay_to_domains in the Exim config contains *; restrict it to your own domains"
 	}
 	return ""
 }

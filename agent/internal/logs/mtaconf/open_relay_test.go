@@ -46,17 +46,36 @@ func TestOpenRelayDetection(t *testing.T) {
 	}
 }
 
+// Each config is tried as the output of exim -bP, and as the config file of an Exim that the agent cannot run.
 func TestEximOpenRelayDetection(t *testing.T) {
-	for value, open := range map[string]bool{
-		"hostlist relay_from_hosts = <; 127.0.0.1 ; 0.0.0.0/0": true,
-		"hostlist relay_from_hosts = <; ::/0":                  true,
-		"hostlist relay_from_hosts = *":                        true,
-		"hostlist relay_from_hosts = 127.0.0.1 : ::::1":        false,
-		"hostlist relay_from_hosts = ":                         false,
-		"":                                                     false,
+	for _, tt := range []struct {
+		config string
+		want   string // a part of the warning; empty if there must be none
+	}{
+		{"hostlist relay_from_hosts = <; 127.0.0.1 ; 0.0.0.0/0", "relay_from_hosts in the Exim config contains 0.0.0.0/0"},
+		{"hostlist relay_from_hosts = <; ::/0", "contains ::/0"},
+		{"hostlist relay_from_hosts = *", "relay_from_hosts in the Exim config contains *"},
+		{"hostlist office = *\nhostlist relay_from_hosts = +office", "relay_from_hosts"},
+		{"hostlist relay_from_hosts = 127.0.0.1 : ::::1", ""},
+		{"hostlist relay_from_hosts = ", ""},
+
+		{"domainlist relay_to_domains = *", "relay_to_domains in the Exim config contains *"},
+		{"domainlist relay_to_domains = <; !example.net ; *", "relay_to_domains"},
+		{"domainlist customers = *\ndomainlist relay_to_domains = example.org : +customers", "relay_to_domains"},
+		{"domainlist relay_to_domains = *.example.org : example.net", ""},
+		{"domainlist relay_to_domains = example.org : !*", ""},
+		{"domainlist relay_to_domains =\ndomainlist other = *", ""},
+		{"", ""},
 	} {
-		if got := checkRelayFromHosts(value); (got != "") != open {
-			t.Errorf("checkRelayFromHosts(%q) = %q; want a warning: %v", value, got, open)
+		root := t.TempDir()
+		path := writeUnderRoot(t, root, "/etc/exim/exim.conf", tt.config)
+
+		for _, script := range []string{"cat " + path, "exit 1"} {
+			opts := DiscoverOptions{Root: root, Postconf: path + ".none", Exim: []string{fakeCommand(t, script)}}
+			got := CheckOpenRelay(t.Context(), opts)
+			if (got == "") != (tt.want == "") || !strings.Contains(got, tt.want) {
+				t.Errorf("config %q, exim runs %q: got the warning %q, want %q", tt.config, script, got, tt.want)
+			}
 		}
 	}
 }

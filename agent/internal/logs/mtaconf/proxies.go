@@ -222,8 +222,8 @@ func (p *Proxies) addExim(ctx context.Context, o *DiscoverOptions) error {
 // maxEximListDepth limits how deeply named lists may refer to other named lists.
 const maxEximListDepth = 3
 
-// eximList returns the items of a main option, or of a named host list if name starts with "+". It expands named lists,
-// and depth is the number of lists that have led to this one. It reads lines such as:
+// eximList returns the items of a main option, or of a named host or domain list if name starts with "+". It expands
+// named lists, and depth is the number of lists that have led to this one. It reads lines such as:
 //
 //	hosts_proxy = 192.0.2.1 : +balancers
 //	hostlist balancers = 192.0.2.2 : 192.0.2.3
@@ -233,7 +233,7 @@ func eximList(ctx context.Context, o *DiscoverOptions, name string, depth int) (
 	// Find the line that defines the option or list.
 	key := regexp.QuoteMeta(name)
 	if listName, isNamedList := strings.CutPrefix(name, "+"); isNamedList {
-		key = `hostlist[ \t]+` + regexp.QuoteMeta(listName)
+		key = `(?:host|domain)list(?:_cache)?[ \t]+` + regexp.QuoteMeta(listName)
 	}
 	pattern := regexp.MustCompile(`(?m)^[ \t]*` + key + `[ \t]*=(.*)$`)
 	match := pattern.FindStringSubmatch(joinContinuedLines(text))
