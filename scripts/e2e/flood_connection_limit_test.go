@@ -21,7 +21,7 @@ import (
 // chrootWrapperScript is the format of a script that runs a program of an MTA's package with the test MTA's config. Its
 // arguments are the config directory, the root file system, the path of the config in it, and the program.
 const chrootWrapperScript = `#!/bin/sh
-exec unshare -m sh -c 'mount --bind %s %s%s && exec chroot %[2]s /usr/sbin/%s "$@"' x "$@"
+exec unshare -m sh -c 'mount --bind %s %s%s && exec chroot %[2]s /usr/sbin/%[4]s "$@"' x "$@"
 `
 
 // installMTAProgram puts a wrapper on the agent's PATH that runs a program from the MTA's package with the test MTA's
@@ -38,7 +38,7 @@ func newEximRig(t *testing.T, config string) *rig {
 	t.Helper()
 	d := daemon{name: "exim", kind: lab.KindExim, logPath: eximLog, agentConfig: config}
 	r := d.newRig(t)
-	r.installMTAProgram(t, lab.KindExim, "exim4", "conf/exim4", "/etc/exim4")
+	r.installMTAProgram(t, lab.KindExim, "exim4", "conf", "/etc/exim4")
 	return r
 }
 
