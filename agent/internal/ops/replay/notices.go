@@ -38,12 +38,16 @@ func (r *replay) newInstallationNotice() []score.Notice {
 	}}
 }
 
-// recordHiddenAttacks keeps the worst day of each internal address.
-func (r *replay) recordHiddenAttacks() {
-	for _, attack := range r.engine.HiddenAttacks(&r.clock) {
-		if a := attack.Note.Client; attack.Offences > r.hiddenAttacks[a].Offences {
-			r.hiddenAttacks[a] = attack
-		}
+// recordHiddenAttack keeps the worst day of each internal address that is not allowlisted.
+func (r *replay) recordHiddenAttack() {
+	attack := r.effects.HiddenAttack
+	if attack == nil {
+		return
+	}
+
+	a := attack.Note.Client
+	if attack.Offences > r.hiddenAttacks[a].Offences && !r.engine.IsAllowlisted(a, r.clock.Trusted()) {
+		r.hiddenAttacks[a] = *attack
 	}
 }
 
