@@ -66,12 +66,8 @@ func (m *gatewayMonitor) addGuess(e *maillog.Event) {
 	}
 }
 
-// ObserveEvent records an event from the log. It does nothing if t is nil.
-func (t *Tracker) ObserveEvent(e *maillog.Event) {
-	if t == nil || !isNameGuess(e) {
-		return
-	}
-
+// recordGuess records a rejected name if it has come from the gateway of a container.
+func (t *Tracker) recordGuess(e *maillog.Event) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, c := range t.tracked {

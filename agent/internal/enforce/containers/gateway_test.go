@@ -48,7 +48,7 @@ func TestGatewayWarningNeedsHiddenAttack(t *testing.T) {
 			now = now.Add(tt.interval)
 			tt.event.User = i % tt.names
 			tt.event.Time = now
-			tracker.ObserveEvent(&tt.event)
+			tracker.ObserveEvent(&tt.event, tt.event.Time)
 		}
 
 		warnings := map[string]string{}

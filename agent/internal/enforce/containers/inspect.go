@@ -40,6 +40,8 @@ type Report struct {
 
 	// HostServes reports whether a mail server, rather than a container runtime, listens on an MX port of the host.
 	HostServes bool
+	// HostServers holds the mail servers that listen on the host. It is empty if an MX port has an unknown program.
+	HostServers mtaconf.Servers
 	// HostForwards reports whether a container runtime listens there, so that some container has published the port.
 	HostForwards bool
 	// PodmanForwards reports whether that runtime is Podman.
@@ -118,6 +120,7 @@ func Inspect(ctx context.Context, protected config.Ports) (report Report, files 
 	var workers sync.WaitGroup
 	workers.Go(func() {
 		report.HostPostfix, report.HostReadError = host.readPostfixConfig(ctx, mxListeners)
+		report.HostServers = host.listeningServers(ctx, hostListeners, protected.MX)
 		ports := host.unprotectedSMTPPorts(ctx, hostListeners, protected)
 		report.addUnprotected(hostKey, ports)
 	})

@@ -191,7 +191,7 @@ func (g *processGroup) holders(ctx context.Context, names []string, listeners []
 				continue
 			}
 			held := listenersIn(dir, byLink)
-			mustStop := len(held) > 0 && !yield(holder{p.pid, dir, held})
+			mustStop := len(held) > 0 && !yield(holder{p.pid, p.name, dir, held})
 			dir.Close()
 			if mustStop {
 				return
@@ -202,7 +202,8 @@ func (g *processGroup) holders(ctx context.Context, names []string, listeners []
 
 // A holder is a process that has listening sockets open.
 type holder struct {
-	pid int
+	pid  int
+	name string
 	// procDir is its /proc directory, which keeps referring to it even if the PID is reused. It is open only until the
 	// iteration continues.
 	procDir   *os.File

@@ -23,6 +23,7 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/lib/task"
 	"github.com/mxshield/mxshield/agent/internal/lib/wake"
 	"github.com/mxshield/mxshield/agent/internal/logs/mtaconf"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -63,6 +64,7 @@ type Tracker struct {
 	lastErr       error
 	timeouts      int                     // number of consecutive inspections in which a time limit was reached
 	mta           mtaconf.DiscoverOptions // where the mail server's settings are; see updateMTALocked
+	activity      serverActivity          // which mail servers have run
 	provenAddr    netip.Addr              // address of the last container that was proven to be the mail server
 	hostHasServed bool                    // whether a mail server has listened on the host since the agent started
 	localPostfix  bool                    // whether the host has postconf
@@ -164,6 +166,20 @@ func (t *Tracker) MTA() mtaconf.DiscoverOptions {
 	return t.mta
 }
 
+// ObserveEvent records an event from the log, which was read at now. It does nothing if t is nil.
+func (t *Tracker) ObserveEvent(e *maillog.Event, now time.Time) {
+	if t == nil {
+		return
+	}
+
+	if showsSMTPServer(e) {
+		t.recordServer(e, now)
+	}
+	if isNameGuess(e) {
+		t.recordGuess(e)
+	}
+}
+
 // hostNetnsID stands for the host's own network namespace.
 const hostNetnsID = -1
 
@@ -180,7 +196,7 @@ func (t *Tracker) ServerNetnsID() int {
 	return t.selected.server.NetnsID
 }
 
-// Run follows the containers until ctx is canceled. It calls onChange when a container or its settings have changed.
+// Run follows the containers until ctx is canceled. It calls onChange when a container or the result of MTA has changed.
 func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 	linksChanged := wake.New()
 	var watcher sync.WaitGroup
@@ -222,22 +238,23 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 		case <-task.NextTick(pollInterval):
 		}
 
-		// Drop the containers that have stopped, and compare the host with its last known state.
-		hasStopped := t.update((*trackedContainer).hasExited, nil)
-		if hasStopped {
+		// Drop the containers that have stopped, apply what the log has shown, and compare the host with its last known
+		// state.
+		serverChanged := t.update((*trackedContainer).hasExited, nil)
+		if serverChanged {
 			onChange()
 		}
 		host, _ := t.observeHost()
 		before := t.observed
-		t.observed = host
-		if host == before && !hasStopped {
+		t.setObserved(host)
+		if host == before && !serverChanged {
 			continue
 		}
 
 		// Something has changed, so the growing intervals start again. A mail server that keeps running is unlikely to
 		// be affected by the change.
 		delay = minInspectDelay
-		if !hasStopped && t.isServerRunning(host) {
+		if !serverChanged && t.isServerRunning(host) {
 			delay = calmInspectDelay
 		}
 		firstDelay := delay
@@ -246,7 +263,7 @@ func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 		}
 
 		// After a restart of the mail server, refill the token bucket so that the inspection does not have to wait.
-		if hasStopped || host.mxListeners != before.mxListeners {
+		if serverChanged || host.mxListeners != before.mxListeners {
 			limiter = rateLimiter{}
 		}
 		soon := limiter.earliest(time.Now().Add(firstDelay))
@@ -305,6 +322,16 @@ func (t *Tracker) observeHost() (hostState, []sessions.Listener) {
 	return state, listeners
 }
 
+// setObserved stores a result of observeHost. New listeners on the MX ports may belong to another mail server.
+func (t *Tracker) setObserved(host hostState) {
+	if host.mxListeners != t.observed.mxListeners {
+		t.mu.Lock()
+		t.activity.listenersChanged = time.Now()
+		t.mu.Unlock()
+	}
+	t.observed = host
+}
+
 // hasLocalPostfix reports whether the agent can query Postfix's settings with postconf.
 func hasLocalPostfix() bool {
 	_, err := exec.LookPath("postconf")
@@ -315,7 +342,7 @@ func hasLocalPostfix() bool {
 func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 	host, listeners := t.observeHost()
 	localPostfix := hasLocalPostfix()
-	t.observed = host
+	t.setObserved(host)
 
 	report, files, err := t.inspectAsRoot(ctx, t.opts.Ports)
 	timedOut := report.TimedOut || errors.Is(err, os.ErrDeadlineExceeded)
@@ -326,7 +353,8 @@ func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 		report.HostServes = host.listensOnMX
 		err = nil
 	}
-	if localPostfix { // postconf also works if the root helper is unavailable or cannot see the host's processes
+	// postconf also works if the root helper is unavailable or cannot see the host's processes.
+	if localPostfix && report.HostServers.MayInclude(maillog.Postfix) {
 		unprotected := unprotectedListeners(listeners, t.opts.Ports)
 		report.addUnprotected(hostKey, postfixPorts(ctx, unprotected, nil))
 	}
@@ -339,12 +367,18 @@ func (t *Tracker) inspect(ctx context.Context) (changed bool) {
 		t.lastReport = report
 		t.lastReport.Containers = nil
 	}
+	t.lastReport.HostServers = report.HostServers
 	t.lastReport.Unprotected = report.Unprotected
 	t.lastReport.TimedOut = timedOut
 	if timedOut || report.hasReadTimeout() {
 		t.timeouts++
 	} else {
 		t.timeouts = 0
+	}
+
+	now := time.Now()
+	for _, server := range report.HostServers {
+		t.activity.record(server, now)
 	}
 	t.mu.Unlock()
 
@@ -487,6 +521,10 @@ func (t *Tracker) updateMTALocked() (changed bool) {
 		t.mta = mtaconf.DiscoverOptions{}
 	case isOnHost && t.lastReport.HostReadError == "":
 		t.mta = mtaconf.DiscoverOptions{Container: t.lastReport.HostPostfix}
+	}
+
+	if t.mta.Container == nil {
+		t.mta.Running = t.runningServersLocked()
 	}
 	return !reflect.DeepEqual(before, t.mta)
 }

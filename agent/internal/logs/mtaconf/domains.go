@@ -25,7 +25,7 @@ const (
 // that could not be read, such as databases and directory services. The error wraps exec.ErrNotFound if Postfix is not
 // installed.
 func MailDomains(ctx context.Context, opts DiscoverOptions) (domains, notes []string, err error) {
-	value, err := opts.postfixValues(ctx, domainParams...)
+	value, err := opts.allInstalled().postfixValues(ctx, domainParams...)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -1,7 +1,7 @@
 // Package mtaconf queries the configuration of the local mail server: its domains, its trusted networks, its HELO name,
 // its process limits, its proxies, the DNSBLs that it uses, and whether it is an open relay. It runs postconf, exim or
-// doveconf, or reads their configuration files; snapshot.go covers a Postfix in a container. It reads no logs; see
-// package discover for that.
+// doveconf, or reads their configuration files; snapshot.go covers a Postfix in a container, and running.go a host
+// with several mail servers. It reads no logs; see package discover for that.
 package mtaconf
 
 import (
@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // DiscoverOptions specifies where to find the mail server's programs and config files. The zero value selects the
@@ -27,6 +28,9 @@ type DiscoverOptions struct {
 	Container *Snapshot
 	// NotFoundYet is set if the mail server may run in a container that has not started yet.
 	NotFoundYet bool
+	// Running holds the mail servers that run on the host. If they are unknown, a query that needs one answer takes the
+	// first that is installed of Postfix, Exim and Sendmail.
+	Running Servers
 
 	network hostNetwork // nil except in tests
 }
@@ -53,6 +57,9 @@ func (o *DiscoverOptions) postconf(ctx context.Context, args ...string) (string,
 	if o.Container != nil {
 		return o.Container.query(args)
 	}
+	if !o.Running.MayInclude(maillog.Postfix) {
+		return "", errPostfixNotRunning
+	}
 	return privsep.Output(ctx, cmp.Or(o.Postconf, "postconf"), args...)
 }
 
@@ -61,10 +68,11 @@ func (o *DiscoverOptions) postfixValues(ctx context.Context, names ...string) (s
 	return o.postconf(ctx, append([]string{"-x", "-h"}, names...)...)
 }
 
-// eximPrograms returns the names or paths under which Exim may be installed on the host.
+// eximPrograms returns the names or paths under which Exim may be installed on the host. It returns none if Exim is
+// not the host's mail server.
 func (o *DiscoverOptions) eximPrograms() []string {
 	switch {
-	case o.Container != nil:
+	case o.Container != nil, !o.Running.MayInclude(maillog.Exim):
 		return nil
 	case o.Exim == nil:
 		return []string{"exim4", "exim"}

@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"go4.org/netipx"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // This file evaluates mynetworks as Postfix does (see postconf(5)). The first item that matches a client decides, and
@@ -30,7 +32,7 @@ const (
 // must not block. The notes result has a message for the operator about each item that could not be used. The error
 // wraps exec.ErrNotFound if Postfix is not installed.
 func MyNetworks(ctx context.Context, opts DiscoverOptions) (nets []netip.Prefix, notes []string, err error) {
-	value, err := opts.postfixValues(ctx, "mynetworks")
+	value, err := opts.allInstalled().postfixValues(ctx, "mynetworks")
 	if err != nil {
 		return nil, nil, err
 	}
@@ -39,6 +41,9 @@ func MyNetworks(ctx context.Context, opts DiscoverOptions) (nets []netip.Prefix,
 	}
 
 	nets, notes = parseNetworks(value, readTable)
+	if !opts.Running.MayInclude(maillog.Postfix) { // its mistakes have no effect, so they are not reported
+		return slices.DeleteFunc(nets, IsOverbroadNetwork), nil, nil
+	}
 	return nets, notes, nil
 }
 

@@ -6,6 +6,8 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // An open relay forwards mail from any client to any domain. This file recognizes the usual mistakes that make one: a
@@ -49,7 +51,13 @@ func CheckOpenRelay(ctx context.Context, opts DiscoverOptions) string {
 	}
 
 	nets, _, _ := MyNetworks(ctx, opts) // on an error, no network is known to be trusted
-	return checkPostfixRelay(nets, values[0], values[1])
+	problem := checkPostfixRelay(nets, values[0], values[1])
+
+	// Beside Postfix, Exim is assumed to be unused unless it is known to run.
+	if problem == "" && slices.Contains(opts.Running, maillog.Exim) {
+		return checkEximRelay(ctx, &opts)
+	}
+	return problem
 }
 
 const openRelayWarning = "this mail server is an open relay, which spammers will abuse: "

@@ -10,11 +10,12 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // A mail server serves a limited number of clients at once, and a flood of connections can use up that number. To
-// notice this, the agent must know the limit. This file reads it from Postfix, Exim or Sendmail, whichever is found
-// first.
+// notice this, the agent must know the limit. This file reads it from Postfix, Exim or Sendmail, whichever runs.
 
 // ProcessLimit describes how many clients a mail server serves concurrently, and what happens to further clients.
 type ProcessLimit struct {
@@ -45,6 +46,9 @@ func QueryProcessLimit(ctx context.Context, ports []uint16, opts DiscoverOptions
 
 	if limit, err := eximProcessLimit(ctx, &opts); limit.Server != "" {
 		return limit, err
+	}
+	if !opts.Running.MayInclude(maillog.Sendmail) {
+		return ProcessLimit{}, nil
 	}
 	return sendmailProcessLimit(opts.underRoot("/etc/mail/sendmail.cf")), nil
 }

@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/internal/lib/privsep"
+	"github.com/mxshield/mxshield/agent/internal/parse/maillog"
 )
 
 // A proxy or load balancer in front of the mail server connects on behalf of many clients, and tells the server each
@@ -44,9 +45,10 @@ type ProxyListener struct {
 }
 
 // QueryProxies reads the proxy settings of Postfix, Exim, OpenSMTPD and Dovecot. A server that is not installed is not
-// an error.
+// an error. A server that does not run has no listeners, but its trusted proxies are included.
 func QueryProxies(ctx context.Context, o DiscoverOptions) (p Proxies, err error) {
-	err = eachPostfixInstance(ctx, &o, postfixProxyParams, func(s *postfixSettings) { p.addPostfix(ctx, &o, s) })
+	addInstance := func(s *postfixSettings) { p.addPostfix(ctx, &o, s) }
+	err = eachPostfixInstance(ctx, o.allInstalled(), postfixProxyParams, addInstance)
 	if IsNotInstalled(err) {
 		err = nil
 	}
@@ -54,7 +56,9 @@ func QueryProxies(ctx context.Context, o DiscoverOptions) (p Proxies, err error)
 		return p, err
 	}
 
-	p.addOpenSMTPD(ctx, &o)
+	if o.Running.MayInclude(maillog.OpenSMTPD) {
+		p.addOpenSMTPD(ctx, &o)
+	}
 	eximErr := p.addExim(ctx, &o)
 	dovecotErr := p.addDovecot(ctx, &o)
 	return p, errors.Join(err, eximErr, dovecotErr)
@@ -116,7 +120,7 @@ func (p *Proxies) addPostfix(ctx context.Context, o *DiscoverOptions, settings *
 			p.trust("Postfix "+name, splitList(settings.serviceParam(service.id(), name)))
 		}
 		port, ok := service.tcpPort()
-		if !ok {
+		if !ok || !o.Running.MayInclude(maillog.Postfix) {
 			continue
 		}
 
@@ -201,10 +205,13 @@ func joinContinuedLines(text string) string { return strings.ReplaceAll(text, "\
 
 // addExim adds the hosts in hosts_proxy. With "*", Exim requires the PROXY protocol from every client.
 func (p *Proxies) addExim(ctx context.Context, o *DiscoverOptions) error {
-	items, err := eximList(ctx, o, "hosts_proxy", 0)
+	items, err := eximList(ctx, o.allInstalled(), "hosts_proxy", 0)
 	if !slices.Contains(items, "*") {
 		p.trust("Exim hosts_proxy", items)
 		return err
+	}
+	if !o.Running.MayInclude(maillog.Exim) {
+		return nil
 	}
 
 	ports, portsErr := eximList(ctx, o, "daemon_smtp_ports", 0)
