@@ -200,8 +200,8 @@ func (o *OwnMXs) Refresh(ctx context.Context) (complete bool) {
 	}
 	o.mu.Unlock()
 
-	// Without Postfix's answer the list of domains is incomplete, so the missing ones keep their addresses. That does not
-	// apply to a domain that was removed from the config, because a host without a mail server awaits one forever.
+	// Without Postfix's answer the list of domains is incomplete, so the missing ones keep their addresses. A domain that
+	// was removed from the config does not, because a host without a mail server awaits a container forever.
 	if postfixErr != nil || awaitsContainer {
 		complete = false
 		for name, list := range previous {

@@ -73,17 +73,17 @@ func (e *Engine) recordClient(event *maillog.Event) {
 }
 
 func (e *Engine) recordInternalClient(event *maillog.Event) {
-	if !e.IsOffence(event.Kind) {
+	at := e.timeOf(event)
+	now := e.at.Trusted()
+	if !e.IsOffence(event.Kind) || now.Sub(at) >= hiddenClientsPeriod {
 		return
 	}
 
 	a := event.Source
-	at := e.timeOf(event)
 	client := e.internalClients.Touch(a, maxInternalClients)
 	client.lastOffence = at
 	client.wasAlone = !e.hasVisibleClient(a, at)
 
-	now := e.at.Trusted()
 	key := cmp.Or(event.User, uint64(at.Unix()))
 	*client.offences.Touch(key, maxHiddenOffences) = at
 	e.reportWorstDay(a, client)
@@ -100,9 +100,7 @@ func (e *Engine) recordInternalClient(event *maillog.Event) {
 // reportWorstDay sets Effects.HiddenAttack if an address has more offences in the last day than in any earlier one.
 // The address may be allowlisted.
 func (e *Engine) reportWorstDay(a netip.Addr, client *internalClient) {
-	now := e.at.Trusted()
-	deleteExpired(&client.offences, now)
-	count := client.offences.Len()
+	count := countRecent(&client.offences, e.at.Trusted())
 	if count <= client.mostOffences {
 		return
 	}
@@ -114,12 +112,11 @@ func (e *Engine) reportWorstDay(a netip.Addr, client *internalClient) {
 }
 
 // checkHiddenClients adds the warning to the effects, once for each attack. The check visits every internal address, so
-// it runs only once in hiddenClientsCheckInterval, or when another address has begun to guess and the last check has
-// found nothing.
+// it does not run for each offence. HiddenAttacks is always up to date.
 func (e *Engine) checkHiddenClients(at time.Time, hasNewGuesser bool) {
-	isDue := at.Sub(e.hiddenCheckedAt) >= hiddenClientsCheckInterval
-	hasFoundNothing := e.hiddenFoundAt.Before(e.hiddenCheckedAt)
-	if !isDue && !(hasNewGuesser && hasFoundNothing) {
+	isKnown := at.Sub(e.hiddenFoundAt) < hiddenClientsPeriod/4
+	isDue := hasNewGuesser || at.Sub(e.hiddenCheckedAt) >= hiddenClientsCheckInterval
+	if isKnown || !isDue {
 		return
 	}
 
@@ -200,8 +197,9 @@ func (e *Engine) hidingAddrs(attacking []netip.Addr, clock *Clock) []netip.Addr 
 	return nil
 }
 
-// deleteExpired deletes the offences from before the last hiddenClientsPeriod. It stops at the first later one.
-func deleteExpired(offences *recent.LRU[uint64, time.Time], now time.Time) {
+// countRecent returns the number of offences in the last hiddenClientsPeriod. It deletes the earlier ones, so that it
+// need not visit the others. An offence that was read late is deleted together with those that were read before it.
+func countRecent(offences *recent.LRU[uint64, time.Time], now time.Time) int {
 	start := now.Add(-hiddenClientsPeriod)
 	var expired []uint64
 	for key, at := range offences.All() {
@@ -214,17 +212,7 @@ func deleteExpired(offences *recent.LRU[uint64, time.Time], now time.Time) {
 	for _, key := range expired {
 		offences.Delete(key)
 	}
-}
-
-// countRecent returns the number of offences in the last hiddenClientsPeriod.
-func countRecent(offences *recent.LRU[uint64, time.Time], now time.Time) (n int) {
-	start := now.Add(-hiddenClientsPeriod)
-	for _, at := range offences.All() {
-		if at.After(start) {
-			n++
-		}
-	}
-	return n
+	return offences.Len()
 }
 
 // HiddenAttacks returns the current attacks from internal addresses that no operator has allowlisted.

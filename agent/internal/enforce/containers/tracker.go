@@ -196,7 +196,7 @@ func (t *Tracker) ServerNetnsID() int {
 	return t.selected.server.NetnsID
 }
 
-// Run follows the containers until ctx is canceled. It calls onChange when a container or the result of MTA has changed.
+// Run follows the containers until ctx is canceled. It calls onChange when a container or the mail server has changed.
 func (t *Tracker) Run(ctx context.Context, log *slog.Logger, onChange func()) {
 	linksChanged := wake.New()
 	var watcher sync.WaitGroup

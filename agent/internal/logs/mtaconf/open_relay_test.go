@@ -52,7 +52,7 @@ func TestEximOpenRelayDetection(t *testing.T) {
 		config string
 		want   string // a part of the warning; empty if there must be none
 	}{
-		{"hostlist relay_from_hosts = <; 127.0.0.1 ; 0.0.0.0/0", "relay_from_hosts in the Exim config contains 0.0.0.0/0"},
+		{"hostlist relay_from_hosts = <; 127.0.0.1 ; 0.0.0.0/0", "contains 0.0.0.0/0"},
 		{"hostlist relay_from_hosts = <; ::/0", "contains ::/0"},
 		{"hostlist relay_from_hosts = *", "relay_from_hosts in the Exim config contains *"},
 		{"hostlist office = *\nhostlist relay_from_hosts = +office", "relay_from_hosts"},

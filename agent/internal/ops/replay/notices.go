@@ -46,7 +46,11 @@ func (r *replay) recordHiddenAttack() {
 	}
 
 	a := attack.Note.Client
-	if attack.Offences > r.hiddenAttacks[a].Offences && !r.engine.IsAllowlisted(a, r.clock.Trusted()) {
+	worst, isRecorded := r.hiddenAttacks[a]
+	if !isRecorded && r.engine.IsAllowlisted(a, r.clock.Trusted()) { // too slow to repeat for each offence
+		return
+	}
+	if attack.Offences > worst.Offences {
 		r.hiddenAttacks[a] = *attack
 	}
 }
