@@ -45,3 +45,14 @@ func TestHeldFailureOfFirstStartCountsOnce(t *testing.T) {
 		wantEqual(t, "the failures after a restart and the session's summary", s.count(maillog.AuthFailure), 1)
 	})
 }
+
+func TestHeldFailureSurvivesReload(t *testing.T) {
+	simulate(t, func(t *testing.T, s *simulation) {
+		s.process(logText(0, heldFailure))
+		s.Pipeline.SetTraps(nil, nil)
+
+		advance(time.Minute)
+		s.process(logText(0, connected))
+		wantEqual(t, "the failures", s.count(maillog.AuthFailure), 1)
+	})
+}

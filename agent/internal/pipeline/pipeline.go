@@ -99,7 +99,12 @@ func New(d *Driver, o Options) *Pipeline {
 	}
 	p.applyLocalDomains(&p.parserOptions, o.Traps, o.OwnDomains)
 
-	p.newParserLocked(state.TakePersistedValue(parserKey))
+	p.parser = maillog.New(p.parserOptions)
+	if saved := state.TakePersistedValue(parserKey); saved != nil {
+		if err := p.parser.RestoreState(saved); err != nil {
+			p.opts.Log.Warn("cannot restore the log parser state", "error", err)
+		}
+	}
 	state.Register(parserKey, p.saveParser)
 
 	p.logTimes.restore(state.TakePersistedValue(logTimesKey), o.Inputs.ActiveInputs())
@@ -138,16 +143,6 @@ func (p *Pipeline) ForgetLogins(names []string, redact func(line string) string)
 	p.opts.History.ForgetNames(hashes, redact)
 }
 
-// newParserLocked creates the parser, and restores its state from saved if that is not nil.
-func (p *Pipeline) newParserLocked(saved []byte) {
-	p.parser = maillog.New(p.parserOptions)
-	if saved != nil {
-		if err := p.parser.RestoreState(saved); err != nil {
-			p.opts.Log.Warn("cannot restore the log parser state", "error", err)
-		}
-	}
-}
-
 // applyLocalDomains sets this host's mail domains in o, and the spamtraps that do not cover one of them. It warns about
 // the others.
 func (p *Pipeline) applyLocalDomains(o *maillog.Options, traps *maillog.Traps, ownDomains []string) {
@@ -162,7 +157,7 @@ func (p *Pipeline) applyLocalDomains(o *maillog.Options, traps *maillog.Traps, o
 	}
 }
 
-// SetTraps applies the spamtraps and own domains of a reloaded config. The parser keeps its open sessions and messages.
+// SetTraps applies the spamtraps and own domains of a reloaded config.
 func (p *Pipeline) SetTraps(configured *maillog.Traps, ownDomains []string) {
 	var changed maillog.Options
 	p.applyLocalDomains(&changed, configured, ownDomains) // runs postconf, so no lock may be held
@@ -171,5 +166,5 @@ func (p *Pipeline) SetTraps(configured *maillog.Traps, ownDomains []string) {
 	defer p.mu.Unlock()
 	p.parserOptions.Traps = changed.Traps
 	p.parserOptions.Domains = changed.Domains
-	p.newParserLocked(p.parser.MarshalState())
+	p.parser.SetTrapsAndDomains(changed.Traps, changed.Domains)
 }

@@ -70,6 +70,23 @@ func TestReloadAppliesOwnDomains(t *testing.T) {
 	})
 }
 
+func TestReloadKeepsLearnedDomainsAndDropsRemovedOnes(t *testing.T) {
+	simulate(t, func(t *testing.T, s *simulation) {
+		s.Pipeline.SetTraps(nil, []string{"branch.example"})
+		s.process(logText(0, messageReceived) + logText(0, messageQueued) + logText(0, messageStored))
+		s.Pipeline.SetTraps(nil, nil)
+
+		for recipient, wantLocal := range map[string]bool{"bob@example.org": true, "bob@branch.example": false} {
+			var log agenttest.MailLog
+			log.Submit(time.Now(), "anna@example.net", clientIP, recipient, true)
+			s.ProcessLog(&log)
+
+			sent := s.observer.sent[len(s.observer.sent)-1]
+			wantEqual(t, recipient+" is in a local domain", sent.LocalDomain, wantLocal)
+		}
+	})
+}
+
 func TestForgetLoginsRemovesNames(t *testing.T) {
 	simulate(t, func(t *testing.T, s *simulation) {
 		var logins []string
