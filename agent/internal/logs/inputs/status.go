@@ -120,8 +120,8 @@ func addWarnings(warnings map[string]string, s *stream.Status, now time.Time) {
 	}
 
 	if now.Sub(s.LossDetectedAt) < health.EventLifetime {
-		warnings["lost "+s.Input] = s.Input + ": lines logged while the agent was stopped may have been missed, " +
-			"because the rotated file was deleted or cannot be decompressed; add delaycompress to the logrotate config"
+		warnings["lost "+s.Input] = s.Input + ": lines of a rotated log may have been missed, " +
+			"because the file was deleted or cannot be read; the agent's log has the details"
 	}
 
 	if now.Sub(s.LoginIgnoredAt) < time.Hour {

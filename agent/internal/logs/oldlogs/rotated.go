@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -21,31 +22,14 @@ const ProcessedSuffix = ".processed"
 // were last written at or after since, newest first. If a directory cannot be listed, it returns the first such error
 // along with the other files.
 func Rotated(logs []string, since time.Time) ([]string, error) {
-	return listRotated(logs, since, withPlesk)
-}
-
-// Predecessors is like Rotated, for a reader that follows the log. It omits Plesk's files, because the reader could not
-// tell which of their lines it has seen.
-func Predecessors(log string) []string {
-	paths, _ := listRotated([]string{log}, time.Time{}, withoutPlesk)
-	return paths
-}
-
-// These constants name the last argument of listRotated.
-const withPlesk, withoutPlesk = true, false
-
-// listRotated implements Rotated and Predecessors.
-func listRotated(logs []string, since time.Time, includePlesk bool) ([]string, error) {
 	var firstErr error
 	modTimes := map[string]time.Time{} // by path
 	for _, log := range logs {
-		for _, location := range Locations(log) {
-			files, err := location.rotatedFiles(includePlesk)
-			firstErr = cmp.Or(firstErr, err)
-			for _, file := range files {
-				if file.Size() > 0 && !file.ModTime().Before(since) {
-					modTimes[filepath.Join(location.Dir, file.Name())] = file.ModTime()
-				}
+		files, err := oldFiles(log)
+		firstErr = cmp.Or(firstErr, err)
+		for _, file := range files {
+			if file.Size() > 0 && !file.ModTime().Before(since) {
+				modTimes[file.Path] = file.ModTime()
 			}
 		}
 	}
@@ -56,42 +40,85 @@ func listRotated(logs []string, since time.Time, includePlesk bool) ([]string, e
 	return paths, firstErr
 }
 
-// A Location is the directory and base name of a log's path, or of the target of its symbolic link.
-type Location struct{ Dir, Base string }
-
-// Locations returns the locations at which the log may have rotated files.
-func Locations(log string) []Location {
-	locations := []Location{{filepath.Dir(log), filepath.Base(log)}}
-	if target, err := filepath.EvalSymlinks(log); err == nil {
-		locations = append(locations, Location{filepath.Dir(target), filepath.Base(target)})
+// oldFiles returns the rotated files of a log, and those of Plesk.
+func oldFiles(log string) ([]RotatedFile, error) {
+	locations, isConfigured := RotatedLocations(log)
+	var plesk []RotatedFile
+	for _, l := range Locations(log) {
+		processed := Location{l.Dir, l.Base + ProcessedSuffix}
+		locations = append(locations, processed)
+		if fi, err := os.Lstat(processed.Path()); err == nil && fi.Mode().IsRegular() {
+			plesk = append(plesk, RotatedFile{FileInfo: fi, Path: processed.Path()})
+		}
 	}
-	return slices.Compact(locations)
+
+	files, err := ListRotated(locations)
+	files = append(files, plesk...)
+	if len(files) > 0 || isConfigured || err != nil {
+		return files, err
+	}
+
+	// logrotate's config may be out of sight, as it is in a container. If only one subdirectory can be its olddir, it
+	// is taken for that.
+	if oldDirs := PossibleOldDirs(log); len(oldDirs) == 1 {
+		return ListRotated(oldDirs)
+	}
+	return nil, nil
 }
 
-// rotatedFiles returns the regular files in l.Dir that are named like rotations of l.Base, compressed or not.
-func (l Location) rotatedFiles(includePlesk bool) (files []fs.FileInfo, err error) {
-	entries, err := ReadDir(l.Dir)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("cannot list the rotated files of %s: %w", l.Base, err)
-	}
+// A RotatedFile is a regular file that is named like a rotation of a log. It may be compressed.
+type RotatedFile struct {
+	fs.FileInfo
+	Path   string
+	Suffix string // see RotationSuffix; without the extension of a compression format
+}
 
-	processed := l.Base + ProcessedSuffix
-	for _, e := range entries {
-		name := e.Name()
-		if IsCompressed(name) {
-			name = strings.TrimSuffix(name, filepath.Ext(name))
+// ListRotated returns the rotated files at the locations. It omits a compressed file as long as the file from which it
+// is made exists, because it may be incomplete. If a directory cannot be listed, it returns the first such error along
+// with the other files.
+func ListRotated(locations []Location) (files []RotatedFile, firstErr error) {
+	for _, l := range locations {
+		entries, err := ReadDir(l.Dir)
+		if err != nil && !errors.Is(err, fs.ErrNotExist) && firstErr == nil {
+			firstErr = fmt.Errorf("cannot list the rotated files of %s: %w", l.Base, err)
 		}
 
-		isPlesk := includePlesk && (name == processed || RotationSuffix(name, processed) != "")
-		isRotated := isPlesk || RotationSuffix(name, l.Base) != ""
-		if !isRotated || !e.Type().IsRegular() {
-			continue
-		}
-		if info, err := e.Info(); err == nil { // otherwise the file has just been removed
-			files = append(files, info)
+		for _, e := range entries {
+			suffix := RotationSuffix(withoutCompressionExt(e.Name()), l.Base)
+			isLog := slices.Contains(locations, Location{l.Dir, e.Name()}) // a link's target may be named by its date
+			if suffix == "" || isLog || !e.Type().IsRegular() {
+				continue
+			}
+
+			fi, err := e.Info()
+			if err != nil {
+				continue // the file has just been renamed or removed
+			}
+			file := RotatedFile{FileInfo: fi, Path: filepath.Join(l.Dir, e.Name()), Suffix: suffix}
+			if !file.isBeingCompressed() {
+				files = append(files, file)
+			}
 		}
 	}
-	return files, nil
+	return files, firstErr
+}
+
+// isBeingCompressed reports whether f is compressed, and its original still exists. An uncompressed file that was
+// written much later than f only has the same name.
+func (f RotatedFile) isBeingCompressed() bool {
+	if !IsCompressed(f.Path) {
+		return false
+	}
+	original, err := os.Stat(withoutCompressionExt(f.Path))
+	return err == nil && original.ModTime().Sub(f.ModTime()) < time.Minute
+}
+
+// withoutCompressionExt returns name without the extension of a compression format.
+func withoutCompressionExt(name string) string {
+	if !IsCompressed(name) {
+		return name
+	}
+	return strings.TrimSuffix(name, filepath.Ext(name))
 }
 
 // RotationSuffix returns the part of a file name that log rotation added to base, or "". Besides a trailing suffix, it

@@ -68,7 +68,10 @@ func (f *reverseFileReader) isReadable() bool {
 			file.Close()
 			return true
 		}
-		if errors.Is(err, fs.ErrNotExist) && len(oldlogs.Predecessors(path)) > 0 {
+		if !errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if rotated, _ := oldlogs.Rotated([]string{path}, time.Time{}); len(rotated) > 0 {
 			return true
 		}
 	}

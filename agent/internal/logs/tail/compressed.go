@@ -1,160 +1,137 @@
 package tail
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"io"
+	"math"
 	"os"
-	"path/filepath"
 	"slices"
-	"strings"
-	"time"
 
 	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
+	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
 
-// This file resumes reading in logs that were rotated and compressed while the agent was down. For example, the agent
-// stopped at offset 5000 of mail.log, which has since become mail.log.2.gz. The checkpoint (the saved read positions)
-// identifies that file by a hash of its first bytes, called its head. The text from offset 5000 on is decompressed into
-// a temporary file, which is then read like any other rotated file.
+const (
+	// decompressorLookBehind is how far a read can start before the previous one without a second decompression.
+	decompressorLookBehind = record.HeadSize
+	// decompressorStep is the number of bytes that are decompressed at a time.
+	decompressorStep = 256 << 10
+)
 
-// openCompressed opens the compressed rotations of the log that have lines after the checkpoint, oldest first. It skips
-// those with the same head as a file in alreadyOpen. failed is the number of files that could not be read.
-func (fo *follower) openCompressed(ctx context.Context, alreadyOpen []*openFile) (opened []*openFile, failed int) {
-	paths := slices.DeleteFunc(oldlogs.Predecessors(fo.path), func(path string) bool {
-		_, err := os.Stat(strings.TrimSuffix(path, filepath.Ext(path)))
-		isBeingCompressed := err == nil // the uncompressed file still exists
-		return !oldlogs.IsCompressed(path) || isBeingCompressed
-	})
-	paths = paths[:min(len(paths), maxRotatedFiles)] // the newest come first
+// A decompressor reads the text of a compressed file by its offsets, so that the file can be followed like any other.
+// It is fast only for reads that move forward. It stores no more of the text than the last read needs.
+//
+// The text ends where the file is damaged or incomplete. If the file then grows, reading continues.
+type decompressor struct {
+	file     *os.File
+	canceled func() error // interrupts a read that skips much text
 
-	budget := fo.opts.MaxBackfill
-	for _, path := range slices.Backward(paths) {
-		f, err := fo.decompressUnread(ctx, path, &budget)
-		switch {
-		case err != nil:
-			failed++
-			fo.Log.Warn("cannot read compressed log; skipping it", "input", fo.InputID, "error", err)
-		case f == nil: // nothing follows the checkpoint
-		case slices.ContainsFunc(alreadyOpen, func(other *openFile) bool { return bytes.Equal(other.head, f.head) }):
-			f.close()
-		default:
-			opened = append(opened, f)
+	source    *io.SectionReader // the compressed data; nil before the first read
+	decoder   io.Reader         // nil before the first read and after the last one, because it can take megabytes
+	err       error             // why the decoder has stopped: io.EOF at the proper end of the text
+	window    []byte            // the text that was decompressed last
+	start     int64             // offset of the window
+	firstText []byte            // the head, as far as it has been decompressed
+}
+
+// ReadAt implements io.ReaderAt.
+func (d *decompressor) ReadAt(b []byte, offset int64) (int, error) {
+	if len(b) == 0 {
+		return 0, nil
+	}
+	if d.source == nil || offset < d.start || d.hasGrown() {
+		d.restart()
+	}
+
+	for wantEnd := offset + int64(len(b)); d.end() < wantEnd && d.err == nil; {
+		if err := d.canceled(); err != nil {
+			return 0, err
 		}
+		d.discardBefore(min(offset, d.end()) - decompressorLookBehind)
+		d.decompress(int(min(wantEnd-d.end(), decompressorStep)))
 	}
-	return opened, failed
+
+	n := copy(b, d.window[min(offset, d.end())-d.start:])
+	if n < len(b) {
+		return n, io.EOF
+	}
+	return n, nil
 }
 
-// decompressUnread decompresses the data after the checkpoint into an unlinked temporary file, so that it can be read
-// like any other log. The data before the checkpoint becomes a hole in a sparse file. It returns nil if nothing follows
-// the checkpoint. budget is the number of bytes that all temporary files together may still use.
-func (fo *follower) decompressUnread(ctx context.Context, path string, budget *int64) (*openFile, error) {
-	compressed, fi, err := OpenRegular(path)
+// end returns the offset after the window.
+func (d *decompressor) end() int64 { return d.start + int64(len(d.window)) }
+
+// hasGrown reports whether the file has more data than when the decoder stopped.
+func (d *decompressor) hasGrown() bool {
+	if d.err == nil {
+		return false
+	}
+	fi, err := d.file.Stat()
+	return err == nil && fi.Size() > d.source.Size()
+}
+
+// restart begins to decompress the data that the file has now.
+func (d *decompressor) restart() {
+	size := int64(math.MaxInt64)
+	if fi, err := d.file.Stat(); err == nil {
+		size = fi.Size()
+	}
+
+	d.source = io.NewSectionReader(d.file, 0, size)
+	d.window = nil
+	d.start = 0
+	d.decoder, d.err = oldlogs.Decompress(context.Background(), d.source, d.file.Name())
+}
+
+// discardBefore removes the text before an offset from the window.
+func (d *decompressor) discardBefore(offset int64) {
+	if offset > d.start {
+		d.window = slices.Delete(d.window, 0, int(offset-d.start))
+		d.start = offset
+	}
+}
+
+// decompress adds up to size bytes to the window.
+func (d *decompressor) decompress(size int) {
+	oldLen := len(d.window)
+	d.window = slices.Grow(d.window, size)
+	n, err := io.ReadFull(d.decoder, d.window[oldLen:oldLen+size])
+	d.window = d.window[:oldLen+n]
+	if d.start == 0 && len(d.window) > len(d.firstText) {
+		d.firstText = slices.Clone(d.window[:min(len(d.window), stream.MaxHeadSize)])
+	}
+
+	if err == io.ErrUnexpectedEOF { // from ReadFull; the decoder has another error for incomplete data
+		err = io.EOF
+	}
 	if err != nil {
-		return nil, err
+		d.err = err
+		d.decoder = nil
 	}
-	defer compressed.Close()
-
-	// Compression tools preserve the modification time, so it shows whether lines were written after the checkpoint.
-	isNewer := fi.ModTime().After(fo.unreadSince)
-
-	// Decompress only the head at first. A damaged file matters only if it can have unread lines.
-	var head []byte
-	text, err := oldlogs.Decompress(ctx, compressed, path)
-	if err == nil {
-		head, err = io.ReadAll(io.LimitReader(text, stream.MaxHeadSize))
-	}
-	if err != nil && isNewer {
-		return nil, fmt.Errorf("decompress %s: %w", path, err)
-	}
-	if err != nil || len(head) == 0 {
-		return nil, nil
-	}
-
-	// Resume at the checkpoint's position in this file. Without one, a newer file is read from its start.
-	f := &openFile{head: head}
-	isInCheckpoint := false
-	for _, p := range fo.resumePositions {
-		if !p.WasEmpty() && f.matchesHead(p) {
-			f.pos = max(f.pos, p.Offset)
-			isInCheckpoint = true
-		}
-	}
-	if !isInCheckpoint && !isNewer {
-		return nil, nil
-	}
-
-	f.file, err = os.CreateTemp("", "mxshield-log-")
-	if err != nil {
-		return nil, err
-	}
-	if err := fo.fillTempFile(f, text, path, budget); err != nil {
-		f.close()
-		return nil, err
-	}
-	return f, nil
 }
 
-// fillTempFile unlinks the new temporary file of f, and writes to it the head and the data from the read position on.
-// text yields the content of the compressed file at path, after the head. The size of the data is taken from budget.
-func (fo *follower) fillTempFile(f *openFile, text io.Reader, path string, budget *int64) error {
-	if err := os.Remove(f.file.Name()); err != nil {
-		return err
-	}
-	if _, err := f.file.Write(f.head); err != nil {
-		return err
-	}
+// head returns the first bytes of the text, as far as they have been read.
+func (d *decompressor) head() []byte { return d.firstText }
 
-	// Leave a hole in place of the lines that have been read.
-	headSize := int64(len(f.head))
-	start := max(f.pos, headSize)
-	if _, err := io.CopyN(io.Discard, text, start-headSize); err != nil {
-		return fmt.Errorf("decompress %s: %w", path, err)
+// minSize returns a lower bound for the size of the text, which is exact once the end has been read. It assumes that
+// the unread part of the file does not shrink in decompression.
+func (d *decompressor) minSize(fileSize int64) int64 {
+	if d.source == nil {
+		return fileSize
 	}
-	if _, err := f.file.Seek(start, io.SeekStart); err != nil {
-		return err
+	if d.err != nil {
+		return d.end()
 	}
-
-	// Copy one byte more than the budget allows, to learn whether the rest fits.
-	copied, err := io.CopyN(f.file, text, *budget+1)
-	if err != nil && err != io.EOF {
-		return fmt.Errorf("decompress %s: %w", path, err)
-	}
-	*budget -= copied
-	if *budget < 0 {
-		*budget = 0
-		return fmt.Errorf("decompress %s: more than %d MB of data after the checkpoint", path, fo.opts.MaxBackfill>>20)
-	}
-	if err := f.file.Truncate(start + copied); err != nil { // a hole at the end must count towards the size
-		return err
-	}
-
-	// From here on, the temporary file stands for the compressed one.
-	fi, err := f.file.Stat()
-	if err != nil {
-		return err
-	}
-	st := sysStat(fi)
-	f.dev = uint64(st.Dev)
-	f.ino = st.Ino
-	return nil
+	consumed, _ := d.source.Seek(0, io.SeekCurrent) // cannot fail
+	return d.end() + fileSize - consumed
 }
 
-// countLostFiles returns how many of the non-empty files in the checkpoint are missing from found.
-func (fo *follower) countLostFiles(found []*openFile) (lost int) {
-	for _, p := range fo.resumePositions {
-		if !p.WasEmpty() && !slices.ContainsFunc(found, func(f *openFile) bool { return f.matchesHead(p) }) {
-			lost++
-		}
+// damage returns the error that has ended the text early, or nil.
+func (d *decompressor) damage() error {
+	if d.err == nil || d.err == io.EOF {
+		return nil
 	}
-	return lost
-}
-
-// reportLostLines warns that lines may have been missed and records that in Status.
-func (fo *follower) reportLostLines(files int) {
-	fo.Log.Warn("checkpointed log file not found; lines may have been missed", "input", fo.InputID,
-		"files", files, "hint", "add delaycompress to the logrotate config")
-	fo.Status.Update(func(s *stream.Status) { s.LossDetectedAt = time.Now() })
+	return fmt.Errorf("decompress %s: %w", d.file.Name(), d.err)
 }

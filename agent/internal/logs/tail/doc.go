@@ -13,8 +13,10 @@
 //
 //	file.go                     File, which follows one log
 //	open.go, read.go            reading lines from open files
-//	poll.go, rotate.go          detecting rotations, and finding the rotated files
-//	resume.go, compressed.go    continuing at a checkpoint after a restart
+//	compressed.go               reading a compressed file like any other
+//	poll.go                     detecting rotations
+//	resume.go                   continuing at a checkpoint after a restart
+//	locate.go, rotate.go        finding the rest of a rotated log for both, and ordering the rotated files
 //	rewrite.go, fingerprint.go  recognizing an edited copy of a log
 //	protect_home.go             logs that systemd hides from the agent
 //	glob.go, glob_scan.go       Glob, which follows all files that match a pattern

@@ -154,7 +154,7 @@ func decodeFingerprint(text string) *fingerprintData {
 func (f *openFile) loadFingerprint(parse stream.TimestampFunc) {
 	start := max(0, f.pos-fingerprintBytes)
 	buf := make([]byte, f.pos-start)
-	if _, err := f.file.ReadAt(buf, start); err != nil {
+	if _, err := f.text.ReadAt(buf, start); err != nil {
 		return // the next read reports the error or the truncation
 	}
 

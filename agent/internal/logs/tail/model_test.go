@@ -666,7 +666,7 @@ func (m *logModel) deleteRotated(a action) error {
 	return m.remove(f, a.kind)
 }
 
-// moveToOldDir moves a rotated file to a directory in which the reader does not search.
+// moveToOldDir moves a rotated file to a subdirectory, under a name by which the reader does not find it.
 func (m *logModel) moveToOldDir(a action) error {
 	old := m.rotatedFiles(nil)
 	if len(old) == 0 {
@@ -675,7 +675,7 @@ func (m *logModel) moveToOldDir(a action) error {
 	f := old[a.choice%len(old)]
 
 	m.rotations++
-	to := fmt.Sprintf("old/%s.%d", f.name, m.rotations)
+	to := fmt.Sprintf("old/archived-%d", m.rotations)
 	m.tracef("file %d %q is moved to %q", f.id, f.name, to)
 	if err := os.Rename(filepath.Join(m.dir, f.name), filepath.Join(m.dir, to)); err != nil {
 		return err

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"math"
 	"os"
 	"os/user"
 	"path/filepath"
@@ -32,8 +33,9 @@ import (
 //
 // pendingBytes occur only in the log of a container, whose runtime splits a long line into several records.
 type openFile struct {
+	fileID
 	file         *os.File
-	dev, ino     uint64
+	text         io.ReaderAt    // the file itself, or its decompressor; all offsets refer to this
 	pos          int64          // offset of a line start; all earlier lines are delivered or in the pending batch
 	format       *record.Format // nil until detected
 	partialLine  []byte         // start of the incomplete line at pos, at most stream.MaxLine bytes
@@ -45,6 +47,7 @@ type openFile struct {
 	fingerprint       fingerprint  // describes the lines that have been read, in case the file is edited
 	predecessor       *predecessor // the file that this one replaced, until the lines that they share have been skipped
 	replaced          bool         // a copy of this file has taken its place
+	isShortCopy       bool         // the file ends before pos; see findRest
 	startsWithCRLines bool         // the first line that was read consists of lines that end in CR
 
 	unreadSince time.Time // all unread data was written after this time; zero if unknown
@@ -81,6 +84,11 @@ func OpenRegular(path string) (*os.File, fs.FileInfo, error) {
 
 // sysStat returns the fields of a file's status that are specific to Linux.
 func sysStat(fi fs.FileInfo) *syscall.Stat_t { return fi.Sys().(*syscall.Stat_t) }
+
+// A fileID identifies a file while it exists. The inode alone does not, because olddir may be on another file system.
+type fileID struct{ dev, ino uint64 }
+
+func idOf(fi fs.FileInfo) fileID { return fileID{uint64(sysStat(fi).Dev), sysStat(fi).Ino} }
 
 // ctime returns when a file was last written or renamed.
 func ctime(fi fs.FileInfo) time.Time { return time.Unix(sysStat(fi).Ctim.Unix()) }
@@ -144,12 +152,11 @@ func newOpenFile(path string) (*openFile, error) {
 		file.Close()
 		return nil, err
 	}
-	st := sysStat(fi)
-	return &openFile{file: file, dev: uint64(st.Dev), ino: st.Ino, head: head}, nil
+	return &openFile{fileID: idOf(fi), file: file, text: file, head: head}, nil
 }
 
 // ReadHead returns the first bytes of a file, which identify it and show its format.
-func ReadHead(f *os.File) ([]byte, error) {
+func ReadHead(f io.ReaderAt) ([]byte, error) {
 	head := make([]byte, stream.MaxHeadSize)
 	n, err := f.ReadAt(head, 0)
 	if err != nil && err != io.EOF {
@@ -183,16 +190,39 @@ func (f *openFile) hasPosition(p stream.Position) bool { return f.ino == p.Ino &
 // matchesContent reports whether the file starts with the same bytes as the file of the saved read position p, and has
 // the same line before that position.
 func (f *openFile) matchesContent(p stream.Position) bool {
-	if !f.matchesHead(p) {
-		return false
-	}
-	fi, err := f.file.Stat()
-	return err == nil && fi.Size() >= p.Offset && decodeFingerprint(p.Fingerprint).endsIn(f.file)
+	return headMatches(f.head, p) && decodeFingerprint(p.Fingerprint).endsIn(f.text) && f.reaches(p.Offset)
 }
 
-// matchesHead reports whether the file's first bytes match the hash in the saved read position p.
-func (f *openFile) matchesHead(p stream.Position) bool {
-	return len(f.head) >= p.N && stream.HeadHash(f.head[:p.N]) == p.Head
+// reaches reports whether the text is at least size bytes long. It returns true after a read error, which the next read
+// reports.
+func (f *openFile) reaches(size int64) bool {
+	if size == 0 {
+		return true
+	}
+	_, err := f.text.ReadAt(make([]byte, 1), size-1)
+	return err != io.EOF
+}
+
+// textSize returns the size of the text. For a compressed file, it is a lower bound until the end has been read.
+func (f *openFile) textSize(fi fs.FileInfo) int64 {
+	if d, ok := f.text.(*decompressor); ok {
+		return d.minSize(fi.Size())
+	}
+	return fi.Size()
+}
+
+// changedAt returns when the file was last written or renamed, but no time in the future.
+func (f *openFile) changedAt() time.Time {
+	fi, err := f.file.Stat()
+	if err != nil {
+		return time.Now()
+	}
+	return earlier(ctime(fi), time.Now())
+}
+
+// headMatches reports whether the first bytes of a file match the hash in the saved read position p.
+func headMatches(head []byte, p stream.Position) bool {
+	return len(head) >= p.N && stream.HeadHash(head[:p.N]) == p.Head
 }
 
 // readValidity describes whether bytes just read from a log can be used. A file can be truncated at any moment, and can
@@ -208,6 +238,14 @@ const (
 // validateRead checks whether the file was truncated or edited, and returns its size. It must be called after n bytes
 // were read at readOffset and before they are used. If they are valid, it updates f.head, which grows with a new file.
 func (f *openFile) validateRead(n int) (readValidity, int64, error) {
+	if f.isShortCopy && n == 0 {
+		return readValid, f.pos, nil
+	}
+	if d, ok := f.text.(*decompressor); ok { // a compressed file can only grow, and its text's size is unknown
+		f.head = d.head()
+		return readValid, math.MaxInt64, nil
+	}
+
 	fi, err := f.file.Stat()
 	if err != nil {
 		return readValid, 0, err
@@ -245,7 +283,7 @@ func (f *openFile) skipNULs(b []byte) []byte {
 
 	rest := bytes.TrimLeft(b, "\x00")
 	f.pos += int64(len(b) - len(rest))
-	if len(rest) == 0 && len(b) >= minHoleSize {
+	if len(rest) == 0 && len(b) >= minHoleSize && f.text == f.file {
 		dataStart, err := unix.Seek(int(f.file.Fd()), f.pos, unix.SEEK_DATA)
 		if err == nil && dataStart > f.pos {
 			f.pos = dataStart
@@ -292,7 +330,7 @@ func (f *openFile) hasCRLineEnds() bool {
 	return f.startsWithCRLines || oldlogs.HasInnerCR(f.partialLine)
 }
 
-func (f *openFile) isCompressed() bool { return oldlogs.HasCompressedData(f.head) }
+func (f *openFile) hasCompressedData() bool { return oldlogs.HasCompressedData(f.head) }
 
 // advance moves pos past a line of size bytes and reports whether the line was truncated.
 func (f *openFile) advance(size int64) (truncated bool) {
@@ -310,7 +348,7 @@ func (f *openFile) recordFormat(parse stream.TimestampFunc) record.Format {
 	}
 
 	head := make([]byte, record.HeadSize)
-	n, _ := f.file.ReadAt(head, 0) // the next read reports an error
+	n, _ := f.text.ReadAt(head, 0) // the next read reports an error
 	format, isFinal := record.DetectGrowing(head[:n], parse)
 	if isFinal {
 		f.format = &format

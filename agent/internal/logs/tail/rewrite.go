@@ -4,11 +4,9 @@ import (
 	"bufio"
 	"io"
 	"math"
-	"os"
 	"slices"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 	"github.com/mxshield/mxshield/agent/internal/logs/stream"
 	"github.com/mxshield/mxshield/agent/internal/parse/record"
 )
@@ -117,22 +115,16 @@ func (fo *follower) isCopy(f *openFile, p *predecessor) bool {
 	return (startsInOldPeriod && !mayBeNew) || sameFirstLine || hasRecentLine()
 }
 
-// wasRotated reports whether p still exists under the name of a rotated log, in a file other than f. A compressed file
-// is assumed to be p if it was created after the last line of p was read.
+// wasRotated reports whether p still exists under the name of a rotated log, in a file other than f. A file that cannot
+// be decompressed is assumed to be p if it was created after the last line of p was read.
 func (fo *follower) wasRotated(p *predecessor, f *openFile) bool {
-	return slices.ContainsFunc(oldlogs.Predecessors(fo.path), func(path string) bool {
-		if oldlogs.IsCompressed(path) {
-			fi, err := os.Stat(path)
-			return err == nil && ctime(fi).After(p.file.fingerprint.readAt.Add(-fo.opts.Linger))
-		}
-
-		rotated, err := newOpenFile(path)
-		if err != nil {
-			return false
-		}
-		defer rotated.close()
-		return rotated.ino != f.ino && rotated.matchesHead(p.position)
-	})
+	all, matches := fo.locate(p.position)
+	isOther := func(r rotatedFile) bool { return r.fileID != f.fileID }
+	mayBeP := func(r rotatedFile) bool {
+		isRecent := r.ctime.After(p.file.fingerprint.readAt.Add(-fo.opts.Linger))
+		return r.isCompressed() && isRecent && fo.isEmpty(r)
+	}
+	return slices.ContainsFunc(matches, isOther) || slices.ContainsFunc(all, mayBeP)
 }
 
 // seekPastOldLines moves f past the last line that old identifies, and then past the lines that are not newer than
@@ -162,7 +154,7 @@ func (fo *follower) seekPastOldLines(f *openFile, old *fingerprint, isFirstCall 
 		return t < old.LastTime
 	}
 
-	err = scanLines(f.file, f.pos, func(line []byte, lineEnd int64) bool {
+	err = scanLines(f.text, f.pos, func(line []byte, lineEnd int64) bool {
 		done = linesLeft == 0 || !isOld(line, lineEnd)
 		if done {
 			return false
@@ -179,7 +171,7 @@ func (fo *follower) seekPastOldLines(f *openFile, old *fingerprint, isFirstCall 
 // and math.MaxInt, because any number of old lines may then follow.
 func (fo *follower) findRecentLine(f *openFile, old *fingerprint, from int64) (end int64, linesAfter int, err error) {
 	linesAfter = math.MaxInt
-	err = scanLines(f.file, from, func(line []byte, lineEnd int64) bool {
+	err = scanLines(f.text, from, func(line []byte, lineEnd int64) bool {
 		n, ok := old.linesAfter(line)
 		// In a log with timestamps, a line without one continues another line and may occur again at any time.
 		if ok && (old.LastTime == 0 || lineTime(line, fo.opts.ParseTimestamp) != 0) {

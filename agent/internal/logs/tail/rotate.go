@@ -1,6 +1,7 @@
 package tail
 
 import (
+	"io/fs"
 	"path/filepath"
 	"slices"
 	"sort"
@@ -9,96 +10,66 @@ import (
 	"github.com/mxshield/mxshield/agent/internal/logs/oldlogs"
 )
 
-// This file finds the uncompressed rotated files of a log, and puts them in chronological order. For mail.log, these
-// are files such as mail.log.1, where a higher number is older, or mail.log-20260131, where a later date is newer.
+// This file lists the rotated files of a log, and puts them in chronological order. For mail.log, these are files such
+// as mail.log.1 and mail.log.2.gz, where a higher number is older, or mail.log-20260131, where a later date is newer.
 
 // maxRotatedFiles limits how many rotated files are read after a long downtime. The newest files are preferred.
 const maxRotatedFiles = 64
 
-// rotatedFile is a file in the log's directory that may be an older, rotated version of the log.
+// rotatedFile is a file that may be an older, rotated version of the log.
 type rotatedFile struct {
+	fileID
 	path   string
-	suffix string // what follows the log's base name; empty if not a rotation suffix
-	ino    uint64
+	suffix string // what the rotation has added to the log's base name
 	size   int64
 	mtime  time.Time
 	ctime  time.Time // time of the last write or rename
 }
 
-// A nameFilter selects the files that listRotated returns.
-type nameFilter int
+func newRotatedFile(path, suffix string, fi fs.FileInfo) rotatedFile {
+	return rotatedFile{
+		fileID: idOf(fi),
+		path:   path,
+		suffix: suffix,
+		size:   fi.Size(),
+		mtime:  fi.ModTime(),
+		ctime:  ctime(fi),
+	}
+}
 
-const (
-	rotatedNames nameFilter = iota // the files that are named like rotated logs
-	anyName                        // all files
-)
+func (r rotatedFile) isCompressed() bool { return oldlogs.IsCompressed(r.path) }
 
-// listRotated returns regular, uncompressed files in the directory of the log. The log itself is excluded.
-func listRotated(log string, names nameFilter) []rotatedFile {
-	locations := oldlogs.Locations(log)
-	sameFile := func(a, b rotatedFile) bool { return a.path == b.path && a.ino == b.ino }
-
+// listRotated returns the rotated files at the locations.
+func listRotated(locations []oldlogs.Location) []rotatedFile {
 	// A listing taken during a rotation can have duplicates and omissions, so it is repeated until two consecutive
 	// results agree.
 	const maxListings = 5
-	var last []rotatedFile
-	for attempt := range maxListings {
-		list := listRotatedOnce(locations, names)
-		if attempt > 0 && slices.EqualFunc(last, list, sameFile) {
-			return list
-		}
-		last = list
-	}
-	return last
-}
-
-// listRotatedOnce is one attempt of listRotated. A log has two locations if its path is a symbolic link.
-func listRotatedOnce(locations []oldlogs.Location, names nameFilter) []rotatedFile {
 	var list []rotatedFile
-	for _, location := range locations {
-		entries, err := oldlogs.ReadDir(location.Dir)
-		if err != nil {
-			continue
+	for attempt := range maxListings {
+		previous := list
+		list = nil
+		files, _ := oldlogs.ListRotated(locations) // the other directories may still have the files
+		for _, file := range files {
+			list = append(list, newRotatedFile(file.Path, file.Suffix, file))
 		}
-
-		for _, e := range entries {
-			name := e.Name()
-			isLog := slices.Contains(locations, oldlogs.Location{Dir: location.Dir, Base: name})
-			if isLog || !e.Type().IsRegular() || oldlogs.IsCompressed(name) {
-				continue
-			}
-			suffix := oldlogs.RotationSuffix(name, location.Base)
-			if suffix == "" && names == rotatedNames {
-				continue
-			}
-
-			fi, err := e.Info()
-			if err != nil {
-				continue
-			}
-			path := filepath.Join(location.Dir, name)
-			if slices.ContainsFunc(list, func(r rotatedFile) bool { return r.path == path }) {
-				continue
-			}
-			list = append(list, rotatedFile{
-				path:   path,
-				suffix: suffix,
-				ino:    sysStat(fi).Ino,
-				size:   fi.Size(),
-				mtime:  fi.ModTime(),
-				ctime:  ctime(fi),
-			})
+		if attempt > 0 && sameFiles(previous, list) {
+			break
 		}
 	}
 	return list
 }
 
-// isNewerThan reports whether r was rotated later than other. It compares the suffixes if both are numbers or both are
-// dates. Modification times are only a fallback, because a program may keep writing to an old file.
+// sameFiles reports whether two listings have the same files under the same names.
+func sameFiles(a, b []rotatedFile) bool {
+	return slices.EqualFunc(a, b, func(x, y rotatedFile) bool { return x.path == y.path && x.fileID == y.fileID })
+}
+
+// isNewerThan reports whether r was rotated later than other. It compares the suffixes if both are dates, or numbers in
+// the same directory. Modification times are only a fallback, because a program may keep writing to an old file.
 func (r rotatedFile) isNewerThan(other rotatedFile) bool {
 	number, isNumbered := oldlogs.RotationNumber(r.suffix)
 	otherNumber, isOtherNumbered := oldlogs.RotationNumber(other.suffix)
-	if isNumbered && isOtherNumbered {
+	if isNumbered && isOtherNumbered && filepath.Dir(r.path) == filepath.Dir(other.path) {
 		return number < otherNumber
 	}
 
@@ -116,15 +87,9 @@ func (r rotatedFile) isNewerThan(other rotatedFile) bool {
 // change precedes both the last poll and the last write to the file being read by more than this.
 const rotationTimeTolerance = time.Minute
 
-// newerThan returns a filter that selects the rotated files that are newer than the file with inode ino. wasNewestAt is
-// a time at which that file was the newest non-empty one.
-func newerThan(list []rotatedFile, ino uint64, wasNewestAt time.Time) func(rotatedFile) bool {
-	i := slices.IndexFunc(list, func(r rotatedFile) bool { return r.ino == ino })
-	if i < 0 {
-		return changedSince(wasNewestAt) // the file with inode ino no longer exists
-	}
-
-	reference := list[i]
+// newerThan returns a filter that selects the rotated files that are newer than reference. wasNewestAt is a time at
+// which reference was the newest non-empty file.
+func newerThan(reference rotatedFile, wasNewestAt time.Time) func(rotatedFile) bool {
 	cutoff := earlier(wasNewestAt, reference.mtime).Add(-rotationTimeTolerance)
 	return func(r rotatedFile) bool { return r.isNewerThan(reference) && r.changedAt().After(cutoff) }
 }
@@ -155,15 +120,13 @@ func (r rotatedFile) changedAt() time.Time {
 	return r.mtime
 }
 
-// filterRotated returns the rotated files that satisfy want, oldest first. It omits the inodes in skip, and empty files
-// that have not been renamed since idleCutoff.
-func filterRotated(
-	list []rotatedFile, idleCutoff time.Time, skip map[uint64]bool, want func(rotatedFile) bool,
-) []rotatedFile {
+// filterRotated returns the rotated files that satisfy want, oldest first. It omits empty files that have not been
+// renamed since idleCutoff.
+func filterRotated(list []rotatedFile, idleCutoff time.Time, want func(rotatedFile) bool) []rotatedFile {
 	var selected []rotatedFile
 	for _, r := range list {
 		mayHaveLines := r.size > 0 || r.ctime.After(idleCutoff)
-		if mayHaveLines && !skip[r.ino] && want(r) {
+		if mayHaveLines && want(r) {
 			selected = append(selected, r)
 		}
 	}
@@ -173,8 +136,9 @@ func filterRotated(
 
 // nonEmptyRotated returns the rotated files of a log that are neither empty nor compressed, oldest first.
 func nonEmptyRotated(log string) []rotatedFile {
-	hasLines := func(r rotatedFile) bool { return r.size > 0 }
-	return filterRotated(listRotated(log, rotatedNames), time.Time{}, nil, hasLines)
+	hasPlainLines := func(r rotatedFile) bool { return r.size > 0 && !r.isCompressed() }
+	locations, _ := oldlogs.RotatedLocations(log)
+	return filterRotated(listRotated(locations), time.Time{}, hasPlainLines)
 }
 
 // NewestRotated returns the path of the newest rotated file of a log that is neither empty nor compressed.

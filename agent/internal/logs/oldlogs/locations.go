@@ -1,0 +1,78 @@
+package oldlogs
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+)
+
+// A Location is a directory, and the name of the log whose files it may hold.
+type Location struct{ Dir, Base string }
+
+// Path returns the path that the log has, or would have, in the directory.
+func (l Location) Path() string { return filepath.Join(l.Dir, l.Base) }
+
+// Locations returns the location of the log's path, and that of its target if the path is a symbolic link.
+func Locations(log string) []Location {
+	locations := []Location{{filepath.Dir(log), filepath.Base(log)}}
+	if target, err := filepath.EvalSymlinks(log); err == nil {
+		locations = addLocation(locations, Location{filepath.Dir(target), filepath.Base(target)})
+	}
+	return locations
+}
+
+// RotatedLocations returns the locations at which the log may have rotated files: its own, and the olddir that
+// logrotate's config gives it. isConfigured reports whether that config names the log at all.
+func RotatedLocations(log string) (locations []Location, isConfigured bool) {
+	own := Locations(log)
+	locations = slices.Clone(own)
+	for _, rule := range logrotateRules() {
+		for _, l := range own {
+			if rule.matches(l.Path()) {
+				isConfigured = true
+				locations = addLocation(locations, rule.rotatedLocation(l))
+			}
+		}
+	}
+	return locations, isConfigured
+}
+
+// PossibleOldDirs returns the subdirectories of the log's directory that have rotated files with its name. It omits
+// those that also have a current file with that name, which is another log.
+func PossibleOldDirs(log string) (oldDirs []Location) {
+	for _, l := range Locations(log) {
+		entries, _ := ReadDir(l.Dir) // ListRotated reports the error
+		for _, e := range entries {
+			if e.Type().IsRegular() { // a symbolic link may lead to a directory
+				continue
+			}
+
+			subdir := Location{filepath.Join(l.Dir, e.Name()), l.Base}
+			if _, err := os.Lstat(subdir.Path()); !os.IsNotExist(err) {
+				continue
+			}
+			if files, _ := ListRotated([]Location{subdir}); len(files) > 0 {
+				oldDirs = addLocation(oldDirs, subdir)
+			}
+		}
+	}
+	return oldDirs
+}
+
+// addLocation appends l to locations, unless they have it already, perhaps by way of a symbolic link.
+func addLocation(locations []Location, l Location) []Location {
+	if slices.ContainsFunc(locations, l.IsSame) {
+		return locations
+	}
+	return append(locations, l)
+}
+
+// IsSame reports whether two locations have the same base name in the same directory, by whatever path.
+func (l Location) IsSame(other Location) bool {
+	if l.Base != other.Base || l.Dir == other.Dir {
+		return l == other
+	}
+	dir, err := os.Stat(l.Dir)
+	otherDir, otherErr := os.Stat(other.Dir)
+	return err == nil && otherErr == nil && os.SameFile(dir, otherDir)
+}

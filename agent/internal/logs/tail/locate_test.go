@@ -1,0 +1,171 @@
+package tail
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/internal/logs/logtest"
+	"github.com/mxshield/mxshield/agent/internal/logs/stream"
+)
+
+// whileRunningAndStopped runs a test twice, with a follower that has read the lines 0 to 9 of a log. In the second run,
+// the follower is restarted before its next poll.
+func whileRunningAndStopped(t *testing.T, test func(t *testing.T, r *steppedFollower)) {
+	for _, name := range []string{"running", "stopped"} {
+		t.Run(name, func(t *testing.T) {
+			path := filepath.Join(t.TempDir(), "mail.log")
+			writeLines(t, path, stampedLines(0, 10))
+			r := newStampedFollower(t, path, nil)
+			r.wantLines(stampedLines(0, 10)...)
+			if name == "stopped" {
+				r = r.restart()
+			}
+			test(t, r)
+		})
+	}
+}
+
+// gzippedLines returns the compressed form of some of stampedLines.
+func gzippedLines(from, to int) string {
+	return string(gzipped([]byte(logtest.JoinLines(stampedLines(from, to)))))
+}
+
+func (r *steppedFollower) wantLossReported(want bool) {
+	r.t.Helper()
+	if got := !r.fo.Status.Get().LossDetectedAt.IsZero(); got != want {
+		r.t.Errorf("a loss is reported: %t, want %t", got, want)
+	}
+}
+
+func TestFileReadsPlainAndCompressedCopiesInOldDir(t *testing.T) {
+	whileRunningAndStopped(t, func(t *testing.T, r *steppedFollower) {
+		dir := filepath.Dir(r.path)
+		must(t, os.Mkdir(dir+"/mx2", 0o755))
+		must(t, os.Mkdir(dir+"/old", 0o755))
+
+		logtest.AppendTo(t, dir+"/old/mail.log.4.gz", gzippedLines(-10, 0))
+		logtest.AppendTo(t, dir+"/old/mail.log.3.gz", gzippedLines(0, 20))
+		logtest.AppendTo(t, dir+"/old/mail.log.2.gz", gzippedLines(20, 30))
+		writeLines(t, dir+"/old/mail.log.1", stampedLines(30, 40))
+		logtest.AppendTo(t, dir+"/mx2/mail.log.1", "another log\n")
+		writeLines(t, r.path, stampedLines(40, 50))
+
+		r.wantLines(stampedLines(10, 50)...)
+		r.wantLossReported(false)
+		r.restart().wantNoLines()
+	})
+}
+
+func TestFileIgnoresAnotherLogIfItsOwnIsGone(t *testing.T) {
+	whileRunningAndStopped(t, func(t *testing.T, r *steppedFollower) {
+		subdir := filepath.Join(filepath.Dir(r.path), "old")
+		must(t, os.Mkdir(subdir, 0o755))
+		logtest.AppendTo(t, subdir+"/mail.log.1", "another log\n")
+
+		must(t, os.Remove(r.path))
+		writeLines(t, r.path, stampedLines(20, 30))
+		r.wantLines(stampedLines(20, 30)...)
+	})
+}
+
+// The follower has read the lines that were written between logrotate's copy and its truncation.
+func TestFileDoesNotRereadShortCopy(t *testing.T) {
+	for _, copiedLines := range []int{1, 8} {
+		whileRunningAndStopped(t, func(t *testing.T, r *steppedFollower) {
+			logtest.AppendTo(t, r.path+".1.gz", gzippedLines(0, copiedLines))
+			writeLines(t, r.path, stampedLines(10, 20))
+			r.wantLines(stampedLines(10, 20)...)
+			r.wantLossReported(false)
+		})
+	}
+}
+
+// The rotated file is shorter than the read position too, but it has new lines.
+func TestFileReadsEditedCopyThatWasRotated(t *testing.T) {
+	whileRunningAndStopped(t, func(t *testing.T, r *steppedFollower) {
+		writeLines(t, r.path+".1", append(stampedLines(0, 6), stampedLines(9, 10)[0], stampedLines(12, 13)[0]))
+		writeLines(t, r.path, nil)
+		r.wantLines(stampedLines(12, 13)...)
+	})
+}
+
+// The compressor writes to the rotated file, and no uncompressed file is left beside it.
+func TestFileReadsCompressedFileWhileItIsWritten(t *testing.T) {
+	whileRunningAndStopped(t, func(t *testing.T, r *steppedFollower) {
+		firstMember := gzippedLines(0, 20)
+		compressed := firstMember + gzippedLines(20, 30)
+		written := len(firstMember) + 5
+		logtest.AppendTo(t, r.path+".1.gz", compressed[:written])
+		writeLines(t, r.path, stampedLines(30, 40))
+		r.wantLines(append(stampedLines(10, 20), stampedLines(30, 40)...)...)
+
+		logtest.AppendTo(t, r.path+".1.gz", compressed[written:])
+		r.wantLines(stampedLines(20, 30)...)
+		r.closeIdleFiles()
+		r.wantLossReported(false)
+	})
+}
+
+func TestFileReportsDamageAndDropsTheCutLine(t *testing.T) {
+	whileRunningAndStopped(t, func(t *testing.T, r *steppedFollower) {
+		text := logtest.JoinLines(stampedLines(0, 20)) + "connect from 192.0.2.1"
+		logtest.AppendTo(t, r.path+".1.gz", string(gzipped([]byte(text)))+"\x1f\x8b")
+		writeLines(t, r.path, stampedLines(30, 40))
+		r.wantLines(append(stampedLines(10, 20), stampedLines(30, 40)...)...)
+
+		r.closeIdleFiles()
+		r.wantLossReported(true)
+	})
+}
+
+func TestFileReportsTruncationOfUnreadLines(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "mail.log")
+	writeLines(t, path, stampedLines(0, 3*stream.MaxBatchLines))
+	r := newStampedFollower(t, path, nil)
+	r.fo.readBuf = make([]byte, 1000)
+	r.fo.opts.testHook = func() {
+		if len(r.out) > 0 {
+			must(t, os.Truncate(path, 0))
+		}
+	}
+
+	must(t, r.fo.poll(t.Context()))
+	r.wantLossReported(true)
+}
+
+// MaxBackfill limits only a start without a checkpoint.
+func TestFileResumesInLargeCompressedFile(t *testing.T) {
+	const read, total = 12000, 24000
+	path := filepath.Join(t.TempDir(), "mail.log")
+	writeLines(t, path, stampedLines(0, read))
+	r := newStampedFollower(t, path, nil)
+	r.wantLines(stampedLines(0, read)...)
+
+	logtest.AppendTo(t, path+".1.gz", gzippedLines(0, total))
+	writeLines(t, path, nil)
+	r = r.restart()
+	r.fo.opts.MaxBackfill = 1000
+	r.wantLines(stampedLines(read, total)...)
+	if lag := r.fo.Status.Get().Lag; lag != 0 {
+		t.Errorf("Lag = %d, want 0", lag)
+	}
+}
+
+// Each directory has its own numbers.
+func TestFileFollowsChangeToOldDir(t *testing.T) {
+	whileRunningAndStopped(t, func(t *testing.T, r *steppedFollower) {
+		oldDir := filepath.Join(filepath.Dir(r.path), "old")
+		must(t, os.Mkdir(oldDir, 0o755))
+		writeLines(t, r.path+".1", stampedLines(-10, 0))
+		oldTime := time.Now().Add(-time.Second)
+		setModTime(t, r.path+".1", oldTime)
+
+		rename(t, r.path, oldDir+"/mail.log.2")
+		setModTime(t, oldDir+"/mail.log.2", oldTime.Add(time.Second))
+		writeLines(t, oldDir+"/mail.log.1", stampedLines(10, 20))
+		writeLines(t, r.path, stampedLines(20, 30))
+		r.wantLines(stampedLines(10, 30)...)
+	})
+}
