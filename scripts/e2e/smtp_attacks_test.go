@@ -315,7 +315,6 @@ func TestLogrotateLosesNoLines(t *testing.T) {
 		wait()
 	}
 
-	// The agent must catch up between the phases, because a file that logrotate compresses before it was read is lost.
 	catchUpAndRestart := func() {
 		t.Helper()
 		r.awaitLogRead()
