@@ -22,19 +22,38 @@ func Locations(log string) []Location {
 }
 
 // RotatedLocations returns the locations at which the log may have rotated files: its own, and the olddir that
-// logrotate's config gives it. isConfigured reports whether that config names the log at all.
-func RotatedLocations(log string) (locations []Location, isConfigured bool) {
-	own := Locations(log)
-	locations = slices.Clone(own)
-	for _, rule := range logrotateRules() {
-		for _, l := range own {
+// logrotate's config gives it.
+func RotatedLocations(log string) []Location {
+	locations := Locations(log)
+	for _, l := range configuredLocations(log) {
+		locations = addLocation(locations, l)
+	}
+	return locations
+}
+
+// configuredLocations returns where logrotate's config puts the rotated files, or nil if it does not name the log.
+func configuredLocations(log string) (locations []Location) {
+	for _, l := range Locations(log) {
+		for _, rule := range logrotateRules() {
 			if rule.matches(l.Path()) {
-				isConfigured = true
-				locations = addLocation(locations, rule.rotatedLocation(l))
+				locations = append(locations, rule.rotatedLocation(l))
 			}
 		}
 	}
-	return locations, isConfigured
+	return locations
+}
+
+// GuessOldDir returns the olddir of a log whose logrotate config is out of sight, as it is in a container. The result
+// is empty unless all rotated files with the log's name are in one subdirectory.
+func GuessOldDir(log string) []Location {
+	inPlace, _ := ListRotated(Locations(log)) // after an error, there are no subdirectories either
+	if len(inPlace) > 0 || len(configuredLocations(log)) > 0 {
+		return nil
+	}
+	if oldDirs := PossibleOldDirs(log); len(oldDirs) == 1 {
+		return oldDirs
+	}
+	return nil
 }
 
 // PossibleOldDirs returns the subdirectories of the log's directory that have rotated files with its name. It omits

@@ -61,10 +61,14 @@ func TestRotatedFindsOldDirInLogrotateConfig(t *testing.T) {
 		config, included string
 		want             []string
 	}{
-		"absolute":          {config: "ROOT/log/mail.log {\n\tolddir ROOT/archive/\n}\n", want: archive},
-		"relative":          {config: "ROOT/log/mail.log {\n\tolddir = old\n}\n", want: old},
-		"quotes and globs":  {config: "/a\n/b \"ROOT/log/*.log\"\n{\n\tolddir '../archive'\n}\n", want: archive},
-		"global":            {config: "olddir old\ninclude ROOT/conf.d\n", included: "ROOT/log/mail.log{\n}\n", want: old},
+		"absolute":         {config: "ROOT/log/mail.log {\n\tolddir ROOT/archive/\n}\n", want: archive},
+		"relative":         {config: "ROOT/log/mail.log {\n\tolddir = old\n}\n", want: old},
+		"quotes and globs": {config: "/a\n/b \"ROOT/log/*.log\"\n{\n\tolddir '../archive'\n}\n", want: archive},
+		"global": {
+			config:   "olddir old\ninclude ROOT/conf.d\n",
+			included: "ROOT/log/mail.log{\n}\n",
+			want:     old,
+		},
 		"global, but later": {config: "include ROOT/conf.d\nolddir old\n", included: "ROOT/log/mail.log {\n}\n"},
 		"noolddir":          {config: "olddir old\nROOT/log/mail.log {\n\tnoolddir\n}\n"},
 		"another log":       {config: "ROOT/log/web.log {\n\tolddir old\n}\nROOT/log/mail.log {\n}\n"},
@@ -120,7 +124,11 @@ func TestRotatedListsEachTextOnce(t *testing.T) {
 	for name, files := range map[string]map[string]string{
 		"being compressed":    {"log/mail.log.1": "x", "log/mail.log.1.gz": "x"},
 		"link to a directory": {"log": "->real", "real/mail.log": "x", "real/mail.log.1": "x"},
-		"link to a dated log": {"log/mail.log": "->mail.log-20260301", "log/mail.log-20260301": "x", "log/mail.log.1": "x"},
+		"link to a dated log": {
+			"log/mail.log":          "->mail.log-20260301",
+			"log/mail.log-20260301": "x",
+			"log/mail.log.1":        "x",
+		},
 	} {
 		t.Run(name, func(t *testing.T) { wantRotated(t, writeTree(t, files), []string{"log/mail.log.1"}) })
 	}

@@ -42,7 +42,8 @@ func Rotated(logs []string, since time.Time) ([]string, error) {
 
 // oldFiles returns the rotated files of a log, and those of Plesk.
 func oldFiles(log string) ([]RotatedFile, error) {
-	locations, isConfigured := RotatedLocations(log)
+	locations := append(RotatedLocations(log), GuessOldDir(log)...)
+
 	var plesk []RotatedFile
 	for _, l := range Locations(log) {
 		processed := Location{l.Dir, l.Base + ProcessedSuffix}
@@ -53,17 +54,7 @@ func oldFiles(log string) ([]RotatedFile, error) {
 	}
 
 	files, err := ListRotated(locations)
-	files = append(files, plesk...)
-	if len(files) > 0 || isConfigured || err != nil {
-		return files, err
-	}
-
-	// logrotate's config may be out of sight, as it is in a container. If only one subdirectory can be its olddir, it
-	// is taken for that.
-	if oldDirs := PossibleOldDirs(log); len(oldDirs) == 1 {
-		return ListRotated(oldDirs)
-	}
-	return nil, nil
+	return append(files, plesk...), err
 }
 
 // A RotatedFile is a regular file that is named like a rotation of a log. It may be compressed.

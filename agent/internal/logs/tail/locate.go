@@ -24,13 +24,23 @@ var errRestNotFound = errors.New("no rotated file has the rest of the log")
 
 // locations returns the locations that are known to hold this log's rotated files.
 func (fo *follower) locations() []oldlogs.Location {
-	locations, _ := oldlogs.RotatedLocations(fo.path)
+	locations := oldlogs.RotatedLocations(fo.path)
 	for _, oldDir := range fo.oldDirs {
 		if !slices.ContainsFunc(locations, oldDir.IsSame) {
 			locations = append(locations, oldDir)
 		}
 	}
 	return locations
+}
+
+// guessOldDir searches for the olddir of a log that has had no line so far, and therefore no head by which locate could
+// find it. changedAt is the last change of the file at the log's path, without which there was no rotation.
+func (fo *follower) guessOldDir(changedAt time.Time) {
+	hasHadLines := len(fo.files) > 0 || fo.predecessor != nil
+	mayBeRotated := !fo.unreadSince.IsZero() && changedAt.After(fo.lastRotationCheck.Add(-clockTick))
+	if !hasHadLines && mayBeRotated && len(fo.oldDirs) == 0 {
+		fo.oldDirs = oldlogs.GuessOldDir(fo.path)
+	}
 }
 
 // locate returns all rotated files of the log, and those among them that start like the file of the read position p.

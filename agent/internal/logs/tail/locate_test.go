@@ -169,3 +169,22 @@ func TestFileFollowsChangeToOldDir(t *testing.T) {
 		r.wantLines(stampedLines(10, 30)...)
 	})
 }
+
+func TestFileFindsOldDirBeforeItsFirstLine(t *testing.T) {
+	for _, stopped := range []bool{false, true} {
+		path := filepath.Join(t.TempDir(), "mail.log")
+		writeLines(t, path, nil)
+		r := newStampedFollower(t, path, nil)
+		r.wantNoLines()
+		if stopped {
+			r = r.restart()
+		}
+
+		oldDir := filepath.Join(filepath.Dir(path), "old")
+		must(t, os.Mkdir(oldDir, 0o755))
+		writeLines(t, path, stampedLines(0, 10))
+		rename(t, path, oldDir+"/mail.log.1")
+		writeLines(t, path, nil)
+		r.wantLines(stampedLines(0, 10)...)
+	}
+}

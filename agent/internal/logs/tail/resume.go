@@ -88,7 +88,7 @@ func (fo *follower) openPositions(current *openFile) (found []*openFile, lost in
 		foundNewest = i == len(fo.resumePositions)-1
 	}
 
-	// If the checkpoint's newest file is gone, the files that were empty are found by modification time, like later ones.
+	// If the checkpoint's newest file is gone, the files that were empty are found by their modification times.
 	if foundNewest {
 		found = slices.Insert(found, len(found)-1, fo.openFormerlyEmpty(found, used)...)
 	}

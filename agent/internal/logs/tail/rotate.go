@@ -137,8 +137,7 @@ func filterRotated(list []rotatedFile, idleCutoff time.Time, want func(rotatedFi
 // nonEmptyRotated returns the rotated files of a log that are neither empty nor compressed, oldest first.
 func nonEmptyRotated(log string) []rotatedFile {
 	hasPlainLines := func(r rotatedFile) bool { return r.size > 0 && !r.isCompressed() }
-	locations, _ := oldlogs.RotatedLocations(log)
-	return filterRotated(listRotated(locations), time.Time{}, hasPlainLines)
+	return filterRotated(listRotated(oldlogs.RotatedLocations(log)), time.Time{}, hasPlainLines)
 }
 
 // NewestRotated returns the path of the newest rotated file of a log that is neither empty nor compressed.
