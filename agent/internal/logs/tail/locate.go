@@ -172,14 +172,16 @@ func (fo *follower) markShortCopy(f *openFile, p stream.Position) bool {
 	return f.isShortCopy
 }
 
-// renamedFiles returns the files in the log's directory that have the given inode, whatever their names. The log itself
-// is excluded.
+// renamedFiles returns the files in the log's directory that have the given inode, whatever their names. It omits the
+// log itself, and compressed files, which may have reused the inode and still be incomplete.
 func (fo *follower) renamedFiles(ino uint64) (files []rotatedFile) {
 	for _, l := range oldlogs.Locations(fo.path) {
 		entries, _ := oldlogs.ReadDir(l.Dir) // the other directory may still have the file
 		for _, e := range entries {
-			fi, err := e.Info()
-			if err == nil && sysStat(fi).Ino == ino && fi.Mode().IsRegular() && e.Name() != l.Base {
+			if e.Name() == l.Base || !e.Type().IsRegular() || oldlogs.IsCompressed(e.Name()) {
+				continue
+			}
+			if fi, err := e.Info(); err == nil && sysStat(fi).Ino == ino {
 				files = append(files, newRotatedFile(filepath.Join(l.Dir, e.Name()), "", fi))
 			}
 		}

@@ -188,3 +188,16 @@ func TestFileFindsOldDirBeforeItsFirstLine(t *testing.T) {
 		r.wantLines(stampedLines(0, 10)...)
 	}
 }
+
+func TestFileIgnoresIncompleteCompressedFileWithReusedInode(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "mail.log")
+	writeLines(t, path, stampedLines(0, 10))
+	r := newStampedFollower(t, path, nil)
+	r.wantLines(stampedLines(0, 10)...)
+	r = r.restart()
+
+	rename(t, path, path+".1.gz")
+	writeLines(t, path+".1", stampedLines(0, 20))
+	must(t, os.WriteFile(path+".1.gz", []byte(gzippedLines(0, 10)+"\x1f\x8b"), 0o640))
+	r.wantLines(stampedLines(10, 20)...)
+}
