@@ -201,3 +201,19 @@ func TestFileIgnoresIncompleteCompressedFileWithReusedInode(t *testing.T) {
 	must(t, os.WriteFile(path+".1.gz", []byte(gzippedLines(0, 10)+"\x1f\x8b"), 0o640))
 	r.wantLines(stampedLines(10, 20)...)
 }
+
+// logrotate's copy is opened while it is empty, and then gets more lines than the follower has seen in the original.
+func TestFileIgnoresCopyThatIsAheadOfItsOriginal(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "mail.log")
+	writeLines(t, path, nil)
+	r := newStampedFollower(t, path, nil)
+	r.wantNoLines()
+
+	writeLines(t, path+".1", nil)
+	writeLines(t, path, stampedLines(0, 2))
+	r.wantLines(stampedLines(0, 2)...)
+
+	writeLines(t, path+".1", stampedLines(0, 4))
+	writeLines(t, path, nil)
+	r.wantLines(stampedLines(2, 4)...)
+}
