@@ -107,7 +107,8 @@ func (r *rejoiner) joinMissingPeers(ctx context.Context, firstRound bool) {
 	configured := r.configuredAddrs()
 
 	// Once all configured peers are reached, the members that were removed before this node started are not needed.
-	live := slices.DeleteFunc(r.members.snapshot(), func(m Member) bool { return m.State == Failed || m.State == Left })
+	members := r.members.snapshot()
+	live := slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return m.State == Failed || m.State == Left })
 	if len(r.unreachedPeers(live)) == 0 {
 		r.members.forgetRemoved(configured)
 	}
@@ -125,7 +126,9 @@ func (r *rejoiner) joinMissingPeers(ctx context.Context, firstRound bool) {
 
 	for _, target := range targets {
 		attempt := r.attempts[target.at]
-		isRecentAlias := attempt.aliasOf != "" && time.Since(attempt.endedAt) < aliasRetryInterval
+		// An address is no longer an alias if its member has been renamed or replaced.
+		isAlias := slices.ContainsFunc(members, func(m Member) bool { return m.Name == attempt.aliasOf })
+		isRecentAlias := isAlias && time.Since(attempt.endedAt) < aliasRetryInterval
 		if attempt.inProgress || isRecentAlias {
 			continue
 		}
