@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/url"
 	"slices"
 	"strings"
 
@@ -37,7 +38,7 @@ func (c *ctl) resolveNames(ctx context.Context, args []string) (addrs []string, 
 			continue
 		}
 
-		answer, err := c.diagnose(ctx, arg)
+		answer, err := c.diagnoseUnlessHostName(ctx, arg)
 		if err != nil {
 			return nil, err
 		}
@@ -50,23 +51,50 @@ func (c *ctl) resolveNames(ctx context.Context, args []string) (addrs []string, 
 	return addrs, nil
 }
 
+// diagnoseUnlessHostName is like diagnose, but returns nil if name is clearly no login name. A diagnosis searches the
+// mail logs of all nodes, which can take seconds.
+func (c *ctl) diagnoseUnlessHostName(ctx context.Context, name string) (*control.Answer, error) {
+	if control.HasTopLevelDomain(name) {
+		var matches control.Accounts
+		login := strings.TrimSuffix(name, ".")
+		err := c.get(ctx, "/v1/accounts", url.Values{"login": {login}}, &matches)
+		if err == nil && len(matches.Accounts) == 0 {
+			return nil, nil
+		}
+	}
+	return c.diagnose(ctx, name)
+}
+
 // mayBeLoginName reports whether a name such as john.doe must be kept from the resolver. answer is the agent's
 // diagnosis of the name, and may be nil.
 func mayBeLoginName(name string, answer *control.Answer) bool {
 	return answer != nil && answer.Account || !control.HasTopLevelDomain(name)
 }
 
-// resolveHost returns the addresses of a host name, and prints them to standard error. answer is as for mayBeLoginName.
-func (c *ctl) resolveHost(ctx context.Context, name string, answer *control.Answer) ([]string, error) {
+// findHostAddrs returns the addresses of a name. If it may be a login name, these are only the addresses that the agent
+// has resolved, as it does for a name in the site's own domains. answer is as for mayBeLoginName.
+func (c *ctl) findHostAddrs(ctx context.Context, name string, answer *control.Answer) ([]string, error) {
 	if mayBeLoginName(name, answer) {
-		return nil, newUsageError(fmt.Sprintf("give an IP address, or run `mxshieldctl why %s`", name),
-			"%q is not an IP address, and is not resolved because it may be a login name", name)
+		if answer == nil || len(resolvedAddrs(answer)) == 0 {
+			return nil, newUsageError(fmt.Sprintf("give an IP address, or run `mxshieldctl why %s`", name),
+				"%q is not an IP address, and is not resolved because it may be a login name", name)
+		}
+		return resolvedAddrs(answer), nil
 	}
 
 	addrs, err := c.resolve(ctx, name)
 	if err != nil {
 		return nil, newUsageError("for a mail domain, give the IP address or host name of its mail server",
 			"%q is not an IP address or a resolvable host name: %v", name, err)
+	}
+	return addrs, nil
+}
+
+// resolveHost is like findHostAddrs, and also prints the addresses to standard error.
+func (c *ctl) resolveHost(ctx context.Context, name string, answer *control.Answer) ([]string, error) {
+	addrs, err := c.findHostAddrs(ctx, name, answer)
+	if err != nil {
+		return nil, err
 	}
 	c.notef("%s resolves to %s", name, strings.Join(addrs, ", "))
 	return addrs, nil
@@ -109,10 +137,7 @@ func (c *ctl) hintForName(ctx context.Context, command, name string) string {
 	if command == "unblock" {
 		help = cmp.Or(suggestUnblock(name, answer), help)
 	}
-	if mayBeLoginName(name, answer) {
-		return help
-	}
-	if found, err := c.resolve(ctx, name); err == nil {
+	if found, err := c.findHostAddrs(ctx, name, answer); err == nil {
 		help += fmt.Sprintf("; to use the IP addresses that it resolves to now, run `mxshieldctl %s %s`",
 			command, strings.Join(found, " "))
 	}

@@ -30,6 +30,7 @@ func TestOnlyReadOnlyCommandsAcceptHostNames(t *testing.T) {
 			return nil, errors.New("no such host")
 		},
 	}
+	c.agentClient.term = c.terminal
 
 	// A query replaces host names and leaves everything else to the agent.
 	args := []string{
@@ -108,4 +109,38 @@ func TestNoCommandResolvesLoginName(t *testing.T) {
 			wantContains(t, command, fmt.Sprint(&output, err), login)
 		}
 	}
+}
+
+func TestCommandsUseAddressesThatTheAgentHasResolved(t *testing.T) {
+	socket := serveAgent(t, newFakeAgent())
+	for command, want := range map[string]string{
+		"lookup":  "relay.office.lan resolves to 198.18.0.9",
+		"unblock": "run `mxshieldctl unblock 198.18.0.9`",
+	} {
+		got := runCommandLine(t, socket, command+" relay.office.lan")
+		wantContains(t, command, got.stderr, want)
+	}
+}
+
+// An agentWithoutDiagnosis fails the test if it is asked for a diagnosis.
+type agentWithoutDiagnosis struct {
+	*fakeAgent
+	t *testing.T
+}
+
+func (a agentWithoutDiagnosis) Ask(_ context.Context, text string) (control.Answer, error) {
+	a.t.Errorf("the agent was asked to diagnose %s", text)
+	return control.Answer{}, nil
+}
+
+// A diagnosis searches the mail logs of all nodes, and only two can run at a time.
+func TestHostNameIsResolvedWithoutDiagnosis(t *testing.T) {
+	socket := serveAgent(t, agentWithoutDiagnosis{newFakeAgent(), t})
+	var output bytes.Buffer
+	c := newCtl(&output, &output)
+	c.resolve = func(context.Context, string) ([]string, error) { return []string{"192.0.2.7"}, nil }
+
+	err := c.newApp().RunContext(t.Context(), []string{"mxshieldctl", "--socket", socket, "lookup", "mail.example.org"})
+
+	wantContains(t, "lookup", fmt.Sprint(&output, err), "mail.example.org resolves to 192.0.2.7")
 }

@@ -44,6 +44,10 @@ func (fa *fakeAgent) Ask(_ context.Context, text string) (control.Answer, error)
 		}
 		a.Logs = &control.LogSearchExtent{Since: fixedNow.AddDate(0, 0, -7), Whole: true}
 
+	case text == "relay.office.lan": // in one of the site's domains
+		a.Result = control.ResultOwn
+		a.Senders = []control.AskSender{{Prefix: netip.MustParsePrefix("198.18.0.9/32"), Known: []string{"address"}}}
+
 	case text == "john.li":
 		a.Result = control.ResultOwn
 		a.Words = "No IP address from which john.li logs in is blocked."

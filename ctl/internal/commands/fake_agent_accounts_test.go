@@ -16,6 +16,10 @@ func (fa *fakeAgent) Accounts(login string) (control.Accounts, error) {
 	if login == "-rf" {
 		return compromisedAccount(login, at(12)), nil
 	}
+	if login == "john.li" {
+		accounts.Accounts = []control.Account{{Login: login}}
+		return accounts, nil
+	}
 	if login != "" && login != "anna" {
 		return accounts, nil
 	}
