@@ -8,8 +8,11 @@ import (
 )
 
 // undelegatedDomains are top-level domains that the public DNS lacks, but that are set aside for examples and tests
-// (RFC 2606) or used for internal hosts.
-var undelegatedDomains = []string{"example", "invalid", "localhost", "test", "internal", "local", "localdomain"}
+// (RFC 2606) or used for internal hosts. It omits "lan" and "home", which are also names of people.
+var undelegatedDomains = []string{
+	"example", "invalid", "localhost", "test",
+	"corp", "internal", "intranet", "local", "localdomain", "private",
+}
 
 // HasTopLevelDomain reports whether name ends in a known top-level domain. Any other name may be a login name such as
 // john.doe, which must not be sent to a DNS resolver.

@@ -77,6 +77,7 @@ func TestDomainsAreStillResolved(t *testing.T) {
 		"partner.example":                     "partner.example",
 		"mail from partner.example is absent": "partner.example",
 		"relay.corp.internal":                 "relay.corp.internal",
+		"relay.office.corp":                   "relay.office.corp",
 		"relay.office.lan":                    "relay.office.lan", // in one of the site's domains
 		"kim@corp.lan":                        "corp.lan",
 		"mail from kim@corp.lan is absent":    "corp.lan",
