@@ -48,9 +48,9 @@ func (h *AccountHandler) ForgetAccount(who, login string) (control.Done, error) 
 		return control.Done{}, err
 	}
 
-	words := "deleted all data about " + control.Printable(login)
+	words := "deleted all data about " + control.Printable(login) + " on this node"
 	if len(peers) > 0 {
-		words += " on this node and " + hint.Count(len(peers), "peer", "peers")
+		words += " and " + hint.Count(len(peers), "peer", "peers")
 	}
 	return control.Done{Words: words + "; the mail server's own logs are unchanged" + notes}, nil
 }
