@@ -29,7 +29,7 @@ func TestParseRejectsInvalidFeeds(t *testing.T) {
 	for src, want := range map[string]string{
 		"[drop]":                         "feeds[0]: unknown feed preset (available: spamhaus-drop)",
 		"[spamhaus-drop, spamhaus-drop]": "feeds[1]: duplicate of feed spamhaus-drop-v4",
-		"[[7]]":                            "expected a preset name or a mapping",
+		"[[7]]":                          "expected a preset name or a mapping",
 		"[{name: a}]":                    "exactly one of url, file and crowdsec",
 
 		"[{name: a, url: 'https://a/', file: /a}]":     "exactly one of url, file and crowdsec",
@@ -41,11 +41,11 @@ func TestParseRejectsInvalidFeeds(t *testing.T) {
 		"[{name: a, url: 'https://a.example/KEY', every: 10m}]": `every: "10m" is not a duration from 1h to 2d`,
 
 		"[{name: a, url: 'https://a.example/KEY', every: [7]}]": "every must be a non-empty string",
-		"[{name: a, file: /a, every: 2h}]":                    "applies only to a feed with a url",
-		"[{name: a, file: a.txt}]":                            `file: "a.txt" is not an absolute path`,
-		"[{name: a, file: /a, key_file: /k}]":                 "apply only to a crowdsec feed",
-		"[{name: a, file: /a, color: red}]":                   `unknown key "color"`,
-		"[{crowdsec: 'http://127.0.0.1:8080'}]":               "exactly one of key_file and key_env",
+		"[{name: a, file: /a, every: 2h}]":                      "applies only to a feed with a url",
+		"[{name: a, file: a.txt}]":                              `file: "a.txt" is not an absolute path`,
+		"[{name: a, file: /a, key_file: /k}]":                   "apply only to a crowdsec feed",
+		"[{name: a, file: /a, color: red}]":                     `unknown key "color"`,
+		"[{crowdsec: 'http://127.0.0.1:8080'}]":                 "exactly one of key_file and key_env",
 
 		"[{name: a, url: 'https://a/KEY'}, {name: b, url: 'https://a/KEY'}]": "feeds[1]: duplicate of feed a",
 		"[" + strings.Repeat("spamhaus-drop, ", maxFeeds) + "spamhaus-drop]": "too many feeds",
