@@ -92,7 +92,7 @@ func TestSlowRequestIsNotRepeatedWithoutAgent(t *testing.T) {
 	go func() { _ = server.Serve(l) }()
 	t.Cleanup(func() { server.Close() })
 
-	for _, command := range []string{"unblock 198.18.0.1", "block 198.18.0.1 198.18.0.2", "list", "status"} {
+	for _, command := range []string{"unblock 198.18.0.1", "block 198.18.0.1 198.18.0.2", "list", "status", "on"} {
 		got := runCtl(t, append([]string{"--dir", dir, "--timeout", "50ms"}, strings.Fields(command)...)...)
 		if got.code != exitNoAgent || got.stdout != "" || strings.Contains(got.stderr, "note:") {
 			t.Errorf("%s: got %+v, want exit code %d and only an error", command, got, exitNoAgent)

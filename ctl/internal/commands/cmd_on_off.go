@@ -222,7 +222,7 @@ func (c *ctl) switchOn(cmd *cli.Context) error {
 
 	// A control.Error is a response of the running agent, unless it matches ErrUnreachable, as after a timeout.
 	_, isResponse := errors.AsType[*control.Error](err)
-	if isResponse && !errors.Is(err, control.ErrUnreachable) {
+	if errors.Is(err, errAgentBusy) || isResponse && !errors.Is(err, control.ErrUnreachable) {
 		return err
 	}
 
