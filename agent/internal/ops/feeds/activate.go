@@ -189,6 +189,9 @@ func (f *Feeds) Accept(name string, now time.Time) (next time.Time, err error) {
 // schedules a download and returns its time. Otherwise it returns the zero time.
 func (w *feedWorker) approve(record *sourceRecord, now time.Time) (next time.Time) {
 	record.ApprovedStats = record.Pending.listStats
+	// A count of zero means that no size was approved. An empty list is within the tolerance of a count of one.
+	record.ApprovedStats.Prefixes = max(record.Pending.Prefixes, 1)
+
 	if w.pendingList != nil {
 		w.submitList(record, w.pendingList, now)
 		return time.Time{}
