@@ -93,6 +93,12 @@ func findCoveredDirs(pins string) (found pinDirectories) {
 
 	visibleGenerations, _ := listGenerations(pins)
 	for _, dir := range openCoveredDirs(pins) {
+		// Below a bind mount of the same file system, dir is the visible directory.
+		if !dir.isCovered() {
+			dir.file.Close()
+			continue
+		}
+
 		// An agent that uses a covered directory pins nothing in the visible one.
 		isOtherAgent := len(visibleGenerations) > 0 && checkUnlocked(dir.path()) != nil
 		if isOtherAgent || !isFiltering(dir) {

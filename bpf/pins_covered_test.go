@@ -139,6 +139,25 @@ func TestOffAndOnWithCoveredPins(t *testing.T) {
 	})
 }
 
+// A bind mount lists the file system twice in the mount table, but covers nothing.
+func TestPinsBelowBindMountOfSameFileSystemAreKept(t *testing.T) {
+	runCoverTests(t, func(t *testing.T, ct *coverTest) {
+		ct.shield.Close()
+		mountPoint := filepath.Dir(ct.opts.Pins)
+		must(t, unix.Mount(mountPoint, mountPoint, "", unix.MS_BIND, ""))
+		defer func() { must(t, unix.Unmount(mountPoint, unix.MNT_DETACH)) }()
+
+		openTestShield(t, ct.opts).Close()
+		ct.wantDropped(t, "after Open", true)
+
+		detached, err := Off(ct.opts.Pins, withoutPurge)
+		must(t, err)
+		_, err = On(ct.opts.Pins, detached)
+		must(t, err)
+		ct.wantDropped(t, "after Off and On", true)
+	})
+}
+
 // An unprivileged agent that has started without Uncover has pinned a second filter in the visible directory.
 func TestOpenRemovesCoveredFilterBelowAnother(t *testing.T) {
 	runCoverTests(t, func(t *testing.T, ct *coverTest) {
