@@ -28,25 +28,32 @@ type portsFile struct {
 	text string // the current contents
 }
 
+// minPortsFD is the lowest file descriptor for a portsFile. Shell scripts use the low ones for their own purposes.
+const minPortsFD = 100
+
+// createPortsFile returns an empty file that child processes inherit. It is not passed in exec.Cmd.ExtraFiles, which
+// would close the descriptors that the operator has opened for the hook, as in `watch -- ./hook 3>log`.
 func createPortsFile() (*portsFile, error) {
 	const name = "mxshield-ports"
-	fd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC)
+	memfd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC)
 	if err != nil {
 		return nil, fmt.Errorf("cannot create the file of ports for the hook: %w", err)
+	}
+	defer unix.Close(memfd)
+
+	fd, err := unix.FcntlInt(uintptr(memfd), unix.F_DUPFD, minPortsFD) // the copy stays open across exec
+	if err != nil {
+		return nil, fmt.Errorf("cannot pass the file of ports to the hook: %w", err)
 	}
 	return &portsFile{File: os.NewFile(uintptr(fd), name)}, nil
 }
 
-// passTo lets the program of cmd inherit the file. It does nothing if f is nil.
+// passTo puts the path of the file into the environment of cmd. It does nothing if f is nil.
 func (f *portsFile) passTo(cmd *exec.Cmd) {
 	if f == nil {
 		return
 	}
-
-	const fd = 10 // shell scripts use the descriptors up to 9 for their own purposes
-	const firstExtraFD = 3
-	cmd.ExtraFiles = append(make([]*os.File, fd-firstExtraFD), f.File)
-	cmd.Env = append(cmd.Environ(), fmt.Sprintf("MXSHIELD_PORTS_FILE=/proc/self/fd/%d", fd))
+	cmd.Env = append(cmd.Environ(), fmt.Sprintf("MXSHIELD_PORTS_FILE=/proc/self/fd/%d", f.Fd()))
 }
 
 // update rewrites the file if ports has changed. It does nothing if f or ports is nil.
