@@ -3,7 +3,6 @@ package bpf
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -283,8 +282,11 @@ func copyGeneration(source, target string) error {
 	}
 
 	tmp := filepath.Join(filepath.Dir(target), tempPinPrefix+filepath.Base(target))
-	if err := os.Mkdir(tmp, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
+	if err := os.Mkdir(tmp, 0o700); err != nil {
+		// An earlier attempt may have left the directory. Root must not follow a link that the agent's user has made.
+		if info, statErr := os.Lstat(tmp); statErr != nil || !info.IsDir() {
+			return err
+		}
 	}
 	if err := copyPins(source, tmp, isGenerationPin); err != nil {
 		return err

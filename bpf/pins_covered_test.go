@@ -208,3 +208,17 @@ func TestCoveredFilterOfOtherRunningAgentIsLeftAlone(t *testing.T) {
 		ct.wantDropped(t, "after Off for the upper directory", true)
 	})
 }
+
+// Root moves the pins into a directory that belongs to the agent's user.
+func TestCopyGenerationDoesNotFollowLink(t *testing.T) {
+	source := filepath.Join(t.TempDir(), generationDirName(1))
+	target := filepath.Join(t.TempDir(), generationDirName(1))
+	link := filepath.Join(filepath.Dir(target), tempPinPrefix+generationDirName(1))
+	if err := errors.Join(os.Mkdir(source, 0o700), os.Symlink(t.TempDir(), link)); err != nil {
+		t.Fatal(err)
+	}
+
+	if err := copyGeneration(source, target); !errors.Is(err, os.ErrExist) {
+		t.Errorf("copyGeneration = %v, want an error about the existing link", err)
+	}
+}
