@@ -102,6 +102,10 @@ func showsSMTPServer(e *maillog.Event) bool {
 	if e.Source.IsLoopback() || e.Service() == maillog.ServiceMailbox || e.RevokesDelivery {
 		return false
 	}
+	// Dovecot's submission service only passes messages on to the mail server.
+	if e.MTA == maillog.Dovecot {
+		return false
+	}
 
 	switch e.Kind {
 	case maillog.Delivered, maillog.UnknownRecipient, maillog.RelayDenied:

@@ -120,6 +120,7 @@ func TestLogShowsRunningServer(t *testing.T) {
 			h.log(maillog.Event{MTA: maillog.Postfix, Kind: maillog.OutboundDelivery}, now)
 			h.log(maillog.Event{MTA: maillog.Postfix, Kind: maillog.UnknownRecipient, RevokesDelivery: true}, now)
 			h.log(maillog.Event{MTA: maillog.Dovecot, Kind: maillog.AuthFailure}, now)
+			h.log(maillog.Event{MTA: maillog.Dovecot, Kind: maillog.AuthSuccess, Submission: true}, now)
 			h.log(maillog.Event{MTA: maillog.Format, Kind: maillog.AuthFailure}, now)
 		}, "[exim]"},
 		{"quiet host after a restart of the agent", func(h loggingHost) {
