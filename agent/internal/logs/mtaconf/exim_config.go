@@ -46,8 +46,8 @@ type eximReader struct {
 
 	macroNames  []string // in the order of their definition, which is also that of their substitution
 	macroValues map[string]string
-	branches    []branchState // of the enclosing conditionals
-	continued   string        // the start of a setting that continues on the next line
+	branches    []branchState   // of the enclosing conditionals
+	continued   strings.Builder // the start of a setting that continues on the next line
 	settings    strings.Builder
 }
 
@@ -129,12 +129,13 @@ func (r *eximReader) hasMacro(text string) bool {
 
 // addLine adds a line that holds a setting, a macro definition, or a part of either.
 func (r *eximReader) addLine(line string) {
-	line = r.continued + line
-	r.continued = ""
-	if start, isContinued := strings.CutSuffix(line, `\`); isContinued {
-		r.continued = start
+	part, isContinued := strings.CutSuffix(line, `\`)
+	r.continued.WriteString(part)
+	if isContinued {
 		return
 	}
+	line = r.continued.String()
+	r.continued.Reset()
 
 	definition := eximMacroPattern.FindStringSubmatch(line)
 	if definition == nil {

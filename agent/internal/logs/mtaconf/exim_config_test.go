@@ -1,6 +1,7 @@
 package mtaconf
 
 import (
+	"runtime"
 	"strings"
 	"testing"
 )
@@ -33,5 +34,26 @@ func TestReadEximConfig(t *testing.T) {
 		if got != tt.want {
 			t.Errorf("%s: got the settings %q, want %q", tt.name, got, tt.want)
 		}
+	}
+}
+
+// A generated list of domains may continue over thousands of lines. Copying its start for each line takes seconds.
+func TestLongEximSettingIsNotCopiedForEachLine(t *testing.T) {
+	const lines = 5000
+	config := "domainlist local_domains = " + strings.Repeat("example.org : \\\n", lines) + "example.net"
+	root := t.TempDir()
+	writeUnderRoot(t, root, "/etc/exim.conf", config)
+
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	settings := readEximConfig(&DiscoverOptions{Root: root})
+	runtime.ReadMemStats(&after)
+
+	if got := strings.Count(settings, "example.org : "); got != lines {
+		t.Errorf("got %d continued items, want %d", got, lines)
+	}
+	allocated := after.TotalAlloc - before.TotalAlloc
+	if limit := uint64(200 * len(config)); allocated > limit {
+		t.Errorf("reading %d bytes allocated %d bytes, want at most %d", len(config), allocated, limit)
 	}
 }
