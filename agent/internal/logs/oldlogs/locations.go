@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 )
 
 // A Location is a directory, and the name of the log whose files it may hold.
@@ -50,15 +51,16 @@ func GuessOldDir(log string) []Location {
 	if len(inPlace) > 0 || len(configuredLocations(log)) > 0 {
 		return nil
 	}
-	if oldDirs := PossibleOldDirs(log); len(oldDirs) == 1 {
+	if oldDirs := PossibleOldDirs(log, time.Time{}); len(oldDirs) == 1 {
 		return oldDirs
 	}
 	return nil
 }
 
 // PossibleOldDirs returns the subdirectories of the log's directory that have rotated files with its name. It omits
-// those that also have a current file with that name, which is another log.
-func PossibleOldDirs(log string) (oldDirs []Location) {
+// those that also have a current file with that name, which is another log, and those that have not changed
+// after the given time.
+func PossibleOldDirs(log string, changedAfter time.Time) (oldDirs []Location) {
 	for _, l := range Locations(log) {
 		entries, _ := ReadDir(l.Dir) // ListRotated reports the error
 		for _, e := range entries {
@@ -70,12 +72,21 @@ func PossibleOldDirs(log string) (oldDirs []Location) {
 			if _, err := os.Lstat(subdir.Path()); !os.IsNotExist(err) {
 				continue
 			}
+			if !subdir.ChangedAfter(changedAfter) {
+				continue
+			}
 			if files, _ := ListRotated([]Location{subdir}); len(files) > 0 {
 				oldDirs = addLocation(oldDirs, subdir)
 			}
 		}
 	}
 	return oldDirs
+}
+
+// ChangedAfter reports whether a file in the directory was created, renamed or removed after t.
+func (l Location) ChangedAfter(t time.Time) bool {
+	fi, err := os.Stat(l.Dir)
+	return err == nil && fi.ModTime().After(t)
 }
 
 // addLocation appends l to locations, unless they have it already, perhaps by way of a symbolic link.

@@ -37,9 +37,17 @@ func (fo *follower) locations() []oldlogs.Location {
 // find it. changedAt is the last change of the file at the log's path, without which there was no rotation.
 func (fo *follower) guessOldDir(changedAt time.Time) {
 	hasHadLines := len(fo.files) > 0 || fo.predecessor != nil
-	mayBeRotated := !fo.unreadSince.IsZero() && changedAt.After(fo.lastRotationCheck.Add(-clockTick))
-	if !hasHadLines && mayBeRotated && len(fo.oldDirs) == 0 {
-		fo.oldDirs = oldlogs.GuessOldDir(fo.path)
+	lastCheck := fo.lastRotationCheck.Add(-clockTick)
+	mayBeRotated := !fo.unreadSince.IsZero() && changedAt.After(lastCheck)
+	if hasHadLines || !mayBeRotated || len(fo.oldDirs) > 0 {
+		return
+	}
+
+	// The log also changes with its first line. Only a rotation changes the olddir as well.
+	for _, oldDir := range oldlogs.GuessOldDir(fo.path) {
+		if oldDir.ChangedAfter(lastCheck) {
+			fo.oldDirs = append(fo.oldDirs, oldDir)
+		}
 	}
 }
 
@@ -48,14 +56,15 @@ func (fo *follower) guessOldDir(changedAt time.Time) {
 //
 // If none matches, it searches the subdirectories of the log's directory, because logrotate's config may be out of
 // sight. Their files may belong to another log with the same name, so a subdirectory counts only once it has a match.
-func (fo *follower) locate(p stream.Position) (all, matches []rotatedFile) {
+// The search is limited to those that have changed after movedAfter, which is zero if the file may be in any of them.
+func (fo *follower) locate(p stream.Position, movedAfter time.Time) (all, matches []rotatedFile) {
 	known := fo.locations()
 	all, matches = fo.locateAt(known, p)
 	if len(matches) > 0 {
 		return all, matches
 	}
 
-	for _, oldDir := range oldlogs.PossibleOldDirs(fo.path) {
+	for _, oldDir := range oldlogs.PossibleOldDirs(fo.path, movedAfter) {
 		if slices.ContainsFunc(known, oldDir.IsSame) {
 			continue
 		}
@@ -120,7 +129,7 @@ func (fo *follower) findRest(p stream.Position, used map[fileID]bool) *openFile 
 	var previous []rotatedFile
 	for range maxRenameRetries {
 		renamed := fo.renamedFiles(p.Ino)
-		_, matches := fo.locate(p)
+		_, matches := fo.locate(p, time.Time{})
 		candidates := slices.DeleteFunc(append(renamed, matches...), func(r rotatedFile) bool { return used[r.fileID] })
 		if sameFiles(candidates, previous) { // otherwise they may have been renamed before they were opened
 			break
@@ -202,7 +211,9 @@ func (fo *follower) rotatedSince() []rotatedFile {
 		return filterRotated(listRotated(fo.locations()), idleCutoff, isUnread)
 	}
 
-	all, matches := fo.locate(fo.files[len(fo.files)-1].position())
+	// If the newest open file had been moved before the last check, its directory would be known by now.
+	movedAfter := fo.lastRotationCheck.Add(-rotationTimeTolerance)
+	all, matches := fo.locate(fo.files[len(fo.files)-1].position(), movedAfter)
 	isNewer := changedSince(fo.lastRotationCheck) // all that is known if the newest open file no longer exists
 	if len(matches) > 0 {
 		isNewer = newerThan(matches[0], fo.lastRotationCheck)

@@ -217,3 +217,45 @@ func TestFileIgnoresCopyThatIsAheadOfItsOriginal(t *testing.T) {
 	writeLines(t, path, nil)
 	r.wantLines(stampedLines(2, 4)...)
 }
+
+// A log server writes another host's lines to a file that is named by its date, and therefore looks rotated.
+func TestFileDoesNotTakeItsFirstLineForARotation(t *testing.T) {
+	for _, stopped := range []bool{false, true} {
+		path := filepath.Join(t.TempDir(), "mail.log")
+		otherDir := filepath.Join(filepath.Dir(path), "mx2")
+		must(t, os.Mkdir(otherDir, 0o755))
+		logtest.AppendTo(t, otherDir+"/mail-20260131.log", "another log\n")
+		setModTime(t, otherDir, time.Now().Add(-time.Hour))
+
+		writeLines(t, path, nil)
+		r := newStampedFollower(t, path, nil)
+		r.wantNoLines()
+		if stopped {
+			r = r.restart()
+		}
+
+		logtest.AppendTo(t, otherDir+"/mail-20260131.log", "more of another log\n")
+		writeLines(t, path, stampedLines(0, 10))
+		r.wantLines(stampedLines(0, 10)...)
+	}
+}
+
+// Each poll searches for the open file until the log has a new line, and a log server has thousands of old files.
+func TestFileDoesNotSearchUnchangedSubdirectoriesInEachPoll(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "mail.log")
+	otherDir := filepath.Join(filepath.Dir(path), "mx2")
+	must(t, os.Mkdir(otherDir, 0o755))
+	logtest.AppendTo(t, otherDir+"/mail.log.1.gz", gzippedLines(20, 30))
+	setModTime(t, otherDir, time.Now().Add(-time.Hour))
+
+	writeLines(t, path, stampedLines(0, 10))
+	r := newStampedFollower(t, path, nil)
+	r.wantLines(stampedLines(0, 10)...)
+
+	must(t, os.Remove(path))
+	writeLines(t, path, nil)
+	r.wantNoLines()
+	if n := len(r.fo.heads); n > 0 {
+		t.Errorf("the poll has decompressed %d files, want 0", n)
+	}
+}

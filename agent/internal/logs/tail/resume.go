@@ -128,7 +128,7 @@ func (fo *follower) openFormerlyEmpty(found []*openFile, used map[fileID]bool) (
 		return nil
 	}
 
-	all, newest := fo.locate(found[len(found)-1].position())
+	all, newest := fo.locate(found[len(found)-1].position(), time.Time{})
 	for _, r := range all {
 		isNewer := len(newest) > 0 && r.isNewerThan(newest[0])
 		if !wasEmpty[r.ino] || used[r.fileID] || r.isCompressed() || isNewer {

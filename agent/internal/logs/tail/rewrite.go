@@ -118,7 +118,7 @@ func (fo *follower) isCopy(f *openFile, p *predecessor) bool {
 // wasRotated reports whether p still exists under the name of a rotated log, in a file other than f. A file that cannot
 // be decompressed is assumed to be p if it was created after the last line of p was read.
 func (fo *follower) wasRotated(p *predecessor, f *openFile) bool {
-	all, matches := fo.locate(p.position)
+	all, matches := fo.locate(p.position, time.Time{})
 	isOther := func(r rotatedFile) bool { return r.fileID != f.fileID }
 	mayBeP := func(r rotatedFile) bool {
 		isRecent := r.ctime.After(p.file.fingerprint.readAt.Add(-fo.opts.Linger))
