@@ -259,3 +259,21 @@ func TestFileDoesNotSearchUnchangedSubdirectoriesInEachPoll(t *testing.T) {
 		t.Errorf("the poll has decompressed %d files, want 0", n)
 	}
 }
+
+// The kubelet, unlike logrotate, does not preserve the modification time of a file that it compresses.
+func TestFileIgnoresOldFileThatIsCompressedBeforeItsFirstLine(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "0.log")
+	oldPath := path + ".20260131-120000"
+	writeLines(t, oldPath, stampedLines(0, 10))
+	setModTime(t, oldPath, time.Now().Add(-time.Hour))
+	writeLines(t, path, nil)
+	r := newStampedFollower(t, path, nil)
+	r.wantNoLines()
+
+	logtest.AppendTo(t, oldPath+".gz", gzippedLines(0, 10))
+	must(t, os.Remove(oldPath))
+	r.wantNoLines()
+
+	writeLines(t, path, stampedLines(10, 20))
+	r.wantLines(stampedLines(10, 20)...)
+}
