@@ -17,8 +17,8 @@ import (
 	"github.com/ulikunitz/xz/lzma"
 )
 
-// errTruncated replaces a decoder's io.ErrUnexpectedEOF, which callers of io.ReadFull would take for the log's end.
-var errTruncated = errors.New("unexpected EOF in compressed data")
+// ErrTruncated replaces a decoder's io.ErrUnexpectedEOF, which callers of io.ReadFull would take for the log's end.
+var ErrTruncated = errors.New("unexpected EOF in compressed data")
 
 // maxWindowSize limits the memory in bytes that a file can make a decoder allocate for its window. It suffices for
 // xz -9 and zstd --ultra -22.
@@ -137,7 +137,7 @@ func Decompress(ctx context.Context, r io.Reader, name string) (io.Reader, error
 
 	decoder, err := c.newDecoder(in)
 	if errors.Is(err, io.EOF) || isTruncation(err) {
-		return nil, errTruncated
+		return nil, ErrTruncated
 	}
 	if err != nil {
 		return nil, err
@@ -167,7 +167,7 @@ func (t *textReader) Read(b []byte) (n int, err error) {
 
 	n, t.err = t.r.Read(b)
 	if isTruncation(t.err) {
-		t.err = errTruncated
+		t.err = ErrTruncated
 	}
 	return n, t.err
 }

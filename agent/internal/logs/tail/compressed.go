@@ -2,6 +2,7 @@ package tail
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math"
@@ -34,6 +35,7 @@ type decompressor struct {
 	window    []byte            // the text that was decompressed last
 	start     int64             // offset of the window
 	firstText []byte            // the head, as far as it has been decompressed
+	verified  bool              // verify has checked the file
 }
 
 // ReadAt implements io.ReaderAt.
@@ -58,6 +60,29 @@ func (d *decompressor) ReadAt(b []byte, offset int64) (int, error) {
 		return n, io.EOF
 	}
 	return n, nil
+}
+
+// verify decompresses the whole file once, and discards its text if it is corrupt. A decoder returns garbled lines long
+// before it reaches the checksum. The text of a file that is merely incomplete is correct. The only error is a
+// cancellation.
+func (d *decompressor) verify() error {
+	if d.verified {
+		return nil
+	}
+
+	probe := &decompressor{file: d.file, canceled: d.canceled}
+	if _, err := probe.ReadAt(make([]byte, 1), math.MaxInt64-1); err != io.EOF {
+		return err
+	}
+	if probe.damage() != nil && !errors.Is(probe.err, oldlogs.ErrTruncated) {
+		d.source = probe.source
+		d.decoder = nil
+		d.err = probe.err
+		d.window = nil
+		d.start = 0
+	}
+	d.verified = true
+	return nil
 }
 
 // end returns the offset after the window.

@@ -277,3 +277,17 @@ func TestFileIgnoresOldFileThatIsCompressedBeforeItsFirstLine(t *testing.T) {
 	writeLines(t, path, stampedLines(10, 20))
 	r.wantLines(stampedLines(10, 20)...)
 }
+
+// A decoder notices altered data only at the checksum, after it has returned the text.
+func TestFileIgnoresTextOfCorruptFile(t *testing.T) {
+	whileRunningAndStopped(t, func(t *testing.T, r *steppedFollower) {
+		corrupt := []byte(gzippedLines(0, 20))
+		corrupt[len(corrupt)-8] ^= 1 // the checksum
+		must(t, os.WriteFile(r.path+".1.gz", corrupt, 0o640))
+		writeLines(t, r.path, stampedLines(30, 40))
+		r.wantLines(stampedLines(30, 40)...)
+
+		r.closeIdleFiles()
+		r.wantLossReported(true)
+	})
+}
