@@ -137,7 +137,7 @@ func (fo *follower) findRest(p stream.Position, used map[fileID]bool) *openFile 
 		previous = candidates
 		fo.runTestHook()
 
-		if f := fo.openFirst(candidates, func(f *openFile) bool { return f.matchesContent(p) }); f != nil {
+		if f := fo.openFirst(candidates, func(f *openFile) bool { return f.hasTextBefore(p) }); f != nil {
 			return f
 		}
 		if f := fo.openFirst(candidates, func(f *openFile) bool { return fo.markShortCopy(f, p) }); f != nil {
@@ -145,6 +145,13 @@ func (fo *follower) findRest(p stream.Position, used map[fileID]bool) *openFile 
 		}
 	}
 	return nil
+}
+
+// hasTextBefore reports whether f has the text that precedes the read position p. Unlike matchesContent, it accepts a
+// copy that is shorter than the head of its original.
+func (f *openFile) hasTextBefore(p stream.Position) bool {
+	startsAlike := headMatches(f.head, p) || isHeadOfCopy(f.head, p)
+	return startsAlike && decodeFingerprint(p.Fingerprint).endsIn(f.text) && f.reaches(p.Offset)
 }
 
 // openFirst opens the first file in list that satisfies want, or returns nil.

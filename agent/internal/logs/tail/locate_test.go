@@ -291,3 +291,18 @@ func TestFileIgnoresTextOfCorruptFile(t *testing.T) {
 		r.wantLossReported(true)
 	})
 }
+
+// The log's head has a part of a line that was written after logrotate's copy.
+func TestFileFindsCopyThatIsShorterThanTheHead(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "mail.log")
+	writeLines(t, path, stampedLines(0, 2))
+	logtest.AppendTo(t, path, "2026-01-31T")
+	r := newStampedFollower(t, path, nil)
+	r.wantLines(stampedLines(0, 2)...)
+	r = r.restart()
+
+	writeLines(t, path+".1", stampedLines(0, 2))
+	writeLines(t, path, stampedLines(10, 20))
+	r.wantLines(stampedLines(10, 20)...)
+	r.wantLossReported(false)
+}
