@@ -222,7 +222,10 @@ func (fo *follower) rotatedSince() []rotatedFile {
 	movedAfter := fo.lastRotationCheck.Add(-rotationTimeTolerance)
 	all, matches := fo.locate(fo.files[len(fo.files)-1].position(), movedAfter)
 	isNewer := changedSince(fo.lastRotationCheck) // all that is known if the newest open file no longer exists
-	if len(matches) > 0 {
+
+	// A file that cannot be decompressed may be of any age.
+	isUnreadable := func(r rotatedFile) bool { return r.isCompressed() && fo.isEmpty(r) }
+	if len(matches) > 0 && !isUnreadable(matches[0]) {
 		isNewer = newerThan(matches[0], fo.lastRotationCheck)
 	}
 	isOpen := fo.openIDs()

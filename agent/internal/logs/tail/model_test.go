@@ -80,6 +80,7 @@ var rareScenarios = []uint64{
 	3647774405339548817, // the same, and a writer appends to it afterwards
 	8770089197312099449, // a copy is read again after the log was removed
 	8837666200409104116, // the log is truncated twice while an older copy is open
+	2018000073,          // the log is truncated while a file that cannot be decompressed is open
 }
 
 // scenario is a sequence of actions. The random arguments of an action are interpreted relative to the current state,
