@@ -96,28 +96,10 @@ func TestRotatedFindsOldDirInLogrotateConfig(t *testing.T) {
 	}
 }
 
-func TestRotatedWithoutLogrotateConfig(t *testing.T) {
-	for name, tt := range map[string]struct {
-		files map[string]string
-		want  []string
-	}{
-		"one subdirectory": {
-			files: map[string]string{"log/old/mail.log.1": "x", "log/web/access.log.1": "x"},
-			want:  []string{"log/old/mail.log.1"},
-		},
-		"link to a directory": {
-			files: map[string]string{"log/old": "->../archive", "archive/mail.log.1": "x"},
-			want:  []string{"log/old/mail.log.1"},
-		},
-		"another current log": {files: map[string]string{"log/mx2/mail.log": "x", "log/mx2/mail.log.1": "x"}},
-		"two subdirectories":  {files: map[string]string{"log/old/mail.log.1": "x", "log/mx2/mail.log.1": "x"}},
-		"rotated in place": {
-			files: map[string]string{"log/mail.log.1": "x", "log/mx2/mail.log.1": "x"},
-			want:  []string{"log/mail.log.1"},
-		},
-	} {
-		t.Run(name, func(t *testing.T) { wantRotated(t, writeTree(t, tt.files), tt.want) })
-	}
+// Without a rule of logrotate, the files in a subdirectory may be those of another host.
+func TestRotatedIgnoresSubdirectoryWithoutLogrotateConfig(t *testing.T) {
+	root := writeTree(t, map[string]string{"log/mail.log": "x", "log/mx2/mail.log.1": "x"})
+	wantRotated(t, root, nil)
 }
 
 func TestRotatedListsEachTextOnce(t *testing.T) {

@@ -42,7 +42,7 @@ func Rotated(logs []string, since time.Time) ([]string, error) {
 
 // oldFiles returns the rotated files of a log, and those of Plesk.
 func oldFiles(log string) ([]RotatedFile, error) {
-	locations := append(RotatedLocations(log), GuessOldDir(log)...)
+	locations := RotatedLocations(log)
 
 	var plesk []RotatedFile
 	for _, l := range Locations(log) {
