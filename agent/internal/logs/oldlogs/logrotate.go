@@ -15,7 +15,7 @@ import (
 //	olddir archive               # applies to all later rules
 //	include /etc/logrotate.d
 //
-//	/var/log/mail.log "/var/log/exim4/*log" {
+//	/var/log/mail.log /var/log/exim4/*log {
 //	    olddir /srv/logs
 //	}
 //
