@@ -89,7 +89,7 @@ func explainInterfaceError(err error) error {
 		for _, link := range links {
 			names = append(names, link.Attrs().Name)
 		}
-		return withHint(err, pppoeAdvice+"; otherwise choose from the available interfaces: "+joinFirstNames(names))
+		return withHint(err, "available interfaces: "+joinFirstNames(names)+"; "+pppoeAdvice)
 	}
 	return err
 }
