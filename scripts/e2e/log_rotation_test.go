@@ -99,7 +99,7 @@ func (b *burst) logBots(bots []netip.Addr) {
 	}
 }
 
-// appendLine opens the log anew, so that logrotate needs no postrotate script. It leaves the creation of the file to
+// appendLine reopens the log, so that logrotate needs no postrotate script. It leaves the creation of the file to
 // logrotate, which would move an existing one aside.
 func (b *burst) appendLine(line string) error {
 	for start := time.Now(); ; time.Sleep(time.Millisecond) {

@@ -51,7 +51,7 @@ type eximReader struct {
 	settings    strings.Builder
 }
 
-// A branchState says whether the lines of an .ifdef or .ifndef block are used.
+// A branchState records whether the lines of an .ifdef or .ifndef block are used.
 type branchState int
 
 const (
