@@ -201,7 +201,7 @@ func TestErasureFailsForOlderReleaseAndSendsNoName(t *testing.T) {
 		Name:    "old",
 		Bind:    c.Addr(99) + ":0",
 		KeyFile: mx1.Path("cluster.key"),
-		Wire:    gossip.Wire{Min: replica.WireMin, Max: replica.WireVersion},
+		Wire:    gossip.Wire{Min: replica.WireVersion, Max: replica.WireVersion},
 		Peers:   []string{mx1.Bind},
 		Query: func(_ context.Context, _ string, request []byte) []byte {
 			requests.Write(request)
@@ -227,7 +227,7 @@ func TestErasureWithAnotherKeyIsRejected(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
 	mx1 := c.Add(defaultConfig)
-	peer := c.AddReplica("mx9", gossip.Wire{Min: replica.WireMin, Max: replica.WireVersion}, mx1.Bind).Gossip
+	peer := c.AddReplica("mx9", gossip.Wire{Min: replica.WireVersion, Max: replica.WireVersion}, mx1.Bind).Gossip
 	mx1.Await("the peer has joined", func() bool { return mx1.Status().Cluster.Alive == 1 && len(peer.Peers()) == 1 })
 
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
