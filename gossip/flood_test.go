@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/door"
+	"github.com/mxshield/mxshield/agent/lib/door"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 

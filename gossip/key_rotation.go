@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	hints "github.com/mxshield/mxshield/agent/hint"
+	hints "github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 // This file replaces the key of a running cluster without losing a message. The operator runs each step on every node

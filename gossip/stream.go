@@ -6,7 +6,7 @@ import (
 	"net"
 	"syscall"
 
-	"github.com/mxshield/mxshield/agent/door"
+	"github.com/mxshield/mxshield/agent/lib/door"
 )
 
 // streamConn is a TCP connection between two members, as the transport hands it to memberlist.

@@ -15,7 +15,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
-	"github.com/mxshield/mxshield/agent/door"
+	"github.com/mxshield/mxshield/agent/lib/door"
 )
 
 const (

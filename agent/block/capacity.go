@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 // This file limits the size of the table. Automatic and manual blocks have separate limits, so that neither takes room

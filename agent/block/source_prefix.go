@@ -3,7 +3,7 @@ package block
 import (
 	"net/netip"
 
-	"github.com/mxshield/mxshield/agent/internal/lib/netkey"
+	"github.com/mxshield/mxshield/agent/lib/netkey"
 )
 
 // SourceBits6 is the default length of the IPv6 prefix that counts as one source; block.ipv6_prefix in the config

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 // wallClock decides whether the wall clock is reliable enough to remove expired entries. A briefly wrong clock, such as

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 // A fail2ban ban is stored as a manual block. Unlike an operator's block, it must not override an exemption, an

@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 

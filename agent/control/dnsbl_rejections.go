@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 // An unblock lets a client connect again, but the mail server may still reject it because of a DNSBL. This file words

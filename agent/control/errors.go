@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 // Error is an error response of the API.

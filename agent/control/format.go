@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 // This file contains the formatting helpers that the agent and mxshieldctl share.

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 // panickingAgent panics in every request that holds a slot.

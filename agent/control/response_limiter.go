@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/door"
+	"github.com/mxshield/mxshield/agent/lib/door"
 )
 
 // These constants limit connections and large responses. An operator who is locked out of the mail server must be able

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 // serveHelpdesk starts a server on the helpdesk socket and returns a client for it.

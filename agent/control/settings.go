@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 // Settings holds the effective scoring settings, after defaults and scaling have been applied. Each offence adds points

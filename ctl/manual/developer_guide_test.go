@@ -155,7 +155,7 @@ func checkLinkTarget(t *testing.T, target string) {
 	}
 }
 
-// TestEveryPackageIsDescribed checks that the source tree in development.md names each package of agent/internal, and
+// TestEveryPackageIsDescribed checks that the source tree in development.md names each package of agent, and
 // that any other package is in the README of its top-level directory.
 func TestEveryPackageIsDescribed(t *testing.T) {
 	_, sourceTree, _ := strings.Cut(readDeveloperGuide(t), "\n## Source tree\n")
@@ -172,7 +172,7 @@ func TestEveryPackageIsDescribed(t *testing.T) {
 
 	for dir := range packages {
 		document, text := "development.md", sourceTree
-		if !strings.HasPrefix(dir, "agent/internal/") {
+		if !strings.HasPrefix(dir, "agent/") {
 			top, _, _ := strings.Cut(dir, "/")
 			document = top + "/README.md"
 			text = readRepoFile(t, document)
@@ -189,7 +189,7 @@ func TestEveryPackageIsDescribed(t *testing.T) {
 // TestDaemonPackageCommentListsAllFiles checks the file list of package daemon, which wires all other packages
 // together.
 func TestDaemonPackageCommentListsAllFiles(t *testing.T) {
-	dir := filepath.Join(repoRoot, "agent/internal/daemon")
+	dir := filepath.Join(repoRoot, "agent/daemon")
 	comment := readPackageComment(t, filepath.Join(dir, "main.go"))
 	patterns := regexp.MustCompile(`[a-z0-9_*]+\.go`).FindAllString(comment, -1)
 

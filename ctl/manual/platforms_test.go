@@ -19,7 +19,7 @@ func findInLogSources(t *testing.T, pattern string) (found []string) {
 	t.Helper()
 	re := regexp.MustCompile(pattern)
 
-	for _, path := range listGoFiles(t, filepath.Join(repoRoot, "agent/internal/logs")) {
+	for _, path := range listGoFiles(t, filepath.Join(repoRoot, "agent/logs")) {
 		isTestCode := strings.HasSuffix(path, "_test.go") || strings.HasSuffix(filepath.Dir(path), "test")
 		if isTestCode {
 			continue
@@ -39,7 +39,7 @@ func findInLogSources(t *testing.T, pattern string) (found []string) {
 // listShippedFormats returns the names of the log formats that the agent includes.
 func listShippedFormats(t *testing.T) []string {
 	t.Helper()
-	dir := os.DirFS(filepath.Join(repoRoot, "agent/internal/parse/format/shipped"))
+	dir := os.DirFS(filepath.Join(repoRoot, "agent/parse/format/shipped"))
 	names, err := fs.Glob(dir, "*")
 	if err != nil {
 		t.Fatal(err)

@@ -16,7 +16,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 

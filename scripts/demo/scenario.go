@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 	"github.com/mxshield/mxshield/scripts/lab"
 )
 

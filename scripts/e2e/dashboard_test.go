@@ -102,7 +102,7 @@ func panelQuery(t *testing.T, title string) string {
 			Targets []struct{ Expr string }
 		}
 	}
-	text := readFile(t, "../../agent/internal/ops/export/share/grafana.json")
+	text := readFile(t, "../../agent/ops/export/share/grafana.json")
 	mustSucceed(t, json.Unmarshal([]byte(text), &dashboard))
 
 	for _, panel := range dashboard.Panels {

@@ -239,7 +239,7 @@ func TestIdleHostFiresNoPrometheusAlerts(t *testing.T) {
 		t.Fatalf("the page has %d series, want at least 100", len(series))
 	}
 
-	const rules = "../../agent/internal/ops/export/share/alerts.yaml"
+	const rules = "../../agent/ops/export/share/alerts.yaml"
 	quiet := lab.PromTest{Interval: "1m", Series: series, Queries: []lab.PromQuery{{Expr: "ALERTS", At: "3h"}}}
 	if err := lab.RunPromRuleTests(t.Context(), tool, rules, []lab.PromTest{quiet}); err != nil {
 		t.Errorf("want no alert, got %v; status warns of %q", err, r.status().Warnings)

@@ -308,7 +308,7 @@ func (p *platform) send(r *rig, m platformMessage) error {
 
 // recordedLogs is the directory of the logs that TestPlatforms writes if MXSHIELD_UPDATE_PLATFORMS is set. A quick test
 // of the replay command reads them.
-const recordedLogs = "../../agent/internal/ops/replay/testdata/platforms"
+const recordedLogs = "../../agent/replay/testdata/platforms"
 
 // TestPlatforms runs a dictionary attack, legitimate mail, spam and a login against the settings of each platform.
 func TestPlatforms(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 // virtualMachine is a QEMU virtual machine that consists only of a kernel and an initramfs with the test binaries

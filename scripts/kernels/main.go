@@ -51,8 +51,8 @@ var testedPackages = []string{
 	"./bpf",
 	"./bpf/internal/nic",
 	"./bpf/internal/route",
-	"./agent/internal/enforce/sessions",
-	"./agent/internal/enforce/containers",
+	"./agent/enforce/sessions",
+	"./agent/enforce/containers",
 	"./scripts/kernels",
 }
 

@@ -19,7 +19,7 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// This file records the logs in agent/internal/ops/replay/testdata/recipients. The same clients send the same mail to
+// This file records the logs in agent/replay/testdata/recipients. The same clients send the same mail to
 // each setup of Postfix, amavis and Dovecot.
 
 var recordDir = flag.String("record", "", "directory to which the TestRecord tests write their logs")

@@ -15,7 +15,7 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// This file records the logs in agent/internal/ops/replay/testdata/bounces. Each server accepts any name in
+// This file records the logs in agent/replay/testdata/bounces. Each server accepts any name in
 // example.net. Only userN and fullN exist, and the latter are over quota. teamN is an alias of a deleted mailbox.
 
 // A setup is named SERVER-FEATURE. Most servers relay to a mail store, which is an Exim on another host.

@@ -69,14 +69,14 @@ tarball() {
 	name=mxshield-$VERSION-linux-$1
 	install -D -m 0755 -t "$work/$name" "$bin/mxshield-agent" "$bin/mxshieldctl"
 	install -m 0644 -t "$work/$name" "$work/LICENSE" ctl/manual/mxshield.yaml ctl/manual/openapi.yaml \
-		scripts/package/systemd/* scripts/package/selinux/* agent/internal/ops/export/share/* scripts/demo/sample.log
+		scripts/package/systemd/* scripts/package/selinux/* agent/ops/export/share/* scripts/demo/sample.log
 	sed -i 's|@PREFIX@|/usr/local|g' "$work/$name"/*.service
 	mkdir "$work/$name/systemd"
 	(cd "$work/$1/usr/lib/systemd" && cp -r --parents system/*.service.d system-generators "$work/$name/systemd")
 	install -m 0644 ctl/manual/install.md "$work/$name/INSTALL.md"
 	install -D -m 0644 -t "$work/$name/fail2ban/action.d" scripts/package/fail2ban/mxshield.conf
 	install -D -m 0755 -t "$work/$name/hooks" scripts/package/hooks/*
-	install -D -m 0644 -t "$work/$name/formats" agent/internal/parse/format/shipped/*
+	install -D -m 0644 -t "$work/$name/formats" agent/parse/format/shipped/*
 
 	tar -C "$work" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner -c "$name" |
 		gzip -n >"$out/$name.tar.gz"

@@ -18,9 +18,9 @@ import (
 	"github.com/urfave/cli/v2"
 	"golang.org/x/sys/unix"
 
-	"github.com/mxshield/mxshield/agent/bounded"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/lib/bounded"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 // This file implements the complain command, which tells the agent that a message was spam. An operator can run it by

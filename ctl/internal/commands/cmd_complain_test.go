@@ -11,8 +11,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/mxshield/mxshield/agent/bounded"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/lib/bounded"
 )
 
 // Complain describes the complaint that it has received.

@@ -17,9 +17,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/cmdline"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/lib/cmdline"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 	"github.com/mxshield/mxshield/ctl/manual"
 )
 

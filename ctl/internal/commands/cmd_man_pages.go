@@ -9,7 +9,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/mxshield/mxshield/agent/cmdline"
+	"github.com/mxshield/mxshield/agent/lib/cmdline"
 	"github.com/mxshield/mxshield/ctl/manual"
 )
 

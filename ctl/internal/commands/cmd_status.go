@@ -7,9 +7,9 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/mxshield/mxshield/agent/api/offline"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/offline"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 func statusCommand(c *ctl) *cli.Command {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 // statusPrinter prints the agent's status as lines with a label and a value:

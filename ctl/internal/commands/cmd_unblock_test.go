@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 func TestParseSinceAcceptsDurationsAndTimes(t *testing.T) {

@@ -13,8 +13,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/signals"
+	"github.com/mxshield/mxshield/agent/lib/hint"
+	"github.com/mxshield/mxshield/agent/lib/signals"
 )
 
 // hookStallTimeout is how long a hook program may leave its input unread before it is reported as stalled. The report

@@ -10,8 +10,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/hint"
-	"github.com/mxshield/mxshield/agent/signals"
+	"github.com/mxshield/mxshield/agent/lib/hint"
+	"github.com/mxshield/mxshield/agent/lib/signals"
 	"github.com/mxshield/mxshield/ctl/internal/web"
 )
 

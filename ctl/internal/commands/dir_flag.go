@@ -10,7 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/textwrap"
+	"github.com/mxshield/mxshield/agent/lib/textwrap"
 	"github.com/mxshield/mxshield/bpf"
 )
 

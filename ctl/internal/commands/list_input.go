@@ -7,7 +7,7 @@ import (
 	"io"
 	"os"
 
-	"github.com/mxshield/mxshield/agent/bounded"
+	"github.com/mxshield/mxshield/agent/lib/bounded"
 )
 
 // openList opens the named list or export, or standard input if path is "-".

@@ -10,7 +10,7 @@ import (
 	"testing/iotest"
 	"testing/synctest"
 
-	"github.com/mxshield/mxshield/agent/bounded"
+	"github.com/mxshield/mxshield/agent/lib/bounded"
 )
 
 func TestOpenListRejectsLargeFile(t *testing.T) {

@@ -3,7 +3,7 @@ package commands
 import (
 	"os"
 
-	"github.com/mxshield/mxshield/agent/signals"
+	"github.com/mxshield/mxshield/agent/lib/signals"
 )
 
 // Main runs mxshieldctl with the arguments of the process and then exits.

@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/signals"
+	"github.com/mxshield/mxshield/agent/lib/signals"
 )
 
 // showInPager displays text through $PAGER, which defaults to less. If there is no pager, it prints text directly.

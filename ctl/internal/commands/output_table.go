@@ -10,7 +10,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/mxshield/mxshield/agent/textwrap"
+	"github.com/mxshield/mxshield/agent/lib/textwrap"
 )
 
 // A table aligns rows in columns, and prints them on flush. If the table is wider than the terminal, it is "folded": it

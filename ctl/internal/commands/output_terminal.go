@@ -9,7 +9,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/textwrap"
+	"github.com/mxshield/mxshield/agent/lib/textwrap"
 )
 
 // terminal holds the output streams of a command, and whether the command prints human-readable text or JSON.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/mxshield/mxshield/agent/textwrap"
+	"github.com/mxshield/mxshield/agent/lib/textwrap"
 )
 
 // This file has two kinds of confirmation prompt. promptYesNo waits for the user, and defaults to no. warnAndConfirm

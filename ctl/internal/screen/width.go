@@ -4,7 +4,7 @@ import (
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/textwrap"
+	"github.com/mxshield/mxshield/agent/lib/textwrap"
 )
 
 // Width returns the number of terminal columns that s occupies when drawn. If a terminal uses more, the line is cut off

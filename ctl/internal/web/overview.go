@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 // This file builds the status overview on the helpdesk's home page: a headline that says whether blocking is on, charts

@@ -32,8 +32,8 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/door"
-	"github.com/mxshield/mxshield/agent/hint"
+	"github.com/mxshield/mxshield/agent/lib/door"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 // DefaultListen is the default socket path of the helpdesk UI.

@@ -1,0 +1,182 @@
+package check
+
+import (
+	"context"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/config"
+	"github.com/mxshield/mxshield/agent/logs/daemons"
+	"github.com/mxshield/mxshield/agent/logs/discover"
+	"github.com/mxshield/mxshield/agent/logs/mtaconf"
+	"github.com/mxshield/mxshield/agent/parse/maillog"
+)
+
+// This file says whether an unprivileged local user can add lines to a log, and so get any client blocked.
+
+const (
+	cannotForge = "local users cannot forge lines in this log"
+	canForge    = "note: any local user can forge lines in this log "
+
+	useJournal = "; to prevent this, read the journal instead (`{journal: mail}` under logs), " +
+		"or a file that the mail server writes itself"
+	useDirectLog    = "; to prevent this, read a file that the mail server writes itself"
+	removeArguments = "; to prevent this, append -arguments to log_selector"
+)
+
+// These are the permissions of users who are neither a file's owner nor in its group.
+const (
+	othersWrite   fs.FileMode = 0o002
+	othersExecute fs.FileMode = 0o001
+)
+
+// A forgeryCheck knows which programs write the logs of this host.
+type forgeryCheck struct {
+	found         discover.Result
+	postlogByFile map[string]string // see mtaconf.PostfixLogs
+}
+
+func newForgeryCheck(ctx context.Context, found discover.Result) forgeryCheck {
+	return forgeryCheck{found: found, postlogByFile: mtaconf.PostfixLogs(ctx, mtaconf.DiscoverOptions{})}
+}
+
+// describe returns a line for each way to forge a log, or one that says that there is none. It returns nothing for a
+// container or standard input, whose writers are unknown.
+func (f forgeryCheck) describe(ctx context.Context, log config.Log) []string {
+	switch {
+	case log.MTA == maillog.PHP:
+		return []string{"websites write this log, but its lines cannot get a client blocked"}
+	case log.Journal != "":
+		return []string{cannotForge}
+	case log.Network == "udp":
+		return []string{canForge + "by sending them to the UDP port" + useJournal}
+	case log.Syslog != "":
+		return []string{canForge + "if a syslog daemon forwards the lines of all users to it" + useJournal}
+	case log.File != "":
+		return f.describeFiles(ctx, log.File)
+	}
+	return nil
+}
+
+// describeFiles is like describe, for the files that match a pattern.
+func (f forgeryCheck) describeFiles(ctx context.Context, pattern string) (lines []string) {
+	paths, _ := filepath.Glob(pattern)
+	if len(paths) == 0 {
+		paths = []string{pattern}
+	}
+
+	const maxFiles = 64
+	for _, path := range paths[:min(len(paths), maxFiles)] {
+		for _, line := range []string{describePermissions(path), f.describeWriter(ctx, path)} {
+			if line != "" && !slices.Contains(lines, line) {
+				lines = append(lines, line)
+			}
+		}
+	}
+
+	if len(lines) == 0 {
+		return []string{cannotForge}
+	}
+	return lines
+}
+
+// describeWriter returns how a user can make the writer of a file log arbitrary lines, or "".
+func (f forgeryCheck) describeWriter(ctx context.Context, path string) string {
+	for file, postlog := range f.postlogByFile {
+		if resolveLinks(file) == resolveLinks(path) {
+			return describePostlog(postlog)
+		}
+	}
+
+	switch f.found.DirectWriter(path) {
+	case daemons.Postfix: // postconf has not named the command's directory
+		return describePostlog("/usr/sbin/postlog")
+	case daemons.Exim:
+		return describeExim(ctx, path)
+	case daemons.Dovecot:
+		return ""
+	}
+
+	if discover.IsSyslogFile(discover.Options{}, path) {
+		remedy := useJournal
+		if slices.ContainsFunc(f.found.Inputs, func(log discover.Log) bool { return log.File == path }) {
+			remedy = useDirectLog // discovery has found that the journal cannot replace the file
+		}
+		return canForge + "through syslog (logger -p mail.info)" + remedy
+	}
+	return "note: the writer of this log is unknown; local users can forge lines if syslog writes it, " +
+		"or Exim with log_selector = +arguments (see `mxshieldctl manual security`)"
+}
+
+// describePostlog covers maillog_file. Only the group postdrop can reach the socket of postlogd. Postfix 3.7 and later
+// install postlog setgid to that group, but Debian's packages do not.
+func describePostlog(postlog string) string {
+	if !hasMode(postlog, fs.ModeSetgid|othersExecute) {
+		return ""
+	}
+	return canForge + "with postlog, which is setgid; to prevent this, run `chmod g-s " + postlog +
+		"` now and after each upgrade of Postfix, or unset maillog_file and read the journal"
+}
+
+// describeExim covers Exim's own files. With the arguments, Exim logs the caller's working directory to its main log,
+// and does not escape line breaks in it.
+func describeExim(ctx context.Context, path string) string {
+	name := filepath.Base(path)
+	if strings.Contains(name, "reject") || strings.Contains(name, "panic") {
+		return ""
+	}
+
+	logsArguments, ok := mtaconf.EximLogsArguments(ctx, mtaconf.DiscoverOptions{})
+	switch {
+	case !ok:
+		return canForge + "if Exim's log_selector has +arguments or +all" + removeArguments
+	case logsArguments:
+		return canForge + "because Exim's log_selector has +arguments or +all" + removeArguments
+	}
+	return ""
+}
+
+// describePermissions returns how any user can write or replace a file, or "".
+func describePermissions(path string) string {
+	path = resolveLinks(path)
+	writable := ""
+	if hasMode(path, othersWrite) {
+		writable = path
+	}
+
+	// A directory can hide what is below it, or let users replace it. The sticky bit protects existing entries.
+	for ; path != filepath.Dir(path); path = filepath.Dir(path) {
+		dir := filepath.Dir(path)
+		_, err := os.Stat(path)
+		isProtected := err == nil && hasMode(dir, fs.ModeSticky)
+		switch {
+		case !hasMode(dir, othersExecute):
+			writable = ""
+		case hasMode(dir, othersWrite) && !isProtected:
+			writable = dir
+		}
+	}
+
+	if writable == "" {
+		return ""
+	}
+	return canForge + "because " + writable + " is world-writable; " +
+		"to prevent this, remove that permission or move the log"
+}
+
+// hasMode reports whether a file exists and has all of the mode bits.
+func hasMode(path string, bits fs.FileMode) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.Mode()&bits == bits
+}
+
+// resolveLinks returns path without symbolic links, if it exists.
+func resolveLinks(path string) string {
+	if target, err := filepath.EvalSymlinks(path); err == nil {
+		return target
+	}
+	return filepath.Clean(path)
+}

@@ -1,0 +1,271 @@
+package allowlist
+
+import (
+	"encoding/json"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/config"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/health"
+	"github.com/mxshield/mxshield/agent/store"
+)
+
+// Registry records the author and the usage count of each allowlist entry. It also holds the DNS-based entries that
+// operators added with `allow add`. Each entry has its own record in the state file, so that a change rewrites only one
+// record. An agent that is downgraded to release 0.1.0 ignores these records.
+type Registry struct {
+	node     string
+	table    *block.Table
+	state    *store.Writer
+	warnings *health.Warnings
+
+	mu        sync.Mutex          // guards the fields below
+	metadata  map[string]Metadata // by prefix or rule
+	dirty     map[string]bool     // keys of entries with unsaved changes
+	lastSaved time.Time           // when Save last wrote to the state file
+}
+
+// Metadata describes one allowlist entry. It is keyed by the entry's prefix or by its rule: spf:NAME, domain:NAME or
+// host:NAME.
+type Metadata struct {
+	By string `json:"by,omitempty"`
+	// Used counts the blocks that the entry prevented or overrode. Each source counts at most once an hour.
+	Used     uint64          `json:"used,omitempty"`
+	LastUsed time.Time       `json:"last,omitzero"`
+	Manual   *ManualDNSEntry `json:"name,omitempty"` // nil unless this is a manual DNS-based entry
+}
+
+// A ManualDNSEntry holds the details of a DNS-based entry that an operator added with `allow add`.
+type ManualDNSEntry struct {
+	Reason string    `json:"reason,omitempty"`
+	Since  time.Time `json:"since"`
+	Until  time.Time `json:"until,omitzero"`
+}
+
+func (e *ManualDNSEntry) isActive(now time.Time) bool {
+	return e != nil && (e.Until.IsZero() || now.Before(e.Until))
+}
+
+const (
+	metadataKeyPrefix    = "allow/" // prefix of the state file keys of Metadata records
+	metadataSaveInterval = time.Minute
+
+	// MaxManualDNSEntries limits the number of DNS-based entries that operators can add with `allow add`. Entries in
+	// the config have a separate limit.
+	MaxManualDNSEntries = 100
+	// expiredEntryRetention is how long a manual DNS-based entry is kept after it expires. A system clock that is
+	// temporarily ahead therefore does not delete the entry.
+	expiredEntryRetention = 7 * 24 * time.Hour
+)
+
+// NewRegistry returns an empty Registry for the named cluster node. Call Load to restore its metadata.
+func NewRegistry(node string, table *block.Table, state *store.Writer, warnings *health.Warnings) *Registry {
+	r := &Registry{
+		node:     node,
+		table:    table,
+		state:    state,
+		warnings: warnings,
+		metadata: map[string]Metadata{},
+		dirty:    map[string]bool{},
+	}
+	state.OnRecreate(r.markAllDirty)
+	return r
+}
+
+// Load restores the metadata from the state file.
+func (r *Registry) Load() {
+	for name, record := range r.state.TakePersistedValues(metadataKeyPrefix) {
+		var m Metadata
+		if json.Unmarshal(record, &m) == nil {
+			r.metadata[name] = m
+		}
+	}
+}
+
+// Get returns the metadata of an allowlist entry, or the zero value if there is none.
+func (r *Registry) Get(name string) Metadata {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.metadata[name]
+}
+
+// Edit calls change on the metadata of an allowlist entry, creating the metadata if necessary.
+func (r *Registry) Edit(name string, change func(*Metadata)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	m := r.metadata[name]
+	change(&m)
+	r.metadata[name] = m
+	r.dirty[name] = true
+}
+
+// Delete removes the metadata of an allowlist entry.
+func (r *Registry) Delete(name string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	if _, ok := r.metadata[name]; ok {
+		delete(r.metadata, name)
+		r.dirty[name] = true
+	}
+}
+
+// Save passes the changed metadata to the state writer. Unless force is true, it does so at most once a minute.
+func (r *Registry) Save(now time.Time, force bool) {
+	r.mu.Lock()
+	tooSoon := !force && now.Sub(r.lastSaved).Abs() < metadataSaveInterval
+	if len(r.dirty) == 0 || tooSoon {
+		r.mu.Unlock()
+		return
+	}
+
+	r.lastSaved = now
+	records := map[string][]byte{}
+	// A nil record deletes the metadata from the state file.
+	for name := range r.dirty {
+		records[name] = nil
+		if m, ok := r.metadata[name]; ok {
+			records[name], _ = json.Marshal(m) // encoding a Metadata cannot fail
+		}
+	}
+	clear(r.dirty)
+	r.mu.Unlock()
+
+	for name, record := range records {
+		r.state.Put(metadataKeyPrefix+name, record)
+	}
+}
+
+// markAllDirty schedules all metadata to be saved again after the state file was recreated.
+func (r *Registry) markAllDirty() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for name := range r.metadata {
+		r.dirty[name] = true
+	}
+	return nil
+}
+
+// expiryTime returns the time with which the expiry of entries is compared: the earlier of now, which is from the
+// system clock, and the block table's trusted time, which does not follow a sudden jump of that clock. A clock that is
+// wrongly set ahead therefore does not make entries expire.
+func (r *Registry) expiryTime(now time.Time) time.Time {
+	if trusted := r.table.TrustedNow(now); trusted.Before(now) {
+		return trusted
+	}
+	return now
+}
+
+// ManualDNSEntries returns the manual DNS-based entries that have not expired.
+func (r *Registry) ManualDNSEntries(now time.Time) (list []config.DNSAllow) {
+	now = r.expiryTime(now)
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, name := range slices.Sorted(maps.Keys(r.metadata)) {
+		if r.metadata[name].Manual.isActive(now) {
+			list = append(list, config.DNSAllow{Rule: name})
+		}
+	}
+	return list
+}
+
+// CountUse increments the usage count of the allowlist entry that covers p, after the entry has prevented or overridden
+// a block. Each source counts at most once an hour.
+func (r *Registry) CountUse(p netip.Prefix, now time.Time) {
+	d := r.table.Decide(p, now)
+	switch {
+	case d.Rule == block.RuleManualAllow:
+		r.CountUseOfEntry(d.By.Prefix.String(), p, now)
+	case d.Rule == block.RuleConfig:
+		r.CountUseOfEntry(d.Never.Prefix.String(), p, now)
+	case d.Rule == block.RuleSender && config.IsDNSAllow(d.Never.Rule):
+		r.CountUseOfEntry(d.Never.Rule, p, now)
+	}
+}
+
+// CountUseOfEntry is like CountUse, for the entry with the given name.
+func (r *Registry) CountUseOfEntry(name string, p netip.Prefix, now time.Time) {
+	isFirstUseThisHour := r.warnings.ShouldLog("source allowed "+p.String(), time.Hour, now) // only a rate limit
+	if isFirstUseThisHour {
+		r.Edit(name, func(m *Metadata) {
+			m.Used++
+			m.LastUsed = now.UTC()
+		})
+	}
+}
+
+// Prune removes the metadata of allowlist entries that no longer exist. An entry exists if it is a manual entry in the
+// block table, a prefix in the config, or one of dnsEntries.
+func (r *Registry) Prune(dnsEntries *DNSEntries, now time.Time) {
+	now = r.expiryTime(now)
+	allows, _ := r.table.List(block.Query{Kinds: []block.Kind{block.Allow}}, now)
+
+	exists := map[string]bool{}
+	for i := range allows {
+		exists[allows[i].Prefix.String()] = true
+	}
+	for _, rule := range r.table.Never() {
+		if rule.Config {
+			exists[rule.Prefix.String()] = true
+		}
+	}
+	for _, s := range dnsEntries.Set.Status() {
+		exists[s.Rule] = true
+	}
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for name, m := range r.metadata {
+		isRetained := m.Manual != nil && now.Sub(m.Manual.Until) <= expiredEntryRetention
+		if !exists[name] && !isRetained {
+			delete(r.metadata, name)
+			r.dirty[name] = true
+		}
+	}
+}
+
+// Annotate fills in the author and the usage count of each allowlist entry in rows.
+func (r *Registry) Annotate(rows []control.Listed) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	for i := range rows {
+		row := &rows[i]
+		if m, ok := r.metadata[row.Prefix.String()]; ok && row.Kind == block.Allow {
+			row.Used = m.Used
+			row.LastUsed = m.LastUsed
+			if row.Origin == r.node {
+				row.By = m.By
+			}
+		}
+	}
+}
+
+// UsageCounts returns the usage count of each allowlist entry from the config, by prefix. It omits unused entries.
+func (r *Registry) UsageCounts(rules []block.Never) map[string]uint64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	uses := map[string]uint64{}
+	for _, rule := range rules {
+		name := rule.Prefix.String()
+		if used := r.metadata[name].Used; used > 0 && rule.Config {
+			uses[name] = used
+		}
+	}
+	return uses
+}
+
+// Len returns the number of allowlist entries that have metadata.
+func (r *Registry) Len() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.metadata)
+}

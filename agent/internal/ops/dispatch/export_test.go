@@ -1,6 +1,0 @@
-package dispatch
-
-import "github.com/mxshield/mxshield/agent/internal/ops/anomaly"
-
-// Anomalies returns the monitor's detector of compromised accounts.
-func (m *AccountMonitor) Anomalies() *anomaly.Detector { return m.opts.Anomalies }

@@ -1,0 +1,387 @@
+// Package logsearch searches the mail logs backwards, either for a sender or for specific messages. For a sender, it
+// finds the last accepted message, the last rejection, and the hosts that used the sender's domain. It keeps no state
+// between searches.
+//
+// Logs can be many gigabytes long, so a block of a log is parsed only if it contains the sender's domain or address,
+// and every search has a time limit. The Result reports how far back the search got.
+package logsearch
+
+import (
+	"bytes"
+	"context"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/logs/reread"
+	"github.com/mxshield/mxshield/agent/logs/stream"
+	"github.com/mxshield/mxshield/agent/parse/maillog"
+)
+
+// These constants limit a search.
+const (
+	searchTimeout           = 8 * time.Second         // time limit while no accepted message has been found
+	searchTimeoutAfterMatch = 1500 * time.Millisecond // time limit once an accepted message has been found
+	maxSearchBytes          = 16 << 30                // total size of the log text
+	maxSources              = 50                      // authorized hosts in Result.Sources
+	maxUnauthorizedSources  = 10                      // unauthorized hosts in Result.Sources
+	maxPendingSessions      = 1 << 14                 // see maillog.Options.MaxPending
+)
+
+// Query selects mail by its MAIL FROM address, its client address or its recipient. Names must be in lower case.
+type Query struct {
+	// Mailbox is the MAIL FROM address to search for; if it is empty, any address in Domain matches. Note that the MAIL
+	// FROM address of a newsletter differs from the From header that recipients see.
+	Mailbox string
+	Domain  string // the MAIL FROM domain or one of its parent domains
+	Clients []netip.Prefix
+	// Servers send the mail of Domain. If one is rejected on connecting, the line names no sender. It then counts as the
+	// mail of another address.
+	Servers []netip.Prefix
+	// IsAuthorized reports whether a host is authorized to use the domain; nil authorizes all hosts. Mail from
+	// unauthorized hosts is not attributed to the sender, but those hosts are still listed in Result.Sources.
+	IsAuthorized func(netip.Addr) bool
+	// IsOwnDomain reports whether a domain belongs to this site, which may use it for SRS. It may be nil.
+	IsOwnDomain func(name string) bool
+	// Hash returns the keyed hash that stands for Mailbox in a request to a peer. It is nil without a cluster.
+	Hash     func(mailbox string) string
+	isHashed bool // Mailbox is such a hash
+
+	// Recipient selects the lines that contain this email address and satisfy HasReply, whoever the sender is.
+	Recipient string
+	HasReply  func(line string) bool
+}
+
+// Match is a log line that records the acceptance or rejection of mail from the sender being searched for. For a
+// message that has failed after its acceptance, it is the line of the failure, with the time of the acceptance.
+type Match struct {
+	Time        time.Time
+	Source      netip.Addr
+	Kind        maillog.Kind // Delivered, or the reason for the rejection
+	DNSBLFailed bool         // the rejection was caused by an error code from a DNSBL
+	Line        string       // the log line, redacted for display
+	Log         string
+	Node        string // peer that logged the line; if set, Line and Log are empty
+
+	IsTemporary bool            // the client was told to try again
+	IsAtConnect bool            // one of Query.Servers was rejected on connecting
+	Failure     maillog.Failure // set if the message was accepted, and has failed later
+	IsPartial   bool            // the message has bounced for one recipient, but was delivered to another
+	// Reason is the redacted text of a Failure. For a peer's match, it is the peer's explanation of any rejection.
+	Reason string
+
+	isSubmission   bool // the client has logged in, or used a submission port
+	isOtherMailbox bool
+}
+
+// IsAccepted reports whether the message was accepted, and is not known to have failed.
+func (m *Match) IsAccepted() bool { return m.Kind == maillog.Delivered || m.Kind == maillog.Recipient }
+
+// IsFromPublicServer reports whether the client is one that an SPF record could list: it has a public address, and sent
+// to port 25 without a login.
+func (m *Match) IsFromPublicServer() bool {
+	return !m.isSubmission && m.Source.IsGlobalUnicast() && !m.Source.IsPrivate() && !sharedAddressSpace.Contains(m.Source)
+}
+
+var sharedAddressSpace = netip.MustParsePrefix("100.64.0.0/10") // RFC 6598, also used by VPNs
+
+// Later returns the later of two matches, each of which may be nil. It prefers a if their times are equal.
+func Later(a, b *Match) *Match {
+	if a == nil || b != nil && b.Time.After(a.Time) {
+		return b
+	}
+	return a
+}
+
+// Latest holds the most recent messages of a sender.
+type Latest struct {
+	Accepted     *Match
+	Rejected     *Match // or bounced, or discarded
+	Unauthorized *Match // of a host that is not authorized to use the domain, with any outcome
+}
+
+// Merge replaces the messages that are older than those of other.
+func (l *Latest) Merge(other Latest) {
+	l.Accepted = Later(l.Accepted, other.Accepted)
+	l.Rejected = Later(l.Rejected, other.Rejected)
+	l.Unauthorized = Later(l.Unauthorized, other.Unauthorized)
+}
+
+// Last returns the most recent of the messages, or nil.
+func (l *Latest) Last() *Match { return Later(Later(l.Rejected, l.Accepted), l.Unauthorized) }
+
+// Source is a host that used the queried domain in a MAIL FROM address.
+type Source struct {
+	Addr         netip.Addr
+	LastSeen     time.Time
+	Accepted     bool // at least one message from the host was accepted
+	Unauthorized bool // the host is not authorized to use the domain
+}
+
+// Result holds what a log search found about a sender.
+type Result struct {
+	Latest        // the mail that matches the whole query
+	Others Latest // the mail from other addresses in the domain of Query.Mailbox
+
+	Sources []Source // newest first; at most 50 authorized and 10 unauthorized hosts
+
+	SearchedSince time.Time // all lines from this time on were searched; zero if unknown
+	BytesSearched int64
+	Complete      bool     // the search reached the start of the logs
+	Unsearchable  []string // IDs of the inputs that cannot be searched
+	ReadErrors    []error  // one for each log that could not be read to its end
+
+	events map[eventKey]Match // the last acceptance and the last rejection of each of the Sources
+}
+
+// Search searches the logs of the inputs for a sender until ctx is done or the search limits are reached.
+func Search(ctx context.Context, inputs []stream.Input, q Query) Result {
+	ctx, stop := context.WithTimeout(ctx, searchTimeout)
+	defer stop()
+
+	s := search{query: q, startedAt: time.Now()}
+	if q.Domain != "" {
+		s.needles = append(s.needles, []byte(q.Domain))
+	}
+	if q.Recipient != "" {
+		s.needles = append(s.needles, []byte(q.Recipient))
+	}
+	for _, p := range q.Clients {
+		s.needles = append(s.needles, addressNeedle(p))
+	}
+
+	s.scanLogs(ctx, inputs, s.isRelevant, s.searchBlock)
+
+	s.result.redactLines()
+	s.result.Others.redactLines()
+	s.result.SearchedSince = s.searchedSince()
+	if len(s.result.ReadErrors) > 0 {
+		s.result.Complete = false
+	}
+	slices.SortFunc(s.result.Sources, func(a, b Source) int { return b.LastSeen.Compare(a.LastSeen) })
+	return s.result
+}
+
+// search holds the state of one call of Search.
+type search struct {
+	query     Query
+	needles   [][]byte // substrings to search for; a log block with none of them is not parsed
+	startedAt time.Time
+	lowerBuf  []byte // reused by toLower
+
+	parser           *maillog.Parser
+	oldestTimestamps map[string]time.Time // oldest timestamp reached, by input ID
+	coveredSince     map[string]time.Time // the same, without a compressed file that has been read only in part
+
+	result Result
+}
+
+// isRelevant reports whether an undecoded block of a log contains the sender's domain or IP address, or a rejected
+// connection of one of its servers.
+func (s *search) isRelevant(raw []byte) bool {
+	hasServer := func(marker []byte) bool { return s.namesServer(raw, marker) }
+	return containsAny(s.toLower(raw), s.needles) ||
+		len(s.query.Servers) > 0 && slices.ContainsFunc(connectRejections, hasServer)
+}
+
+// scanLogs passes the blocks of the logs to searchBlock, newest first, until that returns false or a limit is reached.
+// It records in s.result how much has been searched, and which logs could not be read.
+func (s *search) scanLogs(
+	ctx context.Context, inputs []stream.Input, isRelevant func([]byte) bool, searchBlock func(*reread.Block) bool,
+) {
+	s.parser = maillog.New(maillog.Options{})
+	s.oldestTimestamps = map[string]time.Time{}
+	s.coveredSince = map[string]time.Time{}
+	onError := func(err error) { s.result.ReadErrors = append(s.result.ReadErrors, err) }
+	blocks, unread := reread.Backward(ctx, inputs, isRelevant, onError)
+	s.result.Unsearchable = unread
+
+	for b := range blocks {
+		s.result.BytesSearched += int64(b.Size)
+		s.recordProgress(&b)
+		if !searchBlock(&b) || s.result.BytesSearched >= maxSearchBytes {
+			return
+		}
+	}
+	s.result.Complete = ctx.Err() == nil
+}
+
+// searchBlock searches one block of a log and reports whether the search should continue. It continues for a short time
+// after an accepted message of the sender itself has been found, because older lines can show further sources.
+func (s *search) searchBlock(b *reread.Block) bool {
+	if b.Relevant {
+		s.searchLines(b)
+	}
+
+	if s.query.Recipient != "" {
+		return s.result.Rejected == nil
+	}
+	return s.result.Accepted == nil || b.HasNewerRest || time.Since(s.startedAt) < searchTimeoutAfterMatch
+}
+
+// searchLines adds the sender's messages in a block to the result.
+func (s *search) searchLines(b *reread.Block) {
+	// Blocks come newest first, so the state from the previous block is of no use.
+	s.parser = maillog.New(maillog.Options{MaxPending: maxPendingSessions, Recipients: true})
+	messages := follower{byID: map[string]*queued{}}
+
+	// The preceding lines only rebuild the state of open sessions.
+	var e maillog.Event
+	for line, ref := range b.PrecedingLines() {
+		messages.observe(new(s.parser.Progress(line, ref)), line)
+		s.parser.Parse(line, ref, &e)
+	}
+
+	for line, ref := range b.Lines() {
+		progress := s.parser.Progress(line, ref)
+		message := messages.observe(&progress, line)
+		hasEvent := s.parser.Parse(line, ref, &e)
+		if progress.IsDiverted && message.client.IsValid() {
+			e = maillog.Event{Kind: maillog.Delivered, Source: message.client, Submission: message.isSubmission}
+			e.Time, hasEvent = s.parser.Timestamp(line, ref)
+		}
+		if !hasEvent {
+			continue
+		}
+		if e.MTA == maillog.Sendmail {
+			line = message.addSenderToRejection(line, &e)
+		}
+
+		m, ok := s.matchOf(b, line, &e)
+		if ok && m.IsAccepted() {
+			messages.accepted = append(messages.accepted, queuedMatch{m, message})
+		} else if ok {
+			s.addMatch(m)
+		}
+	}
+
+	for _, m := range messages.finish() {
+		s.addMatch(m)
+	}
+}
+
+// recordProgress records the oldest timestamp that the search has reached in the log that b belongs to. That is the
+// first timestamp in the block.
+func (s *search) recordProgress(b *reread.Block) {
+	for line, ref := range b.Lines() {
+		at, ok := s.parser.Timestamp(line, ref)
+		if !ok {
+			continue
+		}
+		if oldest, known := s.oldestTimestamps[b.InputID]; !known || at.Before(oldest) {
+			s.oldestTimestamps[b.InputID] = at
+		}
+		if !b.HasNewerRest {
+			s.coveredSince[b.InputID] = s.oldestTimestamps[b.InputID]
+		}
+		return
+	}
+}
+
+// searchedSince returns the time after which the lines of all logs have been searched, or zero if that is unknown.
+func (s *search) searchedSince() time.Time {
+	reached := slices.SortedFunc(maps.Values(s.coveredSince), time.Time.Compare)
+	switch {
+	case len(reached) == 0 || len(reached) < len(s.oldestTimestamps):
+		return time.Time{}
+	case s.result.Complete: // no log has older lines
+		return reached[0]
+	}
+	return reached[len(reached)-1] // the log that has been searched least far back
+}
+
+// matchOf returns the match for an event, if that accepts or rejects mail from the sender. Its line is not redacted yet.
+func (s *search) matchOf(b *reread.Block, line []byte, e *maillog.Event) (Match, bool) {
+	matches, otherMailbox := s.matchesSender(line, e)
+	isAtConnect := !matches && containsAny(line, connectRejections) && isInNetworks(e.Source, s.query.Servers)
+
+	// Exim and Courier log a user's login and message in one line.
+	if e.Kind == maillog.AuthSuccess && e.WithMessage {
+		e.Kind = maillog.Delivered
+		e.Submission = true
+	}
+
+	// OpenSMTPD logs the sender only together with the recipient.
+	isOpenSMTPDEnvelope := e.Kind == maillog.Recipient && e.MTA == maillog.OpenSMTPD
+	isAccepted := e.Kind == maillog.Delivered || isOpenSMTPDEnvelope
+	if !matches && !isAtConnect || !isAccepted && !isRejection(e, line) {
+		return Match{}, false
+	}
+
+	m := Match{
+		Time:           e.Time,
+		Source:         e.Source,
+		Kind:           e.Kind,
+		DNSBLFailed:    e.DNSBLFailed,
+		Line:           string(line),
+		Log:            b.InputID,
+		IsTemporary:    e.Temporary || bytes.Contains(line, []byte("CONNECT from [")), // postscreen logs no reply code
+		IsAtConnect:    isAtConnect,
+		isSubmission:   e.Submission,
+		isOtherMailbox: otherMailbox || isAtConnect,
+	}
+	if isDiscard(line) {
+		m.Failure = maillog.Discarded
+	}
+	return m, true
+}
+
+// addMatch records the source of a message, and keeps the message if it is the most recent one of its kind.
+func (s *search) addMatch(m Match) {
+	isAuthorized := s.query.IsAuthorized == nil || isInNetworks(m.Source, s.query.Clients) || !m.IsFromPublicServer() ||
+		s.query.IsAuthorized(m.Source)
+	isListed := !m.IsAtConnect && s.recordSource(Source{m.Source, m.Time, m.IsAccepted(), !isAuthorized})
+	if isListed {
+		s.result.recordPeerEvent(m)
+	}
+
+	latest := &s.result.Latest
+	if m.isOtherMailbox {
+		latest = &s.result.Others
+	}
+	field := &latest.Rejected
+	switch {
+	case !isAuthorized:
+		field = &latest.Unauthorized
+	case m.IsAccepted():
+		field = &latest.Accepted
+	}
+	*field = Later(*field, &m)
+}
+
+// redactLines redacts the lines of the messages.
+func (l *Latest) redactLines() {
+	for _, m := range []*Match{l.Accepted, l.Rejected, l.Unauthorized} {
+		if m != nil {
+			m.Line = maillog.Redact([]byte(m.Line))
+		}
+	}
+}
+
+// recordSource records that a host used the sender's domain and reports whether the host is in Sources. Unauthorized
+// hosts have a separate limit, so that they cannot displace authorized ones.
+func (s *search) recordSource(seen Source) bool {
+	count := 0 // sources that count towards the same limit
+	for i := range s.result.Sources {
+		source := &s.result.Sources[i]
+		if source.Addr == seen.Addr {
+			source.Accepted = source.Accepted || seen.Accepted
+			source.LastSeen = stream.Later(seen.LastSeen, source.LastSeen)
+			return true
+		}
+		if source.Unauthorized == seen.Unauthorized {
+			count++
+		}
+	}
+
+	limit := maxSources
+	if seen.Unauthorized {
+		limit = maxUnauthorizedSources
+	}
+	if count >= limit {
+		return false
+	}
+	s.result.Sources = append(s.result.Sources, seen)
+	return true
+}

@@ -1,0 +1,226 @@
+package diagnose
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/detect/accounts"
+)
+
+// This file describes the incidents and locks of an account on all nodes. An incident stays on the node that opened it,
+// and account_hook runs only there, so the peers are asked each time (login_peers.go).
+
+// maxIncidents limits the incidents that one node reports about a login name.
+const maxIncidents = 20
+
+// An incident is the part of a control.AccountCase that a node tells its peers. It has no names and no free text.
+type incident struct {
+	Kind      string    `json:"kind"`
+	Lock      string    `json:"lock,omitempty"` // see control.AccountCase.LockState
+	LockTime  time.Time `json:"lock_time,omitzero"`
+	IsLogin   bool      `json:"is_login,omitempty"`   // false for a machine or a program, which cannot be locked
+	HasDomain bool      `json:"has_domain,omitempty"` // the name of the account includes a domain
+}
+
+func (in incident) isCompromise() bool { return in.Kind == control.CaseHacked }
+func (in incident) isLocked() bool     { return in.Lock == control.LockConfirmed }
+
+// needsLock reports whether the account should be locked. After a failed unlock, the incident is already closed.
+func (in incident) needsLock() bool {
+	return in.isCompromise() && in.IsLogin && in.Lock != control.LockUnlockFailed
+}
+
+// describe returns a phrase that follows the name of the account. place is empty, or a phrase such as " on mx1".
+func (in incident) describe(place string) string {
+	withLock := control.AccountCase{Locks: []control.AccountLock{{State: in.Lock, Time: in.LockTime}}}
+	switch {
+	case in.isLocked():
+		return "may be compromised and was " + withLock.DescribeLock() + place
+	case in.isCompromise():
+		return "was reported as compromised" + place + control.Parenthesize(withLock.DescribeLock())
+	}
+	return "has an open incident" + place + control.Parenthesize(incidentLabels[in.Kind])
+}
+
+var incidentLabels = map[string]string{
+	control.CaseGuessed:    "many failed logins",
+	control.CaseNewNetwork: "a login from a new network during a brute-force attack",
+	control.CaseComplaint:  "a complaint about its mail",
+}
+
+// localIncidents returns this node's incidents about the accounts with a wanted key. The result is never nil.
+func (s *Service) localIncidents(isWanted func(key string) bool) []incident {
+	list := []incident{}
+	for _, c := range s.Logins.CasesNeedingAttention(isWanted) {
+		in := incident{
+			Kind:      c.Kind,
+			Lock:      c.LockState(),
+			IsLogin:   c.Of == "",
+			HasDomain: strings.Contains(c.Login, "@"),
+		}
+		if in.isLocked() {
+			in.LockTime = c.Locks[0].Time
+		}
+		list = append(list, in)
+	}
+
+	slices.SortStableFunc(list, compareIncidents)
+	return list[:min(len(list), maxIncidents)]
+}
+
+// compareIncidents sorts locks first, and then the other incidents about a compromise.
+func compareIncidents(a, b incident) int {
+	rank := func(in incident) int {
+		switch {
+		case in.isLocked():
+			return 0
+		case in.isCompromise():
+			return 1
+		}
+		return 2
+	}
+	return cmp.Compare(rank(a), rank(b))
+}
+
+// AccountState holds the incidents about one login name on all nodes.
+type AccountState struct {
+	login       string
+	isClustered bool
+	incidents   []nodeIncident // sorted by compareIncidents
+	notLockedOn []string       // nodes that have answered and have no lock; empty unless the account needs one
+	silent      []string       // peers that have not answered
+}
+
+type nodeIncident struct {
+	incident
+	node string
+}
+
+// LookUpAccount asks all nodes for their incidents about a login name. It takes at most a few seconds.
+func (s *Service) LookUpAccount(ctx context.Context, login string) *AccountState {
+	_, domain, _ := strings.Cut(strings.ToLower(login), "@")
+	keys := accounts.LoginKeys(login, s.Site.hasName(domain))
+	return s.accountState(login, keys, s.askPeersAboutLogin(ctx, keys))
+}
+
+// accountState combines this node's incidents with the responses of the peers.
+func (s *Service) accountState(login string, keys []string, peers []peerLogins) *AccountState {
+	state := &AccountState{login: control.Printable(login), isClustered: len(peers) > 0}
+	isWanted := func(key string) bool { return slices.Contains(keys, key) }
+	self := peerLogins{node: s.Node, incidents: s.localIncidents(isWanted)}
+
+	responses := append([]peerLogins{self}, peers...)
+	slices.SortFunc(responses, func(a, b peerLogins) int { return cmp.Compare(a.node, b.node) })
+	for _, response := range responses {
+		switch {
+		case response.err != nil:
+			state.silent = append(state.silent, response.node)
+		case !slices.ContainsFunc(response.incidents, incident.isLocked):
+			state.notLockedOn = append(state.notLockedOn, response.node)
+		}
+		for _, in := range response.incidents {
+			state.incidents = append(state.incidents, nodeIncident{in, response.node})
+		}
+	}
+
+	slices.SortStableFunc(state.incidents, func(a, b nodeIncident) int {
+		return compareIncidents(a.incident, b.incident)
+	})
+	if !slices.ContainsFunc(state.incidents, nodeIncident.needsLock) {
+		state.notLockedOn = nil
+	}
+	return state
+}
+
+// Describe returns sentences about the incidents, followed by those of DescribeMissingLocks. The result is empty if all
+// nodes have answered and none has an incident.
+func (a *AccountState) Describe() string {
+	const maxDescribed = 3
+	var sentences, otherNodes []string
+	for i, in := range a.incidents {
+		if i < maxDescribed {
+			sentences = append(sentences, fmt.Sprintf("Account %s %s.", a.login, in.describe(a.place(in.node))))
+		} else if !slices.Contains(otherNodes, in.node) {
+			otherNodes = append(otherNodes, in.node)
+		}
+	}
+	if len(otherNodes) > 0 {
+		sentences = append(sentences, "It has more incidents"+a.place(otherNodes...)+".")
+	}
+
+	hasDomain := func(in nodeIncident) bool { return in.HasDomain }
+	if !strings.Contains(a.login, "@") && slices.ContainsFunc(a.incidents, hasDomain) {
+		sentences = append(sentences, "That name matches in every domain, so look up the full address to confirm.")
+	}
+	return joinSentences(append(slices.Compact(sentences), a.DescribeMissingLocks())...)
+}
+
+// DescribeMissingLocks says on which nodes a compromised account is not locked, and which nodes could not be checked.
+func (a *AccountState) DescribeMissingLocks() string {
+	var sentences []string
+	if len(a.notLockedOn) > 0 {
+		sentences = append(sentences, "It is not locked"+a.place(a.notLockedOn...)+", as far as mxshield knows.")
+	}
+
+	const unchecked = "Incidents and locks%s could not be checked (%s)."
+	if len(a.silent) > 0 {
+		sentences = append(sentences, fmt.Sprintf(unchecked, a.place(a.silent...), "no valid response"))
+	}
+	return joinSentences(sentences...)
+}
+
+// place returns a phrase such as " on mx1, mx2", or "" if there is only one node.
+func (a *AccountState) place(nodes ...string) string {
+	if !a.isClustered {
+		return ""
+	}
+	return " on " + control.SummarizeNames(nodes)
+}
+
+// joinSentences joins the sentences that are not empty.
+func joinSentences(sentences ...string) string {
+	return strings.Join(slices.DeleteFunc(sentences, func(s string) bool { return s == "" }), " ")
+}
+
+// addIncidents starts the answer with the incidents of the account that it is about, and names the unchecked nodes.
+func (inq *inquiry) addIncidents() {
+	answer := &inq.answer
+	state := inq.account
+	if state == nil && inq.Logins != nil && strings.Contains(answer.About, "@") { // the sender in a pasted text
+		state = inq.LookUpAccount(inq.ctx, answer.About)
+	}
+
+	switch {
+	case state == nil:
+	case len(state.incidents) > 0:
+		inq.concludeIncidents(state)
+	case answer.Account:
+		answer.Words = joinSentences(answer.Words, state.Describe())
+	}
+}
+
+// concludeIncidents starts the answer with the incidents in state, which must have at least one.
+func (inq *inquiry) concludeIncidents(state *AccountState) {
+	answer := &inq.answer
+	first := state.incidents[0]
+	answer.Lock = first.Lock
+	answer.NotLockedOn = state.notLockedOn
+
+	// That none of its addresses is blocked would only distract from a compromise.
+	if first.isCompromise() && answer.Result == control.ResultOwn && inq.remedy == "" {
+		answer.Words = ""
+	}
+
+	effect := ""
+	if first.isLocked() {
+		effect = "Its owner cannot log in" + state.place(first.node) + " until an administrator unlocks it."
+	}
+	answer.Words = joinSentences(state.Describe(), effect, answer.Words)
+	inq.addNote("For the incident and the next steps, run `mxshieldctl accounts` with the login name%s.",
+		state.place(first.node))
+}

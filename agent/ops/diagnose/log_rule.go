@@ -1,0 +1,144 @@
+package diagnose
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/logs/logsearch"
+	"github.com/mxshield/mxshield/agent/parse/maillog"
+)
+
+// This file has the rule by which the logs decide an answer. An answer is confident only with a message of the queried
+// mailbox, domain or IP address, or with a rejection that affects all mail of a server that the sender's DNS names.
+// "No mail" needs the logs of every node.
+
+// logEvidence is what the logs of all nodes show about a sender.
+type logEvidence struct {
+	own          logsearch.Latest // mail of the queried mailbox, domain or IP address
+	others       logsearch.Latest // mail of other addresses in the mailbox's domain
+	unattributed logsearch.Latest // mail of the domain on peers that cannot tell its addresses apart
+	isComplete   bool             // every log of every node was searched
+	omitsServers bool             // a node has not searched for the rejected connections of all servers
+
+	isListed func(netip.Addr) bool // the sender's DNS names the host
+	isInPool func(netip.Addr) bool // it names the host only as part of a wide network
+	hasSPF   bool
+}
+
+// A finding is what the logs decide about the caller's mail.
+type finding int
+
+const (
+	foundNothing         finding = iota
+	foundAccepted                // the sender's last message was accepted
+	foundRejected                // it was rejected, bounced or discarded
+	foundServerRejected          // a server of the sender is rejected, whatever it sends
+	foundOnlyOutside             // the sender's last message came from outside its SPF record, and may be forged
+	foundOthersAccepted          // the sender has no mail, but another address in its domain has
+	doubtOutsideRejected         // two hosts have sent mail, one from outside the SPF record, and one was rejected
+	doubtOthersRejected          // the rejected message is, or may be, from another address
+	doubtIncomplete              // the sender's mail may be in a log that was not searched
+)
+
+// result returns the result of an answer that a finding about the message m decides.
+func (f finding) result(m *logsearch.Match) control.AskResult {
+	switch {
+	case f >= doubtOutsideRejected:
+		return control.ResultUnclear
+	case m != nil && m.IsPartial: // the delivered copy may be the caller's, or only that of an archive
+		return control.ResultUnclear
+	case m == nil || m.IsAccepted():
+		return control.ResultFree
+	}
+	return control.ResultRefused
+}
+
+// sameIncident is the time within which a forger's later message does not hide a rejection of the real server. It is
+// chosen, not measured.
+const sameIncident = 24 * time.Hour
+
+// weigh returns what the evidence decides, and the message that the finding is about, if any. The first of these cases
+// applies:
+//
+//  1. A server of the sender is rejected for all mail. The sender's last message from inside its SPF record, if there
+//     is one, came earlier and from that server. If there is none, no message from outside came sameIncident later,
+//     and the rejection is not that of a connection from a provider's pool.
+//  2. The sender has no mail; see weighOthers.
+//  3. A peer that cannot tell addresses apart has rejected a later message of the domain.
+//  4. The last message came from outside a strict SPF record, and not within sameIncident of a rejection from inside.
+//     It decides if there is no other message, or if both were accepted.
+//  5. The last message from inside was accepted.
+//  6. It was rejected. That is in doubt if it came from outside a lax record, and another host's mail was accepted.
+func weigh(e *logEvidence) (finding, *logsearch.Match) {
+	inside := logsearch.Later(e.own.Rejected, e.own.Accepted)
+	last := logsearch.Later(inside, e.own.Unauthorized)
+
+	if m := e.rejectedServer(); m != nil && logsearch.Later(inside, m) == m {
+		isOld := last != nil && last.Time.Sub(m.Time) >= sameIncident
+		isShared := m.IsAtConnect && e.isInPool(m.Source) // the connection was probably for another customer
+		if inside == nil && !isOld && !isShared || inside != nil && inside.Source == m.Source {
+			return foundServerRejected, m
+		}
+	}
+
+	if last == nil {
+		return weighOthers(e)
+	}
+	if m := e.unattributed.Rejected; logsearch.Later(last, m) != last {
+		return doubtOthersRejected, m
+	}
+
+	// A host outside a strict SPF record may be a forger, or a server that the sender has forgotten to add.
+	isInsideRejected := inside != nil && !inside.IsAccepted()
+	isOutside := last != inside && !(isInsideRejected && last.Time.Sub(inside.Time) < sameIncident)
+	switch {
+	case isOutside && inside == nil, isOutside && last.IsAccepted() && !isInsideRejected:
+		return foundOnlyOutside, last
+	case isOutside:
+		return doubtOutsideRejected, last
+	case !isInsideRejected:
+		return foundAccepted, inside
+	}
+
+	// The same holds for a host outside a lax record.
+	hasOtherHost := e.own.Accepted != nil && e.own.Accepted.Source != inside.Source
+	if e.hasSPF && inside.IsFromPublicServer() && !e.isListed(inside.Source) && hasOtherHost {
+		return doubtOutsideRejected, inside
+	}
+	return foundRejected, inside
+}
+
+// weighOthers is like weigh, if the logs have no mail from the sender itself. A newsletter or a shop often sends from
+// another address than its recipients see, so a rejection of any address may be the caller's.
+func weighOthers(e *logEvidence) (finding, *logsearch.Match) {
+	last := logsearch.Later(e.others.Last(), e.unattributed.Last())
+	switch {
+	case last != nil && !last.IsAccepted():
+		return doubtOthersRejected, last
+	case !e.isComplete || e.unattributed.Last() != nil:
+		return doubtIncomplete, last
+	case last != nil:
+		return foundOthersAccepted, last
+	}
+	return foundNothing, nil
+}
+
+// rejectedServer returns the last message of another address, if its rejection affects all mail of a server that the
+// sender's DNS names. Otherwise it returns nil.
+func (e *logEvidence) rejectedServer() *logsearch.Match {
+	others := e.others
+	others.Merge(e.unattributed)
+	m := logsearch.Later(others.Rejected, others.Accepted)
+	if m == nil || m.IsAccepted() || !affectsAllMail(m) || !e.isListed(m.Source) {
+		return nil
+	}
+	return m
+}
+
+// affectsAllMail reports whether a rejection is about the sending server, and not about one of its messages.
+func affectsAllMail(m *logsearch.Match) bool {
+	kind, _ := recognizeMatch(m)
+	isDeniedAccess := m.IsAtConnect && !m.IsTemporary
+	return m.Failure == "" && (isDeniedAccess || m.DNSBLFailed || kind == maillog.DNSBLReject || kind == maillog.NoRDNS)
+}

@@ -1,0 +1,99 @@
+package diagnose
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/logs/logsearch"
+	"github.com/mxshield/mxshield/agent/parse/maillog"
+)
+
+// This file diagnoses a reply that names no server, such as "554 5.7.1 <joe@example.net>: Relay access denied". The
+// recipient does not identify the server, because any server on the message's path may have rejected it. The reply is
+// attributed to this site only if the local logs have the same reply for the same recipient.
+
+// IsUnattributed reports whether r is an SMTP reply that does not show which server has sent it.
+func (r Rejection) IsUnattributed() bool {
+	isLogLine := r.Kind != maillog.None
+	return !r.By.Known() && !r.NoResponse && !isLogLine && !responderReplyPattern.MatchString(r.Reply)
+}
+
+// diagnoseUnattributedReply answers q if it has an unattributed reply that concerns a recipient or denies relaying. It
+// reports whether it has done so.
+func (inq *inquiry) diagnoseUnattributedReply(q *Question) bool {
+	r := q.Rejections[0] // an unattributed reply is the only rejection of its text
+	if !r.IsUnattributed() || inq.isOwnMailRejected(r) {
+		return false
+	}
+
+	// The other addresses beside a relay denial are not those of external senders.
+	isRelayDenial := relayDenialPattern.MatchString(r.Reply)
+	if isRelayDenial {
+		q.To = append(q.To, q.Unclassified...)
+	} else {
+		inq.classifyMailboxes(q)
+	}
+	if len(q.To) == 0 && !isRelayDenial {
+		return false
+	}
+
+	// The DNS queries come first, because their timeout may expire during a log search.
+	isIncoming := slices.ContainsFunc(q.To, inq.isOwnMailbox)
+	if isIncoming {
+		inq.checkRejectedSender(q, r)
+	}
+	logged := inq.findLoggedReply(q.To, r.Reply)
+	inq.answer.Refusal = &control.Rejection{Ours: logged != nil, Reply: r.Reply}
+	if logged == nil {
+		inq.concludeUnattributed(r)
+		return true
+	}
+
+	// OpenSMTPD has the same reply for a relay attempt and an unknown user.
+	if !isIncoming && strings.Contains(r.Reply, "Invalid recipient") {
+		logged.Kind = maillog.RelayDenied
+	}
+	r.Kind = logged.Kind
+	inq.concludeRejection(r)
+	inq.answer.Refused = toAPILogMatch(logged)
+	return true
+}
+
+// findLoggedReply returns the last rejection of the first recipient with the given reply in the local logs, or nil.
+// The peers are not asked, because a log search sends them no email addresses.
+func (inq *inquiry) findLoggedReply(recipients []string, reply string) *logsearch.Match {
+	if inq.SearchLogs == nil || len(recipients) == 0 {
+		return nil
+	}
+
+	hasReply := func(line string) bool {
+		_, eximReason, _ := strings.Cut(line, ">: ") // Exim logs no reply code
+		text := strings.TrimLeft(cmp.Or(FindReply(line), eximReason), "0123456789. ")
+		text = text[:min(len(text), maxReplyLength/2)] // either reply may be truncated
+		return text != "" && strings.Contains(reply, text)
+	}
+	query := logsearch.Query{Recipient: strings.ToLower(recipients[0]), HasReply: hasReply}
+	return inq.SearchLogs(inq.ctx, query).Rejected
+}
+
+// concludeUnattributed sets the result and the summary for a reply that was not found in the logs.
+func (inq *inquiry) concludeUnattributed(r Rejection) {
+	words := "The text does not show which server " + rejectionVerb(r.Kind, r.Reply) + " this message, " +
+		"and the reply was not found in this host's logs. Reason: " + describeRejection(r.Kind, r.Reply) + "."
+	if inq.Peers != nil && len(inq.Peers.PeerNames()) > 0 {
+		words += " To search the other logs for it, repeat the lookup on " +
+			control.SummarizeNames(inq.Peers.PeerNames()) + "."
+	}
+	if len(inq.answer.Senders) == 0 {
+		inq.conclude(control.ResultUnclear, words)
+		return
+	}
+
+	inq.concludeFromFindings()
+	inq.answer.Words = words + " " + inq.answer.Words
+	if inq.answer.Result == control.ResultFree {
+		inq.answer.Result = control.ResultUnclear
+	}
+}

@@ -1,0 +1,99 @@
+package pipeline
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/logs/stream"
+)
+
+const (
+	maxDeferredBytes = 8 << 20         // size of the recent lines that may wait for old ones
+	oldLinesTimeout  = 3 * time.Second // limits the wait for an input that is missing or has failed
+)
+
+// backfillCurrent is the second part of the first start. It processes batches until all inputs have delivered their old
+// lines. Recent lines wait until then, because another log may show that their client is legitimate.
+func (p *Pipeline) backfillCurrent(ctx context.Context, lines <-chan stream.Batch, probe <-chan struct{}) {
+	var deferred []stream.Batch
+	deferredBytes := 0
+
+	// release processes the deferred batches of one log, or of all.
+	const allLogs = ""
+	release := func(input string) {
+		deferred = slices.DeleteFunc(deferred, func(b stream.Batch) bool {
+			isDue := input == allLogs || b.Input == input
+			if isDue {
+				p.processBacklog(ctx, &b)
+			}
+			return isDue
+		})
+	}
+	defer release(allLogs)
+
+	caughtUp := map[string]bool{} // by input ID
+	isBehind := func(in stream.Input) bool { return !caughtUp[in.ID()] }
+	isReading := func(in stream.Input) bool { return isBehind(in) && in.Status().State == stream.Reading }
+	start := time.Now()
+	hasTimedOut := false
+	timeout := time.NewTimer(oldLinesTimeout)
+	for slices.ContainsFunc(p.opts.Inputs.All, isBehind) && !hasTimedOut && ctx.Err() == nil {
+		select {
+		case <-ctx.Done():
+		case <-probe:
+		case <-timeout.C:
+			isSlow := time.Since(start) < backfillTarget && slices.ContainsFunc(p.opts.Inputs.All, isReading)
+			wasSuspended := len(lines) > 0
+			hasTimedOut = !isSlow && !wasSuspended
+			timeout.Reset(oldLinesTimeout)
+		case b := <-lines:
+			isLive := caughtUp[b.Input] // even if a wrong clock makes its lines look old
+			caughtUp[b.Input] = isLive || b.CaughtUp
+
+			if !isLive && p.driver.clock().IsStale(p.endTime(&b)) {
+				release(b.Input) // the batches of one log must stay in order
+				p.processBacklog(ctx, &b)
+				timeout.Reset(oldLinesTimeout)
+				continue
+			}
+
+			deferred = append(deferred, b)
+			for _, line := range b.Lines {
+				deferredBytes += len(line)
+			}
+			if deferredBytes > maxDeferredBytes {
+				release(allLogs)
+				deferredBytes = 0
+			}
+		}
+	}
+
+	if ctx.Err() == nil {
+		p.opts.State.Put(backfillKey, []byte{backfillFinished})
+	}
+}
+
+// processBacklog processes a batch at the first start. If the budget leaves it out, only its checkpoint is saved.
+func (p *Pipeline) processBacklog(ctx context.Context, b *stream.Batch) {
+	end := p.endTime(b)
+	if p.driver.clock().IsStale(end) && end.Before(p.skipBefore(b.Input, end)) {
+		b.Lines = nil
+	}
+
+	p.opts.Floods.ObserveLines(len(b.Lines))
+	p.Process(b)
+	p.limitUnsaved(ctx)
+}
+
+// endTime returns the latest timestamp in a batch, or the zero time.
+func (p *Pipeline) endTime(b *stream.Batch) (end time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, line := range b.Lines {
+		if t, ok := p.parser.Timestamp(line, b.ReadTime); ok && t.After(end) {
+			end = t
+		}
+	}
+	return end
+}

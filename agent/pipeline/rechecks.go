@@ -1,0 +1,106 @@
+package pipeline
+
+import (
+	"context"
+	"fmt"
+	"hash/crc32"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/cluster"
+	"github.com/mxshield/mxshield/agent/detect/engine"
+	"github.com/mxshield/mxshield/agent/detect/score"
+	"github.com/mxshield/mxshield/agent/lib/task"
+)
+
+// This file rechecks the blocks for the points of dns.lists, so that a delisting ends them. A faulty list can look like
+// a delisting. Before a block is lifted, dnslist.Engine.Recheck therefore tests each list that no longer has the
+// client.
+
+const (
+	firstRecheckDelay = 30 * time.Second       // lets the node join its cluster
+	recheckPause      = 100 * time.Millisecond // leaves most of a list's query rate to new clients
+)
+
+// RunRechecks queries dns.lists again for the clients that are blocked for their points, until ctx is done. The node
+// that made a block does that. If it is down, the others divide its blocks among them.
+func (p *Pipeline) RunRechecks(ctx context.Context) {
+	for delay := firstRecheckDelay; task.Sleep(ctx, delay); delay = block.DNSBLTrialInterval {
+		p.recheckBlocks(ctx)
+	}
+}
+
+// recheckBlocks is one round of RunRechecks.
+func (p *Pipeline) recheckBlocks(ctx context.Context) {
+	lists := p.opts.DNSLists
+	duty := sync.OnceValue(func() recheckDuty { return p.findRecheckDuty(ctx) })
+	blocks, _ := lists.opts.Table.List(block.Query{Cause: block.DNSBL}, time.Now())
+
+	for _, i := range rand.Perm(len(blocks)) { // the daily budget may not suffice for all
+		b := &blocks[i]
+		if !engine.NeedsRecheck(&b.Entry) || b.Ignored != "" || !duty().includes(&b.Entry) {
+			continue
+		}
+
+		summary, _ := score.DecodeSummary(b.Grounds)
+		points, failed := lists.engine.Recheck(ctx, b.Prefix.Addr(), summary.Lists)
+		if withoutKey := lists.withoutKey.Load(); withoutKey != nil {
+			failed = append(failed, *withoutKey...)
+		}
+		p.driver.Submit(engine.Recheck{Block: b.Entry, Points: points, Failed: failed})
+		if !task.Sleep(ctx, recheckPause) {
+			return
+		}
+	}
+}
+
+// recheckDuty tells which blocks this node rechecks in one round.
+type recheckDuty struct {
+	self       string
+	rechecking []string // peers that recheck their own blocks
+	sharing    []string // nodes that divide the remaining blocks, including this one; sorted
+}
+
+// findRecheckDuty asks the peers which of them can recheck the same blocks as this node.
+func (p *Pipeline) findRecheckDuty(ctx context.Context) recheckDuty {
+	c := p.opts.Cluster
+	self := c.Peers().Node
+	duty := recheckDuty{self: self, rechecking: c.RecheckingPeers(), sharing: []string{self}}
+
+	profile := p.opts.DNSLists.RecheckProfile()
+	for _, reply := range c.Ask(ctx, cluster.BlockRequest{Rechecks: true}) {
+		if reply.Err == nil && reply.RecheckProfile == profile {
+			duty.sharing = append(duty.sharing, reply.Node)
+		}
+	}
+	slices.Sort(duty.sharing)
+	return duty
+}
+
+func (d recheckDuty) includes(b *block.Entry) bool {
+	if slices.Contains(d.rechecking, b.Origin) {
+		return false
+	}
+	turn := crc32.ChecksumIEEE(b.Prefix.Addr().AsSlice()) % uint32(len(d.sharing))
+	return b.Origin == d.self || d.sharing[turn] == d.self
+}
+
+// RecheckProfile returns a hash of the lists, their health and the suspended peers. A node leaves a block only to a
+// peer with the same profile, because any other may be unable to lift it.
+func (l *DNSLists) RecheckProfile() uint32 {
+	parts := l.opts.Table.Suspended()
+	if l.engine != nil {
+		for _, z := range l.engine.Status().Zones {
+			if z.ConfirmOnly {
+				continue
+			}
+			hasBudget := 2*z.BudgetLeft >= z.DailyBudget
+			parts = append(parts, fmt.Sprint(z.Zone, z.IPv4.State, z.IPv6.State, z.Unresponsive, hasBudget))
+		}
+	}
+	slices.Sort(parts)
+	return crc32.ChecksumIEEE(fmt.Append(nil, parts))
+}

@@ -1,0 +1,60 @@
+package pipeline_test
+
+import (
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/parse/maillog"
+)
+
+// TestLoadsStateOfRelease0135 opens a state file that the release wrote from generated log lines of Postfix and
+// Dovecot. The expected values are those that its why command reported.
+//
+//	198.18.1.1   is blocked for failed logins
+//	198.18.2.1   is blocked for unknown recipients, and so is 2001:db8:2::/64
+//	198.18.3.1   was blocked for unknown recipients, until an operator unblocked it
+//	198.18.4.1   has tried too few unknown recipients for a block
+//	203.0.113.8  is blocked manually
+//	203.0.113.9  is allowlisted
+func TestLoadsStateOfRelease0135(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		then := time.Date(2027, 1, 5, 10, 27, 30, 0, time.UTC)
+		time.Sleep(time.Until(then))
+		agent := openFixture(t, "testdata/state-0.13.5.db.gz")
+
+		checkDrops(t, agent, then, map[string]bool{
+			"198.18.1.1":    true,
+			"198.18.2.1":    true,
+			"2001:db8:2::7": true,
+			"198.18.3.1":    false,
+			"198.18.4.1":    false,
+			"203.0.113.8":   true,
+		})
+		if t.Failed() {
+			return
+		}
+
+		forLogins := decideAddr(agent, "198.18.1.1", then)
+		checkReason(t, &forLogins, "brute force, 105 points: 7 failed logins with new names [wrong-login] +105")
+		if forLogins.Scope != block.ScopeAll {
+			t.Errorf("the block for failed logins has the scope %s, want %s", forLogins.Scope, block.ScopeAll)
+		}
+
+		forGuesses := decideAddr(agent, "2001:db8:2::7", then)
+		checkReason(t, &forGuesses, "dictionary attack, 100 points: 10 unknown recipients [unknown-recipient] +100")
+		checkStoredEvidence(t, agent, "198.18.2.1", true)
+
+		status, _ := agent.LookupScore(netip.MustParseAddr("198.18.4.1"), then)
+		if got, want := int(status.Evidence.Counts[maillog.UnknownRecipient]), 4; got != want {
+			t.Errorf("198.18.4.1 has %d unknown recipients, want %d", got, want)
+		}
+
+		if allowed := netip.MustParseAddr("203.0.113.9"); !agent.Engine.IsAllowlisted(allowed, then) {
+			t.Errorf("IsAllowlisted(%s) = false, want true", allowed)
+		}
+	})
+}
