@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"golang.org/x/text/encoding"
+	"golang.org/x/text/encoding/unicode"
 )
 
 // writeRotatedLogs writes three days of logs as logrotate leaves them. In each hour, the client 198.18.0.HOUR has one
@@ -122,6 +124,41 @@ func TestReplayMergesOverlappingLogs(t *testing.T) {
 	// Each failure has one line in mail.log, and one and a blank line in dovecot.log. The file "words" has two lines.
 	result = replayFiles(t, append([]string{"-o", "json"}, files...)...)
 	wantText(t, result.stdout, fmt.Sprintf(`"lines":%d,`, 3*failedLogins+2))
+}
+
+// PowerShell's > operator writes UTF-16 with CRLF, and Notepad may add a byte order mark to UTF-8.
+func TestReplayReadsLogWithByteOrderMark(t *testing.T) {
+	const line = "2026-03-01T10:00:00Z mx1 postfix/smtpd[7]: NOQUEUE: reject: RCPT from unknown[198.18.0.1]: " +
+		"550 5.1.1 <jörg@example.org>: Recipient address rejected: User unknown in local recipient table; " +
+		"from=<a@example.net> to=<jörg@example.org> proto=ESMTP helo=<h>\r\n"
+	const lines = 1000 // more than one buffer
+	text := strings.Repeat(line, lines)
+
+	path := writeTempFile(t, "log", text)
+	want := replayFiles(t, "--events", path)
+	if n := strings.Count(want.stdout, "unknown_recipient"); n != lines {
+		t.Fatalf("the log without a byte order mark has %d events, want %d", n, lines)
+	}
+
+	for name, enc := range map[string]encoding.Encoding{
+		"UTF-8":    unicode.UTF8BOM,
+		"UTF-16LE": unicode.UTF16(unicode.LittleEndian, unicode.UseBOM),
+		"UTF-16BE": unicode.UTF16(unicode.BigEndian, unicode.UseBOM),
+	} {
+		t.Run(name, func(t *testing.T) {
+			encoded, err := enc.NewEncoder().String(text)
+			if err != nil {
+				t.Fatal(err)
+			}
+			writeFile(t, path, encoded)
+
+			got := replayFiles(t, "--events", path)
+			got.wantExit(t, 0)
+			if diff := cmp.Diff(want.stdout, got.stdout); diff != "" {
+				t.Errorf("events mismatch (-want +got):\n%s", diff)
+			}
+		})
+	}
 }
 
 func TestReplayRejectsUnsupportedFileFormats(t *testing.T) {

@@ -65,7 +65,8 @@ func (l *Log) readHead(ctx context.Context) error {
 	return nil
 }
 
-// decode returns the decompressed text of the log from its start. If all lines end in CR alone, it converts them.
+// decode returns the decompressed text of the log from its start. A byte order mark selects its encoding. If all lines
+// end in CR alone, it converts them.
 func (l *Log) decode(ctx context.Context) (*bufio.Reader, error) {
 	raw := l.stream
 	name := l.Name
