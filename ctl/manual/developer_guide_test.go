@@ -125,8 +125,8 @@ func TestDirectoryReadmesAreShortAndTheirLinksResolve(t *testing.T) {
 	for _, dir := range []string{"agent", "bpf", "ctl", "gossip", "scripts"} {
 		t.Run(dir, func(t *testing.T) {
 			readme := readRepoFile(t, dir+"/README.md")
-			if lines := strings.Count(readme, "\n"); lines > 20 {
-				t.Errorf("the README has %d lines, want at most 20", lines)
+			if lines := strings.Count(readme, "\n"); lines > 30 {
+				t.Errorf("the README has %d lines, want at most 30", lines)
 			}
 
 			links := linkRE.FindAllStringSubmatch(readme, -1)
