@@ -79,7 +79,7 @@ type Update struct {
 	Hits       int16 // negative if accepted mail was rejected afterwards
 	IsBounce   bool  // the misses are those of bounces or callouts
 	IsDeferred bool  // they have got a 4xx reply
-	_          bool  // only release 0.9.0 uses it
+	_          bool  // unused, but part of the message format
 	Traits
 }
 
@@ -144,7 +144,7 @@ type Ledger struct {
 	Site       SiteAtMiss
 	recipients []uint32 // the latest ones that have counted
 	unsentHits int
-	isStored   bool // the state file has it
+	isStored   bool // the state file has it, or gets it with the next Save
 	Awaited    int  // accepted messages whose first recipient has not been logged
 }
 

@@ -79,7 +79,7 @@ func Decide(f *Facts) Decision {
 		return Decision{HalfExist, Large}
 	case !f.IsExceeded() && !isSizeInDoubt:
 		return Decision{AwaitsMiss, size}
-	case f.IsFrozen() && f.MayBeFirewalled(): // a login or an older peer has lifted its firewall
+	case f.IsFrozen() && f.MayBeFirewalled(): // a login has lifted its firewall
 		return Decision{FirewallResumed, size}
 	case !f.Has(VerifiedName) && f.Name == NamePending:
 		return Decision{AwaitsName, size}

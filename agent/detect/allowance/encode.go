@@ -12,8 +12,8 @@ import (
 // because all fields have a fixed size. IPv4 addresses are mapped.
 
 // KeyPrefix begins the keys of the state file. It is followed by siteKey or by a client, whose value has its Counts,
-// the hashes of its recipients, and its SiteAtMiss. Release 0.10.0 ignores that, because it is shorter than a hash.
-// legacy.go has further keys.
+// the hashes of its recipients, and its SiteAtMiss. The number of hashes is not stored, so a SiteAtMiss must be shorter
+// than a hash. It may be missing.
 const KeyPrefix = "allowance/"
 
 const siteKey = "site"
@@ -33,7 +33,7 @@ func (t *Table) Save(put func(name string, value []byte)) {
 		switch l := t.shardOf(client)[client]; {
 		case l == nil:
 			put(KeyPrefix+client.String(), nil)
-		case l.isStored || t.savesAll || t.hasLegacy || l.isWorthSaving():
+		case l.isStored || l.isWorthSaving():
 			put(KeyPrefix+client.String(), encode(&l.Counts, l.recipients, l.Site))
 			l.isStored = true
 		}
@@ -44,17 +44,18 @@ func (t *Table) Save(put func(name string, value []byte)) {
 		put(KeyPrefix+siteKey, encode(&t.site))
 		t.isSiteUnsaved = false
 	}
-	if t.hasLegacy {
-		t.deleteLegacy(put)
+
+	for _, key := range t.obsoleteKeys {
+		put(KeyPrefix+key, nil)
 	}
-	t.hasLegacy, t.savesAll = false, false
+	t.obsoleteKeys = nil
 }
 
 // ForceSave makes the next Save also write the ledgers that are not worth saving at other times.
 func (t *Table) ForceSave() {
-	t.savesAll = true
 	for client, l := range t.All() {
 		if !l.isStored {
+			l.isStored = true
 			t.unsaved[client] = true
 		}
 	}
@@ -81,7 +82,7 @@ func (t *Table) Restore(saved map[string][]byte) (err error) {
 		_, siteErr := binary.Decode(data, binary.LittleEndian, &t.site)
 		err = cmp.Or(err, siteErr)
 	}
-	return cmp.Or(err, t.restoreLegacy(saved))
+	return cmp.Or(err, t.migrate(saved))
 }
 
 func (t *Table) restoreLedger(client netip.Prefix, data []byte) error {
@@ -95,7 +96,7 @@ func (t *Table) restoreLedger(client netip.Prefix, data []byte) error {
 
 	l.recipients = make([]uint32, len(data[n:])/4)
 	size, _ := binary.Decode(data[n:], binary.LittleEndian, l.recipients) // the data is long enough
-	_, _ = binary.Decode(data[n+size:], binary.LittleEndian, &l.Site)     // release 0.10.0 does not write it
+	_, _ = binary.Decode(data[n+size:], binary.LittleEndian, &l.Site)     // it may be missing
 	t.shardOf(client)[client] = l
 	return nil
 }

@@ -73,3 +73,28 @@ func TestCorruptSiteMailIsReported(t *testing.T) {
 		t.Error("Restore accepts a truncated value, want an error")
 	}
 }
+
+// stop returns the state file of an agent that has stopped.
+func (t *Table) stop() stateFile {
+	saved := stateFile{}
+	t.ForceSave()
+	t.Save(saved.put)
+	return saved
+}
+
+func TestStopSavesASmallLedgerExactly(t *testing.T) {
+	table := newTable()
+	want := table.add(Update{Misses: 10}, 0).Counts
+	table.Save(stateFile{}.put)
+
+	if got := table.stop().restore(t).Get(client, t0); got == nil || got.Counts != want {
+		t.Errorf("restored %+v, want %+v", got, want)
+	}
+}
+
+// Restore derives the number of recipients from the length of the value.
+func TestSiteAtMissIsShorterThanAHash(t *testing.T) {
+	if size := len(encode(SiteAtMiss{})); size == 0 || size >= 4 {
+		t.Errorf("a SiteAtMiss takes %d bytes, want fewer than the hash of a recipient", size)
+	}
+}

@@ -34,8 +34,7 @@ type Table struct {
 
 	unsaved       map[netip.Prefix]bool // clients whose ledger has changed, or is deleted
 	isSiteUnsaved bool
-	hasLegacy     bool // the state file has the shards of legacy.go
-	savesAll      bool // see ForceSave
+	obsoleteKeys  []string // keys that the next Save deletes, without KeyPrefix
 }
 
 // NewTable returns an empty Table. day is the length of a day, which only tests shorten.

@@ -81,9 +81,9 @@ func TestOnlyMailSinceTheAttackBeganIsCompared(t *testing.T) {
 		hasStarted bool
 		want       bool
 	}{
-		"typo":                       {1, true, false},
-		"attack":                     {2 * fewMisses, true, true},
-		"attack under release 0.9.0": {2 * fewMisses, false, false},
+		"typo":                        {1, true, false},
+		"attack":                      {2 * fewMisses, true, true},
+		"attack without a comparison": {2 * fewMisses, false, false},
 	} {
 		table := newTable()
 		l := table.Get(client, t0)
@@ -121,11 +121,5 @@ func TestWhichAttacksAreDirect(t *testing.T) {
 		if l.Site.IsDirect != tt.want {
 			t.Errorf("%s: IsDirect = %t, want %t", name, l.Site.IsDirect, tt.want)
 		}
-	}
-}
-
-func TestRelease0100IgnoresTheStoredSite(t *testing.T) {
-	if size := len(encode(SiteAtMiss{})); size == 0 || size >= 4 {
-		t.Errorf("a SiteAtMiss takes %d bytes, want fewer than the hash of a recipient", size)
 	}
 }

@@ -1,6 +1,8 @@
 package allowance
 
 import (
+	"encoding/hex"
+	"maps"
 	"testing"
 	"time"
 )
@@ -30,12 +32,63 @@ func upgrade(t *testing.T, old *legacyLedger) *Table {
 	return saved.restore(t)
 }
 
-// stop returns the state file of an agent that has stopped.
-func (t *Table) stop() stateFile {
-	saved := stateFile{}
-	t.ForceSave()
-	t.Save(saved.put)
-	return saved
+// legacyShard returns a shard of release 0.9.0. It has the client's ledger, with too few misses to be worth saving.
+func legacyShard(t *testing.T) []byte {
+	t.Helper()
+	shard, err := hex.DecodeString("00000000000000000000ffffc0000207" + "20" + // 192.0.2.7/32
+		"0000000000f08e40" + "0000000000002440" + // 990 left and 10 used
+		"0a000000" + "f6ffffff" + // 10 misses without hits or bounces
+		"c07ba56900000000" + "c07ba56900000000" + // grows from t0, and was updated then
+		"000000000000000000000000000000000000000000000000" + "00000000" + // never exceeded or firewalled
+		"00" + "0000000000000000" + "0000000000000000000000000000" + // no traits, domains or history
+		"0100" + "07000000") // one recipient
+	if err != nil {
+		t.Fatal(err)
+	}
+	return shard
+}
+
+func TestShardsAreConverted(t *testing.T) {
+	stored := newTable()
+	stored.add(Update{Recipient: 7, Misses: 1}, 0)
+	stored.add(Update{Misses: 9}, 0)
+	ledger := stored.stop()[client.String()]
+	exact := stored.Get(client, t0).Counts
+
+	converted := newLegacyLedger(10).toCounts()
+	const other = "192.0.2.8/32"
+	for name, tt := range map[string]struct {
+		saved stateFile
+		want  Counts
+	}{
+		"release 0.9.0":            {stateFile{"07": legacyShard(t)}, converted},
+		"release 0.13.5":           {stateFile{"07": legacyShard(t), "copy": {1}, client.String(): ledger}, exact},
+		"unblock after a rollback": {stateFile{"07": legacyShard(t), "copy": {1}, other: ledger}, converted},
+	} {
+		start := func(when string) *Table {
+			table := tt.saved.restore(t)
+			l := table.Get(client, t0)
+			if l == nil || l.Counts != tt.want || !l.HasCounted(7) {
+				t.Errorf("%s, %s: the ledger is %+v, want %+v and the recipient 7", name, when, l, tt.want)
+			}
+			if n := len(maps.Collect(table.All())); n != 1 {
+				t.Errorf("%s, %s: there are %d ledgers, want 1", name, when, n)
+			}
+			return table
+		}
+
+		start("at the first start").Save(stateFile{}.put)
+
+		table := start("after the first save was lost")
+		table.Save(tt.saved.put)
+		if len(tt.saved) != 1 {
+			t.Errorf("%s: Save leaves %v, want only the key of the client", name, tt.saved)
+		}
+
+		for _, table := range []*Table{table, start("after the first save")} {
+			table.Save(func(key string, _ []byte) { t.Errorf("%s: a later Save writes %s, want no write", name, key) })
+		}
+	}
 }
 
 func TestUpgradeShrinksNoAllowance(t *testing.T) {
@@ -73,16 +126,6 @@ func TestUpgradeKeepsFirewall(t *testing.T) {
 	if !l.IsFrozen() || !l.MayBeFirewalled() || l.Size() != Medium {
 		t.Errorf("IsFrozen = %t, MayBeFirewalled = %t and Size = %g, want true, true and %d",
 			l.IsFrozen(), l.MayBeFirewalled(), l.Size(), Medium)
-	}
-}
-
-func TestStopSavesASmallLedgerExactly(t *testing.T) {
-	table := newTable()
-	want := table.add(Update{Misses: 10}, 0).Counts
-	table.Save(stateFile{}.put)
-
-	if got := table.stop().restore(t).Get(client, t0); got == nil || got.Counts != want {
-		t.Errorf("restored %+v, want %+v", got, want)
 	}
 }
 
