@@ -22,7 +22,6 @@ const (
 type recordSet struct {
 	shards     [numShards]map[netip.Prefix]record
 	unsaved    [numShards]bool
-	isLegacy   [numShards]bool // the state file has the shard in the format of release 0.5.0
 	lastExpiry time.Time
 }
 

@@ -158,6 +158,8 @@ type Schedule struct {
 
 	dailyConnections    int // of all daily trials together
 	missedAttemptsUntil time.Time
+
+	obsoleteKeys []string // keys of the state file that the next Save deletes
 }
 
 // New returns an empty Schedule. Its pauses are divided by speedup, which is 1 except in tests.

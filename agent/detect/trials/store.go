@@ -14,7 +14,8 @@ import (
 )
 
 // This file saves the records of a Schedule in the state file, so that a restart neither ends a trial nor shortens a
-// pause. Each shard has its own key. Its value is a version byte followed by the records, in little endian.
+// pause. Each shard has four keys: one for its records, and one for each optional part of a record. Each value is a
+// version byte followed by a sequence of structs, in little endian.
 
 // A storedRecord is the fixed-size part of a record. It is followed by Names hashes of four bytes each.
 type storedRecord struct {
@@ -29,13 +30,12 @@ type storedRecord struct {
 	Trials, Names                   uint16
 }
 
-// A storedExtension holds the fields that a record has had since release 0.8.0, if any of them is set. Its shards have
-// other keys, so that earlier releases can still read the records.
+// A storedExtension is an optional part of a record. It is stored if any of its fields is set.
 type storedExtension struct {
 	Addr         [16]byte
 	Bits         uint8
 	TriesAccount bool
-	_            uint8 // releases 0.8.0 and 0.9.0 count unused trials here
+	_            uint8 // unused, and not always zero
 
 	// These fields are for the daily trials.
 	Next, End int64 // Unix milliseconds
@@ -43,10 +43,10 @@ type storedExtension struct {
 	Outcome   Outcome
 	Offence   maillog.Kind
 	Messages  int32
-	Backlog   int32 // release 0.8.0 has the rest of a client's allowance here
+	Backlog   int32
 }
 
-// A storedDay is like a storedExtension, for the fields of release 0.9.0.
+// A storedDay is an optional part of a record. It is stored for a client that has delivered mail or has a Past.
 type storedDay struct {
 	Addr      [16]byte
 	Bits      uint8
@@ -54,23 +54,12 @@ type storedDay struct {
 	CreatedAt int64 // Unix milliseconds
 }
 
-// A storedAttempts is like a storedExtension, for a client that has not retried. The clients of releases up to 0.9.0
-// have none, so they keep the trial that they were promised.
+// A storedAttempts is an optional part of a record. It is stored for a client that has not retried.
 type storedAttempts struct {
 	Addr  [16]byte
 	Bits  uint8
 	Drops uint8
 	Last  int64 // Unix milliseconds
-}
-
-// A legacyRecord is a record of release 0.5.0. Its shards have other keys, so that a downgrade finds no invalid ones.
-type legacyRecord struct {
-	Addr [16]byte
-	Bits uint8
-	Past
-	WasLifted                bool
-	Blocks, Trials, NewNames uint8
-	Until, Next              int64
 }
 
 const storeVersion = 1
@@ -81,7 +70,6 @@ func shardKey(n int) string     { return fmt.Sprintf("probation/%02x", n) }
 func extensionKey(n int) string { return fmt.Sprintf("probation-ext/%02x", n) }
 func dayKey(n int) string       { return fmt.Sprintf("probation-day/%02x", n) }
 func attemptsKey(n int) string  { return fmt.Sprintf("probation-attempts/%02x", n) }
-func legacyKey(n int) string    { return fmt.Sprintf("trials/%02x", n) }
 
 func (r *record) stored(p netip.Prefix) storedRecord {
 	return storedRecord{
@@ -129,13 +117,13 @@ func (s *Schedule) Save(put func(name string, value []byte)) {
 			put(dayKey(n), days)
 			put(attemptsKey(n), attempts)
 		}
-		if s.records.isLegacy[n] {
-			put(legacyKey(n), nil)
-		}
 	}
-
 	clear(s.records.unsaved[:])
-	clear(s.records.isLegacy[:])
+
+	for _, key := range s.obsoleteKeys {
+		put(key, nil)
+	}
+	s.obsoleteKeys = nil
 }
 
 func encodeShard(shard map[netip.Prefix]record) (records, extensions, days, attempts []byte) {
@@ -166,20 +154,17 @@ func appendStored(shard []byte, value any) []byte {
 
 // Restore loads the shards that Save wrote, and continues their trials. The saved callback returns a shard by name, or
 // nil if it is missing. If a shard is corrupt, Restore skips the rest of it, loads the others and returns an error. The
-// next Save replaces corrupt and legacy shards.
+// next Save replaces corrupt shards.
 func (s *Schedule) Restore(saved func(name string) []byte) (err error) {
 	for n := range numShards {
-		legacy := saved(legacyKey(n))
-
-		currentErr := s.restoreShard(saved(shardKey(n)), readRecord)
-		legacyErr := s.restoreShard(legacy, readLegacyRecord)
+		recordErr := s.restoreShard(saved(shardKey(n)), readRecord)
+		isMigrated, migrateErr := s.migrateShard(n, saved)
 		extensionErr := s.restoreShard(saved(extensionKey(n)), s.readExtension)
 		dayErr := s.restoreShard(saved(dayKey(n)), s.readDay)
 		attemptsErr := s.restoreShard(saved(attemptsKey(n)), s.readAttempts)
-		shardErr := cmp.Or(currentErr, legacyErr, extensionErr, dayErr, attemptsErr)
+		shardErr := cmp.Or(recordErr, migrateErr, extensionErr, dayErr, attemptsErr)
 
-		s.records.isLegacy[n] = legacy != nil
-		s.records.unsaved[n] = legacy != nil || shardErr != nil
+		s.records.unsaved[n] = isMigrated || shardErr != nil
 		err = cmp.Or(err, shardErr)
 	}
 	return err
@@ -201,7 +186,7 @@ func (s *Schedule) restoreShard(data []byte, read func(io.Reader) (netip.Prefix,
 		}
 
 		if r.until.IsZero() {
-			continue // an earlier release has deleted the record, and left its extension
+			continue // an optional part without its record
 		}
 
 		s.records.put(client, r)
@@ -282,24 +267,6 @@ func (s *Schedule) readAttempts(in io.Reader) (netip.Prefix, record, error) {
 	r, _ := s.records.get(client)
 	r.attempts = attempts{last: time.UnixMilli(stored.Last), drops: int(stored.Drops)}
 	return client, r, err
-}
-
-// readLegacyRecord converts a record of release 0.5.0, which counted trials and login names instead of points. It keeps
-// the time of the next trial. For an unknown client, each trial or each name, whichever are more, counts as one Budget.
-func readLegacyRecord(in io.Reader) (netip.Prefix, record, error) {
-	var stored legacyRecord
-	err := binary.Read(in, binary.LittleEndian, &stored)
-
-	r := record{
-		Past:     stored.Past,
-		until:    time.UnixMilli(stored.Until),
-		trials:   int(stored.Trials),
-		pauseEnd: time.UnixMilli(stored.Next),
-	}
-	if !r.isKnown() {
-		r.pausePoints = Budget * float64(max(stored.Trials, stored.NewNames))
-	}
-	return storedPrefix(stored.Addr, stored.Bits), r, err
 }
 
 func storedPrefix(addr [16]byte, bits uint8) netip.Prefix {

@@ -1,9 +1,7 @@
 package trials
 
 import (
-	"encoding/binary"
 	"errors"
-	"maps"
 	"net/netip"
 	"testing"
 	"time"
@@ -83,7 +81,7 @@ func TestRecordsAreRestored(t *testing.T) {
 	}
 }
 
-// After a rollback, release 0.7.0 may delete a record, but leaves its extension.
+// A state file can have an extension whose record has been deleted.
 func TestExtensionWithoutRecordIsIgnored(t *testing.T) {
 	client := clientNumber(1)
 	s := New(1)
@@ -139,53 +137,6 @@ func TestRecordsExpire(t *testing.T) {
 			t.Errorf("after %d days, the record is kept: %t, want %t", tt.days, found, tt.want)
 		}
 	}
-}
-
-// The first start reads a shard in the format of an earlier release, and the second start its conversion.
-func TestLegacyShardIsConverted(t *testing.T) {
-	client := clientNumber(1)
-	b := &Block{Client: client, Prefix: client, Since: t0, Until: t0.AddDate(0, 0, 3)}
-	next := t0.Add(5 * time.Hour)
-	old := legacyRecord{
-		Addr:   client.Addr().As16(),
-		Bits:   32,
-		Trials: 2,
-		Until:  b.Until.UnixMilli(),
-		Next:   next.UnixMilli(),
-	}
-
-	key := legacyKey(shardOf(client))
-	saved := map[string][]byte{}
-	saved[key], _ = binary.Append([]byte{storeVersion}, binary.LittleEndian, old)
-
-	for start := range 2 {
-		s := New(1)
-		if err := s.Restore(func(name string) []byte { return saved[name] }); err != nil {
-			t.Fatalf("start %d: Restore: %v", start, err)
-		}
-		if got := s.Status(b, Past{}, t0); got.Trials != 2 || !got.Next.Equal(next) {
-			t.Errorf("start %d: the status is %+v, want 2 trials and the next at %v", start, got, next)
-		}
-
-		maps.Copy(saved, save(s))
-		if saved[key] != nil {
-			t.Errorf("start %d: after Save, %s is still stored, want it deleted", start, key)
-		}
-		if again := save(s); len(again) != 0 {
-			t.Errorf("start %d: a second Save writes %d shards, want none", start, len(again))
-		}
-	}
-}
-
-func TestLegacyTrialsLengthenPauseOfUnknownClient(t *testing.T) {
-	c := clientAfter(t, unknown, basePause)
-	old := legacyRecord{Addr: c.block.Client.Addr().As16(), Bits: 32, Trials: 2, Until: c.block.Until.UnixMilli()}
-	c.state[legacyKey(shardOf(c.block.Client))] = appendStored(nil, old)
-	c.restart()
-
-	c.connect(smtp)
-	c.offend(guess())
-	check(t, "pause after the third trial", c.pause(), pauseFor(3*Budget))
 }
 
 func TestInvalidShardIsReported(t *testing.T) {
