@@ -25,11 +25,10 @@ import (
 // report and the dns.own_hook program.
 
 const (
-	statusStateKey = "reputation"
-	// historyStateKey is the state file key of the listing history. Version 0.1.0 ignores this key but preserves it.
-	historyStateKey    = "own_past"
-	maxListingWarnings = 5 // limit on the number of listings that get their own status warning
-	dailyBudgetDivisor = 4 // scheduled checks use at most a quarter of a DNSBL's daily query budget
+	statusStateKey     = "reputation" // state file key of the statuses and events
+	historyStateKey    = "own_past"   // state file key of the listing history
+	maxListingWarnings = 5            // limit on the number of listings that get their own status warning
+	dailyBudgetDivisor = 4            // scheduled checks use at most a quarter of a DNSBL's daily query budget
 )
 
 // awaitListsDelay is the pause while no DNSBL is known. It also gives the agent time to read the mail server's

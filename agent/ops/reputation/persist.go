@@ -14,10 +14,8 @@ import (
 // the state file:
 //
 //   - The state holds the current status of each address on each DNSBL, and a year of events, such as the start of a
-//     listing. Its format is that of version 0.1.0.
+//     listing.
 //   - The history holds the periods in which addresses were monitored or listed, for many years (history_encoding.go).
-//
-// Version 0.1.0 kept no history, so the migrate functions reconstruct one from its state.
 
 const stateVersion = 1
 
@@ -34,14 +32,7 @@ func (c *Checker) load(addrs []netip.Addr, now time.Time) {
 		c.opts.Log.Warn("cannot restore part of the listing history from the state file; keeping the rest", "lines", n)
 	}
 	saved := c.decodeState()
-
-	// Import the events that the history does not cover. After an upgrade from version 0.1.0, that is all of them. If
-	// the agent was downgraded for a while, it is those since then.
-	completeUntil := c.history.lastResponseTime()
-	if len(c.opts.SavedHistory) == 0 {
-		c.history.migrateResponses(&saved, now)
-	}
-	c.history.migrateListings(&saved, completeUntil, now)
+	c.migrate(&saved, now)
 
 	// Restore the status of each address. One without a plausible last query is checked at once.
 	savedAddresses := map[netip.Addr]OwnAddress{}
@@ -87,80 +78,6 @@ func (c *Checker) decodeState() (saved savedState) {
 		return savedState{}
 	}
 	return saved
-}
-
-// migrateResponses derives the periods in which addresses were monitored and DNSBLs responded from a state file of
-// version 0.1.0. That version did not record its downtime, so the periods have no gaps.
-func (h *historyStore) migrateResponses(saved *savedState, now time.Time) {
-	for _, own := range saved.Addresses {
-		for _, status := range own.Lists {
-			isConclusive := status.Result != dnslist.Unknown && status.Result != dnslist.NoIPv6
-			if !isConclusive || !own.Address.IsValid() || !isPlausiblePeriod(status.Since, status.Checked, now) {
-				continue
-			}
-
-			record := h.ensureMonitored(own.Address, status.Since)
-			record.MonitoredPeriods[0].From = minTime(record.MonitoredPeriods[0].From, status.Since)
-
-			// Each DNSBL gets a single period, which each of its results widens.
-			if periods := h.responsePeriodsByZone[status.List]; len(periods) == 0 {
-				h.responsePeriodsByZone[status.List] = []Period{{From: status.Since, Until: status.Checked}}
-			} else {
-				periods[0].From = minTime(periods[0].From, status.Since)
-				periods[0].Until = maxTime(periods[0].Until, status.Checked)
-			}
-		}
-	}
-}
-
-// migrateListings imports DNSBL listings from saved events into the history. It skips events that are not newer than
-// completeUntil, the time up to which the history is complete.
-func (h *historyStore) migrateListings(saved *savedState, completeUntil, now time.Time) {
-	// Replay the events, which are ordered oldest first.
-	withNewListings := map[*addressRecord]bool{}
-	for _, event := range saved.Events {
-		isValid := event.Address.IsValid() && isPlausiblePeriod(event.Time, event.Time, now)
-		if !isValid || !event.Time.After(completeUntil) {
-			continue
-		}
-
-		record := h.ensureMonitored(event.Address, event.Time)
-		if open := record.openListing(event.List); open != nil {
-			open.Until = maxTime(open.From, event.Time)
-			open.Open = event.What != Delisted
-		} else if event.What == Listed {
-			withNewListings[record] = true
-			h.addListing(record, Listing{
-				List:  event.List,
-				From:  event.Time,
-				Until: event.Time,
-				Open:  true,
-				Codes: event.Codes,
-				Words: truncateDescription(event.Words),
-			})
-		}
-	}
-
-	// A listing that has not ended lasts until its last confirmation.
-	for _, own := range saved.Addresses {
-		record := h.addresses[own.Address]
-		if record == nil {
-			continue
-		}
-		for _, status := range own.Lists {
-			open := record.openListing(status.List)
-			if open != nil && status.Result == dnslist.Listed && isPlausiblePeriod(status.Since, status.Checked, now) {
-				open.Until = maxTime(open.Until, status.Checked)
-			}
-		}
-	}
-
-	// Discard the imported listings that were never confirmed.
-	for record := range withNewListings {
-		h.deleteListings(record, func(l Listing) bool {
-			return l.From.After(completeUntil) && l.Until.Sub(l.From) < confirmationDelay
-		})
-	}
 }
 
 // restoreCleanStatuses completes the saved statuses of addr, which was last checked at checkedAt. Clean statuses are
