@@ -32,10 +32,10 @@ type Counter struct {
 type Reporter struct {
 	// NodeHash has the key of the node on which the user complained. It outlasts a change of the cluster key.
 	NodeHash uint64 `json:"r"`
-	// ClusterHash is the same on all nodes. It is zero without a cluster, and in the state of releases up to 0.10.0.
+	// ClusterHash is the same on all nodes. It is zero without a cluster, and a stored complaint may lack it.
 	//
-	// It changes with the cluster key, and with an upgrade from 0.10.0. A user who complains on one node before such a
-	// change, and on another node after it, can therefore count twice.
+	// It changes with the cluster key. A user who complains on one node before such a change, and on another node after
+	// it, can therefore count twice.
 	ClusterHash uint64 `json:"c,omitempty"`
 }
 
@@ -49,7 +49,7 @@ type complaintRecord struct {
 	Reporter
 	At     time.Time `json:"t"`
 	Weight float64   `json:"w"`
-	// SubmittedAt is by the clock of the node on which the user complained. Releases up to 0.11.0 omit it.
+	// SubmittedAt is by the clock of the node on which the user complained. A stored complaint may lack it.
 	SubmittedAt time.Time `json:"s,omitzero"`
 }
 

@@ -23,10 +23,6 @@ const (
 	sourceKeyPrefix     = "complaints/"      // followed by the source; the value is a savedSource
 	queueKey            = "complaint queue"  // the value is a savedQueue
 	userEstimatorKey    = "readers"
-
-	// Releases up to 0.13.5 keep all sources in these two records.
-	legacyComplaintsKey = "complaints"
-	legacyHistoryKey    = "complaint history"
 )
 
 // savedSource is the record of the complaints about one source.
@@ -37,7 +33,6 @@ type savedSource struct {
 
 // savedQueue is the value of queueKey.
 type savedQueue struct {
-	Pending  []submission             `json:"pending,omitempty"` // only from releases up to 0.13.5
 	Rejected []control.RejectedReport `json:"rejected,omitempty"`
 }
 
@@ -142,14 +137,10 @@ func (in *Inbox) decodeRecord(key string, value []byte, target any) bool {
 // restoreQueue queues the saved submissions. They start again with a search of the local log.
 func (in *Inbox) restoreQueue() {
 	var queue savedQueue
-	if in.decodeRecord(queueKey, in.opts.State.TakePersistedValue(queueKey), &queue) {
+	value := in.opts.State.TakePersistedValue(queueKey)
+	if in.decodeRecord(queueKey, value, &queue) {
 		in.stats.Rejected = queue.Rejected
-		in.rejectedChanged = len(queue.Pending) > 0 // they move to records of their own
-		for _, s := range queue.Pending {
-			pending := newPending(s)
-			in.queue = append(in.queue, pending)
-			in.storeLocked(pending)
-		}
+		in.migrateQueue(value)
 	}
 
 	records := in.opts.State.TakePersistedValues(submissionKeyPrefix)
@@ -175,20 +166,9 @@ func (in *Inbox) restoreCounter() {
 			history[source] = saved.History
 		}
 	}
-
-	// Both formats exist only after a rollback, and then the legacy records are newer.
-	hasLegacyRecords := false
-	for key, target := range map[string]any{legacyComplaintsKey: &complaints, legacyHistoryKey: &history} {
-		if in.decodeRecord(key, state.TakePersistedValue(key), target) {
-			hasLegacyRecords = true
-			state.Put(key, nil)
-		}
-	}
+	in.migrateSources(complaints, history)
 
 	in.opts.Counter.load(complaints, history, in.trustedNow())
-	if hasLegacyRecords {
-		in.opts.Counter.markAllUnsaved()
-	}
 	in.opts.Counter.Forget(state.PendingScoreResets()) // the unblocks just before a crash
 }
 

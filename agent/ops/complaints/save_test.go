@@ -1,9 +1,7 @@
 package complaints
 
 import (
-	"encoding/json"
 	"fmt"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"testing"
@@ -204,40 +202,6 @@ func TestCommitWritesOnlyTheNewComplaint(t *testing.T) {
 		if size > 1000 {
 			t.Errorf("the commit has %d bytes, want at most 1000", size)
 		}
-	})
-}
-
-func TestRecordsOfEarlierReleasesAreConverted(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		node := newNode(t, nil, sharing)
-		hoursAgo := func(hours time.Duration) []byte {
-			encoded, _ := json.Marshal(time.Now().Add(-hours * time.Hour))
-			return encoded
-		}
-		state := node.options.State
-		state.Put("complaints", fmt.Appendf(nil,
-			`{"45.9.20.7/32":[{"r":1,"t":%s,"w":1},{"r":2,"t":%s,"w":1}]}`, hoursAgo(25), hoursAgo(1)))
-		state.Put("complaint history", fmt.Appendf(nil, `{"45.9.20.8/32":[{"r":3,"t":%s,"w":1}]}`, hoursAgo(30)))
-		state.Put("complaint queue", fmt.Appendf(nil,
-			`{"pending":[{"client":"45.9.20.7","id":7,"at":%[1]s,"reporter":{"r":4}}],`+
-				`"rejected":[{"time":%[1]s,"reason":"not in the log"}]}`, hoursAgo(1)))
-
-		for _, when := range []string{"after the upgrade", "after another restart"} {
-			node.restart()
-			node.wantState(when, 1, 1)
-			if got := node.options.Counter.historyOf(netip.MustParsePrefix("45.9.20.8/32")); len(got) != 1 {
-				t.Errorf("%s: history = %v, want one complaint", when, got)
-			}
-			if got := node.statusAfter(0).Rejected; len(got) != 1 {
-				t.Errorf("%s: rejected reports = %v, want one", when, got)
-			}
-		}
-
-		// The old records must not bring back what has been removed since.
-		node.verifyNextBatch(t.Context())
-		node.options.Counter.Forget([]netip.Prefix{node.options.Block.SourceOf(spammer)})
-		node.restart()
-		node.wantState("after an unblock", 0, 0)
 	})
 }
 

@@ -92,7 +92,7 @@ func (in *Inbox) engineInput(client netip.Addr, tally nodeTally, at time.Time) e
 func (in *Inbox) scoreLocalComplaints() {
 	for _, source := range in.opts.Counter.Sources() {
 		tally := in.localTally(source.Addr())
-		in.opts.Counter.remember(source, tally.Complaints) // the state of releases up to 0.11.0 has no history
+		in.opts.Counter.remember(source, tally.Complaints) // the saved history may lack them
 		in.opts.Submit(in.engineInput(source.Addr(), tally, totalsOf(tally.Complaints).LastComplaintAt))
 	}
 }
