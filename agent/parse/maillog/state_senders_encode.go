@@ -9,15 +9,11 @@ import (
 // This file saves who sent the outgoing messages that await delivery, so that their results are still reported under
 // the right name after a restart.
 //
-// Release 0.1.0 must be able to read the saved state. Its format has no field for a sender and rejects additional data,
-// but it has a list of logs, whose names can be any bytes. The senders are therefore encoded in the names of dummy
-// logs. Each name, or chunk, consists of senderRecordPrefix, a one-byte sequence number, and this record for each
-// message:
+// The format of the saved state has no field for a sender, but it has a list of logs, whose names can be any bytes. The
+// senders are therefore encoded in the names of dummy logs. Each name, or chunk, consists of senderRecordPrefix, a
+// one-byte sequence number, and this record for each message:
 //
 //	key (8), sender kind (1), sender hash (4), name length (1), name
-//
-// An older release preserves the dummy logs. That is harmless after a later upgrade, because their keys no longer match
-// any message.
 const (
 	senderRecordPrefix = "\x00writers"
 	maxSenderChunks    = 200 // limit on the strings that encode senders; enough for a few thousand messages
