@@ -229,7 +229,6 @@ func TestRejectedClientGetsTrialsAfterRestartDuringLookup(t *testing.T) {
 	}
 }
 
-// Releases up to 0.9.0 save no summary.
 func TestSavedVerdictNeedsNoValidSummary(t *testing.T) {
 	for _, summary := range [][]byte{nil, {0xff}} {
 		saved := savedAttackVerdict(t)

@@ -85,7 +85,7 @@ func (in Recheck) apply(e *Engine) {
 	remaining := listed * e.opts.Scoring.ListingWeight()
 
 	// Fewer points show that one of a list's return codes has ended, unless a peer has counted them by its own config.
-	// With Times, they include those that releases up to 0.7.0 gave for rejections.
+	// If a stored rule has Times, its points include some for rejections, and so cannot be compared.
 	isOwn := in.Block.Origin == e.opts.Node
 	hasEnded := listed == 0 || isOwn && slices.ContainsFunc(summary.Rules, func(r score.SummaryRule) bool {
 		return r.Rule == rules.DNSBLListed && r.Times == 0 && math.Round(remaining) < float64(r.Points)

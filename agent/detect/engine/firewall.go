@@ -23,7 +23,7 @@ func (e *Engine) allowanceResultOf(blocks []block.Entry, now time.Time) (all sco
 	}
 
 	if all.IsFirewalled && all.AllowanceSize == 0 {
-		all.AllowanceSize = allowance.Medium // the only size of release 0.9.0
+		all.AllowanceSize = allowance.Medium // a stored or relayed block may lack the size
 	}
 	return all
 }

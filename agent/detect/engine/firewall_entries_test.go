@@ -101,9 +101,9 @@ func TestProbationNamesTheExceededAllowance(t *testing.T) {
 		exceeds    bool
 		size, want int
 	}{
-		"block for the score":       {false, 0, 0},
-		"firewall":                  {true, allowance.Small, allowance.Small},
-		"firewall of release 0.9.0": {true, 0, allowance.Medium},
+		"block for the score":     {false, 0, 0},
+		"firewall":                {true, allowance.Small, allowance.Small},
+		"firewall without a size": {true, 0, allowance.Medium},
 	} {
 		summary := score.Summary{AllowanceResult: score.AllowanceResult{
 			ExceedsAllowance: tt.exceeds,

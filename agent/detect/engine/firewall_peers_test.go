@@ -146,6 +146,18 @@ func TestOriginClearResetsTheAllowancesOfItsFirewalls(t *testing.T) {
 	}
 }
 
+func TestPeerLearnsThatNamedClientIsMailServer(t *testing.T) {
+	origin, peer := newFixture(t), newNamedFixture(t, "mx2")
+	origin.opts.Clustered = true
+	origin.send(mailing{hasName: true}, 1)
+
+	peer.step(AllowanceReports(origin.TakeAllowanceReports()))
+
+	if got, _ := peer.AllowanceOf(addr(client), peer.now); !got.IsMailServer() {
+		t.Errorf("the peer has the traits %b, want those of a mail server", got.Traits)
+	}
+}
+
 func TestMissesWithoutMailAreReportedUntilTheBlock(t *testing.T) {
 	for pause, want := range map[time.Duration]bool{time.Hour: true, 0: false} {
 		f := newFixture(t)

@@ -362,7 +362,6 @@ func TestQuietDayMakesNoGatewayOfAnAttacker(t *testing.T) {
 	}
 }
 
-// A peer of release 0.8.0 gives trials to a firewalled client.
 func TestFirewallResumesAfterLift(t *testing.T) {
 	f := newFixture(t)
 	f.send(mailing{}, 2000)

@@ -20,7 +20,7 @@ func TestRecheckLiftsBlockOnlyAfterDelisting(t *testing.T) {
 	for name, tt := range map[string]struct {
 		lists      []uint16 // that counted towards the block
 		counted    int
-		rejections int // included in counted, as by release 0.7.0
+		rejections int // included in counted, as a stored block may have them
 		isFromPeer bool
 		now        points
 		failed     []uint16
@@ -34,8 +34,8 @@ func TestRecheckLiftsBlockOnlyAfterDelisting(t *testing.T) {
 		"weak code remains":       {lists: one, counted: 100, now: points{1: 40}, isLifted: true},
 		"weak list remains":       {lists: two, counted: 100, now: points{1: 0, 2: 40}, isLifted: true},
 		"weak listing unchanged":  {lists: one, counted: 40, now: points{1: 40, 2: 0}},
-		"0.7.0, unchanged":        {lists: one, counted: 100, rejections: 3, now: points{1: 40}},
-		"0.7.0, delisted":         {lists: one, counted: 100, rejections: 3, now: points{1: 0, 2: 25}, isLifted: true},
+		"rejections, unchanged":   {lists: one, counted: 100, rejections: 3, now: points{1: 40}},
+		"rejections, delisted":    {lists: one, counted: 100, rejections: 3, now: points{1: 0, 2: 25}, isLifted: true},
 		"query fails":             {lists: two, counted: 100, now: points{2: 0}, failed: one},
 		"other list fails":        {lists: one, counted: 100, now: points{1: 0}, failed: []uint16{2}, isLifted: true},
 		"list was removed":        {lists: one, counted: 100, isLifted: true},

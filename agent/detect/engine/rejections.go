@@ -79,8 +79,8 @@ func (e *Engine) wasRejected(a netip.Addr, now time.Time) bool {
 	return slices.ContainsFunc(e.opts.Table.CoveringBlocks(singleAddress(a), now), showsRejection)
 }
 
-// showsRejection reports whether a block shows that a mail server has rejected its client. One from a release up to
-// 0.8.0 lacks WasRejected, but may have points for spam.
+// showsRejection reports whether a block shows that a mail server has rejected its client. Points for spam show that
+// too, because the summary of a stored or relayed block may lack WasRejected.
 func showsRejection(b block.Entry) bool {
 	summary, _ := score.DecodeSummary(b.Grounds)
 	hasSpam := slices.ContainsFunc(summary.Rules, func(r score.SummaryRule) bool { return r.Rule == rules.Spam })

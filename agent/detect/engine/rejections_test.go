@@ -66,9 +66,9 @@ func TestBlockForPointsHasTrialsIfPeersBlockShowsRejection(t *testing.T) {
 		entry      block.Entry
 		wantTrials bool
 	}{
-		"only points":            {blockForListPoints, false},
-		"DNSBL rejections":       {blockForRejections, true},
-		"spam, by release 0.8.0": {blockWithSummary(block.DNSBL, spam), true},
+		"only points":          {blockForListPoints, false},
+		"DNSBL rejections":     {blockForRejections, true},
+		"only points for spam": {blockWithSummary(block.DNSBL, spam), true},
 	} {
 		f := newFixture(t)
 		f.addBlockBy("mx1", blockForListPoints)

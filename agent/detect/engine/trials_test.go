@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/detect/allowance"
 	"github.com/mxshield/mxshield/agent/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/detect/score"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
@@ -315,5 +316,25 @@ func TestGuessInBlockedIPv6NetworkDoesNotPostponeTrialOfLaterBlock(t *testing.T)
 	p, _ := f.ProbationOf(addr(address), f.now)
 	if got := p.Next.Sub(f.now); got != firstPause {
 		t.Errorf("the first trial is due in %v, want %v", got, firstPause)
+	}
+}
+
+// A ledger with a few misses of a peer is not worth saving until the agent stops.
+func TestForceSaveKeepsSmallLedger(t *testing.T) {
+	for _, isForced := range []bool{false, true} {
+		f := newFixture(t)
+		f.step(AllowanceReports{{Addr: addr(client).As16(), Update: allowance.Update{Misses: 10}}})
+		f.SaveTrials(func(string, []byte) {})
+
+		if isForced {
+			f.ForceSave()
+		}
+		f.restart()
+		f.restart()
+
+		got, _ := f.AllowanceOf(addr(client), f.now)
+		if isKept := got.Used == 10; isKept != isForced {
+			t.Errorf("with ForceSave = %t, the misses are kept: %t, want %t", isForced, isKept, isForced)
+		}
 	}
 }

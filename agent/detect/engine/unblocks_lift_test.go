@@ -45,7 +45,7 @@ func TestBruteForceAfterALiftOfPort25IsANewBlock(t *testing.T) {
 	}
 }
 
-// Release 0.5.0 changes the cause of a brute-force block when it extends the block.
+// A stored brute-force block may have got another cause when it was extended.
 func TestLoginLiftsBruteForceBlockWithAnotherCause(t *testing.T) {
 	f := newFixture(t)
 	f.applyEntry(block.Entry{
