@@ -17,7 +17,7 @@ import (
 
 // Registry records the author and the usage count of each allowlist entry. It also holds the DNS-based entries that
 // operators added with `allow add`. Each entry has its own record in the state file, so that a change rewrites only one
-// record. An agent that is downgraded to release 0.1.0 ignores these records.
+// record.
 type Registry struct {
 	node     string
 	table    *block.Table

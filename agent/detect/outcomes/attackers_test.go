@@ -101,9 +101,8 @@ func (b bot) run(w *world) {
 func (b *bot) silence(w *world) time.Duration {
 	d := w.silentUntil[w.client].Sub(w.now)
 
-	// The nodes of releases up to 0.9.0 lack this method. A bot with a proof may use another port meanwhile.
-	if filter, ok := any(w.node).(interface{ portSilence(service) time.Duration }); ok && b.proof == nil {
-		d = max(d, filter.portSilence(b.server.service))
+	if b.proof == nil { // a bot with a proof may use another port meanwhile
+		d = max(d, w.node.portSilence(b.server.service))
 	}
 	return d
 }

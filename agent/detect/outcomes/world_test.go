@@ -127,10 +127,9 @@ func (s scenario) newNodes(seed uint64) (nodes []*node) {
 		nodes = []*node{newNode(client, installed, seed)}
 	}
 
-	for _, n := range nodes {
-		// The nodes of releases up to 0.8.0 look up no names.
-		if dns, ok := any(n).(interface{ removeClientName() }); ok && s.isNameless {
-			dns.removeClientName()
+	if s.isNameless {
+		for _, n := range nodes {
+			n.removeClientName()
 		}
 	}
 	return nodes

@@ -139,8 +139,7 @@ func (c *copiedJournal) checkpointAfter(ctx context.Context, read []line) stream
 }
 
 // FileCheckpoints converts the last checkpoint of a journal to those of the files to which syslog copies it, by input
-// ID. They let an earlier release, or a config that names the files, continue with the next line. It returns none for
-// any other input.
+// ID. They let a config that names the files continue with the next line. It returns none for any other input.
 func FileCheckpoints(ctx context.Context, in stream.Input, checkpointData []byte) map[string][]byte {
 	c, ok := in.(*copiedJournal)
 	checkpoint, err := stream.DecodeCheckpoint(checkpointData)

@@ -151,8 +151,8 @@ func newTimestampFunc() stream.TimestampFunc {
 	}
 }
 
-// migrateJournalCheckpoint converts the journal checkpoint of version 0.1.0, which read only Postfix's units. Records
-// that other mail servers have written since that checkpoint are read as well.
+// migrateJournalCheckpoint lets the journal of all mail servers continue at the checkpoint for Postfix's units, if it
+// has none of its own and no input uses that one. Records that other mail servers have written since are read as well.
 func (l *Logs) migrateJournalCheckpoint(checkpoints map[string][]byte) {
 	const oldID, newID = "journal:postfix", mailJournalID
 	isOldIDInUse := slices.ContainsFunc(l.cfg.Inputs, func(log config.Log) bool { return log.Journal == "postfix" })

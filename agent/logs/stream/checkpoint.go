@@ -42,7 +42,7 @@ type Checkpoint struct {
 	Files  []Position `json:"files,omitempty"`
 	Cursor string     `json:"cursor,omitempty"`
 	// Zones holds the detected time zone of each program in the log. It is set only if some zone differs from the
-	// host's. Version 0.1.0 rejects a checkpoint with this field.
+	// host's.
 	Zones map[string]int `json:"zones,omitempty"`
 }
 
@@ -53,9 +53,8 @@ type Position struct {
 	Ino    uint64 `json:"ino"`
 	Offset int64  `json:"off"`
 	N      int    `json:"n"` // number of leading bytes that were hashed
-	// Fingerprint is the encoded fingerprint of the lines before Offset; it may be empty. Releases up to 0.4.0 reject
-	// unknown keys, but ignore case and use the last value of a key. They accept this field, and so keep their position
-	// after a downgrade, because it is named like Head and precedes it.
+	// Fingerprint is the encoded fingerprint of the lines before Offset; it may be empty. Its key differs from that of
+	// Head only in case. Package json prefers the exact match.
 	Fingerprint string `json:"HEAD,omitempty"`
 	Head        string `json:"head"` // first half of the SHA-256 of the file's first N bytes; empty if N is 0
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// Checkpoints are stored in the state file, so their keys and the order of "HEAD" and "head" must not change.
+// Checkpoints are stored in the state file, so their keys must not change.
 func TestCheckpointEncodingIsStable(t *testing.T) {
 	p := Position{Dev: 1 << 63, Ino: 131, Offset: 1 << 40, N: 4, Head: "ab", Fingerprint: "AQID"}
 	tests := []struct {

@@ -2,7 +2,6 @@ package tail
 
 import (
 	"bytes"
-	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -12,7 +11,6 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/logs/logtest"
-	"github.com/mxshield/mxshield/agent/logs/stream"
 )
 
 func parseISOTimestamp(line []byte, _ time.Time) (time.Time, bool) {
@@ -232,33 +230,5 @@ func TestFileDoesNotMistakeRotationForCopy(t *testing.T) {
 			writeLines(t, path, tt.new)
 			r.wantLines(tt.new...)
 		})
-	}
-}
-
-// Releases up to 0.4.0 must be able to resume at a checkpoint with a fingerprint.
-func TestCheckpointWithFingerprintSuitsEarlierReleases(t *testing.T) {
-	p := stream.Position{Ino: 7, Offset: 9, N: 1, Head: stream.HeadHash([]byte("x")), Fingerprint: "fingerprint"}
-	for _, files := range [][]stream.Position{{p}, {p, p}} {
-		var old struct {
-			V, Time int64
-			Files   []struct {
-				Dev, Ino, Off, N int64
-				Head             string `json:"head"`
-			}
-		}
-
-		// Those releases reject unknown keys, but match keys regardless of case, so "HEAD" passes as "head".
-		data := stream.Checkpoint{Files: files}.Encode()
-		d := json.NewDecoder(bytes.NewReader(data))
-		d.DisallowUnknownFields()
-		err := d.Decode(&old)
-		if err != nil || old.Files[0].Head != p.Head {
-			t.Errorf("the earlier decoder returned %+v, %v for %s, want the head %s", old, err, data, p.Head)
-		}
-
-		checkpoint, err := stream.DecodeCheckpoint(data)
-		if err != nil || !slices.Equal(checkpoint.Files, files) {
-			t.Errorf("DecodeCheckpoint(%s) = %+v, %v, want %+v", data, checkpoint.Files, err, files)
-		}
 	}
 }

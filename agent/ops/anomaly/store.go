@@ -16,7 +16,7 @@ import (
 // little-endian byte order and have these keys:
 //
 //	habits/NNN     version (2), then a storedAccount for each account of a shard, followed by its sender
-//	               and mail clients if it sends mail; version 1 had no mail clients
+//	               and mail clients if it sends mail; a shard of version 1 has no mail clients
 //	habits/site    version (1), then the siteBaseline
 //	habits/to/...  the known recipients; see chunk
 const (

@@ -94,7 +94,7 @@ type alertRecord struct {
 	Recurrences int       `json:"again,omitempty"` // number of times the alert fired again within a day of resolving
 	OneShot     bool      `json:"once,omitempty"`
 	Hash        uint32    `json:"mark,omitempty"`  // identifies a cluster-wide alert to the other nodes
-	Opened      time.Time `json:"opened,omitzero"` // see Alert.Opened; zero in the records of releases up to 0.10.0
+	Opened      time.Time `json:"opened,omitzero"` // see Alert.Opened; a stored record may lack it
 
 	// login is the account that the alert is about, if any. advanceTopic derives it from the key of the record.
 	login string
@@ -318,7 +318,7 @@ func (r *alertRecord) resolveDelay() time.Duration {
 // isActive reports whether the rate limit forbids a message now. It does not after the clock was set back.
 func (b topicBackoff) isActive(now time.Time) bool {
 	elapsed := now.Sub(b.LastSent)
-	return elapsed >= 0 && elapsed < min(b.Interval, maxNotifyInterval) // older releases saved up to a day
+	return elapsed >= 0 && elapsed < min(b.Interval, maxNotifyInterval) // a stored interval may be longer
 }
 
 // extendBackoff records that a message on the topic is sent now, and doubles the interval until the next one. After

@@ -25,7 +25,7 @@ func TestNewSubjectIsReportedWithinMinutes(t *testing.T) {
 	for _, topic := range topics {
 		t.Run(topic.Name, func(t *testing.T) {
 			f := newNotifierFixture(t)
-			f.AlertLog.Backoffs = map[string]topicBackoff{topic.Name: {f.now, day}} // as release 0.10.0 saved it
+			f.AlertLog.Backoffs = map[string]topicBackoff{topic.Name: {f.now, day}} // longer than the limit
 
 			var alerts []Alert
 			for i := range 10 {
@@ -68,7 +68,7 @@ func TestHundredAccountsAreNamedOnceInFewMessages(t *testing.T) {
 func TestSecondIncidentOfAccountIsReported(t *testing.T) {
 	const subject = "action required: own IP address listed on a DNSBL"
 	f := newNotifierFixture(t)
-	alert := Alert{Topic: testListedTopic, Key: "anna"} // release 0.10.0 did not save Opened
+	alert := Alert{Topic: testListedTopic, Key: "anna"} // a stored record may lack Opened
 	f.wantSubjects(f.advance(time.Minute, alert), subject)
 
 	alert.Opened = testStart

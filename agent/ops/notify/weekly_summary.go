@@ -37,7 +37,7 @@ func (c *WeeklyCounts) add(more WeeklyCounts) {
 	c.SelfDelisted = slices.Compact(append(c.SelfDelisted, more.SelfDelisted...))
 }
 
-// A period holds the counts of one day. In a state file of a release up to 0.4.0, it covers up to a week.
+// A period holds the counts of one day. A restored one may cover up to a week.
 type period struct {
 	WeeklyCounts
 	Since time.Time `json:"since,omitzero"`
