@@ -54,7 +54,8 @@ type storedDay struct {
 	CreatedAt int64 // Unix milliseconds
 }
 
-// A storedAttempts is an optional part of a record. It is stored for a client that has not retried.
+// A storedAttempts is an optional part of a record. It is stored for a client that has not retried. A client without
+// one needs no retry for its trial.
 type storedAttempts struct {
 	Addr  [16]byte
 	Bits  uint8
