@@ -1,5 +1,5 @@
-// Package api serves the control API of a running agent. Each group of routes has a handler
-// with only the components that it needs, and Server combines them into a control.Agent.
+// Package api serves the control API of a running agent. Each group of routes has a handler with only the components
+// that it needs, and Server combines them into a control.Agent.
 //
 //	status.go          status and the live view; watchers.go tracks watch clients
 //	list.go            list and watch
@@ -23,11 +23,14 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/cluster"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/ops/complaints"
+	"github.com/mxshield/mxshield/agent/ops/feeds"
 )
 
-// Server combines the methods of all handlers and has no state of its own. The table in control/routes.go maps each
-// route to a method, and omits the routes whose interface Server does not implement.
+// Server implements control.Agent by combining the methods of all handlers. It has no state of its own. The table in
+// control/routes.go maps each route to a method. All fields must be set.
 type Server struct {
 	*StatusHandler
 	*ListHandler
@@ -35,9 +38,6 @@ type Server struct {
 	*Explainer
 	*Editor
 	*Switch
-	control.ClusterAgent
-	ChangeConfirmer
-
 	*Helpdesk
 	*TopHandler
 	*DropHistory
@@ -45,40 +45,19 @@ type Server struct {
 	*ReportHandler
 	*PublicHandler
 	*Networks
-	control.ComplaintAgent
-	control.FeedAgent
+
+	// These components serve their routes without a handler.
+	*cluster.Cluster
+	*complaints.Inbox
+	*feeds.Store
 }
 
-// This compile-time check is needed because a missing or ambiguous method would otherwise silently disable its route.
-var _ interface {
-	control.Agent
-	control.AccountAgent
-	control.AccountCleaner
-	control.AskAgent
-	control.BulkAgent
-	control.ComplaintAgent
-	control.ConfirmAgent
-	control.FeedAgent
-	control.HistoryAgent
-	control.LiveAgent
-	control.NameAgent
-	control.NetworkAgent
-	control.NotifyAgent
-	control.OrderAgent
-	control.OwnAgent
-	control.PageAgent
-	control.ReportAgent
-	control.SenderAgent
-	control.SpamReporter
-	control.SummaryAgent
-	control.WatchAgent
-	control.WatcherRegistry
-} = (*Server)(nil)
+// Status returns the status of the whole agent. It hides the components' methods of the same name.
+func (s *Server) Status() control.Status { return s.StatusHandler.Status() }
 
-// A ChangeConfirmer finds out what a change has done on the peers.
-type ChangeConfirmer interface {
-	control.ConfirmAgent
-	AddRemaining(context.Context, *control.Confirmation, block.Query) *control.Confirmation
+// Ask answers a query in free text. It hides the cluster's method of the same name.
+func (s *Server) Ask(ctx context.Context, text string) (control.Answer, error) {
+	return s.Helpdesk.Ask(ctx, text)
 }
 
 // Hooks holds what the operator features add to the commands of the core. All fields must be set.

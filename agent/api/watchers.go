@@ -58,8 +58,7 @@ func NewWatchers() *Watchers {
 // EPERM.
 func processExists(pid int) bool { return !errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) }
 
-// WatchStarted records the start of a watch request, and returns a function to call when the request ends. It
-// implements control.WatcherRegistry.
+// WatchStarted records the start of a watch request, and returns a function to call when the request ends.
 func (ws *Watchers) WatchStarted(watcher control.Watcher) (done func()) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
@@ -82,7 +81,7 @@ func (ws *Watchers) WatchStarted(watcher control.Watcher) (done func()) {
 	}
 }
 
-// WatchFailed records that the hook program of a watch client has failed. It implements control.WatcherRegistry.
+// WatchFailed records that the hook program of a watch client has failed.
 func (ws *Watchers) WatchFailed(watcher control.Watcher, reason string) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()

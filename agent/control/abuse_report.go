@@ -10,22 +10,6 @@ import (
 // An abuse report is sent in two steps, so that the operator can read it first. The first request returns a draft with
 // an ID, and the second one sends the draft with that ID.
 
-// A ReportAgent is an [Agent] that sends abuse reports.
-type ReportAgent interface {
-	// WriteReport drafts an abuse report about an address without sending it. If the parameter to is not empty, it is
-	// used as the recipient's email address.
-	WriteReport(ctx context.Context, a netip.Addr, to string) (AbuseReport, error)
-	// SendReport sends a draft created by WriteReport.
-	SendReport(ctx context.Context, actor, draft string) (AbuseReport, error)
-}
-
-// A SpamReporter is a [ReportAgent] that can also report a received spam message.
-type SpamReporter interface {
-	// WriteSpamReport drafts an abuse report about a spam message without sending it. text is the message including its
-	// header.
-	WriteSpamReport(ctx context.Context, text []byte, to string) (AbuseReport, error)
-}
-
 // AbuseReport is an email to the abuse contact of a source's network.
 type AbuseReport struct {
 	Address netip.Addr      `json:"address"`           // IP address that is being reported
@@ -71,7 +55,7 @@ type AbuseIPDBStatus struct {
 // shorter than the timeout of mxshieldctl, so that the error can identify the slow server.
 const reportTimeout = 25 * time.Second
 
-func handleDraftReport(agent ReportAgent, r *request) (any, error) {
+func handleDraftReport(agent Agent, r *request) (any, error) {
 	params := r.URL.Query()
 	addr, err := parseAddr(params.Get("address"),
 		"report one IP address in the range; each network is reported at most once a day")
@@ -84,13 +68,7 @@ func handleDraftReport(agent ReportAgent, r *request) (any, error) {
 	return agent.WriteReport(ctx, addr, params.Get("to"))
 }
 
-// A spamReportAgent can draft a report about a spam message, and also send it.
-type spamReportAgent interface {
-	ReportAgent
-	SpamReporter
-}
-
-func handleDraftSpamReport(agent spamReportAgent, r *request) (any, error) {
+func handleDraftSpamReport(agent Agent, r *request) (any, error) {
 	complaint, err := readComplaint(r) // the request has the same format as a complaint
 	if err != nil {
 		return nil, err
@@ -104,7 +82,7 @@ func handleDraftSpamReport(agent spamReportAgent, r *request) (any, error) {
 	return agent.WriteSpamReport(ctx, complaint.Text, r.URL.Query().Get("to"))
 }
 
-func handleSendReport(agent ReportAgent, r *request, body SendRequest) (any, error) {
+func handleSendReport(agent Agent, r *request, body SendRequest) (any, error) {
 	ctx, cancel := context.WithTimeout(r.Context(), reportTimeout)
 	defer cancel()
 	return agent.SendReport(ctx, r.actor(), body.Draft)

@@ -1,7 +1,6 @@
 package control
 
 import (
-	"net/netip"
 	"slices"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -14,11 +13,6 @@ import (
 
 // BanReasonPrefix is the start of the block reason of every fail2ban ban.
 const BanReasonPrefix = "fail2ban "
-
-// An exemptionFinder is an [Agent] that can fill in Why.ExemptInside.
-type exemptionFinder interface {
-	ExemptInside(netip.Prefix) netip.Prefix
-}
 
 // CheckBan returns an error if a ban of client must not cover w.Prefix.
 func (w *Why) CheckBan(client string) error {

@@ -10,14 +10,6 @@ import (
 // nodes replicate their entries, which are blocks, unblocks and allowlist entries. The node that created an entry is
 // its origin.
 
-// A ClusterAgent handles cluster requests. All methods except Peers fail if no cluster is configured.
-type ClusterAgent interface {
-	Peers() Peers
-	Keys() ([]Key, error)
-	ChangeKey(actor string, r KeyRequest) (message string, err error)
-	ChangeOrigin(actor string, r OriginRequest) (message string, err error)
-}
-
 // ClusterStatus summarizes the state of the cluster for the agent's status response.
 type ClusterStatus struct {
 	Addr      string   `json:"addr,omitempty"`      // advertised address of this node; empty until the port is open

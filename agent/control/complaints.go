@@ -58,13 +58,7 @@ type RejectedReport struct {
 	Reason string    `json:"reason"` // why it was rejected
 }
 
-// A ComplaintAgent is an [Agent] that accepts spam complaints.
-type ComplaintAgent interface {
-	// Complain processes a complaint. actor is the calling user.
-	Complain(ctx context.Context, actor string, c Complaint) (ComplaintResult, error)
-}
-
-func handleComplain(agent ComplaintAgent, r *request) (any, error) {
+func handleComplain(agent Agent, r *request) (any, error) {
 	complaint, err := readComplaint(r)
 	if err != nil {
 		return nil, err

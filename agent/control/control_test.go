@@ -26,6 +26,8 @@ import (
 
 // fakeAgent is an Agent that records the calls it receives.
 type fakeAgent struct {
+	Agent // nil; the tests call only the methods that they define
+
 	calls []string
 	actor string // of the last call that records it
 	err   error  // returned by every method that can fail
@@ -37,6 +39,15 @@ func (f *fakeAgent) Top(limit int) (Top, error)      { return Top{SampleEvery: l
 func (f *fakeAgent) Why(p netip.Prefix) (Why, error) { return Why{Prefix: p}, f.err }
 func (f *fakeAgent) Peers() Peers                    { return Peers{Node: "mx1"} }
 func (f *fakeAgent) Keys() ([]Key, error)            { return []Key{{ID: "01020304"}}, f.err }
+
+// The agent has no peers.
+
+func (f *fakeAgent) WhyInCluster(_ context.Context, p netip.Prefix) (Why, error)  { return f.Why(p) }
+func (f *fakeAgent) DNSBLRejections(context.Context, []netip.Prefix) *DNSBLReport { return nil }
+
+func (f *fakeAgent) Confirm(_ context.Context, change func() error) (*Confirmation, error) {
+	return nil, change()
+}
 
 func (f *fakeAgent) Off(actor, reason string) (string, error) {
 	f.actor = actor
@@ -70,7 +81,7 @@ func (f *fakeAgent) Allow(_ string, p netip.Prefix, _ time.Duration, _ bool, _ s
 
 func (f *fakeAgent) Disallow(_ string, p netip.Prefix) (block.Result, error) {
 	f.calls = append(f.calls, "disallow "+p.String())
-	return block.Result{}, f.err
+	return block.Result{Entry: block.Entry{Prefix: p, Kind: block.Disallow}}, f.err
 }
 
 func (f *fakeAgent) Lookup(_ context.Context, a netip.Addr) (Lookup, error) {
@@ -81,6 +92,10 @@ func (f *fakeAgent) Lookup(_ context.Context, a netip.Addr) (Lookup, error) {
 func (f *fakeAgent) Reputation(a netip.Addr, limit int) (Reputation, error) {
 	f.calls = append(f.calls, fmt.Sprintf("reputation %s %d", a, limit))
 	return Reputation{}, f.err
+}
+
+func (f *fakeAgent) AboutOwn(_ context.Context, a netip.Addr) (OwnAddressDetails, error) {
+	return OwnAddressDetails{Address: a}, f.err
 }
 
 func (f *fakeAgent) ChangeKey(_ string, r KeyRequest) (string, error) {

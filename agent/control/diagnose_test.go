@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// fakeAskAgent is a fakeAgent that also implements AskAgent.
+// fakeAskAgent is a fakeAgent that repeats the text of a query.
 type fakeAskAgent struct{ fakeAgent }
 
 func (fakeAskAgent) Ask(_ context.Context, text string) (Answer, error) {
@@ -38,9 +38,4 @@ func TestAskRouteValidatesTextLength(t *testing.T) {
 		_, err := ask(t, &fakeAskAgent{}, invalid)
 		wantStatus(t, fmt.Sprintf("ask %.20q", invalid), err, http.StatusBadRequest)
 	}
-}
-
-func TestAskRouteNeedsAskAgent(t *testing.T) {
-	_, err := ask(t, &fakeAgent{}, "partner.example")
-	wantStatus(t, "ask an agent that is no AskAgent", err, http.StatusNotImplemented)
 }

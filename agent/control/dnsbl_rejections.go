@@ -2,7 +2,6 @@ package control
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -101,15 +100,10 @@ func (r *DNSBLReport) AfterUnblock(client netip.Prefix, entries []block.Entry) s
 	return RetryNotice
 }
 
-// A dnsblReporter is an [Agent] that knows the DNSBL rejections on all nodes.
-type dnsblReporter interface {
-	DNSBLRejections(ctx context.Context, clients []netip.Prefix) *DNSBLReport
-}
-
 // addDNSBLReport adds the rejections of the clients that were unblocked or allowlisted to done. Within a network, it
 // covers the clients that were blocked for a listing.
 func (r *request) addDNSBLReport(done *Done) {
-	reporter, ok := r.server.agent.(dnsblReporter)
+	running, ok := r.server.agent.(Agent)
 	if !ok || len(done.Results) == 0 {
 		return
 	}
@@ -125,5 +119,5 @@ func (r *request) addDNSBLReport(done *Done) {
 	}
 
 	slices.SortFunc(clients, netip.Prefix.Compare)
-	done.DNSBL = reporter.DNSBLRejections(r.Context(), slices.Compact(clients))
+	done.DNSBL = running.DNSBLRejections(r.Context(), slices.Compact(clients))
 }

@@ -33,10 +33,6 @@ func forbidden(text, hint string) error {
 	return &Error{Status: http.StatusForbidden, Text: text, Hint: hint}
 }
 
-func notImplemented(text, hint string) error {
-	return &Error{Status: http.StatusNotImplemented, Text: text, Hint: hint}
-}
-
 // toAPIError returns the response for an error from a handler. The status is 500 unless the error has its own status,
 // or the block table rejected the request.
 func toAPIError(err error) *Error {

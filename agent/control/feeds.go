@@ -13,15 +13,8 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// A FeedAgent is an [Agent] that manages feeds. A feed is an external blocklist that is loaded and replaced as a whole.
-// Either the agent downloads it, or an operator uploads it. A feed does not apply to clients with mail credit, whose
-// mail was accepted here recently.
-type FeedAgent interface {
-	Feeds() []Feed
-	SetFeed(actor string, r FeedRequest, list block.Prefixes) (FeedDone, error)
-	RemoveFeed(actor, name string) error
-	AcceptFeed(actor, name string) (Done, error)
-}
+// A feed is an external blocklist that is loaded and replaced as a whole. Either the agent downloads it, or an operator
+// uploads it. A feed does not apply to clients with mail credit, whose mail was accepted here recently.
 
 // Feed is the status of an external blocklist. Its Since field is zero if the agent downloads the list but has not
 // activated it yet.
@@ -72,9 +65,9 @@ const (
 	defaultFeedTTL = 7 * 24 * time.Hour // lifetime of a feed that is not replaced earlier
 )
 
-func handleFeeds(agent FeedAgent, _ *request) (any, error) { return agent.Feeds(), nil }
+func handleFeeds(agent Agent, _ *request) (any, error) { return agent.Feeds(), nil }
 
-func handleSetFeed(agent FeedAgent, r *request) (any, error) {
+func handleSetFeed(agent Agent, r *request) (any, error) {
 	feed, err := parseFeedRequest(r)
 	if err != nil {
 		return nil, err
@@ -96,13 +89,13 @@ func handleSetFeed(agent FeedAgent, r *request) (any, error) {
 	return agent.SetFeed(r.actor(), feed, list)
 }
 
-func handleRemoveFeed(agent FeedAgent, r *request) (any, error) {
+func handleRemoveFeed(agent Agent, r *request) (any, error) {
 	name := r.PathValue("name")
 	err := agent.RemoveFeed(r.actor(), name)
 	return Done{Words: "feed " + name + " removed"}, err
 }
 
-func handleAcceptFeed(agent FeedAgent, r *request) (any, error) {
+func handleAcceptFeed(agent Agent, r *request) (any, error) {
 	return agent.AcceptFeed(r.actor(), r.PathValue("name"))
 }
 

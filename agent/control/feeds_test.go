@@ -13,15 +13,12 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// fakeFeedAgent is a FeedAgent that counts its SetFeed calls.
+// fakeFeedAgent is an agent that counts its SetFeed calls.
 type fakeFeedAgent struct {
 	fakeAgent
 	setCalls int
 }
 
-func (f *fakeFeedAgent) Feeds() []Feed                           { return nil }
-func (f *fakeFeedAgent) RemoveFeed(string, string) error         { return nil }
-func (f *fakeFeedAgent) AcceptFeed(string, string) (Done, error) { return Done{}, nil }
 func (f *fakeFeedAgent) SetFeed(string, FeedRequest, block.Prefixes) (FeedDone, error) {
 	f.setCalls++
 	return FeedDone{}, nil

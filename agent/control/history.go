@@ -4,11 +4,6 @@ import (
 	"time"
 )
 
-// A HistoryAgent is an [Agent] that keeps time series of dropped packets and blocks.
-type HistoryAgent interface {
-	History() History
-}
-
 // History is the response to GET /v1/history. Intervals in which no agent was running are omitted.
 type History struct {
 	Now   time.Time       `json:"now"`   // time of the response, by the agent's clock
@@ -24,10 +19,4 @@ type HistorySample struct {
 	Blocks int       `json:"blocks"`      // active blocks at the end of the interval
 }
 
-func handleHistory(agent Agent, _ *request) (any, error) {
-	if recorder, ok := agent.(HistoryAgent); ok {
-		return recorder.History(), nil
-	}
-	return nil, notImplemented("this agent does not record traffic history",
-		"run `mxshieldctl status` for the current counters")
-}
+func handleHistory(agent Agent, _ *request) (any, error) { return agent.History(), nil }

@@ -60,7 +60,7 @@ type Activity struct {
 // maxListRows is the maximum number of entries in a List.
 const maxListRows = 100_000
 
-func handleList(agent Agent, r *request) (any, error) {
+func handleList(agent OfflineAgent, r *request) (any, error) {
 	query, err := parseListQuery(r.URL.Query())
 	if err != nil {
 		return nil, err

@@ -7,10 +7,10 @@ import (
 	"net/http"
 )
 
-// NewLocalClient returns a client that calls an Agent in the same process. Requests are parsed and validated exactly as
-// by the server.
-func NewLocalClient(a Agent) *Client {
-	server := NewServer(a, slog.New(slog.DiscardHandler))
+// NewLocalClient returns a client that calls a in the same process. Requests are parsed and validated exactly as by the
+// server. Unless a is also an [Agent], the routes that need a running agent do not exist.
+func NewLocalClient(a OfflineAgent) *Client {
+	server := newServer(a, slog.New(slog.DiscardHandler))
 	return &Client{http: http.Client{Transport: localTransport{server.Handler()}}}
 }
 

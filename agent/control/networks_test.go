@@ -9,7 +9,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// fakeNetworkAgent is a fakeAgent that also implements NetworkAgent.
+// fakeNetworkAgent is a fakeAgent that also records the requests about networks.
 type fakeNetworkAgent struct{ fakeAgent }
 
 func (f *fakeNetworkAgent) Groups(q block.Query, by, order string, limit int) (Groups, error) {

@@ -1,15 +1,8 @@
 package control
 
 import (
-	"context"
 	"time"
 )
-
-// A NotifyAgent is an [Agent] that sends notifications to operators.
-type NotifyAgent interface {
-	// TestNotify sends a test notification to every configured recipient.
-	TestNotify(ctx context.Context) (NotifyTest, error)
-}
 
 // NotifyChannel is the delivery status of one notification channel.
 type NotifyChannel struct {
@@ -38,6 +31,6 @@ type NotifyAnswer struct {
 	Error string `json:"error,omitempty"` // set if the notification was not accepted
 }
 
-func handleTestNotify(agent NotifyAgent, r *request) (any, error) {
+func handleTestNotify(agent Agent, r *request) (any, error) {
 	return agent.TestNotify(r.Context())
 }

@@ -18,6 +18,7 @@ import (
 type panickingAgent struct{ fakeAgent }
 
 func (*panickingAgent) Watch(string) (WatchResponse, <-chan struct{})      { panic("test") }
+func (*panickingAgent) WatchStarted(Watcher) (done func())                 { return func() {} }
 func (*panickingAgent) List(block.Query) List                              { panic("test") }
 func (*panickingAgent) Lookup(context.Context, netip.Addr) (Lookup, error) { panic("test") }
 func (*panickingAgent) Reputation(netip.Addr, int) (Reputation, error)     { panic("test") }
@@ -42,10 +43,10 @@ func TestHandlerPanicReleasesResponseSlot(t *testing.T) {
 	}
 }
 
-// brokenAgent is an agent whose Why method panics.
+// brokenAgent is an agent whose WhyInCluster method panics.
 type brokenAgent struct{ fakeAgent }
 
-func (*brokenAgent) Why(netip.Prefix) (Why, error) { panic("no such thing") }
+func (*brokenAgent) WhyInCluster(context.Context, netip.Prefix) (Why, error) { panic("no such thing") }
 
 // TestPanicIsRecoveredAndReported checks that a panicking request gets a 500 response, is logged and reported, and does
 // not stop the server.

@@ -50,12 +50,6 @@ type ReputationEvent struct {
 	TXT     string       `json:"txt,omitempty"`   // TXT record returned by the DNSBL
 }
 
-// An OwnAgent is an [Agent] that reports details about an IP address of the operator's own network. They appear in the
-// "about" field of the response to GET /v1/reputation?address=192.0.2.25.
-type OwnAgent interface {
-	AboutOwn(ctx context.Context, a netip.Addr) (OwnAddressDetails, error)
-}
-
 // These are the values of OwnAddress.Fit and OwnAddressDetails.Fit. They rate whether the DNSBL history of one of the
 // site's own addresses is clean enough to assign the address to a customer. Clients should treat unknown values like
 // FitUnknown.
@@ -131,8 +125,8 @@ func handleReputation(agent Agent, r *request) {
 
 	// The DNS checks of an address are slow, so they run before the request takes a slot for a large response.
 	var about *OwnAddressDetails
-	if own, ok := agent.(OwnAgent); ok && addr.IsValid() {
-		inspect := func(ctx context.Context) (any, error) { return own.AboutOwn(ctx, addr) }
+	if addr.IsValid() {
+		inspect := func(ctx context.Context) (any, error) { return agent.AboutOwn(ctx, addr) }
 		result, err := r.server.lookupSlots.run(r, lookupTimeout, retryHint, inspect)
 		if err != nil {
 			r.reply(nil, err)

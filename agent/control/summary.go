@@ -4,11 +4,6 @@ import (
 	"time"
 )
 
-// A SummaryAgent is an [Agent] that counts what it has done in the last week.
-type SummaryAgent interface {
-	Summary() Summary
-}
-
 // Summary is the response to GET /v1/summary. It counts what this node has done in the last seven days.
 type Summary struct {
 	Node   string    `json:"node"`    // name of this node
@@ -27,4 +22,4 @@ type Summary struct {
 	Lines        []string `json:"lines"`               // the summary as text, as in the weekly notification
 }
 
-func handleSummary(agent SummaryAgent, _ *request) (any, error) { return agent.Summary(), nil }
+func handleSummary(agent Agent, _ *request) (any, error) { return agent.Summary(), nil }

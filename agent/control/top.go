@@ -33,11 +33,6 @@ type Talker struct {
 	Drops   uint64             `json:"drops,omitempty"` // packets that the block dropped; estimated in a packet flood
 }
 
-// A LiveAgent is an [Agent] with a status summary that is cheap enough to poll every second.
-type LiveAgent interface {
-	Live(newest int) Live
-}
-
 // Live is the status summary that a continuously updated display shows next to the sources with the most dropped
 // packets ([Top]).
 type Live struct {
@@ -70,9 +65,6 @@ func handleTop(agent Agent, r *request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if liveAgent, ok := agent.(LiveAgent); ok {
-		live := liveAgent.Live(newest)
-		top.Live = &live
-	}
+	top.Live = new(agent.Live(newest))
 	return top, nil
 }

@@ -10,14 +10,8 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// A WatchAgent is an [Agent] that reports changes to the block table, so that other programs can keep a copy of it.
-//
-// A client first receives a snapshot and a cursor. It passes the cursor in its next request, which waits until
-// something has changed, and returns the changes with a new cursor.
-type WatchAgent interface {
-	// Watch returns the changes that follow a cursor, like [block.Table.Watch].
-	Watch(after string) (w WatchResponse, more <-chan struct{})
-}
+// Other programs can keep a copy of the block table. Such a client first receives a snapshot and a cursor. It passes the
+// cursor in its next request, which waits until something has changed, and returns the changes with a new cursor.
 
 // WatchResponse is the response to GET /v1/watch. To continue watching, pass its Place field as the "after" parameter.
 type WatchResponse struct {
@@ -51,7 +45,7 @@ const (
 )
 
 // handleWatch serves a long poll, which returns when something changes or the wait time elapses.
-func handleWatch(agent WatchAgent, r *request) {
+func handleWatch(agent Agent, r *request) {
 	params := r.URL.Query()
 	text := params.Get("wait")
 	seconds, err := strconv.Atoi("0" + text) // the "0" permits an empty value and rules out a sign
@@ -64,10 +58,8 @@ func handleWatch(agent WatchAgent, r *request) {
 
 	ctx, cancel := context.WithTimeout(r.Context(), wait)
 	defer cancel()
-	if registry, ok := agent.(WatcherRegistry); ok {
-		done := registry.WatchStarted(r.creds().newWatcher(params.Get("program")))
-		defer done()
-	}
+	done := agent.WatchStarted(r.creds().newWatcher(params.Get("program")))
+	defer done()
 
 	for {
 		more, replied := replyIfReady(ctx, agent, r)
@@ -87,7 +79,7 @@ func handleWatch(agent WatchAgent, r *request) {
 // or the server is busy. Otherwise it returns a channel that signals the next change.
 //
 // A snapshot is large, so replyIfReady takes a slot for large responses. It frees the slot before its caller waits.
-func replyIfReady(ctx context.Context, agent WatchAgent, r *request) (more <-chan struct{}, replied bool) {
+func replyIfReady(ctx context.Context, agent Agent, r *request) (more <-chan struct{}, replied bool) {
 	release, err := r.server.limiter.acquire(r.Context())
 	if err != nil {
 		r.reply(nil, err)

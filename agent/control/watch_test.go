@@ -12,11 +12,13 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// fakeWatchAgent is a WatchAgent backed by a real block table.
+// fakeWatchAgent is an agent backed by a real block table.
 type fakeWatchAgent struct {
 	fakeAgent
 	table *block.Table
 }
+
+func (a *fakeWatchAgent) WatchStarted(Watcher) (done func()) { return func() {} }
 
 func (a *fakeWatchAgent) Watch(after string) (w WatchResponse, more <-chan struct{}) {
 	list, place, more := a.table.Watch(after, 10, time.Now())

@@ -19,8 +19,8 @@ import (
 // block table, which checks it and lets unblocked or allowed clients pass in the kernel. It is then queued in a file as
 // an Order, which the agent applies at its next start.
 //
-// The methods implement control.Agent. They ignore their first parameter, the name of the caller, and record the user
-// that was passed to Open instead.
+// The methods implement control.OfflineAgent. They ignore their first parameter, the name of the caller, and record
+// the user that was passed to Open instead.
 
 // Block queues a manual block of p, which takes effect when the agent next starts.
 func (a *Agent) Block(_ string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {

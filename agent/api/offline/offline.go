@@ -18,7 +18,6 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/detect/evidence"
 	"github.com/mxshield/mxshield/agent/lib/hint"
 	"github.com/mxshield/mxshield/agent/store"
@@ -35,11 +34,8 @@ const kernelOrigin = "kernel"
 // config, which a running agent uses.
 const defaultBlockDuration = 72 * time.Hour
 
-// Agent stands in for a stopped or hung agent. It serves the API requests that list and explain blocks, and those that
-// block, unblock, allow and disallow prefixes. It is not safe for concurrent use.
+// Agent stands in for a stopped or hung agent. It implements control.OfflineAgent, and is not safe for concurrent use.
 type Agent struct {
-	control.Agent // always nil; only completes the interface, so its methods must not be called
-
 	// Saved is the time of the last write to the state file, or zero if the file could not be read.
 	Saved   time.Time
 	Trouble error // error from reading the saved state, if any

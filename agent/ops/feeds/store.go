@@ -24,7 +24,7 @@ import (
 	"github.com/mxshield/mxshield/bpf"
 )
 
-// Store keeps the feeds in the block table and on disk. It implements control.FeedAgent.
+// Store keeps the feeds in the block table and on disk. It serves the feed routes of the control API.
 //
 // A feed is either configured, so that Fetcher keeps it up to date, or manual, which means that an operator has
 // uploaded it. Each is saved in a file next to the state file, in the format that store.ReadFeed reads.

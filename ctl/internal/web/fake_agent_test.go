@@ -127,6 +127,16 @@ func (a *fakeAgent) Peers() control.Peers {
 }
 
 // Why returns the block table's decision. If p is blocked, it adds canned evidence that contains xssPayload.
+func (a *fakeAgent) Confirm(_ context.Context, change func() error) (*control.Confirmation, error) {
+	return nil, change()
+}
+
+func (a *fakeAgent) DNSBLRejections(context.Context, []netip.Prefix) *control.DNSBLReport { return nil }
+
+func (a *fakeAgent) WhyInCluster(_ context.Context, p netip.Prefix) (control.Why, error) {
+	return a.Why(p)
+}
+
 func (a *fakeAgent) Why(p netip.Prefix) (control.Why, error) {
 	now := time.Now()
 	why := control.Why{

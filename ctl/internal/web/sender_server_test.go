@@ -64,6 +64,11 @@ func newSenderAgent() *senderAgent {
 	}}
 }
 
+// Policy fails, so that a page shows only the status of a block. landingAgent has a policy.
+func (a *senderAgent) Policy() (control.Policy, error) {
+	return control.Policy{}, &control.Error{Status: http.StatusNotFound, Text: "no policy"}
+}
+
 func (a *senderAgent) OwnBlock(token string) (control.OwnBlock, error) {
 	o, ok := a.cases[token]
 	if !ok {
