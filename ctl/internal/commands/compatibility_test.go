@@ -18,10 +18,11 @@ type cliSurface struct {
 	Fields map[string]any      `json:"fields"`
 }
 
-// TestFlagsAndJSONFieldsStayCompatible checks that every flag and JSON field of release 0.1.0 still exists.
-// testdata/release-0.1.0.json holds the result of collectCLISurface for that release.
+// TestFlagsAndJSONFieldsStayCompatible checks that every flag and JSON field that scripts may use still exists.
+// The file in testdata holds the result of collectCLISurface for the release in its name, without hidden commands and
+// flags.
 func TestFlagsAndJSONFieldsStayCompatible(t *testing.T) {
-	text, err := os.ReadFile(filepath.Join("testdata", "release-0.1.0.json"))
+	text, err := os.ReadFile(filepath.Join("testdata", "release-0.13.5.json"))
 	if err != nil {
 		t.Fatal(err)
 	}
