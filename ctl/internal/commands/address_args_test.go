@@ -91,7 +91,7 @@ func TestUnblockOfNameSuggestsBlockedAddresses(t *testing.T) {
 	wantContains(t, "error", got.stderr, "run `mxshieldctl unblock 198.18.0.1`")
 }
 
-// The fake agent knows the account john.li, and does not know john.doe. It is too old to diagnose john.roe.
+// The fake agent knows the account john.li, and does not know john.doe. Its diagnosis of john.roe fails.
 func TestNoCommandResolvesLoginName(t *testing.T) {
 	socket := serveAgent(t, newFakeAgent())
 	for _, command := range []string{"why", "-o json why", "lookup", "block", "unblock", "allow add", "allow remove"} {

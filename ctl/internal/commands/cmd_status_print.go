@@ -16,7 +16,7 @@ import (
 // statusPrinter prints the agent's status as lines with a label and a value:
 //
 //	filter       on
-//	node         mx1.example.org, agent 0.7.0, up 3s
+//	node         mx1.example.org, agent 0.14.0, up 3s
 //	interface    eth0 (native XDP)
 //	ports        SMTP 25; submission 465, 587
 //	blocks       1 active

@@ -67,8 +67,8 @@ func isInteractive() bool {
 	return group == os.Getpid() || isLedBySudo
 }
 
-// promptTimeout is how long the prompt that confirms a block waits before it assumes yes. Release 0.1.0 had no prompt,
-// so scripts written for it must not hang if they are mistaken for an interactive session.
+// promptTimeout is how long the prompt that confirms a block waits before it assumes yes. A script must not hang if
+// it is mistaken for an interactive session.
 const promptTimeout = 30 * time.Second
 
 // promptDefaultYes prompts for confirmation of a block and reports whether to proceed. An empty reply or a timeout
