@@ -44,7 +44,7 @@ func (h *Helpdesk) Lookup(ctx context.Context, addr netip.Addr) (control.Lookup,
 	lookups.Wait()
 
 	// Add the decision. If the reverse DNS name has just matched an allowlist entry, the decision is about to change.
-	prefix := netip.PrefixFrom(addr, addr.BitLen())
+	prefix := singleAddress(addr)
 	if newlyAllowed {
 		h.awaitExemption(ctx, prefix)
 	}

@@ -234,7 +234,7 @@ func (ex *Explainer) addEnforcement(why *control.Why, nodes []control.NodeReport
 	// For a peer that has not answered, go by the entries that it should have.
 	placement := control.PlacementOf(why.Prefix, nodes)
 	answered := slices.Concat(placement.Dropping, placement.Passing, placement.Others)
-	assumed := EnforcingPeers(ex.opts.Table, ex.opts.Cluster, why.Prefix, now)
+	assumed := enforcingPeers(ex.opts.Table, ex.opts.Cluster, why.Prefix, now)
 	assumed = slices.DeleteFunc(assumed, func(name string) bool { return slices.Contains(answered, name) })
 	why.EnforcedBy = slices.Concat(placement.Dropping, assumed)
 	if len(why.EnforcedBy) > 0 {
@@ -246,8 +246,8 @@ func (ex *Explainer) addEnforcement(why *control.Why, nodes []control.NodeReport
 // isInReplicationLog reports whether an entry is meant for the peers. Only such entries get a sequence number.
 func isInReplicationLog(e block.Entry) bool { return e.Seq != 0 }
 
-// EnforcingPeers returns the peers that enforce a block of p.
-func EnforcingPeers(table *block.Table, peers *cluster.Cluster, p netip.Prefix, now time.Time) []string {
+// enforcingPeers returns the peers that enforce a block of p.
+func enforcingPeers(table *block.Table, peers *cluster.Cluster, p netip.Prefix, now time.Time) []string {
 	isShared := func(e block.Entry) bool {
 		// Peers ignore automatic blocks of networks.
 		client := block.SourceOf(e.Prefix.Addr(), block.SourceBits6)

@@ -41,7 +41,7 @@ func NewDropHistory(o HistoryOptions) *DropHistory {
 }
 
 const (
-	historyKey            = "history"        // state file key; release 0.1.0 ignores it
+	historyKey            = "history"        // state file key
 	historySampleInterval = 10 * time.Second // time between readings of the counters
 	historySaveInterval   = 10 * time.Minute // time between saves; a crash loses at most this much history
 )

@@ -77,8 +77,8 @@ type RejectionRule struct {
 	HalfLife      time.Duration
 }
 
-// RejectionRule returns the rule for DNSBL rejections. Up to release 0.7.0, they added points if dns.lists was set. A
-// config that has lowered these points still needs as many rejections as would reach the threshold.
+// RejectionRule returns the rule for DNSBL rejections. If a config sets dns.lists and lowers the points of a rejection,
+// a block needs as many rejections as would reach the threshold with those points.
 func (c *Config) RejectionRule() RejectionRule {
 	points := c.Weights[maillog.DNSBLReject]
 	if !c.DNS.DetectLists {

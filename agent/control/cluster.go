@@ -89,8 +89,7 @@ type Peer struct {
 	LagSeconds  float64 `json:"lag_seconds,omitempty"`
 	Off         bool    `json:"off,omitempty"`          // whether the peer's filtering is switched off
 	HasWarnings bool    `json:"has_warnings,omitempty"` // whether the peer's own status has warnings
-	// DryRun is whether the node is in a dry run. Releases up to 0.4.0 do not report this.
-	DryRun bool `json:"dry_run,omitempty"`
+	DryRun      bool    `json:"dry_run,omitempty"`      // whether the node is in a dry run
 }
 
 // Key describes a cluster encryption key and which nodes have it and use it.

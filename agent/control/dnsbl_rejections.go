@@ -18,8 +18,8 @@ import (
 type DNSBLReport struct {
 	// Rejections has the last rejection of each client on each node, unless the client has delivered mail since.
 	Rejections []DNSBLRejection `json:"rejections,omitempty"`
-	// Unchecked lists the peers that were not asked, did not answer, or run a release up to 0.7.0. Their rejections are
-	// known only if they led to a block.
+	// Unchecked lists the peers that were not asked or did not answer. Their rejections are known only if they led to a
+	// block.
 	Unchecked []string `json:"unchecked,omitempty"`
 }
 
@@ -72,7 +72,7 @@ func (r *DNSBLReport) Warning() string {
 
 // AfterUnblock returns the sentences about what follows the unblocking or allowlisting of a client. entries must
 // include the blocks that no longer apply to it. The result is "" for a network, without such a block, and if
-// [DNSBLReport.Warning] says all that is needed. r is nil if the agent is not running or is too old to report.
+// [DNSBLReport.Warning] says all that is needed. r is nil if the agent is not running.
 func (r *DNSBLReport) AfterUnblock(client netip.Prefix, entries []block.Entry) string {
 	var wasBlocked, wasForLogins, wasForListing bool
 	for _, e := range entries {

@@ -28,7 +28,7 @@ func TestAfterUnblock(t *testing.T) {
 		{"office", &DNSBLReport{}, logins, "Its users can log in again."},
 		{"listed office", rejected, logins, "Its users can log in again."},
 		{"no report", nil, listing, "The mail server may still reject it"},
-		{"older peer", &DNSBLReport{Unchecked: []string{"mx2"}}, dictionary, "The sending server usually retries"},
+		{"unchecked peer", &DNSBLReport{Unchecked: []string{"mx2"}}, dictionary, "The sending server usually retries"},
 	} {
 		got := tt.report.AfterUnblock(client, []block.Entry{tt.entry})
 		if !strings.HasPrefix(got, tt.want) || tt.want == "" && got != "" {

@@ -28,7 +28,7 @@ type Listed struct {
 	FirewalledUntil time.Time `json:"firewalled_until,omitzero"`
 
 	// By is the user who created an allowlist entry. It is empty for other kinds of entries, and for allowlist entries
-	// created on another host or by an older agent.
+	// whose author this node has not recorded, such as those created on another host.
 	By       string    `json:"by,omitempty"`
 	Used     uint64    `json:"used,omitempty"`     // blocks that an allowlist entry averted, once per client and hour
 	LastUsed time.Time `json:"last_used,omitzero"` // when an allowlist entry last averted a block
