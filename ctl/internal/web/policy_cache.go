@@ -2,7 +2,6 @@ package web
 
 import (
 	"context"
-	"net/http"
 	"sync"
 	"time"
 
@@ -22,8 +21,7 @@ type policyCache struct {
 	policy    *control.Policy // nil if no policy has been received
 }
 
-// policy returns the blocking policy, or nil if the agent offers no landing page. It fails if the agent is unreachable
-// and has never reported a policy. Failures are not cached.
+// policy returns the blocking policy. It fails if the agent has never reported one. Failures are not cached.
 func (s *SenderServer) policy(ctx context.Context) (*control.Policy, error) {
 	cached, mustFetch := s.policyCache.claimRefresh()
 	if !mustFetch {
@@ -39,9 +37,7 @@ func (s *SenderServer) policy(ctx context.Context) (*control.Policy, error) {
 		return &policy, nil
 	}
 
-	// An agent that does not have this route responds with 404, or denies the request on the public socket.
-	hasNoLandingPage := isNotFound(err) || httpStatus(err) == http.StatusForbidden
-	if cached != nil || hasNoLandingPage {
+	if cached != nil {
 		return cached, nil
 	}
 	return nil, err

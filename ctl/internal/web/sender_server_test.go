@@ -1,6 +1,7 @@
 package web
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -64,9 +65,12 @@ func newSenderAgent() *senderAgent {
 	}}
 }
 
-// Policy fails, so that a page shows only the status of a block. landingAgent has a policy.
 func (a *senderAgent) Policy() (control.Policy, error) {
-	return control.Policy{}, &control.Error{Status: http.StatusNotFound, Text: "no policy"}
+	return control.Policy{Page: "https://mx.example.org/"}, nil
+}
+
+func (a *senderAgent) CheckSender(context.Context, string, string) (control.SenderCheck, error) {
+	return control.SenderCheck{}, nil
 }
 
 func (a *senderAgent) OwnBlock(token string) (control.OwnBlock, error) {
@@ -161,8 +165,9 @@ func TestSenderPageUnblocksOnlyOnSameOriginPost(t *testing.T) {
 	at, _ := serveSender(t, agent)
 	page := &testClient{t, at, http.Header{}}
 
-	// The routes of the helpdesk count as invalid tokens.
-	for _, path := range []string{"/", "/?q=198.18.0.1", "/let-in", "/block", "/enter.js", "/blocked/"} {
+	// The helpdesk's lookup shows the landing page, and its other routes count as invalid tokens.
+	page.get("/?q=198.18.0.1").want(http.StatusOK, landingEnglish.Title)
+	for _, path := range []string{"/let-in", "/block", "/enter.js", "/blocked/"} {
 		page.get(path).want(http.StatusNotFound, "This link is not valid")
 	}
 	unblock := url.Values{"prefix": {"198.18.0.1"}, "ticket": {"1"}}
