@@ -10,8 +10,8 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// Other programs can keep a copy of the block table. Such a client first receives a snapshot and a cursor. It passes the
-// cursor in its next request, which waits until something has changed, and returns the changes with a new cursor.
+// Other programs can keep a copy of the block table. Such a client first receives a snapshot and a cursor. It passes
+// the cursor in its next request, which waits until something has changed, and returns the changes with a new cursor.
 
 // WatchResponse is the response to GET /v1/watch. To continue watching, pass its Place field as the "after" parameter.
 type WatchResponse struct {
