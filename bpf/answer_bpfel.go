@@ -20,7 +20,6 @@ const (
 	answerMapBloomV4         = "bloom_v4"
 	answerMapBloomV6         = "bloom_v6"
 	answerMapCidrHash        = "cidr_hash"
-	answerMapCidrNear        = "cidr_near"
 	answerMapCidrV4          = "cidr_v4"
 	answerMapCidrV6          = "cidr_v6"
 	answerMapCounters        = "counters"
@@ -88,7 +87,6 @@ type answerMapSpecs struct {
 	BloomV4  *ebpf.MapSpec `ebpf:"bloom_v4"`
 	BloomV6  *ebpf.MapSpec `ebpf:"bloom_v6"`
 	CidrHash *ebpf.MapSpec `ebpf:"cidr_hash"`
-	CidrNear *ebpf.MapSpec `ebpf:"cidr_near"`
 	CidrV4   *ebpf.MapSpec `ebpf:"cidr_v4"`
 	CidrV6   *ebpf.MapSpec `ebpf:"cidr_v6"`
 	Counters *ebpf.MapSpec `ebpf:"counters"`
@@ -132,7 +130,6 @@ type answerMaps struct {
 	BloomV4  *ebpf.Map `ebpf:"bloom_v4"`
 	BloomV6  *ebpf.Map `ebpf:"bloom_v6"`
 	CidrHash *ebpf.Map `ebpf:"cidr_hash"`
-	CidrNear *ebpf.Map `ebpf:"cidr_near"`
 	CidrV4   *ebpf.Map `ebpf:"cidr_v4"`
 	CidrV6   *ebpf.Map `ebpf:"cidr_v6"`
 	Counters *ebpf.Map `ebpf:"counters"`
@@ -148,7 +145,6 @@ func (m *answerMaps) Close() error {
 		m.BloomV4,
 		m.BloomV6,
 		m.CidrHash,
-		m.CidrNear,
 		m.CidrV4,
 		m.CidrV6,
 		m.Counters,

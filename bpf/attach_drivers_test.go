@@ -30,7 +30,7 @@ func TestRealDriversKeepDroppingAfterNICChanges(t *testing.T) {
 		name         string
 		index        int // index in testedNICs in scripts/kernels
 		mtu          int
-		startsNative bool // an earlier agent has attached natively, as version 0.1.0 did
+		startsNative bool // an earlier agent has attached natively
 		wantNative   bool
 	}{
 		{name: "vmxnet3", index: 0, mtu: 1500},

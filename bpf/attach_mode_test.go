@@ -53,13 +53,13 @@ func TestModeChangeLeaksNoPackets(t *testing.T) {
 	}
 }
 
-// A veth that an earlier version attached to natively is switched, without a gap, to a mode that does not slow down its
+// A veth that an earlier agent attached to natively is switched, without a gap, to a mode that does not slow down its
 // other traffic.
 func TestAutoAvoidsNativeXDPOnVeth(t *testing.T) {
 	pair := newVethPair(t)
 	opts := Options{Pins: testPins(t), Interfaces: []string{hostDev}}
 
-	// By default the tests treat a veth like a real NIC, as the earlier version did.
+	// By default the tests treat a veth like a real NIC.
 	earlier := openTestShield(t, opts)
 	blockAttacker(t, earlier)
 	must(t, earlier.Attach())

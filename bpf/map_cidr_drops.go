@@ -15,10 +15,7 @@ import (
 // that each network drops. This file lets the next agent process, and mxshieldctl, read those counts.
 
 // cidrHashPin is the pin of the CIDR index's hash table. The index is rebuilt at each start, so the pin serves only to
-// pass on the drop counts.
-//
-// Releases up to 0.3.0 do not know this pin. It has the name of a temporary pin and is outside the generation
-// directories, so that they remove it after a downgrade.
+// pass on the drop counts. It is outside the generation directories and, despite its name, is not temporary.
 const cidrHashPin = tempPinPrefix + "cidr-hash"
 
 // readPinnedCIDRDrops returns the drop counts in the pinned hash table of the CIDR index, by key; see cidrKey. It

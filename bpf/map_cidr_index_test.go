@@ -5,7 +5,6 @@ import (
 	"math/bits"
 	"math/rand/v2"
 	"net/netip"
-	"os"
 	"testing"
 	"time"
 
@@ -381,36 +380,20 @@ func TestStartKeepsEntryOfTrieVisibleToEarlierProgram(t *testing.T) {
 	}
 }
 
-// Pinned.Pass unblocks an address without the agent, even if the CIDR index is missing or disagrees with the trie.
+// An agent that is killed during a delete can leave a prefix only in the CIDR index. Pinned.Pass still unblocks an
+// address in it.
 func TestOfflineUnblockWithDamagedIndex(t *testing.T) {
 	t.Parallel()
 	p := netip.MustParsePrefix("10.0.0.0/8")
-	for _, tt := range []struct {
-		name   string
-		damage func(tables *blockTables) error
-		want   Reason
-	}{
-		// Releases up to 0.3.0 pin no regions, and their programs use only the tries.
-		{"index is not pinned", func(tables *blockTables) error {
-			tables.gen.cidrIndex.regions.addClass(p, searchTrie)
-			return os.Remove(tables.gen.pinPath(pinName(cidrRegionsMap)))
-		}, PassHole},
-		{"agent was killed during a delete", func(tables *blockTables) error {
-			trie, key := tables.gen.cidrTable(p)
-			return trie.Delete(key)
-		}, PassNotBlocked},
-	} {
-		t.Run(tt.name, func(t *testing.T) {
-			filter := newVerdictFixture(t, []Rule{{Prefix: p, Scope: ScopeAll}})
-			must(t, tt.damage(&filter.shield.tables))
+	filter := newVerdictFixture(t, []Rule{{Prefix: p, Scope: ScopeAll}})
+	trie, key := filter.shield.tables.gen.cidrTable(p)
+	must(t, trie.Delete(key))
 
-			pinned, err := OpenPinned(filter.shield.builder.opts.Pins)
-			must(t, err)
-			defer pinned.Close()
-			must(t, pinned.Pass(netip.MustParsePrefix("10.1.1.1/32"), noExpiry))
-			if got := filter.verdictFor(t, "10.1.1.1"); got != tt.want {
-				t.Errorf("packet after Pass: got %s, want %s", got, tt.want)
-			}
-		})
+	pinned, err := OpenPinned(filter.shield.builder.opts.Pins)
+	must(t, err)
+	defer pinned.Close()
+	must(t, pinned.Pass(netip.MustParsePrefix("10.1.1.1/32"), noExpiry))
+	if got := filter.verdictFor(t, "10.1.1.1"); got != PassNotBlocked {
+		t.Errorf("packet after Pass: got %s, want %s", got, PassNotBlocked)
 	}
 }

@@ -48,7 +48,6 @@ func TestGoStructsMatchCLayout(t *testing.T) {
 		{shieldMapBloomV6, indexSize, wordSize},
 		{shieldMapCidrV4, unsafe.Sizeof(shieldCidrV4Key{}), unsafe.Sizeof(shieldCidrValue{})},
 		{shieldMapCidrV6, unsafe.Sizeof(shieldCidrV6Key{}), unsafe.Sizeof(shieldCidrValue{})},
-		{shieldMapCidrNear, indexSize, wordSize},
 		{cidrRegionsMap, indexSize, wordSize * regionsEnd},
 		{shieldMapCidrHash, indexSize, unsafe.Sizeof(shieldLineV6{})},
 		{stateMap, indexSize, unsafe.Sizeof(shieldStateValue{})},

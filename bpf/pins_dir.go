@@ -69,7 +69,7 @@ func OtherDirFilters(ownPins string) (found []DirFilter) {
 }
 
 // hasAgentFiles tells an agent with --dir from one whose config names a similar pin directory. The mount does not show
-// the difference if an operator or a release up to 0.9.0 has created it.
+// the difference if the agent has not created it itself.
 func (f DirFilter) hasAgentFiles() bool {
 	name := "control.sock"
 	if f.IsStopped {

@@ -15,8 +15,8 @@ import (
 //
 // The ports cannot be read from the earlier programs, because opening their constants requires CAP_SYS_ADMIN.
 
-// portChangesPin is the pin of an array whose only value is a portChanges in JSON. It has the name of a temporary pin,
-// so that a release that would not keep it up to date removes it.
+// portChangesPin is the pin of an array whose only value is a portChanges in JSON. Despite its name, it is not
+// temporary.
 const portChangesPin = tempPinPrefix + "ports"
 
 // portChanges holds the port settings of the programs that do not come from the config.

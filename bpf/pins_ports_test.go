@@ -38,7 +38,7 @@ func TestOpenKeepsThePortsOfThePinnedPrograms(t *testing.T) {
 	}{
 		{"same config", Options{DetectMailboxPorts: detected}, true, []uint16{25, 993}},
 		{"explicit ports", Options{}, true, []uint16{25}},
-		{"earlier release", Options{DetectMailboxPorts: detected}, false, []uint16{25, 143, 587}},
+		{"no record", Options{DetectMailboxPorts: detected}, false, []uint16{25, 143, 587}},
 		{"conflict", Options{DetectMailboxPorts: detected, MXPorts: []uint16{993}}, true, []uint16{587, 993}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

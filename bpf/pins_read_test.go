@@ -4,7 +4,9 @@ import (
 	"errors"
 	"io/fs"
 	"net/netip"
+	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 )
@@ -82,5 +84,18 @@ func TestOpenPinnedFailsWithoutPins(t *testing.T) {
 	requireBPF(t)
 	if _, err := OpenPinned(filepath.Join(bpffs, "mxshield-test-none")); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("OpenPinned without pins: %v, want fs.ErrNotExist", err)
+	}
+}
+
+// The programs keep dropping packets without a pin, so the error must not claim that nothing is pinned.
+func TestOpenPinnedReportsIncompleteGeneration(t *testing.T) {
+	t.Parallel()
+	pins := testPins(t)
+	s := openTestShield(t, Options{Pins: pins})
+	must(t, os.Remove(s.tables.gen.pinPath(cidrRegionsPin)))
+
+	_, err := OpenPinned(pins)
+	if err == nil || errors.Is(err, fs.ErrNotExist) || !strings.Contains(err.Error(), "pin is missing") {
+		t.Errorf("OpenPinned without %s: %v, want an error about the missing pin", cidrRegionsPin, err)
 	}
 }

@@ -14,11 +14,7 @@ struct visit {
 	__u64 quiet;	/* time, in jiffies, until which SYNs of this source are not reported to the agent */
 	__u16 port;	/* source port, in network order */
 	__u16 steered;	/* copy of port, set once the connection has been redirected to the agent */
-	/*
-	 * chance is 1 for a probe connection, which goes to the MTA. If port is 0, the source's next connection
-	 * qualifies.
-	 */
-	__u32 chance;
+	__u32 pad;
 };
 _Static_assert(sizeof(struct visit) == 24, "struct visit is written by the agent");
 

@@ -47,11 +47,8 @@ int mxshield_answer(struct bpf_sk_lookup *ctx)
 		key.net[0] = ctx->remote_ip4;
 	}
 	v = bpf_map_lookup_elem(&visits, &key);
-	/*
-	 * Pass the connection to the MTA. If the source is blocked and this is not a probe connection, the filter drops
-	 * the connection's next packet.
-	 */
-	if (!v || v->chance || v->port != port || bpf_jiffies64() >= v->until)
+	/* Pass the connection to the MTA. If the source is blocked, the filter drops the connection's next packet. */
+	if (!v || v->port != port || bpf_jiffies64() >= v->until)
 		return SK_PASS;
 	sk = bpf_map_lookup_elem(&sockets, &index);
 	/* Drop: the agent is no longer listening. */

@@ -24,17 +24,13 @@
  *
  * If the feature is disabled, the verifier removes this code, because answers is a constant. While it is active,
  * trial_marks.h limits the dropped packets that cost a second pass of the parser and a map lookup.
- *
- * This file also implements Shield.AllowProbe, which the agent does not use; its trial connections are in trials.h.
- * The caller writes an entry with the field chance set. The source's next connection then reaches the MTA, but a second
- * concurrent one does not.
  */
 #pragma once
 #include "rate_limit.h"
 #include "redirect_map.h"
 #include "trials.h"
 
-enum { RESPONDER_ENABLED = 1, PROBES_ENABLED = 2, TRIALS_ENABLED = 4 };
+enum { RESPONDER_ENABLED = 1, TRIALS_ENABLED = 4 };
 volatile const __u32 answers;		/* bit mask of the constants above */
 volatile const struct rate answer_budget; /* rate limit for SYNs reported to the agent */
 
@@ -57,8 +53,8 @@ static __always_inline __u64 responder_until(void)
 }
 
 /*
- * needs_redirect_check reports whether a packet that is dropped for this reason may belong to a responder, probe or
- * trial connection. mark is the result of read_mark.
+ * needs_redirect_check reports whether a packet that is dropped for this reason may belong to a responder or trial
+ * connection. mark is the result of read_mark.
  */
 static __always_inline int needs_redirect_check(enum reason reason, __u64 mark)
 {
@@ -115,13 +111,6 @@ static __always_inline enum reason check_redirect_parsed(const struct packet *p,
 	key.net[0] = p->src[0];
 	key.net[1] = p->src[1]; /* 0 for IPv4 */
 	v = bpf_map_lookup_elem(&visits, &key);
-	if (v && v->chance && now < v->until) {
-		/* Two simultaneous SYNs both pass. Only the connection whose port is stored last continues. */
-		if (is_syn && !v->port)
-			v->port = p->src_port;
-		/* Only the single probe connection passes. */
-		return v->port == p->src_port ? PASS_HOLE : reason;
-	}
 	if (v && now < v->until) {
 		/* Drop: the permission is for another connection of this source. */
 		if (v->port != p->src_port)

@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: GPL-2.0 OR BSD-2-Clause */
 /*
  * This file reads the bitmap in which the agent marks the entries of trials.h and responder.h. The source address
- * selects a word, and the source port a bit. An offer or a probe sets the whole word. The hash needs no seed, because an
- * attacker gains no more from a collision than from sending on a marked connection: its packets are dropped more slowly.
+ * selects a word, and the source port a bit. An offer sets the whole word. The hash needs no seed, because an attacker
+ * gains no more from a collision than from sending on a marked connection: its packets are dropped more slowly.
  *
  * An unmarked packet cannot pass a block. It can only be a SYN that the agent wants to know of, so only a limited number
  * of such packets is examined per second.

@@ -91,8 +91,7 @@ var idleTimeout = 5 * time.Second
 // (manual block). The code 127.0.0.2 is reserved for the RFC 5782 test entry.
 func ReturnCode(c block.Cause) netip.Addr { return netip.AddrFrom4([4]byte{127, 0, 0, 2 + byte(c)}) }
 
-// TestEntryTXT is the TXT record of the RFC 5782 test entry. It identifies a DNSBL that is published by mxshield 0.1.0
-// or later.
+// TestEntryTXT is the TXT record of the RFC 5782 test entry. It identifies a DNSBL that is published by mxshield.
 const TestEntryTXT = "the test entry of RFC 5782"
 
 var testReturnCode = netip.AddrFrom4([4]byte{127, 0, 0, 2})

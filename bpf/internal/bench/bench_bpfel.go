@@ -22,7 +22,6 @@ const (
 	BenchMapBloomV6           = "bloom_v6"
 	BenchMapBuckets           = "buckets"
 	BenchMapCidrHash          = "cidr_hash"
-	BenchMapCidrNear          = "cidr_near"
 	BenchMapCidrV4            = "cidr_v4"
 	BenchMapCidrV6            = "cidr_v6"
 	BenchMapCounters          = "counters"
@@ -138,7 +137,6 @@ type BenchMapSpecs struct {
 	BloomV6      *ebpf.MapSpec `ebpf:"bloom_v6"`
 	Buckets      *ebpf.MapSpec `ebpf:"buckets"`
 	CidrHash     *ebpf.MapSpec `ebpf:"cidr_hash"`
-	CidrNear     *ebpf.MapSpec `ebpf:"cidr_near"`
 	CidrV4       *ebpf.MapSpec `ebpf:"cidr_v4"`
 	CidrV6       *ebpf.MapSpec `ebpf:"cidr_v6"`
 	Counters     *ebpf.MapSpec `ebpf:"counters"`
@@ -220,7 +218,6 @@ type BenchMaps struct {
 	BloomV6      *ebpf.Map `ebpf:"bloom_v6"`
 	Buckets      *ebpf.Map `ebpf:"buckets"`
 	CidrHash     *ebpf.Map `ebpf:"cidr_hash"`
-	CidrNear     *ebpf.Map `ebpf:"cidr_near"`
 	CidrV4       *ebpf.Map `ebpf:"cidr_v4"`
 	CidrV6       *ebpf.Map `ebpf:"cidr_v6"`
 	Counters     *ebpf.Map `ebpf:"counters"`
@@ -250,7 +247,6 @@ func (m *BenchMaps) Close() error {
 		m.BloomV6,
 		m.Buckets,
 		m.CidrHash,
-		m.CidrNear,
 		m.CidrV4,
 		m.CidrV6,
 		m.Counters,

@@ -21,7 +21,6 @@ const (
 	BrokenMapBloomV6           = "bloom_v6"
 	BrokenMapBuckets           = "buckets"
 	BrokenMapCidrHash          = "cidr_hash"
-	BrokenMapCidrNear          = "cidr_near"
 	BrokenMapCidrV4            = "cidr_v4"
 	BrokenMapCidrV6            = "cidr_v6"
 	BrokenMapCounters          = "counters"
@@ -133,7 +132,6 @@ type BrokenMapSpecs struct {
 	BloomV6      *ebpf.MapSpec `ebpf:"bloom_v6"`
 	Buckets      *ebpf.MapSpec `ebpf:"buckets"`
 	CidrHash     *ebpf.MapSpec `ebpf:"cidr_hash"`
-	CidrNear     *ebpf.MapSpec `ebpf:"cidr_near"`
 	CidrV4       *ebpf.MapSpec `ebpf:"cidr_v4"`
 	CidrV6       *ebpf.MapSpec `ebpf:"cidr_v6"`
 	Counters     *ebpf.MapSpec `ebpf:"counters"`
@@ -213,7 +211,6 @@ type BrokenMaps struct {
 	BloomV6      *ebpf.Map `ebpf:"bloom_v6"`
 	Buckets      *ebpf.Map `ebpf:"buckets"`
 	CidrHash     *ebpf.Map `ebpf:"cidr_hash"`
-	CidrNear     *ebpf.Map `ebpf:"cidr_near"`
 	CidrV4       *ebpf.Map `ebpf:"cidr_v4"`
 	CidrV6       *ebpf.Map `ebpf:"cidr_v6"`
 	Counters     *ebpf.Map `ebpf:"counters"`
@@ -242,7 +239,6 @@ func (m *BrokenMaps) Close() error {
 		m.BloomV6,
 		m.Buckets,
 		m.CidrHash,
-		m.CidrNear,
 		m.CidrV4,
 		m.CidrV6,
 		m.Counters,
