@@ -56,8 +56,8 @@ const rootConfigBackup = "/var/lib/mxshield-hook/mxshield.yaml"
 const rootUID = 0
 
 // chownAgentFiles makes the agent's user the owner of the pinned BPF objects and the state files. That user is taken
-// from the owner of the systemd unit's state directory. The files belong to root after an upgrade from 0.2.0 or after
-// the agent was run manually. The cluster key file keeps its owner, which configuration management may set.
+// from the owner of the systemd unit's state directory. The files belong to root after the agent was run as root, for
+// example manually. The cluster key file keeps its owner, which configuration management may set.
 func chownAgentFiles(configPath string, explicit bool) error {
 	unitStateDir := stateDirectory()
 	info, err := os.Stat(unitStateDir)
@@ -106,8 +106,7 @@ func chownExternalState(statePath, unitStateDir string, uid, gid int) error {
 var offlineCommandFile = regexp.MustCompile(`^(\.|new-|damaged-)?order-`)
 
 // markerTempFile matches the temporary files left by control.WriteMarker, which records that filtering is switched off.
-// The second alternative of the pattern matches the names used by releases up to 0.3.0.
-var markerTempFile = regexp.MustCompile(`^(\.` + control.MarkerName + `[0-9]+$|` + control.MarkerName + `-)`)
+var markerTempFile = regexp.MustCompile(`^\.` + control.MarkerName + `[0-9]+$`)
 
 // isStateFile reports whether the agent or mxshieldctl creates a directory entry with this name next to the state file,
 // whose own name is stateFile.
