@@ -14,18 +14,18 @@ import (
 
 func TestFloodsAreParsed(t *testing.T) {
 	for text, want := range map[string]string{
-		"idle/concurrent=3000":       "idle, 4,000 sources, 3,000 concurrent",
-		"silent-254":                 "idle, 254 sources, 300 concurrent",
-		"backscatter":                "backscatter, 4,000 sources, 300 concurrent, 95% named",
-		"rcpt/gap=1500ms/port=587":   "a valid RCPT every 1.5 s, 4,000 sources, 300 concurrent, port 587",
-		"idle/named=20/domains=one":  "idle, 4,000 sources, 300 concurrent, 20% named, one domain",
-		"partial/sources=ipv6":       "half a command, ever-new IPv6 sources, 300 concurrent",
-		"none/resolver=down":         "no bots, resolver down",
-		"backlog":                    "no bots, 25 Postfix queues of 12 messages, 3 s filter",
-		"idle/sources=1/history=9":   "idle, one source, 300 concurrent, 9-day log",
-		"idle-200/trials=daily":      "idle, 200 sources, 300 concurrent, daily trials due",
-		"forged":                     "no bots, 5,000 spoofed SYNs/s",
-		"dictionary-9/spoofed=10000": "dictionary, 9 sources, 300 concurrent, 10,000 spoofed SYNs/s",
+		"idle/concurrent=3000":               "idle, 4,000 sources, 3,000 concurrent",
+		"idle/sources=254":                   "idle, 254 sources, 300 concurrent",
+		"backscatter":                        "backscatter, 4,000 sources, 300 concurrent, 95% named",
+		"rcpt/gap=1500ms/port=587":           "a valid RCPT every 1.5 s, 4,000 sources, 300 concurrent, port 587",
+		"idle/named=20/domains=one":          "idle, 4,000 sources, 300 concurrent, 20% named, one domain",
+		"partial/sources=ipv6":               "half a command, ever-new IPv6 sources, 300 concurrent",
+		"none/resolver=down":                 "no bots, resolver down",
+		"backlog":                            "no bots, 25 Postfix queues of 12 messages, 3 s filter",
+		"idle/sources=1/history=9":           "idle, one source, 300 concurrent, 9-day log",
+		"idle/sources=200/trials=daily":      "idle, 200 sources, 300 concurrent, daily trials due",
+		"none/spoofed=5000":                  "no bots, 5,000 spoofed SYNs/s",
+		"dictionary/sources=9/spoofed=10000": "dictionary, 9 sources, 300 concurrent, 10,000 spoofed SYNs/s",
 	} {
 		floods, err := parseFloods(text)
 		if err != nil || len(floods) != 1 {
@@ -81,7 +81,7 @@ func TestSelectionCombinesServersAndDefenses(t *testing.T) {
 	s := selection{
 		floods:   "idle",
 		servers:  "postfix,exim",
-		defenses: "fail2ban,auto,postscreen+old,container",
+		defenses: "fail2ban,mxshield,postscreen+old,container",
 		agents:   "old=/opt/agent",
 		duration: time.Minute,
 	}

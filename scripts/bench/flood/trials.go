@@ -10,7 +10,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"strings"
 	"sync"
 	"time"
 
@@ -154,15 +153,14 @@ func (r *rig) countTrials() (trialCounts, error) {
 	return trialCounts{Daily: daily, Ordinary: all - daily - r.setupTrials.Ordinary}, cmp.Or(dailyErr, allErr)
 }
 
-// verify returns an error unless the trials that the cell asks for have started. With trialsBoth, ordinary ones are
-// enough for an agent of -agents, so that releases without daily trials can be compared.
+// verify returns an error unless the trials that the cell asks for have started.
 func (t trialCounts) verify(c cell) error {
 	ok := true
 	switch c.Flood.Trials {
 	case trialsDaily:
 		ok = t.Daily > 0 && t.Ordinary == 0
 	case trialsBoth:
-		ok = t.Daily > 0 || (t.Ordinary > 0 && !strings.Contains(c.Defense.Name, "mxshield"))
+		ok = t.Daily > 0
 	}
 	if !ok {
 		return fmt.Errorf("%d daily and %d ordinary trials started, want daily ones only", t.Daily, t.Ordinary)
