@@ -278,40 +278,43 @@ func (h accountHookHost) testUnusualInput() {
 	h.expectLockToFail("user2@example.org", "can read")
 }
 
-// checkUpdateHooksScript installs copies of the hooks in /old, edits one copy, and runs update_hooks with the hooks in
-// /new. It fails unless exactly the unedited copies are replaced.
+// checkUpdateHooksScript runs update_hooks with the hook in /new, first without a copy of it, and then with an unedited
+// and an edited copy of the hook in /old. It fails unless only the unedited copy is replaced.
 const checkUpdateHooksScript = `set -ex
 . /common.sh
-install -D -m 750 -t /etc/mxshield/hooks /old/*
-install -D -t /usr/local/bin /old/*-account
-echo '# edited' >>/usr/local/bin/unlock-account
+hook=/etc/mxshield/hooks/nft.sh
 
 update_hooks /new
+[ ! -e $hook ]
 
-# The unedited copies are replaced, and keep their mode.
-diff -r /new /etc/mxshield/hooks
-[ "$(stat -c %a /etc/mxshield/hooks/lock-account)" = 750 ]
-cmp /new/lock-account /usr/local/bin/lock-account
+# An unedited copy is replaced, and keeps its mode.
+install -D -m 750 /old/nft.sh $hook
+update_hooks /new
+cmp /new/nft.sh $hook
+[ "$(stat -c %a $hook)" = 750 ]
 
-# The edited copy is kept.
-grep edited /usr/local/bin/unlock-account`
+# An edited copy is kept.
+install /old/nft.sh $hook
+echo '# my change' >>$hook
+update_hooks /new
+grep 'my change' $hook`
 
-// TestUpgradeUpdatesUneditedHookCopies runs the packages' update_hooks on copies of the hooks of release 0.3.0.
-func TestUpgradeUpdatesUneditedHookCopies(t *testing.T) {
+// TestUpgradeUpdatesUneditedHookCopy runs the packages' update_hooks on a copy of the previous release's nft.sh.
+func TestUpgradeUpdatesUneditedHookCopy(t *testing.T) {
 	testenv.Require(t, testenv.History)
 	postfixRoot := requireRootFS(t, lab.KindPostfix)
 
-	files := map[string]string{"common.sh": readFile(t, "../package/common.sh")}
-	for _, name := range []string{"lock-account", "unlock-account", "nft.sh", "database.sh", "syslog.sh"} {
-		old, err := exec.Command("git", "show", release030+":scripts/hooks/"+name).Output()
-		if err != nil {
-			t.Fatal(err)
-		}
-		files["old/"+name] = string(old)
-		files["new/"+name] = "new " + name
+	old, err := exec.Command("git", "show", previousRelease+":scripts/package/hooks/nft.sh").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	files := map[string]string{
+		"common.sh":  readFile(t, "../package/common.sh"),
+		"old/nft.sh": string(old),
+		"new/nft.sh": readFile(t, "../package/hooks/nft.sh"),
 	}
 
 	if _, err := lab.RunInRoot(t.Context(), postfixRoot, files, checkUpdateHooksScript); err != nil {
-		t.Errorf("update_hooks must replace exactly the unedited copies: %v", err)
+		t.Errorf("update_hooks must replace only the unedited copy: %v", err)
 	}
 }

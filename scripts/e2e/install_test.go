@@ -36,7 +36,7 @@ func TestMakeInstallSetsConfigPermissions(t *testing.T) {
 			wantConfigPrefix: "#", // the shipped config begins with a comment
 		},
 		{
-			name:             "over 0.1.0",
+			name:             "over a world-readable config",
 			dirMode:          0o755,
 			fileMode:         0o644,
 			wantDirMode:      0o750,

@@ -16,19 +16,19 @@ import (
 const (
 	installedConfig = "/etc/mxshield/mxshield.yaml"
 	installedAction = "/etc/fail2ban/action.d/mxshield.conf"
-	legacyFiles     = "/usr/local/sbin/mxshield-agent /usr/local/lib/systemd/system/mxshield-agent.service"
+	localFiles      = "/usr/local/sbin/mxshield-agent /usr/local/lib/systemd/system/mxshield-agent.service"
 )
 
 // These shell commands put a system into the state in which a maintainer script runs.
 const (
-	// Release 0.1.0 was installed from source.
-	withLegacyFiles = "mkdir -p /usr/local/sbin /usr/local/lib/systemd/system; touch " + legacyFiles + "\n"
+	// `make install` has run.
+	withSourceInstall = "mkdir -p /usr/local/sbin /usr/local/lib/systemd/system; touch " + localFiles + "\n"
 	// The system has an SELinux policy.
 	withSELinux = "mkdir -p /etc/selinux/targeted/policy; touch /etc/selinux/targeted/policy/policy.33\n"
 	// The agent has a config, and its state directory records that the filter is off.
 	withState = "mkdir -p /var/lib/mxshield /etc/mxshield; touch /var/lib/mxshield/off " + installedConfig + "\n"
 
-	// The operator has linked a unit of their own, whose drop-in names the program of release 0.1.0.
+	// The operator has linked a unit of their own, whose drop-in names the program in /usr/local.
 	withCustomUnit = `mkdir -p /etc/systemd/system/mxshield-agent.service.d /usr/local/etc
 		touch /usr/local/etc/mxshield-agent.service
 		ln -s /usr/local/etc/mxshield-agent.service /etc/systemd/system/
@@ -61,14 +61,14 @@ var maintainerScriptTests = []struct {
 	after  string // shell commands that must succeed afterwards
 }{
 	{
-		name:   "over 0.1.0 without systemd",
-		before: withLegacyFiles,
+		name:   "over make install without systemd",
+		before: withSourceInstall,
 		call:   "postinstall configure",
-		after:  "for f in " + legacyFiles + "; do [ ! -e $f ]; done",
+		after:  "for f in " + localFiles + "; do [ ! -e $f ]; done",
 	},
 	{
 		name:   "a custom unit",
-		before: withLegacyFiles + withCustomUnit,
+		before: withSourceInstall + withCustomUnit,
 		call:   "postinstall configure",
 		after: `[ -e /etc/systemd/system/mxshield-agent.service ]
 			grep -q =/usr/sbin/mxshield-agent /etc/systemd/system/mxshield-agent.service.d/x.conf`,
@@ -114,12 +114,6 @@ var maintainerScriptTests = []struct {
 		after:  "grep -qx mine " + installedAction,
 	},
 	{
-		name:   "the action of 0.2.0",
-		before: withNewAction + "cp testdata/fail2ban-0.2.0.conf " + installedAction,
-		call:   "postinstall configure",
-		after:  "grep -q new " + installedAction,
-	},
-	{
 		name:   "an unmodified action",
 		before: withOldAction,
 		call:   "postinstall configure",
@@ -128,12 +122,6 @@ var maintainerScriptTests = []struct {
 	{
 		name:   "an action with changes",
 		before: withEditedAction,
-		call:   "postinstall configure",
-		after:  "grep -q 60s " + installedAction,
-	},
-	{
-		name:   "an action of 0.2.0 with changes",
-		before: withNewAction + "sed s/10s/60s/ testdata/fail2ban-0.2.0.conf >" + installedAction,
 		call:   "postinstall configure",
 		after:  "grep -q 60s " + installedAction,
 	},

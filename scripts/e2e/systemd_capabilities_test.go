@@ -44,7 +44,7 @@ func intruderUnits(t *testing.T) (confined, asRoot string) {
 
 // TestSystemdUnitConfinesCompromisedAgent checks that a process in the agent's sandbox cannot start a service or write
 // to sysctls or to files other than the agent's own. As a control, the same script must succeed if the unit runs as
-// root, as it did up to 0.2.0.
+// root.
 func TestSystemdUnitConfinesCompromisedAgent(t *testing.T) {
 	confinedUnit, rootUnit := intruderUnits(t)
 	const config = "attach: native\nlogs: [{syslog: \"unixgram:/run/mxshield/log\", group: daemon}]\n"

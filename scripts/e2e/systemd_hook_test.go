@@ -41,9 +41,9 @@ echo 'block: {for: 5h' >/etc/mxshield/mxshield.yaml
 systemctl restart mxshield-agent`
 )
 
-// TestSystemdRunsOnlyConfiguredHooksAsRoot checks that hooks written according to the 0.2.0 manual still work,
-// including those that need root privileges and leave the sandbox with systemd-run. The agent may run only the programs
-// named in the root-owned config, even while that config is invalid.
+// TestSystemdRunsOnlyConfiguredHooksAsRoot checks that hooks work, including those that need root privileges and leave
+// the sandbox with systemd-run. The agent may run only the programs named in the root-owned config, even while that
+// config is invalid.
 func TestSystemdRunsOnlyConfiguredHooksAsRoot(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	m := bootMachine(t, "notify: {command: /usr/local/bin/hook}\n", nil)
