@@ -33,7 +33,7 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # some tests build older releases
+          fetch-depth: 0 # some tests build the latest release
       - uses: actions/setup-go@v6
         with:
           go-version-file: go.mod

@@ -52,13 +52,12 @@ func (r *rig) failToStart() {
 	defer state.Close()
 	mustSucceed(r.t, unix.Flock(int(state.Fd()), unix.LOCK_EX))
 
-	generations := filepath.Join(r.pinDir, "gen-*")
-	before, _ := filepath.Glob(generations)
+	before := r.generations()
 	r.launch()
 	if code := r.wait(); code == 0 {
 		r.t.Fatal("the agent exited with code 0, want it to fail")
 	}
-	if after, _ := filepath.Glob(generations); slices.Equal(before, after) {
+	if slices.Equal(before, r.generations()) {
 		r.t.Fatal("the agent failed before it replaced the filter")
 	}
 }

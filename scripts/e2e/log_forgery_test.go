@@ -26,7 +26,7 @@ true`
 func TestCheckReportsForgeryOfPostfixLog(t *testing.T) {
 	testenv.Require(t, testenv.Long)
 	h := bootLoggingHost(t, debian12Routing)
-	check := func() string { return h.run(agentCopyPath(binDir), "check") }
+	check := func() string { return h.run(installedAgentPath, "check") }
 	expectContains(t, "check", check(), mailJournalID, cannotForge)
 	expectLacks(t, "check", check(), "can forge")
 

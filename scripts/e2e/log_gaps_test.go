@@ -103,7 +103,7 @@ func (tt logGapTest) run(t *testing.T) {
 		input = "file:" + h.mailLog
 		h.appendToConfig("logs: [{file: " + h.mailLog + "}]")
 	}
-	h.startAgentFrom(binDir, input)
+	h.restartAgent(input)
 
 	exceedLimit := func() { h.runBots(lab.Sources(botNetwork, 50), 5) }
 	if tt.stock {
@@ -118,7 +118,7 @@ func (tt logGapTest) run(t *testing.T) {
 	// The agent's restart clears the warning, which would otherwise stay for an hour.
 	h.run("sh", "-ec", tt.fix)
 	h.awaitListener(mxAddr)
-	h.startAgentFrom(binDir, input)
+	h.restartAgent(input)
 	exceedLimit()
 	h.expectBlockWithin20Guesses(firstGuesser)
 	if testenv.Long.IsMet() {
@@ -130,14 +130,14 @@ func (tt logGapTest) run(t *testing.T) {
 func TestLinesOnlyInFileDoNotChangeInput(t *testing.T) {
 	forEachRouting(t, "", func(t *testing.T, routing logRouting) {
 		h := bootLoggingHost(t, routing)
-		h.startAgentFrom(binDir, mailJournalID)
+		h.restartAgent(mailJournalID)
 
 		h.runAsNobody(rejectLogScript(forgedClient))
 		h.awaitGapWarning("untrusted user")
 		setting := regexp.MustCompile("logs: [^`]+").FindString(h.warningsExceptDNS())
 		h.awaitOnlyInput(mailJournalID)
 
-		h.startAgentFrom(binDir, mailJournalID)
+		h.restartAgent(mailJournalID)
 		h.expectBlockWithin20Guesses(firstGuesser)
 		if n := h.countedGuesses(forgedClient); n > 0 {
 			t.Errorf("the agent counted %d lines of an unprivileged user, want 0", n)
@@ -145,7 +145,7 @@ func TestLinesOnlyInFileDoNotChangeInput(t *testing.T) {
 
 		// With the advised setting, such lines count, as a container that logs to /dev/log needs.
 		h.appendToConfig(setting)
-		h.startAgentFrom(binDir, "file:"+h.mailLog)
+		h.restartAgent("file:" + h.mailLog)
 		h.runAsNobody(rejectLogScript(secondGuesser))
 		h.eventually("the file's lines cause a block", func() bool { return h.isBlocked(secondGuesser) })
 	})
@@ -156,7 +156,7 @@ func TestStalledSyslogIsReported(t *testing.T) {
 	testenv.Require(t, testenv.Long)
 	h := bootLoggingHost(t, debian12Routing)
 	h.appendToConfig("logs: [{file: " + h.mailLog + "}]")
-	h.startAgentFrom(binDir, "file:"+h.mailLog)
+	h.restartAgent("file:" + h.mailLog)
 
 	const advice = "{journal: mail}"
 	h.run("systemctl", "kill", "--signal=STOP", "rsyslog")
@@ -165,6 +165,6 @@ func TestStalledSyslogIsReported(t *testing.T) {
 
 	h.run("rm", "/etc/mxshield/mxshield.yaml")
 	h.appendToConfig("logs: [" + advice + "]")
-	h.startAgentFrom(binDir, mailJournalID)
+	h.restartAgent(mailJournalID)
 	h.expectBlockWithin20Guesses(firstGuesser)
 }

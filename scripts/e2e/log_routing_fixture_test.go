@@ -61,6 +61,8 @@ mail.* -/var/log/maillog
 `
 
 const (
+	installedAgentPath = "/usr/local/sbin/mxshield-agent"
+
 	mailJournalID = "journal:mail"
 	stockDomain   = "mx1.example.org" // the domain for which Debian's Postfix accepts mail
 
@@ -88,9 +90,8 @@ func forEachRouting(t *testing.T, short string, test func(*testing.T, logRouting
 	}
 }
 
-// bootLoggingHost boots a host on which the agent is installed without a config, and not started. The agents in
-// binDir and in releaseDirs are available to startAgentFrom.
-func bootLoggingHost(t *testing.T, routing logRouting, releaseDirs ...string) *loggingHost {
+// bootLoggingHost boots a host on which the agent is installed without a config, and not started.
+func bootLoggingHost(t *testing.T, routing logRouting) *loggingHost {
 	t.Helper()
 	root := requireRootFS(t, routing.kind)
 	m := &systemdMachine{rig: newRigWithoutMTA(t, noLogConfig)}
@@ -99,10 +100,10 @@ func bootLoggingHost(t *testing.T, routing logRouting, releaseDirs ...string) *l
 		Root:  root,
 		Units: packageUnits(t),
 		Files: routing.files,
-		Copy:  map[string]string{ctlPath: filepath.Join(binDir, "mxshieldctl")},
-	}
-	for _, dir := range append(releaseDirs, binDir) {
-		options.Copy[agentCopyPath(dir)] = filepath.Join(dir, "mxshield-agent")
+		Copy: map[string]string{
+			ctlPath:            filepath.Join(binDir, "mxshieldctl"),
+			installedAgentPath: filepath.Join(binDir, "mxshield-agent"),
+		},
 	}
 	mustSucceed(t, m.host.Sysctl("net/unix/max_dgram_qlen", "512")) // as systemd does if /proc/sys is writable
 	m.boot(options)
@@ -120,13 +121,9 @@ func bootLoggingHost(t *testing.T, routing logRouting, releaseDirs ...string) *l
 	return h
 }
 
-// agentCopyPath returns the path on a loggingHost of the agent from dir.
-func agentCopyPath(dir string) string { return "/opt/" + filepath.Base(dir) + "/mxshield-agent" }
-
-// startAgentFrom installs the agent from dir, starts or restarts it, and waits until it follows only the given input.
-func (h *loggingHost) startAgentFrom(dir, input string) {
+// restartAgent starts or restarts the agent, and waits until it follows only the given input.
+func (h *loggingHost) restartAgent(input string) {
 	h.t.Helper()
-	h.run("ln", "-sf", agentCopyPath(dir), "/usr/local/sbin/mxshield-agent")
 	h.run("systemctl", "restart", "mxshield-agent")
 	h.awaitOnlyInput(input)
 }

@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/scripts/internal/releases"
 	"github.com/mxshield/mxshield/scripts/lab"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
@@ -47,7 +46,7 @@ func (h *loggingHost) awaitLines(n uint64) {
 func TestAttackerIsBlockedAfterLogFlood(t *testing.T) {
 	forEachRouting(t, "RHEL", func(t *testing.T, routing logRouting) {
 		h := bootLoggingHost(t, routing)
-		h.startAgentFrom(binDir, mailJournalID)
+		h.restartAgent(mailJournalID)
 
 		h.flood()
 		h.awaitLines(20_000)
@@ -67,15 +66,21 @@ func TestAttackerIsBlockedAfterLogFlood(t *testing.T) {
 	})
 }
 
-// TestUpgradeToJournalCountsEachLineOnce alternates between release 0.7.0, which reads the file, and the current agent,
-// while a client keeps guessing.
-func TestUpgradeToJournalCountsEachLineOnce(t *testing.T) {
+// These commands add and remove a UDP input of rsyslog. With it, the agent reads the file instead of the journal.
+const (
+	addUDPInput    = `echo 'module(load="imudp") input(type="imudp" port="514")' >/etc/rsyslog.d/remote.conf`
+	removeUDPInput = "rm -f /etc/rsyslog.d/remote.conf"
+)
+
+// TestSwitchBetweenFileAndJournalCountsEachLineOnce restarts the agent so that it alternates between the two logs, while
+// a client keeps guessing.
+func TestSwitchBetweenFileAndJournalCountsEachLineOnce(t *testing.T) {
 	forEachRouting(t, "Debian 12", func(t *testing.T, routing logRouting) {
-		old := requireRelease(t, releases.Commit("0.7.0"))
-		h := bootLoggingHost(t, routing, old)
+		h := bootLoggingHost(t, routing)
 		h.appendToConfig("allow: [" + firstGuesser.String() + "]")
 		file := "file:" + h.mailLog
-		h.startAgentFrom(old, file)
+		h.run("sh", "-c", addUDPInput)
+		h.restartAgent(file)
 
 		ctx, stop := context.WithCancel(t.Context())
 		var client sync.WaitGroup
@@ -89,10 +94,14 @@ func TestUpgradeToJournalCountsEachLineOnce(t *testing.T) {
 			}
 		})
 
-		for _, step := range []struct{ dir, input string }{
-			{binDir, mailJournalID}, {old, file}, {binDir, mailJournalID}, {binDir, mailJournalID},
+		for _, step := range []struct{ command, input string }{
+			{removeUDPInput, mailJournalID},
+			{addUDPInput, file},
+			{removeUDPInput, mailJournalID},
+			{removeUDPInput, mailJournalID},
 		} {
-			h.startAgentFrom(step.dir, step.input)
+			h.run("sh", "-c", step.command)
+			h.restartAgent(step.input)
 			before := h.countedGuesses(firstGuesser)
 			h.eventually("the agent reads new lines", func() bool { return h.countedGuesses(firstGuesser) > before+50 })
 		}
@@ -122,13 +131,13 @@ func TestSyslogFileIsHistoryOfJournal(t *testing.T) {
 		expectLacks(t, "the journal", h.run("journalctl"), firstGuesser.String())
 		h.guess(secondGuesser, 3) // these lines are in both logs
 
-		h.startAgentFrom(binDir, mailJournalID)
+		h.restartAgent(mailJournalID)
 		h.eventually("the earlier attacker is blocked", func() bool { return h.isBlocked(firstGuesser) })
 		if got := h.countedGuesses(secondGuesser); got != 3 {
 			t.Errorf("the agent counted %d guesses that both logs have, want 3", got)
 		}
 
-		replay := h.run(agentCopyPath(binDir), "replay", "--no-dns")
+		replay := h.run(installedAgentPath, "replay", "--no-dns")
 		expectContains(t, "replay", replay, firstGuesser.String())
 		why := h.run(ctlPath, "-o", "json", "why", "anna@partner.example")
 		expectContains(t, "why", why, lab.Legitimate4.String())
@@ -139,9 +148,9 @@ func TestSyslogFileIsHistoryOfJournal(t *testing.T) {
 func TestLogServerKeepsSyslogFile(t *testing.T) {
 	forEachRouting(t, "", func(t *testing.T, routing logRouting) {
 		h := bootLoggingHost(t, routing)
-		h.run("sh", "-ec", `echo 'module(load="imudp") input(type="imudp" port="514")' >/etc/rsyslog.d/remote.conf
-			systemctl restart rsyslog`)
-		h.startAgentFrom(binDir, "file:"+h.mailLog)
+		h.run("sh", "-c", addUDPInput)
+		h.run("systemctl", "restart", "rsyslog")
+		h.restartAgent("file:" + h.mailLog)
 
 		h.run("sh", "-c", rejectLogScript(firstGuesser)+" --rfc3164 --udp --server 127.0.0.1 --port 514")
 		h.eventually("the received lines cause a block", func() bool { return h.isBlocked(firstGuesser) })
