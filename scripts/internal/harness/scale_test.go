@@ -14,7 +14,7 @@ import (
 	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
-// writeCheckout creates a checkout whose agent prints the value that the given declaration defines in the directory pkg.
+// writeCheckout creates a checkout whose agent prints timeScale, which has the given declaration in the directory pkg.
 func writeCheckout(t *testing.T, pkg, declaration string) (dir string) {
 	t.Helper()
 	testenv.Require(t, testenv.Program("go"))
