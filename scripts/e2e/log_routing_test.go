@@ -72,8 +72,8 @@ const (
 	removeUDPInput = "rm -f /etc/rsyslog.d/remote.conf"
 )
 
-// TestSwitchBetweenFileAndJournalCountsEachLineOnce restarts the agent so that it alternates between the two logs, while
-// a client keeps guessing.
+// TestSwitchBetweenFileAndJournalCountsEachLineOnce restarts the agent so that it alternates between the two logs,
+// while a client keeps guessing.
 func TestSwitchBetweenFileAndJournalCountsEachLineOnce(t *testing.T) {
 	forEachRouting(t, "Debian 12", func(t *testing.T, routing logRouting) {
 		h := bootLoggingHost(t, routing)
