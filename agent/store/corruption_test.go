@@ -31,15 +31,15 @@ func makePopulatedFile(t *testing.T, entries int) ([]byte, fileContents) {
 	s := mustOpen(t, path)
 	for from := 0; from < entries; from += entriesPerTransaction {
 		b := Batch{
-			LegacyScores: map[string][]byte{},
-			Evidence:     map[netip.Prefix][]byte{},
-			Checkpoints:  map[string][]byte{"file:/var/log/mail.log": fmt.Appendf(nil, "mark %d", from)},
-			Extra:        map[string][]byte{"parser": bytes.Repeat([]byte{byte(from)}, 6000)},
+			SecondaryScores: map[string][]byte{},
+			Evidence:        map[netip.Prefix][]byte{},
+			Checkpoints:     map[string][]byte{"file:/var/log/mail.log": fmt.Appendf(nil, "mark %d", from)},
+			Extra:           map[string][]byte{"parser": bytes.Repeat([]byte{byte(from)}, 6000)},
 		}
 		for i := from; i < min(from+entriesPerTransaction, entries); i++ {
 			e := testEntry(i)
 			b.Entries = append(b.Entries, e)
-			b.LegacyScores[e.Prefix.String()] = bytes.Repeat([]byte{byte(i)}, 60)
+			b.SecondaryScores[e.Prefix.String()] = bytes.Repeat([]byte{byte(i)}, 60)
 			b.Evidence[e.Prefix] = []byte(`{"counts":{"unknown_recipient":10}}`)
 			b.Audit = append(b.Audit, Audit{Time: t0, Who: "agent", Action: "block", Prefix: e.Prefix})
 		}
@@ -73,9 +73,9 @@ func openAndExercise(t *testing.T, file []byte) (s *Store, contents fileContents
 
 	e := testEntry(60_000) // not in any populated file
 	mustCommit(t, s, &Batch{
-		Entries:      []block.Entry{e},
-		LegacyScores: map[string][]byte{"new": {1}},
-		Audit:        []Audit{{Time: t0, Who: "root"}},
+		Entries:         []block.Entry{e},
+		SecondaryScores: map[string][]byte{"new": {1}},
+		Audit:           []Audit{{Time: t0, Who: "root"}},
 	})
 
 	_, err = s.Compact(t.Context(), 0, keepAllEntries, keepAllEvidence)

@@ -13,8 +13,8 @@
 //
 //	meta         version -> "1"; node -> name of the node that wrote the file
 //	entries      sequence number (8 bytes, big-endian) -> binary block.Entry
-//	balances     source key -> score state of the source (package score)
-//	scores       score state in the format of version 0.1.0
+//	balances     main part of the scores: sources and networks (package score)
+//	scores       secondary part of the scores: details of the sources, and the site profile
 //	marks        input ID -> log checkpoint (package stream)
 //	evidence     prefix -> JSON
 //	audit        sequence number and prefix -> Audit as JSON, for manual changes
@@ -110,13 +110,13 @@ func (s *Store) Size() int64 {
 
 // Batch collects the changes for one transaction. The zero value is an empty batch.
 type Batch struct {
-	Entries      []block.Entry
-	ScoreRecords map[string][]byte       // score records by source; a nil value deletes the record
-	LegacyScores map[string][]byte       // score records in the format of version 0.1.0; a nil value deletes the record
-	Checkpoints  map[string][]byte       // log checkpoints by input ID; a nil value deletes the record
-	Evidence     map[netip.Prefix][]byte // evidence by blocked prefix; a nil value deletes the record
-	Extra        map[string][]byte       // state of other components, by name; a nil value deletes the record
-	Audit        []Audit
+	Entries         []block.Entry
+	ScoreRecords    map[string][]byte       // main part of the scores; a nil value deletes the record
+	SecondaryScores map[string][]byte       // secondary part of the scores; a nil value deletes the record
+	Checkpoints     map[string][]byte       // log checkpoints by input ID; a nil value deletes the record
+	Evidence        map[netip.Prefix][]byte // evidence by blocked prefix; a nil value deletes the record
+	Extra           map[string][]byte       // state of other components, by name; a nil value deletes the record
+	Audit           []Audit
 
 	// OmitsScores is set if more scores had changed than fit into the batch.
 	OmitsScores bool
@@ -244,7 +244,7 @@ func (s *Store) putKeyedRecords(tx *bolt.Tx, batch *Batch) error {
 		records map[string][]byte
 	}{
 		{bucketBalances, batch.ScoreRecords},
-		{bucketScores, batch.LegacyScores},
+		{bucketScores, batch.SecondaryScores},
 		{bucketCheckpoints, batch.Checkpoints},
 		{bucketExtra, batch.Extra},
 		{bucketEvidence, evidence},
@@ -254,7 +254,7 @@ func (s *Store) putKeyedRecords(tx *bolt.Tx, batch *Batch) error {
 		}
 		s.changed.add(part.bucket, part.records) // for a copy of the file that is in progress; see copy.go
 
-		bucket, err := tx.CreateBucketIfNotExists(part.bucket) // files of version 0.1.0 have no balances bucket
+		bucket, err := tx.CreateBucketIfNotExists(part.bucket) // the first score creates the balances bucket
 		if err != nil {
 			return err
 		}
@@ -291,7 +291,7 @@ func seqKey(n uint64) []byte { return binary.BigEndian.AppendUint64(nil, n) }
 type LoadFuncs struct {
 	Entry       func(block.Entry)
 	BadEntry    func(error)           // called for an entry that cannot be decoded
-	ScoreRecord func(key, val []byte) // optional; receives scores in the current format
+	ScoreRecord func(key, val []byte) // optional; receives the main part of the scores
 	Checkpoint  func(id string, mark []byte)
 	Extra       func(name string, val []byte)
 }

@@ -222,12 +222,12 @@ func TestCommittedBatchIsLoadedAfterReopen(t *testing.T) {
 	s := mustOpen(t, path)
 	p := netip.MustParsePrefix("198.18.0.1/32")
 	mustCommit(t, s, &Batch{
-		Entries:      []block.Entry{testEntry(1), testEntry(2)},
-		LegacyScores: map[string][]byte{"k": []byte("v")},
-		Checkpoints:  map[string][]byte{"file:/x": []byte("m1")},
-		Extra:        map[string][]byte{"seed": []byte("s")},
-		Evidence:     map[netip.Prefix][]byte{p: []byte("{}")},
-		Audit:        []Audit{{Time: t0, Who: "root", Action: "block", Prefix: p}},
+		Entries:         []block.Entry{testEntry(1), testEntry(2)},
+		SecondaryScores: map[string][]byte{"k": []byte("v")},
+		Checkpoints:     map[string][]byte{"file:/x": []byte("m1")},
+		Extra:           map[string][]byte{"seed": []byte("s")},
+		Evidence:        map[netip.Prefix][]byte{p: []byte("{}")},
+		Audit:           []Audit{{Time: t0, Who: "root", Action: "block", Prefix: p}},
 	})
 	size := s.Size()
 	mustCommit(t, s, &Batch{})
@@ -358,12 +358,12 @@ const garbageEntries, garbageVersions = 1000, 13
 func commitVersions(t *testing.T, s *Store, n, versions int) {
 	t.Helper()
 	for round := range versions {
-		b := Batch{LegacyScores: map[string][]byte{}, Evidence: map[netip.Prefix][]byte{}}
+		b := Batch{SecondaryScores: map[string][]byte{}, Evidence: map[netip.Prefix][]byte{}}
 		for i := range n {
 			e := testEntry(i)
 			e.Seq += uint64(round * n)
 			b.Entries = append(b.Entries, e)
-			b.LegacyScores[strconv.Itoa(i)] = []byte{1}
+			b.SecondaryScores[strconv.Itoa(i)] = []byte{1}
 			b.Evidence[e.Prefix] = []byte("{}")
 		}
 		mustCommit(t, s, &b)
@@ -392,7 +392,7 @@ func TestCompactRemovesSupersededAndExpiredRecords(t *testing.T) {
 	}
 
 	// Scores are removed only by a commit.
-	mustCommit(t, s, &Batch{LegacyScores: map[string][]byte{"7": nil}})
+	mustCommit(t, s, &Batch{SecondaryScores: map[string][]byte{"7": nil}})
 
 	left := loadAll(t, s)
 	if got, want := len(left.entries), garbageEntries-1; got != want {

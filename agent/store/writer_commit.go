@@ -216,7 +216,7 @@ func (w *Writer) enqueue(saved *Batch, resets int) {
 	batch.AddEntries(w.opts.Table.DrainInParts())
 	batch.Extra = mergeMaps(batch.Extra, saved.Extra)
 	batch.ScoreRecords = saved.ScoreRecords
-	batch.LegacyScores = saved.LegacyScores
+	batch.SecondaryScores = saved.SecondaryScores
 	batch.OmitsScores = saved.OmitsScores
 	w.scoresOmitted.Store(batch.OmitsScores)
 
@@ -327,7 +327,7 @@ func (w *Writer) mergeQueueHeadLocked() (*Batch, int) {
 
 		next := w.queue[batchCount]
 		records += countRecords(next)
-		keys += len(next.ScoreRecords) + len(next.LegacyScores) + len(next.Evidence)
+		keys += len(next.ScoreRecords) + len(next.SecondaryScores) + len(next.Evidence)
 		expectedTime := time.Duration(records) * w.timePerRecord
 		isTooLarge := expectedTime > target || records > MaxTransactionRecords || keys > maxMergedKeys
 		if batchCount > 0 && isTooLarge { // the first batch is taken whatever its size
@@ -343,7 +343,7 @@ func (w *Writer) mergeQueueHeadLocked() (*Batch, int) {
 }
 
 func countRecords(b *Batch) int {
-	return len(b.Entries) + len(b.ScoreRecords) + len(b.LegacyScores) + len(b.Evidence) +
+	return len(b.Entries) + len(b.ScoreRecords) + len(b.SecondaryScores) + len(b.Evidence) +
 		len(b.Audit) + len(b.Checkpoints) + len(b.Extra)
 }
 
@@ -354,7 +354,7 @@ func mergeBatches(list []*Batch) *Batch {
 		merged.Entries = append(merged.Entries, b.Entries...)
 		merged.Audit = append(merged.Audit, b.Audit...)
 		merged.ScoreRecords = mergeMaps(merged.ScoreRecords, b.ScoreRecords)
-		merged.LegacyScores = mergeMaps(merged.LegacyScores, b.LegacyScores)
+		merged.SecondaryScores = mergeMaps(merged.SecondaryScores, b.SecondaryScores)
 		merged.Checkpoints = mergeMaps(merged.Checkpoints, b.Checkpoints)
 		merged.Extra = mergeMaps(merged.Extra, b.Extra)
 		merged.Evidence = mergeMaps(merged.Evidence, b.Evidence)

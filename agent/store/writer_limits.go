@@ -60,7 +60,7 @@ func (w *Writer) isQueueFull() bool {
 // pushLocked appends a batch to the queue and estimates its size.
 func (w *Writer) pushLocked(b *Batch) {
 	b.size = countRecords(b) * recordOverhead
-	b.size += valueBytes(b.ScoreRecords) + valueBytes(b.LegacyScores) + valueBytes(b.Evidence)
+	b.size += valueBytes(b.ScoreRecords) + valueBytes(b.SecondaryScores) + valueBytes(b.Evidence)
 	b.size += valueBytes(b.Checkpoints) + valueBytes(b.Extra)
 	for _, a := range b.Audit {
 		b.size += len(a.Detail)

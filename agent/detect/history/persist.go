@@ -2,7 +2,6 @@ package history
 
 import (
 	"encoding/binary"
-	"net/netip"
 	"slices"
 	"time"
 
@@ -12,26 +11,18 @@ import (
 // Load restores the history from the state file and returns the number of score records. It passes each invalid record
 // to reject. It must be called before the History is shared.
 func (h *History) Load(state *store.Writer, reject func(error), now time.Time) (records int, err error) {
-	// reportErrors wraps load, so that it passes invalid records to reject, and counts the valid ones in loaded.
-	reportErrors := func(load func(key, val []byte) error, loaded *int) func(key, val []byte) {
+	// reportErrors wraps load, so that it passes invalid records to reject, and counts the valid ones.
+	reportErrors := func(load func(key, val []byte) error) func(key, val []byte) {
 		return func(key, val []byte) {
 			if err := load(key, val); err != nil {
 				reject(err)
 				return
 			}
-			*loaded++
+			records++
 		}
 	}
 
-	// The scores are in two parts of the state file: the secondary part, and that for the current format.
-	err = state.LoadScores(reportErrors(h.scorer.LoadSecondary, &records), reportErrors(h.scorer.Load, &records))
-	if err != nil {
-		return 0, err
-	}
-
-	// The details complete the records of the first pass, so they are not counted.
-	err = state.LoadScores(reportErrors(h.scorer.LoadDetails, new(int)), nil)
-	if err != nil {
+	if err := state.LoadScores(reportErrors(h.scorer.Load), reportErrors(h.scorer.LoadSecondary)); err != nil {
 		return 0, err
 	}
 
@@ -48,10 +39,8 @@ func (h *History) Load(state *store.Writer, reject func(error), now time.Time) (
 	if err != nil {
 		reject(err)
 	}
-	if !found { // earlier releases did not save the known senders
-		h.scorer.EachSender(func(a netip.Addr, messages uint32, last time.Time) {
-			h.Senders.ImportLegacy(a, last, messages, trusted)
-		})
+	if !found {
+		h.Senders.Migrate(h.scorer.EachSender, state.Put, trusted)
 	}
 
 	h.scorer.Expire(now)
@@ -66,11 +55,11 @@ func (h *History) SaveChanges(b *store.Batch, now time.Time) {
 	defer h.mu.Unlock()
 
 	b.ScoreRecords = map[string][]byte{}
-	b.LegacyScores = map[string][]byte{}
+	b.SecondaryScores = map[string][]byte{}
 	put := func(to map[string][]byte) func(k, v []byte) {
 		return func(k, v []byte) { to[string(k)] = slices.Clone(v) }
 	}
-	h.scorer.SaveChanges(b.MaxScores(), put(b.ScoreRecords), put(b.LegacyScores))
+	h.scorer.SaveChanges(b.MaxScores(), put(b.ScoreRecords), put(b.SecondaryScores))
 	b.OmitsScores = h.scorer.Unsaved() > 0 // the rest follows in later transactions
 
 	if at := h.scorer.InstallTime(); !at.Equal(h.savedInstallTime) {

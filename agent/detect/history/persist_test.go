@@ -99,7 +99,7 @@ func TestInvalidRecordIsSkipped(t *testing.T) {
 
 	// This is the key of a set of recent names, but it is too short.
 	const malformedKey = "\xffRr\x00\x01\x00\x01"
-	rejected := h.restart(t, func(b *store.Batch) { b.LegacyScores[malformedKey] = []byte{1} })
+	rejected := h.restart(t, func(b *store.Batch) { b.SecondaryScores[malformedKey] = []byte{1} })
 
 	if len(rejected) != 1 {
 		t.Errorf("Load rejected the records %v, want one", rejected)

@@ -43,12 +43,16 @@ func (s *Sources) Save(put func(name string, val []byte), now time.Time) {
 		n := s.nextShardToSave
 		s.nextShardToSave = (n + 1) % numShards
 		if s.shards[n].unsaved {
-			s.shards[n].unsaved = false
+			s.saveShard(n, put)
 			saved++
-			s.prune(&s.shards[n])
-			put(shardStateKey(n), s.encodeShard(n))
 		}
 	}
+}
+
+func (s *Sources) saveShard(n int, put func(name string, val []byte)) {
+	s.shards[n].unsaved = false
+	s.prune(&s.shards[n])
+	put(shardStateKey(n), s.encodeShard(n))
 }
 
 // ForceSave makes all later calls of Save write every changed shard.

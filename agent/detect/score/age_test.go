@@ -84,7 +84,7 @@ func TestRejectedNamesInUseSurviveFloodAndRestarts(t *testing.T) {
 		}
 	}
 
-	if got, limit := len(store.legacy), 4; got > limit {
+	if got, limit := len(store.secondary), 4; got > limit {
 		t.Errorf("the state file has %d records, want at most %d", got, limit)
 	}
 }

@@ -12,13 +12,13 @@ import (
 func storedHasNames(t *testing.T, srv *server, store memStore, a netip.Addr) bool {
 	t.Helper()
 	k := srv.keys.sourceKey(a)
-	record := store.current[srv.storedSourceKey(a)]
+	record := store.main[srv.storedSourceKey(a)]
 	r, _, err := parseRecord(k, []byte(record))
 	if err != nil {
 		t.Fatalf("stored record of %s: %v", a, err)
 	}
 
-	details := store.legacy[srv.storedDetailsKey(a)]
+	details := store.secondary[srv.storedDetailsKey(a)]
 	hasNameList := len(details) > storedCountsSize+storedHistoryDetailsSize
 	return hasNameList || r.triedNames != 0 || r.acceptedNames != sketch.Hashes128{}
 }
@@ -48,8 +48,8 @@ func TestExpireDeletesDataOfInactiveHost(t *testing.T) {
 	if storedHasNames(t, srv, store, src) {
 		t.Error("after 28 days, the source still has hashes of names, want none")
 	}
-	wantEqual(t, "current records after 28 days (the source and its network)", len(store.current), 2)
-	wantEqual(t, "legacy records after 28 days (the details of the source)", len(store.legacy), 1)
+	wantEqual(t, "current records after 28 days (the source and its network)", len(store.main), 2)
+	wantEqual(t, "secondary records after 28 days (the details of the source)", len(store.secondary), 1)
 
 	expireAfter(-400)
 	if srv.Len() != 1 {
@@ -57,8 +57,8 @@ func TestExpireDeletesDataOfInactiveHost(t *testing.T) {
 	}
 
 	expireAfter(90)
-	wantEqual(t, "current records after 90 days", len(store.current), 0)
-	wantEqual(t, "legacy records after 90 days", len(store.legacy), 0)
+	wantEqual(t, "current records after 90 days", len(store.main), 0)
+	wantEqual(t, "secondary records after 90 days", len(store.secondary), 0)
 	wantEqual(t, "sources after 90 days", srv.Len(), 0)
 }
 
@@ -112,14 +112,14 @@ func TestExpireDeletesRecordsOfAnotherPrefixLength(t *testing.T) {
 
 	srv.cfg.IPv6Prefix = 56
 	srv.configure(srv.cfg)
-	err := srv.Load([]byte(key), []byte(store.current[key]))
+	err := srv.Load([]byte(key), []byte(store.main[key]))
 	if err == nil {
 		t.Fatal("a /64 was loaded although /56 is configured, want an error")
 	}
 
 	srv.Expire(t0.AddDate(0, 0, 28))
 	store.save(srv.Scorer)
-	if _, ok := store.current[key]; ok {
+	if _, ok := store.main[key]; ok {
 		t.Error("after 28 days, the record of the /64 is still stored, want it deleted")
 	}
 }
@@ -141,8 +141,8 @@ func TestFutureDatedRecentSetExpires(t *testing.T) {
 
 	srv.Expire(t0.AddDate(0, 0, 28))
 	store.save(srv.Scorer)
-	if len(store.legacy) != 0 {
-		t.Errorf("after 28 days, %d records are stored, want none", len(store.legacy))
+	if len(store.secondary) != 0 {
+		t.Errorf("after 28 days, %d records are stored, want none", len(store.secondary))
 	}
 }
 

@@ -53,6 +53,8 @@ type Scorer struct {
 	networks networkTable // scores of networks with offending sources
 	site     siteProfile  // local recipients, correspondents and shared addresses
 
+	migration migration // stored records that must still be replaced; see migrate.go
+
 	peerScores map[sourceKey]peerScore       // what peers report about sources that this node tracks
 	complaints map[sourceKey]complaintRecord // complaints from local users within the last day
 

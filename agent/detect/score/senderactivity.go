@@ -1,9 +1,6 @@
 package score
 
-import (
-	"net/netip"
-	"time"
-)
+import "net/netip"
 
 // This file lists the sources (IPv4 addresses or IPv6 networks) that have mail credit, which is the negative score that
 // accepted mail earns.
@@ -27,16 +24,4 @@ func (s *Scorer) ScanSenders(from, n int, visit func(netip.Prefix)) (next int) {
 		}
 	}
 	return 0
-}
-
-// EachSender calls visit for each source with credit for accepted mail, passing its message count and the time of its
-// last activity.
-func (s *Scorer) EachSender(visit func(a netip.Addr, messages uint32, last time.Time)) {
-	for slot := range s.sources.usedSlots {
-		r := s.sources.recordAt(slot)
-		if messages := r.acceptedMessages(); messages > 0 {
-			source := s.keys.prefix(s.sources.keyAt(slot))
-			visit(source.Addr(), messages, timeFromUnix(r.updatedAt))
-		}
-	}
 }

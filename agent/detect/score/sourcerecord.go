@@ -42,7 +42,6 @@ type sourceRecord struct {
 const (
 	useMask              = 3      // the two bits that decide on eviction; see useIdle
 	flagInStateFile      = 1 << 2 // the source is in the state file
-	flagHasLegacyRecord  = 1 << 3 // the state file has a record for the source in the format of release 0.1.0
 	flagHadHistory       = 1 << 4 // the source has, or had, an offenceHistory
 	flagMailToday        = 1 << 5 // mail from the source was accepted on the day of the record's last update
 	flagLoginToday       = 1 << 6 // a user logged in from the source on the day of the record's last update

@@ -1,7 +1,6 @@
 package score
 
 import (
-	"bytes"
 	"encoding/binary"
 
 	"github.com/mxshield/mxshield/agent/lib/binread"
@@ -9,12 +8,8 @@ import (
 )
 
 // This file stores the details of a source: its numbers of messages and logins, and the names for which it was
-// rejected. They are not part of the source's main record (see store_sources.go), so that release 0.4.0 can still read
-// the state file after a downgrade. That release rejects a main record with extra bytes and any unknown key beside it,
-// but it ignores unknown keys in the secondary part of the state file, which release 0.1.0 used.
-//
-// The details are therefore a secondary record. Its key is 0xff, 'd' and the key of the source. Its value is little
-// endian (sizes in bytes):
+// rejected. They are a record of their own, in the secondary part of the state file (see store_sources.go). Its key is
+// 0xff, 'd' and the key of the source. Its value is little endian (sizes in bytes):
 //
 //	version (1), updatedAt of the source (4), messageCount (4), loginCount (2)
 //
@@ -94,27 +89,19 @@ func appendDetails(b []byte, r *sourceRecord, hist *offenceHistory) []byte {
 	return b
 }
 
-// LoadDetails completes a source that Load has restored. It must be called for each secondary record, after all calls
-// of Load. It ignores the records that LoadSecondary reads.
-func (s *Scorer) LoadDetails(key, val []byte) error {
-	storedKey, ok := bytes.CutPrefix(key, detailsKeyPrefix)
-	if !ok {
+// loadDetails completes a source that has been restored. key starts with detailsKeyPrefix.
+func (t *sourceTable) loadDetails(key, val []byte) error {
+	k, err := t.keys.parseKey(key[len(detailsKeyPrefix):])
+	slot, found := t.lookup(k)
+	if err != nil || !found { // the source is gone, or the IPv6 prefix length has changed
+		t.expiredKeys = append(t.expiredKeys, string(key))
 		return nil
 	}
 
-	table := &s.sources
-	k, err := table.keys.parseKey(storedKey)
-	slot, found := table.lookup(k)
-	if err != nil || !found {
-		// An earlier release has deleted the source, or the IPv6 prefix length has changed.
-		table.expiredKeys = append(table.expiredKeys, string(key))
-		return nil
-	}
-
-	r := table.recordAt(slot)
+	r := t.recordAt(slot)
 	r.flags |= flagHasStoredDetails
 	if !isValidDetails(val) {
-		table.dirty.add(slot) // the next save replaces the details
+		t.dirty.add(slot) // the next save replaces the details
 		return invalidRecordf("malformed details")
 	}
 
@@ -122,16 +109,12 @@ func (s *Scorer) LoadDetails(key, val []byte) error {
 	updatedAt := in.Uint32()
 	messages := in.Uint32()
 	logins := in.Uint16()
-	hist := table.history(r)
+	hist := t.history(r)
 	hasHistoryDetails := len(in.Rest) > 0
 
-	// An earlier release updates the main record, but not the details. If the two no longer match, the stored names
-	// are outdated, and the stored counts are only lower bounds.
 	isCurrent := updatedAt == r.updatedAt && (hist != nil) == hasHistoryDetails
 	if !isCurrent {
-		r.messageCount = max(r.messageCount, messages)
-		r.loginCount = max(r.loginCount, logins)
-		table.dirty.add(slot)
+		t.migrateDetails(slot, messages, logins)
 		return nil
 	}
 

@@ -22,12 +22,11 @@ func (n *networkScore) storeKey() []byte {
 	return binary.BigEndian.AppendUint64([]byte{auxKeyPrefix, networkKeyTag, n.prefixLen}, n.prefixKey)
 }
 
-func (t *networkTable) save(put, putSecondary saveFunc) {
+func (t *networkTable) save(put saveFunc) {
 	for _, key := range t.evictedKeys {
 		prefixLen, prefixKey := key[2], binary.BigEndian.Uint64(key[3:])   // the inverse of storeKey
 		if n, _ := t.find(prefixKey, prefixLen, onlyIfPresent); n == nil { // otherwise, the network has returned
 			put(key, nil)
-			putSecondary(append([]byte{auxKeyPrefix, legacyNetworkKeyTag}, key[2:]...), nil)
 		}
 	}
 	t.evictedKeys = nil

@@ -57,14 +57,14 @@ func TestSavingInPartsEndsWithTheSameRecords(t *testing.T) {
 
 	// Only the records of sources are compared.
 	for _, disk := range []memStore{fastDisk, slowDisk} {
-		maps.DeleteFunc(disk.current, func(key, _ string) bool { return key[0] == auxKeyPrefix })
+		maps.DeleteFunc(disk.main, func(key, _ string) bool { return key[0] == auxKeyPrefix })
 	}
 
 	// The history after the fixed part may differ, because the cache of histories forgets without saving.
 	sameScores := func(a, b string) bool { return a[:storedRecordSize] == b[:storedRecordSize] }
-	wantEqual(t, "number of sources on the fast disk", len(fastDisk.current), cfg.MaxSources)
-	if !maps.EqualFunc(fastDisk.current, slowDisk.current, sameScores) {
+	wantEqual(t, "number of sources on the fast disk", len(fastDisk.main), cfg.MaxSources)
+	if !maps.EqualFunc(fastDisk.main, slowDisk.main, sameScores) {
 		t.Errorf("the %d sources on the slow disk differ from those on the fast one, want the same",
-			len(slowDisk.current))
+			len(slowDisk.main))
 	}
 }

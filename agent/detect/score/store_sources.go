@@ -14,9 +14,8 @@ import (
 )
 
 // This file saves the scores of sources (IPv4 addresses and IPv6 networks) to the state file, and loads them again.
-// The state file is a key-value store with two parts for scores: the main one, and a secondary one for the records of
-// release 0.1.0 and those that older releases must be able to ignore after a downgrade. Only the records that have
-// changed are written.
+// The state file is a key-value store with two parts for scores. The main part has the sources and the networks, and
+// the secondary part has the details of the sources and the site profile. Only changed records are written.
 //
 // A stored source has the following key (sizes in bytes):
 //
@@ -32,21 +31,21 @@ import (
 //	       49  namesClearedDay (2)
 //	       51  priorBlocks, burstLen, mailAwaitingRecipient, countAges (1 each)
 //
-// Version 3 adds the two floors and savedFlags (1 each). Version 2 lacks them.
-// The source's offenceHistory follows, if it has one:
+// The two floors and savedFlags follow (1 each), except in a record of version 2, where they count as zero. The
+// source's offenceHistory comes last, if it has one:
 //
 //	first, last (4 each), initial scores (float32 each),
 //	number of rules (1), and for each its number (1) and count (2), then the same for storedKinds
 //
 // All other records have keys that start with 0xff, and are described in store_networks.go, store_bloom.go and
-// store_site.go. What later releases have added to a source is described in store_details.go.
+// store_site.go. The details of a source are described in store_details.go.
 const (
-	storeVersion           = 2
-	storeVersionWithFloors = 3
-	storedFloorsSize       = 3 // size of the extra fields in a version 3 record, in bytes
-	savedFlags             = flagLoginToday
-	storedRecordSize       = 1 + 4 + 4*5 + 3*8 + 2 + 4
-	auxKeyPrefix           = 0xff // first byte of every key that does not identify a source
+	storeVersion         = 3
+	versionWithoutFloors = 2
+	storedFloorsSize     = 3 // size of the extra fields in a version 3 record, in bytes
+	savedFlags           = flagLoginToday
+	storedRecordSize     = 1 + 4 + 4*5 + 3*8 + 2 + 4
+	auxKeyPrefix         = 0xff // first byte of every key that does not identify a source
 
 	historyHeaderSize = 2*4 + 4*4 // first, last and the initial scores
 	storedCounterSize = 3
@@ -76,21 +75,22 @@ var storedKinds = func() (list []maillog.Kind) {
 
 // SaveChanges passes each record that has changed since the last call to one of two callbacks:
 //
-//   - put gets the records in the current format, which Load restores.
-//   - putSecondary gets those for the secondary part of the state file. LoadDetails restores the details of sources,
-//     and LoadSecondary the others. Source and network records go to putSecondary only to be deleted.
+//   - put gets the records for the main part of the state file, which Load restores.
+//   - putSecondary gets those for the secondary part, which LoadSecondary restores.
 //
 // SaveChanges stops after limit sources. The next call continues with the others.
 func (s *Scorer) SaveChanges(limit int, put, putSecondary saveFunc) {
 	s.site.save(limit, put, putSecondary)
-	s.networks.save(put, putSecondary)
-	s.sources.save(limit, put, putSecondary)
+	s.networks.save(put)
+	migrated := s.saveMigrated(limit, put, putSecondary)
+	s.sources.save(limit-migrated, put, putSecondary)
 }
 
 // Unsaved returns the number of sources that have changes that are not saved yet.
 func (s *Scorer) Unsaved() int {
 	shared := &s.site.sharedAddrs
-	return max(len(s.sources.evictedKeys)+s.sources.dirty.len(), len(shared.removed)+shared.unsaved)
+	sources := len(s.sources.evictedKeys) + s.sources.dirty.len() + len(s.migration.sources)
+	return max(sources, len(shared.removed)+shared.unsaved)
 }
 
 // Load restores a record that SaveChanges produced, replacing the current state for its key. If the record is corrupt,
@@ -106,52 +106,52 @@ func (s *Scorer) Load(key, val []byte) error {
 	return s.site.storedFilters.load(key, val)
 }
 
-// LoadSecondary restores a record from the secondary part of the state file.
+// LoadSecondary restores a record from the secondary part of the state file. It must be called after all calls of Load,
+// and in the order of the keys, so that each source is restored before its details.
 func (s *Scorer) LoadSecondary(key, val []byte) error {
 	if len(key) < 2 || key[0] != auxKeyPrefix {
-		return s.sources.loadLegacy(key, val)
+		return s.migrateSource(key, val)
 	}
 
 	tag, rest := key[1], key[2:]
 	switch {
+	case tag == detailsKeyTag:
+		return s.sources.loadDetails(key, val)
 	case tag == volumeKeyTag && len(rest) == 1:
 		return s.site.volume.load(rest[0], val)
 	case tag == sharedAddrKeyTag:
 		return s.site.sharedAddrs.load(rest, val)
 	case tag == recentSetKeyTag, tag == addressSetTag, tag == secondNameSetTag:
 		return s.site.loadRecentKeys(rest, val)
-	case tag == legacyNetworkKeyTag && len(rest) == networkKeySize && len(val) >= minLegacyNetworkSize:
-		return s.networks.loadLegacy(rest, val)
 	}
-	return nil // details are read by LoadDetails, and other record types, such as warnings, are no longer used
+	return s.migrateNetwork(key, val)
 }
 
 // save passes up to limit changed or evicted sources to the callbacks of Scorer.SaveChanges.
 func (t *sourceTable) save(limit int, put, putSecondary saveFunc) {
 	// Deletions come first, so that the state file never has more sources than the table.
 	deletions := t.saveDeletions(limit, put, putSecondary)
+	t.drainDirty(limit-deletions, t.slotSaver(put, putSecondary))
+}
 
+// slotSaver returns a function that saves the source in a slot, with its details. Its calls share their buffers.
+func (t *sourceTable) slotSaver(put, putSecondary saveFunc) func(slot int) {
 	var keyBuf [maxKeySize]byte
 	var detailsBuf [maxDetailsSize]byte
 	var recordBuf [maxRecordSize]byte
-	t.drainDirty(limit-deletions, func(slot int) {
+	return func(slot int) {
 		r := t.recordAt(slot)
 		k := t.keyAt(slot)
-		key := t.keys.appendKey(keyBuf[:0], k)
 
-		if r.flags&flagHasLegacyRecord != 0 {
-			putSecondary(key, nil)
-		}
-
-		r.flags = r.flags&^flagHasLegacyRecord | flagInStateFile
-		put(key, appendRecord(recordBuf[:0], r, t.history(r)))
+		r.flags |= flagInStateFile
+		put(t.keys.appendKey(keyBuf[:0], k), appendRecord(recordBuf[:0], r, t.history(r)))
 
 		val := appendDetails(detailsBuf[:0], r, t.history(r))
 		if val != nil || r.flags&flagHasStoredDetails != 0 {
 			putSecondary(t.keys.appendDetailsKey(keyBuf[:0], k), val)
 		}
 		r.flags = r.flags&^flagHasStoredDetails | flagIf(val != nil, flagHasStoredDetails)
-	})
+	}
 }
 
 // saveDeletions deletes up to limit evicted sources from the state file, and returns their number. It also deletes the
@@ -165,16 +165,13 @@ func (t *sourceTable) saveDeletions(limit int, put, putSecondary saveFunc) int {
 
 	var keyBuf [maxKeySize]byte
 	for _, k := range t.evictedKeys[left:] {
-		key := t.keys.appendKey(keyBuf[:0], k)
 		if slot, hasReturned := t.lookup(k); hasReturned {
 			t.recordAt(slot).flags |= flagInStateFile // it may be evicted again before it is saved
 		} else {
-			put(key, nil)
+			put(t.keys.appendKey(keyBuf[:0], k), nil)
 		}
 
-		// Delete the source's record in the format of release 0.1.0, even if the source was added again after its
-		// eviction. The re-added source lacks flagHasLegacyRecord, so nothing else would delete that record.
-		putSecondary(key, nil)
+		// The details are deleted even if the source has returned, because its new record does not know of them.
 		putSecondary(t.keys.appendDetailsKey(keyBuf[:0], k), nil)
 	}
 	t.evictedKeys = t.evictedKeys[:left]
@@ -252,9 +249,6 @@ func (t *sourceTable) load(key, val []byte) error {
 		return invalidRecordf("corrupt event history")
 	}
 
-	if slot, known := t.lookup(k); known && t.recordAt(slot).updatedAt > r.updatedAt {
-		return nil // the record in memory is newer; release 0.1.0 wrote it after a downgrade
-	}
 	t.restore(k, r, hist)
 	return nil
 }
@@ -262,7 +256,7 @@ func (t *sourceTable) load(key, val []byte) error {
 // appendRecord appends the stored form of a source to b. hist may be nil.
 func appendRecord(b []byte, r *sourceRecord, hist *offenceHistory) []byte {
 	le := binary.LittleEndian
-	b = append(b, storeVersionWithFloors)
+	b = append(b, storeVersion)
 	b = le.AppendUint32(b, r.updatedAt)
 	for _, v := range r.scores {
 		b = le.AppendUint32(b, math.Float32bits(v))
@@ -324,8 +318,8 @@ func readCounters(in *binread.Reader, counters []uint16) {
 
 // parseRecord decodes a stored source record. rest holds the encoded offenceHistory, if there is one.
 func parseRecord(k sourceKey, val []byte) (r sourceRecord, rest []byte, err error) {
-	isPlain := len(val) >= storedRecordSize && val[0] == storeVersion
-	hasFloors := len(val) >= storedRecordSize+storedFloorsSize && val[0] == storeVersionWithFloors
+	isPlain := len(val) >= storedRecordSize && val[0] == versionWithoutFloors
+	hasFloors := len(val) >= storedRecordSize+storedFloorsSize && val[0] == storeVersion
 	if !isPlain && !hasFloors {
 		return sourceRecord{}, nil, invalidRecordf("unsupported version")
 	}
@@ -349,15 +343,13 @@ func parseRecord(k sourceKey, val []byte) (r sourceRecord, rest []byte, err erro
 	r.priorBlocks = in.Uint8()
 	r.burstLen = in.Uint8()
 	r.mailAwaitingRecipient = in.Uint8()
-	r.countAges = in.Uint8() // releases up to 0.8.0 write 0
+	r.countAges = in.Uint8()
 
 	if hasFloors {
 		r.decayFloorPercent = [2]uint8(in.Bytes(2))
 		r.flags |= in.Uint8() & savedFlags
 	}
-	if r.highestFloor() > maxDecayFloor { // an earlier release has blocked the source
-		r.lowerFloorsAfterBlock()
-	}
+	r.migrateFloors()
 
 	if !isValidTime(r.updatedAt) {
 		return sourceRecord{}, nil, invalidRecordf("invalid timestamp")
@@ -396,7 +388,7 @@ func parseHistory(b []byte) (hist *offenceCounts, ok bool) {
 
 // restore adds a source that was decoded from the state file to the table, in place of any record that it has there.
 // counts is nil if the source has no offence history. The numbers of messages, logins and login names are not in the
-// main record, so restore estimates them. LoadDetails corrects them if the state file has the details.
+// main record, so restore estimates them. loadDetails corrects them if the state file has the details.
 func (t *sourceTable) restore(k sourceKey, r sourceRecord, counts *offenceCounts) {
 	slot, known := t.lookup(k)
 	if !known {
@@ -405,7 +397,7 @@ func (t *sourceTable) restore(k sourceKey, r sourceRecord, counts *offenceCounts
 
 	old := t.recordAt(slot)
 	t.removeHistory(old)
-	r.flags |= old.flags & (flagHasLegacyRecord | useMask)
+	r.flags |= old.flags & useMask
 	t.touch(&r)
 	if r.hasCredit() || counts != nil && counts.unusedOffsets() > 0 {
 		t.setUse(&r, useProtected)

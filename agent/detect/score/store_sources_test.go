@@ -2,24 +2,22 @@ package score
 
 import (
 	"fmt"
+	"maps"
 	"math"
 	"math/rand/v2"
 	"net/netip"
-	"os"
 	"reflect"
-	"strings"
+	"slices"
 	"testing"
 	"time"
 
-	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 	"github.com/mxshield/mxshield/scripts/seeds"
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// A memStore is an in-memory state file. It holds the output of SaveChanges, in the current format and in that of
-// 0.1.0.
-type memStore struct{ current, legacy map[string]string }
+// A memStore is an in-memory state file. It holds the output of SaveChanges.
+type memStore struct{ main, secondary map[string]string }
 
 func newMemStore() memStore { return memStore{map[string]string{}, map[string]string{}} }
 
@@ -37,25 +35,20 @@ func (m memStore) saveSome(s *Scorer, limit int) {
 			}
 		}
 	}
-	s.SaveChanges(limit, put(m.current), put(m.legacy))
+	s.SaveChanges(limit, put(m.main), put(m.secondary))
 }
 
-// load returns a new scorer with the stored records. Like the agent, it loads the 0.1.0 records first.
+// load returns a new scorer with the stored records.
 func (m memStore) load(t interface{ Fatalf(string, ...any) }, cfg Config) *Scorer {
 	s := New(cfg)
-	for k, v := range m.legacy {
-		if err := s.LoadSecondary([]byte(k), []byte(v)); err != nil {
-			t.Fatalf("LoadSecondary(%x): %v", k, err)
-		}
-	}
-	for k, v := range m.current {
+	for k, v := range m.main {
 		if err := s.Load([]byte(k), []byte(v)); err != nil {
 			t.Fatalf("Load(%x): %v", k, err)
 		}
 	}
-	for k, v := range m.legacy {
-		if err := s.LoadDetails([]byte(k), []byte(v)); err != nil {
-			t.Fatalf("LoadDetails(%x): %v", k, err)
+	for _, k := range slices.Sorted(maps.Keys(m.secondary)) {
+		if err := s.LoadSecondary([]byte(k), []byte(m.secondary[k])); err != nil {
+			t.Fatalf("LoadSecondary(%x): %v", k, err)
 		}
 	}
 	return s
@@ -105,9 +98,6 @@ func TestMessageCountOfZeroSurvivesRestart(t *testing.T) {
 		t.Errorf("after a restart, the evidence shows %d accepted messages, want 0", status.Evidence.Accepted)
 	}
 }
-
-// release1SaveTime is the time at which release 0.1.0 wrote the records in testdata.
-var release1SaveTime = time.Date(2026, 3, 9, 22, 40, 40, 0, time.UTC)
 
 // randomEvent returns a random event from one of a few sources, dated at or shortly before now.
 func randomEvent(rnd *rand.Rand, now time.Time) maillog.Event {
@@ -203,165 +193,6 @@ func TestRestartAndSeedDoNotAffectVerdicts(t *testing.T) {
 	}
 }
 
-// readLegacyRecords returns the records in testdata that release 0.1.0 wrote.
-func readLegacyRecords(t testing.TB) memStore {
-	b, err := os.ReadFile("testdata/release-0.1.0.txt")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	store := newMemStore()
-	for line := range strings.Lines(string(b)) {
-		if line[0] == '#' {
-			continue
-		}
-		var key, val string
-		if _, err := fmt.Sscanf(line, "%x %x", &key, &val); err != nil {
-			t.Fatalf("parse %q: %v", line, err)
-		}
-		store.legacy[key] = val
-	}
-	return store
-}
-
-// TestLoadLegacyRestoresScores checks that the senders and attackers recorded by release 0.1.0 are restored. The
-// comment in testdata/release-0.1.0.txt says what each of them did.
-func TestLoadLegacyRestoresScores(t *testing.T) {
-	srv := newServer()
-	srv.now = release1SaveTime
-	srv.Scorer = readLegacyRecords(t).load(t, srv.cfg)
-
-	for a, want := range map[string]struct {
-		accepted, logins uint32
-		priorBlocks      int
-		points           float64
-		exemption        string // expected reason for an exemption from a block of all ports
-	}{
-		"198.51.100.1": {priorBlocks: 2},
-		"198.51.100.2": {points: 70},
-		"198.51.100.3": {points: 30},
-		"192.0.2.1":    {accepted: 250, exemption: "it sent 85% or more"},
-		"192.0.2.2":    {accepted: 4},
-		"192.0.2.3":    {logins: 40, exemption: "5 or more users logged in"},
-		"2001:db8::1":  {accepted: 39, exemption: "it sent 10% or more"},
-	} {
-		status, ok := srv.Lookup(netip.MustParseAddr(a), srv.now)
-		if !ok {
-			t.Errorf("Lookup(%s) found nothing, want a restored source", a)
-			continue
-		}
-		wantEqual(t, a+": accepted messages", status.Evidence.Accepted, want.accepted)
-		wantEqual(t, a+": logins", status.Evidence.Logins, want.logins)
-		wantEqual(t, a+": prior blocks", status.PriorBlocks, want.priorBlocks)
-		wantEqual(t, a+": score", math.Round(status.Evidence.Score), want.points)
-
-		source := srv.keys.prefix(srv.keys.sourceKey(netip.MustParseAddr(a)))
-		why := srv.CheckCollateral(source, block.ScopeAll, srv.now)
-		if !strings.Contains(why, want.exemption) || (why == "") != (want.exemption == "") {
-			t.Errorf("CheckCollateral(%s) = %q, want %q", a, why, want.exemption)
-		}
-	}
-
-	// A source and a network that were blocked before offend again.
-	srv.wait(48 * time.Hour)
-	blockedSource := netip.MustParseAddr("198.51.100.1")
-	for range 5 {
-		srv.offendThreeTimesEach(maillog.UnknownRecipient, blockedSource)
-	}
-	for host := range byte(20) {
-		inBlockedNetwork := netip.AddrFrom4([4]byte{203, 0, 113, host})
-		srv.offendThreeTimesEach(maillog.UnknownRecipient, inBlockedNetwork)
-	}
-
-	srv.wantBlocks(t, "after new offences", 2)
-	wantEqual(t, "prior blocks of the source", srv.blocks[0].PriorBlocks, 2)
-	wantEqual(t, "prior blocks of the network", srv.blocks[1].PriorBlocks, 1)
-	wantEqual(t, "blocked network", srv.blocks[1].Prefix.String(), "203.0.113.0/24")
-}
-
-// legacySourceKeys returns the keys of the sources and networks that are stored in the format of 0.1.0.
-func (m memStore) legacySourceKeys() (keys []string) {
-	for k := range m.legacy {
-		isSource := k[0] != auxKeyPrefix
-		if isSource || k[1] == legacyNetworkKeyTag {
-			keys = append(keys, k)
-		}
-	}
-	return keys
-}
-
-// TestLegacyFormatIsNotWritten checks that credit and blocks are saved only in the current format.
-func TestLegacyFormatIsNotWritten(t *testing.T) {
-	srv := newServerWithOtherSenders()
-	srv.repeat(2, 73*time.Hour, func(int) { srv.emit(maillog.UnknownRecipient, 20, noPause) }) // two blocks
-
-	store := newMemStore()
-	store.save(srv.Scorer)
-	if keys := store.legacySourceKeys(); len(keys) > 0 {
-		t.Errorf("the records %x are saved in the old format, want none", keys)
-	}
-	if len(store.current) == 0 {
-		t.Error("no record is saved in the current format, want some")
-	}
-}
-
-// TestLegacyRecordIsDeletedOnChange checks that a 0.1.0 record stays until its source changes, and cannot undo that
-// change.
-func TestLegacyRecordIsDeletedOnChange(t *testing.T) {
-	srv := newServer()
-	store := readLegacyRecords(t)
-	srv.now = release1SaveTime
-	srv.Scorer = store.load(t, srv.cfg)
-
-	before := len(store.legacySourceKeys())
-	unblocked := netip.MustParsePrefix("198.51.100.1/32")
-	srv.Reset(unblocked)
-	store.save(srv.Scorer)
-
-	if _, ok := store.legacy[srv.storedSourceKey(unblocked.Addr())]; ok {
-		t.Errorf("after a reset, the old record of %s is still stored, want it deleted", unblocked)
-	}
-	wantEqual(t, "number of old records", len(store.legacySourceKeys()), before-1)
-
-	srv.Scorer = store.load(t, srv.cfg)
-	status, ok := srv.Lookup(unblocked.Addr(), srv.now)
-	wantEqual(t, "the source that was reset is found", ok, true)
-	wantEqual(t, "prior blocks of the source that was reset", status.PriorBlocks, 0)
-
-	status, ok = srv.Lookup(netip.MustParseAddr("192.0.2.1"), srv.now)
-	wantEqual(t, "an unchanged source is found", ok, true)
-	wantEqual(t, "accepted messages of the unchanged source", status.Evidence.Accepted, 250)
-}
-
-// TestEvictionDeletesLegacyRecords checks that evicted sources and networks are not restored from 0.1.0 records after a
-// restart.
-func TestEvictionDeletesLegacyRecords(t *testing.T) {
-	srv := newServer()
-	store := readLegacyRecords(t)
-	srv.now = time.Date(2026, 6, 1, 0, 0, 0, 0, time.UTC)
-	cfg := srv.cfg
-	cfg.MaxSources = 64
-	srv.configure(cfg)
-
-	// This is the key of 198.51.100.0/24. That network was never blocked, so it is neither loaded nor evicted.
-	const ignoredNetworkKey = "\xffw\x18\x00\x00\xff\xff\xc6\x33\x64\x00"
-	delete(store.legacy, ignoredNetworkKey)
-	srv.Scorer = store.load(t, srv.cfg)
-
-	srv.wait(365 * day) // the credit decays, so that newer senders can displace the old ones
-	for i := range 200 {
-		srv.deliverToMailbox(netip.AddrFrom4([4]byte{12, byte(i), 0, 1}), 1)
-	}
-	for i := range 1 << 16 { // each source is in a different /24
-		srv.observe(maillog.Event{Kind: maillog.UnknownRecipient, Source: clientAddr(i)})
-	}
-
-	store.save(srv.Scorer)
-	if keys := store.legacySourceKeys(); len(keys) > 0 {
-		t.Errorf("after the eviction, the old records %x are still stored, want none", keys)
-	}
-}
-
 func TestSaveChangesWritesOnlyDirtyRecords(t *testing.T) {
 	srv := newServer()
 	n := 0
@@ -424,7 +255,7 @@ func TestEvictionKeepsRegularSender(t *testing.T) {
 	wantEqual(t, "its accepted messages", status.Evidence.Accepted, floodSources/sourcesPerMessage)
 
 	sources := 0
-	for k := range store.current {
+	for k := range store.main {
 		if k[0] == auxKeyPrefix {
 			continue
 		}
@@ -450,19 +281,19 @@ func FuzzLoad(f *testing.F) {
 	}
 	srv.offendThreeTimesEach(maillog.UnknownRecipient, firstN(5, hostIn24)...)
 
-	addCurrent := func(k, v []byte) { f.Add(false, k, v) }
-	addLegacy := func(k, v []byte) { f.Add(true, k, v) }
-	srv.SaveChanges(math.MaxInt, addCurrent, addLegacy)
-	for k, v := range readLegacyRecords(f).legacy {
-		addLegacy([]byte(k), []byte(v))
+	addMain := func(k, v []byte) { f.Add(false, k, v) }
+	addSecondary := func(k, v []byte) { f.Add(true, k, v) }
+	srv.SaveChanges(math.MaxInt, addMain, addSecondary)
+	for k, v := range readLegacyRecords(f).secondary {
+		addSecondary([]byte(k), []byte(v))
 	}
 
 	cfg := DefaultConfig()
 	cfg.MaxSources = 64
-	f.Fuzz(func(t *testing.T, isLegacy bool, k, v []byte) {
+	f.Fuzz(func(t *testing.T, isSecondary bool, k, v []byte) {
 		s := New(cfg)
 		load := s.Load
-		if isLegacy {
+		if isSecondary {
 			load = s.LoadSecondary
 		}
 		err := load(k, v)
@@ -470,11 +301,11 @@ func FuzzLoad(f *testing.F) {
 			t.Errorf("loading failed with %v, but added a source; want none", err)
 		}
 
-		if isLegacy {
+		if isSecondary {
 			offender := newServer()
 			offender.configure(cfg)
 			offender.failLoginAs(1)
-			offender.LoadDetails(k, v) // any value must leave the source usable
+			offender.LoadSecondary(k, v) // any value must leave the source usable
 			offender.failLoginAs(1)
 		}
 

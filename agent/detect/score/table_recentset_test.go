@@ -118,8 +118,8 @@ func TestRecentSetMatchesMapAcrossRestarts(t *testing.T) {
 
 	srv.site.logins.expire(at + 2*recentPeriodSeconds)
 	store.save(srv.Scorer)
-	if len(store.legacy) != 0 {
-		t.Errorf("the state file has %d records after all keys have expired, want none", len(store.legacy))
+	if len(store.secondary) != 0 {
+		t.Errorf("the state file has %d records after all keys have expired, want none", len(store.secondary))
 	}
 }
 
@@ -207,7 +207,7 @@ func readRecordsOfRelease5(t *testing.T) memStore {
 	}
 
 	store := newMemStore()
-	buckets := map[string]map[string]string{"current": store.current, "legacy": store.legacy}
+	buckets := map[string]map[string]string{"current": store.main, "legacy": store.secondary}
 	for line := range strings.Lines(string(text)) {
 		var bucket, key, val string
 		if _, err := fmt.Sscanf(line, "%s %x %x", &bucket, &key, &val); err != nil {
@@ -307,7 +307,7 @@ func TestExpiredBloomFiltersAreDeleted(t *testing.T) {
 	store.save(srv.Scorer)
 
 	const chunkSize = 8 * bloomChunkWords // in bytes; Bloom filters are stored in chunks
-	for key, val := range store.current {
+	for key, val := range store.main {
 		if len(val) == chunkSize {
 			t.Errorf("the state file has the chunk %x, want none", key)
 		}

@@ -162,7 +162,7 @@ func (t *sourceTable) growIndex() {
 func (t *sourceTable) vacate(slot int) {
 	r := t.recordAt(slot)
 	k := t.keyAt(slot)
-	if r.flags&(flagInStateFile|flagHasLegacyRecord) != 0 {
+	if r.flags&flagInStateFile != 0 {
 		t.evictedKeys = append(t.evictedKeys, k)
 	}
 

@@ -25,6 +25,7 @@ import (
 	"github.com/mxshield/mxshield/agent/lib/hint"
 	"github.com/mxshield/mxshield/agent/lib/resolve/resolvetest"
 	"github.com/mxshield/mxshield/agent/ops/abusereport"
+	"github.com/mxshield/mxshield/agent/parse/maillog"
 	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
@@ -286,7 +287,10 @@ func TestIneligibleSourcesAreNotReported(t *testing.T) {
 
 	// It is a known sender.
 	guessUntilBlocked(t, agent, "198.18.0.5")
-	agent.History.Senders.ImportLegacy(netip.MustParseAddr("198.18.0.5"), now, 10, now)
+	for _, at := range []time.Time{now.AddDate(0, 0, -1), now} {
+		delivery := maillog.Event{Kind: maillog.Delivered, Source: netip.MustParseAddr("198.18.0.5"), Time: at}
+		agent.History.Senders.Observe(&delivery, now)
+	}
 	wantConflict("198.18.0.5", "is a known client")
 
 	// Another node blocked it a minute earlier.

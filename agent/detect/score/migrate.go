@@ -3,6 +3,9 @@ package score
 import (
 	"encoding/binary"
 	"math"
+	"net/netip"
+	"slices"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/config/rules"
@@ -11,8 +14,45 @@ import (
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
-// This file reads score records in the format of release 0.1.0. Releases up to 0.3.0 wrote this format, but the current
-// one does not. A legacy record is deleted when its source is evicted or saved in the current format.
+// This file converts the score records of earlier releases.
+//
+// Releases up to 0.3.0 stored sources and networks in the format of 0.1.0, in the secondary part of the state file.
+// They are converted in memory while the state is loaded. Each is then deleted in the transaction that saves its
+// replacement, so the next start repeats whatever a crash or a full disk has left undone.
+
+// A migration lists the records of release 0.1.0 that have been read, and are still in the state file.
+type migration struct {
+	sources     []sourceKey
+	networkKeys [][]byte
+}
+
+// saveMigrated replaces up to limit old records of sources, and returns their number. It also deletes the old records
+// of networks, so the changed networks must be saved in the same transaction.
+func (s *Scorer) saveMigrated(limit int, put, putSecondary saveFunc) int {
+	for _, key := range s.migration.networkKeys {
+		putSecondary(key, nil)
+	}
+	s.migration.networkKeys = nil
+
+	n := min(limit, len(s.migration.sources))
+	if n == 0 {
+		return 0
+	}
+
+	saveSlot := s.sources.slotSaver(put, putSecondary)
+	for _, k := range s.migration.sources[:n] {
+		putSecondary(s.keys.appendKey(nil, k), nil)
+		if slot, ok := s.sources.lookup(k); ok { // otherwise, the source has expired or was evicted
+			saveSlot(slot)
+		}
+	}
+
+	s.migration.sources = s.migration.sources[n:]
+	if len(s.migration.sources) == 0 {
+		s.migration.sources = nil // frees the array
+	}
+	return n
+}
 
 // A legacyRecord is the fixed part of a stored source, in little endian. The fields have their names of release 0.1.0.
 // If the source has event counts or names, the record continues as follows (sizes in bytes):
@@ -46,12 +86,14 @@ const (
 	minLegacyNetworkSize = 20
 )
 
-// loadLegacy restores one source from a record in the format of release 0.1.0.
-func (t *sourceTable) loadLegacy(key, val []byte) error {
-	k, err := t.parseKeyOrMarkUnusable(key, val)
+// migrateSource restores one source from a record in the format of release 0.1.0. The source may have a record in the
+// current format too. That one is kept, unless the old record was updated later, as after a rollback.
+func (s *Scorer) migrateSource(key, val []byte) error {
+	k, err := s.sources.parseKeyOrMarkUnusable(key, val)
 	if err != nil {
 		return err
 	}
+	s.migration.sources = append(s.migration.sources, k)
 
 	var stored legacyRecord
 	size, err := binary.Decode(val, binary.LittleEndian, &stored)
@@ -67,7 +109,9 @@ func (t *sourceTable) loadLegacy(key, val []byte) error {
 		return err
 	}
 
-	t.restore(k, r, counts)
+	if _, current, _ := s.sources.get(k); current == nil || current.updatedAt < r.updatedAt {
+		s.sources.restore(k, r, counts)
+	}
 	return nil
 }
 
@@ -88,7 +132,7 @@ func (old *legacyRecord) convert(k sourceKey) (sourceRecord, error) {
 		updatedAt:       old.At,
 		namesClearedDay: uint8(old.At / secondsPerDay),
 		priorBlocks:     old.Repeat,
-		flags:           flagHasLegacyRecord,
+		flags:           flagInStateFile,
 	}
 	wasBlocked := old.Until != 0 && old.Flags&legacyFlagHeld == 0
 	if wasBlocked {
@@ -163,17 +207,60 @@ func (r *sourceRecord) parseLegacyHistory(b []byte, numCounts int) (*offenceCoun
 	return counts, nil
 }
 
-// loadLegacy restores the block count of a network from a 0.1.0 record. It drops the network's points.
-func (t *networkTable) loadLegacy(key, val []byte) error {
+// migrateNetwork restores the block count of a network from a record of release 0.1.0, unless the network has a record
+// in the current format. It drops the network's points. It ignores records of other types, such as the warnings that
+// 0.1.0 stored.
+func (s *Scorer) migrateNetwork(key, val []byte) error {
+	tag, network := key[1], key[2:]
+	if tag != legacyNetworkKeyTag || len(network) != networkKeySize || len(val) < minLegacyNetworkSize {
+		return nil
+	}
+	s.migration.networkKeys = append(s.migration.networkKeys, slices.Clone(key))
+
 	// The record has the number of earlier blocks at offset 1, the end of its block at 11, and its update time at 15.
 	priorBlocks := val[1]
 	if blockedUntil := binary.LittleEndian.Uint32(val[11:]); blockedUntil != 0 {
 		priorBlocks++
 	}
-	if priorBlocks == 0 {
+
+	prefixLen, prefixKey := network[0], binary.BigEndian.Uint64(network[1:])
+	if current, _ := s.networks.find(prefixKey, prefixLen, onlyIfPresent); current != nil || priorBlocks == 0 {
 		return nil
 	}
 
 	converted := networkScore{priorBlocks: priorBlocks, updatedAt: binary.LittleEndian.Uint32(val[15:])}
-	return t.load(key, converted.encode())
+	if err := s.networks.load(network, converted.encode()); err != nil {
+		return err
+	}
+	_, slot := s.networks.find(prefixKey, prefixLen, onlyIfPresent)
+	s.networks.dirty.add(slot)
+	return nil
+}
+
+// migrateFloors lowers the floors that release 0.5.0 left after a block.
+func (r *sourceRecord) migrateFloors() {
+	if r.highestFloor() > maxDecayFloor {
+		r.lowerFloorsAfterBlock()
+	}
+}
+
+// migrateDetails merges details that do not match their source. After a rollback, releases up to 0.4.0 update a source
+// but not its details. The stored names are then outdated, and the stored counts are only lower bounds.
+func (t *sourceTable) migrateDetails(slot int, messages uint32, logins uint16) {
+	r := t.recordAt(slot)
+	r.messageCount = max(r.messageCount, messages)
+	r.loginCount = max(r.loginCount, logins)
+	t.dirty.add(slot)
+}
+
+// EachSender calls visit for each source with credit for accepted mail, passing its message count and the time of its
+// last activity. It supplies the known senders for a state file that has none.
+func (s *Scorer) EachSender(visit func(a netip.Addr, messages uint32, last time.Time)) {
+	for slot := range s.sources.usedSlots {
+		r := s.sources.recordAt(slot)
+		if messages := r.acceptedMessages(); messages > 0 {
+			source := s.keys.prefix(s.sources.keyAt(slot))
+			visit(source.Addr(), messages, timeFromUnix(r.updatedAt))
+		}
+	}
 }
