@@ -34,8 +34,7 @@ type feedMetadata struct {
 	Until  time.Time `json:"until,omitzero"`
 	Reason string    `json:"reason,omitempty"`
 	Source string    `json:"source,omitempty"`
-	// Expiries is block.FeedList.Expiries. It is in the header because releases up to 0.5.0 ignore unknown fields
-	// there, but reject a line that has more than a prefix.
+	// Expiries is block.FeedList.Expiries. It is in the header because a line holds only a prefix.
 	Expiries []int64 `json:"expiries,omitempty"`
 }
 
@@ -141,16 +140,11 @@ func WriteAtomically(path string, write func(io.Writer)) error {
 	return file.CloseAtomicallyReplace()
 }
 
-// tempPatterns match the temporary files of WriteAtomically: ".NAME.SUFFIX" followed by a random number, or ".new-*" in
-// versions up to 0.3.0.
-var tempPatterns = []string{".*.*[0-9]", ".new-*"}
-
 // RemoveTempFiles removes the temporary files that remain in dir if an agent was killed while writing a feed.
 func RemoveTempFiles(dir string) {
-	for _, pattern := range tempPatterns {
-		left, _ := filepath.Glob(filepath.Join(dir, pattern))
-		for _, path := range left {
-			_ = os.Remove(path) // a leftover file only wastes space
-		}
+	// WriteAtomically names them ".NAME.SUFFIX", followed by a random number.
+	left, _ := filepath.Glob(filepath.Join(dir, ".*.*[0-9]"))
+	for _, path := range left {
+		_ = os.Remove(path) // a leftover file only wastes space
 	}
 }

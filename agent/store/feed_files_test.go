@@ -16,7 +16,7 @@ func TestRemoveTempFilesKeepsFeeds(t *testing.T) {
 	if err := WriteFeed(feed, &block.FeedList{Name: "drop"}); err != nil {
 		t.Fatal(err)
 	}
-	leftover := filepath.Join(dir, ".new-123") // as from an interrupted write
+	leftover := filepath.Join(dir, ".drop"+FeedSuffix+"123") // as from an interrupted write
 	if err := os.WriteFile(leftover, []byte("half"), 0o600); err != nil {
 		t.Fatal(err)
 	}
