@@ -30,7 +30,7 @@ const (
 const (
 	backfillBegun         = 0 // the rotated logs are being read
 	backfillFinished      = 1
-	backfillInCurrentLogs = 2 // releases up to 0.9.0 treat it as backfillFinished
+	backfillInCurrentLogs = 2 // the current logs are being read
 )
 
 // JournalBackfillPeriod returns how far back to read a journal that has no checkpoint. Zero means the default.

@@ -109,7 +109,7 @@ func Load(o LoadOptions) (*LoadedState, error) {
 	backfill := o.State.TakePersistedValue(backfillKey)
 	isNew := backfill == nil && scores == 0
 	isInterrupted := bytes.Equal(backfill, []byte{backfillBegun})
-	isDue := (isNew || isInterrupted) && len(checkpoints) == 0 // an older release may have read the logs in between
+	isDue := (isNew || isInterrupted) && len(checkpoints) == 0 // with a checkpoint, lines would be read twice
 	loaded.HasReadRotatedLogs = bytes.Equal(backfill, []byte{backfillInCurrentLogs})
 	if isDue || loaded.HasReadRotatedLogs {
 		loaded.FirstStart = now

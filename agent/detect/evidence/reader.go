@@ -37,7 +37,7 @@ func (r *Reader) FillReasons(rows []control.Listed) {
 		if grounds := r.ExplainBlock(&row.Entry, row.Prefix.Addr()); grounds != nil {
 			row.Reason = grounds.Reason
 		} else if stored := r.ForEntry(&row.Entry); stored != nil {
-			row.Reason = stored.Reason // blocks from release 0.2.0 carry no evidence summary
+			row.Reason = stored.Reason // the entry has no evidence summary
 		}
 	}
 }
@@ -56,7 +56,7 @@ func (r *Reader) Stored(prefix netip.Prefix) *control.Evidence {
 }
 
 // Decode returns the evidence in a stored record, or nil if the record is empty or corrupt. It rebuilds the text of the
-// scores, because an earlier release may have written the record in other terms.
+// scores, because the stored text may use other terms.
 func Decode(record []byte) *control.Evidence {
 	e := new(control.Evidence)
 	if json.Unmarshal(record, e) != nil {

@@ -12,7 +12,7 @@ type AllowanceResult struct {
 	IsFirewalled     bool `json:"firewalled,omitempty"`        // it gets no trials on the MX ports
 	IsMailServer     bool `json:"-"`                           // it ends the firewalls in all blocks of its client
 
-	// Release 0.9.0 sets neither of these. A block can outlast its firewall.
+	// Both of these are zero if the summary lacks them. A block can outlast its firewall.
 	AllowanceSize   int       `json:"-"`
 	FirewalledUntil time.Time `json:"-"`
 }

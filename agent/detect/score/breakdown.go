@@ -216,7 +216,7 @@ func (s *scoreSnapshot) rulePoints(rule rules.Rule, c rules.Category) (points fl
 	case rule == rules.PeerScore:
 		return s.peerPoints[c], 0
 	case rule == rules.DNSBLListed && c == rules.CategorySpam && times > 0:
-		// Releases up to 0.7.0 also applied the rule to the MTA's rejections.
+		// A stored history may have applied the rule to the MTA's rejections too.
 		return points + s.dnsblPoints, int(s.history.eventCounts[maillog.DNSBLReject])
 	case rule == rules.DNSBLListed && c == rules.CategorySpam:
 		return s.dnsblPoints, 0

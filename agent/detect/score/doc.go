@@ -47,7 +47,8 @@
 //	retention.go                                  when that is deleted
 //	config.go, tuning.go, clock.go
 //
-// Storage has no rules. The files table_*.go hold the data in memory, and store_*.go encode it.
+// Storage has no rules. The files table_*.go hold the data in memory, and store_*.go encode it. migrate.go
+// converts the records of old state files.
 //
 // # Periods and restarts
 //

@@ -46,8 +46,7 @@ type Evidence struct {
 	AllowanceResult
 
 	snapshot scoreSnapshot // scores and rule counts, for Breakdowns and Summary
-	// SavedSummary is the encoded Summary of a verdict in the state file, which has no snapshot. Releases up to 0.9.0
-	// neither write nor read it.
+	// SavedSummary is the encoded Summary of a verdict in the state file, which has no snapshot. It is optional.
 	SavedSummary []byte `json:"summary,omitempty"`
 }
 

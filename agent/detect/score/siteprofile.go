@@ -31,7 +31,7 @@ type siteProfile struct {
 	// rejectedNames holds the login names that failed, the senders of relay attempts, the names that networks have
 	// tried, and the names that do not fit in a nameList. Each is paired with the source or network that tried it.
 	rejectedNames rotatingSet
-	storedFilters storedFilters // the same sets, as releases up to 0.5.0 have stored them
+	storedFilters storedFilters // the same sets, if the state file has them as Bloom filters
 
 	volume         mailVolume
 	sharedAddrs    sharedAddrTable
@@ -46,8 +46,8 @@ func (site *siteProfile) init(k keyCodec, cfg *Config) {
 	site.isKnownClient = cfg.IsKnown
 	site.sharedAddrs = sharedAddrTable{keys: k, index: map[uint64]int{}}
 
-	// Each set has a tag that identifies it in the state file. It also consults the Bloom filter in which earlier
-	// releases stored its keys, with or without confirmations (see store_bloom.go). Some sets shared one filter.
+	// Each set has a tag that identifies it in the state file. It also consults the stored Bloom filters with its
+	// keys, with or without confirmations (see store_bloom.go). Some sets share one filter.
 	plain := func(tag byte) bloomView { return bloomView{stored: &site.storedFilters, tag: tag} }
 	confirmed := func(tag byte) bloomView { return bloomView{stored: &site.storedFilters, tag: tag, isConfirmed: true} }
 

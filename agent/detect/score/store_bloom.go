@@ -8,8 +8,8 @@ import (
 )
 
 // A recentSet remembers hashes, such as those of the recipients that received mail, for two periods of two weeks.
-// Releases up to 0.5.0 stored Bloom filters instead, one for each set and period. The keys of a filter cannot be listed
-// and converted, so after an upgrade this file keeps the filters for lookups until they expire. It never adds to them.
+// A state file may hold them as Bloom filters instead, one for each set and period. The keys of a filter cannot be
+// listed and converted, so this file keeps the filters for lookups until they expire. It never adds to them.
 //
 // A filter has layers, each twice as large as the one before, and is stored in chunks. The key of a chunk is 0xff, the
 // tag of the set, the period (4), the layer (1) and the number of the chunk in the layer (2), in big endian. Its value
@@ -28,9 +28,9 @@ var bloomParams = sketch.BloomParams{
 	MaskMul:   0x94d049bb133111eb,
 }
 
-// To reduce false positives, release 0.5.0 added three confirmations with the keys of some sets: the XOR of the key
-// with each of confirmationSalts. It also added the confirmations of confirmationMarker to each new filter. A filter
-// without those comes from an older release, so none of its keys has confirmations.
+// To reduce false positives, the keys of some sets are stored with three confirmations: the XOR of the key with each
+// of confirmationSalts. Such a filter also holds the confirmations of confirmationMarker. In a filter without those, no
+// key has confirmations.
 var confirmationSalts = [...]uint32{0x5bd1e995, 0xcc9e2d51, 0x85ebca6b}
 
 const confirmationMarker = 0x6d61726b
@@ -76,7 +76,7 @@ func (v bloomView) has(hash, at uint32) bool {
 		if !v.isConfirmed || f.hasConfirmations(hash) {
 			return true
 		}
-		if isFromOlderRelease := !f.hasConfirmations(confirmationMarker); isFromOlderRelease {
+		if !f.hasConfirmations(confirmationMarker) { // no key of this filter has confirmations
 			return true
 		}
 	}

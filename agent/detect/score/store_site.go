@@ -173,16 +173,15 @@ func (t *sharedAddrTable) load(key, val []byte) error {
 	return nil
 }
 
-// A recentSet's keys are in the secondary part, where earlier releases ignore them. The key of a record is 0xff, 'R',
-// the tag of the set, the period (2) and the record's number (4). Its value lists the hash (4) and the extra bits (2)
-// of each key. All are big endian.
+// A recentSet's keys are in the secondary part. The key of a record is 0xff, 'R', the tag of the set, the period (2)
+// and the record's number (4). Its value lists the hash (4) and the extra bits (2) of each key. All are big endian.
 const (
 	recentSetKeyTag  = 'R'
 	storedKeySize    = 6
 	recentRecordSize = 256 * storedKeySize
 	maxRecentRecords = 2 * maxRecentKeys * storedKeySize / recentRecordSize // of one period
 
-	// These sets have their tag in place of 'R' too, because earlier releases reject an unknown set.
+	// These sets have their tag in place of 'R' too.
 	addressSetTag    = 'A'
 	secondNameSetTag = 'L'
 )

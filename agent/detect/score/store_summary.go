@@ -45,21 +45,21 @@ const (
 
 	flagRuleHasPoints = 1 << 0
 
-	// deliveredRule is no scoring rule, but stands for Summary.HasDelivered. Releases up to 0.7.0 skip it.
+	// deliveredRule is no scoring rule, but stands for Summary.HasDelivered.
 	deliveredRule = 127
-	// These stand for the fields of AllowanceResult, and for Summary.WasRejected. Releases up to 0.8.0 skip them.
+	// These stand for the fields of AllowanceResult, and for Summary.WasRejected.
 	firewalledRule = 126 // its number of times is the end of the firewall in Unix minutes, or 0
 	allowanceRule  = 125 // its number of times is the size of the allowance, or 0
 	rejectedRule   = 124
-	mailServerRule = 123 // release 0.9.0 skips it too
-	namedRule      = 122 // likewise, for Summary.HasName
+	mailServerRule = 123
+	namedRule      = 122 // stands for Summary.HasName
 
 	maxSummaryNumber = 1e9
 )
 
 // impliedPoints holds the points that the Summary encoding assumes for one match of each rule, so that it can omit
-// them. Stored blocks and older peers rely on these values, so they must remain those of release 0.3.0 even if
-// rules.Defaults changes. Rules that are not listed imply zero points.
+// them. Stored blocks and peers rely on these values, so they must stay the same even if rules.Defaults changes.
+// Rules that are not listed imply zero points.
 var impliedPoints = [rules.Count][rules.NumCategories]float32{
 	rules.UnknownRecipient:          {rules.CategoryDictionary: 10},
 	rules.UnknownWithValidRecipient: {rules.CategoryDictionary: 5},

@@ -123,7 +123,7 @@ func IsForStalls(b *block.Entry) bool {
 }
 
 // IsForGuessedAccount reports whether a block is only for a failed login to an account under distributed brute force.
-// One that lasts longer than an hour continues a block for other offences. Releases up to 0.2.0 send no summary.
+// One that lasts longer than an hour continues a block for other offences. A block may lack a summary.
 func IsForGuessedAccount(b *block.Entry) bool {
 	if b.Cause != block.AuthBrute || b.Until.Sub(b.Since) > time.Hour {
 		return false

@@ -23,7 +23,7 @@ type recentSet struct {
 	len            int           // number of keys in all periods
 	capacity       int           // limit of len
 	expiredRecords [][]byte      // state file keys to be deleted
-	earlier        bloomView     // keys that releases up to 0.5.0 have stored; see store_bloom.go
+	earlier        bloomView     // keys in stored Bloom filters; see store_bloom.go
 }
 
 // periodKeys holds the keys of a recentSet that were last added in one period.
@@ -50,7 +50,7 @@ type periodKeys struct {
 // mailboxes, about one unknown recipient in 43,000 passes as a local one.
 type recentKey struct {
 	hash  uint32
-	extra uint16 // 10 further bits are used, which the Bloom filters of earlier releases do not have
+	extra uint16 // 10 further bits are used, which the stored Bloom filters do not have
 }
 
 // nameKey returns the key of a recipient or login name.
