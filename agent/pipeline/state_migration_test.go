@@ -123,6 +123,7 @@ func describeState(t *testing.T, agent *agenttest.Agent, clients []netip.Addr) m
 	}
 	add("listings", reputation.Listings)
 	add("listing events", reputation.Events)
-	add("accounts", agent.Logins.QueryAccounts("", now))
+	add("accounts that need attention", agent.Logins.QueryAccounts("", now))
+	add("account of anna", agent.Logins.QueryAccounts("anna", now))
 	return state
 }
