@@ -59,7 +59,7 @@ func (p peerClock) isRecent(now time.Time) bool {
 // arrivedAt is when the message arrived. The time that it then waited in the inbox is no difference between the clocks.
 func (c *clockMonitor) recordPeerClock(name string, peerTime, arrivedAt time.Time) {
 	previous, isKnown := c.peers[name]
-	isFull := !isKnown && len(c.peers) >= maxOriginLogs
+	isFull := !isKnown && len(c.peers) >= maxOrigins
 	if isFull || name == c.selfName {
 		return
 	}
