@@ -740,7 +740,7 @@ func TestWireVersionNegotiation(t *testing.T) {
 		{a, "c", 0}, // no common version
 		{c, "a", 0},
 	} {
-		if got := tt.n.WireVersion(tt.peer); got != tt.want {
+		if got := tt.n.member(tt.peer).Wire; got != tt.want {
 			t.Errorf("%s uses version %d with %s, want %d", tt.n.Name(), got, tt.peer, tt.want)
 		}
 	}

@@ -16,8 +16,8 @@ import (
 //   - Both are in use, so two nodes have the same name. This is reported to the operator, and the first node remains
 //     the member.
 //   - Only the second is in use, so the node has moved before its failure was detected. It then reclaims its name: it
-//     tells each peer that the member at the old address has left, and joins again. Nodes up to release 0.4.0 do not
-//     do that, so their peers contact the new address as soon as the old one has failed.
+//     tells each peer that the member at the old address has left, and joins again. In case that fails, the
+//     peers also contact the new address as soon as the old one has failed.
 
 const (
 	// Two nodes with the same name that cannot reach each other would keep reclaiming it. A node therefore reclaims its

@@ -87,7 +87,7 @@ func TestRestartedNodesFindEachOtherWithoutConfiguredPeer(t *testing.T) {
 	}
 }
 
-// A node that has saved no addresses, as in release 0.4.0, is contacted by the members that it left.
+// A node that has saved no addresses is contacted by the members that it left.
 func TestMemberThatLeftIsContacted(t *testing.T) {
 	t.Parallel()
 	nodes := startCluster(t, clusterKey, "a", "b")
@@ -132,10 +132,10 @@ func TestSavedMembersApplyOnlyToTheirConfig(t *testing.T) {
 		return n.stop()
 	}
 
-	// Both states list two members. That of release 0.5.0 does not record the config, and the current one is of a node
-	// named "a" with both members as its configured peers.
-	released := fmt.Appendf(nil, `[{"name":"seed","addr":%q},{"name":"second","addr":%q}]`, seed, second)
-	current := open("a", released, seed, second)
+	// Both states list two members. The first does not record the config. The second is that of a node named "a"
+	// with both members as its configured peers.
+	withoutConfig := fmt.Appendf(nil, `[{"name":"seed","addr":%q},{"name":"second","addr":%q}]`, seed, second)
+	current := open("a", withoutConfig, seed, second)
 
 	for _, tt := range []struct {
 		change   string
@@ -151,9 +151,9 @@ func TestSavedMembersApplyOnlyToTheirConfig(t *testing.T) {
 		{"peer added", current, "a", []string{seed, second, other}, 0},
 		{"peer removed", current, "a", []string{seed}, 0},
 		{"no peers", current, "a", nil, 0},
-		{"upgrade from 0.5.0", released, "a", []string{seed}, 2},
-		{"upgrade from 0.5.0 with another peer", released, "a", []string{other}, 0},
-		{"upgrade from 0.5.0 without peers", released, "a", nil, 0},
+		{"no config saved", withoutConfig, "a", []string{seed}, 2},
+		{"no config saved, other peer", withoutConfig, "a", []string{other}, 0},
+		{"no config saved, no peers", withoutConfig, "a", nil, 0},
 	} {
 		state := open(tt.name, tt.state, tt.peers...)
 		if got := savedNames(t, state); len(got) != tt.wantKept {
@@ -295,7 +295,7 @@ func TestNodeReclaimsNameFromAnotherAddressOfItsHost(t *testing.T) {
 	waitFor(t, "no conflict remains", func() bool { return !hasConflicts(a) && !hasConflicts(b) })
 }
 
-// A node of release 0.4.0 announces its new address once and does not reclaim its name.
+// The node announces its new address once, and does not reclaim its name.
 func TestNewAddressIsContactedAfterOldOneFails(t *testing.T) {
 	t.Parallel()
 	nodes := startClusterWith(t, withFailureDetection, clusterKey, "a", "b")

@@ -43,7 +43,7 @@ const (
 	tagSentAlerts  = 1
 	tagFeatures    = 2
 
-	featureQuery    = 1 << 0 // the node supports Cluster.Query
+	featureQuery    = 1 << 0 // the node answers Cluster.Query; a peer may send no query without this flag
 	featureDryRun   = 1 << 1 // the node enforces no blocks
 	featureOff      = 1 << 2 // an operator has switched filtering off
 	featureWarnings = 1 << 3 // the node's status has warnings
@@ -57,6 +57,9 @@ type sessionID [sessionIDSize]byte
 
 // Wire is a range of versions of the replication protocol.
 type Wire struct{ Min, Max uint32 }
+
+// noWireVersion is the common version of two nodes that have none.
+const noWireVersion = 0
 
 // highestCommon returns the highest version in both ranges, or noWireVersion if they do not overlap.
 func (w Wire) highestCommon(other Wire) uint32 {

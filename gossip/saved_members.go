@@ -35,14 +35,14 @@ type savedMember struct {
 	// MissingSince is the trusted time at which the member stopped being alive. It is zero for a live member, so the
 	// time during which this node is stopped does not count against that member.
 	MissingSince time.Time `json:"missing_since,omitzero"`
-	// Config is the configHash of the node that saved the member. Release 0.5.0 did not store it.
+	// Config is the configHash of the node that saved the member. It may be missing.
 	Config string `json:"config,omitempty"`
-	// ListedBy is the ID of the configured peer that last listed the member. Releases up to 0.8.0 did not store it.
+	// ListedBy is the ID of the configured peer that last listed the member. It may be missing.
 	ListedBy string `json:"listed_by,omitempty"`
 	// SharesAddr is member.sharesAddr.
 	SharesAddr bool `json:"shares_addr,omitempty"`
 
-	// These fields hold what the member last advertised. Releases up to 0.7.0 did not store them.
+	// These fields hold what the member last advertised. They may be missing.
 	Keys   []KeyID `json:"keys,omitempty"`
 	DryRun bool    `json:"dry_run,omitempty"`
 	Off    bool    `json:"off,omitempty"`

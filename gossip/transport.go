@@ -359,8 +359,7 @@ func (t *transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, e
 // memberlist's SendReliable returns as soon as the kernel has the data, although an overloaded peer may close the
 // stream unread.
 //
-// A peer that has read the whole message closes the stream normally; otherwise it resets the stream. Release 0.1.0
-// relies on the kernel for this, which resets a stream that is closed with unread data (RFC 1122, 4.2.2.13).
+// A peer that has read the whole message closes the stream normally; otherwise it resets the stream.
 func (t *transport) sendReliable(to netip.AddrPort, msg []byte) error {
 	plain := append(encodeMessage(typeUser, userHeader{len(msg)}), msg...)
 	frame := t.codec.encodeFrame(plain)

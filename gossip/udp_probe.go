@@ -6,7 +6,7 @@ import "encoding/binary"
 // that is padded to a chosen size, in order to test whether UDP packets of that size reach a peer.
 
 // paddedPing is memberlist's ping message (net.go) with an additional Padding field. memberlist's decoder skips unknown
-// fields, so nodes of every release respond to it.
+// fields, so a peer responds to it as to any other ping.
 type paddedPing struct {
 	SeqNo      uint32
 	Node       string
