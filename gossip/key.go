@@ -16,6 +16,7 @@ import (
 	"syscall"
 
 	"github.com/hashicorp/memberlist"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 // This file reads and writes the key file. All nodes of a cluster share a secret key, with which they encrypt their
@@ -47,14 +48,14 @@ func keyID(key []byte) (id KeyID) {
 
 // ParseKey decodes a key, which is base64 of 16, 24 or 32 bytes. The error does not contain the key.
 func ParseKey(s string) ([]byte, error) {
-	const hint = "run `mxshieldctl cluster key new` to generate a key"
+	const advice = "run `mxshieldctl cluster key new` to generate a key"
 
 	key, err := base64.StdEncoding.DecodeString(strings.TrimSpace(s))
 	if err != nil || memberlist.ValidateKey(key) != nil {
-		return nil, withHint(errors.New("invalid cluster key: must be 32 bytes encoded in base64"), hint)
+		return nil, hint.Add(errors.New("invalid cluster key: must be 32 bytes encoded in base64"), advice)
 	}
 	if bytes.Count(key, key[:1]) == len(key) {
-		return nil, withHint(errors.New("invalid cluster key: all bytes are identical"), hint)
+		return nil, hint.Add(errors.New("invalid cluster key: all bytes are identical"), advice)
 	}
 	return key, nil
 }
@@ -88,12 +89,12 @@ const copyKeyHint = "copy the key file from an existing node; on the first node 
 func readKeys(path string) ([][]byte, error) {
 	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // O_NONBLOCK avoids blocking on a FIFO
 	if err != nil {
-		hint := copyKeyHint + path + "` to create it"
+		advice := copyKeyHint + path + "` to create it"
 		if errors.Is(err, fs.ErrPermission) {
-			hint = "make the agent's user the owner of the file, " +
+			advice = "make the agent's user the owner of the file, " +
 				"or grant CAP_DAC_READ_SEARCH as the packaged systemd unit does"
 		}
-		return nil, withHint(fmt.Errorf("cannot read the cluster key: %w", err), hint)
+		return nil, hint.Add(fmt.Errorf("cannot read the cluster key: %w", err), advice)
 	}
 	defer f.Close()
 
@@ -102,12 +103,12 @@ func readKeys(path string) ([][]byte, error) {
 		return nil, fmt.Errorf("cannot read the cluster key: %w", err)
 	}
 	if !info.Mode().IsRegular() {
-		return nil, withHint(fmt.Errorf("%s is not a regular file", path),
+		return nil, hint.Add(fmt.Errorf("%s is not a regular file", path),
 			"set key_file to a file that contains the base64-encoded cluster key")
 	}
 	const groupAndOthers = 0o077
 	if mode := info.Mode().Perm(); mode&groupAndOthers != 0 {
-		return nil, withHint(fmt.Errorf("%s is accessible to other users (mode %04o)", path, mode),
+		return nil, hint.Add(fmt.Errorf("%s is accessible to other users (mode %04o)", path, mode),
 			"run `chmod 600 "+path+"`; if the key may have leaked, replace it on all nodes "+
 				"(see `mxshieldctl manual cluster`)")
 	}
@@ -126,7 +127,7 @@ func readKeys(path string) ([][]byte, error) {
 // parseKeys parses the content of a key file. It ignores empty lines.
 func parseKeys(text []byte) (keys [][]byte, err error) {
 	if len(text) > maxKeyFileSize {
-		return nil, withHint(errors.New("key file is too large"), "put at most two keys in the file, one per line")
+		return nil, hint.Add(errors.New("key file is too large"), "put at most two keys in the file, one per line")
 	}
 
 	for line := range strings.Lines(string(text)) {
@@ -138,21 +139,21 @@ func parseKeys(text []byte) (keys [][]byte, err error) {
 		key, err := ParseKey(line)
 		if err != nil {
 			// Drop ParseKey's hint. A new key would differ from that of the other nodes.
-			return nil, withHint(errors.New(err.Error()), copyKeyHint+"FILE` to create it")
+			return nil, hint.Add(errors.New(err.Error()), copyKeyHint+"FILE` to create it")
 		}
 		if slices.ContainsFunc(keys, func(other []byte) bool { return keyID(other) == keyID(key) }) {
-			return nil, withHint(errors.New("key file contains a duplicate key"), "remove the duplicate line")
+			return nil, hint.Add(errors.New("key file contains a duplicate key"), "remove the duplicate line")
 		}
 
 		keys = append(keys, key)
 		if len(keys) > maxKeys {
-			return nil, withHint(errors.New("key file contains more than two keys"),
+			return nil, hint.Add(errors.New("key file contains more than two keys"),
 				"keep only the active key, on the first line, and the key that is being added or retired")
 		}
 	}
 
 	if len(keys) == 0 {
-		return nil, withHint(errors.New("key file contains no key"), copyKeyHint+"FILE` to create it")
+		return nil, hint.Add(errors.New("key file contains no key"), copyKeyHint+"FILE` to create it")
 	}
 	return keys, nil
 }
@@ -184,7 +185,7 @@ func formatKeys(keys [][]byte) (text []byte) {
 func writeKeys(path string, keys [][]byte) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
-		return withHint(fmt.Errorf("cannot write the cluster key: %w", err),
+		return hint.Add(fmt.Errorf("cannot write the cluster key: %w", err),
 			"make the agent's user the owner of the file, or edit the file on every node and restart the agents")
 	}
 

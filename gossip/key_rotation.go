@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	hints "github.com/mxshield/mxshield/agent/lib/hint"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 // This file replaces the key of a running cluster without losing a message. The operator runs each step on every node
@@ -90,7 +90,7 @@ func (c *Cluster) keyIDs() (ids []KeyID) {
 	return ids
 }
 
-var errNoKeys = withHint(errors.New("no cluster key is configured on this node"),
+var errNoKeys = hint.Add(errors.New("no cluster key is configured on this node"),
 	"set cluster.key_file in the config on every node, and restart the agents")
 
 // These are the indexes into the list of the one or two keys of a node.
@@ -122,7 +122,7 @@ func (c *Cluster) AddKey(key string) (KeyID, error) {
 	case slices.Contains(c.keyIDs(), id):
 		return id, nil
 	case len(c.keys) >= maxKeys:
-		return id, withHint(errors.New("keyring already contains two keys"),
+		return id, hint.Add(errors.New("keyring already contains two keys"),
 			"finish the current key rotation first: use one key on all nodes, then remove the other")
 	}
 	return id, c.installKeysLocked(append(slices.Clone(c.keys), decoded))
@@ -139,7 +139,7 @@ func (c *Cluster) UseKey(id KeyID, force bool) error {
 	}
 	i := slices.Index(c.keyIDs(), id)
 	if i < 0 {
-		return withHint(fmt.Errorf("key %s is not in the keyring", id), "add the key on every node first")
+		return hint.Add(fmt.Errorf("key %s is not in the keyring", id), "add the key on every node first")
 	}
 
 	if !force {
@@ -164,7 +164,7 @@ func (c *Cluster) checkHeldByAll(id KeyID) error {
 	}
 
 	if len(lacking) > 0 {
-		return withHint(fmt.Errorf("key %s may be missing on %s", id, hints.JoinFirst(lacking, maxNamesInError)),
+		return hint.Add(fmt.Errorf("key %s may be missing on %s", id, hint.JoinFirst(lacking, maxNamesInError)),
 			"add the key on every node first"+propagationHint)
 	}
 	return nil
@@ -181,10 +181,10 @@ func (c *Cluster) RemoveKey(id KeyID, force bool) error {
 	}
 	switch i := slices.Index(c.keyIDs(), id); {
 	case i < 0:
-		return withHint(fmt.Errorf("key %s is not in the keyring", id),
+		return hint.Add(fmt.Errorf("key %s is not in the keyring", id),
 			"run `mxshieldctl cluster key list` to list the keys")
 	case i == activeKey:
-		return withHint(fmt.Errorf("key %s is the active key on this node", id),
+		return hint.Add(fmt.Errorf("key %s is the active key on this node", id),
 			"switch to the other key on every node first")
 	}
 
@@ -216,13 +216,13 @@ func (c *Cluster) checkUnusedLocked(id KeyID) error {
 	}
 
 	if len(stillUsing) > 0 {
-		names := hints.JoinFirst(stillUsing, maxNamesInError)
-		return withHint(fmt.Errorf("key %s may still be in use on %s", id, names),
+		names := hint.JoinFirst(stillUsing, maxNamesInError)
+		return hint.Add(fmt.Errorf("key %s may still be in use on %s", id, names),
 			"switch to the other key on every node first"+propagationHint)
 	}
 	if wait > 0 {
-		delay := hints.Duration(wait.Round(time.Second) + time.Second)
-		return withHint(fmt.Errorf("key %s was in use very recently", id),
+		delay := hint.Duration(wait.Round(time.Second) + time.Second)
+		return hint.Add(fmt.Errorf("key %s was in use very recently", id),
 			fmt.Sprintf("try again in %s; messages encrypted with this key may still be in transit", delay))
 	}
 	return nil

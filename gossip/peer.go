@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 // DefaultPort is the TCP and UDP port on which nodes listen by default.
@@ -31,7 +33,7 @@ func (p *configuredPeer) id() string { return fmt.Sprint(strings.ToLower(p.host)
 // parsePeer parses a peer such as "192.0.2.7", "mx2.example.org", "mx2:7946" or "[2001:db8::7]:7946".
 func parsePeer(text string, defaultPort uint16) (*configuredPeer, error) {
 	invalid := func(err error) error {
-		return withHint(fmt.Errorf("invalid peer %.100q: %w", text, err),
+		return hint.Add(fmt.Errorf("invalid peer %.100q: %w", text, err),
 			fmt.Sprintf("use an IP address or host name, followed by :PORT if the port is not %d", defaultPort))
 	}
 	p := &configuredPeer{configText: text, host: text, port: defaultPort}

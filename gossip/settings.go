@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
 // This file turns Options into a node that is ready to start. Open calls applyOptions, then listen, and then passes
@@ -37,7 +38,7 @@ const (
 // CheckName returns an error if s is not a valid node name.
 func CheckName(s string) error {
 	if !validName(s) {
-		return withHint(fmt.Errorf("invalid node name %.80q", s),
+		return hint.Add(fmt.Errorf("invalid node name %.80q", s),
 			"use 1 to 64 letters, digits, dots, hyphens and underscores, for example the host name")
 	}
 	return nil
@@ -46,7 +47,7 @@ func CheckName(s string) error {
 // CheckLabel returns an error if s is not a valid cluster label.
 func CheckLabel(s string) error {
 	if len(s) > maxLabelLen || !validName(s) {
-		return withHint(fmt.Errorf("invalid cluster label %.80q", s),
+		return hint.Add(fmt.Errorf("invalid cluster label %.80q", s),
 			fmt.Sprintf("use 1 to %d letters, digits, dots, hyphens and underscores, and the same label on every node",
 				maxLabelLen))
 	}
@@ -65,7 +66,7 @@ func parseAddrWithPort(s string, defaultPort uint16) (netip.AddrPort, error) {
 func ParseBind(s string) (netip.AddrPort, error) {
 	a, err := parseAddrWithPort(s, DefaultPort)
 	if err != nil || a.Addr().IsMulticast() {
-		return a, withHint(fmt.Errorf("invalid listen address %.80q", s),
+		return a, hint.Add(fmt.Errorf("invalid listen address %.80q", s),
 			"use an IP address and port, such as 0.0.0.0:7946 or [::]:7946; host names are allowed only in peers")
 	}
 	return netip.AddrPortFrom(a.Addr().Unmap(), a.Port()), nil
@@ -75,7 +76,7 @@ func ParseBind(s string) (netip.AddrPort, error) {
 func ParseAdvertise(s string) (netip.AddrPort, error) {
 	a, err := parseAddrWithPort(s, 0)
 	if err != nil || a.Addr().Unmap().IsUnspecified() || a.Addr().IsMulticast() {
-		return a, withHint(fmt.Errorf("invalid advertise address %.80q", s),
+		return a, hint.Add(fmt.Errorf("invalid advertise address %.80q", s),
 			"use the IP address at which peers reach this node, such as 192.0.2.25 or 192.0.2.25:7946")
 	}
 	return netip.AddrPortFrom(a.Addr().Unmap(), a.Port()), nil
@@ -161,12 +162,12 @@ func (c *Cluster) listen() (err error) {
 
 	tcp, udp, err := c.opts.listen(bind)
 	if err != nil {
-		hint := "the port must be free for both TCP and UDP; " +
+		advice := "the port must be free for both TCP and UDP; " +
 			"check with `ss -tulpn`, or set another port in cluster.bind"
 		if errors.Is(err, syscall.EADDRNOTAVAIL) {
-			hint = "set cluster.bind to an IP address of this host, or remove it so that the address is detected"
+			advice = "set cluster.bind to an IP address of this host, or remove it so that the address is detected"
 		}
-		return withHint(networkError{fmt.Errorf("cannot listen on the cluster port: %w", err)}, hint)
+		return hint.Add(networkError{fmt.Errorf("cannot listen on the cluster port: %w", err)}, advice)
 	}
 	defer func() {
 		if err != nil {
@@ -247,7 +248,7 @@ func (c *Cluster) parseAddresses() (bind, advertise netip.AddrPort, err error) {
 	if c.codec.unencrypted && !loopbackOnly {
 		err := fmt.Errorf("a cluster key is required unless the cluster is limited to loopback (listen address %s)",
 			bind)
-		return bind, advertise, withHint(err, "run `mxshieldctl cluster key new /etc/mxshield/cluster.key`, "+
+		return bind, advertise, hint.Add(err, "run `mxshieldctl cluster key new /etc/mxshield/cluster.key`, "+
 			"copy the file to every node, and set cluster.key_file in the config")
 	}
 	return bind, advertise, nil
