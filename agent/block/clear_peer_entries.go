@@ -91,7 +91,7 @@ type originClearSet struct {
 }
 
 const (
-	keptOriginClears = 4096 // beyond this number, which is the limit of releases up to 0.8.0, old ones are removed
+	keptOriginClears = 4096 // beyond this number, old ones are removed
 	maxOriginClears  = 2 * keptOriginClears
 )
 

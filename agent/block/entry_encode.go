@@ -15,8 +15,8 @@ import (
 // target at the end. DNSBL-only blocks use version 3, which also adds "list 2" before the origin. An entry without a
 // prefix has address family 0, and zeros for bits and address.
 //
-// The evidence summary (Grounds) of a block is stored in the reason field, so that older releases can still read the
-// entry. It is marked by evidencePrefix, a byte with which no operator's reason starts.
+// The evidence summary (Grounds) of a block is stored in the reason field. It is marked by evidencePrefix, a byte with
+// which no operator's reason starts.
 const (
 	version1, version2, version3 = 1, 2, 3
 

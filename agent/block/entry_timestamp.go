@@ -60,9 +60,8 @@ func EpochTime(epoch uint64) time.Time { return Stamp(epoch &^ listEpochBit).Tim
 // timestamps, in which this bit is 0 for any realistic time.
 const listEpochBit = 1 << 63
 
-// ListEpoch returns the epoch of a node's replication log for DNSBL-only blocks, given the epoch of its main log. These
-// blocks need their own sequence numbers because releases 0.1.0 and 0.2.0 do not understand them and do not receive
-// them. With a shared sequence, those releases would see many gaps and request the missing entries forever.
+// ListEpoch returns the epoch of a node's replication log for DNSBL-only blocks, given the epoch of its main log. The
+// protocol requires separate sequence numbers for these blocks: a peer rejects one that is in the main log.
 func ListEpoch(epoch uint64) uint64 { return epoch | listEpochBit }
 
 // isStandaloneEpoch reports whether the entries of an epoch were made outside a cluster. No peer has received them.

@@ -25,7 +25,7 @@ func (rec *record) neededProof() proof {
 	case rec.has(flagDNSBLOnly | flagLocal):
 		return proofNotListed
 	case rec.scope == ScopeAll && rec.cause != Flood:
-		// Releases up to 0.5.0 change the cause of a brute-force block when they extend it, but keep its scope.
+		// The scope decides, because a brute-force block that has been extended may have another cause.
 		return proofLogin
 	}
 	return proofMail
@@ -51,8 +51,8 @@ func (rec *record) lifts(block *record) bool {
 	needed := block.neededProof()
 
 	if given == proofNotListed && needed == proofMail {
-		// Releases up to 0.5.0 set no scope in any lift. Their lift for a scored block with the cause DNSBL therefore
-		// looks like one for a delisting, and must still cancel that block.
+		// A stored or relayed lift may lack its scope. If it is for a scored block with the cause DNSBL, it then looks
+		// like one for a delisting, and must still cancel that block.
 		return block.cause == DNSBL
 	}
 	return given != noProof && given == needed

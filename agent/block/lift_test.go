@@ -42,11 +42,11 @@ func TestLiftCancelsOneClassOfBlocksInAnyOrder(t *testing.T) {
 	}{
 		{"mail", liftFor(RelayProbe, ScopeMX), endedByMail},
 		{"mail after DNSBL points", liftFor(DNSBL, ScopeMX), endedByMail},
-		{"mail in release 0.5.0", liftFor(Dictionary, ScopeNone), endedByMail},
+		{"mail without a scope", liftFor(Dictionary, ScopeNone), endedByMail},
 		{"login", liftFor(AuthBrute, ScopeAll), endedByLogin},
-		{"login in release 0.5.0", liftFor(AuthBrute, ScopeNone), endedByLogin},
+		{"login without a scope", liftFor(AuthBrute, ScopeNone), endedByLogin},
 		{"end of a listing", liftFor(DNSBL, ScopeNone), []string{"listing", "scored DNSBL"}},
-		{"feed in release 0.5.0", liftFor(Feed, ScopeNone), nil},
+		{"feed without a scope", liftFor(Feed, ScopeNone), nil},
 	} {
 		for name, block := range blocks {
 			t.Run(tt.name+"/"+name, func(t *testing.T) {
@@ -150,7 +150,7 @@ func TestLiftKeepsOtherUnblockRecords(t *testing.T) {
 
 	early := mustApply(t, table, liftFor(Dictionary, ScopeMX), t0.Add(time.Minute)).Entry
 	if !early.Until.Equal(unblock.Until) {
-		t.Errorf("a lift in the grace period tells older peers that it ends at %v, want %v", early.Until, unblock.Until)
+		t.Errorf("a lift in the grace period ends at %v, want %v", early.Until, unblock.Until)
 	}
 
 	// After the grace period, the client is blocked with its network, and earns two lifts.
@@ -170,7 +170,7 @@ func TestLiftKeepsOtherUnblockRecords(t *testing.T) {
 	wantEqual(t, "unblock record", table.Decide(client, now).Clear, &unblock)
 }
 
-// Release 0.5.0 stores one unblock record for each node and prefix, and must compute the same checksum.
+// The protocol includes one unblock record for each node and prefix in a checksum.
 func TestOnlyNewestUnblockOfANodeIsCompared(t *testing.T) {
 	table := New(Options{Origin: "mx1", Epoch: uint64(StampAt(t0))})
 	unblock := mustApply(t, table, Entry{Prefix: mustPrefix(liftedClient), Kind: Clear}, t0).Entry

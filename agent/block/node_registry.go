@@ -11,8 +11,7 @@ import (
 //
 // A node numbers its entries consecutively, so that its peers can request those that they have missed. One run of such
 // numbers is called an epoch, and its entries form a replication log. A node starts a new epoch when it may have lost
-// entries, as at a restart. It keeps a second log for blocks that are based only on a DNSBL, which old releases do not
-// receive.
+// entries, as at a restart. It keeps a second log for blocks that are based only on a DNSBL.
 //
 // Records refer to their log by a 16-bit ID, and logs refer to their node in the same way.
 type originRegistry struct {

@@ -77,8 +77,8 @@ func (t *Table) mergeBatch(list []Entry, now time.Time, done func(isNew bool, er
 // mergeUnblockingEntry merges an unblock, an allow or an OriginClear entry, and updates the kernel. It adds the number
 // of blocks that have ended to the counter of the node that created the entry; see UnblockedBy.
 func (t *Table) mergeUnblockingEntry(e *Entry, now time.Time) (isStored bool, err error) {
-	// A lift, which is an unblock that a client has earned, is removed after a week. Peers up to release 0.5.0 keep it
-	// forever, and would otherwise bring it back.
+	// A lift, which is an unblock that a client has earned, is removed after a week. A peer that still has it must
+	// not bring it back.
 	if rec := newRecord(e); rec.isObsoleteLift(ceilUnix32(now)) {
 		return false, nil
 	}

@@ -37,7 +37,7 @@ func TestEvidenceSummarySurvivesApplyDrainAndMerge(t *testing.T) {
 	wantEqual(t, "free evidence IDs after the expiry", len(pool.free), len(pool.list))
 }
 
-// A node of release 0.2.0 relays a block without its summary, so both copies may arrive.
+// A peer may relay a block without its summary, so both copies may arrive.
 func TestCopyWithSummaryWinsInAnyOrder(t *testing.T) {
 	mx2 := fakePeer{name: "mx2"}
 	whole := mx2.create(blockWithSummary("because"), t0)

@@ -177,7 +177,7 @@ func (w *wallClock) observePersisted(stamped time.Time) {
 
 // RestoreClock supplies the wall time at which the state file was last written, so that a wrong clock can be detected.
 // Call it after Load. The current clock is checked against that time or the newest loaded timestamp, whichever is
-// later, because a release that does not save the write time may have run since. However, a loaded timestamp in the
+// later, because the file may hold entries that are newer than its saved time. However, a loaded timestamp in the
 // future is ignored, because its entry may have been created while the clock was wrong.
 func (t *Table) RestoreClock(last, now time.Time) {
 	w := &t.wallClock

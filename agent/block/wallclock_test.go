@@ -218,7 +218,7 @@ func TestTrustedNowIgnoresBriefClockErrors(t *testing.T) {
 			{uptime: 0, clock: hour, want: hour},
 			{uptime: 5 * second, clock: hour + 5*second, want: hour + 5*second},
 		}},
-		{name: "an older release ran meanwhile", savedAt: hour, newestEntry: 9 * day, steps: []step{
+		{name: "entry newer than the saved time", savedAt: hour, newestEntry: 9 * day, steps: []step{
 			{uptime: 0, clock: 30 * day, want: 9 * day},
 			{uptime: hour, clock: 30*day + hour, want: 30*day + hour},
 		}},
