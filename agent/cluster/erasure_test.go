@@ -17,7 +17,6 @@ import (
 	"github.com/mxshield/mxshield/agent/daemon"
 	"github.com/mxshield/mxshield/agent/daemon/agenttest"
 	"github.com/mxshield/mxshield/gossip"
-	"github.com/mxshield/mxshield/gossip/replica"
 )
 
 const forgetPath = "/v1/accounts/forget"
@@ -201,7 +200,7 @@ func TestErasureFailsForOlderReleaseAndSendsNoName(t *testing.T) {
 		Name:    "old",
 		Bind:    c.Addr(99) + ":0",
 		KeyFile: mx1.Path("cluster.key"),
-		Wire:    gossip.Wire{Min: replica.WireVersion, Max: replica.WireVersion},
+		Wire:    agenttest.CurrentWire,
 		Peers:   []string{mx1.Bind},
 		Query: func(_ context.Context, _ string, request []byte) []byte {
 			requests.Write(request)
@@ -227,7 +226,7 @@ func TestErasureWithAnotherKeyIsRejected(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
 	mx1 := c.Add(defaultConfig)
-	peer := c.AddReplica("mx9", gossip.Wire{Min: replica.WireVersion, Max: replica.WireVersion}, mx1.Bind).Gossip
+	peer := c.AddReplica("mx9", agenttest.CurrentWire, mx1.Bind).Gossip
 	mx1.Await("the peer has joined", func() bool { return mx1.Status().Cluster.Alive == 1 && len(peer.Peers()) == 1 })
 
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -15,8 +15,6 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/daemon"
 	"github.com/mxshield/mxshield/agent/daemon/agenttest"
-	"github.com/mxshield/mxshield/gossip"
-	"github.com/mxshield/mxshield/gossip/replica"
 )
 
 const pageConfig = "blocked_page: https://mx.example.org/blocked"
@@ -166,7 +164,7 @@ func TestProbationDoesNotUseUpSelfServiceDelisting(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
 	mx1 := c.Add(pageConfig)
-	peer := c.AddReplica("mx9", gossip.Wire{Min: replica.WireVersion, Max: replica.WireVersion}, mx1.Bind)
+	peer := c.AddReplica("mx9", agenttest.CurrentWire, mx1.Bind)
 	mx1.Await("meets the peer", func() bool { return mx1.Status().Cluster.Alive == 1 })
 
 	mx1.Deliver("198.18.0.1", 1)

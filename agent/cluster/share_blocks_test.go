@@ -8,8 +8,6 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/daemon"
 	"github.com/mxshield/mxshield/agent/daemon/agenttest"
-	"github.com/mxshield/mxshield/gossip"
-	"github.com/mxshield/mxshield/gossip/replica"
 )
 
 // A log server is in a dry run and shares its blocks. All nodes of a test cluster are like that; a replica is not.
@@ -24,7 +22,7 @@ func TestDryRunNodeNamesPeersThatEnforceItsBlocks(t *testing.T) {
 	c.AwaitRule("198.18.0.1", block.RuleBlock)
 	wantContains(t, "answer while all nodes are in a dry run", node.Why("198.18.0.1").Words, "would be BLOCKED")
 
-	c.AddReplica("enforcer", gossip.Wire{Min: replica.WireVersion, Max: replica.WireVersion}, node.Bind)
+	c.AddReplica("enforcer", agenttest.CurrentWire, node.Bind)
 	node.Await("the enforcing peer", func() bool {
 		return slices.Equal(node.Why("198.18.0.1").EnforcedBy, []string{"enforcer"})
 	})

@@ -50,9 +50,11 @@ type peerResponse struct {
 	Since  time.Time   `json:"since,omitzero"`
 	Whole  bool        `json:"whole,omitempty"`
 
-	ByClient  bool `json:"by_client,omitempty"`  // always true
 	ByMailbox bool `json:"by_mailbox,omitempty"` // the events tell the requested mailbox from others
-	ByServer  bool `json:"by_server,omitempty"`  // always true
+
+	// These fields are only sent. Without them, a peer may assume that this node cannot search for clients or servers.
+	ByClient bool `json:"by_client,omitempty"`
+	ByServer bool `json:"by_server,omitempty"`
 }
 
 // A peerEvent is the last acceptance or the last rejection of mail from one source.
@@ -88,7 +90,7 @@ func (r *Result) recordPeerEvent(m Match) {
 	}
 }
 
-// maxPeerEvents limits the events in a response.
+// maxPeerEvents limits the events in a response. A peer rejects one with more.
 const maxPeerEvents = 2 * maxSources
 
 // peerEvents returns the matches for the response to a peer. The sender's latest messages are always among them, even

@@ -44,7 +44,7 @@ type peerRequest struct {
 }
 
 type peerResponse struct {
-	// Supported is always true.
+	// Supported is always true, and is only sent. A peer may discard a response without it.
 	Supported bool      `json:"complaints_supported"`
 	Suspended bool      `json:"suspended,omitempty"` // the node has suspended the peer, and ignored its request
 	Outcomes  []outcome `json:"outcomes,omitempty"`  // of those complaints in Verify that are complete

@@ -19,7 +19,7 @@ type logEvidence struct {
 	others       logsearch.Latest // mail of other addresses in the mailbox's domain
 	unattributed logsearch.Latest // mail of the domain on peers that cannot tell its addresses apart
 	isComplete   bool             // every log of every node was searched
-	omitsServers bool             // a node has not searched for the rejected connections of all servers
+	omitsServers bool             // the search has not covered the rejected connections of all servers
 
 	isListed func(netip.Addr) bool // the sender's DNS names the host
 	isInPool func(netip.Addr) bool // it names the host only as part of a wide network

@@ -140,12 +140,12 @@ func TestWeigh(t *testing.T) {
 			want: doubtOutsideRejected, about: outsideAccepted, result: unclear,
 		},
 		{
-			name: "an older peer has a later rejection",
+			name: "a peer with another key has a later rejection",
 			own:  latest{Accepted: accepted}, unattributed: latest{Rejected: newTypo},
 			want: doubtOthersRejected, about: newTypo, result: unclear,
 		},
 		{
-			name:         "only an older peer has mail",
+			name:         "only a peer with another key has mail",
 			unattributed: latest{Accepted: accepted},
 			want:         doubtIncomplete, about: accepted, result: unclear,
 		},

@@ -26,8 +26,8 @@ func (f fakePeers) Query(ctx context.Context, peer string, request []byte) ([]by
 	switch {
 	case strings.Contains(string(request), "joe"):
 		return nil, errors.New("the local part was sent")
-	case f[peer] == "old":
-		return nil, errors.New("the peer runs an older release")
+	case f[peer] == "down":
+		return nil, errors.New("peer is not connected")
 	case f[peer] == "hang":
 		<-ctx.Done()
 		return nil, ctx.Err()
@@ -35,7 +35,7 @@ func (f fakePeers) Query(ctx context.Context, peer string, request []byte) ([]by
 	return []byte(f[peer]), nil
 }
 
-// The local log has nothing, so the answer depends on the peers, which respond as 0.11.0 does. In the test service,
+// The local log has nothing, so the answer depends on the peers, which search only by domain. In the test service,
 // 192.0.2.20 is blocked. The SPF record of friend.example authorizes only 198.51.100.7, and nospf.example has no DNS
 // records.
 func TestDiagnoseSearchesPeerLogs(t *testing.T) {
@@ -99,10 +99,10 @@ func TestDiagnoseSearchesPeerLogs(t *testing.T) {
 		},
 		{
 			text:   "friend.example",
-			peers:  fakePeers{"mx2": "old", "mx3": "old"},
+			peers:  fakePeers{"mx2": "down", "mx3": "down"},
 			result: control.ResultUnclear,
 			words:  "The logs on mx2, mx3 were not searched",
-			note:   "older release",
+			note:   "not connected",
 		},
 		{
 			text:   "nospf.example",
@@ -198,7 +198,7 @@ func TestRejectionOutsideSPFRecordMayBeForged(t *testing.T) {
 	got = withPeer.Diagnose(t.Context(), "friend.example")
 	wantAnswer(t, "friend.example", &got, control.ResultRefused, "may be forged")
 
-	// A peer with 0.11.0 searches by domain, so its rejection may concern any other address.
+	// A peer with another cluster key searches by domain, so its rejection may concern any other address.
 	service := serviceWithLog(t, "2026-12-22 10:10:00"+accepted)
 	service.Peers = withPeer.Peers
 	got = service.Diagnose(t.Context(), sender)

@@ -33,7 +33,7 @@ type loginResponse struct {
 	Blocked []netip.Prefix `json:"blocked,omitempty"`
 	Failing []netip.Prefix `json:"failing,omitempty"` // blocked addresses from which logins to the account have failed
 
-	// Incidents is empty, and not nil, if there are none.
+	// Incidents is empty if there are none. A peer may take null to mean that this node cannot report incidents.
 	Incidents []incident `json:"incidents"`
 }
 

@@ -34,7 +34,7 @@ func TestTemporaryFailureIsCalledDeferred(t *testing.T) {
 	}
 }
 
-// A bounce may quote the reject message of this release or of an earlier one.
+// A bounce may quote the reject message.
 func TestRejectMessageIsRecognized(t *testing.T) {
 	const rest = " since 2026-12-23 09:10 UTC because it sent unwanted mail; " +
 		"the block expires at 2026-12-26 09:10 UTC; for help, write to postmaster@ours.example from another server"
@@ -47,7 +47,6 @@ func TestRejectMessageIsRecognized(t *testing.T) {
 	}{
 		{"has blocked mail from 192.0.2.20", control.ResultBlocked, "192.0.2.20"},
 		{"has blocked mail from 192.0.2.0/24 (the network of 192.0.2.20)", control.ResultBlocked, "192.0.2.20"},
-		{"has blocked mail from 198.51.100.7", control.ResultFree, "The sender was blocked at the time"},
 		{"has blocked mail from 198.51.100.7", control.ResultFree, "The sender was blocked at the time"},
 	} {
 		text := ownBounce + "450 4.7.1 mx1.ours.example " + tt.start + rest
