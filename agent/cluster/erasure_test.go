@@ -190,7 +190,7 @@ func TestErasureNamesPeerThatHasNotErased(t *testing.T) {
 	wantErased(t, mx2, "yorick")
 }
 
-func TestErasureFailsForOlderReleaseAndSendsNoName(t *testing.T) {
+func TestErasureFailsOnPeerWithoutSupportAndSendsNoName(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
 	mx1 := c.Add(defaultConfig)
@@ -204,7 +204,7 @@ func TestErasureFailsForOlderReleaseAndSendsNoName(t *testing.T) {
 		Peers:   []string{mx1.Bind},
 		Query: func(_ context.Context, _ string, request []byte) []byte {
 			requests.Write(request)
-			return []byte(`{"error": "peer cannot parse the request"}`) // as release 0.13.5 responds
+			return []byte(`{"error": "peer cannot parse the request"}`) // the response to any unknown request
 		},
 	})
 	if err != nil {
@@ -214,7 +214,7 @@ func TestErasureFailsForOlderReleaseAndSendsNoName(t *testing.T) {
 	mx1.Await("the peer has joined", func() bool { return mx1.Status().Cluster.Alive == 1 && len(old.Peers()) == 1 })
 
 	failure := mustFailToForget(t, mx1, "yorick@example.org")
-	wantContains(t, "error", failure.Text, "may remain on old (it runs an older release)")
+	wantContains(t, "error", failure.Text, "may remain on old (it does not support requests to erase an account)")
 	wantContains(t, "hint", failure.Hint, "on old, upgrade")
 	if sent := requests.String(); sent == "" || strings.Contains(sent, "yorick") {
 		t.Errorf("the requests are %q, want one without the name", sent)
