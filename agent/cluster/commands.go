@@ -15,7 +15,7 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// This file implements control.ClusterAgent, which serves two groups of commands of mxshieldctl:
+// This file serves two groups of commands of mxshieldctl:
 //
 //   - `cluster key` replaces the key that encrypts the traffic between the nodes. The operator adds the new key on
 //     every node, then uses it on every node, and finally removes the old one.

@@ -28,7 +28,6 @@ const (
 
 // Confirm calls change, which modifies the block table, and waits up to confirmTimeout until all live peers have
 // received the new entries. The result is nil if change fails or creates no entry, or if there is no cluster.
-// Confirm implements control.ConfirmAgent.
 func (c *Cluster) Confirm(ctx context.Context, change func() error) (*control.Confirmation, error) {
 	if c.replica == nil {
 		return nil, change()
