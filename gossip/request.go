@@ -11,8 +11,7 @@ import (
 
 // This file sends requests of memberlist's TCP protocol for which memberlist has no API. They let this node find out
 // which node runs at an address, and read or correct what a peer has recorded about a member. conflict.go and
-// rejoin.go need that. Nodes of every release respond. The responses are not passed to memberlist, so they do not
-// change this node's member list.
+// rejoin.go need that. The responses are not passed to memberlist, so they do not change this node's member list.
 
 // requestTimeout limits the time to connect, and then the time to get the response.
 const requestTimeout = 3 * time.Second

@@ -149,7 +149,7 @@ func TestSetupBlocksOrSaysWhyNot(t *testing.T) {
 	}
 }
 
-// With 5 points for each, release 0.7.0 blocked after 20 quick rejections at the latest, and never for one an hour.
+// With 5 points for each, 20 quick rejections cause a block, and one an hour never does.
 func TestLoweredWeightBlocksNoSooner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow := clientAddr(1)
