@@ -13,7 +13,7 @@ import "bytes"
 // The parse functions fill e and report whether the line is an event.
 
 // parseRejection parses the text after "H=" in an Exim rejection line, and checks the recipient against the spamtraps.
-// A rejection without a sender is never a spamtrap hit.
+// A rejection without a sender, and the mail of an authenticated user, are never spamtrap hits.
 func (p *eximParser) parseRejection(id, line []byte, e *Event) bool {
 	verdict, ok := p.parseHostText(line, e)
 	if !ok || !hasPrefix(verdict, " ") {
@@ -56,11 +56,18 @@ func (p *eximParser) parseRejection(id, line []byte, e *Event) bool {
 		e.SameMessage = p.lastRelayDenied.matchAndRecord(e, noSession)
 	}
 
-	trapExempt := !hasSender || isBounce || e.Submission
-	if !trapExempt && p.traps.matchAnyRecipient(to, afterRcpt, eximRejectedRcptMarker) {
+	isExemptSender := !hasSender || isBounce || e.Submission
+	isTrap := !isExemptSender && p.traps.matchAnyRecipient(to, afterRcpt, eximRejectedRcptMarker)
+	if isTrap && !hasEximLogin(verdict) {
 		e.Kind = Trap
 	}
 	return true
+}
+
+// hasEximLogin reports whether the fields after the host show that the client has authenticated.
+func hasEximLogin(fields []byte) bool {
+	_, _, hasLogin := parseEximFields(fields, new(Event))
+	return hasLogin
 }
 
 // setEximDNSBL sets the DNSBL fields of a permanent rejection from the text of the ACL. If the text shows that the
