@@ -238,7 +238,7 @@ var Defaults [Count]Def = [...]Def{
 		Cause:        block.ProtocolAbuse,
 		IsForgivable: true,
 		description: "The mail server disconnects the client after too many errors outside a mail transaction. " +
-			"Repeated RSET commands do not count.",
+			"Repeated RSET commands and a failed STARTTLS do not count.",
 	},
 	ProtocolError: {
 		Name:         "protocol-error",

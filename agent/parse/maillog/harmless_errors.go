@@ -14,6 +14,13 @@ func isTransactionCommand(b []byte) bool {
 // message when they reuse a connection. They can thereby exceed a server's limit on commands that send no mail.
 func isResetCommand(b []byte) bool { return startsWithCommand(b, "rset") }
 
+// isHarmlessAtLimit reports whether b begins with a command at which a legitimate client can reach Postfix's limits on
+// errors, commands or time. The rejections within a transaction have their own lines, and a message with many
+// recipients needs many commands. STARTTLS fails if the server cannot use its key or certificate.
+func isHarmlessAtLimit(b []byte) bool {
+	return isTransactionCommand(b) || isResetCommand(b) || startsWithCommand(b, "starttls")
+}
+
 // preAuthFailureReasons lists the AUTH failure reasons that a server gives before it compares any password. The first
 // two are from Postfix and Dovecot, and the others are from sasl_errstring in Cyrus SASL.
 var preAuthFailureReasons = []string{

@@ -25,8 +25,8 @@ var postscreenLineRules = []struct {
 	{"DNSBL rank ", " for ", DNSBLReject},
 	{"HANGUP after ", " from ", LostConnection},
 	{postscreenNewlinePrefix, "", ProtocolError},
-	{"COMMAND TIME LIMIT from ", "", ProtocolError},
-	{"COMMAND COUNT LIMIT from ", "", ProtocolError},
+	{postscreenTimeLimitPrefix, "", ProtocolError},
+	{postscreenCountLimitPrefix, "", ProtocolError},
 	{"COMMAND LENGTH LIMIT from ", "", ProtocolError},
 	{postscreenPipeliningPrefix, "", ProtocolError},
 	{"NON-SMTP COMMAND from ", "", ProtocolError},
@@ -43,6 +43,8 @@ var postscreenLineRules = []struct {
 const (
 	postscreenNewlinePrefix    = "BARE NEWLINE from "
 	postscreenPipeliningPrefix = "COMMAND PIPELINING from "
+	postscreenTimeLimitPrefix  = "COMMAND TIME LIMIT from "
+	postscreenCountLimitPrefix = "COMMAND COUNT LIMIT from "
 )
 
 // parsePostscreen fills e from a message of postscreen, and reports whether the line is an event.
@@ -69,6 +71,11 @@ func (p *postfixParser) parsePostscreen(msg []byte, e *Event) bool {
 		e.Kind = rule.kind
 		e.Source = addr
 		e.FromPostscreen = rule.kind == DNSBLReject
+		isLimit := rule.prefix == postscreenTimeLimitPrefix || rule.prefix == postscreenCountLimitPrefix
+		if isLimit && isHarmlessAtLimit(trimPrefix(rest, " after ")) {
+			e.Kind = Other
+		}
+
 		client := text[:len(text)-len(rest)]
 		p.recordPostscreenStep(rule.prefix, client, rest, e)
 		return true
