@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"hash/crc32"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -26,8 +27,13 @@ const (
 )
 
 // RunRechecks queries dns.lists again for the clients that are blocked for their points, until ctx is done. The node
-// that made a block does that. If it is down, the others divide its blocks among them.
+// that made a block does that. If it is down, the others divide its blocks among them. RunRechecks also ends the
+// blocks of a list that lists every address; see wildcard_lists.go.
 func (p *Pipeline) RunRechecks(ctx context.Context) {
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	watcher.Go(func() { p.watchWildcards(ctx) })
+
 	for delay := firstRecheckDelay; task.Sleep(ctx, delay); delay = block.DNSBLTrialInterval {
 		p.recheckBlocks(ctx)
 	}
@@ -45,16 +51,30 @@ func (p *Pipeline) recheckBlocks(ctx context.Context) {
 			continue
 		}
 
-		summary, _ := score.DecodeSummary(b.Grounds)
-		points, failed := lists.engine.Recheck(ctx, b.Prefix.Addr(), summary.Lists)
-		if withoutKey := lists.withoutKey.Load(); withoutKey != nil {
-			failed = append(failed, *withoutKey...)
-		}
-		p.driver.Submit(engine.Recheck{Block: b.Entry, Points: points, Failed: failed})
+		p.driver.Submit(lists.recheck(ctx, &b.Entry, nil))
 		if !task.Sleep(ctx, recheckPause) {
 			return
 		}
 	}
+}
+
+// recheck queries dns.lists for the client of a block. A list in faulty counts as one that does not list it.
+func (l *DNSLists) recheck(ctx context.Context, b *block.Entry, faulty wildcards) engine.Recheck {
+	summary, _ := score.DecodeSummary(b.Grounds)
+	points, failed := l.engine.Recheck(ctx, b.Prefix.Addr(), summary.Lists)
+	if withoutKey := l.withoutKey.Load(); withoutKey != nil {
+		failed = append(failed, *withoutKey...)
+	}
+
+	result := engine.Recheck{Block: *b, Points: map[uint16]float64{}}
+	maps.Copy(result.Points, points)
+	for _, list := range summary.Lists {
+		if faulty.affect(b, list) {
+			result.Points[list] = 0
+		}
+	}
+	result.Failed = slices.DeleteFunc(failed, func(list uint16) bool { return faulty.affect(b, list) })
+	return result
 }
 
 // recheckDuty tells which blocks this node rechecks in one round.

@@ -389,8 +389,8 @@ var Defaults [Count]Def = [...]Def{
 	},
 	RecentRecipient: {
 		Name: "known",
-		description: "Not counted: the rejected recipient has recently received mail, " +
-			"so the fault is probably the server's.",
+		description: "Not counted: the rejected recipient has recently received mail, or all recipients of its " +
+			"domain are being rejected, so the fault is probably the server's.",
 	},
 	GreylistedRecipient: {
 		Name:        "greylisted-valid",

@@ -88,6 +88,8 @@ type Engine struct {
 	setListsMu  sync.Mutex  // serializes SetLists
 	checkNeeded wake.Signal // signals Run that a list needs a health check at once
 
+	wildcardFound wake.Signal // see WildcardFound
+
 	mu      sync.Mutex
 	queue   sourceQueue
 	sources recent.LRU[uint64, cachedSource] // by netkey.Of
@@ -131,6 +133,8 @@ func NewEngine(o Options) *Engine {
 		rdnsSlots:   make(chan struct{}, maxRDNSLookups),
 		batches:     make(chan []compactAddr, maxBatches),
 		checkNeeded: wake.New(),
+
+		wildcardFound: wake.New(),
 	}
 
 	e.zones.Store(new([]*zone))
@@ -218,6 +222,10 @@ func (e *Engine) runHealthChecks(ctx context.Context) {
 
 	for {
 		for _, z := range *e.zones.Load() {
+			if z.needsRandomCheck.Swap(false) {
+				checks.Go(func() { z.runRandomCheck(ctx) })
+			}
+
 			isIdle := e.opts.IsIdle != nil && e.opts.IsIdle(z.Zone)
 			for fam := range z.families {
 				if z.claimHealthCheck(fam, isIdle, e.opts.Now()) {

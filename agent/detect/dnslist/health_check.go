@@ -94,6 +94,7 @@ func (z *zone) runHealthCheck(ctx context.Context, fam int) {
 	}
 	f.FamilyStatus = FamilyStatus{State: next, Since: f.Since, NextHealthCheck: now.Add(healthCheckInterval)}
 	f.backoff = 0
+	f.wildcardSince = time.Time{}
 	f.lastCanaryAt = now
 	z.mu.Unlock()
 
@@ -171,6 +172,7 @@ func (z *zone) checkCanary(ctx context.Context, fam int) (reason, hint string) {
 func (z *zone) checkUnlisted(ctx context.Context, a netip.Addr, purpose, reasonIfListed string) (reason, hint string) {
 	result := z.testQuery(ctx, a, purpose)
 	if result.reason == "" && !result.unlisted {
+		z.recordWildcard(familyIndex(a))
 		return reasonIfListed, z.wildcardHint()
 	}
 	return result.reason, result.hint

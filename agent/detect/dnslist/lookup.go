@@ -78,7 +78,7 @@ func (e *Engine) addListings(f *Finding, zones []*zone, results []queryResult) {
 		z.countAnswer(sample)
 		reason, hint := z.recordSample(sample)
 		if reason != "" {
-			z.suspend(bothFamilies, reason, hint, breakerSuspendDuration)
+			z.tripBreaker(reason, hint)
 			f.FailedLists = append(f.FailedLists, z.Name+": "+reason)
 			continue
 		}

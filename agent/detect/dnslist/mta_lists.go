@@ -49,7 +49,7 @@ func (e *Engine) QueryList(ctx context.Context, name string, a netip.Addr, isKno
 	if isKnownSender && listed {
 		reason, hint := z.recordSample(breakerSample{source: netkey.Of(a), knownSender: true, listed: true})
 		if reason != "" {
-			z.suspend(bothFamilies, reason, hint, breakerSuspendDuration)
+			z.tripBreaker(reason, hint)
 			return ListResult{FailureReason: reason}
 		}
 	}
@@ -97,13 +97,19 @@ func (z *zone) checkMTAList(ctx context.Context) (reason, hint string) {
 		return "the list is published by mxshield, so blocks would confirm themselves",
 			"no action is needed; the nodes of a cluster replicate their blocks directly"
 	}
+	return z.checkRandomAddresses(ctx)
+}
 
+// checkRandomAddresses queries random public IPv4 addresses. It returns a reason if a query fails or all are listed.
+func (z *zone) checkRandomAddresses(ctx context.Context) (reason, hint string) {
 	for range maxRandomListed {
 		result := z.testQuery(ctx, randomAddr(), "the list's health check")
 		if result.reason != "" || result.unlisted {
 			return result.reason, result.hint // both are empty for an unlisted address, which passes the check
 		}
 	}
+
+	z.recordWildcard(ipv4)
 	return fmt.Sprintf("the list includes %d randomly chosen public IP addresses", maxRandomListed), z.wildcardHint()
 }
 

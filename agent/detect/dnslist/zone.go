@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/miekg/dns"
@@ -43,6 +44,9 @@ type familyState struct {
 	lastCanaryAt time.Time     // time of the last correct answer to a canary query
 	checkRunning bool
 
+	// wildcardSince is when the list was found to list every address. It is zero after a passed health check.
+	wildcardSince time.Time
+
 	// checked is closed unless queries must wait for a health check: the first one, or one that was postponed.
 	checked   chan struct{}
 	postponed bool // a health check is due, but the list was idle
@@ -60,6 +64,8 @@ type zone struct {
 	engine *Engine
 
 	canaryMu sync.Mutex // serializes the test queries of ensureCanaryPassed
+
+	needsRandomCheck atomic.Bool // see tripBreaker
 
 	mu       sync.Mutex
 	families [2]familyState // state for IPv4 and for IPv6

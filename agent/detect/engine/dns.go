@@ -136,6 +136,15 @@ func (in RejectedClient) apply(e *Engine) {
 	e.decide(&v, in.Source, mayWaitForPTR)
 }
 
+// WildcardListing is the input for a prefix that a RejectedClient has blocked, on any node, because of a list that
+// lists every address. It lifts the block, although this node ignores the blocks of a suspended list.
+type WildcardListing netip.Prefix
+
+func (in WildcardListing) apply(e *Engine) {
+	const reason = "client of a DNSBL that has listed every address"
+	e.storeLift(block.NewLift(netip.Prefix(in), block.DNSBL, block.ScopeNone, reason))
+}
+
 // limitWithoutTrials shortens a DNSBL block to the interval between trials, unless trials can free every sender that it
 // covers. They cannot in an IPv6 network, whose listed hosts could end each trial before an unlisted one connects.
 func (e *Engine) limitWithoutTrials(v *score.Verdict) {

@@ -163,7 +163,12 @@ func (e *Engine) wasCountedInTrial(event *maillog.Event) bool {
 	_, ok := e.findClient(event.Source, func(client netip.Prefix) bool {
 		return e.opts.Trials.IsCharged(client, event, e.at.Now)
 	})
-	return ok
+	return ok && !e.isDuringOutage(event)
+}
+
+// isDuringOutage reports whether an event is an unknown recipient in a domain whose user table is down.
+func (e *Engine) isDuringOutage(event *maillog.Event) bool {
+	return event.Kind == maillog.UnknownRecipient && e.opts.History.IsUserTableDown(event.UnknownDomain, e.at.Now)
 }
 
 // observeInTrial scores an event of a blocked client, and applies it to the client's trial.
@@ -200,6 +205,10 @@ func (e *Engine) observeInTrial(blocked *trials.Block, event *maillog.Event) {
 	}
 	if isListReject && event.AutomatedSender && blocked.IsListing {
 		return // the MTA may apply another DNSBL to bounces, so this does not show that the listing persists
+	}
+
+	if e.isDuringOutage(event) {
+		return // the trial must not remember the recipient as a nonexistent one
 	}
 
 	if e.offences[event.Kind] || offence.Points > 0 || offence.IsStorm {

@@ -139,7 +139,11 @@ func (e *Engine) applyLift(entry block.Entry) bool {
 	if !slices.ContainsFunc(covering, wouldEnd) {
 		return false
 	}
+	return e.storeLift(entry)
+}
 
+// storeLift adds a lift to the block table, and reports whether the table has accepted it.
+func (e *Engine) storeLift(entry block.Entry) bool {
 	result, err := e.opts.Table.Apply(entry, e.at.Now)
 	if err == nil {
 		entry = result.Entry

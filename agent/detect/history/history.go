@@ -204,3 +204,10 @@ func (h *History) WithCreditIn(list *block.Prefixes, sourceOf func(netip.Addr) n
 	}
 	return known
 }
+
+// IsUserTableDown reports whether the mail server rejects all recipients in a domain.
+func (h *History) IsUserTableDown(domain uint32, now time.Time) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.scorer.IsUserTableDown(domain, now)
+}

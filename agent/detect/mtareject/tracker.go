@@ -12,7 +12,8 @@
 //     through soon, and so does mail to recipients that are exempt from the list.
 //   - A list causes no blocks if the MTA accepts mail from sources that it has rejected by that list
 //     (exceptions.go). An address that is only listed as residential is not blocked if users log in on port 25.
-//   - If a list returns wrong answers, the blocks that it caused are suspended (Options.OnEnforcedChange).
+//   - If a list returns wrong answers, the blocks that it caused are suspended (Options.OnEnforcedChange). If
+//     it lists every address, they are also lifted (dnslist.Engine.Wildcards).
 //
 // The lists are not queried for any other source, and their health is not checked while they are idle (Tracker.isIdle).
 package mtareject
@@ -188,6 +189,9 @@ func (t *Tracker) Run(ctx context.Context, onConfirmed func(Rejection)) {
 		}
 	}
 }
+
+// Engine returns the engine that tests and queries the Tracker's lists.
+func (t *Tracker) Engine() *dnslist.Engine { return t.engine }
 
 // Lists returns the lists that the Tracker queries.
 func (t *Tracker) Lists() []dnsbl.List { return t.engine.Lists() }

@@ -11,7 +11,8 @@ import (
 // a notice for the operator about each:
 //
 //   - A lost recipient has received mail in recent weeks, but is now rejected. Many of them suggest that the user
-//     database is unavailable.
+//     database is unavailable. The warning also covers a part of a domain, and rejections of unknown clients. That
+//     is too little evidence to excuse other recipients, as user_table.go does.
 //   - A stray domain is one whose mail legitimate senders bring to this host, which rejects it as a relay attempt. The
 //     domain may have an outdated MX record.
 //
@@ -59,17 +60,28 @@ func (t *noticeTracker) countRejectedRecipient(recipient uint64, isLost bool, at
 	}
 
 	// Warn once for as long as the problem lasts.
-	clockWasAhead := m.lastDetected > at+maxClockSkew
-	isNewProblem := m.lastDetected+lostRecipientsNoticeTTL < at || clockWasAhead
+	isNewProblem := !t.warnsOfLostRecipients(at)
 	m.lastDetected = at
 	if isNewProblem {
 		t.enqueue(m.buildNotice())
 	}
 }
 
+// lostRecipientsKey is the key of the notices about lost recipients. At most one of them is shown.
+const lostRecipientsKey = "lost recipients"
+
+// warnsOfLostRecipients reports whether a notice about lost recipients is shown at the given time.
+func (t *noticeTracker) warnsOfLostRecipients(at uint32) bool {
+	if isCurrent(t.lostRecipients.lastDetected, lostRecipientsNoticeTTL, at) {
+		return true
+	}
+	_, hasOutage := t.outages.notice(at)
+	return hasOutage
+}
+
 func (m *lostRecipientMonitor) buildNotice() Notice {
 	return Notice{
-		Key:   "lost recipients",
+		Key:   lostRecipientsKey,
 		Since: timeFromUnix(m.lastDetected),
 		Text: "recipients that received mail in recent weeks are now rejected or listed as spamtraps; " +
 			"check the user database, the list of domains and the spamtraps (their senders are not penalized)",

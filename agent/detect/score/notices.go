@@ -31,6 +31,7 @@ const maxQueuedNotices = 100
 type noticeTracker struct {
 	queued         []Notice // notices raised since the last call of Scorer.DrainNotices
 	lostRecipients lostRecipientMonitor
+	outages        outageDetector
 	strayDomain    strayDomainMonitor
 	exemptions     recentExemptions
 	fullSince      uint32 // when a recentSet was first found full; 0 if none is
@@ -55,7 +56,9 @@ func (s *Scorer) Notices(now time.Time) (list []Notice) {
 	tracker := &s.site.notices
 	at := s.clock.seconds(now)
 
-	if isCurrent(tracker.lostRecipients.lastDetected, lostRecipientsNoticeTTL, at) {
+	if notice, ok := tracker.outages.notice(at); ok {
+		list = append(list, notice)
+	} else if isCurrent(tracker.lostRecipients.lastDetected, lostRecipientsNoticeTTL, at) {
 		list = append(list, tracker.lostRecipients.buildNotice())
 	}
 	if tracker.strayDomain.hasEnoughSenders() && isCurrent(tracker.strayDomain.lastReject, strayNoticeTTL, at) {

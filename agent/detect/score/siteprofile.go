@@ -93,6 +93,8 @@ func (site *siteProfile) recordReject(name uint64, client uint32, at uint32) boo
 // recordRecipient records the recipient of a delivered message, and its domain, as local.
 func (site *siteProfile) recordRecipient(e *maillog.Event, at uint32) {
 	site.recipients.add(nameKey(e.OrigRecipient), at)
+	site.notices.outages.recordDelivery(e, at)
+
 	// Do not record the domain for mail from a private address, because a local webmail server also sends to external
 	// domains.
 	if !e.Source.IsPrivate() && !e.Source.IsLoopback() {
