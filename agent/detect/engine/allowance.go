@@ -254,6 +254,9 @@ func (in DirectDomains) apply(e *Engine) {
 
 // hashRecipient returns a hash of an unknown recipient that is, if possible, the same on all nodes.
 func (e *Engine) hashRecipient(event *maillog.Event) uint32 {
+	if event.UnloggedRecipient {
+		return 0
+	}
 	if event.PortableRecipient == 0 || e.opts.HashName == nil {
 		return uint32(event.User >> 32)
 	}

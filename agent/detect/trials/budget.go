@@ -108,7 +108,7 @@ func (r *record) cost(o Offence) float64 {
 // spamtrap or a relay attempt.
 func recipientHash(e *maillog.Event) (hash uint32, ok bool) {
 	isRetried := e.Temporary && (e.Kind == maillog.Trap || e.Kind == maillog.RelayDenied)
-	mayRepeat := e.Kind == maillog.UnknownRecipient || isRetried
+	mayRepeat := e.Kind == maillog.UnknownRecipient && !e.UnloggedRecipient || isRetried
 	return uint32(e.User >> 32), mayRepeat && e.User != 0
 }
 

@@ -43,6 +43,7 @@ var (
 		fieldIP:      newByteSet(ipBytes),
 		fieldSession: newByteSet(idBytes),
 		fieldNumber:  newByteSet(digits),
+		fieldPort:    newByteSet(digits),
 		fieldID:      newByteSet(idBytes),
 	}
 

@@ -12,7 +12,7 @@
 // Each line of a format file is one of the following:
 //
 //   - `read` and the log to read
-//   - an event kind and a pattern
+//   - an event kind or a Step, and a pattern
 //   - a sample log line, with its expected result on the next line
 //   - `missing KIND` and advice to show if the log never contains such an event
 //   - `escapes all` or `escapes none`, which says how the program treats the text that clients supply
@@ -143,6 +143,7 @@ func (r *reader) readLine(number int, text, want string) (usedNext bool) {
 		firstWord, argument = firstWord[:i], strings.TrimSpace(firstWord[i:])
 	}
 	kind, isKind := r.kinds(firstWord)
+	step := stepsByName[firstWord]
 
 	var err error
 	switch {
@@ -161,8 +162,8 @@ func (r *reader) readLine(number int, text, want string) (usedNext bool) {
 		r.escapesLine = number
 	case firstWord == "=":
 		err = hint.New("put the sample log line directly above this line", "expected result without a sample line")
-	case firstWord == "session" || isKind: // the kind of a `session` pattern is sessionLinkKind
-		err = r.format.addPattern(number, kind, argument)
+	case isKind || step != NoStep:
+		err = r.format.addPattern(number, kind, step, argument)
 	case strings.Contains(argument, "{ip}") || strings.Contains(argument, "{session}"):
 		err = hint.New("see `mxshieldctl manual rules` for the event kinds",
 			"unknown event kind %.40q", firstWord)
@@ -260,8 +261,8 @@ func (f *Format) setEscaping(arg string) error {
 }
 
 // addPattern parses the pattern on the line with the given number.
-func (f *Format) addPattern(number int, kind uint8, text string) error {
-	p, err := parsePattern(kind, text)
+func (f *Format) addPattern(number int, kind uint8, step Step, text string) error {
+	p, err := parsePattern(kind, step, text)
 	if err != nil {
 		return err
 	}

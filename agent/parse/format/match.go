@@ -37,12 +37,14 @@ type attempt struct {
 
 // fields holds the values of a pattern's placeholders. The slices are valid until the next match.
 type fields struct {
-	IP      []byte // client address, possibly in brackets; nil if the line has only a session ID
-	Session []byte
-	Login   []byte
-	To      []byte // recipient address
-	From    []byte // sender address
-	escaped bool   // quoted client text contains an escaped quote
+	IP         []byte // client address, possibly in brackets; nil if the line has only a session ID
+	Session    []byte
+	Login      []byte
+	To         []byte // recipient address
+	From       []byte // sender address
+	Port       []byte
+	Recipients []byte // addresses, separated by spaces
+	escaped    bool   // quoted client text contains an escaped quote
 }
 
 func (f *fields) set(p placeholder, b []byte) {
@@ -55,6 +57,10 @@ func (f *fields) set(p placeholder, b []byte) {
 		f.Login = b
 	case fieldRecipient:
 		f.To = b
+	case fieldRecipients:
+		f.Recipients = b
+	case fieldPort:
+		f.Port = b
 	case fieldSender:
 		f.From = b
 	}
@@ -271,7 +277,8 @@ func (s *segment) findAddrEnd(b []byte, following []segment) int {
 // isPort reports whether the segment is a number that ends at a space. After an IPv6 address and a colon, its value is
 // therefore the last group.
 func (s *segment) isPort() bool {
-	return s.placeholder == fieldNumber && bytes.HasPrefix(s.suffix, []byte(" "))
+	isNumber := s.placeholder == fieldNumber || s.placeholder == fieldPort
+	return isNumber && bytes.HasPrefix(s.suffix, []byte(" "))
 }
 
 // findStart scans backwards from the end of b and returns the offset at which the placeholder's value starts. The

@@ -32,21 +32,26 @@ const (
 	fieldIP      placeholder = iota // IPv4 or IPv6 address, with or without brackets
 	fieldSession                    // session or message ID, which links a line without an IP address to its client
 	fieldNumber
-	fieldID // a single word, such as a queue ID
+	fieldPort // the client's port, which links the transactions of a connection
+	fieldID   // a single word, such as a queue ID
 
 	// The remaining placeholders are text; see isText.
 	fieldText
 	fieldLogin
 	fieldRecipient
+	fieldRecipients // all recipients of a message, separated by spaces
 	fieldSender
 )
 
 // isText reports whether the placeholder stands for text, rather than for a value with a fixed alphabet.
 func (p placeholder) isText() bool { return p >= fieldText }
 
-var placeholderNames = []string{"ip", "session", "number", "id", "text", "login", "recipient", "sender"}
+var placeholderNames = []string{
+	"ip", "session", "number", "port", "id", "text", "login", "recipient", "recipients", "sender",
+}
 
-const allPlaceholders = "{time}, {ip}, {session}, {number}, {id}, {word}, {text}, {login}, {recipient} and {sender}"
+const allPlaceholders = "{time}, {ip}, {session}, {number}, {port}, {id}, {word}, {text}, {login}, {recipient}, " +
+	"{recipients} and {sender}"
 
 // A segment is a placeholder and the literal text that follows it.
 type segment struct {
@@ -77,12 +82,14 @@ func (s segment) isFreeText() bool { return s.placeholder.isText() && !s.word }
 // isUnbounded reports whether a client can imitate the text that follows the value.
 func (s segment) isUnbounded() bool { return s.isFreeText() && !s.quoted }
 
-// sessionLinkKind is the kind of a pattern that yields no event, and only links a session ID to an IP address.
-const sessionLinkKind = 0
+var errNoClient = hint.New("mark the client's IP address with {ip}; "+
+	"if it is on another line, mark the ID that both lines share with {session}",
+	"the pattern does not identify the client")
 
 // A pattern is a parsed pattern line of a format file.
 type pattern struct {
-	kind       uint8 // event kind, or sessionLinkKind
+	kind       uint8 // event kind, or 0 for a step
+	step       Step
 	lineNumber int
 	format     *Format
 
@@ -99,13 +106,13 @@ type pattern struct {
 var timePrefixes = []string{"{time} ", "{time}: ", "[{time}] ", "[{time}]: "}
 
 // parsePattern parses a pattern of the form "{time} ..." or "TAG: ...".
-func parsePattern(kind uint8, s string) (*pattern, error) {
+func parsePattern(kind uint8, step Step, s string) (*pattern, error) {
 	tag, s, err := cutTimeOrTag(s)
 	if err != nil {
 		return nil, err
 	}
 
-	p := &pattern{kind: kind, syslogTag: tag}
+	p := &pattern{kind: kind, step: step, syslogTag: tag}
 	if err := p.splitSegments(strings.TrimSpace(s)); err != nil {
 		return nil, err
 	}
@@ -181,33 +188,23 @@ func (p *pattern) literalBefore(i int) []byte {
 
 // validateSegments checks that the pattern identifies the client and that each placeholder has one possible end.
 func (p *pattern) validateSegments() error {
-	anchors := 0
-	for i, seg := range p.segments {
+	for i := range p.segments {
 		if err := p.validateSegment(i); err != nil {
 			return err
 		}
-		if seg.isAnchor() {
-			anchors++
-		}
 	}
 
-	required := 1
-	if p.kind == sessionLinkKind {
-		required = 2 // both {session} and {ip}
+	if !slices.ContainsFunc(p.segments, segment.isAnchor) {
+		return errNoClient
 	}
-	if anchors < required {
-		const help = "mark the client's IP address with {ip}; " +
-			"if it is on another line, mark the ID that both lines share with {session}"
-		return hint.New(help, "the pattern does not identify the client")
-	}
-	return nil
+	return p.validateStep()
 }
 
 // validateSegment checks that segment i is no forbidden repetition and has one possible end.
 func (p *pattern) validateSegment(i int) error {
 	seg := p.segments[i]
 	isLast := i == len(p.segments)-1
-	mustBeUnique := seg.isAnchor() || seg.placeholder > fieldText // {login}, {recipient} or {sender}
+	mustBeUnique := seg.isAnchor() || seg.placeholder == fieldPort || seg.placeholder > fieldText
 	isSameField := func(other segment) bool { return other.placeholder == seg.placeholder }
 
 	switch {

@@ -11,6 +11,7 @@ type Match struct {
 	// Format is the name of the matching format. It is also set if the line matches only the start of a pattern.
 	Format string
 	Kind   uint8
+	Step   Step
 	// Started reports that the line matches a pattern at least up to the first text that a client controls.
 	Started bool
 
@@ -70,6 +71,7 @@ func (patterns Patterns) Match(line []byte, m *Match) bool {
 	// Discard the values of a match that was rejected.
 	m.fields = fields{}
 	m.Kind = 0
+	m.Step = NoStep
 	m.pattern = nil
 	return false
 }
@@ -134,6 +136,7 @@ func (patterns Patterns) match(line []byte, mayBeTruncated bool, m *Match) bool 
 	m.fields = found
 	m.Format = first.format.Name
 	m.Kind = first.kind
+	m.Step = first.step
 	m.pattern = first
 	return true
 }

@@ -39,7 +39,8 @@ func (g *splitGuard) admit(h *header, match *format.Match, source netip.Addr) bo
 	isGenuine := hasSource && program != 0 && program == g.program && match.IsInimitable()
 	if g.active && !isGenuine {
 		g.active = isLong // a line can be split more than once
-		earnsCredit := Kind(match.Kind) == Delivered || Kind(match.Kind) == AuthSuccess
+		earnsCredit := Kind(match.Kind) == Delivered || Kind(match.Kind) == AuthSuccess ||
+			match.Step == format.AcceptedRecipient
 		return hasSource && source == g.client && !earnsCredit
 	}
 
