@@ -253,6 +253,37 @@ func (t *sourceTable) migrateDetails(slot int, messages uint32, logins uint16) {
 	t.dirty.add(slot)
 }
 
+// migrateSharedAddr converts a stored sharedAddr of version 1, and returns any other record unchanged. In version 1,
+// the first pair of bitmaps holds the users. Each bit becomes a user with a partial name, which that user's next login
+// completes.
+func migrateSharedAddr(val []byte) []byte {
+	const bitmapVersion, userBitmapsSize = 1, 2 * 8
+	if len(val) != minSharedAddrSize+userBitmapsSize || val[0] != bitmapVersion {
+		return val
+	}
+
+	in := binread.New(val[1:])
+	period := in.Uint32()
+	current, previous := sketch.Hashes64(in.Uint64()), sketch.Hashes64(in.Uint64())
+
+	var users []addrUser
+	for bit := range uint64(64) {
+		name := bit << 58
+		user := addrUser{Name: shortHash(name), Period: uint16(period), IsPartial: true}
+		if !current.Has(name) {
+			user.Period--
+		}
+		if (current | previous).Has(name) {
+			users = append(users, user)
+		}
+	}
+
+	converted := binary.LittleEndian.AppendUint32([]byte{sharedAddrVersion}, period)
+	converted = append(converted, in.Rest...)
+	converted, _ = binary.Append(converted, binary.LittleEndian, users) // it cannot fail
+	return converted
+}
+
 // EachSender calls visit for each source with credit for accepted mail, passing its message count and the time of its
 // last activity. It supplies the known senders for a state file that has none.
 func (s *Scorer) EachSender(visit func(a netip.Addr, messages uint32, last time.Time)) {

@@ -37,7 +37,7 @@ func (s *Scorer) LocalUsers(a netip.Addr, now time.Time) int {
 }
 
 func (s *Scorer) localUsers(k sourceKey, at uint32) int {
-	return s.site.sharedAddrAt(k, at).countDistinct(distinctUsers)
+	return s.site.sharedAddrAt(k, at).localUsers()
 }
 
 // SourcesWithLogins returns the sources that have had a login in the last few days, on this node or on a peer.

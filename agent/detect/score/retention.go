@@ -146,11 +146,10 @@ func (s *Scorer) ForgetName(hash uint64) {
 func (t *sharedAddrTable) forgetName(hash uint64) {
 	for a := range t.all {
 		before := a.distinctValues
-		for _, set := range [...]int{distinctUsers, distinctRecipients} {
-			a.distinctValues[set][currentPeriod].Remove(hash)
-			a.distinctValues[set][previousPeriod].Remove(hash)
-		}
-		if a.distinctValues != before {
+		a.distinctValues[distinctRecipients][currentPeriod].Remove(hash)
+		a.distinctValues[distinctRecipients][previousPeriod].Remove(hash)
+		wasUser := a.forgetUser(hash)
+		if wasUser || a.distinctValues != before {
 			t.markChanged(a)
 		}
 	}

@@ -42,6 +42,7 @@ type sharedAddr struct {
 	isStored  bool // the state file has the entry
 	isUnsaved bool // the entry has changed since it was saved
 
+	logins    []addrUser // users who have logged in to this node; it may include expired ones
 	peerUsers peerUsers
 
 	// distinctValues holds bitmaps of hashes, by one of the distinct* constants and by currentPeriod or previousPeriod.
@@ -56,18 +57,15 @@ const (
 
 // These constants index the sets of distinct values in sharedAddr.distinctValues.
 const (
-	distinctUsers      = iota // users who logged in
-	distinctSenders           // sender domains of accepted mail
+	distinctSenders    = iota // sender domains of accepted mail
 	distinctRecipients        // recipients of accepted mail
 	distinctHours             // hours in which mail was accepted
 	numDistinctSets
 )
 
-// countDistinct returns a lower bound on the number of distinct users, sender domains, recipients or hours in the
-// current and the previous period. The argument is one of the distinct* constants.
-//
-// Each value sets one of 64 bits, so values can collide. Five users count as five for about six of seven clients, and
-// the other clients need a further user to reach minSharedUsers.
+// countDistinct returns a lower bound on the number of distinct sender domains, recipients or hours in the current and
+// the previous period. The argument is one of the distinct* constants. Each value sets one of 64 bits, so values can
+// collide.
 func (a *sharedAddr) countDistinct(set int) int {
 	return (a.distinctValues[set][currentPeriod] | a.distinctValues[set][previousPeriod]).Len()
 }
@@ -96,7 +94,7 @@ func (a *sharedAddr) isCurrent(at uint32) bool { return a.period+1 >= at/sharedP
 func (a *sharedAddr) hasManyUsers() bool { return a.users() >= minSharedUsers }
 
 // users returns the number of users who log in from the source, on this node or on a peer.
-func (a *sharedAddr) users() int { return max(a.countDistinct(distinctUsers), a.peerUsers.count()) }
+func (a *sharedAddr) users() int { return max(a.localUsers(), a.peerUsers.count()) }
 
 // isRelay reports whether the source regularly delivers mail from many sender domains to many recipients.
 func (a *sharedAddr) isRelay() bool {
@@ -133,8 +131,8 @@ func (t *sharedAddrTable) observe(k sourceKey, e *maillog.Event, at, now uint32)
 	entry := t.touch(k, e.Kind == maillog.AuthSuccess, at, now)
 
 	before := *entry
-	entry.record(e, at, now)
-	if entry.period != before.period || entry.distinctValues != before.distinctValues {
+	usersChanged := entry.record(e, at, now)
+	if usersChanged || entry.period != before.period || entry.distinctValues != before.distinctValues {
 		t.markChanged(entry)
 	}
 }
@@ -155,8 +153,8 @@ func (t *sharedAddrTable) touch(k sourceKey, isLogin bool, at, now uint32) *shar
 	return entry
 }
 
-// record adds the user, sender domain or recipient of an event to the distinct values.
-func (a *sharedAddr) record(e *maillog.Event, at, now uint32) {
+// record adds the user, sender domain or recipient of an event to the entry. It reports whether the users have changed.
+func (a *sharedAddr) record(e *maillog.Event, at, now uint32) (usersChanged bool) {
 	// If the entry is dated in the future, the system clock was wrong, so move it to the current period.
 	a.period = min(a.period, (now+maxClockSkew)/sharedPeriodSeconds)
 
@@ -164,7 +162,7 @@ func (a *sharedAddr) record(e *maillog.Event, at, now uint32) {
 	a.advanceTo(eventPeriod)
 	age := a.period - eventPeriod
 	if age > previousPeriod {
-		return
+		return false
 	}
 
 	addValue := func(set int, value uint64) {
@@ -174,7 +172,7 @@ func (a *sharedAddr) record(e *maillog.Event, at, now uint32) {
 	}
 	switch e.Kind {
 	case maillog.AuthSuccess:
-		addValue(distinctUsers, e.User)
+		return e.User != noName && a.addUser(e, eventPeriod)
 
 	case maillog.Delivered:
 		addValue(distinctSenders, e.User)
@@ -192,6 +190,7 @@ func (a *sharedAddr) record(e *maillog.Event, at, now uint32) {
 			addValue(distinctRecipients, e.User)
 		}
 	}
+	return false
 }
 
 // addRejects records that n recipients from a source were rejected.

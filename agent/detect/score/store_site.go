@@ -104,16 +104,18 @@ func (m *mailVolume) load(i byte, b []byte) error {
 	return nil
 }
 
-// A sharedAddr is stored in the state file as follows (little endian, sizes in bytes): version (1), period (4), and for
-// each set of distinct values the bitmaps of the current and the previous period (8 each). The record's key is 0xff,
-// 'c', the configured IPv6 prefix length (1) and the key of the source (16, big endian).
+// A sharedAddr is stored in the state file as follows (little endian, sizes in bytes): version (1), period (4), for
+// each set of distinct values the bitmaps of the current and the previous period (8 each), and the fields of each
+// addrUser (11). The record's key is 0xff, 'c', the configured IPv6 prefix length (1) and the key of the source (16,
+// big endian).
 const (
 	sharedAddrKeyTag  = 'c'
-	sharedAddrVersion = 1
+	sharedAddrVersion = 2
 
 	sharedAddrKeySize    = 1 + 16 // without 0xff and the tag
 	sharedAddrHeaderSize = 1 + 4  // version and period
-	storedSharedAddrSize = sharedAddrHeaderSize + numDistinctSets*2*8
+	minSharedAddrSize    = sharedAddrHeaderSize + numDistinctSets*2*8
+	storedUserSize       = 4 + 4 + 2 + 1
 )
 
 func (t *sharedAddrTable) storeKey(k sourceKey) []byte {
@@ -145,13 +147,17 @@ func (t *sharedAddrTable) save(limit int, put saveFunc) {
 
 		b := le.AppendUint32([]byte{sharedAddrVersion}, entry.period)
 		b, _ = binary.Append(b, le, &entry.distinctValues) // it cannot fail
+		b, _ = binary.Append(b, le, entry.logins)
 		put(t.storeKey(entry.key), b)
 	}
 }
 
 // load restores an entry. key is the part of its state file key that follows the tag.
 func (t *sharedAddrTable) load(key, val []byte) error {
-	if len(key) != sharedAddrKeySize || len(val) != storedSharedAddrSize || val[0] != sharedAddrVersion {
+	val = migrateSharedAddr(val)
+	usersSize := len(val) - minSharedAddrSize
+	hasValidSize := usersSize >= 0 && usersSize <= maxUsersPerAddr*storedUserSize && usersSize%storedUserSize == 0
+	if len(key) != sharedAddrKeySize || !hasValidSize || val[0] != sharedAddrVersion {
 		return invalidRecordf("malformed shared IP address")
 	}
 
@@ -167,8 +173,12 @@ func (t *sharedAddrTable) load(key, val []byte) error {
 
 	entry := sharedAddr{key: k, period: binary.LittleEndian.Uint32(val[1:]), isStored: true}
 	_, _ = binary.Decode(val[sharedAddrHeaderSize:], binary.LittleEndian, &entry.distinctValues) // val has the size
+	if usersSize > 0 {
+		entry.logins = make([]addrUser, usersSize/storedUserSize)
+		_, _ = binary.Decode(val[minSharedAddrSize:], binary.LittleEndian, entry.logins)
+	}
 
-	entry.hasLogins = entry.countDistinct(distinctUsers) > 0
+	entry.hasLogins = entry.localUsers() > 0
 	t.add(entry, entry.period*sharedPeriodSeconds)
 	return nil
 }

@@ -34,9 +34,10 @@
 //
 // A client's events do not depend on the lines of other clients. State is kept in maps by session or client, each with
 // a stated limit; see maxSessions and Options.MaxPending. A parser that relates several lines needs a script in
-// interleave_test.go. There are three exceptions:
+// interleave_test.go. There are four exceptions:
 //
 //   - Facts about the server, such as its domains, are learned from all lines.
+//   - While a password database is down, no client's failed logins count; see held_logins_outage.go.
 //   - The line of saslauthd names no client, so overlapping failures count without a login name; see saslNameMatcher.
 //   - The line after one that a logger may have split is not trusted; see courier_login.go and format_split.go.
 //
@@ -45,7 +46,7 @@
 //	parser.go     Parser; event.go: Event; kinds.go: the table of event kinds
 //	servers.go    the supported servers and their syslog tags
 //	header*       what precedes the message: syslog headers, timestamps, and prefixes such as grep's
-//	postfix*, exim*, opensmtpd*, courier*, sendmail*, dovecot.go, cyrus.go, saslauthd.go
+//	postfix*, exim*, opensmtpd*, courier*, sendmail*, dovecot*, cyrus.go, saslauthd.go
 //	              the parser for each server
 //	format*       events from user-defined patterns; see package format
 //	state*        state kept between lines (queue IDs, logins, senders), and its encoding for restarts

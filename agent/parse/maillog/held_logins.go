@@ -67,7 +67,12 @@ func (holder *eventHolder) lastLogin(e *Event, name nameKey) (at int64, isRecent
 
 // observeFailure reports whether a failed login is held or dropped.
 func (holder *eventHolder) observeFailure(h *header, e *Event) bool {
-	if e.MTA == Dovecot && h.loginReport.reporter != reporterServer {
+	isBackend := e.MTA == Dovecot && h.loginReport.reporter != reporterServer
+	switch {
+	case isBackend && holder.excusesBackendFailure(h, e), !isBackend && holder.excuseServerFailure(e):
+		e.Fault = ServerFault
+		return true
+	case isBackend:
 		return holder.observeBackendFailure(h, e)
 	}
 	return holder.observeServerFailure(h, e)
@@ -214,6 +219,8 @@ func (holder *eventHolder) nameOrOldestHeld(client netip.Addr, name nameKey) nam
 // dropBackendFailures drops the backends' rejections of a name. If they were right after all, the server's report of
 // the failure still counts.
 func (holder *eventHolder) dropBackendFailures(client netip.Addr, name nameKey) {
+	holder.forgetUnchecked(client, name)
+
 	name = holder.nameOrOldestHeld(client, name)
 	for held := range holder.queue.undecided(client) {
 		if held.isBackendFailureOf(name, noSession) {
@@ -226,11 +233,11 @@ func (holder *eventHolder) dropBackendFailures(client netip.Addr, name nameKey) 
 func (holder *eventHolder) observeSuccess(h *header, e *Event) {
 	name := holder.nameKey(e.Login)
 	holder.recordLogin(e, name)
+	holder.logins.outages.observeCheckedPassword(e.Time.Unix())
+	holder.dropBackendFailures(e.Source, name)
 	if holder.queue.isEmpty() {
 		return
 	}
-
-	holder.dropBackendFailures(e.Source, name)
 
 	session := holder.sessionOf(h, e)
 	mechanism := holder.userHash(holder.step.mechanism)

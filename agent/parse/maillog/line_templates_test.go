@@ -300,6 +300,10 @@ var lineTemplates = map[MTA][]lineTemplate{
 			msg: "pam_sss(dovecot:auth): authentication failure; " +
 				"logname= uid=0 euid=0 tty=dovecot ruser=@ rhost=192.0.2.1 user=@",
 		},
+		{tag: "dovecot", msg: "imap-login: Login: user=<@>, method=PLAIN, rip=192.0.2.1, lport=993, session=<x>"},
+		{tag: "dovecot", msg: "imap-login: Login: user=@, method=PLAIN, rip=192.0.2.1:40112, lip=192.0.2.25:993"},
+		{tag: "dovecot", msg: "auth: Error: sql(@,192.0.2.1): Password query failed: syntax error near @"},
+		{tag: "dovecot", msg: "auth(@,192.0.2.1,sasl:plain): Error: passwd-file: stat(/etc/@) failed: Not a directory"},
 		{tag: "dovecot", msg: "auth: passwd-file(@,192.0.2.1): Password mismatch (given password: @)"},
 		{
 			tag: "dovecot",

@@ -29,11 +29,13 @@ func (n *nameHasher) setLogin(name []byte, e *Event) {
 func (n *nameHasher) setDovecotLogin(name []byte, e *Event) {
 	n.setLogin(name, e)
 
-	isTruncated := len(name) >= 64 && hasSuffix(name, "...")
-	if isTruncated || string(name) == "?" {
+	if isTruncatedLogin(name) || string(name) == "?" {
 		e.Login = nil
 	}
 }
+
+// isTruncatedLogin reports whether Dovecot's auth process may have truncated a name.
+func isTruncatedLogin(name []byte) bool { return len(name) >= 64 && hasSuffix(name, "...") }
 
 // unquoteLogin removes the backslash escapes from a quoted login name, using the parser's buffer. It returns nil if
 // anything but a backslash or quote is escaped.
