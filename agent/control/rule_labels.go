@@ -62,11 +62,12 @@ var ruleLabels = map[string]struct{ singular, plural string }{
 	GuessedAccount:  {singular: "distributed brute force on one account"},
 
 	// Adjustments
-	"elsewhere":        {singular: "reports from peers"},
-	"known":            {"recently valid recipient not counted", "recently valid recipients not counted"},
-	"greylisted-valid": {"greylisted valid recipient", "greylisted valid recipients"},
-	"unknown-offset":   {"unknown recipient offset by greylisting", "unknown recipients offset by greylisting"},
-	"again":            {"repeat or harmless event not counted", "repeats or harmless events not counted"},
+	"elsewhere":           {singular: "reports from peers"},
+	"known":               {"recently valid recipient not counted", "recently valid recipients not counted"},
+	"greylisted-valid":    {"greylisted valid recipient", "greylisted valid recipients"},
+	"deferred-after-data": {"recipient deferred after DATA", "recipients deferred after DATA"},
+	"unknown-offset":      {"unknown recipient offset by greylisting", "unknown recipients offset by greylisting"},
+	"again":               {"repeat or harmless event not counted", "repeats or harmless events not counted"},
 
 	// Credit for legitimate activity
 	"accepted":         {"message accepted", "messages accepted"},

@@ -104,6 +104,7 @@ func (r *replay) handleLine(line *oldlogs.Line) bool {
 	}
 
 	canMatter := !r.skipKinds[e.Kind] || e.Fault != maillog.NoFault || e.RevokesDelivery || e.Login != nil
+	canMatter = canMatter || e.DeferredRecipients > 0
 	// The trials and the DNSBL rejections of an offender are counted by session, so all of its events matter.
 	return canMatter || r.offenders.mayContain(e.Source)
 }

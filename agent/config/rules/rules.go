@@ -104,6 +104,7 @@ const (
 	StormSubmission
 	GreylistedRecipient
 	OffsetRecipient
+	DeferredRecipient
 	Count // the number of rules
 )
 
@@ -395,6 +396,11 @@ var Defaults [Count]Def = [...]Def{
 	GreylistedRecipient: {
 		Name:        "greylisted-valid",
 		description: "A recipient that is known to exist is deferred. It can offset the next two unknown recipients.",
+	},
+	DeferredRecipient: {
+		Name: "deferred-after-data",
+		description: "A message from a client with verified reverse DNS is deferred after DATA. " +
+			"Each of its recipients can offset two unknown recipients on that day.",
 	},
 	OffsetRecipient: {
 		Name:        "unknown-offset",

@@ -170,7 +170,7 @@ func (s *scoreSnapshot) breakdown(c rules.Category) Breakdown {
 // listsWithoutPoints reports whether category c lists the events of a rule that adds no points.
 func (s *scoreSnapshot) listsWithoutPoints(rule rules.Rule, c rules.Category) bool {
 	switch rule {
-	case rules.RecentRecipient, rules.GreylistedRecipient, rules.OffsetRecipient:
+	case rules.RecentRecipient, rules.GreylistedRecipient, rules.DeferredRecipient, rules.OffsetRecipient:
 		return c == rules.CategoryDictionary
 	case rules.RepeatedMistake:
 		return c == s.categoryOfRepeats()

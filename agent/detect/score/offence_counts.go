@@ -93,7 +93,7 @@ func (s *Scorer) recordOffence(slot int, at uint32) *offenceHistory {
 // startDay ages the history before the first offence of a day.
 func (h *offenceHistory) startDay(r *sourceRecord, at uint32, creditDecay *decayTable) {
 	days := at/secondsPerDay - h.lastOffence/secondsPerDay
-	offsets := float64(h.unusedOffsets()) * creditDecay.factor(days*secondsPerDay)
+	offsets := float64(h.lastingOffsets()) * creditDecay.factor(days*secondsPerDay)
 
 	hasPaused := h.lastOffence+periodGapSeconds < at
 	switch {

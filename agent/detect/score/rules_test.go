@@ -245,6 +245,16 @@ var ruleTests = [rules.Count]struct {
 			srv.observe(maillog.Event{Kind: maillog.Greylisted, OrigRecipient: nameHash(recipient)})
 		}
 	}, "guesses recipients 1x +0"},
+	rules.DeferredRecipient: {func(srv *server) {
+		for _, hasName := range []bool{false, true, true} { // a client without a name and a retry do not count
+			srv.observe(maillog.Event{
+				Kind:               maillog.Greylisted,
+				HasVerifiedName:    hasName,
+				OrigRecipient:      nameHash(1),
+				DeferredRecipients: 3,
+			})
+		}
+	}, "guesses recipients 3x +0"},
 	rules.OffsetRecipient: {func(srv *server) {
 		srv.observe(maillog.Event{
 			Kind:          maillog.Recipient,

@@ -144,6 +144,9 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) (resul
 		s.site.domains.add(checkedDomainKey(e.RejectedDomain), t.at)
 	}
 	isGreylistedHit := mayBeGreylisting(e) && s.observeGreylisted(k, e, t) // also an offence if it has a weight
+	if e.DeferredRecipients > 0 {
+		s.observeDeferredMessage(k, e, isGreylistedHit, t)
+	}
 
 	// The event may reject or discard a message that was accepted before.
 	if e.RevokesDelivery && e.Submission {
@@ -159,6 +162,11 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) (resul
 		result = s.observeOffence(k, e, t, v)
 	}
 
+	if e.WithoutValidRecipient > 0 && !result.HasVerdict && !s.isExemptIndividually(k, e.Source, now) {
+		penalty, hasVerdict := s.chargeFullPoints(k, e, t, v)
+		result.Penalty += penalty
+		result.HasVerdict = hasVerdict
+	}
 	if isGreylistedHit {
 		result.Recipient = GreylistedHit
 	}

@@ -179,6 +179,10 @@ func setEximReason(host, reason []byte, e *Event) {
 		e.Fault = eximFault(reason, !e.Temporary)
 	}
 
+	if e.Temporary && isEximMessageStage(reason) {
+		e.DeferredRecipients = 1 // Exim does not log their number
+	}
+
 	code, text := splitReply(eximReasonText(reason))
 	isAboutMail := !hasAnyPrefix(reason, "AUTH", "ETRN", "EXPN", "STARTTLS", "VRFY")
 	if isAboutMail {
@@ -227,7 +231,7 @@ func classifyEximRejection(input []byte, permanent bool) Kind {
 	text := eximReasonText(input)
 	kind := classifyEximACLText(text, permanent)
 
-	isAboutMessage := isOneOf(stage, "DATA", "after", "by", "during") // as in "after DATA" or "by local_scan()"
+	isAboutMessage := isEximMessageStage(input)
 	switch {
 	case isAboutMessage && (kind == UnknownRecipient || kind == RelayDenied):
 		return Other
@@ -248,6 +252,12 @@ func classifyEximRejection(input []byte, permanent bool) Kind {
 		return ProtocolError
 	}
 	return Other
+}
+
+// isEximMessageStage reports whether the text after "rejected " is about a whole message, as in "after DATA" or "by
+// local_scan()".
+func isEximMessageStage(input []byte) bool {
+	return isOneOf(textBefore(firstWord(input), ":"), "DATA", "after", "by", "during")
 }
 
 // eximReasonText returns the reason in a rejection that quotes client input near its start, as in "RCPT <input>:
@@ -407,6 +417,8 @@ func (p *eximParser) parseLocalScanRejection(text []byte, e *Event) bool {
 	e.Temporary = !permanent
 	if permanent && !hasLogin {
 		setEximReason(host, reason, e)
+	} else if !hasLogin {
+		e.DeferredRecipients = 1
 	}
 	if isAutomatedSender(trimAngleBrackets(sender)) {
 		setEximBounce(e)
