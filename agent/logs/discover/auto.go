@@ -22,8 +22,7 @@ type AutoOptions struct {
 	Journal     journal.Options
 	Checkpoints map[string][]byte // saved read positions by input ID; may include unrelated inputs
 
-	// RescanInterval is the interval between searches for logs. A followed log is replaced by a newly found one only if
-	// no lines arrived during the interval. The default is 10 min.
+	// RescanInterval is the interval between searches for logs. The default is 10 min.
 	RescanInterval time.Duration
 
 	// InitialRescanInterval is the delay before the search for logs is first repeated. Each further delay doubles, up
@@ -39,8 +38,8 @@ type AutoOptions struct {
 // server, syslog may have been removed, or a log may have moved. A log that replaces another is read from the timestamp
 // at which the old one ended.
 //
-// While lines are arriving, logs are added, but replaced only by a copiedJournal. For example, Postfix may have been
-// given its own log file while Dovecot still logs to syslog.
+// A log that is no longer found is kept while it has new lines, unless another log continues it. A quiet one is kept
+// until its mail server has another log, or all logs are quiet. See auto_update.go.
 type Auto struct {
 	opts    AutoOptions
 	batches chan stream.Batch // receives the batches of all followed logs
@@ -57,22 +56,18 @@ type Auto struct {
 
 // autoFollowedLog is one log that an Auto input follows.
 type autoFollowedLog struct {
-	log      Log
-	input    stream.Input
-	caughtUp bool               // the end of the log has been reached at least once
-	cancel   context.CancelFunc // stops input.Run
-	done     chan struct{}      // closed when input.Run has returned
+	log        Log
+	input      stream.Input
+	caughtUp   bool               // the end of the log has been reached at least once
+	lastLineAt time.Time          // time at which its last line arrived, or from which it is read
+	cancel     context.CancelFunc // stops input.Run
+	done       chan struct{}      // closed when input.Run has returned
 }
 
 // follows reports whether f follows the given log.
 func (f *autoFollowedLog) follows(log Log) bool {
 	isSameJournal := slices.Equal(log.Units, f.log.Units) && slices.Equal(log.Copies, f.log.Copies)
 	return log.File == f.log.File && log.Container == f.log.Container && isSameJournal
-}
-
-// isContinuedBy reports whether a log takes over from f without losing or repeating a line.
-func (f *autoFollowedLog) isContinuedBy(log Log) bool {
-	return slices.Contains(log.Copies, f.log.File) || len(log.Copies) > 0 && log.Name() == f.input.ID()
 }
 
 // NewAuto returns an input that starts by following the logs in found.
@@ -93,7 +88,7 @@ func NewAuto(found Result, opts AutoOptions) *Auto {
 		}
 	}
 	for _, log := range found.Inputs {
-		a.followed = append(a.followed, a.newFollowedLog(log))
+		a.followed = append(a.followed, a.newFollowedLog(log, a.lastLineAt))
 	}
 	return a
 }
@@ -131,19 +126,24 @@ func (a *Auto) Status() stream.Status {
 	return s
 }
 
-// newFollowedLog creates the input for a discovered log. If the log has no checkpoint, it starts at the time that the
-// other logs have reached, so that no line is counted twice.
-func (a *Auto) newFollowedLog(log Log) *autoFollowedLog {
+// newFollowedLog creates the input for a discovered log. If the log has no checkpoint, it is read from the time start,
+// so that no line is counted twice.
+func (a *Auto) newFollowedLog(log Log, start time.Time) *autoFollowedLog {
+	if a.hasOutdatedCheckpoint(log) {
+		delete(a.checkpoints, log.Name())
+	}
+
 	fileOpts := a.opts.File
-	fileOpts.SkipBefore = a.lastLineAt
+	fileOpts.SkipBefore = start
 	globOpts := tail.GlobOptions{Checkpoints: maps.Clone(a.checkpoints)}
 	journalOpts := a.opts.Journal
-	if !a.lastLineAt.IsZero() {
-		elapsed := time.Since(a.lastLineAt) + time.Second
+	if !start.IsZero() {
+		elapsed := time.Since(start) + time.Second
 		journalOpts.Since = min(max(0, elapsed), time.Hour) // 0 selects the default
 	}
 
-	return &autoFollowedLog{log: log, input: log.Open(fileOpts, globOpts, journalOpts), done: make(chan struct{})}
+	input := log.Open(fileOpts, globOpts, journalOpts)
+	return &autoFollowedLog{log: log, input: input, lastLineAt: start, done: make(chan struct{})}
 }
 
 // Run implements stream.Input. It forwards the batches of all followed logs, and sends one extra batch without lines
@@ -160,7 +160,11 @@ func (a *Auto) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error
 	for _, f := range a.followed {
 		a.startFollowing(ctx, f)
 	}
+	if !a.deleteReplacedCheckpoints(ctx, out) {
+		return nil
+	}
 
+	wasWaiting := false // the last search found a log that could not be followed yet
 	pause := a.opts.InitialRescanInterval
 	timer := time.NewTimer(pause)
 	defer timer.Stop()
@@ -178,20 +182,32 @@ func (a *Auto) Run(ctx context.Context, _ []byte, out chan<- stream.Batch) error
 				return nil
 			}
 		case <-timer.C:
+			opts := a.opts.Discover
+			for _, f := range a.followed {
+				opts.followed = append(opts.followed, f.log)
+			}
 			discovering.Go(func() {
-				if found, err := Logs(ctx, a.opts.Discover); err == nil { // Logs fails only if ctx is done
+				if found, err := Logs(ctx, opts); err == nil { // Logs fails only if ctx is done
 					results <- found
 				}
 			})
 		case found := <-results:
-			busy := time.Since(a.lastLineAt) < pause
-			a.updateFollowedLogs(ctx, found, busy)
+			busySince := time.Now().Add(-pause)
+			isWaiting := a.updateFollowedLogs(ctx, found, busySince)
+			if !a.deleteReplacedCheckpoints(ctx, out) {
+				return nil
+			}
 
 			// Search less and less often. If lines are arriving, go straight to the longest interval.
-			pause = min(2*pause, a.opts.RescanInterval)
-			if busy {
+			switch {
+			case isWaiting && !wasWaiting:
+				pause = a.opts.InitialRescanInterval
+			case a.lastLineAt.After(busySince):
 				pause = a.opts.RescanInterval
+			default:
+				pause = min(2*pause, a.opts.RescanInterval)
 			}
+			wasWaiting = isWaiting
 			timer.Reset(pause)
 		}
 	}
@@ -228,6 +244,9 @@ func (a *Auto) recordBatch(b *stream.Batch) {
 		if b.CaughtUp && b.Input == f.input.ID() {
 			f.caughtUp = true
 		}
+		if len(b.Lines) > 0 && cmp.Or(b.Parent, b.Input) == f.input.ID() {
+			f.lastLineAt = b.ReadTime
+		}
 	}
 }
 
@@ -241,43 +260,4 @@ func (a *Auto) startFollowing(ctx context.Context, f *autoFollowedLog) {
 			a.opts.Log.Warn("cannot follow discovered log", "input", f.input.ID(), "error", hint.Text(err))
 		}
 	}()
-}
-
-// updateFollowedLogs replaces the followed logs with the newly discovered ones. If busy is set because lines are
-// arriving, it removes only logs that the journal continues.
-func (a *Auto) updateFollowedLogs(ctx context.Context, found Result, busy bool) {
-	var kept, removed []*autoFollowedLog
-	for _, f := range a.followed {
-		if slices.ContainsFunc(found.Inputs, f.follows) {
-			kept = append(kept, f)
-		} else {
-			removed = append(removed, f)
-		}
-	}
-	hasNoSuccessor := func(f *autoFollowedLog) bool { return !slices.ContainsFunc(found.Inputs, f.isContinuedBy) }
-	if busy && slices.ContainsFunc(removed, hasNoSuccessor) {
-		return
-	}
-	if len(removed) == 0 && len(kept) == len(found.Inputs) {
-		return // nothing has changed
-	}
-
-	// Stop the old logs first, so that the new ones start at the time of the last line.
-	for _, f := range removed {
-		f.cancel()
-		<-f.done
-	}
-	for _, log := range found.Inputs {
-		if !slices.ContainsFunc(a.followed, func(f *autoFollowedLog) bool { return f.follows(log) }) {
-			f := a.newFollowedLog(log)
-			a.startFollowing(ctx, f)
-			kept = append(kept, f)
-		}
-	}
-
-	a.mu.Lock()
-	a.followed = kept
-	a.mu.Unlock()
-
-	a.opts.OnChange(found)
 }

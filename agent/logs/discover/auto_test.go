@@ -96,8 +96,8 @@ func TestAutoDiscoveryRemovesNoLogWhileLinesArrive(t *testing.T) {
 	rescan := func() int {
 		found, err := Logs(ctx, h.opts)
 		must(t, err)
-		const busy = true
-		in.updateFollowedLogs(ctx, found, busy)
+		in.lastLineAt = time.Now()
+		in.updateFollowedLogs(ctx, found, in.lastLineAt.Add(-time.Minute))
 		return len(in.Inputs())
 	}
 

@@ -92,7 +92,7 @@ func (d *discoverer) addContainers() {
 			d.Warnings = append(d.Warnings, hint.Text(err))
 			continue
 		}
-		d.Inputs = append(d.Inputs, Log{Container: c.Name, Reason: reason})
+		d.Inputs = append(d.Inputs, Log{Container: c.Name, Reason: reason, isExclusive: true})
 	}
 
 	for _, c := range proxies {

@@ -207,7 +207,8 @@ func (c *comparison) countMissing(lines, read []line) (missing, rejections int) 
 	for _, l := range lines {
 		var e maillog.Event
 		isPublicEvent := parser.Parse(l.text, l.time, &e) && e.Source.IsGlobalUnicast() && !e.Source.IsPrivate()
-		if !isPublicEvent || l.time.Sub(times[l.message]) < maxFoldTime {
+		isRepeatNotice := strings.HasPrefix(l.message, "Last message '") // syslog-ng adds it to its files
+		if !isPublicEvent || isRepeatNotice || l.time.Sub(times[l.message]) < maxFoldTime {
 			continue
 		}
 

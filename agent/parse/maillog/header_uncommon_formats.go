@@ -21,6 +21,7 @@ const maxTimestampLen = 35
 //   - "<PRI>", or "<PRI>1 " (RFC 5424);
 //   - "Mmm dd HH:MM:SS.ffffff", an unpadded day, or a localized month name (parseMonthFirst);
 //   - "Www YYYY-MM-DD HH:MM:SS[.f...] ZONE" (journalctl -o short-full);
+//   - "YYYY Mmm dd HH:MM:SS[.f...]" (syslog-ng's ts_format(full));
 //   - Unix time or TAI64N;
 //   - "dovecot: Mmm dd HH:MM:SS Info: service: ..." (Dovecot 1 log file);
 //   - "[24-Dec-2026 01:02:03 UTC] mail() on " (PHP mail log);
@@ -62,6 +63,9 @@ func (p *headerParser) parseRareHeader(line []byte, h *header) bool {
 		// reject log, and those lines can also begin with spaces.
 		count, ok := cutPrefix(bytes.TrimLeft(line, " "), "- Last output repeated ")
 		return ok && h.parseMetalogRepeated(count)
+
+	case matchesLayout(line, "0000 ??? ?0 00:00:00"):
+		return p.parseYearFirst(line, h)
 
 	case isDigit(line[0]):
 		if timestamp, rest, ok := cutWithin(line, " ", 24); ok && len(timestamp) >= 10 {
@@ -134,6 +138,21 @@ func (p *headerParser) parseMonthFirst(text []byte, h *header) bool {
 	h.timestampKind = timestampBSD
 	h.timestamp = fmt.Appendf(p.timestampBuf[:0], "%.3s %2s%s", month, day, clock)
 	return p.parseHostAndTag(rest[1:], h)
+}
+
+// parseYearFirst parses "YYYY Mmm dd HH:MM:SS[.f...] host ...". The day may be padded with a space.
+func (p *headerParser) parseYearFirst(text []byte, h *header) bool {
+	year := text[:len("YYYY")]
+	month := parseMonth(text[len("YYYY "):])
+	day, _ := parseCount(trimPrefix(text[len("YYYY Mmm "):], " "))
+	clock, rest, ok := cutWithin(text[len("YYYY Mmm dd "):], " ", len("HH:MM:SS.fffffffff "))
+	if month == noMonth || !ok {
+		return false
+	}
+
+	h.timestampKind = timestampISO
+	h.timestamp = fmt.Appendf(p.timestampBuf[:0], "%s-%02d-%02dT%s", year, month, day, clock)
+	return p.parseHostAndTag(rest, h)
 }
 
 // parseWeekdayFirst parses "Www YYYY-MM-DD HH:MM:SS[.f...] ZONE host ...". Any ZONE other than "UTC" is assumed to be
