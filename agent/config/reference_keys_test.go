@@ -102,7 +102,7 @@ var keyDocs = []keyDoc{
 	{key: "big_senders", def: "true", example: "false",
 		meaning: "[Allowlist](allowlist.md) the built-in large providers."},
 	{key: "own_domains", def: "[]", limit: maxItems(1000, "d%d.example.org"), example: "[example.org]",
-		meaning: "Domains whose MX hosts are never blocked automatically, in addition to those that Postfix reports."},
+		meaning: "Domains whose MX hosts are never blocked automatically, in addition to those of the mail server."},
 
 	{key: "limits", meaning: "Connection limits. See [Flood protection](flood.md)."},
 	{key: "limits.syn_per_source", def: "0", limit: integers(0, 1_000_000), example: "5",

@@ -83,6 +83,7 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 			m.core.SelfCheck.CompareCounters()
 		case <-postfixTick:
 			m.core.RereadMTASettings(ctx)
+			m.core.Pipeline.SetTraps(m.cfg.Traps, m.cfg.OwnDomains)
 		case <-pruneTick:
 			m.core.AllowlistRegistry.Prune(m.core.DNSAllowlist, time.Now())
 			m.core.History.Expire(time.Now())

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"reflect"
-	"slices"
 	"strings"
 
 	"github.com/mdlayher/sdnotify"
@@ -86,20 +85,15 @@ func describeReload(applied, needRestart []string) string {
 
 // applyConfig passes the new settings to the components of the running agent.
 func (m *maintenance) applyConfig(ctx context.Context, next *config.Config) {
-	previous := m.cfg
 	m.cfg = next
 
 	m.core.AllowlistRules.Configure(next.Allow)
 	m.core.DNSAllowlist.Configure(next.DNSAllows)
 
-	ownDomainsChanged := !slices.Equal(previous.OwnDomains, next.OwnDomains)
-	if ownDomainsChanged {
-		m.core.OwnMXs.Configure(next.OwnDomains)
-		m.core.Containers.SetOwnDomains(next.OwnDomains)
-	}
-	if ownDomainsChanged || !reflect.DeepEqual(previous.Traps, next.Traps) {
-		m.core.Pipeline.SetTraps(next.Traps, next.OwnDomains)
-	}
+	// These calls also read the mail server's config again, which may have changed.
+	m.core.OwnMXs.Configure(next.OwnDomains)
+	m.core.Containers.SetOwnDomains(next.OwnDomains)
+	m.core.Pipeline.SetTraps(next.Traps, next.OwnDomains)
 
 	m.core.DNSLists.Reload(next.DNS.Lists)
 	m.core.RereadMTASettings(ctx) // also matches the new lists with those of the mail server

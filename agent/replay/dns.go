@@ -70,7 +70,7 @@ func (r *replay) resolveAllowlist() (mxs map[string][]netip.Addr) {
 	defer cancel()
 	r.allowlist.isResolved = true
 
-	// If Postfix cannot be queried for its local domains, only the domains in mxshield's config are used.
+	// If Postfix cannot be queried for its local domains, only the other domains are used.
 	domains, _, _ := allowlist.LocalDomains(ctx, r.opts.mailServer, r.cfg.OwnDomains)
 	r.allowlist.domains = domains
 	var hasRanges, hasMXs bool
@@ -173,6 +173,8 @@ func (r *replay) lookUpBlocked(ctx context.Context) map[netip.Addr]bool {
 // applyLateNames removes the blocks of clients whose names turn out to be allowlisted, and marks the others with the
 // lookups that are missing.
 func (r *replay) applyLateNames(ctx context.Context) {
+	r.applyLearnedDomains(ctx)
+
 	needsNames := r.allowlist.NeedsReverseDNS()
 	var resolved map[netip.Addr]bool
 	if needsNames && r.opts.resolver != nil {
@@ -196,19 +198,23 @@ func (r *replay) applyLateNames(ctx context.Context) {
 			continue
 		}
 
-		// The block of an allowlisted client turns into an exemption.
-		if r.exemptSources[b.Prefix] == nil {
-			r.exemptSources[b.Prefix] = &exemptSource{
-				Source:     b.Prefix,
-				Gate:       engine.GateNames.Name,
-				Rule:       rule,
-				Cause:      b.Cause,
-				ExemptedAt: b.BlockedAt,
-				Evidence:   b.Evidence,
-			}
-		}
+		r.exemptLate(b, engine.GateNames.Name, rule)
 	}
 	r.blocks = kept
+}
+
+// exemptLate records the exemption that replaces a block.
+func (r *replay) exemptLate(b *simulatedBlock, gate, rule string) {
+	if r.exemptSources[b.Prefix] == nil {
+		r.exemptSources[b.Prefix] = &exemptSource{
+			Source:     b.Prefix,
+			Gate:       gate,
+			Rule:       rule,
+			Cause:      b.Cause,
+			ExemptedAt: b.BlockedAt,
+			Evidence:   b.Evidence,
+		}
+	}
 }
 
 // resolveBeforeAllowance makes the lookups before any client can exceed its allowance, because each miss records

@@ -87,6 +87,7 @@ func (r *replay) initEngine() {
 	}
 
 	rules, notes := allowlist.BaseRules(r.cfg.Allow, r.opts.myNetworks, r.cfg.DNS.Resolvers, r.cfg.Block.IncludePrivate)
+	rules = append(rules, allowlist.RelayRules(r.opts.relayHosts)...)
 	r.baseRules = rules
 	for _, note := range notes {
 		r.notef("%s", note)

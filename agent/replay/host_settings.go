@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"slices"
 
 	"github.com/mxshield/mxshield/agent/config"
 	"github.com/mxshield/mxshield/agent/enforce/containers"
@@ -28,7 +29,7 @@ func loadConfig(path string, isExplicit bool, stderr io.Writer) (*config.Config,
 	return cfg, err
 }
 
-// readMailServerSettings locates the mail server, which may run in a container, and reads Postfix's settings.
+// readMailServerSettings locates the mail server, which may run in a container, and reads its settings.
 func (o *options) readMailServerSettings(ctx context.Context, cfg *config.Config, stderr io.Writer) {
 	found := containers.Find(ctx, containers.Options{
 		Ports:         cfg.Ports,
@@ -47,7 +48,10 @@ func (o *options) readMailServerSettings(ctx context.Context, cfg *config.Config
 		const text = "cannot get mynetworks from Postfix, so those networks are not exempt from blocks: "
 		notes = append(notes, text+err.Error())
 	}
-	for _, note := range notes {
+
+	relayHosts, relayNotes := mtaconf.RelayHosts(ctx, settings)
+	o.relayHosts = relayHosts
+	for _, note := range slices.Concat(notes, relayNotes) {
 		fmt.Fprintf(stderr, "note: %s\n", note)
 	}
 }

@@ -148,7 +148,7 @@ var stormClaims = []claim{
 		branch(blockedAt(7, noPause, newForeignRcpt(deniedReply))),
 		adds(inProtocol, 15, atOnce(50, rejectedSession(deniedReply, "a@one.example", "b@two.example")))),
 
-	says(`A domain is foreign if it has had no mail and is neither in own_domains nor in Postfix's settings, once any
+	says(`A domain is foreign if it has had no mail and is neither in own_domains nor in the server's config, once any
 		local domain is known. Deferrals, failures of your server and the recipients of a known client do not count.`,
 		adds(inProtocol, 0, newForeignRcpt(deniedReply)), localMail,
 		adds(inProtocol, 0, rejectedSession(deniedReply, anyNew), newForeignRcpt(greylistReply)),

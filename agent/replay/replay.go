@@ -66,6 +66,7 @@ type options struct {
 	hasAgent   bool                  // an agent has run on this host
 	mailServer mtaconf.Locator       // where to read the mail server's settings
 	myNetworks []netip.Prefix        // Postfix's mynetworks
+	relayHosts []mtaconf.RelayHost   // the networks that other mail servers trust
 	dnsbls     mtaconf.DNSBLSettings // Postfix's DNSBLs
 	resolver   *resolve.Resolver     // nil disables DNS lookups
 	snapshot   *oldlogs.Snapshot     // lets two replays read the same lines; may be nil
@@ -85,14 +86,15 @@ type replay struct {
 	terminal *os.File // standard error, for the progress bar
 
 	// These fields belong to the reading of the logs.
-	parser     *maillog.Parser
-	lineCount  int
-	elapsed    time.Duration          // time spent on reading and scoring the logs
-	readErr    error                  // why logs could not be read to their end
-	eventCount int                    // number of events parsed
-	skipKinds  [maillog.NumKinds]bool // event kinds that matter only for an offender
-	unclear    unclearRejections
-	offenders  networkFilter // networks of the clients with an offence
+	parser         *maillog.Parser
+	learnedDomains learnedDomains
+	lineCount      int
+	elapsed        time.Duration          // time spent on reading and scoring the logs
+	readErr        error                  // why logs could not be read to their end
+	eventCount     int                    // number of events parsed
+	skipKinds      [maillog.NumKinds]bool // event kinds that matter only for an offender
+	unclear        unclearRejections
+	offenders      networkFilter // networks of the clients with an offence
 
 	// The parsing goroutine writes eventCount, and the scoring goroutine writes the fields below. The padding prevents
 	// false sharing.
@@ -159,7 +161,11 @@ func newReplay(cfg *config.Config, opts options, stdin io.Reader, stdout, stderr
 		HoldEvents:        !opts.printEvents, // --events shows each line by itself
 		AbuseReportSender: cfg.Report.From,
 	}
-	ownDomainTraps, _ := allowlist.ApplyLocalDomains(&parserOptions, cfg.Traps, cfg.OwnDomains, opts.mailServer)
+	learned := learnedDomains{}
+	if opts.resolver != nil {
+		parserOptions.OnLocalDomain = learned.add
+	}
+	ownDomainTraps, _ := allowlist.ApplyServerConfig(&parserOptions, cfg.Traps, cfg.OwnDomains, opts.mailServer)
 
 	r := &replay{
 		opts:           opts,
@@ -169,6 +175,7 @@ func newReplay(cfg *config.Config, opts options, stdin io.Reader, stdout, stderr
 		stderr:         control.NewTerminalWriter(stderr),
 		terminal:       terminal,
 		parser:         maillog.New(parserOptions),
+		learnedDomains: learned,
 		table:          block.New(block.Options{Origin: nodeName}),
 		exemptSources:  map[netip.Prefix]*exemptSource{},
 		hiddenAttacks:  map[netip.Addr]engine.HiddenAttack{},

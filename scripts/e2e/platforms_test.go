@@ -377,9 +377,9 @@ func (p *platform) run(t *testing.T) {
 	}
 }
 
-// TestBackupMXNeedsOwnDomainsWithSQL has a backup MX forward a dictionary attack to each platform that keeps its domains
-// in a database. The agent does not query databases, so it exempts the backup MX only if own_domains is set.
-func TestBackupMXNeedsOwnDomainsWithSQL(t *testing.T) {
+// TestBackupMXIsExemptWithSQL has a backup MX forward a dictionary attack to each platform that keeps its domains
+// in a database. The agent does not query databases, so it takes the domain from a delivery, or from own_domains.
+func TestBackupMXIsExemptWithSQL(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	ownDomains := manualExample(t, "allowlist", "own_domains:")
 	for _, p := range platforms {
@@ -411,9 +411,7 @@ func (p *platform) runBackupMX(t *testing.T, ownDomains string) {
 	r.start()
 	attack := lab.DictionaryOptions{Talk: shortTimeouts, Recipients: 30, PerSession: 5}
 	if ownDomains == "" {
-		r.runDictionaryAttack(backup, mxAddr, attack)
-		expectCause(t, r.awaitBlock(backup), block.Dictionary)
-		return
+		mustSucceed(t, p.send(r, platformMessage{client: lab.Sources(lab.Attack4, 2)[1], to: "user1", body: "hello"}))
 	}
 
 	r.eventually("the backup MX is exempt", func() bool { return r.why(backup).Decision.Never != nil })

@@ -57,7 +57,7 @@ func TestDescribePortsSeparatesPortsWithCommas(t *testing.T) {
 }
 
 func TestDescribeOwnDomains(t *testing.T) {
-	want := "none found; set own_domains"
+	want := "none found; the agent exempts"
 	if got := describeOwnDomains(nil); !strings.HasPrefix(got, want) {
 		t.Errorf("describeOwnDomains(nil) = %q, want it to start with %q", got, want)
 	}

@@ -179,6 +179,7 @@ func NewCore(ctx context.Context, b *Base, observer pipeline.Observer) (*Core, e
 		Traps:             cfg.Traps,
 		OwnDomains:        cfg.OwnDomains,
 		AbuseReportSender: cfg.Report.From,
+		OnLocalDomain:     b.OwnMXs.Learn,
 		Inputs:            c.Inputs,
 		DNSLists:          b.DNSLists,
 		MTARejects:        b.MTARejects,

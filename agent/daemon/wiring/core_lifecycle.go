@@ -190,7 +190,7 @@ func (c *Core) followProcessLimit(ctx context.Context) {
 	}
 }
 
-// RereadMTASettings reads the mail server's mynetworks and proxies again, and has flood control reread its limits.
+// RereadMTASettings reads the mail server's trusted hosts and proxies again, and has flood control reread its limits.
 func (c *Core) RereadMTASettings(ctx context.Context) {
 	c.saveRunningServers()
 	c.mtaChanged.Notify()

@@ -408,18 +408,18 @@ func TestOwnDomainIsNotASpamtrap(t *testing.T) {
 	cfg := f.parseConfig("traps: [example.org, unused.example, honeypot@example.org]\n")
 
 	var parserOptions maillog.Options
-	localDomains, err := ApplyLocalDomains(&parserOptions, cfg.Traps, cfg.OwnDomains, nil)
+	localDomains, err := ApplyServerConfig(&parserOptions, cfg.Traps, cfg.OwnDomains, nil)
 	if err != nil {
-		t.Fatalf("ApplyLocalDomains: %v", err)
+		t.Fatalf("ApplyServerConfig: %v", err)
 	}
 	if got := parserOptions.Traps.Len(); got != 2 {
-		t.Errorf("ApplyLocalDomains kept %d traps, want 2", got)
+		t.Errorf("ApplyServerConfig kept %d traps, want 2", got)
 	}
 	if want := []string{"example.org"}; !slices.Equal(parserOptions.Domains, want) {
 		t.Errorf("the parser gets the domains %v, want Postfix's %v", parserOptions.Domains, want)
 	}
 	if want := []string{"example.org"}; !slices.Equal(localDomains, want) {
-		t.Errorf("ApplyLocalDomains removed %v, want %v", localDomains, want)
+		t.Errorf("ApplyServerConfig removed %v, want %v", localDomains, want)
 	}
 }
 

@@ -3,6 +3,7 @@ package allowlist
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -12,12 +13,12 @@ import (
 
 // A domain for which this host accepts mail cannot be a spamtrap, because every host that sends mail to it would be
 // blocked. The `check` command rejects such a config. The agent only ignores the spamtrap and warns, because the domain
-// may have been added to Postfix after the config was checked.
+// may have been added to the mail server after the config was checked.
 
 // TrapHint tells the operator what to do about a local domain that is listed as a spamtrap. It is a format string for
 // the domain.
 const TrapHint = "list individual unused email addresses instead (honeypot@%[1]s), " +
-	"or, if the domain has no mailboxes, remove it from the Postfix config and from own_domains"
+	"or, if the domain has no mailboxes, remove it from the mail server's config and from own_domains"
 
 const localDomainTrapReason = "a local domain cannot be a spamtrap, " +
 	"because every client that sends mail to it would be blocked"
@@ -27,16 +28,24 @@ func OwnDomainTrapMessage(domain string) string {
 	return "traps: " + domain + ": " + localDomainTrapReason
 }
 
-// ApplyLocalDomains gives the parser's options the local domains, and the configured spamtraps without those domains.
-// It returns the domains that it has removed. If Postfix cannot be queried, it uses ownDomains alone and returns the
-// error.
-func ApplyLocalDomains(
+// ApplyServerConfig gives the parser's options the mail server's settings, the local domains, and the configured
+// spamtraps without those domains. It returns the domains that it has removed. If Postfix cannot be queried, it
+// keeps what o has from an earlier query, and returns the error.
+func ApplyServerConfig(
 	o *maillog.Options, traps *maillog.Traps, ownDomains []string, mta mtaconf.Locator,
 ) (removed []string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 
-	o.Domains, _, err = LocalDomains(ctx, mta, ownDomains)
+	domains, _, err := LocalDomains(ctx, mta, ownDomains)
+	settings := mtaconf.ServerSettings(ctx, mta.Options())
+	if err != nil {
+		domains = slices.Compact(slices.Sorted(slices.Values(slices.Concat(domains, o.Domains))))
+		settings.BCCAddresses = o.Server.BCCAddresses
+	}
+
+	o.Domains = domains
+	o.Server = settings
 	o.Traps, removed = traps.WithoutDomains(o.Domains)
 	return removed, err
 }

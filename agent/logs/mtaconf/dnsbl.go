@@ -186,7 +186,7 @@ func onlyWarns(words []string, i int) bool {
 // appendDNSBL parses "ZONE[=FILTER]" and appends it to lists if ZONE is a valid domain.
 func appendDNSBL(lists []DNSBL, text string, weight int) []DNSBL {
 	zone, filter, _ := strings.Cut(text, "=")
-	if !isDomain(resolve.NormalizeName(zone)) {
+	if !IsDomain(resolve.NormalizeName(zone)) {
 		return lists
 	}
 	return append(lists, DNSBL{zone, filter, weight})

@@ -12,7 +12,7 @@ import (
 )
 
 // The domains come from Postfix's parameters, and from the tables and files that those name. Local names, exclusions,
-// addresses and duplicates are omitted, and each table that cannot be read causes a note.
+// addresses and duplicates are omitted, and each table of relay_domains that cannot be read causes a note.
 func TestMailDomainsReadsParametersAndTables(t *testing.T) {
 	dir := t.TempDir()
 	table := filepath.Join(dir, "virtual")
@@ -27,11 +27,13 @@ func TestMailDomainsReadsParametersAndTables(t *testing.T) {
 	must(t, os.WriteFile(table, []byte(tableText), 0o644))
 	must(t, os.WriteFile(list, []byte("l1.example.org\n"), 0o644))
 	postconf := fakeCommand(t, `
+relayed='mysql:/etc/postfix/domains.cf, texthash:`+dir+`/missing static:all'
+[ "$*" = "-x -h relay_domains" ] && echo "$relayed" && exit
 [ "$*" = "-x -h mydestination relay_domains virtual_alias_domains virtual_mailbox_domains" ] || exit 1
 echo 'mx1.example.org, localhost.localdomain, localhost Example.org !no.example.org'
-echo
+echo "$relayed"
 echo 'hash:`+table+` `+list+`'
-echo 'mysql:/etc/postfix/domains.cf, texthash:`+dir+`/missing static:all'`)
+echo ldap:/etc/postfix/mailboxes.cf`)
 
 	domains, notes, err := MailDomains(t.Context(), DiscoverOptions{Postconf: postconf})
 	must(t, err)
@@ -74,7 +76,7 @@ func checkParsedDomains(t *testing.T, list []string, text string) {
 	text = strings.ToLower(text)
 	for i, domain := range list {
 		switch {
-		case !isDomain(domain):
+		case !IsDomain(domain):
 			t.Fatalf("got %q from %q, want only valid domains", domain, text)
 		case slices.Contains(list[:i], domain):
 			t.Fatalf("got %q twice from %q, want it once", domain, text)

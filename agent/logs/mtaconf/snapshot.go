@@ -1,6 +1,7 @@
 package mtaconf
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"iter"
@@ -27,6 +28,7 @@ type Snapshot struct {
 
 	Networks     []netip.Prefix `json:"networks,omitempty"` // the results of MyNetworks
 	NetworkNotes []string       `json:"network_notes,omitempty"`
+	BCCAddresses []string       `json:"bcc_addresses,omitempty"` // see maillog.ServerSettings
 }
 
 // paramDefaults holds the defaults of the parameters that this package queries. The default of mynetworks is the
@@ -34,6 +36,7 @@ type Snapshot struct {
 var paramDefaults = map[string]string{
 	"default_process_limit":      "100",
 	"mydestination":              "$myhostname, localhost.$mydomain, localhost",
+	"myorigin":                   "$myhostname",
 	"postscreen_dnsbl_action":    "ignore",
 	"postscreen_dnsbl_threshold": "1",
 	"postscreen_pre_queue_limit": "$default_process_limit",
@@ -89,6 +92,7 @@ func ReadSnapshot(dir string, readFile func(path string) ([]byte, error)) (*Snap
 
 	mynetworks, _ := s.query([]string{"-x", "-h", "mynetworks"}) // MyNetworks repeats the query for its error
 	s.Networks, s.NetworkNotes = parseNetworks(mynetworks, readFile)
+	s.BCCAddresses = queryBCCAddresses(context.Background(), &DiscoverOptions{Container: s}, readFile)
 	return s, s.copyTables(readFile)
 }
 
@@ -114,7 +118,7 @@ func (s *Snapshot) copyTables(readFile func(path string) ([]byte, error)) error 
 
 		// Alias tables also list email addresses, which the agent does not need.
 		keys := firstWords(string(text))
-		domains := slices.DeleteFunc(keys, func(key string) bool { return !isDomain(resolve.NormalizeName(key)) })
+		domains := slices.DeleteFunc(keys, func(key string) bool { return !IsDomain(resolve.NormalizeName(key)) })
 		s.Domains[path] = domains[:min(len(domains), maxDomains)]
 	}
 	return nil

@@ -30,6 +30,7 @@ func TestSnapshotAnswersAllQueries(t *testing.T) {
 		"/conf/main.cf": "mynetworks = 192.0.2.1\r\n" +
 			"mynetworks = 127.0.0.0/8\n  # comment\n\n\t[fe80::]/10, 203.0.113.0/24\n" +
 			"virtual_mailbox_domains = $config_directory/vhost, proxy:mysql:/conf/sql.cf\n" +
+			"relay_domains = proxy:mysql:/conf/relay.cf\n" +
 			"virtual_alias_maps = texthash:/conf/virtual\n" +
 			"default_process_limit = 40\n" +
 			"postscreen_dnsbl_action = drop\n" +
@@ -134,7 +135,7 @@ func FuzzSnapshot(f *testing.F) {
 		_, _ = QueryProcessLimit(t.Context(), []uint16{25}, opts)
 		CheckOpenRelay(t.Context(), opts)
 		domains, _, _ := MailDomains(t.Context(), opts)
-		if slices.ContainsFunc(domains, func(d string) bool { return !isDomain(d) }) {
+		if slices.ContainsFunc(domains, func(d string) bool { return !IsDomain(d) }) {
 			t.Errorf("MailDomains = %q, want only valid domains", domains)
 		}
 	})

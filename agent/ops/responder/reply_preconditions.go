@@ -136,7 +136,7 @@ func newMXClassifier(ownPrefixes []netip.Prefix, ownAddrs []netip.Addr, peers []
 }
 
 // checkSafety checks that the MTA listens on the given ports outside a container, and then checks the configured
-// domains and those that Postfix reports. It returns either this host's MX name or a risk.
+// domains and those in the mail server's config. It returns either this host's MX name or a risk.
 func (m *mxClassifier) checkSafety(
 	ctx context.Context, resolver allowlist.Resolver, ports []uint16, configuredDomains []string,
 ) (mx localMX, risk string) {
