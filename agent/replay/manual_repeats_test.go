@@ -40,11 +40,10 @@ var repeatClaims = []claim{
 	says(`Each message that a content filter rejects counts, even if the client has sent it before.`,
 		knownSender, loginAs("anna"), adds(inSpam, 5*10, every(time.Second, 5, spamRejected))),
 
-	says(`Sendmail logs the client only after all recipients of a message. Several unknown recipients of one message are
-		therefore a repeat only if the client has tried the same set of recipients before.`,
+	says(`Each unknown recipient of a Sendmail message counts once.`,
 		adds(inDictionary, 3*10, sendmailUnknown("former", "left", "retired")),
 		addsNothing(sendmailUnknown("retired", "former", "left")),
-		adds(inDictionary, 2*10, sendmailUnknown("former", "left"))),
+		adds(inDictionary, 10, sendmailUnknown("former", "left", "moved"))),
 
 	says(`One repeated mistake counts once, however many connections repeat it, unless it is as fast as password
 		guessing. This applies to: - each login name that fails.`,

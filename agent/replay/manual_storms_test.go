@@ -173,7 +173,7 @@ var stormClaims = []claim{
 		branch(sendmailGreylisted("anna"), addsNothing(sendmailUnknown("former"), sendmailUnknown("left")),
 			adds(inDictionary, 10, sendmailUnknown("retired"))),
 		branch(addsNothing(sendmailGreylisted("anna", "former", "left"))),
-		branch(adds(inDictionary, 3*10, sendmailGreylisted("anna", "former", "left", "retired"))),
+		branch(adds(inDictionary, 10, sendmailGreylisted("anna", "former", "left", "retired"))),
 		adds(inDictionary, 10, sendmailGreylisted("unused", "former"))),
 
 	says(`A milter of Sendmail that fails or limits a rate causes no greylisted attempts.`,

@@ -213,7 +213,7 @@ func (e *Engine) countMiss(o *trials.Offence, l *allowance.Ledger) {
 	if l.Hits > 0 { // repeats cost less in a trial, which only a mail queue needs
 		o.IsRepeat = isRepeat
 	}
-	if !isRepeat && u.Recipient != 0 && !o.SameMessage {
+	if !isRepeat && u.Recipient != 0 {
 		u.Misses = 1 // the line may stand for several attempts
 	}
 

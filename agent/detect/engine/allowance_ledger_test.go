@@ -150,7 +150,6 @@ func TestAllowanceUsedByALogLine(t *testing.T) {
 		want  float64
 	}{
 		"attempts for one recipient":   {maillog.Event{User: unseen, Count: 10}, 1},
-		"recipients of one message":    {maillog.Event{User: unseen, Count: 10, SameMessage: true}, 10},
 		"recipients without names":     {maillog.Event{Count: 10}, 10},
 		"repeats":                      {maillog.Event{User: rejectedHere, Count: 20}, 2},
 		"repeats of a miss on a peer":  {maillog.Event{User: rejectedByPeer, Count: 20}, 2},
@@ -188,7 +187,7 @@ func TestBadMailThatWaitedInABlockUsesNoAllowance(t *testing.T) {
 func TestOnlyChargedMissesEndADailyTrial(t *testing.T) {
 	const many = 5 * allowance.Large
 	first, second := nthMiss(1).User, nthMiss(2).User
-	deferrals := maillog.Event{User: second, Count: many, SameMessage: true, Temporary: true}
+	deferrals := maillog.Event{Count: many, Temporary: true}
 	for name, tt := range map[string]struct {
 		event maillog.Event
 		want  trials.Outcome
@@ -201,7 +200,8 @@ func TestOnlyChargedMissesEndADailyTrial(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := newDailyFixture(t, maillog.RelayDenied)
 			f.wait(time.Hour)
-			f.logForLedger(asMiss(maillog.Event{User: first, Count: many, SameMessage: true, HasVerifiedName: true}))
+			f.logForLedger(asMiss(maillog.Event{User: first, HasVerifiedName: true}))
+			f.logForLedger(asMiss(maillog.Event{Count: many - 1, HasVerifiedName: true}))
 			f.wantDaily(trials.Failed)
 
 			f.wait(day - time.Minute)

@@ -110,7 +110,7 @@ func (a attempt) repeats(n int) int {
 func (o *offence) countOnce(a attempt) {
 	if a.isRepeat {
 		o.rule = rules.RepeatedMistake
-	} else if !o.isRecipientList {
+	} else {
 		o.multiplier = 1
 	}
 }

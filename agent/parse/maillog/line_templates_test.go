@@ -241,6 +241,7 @@ var lineTemplates = map[MTA][]lineTemplate{
 		{tag: "sm-mta", msg: "622A1abC012345: to=<@>, relay=mx [192.0.2.99], stat=@"},
 		{tag: "sm-mta", msg: "622A1abC012345: Milter: to=<@>, reject=550 5.1.1 <@>... User unknown"},
 		{tag: "sm-mta", msg: "622A1abC012345: Milter: data, reject=550 5.7.1 @"},
+		{tag: "sm-mta", msg: "622A1abC012345: Milter: cmd=data, reject=451 4.7.1 @"},
 		{tag: "sm-mta", msg: "622A1abC012345: <@>... User unknown"},
 		{
 			tag: "sm-mta",

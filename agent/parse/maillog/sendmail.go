@@ -20,13 +20,13 @@ import (
 // both sides of RELAY, the markers around RELAY must occur only once. If RELAY is the final field, the last occurrence
 // is used and must end the line. In both cases, a line that syslogd may have truncated yields no event.
 //
-// "QUEUEID: <R>... User unknown" has no client address. Such lines are counted in rejectedRecipients until the summary
+// "QUEUEID: <R>... User unknown" has no client address. Such lines are kept in rejectedRecipients until the summary
 // "QUEUEID: from=<S>, ... nrcpts=N, ... relay=RELAY", which Sendmail logs for every MAIL command; see parseFromLine.
 //
 // In "QUEUEID: to=<R>, ... relay=MX [IP], ..., stat=...", the relay is the destination.
 type sendmailParser struct {
 	*commonState
-	rejectedRecipients pendingTable // a rejectionCount for each queue ID
+	rejectedRecipients pendingTable // a rejectionCount for each queue ID; see rejectionKey
 	processLogins      pendingTable // maps a process to its authenticated user, if Options.Outgoing is set
 
 	lastPregreet repeatDetector // see parsePregreet
@@ -52,7 +52,7 @@ func (p *sendmailParser) parse(h *header, e *Event) bool {
 		}
 		return p.parseMessageRuleset(queueID, rest, e)
 	}
-	if !hasID || len(text) < 8 || hasPrefix(text, "STARTTLS=") {
+	if !hasID || hasPrefix(text, "STARTTLS=") {
 		return false
 	}
 
@@ -64,7 +64,7 @@ func (p *sendmailParser) parse(h *header, e *Event) bool {
 		return p.parseFromLine(h, queueID, rest, e)
 	}
 	if rest, ok := cutPrefix(text, "<"); ok {
-		p.parseUnknownUser(h, queueID, rest, e)
+		p.parseRecipientError(h, queueID, rest, e)
 		return false
 	}
 	if rest, ok := cutPrefix(text, "collect: "); ok {
@@ -73,7 +73,12 @@ func (p *sendmailParser) parse(h *header, e *Event) bool {
 	if rest, ok := cutPrefix(text, "Milter: "); ok {
 		return p.parseMilter(h, queueID, rest, e)
 	}
-	return p.parseSessionLine(text, e)
+	if p.parseSessionLine(text, e) {
+		return true
+	}
+
+	p.parseBareError(h, queueID, text, e)
+	return false
 }
 
 // parseSessionLine parses the text after the queue ID in a line that is about a session rather than a message.
@@ -358,9 +363,7 @@ func (p *sendmailParser) parseMessageRuleset(queueID, text []byte, e *Event) boo
 	}
 
 	if hasPrefix(text, "check_rcpt, arg1=<") && p.traps.match(to) {
-		// Only note the spamtrap hit here, without an event. The message's later from= line shows whether the sender is
-		// exempt from spamtraps.
-		p.addRejections(queueID, rejectionCount{trap: true}, e)
+		p.recordTrap(queueID, e)
 	}
 	return true
 }
@@ -401,51 +404,3 @@ func classifySendmailReply(code replyCode, text []byte) Kind {
 	}
 	return Other
 }
-
-// parseUnknownUser parses Sendmail's "<RECIPIENT>... User unknown", starting after the "<". It counts the rejection but
-// yields no event, because the line has no client address.
-//
-// An error: entry in virtusertable replaces the text with the administrator's own. The line has no reply code, so only
-// that text can show a deferral.
-func (p *sendmailParser) parseUnknownUser(h *header, id, b []byte, e *Event) {
-	_, reason, _ := cutLast(b, ">... ")
-	if mentionsUnknownRecipient(reason, !containsFold(reason, "later", "temporar")) {
-		p.countRejectedRecipient(h, id, untilClosingAngle(b), e)
-	}
-}
-
-// countRejectedRecipient records a rejected recipient until the from= line of its message names the client.
-func (p *sendmailParser) countRejectedRecipient(h *header, id, to []byte, e *Event) {
-	rejected := rejectionCount{count: h.repeatCount, trap: p.traps.match(to)}
-	if !rejected.trap {
-		rejected.recipients = p.recipientHash(to)
-		rejected.domain = HashDomain(to)
-	}
-	p.addRejections(id, rejected, e)
-}
-
-// addRejections adds to the rejected recipients of a message.
-func (p *sendmailParser) addRejections(id []byte, added rejectionCount, e *Event) {
-	key := p.queueKey(id)
-	if earlier, ok := p.rejectedRecipients.getRejections(key, e.Time); ok && !earlier.unexplained {
-		added.count = min(added.count+earlier.count, maxRejectionCount)
-		added.trap = added.trap || earlier.trap
-		added.recipients = combineRecipients(earlier.recipients, added.recipients)
-	}
-	p.rejectedRecipients.putRejections(key, added, e.Time)
-}
-
-// combineRecipients adds a recipient's hash to that of the earlier recipients of a message. The result is noName if
-// either is unknown. The hash of several recipients ignores their order, and its low 32 bits are 0.
-func combineRecipients(earlier, next uint64) uint64 {
-	switch {
-	case earlier == noName || next == noName:
-		return noName
-	case earlier == next:
-		return next
-	}
-	return (earlier>>32 + next>>32) << 32 // the sum of the upper halves
-}
-
-// isRecipientList reports whether a result of combineRecipients stands for several recipients.
-func isRecipientList(hash uint64) bool { return hash != 0 && uint32(hash) == 0 }

@@ -1,0 +1,141 @@
+package maillog
+
+// Sendmail logs a rejected or deferred recipient without its client. This file keeps such recipients until the from=
+// line of their message names the client, and then produces an event for each of them.
+
+// These limits apply to one message.
+const (
+	// maxNamedRejections is the number of unknown recipients whose names are kept. Further ones are only counted.
+	maxNamedRejections = 1000
+	// maxDeferredRecipients is the number of recipients that a server must accept (RFC 5321).
+	maxDeferredRecipients = 100
+)
+
+// rejectionKey returns the key in sendmailParser.rejectedRecipients of a message's unknown recipient. That of the first
+// recipient is the message's own key, whose entry also has the count. Unlike a list in that entry, the further entries
+// are saved across restarts, and are subject to the limit of the table.
+func rejectionKey(messageKey uint64, position int) uint64 { return messageKey + uint64(position) }
+
+// countRejectedRecipient records an unknown recipient. to is nil if the line does not name it.
+func (p *sendmailParser) countRejectedRecipient(h *header, queueID, to []byte, e *Event) {
+	added := rejectionCount{trap: p.traps.match(to)}
+	if !added.trap {
+		added.recipient = p.recipientHash(to)
+		added.domain = HashDomain(to)
+	}
+
+	key := p.queueKey(queueID)
+	rejected := p.rejectionsOf(key, e)
+	if rejected.count == 0 {
+		rejected.recipient = added.recipient
+		rejected.domain = added.domain
+	}
+
+	total := min(rejected.count+h.repeatCount, maxRejectionCount)
+	for i := max(1, rejected.count); i < min(total, maxNamedRejections); i++ {
+		p.rejectedRecipients.putRejections(rejectionKey(key, i), added, e.Time)
+	}
+	rejected.count = total
+	rejected.trap = rejected.trap || added.trap
+	p.rejectedRecipients.putRejections(key, rejected, e.Time)
+}
+
+// recordTrap records that a rule has rejected a spamtrap. The from= line shows whether the sender is exempt.
+func (p *sendmailParser) recordTrap(queueID []byte, e *Event) {
+	key := p.queueKey(queueID)
+	rejected := p.rejectionsOf(key, e)
+	rejected.trap = true
+	p.rejectedRecipients.putRejections(key, rejected, e.Time)
+}
+
+// rejectionsOf returns the unknown recipients and spamtraps of a message so far.
+func (p *sendmailParser) rejectionsOf(key uint64, e *Event) rejectionCount {
+	rejected, _ := p.rejectedRecipients.getRejections(key, e.Time)
+	if rejected.unexplained {
+		return rejectionCount{}
+	}
+	return rejected
+}
+
+// takeRejections removes the rejections of a message. It returns their summary, and each unknown recipient in the order
+// of the log. Those without a name come last, as one item.
+func (p *sendmailParser) takeRejections(key uint64, e *Event) (summary rejectionCount, unknown []rejectionCount) {
+	summary, _ = p.rejectedRecipients.getRejections(key, e.Time)
+	p.rejectedRecipients.remove(key)
+
+	for i := range min(summary.count, maxNamedRejections) {
+		r := summary
+		if i > 0 {
+			r, _ = p.rejectedRecipients.getRejections(rejectionKey(key, i), e.Time)
+			p.rejectedRecipients.remove(rejectionKey(key, i))
+		}
+		if r.recipient != noName {
+			unknown = append(unknown, rejectionCount{count: 1, recipient: r.recipient, domain: r.domain})
+		}
+	}
+
+	if unnamed := summary.count - len(unknown); unnamed > 0 {
+		unknown = append(unknown, rejectionCount{count: unnamed})
+	}
+	return summary, unknown
+}
+
+// mergeRejections returns one item that stands for all unknown recipients. It has a name only if all have the same.
+func mergeRejections(unknown []rejectionCount) rejectionCount {
+	merged := unknown[0]
+	for _, r := range unknown[1:] {
+		merged.count += r.count
+		if r.recipient != merged.recipient {
+			merged.recipient = noName
+		}
+	}
+	return merged
+}
+
+// fillEvent makes e, which has the client of the message, the UnknownRecipient event for r.
+func (r rejectionCount) fillEvent(isBounce bool, e *Event) {
+	e.Kind = UnknownRecipient
+	e.Count = r.count
+	e.AutomatedSender = isBounce
+	e.User = r.recipient
+	e.UnknownDomain = r.domain
+}
+
+// recordDeferral records a recipient that a milter has deferred, as in Event.OrigRecipient. noName stands for the DATA
+// command, and so for all accepted recipients.
+func (p *sendmailParser) recordDeferral(queueID []byte, recipient uint64) {
+	if !p.holder.enabled {
+		return
+	}
+
+	recipients := p.deferredRecipients.Touch(p.queueKey(queueID), maxSessions)
+	if len(*recipients) < maxDeferredRecipients {
+		*recipients = append(*recipients, recipient)
+	}
+}
+
+// emitDeferrals makes an event due for each deferred recipient of a message, and reports whether there was one. Its
+// kind is Other, because a milter also defers if it fails or limits a rate. client is an event with the client of the
+// message.
+func (p *sendmailParser) emitDeferrals(key uint64, accepted int, client Event) bool {
+	recipients := p.deferredRecipients.Get(key)
+	if recipients == nil {
+		return false
+	}
+
+	isDataDeferred := false
+	for _, recipient := range *recipients {
+		deferral := client
+		deferral.Kind = Other
+		deferral.Fault = ServerFault
+		deferral.Temporary = true
+		deferral.OrigRecipient = recipient
+		if recipient == noName && !isDataDeferred { // a client can repeat the command
+			deferral.DeferredRecipients = uint16(min(accepted, maxUnnamedRecipients))
+			isDataDeferred = true
+		}
+		p.holder.addDue(&deferral, p.currentLine)
+	}
+	p.deferredRecipients.Delete(key)
+	return true
+}
