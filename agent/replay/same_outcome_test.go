@@ -103,6 +103,7 @@ func (s *mailSite) receiveFromPartners(n int, pause time.Duration) {
 // These functions say whether a server can play a scenario.
 func anyServer(*mailServer) bool              { return true }
 func allowsManyRejections(s *mailServer) bool { return s.maxRejections == 0 }
+func withLargeMailing(s *mailServer) bool     { return allowsManyRejections(s) && !s.hidesName }
 func withGreylisting(s *mailServer) bool      { return s.logsGreylisting }
 func withDeferredMessages(s *mailServer) bool { return s.logsDeferredMessage }
 func withLargeGreylisting(s *mailServer) bool { return withGreylisting(s) && allowsManyRejections(s) }
@@ -116,10 +117,10 @@ type clientScenario struct {
 
 // senderScenarios are played by a client with a verified name, which must not be blocked.
 var senderScenarios = []clientScenario{
-	{"one message to 50 valid and 12 stale addresses", allowsManyRejections, func(s *mailSite) {
+	{"one message to 50 valid and 12 stale addresses", withLargeMailing, func(s *mailSite) {
 		s.send(interleave(mailboxes(0, 50), s.unknownNames(12))...)
 	}},
-	{"one message whose 12 stale addresses come first", allowsManyRejections, func(s *mailSite) {
+	{"one message whose 12 stale addresses come first", withLargeMailing, func(s *mailSite) {
 		s.send(slices.Concat(s.unknownNames(12), mailboxes(0, 50))...)
 	}},
 	{"12 messages, each to 20 valid and 3 stale addresses", anyServer, func(s *mailSite) {

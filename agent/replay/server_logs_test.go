@@ -81,6 +81,8 @@ type mailServer struct {
 	logsDeferredMessage bool
 	// logsGreylisting is set if the log names a greylisted recipient.
 	logsGreylisting bool
+	// hidesName is set if the log does not show the client's verified name before its message has arrived.
+	hidesName bool
 }
 
 var mailServers = []mailServer{
@@ -88,7 +90,7 @@ var mailServers = []mailServer{
 	{name: "Exim", write: writeEximLog, logsGreylisting: true, logsDeferredMessage: true},
 	{name: "Sendmail", write: writeSendmailLog, logsGreylisting: true, logsDeferredMessage: true},
 	{name: "OpenSMTPD", write: writeOpenSMTPDLog, logsGreylisting: true},
-	{name: "Courier", write: writeCourierLog, logsGreylisting: true},
+	{name: "Courier", write: writeCourierLog, logsGreylisting: true, hidesName: true},
 	{name: "maddy", write: writeMaddyLog},
 	{name: "Stalwart", write: writeStalwartLog, logsGreylisting: true, maxRejections: 5},
 }
