@@ -90,7 +90,7 @@ func TestBlockStatsCountOnlyEventsOnBlockedPorts(t *testing.T) {
 				t.Errorf("the block has the usage %+v, want %+v", b.usageCounts, want)
 			}
 			wantText(t, out, "5 logins, 4 authenticated messages",
-				"2 other offences, successful logins for about 2 accounts)")
+				"2 other offences, successful logins for about 1 account)") // user0, with and without a domain
 		})
 	}
 }

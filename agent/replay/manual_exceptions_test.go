@@ -267,13 +267,6 @@ var exemptionClaims = []claim{
 		branch(elapse(63*time.Hour), exemptBy(engine.GateOthers, atOnce(30, newLoginName))),
 		elapse(129*time.Hour), notExempt(atOnce(30, newLoginName))),
 
-	says(`The counts are approximate, so a client may need a few more names than the table says.`,
-		// The hashes of five users collide for about one client in seven.
-		fromEach("198.18.%d.1", 210, atOnce(5, loginAs(anyNew)), atOnce(14, newLoginName)),
-		check(func(l *manualLog) string {
-			if n := len(l.replayed().blocks); n < 20 || n > 40 {
-				return fmt.Sprintf("got %d blocks for 210 clients, want about 30", n)
-			}
-			return ""
-		})),
+	says(`Five users are enough, whatever their names.`,
+		fromEach("198.18.%d.1", 210, atOnce(5, loginAs(anyNew)), atOnce(14, newLoginName)), hasBlocks(0)),
 }
