@@ -422,6 +422,7 @@ func (p *platform) runBackupMX(t *testing.T, ownDomains string) {
 	})
 	r.expectNoBlockEntry("after the attack", backup)
 	mustSucceed(t, p.send(r, platformMessage{client: backup, to: "user2", body: "hello"}))
+	r.awaitQuietLog() // a content filter may still be passing the message on
 }
 
 // awaitQuietLog returns the mail log once it has not grown for two seconds.
