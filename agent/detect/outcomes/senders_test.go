@@ -14,6 +14,9 @@ type batch struct {
 	recipients []string
 	pace       time.Duration
 	newPolicy  func() policy // nil if the server defers nothing
+	// hasFollowUp adds a good message a minute after the batch. Held rejections can cause a block after the batch's
+	// last message, and only a client that connects again gets the trial that ends it.
+	hasFollowUp bool
 }
 
 func (b batch) run(w *world) {
@@ -28,6 +31,11 @@ func (b batch) run(w *world) {
 			m.reject = asUnknown
 		}
 		q.send(m)
+	}
+
+	if b.hasFollowUp {
+		w.sleep(time.Minute)
+		q.send(message{recipient: user(2)})
 	}
 }
 
@@ -298,6 +306,7 @@ func monitors() (list []scenario) {
 func backlogs(n, mailboxes int, servers ...server) (list []scenario) {
 	for _, server := range servers {
 		b := batch{server: server, recipients: append(recipients(n, mailboxes, invented), user(1)), pace: time.Second}
+		b.hasFollowUp = true
 		list = append(list,
 			scenario{name: server.name + ", new", run: b.run},
 			scenario{name: server.name + ", known", before: asPartner, run: b.run})
