@@ -39,6 +39,7 @@ func TestRealQueueDeliversExactlyOnce(t *testing.T) {
 			Stale:    12,
 			Valid:    3,
 			Layout:   delivery.OneMessage,
+			Nameless: true,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

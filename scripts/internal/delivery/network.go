@@ -82,7 +82,10 @@ func (r *rig) serveDNS(ctx context.Context) error {
 		addrType = "AAAA"
 	}
 
-	zone := harness.VerifiedName(r.senderAddr(), senderName)
+	zone := ""
+	if !r.Nameless {
+		zone = harness.VerifiedName(r.senderAddr(), senderName)
+	}
 	for i := range r.topology.MX {
 		zone += fmt.Sprintf("example.org MX %d %s\n%[2]s %s %s\n", 10*(i+1), mxName(i), addrType, r.mxAddr(i).Addr())
 	}
