@@ -46,8 +46,8 @@ func sendmailFiles(o Options) (map[string]string, error) {
 		"conf/sendmail.mc": `divert(0)dnl
 OSTYPE(` + "`debian')dnl" + `
 DOMAIN(` + "`debian-mta')dnl" + `
-define(` + "`LOCAL_MAILER_PATH', `/usr/bin/tee')dnl" + `
-define(` + "`LOCAL_MAILER_ARGS', `tee /dev/null')dnl" + `
+define(` + "`LOCAL_MAILER_PATH', `/bin/sh')dnl" + `
+define(` + "`LOCAL_MAILER_ARGS', `sh -c cat $u')dnl" + `
 define(` + "`confDOMAIN_NAME', `" + o.Hostname + "')dnl" + `
 define(` + "`confDONT_PROBE_INTERFACES', `true')dnl" + `
 define(` + "`confTO_IDENT', `0')dnl" + `
