@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -68,6 +69,9 @@ func otherServersDomains(ctx context.Context, o *DiscoverOptions) []string {
 	return slices.Concat(local, relayed, sendmailDomains(o), courierDomains(o), openSMTPD)
 }
 
+// backupFilePattern matches the names that Courier's makedat skips in a directory.
+var backupFilePattern = regexp.MustCompile(`(~|\.dpkg-[a-z]*)$`)
+
 // readLines returns the lines of a file, or of all files in a directory, without comments and empty lines. ok is false
 // if some could not be read.
 func (o *DiscoverOptions) readLines(path string) (lines []string, ok bool) {
@@ -75,7 +79,9 @@ func (o *DiscoverOptions) readLines(path string) (lines []string, ok bool) {
 	if entries, err := os.ReadDir(paths[0]); err == nil {
 		paths = nil
 		for _, entry := range entries[:min(len(entries), maxDomains)] {
-			paths = append(paths, filepath.Join(o.underRoot(path), entry.Name()))
+			if !entry.IsDir() && !backupFilePattern.MatchString(entry.Name()) {
+				paths = append(paths, filepath.Join(o.underRoot(path), entry.Name()))
+			}
 		}
 	}
 

@@ -104,6 +104,7 @@ match !from src 203.0.113.0/24 for any action "relay"`,
 		host.Running = Servers{server}
 
 		domains, _, _ := MailDomains(t.Context(), host)
+		slices.Sort(domains)
 		if want := []string{"a.example", "b.example", "c.example"}; !slices.Equal(domains, want) {
 			t.Errorf("%v: got the domains %q, want %q", server, domains, want)
 		}
@@ -131,5 +132,48 @@ func TestBCCAddressesOfContainer(t *testing.T) {
 	got := ServerSettings(t.Context(), DiscoverOptions{Container: snapshot}).BCCAddresses
 	if want := []string{"all@example.net", "archive@mx.example.org", "late@example.org"}; !slices.Equal(got, want) {
 		t.Errorf("got the BCC addresses %q, want %q", got, want)
+	}
+}
+
+func TestLessCommonListsOfEachServer(t *testing.T) {
+	for server, files := range map[maillog.MTA]map[string]string{
+		maillog.Sendmail: {
+			"/etc/mail/sendmail.cf": "C{w}a.example\nC{VirtHost}b.example\nCR$={VirtHost}\nC{R}192.0.2.1 c.example\n" +
+				"FR-o /etc/mail/relay-domains %[^\\#]\nKaccess cdb -T<TMPF> /etc/mail/access.cdb\n",
+			"/etc/mail/relay-domains": "d.example\n",
+			"/etc/mail/access": "To:e.example RELAY\nf.example RELAY\n192.0.2.2 RELAY\nTo:x.example REJECT\n" +
+				"From:x.example RELAY\nConnect:x.example RELAY\nx.example OK\n198.51.100 REJECT\n",
+		},
+		maillog.Courier: {
+			"/etc/courier/locals":                      "a.example\nb.example\nc.example\n",
+			"/etc/courier/hosteddomains/site":          "d.example\ne.example\nf.example\n",
+			"/etc/courier/hosteddomains/site~":         "x.example\n",
+			"/etc/courier/smtpaccess/site":             "192.0.2.1\tallow,RELAYCLIENT\n192.0.2.2\tallow,RELAYCLIENT=\n",
+			"/etc/courier/smtpaccess/site~":            "198.51.100.1\tallow,RELAYCLIENT\n",
+			"/etc/courier/smtpaccess/site.dpkg-old":    "198.51.100.2\tallow,RELAYCLIENT\n",
+			"/etc/courier/smtpaccess/old/subdirectory": "198.51.100.3\tallow,RELAYCLIENT\n",
+		},
+		maillog.OpenSMTPD: {
+			"/etc/smtpd/smtpd.conf": `table domains { a.example, b.example, c.example, d.example, e.example }
+match from any for domain <domains> rcpt-to <users> action "local"
+match from any rcpt-to <users> for domain f.example action "relay"
+match from any for domain x.example rcpt-to <former> reject
+match from any auth for domain x.example action "relay"
+match from src 198.51.100.1 for any rcpt-to <partners> action "relay"
+match from src { 192.0.2.1, 192.0.2.2 } for any action "relay"`,
+		},
+	} {
+		host := hostWithFiles(t, files)
+		host.Running = Servers{server}
+
+		domains, _, _ := MailDomains(t.Context(), host)
+		const wantDomains = "a.example b.example c.example d.example e.example f.example"
+		if got := strings.Join(slices.Sorted(slices.Values(domains)), " "); got != wantDomains {
+			t.Errorf("%v: got the domains %q, want %q", server, got, wantDomains)
+		}
+		hosts, _ := RelayHosts(t.Context(), host)
+		if got, want := joinRelayHosts(hosts), "192.0.2.1/32 192.0.2.2/32"; got != want {
+			t.Errorf("%v: got the relay hosts %q, want %q", server, got, want)
+		}
 	}
 }
