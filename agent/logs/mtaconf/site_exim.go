@@ -189,14 +189,14 @@ func (r *eximListReader) domains(ctx context.Context, name string) (domains []st
 	isComplete = r.walk(ctx, name, func(item eximItem) bool {
 		names, isKnown := r.domainNames(ctx, item.pattern)
 		for _, name := range names {
-			name = strings.ToLower(name)
+			lowerName := strings.ToLower(name) // name may be a regular expression, in which case matters
 			excludes := func(pattern string) bool {
 				suffix, isWildcard := strings.CutPrefix(pattern, "*")
-				return pattern == name || isWildcard && strings.HasSuffix(name, suffix)
+				return pattern == lowerName || isWildcard && strings.HasSuffix(lowerName, suffix)
 			}
 
 			if item.isExcluded {
-				exclusions = append(exclusions, name)
+				exclusions = append(exclusions, lowerName)
 			} else if !slices.ContainsFunc(exclusions, excludes) {
 				domains = append(domains, name)
 			}
@@ -214,10 +214,14 @@ func (r *eximListReader) domainNames(ctx context.Context, pattern string) (names
 	case pattern == "@", pattern == "$primary_hostname":
 		return eximValue(ctx, r.opts, "primary_hostname"), true
 	case strings.Contains(pattern, ";"):
-		return r.lookupKeys(pattern, "lsearch", "partial-lsearch", "dsearch")
+		keys, ok := r.lookupKeys(pattern, "lsearch", "lsearch*", "partial-lsearch", "wildlsearch", "nwildlsearch", "dsearch")
+		return keys, ok && !slices.ContainsFunc(keys, isEximPattern)
 	}
-	return []string{pattern}, !strings.ContainsAny(pattern, `^@$/\`)
+	return []string{pattern}, !isEximPattern(pattern)
 }
+
+// isEximPattern reports whether an item is more than a name or a wildcard.
+func isEximPattern(item string) bool { return strings.ContainsAny(item, `^@$/\`) }
 
 // eximValue returns the items of a main option or named list, without expanding the named lists in it.
 func eximValue(ctx context.Context, o *DiscoverOptions, name string) []string {

@@ -28,7 +28,10 @@ type Snapshot struct {
 
 	Networks     []netip.Prefix `json:"networks,omitempty"` // the results of MyNetworks
 	NetworkNotes []string       `json:"network_notes,omitempty"`
-	BCCAddresses []string       `json:"bcc_addresses,omitempty"` // see maillog.ServerSettings
+
+	// These are the values for maillog.ServerSettings.
+	BCCAddresses   []string `json:"bcc_addresses,omitempty"`
+	DomainPatterns []string `json:"domain_patterns,omitempty"`
 }
 
 // paramDefaults holds the defaults of the parameters that this package queries. The default of mynetworks is the
@@ -92,7 +95,10 @@ func ReadSnapshot(dir string, readFile func(path string) ([]byte, error)) (*Snap
 
 	mynetworks, _ := s.query([]string{"-x", "-h", "mynetworks"}) // MyNetworks repeats the query for its error
 	s.Networks, s.NetworkNotes = parseNetworks(mynetworks, readFile)
-	s.BCCAddresses = queryBCCAddresses(context.Background(), &DiscoverOptions{Container: s}, readFile)
+
+	opts := &DiscoverOptions{Container: s}
+	s.BCCAddresses = queryBCCAddresses(context.Background(), opts, readFile)
+	s.DomainPatterns = postfixDomainPatterns(context.Background(), opts, readFile)
 	return s, s.copyTables(readFile)
 }
 
