@@ -37,7 +37,8 @@ func (r *replay) applyLearnedDomains(ctx context.Context) {
 	defer cancel()
 	go cancelIfUnreachable(ctx, r.opts.resolver, cancel)
 	domains := slices.Sorted(maps.Keys(r.learnedDomains))
-	rules, _ := allowlist.MXRules(allowlist.LookUpLearnedMXs(ctx, r.opts.resolver, domains, nil))
+	mxs, _ := allowlist.LookUpLearnedMXs(ctx, r.opts.resolver, domains, nil)
+	rules, _ := allowlist.MXRules(mxs)
 
 	r.blocks = slices.DeleteFunc(r.blocks, func(b *simulatedBlock) bool {
 		i := slices.IndexFunc(rules, func(rule block.Never) bool { return rule.Prefix.Contains(b.source) })

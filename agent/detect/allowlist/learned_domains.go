@@ -27,7 +27,7 @@ const (
 	learnedDomainsKey = "learned_domains" // key of OwnMXs.learned in the state file
 )
 
-// Learn records that inbound mail for a domain was delivered to a mailbox at the given time. It does not block.
+// Learn records that inbound mail for a domain was delivered at the given time. It does not block.
 func (o *OwnMXs) Learn(domain string, at time.Time) {
 	domain = resolve.NormalizeName(domain)
 	if now := time.Now(); at.After(now) {
@@ -75,14 +75,28 @@ func (o *OwnMXs) updateLearned(named []string) (current, expired []string) {
 	return slices.Sorted(maps.Keys(learned)), expired
 }
 
-// LookUpLearnedMXs is like LookUpMXs for learned domains. It omits those without an MX record, because a site that
-// accepts mail for all its subdomains may let others choose their addresses.
+// forget removes learned domains. The next refresh saves the others.
+func (o *OwnMXs) forget(domains []string) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for _, domain := range domains {
+		delete(o.learned, domain)
+		o.learnedUnsaved = true
+	}
+}
+
+// LookUpLearnedMXs is like LookUpMXs for learned domains. It omits those without an MX record, and returns their names.
+// A site that accepts mail for all its subdomains lets any client name such domains, and may let others choose their
+// addresses.
 func LookUpLearnedMXs(
 	ctx context.Context, r Resolver, domains []string, previous map[string][]netip.Addr,
-) map[string][]netip.Addr {
+) (current map[string][]netip.Addr, withoutMX []string) {
 	current, answers, _ := LookUpMXs(ctx, r, domains, previous)
-	maps.DeleteFunc(current, func(domain string, _ []netip.Addr) bool {
-		return errors.Is(answers[domain].doubt, errNoMX)
-	})
-	return current
+	for domain, answer := range answers {
+		if errors.Is(answer.doubt, errNoMX) {
+			delete(current, domain)
+			withoutMX = append(withoutMX, domain)
+		}
+	}
+	return current, withoutMX
 }

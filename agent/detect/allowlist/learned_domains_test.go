@@ -27,6 +27,10 @@ func TestLearnedDomainsSurviveRestartAndExpire(t *testing.T) {
 		t.Errorf("got the answers %v, so a learned domain can be direct", answers)
 	}
 
+	if _, ok := mxs.learned["pc.example.org"]; ok {
+		t.Error("a domain without an MX record is kept")
+	}
+
 	f.restart()
 	mxs = NewOwnMXs(nil, locate, f.dns, f.state, func() {}, discard)
 	mxs.Refresh(t.Context())
