@@ -50,7 +50,8 @@ func TestReplayExemptsMXsOfLearnedDomains(t *testing.T) {
 }
 
 func TestRejectionsForParkedDomainsAreNoRelayProbes(t *testing.T) {
-	const parked = "p0.example : p1.example : p2.example : p3.example : p4.example : p5.example : p6.example : p7.example"
+	const parked = "p0.example : p1.example : p2.example : p3.example : " +
+		"p4.example : p5.example : p6.example : p7.example"
 	for domains, wantBlocks := range map[string]int{"example.org : " + parked: 0, "example.org": 1} {
 		h := newTestHost(t)
 		h.writeFile("exim4", "#!/bin/sh\necho 'domainlist local_domains = "+domains+"'\n")

@@ -24,7 +24,8 @@ func containerWithFiles(t *testing.T, files map[string]string) DiscoverOptions {
 }
 
 func matchesForeignDomain(settings maillog.ServerSettings) bool {
-	return slices.ContainsFunc(settings.DomainPatterns, func(p *regexp.Regexp) bool { return p.MatchString("Foreign.com") })
+	matches := func(p *regexp.Regexp) bool { return p.MatchString("Foreign.com") }
+	return slices.ContainsFunc(settings.DomainPatterns, matches)
 }
 
 func TestDomainPatternsOfPostfix(t *testing.T) {

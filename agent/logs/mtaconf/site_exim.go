@@ -214,7 +214,8 @@ func (r *eximListReader) domainNames(ctx context.Context, pattern string) (names
 	case pattern == "@", pattern == "$primary_hostname":
 		return eximValue(ctx, r.opts, "primary_hostname"), true
 	case strings.Contains(pattern, ";"):
-		keys, ok := r.lookupKeys(pattern, "lsearch", "lsearch*", "partial-lsearch", "wildlsearch", "nwildlsearch", "dsearch")
+		keys, ok := r.lookupKeys(pattern,
+			"lsearch", "lsearch*", "partial-lsearch", "wildlsearch", "nwildlsearch", "dsearch")
 		return keys, ok && !slices.ContainsFunc(keys, isEximPattern)
 	}
 	return []string{pattern}, !isEximPattern(pattern)
