@@ -86,7 +86,7 @@ func (p *opensmtpdParser) parseDeliveryResult(fields []byte, e *Event) bool {
 			inbound := *message
 			inbound.submission = false // it may be set for any message; senderKind shows those of users
 			p.recordDelivery(&inbound, to, Completed)
-			p.reportLocalDomain(message, to, e.Time)
+			p.reportLocalDomain(message, untilClosingAngle(textAfter(fields, "> rcpt=<")), e.Time)
 		}
 	case hasPrefix(status, "TempFail"):
 		result = Deferred
