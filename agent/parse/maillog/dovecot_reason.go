@@ -33,7 +33,7 @@ func classifyLoginEnd(msg, head, user []byte) loginEnd {
 	switch {
 	case end.kind != AuthFailure && containsAny(head, "Too many invalid commands", "Too many bad commands"):
 		return loginEnd{kind: TooManyErrors}
-	case end.kind == LostConnection && containsFold(head, "auth process broken"):
+	case end.kind == LostConnection && containsFold(head, "auth process broken", "tls initialization failed"):
 		end.fault = ServerFault
 	}
 	return end

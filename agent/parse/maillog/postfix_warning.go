@@ -17,9 +17,8 @@ var smtpdWarnings = []struct {
 	kind      Kind
 }{
 	{"non-SMTP command from ", ":", ProtocolError},
-	{"Illegal address syntax from ", " ", Other}, // probably a mistyped address, so not an offence
-	{"Wrapper-mode request dropped from ", " ", LostConnection},
-	{"Refusing STARTTLS request from ", " ", Other}, // TLS is broken on the local server
+	{"Illegal address syntax from ", " ", Other},    // probably a mistyped address, so not an offence
+	{"Refusing STARTTLS request from ", " ", Other}, // the rate limit has its own line
 	{"Refusing TLS service request from ", " ", Other},
 }
 
@@ -29,6 +28,15 @@ func (p *postfixParser) parseWarning(h *header, text []byte, e *Event) bool {
 		if client, ok := cutPrefix(text, warning.prefix); ok {
 			return parseDelimitedClient(warning.kind, client, warning.delimiter, e)
 		}
+	}
+
+	if isTLSSetupError(text) {
+		*p.tlsDisabledAt.Touch(p.serviceKey(h), maxSessions) = e.Time.Unix()
+		return false
+	}
+	if client, ok := cutPrefix(text, "Wrapper-mode request dropped from "); ok { // smtpd could not set up TLS
+		e.Fault = ServerFault
+		return parseDelimitedClient(Other, client, " ", e)
 	}
 
 	if rest, ok := cutPrefix(text, "hostname "); ok {
