@@ -166,3 +166,32 @@ func TestClientCannotFakePassdbOutage(t *testing.T) {
 		runHeldCases(t, []heldCase{{line, benCounts + "2", []timedLine{{0, line}, {2, benFails}}}})
 	}
 }
+
+func TestBrokenSecondPassdbExcusesBoundedGuesses(t *testing.T) {
+	const attempts = 300
+
+	for _, err := range []string{sqlError, ldapError} {
+		for _, tt := range []struct {
+			name        string
+			logsInAfter func(attempt int) bool
+			want        int
+		}{
+			{"no login succeeds", func(int) bool { return false }, 0},
+			{"logins succeed", func(i int) bool { return i%20 == 0 }, attempts - 1 - maxExcusedBesideLogins},
+			{"a login succeeds near the end", func(i int) bool { return i == attempts-50 }, 0},
+		} {
+			lines := []timedLine{{0, otherLogsIn}}
+			for i := range attempts {
+				start := 60 * (i + 1)
+				lines = append(lines, timedLine{start, err}, timedLine{start + 2, annaFails})
+				if tt.logsInAfter(i) {
+					lines = append(lines, timedLine{start + 30, otherLogsIn})
+				}
+			}
+
+			if got := len(strings.Fields(heldOffences(lines))); got != tt.want {
+				t.Errorf("%s beside %q: %d failures count, want %d", tt.name, err, got, tt.want)
+			}
+		}
+	}
+}

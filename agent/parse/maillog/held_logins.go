@@ -233,6 +233,7 @@ func (holder *eventHolder) dropBackendFailures(client netip.Addr, name nameKey) 
 func (holder *eventHolder) observeSuccess(h *header, e *Event) {
 	name := holder.nameKey(e.Login)
 	holder.recordLogin(e, name)
+	holder.logins.outages.lastLoginAt = e.Time.Unix()
 	holder.logins.outages.observeCheckedPassword(e.Time.Unix())
 	holder.dropBackendFailures(e.Source, name)
 	if holder.queue.isEmpty() {

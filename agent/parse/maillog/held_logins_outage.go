@@ -19,7 +19,9 @@ import (
 //     Dovecot logs a missing file only when its auth process starts.
 //
 // With several databases, the others may reject the name during the outage. That is excused too, unless one reports a
-// password mismatch, which shows that the guess was checked.
+// password mismatch, which shows that the guess was checked. Dovecot logs a mismatch only with auth_verbose, so a
+// database that stays broken would hide all guesses at the accounts of the others. Once a login has succeeded despite
+// the errors, a client is therefore excused only maxExcusedBesideLogins more times.
 
 const (
 	// errorSeconds is the longest time between Dovecot's error and the server's report of the failed login.
@@ -30,6 +32,9 @@ const (
 	// optionalFileMemorySeconds is the time without errors after which a file is required again. It may have been
 	// unreadable only for a moment.
 	optionalFileMemorySeconds = 24 * 3600
+
+	// maxExcusedBesideLogins is chosen. It lets an office whose accounts are in the broken database retry for a while.
+	maxExcusedBesideLogins = 100
 
 	maxFailedFiles        = 16
 	maxUncheckedPerClient = 256 // allows for an office whose clients all log in at once
@@ -42,6 +47,30 @@ type passdbOutages struct {
 	file        outage
 	failedFiles recent.LRU[uint64, failedFile]           // by the hash of the path
 	unchecked   recent.LRU[netip.Addr, []uncheckedLogin] // oldest first
+	excused     recent.LRU[netip.Addr, excusedFailures]  // at most maxLoginSources
+	lastLoginAt int64                                    // Unix time of the last successful login of any client
+}
+
+// excusedFailures describes the excused failures of a client, until it has had none for recentLoginSeconds.
+type excusedFailures struct {
+	firstAt, lastAt int64 // Unix times
+	besideLogins    int   // failures since the first successful login, of any client, after firstAt
+}
+
+// allowExcuse records n failures of the source of e that an error explains, and reports whether they are excused.
+func (o *passdbOutages) allowExcuse(n int, e *Event) bool {
+	at := e.Time.Unix()
+	failures := o.excused.Touch(e.Source, maxLoginSources)
+	if !isWithin(recentLoginSeconds, failures.lastAt, at) {
+		*failures = excusedFailures{firstAt: at}
+	}
+	failures.lastAt = at
+
+	// The log of the logins may be read ahead of this one, so that it already has those after the outage.
+	if failures.firstAt < o.lastLoginAt && o.lastLoginAt <= at {
+		failures.besideLogins += n
+	}
+	return failures.besideLogins <= maxExcusedBesideLogins
 }
 
 // An outage is a period in which all failed logins are excused, in Unix time. It is kept after its end, because the
@@ -204,15 +233,16 @@ func (holder *eventHolder) excusesBackendFailure(h *header, e *Event) bool {
 // none remain.
 func (holder *eventHolder) excuseServerFailure(e *Event) bool {
 	name := holder.nameKey(e.Login)
-	if name.isUnknown() && e.User != noName {
-		return holder.logins.outages.isInOutage(e) // the name is too long for any account
+	outages := &holder.logins.outages
+	if name.isUnknown() && e.User != noName { // the name is too long for any account
+		return outages.isInOutage(e) && outages.allowExcuse(e.Count, e)
 	}
 
 	excused := holder.takeUnchecked(name, e)
-	if holder.logins.outages.isInOutage(e) {
+	if outages.isInOutage(e) {
 		excused = e.Count
 	}
-	if excused == 0 || holder.hasHeldMismatch(e.Source, name) {
+	if excused == 0 || holder.hasHeldMismatch(e.Source, name) || !outages.allowExcuse(excused, e) {
 		return false
 	}
 
