@@ -366,6 +366,11 @@ func (p *dovecotParser) parseAuthResult(h *header, user, reason []byte, e *Event
 
 	// Only a rejection of the credentials counts, not a failure of the database.
 	pamReason, isFromPAM := cutPrefix(reason, "pam_authenticate() failed: ")
+	if isFromPAM && hasAnyPrefix(pamReason, pamLookupErrors...) {
+		p.setUnchecked(user, databaseError, e)
+		return true
+	}
+
 	isRejectedByPAM := isFromPAM && hasAnyPrefix(pamReason, pamCredentialFailures...)
 	if isRejectedByPAM || hasAnyPrefix(reason, credentialFailures...) {
 		e.Kind = AuthFailure

@@ -22,6 +22,8 @@ var (
 		"ldap_search(", "ldap_search_ext(", "ldap_bind(", "ldap_sasl_bind(",
 		"Aborting (timeout)", "LDAP connection appears to be hanging", "Request lost",
 	}
+	// pamLookupErrors begin PAM's reason if a module cannot reach its database. Dovecot logs it with auth_verbose.
+	pamLookupErrors = []string{"Authentication service cannot retrieve ", "System error"}
 	// ldapConnectionErrors begin the reason if no LDAP lookup is possible.
 	ldapConnectionErrors = []string{
 		"Can't connect to server", "binding failed ", "ldap_start_tls_s() failed",

@@ -40,6 +40,8 @@ func TestPassdbErrorExcusesFailedLogin(t *testing.T) {
 		"dovecot: auth: Error: ldap(anna@example.org,192.0.2.7): ldap_search(base=dc=x filter=(cn=anna)) failed: Busy",
 		"dovecot: auth: Error: ldap(/etc/dovecot/ldap.conf): Can't connect to server: ldap://127.0.0.1",
 		"dovecot: auth: Error: ldap(/etc/dovecot/ldap.conf): binding failed (dn cn=a,dc=x): Invalid credentials",
+		"dovecot: auth-worker(95): pam(anna@example.org,192.0.2.7): pam_authenticate() failed: " +
+			"Authentication service cannot retrieve authentication info",
 		"dovecot: auth: Error: LDAP: Can't connect to server: ldap://127.0.0.1",
 	}
 	failures := []string{
@@ -91,6 +93,7 @@ func TestPassdbExcuseEnds(t *testing.T) {
 		{"SQL, reported as temporary", "auth_failure@4", []timedLine{{0, sqlError}, {2, temporary}, {4, nameless}}},
 
 		{"LDAP, 30 seconds", benCounts + "30", []timedLine{{0, ldapError}, {29, annaFails}, {30, benFails}}},
+		{"LDAP, the MTA's log lags", "", []timedLine{{0, ldapError}, {40, ldapError}, {2, annaFails}, {42, benFails}}},
 		{"LDAP, repeated", "", []timedLine{{0, ldapError}, {20, ldapError}, {45, benFails}}},
 
 		{"file, an hour later", "", []timedLine{{0, fileError}, {3600, benFails}}},

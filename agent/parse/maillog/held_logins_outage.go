@@ -73,14 +73,22 @@ func (o *passdbOutages) allowExcuse(n int, e *Event) bool {
 	return failures.besideLogins <= maxExcusedBesideLogins
 }
 
-// An outage is a period in which all failed logins are excused, in Unix time. It is kept after its end, because the
-// lines of the MTA's log may be read later than those of Dovecot's.
-type outage struct{ from, until int64 }
+// An outage is a period in which all failed logins are excused, in Unix time. It is kept after its end, and so is the
+// period before it, because the lines of the MTA's log may be read a minute later than those of Dovecot's.
+type outage struct {
+	period
+	previous period
+}
+
+// A period includes its start, but not its end.
+type period struct{ from, until int64 }
 
 // untilRepaired is the end of an outage that only a later line can end.
 const untilRepaired = math.MaxInt64
 
-func (o outage) contains(at int64) bool { return o.from <= at && at < o.until }
+func (p period) contains(at int64) bool { return p.from <= at && at < p.until }
+
+func (o outage) excuses(at int64) bool { return o.contains(at) || o.previous.contains(at) }
 
 // extend adds a period to the outage, or replaces the outage if it does not contain the start of the period. It reports
 // whether a new outage has begun.
@@ -90,7 +98,7 @@ func (o *outage) extend(from, until int64) (isNew bool) {
 		return false
 	}
 
-	*o = outage{from, until}
+	*o = outage{period: period{from, until}, previous: o.period}
 	return true
 }
 
@@ -193,7 +201,7 @@ func (holder *eventHolder) dropUnprovenFailures(client netip.Addr, name nameKey)
 
 // isInOutage reports whether all failed logins are excused at the time of e.
 func (o *passdbOutages) isInOutage(e *Event) bool {
-	return o.connection.contains(e.Time.Unix()) || o.file.contains(e.Time.Unix())
+	return o.connection.excuses(e.Time.Unix()) || o.file.excuses(e.Time.Unix())
 }
 
 // isOf reports whether the attempt has a name and a session. An unknown name matches any.
@@ -310,7 +318,7 @@ func (o *passdbOutages) encode() []string {
 func (o *passdbOutages) restore(name string) bool {
 	from, ok := strings.CutPrefix(name, outageRecordPrefix)
 	if ok && len(from) == 8 {
-		o.file = outage{from: int64(le.Uint64([]byte(from))), until: untilRepaired}
+		o.file.period = period{from: int64(le.Uint64([]byte(from))), until: untilRepaired}
 	}
 	return ok
 }
