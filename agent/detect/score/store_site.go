@@ -13,6 +13,7 @@ import (
 func (site *siteProfile) save(limit int, put, putSecondary saveFunc) {
 	site.volume.save(putSecondary)
 	site.sharedAddrs.save(limit, putSecondary)
+	site.notices.outages.save(putSecondary)
 	site.storedFilters.save(put)
 	for _, set := range site.recentSets() {
 		set.save(putSecondary)

@@ -37,8 +37,8 @@ import (
 //	first, last (4 each), initial scores (float32 each),
 //	number of rules (1), and for each its number (1) and count (2), then the same for storedKinds
 //
-// All other records have keys that start with 0xff, and are described in store_networks.go, store_bloom.go and
-// store_site.go. The details of a source are described in store_details.go.
+// All other records have keys that start with 0xff, and are described in store_networks.go, store_bloom.go,
+// store_site.go and store_user_table.go. The details of a source are described in store_details.go.
 const (
 	storeVersion         = 3
 	versionWithoutFloors = 2
@@ -119,6 +119,8 @@ func (s *Scorer) LoadSecondary(key, val []byte) error {
 		return s.sources.loadDetails(key, val)
 	case tag == volumeKeyTag && len(rest) == 1:
 		return s.site.volume.load(rest[0], val)
+	case tag == outagesKeyTag && len(rest) == 0:
+		return s.site.notices.outages.load(val)
 	case tag == sharedAddrKeyTag:
 		return s.site.sharedAddrs.load(rest, val)
 	case tag == recentSetKeyTag, tag == addressSetTag, tag == secondNameSetTag:

@@ -41,6 +41,7 @@ type outageDetector struct {
 	domains    recent.LRU[uint32, suspectDomain]
 	lostIn     recent.LRU[uint32, uint32] // for each lost recipient, the serial of the suspectDomain that first had it
 	lastSerial uint32
+	isUnsaved  bool // the detector has changed since it was saved
 }
 
 // A suspectDomain is a domain in which a lost recipient has been rejected since the last delivery.
@@ -82,11 +83,13 @@ func (o *outageDetector) recordRejection(e *maillog.Event, at uint32) *suspectDo
 	if domain.serial == 0 {
 		o.lastSerial++
 		*domain = suspectDomain{serial: o.lastSerial, firstReject: at}
+		o.isUnsaved = true
 	}
 
 	serial := o.lostIn.Touch(shortHash(e.User), maxLostRecipients)
 	if *serial == 0 {
 		*serial = domain.serial
+		o.isUnsaved = true
 	}
 	if *serial != domain.serial {
 		return nil
@@ -96,16 +99,21 @@ func (o *outageDetector) recordRejection(e *maillog.Event, at uint32) *suspectDo
 
 // recordDelivery records that a recipient has received a message, which ends the outage of its domain.
 func (o *outageDetector) recordDelivery(e *maillog.Event, at uint32) {
-	o.lostIn.Delete(shortHash(e.OrigRecipient))
-	if e.DeliveredDomain == 0 { // it may be any domain
+	if recipient := shortHash(e.OrigRecipient); o.lostIn.Get(recipient) != nil {
+		o.lostIn.Delete(recipient)
+		o.isUnsaved = true
+	}
+
+	if e.DeliveredDomain == 0 && o.domains.Len() > 0 { // it may be any domain
 		o.domains = recent.LRU[uint32, suspectDomain]{}
-		return
+		o.isUnsaved = true
 	}
 
 	// A line that is read late says nothing about the time since the first rejection, unless the clock was set back.
 	domain := o.domains.Get(e.DeliveredDomain)
 	if domain != nil && (at >= domain.firstReject || at+maxClockSkew < domain.firstReject) {
 		o.domains.Delete(e.DeliveredDomain)
+		o.isUnsaved = true
 	}
 }
 
@@ -153,6 +161,7 @@ func (site *siteProfile) recordLostRecipient(src offenderState, e *maillog.Event
 	updated.addEvidence(src.hash, shortHash(e.User), at)
 	isNewProblem := !wasDown && updated.isDown(at) && !tracker.warnsOfLostRecipients(at)
 	*domain = updated
+	tracker.outages.isUnsaved = true
 
 	if isNewProblem {
 		notice, _ := tracker.outages.notice(at)

@@ -104,6 +104,21 @@ func TestUserTableOutage(t *testing.T) {
 			s.repeat(5, time.Second, func(i int) { s.deliverToMailbox(nthAddr(20), i+1) })
 			begin(s)
 		}, true},
+		{"a restart", func(s *outageSite) {
+			begin(s)
+			s.restart(t)
+		}, true},
+		{"a restart amid the evidence", func(s *outageSite) {
+			s.lose(5, known, 2)
+			s.restart(t)
+			s.lose(1, known+2, 1)
+		}, true},
+		{"known bots repeat deleted mailboxes after a restart", func(s *outageSite) {
+			s.lose(5, unknown, 1)
+			deliver(s)
+			s.restart(t)
+			begin(s)
+		}, false},
 		{"unknown bots try to prolong it", func(s *outageSite) {
 			begin(s)
 			s.repeat(25, time.Hour, func(int) { s.lose(5, unknown, 5) })
