@@ -19,9 +19,10 @@ var tlsSetupErrors = []string{
 	"RSA private key ", "DSA private key ", "ECDSA private key ",
 }
 
-// isTLSSetupError reports whether the text of a warning says that smtpd runs without TLS.
+// isTLSSetupError reports whether the text of a warning says that smtpd cannot provide TLS.
 func isTLSSetupError(text []byte) bool {
-	if hasPrefix(text, "No server certs available") {
+	// After the second warning, smtpd accepts STARTTLS, but has no certificate for the handshake.
+	if hasAnyPrefix(text, "No server certs available", "error opening chain file: ") {
 		return true
 	}
 	return hasSuffix(text, "disabling TLS support") && hasAnyPrefix(text, tlsSetupErrors...)

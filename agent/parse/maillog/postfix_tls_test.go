@@ -26,6 +26,7 @@ func TestFailedTLSIsServerFaultOnlyAfterItsError(t *testing.T) {
 			"warning: RSA private key in /a does not match public key in /b: disabling TLS support", 60, failed,
 		), ServerFault},
 		{"none configured", after("warning: No server certs available. TLS won't be enabled", 60, failed), ServerFault},
+		{"no chain file", after("warning: error opening chain file: /a: Permission denied", 60, failed), ServerFault},
 		{"implicit TLS", []timedLine{{0, smtpdLine(7,
 			"warning: Wrapper-mode request dropped from CLIENT for service smtps. TLS context initialization failed.",
 		)}}, ServerFault},
