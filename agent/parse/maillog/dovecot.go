@@ -243,7 +243,7 @@ func (p *dovecotParser) isCleartextRejection(head, user, fields []byte) bool {
 	return len(user) == 0 && contains(head, " in 0 secs)")
 }
 
-func hasMethod(fields []byte) bool { return contains(fields, ", method=") }
+func hasMethod(fields []byte) bool { return containsAny(fields, ", method=", ": method=") }
 
 // ---- Auth process
 

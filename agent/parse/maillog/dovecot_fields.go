@@ -6,14 +6,15 @@ import "bytes"
 //
 //	user=<anna>, method=PLAIN, rip=192.0.2.7, lip=192.0.2.25, mpid=95, TLS, session=<S>
 //
-// Administrators often add ports, as fields or after an address, and remove lip= or the angle brackets.
+// Administrators often add ports, as fields or after an address, remove lip= or the angle brackets, or change
+// the order.
 
-// splitLoginFields splits a message into the head, the user name, and the fields after the name. The last two are nil
-// if the message has no name.
+// splitLoginFields splits a message into the head, the user name, and the other fields. The last two are nil if the
+// message has no name.
 func splitLoginFields(msg []byte, ripOffset int) (head, user, fields []byte) {
 	head, user, hasUser := cut(msg[:ripOffset], ": user=")
 	if !hasUser {
-		return head, nil, nil
+		return splitReorderedFields(msg, ripOffset)
 	}
 
 	userOffset := ripOffset - len(user)
@@ -24,6 +25,23 @@ func splitLoginFields(msg []byte, ripOffset int) (head, user, fields []byte) {
 	// No account has a comma in its name.
 	user = textBefore(user, ",")
 	return head, user, msg[userOffset+len(user):]
+}
+
+// splitReorderedFields is like splitLoginFields for a message whose first field is not user=. The fields that it returns
+// include the name.
+func splitReorderedFields(msg []byte, ripOffset int) (head, user, fields []byte) {
+	beforeUser, user, hasUser := cut(msg, ", user=")
+	head, _, hasHead := cutLast(truncate(beforeUser, ripOffset+len(" ")), ": ")
+	if !hasUser || !hasHead {
+		return msg[:ripOffset], nil, nil
+	}
+
+	// No account has a comma in its name.
+	user = textBefore(user, ",")
+	if enclosed, ok := cutPrefix(user, "<"); ok {
+		user = trimSuffix(enclosed, ">")
+	}
+	return head, user, msg[len(head):]
 }
 
 // parseRemoteIP parses " rip=IP" into e.Source and returns its offset, or -1. The user name may contain a forged rip=,

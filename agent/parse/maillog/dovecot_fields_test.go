@@ -13,6 +13,9 @@ func TestCustomLoginFields(t *testing.T) {
 		"user=<anna>, method=PLAIN, rip=[2001:db8::7]:993, TLS":                             "2001:db8::7",
 		"user=<anna>, method=PLAIN, rip=2001:db8::7:993, TLS":                               "2001:db8::7:993",
 		"user=anna, method=PLAIN, rip=192.0.2.7, lip=192.0.2.25, TLS, session=<s>":          "192.0.2.7",
+		"method=PLAIN, user=<anna>, rip=192.0.2.7, lip=192.0.2.25":                          "192.0.2.7",
+		"rip=192.0.2.7, lip=192.0.2.25, user=<anna>, method=PLAIN, TLS":                     "192.0.2.7",
+		"rip=2001:db8::7, lport=993, lip=2001:db8::25, method=PLAIN, user=anna":             "2001:db8::7",
 		"user=anna, rport=40112, method=PLAIN, rip=192.0.2.7, lip=192.0.2.25, TLS, mpid=95": "192.0.2.7",
 	} {
 		for head, kind := range map[string]Kind{
