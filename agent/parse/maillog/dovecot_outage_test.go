@@ -102,6 +102,9 @@ func TestPassdbExcuseEnds(t *testing.T) {
 		{"file, a login", benCounts + "70", []timedLine{{0, fileError}, {60, otherLogsIn}, {70, benFails}}},
 		{"file, a mismatch", benCounts + "62", []timedLine{{0, fileError}, {60, mismatch}, {62, benFails}}},
 		{"file, the MTA's log lags", "", []timedLine{{0, fileError}, {60, otherLogsIn}, {50, benFails}}},
+		{"file, the clock is set back", benCounts + "700", []timedLine{
+			{600, fileError}, {0, fileError}, {60, otherLogsIn}, {700, benFails},
+		}},
 		{"file, again", "", []timedLine{{0, fileError}, {60, otherLogsIn}, {600, fileError}, {602, benFails}}},
 	})
 }

@@ -98,7 +98,8 @@ func (o *outage) extend(from, until int64) (isNew bool) {
 		return false
 	}
 
-	*o = outage{period: period{from, until}, previous: o.period}
+	o.previous = period{o.from, min(o.until, from)} // it may still be open if the clock was set back
+	o.period = period{from, until}
 	return true
 }
 
