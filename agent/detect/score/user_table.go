@@ -12,9 +12,10 @@ import (
 // During such an outage, the domain's unknown recipients do not count, because any of them may exist.
 //
 // The evidence is the rejection of lost recipients, which have had mail in recent weeks. A deleted mailbox is rejected
-// in the same way, so three rules keep an attacker from faking or prolonging an outage:
+// in the same way, so four rules keep an attacker from faking or prolonging an outage:
 //
 //   - Only the rejections of known clients are evidence.
+//   - A variant of an address is no evidence, because a working server may reject anna+x beside anna.
 //   - A delivery to the domain ends the outage, and discards the evidence.
 //   - A recipient that was rejected before such a delivery counts as deleted, until it has mail again.
 //
@@ -145,7 +146,7 @@ func (o *outageDetector) notice(at uint32) (n Notice, ok bool) {
 // recordLostRecipient records that a source was denied a recipient that has recently had mail. It queues a notice if
 // that begins an outage, unless the operator is already warned about lost recipients.
 func (site *siteProfile) recordLostRecipient(src offenderState, e *maillog.Event) {
-	if e.UnknownDomain == 0 {
+	if e.UnknownDomain == 0 || e.IsVariant {
 		return
 	}
 

@@ -119,6 +119,18 @@ func TestUserTableOutage(t *testing.T) {
 			s.restart(t)
 			begin(s)
 		}, false},
+		{"known bots add tags to existing mailboxes", func(s *outageSite) {
+			s.repeat(5, time.Second, func(i int) {
+				address := addressAt(ownDomain, i+1)
+				s.observe(maillog.Event{
+					Kind:          maillog.UnknownRecipient,
+					Source:        nthAddr(known + i),
+					User:          address,
+					UnknownDomain: uint32(address),
+					IsVariant:     true,
+				})
+			})
+		}, false},
 		{"unknown bots try to prolong it", func(s *outageSite) {
 			begin(s)
 			s.repeat(25, time.Hour, func(int) { s.lose(5, unknown, 5) })

@@ -114,6 +114,12 @@ func (n *nameHasher) recipientHash(address []byte) uint64 {
 	return n.addressHash(local, domain)
 }
 
+// isAddressVariant reports whether the local part of an address has anything that recipientHash ignores.
+func isAddressVariant(address []byte) bool {
+	local, _ := splitAddress(address)
+	return slices.ContainsFunc(local, func(c byte) bool { return c == '+' || isUpper(c) })
+}
+
 // mailboxHash returns the hash of the mailbox that received a message. It ignores everything in the local part from the
 // first + or - on, so that a sender cannot make one mailbox look like many by varying the tag.
 func (n *nameHasher) mailboxHash(address []byte) uint64 {

@@ -111,3 +111,14 @@ func TestSenderDomainIsReadThroughSRS(t *testing.T) {
 		}
 	}
 }
+
+func TestUnknownRecipientIsVariant(t *testing.T) {
+	for to, want := range map[string]bool{"anna@Example.org": false, "anna+x@example.org": true, "Anna@example.org": true} {
+		line := smtpdLine(7, "NOQUEUE: reject: RCPT from CLIENT: 550 5.1.1 <"+to+">: Recipient address rejected: "+
+			"User unknown in local recipient table; from=<a@example.net> to=<"+to+"> proto=ESMTP helo=<pc>")
+
+		if e := wantEvent(t, New(Options{}), timedLine{0, line}.String(), UnknownRecipient); e.IsVariant != want {
+			t.Errorf("%s: IsVariant = %v, want %v", to, e.IsVariant, want)
+		}
+	}
+}

@@ -69,6 +69,7 @@ func (s *commonState) setRejectedRecipient(to []byte, e *Event) {
 	case UnknownRecipient:
 		e.User = s.recipientHash(to)
 		e.UnknownDomain = HashDomain(to)
+		e.IsVariant = isAddressVariant(to)
 		if s.isClustered {
 			e.PortableRecipient = PortableHash(to)
 			e.RejectedDomain = uint32(s.hashDomainOf(to))
