@@ -14,6 +14,8 @@ func (s *mailSite) sendInOneConnection(sender string, messages ...[]string) {
 	const loggedRejections = 5
 	const unknown = `"reason":"User doesn't exist","smtp_code":550,"smtp_enchcode":"5.1.1","smtp_msg":"No"`
 	const deferred = `"reason":"try later","smtp_code":451,"smtp_enchcode":"4.7.1","smtp_msg":"No"`
+	const refused = `"reason":"reject directive used","smtp_code":554,"smtp_enchcode":"5.7.0","smtp_msg":"No"`
+	const notASCII = `"reason":"SMTPUTF8 is required","smtp_code":553,"smtp_enchcode":"5.6.7","smtp_msg":"No"`
 
 	log := s.writer("maddy[801]", "smtp: ")
 	peer := fmt.Sprintf(`"src_ip":"%s"`, netip.AddrPortFrom(s.client, uint16(30000+s.serial)))
@@ -34,8 +36,13 @@ func (s *mailSite) sendInOneConnection(sender string, messages ...[]string) {
 			}
 
 			reply := unknown
-			if exists {
+			switch {
+			case exists:
 				reply = deferred
+			case strings.HasSuffix(address, "@closed.example"):
+				reply = refused
+			case strings.HasPrefix(address, "é"):
+				reply = notASCII
 			}
 			rejections++
 			if rejections <= loggedRejections {
@@ -72,6 +79,17 @@ func TestLongConnectionToMaddy(t *testing.T) {
 		}},
 		{"guesses after a message", true, func(s *mailSite) {
 			s.sendInOneConnection(sender, singly(slices.Concat(mailboxes(0, 1), s.unknownNames(20)))...)
+		}},
+		{"guesses after a rejection for another reason", true, func(s *mailSite) {
+			s.sendInOneConnection(sender, singly(slices.Concat([]string{"a@closed.example"}, s.unknownNames(15)))...)
+		}},
+		{"guesses after five malformed recipients", true, func(s *mailSite) {
+			malformed := []string{"é1@example.org", "é2@example.org", "é3@example.org", "é4@example.org", "é5@example.org"}
+			s.sendInOneConnection(sender, singly(slices.Concat(malformed, s.unknownNames(10)))...)
+		}},
+		{"two stale addresses, and 100 messages to a closed domain", false, func(s *mailSite) {
+			closed := slices.Repeat([]string{"a@closed.example"}, 100)
+			s.sendInOneConnection(sender, singly(slices.Concat(s.unknownNames(2), closed))...)
 		}},
 		{"a first mailing", false, func(s *mailSite) {
 			s.sendInOneConnection(sender, singly(interleave(mailboxes(100, 120), s.unknownNames(30)))...)

@@ -157,9 +157,9 @@ func TestEventsFlagPrintsParsedEvents(t *testing.T) {
 		t.Errorf("replay with --mta exim printed %q, want no events", result.stdout)
 	}
 
-	// With several files, each event names its file.
+	// With several files, each event names its file. The second one is a copy, whose lines are ignored.
 	result = runReplay(t, "--events", "LOG", "LOG.gz")
-	wantText(t, result.stdout, `mail.log.gz" 3 203.0.113.10 unknown_recipient 1`)
+	wantText(t, result.stdout, `mail.log" 3 203.0.113.10 unknown_recipient 1`)
 }
 
 func TestReplayRejectsInvalidArguments(t *testing.T) {

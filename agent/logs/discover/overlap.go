@@ -10,7 +10,7 @@ import (
 )
 
 // A syslog file that is selected for one mail server can also receive the lines of another, whose own log is selected
-// too. This file deselects the log whose lines would then count twice.
+// too. This file deselects a log that has no lines of its own. If both are read, the parser ignores the copies.
 
 // skipRepeatedSyslogFiles deselects each syslog file whose lines are also in a later one, such as /var/log/syslog.
 func (d *discoverer) skipRepeatedSyslogFiles() {
@@ -35,25 +35,17 @@ func (s *logSample) isPartOf(other *logSample) bool {
 		inOther[l.message] = true
 	}
 
-	total, missing := map[int]int{}, map[int]int{} // numbers of lines, by server
+	hasCommonLine := false
 	for _, l := range s.lines() {
-		server := l.server()
-		if server == daemons.None || l.time.Before(otherLines[0].time) && !inOther[l.message] {
-			continue
-		}
-		total[server]++
-		if !inOther[l.message] {
-			missing[server]++
-		}
-	}
-
-	// A few lines may not have been written to both files yet.
-	for server := range total {
-		if missing[server] > total[server]/10 {
+		switch {
+		case l.server() == daemons.None:
+		case inOther[l.message]:
+			hasCommonLine = true
+		case !l.time.Before(otherLines[0].time):
 			return false
 		}
 	}
-	return len(total) > 0
+	return hasCommonLine
 }
 
 // skipEximFilesInSyslog deselects Exim's own files if a selected syslog file receives their lines.

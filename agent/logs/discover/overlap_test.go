@@ -62,6 +62,20 @@ func TestPartlyRepeatedSyslogFileIsKept(t *testing.T) {
 	h.wantDiscovered(both, noneSkipped)
 }
 
+// The catch-all file receives only the level info, and few of Postfix's lines are warnings.
+func TestSyslogFileWithRareLevelIsKept(t *testing.T) {
+	h := newMailHost(t)
+	login := syslogLineAged(time.Hour, "dovecot", "imap-login: Login")
+	connect := syslogLineAged(time.Minute, "postfix/smtpd[7]", "connect from unknown[192.0.2.7]")
+	failure := syslogLineAged(time.Minute, "postfix/smtpd[7]", "warning: unknown[192.0.2.7]: SASL LOGIN authentication failed")
+	connects := slices.Repeat([]string{connect}, 20)
+	h.writeFile("/var/log/mail.log", justNow, slices.Concat([]string{failure}, connects)...)
+	h.writeFile("/var/log/messages", justNow, slices.Concat([]string{login}, connects)...)
+
+	both := []wantLog{{"file:/var/log/mail.log", "Postfix"}, {"file:/var/log/messages", "Dovecot"}}
+	h.wantDiscovered(both, noneSkipped)
+}
+
 func TestEximIsReadFromOneLog(t *testing.T) {
 	const (
 		both     = "syslog : ROOT/exim/%slog"

@@ -22,7 +22,7 @@ const (
 	// which a later connection can have too.
 	maxFormatIdle = pendingSeconds * time.Second
 
-	// sampledRejections is the number of unknown recipients from which the unlogged rejections of a connection are
+	// sampledRejections is the number of logged rejections from which the unlogged ones of a connection are
 	// inferred. maddy logs that many rejections by default.
 	sampledRejections = 5
 )
@@ -50,15 +50,16 @@ type validRecipient struct {
 // A formatConnection has the logged rejections of a connection, for a server that logs only the first few.
 type formatConnection struct {
 	lastSeen    time.Time
-	unknown     []unknownRecipientName // at most sampledRejections
-	hasRetry    bool                   // an unknown recipient was tried twice
-	hasOther    bool                   // a recipient was deferred, or was rejected for another reason
-	isOverLimit bool                   // further rejections are not logged
-	inferred    int                    // number of events for such rejections
+	logged      []loggedRejection // at most sampledRejections
+	hasRetry    bool              // an unknown recipient was tried twice
+	mayDefer    bool              // a recipient was deferred, or no pattern has matched its rejection
+	isOverLimit bool              // further rejections are not logged
+	inferred    int               // number of transactions with such rejections
 }
 
-// An unknownRecipientName has the User and UnknownDomain of an UnknownRecipient event.
-type unknownRecipientName struct {
+// A loggedRejection has the Kind, User and UnknownDomain of the event for a permanently rejected recipient.
+type loggedRejection struct {
+	kind   Kind
 	user   uint64
 	domain uint32
 }
@@ -157,7 +158,7 @@ func (p *formatParser) emitValidRecipients(tx *formatTransaction, match *format.
 	if !p.holder.enabled || match.MayContinue() {
 		return
 	}
-	for to := range bytes.SplitSeq(match.Recipients, []byte(" ")) {
+	for _, to := range splitRecipients(match.Recipients) {
 		p.addRecipient(tx, to, match, e)
 	}
 
@@ -187,6 +188,29 @@ func (p *formatParser) emitValidRecipients(tx *formatTransaction, match *format.
 	}
 }
 
+// splitRecipients returns the addresses in the value of {recipients}. mox separates them with ";addr=".
+func splitRecipients(list []byte) [][]byte {
+	return bytes.Fields(bytes.ReplaceAll(list, []byte(";addr="), []byte(" ")))
+}
+
+// splitUnknownRecipients makes the first of a line's unknown recipients that of e, and queues events for the others.
+func (p *formatParser) splitUnknownRecipients(tx *formatTransaction, match *format.Match, e *Event) {
+	recipients := splitRecipients(match.Recipients)
+	if len(recipients) == 0 {
+		return
+	}
+
+	if p.holder.enabled && !match.MayContinue() {
+		for _, to := range recipients[1:min(len(recipients), maxFormatRecipients)] {
+			next := *e
+			match.To = to
+			p.describeEvent(tx, match, &next)
+			p.holder.addDue(&next, p.currentLine)
+		}
+	}
+	match.To = recipients[0]
+}
+
 // connectionOf returns the connection of a transaction. If that is unknown, it returns one that is not stored.
 func (p *formatParser) connectionOf(tx *formatTransaction, now time.Time) *formatConnection {
 	if tx.connection == noSession {
@@ -209,25 +233,28 @@ func (p *formatParser) recordRejection(tx *formatTransaction, e *Event) {
 		*conn = formatConnection{lastSeen: e.Time}
 	}
 
-	if e.Kind != UnknownRecipient {
-		conn.hasOther = true
+	if e.Temporary {
+		conn.mayDefer = true
 		return
 	}
-	e.AfterAcceptedRecipient = tx.hasAccepted
 
-	name := unknownRecipientName{user: e.User, domain: e.UnknownDomain}
-	conn.hasRetry = conn.hasRetry || slices.Contains(conn.unknown, name)
-	if len(conn.unknown) < sampledRejections {
-		conn.unknown = append(conn.unknown, name)
+	rejection := loggedRejection{kind: e.Kind, user: e.User, domain: e.UnknownDomain}
+	if e.Kind == UnknownRecipient {
+		e.AfterAcceptedRecipient = tx.hasAccepted
+		conn.hasRetry = conn.hasRetry || slices.Contains(conn.logged, rejection)
+	}
+	if len(conn.logged) < sampledRejections {
+		conn.logged = append(conn.logged, rejection)
 	}
 }
 
 // inferRejection makes e an UnknownRecipient event if an aborted transaction has evidently had such a recipient that
 // the server has not logged.
 //
-// That is assumed only if all logged rejections of the connection were for unknown recipients. Otherwise the client may
-// be a queue whose recipients are deferred. The events name the logged recipients in turn, so that they are excused if
-// those are, as when the user table is broken.
+// That is assumed only if all logged rejections of the connection were permanent, and most were for unknown recipients.
+// Otherwise the client may be a queue whose recipients are deferred or refused. The transactions repeat the logged
+// rejections in turn. So they have the same share of unknown recipients, and are excused if those are, as when the user
+// table is broken.
 func (p *formatParser) inferRejection(tx *formatTransaction, e *Event) {
 	if tx.hasAccepted || tx.hasRejection || tx.isAutomated {
 		return
@@ -235,17 +262,31 @@ func (p *formatParser) inferRejection(tx *formatTransaction, e *Event) {
 
 	conn := p.connectionOf(tx, e.Time)
 	if !conn.isOverLimit {
-		conn.hasOther = true // no pattern has matched the rejection
+		conn.mayDefer = true // no pattern has matched the rejection
 	}
-	if conn.hasOther || len(conn.unknown) < sampledRejections {
+	if conn.mayDefer || !conn.hasMostlyUnknown() {
 		return
 	}
 
-	name := conn.unknown[conn.inferred%len(conn.unknown)]
+	rejection := conn.logged[conn.inferred%len(conn.logged)]
 	conn.inferred++
+	if rejection.kind != UnknownRecipient {
+		return
+	}
 
 	e.Kind = UnknownRecipient
-	e.User = name.user
-	e.UnknownDomain = name.domain
+	e.User = rejection.user
+	e.UnknownDomain = rejection.domain
 	e.UnloggedRecipient = !conn.hasRetry // a client that has retried a recipient probably goes on doing so
+}
+
+// hasMostlyUnknown reports whether the sample of rejections is complete, and most of them are for unknown recipients.
+func (conn *formatConnection) hasMostlyUnknown() bool {
+	unknown := 0
+	for _, rejection := range conn.logged {
+		if rejection.kind == UnknownRecipient {
+			unknown++
+		}
+	}
+	return len(conn.logged) == sampledRejections && unknown > sampledRejections/2
 }

@@ -140,6 +140,11 @@ func TestFormatReportsValidRecipients(t *testing.T) {
 		},
 		{"Haraka", []string{harakaConnect, harakaRcpt, harakaQueued}, "delivered recipient:anna"},
 		{
+			"Haraka greylists after DATA",
+			[]string{harakaConnect, harakaRcpt, haraka + `message mid=<a@example.net> size=900 code=DENYSOFT msg="Try later"`},
+			"greylisted:anna",
+		},
+		{
 			"Haraka relays",
 			[]string{harakaConnect, harakaRcpt, haraka + `queue code=CONT msg="Message Queued"`, harakaQueued},
 			"delivered",
@@ -181,6 +186,28 @@ func TestFormatRecipientHasHashesOfPostfix(t *testing.T) {
 	got := lastHashes(maddyMail("x@example.net"), maddyRcpt(to), maddyLine("accepted", `"msg_id":"a1"`))
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("hashes mismatch (-Postfix +maddy):\n%s", diff)
+	}
+}
+
+// A rejection is excused if its mailbox has had mail, so each event must name a mailbox and not the whole list.
+func TestMoxRejectionNamesEachRecipient(t *testing.T) {
+	const mox = syslogHeader + "mox[7]: l=info "
+	rejections := func(list string) []Event {
+		return transactionEvents(t,
+			mox+`m="new connection" pkg=smtpserver remote=192.0.2.1:4 local=192.0.2.25:25 submission=false tls=false `+
+				"viahttps=false listener=public cid=1f delta=1ms",
+			mox+`m="deliver attempt to unknown user(s)" pkg=smtpserver recipients="[`+list+`]" cid=1f delta=1ms`)
+	}
+
+	got := rejections("addr=anna@example.org;addr=bob@example.net")
+	if len(got) != 2 {
+		t.Fatalf("a list of two recipients yields %+v, want two events", got)
+	}
+	for i, address := range []string{"anna@example.org", "bob@example.net"} {
+		want := rejections("addr=" + address)[0]
+		if got[i].Kind != UnknownRecipient || got[i].User != want.User || got[i].UnknownDomain != want.UnknownDomain {
+			t.Errorf("the event for %s is %+v, want %+v", address, got[i], want)
+		}
 	}
 }
 

@@ -22,11 +22,12 @@ type suppressibleLine struct {
 // record remembers a line of a mail server.
 //
 // Unlike other repeat notices, this one stands in the place of the program's own message. It is therefore not accepted
-// where a client may control the start of the next message: after a line that a logger may have split, and from the
-// program of a format, which may not escape line breaks.
+// where a client may control the start of the next message: after a line that a logger may have split, and in the
+// output of a format's program, which may not escape line breaks.
 func (l *suppressibleLine) record(h *header, mta MTA) {
 	l.tag = l.tag[:0]
-	if mta == Format || len(h.msg) < quotedMessageLen || len(h.msg)+h.trimmedSpaces > maxUntruncatedLen {
+	isFormatOutput := mta == Format && h.ownLogOf == Format
+	if isFormatOutput || len(h.msg) < quotedMessageLen || len(h.msg)+h.trimmedSpaces > maxUntruncatedLen {
 		return
 	}
 

@@ -13,6 +13,7 @@ func TestSyslogNGNoticeRepeatsOnlyItsOwnLine(t *testing.T) {
 		postfix = "mx postfix/smtpd[7]: " + failure
 		exim    = "H=(pc) [192.0.2.7] F=<a@example.net> rejected RCPT <x@example.org>: Unrouteable address"
 		courier = "LOGIN FAILED, user=anna, ip=[::ffff:192.0.2.7]"
+		maddy   = "imap: authentication failed\t" + `{"reason":"no","src_ip":"192.0.2.2:4","username":"anna"}`
 	)
 	notice := func(prefix, message string, count int) string {
 		const format = "%s: Last message '%.20s' repeated %d times, suppressed by syslog-ng on mx"
@@ -28,6 +29,7 @@ func TestSyslogNGNoticeRepeatsOnlyItsOwnLine(t *testing.T) {
 		{"PID of syslog-ng", []string{postfix, genuine}, 9},
 		{"no PID", []string{postfix, notice("mx postfix/smtpd", failure, 1)}, 1},
 		{"Courier", []string{"mx imapd: " + courier, notice("mx imapd[412]", courier, 4)}, 4},
+		{"a format", []string{"mx maddy[7]: " + maddy, notice("mx maddy[412]", maddy, 4)}, 4},
 		{"Exim's copy for the reject log", []string{"mx exim[7]: " + exim, notice("mx exim[412]", exim, 1)}, 0},
 		{"three rejections by Exim", []string{"mx exim[7]: " + exim, notice("mx exim[412]", exim, 5)}, 2},
 
@@ -49,7 +51,7 @@ func TestSyslogNGNoticeRepeatsOnlyItsOwnLine(t *testing.T) {
 			0,
 		},
 	} {
-		p := New(Options{})
+		p := New(Options{Formats: allFormats(t)})
 		var last Event
 		for _, line := range tt.lines {
 			last = parseEvent(p, "Mar  2 10:00:00 "+line)
@@ -63,6 +65,33 @@ func TestSyslogNGNoticeRepeatsOnlyItsOwnLine(t *testing.T) {
 			t.Errorf("%s: the last line counts %d times, want %d", tt.name, got, tt.want)
 		}
 	}
+}
+
+// FuzzSyslogNGNotice checks that a client's text, in any field of any line, repeats the preceding event of no other
+// client.
+func FuzzSyslogNGNotice(f *testing.F) {
+	const (
+		victim  = "198.51.100.9"
+		failure = "warning: unknown[" + victim + "]: SASL LOGIN authentication failed: x"
+		notice  = "Last message 'warning: unknown[198' repeated 99 times, suppressed by syslog-ng on mx1"
+	)
+	for _, prefix := range []string{"", " ", ": ", "]: ", "postfix/smtpd[1]: ", "\n" + syslogHeader + "postfix/smtpd[1]: "} {
+		f.Add(prefix + notice)
+	}
+
+	f.Fuzz(func(t *testing.T, text string) {
+		for _, templates := range lineTemplates {
+			for _, template := range templates {
+				p := New(Options{MaxPending: 8})
+				wantEvent(t, p, syslogHeader+"postfix/smtpd[1]: "+failure, AuthFailure)
+
+				line := template.fill(text)
+				if e := parseEvent(p, line); e.Kind == AuthFailure && e.Source.String() == victim {
+					t.Errorf("%q repeats the failure of another client %d times", line, e.Count)
+				}
+			}
+		}
+	})
 }
 
 // The timestamps are those of append_format_wall_clock_time in syslog-ng, with and without frac_digits().

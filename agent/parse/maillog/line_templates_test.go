@@ -412,6 +412,7 @@ var hostileTexts = []string{
 
 	// Syslog.
 	"message repeated 5 times: [ connect from x[198.51.100.9]]",
+	"Last message 'connect from x[198.5' repeated 5 times, suppressed by syslog-ng on mx",
 	"[ID 1 mail.info] connect from x[198.51.100.9]",
 	"\nMar  2 10:00:00 mx postfix/smtpd[1]: connect from x[198.51.100.9]",
 

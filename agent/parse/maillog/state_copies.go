@@ -1,0 +1,168 @@
+package maillog
+
+import (
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/lib/recent"
+)
+
+// Two logs can have the same lines of a server. For example, /var/log/messages may be read for Dovecot and also receive
+// Postfix's warnings, or Exim may write to both its files and syslog. Neither log can be ignored if each has lines that
+// the other lacks. This file detects the copies, so that each line counts once.
+//
+// A line may also occur several times in one log. It counts as often as it occurs in the log that has it most often.
+// The state in this file is not saved across restarts.
+
+// maxCopyLag is the number of a server's lines by which one log can be read ahead of another. Beyond that, the copies
+// count again.
+const maxCopyLag = 1 << 15
+
+// maxComparedLen is the number of bytes of a message that are compared, because loggers truncate at different lengths.
+const maxComparedLen = 512
+
+// eximFiles takes the place of the log ID for all of Exim's own files. pairAcrossFiles has removed their duplicates.
+const eximFiles = 1
+
+// A loggedLine is one occurrence of a line in a log.
+type loggedLine struct {
+	text   uint64 // hash of the message and, except for Exim, of its header
+	host   uint64 // noHost if it is unknown
+	second int64  // Unix time
+	log    uint32
+}
+
+// A copyFilter detects the lines of one server that another log has already had.
+type copyFilter struct {
+	currentLog  uint32
+	newest      int64 // Unix time of the newest line
+	newestOther int64 // the same, at the time when currentLog last changed
+
+	// Most servers have only one log at a time. Their lines are therefore counted only when another log may have them.
+	uncounted []loggedLine
+	counts    recent.Map[lineKey, lineCount]
+}
+
+// A lineKey identifies the equal lines of one second in one log, or in anyLog.
+type lineKey struct {
+	text   uint64
+	second uint32
+	log    uint32
+}
+
+// anyLog is the log of the lineKey that has the highest count of any log.
+const anyLog = 0
+
+type lineCount struct {
+	n    int
+	host uint64 // host of the last line; only for anyLog
+}
+
+// isCopy records a line, and reports whether another log has had it within one second.
+func (f *copyFilter) isCopy(line loggedLine) bool {
+	if line.log != f.currentLog {
+		f.currentLog = line.log
+		f.newestOther = f.newest
+	}
+	f.newest = max(f.newest, line.second)
+
+	if line.second > f.newestOther+1 {
+		if len(f.uncounted) == 2*maxCopyLag {
+			f.uncounted = slices.Delete(f.uncounted, 0, maxCopyLag)
+		}
+		f.uncounted = append(f.uncounted, line)
+		return false
+	}
+
+	for _, earlier := range f.uncounted {
+		f.addOriginal(earlier)
+	}
+	f.uncounted = f.uncounted[:0]
+
+	// Each log is in order, so the oldest unmatched line is the original.
+	for second := line.second - 1; second <= line.second+1; second++ {
+		if f.matchOriginal(line, second) {
+			return true
+		}
+	}
+	f.addOriginal(line)
+	return false
+}
+
+// matchOriginal counts a line as the copy of one in the given second, unless its log has had all of those.
+func (f *copyFilter) matchOriginal(line loggedLine, second int64) bool {
+	key := lineKey{line.text, uint32(second), line.log}
+	own, _ := f.counts.Get(key)
+	all, _ := f.counts.Get(lineKey{line.text, uint32(second), anyLog})
+
+	isSameHost := line.host == all.host || line.host == noHost || all.host == noHost
+	if own.n >= all.n || !isSameHost {
+		return false
+	}
+
+	f.counts.Put(key, lineCount{n: own.n + 1}, 2*maxCopyLag)
+	return true
+}
+
+// addOriginal counts a line that no other log has had.
+func (f *copyFilter) addOriginal(line loggedLine) {
+	for _, log := range [...]uint32{line.log, anyLog} {
+		key := lineKey{line.text, uint32(line.second), log}
+		count, _ := f.counts.Get(key)
+		f.counts.Put(key, lineCount{n: count.n + 1, host: line.host}, 2*maxCopyLag)
+	}
+}
+
+// skipsCopiedLine reports whether a line must not be parsed, because another log has had it.
+//
+// Some lines must be parsed in every log. Those of Exim and Courier and the long ones of a format can show that the
+// next line of their log is forged. Exim also repeats a rejection within syslog. See discardsCopiedResult.
+func (p *Parser) skipsCopiedLine(h *header, mta MTA, at time.Time) bool {
+	if !p.readsMultipleLogs || h.ownLogOf != Auto || mta == Exim || mta == Courier {
+		return false
+	}
+	if mta == Format && len(h.msg) > maxUntruncatedLen {
+		return false
+	}
+	return p.isCopiedLine(h, mta, at)
+}
+
+// discardsCopiedResult reports whether a parsed line of Exim or Courier must not count, because another log has had it.
+// It then also discards the line's delivery results. isEvent must be false for an Other event, because that may be
+// Exim's copy for its reject log.
+func (p *Parser) discardsCopiedResult(h *header, mta MTA, at time.Time, isEvent bool) bool {
+	if !p.readsMultipleLogs || mta != Exim && mta != Courier {
+		return false
+	}
+
+	hasResult := isEvent || p.lineHasOutgoing
+	if !hasResult || !p.isCopiedLine(h, mta, at) {
+		return false
+	}
+
+	p.lineHasOutgoing = false
+	p.delivery.State = 0
+	p.unclearReason = nil
+	return true
+}
+
+// isCopiedLine passes the current line to the copyFilter of its server.
+func (p *Parser) isCopiedLine(h *header, mta MTA, at time.Time) bool {
+	line := loggedLine{host: h.host, second: at.Unix(), log: h.logID}
+	msg, seed := h.msg, p.seed
+	switch {
+	case h.ownLogOf == Exim:
+		line.log = eximFiles
+	case mta == Exim:
+		msg, _, _ = h.skipEximSyslogPrefix(msg)
+	default:
+		seed = hash(seed^h.host, h.pid)
+	}
+	line.text = hash(seed, truncate(msg, maxComparedLen))
+
+	if !p.copies[mta].isCopy(line) {
+		return false
+	}
+	p.lineProvidesContext = true // the line is understood, so its log is not reported as unreadable
+	return true
+}
