@@ -16,11 +16,10 @@ import (
 // Run processes batches of lines until ctx is done. The watchdog sends on the channel named probe to check that the
 // loop is running.
 func (p *Pipeline) Run(ctx context.Context, lines <-chan stream.Batch, probe <-chan struct{}) {
-	var idle <-chan time.Time // fires when no lines arrive, to release the events that the parser holds back
 	if !p.opts.FirstStart.IsZero() {
 		p.backfillCurrent(ctx, lines, probe)
-		idle = time.After(heldEventInterval)
 	}
+	idle := time.After(heldEventInterval) // fires when no lines arrive, to release the events that the parser holds back
 
 	for ctx.Err() == nil { // no line may be processed after an interrupted backfill
 		select {
@@ -154,7 +153,7 @@ func (p *Pipeline) startQueriesLocked(e *maillog.Event, now time.Time) {
 // keeps the line as a sample for its source.
 func (p *Pipeline) observeEventLocked(line []byte, e *maillog.Event, now time.Time) {
 	isPendingMarker := e.Kind == maillog.Recipient && e.Pending != 0 && e.User == 0
-	if !isPendingMarker {
+	if !isPendingMarker && !p.parser.IsPlaceholder() {
 		p.eventCounts[e.MTA][e.Kind] += uint64(e.Count)
 	}
 

@@ -93,3 +93,43 @@ func TestMailingsAndGuessesOnPostfix(t *testing.T) {
 		})
 	}
 }
+
+func TestEximRejectLogShowsRecipientsOfDeferredMessage(t *testing.T) {
+	const envelope = "Envelope-from: <a@example.net>\nEnvelope-to: <u1@example.org>\n"
+	const further = "    <u2@example.org>\n    <u3@example.org>\n    <u4@example.org>\n    <u5@example.org>\n    ...\n"
+	const header = "P Received: from helo.example\n"
+	const named = "mail.newcomer.example"
+
+	for name, tt := range map[string]struct {
+		host, details string
+		stale         int
+		wantBlock     bool
+	}{
+		"many recipients":        {named, envelope + further + header, 21, false},
+		"too many stale ones":    {named, envelope + further + header, 23, true},
+		"no name":                {"(helo.example)", envelope + further + header, 12, true},
+		"one recipient":          {named, envelope + header, 13, true},
+		"one repeated recipient": {named, envelope + strings.Repeat("    <u2@example.org>\n", 4) + header, 15, true},
+		"recipients in a header": {named, envelope + header + envelope + further, 13, true},
+	} {
+		client := fmt.Sprintf("H=%s [198.18.7.7] F=<a@example.net>", tt.host)
+		mainLog := ""
+		for i := range tt.stale {
+			mainLog += fmt.Sprintf("2026-03-02 10:00:00 %s rejected RCPT <x%d@example.org>: Unknown user\n", client, i)
+		}
+		mainLog += "2026-03-02 10:00:01 1vQa7d-000001-3K " + client + " temporarily rejected after DATA: Greylisted\n"
+
+		rejectLog := writeTempFile(t, "rejectlog", mainLog+tt.details)
+		result := replayFiles(t, "-o", "json", writeTempFile(t, "mainlog", mainLog), rejectLog)
+		if got := strings.Contains(result.stdout, `"prefix":"198.18.7.7/32"`); got != tt.wantBlock {
+			t.Errorf("%s: the client is blocked: %t, want %t", name, got, tt.wantBlock)
+		}
+	}
+}
+
+func TestHeldRejectionIsOneEvent(t *testing.T) {
+	const line = "2026-03-02 10:00:00 H=mx.example.net [198.18.7.7] F=<a@example.net> rejected RCPT <x@example.org>: " +
+		"Unrouteable address\n"
+	result := replayFiles(t, "-o", "json", writeTempFile(t, "mainlog", line))
+	wantText(t, result.stdout, `"events":1,`)
+}

@@ -4,11 +4,15 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/lib/hint"
+	"github.com/mxshield/mxshield/agent/lib/recent"
+	"github.com/mxshield/mxshield/agent/lib/resolve"
 	"github.com/mxshield/mxshield/agent/logs/oldlogs"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
@@ -42,6 +46,11 @@ func (r *replay) readLogs() (err error) {
 			cancel(err)
 		}
 		r.readErr = errors.Join(r.readErr, err)
+	}
+
+	if r.opts.resolver != nil {
+		names := &rejectedClientNames{resolver: r.opts.resolver}
+		r.parser.SetNameFunc(names.lookUp)
 	}
 
 	r.lineCount, err = oldlogs.Read(ctx, oldlogs.Options{
@@ -81,12 +90,13 @@ func (r *replay) handleLine(line *oldlogs.Line) bool {
 
 	// These events only supply context for scoring, so --events omits them.
 	isAuxiliary := e.Kind == maillog.Recipient || e.Kind == maillog.OutboundDelivery
-	if isAuxiliary && r.opts.printEvents {
+	isPlaceholder := r.parser.IsPlaceholder()
+	if (isAuxiliary || isPlaceholder) && r.opts.printEvents {
 		return false
 	}
 
 	isPendingMarker := e.Kind == maillog.Recipient && e.Pending != 0 && e.User == 0
-	if !isPendingMarker {
+	if !isPendingMarker && !isPlaceholder {
 		r.eventCount++
 	}
 	if r.opts.printEvents {
@@ -107,6 +117,36 @@ func (r *replay) handleLine(line *oldlogs.Line) bool {
 	canMatter = canMatter || e.DeferredRecipients > 0
 	// The trials and the DNSBL rejections of an offender are counted by session, so all of its events matter.
 	return canMatter || r.offenders.mayContain(e.Source)
+}
+
+// rejectedClientNames looks up the names that the parser needs to hold rejections. A lookup stalls the parser, so it is
+// made only for a client that is about to be blocked, and only until the lookups add up to dnsTimeout.
+type rejectedClientNames struct {
+	resolver *resolve.Resolver
+	clients  recent.LRU[netip.Addr, rejectedClient]
+	waited   time.Duration
+}
+
+type rejectedClient struct {
+	rejections int
+	hasName    bool
+}
+
+// lookUp implements maillog.NameFunc.
+func (n *rejectedClientNames) lookUp(addr netip.Addr) (isVerified, isPending bool) {
+	const rejectionsForBlock, maxClients = 10, 8192
+	client := n.clients.Touch(addr, maxClients)
+	client.rejections++
+	if client.rejections != rejectionsForBlock || n.waited >= dnsTimeout || n.resolver.Unreachable() {
+		return client.hasName, false
+	}
+
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	start := time.Now()
+	client.hasName = n.resolver.FCrDNS(ctx, addr).State == resolve.StateVerified
+	n.waited += time.Since(start)
+	return client.hasName, false
 }
 
 // addNotFoundHint adds a hint about the likely cause to a "file not found" error.

@@ -8,6 +8,11 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/mxshield/mxshield/agent/lib/resolve"
+	"github.com/mxshield/mxshield/agent/lib/resolve/resolvetest"
 )
 
 // A mailSite is a mail server whose mailboxes are called staff0, staff1 and so on. Its fields say how it replies.
@@ -103,7 +108,6 @@ func (s *mailSite) receiveFromPartners(n int, pause time.Duration) {
 // These functions say whether a server can play a scenario.
 func anyServer(*mailServer) bool              { return true }
 func allowsManyRejections(s *mailServer) bool { return s.maxRejections == 0 }
-func withLargeMailing(s *mailServer) bool     { return allowsManyRejections(s) && !s.hidesName }
 func withGreylisting(s *mailServer) bool      { return s.logsGreylisting }
 func withDeferredMessages(s *mailServer) bool { return s.logsDeferredMessage }
 func withLargeGreylisting(s *mailServer) bool { return withGreylisting(s) && allowsManyRejections(s) }
@@ -117,10 +121,10 @@ type clientScenario struct {
 
 // senderScenarios are played by a client with a verified name, which must not be blocked.
 var senderScenarios = []clientScenario{
-	{"one message to 50 valid and 12 stale addresses", withLargeMailing, func(s *mailSite) {
+	{"one message to 50 valid and 12 stale addresses", allowsManyRejections, func(s *mailSite) {
 		s.send(interleave(mailboxes(0, 50), s.unknownNames(12))...)
 	}},
-	{"one message whose 12 stale addresses come first", withLargeMailing, func(s *mailSite) {
+	{"one message whose 12 stale addresses come first", allowsManyRejections, func(s *mailSite) {
 		s.send(slices.Concat(s.unknownNames(12), mailboxes(0, 50))...)
 	}},
 	{"12 messages, each to 20 valid and 3 stale addresses", anyServer, func(s *mailSite) {
@@ -204,6 +208,21 @@ var attackScenarios = []clientScenario{
 	}},
 }
 
+// replay runs the command. It provides a DNS server only if the log lacks the name of the client.
+func (s *mailSite) replay(t *testing.T, args ...string) commandResult {
+	t.Helper()
+	if !s.server.hidesName {
+		return replayFiles(t, args...)
+	}
+
+	h := newTestHost(t)
+	if s.host != "" {
+		h.dns.Set(resolvetest.ReverseName(t, s.client.String()), "PTR", s.host+".")
+		h.dns.Set(s.host+".", dns.TypeToString[resolve.RecordType(s.client)], s.client.String())
+	}
+	return runWithConfig(t.Context(), h.configPath, args...)
+}
+
 // isBlockedOn replays a scenario after a day of ordinary mail, and reports whether its client gets blocked.
 func (sc *clientScenario) isBlockedOn(t *testing.T, server *mailServer, client netip.Addr, host string) bool {
 	t.Helper()
@@ -212,7 +231,7 @@ func (sc *clientScenario) isBlockedOn(t *testing.T, server *mailServer, client n
 	site.receiveFromPartners(activeMailboxes, 20*time.Minute)
 	sc.play(site)
 
-	result := replayFiles(t, "-o", "json", writeTempFile(t, "mail.log", joinLines(site.lines)))
+	result := site.replay(t, "-o", "json", writeTempFile(t, "mail.log", joinLines(site.lines)))
 	result.wantExit(t, 0)
 
 	isBlocked := false

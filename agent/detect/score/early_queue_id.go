@@ -31,5 +31,12 @@ func (s *Scorer) chargeFullPoints(k sourceKey, e *maillog.Event, t timing, v *Ve
 	src.history.addRule(fullRule, count)
 	src.addPoints(rules.CategoryDictionary, points)
 
-	return points, s.evaluate(src, rules.CategoryDictionary, t, v)
+	// A network is charged once for a recipient. The inverted hash keeps these points apart from the earlier ones.
+	var name uint64
+	if tried := src.history.names.all(); len(tried) > 0 {
+		name = asName(^tried[0].hash)
+	}
+	const isNewLoginName = false
+	forNetwork := networkPoints(src.scoreBefore, src.highestScore()-src.scoreBefore, isNewLoginName)
+	return points, s.scoreNetworks(src, forNetwork, name, t, v) || s.evaluate(src, rules.CategoryDictionary, t, v)
 }

@@ -2,6 +2,7 @@ package maillog
 
 import (
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/lib/recent"
@@ -27,7 +28,16 @@ const (
 	debtLifetime = 7 * 24 * time.Hour
 	// openSessionHoldTime replaces bounceHoldTime while the log shows that the session of a rejection is open.
 	openSessionHoldTime = 5 * time.Minute
+	// nameHoldTime is how long a rejection waits for the lookup of its client's name.
+	nameHoldTime = time.Second
 )
+
+// A NameFunc reports whether a client has a verified name, or whether its lookup may still be running.
+type NameFunc func(client netip.Addr) (isVerified, isPending bool)
+
+// SetNameFunc sets the source of the names of Courier's clients. Courier logs a name only with an accepted message,
+// which is too late to hold the rejections before it. The parser calls f for each such rejection.
+func (p *Parser) SetNameFunc(f NameFunc) { p.holder.nameOf = f }
 
 // A rejectionDebt is the number of a client's rejections that no valid recipients have offset.
 type rejectionDebt struct {
@@ -48,7 +58,17 @@ func debtKey(client netip.Addr) netip.Addr {
 
 // holdRejection reports whether it holds an UnknownRecipient event.
 func (holder *eventHolder) holdRejection(h *header, e *Event) bool {
-	if !holder.mayPrecedeMessage(e) || !holder.mayBeServerOrUser(e) {
+	if !holder.mayPrecedeMessage(e) {
+		return false
+	}
+
+	isEligible := holder.mayBeServerOrUser(e)
+	awaitsName := false
+	if !isEligible && e.MTA == Courier && holder.nameOf != nil {
+		isEligible, awaitsName = holder.nameOf(e.Source)
+	}
+	if !isEligible && !awaitsName {
+		holder.releaseNameless(e)
 		return false
 	}
 
@@ -65,15 +85,68 @@ func (holder *eventHolder) holdRejection(h *header, e *Event) bool {
 	}
 
 	delay := bounceHoldTime
-	if holder.step.isOpen {
+	switch {
+	case awaitsName:
+		delay = nameHoldTime
+	case holder.step.isOpen:
 		delay = openSessionHoldTime
+	case e.MTA == Courier:
+		delay = holder.awaitTarpit(e)
 	}
-	holder.hold(h, e, heldRejection, delay).message = holder.step.message
+	rejection := holder.hold(h, e, heldRejection, delay)
+	rejection.message = holder.step.message
+	rejection.awaitsName = awaitsName
 
 	// The line's own event must not stand for the rejection too.
+	holder.step.isHeld = true
 	e.User = noName
 	e.Temporary = false
 	return true
+}
+
+// awaitTarpit postpones the held rejections of a client of Courier, and returns their new delay. By default, Courier
+// pauses after each rejection, and doubles the pause each time. A pause is thus about as long as all earlier ones.
+func (holder *eventHolder) awaitTarpit(e *Event) time.Duration {
+	hasMessage := func(held *heldEvent) bool { return held.hasMessage }
+	earlier := slices.DeleteFunc(holder.rejectionsOf(noSession, e), hasMessage)
+	if len(earlier) == 0 {
+		return bounceHoldTime
+	}
+
+	delay := min(bounceHoldTime+e.Time.Sub(earlier[0].event.Time).Abs(), openSessionHoldTime)
+	later := heldEvent{deadline: e.Time.Add(delay), readDeadline: holder.readTime.Add(delay)}
+	for _, held := range earlier {
+		held.awaitsName = false
+		holder.queue.postpone(held, &later)
+	}
+	return delay
+}
+
+// releaseNameless makes the rejections due that have waited for the name of a client that has none.
+func (holder *eventHolder) releaseNameless(e *Event) {
+	for held := range holder.queue.undecided(e.Source) {
+		if held.awaitsName {
+			holder.queue.confirm(held, e.Time)
+		}
+	}
+}
+
+// holdIfNamed postpones a due rejection if it has waited for a name that is now known, and reports whether it has.
+func (holder *eventHolder) holdIfNamed(held *heldEvent) bool {
+	if !held.awaitsName || held.confirmed {
+		return false
+	}
+
+	held.awaitsName = false
+	isVerified, _ := holder.nameOf(held.event.Source)
+	if isVerified {
+		later := heldEvent{
+			deadline:     held.deadline.Add(bounceHoldTime),
+			readDeadline: held.readDeadline.Add(bounceHoldTime),
+		}
+		holder.queue.postpone(held, &later)
+	}
+	return isVerified
 }
 
 // mayPrecedeMessage reports whether the log may yet show valid recipients in the message of an UnknownRecipient event.
@@ -127,7 +200,8 @@ func (holder *eventHolder) reduceDebt(client netip.Addr, rejections int) {
 // are all rejections of the client by the same server.
 func (holder *eventHolder) rejectionsOf(session uint64, e *Event) (rejections []*heldEvent) {
 	for _, held := range holder.queue.byClient[e.Source] {
-		if held.reason == heldRejection && !held.confirmed && held.session == session && held.event.MTA == e.MTA {
+		isOfSession := held.session == session || e.MTA == Courier // the PID in its lines is that of a logger
+		if held.reason == heldRejection && !held.confirmed && isOfSession && held.event.MTA == e.MTA {
 			rejections = append(rejections, held)
 		}
 	}
@@ -157,7 +231,7 @@ func (holder *eventHolder) releaseRejections(message uint64, e *Event) {
 func (holder *eventHolder) awaitRecipients(session uint64, e *Event) {
 	later := heldEvent{deadline: e.Time.Add(bounceHoldTime), readDeadline: holder.readTime.Add(bounceHoldTime)}
 	for _, held := range holder.rejectionsOf(session, e) {
-		if !held.hasMessage {
+		if !held.hasMessage && !held.awaitsName {
 			held.hasMessage = true
 			holder.queue.postpone(held, &later)
 		}
