@@ -1,6 +1,7 @@
 package maillog
 
 import (
+	"hash/maphash"
 	"slices"
 	"time"
 
@@ -18,11 +19,17 @@ import (
 // count again.
 const maxCopyLag = 1 << 15
 
+// maxLineDisorder is the number of seconds by which the lines within a log may be out of order.
+const maxLineDisorder = 60
+
 // maxComparedLen is the number of bytes of a message that are compared, because loggers truncate at different lengths.
 const maxComparedLen = 512
 
 // eximFiles takes the place of the log ID for all of Exim's own files. pairAcrossFiles has removed their duplicates.
 const eximFiles = 1
+
+// copySeed is for the hashes of whole lines. They are not stored, so they can use the faster package maphash.
+var copySeed = maphash.MakeSeed()
 
 // A loggedLine is one occurrence of a line in a log.
 type loggedLine struct {
@@ -74,12 +81,8 @@ func (f *copyFilter) isCopy(line loggedLine) bool {
 		return false
 	}
 
-	for _, earlier := range f.uncounted {
-		f.addOriginal(earlier)
-	}
-	f.uncounted = f.uncounted[:0]
-
 	// Each log is in order, so the oldest unmatched line is the original.
+	f.countSince(line.second - maxLineDisorder)
 	for second := line.second - 1; second <= line.second+1; second++ {
 		if f.matchOriginal(line, second) {
 			return true
@@ -87,6 +90,19 @@ func (f *copyFilter) isCopy(line loggedLine) bool {
 	}
 	f.addOriginal(line)
 	return false
+}
+
+// countSince counts the uncounted lines from the given second on. Where one rotated file follows another, these are few.
+func (f *copyFilter) countSince(second int64) {
+	start := len(f.uncounted)
+	for start > 0 && f.uncounted[start-1].second >= second {
+		start--
+	}
+
+	for _, line := range f.uncounted[start:] {
+		f.addOriginal(line)
+	}
+	f.uncounted = f.uncounted[:start]
 }
 
 // matchOriginal counts a line as the copy of one in the given second, unless its log has had all of those.
@@ -158,7 +174,7 @@ func (p *Parser) isCopiedLine(h *header, mta MTA, at time.Time) bool {
 	default:
 		seed = hash(seed^h.host, h.pid)
 	}
-	line.text = hash(seed, truncate(msg, maxComparedLen))
+	line.text = seed ^ maphash.Bytes(copySeed, truncate(msg, maxComparedLen))
 
 	if !p.copies[mta].isCopy(line) {
 		return false
