@@ -201,3 +201,29 @@ func TestBrokenSecondPassdbExcusesBoundedGuesses(t *testing.T) {
 		}
 	}
 }
+
+func TestEarlierOutageDoesNotLimitExcuse(t *testing.T) {
+	const attempts = 300
+	annaLogsIn := imapLine("Login", "anna@example.org", "a")
+
+	for _, tt := range []struct {
+		name  string
+		login string
+		pause int
+		want  int
+	}{
+		{"the client logs in between two outages", annaLogsIn, 3600, 0},
+		{"a bot pauses", otherLogsIn, 3600, attempts - maxExcusedBesideLogins},
+		{"a bot logs in between its guesses", annaLogsIn, 60, attempts - maxExcusedBesideLogins},
+	} {
+		lines := []timedLine{{0, sqlError}, {2, annaFails}, {40, tt.login}}
+		for i := range attempts {
+			start := tt.pause + 60*i
+			lines = append(lines, timedLine{start, sqlError}, timedLine{start + 2, annaFails})
+		}
+
+		if got := len(strings.Fields(heldOffences(lines))); got != tt.want {
+			t.Errorf("%s: %d failures count, want %d", tt.name, got, tt.want)
+		}
+	}
+}

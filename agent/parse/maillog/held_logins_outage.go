@@ -35,6 +35,9 @@ const (
 
 	// maxExcusedBesideLogins is chosen. It lets an office whose accounts are in the broken database retry for a while.
 	maxExcusedBesideLogins = 100
+	// minOutageGapSeconds is chosen. After such a pause in its excused failures, a client that has logged in meanwhile is
+	// in a new outage. Without the pause, a bot that owns an account could renew its excuse at once.
+	minOutageGapSeconds = 600
 
 	maxFailedFiles        = 16
 	maxUncheckedPerClient = 256 // allows for an office whose clients all log in at once
@@ -51,17 +54,22 @@ type passdbOutages struct {
 	lastLoginAt int64                                    // Unix time of the last successful login of any client
 }
 
-// excusedFailures describes the excused failures of a client, until it has had none for recentLoginSeconds.
+// excusedFailures describes the excused failures of a client, until a new outage begins for it, or it has had none for
+// recentLoginSeconds.
 type excusedFailures struct {
 	firstAt, lastAt int64 // Unix times
 	besideLogins    int   // failures since the first successful login, of any client, after firstAt
 }
 
 // allowExcuse records n failures of the source of e that an error explains, and reports whether they are excused.
-func (o *passdbOutages) allowExcuse(n int, e *Event) bool {
+func (holder *eventHolder) allowExcuse(n int, e *Event) bool {
+	o := &holder.logins.outages
 	at := e.Time.Unix()
 	failures := o.excused.Touch(e.Source, maxLoginSources)
-	if !isWithin(recentLoginSeconds, failures.lastAt, at) {
+
+	ownLoginAt, _ := holder.lastLogin(e, nameKey{})
+	isNewOutage := ownLoginAt > failures.lastAt && at-failures.lastAt >= minOutageGapSeconds
+	if isNewOutage || !isWithin(recentLoginSeconds, failures.lastAt, at) {
 		*failures = excusedFailures{firstAt: at}
 	}
 	failures.lastAt = at
@@ -244,14 +252,14 @@ func (holder *eventHolder) excuseServerFailure(e *Event) bool {
 	name := holder.nameKey(e.Login)
 	outages := &holder.logins.outages
 	if name.isUnknown() && e.User != noName { // the name is too long for any account
-		return outages.isInOutage(e) && outages.allowExcuse(e.Count, e)
+		return outages.isInOutage(e) && holder.allowExcuse(e.Count, e)
 	}
 
 	excused := holder.takeUnchecked(name, e)
 	if outages.isInOutage(e) {
 		excused = e.Count
 	}
-	if excused == 0 || holder.hasHeldMismatch(e.Source, name) || !outages.allowExcuse(excused, e) {
+	if excused == 0 || holder.hasHeldMismatch(e.Source, name) || !holder.allowExcuse(excused, e) {
 		return false
 	}
 
