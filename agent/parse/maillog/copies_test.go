@@ -54,6 +54,40 @@ func TestEximCopyIsNoRecipient(t *testing.T) {
 	}
 }
 
+func TestLocalUserWithNameOfExternalEximCopyIsRecipient(t *testing.T) {
+	const prefix = "2026-03-02 10:00:00 1vAAAA-000001-AA "
+	server := ServerSettings{EximCopies: EximCopies{Addresses: []string{"anna@example.net"}}}
+	want := recipientTally{delivered: 1}
+
+	for _, recipient := range []string{"anna@example.org", "info@example.org"} {
+		lines := []string{
+			"<= s@example.com H=(h) [192.0.2.7] P=esmtp S=9",
+			"=> anna <" + recipient + "> R=localuser T=maildir",
+			"=> anna@example.net <" + recipient + "> R=dnslookup T=remote_smtp H=mx.example.net [203.0.113.9]",
+			"Completed",
+		}
+		if got := tallyWithSettings(server, prefix, lines); got != want {
+			t.Errorf("%s: got %+v, want %+v", recipient, got, want)
+		}
+	}
+}
+
+func TestUnqualifiedEximCopyAddressCanBeRecipient(t *testing.T) {
+	const prefix = "2026-03-02 10:00:00 1vAAAA-000001-AA "
+	server := ServerSettings{EximCopies: EximCopies{Addresses: []string{"anna"}}}
+
+	for recipient, want := range map[string]recipientTally{"anna@example.org": {delivered: 1}, "x@example.org": {}} {
+		lines := []string{
+			"<= s@example.com H=(h) [192.0.2.7] P=esmtp S=9",
+			"=> anna <" + recipient + "> R=localuser T=maildir",
+			"Completed",
+		}
+		if got := tallyWithSettings(server, prefix, lines); got != want {
+			t.Errorf("%s: got %+v, want %+v", recipient, got, want)
+		}
+	}
+}
+
 func TestBCCEarnsNothingForTwoGuesses(t *testing.T) {
 	lines := []string{
 		"smtpd[1]: 4AB001: client=unknown[192.0.2.7]",

@@ -19,9 +19,10 @@ type EximCopies struct {
 	Addresses []string // the addresses to which they redirect the copy
 }
 
-// isCopy reports whether a delivery line is about a copy. line is the text after the mark, and origTo and fields are
+// isEximCopy reports whether a delivery line is about a copy. line is the text after the mark, and origTo and fields are
 // the results of cutEximRecipient.
-func (c *EximCopies) isCopy(line, origTo, fields []byte) bool {
+func (p *eximParser) isEximCopy(line, origTo, fields []byte) bool {
+	c := &p.server.EximCopies
 	if string(origTo) == "system-filter" {
 		return true
 	}
@@ -33,12 +34,14 @@ func (c *EximCopies) isCopy(line, origTo, fields []byte) bool {
 	route := line[:len(line)-len(fields)]
 	for _, address := range c.Addresses {
 		target := []byte(address)
-		if bytes.EqualFold(origTo, target) {
+		user := textBefore(target, "@")
+		isLocal := !contains(target, "@") || hasSuffix(target, "@localhost") || p.isAcceptedDomain(target)
+		if bytes.EqualFold(origTo, target) || isLocal && bytes.EqualFold(textBefore(origTo, "@"), user) {
 			continue // the client has written to the address itself
 		}
 		for word := range bytes.FieldsSeq(route) {
 			word = bytes.Trim(word, "(),:")
-			if bytes.EqualFold(word, target) || bytes.EqualFold(word, textBefore(target, "@")) {
+			if bytes.EqualFold(word, target) || isLocal && bytes.EqualFold(word, user) {
 				return true
 			}
 		}
