@@ -49,15 +49,17 @@ func (s *commonState) reportLocalDomain(message *pendingEntry, origTo []byte, at
 // myexample.org and example.org.example.net.
 func (s *ServerSettings) acceptsSimilarDomains(domain string) bool {
 	lastDot := strings.LastIndex(domain, ".")
-	if lastDot < 0 {
+	if lastDot < 0 || len(s.DomainPatterns) == 0 {
 		return false
 	}
 
 	secondLevel := strings.LastIndex(domain[:lastDot], ".") + 1
-	otherName := changeLetter(domain, secondLevel)
-	otherTLD := changeLetter(domain, len(domain)-1)
+	similar := []string{changeLetter(domain, len(domain)-1)}
+	for i := secondLevel; i < lastDot; i++ {
+		similar = append(similar, changeLetter(domain, i))
+	}
 	return slices.ContainsFunc(s.DomainPatterns, func(p *regexp.Regexp) bool {
-		return p.MatchString(domain) && (p.MatchString(otherName) || p.MatchString(otherTLD))
+		return p.MatchString(domain) && slices.ContainsFunc(similar, p.MatchString)
 	})
 }
 
