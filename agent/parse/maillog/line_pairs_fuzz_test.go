@@ -194,3 +194,35 @@ func FuzzEximCwdPair(f *testing.F) {
 		}
 	})
 }
+
+// FuzzEximEnvelope checks that the headers of a deferred message, which follow its envelope in Exim's reject log, add no
+// recipients.
+func FuzzEximEnvelope(f *testing.F) {
+	const (
+		deferral = "1tPabc-00001D-0x H=(h) [192.0.2.7] F=<a@example.net> temporarily rejected after DATA: greylisted"
+		envelope = "Envelope-from: <a@example.net>\nEnvelope-to: <anna@example.org>\n    <bob@example.org>\n"
+	)
+	for _, text := range []string{
+		"Subject: x", "  <cora@example.org>", "To: x\n    <cora@example.org>\n    ...", envelope,
+		"To: x\n " + pairEximPrefix + deferral + "\n" + envelope,
+	} {
+		f.Add(text)
+	}
+
+	f.Fuzz(func(t *testing.T, text string) {
+		// Exim puts its own header first. It indents each header of the client, whose further lines begin with a space.
+		headers := "P Received: from h\n  " + strings.ReplaceAll(text, "\n", "\n ")
+
+		p := New(Options{Seed: 1})
+		recipients := 0
+		for line := range strings.SplitSeq(pairEximPrefix+deferral+"\n"+envelope+headers, "\n") {
+			if e := parseEvent(p, line); e.Kind != None {
+				checkEvent(t, &e)
+				recipients += int(e.DeferredRecipients)
+			}
+		}
+		if recipients != 2 {
+			t.Errorf("the message with the headers %q has %d recipients, want 2", headers, recipients)
+		}
+	})
+}
