@@ -85,7 +85,12 @@ func (p *statusPrinter) printItems(label string, items []string, sep string) {
 	p.line(label, "%s", strings.Join(items, sep))
 }
 
-var xdpModeNames = map[string]string{"native": "native XDP", "generic": "generic XDP"}
+var attachModeNames = map[string]string{
+	"native":  "native XDP",
+	"generic": "generic XDP",
+	"tcx":     "tcx, not XDP; see status --long",
+	"clsact":  "clsact, not XDP; see status --long",
+}
 
 // printFilter prints whether packets are being dropped, and on which interfaces and ports.
 func (p *statusPrinter) printFilter() {
@@ -109,7 +114,7 @@ func (p *statusPrinter) printFilter() {
 		if p.long {
 			p.line("interface", "%s, attach mode %s", iface.Name, iface.Mode)
 		} else {
-			names = append(names, iface.Name+" ("+displayName(xdpModeNames, iface.Mode)+")")
+			names = append(names, iface.Name+" ("+displayName(attachModeNames, iface.Mode)+")")
 		}
 	}
 	p.line.ifSet("interface", strings.Join(names, ", ")) // Without --long, the interfaces share one line.

@@ -75,7 +75,7 @@ func statusText(s *control.Status, long bool) string {
 func TestStatusFitsOnScreen(t *testing.T) {
 	const want = `filter       on
 node         mx1, agent 0.3.0, up 2d2h
-interface    eth0 (tcx)
+interface    eth0 (tcx, not XDP; see status --long)
 ports        SMTP 25; submission 465, 587; IMAP/POP3 110, 143, 993, 995
 blocks       1234 active (2 manual); 1 recently unblocked
 allowlist    1 manual, 15 large providers; the DNS lookup failed for 14 of them
