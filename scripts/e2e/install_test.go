@@ -82,6 +82,7 @@ func TestMakeInstallSetsConfigPermissions(t *testing.T) {
 				"usr/local/sbin/mxshield-agent",
 				"usr/local/bin/mxshieldctl",
 				"usr/local/lib/systemd/system/mxshield-agent.service",
+				"usr/local/lib/systemd/system/mxshield-postfix-allowlist.timer",
 				"usr/local/lib/systemd/system/postfix@.service.d/00-mxshield.conf",
 				"usr/local/lib/systemd/system-generators/mxshield-log-limits",
 				"usr/local/share/mxshield/mxshield.cil",
@@ -100,6 +101,33 @@ func TestMakeInstallSetsConfigPermissions(t *testing.T) {
 				t.Errorf("make uninstall left %q, want only %s", left, config)
 			}
 		})
+	}
+}
+
+// TestTarballInstallsLikeMake compares the files of the tarball's installer with those of make install. The installer
+// runs with a restrictive umask, from a directory whose name has a space.
+func TestTarballInstallsLikeMake(t *testing.T) {
+	testenv.Require(t, testenv.Kernel)
+	requirePackaging(t)
+	packages, err := buildPackages()
+	mustSucceed(t, err)
+	fromMake, fromTarball := t.TempDir(), t.TempDir()
+	makeWithDestDir(t, "install", fromMake)
+
+	const script = `umask 077
+		mkdir "my files"
+		tar -x --no-same-permissions --strip-components=1 -C "my files" -f "$1"/*.tar.gz
+		DESTDIR=$3 "my files/install.sh"
+		diff -r "$2" "$3"
+		find "$2" -type f -printf '%m %P\n' | sort >want
+		find "$3" -type f -printf '%m %P\n' | sort | diff want -
+
+		DESTDIR=$3 "my files/install.sh" --uninstall
+		test "$(find "$3" -type f)" = "$3/etc/mxshield/mxshield.yaml"`
+	cmd := exec.Command("sh", "-exc", script, "sh", packages, fromMake, fromTarball)
+	cmd.Dir = t.TempDir()
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Errorf("%v\n%s", err, out)
 	}
 }
 

@@ -24,7 +24,26 @@ const dnsblPostscreenScript = `postconf -M 'smtp/inet=smtp inet n - y - 1 postsc
 postconf postscreen_dnsbl_sites=zen.spamhaus.org postscreen_dnsbl_action=enforce postscreen_greet_wait=1s
 postfix reload`
 
-// TestSharedAllowlistRecipe follows the recipe on Debian with the package. A DNSBL lists all clients.
+// enableAllowlistTimer checks that the recipe's timer is installed but disabled, and enables it as the manual says.
+func (m *systemdMachine) enableAllowlistTimer() {
+	m.t.Helper()
+	const timer = "mxshield-postfix-allowlist.timer"
+	if state := m.run("systemctl", "show", "-P", "UnitFileState", timer); state != "disabled" {
+		m.t.Errorf("%s is %s, want disabled", timer, state)
+	}
+	m.run("sh", "-ec", manualExample(m.t, "recipes", "systemctl enable"))
+}
+
+// installTarball unpacks the tarball in /root/tarball, and follows the manual's steps there.
+func (m *systemdMachine) installTarball() {
+	m.t.Helper()
+	const unpack = "mkdir -p /root/tarball; cd /root/tarball; tar -x --strip-components=1 -f ../package.tar.gz\n"
+	steps := manualExample(m.t, "install", "sudo ./install.sh")
+	m.run("sh", "-ec", unpack+strings.ReplaceAll(steps, "sudo ", ""))
+}
+
+// TestSharedAllowlistRecipe follows the recipe on Debian with the tarball, which it uninstalls at the end. A DNSBL lists
+// all clients.
 func TestSharedAllowlistRecipe(t *testing.T) {
 	m := bootDebian(t, lab.KindDebian12, nil)
 	m.serveDNSBLs(func(string, netip.Addr) string { return "127.0.0.4" })
@@ -37,11 +56,10 @@ func TestSharedAllowlistRecipe(t *testing.T) {
 		configured)
 	m.run("sh", "-ec", writeConfigScript, "sh", config+noProvidersConfig)
 	m.run("sh", "-ec", dnsblHostScript)
-	m.apt("install", "/root/package.deb")
+	m.installTarball()
+	m.installTarball() // an upgrade replaces the running program
 
-	m.writeFile("/etc/systemd/system/postfix-allowlist.service", "644", manualExample(t, "recipes", "[Service]"))
-	m.writeFile("/etc/systemd/system/postfix-allowlist.timer", "644", manualExample(t, "recipes", "[Timer]"))
-	m.run("sh", "-ec", manualExample(t, "recipes", "systemctl enable"))
+	m.enableAllowlistTimer()
 	settings := manualExample(t, "recipes", "smtpd_recipient_restrictions")
 	m.run("sh", "-ec", `printf %s "$1" >>/etc/postfix/main.cf; postfix reload`, "sh", settings)
 
@@ -49,7 +67,7 @@ func TestSharedAllowlistRecipe(t *testing.T) {
 		local    = "postmaster@example.org"
 		accepted = "250 2.1.5 "
 		listed   = "blocked using zen.spamhaus.org"
-		script   = "/usr/share/mxshield/hooks/postfix-allowlist"
+		script   = "/usr/local/share/mxshield/hooks/postfix-allowlist"
 		table    = "/etc/postfix/mxshield-allow.cidr"
 	)
 	expectExempt := func(clients ...netip.Addr) {
@@ -100,6 +118,16 @@ func TestSharedAllowlistRecipe(t *testing.T) {
 	if got := m.run("stat", "-c", "%y", table); got != modified {
 		t.Errorf("the table was modified at %s, want %s", got, modified)
 	}
+
+	// The uninstaller keeps only the config, the state, the users and the table that main.cf names.
+	m.run("systemctl", "start", "mxshield-agent")
+	m.run("/root/tarball/install.sh", "--uninstall")
+	m.expectFailure("is not installed", "/root/tarball/install.sh", "--uninstall")
+	if active := m.run("systemctl", "list-units", "--no-legend", "--state=active", "mxshield*"); active != "" {
+		t.Errorf("these units are still active:\n%s", active)
+	}
+	m.run("sh", "-ec", strings.ReplaceAll(manualExample(t, "install", "sudo rm -r"), "sudo ", "")+"rm "+table)
+	m.expectNoLeftovers()
 }
 
 // awaitRecipientReply waits until a client that names the recipient gets a reply that contains want.

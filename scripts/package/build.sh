@@ -35,11 +35,11 @@ stage_files() {
 	doc=$root/usr/share/doc/mxshield
 	if [ "$1" = "$("$GO" env GOHOSTARCH)" ]; then
 		bin=$PWD/bin
-		make -s -o build files DESTDIR="$root" PREFIX=/usr
 	else
 		bin=$work/bin-$1
-		make -s files GOARCH="$1" BIN="$bin" DESTDIR="$root" PREFIX=/usr
+		make -s build GOARCH="$1" BIN="$bin"
 	fi
+	make -s -o build files BIN="$bin" DESTDIR="$root" PREFIX=/usr
 	install -D -m 0644 ctl/manual/mxshield.yaml "$root/usr/share/mxshield/mxshield.yaml"
 	install -D -m 0644 scripts/package/copyright "$doc/copyright"
 	install -m 0644 CHANGELOG.md "$doc/changelog"
@@ -65,9 +65,13 @@ pack() { "$GO" -C scripts/tools run -trimpath ./pack "$VERSION" "$1" "$work" "$2
 # rpm_arch ARCH prints RPM's name for a Go architecture.
 rpm_arch() { echo "$1" | sed 's/amd64/x86_64/; s/arm64/aarch64/'; }
 
+# tarball ARCH builds the tarball. install.sh copies its directory usr/local. The other files are for a manual setup.
 tarball() {
 	name=mxshield-$VERSION-linux-$1
-	install -D -m 0755 -t "$work/$name" "$bin/mxshield-agent" "$bin/mxshieldctl"
+	make -s -o build files BIN="$bin" DESTDIR="$work/$name" PREFIX=/usr/local
+	install -m 0755 "$work/install" "$work/$name/install.sh"
+
+	ln -t "$work/$name" "$work/$name/usr/local/sbin/mxshield-agent" "$work/$name/usr/local/bin/mxshieldctl"
 	install -m 0644 -t "$work/$name" "$work/LICENSE" ctl/manual/mxshield.yaml ctl/manual/openapi.yaml \
 		scripts/package/systemd/* scripts/package/selinux/* agent/ops/export/share/* scripts/demo/sample.log
 	sed -i 's|@PREFIX@|/usr/local|g' "$work/$name"/*.service
@@ -95,7 +99,7 @@ rm -rf "$work" "$out"/mxshield[-_]* "$out"/SHA256SUMS*
 mkdir "$work"
 export CGO_ENABLED=0
 licences >"$work/LICENSE"
-for script in postinstall preremove postremove; do
+for script in postinstall preremove postremove install; do
 	cat scripts/package/common.sh "scripts/package/$script.sh" >"$work/$script"
 done
 

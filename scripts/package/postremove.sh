@@ -8,7 +8,7 @@ remove | 0)
 	[ ! -d /run/systemd/system ] || systemctl daemon-reload || true
 	;;
 purge)
-	deb-systemd-helper purge "$unit" "$web" "$sender" >/dev/null || true
+	deb-systemd-helper purge "$unit" "$web" "$sender" "$timer" >/dev/null || true
 	# If the package was replaced by `make install`, the config, state and users are still in use.
 	[ ! -e /usr/local/sbin/mxshield-agent ] || exit 0
 	remove_action '' purge

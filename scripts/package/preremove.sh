@@ -5,7 +5,7 @@ case $1 in
 remove) stop_and_detach ;;
 0)
 	stop_and_detach
-	systemctl --no-reload disable "$unit" "$web" "$sender" || true
+	systemctl --no-reload disable "$unit" "$web" "$sender" "$timer" || true
 	disable_watchers
 	;;
 esac
