@@ -50,6 +50,8 @@ type Entry struct {
 	// Reason is the operator's comment on a manual entry. In a peer's DNSBL-only block, it says why this node does not
 	// enforce the block. It is not replicated.
 	Reason string `json:"reason,omitempty"`
+	// By names the operator or program that created a manual entry.
+	By string `json:"by,omitempty"`
 	// Grounds is a compact summary of the evidence that led to an automatic block. Package score decodes it for
 	// display.
 	Grounds Grounds `json:"-"`
