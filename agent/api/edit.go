@@ -55,8 +55,10 @@ var auditActions = map[block.Kind]string{
 }
 
 // ApplyEntry applies a manual change and records it in the audit trail. The entry must have its kind, prefix, expiry
-// and reason set. To persist the change, the caller must then call ResetScoresAndSync or State.Sync.
+// and reason set. Its author is who, unless it already has one, as an imported entry may. To persist the change, the
+// caller must then call ResetScoresAndSync or State.Sync.
 func (ed *Editor) ApplyEntry(who string, entry block.Entry, at time.Time) (block.Result, error) {
+	entry.By = cmp.Or(entry.By, who)
 	switch entry.Kind {
 	case block.Block:
 		entry.Cause = block.Manual
@@ -80,7 +82,6 @@ func (ed *Editor) ApplyEntry(who string, entry block.Entry, at time.Time) (block
 		ed.opts.Preaccept.StopHolding(entry.Prefix)
 	case block.Allow:
 		ed.opts.Registry.Edit(entry.Prefix.String(), func(m *allowlist.Metadata) {
-			m.By = who
 			m.Used += uint64(result.OverriddenTotal) // each block that the entry overrides counts as a use
 		})
 	case block.Disallow:

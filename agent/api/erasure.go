@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -28,6 +29,9 @@ type erasure struct {
 
 const diskRemedy = "check that the disk responds and has room for a copy of the state file, " +
 	"and that the agent can write to the file's directory"
+
+// banReasonPattern matches the reason of a fail2ban ban. It names a jail, even if an account has the same name.
+var banReasonPattern = regexp.MustCompile(`^` + control.BanReasonPrefix + `[\w.-]+$`)
 
 // ForgetAccount serves `mxshieldctl accounts forget`. It fails unless every node has erased the account. The audit
 // trail records that an account was forgotten, but not which one.
@@ -145,11 +149,15 @@ func (h *AccountHandler) erase(login string, aliases []string, hashed []accounts
 	}
 
 	redact := func(text string) string {
+		if banReasonPattern.MatchString(text) { // an unban finds the ban by its reason
+			return text
+		}
 		return accounts.RedactLogins(text, append(h.opts.Logins.FindInText(hashed, text), result.names...))
 	}
 	h.opts.Pipeline.ForgetLogins(result.names, redact)
 	h.opts.Alerts.Redact(redact)
 	h.opts.Complaints.Redact(redact)
+	h.opts.Table.EditTexts(redact)
 
 	result.lock = describeRemainingLock(deleted)
 	for _, account := range h.findAccounts(login) {

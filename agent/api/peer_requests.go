@@ -130,6 +130,8 @@ func (ex *Explainer) addEffects(response *cluster.BlockResponse, peer string, ch
 			"or run `mxshieldctl origin resume " + peer + "` there"
 	}
 	for i := range response.Removed {
-		response.Removed[i].Reason = "" // an operator's comment stays on its node
+		// The peer does not show these texts, and they could make the response too long.
+		response.Removed[i].Reason = ""
+		response.Removed[i].By = ""
 	}
 }

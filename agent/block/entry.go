@@ -47,10 +47,11 @@ type Entry struct {
 	// ListEpoch.
 	List uint16 `json:"list,omitzero"`
 
-	// Reason is the operator's comment on a manual entry. In a peer's DNSBL-only block, it says why this node does not
-	// enforce the block. It is not replicated.
+	// Reason is the operator's comment on a manual entry, of which peers receive the first 150 bytes. The reason of any
+	// other entry is not replicated. In a peer's DNSBL-only block, it says why this node does not enforce the block.
 	Reason string `json:"reason,omitempty"`
-	// By names the operator or program that created a manual entry.
+	// By is the user who created a manual block, allowlist entry or unblock, or removed an allowlist entry. Peers
+	// receive the first 40 bytes. It is empty in other entries, and if this node does not know the author.
 	By string `json:"by,omitempty"`
 	// Grounds is a compact summary of the evidence that led to an automatic block. Package score decodes it for
 	// display.
@@ -85,6 +86,7 @@ const MaxHold = 30 * 24 * time.Hour
 
 const (
 	maxReasonLen   = 500 // maximum length of Entry.Reason in bytes
+	maxAuthorLen   = 500 // maximum length of Entry.By in bytes
 	maxNodeNameLen = 255 // maximum length of Entry.Origin and Entry.Target in bytes
 )
 
@@ -144,6 +146,8 @@ func (e *Entry) validate() error {
 			"and to automatic blocks that are not based on a DNSBL alone", MaxGrounds)
 	case len(e.Reason) > maxReasonLen:
 		return malformedf("the reason is too long (%d bytes, the limit is %d)", len(e.Reason), maxReasonLen)
+	case len(e.By) > maxAuthorLen:
+		return malformedf("the author's name is too long (%d bytes, the limit is %d)", len(e.By), maxAuthorLen)
 	case e.Origin == "" || len(e.Origin) > maxNodeNameLen:
 		return malformedf("invalid node name")
 	case isOriginClear:

@@ -17,6 +17,8 @@ import (
 //
 // The evidence summary (Grounds) of a block is stored in the reason field. It is marked by evidencePrefix, a byte with
 // which no operator's reason starts.
+//
+// The author (By) is not part of the format. Package store keeps it in the key of the entry.
 const (
 	version1, version2, version3 = 1, 2, 3
 

@@ -20,8 +20,8 @@ import (
 	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
-// No mailbox, host or user name may be sent to peers. The test runs a scenario without encryption and searches all
-// captured packets for each name.
+// No mailbox, host or user name from the logs may be sent to peers. The test runs a scenario without encryption and
+// searches all captured packets for each name.
 func TestNoPersonalDataOnWire(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
@@ -57,7 +57,7 @@ func TestNoPersonalDataOnWire(t *testing.T) {
 		c.AwaitRule(p, block.RuleBlock)
 	}
 
-	// Make manual changes with reasons.
+	// Make manual changes. Peers receive their reasons.
 	var done control.Done
 	mx1.Post("/v1/block", control.BlockRequest{Prefix: "198.18.1.0/24", Reason: "theboss said so"}, &done)
 	mx2.Post("/v1/allow", control.BlockRequest{Prefix: "198.18.1.7", Reason: "ticket of theclerk"}, &done)
@@ -79,9 +79,12 @@ func TestNoPersonalDataOnWire(t *testing.T) {
 	if !bytes.Contains(seen, []byte{198, 18, 0, 1}) {
 		t.Fatalf("the capture of %d bytes lacks the blocked address 198.18.0.1", len(seen))
 	}
+	if !bytes.Contains(seen, []byte("theboss")) {
+		t.Fatalf("the capture of %d bytes lacks the reason of the manual block", len(seen))
+	}
 	for _, word := range []string{
 		"example", "secret", "honeypot", "trapped", "helo", "sasluser", "thesender", "therecipient", "inner",
-		"postfix", "unknown", "theboss", "theclerk", "thecustomer", "ticket",
+		"postfix", "unknown",
 	} {
 		if i := bytes.Index(seen, []byte(word)); i >= 0 {
 			context := seen[max(0, i-40):min(len(seen), i+40)]

@@ -27,9 +27,6 @@ type Listed struct {
 	// FirewalledUntil is the time until which the block gets no trials on the MX ports. Only /v1/list sets it.
 	FirewalledUntil time.Time `json:"firewalled_until,omitzero"`
 
-	// By is the user who created an allowlist entry. It is empty for other kinds of entries, and for allowlist entries
-	// whose author this node has not recorded, such as those created on another host.
-	By       string    `json:"by,omitempty"`
 	Used     uint64    `json:"used,omitempty"`     // blocks that an allowlist entry averted, once per client and hour
 	LastUsed time.Time `json:"last_used,omitzero"` // when an allowlist entry last averted a block
 

@@ -26,7 +26,7 @@ func (a *fakeWatchAgent) Watch(after string) (w WatchResponse, more <-chan struc
 	for _, c := range list {
 		row := Change{What: c.What, Place: c.Place}
 		if c.Entry.Prefix.IsValid() {
-			row.Listed = &Listed{Listed: block.Listed{Entry: c.Entry}, By: "anna"}
+			row.Listed = &Listed{Listed: block.Listed{Entry: c.Entry}}
 		}
 		w.Changes = append(w.Changes, row)
 	}
@@ -78,6 +78,7 @@ func TestWatchSocketIsReadOnlyAndHidesOperators(t *testing.T) {
 			Cause:  block.Manual,
 			Scope:  block.ScopeAll,
 			Reason: "ticket 4711",
+			By:     "anna",
 		}, time.Now())
 		done <- err
 	}()

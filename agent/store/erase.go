@@ -9,10 +9,10 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// Erase removes personal data, such as an account name. It replaces the Detail field of each audit record, and each log
-// line in the evidence, with the result of edit. It then copies the database to a new file, because bbolt leaves
-// deleted data in free pages until it reuses them. Commits and reads continue meanwhile. Finally, it deletes the
-// damaged files that repairs have left.
+// Erase removes personal data, such as an account name. It replaces these texts with the result of edit: the Detail
+// field of each audit record, each log line in the evidence, and the reason and the author of each manual entry. It
+// then copies the database to a new file, because bbolt leaves deleted data in free pages until it reuses them. Commits
+// and reads continue meanwhile. Finally, it deletes the damaged files that repairs have left.
 func (s *Store) Erase(ctx context.Context, edit func(text string) string) error {
 	// The damaged files are deleted last, because a repair may add one during the copy. They are deleted even if the
 	// copy fails, which may make room for the next attempt.
@@ -25,10 +25,32 @@ func (s *Store) eraseRecords(ctx context.Context, edit func(text string) string)
 	if err := s.editEvidence(ctx, edit); err != nil {
 		return err
 	}
+	if err := s.editEntries(ctx, edit); err != nil {
+		return err
+	}
 	return s.editAuditAndCopyFile(ctx, func(a *storedAudit) (keep bool) {
 		a.Detail = edit(a.Detail)
 		return true
 	})
+}
+
+// editEntries passes the reasons and authors of the manual entries through edit.
+func (s *Store) editEntries(ctx context.Context, edit func(text string) string) error {
+	s.compactMu.Lock() // commits only append entries, so the records that are found stay as they are
+	defer s.compactMu.Unlock()
+
+	editRecord := func(k, v []byte, changes map[string][]byte) error {
+		e, err := decodeEntry(k, v)
+		if err != nil || !e.EditText(edit) {
+			return nil
+		}
+		return replaceEntry(changes, k, &e)
+	}
+	write := func(changes map[string][]byte) error {
+		defer s.lockCommits()()
+		return s.update(func(tx *bolt.Tx) error { return putAll(tx.Bucket(bucketEntries), changes) })
+	}
+	return s.findChanges(ctx, bucketEntries, editRecord, write)
 }
 
 // Purge deletes the audit records older than the given time and then copies the database to a new file, as Erase does.

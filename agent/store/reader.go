@@ -56,9 +56,8 @@ var ErrConcurrentWrite = boltfile.ErrConcurrentWrite
 
 // Entries calls f for every block table entry in the file, including old versions that a newer entry has replaced.
 func (r *Reader) Entries(f func(block.Entry)) error {
-	return r.forEachRecord(bucketEntries, func(_, v []byte) {
-		var e block.Entry
-		if e.UnmarshalBinary(v) == nil {
+	return r.forEachRecord(bucketEntries, func(k, v []byte) {
+		if e, err := decodeEntry(k, v); err == nil {
 			f(e)
 		}
 	})

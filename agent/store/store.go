@@ -12,7 +12,7 @@
 // The buckets are:
 //
 //	meta         version -> "1"; node -> name of the node that wrote the file
-//	entries      sequence number (8 bytes, big-endian) -> binary block.Entry
+//	entries      sequence number (8 bytes, big-endian) and author, if any -> binary block.Entry
 //	balances     main part of the scores: sources and networks (package score)
 //	scores       secondary part of the scores: details of the sources, and the site profile
 //	marks        input ID -> log checkpoint (package stream)
@@ -225,10 +225,39 @@ func appendEntries(bucket *bolt.Bucket, entries []block.Entry) error {
 		if err != nil {
 			return err
 		}
-		if err := bucket.Put(seqKey(seq), encoded); err != nil {
+		if err := bucket.Put(entryRecordKey(seq, entries[i].By), encoded); err != nil {
 			return err
 		}
 	}
+	return nil
+}
+
+// entryRecordKey returns the key of a record in the entries bucket. The format of an entry has no field for the author.
+// As a part of the key, the author is written, copied and deleted together with the entry.
+func entryRecordKey(seq uint64, author string) []byte { return append(seqKey(seq), author...) }
+
+// decodeEntry decodes a record of the entries bucket.
+func decodeEntry(k, v []byte) (block.Entry, error) {
+	var e block.Entry
+	if err := e.UnmarshalBinary(v); err != nil {
+		return e, err
+	}
+	if len(k) > seqSize {
+		e.By = string(k[seqSize:])
+	}
+	return e, nil
+}
+
+// replaceEntry adds to changes what replaces the record with the key k by e, at the same position in the entries
+// bucket.
+func replaceEntry(changes map[string][]byte, k []byte, e *block.Entry) error {
+	encoded, err := e.MarshalBinary()
+	if err != nil {
+		return err
+	}
+
+	changes[string(k)] = nil // the key changes with the author
+	changes[string(entryRecordKey(keySeq(k), e.By))] = encoded
 	return nil
 }
 
@@ -303,8 +332,7 @@ func (s *Store) Load(to LoadFuncs) error {
 		entries := tx.Bucket(bucketEntries).Cursor()
 		for k, v := entries.Last(); k != nil; k, v = entries.Prev() {
 			s.entryRecords.Add(1)
-			var e block.Entry
-			if err := e.UnmarshalBinary(v); err != nil {
+			if e, err := decodeEntry(k, v); err != nil {
 				to.BadEntry(err)
 			} else {
 				to.Entry(e)

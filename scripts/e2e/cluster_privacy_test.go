@@ -386,7 +386,7 @@ func (c *cluster) testNoPersonalDataOnWire() wireCapture {
 	}
 	c.awaitDropped(c.nodes, src[0], src[1], src[3], src[4])
 
-	// Operators give free-text reasons, which must not be replicated.
+	// Operators give free-text reasons, which peers receive.
 	first.mustCtl("block", "--reason", "the chairwoman insisted", src[5].String())
 	second.mustCtl("allow", "add", "--reason", "ticket of Mister Smithers", src[3].String())
 	last.mustCtl("unblock", "--reason", "Frau Lehmann telephoned", src[0].String())
@@ -423,7 +423,8 @@ func (c *cluster) testNoPersonalDataOnWire() wireCapture {
 		t.Errorf("leaked in a decrypted message: %s", found)
 	}
 	raw := bytes.Join(slices.Concat(wire.packets, wire.requests), nil)
-	for _, found := range findLeakedWords(raw, words) {
+	reasonWords := []string{"chairwoman", "insisted", "Smithers", "Lehmann", "telephoned"}
+	for _, found := range findLeakedWords(raw, slices.Concat(words, reasonWords)) {
 		t.Errorf("leaked in cleartext: %s", found)
 	}
 
@@ -487,9 +488,9 @@ func (c *cluster) runAttacksWithNames(src []netip.Addr) {
 	attacks.Wait()
 }
 
-// personalWords returns the words of the operators' reasons and the names in the mail logs of the first two nodes.
+// personalWords returns the spamtrap and the names in the mail logs of the first two nodes.
 func (c *cluster) personalWords() []string {
-	words := []string{"chairwoman", "insisted", "Smithers", "Lehmann", "telephoned", spamtrapAddr}
+	words := []string{spamtrapAddr}
 	for _, r := range c.nodes[:2] {
 		words = append(words, extractNames(readFile(c.t, r.mta.LogPath()))...)
 	}

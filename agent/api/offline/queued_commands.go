@@ -65,7 +65,7 @@ var kindByAction = map[Action]block.Kind{
 
 // Entry returns the block table entry that applies the queued change to p, which must be one of o.Prefixes.
 func (o *Order) Entry(p netip.Prefix) block.Entry {
-	e := block.Entry{Prefix: p, Kind: kindByAction[o.Do], Until: o.Until, Reason: o.Reason}
+	e := block.Entry{Prefix: p, Kind: kindByAction[o.Do], Until: o.Until, Reason: o.Reason, By: o.Who}
 	switch o.Do {
 	case Block:
 		e.Cause = block.Manual

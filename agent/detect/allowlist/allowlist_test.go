@@ -376,29 +376,26 @@ func TestRegistryCountsEachSourceOncePerHour(t *testing.T) {
 	}
 }
 
-// Two nodes have an entry for the same prefix. The registry belongs to mx1, so it knows the author only of that one.
-func TestAnnotateSetsAuthorOnlyForLocalEntries(t *testing.T) {
+// Two nodes have an entry for the same prefix. They share the usage count, but each has its own author.
+func TestAnnotateKeepsAuthors(t *testing.T) {
 	registry := newFixture(t).newRegistry()
 	p := netip.MustParsePrefix("45.9.20.0/24")
-	registry.Edit(p.String(), func(m *Metadata) {
-		m.By = "root"
-		m.Used = 4
-	})
+	registry.Edit(p.String(), func(m *Metadata) { m.Used = 4 })
 
 	rows := make([]control.Listed, 2)
 	for i, origin := range []string{"mx1", "mx2"} {
 		rows[i].Prefix = p
 		rows[i].Kind = block.Allow
 		rows[i].Origin = origin
+		rows[i].By = "operator of " + origin
 	}
 
 	registry.Annotate(rows)
 
-	if got := rows[0]; got.By != "root" || got.Used != 4 {
-		t.Errorf("local entry has author %q and %d uses, want root and 4", got.By, got.Used)
-	}
-	if got := rows[1]; got.By != "" || got.Used != 4 {
-		t.Errorf("peer's entry has author %q and %d uses, want no author and 4", got.By, got.Used)
+	for _, row := range rows {
+		if want := "operator of " + row.Origin; row.By != want || row.Used != 4 {
+			t.Errorf("entry has author %q and %d uses, want %q and 4", row.By, row.Used, want)
+		}
 	}
 }
 

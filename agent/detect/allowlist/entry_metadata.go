@@ -15,7 +15,7 @@ import (
 	"github.com/mxshield/mxshield/agent/store"
 )
 
-// Registry records the author and the usage count of each allowlist entry. It also holds the DNS-based entries that
+// Registry records the usage count of each allowlist entry. It also holds the DNS-based entries that
 // operators added with `allow add`. Each entry has its own record in the state file, so that a change rewrites only one
 // record.
 type Registry struct {
@@ -231,7 +231,7 @@ func (r *Registry) Prune(dnsEntries *DNSEntries, now time.Time) {
 	}
 }
 
-// Annotate fills in the author and the usage count of each allowlist entry in rows.
+// Annotate fills in the usage count of each allowlist entry in rows.
 func (r *Registry) Annotate(rows []control.Listed) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -241,9 +241,6 @@ func (r *Registry) Annotate(rows []control.Listed) {
 		if m, ok := r.metadata[row.Prefix.String()]; ok && row.Kind == block.Allow {
 			row.Used = m.Used
 			row.LastUsed = m.LastUsed
-			if row.Origin == r.node {
-				row.By = m.By
-			}
 		}
 	}
 }
