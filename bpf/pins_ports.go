@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/netip"
 	"path/filepath"
+	"slices"
 
 	"github.com/cilium/ebpf"
 )
@@ -35,23 +36,34 @@ type listener struct {
 func (b *generationBuilder) inheritPorts() {
 	changes, err := readPortChanges(b.pins.path())
 
-	inherited := *b
+	withListeners := *b
 	for _, l := range changes.Unfiltered {
-		inherited.unfiltered = append(inherited.unfiltered, netip.AddrPortFrom(l.Addr, l.Port))
+		withListeners.unfiltered = append(withListeners.unfiltered, netip.AddrPortFrom(l.Addr, l.Port))
 	}
-	if b.opts.DetectMailboxPorts != nil {
-		if err != nil {
-			changes.Mailbox = b.opts.DetectMailboxPorts()
-		}
-		inherited.opts.MailboxPorts = changes.Mailbox
+	b.adoptIfValid(&withListeners)
+
+	if b.opts.DetectMailboxPorts == nil {
+		return
+	}
+	if err != nil {
+		changes.Mailbox = b.opts.DetectMailboxPorts()
 	}
 
-	// The changes may conflict with a new config. They must not prevent the start.
-	if _, err := inherited.configuredSpec(); err != nil {
+	// A new config may list some of the ports in another group.
+	withMailboxes := *b
+	withMailboxes.opts.MailboxPorts = slices.DeleteFunc(changes.Mailbox, func(port uint16) bool {
+		return slices.Contains(b.opts.MXPorts, port) || slices.Contains(b.opts.SubmissionPorts, port)
+	})
+	b.adoptIfValid(&withMailboxes)
+}
+
+// adoptIfValid replaces b with changed, unless the changes conflict with a new config. They must not prevent the start.
+func (b *generationBuilder) adoptIfValid(changed *generationBuilder) {
+	if _, err := changed.configuredSpec(); err != nil {
 		b.log.Warn("cannot keep the ports of the previous filter", "err", err)
 		return
 	}
-	*b = inherited
+	*b = *changed
 }
 
 func readPortChanges(pins string) (changes portChanges, err error) {

@@ -29,6 +29,7 @@ func wantClosedPorts(t *testing.T, s *Shield, want ...uint16) {
 func TestOpenKeepsThePortsOfThePinnedPrograms(t *testing.T) {
 	t.Parallel()
 	detected := func() []uint16 { return []uint16{143} }
+	fourteenPorts := []uint16{25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38}
 
 	for _, tt := range []struct {
 		name       string
@@ -37,9 +38,10 @@ func TestOpenKeepsThePortsOfThePinnedPrograms(t *testing.T) {
 		want       []uint16
 	}{
 		{"same config", Options{DetectMailboxPorts: detected}, true, []uint16{25, 993}},
-		{"explicit ports", Options{}, true, []uint16{25}},
+		{"no detection", Options{}, true, []uint16{25}},
 		{"no record", Options{DetectMailboxPorts: detected}, false, []uint16{25, 143, 587}},
-		{"conflict", Options{DetectMailboxPorts: detected, MXPorts: []uint16{993}}, true, []uint16{587, 993}},
+		{"port in another group", Options{DetectMailboxPorts: detected, MXPorts: []uint16{993}}, true, []uint16{993}},
+		{"too many ports", Options{DetectMailboxPorts: detected, MXPorts: fourteenPorts}, true, []uint16{25}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			tt.next.Pins = testPins(t)

@@ -131,6 +131,15 @@ func (ed *Editor) Block(
 	return ed.applyAndSync(who, block.Entry{Prefix: p, Kind: block.Block, Until: until, Reason: reason})
 }
 
+// BlockMX serves `mxshieldctl block --ports 25`.
+func (ed *Editor) BlockMX(
+	who string, p netip.Prefix, d time.Duration, forever bool, reason string,
+) (block.Result, error) {
+	until := expiryAfter(cmp.Or(d, ed.opts.Block.Duration), forever)
+	entry := block.Entry{Prefix: p, Kind: block.Block, Scope: block.ScopeMX, Until: until, Reason: reason}
+	return ed.applyAndSync(who, entry)
+}
+
 // ExemptInside returns a prefix inside p whose exemption or grace period a manual block of p would override, if any.
 func (ed *Editor) ExemptInside(p netip.Prefix) netip.Prefix {
 	return ed.opts.Table.ExemptInside(p, time.Now())

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -157,17 +158,20 @@ func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (b
 	manual := slices.DeleteFunc(o.table.CoveringEntries(p), func(e block.Entry) bool {
 		return e.Prefix != p || e.Automatic() || e.IsLift()
 	})
+	entry := order.Entry(p)
 	for _, e := range manual {
-		if e.Since.After(order.Time) {
+		closesFewerPorts := e.Kind == block.Block && e.Scope < entry.Scope // so it says nothing about the others
+		if e.Since.After(order.Time) && !closesFewerPorts {
 			return e, fmt.Errorf("superseded by a later manual change at %s", control.LocalTime(e.Since))
 		}
 	}
 
 	// An expired entry still ends the entry that it replaces, which is how fail2ban ends a ban. The end of an unblock
 	// is only that of its grace period.
-	entry := order.Entry(p)
 	hasExpired := !entry.Until.IsZero() && !entry.Until.After(time.Now())
-	replaces := slices.ContainsFunc(manual, func(e block.Entry) bool { return e.Kind == entry.Kind })
+	replaces := slices.ContainsFunc(manual, func(e block.Entry) bool {
+		return e.Kind == entry.Kind && e.Scope == entry.Scope
+	})
 	if hasExpired && !replaces && order.Do != offline.Unblock {
 		return entry, fmt.Errorf("it expired at %s", control.LocalTime(entry.Until))
 	}
@@ -198,5 +202,6 @@ func (o *OfflineCommands) checkBan(p netip.Prefix, now time.Time) error {
 		Entries:      o.table.CoveringEntries(p),
 		ExemptInside: o.table.ExemptInside(p, now),
 	}
-	return why.CheckBan(control.ShortPrefix(p))
+	client := control.ShortPrefix(p)
+	return cmp.Or(why.CheckBan(client), why.CheckBanKeepsMXBlock(client, o.table.Origin()))
 }

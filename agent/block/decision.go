@@ -33,8 +33,11 @@ type Decision struct {
 	// RuleConfig, RuleSender (a DNS-based allowlist entry), RuleNever, or RuleNone if no entry applies.
 	Rule  Rule   `json:"rule"`
 	By    *Entry `json:"by,omitempty"`    // entry that determined the decision, if any
-	Never *Never `json:"never,omitempty"` // the never-block rule that determined the decision, if any
+	Never *Never `json:"never,omitempty"` // the never-block rule that keeps some or all ports open, if any
 	Clear *Entry `json:"clear,omitempty"` // for RuleCleared, the unblock record that cancels the block
+
+	// MXBlock is a manual block of the MX ports that also applies, while a block of all ports decides.
+	MXBlock *Entry `json:"mx_block,omitempty"`
 
 	// Unenforced is the error text if the kernel rejected an update and therefore does not enforce this decision.
 	Unenforced string `json:"unenforced,omitempty"`
@@ -64,11 +67,11 @@ func (t *Table) Blocks(p netip.Prefix, scope Scope, now time.Time) bool {
 	return o.drop && o.scope >= scope // ScopeAll includes the lower scopes
 }
 
-// OverlapsManual reports whether a manual block is in force for any address of p.
-func (t *Table) OverlapsManual(p netip.Prefix, now time.Time) bool {
+// OverlapsManual reports whether a manual block closes any of the given ports to any address of p.
+func (t *Table) OverlapsManual(p netip.Prefix, ports Scope, now time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.decider.overlapsManual(newPrefixKey(p), ceilUnix32(now))
+	return t.decider.overlapsManual(newPrefixKey(p), ports, ceilUnix32(now))
 }
 
 // CoveringEntries returns every entry whose prefix covers p, widest first, whether or not it is in effect.
@@ -148,6 +151,9 @@ func (d *decider) toDecision(o outcome) Decision {
 	}
 	if o.unblockID != noRecord {
 		decision.Clear = new(d.records.entry(o.unblockID))
+	}
+	if o.mxBlockID != noRecord {
+		decision.MXBlock = new(d.records.entry(o.mxBlockID))
 	}
 	if o.neverBlockRule != nil {
 		decision.Never = new(*o.neverBlockRule)

@@ -13,6 +13,8 @@
 //	> DNS-based allowlist entries (spf:, domain:)
 //	> automatic blocks that no unblock cancels (the one that lasts longest)
 //
+// A manual block of the MX ports decides only about those ports. It never opens a port that another block closes.
+//
 // An unblock creates an unblock record, an entry of kind Clear. It covers every address in its prefix, cancels older
 // blocks, and prevents automatic blocks during a grace period (called "hold" in the API). A lift is an unblock
 // record that the client has earned, for example in a trial. It cancels only one class of automatic blocks, has no
@@ -42,6 +44,6 @@
 //	feeds*         external blocklists; prefix_set.go: their compact storage
 //	watch*         change notifications
 //
-// mailbox_ports.go and dnsbl_blocks.go contain the special rules for IMAP and POP3 and for DNSBL-only blocks. parse.go,
-// prefix_key.go, source_prefix.go and unix_time.go contain helpers for prefixes and times.
+// dnsbl_blocks.go contains the special rules for DNSBL-only blocks. parse.go, prefix_key.go, source_prefix.go and
+// unix_time.go contain helpers for prefixes and times.
 package block

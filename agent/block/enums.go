@@ -116,7 +116,7 @@ const (
 	// ScopeSubmission stands for the submission ports (465, 587) alone. Blocks never use it; it describes a DNS-based
 	// allowlist entry that keeps only these ports open.
 	ScopeSubmission Scope = 2
-	// ScopeAll closes both the MX ports and the submission ports.
+	// ScopeAll closes the MX ports, the submission ports, and those of IMAP, POP3 and ManageSieve.
 	ScopeAll Scope = 3
 )
 

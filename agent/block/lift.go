@@ -58,6 +58,21 @@ func (rec *record) lifts(block *record) bool {
 	return given != noProof && given == needed
 }
 
+// liftedPorts returns the ports that the new lift e is for: the login ports if it ends a block of all ports, and
+// otherwise the MX ports.
+func (d *decider) liftedPorts(e *Entry, nowUnix uint32) Scope {
+	lift := newRecord(e)
+	for _, b := range d.overlappingBlocks(lift.key(), nowUnix) {
+		if b.feed != nil {
+			continue
+		}
+		if rec := d.records.at(b.recordID); rec.scope == ScopeAll && lift.lifts(rec) {
+			return ScopeSubmission
+		}
+	}
+	return ScopeMX
+}
+
 // isLift reports whether an entry with this kind and cause is a lift. An operator's unblock names no automatic cause.
 func isLift(kind Kind, cause Cause) bool { return kind == Clear && cause != NoCause && cause != Manual }
 

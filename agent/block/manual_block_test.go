@@ -39,7 +39,90 @@ func TestOnlyOperatorEndsManualBlock(t *testing.T) {
 			wantEqual(t, "Drop after the lift", tab.Decide(mustPrefix(source), later).Drop, tt.wantDrop)
 
 			mustApply(t, tab, manualUnblock(source, noGracePeriod), later)
-			wantEqual(t, "OverlapsManual after an unblock", tab.OverlapsManual(mustPrefix(source), later), false)
+			overlaps := tab.OverlapsManual(mustPrefix(source), ScopeAll, later)
+			wantEqual(t, "OverlapsManual after an unblock", overlaps, false)
 		})
+	}
+}
+
+func manualMXBlock(p string, until time.Time) Entry {
+	e := manualBlock(p, until)
+	e.Scope = ScopeMX
+	return e
+}
+
+func TestMXBlockUnderManualBlockOfAllPorts(t *testing.T) {
+	const client, network = "198.51.100.7/32", "198.51.100.0/24"
+	hour := t0.Add(time.Hour)
+
+	for _, tt := range []struct {
+		name        string
+		before      []Entry
+		isImported  bool
+		wantCovered string // the prefix of the block that the error names
+	}{
+		{name: "same prefix", before: []Entry{manualBlock(client, hour)}, wantCovered: client},
+		{name: "network", before: []Entry{manualBlock(network, hour)}, wantCovered: network},
+		{name: "expired", before: []Entry{manualBlock(client, t0.Add(time.Second))}},
+		{name: "unblocked", before: []Entry{manualBlock(network, hour), manualUnblock(client, noGracePeriod)}},
+		{name: "allowed in a network", before: []Entry{manualBlock(network, hour), manualAllow(client, hour)}},
+		{name: "allowed", before: []Entry{manualBlock(client, hour), manualAllow(client, hour)}, wantCovered: client},
+		{name: "imported in a network", before: []Entry{manualBlock(network, hour)}, isImported: true},
+		{name: "imported", before: []Entry{manualBlock(client, hour)}, isImported: true, wantCovered: client},
+		{name: "automatic", before: []Entry{autoBlock(client, AuthBrute, time.Hour, t0)}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			tab := New(Options{Origin: "mx1"})
+			for _, e := range tt.before {
+				mustApply(t, tab, e, t0)
+			}
+
+			e := manualMXBlock(client, forever)
+			if tt.isImported {
+				e.MarkImported()
+			}
+			_, err := tab.Apply(e, t0.Add(time.Minute))
+
+			if tt.wantCovered == "" {
+				wantError(t, "Apply", err, nil)
+				return
+			}
+			covered := wantErrorAs[*CoveredError](t, "Apply", err)
+			wantEqual(t, "the covering block", covered.Block.Prefix.String(), tt.wantCovered)
+		})
+	}
+}
+
+func TestGuesserUnderMXBlock(t *testing.T) {
+	const client = "198.51.100.7/32"
+	tab, sink := newTable(t)
+	mustApply(t, tab, manualMXBlock(client, forever), t0)
+
+	result := mustApply(t, tab, autoBlock(client, AuthBrute, time.Hour, t0), t0)
+	wantEqual(t, "Already", result.Already, false)
+	wantKernelScope(t, sink, "198.51.100.7", t0, ScopeAll)
+	if d := tab.Decide(mustPrefix(client), t0); d.Rule != RuleBlock || d.MXBlock == nil {
+		t.Errorf("the decision is %+v, want the automatic block, with the manual one in MXBlock", d)
+	}
+
+	// Only the login ports can be reopened by a lift.
+	later := t0.Add(time.Minute)
+	_, err := tab.Apply(NewLift(mustPrefix(client), Dictionary, ScopeMX, ""), later)
+	wantError(t, "Apply of a lift for mail", err, ErrManualBlock)
+	mustApply(t, tab, NewLift(mustPrefix(client), AuthBrute, ScopeAll, ""), later)
+	wantKernelScope(t, sink, "198.51.100.7", later, ScopeMX)
+}
+
+func TestAllowStillAppliesToOtherPortsUnderMXBlock(t *testing.T) {
+	const client = "198.51.100.7/32"
+	tab, sink := newTable(t)
+	mustApply(t, tab, autoBlock(client, AuthBrute, time.Hour, t0), t0)
+	mustApply(t, tab, manualAllow("198.51.100.0/24", forever), t0)
+	mustApply(t, tab, manualMXBlock(client, forever), t0)
+
+	wantKernelScope(t, sink, "198.51.100.7", t0, ScopeMX)
+	wantErrorAs[*NeverError](t, "CheckExemption", tab.CheckExemption(mustPrefix(client), t0))
+	if list, _ := tab.List(Query{}, t0); len(list) != 1 || list[0].Scope != ScopeMX {
+		t.Errorf("List = %+v, want only the block of the MX ports", list)
 	}
 }

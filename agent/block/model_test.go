@@ -21,8 +21,17 @@ type referenceModel struct {
 	rejecting map[uint16]bool // the DNSBLs whose blocks apply
 }
 
-// scope returns the ports that are closed to addr.
+// scope returns the ports that are closed to addr. A manual block of the MX ports has no effect on the other ports.
 func (m *referenceModel) scope(addr netip.Addr, now time.Time) Scope {
+	entries := m.currentEntries(addr)
+	mx := m.scopeFrom(entries, addr, now) & ScopeMX
+
+	isManualMXBlock := func(e Entry) bool { return e.Kind == Block && !e.Automatic() && e.Scope == ScopeMX }
+	return mx | m.scopeFrom(slices.DeleteFunc(entries, isManualMXBlock), addr, now)
+}
+
+// scopeFrom returns the scope that the entry with the highest precedence gives to addr.
+func (m *referenceModel) scopeFrom(entries []Entry, addr netip.Addr, now time.Time) Scope {
 	// Apply the never-block rules. Of the sender rules that are limited to some ports, the widest one counts.
 	isSender := false
 	var portLimited Never
@@ -39,7 +48,6 @@ func (m *referenceModel) scope(addr netip.Addr, now time.Time) Scope {
 	}
 
 	// Find the manual entry that takes precedence, and the widest scope of the automatic blocks.
-	entries := m.currentEntries(addr)
 	var manual *Entry
 	automatic := ScopeNone
 	for _, e := range entries {
@@ -201,6 +209,9 @@ func drawEntry(t *rapid.T, now time.Time) Entry {
 			e.Grounds = rapid.SampledFrom([]Grounds{"", "a", "b", "\x00\x01"}).Draw(t, "grounds")
 		}
 		e.Scope = e.Cause.Scope()
+		if e.Cause == Manual && rapid.Bool().Draw(t, "only MX") {
+			e.Scope = ScopeMX
+		}
 		e.Until = now.Add(duration)
 		if e.Cause == Manual && duration > time.Hour {
 			e.Until = time.Time{}
@@ -322,8 +333,9 @@ func (r *modelRun) applyOwnEntry(t *rapid.T) {
 
 	_, isNever := errors.AsType[*NeverError](err)
 	_, isHeld := errors.AsType[*HeldError](err)
-	if !isNever && !isHeld && !errors.Is(err, ErrPrefix) {
-		t.Fatalf("Apply returned %v, want success, a NeverError, a HeldError or ErrPrefix", err)
+	_, isCovered := errors.AsType[*CoveredError](err)
+	if !isNever && !isHeld && !isCovered && !errors.Is(err, ErrPrefix) {
+		t.Fatalf("Apply returned %v, want success, a NeverError, a HeldError, a CoveredError or ErrPrefix", err)
 	}
 }
 
@@ -359,4 +371,71 @@ func TestDecisionAndSinkMatchReferenceModel(t *testing.T) {
 			run.check(t)
 		}
 	})
+}
+
+// TestMXBlockNeverChangesOtherPorts gives two tables the same random history, except that only one of them gets the
+// manual blocks of the MX ports. Both must close the other ports to the same addresses. Unlike the reference model,
+// this also covers the entries that Apply omits, rejects or replaces.
+func TestMXBlockNeverChangesOtherPorts(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		sink := newFakeSink()
+		with := New(Options{Origin: "mx1", Sink: sink})
+		without := New(Options{Origin: "mx1"})
+		rules := drawNeverRules(t)
+		mustSetNever(t, with, t0, rules...)
+		mustSetNever(t, without, t0, rules...)
+
+		now := t0
+		for step := range rapid.IntRange(1, 40).Draw(t, "steps") {
+			now = now.Add(time.Duration(rapid.IntRange(1, 300).Draw(t, "seconds")) * time.Second)
+			e := drawOverlappingEntry(t, now)
+			tables := []*Table{with, without}
+			if e.Kind == Block && !e.Automatic() && e.Scope == ScopeMX {
+				tables = tables[:1]
+			}
+
+			// Apply omits an automatic block of the MX ports under a manual one. In the other table, that block
+			// would lengthen this node's block for brute force. A peer's block does not.
+			isFromPeer := e.Cause == Dictionary || !e.IsLift() && rapid.Bool().Draw(t, "from a peer")
+			for _, tab := range tables {
+				// The table rejects some entries. The ports are compared in any case.
+				if isFromPeer {
+					_, _ = tab.Merge(fromPeer(e, fmt.Sprint("peer", step), 1, now), now)
+				} else {
+					_, _ = tab.Apply(e, now)
+				}
+			}
+			with.Expire(now)
+			without.Expire(now)
+
+			for _, addr := range probeAddrs {
+				want := without.Decide(mustPrefix(addr), now).Scope & ScopeSubmission
+				decided := with.Decide(mustPrefix(addr), now).Scope & ScopeSubmission
+				enforced := sink.scope(netip.MustParseAddr(addr), now) & ScopeSubmission
+				if decided != want || enforced != want {
+					t.Fatalf("the closed login ports of %s are %s, and %s in the kernel; want %s\nentries: %+v",
+						addr, decided, enforced, want, with.CoveringEntries(mustPrefix(addr)))
+				}
+			}
+		}
+	})
+}
+
+// drawOverlappingEntry generates a block, an allow, an unblock or a lift for one of a few nested prefixes.
+func drawOverlappingEntry(t *rapid.T, now time.Time) Entry {
+	prefixes := []string{"198.51.100.0/24", "198.51.100.2/32", "2001:db8:1::/48", "2001:db8:1:1::/64"}
+	prefix := rapid.SampledFrom(prefixes).Draw(t, "prefix")
+	duration := time.Duration(rapid.IntRange(1, 90).Draw(t, "minutes")) * time.Minute
+	until := now.Add(duration)
+
+	return rapid.SampledFrom([]Entry{
+		manualMXBlock(prefix, until),
+		manualMXBlock(prefix, forever),
+		manualBlock(prefix, until),
+		autoBlock(prefix, AuthBrute, duration, now),
+		autoBlock(prefix, Dictionary, duration, now),
+		manualAllow(prefix, until),
+		manualUnblock(prefix, noGracePeriod),
+		NewLift(mustPrefix(prefix), AuthBrute, ScopeAll, ""),
+	}).Draw(t, "entry")
 }

@@ -191,8 +191,9 @@ type rawConfig struct {
 }
 
 type rawPorts struct {
-	MX         []int `yaml:"mx"`
-	Submission []int `yaml:"submission"`
+	MX         []int  `yaml:"mx"`
+	Submission []int  `yaml:"submission"`
+	Mailbox    string `yaml:"mailbox"`
 }
 
 type rawBlock struct {

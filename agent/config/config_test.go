@@ -127,7 +127,6 @@ func TestSampleConfigIsValidAndComplete(t *testing.T) {
 	}
 
 	cfg := mustParse(t, defaults)
-	cfg.Ports.Explicit = false // listing the ports explicitly leaves the IMAP and POP3 ports unprotected
 	wantSameConfig(t, "defaults section", cfg, Default())
 
 	cfg = mustParse(t, examples)
@@ -165,7 +164,7 @@ func forEachKey(s reflect.Type, visit func(string)) {
 func TestParseFullConfig(t *testing.T) {
 	got := mustParse(t, `interfaces: [eth0, "ens*"]
 attach: generic
-ports: {mx: [25, 2525], submission: []}
+ports: {mx: [25, 2525], submission: [], mailbox: off}
 logs:
   - {file: /var/log/mail.log, mta: postfix}
   - {journal: "postfix@-.service"}
@@ -183,7 +182,7 @@ dry_run: true
 	want := Default()
 	want.Interfaces = []string{"eth0", "ens*"}
 	want.Attach = "generic"
-	want.Ports = Ports{MX: []uint16{25, 2525}, Submission: []uint16{}, Explicit: true}
+	want.Ports = Ports{MX: []uint16{25, 2525}, Submission: []uint16{}, MailboxOff: true}
 	want.Logs.Inputs = []Log{{File: "/var/log/mail.log", MTA: maillog.Postfix}, {Journal: "postfix@-.service"}}
 	want.Block = Block{
 		Duration:       24 * time.Hour,
@@ -346,6 +345,7 @@ func TestErrorsHaveLineNumberAndHint(t *testing.T) {
 		{"interfaces: []\n", 1, "empty"},
 		{"interfaces: [\"a b\"]\n", 1, "interface name"},
 		{"attach: fast\n", 1, "fast"},
+		{"ports: {mailbox: no}\n", 1, `unknown value "no"`},
 		{"ports: {mx: [0]}\n", 1, "invalid port 0"},
 		{"ports: {mx: [25, 25]}\n", 1, "duplicate"},
 		{"ports: {mx: [25], submission: [25]}\n", 1, "port 25"},

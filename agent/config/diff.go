@@ -22,7 +22,7 @@ func (c *Config) comparedValues() []keyValue {
 	return []keyValue{
 		{"interfaces", c.Interfaces},
 		{"attach", c.Attach},
-		{"ports", []any{c.Ports.MX, c.Ports.Submission, c.Ports.Explicit}},
+		{"ports", []any{c.Ports.MX, c.Ports.Submission, c.Ports.MailboxOff}},
 		{"exempt", c.Ports.Exempt},
 		{"logs", []any{c.Logs.Inputs, c.Logs.None}},
 		{"formats", c.Logs.Formats},

@@ -14,7 +14,7 @@ import (
 //
 //	interfaces: [eth0, "ens*"]
 //	attach: native
-//	ports: {mx: [25], submission: [465, 587]}
+//	ports: {mx: [25], submission: [465, 587], mailbox: auto}
 //	exempt: [192.0.2.26]
 //
 // Other mail servers deliver to the MX ports, and users log in on the submission ports. The groups are separate because
@@ -23,10 +23,8 @@ import (
 // Ports holds the settings that determine which local ports are protected.
 type Ports struct {
 	MX, Submission []uint16
-	// Explicit is true if the config file lists the protected ports. IMAP and POP3 ports are then not added
-	// automatically.
-	Explicit bool
-	Exempt   []netip.Prefix // local addresses whose ports are not protected
+	MailboxOff     bool           // whether IMAP and POP3 ports are protected only if MX or Submission lists them
+	Exempt         []netip.Prefix // local addresses whose ports are not protected
 }
 
 // MailboxPorts lists the ports of POP3, IMAP, their implicit TLS variants, and ManageSieve (IANA service names; RFC
@@ -36,13 +34,19 @@ var MailboxPorts = []uint16{110, 143, 993, 995, 4190}
 // Configured returns the MX and submission ports.
 func (p *Ports) Configured() []uint16 { return slices.Concat(p.MX, p.Submission) }
 
-// Candidates returns all ports that may be protected, including mailbox ports on which no server listens yet.
-func (p *Ports) Candidates() []uint16 {
-	if p.Explicit {
-		return p.Configured()
+// Detectable returns the mailbox ports that become protected when a server listens on them.
+func (p *Ports) Detectable() []uint16 {
+	if p.MailboxOff {
+		return nil
 	}
-	return slices.Concat(p.MX, p.Submission, MailboxPorts)
+	configured := p.Configured()
+	return slices.DeleteFunc(slices.Clone(MailboxPorts), func(port uint16) bool {
+		return slices.Contains(configured, port)
+	})
 }
+
+// Candidates returns all ports that may be protected, including mailbox ports on which no server listens yet.
+func (p *Ports) Candidates() []uint16 { return slices.Concat(p.MX, p.Submission, p.Detectable()) }
 
 // IsExempt reports whether the ports of a local address are not protected.
 func (p *Ports) IsExempt(local netip.Addr) bool {
@@ -75,16 +79,16 @@ func (c *checker) checkInterfaces(raw *rawConfig) {
 	}
 }
 
-const maxPorts = 16 // limit of the eBPF program
+// MaxPorts is the number of ports that the eBPF program can protect.
+const MaxPorts = 16
 
-// checkPorts validates the MX and submission port groups.
+// checkPorts validates the port groups.
 func (c *checker) checkPorts(raw *rawPorts) {
 	if raw == nil {
 		return
 	}
 
 	ports := &c.cfg.Ports
-	ports.Explicit = true
 	if raw.MX != nil {
 		ports.MX = c.parsePortList("ports.mx", raw.MX)
 	}
@@ -92,8 +96,17 @@ func (c *checker) checkPorts(raw *rawPorts) {
 		ports.Submission = c.parsePortList("ports.submission", raw.Submission)
 	}
 
+	switch raw.Mailbox {
+	case "", "auto":
+	case "off":
+		ports.MailboxOff = true
+	default:
+		c.errorf("ports.mailbox", "use auto or off; list other IMAP or POP3 ports in ports.submission",
+			"unknown value %q", raw.Mailbox)
+	}
+
 	count := len(ports.Configured())
-	if count > maxPorts {
+	if count > MaxPorts {
 		c.errorf("ports", "list at most 16 ports, which is the limit of the eBPF filter", "too many ports: %d", count)
 		return
 	}

@@ -19,6 +19,8 @@ type OfflineAgent interface {
 	Ask(ctx context.Context, text string) (Answer, error)
 
 	Block(actor string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error)
+	// BlockMX is like Block, but closes only the MX ports.
+	BlockMX(actor string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error)
 	Unblock(actor string, p []netip.Prefix, hold time.Duration, reason string) ([]block.Result, error)
 	// UnblockAll lifts the blocks that q selects and returns their number. If count is true, it only counts them.
 	UnblockAll(actor string, q block.Query, hold time.Duration, reason string, count bool) (int, error)

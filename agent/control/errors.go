@@ -46,8 +46,9 @@ func toAPIError(err error) *Error {
 	e := &Error{Status: http.StatusInternalServerError, Text: err.Error(), Hint: hint.Of(err)}
 	_, isNeverBlocked := errors.AsType[*block.NeverError](err)
 	_, isInGracePeriod := errors.AsType[*block.HeldError](err)
+	_, isCovered := errors.AsType[*block.CoveredError](err)
 	switch {
-	case isNeverBlocked, isInGracePeriod:
+	case isNeverBlocked, isInGracePeriod, isCovered:
 		e.Status = http.StatusConflict
 	case errors.Is(err, block.ErrPrefix):
 		e.Status = http.StatusBadRequest

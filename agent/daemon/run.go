@@ -140,7 +140,7 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config) error {
 	filter := filterOptions(cfg)
 	filter.Log = opts.Log
 	filter.HoldBudget = preaccept.HoldBudget(cfg.DNS.Lists)
-	if !cfg.Ports.Explicit {
+	if !cfg.Ports.MailboxOff {
 		filter.DetectMailboxPorts = func() []uint16 {
 			return datapath.PlanPorts(cfg.Ports, opts.Containers.Sessions()).Mailbox
 		}

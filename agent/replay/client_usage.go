@@ -94,10 +94,10 @@ func (r *replay) countUsage(e *maillog.Event, preventedBy *simulatedBlock, at ti
 	}
 }
 
-// blocksService reports whether a block of the given scope drops packets to a service. If the config lists the
-// protected ports explicitly, IMAP and POP3 are affected only if their ports are listed.
+// blocksService reports whether a block of the given scope drops packets to a service. If ports.mailbox is off,
+// IMAP and POP3 are affected only if their ports are listed.
 func (r *replay) blocksService(scope block.Scope, service maillog.Service) bool {
-	if service == maillog.ServiceMailbox && r.cfg.Ports.Explicit {
+	if service == maillog.ServiceMailbox && r.cfg.Ports.MailboxOff {
 		// These are the ports of POP3 and IMAP, without and with implicit TLS.
 		isMailboxPort := func(port uint16) bool { return port == 110 || port == 143 || port == 993 || port == 995 }
 		return scope == block.ScopeAll && slices.ContainsFunc(r.cfg.Ports.Submission, isMailboxPort)

@@ -52,8 +52,14 @@ func TestBlockStatsCountOnlyEventsOnBlockedPorts(t *testing.T) {
 		{name: "port 25", attack: dictionary, messages: 1, logins: 1, offences: 1},
 		{name: "all ports", attack: bruteForce, messages: 3, logins: 4, offences: 2},
 		{
-			name:     "all ports, without IMAP",
+			name:     "all ports, with a list of submission ports",
 			config:   "ports: {submission: [587]}",
+			attack:   bruteForce,
+			messages: 3, logins: 4, offences: 2,
+		},
+		{
+			name:     "all ports, without IMAP",
+			config:   "ports: {mailbox: off}",
 			attack:   bruteForce,
 			messages: 3, logins: 3, offences: 1,
 		},

@@ -63,14 +63,14 @@ func (r *rig) failToStart() {
 }
 
 // TestIMAPStaysClosedThroughStarts probes port 993 from a blocked client during an upgrade, 20 restarts and failed
-// starts. The port must also stay open to a client whose block is older than the IMAP server.
+// starts. From the upgrade on, the port must also be closed to a client whose block is older than the IMAP server.
 func TestIMAPStaysClosedThroughStarts(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
 	r := newRigWithoutMTA(t, noLogConfig)
 	r.binDir = requireRelease(t, previousRelease)
 	r.start()
 
-	// An IMAP server starts between two blocks. A block from the second of its detection does not count as earlier.
+	// An IMAP server starts between two blocks, and not in the second of the first one.
 	earlier := netip.MustParseAddr("198.18.1.1")
 	blocked := netip.MustParseAddr("198.18.2.2")
 	r.mustCtl("block", earlier.String())
@@ -98,7 +98,9 @@ func TestIMAPStaysClosedThroughStarts(t *testing.T) {
 		if answered > 0 {
 			t.Errorf("during %s: port 993 was open to the blocked client", what)
 		}
-		expectOpen("after "+what, earlier)
+		if !r.connectTimesOut(earlier, imapsAddr) {
+			t.Errorf("after %s: port 993 is open to the client with the earlier block", what)
+		}
 	}
 
 	expectClosedDuring("an upgrade", func() {
@@ -119,10 +121,21 @@ func TestIMAPStaysClosedThroughStarts(t *testing.T) {
 		r.failToStart()
 	})
 
-	// The operator lists the ports, which opens IMAP. A failed start without that list must not close it again.
-	r.writeConfig(noLogConfig + "ports: {mx: [25], submission: [587]}\n")
+	expectClosedDuring("a start with a list of ports", func() {
+		r.writeConfig(noLogConfig + "ports: {submission: [587, 2525]}\n")
+		r.start()
+		r.mustStop()
+	})
+	expectClosedDuring("a start with a list that includes the port", func() {
+		r.writeConfig(noLogConfig + "ports: {submission: [587, 993]}\n")
+		r.start()
+		r.mustStop()
+	})
+
+	// The operator opens IMAP. A failed start without that setting must not close it again.
+	r.writeConfig(noLogConfig + "ports: {mailbox: off}\n")
 	r.start()
-	expectOpen("with explicit ports", blocked)
+	expectOpen("with mailbox: off", blocked)
 	r.mustStop()
 	r.writeConfig(noLogConfig)
 	r.failToStart()

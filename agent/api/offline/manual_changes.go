@@ -24,7 +24,17 @@ import (
 
 // Block queues a manual block of p, which takes effect when the agent next starts.
 func (a *Agent) Block(_ string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {
+	return a.queueBlock(a.newOrder(Block, reason, p), d, forever)
+}
+
+// BlockMX is like Block, for a block of the MX ports.
+func (a *Agent) BlockMX(_ string, p netip.Prefix, d time.Duration, forever bool, reason string) (block.Result, error) {
 	order := a.newOrder(Block, reason, p)
+	order.Scope = block.ScopeMX
+	return a.queueBlock(order, d, forever)
+}
+
+func (a *Agent) queueBlock(order *Order, d time.Duration, forever bool) (block.Result, error) {
 	if !forever {
 		order.Until = order.Time.Add(cmp.Or(d, defaultBlockDuration))
 	}

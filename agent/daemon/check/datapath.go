@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/mxshield/mxshield/agent/config"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/enforce/flood"
@@ -93,15 +94,23 @@ func (c *checker) checkKernel() {
 // printPorts prints the protected ports.
 func (c *checker) printPorts() {
 	ports := datapath.PlanPorts(c.cfg.Ports, c.containers.Sessions())
-	if c.agentStatus != nil && !c.cfg.Ports.Explicit {
+	if c.agentStatus != nil {
 		// A running agent still protects the ports of a stopped IMAP or POP3 server.
-		ports.Mailbox = slices.Concat(ports.Mailbox, c.agentStatus.Ports.Mailbox)
+		for _, port := range c.agentStatus.Ports.Mailbox {
+			if slices.Contains(c.cfg.Ports.Detectable(), port) {
+				ports.Mailbox = append(ports.Mailbox, port)
+			}
+		}
 		slices.Sort(ports.Mailbox)
 		ports.Mailbox = slices.Compact(ports.Mailbox)
 	}
 	c.report.Ports = &ports
 
-	c.printLine("ports", "%s", describePorts(ports, c.cfg.Ports.Explicit))
+	c.printLine("ports", "%s", describePorts(ports, c.cfg.Ports.MailboxOff))
+	if count := len(c.cfg.Ports.Configured()) + len(ports.Mailbox); count > config.MaxPorts {
+		c.warn(sameSection, fmt.Sprintf("cannot protect the IMAP/POP3 ports: that makes %d ports, and the limit is %d; "+
+			"remove some from `ports`, or set `ports.mailbox` to `off`", count, config.MaxPorts))
+	}
 	if note := datapath.ListenerNote(c.cfg.Ports, c.containers.Sessions()); note != "" {
 		c.printNotes(note)
 	}
@@ -112,15 +121,15 @@ func (c *checker) printPorts() {
 	c.printNotes(c.containers.Notes()...)
 }
 
-// describePorts lists the protected ports by group. explicit is true if the config sets the ports.
-func describePorts(ports control.Ports, explicit bool) string {
+// describePorts lists the protected ports by group.
+func describePorts(ports control.Ports, isMailboxOff bool) string {
 	text := fmt.Sprintf("SMTP %s; submission %s",
 		cmp.Or(hint.List(ports.MX), "none"), cmp.Or(hint.List(ports.Submission), "none"))
 	switch {
 	case len(ports.Mailbox) > 0:
 		return text + "; IMAP/POP3 " + hint.List(ports.Mailbox)
-	case explicit:
-		return text + "; IMAP, POP3 and ManageSieve ports are not added, because the config sets ports"
+	case isMailboxOff:
+		return text + "; IMAP, POP3 and ManageSieve ports are not added, because ports.mailbox is off"
 	}
 	return text + "; IMAP, POP3 and ManageSieve ports are added when a server listens on them"
 }

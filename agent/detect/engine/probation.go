@@ -39,7 +39,7 @@ func (p *Probation) NextMailTrial() time.Time {
 	if p.Ordinary != trials.Denied && (next.IsZero() || p.Next.Before(next)) {
 		next = p.Next
 	}
-	if p.IsFirewalled || p.NeedsLogin || p.NeedsServerName || !next.Before(p.Until) {
+	if p.IsFirewalled || p.LoginOnly || p.NeedsLogin || p.NeedsServerName || !next.Before(p.Until) {
 		return time.Time{}
 	}
 	return next
@@ -61,7 +61,7 @@ func (e *Engine) probationOf(a netip.Addr, scope block.Scope, now time.Time) (p 
 	if blocking.Prefix.Bits() > client.Bits() {
 		client = blocking.Prefix
 	}
-	if table.OverlapsManual(client, now) {
+	if table.OverlapsManual(client, scope, now) {
 		return p, false
 	}
 
@@ -193,17 +193,25 @@ func (e *Engine) ProbationOf(a netip.Addr, now time.Time) (Probation, bool) {
 
 	past := e.addHistory(&p, a, now)
 	p.Status = e.opts.Trials.Status(&p.Block, past, now)
-	if _, opensMX := e.probationOf(a, block.ScopeMX, now); !opensMX { // as for a client on a feed
+	p.LoginOnly = !e.getsMXTrials(a, now)
+	if p.LoginOnly {
 		p.NextDaily = time.Time{}
 		p.Daily = trials.Denied
 	}
 	return p, e.opts.GivesTrials
 }
 
+// getsMXTrials reports whether a blocked address is on probation on the MX ports. A feed or a manual block of these
+// ports prevents that, but not the trials on the other ports.
+func (e *Engine) getsMXTrials(a netip.Addr, now time.Time) bool {
+	_, ok := e.probationOf(a, block.ScopeMX, now)
+	return ok
+}
+
 // IsTrialDue reports whether a blocked address is in a trial, or its next connection to an MX port will start one.
 func (e *Engine) IsTrialDue(a netip.Addr, now time.Time) bool {
 	p, ok := e.ProbationOf(a, now)
-	if !ok {
+	if !ok || p.LoginOnly {
 		return false
 	}
 

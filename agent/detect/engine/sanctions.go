@@ -29,7 +29,7 @@ func (e *Engine) factsOf(a netip.Addr, l *allowance.Ledger, at *Clock) *allowanc
 		IsFirewalled:   isBlocked && e.allowanceResultOf(table.CoveringBlocks(client, at.Now), at.Now).IsFirewalled,
 		IsExempt:       e.isExemptForMail(a, at.Now),
 		IsOnDNSWL:      e.cachedListings(a).TotalPoints < 0,
-		HasManualEntry: table.OverlapsManual(client, at.Now),
+		HasManualEntry: table.OverlapsManual(client, block.ScopeMX, at.Now),
 		AwaitsHits:     ledgers.AwaitsHits(l, at.Trusted()),
 	}
 }

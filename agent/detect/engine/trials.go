@@ -35,6 +35,7 @@ func (in Attempt) apply(e *Engine) {
 	var past trials.Past
 	if ok {
 		past = e.addHistory(&p, a, e.at.Now)
+		p.LoginOnly = in.Service != maillog.ServiceMX && !e.getsMXTrials(a, e.at.Now)
 	}
 	if p.IsFirewalled {
 		e.adoptFirewalled(a)

@@ -37,6 +37,7 @@ type access struct {
 	lateFailures int       // failed logins since the end of the trial, or since the users' ports were closed
 	hasYielded   bool      // a daily trial has lost its share of the connections to another
 	hasPassed    bool      // a period of a daily trial has been passed, and Expire has not reported that
+	isLoginOnly  bool      // see Block.LoginOnly
 
 	// sender is the address of the latest message in a daily trial. Other addresses of an IPv6 client can have other
 	// blocks. It is not stored.
@@ -193,7 +194,9 @@ func (s *Schedule) Expire(now, trustedNow time.Time, getsTrials func(Connection)
 			s.withdrawOffers(a)
 		}
 		for c, deadline := range a.deadlines {
-			if !now.Before(deadline) {
+			// A manual block of the MX ports ends the connections there, and lets the trial continue on the others.
+			isPortClosed := c.Service != a.attempt.Service && !getsTrials(c)
+			if !now.Before(deadline) || isPortClosed {
 				s.revoke(a, c)
 			}
 		}

@@ -85,6 +85,14 @@ func (r *record) offerKey(c Connection) netip.AddrPort {
 	return netip.AddrPortFrom(c.Peer.Addr(), 0)
 }
 
+// offerKey is like record.offerKey, but no offer of a trial on the login ports may let a connection to an MX port pass.
+func (a *access) offerKey(r *record, c Connection) netip.AddrPort {
+	if a.isLoginOnly {
+		return netip.AddrPortFrom(c.Peer.Addr(), c.Port)
+	}
+	return r.offerKey(c)
+}
+
 // A Start is the start of a trial.
 type Start struct {
 	Client  netip.Prefix
@@ -153,6 +161,10 @@ func (s *Schedule) Admit(b *Block, past Past, c Connection, isOpen bool, now tim
 		s.postpone(&r, c, isOpen, wait, now)
 		return
 	}
+	if a.isLoginOnly != b.LoginOnly {
+		s.withdrawOffers(a) // their offerKey changes
+		a.isLoginOnly = b.LoginOnly
+	}
 	s.admit(a, &r, c, isOpen, now)
 }
 
@@ -167,19 +179,28 @@ func (s *Schedule) admit(a *access, r *record, c Connection, isOpen bool, now ti
 	s.offer(a, r, c, now)
 }
 
-// Reject answers a connection attempt of a client that gets no trials.
+// Reject answers a connection attempt of a client that gets no trials on its port.
 func (s *Schedule) Reject(c Connection, isOpen bool) {
+	if c.Service == maillog.ServiceMX && !isOpen {
+		// The client may get trials on the other ports, so the filter must still report its attempts there.
+		offer := Offer{Addr: c.Peer.Addr(), Port: c.Port, Duration: s.maxWait()}
+		s.changes.Offers = append(s.changes.Offers, offer)
+		return
+	}
 	s.postpone(&record{}, c, isOpen, maxPause, time.Time{})
 }
 
-// postpone answers a connection attempt that comes too early. The wait is limited, because the block may change.
+// maxWait limits the time for which the filter reports no attempts of a client, because its block may change.
+func (s *Schedule) maxWait() time.Duration { return basePause / s.speedup / 2 }
+
+// postpone answers a connection attempt that comes too early.
 func (s *Schedule) postpone(r *record, c Connection, isOpen bool, wait time.Duration, now time.Time) {
 	if isOpen {
 		s.changes.Grants = append(s.changes.Grants, Grant{Connection: c})
 	}
 
 	key := r.offerKey(c)
-	wait = min(wait, basePause/s.speedup/2)
+	wait = min(wait, s.maxWait())
 	if r.hasDelivered() {
 		if untilDaily := r.dailyDue().Sub(now); untilDaily > 0 && !r.daily.isRunning(now) {
 			wait = min(wait, untilDaily)
@@ -223,7 +244,7 @@ func (s *Schedule) startIfOffered(a *access, r *record, now time.Time) {
 
 // grant sets the deadline of a connection that has taken an offer, or revokes it if the client has too many.
 func (s *Schedule) grant(a *access, r *record, c Connection, now time.Time) {
-	if key := r.offerKey(c); a.offers[key] > 0 {
+	if key := a.offerKey(r, c); a.offers[key] > 0 {
 		a.offers[key]--
 	}
 
@@ -243,7 +264,7 @@ func (s *Schedule) grant(a *access, r *record, c Connection, now time.Time) {
 // offer offers an address the connections that its client may still open. A new offer waits until the previous one is
 // used up, because the filter may have admitted connections that it has not reported yet.
 func (s *Schedule) offer(a *access, r *record, c Connection, now time.Time) {
-	key := r.offerKey(c)
+	key := a.offerKey(r, c)
 	unused, hadOffer := a.offers[key]
 	offer := Offer{Addr: key.Addr(), Port: key.Port(), Count: unused, Duration: offerTime, IsRepeat: unused > 0}
 	mayOffer := hadOffer || len(a.offers) < maxOfferedAddrs

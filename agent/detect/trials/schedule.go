@@ -60,6 +60,7 @@ type Block struct {
 	NeedsNoRetry  bool      // the client gets an ordinary trial at its first attempt after the pause
 	IsNewInstall  bool      // the installation is new, which limits the pauses
 	IsFirewalled  bool      // the client gets no trials on the MX ports
+	LoginOnly     bool      // another block, which gets no trials, closes the MX ports
 }
 
 // A Past holds what a client did before a block.

@@ -24,7 +24,7 @@ const silentLogWarning = "clients are connecting to the mail server, but no log 
 const unseenLoginsWarning = "blocks close the IMAP/POP3 ports, but no log shows the logins there, " +
 	"so password guessing is not detected and a correct login cannot lift a block; " +
 	"add the IMAP/POP3 server's log to `logs` in the config (an unsupported server needs a format file), " +
-	"or set `ports` to the SMTP ports alone"
+	"or set `ports.mailbox` to `off` and list only SMTP ports in `ports`"
 
 // A logMonitor detects that the logs have stopped, or do not include that of the IMAP/POP3 server. Only observeEvent is
 // safe for concurrent use.

@@ -154,7 +154,7 @@ func (ps *Ports) BlockedPorts(d *block.Decision) (list []uint16) {
 	if d.Scope&block.ScopeSubmission != 0 {
 		list = append(list, ps.opts.Ports.Submission...)
 	}
-	if ps.opts.Table.ClosesMailboxes(d) {
+	if d.Scope == block.ScopeAll {
 		list = append(list, ps.mailboxes.Load().Ports...)
 	}
 	return list
@@ -180,13 +180,7 @@ func (ps *Ports) CheckListeners() {
 
 // PlanPorts returns the ports that an agent with this config would protect now.
 func PlanPorts(ports config.Ports, set *sessions.Set) control.Ports {
-	planned := control.Ports{MX: ports.MX, Submission: ports.Submission}
-	if !ports.Explicit {
-		// After an error, the agent would not detect any ports either.
-		planned.Mailbox, _ = set.ListeningPorts(config.MailboxPorts)
-		slices.Sort(planned.Mailbox)
-	}
-	return planned
+	return control.Ports{MX: ports.MX, Submission: ports.Submission, Mailbox: findMailboxPorts(ports, set)}
 }
 
 // Status adds the protected ports and the number of closed sessions to the status.

@@ -103,7 +103,7 @@ func TestMailboxSessionsDoNotCountAgainstSharedLimit(t *testing.T) {
 		}
 	}
 
-	ports := config.Ports{MX: []uint16{25}, Submission: []uint16{587, 993}, Explicit: true}
+	ports := config.Ports{MX: []uint16{25}, Submission: []uint16{587, 993}}
 	for _, tt := range []struct {
 		ports           []uint16
 		sessions, limit int

@@ -122,7 +122,7 @@ func (p *Page) BlockInfo(sender netip.Prefix, now time.Time) control.OwnBlock {
 
 	// Stays is the reason why the sender may not lift the block, or empty if it may.
 	switch {
-	case p.opts.Table.OverlapsManual(source, now) || entry.Cause == block.Feed:
+	case p.opts.Table.OverlapsManual(source, block.ScopeMX, now) || entry.Cause == block.Feed:
 		info.Stays = control.StaysByHand
 	case entry.Scope != block.ScopeMX || p.containsLoginBlock(source, now):
 		// The block also closes the login ports. d.Scope may not show that, because it omits the ports that a DNS-based

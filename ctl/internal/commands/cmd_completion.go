@@ -59,6 +59,8 @@ func newCompleter(ctx context.Context) func(*cmdline.Request) []cmdline.Value {
 			return cmdline.Directories
 		case "FORMAT":
 			return cmdline.Words("table", "json")
+		case "SCOPE":
+			return cmdline.Words(portsMX, portsAll)
 		case "COLUMN":
 			return cmdline.Words(slices.Sorted(maps.Keys(listComparators))...)
 		case "SHELL":

@@ -98,7 +98,7 @@ func TestBlockClosesNoSessionInTrialOrWhileOff(t *testing.T) {
 	must(t, shield.AdmitTrial(netip.MustParseAddrPort(inTrial.client.LocalAddr().String()), port, time.Hour))
 
 	options := datapath.Options{
-		Ports:     config.Ports{MX: []uint16{port}, Explicit: true},
+		Ports:     config.Ports{MX: []uint16{port}, MailboxOff: true},
 		Socket:    filepath.Join(t.TempDir(), "control.sock"),
 		Shield:    shield,
 		OffMarker: new(control.Marker),
