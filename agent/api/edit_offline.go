@@ -119,6 +119,9 @@ func (o *OfflineCommands) Apply(orders ...offline.Order) error {
 		order := &orders[i]
 		for _, p := range order.Prefixes {
 			entry, err := o.applyToPrefix(order, p)
+			if order.IsAutomatic() && isSkipped(err) {
+				continue
+			}
 			if err != nil {
 				rejected++
 				if rejected <= maxLoggedCommands {
@@ -144,6 +147,12 @@ func (o *OfflineCommands) Apply(orders ...offline.Order) error {
 	return o.editor.ResetScoresAndSync(entries)
 }
 
+// isSkipped reports whether err means that a block has ended or is in conflict with another entry.
+func isSkipped(err error) bool {
+	_, isConflict := errors.AsType[*block.ConflictError](err)
+	return isConflict || errors.Is(err, block.ErrExpired)
+}
+
 func (o *OfflineCommands) warnRejected(order *offline.Order, p netip.Prefix, err error) {
 	text := fmt.Sprintf(`queued command "%s %s" (run by %s at %s while the agent was down) was not applied`,
 		order.Do, control.ShortPrefix(p), order.Who, control.LocalTime(order.Time))
@@ -153,12 +162,21 @@ func (o *OfflineCommands) warnRejected(order *offline.Order, p netip.Prefix, err
 // applyToPrefix applies a command to one of its prefixes, unless it has been superseded, no longer has an effect, or is
 // a ban or an imported block of an exempt client.
 func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (block.Entry, error) {
+	// An automatic block has its own timestamp, which orders it among the other entries.
+	entry := order.Entry(p)
+	if order.IsAutomatic() {
+		if err := o.editor.checkImport(p, entry.Scope, entry.List, time.Now()); err != nil {
+			return entry, err
+		}
+		result, err := o.editor.restoreBlock(entry, time.Now())
+		return result.Entry, err
+	}
+
 	// An operator may have changed the prefix since, for example on a peer. Compare the creation times, because the
 	// logical timestamps of entries may be ahead of the wall clock.
 	manual := slices.DeleteFunc(o.table.CoveringEntries(p), func(e block.Entry) bool {
 		return e.Prefix != p || e.Automatic() || e.IsLift()
 	})
-	entry := order.Entry(p)
 	for _, e := range manual {
 		closesFewerPorts := e.Kind == block.Block && e.Scope < entry.Scope // so it says nothing about the others
 		if e.Since.After(order.Time) && !closesFewerPorts {
@@ -184,8 +202,8 @@ func (o *OfflineCommands) applyToPrefix(order *offline.Order, p netip.Prefix) (b
 		}
 	}
 	if entry.IsImported() {
-		if rule := o.table.ImportConflict(p, entry.Scope); rule != nil {
-			return entry, fmt.Errorf("it conflicts with %s", rule.Rule)
+		if err := o.editor.checkImport(p, entry.Scope, entry.List, time.Now()); err != nil {
+			return entry, err
 		}
 	}
 

@@ -9,7 +9,9 @@ import (
 // An imported block is a manual block that was copied from another host. It is not a decision of this host's operator,
 // so it does not override a DNS-based allowlist entry, and a later import may end it.
 //
-// Its mark is the hit count, which is 0 in other manual blocks. That field is stored and replicated.
+// The automatic blocks of an export stay automatic; see restore.go.
+//
+// The mark of an imported block is the hit count, which is 0 in other manual blocks. It is stored and replicated.
 
 // MarkImported marks the manual block e as imported. It does not change other kinds of entries.
 func (e *Entry) MarkImported() {

@@ -30,6 +30,9 @@ type Listed struct {
 	Used     uint64    `json:"used,omitempty"`     // blocks that an allowlist entry averted, once per client and hour
 	LastUsed time.Time `json:"last_used,omitzero"` // when an allowlist entry last averted a block
 
+	// Summary is the evidence summary of an automatic block in base64, for POST /v1/orders. Only /v1/list sets it.
+	Summary []byte `json:"summary,omitempty"`
+
 	// Activity is the blocked client's accepted mail and logins; nil if it has neither and no peer knows it. For a
 	// network, it is the sum of its blocked clients.
 	Activity *Activity `json:"activity,omitempty"`
@@ -64,6 +67,10 @@ func handleList(agent OfflineAgent, r *request) (any, error) {
 	}
 
 	list := agent.List(query)
+	for i := range list.Entries {
+		list.Entries[i].Summary = []byte(list.Entries[i].Grounds)
+	}
+
 	// If more entries follow, the next page continues after the last entry of this one.
 	if n := len(list.Entries); n > 0 && list.Total > n {
 		next, err := list.Entries[n-1].Cursor().MarshalText()

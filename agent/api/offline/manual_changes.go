@@ -100,7 +100,7 @@ func (a *Agent) applyAndSave(order *Order) (results []block.Result, err error) {
 	var errs []error
 	var accepted []netip.Prefix
 	for _, p := range order.Prefixes {
-		result, err := a.table.ApplyManual(order.Entry(p), order.Time)
+		result, err := order.applyTo(a.table, p)
 		if err != nil {
 			errs = append(errs, err)
 			continue
@@ -135,9 +135,6 @@ func (a *Agent) queue(orders []Order) error {
 	return nil
 }
 
-// maxRejectionDetails limits how many rejected changes are described individually in the response to a bulk request.
-const maxRejectionDetails = 100
-
 // Orders handles a bulk request of blocks, unblocks and allows. It applies them as far as is possible without an agent,
 // and queues them in a single file for the agent's next start.
 func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSummary, _ error) {
@@ -152,28 +149,32 @@ func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSum
 	var orders []Order
 	for i := range list {
 		requested := &list[i]
+		if requested.Name != "" {
+			summary.AddFailure(requested, hint.New("start the agent, and import the file again",
+				"%.260s: DNS-based allowlist entries require a running agent", requested.Name))
+			continue
+		}
+
+		entry := requested.Entry(now, defaultBlockDuration)
 		order := Order{
 			Time:     now,
 			Who:      a.user,
 			Do:       actionForKind(requested.Kind),
 			Prefixes: []netip.Prefix{requested.Prefix.Masked()},
-			Until:    requested.End(now, defaultBlockDuration).UTC(),
+			Until:    entry.Until.UTC(),
 			Reason:   requested.Reason,
 			Scope:    requested.Scope,
 			Imported: requested.Imported,
+			Original: originalOf(&entry),
 		}
 		if order.Do != Unblock && isExpired(order.Until, now) { // for an unblock, Until only ends the grace period
 			summary.Ended++ // already expired
 			continue
 		}
 
-		result, err := a.table.ApplyManual(order.Entry(requested.Prefix), now)
+		result, err := order.applyTo(a.table, requested.Prefix)
 		if err != nil {
-			summary.Refused++ // rejected by the table; summary.Why lists the reasons
-			if len(summary.Why) < maxRejectionDetails {
-				refusal := control.Refusal{Prefix: requested.Prefix, Error: err.Error(), Hint: hint.Of(err)}
-				summary.Why = append(summary.Why, refusal)
-			}
+			summary.AddFailure(requested, err)
 			continue
 		}
 		summary.AddResult(&result)
@@ -192,10 +193,25 @@ func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSum
 	return summary, a.queue(orders)
 }
 
+// originalOf returns the fields that e has from an export.
+func originalOf(e *block.Entry) Original {
+	original := Original{By: e.By, Since: e.Since}
+	if e.Cause != block.NoCause {
+		original.Cause = e.Cause
+		original.Stamp = e.Stamp
+		original.Hits = e.Hits
+		original.List = e.List
+		original.Summary = []byte(e.Grounds)
+	}
+	return original
+}
+
 // isSameChange reports whether two orders of one command differ only in their prefixes.
 func (o *Order) isSameChange(other *Order) bool {
 	isSameEntry := o.Do == other.Do && o.Scope == other.Scope && o.Until.Equal(other.Until)
-	return isSameEntry && o.Reason == other.Reason && o.Imported == other.Imported
+	isSameOriginal := o.Imported == other.Imported && o.By == other.By && o.Since.Equal(other.Since)
+	areManual := !o.IsAutomatic() && !other.IsAutomatic()
+	return isSameEntry && o.Reason == other.Reason && isSameOriginal && areManual
 }
 
 // actionForKind is the inverse of kindByAction. It returns "" for a kind that cannot be queued.

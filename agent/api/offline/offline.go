@@ -187,6 +187,10 @@ func (a *Agent) loadKernelOnlyBlocks() {
 	})
 }
 
+// IsUnsaved reports whether e is a block in the BPF maps that an intact state file does not have. The agent does not
+// save local blocks, and drops all such blocks when it starts.
+func (a *Agent) IsUnsaved(e *block.Entry) bool { return a.Trouble == nil && e.Origin == kernelOrigin }
+
 // kernelOnlyEntry returns an entry for a block that is in the BPF maps but not in the state file. Its cause is unknown,
 // so it is presented as a manual block.
 func (a *Agent) kernelOnlyEntry(r bpf.Rule) block.Entry {
@@ -220,7 +224,7 @@ func (a *Agent) replayPendingOrders() {
 		}
 		for _, order := range file.Orders {
 			for _, p := range order.Prefixes {
-				_, _ = a.table.Apply(order.Entry(p), order.Time)
+				_, _ = order.applyTo(a.table, p)
 			}
 		}
 	}

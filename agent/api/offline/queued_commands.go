@@ -43,6 +43,18 @@ type Order struct {
 	Scope  block.Scope `json:"scope,omitzero"` // ports that a block covers; zero means all
 
 	Imported bool `json:"imported,omitempty"` // whether the command was `import`
+	Original
+}
+
+// Original holds what an imported entry keeps from its export. The fields are those of control.Order.
+type Original struct {
+	By      string      `json:"by,omitempty"`
+	Since   time.Time   `json:"since,omitzero"`
+	Cause   block.Cause `json:"cause,omitzero"` // set only for an automatic block
+	Stamp   block.Stamp `json:"stamp,omitzero"`
+	Hits    uint32      `json:"hits,omitempty"`
+	List    uint16      `json:"list,omitempty"`
+	Summary []byte      `json:"summary,omitempty"`
 }
 
 // Action is the kind of a queued manual change, such as "block" or "unblock". The audit history uses the same names.
@@ -63,9 +75,23 @@ var kindByAction = map[Action]block.Kind{
 	Disallow: block.Disallow,
 }
 
+// IsAutomatic reports whether o restores an automatic block.
+func (o *Order) IsAutomatic() bool { return o.Do == Block && o.Cause != block.NoCause }
+
 // Entry returns the block table entry that applies the queued change to p, which must be one of o.Prefixes.
 func (o *Order) Entry(p netip.Prefix) block.Entry {
-	e := block.Entry{Prefix: p, Kind: kindByAction[o.Do], Until: o.Until, Reason: o.Reason, By: o.Who}
+	e := block.Entry{Prefix: p, Kind: kindByAction[o.Do], Since: o.Since, Until: o.Until, Reason: o.Reason}
+	if o.IsAutomatic() {
+		e.Cause = o.Cause
+		e.Scope = o.Scope
+		e.Stamp = o.Stamp
+		e.Hits = o.Hits
+		e.List = o.List
+		e.Grounds = block.Grounds(o.Summary)
+		return e
+	}
+
+	e.By = cmp.Or(o.By, o.Who)
 	switch o.Do {
 	case Block:
 		e.Cause = block.Manual
@@ -79,11 +105,19 @@ func (o *Order) Entry(p netip.Prefix) block.Entry {
 	return e
 }
 
+// applyTo applies the change to p in the in-memory block table.
+func (o *Order) applyTo(table *block.Table, p netip.Prefix) (block.Result, error) {
+	if o.IsAutomatic() {
+		return table.Restore(o.Entry(p), o.Time)
+	}
+	return table.ApplyManual(o.Entry(p), o.Time)
+}
+
 const (
 	orderFilePrefix      = "order-"
 	orderFileSuffix      = ".json"
 	quarantineFilePrefix = "damaged-"
-	maxOrderFileBytes    = 64 << 20 // enough for 200,000 prefixes with individual reasons
+	maxOrderFileBytes    = 128 << 20 // the size of the largest bulk request
 )
 
 // saveOrders writes queued manual changes, which must all have the same time, to one file in dir. The write is atomic,

@@ -18,13 +18,14 @@ import (
 // importError returns the error from importing text.
 func importError(text string) error {
 	const skipKnown = false
-	_, err := convertExportToOrders(strings.NewReader(text), skipKnown, new(control.OrderSummary))
+	_, err := readExport(strings.NewReader(text), skipKnown)
 	return err
 }
 
 func TestImportErrorsDescribeTheFile(t *testing.T) {
 	// Each invalid entry follows a valid one, which has a byte order mark and a Windows line end.
 	const valid = "\ufeff" + `{"kind":"block","prefix":"192.0.2.7/32"}` + "\r\n"
+	const automatic = `{"kind":"block","prefix":"192.0.2.7/32","cause":"dnsbl",`
 	for text, want := range map[string]string{
 		`[{"ip":"192.0.2.7"}]`:                  "found a JSON array, but an export has one JSON object per line",
 		`{"kind":"block","prefix":7}`:           `field "prefix" must be a string`,
@@ -33,6 +34,16 @@ func TestImportErrorsDescribeTheFile(t *testing.T) {
 		`{"kind":"block","until":"May"}`:        `"May" is not a time in RFC 3339 format`,
 		`{"kind":"block","until":5}`:            `fields "since" and "until" must be strings`,
 		`{"ip":"192.0.2.7"}`:                    "not a block or an allowlist entry",
+
+		automatic + `"summary":"#"}`:             `field "summary" must be in base64`,
+		automatic + `"summary":"AQ==","list":7}`: "a block cannot have both list and summary",
+		automatic + `"list":65536}`:              `field "list" must be a whole number from 0 to 65535`,
+		automatic + `"hits":-1}`:                 `field "hits" must be a whole number from 0 to 4294967295`,
+		automatic + `"scope":"submission"}`:      "scope applies only to blocks, and must be mx or all",
+		automatic + `"name":"spf:example.org"}`:  "name applies only to an allowlist entry without a prefix",
+		`{"kind":"allow","name":"example.org"}`:  `name "example.org" must be spf:NAME, domain:NAME or host:NAME`,
+
+		automatic + `"summary":"` + strings.Repeat("A", 44) + `"}`: "summary is too long (maximum 32 bytes)",
 	} {
 		want = "entry 2: " + want
 		err := importError(valid + text)
@@ -42,16 +53,14 @@ func TestImportErrorsDescribeTheFile(t *testing.T) {
 	}
 }
 
-func TestImportTakesImportantEntriesFirst(t *testing.T) {
-	// The automatic blocks alone would fill the table. The first one has the same prefix as the manual block.
+func TestImportTakesAllowlistBeyondLimitOfBlocks(t *testing.T) {
 	var text bytes.Buffer
 	addr := netip.MustParseAddr("198.18.0.0")
 	for range block.MaxManual + 1 {
-		fmt.Fprintf(&text, `{"kind":"block","prefix":"%s/32","cause":"dictionary"}`+"\n", addr)
+		fmt.Fprintf(&text, `{"kind":"block","prefix":"%s/32","reason":"ticket 4711"}`+"\n", addr)
 		addr = addr.Next()
 	}
-	text.WriteString(`{"kind":"block","prefix":"198.18.0.0/32","cause":"manual","reason":"ticket 4711"}
-		{"kind":"allow","prefix":"192.0.2.7/32"}`)
+	text.WriteString(`{"kind":"allow","prefix":"192.0.2.7/32"}`)
 	path := writeExport(t, text.String())
 	socket := serveAgentWithBlocks(t, 0)
 
@@ -127,7 +136,7 @@ func TestImportKeepsManualBlocks(t *testing.T) {
 		"wider allow":        {line("allow", outer, ""), false},
 		"shorter block":      {line("block", own, until), true},
 		"fewer ports":        {line("block", own, mx), true},
-		"fewer ports inside": {line("block", inner, mx), true},
+		"fewer ports inside": {line("block", inner, mx), false},
 		"equal block":        {line("block", own, `,"reason":"other"`), false},
 	} {
 		t.Run(name, func(t *testing.T) {

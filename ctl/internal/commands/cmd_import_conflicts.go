@@ -14,56 +14,29 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// mergeBlocks resolves the conflicts between the blocks of one file, and adds those that it cannot resolve to skipped.
-// unblocked holds the prefixes that the file unblocks.
-//
-// All imported blocks count as manual. A later block of the same prefix would therefore replace an earlier one, and a
-// block inside a network would determine the ports of its addresses.
-func mergeBlocks(
-	blocks []*control.Order, unblocked *bart.Lite, skipped *control.OrderSummary,
-) (merged []*control.Order) {
-	const otherBlock = "another block in the file"
+// mergeByPrefix keeps the strongest order for each prefix, because a later one would replace an earlier one. The orders
+// must all be manual blocks, or all be allowlist entries. If neither of two blocks includes the other, the second is
+// added to skipped.
+func mergeByPrefix(orders []*control.Order, skipped *control.OrderSummary) (merged []*control.Order) {
 	now := time.Now()
-
-	// Keep one block for each prefix.
-	var byPrefix bart.Table[*control.Order]
-	for _, order := range blocks {
-		first, isDuplicate := byPrefix.Get(order.Prefix)
+	byPrefix := make(map[netip.Prefix]*control.Order, len(orders))
+	for _, order := range orders {
+		first, isDuplicate := byPrefix[order.Prefix]
 		switch {
 		case endsBefore(order.Until, now) || !isAcceptedPrefix(order.Prefix):
 			merged = append(merged, order) // the agent reports it
 		case !isDuplicate:
-			byPrefix.Insert(order.Prefix, order)
+			byPrefix[order.Prefix] = order
 			merged = append(merged, order)
 		case isAsStrong(first, order):
 			// The line adds nothing.
 		case isAsStrong(order, first):
 			*first = *order
 		default:
-			skipped.AddConflict(order, otherBlock)
+			skipped.AddConflict(order, "another block in the file")
 		}
 	}
-
-	// Keep the ports of a network closed for the blocks inside it, unless an unblock lies between them.
-	return slices.DeleteFunc(merged, func(order *control.Order) (conflicts bool) {
-		exception, _ := unblocked.LookupPrefixLPM(order.Prefix)
-		for p, network := range byPrefix.Supernets(order.Prefix) {
-			applies := p.Bits() >= exception.Bits() && p != order.Prefix
-			if !applies || !opensPorts(order.Scope, network.Scope) {
-				continue
-			}
-			if isAsStrong(network, order) {
-				order.Scope = network.Scope
-				return false
-			}
-			conflicts = true
-		}
-
-		if conflicts {
-			skipped.AddConflict(order, otherBlock)
-		}
-		return conflicts
-	})
+	return merged
 }
 
 // isAsStrong reports whether the block a lasts at least as long as b, and closes all of its ports.
@@ -92,11 +65,10 @@ func skipConflicts(
 		}
 	}
 
-	var extended []*control.Order
 	for _, order := range orders {
 		isExpired := order.Kind != block.Clear && endsBefore(order.Until, index.now)
-		if isExpired || !isAcceptedPrefix(order.Prefix) {
-			safe = append(safe, order) // the agent reports it
+		if isExpired || order.IsAutomatic() || order.Name != "" || !isAcceptedPrefix(order.Prefix) {
+			safe = append(safe, order) // the agent checks it
 		} else if blocks := index.weakenedBlocks(order); blocks != nil {
 			skipped.AddConflict(order, "the manual block of "+formatFirstPrefixes(blocks, len(blocks)))
 			if order.Kind == block.Clear {
@@ -107,10 +79,9 @@ func skipConflicts(
 		} else {
 			index.inherit(order)
 			safe = append(safe, order)
-			extended = append(extended, index.closePortsInside(order, skipped)...)
 		}
 	}
-	return append(extended, safe...) // the lines of the file override the extended blocks
+	return safe
 }
 
 // isAcceptedPrefix reports whether the agent accepts p in a manual entry.
@@ -204,39 +175,13 @@ func (m *manualIndex) weakenedBlocks(order *control.Order) (blocks []netip.Prefi
 }
 
 // weakens reports whether an order that takes precedence over the block b would open a port, or end b sooner. An
-// allowlist entry may override a block that expires.
+// allowlist entry may override a block that expires. A block weakens only the block that it replaces.
 func weakens(order *control.Order, b *control.Listed) bool {
 	if order.Kind == block.Allow {
 		return b.Until.IsZero()
 	}
-	shortens := order.Prefix == b.Prefix && endsBefore(order.Until, b.Until)
-	return order.Kind == block.Clear || opensPorts(order.Scope, b.Scope) || shortens
-}
-
-// closePortsInside returns orders that extend the existing blocks inside a network to the ports of the network's block,
-// because the narrower block takes precedence. A block that outlasts the network's keeps its ports, and is a conflict.
-func (m *manualIndex) closePortsInside(network *control.Order, skipped *control.OrderSummary) []*control.Order {
-	if network.Kind != block.Block {
-		return nil
-	}
-
-	var orders []*control.Order
-	for _, e := range m.inside(network.Prefix) {
-		remains := e.Kind == block.Block && e.Effective && !m.unblocked.LookupPrefix(e.Prefix)
-		if !remains || !opensPorts(e.Scope, network.Scope) {
-			continue
-		}
-
-		inner := exportedEntry{Kind: block.Block, Prefix: e.Prefix, Until: e.Until, Scope: e.Scope, Reason: e.Reason}
-		order := inner.order(network.SkipKnown)
-		if isAsStrong(network, order) {
-			order.Scope = network.Scope
-			orders = append(orders, order)
-		} else {
-			skipped.AddConflict(network, "the manual block of "+control.ShortPrefix(e.Prefix)+", for that prefix only")
-		}
-	}
-	return orders
+	isWeaker := opensPorts(order.Scope, b.Scope) || endsBefore(order.Until, b.Until)
+	return order.Kind == block.Clear || order.Prefix == b.Prefix && isWeaker
 }
 
 // overriddenExemption returns an allowlist entry or an unblock that a block would override, or nil. An unblock counts
@@ -274,8 +219,8 @@ func repeatsBlock(order *control.Order, e *control.Listed) bool {
 	return e.Kind == block.Block && e.Effective && hasSameReach && !endsBefore(e.Until, order.Until)
 }
 
-// inherit gives an order the reason of the operator's entry that it replaces, and its expiry if that is later. The
-// reason of a ban is not kept, because fail2ban would then end the imported block.
+// inherit gives an order the reason and author of the operator's entry that it replaces, and its expiry if that is
+// later. Those of a ban are not kept, because fail2ban would then end the imported block.
 func (m *manualIndex) inherit(order *control.Order) {
 	for _, e := range m.covering(order.Prefix) {
 		if e.Prefix != order.Prefix || e.Kind != order.Kind || e.IsImported() || e.Ignored != "" {
@@ -284,6 +229,7 @@ func (m *manualIndex) inherit(order *control.Order) {
 
 		if !strings.HasPrefix(e.Reason, control.BanReasonPrefix) {
 			order.Reason = cmp.Or(e.Reason, order.Reason)
+			order.By = cmp.Or(e.By, order.By)
 		}
 		if endsBefore(order.Until, e.Until) {
 			order.Until = e.Until // an allowlist entry is permanent by default

@@ -106,16 +106,27 @@ func TestImportKeepsStrongerBlock(t *testing.T) {
 			}
 
 			switch {
+			case isNested: // both are kept
+				want := max(inner.entry(now).Scope, outer.entry(now).Scope)
+				if got := target.table.Decide(client, now).Scope; got != want || conflicts != 0 {
+					t.Errorf("closed ports = %s with %d conflicts, want %s and no conflict", got, conflicts, want)
+				}
+				if longest := max(inner.days, outer.days); longest > min(inner.days, outer.days) {
+					last := inner
+					if outer.days == longest {
+						last = outer
+					}
+					at := now.AddDate(0, 0, longest).Add(-time.Minute)
+					if got, want := target.table.Decide(client, at).Scope, last.entry(now).Scope; got != want {
+						t.Errorf("closed ports after the shorter block = %s, want %s", got, want)
+					}
+				}
 			case first.dominates(second):
 				target.wantBlock(t, client, first.entry(now))
 			case second.dominates(first):
 				target.wantBlock(t, client, second.entry(now))
 				if conflicts != 0 {
 					t.Errorf("got %d conflicts, want none", conflicts)
-				}
-			case isNested && inner.rank > outer.rank: // both apply in full, one after the other
-				if got := target.table.Decide(client, now).Scope; got != block.ScopeAll || conflicts != 0 {
-					t.Errorf("closed ports = %s with %d conflicts, want all and no conflict", got, conflicts)
 				}
 			default:
 				target.wantBlock(t, client, first.entry(now))
@@ -151,9 +162,6 @@ func TestImportKeepsStrongerBlock(t *testing.T) {
 			t.Run(fmt.Sprint("one file ", pair), func(t *testing.T) {
 				target := newImportTarget(t)
 				lines := []exportedEntry{first.entry(now), second.entry(now)}
-				if first.prefix == client && second.prefix == network { // in one file, the network counts as first
-					first, second = second, first
-				}
 
 				for range 2 {
 					conflicts := target.mustImport(t, lines...)
@@ -167,20 +175,20 @@ func TestImportKeepsStrongerBlock(t *testing.T) {
 	}
 }
 
-func TestImportPrefersManualLineUnlessAutomaticIsStronger(t *testing.T) {
+func TestImportTakesFeedLineAsManualBlock(t *testing.T) {
 	now := time.Now().Truncate(time.Second)
 	client := importPrefixes["ip"]
 	manual := testBlock{client, 1, 1}.entry(now)
 
 	for rank, wantConflicts := range []int{1, 0} {
-		automatic := testBlock{client, 2, rank}.entry(now)
-		automatic.Cause = block.Feed
+		feed := testBlock{client, 2, rank}.entry(now)
+		feed.Cause = block.Feed
 		target := newImportTarget(t)
 
-		if got := target.mustImport(t, automatic, manual); got != wantConflicts {
-			t.Errorf("with the scope %s, got %d conflicts, want %d", automatic.Scope, got, wantConflicts)
+		if got := target.mustImport(t, manual, feed); got != wantConflicts {
+			t.Errorf("with the scope %s, got %d conflicts, want %d", feed.Scope, got, wantConflicts)
 		}
-		target.wantBlock(t, client, []exportedEntry{manual, automatic}[rank])
+		target.wantBlock(t, client, []exportedEntry{manual, feed}[rank])
 	}
 }
 
