@@ -126,8 +126,7 @@ func (ex *Explainer) addEffects(response *cluster.BlockResponse, peer string, ch
 	}
 
 	if slices.Contains(ex.opts.Table.Suspended(), peer) {
-		response.Ignores = "where this node is suspended; repeat the command there, " +
-			"or run `mxshieldctl origin resume " + peer + "` there"
+		response.Ignores = cluster.DescribeSuspension(peer)
 	}
 	for i := range response.Removed {
 		// The peer does not show these texts, and they could make the response too long.

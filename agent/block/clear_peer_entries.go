@@ -33,10 +33,12 @@ func (t *Table) ClearOrigin(target string, now time.Time) (Entry, error) {
 
 	// If the target node has entries with timestamps in the future, extend e.Until so that they are voided too.
 	if id, ok := t.origins.ids[target]; ok {
+		newest := t.origins.origins[id].futureStamp
 		for _, rec := range t.records.fromOrigin(id) {
-			if rec.stamp > e.Stamp {
-				e.Until = laterTime(e.Until, rec.stamp.Time().Add(time.Second))
-			}
+			newest = max(newest, rec.stamp)
+		}
+		if newest > e.Stamp {
+			e.Until = newest.Time().Add(time.Second)
 		}
 	}
 

@@ -35,6 +35,7 @@ type originState struct {
 	name           string
 	suspended      bool     // whether this host ignores the node's entries; see Table.Suspend
 	voidUpTo       Stamp    // the node's entries up to this timestamp have been voided
+	futureStamp    Stamp    // the latest timestamp in the future that Table.ObserveStamp has received
 	unblockedCount int      // number of active blocks that the node has lifted since startup
 	entryCounts    Families // number of stored entries that the node created
 	budget         budgetState

@@ -115,12 +115,17 @@ func (c *Cluster) askOnly(ctx context.Context, peers []string, request BlockRequ
 
 	return task.Map(peers, func(peer string) Reply {
 		reply := Reply{Node: peer}
-		reply.BlockResponse, reply.Err = c.askPeer(ctx, peer, encoded)
+		if err := c.askPeer(ctx, peer, encoded, &reply.BlockResponse); err != nil {
+			return Reply{Node: peer, Err: err}
+		}
 		return reply
 	})
 }
 
-func (c *Cluster) askPeer(ctx context.Context, peer string, request []byte) (response BlockResponse, err error) {
+var errMalformedResponse = errors.New("malformed response from peer")
+
+// askPeer sends a request to one peer, and decodes its answer into response.
+func (c *Cluster) askPeer(ctx context.Context, peer string, request []byte, response any) error {
 	encoded, err := c.Query(ctx, peer, request)
 	for errors.Is(err, gossip.ErrBusy) && task.Sleep(ctx, busyRetryDelay) {
 		encoded, err = c.Query(ctx, peer, request)
@@ -128,11 +133,11 @@ func (c *Cluster) askPeer(ctx context.Context, peer string, request []byte) (res
 
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
-		return response, errors.New("request timed out")
+		return errors.New("request timed out")
 	case err != nil:
-		return response, err
-	case json.Unmarshal(encoded, &response) != nil:
-		return BlockResponse{}, errors.New("malformed response from peer")
+		return err
+	case json.Unmarshal(encoded, response) != nil:
+		return errMalformedResponse
 	}
-	return response, nil
+	return nil
 }

@@ -113,28 +113,32 @@ func (c *Cluster) AddRemaining(ctx context.Context, result *control.Confirmation
 	return result
 }
 
-// ConfirmNotBlocked asks the peers whether they block any address in the prefixes, after a change that is not
-// replicated. Those that do get the given caveat. The result is nil if there are no peers.
+// ConfirmNotBlocked asks the peers that have confirmed a change whether they still block any address in the prefixes.
+// Those that do get the given caveat in result, which may be nil.
 func (c *Cluster) ConfirmNotBlocked(
-	ctx context.Context, prefixes []netip.Prefix, caveat string,
-) (result *control.Confirmation) {
+	ctx context.Context, result *control.Confirmation, prefixes []netip.Prefix, caveat string,
+) {
+	if result == nil {
+		return
+	}
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
 
-	peers := c.PeerNames() // those that have reported no block so far
+	var peers []string // those that have reported no block so far
+	for _, node := range result.Nodes {
+		if !slices.Contains(result.Unconfirmed, node.Node) {
+			peers = append(peers, node.Node)
+		}
+	}
+
 	for batch := range slices.Chunk(prefixes, MaxRequestPrefixes) {
 		for _, reply := range c.askOnly(ctx, peers, BlockRequest{Prefixes: batch}) {
 			if reply.Err != nil || len(reply.Blocks) > 0 {
-				result = c.addReply(result, &reply, caveat)
+				c.addReply(result, &reply, caveat)
 				peers = slices.DeleteFunc(peers, func(name string) bool { return name == reply.Node })
 			}
 		}
 	}
-
-	for _, name := range peers {
-		result = c.addReply(result, &Reply{Node: name}, "")
-	}
-	return result
 }
 
 // addReply adds a peer's answer about its remaining blocks to result, which may be nil. caveat describes these blocks,

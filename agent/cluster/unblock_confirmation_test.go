@@ -1,7 +1,6 @@
 package cluster_test
 
 import (
-	"strings"
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/control"
@@ -9,7 +8,7 @@ import (
 	"github.com/mxshield/mxshield/agent/daemon/agenttest"
 )
 
-// These commands create no entry that a peer could confirm.
+// These commands create no entry in the block table, whose receipt a peer could confirm.
 func TestPeerThatCannotAnswerMayStillDrop(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
@@ -27,23 +26,6 @@ func TestPeerThatCannotAnswerMayStillDrop(t *testing.T) {
 			t.Errorf("%s: the confirmation is %v, want a warning", path, done.Cluster)
 		}
 	}
-}
-
-func TestDNSBasedEntryNamesPeerWithBlock(t *testing.T) {
-	t.Parallel()
-	const client = "198.18.0.1"
-	_, mx1, mx2 := newPairWithLocalBlock(t, client)
-	awaitConfirmation := func(text string) {
-		mx2.Await("the confirmation says: "+text, func() bool {
-			var done control.Done
-			mx2.Post("/v1/allow", control.BlockRequest{Prefix: "domain:example.net"}, &done)
-			return strings.Contains(done.Cluster.String(), text)
-		})
-	}
-
-	awaitConfirmation("mx1, where a client of the entry may be blocked")
-	mx1.Unblock(client)
-	awaitConfirmation("confirmed by 1 of 1 peer")
 }
 
 func TestBulkAllowCountsBlocksThatRemain(t *testing.T) {

@@ -66,7 +66,7 @@ type Agent interface {
 
 	// AllowName adds a DNS-based allowlist entry; see [IsName].
 	AllowName(ctx context.Context, actor, name string, d time.Duration, forever bool, reason string) (Sender, error)
-	// ConfirmName finds the nodes that may still drop the clients of a new DNS-based entry.
+	// ConfirmName sends a change of a DNS-based entry to the peers, and finds the nodes that may drop its clients.
 	ConfirmName(ctx context.Context, entry *Sender) (warning string, peers *Confirmation)
 	DisallowName(actor, name string) (Sender, error)
 	// BlockAS blocks all networks of an autonomous system. If d is 0, the agent's default duration applies.

@@ -154,8 +154,9 @@ type Sender struct {
 	Error     string    `json:"error,omitempty"`    // why the last DNS refresh failed
 	Notes     []string  `json:"notes,omitempty"`    // parts of the SPF record that were skipped, and why
 
-	// By is the user who added the entry at run time. Entries added that way apply only to this host.
+	// By is the user who added the entry at run time. Entries added that way apply on all nodes.
 	By     string    `json:"by,omitempty"`
+	Origin string    `json:"origin,omitempty"` // node on which that user added the entry
 	Reason string    `json:"reason,omitempty"` // comment of the user who added the entry
 	Since  time.Time `json:"since,omitzero"`   // when an entry was added at run time
 	Until  time.Time `json:"until,omitzero"`   // expiry of an entry added at run time

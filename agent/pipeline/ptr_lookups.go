@@ -3,6 +3,7 @@ package pipeline
 import (
 	"context"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -40,11 +41,13 @@ type PTRLookups struct {
 
 	mu      sync.Mutex
 	retries map[netip.Addr]retryState // blocked clients whose lookup must be retried
+	listed  []netip.Addr              // the latest clients of LookUpListed, oldest first
 }
 
 type retryState struct {
 	nextAttempt time.Time
 	attempts    int
+	isListed    bool // whether the lookup is for a feed or an import; such lookups yield to the others
 }
 
 // NewPTRLookups returns a PTRLookups that uses the resolver and the cached results of lists.
@@ -137,7 +140,9 @@ func (q *PTRLookups) scheduleRetryLocked(a netip.Addr, attempts int, now time.Ti
 		delete(q.retries, a)
 		return
 	}
-	q.retries[a] = retryState{nextAttempt: now.Add(retryDelays[attempts]), attempts: attempts}
+
+	isListed := attempts > 0 && q.retries[a].isListed // Retry starts again with 0, for an automatic block
+	q.retries[a] = retryState{nextAttempt: now.Add(retryDelays[attempts]), attempts: attempts, isListed: isListed}
 }
 
 // hasRoomLocked reports whether a source is in the retry queue or can be added to it.
@@ -152,9 +157,13 @@ func (q *PTRLookups) claimDueRetries(now time.Time) (list []netip.Addr) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
+	var dueListed []netip.Addr
 	for a, retry := range q.retries {
 		if len(list) == maxRetriesPerTick {
 			break
+		}
+		if retry.isListed && len(dueListed) == maxRetriesPerTick {
+			continue
 		}
 
 		// A wait that exceeds the longest delay means that the clock was set back.
@@ -168,9 +177,19 @@ func (q *PTRLookups) claimDueRetries(now time.Time) (list []netip.Addr) {
 			continue
 		}
 
-		// Postponing the retry prevents a second lookup while this one runs.
-		q.retries[a] = retryState{nextAttempt: now.Add(time.Minute), attempts: retry.attempts}
-		list = append(list, a)
+		if retry.isListed {
+			dueListed = append(dueListed, a)
+		} else {
+			list = append(list, a)
+		}
+	}
+	list = append(list, dueListed[:min(len(dueListed), maxRetriesPerTick-len(list))]...)
+
+	// Postponing the retry prevents a second lookup while this one runs.
+	for _, a := range list {
+		retry := q.retries[a]
+		retry.nextAttempt = now.Add(time.Minute)
+		q.retries[a] = retry
 	}
 	return list
 }
@@ -198,7 +217,7 @@ func (q *PTRLookups) retryLookup(ctx context.Context, a netip.Addr) {
 }
 
 // maxRecheckedBlocks is the number of blocked sources, newest first, whose PTR names are looked up when an operator
-// adds a domain to the allowlist.
+// adds a domain to the allowlist. As many clients of LookUpListed are looked up too.
 const maxRecheckedBlocks = 1000
 
 // LookUpBlocked looks up the names of blocked sources, because an operator may have allowlisted a domain in order to
@@ -216,6 +235,30 @@ func (q *PTRLookups) LookUpLater(a netip.Addr) {
 
 	if hasRoom && q.opts.Allowlist.NeedsReverseDNS() {
 		q.Retry(a)
+	}
+}
+
+// LookUpListed schedules a lookup for a client whose connection attempt a feed or an imported block has rejected, if
+// the allowlist has domains. It leaves half of the queue to automatic blocks.
+//
+// The kernel then does not report that client for minutes, so it is remembered for LookUpBlocked.
+func (q *PTRLookups) LookUpListed(a netip.Addr) {
+	hasDomains := q.opts.Allowlist.NeedsReverseDNS()
+
+	q.mu.Lock()
+	defer q.mu.Unlock()
+
+	if i := slices.Index(q.listed, a); i >= 0 {
+		q.listed = slices.Delete(q.listed, i, i+1)
+	} else if len(q.listed) == maxRecheckedBlocks {
+		q.listed = q.listed[1:]
+	}
+	q.listed = append(q.listed, a)
+
+	// A client that keeps connecting must not postpone its own lookup.
+	_, isQueued := q.retries[a]
+	if hasDomains && !isQueued && len(q.retries) < maxRetrySources/2 {
+		q.retries[a] = retryState{nextAttempt: time.Now(), isListed: true}
 	}
 }
 
@@ -241,7 +284,8 @@ func (q *PTRLookups) LookUp(ctx context.Context, clients []netip.Addr) {
 	}
 }
 
-// scheduleBlocked schedules PTR lookups for the newest blocked sources, and returns these.
+// scheduleBlocked schedules PTR lookups for the newest blocked sources and the latest clients of LookUpListed, and
+// returns these.
 func (q *PTRLookups) scheduleBlocked(now time.Time) (sources []netip.Addr) {
 	if !q.opts.Allowlist.NeedsReverseDNS() {
 		return nil
@@ -254,6 +298,13 @@ func (q *PTRLookups) scheduleBlocked(now time.Time) (sources []netip.Addr) {
 		a := b.Prefix.Addr()
 		if b.Prefix.IsSingleIP() && (b.Automatic() || b.IsImported()) && q.hasRoomLocked(a) {
 			q.retries[a] = retryState{nextAttempt: now}
+			sources = append(sources, a)
+		}
+	}
+
+	for _, a := range slices.Backward(q.listed) {
+		if q.hasRoomLocked(a) && !slices.Contains(sources, a) {
+			q.retries[a] = retryState{nextAttempt: now, isListed: true}
 			sources = append(sources, a)
 		}
 	}

@@ -166,6 +166,7 @@ func NewCore(ctx context.Context, b *Base, observer pipeline.Observer) (*Core, e
 			ListSessions:    b.Containers.Sessions().ListAll,
 			ProcessLimit:    b.Ports.Closer().ProcessLimit,
 			Submit:          submit,
+			LookUpListed:    b.PTRLookups.LookUpListed,
 		})
 	}
 

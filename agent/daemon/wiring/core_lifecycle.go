@@ -10,6 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/detect/engine"
 	"github.com/mxshield/mxshield/agent/detect/mtareject"
 	"github.com/mxshield/mxshield/agent/enforce/datapath"
+	"github.com/mxshield/mxshield/agent/lib/task"
 	"github.com/mxshield/mxshield/agent/logs/mtaconf"
 	"github.com/mxshield/mxshield/agent/logs/stream"
 	"github.com/mxshield/mxshield/bpf"
@@ -45,6 +46,7 @@ func (c *Core) Resume(ctx context.Context) {
 	c.Containers.RestoreServers(c.State.TakePersistedValue(runningServersKey))
 	c.saveRunningServers()
 	c.Proxies.ReadSettings(ctx)
+	c.DNSAllowlist.Sync(time.Now()) // the suspended peers are known by now
 	c.RefreshExemptions(ctx, RereadMyNetworks)
 }
 
@@ -165,12 +167,26 @@ func (c *Core) Tasks(watchdogProbe <-chan struct{}, respond cluster.QueryHandler
 		NewTask("cluster scores", c.Cluster.RunDeferredVerdicts),
 		NewTask("cluster key", c.loginHasher.Run),
 		NewTask("DNS-based allowlist", c.DNSAllowlist.Run),
+		NewTask("new allowlisted domains", c.followNewDomains),
 		NewTask("own MX hosts", c.OwnMXs.Run),
 		NewTask("proxies", c.Proxies.Run),
 		NewTask("pre-accept DNSBL lookups", c.Preaccept.Run),
 		NewTask("flood protection", c.FloodControl.Run),
 		NewTask("probation", c.Probation.Run),
 	)
+}
+
+// newDomainLookupTimeout is how long the blocked clients are looked up at full speed for a new domain: entry.
+const newDomainLookupTimeout = 5 * time.Second
+
+// followNewDomains looks up the blocked clients whenever a domain: entry takes effect, as one from a peer, an import or
+// a reloaded config does.
+func (c *Core) followNewDomains(ctx context.Context) {
+	task.Consume(ctx, c.DNSAllowlist.DomainAdded, func(struct{}) {
+		ctx, cancel := context.WithTimeout(ctx, newDomainLookupTimeout)
+		defer cancel()
+		c.PTRLookups.LookUpBlocked(ctx, time.Now())
+	})
 }
 
 // followProcessLimit keeps the Closer, which ends the sessions of blocked clients, informed of the mail server's

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/api"
+	"github.com/mxshield/mxshield/agent/cluster"
 	"github.com/mxshield/mxshield/agent/config"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/enforce/datapath"
@@ -34,7 +35,8 @@ type Ops struct {
 	Server          *api.Server          // the control API, which mxshieldctl uses
 	OfflineCommands *api.OfflineCommands // commands that were issued while no agent was running
 
-	core *Core
+	core  *Core
+	names *cluster.NameExchange // replicates the DNS-based allowlist entries
 }
 
 // NewWithOps constructs a Core together with the operator features.
@@ -121,6 +123,12 @@ func NewWithOps(ctx context.Context, b *Base) (*Core, *Ops, error) {
 	// The control API comes last, because it uses all other components.
 	ops.initServer()
 	ops.OfflineCommands = api.NewOfflineCommands(ops.Server.Editor, core.Table, stateDir, core.Warnings, core.Log)
+	ops.names = &cluster.NameExchange{
+		Cluster: core.Cluster,
+		Records: core.AllowlistRegistry.Names,
+		Entries: core.DNSAllowlist,
+		Resolve: ops.Server.ResolveName,
+	}
 	return core, ops, nil
 }
 
@@ -128,6 +136,9 @@ func NewWithOps(ctx context.Context, b *Base) (*Core, *Ops, error) {
 func (ops *Ops) RespondToPeer(ctx context.Context, peer string, request []byte) []byte {
 	defer ops.core.Panics.Recover("request", nil)
 	if response, ok := ops.ComplaintInbox.AnswerPeer(peer, request); ok {
+		return response
+	}
+	if response, ok := ops.names.AnswerPeer(ctx, peer, request); ok {
 		return response
 	}
 	return ops.Server.RespondToPeer(ctx, peer, request)
@@ -172,6 +183,7 @@ func (ops *Ops) Tasks(controlSocket net.Listener) []Task {
 		NewTask("feeds", ops.runFeeds),
 		NewTask("feed expiry", ops.Feeds.RunExpiry),
 		NewTask("queued commands", ops.OfflineCommands.Run),
+		NewTask("allowlist replication", ops.names.Run),
 		NewTask("SMTP responder", ops.Responder.Run),
 		NewTask("reputation", ops.Reputation.Run),
 		NewTask("abuse reports", ops.AbuseReporter.Run),

@@ -315,11 +315,8 @@ func TestManualDNSEntrySurvivesRestartAndExpires(t *testing.T) {
 	now := time.Now()
 	registry := f.newRegistry()
 
-	registry.Edit(rule, func(m *Metadata) {
-		m.By = "root"
-		m.Manual = &ManualDNSEntry{Reason: "partner", Since: now, Until: now.Add(time.Hour)}
-	})
-	registry.Save(now, forceSave)
+	record := NameRecord{Rule: rule, By: "root", Reason: "partner", Since: now, Until: now.Add(time.Hour)}
+	must(t, registry.Names.Create(record, now))
 
 	f.restart()
 	registry = f.newRegistry()
@@ -332,23 +329,15 @@ func TestManualDNSEntrySurvivesRestartAndExpires(t *testing.T) {
 		t.Fatalf("entry after a restart = %+v, want %s by root with the reason partner", got, rule)
 	}
 
-	// The entry expires, but its metadata is kept for expiredEntryRetention.
+	// The entry expires, but its record is kept.
 	later := now.Add(2 * time.Hour)
 	entries.Sync(later)
 	registry.Prune(entries, later)
 	if list := entries.List(); len(list) != 0 {
 		t.Errorf("List() after expiry = %+v, want no entry", list)
 	}
-	if n := len(registry.metadata); n != 1 {
-		t.Errorf("%d metadata records remain after expiry, want 1", n)
-	}
-
-	registry.Prune(entries, later.Add(expiredEntryRetention))
-	registry.Save(now, forceSave)
-
-	f.restart()
-	if got := len(f.newRegistry().metadata); got != 0 {
-		t.Errorf("%d metadata records remain a week after expiry, want 0", got)
+	if _, ok := registry.Names.Deciding(rule, later); !ok {
+		t.Error("the record is gone after expiry, want it to be kept")
 	}
 }
 

@@ -3,6 +3,7 @@ package allowlist
 import (
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -11,13 +12,14 @@ import (
 	"github.com/mxshield/mxshield/agent/config"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/detect/dnsallow"
+	"github.com/mxshield/mxshield/agent/lib/wake"
 	"github.com/mxshield/mxshield/agent/store"
 )
 
 // A DNS-based allowlist entry names a sender instead of an address, as in spf:example.org, domain:example.org or
-// host:home.example.net. Entries come from the config, or are manual: added with `allow add` and kept in the Registry.
-// This file passes both kinds to package dnsallow, which resolves them to addresses. Those become never-block rules in
-// the block table.
+// host:home.example.net. Entries come from the config, or are manual: added with `allow add` on any node, and kept in
+// NameRecords. This file passes both kinds to package dnsallow, which resolves them to addresses. Those become
+// never-block rules in the block table.
 
 // resolvedAddrsStateKey is the state file key of the resolved addresses.
 const resolvedAddrsStateKey = "senders"
@@ -26,11 +28,17 @@ const resolvedAddrsStateKey = "senders"
 type DNSEntries struct {
 	*dnsallow.Set // resolves the entries; Sync and Configure tell it which
 
+	// DomainAdded signals that a domain: entry has taken effect, which may cover clients that are already blocked.
+	DomainAdded wake.Signal
+
 	registry *Registry
 
 	mu                sync.Mutex        // guards the fields below; held while the entries of the Set are replaced
 	configuredEntries []config.DNSAllow // entries from the config, and the built-in ones
 	activeEntries     []config.DNSAllow // entries currently being resolved: the configured ones plus the manual ones
+
+	manualEntries map[string]NameRecord // the manual ones among activeEntries, by rule; replaced as a whole
+	version       uint64                // version of the NameRecords from which manualEntries was taken
 }
 
 // NewDNSEntries returns a DNSEntries that starts with the addresses saved in the state file. It calls onChange whenever
@@ -40,10 +48,11 @@ func NewDNSEntries(
 	onChange func(), log *slog.Logger,
 ) *DNSEntries {
 	d := &DNSEntries{
+		DomainAdded:       wake.New(),
 		registry:          registry,
 		configuredEntries: configured,
-		activeEntries:     slices.Concat(configured, registry.ManualDNSEntries(time.Now())),
 	}
+	d.activeEntries = d.collectLocked(time.Now())
 
 	d.Set = dnsallow.New(dnsallow.Options{
 		Senders:  d.activeEntries,
@@ -104,16 +113,41 @@ func (d *DNSEntries) unresolvedWarning() string {
 		len(failures), failures[0])
 }
 
-// Sync updates the set of entries to resolve, so that it holds those from the config and the unexpired manual ones.
+// Sync updates the set of entries to resolve, so that it holds those from the config and the manual ones that are in
+// effect. It must be called regularly, because entries expire, and peers are suspended or resumed.
 func (d *DNSEntries) Sync(now time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 
-	list := slices.Concat(d.configuredEntries, d.registry.ManualDNSEntries(now))
-	if !slices.Equal(list, d.activeEntries) {
-		d.activeEntries = list
-		d.SetRules(list)
+	list := d.collectLocked(now)
+	if slices.Equal(list, d.activeEntries) {
+		return
 	}
+
+	wasActive := map[string]bool{}
+	for _, entry := range d.activeEntries {
+		wasActive[entry.Rule] = true
+	}
+	d.activeEntries = list
+	d.SetRules(list)
+
+	for _, entry := range list {
+		if _, isDomain := entry.DomainName(); isDomain && !wasActive[entry.Rule] {
+			d.DomainAdded.Notify()
+		}
+	}
+}
+
+// collectLocked updates manualEntries, and returns all entries to resolve.
+func (d *DNSEntries) collectLocked(now time.Time) []config.DNSAllow {
+	d.version = d.registry.Names.currentVersion()
+	d.manualEntries = d.registry.Names.Active(now)
+
+	list := slices.Clone(d.configuredEntries)
+	for _, rule := range slices.Sorted(maps.Keys(d.manualEntries)) {
+		list = append(list, config.DNSAllow{Rule: rule})
+	}
+	return list
 }
 
 // Configure applies the DNS-based allowlist entries of a reloaded config.
@@ -126,12 +160,25 @@ func (d *DNSEntries) Configure(list []config.DNSAllow) {
 
 // List returns all DNS-based allowlist entries with their lookup status and usage counts.
 func (d *DNSEntries) List() (list []control.Sender) {
-	for _, entry := range d.Set.Status() {
+	d.mu.Lock()
+	isStale := d.version != d.registry.Names.currentVersion()
+	d.mu.Unlock()
+	if isStale { // as just after an import
+		d.Sync(time.Now())
+	}
+
+	d.mu.Lock()
+	manualEntries := d.manualEntries
+	entries := d.Set.Status()
+	d.mu.Unlock()
+
+	for _, entry := range entries {
 		meta := d.registry.Get(entry.Rule)
 		entry.Used = meta.Used
 		entry.LastUsed = meta.LastUsed
-		if manual := meta.Manual; manual != nil {
-			entry.By = meta.By
+		if manual, ok := manualEntries[entry.Rule]; ok {
+			entry.Origin = manual.Origin
+			entry.By = manual.By
 			entry.Reason = manual.Reason
 			entry.Since = manual.Since
 			entry.Until = manual.Until

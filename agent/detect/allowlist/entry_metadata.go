@@ -2,9 +2,7 @@ package allowlist
 
 import (
 	"encoding/json"
-	"maps"
 	"net/netip"
-	"slices"
 	"sync"
 	"time"
 
@@ -19,6 +17,8 @@ import (
 // operators added with `allow add`. Each entry has its own record in the state file, so that a change rewrites only one
 // record.
 type Registry struct {
+	Names *NameRecords // the manual DNS-based entries of all nodes
+
 	node     string
 	table    *block.Table
 	state    *store.Writer
@@ -35,20 +35,10 @@ type Registry struct {
 type Metadata struct {
 	By string `json:"by,omitempty"`
 	// Used counts the blocks that the entry prevented or overrode. Each source counts at most once an hour.
-	Used     uint64          `json:"used,omitempty"`
-	LastUsed time.Time       `json:"last,omitzero"`
-	Manual   *ManualDNSEntry `json:"name,omitempty"` // nil unless this is a manual DNS-based entry
-}
+	Used     uint64    `json:"used,omitempty"`
+	LastUsed time.Time `json:"last,omitzero"`
 
-// A ManualDNSEntry holds the details of a DNS-based entry that an operator added with `allow add`.
-type ManualDNSEntry struct {
-	Reason string    `json:"reason,omitempty"`
-	Since  time.Time `json:"since"`
-	Until  time.Time `json:"until,omitzero"`
-}
-
-func (e *ManualDNSEntry) isActive(now time.Time) bool {
-	return e != nil && (e.Until.IsZero() || now.Before(e.Until))
+	LegacyName *legacyName `json:"name,omitempty"` // only read by migrateNames
 }
 
 const (
@@ -58,14 +48,12 @@ const (
 	// MaxManualDNSEntries limits the number of DNS-based entries that operators can add with `allow add`. Entries in
 	// the config have a separate limit.
 	MaxManualDNSEntries = 100
-	// expiredEntryRetention is how long a manual DNS-based entry is kept after it expires. A system clock that is
-	// temporarily ahead therefore does not delete the entry.
-	expiredEntryRetention = 7 * 24 * time.Hour
 )
 
 // NewRegistry returns an empty Registry for the named cluster node. Call Load to restore its metadata.
 func NewRegistry(node string, table *block.Table, state *store.Writer, warnings *health.Warnings) *Registry {
 	r := &Registry{
+		Names:    newNameRecords(node, table, state),
 		node:     node,
 		table:    table,
 		state:    state,
@@ -77,7 +65,7 @@ func NewRegistry(node string, table *block.Table, state *store.Writer, warnings 
 	return r
 }
 
-// Load restores the metadata from the state file.
+// Load restores the metadata and the DNS-based entries from the state file.
 func (r *Registry) Load() {
 	for name, record := range r.state.TakePersistedValues(metadataKeyPrefix) {
 		var m Metadata
@@ -85,6 +73,9 @@ func (r *Registry) Load() {
 			r.metadata[name] = m
 		}
 	}
+
+	r.Names.load(r.state)
+	r.migrateNames()
 }
 
 // Get returns the metadata of an allowlist entry, or the zero value if there is none.
@@ -152,30 +143,6 @@ func (r *Registry) markAllDirty() error {
 	return nil
 }
 
-// expiryTime returns the time with which the expiry of entries is compared: the earlier of now, which is from the
-// system clock, and the block table's trusted time, which does not follow a sudden jump of that clock. A clock that is
-// wrongly set ahead therefore does not make entries expire.
-func (r *Registry) expiryTime(now time.Time) time.Time {
-	if trusted := r.table.TrustedNow(now); trusted.Before(now) {
-		return trusted
-	}
-	return now
-}
-
-// ManualDNSEntries returns the manual DNS-based entries that have not expired.
-func (r *Registry) ManualDNSEntries(now time.Time) (list []config.DNSAllow) {
-	now = r.expiryTime(now)
-
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, name := range slices.Sorted(maps.Keys(r.metadata)) {
-		if r.metadata[name].Manual.isActive(now) {
-			list = append(list, config.DNSAllow{Rule: name})
-		}
-	}
-	return list
-}
-
 // CountUse increments the usage count of the allowlist entry that covers p, after the entry has prevented or overridden
 // a block. Each source counts at most once an hour.
 func (r *Registry) CountUse(p netip.Prefix, now time.Time) {
@@ -204,7 +171,9 @@ func (r *Registry) CountUseOfEntry(name string, p netip.Prefix, now time.Time) {
 // Prune removes the metadata of allowlist entries that no longer exist. An entry exists if it is a manual entry in the
 // block table, a prefix in the config, or one of dnsEntries.
 func (r *Registry) Prune(dnsEntries *DNSEntries, now time.Time) {
-	now = r.expiryTime(now)
+	r.Names.prune(now)
+
+	now = r.Names.expiryTime(now)
 	allows, _ := r.table.List(block.Query{Kinds: []block.Kind{block.Allow}}, now)
 
 	exists := map[string]bool{}
@@ -222,9 +191,8 @@ func (r *Registry) Prune(dnsEntries *DNSEntries, now time.Time) {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for name, m := range r.metadata {
-		isRetained := m.Manual != nil && now.Sub(m.Manual.Until) <= expiredEntryRetention
-		if !exists[name] && !isRetained {
+	for name := range r.metadata {
+		if !exists[name] {
 			delete(r.metadata, name)
 			r.dirty[name] = true
 		}

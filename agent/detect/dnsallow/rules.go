@@ -31,21 +31,26 @@ func (s *Set) SetRules(list []config.DNSAllow) {
 // setRulesLocked replaces the rules with those in list. A new rule starts with its saved ranges or, if there are none,
 // with its built-in ranges.
 func (s *Set) setRulesLocked(list []config.DNSAllow, saved map[string]savedRule) {
-	previous := s.rangeRules
+	previous := map[string]*rangeRule{}
+	for _, rule := range s.rangeRules {
+		previous[rule.Rule] = rule
+	}
 	s.domainRules = nil
 	s.rangeRules = nil
 
+	seen := map[string]bool{}
 	for _, sender := range list {
-		isDuplicate := s.hasDomainRuleLocked(sender.Rule) || findRule(s.rangeRules, sender.Rule) != nil
-		if isDuplicate {
+		if seen[sender.Rule] {
 			continue
 		}
+		seen[sender.Rule] = true
+
 		if _, ok := sender.DomainName(); ok {
 			s.domainRules = append(s.domainRules, sender)
 			continue
 		}
 
-		rule := findRule(previous, sender.Rule)
+		rule := previous[sender.Rule]
 		if rule == nil {
 			rule = s.newRangeRule(sender, saved)
 		}

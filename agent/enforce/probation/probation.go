@@ -77,6 +77,8 @@ type Options struct {
 	ListSessions    func(ports []uint16) ([]sessions.Session, error)
 	ProcessLimit    func() int         // see engine.Attempt
 	Submit          func(engine.Input) // passes a fact to the engine
+	// LookUpListed receives the clients that a feed or an imported block has rejected.
+	LookUpListed func(netip.Addr)
 }
 
 // A Listener submits the connection attempts of blocked clients and the end of their connections, except during a
@@ -231,6 +233,11 @@ func (l *Listener) submit(ctx context.Context, peer netip.AddrPort, port uint16,
 		attempt.HasServerName = l.opts.Floods.HasServerName(ctx, addr, func() {
 			l.opts.Submit(engine.Attempt{Connection: connection, HasServerName: true, ProcessLimit: limit})
 		})
+	}
+
+	// Nobody has checked the name of a client that is blocked by a list. A domain: entry may cover it.
+	if decision.Drop && (decision.By.Cause == block.Feed || decision.By.IsImported()) {
+		l.opts.LookUpListed(addr)
 	}
 
 	l.opts.Submit(attempt)

@@ -30,6 +30,7 @@ type fixture struct {
 	running      bool // whether the trial connection is open
 	hasName      bool
 	attempts     []engine.Attempt
+	lookedUp     []netip.Addr
 }
 
 func (f *fixture) ActivateTrials(active bool) error {
@@ -77,6 +78,7 @@ func newFixture() *fixture {
 		OpenConnections: func() []trials.Connection { return []trials.Connection{{Peer: peer, Port: 25}} },
 		ListSessions:    f.listSessions,
 		Submit:          func(in engine.Input) { f.attempts = append(f.attempts, in.(engine.Attempt)) },
+		LookUpListed:    func(a netip.Addr) { f.lookedUp = append(f.lookedUp, a) },
 	})
 	return f
 }
@@ -191,6 +193,46 @@ func TestEngineLearnsOfAttemptsMissedInFlood(t *testing.T) {
 		}
 		if got != want {
 			t.Errorf("after a flood of %d s, the engine is told %d times, want %d", seconds, got, want)
+		}
+	}
+}
+
+func TestOnlyClientsOfListsAreLookedUp(t *testing.T) {
+	f := newFixture()
+	now := time.Now()
+
+	feed := block.FeedList{Name: "country"}
+	for _, network := range []string{"198.18.1.0/24", "2001:db8:1::/48"} {
+		if err := feed.List.Add(netip.MustParsePrefix(network)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, err := f.opts.Table.SetFeed(feed, now); err != nil {
+		t.Fatal(err)
+	}
+
+	manual := block.Entry{Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll}
+	imported := manual
+	imported.MarkImported()
+	manual.Prefix = netip.MustParsePrefix("198.18.2.0/24")
+	imported.Prefix = netip.MustParsePrefix("198.18.3.0/24")
+	for _, entry := range []block.Entry{manual, imported} {
+		if _, err := f.opts.Table.ApplyManual(entry, now); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	for client, want := range map[string]bool{
+		"198.18.1.7":    true,
+		"2001:db8:1::7": true,
+		"198.18.2.7":    false,
+		"198.18.3.7":    true,
+		"198.18.4.7":    false, // not blocked
+	} {
+		f.lookedUp = nil
+		f.submit(t.Context(), netip.AddrPortFrom(netip.MustParseAddr(client), 40000), 25, wasDropped)
+		if got := len(f.lookedUp) == 1; got != want {
+			t.Errorf("%s is looked up = %t, want %t", client, got, want)
 		}
 	}
 }

@@ -1,0 +1,43 @@
+package allowlist
+
+import (
+	"cmp"
+	"math"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/block"
+)
+
+// A legacyName is a manual DNS-based entry in the form that predates NameRecords. It is part of the entry's Metadata.
+type legacyName struct {
+	Reason string    `json:"reason,omitempty"`
+	Since  time.Time `json:"since"`
+	Until  time.Time `json:"until,omitzero"`
+}
+
+// migrateNames converts each legacyName to an addition of this node. The timestamp is the time of that addition, so any
+// later change on any node takes precedence, and repeating the conversion changes nothing.
+//
+// An expired entry is skipped. It applied only to this node, and must not end an older entry of a peer.
+func (r *Registry) migrateNames() {
+	now := r.Names.expiryTime(time.Now())
+	for rule, m := range r.metadata {
+		old := m.LegacyName
+		if old == nil {
+			continue
+		}
+
+		record := NameRecord{
+			Rule:   rule,
+			Origin: r.node,
+			Stamp:  max(block.StampAt(old.Since), 1),
+			By:     cmp.Or(m.By, "unknown"),
+			Reason: old.Reason,
+			Since:  old.Since,
+			Until:  old.Until,
+		}
+		if record.isActive(now) {
+			_, _ = r.Names.put(record, math.MaxInt) // a damaged entry is skipped
+		}
+	}
+}
