@@ -119,6 +119,38 @@ func TestImportWithoutAgent(t *testing.T) {
 		[]any{order.Cause, block.ScopeAll, order.Stamp, order.Hits, block.Grounds(order.Summary)})
 }
 
+func TestStoppedAgentListsItsNames(t *testing.T) {
+	t.Parallel()
+	agent := agenttest.New(t)
+	since := time.Date(2020, 1, 2, 3, 4, 5, 0, time.UTC)
+	_, err := agent.Server.Orders("ann", []control.Order{
+		{Kind: block.Allow, Name: "domain:kept.example", Reason: "partner", Since: since, Imported: true},
+		{Kind: block.Allow, Name: "domain:removed.example", Imported: true},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := agent.Server.DisallowName("ann", "domain:removed.example"); err != nil {
+		t.Fatal(err)
+	}
+	agent.Commit(t)
+
+	dir := t.TempDir()
+	copyStateFile(t, agent.Config.StatePath, filepath.Join(dir, offline.StateFile))
+	stopped, err := offline.Open(dir, t.TempDir(), "bob")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stopped.Close()
+
+	got, err := stopped.Names()
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := []control.Sender{{Rule: "domain:kept.example", By: "ann", Reason: "partner", Since: since}}
+	wantEqual(t, "names", got, want)
+}
+
 func copyStateFile(t *testing.T, from, to string) {
 	t.Helper()
 	data, err := os.ReadFile(from)

@@ -118,6 +118,17 @@ func (r *Reader) ComponentState(name string) (value []byte, err error) {
 	return r.get(bucketExtra, name)
 }
 
+// ComponentStates returns the values whose names have the given prefix, by the rest of their names.
+func (r *Reader) ComponentStates(prefix string) (map[string][]byte, error) {
+	values := map[string][]byte{}
+	err := r.forEachRecord(bucketExtra, func(k, v []byte) {
+		if name, ok := bytes.CutPrefix(k, []byte(prefix)); ok {
+			values[string(name)] = bytes.Clone(v)
+		}
+	})
+	return values, err
+}
+
 // get returns the value of a key in a bucket, or nil if there is none.
 func (r *Reader) get(bucket []byte, key string) (value []byte, err error) {
 	err = r.forEachRecord(bucket, func(k, v []byte) {

@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/detect/evidence"
 	"github.com/mxshield/mxshield/agent/lib/hint"
 	"github.com/mxshield/mxshield/agent/store"
@@ -228,6 +230,19 @@ func (a *Agent) replayPendingOrders() {
 			}
 		}
 	}
+}
+
+// Names returns the DNS-based allowlist entries from `allow add`, without their addresses.
+func (a *Agent) Names() (senders []control.Sender, err error) {
+	if a.state == nil {
+		return nil, nil
+	}
+
+	records, err := allowlist.ReadSavedNames(a.state, a.table, a.now())
+	for _, r := range records {
+		senders = append(senders, control.Sender{Rule: r.Rule, By: r.By, Reason: r.Reason, Since: r.Since, Until: r.Until})
+	}
+	return senders, err
 }
 
 // Dropped returns the number of sources that the kernel currently drops.

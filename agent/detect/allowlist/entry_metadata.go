@@ -53,7 +53,7 @@ const (
 // NewRegistry returns an empty Registry for the named cluster node. Call Load to restore its metadata.
 func NewRegistry(node string, table *block.Table, state *store.Writer, warnings *health.Warnings) *Registry {
 	r := &Registry{
-		Names:    newNameRecords(node, table, state),
+		Names:    newNameRecords(node, table),
 		node:     node,
 		table:    table,
 		state:    state,
@@ -61,21 +61,29 @@ func NewRegistry(node string, table *block.Table, state *store.Writer, warnings 
 		metadata: map[string]Metadata{},
 		dirty:    map[string]bool{},
 	}
+	state.RegisterMany(r.Names.save)
+	state.OnRecreate(r.Names.markAllUnsaved)
 	state.OnRecreate(r.markAllDirty)
 	return r
 }
 
 // Load restores the metadata and the DNS-based entries from the state file.
 func (r *Registry) Load() {
-	for name, record := range r.state.TakePersistedValues(metadataKeyPrefix) {
+	r.metadata = decodeMetadata(r.state.TakePersistedValues(metadataKeyPrefix))
+	r.Names.load(r.state.TakePersistedValues(nameRecordKeyPrefix))
+	r.Names.migrate(r.metadata)
+}
+
+// decodeMetadata decodes the records of the state file. It skips damaged ones.
+func decodeMetadata(saved map[string][]byte) map[string]Metadata {
+	metadata := map[string]Metadata{}
+	for name, record := range saved {
 		var m Metadata
 		if json.Unmarshal(record, &m) == nil {
-			r.metadata[name] = m
+			metadata[name] = m
 		}
 	}
-
-	r.Names.load(r.state)
-	r.migrateNames()
+	return metadata
 }
 
 // Get returns the metadata of an allowlist entry, or the zero value if there is none.

@@ -15,13 +15,13 @@ type legacyName struct {
 	Until  time.Time `json:"until,omitzero"`
 }
 
-// migrateNames converts each legacyName to an addition of this node. The timestamp is the time of that addition, so any
+// migrate converts each legacyName to an addition of this node. The timestamp is the time of that addition, so any
 // later change on any node takes precedence, and repeating the conversion changes nothing.
 //
 // An expired entry is skipped. It applied only to this node, and must not end an older entry of a peer.
-func (r *Registry) migrateNames() {
-	now := r.Names.expiryTime(time.Now())
-	for rule, m := range r.metadata {
+func (n *NameRecords) migrate(metadata map[string]Metadata) {
+	now := n.expiryTime(time.Now())
+	for rule, m := range metadata {
 		old := m.LegacyName
 		if old == nil {
 			continue
@@ -29,7 +29,7 @@ func (r *Registry) migrateNames() {
 
 		record := NameRecord{
 			Rule:   rule,
-			Origin: r.node,
+			Origin: n.node,
 			Stamp:  max(block.StampAt(old.Since), 1),
 			By:     cmp.Or(m.By, "unknown"),
 			Reason: old.Reason,
@@ -37,7 +37,7 @@ func (r *Registry) migrateNames() {
 			Until:  old.Until,
 		}
 		if record.isActive(now) {
-			_, _ = r.Names.put(record, math.MaxInt) // a damaged entry is skipped
+			_, _ = n.put(record, math.MaxInt) // a damaged entry is skipped
 		}
 	}
 }

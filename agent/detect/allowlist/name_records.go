@@ -15,7 +15,6 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/config"
 	"github.com/mxshield/mxshield/agent/lib/wake"
-	"github.com/mxshield/mxshield/agent/store"
 )
 
 // This file stores the DNS-based entries that operators add and remove on any node of the cluster.
@@ -119,22 +118,19 @@ type NameRecords struct {
 	unsaved map[string]*NameRecord  // by key; nil for a record that was pruned
 }
 
-func newNameRecords(node string, table *block.Table, state *store.Writer) *NameRecords {
-	n := &NameRecords{
+func newNameRecords(node string, table *block.Table) *NameRecords {
+	return &NameRecords{
 		Imported: wake.New(),
 		node:     node,
 		table:    table,
 		byRule:   map[string][]NameRecord{},
 		unsaved:  map[string]*NameRecord{},
 	}
-	state.RegisterMany(n.save)
-	state.OnRecreate(n.markAllUnsaved)
-	return n
 }
 
 // load restores the records from the state file.
-func (n *NameRecords) load(state *store.Writer) {
-	for _, encoded := range state.TakePersistedValues(nameRecordKeyPrefix) {
+func (n *NameRecords) load(saved map[string][]byte) {
+	for _, encoded := range saved {
 		var record NameRecord
 		if json.Unmarshal(encoded, &record) == nil {
 			_, _ = n.put(record, math.MaxInt) // a damaged record is skipped
