@@ -38,6 +38,8 @@ type EditorOptions struct {
 	Preaccept  *preaccept.Checker // nil unless dns.before_accept is set
 	History    *history.History
 	Hooks      Hooks
+
+	AwaitPastLogs func() error // see pipeline.Pipeline.AwaitPastLogs
 }
 
 // Editor applies manual blocks, unblocks and allowlist changes.

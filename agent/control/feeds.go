@@ -51,8 +51,10 @@ type FeedRequest struct {
 
 // FeedDone is the response to uploading a blocklist with PUT /v1/feeds/{name}.
 type FeedDone struct {
-	Feed  block.FeedInfo `json:"feed"`            // the feed as it was stored, or would be in a dry run
-	Known []netip.Prefix `json:"known,omitempty"` // up to 100 listed clients that are exempt due to mail credit
+	Feed block.FeedInfo `json:"feed"` // the feed as it was stored, or would be in a dry run
+	// Known holds up to 100 listed clients that are exempt due to mail credit. In a dry run, it also holds the other
+	// known clients, such as those with only logins.
+	Known []netip.Prefix `json:"known,omitempty"`
 	Words string         `json:"words,omitempty"` // description of the effect, for a dry run
 	// Unenforced is the error text if some prefixes could not be written to the kernel, usually because a table is
 	// full.

@@ -3,8 +3,10 @@ package pipeline
 import (
 	"context"
 	"slices"
+	"sync"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/lib/hint"
 	"github.com/mxshield/mxshield/agent/logs/stream"
 )
 
@@ -12,6 +14,27 @@ const (
 	maxDeferredBytes = 8 << 20         // size of the recent lines that may wait for old ones
 	oldLinesTimeout  = 3 * time.Second // limits the wait for an input that is missing or has failed
 )
+
+// A pastLogsSignal tells other goroutines when the first start has ended.
+type pastLogsSignal struct {
+	read chan struct{} // closed when the old lines of all logs have been processed
+	once sync.Once
+}
+
+// MarkPastLogsRead makes AwaitPastLogs succeed from now on. Run calls it at the end of the first start.
+func (p *Pipeline) MarkPastLogsRead() { p.pastLogs.once.Do(func() { close(p.pastLogs.read) }) }
+
+// AwaitPastLogs returns an error if the first start is still reading the old lines of the logs, so that the site's
+// senders and users may not be known yet. It first waits a few seconds, which suffices for small or missing logs.
+func (p *Pipeline) AwaitPastLogs() error {
+	select {
+	case <-p.pastLogs.read:
+		return nil
+	case <-time.After(oldLinesTimeout + 2*time.Second):
+		return hint.New("repeat the command in a minute; nothing was changed",
+			"the agent is still reading the past logs, so it does not know your senders and users yet")
+	}
+}
 
 // backfillCurrent is the second part of the first start. It processes batches until all inputs have delivered their old
 // lines. Recent lines wait until then, because another log may show that their client is legitimate.
@@ -30,7 +53,12 @@ func (p *Pipeline) backfillCurrent(ctx context.Context, lines <-chan stream.Batc
 			return isDue
 		})
 	}
-	defer release(allLogs)
+	defer func() {
+		release(allLogs)
+		if ctx.Err() == nil {
+			p.MarkPastLogsRead()
+		}
+	}()
 
 	caughtUp := map[string]bool{} // by input ID
 	isBehind := func(in stream.Input) bool { return !caughtUp[in.ID()] }

@@ -56,6 +56,16 @@ func (f *Fail2ban) RunClient(ctx context.Context, args ...string) (string, error
 	return string(out), err
 }
 
+// RunShell runs a shell script in the server's private root file system, and returns its output. The script stops at
+// the first error.
+func (f *Fail2ban) RunShell(ctx context.Context, script string) (string, error) {
+	out, err := f.command(ctx, "/bin/sh", "-ec", script).CombinedOutput()
+	if err != nil {
+		err = fmt.Errorf("run %q: %w: %s", script, err, lastBytes(out, 1000))
+	}
+	return string(out), err
+}
+
 // Restart stops the server as a service manager would, and makes it start again. It does not wait for the new server.
 func (f *Fail2ban) Restart(ctx context.Context) error {
 	// This file makes fail2banScript start a new server when the current one exits.

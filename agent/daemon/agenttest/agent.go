@@ -55,6 +55,14 @@ func New(t testing.TB, options ...Option) *Agent {
 // Open is like New, with state as the content of the state file.
 func Open(t testing.TB, state []byte, options ...Option) *Agent {
 	t.Helper()
+	a := OpenBeforeBackfill(t, state, options...)
+	a.Pipeline.MarkPastLogsRead()
+	return a
+}
+
+// OpenBeforeBackfill is like Open, but a new agent still waits for the old lines of its logs.
+func OpenBeforeBackfill(t testing.TB, state []byte, options ...Option) *Agent {
+	t.Helper()
 	dir := t.TempDir()
 	log := healthtest.Logger(t)
 	cfg := config.Default()

@@ -113,6 +113,8 @@ func NewWithOps(ctx context.Context, b *Base) (*Core, *Ops, error) {
 		History:     core.History,
 		KernelRules: datapath.KernelRules(core.Shield),
 		ReadFeed:    store.ReadFeed,
+
+		AwaitPastLogs: core.Pipeline.AwaitPastLogs,
 	})
 
 	dropsNothing := func() bool { return cfg.DryRun || core.isSwitchedOff() }

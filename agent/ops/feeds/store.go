@@ -62,6 +62,8 @@ type StoreOptions struct {
 	History     *history.History
 	KernelRules func(yield func(block.Enforced) bool) error // yields the rules in the BPF maps
 	ReadFeed    func(path string) (block.FeedList, error)   // store.ReadFeed, except in tests
+
+	AwaitPastLogs func() error // see pipeline.Pipeline.AwaitPastLogs
 }
 
 // NewStore returns a Store without feeds. Call Load to restore the saved ones.
@@ -83,7 +85,10 @@ func (s *Store) Path(name string) string { return filepath.Join(s.dir, name+stor
 // disk.
 func (s *Store) SetFeed(user string, req control.FeedRequest, list block.Prefixes) (control.FeedDone, error) {
 	now := time.Now()
-	if err := s.rejectIfConfigured(req.Name); err != nil && !req.DryRun {
+	if req.DryRun {
+		return s.previewList(req, &list, now)
+	}
+	if err := s.rejectIfConfigured(req.Name); err != nil {
 		return control.FeedDone{}, err
 	}
 
@@ -91,18 +96,7 @@ func (s *Store) SetFeed(user string, req control.FeedRequest, list block.Prefixe
 	defer s.mu.Unlock()
 
 	known := s.opts.History.WithCreditIn(&list, s.opts.Block.SourceOf)
-	done := control.FeedDone{Feed: block.FeedInfo{
-		Name:     req.Name,
-		Reason:   req.Reason,
-		Since:    now.UTC(),
-		Prefixes: list.Len(),
-		Known:    known.Len(),
-	}}
-	const maxKnownShown = 100
-	done.Known = firstPrefixes(&known, maxKnownShown)
-	if req.DryRun {
-		return done, nil
-	}
+	done := control.FeedDone{Known: firstPrefixes(&known, maxKnownShown)}
 
 	feed := block.FeedList{Name: req.Name, Reason: req.Reason, List: list, Known: known}
 	if req.For > 0 {
@@ -122,6 +116,27 @@ func (s *Store) SetFeed(user string, req control.FeedRequest, list block.Prefixe
 	summary := fmt.Sprintf("%s: %s, %s exempted",
 		req.Name, hint.Count(done.Feed.Prefixes, "prefix", "prefixes"), formatCreditCount(done.Feed.Known))
 	return done, s.recordManualChange(user, summary, result.writeErr)
+}
+
+// maxKnownShown is the maximum number of clients that the response to an upload lists.
+const maxKnownShown = 100
+
+// previewList serves a dry run. It reports all known clients on the list, and not only those that a feed would exempt,
+// because the list may also become manual blocks, which lock out users.
+func (s *Store) previewList(req control.FeedRequest, list *block.Prefixes, now time.Time) (control.FeedDone, error) {
+	if err := s.opts.AwaitPastLogs(); err != nil {
+		return control.FeedDone{}, err
+	}
+
+	known := s.opts.History.KnownIn(list.Each, s.opts.Block.SourceOf, now)
+	info := block.FeedInfo{
+		Name:     req.Name,
+		Reason:   req.Reason,
+		Since:    now.UTC(),
+		Prefixes: list.Len(),
+		Known:    len(known),
+	}
+	return control.FeedDone{Feed: info, Known: known[:min(len(known), maxKnownShown)]}, nil
 }
 
 // RemoveFeed removes a feed that an operator added manually.

@@ -35,6 +35,8 @@ type entries struct {
 	line   int      // number of the line being read
 	titles []string // lines before the first entry that were skipped
 
+	ignoreIP *IgnoreIP // nil unless the file has fail2ban's ignoreip
+
 	// The entries are stored in chunks, because growing one slice would need several times its size in memory.
 	chunks []*[chunkSize]entry
 	count  int
@@ -50,6 +52,8 @@ type entry struct {
 	action    action
 	ordered   bool // the entry is in a table in which the first match wins
 	continued bool // the prefix belongs to the same range as the previous one
+
+	mayBePrivate bool // the result includes the entry even if it is unroutable
 }
 
 // noPrefix marks a skipped entry that is not an address, such as a CrowdSec decision for a country.
@@ -150,6 +154,7 @@ func (list *entries) result() (List, error) {
 	result := List{
 		Prefixes: slices.Grow([]netip.Prefix(nil), list.count-exceptions.count),
 		Title:    strings.Join(list.titles, "\n"),
+		IgnoreIP: list.ignoreIP,
 	}
 
 	for i := range list.count {
@@ -165,7 +170,7 @@ func (list *entries) result() (List, error) {
 			parts = exceptions.subtractOnce(p)
 		}
 		for _, part := range parts {
-			if IsUnroutable(part) {
+			if IsUnroutable(part) && !item.mayBePrivate {
 				result.LeftOut++ // the number of unroutable prefixes
 			} else {
 				result.Prefixes = append(result.Prefixes, part)

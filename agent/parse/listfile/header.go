@@ -150,7 +150,8 @@ func (r *textReader) readTitle(line string, notTitle error) error {
 
 // checkTitles returns an error at the end of a file if the lines that were taken for titles are not those of a list.
 func (r *textReader) checkTitles() error {
-	if r.titleErr != nil && (r.needsHeader || r.count == 0) {
+	isEmpty := r.count == 0 && r.ignoreIP == nil
+	if r.titleErr != nil && (r.needsHeader || isEmpty) {
 		return r.titleError()
 	}
 	return nil

@@ -13,6 +13,7 @@
 //	192.0.2.7  REJECT spam                          MTA access maps
 //	tcp|in|d=25|s=192.0.2.7                         csf, sshguard and others: one address among "|" fields
 //	[{"decisions": [{"value": "192.0.2.7", ...}]}]  cscli decisions list -o json, other JSON, JSON lines
+//	ignoreip = 192.0.2.7 office.example.org         fail2ban's ignoreip, only in an allowlist (ignoreip.go)
 //
 // An entry may have an action (action.go). A blocklist consists of the entries that reject or have no action. The other
 // entries, such as "192.0.2.7 OK" or "nomatch" in an ipset, are subtracted from the networks that contain them
@@ -72,6 +73,8 @@ type List struct {
 	// Title holds the lines before the first entry that were skipped as a title, separated by newlines. The caller
 	// should show it to the user, because it may be a mistyped entry.
 	Title string
+	// IgnoreIP is nil unless the list has fail2ban's ignoreip.
+	IgnoreIP *IgnoreIP
 }
 
 // Read parses a blocklist in any of the formats in the package documentation. It also accepts files saved on Windows,

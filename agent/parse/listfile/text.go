@@ -14,7 +14,7 @@ import (
 )
 
 // A textReader reads the line-based formats. It recognizes each line by itself, in readLine. Only a table's header, the
-// properties of ipsets and Postfix's continuation lines carry over to later lines.
+// properties of ipsets, ignoreip lists and Postfix's continuation lines carry over to later lines.
 type textReader struct {
 	*entries                   // the entries read so far
 	table                      // the header, and what the columns have contained; see column.go
@@ -25,6 +25,8 @@ type textReader struct {
 	last       lineKind
 	lastIndent int
 	lastStart  int // index of its first entry
+
+	ignoreIPForm ignoreIPForm // see ignoreip.go
 }
 
 // A lineKind tells whether an indented line may continue a line.
@@ -90,6 +92,10 @@ func (r *textReader) readLine(line string, indent int) error {
 	hasEmptyFirstCell := r.searchesColumns && r.delimiter == ';'
 	if line[0] == ';' && !hasEmptyFirstCell {
 		return nil
+	}
+
+	if isIgnoreIP, err := r.readIgnoreIP(line, indent); isIgnoreIP {
+		return err
 	}
 
 	if r.searchesColumns {

@@ -40,6 +40,8 @@ func TestMain(m *testing.M) {
 	testscript.Main(m, map[string]func(){
 		"mxshieldctl":   program,
 		"panicking-top": runPanickingTop,
+		// No test may query the host's real fail2ban.
+		"fail2ban-client": runFakeFail2banClient,
 		// This variant of mxshieldctl has short timeouts, for tests with a hung agent.
 		"impatient": func() {
 			slowRequestTimeout, livenessTimeout = 50*time.Millisecond, 50*time.Millisecond
