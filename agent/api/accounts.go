@@ -13,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/cluster"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/detect/accounts"
+	"github.com/mxshield/mxshield/agent/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/lib/hint"
 	"github.com/mxshield/mxshield/agent/ops/complaints"
 	"github.com/mxshield/mxshield/agent/ops/diagnose"
@@ -31,6 +32,7 @@ type AccountOptions struct {
 
 	State    *store.Writer
 	Table    *block.Table
+	Registry *allowlist.Registry
 	Pipeline *pipeline.Pipeline
 	Alerts   *notify.Collector
 	Monitor  *dispatch.AccountMonitor

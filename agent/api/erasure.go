@@ -158,6 +158,7 @@ func (h *AccountHandler) erase(login string, aliases []string, hashed []accounts
 	h.opts.Alerts.Redact(redact)
 	h.opts.Complaints.Redact(redact)
 	h.opts.Table.EditTexts(redact)
+	h.opts.Registry.EditTexts(redact)
 
 	result.lock = describeRemainingLock(deleted)
 	for _, account := range h.findAccounts(login) {

@@ -75,6 +75,8 @@ func TestErasureCoversReasonsAndAuthorsOnAllNodes(t *testing.T) {
 	mx1.Post("/v1/block", control.BlockRequest{Prefix: "198.18.1.1", Reason: "phone of Yorick@example.org"}, &done)
 	mx1.Post("/v1/block", control.BlockRequest{Prefix: "198.18.1.2", Reason: "fail2ban dovecot"}, &done)
 	mx1.Post("/v1/unblock", control.UnblockRequest{Prefixes: []string{"198.18.1.3"}, Person: "dovecot"}, &done)
+	mx1.Post("/v1/allow", control.BlockRequest{Prefix: "domain:partner.test", Reason: "for yorick@example.org"}, &done)
+	mx2.Await("the DNS-based entry has arrived", func() bool { return len(mx2.Status().Senders) == 1 })
 	awaitEntry(mx2, "198.18.1.3", block.Clear)
 	awaitEntry(mx2, "198.18.1.1", block.Block)
 
@@ -83,6 +85,7 @@ func TestErasureCoversReasonsAndAuthorsOnAllNodes(t *testing.T) {
 
 	for _, n := range []*agenttest.Node{mx1, mx2} {
 		wantErased(t, n, "yorick")
+		wantContains(t, "reason of the DNS-based entry", n.Status().Senders[0].Reason, "for (forgotten)")
 		wantContains(t, "reason", awaitEntry(n, "198.18.1.1", block.Block).Reason, "phone of (forgotten)")
 		wantContains(t, "reason of the ban", awaitEntry(n, "198.18.1.2", block.Block).Reason, "fail2ban dovecot")
 		if author := awaitEntry(n, "198.18.1.3", block.Clear).By; strings.Contains(author, "dovecot") {

@@ -33,12 +33,13 @@ type Registry struct {
 // Metadata describes one allowlist entry. It is keyed by the entry's prefix or by its rule: spf:NAME, domain:NAME or
 // host:NAME.
 type Metadata struct {
-	By string `json:"by,omitempty"`
 	// Used counts the blocks that the entry prevented or overrode. Each source counts at most once an hour.
 	Used     uint64    `json:"used,omitempty"`
 	LastUsed time.Time `json:"last,omitzero"`
 
-	LegacyName *legacyName `json:"name,omitempty"` // only read by migrateNames
+	// NameRecords.migrate converts these fields.
+	By         string      `json:"by,omitempty"`
+	LegacyName *legacyName `json:"name,omitempty"`
 }
 
 const (
@@ -113,6 +114,16 @@ func (r *Registry) Delete(name string) {
 		delete(r.metadata, name)
 		r.dirty[name] = true
 	}
+}
+
+// EditTexts replaces the authors and the reasons of the DNS-based entries with the results of edit. The next commit of
+// the state file saves the changes.
+func (r *Registry) EditTexts(edit func(text string) string) {
+	r.Names.editTexts(edit)
+	r.editLegacyTexts(edit)
+
+	const force = true
+	r.Save(time.Now(), force)
 }
 
 // Save passes the changed metadata to the state writer. Unless force is true, it does so at most once a minute.

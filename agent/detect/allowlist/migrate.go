@@ -41,3 +41,23 @@ func (n *NameRecords) migrate(metadata map[string]Metadata) {
 		}
 	}
 }
+
+// editLegacyTexts passes the author and the reason of each legacyName through edit. These stay in the metadata after
+// the conversion.
+func (r *Registry) editLegacyTexts(edit func(text string) string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	for rule, m := range r.metadata {
+		if m.LegacyName == nil {
+			continue
+		}
+
+		edited := *m.LegacyName
+		edited.Reason = block.CutText(edit(edited.Reason), maxReasonLen)
+		m.LegacyName = &edited
+		m.By = block.CutText(edit(m.By), maxAuthorLen)
+		r.metadata[rule] = m
+		r.dirty[rule] = true
+	}
+}

@@ -62,7 +62,8 @@ func (r *NameRecord) Key() string {
 	return r.Rule + " = " + r.Origin
 }
 
-// Compare orders two records of a rule by age. It breaks ties in the same way on all nodes.
+// Compare orders two records of a rule by age. It breaks ties in the same way on all nodes. It ignores the author and
+// the reason, so that a peer's copy does not replace one from which a login name was erased.
 func (r NameRecord) Compare(other NameRecord) int {
 	if r.Stamp != other.Stamp {
 		return cmp.Compare(r.Stamp, other.Stamp)
@@ -71,8 +72,6 @@ func (r NameRecord) Compare(other NameRecord) int {
 		strings.Compare(r.Key(), other.Key()),
 		r.Until.Compare(other.Until),
 		r.Since.Compare(other.Since),
-		strings.Compare(r.By, other.By),
-		strings.Compare(r.Reason, other.Reason),
 	)
 }
 
@@ -235,6 +234,26 @@ func (n *NameRecords) put(record NameRecord, limit int) (isNew bool, err error) 
 	n.unsaved[record.Key()] = &record
 	n.version++
 	return true, nil
+}
+
+// editTexts replaces the author and the reason of each record with the results of edit. The changes are not replicated.
+func (n *NameRecords) editTexts(edit func(text string) string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	for rule, records := range n.byRule {
+		edited := slices.Clone(records)
+		for i, record := range records {
+			record.By = block.CutText(edit(record.By), maxAuthorLen)
+			record.Reason = block.CutText(edit(record.Reason), maxReasonLen)
+			if record != records[i] {
+				edited[i] = record
+				n.unsaved[record.Key()] = &record
+				n.version++
+			}
+		}
+		n.byRule[rule] = edited
+	}
 }
 
 func (n *NameRecords) recordsOf(rule string) []NameRecord {

@@ -133,7 +133,7 @@ func TestLegacyEntryBecomesOwnAddition(t *testing.T) {
 	want := recordAt("mx1", since)
 	want.By = "anna"
 	want.Reason = "partner"
-	if got := registry.Names.After(""); len(got) != 1 || got[0].Compare(want) != 0 {
+	if got := registry.Names.After(""); len(got) != 1 || got[0] != want {
 		t.Fatalf("records = %+v, want only %+v", got, want)
 	}
 	if used := registry.Get(partnerRule).Used; used != 3 {
@@ -144,4 +144,25 @@ func TestLegacyEntryBecomesOwnAddition(t *testing.T) {
 	mustMerge(t, registry.Names, removalAt("mx2", since.Add(time.Second)))
 	f.restart()
 	checkActive(t, "after a removal and a restart", f.newRegistry().Names, time.Now(), false)
+}
+
+func TestErasedTextDoesNotReturn(t *testing.T) {
+	f := newFixture(t)
+	f.state.Put(metadataKeyPrefix+partnerRule,
+		[]byte(`{"by":"anna","name":{"reason":"for anna","since":"2020-01-02T03:04:05Z"}}`))
+	f.restart()
+	registry := f.newRegistry()
+	unedited := registry.Names.After("")[0]
+
+	registry.EditTexts(func(text string) string { return strings.ReplaceAll(text, "anna", "(forgotten)") })
+	f.restart()
+	registry = f.newRegistry()
+	mustMerge(t, registry.Names, unedited)
+
+	if got := registry.Names.After("")[0]; got.By != "(forgotten)" || got.Reason != "for (forgotten)" {
+		t.Errorf("record = %+v, want the name erased", got)
+	}
+	if got := registry.Get(partnerRule); got.By != "(forgotten)" || got.LegacyName.Reason != "for (forgotten)" {
+		t.Errorf("the metadata has the author %q and the reason %q, want the name erased", got.By, got.LegacyName.Reason)
+	}
 }
