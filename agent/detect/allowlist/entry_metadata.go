@@ -72,6 +72,7 @@ func NewRegistry(node string, table *block.Table, state *store.Writer, warnings 
 func (r *Registry) Load() {
 	r.metadata = decodeMetadata(r.state.TakePersistedValues(metadataKeyPrefix))
 	r.Names.load(r.state.TakePersistedValues(nameRecordKeyPrefix))
+	r.Names.adopt(string(r.state.TakePersistedValue(nameOwnerKey)))
 	r.Names.migrate(r.metadata)
 }
 

@@ -24,7 +24,8 @@ import (
 // do not decide. All nodes thus end up with the same records, in any order of arrival.
 
 const (
-	nameRecordKeyPrefix = "name/" // prefix of the state file keys of NameRecords
+	nameRecordKeyPrefix = "name/"      // prefix of the state file keys of NameRecords
+	nameOwnerKey        = "name-owner" // state file key of the name that this node had when it saved them
 
 	// Removed and expired entries are kept, so that a node that was down cannot bring them back. Beyond
 	// keptNameRecords, the oldest of them are pruned.
@@ -114,7 +115,7 @@ type NameRecords struct {
 	byRule  map[string][]NameRecord // a slice is never modified, so it can be read without the lock
 	count   int                     // number of records
 	version uint64                  // incremented with each new record
-	unsaved map[string]*NameRecord  // by key; nil for a record that was pruned
+	unsaved map[string]*NameRecord  // by key; nil for a record that was deleted
 }
 
 func newNameRecords(node string, table *block.Table) *NameRecords {
@@ -141,6 +142,35 @@ func (n *NameRecords) load(saved map[string][]byte) {
 	clear(n.unsaved)
 }
 
+// adopt moves the records that this node has created under an earlier name to its current one, as the store does with
+// the entries of the block table. The copies that peers have under the earlier name remain until they are cleared.
+func (n *NameRecords) adopt(earlierName string) {
+	if earlierName == n.node {
+		return
+	}
+
+	isOwn := func(record NameRecord) bool { return record.Origin == earlierName }
+	var own []NameRecord
+
+	n.mu.Lock()
+	for rule, records := range n.byRule {
+		for _, record := range records {
+			if isOwn(record) {
+				own = append(own, record)
+				n.unsaved[record.Key()] = nil
+				n.count--
+			}
+		}
+		n.byRule[rule] = slices.DeleteFunc(slices.Clone(records), isOwn)
+	}
+	n.mu.Unlock()
+
+	for _, record := range own {
+		record.Origin = n.node
+		_, _ = n.put(record, math.MaxInt) // the record was valid when it was loaded
+	}
+}
+
 // save passes the changes to the state writer.
 func (n *NameRecords) save(put func(key string, value []byte)) {
 	n.mu.Lock()
@@ -148,6 +178,9 @@ func (n *NameRecords) save(put func(key string, value []byte)) {
 	n.unsaved = map[string]*NameRecord{}
 	n.mu.Unlock()
 
+	if len(unsaved) > 0 {
+		put(nameOwnerKey, []byte(n.node))
+	}
 	for key, record := range unsaved {
 		var encoded []byte // nil deletes the key
 		if record != nil {

@@ -166,3 +166,25 @@ func TestErasedTextDoesNotReturn(t *testing.T) {
 		t.Errorf("the metadata has the author %q and the reason %q, want the name erased", got.By, got.LegacyName.Reason)
 	}
 }
+
+func TestRenamedNodeKeepsItsEntries(t *testing.T) {
+	f := newFixture(t)
+	now := time.Now()
+	before := NewRegistry("old", f.table, f.state, f.warnings)
+	must(t, before.Names.Create(NameRecord{Rule: partnerRule, By: "root"}, now))
+	mustMerge(t, before.Names, removalAt("mx2", now.Add(-time.Hour)))
+
+	// The second start reads what the first one has saved.
+	var names *NameRecords
+	for range 2 {
+		f.restart()
+		names = f.newRegistry().Names
+		if got := names.After(""); len(got) != 2 || got[0].Origin != "mx2" || got[1].Origin != "mx1" {
+			t.Fatalf("records = %+v, want a removal of mx2 and an addition of mx1", got)
+		}
+	}
+
+	_, err := f.table.ClearOrigin("old", time.Now())
+	must(t, err)
+	checkActive(t, "after the earlier name was cleared", names, now, true)
+}
