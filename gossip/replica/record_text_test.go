@@ -51,6 +51,14 @@ func TestRecordCarriesAuthorAndReason(t *testing.T) {
 			text{strings.Repeat("a", 500), strings.Repeat("r", 500)},
 			text{strings.Repeat("a", 40), strings.Repeat("r", 150)},
 		},
+		"short staff name": {
+			text{`mxshield-web (uid 998) for "anna"`, ""},
+			text{`mxshield-web (uid 998) for "anna"`, ""},
+		},
+		"long staff name": {
+			text{`mxshield-web (uid 998) for "Anna Schmidt-Berger"`, ""},
+			text{`mxshield-web for "Anna Schmidt-Berger"`, ""},
+		},
 		"cut between characters": {
 			text{strings.Repeat("€", 20), "x" + strings.Repeat("ü", 200)},
 			text{strings.Repeat("€", 13), "x" + strings.Repeat("ü", 74)},
