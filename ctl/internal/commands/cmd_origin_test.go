@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
 )
 
 func TestOriginClearNamesManualEntriesAndPrompts(t *testing.T) {
@@ -22,13 +23,19 @@ func TestOriginClearNamesManualEntriesAndPrompts(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	agent.nameAllows = []control.Sender{
+		{Rule: "spf:partner.example", Origin: "mx2"},
+		{Rule: "spf:other.example", Origin: "mx1"},
+	}
 	socket := serveAgent(t, agent)
 	const cleared = "clear mx2" // the response of the fake agent
 
 	// Without a terminal, the command warns and proceeds.
 	got := runCommandLine(t, socket, "origin clear mx2")
-	wantContains(t, "warning", got.stderr, "3 changes", "allow add 192.0.2.1", " block 192.0.2.2", "unblock 192.0.2.3")
+	wantContains(t, "warning", got.stderr, "4 changes", "allow add 192.0.2.1", " block 192.0.2.2", "unblock 192.0.2.3")
+	wantContains(t, "warning", got.stderr, "allow add spf:partner.example")
 	wantLacks(t, "warning", got.stderr, "192.0.2.4")
+	wantLacks(t, "warning", got.stderr, "other.example")
 	wantContains(t, "output", got.stdout, cleared)
 
 	shown := runInPTY(t, "n\n", "mxshieldctl", "--socket", socket, "origin", "clear", "mx2")
@@ -36,5 +43,5 @@ func TestOriginClearNamesManualEntriesAndPrompts(t *testing.T) {
 	wantLacks(t, "output after the reply no", shown, cleared)
 
 	shown = runInPTY(t, "", "mxshieldctl", "--socket", socket, "origin", "clear", "mx2", "--yes")
-	wantContains(t, "output with --yes", shown, "3 changes", cleared)
+	wantContains(t, "output with --yes", shown, "4 changes", cleared)
 }
