@@ -541,7 +541,8 @@ func TestPartitionDropsOnlyTrafficBetweenSides(t *testing.T) {
 			count["before"]++
 		case probe.Began.After(cut) && probe.Began.Before(healStart):
 			count["cut"]++
-			if answered {
+			// On a busy machine, the last probe can begin before the end of the partition and be sent after it.
+			if answered && probe.Answered.Before(healStart) {
 				t.Errorf("probe sent %s after the start of the partition was answered", probe.Began.Sub(cut))
 			}
 		case answered && probe.Began.After(healEnd):
