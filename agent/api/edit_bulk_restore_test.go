@@ -151,6 +151,41 @@ func TestStoppedAgentListsItsNames(t *testing.T) {
 	wantEqual(t, "names", got, want)
 }
 
+// An export must not restore the entries that `origin clear` has voided.
+func TestStoppedAgentAppliesOriginClear(t *testing.T) {
+	t.Parallel()
+	agent := agenttest.New(t)
+	client := netip.MustParsePrefix("198.18.0.7/32")
+	madeAt := time.Now().Add(-time.Hour)
+	peer := block.New(block.Options{Origin: "peer", Epoch: block.NewEpoch(madeAt, 1)})
+	allow, err := peer.Apply(block.Entry{Kind: block.Allow, Prefix: client}, madeAt)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := agent.Table.Merge(allow.Entry, time.Now()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := agent.Table.ClearOrigin("peer", time.Now()); err != nil {
+		t.Fatal(err)
+	}
+	agent.Commit(t)
+
+	dir := t.TempDir()
+	copyStateFile(t, agent.Config.StatePath, filepath.Join(dir, offline.StateFile))
+	stopped, err := offline.Open(dir, t.TempDir(), "bob")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stopped.Close()
+
+	why, err := stopped.Why(client)
+	if err != nil {
+		t.Fatal(err)
+	}
+	wantEqual(t, "stored entries", len(why.Entries), 1)
+	wantEqual(t, "rule", why.Decision.Rule, block.RuleNone)
+}
+
 func copyStateFile(t *testing.T, from, to string) {
 	t.Helper()
 	data, err := os.ReadFile(from)

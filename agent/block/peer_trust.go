@@ -57,6 +57,14 @@ func (t *Table) UnblockedBy(name string) (lifted, active int) {
 	return lifted, t.counter.counts.Blocks
 }
 
+// FinishLoading applies the OriginClear entries among the loaded ones. It is needed only if a query is the first call
+// after Load.
+func (t *Table) FinishLoading(now time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.initTrustLocked(now)
+}
+
 // initTrustLocked does the checks that Load postpones because it does not know the time: it compares the timestamps of
 // the loaded entries with the clock, and applies OriginClear entries and budgets. Calls after the first do nothing.
 func (t *Table) initTrustLocked(now time.Time) {

@@ -219,6 +219,8 @@ func (a *Agent) replayPendingOrders() {
 		defer func() { a.kernel.replaying = false }()
 	}
 
+	a.table.FinishLoading(a.now())
+
 	files, _ := Orders(a.stateDir) // On error, continue without the queued changes.
 	for _, file := range files {
 		if file.Err != nil {
