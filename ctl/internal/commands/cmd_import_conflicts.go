@@ -50,11 +50,12 @@ func opensPorts(a, b block.Scope) bool {
 }
 
 // skipConflicts returns the orders of an import without those that conflict with the existing manual entries, which it
-// adds to skipped. An unblock still applies to its addresses outside an operator's blocks.
+// adds to skipped. An unblock still applies to its addresses outside an operator's blocks. node is the name of the
+// agent's node.
 func skipConflicts(
-	orders []*control.Order, existing []control.Listed, skipped *control.OrderSummary,
+	orders []*control.Order, existing []control.Listed, node string, skipped *control.OrderSummary,
 ) (safe []*control.Order) {
-	index := manualIndex{now: time.Now(), repeated: map[netip.Prefix]bool{}}
+	index := manualIndex{node: node, now: time.Now(), repeated: map[netip.Prefix]bool{}}
 	for i := range existing {
 		index.add(&existing[i])
 	}
@@ -99,6 +100,7 @@ type manualIndex struct {
 	translated bart.Table[[]*control.Listed] // entries for clients behind NAT64, by their IPv4 address
 	repeated   map[netip.Prefix]bool         // prefixes that the import unblocks after it has blocked the wider ones
 	unblocked  bart.Lite                     // prefixes of all unblocks of the import
+	node       string                        // name of the agent's node
 	now        time.Time
 }
 
@@ -167,7 +169,8 @@ func (m *manualIndex) weakenedBlocks(order *control.Order) (blocks []netip.Prefi
 	protectsImported := order.Kind == block.Block && !m.unblocked.LookupPrefix(order.Prefix)
 	for _, e := range append(m.covering(order.Prefix), others...) {
 		isProtected := e.Kind == block.Block && (protectsImported || !e.IsImported())
-		if isProtected && weakens(order, e) && !m.isCanceled(e, e.Prefix) {
+		isWeakened := weakens(order, e) || m.isKeptFromBan(order, e)
+		if isProtected && isWeakened && !m.isCanceled(e, e.Prefix) {
 			blocks = append(blocks, e.Prefix)
 		}
 	}
@@ -183,6 +186,23 @@ func weakens(order *control.Order, b *control.Listed) bool {
 	isWeaker := opensPorts(order.Scope, b.Scope) || endsBefore(order.Until, b.Until)
 	return order.Kind == block.Clear || order.Prefix == b.Prefix && isWeaker
 }
+
+// isKeptFromBan reports whether order is a fail2ban ban that must not replace the block b, because an unban would then
+// end b. Like `fail2ban ban`, an imported ban replaces another block only if that is shorter and closes all ports.
+func (m *manualIndex) isKeptFromBan(order *control.Order, b *control.Listed) bool {
+	if !isBanReason(order.Reason) || order.Reason == b.Reason || !m.replaces(order, b) {
+		return false
+	}
+	return b.Scope == block.ScopeMX || !endsBefore(b.Until, order.Until)
+}
+
+// replaces reports whether the agent stores an order in place of e. An entry of a peer is never replaced.
+func (m *manualIndex) replaces(order *control.Order, e *control.Listed) bool {
+	return e.Origin == m.node && e.Prefix == order.Prefix && e.Kind == order.Kind
+}
+
+// isBanReason reports whether a block with the given reason is a fail2ban ban.
+func isBanReason(reason string) bool { return strings.HasPrefix(reason, control.BanReasonPrefix) }
 
 // overriddenExemption returns an allowlist entry or an unblock that a block would override, or nil. An unblock counts
 // during its grace period, and while it is an exception.
@@ -219,19 +239,28 @@ func repeatsBlock(order *control.Order, e *control.Listed) bool {
 	return e.Kind == block.Block && e.Effective && hasSameReach && !endsBefore(e.Until, order.Until)
 }
 
-// inherit gives an order the reason and author of the operator's entry that it replaces, and its expiry if that is
-// later. Those of a ban are not kept, because fail2ban would then end the imported block.
+// inherit gives an order the reason and author of the operator's entry that it replaces. Those of a ban are not kept,
+// because fail2ban would then end the imported block. The order also gets the expiry of an operator's entry for its
+// prefix, on any node, if that is later.
 func (m *manualIndex) inherit(order *control.Order) {
 	for _, e := range m.covering(order.Prefix) {
-		if e.Prefix != order.Prefix || e.Kind != order.Kind || e.IsImported() || e.Ignored != "" {
+		if e.Prefix != order.Prefix || e.Kind != order.Kind || e.Ignored != "" {
 			continue
 		}
 
-		if !strings.HasPrefix(e.Reason, control.BanReasonPrefix) {
+		switch {
+		case !m.replaces(order, e) || isBanReason(e.Reason):
+			// The order keeps its own reason and author.
+		case order.Kind == block.Block && isBanReason(order.Reason):
+			// With the jail's reason, an unban would end the block, even if it was imported or had no reason.
+			order.Reason = e.Reason
+			order.By = e.By
+		case !e.IsImported():
 			order.Reason = cmp.Or(e.Reason, order.Reason)
 			order.By = cmp.Or(e.By, order.By)
 		}
-		if endsBefore(order.Until, e.Until) {
+
+		if !e.IsImported() && endsBefore(order.Until, e.Until) {
 			order.Until = e.Until // an allowlist entry is permanent by default
 		}
 	}

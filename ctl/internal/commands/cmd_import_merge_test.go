@@ -1,6 +1,7 @@
 package commands
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
@@ -213,5 +214,60 @@ func TestClearLineEndsImportedBlock(t *testing.T) {
 			t.Errorf("after a block of %s, got %d conflicts, want none", earlier.Prefix, got)
 		}
 		target.wantBlock(t, client, weaker)
+	}
+}
+
+// A ban must end with `fail2ban unban`, and must not take another block of its prefix with it.
+func TestImportedBanLeavesOtherBlocks(t *testing.T) {
+	const ban, otherBan = "fail2ban dovecot", "fail2ban postfix"
+	tests := map[string]struct {
+		origin     string
+		reason     string
+		scope      block.Scope
+		isImported bool
+		isEqual    bool // whether the block lasts as long as the ban; otherwise it is shorter
+
+		wantConflicts int
+		wantReason    string // of this node's block after the import
+	}{
+		"port 25":            {origin: "mx1", scope: block.ScopeMX, wantConflicts: 1},
+		"imported port 25":   {origin: "mx1", scope: block.ScopeMX, isImported: true, wantConflicts: 1},
+		"without a reason":   {origin: "mx1"},
+		"with a reason":      {origin: "mx1", reason: "ticket 7", wantReason: "ticket 7"},
+		"imported":           {origin: "mx1", reason: "ticket 7", isImported: true, wantReason: "ticket 7"},
+		"peer":               {origin: "mx2", reason: "ticket 7", wantReason: ban},
+		"port 25 of a peer":  {origin: "mx2", reason: "ticket 7", scope: block.ScopeMX, wantReason: ban},
+		"same jail":          {origin: "mx1", reason: ban, isEqual: true, wantReason: ban},
+		"shorter other jail": {origin: "mx1", reason: otherBan, wantReason: ban},
+		"equal other jail":   {origin: "mx1", reason: otherBan, isEqual: true, wantConflicts: 1, wantReason: otherBan},
+	}
+
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			const prefix = "2001:db8:7::/64"
+			now := time.Now()
+			existing := operatorEntry(test.origin, block.Block, prefix, test.reason, now.Add(-time.Minute))
+			existing.Scope = cmp.Or(test.scope, block.ScopeAll)
+			if !test.isEqual {
+				existing.Until = now.Add(time.Hour)
+			}
+			if test.isImported {
+				existing.MarkImported()
+			}
+			target := newImportTarget(t)
+			if _, err := target.table.Merge(existing, now); err != nil {
+				t.Fatal(err)
+			}
+
+			conflicts := target.mustImport(t, exportedEntry{Kind: block.Block, Prefix: existing.Prefix, Reason: ban})
+
+			if conflicts != test.wantConflicts {
+				t.Errorf("got %d conflicts, want %d", conflicts, test.wantConflicts)
+			}
+			own, _ := target.table.List(block.Query{Origin: "mx1"}, time.Now())
+			if len(own) != 1 || own[0].Reason != test.wantReason {
+				t.Errorf("this node has %+v, want one block with the reason %q", own, test.wantReason)
+			}
+		})
 	}
 }
