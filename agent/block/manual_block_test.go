@@ -126,3 +126,29 @@ func TestAllowStillAppliesToOtherPortsUnderMXBlock(t *testing.T) {
 		t.Errorf("List = %+v, want only the block of the MX ports", list)
 	}
 }
+
+func TestAllowIsListedUnderMXBlockOfItsPrefix(t *testing.T) {
+	const network, client = "198.51.100.0/24", "198.51.100.7/32"
+	allow := manualAllow(network, forever)
+	mxBlock := manualMXBlock(network, forever)
+
+	// In both cases the block is newer, but the records are stored in a different order.
+	for _, entries := range [][]Entry{{allow, mxBlock}, {mxBlock, allow, mxBlock}} {
+		tab := New(Options{Origin: "mx1"})
+		for _, e := range entries {
+			mustApply(t, tab, e, t0)
+		}
+		allows, _ := tab.List(Query{Kinds: []Kind{Allow}}, t0)
+		wantEqual(t, "allowlist entries in effect", len(allows), 1)
+
+		// A watcher must still learn of the block, and of an exception inside it.
+		mustApply(t, tab, manualUnblock(client, noGracePeriod), t0)
+		changes, _, _ := tab.Watch("", 100, t0)
+		states := map[string]ChangeKind{}
+		for _, change := range changes {
+			states[change.Entry.Prefix.String()] = change.What
+		}
+		wantEqual(t, "state of the network", states[network], WatchBlock)
+		wantEqual(t, "state of the client", states[client], WatchAllow)
+	}
+}

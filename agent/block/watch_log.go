@@ -214,6 +214,7 @@ func (cl *changeLog) isException(k prefixKey, nowUnix uint32) bool {
 
 	// Find the ports that a watcher would close, given only the entries for wider prefixes.
 	closed := ScopeNone
+	var lastBlocked prefixKey
 	for _, id := range d.records.allCoveringRecords(k) { // widest first
 		rec := d.records.at(id)
 		isReported := rec.kind == Block || rec.kind == Allow
@@ -224,10 +225,13 @@ func (cl *changeLog) isException(k prefixKey, nowUnix uint32) bool {
 		switch {
 		case rec.key() == k:
 			return false // the watcher is told about this entry instead
+		case rec.kind == Allow && rec.key() == lastBlocked:
+			closed = ScopeMX // the allow applies only to the other ports
 		case rec.kind == Allow:
 			closed = ScopeNone
 		default:
 			closed |= rec.scope
+			lastBlocked = rec.key()
 		}
 	}
 	if closed == ScopeNone {
