@@ -38,7 +38,7 @@ func openKernelSink(pins string) (*kernelSink, error) {
 var errNotEnforced = errors.New("the agent will add it at its next start")
 
 // Set lets packets from p pass in the kernel if scope is passScope. For any other scope it changes nothing, because
-// only a running agent adds blocks, and returns errNotEnforced unless the kernel already drops p.
+// only a running agent adds blocks, and returns errNotEnforced unless the kernel already closes the same ports to p.
 func (k *kernelSink) Set(p netip.Prefix, scope uint8, until time.Time) error {
 	if k.replaying {
 		return nil
@@ -48,7 +48,7 @@ func (k *kernelSink) Set(p netip.Prefix, scope uint8, until time.Time) error {
 	}
 
 	rule, found := k.lookupUnexpired(p, time.Now())
-	if !found || rule.Scope == passScope {
+	if !found || rule.Scope != scope {
 		return errNotEnforced
 	}
 	return nil

@@ -121,3 +121,29 @@ func TestAgentListsAndEndsKernelBlocks(t *testing.T) {
 		t.Error("a new block reached the kernel without an agent")
 	}
 }
+
+// TestChangeOfPortsIsReportedAsUnenforced checks the changes that need other ports in an existing kernel rule.
+func TestChangeOfPortsIsReportedAsUnenforced(t *testing.T) {
+	pins := filepath.Join(mountBPFFS(t), "pins")
+	shield, err := bpf.Open(bpf.Options{Pins: pins, Interfaces: []string{"none"}, MaxExact: 1000, MaxCIDRs: 1000})
+	if err != nil {
+		t.Fatal("BPF is unavailable:", err)
+	}
+	defer shield.Close()
+
+	kernel := openWithPins(t, newStateDir(t), pins).kernel
+	client := mustPrefix("198.18.0.9/32")
+	until := time.Now().Add(time.Hour)
+	scopes := []uint8{bpf.ScopeMX, bpf.ScopeAll}
+	for _, stored := range scopes {
+		if err := shield.Set(client, stored, until); err != nil {
+			t.Fatal(err)
+		}
+		for _, wanted := range scopes {
+			err := kernel.Set(client, wanted, until)
+			if isEnforced := err == nil; isEnforced != (wanted == stored) {
+				t.Errorf("Set of scope %d over scope %d = %v", wanted, stored, err)
+			}
+		}
+	}
+}
