@@ -131,7 +131,10 @@ func (t *Table) findRestoreConflictLocked(rec *record, role recordRole, now time
 		other := t.records.at(id)
 		// This node's blocks of one prefix end for different reasons, such as a delisting or a trial, so all are kept.
 		isSibling := other.isAutomatic() && other.key() == k && t.origins.isOwn(other)
-		if !isSibling && other.includes(rec) && t.decider.cancelledBy(other, covering) == noRecord {
+		if isSibling || !other.includes(rec) {
+			continue
+		}
+		if t.decider.cancelledBy(other, covering) == noRecord && !t.decider.isCancelledInside(other, k) {
 			return fmt.Sprintf("the block of %s, which closes its ports for at least as long", other.key().prefix())
 		}
 	}
@@ -145,6 +148,18 @@ func (t *Table) findRestoreConflictLocked(rec *record, role recordRole, now time
 		}
 	}
 	return ""
+}
+
+// isCancelledInside reports whether an unblock of a narrower prefix in k cancels the block rec.
+func (d *decider) isCancelledInside(rec *record, k prefixKey) bool {
+	for inner := range d.records.prefixesInside(k) {
+		for _, other := range d.records.withPrefix(inner) {
+			if other.cancels(rec) && !d.records.origins.isIgnored(other) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // includes reports whether rec is a persistent block that closes the ports of the other block for at least as long.

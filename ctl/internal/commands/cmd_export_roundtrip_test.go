@@ -142,18 +142,26 @@ func roundTrip(t *testing.T, seed uint64) (first, second []exportedEntry) {
 	all := parseExport(t, text)
 	isIdleUnblock := func(e exportedEntry) bool {
 		isWiderBlock := func(b exportedEntry) bool {
-			return b.Kind == block.Block && b.Prefix != e.Prefix && containsPrefix(b.Prefix, e.Prefix)
+			isOlder := e.Stamp == 0 || b.Stamp < e.Stamp
+			return b.Kind == block.Block && isOlder && b.Prefix != e.Prefix && containsPrefix(b.Prefix, e.Prefix)
 		}
 		return e.Kind == block.Clear && !slices.ContainsFunc(all, isWiderBlock)
 	}
 	first = slices.DeleteFunc(slices.Clone(all), isIdleUnblock)
 	second = parseExport(t, to.export(t))
 
-	// A block inside an unblock gets a new timestamp, or the imported unblock would cancel it.
+	for _, p := range nestedPrefixes() {
+		before, after := from.Table.Decide(p, time.Now()), to.Table.Decide(p, time.Now())
+		if before.Scope != after.Scope && (before.By == nil || !before.By.Local) {
+			t.Errorf("the closed ports of %s are %s, want %s, after the import of\n%s", p, after.Scope, before.Scope, text)
+		}
+	}
+
+	// Manual entries get new timestamps, and so does a block that an imported unblock would otherwise cancel.
 	for _, list := range [][]exportedEntry{first, second} {
 		for i, e := range list {
-			covers := func(u exportedEntry) bool { return u.Kind == block.Clear && containsPrefix(u.Prefix, e.Prefix) }
-			if slices.ContainsFunc(all, covers) {
+			overlaps := func(u exportedEntry) bool { return u.Kind == block.Clear && u.Prefix.Overlaps(e.Prefix) }
+			if e.Cause == block.Manual || slices.ContainsFunc(all, overlaps) {
 				list[i].Stamp = 0
 			}
 		}
@@ -166,7 +174,7 @@ func containsPrefix(outer, inner netip.Prefix) bool {
 }
 
 func TestExportSurvivesImport(t *testing.T) {
-	for seed := range uint64(12) {
+	for seed := range uint64(40) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			want, got := roundTrip(t, seed)
 
@@ -176,6 +184,27 @@ func TestExportSurvivesImport(t *testing.T) {
 				t.Errorf("the second export differs (-first +second):\n%s", diff)
 			}
 		})
+	}
+}
+
+func TestUnblockUnderLaterBlockSurvivesImport(t *testing.T) {
+	from, to := newTransferHost(t), newTransferHost(t)
+	for _, line := range []string{
+		"block --yes 198.18.1.0/24", "unblock 198.18.1.2", "block --yes --ports 25 198.18.0.0/23", "unblock 198.18.1.3",
+	} {
+		mustRunCtl(t, append([]string{"--socket", from.socket}, strings.Fields(line)...)...)
+	}
+
+	to.importText(t, from.export(t))
+
+	for client, want := range map[string]block.Scope{
+		"198.18.1.1/32": block.ScopeAll,
+		"198.18.1.2/32": block.ScopeMX,
+		"198.18.1.3/32": block.ScopeNone,
+	} {
+		if got := to.Table.Decide(netip.MustParsePrefix(client), time.Now()).Scope; got != want {
+			t.Errorf("the closed ports of %s are %s, want %s", client, got, want)
+		}
 	}
 }
 
