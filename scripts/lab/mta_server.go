@@ -247,7 +247,7 @@ func (s *server) Run(args ...string) ([]byte, error) {
 	}
 
 	cmd := s.command(context.Background(), args...)
-	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C"}
+	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin", "LC_ALL=C"}
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		return out, fmt.Errorf("%s: %w: %s", strings.Join(args, " "), err, lastBytes(out, 300))
