@@ -92,7 +92,7 @@ func TestImportWithoutAgent(t *testing.T) {
 	agent.Commit(t)
 	dir := t.TempDir()
 	copyStateFile(t, agent.Config.StatePath, filepath.Join(dir, offline.StateFile))
-	stopped, err := offline.Open(dir, t.TempDir(), "ann")
+	stopped, err := offline.Open(dir, filepath.Join(dir, "no-pins"), "ann")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -137,7 +137,7 @@ func TestStoppedAgentListsItsNames(t *testing.T) {
 
 	dir := t.TempDir()
 	copyStateFile(t, agent.Config.StatePath, filepath.Join(dir, offline.StateFile))
-	stopped, err := offline.Open(dir, t.TempDir(), "bob")
+	stopped, err := offline.Open(dir, filepath.Join(dir, "no-pins"), "bob")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -172,7 +172,7 @@ func TestStoppedAgentAppliesOriginClear(t *testing.T) {
 
 	dir := t.TempDir()
 	copyStateFile(t, agent.Config.StatePath, filepath.Join(dir, offline.StateFile))
-	stopped, err := offline.Open(dir, t.TempDir(), "bob")
+	stopped, err := offline.Open(dir, filepath.Join(dir, "no-pins"), "bob")
 	if err != nil {
 		t.Fatal(err)
 	}
