@@ -124,6 +124,43 @@ func TestOtherBlocksPreventTrials(t *testing.T) {
 	}
 }
 
+// While the filter suppresses the reports about a client, that client gets no trial, even if one is due.
+func TestAttemptsAreReportedWhenOtherBlockEnds(t *testing.T) {
+	for _, test := range []struct {
+		name              string
+		hasAutomaticBlock bool
+		manualTimeLeft    time.Duration
+		wantSuppression   time.Duration
+	}{
+		{"the manual block expires soon", true, 5 * time.Second, 5 * time.Second},
+		{"the manual block may be shortened", true, day, recheckInterval},
+		{"no trial can follow", false, day, firstPause / 2},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			f := newFixture(t)
+			if test.hasAutomaticBlock {
+				f.repeatUntilBlocked(maillog.UnknownRecipient, client)
+			}
+			f.wait(firstPause)
+			f.applyEntry(block.Entry{
+				Prefix: prefix("198.18.0.0/24"),
+				Kind:   block.Block,
+				Cause:  block.Manual,
+				Scope:  block.ScopeAll,
+				Until:  f.now.Add(test.manualTimeLeft),
+			})
+
+			onMX := f.sendSYN(client).Trials.Offers
+			onIMAP := f.connectToIMAP().Trials.Offers
+			for _, offer := range []trials.Offer{onMX[0], onIMAP[0]} {
+				if offer.Count != 0 || offer.Duration != test.wantSuppression {
+					t.Errorf("the offer is %+v, want no reports for %s", offer, test.wantSuppression)
+				}
+			}
+		})
+	}
+}
+
 func TestStalledClientNeedsServerName(t *testing.T) {
 	f := newFixture(t)
 	for range 3 {

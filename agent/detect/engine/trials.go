@@ -41,9 +41,12 @@ func (in Attempt) apply(e *Engine) {
 		e.adoptFirewalled(a)
 	}
 
-	lacksName := p.NeedsServerName && !in.HasServerName
-	if !ok || lacksName {
-		e.opts.Trials.Reject(in.Connection, in.IsOpen)
+	if !ok {
+		e.opts.Trials.Reject(in.Connection, in.IsOpen, e.timeUntilRecheck(a))
+		return
+	}
+	if p.NeedsServerName && !in.HasServerName {
+		e.opts.Trials.Reject(in.Connection, in.IsOpen, 0)
 		return
 	}
 
@@ -52,6 +55,29 @@ func (in Attempt) apply(e *Engine) {
 	}
 	e.opts.Trials.SetProcessLimit(in.ProcessLimit)
 	e.opts.Trials.Admit(&p.Block, past, in.Connection, in.IsOpen, e.at.Now)
+}
+
+// recheckInterval is how often the filter reports a client whose trials wait for the end of another block. An operator
+// or a feed can end that block at any time.
+const recheckInterval = 30 * time.Second
+
+// timeUntilRecheck returns how soon an address without trials may get them: when the blocks end that cover its automatic
+// block. It returns 0 if the address has no block with trials.
+func (e *Engine) timeUntilRecheck(a netip.Addr) time.Duration {
+	wait := recheckInterval
+	hasBlockWithTrials := false
+	for _, b := range e.opts.Table.CoveringBlocks(singleAddress(a), e.at.Now) {
+		if b.GetsTrials() {
+			hasBlockWithTrials = true
+		} else if b.Until.After(e.at.Now) {
+			wait = min(wait, b.Until.Sub(e.at.Now))
+		}
+	}
+
+	if !hasBlockWithTrials {
+		return 0
+	}
+	return wait
 }
 
 // AttemptsMissed is the input for the end of a flood in which the driver has sent no Attempt for dropped SYNs.

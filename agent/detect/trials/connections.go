@@ -1,6 +1,7 @@
 package trials
 
 import (
+	"cmp"
 	"net/netip"
 	"time"
 
@@ -179,15 +180,17 @@ func (s *Schedule) admit(a *access, r *record, c Connection, isOpen bool, now ti
 	s.offer(a, r, c, now)
 }
 
-// Reject answers a connection attempt of a client that gets no trials on its port.
-func (s *Schedule) Reject(c Connection, isOpen bool) {
+// Reject answers a connection attempt of a client that gets no trials on its port. If that may change soon, recheck is
+// the time after which the filter must report its attempts again. Otherwise recheck is 0.
+func (s *Schedule) Reject(c Connection, isOpen bool, recheck time.Duration) {
+	wait := min(cmp.Or(recheck, maxPause), s.maxWait())
 	if c.Service == maillog.ServiceMX && !isOpen {
 		// The client may get trials on the other ports, so the filter must still report its attempts there.
-		offer := Offer{Addr: c.Peer.Addr(), Port: c.Port, Duration: s.maxWait()}
+		offer := Offer{Addr: c.Peer.Addr(), Port: c.Port, Duration: wait}
 		s.changes.Offers = append(s.changes.Offers, offer)
 		return
 	}
-	s.postpone(&record{}, c, isOpen, maxPause, time.Time{})
+	s.postpone(&record{}, c, isOpen, wait, time.Time{})
 }
 
 // maxWait limits the time for which the filter reports no attempts of a client, because its block may change.
