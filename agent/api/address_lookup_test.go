@@ -14,6 +14,7 @@ import (
 	"github.com/mxshield/mxshield/agent/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/daemon/agenttest"
+	"github.com/mxshield/mxshield/agent/detect/engine"
 	"github.com/mxshield/mxshield/agent/lib/resolve/resolvetest"
 )
 
@@ -118,4 +119,28 @@ func TestLookupReportsDNSBLsAndReverseDNS(t *testing.T) {
 	if strings.Contains(string(output), key) {
 		t.Errorf("the output contains the access key: %s", output)
 	}
+}
+
+// The reason of a block describes the past. It must not contradict the list's current answer.
+func TestLookupOfDelistedClientClaimsNoListing(t *testing.T) {
+	t.Parallel()
+	const zone = "psbl.surriel.com"
+	dns, resolver, _ := resolvetest.Serve(t)
+	dns.Set("2.0.0.127."+zone+".", "A", "127.0.0.2")
+
+	agent := agenttest.New(t, agenttest.Resolver(resolver),
+		agenttest.Config(func(c *config.Config) { c.DNS.Lists = []dnsbl.List{newList(t, zone)} }))
+	agent.RunLookups(t)
+	agent.Table.SetRejectingLists([]uint16{dnsbl.ListNumber(zone)}, time.Now())
+	agent.Driver.Submit(engine.RejectedClient{
+		Source:   netip.MustParseAddr("198.18.0.1"),
+		List:     zone,
+		Sessions: 2,
+		First:    time.Now(),
+		Last:     time.Now(),
+	})
+
+	result := lookup(t, agent, "198.18.0.1")
+	wantEqual(t, "current answer of the list", result.Lists[0].Says, "clean")
+	wantContains(t, "status", result.Words, "because it was listed on "+zone)
 }

@@ -89,7 +89,7 @@ func TestBlockExplanationNamesDNSBLUsedByMTA(t *testing.T) {
 	if !strings.Contains(why.Words, "BLOCKED") {
 		t.Errorf("Why(%s) says %q, want BLOCKED in it", client, why.Words)
 	}
-	if want := "because it is listed on zen.spamhaus.org"; !strings.Contains(why.Words, want) {
+	if want := "because it was listed on zen.spamhaus.org"; !strings.Contains(why.Words, want) {
 		t.Errorf("Why(%s) says %q, want it to end with %q", client, why.Words, want)
 	}
 

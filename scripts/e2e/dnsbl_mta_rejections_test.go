@@ -173,7 +173,7 @@ func (r *rig) expectDNSBLBlock(zone string, a netip.Addr) {
 	}
 	r.expectDroppedOnlyOnMX(a)
 
-	expectContains(r.t, "why", r.mustCtl("why", a.String()), "BLOCKED", "it is listed on "+zone)
+	expectContains(r.t, "why", r.mustCtl("why", a.String()), "BLOCKED", "it was listed on "+zone)
 	expectContains(r.t, "list", r.mustCtl("list"), a.String(), "dnsbl")
 }
 

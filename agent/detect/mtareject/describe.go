@@ -92,7 +92,7 @@ func (s *rejectedSource) describe(name string) string {
 		text = "it failed postscreen's DNSBL test in " + sessions
 	}
 	if s.last.isUnexplained() {
-		text = fmt.Sprintf("the mail server rejected it in %s, and it is listed on %s",
+		text = fmt.Sprintf("the mail server rejected it in %s, while it was listed on %s",
 			sessions, cmp.Or(name, "a DNSBL"))
 	}
 	return text
