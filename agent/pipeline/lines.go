@@ -78,7 +78,7 @@ func (p *Pipeline) processChunk(batch *stream.Batch, lines [][]byte, clock *engi
 	lines = p.dropRepeatedLocked(batch, lines)
 
 	var e maillog.Event // reused for all lines
-	recognized := 0
+	var coverage maillog.Coverage
 	for _, line := range lines {
 		if p.parser.HasHeldEvents() {
 			p.releaseBeforeLocked(line, batch.ReadTime, &e, clock)
@@ -86,17 +86,15 @@ func (p *Pipeline) processChunk(batch *stream.Batch, lines [][]byte, clock *engi
 		isEvent := p.processLineLocked(line, batch.ReadTime, &e, clock)
 		if isEvent {
 			lastEventTime = e.Time
-			recognized++
-		} else if p.parser.LastLineUseful() {
-			recognized++ // the line is not an event, but shows that the input is a mail log
 		}
+		coverage |= p.parser.Coverage()
 	}
 
-	if recognized > 0 {
+	if coverage.Has(maillog.CoversMail) {
 		p.recordLogTimeLocked(batch, lines[len(lines)-1])
 	}
 	p.releaseDueLocked(batch.ReadTime, &e, clock)
-	p.opts.SelfCheck.CountLines(batch.Input, len(lines), recognized)
+	p.recordCoverageLocked(batch.Input, len(lines), coverage, clock.Now)
 	return lastEventTime
 }
 

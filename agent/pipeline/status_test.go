@@ -23,6 +23,7 @@ func TestStatusWarnsOfUnsuitableLogs(t *testing.T) {
 		want     []string
 	}{
 		{"another program", unrelated, "", []string{"none is a mail server event"}},
+		{"frozen messages", "exim[7]: 1aBcDe-%06d-2b Message is frozen", "", nil},
 		{"one event", unrelated, connected, nil},
 		{"mail of a script", unrelated, "php: mail() on [/var/www/form.php:3]: To: r@example.net -- Headers: ", nil},
 		{

@@ -13,8 +13,8 @@ import (
 	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
-// This file detects that blocked sources reach the mail server although the eBPF filter is on, and that a log yields no
-// events. For example, if 198.51.100.7 was blocked at 12:00 and the log shows a new connection from it at 12:05, its
+// This file detects that blocked sources reach the mail server although the eBPF filter is on, and that a log is not a
+// mail log. For example, if 198.51.100.7 was blocked at 12:00 and the log shows a new connection from it at 12:05, its
 // packets bypass the filter, perhaps on an interface that is not protected. Each such inconsistency becomes one warning
 // with a hint.
 //
@@ -32,15 +32,15 @@ const (
 	maxBypassSources = 100
 	// bypassWindow is the period over which blocked sources that got through are counted.
 	bypassWindow = time.Hour
-	// maxUnparsedLines is the number of lines that a log may deliver without a single parsed event. After that, the log
+	// maxUnparsedLines is the number of lines that a log may deliver without a recognized one. After that, the log
 	// is assumed to belong to another program or to have an unknown format.
 	maxUnparsedLines = 300
-	// inputMemory is how long an event shows that a log is understood, and how long an idle log is remembered.
+	// inputMemory is how long a recognized line shows that a log is understood, and how long an idle log is remembered.
 	inputMemory = 24 * time.Hour
 )
 
-// BypassDetector detects traffic that bypasses the BPF program and logs that yield no events. It is not safe for
-// concurrent use. The zero value is ready to use.
+// BypassDetector detects traffic that bypasses the BPF program and logs without a recognized line. It is not safe
+// for concurrent use. The zero value is ready to use.
 type BypassDetector struct {
 	bypasses      []bypass              // at most one for each source
 	inputs        map[string]inputStats // by the ID of the log input
@@ -56,8 +56,8 @@ type bypass struct {
 
 // inputStats describes a log input.
 type inputStats struct {
-	lines               int // number of lines since the last event
-	lastLine, lastEvent time.Time
+	lines                    int // number of lines since the last recognized one
+	lastLine, lastRecognized time.Time
 }
 
 // ObserveSession records a session of a blocked source. at is the session's log timestamp, and blockedSince is the time
@@ -81,8 +81,8 @@ func (d *BypassDetector) expireBypasses(now time.Time) {
 	d.bypasses = slices.DeleteFunc(d.bypasses, func(b bypass) bool { return now.Sub(b.at) > bypassWindow })
 }
 
-// CountLines records that the log input id delivered some lines, and how many of them were parsed as events.
-func (d *BypassDetector) CountLines(id string, lines, events int, now time.Time) {
+// CountLines records that the log input id delivered some lines, and whether a parser has recognized any of them.
+func (d *BypassDetector) CountLines(id string, lines int, isRecognized bool, now time.Time) {
 	if lines == 0 {
 		return
 	}
@@ -93,9 +93,9 @@ func (d *BypassDetector) CountLines(id string, lines, events int, now time.Time)
 	stats := d.inputs[id]
 	stats.lines += lines
 	stats.lastLine = now
-	if events > 0 {
+	if isRecognized {
 		stats.lines = 0
-		stats.lastEvent = now
+		stats.lastRecognized = now
 	}
 	d.inputs[id] = stats
 }
@@ -118,7 +118,7 @@ func (d *BypassDetector) Warnings(now time.Time) map[string]string {
 		switch {
 		case now.Sub(stats.lastLine) >= inputMemory:
 			delete(d.inputs, id)
-		case now.Sub(stats.lastEvent) >= inputMemory && stats.lines >= maxUnparsedLines:
+		case now.Sub(stats.lastRecognized) >= inputMemory && stats.lines >= maxUnparsedLines:
 			all["unread "+id] = id + ": hundreds of lines were read, but none is a mail server event; " +
 				"set `logs` in the config to the mail server's log " +
 				"(`mxshield-agent check` lists the logs that it finds)"

@@ -55,20 +55,20 @@ func TestWarnsWhenThreeBlockedSourcesGetThrough(t *testing.T) {
 // A log that has yielded an event raises no warning for a day, however many unparsed lines follow.
 func TestWarnsAboutLogWithoutParsedEvents(t *testing.T) {
 	var d BypassDetector
-	d.CountLines("file:/var/log/mail.log", 10_000, 1, t0)
-	d.CountLines("file:/var/log/mail.log", 10_000, 0, t0)
-	d.CountLines("file:/var/log/syslog", maxUnparsedLines-1, 0, t0)
+	d.CountLines("file:/var/log/mail.log", 10_000, true, t0)
+	d.CountLines("file:/var/log/mail.log", 10_000, false, t0)
+	d.CountLines("file:/var/log/syslog", maxUnparsedLines-1, false, t0)
 	checkWarning(t, &d, t0, "unread file:/var/log/syslog", "")
 
-	d.CountLines("file:/var/log/syslog", 1, 0, t0)
+	d.CountLines("file:/var/log/syslog", 1, false, t0)
 	checkWarning(t, &d, t0, "unread file:/var/log/syslog", "hundreds of lines")
 	checkWarning(t, &d, t0, "unread file:/var/log/mail.log", "")
 
-	d.CountLines("file:/var/log/syslog", 1, 1, t0)
+	d.CountLines("file:/var/log/syslog", 1, true, t0)
 	checkWarning(t, &d, t0, "unread file:/var/log/syslog", "")
 
 	nextDay := t0.Add(inputMemory)
-	d.CountLines("file:/var/log/mail.log", 1, 0, nextDay)
+	d.CountLines("file:/var/log/mail.log", 1, false, nextDay)
 	checkWarning(t, &d, nextDay, "unread file:/var/log/mail.log", "hundreds of lines")
 	checkWarning(t, &d, nextDay.Add(inputMemory), "unread file:/var/log/mail.log", "")
 }

@@ -7,12 +7,12 @@ import (
 	"time"
 )
 
-// This file decides whether the logs have stopped: connections keep arriving, but no log event reports them. The agent
+// This file decides whether the logs have stopped: connections keep arriving, but the server logs no line. The agent
 // would then detect no attack, so it warns the operator.
 //
 // A working log does not show every connection. Exim, for example, logs nothing for a client that only sends EHLO and
 // QUIT, and an operator may filter out the lines about a load balancer. Such health checks are short and come from the
-// same few addresses. The connections since the last log event are therefore sorted into three kinds:
+// same few addresses. The connections since the last line are therefore sorted into three kinds:
 //
 //   - A missing connection is one that a working log must show, such as a session with several recipients.
 //   - A suspect connection is one that a working log usually shows, such as the first session of an address.
@@ -91,14 +91,14 @@ func (c *clientConn) replies() int {
 // zero value is ready to use.
 type silenceDetector struct {
 	silence
-	events   uint64                   // number of log events at the last check
+	lines    uint64                   // counter of the server's lines at the last check
 	lastSeen map[netip.Addr]time.Time // time of the last unlogged connection of each address
 }
 
-// silence is what has happened since the last log event.
+// silence is what has happened since the last line.
 type silence struct {
 	// openConns holds the connections that were open at the last scan, with the value true if they may predate the last
-	// event. It is nil before the first scan.
+	// line. It is nil before the first scan.
 	openConns map[connID]bool
 	missing   []arrival // connections that the logs must show
 	suspects  []arrival // connections that the logs usually show, including the missing ones
@@ -111,12 +111,12 @@ type arrival struct {
 	at   time.Time
 }
 
-// recordEvents records the number of log events so far. A new event shows that the logs work, so it resets the
-// detector. The result tells whether the caller must scan the connections and call observe. recordEvents should be
-// called every few seconds. A busy host logs events between any two calls, so it never has to watch its connections.
-func (d *silenceDetector) recordEvents(events uint64) (needsScan bool) {
-	if events != d.events {
-		d.events = events
+// recordLines records the counter of the server's lines. A new line shows that the logs work, so it resets the
+// detector. The result tells whether the caller must scan the connections and call observe. recordLines should be
+// called every few seconds. A busy host logs lines between any two calls, so it never has to watch its connections.
+func (d *silenceDetector) recordLines(lines uint64) (needsScan bool) {
+	if lines != d.lines {
+		d.lines = lines
 		d.silence = silence{}
 		return false
 	}

@@ -96,7 +96,7 @@ func TestSilenceDetectorDistinguishesStoppedLogFromHealthChecks(t *testing.T) {
 					connCount++
 				}
 
-				if d.recordEvents(0) { // no new events
+				if d.recordLines(0) { // no new events
 					d.observe(t0.Add(elapsed), conns, tt.logged)
 				}
 				if d.confirmed && elapsed < time.Minute {
@@ -111,7 +111,7 @@ func TestSilenceDetectorDistinguishesStoppedLogFromHealthChecks(t *testing.T) {
 				t.Errorf("%d addresses are remembered, want at most %d", len(d.lastSeen), maxTrackedClients)
 			}
 
-			needsScan := d.recordEvents(1) // one new event
+			needsScan := d.recordLines(1) // one new event
 			if needsScan {
 				t.Error("after an event, needsScan = true, want false")
 			}

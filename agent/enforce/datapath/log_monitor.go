@@ -10,8 +10,8 @@ import (
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
-// This file detects logs that have stopped or are missing. It compares the events in the logs with the connections that
-// the kernel shows: if clients keep connecting and no event appears, the agent is not reading the right log.
+// This file detects logs that have stopped or are missing. It compares the lines in the logs with the connections that
+// the kernel shows: if clients keep connecting and no line of their server appears, the agent is not reading its log.
 //
 // The rule is in log_inactivity.go. This file collects its input for three groups of ports, each of which has its own
 // silenceDetector.
@@ -26,63 +26,78 @@ const unseenLoginsWarning = "blocks close the IMAP/POP3 ports, but no log shows 
 	"add the IMAP/POP3 server's log to `logs` in the config (an unsupported server needs a format file), " +
 	"or set `ports.mailbox` to `off` and list only SMTP ports in `ports`"
 
-// A logMonitor detects that the logs have stopped, or do not include that of the IMAP/POP3 server. Only observeEvent is
-// safe for concurrent use.
+// A logMonitor detects that the logs have stopped, or do not include that of the IMAP/POP3 server. Only observeLines and
+// observeEvent are safe for concurrent use.
 type logMonitor struct {
 	opts  *Options
 	ports *Ports
-	// The MX ports have their own detector, which ignores Dovecot's events, so that those do not hide that the MTA's
+	// The MX ports have their own detector, which ignores Dovecot's lines, so that those do not hide that the MTA's
 	// log has stopped. On the other ports, any program may be the server.
 	mx, other silenceDetector
-	// The detector for the IMAP and POP3 ports pauses for mailboxPause after each event of their server.
-	mailbox          silenceDetector
-	lastMailboxEvent time.Time
+	// The detector for the IMAP and POP3 ports pauses for mailboxPause after each line of their server.
+	mailbox         silenceDetector
+	lastMailboxLine time.Time
 
 	// watcher reports the connections that have ended. It is nil unless a detector needs it, because it slows the
 	// closing of every TCP socket.
 	watcher  *sessions.EndWatcher
 	nextScan time.Time
 
-	mu     sync.Mutex
-	events eventSummary // guarded by mu
+	mu      sync.Mutex
+	summary logSummary // guarded by mu
 }
 
-// eventSummary describes the events that have been read from the logs.
-type eventSummary struct {
-	total, dovecot uint64                       // numbers of all events, and of Dovecot's
-	showsMailboxes bool                         // a server of IMAP or POP3 has logged an event
-	mailbox        uint64                       // number of events that show that the IMAP/POP3 server's log is read
+// logSummary describes what has been read from the logs.
+type logSummary struct {
+	// These counters advance with the lines of any part of the mail system, of an SMTP server, and of an IMAP or POP3
+	// server.
+	total, smtp, mailbox uint64
+
+	seen           maillog.Coverage             // what all lines so far have proved
 	hasCustomLogin bool                         // a log with a format file has shown a login
 	connects       uint64                       // number of the MTA's connect events
 	loggedClients  [maxLoggedClients]netip.Addr // ring buffer with the clients of the last connect events
+}
+
+// expectsMailboxLines reports whether the sessions on the IMAP and POP3 ports must appear in a log.
+func (s *logSummary) expectsMailboxLines() bool {
+	return s.seen.Has(maillog.CoversMailboxes) || !s.seen.Has(maillog.OmitsMailboxes)
+}
+
+// observeLines adds what some lines prove to the summary.
+func (m *logMonitor) observeLines(coverage maillog.Coverage) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	summary := &m.summary
+
+	summary.seen |= coverage
+	if coverage.Has(maillog.CoversMail) {
+		summary.total++
+	}
+	if coverage.Has(maillog.CoversSMTP) {
+		summary.smtp++
+	}
+	if coverage.Has(maillog.CoversMailboxes) {
+		summary.mailbox++
+	}
 }
 
 // observeEvent adds an event from the log to the summary.
 func (m *logMonitor) observeEvent(e *maillog.Event) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	summary := &m.events
-	summary.total++
+	summary := &m.summary
 
-	// A format file does not tell the service, so any login in such a log may be one with IMAP.
+	// A format file need not have a `mailboxes` line, so any login in such a log may be one with IMAP.
 	// After the first one, its other events show that the log continues.
-	isCustomLogin := e.MTA == maillog.Format && (e.Kind == maillog.AuthSuccess || summary.hasCustomLogin)
-	summary.hasCustomLogin = summary.hasCustomLogin || isCustomLogin
-	if e.Service() == maillog.ServiceMailbox || isCustomLogin {
+	if e.MTA == maillog.Format && (e.Kind == maillog.AuthSuccess || summary.hasCustomLogin) {
+		summary.hasCustomLogin = true
 		summary.mailbox++
 	}
 
-	switch e.MTA {
-	case maillog.Dovecot:
-		summary.dovecot++
-		summary.showsMailboxes = true
-	case maillog.Courier:
-		summary.showsMailboxes = true
-	default:
-		if e.Kind == maillog.Connect {
-			summary.loggedClients[summary.connects%maxLoggedClients] = e.Source
-			summary.connects++
-		}
+	if e.Kind == maillog.Connect && e.MTA != maillog.Dovecot && e.MTA != maillog.Courier {
+		summary.loggedClients[summary.connects%maxLoggedClients] = e.Source
+		summary.connects++
 	}
 }
 
@@ -98,14 +113,15 @@ func (m *logMonitor) check(now time.Time) (hasStopped, lacksLogins bool) {
 	}
 
 	m.mu.Lock()
-	events := m.events
+	summary := m.summary
 	m.mu.Unlock()
 
 	// A detector needs a scan of the connections only while its logs are silent.
-	mxNeedsScan := m.mx.recordEvents(events.total - events.dovecot)
-	otherNeedsScan := m.other.recordEvents(events.total)
+	mxNeedsScan := m.mx.recordLines(summary.smtp)
+	otherNeedsScan := m.other.recordLines(summary.total)
 	mailboxPorts := m.ports.protectedMailboxPorts()
-	mailboxNeedsScan := m.recordMailboxEvents(events.mailbox, now) && len(mailboxPorts) > 0
+	expectsLogins := len(mailboxPorts) > 0 && summary.expectsMailboxLines()
+	mailboxNeedsScan := m.recordMailboxLines(summary.mailbox, now) && expectsLogins
 
 	switch {
 	case !mxNeedsScan && !otherNeedsScan && !mailboxNeedsScan:
@@ -114,11 +130,11 @@ func (m *logMonitor) check(now time.Time) (hasStopped, lacksLogins bool) {
 	default:
 		start := time.Now()
 		conns := slices.Concat(m.readEnded(), m.listOpen())
-		mx, other := m.groupConnections(conns, now, &events)
+		mx, other := m.groupConnections(conns, now, &summary)
 
 		if mxNeedsScan {
-			filled := min(events.connects, maxLoggedClients)
-			m.mx.observe(now, mx, events.loggedClients[:filled])
+			filled := min(summary.connects, maxLoggedClients)
+			m.mx.observe(now, mx, summary.loggedClients[:filled])
 		}
 		if otherNeedsScan {
 			m.other.observe(now, other, nil)
@@ -132,26 +148,26 @@ func (m *logMonitor) check(now time.Time) (hasStopped, lacksLogins bool) {
 	}
 
 	hasStopped = m.mx.confirmed || m.other.confirmed
-	return hasStopped, m.mailbox.confirmed
+	return hasStopped, m.mailbox.confirmed && summary.expectsMailboxLines()
 }
 
 // mailboxPause keeps a host with a busy MTA from watching its connections between any two IMAP logins.
 const mailboxPause = 10 * time.Minute
 
-// recordMailboxEvents is like silenceDetector.recordEvents, for the IMAP and POP3 ports.
-func (m *logMonitor) recordMailboxEvents(events uint64, now time.Time) (needsScan bool) {
-	if events != m.mailbox.events {
-		m.lastMailboxEvent = now
+// recordMailboxLines is like silenceDetector.recordLines, for the IMAP and POP3 ports.
+func (m *logMonitor) recordMailboxLines(lines uint64, now time.Time) (needsScan bool) {
+	if lines != m.mailbox.lines {
+		m.lastMailboxLine = now
 	}
-	return m.mailbox.recordEvents(events) && now.Sub(m.lastMailboxEvent) >= mailboxPause
+	return m.mailbox.recordLines(lines) && now.Sub(m.lastMailboxLine) >= mailboxPause
 }
 
 // groupConnections returns the connections that the mail server has served, by group of ports.
 func (m *logMonitor) groupConnections(
-	conns []clientConn, now time.Time, events *eventSummary,
+	conns []clientConn, now time.Time, summary *logSummary,
 ) (mx, other []clientConn) {
 	// A log of the IMAP server that was never read has not stopped. The mailbox detector reports that case.
-	watchMailboxes := events.showsMailboxes || events.total == 0
+	watchMailboxes := summary.seen.Has(maillog.CoversMailboxes) || summary.seen == 0
 	for _, c := range conns {
 		switch {
 		case m.isHandledByAgent(c.peer.Addr(), now): // the mail server has nothing to log

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/vishvananda/netlink"
@@ -36,6 +37,10 @@ type SelfCheck struct {
 	attachment *Attachment
 	logs       logMonitor
 
+	// namesSubmission is set once Postfix has logged a connection under the syslog_name of a submission service. Its
+	// other connections are then known to be on an MX port.
+	namesSubmission atomic.Bool
+
 	mu       sync.Mutex
 	detector BypassDetector // guarded by mu
 	losses   lossDetector   // guarded by mu
@@ -48,10 +53,14 @@ func (s *SelfCheck) withLock(f func()) {
 	f()
 }
 
-// CountLines records that a log input delivered some lines, and how many of them were parsed as events.
-func (s *SelfCheck) CountLines(input string, lines, events int) {
-	s.withLock(func() { s.detector.CountLines(input, lines, events, time.Now()) })
+// CountLines records that a log input delivered some lines, and what they prove together.
+func (s *SelfCheck) CountLines(input string, lines int, coverage maillog.Coverage) {
+	s.logs.observeLines(coverage)
+	s.withLock(func() { s.detector.CountLines(input, lines, coverage.Has(maillog.CoversMail), time.Now()) })
 }
+
+// ExpectNoMailboxLines records that an earlier run has read the log of an IMAP server that does not log its sessions.
+func (s *SelfCheck) ExpectNoMailboxLines() { s.logs.observeLines(maillog.OmitsMailboxes) }
 
 // ObserveSession records an event from the log. A connect event from a blocked source means that packets bypass the BPF
 // program, unless the source is in a trial, which lets some of its connections pass. So does a guess of a blocked
@@ -61,6 +70,10 @@ func (s *SelfCheck) CountLines(input string, lines, events int) {
 // show whether the client connected to one of them.
 func (s *SelfCheck) ObserveSession(e *maillog.Event, inTrial bool, now time.Time) {
 	s.logs.observeEvent(e)
+	if e.MTA == maillog.Postfix && e.Kind == maillog.Connect && e.Submission {
+		s.namesSubmission.Store(true)
+	}
+
 	isGuess := isGuessWithoutConnect(e)
 	if inTrial || (e.Kind != maillog.Connect && !isGuess) || s.opts.Shield == nil {
 		return
@@ -90,8 +103,8 @@ func (s *SelfCheck) ObserveSession(e *maillog.Event, inTrial bool, now time.Time
 	if isGuess && !s.isUnexplainedGuess(e.Time, blockedSince, &decision) {
 		return
 	}
-	mayLackPort := e.MTA != maillog.Postfix // Postfix normally names its submission services in each line
-	if mayLackPort && s.leavesPortOpen(&decision) {
+	showsService := e.MTA == maillog.Postfix && s.namesSubmission.Load()
+	if !showsService && s.leavesPortOpen(&decision) {
 		return
 	}
 	s.withLock(func() {

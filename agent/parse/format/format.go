@@ -16,6 +16,7 @@
 //   - a sample log line, with its expected result on the next line
 //   - `missing KIND` and advice to show if the log never contains such an event
 //   - `escapes all` or `escapes none`, which says how the program treats the text that clients supply
+//   - `mailboxes logged` or `mailboxes unlogged`, which says that the program also serves IMAP or POP3
 //   - a comment, starting with #
 //
 // Log lines contain untrusted input. A pattern is accepted only if a client cannot make a matching line appear to come
@@ -47,9 +48,21 @@ type Format struct {
 	Samples []Sample
 	Missing []MissingHint
 
+	Mailboxes Mailboxes
+
 	patterns []*pattern
 	escapes  escaping
 }
+
+// Mailboxes says that a program serves IMAP or POP3, and whether it logs the successful logins there.
+type Mailboxes uint8
+
+// These are the values of Mailboxes. The first applies to a format without a `mailboxes` line.
+const (
+	NoMailboxes Mailboxes = iota
+	MailboxesLogged
+	MailboxesUnlogged
+)
 
 // An escaping says what a program escapes in the text that clients supply.
 type escaping uint8
@@ -160,6 +173,8 @@ func (r *reader) readLine(number int, text, want string) (usedNext bool) {
 	case firstWord == "escapes":
 		err = r.format.setEscaping(argument)
 		r.escapesLine = number
+	case firstWord == "mailboxes":
+		err = r.format.setMailboxes(argument)
 	case firstWord == "=":
 		err = hint.New("put the sample log line directly above this line", "expected result without a sample line")
 	case isKind || step != NoStep:
@@ -256,6 +271,16 @@ func (f *Format) setEscaping(arg string) error {
 	f.escapes, ok = map[string]escaping{"all": escapesAll, "none": escapesNone}[arg]
 	if !ok {
 		return hint.New("write `escapes all` or `escapes none`", "unknown kind of escaping %.40q", arg)
+	}
+	return nil
+}
+
+// setMailboxes parses the argument of a `mailboxes` directive.
+func (f *Format) setMailboxes(arg string) error {
+	var ok bool
+	f.Mailboxes, ok = map[string]Mailboxes{"logged": MailboxesLogged, "unlogged": MailboxesUnlogged}[arg]
+	if !ok {
+		return hint.New("write `mailboxes logged` or `mailboxes unlogged`", "unknown kind of mailboxes %.40q", arg)
 	}
 	return nil
 }

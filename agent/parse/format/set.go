@@ -28,8 +28,27 @@ func NewSet(formats []*Format) *Set {
 	return s
 }
 
+// Named returns the format with the given name, or nil if there is none.
+func (s *Set) Named(name string) *Format {
+	for _, f := range s.Formats {
+		if f.Name == name {
+			return f
+		}
+	}
+	return nil
+}
+
 // Patterns is the list of patterns that apply to one program's log lines.
 type Patterns []*pattern
+
+// Format returns the format that all the patterns belong to, or nil if there is no such format. It relies on the
+// patterns of a format being adjacent.
+func (patterns Patterns) Format() *Format {
+	if len(patterns) == 0 || patterns[0].format != patterns[len(patterns)-1].format {
+		return nil
+	}
+	return patterns[0].format
+}
 
 // HasTag reports whether one of the patterns applies to a syslog tag.
 func (patterns Patterns) HasTag(tag []byte) bool {

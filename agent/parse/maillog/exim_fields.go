@@ -114,6 +114,7 @@ type eximSession struct {
 	submission    bool   // I= has a submission port
 	implicitTLS   bool   // P= is the protocol of a login with implicit TLS
 	authenticated bool   // P= is the protocol of an authenticated client
+	authenticator []byte // the authenticator in A=
 	login         []byte // the name in A=
 }
 
@@ -137,7 +138,7 @@ func parseEximSession(fields []byte) (session eximSession, rest []byte) {
 		case "P":
 			session.setProtocol(value)
 		case "A":
-			session.login = eximLogin(value)
+			session.setLogin(value)
 			return session, nil
 		case "X", "CV", "C", "Ci", "SPF": // Exim generates these values
 		case "SNI":
@@ -167,13 +168,16 @@ func (p *eximParser) parseArrivalSession(fields []byte) eximSession {
 		session.setProtocol(firstWord(protocol))
 	}
 	if _, value, ok := cutUnique(rest, " A="); ok && session.authenticated {
-		session.login = eximLogin(firstWord(value))
+		session.setLogin(firstWord(value))
 	}
 	return session
 }
 
-// eximLogin returns the login name in the value of A=, "AUTHENTICATOR[:NAME[:SENDER]]".
-func eximLogin(value []byte) []byte { return textBefore(textAfter(value, ":"), ":") }
+// setLogin records the value of A=, "AUTHENTICATOR[:NAME[:SENDER]]".
+func (s *eximSession) setLogin(value []byte) {
+	s.authenticator = textBefore(value, ":")
+	s.login = textBefore(textAfter(value, ":"), ":")
+}
 
 // setProtocol records what the value of P= shows (protocols[] in Exim's smtp_in.c). Since 4.99, essmtpa is a login with
 // implicit TLS, which port 25 does not offer. Messages with SMTPUTF8 have the prefix "utf8".

@@ -170,17 +170,19 @@ func (p *postfixParser) parseOriginatingScript(queueID, text []byte, now time.Ti
 	}
 }
 
+// phpMailPrefix begins each line in PHP's mail log.
+const phpMailPrefix = "mail() on ["
+
 // parsePHPMail parses "mail() on [FILE:LINE]: To: R -- Headers: ...", which PHP logs (mail.log in php.ini) before the
 // MTA logs the message to R. Code run by eval adds " : eval()'d code" after LINE. Every web site can write to PHP's log
 // file and could forge MTA lines there. The config must therefore declare it as a PHP log, in which MTA lines are
 // ignored.
 func (p *Parser) parsePHPMail(h *header) {
-	rest, ok := cutPrefix(h.msg, "mail() on [")
+	rest, ok := cutPrefix(h.msg, phpMailPrefix)
 	file, rest, hasRecipients := cut(rest, "]: To: ")
 	if !ok || !p.outgoing.enabled || !hasRecipients || len(file) == 0 {
 		return
 	}
-	p.lineProvidesContext = true
 
 	if i := index(file, "("); i > 0 {
 		file = file[:i]

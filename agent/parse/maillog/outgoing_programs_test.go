@@ -145,8 +145,8 @@ func sendingPrograms(t *testing.T, lines []string) string {
 		}
 
 		p.Parse([]byte(line+"\n"), syslogTime, new(Event))
-		if strings.Contains(line, "mail() on") && !p.LastLineUseful() {
-			t.Errorf("LastLineUseful() = false after %q, want true", line)
+		if strings.Contains(line, "mail() on") && !p.Coverage().Has(CoversMail) {
+			t.Errorf("%q is not recognized", line)
 		}
 
 		var out Outgoing
@@ -242,8 +242,8 @@ func TestMTALinesInPHPLogAreIgnored(t *testing.T) {
 		wantEvent(t, p, eximRejection, tt.wantExim)
 
 		parseEvent(p, phpLine)
-		if got := p.LastLineUseful(); got != tt.wantUseful {
-			t.Errorf("with the MTA %s, LastLineUseful() = %t after a line of PHP, want %t", tt.mta, got, tt.wantUseful)
+		if got := p.Coverage().Has(CoversMail); got != tt.wantUseful {
+			t.Errorf("with the MTA %s, a line of PHP is recognized: %t, want %t", tt.mta, got, tt.wantUseful)
 		}
 	}
 }

@@ -176,9 +176,5 @@ func (p *Parser) isCopiedLine(h *header, mta MTA, at time.Time) bool {
 	}
 	line.text = seed ^ maphash.Bytes(copySeed, truncate(msg, maxComparedLen))
 
-	if !p.copies[mta].isCopy(line) {
-		return false
-	}
-	p.lineProvidesContext = true // the line is understood, so its log is not reported as unreadable
-	return true
+	return p.copies[mta].isCopy(line)
 }

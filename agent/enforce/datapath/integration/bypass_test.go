@@ -21,6 +21,7 @@ func TestWarnsWhenBlockedSourcesKeepGuessing(t *testing.T) {
 	login := maillog.Event{Kind: maillog.AuthFailure, MTA: maillog.Exim}
 	connectTo := func(mta maillog.MTA) maillog.Event { return maillog.Event{Kind: maillog.Connect, MTA: mta} }
 	connect := connectTo(maillog.Exim)
+	postfix := connectTo(maillog.Postfix)
 
 	for _, tt := range []struct {
 		name          string
@@ -28,6 +29,7 @@ func TestWarnsWhenBlockedSourcesKeepGuessing(t *testing.T) {
 		after         time.Duration
 		isSeen        bool          // the filter has seen a packet of each client, as in a trial
 		hasSubmission bool          // the server listens on port 587
+		isNamed       bool          // Postfix has logged a connection to a submission service
 		extendedAfter time.Duration // when each block is extended to all ports; 0 for never
 		want          bool
 	}{
@@ -47,7 +49,9 @@ func TestWarnsWhenBlockedSourcesKeepGuessing(t *testing.T) {
 		{name: "a connection to an open port", event: connect, after: time.Minute, hasSubmission: true},
 		{name: "a connection as its port closes", event: connect, after: time.Minute, extendedAfter: time.Minute},
 		{name: "OpenSMTPD", event: connectTo(maillog.OpenSMTPD), after: time.Minute, hasSubmission: true},
-		{name: "Postfix", event: connectTo(maillog.Postfix), after: time.Minute, hasSubmission: true, want: true},
+		{name: "Postfix without syslog_name", event: postfix, after: time.Minute, hasSubmission: true},
+		{name: "Postfix without submission", event: postfix, after: time.Minute, want: true},
+		{name: "Postfix", event: postfix, after: time.Minute, hasSubmission: true, isNamed: true, want: true},
 		{
 			name: "a connection to a closed port", event: connect, after: 2 * time.Minute,
 			hasSubmission: true, extendedAfter: time.Second, want: true,
@@ -61,6 +65,10 @@ func TestWarnsWhenBlockedSourcesKeepGuessing(t *testing.T) {
 					t.Fatal(err)
 				}
 				defer listener.Close()
+			}
+
+			if tt.isNamed {
+				logLine(s.agent, "postfix/submission/smtpd[8]: connect from unknown[198.18.7.7]")
 			}
 
 			later := time.Now()

@@ -197,7 +197,7 @@ func TestProblemsAreReportedOnceAcrossRestart(t *testing.T) {
 	agent = agent.Restart(t, agenttest.Config(func(c *config.Config) { c.DNS.OwnPrefixes = nil }))
 	agenttest.Go(t, agent.Alerts.Notifier.Run)
 
-	agent.SelfCheck.CountLines("cron.log", 1, 1)
+	agent.SelfCheck.CountLines("cron.log", 1, maillog.CoversMail)
 	agent.SelfCheck.UpdateWarnings(now)
 	wantPrefixes(t, pass(3*time.Hour),
 		"attack ends: resolved after ", "listed ends: resolved after ", "logs ends: resolved after ")
