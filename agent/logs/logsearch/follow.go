@@ -2,135 +2,281 @@ package logsearch
 
 import (
 	"bytes"
-	"fmt"
+	"hash/maphash"
 	"net/netip"
-	"regexp"
-	"strings"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
-// This file follows the accepted messages of one block of a log to their end. A content filter passes a message back
-// under a new queue ID, whose lines can precede the line that links both IDs. The messages are therefore completed
-// after the last line of the block.
+// This file joins the lines of each message, by their maillog.Progress. A content filter passes a message back under a
+// new queue ID, whose lines can precede the line that links both IDs. A message is therefore judged only after the last
+// line; see fate.go.
 
-// maxFilters limits the content filters that a message is followed through.
-const maxFilters = 4
-
-// A follower collects the sender's accepted messages, and what has become of any message.
-type follower struct {
-	accepted []queuedMatch
-	byID     map[string]*queued // the latest message with each queue ID
+// A logLine is a line of a log, with the reference time that completes its timestamp.
+type logLine struct {
+	text []byte
+	ref  time.Time
 }
 
-// queued is what the lines of one message show.
-type queued struct {
+// A follower collects the messages in consecutive lines. It refers to their text, and does not copy it.
+type follower struct {
+	parser   *maillog.Parser
+	accepted []*message // in the order of their acceptance
+
+	byID        map[uint64]*message // the latest message with each queue ID
+	byMessageID map[uint64]*message // the latest message with each Message-ID
+	// earlyHolds has the clients whose next message Postfix has put on hold before it had a queue ID.
+	earlyHolds map[netip.Addr]*message
+}
+
+func newFollower(parser *maillog.Parser) *follower {
+	return &follower{
+		parser:      parser,
+		byID:        map[uint64]*message{},
+		byMessageID: map[uint64]*message{},
+		earlyHolds:  map[netip.Addr]*message{},
+	}
+}
+
+var keySeed = maphash.MakeSeed()
+
+// keyOf returns the map key for an ID. Unlike a string, it needs no allocation.
+func keyOf(id []byte) uint64 { return maphash.Bytes(keySeed, id) }
+
+// A message is what the lines with one queue ID show.
+type message struct {
+	id, sender   []byte
 	client       netip.Addr
 	isSubmission bool
+	isLocal      bool // a program on this host has submitted it
 
-	isDelivered, isRemoved, isCopy bool
-	next                           *queued // the copy that a content filter has passed back
+	arrival, latest logLine // the line that shows its acceptance, if any, and its last line
+	earlyHold       logLine // a line without the queue ID that has put it on hold, if any
+	hasMessageID    bool
+	isAborted       bool // the client has not sent all of it
+	hasEnded        bool // it has left the queue
 
-	rejection     *maillog.Event // see addSenderToRejection
-	rejectionLine []byte
+	recipients  [][]byte // all addresses in its delivery lines
+	isDelivered bool
+	deferrals   []remark // one for each recipient that waits
+	hold        *remark
+	failure     *remark
+	rejection   *Match // a rejection that waits for the line with the sender
 
+	isRequeued bool       // it continues a message with another queue ID
+	isHandedOn bool       // it was delivered to a filter, and not to a mailbox
+	original   *message   // the message of which it is a copy
+	copies     []*message // the copies that decide its fate
+
+	// sameID is the previous message with the same Message-ID; see linkResubmissions.
+	sameID *message
+}
+
+// A remark is a line that says why a message waits or has failed.
+type remark struct {
+	line, reason, recipient []byte
 	failure                 maillog.Failure
-	reason, line, localPart string // of the failure, not redacted
+	isTemporary             bool
 }
 
-type queuedMatch struct {
-	Match
-	message *queued
-}
+// hasOrigin reports whether the lines show where a message has come from. They do not for a message that the server has
+// generated, or for the later delivery attempts of an old one.
+func (m *message) hasOrigin() bool { return m.isLocal || m.client.IsValid() }
 
-// observe records a line, and returns its message. That is empty if the line has no queue ID.
-func (f *follower) observe(progress *maillog.Progress, line []byte) *queued {
-	if progress.QueueID == "" {
-		return new(queued)
-	}
+// isFromThisHost reports whether a program has submitted the message, directly or by SMTP.
+func (m *message) isFromThisHost() bool { return m.isLocal || m.client.IsLoopback() }
 
-	m := f.byID[progress.QueueID]
-	if m == nil || m.isRemoved || progress.IsFirst {
-		m = &queued{client: progress.Client, isSubmission: progress.IsSubmission}
-		f.byID[progress.QueueID] = m
-	}
-	m.isRemoved = progress.IsLast
-	m.isDelivered = m.isDelivered || progress.IsDelivered
-	if bytes.Contains(line, sendmailRejection) {
-		m.rejectionLine = line
-		m.rejection = nil
+// observe records a line, and returns its message, or nil if it has no queue ID.
+func (f *follower) observe(progress *maillog.Progress, line logLine) *message {
+	if len(progress.QueueID) == 0 {
+		if progress.Action == maillog.ActionHold {
+			hold := &remark{line: line.text, reason: progress.Reason}
+			f.earlyHolds[progress.Client] = &message{sender: progress.Sender, hold: hold, earlyHold: line}
+		}
+		return nil
 	}
 
-	if progress.Failure != "" && m.failure != maillog.Undeliverable {
-		localPart, _, _ := bytes.Cut(progress.Recipient, []byte("@"))
-		m.failure = progress.Failure
-		m.reason = string(progress.Reason)
-		m.line = string(line)
-		m.localPart = string(localPart)
+	m := f.messageOf(progress)
+	m.latest = line
+	f.recordOrigin(m, progress)
+	m.recordAction(progress, line.text)
+	f.recordLinks(m, progress)
+
+	// OpenSMTPD logs no Message-ID, so the sender must identify a copy.
+	if progress.Server == maillog.OpenSMTPD && !m.hasMessageID {
+		f.recordMessageID(m, m.sender)
+	} else {
+		f.recordMessageID(m, progress.MessageID)
 	}
-	if next := f.byID[progress.NextID]; next != nil && next != m {
-		m.next = next
-		next.isCopy = true
+
+	// Postfix logs no acceptance for a message that smtpd has put on hold.
+	isHeldOnArrival := m.hold != nil && m.hasMessageID && m.sender != nil && progress.Server == maillog.Postfix
+	if progress.IsAccepted || isHeldOnArrival {
+		f.accept(m, line)
 	}
 	return m
 }
 
-// addSenderToRejection handles an event of Sendmail, which logs a rejected recipient before the sender. At the sender's
-// line of a message that was not accepted, it replaces e with the rejection, and returns that line with the sender.
-func (m *queued) addSenderToRejection(line []byte, e *maillog.Event) []byte {
-	if bytes.Contains(line, sendmailRejection) {
-		m.rejection = new(*e)
-	}
-	if m.rejectionLine == nil || e.Kind != maillog.Other || !bytes.Contains(line, []byte(", nrcpts=0, ")) {
-		return line
+// messageOf returns the message of a line, which it adds if it is new.
+func (f *follower) messageOf(progress *maillog.Progress) *message {
+	key := keyOf(progress.QueueID)
+	m := f.byID[key]
+	if m != nil && !progress.IsFirst && !(m.hasEnded && progress.IsAccepted) {
+		return m
 	}
 
-	if m.rejection != nil { // the rejection by a milter is no event
-		*e = *m.rejection
+	if m = f.earlyHolds[progress.Client]; m != nil {
+		delete(f.earlyHolds, progress.Client)
+	} else {
+		m = new(message)
 	}
-	e.Temporary = bytes.Contains(m.rejectionLine, []byte(", reject=4"))
-	return fmt.Appendf(nil, "%s; from=<%s>", m.rejectionLine, envelopeSender(line))
+	m.id = progress.QueueID
+	f.byID[key] = m
+	return m
 }
 
-var sendmailRejection = []byte(", reject=")
+// accept records the first line that shows that the server has accepted a message.
+func (f *follower) accept(m *message, line logLine) {
+	if m.arrival.text == nil && !m.isAborted {
+		m.arrival = line
+		f.accepted = append(f.accepted, m)
+	}
+}
 
-// finish returns the accepted messages without the copies. One that has failed keeps the time of its arrival. One that
-// was both bounced and delivered yields both matches.
-func (f *follower) finish() (matches []Match) {
-	for _, m := range f.accepted {
-		if m.message.isCopy {
-			continue
+// recordOrigin records who has sent a message.
+func (f *follower) recordOrigin(m *message, progress *maillog.Progress) {
+	if progress.Client.IsValid() {
+		m.client = progress.Client
+	}
+	m.isSubmission = m.isSubmission || progress.IsSubmission
+	m.isLocal = m.isLocal || progress.IsLocal
+	if progress.SessionID != nil {
+		session := f.byID[keyOf(progress.SessionID)]
+		m.isLocal = session != nil && session.isLocal
+	}
+
+	if progress.Sender != nil && (m.sender == nil || m.arrival.text == nil) {
+		m.sender = progress.Sender
+	}
+}
+
+// recordMessageID records the Message-ID of a message. It ignores an empty one.
+func (f *follower) recordMessageID(m *message, id []byte) {
+	m.hasMessageID = m.hasMessageID || id != nil
+	if len(id) == 0 {
+		return
+	}
+
+	key := keyOf(id)
+	if previous := f.byMessageID[key]; previous != m {
+		m.sameID = previous
+	}
+	f.byMessageID[key] = m
+}
+
+// recordLinks connects a message with those whose queue IDs a line names.
+func (f *follower) recordLinks(m *message, progress *maillog.Progress) {
+	if len(progress.NextID) > 0 {
+		if next := f.byID[keyOf(progress.NextID)]; next != nil {
+			m.isHandedOn = m.addCopy(next) || m.isHandedOn
+		}
+	}
+
+	if len(progress.PreviousID) > 0 {
+		m.isRequeued = true
+		if previous := f.byID[keyOf(progress.PreviousID)]; previous != nil && previous.addCopy(m) {
+			previous.end()
+		}
+	}
+}
+
+// addCopy makes next a copy of m, unless it is the copy of a message already. It reports whether it has done so.
+func (m *message) addCopy(next *message) bool {
+	if next == m || next.original != nil {
+		return false
+	}
+	next.original = m
+	m.copies = append(m.copies, next)
+	return true
+}
+
+// end records that a message has left the queue.
+func (m *message) end() {
+	m.hasEnded = true
+	m.hold = nil
+	m.deferrals = nil
+}
+
+// recordAction records what the server has done with a message.
+func (m *message) recordAction(progress *maillog.Progress, line []byte) {
+	r := remark{line, progress.Reason, progress.Recipient, progress.Failure, progress.IsTemporary}
+	switch progress.Action {
+	case maillog.ActionAbort:
+		m.isAborted = true
+	case maillog.ActionHold:
+		if m.hold == nil {
+			m.hold = new(r)
+		}
+	case maillog.ActionRelease:
+		m.hold = nil
+	case maillog.ActionDeliver:
+		m.isDelivered = true
+		m.recordResults(progress, r)
+	case maillog.ActionDefer:
+		m.recordResults(progress, r)
+	case maillog.ActionFail:
+		m.recordResults(progress, r)
+		if m.failure == nil || m.failure.failure == maillog.Discarded {
+			m.failure = new(r)
+		}
+		if progress.Recipient == nil { // the whole message has failed
+			m.deferrals = nil
+		}
+	}
+
+	if progress.IsLast {
+		m.end()
+	}
+}
+
+// maxRecipients limits the addresses and the deferrals that are kept for one message, because each result is compared
+// with them.
+const maxRecipients = 100
+
+// recordResults records a delivery attempt for the recipients of a line.
+func (m *message) recordResults(progress *maillog.Progress, r remark) {
+	m.hold = nil
+	for recipient := range progress.Recipients() {
+		if len(m.recipients) < maxRecipients {
+			m.recipients = append(m.recipients, recipient, progress.OrigRecipient)
 		}
 
-		accepted := m.Match
-		step := m.message
-		for i := 0; step != nil && i <= maxFilters; i++ {
-			// An alias can drop one copy of a message that reaches the mailbox too.
-			if step.failure != "" && !(step.failure == maillog.Discarded && step.isDelivered) {
-				m.Kind = maillog.Other
-				m.Failure = step.failure
-				m.Reason = maillog.Redact([]byte(step.maskRecipient(step.reason)))
-				m.Line = step.maskRecipient(step.line)
+		// The result replaces the recipient's earlier deferral, or that of the alias from which it was derived.
+		result := r
+		waiting := m.deferrals[:0]
+		for _, deferral := range m.deferrals {
+			isReplaced := isSameAddress(deferral.recipient, recipient) ||
+				isSameAddress(deferral.recipient, progress.OrigRecipient)
+			if !isReplaced {
+				waiting = append(waiting, deferral)
+			} else if len(result.reason) == 0 {
+				result = deferral
 			}
-			// The last step decides, because the earlier ones have only delivered the message to a filter.
-			m.IsPartial = m.Failure == maillog.Undeliverable && step.isDelivered
-			step = step.next
 		}
+		m.deferrals = waiting
 
-		matches = append(matches, m.Match)
-		if m.IsPartial {
-			matches = append(matches, accepted)
+		if progress.Action == maillog.ActionDefer && len(m.deferrals) < maxRecipients {
+			result.recipient = recipient
+			m.deferrals = append(m.deferrals, result)
 		}
 	}
-	return matches
 }
 
-// maskRecipient masks the recipient's name where it is not part of an email address, as in "/var/mail/anna".
-func (m *queued) maskRecipient(text string) string {
-	name := strings.ToValidUTF8(m.localPart, "")
-	if len(name) < 2 {
-		return text
-	}
-	pattern := regexp.MustCompile(`(?i)\b` + regexp.QuoteMeta(name) + `\b`)
-	return pattern.ReplaceAllLiteralString(text, string([]rune(name)[0])+"***")
+// isSameAddress reports whether two recipients are the same. A local one may be logged without its domain.
+func isSameAddress(a, b []byte) bool {
+	nameA, domainA, hasDomainA := bytes.Cut(a, []byte("@"))
+	nameB, domainB, hasDomainB := bytes.Cut(b, []byte("@"))
+	isSameDomain := !hasDomainA || !hasDomainB || bytes.EqualFold(domainA, domainB)
+	return len(nameA) > 0 && bytes.EqualFold(nameA, nameB) && isSameDomain
 }

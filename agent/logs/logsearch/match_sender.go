@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/binary"
 	"net/netip"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -54,51 +53,38 @@ func containsAny(text []byte, needles [][]byte) bool {
 	return slices.ContainsFunc(needles, func(n []byte) bool { return bytes.Contains(text, n) })
 }
 
-// connectRejections mark the lines in which Exim, Postfix and Sendmail reject a client before its first command.
-var connectRejections = [][]byte{
-	[]byte("rejected connection in "), []byte("reject: CONNECT from "), []byte("ruleset=check_relay, "),
-}
+// isServer reports whether a client is one of Query.Servers.
+func (s *search) isServer(client netip.Addr) bool { return isInNetworks(client, s.query.Servers) }
 
-// namesServer reports whether a line with the marker has the address of one of Query.Servers in brackets.
-func (s *search) namesServer(text, marker []byte) bool {
-	for at := bytes.Index(text, marker); at >= 0; at = bytes.Index(text, marker) {
-		var line []byte
-		line, text, _ = bytes.Cut(text[bytes.LastIndexByte(text[:at], '\n')+1:], []byte("\n"))
-		for part := range bytes.SplitSeq(line, []byte("[")) {
-			inside, _, _ := bytes.Cut(part, []byte("]"))
-			a, err := netip.ParseAddr(strings.TrimPrefix(string(inside), "IPv6:"))
-			if err == nil && isInNetworks(a.Unmap(), s.query.Servers) {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-// matchesSender reports whether an event matches the query. otherMailbox is true if the MAIL FROM address is in the
-// queried domain but differs from Query.Mailbox.
-func (s *search) matchesSender(line []byte, e *maillog.Event) (matches, otherMailbox bool) {
-	if isInNetworks(e.Source, s.query.Clients) {
+// matchesSender reports whether the mail of a client and a MAIL FROM address matches the query. otherMailbox is true if
+// the address is in the queried domain but differs from Query.Mailbox.
+func (s *search) matchesSender(client netip.Addr, address []byte) (matches, otherMailbox bool) {
+	if isInNetworks(client, s.query.Clients) {
 		return true, false
 	}
-	if s.query.Recipient != "" {
-		hasRecipient := bytes.Contains(bytes.ToLower(line), []byte("<"+s.query.Recipient+">"))
-		return hasRecipient && s.query.HasReply(string(line)), false
-	}
 
-	address := bytes.ToLower(envelopeSender(line))
+	address = s.toLower(address)
 	if s.isRewrittenHere(address) {
 		address = maillog.UndoSRS(address)
 	}
 	if !s.isInDomain(address) {
 		return false, false
 	}
+	if s.query.Mailbox == "" {
+		return true, false
+	}
 
 	sender := string(address)
 	if s.query.isHashed {
 		sender = s.query.Hash(sender)
 	}
-	return true, s.query.Mailbox != "" && sender != s.query.Mailbox
+	return true, sender != s.query.Mailbox
+}
+
+// matchesReply reports whether a line has the recipient and the reply of a query by Query.Recipient.
+func (s *search) matchesReply(line []byte) bool {
+	hasRecipient := bytes.Contains(s.toLower(line), []byte("<"+s.query.Recipient+">"))
+	return hasRecipient && s.query.HasReply(string(line))
 }
 
 // isRewrittenHere reports whether this site has applied SRS to a sender, as postsrsd does before Postfix logs it. The mail
@@ -113,43 +99,3 @@ func (s *search) isInDomain(address []byte) bool {
 	at := bytes.LastIndexByte(address, '@')
 	return at >= 0 && s.query.Domain != "" && strings.HasSuffix("."+string(address[at+1:]), "."+s.query.Domain)
 }
-
-// envelopeSender returns the MAIL FROM address in a line. It follows "from=<" for Postfix, Sendmail and OpenSMTPD, and
-// "F=<" or "<= " for Exim. A client can inject a forged field into the line but gains nothing, because it can use any
-// sender address anyway.
-func envelopeSender(line []byte) []byte {
-	for _, prefix := range []string{
-		"from=<", "F=<",
-		// These precede the sender of a rejected MAIL command.
-		`command="MAIL FROM:<`, "rejected MAIL <", "rejected MAIL FROM:<", "check_mail, arg1=<",
-	} {
-		if i := bytes.LastIndex(line, []byte(prefix)); i >= 0 {
-			sender, _, _ := bytes.Cut(line[i+len(prefix):], []byte(">"))
-			return sender
-		}
-	}
-	if _, sender, ok := bytes.Cut(line, []byte(" <= ")); ok {
-		sender, _, _ = bytes.Cut(sender, []byte(" "))
-		return sender
-	}
-	return nil
-}
-
-// isRejection reports whether an event means that the message was rejected or deferred.
-func isRejection(e *maillog.Event, line []byte) bool {
-	switch {
-	case e.RevokesDelivery && (e.MTA == maillog.Postfix || e.MTA == maillog.Exim):
-		return false // the follower adds it to its message
-	case e.Kind.Info().Rejection != "":
-		return !bytes.Contains(line, []byte("no host name found for IP address")) // Exim may accept the message anyway
-	case e.Kind == maillog.Other: // includes local errors such as a full disk or a failed lookup
-		return bytes.Contains(line, []byte("reject: ")) || bytes.Contains(line, []byte("rejected ")) ||
-			bytes.Contains(line, sendmailRejection) || isDiscard(line)
-	}
-	return false
-}
-
-// isDiscard reports whether a milter or a check of Postfix has discarded a message before it reached the queue.
-func isDiscard(line []byte) bool { return discardPattern.Match(line) }
-
-var discardPattern = regexp.MustCompile(`^[^<]*?: (?:milter-)?discard: `)

@@ -66,6 +66,9 @@ type peerEvent struct {
 
 	Temporary    bool            `json:"temporary,omitempty"`
 	AtConnect    bool            `json:"at_connect,omitempty"`
+	OmitsSender  bool            `json:"omits_sender,omitempty"`
+	Queued       bool            `json:"queued,omitempty"`
+	Local        bool            `json:"local,omitempty"`
 	Failure      maillog.Failure `json:"failure,omitempty"`
 	Partial      bool            `json:"partial,omitempty"`
 	Reason       string          `json:"reason,omitempty"` // a fixed phrase, and never text from the log
@@ -104,7 +107,6 @@ func (r *Result) peerEvents() []Match {
 		}
 	}
 
-	newestFirst := func(a, b Match) int { return b.Time.Compare(a.Time) }
 	events = append(events, slices.SortedFunc(maps.Values(r.events), newestFirst)...)
 	return events[:min(len(events), maxPeerEvents)]
 }
@@ -135,7 +137,7 @@ func (r *Responder) search(ctx context.Context, request []byte) peerResponse {
 		return peerResponse{Error: "peer cannot parse the request", ByClient: true}
 	}
 
-	query := Query{Clients: clients, Servers: servers, Hash: r.Hash, IsOwnDomain: r.IsOwnDomain}
+	query := Query{Clients: clients, Servers: servers, Hash: r.Hash, IsOwnDomain: r.IsOwnDomain, isFromPeer: true}
 	if hasDomain {
 		query.Domain = domain
 	}
@@ -157,9 +159,11 @@ func (r *Responder) search(ctx context.Context, request []byte) peerResponse {
 	}
 	if len(found.Unsearchable) > 0 || len(found.ReadErrors) > 0 {
 		response.Error = "peer reads a log that cannot be searched"
+	} else if found.HasUnknownServer {
+		response.Error = "the log of the peer's mail server cannot be searched"
 	}
 	for _, m := range found.peerEvents() {
-		m.Line = maillog.Redact([]byte(m.Line))
+		m.redact()
 		kind, reason := r.Recognize(&m)
 		response.Events = append(response.Events, peerEvent{
 			Source:       m.Source,
@@ -168,6 +172,9 @@ func (r *Responder) search(ctx context.Context, request []byte) peerResponse {
 			Kind:         kind.String(),
 			Temporary:    m.IsTemporary,
 			AtConnect:    m.IsAtConnect,
+			OmitsSender:  m.OmitsSender,
+			Queued:       m.IsQueued,
+			Local:        m.isLocal,
 			Failure:      m.Failure,
 			Partial:      m.IsPartial,
 			Reason:       reason,
@@ -253,6 +260,9 @@ func parseResponse(data []byte, node string, q *Query) PeerResult {
 			Node:           node,
 			IsTemporary:    e.Temporary,
 			IsAtConnect:    e.AtConnect,
+			OmitsSender:    e.OmitsSender,
+			IsQueued:       e.Queued,
+			isLocal:        e.Local,
 			Failure:        e.Failure,
 			IsPartial:      e.Partial,
 			Reason:         e.Reason,

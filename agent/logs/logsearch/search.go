@@ -2,12 +2,13 @@
 // finds the last accepted message, the last rejection, and the hosts that used the sender's domain. It keeps no state
 // between searches.
 //
+// The package reads no log line itself. It joins the facts that package maillog reports for each line.
+//
 // Logs can be many gigabytes long, so a block of a log is parsed only if it contains the sender's domain or address,
 // and every search has a time limit. The Result reports how far back the search got.
 package logsearch
 
 import (
-	"bytes"
 	"context"
 	"maps"
 	"net/netip"
@@ -36,8 +37,8 @@ type Query struct {
 	Mailbox string
 	Domain  string // the MAIL FROM domain or one of its parent domains
 	Clients []netip.Prefix
-	// Servers send the mail of Domain. If one is rejected on connecting, the line names no sender. It then counts as the
-	// mail of another address.
+	// Servers send the mail of Domain. If one is rejected in a line that names no sender, as on connecting, that counts
+	// as the mail of another address.
 	Servers []netip.Prefix
 	// IsAuthorized reports whether a host is authorized to use the domain; nil authorizes all hosts. Mail from
 	// unauthorized hosts is not attributed to the sender, but those hosts are still listed in Result.Sources.
@@ -48,16 +49,18 @@ type Query struct {
 	Hash     func(mailbox string) string
 	isHashed bool // Mailbox is such a hash
 
+	isFromPeer bool // the response needs the latest messages of each source
+
 	// Recipient selects the lines that contain this email address and satisfy HasReply, whoever the sender is.
 	Recipient string
 	HasReply  func(line string) bool
 }
 
 // Match is a log line that records the acceptance or rejection of mail from the sender being searched for. For a
-// message that has failed after its acceptance, it is the line of the failure, with the time of the acceptance.
+// message that waits or has failed after its acceptance, it is the line that says why, with the time of the acceptance.
 type Match struct {
 	Time        time.Time
-	Source      netip.Addr
+	Source      netip.Addr   // 127.0.0.1 if a program on this host has submitted the message
 	Kind        maillog.Kind // Delivered, or the reason for the rejection
 	DNSBLFailed bool         // the rejection was caused by an error code from a DNSBL
 	Line        string       // the log line, redacted for display
@@ -66,14 +69,25 @@ type Match struct {
 
 	IsTemporary bool            // the client was told to try again
 	IsAtConnect bool            // one of Query.Servers was rejected on connecting
+	OmitsSender bool            // one of them was rejected later, by a server that does not log the sender
+	IsQueued    bool            // the message was accepted, and is still in the queue
 	Failure     maillog.Failure // set if the message was accepted, and has failed later
-	IsPartial   bool            // the message has bounced for one recipient, but was delivered to another
-	// Reason is the redacted text of a Failure. For a peer's match, it is the peer's explanation of any rejection.
+	IsPartial   bool            // the message has failed for one recipient, but was delivered to another
+	// Reason is the redacted text that says why the message waits or has failed. For a rejection, it is empty if Line
+	// has an SMTP reply. For a peer's match, it is the peer's explanation.
 	Reason string
 
 	isSubmission   bool // the client has logged in, or used a submission port
+	isLocal        bool // a program on this host has submitted the message
 	isOtherMailbox bool
+	localPart      string       // the recipient's name, until the match is redacted
+	open           *openMessage // set if newer lines can change the match
 }
+
+// localSource stands for the client of a message that has none.
+var localSource = netip.AddrFrom4([4]byte{127, 0, 0, 1})
+
+func newestFirst(a, b Match) int { return b.Time.Compare(a.Time) }
 
 // IsAccepted reports whether the message was accepted, and is not known to have failed.
 func (m *Match) IsAccepted() bool { return m.Kind == maillog.Delivered || m.Kind == maillog.Recipient }
@@ -108,6 +122,11 @@ func (l *Latest) Merge(other Latest) {
 	l.Unauthorized = Later(l.Unauthorized, other.Unauthorized)
 }
 
+// all returns those of the messages that are not nil.
+func (l *Latest) all() []*Match {
+	return slices.DeleteFunc([]*Match{l.Accepted, l.Rejected, l.Unauthorized}, func(m *Match) bool { return m == nil })
+}
+
 // Last returns the most recent of the messages, or nil.
 func (l *Latest) Last() *Match { return Later(Later(l.Rejected, l.Accepted), l.Unauthorized) }
 
@@ -131,15 +150,14 @@ type Result struct {
 	Complete      bool     // the search reached the start of the logs
 	Unsearchable  []string // IDs of the inputs that cannot be searched
 	ReadErrors    []error  // one for each log that could not be read to its end
+	// HasUnknownServer is set if mail may be in lines that the search cannot read, such as those of a format file's server.
+	HasUnknownServer bool
 
 	events map[eventKey]Match // the last acceptance and the last rejection of each of the Sources
 }
 
 // Search searches the logs of the inputs for a sender until ctx is done or the search limits are reached.
 func Search(ctx context.Context, inputs []stream.Input, q Query) Result {
-	ctx, stop := context.WithTimeout(ctx, searchTimeout)
-	defer stop()
-
 	s := search{query: q, startedAt: time.Now()}
 	if q.Domain != "" {
 		s.needles = append(s.needles, []byte(q.Domain))
@@ -151,10 +169,15 @@ func Search(ctx context.Context, inputs []stream.Input, q Query) Result {
 		s.needles = append(s.needles, addressNeedle(p))
 	}
 
-	s.scanLogs(ctx, inputs, s.isRelevant, s.searchBlock)
+	scanCtx, stop := context.WithTimeout(ctx, searchTimeout)
+	defer stop()
+	s.scanLogs(scanCtx, inputs, s.isRelevant, s.searchBlock)
+	s.followOpenMessages(ctx, inputs)
 
-	s.result.redactLines()
-	s.result.Others.redactLines()
+	for _, m := range slices.Concat(s.result.Latest.all(), s.result.Others.all()) {
+		m.redact()
+	}
+	s.result.HasUnknownServer = s.servers.hasUnknown()
 	s.result.SearchedSince = s.searchedSince()
 	if len(s.result.ReadErrors) > 0 {
 		s.result.Complete = false
@@ -170,6 +193,9 @@ type search struct {
 	startedAt time.Time
 	lowerBuf  []byte // reused by toLower
 
+	event   maillog.Event // reused by readLine
+	servers serverSample
+
 	parser           *maillog.Parser
 	oldestTimestamps map[string]time.Time // oldest timestamp reached, by input ID
 	coveredSince     map[string]time.Time // the same, without a compressed file that has been read only in part
@@ -177,12 +203,11 @@ type search struct {
 	result Result
 }
 
-// isRelevant reports whether an undecoded block of a log contains the sender's domain or IP address, or a rejected
-// connection of one of its servers.
+// isRelevant reports whether an undecoded block of a log contains the sender's domain or IP address, or may reject one
+// of its servers without naming the sender.
 func (s *search) isRelevant(raw []byte) bool {
-	hasServer := func(marker []byte) bool { return s.namesServer(raw, marker) }
 	return containsAny(s.toLower(raw), s.needles) ||
-		len(s.query.Servers) > 0 && slices.ContainsFunc(connectRejections, hasServer)
+		len(s.query.Servers) > 0 && maillog.MayRejectWithoutSender(raw, s.isServer)
 }
 
 // scanLogs passes the blocks of the logs to searchBlock, newest first, until that returns false or a limit is reached.
@@ -210,6 +235,7 @@ func (s *search) scanLogs(
 // searchBlock searches one block of a log and reports whether the search should continue. It continues for a short time
 // after an accepted message of the sender itself has been found, because older lines can show further sources.
 func (s *search) searchBlock(b *reread.Block) bool {
+	s.servers.add(b)
 	if b.Relevant {
 		s.searchLines(b)
 	}
@@ -218,47 +244,6 @@ func (s *search) searchBlock(b *reread.Block) bool {
 		return s.result.Rejected == nil
 	}
 	return s.result.Accepted == nil || b.HasNewerRest || time.Since(s.startedAt) < searchTimeoutAfterMatch
-}
-
-// searchLines adds the sender's messages in a block to the result.
-func (s *search) searchLines(b *reread.Block) {
-	// Blocks come newest first, so the state from the previous block is of no use.
-	s.parser = maillog.New(maillog.Options{MaxPending: maxPendingSessions, Recipients: true})
-	messages := follower{byID: map[string]*queued{}}
-
-	// The preceding lines only rebuild the state of open sessions.
-	var e maillog.Event
-	for line, ref := range b.PrecedingLines() {
-		messages.observe(new(s.parser.Progress(line, ref)), line)
-		s.parser.Parse(line, ref, &e)
-	}
-
-	for line, ref := range b.Lines() {
-		progress := s.parser.Progress(line, ref)
-		message := messages.observe(&progress, line)
-		hasEvent := s.parser.Parse(line, ref, &e)
-		if progress.IsDiverted && message.client.IsValid() {
-			e = maillog.Event{Kind: maillog.Delivered, Source: message.client, Submission: message.isSubmission}
-			e.Time, hasEvent = s.parser.Timestamp(line, ref)
-		}
-		if !hasEvent {
-			continue
-		}
-		if e.MTA == maillog.Sendmail {
-			line = message.addSenderToRejection(line, &e)
-		}
-
-		m, ok := s.matchOf(b, line, &e)
-		if ok && m.IsAccepted() {
-			messages.accepted = append(messages.accepted, queuedMatch{m, message})
-		} else if ok {
-			s.addMatch(m)
-		}
-	}
-
-	for _, m := range messages.finish() {
-		s.addMatch(m)
-	}
 }
 
 // recordProgress records the oldest timestamp that the search has reached in the log that b belongs to. That is the
@@ -291,48 +276,13 @@ func (s *search) searchedSince() time.Time {
 	return reached[len(reached)-1] // the log that has been searched least far back
 }
 
-// matchOf returns the match for an event, if that accepts or rejects mail from the sender. Its line is not redacted yet.
-func (s *search) matchOf(b *reread.Block, line []byte, e *maillog.Event) (Match, bool) {
-	matches, otherMailbox := s.matchesSender(line, e)
-	isAtConnect := !matches && containsAny(line, connectRejections) && isInNetworks(e.Source, s.query.Servers)
-
-	// Exim and Courier log a user's login and message in one line.
-	if e.Kind == maillog.AuthSuccess && e.WithMessage {
-		e.Kind = maillog.Delivered
-		e.Submission = true
-	}
-
-	// OpenSMTPD logs the sender only together with the recipient.
-	isOpenSMTPDEnvelope := e.Kind == maillog.Recipient && e.MTA == maillog.OpenSMTPD
-	isAccepted := e.Kind == maillog.Delivered || isOpenSMTPDEnvelope
-	if !matches && !isAtConnect || !isAccepted && !isRejection(e, line) {
-		return Match{}, false
-	}
-
-	m := Match{
-		Time:           e.Time,
-		Source:         e.Source,
-		Kind:           e.Kind,
-		DNSBLFailed:    e.DNSBLFailed,
-		Line:           string(line),
-		Log:            b.InputID,
-		IsTemporary:    e.Temporary || bytes.Contains(line, []byte("CONNECT from [")), // postscreen logs no reply code
-		IsAtConnect:    isAtConnect,
-		isSubmission:   e.Submission,
-		isOtherMailbox: otherMailbox || isAtConnect,
-	}
-	if isDiscard(line) {
-		m.Failure = maillog.Discarded
-	}
-	return m, true
-}
-
 // addMatch records the source of a message, and keeps the message if it is the most recent one of its kind.
 func (s *search) addMatch(m Match) {
 	isAuthorized := s.query.IsAuthorized == nil || isInNetworks(m.Source, s.query.Clients) || !m.IsFromPublicServer() ||
 		s.query.IsAuthorized(m.Source)
-	isListed := !m.IsAtConnect && s.recordSource(Source{m.Source, m.Time, m.IsAccepted(), !isAuthorized})
-	if isListed {
+	hasUsedDomain := !m.IsAtConnect && !m.OmitsSender && !m.isLocal
+	isListed := hasUsedDomain && s.recordSource(Source{m.Source, m.Time, m.IsAccepted(), !isAuthorized})
+	if isListed || m.isLocal {
 		s.result.recordPeerEvent(m)
 	}
 
@@ -347,15 +297,8 @@ func (s *search) addMatch(m Match) {
 	case m.IsAccepted():
 		field = &latest.Accepted
 	}
-	*field = Later(*field, &m)
-}
-
-// redactLines redacts the lines of the messages.
-func (l *Latest) redactLines() {
-	for _, m := range []*Match{l.Accepted, l.Rejected, l.Unauthorized} {
-		if m != nil {
-			m.Line = maillog.Redact([]byte(m.Line))
-		}
+	if *field == nil || m.Time.After((*field).Time) {
+		*field = new(m)
 	}
 }
 

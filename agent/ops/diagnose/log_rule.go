@@ -21,6 +21,8 @@ type logEvidence struct {
 	isComplete   bool             // every log of every node was searched
 	omitsServers bool             // the search has not covered the rejected connections of all servers
 
+	hasUnknownServer bool // this node's mail may be in lines that the search cannot read
+
 	isListed func(netip.Addr) bool // the sender's DNS names the host
 	isInPool func(netip.Addr) bool // it names the host only as part of a wide network
 	hasSPF   bool
@@ -31,8 +33,8 @@ type finding int
 
 const (
 	foundNothing         finding = iota
-	foundAccepted                // the sender's last message was accepted
-	foundRejected                // it was rejected, bounced or discarded
+	foundAccepted                // the sender's last message was accepted; it may still be queued
+	foundRejected                // it was rejected, bounced, discarded or deleted
 	foundServerRejected          // a server of the sender is rejected, whatever it sends
 	foundOnlyOutside             // the sender's last message came from outside its SPF record, and may be forged
 	foundOthersAccepted          // the sender has no mail, but another address in its domain has

@@ -60,7 +60,7 @@ func (inq *inquiry) concludeFromLogs(hasReason bool) {
 		}
 	}
 	inq.answer.Words += text
-	if inq.answer.Result == control.ResultRefused && m.Failure != maillog.Undeliverable && matchVerb(m) == "deferred" {
+	if inq.answer.Result == control.ResultRefused && !hasLeftQueue(m) && matchVerb(m) == "deferred" {
 		inq.answer.Words += " The sender's server normally retries after a deferral."
 	}
 
@@ -74,6 +74,11 @@ func (inq *inquiry) concludeFromLogs(hasReason bool) {
 	}
 }
 
+// hasLeftQueue reports whether a message has failed after the client was told that it was accepted.
+func hasLeftQueue(m *logsearch.Match) bool {
+	return m.Failure != "" && m.Failure != maillog.RejectedData
+}
+
 // eventText returns a sentence without its first word, such as "mail server rejected MESSAGE at TIME: REASON."
 func (inq *inquiry) eventText(m *logsearch.Match, message string) string {
 	server := "mail server"
@@ -83,8 +88,17 @@ func (inq *inquiry) eventText(m *logsearch.Match, message string) string {
 	at := control.LocalTime(m.Time)
 
 	switch {
+	case m.IsQueued:
+		return fmt.Sprintf("%s accepted %s at %s, and still has it in the queue: %s.",
+			server, message, at, describeLogEvent(m))
 	case m.IsAccepted():
 		return fmt.Sprintf("%s accepted %s for delivery at %s.", server, message, at)
+	case m.Failure == maillog.Deleted && m.IsPartial:
+		return fmt.Sprintf("%s accepted %s at %s, and delivered it to at least one address. "+
+			"An administrator deleted it from the queue before it reached the others.", server, message, at)
+	case m.Failure == maillog.Deleted:
+		return fmt.Sprintf("%s accepted %s at %s, and then an administrator deleted it from the queue.",
+			server, message, at)
 	case m.IsPartial:
 		return fmt.Sprintf("%s accepted %s at %s, and then delivered it to at least one address and bounced it for "+
 			"another: %s.", server, message, at, describeLogEvent(m))
@@ -108,15 +122,22 @@ func (inq *inquiry) otherMessage(m *logsearch.Match) string {
 	if m.IsAtConnect {
 		return "a connection from its server " + m.Source.String()
 	}
+	if m.OmitsSender {
+		return "a message from its server " + m.Source.String()
+	}
 	if u := &inq.logs.unattributed; m == u.Accepted || m == u.Rejected || m == u.Unauthorized {
 		return "a message from this domain"
 	}
 	return "a message from another address in this domain"
 }
 
-// noMailText returns a sentence that says which logs have no mail from the sender, after a space. It returns "" if
-// that is not known of any log.
+// noMailText returns a sentence that says which logs have no mail from the sender, or that they cannot show it,
+// after a space. It returns "" if neither is known.
 func (inq *inquiry) noMailText() string {
+	if inq.logs.hasUnknownServer {
+		return " The log of this mail server cannot be searched for its mail, so look for it there."
+	}
+
 	logs := inq.answer.Logs
 	if logs == nil || logs.Since.IsZero() || inq.logs.unattributed.Last() != nil {
 		return ""

@@ -96,8 +96,17 @@ func recognize(kind maillog.Kind, reply string) (maillog.Kind, string) {
 // recognizeMatch is like recognize, for a message in the logs.
 func recognizeMatch(m *logsearch.Match) (maillog.Kind, string) {
 	switch {
+	case m.IsQueued && m.Node != "":
+		return m.Kind, control.Printable(fmt.Sprintf("%.200s", m.Reason))
+	case m.IsQueued: // any other reply is about the recipient's server or about this host
+		if _, words := recognize(maillog.Other, loggedReply(m)); words == mailboxFullText {
+			return m.Kind, words
+		}
+		return m.Kind, ""
 	case m.IsAccepted():
 		return m.Kind, describeKind(m.Kind)
+	case m.Failure == maillog.Deleted:
+		return maillog.Other, "an administrator deleted the message from the queue"
 	case m.DNSBLFailed: // m.Line may end before the list's explanation
 		return maillog.Other, dnsblErrorText
 	case m.Node != "":

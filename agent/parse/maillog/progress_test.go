@@ -55,10 +55,10 @@ func TestProgress(t *testing.T) {
 	} {
 		got := New(Options{}).Progress([]byte(tt.line), time.Date(2026, 12, 24, 0, 0, 0, 0, time.UTC))
 
-		if got.QueueID != "4A1B2C3D01" && got.QueueID != "1tPabc-000101-4X" {
+		if !isOneOf(got.QueueID, "4A1B2C3D01", "1tPabc-000101-4X") {
 			t.Errorf("%s\nQueueID = %q", tt.line, got.QueueID)
 		}
-		if got.Failure != tt.failure || got.NextID != tt.nextID || tt.failure != "" && string(got.Reason) != tt.reason {
+		if got.Failure != tt.failure || string(got.NextID) != tt.nextID || tt.failure != "" && string(got.Reason) != tt.reason {
 			t.Errorf("%s\ngot the failure %q (%s) and the next ID %q, want %q (%s) and %q",
 				tt.line, got.Failure, got.Reason, got.NextID, tt.failure, tt.reason, tt.nextID)
 		}

@@ -1,0 +1,163 @@
+package logsearch
+
+import (
+	"bytes"
+	"fmt"
+
+	"github.com/mxshield/mxshield/agent/logs/reread"
+	"github.com/mxshield/mxshield/agent/parse/maillog"
+)
+
+// This file finds the sender's messages in one block of a log. A rejection is a match at once. An accepted message
+// becomes one after the last line, when its fate is known.
+
+// searchLines adds the sender's messages in a block to the result.
+func (s *search) searchLines(b *reread.Block) {
+	// Blocks come newest first, so the state from the previous block is of no use.
+	s.parser = maillog.New(maillog.Options{MaxPending: maxPendingSessions, Recipients: true})
+	f := newFollower(s.parser)
+
+	// The preceding lines only rebuild the state of open sessions and messages.
+	for line, ref := range b.PrecedingLines() {
+		s.readLine(f, logLine{line, ref}, b.InputID)
+	}
+	earlier := len(f.accepted)
+
+	for line, ref := range b.Lines() {
+		if rejection := s.readLine(f, logLine{line, ref}, b.InputID); rejection != nil {
+			s.addMatch(*rejection)
+		}
+	}
+
+	f.linkResubmissions()
+	for _, m := range f.accepted[earlier:] {
+		s.addAccepted(f, m, b.InputID)
+	}
+}
+
+// readLine passes a line to the follower. It returns the match if the line shows that the sender was rejected.
+func (s *search) readLine(f *follower, line logLine, log string) *Match {
+	progress := s.parser.Progress(line.text, line.ref)
+	m := f.observe(&progress, line)
+
+	// The event adds what needs earlier lines, such as the client of a session, and the kind of a rejection.
+	e := &s.event
+	if !s.parser.Parse(line.text, line.ref, e) {
+		*e = maillog.Event{Kind: maillog.Other, Source: progress.Client}
+	}
+
+	hasClient := e.IsAcceptance() || progress.IsAccepted && e.Kind == maillog.Recipient
+	if hasClient {
+		if m == nil { // a filter's reply need not have a queue ID
+			m = &message{sender: progress.Sender, hasEnded: true}
+		}
+		if !m.client.IsValid() || m.client.IsLoopback() {
+			m.client = e.Source
+			m.isSubmission = m.isSubmission || e.Submission || e.Kind == maillog.AuthSuccess
+		}
+		f.accept(m, line)
+		return nil
+	}
+
+	switch {
+	case progress.Action == maillog.ActionReject, progress.Action == maillog.NoAction && e.IsMailRejection():
+		delete(f.earlyHolds, e.Source) // a later restriction has rejected the recipient
+		rejection := rejectionOf(f, &progress, e, line, log)
+		if progress.SenderFollows && m != nil {
+			m.rejection = new(rejection)
+			m.rejection.Line = string(line.text)
+		}
+		return s.matchRejection(rejection, &progress, line.text)
+
+	case m != nil && m.rejection != nil && progress.Sender != nil && !progress.IsAccepted:
+		rejection := *m.rejection
+		rejection.Source = progress.Client
+		rejection.isSubmission = progress.IsSubmission
+		return s.matchRejection(rejection, &progress, fmt.Appendf(nil, "%s; from=<%s>", rejection.Line, progress.Sender))
+	}
+	return nil
+}
+
+// rejectionOf returns the match for a line that rejects mail. It lacks the text of the line.
+func rejectionOf(f *follower, progress *maillog.Progress, e *maillog.Event, line logLine, log string) Match {
+	m := Match{
+		Time:         e.Time,
+		Source:       e.Source,
+		Kind:         e.Kind,
+		DNSBLFailed:  e.DNSBLFailed,
+		Log:          log,
+		IsTemporary:  e.Temporary || progress.IsTemporary,
+		Failure:      progress.Failure,
+		Reason:       string(progress.Reason),
+		isSubmission: e.Submission,
+	}
+	if m.Time.IsZero() {
+		m.Time = f.timeOf(line)
+	}
+	return m
+}
+
+// matchRejection completes the match for a rejection of the sender. It returns nil for any other rejection.
+func (s *search) matchRejection(m Match, progress *maillog.Progress, line []byte) *Match {
+	matches, otherMailbox := s.matchesSender(m.Source, progress.Sender)
+	switch {
+	case s.query.Recipient != "":
+		matches = s.matchesReply(line)
+	case matches:
+		m.isOtherMailbox = otherMailbox
+	case progress.IsAtConnect || progress.OmitsSender:
+		matches = s.isServer(m.Source)
+		m.IsAtConnect = progress.IsAtConnect
+		m.OmitsSender = progress.OmitsSender
+		m.isOtherMailbox = true
+	}
+
+	if progress.IsLocal {
+		m.Source = localSource
+		m.isLocal = true
+	}
+	if !matches || !m.Source.IsValid() || m.Time.IsZero() {
+		return nil
+	}
+	m.Line = string(line)
+	return new(m)
+}
+
+// addAccepted adds an accepted message to the result, if it is from the sender and is not a copy.
+func (s *search) addAccepted(f *follower, m *message, log string) {
+	matches, otherMailbox := s.matchesSender(m.client, m.sender)
+	if !matches || !m.hasOrigin() || m.isRequeued {
+		return
+	}
+
+	// A copy with another sender, such as that of a mailing list, is that sender's mail.
+	if original := m.original; original != nil {
+		originalMatches, isOriginalOther := s.matchesSender(original.client, original.sender)
+		if originalMatches && (otherMailbox || !isOriginalOther) || bytes.EqualFold(original.sender, m.sender) {
+			return
+		}
+	}
+
+	accepted := Match{
+		Time:           f.timeOf(m.arrival),
+		Source:         m.client,
+		Kind:           maillog.Delivered,
+		Line:           string(m.arrival.text),
+		Log:            log,
+		isSubmission:   m.isSubmission,
+		isLocal:        !m.client.IsValid(),
+		isOtherMailbox: otherMailbox,
+	}
+	if accepted.Time.IsZero() {
+		return
+	}
+	if accepted.isLocal {
+		accepted.Source = localSource
+	}
+
+	fate := m.fate()
+	if fate.isOpen {
+		accepted.open = s.newOpenMessage(accepted, m)
+	}
+	s.addWithFate(accepted, fate)
+}

@@ -1,0 +1,78 @@
+package diagnose
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/logs/logsearch"
+	"github.com/mxshield/mxshield/agent/logs/stream"
+	"github.com/mxshield/mxshield/agent/logs/tail"
+)
+
+// askWithLog returns the answer about joe@firm.example on a host whose log has the lines, which lack a syslog header.
+func askWithLog(t *testing.T, lines string) control.Answer {
+	var log strings.Builder
+	for line := range strings.Lines(lines) {
+		log.WriteString(now.Add(-time.Hour).Format(time.RFC3339) + " mx1 " + line)
+	}
+	path := filepath.Join(t.TempDir(), "mail.log")
+	if err := os.WriteFile(path, []byte(log.String()), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	s := newTestService(t, logsearch.Result{})
+	s.Resolver = zoneResolver{"firm.example.TXT": {&dns.TXT{Txt: []string{"v=spf1 ip4:198.51.100.70 -all"}}}}
+	s.SearchLogs = func(ctx context.Context, q logsearch.Query) logsearch.Result {
+		return logsearch.Search(ctx, []stream.Input{tail.NewFile(path, tail.FileOptions{})}, q)
+	}
+	return s.Diagnose(t.Context(), "joe@firm.example")
+}
+
+func TestAnswerStatesWhatTheLinesShow(t *testing.T) {
+	const (
+		active   = "postfix/qmgr[9]: 4A1B2C: from=<joe@firm.example>, size=900, nrcpt=1 (queue active)\n"
+		received = "postfix/smtpd[7]: 4A1B2C: client=host.example[198.51.100.70]\n" + active
+		result   = "postfix/lmtp[10]: 4A1B2C: " + postfixLMTP
+		deferred = received + result + "dsn=4.4.1, status=deferred (Connection refused)\n"
+	)
+	for _, tt := range []struct {
+		lines    string
+		result   control.AskResult
+		isQueued bool
+		words    string
+	}{
+		{deferred, control.ResultFree, true, `still has it in the queue: "Connection refused".`},
+		{deferred + result + "dsn=2.0.0, status=sent (250 Saved)\n", control.ResultFree, false, "for delivery"},
+		{deferred + "postfix/postsuper[5]: 4A1B2C: removed\n", control.ResultRefused, false, "deleted it from the queue"},
+		{
+			"postfix/pickup[6]: 4A1B2C: uid=33 from=<joe@firm.example>\n" + active + "postfix/lmtp[10]: 4A1B2C: " + postfixFull,
+			control.ResultRefused, false, "bounced it for a recipient: the mailbox is full",
+		},
+		{
+			"exim[3]: refused connection from [198.51.100.70] (host_reject_connection)\n",
+			control.ResultRefused, false, `"host_reject_connection". Such a rejection affects all mail`,
+		},
+		{
+			"smtpd[3]: 1a2b3c4d5e6f7a8b smtp connected address=198.51.100.70 host=host.example\n" +
+				`smtpd[3]: 1a2b3c4d5e6f7a8b smtp failed-command command="RCPT TO:<a@ours.example>" result="550 No"` + "\n",
+			control.ResultUnclear, false, "rejected a message from its server 198.51.100.70",
+		},
+		{"othermta[3]: accepted a message\n", control.ResultUnclear, false, "cannot be searched"},
+		{"postfix/qmgr[9]: 4A1B2C: removed\n", control.ResultFree, false, "no mail from it"},
+	} {
+		answer := askWithLog(t, tt.lines)
+
+		isQueued := answer.Passed != nil && answer.Passed.Queued
+		if answer.Result != tt.result || isQueued != tt.isQueued || !strings.Contains(answer.Words, tt.words) {
+			t.Errorf("%sgot %s, queued: %t, %q\nwant %s, queued: %t, and %q",
+				tt.lines, answer.Result, isQueued, answer.Words, tt.result, tt.isQueued, tt.words)
+		}
+	}
+}
