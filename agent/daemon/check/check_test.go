@@ -43,8 +43,41 @@ func TestMailJailsParsesFail2banStatus(t *testing.T) {
 	const status = "Status\n|- Number of jail:\t10\n`- Jail list:\tdovecot, openwebmail, postfix-sasl, postfixadmin, " +
 		"recidive, snappymail-log, squirrelmail, sshd, sshd-recidive, zimbra-webmail\n"
 	want := []string{"dovecot", "postfix-sasl"}
-	if got := mailJails(status); !slices.Equal(got, want) {
+	client := func(...string) string { return status } // it names no ports
+	if got := mailJails(client, nil); !slices.Equal(got, want) {
 		t.Errorf("mailJails = %q, want %q", got, want)
+	}
+}
+
+func TestPortsOfJailOutweighItsName(t *testing.T) {
+	for _, tt := range []struct {
+		jail, ports string
+		want        bool
+	}{
+		{"mail-ui", "http, https", false},
+		{"wordpress-spam", "80,443", false},
+		{"relay", "smtp,465,submission,imap,imaps,pop3,pop3s", true},
+		{"relay", "2525", true},
+		{"dovecot", "80,443,25,993", true},
+		{"roundcube", "80,443,25,993", false},
+		{"postfix", "0:65535", true},
+		{"recidive", "0:65535", false},
+	} {
+		// These are the answers of fail2ban 1.0.2. The first action has no port.
+		answers := map[string]string{
+			"status":           "Status\n|- Number of jail:\t1\n`- Jail list:\tJAIL\n",
+			"get JAIL actions": "The jail JAIL has the following actions:\nsendmail-whois, iptables-multiport\n",
+
+			"get JAIL action iptables-multiport port": tt.ports + "\n",
+		}
+		client := func(args ...string) string {
+			query := strings.Replace(strings.Join(args, " "), tt.jail, "JAIL", 1)
+			return strings.ReplaceAll(answers[query], "JAIL", tt.jail)
+		}
+
+		if got := len(mailJails(client, []uint16{2525})) > 0; got != tt.want {
+			t.Errorf("%s with the ports %s is a mail jail: %t, want %t", tt.jail, tt.ports, got, tt.want)
+		}
 	}
 }
 

@@ -63,7 +63,7 @@ func (c *checker) checkInputs(ctx context.Context) {
 	}
 	c.checkContent(ctx, opened)
 
-	for _, log := range found.Skipped {
+	for _, log := range found.SkippedBeside(configuredIDs) {
 		c.printLine(sameSection, "not read: %s: %s", log.Name, log.Reason)
 	}
 	c.printNotes(found.Warnings...)
