@@ -29,6 +29,15 @@ func checkCounts(t *rapid.T, tab *Table, got Counts, now time.Time) {
 		t.Fatalf("Counts.Causes = %v, want %v as in List", got.Causes, causes)
 	}
 
+	// Count the prefixes of those blocks.
+	prefixes := map[netip.Prefix]bool{}
+	for _, e := range active {
+		prefixes[e.Prefix] = true
+	}
+	if want := len(active) - len(prefixes); got.Duplicates != want {
+		t.Fatalf("Counts.Duplicates = %d, want %d as in List", got.Duplicates, want)
+	}
+
 	// Count all entries by origin.
 	origins := map[string]Families{}
 	all, _ := tab.List(Query{All: true, Kinds: []Kind{Block, Allow, Clear, Disallow}}, now)
@@ -44,6 +53,17 @@ func checkCounts(t *rapid.T, tab *Table, got Counts, now time.Time) {
 	if len(origins) > 0 {
 		t.Fatalf("Counts.Origins lacks %v, want all nodes that List returns", origins)
 	}
+}
+
+func TestClientWithTwoBlocksCountsOnce(t *testing.T) {
+	tab, _ := newTable(t)
+	mustApply(t, tab, autoBlock("203.0.113.7", Dictionary, time.Hour, t0), t0)
+	mustApply(t, tab, manualBlock("203.0.113.7", forever), t0.Add(time.Second))
+
+	counts := tab.Count(t0.Add(time.Second))
+	wantEqual(t, "Counts.Blocks", counts.Blocks, 2)
+	wantEqual(t, "Counts.Blocked", counts.Blocked(), 1)
+	wantEqual(t, "Counts.Blocked after the automatic block", tab.Count(t0.Add(2*time.Hour)).Blocked(), 1)
 }
 
 // TestOriginCountsAreBounded covers a holder of the cluster key that uses many different origin names.

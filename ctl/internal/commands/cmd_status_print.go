@@ -134,9 +134,9 @@ func (p *statusPrinter) printFilter() {
 // settings that determine when a client is blocked.
 func (p *statusPrinter) printBlocks() {
 	s := p.status
-	total := fmt.Sprintf("%d active", s.Blocks.Blocks)
+	total := fmt.Sprintf("%d active", s.Blocks.Blocked())
 	if passReason(s) != "" {
-		total = fmt.Sprintf("%d would be active", s.Blocks.Blocks)
+		total = fmt.Sprintf("%d would be active", s.Blocks.Blocked())
 	}
 
 	var details phrases
