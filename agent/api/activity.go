@@ -117,7 +117,7 @@ func blockedKnownClients(
 ) map[netip.Prefix][]knownClient {
 	found := map[netip.Prefix][]knownClient{}
 	add := func(blocked netip.Prefix, client netip.Addr, by *block.Entry) {
-		if clients.Activity(client, now).IsKnown() {
+		if clients.NeedsReview(client, now) {
 			found[blocked] = append(found[blocked], newKnownClient(cfg, client, by))
 		}
 	}

@@ -162,8 +162,12 @@ func (d *Driver) step(clock *engine.Clock, in engine.Input, effects *engine.Effe
 		}
 	}
 
+	if client := effects.ExemptClient; client.IsValid() {
+		single := netip.PrefixFrom(client, client.BitLen())
+		d.opts.Registry.CountUse(single, d.opts.Scoring.Block.SourceOf(client), clock.Now)
+	}
 	for _, entry := range effects.PeerBlocks {
-		d.opts.Registry.CountUse(entry.Prefix, clock.Now) // an allowlist entry may override the block
+		d.opts.Registry.CountOverrides(entry.Prefix, clock.Now)
 	}
 	for _, entry := range effects.PeerSelfServiceLifts {
 		d.notify(func(o Observer) { o.OnPeerSelfServiceLift(entry) })
@@ -235,7 +239,8 @@ func (d *Driver) recordExemption(decision *engine.Decision, now time.Time) {
 		reasonPrefix = "allowlisted by "
 		d.opts.Registry.CountUseOfEntry(decision.Reason, verdict.Prefix, now)
 	case engine.GateNever: // a never-block rule
-		d.opts.Registry.CountUse(verdict.Prefix, now)
+		single := netip.PrefixFrom(decision.Client, decision.Client.BitLen())
+		d.opts.Registry.CountUse(single, verdict.Prefix, now)
 	}
 
 	if !d.opts.Warnings.ShouldLog("source exempt "+verdict.Prefix.String(), time.Hour, now) {

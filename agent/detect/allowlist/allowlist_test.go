@@ -358,7 +358,8 @@ func TestRegistryCountsEachSourceOncePerHour(t *testing.T) {
 		{"45.9.21.1/32", time.Minute, 2}, // not on the allowlist
 		{"45.9.20.1/32", 2 * time.Hour, 3},
 	} {
-		registry.CountUse(netip.MustParsePrefix(tt.source), now.Add(tt.after))
+		source := netip.MustParsePrefix(tt.source)
+		registry.CountUse(source, source, now.Add(tt.after))
 		if got := registry.UsageCounts(f.table.Never())["45.9.20.0/24"]; got != tt.want {
 			t.Errorf("%s after %v: %d uses, want %d", tt.source, tt.after, got, tt.want)
 		}

@@ -163,23 +163,33 @@ func (r *Registry) markAllDirty() error {
 	return nil
 }
 
-// CountUse increments the usage count of the allowlist entry that covers p, after the entry has prevented or overridden
-// a block. Each source counts at most once an hour.
-func (r *Registry) CountUse(p netip.Prefix, now time.Time) {
-	d := r.table.Decide(p, now)
+// CountUse increments the usage count of the allowlist entry that covers client, after the entry has prevented or
+// overridden a block of source. The entry may be narrower than the source, such as one address of an IPv6 /64. Each
+// source counts at most once an hour for an entry.
+func (r *Registry) CountUse(client, source netip.Prefix, now time.Time) {
+	d := r.table.Decide(client, now)
 	switch {
 	case d.Rule == block.RuleManualAllow:
-		r.CountUseOfEntry(d.By.Prefix.String(), p, now)
+		r.CountUseOfEntry(d.By.Prefix.String(), source, now)
 	case d.Rule == block.RuleConfig:
-		r.CountUseOfEntry(d.Never.Prefix.String(), p, now)
+		r.CountUseOfEntry(d.Never.Prefix.String(), source, now)
 	case d.Rule == block.RuleSender && config.IsDNSAllow(d.Never.Rule):
-		r.CountUseOfEntry(d.Never.Rule, p, now)
+		r.CountUseOfEntry(d.Never.Rule, source, now)
+	}
+}
+
+// CountOverrides counts a use of each allowlist entry that overrides a peer's block of source, wholly or in part.
+func (r *Registry) CountOverrides(source netip.Prefix, now time.Time) {
+	r.CountUse(source, source, now)
+	for _, allowed := range r.table.AllowedInside(source, now) {
+		r.CountUse(allowed, source, now)
 	}
 }
 
 // CountUseOfEntry is like CountUse, for the entry with the given name.
-func (r *Registry) CountUseOfEntry(name string, p netip.Prefix, now time.Time) {
-	isFirstUseThisHour := r.warnings.ShouldLog("source allowed "+p.String(), time.Hour, now) // only a rate limit
+func (r *Registry) CountUseOfEntry(name string, source netip.Prefix, now time.Time) {
+	key := "source allowed " + source.String() + " " + name
+	isFirstUseThisHour := r.warnings.ShouldLog(key, time.Hour, now) // only a rate limit
 	if isFirstUseThisHour {
 		r.Edit(name, func(m *Metadata) {
 			m.Used++

@@ -114,6 +114,8 @@ type Effects struct {
 	// ShareKnownSender and ShareUsers ask to tell the peers that the event's client has become a known sender, and that
 	// a user has logged in from it.
 	ShareKnownSender, ShareUsers bool
+	// ExemptClient is an IPv6 address that would have been blocked, if it were not exempt within its source.
+	ExemptClient netip.Addr
 	// AwaitsPeers reports that a verdict has been deferred; see Engine.DueVerdicts.
 	AwaitsPeers bool
 	// ExemptionsChanged reports that Engine.Exemptions has a new result.

@@ -155,6 +155,9 @@ func (e *Engine) scoreAndAct(event *maillog.Event, now time.Time) score.Observat
 	if result.HasVerdict && !e.at.IsStale(event.Time) {
 		e.decideScored(verdict, event.Source)
 	}
+	if result.IsBlockPrevented && !e.at.IsStale(event.Time) {
+		e.out.ExemptClient = event.Source
+	}
 	if event.Login != nil {
 		e.observeLogin(event, result.Login) // blocks the clients that attack one account together
 	}

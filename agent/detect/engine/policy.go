@@ -39,8 +39,8 @@ type Decision struct {
 	Gate    *Gate        // check that exempted the client; nil if the client was blocked
 	Reason  string       // why Gate exempted the client
 	Result  block.Result // the new block, if Gate is nil
-	// MayBeLegitimate reports that the blocked client is a known client, or exceeds its allowance with accepted
-	// mail. The operator is then alerted, and no abuse report is sent.
+	// MayBeLegitimate reports that the blocked client is known, has had mail accepted in a trial, or exceeds its
+	// allowance with accepted mail. The operator is then alerted, and no abuse report is sent.
 	MayBeLegitimate bool
 }
 
@@ -121,11 +121,12 @@ func (e *Engine) decide(v *score.Verdict, client netip.Addr, mayWait bool) {
 		e.recordFirewall(&result.Entry)
 	}
 	exceedsWithMail := v.Evidence.ExceedsAllowance && e.standing(client).HasDelivered()
+	needsReview := v.Prefix == v.Source && e.opts.History.NeedsReview(client, e.at.Now)
 	e.out.Decisions = append(e.out.Decisions, Decision{
 		Verdict:         *v,
 		Client:          client,
 		Result:          result,
-		MayBeLegitimate: exceedsWithMail || v.Prefix == v.Source && e.activity(client).IsKnown(),
+		MayBeLegitimate: exceedsWithMail || needsReview,
 	})
 }
 

@@ -14,7 +14,7 @@ import (
 // three are the kinds of known client in the manual, and the second and third imply the first.
 //
 //	Test                  Evidence                          Used for
-//	IsKnown               any, in the last 30 days          repeats, storms, stalls, DNSBL blocks, trials, abuse reports
+//	IsKnown               any, in the last 30 days          repeats, storms, stalls, DNSBL blocks, trials
 //	IsKnownSender         mail on two days, reply or login  floods, complaints
 //	HasAcceptedMail       credit that is not used up        pre-accept lookup, feeds, spamtraps, suspending a DNSBL
 //	IsLocallyKnownSender  IsKnownSender without the peers   sessions in a flood
@@ -23,6 +23,7 @@ import (
 //	HasDelivered          one message in the last months    daily trials
 //	known.IsEstablished   earlier mail, reply or login      the size of the allowance
 //	HadLoginBefore        a login in the last 30 days       trials after brute force, proxies
+//	NeedsReview           IsKnown, or mail in a trial       list --known, the alert about a block, abuse reports
 //	MailVolume            credit, and few points            suspending a peer
 //
 // The scorer has finer ones in score/trust.go:
@@ -70,6 +71,18 @@ func (h *History) Activity(a netip.Addr, now time.Time) Activity {
 func (h *History) activity(a netip.Addr, credit score.Credit, trustedNow time.Time) Activity {
 	reasons, mail, login := h.Senders.LookupActivity(a, trustedNow)
 	return Activity{Reasons: reasons, LastMail: mail, LastLogin: login, credit: credit, now: trustedNow}
+}
+
+// NeedsReview reports whether the operator should check a block of the client with address a. That is so if the client
+// is known, or has had mail accepted in a trial, which earns it nothing else.
+func (h *History) NeedsReview(a netip.Addr, now time.Time) bool {
+	if h.Activity(a, now).IsKnown() {
+		return true
+	}
+
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.scorer.HasRecentMessages(a, now)
 }
 
 // activityPeriod is how long accepted mail or a login makes a client known: 30 days, and the day on which they start.

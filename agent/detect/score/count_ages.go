@@ -22,11 +22,14 @@ var (
 // renew records that a count has just been raised.
 func (r *sourceRecord) renew(c countAge) { r.countAges &^= c.highest << c.shift }
 
+// age returns the number of intervals that have begun since a count was last raised.
+func (r *sourceRecord) age(c countAge) uint8 { return r.countAges >> c.shift & c.highest }
+
 // advance brings an age from the record's last update to a later time, and reports whether its count has expired.
 func (r *sourceRecord) advance(c countAge, at uint32) (hasExpired bool) {
 	highest := uint32(c.highest)
 	interval := countRetentionSeconds / (highest + 1)
-	before := uint32(r.countAges>>c.shift) & highest
+	before := uint32(r.age(c))
 	age := before + at/interval - r.updatedAt/interval
 
 	r.renew(c)

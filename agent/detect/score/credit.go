@@ -111,6 +111,14 @@ func (s *Scorer) observeRecipient(k sourceKey, e *maillog.Event, t timing) Recip
 	return 0
 }
 
+// HasRecentMessages reports whether the source that contains the address a has had a message accepted in about the
+// last month. Unlike Credit, it includes the messages in trials.
+func (s *Scorer) HasRecentMessages(a netip.Addr, now time.Time) bool {
+	const maxAge = 2 // in intervals of 11 days
+	_, r, _, _ := s.decayedCopy(a, now)
+	return r.messageCount > 0 && r.age(inboundMailAge) <= maxAge
+}
+
 // CountMessage updates the message count of a source for mail that earns no credit. An accepted message raises the
 // count, and one that is rejected or discarded afterwards lowers it again.
 func (s *Scorer) CountMessage(e *maillog.Event) {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/config/rules"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
@@ -49,6 +50,38 @@ func (s *Scorer) hasPointsOfNeighbor(src offenderState) bool {
 func (s *Scorer) isExemptIndividually(k sourceKey, a netip.Addr, now time.Time) bool {
 	hasNeighbors := s.keys.isMultiAddress(k) && !a.IsLoopback()
 	return hasNeighbors && s.isExempt(netip.PrefixFrom(a, 128), now) && !s.isExempt(s.keys.prefix(k), now)
+}
+
+// An exemptTally holds the points of an individually exempt address, which are no part of the score of its source.
+type exemptTally struct {
+	points    float64
+	updatedAt uint32
+}
+
+// maxExemptTallies limits the number of addresses with an exemptTally.
+const maxExemptTallies = 1024
+
+// tallyExemptOffence adds an offence of an individually exempt address to its tally. It reports whether the address has
+// reached the block threshold, and then starts again. It uses only the basic rule for each kind of offence, and gives
+// no credit, because the result only shows the operator that an allowlist entry is in use.
+func (s *Scorer) tallyExemptOffence(e *maillog.Event, t timing) bool {
+	tally := s.exemptTallies.Touch(e.Source, maxExemptTallies)
+	if t.at > tally.updatedAt {
+		tally.points *= s.rules.penaltyDecay.factor(t.at - tally.updatedAt)
+		tally.updatedAt = t.at
+	}
+
+	points := s.cfg.Weights[e.Kind]
+	if rule := rules.ForKind[e.Kind]; rule != rules.None {
+		points = s.rules.penalty(rule, 1)
+	}
+	tally.points += points * float64(eventCount(e))
+
+	if !s.rules.reachesThreshold(tally.points) {
+		return false
+	}
+	s.exemptTallies.Delete(e.Source)
+	return true
 }
 
 // isBlocked reports whether the address a of source k is blocked. It may be blocked or unblocked alone.

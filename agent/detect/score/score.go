@@ -59,6 +59,7 @@ type Scorer struct {
 	complaints map[sourceKey]complaintRecord // complaints from local users within the last day
 
 	pendingCredit recent.LRU[sourceKey, owedCredit]
+	exemptTallies recent.LRU[netip.Addr, exemptTally]
 
 	lastEventAt uint32 // time of the last log event
 	installedAt uint32 // install time in Unix seconds; if 0, the installation never counts as new
@@ -96,6 +97,9 @@ type Observation struct {
 	Login         LoginClass
 	Recipient     RecipientClass
 
+	// IsBlockPrevented reports that an IPv6 address has reached the block threshold, but is exempt while the rest of
+	// its source is not. There is no verdict, because its offences are not scored.
+	IsBlockPrevented bool
 	// IsFirstOfDay reports that the event is its source's first accepted message or first login of the day, or a login
 	// under a name that is new for the source. Callers that count a source's active days can skip the others.
 	IsFirstOfDay bool
@@ -158,7 +162,9 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) (resul
 	switch {
 	case !s.rules.offences[e.Kind]:
 		s.sources.countUnscoredEvent(k, e)
-	case !s.isExemptIndividually(k, e.Source, now):
+	case s.isExemptIndividually(k, e.Source, now):
+		result.IsBlockPrevented = s.tallyExemptOffence(e, t)
+	default:
 		result = s.observeOffence(k, e, t, v)
 	}
 
