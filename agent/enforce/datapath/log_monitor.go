@@ -26,8 +26,8 @@ const unseenLoginsWarning = "blocks close the IMAP/POP3 ports, but no log shows 
 	"add the IMAP/POP3 server's log to `logs` in the config (an unsupported server needs a format file), " +
 	"or set `ports.mailbox` to `off` and list only SMTP ports in `ports`"
 
-// A logMonitor detects that the logs have stopped, or do not include that of the IMAP/POP3 server. Only observeLines and
-// observeEvent are safe for concurrent use.
+// A logMonitor detects that the logs have stopped, or do not include that of the IMAP/POP3 server. Only observeLines
+// and observeEvent are safe for concurrent use.
 type logMonitor struct {
 	opts  *Options
 	ports *Ports

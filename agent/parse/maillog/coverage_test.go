@@ -37,7 +37,7 @@ func TestLinesWithoutEventProveTheirLog(t *testing.T) {
 		{line: "MailScanner[7]: New Batch: Scanning 1 messages, 900 bytes", want: CoversMail},
 		{line: "maddy[7]: queue: delivered\t{}", want: smtp | OmitsMailboxes},
 		{line: `mox[7]: l=info m="delivered from queue" pkg=queue`, want: smtp | mailboxes},
-		{log: stalwart, line: "2026-03-02T10:00:00Z INFO Housekeeper task run (housekeeper.run)", want: smtp | mailboxes},
+		{log: stalwart, line: "2026-03-02T10:00:00Z INFO Task run (housekeeper.run)", want: smtp | mailboxes},
 
 		// These lines do not show that the right log is read.
 		{line: "systemd[1]: Started session-1.scope - Session 1 of User root."},
