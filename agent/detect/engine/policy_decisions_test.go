@@ -90,7 +90,7 @@ func TestWhichBlockedClientsMayBeLegitimate(t *testing.T) {
 	}{
 		"no mail":                               {start: newFixture},
 		"mail":                                  {start: withMail, want: true},
-		"mail in a trial":                       {start: withMailInTrial},
+		"mail in a trial":                       {start: withMailInTrial, want: true},
 		"no mail, beyond the allowance":         {start: newFixture, exceedsAllowance: true},
 		"mail in a trial, beyond the allowance": {start: withMailInTrial, exceedsAllowance: true, want: true},
 	} {
