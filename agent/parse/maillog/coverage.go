@@ -35,7 +35,7 @@ func (p *Parser) coverageOf(h *header, mta MTA, isEvent bool) Coverage {
 		return postfixCoverage(h)
 	case Exim:
 		// A line with Exim's kind of timestamp and no tag may be from any program, such as dpkg.
-		if h.ownLogOf == Exim && !isEvent && !isEximMessage(h.msg) {
+		if h.ownLogOf == Exim && !isEvent && !p.exim.isOwnMessage(h.msg) {
 			return 0
 		}
 	case Dovecot:
@@ -73,9 +73,9 @@ var eximRoutinePrefixes = []string{
 	"no host name found ", "no IP address found ", "TLS error on connection ", "Warning: No server certificate ",
 }
 
-// isEximMessage reports whether the start of a message identifies it as Exim's.
-func isEximMessage(msg []byte) bool {
-	return classifyEximStart(msg) != eximStartOther || hasAnyPrefix(msg, eximRoutinePrefixes...)
+// isOwnMessage reports whether the start of the message that has just been parsed identifies it as Exim's.
+func (p *eximParser) isOwnMessage(msg []byte) bool {
+	return p.start != eximStartOther || hasAnyPrefix(msg, eximRoutinePrefixes...)
 }
 
 // coverageOf returns what the line proves that has just been matched against the patterns in h.
