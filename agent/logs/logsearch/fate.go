@@ -21,8 +21,9 @@ const (
 	maxResubmissionDelay = 2 * time.Minute
 )
 
-// linkResubmissions finds the copies that a program has submitted with the Message-ID of another message. A filter keeps
-// the recipient, and its copy decides the fate of the original. A forwarded copy has another recipient, and does not.
+// linkResubmissions finds the copies that a program has submitted with the Message-ID of another message. A filter
+// keeps the recipient, and its copy decides the fate of the original. A forwarded copy has another recipient, and does
+// not.
 func (f *follower) linkResubmissions() {
 	for _, m := range f.accepted {
 		previous := m.sameID

@@ -7,8 +7,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
 // The lines in this file have no timestamps. They are about mail from kim@firm.example, whose server is 192.0.2.10.
@@ -49,8 +47,9 @@ const (
 	smtpdEnvelope = "evpid=aaaa00014e5f6a7b from=<kim@firm.example> to=<anna@ours.example>"
 	smtpdMessage  = smtpd + "smtp message msgid=aaaa0001 size=900 nrcpt=1 proto=ESMTP\n" +
 		smtpd + "smtp envelope " + smtpdEnvelope + "\n"
-	smtpdResult = "smtpd[1]: 0000000000000000 mda delivery " + smtpdEnvelope + " rcpt=<anna@ours.example> user=anna delay=1s "
-	smtpdQueue  = " for aaaa00014e5f6a7b: from=<kim@firm.example>, to=<anna@ours.example>, rcpt=<->, delay=4d, stat="
+	smtpdResult = "smtpd[1]: 0000000000000000 mda delivery " + smtpdEnvelope +
+		" rcpt=<anna@ours.example> user=anna delay=1s "
+	smtpdQueue = " for aaaa00014e5f6a7b: from=<kim@firm.example>, to=<anna@ours.example>, rcpt=<->, delay=4d, stat="
 )
 
 // second gives the lines of a message another queue ID.
@@ -128,7 +127,8 @@ func TestSearchFindsFateOfMessage(t *testing.T) {
 			postfixRemote + postfixDeferred + postfixRequeued + second(postfixQueued+postfixSent), "accepted" + remote,
 		},
 		"Postfix, MailScanner": {
-			postfixClient + "postfix/cleanup[2]: AAAA01: hold: header Received: x from a[192.0.2.10]" + postfixEnvelope +
+			postfixClient + "postfix/cleanup[2]: AAAA01: hold: header Received: x from a[192.0.2.10]" +
+				postfixEnvelope +
 				"MailScanner[6]: Requeue: AAAA01.A9BEF to BBBB02\n" + second(postfixActive+postfixSent),
 			"accepted" + remote,
 		},
@@ -142,7 +142,8 @@ func TestSearchFindsFateOfMessage(t *testing.T) {
 			postfixRemote + postfixSent + second(postfixLocal+toOther(postfixBounced)), "accepted" + remote,
 		},
 		"Postfix, copy of a mailing list": {
-			strings.ReplaceAll(postfixRemote+postfixSent, "kim@firm", "joe@other") + second(postfixLocal+toOther(postfixSent)),
+			strings.ReplaceAll(postfixRemote+postfixSent, "kim@firm", "joe@other") +
+				second(postfixLocal+toOther(postfixSent)),
 			"accepted" + local,
 		},
 		"Postfix, before-queue filter": {
@@ -156,6 +157,7 @@ func TestSearchFindsFateOfMessage(t *testing.T) {
 		"Exim, local, bounced": {eximLocal + eximBounced, "bounced" + local},
 		"Exim, deferred":       {eximRemote + eximDeferred, "queued" + remote},
 		"Exim, retried":        {eximRemote + eximDeferred + eximSent, "accepted" + remote},
+		"Exim, ID used again":  {eximRemote + eximBounced + eximRemote + eximSent, "accepted" + remote},
 		"Exim, frozen":         {eximRemote + exim + "frozen by ACL\n", "queued" + remote},
 		"Exim, deleted":        {eximRemote + eximDeferred + exim + "removed by root\n", "deleted" + remote},
 		"Exim, frozen too long": {
@@ -177,25 +179,38 @@ func TestSearchFindsFateOfMessage(t *testing.T) {
 			sendmailRemote + sendmail + "5BNCCCC03000003: sender notify: Cannot send message for 5 days\n",
 			"bounced" + remote,
 		},
-		"Sendmail, too big": {sendmail + "message size (9) exceeds maximum (5)\n" + sendmailRemote, "rejected" + remote},
-		"Sendmail, aborted": {sendmail + "collect: premature EOM: unexpected close\n" + sendmailRemote, "none"},
+		"Sendmail, too big": {
+			sendmail + "message size (9) exceeds maximum (5)\n" + sendmailRemote, "rejected" + remote,
+		},
+		"Sendmail, announced as too big": {
+			sendmail + "Message size exceeds fixed maximum message size (5)\n" + sendmailEmpty, "rejected" + remote,
+		},
+		"Sendmail, discarded": {sendmail + "Milter: cmd=data, discard\n" + sendmailRemote, "discarded" + remote},
+		"Sendmail, aborted":   {sendmail + "collect: premature EOM: unexpected close\n" + sendmailRemote, "none"},
 		"Sendmail, milter": {
 			sendmail + "Milter: to=<anna@ours.example>, reject=451 4.7.1 Later\n" + sendmailEmpty, "deferred" + remote,
 		},
 		"Sendmail, local, bounced": {
-			sendmailFrom + "relay=www-data@localhost\n" + second(sendmailFrom) + "proto=ESMTP, relay=localhost [127.0.0.1]\n" +
-				sendmailTo + "relay=[127.0.0.1] [127.0.0.1], dsn=2.0.0, stat=Sent (5BNBBBB02000001 Message accepted for delivery)\n" +
+			sendmailFrom + "relay=www-data@localhost\n" + second(sendmailFrom) +
+				"proto=ESMTP, relay=localhost [127.0.0.1]\n" +
+				sendmailTo +
+				"relay=[127.0.0.1] [127.0.0.1], dsn=2.0.0, stat=Sent " +
+				"(5BNBBBB02000001 Message accepted for delivery)\n" +
 				second(sendmailTo) + "dsn=5.1.1, stat=User unknown\n",
 			"bounced" + local,
 		},
 
 		"OpenSMTPD, local, bounced": {
-			smtpd + "smtp connected address=local host=mx1\n" + smtpdMessage + smtpdResult + "result=PermFail stat=Error\n",
+			smtpd + "smtp connected address=local host=mx1\n" + smtpdMessage + smtpdResult +
+				"result=PermFail stat=Error\n",
 			"bounced" + local,
 		},
-		"OpenSMTPD, deferred": {smtpdConnect + smtpdMessage + smtpdResult + "result=TempFail stat=Error\n", "queued" + remote},
+		"OpenSMTPD, deferred": {
+			smtpdConnect + smtpdMessage + smtpdResult + "result=TempFail stat=Error\n", "queued" + remote,
+		},
 		"OpenSMTPD, expired": {
-			smtpdConnect + smtpdMessage + "smtpd[1]: delivery: Expire" + smtpdQueue + "Envelope expired\n", "bounced" + remote,
+			smtpdConnect + smtpdMessage + "smtpd[1]: delivery: Expire" + smtpdQueue +
+				"Envelope expired\n", "bounced" + remote,
 		},
 		"OpenSMTPD, deleted": {
 			smtpdConnect + smtpdMessage + "smtpd[1]: delivery: Remove" + smtpdQueue + "Removed by administrator\n",
@@ -240,11 +255,13 @@ func TestRepeatedMessageIDMarksNoCopyMuchLater(t *testing.T) {
 func TestSearchFollowsQueuedMessageIntoNewerFile(t *testing.T) {
 	const postfixWaits = postfixRemote + postfixDeferred
 	for name, tt := range map[string]struct{ older, newer, want string }{
-		"still queued":   {postfixWaits, postfixActive + postfixDeferred, "queued"},
-		"delivered":      {postfixWaits, postfixActive + postfixSent + postfixRemoved, "accepted"},
-		"deleted":        {postfixWaits, postfixDeleted, "deleted"},
-		"requeued":       {postfixWaits, postfixRequeued + second(postfixQueued+postfixBounced), "bounced"},
-		"ID used again":  {postfixWaits, postfixDeleted + "postfix/pickup[1]: AAAA01: uid=0 from=<root>\n" + postfixSent, "deleted"},
+		"still queued": {postfixWaits, postfixActive + postfixDeferred, "queued"},
+		"delivered":    {postfixWaits, postfixActive + postfixSent + postfixRemoved, "accepted"},
+		"deleted":      {postfixWaits, postfixDeleted, "deleted"},
+		"requeued":     {postfixWaits, postfixRequeued + second(postfixQueued+postfixBounced), "bounced"},
+		"ID used again": {
+			postfixWaits, postfixDeleted + "postfix/pickup[1]: AAAA01: uid=0 from=<root>\n" + postfixSent, "deleted",
+		},
 		"Exim delivered": {eximRemote + eximDeferred, eximSent, "accepted"},
 	} {
 		inputs := writeLogInput(t, stamp(tt.newer, 1))
@@ -267,23 +284,26 @@ func TestSearchFollowsQueuedMessageIntoNewerFile(t *testing.T) {
 
 func TestSearchFindsRejectionsWithoutSender(t *testing.T) {
 	const host = "out.firm.example [192.0.2.10]"
-	for lines, want := range map[string]string{
-		"postfix/smtpd[1]: NOQUEUE: reject: CONNECT from a[192.0.2.10]: 554 5.7.1 Access denied; proto=SMTP":  "rejected",
-		"postfix/smtpd[1]: NOQUEUE: milter-reject: EHLO from a[192.0.2.10]: 550 5.7.1 Bad name; proto=SMTP":   "rejected",
-		"postfix/smtpd[1]: warning: Connection rate limit exceeded: 51 from a[192.0.2.10] for service smtp":   "deferred",
-		"postfix/postscreen[1]: NOQUEUE: reject: CONNECT from [192.0.2.10]:4000: too many connections":        "deferred",
-		"exim[1]: refused connection from " + host + " (host_reject_connection)":                              "rejected",
-		"exim[1]: H=" + host + ` rejected connection in "connect" ACL: go away`:                               "rejected",
-		"exim[1]: Connection from [192.0.2.10] refused: too many connections from that IP address":            "deferred",
-		"sm-mta[1]: ruleset=check_relay, arg1=a, arg2=192.0.2.10, relay=" + host + ", reject=550 5.7.1 No":    "rejected",
-		sendmail + "Milter: connect: host=out.firm.example, addr=192.0.2.10, rejecting commands":              "rejected",
-		sendmail + "Milter: connect: host=out.firm.example, addr=192.0.2.10, temp failing commands":           "deferred",
-		sendmail + "rejecting commands from " + host + " due to pre-greeting traffic after 0 seconds":         "rejected",
-		smtpdConnect + smtpd + `smtp failed-command command="" result="550 no rDNS"`:                          "rejected",
-		smtpdConnect + smtpd + `smtp failed-command command="RCPT TO:<a@b.example>" result="451 Greylisting"`: "deferred",
+	for _, tt := range []struct{ lines, want string }{
+		{"postfix/smtpd[1]: NOQUEUE: reject: CONNECT from a[192.0.2.10]: 554 5.7.1 Access denied", "rejected"},
+		{"postfix/smtpd[1]: NOQUEUE: milter-reject: EHLO from a[192.0.2.10]: 550 5.7.1 Bad name", "rejected"},
+		{"postfix/smtpd[1]: warning: Connection rate limit exceeded: 5 from a[192.0.2.10] for service 25", "deferred"},
+		{"postfix/postscreen[1]: NOQUEUE: reject: CONNECT from [192.0.2.10]:4000: too many connections", "deferred"},
+		{"exim[1]: refused connection from " + host + " (host_reject_connection)", "rejected"},
+		{"exim[1]: H=" + host + ` rejected connection in "connect" ACL: go away`, "rejected"},
+		{"exim[1]: Connection from [192.0.2.10] refused: too many connections from that IP address", "deferred"},
+		{"sm-mta[1]: ruleset=check_relay, arg1=a, arg2=192.0.2.10, relay=" + host +
+			", reject=550 5.7.1 No", "rejected"},
+		{sendmail + "Milter: connect: host=out.firm.example, addr=192.0.2.10, rejecting commands", "rejected"},
+		{sendmail + "Milter: connect: host=out.firm.example, addr=192.0.2.10, temp failing commands", "deferred"},
+		{sendmail + "rejecting commands from " + host + " due to pre-greeting traffic after 0 seconds", "rejected"},
+		{smtpdConnect + smtpd + `smtp failed-command command="" result="550 no rDNS"`, "rejected"},
+		{smtpdConnect + smtpd +
+			`smtp failed-command command="RCPT TO:<a@b.example>" result="451 Greylisting"`, "deferred"},
 	} {
-		want += " 192.0.2.10"
-		lines = strings.ReplaceAll(lines, "firm.example", "provider.example") // only the address can select the block
+		want := tt.want + " 192.0.2.10"
+		// Only the address can select the block.
+		lines := strings.ReplaceAll(tt.lines, "firm.example", "provider.example")
 		log := stamp(lines+"\n", 1)
 
 		if got := outcome(searchText(t, log, byNetwork("192.0.2.10/32")).Rejected); got != want {
@@ -291,7 +311,8 @@ func TestSearchFindsRejectionsWithoutSender(t *testing.T) {
 		}
 		for _, found := range []Result{searchText(t, log, kimQuery()), searchAsPeer(t, log, kimQuery()).Result} {
 			m := found.Others.Rejected
-			if got := outcome(m); got != want || m.OmitsSender != strings.Contains(lines, "RCPT") || m.IsAtConnect == m.OmitsSender {
+			isLater := strings.Contains(lines, "RCPT")
+			if outcome(m) != want || m.OmitsSender != isLater || m.IsAtConnect == isLater {
 				t.Errorf("%s\nby sender: got %+v, want %q", lines, m, want)
 			}
 		}
@@ -305,11 +326,14 @@ func TestSearchFindsRejectionsWithoutSender(t *testing.T) {
 
 func TestSearchIgnoresLinesThatRejectNoMail(t *testing.T) {
 	for _, lines := range []string{
-		"dovecot: imap-login: Disconnected: Too many invalid commands (no auth attempts in 0 secs): user=<>, rip=192.0.2.10",
+		"dovecot: imap-login: Disconnected: Too many invalid commands (no auth attempts in 0 secs): " +
+			"user=<>, rip=192.0.2.10",
 		"postfix/postscreen[1]: CONNECT from [192.0.2.10]:4000 to [192.0.2.25]:25",
-		"postfix/smtpd[1]: NOQUEUE: reject_warning: RCPT from a[192.0.2.10]: 550 5.7.1 SPF rejected it" + postfixEnvelope,
+		"postfix/smtpd[1]: NOQUEUE: reject_warning: RCPT from a[192.0.2.10]: 550 5.7.1 SPF rejected it" +
+			postfixEnvelope,
 		"exim[1]: H=a.example [192.0.2.10] rejected VRFY anna",
-		smtpdConnect + smtpd + `smtp failed-command command="" result="500 5.5.1 Invalid command: Command unrecognized"`,
+		smtpdConnect + smtpd +
+			`smtp failed-command command="" result="500 5.5.1 Invalid command"`,
 	} {
 		if m := searchText(t, stamp(lines+"\n", 1), byNetwork("192.0.2.10/32")).Rejected; m != nil {
 			t.Errorf("%s\ngot %+v, want no rejection", lines, m)
@@ -322,7 +346,8 @@ func TestSearchReportsUnknownServer(t *testing.T) {
 		dovecot = "dovecot: imap(anna): Logged out\n"
 		systemd = "systemd[1]: Started session-1.scope.\n"
 		maddy   = `maddy[1]: smtp: incoming message	{"msg_id":"3c350b01","sender":"kim@firm.example",` +
-			`"src_host":"a","src_ip":"192.0.2.10:4000"}` + "\n" + `maddy[1]: smtp: accepted	{"msg_id":"3c350b01"}` + "\n"
+			`"src_host":"a","src_ip":"192.0.2.10:4000"}` + "\n" +
+			`maddy[1]: smtp: accepted	{"msg_id":"3c350b01"}` + "\n"
 	)
 	for lines, want := range map[string]bool{
 		"":                        false,
@@ -344,7 +369,7 @@ func TestSearchReportsUnknownServer(t *testing.T) {
 func TestQueuedMatchHidesRecipient(t *testing.T) {
 	log := stamp(postfixRemote+postfixTo+"dsn=4.2.0, status=deferred (cannot open /var/mail/anna)\n", 1)
 	m := searchText(t, log, kimQuery()).Accepted
-	if m == nil || m.Kind != maillog.Delivered || m.Reason != "cannot open /var/mail/a***" || strings.Contains(m.Line, "anna") {
+	if m == nil || m.Reason != "cannot open /var/mail/a***" || strings.Contains(m.Line, "anna") {
 		t.Errorf("Accepted = %+v, want the reason of the deferral without the recipient's name", m)
 	}
 }

@@ -122,8 +122,11 @@ func (f *follower) observe(progress *maillog.Progress, line logLine) *message {
 func (f *follower) messageOf(progress *maillog.Progress) *message {
 	key := keyOf(progress.QueueID)
 	m := f.byID[key]
-	if m != nil && !progress.IsFirst && !(m.hasEnded && progress.IsAccepted) {
-		return m
+	if m != nil {
+		isAcceptedAgain := progress.IsAccepted && (m.hasEnded || m.arrival.text != nil && !progress.MayRepeat)
+		if !progress.IsFirst && !isAcceptedAgain {
+			return m
+		}
 	}
 
 	if m = f.earlyHolds[progress.Client]; m != nil {
@@ -146,7 +149,7 @@ func (f *follower) accept(m *message, line logLine) {
 
 // recordOrigin records who has sent a message.
 func (f *follower) recordOrigin(m *message, progress *maillog.Progress) {
-	if progress.Client.IsValid() {
+	if progress.Client.IsValid() && m.arrival.text == nil {
 		m.client = progress.Client
 	}
 	m.isSubmission = m.isSubmission || progress.IsSubmission

@@ -37,8 +37,8 @@ func (s *search) newOpenMessage(accepted Match, m *message) *openMessage {
 	}
 }
 
-// followOpenMessages updates the matches whose messages were still in the queue at the end of their block. If it runs out
-// of time, these count as accepted, which is all that is known.
+// followOpenMessages updates the matches whose messages were still in the queue at the end of their block. If it runs
+// out of time, these count as accepted, which is all that is known.
 func (s *search) followOpenMessages(ctx context.Context, inputs []stream.Input) {
 	var open []*openMessage
 	matches := s.result.matches()
@@ -87,7 +87,9 @@ func (r *Result) matches() []Match {
 }
 
 // readMessages returns what all of their lines show about the open messages. It returns nil if it cannot read them all.
-func (s *search) readMessages(ctx context.Context, inputs []stream.Input, open []*openMessage) map[*openMessage]*message {
+func (s *search) readMessages(
+	ctx context.Context, inputs []stream.Input, open []*openMessage,
+) map[*openMessage]*message {
 	ids := map[string]bool{}
 	var position int64
 	var earlyHolds []logLine

@@ -150,7 +150,7 @@ type Result struct {
 	Complete      bool     // the search reached the start of the logs
 	Unsearchable  []string // IDs of the inputs that cannot be searched
 	ReadErrors    []error  // one for each log that could not be read to its end
-	// HasUnknownServer is set if mail may be in lines that the search cannot read, such as those of a format file's server.
+	// HasUnknownServer is set if mail may be in lines that no built-in parser reads; see serverSample.
 	HasUnknownServer bool
 
 	events map[eventKey]Match // the last acceptance and the last rejection of each of the Sources

@@ -73,7 +73,8 @@ func (s *search) readLine(f *follower, line logLine, log string) *Match {
 		rejection := *m.rejection
 		rejection.Source = progress.Client
 		rejection.isSubmission = progress.IsSubmission
-		return s.matchRejection(rejection, &progress, fmt.Appendf(nil, "%s; from=<%s>", rejection.Line, progress.Sender))
+		withSender := fmt.Appendf(nil, "%s; from=<%s>", rejection.Line, progress.Sender)
+		return s.matchRejection(rejection, &progress, withSender)
 	}
 	return nil
 }

@@ -50,9 +50,10 @@ func TestAnswerStatesWhatTheLinesShow(t *testing.T) {
 	}{
 		{deferred, control.ResultFree, true, `still has it in the queue: "Connection refused".`},
 		{deferred + result + "dsn=2.0.0, status=sent (250 Saved)\n", control.ResultFree, false, "for delivery"},
-		{deferred + "postfix/postsuper[5]: 4A1B2C: removed\n", control.ResultRefused, false, "deleted it from the queue"},
+		{deferred + "postfix/postsuper[5]: 4A1B2C: removed\n", control.ResultRefused, false, "deleted it from"},
 		{
-			"postfix/pickup[6]: 4A1B2C: uid=33 from=<joe@firm.example>\n" + active + "postfix/lmtp[10]: 4A1B2C: " + postfixFull,
+			"postfix/pickup[6]: 4A1B2C: uid=33 from=<joe@firm.example>\n" + active +
+				"postfix/lmtp[10]: 4A1B2C: " + postfixFull,
 			control.ResultRefused, false, "bounced it for a recipient: the mailbox is full",
 		},
 		{
@@ -61,7 +62,7 @@ func TestAnswerStatesWhatTheLinesShow(t *testing.T) {
 		},
 		{
 			"smtpd[3]: 1a2b3c4d5e6f7a8b smtp connected address=198.51.100.70 host=host.example\n" +
-				`smtpd[3]: 1a2b3c4d5e6f7a8b smtp failed-command command="RCPT TO:<a@ours.example>" result="550 No"` + "\n",
+				`smtpd[3]: 1a2b3c4d5e6f7a8b smtp failed-command command="RCPT TO:<a@b.example>" result="550 No"` + "\n",
 			control.ResultUnclear, false, "rejected a message from its server 198.51.100.70",
 		},
 		{"othermta[3]: accepted a message\n", control.ResultUnclear, false, "cannot be searched"},

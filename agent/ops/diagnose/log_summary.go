@@ -60,7 +60,7 @@ func (inq *inquiry) concludeFromLogs(hasReason bool) {
 		}
 	}
 	inq.answer.Words += text
-	if inq.answer.Result == control.ResultRefused && !hasLeftQueue(m) && matchVerb(m) == "deferred" {
+	if inq.answer.Result == control.ResultRefused && !hasFailedLater(m) && matchVerb(m) == "deferred" {
 		inq.answer.Words += " The sender's server normally retries after a deferral."
 	}
 
@@ -74,8 +74,8 @@ func (inq *inquiry) concludeFromLogs(hasReason bool) {
 	}
 }
 
-// hasLeftQueue reports whether a message has failed after the client was told that it was accepted.
-func hasLeftQueue(m *logsearch.Match) bool {
+// hasFailedLater reports whether a message has failed after the client was told that it was accepted.
+func hasFailedLater(m *logsearch.Match) bool {
 	return m.Failure != "" && m.Failure != maillog.RejectedData
 }
 

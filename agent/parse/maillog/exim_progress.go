@@ -74,7 +74,10 @@ func readEximDeliveryProgress(text []byte, progress *Progress) {
 		if !contains(fields, ": retry time ") { // such a line does not repeat the reason
 			progress.Reason = textAfter(details, ": ")
 		}
-	case hasAnyPrefix(details, ":blackhole: ", "blackhole (", "discarded (", "/dev/null "):
+	case hasAnyPrefix(details, "blackhole (", "discarded ("): // the whole message
+		progress.Recipient = nil
+		progress.fail(Discarded, details)
+	case hasAnyPrefix(details, ":blackhole: ", "/dev/null "):
 		progress.fail(Discarded, details)
 	default:
 		progress.Action = ActionDeliver
@@ -127,7 +130,10 @@ func (p *eximParser) readRejectionProgress(text []byte, progress *Progress) {
 		progress.rejectConnection(eximConnectionReason(text), isTemporary)
 	case hasAnyPrefix(text, "rejected EHLO from ", "rejected HELO from ", `rejected "EHLO `, `rejected "HELO `):
 		progress.rejectConnection(nil, isTemporary)
-	case hasAnyPrefix(text, "rejected MAIL FROM:<", "rejected from <"): // the message is too big
+	case hasPrefix(text, "rejected MAIL from "): // the client has not greeted
+		progress.Action = ActionReject
+		progress.OmitsSender = true
+	case hasAnyPrefix(text, "rejected MAIL FROM:<", "rejected from <"): // the message is too big or malformed
 		progress.Action = ActionReject
 		progress.Sender = untilClosingAngle(textAfter(text, "<"))
 		if at := lastIndex(text, "message too big: "); at >= 0 {

@@ -41,6 +41,7 @@ func readOpenSMTPDProgress(msg []byte, progress *Progress) {
 		}
 		progress.SessionID = session
 		progress.IsAccepted = true
+		progress.MayRepeat = string(eventName) == "envelope"
 		progress.Sender = untilClosingAngle(textAfter(fields, " from=<"))
 	case "failed-command":
 		command, result, _ := cutLast(textAfter(fields, `command="`), `" result="`)
@@ -95,7 +96,7 @@ func readOpenSMTPDDeliveryProgress(fields []byte, progress *Progress) {
 	}
 }
 
-// readOpenSMTPDQueueProgress reads "{Expire|Remove} for EVPID: from=<S>, to=<R>, ..., stat=TEXT" (queue_log in queue.c).
+// readOpenSMTPDQueueProgress reads "{Expire|Remove} for EVPID: from=<S>, to=<R>, ..., stat=TEXT".
 func readOpenSMTPDQueueProgress(text []byte, progress *Progress) {
 	action, text, _ := cut(text, " for ")
 	id, fields, ok := cutSessionID(text)

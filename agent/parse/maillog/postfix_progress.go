@@ -42,7 +42,8 @@ func readSMTPDProgress(h *header, text []byte, progress *Progress) {
 		progress.IsSubmission = h.role.submission || contains(rest, ", sasl_username=")
 		return
 	}
-	if hasAnyPrefix(text, "warning: Connection rate limit exceeded: ", "warning: Connection concurrency limit exceeded: ") {
+	limit, isWarning := cutPrefix(text, "warning: Connection ")
+	if isWarning && hasAnyPrefix(limit, "rate limit exceeded: ", "concurrency limit exceeded: ") {
 		progress.rejectConnection(nil, true)
 		return
 	}
@@ -100,9 +101,11 @@ func (p *postfixParser) readCleanupProgress(text []byte, progress *Progress) {
 		progress.IsLast = true
 	case "discard", "milter-discard":
 		progress.IsAccepted = true
+		progress.MayRepeat = true
 		progress.fail(Discarded, action)
 	case "hold", "milter-hold":
 		progress.IsAccepted = true
+		progress.MayRepeat = true
 		if !p.scanner.isSeen { // MailScanner takes every message from the hold queue, and may delete it
 			progress.hold(action)
 		}
@@ -121,6 +124,7 @@ func readQmgrProgress(text []byte, progress *Progress) {
 		progress.IsLast = string(text) == "removed"
 	case hasSuffix(text, "(queue active)"):
 		progress.IsAccepted = true
+		progress.MayRepeat = true
 		progress.Sender = untilClosingAngle(sender)
 		progress.Action = ActionRelease
 	case hasAnySuffix(text, ">, status=expired, returned to sender", ">, status=force-expired, returned to sender"):

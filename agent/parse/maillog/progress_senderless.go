@@ -9,7 +9,8 @@ import (
 // would miss. These are the lines whose Progress has IsAtConnect or OmitsSender.
 
 // senderlessMarkers lists the phrases of which such a line has one. A scan for each phrase would be too slow, so the
-// phrases share the anchors that they contain. An anchor starts with a byte that is rare in logs.
+// phrases share the anchors that they contain. An anchor starts with a byte that is rare in logs, and has the same
+// position in all of its phrases.
 var senderlessMarkers = []struct {
 	anchor  string
 	phrases []string
@@ -17,12 +18,13 @@ var senderlessMarkers = []struct {
 	{"ject", []string{
 		"reject: CONNECT ", "reject: connect ", "reject: HELO ", "reject: EHLO ", // Postfix
 		"rejected connection ", "rejected HELO ", "rejected EHLO ", `rejected "`, `rejected \"`, // Exim
-		"rejecting commands", // Sendmail
+		"rejected MAIL from ", // Exim
+		"rejecting commands",  // Sendmail
 	}},
-	{"fused", []string{"refused connection from ", "refused: "}}, // Exim
-	{"k_relay, ", []string{"check_relay, "}},                     // Sendmail
-	{"Milter: connect: ", []string{"Milter: connect: "}},         // Sendmail
-	{"Connection ", []string{"Connection rate limit ", "Connection concurrency limit "}},
+	{"fused", []string{"refused connection from ", "refused: "}},                         // Exim
+	{"k_relay, ", []string{"check_relay, "}},                                             // Sendmail
+	{"Milter: connect: ", []string{"Milter: connect: "}},                                 // Sendmail
+	{"Connection ", []string{"Connection rate limit ", "Connection concurrency limit "}}, // Postfix
 }
 
 // MayRejectWithoutSender reports whether some lines may have a rejection without a sender, of a client for which
@@ -53,7 +55,7 @@ func MayRejectWithoutSender(text []byte, isWanted func(netip.Addr) bool) bool {
 
 // hasPhraseAt reports whether the anchor at an offset in text is part of one of the phrases.
 func hasPhraseAt(text []byte, offset int, anchor string, phrases []string) bool {
-	start := offset - index([]byte(phrases[0]), anchor) // the anchor has the same position in all phrases
+	start := offset - index([]byte(phrases[0]), anchor)
 	return start >= 0 && hasAnyPrefix(text[start:], phrases...)
 }
 

@@ -58,7 +58,8 @@ func TestProgress(t *testing.T) {
 		if !isOneOf(got.QueueID, "4A1B2C3D01", "1tPabc-000101-4X") {
 			t.Errorf("%s\nQueueID = %q", tt.line, got.QueueID)
 		}
-		if got.Failure != tt.failure || string(got.NextID) != tt.nextID || tt.failure != "" && string(got.Reason) != tt.reason {
+		hasOtherReason := tt.failure != "" && string(got.Reason) != tt.reason
+		if got.Failure != tt.failure || string(got.NextID) != tt.nextID || hasOtherReason {
 			t.Errorf("%s\ngot the failure %q (%s) and the next ID %q, want %q (%s) and %q",
 				tt.line, got.Failure, got.Reason, got.NextID, tt.failure, tt.reason, tt.nextID)
 		}

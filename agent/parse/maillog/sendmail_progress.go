@@ -22,6 +22,10 @@ func readSendmailProgress(msg []byte, progress *Progress) {
 		progress.rejectConnection(textAfter(text, " due to "), false)
 	case hasPrefix(text, "message size (") && contains(text, ") exceeds maximum ("):
 		progress.fail(RejectedData, text)
+	case hasPrefix(text, "Message size exceeds "): // the size in the MAIL command
+		progress.Action = ActionReject
+		progress.SenderFollows = true
+		progress.Reason = text
 	case hasPrefix(text, "<") && contains(text, ">... "):
 		progress.Action = ActionReject
 		progress.SenderFollows = true
@@ -115,11 +119,12 @@ func readMilterProgress(text []byte, progress *Progress) {
 		progress.Client = e.Source
 		if isRejection {
 			progress.rejectConnection(nil, progress.IsTemporary)
-		} else if hasAnySuffix(text, ", rejecting commands", ", temp failing commands") {
-			progress.rejectConnection([]byte("rejected by a milter"), hasSuffix(text, " failing commands"))
+		} else if hasAnySuffix(text, ", rejecting commands", ", temp failing commands", ", shutdown") {
+			progress.rejectConnection([]byte("rejected by a milter"), !hasSuffix(text, ", rejecting commands"))
 		}
-	case string(text) == "data, discard":
-		progress.fail(Discarded, []byte("Milter: data, discard"))
+	case isOneOf(text, "data, discard", "cmd=data, discard"),
+		hasPrefix(text, "from=<") && hasSuffix(text, ">, discard"):
+		progress.fail(Discarded, []byte("Milter: discard"))
 	case hasPrefix(text, "data, reject="):
 		progress.fail(RejectedData, text[len("data, reject="):])
 	case isRejection:
