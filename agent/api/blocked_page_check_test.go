@@ -431,3 +431,22 @@ func TestCheckSenderLimitsSPFQueries(t *testing.T) {
 		}
 	}
 }
+
+// The HELO name is at the end of a log line, and the stored lines are shortened.
+func TestCheckSenderFindsHeloNameInLongLine(t *testing.T) {
+	t.Parallel()
+	const sender, helo = "198.18.0.1", "mail.partner.example"
+
+	// The lines are shortened within the HELO name, before it, and as soon as they are stored.
+	for _, domainLen := range []int{50, 100, 250} {
+		agent, _ := newDNSBLAgent(t)
+		domain := strings.Repeat("d", domainLen)
+		line := strings.NewReplacer("example.com", domain+".example.com", "<h>", "<"+helo+">").
+			Replace(agenttest.UnknownRecipient(sender))
+		agent.ProcessSMTPD(slices.Repeat([]string{line}, 10)...)
+
+		if got := checkSender(t, agent, linkTo(agent, sender), "").Helo; got != helo {
+			t.Errorf("HELO name in a line of %d bytes = %q, want %q", len(line), got, helo)
+		}
+	}
+}

@@ -2,7 +2,9 @@ package history
 
 import (
 	"net/netip"
+	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/lib/recent"
@@ -52,9 +54,28 @@ const maxRawSampleLen = 400
 
 func newSampleLine(line []byte) sampleLine {
 	if len(line) > maxRawSampleLen {
-		return sampleLine{text: maillog.Redact(line), redacted: true}
+		return sampleLine{text: redactSample(line), redacted: true}
 	}
 	return sampleLine{text: string(line)}
+}
+
+// heloField matches the end of the line that Postfix logs for a rejection.
+var heloField = regexp.MustCompile(` proto=E?SMTP( helo=<[\w.:\[\]-]{1,255}>)$`)
+
+// redactSample is like maillog.Redact, but keeps the HELO name at the end of a line that it shortens. The page for
+// blocked senders shows that name.
+func redactSample(line []byte) string {
+	text := maillog.Redact(line)
+	if !strings.HasSuffix(text, "…") {
+		return text
+	}
+
+	match := heloField.FindSubmatch(line)
+	if match == nil {
+		return text
+	}
+	field := match[1]
+	return maillog.Redact(line[:len(line)-len(field)]) + maillog.Redact(field)
 }
 
 // Add records an offence's log line as the latest sample for prefix p. The first lines are kept. After that, every 64th
@@ -110,13 +131,13 @@ func (s *logSamples) Get(p netip.Prefix) []string {
 	for i := range lines {
 		line := &samples.lines[i]
 		if !line.redacted {
-			*line = sampleLine{text: maillog.Redact([]byte(line.text)), redacted: true}
+			*line = sampleLine{text: redactSample([]byte(line.text)), redacted: true}
 		}
 		lines[i] = line.text
 	}
 
 	if len(samples.latest) > 0 {
-		lines = append(makeRoom(lines), maillog.Redact(samples.latest))
+		lines = append(makeRoom(lines), redactSample(samples.latest))
 	}
 	return lines
 }
