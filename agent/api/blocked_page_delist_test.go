@@ -1,6 +1,7 @@
 package api_test
 
 import (
+	"fmt"
 	"net/http"
 	"net/netip"
 	"path"
@@ -197,5 +198,28 @@ func TestSelfDelistingEndsScoredBlockAndListingButNoFeed(t *testing.T) {
 	got := endOwnBlock(t, agent, sender.Addr().String())
 	if got.Cause != block.Feed || got.Stays != control.StaysByHand {
 		t.Errorf("EndOwnBlock = %+v, want a feed's block that only an operator can end", got)
+	}
+}
+
+func TestOwnBlockNamesNextLoginTrial(t *testing.T) {
+	t.Parallel()
+	const guesser, spammer, banned = "198.18.0.1", "198.18.1.1", "198.18.2.1"
+
+	for probation, getsTrial := range map[config.Probation]bool{config.ProbationAll: true, config.ProbationKnown: false} {
+		agent := newPageAgent(t, agenttest.Config(func(c *config.Config) { c.Block.Probation = probation }))
+		var log agenttest.MailLog
+		for i := range 60 {
+			log.FailedLogin(time.Now(), fmt.Sprintf("user%d@example.org", i), guesser)
+		}
+		agent.ProcessLog(&log)
+		agent.ProcessDictionaryAttack(spammer, 60)
+		blockAll(t, agent, block.Manual, banned)
+
+		for client, want := range map[string]bool{guesser: getsTrial, spammer: false, banned: false} {
+			info := ownBlock(t, agent, linkTo(agent, client))
+			if !info.Blocked || info.NextLoginTrial.IsZero() == want {
+				t.Errorf("probation %v: OwnBlock(%s) = %+v, want a login trial: %t", probation, client, info, want)
+			}
+		}
 	}
 }

@@ -353,6 +353,22 @@ func TestSenderPageSaysWhenToTryAgain(t *testing.T) {
 	}
 }
 
+func TestSenderPageSaysWhenLoginCanEndBlock(t *testing.T) {
+	now := time.Now()
+	for _, l := range languages {
+		page := l.newBlockPage(&control.OwnBlock{
+			Blocked:        true,
+			Cause:          block.AuthBrute,
+			Stays:          control.StaysLogins,
+			Now:            now,
+			Until:          now.Add(72 * time.Hour),
+			NextLoginTrial: now.Add(14 * time.Minute),
+		})
+		wantContains(t, l.code+" page", page.ExpiryText, l.inMinutes.format(14), " 90 ")
+		wantLacks(t, l.code+" page", page.ExpiryText, l.inDays.format(3), l.afterExpiryText, "%!")
+	}
+}
+
 // An office whose users are locked out has no sending server, and a feed may be renewed.
 func TestSenderPageSaysWhatFollowsExpiry(t *testing.T) {
 	now := time.Now()
