@@ -110,7 +110,8 @@ var landingEnglish = landingTexts{
 	bounceTexts: map[control.Verdict]bounceText{
 		control.VerdictSilent: {
 			headline: "Our server did not respond to yours",
-			text:     "We are probably blocking your mail server. Send this to its administrator:",
+			text: "The connection failed or was lost, so we may be blocking your mail server. " +
+				"Send this to its administrator:",
 		},
 		control.VerdictElsewhere: {
 			headline: "Another server rejected this message",
@@ -222,7 +223,8 @@ var landingGerman = landingTexts{
 	bounceTexts: map[control.Verdict]bounceText{
 		control.VerdictSilent: {
 			headline: "Unser Server hat Ihrem nicht geantwortet",
-			text:     "Wahrscheinlich sperren wir Ihren Mailserver. Senden Sie diesen Text an dessen Administrator:",
+			text: "Die Verbindung kam nicht zustande oder brach ab. Möglicherweise sperren wir Ihren Mailserver. " +
+				"Senden Sie diesen Text an dessen Administrator:",
 		},
 		control.VerdictElsewhere: {
 			headline: "Ein anderer Server hat diese E-Mail abgelehnt",
@@ -336,7 +338,8 @@ var landingFrench = landingTexts{
 	bounceTexts: map[control.Verdict]bounceText{
 		control.VerdictSilent: {
 			headline: "Notre serveur n’a pas répondu au vôtre",
-			text:     "Nous bloquons probablement votre serveur. Envoyez ce texte à son administrateur :",
+			text: "La connexion a échoué ou a été interrompue. Il se peut que nous bloquions votre serveur. " +
+				"Envoyez ce texte à son administrateur :",
 		},
 		control.VerdictElsewhere: {
 			headline: "Un autre serveur a refusé ce message",
