@@ -3,6 +3,7 @@ package control
 import (
 	"fmt"
 	"net/http"
+	"net/netip"
 	"strings"
 	"time"
 
@@ -49,6 +50,9 @@ func newRights(role role, denial, hint string) Rights {
 // maxHelpdeskAllowDuration is the longest time for which the helpdesk may allow an address.
 const maxHelpdeskAllowDuration = 30 * 24 * time.Hour
 
+// IsSingleClient reports whether p covers at most one client, which is all that the helpdesk may unblock or allowlist.
+func IsSingleClient(p netip.Prefix) bool { return !isNetwork(p) }
+
 // checkHelpdeskUnblock returns an error unless the request unblocks a single source and has a ticket number. For IPv6
 // the source may be a whole /64, because a customer's address changes daily within it.
 func checkHelpdeskUnblock(req *UnblockRequest) error {
@@ -61,7 +65,7 @@ func checkHelpdeskUnblock(req *UnblockRequest) error {
 	if err != nil {
 		return err
 	}
-	if isNetwork(prefix) {
+	if !IsSingleClient(prefix) {
 		return forbidden(fmt.Sprintf("%s is a network, and the helpdesk can only unblock a single IP address", prefix),
 			"give the sender's IP address, or its /64 for IPv6 without NAT64")
 	}

@@ -143,6 +143,7 @@ func (a *fakeAgent) Why(p netip.Prefix) (control.Why, error) {
 		Prefix:   p,
 		Now:      now,
 		Decision: a.table.Decide(p, now),
+		Entries:  a.table.CoveringEntries(p),
 		Words:    control.ShortPrefix(p) + " is not blocked",
 	}
 
@@ -166,6 +167,15 @@ func (a *fakeAgent) Why(p netip.Prefix) (control.Why, error) {
 	defer a.mu.Unlock()
 	why.History = append(why.History, a.history...)
 	return why, nil
+}
+
+func (a *fakeAgent) ExemptInside(p netip.Prefix) netip.Prefix {
+	return a.table.ExemptInside(p, time.Now())
+}
+
+func (a *fakeAgent) Writers(context.Context, control.NetworkSelector) (control.KnownSenders, error) {
+	sender := control.KnownSender{Source: netip.MustParsePrefix("192.0.2.25/32"), Name: "mail." + xssPayload}
+	return control.KnownSenders{Senders: 1, Latest: []control.KnownSender{sender}}, nil
 }
 
 // Ask answers questions about IP addresses and the domain partner.example.
