@@ -124,7 +124,7 @@ var landingEnglish = landingTexts{
 		},
 		control.VerdictReply: {
 			headline: "We rejected this message",
-			text:     "Our mail server replied:",
+			text:     "The error message gives this reason:",
 		},
 		control.VerdictUnclear: {
 			headline: "We cannot tell which server rejected the message",
@@ -237,7 +237,7 @@ var landingGerman = landingTexts{
 		},
 		control.VerdictReply: {
 			headline: "Wir haben diese E-Mail abgelehnt",
-			text:     "Unser Mailserver hat geantwortet:",
+			text:     "Die Fehlermeldung nennt diesen Grund:",
 		},
 		control.VerdictUnclear: {
 			headline: "Wir können nicht erkennen, welcher Server die E-Mail abgelehnt hat",
@@ -352,7 +352,7 @@ var landingFrench = landingTexts{
 		},
 		control.VerdictReply: {
 			headline: "Nous avons refusé ce message",
-			text:     "Notre serveur a répondu :",
+			text:     "Le message d’erreur indique cette raison :",
 		},
 		control.VerdictUnclear: {
 			headline: "Impossible de déterminer quel serveur a refusé le message",
