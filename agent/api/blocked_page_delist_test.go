@@ -205,7 +205,8 @@ func TestOwnBlockNamesNextLoginTrial(t *testing.T) {
 	t.Parallel()
 	const guesser, spammer, banned = "198.18.0.1", "198.18.1.1", "198.18.2.1"
 
-	for probation, getsTrial := range map[config.Probation]bool{config.ProbationAll: true, config.ProbationKnown: false} {
+	for _, probation := range []config.Probation{config.ProbationAll, config.ProbationKnown} {
+		getsTrial := probation == config.ProbationAll // the guesser has never logged in
 		agent := newPageAgent(t, agenttest.Config(func(c *config.Config) { c.Block.Probation = probation }))
 		var log agenttest.MailLog
 		for i := range 60 {

@@ -68,8 +68,11 @@ func TestStaffAllowlistAndBlockInBrowser(t *testing.T) {
 	b.WantText("This sender is allowlisted", "7 days left", "ticket 4711")
 	b.Screenshot("allowlisted")
 	decision := r.why(partner).Decision
-	if decision.Rule != block.RuleManualAllow || decision.By.Until.Sub(decision.By.Since).Round(time.Hour) != 168*time.Hour {
-		t.Errorf("decision = %+v, want an allowlist entry for 7 days", decision)
+	if decision.Rule != block.RuleManualAllow {
+		t.Fatalf("decision = %+v, want an allowlist entry", decision)
+	}
+	if got := decision.By.Until.Sub(decision.By.Since).Round(time.Hour); got != 7*24*time.Hour {
+		t.Errorf("the allowlist entry lasts %s, want 7 days", got)
 	}
 
 	// An admin blocks a client that the mail server has rejected.

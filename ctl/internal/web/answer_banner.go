@@ -41,8 +41,8 @@ var (
 		"Ask the caller for the IP address of their sending server, or for the error message.",
 	}
 	mayBeUnrelatedBanner = banner{
-		styleWarning, "We are blocking an IP address, but it may not be the cause",
-		"Ask the caller whether the address below is theirs before you unblock it.",
+		styleWarning, "We found a block, but it may not be the cause",
+		"Ask the caller whether the blocked server below is theirs before you unblock it.",
 	}
 	notEnforcedBanner = banner{
 		styleWarning, "No, but this sender would be blocked if blocking were on",
@@ -103,7 +103,7 @@ func (view *answerView) chooseBanner() banner {
 	switch {
 	case view.Lock != "" || len(view.NotLockedOn) > 0:
 		return view.bannerForCompromisedAccount()
-	case view.Result == control.ResultBlocked || len(view.Blocked) > 0:
+	case view.hasDecisiveBlock():
 		return view.bannerForBlock()
 	case view.Refusal != nil && view.Refusal.AboutOwnServer:
 		return ownServerBanner
@@ -131,6 +131,18 @@ func (view *answerView) bannerForCompromisedAccount() banner {
 	return lockedAccountBanner
 }
 
+// hasDecisiveBlock reports whether a block answers the question. The result of a lookup may ignore a block that only
+// peers have, but the agent then suggests the command that ends it. It suggests none for a block that may be unrelated.
+func (view *answerView) hasDecisiveBlock() bool {
+	if view.Result == control.ResultBlocked {
+		return true
+	}
+
+	isBlockedOnPeer := slices.ContainsFunc(view.Senders, func(s control.AskSender) bool { return s.BlockedOn != nil })
+	mayBeUnrelated := view.Result == control.ResultUnclear || view.Result == control.ResultRefused
+	return isBlockedOnPeer && (!mayBeUnrelated || view.Summary != "")
+}
+
 // bannerForBlock describes the blocked sender that has the closest link to the lookup.
 func (view *answerView) bannerForBlock() banner {
 	var first control.AskSender
@@ -152,8 +164,6 @@ func (view *answerView) bannerForBlock() banner {
 		return b
 	case first.Claimed():
 		return mayBeForgerBanner
-	case view.Result != control.ResultBlocked && first.BlockedOn == nil:
-		return mayBeUnrelatedBanner
 	case slices.Contains(first.Known, "login"):
 		return blockedUserBanner
 	case first.BlockedOn != nil:
@@ -224,6 +234,10 @@ func wasBlockedWhenAllowlisted(why *control.Why) bool {
 
 // bannerForUnclearResult asks for what the lookup has not provided.
 func (view *answerView) bannerForUnclearResult() banner {
+	if slices.ContainsFunc(view.Senders, func(s control.AskSender) bool { return isBlocked(s) && !s.Claimed() }) {
+		return mayBeUnrelatedBanner
+	}
+
 	hasRejection := view.Refused != nil || view.Refusal != nil
 	if view.hasSilentPeer() && len(view.Senders) > 0 && !hasRejection {
 		return silentPeerBanner

@@ -14,6 +14,7 @@ import (
 func TestNextStepFitsAnswer(t *testing.T) {
 	const free, unclear = control.ResultFree, control.ResultUnclear
 	message := &control.LogMatch{}
+	queued := &control.LogMatch{Queued: true}
 	bounce := &control.Rejection{Ours: true, Silent: true}
 
 	for name, tt := range map[string]struct {
@@ -22,7 +23,7 @@ func TestNextStepFitsAnswer(t *testing.T) {
 	}{
 		"no mail":               {control.Answer{Result: free}, noMailAdvice},
 		"accepted mail":         {control.Answer{Result: free, Passed: message}, acceptedAdvice},
-		"queued mail":           {control.Answer{Result: free, Passed: &control.LogMatch{Queued: true}}, queuedBanner.NextStep},
+		"queued mail":           {control.Answer{Result: free, Passed: queued}, queuedBanner.NextStep},
 		"old bounce":            {control.Answer{Result: free, Passed: message, Refusal: bounce}, newestErrorAdvice},
 		"no sender":             {control.Answer{Result: unclear}, unclearBanner.NextStep},
 		"bounce without sender": {control.Answer{Result: unclear, Refusal: bounce}, unknownSenderAdvice},
@@ -77,14 +78,30 @@ func TestLookupOfDomainShowsAllowlistedServer(t *testing.T) {
 func TestHeadlineSaysWhatIsBlocked(t *testing.T) {
 	const client, network = "198.18.2.10", "198.18.2.0/24"
 	blocked := senderWith(client, "text", block.Decision{Drop: true})
+	around := freeSender(network, "address")
 
-	for want, answer := range map[banner]control.Answer{
-		blockedBanner:        answerWith(control.ResultBlocked, client, blocked),
-		blockedInsideBanner:  answerWith(control.ResultBlocked, network, blocked, freeSender(network, "address")),
-		mayBeUnrelatedBanner: answerWith(control.ResultUnclear, "", blocked),
+	onPeer := func(result control.AskResult, summary string) control.Answer {
+		answer := answerWith(result, "", freeSender(client, "text"))
+		answer.Senders[0].BlockedOn = []string{"mx2"}
+		answer.Nodes = []control.NodeReport{{Node: "mx2", Blocks: []control.NodeBlock{{Prefix: blocked.Prefix}}}}
+		answer.Summary = summary
+		return answer
+	}
+
+	for name, tt := range map[string]struct {
+		answer control.Answer
+		want   banner
+	}{
+		"client":          {answerWith(control.ResultBlocked, client, blocked), blockedBanner},
+		"network":         {answerWith(control.ResultBlocked, network, blocked, around), blockedInsideBanner},
+		"doubt":           {answerWith(control.ResultUnclear, "", blocked), mayBeUnrelatedBanner},
+		"text, peer":      {onPeer(control.ResultBlocked, ""), blockedElsewhereBanner},
+		"domain, peer":    {onPeer(control.ResultUnclear, "summary"), blockedElsewhereBanner},
+		"doubt, peer":     {onPeer(control.ResultUnclear, ""), mayBeUnrelatedBanner},
+		"rejection, peer": {onPeer(control.ResultRefused, ""), refusedBanner},
 	} {
-		if got := newAnswerView(&answer, visitor{}).banner; got != want {
-			t.Errorf("got the headline %q, want %q", got.Headline, want.Headline)
+		if got := newAnswerView(&tt.answer, visitor{}).banner; got != tt.want {
+			t.Errorf("%s: got the headline %q, want %q", name, got.Headline, tt.want.Headline)
 		}
 	}
 }

@@ -2,6 +2,7 @@ package web
 
 import (
 	"cmp"
+	"net/netip"
 	"strings"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 type blockedSender struct {
 	control.AskSender
 	Form         *unblockForm // nil if the visitor may not unblock the sender
+	Network      netip.Prefix // the wider network that is blocked as a whole, if any
 	Since, Until time.Time
 	Reason       string
 	Effect       string
@@ -42,6 +44,9 @@ func newBlockedSender(sender *control.AskSender, v visitor) blockedSender {
 	source := sender.Prefix
 	if entry := why.Decision.By; entry != nil {
 		view.Since = entry.Since
+		if entry.Prefix.Bits() < source.Bits() {
+			view.Network = entry.Prefix
+		}
 		if !strings.HasPrefix(entry.Reason, control.BanReasonPrefix) { // no colleague has made a ban
 			view.Advice = cmp.Or(unblockAdvice[entry.Cause], view.Advice)
 		}

@@ -7,14 +7,14 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// This file asks the agent for the facts that a result page needs beyond the answer to a lookup. If a request fails, the
-// page is shown without them.
+// This file asks the agent for the facts that a result page needs beyond the answer to a lookup. If a request fails,
+// the page is shown without them.
 
 // maxExplainedClients limits the requests for the clients of one answer, because each reads a history from disk.
 const maxExplainedClients = 10
 
-// explainSenders adds the details of the subject and of the first clients that are not blocked. The answer has them only
-// for a single sender. They tell which senders are exempt, allowlisted or delayed.
+// explainSenders adds the details of the subject and of the first clients that are not blocked. The answer has them
+// only for a single sender. They tell which senders are exempt, allowlisted or delayed.
 func (s *Server) explainSenders(ctx context.Context, answer *control.Answer) {
 	explained := 0
 	for i := range answer.Senders {

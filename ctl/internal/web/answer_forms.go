@@ -78,9 +78,10 @@ func (view *answerView) addForms(v visitor) {
 	}
 }
 
-// subjects returns the senders that a visitor may want to allowlist or block. That is the IP address or network that the
-// answer is about. For a name or a text, it is a delayed sender, or else all senders if they are a few single clients
-// and none is blocked. A network in an SPF record is never a subject, nor is the host in it that sent the last message.
+// subjects returns the senders that a visitor may want to allowlist or block. That is the IP address or network that
+// the answer is about. For a name or a text, it is a delayed sender, or else all senders if they are a few single
+// clients and none is blocked. A domain whose SPF record has a network thus gets no forms, because other customers of a
+// provider may share that network and its hosts.
 func (view *answerView) subjects() []control.AskSender {
 	if view.Result == control.ResultOwn || view.Result == control.ResultElsewhere {
 		return nil
@@ -135,9 +136,10 @@ func newBlockForm(s control.AskSender) *blockForm {
 	// also holds for a block that an allowlist entry overrides.
 	decision := s.Why.Decision
 	isCovered := decision.Rule == block.RuleManualBlock && decision.Scope == block.ScopeAll
-	isOverridden := decision.Rule == block.RuleManualAllow && slices.ContainsFunc(s.Why.Entries, func(e block.Entry) bool {
+	closesAllPorts := func(e block.Entry) bool {
 		return e.Kind == block.Block && e.Cause == block.Manual && e.Scope == block.ScopeAll && e.Prefix == s.Prefix
-	})
+	}
+	isOverridden := decision.Rule == block.RuleManualAllow && slices.ContainsFunc(s.Why.Entries, closesAllPorts)
 
 	return &blockForm{
 		Prefix:         control.ShortPrefix(s.Prefix),

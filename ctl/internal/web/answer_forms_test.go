@@ -106,7 +106,8 @@ func TestFormsFollowRoleAndSubject(t *testing.T) {
 			admin:  []string{"Allowlist ::/64", "Block ::/64"},
 		},
 		"network with a block": {
-			answer:   answerWith(blocked, network, senderWith(client, "address", dropped), freeSender(network, "address")),
+			answer: answerWith(blocked, network,
+				senderWith(client, "address", dropped), freeSender(network, "address")),
 			helpdesk: []string{"Unblock " + client + "+"},
 			admin:    []string{"Unblock " + client + "+", "Unblock " + network + "+", "Block " + network},
 		},
@@ -135,7 +136,8 @@ func TestFormsFollowRoleAndSubject(t *testing.T) {
 			admin:    []string{"Allowlist " + client, "Block " + client},
 		},
 		"domain at a provider": {
-			answer: answerWith(control.ResultRefused, "example.net", freeSender(network, "spf"), freeSender(client, "spf")),
+			answer: answerWith(control.ResultRefused, "example.net",
+				freeSender(network, "spf"), freeSender(client, "spf")),
 		},
 		"domain at a blocked provider": {
 			answer: answerWith(blocked, "example.net", senderWith(network, "spf", dropped)),
@@ -154,9 +156,7 @@ func TestFormsFollowRoleAndSubject(t *testing.T) {
 			admin:    []string{"Unblock " + client + "+", "Unblock " + other + "+"},
 		},
 		"text with a block that may be unrelated": {
-			answer:   answerWith(control.ResultUnclear, "", senderWith(client, "text", dropped)),
-			helpdesk: []string{"Unblock " + client + "+"},
-			admin:    []string{"Unblock " + client + "+"},
+			answer: answerWith(control.ResultUnclear, "", senderWith(client, "text", dropped)),
 		},
 	} {
 		for role, want := range map[string][]string{roleHelpdesk: tt.helpdesk, roleAdmin: tt.admin} {
@@ -165,6 +165,14 @@ func TestFormsFollowRoleAndSubject(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestBlockedAddressLinksToItsBlockedNetwork(t *testing.T) {
+	socket, _ := runAgent(t, newFakeAgent(t))
+	admin := serveBehindProxy(t, socket, os.Getuid()).asUser(roleAdmin, "bob")
+
+	admin.get("/?q=198.18.7.9").want(http.StatusOK, `<a href="./?q=198.18.7.0%2f24">`, "Unblock 198.18.7.9<")
+	wantLacks(t, "page of the network", admin.get("/?q=198.18.7.0/24").text, "Blocked network")
 }
 
 func TestBlockFormOmitsPortsThatAgentRejects(t *testing.T) {
