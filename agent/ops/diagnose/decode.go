@@ -1,17 +1,21 @@
 package diagnose
 
 import (
+	"bytes"
+	"encoding/base64"
 	"html"
 	"io"
+	"mime"
 	"mime/quotedprintable"
 	"strings"
 )
 
 // decodePastedText converts pasted text to plain lines. It removes carriage returns, "> " quote prefixes,
-// quoted-printable encoding and HTML.
+// the encodings of MIME, and HTML.
 func decodePastedText(text string) string {
-	text = strings.NewReplacer("\r\n", "\n", "\r", "\n", "\u00a0", " ", "\u200b", "", "\ufeff", "").Replace(text)
-	text = unquote(text)
+	text = unquote(plainSpaces.Replace(text))
+	text = encodedWord().ReplaceAllStringFunc(text, decodeWord)
+	text = base64Part().ReplaceAllStringFunc(text, decodeBase64Part)
 
 	if quotedPrintableMarker().MatchString(text) {
 		text = decodeQuotedPrintable(text)
@@ -20,6 +24,37 @@ func decodePastedText(text string) string {
 		text = unquote(stripHTML(text))
 	}
 	return text
+}
+
+var plainSpaces = strings.NewReplacer("\r\n", "\n", "\r", "\n", "\u00a0", " ", "\u200b", "", "\ufeff", "")
+
+// encodedWord matches an encoded word in a header field (RFC 2047), and the space before the next one.
+var encodedWord = lazyRegexp(`(?i)=\?[\w-]+\?[bq]\?[^?\s]*\?=(?:\s+=\?[\w-]+\?[bq]\?[^?\s]*\?=)*`)
+
+// decodeWord decodes adjacent encoded words. Of an unknown charset, it keeps what is valid in UTF-8.
+func decodeWord(words string) string {
+	decoder := mime.WordDecoder{CharsetReader: func(_ string, r io.Reader) (io.Reader, error) { return r, nil }}
+	plain, err := decoder.DecodeHeader(words)
+	if err != nil {
+		return words
+	}
+	return strings.ToValidUTF8(plain, "\ufffd")
+}
+
+// base64Part captures the rest of the header and the body of a MIME part in base64 (RFC 2045, section 6.8).
+var base64Part = lazyRegexp(`(?im)^(content-transfer-encoding: *base64 *\n(?:.+\n){0,40}\n)((?:[a-z\d+/]+=* *$\n?)+)`)
+
+// decodeBase64Part decodes the body of a part. It removes a body that is not text.
+func decodeBase64Part(part string) string {
+	m := base64Part().FindStringSubmatch(part)
+	header, body := m[1], m[2]
+
+	// If the body is truncated, plain has the bytes before the error.
+	plain, _ := base64.StdEncoding.DecodeString(strings.ReplaceAll(body, " ", ""))
+	if bytes.IndexByte(plain, 0) >= 0 {
+		return header
+	}
+	return header + unquote(plainSpaces.Replace(strings.ToValidUTF8(string(plain), "\ufffd"))) + "\n"
 }
 
 // quotePrefix matches the prefix that mail clients add to quoted lines, once for each reply.
@@ -31,9 +66,15 @@ func unquote(text string) string { return quotePrefix().ReplaceAllString(text, "
 // with "=", or an "=" is written as =3D.
 var quotedPrintableMarker = lazyRegexp(`(?m)[^\s=]=$|=3D`)
 
+// unencodedValue matches an "=" before an IP address or a lower-case word, as in "ip=192.0.2.7". It only looks like an
+// encoded byte.
+var unencodedValue = lazyRegexp(`=(\d{1,3}(?:\.\d{1,3}){3}|2[\da-f]{3}:[\da-f]*:|[a-f]{2}[\w-]*[.@][a-z])`)
+
 // decodeQuotedPrintable decodes text in which only some lines may be encoded. An "=" at the end of a line is a soft
 // break, which joins the line to the next one.
 func decodeQuotedPrintable(text string) string {
+	text = unencodedValue().ReplaceAllString(text, "=3D$1")
+
 	var b strings.Builder
 	for line := range strings.Lines(text) {
 		// Decode line by line, because the decoder stops at the first line that is not encoded.
@@ -53,11 +94,15 @@ func decodeQuotedPrintable(text string) string {
 	return b.String()
 }
 
+// tagEndExpr matches what follows the name of an HTML tag. It does not match the rest of <p.doe@example.org>.
+const tagEndExpr = `(?:[\s/][^<>]*)?>`
+
 var (
-	htmlMarkup    = lazyRegexp(`(?i)</?(?:p|br|td|tr|div|span|html|b|font|pre)\b[^<>]*>|&(?:lt|gt|amp|quot|nbsp|#\d+);`)
-	lineBreakTags = lazyRegexp(`(?i)</?(?:p|br|td|tr|div|li|pre|h\d)\b[^<>]*>`)
+	htmlMarkup = lazyRegexp(`(?i)</?(?:p|br|td|tr|div|span|html|b|font|pre)` + tagEndExpr +
+		`|&(?:lt|gt|amp|quot|nbsp|#\d+);`)
+	lineBreakTags = lazyRegexp(`(?i)</?(?:p|br|td|tr|div|li|pre|h\d)` + tagEndExpr)
 	otherTags     = lazyRegexp(`(?i)</?(?:html|head|body|table|tbody|span|b|i|a|font|img|ul|ol|hr|` +
-		`strong|em|style|title|meta)\b[^<>]*>`)
+		`strong|em|style|title|meta)` + tagEndExpr)
 )
 
 // stripHTML removes HTML tags and decodes entities. It keeps email addresses in angle brackets.

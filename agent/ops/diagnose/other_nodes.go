@@ -10,7 +10,7 @@ import (
 )
 
 // This file extends an answer to the whole cluster, because a peer may block a sender that this node does not. It
-// changes the summary, but not the result code, which is about this node.
+// changes the summary, but not the result code. For a pasted text, coverage.go changes that too.
 
 // addOtherNodes asks the peers about the senders in the answer, and says where else these are blocked.
 func (inq *inquiry) addOtherNodes() {

@@ -19,6 +19,11 @@ type Site struct {
 	Domains []string     // domains for which this site accepts mail
 	Hosts   []string     // full or short names of this node and its peers
 	Addrs   []netip.Addr // addresses of this node, its peers and the MX hosts of Domains
+	Contact string       // the contact setting, which may be an email address in another domain
+}
+
+func (s *Site) isContact(mailbox string) bool {
+	return strings.EqualFold(mailbox, strings.TrimPrefix(s.Contact, "mailto:"))
 }
 
 func (s *Site) hasAddr(a netip.Addr) bool { return a.IsValid() && slices.Contains(s.Addrs, a) }

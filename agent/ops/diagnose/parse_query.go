@@ -2,6 +2,7 @@ package diagnose
 
 import (
 	"net/netip"
+	"slices"
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/lib/received"
@@ -47,7 +48,7 @@ type Question struct {
 	To           []string     // email addresses of recipients
 	Unclassified []string     // email addresses that may be senders or recipients
 	Names        []string     // host and domain names outside email addresses
-	Addrs        []netip.Addr // all IP addresses in the text
+	Addrs        []netip.Addr // IP addresses outside the returned message
 }
 
 // Host is a host mentioned in a text. Its name, its address or both may be missing.
@@ -88,11 +89,24 @@ const (
 
 // ParseQuestion classifies text and extracts the hosts, addresses and rejections that it mentions.
 func ParseQuestion(text string) Question {
+	q, _ := parseQuestion(text)
+	return q
+}
+
+// parseQuestion is like ParseQuestion, and also returns the decoded text if the kind is Text.
+func parseQuestion(text string) (Question, pastedText) {
 	text = decodePastedText(text)
 	if q, ok := parseSingleValue(text); ok {
-		return q
+		return q, pastedText{}
 	}
-	return parseText(text)
+
+	// What follows an error that a person has merely quoted is an earlier part of the conversation.
+	q, returned := parseText(text)
+	namesServer := slices.ContainsFunc(q.Rejections, func(r Rejection) bool { return r.By.Known() })
+	if !namesServer && q.ReportingMTA == "" {
+		returned = ""
+	}
+	return q, pastedText{report: strings.TrimSuffix(text, returned), returned: returned}
 }
 
 // parseSingleValue parses a text that consists of one IP address, prefix, name or email address.

@@ -20,29 +20,22 @@ func (r Rejection) IsUnattributed() bool {
 	return !r.By.Known() && !r.NoResponse && !isLogLine && !responderReplyPattern.MatchString(r.Reply)
 }
 
+// needsLogForOrigin reports whether only the logs can show that a reply is from this site.
+func (inq *inquiry) needsLogForOrigin(r Rejection) bool {
+	return r.IsUnattributed() && !inq.isOwnMailRejected(r)
+}
+
 // diagnoseUnattributedReply answers q if it has an unattributed reply that concerns a recipient or denies relaying. It
 // reports whether it has done so.
 func (inq *inquiry) diagnoseUnattributedReply(q *Question) bool {
 	r := q.Rejections[0] // an unattributed reply is the only rejection of its text
-	if !r.IsUnattributed() || inq.isOwnMailRejected(r) {
+	if !inq.needsLogForOrigin(r) || len(q.To) == 0 && !relayDenialPattern.MatchString(r.Reply) {
 		return false
 	}
 
-	// The other addresses beside a relay denial are not those of external senders.
-	isRelayDenial := relayDenialPattern.MatchString(r.Reply)
-	if isRelayDenial {
-		q.To = append(q.To, q.Unclassified...)
-	} else {
-		inq.classifyMailboxes(q)
-	}
-	if len(q.To) == 0 && !isRelayDenial {
-		return false
-	}
-
-	// The DNS queries come first, because their timeout may expire during a log search.
 	isIncoming := slices.ContainsFunc(q.To, inq.isOwnMailbox)
-	if isIncoming {
-		inq.checkRejectedSender(q, r)
+	if isIncoming || inq.text.certainBlock() != nil {
+		inq.checkSubject(q, r.Client)
 	}
 	logged := inq.findLoggedReply(q.To, r.Reply)
 	inq.answer.Refusal = &control.Rejection{Ours: logged != nil, Reply: r.Reply}
@@ -92,6 +85,10 @@ func (inq *inquiry) concludeUnattributed(r Rejection) {
 	}
 
 	inq.concludeFromFindings()
+	if inq.answer.Result == control.ResultBlocked {
+		inq.answer.Words += " " + words
+		return
+	}
 	inq.answer.Words = words + " " + inq.answer.Words
 	if inq.answer.Result == control.ResultFree {
 		inq.answer.Result = control.ResultUnclear

@@ -1,0 +1,284 @@
+package diagnose
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/lib/resolve"
+	"github.com/mxshield/mxshield/agent/lib/task"
+	"github.com/mxshield/mxshield/agent/logs/logsearch"
+)
+
+// This file finds the servers of every identity in a pasted text. It leaves out this site and the receiving side of a
+// message. identity_blocks.go checks the servers on all nodes, subject.go selects the identity that the summary
+// describes, and coverage.go reports the others.
+
+// These limits bound the work for one text. If it exceeds one, the answer does not deny a block.
+const (
+	maxTextPrefixes = 1000 // addresses and networks
+	maxTextNames    = 32   // domains and host names
+
+	maxConcurrentNames = 12 // the resolver also serves the detection of attacks
+
+	// These limit the log searches for senders other than the subject of the answer.
+	maxExtraSearches   = 3
+	extraSearchTimeout = 4 * time.Second
+)
+
+// textFindings holds what is known about the identities in a pasted text.
+type textFindings struct {
+	identities []*checkedIdentity
+	ownNames   map[string]bool     // the names in the text that belong to this site
+	receivers  map[netip.Addr]bool // the servers to which the message was sent; true if that is certain
+
+	blocks []foundBlock
+	nodes  []control.NodeReport // what the peers have reported about all servers
+	gaps   []gap
+
+	otherCause string // describes a rejection by another site, if the summary is about a block instead
+}
+
+// A checkedIdentity is an identity with the servers that it stands for.
+type checkedIdentity struct {
+	identity
+	dns     Senders
+	servers []Sender
+}
+
+// A gap is a reason why a block may have been missed.
+type gap struct {
+	role   role   // the role of the identity that was not checked
+	reason string // a clause
+	advice string // a sentence
+}
+
+const (
+	foundByText = "text" // the text has the address of the host, or names it as the sending server
+
+	askForServer    = "Ask the sender for the IP address of their sending server."
+	lookUpRemainder = "Look up the sender's email address or IP address by itself."
+)
+
+// findServers sets inq.text.identities to those identities that may be senders, each with its servers.
+func (inq *inquiry) findServers(q *Question, all []identity) {
+	all = slices.DeleteFunc(all, func(id identity) bool { return !inq.mayBeSender(q, id) })
+	all = inq.limitIdentities(mergeIdentities(all))
+
+	// The lookups run concurrently, so that a domain with unresponsive name servers does not delay the others.
+	slots := make(chan struct{}, maxConcurrentNames)
+	checked := task.Map(all, func(id identity) *checkedIdentity {
+		if id.name == "" {
+			return &checkedIdentity{identity: id, servers: []Sender{{Prefix: id.prefix, FoundBy: []string{foundByText}}}}
+		}
+
+		slots <- struct{}{}
+		defer func() { <-slots }()
+		found := FindSenders(inq.dnsCtx, inq.Resolver, id.name)
+		return &checkedIdentity{identity: id, dns: found, servers: slices.Clone(found.All)}
+	})
+
+	for _, id := range checked {
+		isMailbox := id.mailbox != ""
+		mayExist := len(id.servers)+len(id.dns.LookupErrors) > 0
+		switch {
+		case inq.isOwnName(id.dns):
+			inq.text.ownNames[id.name] = true
+		case isMailbox || mayExist || id.name == q.ReportingMTA:
+			inq.text.identities = append(inq.text.identities, id)
+		}
+	}
+}
+
+// mayBeSender reports whether an identity needs to be checked. It records the names that belong to this site.
+func (inq *inquiry) mayBeSender(q *Question, id identity) bool {
+	switch {
+	case id.name == "":
+		return !id.prefix.IsSingleIP() || !inq.Site.hasAddr(id.prefix.Addr())
+	case inq.Site.hasName(id.name):
+		inq.text.ownNames[id.name] = true
+		return false
+	case id.mailbox != "":
+		return !inq.Site.isContact(id.mailbox)
+	case id.role == roleWebSite && !slices.Contains(q.Names, id.name): // a help page that a reply refers to
+		return false
+	}
+	return !inq.mayBeLoginName(id.name)
+}
+
+// isOwnName reports whether the DNS records of a name show that it is a domain or host of this site.
+func (inq *inquiry) isOwnName(found Senders) bool {
+	own := 0
+	for _, s := range found.All {
+		isOwn := inq.Site.hasAddr(s.Prefix.Addr()) || inq.Site.hasName(s.Name)
+		if isOwn && slices.Contains(s.FoundBy, ByMX) {
+			return true
+		}
+		if isOwn && slices.Contains(s.FoundBy, ByName) {
+			own++
+		}
+	}
+	return own > 0 && own == len(found.All)
+}
+
+// limitIdentities returns the identities that fit the limits, and records a gap for the others. all is sorted by role.
+func (inq *inquiry) limitIdentities(all []identity) (kept []identity) {
+	names, prefixes := 0, 0
+	for _, id := range all {
+		switch {
+		case id.name != "" && names < maxTextNames:
+			names++
+			kept = append(kept, id)
+		case id.name == "" && prefixes < maxTextPrefixes:
+			prefixes++
+			kept = append(kept, id)
+		default:
+			inq.addGap(id.role, "the text has too many names and addresses to check them all", lookUpRemainder)
+		}
+	}
+	return kept
+}
+
+// addGap records that an identity with the given role was not checked.
+func (inq *inquiry) addGap(r role, reason, advice string) {
+	g := gap{r, reason, advice}
+	if r != roleWebSite && !slices.Contains(inq.text.gaps, g) {
+		inq.text.gaps = append(inq.text.gaps, g)
+	}
+}
+
+// A delivery describes where the message in a text was sent.
+type delivery struct {
+	receivers []Host // the servers that rejected or accepted it, or did not respond
+	isToSite  bool   // one of them belongs to this site
+}
+
+// leaveOutReceivers removes the receiving side of a message from the identities, because an unblock of that side
+// does not help the message. Where the text does not prove who the receiver is, the identity stays, with a weaker role.
+func (inq *inquiry) leaveOutReceivers(q *Question, d delivery, all []identity) []identity {
+	var otherDomains []string // of the recipients at other sites
+	for _, mailbox := range q.To {
+		if domain, ok := DomainOf(mailbox); ok && !inq.isOwnMailbox(mailbox) {
+			otherDomains = append(otherDomains, domain)
+		}
+	}
+	isSentBySite := inq.Site.hasName(q.ReportingMTA) || slices.ContainsFunc(q.Rejections, inq.isOwnMailRejected)
+	isToOtherSite := len(otherDomains) > 0 || isSentBySite
+
+	// Another site's server that handles mail for this site may be the sender's relay.
+	isReceiverName := map[string]bool{}
+	hasOtherReceiver := false
+	for _, host := range d.receivers {
+		isOwn := inq.isOwnHost(host)
+		isCertain := isOwn || isToOtherSite
+		hasOtherReceiver = hasOtherReceiver || !isOwn
+		isReceiverName[host.Name] = isCertain
+		for _, addr := range inq.addrsOf(host) {
+			inq.text.receivers[addr] = isCertain
+		}
+	}
+	if d.isToSite && !hasOtherReceiver {
+		return all // any address at another site is on the sending side
+	}
+
+	hasOwnSender := slices.ContainsFunc(q.From, inq.isOwnMailbox)
+	areRecipientsCertain := hasOtherReceiver || isSentBySite || hasOwnSender
+
+	var kept []identity
+	for _, id := range all {
+		isFrom := slices.ContainsFunc(q.From, func(m string) bool { return strings.EqualFold(m, id.mailbox) })
+		isRecipient := slices.ContainsFunc(otherDomains, func(d string) bool { return resolve.InDomain(id.name, d) })
+		switch {
+		case id.name == "" || isFrom:
+		case isReceiverName[id.name], isRecipient && areRecipientsCertain && !d.isToSite:
+			continue
+		case isRecipient, hasOtherReceiver && !d.isToSite:
+			id.role = max(id.role, rolePossible)
+		}
+		kept = append(kept, id)
+	}
+	return kept
+}
+
+// addrsOf returns the address that the text gives for a host, or else its addresses in the DNS.
+func (inq *inquiry) addrsOf(host Host) []netip.Addr {
+	switch {
+	case host.Addr.IsValid():
+		return []netip.Addr{host.Addr}
+	case inq.Site.hasName(host.Name) || !strings.Contains(host.Name, "."):
+		return nil
+	}
+	return inq.lookupAddrs(inq.ownershipLookupCtx, host.Name)
+}
+
+// promoteNames gives the role of a sender to the names with a weaker role, if the text presents no other sender.
+func (inq *inquiry) promoteNames(q *Question, from role) {
+	isSender := func(id *checkedIdentity) bool { return id.role == roleSender }
+	if slices.ContainsFunc(inq.text.identities, isSender) {
+		return
+	}
+
+	for _, id := range inq.identitiesOf(slices.Concat(q.From, q.Unclassified, q.To, q.Names)) {
+		if id.role == from {
+			id.role = roleSender
+		}
+	}
+}
+
+// identitiesOf returns the identities of the given email addresses and names, in that order.
+func (inq *inquiry) identitiesOf(words []string) (list []*checkedIdentity) {
+	for _, word := range words {
+		name, ok := DomainOf(word)
+		i := slices.IndexFunc(inq.text.identities, func(id *checkedIdentity) bool { return id.name == name })
+		if ok && i >= 0 {
+			list = append(list, inq.text.identities[i])
+		}
+	}
+	return list
+}
+
+// addLoggedServers adds the clients that have used the domain of a sender, unless its SPF record lists all its
+// servers. It skips the subject, for which the logs are searched later.
+func (inq *inquiry) addLoggedServers(subject *checkedIdentity) {
+	ctx, cancel := context.WithTimeout(inq.ctx, extraSearchTimeout)
+	defer cancel()
+
+	searches := 0
+	for _, id := range inq.text.identities {
+		if id == subject || id.role != roleSender || id.mailbox == "" || id.dns.StrictSPF {
+			continue
+		}
+
+		// These gaps have the weaker role, because the hosts in the logs may have forged the domain.
+		advice := "Look up " + id.mailbox + " by itself."
+		if searches == maxExtraSearches || ctx.Err() != nil {
+			inq.addGap(rolePossible, "the logs were not searched for every sender in the text", advice)
+			return
+		}
+		searches++
+		for _, source := range inq.clientsOfDomain(ctx, id.name) {
+			id.servers = append(id.servers, Sender{Prefix: hostPrefix(source.Addr), FoundBy: []string{foundByMailFrom}})
+		}
+		if len(id.servers) == 0 {
+			inq.addGap(rolePossible, "no sending servers were found for "+id.mailbox, askForServer)
+		}
+	}
+}
+
+// clientsOfDomain returns the clients that have used a domain in MAIL FROM, according to the logs of all nodes.
+func (inq *inquiry) clientsOfDomain(ctx context.Context, domain string) []logsearch.Source {
+	if inq.SearchLogs == nil {
+		return nil
+	}
+
+	// A separate inquiry keeps the messages of this domain out of the answer.
+	search := &inquiry{Service: inq.Service, ctx: ctx, now: inq.now}
+	sources := search.searchLogs(logsearch.Query{Domain: domain, IsOwnDomain: inq.Site.hasName}, inq.Peers)
+	if !search.logs.isComplete {
+		inq.addGap(rolePossible, "not all logs could be searched for "+domain, "Look up "+domain+" by itself.")
+	}
+	return sources
+}

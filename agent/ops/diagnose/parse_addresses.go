@@ -1,0 +1,221 @@
+package diagnose
+
+import (
+	"cmp"
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/mxshield/mxshield/agent/lib/received"
+)
+
+// This file finds the IP addresses, networks and ranges in pasted text:
+//
+//	192.0.2.7   192.000.002.007   [IPv6:2001:db8::7]:25
+//	192.0.2.0/28   192.0.2.0/255.255.255.240   2001:db8::/64
+//	192.0.2.1-192.0.2.9   192.0.2.1-9   192.0.2.1 to 192.0.2.9
+
+// An addrMatch is an IP address at text[start:end].
+type addrMatch struct {
+	addr       netip.Addr
+	start, end int
+}
+
+var (
+	ipv4Pattern = lazyRegexp(`\d+(?:\.\d+){3}`)
+	ipv6Pattern = lazyRegexp(`(?i)\w*(?::[0-9a-f]*){2,}`) // it includes a label, as in "IPv6:2001:db8::7"
+)
+
+// scanAddrs returns the global unicast IP addresses in text, in their order.
+func scanAddrs(text string) (matches []addrMatch) {
+	for _, at := range ipv4Pattern().FindAllStringIndex(text, -1) {
+		if addr, ok := parseIPv4(text[at[0]:at[1]]); ok && addr.IsGlobalUnicast() {
+			matches = append(matches, addrMatch{addr, at[0], at[1]})
+		}
+	}
+	for _, at := range ipv6Pattern().FindAllStringIndex(text, -1) {
+		if addr, ok := parseIPv6(text[at[0]:at[1]]); ok && addr.IsGlobalUnicast() {
+			matches = append(matches, addrMatch{addr, at[0], at[1]})
+		}
+	}
+
+	slices.SortFunc(matches, func(a, b addrMatch) int { return cmp.Compare(a.start, b.start) })
+	return matches
+}
+
+// parseIPv4 parses four decimal numbers between dots. Unlike netip.ParseAddr, it accepts leading zeros.
+func parseIPv4(word string) (netip.Addr, bool) {
+	var octets [4]byte
+	for i, number := range strings.SplitN(word, ".", len(octets)) {
+		n, err := strconv.ParseUint(number, 10, 8)
+		if err != nil || len(number) > 3 {
+			return netip.Addr{}, false
+		}
+		octets[i] = byte(n)
+	}
+	return netip.AddrFrom4(octets), true
+}
+
+// parseIPv6 parses an IPv6 address that may have a label before it, and a colon or a port after it.
+func parseIPv6(word string) (netip.Addr, bool) {
+	if label, rest, _ := strings.Cut(word, ":"); len(label) != 4 || strings.Trim(label, hexDigits) != "" {
+		word = rest // the first group of a routed address has four digits
+	}
+
+	addr, ok := received.ParseAddr(word)
+	if !ok {
+		word = strings.TrimSuffix(word, ":")
+		addr, ok = received.ParseAddr(word)
+	}
+	if i := strings.LastIndexByte(word, ':'); !ok && i >= 0 {
+		addr, ok = received.ParseAddr(word[:i])
+	}
+	return addr, ok && addr.Is6() && addr.As16()[0] >= 0x20
+}
+
+const hexDigits = "0123456789abcdefABCDEF"
+
+// findAddrs returns the first maxMatches distinct addresses in text.
+func findAddrs(text string) (found []netip.Addr) {
+	for _, m := range scanAddrs(text) {
+		if !slices.Contains(found, m.addr) && len(found) < maxMatches {
+			found = append(found, m.addr)
+		}
+	}
+	return found
+}
+
+// These patterns match the text that follows an address.
+var (
+	prefixLengthPattern = lazyRegexp(`^\s?/\s?(\d+(?:\.\d+){3}|\d{1,3}\b)`)
+	lastOctetPattern    = lazyRegexp(`^(?:[-–]\.?|\s?[-–]\s?\.|\.\.)(\d{1,3})(?:$|[^\d.]|\.(?:\D|$))`)
+	rangeDashPattern    = lazyRegexp(`^ ?(?:[-–]|\.\.+)\s?$`)
+	rangeWordPattern    = lazyRegexp(`(?i)^\s+(?:to|through|thru|until|bis|à|a|al|tot|t/m|-)\s+$`)
+	nextLabelPattern    = lazyRegexp(`^\.[a-z]`)
+
+	// networkOfPattern matches how the reject message of mxshield names the client after the blocked network.
+	networkOfPattern = lazyRegexp(`^/\d+[\s,(]+the\s+network\s+of\s`)
+)
+
+// maxSuffixLength is how many bytes after an address are searched for the rest of a network or range.
+const maxSuffixLength = 40
+
+// findPrefixes returns the addresses and networks in text, with the given role or a weaker one. A range is returned
+// as the networks that cover it.
+func findPrefixes(text string, r role) (found []identity) {
+	add := func(r role, prefixes ...netip.Prefix) {
+		for _, p := range prefixes {
+			found = append(found, identity{prefix: p, role: r})
+		}
+	}
+
+	matches := scanAddrs(text)
+	for i, m := range matches {
+		suffix := text[m.end:min(len(text), m.end+maxSuffixLength)]
+		network, isNetwork := parseNetwork(m.addr, suffix)
+		switch {
+		case networkOfPattern().MatchString(suffix): // the other clients in the network are not the sender's
+		case isNetwork && network.Addr() != m.addr: // the address of a host, with the length of its subnet
+			add(r, hostPrefix(m.addr))
+			add(rolePossible, network)
+		case isNetwork && isProviderNetwork(network):
+			add(rolePossible, network)
+		case isNetwork:
+			add(r, network)
+		case m.addr.Is4() && nextLabelPattern().MatchString(suffix): // DNSBL queries have the octets in reverse order
+			octets := m.addr.As4()
+			slices.Reverse(octets[:])
+			add(rolePossible, hostPrefix(m.addr), hostPrefix(netip.AddrFrom4(octets)))
+		default:
+			add(r, hostPrefix(m.addr))
+		}
+
+		if last, ok := parseLastOctet(m.addr, suffix); ok {
+			add(r, coverRange(m.addr, last)...)
+		}
+		if i == 0 || matches[i-1].end > m.start {
+			continue
+		}
+		previous := matches[i-1]
+		switch between := text[previous.end:m.start]; {
+		case rangeDashPattern().MatchString(between):
+			add(r, coverRange(previous.addr, m.addr)...)
+		case rangeWordPattern().MatchString(between): // "from A to B" may also describe a move or a connection
+			add(rolePossible, coverRange(previous.addr, m.addr)...)
+		}
+	}
+	return found
+}
+
+// parseNetwork returns the network of addr if suffix begins with a prefix length or a netmask.
+func parseNetwork(addr netip.Addr, suffix string) (netip.Prefix, bool) {
+	m := prefixLengthPattern().FindStringSubmatch(suffix)
+	if m == nil {
+		return netip.Prefix{}, false
+	}
+
+	bits, err := strconv.Atoi(m[1])
+	if err != nil {
+		mask, _ := parseIPv4(m[1])
+		bits, _ = net.IPMask(mask.AsSlice()).Size() // 0 if it is no netmask
+	}
+	network, err := addr.Prefix(bits)
+	return network, err == nil && bits >= 8
+}
+
+// isProviderNetwork reports whether a network is too wide to belong to one sender.
+func isProviderNetwork(p netip.Prefix) bool {
+	if p.Addr().Is4() {
+		return p.Bits() < 16
+	}
+	return p.Bits() < 48
+}
+
+// parseLastOctet returns the end of a range such as 192.0.2.1-9. suffix is the text after the first address.
+func parseLastOctet(first netip.Addr, suffix string) (last netip.Addr, ok bool) {
+	m := lastOctetPattern().FindStringSubmatch(suffix)
+	if m == nil || !first.Is4() {
+		return last, false
+	}
+
+	n, err := strconv.ParseUint(m[1], 10, 8)
+	octets := first.As4()
+	octets[3] = byte(n)
+	return netip.AddrFrom4(octets), err == nil
+}
+
+// coverRange returns the networks that hold exactly the addresses from first to last. It returns nil if the two are
+// in the wrong order or too far apart to be the ends of a sender's range.
+func coverRange(first, last netip.Addr) (networks []netip.Prefix) {
+	const maxHostBits = 16
+	enclosing := netip.PrefixFrom(first, first.BitLen()-maxHostBits).Masked()
+	if !enclosing.Contains(last) {
+		return nil
+	}
+
+	for first.IsValid() && first.Compare(last) <= 0 {
+		network := hostPrefix(first)
+		for {
+			wider := netip.PrefixFrom(first, network.Bits()-1)
+			if wider.Masked() != wider || last.Less(lastAddr(wider)) {
+				break
+			}
+			network = wider
+		}
+		networks = append(networks, network)
+		first = lastAddr(network).Next()
+	}
+	return networks
+}
+
+// lastAddr returns the highest address in a network.
+func lastAddr(network netip.Prefix) netip.Addr {
+	octets := network.Addr().AsSlice()
+	for bit := network.Bits(); bit < network.Addr().BitLen(); bit++ {
+		octets[bit/8] |= 0x80 >> (bit % 8)
+	}
+	addr, _ := netip.AddrFromSlice(octets)
+	return addr
+}

@@ -1,0 +1,152 @@
+package diagnose
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/logs/logsearch"
+)
+
+// This file selects the subject of the answer to a pasted text, which is the identity that the summary describes and
+// for which the logs are searched. A blocked identity comes first. Otherwise the subject is the best clue to the sender.
+
+// checkSubject adds the subject and its servers to the answer, and reports whether the text has one. client is the
+// host that has connected to this site, if the text shows it.
+func (inq *inquiry) checkSubject(q *Question, client Host) bool {
+	if b := inq.text.certainBlock(); b != nil {
+		inq.checkBlockedSubject(b)
+		return true
+	}
+
+	addresses := inq.senderAddresses()
+	if i := slices.IndexFunc(addresses, inq.needsExplanation); i >= 0 {
+		inq.checkPrefix(addresses[i].Prefix)
+		return true
+	}
+
+	switch subject := inq.likelySender(q, client); {
+	case subject == nil && len(addresses) > 0:
+		inq.checkSenders(addresses, nil)
+	case subject == nil:
+		return false
+	case subject.name == "":
+		inq.checkPrefix(subject.prefix)
+	default:
+		inq.checkName(subject)
+	}
+	inq.checkSenders(inq.sendingHosts(q, client), nil)
+	return true
+}
+
+// checkBlockedSubject makes a blocked identity the subject. A blocked address is attributed to an email address only
+// if the DNS or the logs link the two, because the author of a text need not be the sender.
+func (inq *inquiry) checkBlockedSubject(first *foundBlock) {
+	blocked := first.sender.Prefix
+	i := slices.IndexFunc(inq.text.blocks, func(b foundBlock) bool {
+		return b.isCertain && b.sender.Prefix == blocked && b.of.mailbox != "" && !b.sender.Claimed()
+	})
+
+	switch {
+	case i >= 0:
+		inq.checkName(inq.text.blocks[i].of)
+	case first.of.name != "":
+		inq.checkName(first.of)
+	case first.of.prefix != blocked:
+		inq.checkPrefix(blocked)
+		inq.addNote("%s lies in a network or range that the text names.", inq.answer.About)
+	default:
+		inq.checkPrefix(blocked)
+	}
+
+	// The block may be known only from an earlier search of the logs.
+	if inq.senderIndex(blocked) < 0 || first.of.prefix == blocked {
+		inq.checkSenders([]Sender{{Prefix: blocked, Name: first.sender.Name, FoundBy: first.sender.Known}}, nil)
+	}
+}
+
+func (inq *inquiry) checkName(id *checkedIdentity) {
+	inq.answer.About = id.String()
+	inq.checkSendersOf(id.name, id.mailbox, id.dns)
+}
+
+func (inq *inquiry) checkPrefix(p netip.Prefix) {
+	inq.answer.About = control.ShortPrefix(p)
+	inq.searchLogs(logsearch.Query{Clients: []netip.Prefix{p}}, inq.Peers)
+	inq.checkSenders([]Sender{{Prefix: p, FoundBy: []string{foundByText}}}, nil)
+}
+
+// needsExplanation reports whether an address that is not blocked was recently unblocked, or is being delayed.
+func (inq *inquiry) needsExplanation(s Sender) bool {
+	decision := inq.Blocklist.Decide(s.Prefix)
+	isDelayed := inq.DelayReason != nil && s.Prefix.IsSingleIP() && inq.DelayReason(s.Prefix.Addr()) != ""
+	return isDelayed || !control.RecentUnblockTime(&decision, inq.now).IsZero()
+}
+
+// likelySender returns the best clue to the sender, or nil if the text has none or only several addresses.
+func (inq *inquiry) likelySender(q *Question, client Host) *checkedIdentity {
+	var clients, mailboxes, reporters, addresses, names []*checkedIdentity
+	for _, id := range slices.Concat(inq.identitiesOf(q.From), inq.text.identities) {
+		switch {
+		case id.role != roleSender:
+		case id.mailbox != "":
+			mailboxes = append(mailboxes, id)
+		case id.name == "" && id.prefix == hostPrefix(client.Addr):
+			clients = append(clients, id)
+		case id.name == "":
+			addresses = append(addresses, id)
+		case id.name == q.ReportingMTA:
+			reporters = append(reporters, id)
+		case !inq.hasDoubtfulBlock(id): // as the subject, its blocked web server would decide the result
+			names = append(names, id)
+		}
+	}
+	if len(addresses) > 1 {
+		addresses, names = nil, nil
+	}
+
+	// The headers of a delivered message are about the host that has delivered it.
+	candidates := slices.Concat(clients, mailboxes, reporters, addresses, names)
+	if len(q.Rejections) > 0 {
+		candidates = slices.Concat(mailboxes, candidates)
+	}
+	if len(candidates) == 0 {
+		return nil
+	}
+	return candidates[0]
+}
+
+func (inq *inquiry) hasDoubtfulBlock(id *checkedIdentity) bool {
+	return slices.ContainsFunc(inq.text.blocks, func(b foundBlock) bool { return b.of == id && !b.isCertain })
+}
+
+// senderAddresses returns the addresses and networks that the text presents as senders.
+func (inq *inquiry) senderAddresses() (list []Sender) {
+	for _, id := range inq.text.identities {
+		if id.name == "" && id.role == roleSender {
+			list = append(list, id.servers...)
+		}
+	}
+	return list
+}
+
+// sendingHosts returns the hosts that have tried to deliver a rejected message: the client and the reporting MTA.
+func (inq *inquiry) sendingHosts(q *Question, client Host) (list []Sender) {
+	if len(q.Rejections) == 0 {
+		return nil
+	}
+
+	for _, id := range inq.text.identities {
+		isClient := id.name == "" && id.prefix == hostPrefix(client.Addr)
+		isReporter := id.name != "" && id.name == q.ReportingMTA
+		if id.role != roleSender || !isClient && !isReporter || inq.hasDoubtfulBlock(id) {
+			continue
+		}
+		for _, s := range id.servers {
+			if isClient || slices.Contains(s.FoundBy, ByName) {
+				list = append(list, Sender{Prefix: s.Prefix, Name: s.Name, FoundBy: []string{foundByText}})
+			}
+		}
+	}
+	return list
+}
