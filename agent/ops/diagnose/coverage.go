@@ -46,9 +46,6 @@ func (inq *inquiry) coverWholeText() {
 		if len(doubtful) > 0 {
 			answer.Words += " " + inq.describeDoubts(doubtful)
 		}
-		if inq.text.otherCause != "" {
-			answer.Words += " The error in the text has another cause. " + inq.text.otherCause
-		}
 	case len(doubtful) > 0:
 		inq.withdrawDenial(inq.describeDoubts(doubtful) + " " + askForServer)
 	default:

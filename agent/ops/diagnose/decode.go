@@ -14,6 +14,11 @@ import (
 // the encodings of MIME, and HTML.
 func decodePastedText(text string) string {
 	text = unquote(plainSpaces.Replace(text))
+
+	// HTML may be inside an encoded part, or around one that was quoted in a ticket.
+	if htmlMarkup().MatchString(text) && !quotedPrintableMarker().MatchString(text) {
+		text = unquote(stripHTML(text))
+	}
 	text = encodedWord().ReplaceAllStringFunc(text, decodeWord)
 	text = base64Part().ReplaceAllStringFunc(text, decodeBase64Part)
 
@@ -41,8 +46,10 @@ func decodeWord(words string) string {
 	return strings.ToValidUTF8(plain, "\ufffd")
 }
 
-// base64Part captures the rest of the header and the body of a MIME part in base64 (RFC 2045, section 6.8).
-var base64Part = lazyRegexp(`(?im)^(content-transfer-encoding: *base64 *\n(?:.+\n){0,40}\n)((?:[a-z\d+/]+=* *$\n?)+)`)
+// base64Part captures the rest of the header and the body of a MIME part in base64 (RFC 2045, section 6.8). Quoting
+// may have added empty lines.
+var base64Part = lazyRegexp(`(?im)^(content-transfer-encoding: *base64 *\n(?:.+\n){0,40}\n+)` +
+	`((?:[a-z\d+/]{60,} *\n+|[a-z\d+/]+=* *$\n?)+)`)
 
 // decodeBase64Part decodes the body of a part. It removes a body that is not text.
 func decodeBase64Part(part string) string {
@@ -100,7 +107,7 @@ const tagEndExpr = `(?:[\s/][^<>]*)?>`
 var (
 	htmlMarkup = lazyRegexp(`(?i)</?(?:p|br|td|tr|div|span|html|b|font|pre)` + tagEndExpr +
 		`|&(?:lt|gt|amp|quot|nbsp|#\d+);`)
-	lineBreakTags = lazyRegexp(`(?i)</?(?:p|br|td|tr|div|li|pre|h\d)` + tagEndExpr)
+	lineBreakTags = lazyRegexp(`(?i)</?(?:p|br|td|tr|div|li|pre|h\d)` + tagEndExpr + `\n?`)
 	otherTags     = lazyRegexp(`(?i)</?(?:html|head|body|table|tbody|span|b|i|a|font|img|ul|ol|hr|` +
 		`strong|em|style|title|meta)` + tagEndExpr)
 )

@@ -38,8 +38,6 @@ type textFindings struct {
 	blocks []foundBlock
 	nodes  []control.NodeReport // what the peers have reported about all servers
 	gaps   []gap
-
-	otherCause string // describes a rejection by another site, if the summary is about a block instead
 }
 
 // A checkedIdentity is an identity with the servers that it stands for.
@@ -72,7 +70,8 @@ func (inq *inquiry) findServers(q *Question, all []identity) {
 	slots := make(chan struct{}, maxConcurrentNames)
 	checked := task.Map(all, func(id identity) *checkedIdentity {
 		if id.name == "" {
-			return &checkedIdentity{identity: id, servers: []Sender{{Prefix: id.prefix, FoundBy: []string{foundByText}}}}
+			server := Sender{Prefix: id.prefix, FoundBy: []string{foundByText}}
+			return &checkedIdentity{identity: id, servers: []Sender{server}}
 		}
 
 		slots <- struct{}{}
@@ -97,7 +96,8 @@ func (inq *inquiry) findServers(q *Question, all []identity) {
 func (inq *inquiry) mayBeSender(q *Question, id identity) bool {
 	switch {
 	case id.name == "":
-		return !id.prefix.IsSingleIP() || !inq.Site.hasAddr(id.prefix.Addr())
+		addr := id.prefix.Addr()
+		return !id.prefix.IsSingleIP() || !inq.Site.hasAddr(addr) && !inq.text.receivers[addr]
 	case inq.Site.hasName(id.name):
 		inq.text.ownNames[id.name] = true
 		return false
@@ -152,8 +152,9 @@ func (inq *inquiry) addGap(r role, reason, advice string) {
 
 // A delivery describes where the message in a text was sent.
 type delivery struct {
-	receivers []Host // the servers that rejected or accepted it, or did not respond
-	isToSite  bool   // one of them belongs to this site
+	senders   []string // the email addresses that the text states as its senders
+	receivers []Host   // the servers that rejected or accepted it, or did not respond
+	isToSite  bool     // one of them belongs to this site
 }
 
 // leaveOutReceivers removes the receiving side of a message from the identities, because an unblock of that side
@@ -166,7 +167,9 @@ func (inq *inquiry) leaveOutReceivers(q *Question, d delivery, all []identity) [
 		}
 	}
 	isSentBySite := inq.Site.hasName(q.ReportingMTA) || slices.ContainsFunc(q.Rejections, inq.isOwnMailRejected)
-	isToOtherSite := len(otherDomains) > 0 || isSentBySite
+	hasOwnSender := slices.ContainsFunc(q.From, inq.isOwnMailbox)
+	hasOwnRecipient := slices.ContainsFunc(q.To, inq.isOwnMailbox)
+	isToOtherSite := len(otherDomains) > 0 || isSentBySite || hasOwnSender && !hasOwnRecipient
 
 	// Another site's server that handles mail for this site may be the sender's relay.
 	isReceiverName := map[string]bool{}
@@ -184,13 +187,12 @@ func (inq *inquiry) leaveOutReceivers(q *Question, d delivery, all []identity) [
 		return all // any address at another site is on the sending side
 	}
 
-	hasOwnSender := slices.ContainsFunc(q.From, inq.isOwnMailbox)
 	areRecipientsCertain := hasOtherReceiver || isSentBySite || hasOwnSender
 
 	var kept []identity
 	for _, id := range all {
-		isFrom := slices.ContainsFunc(q.From, func(m string) bool { return strings.EqualFold(m, id.mailbox) })
-		isRecipient := slices.ContainsFunc(otherDomains, func(d string) bool { return resolve.InDomain(id.name, d) })
+		isFrom := slices.ContainsFunc(d.senders, func(m string) bool { return strings.EqualFold(m, id.mailbox) })
+		isRecipient := slices.ContainsFunc(otherDomains, func(to string) bool { return resolve.InDomain(id.name, to) })
 		switch {
 		case id.name == "" || isFrom:
 		case isReceiverName[id.name], isRecipient && areRecipientsCertain && !d.isToSite:
@@ -208,10 +210,10 @@ func (inq *inquiry) addrsOf(host Host) []netip.Addr {
 	switch {
 	case host.Addr.IsValid():
 		return []netip.Addr{host.Addr}
-	case inq.Site.hasName(host.Name) || !strings.Contains(host.Name, "."):
+	case inq.Site.hasName(host.Name):
 		return nil
 	}
-	return inq.lookupAddrs(inq.ownershipLookupCtx, host.Name)
+	return inq.lookupAddrs(host.Name)
 }
 
 // promoteNames gives the role of a sender to the names with a weaker role, if the text presents no other sender.

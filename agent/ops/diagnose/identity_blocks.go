@@ -25,7 +25,8 @@ type foundBlock struct {
 // findBlocks sets inq.text.blocks. The certain blocks come first, and among them those whose address is in the text.
 func (inq *inquiry) findBlocks(q *Question) {
 	text := &inq.text
-	text.identities = slices.DeleteFunc(text.identities, func(id *checkedIdentity) bool { return id.role == roleWebSite })
+	isWebSite := func(id *checkedIdentity) bool { return id.role == roleWebSite }
+	text.identities = slices.DeleteFunc(text.identities, isWebSite)
 	inq.askPeersAboutServers()
 
 	for _, id := range text.identities {
@@ -64,7 +65,8 @@ func (inq *inquiry) addBlock(q *Question, id *checkedIdentity, sender control.As
 		return
 	}
 
-	isInReply := slices.ContainsFunc(q.Rejections, func(r Rejection) bool { return slices.Contains(r.ReplyAddrs, addr) })
+	namesAddr := func(r Rejection) bool { return slices.Contains(r.ReplyAddrs, addr) }
+	isInReply := slices.ContainsFunc(q.Rejections, namesAddr)
 	isDoubtful := id.role != roleSender || mayBeReceiver && !isInReply || id.mayBeWebServer(sender)
 	inq.text.blocks = append(inq.text.blocks, foundBlock{sender: sender, of: id, isCertain: !isDoubtful})
 }
@@ -72,6 +74,12 @@ func (inq *inquiry) addBlock(q *Question, id *checkedIdentity, sender control.As
 // mayBeWebServer reports whether a server is known only as the address of a domain, as opposed to that of a host.
 func (id *checkedIdentity) mayBeWebServer(server control.AskSender) bool {
 	if !slices.Equal(server.Known, []string{ByName}) {
+		return false
+	}
+
+	// Without other records, that address is also the domain's mail server (RFC 5321, section 5.1).
+	hasOtherRecord := func(s Sender) bool { return !slices.Equal(s.FoundBy, []string{ByName}) }
+	if id.mailbox != "" && !slices.ContainsFunc(id.dns.All, hasOtherRecord) {
 		return false
 	}
 	registered, _ := publicsuffix.EffectiveTLDPlusOne(id.name) // "" on error
@@ -161,7 +169,8 @@ func mergeReport(nodes []control.NodeReport, report control.NodeReport) []contro
 
 	earlier := &nodes[i]
 	for _, b := range report.Blocks {
-		if !slices.ContainsFunc(earlier.Blocks, func(other control.NodeBlock) bool { return other.Prefix == b.Prefix }) {
+		isSame := func(other control.NodeBlock) bool { return other.Prefix == b.Prefix }
+		if !slices.ContainsFunc(earlier.Blocks, isSame) {
 			earlier.Blocks = append(earlier.Blocks, b)
 			earlier.Error = "" // the peer has answered one of the requests
 		}

@@ -1,7 +1,6 @@
 package diagnose
 
 import (
-	"context"
 	"net/netip"
 	"slices"
 	"strings"
@@ -50,10 +49,7 @@ func (inq *inquiry) isOwnHost(host Host) bool {
 	if inq.Site.hasAddr(host.Addr) || inq.Site.hasName(host.Name) {
 		return true
 	}
-	if !strings.Contains(host.Name, ".") || !inq.reserveOwnershipLookup(host.Name) {
-		return false
-	}
-	return slices.ContainsFunc(inq.lookupAddrs(inq.ownershipLookupCtx, host.Name), inq.Site.hasAddr)
+	return slices.ContainsFunc(inq.lookupAddrs(host.Name), inq.Site.hasAddr)
 }
 
 // reserveOwnershipLookup reports whether the limit allows another lookup. If not, name is recorded as unresolved.
@@ -73,20 +69,35 @@ func (inq *inquiry) markUnresolved(name string) {
 
 func (inq *inquiry) isUnresolved(name string) bool { return slices.Contains(inq.unresolvedNames, name) }
 
-// lookupAddrs returns the IP addresses of name. If a lookup fails, it records name as unresolved and adds a note.
-func (inq *inquiry) lookupAddrs(ctx context.Context, name string) []netip.Addr {
-	return dnsallow.LookupAddresses(ctx, inq.Resolver, name, func(error) {
+// lookupAddrs returns the IP addresses of a host, which it looks up only once. If a lookup fails, it records name as
+// unresolved and adds a note.
+func (inq *inquiry) lookupAddrs(name string) []netip.Addr {
+	addrs, isKnown := inq.hostAddrs[name]
+	if isKnown || !strings.Contains(name, ".") || !inq.reserveOwnershipLookup(name) {
+		return addrs
+	}
+
+	addrs = dnsallow.LookupAddresses(inq.ownershipLookupCtx, inq.Resolver, name, func(error) {
 		inq.markUnresolved(name)
 		inq.addNote("DNS lookup failed for the IP addresses of %s.", name)
 	})
+	inq.hostAddrs[name] = addrs
+	return addrs
 }
 
 // acceptsMailFor reports whether this site accepts mail for domain. The agent cannot get the domain list from every
-// MTA, so this also checks the MX records.
+// MTA, so this also checks the MX records, once for each domain.
 func (inq *inquiry) acceptsMailFor(domain string) bool {
-	if inq.Site.hasDomain(domain) {
-		return true
+	accepts, isKnown := inq.isOwnDomain[domain]
+	if !isKnown {
+		accepts = inq.Site.hasDomain(domain) || inq.hasOwnMX(domain)
+		inq.isOwnDomain[domain] = accepts
 	}
+	return accepts
+}
+
+// hasOwnMX reports whether one of the MX hosts of domain belongs to this site.
+func (inq *inquiry) hasOwnMX(domain string) bool {
 	if !inq.reserveOwnershipLookup(domain) {
 		return false
 	}

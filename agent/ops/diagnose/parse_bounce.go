@@ -67,7 +67,6 @@ func parseReport(text string) (q Question, message string) {
 		Addrs:        findAddrs(report),
 		ReportingMTA: findReportingMTA(flatText),
 	}
-	q.findSendersAndRecipients(report, truncatePart(message))
 
 	q.Rejections = parseLoggedRejections(report)
 	if len(q.Rejections) == 0 {
@@ -75,6 +74,16 @@ func parseReport(text string) (q Question, message string) {
 	}
 	if len(q.Rejections) == 0 {
 		q.AcceptedBy = findAcceptingHost(flatText)
+	}
+
+	// In a conversation, the quoted message is addressed to the person who reports the error.
+	if q.isConversation(message) {
+		q.findSendersAndRecipients(report, "")
+		quoted := truncatePart(message)
+		senders := slices.Concat(findMailboxes(quoted, envelopeFrom), findMailboxes(quoted, headerFrom), q.From)
+		q.From = slices.DeleteFunc(appendUnique(nil, senders), isMailerDaemon)
+	} else {
+		q.findSendersAndRecipients(report, truncatePart(message))
 	}
 
 	// Collect the remaining email addresses and names, whose role the text does not state.
@@ -89,6 +98,14 @@ func parseReport(text string) (q Question, message string) {
 	}
 	q.Names = findNames(words)
 	return q, message
+}
+
+// isConversation reports whether message is an earlier message that a person has quoted, and not one that a bounce
+// returns. Both may follow a line such as "-----Original Message-----".
+func (q *Question) isConversation(message string) bool {
+	separator, _, _ := strings.Cut(message, "\n")
+	namesServer := slices.ContainsFunc(q.Rejections, func(r Rejection) bool { return r.By.Known() })
+	return q.ReportingMTA == "" && !namesServer && quotedMessageStart().MatchString(separator)
 }
 
 // findSendersAndRecipients sets q.From and q.To from a delivery report and the returned message, which may be empty.
@@ -122,10 +139,15 @@ func (q *Question) findSendersAndRecipients(report, message string) {
 // Exim, qmail, GMX, Gmail, OpenSMTPD and Exchange, whose text is localized.
 var returnedMessageStart = lazyRegexp(`(?im)^(?:content-type: *(?:message/rfc822|text/rfc822-headers)|` +
 	`-+ ?this is a copy of |--- below this line is a copy|` +
-	`-+ ?the header of the original|-+ ?original message ?-+|-+ ?(?:urspr.ngliche nachricht|message d'origine) ?-+|` +
+	`-+ ?the header of the original|` + quotedMessageExpr + `|` +
 	`\s*below is a copy of the original|original message headers:|` +
 	`urspr.ngliche nachrichtenkopfzeilen:|urspr.ngliche nachrichtenk.pfe:|` +
 	`en-t.tes de(?: message d'origine|s? messages? d'origine| l'original)` + colonExpr + `)`)
+
+// quotedMessageExpr matches the line that mail clients put before a quoted message.
+const quotedMessageExpr = `-+ ?(?:original message|urspr.ngliche nachricht|message d'origine) ?-+`
+
+var quotedMessageStart = lazyRegexp(`(?i)^` + quotedMessageExpr)
 
 // maxPartSize limits the bytes parsed of a delivery report and of the returned message. The relevant information is at
 // the start of each.

@@ -162,6 +162,9 @@ func splitPassages(text string) (passages []passage) {
 // passageKindOf returns the kind of field that line begins, or else prose.
 func passageKindOf(line string) passageKind {
 	line = strings.TrimSpace(line)
+	if line == "" {
+		return prose
+	}
 	for _, field := range fieldPatterns {
 		if field.pattern().MatchString(line) {
 			return field.kind

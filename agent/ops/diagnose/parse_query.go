@@ -2,7 +2,6 @@ package diagnose
 
 import (
 	"net/netip"
-	"slices"
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/lib/received"
@@ -100,10 +99,8 @@ func parseQuestion(text string) (Question, pastedText) {
 		return q, pastedText{}
 	}
 
-	// What follows an error that a person has merely quoted is an earlier part of the conversation.
 	q, returned := parseText(text)
-	namesServer := slices.ContainsFunc(q.Rejections, func(r Rejection) bool { return r.By.Known() })
-	if !namesServer && q.ReportingMTA == "" {
+	if len(q.Rejections) == 0 || q.isConversation(returned) {
 		returned = ""
 	}
 	return q, pastedText{report: strings.TrimSuffix(text, returned), returned: returned}

@@ -9,7 +9,8 @@ import (
 )
 
 // This file selects the subject of the answer to a pasted text, which is the identity that the summary describes and
-// for which the logs are searched. A blocked identity comes first. Otherwise the subject is the best clue to the sender.
+// for which the logs are searched. A blocked identity comes first. Otherwise the subject is the best clue to the
+// sender.
 
 // checkSubject adds the subject and its servers to the answer, and reports whether the text has one. client is the
 // host that has connected to this site, if the text shows it.
@@ -34,8 +35,8 @@ func (inq *inquiry) checkSubject(q *Question, client Host) bool {
 		inq.checkPrefix(subject.prefix)
 	default:
 		inq.checkName(subject)
+		inq.checkSenders(inq.sendingHosts(q, client), nil)
 	}
-	inq.checkSenders(inq.sendingHosts(q, client), nil)
 	return true
 }
 
@@ -65,11 +66,17 @@ func (inq *inquiry) checkBlockedSubject(first *foundBlock) {
 	}
 }
 
+// checkName makes a name the subject. It leaves out the servers whose block may be unrelated, because they would
+// decide the result.
 func (inq *inquiry) checkName(id *checkedIdentity) {
+	found := id.dns
+	found.All = slices.DeleteFunc(slices.Clone(found.All), func(s Sender) bool { return inq.hasDoubtfulBlock(id, s) })
+
 	inq.answer.About = id.String()
-	inq.checkSendersOf(id.name, id.mailbox, id.dns)
+	inq.checkSendersOf(id.name, id.mailbox, found)
 }
 
+// checkPrefix makes an address or a network the subject.
 func (inq *inquiry) checkPrefix(p netip.Prefix) {
 	inq.answer.About = control.ShortPrefix(p)
 	inq.searchLogs(logsearch.Query{Clients: []netip.Prefix{p}}, inq.Peers)
@@ -97,7 +104,7 @@ func (inq *inquiry) likelySender(q *Question, client Host) *checkedIdentity {
 			addresses = append(addresses, id)
 		case id.name == q.ReportingMTA:
 			reporters = append(reporters, id)
-		case !inq.hasDoubtfulBlock(id): // as the subject, its blocked web server would decide the result
+		default:
 			names = append(names, id)
 		}
 	}
@@ -105,9 +112,10 @@ func (inq *inquiry) likelySender(q *Question, client Host) *checkedIdentity {
 		addresses, names = nil, nil
 	}
 
-	// The headers of a delivered message are about the host that has delivered it.
+	// Headers and the reject message of mxshield are about the client. Other rejections are about one message.
+	isAboutMessage := func(r Rejection) bool { return !rejectMessagePattern().MatchString(r.Reply) }
 	candidates := slices.Concat(clients, mailboxes, reporters, addresses, names)
-	if len(q.Rejections) > 0 {
+	if slices.ContainsFunc(q.Rejections, isAboutMessage) {
 		candidates = slices.Concat(mailboxes, candidates)
 	}
 	if len(candidates) == 0 {
@@ -116,8 +124,11 @@ func (inq *inquiry) likelySender(q *Question, client Host) *checkedIdentity {
 	return candidates[0]
 }
 
-func (inq *inquiry) hasDoubtfulBlock(id *checkedIdentity) bool {
-	return slices.ContainsFunc(inq.text.blocks, func(b foundBlock) bool { return b.of == id && !b.isCertain })
+// hasDoubtfulBlock reports whether a server of an identity is blocked, but may not send its mail.
+func (inq *inquiry) hasDoubtfulBlock(id *checkedIdentity, server Sender) bool {
+	return slices.ContainsFunc(inq.text.blocks, func(b foundBlock) bool {
+		return b.of == id && b.sender.Prefix == server.Prefix && !b.isCertain
+	})
 }
 
 // senderAddresses returns the addresses and networks that the text presents as senders.
@@ -139,11 +150,11 @@ func (inq *inquiry) sendingHosts(q *Question, client Host) (list []Sender) {
 	for _, id := range inq.text.identities {
 		isClient := id.name == "" && id.prefix == hostPrefix(client.Addr)
 		isReporter := id.name != "" && id.name == q.ReportingMTA
-		if id.role != roleSender || !isClient && !isReporter || inq.hasDoubtfulBlock(id) {
+		if id.role != roleSender || !isClient && !isReporter {
 			continue
 		}
 		for _, s := range id.servers {
-			if isClient || slices.Contains(s.FoundBy, ByName) {
+			if isClient || slices.Contains(s.FoundBy, ByName) && !inq.hasDoubtfulBlock(id, s) {
 				list = append(list, Sender{Prefix: s.Prefix, Name: s.Name, FoundBy: []string{foundByText}})
 			}
 		}
