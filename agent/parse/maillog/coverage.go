@@ -57,14 +57,15 @@ func (p *Parser) coverageOf(h *header, mta MTA, isEvent bool) Coverage {
 // postfixCoverage returns what a line proves whose tag contains a slash or names a companion daemon.
 func postfixCoverage(h *header) Coverage {
 	switch h.role.daemon {
-	case daemonSaslauthd, daemonMailScanner, daemonProxmoxFilter:
-		return CoversMail
+	case daemonSMTPD, daemonPostscreen:
+		// These log every connection. In a chroot, they can lose their log socket while the queue manager keeps its own.
+		return CoversMail | CoversSMTP
 	case daemonIgnored:
 		if !hasPrefix(h.tag, "postfix") { // other programs have a slash in their tag too
 			return 0
 		}
 	}
-	return CoversMail | CoversSMTP
+	return CoversMail
 }
 
 // eximRoutinePrefixes begin the messages that Exim logs regularly, and that have neither a message ID nor a client.
