@@ -110,7 +110,7 @@ func (c *statusCache) outageText() string {
 		return fmt.Sprintf("Blocking was not in effect at the last check (%s), so all mail arrives as usual.", checked)
 	}
 	return fmt.Sprintf("Blocked senders at the last check (%s): %s. %s",
-		checked, formatCount(status.Blocks.Blocks), usualEffect)
+		checked, formatCount(status.Blocks.Blocked()), usualEffect)
 }
 
 // overview is the template data for the status section of the home page.
