@@ -38,7 +38,7 @@ func (ex *Explainer) dnsblReport(clients []netip.Prefix, replies []cluster.Reply
 		byNode[reply.Node] = reply.MTA
 	}
 
-	report := new(control.DNSBLReport)
+	report := &control.DNSBLReport{LastMail: map[netip.Prefix]time.Time{}}
 	for _, peer := range ex.opts.Cluster.PeerNames() {
 		if byNode[peer] == nil {
 			report.Unchecked = append(report.Unchecked, peer)
@@ -46,6 +46,15 @@ func (ex *Explainer) dnsblReport(clients []netip.Prefix, replies []cluster.Reply
 	}
 	for _, client := range clients {
 		report.Rejections = append(report.Rejections, ex.rejectionsOf(client, byNode)...)
+
+		hasLogins := false
+		for _, results := range byNode {
+			hasLogins = hasLogins || results[client].HasLogins
+			report.LastMail[client] = later(report.LastMail[client], results[client].AcceptedAfter)
+		}
+		if hasLogins {
+			report.WithLogins = append(report.WithLogins, client)
+		}
 	}
 	return report
 }
@@ -91,7 +100,9 @@ func (ex *Explainer) mtaResults(clients []netip.Prefix, now time.Time) cluster.M
 	results := cluster.MTAResults{}
 	for _, client := range clients {
 		if isCanonical(client) && !isNetwork(&ex.opts.Block, client) {
-			results[client] = ex.mtaResult(client, now)
+			result := ex.mtaResult(client, now)
+			result.HasLogins = ex.opts.History.Activity(client.Addr(), now).HadLoginBefore(now)
+			results[client] = result
 		}
 	}
 	return results

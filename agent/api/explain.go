@@ -72,9 +72,11 @@ const (
 
 // Why returns the decision for an address or prefix, with its evidence and a readable explanation. It asks no peer.
 func (ex *Explainer) Why(prefix netip.Prefix) (control.Why, error) {
-	why, err := ex.explain(prefix, nil, nil)
-	why.Words = appendSentences(why.Words, why.DNSBL.Warning())
-	return why, err
+	why, statement := ex.explain(prefix, nil, nil)
+	statement.Add("DNSBL", why.DNSBL.Warning())
+	why.Words = strings.TrimSuffix(statement.Text(), ".")
+	why.Explanation = statement.Explanation()
+	return why, nil
 }
 
 // PassReason returns why this node drops no packets, or "" if it does.
@@ -82,10 +84,11 @@ func (ex *Explainer) PassReason() string {
 	return control.PassReason(ex.opts.Attachment.OffMarker() != nil, ex.opts.DryRun)
 }
 
-// explain implements Why. nodes and replies have the answers of the peers, if they were asked.
+// explain returns the facts about a prefix, and the statement about this node's decision. nodes and replies have the
+// answers of the peers, if they were asked.
 func (ex *Explainer) explain(
 	prefix netip.Prefix, nodes []control.NodeReport, replies []cluster.Reply,
-) (control.Why, error) {
+) (control.Why, control.Statement) {
 	now := time.Now()
 	addr := prefix.Addr()
 	isClient := !isNetwork(&ex.opts.Block, prefix)
@@ -93,13 +96,15 @@ func (ex *Explainer) explain(
 		Prefix:   prefix,
 		Now:      now.UTC(),
 		Decision: ex.opts.Table.Decide(prefix, now),
-		Entries:  ex.opts.Table.CoveringEntries(prefix),
 		Owner:    ex.opts.Hooks.Owner(addr),
 		DNSBL:    ex.dnsblReport([]netip.Prefix{prefix}, replies, now),
 	}
+	why.SetEntries(ex.opts.Table)
 	why.Decision.Until = why.Decision.Until.UTC()
 	if !why.Decision.Drop {
-		why.NotBlocked = ex.opts.Engine.WhyNotBlocked(prefix, ex.opts.MTARejects, now)
+		reason := ex.opts.Engine.ReasonNotBlocked(prefix, ex.opts.MTARejects, now)
+		why.NotBlocked = reason.Text
+		why.BriefReason = reason.Brief
 	}
 
 	// Add what the client has done.
@@ -135,9 +140,9 @@ func (ex *Explainer) explain(
 	}
 
 	// Describe the fields that have been set so far.
-	ex.addSummary(&why, isClient, now)
+	statement := ex.summarize(&why, isClient, now)
 	if !prefix.IsSingleIP() {
-		ex.addBlocksInside(&why, prefix, now)
+		ex.addBlocksInside(&why, &statement, now)
 	}
 
 	if isClient {
@@ -152,7 +157,7 @@ func (ex *Explainer) explain(
 		}
 		why.Unblock = ex.describeUnblock(prefix)
 	}
-	return why, nil
+	return why, statement
 }
 
 // addEvidence adds the evidence for the block in why, if there is one, and the audit trail of the prefix.
@@ -170,8 +175,8 @@ func (ex *Explainer) addEvidence(why *control.Why) {
 	}
 }
 
-// addSummary describes the decision and the DNSBL results as text.
-func (ex *Explainer) addSummary(why *control.Why, isClient bool, now time.Time) {
+// summarize returns the statement about the decision, and adds the DNSBL results to why.
+func (ex *Explainer) summarize(why *control.Why, isClient bool, now time.Time) control.Statement {
 	addr := why.Prefix.Addr()
 	rejection := "" // why the mail server itself rejects the client
 	if isClient {
@@ -183,17 +188,26 @@ func (ex *Explainer) addSummary(why *control.Why, isClient bool, now time.Time) 
 	if _, at, _ := ex.opts.MTARejects.RejectingList(addr); !at.IsZero() && !why.DNSBL.Rejects(why.Prefix) {
 		current = ""
 	}
-	why.Words = DescribeDecision(why, ex.opts.Node, current, now)
+	statement := stateDecision(why, ex.opts.Node, current, now)
+	switch {
+	case why.Decision.Drop && why.PassReason == "": // a rejection does not change the answer
+	case why.DNSBL.Rejects(why.Prefix):
+		statement.AddDoubt(why.DNSBL.Doubt(control.ShortPrefix(why.Prefix)))
+	case current != "":
+		statement.AddDoubt(ex.opts.MTARejects.DescribeRejectionBriefly(addr))
+	}
 
 	why.Lists = ex.opts.Lists.Describe(addr)
 	if why.Lists != "" && rejection != "" {
 		why.Lists += "; "
 	}
 	why.Lists += rejection
+	return statement
 }
 
-// addBlocksInside adds the blocks within a range to the entries of why, and their number to its summary.
-func (ex *Explainer) addBlocksInside(why *control.Why, prefix netip.Prefix, now time.Time) {
+// addBlocksInside adds the blocks within a range to the entries of why, and their number to the statement.
+func (ex *Explainer) addBlocksInside(why *control.Why, statement *control.Statement, now time.Time) {
+	prefix := why.Prefix
 	inside, n := ex.opts.Table.Inside(prefix, maxWhyInside, now)
 	why.Entries = append(why.Entries, inside...)
 	if n == 0 {
@@ -202,9 +216,11 @@ func (ex *Explainer) addBlocksInside(why *control.Why, prefix netip.Prefix, now 
 
 	contents := fmt.Sprintf("contains %s (see `mxshieldctl list %s`)", hint.Count(n, "block", "blocks"), prefix)
 	if why.Decision.Rule == block.RuleNone && why.Waits == "" {
-		why.Words = fmt.Sprintf("%s is not blocked as a whole, but it %s", prefix, contents)
+		*statement = control.Statement{Result: fmt.Sprintf("%s is not blocked as a whole, but it %s", prefix, contents)}
+	} else if why.Decision.Drop {
+		statement.Add("inside", "It also "+contents)
 	} else {
-		why.Words = fmt.Sprintf("%s %s. As a whole, %s", prefix, contents, why.Words)
+		statement.Supersede(fmt.Sprintf("%s %s", prefix, contents), "network", "As a whole, ")
 	}
 }
 

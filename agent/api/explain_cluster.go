@@ -6,34 +6,31 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"time"
 
-	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/cluster"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/detect/accounts"
-	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
 // This file adds to an explanation what only operators and the helpdesk may see: where else in the cluster a client is
-// blocked, and under which accounts its logins fail. peer_requests.go has the other side.
+// blocked. peer_requests.go has the other side.
 
 // WhyInCluster serves `mxshieldctl why` for an address or prefix.
 func (ex *Explainer) WhyInCluster(ctx context.Context, prefix netip.Prefix) (control.Why, error) {
 	prefixes := []netip.Prefix{prefix}
 	replies := ex.opts.Cluster.Ask(ctx, cluster.BlockRequest{Prefixes: prefixes})
 	nodes, failures := readReplies(replies, prefixes)
-	why, err := ex.explain(prefix, nodes, replies)
-	if err != nil {
-		return why, err
-	}
-
-	ex.addFailedLogins(&why, failures)
+	why, statement := ex.explain(prefix, nodes, replies)
+	ex.addFailedLogins(ctx, &why, failures)
 	why.Nodes = nodes
+	why.Words = strings.TrimSuffix(control.AppendSentences(statement.Text(), why.DNSBL.Warning()), ".")
+
+	ex.addPeers(&statement, &why)
+	statement.Add("DNSBL", why.DNSBL.Warning())
 	if len(nodes) > 0 {
-		why.Summary = appendSentences(ex.describeInCluster(&why), why.DNSBL.Warning())
+		why.Summary = strings.TrimSuffix(statement.Text(), ".") + "."
 	}
-	why.Words = appendSentences(why.Words, why.DNSBL.Warning())
+	why.Explanation = statement.Explanation()
 	return why, nil
 }
 
@@ -65,78 +62,50 @@ func (ex *Explainer) AskCluster(ctx context.Context, senders []control.AskSender
 	nodes, failures := readReplies(replies, prefixes)
 	for _, sender := range senders {
 		if sender.Why != nil {
-			ex.addFailedLogins(sender.Why, failures)
+			ex.addFailedLogins(ctx, sender.Why, failures)
 		}
 	}
 	return nodes
 }
 
-// describeInCluster returns the summary of why for all nodes.
-func (ex *Explainer) describeInCluster(why *control.Why) string {
-	local := strings.TrimSuffix(why.Words, ".") + "."
-	silent := control.DescribeSilentNodes(why.Nodes)
+// addPeers extends the statement about this node to all nodes.
+func (ex *Explainer) addPeers(statement *control.Statement, why *control.Why) {
 	subject := control.ShortPrefix(why.Prefix)
 	placement := control.PlacementOf(why.Prefix, why.Nodes)
+	inner := ex.blockOnPeersInside(why)
 
 	switch {
-	case why.Decision.Drop && why.PassReason != "":
-		return local + silent // it names the peers that drop the packets
+	case why.Decision.Drop && why.PassReason != "": // the statement names the peers that drop the packets
 	case why.Decision.Drop:
-		return local + placement.DescribePeers() + silent
+		statement.Add("nodes", placement.DescribePeers())
 	case placement.Block != nil && why.NotBlocked == "":
-		return subject + " " + placement.DescribeElsewhere(why.Now) + "." + silent + " This node does not have that block."
+		*statement = control.Statement{Result: subject + " " + placement.DescribeElsewhere(why.Now)}
+		statement.Add("here", "This node does not have that block.")
 	case placement.Block != nil:
-		return subject + " " + placement.DescribeElsewhere(why.Now) + "." + silent + " On this node, " + local
+		statement.Supersede(subject+" "+placement.DescribeElsewhere(why.Now), "here", "On this node, ")
+	case inner.IsValid():
+		elsewhere := control.PlacementOf(inner, why.Nodes).DescribeElsewhere(why.Now)
+		result := fmt.Sprintf("%s contains %s, which %s", subject, control.ShortPrefix(inner), elsewhere)
+		statement.Supersede(result, "here", "On this node, ")
+	case len(placement.Others) > 0:
+		statement.Add("nodes", "It is not blocked on "+control.SummarizeNames(placement.Others)+" either.")
 	}
 
-	// A range may contain a block that only peers enforce.
+	statement.Add("nodes", control.DescribeSilentNodes(why.Nodes))
+	isDroppedHere := why.Decision.Drop && why.PassReason == ""
+	if !isDroppedHere && len(placement.Dropping) == 0 {
+		statement.AddDoubt(control.DoubtAboutNodes(why.Nodes))
+	}
+}
+
+// blockOnPeersInside returns a block within the network of why that only peers enforce, or the zero Prefix.
+func (ex *Explainer) blockOnPeersInside(why *control.Why) netip.Prefix {
 	for _, node := range why.Nodes {
 		for _, inner := range node.Blocks {
 			if !ex.Decide(inner.Prefix).Drop {
-				elsewhere := control.PlacementOf(inner.Prefix, why.Nodes).DescribeElsewhere(why.Now)
-				return fmt.Sprintf("%s contains %s, which %s.%s On this node, %s",
-					subject, control.ShortPrefix(inner.Prefix), elsewhere, silent, local)
+				return inner.Prefix
 			}
 		}
 	}
-
-	if len(placement.Others) > 0 {
-		local += " It is not blocked on " + control.SummarizeNames(placement.Others) + " either."
-	}
-	return local + silent
-}
-
-// maxFailedLogins limits the accounts that an explanation names.
-const maxFailedLogins = 20
-
-// addFailedLogins adds the accounts under which logins have failed from the client of why, here or on peers. It
-// also adds those that have logged in afterwards.
-func (ex *Explainer) addFailedLogins(why *control.Why, onPeers []accounts.HashedFailure) {
-	client := why.Prefix.Addr()
-	now := time.Now()
-
-	// The search takes too long to be done for every address.
-	evidence := ex.opts.History.Standing(client, now).Evidence
-	hasFailedHere := evidence.Counts[maillog.AuthFailure] > 0
-	mayHaveFailures := hasFailedHere || why.Decision.Scope == block.ScopeAll || len(onPeers) > 0
-	if isNetwork(&ex.opts.Block, why.Prefix) || !mayHaveFailures {
-		return
-	}
-
-	trustedNow := ex.opts.Table.TrustedNow(now)
-	failed := ex.opts.Logins.FailedLoginsFrom(client, onPeers, trustedNow)
-	why.FailedLogins = failed[:min(len(failed), maxFailedLogins)]
-
-	// The records of the accounts lack the failures under other names, and those on peers.
-	var failures []time.Time
-	if hasFailedHere {
-		failures = append(failures, evidence.First.Add(trustedNow.Sub(now)))
-	}
-	for _, f := range onPeers {
-		if f.Client.Contains(client) {
-			failures = append(failures, f.Last)
-		}
-	}
-	logins := ex.opts.Logins.LoginsAfterFailures(client, failures, trustedNow)
-	why.LoginsAfterFailures = logins[:min(len(logins), maxFailedLogins)]
+	return netip.Prefix{}
 }

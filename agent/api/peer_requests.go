@@ -38,6 +38,11 @@ func (ex *Explainer) answerBlockRequest(peer string, request *cluster.BlockReque
 	switch {
 	case request.Forget != nil:
 		*response = ex.opts.Cluster.Forget("node "+peer, *request.Forget)
+	case request.Logins != nil:
+		query := request.Logins
+		if query.Client.IsValid() && len(query.Names) <= cluster.MaxRequestLogins {
+			response.EarlierLogins = ex.opts.Logins.LoggedInBefore(query.Client, query.Names, query.Before)
+		}
 	case request.Rechecks:
 		response.RecheckProfile = ex.opts.Lists.RecheckProfile()
 	case request.Change != nil:

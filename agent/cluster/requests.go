@@ -26,6 +26,9 @@ const (
 // MaxRequestPrefixes is the number of prefixes in a BlockRequest that a peer answers. It ignores the rest.
 const MaxRequestPrefixes = 100
 
+// MaxRequestLogins limits the names in an EarlierLogins query.
+const MaxRequestLogins = 100
+
 // A BlockRequest asks a peer one question, or to forget a node. The field that is set tells which.
 type BlockRequest struct {
 	Prefixes []netip.Prefix `json:"blocks_of,omitempty"`  // which of these it blocks
@@ -33,6 +36,14 @@ type BlockRequest struct {
 	Matching *BlockFilter   `json:"count_of,omitempty"`   // how many such blocks it enforces
 	Rechecks bool           `json:"rechecks,omitempty"`   // which blocks it can recheck
 	Forget   *ForgetRequest `json:"forget,omitempty"`
+	Logins   *EarlierLogins `json:"earlier_logins,omitempty"` // replaces the question of Prefixes
+}
+
+// EarlierLogins asks which of the accounts had logged in from the network of a client before a given time.
+type EarlierLogins struct {
+	Client netip.Addr           `json:"client"`
+	Names  []accounts.LoginHash `json:"names"`
+	Before time.Time            `json:"before"`
 }
 
 // IsZero reports whether no question is set, as in a request of another kind.
@@ -69,6 +80,8 @@ type BlockResponse struct {
 	RemovedTotal int           `json:"removed_total,omitempty"`
 	Remaining    int           `json:"remaining,omitempty"`
 
+	EarlierLogins []accounts.LoginHash `json:"earlier_logins,omitempty"` // answers BlockRequest.Logins
+
 	RecheckProfile uint32 `json:"recheck_profile,omitempty"` // answers BlockRequest.Rechecks
 
 	// These fields and Ignores answer BlockRequest.Forget.
@@ -84,6 +97,7 @@ type MTAResult struct {
 	Rejected      time.Time `json:"rejected,omitzero"`
 	List          string    `json:"list,omitempty"`          // name of the DNSBL without its access key, if known
 	AcceptedAfter time.Time `json:"accepted_after,omitzero"` // a lower bound for the time of the acceptance
+	HasLogins     bool      `json:"has_logins,omitempty"`    // users have recently logged in from the client
 }
 
 // A Reply is the response of one peer, or the reason why there is none.

@@ -182,7 +182,7 @@ func TestRemoteBlockKeepsSubmissionOpenForSharedAddress(t *testing.T) {
 		t.Errorf("scope on mx2 = %v, want %v", why.Decision.Scope, block.ScopeMX)
 	}
 	wantContains(t, "answer on mx2", why.Words,
-		"the other ports remain open to it because of the many users who log in from it")
+		"The other ports remain open to it because of the many users who log in from it")
 }
 
 // knownReasonOnDisk returns the reason why a source is a known sender to an agent that starts from a copy of the state

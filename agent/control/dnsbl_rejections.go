@@ -21,6 +21,10 @@ type DNSBLReport struct {
 	// Unchecked lists the peers that were not asked or did not answer. Their rejections are known only if they led to a
 	// block.
 	Unchecked []string `json:"unchecked,omitempty"`
+	// WithLogins lists the clients from which users have recently logged in, on any node.
+	WithLogins []netip.Prefix `json:"with_logins,omitempty"`
+	// LastMail has a lower bound for the time of each client's last accepted message. It is at most a day early.
+	LastMail map[netip.Prefix]time.Time `json:"-"`
 }
 
 // DNSBLRejection is a mail server's rejection of a client because of a DNSBL.
@@ -70,18 +74,42 @@ func (r *DNSBLReport) Warning() string {
 	return text
 }
 
+// Doubt returns a clause for a headline about the first rejection, or "" if there is none. The clause has a pronoun for
+// the client that is named by subject. r may be nil.
+func (r *DNSBLReport) Doubt(subject string) string {
+	if r == nil || len(r.Rejections) == 0 {
+		return ""
+	}
+
+	first := r.Rejections[0]
+	client := ShortPrefix(first.Client)
+	if client == subject {
+		client = "it"
+	}
+	return Printable(fmt.Sprintf("the mail server on %s recently rejected %s as listed on %s",
+		first.Node, client, cmp.Or(first.List, "a DNSBL")))
+}
+
+// MayHaveMailSince reports whether a client may have delivered mail since the given time. r may be nil.
+func (r *DNSBLReport) MayHaveMailSince(client netip.Prefix, t time.Time) bool {
+	return r != nil && r.LastMail[client].Add(24*time.Hour).After(t)
+}
+
 // AfterUnblock returns the sentences about what follows the unblocking or allowlisting of a client. entries must
-// include the blocks that no longer apply to it. The result is "" for a network, without such a block, and if
-// [DNSBLReport.Warning] says all that is needed. r is nil if the agent is not running.
-func (r *DNSBLReport) AfterUnblock(client netip.Prefix, entries []block.Entry) string {
-	var wasBlocked, wasForLogins, wasForListing bool
+// include the blocks that no longer apply to it. The result is "" for a network, without such a block, and if no
+// queued mail is to be expected. hasDelivered is set if its mail has arrived again. r is nil if the
+// agent is not running.
+func (r *DNSBLReport) AfterUnblock(client netip.Prefix, entries []block.Entry, hasDelivered bool) string {
+	var wasBlocked, wasForLogins, wasForListing, closedLoginPorts bool
 	for _, e := range entries {
 		if e.Kind == block.Block {
 			wasBlocked = true
 			wasForLogins = wasForLogins || e.Cause == block.AuthBrute
 			wasForListing = wasForListing || e.IsForListing()
+			closedLoginPorts = closedLoginPorts || e.Scope == block.ScopeAll
 		}
 	}
+	hasUsers := r != nil && slices.Contains(r.WithLogins, client)
 
 	switch {
 	case !wasBlocked || isNetwork(client):
@@ -89,7 +117,9 @@ func (r *DNSBLReport) AfterUnblock(client netip.Prefix, entries []block.Entry) s
 	case wasForLogins:
 		return "Its users can log in again. " +
 			"Correct any wrong password that a device has saved, or the block may return."
-	case r.Rejects(client):
+	case hasUsers && closedLoginPorts:
+		return "Its users can log in again."
+	case r.Rejects(client) || hasUsers || hasDelivered:
 		return ""
 	case r == nil && wasForListing:
 		return "The mail server may still reject it because of a DNSBL. " + exemptionHint

@@ -13,6 +13,8 @@ func TestAfterUnblock(t *testing.T) {
 	dictionary := block.Entry{Kind: block.Block, Cause: block.Dictionary}
 	logins := block.Entry{Kind: block.Block, Cause: block.AuthBrute}
 	listing := block.Entry{Kind: block.Block, Cause: block.DNSBL, List: 1}
+	manual := block.Entry{Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll}
+	withUsers := &DNSBLReport{WithLogins: []netip.Prefix{client}}
 	rejected := &DNSBLReport{Rejections: []DNSBLRejection{{Client: client}}}
 
 	for _, tt := range []struct {
@@ -27,10 +29,12 @@ func TestAfterUnblock(t *testing.T) {
 		{"never blocked", &DNSBLReport{}, block.Entry{Kind: block.Allow}, ""},
 		{"office", &DNSBLReport{}, logins, "Its users can log in again."},
 		{"listed office", rejected, logins, "Its users can log in again."},
+		{"user behind a manual block", withUsers, manual, "Its users can log in again."},
+		{"user behind a block of port 25", withUsers, dictionary, ""},
 		{"no report", nil, listing, "The mail server may still reject it"},
 		{"unchecked peer", &DNSBLReport{Unchecked: []string{"mx2"}}, dictionary, "The sending server usually retries"},
 	} {
-		got := tt.report.AfterUnblock(client, []block.Entry{tt.entry})
+		got := tt.report.AfterUnblock(client, []block.Entry{tt.entry}, false)
 		if !strings.HasPrefix(got, tt.want) || tt.want == "" && got != "" {
 			t.Errorf("%s: AfterUnblock = %q, want %q", tt.name, got, tt.want)
 		}

@@ -82,7 +82,7 @@ func TestEverydayQuestionsAreAnsweredByOneCommand(t *testing.T) {
 	for _, r := range c.nodes {
 		for _, name := range []string{"user1", "user1@example.org"} {
 			r.expectCtlOutput("why "+name,
-				`logs in from 198\.18\.1\.1, which is BLOCKED.*mxshieldctl unblock 198\.18\.1\.1`)
+				`logs in from 198\.18\.1\.1, which is BLOCKED(?s:.*)mxshieldctl unblock 198\.18\.1\.1`)
 		}
 	}
 

@@ -68,7 +68,8 @@ func TestWhyFindsBlockByDomainAddressOrBounce(t *testing.T) {
 	r.runDictionaryAttack(blocked, mxAddr, lab.DictionaryOptions{Talk: talk, Recipients: 30, PerSession: 15})
 	r.awaitBlock(blocked)
 
-	// The first line of each answer names the block and the command that removes it. The question "-" reads the bounce.
+	// The first line of each answer names the block, and a field has the command that removes it. The question "-"
+	// reads the bounce.
 	bounce := filepath.Join(r.dir, "bounce")
 	text := "> <sales@ours.example>: connect to mx1.ours.example[" + mxAddr.Addr().String() + "]:25:\r\n" +
 		">    Connection timed out\r\n" +
@@ -76,8 +77,9 @@ func TestWhyFindsBlockByDomainAddressOrBounce(t *testing.T) {
 	mustSucceed(t, os.WriteFile(bounce, []byte(text), 0o600))
 	for _, question := range []string{"partner.example", "news@partner.example", "-"} {
 		out := r.whyWithStdin(bounce, question)
-		first, _, _ := strings.Cut(out, "\n")
-		if !containsAll(first, " is BLOCKED", "mxshieldctl unblock "+blocked.String()) {
+		first, fields, _ := strings.Cut(out, "\n")
+		namesBlock := containsAll(first, " is BLOCKED", blocked.String())
+		if !namesBlock || !strings.Contains(fields, "mxshieldctl unblock "+blocked.String()) {
 			t.Errorf("why %s: want the first line to name the block of %s:\n%s", question, blocked, out)
 		}
 	}

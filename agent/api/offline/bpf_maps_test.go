@@ -147,3 +147,31 @@ func TestChangeOfPortsIsReportedAsUnenforced(t *testing.T) {
 		}
 	}
 }
+
+// TestWhyNamesBothBlocksOfAddressInNetwork covers an address that the kernel drops on port 25, inside a network whose
+// block of all ports still waits for the agent.
+func TestWhyNamesBothBlocksOfAddressInNetwork(t *testing.T) {
+	dir := newStateDir(t)
+	pins := filepath.Join(mountBPFFS(t), "pins")
+	shield, err := bpf.Open(bpf.Options{Pins: pins, Interfaces: []string{"none"}, MaxExact: 1000, MaxCIDRs: 1000})
+	if err != nil {
+		t.Fatal("BPF is unavailable:", err)
+	}
+	defer shield.Close()
+
+	client := mustPrefix("198.18.0.1/32") // blocked automatically in the state file
+	if err := shield.Set(client, bpf.ScopeMX, time.Now().Add(time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	const forever = false
+	if _, err := openWithPins(t, dir, pins).Block("", mustPrefix("198.18.0.0/24"), time.Hour, forever, ""); err != nil {
+		t.Fatalf("Block: %v", err)
+	}
+
+	why := mustWhy(t, openWithPins(t, dir, pins), client)
+	for _, want := range []string{"is BLOCKED as part of 198.18.0.0/24 on all", "only the MX ports are closed"} {
+		if !strings.Contains(why.Headline, want) {
+			t.Errorf("the headline is %q, want it to contain %q", why.Headline, want)
+		}
+	}
+}

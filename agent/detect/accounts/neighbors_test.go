@@ -50,24 +50,27 @@ func TestSavedPasswordIsReportedDespiteChangingAddress(t *testing.T) {
 	}
 }
 
-func TestLoginsAfterFailuresOmitEarlierLoginsAndNeighbors(t *testing.T) {
+func TestNewLoginsOmitEarlierLoginsAndNeighbors(t *testing.T) {
 	const client = "203.0.113.7"
+	addr := netip.MustParseAddr(client)
 	s := newScenario(t)
 	s.logIn("anna", "198.51.100.1")
 	s.logIn("before", client)
 	s.logIn("colleague", client)
 	start := s.now
-	wantLogins := func(failures []time.Time, want ...string) {
+	wantLogins := func(since time.Time, want ...string) {
 		t.Helper()
 		var got []string
-		for _, login := range s.tracker.LoginsAfterFailures(netip.MustParseAddr(client), failures, s.now) {
+		for _, login := range s.tracker.NewLoginsFrom(addr, since) {
 			got = append(got, login.Login)
 		}
 		if !slices.Equal(got, want) {
-			t.Errorf("with further failures at %v, got %q, want %q", failures, got, want)
+			t.Errorf("since %v, got %q, want %q", since, got, want)
 		}
 	}
-	wantLogins(nil)
+	if first := s.tracker.FirstFailureFrom(addr, s.now); !first.IsZero() {
+		t.Errorf("the first failure is at %v, want none", first)
+	}
 
 	s.advance(time.Hour)
 	s.failLogin("anna", client)
@@ -76,6 +79,6 @@ func TestLoginsAfterFailuresOmitEarlierLoginsAndNeighbors(t *testing.T) {
 	s.logIn("guessed", client)
 	s.logIn("neighbor", "203.0.113.8")
 
-	wantLogins(nil, "guessed")
-	wantLogins([]time.Time{start.Add(-time.Minute)}, "guessed", "before", "colleague")
+	wantLogins(s.tracker.FirstFailureFrom(addr, s.now), "guessed")
+	wantLogins(start.Add(-time.Minute), "guessed", "before", "colleague")
 }

@@ -280,6 +280,7 @@ func (tr *Tracker) Tick(now time.Time) {
 		return !isRecent(r.receivedAt, at, peerReportTTL)
 	})
 	tr.sweepCases(at)
+	tr.sweepUnknownNames(at)
 
 	// Each call sweeps a sixteenth of the accounts, so that the lock is not held for long.
 	for range numShards / 16 {

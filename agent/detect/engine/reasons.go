@@ -16,29 +16,47 @@ import (
 	"github.com/mxshield/mxshield/agent/detect/mtareject"
 )
 
-// This file tells why a client is not blocked, for `why` and for `replay`. Each function returns a text that can
-// follow "is not blocked: " and has no final period, or "" if its reason does not apply.
+// This file tells why a client is not blocked, for `why` and for `replay`. Each text can follow
+// "is not blocked: " and has no final period. It is empty if its reason does not apply.
 
-// WhyNotBlocked returns the deciding reason why an address or network is not blocked. It returns "" if p is blocked,
-// or if this node has no evidence against it. rejections may be nil.
+// A Reason tells why a client is not blocked. The zero Reason does not apply.
+type Reason struct {
+	Text  string // the reason with its figures and explanations
+	Brief string // one clause with the deciding fact; empty if that is a rejection by the mail server
+}
+
+// briefReason returns a Reason that needs no shorter form.
+func briefReason(text string) Reason { return Reason{Text: text, Brief: text} }
+
+// reasonWith returns a Reason whose full text continues a clause.
+func reasonWith(clause, rest string) Reason { return Reason{Text: clause + rest, Brief: clause} }
+
+// WhyNotBlocked returns the text of the reason that ReasonNotBlocked finds.
 func (e *Engine) WhyNotBlocked(p netip.Prefix, rejections *mtareject.Tracker, now time.Time) string {
+	return e.ReasonNotBlocked(p, rejections, now).Text
+}
+
+// ReasonNotBlocked returns the deciding reason why an address or network is not blocked. It returns the zero Reason if
+// p is blocked, or if this node has no evidence against it. rejections may be nil.
+func (e *Engine) ReasonNotBlocked(p netip.Prefix, rejections *mtareject.Tracker, now time.Time) Reason {
 	decision := e.opts.Table.Decide(p, now)
 	if decision.Drop {
-		return ""
+		return Reason{}
 	}
 
 	a := p.Addr()
-	ofEntries := cmp.Or(e.reasonOfDecision(p, &decision, now), e.reasonOfIgnoredBlock(p, now))
+	ofEntries := cmp.Or(e.reasonOfDecision(p, &decision, now), briefReason(e.reasonOfIgnoredBlock(p, now)))
 	if isNetwork := p.Bits() < e.sourceOf(a).Bits(); isNetwork {
-		return cmp.Or(ofEntries, e.reasonOfExpiry(p, time.Time{}, now), "no block covers the whole network")
+		ofExpiry := briefReason(e.reasonOfExpiry(p, time.Time{}, now))
+		return cmp.Or(ofEntries, ofExpiry, briefReason("no block covers the whole network"))
 	}
 
 	standing := e.opts.History.Standing(a, now)
 	ofOffences, lastOffence := e.reasonOfOffences(a, &standing, rejections, now)
 	ofClient := cmp.Or(
 		e.reasonOfExemption(a, &standing, now),
-		e.reasonOfWait(a),
-		e.reasonOfExpiry(p, lastOffence, now),
+		briefReason(e.reasonOfWait(a)),
+		briefReason(e.reasonOfExpiry(p, lastOffence, now)),
 		ofOffences,
 	)
 
@@ -53,51 +71,54 @@ func (e *Engine) WhyNotBlocked(p netip.Prefix, rejections *mtareject.Tracker, no
 // The reason for that offence comes first.
 func (e *Engine) reasonOfOffences(
 	a netip.Addr, s *history.Standing, rejections *mtareject.Tracker, now time.Time,
-) (reason string, last time.Time) {
+) (reason Reason, last time.Time) {
 	ofScore := cmp.Or(e.reasonOfAllowance(a, s, now), e.reasonOfScore(s, now))
-	ofRejections, lastRejection := rejections.WhyNotBlocked(a, s.IsKnown())
+	text, lastRejection := rejections.WhyNotBlocked(a, s.IsKnown())
+	ofRejections := Reason{Text: text}
 	if s.Evidence.Last.After(lastRejection) {
 		return joinReasons(ofScore, ofRejections), s.Evidence.Last
 	}
 	return joinReasons(ofRejections, ofScore), lastRejection
 }
 
-func joinReasons(first, second string) string {
-	if first == "" || second == "" {
-		return first + second
+func joinReasons(first, second Reason) Reason {
+	if first.Text == "" || second.Text == "" {
+		return cmp.Or(first, second)
 	}
-	return first + ". Also, " + second
+	return Reason{Text: first.Text + ". Also, " + second.Text, Brief: first.Brief}
 }
 
 // reasonOfDecision describes the allowlist entry, exemption or unblock that decides on p in the block table.
-func (e *Engine) reasonOfDecision(p netip.Prefix, d *block.Decision, now time.Time) string {
+func (e *Engine) reasonOfDecision(p netip.Prefix, d *block.Decision, now time.Time) Reason {
 	switch d.Rule {
 	case block.RuleNever, block.RuleConfig:
-		return fmt.Sprintf("%s (%s)", d.Never.Rule, d.Never.Prefix)
+		return briefReason(fmt.Sprintf("%s (%s)", d.Never.Rule, d.Never.Prefix))
 	case block.RuleSender:
 		if config.IsDNSAllow(d.Never.Rule) {
-			return fmt.Sprintf("it is allowlisted by %s (%s)", d.Never.Rule, d.Never.Prefix)
+			return briefReason(fmt.Sprintf("it is allowlisted by %s (%s)", d.Never.Rule, d.Never.Prefix))
 		}
-		return fmt.Sprintf("it is exempt because of %s (%s)", d.Never.Rule, d.Never.Prefix)
+		return briefReason(fmt.Sprintf("it is exempt because of %s (%s)", d.Never.Rule, d.Never.Prefix))
 	case block.RuleManualAllow:
 		subject := "it"
 		if d.By.Prefix != p {
 			subject = control.ShortPrefix(d.By.Prefix)
 		}
-		return subject + " has been allowlisted" + e.onNode(d.By) + " since " + control.LocalTime(d.By.Since)
+		since := control.LocalTime(d.By.Since)
+		return briefReason(subject + " has been allowlisted" + e.onNode(d.By) + " since " + since)
 	case block.RuleCleared:
 		text := e.describeUnblock(d.Clear, now)
 		if d.By.Cause == block.Feed {
-			text += fmt.Sprintf("; the feed %q lists it, but the unblock overrides that feed", d.By.Reason)
+			override := fmt.Sprintf("; the feed %q lists it, but the unblock overrides that feed", d.By.Reason)
+			return reasonWith(text, override)
 		}
-		return text
+		return briefReason(text)
 	}
 
 	// A grace period also applies if there is no block that the unblock cancels.
 	if held, ok := errors.AsType[*block.HeldError](e.opts.Table.CheckExemption(p, now)); ok {
-		return e.describeUnblock(&held.Clear, now)
+		return briefReason(e.describeUnblock(&held.Clear, now))
 	}
-	return ""
+	return Reason{}
 }
 
 func (e *Engine) describeUnblock(unblock *block.Entry, now time.Time) string {
@@ -146,14 +167,14 @@ func (e *Engine) reasonOfIgnoredBlock(p netip.Prefix, now time.Time) string {
 }
 
 // reasonOfExemption describes the exemptions of checkGates that the block table does not hold.
-func (e *Engine) reasonOfExemption(a netip.Addr, s *history.Standing, now time.Time) string {
+func (e *Engine) reasonOfExemption(a netip.Addr, s *history.Standing, now time.Time) Reason {
 	if rule, ok := e.opts.Allowlist.Covers(a); ok {
-		return "it is allowlisted by " + rule
+		return briefReason("it is allowlisted by " + rule)
 	}
 
 	facts, decision := e.AllowanceDecision(a, now)
 	isWithinAllowance := decision.Outcome == allowance.Within
-	var ofScore string // a client below the threshold does not need its exemption, so the score comes first
+	var ofScore Reason // a client below the threshold does not need its exemption, so the score comes first
 	if s.ExemptReason != "" && isWithinAllowance && !s.HasReachedThreshold {
 		ofScore = e.reasonOfScore(s, now)
 	}
@@ -161,19 +182,19 @@ func (e *Engine) reasonOfExemption(a netip.Addr, s *history.Standing, now time.T
 	switch {
 	case s.ExemptReason == "":
 	case !s.SubmissionOnly && facts.HasMostlyMisses() && isWithinAllowance: // the allowance can end the exemption
-		const text = "it is within its allowance, and otherwise exempt from automatic blocks: "
-		return joinReasons(ofScore, text+s.ExemptReason)
+		const text = "it is within its allowance, and otherwise exempt from automatic blocks"
+		return joinReasons(ofScore, reasonWith(text, ": "+s.ExemptReason))
 	case !s.SubmissionOnly:
-		return joinReasons(ofScore, "it is exempt from automatic blocks: "+s.ExemptReason)
+		return joinReasons(ofScore, reasonWith("it is exempt from automatic blocks", ": "+s.ExemptReason))
 	case s.Scope == block.ScopeAll:
-		return "it is exempt from automatic blocks of the submission ports: " + s.ExemptReason
+		return reasonWith("it is exempt from automatic blocks of the submission ports", ": "+s.ExemptReason)
 	}
 
 	listings := e.cachedListings(a)
 	if _, isLetThrough := e.GatewayWarning(a, now); listings.TotalPoints < 0 && (s.HasReachedThreshold || isLetThrough) {
-		return "it is listed on a DNSWL: " + listings.Describe()
+		return reasonWith("it is listed on a DNSWL", ": "+listings.Describe())
 	}
-	return ""
+	return Reason{}
 }
 
 func (e *Engine) reasonOfWait(a netip.Addr) string {
@@ -198,32 +219,38 @@ func (e *Engine) reasonOfExpiry(p netip.Prefix, lastOffence, now time.Time) stri
 }
 
 // reasonOfAllowance applies if a client's ledger has more against it than its score shows.
-func (e *Engine) reasonOfAllowance(a netip.Addr, s *history.Standing, now time.Time) string {
+func (e *Engine) reasonOfAllowance(a netip.Addr, s *history.Standing, now time.Time) Reason {
 	facts, decision := e.AllowanceDecision(a, now)
 	isBeyond := decision.IsBeyond() && facts.Spent() > facts.Size() // it may have grown back since the last miss
 	switch {
 	case decision.Outcome == allowance.WithinMedium:
-		return "it is within an allowance of 1000 unknown recipients. " + allowance.Explain(facts, decision)
+		const text = "it is within an allowance of 1000 unknown recipients"
+		return reasonWith(text, ". "+allowance.Explain(facts, decision))
 	case decision.Outcome == allowance.AwaitsName && facts.LastMiss.IsUndecided:
-		return "it has exceeded its allowance of unknown recipients. " + allowance.Explain(facts, decision)
+		return Reason{
+			Text:  "it has exceeded its allowance of unknown recipients. " + allowance.Explain(facts, decision),
+			Brief: "it has exceeded its allowance of unknown recipients, but the decision is pending",
+		}
 	case isBeyond && hasOnlyOldOffences(s, now):
-		return describeOldOffence(s) + ", although it has exceeded its allowance"
+		return briefReason(describeOldOffence(s) + ", although it has exceeded its allowance")
 	case isBeyond:
-		return "it has exceeded its allowance, but only a new unknown recipient on this node can cause a block"
+		return briefReason("it has exceeded its allowance, " +
+			"but only a new unknown recipient on this node can cause a block")
 	case math.Round(facts.Spent()) > 0 && s.Evidence.Last.IsZero():
-		return "it has no points on this node, and too few unknown recipients for a block"
+		return briefReason("it has no points on this node, and too few unknown recipients for a block")
 	case facts.HasMostlyMisses() && min(facts.Guesses, decision.Size) > allowance.Small && !s.Evidence.Last.IsZero():
 		// With the smallest allowance, it would be blocked by now.
-		return joinReasons(e.reasonOfScore(s, now), "it has not used up its allowance of unknown recipients")
+		const text = "it has not used up its allowance of unknown recipients"
+		return joinReasons(e.reasonOfScore(s, now), briefReason(text))
 	}
-	return ""
+	return Reason{}
 }
 
-func (e *Engine) reasonOfScore(s *history.Standing, now time.Time) string {
+func (e *Engine) reasonOfScore(s *history.Standing, now time.Time) Reason {
 	evidence := &s.Evidence
 	hasPoints := math.Round(evidence.Score) > 0
 	if !hasPoints && evidence.Last.IsZero() {
-		return ""
+		return Reason{}
 	}
 
 	hasDecayed := !hasPoints && now.Sub(evidence.Last) > e.opts.Scoring.Block.HalfLife
@@ -241,7 +268,7 @@ func (e *Engine) reasonOfScore(s *history.Standing, now time.Time) string {
 			min(evidence.Score, evidence.Threshold-1), evidence.Threshold)
 		reductions = evidence.DescribeReductions()
 	}
-	return text + control.Parenthesize(evidence.Describe()) + reductions
+	return reasonWith(text, control.Parenthesize(evidence.Describe())+reductions)
 }
 
 func hasOnlyOldOffences(s *history.Standing, now time.Time) bool {

@@ -144,9 +144,10 @@ func (inq *inquiry) explainSenders() {
 			sender.Undo = "mxshieldctl unblock " + control.ShortPrefix(sender.Prefix)
 		}
 
-		// A lift is the automatic end of a block, as opposed to an unblock by an operator.
+		decision := inq.Blocklist.Decide(sender.Prefix)
+		wasUnblocked := decision.Clear != nil || !control.RecentUnblockTime(&decision, inq.now).IsZero()
 		isOnlySender := len(inq.answer.Senders) == 1
-		if sender.Blocked || isOnlySender || inq.liftOf(sender.Prefix) != nil {
+		if sender.Blocked || isOnlySender || wasUnblocked {
 			ofInterest = append(ofInterest, sender)
 		}
 	}

@@ -38,16 +38,22 @@ func (inq *inquiry) coverWholeText() {
 	switch {
 	case isSubjectBlocked || len(certain) > 0:
 		if !isSubjectBlocked {
-			answer.Words = inq.describeBlocks(certain, "") + " " + answer.Words
+			inq.statement.Supersede(inq.describeFirstBlock(certain, ""), "sender", "")
+			inq.statement.Add("also", describeOtherBlocks(certain))
 		} else if len(certain) > 0 {
-			answer.Words += " " + inq.describeBlocks(certain, "also ")
+			inq.statement.Add("also", inq.describeFirstBlock(certain, "also "))
+			inq.statement.Add("also", describeOtherBlocks(certain))
 		}
 		answer.Result = control.ResultBlocked
 		if len(doubtful) > 0 {
-			answer.Words += " " + inq.describeDoubts(doubtful)
+			inq.statement.Add("also", joinSentences(inq.describeFirstBlock(doubtful, ""), describeDoubts(doubtful)))
 		}
 	case len(doubtful) > 0:
-		inq.withdrawDenial(inq.describeDoubts(doubtful) + " " + askForServer)
+		inq.withdrawDenial(inq.describeFirstBlock(doubtful, ""), "a server in the text is BLOCKED")
+		if answer.Result == control.ResultUnclear {
+			inq.statement.AddDoubt("it may be unrelated to the mail in question")
+		}
+		inq.statement.Add("advice", joinSentences(describeDoubts(doubtful), askForServer))
 	default:
 		inq.reportGapOrCoverage()
 	}
@@ -96,8 +102,8 @@ func (inq *inquiry) listBlocks(blocks []foundBlock) {
 	answer.Senders = answer.Senders[:min(len(answer.Senders), maxSenders)]
 }
 
-// describeBlocks returns a sentence about the first block, and one that names the others. adverb is "" or "also ".
-func (inq *inquiry) describeBlocks(blocks []foundBlock, adverb string) string {
+// describeFirstBlock returns a sentence about the first of the blocks. adverb is "" or "also ".
+func (inq *inquiry) describeFirstBlock(blocks []foundBlock, adverb string) string {
 	first := blocks[0]
 	relation := "which appears in the text"
 	switch {
@@ -115,34 +121,39 @@ func (inq *inquiry) describeBlocks(blocks []foundBlock, adverb string) string {
 	} else if inq.PassReason != "" {
 		state = "would " + adverb + "be BLOCKED"
 	}
-	text := fmt.Sprintf("%s, %s, %s.", control.ShortPrefix(first.sender.Prefix), relation, state)
+	return fmt.Sprintf("%s, %s, %s.", control.ShortPrefix(first.sender.Prefix), relation, state)
+}
 
+// describeOtherBlocks returns a sentence that names the blocks after the first, or "" if there are none.
+func describeOtherBlocks(blocks []foundBlock) string {
 	var others []string
 	for _, b := range blocks[1:] {
 		others = append(others, control.ShortPrefix(b.sender.Prefix))
 	}
-	if len(others) > 0 {
-		text += " There is also a block of " + control.SummarizeNames(others) + "."
+	if len(others) == 0 {
+		return ""
 	}
-	return text
+	return "There is also a block of " + control.SummarizeNames(others) + "."
 }
 
-// describeDoubts is like describeBlocks, for blocks that may be unrelated to the mail.
-func (inq *inquiry) describeDoubts(blocks []foundBlock) string {
+// describeDoubts returns the sentences that follow describeFirstBlock for blocks that may be unrelated to the mail.
+func describeDoubts(blocks []foundBlock) string {
 	if len(blocks) > 1 {
-		return inq.describeBlocks(blocks, "") + " The text does not show that any of them sends the mail in question."
+		return describeOtherBlocks(blocks) + " The text does not show that any of them sends the mail in question."
 	}
-	return inq.describeBlocks(blocks, "") + " The text does not show that it sends the mail in question."
+	return "The text does not show that it sends the mail in question."
 }
 
 // withdrawDenial adds a caveat to the summary. If the result denies a block, it becomes ResultUnclear, and the summary
-// begins with the caveat.
-func (inq *inquiry) withdrawDenial(caveat string) {
+// begins with the caveat. Otherwise the headline gets doubt, which is the caveat as a clause.
+func (inq *inquiry) withdrawDenial(caveat, doubt string) {
 	if inq.answer.Result == control.ResultRefused {
-		inq.answer.Words += " " + caveat
+		inq.statement.AddDoubt(doubt)
+		inq.statement.Add("also", caveat)
 		return
 	}
-	inq.conclude(control.ResultUnclear, caveat+" "+inq.answer.Words)
+	inq.answer.Result = control.ResultUnclear
+	inq.statement.Supersede(caveat, "sender", "")
 }
 
 // reportGapOrCoverage completes an answer that has found no block. It states what was not checked, or else which other
@@ -157,7 +168,8 @@ func (inq *inquiry) reportGapOrCoverage() {
 		case answer.Result == control.ResultUnclear || answer.Result == control.ResultRefused:
 			inq.addNote("A block may have been missed, because %s. %s", g.reason, g.advice)
 		case answer.Result == control.ResultFree || g.role == roleSender:
-			inq.withdrawDenial("It is unclear whether the sender is blocked, because " + g.reason + ". " + g.advice)
+			inq.withdrawDenial("It is unclear whether the sender is blocked, because "+g.reason+".", g.reason)
+			inq.statement.Add("advice", g.advice)
 		}
 		return
 	}
@@ -171,6 +183,6 @@ func (inq *inquiry) reportGapOrCoverage() {
 		}
 	}
 	if answer.Result == control.ResultFree && len(others) > 0 {
-		answer.Words += " No block was found for " + control.SummarizeNames(others) + " either."
+		inq.statement.Add("also", "No block was found for "+control.SummarizeNames(others)+" either.")
 	}
 }

@@ -43,7 +43,7 @@ func (inq *inquiry) addDNSBLWarning() {
 	if warning == "" {
 		return
 	}
-	answer.Words += " " + warning
+	inq.statement.Add("DNSBL", warning)
 
 	isLatest := func(r control.DNSBLRejection) bool { return answer.Passed == nil || r.Time.After(answer.Passed.Time) }
 	if answer.Result == control.ResultFree && slices.ContainsFunc(answer.DNSBL.Rejections, isLatest) {

@@ -144,7 +144,7 @@ func (a *AccountState) Describe() string {
 	var sentences, otherNodes []string
 	for i, in := range a.incidents {
 		if i < maxDescribed {
-			sentences = append(sentences, fmt.Sprintf("Account %s %s.", a.login, in.describe(a.place(in.node))))
+			sentences = append(sentences, a.describeIncident(in))
 		} else if !slices.Contains(otherNodes, in.node) {
 			otherNodes = append(otherNodes, in.node)
 		}
@@ -158,6 +158,31 @@ func (a *AccountState) Describe() string {
 		sentences = append(sentences, "That name matches in every domain, so look up the full address to confirm.")
 	}
 	return joinSentences(append(slices.Compact(sentences), a.DescribeMissingLocks())...)
+}
+
+func (a *AccountState) describeIncident(in nodeIncident) string {
+	return fmt.Sprintf("Account %s %s.", a.login, in.describe(a.place(in.node)))
+}
+
+// headline returns a sentence about the first incident, and at most one about what qualifies it. hasBlock is set if
+// an IP address of the account is blocked too.
+func (a *AccountState) headline(hasBlock bool) string {
+	var clauses []string
+	if len(a.notLockedOn) > 0 {
+		clauses = append(clauses, "is not locked"+a.place(a.notLockedOn...)+", as far as mxshield knows")
+	}
+	if len(a.silent) > 0 {
+		clauses = append(clauses, "could not be checked"+a.place(a.silent...))
+	}
+	if hasBlock {
+		clauses = append(clauses, "has a BLOCKED IP address")
+	}
+
+	text := a.describeIncident(a.incidents[0])
+	if len(clauses) == 0 {
+		return text
+	}
+	return text + " It " + strings.Join(clauses, ", and ") + "."
 }
 
 // DescribeMissingLocks says on which nodes a compromised account is not locked, and which nodes could not be checked.
@@ -200,7 +225,7 @@ func (inq *inquiry) addIncidents() {
 	case len(state.incidents) > 0:
 		inq.concludeIncidents(state)
 	case answer.Account:
-		answer.Words = joinSentences(answer.Words, state.Describe())
+		inq.statement.Add("incidents", state.Describe())
 	}
 }
 
@@ -213,14 +238,22 @@ func (inq *inquiry) concludeIncidents(state *AccountState) {
 
 	// That none of its addresses is blocked would only distract from a compromise.
 	if first.isCompromise() && answer.Result == control.ResultOwn && inq.remedy == "" {
-		answer.Words = ""
+		inq.statement = control.Statement{}
 	}
 
 	effect := ""
 	if first.isLocked() {
 		effect = "Its owner cannot log in" + state.place(first.node) + " until an administrator unlocks it."
 	}
-	answer.Words = joinSentences(state.Describe(), effect, answer.Words)
+	text := joinSentences(state.Describe(), effect)
+	if first.isCompromise() || answer.Result == control.ResultOwn {
+		inq.statement.Supersede(text, "blocks", "")
+		if headline := state.headline(answer.Result == control.ResultBlocked); headline != text {
+			inq.statement.Shorten(headline, control.Detail{Label: "incidents", Text: text})
+		}
+	} else {
+		inq.statement.Prepend("incidents", text)
+	}
 	inq.addNote("For the incident and the next steps, run `mxshieldctl accounts` with the login name%s.",
 		state.place(first.node))
 }

@@ -12,56 +12,65 @@ import (
 
 // This file puts the findings of log_rule.go into words.
 
-const askForDetails = " Ask when the missing message was sent, or for its bounce."
+const askForDetails = "Ask when the missing message was sent, or for its bounce."
 
-// concludeFromLogs completes the summary about a sender that is not blocked, which has no final period yet. hasReason is
-// set if that summary says why the sender is not blocked.
-func (inq *inquiry) concludeFromLogs(hasReason bool) {
+// A notBlockedReason tells why the queried address is not blocked; see control.Why. It is zero for other queries.
+type notBlockedReason struct{ text, brief string }
+
+// concludeFromLogs sets the result and the summary for a sender that is not blocked.
+func (inq *inquiry) concludeFromLogs(reason notBlockedReason) {
 	found, m := weigh(&inq.logs)
 	if m == nil && inq.senderCount() == 0 { // the DNS may have failed, so a blocked sender cannot be ruled out
-		inq.conclude(control.ResultUnclear, inq.noSenderText())
+		inq.concludeNoSender()
 		return
 	}
 
 	inq.decidingMatch = m
-	inq.answer.Result = found.result(m)
+	inq.conclude(found.result(m), control.WithReason(inq.notBlockedText(), reason.text)+".")
 	if m != nil && m.IsAccepted() {
 		inq.answer.Passed = toAPILogMatch(m)
 	} else if m != nil {
 		inq.answer.Refused = toAPILogMatch(m)
 	}
 
-	start := ". Your "
-	if inq.answer.Result == control.ResultRefused && found != foundOnlyOutside && !hasReason {
-		start = ", but your "
+	statement := &inq.statement
+	if reason.brief != reason.text {
+		statement.Shorten(control.WithReason(inq.notBlockedText(), reason.brief)+".",
+			control.Detail{Label: "because", Text: reason.text})
 	}
 
-	var text string
 	switch found {
 	case foundAccepted, foundRejected:
-		text = start + inq.eventText(m, "its most recent message")
+		inq.addDecidingEvent(m, "its most recent message", reason)
 	case foundServerRejected:
-		text = start + inq.eventText(m, "mail from its server "+m.Source.String()) +
-			" Such a rejection affects all mail from this server."
+		inq.addDecidingEvent(m, "mail from its server "+m.Source.String(), reason)
+		statement.Add("effect", "Such a rejection affects all mail from this server.")
 	case foundOnlyOutside:
-		text = ". " + inq.outsideText(m)
+		statement.AddDoubt(outsideClause(m))
+		statement.Add("mail", inq.outsideText(m))
 	case doubtOutsideRejected:
-		text = ". " + inq.outsideText(m) + inq.insideText(m) + askForDetails
+		statement.AddDoubt(outsideClause(m))
+		statement.Add("mail", inq.outsideText(m)+inq.insideText(m))
+		statement.Add("advice", askForDetails)
 	case doubtOthersRejected:
-		text = start + inq.eventText(m, inq.otherMessage(m)) + " It may not be the missing message." + askForDetails
+		statement.AddDoubt("your mail server " + briefFate(m, inq.otherMessage(m)))
+		statement.Add("mail", "Your "+inq.eventText(m, inq.otherMessage(m))+" It may not be the missing message.")
+		statement.Add("advice", askForDetails)
 	default:
-		text = "." + inq.noMailText()
+		if inq.logs.hasUnknownServer {
+			statement.AddDoubt("the log of this mail server cannot be searched")
+		}
+		statement.Add("mail", inq.noMailText())
 		if m != nil {
-			text += " Your " + inq.eventText(m, inq.otherMessage(m))
+			statement.Add("mail", "Your "+inq.eventText(m, inq.otherMessage(m)))
 		}
 		if inq.logs.omitsServers {
 			inq.addNote("A server that is rejected on connecting names no sender, and may have been missed. " +
 				"To check that, look up the IP address of the sending server.")
 		}
 	}
-	inq.answer.Words += text
 	if inq.answer.Result == control.ResultRefused && !hasFailedLater(m) && matchVerb(m) == "deferred" {
-		inq.answer.Words += " The sender's server normally retries after a deferral."
+		statement.Add("effect", "The sender's server normally retries after a deferral.")
 	}
 
 	// The message that the caller misses need not be the last one.
@@ -72,6 +81,50 @@ func (inq *inquiry) concludeFromLogs(hasReason bool) {
 	if other := inq.logs.rejectedServer(); other != nil && other != m && logsearch.Later(m, other) == other {
 		inq.addNote("Later, your %s", inq.eventText(other, "mail from its server "+other.Source.String()))
 	}
+}
+
+// addDecidingEvent extends the result with the fate of the message that decides it.
+func (inq *inquiry) addDecidingEvent(m *logsearch.Match, message string, reason notBlockedReason) {
+	event := inq.eventText(m, message)
+	if inq.answer.Result == control.ResultRefused && reason.text == "" {
+		inq.statement.Result = inq.notBlockedText() + ", but your " + event
+	} else {
+		inq.statement.Result += " Your " + event
+	}
+
+	conjunction := ", but your "
+	if m.IsAccepted() && !m.IsQueued {
+		conjunction = ", and your "
+	}
+	omitted := []control.Detail{{Label: "because", Text: reason.text}}
+
+	// The sentence about a plain acceptance or rejection is short enough, unless it has a long reason.
+	cause := describeLogEvent(m)
+	if m.IsQueued || hasFailedLater(m) || briefReason(cause) != cause {
+		omitted = append(omitted, control.Detail{Label: "mail", Text: "Your " + event})
+		event = control.WithReason("mail server "+briefFate(m, message), briefReason(cause)) + "."
+	}
+	inq.statement.Shorten(inq.notBlockedText()+conjunction+event, omitted...)
+}
+
+// briefFate returns the predicate of a clause about what the mail server has done with a message.
+func briefFate(m *logsearch.Match, message string) string {
+	switch {
+	case m.IsQueued:
+		return "still has " + message + " in the queue"
+	case m.IsAccepted():
+		return "accepted " + message
+	case m.IsPartial:
+		return "delivered " + message + " to only some recipients"
+	case hasFailedLater(m):
+		return "accepted " + message + " and did not deliver it"
+	}
+	return matchVerb(m) + " " + message
+}
+
+// outsideClause is the short form of outsideText.
+func outsideClause(m *logsearch.Match) string {
+	return "your mail server " + briefFate(m, "a message from outside the domain's SPF record")
 }
 
 // hasFailedLater reports whether a message has failed after the client was told that it was accepted.

@@ -32,6 +32,8 @@ type loginResponse struct {
 	Error   string         `json:"error,omitempty"`
 	Blocked []netip.Prefix `json:"blocked,omitempty"`
 	Failing []netip.Prefix `json:"failing,omitempty"` // blocked addresses from which logins to the account have failed
+	// OnlyFailing is like Failing, for a name that has not logged in. It is no sign that the name is an account.
+	OnlyFailing []netip.Prefix `json:"only_failing,omitempty"`
 
 	// Incidents is empty if there are none. A peer may take null to mean that this node cannot report incidents.
 	Incidents []incident `json:"incidents"`
@@ -59,6 +61,7 @@ func (s *Service) AnswerLoginRequest(request []byte) ([]byte, bool) {
 		if hasAccount {
 			resp.Failing = s.blockedAmong(s.Logins.FailingSources(isWanted, s.Now()))
 		}
+		resp.OnlyFailing = s.blockedAmong(s.Logins.SourcesOfUnknownName(req.Logins, s.Now()))
 	}
 
 	encoded, _ := json.Marshal(resp) // these types always encode
@@ -84,6 +87,7 @@ func (s *Service) blockedAmong(sources []accounts.LoginSource) (blocked []netip.
 type peerLogins struct {
 	node             string
 	blocked, failing []netip.Prefix
+	onlyFailing      []netip.Prefix
 	incidents        []incident
 	err              error
 }
@@ -106,7 +110,14 @@ func (s *Service) askPeersAboutLogin(ctx context.Context, keys []string) []peerL
 
 	return task.Map(s.Peers.PeerNames(), func(name string) peerLogins {
 		resp, err := s.queryLogins(ctx, name, request)
-		return peerLogins{node: name, blocked: resp.Blocked, failing: resp.Failing, incidents: resp.Incidents, err: err}
+		return peerLogins{
+			node:        name,
+			blocked:     resp.Blocked,
+			failing:     resp.Failing,
+			onlyFailing: resp.OnlyFailing,
+			incidents:   resp.Incidents,
+			err:         err,
+		}
 	})
 }
 
@@ -126,9 +137,11 @@ func (s *Service) queryLogins(ctx context.Context, peer string, request []byte) 
 
 	var resp loginResponse
 	err = json.Unmarshal(encoded, &resp)
-	isTooLong := max(len(resp.Blocked), len(resp.Failing)) > maxBlockedLogins || len(resp.Incidents) > maxIncidents
+	longestList := max(len(resp.Blocked), len(resp.Failing), len(resp.OnlyFailing))
+	isTooLong := longestList > maxBlockedLogins || len(resp.Incidents) > maxIncidents
+	prefixes := slices.Concat(resp.Blocked, resp.Failing, resp.OnlyFailing)
 	switch {
-	case err != nil, isTooLong, slices.ContainsFunc(slices.Concat(resp.Blocked, resp.Failing), isInvalidPrefix):
+	case err != nil, isTooLong, slices.ContainsFunc(prefixes, isInvalidPrefix):
 		return none, errors.New("malformed response from peer")
 	case resp.Error != "":
 		return none, errors.New(resp.Error)

@@ -26,16 +26,22 @@ const notLocal = false
 
 // loginFindings is what the nodes know about the addresses of an account.
 type loginFindings struct {
-	hasAccount bool // this node has seen a login of the account, or a node has an incident about it
-	askedPeers bool
+	hasAccount bool                    // this node has seen a login of the account, or a node has an incident about it
 	blocked    []control.AskSender     // those that are blocked on the login ports come first
 	blockedOn  map[netip.Prefix]string // for an address that this node does not block, a peer that does
 	failing    []netip.Prefix          // blocked addresses from which anyone has failed under the name
 	failures   []peerLogins            // peers that did not respond
+
+	// A bot can try any name, even a domain, so failures under a name that has not logged in do not make it an account.
+	onlyFailing []netip.Prefix // blocked addresses with such failures
+	hasFailed   bool           // this node has seen such a failure, whether or not its address is blocked
 }
 
 // isAccount reports whether the name is known to be a login name. Peers reveal that only by a block or an incident.
 func (f loginFindings) isAccount() bool { return f.hasAccount || len(f.blocked)+len(f.failing) > 0 }
+
+// wasTried reports whether logins have failed under the name while it was no account.
+func (f loginFindings) wasTried() bool { return f.hasFailed || len(f.onlyFailing) > 0 }
 
 // isLoginSource reports whether the account logs in from the client, and is blocked there.
 func (f loginFindings) isLoginSource(client netip.Prefix) bool {
@@ -61,13 +67,21 @@ func (inq *inquiry) checkLogins(login string, isLocal bool) (findings loginFindi
 	prefixes := inq.blockedAmong(sources)
 	findings.failing = inq.blockedAmong(inq.Logins.FailingSources(isWanted, inq.now))
 
+	var hashes []accounts.LoginHash
+	for _, key := range keys {
+		hashes = append(hashes, inq.Logins.HashKey(key))
+	}
+	onlyFailing := inq.Logins.SourcesOfUnknownName(hashes, inq.now)
+	findings.onlyFailing = inq.blockedAmong(onlyFailing)
+	findings.hasFailed = len(onlyFailing) > 0
+
 	// The account may log in on other nodes too, and a peer may have a block that this node has not.
 	peers := inq.askPeersAboutLogin(inq.ctx, keys)
 	inq.account = inq.accountState(login, keys, peers)
 	findings.hasAccount = hasAccount || len(inq.account.incidents) > 0
 	for _, peer := range peers {
-		findings.askedPeers = true
 		findings.failing = append(findings.failing, peer.failing...)
+		findings.onlyFailing = append(findings.onlyFailing, peer.onlyFailing...)
 		if peer.err != nil {
 			findings.failures = append(findings.failures, peer)
 		}
@@ -127,11 +141,10 @@ func (inq *inquiry) concludeBlockedLogin(logins loginFindings) {
 
 	first := inq.answer.Senders[0]
 	client := control.ShortPrefix(first.Prefix)
-	inq.answer.Result = control.ResultBlocked
 	inq.answer.Account = true
 	if node := logins.blockedOn[first.Prefix]; node != "" {
-		inq.answer.Words = fmt.Sprintf("%s logs in from %s, which is not blocked here, but BLOCKED on %.64s.",
-			inq.answer.About, client, node)
+		inq.conclude(control.ResultBlocked, fmt.Sprintf(
+			"%s logs in from %s, which is not blocked here, but BLOCKED on %.64s.", inq.answer.About, client, node))
 		inq.adviseUnblock(logins.blocked)
 		return
 	}
@@ -141,24 +154,25 @@ func (inq *inquiry) concludeBlockedLogin(logins loginFindings) {
 	if inq.answer.Passes != "" {
 		state = "would be BLOCKED"
 	}
-	text := fmt.Sprintf("%s logs in from %s, which %s", inq.answer.About, client, state)
+	inq.conclude(control.ResultBlocked,
+		fmt.Sprintf("%s logs in from %s, which %s", inq.answer.About, client, state)+inq.endOfBlockedText(first))
 
 	if why := first.Why; why != nil {
-		if reason := why.BlockReason(); reason != "" {
-			text += " because " + reason
-		}
 		if by := why.Decision.By; by != nil && by.Cause == block.AuthBrute {
 			inq.addNote("The failed logins may be those of another user or device at that IP address.")
 		}
 		if why.Decision.Scope == block.ScopeMX {
-			text += ". Only the port for incoming mail is closed, so logins on the other ports work"
+			inq.statement.AddDoubt("only the port for incoming mail is closed")
+			inq.statement.Add("ports", "Only the port for incoming mail is closed, so logins on the other ports work.")
 		}
 	}
 
 	if more := len(logins.blocked) - 1; more > 0 {
-		text += ". " + hint.Count(more, "more of its IP addresses is", "more of its IP addresses are") + " blocked"
+		others := hint.Count(more, "more of its IP addresses is", "more of its IP addresses are")
+		inq.statement.Add("also", others+" blocked.")
 	}
-	inq.answer.Words = text + inq.expiryText(first) + logins.failingText()
+	inq.statement.Add("expiry", expiryText(first))
+	inq.statement.Add("failed", logins.failingText())
 	inq.adviseUnblock(logins.blocked)
 }
 
@@ -175,19 +189,27 @@ func (inq *inquiry) addAccountCaveats(logins loginFindings) {
 func (f loginFindings) noneBlockedText(login string) string {
 	text := "No IP address from which " + login + " logs in is blocked"
 	if len(f.failures) == 0 {
-		return text + "." + f.failingText()
+		return text + "."
 	}
 	var nodes []string
 	for _, peer := range f.failures {
 		nodes = append(nodes, peer.node)
 	}
-	return text + ", but its logins on " + control.SummarizeNames(nodes) + " could not be checked." + f.failingText()
+	return text + ", but its logins on " + control.SummarizeNames(nodes) + " could not be checked."
 }
 
-// failingText returns a sentence with a leading space about the blocked addresses that have only failed, or "".
+// addFailingSources tells a caller with no blocked address of its own about those that have only failed.
+func (inq *inquiry) addFailingSources(logins loginFindings) {
+	if text := logins.failingText(); text != "" {
+		inq.statement.AddDoubt("logins under that name have failed from a BLOCKED address, which may be the user's")
+		inq.statement.Add("failed", text)
+	}
+}
+
+// failingText returns a sentence about the blocked addresses that have only failed, or "".
 func (f loginFindings) failingText() string {
 	var addrs []string
-	for _, p := range f.failing {
+	for _, p := range slices.Concat(f.failing, f.onlyFailing) {
 		if addr := control.ShortPrefix(p); !slices.Contains(addrs, addr) && !f.isLoginSource(p) {
 			addrs = append(addrs, addr)
 		}
@@ -195,7 +217,7 @@ func (f loginFindings) failingText() string {
 	if len(addrs) == 0 {
 		return ""
 	}
-	return " Logins under that name have failed from these BLOCKED addresses, which may be an attacker's " +
+	return "Logins under that name have failed from these BLOCKED addresses, which may be an attacker's " +
 		"or the user's: " + control.SummarizeNames(addrs) + "."
 }
 
@@ -219,16 +241,34 @@ func (inq *inquiry) diagnoseWord(word string) {
 
 	word = word[:min(len(word), 100)] // the answer repeats only the start of a long word
 	name := quoted(word)
-	if !logins.askedPeers {
-		inq.answer.Words = name + " is not a valid IP address, domain or email address. Check the spelling."
+	if inq.account == nil { // it was not looked up as a login name
+		inq.concludeUnclear(name+" is not a valid IP address, domain or email address.", checkSpelling)
 		return
 	}
 
-	// The word may still be an account that logs in only on a peer.
-	inq.addAccountCaveats(logins)
 	inq.answer.About = control.Printable(word)
-	inq.answer.Words = logins.noneBlockedText(name) + " This node has seen no login under that name, " +
-		"and peers report only blocked addresses and incidents, so the name may also be misspelled."
+	inq.concludeUnknownLogin(name, logins)
+}
+
+// concludeUnknownLogin sets the result and the summary for a name that has not logged in on this node. It may be that
+// of a new user, or of an account that logs in only on a peer.
+func (inq *inquiry) concludeUnknownLogin(name string, logins loginFindings) {
+	inq.addAccountCaveats(logins)
+
+	if len(logins.onlyFailing) > 0 {
+		inq.conclude(control.ResultUnclear, "This node has seen no successful login under the name "+name+".")
+		inq.addFailingSources(logins)
+		return
+	}
+
+	inq.conclude(control.ResultUnclear, logins.noneBlockedText(name))
+	inq.statement.AddDoubt("this node has seen no successful login under that name")
+	if logins.hasFailed {
+		inq.statement.Add("logins", "This node has seen only failed logins under that name.")
+	} else {
+		inq.statement.Add("logins",
+			"This node has seen no login under that name, so it may be new, used on another server, or misspelled.")
+	}
 }
 
 // isMistypedAddress reports whether word looks more like an IP address or network than like a login name.
@@ -245,6 +285,7 @@ func (inq *inquiry) concludeLogin(login string, logins loginFindings) {
 	} else {
 		inq.addAccountCaveats(logins)
 		inq.conclude(control.ResultOwn, logins.noneBlockedText(inq.answer.About))
+		inq.addFailingSources(logins)
 	}
 }
 

@@ -39,15 +39,16 @@ func (inq *inquiry) addOtherNodes() {
 	switch {
 	case answer.Result == control.ResultBlocked && inq.Blocklist.Decide(answer.Senders[0].Prefix).Drop:
 		if inq.PassReason == "" { // otherwise the summary already names the peers that enforce the block
-			answer.Words += control.PlacementOf(answer.Senders[0].Prefix, answer.Nodes).DescribePeers()
+			inq.statement.Add("nodes", control.PlacementOf(answer.Senders[0].Prefix, answer.Nodes).DescribePeers())
 		}
 	case answer.Result != control.ResultBlocked && len(elsewhere) > 0:
 		inq.concludeBlockedElsewhere(elsewhere)
 	}
 
 	// The summary has its own sentence about the peers whose logs were not searched.
-	answer.Words += control.DescribeSilentNodes(slices.DeleteFunc(slices.Clone(answer.Nodes),
-		func(node control.NodeReport) bool { return slices.Contains(answer.PeersNotSearched, node.Node) }))
+	searched := slices.DeleteFunc(slices.Clone(answer.Nodes),
+		func(node control.NodeReport) bool { return slices.Contains(answer.PeersNotSearched, node.Node) })
+	inq.statement.Add("nodes", control.DescribeSilentNodes(searched))
 }
 
 // hasBlockEntry reports whether the table has an unexpired block of p, whether or not this node enforces it.
@@ -105,8 +106,9 @@ func (inq *inquiry) concludeBlockedElsewhere(senders []control.AskSender) {
 	predicate := control.PlacementOf(senders[0].Prefix, answer.Nodes).DescribeElsewhere(inq.now)
 	summary := fmt.Sprintf("%s %s.", subject, predicate)
 	if answer.Result == control.ResultRefused {
-		summary += " On this node: " + answer.Words
+		inq.statement.Supersede(summary, "here", "On this node: ")
+	} else {
+		inq.statement = control.Statement{Result: summary}
 	}
-	answer.Words = summary
 	inq.adviseUnblock(inq.sendersToUnblock(senders))
 }

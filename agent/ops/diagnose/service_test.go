@@ -599,8 +599,8 @@ func TestDryRunAnswerDoesNotSuggestUnblock(t *testing.T) {
 	got := service.Diagnose(t.Context(), "partner.example")
 
 	wantAnswer(t, "partner.example", &got, control.ResultBlocked, "would be BLOCKED")
-	if want := "; this is a dry run, so no packets are dropped on this host."; !strings.HasSuffix(got.Words, want) {
-		t.Errorf("answer = %q, want it to end in %q", got.Words, want)
+	if want := "; this is a dry run, so no packets are dropped on this host."; !strings.HasSuffix(got.Headline, want) {
+		t.Errorf("headline = %q, want it to end in %q", got.Headline, want)
 	}
 	if got.Passes != service.PassReason {
 		t.Errorf("Passes = %q, want %q", got.Passes, service.PassReason)

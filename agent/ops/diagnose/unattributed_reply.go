@@ -73,23 +73,26 @@ func (inq *inquiry) findLoggedReply(recipients []string, reply string) *logsearc
 
 // concludeUnattributed sets the result and the summary for a reply that was not found in the logs.
 func (inq *inquiry) concludeUnattributed(r Rejection) {
-	words := "The text does not show which server " + rejectionVerb(r.Kind, r.Reply) + " this message, " +
-		"and the reply was not found in this host's logs. Reason: " + describeRejection(r.Kind, r.Reply) + "."
+	origin := "The text does not show which server " + rejectionVerb(r.Kind, r.Reply) + " this message, " +
+		"and the reply was not found in this host's logs."
+	reason := "Reason: " + describeRejection(r.Kind, r.Reply) + "."
+	advice := ""
 	if inq.Peers != nil && len(inq.Peers.PeerNames()) > 0 {
-		words += " To search the other logs for it, repeat the lookup on " +
+		advice = "To search the other logs for it, repeat the lookup on " +
 			control.SummarizeNames(inq.Peers.PeerNames()) + "."
 	}
-	if len(inq.answer.Senders) == 0 {
-		inq.conclude(control.ResultUnclear, words)
+
+	inq.conclude(control.ResultUnclear, "")
+	if len(inq.answer.Senders) > 0 {
+		inq.concludeFromFindings()
+	}
+	if inq.answer.Result == control.ResultBlocked {
+		inq.statement.Add("rejection", joinSentences(origin, reason, advice))
 		return
 	}
 
-	inq.concludeFromFindings()
-	if inq.answer.Result == control.ResultBlocked {
-		inq.answer.Words += " " + words
-		return
-	}
-	inq.answer.Words = words + " " + inq.answer.Words
+	inq.statement.Prepend("rejection", joinSentences(reason, advice))
+	inq.statement.Supersede(origin, "sender", "")
 	if inq.answer.Result == control.ResultFree {
 		inq.answer.Result = control.ResultUnclear
 	}
