@@ -3,10 +3,8 @@
 package e2e
 
 import (
-	"context"
 	"fmt"
 	"html"
-	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -63,18 +61,6 @@ func TestMessagesMatchGoldenFile(t *testing.T) {
 	if diff := cmp.Diff(strings.Split(readFile(t, messagesFile), "\n"), strings.Split(got, "\n")); diff != "" {
 		t.Errorf("%s is out of date; run `sudo make messages` (-want +got):\n%s", messagesFile, diff)
 	}
-}
-
-// startHelpdeskPage starts the helpdesk page, and returns an HTTP client that sends every request to it.
-func (r *rig) startHelpdeskPage() *http.Client {
-	r.t.Helper()
-	socket := filepath.Join(r.dir, "page.sock")
-	r.startWeb(socket, "--proxy-user", "root")
-
-	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", socket)
-	}
-	return &http.Client{Timeout: waitTimeout, Transport: &http.Transport{DialContext: dial}}
 }
 
 // replaceMatches applies pairs of a regular expression and its replacement, in order.

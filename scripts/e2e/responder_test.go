@@ -35,6 +35,7 @@ type mailer struct {
 	retryCommand []string // retries the queued messages
 	queueCommand []string // prints the queue; nil if the log shows the reason for a deferral
 	logPath      string
+	mailboxPath  string // an mbox file with the sender's delay warnings; empty if the server writes none
 }
 
 // pipeTestMessage begins a shell pipeline that passes a short message to the command that follows it.
@@ -45,7 +46,9 @@ var mailers = []mailer{
 		name: "postfix",
 		options: func(from netip.Addr) lab.Options {
 			return lab.Options{Hostname: "mail.example.net", Main: map[string]string{
-				"virtual_mailbox_domains": "",
+				"virtual_mailbox_domains": "example.net",
+				"virtual_mailbox_maps":    "static:sender",
+				"delay_warning_time":      "1s",
 				"default_transport":       "smtp:[" + lab.MX4.String() + "]",
 				"smtp_bind_address":       from.String(),
 				"disable_dns_lookups":     "yes",
@@ -58,6 +61,7 @@ var mailers = []mailer{
 		retryCommand: []string{"postqueue", "-f"},
 		queueCommand: []string{"postqueue", "-p"},
 		logPath:      "log/mail.log",
+		mailboxPath:  "mail/sender",
 	},
 	{
 		name:    "exim",
@@ -67,12 +71,21 @@ var mailers = []mailer{
 			return map[string]string{"conf/send.conf": `primary_hostname = mail.example.net
 log_file_path = /var/log/exim/%slog
 never_users = root
+delay_warning = 1s
 begin routers
+local:
+  driver = accept
+  domains = example.net
+  transport = mailbox
 out:
   driver = manualroute
   route_list = * ` + lab.MX4.String() + `
   transport = smtp
 begin transports
+mailbox:
+  driver = appendfile
+  file = /var/log/exim/sender
+  user = Debian-exim
 smtp:
   driver = smtp
   interface = ` + from.String() + `
@@ -85,6 +98,7 @@ begin retry
 		},
 		retryCommand: []string{"exim4", "-C", "/etc/exim4/send.conf", "-qff"},
 		logPath:      eximLog,
+		mailboxPath:  "log/exim/sender",
 	},
 	{
 		name: "opensmtpd",
@@ -220,14 +234,20 @@ func newResponderRig(t *testing.T) *rig {
 	return r
 }
 
-// startWithResponder serves the DNS records that the responder checks, starts the agent and waits for the responder.
-func (r *rig) startWithResponder() {
+// serveMXRecords serves the DNS records that make the first mail host the MX of example.org.
+func (r *rig) serveMXRecords() {
 	r.t.Helper()
 	r.serveDNSRecords(
 		"example.org. 300 IN MX 10 mx1.example.org.",
 		"mx1.example.org. 300 IN A "+lab.MX4.String(),
 		"mx1.example.org. 300 IN AAAA "+lab.MX6.String(),
 	)
+}
+
+// startWithResponder serves the DNS records that the responder checks, starts the agent and waits for the responder.
+func (r *rig) startWithResponder() {
+	r.t.Helper()
+	r.serveMXRecords()
 	r.start()
 	r.eventually("the responder is active", func() bool {
 		s := r.status()

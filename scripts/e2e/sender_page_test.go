@@ -48,6 +48,19 @@ func (r *rig) startSenderPage() *http.Client {
 	r.t.Helper()
 	socket := filepath.Join(r.dir, "web.sock")
 	r.startWeb(socket, "--senders", "--proxy-user", "root")
+	return newSocketClient(socket)
+}
+
+// startHelpdeskPage starts the helpdesk page, and returns an HTTP client that sends every request to it.
+func (r *rig) startHelpdeskPage() *http.Client {
+	r.t.Helper()
+	socket := filepath.Join(r.dir, "helpdesk.sock")
+	r.startWeb(socket, "--proxy-user", "root")
+	return newSocketClient(socket)
+}
+
+// newSocketClient returns an HTTP client that sends every request to a Unix socket.
+func newSocketClient(socket string) *http.Client {
 	return &http.Client{
 		Timeout: waitTimeout,
 		Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -59,16 +72,40 @@ func (r *rig) startSenderPage() *http.Client {
 // fetchPage sends a request without a body, and returns the body of the response.
 func fetchPage(t *testing.T, client *http.Client, method, url string, header http.Header) string {
 	t.Helper()
-	request, err := http.NewRequestWithContext(t.Context(), method, url, nil)
+	return sendRequest(t, client, method, url, header, "")
+}
+
+// sendRequest sends a request, and returns the body of the response.
+func sendRequest(t *testing.T, client *http.Client, method, url string, header http.Header, body string) string {
+	t.Helper()
+	request, err := http.NewRequestWithContext(t.Context(), method, url, strings.NewReader(body))
 	mustSucceed(t, err)
 	maps.Copy(request.Header, header)
 
 	response, err := client.Do(request)
 	mustSucceed(t, err)
 	defer response.Body.Close()
-	body, err := io.ReadAll(response.Body)
+	page, err := io.ReadAll(response.Body)
 	mustSucceed(t, err)
-	return string(body)
+	return string(page)
+}
+
+// guessRecipientsUntilBlocked sends mail to unknown recipients. It stops connecting as soon as the client is blocked,
+// because the responder serves each source only once per hour.
+func (r *rig) guessRecipientsUntilBlocked(from netip.Addr) {
+	r.t.Helper()
+	const maxSessions = 21
+	for session := 0; !r.why(from).Decision.Drop; session++ {
+		lines := []string{"EHLO mail.example.net", "MAIL FROM:<spam@example.net>"}
+		for i := range 15 { // Postfix disconnects after 20 errors
+			lines = append(lines, fmt.Sprintf("RCPT TO:<nobody%d-%d@example.org>", session, i))
+		}
+		r.sendCommands(from, mxAddr, shortTimeouts, append(lines, "QUIT")...)
+		r.awaitLogRead()
+		if session+1 == maxSessions {
+			r.t.Fatalf("the sender is not blocked after %d sessions: %+v", maxSessions, r.why(from))
+		}
+	}
 }
 
 // TestSelfServiceDelistingUnblocksSender blocks a known sender after a compromised account there sends spam. The
@@ -88,19 +125,7 @@ func TestSelfServiceDelistingUnblocksSender(t *testing.T) {
 	sender.mustRun(sender.sendCommand)
 	r.eventually("its mail is accepted", func() bool { return arrived() == 1 && r.status().KnownSenders == 1 })
 
-	// Stop connecting as soon as the sender is blocked, because the responder serves each source only once per hour.
-	const maxSessions = 21
-	for session := 0; !r.why(from).Decision.Drop; session++ {
-		lines := []string{"EHLO mail.example.net", "MAIL FROM:<spam@example.net>"}
-		for i := range 15 { // Postfix disconnects after 20 errors
-			lines = append(lines, fmt.Sprintf("RCPT TO:<nobody%d-%d@example.org>", session, i))
-		}
-		r.sendCommands(from, mxAddr, shortTimeouts, append(lines, "QUIT")...)
-		r.awaitLogRead()
-		if session+1 == maxSessions {
-			t.Fatalf("the sender is not blocked after %d sessions: %+v", maxSessions, r.why(from))
-		}
-	}
+	r.guessRecipientsUntilBlocked(from)
 
 	// The next message is deferred with the link.
 	sender.mustRun(sender.sendCommand)
