@@ -116,7 +116,7 @@ func (ex *Explainer) explain(
 	if standing.IsScored {
 		ex.addScoreDetails(&why, standing)
 	}
-	if isClient && standing.IsKnown() {
+	if isClient && ex.opts.History.NeedsReview(addr, now) {
 		client := newKnownClient(&ex.opts.Block, addr, why.Decision.By)
 		reviewer := reviewer{ex.opts.Node, ex.opts.History, ex.opts.Engine}
 		why.Activity = reviewer.activityOf([]knownClient{client}, false, now)

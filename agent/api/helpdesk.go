@@ -28,6 +28,7 @@ import (
 type HelpdeskOptions struct {
 	Block     config.Block
 	Node      string
+	Contact   string // the address that blocked senders are told to write to
 	Explainer *Explainer
 	Table     *block.Table
 	Inputs    *inputs.Logs
@@ -124,6 +125,7 @@ func (h *Helpdesk) DescribeMissingLocks(login string) string {
 // localIdentity returns the domains, hostnames and addresses of this node and its peers. They tell whether a bounce
 // comes from this site or from another server.
 func (h *Helpdesk) localIdentity() (site diagnose.Site) {
+	site.Contact = h.opts.Contact
 	site.Domains, site.Addrs = h.opts.MXs.DomainsAndAddrs()
 	addHost := func(name string) {
 		name = resolve.NormalizeName(name)
