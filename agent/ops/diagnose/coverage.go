@@ -21,8 +21,7 @@ const maxOtherBlocks = 20
 func (inq *inquiry) coverWholeText() {
 	answer := &inq.answer
 	certain, doubtful := inq.unreportedBlocks()
-	isSubjectBlocked := answer.Result == control.ResultBlocked ||
-		slices.ContainsFunc(answer.Senders, func(s control.AskSender) bool { return s.BlockedOn != nil })
+	isSubjectBlocked := answer.Result == control.ResultBlocked
 
 	inq.listBlocks(certain)
 	if len(certain) > 0 {

@@ -242,3 +242,12 @@ func TestRepeatedDomainDoesNotUseUpOwnershipLookups(t *testing.T) {
 
 	wantAnswer(t, text, new(service.Diagnose(t.Context(), text)), control.ResultElsewhere, "")
 }
+
+func TestBlockOnlyOnAPeerDecidesEveryKindOfQuery(t *testing.T) {
+	for _, query := range []string{"192.0.2.20", "192.0.2.16/28", "partner.example", "news@partner.example"} {
+		service := serviceBlocking(t)
+		addPeer(service, "192.0.2.20/32")
+
+		wantAnswer(t, query, new(service.Diagnose(t.Context(), query)), control.ResultBlocked, "mx2")
+	}
+}

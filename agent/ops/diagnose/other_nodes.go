@@ -9,8 +9,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 )
 
-// This file extends an answer to the whole cluster, because a peer may block a sender that this node does not. It
-// changes the summary, but not the result code. For a pasted text, coverage.go changes that too.
+// This file extends an answer to the whole cluster, because a peer may block a sender that this node does not.
 
 // addOtherNodes asks the peers about the senders in the answer, and says where else these are blocked.
 func (inq *inquiry) addOtherNodes() {
@@ -90,7 +89,8 @@ func (inq *inquiry) markBlockedElsewhere() (elsewhere []control.AskSender) {
 	return elsewhere
 }
 
-// concludeBlockedElsewhere begins the summary with the first of the senders that only peers block.
+// concludeBlockedElsewhere sets ResultBlocked, and begins the summary with the first of the senders that only peers
+// block.
 func (inq *inquiry) concludeBlockedElsewhere(senders []control.AskSender) {
 	answer := &inq.answer
 	subject := control.ShortPrefix(senders[0].Prefix)
@@ -110,5 +110,6 @@ func (inq *inquiry) concludeBlockedElsewhere(senders []control.AskSender) {
 	} else {
 		inq.statement = control.Statement{Result: summary}
 	}
+	answer.Result = control.ResultBlocked
 	inq.adviseUnblock(inq.sendersToUnblock(senders))
 }
