@@ -99,6 +99,7 @@ func (inq *inquiry) completeAnswer(kind QuestionKind) {
 	if kind == Text && !inq.answer.Account {
 		inq.coverWholeText()
 	}
+	inq.requireCompleteCheck()
 	inq.addDoubts()
 	inq.addIncidents()
 

@@ -155,6 +155,24 @@ func (inq *inquiry) withdrawDenial(caveat, doubt string) {
 	inq.statement.Supersede(caveat, "sender", "")
 }
 
+// requireCompleteCheck changes ResultFree to ResultUnclear if a block of the subject may have been missed. It applies
+// to every kind of query.
+func (inq *inquiry) requireCompleteCheck() {
+	if inq.answer.Result != control.ResultFree {
+		return
+	}
+
+	switch {
+	case len(inq.dnsSenders.LookupErrors) > 0:
+		inq.statement.AddDoubt("a DNS lookup failed")
+	case inq.needsLogs && inq.SearchLogs == nil:
+		inq.statement.AddDoubt("it may have other servers, which only a running agent can find in the logs")
+	case !inq.hasSilentPeer(): // addDoubts names a silent peer
+		return
+	}
+	inq.answer.Result = control.ResultUnclear
+}
+
 // reportGapOrCoverage completes an answer that has found no block. It states what was not checked, or else which other
 // senders were.
 func (inq *inquiry) reportGapOrCoverage() {

@@ -251,3 +251,51 @@ func TestBlockOnlyOnAPeerDecidesEveryKindOfQuery(t *testing.T) {
 		wantAnswer(t, query, new(service.Diagnose(t.Context(), query)), control.ResultBlocked, "mx2")
 	}
 }
+
+func TestIncompleteCheckOfASingleValueIsUnclear(t *testing.T) {
+	const domain = "plain.example"
+	resolver := zoneResolver{
+		"plain.example.MX":   {&dns.MX{Mx: "mx.plain.example."}},
+		"mx.plain.example.A": {&dns.A{A: []byte{198, 18, 0, 1}}},
+	}
+
+	t.Run("silent peer", func(t *testing.T) {
+		service := serviceBlocking(t)
+		service.AskCluster = func(context.Context, []control.AskSender) []control.NodeReport {
+			return []control.NodeReport{{Node: "mx2", Error: "timeout"}}
+		}
+		for _, query := range []string{"198.18.0.1", "partner.example", "news@partner.example"} {
+			wantAnswer(t, query, new(service.Diagnose(t.Context(), query)), control.ResultUnclear, "mx2")
+		}
+	})
+
+	t.Run("failed lookup", func(t *testing.T) {
+		service := serviceBlocking(t)
+		service.Resolver = resolverWithoutTXT{resolver}
+		wantAnswer(t, domain, new(service.Diagnose(t.Context(), domain)), control.ResultUnclear, "")
+	})
+
+	t.Run("stopped agent", func(t *testing.T) {
+		service := serviceBlocking(t)
+		service.Resolver = resolver
+		service.SearchLogs = nil
+		for query, want := range map[string]control.AskResult{
+			"joe@plain.example":                      control.ResultUnclear,
+			"Mail from joe@plain.example is missing": control.ResultUnclear,
+			"mx.plain.example":                       control.ResultFree,
+			"198.18.0.1":                             control.ResultFree,
+		} {
+			wantAnswer(t, query, new(service.Diagnose(t.Context(), query)), want, "")
+		}
+	})
+}
+
+// resolverWithoutTXT fails every lookup of a TXT record.
+type resolverWithoutTXT struct{ zoneResolver }
+
+func (r resolverWithoutTXT) Lookup(ctx context.Context, name string, qtype uint16) (resolve.Answer, error) {
+	if qtype == dns.TypeTXT {
+		return resolve.Answer{}, context.DeadlineExceeded
+	}
+	return r.zoneResolver.Lookup(ctx, name, qtype)
+}

@@ -273,6 +273,7 @@ func (inq *inquiry) addLoggedServers(subject *checkedIdentity) {
 // clientsOfDomain returns the clients that have used a domain in MAIL FROM, according to the logs of all nodes.
 func (inq *inquiry) clientsOfDomain(ctx context.Context, domain string) []logsearch.Source {
 	if inq.SearchLogs == nil {
+		inq.addGap(rolePossible, "only a running agent can search the logs for "+domain, askForServer)
 		return nil
 	}
 

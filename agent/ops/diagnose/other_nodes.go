@@ -50,6 +50,11 @@ func (inq *inquiry) addOtherNodes() {
 	inq.statement.Add("nodes", control.DescribeSilentNodes(searched))
 }
 
+// hasSilentPeer reports whether a peer has not answered which of the senders it blocks.
+func (inq *inquiry) hasSilentPeer() bool {
+	return slices.ContainsFunc(inq.answer.Nodes, func(node control.NodeReport) bool { return node.Error != "" })
+}
+
 // hasBlockEntry reports whether the table has an unexpired block of p, whether or not this node enforces it.
 func (inq *inquiry) hasBlockEntry(p netip.Prefix) bool {
 	why, _ := inq.Blocklist.Why(p) // without entries on error
