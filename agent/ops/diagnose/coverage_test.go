@@ -78,6 +78,8 @@ func TestBlockOfAnyIdentityIsReportedOnEveryNode(t *testing.T) {
 		want         control.AskResult
 	}{
 		{"We send from 192.0.2.20:25." + signature, v4, control.ResultBlocked},
+		{"IP 192.0.2.20.43210 > 203.0.113.5.25" + signature, v4, control.ResultBlocked},
+		{"See https://bl.example/Lookup/192.0.2.20" + signature, v4, control.ResultBlocked},
 		{"We send from 192.000.002.020" + signature, v4, control.ResultBlocked},
 		{"We send from 192.0.2(dot)20" + signature, v4, control.ResultBlocked},
 		{"We send from 192.0.2.16/28" + signature, v4, control.ResultBlocked},
@@ -98,6 +100,10 @@ func TestBlockOfAnyIdentityIsReportedOnEveryNode(t *testing.T) {
 		{"Our mail host out.hoster.example (192.0.2.20) gets a timeout." + signature, v4, control.ResultBlocked},
 
 		{"We have moved from 192.0.2.11 to 192.0.2.23." + signature, v4, control.ResultUnclear},
+		{"Our servers:\n1.192.0.2.20" + signature, v4, control.ResultUnclear},
+		{"We use Mailer/192.0.2.20" + signature, v4, control.ResultUnclear},
+		{"We use version 192.0.2.20" + signature, v4, control.ResultUnclear},
+		{"The policy is 192.0.2.20.1.7" + signature, v4, control.ResultUnclear},
 		{"Our server is 192.0.2.21/24." + signature, v4, control.ResultUnclear},
 		{"Is 20.2.0.192.bl.example.net listed?" + signature, v4, control.ResultUnclear},
 		{"Cc: news@partner.example\n\nDo you block us?" + signature, v4, control.ResultUnclear},
@@ -133,6 +139,7 @@ func TestAddressesBesideARangeAreNotReported(t *testing.T) {
 		"192.0.2.1-19 are ours",
 		"192.0.2.0/28 is ours",
 		"192.0.2.200 and 1192.0.2.20 are ours",
+		"198.18.0.1 is ours, call 192.00.02.20",
 		"192.0.2.5 - 25 messages are waiting",
 	} {
 		got := serviceBlocking(t, "192.0.2.20/32").Diagnose(t.Context(), text)

@@ -21,23 +21,25 @@ import (
 type addrMatch struct {
 	addr       netip.Addr
 	start, end int
+	isDoubtful bool // it may be a version or a part of a longer number
 }
 
 var (
-	ipv4Pattern = lazyRegexp(`\d+(?:\.\d+){3}`)
+	ipv4Pattern = lazyRegexp(`\d+(?:\.\d+){3,}`)
 	ipv6Pattern = lazyRegexp(`(?i)\w*(?::[0-9a-f]*){2,}`) // it includes a label, as in "IPv6:2001:db8::7"
+
+	// versionLabelPattern matches the text before a version number, as in "Chrome/120.0.0.0".
+	versionLabelPattern = lazyRegexp(`(?:(?i:\bv|\b(?:version|build|server id):? )|\s[A-Z][A-Za-z]+/)$`)
 )
 
 // scanAddrs returns the global unicast IP addresses in text, in their order.
 func scanAddrs(text string) (matches []addrMatch) {
 	for _, at := range ipv4Pattern().FindAllStringIndex(text, -1) {
-		if addr, ok := parseIPv4(text[at[0]:at[1]]); ok && addr.IsGlobalUnicast() {
-			matches = append(matches, addrMatch{addr, at[0], at[1]})
-		}
+		matches = append(matches, scanDottedNumber(text, at[0], at[1])...)
 	}
 	for _, at := range ipv6Pattern().FindAllStringIndex(text, -1) {
 		if addr, ok := parseIPv6(text[at[0]:at[1]]); ok && addr.IsGlobalUnicast() {
-			matches = append(matches, addrMatch{addr, at[0], at[1]})
+			matches = append(matches, addrMatch{addr: addr, start: at[0], end: at[1]})
 		}
 	}
 
@@ -45,12 +47,39 @@ func scanAddrs(text string) (matches []addrMatch) {
 	return matches
 }
 
-// parseIPv4 parses four decimal numbers between dots. Unlike netip.ParseAddr, it accepts leading zeros.
+// scanDottedNumber returns the IPv4 addresses in text[start:end], which has four or more numbers between dots. More
+// than four may be an address with a port, an item of a numbered list, or no address at all.
+func scanDottedNumber(text string, start, end int) (matches []addrMatch) {
+	add := func(numbers []string, offset int, isDoubtful bool) {
+		word := strings.Join(numbers, ".")
+		if addr, ok := parseIPv4(word); ok && addr.IsGlobalUnicast() {
+			matches = append(matches, addrMatch{addr, offset, offset + len(word), isDoubtful})
+		}
+	}
+
+	const maxLabelLength = 20
+	isVersion := versionLabelPattern().MatchString(text[max(0, start-maxLabelLength):start])
+
+	numbers := strings.Split(text[start:end], ".")
+	endsInPort := len(numbers) == 5 && (len(numbers[4]) > 3 || numbers[4] == "25")
+	if len(numbers) == 4 || endsInPort {
+		add(numbers[:4], start, isVersion)
+		return matches
+	}
+
+	last := numbers[len(numbers)-4:]
+	add(numbers[:4], start, true)
+	add(last, end-len(strings.Join(last, ".")), true)
+	return matches
+}
+
+// parseIPv4 parses four decimal numbers between dots. Unlike netip.ParseAddr, it accepts numbers that are padded to
+// three digits. Telephone numbers and dates are padded to two.
 func parseIPv4(word string) (netip.Addr, bool) {
 	var octets [4]byte
 	for i, number := range strings.SplitN(word, ".", len(octets)) {
 		n, err := strconv.ParseUint(number, 10, 8)
-		if err != nil || len(number) > 3 {
+		if err != nil || len(number) > 3 || len(number) == 2 && number[0] == '0' {
 			return netip.Addr{}, false
 		}
 		octets[i] = byte(n)
@@ -117,6 +146,8 @@ func findPrefixes(text string, r role) (found []identity) {
 		network, isNetwork := parseNetwork(m.addr, suffix)
 		switch {
 		case networkOfPattern().MatchString(suffix): // the other clients in the network are not the sender's
+		case m.isDoubtful:
+			add(rolePossible, hostPrefix(m.addr))
 		case isNetwork && network.Addr() != m.addr: // the address of a host, with the length of its subnet
 			add(r, hostPrefix(m.addr))
 			add(rolePossible, network)
