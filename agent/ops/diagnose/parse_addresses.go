@@ -16,6 +16,7 @@ import (
 //	192.0.2.7   192.000.002.007   [IPv6:2001:db8::7]:25
 //	192.0.2.0/28   192.0.2.0/255.255.255.240   2001:db8::/64
 //	192.0.2.1-192.0.2.9   192.0.2.1-9   192.0.2.1 to 192.0.2.9
+//	192.0.2.1, .7 and .9
 
 // An addrMatch is an IP address at text[start:end].
 type addrMatch struct {
@@ -122,6 +123,7 @@ var (
 	lastOctetPattern    = lazyRegexp(`^(?:[-–]\.?|\s?[-–]\s?\.|\.\.)(\d{1,3})(?:$|[^\d.]|\.(?:\D|$))`)
 	rangeDashPattern    = lazyRegexp(`^ ?(?:[-–]|\.\.+)\s?$`)
 	rangeWordPattern    = lazyRegexp(`(?i)^\s+(?:to|through|thru|until|bis|à|a|al|tot|t/m|-)\s+$`)
+	nextOctetPattern    = lazyRegexp(`^(?:[,/] ?|,? (?:\pL{1,4}|&) )\.(\d{1,3})\b`)
 	nextLabelPattern    = lazyRegexp(`^\.[a-z]`)
 
 	// networkOfPattern matches how the reject message of mxshield names the client after the blocked network.
@@ -166,6 +168,7 @@ func findPrefixes(text string, r role) (found []identity) {
 		if last, ok := parseLastOctet(m.addr, suffix); ok {
 			add(r, coverRange(m.addr, last)...)
 		}
+		add(r, parseFurtherOctets(m.addr, text[m.end:])...)
 		if i == 0 || matches[i-1].end > m.start {
 			continue
 		}
@@ -210,9 +213,30 @@ func parseLastOctet(first netip.Addr, suffix string) (last netip.Addr, ok bool) 
 	if m == nil || !first.Is4() {
 		return last, false
 	}
+	return withLastOctet(first, m[1])
+}
 
-	n, err := strconv.ParseUint(m[1], 10, 8)
-	octets := first.As4()
+// parseFurtherOctets returns the further addresses of a list such as "192.0.2.1, .7 and .9". rest is the text after the
+// first address.
+func parseFurtherOctets(first netip.Addr, rest string) (hosts []netip.Prefix) {
+	for first.Is4() {
+		m := nextOctetPattern().FindStringSubmatch(rest[:min(len(rest), maxSuffixLength)])
+		if m == nil {
+			break
+		}
+		rest = rest[len(m[0]):]
+
+		if addr, ok := withLastOctet(first, m[1]); ok {
+			hosts = append(hosts, hostPrefix(addr))
+		}
+	}
+	return hosts
+}
+
+// withLastOctet returns an IPv4 address with its last octet replaced by a decimal number.
+func withLastOctet(addr netip.Addr, number string) (netip.Addr, bool) {
+	n, err := strconv.ParseUint(number, 10, 8)
+	octets := addr.As4()
 	octets[3] = byte(n)
 	return netip.AddrFrom4(octets), err == nil
 }
