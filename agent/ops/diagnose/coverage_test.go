@@ -307,3 +307,17 @@ func (r resolverWithoutTXT) Lookup(ctx context.Context, name string, qtype uint1
 	}
 	return r.zoneResolver.Lookup(ctx, name, qtype)
 }
+
+func TestWordsThatOnlyLookLikeSendersAreNotLookedUp(t *testing.T) {
+	for _, line := range []string{
+		"[cid:image001.png@01DA1234.jane]",
+		"imap-login: Disconnected: user=<jane.li>, method=PLAIN",
+		"authentication failed, sasl_username=jane.li",
+	} {
+		service := serviceBlocking(t)
+		service.Resolver = secretResolver{newZoneResolver(t), t, "jane"}
+
+		text := "Do you block us?" + signature + line
+		wantAnswer(t, text, new(service.Diagnose(t.Context(), text)), control.ResultFree, "")
+	}
+}

@@ -100,16 +100,22 @@ var (
 
 	// helpAddressPattern matches the end of the reject message of mxshield, which names the contact of its site.
 	helpAddressPattern = lazyRegexp(`;\s+for\s+help:\s+(?:https?://\S+\s+or\s+)?\S+`)
+
+	// These match the ID of an inline image (RFC 2392), and a login name without a domain in a log line.
+	contentIDPattern = lazyRegexp(`\bcid:[^\s\]>"]+`)
+	loginNamePattern = lazyRegexp(`\b(?:user|sasl_username|set_id)=<?[\w.-]+([>,)\s]|$)`)
 )
 
 // plainSpelling rewrites forms such as 192.0.2[.]7, 192.0.2.* and joe(at)example.org. It removes the access keys of
-// DNSBLs, and the contact in a reject message.
+// DNSBLs, the contact in a reject message, and words that only look like email addresses or host names.
 func plainSpelling(text string) string {
 	text = strings.NewReplacer("%20", " ", "%0A", " ", "%40", "@", "[:]", ":", `\/`, "/").Replace(text)
 	text = disguisedDot().ReplaceAllString(text, ".")
 	text = disguisedAt().ReplaceAllString(text, "@")
 	text = anyLastOctet().ReplaceAllString(text, "${1}0/24")
 	text = helpAddressPattern().ReplaceAllString(text, " ")
+	text = contentIDPattern().ReplaceAllString(text, " ")
+	text = loginNamePattern().ReplaceAllString(text, "$1")
 	return dnsblkey.Mask(text)
 }
 
