@@ -321,3 +321,9 @@ func TestWordsThatOnlyLookLikeSendersAreNotLookedUp(t *testing.T) {
 		wantAnswer(t, text, new(service.Diagnose(t.Context(), text)), control.ResultFree, "")
 	}
 }
+
+func TestLongRecipientListIsCheckedCompletely(t *testing.T) {
+	text := "From: ben@friend.example\nTo:" + numbered(" a@firm%d.example,", 60) + "\nDo you block us?"
+
+	wantAnswer(t, text, new(serviceBlocking(t).Diagnose(t.Context(), text)), control.ResultFree, "")
+}

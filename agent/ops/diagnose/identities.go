@@ -20,7 +20,7 @@ import (
 // These limits bound the work for one text. If it exceeds one, the answer does not deny a block.
 const (
 	maxTextPrefixes = 1000 // addresses and networks
-	maxTextNames    = 32   // domains and host names
+	maxTextNames    = 100  // domains and host names
 
 	maxConcurrentNames = 12 // the resolver also serves the detection of attacks
 
