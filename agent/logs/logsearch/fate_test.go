@@ -146,6 +146,11 @@ func TestSearchFindsFateOfMessage(t *testing.T) {
 				second(postfixLocal+toOther(postfixSent)),
 			"accepted" + local,
 		},
+		"Postfix, forwarded, own copy waits": {
+			postfixRemote + postfixDeferred +
+				strings.Replace(toOther(postfixSent), "relay=", "orig_to=<anna@ours.example>, relay=", 1),
+			"queued" + remote,
+		},
 		"Postfix, before-queue filter": {
 			"postfix/smtpd[7]: NOQUEUE: client=out.firm.example[192.0.2.10]\n" +
 				"postfix/smtpd[1]: AAAA01: client=localhost[127.0.0.1]\n" + postfixQueued +
@@ -164,6 +169,10 @@ func TestSearchFindsFateOfMessage(t *testing.T) {
 			eximRemote + exim + "Frozen\n" + exim + "cancelled by timeout_frozen_after\n", "bounced" + remote,
 		},
 		"Exim, filter's copy bounces": {eximRemote + second(eximLocal+eximBounced) + eximSent, "bounced" + remote},
+		"Exim, forwarded, own copy waits": {
+			eximRemote + eximDeferred + exim + "=> ben@far.example <anna@ours.example> R=dnslookup T=remote_smtp\n",
+			"queued" + remote,
+		},
 		"Exim, too big": {
 			exim + "rejected from <kim@firm.example> H=out.firm.example [192.0.2.10]: message too big: read=9 max=5\n",
 			"rejected" + remote,

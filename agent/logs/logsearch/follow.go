@@ -255,12 +255,14 @@ func (m *message) recordResults(progress *maillog.Progress, r remark) {
 			m.recipients = append(m.recipients, recipient, progress.OrigRecipient)
 		}
 
-		// The result replaces the recipient's earlier deferral, or that of the alias from which it was derived.
+		// The result replaces the recipient's earlier deferral. It does not replace that of the alias from which it was
+		// derived, because an alias can have itself as a target. Sendmail is the exception: it may log no line that ends
+		// the message, so such a deferral would remain.
 		result := r
 		waiting := m.deferrals[:0]
 		for _, deferral := range m.deferrals {
 			isReplaced := isSameAddress(deferral.recipient, recipient) ||
-				isSameAddress(deferral.recipient, progress.OrigRecipient)
+				progress.Server == maillog.Sendmail && isSameAddress(deferral.recipient, progress.OrigRecipient)
 			if !isReplaced {
 				waiting = append(waiting, deferral)
 			} else if len(result.reason) == 0 {
