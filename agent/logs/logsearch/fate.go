@@ -55,9 +55,12 @@ func (f *follower) timeOf(line logLine) time.Time {
 	return at
 }
 
+// sharesRecipientWith reports whether two messages have a recipient in common. It compares whole addresses, because
+// users often forward their mail to the same name in another domain.
 func (m *message) sharesRecipientWith(other *message) bool {
 	return slices.ContainsFunc(m.recipients, func(a []byte) bool {
-		return slices.ContainsFunc(other.recipients, func(b []byte) bool { return isSameAddress(a, b) })
+		isSame := func(b []byte) bool { return bytes.EqualFold(a, b) }
+		return len(a) > 0 && slices.ContainsFunc(other.recipients, isSame)
 	})
 }
 

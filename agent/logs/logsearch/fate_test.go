@@ -173,6 +173,10 @@ func TestSearchFindsFateOfMessage(t *testing.T) {
 			eximRemote + eximDeferred + exim + "=> ben@far.example <anna@ours.example> R=dnslookup T=remote_smtp\n",
 			"queued" + remote,
 		},
+		"Exim, copy forwarded to the same name bounces": {
+			eximRemote + eximSent + second(eximLocal+strings.Replace(eximBounced, "@ours", "@far", 1)),
+			"accepted" + remote,
+		},
 		"Exim, too big": {
 			exim + "rejected from <kim@firm.example> H=out.firm.example [192.0.2.10]: message too big: read=9 max=5\n",
 			"rejected" + remote,
