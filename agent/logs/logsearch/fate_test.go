@@ -151,6 +151,11 @@ func TestSearchFindsFateOfMessage(t *testing.T) {
 				strings.Replace(toOther(postfixSent), "relay=", "orig_to=<anna@ours.example>, relay=", 1),
 			"queued" + remote,
 		},
+		"Postfix, after an abandoned hold": {
+			"postfix/smtpd[1]: NOQUEUE: hold: RCPT from out.firm.example[192.0.2.10]: check" +
+				strings.Replace(postfixEnvelope, "kim@firm", "joe@other", 1) + postfixRemote + postfixSent,
+			"accepted" + remote,
+		},
 		"Postfix, before-queue filter": {
 			"postfix/smtpd[7]: NOQUEUE: client=out.firm.example[192.0.2.10]\n" +
 				"postfix/smtpd[1]: AAAA01: client=localhost[127.0.0.1]\n" + postfixQueued +
@@ -384,5 +389,16 @@ func TestQueuedMatchHidesRecipient(t *testing.T) {
 	m := searchText(t, log, kimQuery()).Accepted
 	if m == nil || m.Reason != "cannot open /var/mail/a***" || strings.Contains(m.Line, "anna") {
 		t.Errorf("Accepted = %+v, want the reason of the deferral without the recipient's name", m)
+	}
+}
+
+func TestHeldMessageThatIsRejectedIsNotAccepted(t *testing.T) {
+	lines := postfixClient +
+		"postfix/cleanup[2]: AAAA01: hold: header Received: x from a[192.0.2.10]" + postfixEnvelope +
+		"postfix/cleanup[2]: AAAA01: milter-reject: END-OF-MESSAGE from a[192.0.2.10]: 5.7.1 Spam" + postfixEnvelope
+
+	found := searchText(t, stamp(lines, 1), kimQuery())
+	if found.Accepted != nil || found.Rejected == nil {
+		t.Errorf("Accepted = %+v, Rejected = %+v, want only a rejection", found.Accepted, found.Rejected)
 	}
 }

@@ -54,7 +54,7 @@ type message struct {
 	arrival, latest logLine // the line that shows its acceptance, if any, and its last line
 	earlyHold       logLine // a line without the queue ID that has put it on hold, if any
 	hasMessageID    bool
-	isAborted       bool // the client has not sent all of it
+	isAborted       bool // the client has not sent all of it, or its content was rejected
 	hasEnded        bool // it has left the queue
 
 	recipients  [][]byte // all addresses in its delivery lines
@@ -159,7 +159,9 @@ func (f *follower) recordOrigin(m *message, progress *maillog.Progress) {
 		m.isLocal = session != nil && session.isLocal
 	}
 
-	if progress.Sender != nil && (m.sender == nil || m.arrival.text == nil) {
+	// An early hold may have been for a message that the client has abandoned, and that had another sender.
+	isSenderCertain := m.sender != nil && m.arrival.text != nil && m.earlyHold.text == nil
+	if progress.Sender != nil && !isSenderCertain {
 		m.sender = progress.Sender
 	}
 }
@@ -217,6 +219,8 @@ func (m *message) recordAction(progress *maillog.Progress, line []byte) {
 	switch progress.Action {
 	case maillog.ActionAbort:
 		m.isAborted = true
+	case maillog.ActionReject:
+		m.isAborted = m.isAborted || progress.IsLast
 	case maillog.ActionHold:
 		if m.hold == nil {
 			m.hold = new(r)

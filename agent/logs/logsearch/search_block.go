@@ -127,7 +127,7 @@ func (s *search) matchRejection(m Match, progress *maillog.Progress, line []byte
 // addAccepted adds an accepted message to the result, if it is from the sender and is not a copy.
 func (s *search) addAccepted(f *follower, m *message, log string) {
 	matches, otherMailbox := s.matchesSender(m.client, m.sender)
-	if !matches || !m.hasOrigin() || m.isRequeued {
+	if !matches || !m.hasOrigin() || m.isRequeued || m.isAborted {
 		return
 	}
 
