@@ -402,3 +402,23 @@ func TestHeldMessageThatIsRejectedIsNotAccepted(t *testing.T) {
 		t.Errorf("Accepted = %+v, Rejected = %+v, want only a rejection", found.Accepted, found.Rejected)
 	}
 }
+
+func TestMessageThatIsNotFollowedStaysQueued(t *testing.T) {
+	var lines strings.Builder
+	for i := range maxOpenMessages + 1 {
+		numbers := strings.NewReplacer("AAAA01", fmt.Sprint("AAAA", 10+i), "192.0.2.10", fmt.Sprint("192.0.2.", 10+i))
+		lines.WriteString(numbers.Replace(postfixRemote + postfixDeferred))
+	}
+
+	// The peer follows the newest messages, but only the oldest one is from an authorized host.
+	q := kimQuery()
+	q.IsAuthorized = func(a netip.Addr) bool { return a == netip.MustParseAddr("192.0.2.10") }
+	found := searchAsPeer(t, stamp(lines.String(), 1), q)
+
+	if m := found.Accepted; outcome(m) != "queued 192.0.2.10" || !m.MayHaveLeftQueue {
+		t.Errorf("Accepted = %+v, want a queued message that may have left the queue", m)
+	}
+	if m := found.Unauthorized; m == nil || !m.IsQueued || m.MayHaveLeftQueue {
+		t.Errorf("Unauthorized = %+v, want a message that is known to be queued", m)
+	}
+}

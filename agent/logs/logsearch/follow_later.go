@@ -37,8 +37,8 @@ func (s *search) newOpenMessage(accepted Match, m *message) *openMessage {
 	}
 }
 
-// followOpenMessages updates the matches whose messages were still in the queue at the end of their block. If it runs
-// out of time, these count as accepted, which is all that is known.
+// followOpenMessages updates the matches whose messages were still in the queue at the end of their block. A match
+// that cannot be followed within the limits keeps the state that its block shows.
 func (s *search) followOpenMessages(ctx context.Context, inputs []stream.Input) {
 	var open []*openMessage
 	matches := s.result.matches()
@@ -69,9 +69,8 @@ func (s *search) followOpenMessages(ctx context.Context, inputs []stream.Input) 
 			s.addMatch(m)
 		case messages[m.open] != nil:
 			s.addWithFate(m.open.accepted, messages[m.open].fate())
-		case m.IsAccepted():
-			s.addMatch(m.open.accepted)
 		default:
+			m.MayHaveLeftQueue = m.IsQueued
 			s.addMatch(m)
 		}
 	}

@@ -68,6 +68,7 @@ type peerEvent struct {
 	AtConnect    bool            `json:"at_connect,omitempty"`
 	OmitsSender  bool            `json:"omits_sender,omitempty"`
 	Queued       bool            `json:"queued,omitempty"`
+	MayHaveLeft  bool            `json:"may_have_left,omitempty"`
 	Local        bool            `json:"local,omitempty"`
 	Failure      maillog.Failure `json:"failure,omitempty"`
 	Partial      bool            `json:"partial,omitempty"`
@@ -174,6 +175,7 @@ func (r *Responder) search(ctx context.Context, request []byte) peerResponse {
 			AtConnect:    m.IsAtConnect,
 			OmitsSender:  m.OmitsSender,
 			Queued:       m.IsQueued,
+			MayHaveLeft:  m.MayHaveLeftQueue,
 			Local:        m.isLocal,
 			Failure:      m.Failure,
 			Partial:      m.IsPartial,
@@ -253,21 +255,22 @@ func parseResponse(data []byte, node string, q *Query) PeerResult {
 			kind = maillog.Delivered
 		}
 		s.addMatch(Match{
-			Time:           e.Time,
-			Source:         e.Source,
-			Kind:           kind,
-			DNSBLFailed:    e.DNSBLFailed,
-			Node:           node,
-			IsTemporary:    e.Temporary,
-			IsAtConnect:    e.AtConnect,
-			OmitsSender:    e.OmitsSender,
-			IsQueued:       e.Queued,
-			isLocal:        e.Local,
-			Failure:        e.Failure,
-			IsPartial:      e.Partial,
-			Reason:         e.Reason,
-			isSubmission:   e.Submission,
-			isOtherMailbox: e.OtherMailbox,
+			Time:             e.Time,
+			Source:           e.Source,
+			Kind:             kind,
+			DNSBLFailed:      e.DNSBLFailed,
+			Node:             node,
+			IsTemporary:      e.Temporary,
+			IsAtConnect:      e.AtConnect,
+			OmitsSender:      e.OmitsSender,
+			IsQueued:         e.Queued,
+			MayHaveLeftQueue: e.MayHaveLeft,
+			isLocal:          e.Local,
+			Failure:          e.Failure,
+			IsPartial:        e.Partial,
+			Reason:           e.Reason,
+			isSubmission:     e.Submission,
+			isOtherMailbox:   e.OtherMailbox,
 		})
 	}
 

@@ -73,6 +73,8 @@ type Match struct {
 	IsQueued    bool            // the message was accepted, and is still in the queue
 	Failure     maillog.Failure // set if the message was accepted, and has failed later
 	IsPartial   bool            // the message has failed for one recipient, but was delivered to another
+	// MayHaveLeftQueue is set with IsQueued if the later lines of the message have not been searched.
+	MayHaveLeftQueue bool
 	// Reason is the redacted text that says why the message waits or has failed. For a rejection, it is empty if Line
 	// has an SMTP reply. For a peer's match, it is the peer's explanation.
 	Reason string

@@ -14,6 +14,7 @@ import (
 	"github.com/mxshield/mxshield/agent/logs/logsearch"
 	"github.com/mxshield/mxshield/agent/logs/stream"
 	"github.com/mxshield/mxshield/agent/logs/tail"
+	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
 // askWithLog returns the answer about joe@firm.example on a host whose log has the lines, which lack a syslog header.
@@ -75,5 +76,15 @@ func TestAnswerStatesWhatTheLinesShow(t *testing.T) {
 			t.Errorf("%sgot %s, queued: %t, %q\nwant %s, queued: %t, and %q",
 				tt.lines, answer.Result, isQueued, answer.Words, tt.result, tt.isQueued, tt.words)
 		}
+	}
+}
+
+func TestAnswerStatesThatQueuedMessageWasNotFollowed(t *testing.T) {
+	m := &logsearch.Match{Time: now, Kind: maillog.Delivered, IsQueued: true, MayHaveLeftQueue: true, Reason: "Timeout"}
+	s := newTestService(t, logsearch.Result{Latest: logsearch.Latest{Accepted: m}})
+
+	answer := s.Diagnose(t.Context(), "198.51.100.70")
+	if want := `may still have it in the queue: "Timeout".`; !strings.Contains(answer.Words, want) {
+		t.Errorf("got %q, want %q", answer.Words, want)
 	}
 }

@@ -110,6 +110,8 @@ func (inq *inquiry) addDecidingEvent(m *logsearch.Match, message string, reason 
 // briefFate returns the predicate of a clause about what the mail server has done with a message.
 func briefFate(m *logsearch.Match, message string) string {
 	switch {
+	case m.MayHaveLeftQueue:
+		return "may still have " + message + " in the queue"
 	case m.IsQueued:
 		return "still has " + message + " in the queue"
 	case m.IsAccepted():
@@ -141,6 +143,9 @@ func (inq *inquiry) eventText(m *logsearch.Match, message string) string {
 	at := control.LocalTime(m.Time)
 
 	switch {
+	case m.MayHaveLeftQueue:
+		return fmt.Sprintf("%s accepted %s at %s, and may still have it in the queue: %s. "+
+			"The later log lines of this message were not searched.", server, message, at, describeLogEvent(m))
 	case m.IsQueued:
 		return fmt.Sprintf("%s accepted %s at %s, and still has it in the queue: %s.",
 			server, message, at, describeLogEvent(m))
