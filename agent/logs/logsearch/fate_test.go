@@ -156,6 +156,9 @@ func TestSearchFindsFateOfMessage(t *testing.T) {
 				strings.Replace(postfixEnvelope, "kim@firm", "joe@other", 1) + postfixRemote + postfixSent,
 			"accepted" + remote,
 		},
+		"Postfix, webmail": {
+			"postfix/smtpd[1]: AAAA01: client=localhost[127.0.0.1]\n" + postfixQueued + postfixSent, "accepted" + local,
+		},
 		"Postfix, before-queue filter": {
 			"postfix/smtpd[7]: NOQUEUE: client=out.firm.example[192.0.2.10]\n" +
 				"postfix/smtpd[1]: AAAA01: client=localhost[127.0.0.1]\n" + postfixQueued +
@@ -251,7 +254,7 @@ func TestSearchFindsFateOfMessage(t *testing.T) {
 		if got := outcome(found.Last()); got != tt.want {
 			t.Errorf("%s: got %q, want %q", name, got, tt.want)
 		}
-		if strings.HasSuffix(tt.want, local) && !strings.HasPrefix(name, "Sendmail") && len(found.Sources) > 0 {
+		if strings.HasSuffix(tt.want, local) && len(found.Sources) > 0 {
 			t.Errorf("%s: Sources = %+v, want none", name, found.Sources)
 		}
 

@@ -69,7 +69,6 @@ type peerEvent struct {
 	OmitsSender  bool            `json:"omits_sender,omitempty"`
 	Queued       bool            `json:"queued,omitempty"`
 	MayHaveLeft  bool            `json:"may_have_left,omitempty"`
-	Local        bool            `json:"local,omitempty"`
 	Failure      maillog.Failure `json:"failure,omitempty"`
 	Partial      bool            `json:"partial,omitempty"`
 	Reason       string          `json:"reason,omitempty"` // a fixed phrase, and never text from the log
@@ -176,7 +175,6 @@ func (r *Responder) search(ctx context.Context, request []byte) peerResponse {
 			OmitsSender:  m.OmitsSender,
 			Queued:       m.IsQueued,
 			MayHaveLeft:  m.MayHaveLeftQueue,
-			Local:        m.isLocal,
 			Failure:      m.Failure,
 			Partial:      m.IsPartial,
 			Reason:       reason,
@@ -265,7 +263,6 @@ func parseResponse(data []byte, node string, q *Query) PeerResult {
 			OmitsSender:      e.OmitsSender,
 			IsQueued:         e.Queued,
 			MayHaveLeftQueue: e.MayHaveLeft,
-			isLocal:          e.Local,
 			Failure:          e.Failure,
 			IsPartial:        e.Partial,
 			Reason:           e.Reason,

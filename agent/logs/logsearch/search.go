@@ -80,7 +80,6 @@ type Match struct {
 	Reason string
 
 	isSubmission   bool // the client has logged in, or used a submission port
-	isLocal        bool // a program on this host has submitted the message
 	isOtherMailbox bool
 	localPart      string       // the recipient's name, until the match is redacted
 	open           *openMessage // set if newer lines can change the match
@@ -88,6 +87,9 @@ type Match struct {
 
 // localSource stands for the client of a message that has none.
 var localSource = netip.AddrFrom4([4]byte{127, 0, 0, 1})
+
+// IsLocal reports whether a program on the mail server's host has submitted the message, directly or by SMTP.
+func (m *Match) IsLocal() bool { return m.Source == localSource || m.Source == netip.IPv6Loopback() }
 
 func newestFirst(a, b Match) int { return b.Time.Compare(a.Time) }
 
@@ -282,9 +284,9 @@ func (s *search) searchedSince() time.Time {
 func (s *search) addMatch(m Match) {
 	isAuthorized := s.query.IsAuthorized == nil || isInNetworks(m.Source, s.query.Clients) || !m.IsFromPublicServer() ||
 		s.query.IsAuthorized(m.Source)
-	hasUsedDomain := !m.IsAtConnect && !m.OmitsSender && !m.isLocal
+	hasUsedDomain := !m.IsAtConnect && !m.OmitsSender && !m.IsLocal()
 	isListed := hasUsedDomain && s.recordSource(Source{m.Source, m.Time, m.IsAccepted(), !isAuthorized})
-	if isListed || m.isLocal {
+	if isListed || m.IsLocal() {
 		s.result.recordPeerEvent(m)
 	}
 

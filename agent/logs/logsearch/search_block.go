@@ -115,7 +115,6 @@ func (s *search) matchRejection(m Match, progress *maillog.Progress, line []byte
 
 	if progress.IsLocal {
 		m.Source = localSource
-		m.isLocal = true
 	}
 	if !matches || !m.Source.IsValid() || m.Time.IsZero() {
 		return nil
@@ -146,13 +145,12 @@ func (s *search) addAccepted(f *follower, m *message, log string) {
 		Line:           string(m.arrival.text),
 		Log:            log,
 		isSubmission:   m.isSubmission,
-		isLocal:        !m.client.IsValid(),
 		isOtherMailbox: otherMailbox,
 	}
 	if accepted.Time.IsZero() {
 		return
 	}
-	if accepted.isLocal {
+	if !m.client.IsValid() {
 		accepted.Source = localSource
 	}
 

@@ -76,7 +76,7 @@ func (inq *inquiry) concludeFromLogs(reason notBlockedReason) {
 	// The message that the caller misses need not be the last one.
 	earlier := inq.logs.own.Rejected
 	if found == foundAccepted && earlier != nil && m.Time.Sub(earlier.Time) < sameIncident {
-		inq.addNote("Before that, your %s", inq.eventText(earlier, "a message from "+earlier.Source.String()))
+		inq.addNote("Before that, your %s", inq.eventText(earlier, "a message from "+sourceName(earlier)))
 	}
 	if other := inq.logs.rejectedServer(); other != nil && other != m && logsearch.Later(m, other) == other {
 		inq.addNote("Later, your %s", inq.eventText(other, "mail from its server "+other.Source.String()))
@@ -171,6 +171,14 @@ func (inq *inquiry) eventText(m *logsearch.Match, message string) string {
 	return fmt.Sprintf("%s %s %s at %s: %s.", server, matchVerb(m), message, at, describeLogEvent(m))
 }
 
+// sourceName names the client that has sent a message.
+func sourceName(m *logsearch.Match) string {
+	if m.IsLocal() {
+		return "a local program"
+	}
+	return m.Source.String()
+}
+
 func (inq *inquiry) hasPeers() bool {
 	return len(inq.answer.PeersSearched)+len(inq.answer.PeersNotSearched) > 0
 }
@@ -233,7 +241,7 @@ func (inq *inquiry) insideText(m *logsearch.Match) string {
 	if rejected := inq.logs.own.Rejected; rejected != m {
 		other = logsearch.Later(rejected, other)
 	}
-	return " Your " + inq.eventText(other, "an earlier message from "+other.Source.String())
+	return " Your " + inq.eventText(other, "an earlier message from "+sourceName(other))
 }
 
 // noteUnauthorized adds a note about a host outside the SPF record, if it was rejected or has sent the last message.
