@@ -327,3 +327,19 @@ func TestLongRecipientListIsCheckedCompletely(t *testing.T) {
 
 	wantAnswer(t, text, new(serviceBlocking(t).Diagnose(t.Context(), text)), control.ResultFree, "")
 }
+
+func TestBlockInAProvidersPoolConcernsOnlyTheSender(t *testing.T) {
+	service := serviceBlocking(t, "198.19.5.5/32")
+	resolver := newZoneResolver(t)
+	resolver["pool.example.TXT"] = []dns.RR{&dns.TXT{Txt: []string{"v=spf1 ip4:198.19.0.0/17 -all"}}}
+	service.Resolver = resolver
+
+	for text, want := range map[string]control.AskResult{
+		"Mail from bob@pool.example is missing.":                    control.ResultBlocked,
+		"Cc: bob@pool.example\n\nDo you block us?" + signature:      control.ResultFree,
+		bounceOfOurMail + returnedMessage + "Cc: bob@pool.example":  control.ResultElsewhere,
+		"From: bob@pool.example\n\nSee this:\n\n" + bounceOfOurMail: control.ResultUnclear,
+	} {
+		wantAnswer(t, text, new(service.Diagnose(t.Context(), text)), want, "")
+	}
+}

@@ -68,6 +68,15 @@ func (inq *inquiry) addBlock(q *Question, id *checkedIdentity, sender control.As
 	namesAddr := func(r Rejection) bool { return slices.Contains(r.ReplyAddrs, addr) }
 	isInReply := slices.ContainsFunc(q.Rejections, namesAddr)
 	isDoubtful := id.role != roleSender || mayBeReceiver && !isInReply || id.mayBeWebServer(sender)
+
+	// One block in a provider's pool says little about a customer, unless the text is about that customer's mail.
+	isListed := slices.ContainsFunc(id.servers, func(s Sender) bool { return s.Prefix == sender.Prefix })
+	isInPool := id.name != "" && !isListed && id.dns.isInPool(addr)
+	if isInPool && id.role != roleSender {
+		return
+	}
+	isDoubtful = isDoubtful || isInPool && inq.text.isAboutOtherSite
+
 	inq.text.blocks = append(inq.text.blocks, foundBlock{sender: sender, of: id, isCertain: !isDoubtful})
 }
 
