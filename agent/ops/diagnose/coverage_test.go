@@ -85,6 +85,7 @@ func TestBlockOfAnyIdentityIsReportedOnEveryNode(t *testing.T) {
 		{"We send from 192.0.2.16/28" + signature, v4, control.ResultBlocked},
 		{"We send from 192.0.2.16 / 255.255.255.248" + signature, v4, control.ResultBlocked},
 		{"We send from 192.0.2.7, .9 and .20." + signature, v4, control.ResultBlocked},
+		{"news@partner.exampleからのメールが届きません。" + signature, v4, control.ResultBlocked},
 		{"We send from 192.0.2.*" + signature, v4, control.ResultBlocked},
 		{"We send from 192.0.2.11-23." + signature, v4, control.ResultBlocked},
 		{"We send from 192.0.2.11 -\n192.0.2.23" + signature, v4, control.ResultBlocked},

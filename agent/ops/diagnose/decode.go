@@ -11,7 +11,7 @@ import (
 )
 
 // decodePastedText converts pasted text to plain lines. It removes carriage returns, "> " quote prefixes,
-// the encodings of MIME, and HTML.
+// the encodings of MIME, and HTML. It separates email addresses from adjacent words.
 func decodePastedText(text string) string {
 	text = unquote(plainSpaces.Replace(text))
 
@@ -28,8 +28,12 @@ func decodePastedText(text string) string {
 	if htmlMarkup().MatchString(text) {
 		text = unquote(stripHTML(text))
 	}
-	return text
+	return mailboxBeforeCJK().ReplaceAllString(text, "$1 $2")
 }
+
+// mailboxBeforeCJK captures the domain of an email address, and the Chinese, Japanese or Korean word that follows it
+// without a space.
+var mailboxBeforeCJK = lazyRegexp(`(@[\w.-]+\.[A-Za-z]{2,})([\p{Han}\p{Hiragana}\p{Katakana}\p{Hangul}])`)
 
 var plainSpaces = strings.NewReplacer("\r\n", "\n", "\r", "\n", "\u00a0", " ", "\u200b", "", "\ufeff", "")
 
