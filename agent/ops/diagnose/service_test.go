@@ -435,9 +435,7 @@ func TestDNSTimeoutMakesResultUnclear(t *testing.T) {
 		Kind:   maillog.Delivered,
 	}
 	got := newTestService(t, logsWith(accepted, nil)).Diagnose(t.Context(), "silent.example")
-	if got.Result != control.ResultFree {
-		t.Errorf("with accepted mail in the log: got %s: %s, want not blocked", got.Result, got.Words)
-	}
+	wantAnswer(t, "silent.example", &got, control.ResultUnclear, "accepted its most recent message")
 }
 
 func TestSPFMacrosMakeSenderListIncomplete(t *testing.T) {
