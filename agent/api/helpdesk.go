@@ -20,6 +20,7 @@ import (
 	"github.com/mxshield/mxshield/agent/logs/logsearch"
 	"github.com/mxshield/mxshield/agent/ops/abusereport"
 	"github.com/mxshield/mxshield/agent/ops/diagnose"
+	"github.com/mxshield/mxshield/agent/parse/format"
 	"github.com/mxshield/mxshield/agent/pipeline"
 	"github.com/mxshield/mxshield/bpf"
 )
@@ -32,6 +33,7 @@ type HelpdeskOptions struct {
 	Explainer *Explainer
 	Table     *block.Table
 	Inputs    *inputs.Logs
+	Formats   []*format.Format
 	Cluster   *cluster.Cluster
 	Floods    flood.PortGroups // nil if limits.flood is off
 
@@ -76,6 +78,7 @@ func (h *Helpdesk) Ask(ctx context.Context, text string) (control.Answer, error)
 		Logins:          h.opts.Logins,
 		HashLogin:       h.opts.HashLogin,
 		SearchLogs: func(ctx context.Context, q logsearch.Query) logsearch.Result {
+			q.Formats = h.opts.Formats
 			return logsearch.Search(ctx, inputs, q)
 		},
 	}
@@ -99,7 +102,7 @@ func (h *Helpdesk) RespondToPeer(ctx context.Context, peer string, request []byt
 		return response
 	}
 	logins.Site = h.localIdentity()
-	return logins.AnswerLogSearch(ctx, h.opts.Inputs.ActiveInputs(), request)
+	return logins.AnswerLogSearch(ctx, h.opts.Inputs.ActiveInputs(), request, h.opts.Formats...)
 }
 
 // lookUpAccount asks all nodes for their incidents about a login name.

@@ -7,6 +7,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/agent/parse/format"
+	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
 // The lines in this file have no timestamps. They are about mail from kim@firm.example, whose server is 192.0.2.10.
@@ -423,5 +426,25 @@ func TestMessageThatIsNotFollowedStaysQueued(t *testing.T) {
 	}
 	if m := found.Unauthorized; m == nil || !m.IsQueued || m.MayHaveLeftQueue {
 		t.Errorf("Unauthorized = %+v, want a message that is known to be queued", m)
+	}
+}
+
+func TestSearchReportsServerOfConfiguredFormat(t *testing.T) {
+	gateway, errs := maillog.ReadFormat("gateway", "delivered gateway: {ip} accepted {text}\n"+
+		"Mar  2 10:00:00 mx1 gateway[7]: 192.0.2.1 accepted a message\n\t= delivered 192.0.2.1\n")
+	if len(errs) > 0 {
+		t.Fatal(errs)
+	}
+	q := kimQuery()
+	q.Formats = []*format.Format{gateway}
+
+	const dovecot = "dovecot: imap(anna): Logged out\n"
+	for lines, want := range map[string]bool{
+		dovecot: false,
+		dovecot + "gateway[7]: 192.0.2.10 accepted a message\n": true,
+	} {
+		if got := searchText(t, stamp(lines, 1), q).HasUnknownServer; got != want {
+			t.Errorf("%q: HasUnknownServer = %t, want %t", lines, got, want)
+		}
 	}
 }

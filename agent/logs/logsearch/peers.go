@@ -13,6 +13,7 @@ import (
 	"github.com/mxshield/mxshield/agent/lib/resolve"
 	"github.com/mxshield/mxshield/agent/lib/task"
 	"github.com/mxshield/mxshield/agent/logs/stream"
+	"github.com/mxshield/mxshield/agent/parse/format"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
@@ -114,6 +115,7 @@ func (r *Result) peerEvents() []Match {
 // A Responder answers the log searches of peers.
 type Responder struct {
 	Inputs      []stream.Input
+	Formats     []*format.Format            // see Query.Formats
 	Hash        func(mailbox string) string // see Query.Hash
 	IsOwnDomain func(name string) bool      // see Query.IsOwnDomain
 	// Recognize returns the kind of a match and a fixed phrase for its reason, as far as its text decides them.
@@ -138,6 +140,7 @@ func (r *Responder) search(ctx context.Context, request []byte) peerResponse {
 	}
 
 	query := Query{Clients: clients, Servers: servers, Hash: r.Hash, IsOwnDomain: r.IsOwnDomain, isFromPeer: true}
+	query.Formats = r.Formats
 	if hasDomain {
 		query.Domain = domain
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/logs/reread"
 	"github.com/mxshield/mxshield/agent/logs/stream"
+	"github.com/mxshield/mxshield/agent/parse/format"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
@@ -48,6 +49,9 @@ type Query struct {
 	// Hash returns the keyed hash that stands for Mailbox in a request to a peer. It is nil without a cluster.
 	Hash     func(mailbox string) string
 	isHashed bool // Mailbox is such a hash
+
+	// Formats are the log formats of this host. They serve only to set Result.HasUnknownServer.
+	Formats []*format.Format
 
 	isFromPeer bool // the response needs the latest messages of each source
 
@@ -239,7 +243,7 @@ func (s *search) scanLogs(
 // searchBlock searches one block of a log and reports whether the search should continue. It continues for a short time
 // after an accepted message of the sender itself has been found, because older lines can show further sources.
 func (s *search) searchBlock(b *reread.Block) bool {
-	s.servers.add(b)
+	s.servers.add(b, s.query.Formats)
 	if b.Relevant {
 		s.searchLines(b)
 	}

@@ -1,6 +1,7 @@
 package logsearch
 
 import (
+	"slices"
 	"sync"
 
 	"github.com/mxshield/mxshield/agent/logs/reread"
@@ -12,7 +13,7 @@ import (
 // not mean that there was no mail. This file finds out from a sample of the lines whether a host has such a server.
 
 const (
-	sampledLines      = 2000    // lines of each log that are compared with the shipped formats
+	sampledLines      = 2000    // lines of each log that are compared with the formats
 	maxUnknownSampled = 100_000 // lines of all logs in which to look for one of a built-in parser
 )
 
@@ -21,26 +22,27 @@ type serverSample struct {
 	parser *maillog.Parser
 	lines  map[string]int // number of sampled lines, by input ID
 
-	hasFormatMail bool // a shipped format has found accepted or rejected mail
+	hasFormatMail bool // a format has found accepted or rejected mail
 	hasBuiltIn    bool // a line is from a server with a built-in parser
 	unknownLines  int
 }
 
 // shippedFormats returns all formats that come with the program, including those that an administrator must install.
-var shippedFormats = sync.OnceValue(func() *format.Set {
+var shippedFormats = sync.OnceValue(func() []*format.Format {
 	var formats []*format.Format
 	for name, text := range format.Shipped() {
 		if f, errs := maillog.ReadFormat(name, text); len(errs) == 0 {
 			formats = append(formats, f)
 		}
 	}
-	return format.NewSet(formats)
+	return formats
 })
 
-// add samples the lines of a block, unless the sample is large enough.
-func (s *serverSample) add(b *reread.Block) {
+// add samples the lines of a block, unless the sample is large enough. configured is Query.Formats.
+func (s *serverSample) add(b *reread.Block, configured []*format.Format) {
 	if s.parser == nil {
-		s.parser = maillog.New(maillog.Options{MaxPending: maxPendingSessions, Formats: shippedFormats()})
+		formats := format.NewSet(slices.Concat(configured, shippedFormats()))
+		s.parser = maillog.New(maillog.Options{MaxPending: maxPendingSessions, Formats: formats})
 		s.lines = map[string]int{}
 	}
 	s.parser.SwitchLog(b.InputID, maillog.Auto)
@@ -53,12 +55,13 @@ func (s *serverSample) add(b *reread.Block) {
 		}
 		s.lines[b.InputID]++
 
+		isFormatEvent := s.parser.Parse(line, ref, &e) && e.MTA == maillog.Format
+		s.hasFormatMail = isFormatEvent && (e.IsAcceptance() || e.IsMailRejection())
+
 		if s.parser.Progress(line, ref).Server != maillog.Auto {
 			s.hasBuiltIn = true
 		} else if len(line) > 0 {
 			s.unknownLines++
-			isFormatEvent := s.parser.Parse(line, ref, &e) && e.MTA == maillog.Format
-			s.hasFormatMail = isFormatEvent && (e.IsAcceptance() || e.IsMailRejection())
 		}
 	}
 }
