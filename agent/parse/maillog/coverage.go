@@ -1,10 +1,16 @@
 package maillog
 
-import "github.com/mxshield/mxshield/agent/parse/format"
+import (
+	"time"
+
+	"github.com/mxshield/mxshield/agent/parse/format"
+)
 
 // This file decides what a line proves about its log. Any line of a mail server proves that the server's log is read,
 // whether or not it is an event. For example, Exim's "Message is frozen" names no client, but shows that the file is
 // Exim's log.
+//
+// That the log shows the server's clients needs more proof, because a server may write its errors to a separate log.
 
 // Coverage is a set of facts that lines prove about their log. It is 0 for the lines of unknown programs.
 type Coverage uint8
@@ -13,9 +19,9 @@ type Coverage uint8
 const (
 	// CoversMail means that a line is from a part of the mail system. All other facts imply it.
 	CoversMail Coverage = 1 << iota
-	// CoversSMTP means that a line is from an SMTP server.
+	// CoversSMTP means that a line is from an SMTP server, in a log that shows its clients.
 	CoversSMTP
-	// CoversMailboxes means that a line is from an IMAP or POP3 server.
+	// CoversMailboxes means that a line is from an IMAP or POP3 server, in a log that shows its clients.
 	CoversMailboxes
 	// OmitsMailboxes means that a line is from an IMAP or POP3 server that does not log successful sessions.
 	OmitsMailboxes
@@ -54,6 +60,25 @@ func (p *Parser) coverageOf(h *header, mta MTA, isEvent bool) Coverage {
 	return CoversMail | CoversSMTP
 }
 
+// clientProofSeconds is how long an event proves that its log shows the clients of its server. An upgrade of the server
+// may have changed the format since.
+const clientProofSeconds = 24 * 60 * 60
+
+// showsClients records a line of a server, and reports whether the log is known to show the clients of that server. A
+// log with only errors does not, such as Exim's panic log. Neither does one in a format that yields no events.
+func (s *logStream) showsClients(h *header, mta MTA, isEvent bool, at time.Time) bool {
+	if mta == Postfix {
+		// Each connection yields an event. Its other lines prove nothing, because mail.warn has some events too.
+		return isEvent
+	}
+
+	isInEximMainLog := mta == Exim && hasPrefix(h.msg, eximQueueRunPrefix)
+	if isEvent || isInEximMainLog {
+		s.showedClientsAt[mta] = at.Unix()
+	}
+	return at.Unix()-s.showedClientsAt[mta] < clientProofSeconds
+}
+
 // postfixCoverage returns what a line proves whose tag contains a slash or names a companion daemon.
 func postfixCoverage(h *header) Coverage {
 	switch h.role.daemon {
@@ -68,9 +93,12 @@ func postfixCoverage(h *header) Coverage {
 	return CoversMail
 }
 
+// eximQueueRunPrefix begins the first message of a queue run, which Exim writes only to its main log.
+const eximQueueRunPrefix = "Start queue run"
+
 // eximRoutinePrefixes begin the messages that Exim logs regularly, and that have neither a message ID nor a client.
 var eximRoutinePrefixes = []string{
-	"Start queue run", "End queue run", "Abandon queue run", "exim 4.", "cwd=",
+	eximQueueRunPrefix, "End queue run", "Abandon queue run", "exim 4.", "cwd=",
 	"no host name found ", "no IP address found ", "TLS error on connection ", "Warning: No server certificate ",
 }
 
