@@ -138,6 +138,9 @@ func (p *statusPrinter) printBlocks() {
 	if passReason(s) != "" {
 		total = fmt.Sprintf("%d would be active", s.Blocks.Blocked())
 	}
+	if s.Blocks.Duplicates > 0 { // the numbers by cause count entries, of which a client can have several
+		total += fmt.Sprintf(", from %d entries", s.Blocks.Blocks)
+	}
 
 	var details phrases
 	details.addIf(p.long || s.Blocks.Manual > 0, "%d manual", s.Blocks.Manual)

@@ -123,3 +123,9 @@ func TestStatusShowsUnsharedBlocks(t *testing.T) {
 	s.Cluster.Unshared = true
 	wantContains(t, "status", shortStatus(s), "set cluster.share_blocks to true")
 }
+
+func TestStatusExplainsMoreEntriesThanClients(t *testing.T) {
+	s := typicalStatus()
+	s.Blocks = block.Counts{Blocks: 2, Duplicates: 1, Manual: 2}
+	wantContains(t, "status", shortStatus(s), "1 active, from 2 entries (2 manual)")
+}
