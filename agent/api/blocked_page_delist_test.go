@@ -201,7 +201,7 @@ func TestSelfDelistingEndsScoredBlockAndListingButNoFeed(t *testing.T) {
 	}
 }
 
-func TestOwnBlockNamesNextLoginTrial(t *testing.T) {
+func TestOwnBlockReportsLoginTrials(t *testing.T) {
 	t.Parallel()
 	const guesser, spammer, banned = "198.18.0.1", "198.18.1.1", "198.18.2.1"
 
@@ -218,7 +218,7 @@ func TestOwnBlockNamesNextLoginTrial(t *testing.T) {
 
 		for client, want := range map[string]bool{guesser: getsTrial, spammer: false, banned: false} {
 			info := ownBlock(t, agent, linkTo(agent, client))
-			if !info.Blocked || info.NextLoginTrial.IsZero() == want {
+			if !info.Blocked || info.LoginTrials != want {
 				t.Errorf("probation %v: OwnBlock(%s) = %+v, want a login trial: %t", probation, client, info, want)
 			}
 		}

@@ -9,7 +9,6 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
-	"github.com/mxshield/mxshield/agent/detect/engine"
 	"github.com/mxshield/mxshield/agent/detect/trials"
 )
 
@@ -120,7 +119,7 @@ func (p *Page) BlockInfo(sender netip.Prefix, now time.Time) control.OwnBlock {
 	info.Firewalled = probation.IsFirewalled
 	if getsTrials {
 		info.NextTrial = probation.NextMailTrial().UTC()
-		info.NextLoginTrial = nextLoginTrial(&probation).UTC()
+		info.LoginTrials = probation.NeedsLogin && probation.Ordinary != trials.Denied
 	}
 
 	// Stays is the reason why the sender may not lift the block, or empty if it may.
@@ -139,15 +138,6 @@ func (p *Page) BlockInfo(sender netip.Prefix, now time.Time) control.OwnBlock {
 		info.Stays = p.delistLimitLocked(delistNetwork(source), p.opts.Table.TrustedNow(now))
 	}
 	return info
-}
-
-// nextLoginTrial returns the earliest start of a trial for a client that must log in to lift its block. It returns the
-// zero time for other clients, and if no trial will come before the block ends.
-func nextLoginTrial(p *engine.Probation) time.Time {
-	if !p.NeedsLogin || p.Ordinary == trials.Denied || !p.Next.Before(p.Until) {
-		return time.Time{}
-	}
-	return p.Next
 }
 
 // containsLoginBlock reports whether an address in source has its own block that closes the login ports. Delisting

@@ -353,18 +353,18 @@ func TestSenderPageSaysWhenToTryAgain(t *testing.T) {
 	}
 }
 
-func TestSenderPageSaysWhenLoginCanEndBlock(t *testing.T) {
+func TestSenderPageSaysThatLoginCanEndBlock(t *testing.T) {
 	now := time.Now()
 	for _, l := range languages {
 		page := l.newBlockPage(&control.OwnBlock{
-			Blocked:        true,
-			Cause:          block.AuthBrute,
-			Stays:          control.StaysLogins,
-			Now:            now,
-			Until:          now.Add(72 * time.Hour),
-			NextLoginTrial: now.Add(14 * time.Minute),
+			Blocked:     true,
+			Cause:       block.AuthBrute,
+			Stays:       control.StaysLogins,
+			Now:         now,
+			Until:       now.Add(72 * time.Hour),
+			LoginTrials: true,
 		})
-		wantContains(t, l.code+" page", page.ExpiryText, l.inMinutes.format(14), " 90 ")
+		wantContains(t, l.code+" page", page.ExpiryText, l.loginTrialText, " 15 ")
 		wantLacks(t, l.code+" page", page.ExpiryText, l.inDays.format(3), l.afterExpiryText, "%!")
 	}
 }
