@@ -4,6 +4,7 @@ import (
 	"crypto/rand"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/mxshield/mxshield/agent/control"
@@ -15,11 +16,16 @@ import (
 type questionStore struct {
 	mu     sync.Mutex
 	recent []question // oldest first
+	size   int        // bytes of text in recent
 }
 
 type question struct{ id, text string }
 
-const maxQuestions = 200 // number of recent helpdesk lookup texts (questions) that are kept
+// These limit the recent helpdesk lookup texts (questions) that are kept.
+const (
+	maxQuestions  = 200
+	maxStoredSize = 12 << 20 // bytes in all texts
+)
 
 var errQuestionExpired = &control.Error{
 	Status: http.StatusGone,
@@ -27,16 +33,19 @@ var errQuestionExpired = &control.Error{
 	Hint:   "enter the text again",
 }
 
-// add stores text, and returns its ID, which needs no escaping in a URL. A full store drops the oldest text.
+// add stores text, and returns its ID, which needs no escaping in a URL. A full store drops the oldest texts.
 func (s *questionStore) add(text string) (id string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	if len(s.recent) == maxQuestions {
+	id = rand.Text()
+	s.recent = append(s.recent, question{id, strings.Clone(text)}) // text may be a small part of a large request
+	s.size += len(text)
+
+	for len(s.recent) > maxQuestions || s.size > maxStoredSize {
+		s.size -= len(s.recent[0].text)
 		s.recent = slices.Delete(s.recent, 0, 1)
 	}
-	id = rand.Text()
-	s.recent = append(s.recent, question{id, text})
 	return id
 }
 

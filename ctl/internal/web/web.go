@@ -42,11 +42,9 @@ const DefaultListen = "/run/mxshield-web/web.sock"
 const (
 	maxConns = 64 // concurrent HTTP connections of one server
 
-	// maxTextSize is the size in bytes to which the text entered in the lookup form is truncated.
-	maxTextSize      = 64 << 10
-	maxFormSize      = 3*maxTextSize + 4096 // URL encoding may triple the size of the lookup text
-	maxAgentRequests = 8                    // maximum number of concurrent requests to the agent
-	agentTimeout     = 30 * time.Second     // time limit for a request to the agent, including queueing
+	maxFormSize      = 3*control.MaxAsk + 4096 // URL encoding may triple the size of the lookup text
+	maxAgentRequests = 8                       // maximum number of concurrent requests to the agent
+	agentTimeout     = 30 * time.Second        // time limit for a request to the agent, including queueing
 )
 
 // Options configures the listener of a server and its connection to the agent.

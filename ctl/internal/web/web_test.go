@@ -322,7 +322,7 @@ func TestServerEnforcesResourceLimits(t *testing.T) {
 
 	oversized := url.Values{"text": {strings.Repeat("x y ", maxFormSize)}}
 	page.post("/", oversized).want(http.StatusRequestEntityTooLarge, "too long")
-	longest := url.Values{"text": {strings.Repeat("é ", maxTextSize/len("é "))}}
+	longest := url.Values{"text": {strings.Repeat("é ", control.MaxAsk/len("é "))}}
 	page.post("/", longest).want(http.StatusSeeOther)
 
 	// These clients never send the body that they announce.
