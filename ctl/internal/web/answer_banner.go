@@ -131,8 +131,8 @@ func (view *answerView) bannerForCompromisedAccount() banner {
 	return lockedAccountBanner
 }
 
-// hasDecisiveBlock reports whether a block answers the question. The result of a lookup may ignore a block that only
-// peers have, but the agent then suggests the command that ends it. It suggests none for a block that may be unrelated.
+// hasDecisiveBlock reports whether a block answers the question. During an upgrade, the running agent may be of a
+// release whose result ignores a block that only peers have. The page must not deny such a block.
 func (view *answerView) hasDecisiveBlock() bool {
 	if view.Result == control.ResultBlocked {
 		return true
@@ -140,7 +140,7 @@ func (view *answerView) hasDecisiveBlock() bool {
 
 	isBlockedOnPeer := slices.ContainsFunc(view.Senders, func(s control.AskSender) bool { return s.BlockedOn != nil })
 	mayBeUnrelated := view.Result == control.ResultUnclear || view.Result == control.ResultRefused
-	return isBlockedOnPeer && (!mayBeUnrelated || view.Summary != "")
+	return isBlockedOnPeer && !mayBeUnrelated
 }
 
 // bannerForBlock describes the blocked sender that has the closest link to the lookup.

@@ -88,6 +88,11 @@ func TestHeadlineSaysWhatIsBlocked(t *testing.T) {
 		return answer
 	}
 
+	// The summary is set because of the command that admits the delayed sender. The block may be unrelated.
+	delayed := onPeer(control.ResultRefused, "summary")
+	delayed.Senders = append(delayed.Senders, freeSender("198.18.3.1", "spf"))
+	delayed.Senders[1].Why.Waits = "must wait"
+
 	for name, tt := range map[string]struct {
 		answer control.Answer
 		want   banner
@@ -96,7 +101,9 @@ func TestHeadlineSaysWhatIsBlocked(t *testing.T) {
 		"network":         {answerWith(control.ResultBlocked, network, blocked, around), blockedInsideBanner},
 		"doubt":           {answerWith(control.ResultUnclear, "", blocked), mayBeUnrelatedBanner},
 		"text, peer":      {onPeer(control.ResultBlocked, ""), blockedElsewhereBanner},
-		"domain, peer":    {onPeer(control.ResultUnclear, "summary"), blockedElsewhereBanner},
+		"domain, peer":    {onPeer(control.ResultBlocked, "summary"), blockedElsewhereBanner},
+		"older agent":     {onPeer(control.ResultFree, "summary"), blockedElsewhereBanner},
+		"delay, peer":     {delayed, delayedBanner},
 		"doubt, peer":     {onPeer(control.ResultUnclear, ""), mayBeUnrelatedBanner},
 		"rejection, peer": {onPeer(control.ResultRefused, ""), refusedBanner},
 	} {
