@@ -73,8 +73,8 @@ const (
 // Why returns the decision for an address or prefix, with its evidence and a readable explanation. It asks no peer.
 func (ex *Explainer) Why(prefix netip.Prefix) (control.Why, error) {
 	why, statement := ex.explain(prefix, nil, nil)
+	why.Words = wordsOf(&statement, why.DNSBL)
 	statement.Add("DNSBL", why.DNSBL.Warning())
-	why.Words = strings.TrimSuffix(statement.Text(), ".")
 	why.Explanation = statement.Explanation()
 	return why, nil
 }

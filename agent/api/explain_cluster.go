@@ -23,7 +23,7 @@ func (ex *Explainer) WhyInCluster(ctx context.Context, prefix netip.Prefix) (con
 	why, statement := ex.explain(prefix, nodes, replies)
 	ex.addFailedLogins(ctx, &why, failures)
 	why.Nodes = nodes
-	why.Words = strings.TrimSuffix(control.AppendSentences(statement.Text(), why.DNSBL.Warning()), ".")
+	why.Words = wordsOf(&statement, why.DNSBL)
 
 	ex.addPeers(&statement, &why)
 	statement.Add("DNSBL", why.DNSBL.Warning())

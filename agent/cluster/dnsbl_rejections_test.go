@@ -35,7 +35,12 @@ func TestDNSBLRejectionOnPeerIsReportedUntilDelivery(t *testing.T) {
 		return answer.Result == control.ResultRefused && strings.Contains(answer.Words, want)
 	})
 
-	responses, _ := json.Marshal([]any{done, answer, awaitSummary(mx2, client, want)})
+	why := awaitSummary(mx2, client, want)
+	if !strings.HasSuffix(why.Words, "`mxshieldctl manual unblock`.") {
+		t.Errorf("got the words %q, want them to end with the whole warning", why.Words)
+	}
+
+	responses, _ := json.Marshal([]any{done, answer, why})
 	for _, text := range []string{key, "will arrive"} {
 		if strings.Contains(string(responses), text) {
 			t.Errorf("the responses are %s, want them without %q", responses, text)
