@@ -65,6 +65,43 @@ func (s *Statement) Shorten(brief string, omitted ...Detail) {
 	s.omitted = slices.DeleteFunc(omitted, func(d Detail) bool { return d.Text == "" })
 }
 
+// ReasonDetails returns what a reason says beyond brief, which is its form in the headline and may be empty.
+func ReasonDetails(brief, reason string) []Detail {
+	rest, isContinued := strings.CutPrefix(reason, brief)
+	if brief == "" || !isContinued {
+		return []Detail{{"because", reason}}
+	}
+
+	figures, rest := cutParentheses(rest)
+	label := "note"
+	if strings.HasPrefix(rest, ":") {
+		label = "because"
+	}
+	return []Detail{{"evidence", figures}, {label, strings.TrimLeft(rest, ".,:; ")}}
+}
+
+// cutParentheses undoes [Parenthesize] at the start of text. If text begins otherwise, all of it is the rest.
+func cutParentheses(text string) (inside, rest string) {
+	const opening = " ("
+	if !strings.HasPrefix(text, opening) {
+		return "", text
+	}
+
+	depth := 0
+	for i, c := range text {
+		switch c {
+		case '(':
+			depth++
+		case ')':
+			depth--
+			if depth == 0 {
+				return text[len(opening):i], text[i+1:]
+			}
+		}
+	}
+	return "", text
+}
+
 // Introduce puts words before the result in the full text, but not in the headline.
 func (s *Statement) Introduce(words string) {
 	s.brief = cmp.Or(s.brief, s.Result)

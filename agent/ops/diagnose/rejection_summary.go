@@ -69,7 +69,7 @@ func (inq *inquiry) concludeOwnRejection(r Rejection) {
 	}
 	if brief := briefReason(reason); brief != reason {
 		start := "Your mail server " + rejectionVerb(r.Kind, r.Reply) + " this message"
-		inq.statement.Shorten(control.WithReason(start, brief)+".", control.Detail{Label: "because", Text: reason})
+		inq.statement.Shorten(control.WithReason(start, brief)+".", control.ReasonDetails(brief, reason)...)
 	}
 
 	if len(inq.answer.Senders) > 0 {

@@ -66,8 +66,8 @@ func newBlockedSender(sender *control.AskSender, v visitor) blockedSender {
 		view.Advice = "This server used the sender's domain but was not found in the domain's SPF record, " +
 			"so its mail may be forged. Ask the caller for the IP address of their sending server first."
 	case len(why.LoginsAfterFailures) > 0:
-		view.Advice = "Logins from this IP address have succeeded after others failed. " +
-			"The cause may be a device with an old password, or a guessed password. " +
+		view.Advice = "Some logins from this IP address have failed, and others have succeeded. " +
+			"The cause may be a device with an old password, or a leaked or guessed password. " +
 			"Ask the owners of the accounts that logged in. If a login was not theirs, change that password " +
 			"and keep the block. Otherwise, have the old password updated, then unblock it."
 	case why.Rules() == control.GuessedAccount:
