@@ -36,7 +36,7 @@ func (inq *inquiry) concludeFromLogs(reason notBlockedReason) {
 	statement := &inq.statement
 	if reason.brief != reason.text {
 		statement.Shorten(control.WithReason(inq.notBlockedText(), reason.brief)+".",
-			control.Detail{Label: "because", Text: reason.text})
+			control.ReasonDetails(reason.brief, reason.text)...)
 	}
 
 	switch found {

@@ -139,7 +139,7 @@ func (p *statusPrinter) printBlocks() {
 		total = fmt.Sprintf("%d would be active", s.Blocks.Blocked())
 	}
 	if s.Blocks.Duplicates > 0 { // the numbers by cause count entries, of which a client can have several
-		total += fmt.Sprintf(", from %d entries", s.Blocks.Blocks)
+		total += ", from " + hint.Count(s.Blocks.Blocks, "entry", "entries")
 	}
 
 	var details phrases

@@ -53,3 +53,24 @@ func TestWhyMarksIgnoredEntry(t *testing.T) {
 
 	wantContains(t, "why --long", out.String(), "no expiry; ignored: its node was cleared")
 }
+
+func TestWhyShowsQueuedMailOfLocalProgram(t *testing.T) {
+	queued := &control.LogMatch{Source: netip.MustParseAddr("127.0.0.1"), Words: "it was deferred", Queued: true}
+
+	const long = false
+	var out strings.Builder
+	printDiagnosis(&terminal{out: &out}, &control.Answer{Passed: queued}, long)
+
+	wantContains(t, "why NAME", out.String(), "  queued  ")
+	wantContains(t, "why NAME", out.String(), " from a local program: it was deferred")
+}
+
+// The exit code 5 is documented as a block on this node.
+func TestBlockOfPeerDoesNotSetExitCode(t *testing.T) {
+	for _, sender := range []control.AskSender{{Blocked: true}, {BlockedOn: []string{"mx2"}}} {
+		answer := &control.Answer{Result: control.ResultBlocked, Senders: []control.AskSender{sender}}
+		if got := isBlockedHere(answer); got != sender.Blocked {
+			t.Errorf("isBlockedHere(%+v) = %t, want %t", sender, got, sender.Blocked)
+		}
+	}
+}
