@@ -97,6 +97,14 @@ func (a *Agent) Stop() error {
 	return nil
 }
 
+// PID returns the process ID of the agent, or 0 if it is not running.
+func (a *Agent) PID() int {
+	if a.cmd == nil || a.cmd.ProcessState != nil {
+		return 0
+	}
+	return a.cmd.Process.Pid
+}
+
 // Status returns the status of the running agent.
 func (a *Agent) Status(ctx context.Context) (control.Status, error) {
 	var s control.Status

@@ -1,0 +1,206 @@
+//go:build linux
+
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/url"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/scripts/internal/harness"
+	"github.com/mxshield/mxshield/scripts/lab"
+)
+
+// This file has the operations, in the order in which they run.
+
+// These limit the size of a job. The upper limit is that of the block table.
+const (
+	minBlocks = 2000
+	maxBlocks = 1_000_000
+)
+
+// A job is one run of all operations.
+type job struct {
+	BinDir string
+	Blocks int
+}
+
+// A site is the mail host of a job.
+type site struct {
+	job
+	agent        *harness.Agent
+	mailLog      string
+	measurements []measurement
+}
+
+func runJob(ctx context.Context, j job) ([]measurement, error) {
+	l, err := lab.New()
+	if err != nil {
+		return nil, err
+	}
+	topology, err := l.StandardTopology()
+	if err != nil {
+		return nil, err
+	}
+	if err := topology.Net.StartNXDomainResolver(ctx, lab.Router4); err != nil {
+		return nil, err
+	}
+
+	s := &site{job: j, mailLog: filepath.Join(l.Dir(), "mail.log")}
+	s.agent = &harness.Agent{Path: filepath.Join(j.BinDir, "mxshield-agent"), Host: topology.MX[0], Dir: l.Dir()}
+	config := "own_domains: [example.org]\nbig_senders: false\ntraps: [" + spamtrap + "]\n"
+	if err := s.agent.Configure(s.mailLog, lab.Router4.String(), config); err != nil {
+		return nil, err
+	}
+
+	steps := []func(context.Context) error{s.searchLogs, s.addBlocks, s.listBlocks, s.useStoppedAgent, s.unblockAll}
+	for _, step := range steps {
+		if err := step(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return s.measurements, s.agent.Stop()
+}
+
+// searchLogs starts the agent on a log with 200 bytes for each block, and looks up one of the site's users.
+func (s *site) searchLogs(ctx context.Context) error {
+	if err := appendFile(s.mailLog, func(w io.Writer) { writeOrdinaryMail(w, s.Blocks/6) }); err != nil {
+		return err
+	}
+	if err := s.agent.Start(ctx, harness.VerifyLogRead); err != nil {
+		return err
+	}
+	s.awaitIdle(ctx)
+
+	return s.measure(ctx, fmt.Sprintf("`why USER`, %d MB of logs", s.Blocks/5000), func() (string, error) {
+		var output struct{ Answer control.Answer }
+		err := s.decode(&output, "why", lookupUser)
+		if output.Answer.Passed == nil {
+			return "", errors.Join(err, errors.New("the user's last message was not found"))
+		}
+		return fmt.Sprint(output.Answer.Result, " ", output.Answer.Passed.Source), err
+	})
+}
+
+// addBlocks fills the table. The agent detects the first tenth of the attackers. The others are imported.
+func (s *site) addBlocks(ctx context.Context) error {
+	tenth := s.Blocks / 10
+	err := s.measure(ctx, fmt.Sprintf("Detect %d bots", tenth), func() (string, error) {
+		if err := appendFile(s.mailLog, func(w io.Writer) { writeAttack(w, tenth) }); err != nil {
+			return "", err
+		}
+		return "", s.awaitBlock(ctx, tenth-1)
+	})
+	if err != nil {
+		return err
+	}
+
+	importBots := func(first, last int) (string, error) {
+		path := filepath.Join(s.agent.Dir, fmt.Sprint("export-", first))
+		if err := appendFile(path, func(w io.Writer) { writeExport(w, first, last) }); err != nil {
+			return "", err
+		}
+		return "", s.run(io.Discard, "import", path)
+	}
+	err = s.measure(ctx, fmt.Sprintf("`import` of %d", tenth), func() (string, error) {
+		return importBots(tenth, 2*tenth)
+	})
+	if err != nil {
+		return err
+	}
+
+	_, err = importBots(2*tenth, s.Blocks)
+	s.awaitIdle(ctx)
+	return err
+}
+
+// awaitBlock waits until the agent has blocked a bot.
+func (s *site) awaitBlock(ctx context.Context, number int) error {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
+	defer cancel()
+
+	query := url.Values{"prefix": {bot(number).String()}}
+	for {
+		var why control.Why
+		if err := s.agent.Client.Get(ctx, "/v1/why", query, &why); err != nil || why.Decision.Drop {
+			return err
+		}
+		harness.Sleep(ctx, 250*time.Millisecond)
+	}
+}
+
+func (s *site) listBlocks(ctx context.Context) error {
+	return errors.Join(
+		s.measureCommand(ctx, "", "list --sort drops --limit 10"),
+		s.measureCommand(ctx, "", "list --sort until --limit 10"),
+		s.measureCommand(ctx, "", "list --known"),
+		s.measureCommand(ctx, "", "export"),
+	)
+}
+
+// useStoppedAgent stops the agent, runs the commands for single clients, and starts it again.
+func (s *site) useStoppedAgent(ctx context.Context) error {
+	if err := s.agent.Stop(); err != nil {
+		return err
+	}
+
+	const note = ", agent stopped"
+	err := errors.Join(
+		s.measureCommand(ctx, note, "why", bot(1).String()),
+		s.measureCommand(ctx, note, "block", "203.0.113.17"),
+		s.measureCommand(ctx, note, "unblock", bot(4).String()),
+	)
+	if err != nil {
+		return err
+	}
+	return s.measure(ctx, "Restart", func() (string, error) { return "", s.agent.Start(ctx, harness.VerifyLogRead) })
+}
+
+func (s *site) unblockAll(ctx context.Context) error {
+	return s.measure(ctx, "`unblock --all`", func() (string, error) {
+		if err := s.run(io.Discard, "unblock", "--all", "--yes"); err != nil {
+			return "", err
+		}
+		status, err := s.agent.Status(ctx)
+		return fmt.Sprint(status.Blocks.Blocks, " blocks remain"), err
+	})
+}
+
+// measureCommand measures a command with text output, and names it by the command and a note.
+func (s *site) measureCommand(ctx context.Context, note, command string, args ...string) error {
+	return s.measure(ctx, "`"+command+"`"+note, func() (string, error) {
+		return "", s.run(io.Discard, append(strings.Fields(command), args...)...)
+	})
+}
+
+// decode runs a command, and decodes its JSON output into value.
+func (s *site) decode(value any, args ...string) error {
+	var output bytes.Buffer
+	if err := s.run(&output, append([]string{"-o", "json"}, args...)...); err != nil {
+		return err
+	}
+	return json.Unmarshal(output.Bytes(), value)
+}
+
+// run runs mxshieldctl.
+func (s *site) run(stdout io.Writer, args ...string) error {
+	dir := s.agent.Dir
+	options := []string{"--socket", dir + "/sock", "--state-dir", dir, "--pins", dir + "/bpf/mxshield", "--timeout", "10m"}
+	cmd := s.agent.Host.Command(filepath.Join(s.BinDir, "mxshieldctl"), append(options, args...)...)
+
+	var stderr strings.Builder
+	cmd.Stdout = stdout
+	cmd.Stderr = &stderr
+	if err := cmd.Run(); err != nil {
+		return fmt.Errorf("mxshieldctl %s: %w: %.500s", strings.Join(args, " "), err, &stderr)
+	}
+	return nil
+}
