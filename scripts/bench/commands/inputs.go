@@ -87,10 +87,11 @@ func writeOrdinaryMail(w io.Writer, messages int) {
 	}
 }
 
-// writeAttack writes the log lines of the first bots. One in 50 guesses recipients, and the others write to a spamtrap.
-func writeAttack(w io.Writer, bots int) {
+// writeAttack writes the log lines of the bots from first to before last. One in 50 guesses recipients, and the others
+// write to a spamtrap.
+func writeAttack(w io.Writer, first, last int) {
 	at := time.Now().Format(time.RFC3339)
-	for n := range bots {
+	for n := first; n < last; n++ {
 		reject := func(recipient string) {
 			fmt.Fprintf(w, "%s mx postfix/smtpd[%d]: NOQUEUE: reject: RCPT from unknown[%s]: 550 5.1.1 <%s>: "+
 				"Recipient address rejected: User unknown in local recipient table; from=<a@bot%d.example> to=<%[4]s> "+
@@ -107,10 +108,10 @@ func writeAttack(w io.Writer, bots int) {
 	}
 }
 
-// writeExport writes the automatic blocks of the bots from first to before last, in the format of export.
-func writeExport(w io.Writer, first, last int) {
+// writeExport writes the blocks of the first bots, in the format of export.
+func writeExport(w io.Writer, bots int) {
 	until := time.Now().Add(48 * time.Hour).UTC().Format(time.RFC3339)
-	for n := first; n < last; n++ {
+	for n := range bots {
 		client := netip.PrefixFrom(bot(n), min(bot(n).BitLen(), 64)).Masked()
 		fmt.Fprintf(w, `{"kind":"block","prefix":"%s","cause":"dictionary","scope":"mx","until":"%s"}`+"\n", client, until)
 	}

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"net/url"
+	"os"
 	"path/filepath"
 	"strings"
 	"time"
@@ -33,7 +34,7 @@ type job struct {
 	Blocks int
 }
 
-// A site is the mail host of a job.
+// A site is a mail host of a job.
 type site struct {
 	job
 	agent        *harness.Agent
@@ -41,12 +42,18 @@ type site struct {
 	measurements []measurement
 }
 
-func runJob(ctx context.Context, j job) ([]measurement, error) {
+func runJob(ctx context.Context, j job) (measurements []measurement, err error) {
 	l, err := lab.New()
 	if err != nil {
 		return nil, err
 	}
-	topology, err := l.StandardTopology()
+
+	// Each list of steps has a new host.
+	hosts := [][]func(*site, context.Context) error{
+		{(*site).importBlocks},
+		{(*site).searchLogs, (*site).detectBots, (*site).listBlocks, (*site).useStoppedAgent, (*site).unblockAll},
+	}
+	topology, err := l.Cluster(len(hosts))
 	if err != nil {
 		return nil, err
 	}
@@ -54,20 +61,52 @@ func runJob(ctx context.Context, j job) ([]measurement, error) {
 		return nil, err
 	}
 
-	s := &site{job: j, mailLog: filepath.Join(l.Dir(), "mail.log")}
-	s.agent = &harness.Agent{Path: filepath.Join(j.BinDir, "mxshield-agent"), Host: topology.MX[0], Dir: l.Dir()}
+	for i, steps := range hosts {
+		s, err := newSite(j, topology.MX[i], l.Dir())
+		if err != nil {
+			return nil, err
+		}
+		for _, step := range steps {
+			if err := step(s, ctx); err != nil {
+				return nil, err
+			}
+		}
+		if err := s.agent.Stop(); err != nil {
+			return nil, err
+		}
+		measurements = append(measurements, s.measurements...)
+	}
+	return measurements, nil
+}
+
+// newSite configures an agent with an empty log, but does not start it.
+func newSite(j job, host *lab.Host, labDir string) (*site, error) {
+	dir := filepath.Join(labDir, host.Name())
+	s := &site{job: j, mailLog: filepath.Join(dir, "mail.log")}
+	s.agent = &harness.Agent{Path: filepath.Join(j.BinDir, "mxshield-agent"), Host: host, Dir: dir}
+
 	config := "own_domains: [example.org]\nbig_senders: false\ntraps: [" + spamtrap + "]\n"
 	if err := s.agent.Configure(s.mailLog, lab.Router4.String(), config); err != nil {
 		return nil, err
 	}
+	return s, os.WriteFile(s.mailLog, nil, 0o644)
+}
 
-	steps := []func(context.Context) error{s.searchLogs, s.addBlocks, s.listBlocks, s.useStoppedAgent, s.unblockAll}
-	for _, step := range steps {
-		if err := step(ctx); err != nil {
-			return nil, err
-		}
+// importBlocks starts the agent, and imports a tenth of the job's blocks.
+func (s *site) importBlocks(ctx context.Context) error {
+	count := s.Blocks / 10
+	path := filepath.Join(s.agent.Dir, "export")
+	if err := appendFile(path, func(w io.Writer) { writeExport(w, count) }); err != nil {
+		return err
 	}
-	return s.measurements, s.agent.Stop()
+	if err := s.agent.Start(ctx, harness.VerifyLogRead); err != nil {
+		return err
+	}
+	s.awaitIdle(ctx)
+
+	return s.measure(ctx, fmt.Sprintf("`import` of %d", count), func() (string, error) {
+		return s.runAndCount(ctx, "import", path)
+	})
 }
 
 // searchLogs starts the agent on a log with 200 bytes for each block, and looks up one of the site's users.
@@ -90,34 +129,20 @@ func (s *site) searchLogs(ctx context.Context) error {
 	})
 }
 
-// addBlocks fills the table. The agent detects the first tenth of the attackers. The others are imported.
-func (s *site) addBlocks(ctx context.Context) error {
+// detectBots has the agent block all attackers, and measures that for the first tenth.
+func (s *site) detectBots(ctx context.Context) error {
+	attack := func(first, last int) error {
+		if err := appendFile(s.mailLog, func(w io.Writer) { writeAttack(w, first, last) }); err != nil {
+			return err
+		}
+		return s.awaitBlock(ctx, last-1)
+	}
+
 	tenth := s.Blocks / 10
-	err := s.measure(ctx, fmt.Sprintf("Detect %d bots", tenth), func() (string, error) {
-		if err := appendFile(s.mailLog, func(w io.Writer) { writeAttack(w, tenth) }); err != nil {
-			return "", err
-		}
-		return "", s.awaitBlock(ctx, tenth-1)
-	})
-	if err != nil {
-		return err
+	err := s.measure(ctx, fmt.Sprintf("Detect %d bots", tenth), func() (string, error) { return "", attack(0, tenth) })
+	for first := tenth; first < 10*tenth && err == nil; first += tenth {
+		err = attack(first, first+tenth)
 	}
-
-	importBots := func(first, last int) (string, error) {
-		path := filepath.Join(s.agent.Dir, fmt.Sprint("export-", first))
-		if err := appendFile(path, func(w io.Writer) { writeExport(w, first, last) }); err != nil {
-			return "", err
-		}
-		return "", s.run(io.Discard, "import", path)
-	}
-	err = s.measure(ctx, fmt.Sprintf("`import` of %d", tenth), func() (string, error) {
-		return importBots(tenth, 2*tenth)
-	})
-	if err != nil {
-		return err
-	}
-
-	_, err = importBots(2*tenth, s.Blocks)
 	s.awaitIdle(ctx)
 	return err
 }
@@ -166,12 +191,17 @@ func (s *site) useStoppedAgent(ctx context.Context) error {
 
 func (s *site) unblockAll(ctx context.Context) error {
 	return s.measure(ctx, "`unblock --all`", func() (string, error) {
-		if err := s.run(io.Discard, "unblock", "--all", "--yes"); err != nil {
-			return "", err
-		}
-		status, err := s.agent.Status(ctx)
-		return fmt.Sprint(status.Blocks.Blocks, " blocks remain"), err
+		return s.runAndCount(ctx, "unblock", "--all", "--yes")
 	})
+}
+
+// runAndCount runs a command, and returns the number of blocks after it.
+func (s *site) runAndCount(ctx context.Context, args ...string) (string, error) {
+	if err := s.run(io.Discard, args...); err != nil {
+		return "", err
+	}
+	status, err := s.agent.Status(ctx)
+	return fmt.Sprint(status.Blocks.Blocks, " blocks"), err
 }
 
 // measureCommand measures a command with text output, and names it by the command and a note.
