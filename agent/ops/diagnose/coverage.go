@@ -162,9 +162,15 @@ func (inq *inquiry) requireCompleteCheck() {
 		return
 	}
 
-	switch {
-	case len(inq.dnsSenders.LookupErrors) > 0:
+	hasFailedLookup := len(inq.dnsSenders.LookupErrors) > 0
+	if hasFailedLookup {
 		inq.statement.AddDoubt("a DNS lookup failed")
+	}
+
+	// Accepted mail shows which server the sender uses, even if the DNS does not.
+	hasCheckedItsServer := inq.logs.own.Accepted != nil && len(inq.answer.Senders) > 0
+	switch {
+	case hasFailedLookup && !hasCheckedItsServer:
 	case inq.needsLogs && inq.SearchLogs == nil:
 		inq.statement.AddDoubt("it may have other servers, which only a running agent can find in the logs")
 	case !inq.hasSilentPeer(): // addDoubts names a silent peer

@@ -436,6 +436,15 @@ func TestDNSTimeoutMakesResultUnclear(t *testing.T) {
 	}
 	got := newTestService(t, logsWith(accepted, nil)).Diagnose(t.Context(), "silent.example")
 	wantAnswer(t, "silent.example", &got, control.ResultUnclear, "accepted its most recent message")
+
+	// If the server of that message has been checked, the failure is only a doubt.
+	logs := logsWith(accepted, nil)
+	logs.Sources = []logsearch.Source{{Addr: accepted.Source, LastSeen: accepted.Time, Accepted: true}}
+	got = newTestService(t, logs).Diagnose(t.Context(), "silent.example")
+	wantAnswer(t, "silent.example", &got, control.ResultFree, "accepted its most recent message")
+	if want := "However, a DNS lookup failed."; !strings.HasSuffix(got.Headline, want) {
+		t.Errorf("the headline is %q, want it to end with %q", got.Headline, want)
+	}
 }
 
 func TestSPFMacrosMakeSenderListIncomplete(t *testing.T) {
