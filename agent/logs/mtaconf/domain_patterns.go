@@ -113,7 +113,7 @@ func delimitedPattern(rule string) string {
 func otherServersPatterns(ctx context.Context, o *DiscoverOptions) (patterns []string) {
 	exim := eximListReader{opts: o}
 	eximNames, _ := exim.domains(ctx, "+local_domains")
-	_, openSMTPDNames := readOpenSMTPDRules(o)
+	_, openSMTPDNames, _ := readOpenSMTPDRules(o)
 
 	for _, name := range append(eximNames, openSMTPDNames...) {
 		name = strings.ReplaceAll(name, `\N`, "") // it protects a text from Exim's string expansion

@@ -117,7 +117,7 @@ func isRestrictionClass(word string) bool {
 // relay_from_hosts has the clients that may send to any domain, and relay_to_domains has the domains to which any
 // client may send.
 func checkEximRelay(ctx context.Context, o *DiscoverOptions) string {
-	hosts, _ := eximList(ctx, o, "+relay_from_hosts", 0) // after a timeout, the items come from the config file
+	hosts, _ := eximList(ctx, o, "+relay_from_hosts") // after a timeout, the items come from the config file
 	for _, item := range hosts {
 		p, ok := parseNetwork(item)
 		isOverbroad := ok && trustsPublicClients(p)
@@ -127,7 +127,7 @@ func checkEximRelay(ctx context.Context, o *DiscoverOptions) string {
 		}
 	}
 
-	domains, _ := eximList(ctx, o, "+relay_to_domains", 0)
+	domains, _ := eximList(ctx, o, "+relay_to_domains")
 	if slices.Contains(domains, "*") {
 		return openRelayWarning + "relay_to_domains in the Exim config contains *; restrict it to your own domains"
 	}

@@ -46,12 +46,15 @@ func RelayHosts(ctx context.Context, opts DiscoverOptions) (hosts []RelayHost, n
 
 	exim := eximListReader{opts: opts.allInstalled()}
 	items, _ := exim.hosts(ctx, "+relay_from_hosts")
+	if _, err := preprocessEximConfig(&opts); err != nil {
+		exim.ignored = slices.Insert(exim.ignored, 0, err.Error())
+	}
 	add(maillog.Exim, "Exim relay_from_hosts", items, exim.ignored)
 	add(maillog.Sendmail, "Sendmail access", sendmailRelayHosts(&opts), nil)
 	add(maillog.Courier, "Courier smtpaccess", courierRelayHosts(&opts), nil)
 
-	items, _ = readOpenSMTPDRules(&opts)
-	add(maillog.OpenSMTPD, "OpenSMTPD match rules", items, nil)
+	items, _, ignored := readOpenSMTPDRules(&opts)
+	add(maillog.OpenSMTPD, "OpenSMTPD match rules", items, ignored)
 	return hosts, notes
 }
 
@@ -65,7 +68,7 @@ func otherServersDomains(ctx context.Context, o *DiscoverOptions) []string {
 	exim := eximListReader{opts: o.allInstalled()}
 	local, _ := exim.domains(ctx, "+local_domains")
 	relayed, _ := exim.domains(ctx, "+relay_to_domains")
-	_, openSMTPD := readOpenSMTPDRules(o)
+	_, openSMTPD, _ := readOpenSMTPDRules(o)
 	return slices.Concat(local, relayed, sendmailDomains(o), courierDomains(o), openSMTPD)
 }
 

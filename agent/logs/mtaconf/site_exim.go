@@ -38,8 +38,7 @@ func parseEximItem(text string) eximItem {
 // walk calls add for the items of a named list and of its files. add reports whether it knows all that an item matches.
 // walk reports whether that is true of the whole list.
 func (r *eximListReader) walk(ctx context.Context, name string, add func(eximItem) bool) (isComplete bool) {
-	r.opened++
-	if r.opened > maxNetworkFiles {
+	if !r.open() {
 		return false
 	}
 
@@ -65,6 +64,15 @@ func (r *eximListReader) walk(ctx context.Context, name string, add func(eximIte
 		}
 	}
 	return isComplete && !endsWithExclusion // such a list also matches everything else
+}
+
+// open counts a named list or a file, and reports whether it is within the limit.
+func (r *eximListReader) open() bool {
+	r.opened++
+	if r.opened == maxNetworkFiles+1 {
+		r.ignored = append(r.ignored, fmt.Sprintf("there are more than %d named lists and files", maxNetworkFiles))
+	}
+	return r.opened <= maxNetworkFiles
 }
 
 // ignore records that an item was omitted. A query may hold a password, and a file may not be meant for the readers of
@@ -108,8 +116,7 @@ func (r *eximListReader) expandFile(item eximItem) (items []eximItem) {
 }
 
 func (r *eximListReader) readFile(path string) (lines []string, ok bool) {
-	r.opened++
-	if r.opened > maxNetworkFiles {
+	if !r.open() {
 		return nil, false
 	}
 	lines, ok = r.opts.readLines(path)
@@ -226,6 +233,6 @@ func isEximPattern(item string) bool { return strings.ContainsAny(item, `^@$/\`)
 
 // eximValue returns the items of a main option or named list, without expanding the named lists in it.
 func eximValue(ctx context.Context, o *DiscoverOptions, name string) []string {
-	items, _ := eximList(ctx, o, name, maxEximListDepth) // after a timeout, the items come from the config file
+	items, _ := eximItems(ctx, o, name) // after a timeout, the items come from the config file
 	return items
 }

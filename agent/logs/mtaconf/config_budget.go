@@ -1,0 +1,58 @@
+package mtaconf
+
+import (
+	"fmt"
+	"io"
+	"os"
+)
+
+// These constants limit the work for the config of Exim or OpenSMTPD. A limit of depth would not suffice: each level of
+// includes or macros can multiply the text.
+const (
+	maxConfigFiles = 100
+	maxConfigSize  = 8 << 20 // in bytes, of all files and all replacements of macros
+)
+
+var (
+	errTooManyConfigFiles = fmt.Errorf("the config includes more than %d files", maxConfigFiles)
+	errConfigTooLarge     = fmt.Errorf("the config has more than %d MB with its includes and macros", maxConfigSize>>20)
+)
+
+// A configBudget enforces these limits while one config is read.
+type configBudget struct {
+	files, size int
+	err         error // set if a part of the config has been omitted
+}
+
+// readFile returns the text of a file. It returns "" if the file cannot be read, or would exceed a limit.
+func (b *configBudget) readFile(path string) string {
+	b.files++
+	if b.files > maxConfigFiles {
+		b.err = errTooManyConfigFiles
+		return ""
+	}
+
+	file, err := os.Open(path)
+	if err != nil {
+		return ""
+	}
+	defer file.Close()
+
+	text, _ := io.ReadAll(io.LimitReader(file, int64(maxConfigSize-b.size+1))) // a directory has no text
+	if !b.spend(len(text)) {
+		return ""
+	}
+	return string(text)
+}
+
+// spend adds to the size of the config, and reports whether it is still within the limit.
+func (b *configBudget) spend(size int) bool {
+	b.size += size
+	if b.isExhausted() {
+		b.err = errConfigTooLarge
+	}
+	return !b.isExhausted()
+}
+
+// isExhausted reports whether the rest of the config must be ignored, including the current line.
+func (b *configBudget) isExhausted() bool { return b.size > maxConfigSize }
