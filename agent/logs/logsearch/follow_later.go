@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mxshield/mxshield/agent/lib/wordscan"
 	"github.com/mxshield/mxshield/agent/logs/reread"
 	"github.com/mxshield/mxshield/agent/logs/stream"
 )
@@ -140,13 +141,9 @@ func (s *search) readMessages(
 func (s *search) linesWithIDs(
 	ctx context.Context, inputs []stream.Input, ids []string, position int64,
 ) (lines []logLine, isComplete bool) {
-	var words [][]byte
-	for _, id := range ids {
-		words = append(words, []byte(id))
-	}
-	isRelevant := func(raw []byte) bool { return containsAny(raw, words) }
+	words := wordscan.New(ids...)
 	hasFailed := false
-	blocks, _ := reread.Backward(ctx, inputs, isRelevant, func(error) { hasFailed = true })
+	blocks, _ := reread.Backward(ctx, inputs, words.Matches, func(error) { hasFailed = true })
 
 	var byBlock [][]logLine
 	var count int
@@ -184,12 +181,13 @@ func (s *search) startOf(lines []logLine) (at time.Time) {
 }
 
 // linesWithAny returns copies of the lines of a block that contain one of the words.
-func linesWithAny(b *reread.Block, words [][]byte) (lines []logLine) {
-	words = slices.DeleteFunc(slices.Clone(words), func(word []byte) bool { return !bytes.Contains(b.Text, word) })
-	for line, ref := range b.Lines() {
-		if containsAny(line, words) {
-			lines = append(lines, logLine{bytes.Clone(line), ref})
-		}
+func linesWithAny(b *reread.Block, words *wordscan.Set) (lines []logLine) {
+	var offsets []int
+	for offset := range words.Lines(b.Text) {
+		offsets = append(offsets, offset)
+	}
+	for line, ref := range b.Only(nil, offsets).Lines() {
+		lines = append(lines, logLine{line, ref})
 	}
 	return lines
 }

@@ -2,55 +2,70 @@ package logsearch
 
 import (
 	"bytes"
-	"encoding/binary"
 	"net/netip"
 	"slices"
 	"strings"
 
+	"github.com/mxshield/mxshield/agent/lib/wordscan"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
 // This file decides whether a log line belongs to the sender that a query asks for.
 
-// addressNeedle returns the substring to search logs for: the text with which all addresses in p start. That is
+// searchWords holds the words of which a line about the queried mail has one.
+type searchWords struct {
+	domain    *wordscan.Set // in the sender of every message of Query.Domain
+	mailbox   *wordscan.Set // in the sender of every message of Query.Mailbox
+	addresses *wordscan.Set // of Query.Clients and Query.Recipient
+}
+
+func newSearchWords(q *Query) searchWords {
+	var domain, addresses []string
+	if q.Domain != "" {
+		domain = append(domain, q.Domain)
+	}
+	if q.Recipient != "" {
+		addresses = append(addresses, q.Recipient)
+	}
+	for _, p := range q.Clients {
+		addresses = append(addresses, addressWord(p))
+	}
+
+	mailbox := domain
+	if q.Mailbox != "" && !q.isHashed {
+		mailbox = maillog.SenderForms(q.Mailbox)
+	}
+	return searchWords{wordscan.New(domain...), wordscan.New(mailbox...), wordscan.New(addresses...)}
+}
+
+// addressWord returns the substring to search logs for: the text with which all addresses in p start. That is
 // "192.0.2." for 192.0.2.0/24, and only the first group, "2001:", for an IPv6 network such as 2001:db8::/32.
-func addressNeedle(p netip.Prefix) []byte {
+func addressWord(p netip.Prefix) string {
 	text := p.Addr().String()
 	if p.IsSingleIP() {
-		return []byte(text)
+		return text
 	}
 	if p.Addr().Is4() {
 		octets := strings.SplitAfter(text, ".")
-		return []byte(strings.Join(octets[:p.Bits()/8], ""))
+		return strings.Join(octets[:p.Bits()/8], "")
 	}
-	return []byte(text[:strings.IndexByte(text, ':')+1])
+	return text[:strings.IndexByte(text, ':')+1]
 }
 
-// toLower returns text in lower case. The result is valid until the next call. It converts eight bytes at a time,
-// because the conversion dominates the search time.
+// toLower returns text in lower case. The result is valid until the next call.
 func (s *search) toLower(text []byte) []byte {
-	if cap(s.lowerBuf) < len(text) {
-		s.lowerBuf = make([]byte, len(text))
+	s.lowerBuf = s.lowerBuf[:0]
+	for _, c := range text {
+		if 'A' <= c && c <= 'Z' {
+			c += 'a' - 'A'
+		}
+		s.lowerBuf = append(s.lowerBuf, c)
 	}
-	low := s.lowerBuf[:len(text)]
-
-	i := 0
-	for ; i+8 <= len(text); i += 8 {
-		word := binary.LittleEndian.Uint64(text[i:])
-		binary.LittleEndian.PutUint64(low[i:], maillog.ToLowerASCII8(word))
-	}
-	for ; i < len(text); i++ {
-		low[i] = byte(maillog.ToLowerASCII8(uint64(text[i])))
-	}
-	return low
+	return s.lowerBuf
 }
 
 func isInNetworks(a netip.Addr, networks []netip.Prefix) bool {
 	return slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Contains(a) })
-}
-
-func containsAny(text []byte, needles [][]byte) bool {
-	return slices.ContainsFunc(needles, func(n []byte) bool { return bytes.Contains(text, n) })
 }
 
 // isServer reports whether a client is one of Query.Servers.

@@ -11,9 +11,9 @@ func TestBlockIsParsedOnlyForRejectedConnectionOfServer(t *testing.T) {
 		accepted = "<= kim@other.example H=out.provider.example [198.18.70.1] P=esmtps S=900\n"
 		exim     = ` rejected connection in "connect" ACL` + "\n"
 	)
-	s := search{query: Query{Servers: []netip.Prefix{
+	s := newSearch(Query{Servers: []netip.Prefix{
 		netip.MustParsePrefix("198.18.0.0/15"), netip.MustParsePrefix("2001:db8:70::/48"),
-	}}}
+	}})
 
 	for rejection, want := range map[string]bool{
 		"":                           false,

@@ -4,8 +4,8 @@
 //
 // The package reads no log line itself. It joins the facts that package maillog reports for each line.
 //
-// Logs can be many gigabytes long, so a block of a log is parsed only if it contains the sender's domain or address,
-// and every search has a time limit. The Result reports how far back the search got.
+// Logs can be many gigabytes long, so only the lines about the sender's mail are parsed, and every search has a time
+// limit. The Result reports how far back the search got.
 package logsearch
 
 import (
@@ -26,6 +26,7 @@ const (
 	searchTimeout           = 8 * time.Second         // time limit while no accepted message has been found
 	searchTimeoutAfterMatch = 1500 * time.Millisecond // time limit once an accepted message has been found
 	maxSearchBytes          = 16 << 30                // total size of the log text
+	maxBytesAfterMatch      = 100 << 20               // total size of the relevant blocks, once one has been found
 	maxSources              = 50                      // authorized hosts in Result.Sources
 	maxUnauthorizedSources  = 10                      // unauthorized hosts in Result.Sources
 	maxPendingSessions      = 1 << 14                 // see maillog.Options.MaxPending
@@ -166,17 +167,14 @@ type Result struct {
 
 // Search searches the logs of the inputs for a sender until ctx is done or the search limits are reached.
 func Search(ctx context.Context, inputs []stream.Input, q Query) Result {
-	s := search{query: q, startedAt: time.Now()}
-	if q.Domain != "" {
-		s.needles = append(s.needles, []byte(q.Domain))
-	}
-	if q.Recipient != "" {
-		s.needles = append(s.needles, []byte(q.Recipient))
-	}
-	for _, p := range q.Clients {
-		s.needles = append(s.needles, addressNeedle(p))
-	}
+	return newSearch(q).run(ctx, inputs)
+}
 
+func newSearch(q Query) *search {
+	return &search{query: q, words: newSearchWords(&q), startedAt: time.Now()}
+}
+
+func (s *search) run(ctx context.Context, inputs []stream.Input) Result {
 	scanCtx, stop := context.WithTimeout(ctx, searchTimeout)
 	defer stop()
 	s.scanLogs(scanCtx, inputs, s.isRelevant, s.searchBlock)
@@ -197,9 +195,14 @@ func Search(ctx context.Context, inputs []stream.Input, q Query) Result {
 // search holds the state of one call of Search.
 type search struct {
 	query     Query
-	needles   [][]byte // substrings to search for; a log block with none of them is not parsed
+	words     searchWords
 	startedAt time.Time
 	lowerBuf  []byte // reused by toLower
+
+	relevantBytes   int64 // total size of the blocks for which isRelevant was true
+	parsedBytes     int64 // total size of the lines that searchLines has parsed
+	skipsOthers     bool  // in the current block, only the mail of Query.Mailbox counts
+	parsesEveryLine bool  // set only by tests
 
 	event   maillog.Event // reused by readLine
 	servers serverSample
@@ -214,7 +217,7 @@ type search struct {
 // isRelevant reports whether an undecoded block of a log contains the sender's domain or IP address, or may reject one
 // of its servers without naming the sender.
 func (s *search) isRelevant(raw []byte) bool {
-	return containsAny(s.toLower(raw), s.needles) ||
+	return s.words.domain.Matches(raw) || s.words.addresses.Matches(raw) ||
 		len(s.query.Servers) > 0 && maillog.MayRejectWithoutSender(raw, s.isServer)
 }
 
@@ -245,13 +248,47 @@ func (s *search) scanLogs(
 func (s *search) searchBlock(b *reread.Block) bool {
 	s.servers.add(b, s.query.Formats)
 	if b.Relevant {
-		s.searchLines(b)
+		s.relevantBytes += int64(b.Size)
+		s.skipsOthers = s.hasEnoughOfOthers(b)
+		if part := s.selectLines(b); part != nil {
+			s.searchLines(part)
+		}
 	}
 
 	if s.query.Recipient != "" {
 		return s.result.Rejected == nil
 	}
-	return s.result.Accepted == nil || b.HasNewerRest || time.Since(s.startedAt) < searchTimeoutAfterMatch
+	isWithinLimits := time.Since(s.startedAt) < searchTimeoutAfterMatch && s.relevantBytes < maxBytesAfterMatch
+	return s.result.Accepted == nil || b.HasNewerRest || isWithinLimits
+}
+
+// hasEnoughOfOthers reports whether an answer has no use for the mail in a block that is from other addresses than
+// Query.Mailbox. That is the case if Result.Sources is full, and newer mail of the domain is known.
+func (s *search) hasEnoughOfOthers(b *reread.Block) bool {
+	r := &s.result
+	if r.Others.Accepted == nil {
+		return false
+	}
+
+	// The last rejection of the domain stands in for the mail of a mailbox that has none, unless that is a local user.
+	isLocalUser := s.query.IsOwnDomain != nil && s.query.IsOwnDomain(s.query.Domain)
+	if r.Others.Rejected == nil && r.Last() == nil && !isLocalUser {
+		return false
+	}
+
+	// The blocks of a compressed file, and those of several logs, are not in order.
+	end, ok := s.parser.Timestamp(b.LastLine())
+	if !ok || r.Others.Accepted.Time.Before(end) {
+		return false
+	}
+
+	authorized := 0
+	for _, source := range r.Sources {
+		if !source.Unauthorized && !source.LastSeen.Before(end) {
+			authorized++
+		}
+	}
+	return authorized == maxSources
 }
 
 // recordProgress records the oldest timestamp that the search has reached in the log that b belongs to. That is the

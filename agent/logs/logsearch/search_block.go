@@ -15,6 +15,7 @@ import (
 func (s *search) searchLines(b *reread.Block) {
 	// Blocks come newest first, so the state from the previous block is of no use.
 	s.parser = maillog.New(maillog.Options{MaxPending: maxPendingSessions, Recipients: true})
+	s.parsedBytes += int64(len(b.Preceding) + len(b.Text))
 	f := newFollower(s.parser)
 
 	// The preceding lines only rebuild the state of open sessions and messages.
@@ -116,7 +117,7 @@ func (s *search) matchRejection(m Match, progress *maillog.Progress, line []byte
 	if progress.IsLocal {
 		m.Source = localSource
 	}
-	if !matches || !m.Source.IsValid() || m.Time.IsZero() {
+	if !matches || m.isOtherMailbox && s.skipsOthers || !m.Source.IsValid() || m.Time.IsZero() {
 		return nil
 	}
 	m.Line = string(line)
@@ -126,7 +127,7 @@ func (s *search) matchRejection(m Match, progress *maillog.Progress, line []byte
 // addAccepted adds an accepted message to the result, if it is from the sender and is not a copy.
 func (s *search) addAccepted(f *follower, m *message, log string) {
 	matches, otherMailbox := s.matchesSender(m.client, m.sender)
-	if !matches || !m.hasOrigin() || m.isRequeued || m.isAborted {
+	if !matches || otherMailbox && s.skipsOthers || !m.hasOrigin() || m.isRequeued || m.isAborted {
 		return
 	}
 

@@ -218,7 +218,6 @@ func TestToLowerConvertsOnlyASCIILetters(t *testing.T) {
 		all = append(all, byte(c))
 	}
 
-	// toLower converts eight bytes at a time, so try every alignment and every length of the remainder.
 	for n := range 20 {
 		text := all[n:]
 		var want []byte
@@ -327,7 +326,7 @@ func TestSearchCoversCompressedFileOnlyAtItsEnd(t *testing.T) {
 	inputs := []stream.Input{tail.NewFile(path, tail.FileOptions{})}
 
 	for limit, want := range map[int]time.Time{1: testDay, 2: testDay, 3: oldest, 4: oldest} {
-		var s search
+		s := newSearch(Query{})
 		blocks := 0
 		s.scanLogs(t.Context(), inputs, s.isRelevant, func(*reread.Block) bool {
 			blocks++

@@ -41,6 +41,16 @@ func (b *Block) PrecedingLines() iter.Seq2[[]byte, time.Time] {
 	return b.lines(b.Preceding, b.precedingRefTimes)
 }
 
+// LastLine returns the last line of b.Text, and its reference time.
+func (b *Block) LastLine() (line []byte, ref time.Time) {
+	text := bytes.TrimRight(b.Text, "\r\n")
+	line = text[bytes.LastIndexByte(text, '\n')+1:]
+	if n := len(b.textRefTimes); n > 0 {
+		return line, b.textRefTimes[n-1]
+	}
+	return line, b.refTime
+}
+
 func (b *Block) lines(text []byte, refTimes []time.Time) iter.Seq2[[]byte, time.Time] {
 	return func(yield func([]byte, time.Time) bool) {
 		ref := b.refTime
@@ -55,6 +65,34 @@ func (b *Block) lines(text []byte, refTimes []time.Time) iter.Seq2[[]byte, time.
 			}
 		}
 	}
+}
+
+// Only returns a copy of b that has only the lines at the given offsets in b.Preceding and b.Text. The offsets must be
+// in ascending order.
+func (b *Block) Only(precedingOffsets, textOffsets []int) *Block {
+	part := *b
+	part.Preceding, part.precedingRefTimes = linesAt(b.Preceding, b.precedingRefTimes, precedingOffsets)
+	part.Text, part.textRefTimes = linesAt(b.Text, b.textRefTimes, textOffsets)
+	return &part
+}
+
+// linesAt returns the lines at the given offsets, and their reference times if each line has its own.
+func linesAt(text []byte, refTimes []time.Time, offsets []int) (lines []byte, lineRefTimes []time.Time) {
+	newline := []byte("\n")
+	lineNumber, previous := 0, 0
+	for _, offset := range offsets {
+		line, _, _ := bytes.Cut(text[offset:], newline)
+		lines = append(lines, line...)
+		lines = append(lines, newline...)
+
+		if len(refTimes) > 0 {
+			lineNumber += bytes.Count(text[previous:offset], newline)
+			previous = offset
+			// A record can have several lines. As in Block.Lines, the last time then applies to the excess.
+			lineRefTimes = append(lineRefTimes, refTimes[min(lineNumber, len(refTimes)-1)])
+		}
+	}
+	return lines, lineRefTimes
 }
 
 // decodeAll returns the lines that decode yields for the records, and their reference times.

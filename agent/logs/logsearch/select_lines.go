@@ -1,0 +1,143 @@
+package logsearch
+
+import (
+	"bytes"
+	"iter"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/mxshield/mxshield/agent/lib/wordscan"
+	"github.com/mxshield/mxshield/agent/logs/reread"
+	"github.com/mxshield/mxshield/agent/parse/maillog"
+)
+
+// This file selects the lines of a block that must be parsed. The selection starts with the lines that match the query.
+// It then adds the lines that share a queue ID or a Message-ID with a selected one, until there are no more. Where that
+// does not suffice, which package maillog decides, the whole block is parsed.
+
+const (
+	// maxSelectionRounds limits the scans for IDs. An ordinary message needs two, and each content filter adds one.
+	maxSelectionRounds = 8
+	// maxSelectedBytes is the size of a selection beyond which it is faster to parse the whole block.
+	maxSelectedBytes = 1500 << 10
+)
+
+// A selection is a set of lines of a block.
+type selection struct {
+	parser *maillog.Parser
+	parts  [2]blockPart // Block.Preceding and Block.Text
+	size   int          // of the selected lines, in bytes
+
+	ids           map[uint64]bool // the IDs in the selected lines, by keyOf
+	newIDs        [][]byte        // those for which the block has not been scanned yet
+	needsAllLines bool
+}
+
+type blockPart struct {
+	text     []byte
+	selected map[int]bool // by the offset of the line
+}
+
+// selectLines returns a block with the lines of b that can affect the result, or nil if there are none.
+func (s *search) selectLines(b *reread.Block) *reread.Block {
+	if s.parsesEveryLine {
+		return b
+	}
+
+	sel := selection{
+		parser: s.parser,
+		parts:  [2]blockPart{{b.Preceding, map[int]bool{}}, {b.Text, map[int]bool{}}},
+		ids:    map[uint64]bool{},
+	}
+	for _, part := range sel.parts {
+		s.selectMatchingLines(&sel, part)
+	}
+	if sel.size == 0 {
+		return nil
+	}
+
+	if maillog.AffectsUnrelatedLines(b.Preceding) || maillog.AffectsUnrelatedLines(b.Text) {
+		return b
+	}
+	sel.addRelatedLines()
+	if sel.needsAllLines {
+		return b
+	}
+	return b.Only(sel.parts[0].offsets(), sel.parts[1].offsets())
+}
+
+func (p blockPart) offsets() []int { return slices.Sorted(maps.Keys(p.selected)) }
+
+// selectMatchingLines selects the lines that have the sender, the client or the recipient of the query.
+func (s *search) selectMatchingLines(sel *selection, part blockPart) {
+	sel.add(part, s.words.addresses.Lines(part.text), nil)
+
+	senders := s.words.domain
+	if s.skipsOthers {
+		senders = s.words.mailbox
+	}
+	sel.add(part, senders.LinesExcept(part.text, maillog.EndsInOtherField), s.hasWantedSender)
+
+	if len(s.query.Servers) > 0 && !s.skipsOthers {
+		sel.add(part, maillog.RejectionsWithoutSender(part.text, s.isServer), nil)
+	}
+}
+
+// hasWantedSender reports whether a line names a sender whose mail counts in the current block.
+func (s *search) hasWantedSender(progress *maillog.Progress) bool {
+	if len(progress.Sender) == 0 {
+		return false
+	}
+	matches, otherMailbox := s.matchesSender(progress.Client, progress.Sender)
+	return matches && !(otherMailbox && s.skipsOthers)
+}
+
+// addRelatedLines adds the lines that the IDs connect with the selected ones.
+func (sel *selection) addRelatedLines() {
+	for round := 0; len(sel.newIDs) > 0 && !sel.needsAllLines; round++ {
+		if round == maxSelectionRounds {
+			sel.needsAllLines = true
+			return
+		}
+
+		ids := wordscan.New(sel.newIDs...)
+		sel.newIDs = nil
+		for _, part := range sel.parts {
+			sel.add(part, ids.Lines(part.text), nil)
+		}
+	}
+}
+
+// add selects those of the lines for which isWanted is true, or all if it is nil.
+func (sel *selection) add(part blockPart, lines iter.Seq2[int, []byte], isWanted func(*maillog.Progress) bool) {
+	var progress maillog.Progress
+	for offset, line := range lines {
+		if sel.needsAllLines {
+			return
+		}
+		if part.selected[offset] {
+			continue
+		}
+
+		line = bytes.TrimRight(line, "\r")
+		progress = sel.parser.Progress(line, time.Time{}) // the time of the line is not needed
+		if isWanted != nil && !isWanted(&progress) {
+			continue
+		}
+
+		part.selected[offset] = true
+		sel.size += len(line) + 1
+		sel.needsAllLines = sel.size > maxSelectedBytes || progress.DependsOnUnrelatedLines(line)
+		for _, id := range progress.IDs() {
+			sel.addID(id)
+		}
+	}
+}
+
+func (sel *selection) addID(id []byte) {
+	if key := keyOf(id); len(id) > 0 && !sel.ids[key] {
+		sel.ids[key] = true
+		sel.newIDs = append(sel.newIDs, id)
+	}
+}
