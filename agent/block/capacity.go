@@ -16,6 +16,11 @@ const MaxManual = 100_000
 // maxStoredManual limits the memory that a faulty peer can fill with operators' entries, in force or not.
 const maxStoredManual = 4 << 20
 
+// HasRoomFor reports whether a table with the default limits accepts the given numbers of manual blocks and of entries.
+func HasRoomFor(manualBlocks, entries int) bool {
+	return manualBlocks <= MaxManual && entries <= defaultMaxEntries
+}
+
 // checkRoomLocked returns an error if this node cannot create another block with the given cause.
 func (t *Table) checkRoomLocked(cause Cause, now time.Time) error {
 	if cause != Manual {

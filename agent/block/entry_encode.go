@@ -32,7 +32,7 @@ const (
 )
 
 // headerLens maps each format version to the size of its header.
-var headerLens = map[byte]int{
+var headerLens = [...]int{
 	version1: entryHeaderLen,
 	version2: entryHeaderLen + epochFieldsLen,
 	version3: entryHeaderLen + epochFieldsLen + listFieldLen,
@@ -89,13 +89,13 @@ func (e *Entry) AppendBinary(b []byte) ([]byte, error) {
 }
 
 // UnmarshalBinary decodes the output of MarshalBinary. It rejects any other input, because the file may have been
-// edited.
+// edited. Decoding many entries into the same variable saves an allocation whenever the origin repeats.
 func (e *Entry) UnmarshalBinary(b []byte) error {
 	var version byte
 	if len(b) > 0 {
 		version = b[0]
 	}
-	if headerLen, isKnown := headerLens[version]; !isKnown || len(b) < headerLen {
+	if version < version1 || version > version3 || len(b) < headerLens[version] {
 		return malformedf("too short (%d bytes)", len(b))
 	}
 
@@ -142,7 +142,10 @@ func (e *Entry) UnmarshalBinary(b []byte) error {
 	if len(unread) != originLen+reasonLen+targetLen || reasonLen > maxReasonLen {
 		return malformedf("inconsistent field lengths")
 	}
-	decoded.Origin = string(next(originLen))
+	decoded.Origin = e.Origin
+	if origin := next(originLen); string(origin) != decoded.Origin {
+		decoded.Origin = string(origin)
+	}
 	decoded.setStoredReason(string(next(reasonLen)))
 	decoded.Target = string(next(targetLen))
 

@@ -3,6 +3,7 @@ package block
 import (
 	"cmp"
 	"slices"
+	"time"
 )
 
 // This file limits the damage that one faulty or compromised peer can do with automatic blocks. All of its blocks are
@@ -21,6 +22,21 @@ type Budget struct {
 // DefaultBudget is the default limit on the automatic blocks enforced for each peer. It is far above what a legitimate
 // host produces during an attack.
 var DefaultBudget = Budget{Minute: 100_000, Live: 500_000}
+
+// AdmitsAll reports whether it is certain that none of a peer's automatic blocks is deferred, given their number and
+// their newest timestamp.
+func (b Budget) AdmitsAll(count int, newest Stamp, now time.Time) bool {
+	if count > b.Live {
+		return false
+	}
+	if count <= b.Minute {
+		return true
+	}
+
+	// At worst, all blocks have the newest timestamp.
+	delay := time.Minute * time.Duration(count-b.Minute+1) / time.Duration(b.Minute)
+	return newest.Time().Add(delay + time.Second).Before(now)
+}
 
 // OverBudget returns the number of the named peer's automatic blocks that are not enforced yet because they exceed the
 // per-peer limit.

@@ -3,6 +3,7 @@ package store
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -45,7 +46,12 @@ func (r *Reader) ModTime() time.Time {
 // records may be missing or wrong: the file is corrupt (ErrDamaged), or it was modified meanwhile (ErrConcurrentWrite),
 // in which case a retry may succeed.
 func (r *Reader) forEachRecord(bucket []byte, f func(k, v []byte)) error {
-	if err := pagesOf(r.file).ForEach(bucket, f); err != nil {
+	return r.forEachRecordIn(bucket, nil, f)
+}
+
+// forEachRecordIn is like forEachRecord, but skips pages as [boltfile.File.ForEachIn] does.
+func (r *Reader) forEachRecordIn(bucket []byte, isWanted func(lo, hi []byte) bool, f func(k, v []byte)) error {
+	if err := pagesOf(r.file).ForEachIn(bucket, isWanted, f); err != nil {
 		return fmt.Errorf("cannot read state file %s: %w", r.file.Name(), err)
 	}
 	return nil
@@ -78,6 +84,9 @@ func (r *Reader) Evidence(f func(p netip.Prefix, v []byte)) error {
 		}
 	})
 }
+
+// EvidenceOf returns the stored evidence of one prefix, or nil if there is none.
+func (r *Reader) EvidenceOf(p netip.Prefix) ([]byte, error) { return r.get(bucketEvidence, p.String()) }
 
 // History returns up to limit audit records whose prefix overlaps p, newest first. Unlike [Store.History], it requires
 // a valid prefix.
@@ -131,10 +140,16 @@ func (r *Reader) ComponentStates(prefix string) (map[string][]byte, error) {
 
 // get returns the value of a key in a bucket, or nil if there is none.
 func (r *Reader) get(bucket []byte, key string) (value []byte, err error) {
-	err = r.forEachRecord(bucket, func(k, v []byte) {
+	mayHoldKey := func(lo, hi []byte) bool { return key >= string(lo) && (hi == nil || key < string(hi)) }
+	keepValue := func(k, v []byte) {
 		if string(k) == key {
 			value = bytes.Clone(v)
 		}
-	})
+	}
+
+	err = r.forEachRecordIn(bucket, mayHoldKey, keepValue)
+	if errors.Is(err, ErrDamaged) { // the record may be in another page than the corrupt keys indicate
+		err = r.forEachRecord(bucket, keepValue)
+	}
 	return value, err
 }

@@ -80,14 +80,21 @@ func (k *kernelSink) lookupUnexpired(p netip.Prefix, now time.Time) (bpf.Rule, b
 	return rule, found && !isExpired(rule.Until, now)
 }
 
-// forEachDropRule calls f for each unexpired rule in the BPF maps that drops packets.
-func (k *kernelSink) forEachDropRule(now time.Time, f func(bpf.Rule)) {
-	_ = k.maps.Each(func(r bpf.Rule) bool { // On error, the rules read so far are still useful.
+// forEachDropRule calls f for each selected, unexpired rule in the BPF maps that drops packets.
+func (k *kernelSink) forEachDropRule(selected selection, now time.Time, f func(bpf.Rule)) {
+	visit := func(r bpf.Rule) bool {
 		if r.Scope != passScope && !isExpired(r.Until, now) {
 			f(r)
 		}
 		return true
-	})
+	}
+
+	// On error, the rules read so far are still useful.
+	if selected.isEverything() {
+		_ = k.maps.Each(visit)
+	} else {
+		_ = k.maps.EachNear(selected.prefixes, selected.includes, visit)
+	}
 }
 
 // countDropRules returns the number of unexpired drop rules, or 0 if the eBPF program is not attached to any interface.
@@ -99,7 +106,7 @@ func (k *kernelSink) countDropRules(now time.Time) (n int) {
 		return 0
 	}
 
-	k.forEachDropRule(now, func(bpf.Rule) { n++ })
+	k.forEachDropRule(selectEverything(), now, func(bpf.Rule) { n++ })
 	return n
 }
 

@@ -36,7 +36,7 @@ func (a *Agent) Ask(ctx context.Context, text string) (control.Answer, error) {
 // Decide returns whether packets from p are dropped, and why. A saved block that the kernel does not currently enforce
 // is reported as not dropping.
 func (a *Agent) Decide(p netip.Prefix) block.Decision {
-	d := a.table.Decide(p, a.now())
+	d := a.tableFor(p).Decide(p, a.now())
 	if d.Drop && d.By != nil {
 		_, isEnforced := a.kernel.lookupUnexpired(d.By.Prefix, a.now())
 		d.Drop = isEnforced
@@ -46,7 +46,7 @@ func (a *Agent) Decide(p netip.Prefix) block.Decision {
 
 // Inside returns the blocks that lie inside the network p, at most limit of them, and their total number.
 func (a *Agent) Inside(p netip.Prefix, limit int) ([]block.Entry, int) {
-	return a.table.Inside(p, limit, a.now())
+	return a.tableFor(p).Inside(p, limit, a.now())
 }
 
 // localIdentity returns this host's names, addresses and domains, as far as the state file and the operating system

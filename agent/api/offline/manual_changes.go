@@ -52,7 +52,7 @@ func (a *Agent) Unblock(_ string, list []netip.Prefix, hold time.Duration, reaso
 // UnblockAll lifts all blocks that match q, except those from feeds, and returns their number. If countOnly is true,
 // it only counts them.
 func (a *Agent) UnblockAll(_ string, q block.Query, hold time.Duration, reason string, countOnly bool) (int, error) {
-	list := a.table.Prefixes(q, a.now())
+	list := a.wholeTable().Prefixes(q, a.now())
 	if countOnly || len(list) == 0 {
 		return len(list), nil
 	}
@@ -78,7 +78,7 @@ func (a *Agent) Allow(_ string, p netip.Prefix, d time.Duration, forever bool, r
 
 // Disallow queues the removal of the manual allow for p, which the agent applies at its next start.
 func (a *Agent) Disallow(_ string, p netip.Prefix) (block.Result, error) {
-	if !a.table.Allowed(p, a.now()) {
+	if !a.tableFor(p).Allowed(p, a.now()) {
 		return block.Result{}, &control.Error{
 			Status: http.StatusNotFound,
 			Text:   fmt.Sprintf("%s has no manual allowlist entry in the state file; nothing was removed", p),
@@ -97,10 +97,12 @@ func (a *Agent) newOrder(do Action, reason string, list ...netip.Prefix) *Order 
 // applyAndSave applies a manual change to the in-memory block table and, where possible, to the kernel. It then queues
 // the change for the agent's next start, without the prefixes that the table has rejected.
 func (a *Agent) applyAndSave(order *Order) (results []block.Result, err error) {
+	table := a.tableForChange(order.Prefixes, order.Do == Block)
+
 	var errs []error
 	var accepted []netip.Prefix
 	for _, p := range order.Prefixes {
-		result, err := order.applyTo(a.table, p)
+		result, err := order.applyTo(table, p)
 		if err != nil {
 			errs = append(errs, err)
 			continue
@@ -143,7 +145,16 @@ func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSum
 			"nothing was blocked: --skip-known requires a running agent")
 	}
 	// Without an agent, blocks cannot be checked for clients with mail credit, which accepted mail earns.
-	summary.Unchecked = slices.ContainsFunc(list, func(order control.Order) bool { return order.Kind == block.Block })
+	addsBlocks := slices.ContainsFunc(list, func(order control.Order) bool { return order.Kind == block.Block })
+	summary.Unchecked = addsBlocks
+
+	var prefixes []netip.Prefix
+	for i := range list {
+		if list[i].Name == "" {
+			prefixes = append(prefixes, list[i].Prefix.Masked())
+		}
+	}
+	table := a.tableForChange(prefixes, addsBlocks)
 
 	now := a.now().UTC()
 	var orders []Order
@@ -172,7 +183,7 @@ func (a *Agent) Orders(_ string, list []control.Order) (summary control.OrderSum
 			continue
 		}
 
-		result, err := order.applyTo(a.table, requested.Prefix)
+		result, err := order.applyTo(table, requested.Prefix)
 		if err != nil {
 			summary.AddFailure(requested, err)
 			continue

@@ -47,11 +47,18 @@ func (f File) Verify() (records map[string]int, err error) {
 // ForEach calls visit for each record of a bucket. k and v are valid only during the call. Another process may have the
 // file open for writing. An error means that records may be missing or wrong.
 func (f File) ForEach(bucket []byte, visit func(k, v []byte)) error {
+	return f.ForEachIn(bucket, nil, visit)
+}
+
+// ForEachIn is like ForEach, but skips each page for whose keys isWanted returns false. Those keys range from lo up to
+// but not including hi, and a nil hi means no upper bound. It visits all records of the other pages.
+func (f File) ForEachIn(bucket []byte, isWanted func(lo, hi []byte) bool, visit func(k, v []byte)) error {
 	walker, err := f.newestWalker()
 	if err != nil {
 		return err
 	}
 	walker.onlyBucket = string(bucket)
+	walker.isWanted = isWanted
 	walker.onRecord = func(_ string, k, v []byte) { visit(k, v) }
 	walker.visitSubtree(walker.root, keyRange{}, 0)
 
@@ -65,6 +72,12 @@ func (f File) ForEach(bucket []byte, visit func(k, v []byte)) error {
 		return ErrConcurrentWrite
 	}
 	return walker.firstErr
+}
+
+// LastTransaction returns the ID of the last transaction, which changes with every write.
+func (f File) LastTransaction() (uint64, error) {
+	newest, err := newestSnapshot(f.File)
+	return newest.txid, err
 }
 
 // newestWalker returns a walker for the snapshot that bbolt would use.

@@ -24,6 +24,7 @@ type pageWalker struct {
 	onRecord   func(bucket string, k, v []byte)     // optional; k and v are valid only during the call
 	onBucket   func(bucket string, sequence uint64) // optional
 	onlyBucket string                               // name of the only bucket to visit; empty means all
+	isWanted   func(lo, hi []byte) bool             // optional; see File.ForEachIn
 
 	unreadableRanges []keyRange
 	firstErr         error          // first inconsistency found; wraps ErrDamaged
@@ -63,6 +64,9 @@ func (w *pageWalker) walk() {
 // visitSubtree visits the B+tree below the page with the given ID, whose keys should lie within bounds.
 // bounds.bucket names the tree. It is empty for the root tree, which lists the buckets.
 func (w *pageWalker) visitSubtree(id uint64, bounds keyRange, depth int) {
+	if w.isWanted != nil && bounds.bucket != "" && !w.isWanted(bounds.lo, bounds.hi) {
+		return
+	}
 	if id < w.highWater && w.firstPages[id] { // referenced twice: the first reference, in any bucket, may be corrupt
 		w.unreadableRanges = append(w.unreadableRanges, keyRange{})
 	}

@@ -42,7 +42,7 @@ func (c *ctl) showStatus(cmd *cli.Context) error {
 		return agentErr
 	}
 
-	offlineAgent, openErr := offline.Open(c.stateDir, c.pins, "")
+	offlineAgent, openErr := offline.OpenForStatus(c.stateDir, c.pins)
 	if openErr != nil {
 		return wrapOfflineError(agentErr, openErr)
 	}
