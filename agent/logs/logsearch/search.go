@@ -175,7 +175,7 @@ func newSearch(q Query) *search {
 }
 
 func (s *search) run(ctx context.Context, inputs []stream.Input) Result {
-	scanCtx, stop := context.WithTimeout(ctx, searchTimeout)
+	scanCtx, stop := context.WithDeadline(ctx, s.startedAt.Add(searchTimeout))
 	defer stop()
 	s.scanLogs(scanCtx, inputs, s.isRelevant, s.searchBlock)
 	s.followOpenMessages(ctx, inputs)

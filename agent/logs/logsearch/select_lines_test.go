@@ -28,20 +28,27 @@ func userQuery(name string) Query {
 	return Query{Domain: "ours.example", Mailbox: name + "@ours.example", Servers: servers, IsOwnDomain: isOurs}
 }
 
+// newUntimedSearch returns a search whose end does not depend on the speed of the machine.
+func newUntimedSearch(q Query) *search {
+	s := newSearch(q)
+	s.startedAt = time.Now().Add(time.Hour)
+	return s
+}
+
 // checkSelection fails the test if parsing every line changes the result of a query.
 func checkSelection(t *testing.T, name string, inputs []stream.Input, q Query) {
 	t.Helper()
 	var results [2]Result
 	for i := range results {
-		s := newSearch(q)
+		s := newUntimedSearch(q)
 		s.parsesEveryLine = i == 1
-		s.startedAt = time.Now().Add(time.Hour) // the speed of the machine must not decide where the search ends
-		s.servers.hasFormatMail = true          // the sample takes longer than the search of a small log
+		s.servers.hasFormatMail = true // the sample takes longer than the search of a small log
 		results[i] = s.run(t.Context(), inputs)
 	}
 
 	if got, want := results[0], results[1]; !reflect.DeepEqual(got, want) {
-		t.Fatalf("%s, %+v:\ngot  %+v\n%+v\nwant %+v\n%+v", name, q, got.matches(), got.Sources, want.matches(), want.Sources)
+		t.Fatalf("%s, %+v:\ngot  %+v\n%+v\nwant %+v\n%+v",
+			name, q, got.matches(), got.Sources, want.matches(), want.Sources)
 	}
 }
 
@@ -143,7 +150,8 @@ var ordinaryMail = []string{
 	postfixRemote + postfixSent + postfixRemoved + second(postfixLocal+postfixBounced),
 	postfixRemote + postfixSent + strings.ReplaceAll(second(postfixLocal+postfixDeferred), "kim@", "filter@x."),
 	postfixRemote + "postfix/smtpd[9]: BBBB02: client=localhost[127.0.0.1]\n" +
-		"postfix/qmgr[3]: BBBB02: from=<filter@x.example>, size=900, nrcpt=1 (queue active)\n" + second(postfixBounced) +
+		"postfix/qmgr[3]: BBBB02: from=<filter@x.example>, size=900, nrcpt=1 (queue active)\n" +
+		second(postfixBounced) +
 		"postfix/smtp[4]: AAAA01: to=<anna@ours.example>, relay=127.0.0.1[127.0.0.1]:10024, delay=1, dsn=2.0.0, " +
 		"status=sent (250 2.0.0 Ok: queued as BBBB02)\n",
 	strings.Replace(postfixRemote, "kim@firm.example", "SRS0=ab=cd=firm.example=kim@ours.example", 1) + postfixSent,
@@ -159,7 +167,8 @@ const postfixDenied = "postfix/smtpd[1]: NOQUEUE: reject: RCPT from out.firm.exa
 
 // unusualMail lists the lines of messages that depend on lines without their IDs.
 var unusualMail = []string{
-	"postfix/smtpd[1]: NOQUEUE: hold: RCPT from out.firm.example[192.0.2.10]: check; from=<x@y.example>\n" + postfixRemote,
+	"postfix/smtpd[1]: NOQUEUE: hold: RCPT from out.firm.example[192.0.2.10]: check; from=<x@y.example>\n" +
+		postfixRemote,
 	"postfix/smtpd[1]: NOQUEUE: client=out.firm.example[192.0.2.10]\n" +
 		"postfix/smtpd[1]: proxy-reject: END-OF-MESSAGE: 554 5.7.0 Reject" + postfixEnvelope,
 	"MailScanner[6]: New Batch\n" + postfixClient +
@@ -222,14 +231,14 @@ func TestSelectionKeepsForgedEximLinesUntrusted(t *testing.T) {
 }
 
 func TestSelectionKeepsRepeatedRejection(t *testing.T) {
-	log := stamp(strings.Replace(postfixDenied, "Access denied", "User unknown", 1)+"last message repeated 2 times\n", 1)
+	rejection := strings.Replace(postfixDenied, "Access denied", "User unknown", 1)
+	log := stamp(rejection+"last message repeated 2 times\n", 1)
 	checkSelection(t, log, writeLogInput(t, log), byNetwork("192.0.2.10/32"))
 }
 
 func TestSearchEndsAtSizeLimitOnlyAfterMatch(t *testing.T) {
 	for _, accepted := range []*Match{nil, new(Match)} {
-		s := newSearch(Query{})
-		s.startedAt = time.Now().Add(time.Hour)
+		s := newUntimedSearch(Query{})
 		s.result.Accepted = accepted
 		if !s.searchBlock(&reread.Block{Size: maxBytesAfterMatch}) {
 			t.Error("the search ends after an irrelevant block")
@@ -262,7 +271,8 @@ func siteLog(server maillog.MTA, messages, hosts int) string {
 
 		if server == maillog.Exim {
 			id := fmt.Sprintf("1tP%03x-%06x-4X", n/4096, n)
-			line("exim[1]: %s <= %s H=out.example [%s] P=esmtps S=4100 id=%x@ids.test", id, sender, client, random.Uint64())
+			line("exim[1]: %s <= %s H=out.example [%s] P=esmtps S=4100 id=%x@ids.test",
+				id, sender, client, random.Uint64())
 			line("exim[2]: %s => user <%s> R=local_user T=dovecot_lmtp C=\"250 2.0.0 Saved\"", id, recipient)
 			line("exim[2]: %s Completed", id)
 		} else {
@@ -290,8 +300,7 @@ func TestSearchForUserParsesFewLines(t *testing.T) {
 		inputs := writeLogInput(t, log)
 
 		for user, hasMail := range map[string]bool{"first": true, "user7": true, "reader": false} {
-			s := newSearch(userQuery(user))
-			s.startedAt = time.Now().Add(time.Hour)
+			s := newUntimedSearch(userQuery(user))
 			found := s.run(t.Context(), inputs)
 
 			if (found.Accepted != nil) != hasMail || len(found.Sources) != maxSources || !found.Complete {
@@ -308,7 +317,8 @@ func TestSearchForUserParsesFewLines(t *testing.T) {
 // A blocked server has no recent mail, so it must be found behind any amount of mail from the others.
 func TestOldHostOfDomainIsFoundWhileSourcesHaveRoom(t *testing.T) {
 	old := stamp(strings.ReplaceAll(postfixRemote+postfixSent, "kim@firm", "kim@ours"), 24)
-	found := searchText(t, old+siteLog(maillog.Postfix, 6000, maxSources-1), userQuery("reader"))
+	inputs := writeLogInput(t, old+siteLog(maillog.Postfix, 6000, maxSources-1))
+	found := newUntimedSearch(userQuery("reader")).run(t.Context(), inputs)
 	if n := len(found.Sources); n != maxSources || found.Sources[n-1].Addr != partner {
 		t.Errorf("Sources = %+v, want %d that end with %s", found.Sources, maxSources, partner)
 	}
