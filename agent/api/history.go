@@ -76,6 +76,7 @@ func (h *DropHistory) RecordTotals(now time.Time) {
 		return // `mxshieldctl status` already reports unreadable counters
 	}
 
+	h.opts.Table.AwaitCounts()
 	totals := Totals{
 		Drops:         drops,
 		ActiveBlocks:  h.opts.Table.Count(now).Blocks,

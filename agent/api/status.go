@@ -74,6 +74,8 @@ func (h *StatusHandler) QuickStatus() control.Status {
 
 // Collect returns the same status as QuickStatus, and also its warnings as a map from warning ID to text.
 func (h *StatusHandler) Collect() (control.Status, map[string]string) {
+	h.opts.Table.AwaitCounts()
+
 	now := time.Now()
 	status := control.Status{
 		Version:    control.Version(),

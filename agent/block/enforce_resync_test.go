@@ -194,3 +194,36 @@ func TestResyncCorrectsExpiry(t *testing.T) {
 		wantKernelScope(t, sink, hostAddr(1), t0.Add(4*time.Hour), ScopeNone)
 	}
 }
+
+func TestMayHaveOrphans(t *testing.T) {
+	tab, sink := newTable(t)
+	mustApply(t, tab, autoBlock(hostAddr(1), Dictionary, time.Hour, t0), t0)
+	wantEqual(t, "before a resync", tab.MayHaveOrphans(), true)
+
+	resyncKeepingOrphans := func() {
+		t.Helper()
+		if _, err := resync(tab, sink.all(), t0, keepOrphans); err != nil {
+			t.Fatal(err)
+		}
+	}
+	resyncKeepingOrphans()
+	wantEqual(t, "after a resync that has found none", tab.MayHaveOrphans(), false)
+
+	sink.set[mustPrefix(hostAddr(2))] = mxRule(hostAddr(2), t0.Add(time.Hour))
+	resyncKeepingOrphans()
+	wantEqual(t, "after a resync that has kept one", tab.MayHaveOrphans(), true)
+
+	mustResync(t, tab, sink, t0)
+	wantEqual(t, "after a resync that has removed it", tab.MayHaveOrphans(), false)
+
+	if err := tab.LoadFeed(FeedList{Name: "drop", Since: t0}); err != nil {
+		t.Fatal(err)
+	}
+	wantEqual(t, "after loading a feed", tab.MayHaveOrphans(), true)
+
+	unreadable := func(func(Enforced) bool) error { return ErrFull }
+	if _, err := tab.ResyncEach(unreadable, t0, keepOrphans); err == nil {
+		t.Fatal("ResyncEach has ignored an error")
+	}
+	wantEqual(t, "after a resync that has failed", tab.MayHaveOrphans(), true)
+}

@@ -79,6 +79,7 @@ func (t *Table) LoadFeed(list FeedList) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 
+	t.isFreeOfOrphans = false       // the kernel keeps the rules of a feed that this one replaces
 	t.decider.removeFeed(list.Name) // otherwise f would take over the start time of the feed that it replaces
 	if _, err := t.decider.putFeed(f, list.Since); err != nil {
 		return err

@@ -70,7 +70,7 @@ func (m *maintenance) run(ctx context.Context, hup <-chan os.Signal) {
 			m.expire(now)
 			if !orphansRemoved && m.isTableComplete(now) {
 				orphansRemoved = true
-				resyncs.Go(func() { m.core.Attachment.Resync(datapath.RemoveOrphans) })
+				resyncs.Go(m.removeOrphans)
 			}
 		case <-hostCheckTick:
 			hostCheckTick = task.NextTick(hostCheckInterval)
@@ -108,6 +108,13 @@ func (m *maintenance) expire(now time.Time) {
 	m.core.Driver.Submit(engine.Tick{})
 	m.gc.adjust()
 	m.warnings.Warn("clock", m.core.Table.ClockProblem(), nil) // an empty text removes the warning
+}
+
+// removeOrphans compares the BPF maps with the table again, unless the comparison at startup has found no orphans.
+func (m *maintenance) removeOrphans() {
+	if m.core.Table.MayHaveOrphans() {
+		m.core.Attachment.Resync(datapath.RemoveOrphans)
+	}
 }
 
 // isTableComplete reports whether the log lines from before a crash have been reread and the peers have resent their

@@ -253,6 +253,7 @@ func (inst *instance) runTasks(
 	if inst.configFile != nil {
 		inst.configFile.onStarted(core.Warnings, log)
 	}
+	core.Table.AwaitCounts()
 	blocks := core.Table.Count(time.Now()).Blocks
 	log.Info("agent started", "node", core.Node, "version", control.Version(), "blocks", blocks, "dry_run", cfg.DryRun)
 	inst.started = true
