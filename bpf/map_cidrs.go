@@ -7,6 +7,8 @@ import "net/netip"
 type cidrSet struct {
 	prefixes map[netip.Prefix]uint32 // packed expiry and scope of each prefix
 	counts   [familyCount]int        // number of prefixes
+	// countsByBits holds the number of prefixes of each length.
+	countsByBits [familyCount][128 + 1]int
 	// countInside64 holds, for each IPv6 /64, the number of longer prefixes inside it. While there are any, the /64
 	// itself must be in the trie too; see blockTables.
 	countInside64 map[netip.Prefix]int
@@ -30,6 +32,7 @@ func (c *cidrSet) put(p netip.Prefix, word uint32) {
 	}
 
 	c.counts[familyOf(p)]++
+	c.countsByBits[familyOf(p)][p.Bits()]++
 	if isLongerThan64(p) {
 		c.countInside64[enclosing64(p)]++
 	}
@@ -39,6 +42,7 @@ func (c *cidrSet) put(p netip.Prefix, word uint32) {
 func (c *cidrSet) remove(p netip.Prefix) {
 	delete(c.prefixes, p)
 	c.counts[familyOf(p)]--
+	c.countsByBits[familyOf(p)][p.Bits()]--
 	if isLongerThan64(p) {
 		enclosing := enclosing64(p)
 		c.countInside64[enclosing]--

@@ -37,17 +37,10 @@ func (s Sink) Remove(p netip.Prefix) error {
 	return s.Shield.Remove(p)
 }
 
-// DropsAround reports whether the longest entry that is wider than p and contains it is a block. For 192.0.2.7/32, it
-// looks for 192.0.2.6/31, then for 192.0.2.4/30, and so on.
+// DropsAround reports whether the longest entry that is wider than p and contains it is a block.
 func (s Sink) DropsAround(p netip.Prefix) bool {
-	for bits := p.Bits() - 1; bits >= 0; bits-- {
-		wider := netip.PrefixFrom(p.Addr(), bits).Masked()
-		rule, found, _ := s.Lookup(wider) // after an error, no exception can be written either
-		if found {
-			return rule.Scope != 0 // an entry without a scope is an exception to a wider block
-		}
-	}
-	return false
+	rule, found, _ := s.LookupAround(p) // after an error, no exception can be written either
+	return found && rule.Scope != 0     // an entry without a scope is an exception to a wider block
 }
 
 // These arguments of Resync select what happens to orphans: entries of the BPF maps that are not in the block table.
