@@ -60,6 +60,19 @@ var auditActions = map[block.Kind]string{
 // and reason set. Its author is who, unless it already has one, as an imported entry may. To persist the change, the
 // caller must then call ResetScoresAndSync or State.Sync.
 func (ed *Editor) ApplyEntry(who string, entry block.Entry, at time.Time) (block.Result, error) {
+	completeManual(&entry, who)
+	result, err := ed.opts.Table.ApplyManual(entry, at)
+	if err != nil {
+		return result, err
+	}
+
+	ed.afterManualChange(&entry, &result)
+	ed.audit(who, &entry, at)
+	return result, nil
+}
+
+// completeManual sets the author, the cause and the default scope of an operator's entry.
+func completeManual(entry *block.Entry, who string) {
 	entry.By = cmp.Or(entry.By, who)
 	switch entry.Kind {
 	case block.Block:
@@ -68,13 +81,10 @@ func (ed *Editor) ApplyEntry(who string, entry block.Entry, at time.Time) (block
 	case block.Allow:
 		entry.Cause = block.Manual
 	}
+}
 
-	result, err := ed.opts.Table.ApplyManual(entry, at)
-	if err != nil {
-		return result, err
-	}
-
-	// Update the components that keep their own data about the prefix.
+// afterManualChange updates the components that keep their own data about the prefix of an applied entry.
+func (ed *Editor) afterManualChange(entry *block.Entry, result *block.Result) {
 	switch entry.Kind {
 	case block.Block:
 		if entry.IsImported() && entry.Prefix.IsSingleIP() {
@@ -90,9 +100,11 @@ func (ed *Editor) ApplyEntry(who string, entry block.Entry, at time.Time) (block
 		ed.opts.Registry.Delete(entry.Prefix.String())
 	}
 
-	ed.opts.Hooks.OnChange(&result)
+	ed.opts.Hooks.OnChange(result)
+}
+
+func (ed *Editor) audit(who string, entry *block.Entry, at time.Time) {
 	ed.opts.State.AuditManual(at, who, auditActions[entry.Kind], entry.Prefix, entry.Reason)
-	return result, nil
 }
 
 // ResetScoresAndSync completes the changes that ApplyEntry has made. It resets the scores of the clients that the

@@ -7,6 +7,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/lib/hint"
+	"github.com/mxshield/mxshield/agent/store"
 )
 
 // UnblockAll serves `mxshieldctl unblock` for all blocks that match q, and returns the number of prefixes unblocked. If
@@ -20,13 +21,18 @@ func (ed *Editor) UnblockAll(
 		return len(prefixes), nil
 	}
 
-	orders := make([]control.Order, len(prefixes))
-	for i, p := range prefixes {
-		orders[i] = control.Order{Kind: block.Clear, Prefix: p, Until: now.Add(hold), Reason: reason}
-	}
+	// The audit trail keeps only the newest records, so those of the first unblocks would be evicted by the last.
+	change := ed.newBulkChange(who)
+	change.unaudited = len(prefixes) - store.AuditCapacity
+
+	order := control.Order{Kind: block.Clear, Until: now.Add(hold), Reason: reason}
+	saveErr := change.apply(len(prefixes), func(i int) *control.Order {
+		order.Prefix = prefixes[i]
+		return &order
+	})
 
 	// The audit trail records the unblocks even if saving them has failed, because they are in effect.
-	sum, _, saveErr := ed.applyInBatches(who, orders)
+	sum := &change.summary
 	detail := describeBulkUnblock(&q, sum.Done, reason)
 	ed.opts.State.RecordManual(who, "unblock", netip.Prefix{}, detail)
 	if saveErr == nil && sum.StillBlocked > 0 {

@@ -11,20 +11,36 @@ import (
 // ApplyManual is like Apply, but the result of an unblock omits the wider blocks and the feeds that an earlier unblock
 // had already cancelled for the prefix.
 func (t *Table) ApplyManual(e Entry, now time.Time) (Result, error) {
-	if e.Kind != Clear || !e.Prefix.IsValid() {
-		return t.Apply(e, now)
+	return t.applyManual(e, now, noBatch)
+}
+
+func (t *Table) applyManual(e Entry, now time.Time, b *batch) (Result, error) {
+	e.Local = false
+	if e.Kind != Clear || !e.Prefix.IsValid() || !t.mayHaveWiderBlock(e.Prefix) {
+		return t.apply(e, now, b)
 	}
 
 	before := t.CoveringBlocks(e.Prefix, now)
-	result, err := t.Apply(e, now)
+	result, err := t.apply(e, now, b)
 
 	listed := len(result.Cancelled)
-	result.Cancelled = slices.DeleteFunc(result.Cancelled, func(b Entry) bool {
-		isSame := func(old Entry) bool { return old.Prefix == b.Prefix && old.Stamp == b.Stamp }
-		return b.Prefix.Bits() <= e.Prefix.Bits() && !slices.ContainsFunc(before, isSame)
+	result.Cancelled = slices.DeleteFunc(result.Cancelled, func(cancelled Entry) bool {
+		isSame := func(old Entry) bool { return old.Prefix == cancelled.Prefix && old.Stamp == cancelled.Stamp }
+		return cancelled.Prefix.Bits() <= e.Prefix.Bits() && !slices.ContainsFunc(before, isSame)
 	})
 	result.CancelledTotal -= listed - len(result.Cancelled)
 	return result, err
+}
+
+// mayHaveWiderBlock reports whether a feed or a wider entry covers p.
+func (t *Table) mayHaveWiderBlock(p netip.Prefix) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	k := newPrefixKey(p)
+	covering := t.records.allCoveringRecords(k) // widest first
+	hasWiderEntry := len(covering) > 0 && t.records.at(covering[0]).bits < k.bits
+	return hasWiderEntry || t.decider.feeds.covers(k)
 }
 
 // EffectsOf returns what a stored unblock or allowlist entry of any node does on this one, in the form in which Apply

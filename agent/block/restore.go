@@ -29,6 +29,10 @@ func (e *ConflictError) Error() string { return "it conflicts with " + e.With }
 func (t *Table) Restore(e Entry, now time.Time) (Result, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	return t.restoreLocked(e, now, noBatch)
+}
+
+func (t *Table) restoreLocked(e Entry, now time.Time, b *batch) (Result, error) {
 	t.initTrustLocked(now)
 
 	if !e.GetsTrials() {
@@ -61,10 +65,9 @@ func (t *Table) Restore(e Entry, now time.Time) (Result, error) {
 		rec.seq = t.origins.nextSeq(rec.log)
 	}
 	id := t.store.put(&rec, &e)
-	t.store.queueForPersist(id)
 
 	result := Result{Entry: t.records.entry(id)}
-	if err := t.enforcer.refresh(nowUnix, rec.key()); err != nil {
+	if err := t.saveAndEnforceLocked(id, nowUnix, b); err != nil {
 		result.Unenforced = err.Error()
 	}
 	return result, nil

@@ -95,6 +95,9 @@ func (w *Writer) SyncAll() error {
 	return nil
 }
 
+// AuditCapacity is the number of manual changes that the audit trail retains.
+const AuditCapacity = maxAuditRecords
+
 // RecordManual adds a manual change to the audit trail and logs it.
 func (w *Writer) RecordManual(who, action string, p netip.Prefix, detail string) {
 	w.AuditManual(time.Now(), who, action, p, detail)
