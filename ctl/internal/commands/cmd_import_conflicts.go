@@ -68,7 +68,7 @@ func skipConflicts(
 
 	for _, order := range orders {
 		isExpired := order.Kind != block.Clear && endsBefore(order.Until, index.now)
-		if isExpired || order.IsAutomatic() || order.Name != "" || !isAcceptedPrefix(order.Prefix) {
+		if isExpired || !mayConflict(order) {
 			safe = append(safe, order) // the agent checks it
 		} else if blocks := index.weakenedBlocks(order); blocks != nil {
 			skipped.AddConflict(order, "the manual block of "+formatFirstPrefixes(blocks, len(blocks)))
@@ -83,6 +83,11 @@ func skipConflicts(
 		}
 	}
 	return safe
+}
+
+// mayConflict reports whether skipConflicts compares an order with the existing entries.
+func mayConflict(order *control.Order) bool {
+	return !order.IsAutomatic() && order.Name == "" && isAcceptedPrefix(order.Prefix)
 }
 
 // isAcceptedPrefix reports whether the agent accepts p in a manual entry.
