@@ -27,7 +27,7 @@ type timedRecord struct {
 // add offers the record with the given ID to the collector.
 func (c *newestRecordCollector) add(id uint32) {
 	rec := timedRecord{c.records.at(id).stamp, id}
-	if !c.isAfterCursor(rec) {
+	if !c.records.isAfter(c.after, rec) {
 		return
 	}
 	c.total++
@@ -43,12 +43,13 @@ func (c *newestRecordCollector) add(id uint32) {
 	}
 }
 
-func (c *newestRecordCollector) isAfterCursor(rec timedRecord) bool {
-	hasNoCursor := c.after.Stamp == 0
-	if hasNoCursor || rec.stamp < c.after.Stamp {
+// isAfter reports whether rec follows the cursor.
+func (r *recordSet) isAfter(cursor Cursor, rec timedRecord) bool {
+	hasNoCursor := cursor.Stamp == 0
+	if hasNoCursor || rec.stamp < cursor.Stamp {
 		return true
 	}
-	return rec.stamp == c.after.Stamp && compareCursors(c.records.cursor(rec.id), c.after) > 0
+	return rec.stamp == cursor.Stamp && compareCursors(r.cursor(rec.id), cursor) > 0
 }
 
 // compare orders records newest first.

@@ -94,8 +94,7 @@ func (t *Table) walkFeed(filter *queryFilter, feed *activeFeed, from int, batch 
 		}
 		examined++
 
-		o := t.decider.decide(k, filter.nowUnix)
-		if effective := o.drop && o.feed == feed; effective || filter.All {
+		if filter.All || feed.decides(t.decider.decide(k, filter.nowUnix)) {
 			batch = append(batch, Blocked{k.prefix(), Feed})
 		}
 	}
