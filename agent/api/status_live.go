@@ -35,7 +35,7 @@ func (h *StatusHandler) Live(newest int) control.Live {
 		drops := datapath.DropCount(h.opts.Shield, listed.Prefix)
 		live.Newest = append(live.Newest, control.Listed{Listed: listed, Drops: drops})
 	}
-	h.opts.Evidence.FillReasons(live.Newest)
+	h.opts.Evidence.SetReasons(live.Newest)
 
 	live.Behind = slices.DeleteFunc(status.Inputs, func(input control.Input) bool {
 		return input.LastError == "" && input.LagSeconds < maxLogLag.Seconds()

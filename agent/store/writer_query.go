@@ -1,6 +1,7 @@
 package store
 
 import (
+	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -12,21 +13,33 @@ import (
 // History search the batches in memory first, and then the state file.
 
 // Evidence returns the stored or pending evidence for the block of p, or nil if there is none.
-func (w *Writer) Evidence(p netip.Prefix) []byte {
+func (w *Writer) Evidence(p netip.Prefix) []byte { return w.EvidenceOf([]netip.Prefix{p})[p] }
+
+// EvidenceOf is like Evidence for several prefixes.
+func (w *Writer) EvidenceOf(prefixes []netip.Prefix) map[netip.Prefix][]byte {
+	found := map[netip.Prefix][]byte{}
+	remaining := slices.Clone(prefixes)
+
 	w.mu.Lock()
 	for _, batch := range w.unwrittenLocked() {
-		if evidence, ok := batch.Evidence[p]; ok {
-			w.mu.Unlock()
-			return evidence
-		}
+		remaining = slices.DeleteFunc(remaining, func(p netip.Prefix) bool {
+			evidence, ok := batch.Evidence[p]
+			if ok {
+				found[p] = evidence
+			}
+			return ok
+		})
 	}
 	w.mu.Unlock()
-
-	evidence, err := readFile(w, func() ([]byte, error) { return w.file.Evidence(p) })
-	if err != nil {
-		return nil // callers fall back to the summary in the block entry
+	if len(remaining) == 0 {
+		return found
 	}
-	return evidence
+
+	stored, err := readFile(w, func() (map[netip.Prefix][]byte, error) { return w.file.EvidenceOf(remaining) })
+	if err == nil { // otherwise, callers fall back to the summary in the block entry
+		maps.Copy(found, stored)
+	}
+	return found
 }
 
 // History returns the audit records about p, the newest first, including those that are not on disk yet.
