@@ -41,7 +41,12 @@ func formatExpiry(t time.Time) string {
 	return "until " + formatTime(t)
 }
 
-func zoneName(t time.Time) string { return t.Local().Format("MST") }
+func zoneName(t time.Time) string {
+	if name, _ := t.Local().Zone(); name != "" {
+		return name
+	}
+	return t.Local().Format("MST") // the offset
+}
 
 // formatDuration formats an age, which is negative only if the clock was set back.
 func formatDuration(d time.Duration) string { return control.FormatDuration(max(d, 0)) }

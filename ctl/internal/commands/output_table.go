@@ -58,7 +58,11 @@ func (t *terminal) newTable(header ...string) *table {
 func (t *table) addRow(cells ...any) {
 	row := make([]string, len(cells))
 	for i, cell := range cells {
-		row[i] = fmt.Sprint(cell)
+		if text, isText := cell.(string); isText {
+			row[i] = text
+		} else {
+			row[i] = fmt.Sprint(cell)
+		}
 	}
 	t.pending = append(t.pending, row)
 }
@@ -90,7 +94,8 @@ func (t *table) flush() {
 		if t.isFolded {
 			t.writeFoldedRow(&buf, row, startsWithHeader && i == 0)
 		} else {
-			fmt.Fprintln(&buf, t.align(row))
+			buf.Write(t.appendAligned(buf.AvailableBuffer(), row))
+			buf.WriteByte('\n')
 		}
 	}
 	_, _ = t.out.Write(buf.Bytes())
@@ -118,13 +123,18 @@ func (t *table) growColumns(rows [][]string) {
 }
 
 // align pads the cells of a row to their column widths. The last cell is not padded.
-func (t *table) align(row []string) string {
-	var b strings.Builder
+func (t *table) align(row []string) string { return string(t.appendAligned(nil, row)) }
+
+// appendAligned appends the result of align to b.
+func (t *table) appendAligned(b []byte, row []string) []byte {
 	last := len(row) - 1
 	for i, cell := range row[:last] {
-		fmt.Fprintf(&b, "%-*s", t.columnWidths[i]+columnGap, cell)
+		b = append(b, cell...)
+		for range t.columnWidths[i] + columnGap - utf8.RuneCountInString(cell) {
+			b = append(b, ' ')
+		}
 	}
-	return b.String() + row[last]
+	return append(b, row[last]...)
 }
 
 // lineWidth returns the width of a row with the given column widths, including the gaps.
