@@ -1,6 +1,7 @@
 package api
 
 import (
+	"iter"
 	"net/netip"
 	"time"
 
@@ -135,16 +136,30 @@ func blockedKnownClients(
 			add(prefix, prefix.Addr(), &rows[i].Entry)
 		}
 	}
-	if networks.Len() == 0 {
-		return found
-	}
 
-	// A network has too many addresses to look them up, so check which of the tracked senders are in one.
-	for client := range clients.Senders.Tracked {
-		source := cfg.SourceOf(client)
-		if network, ok := networks.Covering(source); ok && table.Decide(source, now).Drop {
-			add(network, client, nil)
-		}
+	for network, client := range blockedSenders(cfg, table, clients, &networks, now) {
+		add(network, client, nil)
 	}
 	return found
+}
+
+// blockedSenders iterates over the tracked senders that are blocked and in one of the networks. It yields the narrowest
+// such network and the sender.
+func blockedSenders(
+	cfg *config.Block, table *block.Table, clients *history.History, networks *netkey.PrefixSet, now time.Time,
+) iter.Seq2[netip.Prefix, netip.Addr] {
+	return func(yield func(netip.Prefix, netip.Addr) bool) {
+		if networks.Len() == 0 {
+			return
+		}
+
+		// A network has too many addresses to look them up, so check which of the tracked senders are in one.
+		for client := range clients.Senders.Tracked {
+			source := cfg.SourceOf(client)
+			network, ok := networks.Covering(source)
+			if ok && table.Decide(source, now).Drop && !yield(network, client) {
+				return
+			}
+		}
+	}
 }

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"net/netip"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -11,7 +12,6 @@ import (
 	"github.com/mxshield/mxshield/agent/detect/evidence"
 	"github.com/mxshield/mxshield/agent/detect/history"
 	"github.com/mxshield/mxshield/agent/detect/score"
-	"github.com/mxshield/mxshield/agent/enforce/datapath"
 	"github.com/mxshield/mxshield/bpf"
 )
 
@@ -45,7 +45,7 @@ func (h *ListHandler) Watch(after string) (control.WatchResponse, <-chan struct{
 	changes, cursor, more := h.opts.Table.Watch(after, maxChangesPerResponse, now)
 
 	response := control.WatchResponse{Changes: make([]control.Change, len(changes)), Place: cursor, Now: now.UTC()}
-	// The entries are kept in a slice of their own, because FillReasons and Annotate complete them in place.
+	// The entries are kept in a slice of their own, because SetReasons and Annotate complete them in place.
 	rows := make([]control.Listed, len(changes))
 	for i, change := range changes {
 		isEffective := change.What != block.WatchClear
@@ -65,33 +65,67 @@ func (h *ListHandler) Watch(after string) (control.WatchResponse, <-chan struct{
 		}
 	}
 
-	h.opts.Evidence.FillReasons(rows)
+	h.opts.Evidence.SetReasons(rows)
 	h.opts.Registry.Annotate(rows)
 	return response, more
+}
+
+// Select finds and sorts the entries of a list.
+func (h *ListHandler) Select(q block.Query, options control.ListOptions) (*block.Selection, error) {
+	now := time.Now()
+	selector := options.Selector(h.dropCounts)
+	if options.Known {
+		selector = h.onlyKnown(selector, q, now)
+	}
+	return h.opts.Table.Select(q, selector, now), nil
+}
+
+// dropCounts returns the number of packets that the kernel has dropped for each prefix.
+func (h *ListHandler) dropCounts(prefixes []netip.Prefix) []uint64 {
+	if h.opts.Shield == nil {
+		return make([]uint64, len(prefixes))
+	}
+	return h.opts.Shield.Drops(prefixes)
 }
 
 // List serves `mxshieldctl list`.
 func (h *ListHandler) List(q block.Query) control.List {
 	now := time.Now()
 	rows, total := h.opts.Table.List(q, now)
+
+	entries := make([]control.Listed, len(rows))
+	for i := range rows {
+		entries[i].Listed = rows[i]
+	}
+	h.opts.Evidence.SetReasons(entries)
+	if !q.Brief {
+		h.addStatistics(entries, rows, now)
+	}
+	return control.List{Entries: entries, Total: total}
+}
+
+// addStatistics adds the drops, the client's activity and the usage to entries, which correspond to rows.
+func (h *ListHandler) addStatistics(entries []control.Listed, rows []block.Listed, now time.Time) {
+	prefixes := make([]netip.Prefix, len(rows))
+	for i := range rows {
+		prefixes[i] = rows[i].Prefix
+	}
+	drops := h.dropCounts(prefixes)
 	known := blockedKnownClients(&h.opts.Block, h.opts.Table, h.opts.History, rows, now)
 	reviewer := reviewer{h.opts.Node, h.opts.History, h.opts.Engine}
 
-	entries := make([]control.Listed, len(rows))
-	for i, row := range rows {
-		entries[i] = control.Listed{Listed: row, Drops: datapath.DropCount(h.opts.Shield, row.Prefix)}
-		if clients := known[row.Prefix]; clients != nil {
-			entries[i].Activity = reviewer.activityOf(clients, isNetwork(&h.opts.Block, row.Prefix), now)
+	for i := range entries {
+		entry := &entries[i]
+		entry.Drops = drops[i]
+		if clients := known[entry.Prefix]; clients != nil {
+			entry.Activity = reviewer.activityOf(clients, isNetwork(&h.opts.Block, entry.Prefix), now)
 		}
 
-		summary, _ := score.DecodeSummary(row.Grounds)
-		if summary.IsFirewalled && row.Effective { // the firewall may have ended
-			probation, _ := h.opts.Engine.ProbationOf(row.Prefix.Addr(), now)
-			entries[i].FirewalledUntil = probation.FirewalledUntil.UTC()
+		summary, _ := score.DecodeSummary(entry.Grounds)
+		if summary.IsFirewalled && entry.Effective { // the firewall may have ended
+			probation, _ := h.opts.Engine.ProbationOf(entry.Prefix.Addr(), now)
+			entry.FirewalledUntil = probation.FirewalledUntil.UTC()
 		}
 	}
-
-	h.opts.Evidence.FillReasons(entries)
 	h.opts.Registry.Annotate(entries)
-	return control.List{Entries: entries, Total: total}
 }

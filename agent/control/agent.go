@@ -12,6 +12,8 @@ import (
 // calling user for the audit trail.
 type OfflineAgent interface {
 	List(block.Query) List
+	// Select finds and sorts the entries of a list. List completes them, if they are passed as Query.Selected.
+	Select(block.Query, ListOptions) (*block.Selection, error)
 	Why(netip.Prefix) (Why, error)
 	// ExemptInside returns the value of Why.ExemptInside for a network.
 	ExemptInside(netip.Prefix) netip.Prefix

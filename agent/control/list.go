@@ -3,17 +3,18 @@ package control
 import (
 	"fmt"
 	"net/url"
+	"slices"
 	"strconv"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 )
 
-// List is one page of block table entries, the response to GET /v1/list. It holds the newest matching entries, at most
+// List is one page of block table entries, the response to GET /v1/list. It holds the first matching entries, at most
 // 100,000. To get the next page, pass the Next field as the "after" parameter. On later pages, the Total and LeftOut
-// fields only indicate whether more entries follow.
+// fields only indicate whether more entries follow. A list that is sorted, or limited to known clients, has one page.
 type List struct {
-	Entries []Listed `json:"entries"`            // matching entries on this page, newest first
+	Entries []Listed `json:"entries"`            // matching entries on this page, by default newest first
 	Total   int      `json:"total"`              // number of matching entries
 	LeftOut int      `json:"left_out,omitempty"` // number of matching entries omitted from Entries
 	Next    string   `json:"next,omitempty"`     // cursor for the next page; empty on the last page
@@ -57,30 +58,76 @@ type Activity struct {
 	Assessment      string    `json:"assessment,omitempty"`        // result of the review in words
 }
 
-// maxListRows is the maximum number of entries in a List.
+// maxListRows is the maximum number of entries in a List. It does not apply to the compact form.
 const maxListRows = 100_000
 
 func handleList(agent OfflineAgent, r *request) (any, error) {
-	query, err := parseListQuery(r.URL.Query())
+	params := r.URL.Query()
+	query, err := parseListQuery(params)
+	if err != nil {
+		return nil, err
+	}
+	options, err := parseListOptions(params)
 	if err != nil {
 		return nil, err
 	}
 
-	list := agent.List(query)
-	for i := range list.Entries {
-		list.Entries[i].Summary = []byte(list.Entries[i].Grounds)
+	query.Brief = params.Get("brief") == "1"
+
+	isCompact := slices.Contains(r.Header["Accept"], compactListType)
+	if isCompact {
+		query.Limit, _ = strconv.Atoi(params.Get("limit")) // parseListQuery has checked it
 	}
 
-	// If more entries follow, the next page continues after the last entry of this one.
-	if n := len(list.Entries); n > 0 && list.Total > n {
-		next, err := list.Entries[n-1].Cursor().MarshalText()
-		if err != nil {
-			return nil, err
-		}
-		list.LeftOut = list.Total - n
-		list.Next = string(next)
+	var stream *listStream
+	fitsInMemory := !isCompact || query.Limit > 0 && query.Limit <= listBatchSize
+	if options.IsPaged() && fitsInMemory {
+		stream = listPage(agent, query)
+	} else if stream, err = selectList(agent, query, options); err != nil {
+		return nil, err
 	}
-	return list, nil
+
+	if isCompact {
+		return stream, nil
+	}
+	return stream.collect(), nil
+}
+
+// listPage returns one page of the list in the default order, as a single batch.
+func listPage(agent OfflineAgent, query block.Query) *listStream {
+	list := agent.List(query)
+	stream := &listStream{batches: slices.Values([][]Listed{list.Entries}), leftOut: list.Total - len(list.Entries)}
+
+	// If more entries follow, the next page continues after the last entry of this one.
+	if n := len(list.Entries); n > 0 && stream.leftOut > 0 {
+		stream.next = list.Entries[n-1].Cursor()
+	}
+	return stream
+}
+
+// counts returns the list without its entries, of which there were n.
+func (s *listStream) counts(n int) List {
+	next, _ := s.next.MarshalText() // it cannot fail
+	return List{Total: n + s.leftOut, LeftOut: max(s.leftOut, 0), Next: string(next)}
+}
+
+// collect returns the list with all of its entries.
+func (s *listStream) collect() List {
+	var entries []Listed
+	for batch := range s.batches {
+		if entries == nil {
+			entries = batch
+		} else {
+			entries = append(entries, batch...)
+		}
+	}
+	for i := range entries {
+		entries[i].Summary = []byte(entries[i].Grounds)
+	}
+
+	list := s.counts(len(entries))
+	list.Entries = entries
+	return list
 }
 
 // parseListQuery parses parameters such as within=192.0.2.0/24&cause=dictionary&limit=50.

@@ -60,7 +60,12 @@ var routeDocs = []routeDoc{
 	{"GET /v1/status", nil, nil, Status{}, "Get the agent's status and warnings."},
 	{
 		"GET /v1/list",
-		append([]paramDoc{optional("after", "string", "the `next` value of the previous page")}, listParams...),
+		append([]paramDoc{
+			optional("after", "string", "the `next` value of the previous page"),
+			optional("sort", "string", "`since`, `until`, `drops`, `events` or `prefix`"),
+			optional("known", "flag", "only the clients with accepted mail or logins"),
+			optional("brief", "flag", "let the agent skip the drops, the activity and the other statistics"),
+		}, listParams...),
 		nil, List{},
 		"List blocklist entries, newest first.",
 	},

@@ -62,7 +62,7 @@ func newCompleter(ctx context.Context) func(*cmdline.Request) []cmdline.Value {
 		case "SCOPE":
 			return cmdline.Words(portsMX, portsAll)
 		case "COLUMN":
-			return cmdline.Words(slices.Sorted(maps.Keys(listComparators))...)
+			return cmdline.Words(control.ListColumns...)
 		case "SHELL":
 			return cmdline.Words(cmdline.Shells...)
 		case "PAGE":

@@ -1,9 +1,7 @@
 package commands
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"net/netip"
 	"net/url"
 	"slices"
@@ -54,7 +52,7 @@ func (c *ctl) exportBlocks(ctx context.Context) error {
 
 	needsStamps := slices.ContainsFunc(unblocks, func(e control.Listed) bool { return e.Covered })
 	printPage := func(page []control.Listed) error { return c.exportPage(page, needsStamps) }
-	if _, err := c.fetchEntries(ctx, url.Values{"kind": {"block"}}, noLimit, printPage); err != nil {
+	if _, err := c.fetchEntries(ctx, url.Values{"kind": {"block"}, "brief": {"1"}}, noLimit, printPage); err != nil {
 		return err
 	}
 	return printPage(unblocks)
@@ -86,7 +84,7 @@ func (c *ctl) exportAllows(ctx context.Context) error {
 		const needsStamps = false
 		return c.exportPage(slices.DeleteFunc(page, hasEnded), needsStamps)
 	}
-	_, err := c.fetchEntries(ctx, url.Values{"kind": {"allow"}, "all": {"1"}}, noLimit, printActive)
+	_, err := c.fetchEntries(ctx, url.Values{"kind": {"allow"}, "all": {"1"}, "brief": {"1"}}, noLimit, printActive)
 	return err
 }
 
@@ -97,7 +95,6 @@ func (c *ctl) exportNames(ctx context.Context) error {
 		return err
 	}
 
-	encoder := json.NewEncoder(c.out)
 	for _, s := range senders {
 		if s.By == "" { // the entry is built in or from the config
 			continue
@@ -110,7 +107,7 @@ func (c *ctl) exportNames(ctx context.Context) error {
 			Reason: s.Reason,
 			By:     s.By,
 		}
-		if err := encoder.Encode(&line); err != nil {
+		if _, err := c.out.Write(line.appendLine(nil)); err != nil {
 			return err
 		}
 	}
@@ -131,8 +128,8 @@ func (c *ctl) fetchNames(ctx context.Context) ([]control.Sender, error) {
 
 // exportPage prints one line of JSON for each entry, in a single write.
 func (c *ctl) exportPage(page []control.Listed, needsStamps bool) error {
-	var lines bytes.Buffer
-	encoder := json.NewEncoder(&lines)
+	const usualLineLen = 256
+	lines := make([]byte, 0, len(page)*usualLineLen)
 	for i := range page {
 		e := &page[i]
 		isLocal := e.Local || c.fallback != nil && c.fallback.IsUnsaved(&e.Entry)
@@ -144,17 +141,15 @@ func (c *ctl) exportPage(page []control.Listed, needsStamps bool) error {
 		if needsStamps {
 			exported.Stamp = e.Stamp
 		}
-		if err := encoder.Encode(exported); err != nil {
-			return err
-		}
+		lines = exported.appendLine(lines)
 	}
 
-	_, err := c.out.Write(lines.Bytes())
+	_, err := c.out.Write(lines)
 	return err
 }
 
-func newExportedEntry(e *control.Listed) *exportedEntry {
-	exported := &exportedEntry{
+func newExportedEntry(e *control.Listed) exportedEntry {
+	exported := exportedEntry{
 		Kind:   e.Kind,
 		Prefix: e.Prefix,
 		Since:  e.Since,

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
@@ -40,24 +41,38 @@ func TestOnlyRulesAreDescribedInWords(t *testing.T) {
 // reviewedAgent lists an attacker, and then a client that may be legitimate.
 type reviewedAgent struct{ *fakeAgent }
 
-func (reviewedAgent) List(block.Query) control.List {
-	rows := []control.Listed{
-		{Activity: &control.Activity{Assessment: "looks like an attacker", Review: "600 unknown recipients"}},
-		{Activity: &control.Activity{MayBeLegitimate: true}},
-	}
-	for i, prefix := range []string{"192.0.2.1/32", "192.0.2.2/32"} {
-		rows[i].Entry = block.Entry{
+func newReviewedAgent(t *testing.T) reviewedAgent {
+	table := block.New(block.Options{Origin: "mx1"})
+	for _, prefix := range []string{"192.0.2.2/32", "192.0.2.1/32"} {
+		e := block.Entry{
 			Prefix: netip.MustParsePrefix(prefix),
 			Kind:   block.Block,
 			Cause:  block.Dictionary,
 			Scope:  block.ScopeMX,
+			Until:  fixedNow.Add(time.Hour),
+		}
+		if _, err := table.Apply(e, fixedNow); err != nil {
+			t.Fatal(err)
 		}
 	}
-	return control.List{Entries: rows, Total: len(rows)}
+	return reviewedAgent{&fakeAgent{table: table}}
+}
+
+func (a reviewedAgent) List(q block.Query) control.List {
+	activities := map[string]*control.Activity{
+		"192.0.2.1/32": {Assessment: "looks like an attacker", Review: "600 unknown recipients"},
+		"192.0.2.2/32": {MayBeLegitimate: true},
+	}
+
+	list := a.fakeAgent.List(q)
+	for i := range list.Entries {
+		list.Entries[i].Activity = activities[list.Entries[i].Prefix.String()]
+	}
+	return list
 }
 
 func TestListKnownReordersOnlyOnTerminal(t *testing.T) {
-	socket := serveAgent(t, reviewedAgent{&fakeAgent{table: block.New(block.Options{Origin: "mx1"})}})
+	socket := serveAgent(t, newReviewedAgent(t))
 
 	piped := splitLines(mustRunCtl(t, "--socket", socket, "list", "--known"))
 	wantContains(t, "first piped row", piped[1], "192.0.2.1", "an attacker (up to now: 600 unknown recipients)")

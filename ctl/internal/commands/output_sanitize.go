@@ -21,6 +21,21 @@ func (a *agentClient) sanitize(v any) {
 	}
 }
 
+// sanitizeEntries is like sanitize, but faster for the entries of a long list.
+func (a *agentClient) sanitizeEntries(entries []control.Listed) {
+	if a.term.jsonMode {
+		return
+	}
+
+	for i := range entries {
+		e := &entries[i]
+		for _, text := range [...]*string{&e.Origin, &e.Reason, &e.By, &e.Target, &e.Ignored, (*string)(&e.Rule)} {
+			*text = control.Printable(*text)
+		}
+		a.sanitize(e.Activity)
+	}
+}
+
 // sanitizeValue escapes the unprintable characters in all strings in v, including map keys.
 func sanitizeValue(v reflect.Value) {
 	switch v.Kind() {

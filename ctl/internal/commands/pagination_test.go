@@ -49,9 +49,9 @@ func wantDistinctRows(t *testing.T, command string, rows []string, want int) {
 // TestListPaginatesLongLists checks that a list of several pages prints every entry once, keeps its columns aligned,
 // and counts the omitted entries.
 func TestListPaginatesLongLists(t *testing.T) {
-	defer func(was int) { entriesPerPage = was }(entriesPerPage)
-	entriesPerPage = 100
-	total := 2*entriesPerPage + 3
+	defer func(was int) { entriesPerBatch = was }(entriesPerBatch)
+	entriesPerBatch = 100
+	total := 2*entriesPerBatch + 3
 	socket := serveAgentWithBlocks(t, total)
 	output := func(line string) string {
 		t.Helper()
@@ -72,7 +72,7 @@ func TestListPaginatesLongLists(t *testing.T) {
 	}
 
 	// A limit can end in the middle of a page.
-	limit := entriesPerPage + 1
+	limit := entriesPerBatch + 1
 	text := output(fmt.Sprint("list --limit ", limit))
 	if got := strings.Count(text, "manual"); got != limit {
 		t.Errorf("list --limit %d: got %d rows, want %[1]d", limit, got)
@@ -87,7 +87,7 @@ func TestListPaginatesLongLists(t *testing.T) {
 		{limit: 0, omitted: 0},
 		{limit: total, omitted: 0},
 		{limit: 7, omitted: total - 7},
-		{limit: entriesPerPage, omitted: total - entriesPerPage},
+		{limit: entriesPerBatch, omitted: total - entriesPerBatch},
 	} {
 		for _, column := range []string{"since", "drops"} {
 			command := fmt.Sprintf("list -o json --sort %s --limit %d", column, tt.limit)
