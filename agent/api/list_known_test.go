@@ -47,11 +47,12 @@ func TestKnownListHasTheEntriesWithActivity(t *testing.T) {
 
 	withActivity := slices.DeleteFunc(list(nil).Entries, func(e control.Listed) bool { return e.Activity == nil })
 	wantEqual(t, "number of entries with activity", len(withActivity), 3)
-	if got, want := prefixes(list(url.Values{"known": {"1"}}).Entries), prefixes(withActivity); !slices.Equal(got, want) {
+	known := list(url.Values{"known": {"1"}})
+	if got, want := prefixes(known.Entries), prefixes(withActivity); !slices.Equal(got, want) {
 		t.Errorf("known entries = %q, want %q", got, want)
 	}
 
 	first := list(url.Values{"known": {"1"}, "sort": {"prefix"}, "limit": {"1"}})
-	wantEqual(t, "first by prefix", first.Entries[0].Prefix.String(), "198.18.2.0/24")
+	wantEqual(t, "first by prefix", first.Entries[0].Prefix.String(), "198.18.1.1/32")
 	wantEqual(t, "omitted entries", first.LeftOut, 2)
 }

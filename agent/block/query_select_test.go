@@ -138,7 +138,8 @@ func TestListOmitsSelectedEntryWhoseRecordIsReused(t *testing.T) {
 	later := t0.Add(time.Hour)
 	tab.Expire(later)
 	mustApply(t, tab, blockOfNthIPv4(2, time.Hour, later), later)
-	wantEqual(t, "record of the new block", tab.Select(Query{}, Selector{}, later).Matches[0].id, selection.Matches[0].id)
+	current := tab.Select(Query{}, Selector{}, later)
+	wantEqual(t, "record of the new block", current.Matches[0].id, selection.Matches[0].id)
 
 	rows, _ := tab.List(Query{Selected: selection}, later)
 	wantEqual(t, "number of entries", len(rows), 0)

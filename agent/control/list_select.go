@@ -17,7 +17,7 @@ const (
 	SortUntil      = "until"      // earliest expiry first
 	SortDrops      = "drops"      // most dropped packets first
 	SortEvents     = "events"     // most log events first
-	SortPrefix     = "prefix"     // IPv4 first, then widest first, then by address
+	SortPrefix     = "prefix"     // by address, IPv4 first
 	SortLegitimate = "legitimate" // clients that may be legitimate first; only for known clients
 )
 

@@ -56,7 +56,8 @@ func serveHandler(t *testing.T, handler http.HandlerFunc) (socket string) {
 
 // The commands are more than the agent queues, so that it rejects some of their requests.
 func TestFiftySimultaneousListsSucceed(t *testing.T) {
-	agent := &gatedAgent{fakeAgent: &fakeAgent{table: block.New(block.Options{Origin: "mx1"})}, gate: make(chan struct{})}
+	table := block.New(block.Options{Origin: "mx1"})
+	agent := &gatedAgent{fakeAgent: &fakeAgent{table: table}, gate: make(chan struct{})}
 	api := newControlServer(agent).Handler()
 	rejected := make(chan struct{})
 	reportRejection := sync.OnceFunc(func() { close(rejected) })
