@@ -13,7 +13,7 @@ func (a *Agent) Select(q block.Query, options control.ListOptions) (*block.Selec
 	if options.Known {
 		return nil, &control.Error{Status: http.StatusNotImplemented, Text: "known clients require a running agent"}
 	}
-	return a.table.Select(q, options.Selector(a.dropCounts), a.now()), nil
+	return a.wholeTable().Select(q, options.Selector(a.dropCounts), a.now()), nil
 }
 
 // dropCounts returns the number of packets that the kernel has dropped for each prefix.
