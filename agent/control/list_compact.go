@@ -39,6 +39,7 @@ const (
 	rowEffective
 	rowException
 	rowCovered
+	rowWidened
 )
 
 // writeCompactList writes a list in the compact form.
@@ -76,7 +77,7 @@ func writeCompactList(w io.Writer, stream *listStream) error {
 // appendRow appends the fields of e in the order in which rowReader.row reads them.
 func appendRow(b []byte, e, previous *Listed) ([]byte, error) {
 	flags := flagIf(e.Local, rowLocal) | flagIf(e.Effective, rowEffective) |
-		flagIf(e.Exception, rowException) | flagIf(e.Covered, rowCovered)
+		flagIf(e.Exception, rowException) | flagIf(e.Covered, rowCovered) | flagIf(e.Widened, rowWidened)
 	for _, n := range [...]uint64{
 		flags, uint64(e.Kind), uint64(e.Cause), uint64(e.Scope), uint64(e.List), uint64(e.Hits),
 		uint64(e.Stamp), e.Epoch, e.Seq, e.Drops,
@@ -196,6 +197,7 @@ func (r *rowReader) row(e, previous *Listed) error {
 	e.Effective = flags&rowEffective != 0
 	e.Exception = flags&rowException != 0
 	e.Covered = flags&rowCovered != 0
+	e.Widened = flags&rowWidened != 0
 
 	e.Kind = block.Kind(r.number())
 	e.Cause = block.Cause(r.number())
