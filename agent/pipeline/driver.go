@@ -13,7 +13,6 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/detect/engine"
-	"github.com/mxshield/mxshield/agent/detect/evidence"
 	"github.com/mxshield/mxshield/agent/detect/history"
 	"github.com/mxshield/mxshield/agent/enforce/datapath"
 	"github.com/mxshield/mxshield/agent/health"
@@ -215,15 +214,14 @@ func (d *Driver) recordBlock(decision *engine.Decision, now time.Time) {
 			"prefix", verdict.Prefix, "error", decision.Result.Unenforced)
 	}
 
-	summary := evidence.ForAPI(verdict.Prefix, &verdict.Evidence, nil)
-	d.storeEvidence(decision, *summary, now)
+	d.storeEvidence(decision, now)
 
-	detail := control.DescribeCause(verdict.Cause) + ": " + summary.Words // Words is the evidence as text
-	d.audit("block", verdict.Prefix, detail, now)
+	description := verdict.Evidence.Describe()
+	d.audit("block", verdict.Prefix, control.DescribeCause(verdict.Cause)+": "+description, now)
 	if !decision.Result.Already {
 		d.blockCounts[verdict.Cause].Add(1)
 	}
-	d.opts.Warnings.LogBlock(decision.Result.Entry, summary.Words, summary.Reason, now)
+	d.opts.Warnings.LogBlock(decision.Result.Entry, description, verdict.Evidence.Reason(), now)
 
 	d.opts.State.ScheduleBlockCommit()
 	d.opts.NewEntries.Notify()

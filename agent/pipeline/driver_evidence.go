@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/detect/engine"
+	"github.com/mxshield/mxshield/agent/detect/evidence"
 	"github.com/mxshield/mxshield/agent/detect/score"
 )
 
@@ -15,7 +15,7 @@ import (
 const maxBlocksWithEvidence = 20_000
 
 // storeEvidence stores the evidence for a block, together with the client's log lines.
-func (d *Driver) storeEvidence(decision *engine.Decision, record control.Evidence, now time.Time) {
+func (d *Driver) storeEvidence(decision *engine.Decision, now time.Time) {
 	verdict := &decision.Verdict
 
 	// A block based only on a DNSBL needs no stored evidence, and must not overwrite the evidence for a score-based
@@ -26,21 +26,35 @@ func (d *Driver) storeEvidence(decision *engine.Decision, record control.Evidenc
 		return
 	}
 
-	record.Samples = d.opts.History.Samples(d.opts.Scoring.Block.SourceOf(verdict.Source.Addr()))
-
-	// A block keeps its stored log lines through a firewall and its end.
-	isContinued := decision.Result.Already
-	addsNothing := verdict.Evidence.IsMailServer || verdict.Evidence.IsFirewalled && isContinued && len(record.Samples) == 0
-	if addsNothing || d.isVeryLargeAttack(verdict.Cause, now) && !d.mayBeLegitimate(verdict, now) {
-		if !isContinued {
-			d.opts.State.PutEvidence(verdict.Prefix, nil) // the evidence for an ended block may still be stored
-		}
-		return
-	}
-
-	if encoded, err := json.Marshal(record); err == nil {
+	if encoded := d.encodeEvidence(decision, now); encoded != nil {
 		d.opts.State.PutEvidence(verdict.Prefix, encoded)
+	} else if !decision.Result.Already { // a continued block keeps its stored log lines
+		d.opts.State.PutEvidence(verdict.Prefix, nil) // the evidence for an ended block may still be stored
 	}
+}
+
+// encodeEvidence returns the record to store for a block, or nil if there is none. Building a record is costly, mainly
+// because its log lines are redacted, so encodeEvidence first checks whether one is needed.
+func (d *Driver) encodeEvidence(decision *engine.Decision, now time.Time) []byte {
+	verdict := &decision.Verdict
+	if verdict.Evidence.IsMailServer { // the verdict only ends a firewall
+		return nil
+	}
+	if d.isVeryLargeAttack(verdict.Cause, now) && !d.mayBeLegitimate(verdict, now) {
+		return nil
+	}
+
+	samples := d.opts.History.Samples(d.opts.Scoring.Block.SourceOf(verdict.Source.Addr()))
+	addsNothing := verdict.Evidence.IsFirewalled && decision.Result.Already && len(samples) == 0
+	if addsNothing {
+		return nil
+	}
+
+	encoded, err := json.Marshal(evidence.ForAPI(verdict.Prefix, &verdict.Evidence, samples))
+	if err != nil {
+		return nil
+	}
+	return encoded
 }
 
 // isVeryLargeAttack reports whether this node has more than maxBlocksWithEvidence automatic blocks. Most DNSBL blocks
