@@ -1,6 +1,7 @@
 package resolve
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/binary"
@@ -10,6 +11,7 @@ import (
 	"net"
 	"net/netip"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -141,21 +143,28 @@ func (r *Resolver) exchange(
 	return exchangeUDP(conn, packed, query)
 }
 
+// A datagram is the buffer for a response. It is much larger than most responses, so the buffers are reused.
+type datagram [4096]byte
+
+var datagramPool = sync.Pool{New: func() any { return new(datagram) }}
+
 // exchangeUDP sends a packed query and skips the datagrams that are not a response to it.
 func exchangeUDP(conn net.Conn, packed []byte, query *dns.Msg) (*dns.Msg, *Error) {
 	if _, err := conn.Write(packed); err != nil {
 		return nil, netError(err)
 	}
 
-	buf := make([]byte, 4096)
+	buf := datagramPool.Get().(*datagram)
+	defer datagramPool.Put(buf)
+
 	var strayErr *Error // why the last datagram was skipped; it explains more than the timeout that may follow
 	for range maxStrayDatagrams {
-		n, err := conn.Read(buf)
+		n, err := conn.Read(buf[:])
 		if err != nil {
 			return nil, cmp.Or(strayErr, netError(err))
 		}
 
-		response, decodeErr := decode(buf[:n], query)
+		response, decodeErr := decode(bytes.Clone(buf[:n]), query) // the response may refer to its bytes
 		if decodeErr == nil || decodeErr.Kind == TooLarge {
 			return response, decodeErr
 		}
