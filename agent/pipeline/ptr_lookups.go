@@ -88,11 +88,23 @@ func (q *PTRLookups) Run(ctx context.Context, submit func(engine.Input)) {
 	var all sync.WaitGroup
 	defer all.Wait()
 
+	// A worker is started only if none is idle, and then stays. A goroutine for each query would be costly, because
+	// the engine needs a large stack.
+	idleWorkers := make(chan engine.PTRQuery)
+	work := func(query engine.PTRQuery) { q.resolve(ctx, query, submit) }
+
 	retry := task.NextTick(retryPollInterval)
 	for {
 		select {
 		case query := <-q.requests:
-			all.Go(func() { q.resolve(ctx, query, submit) })
+			select {
+			case idleWorkers <- query:
+			default:
+				all.Go(func() {
+					work(query)
+					task.Consume(ctx, idleWorkers, work)
+				})
+			}
 		case <-retry:
 			retry = task.NextTick(retryPollInterval)
 			for _, a := range q.claimDueRetries(time.Now()) {
