@@ -34,15 +34,16 @@ const (
 	// batchSize is the number of changed sources that fill a batch.
 	batchSize = 500
 
-	// MaxTransactionRecords limits the scores in a batch, and the batches that are merged. See also writer_limits.go.
+	// MaxTransactionRecords limits the scores in a batch. See also writer_limits.go.
 	MaxTransactionRecords = 10_000
 
 	// maxCatchUpTime is how long Commit keeps writing scores that did not fit into the previous batch.
 	maxCatchUpTime = 30 * time.Second
 
-	// targetCommitTime is the longest time that a transaction should take. It is short, because a manual change may
-	// have to wait for one background transaction and then for its own.
-	targetCommitTime = 40 * time.Millisecond
+	// targetCommitTime is the longest time that a transaction should take. A larger transaction costs less per score,
+	// because more scores share a page of the file. But a manual change may have to wait for one transaction, and the
+	// log reader waits for no longer than maxBackpressure.
+	targetCommitTime = maxBackpressure / 2
 
 	// clockKey is the state file key for the time at which the last batch was queued, in Unix seconds. At startup, the
 	// block table restores its clock from this time.
@@ -112,8 +113,8 @@ func (w *Writer) waitForCommit(ctx context.Context, lastCommit time.Time) bool {
 // ScheduleCommit requests a commit without waiting for it. Several requests may be served by one commit.
 func (w *Writer) ScheduleCommit() { w.commitRequested.Notify() }
 
-// ScheduleBlockCommit is like ScheduleCommit, for an automatic block. It allows a longer delay after a recent commit,
-// because the block is already enforced and an attack causes many.
+// ScheduleBlockCommit is like ScheduleCommit, for automatic blocks and scores. It allows a longer delay after a recent
+// commit, because these are already in effect and an attack causes many.
 func (w *Writer) ScheduleBlockCommit() { w.blockAdded.Notify() }
 
 // WritePriority schedules an entry to be written in a small transaction of its own, like a manual change. On a full
@@ -156,6 +157,12 @@ func (w *Writer) WaitForDisk(ctx context.Context) {
 		w.scoresOmitted.Store(true)
 	} else {
 		w.QueueBatch()
+	}
+
+	// While the queue has plenty of room, let more batches collect, so that they share a transaction.
+	if !w.queueReaches(maxQueuedBatches/2, maxQueuedBytes/2) {
+		w.ScheduleBlockCommit()
+		return
 	}
 
 	for {
@@ -265,14 +272,18 @@ func (w *Writer) commitOnce() (done bool, err error) {
 	return !w.scoresOmitted.Load(), err
 }
 
-// writeQueue writes batches until the queue is empty. The caller must hold commitMu.
+// writeQueue writes the queued batches. The caller must hold commitMu.
+//
+// Batches that are queued during the last transaction wait for the next commit. If they were written at once, a fast
+// log reader would cause an unbroken series of small transactions, which change the same pages again and again.
 func (w *Writer) writeQueue() error {
 	for {
 		w.mu.Lock()
 		batch, batchCount := w.mergeQueueHeadLocked()
+		isLast := batchCount == len(w.queue)
 		w.mu.Unlock()
 
-		// The last write has an empty batch. It detects whether the file still exists.
+		// Even the write of an empty batch detects whether the file still exists.
 		start := time.Now()
 		err := w.write(batch)
 		took := time.Since(start)
@@ -286,7 +297,7 @@ func (w *Writer) writeQueue() error {
 		w.mu.Unlock()
 
 		w.queueShrank.Notify()
-		if err != nil || batchCount == 0 {
+		if err != nil || isLast {
 			return err
 		}
 	}
@@ -329,7 +340,7 @@ func (w *Writer) mergeQueueHeadLocked() (*Batch, int) {
 		records += countRecords(next)
 		keys += len(next.ScoreRecords) + len(next.SecondaryScores) + len(next.Evidence)
 		expectedTime := time.Duration(records) * w.timePerRecord
-		isTooLarge := expectedTime > target || records > MaxTransactionRecords || keys > maxMergedKeys
+		isTooLarge := expectedTime > target || records > maxMergedRecords || keys > maxMergedKeys
 		if batchCount > 0 && isTooLarge { // the first batch is taken whatever its size
 			break
 		}
@@ -349,7 +360,13 @@ func countRecords(b *Batch) int {
 
 // mergeBatches returns a new batch with the combined content of the given ones.
 func mergeBatches(list []*Batch) *Batch {
-	var merged Batch
+	var entries, audit int
+	for _, b := range list {
+		entries += len(b.Entries)
+		audit += len(b.Audit)
+	}
+
+	merged := Batch{Entries: make([]block.Entry, 0, entries), Audit: make([]Audit, 0, audit)}
 	for _, b := range list {
 		merged.Entries = append(merged.Entries, b.Entries...)
 		merged.Audit = append(merged.Audit, b.Audit...)

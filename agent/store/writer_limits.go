@@ -30,7 +30,10 @@ const (
 
 	// maxMergedKeys limits the scores and evidence records of merged batches. Each may be on a different page of the
 	// file, and bbolt needs up to 10 kB of memory for every page that a transaction changes.
-	maxMergedKeys = 2 * partSize
+	maxMergedKeys = 8 * partSize
+
+	// maxMergedRecords limits all records of merged batches, including those that are appended.
+	maxMergedRecords = 2 * MaxTransactionRecords
 )
 
 // MaxScores returns the number of clients whose scores may be added to the batch.
@@ -41,9 +44,12 @@ func (b *Batch) MaxScores() int {
 	return MaxTransactionRecords
 }
 
-// isQueueFull reports whether the queue has reached its limit in batches or in bytes. Entries that are still to be
-// fetched (see Batch.AddEntries) count as a full queue, because their number is unknown.
-func (w *Writer) isQueueFull() bool {
+// isQueueFull reports whether the queue has reached its limit in batches or in bytes.
+func (w *Writer) isQueueFull() bool { return w.queueReaches(maxQueuedBatches, maxQueuedBytes) }
+
+// queueReaches reports whether the queue has at least the given number of batches or of bytes. Entries that are still
+// to be fetched (see Batch.AddEntries) reach any limit, because their number is unknown.
+func (w *Writer) queueReaches(batches, bytes int) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 
@@ -54,7 +60,7 @@ func (w *Writer) isQueueFull() bool {
 			return true
 		}
 	}
-	return len(w.queue) >= maxQueuedBatches || size >= maxQueuedBytes
+	return len(w.queue) >= batches || size >= bytes
 }
 
 // pushLocked appends a batch to the queue and estimates its size.

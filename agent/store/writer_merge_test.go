@@ -2,6 +2,7 @@ package store
 
 import (
 	"testing"
+	"time"
 
 	bolt "go.etcd.io/bbolt"
 )
@@ -33,5 +34,39 @@ func TestLatestRecordWinsAmongQueuedBatches(t *testing.T) {
 	})
 	if err != nil {
 		t.Fatal(err)
+	}
+}
+
+// A log reader that is faster than the disk must not cause one transaction for each of its batches.
+func TestBatchQueuedDuringCommitWaitsForTheNextOne(t *testing.T) {
+	w := openTestWriter(t)
+	queueBatch := func() {
+		w.changed = 1
+		w.QueueBatch()
+	}
+
+	transactions := 0
+	w.file.now = func() time.Time { // called once for each transaction
+		transactions++
+		if transactions == 1 {
+			queueBatch()
+		}
+		return t0
+	}
+
+	queueBatch()
+	if err := w.Commit(); err != nil {
+		t.Fatal(err)
+	}
+	if transactions != 1 {
+		t.Fatalf("Commit made %d transactions, want 1", transactions)
+	}
+
+	w.file.now = time.Now
+	if err := w.Commit(); err != nil {
+		t.Fatal(err)
+	}
+	if got := w.countOnDisk(t); got != 2 {
+		t.Errorf("%d changes were written by the next commit, want 2", got)
 	}
 }

@@ -70,3 +70,20 @@ func TestCommitSchedule(t *testing.T) {
 		})
 	}
 }
+
+// The log reader requests an early commit only when the queue is half full.
+func TestLogReaderLetsBatchesCollect(t *testing.T) {
+	w := openTestWriter(t)
+	for batches := 1; batches <= maxQueuedBatches/2; batches++ {
+		w.changed = batchSize
+		w.WaitForDisk(t.Context())
+
+		isEarly := len(w.commitRequested) > 0
+		if want := batches == maxQueuedBatches/2; isEarly != want {
+			t.Fatalf("with %d batches, an early commit is requested: %t, want %t", batches, isEarly, want)
+		}
+		if len(w.blockAdded) == 0 {
+			t.Fatalf("with %d batches, no commit is requested", batches)
+		}
+	}
+}
