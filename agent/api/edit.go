@@ -119,9 +119,7 @@ func (ed *Editor) ResetScoresAndSync(entries []block.Entry) error {
 
 	if len(unblocked) > 0 {
 		ed.opts.Submit(engine.Unblocked(unblocked))
-	}
-	for _, p := range unblocked {
-		ed.opts.State.RecordScoreReset(p)
+		ed.opts.State.RecordScoreReset(unblocked...)
 	}
 	return ed.opts.State.Sync(entries...)
 }

@@ -50,6 +50,9 @@ func TestBacklogIsWrittenInPartsAndTheCheckpointLast(t *testing.T) {
 	w.BeginLines()
 	w.EndLines("log", []byte("end"))
 	w.RecordScoreReset(netip.MustParsePrefix("192.0.2.1/32"))
+	if err := w.Sync(); err != nil {
+		t.Fatal(err)
+	}
 	w.QueueBatch()
 
 	// Only a part of the backlog is queued, and the rest counts as a full queue.

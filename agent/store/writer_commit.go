@@ -197,7 +197,7 @@ func (w *Writer) QueueBatch() {
 	defer w.changesMu.Unlock()
 
 	// Count the resets before collecting the scores, so that enqueue can tell whether the scores reflect all of them.
-	resets := len(w.PendingScoreResets())
+	resets := w.countScoreResetRecords()
 	saved := Batch{isBacklog: w.scoresOmitted.Load()}
 	for _, save := range w.savers {
 		w.opts.Panics.Guard(savePanicLabel, func() { save(saved.Put) })
@@ -213,7 +213,7 @@ func (w *Writer) QueueBatch() {
 const savePanicLabel = "state record"
 
 // enqueue completes the current batch with the saved state of the components, and adds it to the queue. resets is the
-// number of pending score resets before that state was collected.
+// number of records of score resets before that state was collected.
 func (w *Writer) enqueue(saved *Batch, resets int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -228,10 +228,8 @@ func (w *Writer) enqueue(saved *Batch, resets int) {
 	w.scoresOmitted.Store(batch.OmitsScores)
 
 	// Once the reset scores are saved, the next agent need not repeat the resets.
-	savesAllResets := resets > 0 && resets == len(w.scoreResets) && !batch.OmitsScores
-	if savesAllResets {
-		batch.Put(scoreResetKey, nil)
-		w.scoreResets = nil
+	if !batch.OmitsScores {
+		w.scoreResets.deleteOldest(resets, &batch)
 	}
 
 	now := w.opts.Table.TrustedNow(time.Now())

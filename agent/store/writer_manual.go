@@ -62,9 +62,7 @@ func (w *Writer) writeManual() error {
 	batch := w.pendingManual
 	w.pendingManual = Batch{}
 	w.nextSync = nil
-	if w.scoreResets != nil {
-		batch.Put(scoreResetKey, FormatPrefixes(w.scoreResets))
-	}
+	resets := w.scoreResets.putNew(&batch)
 	w.manualInFlight = batch
 	w.mu.Unlock()
 
@@ -73,6 +71,7 @@ func (w *Writer) writeManual() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.manualInFlight = Batch{}
+	w.scoreResets.add(resets) // only now, so that no batch deletes the record before it is written
 	if err == nil {
 		return nil
 	}
@@ -81,6 +80,7 @@ func (w *Writer) writeManual() error {
 	w.lastErr = err
 	w.batch.Entries = appendPending(w.batch.Entries, batch.Entries...)
 	w.batch.Audit = appendPending(w.batch.Audit, batch.Audit...)
+	w.batch.Extra = mergeMaps(w.batch.Extra, batch.Extra)
 	return err
 }
 
@@ -127,24 +127,6 @@ func (w *Writer) LogManual(who, action string, p netip.Prefix, detail string) {
 		args = append(args, "detail", detail)
 	}
 	w.log.Info("manual change", args...)
-}
-
-// RecordScoreReset records that an unblock has reset the scores within prefix p. Call it after the reset.
-//
-// Sync writes the unblock at once, but the scores only follow with a later batch. It therefore also writes the list of
-// resets, so that the next agent can repeat them after a crash in between; see PendingScoreResets.
-func (w *Writer) RecordScoreReset(p netip.Prefix) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.scoreResets = append(w.scoreResets, p)
-}
-
-// PendingScoreResets returns the manually unblocked prefixes whose scores must be reset again, because the previous
-// agent process exited before it had saved the reset scores.
-func (w *Writer) PendingScoreResets() []netip.Prefix {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.scoreResets
 }
 
 // WrapWriteError returns the API error for a change that is in effect but could not be saved.
