@@ -276,8 +276,8 @@ func TestTruncationWhileOpenIsDetectedAndRepaired(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if _, err := s.Evidence(testEntry(1).Prefix); err == nil {
-		t.Error("Evidence succeeded on a truncated file, want an error")
+	if _, err := s.EvidenceOf([]netip.Prefix{testEntry(1).Prefix}); err == nil {
+		t.Error("EvidenceOf succeeded on a truncated file, want an error")
 	}
 	if _, err := s.History(netip.Prefix{}, 10); err == nil {
 		t.Error("History succeeded on a truncated file, want an error")

@@ -26,7 +26,6 @@
 package store
 
 import (
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -359,14 +358,4 @@ func visitRecords(tx *bolt.Tx, name []byte, visit func(k, v []byte)) {
 	for k, v := cursor.First(); k != nil; k, v = cursor.Next() {
 		visit(k, v)
 	}
-}
-
-// Evidence returns the stored evidence for the prefix, or nil.
-func (s *Store) Evidence(p netip.Prefix) ([]byte, error) {
-	var v []byte
-	err := s.view(func(tx *bolt.Tx) error {
-		v = bytes.Clone(tx.Bucket(bucketEvidence).Get([]byte(p.String())))
-		return nil
-	})
-	return v, err
 }

@@ -7,7 +7,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// EvidenceOf is like Evidence for several prefixes, which it reads in one transaction. It omits those without evidence.
+// EvidenceOf returns the stored evidence for the prefixes, which it reads in one transaction. It omits those without any.
 func (s *Store) EvidenceOf(prefixes []netip.Prefix) (map[netip.Prefix][]byte, error) {
 	found := map[netip.Prefix][]byte{}
 	err := s.view(func(tx *bolt.Tx) error {

@@ -246,8 +246,8 @@ func TestCommittedBatchIsLoadedAfterReopen(t *testing.T) {
 		extra:       map[string]string{"seed": "s"},
 	}
 	wantContents(t, "after reopening", s, want)
-	if got, err := s.Evidence(p); err != nil || string(got) != "{}" {
-		t.Errorf("Evidence(%s) = %q, %v, want {}", p, got, err)
+	if got, err := s.EvidenceOf([]netip.Prefix{p}); err != nil || string(got[p]) != "{}" {
+		t.Errorf("EvidenceOf(%s) = %q, %v, want {}", p, got[p], err)
 	}
 	if got := mustHistory(t, s, netip.MustParsePrefix("198.18.0.0/16"), 10); len(got) != 1 || got[0].Who != "root" {
 		t.Errorf("history of the network = %+v, want one record by root", got)
@@ -406,7 +406,7 @@ func TestCompactRemovesSupersededAndExpiredRecords(t *testing.T) {
 			t.Fatalf("the entry %+v is left, want only the newest versions of those in the table", e)
 		}
 	}
-	if got, _ := s.Evidence(testEntry(7).Prefix); got != nil {
+	if got, _ := s.EvidenceOf([]netip.Prefix{testEntry(7).Prefix}); len(got) > 0 {
 		t.Errorf("the evidence %q is left, want it removed", got)
 	}
 

@@ -26,22 +26,6 @@ type Reader struct {
 	Lists    []ListNamer // names of the DNSBLs that are not built in
 }
 
-// FillReasons sets the Reason of each automatic block in rows to the rules that caused it.
-func (r *Reader) FillReasons(rows []control.Listed) {
-	for i := range rows {
-		row := &rows[i]
-		if row.Reason != "" {
-			continue
-		}
-
-		if grounds := r.ExplainBlock(&row.Entry, row.Prefix.Addr()); grounds != nil {
-			row.Reason = grounds.Reason
-		} else if stored := r.ForEntry(&row.Entry); stored != nil {
-			row.Reason = stored.Reason // the entry has no evidence summary
-		}
-	}
-}
-
 // ForEntry returns the stored evidence for a score-based block made by this node, or nil for any other entry.
 func (r *Reader) ForEntry(e *block.Entry) *control.Evidence {
 	if !e.IsScored() || e.Origin != r.Node {
