@@ -16,14 +16,14 @@ const (
 	maxGuesses         = mediumAllowance + allowanceGrowth
 	maxGuessesWithHits = largeAllowance + allowanceGrowth
 
-	// From "Where the two promises end" in limitations.md.
+	// From "Limits of the rules" in rules.md.
 	maxRepeatedGuesses      = simulatedDays * 5000
 	maxPasswordsOfRealUsers = simulatedDays * 150
 
 	// maxOtherRejections is for an attempt every ten seconds: 500 a day, and any number for two hours of each day.
 	maxOtherRejections = simulatedDays * (500 + 2*360)
 
-	// From "Legitimate clients that can be blocked" in limitations.md. The hours begin when all passwords are
+	// From "Trials" in rules.md. The hours begin when all passwords are
 	// corrected. With new accounts, four login attempts may follow, here five minutes apart.
 	maxHoursOfOffice    = 2
 	maxHoursOfNewOffice = 16 + 4*5.0/60

@@ -19,7 +19,7 @@ var attackTypes = []struct {
 	{"botnet", 50, 90},
 	{"slow", 50, 90},
 	{"one message", 2, 90},
-	{"one provider", 100, 60}, // few of its messages fail; see limitations.md
+	{"one provider", 100, 60}, // few of its messages fail; see abuse.md
 	{"form", 150, 90},
 	{"own computer", 150, 90},
 	{"own program", 700, 90},
