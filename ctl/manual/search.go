@@ -11,8 +11,8 @@ import (
 //
 // The search text and the pages are reduced to terms, which are normalized words and pairs of adjacent words. Each
 // section of a page gets a weight for the terms that it shares with the search. A term counts for more if few pages
-// have it (its rarity), and most of all if it is one of the page's subjects: a phrase from its title, its row of the
-// table of contents or its keywords. A page ranks by its best section.
+// have it (its rarity), and most of all if it is one of the page's subjects: a phrase from its title or its
+// keywords. A page ranks by its best section.
 //
 // A search for an exact name, such as a config key, is treated differently: it finds the table row that defines the
 // name.
@@ -29,7 +29,7 @@ type Match struct {
 // These weights rank a page by where a search term occurs. Each is multiplied by the rarity of the term.
 const (
 	weightTopic   = 1.5 // in the name of a guide, in addition to weightSubject
-	weightSubject = 6.0 // in the page's title, its row of the table of contents or its keywords
+	weightSubject = 6.0 // in the page's title or its keywords
 	weightHeading = 2.0
 	weightSection = 1.0 // the limit for many occurrences in the best section
 	weightPage    = 1.0 // the limit for many occurrences in the whole page

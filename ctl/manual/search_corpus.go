@@ -71,7 +71,7 @@ var subjectSeparatorRE = regexp.MustCompile(`[,;:()]| and | or `)
 func newDocument(page Page, index []Group) document {
 	doc := document{topic: page.Topic}
 
-	// The subjects of a page are its topic, its title, its keywords and its row in the table of contents.
+	// The subjects of a page are its topic, its title and its keywords.
 	subjects := page.Topic + "," + page.Title
 	for line := range strings.Lines(keywords) {
 		if list, ok := strings.CutPrefix(line, page.Topic+":"); ok {
@@ -86,7 +86,6 @@ func newDocument(page Page, index []Group) document {
 			if entry.Topic == page.Topic {
 				doc.position = position
 				doc.isGuide = group.Name != "Reference" && group.Name != "Contributing"
-				subjects += "," + entry.Subjects
 			}
 		}
 	}

@@ -80,7 +80,7 @@ func printTopics(term *terminal) {
 	for _, group := range manual.Index() {
 		term.println(group.Name)
 		for _, entry := range group.Entries {
-			term.printf("  %-16s %s\n", entry.Topic, entry.Subjects)
+			term.printf("  %-16s %s\n", entry.Topic, entry.Purpose)
 		}
 		term.println()
 	}
