@@ -155,33 +155,37 @@ func checkLinkTarget(t *testing.T, target string) {
 	}
 }
 
-// TestEveryPackageIsDescribed checks that the source tree in development.md names each package of agent, and
-// that any other package is in the README of its top-level directory.
+// TestEveryPackageIsDescribed checks that each package of agent has a package comment, and that any other package is in
+// the README of its top-level directory.
 func TestEveryPackageIsDescribed(t *testing.T) {
-	_, sourceTree, _ := strings.Cut(readDeveloperGuide(t), "\n## Source tree\n")
-	sourceTree, _, _ = strings.Cut(sourceTree, "\n## ")
 	nameRE := regexp.MustCompile(`[a-z0-9-]+`)
 
-	packages := map[string]bool{}
+	hasComment := map[string]bool{}
 	for _, path := range listGoFiles(t, repoRoot) {
-		packages[strings.TrimPrefix(filepath.Dir(path), repoRoot+"/")] = true
+		dir := strings.TrimPrefix(filepath.Dir(path), repoRoot+"/")
+		hasComment[dir] = hasComment[dir] || readPackageComment(t, path) != ""
 	}
-	if len(packages) < 30 {
-		t.Errorf("found %d packages in the repository, want at least 30", len(packages))
+	if len(hasComment) < 30 {
+		t.Errorf("found %d packages in the repository, want at least 30", len(hasComment))
 	}
 
-	for dir := range packages {
-		document, text := "development.md", sourceTree
-		if !strings.HasPrefix(dir, "agent/") {
-			top, _, _ := strings.Cut(dir, "/")
-			document = top + "/README.md"
-			text = readRepoFile(t, document)
+	for dir := range hasComment {
+		// These packages only help or hold the tests of their parent package, and need no description.
+		if strings.HasSuffix(dir, "test") || strings.HasSuffix(dir, "/integration") {
+			continue
 		}
 
-		// Packages named *test are test helpers of their parent package and need no description.
-		named := nameRE.FindAllString(text, -1)
-		if !slices.Contains(named, filepath.Base(dir)) && !strings.HasSuffix(dir, "test") {
-			t.Errorf("%s does not describe %s", document, dir)
+		top, _, _ := strings.Cut(dir, "/")
+		if top == "agent" {
+			if !hasComment[dir] {
+				t.Errorf("%s has no package comment", dir)
+			}
+			continue
+		}
+
+		named := nameRE.FindAllString(readRepoFile(t, top+"/README.md"), -1)
+		if !slices.Contains(named, filepath.Base(dir)) {
+			t.Errorf("%s/README.md does not describe %s", top, dir)
 		}
 	}
 }
