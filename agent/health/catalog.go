@@ -13,11 +13,13 @@ var catalogText string
 // generated too. A row looks like this:
 //
 //	## Section
+//	> Introduction of the section.
 //	key, other key * | topic | part of the warning's text
 //	<tab>Meaning.
 //	<tab>Remedy.
 type CatalogRow struct {
 	Section string   // heading in the manual
+	Intro   string   // what the rows of the section have in common
 	Keys    []string // keys under which the warning is raised; a final "*" matches any text
 	Topic   string   // topic of the notification that the warning causes, or "none"
 	Excerpt string   // part of the warning's text
@@ -26,11 +28,14 @@ type CatalogRow struct {
 
 // Catalog returns the rows of catalog.txt. The caller must not modify them.
 var Catalog = sync.OnceValue(func() (rows []CatalogRow) {
-	var section string
+	var section, intro string
 	for line := range strings.SplitSeq(catalogText, "\n") {
 		switch {
 		case strings.HasPrefix(line, "## "):
 			section = line[len("## "):]
+			intro = ""
+		case strings.HasPrefix(line, "> "):
+			intro = line[len("> "):]
 		case line == "" || line[0] == '#': // comment
 		case line[0] == '\t': // help for the previous row
 			last := &rows[len(rows)-1]
@@ -40,6 +45,7 @@ var Catalog = sync.OnceValue(func() (rows []CatalogRow) {
 			topic, excerpt, _ := strings.Cut(rest, " | ")
 			rows = append(rows, CatalogRow{
 				Section: section,
+				Intro:   intro,
 				Keys:    strings.Split(keys, ", "),
 				Topic:   topic,
 				Excerpt: excerpt,

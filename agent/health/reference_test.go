@@ -11,24 +11,52 @@ import (
 // The manual's page of warnings must match the catalog, with one table for each section.
 func TestReferenceListsWarnings(t *testing.T) {
 	var sections []string
-	rows := map[string][][]string{}
+	rows := map[string][]CatalogRow{}
 	for _, row := range Catalog() {
 		if rows[row.Section] == nil {
 			sections = append(sections, row.Section)
 		}
-		alert := "-"
-		if row.Topic != "none" {
-			alert = "`" + strings.Trim(row.Topic, "()") + "`"
-		}
-		cells := slices.Concat([]string{row.Excerpt}, row.Help, []string{alert})
-		rows[row.Section] = append(rows[row.Section], cells)
+		rows[row.Section] = append(rows[row.Section], row)
 	}
 
-	header := []string{"The warning contains", "Meaning", "Remedy", "Alert"}
 	var text strings.Builder
 	for _, section := range sections {
-		text.WriteString("## " + section + "\n\n")
-		text.WriteString(reference.Table(header, rows[section]) + "\n")
+		text.WriteString(formatSection(rows[section]))
 	}
 	reference.Check(t, "warnings", "warnings", text.String())
+}
+
+// formatSection returns the heading, the introduction and the table for the rows of one section. If all rows have the
+// same alert, the introduction names it.
+func formatSection(rows []CatalogRow) string {
+	first := rows[0]
+	alertsDiffer := slices.ContainsFunc(rows, func(row CatalogRow) bool { return alertOf(row) != alertOf(first) })
+
+	intro := first.Intro
+	if !alertsDiffer && alertOf(first) != "" {
+		intro += " The alert for these warnings is " + alertOf(first) + "."
+	}
+
+	var cells [][]string
+	for _, row := range rows {
+		sentences := slices.DeleteFunc(slices.Clone(row.Help), func(help string) bool { return help == "-" })
+		if alertsDiffer && alertOf(row) != "" {
+			sentences = append(sentences, "Alert: "+alertOf(row)+".")
+		}
+		cells = append(cells, []string{row.Excerpt, strings.Join(sentences, " ")})
+	}
+
+	text := "## " + first.Section + "\n\n"
+	if intro != "" {
+		text += strings.TrimSpace(intro) + "\n\n"
+	}
+	return text + reference.Table([]string{"The warning contains", "Meaning and remedy"}, cells) + "\n"
+}
+
+// alertOf returns the notification topic of a row as a code span, or "" if the warning causes no alert.
+func alertOf(row CatalogRow) string {
+	if row.Topic == "none" {
+		return ""
+	}
+	return "`" + strings.Trim(row.Topic, "()") + "`"
 }
