@@ -138,7 +138,7 @@ var keyDocs = []keyDoc{
 		meaning: "Add no points, and query the list only to [confirm rejections](dnsbl.md#milters-and-policy-servers)."},
 	{key: "dns.before_accept", typ: "boolean or number", with: withDNSBL, def: "false",
 		limit: numbers(1, 1000), example: "true",
-		special: change{from: "true", to: "60", text: "to change only the score"},
+		special: change{from: "true", to: "60", text: "applies a change of only the score"},
 		meaning: "Enable the [pre-accept DNSBL lookup](dnsbl.md). A number is the score that blocks; " +
 			"`true` uses `block.threshold`. Requires `dns.lists`."},
 	{key: "dns.own", with: withDNSBL, def: "[]", example: "[198.51.100.25]",

@@ -307,6 +307,52 @@ func (d *keyDoc) appliedBy(t *testing.T, from, to string) string {
 	return "restart"
 }
 
+// TestReferenceOfReloadedKeys generates the list of the keys that a reload applies.
+func TestReferenceOfReloadedKeys(t *testing.T) {
+	var restarted []string
+	var exceptions string
+	for _, d := range keyDocs {
+		if d.example != "" && d.appliedBy(t, omitted, d.example) == "restart" {
+			restarted = append(restarted, d.key)
+		}
+		if c := d.special; c.text != "" {
+			exceptions += fmt.Sprintf("\nFor `%s`, a %s %s.", d.key, d.appliedBy(t, c.from, c.to), c.text)
+		}
+	}
+
+	// A key stands for the keys that are nested in it.
+	var reloaded []string
+	for _, d := range keyDocs {
+		needsRestart := slices.ContainsFunc(restarted, func(key string) bool { return isWithin(key, d.key) })
+		isListed := slices.ContainsFunc(reloaded, func(key string) bool { return isWithin(d.key, key) })
+		if !needsRestart && !isListed {
+			reloaded = append(reloaded, d.key)
+		}
+	}
+
+	list := "`" + strings.Join(reloaded, "`, `") + "`"
+	text := "A reload applies these keys, and those nested in them: " + list + ".\nAll other keys need a restart."
+	reference.Check(t, "config", "reload", text+exceptions)
+}
+
+// isWithin reports whether key is parent, or is nested in parent.
+func isWithin(key, parent string) bool {
+	return key == parent || strings.HasPrefix(key, parent+".") || strings.HasPrefix(key, parent+"[].")
+}
+
+// typeAndRange returns the type of a key together with its range. It omits a type that follows from the range.
+func typeAndRange(typ, limits string) string {
+	isPath := strings.HasPrefix(limits, absolutePath.text)
+	isChoice := strings.HasPrefix(limits, "`")
+	switch {
+	case limits == "":
+		return typ
+	case isPath || isChoice:
+		return limits
+	}
+	return typ + ", " + limits
+}
+
 func TestReferenceOfConfigKeys(t *testing.T) {
 	types := keyTypes()
 	var rows [][]string
@@ -315,18 +361,10 @@ func TestReferenceOfConfigKeys(t *testing.T) {
 		if d.def != "" {
 			def = "`" + d.def + "`"
 		}
-		applied := ""
-		if d.example != "" {
-			applied = d.appliedBy(t, omitted, d.example)
-		}
-		if c := d.special; c.text != "" {
-			applied += "; " + d.appliedBy(t, c.from, c.to) + " " + c.text
-		}
-
-		typ := cmp.Or(d.typ, types[d.key])
-		rows = append(rows, []string{"`" + d.key + "`", typ, def, d.limit.text, applied, d.meaning})
+		value := typeAndRange(cmp.Or(d.typ, types[d.key]), d.limit.text)
+		rows = append(rows, []string{"`" + d.key + "`", value, def, d.meaning})
 	}
 
-	header := []string{"Key", "Type", "Default", "Range", "Applied by", "Meaning"}
+	header := []string{"Key", "Value", "Default", "Meaning"}
 	reference.Check(t, "config", "keys", reference.Table(header, rows))
 }
