@@ -55,11 +55,16 @@ func TestReferenceMetrics(t *testing.T) {
 		for _, l := range m.labels {
 			labels = append(labels, code(l))
 		}
+		name := code(m.name)
+		if len(labels) > 0 {
+			name += " (" + hint.List(labels) + ")"
+		}
+
 		section := sectionOf(m)
-		rows[section] = append(rows[section], []string{code(m.name), hint.List(labels), m.help})
+		rows[section] = append(rows[section], []string{name, m.help})
 	}
 
-	header := []string{"Metric", "Labels", "Meaning"}
+	header := []string{"Metric", "Meaning"}
 	for section := range rows {
 		reference.Check(t, "metrics", section, reference.Table(header, rows[section]))
 	}
@@ -133,14 +138,10 @@ func TestReferenceAlertRules(t *testing.T) {
 		if alertConditions[r.Alert] == "" {
 			t.Errorf("add %s to alertConditions", r.Alert)
 		}
-		expr := code(strings.TrimSpace(r.Expr))
-		if strings.Contains(expr, "\n") { // too long for a table
-			expr = "see `alerts.yaml`"
-		}
 		duration := cmp.Or(r.For, "0m")
-		rows = append(rows, []string{code(r.Alert), r.Labels.Severity, duration, alertConditions[r.Alert], expr})
+		rows = append(rows, []string{code(r.Alert), r.Labels.Severity, duration, alertConditions[r.Alert]})
 	}
 
-	header := []string{"Alert", "Severity", "For", "Condition", "Expression"}
+	header := []string{"Alert", "Severity", "For", "Condition"}
 	reference.Check(t, "metrics", "alerts", reference.Table(header, rows))
 }
