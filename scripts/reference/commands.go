@@ -36,6 +36,7 @@ type commandSection struct {
 
 // A flagText is a row in a table of flags.
 type flagText struct {
+	name        string // without aliases and value, such as "`--config`"
 	synopsis    string
 	description string
 }
@@ -87,7 +88,7 @@ func (s commandSection) write(b *strings.Builder, shared []flagText) {
 	var own []flagText
 	for _, flag := range s.flags {
 		if slices.Contains(shared, flag) {
-			common = append(common, flag.synopsis)
+			common = append(common, flag.name)
 		} else {
 			own = append(own, flag)
 		}
@@ -156,7 +157,7 @@ func describeFlag(f cli.DocGenerationFlag) flagText {
 	if env := f.GetEnvVars(); len(env) > 0 {
 		text += " Environment: `" + strings.Join(env, "`, `") + "`."
 	}
-	return flagText{"`" + synopsis + "`", text}
+	return flagText{"`" + names[0] + "`", "`" + synopsis + "`", text}
 }
 
 // sentence capitalizes a one-line usage text and ends it with a period.
