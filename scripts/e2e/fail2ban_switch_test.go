@@ -31,9 +31,10 @@ logpath = /run/mxshield/mta/log/mail.log
 `
 
 // switchPrelude lets the manual's commands run in fail2ban's chroot, which has the rig's directory at /run/mxshield.
-// The agent runs outside, so the test reloads it.
+// The agent runs outside, so the test starts and reloads it.
 const switchPrelude = `
 	sudo() { "$@"; }
+	apt() { [ "$1" = install ]; }
 	systemctl() { [ "$*" = "reload mxshield-agent" ]; }
 	mxshieldctl() { /run/mxshield/mxshieldctl --socket /run/mxshield/sock "$@"; }
 `
@@ -44,7 +45,7 @@ func enableIMAPS(files map[string]string) {
 	files["dovecot/dovecot.conf"] = strings.Replace(files["dovecot/dovecot.conf"], "ssl = no\n", settings, 1)
 }
 
-// TestSwitchFromFail2ban follows the steps in fail2ban.md on a host whose jails have banned a guesser and a user.
+// TestSwitchFromFail2ban follows the steps in quickstart.md on a host whose jails have banned a guesser and a user.
 func TestSwitchFromFail2ban(t *testing.T) {
 	options := lab.Options{Syslog: "iso", Mailboxes: true, TLS: true, Edit: enableIMAPS}
 	d := daemon{kind: lab.KindDovecot, logPath: syslogLog, options: options}
@@ -80,16 +81,16 @@ func TestSwitchFromFail2ban(t *testing.T) {
 	// These jails' other bans are a permanent one in IPv6, a network, and a name.
 	run("fail2ban-client set dovecot banip 2001:db8:5::7 198.18.3.0/24 mallory")
 
-	// Step 1: start a dry run.
-	run(manualExample(t, "fail2ban", "sudo mkdir -p /etc/mxshield"))
+	// Start a dry run.
+	run(manualExample(t, "quickstart", "sudo mkdir -p /etc/mxshield"))
 	r.start()
 	if !r.status().DryRun {
 		t.Fatal("the agent is not in a dry run")
 	}
 	r.eventually("the IMAP server is found", func() bool { return slices.Contains(r.status().Ports.Mailbox, 993) })
 
-	// Step 2: import.
-	out := run(manualExample(t, "fail2ban", "sudo mxshieldctl fail2ban import"))
+	// Import the bans.
+	out := run(manualExample(t, "quickstart", "sudo mxshieldctl fail2ban import"))
 	expectContains(t, "the import's output", out, "skipped 1 entry containing a known client: "+user.String())
 	for addr, want := range map[string]block.Rule{
 		guesser.String(): block.RuleManualBlock,
@@ -102,16 +103,20 @@ func TestSwitchFromFail2ban(t *testing.T) {
 		}
 	}
 
-	// Step 3: enforce.
-	run(manualExample(t, "fail2ban", "sudo sed -i '/^dry_run:/d' /etc/mxshield/mxshield.yaml &&"))
+	// Enforce the blocks.
+	run(manualExample(t, "quickstart", "sudo sed -i '/^dry_run:/d' /etc/mxshield/mxshield.yaml &&"))
 	mustSucceed(t, r.agent.Process.Signal(syscall.SIGHUP))
 	r.eventually("the dry run ends", func() bool {
 		status := r.tryStatus()
 		return status.Node != "" && !status.DryRun
 	})
 
-	// Step 4: disable the jails.
-	run(manualExample(t, "fail2ban", "printf "))
+	// Exempt the client of the page's test from the jails.
+	run(manualExample(t, "quickstart", "for jail in "))
+	expectContains(t, "ignoreip", run("fail2ban-client get dovecot ignoreip"), documentedClient.String())
+
+	// Disable the jails.
+	run(manualExample(t, "quickstart", "printf "))
 	expectContains(t, "fail2ban's status", run("fail2ban-client status"), "Number of jail:\t0")
 	if rules := run("nft list ruleset"); strings.Contains(rules, guesser.String()) {
 		t.Fatalf("fail2ban still bans the guesser:\n%s", rules)

@@ -17,15 +17,19 @@ import (
 // documentedClient is the attacker in the examples of the README and the quick start.
 var documentedClient = netip.MustParseAddr("198.18.1.9")
 
-// documentedCommandRE matches a command in an indented example or after a shell prompt.
-var documentedCommandRE = regexp.MustCompile(`(?m)^(?:    |\$ )((?:sudo|echo) .*)$`)
+// documentedCommandRE matches a command in an indented example or after a shell prompt that names no host.
+var documentedCommandRE = regexp.MustCompile(`(?m)^(?:    |\$ )((?:sudo|echo|cp|mxshieldctl) .*)$`)
+
+// skippedCommandRE matches the commands that build the package, or need a firewall or fail2ban.
+// TestSwitchFromFail2ban runs those that change the jails.
+var skippedCommandRE = regexp.MustCompile(`^sudo (make|nft) |apt update|golang|backports|fail2ban|--against`)
 
 // enterCheckoutScript precedes each documented command. It enters the checkout, and defines a sudo that only runs its
 // arguments, because the machine has no sudo and the test is root.
-const enterCheckoutScript = `cd /root/checkout && sudo() { "$@"; } && `
+const enterCheckoutScript = `export HOME=/root && cd /root/checkout && sudo() { "$@"; } && `
 
 // runDocumentedCommands runs the commands of a Markdown file in order, as typed, in a directory that has the results of
-// `make build` and `make packages`. It skips make itself. After each command, it calls after with the output.
+// `make build` and `make packages`. After each command, it calls after with the output.
 func (m *systemdMachine) runDocumentedCommands(path string, after func(command, output string)) {
 	m.t.Helper()
 
@@ -33,7 +37,7 @@ func (m *systemdMachine) runDocumentedCommands(path string, after func(command, 
 	before, rest, _ := strings.Cut(readFile(m.t, path), "\n## Install\n")
 	for _, match := range documentedCommandRE.FindAllStringSubmatch(rest+before, -1) {
 		command := match[1]
-		if strings.HasPrefix(command, "sudo make ") {
+		if skippedCommandRE.MatchString(command) {
 			continue
 		}
 
@@ -104,13 +108,12 @@ func (m *systemdMachine) followDocument(path string, steps []documentedStep) {
 }
 
 // TestDocumentedInstallationsWorkAsTyped follows the quick start on a stock Debian mail server, purges the package, and
-// then follows the README.
+// then follows the README. The machine is mx1 of the quick start, and its peers are down.
 func TestDocumentedInstallationsWorkAsTyped(t *testing.T) {
 	testenv.Require(t, testenv.Slow)
-	const sample = "../../ctl/manual/mxshield.yaml"
 	m := bootDebian(t, lab.KindDebian12, map[string]string{
 		"/root/checkout/bin/mxshield-agent":       filepath.Join(binDir, "mxshield-agent"),
-		"/root/checkout/ctl/manual/mxshield.yaml": sample,
+		"/root/checkout/ctl/manual/mxshield.yaml": "../../ctl/manual/mxshield.yaml",
 	})
 	m.run("chmod", "644", "/root/checkout/ctl/manual/mxshield.yaml")
 	m.run("install", "-D", "/root/package.deb", "/root/checkout/bin/packages/mxshield_1_all.deb")
@@ -123,19 +126,20 @@ func TestDocumentedInstallationsWorkAsTyped(t *testing.T) {
 	m.followDocument("../../ctl/manual/quickstart.md", []documentedStep{
 		{command: "replay", output: replaySummary},
 		{command: "apt install", output: installSummary},
+		{command: "check", output: "postfix"},
 		{command: "status", output: "following"},
+		{command: "systemctl restart"}, // joins the cluster
+		{command: "mxshieldctl peers", output: "192.0.2.26"},
 		{command: "list", output: documentedClient.String()},
 		{command: "list --known", output: "no blocked client has accepted mail"},
+		{command: "allow add", output: "203.0.113.0/28"},
 		{command: "systemctl reload", dropped: true}, // ends the dry run
 		{command: "why", output: "BLOCKED", dropped: true},
 		{command: "unblock"},
 	})
 
-	// The quick start ends with the state of a normal installation.
+	// The config was created before the package, but must have the permissions of a normal installation.
 	const config = "/etc/mxshield/mxshield.yaml"
-	if got := m.run("cat", config); strings.TrimSpace(got) != strings.TrimSpace(readFile(t, sample)) {
-		t.Errorf("the quick start leaves this config, want the commented sample:\n%s", got)
-	}
 	if got := strings.TrimSpace(m.run("stat", "-c", "%a %G", config)); got != "640 mxshield" {
 		t.Errorf("the quick start leaves a config with mode and group %q, want 640 mxshield", got)
 	}

@@ -102,7 +102,14 @@ func TestDocumentedTestWorksAsTyped(t *testing.T) {
 	testenv.Require(t, testenv.Program("curl"))
 	c := startCluster(t, clusterOptions{nodes: 2, withPostfix: 2})
 
-	for _, step := range parseConsoleSteps(t, readFile(t, "../../ctl/manual/troubleshooting.md")) {
+	_, section, _ := strings.Cut(readFile(t, "../../ctl/manual/quickstart.md"), " Test that it works\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	steps := parseConsoleSteps(t, section)
+	if len(steps) == 0 {
+		t.Fatal(`quickstart.md has no commands under "Test that it works"`)
+	}
+
+	for _, step := range steps {
 		// The agent needs a moment to read the log and to replicate, so commands that change nothing are retried.
 		isQuery := strings.Contains(step.command, "mxshieldctl why") ||
 			strings.Contains(step.command, "mxshieldctl status")
