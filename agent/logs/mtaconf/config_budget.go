@@ -1,6 +1,7 @@
 package mtaconf
 
 import (
+	"bytes"
 	"fmt"
 	"io"
 	"os"
@@ -9,23 +10,30 @@ import (
 // These constants limit the work for the config of Exim or OpenSMTPD. A limit of depth would not suffice: each level of
 // includes or macros can multiply the text.
 const (
-	maxConfigFiles = 100
+	maxConfigFiles = 10_000 // a config may have optional includes, or one for each domain
+	maxConfigLines = 100_000
 	maxConfigSize  = 8 << 20 // in bytes, of all files and all replacements of macros
 )
 
 var (
 	errTooManyConfigFiles = fmt.Errorf("the config includes more than %d files", maxConfigFiles)
+	errTooManyConfigLines = fmt.Errorf("the config has more than %d lines with its includes", maxConfigLines)
 	errConfigTooLarge     = fmt.Errorf("the config has more than %d MB with its includes and macros", maxConfigSize>>20)
 )
 
 // A configBudget enforces these limits while one config is read.
 type configBudget struct {
-	files, size int
-	err         error // set if a part of the config has been omitted
+	files, lines, size int
+	err                error // set if a part of the config has been omitted
 }
 
-// readFile returns the text of a file. It returns "" if the file cannot be read, or would exceed a limit.
+// readFile returns the text of a file. It returns "" if the file cannot be read, or if it or an earlier one exceeds a
+// limit.
 func (b *configBudget) readFile(path string) string {
+	if b.err != nil {
+		return ""
+	}
+
 	b.files++
 	if b.files > maxConfigFiles {
 		b.err = errTooManyConfigFiles
@@ -40,6 +48,12 @@ func (b *configBudget) readFile(path string) string {
 
 	text, _ := io.ReadAll(io.LimitReader(file, int64(maxConfigSize-b.size+1))) // a directory has no text
 	if !b.spend(len(text)) {
+		return ""
+	}
+
+	b.lines += bytes.Count(text, []byte("\n"))
+	if b.lines > maxConfigLines {
+		b.err = errTooManyConfigLines
 		return ""
 	}
 	return string(text)

@@ -45,10 +45,12 @@ func TestRelayHostsReportsExcessiveNesting(t *testing.T) {
 		smtpdHosts = "match from src 192.0.2.1 for any action relay\n"
 	)
 	for _, tt := range []struct{ name, path, config, note string }{
-		{"Exim includes", eximPath, eximHosts + strings.Repeat("\n.include "+eximPath, 1000), "more than 100 files"},
+		{"Exim includes", eximPath, eximHosts + "\n.include " + eximPath, "more than 10000 files"},
+		{"Exim lines", eximPath, eximHosts + strings.Repeat("\n.include "+eximPath, 1000), "more than 100000 lines"},
 		{"Exim macros", eximPath, eximHosts + "\nA = x" + strings.Repeat("\nA == AA", 60), "more than 8 MB"},
 		{"Exim lists", eximPath, eximHosts + " : +relay_from_hosts", "more than 32 named lists and files"},
-		{"OpenSMTPD includes", smtpdPath, smtpdHosts + strings.Repeat("include "+smtpdPath+"\n", 1000), "100 files"},
+		{"OpenSMTPD includes", smtpdPath, smtpdHosts + "include " + smtpdPath, "more than 10000 files"},
+		{"OpenSMTPD lines", smtpdPath, smtpdHosts + strings.Repeat("\n", 90_000) + "include " + smtpdPath, "lines"},
 		{"OpenSMTPD macros", smtpdPath, smtpdHosts + "a = x" + strings.Repeat("\na = $a$a", 60), "more than 8 MB"},
 	} {
 		hosts, notes := RelayHosts(t.Context(), hostWithFiles(t, map[string]string{tt.path: tt.config}))
@@ -57,6 +59,20 @@ func TestRelayHostsReportsExcessiveNesting(t *testing.T) {
 		}
 		if len(notes) != 1 || !strings.Contains(notes[0], tt.note) {
 			t.Errorf("%s: got the notes %q, want one with %q", tt.name, notes, tt.note)
+		}
+	}
+}
+
+func TestRelayHostsReadsManyIncludes(t *testing.T) {
+	for _, tt := range []struct{ path, directive, hosts string }{
+		{"/etc/exim.conf", ".include_if_exists", "hostlist relay_from_hosts = 192.0.2.1"},
+		{"/etc/smtpd.conf", "include", "match from src 192.0.2.1 for any action relay"},
+	} {
+		config := strings.Repeat(tt.directive+" /etc/shared\n", 500) + tt.directive + " /etc/relay\n"
+		files := map[string]string{tt.path: config, "/etc/shared": "# comment\n", "/etc/relay": tt.hosts}
+		hosts, notes := RelayHosts(t.Context(), hostWithFiles(t, files))
+		if got := joinRelayHosts(hosts); got != "192.0.2.1/32" || len(notes) > 0 {
+			t.Errorf("%s: got %q and the notes %q, want 192.0.2.1/32", tt.path, got, notes)
 		}
 	}
 }
