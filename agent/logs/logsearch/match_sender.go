@@ -3,6 +3,7 @@ package logsearch
 import (
 	"bytes"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -28,7 +29,7 @@ func newSearchWords(q *Query) searchWords {
 		addresses = append(addresses, q.Recipient)
 	}
 	for _, p := range q.Clients {
-		addresses = append(addresses, addressWord(p))
+		addresses = append(addresses, addressWords(p)...)
 	}
 
 	mailbox := domain
@@ -38,19 +39,25 @@ func newSearchWords(q *Query) searchWords {
 	return searchWords{wordscan.New(domain...), wordscan.New(mailbox...), wordscan.New(addresses...)}
 }
 
-// addressWord returns the substring to search logs for: the text with which all addresses in p start. That is
+// addressWords returns the substrings to search logs for: the texts with which the addresses in p start. That is
 // "192.0.2." for 192.0.2.0/24, and only the first group, "2001:", for an IPv6 network such as 2001:db8::/32.
-func addressWord(p netip.Prefix) string {
+func addressWords(p netip.Prefix) []string {
 	text := p.Addr().String()
-	if p.IsSingleIP() {
-		return text
-	}
-	if p.Addr().Is4() {
+	switch {
+	case p.Addr().Is4():
 		octets := strings.SplitAfter(text, ".")
-		return strings.Join(octets[:p.Bits()/8], "")
+		return []string{strings.Join(octets[:p.Bits()/8], "")}
+	case !p.IsSingleIP():
+		return []string{text[:strings.IndexByte(text, ':')+1]}
 	}
-	return text[:strings.IndexByte(text, ':')+1]
+
+	// Sendmail logs the groups of zeros for which "::" stands, and a server may also log leading zeros.
+	expanded := p.Addr().StringExpanded()
+	return []string{text, leadingZeros.ReplaceAllString(expanded, ""), expanded}
 }
+
+// leadingZeros matches the zeros that can be omitted at the start of a group of four digits.
+var leadingZeros = regexp.MustCompile(`\b0{1,3}`)
 
 // toLower returns text in lower case. The result is valid until the next call.
 func (s *search) toLower(text []byte) []byte {

@@ -2,6 +2,7 @@ package logsearch
 
 import (
 	"net/netip"
+	"strings"
 	"testing"
 )
 
@@ -27,6 +28,25 @@ func TestBlockIsParsedOnlyForRejectedConnectionOfServer(t *testing.T) {
 	} {
 		if got := s.isRelevant([]byte(accepted + rejection + accepted)); got != want {
 			t.Errorf("with %q, the block is parsed: %t, want %t", rejection, got, want)
+		}
+	}
+}
+
+// Sendmail logs IPv6 addresses without "::".
+func TestIPv6ClientIsFoundInEveryNotation(t *testing.T) {
+	byAddress := byNetwork("2001:db8:70::25/128")
+	byHostName := Query{Domain: "out.firm.example", Clients: byAddress.Clients}
+
+	for _, log := range []string{
+		strings.Replace(sendmailRemote, "192.0.2.10", "IPv6:2001:db8:70:0:0:0:0:25", 1),
+		strings.Replace(eximRemote, "192.0.2.10", "2001:db8:70::25", 1),
+		strings.Replace(eximRemote, "192.0.2.10", "2001:0db8:0070:0000:0000:0000:0000:0025", 1),
+	} {
+		inputs := writeLogInput(t, stamp(log, 1))
+		for _, q := range []Query{byAddress, byHostName} {
+			if found := newUntimedSearch(q).run(t.Context(), inputs); found.Accepted == nil {
+				t.Errorf("domain %q: no accepted message in %q", q.Domain, log)
+			}
 		}
 	}
 }
