@@ -2,6 +2,7 @@ package api
 
 import (
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -101,10 +102,14 @@ func (h *ListHandler) List(q block.Query) control.List {
 	if !q.Brief {
 		h.addStatistics(entries, rows, now)
 	}
+	if !q.Brief && slices.Contains(q.Kinds, block.Allow) { // only allowlist entries have usage counts
+		h.opts.Registry.Annotate(entries)
+	}
 	return control.List{Entries: entries, Total: total}
 }
 
-// addStatistics adds the drops, the client's activity and the usage to entries, which correspond to rows.
+// addStatistics adds the drops, the client's activity and the end of its firewall to entries, which correspond to
+// rows.
 func (h *ListHandler) addStatistics(entries []control.Listed, rows []block.Listed, now time.Time) {
 	prefixes := make([]netip.Prefix, len(rows))
 	for i := range rows {
@@ -127,5 +132,4 @@ func (h *ListHandler) addStatistics(entries []control.Listed, rows []block.Liste
 			entry.FirewalledUntil = probation.FirewalledUntil.UTC()
 		}
 	}
-	h.opts.Registry.Annotate(entries)
 }

@@ -56,13 +56,18 @@ type Selection struct {
 
 	origins []string // names of the nodes, by ID
 	feeds   feedSet
+	rows    []Listed // the last result of Table.List, whose memory the next one reuses
 }
 
-// Batches iterates over the selection in parts of up to n matches.
+// Batches iterates over the selection in parts of up to n matches. A part, and the entries that Table.List returns for
+// it, are valid only until the next part.
 func (s *Selection) Batches(n int) iter.Seq[*Selection] {
 	return func(yield func(*Selection) bool) {
+		part := &Selection{origins: s.origins, feeds: s.feeds}
 		for matches := range slices.Chunk(s.Matches, n) {
-			if !yield(&Selection{Matches: matches, Total: len(matches), origins: s.origins, feeds: s.feeds}) {
+			part.Matches = matches
+			part.Total = len(matches)
+			if !yield(part) {
 				return
 			}
 		}
@@ -184,7 +189,7 @@ func (o Order) rank(until, hits uint32) uint64 {
 
 // listSelected returns the entries of filter.Selected, except those that no longer match.
 func (t *Table) listSelected(filter *queryFilter) []Listed {
-	list := make([]Listed, 0, len(filter.Selected.Matches))
+	list := slices.Grow(filter.Selected.rows[:0], len(filter.Selected.Matches))
 	for _, m := range filter.Selected.Matches {
 		var row Listed
 		if m.isFromFeed() {
@@ -203,6 +208,8 @@ func (t *Table) listSelected(filter *queryFilter) []Listed {
 			list = append(list, row)
 		}
 	}
+
+	filter.Selected.rows = list
 	return list
 }
 
@@ -221,6 +228,10 @@ func (c *matchCollector) add(batch []Match) {
 	}
 	c.Total += len(batch)
 
+	// Double the capacity. The smaller steps of append would leave four times the final size as garbage.
+	if cap(c.Matches)-len(c.Matches) < len(batch) {
+		c.Matches = slices.Grow(c.Matches, len(c.Matches)+len(batch))
+	}
 	for _, m := range batch {
 		if c.bound == nil || c.compare(m, *c.bound) < 0 {
 			c.Matches = append(c.Matches, m)

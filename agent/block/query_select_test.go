@@ -144,3 +144,14 @@ func TestListOmitsSelectedEntryWhoseRecordIsReused(t *testing.T) {
 	rows, _ := tab.List(Query{Selected: selection}, later)
 	wantEqual(t, "number of entries", len(rows), 0)
 }
+
+func TestListReusesMemoryForBatchesOfSelection(t *testing.T) {
+	tab := newRandomTable(t, 500)
+
+	arrays := map[*Listed]bool{}
+	for batch := range tab.Select(Query{}, Selector{}, t0).Batches(100) {
+		rows, _ := tab.List(Query{Selected: batch}, t0)
+		arrays[&rows[0]] = true
+	}
+	wantEqual(t, "number of arrays", len(arrays), 1)
+}
