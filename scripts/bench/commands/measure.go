@@ -27,6 +27,8 @@ type measurement struct {
 
 // measure runs an operation and records its cost. That includes the agent's work until it is idle again.
 func (s *site) measure(ctx context.Context, name string, operation func() (result string, err error)) error {
+	s.avoidHousekeeping(ctx)
+
 	m := measurement{Name: name}
 	samplingCtx, stopSampling := context.WithCancel(ctx)
 	var sampler sync.WaitGroup
@@ -49,6 +51,19 @@ func (s *site) measure(ctx context.Context, name string, operation func() (resul
 	m.Result = result
 	s.measurements = append(s.measurements, m)
 	return nil
+}
+
+// avoidHousekeeping waits for the agent's next housekeeping if that could fall into an operation. Housekeeping runs when
+// the clock shows a multiple of ten minutes, and its first run copies the whole state file.
+func (s *site) avoidHousekeeping(ctx context.Context) {
+	const interval = 10 * time.Minute
+	longestOperation := 5*time.Second + 90*time.Second*time.Duration(s.Blocks)/maxBlocks
+
+	remaining := time.Until(time.Now().Truncate(interval).Add(interval))
+	if remaining < longestOperation {
+		harness.Sleep(ctx, remaining+time.Second)
+		s.awaitIdle(ctx)
+	}
 }
 
 // awaitIdle waits until the agent uses less than a twentieth of a processor. It returns usedCPU as it was then.
