@@ -110,7 +110,7 @@ func (ed *Editor) audit(who string, entry *block.Entry, at time.Time) {
 // ResetScoresAndSync completes the changes that ApplyEntry has made. It resets the scores of the clients that the
 // entries unblock, and waits until the entries are on disk.
 func (ed *Editor) ResetScoresAndSync(entries []block.Entry) error {
-	var unblocked []netip.Prefix
+	unblocked := make([]netip.Prefix, 0, len(entries))
 	for _, entry := range entries {
 		if entry.Kind == block.Clear {
 			unblocked = append(unblocked, entry.Prefix)

@@ -13,12 +13,16 @@ import (
 // start of a long text, a relayed copy may have none, and each node erases login names from its own copy.
 type recordTexts struct {
 	reasons map[uint32]string
-	authors map[uint32]unique.Handle[string]
+	authors []*authorChunk // a chunk is nil until one of its records has an author
 }
 
-func newRecordTexts() recordTexts {
-	return recordTexts{reasons: map[uint32]string{}, authors: map[uint32]unique.Handle[string]{}}
-}
+// An authorChunk holds the authors of consecutive record IDs. A bulk unblock gives an author to a million records, for
+// which a map would need four times the memory.
+type authorChunk [recordsPerChunk]unique.Handle[string]
+
+var noAuthor unique.Handle[string]
+
+func newRecordTexts() recordTexts { return recordTexts{reasons: map[uint32]string{}} }
 
 // setText stores the reason and the author of e for a record that has no text.
 func (texts *recordTexts) setText(id uint32, e *Entry) {
@@ -26,13 +30,35 @@ func (texts *recordTexts) setText(id uint32, e *Entry) {
 		texts.reasons[id] = e.Reason
 	}
 	if e.By != "" && e.IsByOperator() {
-		texts.authors[id] = unique.Make(e.By)
+		texts.setAuthor(id, e.By)
 	}
+}
+
+func (texts *recordTexts) setAuthor(id uint32, author string) {
+	chunk := int(id / recordsPerChunk)
+	for len(texts.authors) <= chunk {
+		texts.authors = append(texts.authors, nil)
+	}
+	if texts.authors[chunk] == nil {
+		texts.authors[chunk] = new(authorChunk)
+	}
+	*texts.findAuthor(id) = unique.Make(author)
+}
+
+// findAuthor returns where the author of a record is stored, or nil if that chunk does not exist.
+func (texts *recordTexts) findAuthor(id uint32) *unique.Handle[string] {
+	chunk := int(id / recordsPerChunk)
+	if chunk >= len(texts.authors) || texts.authors[chunk] == nil {
+		return nil
+	}
+	return &texts.authors[chunk][id%recordsPerChunk]
 }
 
 func (texts *recordTexts) deleteText(id uint32) {
 	delete(texts.reasons, id)
-	delete(texts.authors, id)
+	if author := texts.findAuthor(id); author != nil {
+		*author = noAuthor
+	}
 }
 
 func (texts *recordTexts) hasText(id uint32) bool {
@@ -40,7 +66,7 @@ func (texts *recordTexts) hasText(id uint32) bool {
 }
 
 func (texts *recordTexts) authorOf(id uint32) string {
-	if author, ok := texts.authors[id]; ok {
+	if author := texts.findAuthor(id); author != nil && *author != noAuthor {
 		return author.Value()
 	}
 	return ""
