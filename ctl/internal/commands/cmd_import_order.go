@@ -3,6 +3,7 @@ package commands
 import (
 	"cmp"
 	"math"
+	"net/netip"
 	"slices"
 
 	"github.com/gaissmai/bart"
@@ -33,7 +34,7 @@ func arrangeOrders(orders []*control.Order, skipped *control.OrderSummary) []*co
 		}
 	}
 
-	slices.SortStableFunc(automatic, compareAutomatic)
+	sortAutomatic(automatic)
 	blocks := append(automatic, mergeByPrefix(manual, skipped)...)
 	changes := addExceptions(blocks, unblocks)
 	sortByStamp(changes)
@@ -41,18 +42,35 @@ func arrangeOrders(orders []*control.Order, skipped *control.OrderSummary) []*co
 	return slices.Concat(names, mergeByPrefix(allows, skipped), changes)
 }
 
-// compareAutomatic orders automatic blocks so that the agent keeps as many as it can. A block precedes the networks
-// that contain it. Of two blocks of one prefix, the agent may keep only the first, so that is the stronger one.
-func compareAutomatic(a, b *control.Order) int {
-	switch {
-	case a.Prefix.Bits() != b.Prefix.Bits():
-		return b.Prefix.Bits() - a.Prefix.Bits()
-	case a.Prefix != b.Prefix:
-		return a.Prefix.Addr().Compare(b.Prefix.Addr())
-	case a.Scope != b.Scope:
-		return cmp.Compare(b.Scope, a.Scope)
+// sortAutomatic sorts automatic blocks so that the agent keeps as many as it can. A block precedes the networks that
+// contain it. Of two blocks of one prefix, the agent may keep only the first, so that is the stronger one. Equal blocks
+// keep their order.
+func sortAutomatic(orders []*control.Order) {
+	// Nearly all comparisons need only the prefixes, which are faster to read from one array than from the orders.
+	type item struct {
+		prefix   netip.Prefix
+		position int
+		order    *control.Order
 	}
-	return b.Until.Compare(a.Until)
+	items := make([]item, len(orders))
+	for i, order := range orders {
+		items[i] = item{order.Prefix, i, order}
+	}
+
+	slices.SortFunc(items, func(a, b item) int {
+		switch {
+		case a.prefix.Bits() != b.prefix.Bits():
+			return b.prefix.Bits() - a.prefix.Bits()
+		case a.prefix != b.prefix:
+			return a.prefix.Addr().Compare(b.prefix.Addr())
+		case a.order.Scope != b.order.Scope:
+			return cmp.Compare(b.order.Scope, a.order.Scope)
+		}
+		return cmp.Or(b.order.Until.Compare(a.order.Until), a.position-b.position)
+	})
+	for i := range items {
+		orders[i] = items[i].order
+	}
 }
 
 // addExceptions merges the unblocks into the blocks. An unblock cancels all earlier blocks that it overlaps, so it must
