@@ -61,7 +61,7 @@ func checkURL(ctx context.Context, f Feed, record *sourceRecord, userAgent strin
 		if err != nil {
 			return nil, err
 		}
-		return parseDownload(client, resp)
+		return parseDownload(client, resp, false)
 	}
 
 	if record.LastError != "" {

@@ -171,11 +171,13 @@ func (w *feedWorker) parseResponse(client *fetch.Client, resp *fetch.Response) (
 	if resp.Status == http.StatusNotModified {
 		return nil, nil
 	}
-	return parseDownload(client, resp)
+	_, hasList := w.activeList()
+	return parseDownload(client, resp, hasList)
 }
 
-// parseDownload returns the list in a response that the client has received.
-func parseDownload(client *fetch.Client, resp *fetch.Response) (*parsedList, error) {
+// parseDownload returns the list in a response that the client has received. hasList is set if the feed has an active
+// list. Only then may the download lack entries, because it otherwise suggests a wrong URL.
+func parseDownload(client *fetch.Client, resp *fetch.Response, hasList bool) (*parsedList, error) {
 	if resp.Status != http.StatusOK {
 		return nil, errors.New("the server returned " + resp.StatusText())
 	}
@@ -184,7 +186,7 @@ func parseDownload(client *fetch.Client, resp *fetch.Response) (*parsedList, err
 	if err != nil {
 		return nil, errors.New(client.Redact(err.Error()))
 	}
-	if list.List.Len() == 0 {
+	if list.List.Len() == 0 && (!hasList || mayBeFailedDownload(resp.Body)) {
 		return nil, errEmptyList
 	}
 	list.title = client.Redact(list.title)
@@ -329,10 +331,10 @@ func readFile(path string) (*parsedList, error) {
 	return list, nil
 }
 
-// mayBeFailedDownload reports whether a file without entries is blank, or is JSON other than an empty array, such as a
+// mayBeFailedDownload reports whether a text without entries is blank, or is JSON other than an empty array, such as a
 // server's error message.
-func mayBeFailedDownload(file []byte) bool {
-	text, _, _ := transform.Bytes(unicode.BOMOverride(transform.Nop), file) // listfile has decoded it without an error
+func mayBeFailedDownload(raw []byte) bool {
+	text, _, _ := transform.Bytes(unicode.BOMOverride(transform.Nop), raw) // listfile has decoded it without an error
 	text = bytes.Join(bytes.Fields(text), nil)
 	if len(text) == 0 {
 		return true

@@ -271,7 +271,7 @@ func TestBadResponseKeepsLastGoodList(t *testing.T) {
 		"500":             {respondStatus(500), "the server returned 500 Internal Server Error", time.Hour},
 		"404":             {respondStatus(404), "the server returned 404 Not Found", time.Hour},
 		"web page":        {respondText("\n<!DOCTYPE html><html>Error</html>"), "HTML page", time.Hour},
-		"empty":           {respondText("# nothing\n"), "empty", time.Hour},
+		"empty":           {respondText("\n"), "empty", time.Hour},
 		"half":            {respondText(addressList(50) + "198.18.9"), "invalid IP list", time.Hour},
 		"wide":            {respondText(addressList(50) + "0.0.0.0/0\n"), "wider than /11", time.Hour},
 		"repeats the key": {respondText(secret + "\n"), "invalid IP list", time.Hour},
@@ -291,6 +291,11 @@ func TestBadResponseKeepsLastGoodList(t *testing.T) {
 		"an ISP": {
 			respondText(addressList(300) + "203.0.0.0/12\n"),
 			"waits: it covers 3496 times as many IP addresses as the previous list", // (300 + 2^20) / 300
+			config.DefaultFeedInterval,
+		},
+		"emptied": {
+			respondText("# nothing\n"),
+			"waits: it has 0 prefixes, and the previous list had 300",
 			config.DefaultFeedInterval,
 		},
 		"shrunk": {

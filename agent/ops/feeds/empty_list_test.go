@@ -50,3 +50,34 @@ func TestEmptiedLongFileIsAppliedAfterApproval(t *testing.T) {
 	f.accept(now)
 	f.wantList(0, "")
 }
+
+func TestDownloadCanEmptyOnlyAnExistingList(t *testing.T) {
+	const emptied = "# no entries\n"
+	f := newFeedFixture(t)
+
+	now := testStart
+	update := func(text string) {
+		f.handler = respondText(text)
+		f.refreshIfDue(now)
+		now = now.Add(justAfterNextDue)
+	}
+
+	update(emptied)
+	f.wantState("empty")
+	if err := f.check(f.feed); err == nil {
+		t.Error("Check accepts a new feed without entries")
+	}
+
+	update(addressList(3))
+	update(" \n")
+	f.wantList(3, "empty")
+
+	update(emptied)
+	f.wantList(0, "")
+	f.start(f.feed)
+	update(emptied)
+	f.wantList(0, "")
+
+	update(addressList(2))
+	f.wantList(2, "")
+}
