@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/mxshield/mxshield/agent/lib/netkey"
 	"github.com/mxshield/mxshield/agent/lib/received"
 )
 
@@ -27,7 +28,9 @@ type addrMatch struct {
 
 var (
 	ipv4Pattern = lazyRegexp(`\d+(?:\.\d+){3,}`)
-	ipv6Pattern = lazyRegexp(`(?i)\w*(?::[0-9a-f]*){2,}`) // it includes a label, as in "IPv6:2001:db8::7"
+
+	// ipv6Pattern includes a label, as in "IPv6:2001:db8::7", and a final IPv4 address, as in "64:ff9b::192.0.2.7".
+	ipv6Pattern = lazyRegexp(`(?i)\w*(?::[0-9a-f]*){2,}(?:(?:\.\d+){3})?`)
 
 	// versionLabelPattern matches the text before a version number, as in "Chrome/120.0.0.0".
 	versionLabelPattern = lazyRegexp(`(?:(?i:\bv|\b(?:version|build|server id):? )|\s[A-Z][A-Za-z]+/)$`)
@@ -90,8 +93,11 @@ func parseIPv4(word string) (netip.Addr, bool) {
 
 // parseIPv6 parses an IPv6 address that may have a label before it, and a colon or a port after it.
 func parseIPv6(word string) (netip.Addr, bool) {
-	if label, rest, _ := strings.Cut(word, ":"); len(label) != 4 || strings.Trim(label, hexDigits) != "" {
-		word = rest // the first group of a routed address has four digits
+	// The first group of a routed address has four digits, unless it is that of a client behind NAT64.
+	first, rest, _ := strings.Cut(word, ":")
+	isGroup := len(first) == 4 && strings.Trim(first, hexDigits) == "" || first == "64"
+	if !isGroup {
+		word = rest
 	}
 
 	addr, ok := received.ParseAddr(word)
@@ -102,7 +108,7 @@ func parseIPv6(word string) (netip.Addr, bool) {
 	if i := strings.LastIndexByte(word, ':'); !ok && i >= 0 {
 		addr, ok = received.ParseAddr(word[:i])
 	}
-	return addr, ok && addr.Is6() && addr.As16()[0] >= 0x20
+	return addr, ok && addr.Is6() && (addr.As16()[0] >= 0x20 || netkey.IsTranslated(addr))
 }
 
 const hexDigits = "0123456789abcdefABCDEF"
