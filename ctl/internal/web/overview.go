@@ -109,7 +109,7 @@ func (c *statusCache) outageText() string {
 	if status.Off != nil || status.DryRun {
 		return fmt.Sprintf("Blocking was not in effect at the last check (%s), so all mail arrives as usual.", checked)
 	}
-	return fmt.Sprintf("Blocked senders at the last check (%s): %s. %s",
+	return fmt.Sprintf("Active blocks at the last check (%s): %s. %s",
 		checked, formatCount(status.Blocks.Blocked()), usualEffect)
 }
 
@@ -229,7 +229,7 @@ func newChart(period chartPeriod, samples []control.HistorySample, now time.Time
 	}
 	c.Graphs = []barGraph{
 		{"drops", "Dropped packets", dropsCaption, barsPath(drops)},
-		{"blocks", "Blocked senders", blocksCaption, barsPath(blocks)},
+		{"blocks", "Block entries", blocksCaption, barsPath(blocks)},
 	}
 	return c
 }

@@ -384,8 +384,8 @@ func TestOutageTextReflectsDisabledShield(t *testing.T) {
 	s := New(Options{Socket: socket, Log: slog.New(slog.DiscardHandler)})
 
 	home := s.openHome().Body.String()
-	wantContains(t, "home page while filtering is off", home, "all senders can connect")
-	wantLacks(t, "home page while filtering is off", home, "blocked now")
+	wantContains(t, "home page while filtering is off", home, "all senders can connect", "would be active")
+	wantLacks(t, "home page while filtering is off", home, "active now")
 
 	stop()
 	outage := s.status.outageText()
