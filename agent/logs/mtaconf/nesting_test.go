@@ -44,11 +44,13 @@ func TestRelayHostsReportsExcessiveNesting(t *testing.T) {
 		smtpdPath  = "/etc/smtpd.conf"
 		smtpdHosts = "match from src 192.0.2.1 for any action relay\n"
 	)
+	manyHosts := "A = 192.0.2.1\n" + strings.Repeat("A == A : A\n", 14)
 	for _, tt := range []struct{ name, path, config, note string }{
 		{"Exim includes", eximPath, eximHosts + "\n.include " + eximPath, "more than 10000 files"},
 		{"Exim lines", eximPath, eximHosts + strings.Repeat("\n.include "+eximPath, 1000), "more than 100000 lines"},
 		{"Exim macros", eximPath, eximHosts + "\nA = x" + strings.Repeat("\nA == AA", 60), "more than 8 MB"},
 		{"Exim lists", eximPath, eximHosts + " : +relay_from_hosts", "more than 32 named lists and files"},
+		{"Exim items", eximPath, manyHosts + eximHosts + " : +relay_from_hosts : A", "more than 10000 entries"},
 		{"OpenSMTPD includes", smtpdPath, smtpdHosts + "include " + smtpdPath, "more than 10000 files"},
 		{"OpenSMTPD lines", smtpdPath, smtpdHosts + strings.Repeat("\n", 90_000) + "include " + smtpdPath, "lines"},
 		{"OpenSMTPD macros", smtpdPath, smtpdHosts + "a = x" + strings.Repeat("\na = $a$a", 60), "more than 8 MB"},
@@ -60,6 +62,15 @@ func TestRelayHostsReportsExcessiveNesting(t *testing.T) {
 		if len(notes) != 1 || !strings.Contains(notes[0], tt.note) {
 			t.Errorf("%s: got the notes %q, want one with %q", tt.name, notes, tt.note)
 		}
+	}
+}
+
+func TestRelayHostsStopsAtTruncatedExclusion(t *testing.T) {
+	config := "hostlist relay_from_hosts = 198.51.100.1 : !+guests : 192.0.2.0/24\n" +
+		"hostlist guests = " + strings.Repeat("192.0.2.1 : ", maxNetworkItems) + "192.0.2.2"
+	hosts, _ := RelayHosts(t.Context(), hostWithFiles(t, map[string]string{"/etc/exim.conf": config}))
+	if got := joinRelayHosts(hosts); got != "198.51.100.1/32" {
+		t.Errorf("got %q, want 198.51.100.1/32", got)
 	}
 }
 

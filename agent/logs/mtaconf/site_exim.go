@@ -17,10 +17,12 @@ import (
 //
 // What cannot be read is omitted, and so is all that follows an exclusion that cannot be read.
 
-// An eximListReader reads lists, up to maxNetworkFiles named lists and files in all.
+// An eximListReader reads lists, up to maxNetworkFiles named lists and files in all. The named lists may have
+// maxNetworkItems items in all.
 type eximListReader struct {
 	opts    *DiscoverOptions
 	opened  int
+	listed  int      // number of items in the named lists so far
 	ignored []string // descriptions of the items that were omitted
 }
 
@@ -38,13 +40,9 @@ func parseEximItem(text string) eximItem {
 // walk calls add for the items of a named list and of its files. add reports whether it knows all that an item matches.
 // walk reports whether that is true of the whole list.
 func (r *eximListReader) walk(ctx context.Context, name string, add func(eximItem) bool) (isComplete bool) {
-	if !r.open() {
-		return false
-	}
-
-	isComplete = true
+	texts, isComplete := r.readList(ctx, name)
 	endsWithExclusion := false
-	for _, text := range eximValue(ctx, r.opts, name) {
+	for _, text := range texts {
 		if strings.Contains(text, "${") { // the result may be any items, and the text may contain the separator
 			r.ignored = append(r.ignored, "a string expansion and all later entries")
 			return false
@@ -64,6 +62,22 @@ func (r *eximListReader) walk(ctx context.Context, name string, add func(eximIte
 		}
 	}
 	return isComplete && !endsWithExclusion // such a list also matches everything else
+}
+
+// readList returns the items of a named list that are within the limits, and reports whether they are all.
+func (r *eximListReader) readList(ctx context.Context, name string) (texts []string, isComplete bool) {
+	if r.listed > maxNetworkItems || !r.open() {
+		return nil, false
+	}
+
+	texts = eximValue(ctx, r.opts, name)
+	room := maxNetworkItems - r.listed
+	r.listed += len(texts)
+	if len(texts) > room {
+		r.ignored = append(r.ignored, fmt.Sprintf("the named lists have more than %d entries", maxNetworkItems))
+		return texts[:room], false
+	}
+	return texts, true
 }
 
 // open counts a named list or a file, and reports whether it is within the limit.
