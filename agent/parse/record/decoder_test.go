@@ -229,3 +229,21 @@ func TestRecordTimeSuppliesYearAndZone(t *testing.T) {
 		}
 	}
 }
+
+// The parser remembers only its last result, so each further time zone makes it parse the timestamp again.
+func TestTimestampWithZoneIsParsedInOneZone(t *testing.T) {
+	zones := map[*time.Location]bool{}
+	parse := func(line []byte, ref time.Time) (time.Time, bool) {
+		zones[ref.Location()] = true
+		return parseTestTimestamp(line, ref)
+	}
+	decoder := NewDecoder(NewZoneDetector(parse, loadLocation(t, "Europe/Berlin")), Options{})
+
+	text := testTime.Format(time.RFC3339) + " mx1 x: y"
+	if _, err := decoder.Add(Output(testTime, []byte(text))); err != nil {
+		t.Fatal(err)
+	}
+	if len(zones) != 1 {
+		t.Errorf("the timestamp was parsed in %d zones, want 1", len(zones))
+	}
+}

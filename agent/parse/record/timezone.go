@@ -13,7 +13,8 @@ import (
 )
 
 // TimestampFunc parses the timestamp of a line. ref is the time at which the line was read, and its location is used
-// for timestamps without a time zone. The function must be safe for concurrent use.
+// for timestamps without a time zone. The result for such a timestamp must be in that location. The function must be
+// safe for concurrent use.
 type TimestampFunc func(line []byte, ref time.Time) (time.Time, bool)
 
 // A ZoneDetector detects the time zone of timestamps that do not specify one. That zone can differ from the host's:
@@ -78,7 +79,6 @@ type zoneState struct {
 	streak        int       // number of consecutive lines in the candidate zone
 	prevStreak    int       // value of streak before the lines of the last read were counted
 	lastRead      time.Time // time of the last read
-	lastZonedRead time.Time // time of the last read in which a timestamp had its own zone
 	lastCountedAt time.Time // time at which streak was last incremented
 }
 
@@ -129,11 +129,14 @@ func (z *ZoneDetector) ZoneForLine(line []byte) *time.Location {
 	if !ok {
 		return loc
 	}
-	if z.arrival.covers(at) {
-		z.confirmZone(line, program, zone)
-		return loc
+	if !z.arrival.covers(at) {
+		return cmp.Or(z.detectOtherZone(line, program), loc)
 	}
-	return cmp.Or(z.detectOtherZone(line, program), loc)
+
+	if mayLackZone := at.Location() == loc; mayLackZone {
+		z.confirmZone(line, program, zone)
+	}
+	return loc
 }
 
 // detectZone is like RecordArrival and ZoneForLine, for one line that was written at the given time. It returns false
@@ -142,7 +145,10 @@ func (z *ZoneDetector) detectZone(line []byte, at time.Time) (*time.Location, bo
 	if z.parseTimestamp == nil {
 		return nil, false
 	}
-	if _, ok := z.parseTimestamp(line, at); !ok {
+
+	// ZoneForLine usually parses the line in this zone too, and the parser remembers its last result.
+	ref := at.In(z.location(z.wholeLog.zone))
+	if _, ok := z.parseTimestamp(line, ref); !ok {
 		return nil, false
 	}
 
@@ -159,16 +165,12 @@ func (z *ZoneDetector) confirmZone(line []byte, program *zoneState, zone int) {
 
 	// Of many lines that were read at once, it is enough to examine one.
 	wasCounted := isCandidate && program.lastRead.Equal(z.arrival.readAt)
-	hadOwnZone := program.lastZonedRead.Equal(z.arrival.readAt)
-	wasExamined := wasCounted || hadOwnZone
-	if z.arrival.isBulk() && wasExamined {
+	if z.arrival.isBulk() && wasCounted {
 		return
 	}
 
 	if z.lacksZone(line) {
 		z.recordEvidence(program, zone)
-	} else {
-		program.lastZonedRead = z.arrival.readAt
 	}
 }
 
