@@ -28,13 +28,14 @@ func (n *NameRecords) migrate(metadata map[string]Metadata) {
 		}
 
 		record := NameRecord{
-			Rule:   rule,
-			Origin: n.node,
-			Stamp:  max(block.StampAt(old.Since), 1),
-			By:     cmp.Or(m.By, "unknown"),
-			Reason: old.Reason,
-			Since:  old.Since,
-			Until:  old.Until,
+			Rule:     rule,
+			Origin:   n.node,
+			Stamp:    max(block.StampAt(old.Since), 1),
+			WasLocal: true,
+			By:       cmp.Or(m.By, "unknown"),
+			Reason:   old.Reason,
+			Since:    old.Since,
+			Until:    old.Until,
 		}
 		if record.isActive(now) {
 			_, _ = n.put(record, math.MaxInt) // a damaged entry is skipped

@@ -47,6 +47,7 @@ type NameRecord struct {
 	Origin    string      `json:"origin"` // node on which the operator made the change
 	IsRemoval bool        `json:"remove,omitempty"`
 	Stamp     block.Stamp `json:"stamp"`
+	WasLocal  bool        `json:"was_local,omitempty"` // the addition was migrated, and had applied only to its node
 
 	By     string    `json:"by"`
 	Reason string    `json:"reason,omitempty"`
@@ -78,6 +79,11 @@ func (r NameRecord) Compare(other NameRecord) int {
 
 func (r *NameRecord) isActive(now time.Time) bool {
 	return !r.IsRemoval && (r.Until.IsZero() || now.Before(r.Until))
+}
+
+// outlasts reports whether the addition r ends later than other.
+func (r *NameRecord) outlasts(other *NameRecord) bool {
+	return !other.Until.IsZero() && r.isActive(other.Until)
 }
 
 func (r *NameRecord) validate() error {
@@ -325,15 +331,26 @@ func (n *NameRecords) After(key string) []NameRecord {
 	return list
 }
 
-// Deciding returns the newest record of a rule that this node does not ignore.
-func (n *NameRecords) Deciding(rule string, now time.Time) (newest NameRecord, ok bool) {
-	for _, record := range n.recordsOf(rule) {
-		if record.Compare(newest) > 0 && !n.table.Ignores(record.Origin, record.Stamp, now) {
-			newest = record
-			ok = true
+// Deciding returns the newest record of a rule that this node does not ignore. Migrated additions were not meant to
+// replace each other, so among those the one that lasts longest decides.
+func (n *NameRecords) Deciding(rule string, now time.Time) (deciding NameRecord, ok bool) {
+	isIgnored := func(record NameRecord) bool { return n.table.Ignores(record.Origin, record.Stamp, now) }
+	records := slices.DeleteFunc(slices.Clone(n.recordsOf(rule)), isIgnored)
+	if len(records) == 0 {
+		return NameRecord{}, false
+	}
+	slices.SortFunc(records, func(a, b NameRecord) int { return b.Compare(a) })
+
+	deciding = records[0]
+	for _, older := range records[1:] {
+		if !deciding.WasLocal || !older.WasLocal {
+			break
+		}
+		if older.outlasts(&deciding) {
+			deciding = older
 		}
 	}
-	return newest, ok
+	return deciding, true
 }
 
 // IsRemovable reports whether the last change of a rule was an addition, either for this node or for those that ignore

@@ -133,6 +133,7 @@ func TestLegacyEntryBecomesOwnAddition(t *testing.T) {
 	want := recordAt("mx1", since)
 	want.By = "anna"
 	want.Reason = "partner"
+	want.WasLocal = true
 	if got := registry.Names.After(""); len(got) != 1 || got[0] != want {
 		t.Fatalf("records = %+v, want only %+v", got, want)
 	}
@@ -187,4 +188,26 @@ func TestRenamedNodeKeepsItsEntries(t *testing.T) {
 	_, err := f.table.ClearOrigin("old", time.Now())
 	must(t, err)
 	checkActive(t, "after the earlier name was cleared", names, now, true)
+}
+
+func TestMigratedEntriesDoNotShortenEachOther(t *testing.T) {
+	now := time.Now()
+	later := now.Add(48 * time.Hour)
+
+	// This node's entry is newer than the peer's permanent one, and ends first.
+	peer := newNameRecords("mx2", newFixture(t).table)
+	peer.migrate(map[string]Metadata{partnerRule: {LegacyName: &legacyName{Since: now.Add(-3 * time.Hour)}}})
+	names := newFixture(t).newRegistry().Names
+	temporary := &legacyName{Since: now.Add(-2 * time.Hour), Until: now.Add(24 * time.Hour)}
+	names.migrate(map[string]Metadata{partnerRule: {LegacyName: temporary}})
+	mustMerge(t, names, peer.After("")...)
+	checkActive(t, "after the shorter entry has ended", names, later, true)
+
+	shorter := recordAt("mx3", now.Add(-time.Hour))
+	shorter.Until = now.Add(time.Hour)
+	mustMerge(t, names, shorter)
+	checkActive(t, "after an operator has shortened the entry", names, later, false)
+
+	mustMerge(t, names, removalAt("mx3", now.Add(-time.Minute)))
+	checkActive(t, "after its removal", names, now, false)
 }
