@@ -245,14 +245,13 @@ func TestReferenceSockets(t *testing.T) {
 	reference.Check(t, "api", "sockets", reference.Table([]string{"Socket", "Group", "Permits"}, rows))
 }
 
-// TestReferenceRoutes also checks that routeDocs has every route, and every query parameter that a handler reads.
-func TestReferenceRoutes(t *testing.T) {
+// TestRouteDocsAreComplete checks that routeDocs has every route, and every query parameter that a handler reads.
+func TestRouteDocsAreComplete(t *testing.T) {
 	roles := map[string]role{}
 	for _, route := range routes {
 		roles[route.pattern] = route.roles
 	}
 
-	var rows [][]string
 	var patterns []string
 	params := map[string]bool{}
 	for _, doc := range routeDocs {
@@ -260,8 +259,6 @@ func TestReferenceRoutes(t *testing.T) {
 		for _, param := range doc.params {
 			params[param.name] = true
 		}
-		sockets := strings.Join(otherSockets(roles[doc.pattern]), ", ")
-		rows = append(rows, []string{codeSpans(doc.pattern), strings.ReplaceAll(sockets, ".sock", ""), doc.purpose})
 	}
 
 	slices.Sort(patterns)
@@ -271,9 +268,6 @@ func TestReferenceRoutes(t *testing.T) {
 	if diff := cmp.Diff(findParams(t), params); diff != "" {
 		t.Errorf("the parameters in routeDocs are out of date (-read +documented):\n%s", diff)
 	}
-
-	header := []string{"Route", "Other sockets", "Purpose"}
-	reference.Check(t, "api", "routes", reference.Table(header, rows))
 }
 
 // otherSockets returns the file names of the restricted sockets whose clients have one of the given roles.

@@ -23,6 +23,14 @@
 //
 // Entries are appended, because random keys would rewrite a page for each block. Compact removes a record once its
 // prefix has a newer one. Free pages are reused, and Shrink returns them to the file system.
+//
+// The state of every release must open whole. A package converts older records while the state is loaded, in a file
+// such as agent/detect/score/migrate.go, so its other files know one format. TestLoadsState* in agent/pipeline loads a
+// file of each release.
+//
+// All releases write the version "1", so a file can hold the records of several of them. If a change ever needs a new
+// version, use "2". An older agent then refuses the file and leaves it intact. It takes "0", "3", "5" and "9" for a
+// damaged "1", and opens the file.
 package store
 
 import (

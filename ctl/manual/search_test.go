@@ -53,10 +53,9 @@ func TestFindRanksPageOfStandardTermFirst(t *testing.T) {
 			"abuse desk", "compromised account", "brute force", "ARF", "feedback loop", "IMAPSieve", "XARF",
 			"abuse contact",
 		},
-		"web":         {"reverse proxy", "proxy", "SSO", "450 reply", "self-service delisting"},
-		"benchmarks":  {"median", "p90", "packets per second"},
-		"datapath":    {"cuckoo hashing", "LPM trie"},
-		"replication": {"memberlist", "anti-entropy"},
+		"web":        {"reverse proxy", "proxy", "SSO", "450 reply", "self-service delisting"},
+		"benchmarks": {"median", "p90", "packets per second"},
+		"rules":      {"table sizes", "maximum blocks"},
 	}
 	topicsByTerm := map[string][]string{}
 	for topic, terms := range termsByTopic {

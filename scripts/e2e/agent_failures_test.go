@@ -322,7 +322,7 @@ func TestForeignPinnedMapFailsStartWithHint(t *testing.T) {
 }
 
 // TestPacketCountersAreExactAcrossRestarts sends packets while the agent is killed and restarted. The counters by reason
-// must be exact. So must the drop count of a client whose rate is too low to be counted in steps; see datapath.md.
+// must be exact. So must the drop count of a client whose rate is too low to be counted in steps; see drop_count.h.
 func TestPacketCountersAreExactAcrossRestarts(t *testing.T) {
 	r := newRigWithoutMTA(t, noLogConfig)
 	r.start()

@@ -18,6 +18,10 @@
 //
 // The lab is not a sandbox. A mail server runs as root in its own mount, PID and network namespaces, and its options
 // are trusted input.
+//
+// On Debian, the lab uses the host's release and apt sources. On Ubuntu, it downloads Debian 12 from deb.debian.org and
+// verifies it with the keys in root_sources_keys.asc. Postfix and Exim deliver to real mailboxes and keep their stock
+// error delays.
 package lab
 
 import (

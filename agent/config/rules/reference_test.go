@@ -91,16 +91,15 @@ func TestReferenceEventKinds(t *testing.T) {
 }
 
 var causeMeanings = map[block.Cause]string{
-	block.Dictionary:    "Dictionary attack: mail to recipients that do not exist.",
+	block.Dictionary:    "Mail to recipients that do not exist.",
 	block.DNSBL:         "The client is listed on one or more [DNSBLs](dnsbl.md).",
-	block.RelayProbe:    "Relay probe: attempts to relay mail through the server.",
-	block.AuthBrute:     "Brute force: failed logins, including distributed brute force on one [account](abuse.md#distributed-brute-force).",
+	block.RelayProbe:    "Attempts to relay mail through the server.",
+	block.AuthBrute:     "Failed logins, including distributed brute force on one [account](abuse.md#distributed-brute-force).",
 	block.Trap:          "Mail to a spamtrap.",
 	block.Complaint:     "Local users [reported](abuse.md#complaints) the client's mail as spam.",
 	block.ProtocolAbuse: "Protocol violations such as pregreet, or mail that a content filter rejected as spam.",
 	block.Flood: "The client caused a [storm](#storms), " +
-		"or its sessions stalled in a [flood](flood.md#stalled-sessions). " +
-		"A storm or stalled sessions on the users' ports close all ports.",
+		"or its sessions stalled in a [flood](flood.md#stalled-sessions).",
 	block.Feed:   "The client is on a [feed](feeds.md).",
 	block.Manual: "A manual block, as made by `mxshieldctl block`.",
 }
@@ -111,13 +110,9 @@ func TestReferenceCauses(t *testing.T) {
 		if causeMeanings[c] == "" {
 			t.Errorf("cause %s has no description", c)
 		}
-		ports := "MX"
-		if c.Scope() == block.ScopeAll {
-			ports = "all"
-		}
-		rows = append(rows, []string{control.DescribeCause(c), code(c), ports, causeMeanings[c]})
+		rows = append(rows, []string{control.DescribeCause(c), code(c), causeMeanings[c]})
 	}
 
-	header := []string{"Shown as", "Cause", "Ports", "Meaning"}
+	header := []string{"Shown as", "Cause", "Meaning"}
 	reference.Check(t, "rules", "causes", reference.Table(header, rows))
 }

@@ -13,10 +13,16 @@
 //	explanation_test.go  the comparison of `why` and `list` with the decision
 //	traffic_test.go      the steps of its sequences
 //
-// A third compares old agents with young ones:
+// A third compares an old agent, whose tables are full, with one that has seen only the last 90 days. `make test-slow`
+// runs four months, and `make sim` four histories of two years:
 //
 //	age_test.go          the histories and the comparison
 //	age_clients_test.go  what the clients do, and how they are then probed
+//
+// `make test-slow` runs 100 sequences of the first two tests, and `make soak` 10,000. A failure prints the steps that
+// it needs, and a seed:
+//
+//	go test ./agent/daemon/modeltest -rapid.seed=N
 package modeltest
 
 import (

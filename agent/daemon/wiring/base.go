@@ -7,6 +7,17 @@
 //
 // Base and Core work without the operator features. A component receives only the dependencies that it uses. If it
 // produces results in its own goroutine, its Run method may take their receiver as an argument; see Core.Tasks.
+//
+// # Rules for components
+//
+// Only the daemon and the commands check and replay work with the whole config. A component receives the sections or
+// values that it uses in its Options.
+//
+// A component passes a fact to the engine with Driver.Submit, and asks History.Activity or History.Standing about a
+// client.
+//
+// A feature that panics is restarted without stopping the agent, so code in agent/ops must release locks with defer and
+// start goroutines with task.Group.
 package wiring
 
 import (

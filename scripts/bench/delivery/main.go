@@ -9,6 +9,9 @@
 // -only selects them: their sender stays blocked for days, and its good mail must arrive before it expires. The
 // same goes for the retry situations, whose sender gives up early or retries rarely.
 //
+// `-only busy` selects the busy situations. One fails if a client is blocked, if mail is lost or duplicated, or if
+// mxshield delays over 2% of it.
+//
 // With a scale above 1, a connection attempt times out after about 4 seconds. Error delays, content filters and the
 // decay of points are not scaled. With two MX hosts, the reported number of trials is that of the host with the most.
 //

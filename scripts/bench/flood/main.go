@@ -9,6 +9,14 @@
 // Each cell has its own network namespaces and its own mail server (see package lab), and no packet leaves them. A cell
 // whose setup does not work is reported as an error. No result is compared with a target. The command needs root.
 // The flag -h describes the floods, and ctl/manual/testing.md has examples.
+//
+// A high rate of spoofed SYNs takes a whole core, so run one such cell at a time:
+//
+//	sudo make bench-flood FLOODS=none/spoofed=100000 FLOOD_FLAGS='-parallel 1'
+//
+// To compare the checkout with an earlier release:
+//
+//	sudo make bench-flood AGENTS=old=/usr/sbin/mxshield-agent DEFENSES=old,mxshield
 package main
 
 import (
