@@ -17,13 +17,10 @@ import (
 
 const repoRoot = "../.."
 
+// readDeveloperGuide returns the text of development.md and of the guidelines for contributors.
 func readDeveloperGuide(t *testing.T) string {
 	t.Helper()
-	page, err := files.ReadFile("development.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	return string(page)
+	return readRepoFile(t, "ctl/manual/development.md") + readRepoFile(t, ".github/CONTRIBUTING.md")
 }
 
 func readRepoFile(t *testing.T, path string) string {
@@ -65,18 +62,18 @@ func fileExists(path string) bool {
 	return err == nil
 }
 
-// TestDeveloperGuidePathsExist checks that every file and directory named in development.md exists, which catches stale
+// TestDeveloperGuidePathsExist checks that every file and directory named in the guide exists, which catches stale
 // paths after a rename.
 func TestDeveloperGuidePathsExist(t *testing.T) {
 	pathRE := regexp.MustCompile("`([\\w.-]+(?:/[\\w./-]*|\\.(?:go|md|txt|yaml)))`")
 	matches := pathRE.FindAllStringSubmatch(readDeveloperGuide(t), -1)
 	if len(matches) < 30 {
-		t.Errorf("found %d paths in development.md, want at least 30", len(matches))
+		t.Errorf("found %d paths in the guide, want at least 30", len(matches))
 	}
 
 	for _, m := range matches {
 		if path := m[1]; !fileExists(filepath.Join(repoRoot, path)) {
-			t.Errorf("development.md names %s, want an existing path from the repository root", path)
+			t.Errorf("the guide names %s, want an existing path from the repository root", path)
 		}
 	}
 }
@@ -87,14 +84,14 @@ func TestDeveloperGuideNamesFileOfIdentifier(t *testing.T) {
 	phraseRE := regexp.MustCompile("(\\w+)` in `([\\w/]+\\.go)`")
 	matches := phraseRE.FindAllStringSubmatch(readDeveloperGuide(t), -1)
 	if len(matches) < 5 {
-		t.Errorf("found %d identifiers with a file in development.md, want at least 5", len(matches))
+		t.Errorf("found %d identifiers with a file in the guide, want at least 5", len(matches))
 	}
 
 	for _, m := range matches {
 		name, path := m[1], m[2]
 		declarationRE := regexp.MustCompile(`(?m)^(type|func|func \(.*?\)) ` + name + `\b`)
 		if !declarationRE.MatchString(readRepoFile(t, path)) {
-			t.Errorf("development.md says that %s declares %s, but it does not", path, name)
+			t.Errorf("the guide says that %s declares %s, but it does not", path, name)
 		}
 	}
 }
