@@ -266,8 +266,10 @@ func (w *Writer) commitOnce() (done bool, err error) {
 	}
 
 	w.QueueBatch()
-	err = w.writeQueue()
-	return !w.scoresOmitted.Load(), err
+
+	// Check this before the write. The log reader may queue the omitted scores later, and writeQueue may leave those.
+	hasQueuedAll := !w.scoresOmitted.Load()
+	return hasQueuedAll, w.writeQueue()
 }
 
 // writeQueue writes the queued batches. The caller must hold commitMu.

@@ -3,6 +3,7 @@ package store
 import (
 	"context"
 	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -85,5 +86,28 @@ func TestLogReaderLetsBatchesCollect(t *testing.T) {
 		if len(w.blockAdded) == 0 {
 			t.Fatalf("with %d batches, no commit is requested", batches)
 		}
+	}
+}
+
+// The log reader may queue the rest of a backlog during a transaction. Commit must write that batch too.
+func TestCommitWritesScoresQueuedDuringItsTransaction(t *testing.T) {
+	w := openTestWriter(t)
+	w.RegisterScores(&backlog{scores: MaxTransactionRecords + 1})
+	queueRest := sync.OnceFunc(w.QueueBatch)
+	w.file.now = func() time.Time { // called at the start of a transaction
+		queueRest()
+		return time.Now()
+	}
+
+	if err := w.Commit(); err != nil {
+		t.Fatal(err)
+	}
+
+	stored := 0
+	if err := w.LoadScores(func(_, _ []byte) { stored++ }, nil); err != nil {
+		t.Fatal(err)
+	}
+	if want := MaxTransactionRecords + 1; stored != want {
+		t.Errorf("the state file has %d scores after Commit, want %d", stored, want)
 	}
 }
