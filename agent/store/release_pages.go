@@ -7,8 +7,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// pageReleaseInterval is how often commits release the mapped pages of the file.
-const pageReleaseInterval = 10 * time.Second
+const (
+	// pageReleaseInterval is how often commits release the mapped pages of the file.
+	pageReleaseInterval = 10 * time.Second
+
+	// minPageReleaseInterval applies to large commits. If each of them released the pages, the next one would have to
+	// fault most of them in again.
+	minPageReleaseInterval = time.Second
+)
 
 // releasePages removes the pages of the memory-mapped file from the resident memory of the process. bbolt faults them
 // in again when needed, mostly from the page cache. Otherwise a large attack could leave a gigabyte of the file

@@ -187,9 +187,12 @@ func (s *Store) Commit(batch *Batch) error {
 	s.auditCounts = auditCounts
 	s.entryRecords.Add(int64(len(batch.Entries)))
 
-	// The pages that commits touch stay resident. Release them after a large batch, and otherwise periodically.
-	isLarge := countRecords(batch) >= MaxTransactionRecords/2
-	if isLarge || now.Sub(s.lastPageRelease).Abs() > pageReleaseInterval {
+	// The pages that commits touch stay resident. Release them periodically, and sooner after a large batch.
+	interval := pageReleaseInterval
+	if countRecords(batch) >= MaxTransactionRecords/2 {
+		interval = minPageReleaseInterval
+	}
+	if now.Sub(s.lastPageRelease).Abs() > interval {
 		s.lastPageRelease = now
 		s.releasePages()
 	}
