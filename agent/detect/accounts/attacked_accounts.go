@@ -74,11 +74,7 @@ func (tr *Tracker) openCase(c control.AccountCase) (opened []control.AccountCase
 	if existing := tr.findOpenCase(c.Login, c.Kind); existing != nil {
 		existing.Text = cmp.Or(c.Text, existing.Text)
 		existing.Place = cmp.Or(c.Place, existing.Place)
-		for _, id := range c.Queue {
-			if !slices.Contains(existing.Queue, id) {
-				existing.Queue = append(existing.Queue, id)
-			}
-		}
+		existing.Queue = mergeQueueIDs(existing.Queue, c.Queue)
 		excess := max(0, len(existing.Queue)-maxQueueIDs)
 		existing.Queue = slices.Delete(existing.Queue, 0, excess)
 		return nil

@@ -49,44 +49,56 @@ func (tr *Tracker) QueryAccounts(login string, now time.Time) control.Accounts {
 	return resp
 }
 
-// matchingNames returns the accounts and other recorded names that match login, which is "" for an invalid name.
-func (tr *Tracker) matchingNames(login string) (names []string) {
+// QueryLogin is like QueryAccounts for one login, but does not match it in other domains. It is much faster on a large
+// site, because it does not search all accounts.
+func (tr *Tracker) QueryLogin(login string, now time.Time) (list []control.Account) {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+
+	for _, name := range tr.exactNames(normalizeLogin([]byte(login))) {
+		list = append(list, tr.describeAccount(name, unixSeconds(now)))
+	}
+	return list
+}
+
+// exactNames returns the names under which a login has records: that of its account, and its own. login is "" for an
+// invalid name.
+func (tr *Tracker) exactNames(login string) (names []string) {
 	if login == "" {
 		return nil
 	}
 
-	add := func(name string) {
-		if !slices.Contains(names, name) {
-			names = append(names, name)
-		}
-	}
-
 	if a := tr.accounts.find(login); a != nil {
-		add(a.Name)
+		names = append(names, a.Name)
 	} else if tr.failures.find(login) != nil {
-		add(login)
-	}
-	for _, c := range tr.cases {
-		if c.Login == login {
-			add(login)
-		}
+		names = append(names, login)
 	}
 
-	if strings.Contains(login, "@") {
-		return names
+	hasCase := slices.ContainsFunc(tr.cases, func(c control.AccountCase) bool { return c.Login == login })
+	if hasCase && !slices.Contains(names, login) {
+		names = append(names, login)
+	}
+	return names
+}
+
+// matchingNames is like exactNames, but a login without a domain also matches that name in every domain.
+func (tr *Tracker) matchingNames(login string) []string {
+	exact := tr.exactNames(login)
+	if login == "" || strings.Contains(login, "@") {
+		return exact
 	}
 
-	// A login without a domain matches that name in every domain.
-	firstInDomain := len(names)
+	var inDomains []string
+	prefix := login + "@"
 	for i := range tr.accounts.shards {
 		for name := range tr.accounts.shards[i].accounts {
-			if local, _, ok := strings.Cut(name, "@"); ok && local == login {
-				add(name)
+			if strings.HasPrefix(name, prefix) && !slices.Contains(exact, name) {
+				inDomains = append(inDomains, name)
 			}
 		}
 	}
-	slices.Sort(names[firstInDomain:])
-	return names
+	slices.Sort(inDomains)
+	return append(exact, inDomains...)
 }
 
 // namesNeedingAttention returns the accounts that an operator should review, most recently affected first.

@@ -16,3 +16,19 @@ func validQueueIDs(list []string) []string {
 		return id == "" || id[0] == '-' || len(id) > maxQueueIDLen || strings.ContainsFunc(id, isInvalidChar)
 	})
 }
+
+// mergeQueueIDs appends to list the IDs that it does not contain yet.
+func mergeQueueIDs(list, ids []string) []string {
+	isListed := make(map[string]bool, len(list))
+	for _, id := range list {
+		isListed[id] = true
+	}
+
+	for _, id := range ids {
+		if !isListed[id] {
+			isListed[id] = true
+			list = append(list, id)
+		}
+	}
+	return list
+}
