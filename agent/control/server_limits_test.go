@@ -3,6 +3,7 @@ package control
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"encoding/json"
 	"io"
 	"net"
@@ -236,4 +237,32 @@ func TestIncompleteRequestsDoNotBlockOtherClients(t *testing.T) {
 
 	err := NewClient(path, 10*time.Second).Post(t.Context(), "/v1/off", OffRequest{}, new(Done))
 	wantStatus(t, "POST /v1/off", err, http.StatusOK)
+}
+
+// slowUnblockAgent is an agent whose bulk unblock takes an hour.
+type slowUnblockAgent struct{ fakeAgent }
+
+func (*slowUnblockAgent) UnblockAll(string, block.Query, time.Duration, string, bool) (int, error) {
+	time.Sleep(time.Hour)
+	return 7, nil
+}
+
+func (*slowUnblockAgent) AddRemaining(context.Context, *Confirmation, block.Query) *Confirmation {
+	return nil
+}
+
+func TestSlowChangeIsAnswered(t *testing.T) {
+	runWithFakeTime(t, &slowUnblockAgent{}, func(t *testing.T, p *pipeListener) {
+		conn := p.sendRequest(t, "")
+		defer conn.Close()
+		const request = "POST /v1/unblock HTTP/1.1\r\nHost: x\r\nContent-Length: 12\r\n\r\n" + `{"all":true}`
+		if _, err := io.WriteString(conn, request); err != nil {
+			t.Fatal(err)
+		}
+
+		var done Done
+		if err := json.Unmarshal(wantOK(t, "unblock", conn), &done); err != nil || done.Total != 7 {
+			t.Errorf("unblock: total %d and error %v, want 7 and none", done.Total, err)
+		}
+	})
 }

@@ -40,7 +40,7 @@ type Change struct {
 }
 
 const (
-	maxWatchWait    = 50 * time.Second      // longest long-poll wait; less than the server's WriteTimeout
+	maxWatchWait    = 50 * time.Second      // longest long-poll wait
 	watchBatchDelay = 20 * time.Millisecond // changes within this delay are sent in one response
 )
 

@@ -89,6 +89,8 @@ func (c *ctl) unblockAll(cmd *cli.Context, req control.UnblockRequest) (err erro
 		}
 	}
 
+	defer c.extendTimeout()()
+
 	// Ask the agent how many blocks match, and have the user confirm that number.
 	if !cmd.Bool("yes") {
 		countReq := req
