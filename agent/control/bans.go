@@ -67,7 +67,7 @@ func (w *Why) CheckBanKeepsMXBlock(client, node string) error {
 	}
 
 	prefix := ShortPrefix(w.Prefix)
-	return hint.New("to close all ports, run `mxshieldctl block "+prefix+"`",
+	return hint.New("to replace it with a block of all ports, run `mxshieldctl block "+prefix+" --for DURATION`",
 		"%s was not banned because the ban would replace the manual block of the MX ports for %s", client, prefix)
 }
 
