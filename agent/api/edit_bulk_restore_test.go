@@ -147,7 +147,14 @@ func TestStoppedAgentListsItsNames(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := []control.Sender{{Rule: "domain:kept.example", By: "ann", Reason: "partner", Since: since}}
+	want := []control.Sender{{
+		Rule:   "domain:kept.example",
+		Error:  "only a running agent resolves the entry",
+		By:     "ann",
+		Origin: agent.Table.Origin(),
+		Reason: "partner",
+		Since:  since,
+	}}
 	wantEqual(t, "names", got, want)
 }
 

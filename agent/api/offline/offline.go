@@ -133,7 +133,15 @@ func (a *Agent) Names() (senders []control.Sender, err error) {
 
 	records, err := allowlist.ReadSavedNames(a.state, a.tableFor(), a.now())
 	for _, r := range records {
-		senders = append(senders, control.Sender{Rule: r.Rule, By: r.By, Reason: r.Reason, Since: r.Since, Until: r.Until})
+		senders = append(senders, control.Sender{
+			Rule:   r.Rule,
+			Error:  "only a running agent resolves the entry",
+			By:     r.By,
+			Origin: r.Origin,
+			Reason: r.Reason,
+			Since:  r.Since,
+			Until:  r.Until,
+		})
 	}
 	return senders, err
 }

@@ -3,6 +3,8 @@ package commands
 import (
 	"bytes"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -59,6 +61,31 @@ func TestPrintAllowsListsManualEntriesFirst(t *testing.T) {
 		}
 		if !slices.Equal(got, tt.want) {
 			t.Errorf("with --all=%t, the lines begin with %q, want %q; output:\n%s", tt.all, got, tt.want, &out)
+		}
+	}
+}
+
+func TestAllowListShowsNamesWithoutAgent(t *testing.T) {
+	host := newTransferHost(t)
+	order := control.Order{Kind: block.Allow, Name: "domain:partner.example", Reason: "ticket 7", Imported: true}
+	if _, err := host.Server.Orders("ann", []control.Order{order}); err != nil {
+		t.Fatal(err)
+	}
+	host.Commit(t)
+
+	dir := t.TempDir()
+	state, err := os.ReadFile(host.Config.StatePath)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join(dir, "state.db"), state, 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	got := mustRunCtl(t, "--socket", dir+"/sock", "--state-dir", dir, "--pins", dir+"/pins", "allow", "list")
+	for _, want := range []string{"domain:partner.example", "ann", host.Table.Origin(), "ticket 7"} {
+		if !strings.Contains(got, want) {
+			t.Errorf("allow list printed:\n%s\nwant %q in it", got, want)
 		}
 	}
 }
