@@ -161,7 +161,7 @@ type Engine struct {
 	names          nameLookups
 
 	loginExemptions map[netip.Prefix]bool // by source; see exemptFromPeerBlock
-	pendingResets   []netip.Prefix        // networks that peers have unblocked since the last Tick
+	pendingResets   []netip.Prefix        // networks that peers have unblocked; see scheduleReset
 }
 
 // New returns an Engine.
@@ -209,10 +209,7 @@ func (e *Engine) Step(at *Clock, in Input, out *Effects) {
 type Tick struct{}
 
 func (Tick) apply(e *Engine) {
-	if len(e.pendingResets) > 0 {
-		Unblocked(e.pendingResets).apply(e)
-		e.pendingResets = nil
-	}
+	e.applyPendingResets()
 	e.expireLogins()
 	e.expireTrials()
 	e.runReviews()

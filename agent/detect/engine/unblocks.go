@@ -50,18 +50,27 @@ func (in OriginCleared) apply(e *Engine) {
 	}
 }
 
-// If more than maxPendingResets networks wait for a reset, the scores of all clients are reset instead.
+// maxPendingResets is the number of waiting networks at which their scores are reset before the next Tick.
 const maxPendingResets = 10_000
 
 // scheduleReset resets the scores in a prefix. Networks wait for the next Tick, so that they share one scan.
 func (e *Engine) scheduleReset(p netip.Prefix) {
-	switch {
-	case p.Bits() >= e.sourceOf(p.Addr()).Bits(): // a single client
+	if isClient := p.Bits() >= e.sourceOf(p.Addr()).Bits(); isClient {
 		Unblocked{p}.apply(e)
-	case len(e.pendingResets) < maxPendingResets:
-		e.pendingResets = append(e.pendingResets, p)
-	default:
-		e.pendingResets = AllUnblocked()
+		return
+	}
+
+	e.pendingResets = append(e.pendingResets, p)
+	if len(e.pendingResets) == maxPendingResets {
+		e.applyPendingResets()
+	}
+}
+
+// applyPendingResets resets the scores in the waiting networks.
+func (e *Engine) applyPendingResets() {
+	if len(e.pendingResets) > 0 {
+		Unblocked(e.pendingResets).apply(e)
+		e.pendingResets = nil
 	}
 }
 

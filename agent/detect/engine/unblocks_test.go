@@ -55,10 +55,11 @@ func TestWhenUnblocksOnPeerResetScores(t *testing.T) {
 		times                     int
 		wantAtOnce, wantAfterTick bool
 	}{
-		"client":            {client + "/32", 1, true, true},
-		"its network":       {"198.18.0.0/24", 1, false, true},
-		"another network":   {"198.19.0.0/24", 1, false, false},
-		"too many networks": {"198.19.0.0/24", maxPendingResets + 1, false, true},
+		"client":                     {client + "/32", 1, true, true},
+		"its network":                {"198.18.0.0/24", 1, false, true},
+		"another network":            {"198.19.0.0/24", 1, false, false},
+		"many other networks":        {"198.19.0.0/24", maxPendingResets + 1, false, false},
+		"its network in a full list": {"198.18.0.0/24", maxPendingResets, true, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
