@@ -3,6 +3,7 @@ package allowlist
 import (
 	"cmp"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -16,7 +17,7 @@ type legacyName struct {
 }
 
 // migrate converts each legacyName to an addition of this node. The timestamp is the time of that addition, so any
-// later change on any node takes precedence, and repeating the conversion changes nothing.
+// later change on any node takes precedence. Each entry is converted only once.
 //
 // An expired entry is skipped. It applied only to this node, and must not end an older entry of a peer.
 func (n *NameRecords) migrate(metadata map[string]Metadata) {
@@ -37,10 +38,23 @@ func (n *NameRecords) migrate(metadata map[string]Metadata) {
 			Since:    old.Since,
 			Until:    old.Until,
 		}
-		if record.isActive(now) {
-			_, _ = n.put(record, math.MaxInt) // a damaged entry is skipped
+		if !record.isActive(now) || n.hasReplacementOf(record) {
+			continue
 		}
+
+		// An `origin clear` from before the upgrade did not apply to DNS-based entries, so it must not void this one.
+		if n.table.Ignores(n.node, record.Stamp, now) {
+			record.Stamp = block.StampAt(time.Now())
+		}
+		_, _ = n.put(record, math.MaxInt) // a damaged entry is skipped
 	}
+}
+
+// hasReplacementOf reports whether a stored record has the same key as the given one, and is at least as new.
+func (n *NameRecords) hasReplacementOf(record NameRecord) bool {
+	return slices.ContainsFunc(n.recordsOf(record.Rule), func(stored NameRecord) bool {
+		return stored.Key() == record.Key() && stored.Stamp >= record.Stamp
+	})
 }
 
 // editLegacyTexts passes the author and the reason of each legacyName through edit. These stay in the metadata after

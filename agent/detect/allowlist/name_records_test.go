@@ -147,6 +147,23 @@ func TestLegacyEntryBecomesOwnAddition(t *testing.T) {
 	checkActive(t, "after a removal and a restart", f.newRegistry().Names, time.Now(), false)
 }
 
+func TestEarlierOriginClearSparesLegacyEntry(t *testing.T) {
+	table := newFixture(t).table
+	now := time.Now()
+	legacy := map[string]Metadata{partnerRule: {LegacyName: &legacyName{Since: now.Add(-2 * time.Hour)}}}
+
+	_, err := table.ClearOrigin("mx1", now.Add(-time.Hour))
+	must(t, err)
+	names := newNameRecords("mx1", table)
+	names.migrate(legacy)
+	checkActive(t, "after the upgrade", names, now, true)
+
+	_, err = table.ClearOrigin("mx1", time.Now())
+	must(t, err)
+	names.migrate(legacy) // as at a restart
+	checkActive(t, "after a later `origin clear`", names, time.Now(), false)
+}
+
 func TestErasedTextDoesNotReturn(t *testing.T) {
 	f := newFixture(t)
 	f.state.Put(metadataKeyPrefix+partnerRule,
