@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 func newSeries(small, large time.Duration, megabytes int64, result string) series {
