@@ -204,7 +204,7 @@ func (e *Engine) observeInTrial(blocked *trials.Block, event *maillog.Event) {
 	e.prepareLedger(event)
 	offence := trials.Offence{Event: event}
 	if event.Kind == maillog.Delivered || event.Kind == maillog.Recipient {
-		e.opts.History.CountMessage(event) // without credit, which would exempt the client from feeds
+		e.opts.History.CountTrialMessage(event, e.at.Now) // no credit, which would exempt the client from feeds
 	} else {
 		offence = e.observe(event, e.idOfTrial(blocked))
 	}

@@ -43,11 +43,11 @@ func (h *History) Observe(
 	return result, h.scorer.DrainNotices()
 }
 
-// CountMessage counts an accepted message without giving credit for it.
-func (h *History) CountMessage(e *maillog.Event) {
+// CountTrialMessage counts a message that was accepted in a trial, without giving credit for it.
+func (h *History) CountTrialMessage(e *maillog.Event, now time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.scorer.CountMessage(e)
+	h.scorer.CountTrialMessage(e, now)
 }
 
 // RecordTrialOffence records that a client has offended in a trial.

@@ -27,7 +27,7 @@ import (
 // credit, and its recipients are not treated as local.
 func (s *Scorer) observeCredit(k sourceKey, e *maillog.Event, t timing) Observation {
 	if e.Submission && e.Kind != maillog.AuthSuccess {
-		s.CountMessage(e)
+		s.countMessage(e)
 		return Observation{}
 	}
 
@@ -119,9 +119,18 @@ func (s *Scorer) HasRecentMessages(a netip.Addr, now time.Time) bool {
 	return r.messageCount > 0 && r.age(inboundMailAge) <= maxAge
 }
 
-// CountMessage updates the message count of a source for mail that earns no credit. An accepted message raises the
+// CountTrialMessage counts a message that was accepted in a trial, without giving credit for it. The source may be new
+// to the scorer, because the block may be that of a peer or of the source's network.
+func (s *Scorer) CountTrialMessage(e *maillog.Event, now time.Time) {
+	if e.Kind == maillog.Delivered {
+		s.sources.getOrCreate(s.keys.sourceKey(e.Source), s.clock.seconds(now))
+	}
+	s.countMessage(e)
+}
+
+// countMessage updates the message count of a source for mail that earns no credit. An accepted message raises the
 // count, and one that is rejected or discarded afterwards lowers it again.
-func (s *Scorer) CountMessage(e *maillog.Event) {
+func (s *Scorer) countMessage(e *maillog.Event) {
 	if e.Kind != maillog.Delivered && !e.RevokesDelivery {
 		return
 	}

@@ -50,7 +50,7 @@ func TestReviewCountsMailFromFirstOffence(t *testing.T) {
 	srv.repeat(5, time.Minute, func(i int) { srv.deliverToMailbox(src, i) })
 	srv.repeat(4, time.Minute, func(i int) { srv.tryRecipient(100 + i) })
 	srv.deliverToMailbox(src, 6)
-	srv.CountMessage(&maillog.Event{Kind: maillog.Delivered, Source: src, Count: 1}) // as in a trial
+	srv.CountTrialMessage(&maillog.Event{Kind: maillog.Delivered, Source: src, Count: 1}, srv.now)
 
 	review := srv.status().Review
 	wantEqual(t, "first period", review.Describe(), "4 unknown recipients, 2 messages accepted, 5 earlier messages")
@@ -60,6 +60,16 @@ func TestReviewCountsMailFromFirstOffence(t *testing.T) {
 
 	review = srv.status().Review
 	wantEqual(t, "second period", review.Describe(), "1 unknown recipient, 0 messages accepted, 7 earlier messages")
+}
+
+// A client can get a trial without having offended here, if a peer has blocked it or its network is blocked.
+func TestTrialMessageOfNewSourceIsCounted(t *testing.T) {
+	srv := newServer()
+	srv.CountTrialMessage(&maillog.Event{Kind: maillog.Delivered, Source: src, Count: 1}, srv.now)
+	srv.restart(t)
+
+	wantEqual(t, "has recent messages", srv.HasRecentMessages(src, srv.now), true)
+	wantEqual(t, "accepted messages", srv.status().Evidence.Accepted, 1)
 }
 
 func TestReviewForgetsMailTogetherWithGuesses(t *testing.T) {

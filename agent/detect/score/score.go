@@ -154,7 +154,7 @@ func (s *Scorer) ObserveInto(e *maillog.Event, now time.Time, v *Verdict) (resul
 
 	// The event may reject or discard a message that was accepted before.
 	if e.RevokesDelivery && e.Submission {
-		s.CountMessage(e) // lowers the count; a user's message has earned no credit
+		s.countMessage(e) // lowers the count; a user's message has earned no credit
 	} else if e.RevokesDelivery {
 		s.revokeCredit(k, e, t)
 	}

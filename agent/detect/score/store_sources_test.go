@@ -91,7 +91,7 @@ func TestMessageCountOfZeroSurvivesRestart(t *testing.T) {
 	srv := newServer()
 	source := netip.MustParseAddr("198.51.100.7")
 	srv.Observe(&maillog.Event{Kind: maillog.Delivered, Source: source, Time: srv.now, Count: 1}, srv.now)
-	srv.CountMessage(&maillog.Event{Source: source, RevokesDelivery: true, Submission: true}) // leaves the credit
+	srv.countMessage(&maillog.Event{Source: source, RevokesDelivery: true, Submission: true}) // leaves the credit
 	srv.restart(t)
 
 	if status, _ := srv.Lookup(source, srv.now); status.Evidence.Accepted != 0 {
