@@ -97,6 +97,7 @@ func sourceOf(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, min(a.BitL
 // A record is what a node has seen of a client or a network.
 type record struct {
 	messages, logins int
+	hasMailInTrial   bool
 	blocks           int       // since the last unblock
 	lastDictionary   time.Time // since the last unblock
 	hasFailedLogins  bool      // since the last unblock
@@ -152,6 +153,11 @@ func (m *model) record(p netip.Prefix) *record {
 func (m *model) isKnown(a netip.Addr) bool {
 	r := m.record(sourceOf(a))
 	return r.messages+r.logins > 0
+}
+
+// needsReview reports whether a block of the client raises the alert "sender" (monitoring.md).
+func (m *model) needsReview(a netip.Addr) bool {
+	return m.isKnown(a) || m.record(sourceOf(a)).hasMailInTrial
 }
 
 // find returns the entries that cover p and for which matches is true.
@@ -340,17 +346,17 @@ func (m *model) offend(a netip.Addr, closes ports) {
 	} else if lifted.until.Before(blocked.until) {
 		blocked.until = lifted.until // scoring.md: the original block resumes
 	}
-	m.block(blocked, m.isKnown(a))
+	m.block(blocked, m.needsReview(a))
 }
 
 // block adds a block from scoring, which may extend one of the same prefix.
-func (m *model) block(b entry, isKnown bool) {
+func (m *model) block(b entry, needsReview bool) {
 	extended := m.find(b.prefix, func(e *entry) bool {
 		return e.kind == b.kind && e.origin == m.name && e.prefix == b.prefix && m.applies(e, e.prefix)
 	})
 	if len(extended) == 0 {
 		m.blocksMade++
-		if isKnown {
+		if needsReview {
 			m.alerts[b.prefix] = true
 		}
 	}
@@ -389,8 +395,8 @@ func (m *model) offendTogether(network netip.Prefix, attacker, neighbor netip.Ad
 	duration := 6 * time.Hour << r.blocks // doubles with each block
 	until := time.Now().Add(min(duration, maxBlockDuration))
 	r.blocks++
-	const isKnown = false
-	m.block(entry{kind: networkBlock, prefix: network, ports: port25, until: until}, isKnown)
+	const needsReview = false
+	m.block(entry{kind: networkBlock, prefix: network, ports: port25, until: until}, needsReview)
 }
 
 // rejectListed records that the mail server keeps rejecting a client that is not blocked (dnsbl.md).
@@ -398,6 +404,9 @@ func (m *model) rejectListed(a netip.Addr, list uint16) {
 	if !m.isExempt(a) && !m.isKnown(a) {
 		m.create(entry{kind: dnsblBlock, prefix: single(a), ports: port25, list: list, until: time.Now().Add(3 * day)})
 		m.blocksMade++
+		if m.needsReview(a) {
+			m.alerts[single(a)] = true
+		}
 	}
 }
 

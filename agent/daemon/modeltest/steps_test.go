@@ -286,6 +286,8 @@ func (n *node) passTrial(s step) error {
 	}
 	if closed == allPorts {
 		n.model.record(sourceOf(s.client)).logins++
+	} else {
+		n.model.record(sourceOf(s.client)).hasMailInTrial = true
 	}
 
 	n.world.replicate()
