@@ -183,6 +183,9 @@ func (inst *instance) run(ctx context.Context, cfg *config.Config) error {
 		return err
 	}
 
+	// A dry run saves no IMAP/POP3 ports, and the first periodic detection is seconds away.
+	core.Ports.DetectMailboxPorts()
+
 	return inst.runTasks(ctx, core, ops, controlSocket)
 }
 
