@@ -131,7 +131,7 @@ func TestLogCreatedAfterStartIsRead(t *testing.T) {
 
 	r.eventually("the input has started", func() bool {
 		inputs := r.status().Inputs
-		return len(inputs) > 0 && inputs[0].State != "stopped"
+		return len(inputs) > 0 && !strings.HasPrefix(inputs[0].Detail, "starting")
 	})
 	inputs := r.status().Inputs
 	if len(inputs) != 1 || inputs[0].State != "waiting" || !strings.Contains(inputs[0].Detail, path) {

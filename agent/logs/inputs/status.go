@@ -70,7 +70,7 @@ func (l *Logs) AddStatus(status *control.Status, warnings map[string]string) {
 
 // summarize returns the state and the progress of an input.
 func summarize(s *stream.Status) control.Input {
-	return control.Input{
+	in := control.Input{
 		ID:        s.Input,
 		State:     s.State,
 		Detail:    s.Detail,
@@ -79,6 +79,11 @@ func summarize(s *stream.Status) control.Input {
 		LastLine:  s.LastLineAt,
 		LastError: s.LastError,
 	}
+	if s.State == stream.Starting { // not a state of the API
+		in.State = stream.Waiting
+		in.Detail = "starting to read the log"
+	}
+	return in
 }
 
 // describeLog returns the full status of a single log, and whether it is maxLag behind. parent is the ID of the input

@@ -11,6 +11,7 @@ import (
 	"github.com/mxshield/mxshield/agent/health"
 	"github.com/mxshield/mxshield/agent/logs/inputs"
 	"github.com/mxshield/mxshield/agent/logs/stream"
+	"github.com/mxshield/mxshield/agent/logs/tail"
 )
 
 // fixedInput is a fake input that reports a fixed status.
@@ -128,5 +129,21 @@ func TestStatusWarnsOfReaderThatIsBehind(t *testing.T) {
 		if got := warnings["behind log"] != ""; got != tt.want {
 			t.Errorf("%s: the status warns: %t, want %t", tt.name, got, tt.want)
 		}
+	}
+}
+
+// A status request that arrives during a start is answered before the inputs have read anything.
+func TestStartingLogIsReportedAsWaiting(t *testing.T) {
+	t.Parallel()
+	log := slog.New(slog.DiscardHandler)
+	logs := inputs.New(config.Default().Logs, nil, log, health.NewWarnings(log))
+	logs.All = []stream.Input{tail.NewFile(t.TempDir()+"/mail.log", tail.FileOptions{})}
+
+	s := control.Status{Now: time.Now()}
+	warnings := map[string]string{}
+	logs.AddStatus(&s, warnings)
+
+	if len(s.Inputs) != 1 || s.Inputs[0].State != stream.Waiting || len(warnings) > 0 {
+		t.Errorf("inputs = %+v with the warnings %q, want one that is waiting, and no warning", s.Inputs, warnings)
 	}
 }

@@ -32,7 +32,8 @@ const (
 
 // These are the values of Status.State.
 const (
-	Stopped   = "stopped"   // Run is not running
+	Starting  = "starting"  // Run has not reported a state yet
+	Stopped   = "stopped"   // Run has returned
 	Waiting   = "waiting"   // there is nothing to read yet; Detail describes what is missing
 	Reading   = "reading"   // the input is reading its backlog
 	Following = "following" // the input is at the end; new lines are delivered within pace.BatchInterval
@@ -70,7 +71,7 @@ func SendDeletion(ctx context.Context, out chan<- Batch, input, parent string) b
 // Status describes the state of an input. Its counters start at zero when the process starts.
 type Status struct {
 	Input     string
-	State     string // Stopped, Waiting, Reading, Following, Failed or Ended
+	State     string // Starting, Stopped, Waiting, Reading, Following, Failed or Ended
 	Detail    string // human-readable detail, e.g. "waiting for /var/log/mail.log to appear"
 	LastError string
 
@@ -138,7 +139,7 @@ type StatusHolder struct {
 }
 
 // Init sets the status of a new input with the given ID. It must be called before the holder is shared.
-func (h *StatusHolder) Init(id string) { h.current = Status{Input: id, State: Stopped} }
+func (h *StatusHolder) Init(id string) { h.current = Status{Input: id, State: Starting} }
 
 // SetState sets the state and its detail.
 func (h *StatusHolder) SetState(state, detail string) {
