@@ -96,9 +96,9 @@ func (r *DNSBLReport) MayHaveMailSince(client netip.Prefix, t time.Time) bool {
 }
 
 // AfterUnblock returns the sentences about what follows the unblocking or allowlisting of a client. entries must
-// include the blocks that no longer apply to it. The result is "" for a network, without such a block, and if no
-// queued mail is to be expected. hasDelivered is set if its mail has arrived again. r is nil if the
-// agent is not running.
+// include the blocks that no longer apply to it, and may include its allowlist entries. The result is "" for a network,
+// without such a block, and if no queued mail is to be expected. hasDelivered is set if its mail has arrived again. r
+// is nil if the agent is not running.
 func (r *DNSBLReport) AfterUnblock(client netip.Prefix, entries []block.Entry, hasDelivered bool) string {
 	var wasBlocked, wasForLogins, wasForListing, closedLoginPorts bool
 	for _, e := range entries {
@@ -114,6 +114,8 @@ func (r *DNSBLReport) AfterUnblock(client netip.Prefix, entries []block.Entry, h
 	switch {
 	case !wasBlocked || isNetwork(client):
 		return ""
+	case wasForLogins && isAllowlistedForever(client, entries):
+		return "Its users can log in again. Correct any wrong password that a device has saved."
 	case wasForLogins:
 		return "Its users can log in again. " +
 			"Correct any wrong password that a device has saved, or the block may return."
@@ -128,6 +130,16 @@ func (r *DNSBLReport) AfterUnblock(client netip.Prefix, entries []block.Entry, h
 			"DNSBL rejections on " + SummarizeNames(r.Unchecked) + " were not checked."
 	}
 	return RetryNotice
+}
+
+// isAllowlistedForever reports whether entries has a permanent allowlist entry for client that has not been removed.
+func isAllowlistedForever(client netip.Prefix, entries []block.Entry) bool {
+	return slices.ContainsFunc(entries, func(allow block.Entry) bool {
+		if allow.Kind != block.Allow || !allow.Until.IsZero() || !allow.Prefix.Overlaps(client) {
+			return false
+		}
+		return !slices.ContainsFunc(entries, func(e block.Entry) bool { return e.Cancels(&allow) })
+	})
 }
 
 // addDNSBLReport adds the rejections of the clients that were unblocked or allowlisted to done. Within a network, it

@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 )
@@ -37,6 +38,32 @@ func TestAfterUnblock(t *testing.T) {
 		got := tt.report.AfterUnblock(client, []block.Entry{tt.entry}, false)
 		if !strings.HasPrefix(got, tt.want) || tt.want == "" && got != "" {
 			t.Errorf("%s: AfterUnblock = %q, want %q", tt.name, got, tt.want)
+		}
+	}
+}
+
+func TestBlockMayReturnUnlessAllowlistedForever(t *testing.T) {
+	client := netip.MustParsePrefix("192.0.2.7/32")
+	office := netip.MustParsePrefix("192.0.2.0/28")
+	other := netip.MustParsePrefix("198.51.100.7/32")
+	logins := block.Entry{Kind: block.Block, Prefix: client, Cause: block.AuthBrute}
+	permanent := block.Entry{Kind: block.Allow, Prefix: office, Stamp: 2}
+
+	for _, tt := range []struct {
+		name    string
+		entries []block.Entry
+		want    bool
+	}{
+		{"not allowlisted", nil, true},
+		{"permanent", []block.Entry{permanent}, false},
+		{"temporary", []block.Entry{{Kind: block.Allow, Prefix: office, Until: time.Now().Add(time.Hour)}}, true},
+		{"other client", []block.Entry{{Kind: block.Allow, Prefix: other}}, true},
+		{"removed", []block.Entry{permanent, {Kind: block.Disallow, Prefix: office, Stamp: 3}}, true},
+		{"added again", []block.Entry{permanent, {Kind: block.Disallow, Prefix: office, Stamp: 1}}, false},
+	} {
+		text := new(DNSBLReport).AfterUnblock(client, append(tt.entries, logins), false)
+		if got := strings.Contains(text, "may return"); got != tt.want {
+			t.Errorf("%s: %q says that the block may return: %t, want %t", tt.name, text, got, tt.want)
 		}
 	}
 }
