@@ -71,9 +71,14 @@ func skipConflicts(
 		if isExpired || !mayConflict(order) {
 			safe = append(safe, order) // the agent checks it
 		} else if blocks := index.weakenedBlocks(order); blocks != nil {
-			skipped.AddConflict(order, "the manual block of "+formatFirstPrefixes(blocks, len(blocks)))
+			var prefixes []netip.Prefix
+			for _, b := range blocks {
+				prefixes = append(prefixes, b.Prefix)
+			}
+			other := "the manual block of " + formatFirstPrefixes(prefixes, len(prefixes))
+			skipped.AddConflict(order, other+explainConflict(order, blocks[0]))
 			if order.Kind == block.Clear {
-				safe = append(safe, excludePrefixes(order, blocks)...)
+				safe = append(safe, excludePrefixes(order, prefixes)...)
 			}
 		} else if e := index.overriddenExemption(order); e != nil {
 			skipped.AddConflict(order, "an earlier `"+manualCommandNames[e.Kind]+" "+control.ShortPrefix(e.Prefix)+"`")
@@ -83,6 +88,24 @@ func skipConflicts(
 		}
 	}
 	return safe
+}
+
+// explainConflict returns a clause that says why an order must not override b, one of its weakenedBlocks. An unblock
+// needs no explanation.
+func explainConflict(order *control.Order, b *control.Listed) string {
+	switch {
+	case order.Kind == block.Clear:
+		return ""
+	case order.Kind == block.Allow:
+		return ", which is permanent"
+	case endsBefore(order.Until, b.Until):
+		return ", which lasts longer"
+	case opensPorts(order.Scope, b.Scope):
+		return ", which closes more ports"
+	case b.Scope == block.ScopeMX:
+		return "; a ban never replaces a block of only the MX ports"
+	}
+	return ", which lasts as long"
 }
 
 // mayConflict reports whether skipConflicts compares an order with the existing entries.
@@ -158,11 +181,11 @@ func (m *manualIndex) isCanceled(entry *control.Listed, p netip.Prefix) bool {
 	return false
 }
 
-// weakenedBlocks returns the prefixes of the blocks that an order must not override. It considers those that cover its
-// prefix, for an unblock also those inside it, and for an allowlist entry also those of its NAT64 forms.
+// weakenedBlocks returns the blocks that an order must not override. It considers those that cover its prefix, for an
+// unblock also those inside it, and for an allowlist entry also those of its NAT64 forms.
 //
 // An imported block is protected only from other blocks, and only where the import does not unblock it first.
-func (m *manualIndex) weakenedBlocks(order *control.Order) (blocks []netip.Prefix) {
+func (m *manualIndex) weakenedBlocks(order *control.Order) (blocks []*control.Listed) {
 	var others []*control.Listed
 	switch order.Kind {
 	case block.Clear:
@@ -176,7 +199,7 @@ func (m *manualIndex) weakenedBlocks(order *control.Order) (blocks []netip.Prefi
 		isProtected := e.Kind == block.Block && (protectsImported || !e.IsImported())
 		isWeakened := weakens(order, e) || m.isKeptFromBan(order, e)
 		if isProtected && isWeakened && !m.isCanceled(e, e.Prefix) {
-			blocks = append(blocks, e.Prefix)
+			blocks = append(blocks, e)
 		}
 	}
 	return blocks
