@@ -49,6 +49,19 @@ func TestJournalReplacesSyslogFileUnlessItLacksLines(t *testing.T) {
 	}
 }
 
+func TestSkippedFilesNameTheJournalIfItReplacesTheMailLog(t *testing.T) {
+	h := newMailHost(t)
+	h.writeFile("/etc/rsyslog.conf", justNow, `module(load="imuxsock")`)
+	h.writeFile("/var/log/mail.log", justNow, postfixLine)
+	h.writeFile("/var/log/syslog", justNow, cronLine, postfixLine)
+	h.fakeJournal(time.Now(), "postfix.service")
+
+	h.wantDiscovered(selected("journal:mail", "postfix.service"), []wantLog{
+		{"/var/log/syslog", "Postfix is already read from the journal"},
+		{"/var/log/mail.log", "a copy of the journal"},
+	})
+}
+
 func TestSyslogFileIsKeptWithoutMailUnit(t *testing.T) {
 	h := newMailHost(t)
 	h.writeFile("/etc/rsyslog.conf", justNow, `module(load="imjournal")`)
