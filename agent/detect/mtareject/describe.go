@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/detect/dnslist"
 	"github.com/mxshield/mxshield/agent/lib/hint"
 )
 
@@ -54,6 +55,8 @@ func (t *Tracker) WhyNotBlocked(a netip.Addr, isKnownClient bool) (reason string
 		text += ", but that does not block a client that has delivered mail or logged in"
 	case len(zones) == 0:
 		text += ", but this node uses no DNSBL that can confirm that; see dns.lists"
+	case a.Unmap().Is6() && t.lackIPv6(zones):
+		text += ", but the listing cannot be confirmed: the list has no test entry for IPv6 (RFC 5782)"
 	case source.sessionCount < minSessions:
 		text += ", but a block needs a second session"
 	case source.confirmedBy == nil:
@@ -62,6 +65,17 @@ func (t *Tracker) WhyNotBlocked(a netip.Addr, isKnownClient bool) (reason string
 		text += ", but only a new rejection can cause a block"
 	}
 	return text, last
+}
+
+// lackIPv6 reports whether none of the given lists is queried for IPv6 addresses.
+func (t *Tracker) lackIPv6(zones []string) bool {
+	unsupported := 0
+	for _, list := range t.Status() {
+		if list.IPv6.State == dnslist.Unsupported && slices.Contains(zones, list.Zone) {
+			unsupported++
+		}
+	}
+	return unsupported == len(zones)
 }
 
 // describe tells what the MTA has done with the source, which the list with the given name may have caused.

@@ -1,6 +1,7 @@
 package mtareject
 
 import (
+	"net/netip"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -55,6 +56,29 @@ func TestWhyNotBlocked(t *testing.T) {
 					t.Errorf("WhyNotBlocked = %q, want %q", got, tt.want)
 				}
 			})
+		})
+	}
+}
+
+func TestWhyNotBlockedNamesMissingIPv6TestEntry(t *testing.T) {
+	client := netip.MustParseAddr("2001:db8:1::7")
+	for hasTestEntry, want := range map[bool]string{
+		false: "the list has no test entry for IPv6",
+		true:  "a block needs a query that confirms the listing",
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			h := newTestHost(t, listNothing)
+			h.dns.ipv6 = hasTestEntry
+			h.start()
+
+			h.rejectSession(client, "bl.example.net")
+			h.rejectSession(client, "bl.example.net")
+			time.Sleep(time.Minute)
+
+			const isKnown = false
+			if got, _ := h.tracker.WhyNotBlocked(client, isKnown); !strings.Contains(got, want) {
+				t.Errorf("with a test entry: %t: WhyNotBlocked = %q, want %q", hasTestEntry, got, want)
+			}
 		})
 	}
 }
