@@ -3,6 +3,7 @@ package commands
 import (
 	"context"
 	"net/netip"
+	"strings"
 	"testing"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -97,5 +98,20 @@ func TestCommandsNoteThatBlocksHaveNoEffect(t *testing.T) {
 			wantLacks(t, line+" as JSON", runCommandLine(t, passing, line+" -o json").stderr, want)
 			wantLacks(t, line+" while dropping", runCommandLine(t, dropping, line).stderr, want)
 		}
+	}
+}
+
+func TestSameBlockOfTwoNodesIsPrintedOnce(t *testing.T) {
+	client := netip.MustParsePrefix("198.18.1.9/32")
+	blocks := []block.Entry{
+		{Prefix: client, Origin: "mx1", Cause: block.Dictionary},
+		{Prefix: client, Origin: "mx2", Cause: block.Dictionary},
+		{Prefix: client, Origin: "mx2", Cause: block.DNSBL},
+	}
+
+	var out strings.Builder
+	printAffectedBlocks(&terminal{out: &out}, blocks, len(blocks), func(*block.Entry) string { return "was removed" })
+	if got := strings.Count(out.String(), "was removed"); got != 2 {
+		t.Errorf("printed %d lines, want 2:\n%s", got, &out)
 	}
 }
