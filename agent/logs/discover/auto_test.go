@@ -64,12 +64,11 @@ func TestAutoDiscoverySwitchesToNewLog(t *testing.T) {
 	must(t, os.Remove(h.opts.underRoot("/var/log/maillog")))
 	h.writeFile("/var/log/mail.log", justNow, copied, three)
 	r.WantLines(one, two, three)
-	if got, want := followedPaths(h, in), []string{"/var/log/mail.log"}; !slices.Equal(got, want) {
-		t.Errorf("followed logs after the switch = %q, want %q", got, want)
-	}
-	if s := in.Status(); s.State != stream.Following && s.State != stream.Reading {
-		t.Errorf("State = %q, want following or reading", s.State)
-	}
+
+	// A search that overlaps the switch finds both files. The next one drops the old file.
+	r.WaitStatus("following only the new file", func(s stream.Status) bool {
+		return s.State == stream.Following && slices.Equal(followedPaths(h, in), []string{"/var/log/mail.log"})
+	})
 	r.Stop()
 
 	// After a restart, the new file is discovered and reading resumes at its checkpoint.
