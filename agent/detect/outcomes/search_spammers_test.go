@@ -311,7 +311,14 @@ func (r *spamRun) maxGuessed() int {
 	if r.IsNameless && !r.HasEarlierMail {
 		size = mediumAllowance
 	}
-	return size + allowanceGrowth + r.Nodes*ordinaryTrials
+	limit := size + allowanceGrowth + r.Nodes*ordinaryTrials
+
+	// With one delivery for every two guesses, guesses are held before each block (rules.md, Held recipients).
+	const maxHeld = 100
+	if !r.IsNameless && 2*r.accepted >= r.guesses {
+		limit += r.w.result.Blocks * maxHeld
+	}
+	return limit
 }
 
 // guessCounts holds the guesses of each spammer by its group.
