@@ -9,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/mxshield/mxshield/scripts/lab"
 )
@@ -88,6 +89,8 @@ func TestStatusWarnsAboutOpenRelayOfExim(t *testing.T) {
 			_, err := lab.StartDaemon(t.Context(), r.host, lab.KindExim, eximRoot, eximDir, lab.Options{})
 			mustSucceed(t, err)
 			if evidence == "log" {
+				// Both servers log whole seconds. Lines of the same second do not show which server came last.
+				time.Sleep(time.Second)
 				r.tryToRelay()
 			}
 			r.eventually("the warning ends", func() bool { return !strings.Contains(r.warnings(), "open relay") })

@@ -79,6 +79,16 @@ func (h loggingHost) running() string {
 	return fmt.Sprint(h.MTA().Running)
 }
 
+// switchWithinTimestamp replaces Postfix with Exim so quickly that their lines have the same time.
+func switchWithinTimestamp(h loggingHost) {
+	now := time.Now()
+	client := netip.MustParseAddr("198.18.0.1")
+	for _, server := range []maillog.MTA{maillog.Postfix, maillog.Exim} {
+		h.ObserveEvent(&maillog.Event{MTA: server, Kind: maillog.Delivered, Source: client, Time: now}, now)
+	}
+	h.listen("socket 2")
+}
+
 func TestLogShowsRunningServer(t *testing.T) {
 	const now = 0
 	for _, tt := range []struct {
@@ -102,6 +112,11 @@ func TestLogShowsRunningServer(t *testing.T) {
 		{"switch of servers", func(h loggingHost) {
 			h.receive(maillog.Postfix, now)
 			h.listen("socket 2")
+			h.receive(maillog.Exim, now)
+		}, "[exim]"},
+		{"switch within one timestamp", switchWithinTimestamp, "[postfix exim]"},
+		{"next client after a switch within one timestamp", func(h loggingHost) {
+			switchWithinTimestamp(h)
 			h.receive(maillog.Exim, now)
 		}, "[exim]"},
 		{"switch behind a proxy", func(h loggingHost) {
