@@ -69,6 +69,7 @@ type fate struct {
 	isDelivered bool
 	failure     *remark
 	waiting     *remark // why a recipient still waits
+	isDeferred  bool    // a recipient will be tried again, which a hold alone does not show
 	isOpen      bool    // later lines can change the fate
 }
 
@@ -78,6 +79,7 @@ func (m *message) fateWithin(depth int) fate {
 	f := fate{isDelivered: m.isDelivered && !m.isHandedOn, failure: m.failure, waiting: m.hold}
 	if len(m.deferrals) > 0 {
 		f.waiting = cmp.Or(m.hold, &m.deferrals[0])
+		f.isDeferred = true
 	}
 	hasResult := m.isDelivered || m.failure != nil || m.hasEnded
 	f.isOpen = f.waiting != nil || !hasResult
@@ -95,6 +97,7 @@ func (m *message) fateWithin(depth int) fate {
 		f.isDelivered = f.isDelivered || other.isDelivered
 		f.failure = cmp.Or(other.failure, f.failure)
 		f.waiting = cmp.Or(other.waiting, f.waiting)
+		f.isDeferred = f.isDeferred || other.isDeferred
 		f.isOpen = f.isOpen || other.isOpen
 	}
 	return f
@@ -119,10 +122,13 @@ func (s *search) addWithFate(accepted Match, f fate) {
 		failed.Kind = maillog.Other
 		failed.Failure = r.failure
 		failed.IsTemporary = r.isTemporary
-		failed.IsPartial = f.isDelivered && (r.failure == maillog.Undeliverable || r.failure == maillog.Deleted)
+		if r.failure == maillog.Undeliverable || r.failure == maillog.Deleted {
+			failed.IsPartial = f.isDelivered
+			failed.IsRestQueued = f.isDeferred
+		}
 		failed.quote(r)
 		s.addMatch(failed)
-		if !failed.IsPartial {
+		if !failed.HasMixedFate() {
 			return
 		}
 	}

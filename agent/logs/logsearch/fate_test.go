@@ -88,6 +88,8 @@ func outcome(m *Match) string {
 		what = "queued"
 	case m.IsAccepted():
 		what = "accepted"
+	case m.IsRestQueued:
+		what = "queued and " + string(m.Failure)
 	case m.IsPartial:
 		what = "partly " + string(m.Failure)
 	case m.IsTemporary:
@@ -121,6 +123,16 @@ func TestSearchFindsFateOfMessage(t *testing.T) {
 		"Postfix, held":           {postfixRemote + postfixHeld, "queued" + remote},
 		"Postfix, released":       {postfixRemote + postfixHeld + postfixActive + postfixSent, "accepted" + remote},
 		"Postfix, only a retry":   {postfixActive + postfixSent, "none"},
+		"Postfix, one bounces and one waits": {
+			postfixRemote + postfixDeferred + toOther(postfixBounced), "queued and bounced" + remote,
+		},
+		"Postfix, one bounces and one is retried": {
+			postfixRemote + postfixDeferred + toOther(postfixBounced) + postfixActive + postfixSent,
+			"partly bounced" + remote,
+		},
+		"Postfix, bounces when retried": {
+			postfixRemote + postfixDeferred + postfixActive + postfixBounced, "bounced" + remote,
+		},
 		"Postfix, held by smtpd": {
 			"postfix/smtpd[1]: NOQUEUE: hold: RCPT from out.firm.example[192.0.2.10]: check" + postfixEnvelope +
 				postfixClient + "postfix/cleanup[2]: AAAA01: message-id=<1@firm.example>\n",
@@ -176,6 +188,12 @@ func TestSearchFindsFateOfMessage(t *testing.T) {
 		"Exim, ID used again":  {eximRemote + eximBounced + eximRemote + eximSent, "accepted" + remote},
 		"Exim, frozen":         {eximRemote + exim + "frozen by ACL\n", "queued" + remote},
 		"Exim, deleted":        {eximRemote + eximDeferred + exim + "removed by root\n", "deleted" + remote},
+		"Exim, one bounces and one waits": {
+			eximRemote + toOther(eximBounced) + eximDeferred, "queued and bounced" + remote,
+		},
+		"Exim, frozen after a bounce": {
+			eximRemote + eximDeferred + eximBounced + exim + "Frozen (delivery error message)\n", "bounced" + remote,
+		},
 		"Exim, frozen too long": {
 			eximRemote + exim + "Frozen\n" + exim + "cancelled by timeout_frozen_after\n", "bounced" + remote,
 		},
@@ -236,6 +254,16 @@ func TestSearchFindsFateOfMessage(t *testing.T) {
 			smtpdConnect + smtpdMessage + "smtpd[1]: delivery: Expire" + smtpdQueue +
 				"Envelope expired\n", "bounced" + remote,
 		},
+		"OpenSMTPD, expired after a deferral": {
+			smtpdConnect + smtpdMessage + smtpdResult + "result=TempFail stat=Error\n" +
+				"smtpd[1]: delivery: Expire" + smtpdQueue + "Envelope expired\n",
+			"bounced" + remote,
+		},
+		"OpenSMTPD, deleted while another waits": {
+			smtpdConnect + smtpdMessage + toOther(smtpdResult) + "result=TempFail stat=Error\n" +
+				"smtpd[1]: delivery: Remove" + smtpdQueue + "Removed by administrator\n",
+			"queued and deleted" + remote,
+		},
 		"OpenSMTPD, deleted": {
 			smtpdConnect + smtpdMessage + "smtpd[1]: delivery: Remove" + smtpdQueue + "Removed by administrator\n",
 			"deleted" + remote,
@@ -282,6 +310,8 @@ func TestSearchFollowsQueuedMessageIntoNewerFile(t *testing.T) {
 		"still queued": {postfixWaits, postfixActive + postfixDeferred, "queued"},
 		"delivered":    {postfixWaits, postfixActive + postfixSent + postfixRemoved, "accepted"},
 		"deleted":      {postfixWaits, postfixDeleted, "deleted"},
+		"one bounced":  {postfixWaits + toOther(postfixBounced), postfixActive + postfixDeferred, "queued and bounced"},
+		"both bounced": {postfixWaits + toOther(postfixBounced), postfixActive + postfixBounced, "bounced"},
 		"requeued":     {postfixWaits, postfixRequeued + second(postfixQueued+postfixBounced), "bounced"},
 		"ID used again": {
 			postfixWaits, postfixDeleted + "postfix/pickup[1]: AAAA01: uid=0 from=<root>\n" + postfixSent, "deleted",

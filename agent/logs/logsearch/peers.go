@@ -72,6 +72,7 @@ type peerEvent struct {
 	MayHaveLeft  bool            `json:"may_have_left,omitempty"`
 	Failure      maillog.Failure `json:"failure,omitempty"`
 	Partial      bool            `json:"partial,omitempty"`
+	RestQueued   bool            `json:"rest_queued,omitempty"`
 	Reason       string          `json:"reason,omitempty"` // a fixed phrase, and never text from the log
 	DNSBLFailed  bool            `json:"dnsbl_failed,omitempty"`
 	Submission   bool            `json:"submission,omitempty"`
@@ -180,6 +181,7 @@ func (r *Responder) search(ctx context.Context, request []byte) peerResponse {
 			MayHaveLeft:  m.MayHaveLeftQueue,
 			Failure:      m.Failure,
 			Partial:      m.IsPartial,
+			RestQueued:   m.IsRestQueued,
 			Reason:       reason,
 			DNSBLFailed:  m.DNSBLFailed,
 			Submission:   m.isSubmission,
@@ -268,6 +270,7 @@ func parseResponse(data []byte, node string, q *Query) PeerResult {
 			MayHaveLeftQueue: e.MayHaveLeft,
 			Failure:          e.Failure,
 			IsPartial:        e.Partial,
+			IsRestQueued:     e.RestQueued,
 			Reason:           e.Reason,
 			isSubmission:     e.Submission,
 			isOtherMailbox:   e.OtherMailbox,

@@ -78,6 +78,8 @@ type Match struct {
 	IsQueued    bool            // the message was accepted, and is still in the queue
 	Failure     maillog.Failure // set if the message was accepted, and has failed later
 	IsPartial   bool            // the message has failed for one recipient, but was delivered to another
+	// IsRestQueued is set if the message has failed for one recipient, and was deferred for another.
+	IsRestQueued bool
 	// MayHaveLeftQueue is set with IsQueued if the later lines of the message have not been searched.
 	MayHaveLeftQueue bool
 	// Reason is the redacted text that says why the message waits or has failed. For a rejection, it is empty if Line
@@ -100,6 +102,9 @@ func newestFirst(a, b Match) int { return b.Time.Compare(a.Time) }
 
 // IsAccepted reports whether the message was accepted, and is not known to have failed.
 func (m *Match) IsAccepted() bool { return m.Kind == maillog.Delivered || m.Kind == maillog.Recipient }
+
+// HasMixedFate reports whether the message has failed for only some of its recipients.
+func (m *Match) HasMixedFate() bool { return m.IsPartial || m.IsRestQueued }
 
 // IsFromPublicServer reports whether the client is one that an SPF record could list: it has a public address, and sent
 // to port 25 without a login.

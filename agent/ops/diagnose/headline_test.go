@@ -82,6 +82,7 @@ func headlineLogs() []logsearch.Result {
 		logsWith(nil, vary(func(m *logsearch.Match) { m.Kind = maillog.RelayDenied })),
 		logsWith(nil, vary(func(m *logsearch.Match) { m.Failure = maillog.Discarded })),
 		logsWith(nil, vary(func(m *logsearch.Match) { m.Failure, m.IsPartial = maillog.Undeliverable, true })),
+		logsWith(nil, vary(func(m *logsearch.Match) { m.Failure, m.IsRestQueued = maillog.Undeliverable, true })),
 		{Others: logsearch.Latest{Rejected: listed}},
 		{Latest: logsearch.Latest{Unauthorized: listed}},
 	}

@@ -53,6 +53,10 @@ func TestAnswerStatesWhatTheLinesShow(t *testing.T) {
 		{deferred + result + "dsn=2.0.0, status=sent (250 Saved)\n", control.ResultFree, false, "for delivery"},
 		{deferred + "postfix/postsuper[5]: 4A1B2C: removed\n", control.ResultRefused, false, "deleted it from"},
 		{
+			deferred + "postfix/lmtp[10]: 4A1B2C: " + strings.ReplaceAll(postfixFull, "pat@", "kim@"),
+			control.ResultUnclear, true, "kept it in the queue for at least one address and bounced it for another",
+		},
+		{
 			"postfix/pickup[6]: 4A1B2C: uid=33 from=<joe@firm.example>\n" + active +
 				"postfix/lmtp[10]: 4A1B2C: " + postfixFull,
 			control.ResultRefused, false, "bounced it for a recipient: the mailbox is full",

@@ -48,7 +48,7 @@ func (f finding) result(m *logsearch.Match) control.AskResult {
 	switch {
 	case f >= doubtOutsideRejected:
 		return control.ResultUnclear
-	case m != nil && m.IsPartial: // the delivered copy may be the caller's, or only that of an archive
+	case m != nil && m.HasMixedFate(): // the other copy may be the caller's, or only that of an archive
 		return control.ResultUnclear
 	case m == nil || m.IsAccepted():
 		return control.ResultFree

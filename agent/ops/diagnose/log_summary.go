@@ -116,6 +116,8 @@ func briefFate(m *logsearch.Match, message string) string {
 		return "still has " + message + " in the queue"
 	case m.IsAccepted():
 		return "accepted " + message
+	case m.IsRestQueued:
+		return "deferred " + message + " for some recipients, and could not deliver it to others"
 	case m.IsPartial:
 		return "delivered " + message + " to only some recipients"
 	case hasFailedLater(m):
@@ -142,6 +144,11 @@ func (inq *inquiry) eventText(m *logsearch.Match, message string) string {
 	}
 	at := control.LocalTime(m.Time)
 
+	rest := "delivered it to at least one address"
+	if m.IsRestQueued {
+		rest = "kept it in the queue for at least one address"
+	}
+
 	switch {
 	case m.MayHaveLeftQueue:
 		return fmt.Sprintf("%s accepted %s at %s, and may still have it in the queue: %s. "+
@@ -151,15 +158,15 @@ func (inq *inquiry) eventText(m *logsearch.Match, message string) string {
 			server, message, at, describeLogEvent(m))
 	case m.IsAccepted():
 		return fmt.Sprintf("%s accepted %s for delivery at %s.", server, message, at)
-	case m.Failure == maillog.Deleted && m.IsPartial:
-		return fmt.Sprintf("%s accepted %s at %s, and delivered it to at least one address. "+
-			"An administrator deleted it from the queue before it reached the others.", server, message, at)
+	case m.Failure == maillog.Deleted && m.HasMixedFate():
+		return fmt.Sprintf("%s accepted %s at %s, and %s. "+
+			"An administrator deleted it from the queue before it reached the others.", server, message, at, rest)
 	case m.Failure == maillog.Deleted:
 		return fmt.Sprintf("%s accepted %s at %s, and then an administrator deleted it from the queue.",
 			server, message, at)
-	case m.IsPartial:
-		return fmt.Sprintf("%s accepted %s at %s, and then delivered it to at least one address and bounced it for "+
-			"another: %s.", server, message, at, describeLogEvent(m))
+	case m.HasMixedFate():
+		return fmt.Sprintf("%s accepted %s at %s, and then %s and bounced it for another: %s.",
+			server, message, at, rest, describeLogEvent(m))
 	case m.Failure == maillog.Undeliverable:
 		return fmt.Sprintf("%s accepted %s at %s, and then bounced it for a recipient: %s.",
 			server, message, at, describeLogEvent(m))
