@@ -296,6 +296,20 @@ func TestSearchFindsFateOfMessage(t *testing.T) {
 	}
 }
 
+func TestFailureOfUnauthorizedHostIsNotHiddenByOtherRecipient(t *testing.T) {
+	q := kimQuery()
+	q.IsAuthorized = func(netip.Addr) bool { return false }
+
+	for other, want := range map[string]string{postfixDeferred: "queued and bounced", postfixSent: "partly bounced"} {
+		log := stamp(postfixRemote+toOther(other)+postfixBounced, 1)
+		for node, found := range map[string]Result{"here": searchText(t, log, q), "peer": searchAsPeer(t, log, q).Result} {
+			if got := outcome(found.Unauthorized); got != want+" 192.0.2.10" {
+				t.Errorf("%s: got %q, want %q", node, got, want)
+			}
+		}
+	}
+}
+
 func TestRepeatedMessageIDMarksNoCopyMuchLater(t *testing.T) {
 	log := stamp(postfixRemote+postfixBounced+postfixRemoved, 5) + stamp(second(postfixLocal+postfixSent), 1)
 	found := searchText(t, log, kimQuery())

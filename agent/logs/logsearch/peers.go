@@ -99,10 +99,10 @@ func (r *Result) recordPeerEvent(m Match) {
 const maxPeerEvents = 2 * maxSources
 
 // peerEvents returns the matches for the response to a peer. The sender's latest messages are always among them, even
-// if their hosts did not fit into Sources.
+// if their hosts did not fit into Sources. Failures come first, because a peer may keep the first of two equal times.
 func (r *Result) peerEvents() []Match {
 	var events []Match
-	for _, m := range []*Match{r.Accepted, r.Rejected, r.Others.Accepted, r.Others.Rejected} {
+	for _, m := range []*Match{r.Rejected, r.Accepted, r.Others.Rejected, r.Others.Accepted} {
 		if m != nil {
 			events = append(events, *m)
 			delete(r.events, eventKey{m.Source, m.IsAccepted(), m.isOtherMailbox})

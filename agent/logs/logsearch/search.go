@@ -98,7 +98,17 @@ var localSource = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 // IsLocal reports whether a program on the mail server's host has submitted the message, directly or by SMTP.
 func (m *Match) IsLocal() bool { return m.Source == localSource || m.Source == netip.IPv6Loopback() }
 
-func newestFirst(a, b Match) int { return b.Time.Compare(a.Time) }
+// newestFirst orders matches by time. On equal times a failure comes first, because a message that has failed for only
+// some recipients also has an accepted match.
+func newestFirst(a, b Match) int {
+	switch {
+	case !a.Time.Equal(b.Time) || a.IsAccepted() == b.IsAccepted():
+		return b.Time.Compare(a.Time)
+	case a.IsAccepted():
+		return 1
+	}
+	return -1
+}
 
 // IsAccepted reports whether the message was accepted, and is not known to have failed.
 func (m *Match) IsAccepted() bool { return m.Kind == maillog.Delivered || m.Kind == maillog.Recipient }
@@ -347,7 +357,7 @@ func (s *search) addMatch(m Match) {
 	case m.IsAccepted():
 		field = &latest.Accepted
 	}
-	if *field == nil || m.Time.After((*field).Time) {
+	if *field == nil || newestFirst(m, **field) < 0 {
 		*field = new(m)
 	}
 }

@@ -57,6 +57,11 @@ func TestAnswerStatesWhatTheLinesShow(t *testing.T) {
 			control.ResultUnclear, true, "kept it in the queue for at least one address and bounced it for another",
 		},
 		{
+			deferred + "postfix/lmtp[10]: 4A1B2C: " + strings.ReplaceAll(postfixFull, "pat@", "kim@") +
+				"postfix/lmtp[10]: 4A1B2C: " + strings.ReplaceAll(postfixSaved, "pat@", "lee@"),
+			control.ResultUnclear, true, "delivered it to at least one address and kept it in the queue",
+		},
+		{
 			"postfix/pickup[6]: 4A1B2C: uid=33 from=<joe@firm.example>\n" + active +
 				"postfix/lmtp[10]: 4A1B2C: " + postfixFull,
 			control.ResultRefused, false, "bounced it for a recipient: the mailbox is full",

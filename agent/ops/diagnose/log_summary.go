@@ -117,7 +117,7 @@ func briefFate(m *logsearch.Match, message string) string {
 	case m.IsAccepted():
 		return "accepted " + message
 	case m.IsRestQueued:
-		return "deferred " + message + " for some recipients, and could not deliver it to others"
+		return "kept " + message + " in the queue for some recipients, and could not deliver it to others"
 	case m.IsPartial:
 		return "delivered " + message + " to only some recipients"
 	case hasFailedLater(m):
@@ -144,11 +144,6 @@ func (inq *inquiry) eventText(m *logsearch.Match, message string) string {
 	}
 	at := control.LocalTime(m.Time)
 
-	rest := "delivered it to at least one address"
-	if m.IsRestQueued {
-		rest = "kept it in the queue for at least one address"
-	}
-
 	switch {
 	case m.MayHaveLeftQueue:
 		return fmt.Sprintf("%s accepted %s at %s, and may still have it in the queue: %s. "+
@@ -160,13 +155,13 @@ func (inq *inquiry) eventText(m *logsearch.Match, message string) string {
 		return fmt.Sprintf("%s accepted %s for delivery at %s.", server, message, at)
 	case m.Failure == maillog.Deleted && m.HasMixedFate():
 		return fmt.Sprintf("%s accepted %s at %s, and %s. "+
-			"An administrator deleted it from the queue before it reached the others.", server, message, at, rest)
+			"An administrator deleted it from the queue before it reached the others.", server, message, at, describeRest(m))
 	case m.Failure == maillog.Deleted:
 		return fmt.Sprintf("%s accepted %s at %s, and then an administrator deleted it from the queue.",
 			server, message, at)
 	case m.HasMixedFate():
 		return fmt.Sprintf("%s accepted %s at %s, and then %s and bounced it for another: %s.",
-			server, message, at, rest, describeLogEvent(m))
+			server, message, at, describeRest(m), describeLogEvent(m))
 	case m.Failure == maillog.Undeliverable:
 		return fmt.Sprintf("%s accepted %s at %s, and then bounced it for a recipient: %s.",
 			server, message, at, describeLogEvent(m))
@@ -176,6 +171,17 @@ func (inq *inquiry) eventText(m *logsearch.Match, message string) string {
 			server, message, at, describeLogEvent(m))
 	}
 	return fmt.Sprintf("%s %s %s at %s: %s.", server, matchVerb(m), message, at, describeLogEvent(m))
+}
+
+// describeRest returns the predicate of a clause about the recipients for which a message has not failed.
+func describeRest(m *logsearch.Match) string {
+	switch {
+	case m.IsPartial && m.IsRestQueued:
+		return "delivered it to at least one address and kept it in the queue for at least one"
+	case m.IsRestQueued:
+		return "kept it in the queue for at least one address"
+	}
+	return "delivered it to at least one address"
 }
 
 // sourceName names the client that has sent a message.
