@@ -69,6 +69,7 @@ type fate struct {
 	isDelivered bool
 	failure     *remark
 	waiting     *remark // why a recipient still waits
+	mayHaveLeft bool    // the message or copy that waits may have left the queue
 	isDeferred  bool    // a recipient will be tried again, which a hold alone does not show
 	isOpen      bool    // later lines can change the fate
 }
@@ -81,6 +82,7 @@ func (m *message) fateWithin(depth int) fate {
 		f.waiting = cmp.Or(m.hold, &m.deferrals[0])
 		f.isDeferred = true
 	}
+	f.mayHaveLeft = m.mayHaveEnded
 	hasResult := m.isDelivered || m.failure != nil || m.hasEnded
 	f.isOpen = f.waiting != nil || !hasResult
 
@@ -96,7 +98,10 @@ func (m *message) fateWithin(depth int) fate {
 		other := next.fateWithin(depth - 1)
 		f.isDelivered = f.isDelivered || other.isDelivered
 		f.failure = cmp.Or(other.failure, f.failure)
-		f.waiting = cmp.Or(other.waiting, f.waiting)
+		if other.waiting != nil {
+			f.waiting = other.waiting
+			f.mayHaveLeft = other.mayHaveLeft
+		}
 		f.isDeferred = f.isDeferred || other.isDeferred
 		f.isOpen = f.isOpen || other.isOpen
 	}
@@ -135,6 +140,7 @@ func (s *search) addWithFate(accepted Match, f fate) {
 
 	if f.waiting != nil {
 		accepted.IsQueued = true
+		accepted.MayHaveLeftQueue = f.mayHaveLeft
 		accepted.quote(f.waiting)
 	}
 	s.addMatch(accepted)

@@ -26,6 +26,7 @@ const (
 	postfixBounced  = postfixTo + "dsn=5.2.2, status=bounced (mailbox full)\n"
 	postfixRemoved  = "postfix/qmgr[3]: AAAA01: removed\n"
 	postfixDeleted  = "postfix/postsuper[5]: AAAA01: removed\n"
+	postfixBulk     = "postfix/postsuper[5]: Deleted: 2 messages\n"
 	postfixHeld     = "postfix/postsuper[5]: AAAA01: placed on hold\n"
 	postfixRequeued = "postfix/postsuper[5]: AAAA01: requeued\n" +
 		"postfix/pickup[1]: BBBB02: uid=105 from=<kim@firm.example> orig_id=AAAA01\n"
@@ -53,6 +54,11 @@ const (
 	smtpdResult = "smtpd[1]: 0000000000000000 mda delivery " + smtpdEnvelope +
 		" rcpt=<anna@ours.example> user=anna delay=1s "
 	smtpdQueue = " for aaaa00014e5f6a7b: from=<kim@firm.example>, to=<anna@ours.example>, rcpt=<->, delay=4d, stat="
+
+	courierRemote = "courierd: newmsg,id=0001.5F.01: dns; out.firm.example (out.firm.example [::ffff:192.0.2.10])\n"
+	courierTo     = "courierlocal: id=0001.5F.01,from=<kim@firm.example>,addr=<anna@ours.example>,status: "
+	courierDone   = "courierd: completed,id=0001.5F.01\n"
+	courierWaits  = courierRemote + courierTo + "deferred\n" + courierDone
 )
 
 // second gives the lines of a message another queue ID.
@@ -84,6 +90,8 @@ func outcome(m *Match) string {
 	switch {
 	case m == nil:
 		return "none"
+	case m.MayHaveLeftQueue:
+		what = "possibly queued"
 	case m.IsQueued:
 		what = "queued"
 	case m.IsAccepted():
@@ -132,6 +140,17 @@ func TestSearchFindsFateOfMessage(t *testing.T) {
 		},
 		"Postfix, bounces when retried": {
 			postfixRemote + postfixDeferred + postfixActive + postfixBounced, "bounced" + remote,
+		},
+		"Postfix, all deleted":       {postfixRemote + postfixDeferred + postfixBulk, "possibly queued" + remote},
+		"Postfix, held, all deleted": {postfixRemote + postfixHeld + postfixBulk, "possibly queued" + remote},
+		"Postfix, sent, all deleted": {postfixRemote + postfixSent + postfixRemoved + postfixBulk, "accepted" + remote},
+		"Postfix, deleted by ID":     {postfixRemote + postfixDeferred + postfixDeleted + postfixBulk, "deleted" + remote},
+		"Postfix, retried after a deletion": {
+			postfixRemote + postfixDeferred + postfixBulk + postfixActive + postfixDeferred, "queued" + remote,
+		},
+		"Postfix, filter's copy deleted": {
+			postfixRemote + second(postfixLocal+postfixDeferred) + postfixSent + postfixRemoved + postfixBulk,
+			"possibly queued" + remote,
 		},
 		"Postfix, held by smtpd": {
 			"postfix/smtpd[1]: NOQUEUE: hold: RCPT from out.firm.example[192.0.2.10]: check" + postfixEnvelope +
@@ -274,10 +293,12 @@ func TestSearchFindsFateOfMessage(t *testing.T) {
 			"accepted" + remote,
 		},
 
-		"Courier, deferred": {
-			"courierd: newmsg,id=0001.5F.01: dns; out.firm.example (out.firm.example [::ffff:192.0.2.10])\n" +
-				"courierlocal: id=0001.5F.01,from=<kim@firm.example>,addr=<anna@ours.example>,status: deferred\n",
-			"queued" + remote,
+		"Courier, deferred": {courierWaits, "possibly queued" + remote},
+		"Courier, retried":  {courierWaits + courierTo + "success\n" + courierDone, "accepted" + remote},
+		"Courier, bounced":  {courierWaits + courierTo + "failure\n" + courierDone, "bounced" + remote},
+		"Courier, one bounces and one waits": {
+			courierRemote + toOther(courierTo) + "failure\n" + courierTo + "deferred\n" + courierDone,
+			"queued and bounced" + remote,
 		},
 	} {
 		log := stamp(tt.lines, 1)
@@ -324,6 +345,7 @@ func TestSearchFollowsQueuedMessageIntoNewerFile(t *testing.T) {
 		"still queued": {postfixWaits, postfixActive + postfixDeferred, "queued"},
 		"delivered":    {postfixWaits, postfixActive + postfixSent + postfixRemoved, "accepted"},
 		"deleted":      {postfixWaits, postfixDeleted, "deleted"},
+		"all deleted":  {postfixWaits, postfixBulk, "possibly queued"},
 		"one bounced":  {postfixWaits + toOther(postfixBounced), postfixActive + postfixDeferred, "queued and bounced"},
 		"both bounced": {postfixWaits + toOther(postfixBounced), postfixActive + postfixBounced, "bounced"},
 		"requeued":     {postfixWaits, postfixRequeued + second(postfixQueued+postfixBounced), "bounced"},
@@ -465,7 +487,7 @@ func TestMessageThatIsNotFollowedStaysQueued(t *testing.T) {
 	q.IsAuthorized = func(a netip.Addr) bool { return a == netip.MustParseAddr("192.0.2.10") }
 	found := searchAsPeer(t, stamp(lines.String(), 1), q)
 
-	if m := found.Accepted; outcome(m) != "queued 192.0.2.10" || !m.MayHaveLeftQueue {
+	if m := found.Accepted; outcome(m) != "possibly queued 192.0.2.10" {
 		t.Errorf("Accepted = %+v, want a queued message that may have left the queue", m)
 	}
 	if m := found.Unauthorized; m == nil || !m.IsQueued || m.MayHaveLeftQueue {

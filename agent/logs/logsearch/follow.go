@@ -23,6 +23,7 @@ type logLine struct {
 type follower struct {
 	parser   *maillog.Parser
 	accepted []*message // in the order of their acceptance
+	waiting  []*message // those that were deferred or held since the last bulk deletion, possibly several times
 
 	byID        map[uint64]*message // the latest message with each queue ID
 	byMessageID map[uint64]*message // the latest message with each Message-ID
@@ -56,6 +57,7 @@ type message struct {
 	hasMessageID    bool
 	isAborted       bool // the client has not sent all of it, or its content was rejected
 	hasEnded        bool // it has left the queue
+	mayHaveEnded    bool // a line leaves that open, and no later one decides it
 
 	recipients  [][]byte // all addresses in its delivery lines
 	isDelivered bool
@@ -94,14 +96,21 @@ func (f *follower) observe(progress *maillog.Progress, line logLine) *message {
 			hold := &remark{line: line.text, reason: progress.Reason}
 			f.earlyHolds[progress.Client] = &message{sender: progress.Sender, hold: hold, earlyHold: line}
 		}
+		if progress.MayBeLast {
+			f.recordBulkDeletion()
+		}
 		return nil
 	}
 
 	m := f.messageOf(progress)
 	m.latest = line
+	m.mayHaveEnded = progress.MayBeLast
 	f.recordOrigin(m, progress)
 	m.recordAction(progress, line.text)
 	f.recordLinks(m, progress)
+	if m.hold != nil || len(m.deferrals) > 0 {
+		f.waiting = append(f.waiting, m)
+	}
 
 	// OpenSMTPD logs no Message-ID, so the sender must identify a copy.
 	if progress.Server == maillog.OpenSMTPD && !m.hasMessageID {
@@ -116,6 +125,14 @@ func (f *follower) observe(progress *maillog.Progress, line logLine) *message {
 		f.accept(m, line)
 	}
 	return m
+}
+
+// recordBulkDeletion records that an administrator has deleted messages, and that the log may not say which.
+func (f *follower) recordBulkDeletion() {
+	for _, m := range f.waiting {
+		m.mayHaveEnded = true
+	}
+	f.waiting = nil
 }
 
 // messageOf returns the message of a line, which it adds if it is new.

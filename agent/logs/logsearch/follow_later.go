@@ -10,6 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/lib/wordscan"
 	"github.com/mxshield/mxshield/agent/logs/reread"
 	"github.com/mxshield/mxshield/agent/logs/stream"
+	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
 // A message can wait in the queue for days, so its end may be in a newer block or file than its arrival. The search has
@@ -136,12 +137,13 @@ func (s *search) readMessages(
 	return messages
 }
 
-// linesWithIDs returns copies of the lines that contain one of the queue IDs, oldest first. It reads the logs up to the
-// block that ends at a position of the first pass, and one more, because they may have grown.
+// linesWithIDs returns copies of the lines that contain one of the queue IDs or report a bulk deletion, oldest first.
+// It reads the logs up to the block that ends at a position of the first pass, and one more, because they may have
+// grown.
 func (s *search) linesWithIDs(
 	ctx context.Context, inputs []stream.Input, ids []string, position int64,
 ) (lines []logLine, isComplete bool) {
-	words := wordscan.New(ids...)
+	words := wordscan.New(append(ids, maillog.BulkDeletionMarker)...)
 	hasFailed := false
 	blocks, _ := reread.Backward(ctx, inputs, words.Matches, func(error) { hasFailed = true })
 

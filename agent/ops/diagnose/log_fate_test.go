@@ -51,6 +51,7 @@ func TestAnswerStatesWhatTheLinesShow(t *testing.T) {
 	}{
 		{deferred, control.ResultFree, true, `still has it in the queue: "Connection refused".`},
 		{deferred + result + "dsn=2.0.0, status=sent (250 Saved)\n", control.ResultFree, false, "for delivery"},
+		{deferred + "postfix/postsuper[5]: Deleted: 1 message\n", control.ResultFree, true, "may still have it in the"},
 		{deferred + "postfix/postsuper[5]: 4A1B2C: removed\n", control.ResultRefused, false, "deleted it from"},
 		{
 			deferred + "postfix/lmtp[10]: 4A1B2C: " + strings.ReplaceAll(postfixFull, "pat@", "kim@"),
@@ -95,5 +96,8 @@ func TestAnswerStatesThatQueuedMessageWasNotFollowed(t *testing.T) {
 	answer := s.Diagnose(t.Context(), "198.51.100.70")
 	if want := `may still have it in the queue: "Timeout".`; !strings.Contains(answer.Words, want) {
 		t.Errorf("got %q, want %q", answer.Words, want)
+	}
+	if !answer.Passed.MayHaveLeftQueue {
+		t.Errorf("Passed = %+v, want MayHaveLeftQueue", answer.Passed)
 	}
 }

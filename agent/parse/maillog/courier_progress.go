@@ -14,8 +14,9 @@ func readCourierProgress(msg []byte, progress *Progress) {
 		return
 	}
 	if id, ok := cutPrefix(msg, "completed,id="); ok {
+		// Courier logs this after every attempt, and does not log that a message has expired.
 		progress.QueueID = id
-		progress.IsLast = true
+		progress.MayBeLast = true
 		return
 	}
 

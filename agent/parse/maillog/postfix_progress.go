@@ -8,6 +8,13 @@ func (p *postfixParser) readProgress(h *header, progress *Progress) {
 		return
 	}
 
+	// `postsuper -d ALL` logs only "Deleted: N messages".
+	isPostsuper := hasSuffix(h.tag, "/postsuper")
+	if isPostsuper && hasPrefix(h.msg, "Deleted: ") {
+		progress.MayBeLast = true
+		return
+	}
+
 	id, text, hasID := cutQueueID(h.msg)
 	if hasID && !isOneOf(id, "NOQUEUE", "warning", "reject") {
 		progress.QueueID = id
@@ -27,7 +34,7 @@ func (p *postfixParser) readProgress(h *header, progress *Progress) {
 		p.readDeliveryProgress(h, text[len("to=<"):], progress)
 	case h.role.daemon == daemonQmgr:
 		readQmgrProgress(text, progress)
-	case hasSuffix(h.tag, "/postsuper"):
+	case isPostsuper:
 		readPostsuperProgress(text, progress)
 	}
 }

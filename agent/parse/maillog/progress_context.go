@@ -43,6 +43,9 @@ func (p *Progress) IDs() [4][]byte {
 	return [...][]byte{p.QueueID, p.PreviousID, p.NextID, p.MessageID}
 }
 
+// BulkDeletionMarker is part of every line that has MayBeLast, but no queue ID.
+const BulkDeletionMarker = ": Deleted: "
+
 // DependsOnUnrelatedLines reports whether the event of a line can depend on lines that have none of its IDs.
 func (p *Progress) DependsOnUnrelatedLines(line []byte) bool {
 	switch p.Server {

@@ -72,6 +72,10 @@ var (
 		styleWarning, "No, but a message is still in our mail queue",
 		"The sender does not need to send it again. If it is urgent, contact the mail server administrator.",
 	}
+	mayBeQueuedBanner = banner{
+		styleWarning, "No, but a message may still be in our mail queue",
+		"Ask the mail server administrator whether it is. If not, the sender may have to send it again.",
+	}
 	silentPeerBanner = banner{
 		styleWarning, "Not blocked here, but another of our servers did not answer",
 		"That server may be blocking this sender. If mail is still missing, contact the mail server administrator.",
@@ -195,6 +199,8 @@ func (view *answerView) bannerForFreeSender() banner {
 	switch {
 	case view.hasSilentPeer():
 		return silentPeerBanner
+	case view.LetIn.IsZero() && view.Passed != nil && view.Passed.MayHaveLeftQueue:
+		return mayBeQueuedBanner
 	case view.LetIn.IsZero() && view.Passed != nil && view.Passed.Queued:
 		return queuedBanner
 	}

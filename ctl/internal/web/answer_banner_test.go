@@ -15,6 +15,7 @@ func TestNextStepFitsAnswer(t *testing.T) {
 	const free, unclear = control.ResultFree, control.ResultUnclear
 	message := &control.LogMatch{}
 	queued := &control.LogMatch{Queued: true}
+	possiblyQueued := &control.LogMatch{Queued: true, MayHaveLeftQueue: true}
 	bounce := &control.Rejection{Ours: true, Silent: true}
 
 	for name, tt := range map[string]struct {
@@ -24,6 +25,7 @@ func TestNextStepFitsAnswer(t *testing.T) {
 		"no mail":               {control.Answer{Result: free}, noMailAdvice},
 		"accepted mail":         {control.Answer{Result: free, Passed: message}, acceptedAdvice},
 		"queued mail":           {control.Answer{Result: free, Passed: queued}, queuedBanner.NextStep},
+		"possibly queued mail":  {control.Answer{Result: free, Passed: possiblyQueued}, mayBeQueuedBanner.NextStep},
 		"old bounce":            {control.Answer{Result: free, Passed: message, Refusal: bounce}, newestErrorAdvice},
 		"no sender":             {control.Answer{Result: unclear}, unclearBanner.NextStep},
 		"bounce without sender": {control.Answer{Result: unclear, Refusal: bounce}, unknownSenderAdvice},
