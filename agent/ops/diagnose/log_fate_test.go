@@ -60,7 +60,7 @@ func TestAnswerStatesWhatTheLinesShow(t *testing.T) {
 		{
 			deferred + "postfix/lmtp[10]: 4A1B2C: " + strings.ReplaceAll(postfixFull, "pat@", "kim@") +
 				"postfix/lmtp[10]: 4A1B2C: " + strings.ReplaceAll(postfixSaved, "pat@", "lee@"),
-			control.ResultUnclear, true, "delivered it to at least one address and kept it in the queue",
+			control.ResultUnclear, true, "another: the mailbox is full. For at least one more address, it stayed in",
 		},
 		{
 			"postfix/pickup[6]: 4A1B2C: uid=33 from=<joe@firm.example>\n" + active +

@@ -153,15 +153,11 @@ func (inq *inquiry) eventText(m *logsearch.Match, message string) string {
 			server, message, at, describeLogEvent(m))
 	case m.IsAccepted():
 		return fmt.Sprintf("%s accepted %s for delivery at %s.", server, message, at)
-	case m.Failure == maillog.Deleted && m.HasMixedFate():
-		return fmt.Sprintf("%s accepted %s at %s, and %s. "+
-			"An administrator deleted it from the queue before it reached the others.", server, message, at, describeRest(m))
+	case m.HasMixedFate():
+		return fmt.Sprintf("%s accepted %s at %s, and %s", server, message, at, mixedFateText(m))
 	case m.Failure == maillog.Deleted:
 		return fmt.Sprintf("%s accepted %s at %s, and then an administrator deleted it from the queue.",
 			server, message, at)
-	case m.HasMixedFate():
-		return fmt.Sprintf("%s accepted %s at %s, and then %s and bounced it for another: %s.",
-			server, message, at, describeRest(m), describeLogEvent(m))
 	case m.Failure == maillog.Undeliverable:
 		return fmt.Sprintf("%s accepted %s at %s, and then bounced it for a recipient: %s.",
 			server, message, at, describeLogEvent(m))
@@ -173,15 +169,21 @@ func (inq *inquiry) eventText(m *logsearch.Match, message string) string {
 	return fmt.Sprintf("%s %s %s at %s: %s.", server, matchVerb(m), message, at, describeLogEvent(m))
 }
 
-// describeRest returns the predicate of a clause about the recipients for which a message has not failed.
-func describeRest(m *logsearch.Match) string {
-	switch {
-	case m.IsPartial && m.IsRestQueued:
-		return "delivered it to at least one address and kept it in the queue for at least one"
-	case m.IsRestQueued:
-		return "kept it in the queue for at least one address"
+// mixedFateText returns the end of eventText for a message that has failed for only some of its recipients.
+func mixedFateText(m *logsearch.Match) string {
+	rest := "kept it in the queue for at least one address"
+	if m.IsPartial {
+		rest = "delivered it to at least one address"
 	}
-	return "delivered it to at least one address"
+
+	text := fmt.Sprintf("then %s and bounced it for another: %s.", rest, describeLogEvent(m))
+	if m.Failure == maillog.Deleted {
+		text = rest + ". An administrator deleted it from the queue before it reached the others."
+	}
+	if m.IsPartial && m.IsRestQueued {
+		text += " For at least one more address, it stayed in the queue."
+	}
+	return text
 }
 
 // sourceName names the client that has sent a message.
