@@ -75,6 +75,7 @@ func skipConflicts(
 			for _, b := range blocks {
 				prefixes = append(prefixes, b.Prefix)
 			}
+			prefixes = slices.Compact(prefixes) // several nodes may have blocked a prefix
 			other := "the manual block of " + formatFirstPrefixes(prefixes, len(prefixes))
 			skipped.AddConflict(order, other+explainConflict(order, blocks[0]))
 			if order.Kind == block.Clear {
