@@ -168,4 +168,5 @@ func handleChangeOrigin(agent Agent, r *request, body OriginRequest) (any, error
 }
 
 // UnsharedNote describes a node that does not share its blocks.
-const UnsharedNote = "automatic blocks stay on this node; to send them to the peers, set cluster.share_blocks to true"
+const UnsharedNote = "automatic blocks stay on this node, which is the default in a dry run; " +
+	"if the peers should enforce them, set cluster.share_blocks to true"
