@@ -145,6 +145,13 @@ func TestSearchFindsFateOfMessage(t *testing.T) {
 		"Postfix, held, all deleted": {postfixRemote + postfixHeld + postfixBulk, "possibly queued" + remote},
 		"Postfix, sent, all deleted": {postfixRemote + postfixSent + postfixRemoved + postfixBulk, "accepted" + remote},
 		"Postfix, deleted by ID":     {postfixRemote + postfixDeferred + postfixDeleted + postfixBulk, "deleted" + remote},
+		"Postfix, another deleted by ID": {
+			postfixRemote + postfixHeld + second(postfixDeleted) + postfixBulk, "queued" + remote,
+		},
+		"Postfix, all deleted after another": {
+			postfixRemote + postfixHeld + second(postfixDeleted) + strings.Replace(postfixBulk, "[5]", "[6]", 1),
+			"possibly queued" + remote,
+		},
 		"Postfix, retried after a deletion": {
 			postfixRemote + postfixDeferred + postfixBulk + postfixActive + postfixDeferred, "queued" + remote,
 		},

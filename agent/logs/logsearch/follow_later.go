@@ -182,10 +182,11 @@ func (s *search) startOf(lines []logLine) (at time.Time) {
 	return at
 }
 
-// linesWithAny returns copies of the lines of a block that contain one of the words.
+// linesWithAny returns copies of the lines of a block that contain one of the words. It omits the summary of a
+// deletion by queue ID, which would put all other waiting messages in doubt.
 func linesWithAny(b *reread.Block, words *wordscan.Set) (lines []logLine) {
 	var offsets []int
-	for offset := range words.Lines(b.Text) {
+	for offset := range words.LinesExcept(b.Text, maillog.EndsInDeletionByID) {
 		offsets = append(offsets, offset)
 	}
 	for line, ref := range b.Only(nil, offsets).Lines() {

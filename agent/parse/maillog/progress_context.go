@@ -46,6 +46,23 @@ func (p *Progress) IDs() [4][]byte {
 // BulkDeletionMarker is part of every line that has MayBeLast, but no queue ID.
 const BulkDeletionMarker = ": Deleted: "
 
+// EndsInDeletionByID reports whether text ends with the tag of a postsuper process that has just named a deleted
+// message. A BulkDeletionMarker after that text says nothing about other messages.
+func EndsInDeletionByID(text []byte) bool {
+	const maxDistance = 16 << 10 // for the lines of other processes
+	if !hasSuffix(text, "]") {
+		return false
+	}
+
+	earlier, tag, _ := cutLast(text[max(0, len(text)-maxDistance):], " ")
+	at := bytes.LastIndex(earlier, tag)
+	if at < 0 || !contains(tag, "/postsuper[") {
+		return false
+	}
+	previousLine := textBefore(earlier[at:], "\n")
+	return hasSuffix(bytes.TrimRight(previousLine, "\r"), ": removed")
+}
+
 // DependsOnUnrelatedLines reports whether the event of a line can depend on lines that have none of its IDs.
 func (p *Progress) DependsOnUnrelatedLines(line []byte) bool {
 	switch p.Server {

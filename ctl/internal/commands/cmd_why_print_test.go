@@ -63,6 +63,10 @@ func TestWhyShowsQueuedMailOfLocalProgram(t *testing.T) {
 
 	wantContains(t, "why NAME", out.String(), "  queued  ")
 	wantContains(t, "why NAME", out.String(), " from a local program: it was deferred")
+
+	queued.MayHaveLeftQueue = true
+	printDiagnosis(&terminal{out: &out}, &control.Answer{Passed: queued}, long)
+	wantContains(t, "why NAME", strings.Join(strings.Fields(out.String()), " "), "deferred; it may have left the queue")
 }
 
 // The exit code 5 is documented as a block on this node.
