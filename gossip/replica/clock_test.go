@@ -144,3 +144,22 @@ func TestEpochIncreasesAfterClockWasSetBack(t *testing.T) {
 		t.Errorf("epoch %d follows %d, want a higher one", after, before)
 	}
 }
+
+// Peers would take the entries of the second run for those of the first, which have the same sequence numbers.
+func TestUnsavedEpochIsNotReusedWhileClockIsBehind(t *testing.T) {
+	sim := newSimCluster(1)
+	h := sim.hosts[0]
+	h.skew = 20 * time.Second
+	h.start()
+	h.commit()
+
+	h.skew = 0
+	h.diskFull = true
+	h.restart()
+	unsaved := h.node.Position().epoch
+
+	h.restart()
+	if epoch := h.node.Position().epoch; epoch == unsaved {
+		t.Errorf("two runs have the epoch %d", epoch)
+	}
+}
