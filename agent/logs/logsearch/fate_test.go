@@ -144,7 +144,7 @@ func TestSearchFindsFateOfMessage(t *testing.T) {
 		"Postfix, all deleted":       {postfixRemote + postfixDeferred + postfixBulk, "possibly queued" + remote},
 		"Postfix, held, all deleted": {postfixRemote + postfixHeld + postfixBulk, "possibly queued" + remote},
 		"Postfix, sent, all deleted": {postfixRemote + postfixSent + postfixRemoved + postfixBulk, "accepted" + remote},
-		"Postfix, deleted by ID":     {postfixRemote + postfixDeferred + postfixDeleted + postfixBulk, "deleted" + remote},
+		"Postfix, deleted by ID":     {postfixRemote + postfixDeleted + postfixBulk, "deleted" + remote},
 		"Postfix, another deleted by ID": {
 			postfixRemote + postfixHeld + second(postfixDeleted) + postfixBulk, "queued" + remote,
 		},
@@ -330,7 +330,8 @@ func TestFailureOfUnauthorizedHostIsNotHiddenByOtherRecipient(t *testing.T) {
 
 	for other, want := range map[string]string{postfixDeferred: "queued and bounced", postfixSent: "partly bounced"} {
 		log := stamp(postfixRemote+toOther(other)+postfixBounced, 1)
-		for node, found := range map[string]Result{"here": searchText(t, log, q), "peer": searchAsPeer(t, log, q).Result} {
+		results := map[string]Result{"here": searchText(t, log, q), "peer": searchAsPeer(t, log, q).Result}
+		for node, found := range results {
 			if got := outcome(found.Unauthorized); got != want+" 192.0.2.10" {
 				t.Errorf("%s: got %q, want %q", node, got, want)
 			}
