@@ -57,7 +57,7 @@ type message struct {
 	hasMessageID    bool
 	isAborted       bool // the client has not sent all of it, or its content was rejected
 	hasEnded        bool // it has left the queue
-	mayHaveEnded    bool // a line leaves that open, and no later one decides it
+	mayHaveEnded    bool // it may have left the queue after its last line; see maillog.Progress.MayBeLast
 
 	recipients  [][]byte // all addresses in its delivery lines
 	isDelivered bool

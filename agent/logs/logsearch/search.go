@@ -80,7 +80,7 @@ type Match struct {
 	IsPartial   bool            // the message has failed for one recipient, but was delivered to another
 	// IsRestQueued is set if the message has failed for one recipient, and was deferred for another.
 	IsRestQueued bool
-	// MayHaveLeftQueue is set with IsQueued if the later lines were not searched, or leave that open.
+	// MayHaveLeftQueue is set with IsQueued if the searched lines do not show whether it is still queued.
 	MayHaveLeftQueue bool
 	// Reason is the redacted text that says why the message waits or has failed. For a rejection, it is empty if Line
 	// has an SMTP reply. For a peer's match, it is the peer's explanation.

@@ -147,7 +147,7 @@ func (inq *inquiry) eventText(m *logsearch.Match, message string) string {
 	switch {
 	case m.MayHaveLeftQueue:
 		return fmt.Sprintf("%s accepted %s at %s, and may still have it in the queue: %s. "+
-			"The searched log lines do not decide that.", server, message, at, describeLogEvent(m))
+			"The searched logs do not show whether it is still there.", server, message, at, describeLogEvent(m))
 	case m.IsQueued:
 		return fmt.Sprintf("%s accepted %s at %s, and still has it in the queue: %s.",
 			server, message, at, describeLogEvent(m))
