@@ -40,8 +40,9 @@ func (p *Pipeline) releaseDueLocked(now time.Time, e *maillog.Event, clock *engi
 
 // releaseWhileIdle processes the held events that are due, and reports whether any others remain.
 func (p *Pipeline) releaseWhileIdle() (remaining bool) {
-	p.opts.State.BeginChange()
-	defer p.opts.State.EndChange()
+	// An event may lead to Driver.Submit, so BeginChange would be called twice. That deadlocks with a commit.
+	p.opts.State.BeginLines()
+	defer p.opts.State.EndLines("", nil)
 
 	clock := p.driver.clock()
 	p.mu.Lock()
