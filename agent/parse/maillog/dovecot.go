@@ -359,7 +359,7 @@ func (l *authLevel) cut(b []byte) []byte {
 
 // parseAuthResult parses the reason in an informational message of a password database.
 func (p *dovecotParser) parseAuthResult(h *header, user, reason []byte, e *Event) bool {
-	if hasPrefix(reason, "missing passwd file: ") {
+	if path, ok := cutPrefix(reason, "missing passwd file: "); ok && !isFileOfDomain(path, user) {
 		p.setUnchecked(user, absentFile, e)
 		return true
 	}

@@ -73,6 +73,9 @@ func (p *dovecotParser) parseLookupError(user, reason []byte, e *Event) bool {
 	if !isFileError && !hasAnyPrefix(reason, lookupErrors...) {
 		return false
 	}
+	if isFileError && hasSuffix(reason, "No such file or directory") && isFileOfDomain(path, user) {
+		return false
+	}
 
 	// Dovecot reads a file at most once a second. The other logins of that second fail without an error.
 	if isFileError && !mayDependOnName(path, user) {
@@ -105,4 +108,14 @@ func mayDependOnName(path, user []byte) bool {
 		}
 	}
 	return false
+}
+
+// isFileOfDomain reports whether the path of a passwd-file shows the domain of a login name, or an empty one, as in
+// /etc/exim4/domains//passwd. If such a file is missing, the name is unknown: the site has no such domain.
+func isFileOfDomain(path, user []byte) bool {
+	domain := bytes.ToLower(textAfter(user, "@"))
+	if len(domain) == 0 {
+		return contains(path, "//")
+	}
+	return bytes.Contains(bytes.ToLower(path), domain)
 }

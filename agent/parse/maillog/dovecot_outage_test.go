@@ -173,6 +173,19 @@ func TestClientCannotFakePassdbOutage(t *testing.T) {
 	}
 }
 
+func TestAbsentFileOfDomainIsNoExcuse(t *testing.T) {
+	for user, path := range map[string]string{"info": "/srv//users", "info@example.net": "/srv/example.net/users"} {
+		for _, format := range []string{
+			"dovecot: auth(%s,192.0.2.7,sasl:plain): passwd-file: missing passwd file: %s",
+			"dovecot: auth: Error: passwd-file(%s,192.0.2.7): stat(%s) failed: No such file or directory",
+		} {
+			line := fmt.Sprintf(format, user, path)
+			lines := []timedLine{{0, line}, {2, saslFailureLine(7, "PLAIN", user)}}
+			runHeldCases(t, []heldCase{{line, "auth_failure:" + user + "@2", lines}})
+		}
+	}
+}
+
 func TestBrokenSecondPassdbExcusesBoundedGuesses(t *testing.T) {
 	const attempts = 300
 
