@@ -331,7 +331,7 @@ func (p *dovecotParser) parseAuth(h *header, msg []byte, e *Event) bool {
 	case levelInfo:
 		return p.parseAuthResult(h, user, reason, e)
 	case levelError:
-		return p.parseLookupError(user, reason, e)
+		return p.parseLookupError(driver, user, reason, e)
 	}
 	return false
 }

@@ -12,16 +12,10 @@ import "bytes"
 //
 // The first two name a client. Dovecot 2.4 logs it before the level, as for a wrong password.
 //
-// Other errors excuse nothing, because the password may have been checked. Examples are those of a userdb, of a policy
-// server, and of an LDAP connection that is established again at once.
+// The reasons differ between drivers and releases, so any error that names a client excuses its login, unless the
+// password may have been checked. An error that names none may concern only one of several database servers.
 
 var (
-	// lookupErrors begin the reason if the SQL or LDAP lookup for one login has failed.
-	lookupErrors = []string{
-		"Password query failed: ", "Password query must return a field ",
-		"ldap_search(", "ldap_search_ext(", "ldap_bind(", "ldap_sasl_bind(",
-		"Aborting (timeout)", "LDAP connection appears to be hanging", "Request lost",
-	}
 	// pamLookupErrors begin PAM's reason if a module cannot reach its database. Dovecot logs it with auth_verbose.
 	pamLookupErrors = []string{"Authentication service cannot retrieve ", "System error"}
 	// ldapConnectionErrors begin the reason if no LDAP lookup is possible.
@@ -68,13 +62,16 @@ func parseFileError(reason []byte) (path []byte, ok bool) {
 }
 
 // parseLookupError parses the reason of an error that names a user and a client, and reports whether it is an event.
-func (p *dovecotParser) parseLookupError(user, reason []byte, e *Event) bool {
+func (p *dovecotParser) parseLookupError(driver, user, reason []byte, e *Event) bool {
 	path, isFileError := parseFileError(reason)
-	if !isFileError && !hasAnyPrefix(reason, lookupErrors...) {
+	isUnknownDomain := isFileError && hasSuffix(reason, "No such file or directory") && isFileOfDomain(path, user)
+	if isUnknownDomain || mayHaveCheckedPassword(driver, reason) {
 		return false
 	}
-	if isFileError && hasSuffix(reason, "No such file or directory") && isFileOfDomain(path, user) {
-		return false
+
+	// No SQL server can be reached. Dovecot 2.4's worker then crashes, and the next login fails without an error.
+	if hasPrefix(reason, "Not connected to database") {
+		p.holder.observeConnectionError(e.Time.Unix())
 	}
 
 	// Dovecot reads a file at most once a second. The other logins of that second fail without an error.
@@ -83,6 +80,14 @@ func (p *dovecotParser) parseLookupError(user, reason []byte, e *Event) bool {
 	}
 	p.setUnchecked(user, databaseError, e)
 	return true
+}
+
+// mayHaveCheckedPassword reports whether an error can occur although the password database works.
+func mayHaveCheckedPassword(driver, reason []byte) bool {
+	if hasAnyPrefix(driver, "imap", "oauth2") { // these also log an error if their server rejects the password
+		return !containsFold(reason, "connect", "timeout", "timed out")
+	}
+	return hasSuffix(driver, "policy") || hasPrefix(reason, "User query ") || hasAnyPrefix(reason, credentialFailures...)
 }
 
 // setUnchecked makes e the event for a login whose password a database could not check.

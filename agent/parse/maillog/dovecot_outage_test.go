@@ -186,6 +186,24 @@ func TestAbsentFileOfDomainIsNoExcuse(t *testing.T) {
 	}
 }
 
+func TestErrorExcusesOnlyUncheckedPassword(t *testing.T) {
+	const prefix = "dovecot: auth(anna,192.0.2.7,sasl:plain): Error: "
+	const excused, counted = "", "auth_failure:anna@2"
+	for line, want := range map[string]string{
+		prefix + "sql: Not connected to database":                              excused,
+		prefix + "lua: backend is down":                                        excused,
+		prefix + "imap: Disconnected from server":                              excused,
+		prefix + "imap: Authentication failed: [AUTHENTICATIONFAILED] Invalid": counted,
+		prefix + "oauth2: oauth2 failed: Password grant failed: Invalid user":  counted,
+		prefix + "policy: Policy server HTTP error: Connection refused":        counted,
+
+		"dovecot: auth-worker(ben,192.0.2.8)<9>: request [1]: Error: sql: Not connected to database": excused,
+		"dovecot: auth: Error: mysql(db2): Connect failed to database (mail): Connection refused":    counted,
+	} {
+		runHeldCases(t, []heldCase{{line, want, []timedLine{{0, line}, {2, saslFailureLine(7, "PLAIN", "anna")}}}})
+	}
+}
+
 func TestBrokenSecondPassdbExcusesBoundedGuesses(t *testing.T) {
 	const attempts = 300
 

@@ -14,7 +14,7 @@ import (
 //
 //   - An error that names a client excuses one failure of that client, name and session. A client that provokes it
 //     gains only the attempt in which no password was checked.
-//   - An error of the LDAP connection excuses all clients for errorSeconds. Dovecot repeats it for each login.
+//   - A lost connection to LDAP or to all SQL servers excuses all clients for errorSeconds. Later logins repeat it.
 //   - An error of a passwd-file with a fixed path excuses all clients until a login succeeds or a password mismatches.
 //     Dovecot logs a missing file only when its auth process starts.
 //
@@ -135,7 +135,7 @@ const (
 	absentFile
 )
 
-// observeConnectionError records that Dovecot cannot connect to its LDAP server.
+// observeConnectionError records that Dovecot cannot connect to any of its LDAP or SQL servers.
 func (holder *eventHolder) observeConnectionError(at int64) {
 	holder.extendOutage(&holder.logins.outages.connection, at, at+errorSeconds)
 }
