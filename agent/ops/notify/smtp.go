@@ -90,9 +90,18 @@ func (s *smtpSession) startTLS(serverName string) error {
 		ServerName:         serverName,
 		InsecureSkipVerify: true,
 		MinVersion:         tls.VersionTLS10,
+		CipherSuites:       allCipherSuites(),
 	})
 	*s = *newSMTPSession(conn) // discards any plaintext that has followed the reply
 	return conn.Handshake()
+}
+
+// allCipherSuites includes the suites with RSA key exchange, which Go omits by default. It still prefers the others.
+func allCipherSuites() (ids []uint16) {
+	for _, suite := range append(tls.CipherSuites(), tls.InsecureCipherSuites()...) {
+		ids = append(ids, suite.ID)
+	}
+	return ids
 }
 
 // sendEnvelope starts a mail transaction.
