@@ -88,6 +88,13 @@ func (d *document) explain(err error) *Error {
 		return &Error{Text: err.Error(), Hint: yamlHint}
 	}
 
+	// The library notices a no-break space only in a later line, and blames that one. Comments and quotes allow it.
+	for i, line := range d.lines[:min(libErr.Mark.Line, len(d.lines))] {
+		if before, _, found := strings.Cut(line, "\u00a0"); found && !strings.ContainsAny(before, `#"'`) {
+			return errorAtLine(i+1, "retype the line", "this line has a no-break space (U+00A0)")
+		}
+	}
+
 	e := errorAtLine(min(libErr.Mark.Line, len(d.lines)), yamlHint, "%.200s", libErr.Message)
 	switch {
 	case strings.Contains(e.Text, "already defined"):
