@@ -147,7 +147,8 @@ func (p *sendmailParser) parseRecipientError(h *header, queueID, b []byte, e *Ev
 		isOwnText := string(text) == "User unknown" // Sendmail's reply for a local user who does not exist
 		isUnknown = (entries.meansUnknown || isOwnText) && !entries.excuses(to)
 	} else {
-		isUnknown = mentionsUnknownRecipient(text, !containsFold(text, "later", "temporar"))
+		// For an entry without a text, such as "error:nouser", Sendmail logs the rest of the address: ">x<@DOMAIN."
+		isUnknown = hasPrefix(text, ">") || mentionsUnknownRecipient(text, !containsFold(text, "later", "temporar"))
 	}
 
 	if isUnknown {
