@@ -35,6 +35,7 @@ type savedRecipient struct {
 	AfterAccepted     bool       `json:"after_accepted,omitzero"`
 	RevokesDelivery   bool       `json:"revokes,omitzero"`
 	IsVariant         bool       `json:"variant,omitzero"`
+	Bounced           bool       `json:"bounced,omitzero"`
 }
 
 // MarshalHeld encodes the unknown recipients that are held. It should be stored together with the result of
@@ -71,6 +72,7 @@ func (p *Parser) MarshalHeld() ([]byte, error) {
 			AfterAccepted:     e.AfterAcceptedRecipient,
 			RevokesDelivery:   e.RevokesDelivery,
 			IsVariant:         e.IsVariant,
+			Bounced:           e.Bounced,
 		})
 	}
 	return json.Marshal(list)
@@ -108,6 +110,7 @@ func (p *Parser) RestoreHeld(b []byte, now time.Time) error {
 			AfterAcceptedRecipient: saved.AfterAccepted,
 			RevokesDelivery:        saved.RevokesDelivery,
 			IsVariant:              saved.IsVariant,
+			Bounced:                saved.Bounced,
 		}
 		delay := min(max(saved.Deadline.Sub(now), bounceHoldTime), openSessionHoldTime)
 		held := p.holder.queue.add(&e, []byte(saved.Line), saved.Deadline, now.Add(delay))
