@@ -18,8 +18,9 @@ const rsyslogConfig = "/etc/rsyslog.conf"
 
 var syslogNGConfigs = []string{"/etc/syslog-ng/syslog-ng.conf", "/etc/syslog-ng/conf.d/*.conf"}
 
-// needsSyslogFiles returns why the journal cannot replace the syslog files, or "" if it can.
-func needsSyslogFiles(opts *Options, inJournal journalState) string {
+// needsSyslogFiles returns why the journal cannot replace the syslog files, or "" if it can. hasOwnLog is set if an MTA
+// writes its own log. That explains why the journal has no unit, unless another server receives the mail.
+func needsSyslogFiles(opts *Options, inJournal journalState, hasOwnLog bool) string {
 	rsyslog, isComplete := readConfig(opts, rsyslogConfig)
 	syslogNG, _ := readConfig(opts, syslogNGConfigs...)
 
@@ -32,7 +33,7 @@ func needsSyslogFiles(opts *Options, inJournal journalState) string {
 		return "rsyslog's configuration cannot be read"
 	case hasOtherMailInput(rsyslog) || syslogNGInput.MatchString(syslogNG):
 		return "syslog also receives lines that the journal lacks"
-	case len(inJournal.units) == 0: // as with a rootless container, whose user is not trusted
+	case len(inJournal.units) == 0 && (!hasOwnLog || hasRootlessServer(opts)): // the server's user may not be trusted
 		return "the journal has no unit of a mail server"
 	case !imjournalModule.MatchString(rsyslog) && !storesSyslog(opts):
 		return "the mail server does not log through journald"
@@ -55,6 +56,16 @@ var (
 	syslogNGInput = regexp.MustCompile(`\bsource\s*\w*\s*\{[^}]*\b(udp6?|tcp6?|network|syslog|network-drivers)\s*\(`)
 	journaldLimit = regexp.MustCompile(`(?m)^\s*(Storage|MaxLevelStore)\s*=\s*(\w+)`)
 )
+
+// rootlessListener matches the line of /proc/net/tcp for a socket that listens on port 25, and is not owned by root.
+var rootlessListener = regexp.MustCompile(`(?m)^ *\d+: \w+:0019 \S+ 0A (\S+ ){3} *[1-9]`)
+
+// hasRootlessServer reports whether another user than root serves the SMTP port, as with a rootless container.
+func hasRootlessServer(opts *Options) bool {
+	ipv4, _ := os.ReadFile(opts.underRoot("/proc/self/net/tcp"))
+	ipv6, _ := os.ReadFile(opts.underRoot("/proc/self/net/tcp6"))
+	return rootlessListener.Match(ipv4) || rootlessListener.Match(ipv6)
+}
 
 // readConfig returns the text of the files that match the patterns and of those that they include, without comments.
 // It reports whether all of them could be read.

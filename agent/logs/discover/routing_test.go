@@ -49,6 +49,24 @@ func TestJournalReplacesSyslogFileUnlessItLacksLines(t *testing.T) {
 	}
 }
 
+func TestSyslogFileIsReadBesideEximOnlyForRootlessServer(t *testing.T) {
+	const listener = "   0: 00000000:0019 00000000:0000 0A 00000000:00000000 00:00000000 00000000 "
+	for uid, want := range map[string]bool{"    0": false, " 1003": true} {
+		h := newMailHost(t)
+		h.writeFile("/proc/self/net/tcp", justNow, listener+uid+"        0 4711 1")
+		h.writeFile("/var/log/exim4/mainlog", justNow, "2026-03-02 12:00:00 Start queue run: pid=7")
+		h.writeFile("/var/log/mail.log", justNow, postfixLine)
+		h.fakeJournal(time.Now(), "cron.service")
+
+		found, err := Logs(t.Context(), h.opts)
+		must(t, err)
+		isSyslogFile := func(log Log) bool { return log.File == h.opts.underRoot("/var/log/mail.log") }
+		if slices.ContainsFunc(found.Inputs, isSyslogFile) != want {
+			t.Errorf("with the UID %s: inputs = %+v, want the syslog file: %t", uid, found.Inputs, want)
+		}
+	}
+}
+
 func TestSkippedFilesNameTheJournalIfItReplacesTheMailLog(t *testing.T) {
 	h := newMailHost(t)
 	h.writeFile("/etc/rsyslog.conf", justNow, `module(load="imuxsock")`)
