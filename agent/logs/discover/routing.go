@@ -50,8 +50,10 @@ var (
 		`\binput\s*\([^)]*\)|\$(\w+serverrun|addunixlistensocket|inputfilefacility)\s+\S+`)
 	boundRuleset = regexp.MustCompile(`ruleset\s*=\s*"([^"]+)"`)
 	mailFacility = regexp.MustCompile(`facility[\s="]+(mail|2)\b`)
-	// The packages of Postfix and HAProxy add these sockets. Postfix connects to journald before it enters its chroot.
-	stockSocket = regexp.MustCompile(`/var/(spool/postfix[^/]*|lib/haproxy)/dev/log`)
+	// These sockets serve a chroot. A mail server connects to journald before it enters one. Any other socket may serve
+	// a container, whose lines only the file has.
+	chrootSocket = regexp.MustCompile(
+		`/(var/spool/postfix|home/|(var|srv)/www|[^/\s"]*(chroot|jail|sftp)|haproxy|named|bind|unbound)[^\s"]*/dev/log`)
 
 	syslogNGInput = regexp.MustCompile(`\bsource\s*\w*\s*\{[^}]*\b(udp6?|tcp6?|network|syslog|network-drivers)\s*\(`)
 	journaldLimit = regexp.MustCompile(`(?m)^\s*(Storage|MaxLevelStore)\s*=\s*(\w+)`)
@@ -104,7 +106,7 @@ func hasOtherMailInput(config string) bool {
 		if strings.Contains(input, `"imfile"`) || strings.HasPrefix(input, "$inputfile") {
 			return mailFacility.MatchString(input)
 		}
-		return !strings.Contains(input, `"imjournal"`) && !stockSocket.MatchString(input)
+		return !strings.Contains(input, `"imjournal"`) && !chrootSocket.MatchString(input)
 	})
 }
 
