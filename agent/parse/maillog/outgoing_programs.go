@@ -34,6 +34,36 @@ const maxSendmailCalls = 1024
 // up to this many bytes.
 const maxPathLen = 4096
 
+// maxFileNameLen is the maximum length of one name in a path (NAME_MAX).
+const maxFileNameLen = 255
+
+// An openPath is a logged directory that may continue in the following lines, although its line looks complete. Its
+// fields are the bytes that the path and its current name can still have.
+type openPath struct{ pathBytes, nameBytes int }
+
+// mayInclude reports whether the next line may begin inside the path. It must be called once for each line.
+func (p *openPath) mayInclude(line []byte) bool {
+	if p.pathBytes <= 0 || p.nameBytes <= 0 {
+		return false
+	}
+
+	line = bytes.TrimSuffix(line, []byte("\n"))
+	p.pathBytes -= len(line) + 1
+	if slash := bytes.LastIndexByte(line, '/'); slash >= 0 {
+		p.nameBytes = maxFileNameLen
+		line = line[slash+1:]
+	}
+	p.nameBytes -= len(line) + 1
+	return true
+}
+
+// isCallOfUser reports whether a message of Exim logs a working directory that a local user may have named. Exim calls
+// itself for every delivery, in directories whose names only root can extend.
+func isCallOfUser(msg []byte) bool {
+	dir, isCall := cutPrefix(msg, "cwd=")
+	return isCall && !hasAnyPrefix(dir, "/ ", "/var/spool/exim ", "/var/spool/exim4 ")
+}
+
 // sendmailCallTTLSeconds is how long a program may take to submit its message after it invokes sendmail.
 const sendmailCallTTLSeconds = 60
 
