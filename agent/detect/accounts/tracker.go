@@ -227,8 +227,8 @@ func (tr *Tracker) respondToNewAttack(a *account, failures *failureCount, s sour
 }
 
 // ReportRapidFailures opens a case for a failed login that Observe has recorded, and that is one of a rapid series from
-// an address of the account's owner. It returns the case if it is new. The case ends after a day without such failures,
-// or at a restart.
+// an address of the site's users. It returns the case if it is new. The case ends after a day without such failures, or
+// at a restart.
 func (tr *Tracker) ReportRapidFailures(e *maillog.Event, now time.Time) []control.AccountCase {
 	tr.mu.Lock()
 	defer tr.mu.Unlock()
@@ -258,8 +258,8 @@ const (
 	attackCaseText     = "distributed brute-force attack on its password"
 	newNetworkCaseText = "successful login from a new network (%s) during a brute-force attack"
 
-	rapidFailuresCaseText = "rapid failed logins from %s, which is not blocked because the account is used there; " +
-		"a device has an old password, or someone there is guessing it"
+	rapidFailuresCaseText = "rapid failed logins from %s, which is not blocked because your users log in there; " +
+		"a device has an old password or login name, or someone there is guessing the password"
 )
 
 // addSourceToBlock adds s to result.SourcesToBlock, unless many accounts log in from that source.

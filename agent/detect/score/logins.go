@@ -23,7 +23,7 @@ type LoginClass uint8
 const (
 	NewLogin      LoginClass = iota + 1 // the name counts as new
 	GuessedLogin                        // the source has failed under many names, and this one is not an account's
-	RapidOwnLogin                       // the name has logged in from the source, but fails as fast as a guesser's
+	RapidOwnLogin                       // the source has users, but the name fails as fast as a guesser's
 )
 
 // IsNew reports whether the name counts as new in a trial.
@@ -94,6 +94,9 @@ func (site *siteProfile) classifyNamelessFailure(o *offence, src offenderState, 
 	o.countOnce(a)
 }
 
+// minOfficeLogins is the number of daily logins for which a source must have credit to count as an office.
+const minOfficeLogins = 3
+
 // classifyNamedFailure selects the scoring rule for a failed login whose name is logged.
 func (site *siteProfile) classifyNamedFailure(o *offence, src offenderState, e *maillog.Event) {
 	name := e.User
@@ -119,6 +122,12 @@ func (site *siteProfile) classifyNamedFailure(o *offence, src offenderState, e *
 
 	// A user's own device does not block its address, however fast it retries. It may have a queue of messages.
 	if o.rapidRetries > 0 && site.hasLogin(&site.addresses, pairKey(name, uint32(src.hash)), src) {
+		o.rapidRetries = 0
+		o.login = RapidOwnLogin
+	}
+
+	// Neither does a device in an office whose account nobody uses any more, or whose name is mistyped.
+	if o.rapidRetries > 0 && src.loginCredit() >= minOfficeLogins && !site.isAccount(e, src.updatedAt) {
 		o.rapidRetries = 0
 		o.login = RapidOwnLogin
 	}
