@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 
@@ -85,6 +86,12 @@ func (answers MXAnswers) checkHost(name string, addrs, own []netip.Addr, peers [
 		return errors.New("has no public address")
 	}
 
+	// Behind 1:1 NAT, no interface has the public address, so the name decides.
+	self, _ := os.Hostname()
+	if answers.isNameOfNode(name, self) && mayBeTranslated(addrs, own) {
+		return nil
+	}
+
 	for _, a := range addrs {
 		isPeer := func(peer block.Never) bool {
 			// The cluster may use only one of a peer's address families, or a private network.
@@ -101,6 +108,18 @@ func (answers MXAnswers) checkHost(name string, addrs, own []netip.Addr, peers [
 		}
 	}
 	return nil
+}
+
+// mayBeTranslated reports whether addrs can be the public addresses of a host behind 1:1 NAT. They then differ from its
+// own in one IPv4 address. Any other difference suggests a gateway that has the host's name.
+func mayBeTranslated(addrs, own []netip.Addr) bool {
+	isPrivate4 := func(a netip.Addr) bool { return a.Is4() && isInternal(a) }
+	isUnlisted := func(a netip.Addr) bool { return a.IsGlobalUnicast() && !isInternal(a) && !slices.Contains(addrs, a) }
+	isOwn6 := func(a netip.Addr) bool { return a.Is6() && slices.Contains(own, a) }
+
+	others := slices.DeleteFunc(slices.Clone(addrs), isOwn6)
+	hasOneOther := len(others) == 1 && others[0].Is4() && !isInternal(others[0])
+	return hasOneOther && slices.ContainsFunc(own, isPrivate4) && !slices.ContainsFunc(own, isUnlisted)
 }
 
 // isNameOfNode reports whether a host name is that of a node. The node mx2 matches mx2.example.org only if that domain is

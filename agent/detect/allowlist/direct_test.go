@@ -46,6 +46,32 @@ func TestWhichDomainsAreDirect(t *testing.T) {
 	}
 }
 
+func TestAddressesOfHostBehindNAT(t *testing.T) {
+	parse := func(text string) (list []netip.Addr) {
+		for word := range strings.FieldsSeq(text) {
+			list = append(list, netip.MustParseAddr(word))
+		}
+		return list
+	}
+	for _, tt := range []struct {
+		addrs, own string
+		want       bool
+	}{
+		{"192.0.2.1", "127.0.0.1 10.0.0.1 fe80::1", true},
+		{"192.0.2.1 2001:db8::1", "10.0.0.1 2001:db8::1", true},
+		{"192.0.2.1", "10.0.0.1 2001:db8::1", false},
+		{"192.0.2.1", "10.0.0.1 192.0.2.2", false},
+		{"192.0.2.1 192.0.2.2", "10.0.0.1", false},
+		{"192.0.2.1 2001:db8::1", "2001:db8::1", false},
+		{"10.0.0.2", "10.0.0.1", false},
+		{"192.0.2.1", "", false},
+	} {
+		if got := mayBeTranslated(parse(tt.addrs), parse(tt.own)); got != tt.want {
+			t.Errorf("mayBeTranslated(%s; %s) = %t", tt.addrs, tt.own, got)
+		}
+	}
+}
+
 func TestOldAnswerMakesNoDomainDirect(t *testing.T) {
 	f := newFixture(t, strings.Split(ownMX, "; ")...)
 	var mxs *OwnMXs
