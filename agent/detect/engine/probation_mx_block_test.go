@@ -82,3 +82,19 @@ func TestMXBlockEndsTrialConnectionsOnlyOnMXPorts(t *testing.T) {
 		t.Errorf("the open connections are %+v, want only the one to IMAP", open)
 	}
 }
+
+func TestMXBlockKeepsIMAPConnectionThatCameFirst(t *testing.T) {
+	f := newTrialFixture(t, maillog.AuthSuccess, maillog.AuthFailure)
+	f.wait(firstPause)
+	f.connectToIMAP()
+	if f.connect(client, 1) != 1 {
+		t.Fatal("the connection to port 25 is not admitted")
+	}
+
+	f.blockMXManually(client + "/32")
+	f.wait(time.Second)
+
+	if open := f.OpenTrialConnections(); len(open) != 1 || open[0].Service == maillog.ServiceMX {
+		t.Errorf("the open connections are %+v, want only the one to IMAP", open)
+	}
+}

@@ -181,6 +181,14 @@ func (s *Schedule) Expire(now, trustedNow time.Time, getsTrials func(Connection)
 			passed = append(passed, cmp.Or(a.sender, a.client.Addr()))
 		}
 
+		// If only the port of the latest attempt has been closed, the trial continues on the others.
+		for c := range a.deadlines {
+			if c.Service != a.attempt.Service && !getsTrials(a.attempt) && getsTrials(c) {
+				a.attempt = c
+				s.withdrawOffers(a)
+			}
+		}
+
 		clockWasAhead := a.linesUntil.Sub(now) > 2*a.period()
 		isInUse := len(a.offers)+len(a.deadlines) > 0
 		isOver := clockWasAhead || !now.Before(a.linesUntil)
