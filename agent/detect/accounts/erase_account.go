@@ -69,8 +69,8 @@ func redactLogin(text, login string) string {
 
 		end := i + len(login)
 		b.WriteString(text[:i])
-		startsMidName := i > 0 && isNameChar(text[i-1])
-		if startsMidName || continuesName(text[end:]) {
+		before, _ := utf8.DecodeLastRuneInString(text[:i])
+		if isNameChar(before) || continuesName(text[end:]) {
 			b.WriteString(text[i:end])
 		} else {
 			b.WriteString(redactedLogin)
@@ -84,12 +84,14 @@ func redactLogin(text, login string) string {
 // continuesName reports whether text is the continuation of a preceding name. A dot counts only if a name character
 // follows, because it may end a sentence.
 func continuesName(text string) bool {
-	text = strings.TrimPrefix(text, ".")
-	return text != "" && isNameChar(text[0])
+	next, _ := utf8.DecodeRuneInString(strings.TrimPrefix(text, "."))
+	return isNameChar(next)
 }
 
-func isNameChar(c byte) bool {
-	return isAlphanumeric(rune(c)) || c >= utf8.RuneSelf || strings.IndexByte("@._+-", c) >= 0
+// isNameChar accepts the letters only of scripts that have spaces between words. In others, a name may follow a word.
+func isNameChar(r rune) bool {
+	isLetter := unicode.In(r, unicode.Latin, unicode.Greek, unicode.Cyrillic)
+	return isLetter || isAlphanumeric(r) || strings.ContainsRune("@._+-", r)
 }
 
 // isAlphanumeric reports whether r is an ASCII letter or digit.

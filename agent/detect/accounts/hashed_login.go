@@ -1,6 +1,9 @@
 package accounts
 
-import "strings"
+import (
+	"strings"
+	"unicode/utf8"
+)
 
 // A HashedLogin refers to a login name without revealing it. A node that has the name can recognize it.
 type HashedLogin struct {
@@ -34,8 +37,8 @@ func (tr *Tracker) FindName(login HashedLogin, names []string) string {
 // FindInText returns those of the logins that RedactLogins would replace in text, in lower case.
 func (tr *Tracker) FindInText(logins []HashedLogin, text string) (names []string) {
 	text = strings.ToLower(text)
-	for start := range len(text) {
-		if start > 0 && isNameChar(text[start-1]) {
+	for start := range text {
+		if before, _ := utf8.DecodeLastRuneInString(text[:start]); isNameChar(before) {
 			continue
 		}
 
