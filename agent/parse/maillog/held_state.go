@@ -49,8 +49,11 @@ func (p *Parser) MarshalHeld() ([]byte, error) {
 		if e.Kind != UnknownRecipient {
 			continue
 		}
+		if held.redactedLine == "" { // an event is saved with many batches
+			held.redactedLine = Redact(held.line)
+		}
 		list = append(list, savedRecipient{
-			Line:       Redact(held.line),
+			Line:       held.redactedLine,
 			Deadline:   held.deadline,
 			Session:    held.session,
 			Message:    held.message,
