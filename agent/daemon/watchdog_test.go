@@ -66,17 +66,33 @@ func TestWatchdogStopsNotifyingWhileLoopHangs(t *testing.T) {
 	})
 }
 
-// The watchdog must do nothing without systemd, or in a child process of the agent.
-func TestWatchdogIsOffWithoutSystemd(t *testing.T) {
-	t.Parallel()
+// Without systemd, or in a child process of the agent, the watchdog restarts a hung agent by itself.
+func TestWatchdogRestartsHungAgentWithoutSystemd(t *testing.T) {
 	for _, env := range []map[string]string{
 		{},
 		{"WATCHDOG_USEC": "1000000", "WATCHDOG_PID": "1"},
 		{"WATCHDOG_USEC": "x"},
 	} {
-		w := newWatchdog(func(name string) string { return env[name] }, func() {
-			t.Errorf("with the environment %v, the watchdog sent a notification, want none", env)
+		synctest.Test(t, func(t *testing.T) {
+			w := newWatchdog(func(name string) string { return env[name] }, func() {
+				t.Errorf("with the environment %v, the watchdog sent a notification, want none", env)
+			})
+			var restarted atomic.Bool
+			w.onHang = func(intervals int) { restarted.CompareAndSwap(false, intervals == restartAfter) }
+			go w.run(t.Context())
+			go new(pipeline.Pipeline).Run(t.Context(), make(chan stream.Batch), w.pipelineProbe)
+
+			hang := startMaintenanceLoop(t.Context(), w)
+			time.Sleep(time.Hour + time.Second)
+			hang()
+			time.Sleep(2 * time.Minute)
+			if restarted.Load() {
+				t.Error("the agent was restarted before it had hung for two minutes")
+			}
+			time.Sleep(time.Hour) // other tests of this process may wait for the disk meanwhile
+			if !restarted.Load() {
+				t.Error("the hung agent was not restarted")
+			}
 		})
-		w.run(t.Context()) // must return immediately
 	}
 }
