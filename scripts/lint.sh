@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks formatting, import directions and systemd units, and runs vet, staticcheck and shellcheck. It stops after the
+# Checks formatting, imports, lock order and systemd units, and runs vet, staticcheck and shellcheck. It stops after the
 # first step that fails. `lint.sh quick` skips staticcheck, which takes most of the time, and needs no tool modules.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -26,6 +26,13 @@ if [ "${1:-}" != quick ]; then
 	step staticcheck
 	"$go" tool -modfile=scripts/tools/go.mod staticcheck ./... ./bpf/testdata/nictest
 	"$go" -C scripts/tools tool staticcheck ./...
+
+	step lock order
+	tmp=$(mktemp)
+	"$go" -C scripts/tools build -o "$tmp" ./lockorder
+	"$go" list -deps -f '{{if and .Module .Module.Main}}{{.ImportPath}}{{end}}' ./agent/mxshield-agent |
+		PATH="$("$go" env GOROOT)/bin:$PATH" xargs "$tmp"
+	rm "$tmp"
 fi
 
 step imports
