@@ -311,7 +311,7 @@ func TestUpgradeUpdatesUneditedHookCopy(t *testing.T) {
 	files := map[string]string{
 		"common.sh":  readFile(t, "../package/common.sh"),
 		"old/nft.sh": string(old),
-		"new/nft.sh": readFile(t, "../package/hooks/nft.sh"),
+		"new/nft.sh": readFile(t, "../package/hooks/nft.sh") + "# differs even if the hook has not changed\n",
 	}
 
 	if _, err := lab.RunInRoot(t.Context(), postfixRoot, files, checkUpdateHooksScript); err != nil {

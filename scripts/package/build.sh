@@ -8,7 +8,7 @@ out=$(cd "$1" && pwd)
 work=$out/work
 if [ -z "$VERSION" ]; then
 	echo 'error: cannot determine the version without git' >&2
-	echo 'hint: run make packages VERSION=0.14.0' >&2
+	echo 'hint: run make packages VERSION=0.15.0' >&2
 	exit 1
 fi
 export SOURCE_DATE_EPOCH="${SOURCE_DATE_EPOCH:-0}"

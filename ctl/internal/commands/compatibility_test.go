@@ -22,7 +22,7 @@ type cliSurface struct {
 // The file in testdata holds the result of collectCLISurface for the release in its name, without hidden commands and
 // flags.
 func TestFlagsAndJSONFieldsStayCompatible(t *testing.T) {
-	text, err := os.ReadFile(filepath.Join("testdata", "release-0.13.5.json"))
+	text, err := os.ReadFile(filepath.Join("testdata", "release-0.14.0.json"))
 	if err != nil {
 		t.Fatal(err)
 	}
