@@ -31,14 +31,14 @@ const (
 	exitPermission = 4
 )
 
-// run runs the program and returns its exit code. It is separate from Main so that tests can call it.
-func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+// runProgram runs the program and returns its exit code. It is separate from Main so that tests can call it.
+func runProgram(ctx context.Context, args []string, stdout, stderr io.Writer, handleHang hangHandler) int {
 	// Output may quote log lines, so control characters in it are escaped. Only the progress bar of the replay command
 	// needs them.
 	rawStderr := stderr
 	stdout = control.NewTerminalWriter(stdout)
 	stderr = control.NewTerminalWriter(stderr)
-	app := newApp(stdout, stderr, rawStderr)
+	app := newApp(stdout, stderr, rawStderr, handleHang)
 
 	if len(args) > 1 && args[1] == cmdline.CompleteWord {
 		cmdline.Complete(stdout, app, args[2:], flagValues)
@@ -81,8 +81,8 @@ func exitCodeOf(err error) int {
 }
 
 // newApp defines the commands and flags. rawStderr is stderr without the escaping of control characters.
-func newApp(stdout, stderr, rawStderr io.Writer) *cli.App {
-	start := func(c *cli.Context) error { return suggestSeparateAgent(runAgent(c, stderr)) }
+func newApp(stdout, stderr, rawStderr io.Writer, handleHang hangHandler) *cli.App {
+	start := func(c *cli.Context) error { return suggestSeparateAgent(runAgent(c, stderr, handleHang)) }
 	runCommand := &cli.Command{
 		Name:  "run",
 		Usage: "run the agent (the default command)",
@@ -129,7 +129,7 @@ func newApp(stdout, stderr, rawStderr io.Writer) *cli.App {
 }
 
 // runAgent implements the run command.
-func runAgent(c *cli.Context, stderr io.Writer) error {
+func runAgent(c *cli.Context, stderr io.Writer, handleHang hangHandler) error {
 	if c.NArg() > 0 {
 		return unknownCommandError(c)
 	}
@@ -149,12 +149,13 @@ func runAgent(c *cli.Context, stderr io.Writer) error {
 		return usageErrorf("invalid --log-level %.20q: use debug, info, warn or error", levelName)
 	}
 	log := newLogger(stderr, level)
+	onHang := func() { handleHang(log, file.path) }
 
 	// A service may have flags too, but never needs a separate directory.
 	isInstalled := !startsFromFlags(c) || isUnattended() && !c.IsSet("dir")
 	if isInstalled {
 		_ = os.Remove(flagsMarker(cfg)) // it rarely exists
-		return serve(c.Context, cfg, file, log, func() {})
+		return serve(c.Context, cfg, file, log, func() {}, onHang)
 	}
 
 	if err := avoidInstalledAgent(cfg); err != nil {
@@ -163,7 +164,7 @@ func runAgent(c *cli.Context, stderr io.Writer) error {
 	ctx, stop := stopWithTerminal(c.Context)
 	defer stop()
 	defer printRemainingFilter(stderr, cfg, file.flags.Dir)
-	return serve(ctx, cfg, file, log, func() { printInstructions(stderr, cfg, file.flags.Dir) })
+	return serve(ctx, cfg, file, log, func() { printInstructions(stderr, cfg, file.flags.Dir) }, onHang)
 }
 
 // suggestSeparateAgent extends the hint of an error that is due to missing privileges or to another agent.

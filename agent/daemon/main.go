@@ -17,7 +17,7 @@
 //	filter_options.go  options of the BPF filter that the config determines
 //	maintenance.go     periodic work
 //	gc.go              tuning of the garbage collector
-//	watchdog.go        restart of a hung agent
+//	watchdog*.go       restart of a hung agent
 //	timerslack.go      precision of the timers
 //	configfile.go      the config file and the backup of its last valid version
 //	reload.go          config reload
@@ -37,6 +37,5 @@ func Main() {
 	// its log exits.
 	signal.Ignore(syscall.SIGPIPE)
 	setTimerSlack()
-	onHang = handleHang
-	os.Exit(run(signals.Context(), os.Args, os.Stdout, os.Stderr))
+	os.Exit(runProgram(signals.Context(), os.Args, os.Stdout, os.Stderr, restartHungAgent))
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"log/slog"
 	"net/url"
 	"os"
 	"os/exec"
@@ -18,6 +19,11 @@ import (
 	"github.com/mxshield/mxshield/agent/daemon/agenttest"
 	"github.com/mxshield/mxshield/agent/health/healthtest"
 )
+
+// run runs the program in the process of the test, which a hung agent must not replace.
+func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	return runProgram(ctx, args, stdout, stderr, func(*slog.Logger, string) { panic("the agent hangs") })
+}
 
 // TestAgentChild is not a real test. Other tests run it to get an agent in a separate process that they can kill.
 func TestAgentChild(t *testing.T) {

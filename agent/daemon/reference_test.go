@@ -8,5 +8,5 @@ import (
 )
 
 func TestReferenceListsAgentCommands(t *testing.T) {
-	reference.Check(t, "cli", "agent", reference.Commands(newApp(io.Discard, io.Discard, io.Discard)))
+	reference.Check(t, "cli", "agent", reference.Commands(newApp(io.Discard, io.Discard, io.Discard, nil)))
 }

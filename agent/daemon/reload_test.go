@@ -56,7 +56,7 @@ func startReloadableAgent(t *testing.T, more string) *reloadableAgent {
 	log := slog.New(slog.NewTextHandler(&r.log, nil))
 	ctx, stop := context.WithCancel(context.Background())
 	done := make(chan error, 1)
-	go func() { done <- serve(ctx, cfg, conf, log, func() {}) }()
+	go func() { done <- serve(ctx, cfg, conf, log, func() {}, nil) }()
 	r.t.Cleanup(func() {
 		stop()
 		if err := <-done; err != nil {

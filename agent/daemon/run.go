@@ -29,16 +29,18 @@ import (
 	"github.com/mxshield/mxshield/gossip"
 )
 
-// Serve runs an agent with cfg until ctx is done. The agent has no config file, so it cannot reload.
+// Serve runs an agent with cfg until ctx is done. The agent has no config file, so it cannot reload. It shares
+// its process with the caller, so it does not restart itself if it hangs.
 func Serve(ctx context.Context, cfg *config.Config, log *slog.Logger) error {
-	return serve(ctx, cfg, nil, log, func() {})
+	return serve(ctx, cfg, nil, log, func() {}, nil)
 }
 
 // serve runs the agent until ctx is done. file is nil if the agent cannot reload. onReady is called after each start.
+// onHang is passed to newWatchdog.
 //
 // Some changes to the config can only be applied by constructing all components again. The running instance then stops,
 // and serve starts another one with the new config. If that fails to start, serve reverts to the previous config.
-func serve(ctx context.Context, cfg *config.Config, file *configFile, log *slog.Logger, onReady func()) error {
+func serve(ctx context.Context, cfg *config.Config, file *configFile, log *slog.Logger, onReady, onHang func()) error {
 	defer signals.DelayExit()() // saving the state can take longer than a second
 
 	hup := make(chan os.Signal, 1)
@@ -49,7 +51,7 @@ func serve(ctx context.Context, cfg *config.Config, file *configFile, log *slog.
 	sockets := fdstore.Receive(log, listenAddrs(cfg)...)
 	var previous *config.Config // the config to revert to; nil unless cfg comes from a reload
 	for {
-		inst := instance{log: log, configFile: file, sighup: hup, sockets: sockets, onReady: onReady}
+		inst := instance{log: log, configFile: file, sighup: hup, sockets: sockets, onReady: onReady, onHang: onHang}
 		err := inst.run(ctx, cfg)
 		switch {
 		case ctx.Err() != nil:
@@ -99,6 +101,7 @@ type instance struct {
 	sighup     <-chan os.Signal
 	sockets    *fdstore.Sockets // listening sockets that outlive the instance
 	onReady    func()
+	onHang     func() // nil if the agent must not restart itself
 
 	// The run method sets these fields, from which serve decides what to do next.
 	started    bool           // startup succeeded
@@ -218,7 +221,7 @@ func (inst *instance) runTasks(
 ) (err error) {
 	cfg := core.Config
 	log := inst.log
-	watchdog := newWatchdog(os.Getenv, func() { sdNotify(log, "WATCHDOG=1") })
+	watchdog := newWatchdog(os.Getenv, func() { sdNotify(log, "WATCHDOG=1") }, inst.onHang)
 	maint := &maintenance{
 		core:            core,
 		ops:             ops,

@@ -37,7 +37,7 @@ func TestMailboxPortsAreDetectedAtStart(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if err := serve(ctx, cfg, nil, slog.New(slog.DiscardHandler), getStatus); err != nil {
+	if err := serve(ctx, cfg, nil, slog.New(slog.DiscardHandler), getStatus, nil); err != nil {
 		t.Fatal(err)
 	}
 

@@ -38,7 +38,9 @@ func TestWatchdogStopsNotifyingWhileLoopHangs(t *testing.T) {
 			"WATCHDOG_USEC": "120000000", // two minutes
 			"WATCHDOG_PID":  strconv.Itoa(os.Getpid()),
 		}
-		watchdog := newWatchdog(func(name string) string { return env[name] }, func() { notifications.Add(1) })
+		onHang := func() { t.Error("the agent restarts itself, want systemd to restart it") }
+		watchdog := newWatchdog(func(name string) string { return env[name] }, func() { notifications.Add(1) }, onHang)
+		watchdog.isStalled = func() bool { return false }
 		go watchdog.run(ctx)
 		go new(pipeline.Pipeline).Run(ctx, make(chan stream.Batch), watchdog.pipelineProbe)
 
@@ -66,33 +68,101 @@ func TestWatchdogStopsNotifyingWhileLoopHangs(t *testing.T) {
 	})
 }
 
-// Without systemd, or in a child process of the agent, the watchdog restarts a hung agent by itself.
-func TestWatchdogRestartsHungAgentWithoutSystemd(t *testing.T) {
-	for _, env := range []map[string]string{
-		{},
-		{"WATCHDOG_USEC": "1000000", "WATCHDOG_PID": "1"},
-		{"WATCHDOG_USEC": "x"},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			w := newWatchdog(func(name string) string { return env[name] }, func() {
-				t.Errorf("with the environment %v, the watchdog sent a notification, want none", env)
-			})
-			var restarted atomic.Bool
-			w.onHang = func(intervals int) { restarted.CompareAndSwap(false, intervals == restartAfter) }
-			go w.run(t.Context())
-			go new(pipeline.Pipeline).Run(t.Context(), make(chan stream.Batch), w.pipelineProbe)
+// A watchedAgent is a watchdog without systemd, and the loops that it probes.
+type watchedAgent struct {
+	watchdog  watchdog
+	hang      func() // stops the maintenance loop
+	isStalled atomic.Bool
+	restarts  atomic.Int32
+}
 
-			hang := startMaintenanceLoop(t.Context(), w)
-			time.Sleep(time.Hour + time.Second)
-			hang()
-			time.Sleep(2 * time.Minute)
-			if restarted.Load() {
-				t.Error("the agent was restarted before it had hung for two minutes")
-			}
-			time.Sleep(time.Hour) // other tests of this process may wait for the disk meanwhile
-			if !restarted.Load() {
-				t.Error("the hung agent was not restarted")
-			}
+// startWatchedAgent must be called in a synctest bubble.
+func startWatchedAgent(t *testing.T, env map[string]string) *watchedAgent {
+	a := new(watchedAgent)
+	sendKeepAlive := func() { t.Error("the watchdog sent a notification, want none") }
+	a.watchdog = newWatchdog(func(name string) string { return env[name] }, sendKeepAlive, func() { a.restarts.Add(1) })
+	a.watchdog.isStalled = a.isStalled.Load
+
+	go a.watchdog.run(t.Context())
+	go new(pipeline.Pipeline).Run(t.Context(), make(chan stream.Batch), a.watchdog.pipelineProbe)
+	a.hang = startMaintenanceLoop(t.Context(), a.watchdog)
+	time.Sleep(time.Second) // the test's steps do not coincide with those of the watchdog
+	return a
+}
+
+// wantRestartsAfter lets time pass, and checks the number of restarts so far.
+func (a *watchedAgent) wantRestartsAfter(t *testing.T, d time.Duration, what string, want int32) {
+	t.Helper()
+	time.Sleep(d)
+	synctest.Wait()
+	if got := a.restarts.Load(); got != want {
+		t.Errorf("got %d restarts after %s of %s, want %d", got, d, what, want)
+	}
+}
+
+func TestWatchdogRestartsHungAgentWithoutSystemd(t *testing.T) {
+	for name, env := range map[string]map[string]string{
+		"no variables":                 {},
+		"variables of another process": {"WATCHDOG_USEC": "1000000", "WATCHDOG_PID": "1"},
+		"invalid timeout":              {"WATCHDOG_USEC": "x"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				a := startWatchedAgent(t, env)
+				a.wantRestartsAfter(t, time.Hour, "normal work", 0)
+
+				a.hang()
+				a.wantRestartsAfter(t, 2*time.Minute, "a hang", 0)
+				a.wantRestartsAfter(t, 30*time.Second, "a longer hang", 1)
+			})
 		})
 	}
+}
+
+func TestWatchdogWatchesLogReadingLoop(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := new(watchedAgent)
+		a.watchdog = newWatchdog(func(string) string { return "" }, nil, func() { a.restarts.Add(1) })
+		a.watchdog.isStalled = a.isStalled.Load
+		go a.watchdog.run(t.Context())
+		startMaintenanceLoop(t.Context(), a.watchdog)
+
+		a.wantRestartsAfter(t, 150*time.Second, "a hang", 1)
+	})
+}
+
+func TestWatchdogIsOffUnderSystemdWithoutWatchdogSec(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := startWatchedAgent(t, map[string]string{"NOTIFY_SOCKET": "/run/systemd/notify"})
+		a.hang()
+		a.wantRestartsAfter(t, time.Hour, "a hang", 0)
+	})
+}
+
+func TestWatchdogDoesNotAddUpShortDelays(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := startWatchedAgent(t, nil)
+		for range 10 {
+			a.hang()
+			a.wantRestartsAfter(t, 2*time.Minute, "a delay", 0)
+			a.hang = startMaintenanceLoop(t.Context(), a.watchdog)
+			a.wantRestartsAfter(t, time.Minute, "normal work", 0)
+		}
+	})
+}
+
+func TestWatchdogWaitsForEndOfStall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := startWatchedAgent(t, nil)
+		a.hang()
+
+		// A slow disk is not busy at every check.
+		for range 10 {
+			a.isStalled.Store(true)
+			a.wantRestartsAfter(t, 10*time.Minute, "a stall", 0)
+			a.isStalled.Store(false)
+			a.wantRestartsAfter(t, 90*time.Second, "a gap in the stall", 0)
+		}
+		a.wantRestartsAfter(t, 30*time.Second, "a hang after the stall", 1)
+	})
 }
