@@ -101,7 +101,8 @@ func (d *Driver) Resume() {
 }
 
 // Submit processes an input and carries out its effects, which are saved in one transaction. It does not wait for DNS
-// queries. An input that causes a panic is skipped.
+// queries. An input that causes a panic is skipped. It must not be called between BeginChange and EndChange of the
+// state writer, and so not from an Observer.
 func (d *Driver) Submit(in engine.Input) {
 	defer d.opts.Panics.Recover("decision", nil)
 	d.opts.State.BeginChange()

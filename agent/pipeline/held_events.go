@@ -40,9 +40,8 @@ func (p *Pipeline) releaseDueLocked(now time.Time, e *maillog.Event, clock *engi
 
 // releaseWhileIdle processes the held events that are due, and reports whether any others remain.
 func (p *Pipeline) releaseWhileIdle() (remaining bool) {
-	// An event may lead to Driver.Submit, so BeginChange would be called twice. That deadlocks with a commit.
-	p.opts.State.BeginLines()
-	defer p.opts.State.EndLines("", nil)
+	p.opts.State.BeginLines() // an event may lead to Driver.Submit; see Pipeline.mu
+	defer p.opts.State.EndLinesWithoutCheckpoint()
 
 	clock := p.driver.clock()
 	p.mu.Lock()
