@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Checks formatting, imports, lock order and systemd units, and runs vet, staticcheck and shellcheck. It stops after the
-# first step that fails. `lint.sh quick` skips staticcheck, which takes most of the time, and needs no tool modules.
+# first step that fails. `lint.sh quick` skips staticcheck and the lock order, which take most of the time, and needs no
+# tool modules.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 go=${GO:-go}
@@ -28,11 +29,9 @@ if [ "${1:-}" != quick ]; then
 	"$go" -C scripts/tools tool staticcheck ./...
 
 	step lock order
-	tmp=$(mktemp)
-	"$go" -C scripts/tools build -o "$tmp" ./lockorder
-	"$go" list -deps -f '{{if and .Module .Module.Main}}{{.ImportPath}}{{end}}' ./agent/mxshield-agent |
-		PATH="$("$go" env GOROOT)/bin:$PATH" xargs "$tmp"
-	rm "$tmp"
+	"$go" -C scripts/tools test -vet=off ./lockorder
+	# Store.Repair opens a second Store.
+	"$go" -C scripts/tools run ./lockorder -C "$PWD" -nested store.Store.dbMu ./agent/mxshield-agent
 fi
 
 step imports
