@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file recognizes a stall: a wait for something outside the agent. Unlike a hang, a stall ends by itself. A restart
-// would not end it sooner, and would lose unsaved changes.
+// This file recognizes a stall: a wait for something outside the agent. Unlike a hang, a stall ends by itself. A
+// restart would not end it sooner, and would lose unsaved changes.
 
 // isProcessStalled reports whether the process waits for a disk, or for the reader of its log.
 func isProcessStalled() bool {

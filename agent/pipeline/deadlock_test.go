@@ -12,8 +12,8 @@ import (
 	"github.com/mxshield/mxshield/agent/detect/engine"
 )
 
-// An event can lead to Driver.Submit, as when its score is shared with the peers. If Submit waited for a commit that has
-// begun meanwhile, the agent would hang, because that commit waits for the event.
+// An event can lead to Driver.Submit, as when its score is shared with the peers. If Submit waited for a commit that
+// has begun meanwhile, the agent would hang, because that commit waits for the event.
 func TestEventCanSubmitWhileCommitWaits(t *testing.T) {
 	for name, release := range map[string]func(*simulation){
 		"in a quiet log": func(s *simulation) {
@@ -33,11 +33,12 @@ func TestEventCanSubmitWhileCommitWaits(t *testing.T) {
 				s.restart()
 
 				// Submit runs in a goroutine of its own, so that the test fails instead of hanging.
+				submit := func() { s.Driver.Submit(engine.Tick{}) }
 				var goroutines sync.WaitGroup
 				var commitWaits, submitReturns bool
 				s.Pipeline.OnLine(sync.OnceFunc(func() {
 					commitWaits = waitsForLockIn(&goroutines, "QueueBatch", s.State.QueueBatch)
-					submitReturns = !waitsForLockIn(&goroutines, "BeginChange", func() { s.Driver.Submit(engine.Tick{}) })
+					submitReturns = !waitsForLockIn(&goroutines, "BeginChange", submit)
 				}))
 				release(s)
 				goroutines.Wait()

@@ -15,7 +15,8 @@ import (
 
 // This file tests the agent's own watchdog with a real Docker Engine.
 
-// copyImageInputsScript runs in the repository. It copies the Compose example and the inputs of the Containerfile to $0.
+// copyImageInputsScript runs in the repository. It copies the Compose example and the inputs of the Containerfile to
+// $0.
 const copyImageInputsScript = `CGO_ENABLED=0 go build -buildvcs=false -ldflags=-w -o "$0/bin/" \
 	./agent/mxshield-agent ./ctl/mxshieldctl
 cp --parents scripts/package/Containerfile LICENSE "$0"

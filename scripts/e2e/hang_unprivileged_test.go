@@ -43,8 +43,8 @@ func TestNoHangLastsWithoutRoot(t *testing.T) {
 	r.mustStop()
 }
 
-// TestNoHangIsSeenWhileLogIsUnread lets the agent wait four minutes for the reader of its standard error. The agent must
-// then continue without a restart.
+// TestNoHangIsSeenWhileLogIsUnread lets the agent wait four minutes for the reader of its standard error. The agent
+// must then continue without a restart.
 func TestNoHangIsSeenWhileLogIsUnread(t *testing.T) {
 	testenv.Require(t, testenv.Long)
 	attacker := lab.Sources(lab.Attack4, 1)[0]

@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// A deadlock is a cycle of steps, each in another goroutine. Each step takes a lock that the next one holds, and the last
-// step takes one that the first holds. A single step takes a lock that it holds itself.
+// A deadlock is a cycle of steps, each in another goroutine. Each step takes a lock that the next one holds, and the
+// last step takes one that the first holds. A single step takes a lock that it holds itself.
 type deadlock []step
 
 // orders describes each step by the two locks that are part of the cycle.

@@ -1,5 +1,5 @@
-// Lockorder reports the deadlocks that the mutexes of a program permit: a lock that is taken while it is held, and locks
-// that are taken in different orders. It reads the code, so no test has to have the rare timing.
+// Lockorder reports the deadlocks that the mutexes of a program permit: a lock that is taken while it is held, and
+// locks that are taken in different orders. It reads the code, so no test has to have the rare timing.
 //
 // Usage:
 //
@@ -17,8 +17,8 @@
 // # Limits
 //
 // A lock is identified by its field or variable, so the locks of all objects of one type count as one. Conditions are
-// not evaluated. The code of libraries is not read: a library function is assumed to call the functions that it receives
-// as arguments, and no methods. TryLock, sync.Locker and waits for channels or goroutines are ignored.
+// not evaluated. The code of libraries is not read: a library function is assumed to call the functions that it
+// receives as arguments, and no methods. TryLock, sync.Locker and waits for channels or goroutines are ignored.
 //
 // # Files
 //
