@@ -13,18 +13,21 @@ const (
 	maxConfigFiles = 10_000 // a config may have optional includes, or one for each domain
 	maxConfigLines = 100_000
 	maxConfigSize  = 8 << 20 // in bytes, of all files and all replacements of macros
+	maxEximMacros  = 10_000
 )
 
 var (
 	errTooManyConfigFiles = fmt.Errorf("the config includes more than %d files", maxConfigFiles)
 	errTooManyConfigLines = fmt.Errorf("the config has more than %d lines with its includes", maxConfigLines)
 	errConfigTooLarge     = fmt.Errorf("the config has more than %d MB with its includes and macros", maxConfigSize>>20)
+	errTooManyEximMacros  = fmt.Errorf("the config defines more than %d macros", maxEximMacros)
 )
 
 // A configBudget enforces these limits while one config is read.
 type configBudget struct {
 	files, lines, size int
 	err                error // set if a part of the config has been omitted
+	isStopped          bool  // see isExhausted
 }
 
 // readFile returns the text of a file. It returns "" if the file cannot be read, or if it or an earlier one exceeds a
@@ -62,11 +65,17 @@ func (b *configBudget) readFile(path string) string {
 // spend adds to the size of the config, and reports whether it is still within the limit.
 func (b *configBudget) spend(size int) bool {
 	b.size += size
-	if b.isExhausted() {
-		b.err = errConfigTooLarge
+	if b.size > maxConfigSize {
+		b.exhaust(errConfigTooLarge)
 	}
 	return !b.isExhausted()
 }
 
+// exhaust makes the reader ignore the rest of the config, for the given reason.
+func (b *configBudget) exhaust(reason error) {
+	b.err = reason
+	b.isStopped = true
+}
+
 // isExhausted reports whether the rest of the config must be ignored, including the current line.
-func (b *configBudget) isExhausted() bool { return b.size > maxConfigSize }
+func (b *configBudget) isExhausted() bool { return b.isStopped }

@@ -1,6 +1,7 @@
 package mtaconf
 
 import (
+	"fmt"
 	"runtime"
 	"strings"
 	"testing"
@@ -14,6 +15,11 @@ func TestReadEximConfig(t *testing.T) {
 		{"empty macro", "DOMAINS=\na = DOMAINS", "a ="},
 		{"redefinition", "LIST = x\nLIST == LIST : y\na = LIST", "a = x : y"},
 		{"name within an earlier name", "NET_LIST = x\nNET = y\na = NET_LIST NET", "a = x y"},
+		{"name within a word", "NET = x\na = myNETs NET_NET", "a = myxs x_x"},
+		{"later name within a value", "A = B : B\nB = x\na = A", "a = x : x"},
+		{"name within its own value", "A = (A)\na = A", "a = (A)"},
+		{"name that a replacement forms", "A = X\nXB = x\na = AB", "a = x"},
+		{"earlier name that starts later", "BC = x\nAB = y\na = ABC", "a = Ax"},
 		{"default", ".ifndef LIST\nLIST=*\n.endif\na = LIST", "a = *"},
 		{"overridden default", "LIST = x\n.ifndef LIST\nLIST=*\n.endif\na = LIST", "a = x"},
 		{"first true branch", "B = 1\n.ifdef A\na\n.elifdef B\nb\n.elifndef A\nc\n.else\nd\n.endif", "b"},
@@ -55,5 +61,24 @@ func TestLongEximSettingIsNotCopiedForEachLine(t *testing.T) {
 	allocated := after.TotalAlloc - before.TotalAlloc
 	if limit := uint64(200 * len(config)); allocated > limit {
 		t.Errorf("reading %d bytes allocated %d bytes, want at most %d", len(config), allocated, limit)
+	}
+}
+
+func TestEximMacroLimit(t *testing.T) {
+	for _, tt := range []struct {
+		macros     int
+		want, note string
+	}{
+		{maxEximMacros, "192.0.2.1/32", ""},
+		{maxEximMacros + 1, "", "more than 10000 macros"},
+	} {
+		var config strings.Builder
+		for i := range tt.macros {
+			fmt.Fprintf(&config, "HOST_%05d = 192.0.2.1\n", i)
+		}
+		fmt.Fprintf(&config, "hostlist relay_from_hosts = HOST_%05d\n", tt.macros-1)
+
+		opts := hostWithFiles(t, map[string]string{"/etc/exim.conf": config.String()})
+		wantRelayHosts(t, fmt.Sprint(tt.macros, " macros"), opts, tt.want, tt.note)
 	}
 }

@@ -25,6 +25,22 @@ func joinRelayHosts(hosts []RelayHost) string {
 	return strings.Join(words, " ")
 }
 
+// wantRelayHosts checks the result of RelayHosts. note is a part of the only note, or "" if there must be none.
+func wantRelayHosts(t *testing.T, name string, opts DiscoverOptions, want, note string) {
+	t.Helper()
+	hosts, notes := RelayHosts(t.Context(), opts)
+	if got := joinRelayHosts(hosts); got != want {
+		t.Errorf("%s: got the hosts %.200q, want %q", name, got, want)
+	}
+
+	switch {
+	case note == "" && len(notes) > 0:
+		t.Errorf("%s: got the notes %q, want none", name, notes)
+	case note != "" && (len(notes) != 1 || !strings.Contains(notes[0], note)):
+		t.Errorf("%s: got the notes %q, want one with %q", name, notes, note)
+	}
+}
+
 func TestEximRelayHosts(t *testing.T) {
 	for _, tt := range []struct{ list, want, note string }{
 		{"localhost : @[] : 192.0.2.80 : 2001::db8::::/32", "192.0.2.80/32 2001:db8::/32", ""},
