@@ -30,36 +30,36 @@ type configBudget struct {
 	isStopped          bool  // see isExhausted
 }
 
-// readFile returns the text of a file. It returns "" if the file cannot be read, or if it or an earlier one exceeds a
-// limit.
-func (b *configBudget) readFile(path string) string {
+// readFile returns the text of a file. It returns "" if the file or an earlier one exceeds a limit. The error is only
+// for a file that cannot be opened.
+func (b *configBudget) readFile(path string) (string, error) {
 	if b.err != nil {
-		return ""
+		return "", nil
 	}
 
 	b.files++
 	if b.files > maxConfigFiles {
 		b.err = errTooManyConfigFiles
-		return ""
+		return "", nil
 	}
 
 	file, err := os.Open(path)
 	if err != nil {
-		return ""
+		return "", err
 	}
 	defer file.Close()
 
 	text, _ := io.ReadAll(io.LimitReader(file, int64(maxConfigSize-b.size+1))) // a directory has no text
 	if !b.spend(len(text)) {
-		return ""
+		return "", nil
 	}
 
 	b.lines += bytes.Count(text, []byte("\n"))
 	if b.lines > maxConfigLines {
 		b.err = errTooManyConfigLines
-		return ""
+		return "", nil
 	}
-	return string(text)
+	return string(text), nil
 }
 
 // spend adds to the size of the config, and reports whether it is still within the limit.
@@ -73,8 +73,10 @@ func (b *configBudget) spend(size int) bool {
 
 // exhaust makes the reader ignore the rest of the config, for the given reason.
 func (b *configBudget) exhaust(reason error) {
-	b.err = reason
-	b.isStopped = true
+	if !b.isStopped {
+		b.err = reason
+		b.isStopped = true
+	}
 }
 
 // isExhausted reports whether the rest of the config must be ignored, including the current line.

@@ -113,7 +113,7 @@ func delimitedPattern(rule string) string {
 func otherServersPatterns(ctx context.Context, o *DiscoverOptions) (patterns []string) {
 	exim := eximListReader{opts: o}
 	eximNames, _ := exim.domains(ctx, "+local_domains")
-	_, openSMTPDNames, _ := readOpenSMTPDRules(o)
+	openSMTPDNames, _ := openSMTPDDomains(o)
 
 	for _, name := range append(eximNames, openSMTPDNames...) {
 		name = strings.ReplaceAll(name, `\N`, "") // it protects a text from Exim's string expansion
@@ -127,7 +127,7 @@ func otherServersPatterns(ctx context.Context, o *DiscoverOptions) (patterns []s
 		}
 	}
 
-	if len(sendmailArguments(o, "Kbestmx ")) > 0 { // FEATURE(bestmx_is_local) is like Exim's @mx_primary
+	if len(newSendmailReader(o).arguments("Kbestmx ")) > 0 { // FEATURE(bestmx_is_local) is like Exim's @mx_primary
 		patterns = append(patterns, anyDomain)
 	}
 	return patterns

@@ -64,7 +64,8 @@ const (
 
 // readFile reads a file and those that it includes. It ignores a file that it cannot read.
 func (r *eximReader) readFile(path string) {
-	for line := range strings.Lines(r.budget.readFile(r.opts.underRoot(path))) {
+	text, _ := r.budget.readFile(r.opts.underRoot(path))
+	for line := range strings.Lines(text) {
 		if r.budget.isExhausted() {
 			return
 		}

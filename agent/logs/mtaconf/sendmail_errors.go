@@ -12,7 +12,7 @@ func sendmailErrors(o *DiscoverOptions) (entries maillog.SendmailErrors) {
 		return entries
 	}
 
-	for _, path := range sendmailFiles(o, "Kvirtuser ") {
+	for _, path := range newSendmailReader(o).files("Kvirtuser ") {
 		table, _ := readTable(o.underRoot(path)) // unlike readLines, it keeps a "#" in a text
 		for line := range strings.Lines(string(table)) {
 			words := strings.Fields(line)

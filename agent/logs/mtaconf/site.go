@@ -4,10 +4,8 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"os"
-	"path/filepath"
-	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/parse/maillog"
@@ -50,72 +48,62 @@ func RelayHosts(ctx context.Context, opts DiscoverOptions) (hosts []RelayHost, n
 		exim.ignored = slices.Insert(exim.ignored, 0, err.Error())
 	}
 	add(maillog.Exim, "Exim relay_from_hosts", items, exim.ignored)
-	add(maillog.Sendmail, "Sendmail access", sendmailRelayHosts(&opts), nil)
-	add(maillog.Courier, "Courier smtpaccess", courierRelayHosts(&opts), nil)
 
-	items, _, ignored := readOpenSMTPDRules(&opts)
+	items, ignored := sendmailRelayHosts(&opts)
+	add(maillog.Sendmail, "Sendmail access", items, ignored)
+	items, ignored = courierRelayHosts(&opts)
+	add(maillog.Courier, "Courier smtpaccess", items, ignored)
+	items, ignored = openSMTPDRelayHosts(&opts)
 	add(maillog.OpenSMTPD, "OpenSMTPD match rules", items, ignored)
 	return hosts, notes
 }
 
 // otherServersDomains returns the names for which Exim, Sendmail, Courier and OpenSMTPD accept mail. Some may not be
-// valid domains.
-func otherServersDomains(ctx context.Context, o *DiscoverOptions) []string {
+// valid domains. The notes result describes the files and tables of the last three that could not be read.
+func otherServersDomains(ctx context.Context, o *DiscoverOptions) (names, notes []string) {
 	if o.Container != nil {
-		return nil
+		return nil, nil
 	}
 
 	exim := eximListReader{opts: o.allInstalled()}
 	local, _ := exim.domains(ctx, "+local_domains")
 	relayed, _ := exim.domains(ctx, "+relay_to_domains")
-	_, openSMTPD, _ := readOpenSMTPDRules(o)
-	return slices.Concat(local, relayed, sendmailDomains(o), courierDomains(o), openSMTPD)
-}
+	names = append(local, relayed...)
 
-// backupFilePattern matches the names that Courier's makedat skips in a directory.
-var backupFilePattern = regexp.MustCompile(`(~|\.dpkg-[a-z]*)$`)
-
-// readLines returns the lines of a file, or of all files in a directory, without comments and empty lines. ok is false
-// if some could not be read.
-func (o *DiscoverOptions) readLines(path string) (lines []string, ok bool) {
-	paths := []string{o.underRoot(path)}
-	if entries, err := os.ReadDir(paths[0]); err == nil {
-		paths = nil
-		for _, entry := range entries[:min(len(entries), maxDomains)] {
-			if !entry.IsDir() && !backupFilePattern.MatchString(entry.Name()) {
-				paths = append(paths, filepath.Join(o.underRoot(path), entry.Name()))
-			}
+	add := func(server string, read func(*DiscoverOptions) (names, ignored []string)) {
+		found, ignored := read(o)
+		names = append(names, found...)
+		if len(ignored) > 0 {
+			notes = append(notes, fmt.Sprintf("ignoring domains of %s (%s); %s",
+				server, strings.Join(ignored, "; "), ownDomainsHint))
 		}
 	}
-
-	ok = true
-	for _, path := range paths {
-		text, err := readTable(path)
-		if err != nil || len(text) >= maxTableSize { // a line that is cut off could name a wider network
-			ok = false
-			continue
-		}
-		for line := range strings.Lines(string(text)) {
-			line, _, _ = strings.Cut(line, "#")
-			if line = strings.TrimSpace(line); line != "" {
-				lines = append(lines, line)
-			}
-		}
-	}
-	return lines, ok
+	add("Sendmail", sendmailDomains)
+	add("Courier", courierDomains)
+	add("OpenSMTPD", openSMTPDDomains)
+	return names, notes
 }
 
-// parseAddressPrefix parses a network, or the leading parts of an address, such as 192.0.2 or 2001:db8:0.
+// parseAddressPrefix parses a network, or the leading parts of an address, such as 192.0.2 or 2001:db8:0. A prefix
+// length may follow those too, as in 192.0.2/25.
 func parseAddressPrefix(text string) (netip.Prefix, bool) {
 	if p, ok := parseNetwork(text); ok {
 		return p, true
 	}
 
-	if groups := strings.Count(text, ":") + 1; groups > 1 {
-		return parseNetwork(fmt.Sprintf("%s::/%d", text, 16*groups))
+	parts, bits, hasBits := strings.Cut(text, "/")
+	octets := strings.Count(parts, ".") + 1
+	addr := parts + strings.Repeat(".0", max(0, 4-octets))
+	partBits := 8 * octets
+	if groups := strings.Count(parts, ":") + 1; groups > 1 {
+		addr = parts + "::"
+		partBits = 16 * groups
 	}
-	octets := strings.Count(text, ".") + 1
-	return parseNetwork(fmt.Sprintf("%s%s/%d", text, strings.Repeat(".0", max(0, 4-octets)), 8*octets))
+
+	if !hasBits {
+		bits = strconv.Itoa(partBits)
+	}
+	return parseNetwork(addr + "/" + bits)
 }
 
 // mostSpecificFirst sorts items that have one network each, for a table in which the longest match decides.

@@ -133,8 +133,16 @@ func (r *eximListReader) readFile(path string) (lines []string, ok bool) {
 	if !r.open() {
 		return nil, false
 	}
-	lines, ok = r.opts.readLines(path)
-	return lines, ok && len(lines) <= maxNetworkItems
+
+	reader := siteReader{opts: r.opts}
+	all, err := reader.readLines(path)
+	for line := range all {
+		if len(lines) == maxNetworkItems {
+			return nil, false
+		}
+		lines = append(lines, line.text)
+	}
+	return lines, err == nil
 }
 
 // lookupKeys returns the keys of a lookup such as "lsearch;/etc/localdomains", if it has one of the given types.
