@@ -8,6 +8,7 @@
 // # Files
 //
 //	rotated.go      finding rotated files; dir_cache.go lists directories
+//	naming.go       unusual names of rotated files
 //	locations.go    the directories that have them; logrotate.go reads logrotate's config
 //	decompress.go   compression formats
 //	open.go         opening files, standard input and other streams

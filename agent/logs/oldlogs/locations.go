@@ -7,23 +7,32 @@ import (
 	"time"
 )
 
-// A Location is a directory, and the name of the log whose files it may hold.
-type Location struct{ Dir, Base string }
+// A Location is a directory, and the name of the log whose files it may hold. A directory has one Location for each
+// naming of those files.
+type Location struct {
+	Dir, Base string
+	naming    naming
+}
+
+// locationOf returns the location of a path.
+func locationOf(path string) Location {
+	return Location{Dir: filepath.Dir(path), Base: filepath.Base(path)}
+}
 
 // Path returns the path that the log has, or would have, in the directory.
 func (l Location) Path() string { return filepath.Join(l.Dir, l.Base) }
 
 // Locations returns the location of the log's path, and that of its target if the path is a symbolic link.
 func Locations(log string) []Location {
-	locations := []Location{{filepath.Dir(log), filepath.Base(log)}}
+	locations := []Location{locationOf(log)}
 	if target, err := filepath.EvalSymlinks(log); err == nil {
-		locations = addLocation(locations, Location{filepath.Dir(target), filepath.Base(target)})
+		locations = addLocation(locations, locationOf(target))
 	}
 	return locations
 }
 
-// RotatedLocations returns the locations at which the log may have rotated files: its own, and the olddir that
-// logrotate's config gives it.
+// RotatedLocations returns the locations at which the log may have rotated files: its own, and the olddir and
+// the naming that logrotate's config gives it.
 func RotatedLocations(log string) []Location {
 	locations := Locations(log)
 	for _, l := range configuredLocations(log) {
@@ -37,7 +46,7 @@ func configuredLocations(log string) (locations []Location) {
 	for _, l := range Locations(log) {
 		for _, rule := range logrotateRules() {
 			if rule.matches(l.Path()) {
-				locations = append(locations, rule.rotatedLocation(l))
+				locations = append(locations, rule.rotatedLocations(l)...)
 			}
 		}
 	}
@@ -57,10 +66,19 @@ func GuessOldDir(log string) []Location {
 	return nil
 }
 
-// PossibleOldDirs returns the subdirectories of the log's directory that have rotated files with its name. It omits
-// those that also have a current file with that name, which is another log, and those that have not changed
-// after the given time.
+// PossibleOldDirs returns those of the Subdirectories that have rotated files with the log's name, each only once.
 func PossibleOldDirs(log string, changedAfter time.Time) (oldDirs []Location) {
+	for _, subdir := range Subdirectories(log, changedAfter) {
+		if files, _ := ListRotated([]Location{subdir}); len(files) > 0 {
+			oldDirs = addLocation(oldDirs, subdir)
+		}
+	}
+	return oldDirs
+}
+
+// Subdirectories returns the subdirectories of the log's directory. It omits those that have a current file with the
+// log's name, which is another log, and those that have not changed after the given time.
+func Subdirectories(log string, changedAfter time.Time) (subdirs []Location) {
 	for _, l := range Locations(log) {
 		entries, _ := ReadDir(l.Dir) // ListRotated reports the error
 		for _, e := range entries {
@@ -68,19 +86,13 @@ func PossibleOldDirs(log string, changedAfter time.Time) (oldDirs []Location) {
 				continue
 			}
 
-			subdir := Location{filepath.Join(l.Dir, e.Name()), l.Base}
-			if _, err := os.Lstat(subdir.Path()); !os.IsNotExist(err) {
-				continue
-			}
-			if !subdir.ChangedAfter(changedAfter) {
-				continue
-			}
-			if files, _ := ListRotated([]Location{subdir}); len(files) > 0 {
-				oldDirs = addLocation(oldDirs, subdir)
+			subdir := Location{Dir: filepath.Join(l.Dir, e.Name()), Base: l.Base}
+			if _, err := os.Lstat(subdir.Path()); os.IsNotExist(err) && subdir.ChangedAfter(changedAfter) {
+				subdirs = append(subdirs, subdir)
 			}
 		}
 	}
-	return oldDirs
+	return subdirs
 }
 
 // ChangedAfter reports whether a file in the directory was created, renamed or removed after t.
@@ -97,9 +109,9 @@ func addLocation(locations []Location, l Location) []Location {
 	return append(locations, l)
 }
 
-// IsSame reports whether two locations have the same base name in the same directory, by whatever path.
+// IsSame reports whether two locations have the same base name and naming in the same directory, by whatever path.
 func (l Location) IsSame(other Location) bool {
-	if l.Base != other.Base || l.Dir == other.Dir {
+	if l.Base != other.Base || l.naming != other.naming || l.Dir == other.Dir {
 		return l == other
 	}
 	dir, err := os.Stat(l.Dir)

@@ -96,6 +96,33 @@ func TestRotatedFindsOldDirInLogrotateConfig(t *testing.T) {
 	}
 }
 
+func TestRotatedFindsNamingInLogrotateConfig(t *testing.T) {
+	for directives, want := range map[string][]string{
+		"":                                   {"log/mail.log.3"},
+		"addextension .old":                  {"log/mail.log-20260301.old", "log/mail.log.12.old.gz", "log/mail.log.3"},
+		"addextension .log":                  {"log/mail.log.3"},
+		"dateformat -%Y%m%d.log":             {"log/mail.log-20260301.log.gz", "log/mail.log.3"},
+		"dateformat .%Y-W%V\nolddir old":     {"log/mail.log.3", "log/old/mail.log.2026-W09"},
+		"dateformat -old-%s\nextension .log": {"log/mail-old-1772323200.log", "log/mail.log.3"},
+	} {
+		for scope, config := range map[string]string{
+			"rule":   "ROOT/log/mail.log {\n" + directives + "\n}\n",
+			"global": directives + "\nROOT/log/mail.log {\n}\n",
+		} {
+			t.Run(scope+" "+directives, func(t *testing.T) {
+				files := map[string]string{"logrotate.conf": config}
+				for _, name := range []string{
+					"mail.log", "mail.log.3", "mail.log.12.old.gz", "mail.log-20260301.old", "mail.log.1.bak",
+					"mail.log-20260301.log.gz", "old/mail.log.2026-W09", "mail-old-1772323200.log", "mail-old-2.log",
+				} {
+					files["log/"+name] = "x"
+				}
+				wantRotated(t, writeTree(t, files), want)
+			})
+		}
+	}
+}
+
 // Without a rule of logrotate, the files in a subdirectory may be those of another host.
 func TestRotatedIgnoresSubdirectoryWithoutLogrotateConfig(t *testing.T) {
 	root := writeTree(t, map[string]string{"log/mail.log": "x", "log/mx2/mail.log.1": "x"})

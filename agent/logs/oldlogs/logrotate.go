@@ -1,6 +1,7 @@
 package oldlogs
 
 import (
+	"cmp"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -10,13 +11,15 @@ import (
 	"time"
 )
 
-// This file reads from logrotate's config where it puts the rotated files of each log; see logrotate(8).
+// This file reads from logrotate's config where it puts the rotated files of each log, and how it names them; see
+// logrotate(8).
 //
 //	olddir archive               # applies to all later rules
 //	include /etc/logrotate.d
 //
 //	/var/log/mail.log /var/log/exim4/*log {
 //	    olddir /srv/logs
+//	    dateformat -%Y%m%d.log
 //	}
 //
 // It also reads the files that logrotate skips, such as rsyslog.dpkg-old. Their olddir may still have rotated files.
@@ -24,7 +27,15 @@ import (
 // A logrotateRule is the part of logrotate's config that applies to some logs.
 type logrotateRule struct {
 	patterns []string
-	oldDir   string // absolute, or relative to the log's directory; empty without olddir
+	logrotateSettings
+}
+
+// logrotateSettings has the arguments of some directives. Each is empty if the directive is absent.
+type logrotateSettings struct {
+	oldDir       string // absolute, or relative to the log's directory
+	dateFormat   string
+	extension    string
+	addExtension string
 }
 
 func (r logrotateRule) matches(log string) bool {
@@ -34,13 +45,31 @@ func (r logrotateRule) matches(log string) bool {
 	})
 }
 
-// rotatedLocation returns where the rule puts the rotated files of the log at l.
-func (r logrotateRule) rotatedLocation(l Location) Location {
+// rotatedLocations returns where the rule puts the rotated files of the log at l. It includes the namings with a number
+// and with a date, because older files may be from before a change of dateext.
+func (r logrotateRule) rotatedLocations(l Location) []Location {
 	if filepath.IsAbs(r.oldDir) {
-		return Location{filepath.Clean(r.oldDir), l.Base}
+		l.Dir = filepath.Clean(r.oldDir)
+	} else {
+		l.Dir = filepath.Join(l.Dir, r.oldDir)
 	}
-	return Location{filepath.Join(l.Dir, r.oldDir), l.Base}
+
+	// Split the name where logrotate inserts the number or the date.
+	stem := strings.TrimSuffix(l.Base, r.addExtension)
+	ext := r.addExtension
+	if r.extension != "" && strings.HasSuffix(stem, r.extension) {
+		stem = strings.TrimSuffix(stem, r.extension)
+		ext = r.extension
+	}
+
+	date := exampleDate.Replace(cmp.Or(r.dateFormat, "-%Y%m%d"))
+	return []Location{l, l.WithNamingOf(stem + ".1" + ext), l.WithNamingOf(stem + date + ext)}
 }
+
+// exampleDate replaces the specifiers that logrotate allows in dateformat.
+var exampleDate = strings.NewReplacer(
+	"%Y", "2026", "%m", "01", "%d", "31", "%H", "12", "%M", "00", "%S", "00", "%V", "05", "%s", "1769860800",
+)
 
 // logrotateConfigPath is changed by tests.
 var logrotateConfigPath = "/etc/logrotate.conf"
@@ -69,9 +98,9 @@ func logrotateRules() []logrotateRule {
 }
 
 type logrotateParser struct {
-	rules        []logrotateRule
-	globalOldDir string
-	visited      map[string]bool // paths that have been included
+	rules   []logrotateRule
+	global  logrotateSettings
+	visited map[string]bool // paths that have been included
 }
 
 // include parses a file, or the files in a directory.
@@ -97,7 +126,7 @@ func (p *logrotateParser) parseFile(path string) {
 	text, _ := os.ReadFile(path) // an unreadable file has no rules
 
 	var rule logrotateRule
-	oldDir := &p.globalOldDir // what an olddir directive sets
+	settings := &p.global // what a directive sets
 	isInScript := false
 	for line := range strings.Lines(string(text)) {
 		words := logrotateWord.FindAllString(line, -1)
@@ -118,21 +147,27 @@ func (p *logrotateParser) parseFile(path string) {
 		case directive == "include" && len(words) > 1:
 			p.include(words[1])
 		case directive == "olddir" && len(words) > 1:
-			*oldDir = words[1]
+			settings.oldDir = words[1]
 		case directive == "noolddir":
-			*oldDir = ""
+			settings.oldDir = ""
+		case directive == "dateformat" && len(words) > 1:
+			settings.dateFormat = words[1]
+		case directive == "extension" && len(words) > 1:
+			settings.extension = words[1]
+		case directive == "addextension" && len(words) > 1:
+			settings.addExtension = words[1]
 		case filepath.IsAbs(directive):
 			rule.patterns = append(rule.patterns, words...) // a brace among them matches no log
 		}
 
 		if slices.Contains(words, "{") {
-			rule.oldDir = p.globalOldDir
-			oldDir = &rule.oldDir
+			rule.logrotateSettings = p.global
+			settings = &rule.logrotateSettings
 		}
 		if slices.Contains(words, "}") {
 			p.rules = append(p.rules, rule)
 			rule = logrotateRule{}
-			oldDir = &p.globalOldDir
+			settings = &p.global
 		}
 	}
 }

@@ -46,7 +46,7 @@ func oldFiles(log string) ([]RotatedFile, error) {
 
 	var plesk []RotatedFile
 	for _, l := range Locations(log) {
-		processed := Location{l.Dir, l.Base + ProcessedSuffix}
+		processed := Location{Dir: l.Dir, Base: l.Base + ProcessedSuffix}
 		locations = append(locations, processed)
 		if fi, err := os.Lstat(processed.Path()); err == nil && fi.Mode().IsRegular() {
 			plesk = append(plesk, RotatedFile{FileInfo: fi, Path: processed.Path()})
@@ -61,7 +61,7 @@ func oldFiles(log string) ([]RotatedFile, error) {
 type RotatedFile struct {
 	fs.FileInfo
 	Path   string
-	Suffix string // see RotationSuffix; without the extension of a compression format
+	Suffix string // what orders the rotations, see RotationSuffix; without the extension of a compression format
 }
 
 // ListRotated returns the rotated files at the locations. It omits a compressed file as long as the file from which it
@@ -73,12 +73,17 @@ func ListRotated(locations []Location) (files []RotatedFile, firstErr error) {
 		if err != nil && !errors.Is(err, fs.ErrNotExist) && firstErr == nil {
 			firstErr = fmt.Errorf("cannot list the rotated files of %s: %w", l.Base, err)
 		}
+		if l.naming == anyNaming {
+			entries = l.withoutOtherLogs(entries)
+		}
 
 		for _, e := range entries {
-			suffix := RotationSuffix(withoutCompressionExt(e.Name()), l.Base)
-			isLog := slices.Contains(locations, Location{l.Dir, e.Name()}) // a link's target may be named by its date
-			if suffix == "" || isLog || !e.Type().IsRegular() {
+			suffix := l.suffixOf(e.Name())
+			if suffix == "" || !e.Type().IsRegular() {
 				continue
+			}
+			if slices.Contains(locations, Location{Dir: l.Dir, Base: e.Name()}) {
+				continue // the log is a link, and its target is named by its date
 			}
 
 			fi, err := e.Info()

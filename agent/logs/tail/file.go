@@ -176,7 +176,7 @@ type follower struct {
 	// restore, and cleared once the newest file in the checkpoint has been found.
 	unreadSince time.Time
 
-	oldDirs  []oldlogs.Location     // subdirectories that have turned out to hold files of this log
+	oldDirs  []oldlogs.Location     // subdirectories and namings that have turned out to be those of this log
 	heads    map[fileVersion][]byte // cache of headOf
 	canceled func() error           // the Err method of the current poll's context
 

@@ -298,7 +298,7 @@ func (r *globRunner) matchingPath(id string) string {
 }
 
 // rotatedBases returns the possible original names of a rotated log. For example, mail.log is the original name of
-// mail.log.1, mail.log-20260131, mail.1.log, mail-20260131.log and mail.log.processed.
+// mail.log.1, mail.log-20260131, mail.1.log, mail-20260131.log, mail.log.1.old and mail.log.processed.
 func rotatedBases(name string) (bases []string) {
 	// addPrefixes appends each prefix of stem that is followed by a rotation suffix.
 	addPrefixes := func(stem, ext string) {
@@ -317,6 +317,7 @@ func rotatedBases(name string) (bases []string) {
 	hasRealExt := strings.Trim(ext, ".0123456789") != "" // neither absent nor a number
 	if hasRealExt {
 		addPrefixes(strings.TrimSuffix(name, ext), ext) // logrotate's "extension" directive keeps the extension last
+		addPrefixes(strings.TrimSuffix(name, ext), "")  // "addextension" appends one
 	}
 	return bases
 }

@@ -531,15 +531,17 @@ func TestGlobRejectsInvalidPattern(t *testing.T) {
 
 func TestRotatedBasesRecoversOriginalName(t *testing.T) {
 	for name, want := range map[string]string{
-		"mail.log.1":        "mail.log",
-		"mail.log-20260131": "mail.log",
-		"mail-20260131.log": "mail.log",
-		"mail.1.log":        "mail.log",
-		"mail.log.old":      "mail.log",
-		"mail.log":          "",
-		"mainlog":           "",
-		"mail.log.offset":   "",
-		"x-y.log":           "",
+		"mail.log.1":            "mail.log",
+		"mail.log-20260131":     "mail.log",
+		"mail-20260131.log":     "mail.log",
+		"mail.1.log":            "mail.log",
+		"mail.log.1.old":        "mail.log",
+		"mail.log-20260131.log": "mail.log",
+		"mail.log.old":          "mail.log",
+		"mail.log":              "",
+		"mainlog":               "",
+		"mail.log.offset":       "",
+		"x-y.log":               "",
 	} {
 		got := rotatedBases(name)
 		if want == "" && len(got) > 0 {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"io/fs"
+	"iter"
 	"path/filepath"
 	"slices"
 	"time"
@@ -54,9 +55,10 @@ func (fo *follower) guessOldDir(changedAt time.Time) {
 // locate returns all rotated files of the log, and those among them that start like the file of the read position p.
 // The best match comes first.
 //
-// If none matches, it searches the subdirectories of the log's directory, because logrotate's config may be out of
-// sight. Their files may belong to another log with the same name, so a subdirectory counts only once it has a match.
-// The search is limited to those that have changed after movedAfter, which is zero if the file may be in any of them.
+// If none matches, it searches the subdirectories of the log's directory and the files with unusual names, because
+// logrotate's config may be out of sight. Such files may belong to another log, so a subdirectory or a naming counts
+// only once it has a match. The search is limited to the directories that have changed after movedAfter, which is zero
+// if the file may be in any of them.
 func (fo *follower) locate(p stream.Position, movedAfter time.Time) (all, matches []rotatedFile) {
 	known := fo.locations()
 	all, matches = fo.locateAt(known, p)
@@ -64,17 +66,40 @@ func (fo *follower) locate(p stream.Position, movedAfter time.Time) (all, matche
 		return all, matches
 	}
 
-	for _, oldDir := range oldlogs.PossibleOldDirs(fo.path, movedAfter) {
+	for oldDir := range fo.possibleLocations(known, p, movedAfter) {
 		if slices.ContainsFunc(known, oldDir.IsSame) {
 			continue
 		}
-		files, matches := fo.locateAt([]oldlogs.Location{oldDir}, p)
-		if len(matches) > 0 {
+		if _, matches := fo.locateAt([]oldlogs.Location{oldDir}, p); len(matches) > 0 {
 			fo.oldDirs = append(fo.oldDirs, oldDir)
-			return append(all, files...), matches
+			return fo.locateAt(append(known, oldDir), p)
 		}
 	}
 	return all, nil
+}
+
+// possibleLocations yields the locations that locate tries besides the known ones: first subdirectories with the usual
+// names, and then the naming of any similarly named file that starts like the file of the read position p.
+func (fo *follower) possibleLocations(
+	known []oldlogs.Location, p stream.Position, movedAfter time.Time,
+) iter.Seq[oldlogs.Location] {
+	return func(yield func(oldlogs.Location) bool) {
+		for _, oldDir := range oldlogs.PossibleOldDirs(fo.path, movedAfter) {
+			if !yield(oldDir) {
+				return
+			}
+		}
+
+		for _, l := range slices.Concat(known, oldlogs.Subdirectories(fo.path, movedAfter)) {
+			if !l.ChangedAfter(movedAfter) {
+				continue
+			}
+			_, matches := fo.locateAt([]oldlogs.Location{l.WithAnyNaming()}, p)
+			if len(matches) > 0 && !yield(l.WithNamingOf(matches[0].path)) {
+				return
+			}
+		}
+	}
 }
 
 // locateAt is like locate, for the given locations only.

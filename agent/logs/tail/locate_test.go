@@ -58,6 +58,50 @@ func TestFileReadsPlainAndCompressedCopiesInOldDir(t *testing.T) {
 	})
 }
 
+// These names come from logrotate's dateformat, extension and addextension, whose config the follower cannot see.
+func TestFileReadsRotationsWithUnusualNames(t *testing.T) {
+	for _, names := range [][3]string{ // oldest first
+		{"mail.log.10.old", "mail.log.9.old", "mail.log.8.old"},
+		{"mail.log-20260129.log", "mail.log-20260130.log", "mail.log-20260131.log"},
+		{"mail.log.2026-W03", "mail.log.2026-W04", "mail.log.2026-W05"},
+		{"mail.log20260129", "mail.log20260130", "mail.log20260131"},
+		{"mail-old-20260129.log", "mail-old-20260130.log", "mail-old-20260131.log"},
+		{"old/mail.log.3.bak", "old/mail.log.2.bak", "old/mail.log.1.bak"},
+	} {
+		t.Run(names[0], func(t *testing.T) {
+			whileRunningAndStopped(t, func(t *testing.T, r *steppedFollower) {
+				dir := filepath.Dir(r.path) + "/"
+				must(t, os.Mkdir(dir+"old", 0o755))
+				logtest.AppendTo(t, dir+names[0]+".gz", gzippedLines(-10, 0))
+				logtest.AppendTo(t, dir+names[1]+".gz", gzippedLines(0, 20))
+				writeLines(t, dir+names[2], stampedLines(20, 30))
+				logtest.AppendTo(t, dir+"mail.log.1.other", "another log\n")
+				logtest.AppendTo(t, dir+"mail.log-20260201.other", "another log\n")
+				writeLines(t, r.path, stampedLines(30, 40))
+
+				r.wantLines(stampedLines(10, 40)...)
+				r.wantLossReported(false)
+				r.restart().wantNoLines()
+			})
+		})
+	}
+}
+
+// A syslog daemon can write the same lines to two logs. The follower would read the later ones twice.
+func TestFileIgnoresSimilarLogWithTheSameText(t *testing.T) {
+	for _, other := range []string{"mail.log.info", "mail2.log"} {
+		whileRunningAndStopped(t, func(t *testing.T, r *steppedFollower) {
+			path := filepath.Join(filepath.Dir(r.path), other)
+			logtest.AppendTo(t, path+".1.log.gz", gzippedLines(0, 15))
+			writeLines(t, path, stampedLines(0, 30))
+
+			must(t, os.Remove(r.path))
+			writeLines(t, r.path, stampedLines(20, 30))
+			r.wantLines(stampedLines(20, 30)...)
+		})
+	}
+}
+
 func TestFileIgnoresAnotherLogIfItsOwnIsGone(t *testing.T) {
 	whileRunningAndStopped(t, func(t *testing.T, r *steppedFollower) {
 		subdir := filepath.Join(filepath.Dir(r.path), "old")

@@ -43,6 +43,7 @@ type rotationConfig struct {
 	compress      bool
 	delayCompress bool
 	dateExt       bool
+	addExtension  string
 	oldDir        string
 	reopensLate   bool // the writer reopens the log only after the compression
 	linesPerStamp int  // number of lines with the same timestamp
@@ -84,6 +85,7 @@ func newRotatingHost(t *testing.T, seed uint64) *rotatingHost {
 			compress:      rnd.IntN(4) > 0,
 			delayCompress: rnd.IntN(3) == 0,
 			dateExt:       rnd.IntN(2) == 0,
+			addExtension:  []string{"", "", ".old"}[rnd.IntN(3)],
 			oldDir:        []string{"", "old"}[rnd.IntN(2)],
 			reopensLate:   rnd.IntN(5) == 0,
 			linesPerStamp: []int{1, 5, 1000}[rnd.IntN(3)],
@@ -189,7 +191,7 @@ func (h *rotatingHost) rotatedPath(age int) string {
 	if h.config.dateExt {
 		name = fmt.Sprintf("mail.log-2026%04d", h.rotations+1-age)
 	}
-	return filepath.Join(filepath.Dir(h.path), h.config.oldDir, name)
+	return filepath.Join(filepath.Dir(h.path), h.config.oldDir, name+h.config.addExtension)
 }
 
 // plan adds an operation to the current rotation.
