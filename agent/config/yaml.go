@@ -51,8 +51,11 @@ func readYAML(src []byte) (*document, *Error) {
 	text = strings.Replace(text, "%YAML 1.2\n", "%YAML 1.1\n", 1) // the library rejects this directive
 	doc := &document{lines: slices.Collect(strings.Lines(text)), keysSetToNone: map[string]bool{}}
 
-	var files []yaml.Node
-	if err := yaml.Load([]byte(text), &files, yaml.WithAllDocuments()); err != nil {
+	files, err := parseDocuments(text)
+	if err != nil {
+		if cause := findInvisibleCause(doc.lines, err); cause != nil {
+			return nil, cause
+		}
 		return nil, doc.explain(err)
 	}
 	files = slices.DeleteFunc(files, func(n yaml.Node) bool { return isNull(n.Content[0]) })
@@ -81,18 +84,17 @@ func readYAML(src []byte) (*document, *Error) {
 	return doc, nil
 }
 
+// parseDocuments returns the syntax tree of each YAML document in text.
+func parseDocuments(text string) (documents []yaml.Node, err error) {
+	err = yaml.Load([]byte(text), &documents, yaml.WithAllDocuments())
+	return documents, err
+}
+
 // explain converts an error of the YAML library to an *Error.
 func (d *document) explain(err error) *Error {
 	libErr, ok := errors.AsType[*yaml.LoadError](err)
 	if !ok {
 		return &Error{Text: err.Error(), Hint: yamlHint}
-	}
-
-	// The library notices a no-break space only in a later line, and blames that one. Comments and quotes allow it.
-	for i, line := range d.lines[:min(libErr.Mark.Line, len(d.lines))] {
-		if before, _, found := strings.Cut(line, "\u00a0"); found && !strings.ContainsAny(before, `#"'`) {
-			return errorAtLine(i+1, "retype the line", "this line has a no-break space (U+00A0)")
-		}
 	}
 
 	e := errorAtLine(min(libErr.Mark.Line, len(d.lines)), yamlHint, "%.200s", libErr.Message)
@@ -131,9 +133,8 @@ func checkLiterals(n *yaml.Node) *Error {
 		return errorAtLine(n.Line, "start each list item with a hyphen", "a mapping has more than %d keys", maxMappingKeys)
 	}
 	for _, r := range n.Value {
-		if r == '\ufffd' || n.Style == 0 && r != '\n' && r != '\t' && !strconv.IsPrint(r) {
-			return errorAtLine(n.Line, "retype the line, and save the file as UTF-8",
-				"this line has an invisible character or is not valid UTF-8 (%U)", r)
+		if r == '\ufffd' || n.Style == 0 && isInvisible(r) {
+			return invisibleCharError(n.Line, r)
 		}
 	}
 
