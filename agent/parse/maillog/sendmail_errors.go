@@ -11,6 +11,10 @@ import (
 //	@example.org  error:5.7.0:550 Address invalid    622A1abC012345: <x@example.org>... Address invalid
 //	@example.org  error:5.1.1:554 Address invalid    622A1abC012345: Address invalid
 //
+// For an entry without a text, the log has the rest of the address that Sendmail was rewriting:
+//
+//	@example.org  error:nouser                       622A1abC012345: <x@example.org>... >x<@example.org.
+//
 // This file finds the entries for such a line, which show whether the recipient is unknown.
 
 // SendmailErrors holds the error: entries of a virtusertable. The zero value is empty.
@@ -29,6 +33,9 @@ type errorText struct {
 	hasVariable  bool
 	hasRecipient bool // the recipient precedes the text in the log
 }
+
+// noErrorText stands for the text of the entries that have none.
+var noErrorText = errorText{hasRecipient: true}
 
 // errorEntries describes the entries that have the same text.
 type errorEntries struct {
@@ -62,16 +69,17 @@ func (s *SendmailErrors) Add(key, value string) {
 	if logged.hasVariable {
 		logged.suffix = normalizeErrorText(parts[1])
 	}
-	if logged.prefix == "" && logged.suffix == "" {
+	if logged.prefix == "" && logged.suffix == "" && text != "" { // nothing in the log would identify the entry
 		return
 	}
 
 	// Sendmail replies with 553 if a temporary status has no code, but the administrator means that the mailbox exists.
 	isTemporary := strings.HasPrefix(code, "4") || strings.HasPrefix(status, "4") || strings.EqualFold(status, "tempfail")
 	isMailboxFull := code == "552" || status == "5.2.2" || status == "5.2.3"
+	namesLocalError := text != "" && isLocalError([]byte(text))
 
 	entries := s.entriesOf(logged)
-	if isTemporary || isMailboxFull || isLocalError([]byte(text)) {
+	if isTemporary || isMailboxFull || namesLocalError {
 		entries.excusedKeys[strings.ToLower(key)] = true
 		return
 	}
@@ -112,6 +120,9 @@ func (s *SendmailErrors) find(logged []byte, hasRecipient bool) (entries *errorE
 	}
 
 	text := normalizeErrorText(string(logged))
+	if text == "" { // it would match noErrorText
+		return nil, ""
+	}
 	if entries := s.exact[errorText{prefix: text, hasRecipient: hasRecipient}]; entries != nil {
 		return entries, text
 	}
@@ -142,13 +153,19 @@ func (p *sendmailParser) parseRecipientError(h *header, queueID, b []byte, e *Ev
 	to := untilClosingAngle(b)
 	_, text, _ := cutLast(b, ">... ")
 
+	// A client can put ">... >" into a quoted recipient, so the text must directly follow the first ">".
+	lacksText := hasPrefix(text, ">") && len(b) == len(to)+len(">... ")+len(text)
+	entries := p.server.SendmailErrors.exact[noErrorText]
+	if !lacksText {
+		entries, _ = p.server.SendmailErrors.find(text, true)
+	}
+
 	var isUnknown bool
-	if entries, _ := p.server.SendmailErrors.find(text, true); entries != nil {
+	if entries != nil {
 		isOwnText := string(text) == "User unknown" // Sendmail's reply for a local user who does not exist
 		isUnknown = (entries.meansUnknown || isOwnText) && !entries.excuses(to)
 	} else {
-		// For an entry without a text, such as "error:nouser", Sendmail logs the rest of the address: ">x<@DOMAIN."
-		isUnknown = hasPrefix(text, ">") || mentionsUnknownRecipient(text, !containsFold(text, "later", "temporar"))
+		isUnknown = lacksText || mentionsUnknownRecipient(text, !containsFold(text, "later", "temporar"))
 	}
 
 	if isUnknown {

@@ -36,6 +36,22 @@ func TestSendmailErrorEntryCountsByItsCode(t *testing.T) {
 		{"A@example.org error:4.2.1:450 Closed\n@example.org error:nouser Closed", "<a+x@Example.org>... Closed", ignored},
 		{"a@example.org error:4.2.1:451 Closed\n@example.org error:nouser 554 Closed", "Closed", ignored},
 
+		// These entries have no text.
+		{"@example.org error:nouser", "<a@example.org>... >a<@example.org.", named},
+		{"@example.org error:550", "<a@example.org>... >a<@example.org.", named},
+		{"@example.org error:5.1.1:550", "<a@example.org>... 550", named},
+		{"", "<a@example.org>... >a<@example.org.", named},
+		{"@example.org error:tempfail", "<a@example.org>... >a<@example.org.", ignored},
+		{"@example.org error:450", "<a@example.org>... >a<@example.org.", ignored},
+		{"@example.org error:4.2.1:", "<a@example.org>... >a<@example.org.", ignored},
+		{"@example.org error:4.2.1:450", "<a@example.org>... 450", ignored},
+		{"b@example.org error:tempfail\n@example.org error:nouser", "<a@example.org>... >a<@example.org.", named},
+		{"a@example.org error:tempfail\n@example.org error:nouser", "<a@example.org>... >a<@example.org.", ignored},
+
+		// A client imitates an entry without a text.
+		{"@example.org error:4.2.1:450 Moving %1", `<"a>... >b"@example.org>... Movinga>... >b`, ignored},
+		{"@example.org error:450 To %1\n@b.example error:nouser", `<"a>... !"@example.org>... Toa>... !`, ignored},
+
 		// The table does not have the text.
 		{"@example.org error:nouser Gone", "<a@example.org>... No such user", named},
 		{"@example.org error:nouser Gone", "<a@example.org>... Hostname required", ignored},
