@@ -80,7 +80,7 @@ func (s *smtpSession) hello(name string) (offersTLS bool, err error) {
 }
 
 // startTLS encrypts the session (RFC 3207). The caller must then call hello again. As between MTAs, the certificate is
-// not verified and old versions of TLS are accepted, because either is better than plaintext (RFC 7435).
+// not verified, and old TLS versions and ciphers are accepted, because each is better than plaintext (RFC 7435).
 func (s *smtpSession) startTLS(serverName string) error {
 	if _, err := s.command(220, "STARTTLS"); err != nil {
 		return err
@@ -96,7 +96,8 @@ func (s *smtpSession) startTLS(serverName string) error {
 	return conn.Handshake()
 }
 
-// allCipherSuites includes the suites with RSA key exchange, which Go omits by default. It still prefers the others.
+// allCipherSuites includes the suites that Go omits by default, such as those with RSA key exchange. The order has no
+// effect, because Go always offers the strongest suites first.
 func allCipherSuites() (ids []uint16) {
 	for _, suite := range append(tls.CipherSuites(), tls.InsecureCipherSuites()...) {
 		ids = append(ids, suite.ID)

@@ -104,6 +104,11 @@ func TestMailUsesTLSIfOfferedAndArrivesOnce(t *testing.T) {
 	certificates := web.TLS.Certificates
 	working := &tls.Config{Certificates: certificates}
 	outdated := &tls.Config{Certificates: certificates, MinVersion: tls.VersionTLS10, MaxVersion: tls.VersionTLS10}
+	rsaKeyExchange := &tls.Config{
+		Certificates: certificates,
+		MaxVersion:   tls.VersionTLS12,
+		CipherSuites: []uint16{tls.TLS_RSA_WITH_AES_256_GCM_SHA384},
+	}
 	needsClientCert := &tls.Config{Certificates: certificates, ClientAuth: tls.RequireAnyClientCert}
 	noCertificate := new(tls.Config)
 
@@ -118,6 +123,7 @@ func TestMailUsesTLSIfOfferedAndArrivesOnce(t *testing.T) {
 		{name: "working TLS", tlsConfig: working, want: encrypted},
 		{name: "without TLS", want: plaintext},
 		{name: "with TLS 1.0", tlsConfig: outdated, want: encrypted},
+		{name: "with RSA key exchange", tlsConfig: rsaKeyExchange, want: encrypted},
 		{name: "without ESMTP", command: ehlo, reply: "502 unknown command", want: plaintext},
 		{name: "rejects localhost", tlsConfig: working,
 			command: "EHLO localhost", reply: "504 need a fully qualified name", want: encrypted},
@@ -157,6 +163,29 @@ func TestMailUsesTLSIfOfferedAndArrivesOnce(t *testing.T) {
 				t.Errorf("the error %q is permanent, want the message to stay queued", err)
 			}
 		})
+	}
+}
+
+// A relay that follows the client's order must not get a weak suite because such suites are offered.
+func TestMailOffersStrongCipherSuitesFirst(t *testing.T) {
+	offers := make(chan []uint16, 1)
+	recordOffer := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		offers <- slices.Clone(hello.CipherSuites)
+		return nil, nil
+	}
+	server := &scriptedServer{tlsConfig: &tls.Config{GetConfigForClient: recordOffer}}
+
+	_, err := Deliver(t.Context(), server.start(t), "mx1", "a@example.org", "b@example.org", []byte("text\r\n"))
+	if err != nil {
+		t.Fatalf("Deliver: %v", err)
+	}
+
+	offered := <-offers
+	strong := slices.Index(offered, tls.TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384)
+	for _, suite := range tls.InsecureCipherSuites() {
+		if i := slices.Index(offered, suite.ID); i <= strong {
+			t.Errorf("%s has the index %d in the offer, want more than %d", suite.Name, i, strong)
+		}
 	}
 }
 
