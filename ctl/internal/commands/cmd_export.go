@@ -46,13 +46,13 @@ func (c *ctl) exportBlocks(ctx context.Context) error {
 		return nil
 	}
 	query := url.Values{"kind": {"clear"}, "all": {"1"}} // an exception outlasts its grace period
-	if _, err := c.fetchEntries(ctx, query, noLimit, collectUnblocks); err != nil {
+	if err := c.fetchEntries(ctx, query, collectUnblocks); err != nil {
 		return err
 	}
 
 	needsStamps := slices.ContainsFunc(unblocks, func(e control.Listed) bool { return e.Covered })
 	printPage := func(page []control.Listed) error { return c.exportPage(page, needsStamps) }
-	if _, err := c.fetchEntries(ctx, url.Values{"kind": {"block"}, "brief": {"1"}}, noLimit, printPage); err != nil {
+	if err := c.fetchEntries(ctx, url.Values{"kind": {"block"}, "brief": {"1"}}, printPage); err != nil {
 		return err
 	}
 	return printPage(unblocks)
@@ -71,7 +71,7 @@ func (c *ctl) exportAllows(ctx context.Context) error {
 		return nil
 	}
 	removals := url.Values{"kind": {"disallow"}, "all": {"1"}}
-	if _, err := c.fetchEntries(ctx, removals, noLimit, collectRemovals); err != nil {
+	if err := c.fetchEntries(ctx, removals, collectRemovals); err != nil {
 		return err
 	}
 
@@ -84,7 +84,7 @@ func (c *ctl) exportAllows(ctx context.Context) error {
 		const needsStamps = false
 		return c.exportPage(slices.DeleteFunc(page, hasEnded), needsStamps)
 	}
-	_, err := c.fetchEntries(ctx, url.Values{"kind": {"allow"}, "all": {"1"}, "brief": {"1"}}, noLimit, printActive)
+	err := c.fetchEntries(ctx, url.Values{"kind": {"allow"}, "all": {"1"}, "brief": {"1"}}, printActive)
 	return err
 }
 

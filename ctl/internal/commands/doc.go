@@ -24,7 +24,7 @@
 //	prompt.go         confirmation prompts
 //	agent_client.go   the agentClient and its offline fallback
 //	helpdesk.go       the choice of a socket for users with fewer rights, and the ticket flag
-//	pagination.go     fetching long lists in pages
+//	fetch_entries.go  fetching long lists
 //	single_change.go  one change, and the explanation of its result
 //	bulk_changes.go   changes to many prefixes at once
 //	list_input.go     reading lists from files and pipes

@@ -3,6 +3,7 @@ package commands
 import (
 	"encoding/json"
 	"fmt"
+	"io"
 	"net/netip"
 	"slices"
 	"strings"
@@ -46,9 +47,9 @@ func wantDistinctRows(t *testing.T, command string, rows []string, want int) {
 	}
 }
 
-// TestListPaginatesLongLists checks that a list of several pages prints every entry once, keeps its columns aligned,
-// and counts the omitted entries.
-func TestListPaginatesLongLists(t *testing.T) {
+// TestListPrintsLongLists checks that a list of several batches prints every entry once, keeps its columns aligned, and
+// counts the omitted entries.
+func TestListPrintsLongLists(t *testing.T) {
 	defer func(was int) { entriesPerBatch = was }(entriesPerBatch)
 	entriesPerBatch = 100
 	total := 2*entriesPerBatch + 3
@@ -71,7 +72,7 @@ func TestListPaginatesLongLists(t *testing.T) {
 		}
 	}
 
-	// A limit can end in the middle of a page.
+	// A limit can end in the middle of a batch.
 	limit := entriesPerBatch + 1
 	text := output(fmt.Sprint("list --limit ", limit))
 	if got := strings.Count(text, "manual"); got != limit {
@@ -120,5 +121,53 @@ func checkJSONList(t *testing.T, command, output string, total, omitted int) {
 	}
 	if diff := cmp.Diff(string(whole)+"\n", output); diff != "" {
 		t.Errorf("%s: output differs from a single encoding (-want +got):\n%s", command, diff)
+	}
+}
+
+// A hookWriter calls a function before it accepts its first write.
+type hookWriter struct {
+	strings.Builder
+	beforeFirst func()
+}
+
+func (w *hookWriter) Write(p []byte) (int, error) {
+	if w.Len() == 0 && len(p) > 0 {
+		w.beforeFirst()
+	}
+	return w.Builder.Write(p)
+}
+
+// The reader of the output stalls while all blocks are renewed, which moves them to the start of the list.
+func TestListIncludesBlocksThatAreRenewedMeanwhile(t *testing.T) {
+	defer func(was int) { entriesPerBatch = was }(entriesPerBatch)
+	entriesPerBatch = 4
+
+	var clients []string
+	for i := range 3 * entriesPerBatch {
+		clients = append(clients, fmt.Sprintf("198.18.0.%d", 100+i))
+	}
+	host := newTransferHost(t)
+	mustRunCtl(t, append([]string{"--socket", host.socket, "block"}, clients...)...)
+
+	renewAll := func() {
+		for _, client := range clients {
+			const forever = true
+			if _, err := host.Server.Block("root", netip.MustParsePrefix(client+"/32"), 0, forever, ""); err != nil {
+				t.Error(err)
+			}
+		}
+	}
+	for _, command := range []string{"export", "list --limit 0", "list --limit 1000000"} {
+		stdout := &hookWriter{beforeFirst: renewAll}
+		args := append([]string{"mxshieldctl", "--socket", host.socket}, strings.Fields(command)...)
+		if code := run(t.Context(), args, stdout, io.Discard); code != exitOK {
+			t.Fatalf("%s exited with %d, want success", command, code)
+		}
+
+		for _, client := range clients {
+			if n := strings.Count(stdout.String(), client); n != 1 {
+				t.Errorf("%s printed %s %d times, want once", command, client, n)
+			}
+		}
 	}
 }

@@ -127,3 +127,24 @@ func TestListWithAgentThatCannotSort(t *testing.T) {
 		wantContains(t, line, got.stderr, "same version")
 	}
 }
+
+// A response in JSON has a maximum number of entries, which is 1 here.
+func TestListFailsIfAgentCutsItShort(t *testing.T) {
+	api := newControlServer(newReviewedAgent(t)).Handler()
+	socket := serveHandler(t, func(w http.ResponseWriter, r *http.Request) {
+		r.Header.Del("Accept")
+		params := r.URL.Query()
+		params.Set("limit", "1")
+		r.URL.RawQuery = params.Encode()
+		api.ServeHTTP(w, r)
+	})
+
+	wantContains(t, "list --limit 1", mustRunCtl(t, "--socket", socket, "list", "--limit", "1"), "more not shown")
+	for _, line := range []string{"export", "list --limit 0", "list --limit 2"} {
+		got := runCommandLine(t, socket, line)
+		if got.code == exitOK {
+			t.Errorf("%s succeeded with the output %q, want an error", line, got.stdout)
+		}
+		wantContains(t, line, got.stderr, "same version")
+	}
+}
