@@ -14,8 +14,8 @@ import (
 )
 
 // This file implements the compact form of a List, which mxshieldctl requests because encoding and decoding JSON would
-// take most of the time of a long list. The form is not part of the public API. A change to it needs a new media type,
-// so that programs of different versions use JSON.
+// take most of the time of a long list. The form is not part of the public API. Any change but a new flag needs a new
+// media type, so that programs of different versions use JSON.
 //
 // A response is a sequence of rows, an empty row, and the List without its entries in JSON. Rows and texts start with
 // their length, and numbers are varints. A text that equals that of the previous row is replaced by a single byte.
@@ -40,6 +40,7 @@ const (
 	rowException
 	rowCovered
 	rowWidened
+	rowOverridden
 )
 
 // writeCompactList writes a list in the compact form.
@@ -76,7 +77,7 @@ func writeCompactList(w io.Writer, stream *listStream) error {
 
 // appendRow appends the fields of e in the order in which rowReader.row reads them.
 func appendRow(b []byte, e, previous *Listed) ([]byte, error) {
-	flags := flagIf(e.Local, rowLocal) | flagIf(e.Effective, rowEffective) |
+	flags := flagIf(e.Local, rowLocal) | flagIf(e.Effective, rowEffective) | flagIf(e.Overridden, rowOverridden) |
 		flagIf(e.Exception, rowException) | flagIf(e.Covered, rowCovered) | flagIf(e.Widened, rowWidened)
 	for _, n := range [...]uint64{
 		flags, uint64(e.Kind), uint64(e.Cause), uint64(e.Scope), uint64(e.List), uint64(e.Hits),
@@ -195,6 +196,7 @@ func (r *rowReader) row(e, previous *Listed) error {
 	flags := r.number()
 	e.Local = flags&rowLocal != 0
 	e.Effective = flags&rowEffective != 0
+	e.Overridden = flags&rowOverridden != 0
 	e.Exception = flags&rowException != 0
 	e.Covered = flags&rowCovered != 0
 	e.Widened = flags&rowWidened != 0

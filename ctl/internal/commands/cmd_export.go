@@ -18,7 +18,8 @@ func exportCommand(c *ctl) *cli.Command {
 		Name:  "export",
 		Usage: "print the blocks and allowlist entries for import on another host",
 		Description: "Prints one JSON object per line. " +
-			"Feeds and allowlist entries from the config are not included.",
+			"Feeds and allowlist entries from the config are not included.\n" +
+			"A block that the allowlist overrides has the field `overridden`.",
 		Action: checkArgs("export >FILE", c.runExport),
 	}
 }
@@ -37,25 +38,45 @@ func (c *ctl) runExport(cmd *cli.Context) error {
 	return c.exportNames(cmd.Context)
 }
 
-// exportBlocks prints the blocks, and the unblocks that cancel a wider block or a feed.
+// exportBlocks prints the blocks that are in effect or overridden by the allowlist, and the unblocks that still matter.
 func (c *ctl) exportBlocks(ctx context.Context) error {
-	var unblocks []control.Listed
-	collectUnblocks := func(page []control.Listed) error {
-		isIdle := func(e control.Listed) bool { return !e.Exception && !e.Covered }
-		unblocks = append(unblocks, slices.DeleteFunc(page, isIdle)...)
-		return nil
-	}
-	query := url.Values{"kind": {"clear"}, "all": {"1"}} // an exception outlasts its grace period
-	if err := c.fetchEntries(ctx, query, collectUnblocks); err != nil {
+	unblocks, err := c.fetchLastingUnblocks(ctx)
+	if err != nil {
 		return err
 	}
 
-	needsStamps := slices.ContainsFunc(unblocks, func(e control.Listed) bool { return e.Covered })
-	printPage := func(page []control.Listed) error { return c.exportPage(page, needsStamps) }
-	if err := c.fetchEntries(ctx, url.Values{"kind": {"block"}, "brief": {"1"}}, printPage); err != nil {
+	// Unless an unblock is an exception, a block around it may be later.
+	needsStamps := slices.ContainsFunc(unblocks, func(e control.Listed) bool { return !e.Exception })
+
+	printBlocks := func(page []control.Listed) error {
+		isInactive := func(e control.Listed) bool { return !e.Effective && !e.Overridden }
+		return c.exportPage(slices.DeleteFunc(page, isInactive), needsStamps)
+	}
+	query := url.Values{"kind": {"block"}, "all": {"1"}, "brief": {"1"}}
+	if err := c.fetchEntries(ctx, query, printBlocks); err != nil {
 		return err
 	}
-	return printPage(unblocks)
+	return c.exportPage(unblocks, needsStamps)
+}
+
+// fetchLastingUnblocks returns the unblocks that cancel a wider block or a feed, and those whose grace period still
+// lasts longer than the default. A bulk unblock can leave a million others.
+func (c *ctl) fetchLastingUnblocks(ctx context.Context) (unblocks []control.Listed, _ error) {
+	const rounding = time.Minute // an end is rounded up, and may come from the clock of a peer
+	defaultEnd := time.Now().Add(control.DefaultGracePeriod + rounding)
+
+	collect := func(page []control.Listed) error {
+		for _, e := range page {
+			hasLongGracePeriod := e.IsByOperator() && e.Ignored == "" && e.Until.After(defaultEnd)
+			if e.Exception || e.Covered || hasLongGracePeriod {
+				unblocks = append(unblocks, e)
+			}
+		}
+		return nil
+	}
+	query := url.Values{"kind": {"clear"}, "all": {"1"}, "brief": {"1"}} // an exception outlasts its grace period
+	err := c.fetchEntries(ctx, query, collect)
+	return unblocks, err
 }
 
 // exportAllows prints the allowlist entries for prefixes that have neither expired nor been removed. That includes
@@ -84,8 +105,7 @@ func (c *ctl) exportAllows(ctx context.Context) error {
 		const needsStamps = false
 		return c.exportPage(slices.DeleteFunc(page, hasEnded), needsStamps)
 	}
-	err := c.fetchEntries(ctx, url.Values{"kind": {"allow"}, "all": {"1"}, "brief": {"1"}}, printActive)
-	return err
+	return c.fetchEntries(ctx, url.Values{"kind": {"allow"}, "all": {"1"}, "brief": {"1"}}, printActive)
 }
 
 // exportNames prints the DNS-based allowlist entries that are not from the config.
@@ -159,6 +179,8 @@ func newExportedEntry(e *control.Listed) exportedEntry {
 		Origin: e.Origin,
 		Reason: e.Reason,
 		By:     e.By,
+
+		Overridden: e.Overridden,
 	}
 	if e.Automatic() {
 		exported.Stamp = e.Stamp

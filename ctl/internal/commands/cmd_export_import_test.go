@@ -18,7 +18,7 @@ import (
 // importError returns the error from importing text.
 func importError(text string) error {
 	const skipKnown = false
-	_, err := readExport(strings.NewReader(text), skipKnown)
+	_, _, err := readExport(strings.NewReader(text), skipKnown)
 	return err
 }
 

@@ -29,6 +29,9 @@ func (e *exportedEntry) appendLine(b []byte) []byte {
 	b = appendStringField(b, `,"origin":`, e.Origin)
 	b = appendStringField(b, `,"reason":`, e.Reason)
 	b = appendStringField(b, `,"by":`, e.By)
+	if e.Overridden {
+		b = append(b, `,"overridden":true`...)
+	}
 
 	b = appendNumberField(b, `,"stamp":`, uint64(e.Stamp))
 	b = appendNumberField(b, `,"hits":`, uint64(e.Hits))

@@ -2,6 +2,7 @@ package commands
 
 import (
 	"encoding/json"
+	"flag"
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
@@ -81,6 +82,7 @@ func (h transferHost) fillRandomly(t *testing.T, random *rand.Rand) {
 	reasons := []string{"", "ticket 7", "Müller & Co\tand\u202emore"}
 
 	const steps = 40
+	previous := prefixes[0]
 	for step := range steps {
 		at := time.Now().Add(time.Duration(step-steps) * time.Minute)
 		e := block.Entry{
@@ -88,6 +90,11 @@ func (h transferHost) fillRandomly(t *testing.T, random *rand.Rand) {
 			Prefix: prefixes[random.IntN(len(prefixes))],
 			Until:  at.Add(time.Duration(2+random.IntN(150)) * time.Hour),
 		}
+
+		if random.IntN(4) == 0 { // makes it common that an entry overrides another
+			e.Prefix = previous
+		}
+		previous = e.Prefix
 
 		switch random.IntN(12) {
 		case 0, 1, 2:
@@ -115,6 +122,8 @@ func (h transferHost) fillRandomly(t *testing.T, random *rand.Rand) {
 			e.Kind = manualKinds[random.IntN(len(manualKinds))]
 			e.Reason = reasons[random.IntN(len(reasons))]
 			switch {
+			case e.Kind == block.Clear && random.IntN(4) == 0:
+				e.Until = e.Until.Add(time.Hour) // longer than the default grace period
 			case e.Kind == block.Clear:
 				e.Until = at.Add(time.Second)
 			case e.Kind == block.Disallow, random.IntN(3) == 0:
@@ -138,22 +147,32 @@ func roundTrip(t *testing.T, seed uint64) (first, second []exportedEntry) {
 		t.Fatalf("import = %+v, want no failure and no conflict for\n%s", result, text)
 	}
 
-	// A block that the allowlist overrides is not exported. An unblock inside it is then no exception on the new host.
+	// A local block is not exported. An unblock inside it is then no exception on the new host.
 	all := parseExport(t, text)
 	isIdleUnblock := func(e exportedEntry) bool {
 		isWiderBlock := func(b exportedEntry) bool {
 			isOlder := e.Stamp == 0 || b.Stamp < e.Stamp
 			return b.Kind == block.Block && isOlder && b.Prefix != e.Prefix && containsPrefix(b.Prefix, e.Prefix)
 		}
-		return e.Kind == block.Clear && !slices.ContainsFunc(all, isWiderBlock)
+		return e.Kind == block.Clear && e.Until.Before(time.Now()) && !slices.ContainsFunc(all, isWiderBlock)
 	}
 	first = slices.DeleteFunc(slices.Clone(all), isIdleUnblock)
 	second = parseExport(t, to.export(t))
 
-	for _, p := range nestedPrefixes() {
-		before, after := from.Table.Decide(p, time.Now()), to.Table.Decide(p, time.Now())
-		if before.Scope != after.Scope && (before.By == nil || !before.By.Local) {
-			t.Errorf("the closed ports of %s are %s, want %s, after the import of\n%s", p, after.Scope, before.Scope, text)
+	// The hosts must also agree whenever an entry has just expired.
+	times := []time.Time{time.Now()}
+	for _, e := range all {
+		if e.Until.After(time.Now()) {
+			times = append(times, e.Until.Add(time.Second))
+		}
+	}
+	for _, at := range times {
+		for _, p := range nestedPrefixes() {
+			before, after := from.Table.Decide(p, at), to.Table.Decide(p, at)
+			if before.Scope != after.Scope && (before.By == nil || !before.By.Local) {
+				t.Fatalf("the closed ports of %s at %s are %s, want %s, after the import of\n%s",
+					p, at.UTC(), after.Scope, before.Scope, text)
+			}
 		}
 	}
 
@@ -173,8 +192,10 @@ func containsPrefix(outer, inner netip.Prefix) bool {
 	return outer.Bits() <= inner.Bits() && outer.Overlaps(inner)
 }
 
+var exportSeeds = flag.Uint64("export-seeds", 40, "number of random tables in TestExportSurvivesImport")
+
 func TestExportSurvivesImport(t *testing.T) {
-	for seed := range uint64(40) {
+	for seed := range *exportSeeds {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			want, got := roundTrip(t, seed)
 

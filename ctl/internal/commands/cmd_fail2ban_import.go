@@ -69,7 +69,7 @@ func (c *ctl) runFail2banImport(cmd *cli.Context) error {
 	if len(orders) == 0 {
 		return c.sendOrders(cmd, nil, "imported", control.OrderSummary{})
 	}
-	return c.importOrders(cmd, orders)
+	return c.importOrders(cmd, orders, nil)
 }
 
 const listJailsHint = "`sudo fail2ban-client status` lists the running jails"

@@ -51,11 +51,17 @@ func opensPorts(a, b block.Scope) bool {
 
 // skipConflicts returns the orders of an import without those that conflict with the existing manual entries, which it
 // adds to skipped. An unblock still applies to its addresses outside an operator's blocks. node is the name of the
-// agent's node.
+// agent's node, and overridden is the result of addOverridden.
 func skipConflicts(
-	orders []*control.Order, existing []control.Listed, node string, skipped *control.OrderSummary,
+	orders []*control.Order, existing []control.Listed, node string, overridden map[netip.Prefix]bool,
+	skipped *control.OrderSummary,
 ) (safe []*control.Order) {
-	index := manualIndex{node: node, now: time.Now(), repeated: map[netip.Prefix]bool{}}
+	index := manualIndex{
+		repeated:     map[netip.Prefix]bool{},
+		staysAllowed: map[netip.Prefix]bool{},
+		node:         node,
+		now:          time.Now(),
+	}
 	for i := range existing {
 		index.add(&existing[i])
 	}
@@ -86,6 +92,9 @@ func skipConflicts(
 		} else {
 			index.inherit(order)
 			safe = append(safe, order)
+			if order.Kind == block.Allow { // the allowlist precedes the blocks
+				index.staysAllowed[order.Prefix] = overridden[order.Prefix]
+			}
 		}
 	}
 	return safe
@@ -131,6 +140,9 @@ type manualIndex struct {
 	unblocked  bart.Lite                     // prefixes of all unblocks of the import
 	node       string                        // name of the agent's node
 	now        time.Time
+
+	// staysAllowed holds the prefixes whose imported allowlist entry will override their imported block.
+	staysAllowed map[netip.Prefix]bool
 }
 
 func (m *manualIndex) add(e *control.Listed) {
@@ -240,9 +252,13 @@ func (m *manualIndex) overriddenExemption(order *control.Order) *control.Listed 
 		return nil
 	}
 
-	// If the same block is in effect, it has already overridden the entries that cover it.
+	// If the same block is in effect, it has already overridden the entries that cover it. Nor does anything change if
+	// it is overridden and stays so.
+	isRepeated := func(e *control.Listed) bool {
+		return repeatsBlock(order, e) && (e.Effective || e.Overridden && m.staysAllowed[order.Prefix])
+	}
 	entries := append(m.covering(order.Prefix), m.covering(untranslate(order.Prefix))...)
-	if slices.ContainsFunc(entries, func(e *control.Listed) bool { return repeatsBlock(order, e) }) {
+	if slices.ContainsFunc(entries, isRepeated) {
 		entries = nil
 	}
 
@@ -262,10 +278,10 @@ func (m *manualIndex) overriddenExemption(order *control.Order) *control.Listed 
 	return nil
 }
 
-// repeatsBlock reports whether e is a block in effect to which an order adds neither addresses, ports nor time.
+// repeatsBlock reports whether e is a block to which an order adds neither addresses, ports nor time.
 func repeatsBlock(order *control.Order, e *control.Listed) bool {
 	hasSameReach := e.Prefix == order.Prefix && e.Scope == cmp.Or(order.Scope, block.Manual.Scope())
-	return e.Kind == block.Block && e.Effective && hasSameReach && !endsBefore(e.Until, order.Until)
+	return e.Kind == block.Block && hasSameReach && !endsBefore(e.Until, order.Until)
 }
 
 // inherit gives an order the reason and author of the operator's entry that it replaces. Those of a ban are not kept,

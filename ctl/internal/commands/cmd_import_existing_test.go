@@ -65,8 +65,8 @@ func TestConflictRangesHaveAllEntriesThatMatter(t *testing.T) {
 		}
 
 		var got, want control.OrderSummary
-		gotOrders := skipConflicts([]*control.Order{new(first), new(second)}, inRanges, "mx1", &got)
-		wantOrders := skipConflicts([]*control.Order{new(first), new(second)}, all, "mx1", &want)
+		gotOrders := skipConflicts([]*control.Order{new(first), new(second)}, inRanges, "mx1", nil, &got)
+		wantOrders := skipConflicts([]*control.Order{new(first), new(second)}, all, "mx1", nil, &want)
 		if !reflect.DeepEqual(gotOrders, wantOrders) || !reflect.DeepEqual(got, want) {
 			t.Fatalf("seed %d: with the entries in %v, the conflicts are %v, want %v",
 				seed, ranges, got.Conflicting, want.Conflicting)
