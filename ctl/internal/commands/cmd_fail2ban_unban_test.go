@@ -29,37 +29,74 @@ func TestUnbanDoesNotBlockAllowlistedClient(t *testing.T) {
 	}
 }
 
-// whyCountingAgent is an agent that counts the requests for explanations.
-type whyCountingAgent struct {
+// countingAgent is an agent that counts the requests for explanations and for changes of blocks.
+type countingAgent struct {
 	control.Agent
 	count atomic.Int32
 }
 
-func (a *whyCountingAgent) Why(p netip.Prefix) (control.Why, error) {
+func (a *countingAgent) Why(p netip.Prefix) (control.Why, error) {
 	a.count.Add(1)
 	return a.Agent.Why(p)
 }
 
-// The table keeps expired manual blocks, so it has an entry for each client that a jail has ever banned.
-func TestUnbanOfJailSendsNoRequestForExpiredBan(t *testing.T) {
+func (a *countingAgent) Block(
+	who string, p netip.Prefix, d time.Duration, forever bool, reason string,
+) (block.Result, error) {
+	a.count.Add(1)
+	return a.Agent.Block(who, p, d, forever, reason)
+}
+
+func (a *countingAgent) Orders(who string, orders []control.Order) (control.OrderSummary, error) {
+	a.count.Add(1)
+	return a.Agent.Orders(who, orders)
+}
+
+func TestUnbanOfJailTakesOneRequest(t *testing.T) {
+	const (
+		banned, allowlisted, unblocked, inConfig = "198.18.9.1", "198.18.9.2", "198.18.9.3", "198.18.9.4"
+		ofOtherJail, ofPeer, expired             = "198.18.9.5", "198.18.9.6", "198.18.9.7"
+	)
 	host := newTransferHost(t)
-	bannedAt := time.Now().Add(-time.Hour)
-	ban := block.Entry{
-		Prefix: netip.MustParsePrefix("198.18.9.1/32"),
-		Kind:   block.Block,
-		Until:  bannedAt.Add(10 * time.Minute),
-		Reason: "fail2ban exim",
+	for _, client := range []string{banned, allowlisted, unblocked, inConfig} {
+		host.mustRun(t, "fail2ban ban --jail exim --for=-1 "+client)
 	}
-	if _, err := host.Server.ApplyEntry("root", ban, bannedAt); err != nil {
+	host.mustRun(t, "allow add --for 1h "+allowlisted, "unblock "+unblocked,
+		"fail2ban ban --jail dovecot --for=-1 "+ofOtherJail)
+
+	now := time.Now()
+	host.Table.SetNever([]block.Never{{Prefix: netip.MustParsePrefix(inConfig + "/32"), Config: true}}, now)
+	peerBan := operatorEntry("mx2", block.Block, ofPeer+"/32", "fail2ban exim", now)
+	peerBan.Scope = block.ScopeAll
+	if _, err := host.Table.Merge(peerBan, now); err != nil {
 		t.Fatal(err)
 	}
 
-	agent := &whyCountingAgent{Agent: host.Server}
+	// The table keeps expired manual blocks, so it has an entry for each client that a jail has ever banned.
+	oldBan := block.Entry{
+		Prefix: netip.MustParsePrefix(expired + "/32"),
+		Kind:   block.Block,
+		Until:  now.Add(-time.Minute),
+		Reason: "fail2ban exim",
+	}
+	if _, err := host.Server.ApplyEntry("root", oldBan, now.Add(-time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+
+	agent := &countingAgent{Agent: host.Server}
 	got := mustRunCtl(t, "--socket", serveAgent(t, agent), "fail2ban", "unban", "--jail", "exim")
-	if want := "0 bans removed\n"; got != want {
+
+	if want := "2 bans removed\n"; got != want {
 		t.Errorf("unban printed %q, want %q", got, want)
 	}
-	if n := agent.count.Load(); n != 0 {
-		t.Errorf("unban requested %d explanations, want none", n)
+	if n := agent.count.Load(); n != 1 {
+		t.Errorf("unban sent %d requests for explanations and changes, want 1", n)
+	}
+	for client, want := range map[string]bool{banned: false, allowlisted: false, ofOtherJail: true, ofPeer: true} {
+		for _, d := range []time.Duration{0, 2 * time.Hour} {
+			if got := host.isBlockedAfter(client, d); got != want {
+				t.Errorf("%s is blocked after %v: %t, want %t", client, d, got, want)
+			}
+		}
 	}
 }
