@@ -1,6 +1,7 @@
 package commands
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -18,6 +19,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/lib/bounded"
 	"github.com/mxshield/mxshield/agent/lib/hint"
 	"github.com/mxshield/mxshield/agent/parse/listfile"
 )
@@ -56,11 +58,12 @@ func (c *ctl) runFail2banImport(cmd *cli.Context) error {
 		if err != nil {
 			return err
 		}
-		jailBans, err := j.fetchBans(cmd.Context)
+		allows = append(allows, jailAllows...)
+
+		jailBans, err := j.fetchBans(cmd.Context, maxImportEntries-len(allows)-len(bans))
 		if err != nil {
 			return err
 		}
-		allows = append(allows, jailAllows...)
 		bans = append(bans, jailBans...)
 	}
 
@@ -74,25 +77,63 @@ func (c *ctl) runFail2banImport(cmd *cli.Context) error {
 
 const listJailsHint = "`sudo fail2ban-client status` lists the running jails"
 
-// query returns the output of `fail2ban-client get JAIL`, followed by args.
-func (j jail) query(ctx context.Context, args ...string) (string, error) {
+// query returns the output of `fail2ban-client get JAIL`, followed by args. It fails as soon as the output has more
+// than maxLines lines.
+func (j jail) query(ctx context.Context, maxLines int, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, bulkTimeout)
 	defer cancel()
 
+	stdout := &limitedOutput{maxLines: maxLines}
+	stderr := &limitedOutput{maxLines: maxImportEntries}
 	client := exec.CommandContext(ctx, "fail2ban-client", slices.Concat([]string{"get", j.name}, args)...)
 	client.WaitDelay = time.Second
-	out, err := client.Output()
+	client.Stdout = stdout
+	client.Stderr = stderr
+
+	err := client.Run()
+	if stdout.err != nil {
+		return "", hint.New("load so long a list as a feed; see `mxshieldctl manual feeds`",
+			"nothing was imported: %w", stdout.err)
+	}
 	if err == nil {
-		return string(out), nil
+		return stdout.text(), nil
 	}
 
 	// The client prints the server's errors to standard output, and its own to standard error.
-	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-		message := cmp.Or(strings.TrimSpace(string(out)), strings.TrimSpace(string(exit.Stderr)))
+	if _, ok := errors.AsType[*exec.ExitError](err); ok {
+		message := cmp.Or(strings.TrimSpace(stdout.text()), strings.TrimSpace(stderr.text()))
 		err = fmt.Errorf("%w: %.300q", cmp.Or(ctx.Err(), err), message)
 	}
 	return "", j.newQueryError(strings.Join(args, " "), err)
 }
+
+// A limitedOutput collects the output of a program, up to the limits of an import.
+type limitedOutput struct {
+	maxLines    int
+	lines, size int
+	chunks      []string // a single buffer would be copied each time that it grows
+	err         error    // which limit the output has exceeded
+}
+
+func (o *limitedOutput) Write(p []byte) (int, error) {
+	o.lines += bytes.Count(p, []byte("\n"))
+	o.size += len(p)
+
+	switch {
+	case o.lines > o.maxLines:
+		o.err = fmt.Errorf("the jails have more than %d entries", maxImportEntries)
+	case o.size > bounded.MaxInput:
+		o.err = fmt.Errorf("the output of fail2ban-client is %w of %d MB", bounded.ErrTooLarge, bounded.MaxInput>>20)
+	}
+	if o.err != nil {
+		return 0, o.err
+	}
+
+	o.chunks = append(o.chunks, string(p))
+	return len(p), nil
+}
+
+func (o *limitedOutput) text() string { return strings.Join(o.chunks, "") }
 
 func (j jail) newQueryError(query string, err error) error {
 	const help = "nothing was imported; the command requires root and fail2ban 0.11.2 or later; " + listJailsHint
@@ -102,7 +143,7 @@ func (j jail) newQueryError(query string, err error) error {
 // fetchIgnoreIP returns the orders that add the jail's ignoreip entries to the allowlist. seen holds the settings
 // of earlier jails, so that the notes about a shared one are printed once.
 func (j jail) fetchIgnoreIP(ctx context.Context, seen map[string]bool) ([]*control.Order, error) {
-	out, err := j.query(ctx, "ignoreip")
+	out, err := j.query(ctx, maxImportEntries, "ignoreip")
 	if err != nil {
 		return nil, err
 	}
@@ -165,9 +206,9 @@ type jailBan struct {
 	until  time.Time // zero if the ban is permanent
 }
 
-// fetchBans returns the jail's current bans.
-func (j jail) fetchBans(ctx context.Context) (bans []jailBan, err error) {
-	out, err := j.query(ctx, "banip", "--with-time")
+// fetchBans returns the jail's current bans, or an error if there are more than limit.
+func (j jail) fetchBans(ctx context.Context, limit int) (bans []jailBan, err error) {
+	out, err := j.query(ctx, limit, "banip", "--with-time")
 	if err != nil {
 		return nil, err
 	}

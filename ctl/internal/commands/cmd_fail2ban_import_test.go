@@ -5,18 +5,38 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 	_ "time/tzdata"
 )
 
-// runFakeFail2banClient answers for a jail with one permanent ban.
+// runFakeFail2banClient answers for a jail with one permanent ban. The jail "endless" repeats that ban forever.
 func runFakeFail2banClient() {
 	if slices.Contains(os.Args, "ignoreip") {
 		fmt.Println("No IP address/network is ignored")
 		return
 	}
-	fmt.Println("192.0.2.7 \t2026-01-01 00:00:00 + -1 = 9999-12-31 23:59:59")
+
+	const ban = "192.0.2.7 \t2026-01-01 00:00:00 + -1 = 9999-12-31 23:59:59\n"
+	fmt.Print(ban)
+	for slices.Contains(os.Args, "endless") {
+		fmt.Print(strings.Repeat(ban, 1000)) // SIGPIPE ends the program
+	}
+}
+
+func TestFail2banImportStopsReadingAtLimit(t *testing.T) {
+	host := newTransferHost(t)
+
+	got := runCommandLine(t, host.socket, "fail2ban import dovecot endless")
+
+	if got.code == exitOK {
+		t.Errorf("fail2ban import printed %q, want an error", got.stdout)
+	}
+	wantContains(t, "fail2ban import", got.stderr, "more than 1000000 entries")
+	if text := host.export(t); text != "" {
+		t.Errorf("the agent has the entries %q, want none", text)
+	}
 }
 
 func TestParseJailBanFindsExpiry(t *testing.T) {
