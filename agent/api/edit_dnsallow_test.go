@@ -189,6 +189,7 @@ func TestAllowNameRejectsInvalidRequests(t *testing.T) {
 }
 
 // A name whose lookup times out is accepted, and counts toward the limit. An entry of the config does not count.
+// Additions and imports have the same limit.
 func TestAllowNameLimitsNumberOfEntries(t *testing.T) {
 	t.Parallel()
 	dns, resolver, _ := resolvetest.Serve(t)
@@ -199,14 +200,26 @@ func TestAllowNameLimitsNumberOfEntries(t *testing.T) {
 	if err := allowName(t, agent, "host:silent.test"); err != nil {
 		t.Fatalf("adding a name whose lookup times out = %v, want no error", err)
 	}
-	for n := 2; n <= allowlist.MaxManualDNSEntries; n++ {
-		if err := allowName(t, agent, fmt.Sprintf("domain:d%d.test", n)); err != nil {
-			t.Fatalf("adding entry %d = %v, want no error", n, err)
+	importName := func(n int) error {
+		return agent.Server.ImportName("root", control.Sender{Rule: fmt.Sprintf("domain:d%d.test", n)})
+	}
+	for n := 2; n < allowlist.MaxNameRecords; n++ {
+		if err := importName(n); err != nil {
+			t.Fatalf("importing entry %d = %v, want no error", n, err)
 		}
 	}
+	if err := allowName(t, agent, "domain:last.test"); err != nil {
+		t.Fatalf("adding the last entry = %v, want no error", err)
+	}
 
-	if err := allowName(t, agent, "domain:one-more.test"); err == nil {
-		t.Errorf("adding more than %d entries succeeded, want an error", allowlist.MaxManualDNSEntries)
+	wantAPIError(t, "adding one more", allowName(t, agent, "domain:more.test"), http.StatusConflict, "too many")
+	wantAPIError(t, "importing one more", importName(0), http.StatusConflict, "too many")
+
+	if err := allowName(t, agent, "domain:last.test"); err != nil {
+		t.Errorf("renewing an entry = %v, want no error", err)
+	}
+	if _, err := agent.Server.DisallowName("root", "domain:last.test"); err != nil {
+		t.Errorf("removing an entry = %v, want no error", err)
 	}
 }
 

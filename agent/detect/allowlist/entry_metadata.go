@@ -45,10 +45,6 @@ type Metadata struct {
 const (
 	metadataKeyPrefix    = "allow/" // prefix of the state file keys of Metadata records
 	metadataSaveInterval = time.Minute
-
-	// MaxManualDNSEntries limits the number of DNS-based entries that operators can add with `allow add`. Entries in
-	// the config have a separate limit.
-	MaxManualDNSEntries = 100
 )
 
 // NewRegistry returns an empty Registry for the named cluster node. Call Load to restore its metadata.

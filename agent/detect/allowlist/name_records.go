@@ -30,7 +30,7 @@ const (
 	// Removed and expired entries are kept, so that a node that was down cannot bring them back. Beyond
 	// keptNameRecords, the oldest of them are pruned.
 	keptNameRecords = 4096
-	// MaxNameRecords is the number of records at which further ones from peers and imports are rejected.
+	// MaxNameRecords is the number of records at which further additions are rejected, wherever they come from.
 	MaxNameRecords = 2 * keptNameRecords
 
 	maxNodeNameLen = 255
@@ -38,7 +38,7 @@ const (
 	maxReasonLen   = 500
 )
 
-// ErrTooManyNames is returned for a record that would exceed MaxNameRecords.
+// ErrTooManyNames is returned for an addition that would exceed MaxNameRecords.
 var ErrTooManyNames = fmt.Errorf("too many DNS-based allowlist entries are stored (maximum %d)", MaxNameRecords)
 
 // A NameRecord says that an operator has added or removed a DNS-based entry. It is stored and sent to peers as JSON.
@@ -211,13 +211,18 @@ func (n *NameRecords) markAllUnsaved() error {
 
 // Create stores an operator's change on this node. It sets the origin and the timestamp of the record.
 func (n *NameRecords) Create(record NameRecord, now time.Time) error {
-	_, err := n.put(n.stamped(record, now), math.MaxInt)
+	limit := MaxNameRecords
+	if record.IsRemoval {
+		limit = math.MaxInt
+	}
+
+	_, err := n.put(n.stamped(record, now), limit)
 	return err
 }
 
-// Import is like Create, but respects MaxNameRecords and notifies Imported.
+// Import is like Create, but also notifies Imported.
 func (n *NameRecords) Import(record NameRecord, now time.Time) error {
-	if _, err := n.put(n.stamped(record, now), MaxNameRecords); err != nil {
+	if err := n.Create(record, now); err != nil {
 		return err
 	}
 	n.Imported.Notify()
@@ -240,6 +245,9 @@ func (n *NameRecords) stamped(record NameRecord, now time.Time) NameRecord {
 
 // Merge stores a record from a peer, and reports whether it was new.
 func (n *NameRecords) Merge(record NameRecord) (isNew bool, err error) {
+	if record.IsRemoval { // each addition of a full store can be removed
+		return n.put(record, 2*MaxNameRecords)
+	}
 	return n.put(record, MaxNameRecords)
 }
 

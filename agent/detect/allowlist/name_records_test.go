@@ -108,7 +108,12 @@ func TestFullStoreKeepsActiveEntriesAndNewestRemovals(t *testing.T) {
 	if _, err := names.Merge(recordAt("mx3", now)); !errors.Is(err, ErrTooManyNames) {
 		t.Errorf("Merge into a full store = %v, want %v", err, ErrTooManyNames)
 	}
-	must(t, names.Create(NameRecord{Rule: "domain:urgent.example", By: "root"}, now))
+	if err := names.Create(NameRecord{Rule: "domain:new.example", By: "root"}, now); !errors.Is(err, ErrTooManyNames) {
+		t.Errorf("Create in a full store = %v, want %v", err, ErrTooManyNames)
+	}
+
+	// A removal is still accepted. This one precedes the addition of its rule, which therefore stays in effect.
+	mustMerge(t, names, removalAt("mx3", start.Add(-time.Second)))
 
 	names.prune(now)
 	if got := len(names.After("")); got != keptNameRecords {
