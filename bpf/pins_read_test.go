@@ -37,9 +37,19 @@ func TestPinnedTablesCanBeUnblockedWithoutAgent(t *testing.T) {
 		t.Errorf("Each saw %d rules, want 6", n)
 	}
 
+	wantMatch := func(src string, want bool) {
+		t.Helper()
+		addr := netip.MustParseAddr(src)
+		_, drops, err := pinned.Match(netip.PrefixFrom(addr, addr.BitLen()))
+		must(t, err)
+		if drops != want {
+			t.Errorf("Match(%s) = %t, want %t", src, drops, want)
+		}
+	}
 	wantDropped := func(sources ...string) {
 		t.Helper()
 		for _, src := range sources {
+			wantMatch(src, true)
 			if got := filter.verdictFor(t, src); !got.Drop() {
 				t.Errorf("packet from %s: got %s, want a drop", src, got)
 			}
@@ -48,6 +58,7 @@ func TestPinnedTablesCanBeUnblockedWithoutAgent(t *testing.T) {
 	wantPassed := func(sources ...string) {
 		t.Helper()
 		for _, src := range sources {
+			wantMatch(src, false)
 			if got := filter.verdictFor(t, src); got.Drop() {
 				t.Errorf("packet from %s: got %s, want it to pass", src, got)
 			}
@@ -68,6 +79,10 @@ func TestPinnedTablesCanBeUnblockedWithoutAgent(t *testing.T) {
 	}
 	wantPassed("198.18.1.7", "2001:db8:2::7", "2001:db8:3:1::7")
 	wantDropped("198.18.0.2", "198.18.1.8", "2001:db8:3:2::7")
+
+	// An exception that has expired is still the longest match.
+	must(t, pinned.End(netip.MustParsePrefix("198.18.1.7/32")))
+	wantPassed("198.18.1.7")
 
 	// End also unblocks a CIDR.
 	must(t, pinned.End(netip.MustParsePrefix("198.18.1.0/24")))

@@ -47,8 +47,8 @@ func (k *kernelSink) Set(p netip.Prefix, scope uint8, until time.Time) error {
 		return k.maps.Pass(p, until)
 	}
 
-	rule, found := k.lookupUnexpired(p, time.Now())
-	if !found || rule.Scope != scope {
+	rule, drops := k.match(p)
+	if !drops || rule.Scope != scope {
 		return errNotEnforced
 	}
 	return nil
@@ -74,10 +74,17 @@ func (k *kernelSink) lookup(p netip.Prefix) (bpf.Rule, bool) {
 	return r, found && err == nil
 }
 
-// lookupUnexpired is like lookup, but reports false if the rule has expired. It returns the rule in either case.
-func (k *kernelSink) lookupUnexpired(p netip.Prefix, now time.Time) (bpf.Rule, bool) {
-	rule, found := k.lookup(p)
-	return rule, found && !isExpired(rule.Until, now)
+// match returns the rule by which the kernel drops packets from p, which is that of the longest matching prefix. It
+// reports false if they pass, or if the rule cannot be read.
+func (k *kernelSink) match(p netip.Prefix) (bpf.Rule, bool) {
+	if k == nil {
+		return bpf.Rule{}, false
+	}
+	r, drops, err := k.maps.Match(p)
+	if err != nil || !drops {
+		return bpf.Rule{}, false
+	}
+	return r, true
 }
 
 // forEachDropRule calls f for each selected, unexpired rule in the BPF maps that drops packets.

@@ -175,3 +175,59 @@ func TestWhyNamesBothBlocksOfAddressInNetwork(t *testing.T) {
 		}
 	}
 }
+
+// TestAnswersFollowLongestMatch checks the answers about a client for which the saved entries and the kernel disagree.
+func TestAnswersFollowLongestMatch(t *testing.T) {
+	for _, tt := range []struct{ network, client, neighbor string }{
+		{"198.18.7.0/24", "198.18.7.7/32", "198.18.7.8/32"},
+		{"2001:db8:7::/48", "2001:db8:7:7::7/128", "2001:db8:7:8::7/128"},
+	} {
+		t.Run(tt.network, func(t *testing.T) {
+			dir := newStateDir(t)
+			pins := filepath.Join(mountBPFFS(t), "pins")
+			options := bpf.Options{Pins: pins, Interfaces: []string{"none"}, MaxExact: 1000, MaxCIDRs: 1000}
+			shield, err := bpf.Open(options)
+			if err != nil {
+				t.Fatal("BPF is unavailable:", err)
+			}
+			defer shield.Close()
+
+			network, client, neighbor := mustPrefix(tt.network), mustPrefix(tt.client), mustPrefix(tt.neighbor)
+			mustSucceed := func(_ any, err error) {
+				t.Helper()
+				if err != nil {
+					t.Fatal(err)
+				}
+			}
+			wantDrop := func(when string, p netip.Prefix, want bool) {
+				t.Helper()
+				agent := openWithPins(t, dir, pins)
+				if why := mustWhy(t, agent, p); why.Decision.Drop != want {
+					t.Errorf("%s: Why(%s) = %q, want a drop: %t", when, p, why.Words, want)
+				}
+				if got := agent.Decide(p).Drop; got != want {
+					t.Errorf("%s: Decide(%s).Drop = %t, want %t", when, p, got, want)
+				}
+			}
+
+			const forever = true
+			mustSucceed(nil, shield.Set(network, bpf.ScopeAll, time.Time{}))
+			mustSucceed(openWithPins(t, dir, pins).Block("", network, 0, forever, ""))
+			mustSucceed(openWithPins(t, dir, pins).Allow("", client, 0, forever, ""))
+			mustSucceed(openWithPins(t, dir, pins).Disallow("", client))
+			wantDrop("with an exception", client, false)
+			wantDrop("beside an exception", neighbor, true)
+
+			mustSucceed(openWithPins(t, dir, pins).Block("", client, 0, forever, ""))
+			wantDrop("with a queued block", client, false)
+			if blocks, total := openWithPins(t, dir, pins).Inside(network, 10); total != 0 {
+				t.Errorf("Inside(%s) = %v, want no block", network, blocks)
+			}
+
+			mustSucceed(openWithPins(t, dir, pins).Unblock("", []netip.Prefix{network}, 0, ""))
+			wantDrop("after an unblock", neighbor, false)
+			mustSucceed(nil, shield.Set(block.SourceOf(neighbor.Addr(), block.SourceBits6), bpf.ScopeMX, time.Time{}))
+			wantDrop("with an unsaved block", neighbor, true)
+		})
+	}
+}

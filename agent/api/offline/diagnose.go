@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"net/netip"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/block"
@@ -33,20 +34,16 @@ func (a *Agent) Ask(ctx context.Context, text string) (control.Answer, error) {
 	return service.Diagnose(ctx, text), nil
 }
 
-// Decide returns whether packets from p are dropped, and why. A saved block that the kernel does not currently enforce
-// is reported as not dropping.
-func (a *Agent) Decide(p netip.Prefix) block.Decision {
-	d := a.tableFor(p).Decide(p, a.now())
-	if d.Drop && d.By != nil {
-		_, isEnforced := a.kernel.lookupUnexpired(d.By.Prefix, a.now())
-		d.Drop = isEnforced
-	}
-	return d
-}
-
-// Inside returns the blocks that lie inside the network p, at most limit of them, and their total number.
+// Inside returns the blocks inside the network p that the kernel enforces, at most limit of them, and their total
+// number.
 func (a *Agent) Inside(p netip.Prefix, limit int) ([]block.Entry, int) {
-	return a.tableFor(p).Inside(p, limit, a.now())
+	const all = 0
+	blocks, _ := a.tableFor(p).Inside(p, all, a.now())
+	blocks = slices.DeleteFunc(blocks, func(e block.Entry) bool {
+		_, drops := a.kernel.match(e.Prefix)
+		return !drops
+	})
+	return blocks[:min(limit, len(blocks))], len(blocks)
 }
 
 // localIdentity returns this host's names, addresses and domains, as far as the state file and the operating system
