@@ -75,3 +75,23 @@ func TestSkipKnownFailsUntilPastLogsAreRead(t *testing.T) {
 	}
 	wantEqual(t, "block after the logs are read", agent.Table.Decide(orders[1].Prefix, time.Now()).Drop, true)
 }
+
+// An import of an overridden block sends its allowlist entry after it.
+func TestKnownClientIsNotReportedIfItStaysAllowlisted(t *testing.T) {
+	t.Parallel()
+	agent := agenttest.New(t)
+	allowlisted, blocked := netip.MustParsePrefix("198.18.0.7/32"), netip.MustParsePrefix("198.18.0.8/32")
+	for _, p := range []netip.Prefix{allowlisted, blocked} {
+		agent.ProcessSMTPD("4B0000001: client=unknown[" + p.Addr().String() + "], sasl_method=PLAIN, sasl_username=ann")
+	}
+
+	sum, err := agent.Server.Orders("ann", []control.Order{
+		{Kind: block.Block, Prefix: blocked},
+		{Kind: block.Block, Prefix: allowlisted},
+		{Kind: block.Allow, Prefix: allowlisted},
+	})
+	if err != nil {
+		t.Fatalf("Orders: %v", err)
+	}
+	wantEqual(t, "clients in the warning", sum.Known, []netip.Prefix{blocked})
+}

@@ -65,7 +65,10 @@ func TestUnbanOfJailTakesOneRequest(t *testing.T) {
 		"fail2ban ban --jail dovecot --for=-1 "+ofOtherJail)
 
 	now := time.Now()
-	host.Table.SetNever([]block.Never{{Prefix: netip.MustParsePrefix(inConfig + "/32"), Config: true}}, now)
+	configRule := block.Never{Prefix: netip.MustParsePrefix(inConfig + "/32"), Config: true}
+	if err := host.Table.SetNever([]block.Never{configRule}, now); err != nil {
+		t.Fatal(err)
+	}
 	peerBan := operatorEntry("mx2", block.Block, ofPeer+"/32", "fail2ban exim", now)
 	peerBan.Scope = block.ScopeAll
 	if _, err := host.Table.Merge(peerBan, now); err != nil {

@@ -96,11 +96,14 @@ func TestExportOfBlocksUnderExemptionsOfHost(t *testing.T) {
 	host.importText(t, blockLine("198.18.3.1/32", "manual", "all", time.Hour)+
 		blockLine("198.18.1.2/32", "dictionary", "mx", time.Hour)+
 		blockLine("198.18.3.2/32", "dictionary", "mx", time.Hour))
-	host.Table.SetNever([]block.Never{
+	err := host.Table.SetNever([]block.Never{
 		{Prefix: netip.MustParsePrefix("198.18.1.0/24"), Rule: "allowlist entry in the config", Config: true},
 		{Prefix: netip.MustParsePrefix("198.18.2.0/24"), Rule: "own address"},
 		{Prefix: netip.MustParsePrefix("198.18.3.0/24"), Rule: "spf:example.org", Sender: true},
 	}, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
 
 	var got []string
 	for _, e := range parseExport(t, host.export(t)) {
