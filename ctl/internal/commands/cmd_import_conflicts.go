@@ -57,10 +57,11 @@ func skipConflicts(
 	skipped *control.OrderSummary,
 ) (safe []*control.Order) {
 	index := manualIndex{
-		repeated:     map[netip.Prefix]bool{},
-		staysAllowed: map[netip.Prefix]bool{},
-		node:         node,
-		now:          time.Now(),
+		repeated:   map[netip.Prefix]bool{},
+		allowed:    map[netip.Prefix]bool{},
+		overridden: overridden,
+		node:       node,
+		now:        time.Now(),
 	}
 	for i := range existing {
 		index.add(&existing[i])
@@ -93,7 +94,7 @@ func skipConflicts(
 			index.inherit(order)
 			safe = append(safe, order)
 			if order.Kind == block.Allow { // the allowlist precedes the blocks
-				index.staysAllowed[order.Prefix] = overridden[order.Prefix]
+				index.allowed[order.Prefix] = true
 			}
 		}
 	}
@@ -138,11 +139,10 @@ type manualIndex struct {
 	translated bart.Table[[]*control.Listed] // entries for clients behind NAT64, by their IPv4 address
 	repeated   map[netip.Prefix]bool         // prefixes that the import unblocks after it has blocked the wider ones
 	unblocked  bart.Lite                     // prefixes of all unblocks of the import
+	allowed    map[netip.Prefix]bool         // prefixes of the import's allowlist entries that have no conflict
+	overridden map[netip.Prefix]bool         // prefixes of the import's overridden blocks
 	node       string                        // name of the agent's node
 	now        time.Time
-
-	// staysAllowed holds the prefixes whose imported allowlist entry will override their imported block.
-	staysAllowed map[netip.Prefix]bool
 }
 
 func (m *manualIndex) add(e *control.Listed) {
@@ -255,7 +255,7 @@ func (m *manualIndex) overriddenExemption(order *control.Order) *control.Listed 
 	// If the same block is in effect, it has already overridden the entries that cover it. Nor does anything change if
 	// it is overridden and stays so.
 	isRepeated := func(e *control.Listed) bool {
-		return repeatsBlock(order, e) && (e.Effective || e.Overridden && m.staysAllowed[order.Prefix])
+		return repeatsBlock(order, e) && (e.Effective || e.Overridden && m.staysOverridden(order.Prefix))
 	}
 	entries := append(m.covering(order.Prefix), m.covering(untranslate(order.Prefix))...)
 	if slices.ContainsFunc(entries, isRepeated) {
@@ -276,6 +276,11 @@ func (m *manualIndex) overriddenExemption(order *control.Order) *control.Listed 
 		}
 	}
 	return nil
+}
+
+// staysOverridden reports whether repeatOverridingAllows will put an allowlist entry after the imported block of p.
+func (m *manualIndex) staysOverridden(p netip.Prefix) bool {
+	return m.overridden[p] && (m.allowed[p] || m.allowed[untranslate(p)])
 }
 
 // repeatsBlock reports whether e is a block to which an order adds neither addresses, ports nor time.

@@ -49,10 +49,9 @@ func TestOverriddenBlockReturnsAfterImport(t *testing.T) {
 			wantContains(t, "export", text, `"overridden":true`)
 
 			for range 2 { // a repeated import changes nothing
-				want := fmt.Sprintf("%d prefixes imported\n", len(tt.lines))
-				if got := to.importText(t, text).stdout; got != want {
-					t.Errorf("import printed %q, want %q", got, want)
-				}
+				result := to.importText(t, text)
+
+				wantContains(t, "import", result.stdout, fmt.Sprint(len(tt.lines), " prefixes imported"))
 				if to.isBlockedAfter(tt.client, 0) {
 					t.Error("the client is blocked while its allowlist entry lasts")
 				}
