@@ -55,43 +55,55 @@ func RedactLogins(text string, logins []string) string {
 // redactLogin replaces one login, which must be in lower case and not empty.
 func redactLogin(text, login string) string {
 	lower := strings.ToLower(text)
-	if len(lower) != len(text) { // lowercasing changed the length, so offsets would not match
-		return strings.ReplaceAll(text, login, redactedLogin)
+	if !strings.Contains(lower, login) {
+		return text
 	}
 
+	// A character and its lower case can differ in length, so each text has its own offset.
 	var b strings.Builder
-	for {
-		i := strings.Index(lower, login)
-		if i < 0 {
-			b.WriteString(text)
-			return b.String()
-		}
-
-		end := i + len(login)
-		b.WriteString(text[:i])
-		before, _ := utf8.DecodeLastRuneInString(text[:i])
-		if isNameChar(before) || continuesName(text[end:]) {
-			b.WriteString(text[i:end])
-		} else {
+	end := 0 // offset in lower of the end of the last replaced login
+	for start := range lower {
+		_, size := utf8.DecodeRuneInString(text)
+		switch {
+		case start < end:
+			// The character is a part of the replaced login.
+		case strings.HasPrefix(lower[start:], login) && isWholeName(lower, start, start+len(login)):
 			b.WriteString(redactedLogin)
+			end = start + len(login)
+		default:
+			b.WriteString(text[:size])
 		}
-
-		text = text[end:]
-		lower = lower[end:]
+		text = text[size:]
 	}
+	return b.String()
 }
 
-// continuesName reports whether text is the continuation of a preceding name. A dot counts only if a name character
-// follows, because it may end a sentence.
-func continuesName(text string) bool {
-	next, _ := utf8.DecodeRuneInString(strings.TrimPrefix(text, "."))
-	return isNameChar(next)
+// nameJoiners are the punctuation characters that connect the parts of a name, as in "anna.smith+news@example.org".
+const nameJoiners = "@._+-"
+
+// isWholeName reports whether text[start:end] is no part of a longer name. Punctuation makes a name longer only if it
+// connects it to another letter or digit, and is neither an ellipsis nor a dash.
+func isWholeName(text string, start, end int) bool {
+	before := strings.TrimRight(text[:start], nameJoiners)
+	previous, _ := utf8.DecodeLastRuneInString(before)
+	if isNameChar(previous) && !separatesWords(text[len(before):start]) {
+		return false
+	}
+
+	after := strings.TrimLeft(text[end:], nameJoiners)
+	next, _ := utf8.DecodeRuneInString(after)
+	return !isNameChar(next) || separatesWords(text[end:len(text)-len(after)])
 }
 
-// isNameChar accepts the letters only of scripts that have spaces between words. In others, a name may follow a word.
+func separatesWords(punctuation string) bool {
+	return strings.Contains(punctuation, "..") || strings.Contains(punctuation, "--")
+}
+
+// isNameChar reports whether r is a letter, a digit or an accent. It accepts the letters only of scripts that have
+// spaces between words. In others, a name may directly follow a word.
 func isNameChar(r rune) bool {
-	isLetter := unicode.In(r, unicode.Latin, unicode.Greek, unicode.Cyrillic)
-	return isLetter || isAlphanumeric(r) || strings.ContainsRune("@._+-", r)
+	isAccent := r >= '\u0300' && r <= '\u036f' // the block Combining Diacritical Marks
+	return isAlphanumeric(r) || isAccent || unicode.In(r, unicode.Latin, unicode.Greek, unicode.Cyrillic)
 }
 
 // isAlphanumeric reports whether r is an ASCII letter or digit.

@@ -1,9 +1,6 @@
 package accounts
 
-import (
-	"strings"
-	"unicode/utf8"
-)
+import "strings"
 
 // A HashedLogin refers to a login name without revealing it. A node that has the name can recognize it.
 type HashedLogin struct {
@@ -38,15 +35,13 @@ func (tr *Tracker) FindName(login HashedLogin, names []string) string {
 func (tr *Tracker) FindInText(logins []HashedLogin, text string) (names []string) {
 	text = strings.ToLower(text)
 	for start := range text {
-		if before, _ := utf8.DecodeLastRuneInString(text[:start]); isNameChar(before) {
-			continue
-		}
-
-		rest := text[start:]
 		for _, login := range logins {
-			fits := login.Length > 0 && login.Length <= len(rest)
-			if fits && !continuesName(rest[login.Length:]) && tr.matches(login, rest[:login.Length]) {
-				names = append(names, rest[:login.Length])
+			fits := login.Length > 0 && login.Length <= len(text)-start
+			if !fits || !isWholeName(text, start, start+login.Length) {
+				continue
+			}
+			if name := text[start : start+login.Length]; tr.matches(login, name) {
+				names = append(names, name)
 			}
 		}
 	}
