@@ -47,11 +47,11 @@ type Entry struct {
 	// ListEpoch.
 	List uint16 `json:"list,omitzero"`
 
-	// Reason is the operator's comment on a manual entry, of which peers receive the first 150 bytes. The reason of any
+	// Reason is the operator's comment on a manual entry, of which peers receive up to 150 bytes. The reason of any
 	// other entry is not replicated. In a peer's DNSBL-only block, it says why this node does not enforce the block.
 	Reason string `json:"reason,omitempty"`
 	// By is the user who created a manual block, allowlist entry or unblock, or removed an allowlist entry. Peers
-	// receive the first 40 bytes. It is empty in other entries, and if this node does not know the author.
+	// receive up to 40 bytes. It is empty in other entries, and if this node does not know the author.
 	By string `json:"by,omitempty"`
 	// Grounds is a compact summary of the evidence that led to an automatic block. Package score decodes it for
 	// display.

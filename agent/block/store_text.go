@@ -3,6 +3,7 @@ package block
 import (
 	"cmp"
 	"strings"
+	"unicode"
 	"unique"
 )
 
@@ -107,9 +108,33 @@ func (e *Entry) EditText(edit func(text string) string) (changed bool) {
 	return changed
 }
 
-// CutText returns the whole characters in the first maxLen bytes of text. It omits invalid UTF-8.
+// CutText returns the whole words in the first maxLen bytes of text, because an erasure would not recognize a part of a
+// login name. It omits invalid UTF-8.
 func CutText(text string, maxLen int) string {
-	return strings.ToValidUTF8(text[:min(len(text), maxLen)], "")
+	text = strings.ToValidUTF8(text, "")
+	if len(text) <= maxLen {
+		return text
+	}
+
+	end := 0
+	for i, r := range text {
+		if i > maxLen {
+			break
+		}
+		if endsWord(r) {
+			end = i
+		}
+	}
+	return strings.TrimSpace(text[:end])
+}
+
+// endsWord reports whether r is a space, or punctuation that login names do not have. Of the ASCII punctuation, that is
+// what an email address cannot have without quotes (RFC 5322, section 3.2.3), except for the backslash of DOMAIN\user.
+func endsWord(r rune) bool {
+	if r <= unicode.MaxASCII {
+		return r <= ' ' || strings.ContainsRune(`"(),:;<>[]`, r)
+	}
+	return unicode.IsSpace(r) || unicode.IsPunct(r)
 }
 
 // EditTexts calls Entry.EditText for the entries of all nodes. The changes are neither replicated nor returned by

@@ -99,7 +99,7 @@ func TestEditTextsChangesEveryManualEntry(t *testing.T) {
 		mustApply(t, tab, withText(manualBlock(nthIPv4(i).String(), forever), "anna", "phone of anna"), t0)
 	}
 	mustApply(t, tab, withText(manualAllow("198.51.100.1/32", forever), "berta", "printer"), t0)
-	mustApply(t, tab, withText(manualAllow("198.51.100.2/32", forever), "", "anna"+strings.Repeat("ü", 248)), t0)
+	mustApply(t, tab, withText(manualAllow("198.51.100.2/32", forever), "", "anna"+strings.Repeat(" üx", 124)), t0)
 
 	tab.EditTexts(func(text string) string { return strings.ReplaceAll(text, "anna", "(x y)") })
 
@@ -107,5 +107,28 @@ func TestEditTextsChangesEveryManualEntry(t *testing.T) {
 		wantText(t, tab, nthIPv4(i).String(), "(x y)", "phone of (x y)")
 	}
 	wantText(t, tab, "198.51.100.1/32", "berta", "printer")
-	wantText(t, tab, "198.51.100.2/32", "", "(x y)"+strings.Repeat("ü", 247))
+	wantText(t, tab, "198.51.100.2/32", "", "(x y)"+strings.Repeat(" üx", 123))
+}
+
+func TestCutTextKeepsWholeWords(t *testing.T) {
+	for _, tt := range []struct {
+		text   string
+		maxLen int
+		want   string
+	}{
+		{"for anna ", 9, "for anna "},
+		{"for anna today", 8, "for anna"},
+		{"for anna today", 7, "for"},
+		{"for jürgen@example.org", 7, "for"},
+		{"for o'brien@example.org", 12, "for"},
+		{"for anna.smith@example.org", 14, "for"},
+		{"bob,anna@example.org", 10, "bob"},
+		{"请处理，张三@example.org", 16, "请处理"},
+		{"ticket/anna@example.org", 12, ""},
+		{"for\xff anna", 20, "for anna"},
+	} {
+		if got := CutText(tt.text, tt.maxLen); got != tt.want {
+			t.Errorf("CutText(%q, %d) = %q, want %q", tt.text, tt.maxLen, got, tt.want)
+		}
+	}
 }

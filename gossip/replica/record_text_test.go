@@ -48,7 +48,7 @@ func TestRecordCarriesAuthorAndReason(t *testing.T) {
 		"only author": {text{"alice", ""}, text{"alice", ""}},
 		"only reason": {text{"", "spam"}, text{"", "spam"}},
 		"longest": {
-			text{strings.Repeat("a", 500), strings.Repeat("r", 500)},
+			text{strings.Repeat("a", 40) + " b", strings.Repeat("r", 150) + " s"},
 			text{strings.Repeat("a", 40), strings.Repeat("r", 150)},
 		},
 		"short staff name": {
@@ -59,9 +59,21 @@ func TestRecordCarriesAuthorAndReason(t *testing.T) {
 			text{`mxshield-web (uid 998) for "Anna Schmidt-Berger"`, ""},
 			text{`mxshield-web for "Anna Schmidt-Berger"`, ""},
 		},
-		"cut between characters": {
-			text{strings.Repeat("€", 20), "x" + strings.Repeat("ü", 200)},
-			text{strings.Repeat("€", 13), "x" + strings.Repeat("ü", 74)},
+		"only the staff name fits": {
+			text{`mxshield-web (uid 998) for "anna.schmidt@example.org"`, ""},
+			text{`"anna.schmidt@example.org"`, ""},
+		},
+		"staff name too long": {
+			text{`mxshield-web (uid 998) for "anna.schmidt-berger@helpdesk.example.org"`, ""},
+			text{"mxshield-web", ""},
+		},
+		"cut before a login": {
+			text{"import by jürgen.schmidt-berger@example.org", strings.Repeat("r", 140) + " jürgen@example.org"},
+			text{"import by", strings.Repeat("r", 140)},
+		},
+		"one long word": {
+			text{"alice", strings.Repeat("r", 140) + "/anna@example.org"},
+			text{"alice", ""},
 		},
 	} {
 		for _, kind := range []block.Kind{block.Block, block.Allow, block.Disallow, block.Clear} {
