@@ -98,3 +98,40 @@ func TestMXBlockKeepsIMAPConnectionThatCameFirst(t *testing.T) {
 		t.Errorf("the open connections are %+v, want only the one to IMAP", open)
 	}
 }
+
+func TestMXBlockLeavesRestOfTrialForLogin(t *testing.T) {
+	f := newTrialFixture(t, maillog.AuthSuccess, maillog.AuthFailure)
+	f.wait(firstPause)
+	if f.connect(client, 1) != 1 {
+		t.Fatal("the connection to port 25 is not admitted")
+	}
+
+	f.blockMXManually(client + "/32")
+	f.wait(time.Second)
+	if open := f.OpenTrialConnections(); len(open) != 0 {
+		t.Fatalf("after the block, the open connections are %+v, want none", open)
+	}
+
+	f.connectToIMAP()
+	if open := f.OpenTrialConnections(); len(open) != 1 {
+		t.Errorf("after an attempt on IMAP, the open connections are %+v, want one", open)
+	}
+	f.wantConnectionsAdmitted(client, 0)
+}
+
+func TestBlockOfAllPortsEndsAllTrialConnections(t *testing.T) {
+	f := newTrialFixture(t, maillog.AuthSuccess, maillog.AuthFailure)
+	f.wait(firstPause)
+	f.connectToIMAP()
+	if f.connect(client, 1) != 1 {
+		t.Fatal("the connection to port 25 is not admitted")
+	}
+
+	blocked := prefix(client + "/32")
+	f.applyEntry(block.Entry{Prefix: blocked, Kind: block.Block, Cause: block.Manual, Scope: block.ScopeAll})
+	f.wait(time.Second)
+
+	if open := f.OpenTrialConnections(); len(open) != 0 {
+		t.Errorf("the open connections are %+v, want none", open)
+	}
+}
