@@ -16,7 +16,7 @@ import (
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
-// readHistory scores a compressed log. It also returns the unknown recipients by client, and its last time.
+// readHistory scores a compressed log. It also returns the bounced recipients by client, and its last time.
 func readHistory(t *testing.T, path string) (h *history.History, misses map[string]int, now time.Time) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -40,7 +40,7 @@ func readHistory(t *testing.T, path string) (h *history.History, misses map[stri
 		var e maillog.Event
 		for isEvent := p.Parse(lines.Bytes(), now, &e); isEvent || p.ReleaseAt(now, &e) != nil; isEvent = false {
 			h.Observe(&e, now, now, new(score.Verdict))
-			if e.Kind == maillog.UnknownRecipient {
+			if e.Kind == maillog.UnknownRecipient && e.Bounced {
 				misses[e.Source.String()]++
 			}
 		}

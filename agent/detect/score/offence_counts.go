@@ -25,6 +25,8 @@ type offenceHistory struct {
 	lastAddress uint64 // last 64 bits of the IPv6 address that offended last, if hasAddress is set
 	hasAddress  bool
 
+	hasOffsetBounce bool // greylisting has excused a bounced recipient in this period; it is not persisted
+
 	// These are copies from before the last offence, which rank the history for eviction.
 	decayFloor  uint8 // sourceRecord.highestFloor
 	isProtected bool  // see useProtected
@@ -110,6 +112,7 @@ func (h *offenceHistory) startDay(r *sourceRecord, at uint32, creditDecay *decay
 func (h *offenceHistory) restart(r *sourceRecord, at uint32) {
 	h.offenceCounts = offenceCounts{firstOffence: at, lastOffence: at, initialScores: r.scores}
 	h.reviewCounts = reviewCounts{}
+	h.hasOffsetBounce = false
 	for i := range h.names.all() {
 		h.names.names[i].counted = false
 	}
