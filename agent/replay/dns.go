@@ -82,7 +82,7 @@ func (r *replay) resolveAllowlist() (mxs map[string][]netip.Addr) {
 		hasRanges = r.allowlist.RefreshAll(ctx)
 		wg.Wait()
 
-		direct, _ := answers.Direct(allowlist.ResolvePeers(ctx, dns, r.cfg.Cluster))
+		direct, _ := answers.Direct(allowlist.ThisHost(r.cfg.Cluster), allowlist.ResolvePeers(ctx, dns, r.cfg.Cluster))
 		r.step(engine.DirectDomains(direct))
 	}
 

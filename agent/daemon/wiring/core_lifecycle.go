@@ -7,6 +7,7 @@ import (
 	"github.com/mxshield/mxshield/agent/cluster"
 	"github.com/mxshield/mxshield/agent/config"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/detect/engine"
 	"github.com/mxshield/mxshield/agent/detect/mtareject"
 	"github.com/mxshield/mxshield/agent/enforce/datapath"
@@ -75,7 +76,7 @@ func (c *Core) RefreshExemptions(ctx context.Context, rereadMyNetworks bool) {
 	}
 	c.AllowlistRules.Refresh(ctx, rereadMyNetworks)
 
-	direct, _ := c.OwnMXs.Answers().Direct(c.Cluster.PeerRules())
+	direct, _ := c.OwnMXs.Answers().Direct(allowlist.ThisHost(c.Config.Cluster), c.Cluster.PeerRules())
 	c.Driver.Decide(engine.DirectDomains(direct))
 	c.Ports.SetUnfiltered(unfiltered)
 

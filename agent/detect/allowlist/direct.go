@@ -6,12 +6,10 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/block"
-	"github.com/mxshield/mxshield/bpf"
 )
 
 // A domain is direct if its MX records name only this host and its peers, so that no gateway passes on its mail. A wrong
@@ -51,17 +49,12 @@ func (answers MXAnswers) Notes() []string {
 }
 
 // Direct returns the direct domains, and for each other domain a text that tells why it is not direct.
-func (answers MXAnswers) Direct(peers []block.Never) (domains, reasons []string) {
-	own, _ := bpf.Addresses() // without them, no MX is this host
-	return answers.direct(own, peers)
-}
-
-func (answers MXAnswers) direct(own []netip.Addr, peers []block.Never) (domains, reasons []string) {
+func (answers MXAnswers) Direct(self Host, peers []block.Never) (domains, reasons []string) {
 	for _, domain := range slices.Sorted(maps.Keys(answers)) {
 		answer := answers[domain]
 		doubt := answer.doubt
 		for _, host := range slices.Sorted(maps.Keys(answer.hosts)) {
-			if err := answers.checkHost(host, answer.hosts[host], own, peers); err != nil {
+			if err := answers.checkHost(host, answer.hosts[host], self, peers); err != nil {
 				doubt = cmp.Or(doubt, fmt.Errorf("its MX %q %w", host, err))
 			}
 		}
@@ -75,20 +68,15 @@ func (answers MXAnswers) direct(own []netip.Addr, peers []block.Never) (domains,
 	return domains, reasons
 }
 
-// sharedAddresses is the range of RFC 6598, which carrier-grade NAT and some VPNs use.
-var sharedAddresses = netip.MustParsePrefix("100.64.0.0/10")
-
-func isInternal(a netip.Addr) bool { return a.IsPrivate() || sharedAddresses.Contains(a) }
-
 // checkHost returns an error unless an MX host is this host or a peer.
-func (answers MXAnswers) checkHost(name string, addrs, own []netip.Addr, peers []block.Never) error {
+func (answers MXAnswers) checkHost(name string, addrs []netip.Addr, self Host, peers []block.Never) error {
 	if len(addrs) == 0 {
 		return errors.New("has no public address")
 	}
 
 	// Behind 1:1 NAT, no interface has the public address, so the name decides.
-	self, _ := os.Hostname()
-	if answers.isNameOfNode(name, self) && mayBeTranslated(addrs, own) {
+	hasOwnName := slices.ContainsFunc(self.Names, func(own string) bool { return answers.isNameOfNode(name, own) })
+	if hasOwnName && self.mayBeBehindNAT(addrs) {
 		return nil
 	}
 
@@ -103,23 +91,11 @@ func (answers MXAnswers) checkHost(name string, addrs, own []netip.Addr, peers [
 		switch {
 		case isInternal(a):
 			return fmt.Errorf("has the private address %s, so senders may see other records", a)
-		case !slices.Contains(own, a) && !slices.ContainsFunc(peers, isPeer):
+		case !slices.Contains(self.Addrs, a) && !slices.ContainsFunc(peers, isPeer):
 			return fmt.Errorf("has the address %s, which is not known to be on this host or a peer", a)
 		}
 	}
 	return nil
-}
-
-// mayBeTranslated reports whether addrs can be the public addresses of a host behind 1:1 NAT. They then differ from its
-// own in one IPv4 address. Any other difference suggests a gateway that has the host's name.
-func mayBeTranslated(addrs, own []netip.Addr) bool {
-	isPrivate4 := func(a netip.Addr) bool { return a.Is4() && isInternal(a) }
-	isUnlisted := func(a netip.Addr) bool { return a.IsGlobalUnicast() && !isInternal(a) && !slices.Contains(addrs, a) }
-	isOwn6 := func(a netip.Addr) bool { return a.Is6() && slices.Contains(own, a) }
-
-	others := slices.DeleteFunc(slices.Clone(addrs), isOwn6)
-	hasOneOther := len(others) == 1 && others[0].Is4() && !isInternal(others[0])
-	return hasOneOther && slices.ContainsFunc(own, isPrivate4) && !slices.ContainsFunc(own, isUnlisted)
 }
 
 // isNameOfNode reports whether a host name is that of a node. The node mx2 matches mx2.example.org only if that domain is

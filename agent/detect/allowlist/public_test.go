@@ -50,7 +50,7 @@ func TestMXHostsOfStubAndUpstreamAreExempt(t *testing.T) {
 	if got, want := fmt.Sprint(addrs["example.org"]), "[192.0.2.1 192.0.2.9]"; got != want || !complete {
 		t.Errorf("LookUpMXs = %s, complete: %t; want %s, complete", got, complete, want)
 	}
-	if direct, reasons := answers.direct(hostAddrs, nil); len(direct) != 1 {
+	if direct, reasons := answers.Direct(thisHost, nil); len(direct) != 1 {
 		t.Errorf("the domain is not direct according to its public records: %q", reasons)
 	}
 }
