@@ -21,8 +21,8 @@ import (
 // This file makes the DNS lookups that can exempt a client from a block. A verdict is the scorer's finding that a
 // client should be blocked. There are three groups of lookups:
 //
-//   - The allowlist's DNS-based entries and the MX hosts of the local domains do not depend on the logs. They are
-//     resolved once, at the first verdict.
+//   - The allowlist's DNS-based entries, the MX hosts of the local domains and the NAT64 prefixes do not depend on the
+//     logs. They are resolved once, at the first verdict.
 //   - The PTR name of a blocked client may match an allowlist entry. Waiting for each name would take minutes, so all
 //     are looked up concurrently after the last line, and blocks are withdrawn as needed. The agent treats a late
 //     answer in the same way.
@@ -52,8 +52,9 @@ var lookupDisplayNames = map[string]string{missingPTRLookup: "PTR", missingSPFLo
 type lazyAllowlist struct {
 	*dnsallow.Set
 	isResolved bool
-	misses     int      // unknown recipients until then
-	domains    []string // the local domains, from then on
+	misses     int            // unknown recipients until then
+	domains    []string       // the local domains, from then on
+	nat64      []netip.Prefix // the provider's NAT64 prefixes, from then on
 }
 
 // NeedsReverseDNS makes the engine query the driver before a block. Until the entries are resolved it returns true,
@@ -77,12 +78,14 @@ func (r *replay) resolveAllowlist() (mxs map[string][]netip.Addr) {
 	var answers allowlist.MXAnswers
 	if dns := r.opts.resolver; dns != nil {
 		go cancelIfUnreachable(ctx, dns, cancel)
+		self := allowlist.ThisHost(r.cfg.Cluster)
 		var wg sync.WaitGroup
 		wg.Go(func() { mxs, answers, hasMXs = allowlist.LookUpMXs(ctx, dns, domains, nil) })
+		wg.Go(func() { r.allowlist.nat64, _ = allowlist.LookUpNAT64(ctx, dns, self) })
 		hasRanges = r.allowlist.RefreshAll(ctx)
 		wg.Wait()
 
-		direct, _ := answers.Direct(allowlist.ThisHost(r.cfg.Cluster), allowlist.ResolvePeers(ctx, dns, r.cfg.Cluster))
+		direct, _ := answers.Direct(self, allowlist.ResolvePeers(ctx, dns, r.cfg.Cluster))
 		r.step(engine.DirectDomains(direct))
 	}
 

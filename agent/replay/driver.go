@@ -103,7 +103,8 @@ func (r *replay) installExemptions(mxAddrs map[string][]netip.Addr) {
 
 	peerRules := allowlist.PeerRules(r.cfg.Cluster)
 	senderRules := allowlist.SenderRules(r.allowlist.Set)
-	rules := slices.Concat(r.baseRules, peerRules, mxRules, senderRules)
+	nat64Rules := allowlist.NAT64Rules(r.allowlist.nat64)
+	rules := slices.Concat(r.baseRules, peerRules, mxRules, nat64Rules, senderRules)
 	if err := r.table.SetNever(rules, time.Unix(0, 0)); err != nil { // the rules apply to every log line
 		r.notef("%v", err)
 	}

@@ -84,6 +84,7 @@ type Base struct {
 	AllowlistRegistry *allowlist.Registry
 	DNSAllowlist      *allowlist.DNSEntries
 	OwnMXs            *allowlist.OwnMXs // MX hosts of the local domains
+	NAT64             *allowlist.NAT64  // the provider's prefixes for IPv4 clients
 	Proxies           *proxies.Tracker  // proxies in front of the mail server
 
 	// What is known about clients, and the decisions.
@@ -127,6 +128,7 @@ func NewBase(o Options) (*Base, error) {
 	b.AllowlistRegistry = allowlist.NewRegistry(b.Node, b.Table, b.State, b.Warnings)
 	b.AllowlistRegistry.Load()
 	b.OwnMXs = allowlist.NewOwnMXs(cfg.OwnDomains, b.Containers.MTA, b.Resolver, b.State, b.RulesChanged.Notify, b.Log)
+	b.NAT64 = allowlist.NewNAT64(b.Resolver, b.State, b.RulesChanged.Notify, b.Log)
 	entryResolver := allowlist.EntryResolver{Resolver: b.Resolver, Domains: func() []string {
 		domains, _ := b.OwnMXs.DomainsAndAddrs() // unlike Domains, it has a result before the first refresh
 		return domains

@@ -112,7 +112,7 @@ func NewCore(ctx context.Context, b *Base, observer pipeline.Observer) (*Core, e
 		DNSEntries:     b.DNSAllowlist,
 		OnChange:       func(own, mxs []netip.Addr) { submit(engine.OwnAddrs{Host: own, MX: mxs}) },
 		ExtraRules: []func() []block.Never{
-			c.Cluster.PeerRules, b.Proxies.Rules, b.OwnMXs.Rules, b.DNSAllowlist.Rules, exemptions,
+			c.Cluster.PeerRules, b.Proxies.Rules, b.OwnMXs.Rules, b.NAT64.Rules, b.DNSAllowlist.Rules, exemptions,
 		},
 	})
 
