@@ -60,6 +60,7 @@ func (r *replay) initEngine() {
 		},
 		Log: slog.New(slog.DiscardHandler),
 	})
+	r.logins = accounts.New(r.cfg.Privacy.Retention)
 	r.engine = engine.New(engine.Options{
 		Scoring:     r.cfg.Scoring,
 		GivesTrials: r.cfg.GivesTrials(),
@@ -67,7 +68,7 @@ func (r *replay) initEngine() {
 		Node:        nodeName,
 		Table:       r.table,
 		History:     r.history,
-		Logins:      accounts.New(r.cfg.Privacy.Retention),
+		Logins:      r.logins,
 		Trials:      trials.New(1), // at normal speed
 		Allowlist:   &r.allowlist,
 	})

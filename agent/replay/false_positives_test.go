@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
+	"github.com/mxshield/mxshield/agent/control"
 )
 
 // Each case in this file writes the log of one client, 192.0.2.7, which CLIENT stands for in a line, and replays it.
@@ -288,9 +289,14 @@ func TestAttackersResemblingLegitimateClientsAreBlocked(t *testing.T) {
 			s.dailyLogins(3)
 			s.bruteForceLogins(time.Second, 40)
 		}},
-		{"three accounts for a week, then a password every second", block.ScopeAll, func(s *scenario) {
+		{"three accounts for a week, then a fourth one's password every second", block.ScopeAll, func(s *scenario) {
+			s.from("198.51.100.9", func() { s.imapLogin(3) })
 			s.dailyLogins(3)
-			s.repeat(time.Second, 800, func(int) { s.failedLogin("admin") })
+			s.repeat(time.Second, 800, func(int) { s.failedLogin("user3@example.org") })
+		}},
+		{"three accounts for a week, then ten dormant names in turn", block.ScopeAll, func(s *scenario) {
+			s.dailyLogins(3)
+			s.repeat(time.Second, 800, func(i int) { s.failedLogin(fmt.Sprint("name", i%10)) })
 		}},
 		{"Dovecot checks passwords without TLS", block.ScopeAll, repeatLines(
 			"dovecot: imap-login: Disconnected (auth failed, 1 attempts in 0 secs): user=<u#>, method=PLAIN" + dovecotPlain)},
@@ -343,5 +349,22 @@ func TestAttackersResemblingLegitimateClientsAreBlocked(t *testing.T) {
 				t.Errorf("the block has the scope %s, want %s", got, tt.scope)
 			}
 		})
+	}
+}
+
+// A guesser at a dormant name writes the same lines as a device in an office whose account was deleted.
+func TestPasswordEverySecondForDormantNameCausesOnlyAlert(t *testing.T) {
+	s := newScenario()
+	s.dailyLogins(3)
+	s.repeat(time.Second, 800, func(int) { s.failedLogin("admin") })
+
+	r := replayLines(t, s.lines)
+	for _, b := range r.blocks {
+		t.Errorf("%s is blocked for %s, want no block", b.Prefix, b.Evidence)
+	}
+
+	cases := r.logins.OpenCases(control.CaseGuessed, time.Time{})
+	if len(cases) != 1 || cases[0].Login != "admin" || !strings.Contains(cases[0].Text, "192.0.2.7") {
+		t.Errorf("the open cases are %+v, want one with the name and the address", cases)
 	}
 }

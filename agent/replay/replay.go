@@ -26,6 +26,7 @@ import (
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/config"
 	"github.com/mxshield/mxshield/agent/control"
+	"github.com/mxshield/mxshield/agent/detect/accounts"
 	"github.com/mxshield/mxshield/agent/detect/allowlist"
 	"github.com/mxshield/mxshield/agent/detect/engine"
 	"github.com/mxshield/mxshield/agent/detect/history"
@@ -109,6 +110,7 @@ type replay struct {
 	// The engine and the state that it works on.
 	engine         *engine.Engine
 	history        *history.History
+	logins         *accounts.Tracker
 	table          *block.Table
 	allowlist      lazyAllowlist
 	baseRules      []block.Never  // never-block rules that need no DNS lookup

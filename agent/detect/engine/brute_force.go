@@ -23,8 +23,11 @@ func (e *Engine) observeLogin(event *maillog.Event, class score.LoginClass) {
 	}
 
 	e.out.Cases = result.Cases
-	if class == score.RapidOwnLogin { // it causes no block, so the operator must know
-		e.out.Cases = append(e.out.Cases, e.opts.Logins.ReportRapidFailures(event, e.at.Trusted())...)
+	switch {
+	case class == score.RapidDormantLogin && e.peers.anyAlive:
+		e.queueAccountQuery(event)
+	case class == score.RapidDormantLogin, class == score.RapidOwnLogin:
+		e.reportRapidFailures(event)
 	}
 
 	for _, client := range result.SourcesToBlock {
@@ -45,6 +48,11 @@ func (e *Engine) observeLogin(event *maillog.Event, class score.LoginClass) {
 		v.Evidence.BruteForceSources = max(result.AttackSources, 1)
 		e.decide(&v, client, mayWaitForPTR)
 	}
+}
+
+// reportRapidFailures tells the operator about rapid failed logins that cause no block.
+func (e *Engine) reportRapidFailures(event *maillog.Event) {
+	e.out.Cases = append(e.out.Cases, e.opts.Logins.ReportRapidFailures(event, e.at.Trusted())...)
 }
 
 // expireLogins deletes old login records and what suspended peers have reported, once a minute.

@@ -21,6 +21,7 @@
 //	rejections.go     rejections of clients that are blocked for the points of their listings
 //	brute_force.go    distributed brute force
 //	peers.go          scores and entries of other nodes
+//	peer_accounts.go  login names that may be in use only on other nodes
 //	probation.go      the blocks that get trials
 //	trials.go         the connections and events of trials
 //	allowance.go      the nonexistent recipients of clients
@@ -159,6 +160,9 @@ type Engine struct {
 	newSenders     recent.LRU[netip.Addr, struct{}] // known senders whose first delivery is awaited
 	logsDeliveries bool
 	names          nameLookups
+
+	dormantLogins  recent.LRU[dormantLogin, excusedRetries]
+	accountQueries []AccountQuery // for TakeAccountQueries
 
 	loginExemptions map[netip.Prefix]bool // by source; see exemptFromPeerBlock
 	pendingResets   []netip.Prefix        // networks that peers have unblocked; see scheduleReset

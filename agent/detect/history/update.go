@@ -144,6 +144,13 @@ func (h *History) SetPeerUsers(a netip.Addr, users uint8, isNew bool, now time.T
 	h.scorer.SetPeerUsers(a, users, isNew, now)
 }
 
+// ObservePeerAccount records that a login name which a client has retried rapidly is that of an account on a peer.
+func (h *History) ObservePeerAccount(a netip.Addr, name uint64, retries int, now time.Time) (score.Verdict, bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.scorer.ObservePeerAccount(a, name, retries, now)
+}
+
 // ForgetPeerReports discards the known senders and the users that peers have reported.
 func (h *History) ForgetPeerReports() {
 	h.Senders.ClearPeerReports()

@@ -21,9 +21,10 @@ type LoginClass uint8
 
 // These are the classes. The zero value stands for any other event, including a harmless repeat.
 const (
-	NewLogin      LoginClass = iota + 1 // the name counts as new
-	GuessedLogin                        // the source has failed under many names, and this one is not an account's
-	RapidOwnLogin                       // the source has users, but the name fails as fast as a guesser's
+	NewLogin          LoginClass = iota + 1 // the name counts as new
+	GuessedLogin                            // the source has failed under many names, and this one is not an account's
+	RapidOwnLogin                           // the name has logged in from the source, but fails as fast as a guesser's
+	RapidDormantLogin                       // the same for a name that has not logged in on this host; see dormant_logins.go
 )
 
 // IsNew reports whether the name counts as new in a trial.
@@ -94,9 +95,6 @@ func (site *siteProfile) classifyNamelessFailure(o *offence, src offenderState, 
 	o.countOnce(a)
 }
 
-// minOfficeLogins is the number of daily logins for which a source must have credit to count as an office.
-const minOfficeLogins = 3
-
 // classifyNamedFailure selects the scoring rule for a failed login whose name is logged.
 func (site *siteProfile) classifyNamedFailure(o *offence, src offenderState, e *maillog.Event) {
 	name := e.User
@@ -127,9 +125,9 @@ func (site *siteProfile) classifyNamedFailure(o *offence, src offenderState, e *
 	}
 
 	// Neither does a device in an office whose account nobody uses any more, or whose name is mistyped.
-	if o.rapidRetries > 0 && src.loginCredit() >= minOfficeLogins && !site.isAccount(e, src.updatedAt) {
+	if o.rapidRetries > 0 && src.mayBeOfficeWithDevice() && !site.isAccount(e, src.updatedAt) {
 		o.rapidRetries = 0
-		o.login = RapidOwnLogin
+		o.login = RapidDormantLogin
 	}
 
 	// At an address that has never had a login, a repeat among many names counts as a new name; see name_cycling.go.
