@@ -43,6 +43,10 @@ func (ex *Explainer) answerBlockRequest(peer string, request *cluster.BlockReque
 		if query.Client.IsValid() && len(query.Names) <= cluster.MaxRequestLogins {
 			response.EarlierLogins = ex.opts.Logins.LoggedInBefore(query.Client, query.Names, query.Before)
 		}
+	case request.Account != nil:
+		keys := request.Account[:min(len(request.Account), cluster.MaxRequestLogins)]
+		isWanted := func(key string) bool { return slices.Contains(keys, ex.opts.Logins.HashKey(key)) }
+		_, response.HasAccount = ex.opts.Logins.LoginSources(isWanted)
 	case request.Rechecks:
 		response.RecheckProfile = ex.opts.Lists.RecheckProfile()
 	case request.Change != nil:

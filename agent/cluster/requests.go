@@ -26,7 +26,7 @@ const (
 // MaxRequestPrefixes is the number of prefixes in a BlockRequest that a peer answers. It ignores the rest.
 const MaxRequestPrefixes = 100
 
-// MaxRequestLogins limits the names in an EarlierLogins query.
+// MaxRequestLogins limits the names in a BlockRequest.
 const MaxRequestLogins = 100
 
 // A BlockRequest asks a peer one question, or to forget a node. The field that is set tells which.
@@ -37,6 +37,9 @@ type BlockRequest struct {
 	Rechecks bool           `json:"rechecks,omitempty"`   // which blocks it can recheck
 	Forget   *ForgetRequest `json:"forget,omitempty"`
 	Logins   *EarlierLogins `json:"earlier_logins,omitempty"` // replaces the question of Prefixes
+
+	// Account asks whether the peer has an account with one of these keys; see accounts.LoginKeys.
+	Account []accounts.LoginHash `json:"has_account,omitempty"`
 }
 
 // EarlierLogins asks which of the accounts had logged in from the network of a client before a given time.
@@ -48,7 +51,8 @@ type EarlierLogins struct {
 
 // IsZero reports whether no question is set, as in a request of another kind.
 func (r *BlockRequest) IsZero() bool {
-	return r.Prefixes == nil && r.Change == nil && r.Matching == nil && !r.Rechecks && r.Forget == nil
+	asksAboutBlocks := r.Prefixes != nil || r.Change != nil || r.Matching != nil || r.Rechecks
+	return !asksAboutBlocks && r.Forget == nil && r.Account == nil
 }
 
 // A LogRange is a range of sequence numbers in a node's replication log.
@@ -81,6 +85,7 @@ type BlockResponse struct {
 	Remaining    int           `json:"remaining,omitempty"`
 
 	EarlierLogins []accounts.LoginHash `json:"earlier_logins,omitempty"` // answers BlockRequest.Logins
+	HasAccount    bool                 `json:"has_account,omitempty"`    // answers BlockRequest.Account
 
 	RecheckProfile uint32 `json:"recheck_profile,omitempty"` // answers BlockRequest.Rechecks
 

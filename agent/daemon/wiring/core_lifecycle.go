@@ -166,6 +166,7 @@ func (c *Core) Tasks(watchdogProbe <-chan struct{}, respond cluster.QueryHandler
 		Task{"cluster membership", func(ctx context.Context) error { return c.Cluster.RunMembership(ctx, respond) }},
 		NewTask("replication", c.Cluster.RunReplication),
 		NewTask("cluster scores", c.Cluster.RunDeferredVerdicts),
+		NewTask("cluster accounts", c.Cluster.RunAccountQueries),
 		NewTask("cluster key", c.loginHasher.Run),
 		NewTask("DNS-based allowlist", c.DNSAllowlist.Run),
 		NewTask("new allowlisted domains", c.followNewDomains),

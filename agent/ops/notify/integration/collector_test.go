@@ -361,6 +361,28 @@ func TestRapidFailuresFromTheOwnersAddressRaiseAnAlert(t *testing.T) {
 	}
 }
 
+func TestRapidFailuresUnderDormantNameRaiseAnAlert(t *testing.T) {
+	t.Parallel()
+	const office = "203.0.113.7"
+	agent := agenttest.New(t)
+	now := time.Now()
+
+	var log agenttest.MailLog
+	for _, login := range []string{"anna", "ben", "carl", "dora"} {
+		log.Login(now, login, office)
+	}
+	for range 100 {
+		log.FailedLogin(now, "scanner", office)
+	}
+	agent.ProcessLog(&log)
+	agent.Logins.Tick(now.Add(time.Hour))
+
+	list := agent.Alerts.BruteForceAlerts(now)
+	if len(list) != 1 || !strings.Contains(list[0].Text, "Account scanner: rapid failed logins from "+office) {
+		t.Errorf("BruteForceAlerts = %+v, want one alert with the name and the address", list)
+	}
+}
+
 // A failed delivery is a warning in the status, and that warning does not cause another message.
 func TestFailedDeliveryRaisesStatusWarning(t *testing.T) {
 	t.Parallel()
