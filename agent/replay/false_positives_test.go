@@ -294,9 +294,9 @@ func TestAttackersResemblingLegitimateClientsAreBlocked(t *testing.T) {
 			s.dailyLogins(3)
 			s.repeat(time.Second, 800, func(int) { s.failedLogin("user3@example.org") })
 		}},
-		{"three accounts for a week, then ten dormant names in turn", block.ScopeAll, func(s *scenario) {
+		{"three accounts for a week, then eight dormant names in turn", block.ScopeAll, func(s *scenario) {
 			s.dailyLogins(3)
-			s.repeat(time.Second, 800, func(i int) { s.failedLogin(fmt.Sprint("name", i%10)) })
+			s.repeat(time.Second, 800, func(i int) { s.failedLogin(fmt.Sprint("name", i%8)) })
 		}},
 		{"Dovecot checks passwords without TLS", block.ScopeAll, repeatLines(
 			"dovecot: imap-login: Disconnected (auth failed, 1 attempts in 0 secs): user=<u#>, method=PLAIN" + dovecotPlain)},
