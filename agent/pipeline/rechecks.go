@@ -6,12 +6,14 @@ import (
 	"hash/crc32"
 	"maps"
 	"math/rand/v2"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/block"
 	"github.com/mxshield/mxshield/agent/cluster"
+	"github.com/mxshield/mxshield/agent/config/dnsbl"
 	"github.com/mxshield/mxshield/agent/detect/engine"
 	"github.com/mxshield/mxshield/agent/detect/score"
 	"github.com/mxshield/mxshield/agent/lib/task"
@@ -28,16 +30,47 @@ const (
 
 // RunRechecks queries dns.lists again for the clients that are blocked for their points, until ctx is done. The node
 // that made a block does that. If it is down, the others divide its blocks among them. RunRechecks also ends the
-// blocks of a list that lists every address; see wildcard_lists.go.
+// blocks of a list that lists every address (see wildcard_lists.go), and runs mtareject.Tracker.RunRechecks.
 func (p *Pipeline) RunRechecks(ctx context.Context) {
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 	watcher.Go(func() { p.watchWildcards(ctx) })
+	watcher.Go(func() { p.opts.MTARejects.RunRechecks(ctx, rejectionBlocks{p.opts.Table, p.driver}) })
 
 	for delay := firstRecheckDelay; task.Sleep(ctx, delay); delay = block.DNSBLTrialInterval {
 		p.recheckBlocks(ctx)
 	}
 }
+
+// blocksForListings returns the blocks for DNSBL rejections. Unlike Table.List, it includes those of a suspended list.
+func blocksForListings(table *block.Table, now time.Time) (blocks []block.Entry) {
+	for _, p := range table.Prefixes(block.Query{Cause: block.DNSBL, Ignored: true}, now) {
+		for _, b := range table.CoveringBlocks(p, now) {
+			if b.Prefix == p && b.IsForListing() {
+				blocks = append(blocks, b)
+			}
+		}
+	}
+	return blocks
+}
+
+// rejectionBlocks implements mtareject.Blocks.
+type rejectionBlocks struct {
+	table  *block.Table
+	driver *Driver
+}
+
+func (r rejectionBlocks) BlockedBy(zone string) (prefixes []netip.Prefix) {
+	number := dnsbl.ListNumber(zone)
+	for _, b := range blocksForListings(r.table, time.Now()) {
+		if b.List == number {
+			prefixes = append(prefixes, b.Prefix)
+		}
+	}
+	return prefixes
+}
+
+func (r rejectionBlocks) Lift(p netip.Prefix) { r.driver.Submit(engine.EndedListing(p)) }
 
 // recheckBlocks is one round of RunRechecks.
 func (p *Pipeline) recheckBlocks(ctx context.Context) {

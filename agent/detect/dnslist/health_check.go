@@ -49,10 +49,7 @@ func (z *zone) claimHealthCheck(fam int, isIdle bool, now time.Time) bool {
 
 	passedLastCheck := f.State == OK || f.State == Unsupported
 	if isIdle && passedLastCheck && !f.awaited {
-		if !f.postponed {
-			f.postponed = true
-			f.checked = make(chan struct{})
-		}
+		f.postpone()
 		return false
 	}
 
@@ -96,10 +93,22 @@ func (z *zone) runHealthCheck(ctx context.Context, fam int) {
 	f.backoff = 0
 	f.wildcardSince = time.Time{}
 	f.lastCanaryAt = now
+	if previous == Suspended && fam == ipv4 {
+		z.families[ipv6].retestIfUnsupported(now)
+	}
 	z.mu.Unlock()
 
 	if previous == Suspended && next == OK {
 		z.engine.opts.Log.Info("DNSBL recovered", "list", z.Name, "family", familyNames[fam])
+	}
+}
+
+// retestIfUnsupported makes the next query wait for a health check, if the list seems not to support IPv6. It may only
+// have lacked its test entries while it was suspended for IPv4. The caller must hold the zone's lock.
+func (f *familyState) retestIfUnsupported(now time.Time) {
+	if f.State == Unsupported {
+		f.NextHealthCheck = now
+		f.postpone()
 	}
 }
 

@@ -114,7 +114,7 @@ func (e *Engine) Recheck(
 		}
 
 		result := queryResult{err: errOverBudget}
-		if 2*z.status().BudgetLeft >= z.DailyBudget {
+		if z.mayRecheck() {
 			queryCtx, cancel := context.WithTimeout(ctx, e.opts.Timeout)
 			result = z.lookupSource(queryCtx, a)
 			cancel()
@@ -134,6 +134,12 @@ func (e *Engine) Recheck(
 		points[number] = max(0, z.listing(result.codes).Points)
 	}
 	return points, failed
+}
+
+// mayRecheck reports whether half of the list's daily budget remains. The other half is reserved for new clients.
+func (z *zone) mayRecheck() bool {
+	status := z.budgetOwner().status()
+	return 2*status.BudgetLeft >= status.DailyBudget
 }
 
 // A source may control its own reverse DNS zone, and an unresponsive zone must not delay the DNSBL queries. Reverse

@@ -60,6 +60,20 @@ func (e *Engine) QueryList(ctx context.Context, name string, a netip.Addr, isKno
 	return ListResult{Codes: result.codes, Residential: isOnlyResidential, Description: description}
 }
 
+// IsDelisted reports whether a list answers that a source is not listed, and still has its test entry afterwards. It
+// bypasses the cache. It returns false if a query fails, or if half of the list's daily budget is used.
+func (e *Engine) IsDelisted(ctx context.Context, name string, a netip.Addr) bool {
+	z := e.findZone(name)
+	if z == nil || !z.mayRecheck() {
+		return false
+	}
+
+	queryCtx, cancel := context.WithTimeout(WithFreshAnswers(ctx), e.opts.Timeout)
+	defer cancel()
+	result := z.lookupSource(queryCtx, a)
+	return result.unlisted && z.confirmDelisting(ctx, familyIndex(a))
+}
+
 // HasList reports whether the engine uses the list with the given zone.
 func (e *Engine) HasList(name string) bool { return e.findZone(name) != nil }
 

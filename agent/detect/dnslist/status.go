@@ -99,7 +99,12 @@ func (z *zone) countAnswer(sample breakerSample) {
 	}
 }
 
+// LacksTestEntry reports whether the list is suspended because it answers that its IPv4 test entry is not listed.
+func (s *ZoneStatus) LacksTestEntry() bool {
+	return s.IPv4.State == Suspended && s.IPv4.Reason == testEntryNotListed
+}
+
 // IsIPv6Only reports whether the list works for IPv6 and has no IPv4 entries.
 func (s *ZoneStatus) IsIPv6Only() bool {
-	return s.IPv6.State == OK && s.IPv4.State == Suspended && s.IPv4.Reason == testEntryNotListed
+	return s.IPv6.State == OK && s.LacksTestEntry()
 }

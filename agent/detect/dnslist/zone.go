@@ -49,7 +49,7 @@ type familyState struct {
 
 	// checked is closed unless queries must wait for a health check: the first one, or one that was postponed.
 	checked   chan struct{}
-	postponed bool // a health check is due, but the list was idle
+	postponed bool // a health check is due, but has not run, as for an idle list
 	awaited   bool // a query waits for the postponed check
 }
 
@@ -110,6 +110,14 @@ const (
 	ordinaryQuery    queryKind = iota
 	healthCheckQuery           // bypasses the cache, and is never denied
 )
+
+// postpone makes queries wait for a health check that is due. The caller must hold the zone's lock.
+func (f *familyState) postpone() {
+	if !f.postponed {
+		f.postponed = true
+		f.checked = make(chan struct{})
+	}
+}
 
 // signalChecked wakes the queries that wait for a health check, if the list has a result. The caller must hold the
 // zone's lock.

@@ -64,6 +64,8 @@ func (in DNSResult) apply(e *Engine) {
 // ended, because the MTA may not use these lists, and would accept the spam.
 func NeedsRecheck(b *block.Entry) bool { return b.IsScored() && b.Cause == block.DNSBL }
 
+const endedListingReason = "client whose DNSBL listing has ended"
+
 // Recheck is the input for the current listings of a block that NeedsRecheck; see dnslist.Engine.Recheck. It lifts the
 // block if a listing that counted towards it has ended, and the others are worth less than half the threshold.
 type Recheck struct {
@@ -102,7 +104,7 @@ func (in Recheck) apply(e *Engine) {
 		return
 	}
 
-	if e.liftListing(in.Block.Prefix, "client whose DNSBL listing has ended") {
+	if e.liftListing(in.Block.Prefix, endedListingReason) {
 		e.opts.History.ResetMany([]netip.Prefix{in.Block.Prefix})
 	}
 }
@@ -143,6 +145,14 @@ type WildcardListing netip.Prefix
 func (in WildcardListing) apply(e *Engine) {
 	const reason = "client of a DNSBL that has listed every address"
 	e.storeLift(block.NewLift(netip.Prefix(in), block.DNSBL, block.ScopeNone, reason))
+}
+
+// EndedListing is the input for a prefix that a RejectedClient has blocked, on any node, and that its list no longer
+// has. Like a WildcardListing, it lifts the block although this node ignores it.
+type EndedListing netip.Prefix
+
+func (in EndedListing) apply(e *Engine) {
+	e.storeLift(block.NewLift(netip.Prefix(in), block.DNSBL, block.ScopeNone, endedListingReason))
 }
 
 // limitWithoutTrials shortens a DNSBL block to the interval between trials, unless trials can free every sender that it

@@ -33,7 +33,8 @@ type listHistory struct {
 	Accepted     float32 `json:"passed"`  // total weight of the exceptions among them; halved weekly
 	OK           bool    `json:"ok"`      // the list passed its last health check
 
-	IsGuessed bool `json:"guessed,omitempty"` // see maillog.Event.DNSBLGuessed
+	IsGuessed bool `json:"guessed,omitempty"`   // see maillog.Event.DNSBLGuessed
+	WasEmpty  bool `json:"was_empty,omitempty"` // the list has lost its test entry, so its blocks await a recheck
 }
 
 // findOrAddListLocked returns the list for a name from the MTA's configuration or log. It returns nil if the list
@@ -139,6 +140,10 @@ func (t *Tracker) publishEnforcedLists() {
 		// A list whose last query failed keeps its previous health status.
 		if l := t.lists[z.Zone]; l != nil && z.IPv4.State != dnslist.Untested && !z.Unresponsive {
 			l.OK = z.IPv4.State == dnslist.OK || z.IsIPv6Only()
+			l.WasEmpty = l.WasEmpty || !l.OK && z.LacksTestEntry()
+			if l.OK && l.WasEmpty {
+				t.listRecovered.Notify()
+			}
 		}
 	}
 
@@ -160,7 +165,7 @@ const port25LoginTTL = 30 * day
 func (t *Tracker) computeEnforcedZonesLocked() (zones []string) {
 	hasPort25Users := t.isRecent(t.lastPort25Login, port25LoginTTL)
 	for _, l := range t.listsInUseLocked() {
-		if !t.mayQuery(l) || !l.OK || l.hasExceptions() {
+		if !t.mayQuery(l) || !l.OK || l.WasEmpty || l.hasExceptions() {
 			continue
 		}
 

@@ -13,7 +13,8 @@
 //   - A list causes no blocks if the MTA accepts mail from sources that it has rejected by that list
 //     (exceptions.go). An address that is only listed as residential is not blocked if users log in on port 25.
 //   - If a list returns wrong answers, the blocks that it caused are suspended (Options.OnEnforcedChange). If
-//     it lists every address, they are also lifted (dnslist.Engine.Wildcards).
+//     it lists every address, they are also lifted (dnslist.Engine.Wildcards). If it has lost its test entry, they are
+//     rechecked after its recovery (recheck.go).
 //
 // The lists are not queried for any other source, and their health is not checked while they are idle (Tracker.isIdle).
 package mtareject
@@ -67,13 +68,14 @@ type Options struct {
 }
 
 // Tracker tracks and confirms the MTA's DNSBL rejections. It is safe for concurrent use, and its methods never block.
-// The callbacks in Options are called only by New and by the goroutines of Run.
+// The callbacks in Options are called only by New and by the goroutines of Run and RunRechecks.
 type Tracker struct {
 	opts            Options
 	engine          *dnslist.Engine
 	confirmRequests chan confirmRequest
 	listsChanged    wake.Signal // signals Run that the lists have changed
 	settingsChanged wake.Signal // signals Run to reread the MTA's configuration
+	listRecovered   wake.Signal // signals RunRechecks that a list needs a recheck
 	stopped         atomic.Bool // whether Run has returned
 
 	engineListsMu sync.Mutex // serializes updateEngineLists
@@ -131,6 +133,7 @@ func New(o Options) *Tracker {
 		confirmRequests: make(chan confirmRequest, maxPendingRequests),
 		listsChanged:    wake.New(),
 		settingsChanged: wake.New(),
+		listRecovered:   wake.New(),
 		lists:           map[string]*trackedList{},
 	}
 

@@ -22,7 +22,7 @@ import (
 	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
-// Return codes of Spamhaus ZEN, and two special answers of a fakeDNSBL.
+// Return codes of Spamhaus ZEN, and the special answers of a fakeDNSBL.
 const (
 	codeCSS          = "127.0.0.3"
 	codeXBL          = "127.0.0.4"
@@ -30,6 +30,7 @@ const (
 	codeOpenResolver = "127.255.255.254" // an error, not a listing
 
 	notListed = ""
+	emptyZone = "empty" // like notListed, but for the test entry too
 	timesOut  = "timeout"
 )
 
@@ -80,7 +81,7 @@ func (f *fakeDNSBL) Lookup(_ context.Context, name string, qtype uint16) (resolv
 		code = "127.0.0.2"
 	}
 	switch code {
-	case notListed:
+	case notListed, emptyZone:
 		return resolve.Answer{NXDomain: true, TTL: time.Minute}, nil
 	case timesOut:
 		return resolve.Answer{}, &resolve.Error{Kind: resolve.Timeout}
@@ -225,6 +226,7 @@ func (h *testHost) start() {
 		h.blocked = append(h.blocked, r)
 	}
 	running.Go(func() { h.tracker.Run(ctx, record) })
+	running.Go(func() { h.tracker.RunRechecks(ctx, h) })
 	if h.named != nil {
 		running.Go(func() { _ = h.named.Run(ctx, func(dnslist.Finding) {}) })
 	}
