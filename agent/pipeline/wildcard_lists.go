@@ -63,28 +63,30 @@ func (p *Pipeline) watchWildcards(ctx context.Context) {
 	}
 }
 
-// endWildcardBlocks submits the inputs that end the blocks of the given lists, the newest first. It skips the blocks
-// in handled, and adds the others to it.
+// endWildcardBlocks submits the inputs that end the blocks of the given lists. It skips the blocks in handled, and adds
+// the others to it.
 func (l *DNSLists) endWildcardBlocks(
 	ctx context.Context, found wildcards, handled map[blockVersion]bool, submit func(engine.Input),
 ) {
-	blocks, _ := l.opts.Table.List(block.Query{Cause: block.DNSBL}, time.Now())
+	for _, b := range blocksForListings(l.opts.Table, time.Now()) {
+		version := blockVersion{b.Prefix, b.Stamp}
+		if !handled[version] && found.affect(&b, b.List) {
+			submit(engine.WildcardListing(b.Prefix))
+			handled[version] = true
+		}
+	}
 
-	var scored []*block.Entry
+	var scored []*block.Entry // the newest first
+	blocks, _ := l.opts.Table.List(block.Query{Cause: block.DNSBL}, time.Now())
 	for i := range blocks {
 		b := &blocks[i].Entry
 		version := blockVersion{b.Prefix, b.Stamp}
-		if handled[version] {
+		if handled[version] || !engine.NeedsRecheck(b) {
 			continue
 		}
 
 		summary, _ := score.DecodeSummary(b.Grounds)
-		isAffected := func(list uint16) bool { return found.affect(b, list) }
-		switch {
-		case b.IsForListing() && isAffected(b.List):
-			submit(engine.WildcardListing(b.Prefix))
-			handled[version] = true
-		case engine.NeedsRecheck(b) && slices.ContainsFunc(summary.Lists, isAffected):
+		if slices.ContainsFunc(summary.Lists, func(list uint16) bool { return found.affect(b, list) }) {
 			scored = append(scored, b)
 			handled[version] = true
 		}
