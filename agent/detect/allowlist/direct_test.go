@@ -61,6 +61,7 @@ func TestDirectDomainsBehindNAT(t *testing.T) {
 		name     = "a.example.org"
 		private  = "127.0.0.1 10.0.0.1 fe80::1"
 		withIPv6 = ownMX + "; a.example.org. AAAA 2001:db8::1"
+		internal = "example.org. MX 10 a.example.org.; a.example.org. A 10.0.0.2"
 		filter   = "example.org. MX 10 a.filter.example.; a.filter.example. A 192.0.2.9"
 	)
 	for _, tt := range []struct {
@@ -84,7 +85,7 @@ func TestDirectDomainsBehindNAT(t *testing.T) {
 		{"IPv6 address of another host", withIPv6, hostWith(private, name), false},
 		{"no IPv4 address", withIPv6, hostWith("2001:db8::1", name), false},
 		{"two IPv4 addresses", ownMX + "; a.example.org. A 192.0.2.2", hostWith(private, name), false},
-		{"split horizon", "example.org. MX 10 a.example.org.; a.example.org. A 10.0.0.2", hostWith(private, name), false},
+		{"split horizon", internal, hostWith(private, name), false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			f := newFixture(t, strings.Split(tt.records, "; ")...)

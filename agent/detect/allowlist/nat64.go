@@ -20,12 +20,12 @@ import (
 )
 
 // A host without a public IPv4 address may get its IPv4 clients from a NAT64 translator, which maps them into an IPv6
-// prefix. In the standard prefixes, each client is a source of its own; see package netkey. In a prefix of the provider,
-// a block of one /64 can cover all of them. This file discovers such prefixes (RFC 7050), and exempts them from
-// automatic blocks. The exemption also overrides the blocks of peers, and those made before the discovery.
+// prefix. In the standard prefixes, each client is a source of its own; see package netkey. In a prefix of the
+// provider, a block of one /64 can cover all of them. This file discovers such prefixes (RFC 7050), and exempts them
+// from automatic blocks. The exemption also overrides the blocks of peers, and those made before the discovery.
 
 const (
-	// nat64Name has only the two A records in nat64Addrs. A DNS64 resolver returns their translated forms as AAAA records.
+	// nat64Name has only the A records in nat64Addrs. A DNS64 resolver translates them into AAAA records.
 	nat64Name            = "ipv4only.arpa."
 	nat64Key             = "nat64" // key of the prefixes in the state file
 	nat64RefreshInterval = 5 * time.Minute

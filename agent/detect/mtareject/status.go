@@ -132,7 +132,8 @@ func (t *Tracker) limitLocked(list *trackedList, health *dnslist.ZoneStatus) (ca
 	case !list.OK:
 		return false, "", "" // its first health check is running
 	case list.WasEmpty:
-		return false, "it has recovered, and its blocked clients are being looked up again", "blocks resume by themselves"
+		return false, "it has recovered, and its blocked clients are being looked up again",
+			"blocks resume by themselves"
 	case health.DailyBudget > 0 && health.BudgetLeft == 0:
 		return false, "its daily query limit is used up", "blocks resume at 00:00 UTC; raise daily in dns.lists"
 	case residential != "" && t.isRecent(t.lastPort25Login, port25LoginTTL):

@@ -24,7 +24,7 @@ const (
 	NewLogin          LoginClass = iota + 1 // the name counts as new
 	GuessedLogin                            // the source has failed under many names, and this one is not an account's
 	RapidOwnLogin                           // the name has logged in from the source, but fails as fast as a guesser's
-	RapidDormantLogin                       // the same for a name that has not logged in on this host; see dormant_logins.go
+	RapidDormantLogin                       // the same for a dormant name from an office; see dormant_logins.go
 )
 
 // IsNew reports whether the name counts as new in a trial.
