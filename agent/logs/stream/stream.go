@@ -49,6 +49,7 @@ type Batch struct {
 	Checkpoint []byte    // position after these lines; nil means that the stored checkpoint can be deleted
 	IsBacklog  bool      // the lines were already in a file when the input began to read it
 	CaughtUp   bool      // the end of the input was reached with this batch
+	EndsWrite  bool      // the last line ended a write to a file; false if that is unknown
 	ReadTime   time.Time // when the batch was read, in the time zone of the log's timestamps
 }
 

@@ -316,6 +316,7 @@ func (fo *follower) flush(ctx context.Context, atEnd bool) error {
 	batchBytes := int64(fo.PendingBytes())
 	batch := fo.TakeBatch(atEnd)
 	batch.IsBacklog = !fo.hasReadBacklog
+	batch.EndsWrite = len(batch.Lines) > 0 && lag == 0 && !slices.ContainsFunc(fo.files, (*openFile).mayEndWithinWrite)
 
 	hasChanges := fo.HasNews(&batch) || fo.dirty
 	if hasChanges && !fo.hasNoFile() {
@@ -336,6 +337,16 @@ func (fo *follower) flush(ctx context.Context, atEnd bool) error {
 	}
 	fo.updateStatus(lag, atEnd)
 	return nil
+}
+
+// minPageSize divides the size of a memory page on all platforms.
+const minPageSize = 4096
+
+// mayEndWithinWrite reports whether the end of a file may be within the text of one write by its program. Linux extends
+// a file page by page during a write, and a container's runtime stores each line by itself.
+func (f *openFile) mayEndWithinWrite() bool {
+	isPlain := f.format != nil && *f.format == record.Plain
+	return f.size > 0 && (f.size%minPageSize == 0 || !isPlain)
 }
 
 // prepareCheckpoint updates the size and the fingerprint of each open file. It returns the current read positions, and
