@@ -221,7 +221,9 @@ func (a *Auto) forward(ctx context.Context, b stream.Batch, out chan<- stream.Ba
 	a.recordBatch(&b)
 
 	// Report once that all logs have been read to the end.
-	isBehind := func(f *autoFollowedLog) bool { return !f.caughtUp }
+	isBehind := func(f *autoFollowedLog) bool {
+		return !f.caughtUp && (!f.log.mayBeMissing || matchesAnyFile(f.log.File))
+	}
 	if a.caughtUp || slices.ContainsFunc(a.followed, isBehind) {
 		return true
 	}

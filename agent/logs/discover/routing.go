@@ -31,9 +31,9 @@ func needsSyslogFiles(opts *Options, inJournal journalState, hasOwnLog bool) str
 		return "a custom log format needs it"
 	case !isComplete:
 		return "rsyslog's configuration cannot be read"
-	case hasOtherMailInput(rsyslog) || syslogNGInput.MatchString(syslogNG):
+	case hasOtherMailInput(opts, rsyslog) || syslogNGInput.MatchString(syslogNG):
 		return "syslog also receives lines that the journal lacks"
-	case len(inJournal.units) == 0 && (!hasOwnLog || hasRootlessServer(opts)): // the server's user may not be trusted
+	case len(inJournal.units) == 0 && (!hasOwnLog || mayHaveOtherServer(opts)): // its user may not be trusted
 		return "the journal has no unit of a mail server"
 	case !imjournalModule.MatchString(rsyslog) && !storesSyslog(opts):
 		return "the mail server does not log through journald"
@@ -47,27 +47,13 @@ var (
 
 	imjournalModule = regexp.MustCompile(`(?i)(load\s*=\s*"|\$ModLoad\s+)imjournal`)
 	rsyslogInput    = regexp.MustCompile(
-		`\binput\s*\([^)]*\)|\$(\w+serverrun|addunixlistensocket|inputfilefacility)\s+\S+`)
+		`(?i)\binput\s*\([^)]*\)|\$(\w+serverrun|addunixlistensocket|inputfilefacility)\s+\S+`)
 	boundRuleset = regexp.MustCompile(`ruleset\s*=\s*"([^"]+)"`)
 	mailFacility = regexp.MustCompile(`facility[\s="]+(mail|2)\b`)
-	// These sockets serve a chroot. A mail server connects to journald before it enters one. Any other socket may serve
-	// a container, whose lines only the file has.
-	chrootSocket = regexp.MustCompile(
-		`/(var/spool/postfix|home/|(var|srv)/www|[^/\s"]*(chroot|jail|sftp)|haproxy|named|bind|unbound)[^\s"]*/dev/log`)
 
 	syslogNGInput = regexp.MustCompile(`\bsource\s*\w*\s*\{[^}]*\b(udp6?|tcp6?|network|syslog|network-drivers)\s*\(`)
 	journaldLimit = regexp.MustCompile(`(?m)^\s*(Storage|MaxLevelStore)\s*=\s*(\w+)`)
 )
-
-// rootlessListener matches the line of /proc/net/tcp for a socket that listens on port 25, and is not owned by root.
-var rootlessListener = regexp.MustCompile(`(?m)^ *\d+: \w+:0019 \S+ 0A (\S+ ){3} *[1-9]`)
-
-// hasRootlessServer reports whether another user than root serves the SMTP port, as with a rootless container.
-func hasRootlessServer(opts *Options) bool {
-	ipv4, _ := os.ReadFile(opts.underRoot("/proc/self/net/tcp"))
-	ipv6, _ := os.ReadFile(opts.underRoot("/proc/self/net/tcp6"))
-	return rootlessListener.Match(ipv4) || rootlessListener.Match(ipv6)
-}
 
 // readConfig returns the text of the files that match the patterns and of those that they include, without comments.
 // It reports whether all of them could be read.
@@ -97,16 +83,20 @@ func readConfig(opts *Options, patterns ...string) (text string, isComplete bool
 }
 
 // hasOtherMailInput reports whether an rsyslog configuration brings the mail files lines from elsewhere than journald.
-func hasOtherMailInput(config string) bool {
+func hasOtherMailInput(opts *Options, config string) bool {
+	inputs := rsyslogInput.FindAllString(config, -1)
+	inputs = slices.DeleteFunc(inputs, func(input string) bool { return isChrootSocket(opts, input) })
+
 	config = strings.ToLower(config)
-	return slices.ContainsFunc(rsyslogInput.FindAllString(config, -1), func(input string) bool {
+	return slices.ContainsFunc(inputs, func(input string) bool {
+		input = strings.ToLower(input)
 		if match := boundRuleset.FindStringSubmatch(input); match != nil && !mayWriteMailFile(config, match[1]) {
 			return false
 		}
 		if strings.Contains(input, `"imfile"`) || strings.HasPrefix(input, "$inputfile") {
 			return mailFacility.MatchString(input)
 		}
-		return !strings.Contains(input, `"imjournal"`) && !chrootSocket.MatchString(input)
+		return !strings.Contains(input, `"imjournal"`)
 	})
 }
 

@@ -1,9 +1,15 @@
 package discover
 
 import (
+	"encoding/binary"
+	"fmt"
+	"net/netip"
+	"os"
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/mxshield/mxshield/scripts/testenv"
 )
 
 func TestJournalReplacesSyslogFileUnlessItLacksLines(t *testing.T) {
@@ -28,6 +34,8 @@ func TestJournalReplacesSyslogFileUnlessItLacksLines(t *testing.T) {
 		{rsyslog, `$AddUnixListenSocket /var/run/rsyslog/dev/log`, file},
 		{rsyslog, `input(type="imuxsock" Socket="/srv/sftp/anna/dev/log")`, journal},
 		{rsyslog, `$AddUnixListenSocket /var/named/chroot/dev/log`, journal},
+		{rsyslog, `$AddUnixListenSocket /var/lib/ntp/dev/log`, journal},
+		{rsyslog, `$AddUnixListenSocket /srv/bindmounts/mail/dev/log`, file},
 		{rsyslog, `input(type="imfile" File="/srv/mx2.log" Facility="mail")`, file},
 		{"/etc/syslog-ng/syslog-ng.conf", `source s { system(); }; destination d { tcp("h"); };`, journal},
 		{"/etc/syslog-ng/syslog-ng.conf", `source s { system(); udp(); };`, file},
@@ -52,21 +60,88 @@ func TestJournalReplacesSyslogFileUnlessItLacksLines(t *testing.T) {
 	}
 }
 
-func TestSyslogFileIsReadBesideEximOnlyForRootlessServer(t *testing.T) {
-	const listener = "   0: 00000000:0019 00000000:0000 0A 00000000:00000000 00:00000000 00000000 "
-	for uid, want := range map[string]bool{"    0": false, " 1003": true} {
+// readsSyslogFile reports whether discovery selects /var/log/mail.log.
+func readsSyslogFile(t *testing.T, opts Options) bool {
+	t.Helper()
+	found, err := Logs(t.Context(), opts)
+	must(t, err)
+
+	path := opts.underRoot("/var/log/mail.log")
+	return slices.ContainsFunc(found.Inputs, func(log Log) bool { return log.File == path })
+}
+
+func TestSyslogFileIsReadBesideEximOnlyForOtherServer(t *testing.T) {
+	listener := func(addr string, uid int) string {
+		raw := netip.MustParseAddr(addr).As4()
+		const format = "   0: %08X:0019 00000000:0000 0A 00000000:00000000 00:00000000 00000000 %5d        0 4711 1"
+		return fmt.Sprintf(format, binary.NativeEndian.Uint32(raw[:]), uid)
+	}
+	const mainLog, user = "/var/log/exim4/mainlog", 61003
+	for _, tt := range []struct {
+		name      string
+		log       string
+		listeners []string
+		want      bool
+	}{
+		{"Exim receives the mail", mainLog, []string{listener("0.0.0.0", 0)}, false},
+		{"its log has just been rotated", mainLog + ".1", []string{listener("0.0.0.0", 0)}, false},
+		{"Exim is stopped", mainLog, nil, false},
+		{"a user on loopback", mainLog, []string{listener("192.0.2.1", 0), listener("127.0.0.2", user)}, false},
+		{"a rootless container", mainLog, []string{listener("0.0.0.0", user)}, true},
+		{"Exim only sends", mainLog, []string{listener("127.0.0.1", 0)}, true},
+	} {
 		h := newMailHost(t)
-		h.writeFile("/proc/self/net/tcp", justNow, listener+uid+"        0 4711 1")
-		h.writeFile("/var/log/exim4/mainlog", justNow, "2026-03-02 12:00:00 Start queue run: pid=7")
+		h.opts.Exim = []string{h.commandPrinting("log_file_path = " + h.opts.underRoot("/var/log/exim4/%slog"))}
+		h.writeFile("/proc/self/net/tcp", justNow, tt.listeners...)
+		h.writeFile(tt.log, justNow, "2026-03-02 12:00:00 Start queue run: pid=7")
 		h.writeFile("/var/log/mail.log", justNow, postfixLine)
 		h.fakeJournal(time.Now(), "cron.service")
 
-		found, err := Logs(t.Context(), h.opts)
-		must(t, err)
-		isSyslogFile := func(log Log) bool { return log.File == h.opts.underRoot("/var/log/mail.log") }
-		if slices.ContainsFunc(found.Inputs, isSyslogFile) != want {
-			t.Errorf("with the UID %s: inputs = %+v, want the syslog file: %t", uid, found.Inputs, want)
+		if got := readsSyslogFile(t, h.opts); got != tt.want {
+			t.Errorf("%s: the syslog file is read: %t, want %t", tt.name, got, tt.want)
 		}
+	}
+}
+
+// newHostWithSocket returns a host with Postfix whose rsyslog has a socket below dir.
+func newHostWithSocket(t *testing.T, dir string) *mailHost {
+	h := newMailHost(t)
+	h.writeFile("/etc/rsyslog.conf", justNow, "$AddUnixListenSocket "+dir+"/dev/log")
+	h.writeFile("/var/log/mail.log", justNow, postfixLine)
+	h.fakeJournal(time.Now(), "postfix.service")
+	return h
+}
+
+func TestSocketOfConfiguredChrootKeepsJournal(t *testing.T) {
+	for _, tt := range []struct {
+		path, config string
+		wantFile     bool
+	}{
+		{"/etc/ssh/sshd_config", "Match Group upload\n  ChrootDirectory /data/Sites/%u", false},
+		{"/etc/php/8.2/fpm/pool.d/shop.conf", "chroot = /data/Sites/$pool/", false},
+		{"/etc/php/8.2/fpm/pool.d/shop.conf", ";chroot = /data/Sites/$pool", true},
+		{"/etc/ssh/sshd_config", "ChrootDirectory /data/other/%u", true},
+	} {
+		h := newHostWithSocket(t, "/data/Sites/shop")
+		h.writeFile(tt.path, justNow, tt.config)
+		if got := readsSyslogFile(t, h.opts); got != tt.wantFile {
+			t.Errorf("with %q: the syslog file is read: %t, want %t", tt.config, got, tt.wantFile)
+		}
+	}
+}
+
+func TestSocketOfChrootWithMailServerSelectsFile(t *testing.T) {
+	testenv.Require(t, testenv.Root)
+	const program = "/srv/chroot/mail/usr/sbin/postfix"
+	h := newHostWithSocket(t, "/srv/chroot/mail")
+	h.writeFile(program, justNow, "")
+	if !readsSyslogFile(t, h.opts) {
+		t.Error("the syslog file is not read, although root has installed Postfix in the chroot")
+	}
+
+	must(t, os.Chown(h.opts.underRoot(program), 61003, 61003))
+	if readsSyslogFile(t, h.opts) {
+		t.Error("the syslog file is read, although a user has created the program")
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -202,6 +203,20 @@ func (l *Logs) ActiveInputs() (list []stream.Input) {
 		}
 	}
 	return list
+}
+
+// activeIDs returns the IDs of ActiveInputs.
+func (l *Logs) activeIDs() (ids []string) {
+	for _, in := range l.ActiveInputs() {
+		ids = append(ids, in.ID())
+	}
+	return ids
+}
+
+// ReadsRejectLog reports whether a log is Exim's main log, and its reject log is read too. log is the ID or the path of
+// a file, which may have been rotated.
+func (l *Logs) ReadsRejectLog(log string) bool {
+	return discover.ReadsRejectLog(l.activeIDs(), strings.TrimPrefix(log, "file:"))
 }
 
 // HasMultipleLogs reports whether there is more than one log.

@@ -9,6 +9,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/health"
 	"github.com/mxshield/mxshield/agent/lib/hint"
+	"github.com/mxshield/mxshield/agent/logs/discover"
 	"github.com/mxshield/mxshield/agent/logs/stream"
 )
 
@@ -44,6 +45,7 @@ func (l *Logs) AddStatus(status *control.Status, warnings map[string]string) {
 			parts = multi.Parts()
 		}
 
+		s.Missing = s.Missing && !discover.MayBeMissing(l.activeIDs(), s.Input)
 		if text := describeProblem(&s); text != "" {
 			warnings["unread "+s.Input] = text
 		}

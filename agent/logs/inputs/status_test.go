@@ -147,3 +147,21 @@ func TestStartingLogIsReportedAsWaiting(t *testing.T) {
 		t.Errorf("inputs = %+v with the warnings %q, want one that is waiting, and no warning", s.Inputs, warnings)
 	}
 }
+
+func TestMissingRejectLogIsNormalBesideItsMainLog(t *testing.T) {
+	t.Parallel()
+	log := slog.New(slog.DiscardHandler)
+	logs := inputs.New(config.Default().Logs, nil, log, health.NewWarnings(log))
+	rejectLog := fixedInput{Input: "file:/var/log/exim4/rejectlog", State: stream.Waiting, Missing: true}
+
+	wantWarning := map[string]bool{"file:/var/log/exim4/mainlog": false, "file:/var/log/exim/mainlog": true}
+	for mainLog, want := range wantWarning {
+		logs.All = []stream.Input{fixedInput{Input: mainLog, State: stream.Following}, rejectLog}
+		warnings := map[string]string{}
+		logs.AddStatus(&control.Status{Now: time.Now()}, warnings)
+
+		if got := warnings["unread "+rejectLog.Input] != ""; got != want {
+			t.Errorf("beside %s, there is a warning: %t, want %t", mainLog, got, want)
+		}
+	}
+}
