@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -174,6 +175,7 @@ func (p *Pipeline) backfillOptions() oldlogs.Options {
 	p.mu.Unlock()
 	parsing.MultipleLogs = len(opts.Files) > 1
 	parser := maillog.New(parsing)
+	parser.SetReadsRejectLog(slices.ContainsFunc(opts.Files, p.opts.Inputs.ReadsRejectLog))
 	opts.Parser = parser
 
 	// OnEvent scores each event. OnLine shows each line to the observer, with the event dated in the same way.

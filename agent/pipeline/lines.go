@@ -56,11 +56,15 @@ func (p *Pipeline) Process(batch *stream.Batch) {
 
 	clock := p.driver.clock()
 	clock.IsBacklog = batch.IsBacklog
+	readsRejectLog := p.opts.Inputs.ReadsRejectLog(batch.Input)
 	var lastEventTime time.Time
 	for lines := range slices.Chunk(batch.Lines, linesPerLock) {
-		if t := p.processChunk(batch, lines, clock); !t.IsZero() {
+		if t := p.processChunk(batch, lines, readsRejectLog, clock); !t.IsZero() {
 			lastEventTime = t
 		}
+	}
+	if batch.EndsWrite && len(batch.Lines) > 0 {
+		p.endWrite(batch)
 	}
 
 	p.opts.Inputs.RecordBatch(batch, lastEventTime)
@@ -69,12 +73,22 @@ func (p *Pipeline) Process(batch *stream.Batch) {
 	}
 }
 
+// endWrite tells the parser that the batch that it has just parsed has ended a write.
+func (p *Pipeline) endWrite(batch *stream.Batch) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.parser.EndWrite(batch.ReadTime)
+}
+
 // processChunk handles some lines of a batch. It returns the time of their last event, or the zero time.
-func (p *Pipeline) processChunk(batch *stream.Batch, lines [][]byte, clock *engine.Clock) (lastEventTime time.Time) {
+func (p *Pipeline) processChunk(
+	batch *stream.Batch, lines [][]byte, readsRejectLog bool, clock *engine.Clock,
+) (lastEventTime time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.parserUnsaved = true
 	p.parser.SwitchLog(batch.Input, p.opts.Inputs.MTA(batch))
+	p.parser.SetReadsRejectLog(readsRejectLog)
 	lines = p.dropRepeatedLocked(batch, lines)
 
 	var e maillog.Event // reused for all lines

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -52,6 +53,9 @@ func (r *replay) readLogs() (err error) {
 		names := &rejectedClientNames{resolver: r.opts.resolver}
 		r.parser.SetNameFunc(names.lookUp)
 	}
+
+	isRejectLog := func(path string) bool { return strings.Contains(filepath.Base(path), "reject") }
+	r.parser.SetReadsRejectLog(slices.ContainsFunc(r.opts.files, isRejectLog))
 
 	r.lineCount, err = oldlogs.Read(ctx, oldlogs.Options{
 		Opener:     r.opener(),

@@ -34,12 +34,13 @@
 //
 // A client's events do not depend on the lines of other clients. State is kept in maps by session or client, each with
 // a stated limit; see maxSessions and Options.MaxPending. A parser that relates several lines needs a script in
-// interleave_test.go. There are four exceptions:
+// interleave_test.go. There are five exceptions:
 //
 //   - Facts about the server, such as its domains, are learned from all lines.
 //   - While a password database is down, no client's failed logins count; see held_logins_outage.go.
 //   - The line of saslauthd names no client, so overlapping failures count without a login name; see saslNameMatcher.
 //   - The line after one that a logger may have split is not trusted; see courier_login.go and format_split.go.
+//   - Nor are the lines that a local user may have put into an entry of Exim; see exim_forgery.go.
 //
 // # Files
 //

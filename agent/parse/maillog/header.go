@@ -312,8 +312,9 @@ func (p *headerParser) parseNativeLogLine(line []byte, h *header) bool {
 
 	rest := line[timestampLen+1:]
 	eximMsg := h.cutEximPID(rest)
-	hasEximPID := len(eximMsg) < len(rest) // only Exim logs a PID in this position
-	isExim := hasEximPID || classifyEximStart(rest) != eximStartOther || looksLikeEximMessage(rest)
+	hasEximPID := len(eximMsg) < len(rest)             // only Exim logs a PID in this position
+	hasArguments := hasPrefix(rest, eximMoreArguments) // those of a local user, which can imitate a syslog tag
+	isExim := hasEximPID || hasArguments || classifyEximStart(rest) != eximStartOther || looksLikeEximMessage(rest)
 	if !isExim && isDovecotFileLine(rest) {
 		h.ownLogOf = Dovecot
 		h.msg = rest

@@ -162,7 +162,7 @@ func FuzzEximCwdPair(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, dir string) {
 		dir = "/" + dir
-		if len(dir) >= maxPathLen {
+		if len(dir) >= maxEximEntryLen/2 {
 			return
 		}
 

@@ -28,42 +28,6 @@ type sendmailCall struct {
 // maxSendmailCalls limits the calls that wait for their message. Beyond it, the oldest is forgotten.
 const maxSendmailCalls = 1024
 
-// maxPathLen is the maximum length of a directory path (PATH_MAX in Linux's limits.h). Exim logs a caller's working
-// directory unescaped, so a local user could put newlines in a directory name to forge log lines and get other
-// addresses blocked or trusted. When a logged path contains a newline, the parser therefore ignores the following lines
-// up to this many bytes.
-const maxPathLen = 4096
-
-// maxFileNameLen is the maximum length of one name in a path (NAME_MAX).
-const maxFileNameLen = 255
-
-// An openPath is a logged directory that may continue in the following lines, although its line looks complete. Its
-// fields are the bytes that the path and its current name can still have.
-type openPath struct{ pathBytes, nameBytes int }
-
-// mayInclude reports whether the next line may begin inside the path. It must be called once for each line.
-func (p *openPath) mayInclude(line []byte) bool {
-	if p.pathBytes <= 0 || p.nameBytes <= 0 {
-		return false
-	}
-
-	line = bytes.TrimSuffix(line, []byte("\n"))
-	p.pathBytes -= len(line) + 1
-	if slash := bytes.LastIndexByte(line, '/'); slash >= 0 {
-		p.nameBytes = maxFileNameLen
-		line = line[slash+1:]
-	}
-	p.nameBytes -= len(line) + 1
-	return true
-}
-
-// isCallOfUser reports whether a message of Exim logs a working directory that a local user may have named. Exim calls
-// itself for every delivery, in directories whose names only root can extend.
-func isCallOfUser(msg []byte) bool {
-	dir, isCall := cutPrefix(msg, "cwd=")
-	return isCall && !hasAnyPrefix(dir, "/ ", "/var/spool/exim ", "/var/spool/exim4 ")
-}
-
 // sendmailCallTTLSeconds is how long a program may take to submit its message after it invokes sendmail.
 const sendmailCallTTLSeconds = 60
 
@@ -71,11 +35,6 @@ const sendmailCallTTLSeconds = 60
 // follows "cwd=", and is "DIR N args: ARG ARG" (log_arguments in exim.c). DIR may contain any byte, so the line is
 // ignored if " args: " occurs twice.
 func (p *eximParser) recordSendmailCall(text []byte, now time.Time) {
-	if !contains(text, " args: ") { // the directory name contains a newline
-		p.untrustedBytes = maxPathLen - len(text)
-		return
-	}
-
 	head, args, ok := cutUnique(text, " args: ")
 	if !ok || !p.outgoing.enabled || !submitsMessage(args) {
 		return

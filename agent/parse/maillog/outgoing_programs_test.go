@@ -205,12 +205,12 @@ func TestEximIgnoresLinesForgedViaDirectoryName(t *testing.T) {
 		p := New(Options{Seed: 1, MTA: mta})
 		wantEvent(t, p, eximRejection, UnknownRecipient)
 
-		// The lines after a directory name with a newline are ignored, up to the maximum length of a path.
+		// The lines after a directory name with a newline are ignored, as far as they can be part of a path.
 		if n := count(p, forged...); n != 0 {
 			t.Errorf("the forged lines yield %d events, want 0", n)
 		}
 		later := slices.Repeat([]string{eximRejection}, 100)
-		if n := count(p, later...); n < 50 || n > 99 { // maxPathLen bytes are about 40 of them
+		if n := count(p, later...); n < 50 || n > 99 { // one file name can hold two of them
 			t.Errorf("%d of 100 later lines yield events, want 50 to 99", n)
 		}
 

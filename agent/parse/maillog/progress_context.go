@@ -92,7 +92,7 @@ func AffectsUnrelatedLines(text []byte) bool {
 }
 
 // hasUnfinishedSendmailCall reports whether text may have a line after which Exim's log is not trusted; see
-// recordSendmailCall.
+// exim_forgery.go.
 func hasUnfinishedSendmailCall(text []byte) bool {
 	const marker = "wd=" // the search for "cwd=" would be slow, because its first letter is common
 	for {
