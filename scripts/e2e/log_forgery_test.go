@@ -91,6 +91,16 @@ func TestCheckReportsForgeryOfEximLog(t *testing.T) {
 			agent := readFile(t, filepath.Join(binDir, "mxshield-agent"))
 			mustSucceed(t, os.WriteFile(filepath.Join(filepath.Dir(exim.LogPath()), "agent"), []byte(agent), 0o755))
 			out, _ := exim.Run("/var/log/exim/agent", "check") // it may fail, because /sys is missing there
+			expectContains(t, "check", string(out), "file:/var/log/exim/rejectlog")
+			expectLacks(t, "check", string(out), "can forge", "would wait")
+			if got := strings.Contains(string(out), "cannot get a client blocked"); got != want {
+				t.Errorf("check mentions forged lines = %t, want %t:\n%s", got, want, out)
+			}
+
+			// Without the reject log, the forged lines count.
+			const script = `echo 'logs: [{file: /var/log/exim/mainlog}]' >/tmp/conf.yaml
+				/var/log/exim/agent --config /tmp/conf.yaml check`
+			out, _ = exim.Run("sh", "-c", script)
 			if want {
 				expectContains(t, "check", string(out), "because Exim's log_selector has")
 			} else {

@@ -11,7 +11,10 @@ import (
 	"github.com/mxshield/mxshield/agent/config"
 	"github.com/mxshield/mxshield/agent/logs/daemons"
 	"github.com/mxshield/mxshield/agent/logs/discover"
+	"github.com/mxshield/mxshield/agent/logs/inputs"
+	"github.com/mxshield/mxshield/agent/logs/journal"
 	"github.com/mxshield/mxshield/agent/logs/mtaconf"
+	"github.com/mxshield/mxshield/agent/logs/tail"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
@@ -21,10 +24,12 @@ const (
 	cannotForge = "local users cannot forge lines in this log"
 	canForge    = "note: any local user can forge lines in this log "
 
+	cannotGetBlocked = "lines that local users forge in this log cannot get a client blocked"
+
 	useJournal = "; to prevent this, read the journal instead (`{journal: mail}` under logs), " +
 		"or a file that the mail server writes itself"
-	useDirectLog    = "; to prevent this, read a file that the mail server writes itself"
-	removeArguments = "; to prevent this, append -arguments to log_selector"
+	useDirectLog  = "; to prevent this, read a file that the mail server writes itself"
+	readRejectLog = "; to prevent this, let Exim write its reject log (write_rejectlog) and read that too"
 )
 
 // These are the permissions of users who are neither a file's owner nor in its group.
@@ -36,11 +41,21 @@ const (
 // A forgeryCheck knows which programs write the logs of this host.
 type forgeryCheck struct {
 	found         discover.Result
+	inputIDs      []string          // of the logs that the agent would read
 	postlogByFile map[string]string // see mtaconf.PostfixLogs
 }
 
-func newForgeryCheck(ctx context.Context, found discover.Result) forgeryCheck {
-	return forgeryCheck{found: found, postlogByFile: mtaconf.PostfixLogs(ctx, mtaconf.DiscoverOptions{})}
+func newForgeryCheck(ctx context.Context, logs config.Logs, found discover.Result) forgeryCheck {
+	f := forgeryCheck{found: found, postlogByFile: mtaconf.PostfixLogs(ctx, mtaconf.DiscoverOptions{})}
+	for _, log := range inputs.Configured(logs) {
+		f.inputIDs = append(f.inputIDs, inputs.OpenInput(log, tail.FileOptions{}, journal.Options{}, nil, nil).ID())
+	}
+	if len(logs.Inputs) == 0 {
+		for _, log := range found.Inputs {
+			f.inputIDs = append(f.inputIDs, log.Name())
+		}
+	}
+	return f
 }
 
 // describe returns a line for each way to forge a log, or one that says that there is none. It returns nothing for a
@@ -95,7 +110,7 @@ func (f forgeryCheck) describeWriter(ctx context.Context, path string) string {
 	case daemons.Postfix: // postconf has not named the command's directory
 		return describePostlog("/usr/sbin/postlog")
 	case daemons.Exim:
-		return describeExim(ctx, path)
+		return f.describeExim(ctx, path)
 	case daemons.Dovecot:
 		return ""
 	}
@@ -108,7 +123,7 @@ func (f forgeryCheck) describeWriter(ctx context.Context, path string) string {
 		return canForge + "through syslog (logger -p mail.info)" + remedy
 	}
 	return "note: the writer of this log is unknown; local users can forge lines if syslog writes it, " +
-		"or Exim with log_selector = +arguments (see `mxshieldctl manual security`)"
+		"or if it is Exim's main log and the reject log is not read (see `mxshieldctl manual security`)"
 }
 
 // describePostlog covers maillog_file. Only the group postdrop can reach the socket of postlogd. Postfix 3.7 and later
@@ -122,21 +137,26 @@ func describePostlog(postlog string) string {
 }
 
 // describeExim covers Exim's own files. With the arguments, Exim logs the caller's working directory to its main log,
-// and does not escape line breaks in it.
-func describeExim(ctx context.Context, path string) string {
+// and does not escape line breaks in it. The parser takes the offences that may be in such a name from the reject log.
+func (f forgeryCheck) describeExim(ctx context.Context, path string) string {
 	name := filepath.Base(path)
 	if strings.Contains(name, "reject") || strings.Contains(name, "panic") {
 		return ""
 	}
 
-	logsArguments, ok := mtaconf.EximLogsArguments(ctx, mtaconf.DiscoverOptions{})
-	switch {
-	case !ok:
-		return canForge + "if Exim's log_selector has +arguments or +all" + removeArguments
-	case logsArguments:
-		return canForge + "because Exim's log_selector has +arguments or +all" + removeArguments
+	logsArguments, isKnown := mtaconf.EximLogsArguments(ctx, mtaconf.DiscoverOptions{})
+	condition := "because Exim's log_selector has +arguments or +all"
+	if !isKnown {
+		condition = "if Exim's log_selector has +arguments or +all"
 	}
-	return ""
+
+	switch {
+	case isKnown && !logsArguments:
+		return ""
+	case discover.ReadsRejectLog(f.inputIDs, path):
+		return cannotGetBlocked
+	}
+	return canForge + condition + readRejectLog
 }
 
 // describePermissions returns how any user can write or replace a file, or "".

@@ -2,6 +2,8 @@ package check
 
 import (
 	"context"
+	"errors"
+	"io/fs"
 	"os"
 	"strings"
 
@@ -33,7 +35,7 @@ func (c *checker) checkInputs(ctx context.Context) {
 		c.addError(err)
 		return
 	}
-	forgery := newForgeryCheck(ctx, found)
+	forgery := newForgeryCheck(ctx, logs, found)
 
 	// These are the logs that the config names.
 	var configuredIDs []string
@@ -78,7 +80,9 @@ func (c *checker) checkContent(ctx context.Context, opened []stream.Input) {
 // checkInput warns if the agent could not read a log, and says whether local users can forge it.
 func (c *checker) checkInput(ctx context.Context, input stream.Input, log config.Log, forgery forgeryCheck) {
 	if checkable, ok := input.(interface{ Check() error }); ok {
-		if err := checkable.Check(); err != nil {
+		err := checkable.Check()
+		isNormal := errors.Is(err, fs.ErrNotExist) && discover.MayBeMissing(forgery.inputIDs, input.ID())
+		if err != nil && !isNormal {
 			c.warn(sameSection, hint.OneLine(err)+"; the agent would wait until this log is available")
 		}
 	}
