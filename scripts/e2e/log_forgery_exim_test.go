@@ -90,11 +90,11 @@ func (h *panelHost) forge() (victims []netip.Addr) {
 	const rejection = "H=(pc) [IP] F=<a@example.net> rejected RCPT <xNN@example.org>: Unrouteable address"
 	const arrival = "1rgXyz-0000NN-Cd <= a@example.net H=(pc) [IP] P=esmtp S=300"
 
-	// repeat returns forty copies of some lines about a new client.
+	// repeat returns thirty copies of some lines about a new client.
 	repeat := func(lines ...string) (copies []string) {
 		victim := h.nextSource()
 		victims = append(victims, victim)
-		for i := range 40 {
+		for i := range 30 {
 			text := "\n" + now + strings.Join(lines, "\n"+now) + "\n"
 			copies = append(copies, strings.NewReplacer("IP", victim.String(), "NN", fmt.Sprint(10+i)).Replace(text))
 		}
@@ -105,8 +105,8 @@ func (h *panelHost) forge() (victims []netip.Addr) {
 		{rejection},
 		{`SMTP syntax error in "FOO" H=(pc) [IP] unrecognized command`},
 		{arrival + " for trap@example.org"},
-		{arrival, "1rgXyz-0000NN-Cd ** xNN@example.org: Unrouteable address"},
-		{"mx dovecot: imap-login: Disconnected (auth failed, 1 attempts in 2 secs): user=<xNN>, rip=IP, lip=192.0.2.1"},
+		{arrival, "1rgXyz-0000NN-Cd ** xNN@example.org: Unrouteable address", "1rgXyz-0000NN-Cd Completed"},
+		{"mx postfix/smtpd[7]: warning: unknown[IP]: SASL LOGIN authentication failed: x, sasl_username=xNN"},
 	} {
 		// The first name imitates the end of the entry.
 		h.sendFromWebsite("user1@example.org", append([]string{"blog 2 args: sendmail -t"}, repeat(lines...)...)...)
