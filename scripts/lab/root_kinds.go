@@ -2,7 +2,10 @@
 
 package lab
 
-import "fmt"
+import (
+	"fmt"
+	"slices"
+)
 
 // A Kind identifies the set of packages in a private root file system.
 type Kind string
@@ -27,6 +30,9 @@ const (
 	KindRspamd    Kind = "rspamd"
 	KindHooks     Kind = "hooks"   // nft and sqlite3, for testing hooks
 	KindConfigs   Kind = "configs" // nginx, Apache and syslog-ng, to test the config examples written for them
+
+	KindPassdb23 Kind = "passdb23" // Postfix, Dovecot 2.3 with all password drivers, and their database servers
+	KindPassdb24 Kind = "passdb24" // the same with Dovecot 2.4
 
 	kindResolved Kind = "resolved" // systemd-resolved and the D-Bus daemon
 
@@ -65,6 +71,8 @@ var suiteByKind = map[Kind]string{
 	KindDocker:     "trixie",
 	KindDovecot24:  "trixie",
 	KindOpenSMTPD7: "trixie",
+	KindPassdb23:   "bookworm",
+	KindPassdb24:   "trixie",
 	KindQEMU:       "trixie",
 	KindSieve24:    "trixie",
 
@@ -88,6 +96,8 @@ var rootPackages = map[Kind][]string{
 	KindDovecot24:  dovecotPackages,
 	KindSieve:      sievePackages,
 	KindSieve24:    sievePackages,
+	KindPassdb23:   passdbPackages,
+	KindPassdb24:   passdbPackages,
 	KindExim:       {"exim4-daemon-light", "php-cli", "rsyslog"},
 	KindOpenSMTPD:  {"opensmtpd", "rsyslog"},
 	KindOpenSMTPD7: {"opensmtpd", "rsyslog"},
@@ -133,6 +143,11 @@ var dovecotPackages = []string{
 }
 
 var sievePackages = append([]string{"dovecot-sieve"}, dovecotPackages...)
+
+var passdbPackages = slices.Concat(dovecotPackages, []string{
+	"dovecot-auth-lua", "dovecot-ldap", "dovecot-mysql", "dovecot-pgsql", "dovecot-sqlite",
+	"mariadb-server-core", "postgresql", "sqlite3", "slapd", "redis-server", "libpam-modules", "libpam-ldapd",
+})
 
 // linuxPackages lists the packages of a root file system that provides an x86-64 kernel.
 var linuxPackages = []string{linuxMetapackagePrefix + "amd64", "busybox-static"}

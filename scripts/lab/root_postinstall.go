@@ -19,6 +19,8 @@ var postInstallSteps = map[Kind][]func(root string) error{
 	KindDovecot24: dovecotPostInstallSteps,
 	KindSieve:     dovecotPostInstallSteps,
 	KindSieve24:   dovecotPostInstallSteps,
+	KindPassdb23:  dovecotPostInstallSteps,
+	KindPassdb24:  dovecotPostInstallSteps,
 	KindExim: {
 		mkdirStep("var/spool/exim4", uidExim, uidExim, 0o750),
 		mkdirStep("etc/exim4", 0, 0, 0o755),
