@@ -169,6 +169,11 @@ func (p *dovecotParser) parseLogin(h *header, service int, msg []byte, e *Event)
 	if end.kind == AuthFailure && p.isCleartextRejection(head, user, fields) {
 		end = loginEnd{kind: Other, fault: ClientFault}
 	}
+	if end.isTemporary {
+		if failures := p.holder.takeJudged(user, e); failures > 0 {
+			end = loginEnd{kind: AuthFailure, failures: failures}
+		}
+	}
 	e.Kind = end.kind
 	e.Fault = end.fault
 
@@ -359,15 +364,15 @@ func (l *authLevel) cut(b []byte) []byte {
 
 // parseAuthResult parses the reason in an informational message of a password database.
 func (p *dovecotParser) parseAuthResult(h *header, user, reason []byte, e *Event) bool {
-	if path, ok := cutPrefix(reason, "missing passwd file: "); ok && !isFileOfDomain(path, user) {
-		p.setUnchecked(user, absentFile, e)
+	if path, ok := cutPrefix(reason, "missing passwd file: "); ok && !p.isFileOfUnknownName(path, user, e) {
+		p.setUnchecked(user, absentDatabase, unknownError, e)
 		return true
 	}
 
 	// Only a rejection of the credentials counts, not a failure of the database.
 	pamReason, isFromPAM := cutPrefix(reason, "pam_authenticate() failed: ")
 	if isFromPAM && hasAnyPrefix(pamReason, pamLookupErrors...) {
-		p.setUnchecked(user, databaseError, e)
+		p.setUnchecked(user, databaseError, unknownError, e)
 		return true
 	}
 

@@ -12,8 +12,10 @@ import "bytes"
 //
 // The first two name a client. Dovecot 2.4 logs it before the level, as for a wrong password.
 //
-// The reasons differ between drivers and releases, so any error that names a client excuses its login, unless the
-// password may have been checked. An error that names none may concern only one of several database servers.
+// The reasons differ between drivers and releases, so any error that names a client means that a database has not
+// checked the password, unless it is known to mean something else. Of the errors that name none, only those count that
+// affect all logins and that no client can provoke. Dovecot 2.4 logs the name that the operator has given a database
+// instead of its driver, so only the reason identifies the driver.
 
 var (
 	// pamLookupErrors begin PAM's reason if a module cannot reach its database. Dovecot logs it with auth_verbose.
@@ -23,6 +25,14 @@ var (
 		"Can't connect to server", "binding failed ", "ldap_start_tls_s() failed",
 		"Initial binding to LDAP server timed out",
 	}
+
+	// remoteResults begin the errors in which the imap and oauth2 drivers quote their server, even about a password.
+	remoteResults = []string{"Authentication failed: ", "oauth2 failed: "}
+	// remoteOutages and remoteRejections are parts of such an error, in lower case.
+	remoteOutages = []string{
+		"connect", "lookup", "timeout", "timed out", "unavailable", "temporar", "server error", "bad gateway",
+	}
+	remoteRejections = []string{"authenticationfailed", "invalid_grant"}
 )
 
 // parseServerError parses an error of the auth process that names no client.
@@ -34,7 +44,7 @@ func (p *dovecotParser) parseServerError(msg []byte, e *Event) {
 	switch {
 	case hasAnyPrefix(msg, "ldap(", "ldap: ", "LDAP ", "LDAP: "):
 		if hasAnyPrefix(textAfter(msg, ": "), ldapConnectionErrors...) {
-			p.holder.observeConnectionError(e.Time.Unix())
+			p.holder.observeGeneralError(unknownError, e.Time.Unix())
 		}
 	case hasAnyPrefix(msg, "passwd-file ", "passwd-file: "):
 		if path, ok := parseFileError(bytes.TrimLeft(textAfter(msg, ":"), " ")); ok {
@@ -62,65 +72,64 @@ func parseFileError(reason []byte) (path []byte, ok bool) {
 }
 
 // parseLookupError parses the reason of an error that names a user and a client, and reports whether it is an event.
-func (p *dovecotParser) parseLookupError(driver, user, reason []byte, e *Event) bool {
+func (p *dovecotParser) parseLookupError(database, user, reason []byte, e *Event) bool {
+	if isUnrelatedError(database, reason) {
+		return false
+	}
+	id := errorID(hash(p.seed^hash(p.seed, database), reason))
+	at := e.Time.Unix()
+	result := databaseError
+
 	path, isFileError := parseFileError(reason)
-	isUnknownDomain := isFileError && hasSuffix(reason, "No such file or directory") && isFileOfDomain(path, user)
-	if isUnknownDomain || mayHaveCheckedPassword(driver, reason) {
+	switch {
+	case isFileError && hasSuffix(reason, "No such file or directory") && p.isFileOfUnknownName(path, user, e):
+		return false
+
+	case isFileError:
+		p.observeUnreadableFile(path, user, id, at)
+
+	case hasPrefix(reason, "Not connected to database"):
+		// No SQL server can be reached. Dovecot 2.4's worker then crashes, and the next login fails without an error.
+		p.holder.observeGeneralError(id, at)
+
+	case hasPrefix(reason, "pam_start() failed: "):
+		result = p.holder.observePAMConfigError(id, at)
+
+	case hasAnyPrefix(reason, remoteResults...) && !containsFold(reason, remoteOutages...):
+		if !containsFold(reason, remoteRejections...) {
+			return false
+		}
+		p.addLookup(user, judged, id, e)
 		return false
 	}
 
-	// No SQL server can be reached. Dovecot 2.4's worker then crashes, and the next login fails without an error.
-	if hasPrefix(reason, "Not connected to database") {
-		p.holder.observeConnectionError(e.Time.Unix())
-	}
-
-	// Dovecot reads a file at most once a second. The other logins of that second fail without an error.
-	if isFileError && !mayDependOnName(path, user) {
-		p.holder.observeFileError(path, e.Time.Unix())
-	}
-	p.setUnchecked(user, databaseError, e)
+	p.setUnchecked(user, result, id, e)
 	return true
 }
 
-// mayHaveCheckedPassword reports whether an error can occur although the password database works.
-func mayHaveCheckedPassword(driver, reason []byte) bool {
-	if hasAnyPrefix(driver, "imap", "oauth2") { // these also log an error if their server rejects the password
-		return !containsFold(reason, "connect", "timeout", "timed out")
-	}
-	return hasSuffix(driver, "policy") || hasPrefix(reason, "User query ") || hasAnyPrefix(reason, credentialFailures...)
-}
-
-// setUnchecked makes e the event for a login whose password a database could not check.
-func (p *dovecotParser) setUnchecked(user []byte, cause uncheckedCause, e *Event) {
-	e.Kind = Other
-	e.Fault = ServerFault
-	if !isTruncatedLogin(user) {
-		p.holder.observeUnchecked(user, cause, e)
-	}
-}
-
-// mayDependOnName reports whether the path of a passwd-file may be made from a login name, as /etc/dovecot/%d/passwd
-// is. A client can then provoke an error. A missing or empty part of the name leaves no trace in the path.
-func mayDependOnName(path, user []byte) bool {
-	if !contains(user, "@") || contains(user, "/") || isTruncatedLogin(user) {
+// isUnrelatedError reports whether an error says nothing about the password lookup of its login.
+func isUnrelatedError(database, reason []byte) bool {
+	// Dovecot logs a rejection by PAM as an error if it has no service file. PAM then uses its default service.
+	pamReason, isFromPAM := cutPrefix(reason, "pam_authenticate() failed: ")
+	if isFromPAM && hasAnyPrefix(pamReason, pamCredentialFailures...) {
 		return true
 	}
 
-	path = bytes.ToLower(path)
-	for part := range bytes.SplitSeq(bytes.ToLower(user), []byte("@")) {
-		if bytes.Contains(path, part) {
-			return true
-		}
-	}
-	return false
+	// The imap driver repeats each error of its connection, which Dovecot 2.4 logs with the prefix "imapc(".
+	return hasSuffix(database, "policy") || hasAnyPrefix(reason, "User query ", "imapc(") ||
+		hasAnyPrefix(reason, credentialFailures...)
 }
 
-// isFileOfDomain reports whether the path of a passwd-file shows the domain of a login name, or an empty one, as in
-// /etc/exim4/domains//passwd. If such a file is missing, the name is unknown: the site has no such domain.
-func isFileOfDomain(path, user []byte) bool {
-	domain := bytes.ToLower(textAfter(user, "@"))
-	if len(domain) == 0 {
-		return contains(path, "//")
+// setUnchecked makes e the event for a login whose password a database could not check.
+func (p *dovecotParser) setUnchecked(user []byte, result lookupResult, id errorID, e *Event) {
+	e.Kind = Other
+	e.Fault = ServerFault
+	p.addLookup(user, result, id, e)
+}
+
+// addLookup records the result of a lookup, unless the name is too long for any account.
+func (p *dovecotParser) addLookup(user []byte, result lookupResult, id errorID, e *Event) {
+	if !isTruncatedLogin(user) {
+		p.holder.observeLookup(user, result, id, e)
 	}
-	return bytes.Contains(bytes.ToLower(path), domain)
 }

@@ -173,19 +173,6 @@ func TestClientCannotFakePassdbOutage(t *testing.T) {
 	}
 }
 
-func TestAbsentFileOfDomainIsNoExcuse(t *testing.T) {
-	for user, path := range map[string]string{"info": "/srv//users", "info@example.net": "/srv/example.net/users"} {
-		for _, format := range []string{
-			"dovecot: auth(%s,192.0.2.7,sasl:plain): passwd-file: missing passwd file: %s",
-			"dovecot: auth: Error: passwd-file(%s,192.0.2.7): stat(%s) failed: No such file or directory",
-		} {
-			line := fmt.Sprintf(format, user, path)
-			lines := []timedLine{{0, line}, {2, saslFailureLine(7, "PLAIN", user)}}
-			runHeldCases(t, []heldCase{{line, "auth_failure:" + user + "@2", lines}})
-		}
-	}
-}
-
 func TestErrorExcusesOnlyUncheckedPassword(t *testing.T) {
 	const prefix = "dovecot: auth(anna,192.0.2.7,sasl:plain): Error: "
 	const excused, counted = "", "auth_failure:anna@2"
@@ -196,6 +183,13 @@ func TestErrorExcusesOnlyUncheckedPassword(t *testing.T) {
 		prefix + "imap: Authentication failed: [AUTHENTICATIONFAILED] Invalid": counted,
 		prefix + "oauth2: oauth2 failed: Password grant failed: Invalid user":  counted,
 		prefix + "policy: Policy server HTTP error: Connection refused":        counted,
+
+		// Dovecot 2.4 logs the name of a database instead of its driver.
+		prefix + "old: Authentication failed: [AUTHENTICATIONFAILED] Authentication failed.":   counted,
+		prefix + "old: Authentication failed: [UNAVAILABLE] Temporary authentication failure.": excused,
+		prefix + "sso: oauth2 failed: Password grant failed: invalid_grant":                    counted,
+
+		prefix + "pam: pam_authenticate() failed: Authentication failure (/etc/pam.d/dovecot missing?)": counted,
 
 		"dovecot: auth-worker(ben,192.0.2.8)<9>: request [1]: Error: sql: Not connected to database": excused,
 		"dovecot: auth: Error: mysql(db2): Connect failed to database (mail): Connection refused":    counted,

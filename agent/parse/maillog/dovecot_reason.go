@@ -11,6 +11,7 @@ type loginEnd struct {
 	fault       Fault
 	failures    int  // number of failed attempts, or 0 if unknown
 	notRejected bool // the password was right, or could not be checked
+	isTemporary bool // a password database has logged an error, but another one may have rejected the password
 }
 
 // classifyLoginEnd classifies a message of a login process. head is the part of msg before the user name or, if there
@@ -108,7 +109,10 @@ func classifyReasonCode(code, head []byte) loginEnd {
 		"client_ssl_not_started", "client_ssl_cert_missing", "client_ssl_cert_untrusted":
 		return loginEnd{kind: Other, fault: ClientFault}
 
-	case "temp_fail", "internal_failure", "auth_process_comm_fail", "connection_limit",
+	case "temp_fail":
+		return loginEnd{kind: Other, fault: ServerFault, notRejected: true, isTemporary: true}
+
+	case "internal_failure", "auth_process_comm_fail", "connection_limit",
 		"proxy_dest_connect_failed", "proxy_dest_internal_failure", "proxy_dest_remote_failure",
 		"proxy_dest_protocol_failure", "proxy_dest_auth_temp_failed", "proxy_dest_connection_limit":
 		return loginEnd{kind: Other, fault: ServerFault, notRejected: true}
@@ -165,7 +169,11 @@ func classifyReasonText(head []byte) loginEnd {
 	case containsFold(head, loginRejectedPhrases...):
 		return loginEnd{kind: Other, fault: ClientFault}
 	}
-	return loginEnd{kind: Other, notRejected: containsFold(head, passwordNotRejectedPhrases...)}
+	return loginEnd{
+		kind:        Other,
+		notRejected: containsFold(head, passwordNotRejectedPhrases...),
+		isTemporary: contains(head, "(auth service reported temporary failure"),
+	}
 }
 
 // noLoginPhrases mark the end of a session in which the client has not completed a login attempt.

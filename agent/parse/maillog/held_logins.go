@@ -219,7 +219,7 @@ func (holder *eventHolder) nameOrOldestHeld(client netip.Addr, name nameKey) nam
 // dropBackendFailures drops the backends' rejections of a name. If they were right after all, the server's report of
 // the failure still counts.
 func (holder *eventHolder) dropBackendFailures(client netip.Addr, name nameKey) {
-	holder.forgetUnchecked(client, name)
+	holder.forgetLookups(client, name)
 
 	name = holder.nameOrOldestHeld(client, name)
 	for held := range holder.queue.undecided(client) {
@@ -233,6 +233,7 @@ func (holder *eventHolder) dropBackendFailures(client netip.Addr, name nameKey) 
 func (holder *eventHolder) observeSuccess(h *header, e *Event) {
 	name := holder.nameKey(e.Login)
 	holder.recordLogin(e, name)
+	holder.learnFromLogin(name, e)
 	holder.logins.outages.lastLoginAt = e.Time.Unix()
 	holder.logins.outages.observeCheckedPassword(e.Time.Unix())
 	holder.dropBackendFailures(e.Source, name)

@@ -14,13 +14,13 @@ import (
 //
 //   - An error that names a client excuses one failure of that client, name and session. A client that provokes it
 //     gains only the attempt in which no password was checked.
-//   - A lost connection to LDAP or to all SQL servers excuses all clients for errorSeconds. Later logins repeat it.
-//   - An error of a passwd-file with a fixed path excuses all clients until a login succeeds or a password mismatches.
-//     Dovecot logs a missing file only when its auth process starts.
+//   - A lost connection to LDAP or to all SQL servers, or an unreadable passwd-file, excuses all clients for
+//     errorSeconds. Later logins repeat the error. The file of one domain excuses only the names in that domain.
+//   - A passwd-file with a fixed path that is missing when the auth process starts excuses all clients until a login
+//     succeeds or a password mismatches. Dovecot logs that error only once.
 //
-// With several databases, the others may reject the name during the outage. That is excused too, unless one reports a
-// password mismatch, which shows that the guess was checked. Dovecot logs a mismatch only with auth_verbose, so a
-// database that stays broken would hide all guesses at the accounts of the others. Once a login has succeeded despite
+// No error excuses a login that a database has judged; see held_logins_judged.go. The log does not always show that, so
+// a database that stays broken could hide all guesses at the accounts of the others. Once a login has succeeded despite
 // the errors, a client is therefore excused only maxExcusedBesideLogins more times.
 
 const (
@@ -39,19 +39,22 @@ const (
 	// in a new outage. Without the pause, a bot that owns an account could renew its excuse at once.
 	minOutageGapSeconds = 600
 
-	maxFailedFiles        = 16
-	maxUncheckedPerClient = 256 // allows for an office whose clients all log in at once
-	maxUncheckedClients   = 2048
+	maxFailedFiles      = 16
+	maxFailedDomains    = 1024
+	maxLookupsPerClient = 256 // allows for an office whose clients all log in at once
+	maxLookupClients    = 2048
 )
 
 // passdbOutages holds what Dovecot has logged about the failures of its password databases.
 type passdbOutages struct {
-	connection  outage
-	file        outage
-	failedFiles recent.LRU[uint64, failedFile]           // by the hash of the path
-	unchecked   recent.LRU[netip.Addr, []uncheckedLogin] // oldest first
-	excused     recent.LRU[netip.Addr, excusedFailures]  // at most maxLoginSources
-	lastLoginAt int64                                    // Unix time of the last successful login of any client
+	general     outage
+	domains     recent.LRU[uint64, outage]              // by nameKey.domain
+	file        outage                                  // a passwd-file was missing at the start
+	failedFiles recent.LRU[uint64, failedFile]          // by the hash of the path
+	lookups     recent.LRU[netip.Addr, []lookup]        // oldest first
+	excused     recent.LRU[netip.Addr, excusedFailures] // at most maxLoginSources
+	lastLoginAt int64                                   // Unix time of the last successful login of any client
+	learned     loginEvidence
 }
 
 // excusedFailures describes the excused failures of a client, until a new outage begins for it, or it has had none for
@@ -86,6 +89,7 @@ func (holder *eventHolder) allowExcuse(n int, e *Event) bool {
 type outage struct {
 	period
 	previous period
+	cause    errorID // unknownError if the errors have differed
 }
 
 // A period includes its start, but not its end.
@@ -96,18 +100,24 @@ const untilRepaired = math.MaxInt64
 
 func (p period) contains(at int64) bool { return p.from <= at && at < p.until }
 
-func (o outage) excuses(at int64) bool { return o.contains(at) || o.previous.contains(at) }
+func (p period) overlaps(other period) bool {
+	return max(p.from, other.from) < min(p.until, other.until)
+}
 
 // extend adds a period to the outage, or replaces the outage if it does not contain the start of the period. It reports
 // whether a new outage has begun.
-func (o *outage) extend(from, until int64) (isNew bool) {
+func (o *outage) extend(cause errorID, from, until int64) (isNew bool) {
 	if o.contains(from) {
 		o.until = max(o.until, until)
+		if o.cause != cause {
+			o.cause = unknownError
+		}
 		return false
 	}
 
 	o.previous = period{o.from, min(o.until, from)} // it may still be open if the clock was set back
 	o.period = period{from, until}
+	o.cause = cause
 	return true
 }
 
@@ -117,27 +127,42 @@ type failedFile struct {
 	isOptional bool  // logins succeed without the file
 }
 
-// An uncheckedLogin is an attempt that a database could not check, and that the server has yet to report.
-type uncheckedLogin struct {
+// A lookup is an attempt to log in for which a database has logged an error, and that the server has yet to report.
+type lookup struct {
 	name    nameKey
 	session uint64 // noSession for an SMTP login
 	at      int64
-	cause   uncheckedCause
+	result  lookupResult
+	cause   errorID
 }
 
-// An uncheckedCause is the reason why a database has not checked a password.
-type uncheckedCause uint8
+// A lookupResult is what an error means for its login.
+type lookupResult uint8
 
 const (
-	databaseError uncheckedCause = iota + 1
-	// absentFile is a passwd-file that does not exist, which Dovecot logs with auth_verbose. That is normal if the user
-	// may be in another database, so the rejections of other databases still count.
-	absentFile
+	// databaseError means that the password may have been right.
+	databaseError lookupResult = iota + 1
+	// absentDatabase is like databaseError, for a database that may have no users, such as a passwd-file that does not
+	// exist. The rejections of other databases still count.
+	absentDatabase
+	// judged means that the error is no excuse, because this database or another one checks the password.
+	judged
 )
 
-// observeConnectionError records that Dovecot cannot connect to any of its LDAP or SQL servers.
-func (holder *eventHolder) observeConnectionError(at int64) {
-	holder.extendOutage(&holder.logins.outages.connection, at, at+errorSeconds)
+// An errorID is the hash of an error's database and reason.
+type errorID uint64
+
+// unknownError is the errorID of an error about which nothing is learned.
+const unknownError errorID = 0
+
+// observeGeneralError records an error that affects all logins, and that later logins repeat.
+func (holder *eventHolder) observeGeneralError(cause errorID, at int64) {
+	holder.extendOutage(&holder.logins.outages.general, cause, at, at+errorSeconds)
+}
+
+// observeDomainError is like observeGeneralError, for an error that affects only the domain of a name.
+func (holder *eventHolder) observeDomainError(name nameKey, cause errorID, at int64) {
+	holder.logins.outages.domains.Touch(name.domain, maxFailedDomains).extend(cause, at, at+errorSeconds)
 }
 
 // observeFileError records that Dovecot cannot read a passwd-file whose path is the same for all users.
@@ -150,13 +175,13 @@ func (holder *eventHolder) observeFileError(path []byte, at int64) {
 
 	file.failedAt = at
 	if !file.isOptional {
-		holder.extendOutage(&outages.file, at, untilRepaired)
+		holder.extendOutage(&outages.file, unknownError, at, untilRepaired)
 	}
 }
 
 // extendOutage extends an outage. If it is new, the rejections by the databases before the failed one are dropped.
-func (holder *eventHolder) extendOutage(o *outage, from, until int64) {
-	if !o.extend(from, until) {
+func (holder *eventHolder) extendOutage(o *outage, cause errorID, from, until int64) {
+	if !o.extend(cause, from, until) {
 		return
 	}
 
@@ -185,17 +210,22 @@ func (o *passdbOutages) observeCheckedPassword(at int64) {
 	}
 }
 
-// observeUnchecked records that a database could not check the password of a login from the source of e.
-func (holder *eventHolder) observeUnchecked(user []byte, cause uncheckedCause, e *Event) {
-	login := uncheckedLogin{name: holder.nameKey(user), session: holder.step.session, at: e.Time.Unix(), cause: cause}
-	list := holder.logins.outages.unchecked.Touch(e.Source, maxUncheckedClients)
-	for range min(e.Count, maxUncheckedPerClient) {
+// observeLookup records that a database has logged an error for a login from the source of e.
+func (holder *eventHolder) observeLookup(user []byte, result lookupResult, cause errorID, e *Event) {
+	name := holder.nameKey(user)
+	if holder.logins.outages.learned.isJudgedDespite(cause, name) {
+		result = judged
+	}
+
+	login := lookup{name: name, session: holder.step.session, at: e.Time.Unix(), result: result, cause: cause}
+	list := holder.logins.outages.lookups.Touch(e.Source, maxLookupClients)
+	for range min(e.Count, maxLookupsPerClient) {
 		*list = append(*list, login)
 	}
-	*list = slices.Delete(*list, 0, max(0, len(*list)-maxUncheckedPerClient))
+	*list = slices.Delete(*list, 0, max(0, len(*list)-maxLookupsPerClient))
 
-	if cause == databaseError {
-		holder.dropUnprovenFailures(e.Source, login.name)
+	if result == databaseError {
+		holder.dropUnprovenFailures(e.Source, name)
 	}
 }
 
@@ -208,18 +238,36 @@ func (holder *eventHolder) dropUnprovenFailures(client netip.Addr, name nameKey)
 	}
 }
 
-// isInOutage reports whether all failed logins are excused at the time of e.
-func (o *passdbOutages) isInOutage(e *Event) bool {
-	return o.connection.excuses(e.Time.Unix()) || o.file.excuses(e.Time.Unix())
+// isInOutage reports whether an outage excuses all failures of a name at the time of e.
+func (o *passdbOutages) isInOutage(name nameKey, e *Event) bool {
+	return o.hasOutageDuring(period{e.Time.Unix(), e.Time.Unix() + 1}, name)
+}
+
+// hasOutageDuring reports whether an outage excuses all failures of a name at some time in a period.
+func (o *passdbOutages) hasOutageDuring(p period, name nameKey) bool {
+	var ofDomain *outage
+	if !name.isUnknown() { // it would pass for a name without a domain
+		ofDomain = o.domains.Get(name.domain)
+	}
+
+	for _, outage := range []*outage{&o.general, &o.file, ofDomain} {
+		if outage == nil {
+			continue
+		}
+		if outage.previous.overlaps(p) || outage.overlaps(p) && !o.learned.isJudgedDespite(outage.cause, name) {
+			return true
+		}
+	}
+	return false
 }
 
 // isOf reports whether the attempt has a name and a session. An unknown name matches any.
-func (login uncheckedLogin) isOf(name nameKey, session uint64) bool {
+func (login lookup) isOf(name nameKey, session uint64) bool {
 	return login.session == session && (name.isUnknown() || name.matches(login.name))
 }
 
 // explains reports whether a failure can be the result of the attempt.
-func (login uncheckedLogin) explains(name nameKey, session uint64, e *Event) bool {
+func (login lookup) explains(name nameKey, session uint64, e *Event) bool {
 	delay := e.Time.Unix() - login.at
 	return login.isOf(name, session) && delay >= 0 && delay <= errorSeconds
 }
@@ -231,18 +279,19 @@ func (holder *eventHolder) excusesBackendFailure(h *header, e *Event) bool {
 		outages.observeCheckedPassword(e.Time.Unix())
 		return false
 	}
-	if outages.isInOutage(e) {
+
+	name := holder.nameKey(e.Login)
+	if outages.isInOutage(name, e) {
 		return true
 	}
 
-	name := holder.nameKey(e.Login)
-	list := outages.unchecked.Get(e.Source)
-	return list != nil && slices.ContainsFunc(*list, func(login uncheckedLogin) bool {
+	list := outages.lookups.Get(e.Source)
+	return list != nil && slices.ContainsFunc(*list, func(login lookup) bool {
 		session := holder.step.session
 		if h.loginReport.reporter == reporterPAM { // PAM logs no session
 			session = login.session
 		}
-		return login.cause == databaseError && login.explains(name, session, e)
+		return login.result == databaseError && login.explains(name, session, e)
 	})
 }
 
@@ -252,11 +301,11 @@ func (holder *eventHolder) excuseServerFailure(e *Event) bool {
 	name := holder.nameKey(e.Login)
 	outages := &holder.logins.outages
 	if name.isUnknown() && e.User != noName { // the name is too long for any account
-		return outages.isInOutage(e) && holder.allowExcuse(e.Count, e)
+		return outages.isInOutage(name, e) && holder.allowExcuse(e.Count, e)
 	}
 
 	excused := holder.takeUnchecked(name, e)
-	if outages.isInOutage(e) {
+	if outages.isInOutage(name, e) {
 		excused = e.Count
 	}
 	if excused == 0 || holder.hasHeldMismatch(e.Source, name) || !holder.allowExcuse(excused, e) {
@@ -269,18 +318,18 @@ func (holder *eventHolder) excuseServerFailure(e *Event) bool {
 
 // takeUnchecked removes the unchecked attempts that explain the failures of e, and returns their number.
 func (holder *eventHolder) takeUnchecked(name nameKey, e *Event) (taken int) {
-	list := holder.logins.outages.unchecked.Get(e.Source)
+	list := holder.logins.outages.lookups.Get(e.Source)
 	if list == nil {
 		return 0
 	}
 
-	var last uncheckedLogin
-	*list = slices.DeleteFunc(*list, func(login uncheckedLogin) bool {
+	var last lookup
+	*list = slices.DeleteFunc(*list, func(login lookup) bool {
 		// Several databases may fail for one attempt. Their errors must not excuse the next failure without a name.
 		if name.isUnknown() && login == last {
 			return true
 		}
-		if taken == e.Count || !login.explains(name, holder.step.session, e) {
+		if taken == e.Count || login.result == judged || !login.explains(name, holder.step.session, e) {
 			return false
 		}
 
@@ -291,13 +340,19 @@ func (holder *eventHolder) takeUnchecked(name nameKey, e *Event) (taken int) {
 	return taken
 }
 
-// forgetUnchecked removes the unchecked attempts of a login that needs no excuse, so that they excuse no later one.
-func (holder *eventHolder) forgetUnchecked(client netip.Addr, name nameKey) {
-	if list := holder.logins.outages.unchecked.Get(client); list != nil {
-		*list = slices.DeleteFunc(*list, func(login uncheckedLogin) bool {
-			return login.isOf(name, holder.step.session)
-		})
+// forgetLookups removes the lookups of a login that needs no excuse, so that they excuse no later one. A login without
+// a name is taken to be the oldest, because the client's other sessions may still need theirs.
+func (holder *eventHolder) forgetLookups(client netip.Addr, name nameKey) {
+	list := holder.logins.outages.lookups.Get(client)
+	if list == nil {
+		return
 	}
+
+	isOfLogin := func(login lookup) bool { return login.isOf(name, holder.step.session) }
+	if oldest := slices.IndexFunc(*list, isOfLogin); oldest >= 0 && name.isUnknown() {
+		name = (*list)[oldest].name
+	}
+	*list = slices.DeleteFunc(*list, isOfLogin)
 }
 
 // hasHeldMismatch reports whether a database has just found a client's password for a name wrong.

@@ -1,0 +1,139 @@
+package maillog
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/mxshield/mxshield/agent/lib/recent"
+)
+
+// A failed login counts if any database has judged it, whatever errors the others have logged. The log shows that in
+// these ways:
+//
+//   - A database reports a password mismatch, which Dovecot logs with auth_verbose.
+//   - The server of the imap or oauth2 driver has rejected the password, and no other database has failed.
+//   - The last login of the name succeeded despite the same error, so a later database has the account.
+//
+// "Unknown user" is no judgement beside an error, because the users of the broken database get it too. The exception is
+// a PAM whose configuration was broken before the first login in the log. It is taken to have no users.
+
+const (
+	// sameAttemptSeconds is the longest time between an error and the success of the same attempt. A retry comes later,
+	// because Dovecot delays a failure by two seconds.
+	sameAttemptSeconds = 1
+
+	maxLearnedNames = 100_000
+)
+
+// loginEvidence holds what the successful logins have shown about the password databases.
+type loginEvidence struct {
+	passedErrors recent.Map[nameKey, errorID] // the error despite which the last login of a name has succeeded
+	domainLogins recent.Map[uint64, int64]    // Unix time of the last login, by nameKey.domain
+	firstLoginAt int64                        // Unix time
+	pam          pamConfigError
+}
+
+// A pamConfigError is the error with which PAM fails to start.
+type pamConfigError struct {
+	id           errorID
+	mayHaveUsers bool // a login has succeeded before the first error
+	isPassed     bool // a login has succeeded despite the error
+}
+
+// isJudgedDespite reports whether another database checks the password of a name after an error.
+func (l *loginEvidence) isJudgedDespite(cause errorID, name nameKey) bool {
+	if cause == unknownError {
+		return false
+	}
+	if cause == l.pam.id && l.pam.isPassed && !l.pam.mayHaveUsers {
+		return true
+	}
+
+	passed, _ := l.passedErrors.Get(name)
+	return passed == cause
+}
+
+// observePAMConfigError records that PAM has failed to start, and returns what that means for the login.
+func (holder *eventHolder) observePAMConfigError(id errorID, at int64) lookupResult {
+	outages := &holder.logins.outages
+	pam := &outages.learned.pam
+	if pam.id == unknownError {
+		// The log of the logins may be read ahead of this one.
+		firstLoginAt := outages.learned.firstLoginAt
+		*pam = pamConfigError{id: id, mayHaveUsers: firstLoginAt != 0 && firstLoginAt < at}
+	}
+
+	if pam.mayHaveUsers {
+		return databaseError
+	}
+	return absentDatabase
+}
+
+// learnFromLogin records what a successful login shows about the password databases.
+func (holder *eventHolder) learnFromLogin(name nameKey, e *Event) {
+	if name.isUnknown() {
+		return
+	}
+
+	learned := &holder.logins.outages.learned
+	learned.firstLoginAt = cmp.Or(learned.firstLoginAt, e.Time.Unix())
+	learned.domainLogins.Put(name.domain, e.Time.Unix(), maxLearnedNames)
+
+	passed := unknownError
+	if list := holder.logins.outages.lookups.Get(e.Source); list != nil {
+		for _, login := range *list {
+			if !login.explains(name, holder.step.session, e) || login.cause == unknownError {
+				continue
+			}
+			if login.cause == learned.pam.id {
+				learned.pam.isPassed = true
+			}
+			if e.Time.Unix()-login.at <= sameAttemptSeconds {
+				passed = login.cause
+			}
+		}
+	}
+
+	// An MTA logs a login with each message, which may be long after the error. Only Dovecot's line shows that there
+	// was none.
+	earlier, _ := learned.passedErrors.Get(name)
+	if passed != earlier && (passed != unknownError || e.MTA == Dovecot) {
+		learned.passedErrors.Put(name, passed, maxLearnedNames)
+	}
+}
+
+// domainHasLogins reports whether any name with the domain of a name has logged in recently. All names without a domain
+// count as one domain.
+func (holder *eventHolder) domainHasLogins(name nameKey, e *Event) bool {
+	at, ok := holder.logins.outages.learned.domainLogins.Get(name.domain)
+	return ok && e.Time.Unix()-at <= recentLoginSeconds
+}
+
+// takeJudged returns the number of attempts that a database has judged in a session of Dovecot that has ended with a
+// temporary failure, and forgets them. Dovecot reports such a failure if any of its databases has logged an error.
+func (holder *eventHolder) takeJudged(user []byte, e *Event) int {
+	outages := &holder.logins.outages
+	session := holder.step.session
+	if session == noSession {
+		return 0
+	}
+
+	n := 0
+	if list := outages.lookups.Get(e.Source); list != nil {
+		mayHaveBeenRight := func(login lookup) bool {
+			sinceLookup := period{login.at, e.Time.Unix() + 1}
+			isExcused := login.result != judged || outages.hasOutageDuring(sinceLookup, login.name)
+			return login.session == session && isExcused
+		}
+		if !slices.ContainsFunc(*list, mayHaveBeenRight) {
+			before := len(*list)
+			*list = slices.DeleteFunc(*list, func(login lookup) bool { return login.session == session })
+			n = before - len(*list)
+		}
+	}
+
+	if n == 0 && holder.hasHeldMismatch(e.Source, holder.nameKey(user)) {
+		return 1
+	}
+	return n
+}
