@@ -37,8 +37,8 @@ var excusedBots = []passdbException{
 	},
 	{
 		"The same holds for PAM, unless it has been broken since before the first login.",
-		`^(pam-bad-include\+working \S+/down|working\+pam-bad-include \S+|\S*pam-ldap\S* \S+/verbose/down\S*) ` +
-			`.* unknown-user$`,
+		`^(pam-bad-include\+working \S+/down|working\+pam-bad-include \S+|` +
+			`\S*pam-ldap\S* \S+/verbose/down\S*) .* unknown-user$`,
 	},
 	{
 		"Without auth_verbose, only a login despite its own error shows that the working database has an account.",

@@ -4,6 +4,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	_ "embed"
 	"errors"
@@ -141,7 +142,7 @@ func (r *recorder) recordState(ctx context.Context, state, script string) error 
 	}
 	log = log[len(earlier):]
 	if err := errors.Join(errs...); err != nil {
-		return errors.Join(ctx.Err(), fmt.Errorf("while the database is %s: %w\n%.1500s", state, err, dovecotLines(log)))
+		return cmp.Or(ctx.Err(), fmt.Errorf("while the database is %s: %w\n%.1500s", state, err, dovecotLines(log)))
 	}
 
 	recording = append(recording, microseconds.ReplaceAll(log, []byte("$1"))...)

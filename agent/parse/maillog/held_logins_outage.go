@@ -35,8 +35,8 @@ const (
 
 	// maxExcusedBesideLogins is chosen. It lets an office whose accounts are in the broken database retry for a while.
 	maxExcusedBesideLogins = 100
-	// minOutageGapSeconds is chosen. After such a pause in its excused failures, a client that has logged in meanwhile is
-	// in a new outage. Without the pause, a bot that owns an account could renew its excuse at once.
+	// minOutageGapSeconds is chosen. After such a pause in its excused failures, a client that has logged in meanwhile
+	// is in a new outage. Without the pause, a bot that owns an account could renew its excuse at once.
 	minOutageGapSeconds = 600
 
 	maxFailedFiles      = 16
