@@ -63,7 +63,7 @@ func randomListStream(t *testing.T, n int) *listStream {
 var compactHeader = http.Header{"Content-Type": {compactListType}}
 
 func TestCompactListDecodesLikeJSON(t *testing.T) {
-	stream := randomListStream(t, 1000)
+	stream := randomListStream(t, 5000) // fills several chunks
 	var compact, plain bytes.Buffer
 	if err := writeCompactList(&compact, stream); err != nil {
 		t.Fatal(err)
