@@ -178,6 +178,9 @@ func TestWhyNamesBothBlocksOfAddressInNetwork(t *testing.T) {
 
 // TestAnswersFollowLongestMatch checks the answers about a client for which the saved entries and the kernel disagree.
 func TestAnswersFollowLongestMatch(t *testing.T) {
+	defer func(was time.Duration) { handoverTimeout = was }(handoverTimeout)
+	handoverTimeout = 0 // the test holds the maps like a hung agent
+
 	for _, tt := range []struct{ network, client, neighbor string }{
 		{"198.18.7.0/24", "198.18.7.7/32", "198.18.7.8/32"},
 		{"2001:db8:7::/48", "2001:db8:7:7::7/128", "2001:db8:7:8::7/128"},

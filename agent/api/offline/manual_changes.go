@@ -119,7 +119,7 @@ func (a *Agent) applyAndSave(order *Order) (results []block.Result, err error) {
 }
 
 // handoverTimeout is how long a change waits for an agent that is running but may be hung.
-const handoverTimeout = 3 * time.Second
+var handoverTimeout = 3 * time.Second
 
 // queue saves changes for the agent. An agent that starts later applies them before it writes to the BPF maps.
 //
