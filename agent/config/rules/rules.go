@@ -400,7 +400,7 @@ var Defaults [Count]Def = [...]Def{
 	DeferredRecipient: {
 		Name: "deferred-after-data",
 		description: "A message from a client with verified reverse DNS is deferred after DATA. " +
-			"Each of its recipients can offset two unknown recipients on that day.",
+			"Each of its recipients can offset two unknown recipients on that day, unless those bounce.",
 	},
 	OffsetRecipient: {
 		Name:        "unknown-offset",
