@@ -368,8 +368,8 @@ func TestRapidFailuresUnderDormantNameRaiseAnAlert(t *testing.T) {
 	now := time.Now()
 
 	var log agenttest.MailLog
-	for _, login := range []string{"anna", "ben", "carl", "dora"} {
-		log.Login(now, login, office)
+	for days := 7; days >= 0; days-- {
+		log.Login(now.Add(-time.Duration(days)*24*time.Hour), "anna", office)
 	}
 	for range 100 {
 		log.FailedLogin(now, "scanner", office)
