@@ -4,15 +4,18 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/mxshield/mxshield/agent/daemon"
 	"github.com/mxshield/mxshield/agent/daemon/agenttest"
 )
 
-// retryFromOffice logs in four users from a client, and then logs many failures under another name.
+// retryFromOffice logs a week of daily logins from a client, and then logs many failures under another name.
 func retryFromOffice(n *agenttest.Node, login, client string) {
-	for i := range 4 {
-		logIn(n, fmt.Sprintf("staff%d@example.org", i), client)
+	for days := 7; days >= 0; days-- {
+		at := time.Now().UTC().AddDate(0, 0, -days).Format(time.RFC3339)
+		n.AppendLog(fmt.Sprintf("%s mx dovecot: imap-login: Login: user=<staff@example.org>, method=PLAIN, rip=%s, "+
+			"lip=192.0.2.11, mpid=7, TLS, session=<s>\n", at, client))
 	}
 
 	failure := fmt.Sprintf("%s mx dovecot: imap-login: Disconnected (auth failed, 1 attempts in 2 secs): user=<%s>, "+

@@ -24,7 +24,7 @@ func (e *Engine) observeLogin(event *maillog.Event, class score.LoginClass) {
 
 	e.out.Cases = result.Cases
 	switch {
-	case class == score.RapidDormantLogin && e.peers.anyAlive:
+	case class == score.RapidDormantLogin && e.opts.Clustered:
 		e.queueAccountQuery(event)
 	case class == score.RapidDormantLogin, class == score.RapidOwnLogin:
 		e.reportRapidFailures(event)

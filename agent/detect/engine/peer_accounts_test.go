@@ -8,10 +8,10 @@ import (
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
-// newOfficeFixture returns a fixture with a live peer, whose client has had daily logins for a week.
+// newOfficeFixture returns a fixture for a node of a cluster, whose client has had daily logins for a week.
 func newOfficeFixture(t *testing.T) *fixture {
 	f := newFixture(t)
-	f.step(PeersAlive(true))
+	f.opts.Clustered = true
 	for range 7 {
 		f.logAccountLogin(maillog.AuthSuccess, client)
 		f.now = f.now.Add(24 * time.Hour)
@@ -45,9 +45,9 @@ func (f *fixture) answerAccountQuery(hasAccount bool) Effects {
 	return f.step(AccountAnswer{AccountQuery: queries[0], HasAccount: hasAccount})
 }
 
-func TestDormantNameWithoutPeersOpensCaseAtOnce(t *testing.T) {
+func TestDormantNameOnSingleHostOpensCaseAtOnce(t *testing.T) {
 	f := newOfficeFixture(t)
-	f.step(PeersAlive(false))
+	f.opts.Clustered = false
 
 	if cases := f.retryDormantName(200); len(cases) != 1 || cases[0].Login != "scanner" {
 		t.Errorf("the cases are %+v, want one about scanner", cases)
@@ -64,9 +64,6 @@ func TestRetriesBeforeAnswerCountIfPeerHasAccount(t *testing.T) {
 	f.wantNotBlocked(client)
 
 	cases = append(cases, f.answerAccountQuery(true).Cases...)
-	f.now = f.now.Add(replyTimeout)
-	f.step(PeerScore{Client: addr(client), EndsWait: true})
-
 	f.wantBlocked(client)
 	if len(cases) > 0 {
 		t.Errorf("the cases are %+v, want none", cases)
@@ -84,7 +81,7 @@ func TestRetriesStayExcusedIfNoPeerHasAccount(t *testing.T) {
 	f.now = f.now.Add(accountQueryInterval)
 	f.retryDormantName(25)
 	out := f.answerAccountQuery(true)
-	if len(out.Decisions) > 0 || out.AwaitsPeers {
+	if len(out.Decisions) > 0 {
 		t.Errorf("the effects are %+v, want no verdict", out)
 	}
 }
