@@ -55,11 +55,25 @@ func (t *Tracker) recheckList(ctx context.Context, name string, blocks Blocks) {
 		return
 	}
 
+	// A list may have single addresses of an IPv6 network, but not its first one. A network is therefore checked after
+	// its blocked addresses, and stays blocked if one of them does.
+	hostBits := func(p netip.Prefix) int { return p.Addr().BitLen() - p.Bits() }
+	slices.SortStableFunc(prefixes, func(a, b netip.Prefix) int { return hostBits(a) - hostBits(b) })
+
+	var kept []netip.Prefix
 	for _, p := range prefixes {
-		if t.engine.IsDelisted(ctx, name, p.Addr()) {
+		hasKeptAddress := !p.IsSingleIP() && slices.ContainsFunc(kept, p.Overlaps)
+		if hasKeptAddress {
+			continue
+		}
+
+		switch {
+		case t.engine.IsDelisted(ctx, name, p.Addr()):
 			blocks.Lift(p)
-		} else if ctx.Err() != nil || !t.isWorking(name, needsIPv4) {
+		case ctx.Err() != nil || !t.isWorking(name, needsIPv4):
 			return // the recheck starts again after the next recovery or restart
+		case p.Addr().Is6():
+			kept = append(kept, p)
 		}
 	}
 

@@ -158,3 +158,36 @@ func TestRecheckResumesIfListIsEmptiedDuringIt(t *testing.T) {
 		h.checkBlocked("after the second recovery")
 	})
 }
+
+// blockList implements Blocks for prefixes that zenZone has caused to be blocked.
+type blockList []netip.Prefix
+
+func (l *blockList) BlockedBy(zone string) []netip.Prefix {
+	if zone != zenZone {
+		return nil
+	}
+	return slices.Clone(*l)
+}
+
+func (l *blockList) Lift(p netip.Prefix) {
+	*l = slices.DeleteFunc(*l, func(b netip.Prefix) bool { return b.Bits() >= p.Bits() && p.Overlaps(b) })
+}
+
+func TestRecheckKeepsNetworkOfListedAddress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := startHostWithBlocks(t)
+		synctest.Wait()
+		h.tracker.mu.Lock()
+		h.tracker.lists[zenZone].WasEmpty = true
+		h.tracker.mu.Unlock()
+
+		want := blockList{netip.PrefixFrom(ipv6BotAddr, 64).Masked(), netip.PrefixFrom(ipv6BotAddr, 128)}
+		delisted := blockList{netip.MustParsePrefix("2001:db8:8::/64"), netip.MustParsePrefix("2001:db8:8::8/128")}
+		blocks := slices.Concat(want, delisted)
+		h.tracker.recheckList(t.Context(), zenZone, &blocks)
+
+		if !slices.Equal(blocks, want) {
+			t.Errorf("the blocks after the recheck are %v, want %v", blocks, want)
+		}
+	})
+}
