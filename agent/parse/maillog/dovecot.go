@@ -334,7 +334,7 @@ func (p *dovecotParser) parseAuth(h *header, msg []byte, e *Event) bool {
 
 	switch level {
 	case levelInfo:
-		return p.parseAuthResult(h, user, reason, e)
+		return p.parseAuthResult(h, driver, user, reason, e)
 	case levelError:
 		return p.parseLookupError(driver, user, reason, e)
 	}
@@ -363,7 +363,7 @@ func (l *authLevel) cut(b []byte) []byte {
 }
 
 // parseAuthResult parses the reason in an informational message of a password database.
-func (p *dovecotParser) parseAuthResult(h *header, user, reason []byte, e *Event) bool {
+func (p *dovecotParser) parseAuthResult(h *header, database, user, reason []byte, e *Event) bool {
 	if path, ok := cutPrefix(reason, "missing passwd file: "); ok && !p.isFileOfUnknownName(path, user, e) {
 		p.setUnchecked(user, absentDatabase, unknownError, e)
 		return true
@@ -378,8 +378,12 @@ func (p *dovecotParser) parseAuthResult(h *header, user, reason []byte, e *Event
 
 	isRejectedByPAM := isFromPAM && hasAnyPrefix(pamReason, pamCredentialFailures...)
 	if isRejectedByPAM || hasAnyPrefix(reason, credentialFailures...) {
+		// The static driver has one password for all names, such as that of a webmail's single sign-on. It reports a
+		// mismatch for every user of the other databases.
+		hasAccounts := string(database) != "static"
+
 		e.Kind = AuthFailure
-		h.loginReport.isMismatch = hasAnyPrefix(reason, "Password mismatch", "password mismatch")
+		h.loginReport.isMismatch = hasAccounts && hasAnyPrefix(reason, "Password mismatch", "password mismatch")
 		p.setDovecotLogin(user, e)
 		return true
 	}

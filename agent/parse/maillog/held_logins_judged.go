@@ -10,7 +10,7 @@ import (
 // A failed login counts if any database has judged it, whatever errors the others have logged. The log shows that in
 // these ways:
 //
-//   - A database reports a password mismatch, which Dovecot logs with auth_verbose.
+//   - A database with accounts reports a password mismatch, which Dovecot logs with auth_verbose.
 //   - The server of the imap or oauth2 driver has rejected the password, and no other database has failed.
 //   - The last login of the name succeeded despite the same error, so a later database has the account.
 //

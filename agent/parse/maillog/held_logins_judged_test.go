@@ -69,3 +69,17 @@ func TestLostConnectionToDovecotKeepsOtherExcuses(t *testing.T) {
 
 	runHeldCases(t, []heldCase{{"", "", []timedLine{{0, benError}, {1, sqlError}, {2, lost}, {3, annaFails}}}})
 }
+
+func TestMismatchOfSharedPasswordIsNoJudgement(t *testing.T) {
+	const (
+		smtpMismatch = "dovecot: auth(anna@example.org,192.0.2.7,sasl:plain): static: Password mismatch"
+		imapMismatch = "dovecot: auth: static(anna@example.org,192.0.2.7,<s>): Password mismatch"
+	)
+	imapFails := imapLine(temporaryFailure, "anna@example.org", "s")
+
+	runHeldCases(t, []heldCase{
+		{"SMTP", "", []timedLine{{0, smtpMismatch}, {0, sqlError}, {2, annaFails}}},
+		{"IMAP", "", []timedLine{{0, imapMismatch}, {0, inSession(sqlError)}, {2, imapFails}}},
+		{"no database fails", annaCounts + "2", []timedLine{{0, smtpMismatch}, {2, annaFails}}},
+	})
+}
