@@ -46,6 +46,10 @@ var excusedBots = []passdbException{
 			`(file-unreadable|ldap-bind)\+working 2..|mysql\+working 2.4)/default/.* wrong-password-of-working-database$`,
 	},
 	{
+		"Without auth_verbose, a login despite the error of a database that has worked may also come from the cache.",
+		`^(mysql|sqlite)\+working 2../default/down \S+ wrong-password-of-working-database$`,
+	},
+	{
 		"Dovecot reports a temporary failure, and no error names the client.",
 		`^\S*file-missing\S* (\S+ imap unknown-user|2../default/\S+ imap wrong-password-of-working-database)$`,
 	},

@@ -1,7 +1,6 @@
 package maillog
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/mxshield/mxshield/agent/lib/recent"
@@ -12,7 +11,8 @@ import (
 //
 //   - A database with accounts reports a password mismatch, which Dovecot logs with auth_verbose.
 //   - The server of the imap or oauth2 driver has rejected the password, and no other database has failed.
-//   - The last login of the name succeeded despite the same error, so a later database has the account.
+//   - The last login of the name succeeded despite the same error, so a later database has the account. That is not
+//     concluded for a database that has worked before, because Dovecot's cache also answers for a failed database.
 //
 // "Unknown user" is no judgement beside an error, because the users of the broken database get it too. The exception is
 // a PAM whose configuration was broken before the first login in the log. It is taken to have no users.
@@ -30,6 +30,7 @@ type loginEvidence struct {
 	passedErrors recent.Map[nameKey, errorID] // the error despite which the last login of a name has succeeded
 	domainLogins recent.Map[uint64, int64]    // Unix time of the last login, by nameKey.domain
 	firstLoginAt int64                        // Unix time
+	firstError   errorID                      // the error despite which the first login has succeeded
 	pam          pamConfigError
 }
 
@@ -76,7 +77,6 @@ func (holder *eventHolder) learnFromLogin(name nameKey, e *Event) {
 	}
 
 	learned := &holder.logins.outages.learned
-	learned.firstLoginAt = cmp.Or(learned.firstLoginAt, e.Time.Unix())
 	learned.domainLogins.Put(name.domain, e.Time.Unix(), maxLearnedNames)
 
 	passed := unknownError
@@ -92,6 +92,16 @@ func (holder *eventHolder) learnFromLogin(name nameKey, e *Event) {
 				passed = login.cause
 			}
 		}
+	}
+
+	if learned.firstLoginAt == 0 {
+		learned.firstLoginAt = e.Time.Unix()
+		learned.firstError = passed
+	}
+
+	// A database that has worked may have filled Dovecot's cache. The results of PAM are not cached by default.
+	if passed != learned.firstError && passed != learned.pam.id {
+		passed = unknownError
 	}
 
 	// An MTA logs a login with each message, which may be long after the error. Only Dovecot's line shows that there

@@ -42,6 +42,8 @@ func TestErrorIsNoExcuseAfterLoginDespiteIt(t *testing.T) {
 			timedLine{60, inSession(sqlError)}, timedLine{61, ldapError}, timedLine{120, imapFails})},
 		{"a later login has no error", "", afterLogin(
 			timedLine{30, annaLogsIn}, timedLine{60, sqlError}, timedLine{62, annaFails})},
+		{"the database has worked, so the login may come from the cache", "", []timedLine{
+			{0, annaLogsIn}, {30, homeError}, {30, annaLogsIn}, {60, sqlError}, {62, annaFails}}},
 		{"the login was a retry", "", []timedLine{{0, homeError}, {2, annaLogsIn}, {60, sqlError}, {62, annaFails}}},
 	})
 }
