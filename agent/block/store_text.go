@@ -130,9 +130,10 @@ func CutText(text string, maxLen int) string {
 
 // endsWord reports whether r is a space, or punctuation that login names do not have. Of the ASCII punctuation, that is
 // what an email address cannot have without quotes (RFC 5322, section 3.2.3), except for the backslash of DOMAIN\user.
+// The delimiters of a URL count too, so that peers get most of a long link to a ticket.
 func endsWord(r rune) bool {
 	if r <= unicode.MaxASCII {
-		return r <= ' ' || strings.ContainsRune(`"(),:;<>[]`, r)
+		return r <= ' ' || strings.ContainsRune(`"(),:;<>[]/?&=`, r)
 	}
 	return unicode.IsSpace(r) || unicode.IsPunct(r)
 }

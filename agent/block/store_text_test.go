@@ -124,7 +124,8 @@ func TestCutTextKeepsWholeWords(t *testing.T) {
 		{"for anna.smith@example.org", 14, "for"},
 		{"bob,anna@example.org", 10, "bob"},
 		{"请处理，张三@example.org", 16, "请处理"},
-		{"ticket/anna@example.org", 12, ""},
+		{"anna.smith@example.org", 12, ""},
+		{"https://example.org/ticket?user=anna@example.org", 36, "https://example.org/ticket?user"},
 		{"for\xff anna", 20, "for anna"},
 	} {
 		if got := CutText(tt.text, tt.maxLen); got != tt.want {

@@ -72,7 +72,7 @@ func TestRecordCarriesAuthorAndReason(t *testing.T) {
 			text{"import by", strings.Repeat("r", 140)},
 		},
 		"one long word": {
-			text{"alice", strings.Repeat("r", 140) + "/anna@example.org"},
+			text{"alice", strings.Repeat("r", 140) + ".anna@example.org"},
 			text{"alice", ""},
 		},
 	} {
