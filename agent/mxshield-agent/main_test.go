@@ -9,6 +9,8 @@ import (
 	"math/big"
 	"testing"
 	"time"
+
+	_ "github.com/mxshield/mxshield/scripts/testenv/hermetic"
 )
 
 // The test has the go:debug setting of main.go.

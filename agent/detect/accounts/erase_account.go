@@ -99,8 +99,8 @@ func separatesWords(punctuation string) bool {
 	return strings.Contains(punctuation, "..") || strings.Contains(punctuation, "--")
 }
 
-// isNameChar reports whether r is a letter, a digit or an accent. It accepts the letters only of scripts that have
-// spaces between words. In others, a name may directly follow a word.
+// isNameChar reports whether r is a letter, a digit or an accent. It accepts only Latin, Greek and Cyrillic letters. In
+// many other scripts, a word or a particle may directly adjoin a name, which must still be erased.
 func isNameChar(r rune) bool {
 	isAccent := r >= '\u0300' && r <= '\u036f' // the block Combining Diacritical Marks
 	return isAlphanumeric(r) || isAccent || unicode.In(r, unicode.Latin, unicode.Greek, unicode.Cyrillic)
