@@ -87,7 +87,7 @@ func TestKeyRotationKeepsReplicating(t *testing.T) {
 	t.Parallel()
 	c := agenttest.NewCluster(t, daemon.Serve)
 	mx1, mx2 := c.Add(defaultConfig), c.Add(defaultConfig)
-	mx1.Await("mx2 is alive", func() bool { return mx1.Status().Cluster.Alive == 1 })
+	c.AwaitMembers() // a node that knows no peer yet does not repeat a lost announcement of its keys
 	keys := listKeys(mx1)
 	if len(keys) != 1 || !keys[0].Used {
 		t.Fatalf("keys at the start = %+v, want one key in use", keys)
