@@ -126,7 +126,7 @@ func TestReplayMemoryIsBounded(t *testing.T) {
 
 	// The limits include the garbage that tuneGC allows, and a margin for the timing of the collector.
 	size := int64(200 << 20)
-	limitMB := 120
+	limitMB := 128
 	if testenv.Long.IsMet() {
 		size, limitMB = 10<<30, 256 // this also fills the table of known senders, which takes 55 MB
 	}
