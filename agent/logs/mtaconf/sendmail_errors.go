@@ -1,6 +1,8 @@
 package mtaconf
 
 import (
+	"fmt"
+	"os"
 	"strings"
 
 	"github.com/mxshield/mxshield/agent/parse/maillog"
@@ -22,4 +24,16 @@ func sendmailErrors(o *DiscoverOptions) (entries maillog.SendmailErrors) {
 		}
 	}
 	return entries
+}
+
+// virtusertableNotes returns a note for each virtusertable of which sendmailErrors reads only the start.
+func virtusertableNotes(o *DiscoverOptions) (notes []string) {
+	for _, path := range newSendmailReader(o).files("Kvirtuser ") {
+		info, err := os.Stat(o.underRoot(path))
+		if err == nil && info.Size() > maxTableSize {
+			notes = append(notes, fmt.Sprintf("ignoring entries of Sendmail virtusertable (all after the first %d MB "+
+				"of %.200q); move the error: entries to its start", maxTableSize>>20, path))
+		}
+	}
+	return notes
 }

@@ -51,6 +51,7 @@ func RelayHosts(ctx context.Context, opts DiscoverOptions) (hosts []RelayHost, n
 
 	items, ignored := sendmailRelayHosts(&opts)
 	add(maillog.Sendmail, "Sendmail access", items, ignored)
+	notes = append(notes, virtusertableNotes(&opts)...)
 	items, ignored = courierRelayHosts(&opts)
 	add(maillog.Courier, "Courier smtpaccess", items, ignored)
 	items, ignored = openSMTPDRelayHosts(&opts)

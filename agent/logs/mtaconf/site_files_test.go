@@ -159,3 +159,13 @@ func TestFirstMatchingItemDecides(t *testing.T) {
 		}
 	}
 }
+
+func TestLargeVirtusertableHasANote(t *testing.T) {
+	for size, note := range map[int]string{100: "", maxTableSize + 100: "virtusertable"} {
+		opts := hostWithServer(t, maillog.Sendmail, map[string]string{
+			"/etc/mail/sendmail.cf":   "CR192.0.2.1\nKvirtuser hash -o /etc/mail/virtusertable.db\n",
+			"/etc/mail/virtusertable": commentOfSize(size),
+		})
+		wantRelayHosts(t, "virtusertable", opts, "192.0.2.1/32", note)
+	}
+}
