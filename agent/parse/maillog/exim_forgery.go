@@ -47,7 +47,7 @@ const (
 	maxWriteDelay = 250 * time.Millisecond
 )
 
-// An authenticity says whether a local user may have written a line.
+// An authenticity indicates whether a local user may have written a line.
 type authenticity uint8
 
 const (
