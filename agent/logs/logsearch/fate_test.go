@@ -115,7 +115,7 @@ func searchAsPeer(t *testing.T, log string, q Query) PeerResult {
 	peer := newTestPeer(t, "key")
 	peer.Inputs = writeLogInput(t, log)
 	q.Hash = hashWith("key")
-	return SearchPeers(t.Context(), peer, q)[0]
+	return SearchPeers(t.Context(), peer, q)[0][0]
 }
 
 func TestSearchFindsFateOfMessage(t *testing.T) {

@@ -208,9 +208,17 @@ type PeerResult struct {
 	IsByDomain bool
 }
 
-// SearchPeers runs a query on all peers. It sends them the domain, the clients, the servers and a keyed hash of the
+// SearchPeers runs the queries on all peers, and returns the results of the peers for each query.
+func SearchPeers(ctx context.Context, peers Peers, queries ...Query) (results [][]PeerResult) {
+	for _, q := range queries {
+		results = append(results, searchPeers(ctx, peers, q))
+	}
+	return results
+}
+
+// searchPeers runs a query on all peers. It sends them the domain, the clients, the servers and a keyed hash of the
 // mailbox.
-func SearchPeers(ctx context.Context, peers Peers, q Query) []PeerResult {
+func searchPeers(ctx context.Context, peers Peers, q Query) []PeerResult {
 	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 

@@ -41,7 +41,7 @@ func (p *testPeer) Query(ctx context.Context, _ string, request []byte) ([]byte,
 // that asks about the domain must learn that, but no name or email address.
 func TestPeerResponseContainsOnlyAddressesAndTimes(t *testing.T) {
 	peer := newTestPeer(t, "key")
-	found := SearchPeers(t.Context(), peer, Query{Domain: "partner.example"})[0]
+	found := SearchPeers(t.Context(), peer, Query{Domain: "partner.example"})[0][0]
 	if found.Err != nil {
 		t.Fatalf("response %s: %v", peer.response, found.Err)
 	}
@@ -75,7 +75,7 @@ func TestPeerTellsMailboxesApartByHash(t *testing.T) {
 	} {
 		peer := newTestPeer(t, tt.peerKey)
 		query := Query{Mailbox: tt.mailbox, Domain: "partner.example", Hash: hashWith("key")}
-		found := SearchPeers(t.Context(), peer, query)[0]
+		found := SearchPeers(t.Context(), peer, query)[0][0]
 
 		if found.Err != nil || found.IsByDomain != tt.isOnlyByDomain {
 			t.Errorf("%+v: Err = %v, IsByDomain = %t", tt, found.Err, found.IsByDomain)
@@ -105,7 +105,7 @@ func TestPeerReportsMailboxAmongManyHosts(t *testing.T) {
 	peer.Inputs = writeLogInput(t, log.String())
 
 	query := Query{Mailbox: "joe@large.example", Domain: "large.example", Hash: hashWith("key")}
-	found := SearchPeers(t.Context(), peer, query)[0]
+	found := SearchPeers(t.Context(), peer, query)[0][0]
 
 	if want := netip.MustParseAddr("198.18.0.100"); found.Err != nil || found.Rejected == nil || found.Rejected.Source != want {
 		t.Errorf("got the rejection %+v and the error %v, want a rejection of %s", found.Rejected, found.Err, want)
@@ -114,7 +114,7 @@ func TestPeerReportsMailboxAmongManyHosts(t *testing.T) {
 
 func TestPeerSearchesForClient(t *testing.T) {
 	query := Query{Clients: []netip.Prefix{netip.PrefixFrom(partner, partner.BitLen())}}
-	found := SearchPeers(t.Context(), newTestPeer(t, "key"), query)[0]
+	found := SearchPeers(t.Context(), newTestPeer(t, "key"), query)[0][0]
 	if found.Err != nil || found.Accepted == nil || found.Accepted.Source != partner || len(found.Sources) != 1 {
 		t.Errorf("got %+v, want only the mail of %s", found, partner)
 	}

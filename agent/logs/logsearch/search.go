@@ -185,6 +185,14 @@ func Search(ctx context.Context, inputs []stream.Input, q Query) Result {
 	return newSearch(q).run(ctx, inputs)
 }
 
+// SearchAll is like Search for several senders. It returns one result for each query.
+func SearchAll(ctx context.Context, inputs []stream.Input, queries []Query) (results []Result) {
+	for _, q := range queries {
+		results = append(results, Search(ctx, inputs, q))
+	}
+	return results
+}
+
 func newSearch(q Query) *search {
 	return &search{query: q, words: newSearchWords(&q), startedAt: time.Now()}
 }
