@@ -41,7 +41,7 @@ func (inq *inquiry) concludeFromLogs(reason notBlockedReason) {
 
 	switch found {
 	case foundAccepted, foundRejected:
-		inq.addDecidingEvent(m, "its most recent message", reason)
+		inq.addDecidingEvent(m, mostRecent(m), reason)
 	case foundServerRejected:
 		inq.addDecidingEvent(m, "mail from its server "+m.Source.String(), reason)
 		statement.Add("effect", "Such a rejection affects all mail from this server.")
@@ -83,6 +83,33 @@ func (inq *inquiry) concludeFromLogs(reason notBlockedReason) {
 	}
 }
 
+// mostRecent returns the words for the last attempt of a sender. A client that is rejected before MAIL FROM has no
+// message.
+func mostRecent(m *logsearch.Match) string {
+	if m.IsAtConnect || m.Kind == maillog.Pregreet {
+		return "its most recent connection"
+	}
+	return "its most recent message"
+}
+
+// addLastMessage extends the answer about an address of this site with the fate of its last message.
+func (inq *inquiry) addLastMessage() {
+	found, m := weigh(&inq.logs)
+	if inq.answer.Result != control.ResultOwn || found != foundAccepted && found != foundRejected {
+		return
+	}
+
+	// Forgers prefer the addresses of their target.
+	message := mostRecent(m)
+	if m.IsFromPublicServer() && !inq.Site.hasAddr(m.Source) {
+		message = "a message from " + m.Source.String() + " that used this address"
+	}
+	start := strings.TrimSuffix(inq.statement.Result, ".")
+	inq.statement.Result = start + ". Your " + inq.eventText(m, message)
+	inq.statement.Shorten(start+", and your mail server "+briefFate(m, message)+".",
+		control.Detail{Label: "mail", Text: "Your " + inq.eventText(m, message)})
+}
+
 // addDecidingEvent extends the result with the fate of the message that decides it.
 func (inq *inquiry) addDecidingEvent(m *logsearch.Match, message string, reason notBlockedReason) {
 	event := inq.eventText(m, message)
@@ -100,6 +127,8 @@ func (inq *inquiry) addDecidingEvent(m *logsearch.Match, message string, reason 
 
 	// The sentence about a plain acceptance or rejection is short enough, unless it has a long reason.
 	cause := describeLogEvent(m)
+	kind, _ := recognizeMatch(m)
+	inq.namesDNSBL = kind == maillog.DNSBLReject || m.Kind == maillog.DNSBLReject || m.DNSBLFailed
 	if m.IsQueued || hasFailedLater(m) || briefReason(cause) != cause {
 		omitted = append(omitted, control.Detail{Label: "mail", Text: "Your " + event})
 		event = control.WithReason("mail server "+briefFate(m, message), briefReason(cause)) + "."
@@ -243,7 +272,7 @@ func (inq *inquiry) outsideText(m *logsearch.Match) string {
 	mayBeUser := m.Kind == maillog.RelayDenied || isOwn && !namesSPF
 	switch {
 	case m.IsAccepted():
-		return text + " Look for it in the Junk folder."
+		return text + " Look for it in the Junk folder, and check the recipient's filters."
 	case mayBeUser || m.Failure != "":
 		return text
 	}

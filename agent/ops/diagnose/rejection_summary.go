@@ -62,6 +62,8 @@ func (inq *inquiry) addPastStatus(sentence, clause string) {
 func (inq *inquiry) concludeOwnRejection(r Rejection) {
 	inq.conclude(control.ResultRefused, ownRejectionText(r))
 	inq.remedy = ""
+	kind, _ := recognize(r.Kind, r.Reply)
+	inq.namesDNSBL = kind == maillog.DNSBLReject
 
 	reason := describeRejection(r.Kind, r.Reply)
 	if r.DNSBLFailed {
