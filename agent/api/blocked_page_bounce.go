@@ -10,6 +10,7 @@ import (
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/lib/resolve"
 	"github.com/mxshield/mxshield/agent/ops/diagnose"
+	"github.com/mxshield/mxshield/agent/ops/diagnose/pasted"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
@@ -29,7 +30,7 @@ func (h *PublicHandler) ReadMessage(text string) (control.MessageAnswer, error) 
 		return control.MessageAnswer{}, err
 	}
 
-	bounce := diagnose.ParseQuestion(text)
+	bounce := pasted.Parse(text)
 	var site mailSite
 	site.domains, site.addrs = h.opts.MXs.DomainsAndAddrs()
 	site.hosts = h.opts.MXs.Hosts()
@@ -38,7 +39,7 @@ func (h *PublicHandler) ReadMessage(text string) (control.MessageAnswer, error) 
 	if token := h.opts.Page.FindToken(text); token != "" {
 		answer := control.MessageAnswer{Verdict: control.VerdictLink, Link: token}
 		if len(bounce.From) > 0 {
-			if domain, ok := diagnose.DomainOf(bounce.From[0]); ok && !site.hasName(domain) {
+			if domain, ok := pasted.DomainOf(bounce.From[0]); ok && !site.hasName(domain) {
 				answer.Domain = domain
 			}
 		}
@@ -48,7 +49,7 @@ func (h *PublicHandler) ReadMessage(text string) (control.MessageAnswer, error) 
 }
 
 // explainRejections returns the verdict for a bounce that has no link to this site's page.
-func (site *mailSite) explainRejections(bounce *diagnose.Question) control.MessageAnswer {
+func (site *mailSite) explainRejections(bounce *pasted.Question) control.MessageAnswer {
 	isToSite := slices.ContainsFunc(bounce.To, site.hasMailbox)
 	if len(bounce.To) == 0 { // the text does not distinguish senders from recipients
 		isToSite = slices.ContainsFunc(bounce.Unclassified, site.hasMailbox) ||
@@ -83,7 +84,7 @@ func (site *mailSite) explainRejections(bounce *diagnose.Question) control.Messa
 }
 
 // explainOwnRejection returns the verdict for a rejection by one of this site's servers.
-func explainOwnRejection(r diagnose.Rejection) control.MessageAnswer {
+func explainOwnRejection(r pasted.Rejection) control.MessageAnswer {
 	if r.NoResponse {
 		return control.MessageAnswer{Verdict: control.VerdictSilent}
 	}
@@ -110,7 +111,7 @@ func (site *mailSite) hasName(name string) bool {
 }
 
 func (site *mailSite) hasMailbox(mailbox string) bool {
-	domain, ok := diagnose.DomainOf(mailbox)
+	domain, ok := pasted.DomainOf(mailbox)
 	return ok && site.hasName(domain)
 }
 

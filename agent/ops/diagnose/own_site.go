@@ -7,6 +7,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/detect/dnsallow"
 	"github.com/mxshield/mxshield/agent/lib/resolve"
+	"github.com/mxshield/mxshield/agent/ops/diagnose/pasted"
 )
 
 // This file decides whether a host or domain belongs to this site, that is, to the operator of this node and its peers.
@@ -45,7 +46,7 @@ const maxOwnershipLookups = 12
 
 // isOwnHost reports whether a host belongs to this site. It also resolves the host's name, because behind NAT this node
 // may not know the public address that appears in the text.
-func (inq *inquiry) isOwnHost(host Host) bool {
+func (inq *inquiry) isOwnHost(host pasted.Host) bool {
 	if inq.Site.hasAddr(host.Addr) || inq.Site.hasName(host.Name) {
 		return true
 	}
@@ -109,7 +110,7 @@ func (inq *inquiry) hasOwnMX(domain string) bool {
 	}
 
 	for _, name := range hosts {
-		if inq.isOwnHost(Host{Name: name}) {
+		if inq.isOwnHost(pasted.Host{Name: name}) {
 			return true
 		}
 	}
@@ -121,19 +122,19 @@ func (inq *inquiry) hasOwnMX(domain string) bool {
 
 // isOwnMailbox reports whether an email address is in a domain for which this site accepts mail.
 func (inq *inquiry) isOwnMailbox(mailbox string) bool {
-	domain, ok := DomainOf(mailbox)
+	domain, ok := pasted.DomainOf(mailbox)
 	return ok && inq.acceptsMailFor(domain)
 }
 
 // ownershipCaveat returns a sentence that explains why it is uncertain whether a server belongs to this site. If the
 // text does not identify the server, the domains of the recipients stand for it. The result is "" if the server is
 // certainly external. Call it after isOwnHost or isOwnMailbox, which record the names that did not resolve.
-func (inq *inquiry) ownershipCaveat(server Host, recipients []string) string {
+func (inq *inquiry) ownershipCaveat(server pasted.Host, recipients []string) string {
 	names := []string{server.Name}
 	if !server.Known() {
 		names = nil
 		for _, mailbox := range recipients {
-			if domain, ok := DomainOf(mailbox); ok {
+			if domain, ok := pasted.DomainOf(mailbox); ok {
 				names = append(names, domain)
 			}
 		}

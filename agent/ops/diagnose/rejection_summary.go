@@ -3,26 +3,22 @@ package diagnose
 import (
 	"cmp"
 	"fmt"
-	"regexp"
 	"strings"
 	"time"
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/lib/dnsblkey"
+	"github.com/mxshield/mxshield/agent/ops/diagnose/pasted"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
 // This file composes the summary for a pasted rejection. See summary.go.
 
-// responderReplyPattern matches the SMTP reply that the agent sends to blocked senders if tell_blocked is set.
-var responderReplyPattern = regexp.MustCompile(`\bhas blocked mail from .{7,100} since ` +
-	`[\d-]+ [\d:]+ UTC because `)
-
 // concludeRejection sets the result and the summary for a pasted rejection by one of this site's servers.
-func (inq *inquiry) concludeRejection(r Rejection) {
+func (inq *inquiry) concludeRejection(r pasted.Rejection) {
 	inq.concludeFromFindings()
 
-	isReplyToBlockedSender := responderReplyPattern.MatchString(r.Reply)
+	isReplyToBlockedSender := r.IsRejectMessage()
 	switch {
 	case inq.answer.Result == control.ResultBlocked:
 		// If the MTA itself rejected this message, unblocking the sender is not enough.
@@ -59,7 +55,7 @@ func (inq *inquiry) addPastStatus(sentence, clause string) {
 }
 
 // concludeOwnRejection sets the result and the summary for a message that the mail server itself did not accept.
-func (inq *inquiry) concludeOwnRejection(r Rejection) {
+func (inq *inquiry) concludeOwnRejection(r pasted.Rejection) {
 	inq.conclude(control.ResultRefused, ownRejectionText(r))
 	inq.remedy = ""
 	kind, _ := recognize(r.Kind, r.Reply)
@@ -95,7 +91,7 @@ func briefReason(reason string) string {
 }
 
 // ownRejectionText returns a sentence that explains why one of this site's servers did not accept a message.
-func ownRejectionText(r Rejection) string {
+func ownRejectionText(r pasted.Rejection) string {
 	if r.DNSBLFailed {
 		return "Your mail server rejected this message: " + dnsblErrorText + "."
 	}
@@ -137,7 +133,7 @@ func (inq *inquiry) lastBlockedSender() (sender string, at time.Time) {
 }
 
 // concludeElsewhere sets the result and the summary for mail that another site's server did not accept.
-func (inq *inquiry) concludeElsewhere(server string, r Rejection) {
+func (inq *inquiry) concludeElsewhere(server string, r pasted.Rejection) {
 	server = cmp.Or(server, "another server")
 	if r.NoResponse {
 		start := "There was no response from " + server

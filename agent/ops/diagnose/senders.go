@@ -15,6 +15,7 @@ import (
 	"github.com/mxshield/mxshield/agent/detect/dnsallow"
 	"github.com/mxshield/mxshield/agent/lib/resolve"
 	"github.com/mxshield/mxshield/agent/lib/task"
+	"github.com/mxshield/mxshield/agent/ops/diagnose/pasted"
 )
 
 // This file finds the hosts that send mail for a domain: those that its SPF record authorizes, its MX hosts, and the
@@ -35,9 +36,6 @@ type Sender struct {
 	Name    string   // host name, if found in the DNS
 	FoundBy []string // where it was found, such as ByMX and BySPF
 }
-
-// hostPrefix returns the prefix that contains only a.
-func hostPrefix(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
 
 // Senders is the result of looking up the senders of a domain.
 type Senders struct {
@@ -103,7 +101,7 @@ func (f *senderFinder) lookupHost(name, foundBy string) {
 		f.recordError("the IP addresses of %s: %s", name, describeDNSError(err))
 	})
 	for _, a := range addrs {
-		f.addSender(hostPrefix(a), name, foundBy)
+		f.addSender(pasted.HostPrefix(a), name, foundBy)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/logs/logsearch"
+	"github.com/mxshield/mxshield/agent/ops/diagnose/pasted"
 )
 
 // This file selects the subject of the answer to a pasted text, which is the identity that the summary describes and
@@ -14,7 +15,7 @@ import (
 
 // checkSubject adds the subject and its servers to the answer, and reports whether the text has one. client is the
 // host that has connected to this site, if the text shows it.
-func (inq *inquiry) checkSubject(q *Question, client Host) bool {
+func (inq *inquiry) checkSubject(q *pasted.Question, client pasted.Host) bool {
 	if b := inq.text.certainBlock(); b != nil {
 		inq.checkBlockedSubject(b)
 		return true
@@ -31,8 +32,8 @@ func (inq *inquiry) checkSubject(q *Question, client Host) bool {
 		inq.checkSenders(addresses, nil)
 	case subject == nil:
 		return false
-	case subject.name == "":
-		inq.checkPrefix(subject.prefix)
+	case subject.Name == "":
+		inq.checkPrefix(subject.Prefix)
 	default:
 		inq.checkName(subject)
 		inq.checkSenders(inq.sendingHosts(q, client), nil)
@@ -45,15 +46,15 @@ func (inq *inquiry) checkSubject(q *Question, client Host) bool {
 func (inq *inquiry) checkBlockedSubject(first *foundBlock) {
 	blocked := first.sender.Prefix
 	i := slices.IndexFunc(inq.text.blocks, func(b foundBlock) bool {
-		return b.isCertain && b.sender.Prefix == blocked && b.of.mailbox != "" && !b.sender.Claimed()
+		return b.isCertain && b.sender.Prefix == blocked && b.of.Mailbox != "" && !b.sender.Claimed()
 	})
 
 	switch {
 	case i >= 0:
 		inq.checkName(inq.text.blocks[i].of)
-	case first.of.name != "":
+	case first.of.Name != "":
 		inq.checkName(first.of)
-	case first.of.prefix != blocked:
+	case first.of.Prefix != blocked:
 		inq.checkPrefix(blocked)
 		inq.addNote("%s lies in a network or range that the text names.", inq.answer.About)
 	default:
@@ -61,7 +62,7 @@ func (inq *inquiry) checkBlockedSubject(first *foundBlock) {
 	}
 
 	// The block may be known only from an earlier search of the logs.
-	if inq.senderIndex(blocked) < 0 || first.of.prefix == blocked {
+	if inq.senderIndex(blocked) < 0 || first.of.Prefix == blocked {
 		inq.checkSenders([]Sender{{Prefix: blocked, Name: first.sender.Name, FoundBy: first.sender.Known}}, nil)
 	}
 }
@@ -73,7 +74,7 @@ func (inq *inquiry) checkName(id *checkedIdentity) {
 	found.All = slices.DeleteFunc(slices.Clone(found.All), func(s Sender) bool { return inq.hasDoubtfulBlock(id, s) })
 
 	inq.answer.About = id.String()
-	inq.checkSendersOf(id.name, id.mailbox, found)
+	inq.checkSendersOf(id.Name, id.Mailbox, found)
 }
 
 // checkPrefix makes an address or a network the subject.
@@ -91,18 +92,18 @@ func (inq *inquiry) needsExplanation(s Sender) bool {
 }
 
 // likelySender returns the best clue to the sender, or nil if the text has none or only several addresses.
-func (inq *inquiry) likelySender(q *Question, client Host) *checkedIdentity {
+func (inq *inquiry) likelySender(q *pasted.Question, client pasted.Host) *checkedIdentity {
 	var clients, mailboxes, reporters, addresses, names []*checkedIdentity
 	for _, id := range slices.Concat(inq.identitiesOf(q.From), inq.text.identities) {
 		switch {
-		case id.role != roleSender:
-		case id.mailbox != "":
+		case id.Role != pasted.RoleSender:
+		case id.Mailbox != "":
 			mailboxes = append(mailboxes, id)
-		case id.name == "" && id.prefix == hostPrefix(client.Addr):
+		case id.Name == "" && id.Prefix == pasted.HostPrefix(client.Addr):
 			clients = append(clients, id)
-		case id.name == "":
+		case id.Name == "":
 			addresses = append(addresses, id)
-		case id.name == q.ReportingMTA:
+		case id.Name == q.ReportingMTA:
 			reporters = append(reporters, id)
 		default:
 			names = append(names, id)
@@ -113,7 +114,7 @@ func (inq *inquiry) likelySender(q *Question, client Host) *checkedIdentity {
 	}
 
 	// Headers and the reject message of mxshield are about the client. Other rejections are about one message.
-	isAboutMessage := func(r Rejection) bool { return !rejectMessagePattern().MatchString(r.Reply) }
+	isAboutMessage := func(r pasted.Rejection) bool { return !r.IsRejectMessage() }
 	candidates := slices.Concat(clients, mailboxes, reporters, addresses, names)
 	if slices.ContainsFunc(q.Rejections, isAboutMessage) {
 		candidates = slices.Concat(mailboxes, candidates)
@@ -134,7 +135,7 @@ func (inq *inquiry) hasDoubtfulBlock(id *checkedIdentity, server Sender) bool {
 // senderAddresses returns the addresses and networks that the text presents as senders.
 func (inq *inquiry) senderAddresses() (list []Sender) {
 	for _, id := range inq.text.identities {
-		if id.name == "" && id.role == roleSender {
+		if id.Name == "" && id.Role == pasted.RoleSender {
 			list = append(list, id.servers...)
 		}
 	}
@@ -142,15 +143,15 @@ func (inq *inquiry) senderAddresses() (list []Sender) {
 }
 
 // sendingHosts returns the hosts that have tried to deliver a rejected message: the client and the reporting MTA.
-func (inq *inquiry) sendingHosts(q *Question, client Host) (list []Sender) {
+func (inq *inquiry) sendingHosts(q *pasted.Question, client pasted.Host) (list []Sender) {
 	if len(q.Rejections) == 0 {
 		return nil
 	}
 
 	for _, id := range inq.text.identities {
-		isClient := id.name == "" && id.prefix == hostPrefix(client.Addr)
-		isReporter := id.name != "" && id.name == q.ReportingMTA
-		if id.role != roleSender || !isClient && !isReporter {
+		isClient := id.Name == "" && id.Prefix == pasted.HostPrefix(client.Addr)
+		isReporter := id.Name != "" && id.Name == q.ReportingMTA
+		if id.Role != pasted.RoleSender || !isClient && !isReporter {
 			continue
 		}
 		for _, s := range id.servers {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/mxshield/mxshield/agent/control"
 	"github.com/mxshield/mxshield/agent/logs/logsearch"
+	"github.com/mxshield/mxshield/agent/ops/diagnose/pasted"
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
@@ -14,22 +15,16 @@ import (
 // recipient does not identify the server, because any server on the message's path may have rejected it. The reply is
 // attributed to this site only if the local logs have the same reply for the same recipient.
 
-// IsUnattributed reports whether r is an SMTP reply that does not show which server has sent it.
-func (r Rejection) IsUnattributed() bool {
-	isLogLine := r.Kind != maillog.None
-	return !r.By.Known() && !r.NoResponse && !isLogLine && !responderReplyPattern.MatchString(r.Reply)
-}
-
 // needsLogForOrigin reports whether only the logs can show that a reply is from this site.
-func (inq *inquiry) needsLogForOrigin(r Rejection) bool {
+func (inq *inquiry) needsLogForOrigin(r pasted.Rejection) bool {
 	return r.IsUnattributed() && !inq.isOwnMailRejected(r)
 }
 
 // diagnoseUnattributedReply answers q if it has an unattributed reply that concerns a recipient or denies relaying. It
 // reports whether it has done so.
-func (inq *inquiry) diagnoseUnattributedReply(q *Question) bool {
+func (inq *inquiry) diagnoseUnattributedReply(q *pasted.Question) bool {
 	r := q.Rejections[0] // an unattributed reply is the only rejection of its text
-	if !inq.needsLogForOrigin(r) || len(q.To) == 0 && !relayDenialPattern.MatchString(r.Reply) {
+	if !inq.needsLogForOrigin(r) || len(q.To) == 0 && !pasted.RelayDenialPattern.MatchString(r.Reply) {
 		return false
 	}
 
@@ -63,8 +58,8 @@ func (inq *inquiry) findLoggedReply(recipients []string, reply string) *logsearc
 
 	hasReply := func(line string) bool {
 		_, eximReason, _ := strings.Cut(line, ">: ") // Exim logs no reply code
-		text := strings.TrimLeft(cmp.Or(FindReply(line), eximReason), "0123456789. ")
-		text = text[:min(len(text), maxReplyLength/2)] // either reply may be truncated
+		text := strings.TrimLeft(cmp.Or(pasted.FindReply(line), eximReason), "0123456789. ")
+		text = text[:min(len(text), pasted.MaxReplyLength/2)] // either reply may be truncated
 		return text != "" && strings.Contains(reply, text)
 	}
 	query := logsearch.Query{Recipient: strings.ToLower(recipients[0]), HasReply: hasReply}
@@ -72,7 +67,7 @@ func (inq *inquiry) findLoggedReply(recipients []string, reply string) *logsearc
 }
 
 // concludeUnattributed sets the result and the summary for a reply that was not found in the logs.
-func (inq *inquiry) concludeUnattributed(r Rejection) {
+func (inq *inquiry) concludeUnattributed(r pasted.Rejection) {
 	origin := "The text does not show which server " + rejectionVerb(r.Kind, r.Reply) + " this message, " +
 		"and the reply was not found in this host's logs."
 	reason := "Reason: " + describeRejection(r.Kind, r.Reply) + "."

@@ -1,4 +1,4 @@
-package diagnose
+package pasted
 
 import (
 	"cmp"
@@ -19,7 +19,7 @@ import (
 //	From: ann@example.net                                        the sender
 //
 // Every MTA words the report differently, and pasting destroys the MIME structure, so the parts are found by regular
-// expressions. Those for rejections are in parse_rejections.go.
+// expressions. Those for rejections are in rejections.go.
 
 // parseText parses pasted text. The delivery report and the returned message are parsed separately, because the sender
 // controls the content of the message. If the text has a report, parseText also returns the text from that message on.

@@ -1,4 +1,4 @@
-package diagnose
+package pasted
 
 import (
 	"cmp"
@@ -141,10 +141,10 @@ const maxSuffixLength = 40
 
 // findPrefixes returns the addresses and networks in text, with the given role or a weaker one. A range is returned
 // as the networks that cover it.
-func findPrefixes(text string, r role) (found []identity) {
-	add := func(r role, prefixes ...netip.Prefix) {
+func findPrefixes(text string, r Role) (found []Identity) {
+	add := func(r Role, prefixes ...netip.Prefix) {
 		for _, p := range prefixes {
-			found = append(found, identity{prefix: p, role: r})
+			found = append(found, Identity{Prefix: p, Role: r})
 		}
 	}
 
@@ -155,20 +155,20 @@ func findPrefixes(text string, r role) (found []identity) {
 		switch {
 		case networkOfPattern().MatchString(suffix): // the other clients in the network are not the sender's
 		case m.isDoubtful:
-			add(rolePossible, hostPrefix(m.addr))
+			add(RolePossible, HostPrefix(m.addr))
 		case isNetwork && network.Addr() != m.addr: // the address of a host, with the length of its subnet
-			add(r, hostPrefix(m.addr))
-			add(rolePossible, network)
+			add(r, HostPrefix(m.addr))
+			add(RolePossible, network)
 		case isNetwork && isProviderNetwork(network):
-			add(rolePossible, network)
+			add(RolePossible, network)
 		case isNetwork:
 			add(r, network)
 		case m.addr.Is4() && nextLabelPattern().MatchString(suffix): // DNSBL queries have the octets in reverse order
 			octets := m.addr.As4()
 			slices.Reverse(octets[:])
-			add(rolePossible, hostPrefix(m.addr), hostPrefix(netip.AddrFrom4(octets)))
+			add(RolePossible, HostPrefix(m.addr), HostPrefix(netip.AddrFrom4(octets)))
 		default:
-			add(r, hostPrefix(m.addr))
+			add(r, HostPrefix(m.addr))
 		}
 
 		if last, ok := parseLastOctet(m.addr, suffix); ok {
@@ -183,7 +183,7 @@ func findPrefixes(text string, r role) (found []identity) {
 		case rangeDashPattern().MatchString(between):
 			add(r, coverRange(previous.addr, m.addr)...)
 		case rangeWordPattern().MatchString(between): // "from A to B" may also describe a move or a connection
-			add(rolePossible, coverRange(previous.addr, m.addr)...)
+			add(RolePossible, coverRange(previous.addr, m.addr)...)
 		}
 	}
 	return found
@@ -233,7 +233,7 @@ func parseFurtherOctets(first netip.Addr, rest string) (hosts []netip.Prefix) {
 		rest = rest[len(m[0]):]
 
 		if addr, ok := withLastOctet(first, m[1]); ok {
-			hosts = append(hosts, hostPrefix(addr))
+			hosts = append(hosts, HostPrefix(addr))
 		}
 	}
 	return hosts
@@ -257,7 +257,7 @@ func coverRange(first, last netip.Addr) (networks []netip.Prefix) {
 	}
 
 	for first.IsValid() && first.Compare(last) <= 0 {
-		network := hostPrefix(first)
+		network := HostPrefix(first)
 		for {
 			wider := netip.PrefixFrom(first, network.Bits()-1)
 			if wider.Masked() != wider || last.Less(lastAddr(wider)) {

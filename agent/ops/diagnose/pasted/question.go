@@ -1,4 +1,14 @@
-package diagnose
+// Package pasted parses a helpdesk question, which is the text that support staff enter to find out why mail does not
+// arrive. The text may be an IP address, a CIDR prefix, a host name, a mail domain or an email address, or a pasted
+// bounce, SMTP reply, message header or log line.
+//
+// Most of these texts were written by the sender and are untrusted. The parser only extracts what they claim, and makes
+// no DNS queries. Parse runs in linear time.
+//
+//	q := Parse("<joe@example.org>: host mx1.example.org[192.0.2.25] said: 550 5.1.1 User unknown")
+//	q.Rejections[0].By     // mx1.example.org, 192.0.2.25
+//	q.Rejections[0].Reply  // 550 5.1.1 User unknown
+package pasted
 
 import (
 	"net/netip"
@@ -9,31 +19,20 @@ import (
 	"github.com/mxshield/mxshield/agent/parse/maillog"
 )
 
-// This file parses a helpdesk question, which is the text that support staff enter to find out why mail does not
-// arrive. The text may be an IP address, a CIDR prefix, a host name, a mail domain or an email address, or a pasted
-// bounce, SMTP reply, message header or log line.
-//
-// Most of these texts were written by the sender and are untrusted. The parser only extracts what they claim, and makes
-// no DNS queries. ParseQuestion runs in linear time.
-//
-//	q := ParseQuestion("<joe@example.org>: host mx1.example.org[192.0.2.25] said: 550 5.1.1 User unknown")
-//	q.Rejections[0].By     // mx1.example.org, 192.0.2.25
-//	q.Rejections[0].Reply  // 550 5.1.1 User unknown
+// Kind is the type of input in a helpdesk query, such as an IP address or a pasted bounce.
+type Kind uint8
 
-// QuestionKind is the type of input in a helpdesk query, such as an IP address or a pasted bounce.
-type QuestionKind uint8
-
-// These are the kinds of input that ParseQuestion distinguishes.
+// These are the kinds of input that Parse distinguishes.
 const (
-	Text    QuestionKind = iota // pasted text, such as a bounce
-	Address                     // an IP address or a CIDR prefix
-	Name                        // a host name or a mail domain
-	Mailbox                     // an email address
+	Text    Kind = iota // pasted text, such as a bounce
+	Address             // an IP address or a CIDR prefix
+	Name                // a host name or a mail domain
+	Mailbox             // an email address
 )
 
 // Question is the parsed form of a helpdesk query: the address, name or pasted text that support staff want diagnosed.
 type Question struct {
-	Kind    QuestionKind
+	Kind    Kind
 	Prefix  netip.Prefix // set if Kind is Address
 	Name    string       // host name or domain in lower-case ASCII; set if Kind is Name or Mailbox
 	Mailbox string       // the email address as it was written
@@ -48,6 +47,9 @@ type Question struct {
 	Unclassified []string     // email addresses that may be senders or recipients
 	Names        []string     // host and domain names outside email addresses
 	Addrs        []netip.Addr // IP addresses outside the returned message
+
+	Report   string // the decoded text before the returned message
+	Returned string // the message that a bounce returns, if any
 }
 
 // Host is a host mentioned in a text. Its name, its address or both may be missing.
@@ -86,25 +88,28 @@ const (
 	maxMailboxLength = 320 // 64 bytes before the "@" and 255 after it (RFC 5321, section 4.5.3.1)
 )
 
-// ParseQuestion classifies text and extracts the hosts, addresses and rejections that it mentions.
-func ParseQuestion(text string) Question {
-	q, _ := parseQuestion(text)
-	return q
-}
-
-// parseQuestion is like ParseQuestion, and also returns the decoded text if the kind is Text.
-func parseQuestion(text string) (Question, pastedText) {
+// Parse classifies text and extracts the hosts, addresses and rejections that it mentions.
+func Parse(text string) Question {
 	text = decodePastedText(text)
 	if q, ok := parseSingleValue(text); ok {
-		return q, pastedText{}
+		return q
 	}
 
 	q, returned := parseText(text)
-	if len(q.Rejections) == 0 || q.isConversation(returned) {
-		returned = ""
+	if len(q.Rejections) > 0 && !q.isConversation(returned) {
+		q.Returned = returned
 	}
-	return q, pastedText{report: strings.TrimSuffix(text, returned), returned: returned}
+	q.Report = strings.TrimSuffix(text, q.Returned)
+	return q
 }
+
+// DomainOf returns the domain of an email address.
+func DomainOf(mailbox string) (string, bool) {
+	return resolve.NormalizeHostName(mailbox[strings.LastIndexByte(mailbox, '@')+1:])
+}
+
+// HostPrefix returns the prefix that contains only a.
+func HostPrefix(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
 
 // parseSingleValue parses a text that consists of one IP address, prefix, name or email address.
 func parseSingleValue(text string) (q Question, ok bool) {
@@ -143,7 +148,7 @@ func parsePrefix(s string) (netip.Prefix, bool) {
 		s = strings.TrimSuffix(strings.TrimPrefix(s, "["), "]")
 	}
 	if a, ok := received.ParseAddr(s); ok {
-		return hostPrefix(a), true
+		return HostPrefix(a), true
 	}
 	p, err := netip.ParsePrefix(s)
 	return p.Masked(), err == nil && !p.Addr().Is4In6()

@@ -1,4 +1,4 @@
-package diagnose
+package pasted
 
 import (
 	"net/netip"
@@ -43,8 +43,8 @@ func TestFrenchBounceInLatin1IsParsedLikeUTF8(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	want := ParseQuestion(bounce)
-	got := ParseQuestion(control.AskText(latin1))
+	want := Parse(bounce)
+	got := Parse(control.AskText(latin1))
 	if diff := cmp.Diff(want, got, cmpopts.EquateComparable(netip.Addr{}, netip.Prefix{})); diff != "" {
 		t.Errorf("question mismatch (-want +got):\n%s", diff)
 	}
