@@ -56,6 +56,7 @@ type Expansion struct {
 	Lookups    int            // number of DNS queries made for an SPF record; 0 for a host: rule
 	Missing    []string       // terms that ExpandPartial could not resolve, with the reasons
 	Incomplete bool           // the record may authorize addresses outside Ranges, for example through macros
+	IsStrict   bool           // the record, or the one to which it redirects, ends with -all or ~all (RFC 7208, section 5.1)
 
 	ttl             time.Duration // for a host: rule, the time until the next lookup
 	failedQueryType uint16        // for a host: rule, dns.TypeA or dns.TypeAAAA if that lookup failed
@@ -87,18 +88,21 @@ type expander struct {
 	resolver     Resolver
 	allowPartial bool // skip terms that cannot be resolved
 
-	cache  map[string]*netipx.IPSet // results by domain, so that a record included twice is read once
-	result Expansion                // collects everything but the ranges
+	cache    map[string]*netipx.IPSet // results by domain, so that a record included twice is read once
+	isStrict map[string]bool          // Expansion.IsStrict for each of those domains
+	result   Expansion                // collects everything but the ranges
 }
 
 func (e *expander) expand(domain string) (Expansion, error) {
 	e.cache = map[string]*netipx.IPSet{}
+	e.isStrict = map[string]bool{}
 	set, err := e.expandDomain(resolve.NormalizeName(domain), nil)
 	if err != nil {
 		return e.result, err
 	}
 
 	out := e.result
+	out.IsStrict = e.isStrict[resolve.NormalizeName(domain)]
 	out.Ranges = set.Prefixes()
 	if len(out.Ranges) > maxRanges {
 		return out, fmt.Errorf("the SPF record of %q has too many ranges (%d, the limit is %d)",
@@ -179,6 +183,7 @@ func (e *expander) expandDomain(domain string, path []string) (*netipx.IPSet, er
 func (e *expander) expandTerms(domain string, terms, path []string) (*netipx.IPSet, error) {
 	var matches []termMatch
 	redirect := ""
+	isStrict := false
 	for _, term := range terms {
 		if target, ok := cutPrefixFold(term, "redirect="); ok {
 			redirect = target
@@ -193,6 +198,7 @@ func (e *expander) expandTerms(domain string, terms, path []string) (*netipx.IPS
 			if isPass {
 				e.ignoreTerm("%q: ignoring +all, which authorizes every IP address", domain)
 			}
+			isStrict = term[0] == '-' || term[0] == '~'
 			redirect = ""
 			break // later terms and the redirect are never evaluated
 		}
@@ -210,7 +216,9 @@ func (e *expander) expandTerms(domain string, terms, path []string) (*netipx.IPS
 			return nil, err
 		}
 		matches = append(matches, termMatch{addrs: set, isPass: true})
+		isStrict = e.isStrict[resolve.NormalizeName(redirect)]
 	}
+	e.isStrict[domain] = isStrict
 	return passingAddrs(matches)
 }
 
